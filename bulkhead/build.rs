@@ -1,6 +1,6 @@
-//! Compresses the web console's files and writes the table that `src/main.rs` includes.
+//! Compresses the web console's files and writes the list of assets that `src/main.rs` includes.
 //!
-//! The executable embeds them, so that editing one recompiles no library.
+//! The files are embedded in the executable crate instead of a library, so that editing one recompiles no library.
 
 use flate2::{Compression, write::GzEncoder};
 use std::{
@@ -11,21 +11,21 @@ use std::{
 };
 
 const WEB_DIR: &str = "../console/web";
-const STYLES: &str = "../console/web/styles/all.css";
+const STYLESHEET_PATH: &str = "../console/web/styles/all.css";
 /// The runbooks are embedded too, because operators must be able to read them without internet access.
-const RUNBOOKS: &str = "../docs/operators/runbooks.md";
+const RUNBOOKS_PATH: &str = "../docs/operators/runbooks.md";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={WEB_DIR}");
-    println!("cargo::rerun-if-changed={RUNBOOKS}");
+    println!("cargo::rerun-if-changed={RUNBOOKS_PATH}");
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
-    let mut files = vec![PathBuf::from(RUNBOOKS)];
+    let mut files = vec![PathBuf::from(RUNBOOKS_PATH)];
     collect_files(Path::new(WEB_DIR), &mut files)?;
     files.sort();
 
-    let mut rows = String::new();
+    let mut asset_entries = String::new();
     for (index, file) in files.iter().enumerate() {
-        let content = if file == Path::new(STYLES) { inline_imports(file)? } else { fs::read(file)? };
+        let content = if file == Path::new(STYLESHEET_PATH) { inline_css_imports(file)? } else { fs::read(file)? };
         let mut gzip = GzEncoder::new(Vec::new(), Compression::best());
         gzip.write_all(&content)?;
         fs::write(out_dir.join(format!("{index}.gz")), gzip.finish()?)?;
@@ -33,18 +33,18 @@ fn main() -> io::Result<()> {
 
         let mut hasher = DefaultHasher::new();
         hasher.write(&content);
-        // Use a weak ETag, because the plain and the gzip response share it.
+        // Use a weak ETag, because the uncompressed and the gzip response share it.
         let etag = format!("W/\"{:016x}\"", hasher.finish());
         let path = file.strip_prefix(WEB_DIR).or_else(|_| file.strip_prefix("..")).expect("a web file or a document");
         let [plain, gzip] =
             ["plain", "gz"].map(|kind| format!(r#"include_bytes!(concat!(env!("OUT_DIR"), "/{index}.{kind}"))"#));
-        rows += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
+        asset_entries += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
     }
 
-    fs::write(out_dir.join("assets.rs"), format!("&[\n{rows}]\n"))
+    fs::write(out_dir.join("assets.rs"), format!("&[\n{asset_entries}]\n"))
 }
 
-fn inline_imports(file: &Path) -> io::Result<Vec<u8>> {
+fn inline_css_imports(file: &Path) -> io::Result<Vec<u8>> {
     let mut styles = Vec::new();
     for line in fs::read_to_string(file)?.lines() {
         match line.strip_prefix("@import \"").and_then(|rest| rest.strip_suffix("\";")) {
@@ -58,7 +58,7 @@ fn inline_imports(file: &Path) -> io::Result<Vec<u8>> {
 fn collect_files(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if is_for_development(&entry.file_name().to_string_lossy()) {
+        if is_development_only(&entry.file_name().to_string_lossy()) {
             continue;
         }
 
@@ -72,7 +72,7 @@ fn collect_files(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-fn is_for_development(name: &str) -> bool {
+fn is_development_only(name: &str) -> bool {
     name.starts_with('.')
         || name.ends_with(".d.ts")
         || ["tsconfig.json", "package.json", "package-lock.json", "node_modules"].contains(&name)

@@ -76,7 +76,7 @@ async fn measure(arguments: &Arguments, chunk_bytes: u32, writers: usize) -> any
     env.rng.fill(&mut random_data);
 
     let random_data = Bytes::from(random_data);
-    let writer_tasks = (0..writers).map(|writer| {
+    let writer_futures = (0..writers).map(|writer| {
         let store = Arc::clone(&store);
         let env = env.clone();
         let random_data = random_data.clone();
@@ -93,7 +93,7 @@ async fn measure(arguments: &Arguments, chunk_bytes: u32, writers: usize) -> any
     });
 
     let mut latencies = Vec::new();
-    for writer_result in futures::future::join_all(writer_tasks).await {
+    for writer_result in futures::future::join_all(writer_futures).await {
         latencies.extend(writer_result?);
     }
 

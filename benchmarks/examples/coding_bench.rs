@@ -57,13 +57,13 @@ fn main() -> Result<()> {
 }
 
 /// Returns the throughput in megabytes per second of CPU time. Each pass must process all of the data.
-fn measure_rate(pass: impl Fn() -> Result<()>) -> Result<f64> {
+fn measure_rate(run_pass: impl Fn() -> Result<()>) -> Result<f64> {
     let cpu_before_ns = cpu_nanoseconds()?;
-    (0..PASSES).try_for_each(|_| pass())?;
+    (0..PASSES).try_for_each(|_| run_pass())?;
     Ok((DATA_BYTES * PASSES) as f64 * 1e3 / (cpu_nanoseconds()? - cpu_before_ns))
 }
 
 fn cpu_nanoseconds() -> Result<f64> {
-    let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").context("cannot read the CPU time")?;
-    Ok(statistics.split(' ').next().unwrap_or_default().parse()?)
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").context("cannot read the CPU time")?;
+    Ok(schedstat.split(' ').next().unwrap_or_default().parse()?)
 }

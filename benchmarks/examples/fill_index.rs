@@ -33,8 +33,8 @@ use std::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of commands in one write to the index.
-const BATCH_COMMANDS: u64 = 500;
-const OBJECTS_PER_REPORT: u64 = 1_000_000;
+const COMMANDS_PER_BATCH: u64 = 500;
+const OBJECTS_PER_PROGRESS_LINE: u64 = 1_000_000;
 
 /// Adds objects to the bucket of `bulkhead-loadtest growth` in a stopped fleet. Only for fleets that are deleted
 /// afterwards.
@@ -54,20 +54,21 @@ struct Arguments {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    let nodes = load_node_configs(&arguments.cell)?;
-    let (first_node, other_nodes) = nodes.split_first().context("--cell has no directory with a node's config.toml")?;
-    ensure!(first_node.blueprint.name == "dev", "only a cell of the blueprint dev may be filled");
+    let node_configs = load_node_configs(&arguments.cell)?;
+    let (first_config, other_configs) =
+        node_configs.split_first().context("--cell has no directory with a node's config.toml")?;
+    ensure!(first_config.blueprint.name == "dev", "only a cell of the blueprint dev may be filled");
 
-    let locks = nodes.iter().map(|node| RealDisk::open(&node.file.data.join("chunks")));
+    let locks = node_configs.iter().map(|node_config| RealDisk::open(&node_config.file.data.join("chunks")));
     let _locks = locks.collect::<Result<Vec<_>, _>>().context("the fleet must be stopped: bulkhead dev down")?;
-    fill(first_node, &arguments).await?;
-    for other_node in other_nodes {
+    fill(first_config, &arguments).await?;
+    for other_config in other_configs {
         for subdirectory in ["index/state", "index/checkpoints"] {
-            let destination = other_node.file.data.join(subdirectory);
+            let destination = other_config.file.data.join(subdirectory);
             fs::remove_dir_all(&destination)?;
             let copy_status = std::process::Command::new("cp")
                 .arg("-a")
-                .arg(first_node.file.data.join(subdirectory))
+                .arg(first_config.file.data.join(subdirectory))
                 .arg(&destination)
                 .status()?;
             ensure!(copy_status.success(), "{} was not copied", destination.display());
@@ -82,9 +83,9 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn load_node_configs(cell: &Path) -> anyhow::Result<Vec<Config>> {
+fn load_node_configs(cell_dir: &Path) -> anyhow::Result<Vec<Config>> {
     let mut configs = Vec::new();
-    for entry in fs::read_dir(cell).with_context(|| format!("{} cannot be read", cell.display()))? {
+    for entry in fs::read_dir(cell_dir).with_context(|| format!("{} cannot be read", cell_dir.display()))? {
         let file = entry?.path().join("config.toml");
         if file.is_file() {
             configs.push(Config::load(&file)?);
@@ -93,67 +94,68 @@ fn load_node_configs(cell: &Path) -> anyhow::Result<Vec<Config>> {
     Ok(configs)
 }
 
-async fn fill(node: &Config, arguments: &Arguments) -> anyhow::Result<()> {
-    let sizes = &node.blueprint.sizes;
-    let state_machine =
-        Arc::new(IndexStateMachine::new(node.blueprint.capacity.clone()).with_erasure(node.blueprint.erasure()));
+async fn fill(node_config: &Config, arguments: &Arguments) -> anyhow::Result<()> {
+    let sizes = &node_config.blueprint.sizes;
+    let state_machine = Arc::new(
+        IndexStateMachine::new(node_config.blueprint.capacity.clone()).with_erasure(node_config.blueprint.erasure()),
+    );
     let cache_bytes = usize::try_from(sizes.index_cache_bytes)?;
-    let resources = bulkhead_raft_store::ResourceLimits::from_blueprint(&node.blueprint);
-    let mut state = UnreplicatedStore::open(
-        &node.file.data.join("index"),
+    let resource_limits = bulkhead_raft_store::ResourceLimits::from_blueprint(&node_config.blueprint);
+    let mut store = UnreplicatedStore::open(
+        &node_config.file.data.join("index"),
         state_machine,
         cache_bytes,
-        resources,
+        resource_limits,
         sizes.checkpoint_log_bytes,
     )?;
 
-    let bucket = Bucket::find(node, IndexView::new(state.view()), &arguments.bucket).await?;
+    let bucket = BenchmarkBucket::find(node_config, IndexView::new(store.view()), &arguments.bucket).await?;
     ensure!(
         bucket.object_count <= arguments.objects,
         "--objects must be at least {}, which the bucket has",
         bucket.object_count
     );
 
-    let [CommandResponse::EpochOpened { epoch }] =
-        apply(&mut state, [Command::OpenUploadEpoch { node: node.file.node }])?[..]
+    let [CommandResponse::UploadEpochOpened { epoch }] =
+        apply(&mut store, [Command::OpenUploadEpoch { node: node_config.file.node }])?[..]
     else {
         bail!("no upload epoch was opened")
     };
 
-    for batch_start in (bucket.object_count..arguments.objects).step_by(BATCH_COMMANDS as usize) {
-        let batch_end = arguments.objects.min(batch_start + BATCH_COMMANDS);
-        apply(&mut state, (batch_start..batch_end).map(|number| bucket.put_command(BlobId { epoch, number })))?;
-        if batch_start / OBJECTS_PER_REPORT < batch_end / OBJECTS_PER_REPORT {
+    for batch_start in (bucket.object_count..arguments.objects).step_by(COMMANDS_PER_BATCH as usize) {
+        let batch_end = arguments.objects.min(batch_start + COMMANDS_PER_BATCH);
+        apply(&mut store, (batch_start..batch_end).map(|number| bucket.put_command(BlobId { epoch, number })))?;
+        if batch_start / OBJECTS_PER_PROGRESS_LINE < batch_end / OBJECTS_PER_PROGRESS_LINE {
             println!("{batch_end} objects");
         }
     }
 
-    state.flush_and_compact()?;
+    store.flush_and_compact()?;
     // Write a final checkpoint. A lagging node is sent the last checkpoint, so it must contain all of the new objects.
-    Ok(state.checkpoint()?)
+    Ok(store.checkpoint()?)
 }
 
 /// Applies commands as one batch. Fails if any command is rejected.
 fn apply(
-    state: &mut UnreplicatedStore,
+    store: &mut UnreplicatedStore,
     commands: impl IntoIterator<Item = Command>,
 ) -> anyhow::Result<Vec<CommandResponse>> {
-    let time = IndexView::new(state.view()).last_command_time()?;
+    let last_command_time = IndexView::new(store.view()).last_command_time()?;
     let encode = |command| {
         format::encode(&CommandEnvelope {
-            proposed_at: time,
+            proposed_at: last_command_time,
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         })
         .into()
     };
-    let outcomes = state.apply(commands.into_iter().map(encode))?;
+    let outcomes = store.apply(commands.into_iter().map(encode))?;
     outcomes.iter().map(|outcome| Ok(format::decode::<Outcome>(outcome)??)).collect()
 }
 
-struct Bucket {
+struct BenchmarkBucket {
     id: BucketId,
     object_count: u64,
     /// An object that a real PUT created. The new objects copy its size, headers and kind of encryption.
@@ -161,8 +163,8 @@ struct Bucket {
     account_key: UnwrappedAccountKey,
 }
 
-impl Bucket {
-    async fn find(node: &Config, view: IndexView, name: &str) -> anyhow::Result<Self> {
+impl BenchmarkBucket {
+    async fn find(node_config: &Config, view: IndexView, name: &str) -> anyhow::Result<Self> {
         let bucket = view.bucket(name)?.with_context(|| format!("this cell has no bucket {name}"))?;
         let template_object =
             view.object(bucket.id, &generate_object(0, 0).0)?.context("`growth` has not filled this bucket")?;
@@ -173,7 +175,8 @@ impl Bucket {
 
         let object_count = view.bucket_usage(bucket.id)?.context("the bucket has no usage")?.objects;
         let wrapped_key = view.account_key(bucket.owner)?.context("the account has no key")?;
-        let account_key = Keyring::from_cell_key(node.cell_key).unwrap_account_key(bucket.owner, &wrapped_key).await?;
+        let account_key =
+            Keyring::from_cell_key(node_config.cell_key).unwrap_account_key(bucket.owner, &wrapped_key).await?;
         Ok(Self { id: bucket.id, object_count, template_object, account_key })
     }
 
@@ -187,7 +190,7 @@ impl Bucket {
             key,
             condition: WriteCondition::default(),
             len,
-            etag: Etag { md5: Md5::digest(&plaintext).into(), parts: None },
+            etag: Etag { md5: Md5::digest(&plaintext).into(), part_count: None },
             checksum: None,
             headers,
             layout: Layout::Inline(blob),
@@ -210,12 +213,12 @@ fn generate_object(number: u64, len: usize) -> (String, Vec<u8>) {
     let key = format!("objects/{:016x}", number.wrapping_mul(HASH_MULTIPLIER));
     let digest = Sha256::new().chain_update(1_u64.to_le_bytes()).chain_update(&key).finalize();
     let seed = u64::from_le_bytes(std::array::from_fn(|index| digest[index]));
-    let split_mix = |index: u64| {
+    let splitmix64 = |index: u64| {
         let mut z = seed.wrapping_add(index.wrapping_mul(HASH_MULTIPLIER));
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         (z ^ (z >> 31)).to_le_bytes()
     };
 
-    (key, (0..).flat_map(split_mix).take(len).collect())
+    (key, (0..).flat_map(splitmix64).take(len).collect())
 }

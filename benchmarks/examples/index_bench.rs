@@ -49,11 +49,12 @@ struct Arguments {
 const SMALLEST_INDEX_OBJECTS: u64 = 10_000;
 const BUCKET: &str = "photos";
 const BODY_BYTES: usize = 1 << 10;
-const PAGE_KEYS: usize = 1_000;
+const KEYS_PER_PAGE: usize = 1_000;
 /// The number of commands that a node applies at once when 64 clients write.
-const BATCH_COMMANDS: u64 = 32;
-/// The number of PUTs per tick (one minute) at the highest rate that a small cell accepts. The index stores the outcome
-/// of each PUT for [`OUTCOME_RETENTION_TICKS`] ticks, so this rate affects its size.
+const COMMANDS_PER_BATCH: u64 = 32;
+/// The number of PUTs per tick at the highest rate that a small cell accepts. A tick is a command, proposed once a
+/// minute, that expires old recorded outcomes. The index stores the outcome of each PUT for [`OUTCOME_RETENTION_TICKS`]
+/// ticks, so this rate affects its size.
 const PUTS_PER_TICK: u64 = LEGACY_OUTCOMES_MAX / (OUTCOME_RETENTION_TICKS + 2);
 
 fn main() -> anyhow::Result<()> {
@@ -63,29 +64,29 @@ fn main() -> anyhow::Result<()> {
         None => tempfile::tempdir()?,
     };
 
-    let mut cell = Cell::open(dir.path(), arguments.cache)?;
+    let mut index = BenchIndex::open(dir.path(), arguments.cache)?;
     if arguments.followed {
-        let follow_command = FeedCommand::AddConsumer { account: account(0), consumer: "bench".into() };
-        cell.apply(vec![
-            Command::Feed(follow_command),
-            Command::Feed(FeedCommand::ExtendDigest { bucket: cell.bucket }),
+        let add_feed_consumer = FeedCommand::AddConsumer { account: account(0), consumer: "bench".into() };
+        index.apply(vec![
+            Command::Feed(add_feed_consumer),
+            Command::Feed(FeedCommand::ExtendDigest { bucket: index.bucket }),
         ])?;
     }
 
     println!(
-        "objects  new µs  PUT µs  GET µs  page of {PAGE_KEYS} µs  KiB read by a PUT  by a GET  MiB of memory: cache, \
-         memtables, files"
+        "objects  new µs  PUT µs  GET µs  page of {KEYS_PER_PAGE} µs  KiB read by a PUT  by a GET  MiB of memory: \
+         cache, memtables, files"
     );
 
     let sizes =
         [1, 10, 100].map(|factor| SMALLEST_INDEX_OBJECTS * factor).into_iter().filter(|size| *size < arguments.objects);
     for objects in sizes.chain([arguments.objects]) {
-        let insert_cost = measure_cost(objects - cell.object_count, |_| cell.fill(objects))?;
-        let put_cost = measure_cost(arguments.requests, |requests| cell.overwrite(requests))?;
-        let get_cost = measure_cost(arguments.requests, |requests| cell.get(requests))?;
-        let page_cost = measure_cost(arguments.requests / 100, |pages| cell.list(pages))?;
+        let insert_cost = measure_cost(objects - index.object_count, |_| index.fill(objects))?;
+        let put_cost = measure_cost(arguments.requests, |requests| index.overwrite(requests))?;
+        let get_cost = measure_cost(arguments.requests, |requests| index.get(requests))?;
+        let page_cost = measure_cost(arguments.requests / 100, |pages| index.list(pages))?;
         let StoreMemoryUsage { cache_bytes: cache, memtable_bytes: memtables, open_file_bytes: files } =
-            cell.state.memory_usage()?;
+            index.store.memory_usage()?;
         let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
 
         println!(
@@ -127,23 +128,23 @@ fn measure_cost(requests: u64, run: impl FnOnce(u64) -> anyhow::Result<()>) -> a
 /// The CPU time of this process.
 fn cpu_ms() -> anyhow::Result<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let (_, after_name) = stat.rsplit_once(')').context("the kernel shows the program's name in brackets")?;
-    let ticks = after_name.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
+    let (_, fields_after_name) = stat.rsplit_once(')').context("the kernel shows the program's name in brackets")?;
+    let ticks = fields_after_name.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
     // The kernel reports CPU time in hundredths of a second.
     Ok(ticks.sum::<Result<u64, _>>()? * 10)
 }
 
 /// The index of one node, with one bucket.
-struct Cell {
-    state: UnreplicatedStore,
+struct BenchIndex {
+    store: UnreplicatedStore,
     rng: Rng,
     bucket: BucketId,
-    epoch: UploadEpoch,
+    upload_epoch: UploadEpoch,
     object_count: u64,
     put_count: u64,
 }
 
-impl Cell {
+impl BenchIndex {
     fn open(dir: &std::path::Path, cache_mib: Option<usize>) -> anyhow::Result<Self> {
         let dev_blueprint = Blueprint::parse(include_str!("../../blueprints/dev.toml"))?;
         let cache_bytes = cache_mib.map_or(usize::try_from(dev_blueprint.sizes.index_cache_bytes)?, |mib| mib << 20);
@@ -151,7 +152,7 @@ impl Cell {
             bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev_blueprint.capacity };
         let state_machine = Arc::new(IndexStateMachine::new(capacity));
 
-        let state = UnreplicatedStore::open(
+        let store = UnreplicatedStore::open(
             dir,
             state_machine,
             cache_bytes,
@@ -160,39 +161,42 @@ impl Cell {
         )?;
 
         let bucket = BucketId(0);
-        let epoch = UploadEpoch(0);
-        let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, object_count: 0, put_count: 0 };
+        let upload_epoch = UploadEpoch(0);
+        let mut index = Self { store, rng: Rng::from_seed(1), bucket, upload_epoch, object_count: 0, put_count: 0 };
         let commands =
             vec![put_account(0, 1), Command::OpenUploadEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
-        let outcomes = cell.apply(commands)?;
+        let outcomes = index.apply(commands)?;
 
-        let [CommandResponse::Ok, CommandResponse::EpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] =
-            outcomes.as_slice()
+        let [
+            CommandResponse::Ok,
+            CommandResponse::UploadEpochOpened { epoch: upload_epoch },
+            CommandResponse::BucketCreated { bucket },
+        ] = outcomes.as_slice()
         else {
             anyhow::bail!("account, epoch and bucket are made, not {outcomes:?}")
         };
 
-        cell.epoch = *epoch;
-        cell.bucket = *bucket;
-        Ok(cell)
+        index.upload_epoch = *upload_epoch;
+        index.bucket = *bucket;
+        Ok(index)
     }
 
     /// Applies commands as one batch. Fails if any command is rejected.
     fn apply(&mut self, commands: Vec<Command>) -> anyhow::Result<Vec<CommandResponse>> {
         let encode_command = |command| {
-            let request = Some(RequestId(self.rng.u128()));
-            let time = Timestamp(1_750_000_000_000 + self.put_count);
+            let request_id = Some(RequestId(self.rng.u128()));
+            let proposed_at = Timestamp(1_750_000_000_000 + self.put_count);
             Bytes::from(format::encode(&CommandEnvelope {
-                proposed_at: time,
-                request_id: request,
-                routed_epoch: None,
+                proposed_at,
+                request_id,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             }))
         };
 
         let commands: Vec<Bytes> = commands.into_iter().map(encode_command).collect();
-        let outcomes = self.state.apply(commands)?;
+        let outcomes = self.store.apply(commands)?;
         let outcomes = outcomes.iter().map(|outcome| anyhow::Ok(format::decode::<Outcome>(outcome)??));
         outcomes.collect()
     }
@@ -200,20 +204,20 @@ impl Cell {
     /// PUTs new objects until the bucket contains `objects` objects.
     fn fill(&mut self, objects: u64) -> anyhow::Result<()> {
         while self.object_count < objects {
-            let end = objects.min(self.object_count + BATCH_COMMANDS);
+            let end = objects.min(self.object_count + COMMANDS_PER_BATCH);
             self.put(self.object_count..end)?;
             self.object_count = end;
         }
-        Ok(self.state.flush_and_compact()?)
+        Ok(self.store.flush_and_compact()?)
     }
 
     /// PUTs new versions of random objects. Includes the compactions that follow.
     fn overwrite(&mut self, requests: u64) -> anyhow::Result<()> {
-        for _ in 0..requests / BATCH_COMMANDS {
-            let object_numbers: Vec<u64> = (0..BATCH_COMMANDS).map(|_| self.rng.below(self.object_count)).collect();
+        for _ in 0..requests / COMMANDS_PER_BATCH {
+            let object_numbers: Vec<u64> = (0..COMMANDS_PER_BATCH).map(|_| self.rng.below(self.object_count)).collect();
             self.put(object_numbers)?;
         }
-        Ok(self.state.flush_and_compact()?)
+        Ok(self.store.flush_and_compact()?)
     }
 
     fn put(&mut self, object_numbers: impl IntoIterator<Item = u64>) -> anyhow::Result<()> {
@@ -227,10 +231,10 @@ impl Cell {
                 key: key(object_number),
                 condition: WriteCondition::default(),
                 len: BODY_BYTES as u64,
-                etag: Etag { md5: self.rng.u128().to_le_bytes(), parts: None },
+                etag: Etag { md5: self.rng.u128().to_le_bytes(), part_count: None },
                 checksum: None,
                 headers: ContentHeaders { content_type: Some("binary/octet-stream".into()), ..Default::default() },
-                layout: Layout::Inline(BlobId { epoch: self.epoch, number: self.put_count }),
+                layout: Layout::Inline(BlobId { epoch: self.upload_epoch, number: self.put_count }),
                 body: Some(body.into()),
                 attributes: VersionAttributes::default(),
                 encryption: None,
@@ -248,7 +252,7 @@ impl Cell {
     /// GETs random objects.
     fn get(&mut self, requests: u64) -> anyhow::Result<()> {
         for _ in 0..requests {
-            let view = IndexView::new(self.state.view());
+            let view = IndexView::new(self.store.view());
             let key = key(self.rng.below(self.object_count));
             let bucket = view.bucket(BUCKET)?.context("the bucket exists")?;
             let object = view.object(bucket.id, &key)?.with_context(|| format!("{key} was acknowledged"))?;
@@ -263,8 +267,8 @@ impl Cell {
     fn list(&mut self, pages: u64) -> anyhow::Result<()> {
         for _ in 0..pages {
             let after = key(self.rng.below(self.object_count));
-            let query = ListQuery { after: Some(&after), max_keys: PAGE_KEYS, ..ListQuery::default() };
-            IndexView::new(self.state.view()).list_objects(self.bucket, &query)?;
+            let query = ListQuery { after: Some(&after), max_keys: KEYS_PER_PAGE, ..ListQuery::default() };
+            IndexView::new(self.store.view()).list_objects(self.bucket, &query)?;
         }
         Ok(())
     }

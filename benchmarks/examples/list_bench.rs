@@ -1,7 +1,7 @@
 //! Measures listings over 100,000 objects in an in-memory store: `cargo run --example list_bench`.
 //!
-//! This is the cost of the listing alone: moving the cursor through a trait object, decoding object heads and building
-//! pages.
+//! This is the cost of the listing alone: moving the cursor through a trait object, decoding the leading fields of each
+//! object record, and building pages.
 
 use bulkhead_cell_index::{
     format, keys,
@@ -20,7 +20,7 @@ fn populated_store() -> MemoryStore {
     for n in 0..OBJECTS {
         let object = Object {
             len: n,
-            etag: Etag { md5: [1; 16], parts: None },
+            etag: Etag { md5: [1; 16], part_count: None },
             modified_at: Timestamp(n),
             checksum: None,
             headers: ContentHeaders { content_type: Some("binary/octet-stream".into()), ..ContentHeaders::default() },
@@ -63,10 +63,10 @@ fn main() -> Result<(), StoreError> {
         }
 
         let seconds = started_at.elapsed().as_secs_f64();
-        let per_second = f64::from(u32::try_from(entry_count).unwrap_or(u32::MAX)) / seconds;
+        let entries_per_second = f64::from(u32::try_from(entry_count).unwrap_or(u32::MAX)) / seconds;
         println!(
             "delimiter {delimiter:?}: {entry_count} shown on {pages} pages, {visited_entries} touched, \
-             {per_second:.0}/s"
+             {entries_per_second:.0}/s"
         );
     }
 

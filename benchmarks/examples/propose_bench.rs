@@ -31,7 +31,7 @@ async fn main() {
             while started_at.elapsed() < RUN_TIME {
                 let proposed_at = now();
                 let command = put_command(&format!("{proposer}-{}", latencies.len() % 1000), value);
-                replica.propose(command, deadline()).await.expect("proposed");
+                replica.propose(command, deadline()).await.expect("the proposal is committed");
                 latencies.push(proposed_at.elapsed());
             }
             latencies
@@ -43,11 +43,11 @@ async fn main() {
     let elapsed = started_at.elapsed();
     let syncs = replica.log_syncs() - syncs_before;
     let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
-    let count = u64::try_from(latencies.len()).unwrap_or(u64::MAX);
+    let proposal_count = u64::try_from(latencies.len()).unwrap_or(u64::MAX);
     println!("{PROPOSERS} proposers of {COMMAND_BYTES} bytes, 3 replicas in this process, {} s", elapsed.as_secs());
-    println!("proposals/s      {}", u128::from(count) * 1000 / elapsed.as_millis());
+    println!("proposals/s      {}", u128::from(proposal_count) * 1000 / elapsed.as_millis());
     println!("p50 / p99        {:?} / {:?}", percentile(50), percentile(99));
     println!("leader's syncs/s {}", u128::from(syncs) * 1000 / elapsed.as_millis());
-    println!("proposals/sync   {}", count / syncs.max(1));
+    println!("proposals/sync   {}", proposal_count / syncs.max(1));
     cluster.stop().await;
 }

@@ -52,24 +52,24 @@ async fn main() -> anyhow::Result<()> {
     let mut dirs: Vec<PathBuf> = (0..disks).map(|disk| root.path().join(disk.to_string())).collect();
     dirs.iter().try_for_each(fs::create_dir)?;
 
-    let extents = chunks.div_ceil(CHUNKS_PER_EXTENT);
-    for (extent, dir) in (0..extents).zip(dirs.iter().cycle()) {
+    let extent_count = chunks.div_ceil(CHUNKS_PER_EXTENT);
+    for (extent, dir) in (0..extent_count).zip(dirs.iter().cycle()) {
         write_extent(dir, extent)?;
     }
 
-    let directories = ChunkDirectories { first: dirs.remove(0), additional: dirs, writes_to_first: true };
-    let opener =
-        slow_disk_opener(DiskSpeed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
+    let directories = ChunkDirectories { first_dir: dirs.remove(0), additional_dirs: dirs, first_accepts_writes: true };
+    let disk_factory =
+        slow_disk_factory(DiskSpeed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
     let memory_before = resident_bytes()?;
     let started_at = env.clock.now();
-    let store = LocalStore::open_disks(CONFIG, directories, opener, &env).await?;
+    let store = LocalStore::open_disks(CONFIG, directories, disk_factory, &env).await?;
     let elapsed = env.clock.now() - started_at;
     let memory_bytes = resident_bytes()?.saturating_sub(memory_before);
 
-    let chunks = u64::from(extents) * u64::from(CHUNKS_PER_EXTENT);
+    let chunks = u64::from(extent_count) * u64::from(CHUNKS_PER_EXTENT);
     ensure!(chunks > 0 && (0..chunks).all(|number| store.has_chunk(chunk_id(number))), "the store lacks some chunks");
-    println!("{chunks} chunks in {extents} extents on {disks} disks");
-    println!("start: {elapsed:.1?}, or {:.1?} for each extent of a disk", elapsed / extents.div_ceil(disks));
+    println!("{chunks} chunks in {extent_count} extents on {disks} disks");
+    println!("start: {elapsed:.1?}, or {:.1?} for each extent of a disk", elapsed / extent_count.div_ceil(disks));
     println!("memory: {} MiB, or {} bytes for each chunk", memory_bytes >> 20, memory_bytes / chunks);
     store.shutdown().await;
     Ok(())
@@ -84,11 +84,11 @@ fn chunk_id(number: u64) -> ChunkId {
 fn write_extent(dir: &Path, extent: u32) -> anyhow::Result<()> {
     let account = AccountId::new(AccountId::FIRST)?;
     let chunk_count = u64::from(CHUNKS_PER_EXTENT);
-    let offset = |position| PAGE_BYTES + position * record_bytes(CONFIG.chunk_bytes);
-    let entry = |position| {
-        let id = chunk_id(u64::from(extent) * chunk_count + position);
-        let head = RecordHeader { id, account, len: CONFIG.chunk_bytes, crc_table_checksum: 0 };
-        FooterEntry { header: head, offset: offset(position) }
+    let offset = |record_index| PAGE_BYTES + record_index * record_bytes(CONFIG.chunk_bytes);
+    let entry = |record_index| {
+        let id = chunk_id(u64::from(extent) * chunk_count + record_index);
+        let header = RecordHeader { id, account, len: CONFIG.chunk_bytes, crc_table_checksum: 0 };
+        FooterEntry { header, offset: offset(record_index) }
     };
 
     let entries: Vec<_> = (0..chunk_count).map(entry).collect();
@@ -98,7 +98,7 @@ fn write_extent(dir: &Path, extent: u32) -> anyhow::Result<()> {
     Ok(file.write_all_at(&encode_footer(&entries, nonce, offset(chunk_count)), offset(chunk_count))?)
 }
 
-fn slow_disk_opener(speed: DiskSpeed, env: Env) -> DiskFactory {
+fn slow_disk_factory(speed: DiskSpeed, env: Env) -> DiskFactory {
     Arc::new(move |dir| {
         let io_simulator = IoSimulator::new(&env);
         io_simulator.set_speed(Some(speed));

@@ -43,14 +43,14 @@ fn main() -> anyhow::Result<()> {
 
     let sizes = [1_000, 100, 10, 1].map(|divisor| arguments.accounts / divisor);
     for accounts in sizes.into_iter().filter(|accounts| *accounts > 0) {
-        print_row(&env, accounts, arguments.lookups)?;
+        measure_and_print_row(&env, accounts, arguments.lookups)?;
     }
 
-    println!("\nmost memory the process had: {} MiB (two tables, while the last was loaded)", peak_mib()?);
+    println!("\nmost memory the process had: {} MiB (two tables, while the last was loaded)", peak_memory_mib()?);
     Ok(())
 }
 
-fn print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Result<()> {
+fn measure_and_print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Result<()> {
     let mut table = build_table(accounts)?;
     let dir = std::env::temp_dir().join(format!("bulkhead-table-{}", std::process::id()));
     let (save_time, save_result) = timed(env, || routing::save(&dir, &table));
@@ -62,13 +62,13 @@ fn print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Result<()> {
     std::fs::remove_dir_all(&dir)?;
     ensure!(is_equal, "the loaded table differs from the saved one");
 
-    let (refetch_time, fetch_result) = timed(env, || {
+    let (encode_decode_time, decode_result) = timed(env, || {
         let mut decoder = binary::Decoder::new(&table);
         binary::encode(&table).try_for_each(|bytes| decoder.push(&bytes))?;
         decoder.finish()
     });
 
-    ensure!(fetch_result? == table, "the fetched table differs from the published one");
+    ensure!(decode_result? == table, "the fetched table differs from the published one");
     let one_change_time = measure_changes(env, &mut table, 1)?;
     let thousand_changes_time = measure_changes(env, &mut table, 1_000)?;
     let LookupNanos { bucket, unknown_bucket, key, account } = measure_lookups(env, &table, accounts, lookups)?;
@@ -82,7 +82,7 @@ fn print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Result<()> {
         mib(file_bytes),
         save_time.as_secs_f64(),
         load_time.as_secs_f64(),
-        refetch_time.as_secs_f64(),
+        encode_decode_time.as_secs_f64(),
         one_change_time.as_secs_f64() * 1e6,
         thousand_changes_time.as_secs_f64() * 1e3,
     );
@@ -97,8 +97,8 @@ fn account(n: u64) -> anyhow::Result<AccountId> {
 
 fn bucket(n: u64) -> String {
     // The names are 12 to 28 bytes long.
-    let words = ["logs", "backups", "media-archive", "analytics-exports-eu"];
-    format!("{}-{n:07x}", words[(n % 4) as usize])
+    let name_prefixes = ["logs", "backups", "media-archive", "analytics-exports-eu"];
+    format!("{}-{n:07x}", name_prefixes[(n % 4) as usize])
 }
 
 fn key(n: u64) -> anyhow::Result<AccessKeyId> {
@@ -185,8 +185,7 @@ fn measure_lookups(env: &Env, table: &RoutingTable, accounts: u64, lookups: u64)
     ensure!(hits == 0, "{hits} buckets were found that do not exist");
 
     let keys = random_indexes(accounts * KEYS_PER_ACCOUNT).into_iter().map(key).collect::<anyhow::Result<Vec<_>>>()?;
-    let (key_time, hits) =
-        timed(env, || keys.iter().filter(|key_time| table.keys.get(black_box(*key_time)).is_some()).count());
+    let (key_time, hits) = timed(env, || keys.iter().filter(|key| table.keys.get(black_box(*key)).is_some()).count());
     ensure!(hits as u64 == lookups, "{hits} of {lookups} keys were found");
 
     let ids = random_indexes(accounts).into_iter().map(account).collect::<anyhow::Result<Vec<_>>>()?;
@@ -207,7 +206,7 @@ fn timed<T>(env: &Env, run: impl FnOnce() -> T) -> (Duration, T) {
     (env.clock.now().saturating_duration_since(started_at), value)
 }
 
-fn peak_mib() -> anyhow::Result<u64> {
+fn peak_memory_mib() -> anyhow::Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("the kernel says no VmHWM")?;
     let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;

@@ -34,33 +34,33 @@ struct Arguments {
 /// The PUTs repeatedly overwrite this many small objects. Most of the index therefore consists of the outcomes that it
 /// stores to answer retried writes, which is what the benchmark tests.
 const OBJECTS: u64 = 10_000;
-const BATCH_COMMANDS: usize = 200;
+const COMMANDS_PER_BATCH: usize = 200;
 const CACHE_BYTES: usize = 512 << 20;
 
 struct Node {
-    state: UnreplicatedStore,
+    store: UnreplicatedStore,
     rng: Rng,
 }
 
 impl Node {
     fn apply(
         &mut self,
-        second: u64,
+        simulated_second: u64,
         commands: impl IntoIterator<Item = Command>,
     ) -> anyhow::Result<Vec<CommandResponse>> {
-        let time = Timestamp(START_TIME.0 + second * 1_000);
-        let outcomes = self.state.apply(commands.into_iter().map(|command| {
-            let request = matches!(command, Command::PutObject(_)).then(|| RequestId(self.rng.u128()));
+        let proposed_at = Timestamp(START_TIME.0 + simulated_second * 1_000);
+        let outcomes = self.store.apply(commands.into_iter().map(|command| {
+            let request_id = matches!(command, Command::PutObject(_)).then(|| RequestId(self.rng.u128()));
             format::encode(&CommandEnvelope {
-                proposed_at: time,
-                request_id: request,
-                routed_epoch: None,
+                proposed_at,
+                request_id,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             })
             .into()
         }))?;
-        let rejection_message = || format!("a write was refused after {second} simulated seconds");
+        let rejection_message = || format!("a write was refused after {simulated_second} simulated seconds");
         outcomes.iter().map(|outcome| format::decode::<Outcome>(outcome)?.with_context(rejection_message)).collect()
     }
 }
@@ -71,44 +71,50 @@ fn main() -> anyhow::Result<()> {
     blueprint.capacity.puts_per_second = rate;
 
     let dir = tempfile::tempdir()?;
-    let resources = ResourceLimits::from_blueprint(&blueprint);
-    let index = Arc::new(IndexStateMachine::new(blueprint.capacity));
-    let mut state =
-        UnreplicatedStore::open(dir.path(), index, CACHE_BYTES, resources, blueprint.sizes.checkpoint_log_bytes)?;
-    state.apply([UnreplicatedStore::raise_version_command(format::NEWEST)])?;
+    let resource_limits = ResourceLimits::from_blueprint(&blueprint);
+    let state_machine = Arc::new(IndexStateMachine::new(blueprint.capacity));
+    let mut store = UnreplicatedStore::open(
+        dir.path(),
+        state_machine,
+        CACHE_BYTES,
+        resource_limits,
+        blueprint.sizes.checkpoint_log_bytes,
+    )?;
+    store.apply([UnreplicatedStore::raise_version_command(format::NEWEST_FORMAT)])?;
 
-    let mut node = Node { state, rng: Rng::from_seed(1) };
+    let mut node = Node { store, rng: Rng::from_seed(1) };
     let outcomes =
         node.apply(0, [put_account(1, 1), Command::OpenUploadEpoch { node: NodeId(1) }, create_bucket("b", 1, 1)])?;
-    let [_, CommandResponse::EpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] = outcomes[..] else {
+    let [_, CommandResponse::UploadEpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] = outcomes[..]
+    else {
         bail!("unexpected outcomes of the setup: {outcomes:?}")
     };
     let mut command_builder = TestIndex::new();
-    command_builder.epoch = epoch;
+    command_builder.upload_epoch = epoch;
 
     let started_at = Clock::system().now();
     let tick_seconds = (TICK_INTERVAL + TICK_POLL_INTERVAL).as_secs();
     println!("minute      PUTs  recorded outcomes  real seconds");
-    for second in 1..=minutes * 60 {
-        for batch_start in (0..rate).step_by(BATCH_COMMANDS) {
-            let keys = (batch_start..rate).take(BATCH_COMMANDS).map(|number| (number % OBJECTS).to_string());
+    for simulated_second in 1..=minutes * 60 {
+        for batch_start in (0..rate).step_by(COMMANDS_PER_BATCH) {
+            let keys = (batch_start..rate).take(COMMANDS_PER_BATCH).map(|number| (number % OBJECTS).to_string());
             node.apply(
-                second,
+                simulated_second,
                 keys.map(|key| Command::PutObject(command_builder.build_inline_put(bucket, &key, 1, 16))),
             )?;
         }
 
-        if second % tick_seconds == 0 {
-            node.apply(second, [Command::Tick { previous_tick: second / tick_seconds - 1 }])?;
+        if simulated_second % tick_seconds == 0 {
+            node.apply(simulated_second, [Command::Tick { previous_tick: simulated_second / tick_seconds - 1 }])?;
         }
 
-        if second % 60 == 0 {
+        if simulated_second % 60 == 0 {
             let recorded_outcomes =
-                keys::meta::cell_state().get(&node.state.view())?.context("the index is empty")?.recorded_outcome_count;
+                keys::meta::cell_state().get(&node.store.view())?.context("the index is empty")?.recorded_outcome_count;
             println!(
                 "{:6}  {:8}  {recorded_outcomes:17}  {:12}",
-                second / 60,
-                second * rate,
+                simulated_second / 60,
+                simulated_second * rate,
                 started_at.elapsed().as_secs()
             );
 

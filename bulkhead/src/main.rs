@@ -1,5 +1,5 @@
-//! The executable behind all programs of a fleet. The name that it is started with selects the command line, a cell
-//! node, a router, a DNS server, a control plane node, a transfer worker, the host agent or certification.
+//! The single executable that implements all programs of a fleet. The name under which it is started selects the CLI, a
+//! cell node, a router, a DNS server, a control plane node, a transfer worker, the host agent or the load test.
 //!
 //! The programs share most of their code, so one executable is smaller than eight, links faster and cannot be partially
 //! installed.
@@ -53,13 +53,13 @@ fn run_cli() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
         [command, share_dir] if command == "pages" => {
-            let Err(error) = write_pages(Path::new(share_dir));
+            let Err(error) = write_man_pages_and_completions(Path::new(share_dir));
             eprintln!("bulkhead: cannot write the manual pages and shell completions: {error}");
             ExitCode::FAILURE
         }
         [command] if command == "about" => {
             let directory_format = bulkhead_control_plane::directory::format::NEWEST;
-            println!("{}", BuildInfo::current(bulkhead_cell_index::format::NEWEST, directory_format));
+            println!("{}", BuildInfo::current(bulkhead_cell_index::format::NEWEST_FORMAT, directory_format));
             ExitCode::SUCCESS
         }
         _ => bulkhead_cli::main(),
@@ -67,7 +67,7 @@ fn run_cli() -> ExitCode {
 }
 
 /// Writes the manual pages and shell completions of all programs. Returns only on failure.
-fn write_pages(share_dir: &Path) -> io::Result<Infallible> {
+fn write_man_pages_and_completions(share_dir: &Path) -> io::Result<Infallible> {
     let programs = [
         bulkhead_cli::Arguments::command(),
         bulkhead_cell::command::Arguments::command(),
@@ -80,9 +80,9 @@ fn write_pages(share_dir: &Path) -> io::Result<Infallible> {
 
     pages::write(&programs, share_dir)?;
 
-    // The pages of `bulkhead-loadtest` are written by `bulkhead-drills`, because only that executable contains all of
-    // its commands.
-    let drills_path = bulkhead_loadtest::program::drills_path()?;
+    // The manual pages of `bulkhead-loadtest` are written by `bulkhead-drills`, because only that executable contains
+    // all of its commands.
+    let drills_path = bulkhead_loadtest::program::drills_program_path()?;
     let error = Command::new(&drills_path).arg("pages").arg(share_dir).exec();
     Err(io::Error::other(format!("cannot start {}: {error}", drills_path.display())))
 }

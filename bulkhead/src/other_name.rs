@@ -1,4 +1,4 @@
-//! Runs the `bulkhead` executable under another name, which selects the program.
+//! Runs the `bulkhead` executable with this process's name as `argv[0]`, which selects the program to run.
 
 use std::{
     os::unix::process::CommandExt as _,

@@ -1,16 +1,17 @@
-//! Checks that the configuration reference lists every key of every server, as documented in the code.
+//! Checks that the configuration reference page lists every configuration key of every server, with the documentation
+//! that the key has in the code.
 
-use bulkhead_service::config::{DocumentedConfig, example, find_problems, keys};
+use bulkhead_service::config::{DocumentedConfig, example, find_problems, key_names};
 use std::path::Path;
 
-const PAGE: &str = "../docs/reference/configuration.md";
+const REFERENCE_PATH: &str = "../docs/reference/configuration.md";
 
 /// Checks that a server's sample configurations are valid and document every key. Returns the server's section of the
 /// reference page.
-fn section<T: DocumentedConfig>(server: &str) -> String {
+fn check_and_render_section<T: DocumentedConfig>(server: &str) -> String {
     let example = example::<T>();
-    for name in keys::<T>() {
-        let key = name.rsplit('.').next().expect("a name has a last part");
+    for name in key_names::<T>() {
+        let key = name.rsplit('.').next().expect("a dotted key has a last component");
         assert!(example.contains(key), "{server}: the samples lack {name}");
     }
 
@@ -39,20 +40,23 @@ fn configuration_page_matches_documented_keys() {
         of this page.\n\nKeys and tables that are commented out are optional. Write addresses as `IP:PORT` or \
         `localhost:PORT`, which means\n`127.0.0.1`. Other host names are not resolved.\n";
 
-    let page = [
+    let expected_page = [
         introduction.to_owned(),
-        section::<bulkhead_router::config::Config>("bulkhead-router"),
-        section::<bulkhead_cell::config::ConfigFile>("bulkhead-cell"),
-        section::<bulkhead_control_plane::config::Config>("bulkhead-control-plane"),
-        section::<bulkhead_dns::config::Config>("bulkhead-dns"),
-        section::<bulkhead_worker::Config>("bulkhead-worker"),
+        check_and_render_section::<bulkhead_router::config::Config>("bulkhead-router"),
+        check_and_render_section::<bulkhead_cell::config::ConfigFile>("bulkhead-cell"),
+        check_and_render_section::<bulkhead_control_plane::config::Config>("bulkhead-control-plane"),
+        check_and_render_section::<bulkhead_dns::config::Config>("bulkhead-dns"),
+        check_and_render_section::<bulkhead_worker::Config>("bulkhead-worker"),
     ]
     .concat();
 
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(PAGE, &page).expect("writable");
+        std::fs::write(REFERENCE_PATH, &expected_page).expect("writable");
     }
 
-    let current_page = std::fs::read_to_string(Path::new(PAGE)).unwrap_or_default();
-    assert!(current_page == page, "{PAGE} is out of date: run UPDATE=1 cargo test -p bulkhead --test configuration");
+    let current_page = std::fs::read_to_string(Path::new(REFERENCE_PATH)).unwrap_or_default();
+    assert!(
+        current_page == expected_page,
+        "{REFERENCE_PATH} is out of date: run UPDATE=1 cargo test -p bulkhead --test configuration"
+    );
 }

@@ -8,9 +8,9 @@ use bulkhead_model::Timestamp;
 use bulkhead_raft_store::Replica;
 use bulkhead_service::Env;
 
-/// Returns the cell's time: the median, if there are three or more clocks. With fewer, returns `local_time`, unless it
-/// differs too much from the peer's clock or from `previous_time`. In that case the time continues from
-/// `previous_time`.
+/// Returns the cell's time. With three or more clocks, that is their median. With fewer, it is `local_time`, unless
+/// that differs too much from the peer's clock or from `previous_time`; in that case it is `previous_time`.
+/// `previous_time` is the last agreed time, advanced by the monotonic clock since then.
 pub fn agreed_time(previous_time: Option<Timestamp>, local_time: Timestamp, peer_times: &[Timestamp]) -> Timestamp {
     let mut times: Vec<Timestamp> = peer_times.iter().copied().chain([local_time]).collect();
     times.sort_unstable();
@@ -40,19 +40,19 @@ pub fn can_trust_clocks(local_time: Timestamp, peer_times: &[Timestamp], voter_c
 /// Keeps this node's time equal to the cell's time until the node stops. Until the cell's time is known, the clock is
 /// marked as unconfirmed, so that clients are not told that their signatures have expired.
 pub async fn run(replica: Replica, env: Env) {
-    let stopping = env.tasks.stop_token();
-    let mut clocks = replica.watch_peer_clocks();
-    let mut previous_time = None;
-    let mut was_wrong = false;
+    let stop_token = env.tasks.stop_token();
+    let mut peer_clocks = replica.watch_peer_clocks();
+    let mut last_agreed_time = None;
+    let mut was_local_clock_skewed = false;
     if replica.status().members.len() != 1 {
         env.clock.mark_unconfirmed();
     }
 
     // The nodes exchange their clock readings in their status reports.
-    while let Some(Ok(())) = stopping.run_until_cancelled(clocks.changed()).await {
+    while let Some(Ok(())) = stop_token.run_until_cancelled(peer_clocks.changed()).await {
         let local_time = env.clock.machine_time();
-        let peer_times = clocks.borrow_and_update().clone();
-        if previous_time.is_none() && !can_trust_clocks(local_time, &peer_times, replica.status().voters.len()) {
+        let peer_times = peer_clocks.borrow_and_update().clone();
+        if last_agreed_time.is_none() && !can_trust_clocks(local_time, &peer_times, replica.status().voters.len()) {
             if !peer_times.is_empty() {
                 tracing::warn!(
                     own = ?local_time,
@@ -65,17 +65,18 @@ pub async fn run(replica: Replica, env: Env) {
             continue;
         }
 
-        let current_time = previous_time.map(|_| env.clock.wall_time());
-        let cell_time = agreed_time(current_time, local_time, &peer_times);
-        let is_wrong = cell_time.0.abs_diff(local_time.0) > CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);
-        if is_wrong && !was_wrong {
+        let extrapolated_time = last_agreed_time.map(|_| env.clock.wall_time());
+        let cell_time = agreed_time(extrapolated_time, local_time, &peer_times);
+        let is_local_clock_skewed =
+            cell_time.0.abs_diff(local_time.0) > CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);
+        if is_local_clock_skewed && !was_local_clock_skewed {
             tracing::warn!(own = ?local_time, agreed = ?cell_time, "this machine's clock is wrong: the time of the \
                 cell is used");
         }
 
         env.clock.set_agreed_time(cell_time);
-        previous_time = Some(cell_time);
-        was_wrong = is_wrong;
+        last_agreed_time = Some(cell_time);
+        was_local_clock_skewed = is_local_clock_skewed;
     }
 }
 
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn single_clock_jump_does_not_change_cell_time() {
+    fn jump_of_one_nodes_clock_does_not_change_cell_time() {
         let hour_ms = i64::try_from(HOUR_MS).expect("small");
         for jump_ms in [hour_ms, -hour_ms] {
             for (case, previous_time, local_time, peer_times, expected) in [
@@ -151,7 +152,7 @@ mod tests {
             assert_eq!(
                 can_trust_clocks(now_plus_ms(0), &peer_times, voter_count),
                 expected,
-                "{peer_times:?} of {voter_count}"
+                "peer times {peer_times:?}, {voter_count} voters"
             );
         }
     }

@@ -26,30 +26,30 @@ pub struct Arguments {
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse().config;
     match arguments.config_file_or_exit::<ConfigFile>() {
-        Ok(file) => shutdown::report_exit("bulkhead-cell", start(file)),
+        Ok(file) => shutdown::report_exit("bulkhead-cell", run_until_shutdown(file)),
         Err(exit_code) => match arguments.file_to_check().filter(|_| exit_code == ExitCode::SUCCESS) {
-            Some(file) => shutdown::report_exit("bulkhead-cell", check_endpoint_file(file)),
+            Some(file) => shutdown::report_exit("bulkhead-cell", check_endpoint_config(file)),
             None => exit_code,
         },
     }
 }
 
-fn check_endpoint_file(path: &Path) -> anyhow::Result<()> {
+fn check_endpoint_config(path: &Path) -> anyhow::Result<()> {
     let mut file: ConfigFile = config::load(path)?;
     file.load_endpoint(path)?;
-    for pair in file.endpoint.iter().flat_map(|endpoint| &endpoint.tls).flat_map(|tls| &tls.certificates) {
-        for path in [&pair.certificate, &pair.key] {
+    for certificate_files in file.endpoint.iter().flat_map(|endpoint| &endpoint.tls).flat_map(|tls| &tls.certificates) {
+        for path in [&certificate_files.certificate, &certificate_files.key] {
             std::fs::File::open(path).with_context(|| format!("endpoint.tls: {} cannot be read", path.display()))?;
         }
     }
     Ok(())
 }
 
-fn start(file: &Path) -> anyhow::Result<()> {
+fn run_until_shutdown(file: &Path) -> anyhow::Result<()> {
     let config = Config::load(file)?;
-    fail_point::arm(config.blueprint.is_dev())?;
+    fail_point::enable_from_env(config.blueprint.is_dev())?;
     #[cfg(debug_assertions)]
-    bulkhead_service::flaw::arm(config.blueprint.is_dev())?;
+    bulkhead_service::flaw::enable_from_env(config.blueprint.is_dev())?;
     anyhow::ensure!(
         cfg!(debug_assertions) || std::env::var_os("BULKHEAD_FLAWS").is_none(),
         "BULKHEAD_FLAWS is set, but release builds contain no deliberate flaws; unset it, or use a development build"
@@ -78,7 +78,7 @@ async fn run(mut config: Config) -> anyhow::Result<()> {
     open_files::raise_open_file_limit()?;
     let node = Node::start(config, env.clone(), telemetry.metrics()).await.context("the node failed to start")?;
     let result = tokio::select! {
-        requested = shutdown::wait_for_signal() => requested.map_err(Into::into),
+        signal_result = shutdown::wait_for_signal() => signal_result.map_err(Into::into),
         reason = node.wait_for_failure() => Err(anyhow::anyhow!("Raft consensus stopped: {reason}")),
     };
 

@@ -220,7 +220,7 @@ pub struct Config {
 
 impl Config {
     /// Whether faults may be injected while the node is serving tenants.
-    pub fn allows_faults(&self) -> bool {
+    pub fn allows_fault_injection(&self) -> bool {
         self.file.drills || self.blueprint.is_dev()
     }
 
@@ -236,8 +236,8 @@ impl Config {
         let text = std::fs::read_to_string(&file.blueprint).map_err(unreadable_error)?;
 
         // Accept the blueprint as canonical JSON too. Terraform passes it in that form, because it cannot read TOML.
-        let is_canonical = file.blueprint.extension().is_some_and(|extension| extension == "json");
-        let parsed = if is_canonical { Blueprint::parse_canonical(&text) } else { Blueprint::parse(&text) };
+        let is_canonical_json = file.blueprint.extension().is_some_and(|extension| extension == "json");
+        let parsed = if is_canonical_json { Blueprint::parse_canonical(&text) } else { Blueprint::parse(&text) };
         let blueprint = parsed.map_err(|error| malformed_error(error.to_string()))?;
         if !blueprint.topology.azs.contains(&file.az) {
             return Err(malformed_error(format!("topology.azs does not include this node's AZ, {}", file.az)));
@@ -284,9 +284,9 @@ mod tests {
         assert_eq!((file.node, file.peer.to_string()), (NodeId(4), "10.64.0.7:9002".to_owned()));
         assert!(file.blueprint.extension().is_some_and(|extension| extension == "json"));
 
-        let plain = ConfigFile { tls: None, ..file };
-        let error = plain.validate().expect_err("nodes are on several machines");
+        let without_tls = ConfigFile { tls: None, ..file };
+        let error = without_tls.validate().expect_err("plain HTTP must be rejected on a non-loopback address");
         assert!(error.contains("s3 is 10.64.0.7:9000, which other machines may reach"), "{error}");
-        assert_eq!(ConfigFile { plain_http: true, ..plain }.validate(), Ok(()));
+        assert_eq!(ConfigFile { plain_http: true, ..without_tls }.validate(), Ok(()));
     }
 }

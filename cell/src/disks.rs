@@ -6,20 +6,16 @@ use bulkhead_cell_chunks::{ChunkDirectories, DiskFactory, LocalStore, LocalStore
 use bulkhead_service::Env;
 use std::sync::Arc;
 
-fn directories(config: &Config) -> Result<ChunkDirectories, OpenError> {
+fn chunk_directories(config: &Config) -> Result<ChunkDirectories, OpenError> {
     let unreadable_error = |source| OpenError::Io { operation: "listing the disks", source };
     let additional_dirs =
-        SavedDiskChanges::load(&config.file.data).map_err(unreadable_error)?.applied_to(&config.file.disks);
-    let chunks_on_first = additional_dirs.is_empty() || !config.blueprint.has_index_disk();
-    Ok(ChunkDirectories {
-        first: config.file.data.join("chunks"),
-        additional: additional_dirs,
-        writes_to_first: chunks_on_first,
-    })
+        SavedDiskChanges::load(&config.file.data).map_err(unreadable_error)?.apply_to(&config.file.disks);
+    let first_accepts_writes = additional_dirs.is_empty() || !config.blueprint.has_index_disk();
+    Ok(ChunkDirectories { first_dir: config.file.data.join("chunks"), additional_dirs, first_accepts_writes })
 }
 
 pub(crate) async fn open(config: &Config, store_config: LocalStoreConfig, env: &Env) -> Result<LocalStore, OpenError> {
-    LocalStore::open_directories(store_config, directories(config)?, env).await
+    LocalStore::open_directories(store_config, chunk_directories(config)?, env).await
 }
 
 pub(crate) async fn open_simulated(
@@ -31,9 +27,9 @@ pub(crate) async fn open_simulated(
     let Some(open_additional) = disks.disk_opener else {
         return LocalStore::open(store_config, disks.chunk_disk, env).await;
     };
-    let directories = directories(config)?;
-    let first_dir = directories.first.clone();
+    let chunk_directories = chunk_directories(config)?;
+    let first_dir = chunk_directories.first_dir.clone();
     let opener: DiskFactory =
         Arc::new(move |dir| if dir == first_dir { Arc::clone(&disks.chunk_disk) } else { open_additional(dir) });
-    LocalStore::open_disks(store_config, directories, opener, env).await
+    LocalStore::open_disks(store_config, chunk_directories, opener, env).await
 }

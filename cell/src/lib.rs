@@ -9,4 +9,4 @@ mod disks;
 mod endpoint;
 pub mod node;
 pub mod redundancy;
-pub mod start_keys;
+pub mod startup_keys;

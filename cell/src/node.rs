@@ -3,7 +3,7 @@
 //! ```text
 //!  endpoint ───────┐
 //!                  ▼
-//!  s3 listener ──► s3 ──► ops ──┬──► meta ──► replica ◄──┐
+//!  s3 listener ──► s3 ──► ops ──┬──► index ──► replica ◄─┐
 //!  admin listener ──► admin ────┘      └── jobs          ├── peer listener
 //!                               └──► chunks ◄────────────┘
 //! ```
@@ -13,17 +13,17 @@ use crate::{
     config::Config,
     disks,
     endpoint::{PublicEndpoint, Routes},
-    redundancy, start_keys,
+    redundancy, startup_keys,
 };
 use bulkhead_cell_admin::{
     AdminState,
     disks::{DiskAdoptionJob, DiskLabelJob},
     moves::TransferService,
-    summary::SummarySources,
+    summary::SummaryCollector,
 };
 use bulkhead_cell_admission::{
     AdmissionGate,
-    poison::Quarantine,
+    quarantine::Quarantine,
     rates::{RateLimiter, exchange::RateShareExchange},
 };
 use bulkhead_cell_chunks::{
@@ -32,16 +32,17 @@ use bulkhead_cell_chunks::{
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{
-    apply::IndexStateMachine, day::DayLengthSource, encryption::encrypted_size, format::V15, index::IndexHandle,
-    seal::CellKey,
+    apply::IndexStateMachine, cell_key::CellKey, day::DayLengthSource, encryption::encrypted_size, format::V15,
+    index::IndexHandle,
 };
 use bulkhead_cell_jobs::{
     JobContext, JobRunner, MaintenanceJobs, coding, pace::TenantLoad, purge::PurgeRequests,
     startup_reserve::StartupReserve, stats::JobStats,
 };
-use bulkhead_cell_limits::ROUTER_TIMEOUT;
+use bulkhead_cell_limits::ROUTER_STALL_TIMEOUT;
 use bulkhead_cell_ops::{
-    NodeContext, encryption::startup, faults::FaultInjector, journal::Journals, names::ControlPlaneClient,
+    NodeContext, control_plane_client::ControlPlaneClient, encryption::startup, faults::FaultInjector,
+    journal::Journals,
 };
 use bulkhead_cell_s3::RequestGuards;
 use bulkhead_model::{
@@ -77,7 +78,7 @@ pub enum StartError {
     #[error("cannot open a disk of the chunk store")]
     Disk(#[from] std::io::Error),
     #[error(transparent)]
-    Keys(#[from] start_keys::StartKeyError),
+    Keys(#[from] startup_keys::StartupKeyError),
     #[error(transparent)]
     Redundancy(#[from] redundancy::RedundancyError),
     #[error(transparent)]
@@ -95,7 +96,7 @@ pub struct SimulatedDisks {
     /// monitored.
     pub disk_opener: Option<DiskFactory>,
     /// Replaces the index's state machine, to imitate an older build.
-    pub machine: Option<Arc<dyn StateMachine>>,
+    pub state_machine: Option<Arc<dyn StateMachine>>,
 }
 
 /// A running node.
@@ -119,9 +120,13 @@ impl Node {
         Self::open_and_serve(config, env, metrics, None).boxed()
     }
 
-    /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated_disk_delay).
-    pub fn simulate(config: Config, env: Env, disks: SimulatedDisks) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::open_and_serve(config, env, Metrics::detached(), Some(disks)).boxed()
+    /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated).
+    pub fn start_simulated(
+        config: Config,
+        env: Env,
+        disks: SimulatedDisks,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::open_and_serve(config, env, Metrics::without_global_recorder(), Some(disks)).boxed()
     }
 
     async fn open_and_serve(
@@ -130,45 +135,55 @@ impl Node {
         metrics: Metrics,
         disks: Option<SimulatedDisks>,
     ) -> Result<Self, StartError> {
-        let file = &config.file;
-        let transport = TransportSecurity::open(file.tls.as_ref(), &[file.s3, file.admin, file.peer], &env)?;
+        let config_file = &config.file;
+        let transport = TransportSecurity::open(
+            config_file.tls.as_ref(),
+            &[config_file.s3, config_file.admin, config_file.peer],
+            &env,
+        )?;
         let sizes = config.blueprint.sizes.clone();
-        let (replica, chunks, startup_reserve) = open_stores(&config, disks, &transport, &env).await?;
+        let (replica, chunks, startup_reserve_job) = open_stores(&config, disks, &transport, &env).await?;
         chunks.configure(&config.blueprint);
 
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (routes, index) = Routes::start(&config, index, &transport, &env).await;
         let cell_key = CellKey::new(config.cell_key);
-        let keyring = start_keys::keyring(&config, &index.local_view(), &env.tasks)?;
-        let control_plane = control_plane(&config, &transport);
-        let name_client = ControlPlaneClient::new(control_plane.clone(), env.clock.clone());
+        let keyring = startup_keys::build_keyring(&config, &index.local_view(), &env.tasks)?;
+        let control_plane = build_failover_client(&config, &transport);
+        let control_plane_client = ControlPlaneClient::new(control_plane.clone(), env.clock.clone());
         let admission = AdmissionGate::new(env.clock.clone(), config.blueprint.isolation.enabled);
-        let injector = FaultInjector::open(&config.file.data, config.allows_faults(), env.clock.clone());
+        let fault_injector = FaultInjector::open(&config.file.data, config.allows_fault_injection(), env.clock.clone());
 
-        let node_context = NodeContext::new(index.clone(), chunks.clone(), name_client, keyring, env.clone(), &sizes)
-            .with_region(&file.region)
-            .with_capacity(config.blueprint.capacity.clone())
-            .with_raw_budget(config.blueprint.raw_space_budget())
-            .with_admission(admission.clone())
-            .with_injector(injector.clone());
+        let node_context =
+            NodeContext::new(index.clone(), chunks.clone(), control_plane_client, keyring, env.clone(), &sizes)
+                .with_region(&config_file.region)
+                .with_capacity(config.blueprint.capacity.clone())
+                .with_raw_space_budget(config.blueprint.raw_space_budget())
+                .with_admission(admission.clone())
+                .with_fault_injector(fault_injector.clone());
 
-        env.tasks.spawn("membership", follow_membership(env.clone(), replica.clone(), chunks.clone()));
+        env.tasks.spawn("membership", sync_chunk_topology(env.clone(), replica.clone(), chunks.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
-        let stats = Arc::default();
-        let settings = settings(&config, control_plane.clone(), &env);
+        let job_stats = Arc::default();
+        let settings = start_settings_sync(&config, control_plane.clone(), &env);
 
         // Only development cells may use shortened days.
         let day_length = DayLengthSource::new(config.blueprint.is_dev().then(|| settings.clone()));
         let node_context = node_context.with_settings(settings, day_length).with_cell_key(&config.cell_key);
-        let jobs = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
-        let node_context = with_journals(node_context, &config, &jobs)?;
-        startup_reserve.into_iter().for_each(|job| jobs.start(job));
+        let job_runner = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
+        let node_context = with_journals(node_context, &config, &job_runner)?;
+        startup_reserve_job.into_iter().for_each(|job| job_runner.start(job));
 
         let purge_requests = PurgeRequests::default();
-        start_jobs(&node_context, &config, maintenance_jobs(&config, &node_context, &stats, &purge_requests), &jobs);
+        start_jobs(
+            &node_context,
+            &config,
+            maintenance_jobs(&config, &node_context, &job_stats, &purge_requests),
+            &job_runner,
+        );
 
-        let tokens: Arc<[Token]> = Arc::new([config.peer_token.clone()]);
-        let limiter = limiter(&config, &index, &env);
+        let peer_tokens: Arc<[Token]> = Arc::new([config.peer_token.clone()]);
+        let limiter = build_rate_limiter(&config, &index, &env);
         let quarantine = open_quarantine(&config, &env);
         replica
             .add_peer_status_exchange(Arc::new(RateShareExchange { limiter: limiter.clone(), node: config.file.node }));
@@ -180,14 +195,14 @@ impl Node {
         // for crashing nodes.
         replica.exchange_status_now().await;
 
-        let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
-        let admin = AdminState {
-            properties: admin_identity(&config),
+        let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), peer_tokens));
+        let admin_state = AdminState {
+            properties: node_properties(&config),
             index,
             chunk_store: chunks.clone(),
-            disk_changes: bulkhead_cell_admin::disks::DiskChanges::new(&file.data),
-            job_stats: stats,
-            job_runner: jobs,
+            disk_changes: bulkhead_cell_admin::disks::DiskChangeState::new(&config_file.data),
+            job_stats,
+            job_runner,
             purge_requests,
             admission,
             cell_key: cell_key.clone(),
@@ -197,22 +212,24 @@ impl Node {
             capacity: config.blueprint.capacity.clone(),
             reserved_capacity: Arc::new(bulkhead_cell_admin::ReservedCapacity::new(config.blueprint.account_quota())),
             quarantine: quarantine.clone(),
-            fault_injector: injector,
+            fault_injector,
             env: env.clone(),
             readiness_check: readiness_check(&node_context, &limiter),
         };
 
-        let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&admin.readiness_check));
-        let fleet_key = bulkhead_cell_s3::VoucherKey::new(&config.control_plane_token);
+        let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&admin_state.readiness_check));
+        let voucher_key = bulkhead_cell_s3::VoucherKey::new(&config.control_plane_token);
         let s3 = bulkhead_cell_s3::build_service(
             node_context,
             cell_key,
-            fleet_key,
+            voucher_key,
             RequestGuards { limiter, quarantine },
             &s3_identity(&config),
         );
 
-        let servers = serve(&config, &transport, Services { peer: peer_routes, admin, metrics, s3 }, &endpoint).await?;
+        let servers =
+            serve(&config, &transport, Services { peer: peer_routes, admin: admin_state, metrics, s3 }, &endpoint)
+                .await?;
         report_certificates(&config, transport, Arc::clone(&endpoint), control_plane, &env);
         Ok(Self { env, replica, chunks, endpoint, servers })
     }
@@ -235,10 +252,10 @@ impl Node {
     /// Withdraws the endpoint from DNS and hands over leadership. Then stops requests, background work and the stores.
     pub fn stop(self, timeout: Duration) -> BoxFuture<'static, ()> {
         async move {
-            let mut servers = self.endpoint.withdraw().await;
+            let mut servers = self.endpoint.drain().await;
             servers.extend(self.servers);
             self.replica.step_down().await;
-            shutdown::drain(&self.env, servers, timeout).await;
+            shutdown::drain_servers_and_stop_tasks(&self.env, servers, timeout).await;
             self.replica.shutdown().await;
             self.chunks.shutdown().await;
         }
@@ -261,7 +278,7 @@ async fn serve(
     services: Services,
     endpoint: &Arc<PublicEndpoint>,
 ) -> Result<Vec<ServerHandle>, StartError> {
-    let file = &config.file;
+    let config_file = &config.file;
     let node_context = services.admin.node_context.clone();
     // Simulated disks are not directories.
     if node_context.env.tasks.simulated_disk_delay().is_none() {
@@ -270,28 +287,37 @@ async fn serve(
     }
 
     let public_endpoint = Arc::clone(endpoint);
-    let summary_sources = SummarySources {
+    let summary_sources = SummaryCollector {
         admin: services.admin.clone(),
-        peers: Client::new(Some(&config.peer_token), transport.client_config()),
+        peer_client: Client::new(Some(&config.peer_token), transport.client_config()),
         get_endpoint_status: Box::new(move || Arc::clone(&public_endpoint).admin_status().boxed()),
     };
 
     let [cell_summary, node_summary] = summary_sources.routes(config.admin_token.clone(), config.peer_token.clone());
     let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
-    let admin = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), metrics);
-    let s3 = endpoint.with_status(services.s3.clone(), config.control_plane_token.clone());
+    let admin_routes = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), metrics);
+    let s3 = endpoint.with_status_handler(services.s3.clone(), config.control_plane_token.clone());
     let [peer_options, admin_options, s3_options] =
         [ListenerOptions::new("peer"), ListenerOptions::new("admin"), s3_options()]
             .map(|options| options.with_transport_security(transport));
-    let peer = services.peer.merge(node_summary).merge(endpoint.peer_routes(config.peer_token.clone()));
-    let peer = listen("peer", file.peer, http::serve(&node_context.env, file.peer, peer_options, peer)).await?;
+    let peer_routes = services.peer.merge(node_summary).merge(endpoint.peer_api(config.peer_token.clone()));
+    let peer_server =
+        listen("peer", config_file.peer, http::serve(&node_context.env, config_file.peer, peer_options, peer_routes))
+            .await?;
 
     // The endpoint starts before the admin listener, so that a node that reports ready also accepts clients.
-    let admin =
-        admin.merge(cell_summary).merge(endpoint.start(config, node_context.clone(), services.s3, transport).await);
-    let admin = listen("admin", file.admin, http::serve(&node_context.env, file.admin, admin_options, admin)).await?;
-    let s3 = listen("s3", file.s3, http::serve(&node_context.env, file.s3, s3_options, s3)).await?;
-    Ok(vec![s3, admin, peer])
+    let admin_routes = admin_routes
+        .merge(cell_summary)
+        .merge(endpoint.start(config, node_context.clone(), services.s3, transport).await);
+    let admin_server = listen(
+        "admin",
+        config_file.admin,
+        http::serve(&node_context.env, config_file.admin, admin_options, admin_routes),
+    )
+    .await?;
+    let s3_server =
+        listen("s3", config_file.s3, http::serve(&node_context.env, config_file.s3, s3_options, s3)).await?;
+    Ok(vec![s3_server, admin_server, peer_server])
 }
 
 async fn listen(
@@ -304,7 +330,11 @@ async fn listen(
 
 /// Options of the S3 listener, whose clients are routers.
 pub fn s3_options() -> ListenerOptions {
-    ListenerOptions { stall_timeout: ROUTER_TIMEOUT, slow_client_grace: ROUTER_TIMEOUT, ..ListenerOptions::new("s3") }
+    ListenerOptions {
+        stall_timeout: ROUTER_STALL_TIMEOUT,
+        slow_client_lag_max: ROUTER_STALL_TIMEOUT,
+        ..ListenerOptions::new("s3")
+    }
 }
 
 fn replica_config(config: &Config, sizes: &NodeSizes, transport: &TransportSecurity) -> ReplicaConfig {
@@ -321,8 +351,8 @@ fn replica_config(config: &Config, sizes: &NodeSizes, transport: &TransportSecur
     }
 }
 
-/// Returns the sizes of a node's chunk store. A blueprint gives the plaintext size of a chunk, to which encryption adds
-/// authentication tags.
+/// Returns the configuration of a node's chunk store. A blueprint gives the plaintext size of a chunk, to which
+/// encryption adds authentication tags.
 pub fn chunk_store_config(node: NodeId, sizes: &NodeSizes) -> LocalStoreConfig {
     LocalStoreConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: encrypted_size(sizes.chunk_bytes) }
 }
@@ -337,26 +367,26 @@ async fn open_stores(
 ) -> Result<(Replica, ChunkStore, Option<StartupReserve>), StartError> {
     let sizes = &config.blueprint.sizes;
     let store_config = chunk_store_config(config.file.node, sizes);
-    let replica = replica_config(config, sizes, transport);
-    let machine =
+    let index_config = replica_config(config, sizes, transport);
+    let state_machine =
         Arc::new(IndexStateMachine::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
     let client = || Client::new(Some(&config.peer_token), transport.client_config());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
 
     if let Some(disks) = simulated {
-        let machine = disks.machine.clone().unwrap_or(machine);
-        let replica = Replica::open_simulated(replica, machine, env.clone(), &disks.index, client()).await?;
+        let state_machine = disks.state_machine.clone().unwrap_or(state_machine);
+        let replica = Replica::open_simulated(index_config, state_machine, env.clone(), &disks.index, client()).await?;
         let local_store = disks::open_simulated(config, store_config, disks, env).await?;
         return Ok((replica, ChunkStore::new(local_store, peers, env.clone()), None));
     }
 
     let mut startup_reserve = StartupReserve::new(&config.file.data, store_config.reserve_bytes(), env.tasks.clone());
     startup_reserve.release_if_disk_full();
-    redundancy::check_or_record(&config.file.data, &replica.dir, config.blueprint.erasure())?;
+    redundancy::check_or_record(&config.file.data, &index_config.dir, config.blueprint.erasure())?;
 
-    let replica = Replica::open(replica, machine, env.clone()).await?;
+    let replica = Replica::open(index_config, state_machine, env.clone()).await?;
     if config.blueprint.is_dev() {
-        startup_reserve.scale_with(replica.clone());
+        startup_reserve.scale_with_wal_of(replica.clone());
     }
 
     let chunks = ChunkStore::new(disks::open(config, store_config, env).await?, peers, env.clone());
@@ -364,31 +394,36 @@ async fn open_stores(
 }
 
 /// Adds the node's journals of requests, and starts their jobs.
-fn with_journals(node_context: NodeContext, config: &Config, jobs: &JobRunner) -> Result<NodeContext, StartError> {
+fn with_journals(
+    node_context: NodeContext,
+    config: &Config,
+    job_runner: &JobRunner,
+) -> Result<NodeContext, StartError> {
     let journals = Arc::new(Journals::new(&config.file.data, &config.cell_key));
     journals.access_logs.refresh_logged_buckets(&node_context.index.local_view())?;
-    bulkhead_cell_jobs::start_journal_jobs(&node_context, &journals, &config.file.region, jobs);
+    bulkhead_cell_jobs::start_journal_jobs(&node_context, &journals, &config.file.region, job_runner);
     Ok(NodeContext { journals: Some(journals), ..node_context })
 }
 
-/// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks.
-fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: MaintenanceJobs, jobs: &JobRunner) {
+/// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks. The
+/// number of voters is maintained only once the cell uses data format version 15 (`V15`).
+fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: MaintenanceJobs, job_runner: &JobRunner) {
     coding::start(
         &maintenance_jobs.cx,
         config.file.node,
-        node_context.raw_budget,
+        node_context.raw_space_budget,
         config.blueprint.capacity.bytes_per_second,
-        jobs,
+        job_runner,
     );
 
-    bulkhead_cell_jobs::start_request_jobs(
+    bulkhead_cell_jobs::start_follow_up_and_key_jobs(
         node_context,
         (config.file.root_keys_path(), config.cell_key),
         maintenance_jobs.census_interval,
-        jobs,
+        job_runner,
     );
 
-    maintenance_jobs.start(jobs);
+    maintenance_jobs.start(job_runner);
     let maintain_voters_task =
         node_context.index.replica().clone().maintain_voters(config.blueprint.voter_count() as usize, V15);
     node_context.env.tasks.spawn("voters", maintain_voters_task);
@@ -416,14 +451,14 @@ fn maintenance_jobs(
         legacy_scrub_file: config.file.data.join("scrub.json"),
         census_interval,
         purge_requests: purge_requests.clone(),
-        raw_budget: node_context.raw_budget,
+        raw_space_budget: node_context.raw_space_budget,
         capacity: config.blueprint.capacity.clone(),
     }
 }
 
-/// Builds the rate limiter. It reads limits from this node's local index, which may lag behind. A cell without
-/// isolation has no limits, regardless of its accounts' settings.
-fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> RateLimiter {
+/// Builds the rate limiter. It reads limits from this node's local index, which may lag behind. If the blueprint
+/// disables tenant isolation, there are no limits, regardless of the accounts' settings.
+fn build_rate_limiter(config: &Config, index: &IndexHandle, env: &Env) -> RateLimiter {
     if !config.blueprint.isolation.enabled {
         return RateLimiter::new(Arc::new(|_| EffectiveLimits::unlimited()), env.clock.clone());
     }
@@ -457,7 +492,7 @@ fn open_quarantine(config: &Config, env: &Env) -> Quarantine {
     })
 }
 
-fn admin_identity(config: &Config) -> bulkhead_cell_admin::NodeProperties {
+fn node_properties(config: &Config) -> bulkhead_cell_admin::NodeProperties {
     bulkhead_cell_admin::NodeProperties {
         cell: config.file.cell.clone(),
         node: config.file.node,
@@ -483,13 +518,13 @@ fn s3_identity(config: &Config) -> bulkhead_cell_s3::NodeIdentity {
 }
 
 /// Loads the settings saved on disk, and keeps them in sync with the control plane.
-fn settings(config: &Config, control_plane: FailoverClient, env: &Env) -> LiveSettings {
+fn start_settings_sync(config: &Config, control_plane: FailoverClient, env: &Env) -> LiveSettings {
     let settings = LiveSettings::open(&config.file.data, Some(config.file.cell.clone()));
     env.tasks.spawn("settings", settings.clone().poll_until_stopped(control_plane, env.clone()));
     settings
 }
 
-fn control_plane(config: &Config, transport: &TransportSecurity) -> FailoverClient {
+fn build_failover_client(config: &Config, transport: &TransportSecurity) -> FailoverClient {
     FailoverClient::new(
         Client::new(Some(&config.control_plane_token), transport.client_config()),
         &config.file.control_plane,
@@ -506,23 +541,23 @@ fn report_certificates(
 ) {
     let process = FleetProcess::Node { cell: config.file.cell.clone(), node: config.file.node };
     let certificates = move || transport.active_certificates().into_iter().chain(endpoint.certificates()).collect();
-    let report = tls::report_until_stopped(process, None, certificates, control_plane, env.clone());
+    let report = tls::report_certificates_until_stopped(process, None, certificates, control_plane, env.clone());
     env.tasks.spawn("report certificates", report);
 }
 
 /// Updates the chunk store's topology when the members of the Raft group change.
-pub async fn follow_membership(env: Env, replica: Replica, chunks: ChunkStore) {
-    let stopping = env.tasks.stop_token();
+pub async fn sync_chunk_topology(env: Env, replica: Replica, chunks: ChunkStore) {
+    let stop_token = env.tasks.stop_token();
     let mut status = replica.watch_status();
     let mut last_members: Vec<Member> = Vec::new();
     loop {
-        let current = status.borrow_and_update().clone();
-        if current.members != last_members {
-            chunks.set_topology(Topology::from_status(&current));
-            last_members = current.members;
+        let current_status = status.borrow_and_update().clone();
+        if current_status.members != last_members {
+            chunks.set_topology(Topology::from_status(&current_status));
+            last_members = current_status.members;
         }
 
-        match stopping.run_until_cancelled(status.changed()).await {
+        match stop_token.run_until_cancelled(status.changed()).await {
             Some(Ok(())) => {}
             Some(Err(_)) | None => return,
         }
@@ -535,29 +570,31 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
     let check: health::ReadinessCheck = Arc::new(move || {
         let replica = index.replica();
         let status = replica.status();
-        let mut blockers = Vec::new();
-        if status.is_wiped {
-            blockers.push("an operator to run `bulkhead node replace`, because this node has lost its data".to_owned());
+        let mut waiting_for = Vec::new();
+        if status.must_be_replaced {
+            waiting_for
+                .push("an operator to run `bulkhead node replace`, because this node has lost its data".to_owned());
         } else if status.members.is_empty() {
-            blockers.push("the Raft group to be formed".to_owned());
+            waiting_for.push("the Raft group to be formed".to_owned());
         } else if let Some(quorum_wait) = replica.describe_quorum_wait() {
-            blockers.push(quorum_wait);
+            waiting_for.push(quorum_wait);
         } else if status.leader.is_none() {
-            blockers.push("a leader".to_owned());
+            waiting_for.push("a leader".to_owned());
         } else if !status.is_ready {
-            blockers.push("the index to catch up".to_owned());
+            waiting_for.push("the index to catch up".to_owned());
         } else if index.ownership_gate().is_index_outdated() {
-            blockers.push("the control plane to check the index, which is older than its last checkpoint".to_owned());
+            waiting_for
+                .push("the control plane to check the index, which is older than its last checkpoint".to_owned());
         } else if status.members.len() > 1 && !limiter.pre_restart_loans_expired() {
-            blockers.push("rate-limit leases to expire".to_owned());
+            waiting_for.push("rate-limit leases to expire".to_owned());
         }
 
         // Check the keys here as well as at startup. A node that started without data learns which keys the cell needs
         // only after it has copied the index from the other nodes.
         if let Some(reason) = startup::not_ready_reason(&keyring, &index.local_view()) {
-            blockers.push(reason);
+            waiting_for.push(reason);
         }
-        blockers
+        waiting_for
     });
 
     env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&check)));

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Only nodes of erasure-coded cells have this file. An index without it belongs to a replicated cell.
-const RECORD_FILE: &str = "erasure.json";
+const ERASURE_CONFIG_FILE: &str = "erasure.json";
 
 /// Why the blueprint's redundancy was not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum RedundancyError {
     #[error(
         "the redundancy of an existing cell cannot be changed; restore [redundancy.erasure] in this node's blueprint, \
          with scheme = \"{}\", after_seconds = {} and blob_bytes_min = {}",
-        .recorded.scheme, .recorded.after_seconds, .recorded.blob_bytes_min
+        .recorded.scheme, .recorded.coding_delay_seconds, .recorded.blob_bytes_min
     )]
     WasErasureCoded { recorded: ErasureConfig },
     #[error(
@@ -39,7 +39,7 @@ pub(crate) fn check_or_record(
     index_dir: &Path,
     configured: Option<ErasureConfig>,
 ) -> Result<(), RedundancyError> {
-    let path = data_dir.join(RECORD_FILE);
+    let path = data_dir.join(ERASURE_CONFIG_FILE);
     let io_error = |source| RedundancyError::Io { path: path.clone(), source };
     match (read(&path).map_err(io_error)?, configured) {
         (Some(recorded), _) if Some(recorded) != configured => Err(RedundancyError::WasErasureCoded { recorded }),
@@ -75,14 +75,14 @@ mod tests {
     #[test]
     fn changed_redundancy_is_rejected() {
         let erasure = ErasureConfig::default();
-        let choices = [None, Some(erasure), Some(ErasureConfig { after_seconds: 1, ..erasure })];
+        let choices = [None, Some(erasure), Some(ErasureConfig { coding_delay_seconds: 1, ..erasure })];
         for initial in choices {
             let dir = tempfile::tempdir().expect("a directory");
             let data_dir = dir.path().join("data");
             let index_dir = dir.path().join("data/index");
             check_or_record(&data_dir, &index_dir, initial).expect("a new node starts");
             check_or_record(&data_dir, &index_dir, initial).expect("an interrupted first start can be repeated");
-            assert_eq!(data_dir.exists(), initial.is_some(), "only coded nodes write a record");
+            assert_eq!(data_dir.exists(), initial.is_some(), "only erasure-coded nodes write a record");
             fs::create_dir_all(index_dir.join("state")).expect("writable");
 
             for next in choices {

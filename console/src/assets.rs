@@ -1,20 +1,20 @@
-//! Serves the files of the `web` directory, which the `bulkhead` executable embeds and passes in.
+//! Serves the files of the `web` directory. The `bulkhead` executable embeds them and passes them to the console.
 
 use crate::{error::ConsoleError, headers};
 use axum::{body::Body, response::Response};
 use bulkhead_router::console::Origin;
 use http::{Method, StatusCode, header, request::Parts};
 
-/// A file that the console serves.
+/// A file that the console serves, with its content in uncompressed and in gzip form.
 pub struct Asset {
     /// The path below `/assets/`.
     pub path: &'static str,
     pub etag: &'static str,
-    pub plain: &'static [u8],
+    pub uncompressed: &'static [u8],
     pub gzip: &'static [u8],
 }
 
-pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Result<Response, ConsoleError> {
+pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3_origin: &Origin) -> Result<Response, ConsoleError> {
     let asset = assets.iter().find(|asset| asset.path == path);
     let asset = asset.ok_or_else(|| ConsoleError::not_found("the console has no such file"))?;
     let response = Response::builder()
@@ -22,7 +22,7 @@ pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Resu
         // File names stay the same across upgrades, so browsers must revalidate.
         .header(header::CACHE_CONTROL, "no-cache")
         .header(header::VARY, "accept-encoding")
-        .header(header::CONTENT_SECURITY_POLICY, headers::page_policy(s3));
+        .header(header::CONTENT_SECURITY_POLICY, headers::asset_security_policy(s3_origin));
 
     if headers::value_or_empty(&request.headers, header::IF_NONE_MATCH).contains(asset.etag) {
         return response.status(StatusCode::NOT_MODIFIED).body(Body::empty()).map_err(ConsoleError::internal);
@@ -31,7 +31,7 @@ pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Resu
     let (response, content) = if accepts_gzip(headers::value_or_empty(&request.headers, header::ACCEPT_ENCODING)) {
         (response.header(header::CONTENT_ENCODING, "gzip"), asset.gzip)
     } else {
-        (response, asset.plain)
+        (response, asset.uncompressed)
     };
 
     response

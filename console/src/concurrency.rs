@@ -6,45 +6,45 @@ use parking_lot::Mutex;
 use std::{net::IpAddr, sync::Arc};
 
 pub struct ConcurrencyLimiter {
-    /// The kind of work, in the plural, for the error message.
+    /// A plural noun for the limited work, such as "zip downloads". It is used in the error message.
     work_name: &'static str,
     total_max: usize,
     per_source_max: usize,
-    holders: Arc<Mutex<Vec<IpAddr>>>,
+    permit_holder_ips: Arc<Mutex<Vec<IpAddr>>>,
 }
 
 /// Permission to run one unit of work. It is released when dropped.
 pub struct Permit {
     source: IpAddr,
-    holders: Arc<Mutex<Vec<IpAddr>>>,
+    permit_holder_ips: Arc<Mutex<Vec<IpAddr>>>,
 }
 
 impl ConcurrencyLimiter {
     pub fn new(work_name: &'static str, total_max: usize, per_source_max: usize) -> Self {
-        Self { work_name, total_max, per_source_max, holders: Arc::default() }
+        Self { work_name, total_max, per_source_max, permit_holder_ips: Arc::default() }
     }
 
     pub fn acquire(&self, peer: ClientAddress) -> Result<Permit, ConsoleError> {
-        let source = peer.source_ip();
-        let mut holders = self.holders.lock();
-        let held_by_source = holders.iter().filter(|holder| **holder == source).count();
-        if holders.len() >= self.total_max || held_by_source >= self.per_source_max {
+        let source = peer.source_network();
+        let mut permit_holder_ips = self.permit_holder_ips.lock();
+        let held_by_source = permit_holder_ips.iter().filter(|source_ip| **source_ip == source).count();
+        if permit_holder_ips.len() >= self.total_max || held_by_source >= self.per_source_max {
             return Err(ConsoleError::unavailable(format!(
                 "too many {} are in progress; try again later",
                 self.work_name
             )));
         }
 
-        holders.push(source);
-        Ok(Permit { source, holders: Arc::clone(&self.holders) })
+        permit_holder_ips.push(source);
+        Ok(Permit { source, permit_holder_ips: Arc::clone(&self.permit_holder_ips) })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut holders = self.holders.lock();
-        if let Some(index) = holders.iter().position(|holder| *holder == self.source) {
-            holders.swap_remove(index);
+        let mut permit_holder_ips = self.permit_holder_ips.lock();
+        if let Some(index) = permit_holder_ips.iter().position(|source_ip| *source_ip == self.source) {
+            permit_holder_ips.swap_remove(index);
         }
     }
 }

@@ -4,7 +4,7 @@ use axum::{
     Json,
     response::{IntoResponse, Response},
 };
-use bulkhead_model::api::error::{ApiError, UNAVAILABLE};
+use bulkhead_model::api::error::{ApiError, UNAVAILABLE_CODE};
 use http::StatusCode;
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -40,13 +40,13 @@ impl ConsoleError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
     }
 
-    /// The request changed nothing and can be retried.
+    /// Returns the error for a request that changed nothing and can be retried.
     pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE, message)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE_CODE, message)
     }
 
     /// A plain text response, for a failed download that the browser displays as a page.
-    pub fn into_text(self) -> Response {
+    pub fn into_download_error_page(self) -> Response {
         (self.status, format!("The download failed: {}\n", self.message)).into_response()
     }
 }

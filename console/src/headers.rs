@@ -3,7 +3,7 @@
 use bulkhead_router::console::Origin;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// Set on every response.
+/// The headers that are set on every response.
 const SECURITY_HEADERS: [(&str, &str); 4] = [
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
@@ -12,7 +12,7 @@ const SECURITY_HEADERS: [(&str, &str); 4] = [
 ];
 
 /// The content security policy of all responses except the console's own files.
-const DENY_ALL: &str = "default-src 'none'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
+const DENY_ALL_POLICY: &str = "default-src 'none'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
 /// Headers whose values a tenant can set and that change a browser's behaviour. They are forwarded with the prefix
 /// `x-console-`, so that only the console's scripts read them.
@@ -20,11 +20,11 @@ const TENANT_CONTROLLED_HEADERS: [&str; 6] =
     ["content-type", "content-encoding", "content-disposition", "cache-control", "expires", "location"];
 
 /// The content security policy of the console's own files.
-pub fn page_policy(s3: &Origin) -> HeaderValue {
+pub fn asset_security_policy(s3_origin: &Origin) -> HeaderValue {
     let policy = format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' {s3}; media-src \
-         {s3}; frame-src {s3}; form-action 'self'; frame-ancestors 'none'; base-uri 'none'; require-trusted-types-for \
-         'script'; trusted-types 'none'"
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' {s3_origin}; \
+         media-src {s3_origin}; frame-src {s3_origin}; form-action 'self'; frame-ancestors 'none'; base-uri 'none'; \
+         require-trusted-types-for 'script'; trusted-types 'none'"
     );
     HeaderValue::try_from(policy).expect("an origin is visible ASCII")
 }
@@ -34,12 +34,12 @@ pub fn add_security_headers(headers: &mut HeaderMap) {
     for (name, value) in SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(DENY_ALL));
+    headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(DENY_ALL_POLICY));
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
 }
 
 /// Rewrites the headers of a forwarded response so that a browser does not render, decode, cache or follow it.
-pub fn sanitize_forwarded(original: &HeaderMap) -> HeaderMap {
+pub fn sanitize_forwarded_response(original: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in original {
         if TENANT_CONTROLLED_HEADERS.contains(&name.as_str()) {
@@ -54,12 +54,12 @@ pub fn sanitize_forwarded(original: &HeaderMap) -> HeaderMap {
 
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(DENY_ALL));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(DENY_ALL_POLICY));
     headers
 }
 
 /// Copies the headers that are listed in `names`.
-pub fn copy_named(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
+pub fn copy_by_name(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
     let selected = headers.iter().filter(|(name, _)| names.contains(&name.as_str()));
     selected.map(|(name, value)| (name.clone(), value.clone())).collect()
 }

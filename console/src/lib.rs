@@ -52,9 +52,9 @@ pub struct Console {
     assets: &'static [Asset],
     s3: S3Handler,
     s3_ports: S3Ports,
-    endpoints: endpoints::Endpoints,
-    operator: operator::Forwarder,
-    providers: sso::Providers,
+    endpoints: endpoints::EndpointsHandler,
+    operator_forwarder: operator::Forwarder,
+    sso_providers: sso::Providers,
     downloads: zip::ZipDownloads,
 }
 
@@ -63,8 +63,9 @@ pub struct Console {
 struct PublicConfig<'a> {
     s3_url: String,
     /// Whether this client may use the operator pages.
-    operators: bool,
-    providers: Vec<sso::Summary<'a>>,
+    #[serde(rename = "operators")]
+    allows_operator_pages: bool,
+    providers: Vec<sso::ProviderSummary<'a>>,
 }
 
 impl Console {
@@ -82,10 +83,10 @@ impl Console {
         Ok(Self {
             config: config.clone(),
             assets,
-            operator: operator::Forwarder::new(backends.control_plane, backends.transport),
-            providers: sso::Providers::new(&config.providers, env.clock.clone())?,
+            operator_forwarder: operator::Forwarder::new(backends.control_plane, backends.transport),
+            sso_providers: sso::Providers::new(&config.providers, env.clock.clone())?,
             downloads: zip::ZipDownloads::new(env.clone(), backends.s3.clone()),
-            endpoints: endpoints::Endpoints::new(backends.endpoints, env.clock.clone()),
+            endpoints: endpoints::EndpointsHandler::new(backends.endpoint_lookup, env.clock.clone()),
             s3: backends.s3,
             s3_ports: backends.s3_ports,
         })
@@ -119,16 +120,18 @@ impl Console {
             (_, ["api", "s3"]) => s3::forward(&self.s3, head, body).await,
             (&Method::POST, ["api", "endpoints"]) => self.endpoints.list(&self.s3, head, body).await,
             (&Method::POST, ["api", "zip"]) => {
-                Ok(self.downloads.start(head, body).await.unwrap_or_else(ConsoleError::into_text))
+                Ok(self.downloads.start(head, body).await.unwrap_or_else(ConsoleError::into_download_error_page))
             }
-            (_, ["api", "operator", ..]) if !self.allows_operator(&head) => Err(ConsoleError::forbidden(format!(
-                "operator access is not allowed from {}; connect from an address in console.operator_networks",
-                client_peer(&head).0.ip().to_canonical()
-            ))),
-            (_, ["api", "operator", ..]) => self.operator.forward(&head, body).await,
-            (&Method::GET, ["api", "sso", name]) => self.providers.describe(name).await,
+            (_, ["api", "operator", ..]) if !self.allows_operator_access(&head) => {
+                Err(ConsoleError::forbidden(format!(
+                    "operator access is not allowed from {}; connect from an address in console.operator_networks",
+                    client_address(&head).0.ip().to_canonical()
+                )))
+            }
+            (_, ["api", "operator", ..]) => self.operator_forwarder.forward(&head, body).await,
+            (&Method::GET, ["api", "sso", name]) => self.sso_providers.code_flow_parameters(name).await,
             (&Method::POST, ["api", "sso", name, "token"]) => {
-                self.providers.redeem(name, client_peer(&head), body).await
+                self.sso_providers.exchange_grant(name, client_address(&head), body).await
             }
             _ => Err(ConsoleError::not_found("there is no such resource; this port serves the web console, not S3")),
         }
@@ -137,17 +140,17 @@ impl Console {
     fn public_config(&self, head: &Parts, s3_origin: &Origin) -> PublicConfig<'_> {
         PublicConfig {
             s3_url: s3_origin.to_string(),
-            operators: self.allows_operator(head),
-            providers: self.providers.summaries(),
+            allows_operator_pages: self.allows_operator_access(head),
+            providers: self.sso_providers.summaries(),
         }
     }
 
-    fn allows_operator(&self, head: &Parts) -> bool {
-        self.config.operator_networks.iter().any(|network| network.contains(client_peer(head).0.ip()))
+    fn allows_operator_access(&self, head: &Parts) -> bool {
+        self.config.operator_networks.iter().any(|network| network.contains(client_address(head).0.ip()))
     }
 }
 
-fn client_peer(head: &Parts) -> ClientAddress {
+fn client_address(head: &Parts) -> ClientAddress {
     *head.extensions.get().expect("every listener records the client's address")
 }
 

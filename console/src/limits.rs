@@ -1,42 +1,47 @@
-//! All limits of the console's server. A `PER_SOURCE` limit applies to the concurrent requests from one client address.
+//! All limits of the console's server. A `PER_SOURCE` limit applies to the concurrent requests from one client address,
+//! and the limit of the same name without `PER_SOURCE` to those from all clients.
 
 use std::time::Duration;
 
-/// Maximum size of a zip download form or a token request.
-pub const FORM_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of the body of a zip download form, a token request or an endpoint lookup.
+pub const SMALL_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 pub const OPERATOR_REQUESTS_MAX: usize = 128;
 pub const OPERATOR_REQUESTS_PER_SOURCE_MAX: usize = 64;
 pub const OPERATOR_REQUEST_BYTES_MAX: usize = 512 << 10;
 pub const OPERATOR_RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// Timeout for each control plane node that is tried.
+/// The timeout of an operator's request, for each control plane node that is tried.
 pub const OPERATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub const ENDPOINT_LOOKUPS_MAX: usize = 8;
 pub const ENDPOINT_LOOKUPS_PER_SOURCE_MAX: usize = 4;
-/// Total timeout across all control plane nodes, each of which may wait a second for the cell.
+/// The timeout of an endpoint lookup, in total for all control plane nodes that are tried. Each node may wait a second
+/// for the account's cell to respond.
 pub const ENDPOINT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub const TOKEN_REQUESTS_MAX: usize = 64;
 pub const TOKEN_REQUESTS_PER_SOURCE_MAX: usize = 16;
-pub const PROVIDER_RESPONSE_BYTES_MAX: usize = 256 << 10;
-pub const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
-pub const DISCOVERY_LIFETIME: Duration = Duration::from_secs(600);
-/// Failures are cached too, so that anonymous clients cannot flood a provider that is down.
-pub const DISCOVERY_FAILURE_LIFETIME: Duration = Duration::from_secs(2);
+pub const OIDC_RESPONSE_BYTES_MAX: usize = 256 << 10;
+pub const OIDC_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub const DISCOVERY_CACHE_TTL: Duration = Duration::from_secs(600);
+/// How long a failure to fetch an identity provider's discovery document is cached, so that anonymous clients cannot
+/// flood a provider that is down.
+pub const DISCOVERY_FAILURE_CACHE_TTL: Duration = Duration::from_secs(2);
 
-pub const ZIPS_MAX: usize = 16;
-pub const ZIPS_PER_SOURCE_MAX: usize = 4;
+pub const ZIP_DOWNLOADS_MAX: usize = 16;
+pub const ZIP_DOWNLOADS_PER_SOURCE_MAX: usize = 4;
 pub const ZIP_OBJECTS_MAX: usize = 100_000;
-/// Maximum total length of the keys. A zip file ends with a list of all names, so they stay in memory.
-pub const ZIP_KEY_BYTES_MAX: usize = 16 << 20;
-/// Listings can have short or empty pages, so the number of objects does not limit the number of pages.
-pub const ZIP_PAGES_MAX: usize = 10_000;
-/// Zip output is buffered until it reaches this size. A failure before the first chunk is sent produces an error page.
-pub const ZIP_CHUNK_BYTES: usize = 64 << 10;
+/// The maximum total length of the object keys in one zip file. The file ends with a list of all names, so they stay in
+/// memory.
+pub const ZIP_TOTAL_KEY_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of listing pages that one zip download reads. Pages can be short or empty, so the limit on
+/// objects does not bound this number.
+pub const ZIP_LISTING_PAGES_MAX: usize = 10_000;
+/// Zip output is buffered until it reaches this size. A failure before any output is sent produces an error page.
+pub const ZIP_BUFFER_BYTES: usize = 64 << 10;
 
 /// Enough for a listing of 1,000 percent-encoded keys of the maximum length.
-pub const S3_DOCUMENT_BYTES_MAX: usize = 4 << 20;
+pub const S3_XML_RESPONSE_BYTES_MAX: usize = 4 << 20;
 pub const S3_RETRIES_MAX: u32 = 8;
-/// Doubles with each retry, for a total of 13 to 26 seconds with jitter.
+/// The delay before the first retry. It doubles with each retry, for a total of 13 to 26 seconds with jitter.
 pub const S3_FIRST_BACKOFF: Duration = Duration::from_millis(50);

@@ -1,12 +1,13 @@
 //! `/api/operator`: forwards operators' requests to the control plane, which browsers cannot reach directly.
 //!
-//! Connections use the router's certificate, but never its token. The control plane authenticates the caller.
+//! Connections use the router's TLS certificate, but never its machine token. The control plane authenticates the
+//! caller.
 
-use crate::{client_peer, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body};
+use crate::{client_address, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body};
 use axum::response::{IntoResponse as _, Response};
 use bulkhead_model::api::{
-    control_plane::IDEMPOTENCY_KEY,
-    error::{ApiError, UNAVAILABLE},
+    control_plane::IDEMPOTENCY_KEY_HEADER,
+    error::{ApiError, UNAVAILABLE_CODE},
 };
 use bulkhead_service::{
     client::{Client, ClientError, full_body},
@@ -20,15 +21,15 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-const PREFIX: &str = "/api/operator";
+const OPERATOR_PATH_PREFIX: &str = "/api/operator";
 const SIGN_IN_PATH: &str = "/v1/sessions";
 /// The control plane serves this path without checking the token, so the console does not forward it.
 const UNAUTHENTICATED_PATH: &str = "/v1/openapi.json";
-const SESSION_BEARER: &str = "Bearer session:";
-const JSON: &str = "application/json";
+const SESSION_BEARER_PREFIX: &str = "Bearer session:";
+const JSON_CONTENT_TYPE: &str = "application/json";
 
-const REQUEST_HEADERS: [&str; 4] = ["authorization", "content-type", "accept", IDEMPOTENCY_KEY];
-const RESPONSE_HEADERS: [&str; 4] = ["content-type", "location", "retry-after", "idempotent-replayed"];
+const FORWARDED_REQUEST_HEADERS: [&str; 4] = ["authorization", "content-type", "accept", IDEMPOTENCY_KEY_HEADER];
+const FORWARDED_RESPONSE_HEADERS: [&str; 4] = ["content-type", "location", "retry-after", "idempotent-replayed"];
 
 type ForwardResult = Result<http::Response<Bytes>, ClientError>;
 
@@ -36,7 +37,7 @@ pub struct Forwarder {
     client: Client,
     nodes: Vec<SocketAddr>,
     /// Index of the node to try first.
-    preferred_node: AtomicUsize,
+    preferred_node_index: AtomicUsize,
     limiter: ConcurrencyLimiter,
 }
 
@@ -51,17 +52,17 @@ impl Forwarder {
         Self {
             client: Client::new(None, transport.client_config()),
             nodes: nodes.to_vec(),
-            preferred_node: AtomicUsize::new(0),
+            preferred_node_index: AtomicUsize::new(0),
             limiter,
         }
     }
 
     pub async fn forward(&self, head: &Parts, body: RequestBody) -> Result<Response, ConsoleError> {
         let target = permitted_target(head)?;
-        let _permit = self.limiter.acquire(client_peer(head))?;
+        let _permit = self.limiter.acquire(client_address(head))?;
         let body = read_body(body, limits::OPERATOR_REQUEST_BYTES_MAX).await?;
         match self.send(head, target, body).await {
-            Ok(response) => Ok(for_browser(response)),
+            Ok(response) => Ok(sanitize_response(response)),
             Err(error) if head.method.is_safe() || error.is_certainly_unsent() => {
                 Err(ConsoleError::unavailable(format!("the control plane is unavailable: {error}")))
             }
@@ -75,18 +76,18 @@ impl Forwarder {
 
     /// Tries each node at most once. A mutating request is sent to another node only if it was certainly not executed.
     async fn send(&self, head: &Parts, target: &str, body: Bytes) -> ForwardResult {
-        let first_index = self.preferred_node.load(Ordering::Relaxed);
+        let first_index = self.preferred_node_index.load(Ordering::Relaxed);
         let mut outcome = Err(ClientError::Unreachable("no address is configured".into()));
         for index in (first_index..self.nodes.len()).chain(0..first_index) {
             let mut request =
                 self.client.build_request(head.method.clone(), self.nodes[index], target, full_body(body.clone()))?;
-            *request.headers_mut() = headers::copy_named(&head.headers, &REQUEST_HEADERS);
+            *request.headers_mut() = headers::copy_by_name(&head.headers, &FORWARDED_REQUEST_HEADERS);
             outcome = self.client.call(request, limits::OPERATOR_TIMEOUT, limits::OPERATOR_RESPONSE_BYTES_MAX).await;
             if outcome.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
                 break;
             }
 
-            self.preferred_node.store((index + 1) % self.nodes.len(), Ordering::Relaxed);
+            self.preferred_node_index.store((index + 1) % self.nodes.len(), Ordering::Relaxed);
             if !head.method.is_safe() && may_have_executed(&outcome) {
                 break;
             }
@@ -98,7 +99,11 @@ impl Forwarder {
 
 /// The path and query for the control plane, if the request may be forwarded.
 fn permitted_target(head: &Parts) -> Result<&str, ConsoleError> {
-    let target = head.uri.path_and_query().and_then(|target| target.as_str().strip_prefix(PREFIX)).unwrap_or_default();
+    let target = head
+        .uri
+        .path_and_query()
+        .and_then(|target| target.as_str().strip_prefix(OPERATOR_PATH_PREFIX))
+        .unwrap_or_default();
     let path = target.split_once('?').map_or(target, |(path, _)| path);
     if !path.starts_with("/v1/")
         || path == UNAUTHENTICATED_PATH
@@ -109,7 +114,7 @@ fn permitted_target(head: &Parts) -> Result<&str, ConsoleError> {
 
     let is_sign_in = head.method == Method::POST && path == SIGN_IN_PATH;
     let has_session = head.headers.get_all(header::AUTHORIZATION).iter().count() == 1
-        && headers::value_or_empty(&head.headers, header::AUTHORIZATION).starts_with(SESSION_BEARER);
+        && headers::value_or_empty(&head.headers, header::AUTHORIZATION).starts_with(SESSION_BEARER_PREFIX);
     if !is_sign_in && !has_session {
         return Err(ConsoleError::unauthorized("this request requires an operator session; sign in first"));
     }
@@ -118,16 +123,19 @@ fn permitted_target(head: &Parts) -> Result<&str, ConsoleError> {
 
 fn may_have_executed(outcome: &ForwardResult) -> bool {
     match outcome {
-        Ok(response) => !serde_json::from_slice(response.body()).is_ok_and(|error: ApiError| error.code == UNAVAILABLE),
+        Ok(response) => {
+            !serde_json::from_slice(response.body()).is_ok_and(|error: ApiError| error.code == UNAVAILABLE_CODE)
+        }
         Err(error) => !error.is_certainly_unsent(),
     }
 }
 
-fn for_browser(response: http::Response<Bytes>) -> Response {
+fn sanitize_response(response: http::Response<Bytes>) -> Response {
     let (head, body) = response.into_parts();
-    let mut safe_headers = headers::sanitize_forwarded(&headers::copy_named(&head.headers, &RESPONSE_HEADERS));
-    if headers::value_or_empty(&head.headers, header::CONTENT_TYPE) == JSON {
-        safe_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
+    let mut safe_headers =
+        headers::sanitize_forwarded_response(&headers::copy_by_name(&head.headers, &FORWARDED_RESPONSE_HEADERS));
+    if headers::value_or_empty(&head.headers, header::CONTENT_TYPE) == JSON_CONTENT_TYPE {
+        safe_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON_CONTENT_TYPE));
     }
     (head.status, safe_headers, body).into_response()
 }

@@ -12,22 +12,23 @@ pub fn from_request(head: &Parts) -> Result<Origin, ConsoleError> {
         .ok_or_else(|| ConsoleError::invalid("the Host header must be a host name or IP address with an optional port"))
 }
 
-/// The origin from which a browser at `console` loads objects.
+/// Returns the S3 origin from which a browser loads objects when it uses the console at `console_origin`.
 ///
-/// This is checked for each request, because the configuration does not show the console's origin behind a proxy.
-pub fn s3_origin(console: &Origin, configured: Option<&Origin>, ports: S3Ports) -> Result<Origin, ConsoleError> {
+/// The two origins are compared for each request, because behind a proxy the console's origin cannot be derived from
+/// the configuration.
+pub fn s3_origin(console_origin: &Origin, configured: Option<&Origin>, ports: S3Ports) -> Result<Origin, ConsoleError> {
     let s3 = match (configured, ports.http, ports.https) {
         (Some(configured), _, _) => configured.clone(),
-        (None, Some(port), _) if !console.is_https => console.with_port(false, port),
-        (None, _, Some(port)) => console.with_port(true, port),
+        (None, Some(port), _) if !console_origin.is_https => console_origin.with_scheme_and_port(false, port),
+        (None, _, Some(port)) => console_origin.with_scheme_and_port(true, port),
         (None, _, None) => {
             return Err(ConsoleError::internal("the HTTPS address of S3 is unknown; set console.s3_url on the router"));
         }
     };
 
-    // Compare hosts and explicit ports, but not schemes. Browsers omit default ports, so this also catches a shared
-    // origin behind a proxy that terminates TLS without reporting it.
-    if s3.host() == console.host() && s3.explicit_port() == console.explicit_port() {
+    // Compare hosts and explicit ports, but not schemes. A proxy may terminate TLS without telling the console.
+    // Browsers omit default ports, so this comparison detects a shared origin even then.
+    if s3.host() == console_origin.host() && s3.explicit_port() == console_origin.explicit_port() {
         return Err(ConsoleError::internal(format!(
             "the console and S3 must not share the origin {s3}, because uploaded pages could read users' credentials; \
              give the console its own host name or port, and check console.s3_url"
@@ -46,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn s3_origin_matches_console_scheme_but_is_never_the_same() {
+    fn s3_origin_follows_console_scheme_but_never_equals_console_origin() {
         let both_ports = S3Ports { http: Some(9000), https: Some(443) };
         for (console, configured, ports, expected) in [
             ("http://[::1]:9009", None, both_ports, Some("http://[::1]:9000")),

@@ -10,21 +10,21 @@ use bulkhead_router::console::S3Handler;
 use bulkhead_service::http::RequestBody;
 use http::{HeaderMap, HeaderValue, header, request::Parts, uri::PathAndQuery};
 
-/// The host name that the browser signs. It is fixed, so that proxies cannot affect it and it is never mistaken for the
-/// host of a bucket or website.
-pub const HOST: &str = "console.invalid";
+/// The `Host` value that the browser uses in its request signatures. It is fixed, so that proxies cannot affect it and
+/// it is never mistaken for the host of a bucket or website.
+pub const SIGNED_HOST: &str = "console.invalid";
 const TARGET_HEADER: &str = "x-console-target";
-const ALWAYS_FORWARDED: [&str; 4] = ["authorization", "content-length", "content-type", "user-agent"];
+const ALWAYS_FORWARDED_HEADERS: [&str; 4] = ["authorization", "content-length", "content-type", "user-agent"];
 
 pub async fn forward(s3: &S3Handler, mut head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
-    head.uri = target(&head.headers)?.into();
+    head.uri = request_target(&head.headers)?.into();
     head.headers = forwarded_headers(&head.headers);
     let mut response = s3(Request::from_parts(head, body)).await;
-    *response.headers_mut() = headers::sanitize_forwarded(response.headers());
+    *response.headers_mut() = headers::sanitize_forwarded_response(response.headers());
     Ok(response)
 }
 
-pub fn target(request_headers: &HeaderMap) -> Result<PathAndQuery, ConsoleError> {
+pub fn request_target(request_headers: &HeaderMap) -> Result<PathAndQuery, ConsoleError> {
     // Reject `#`, because the parser would drop the rest as a fragment, and the request would then apply to a different
     // key.
     Some(headers::value_or_empty(request_headers, TARGET_HEADER))
@@ -39,8 +39,8 @@ pub fn target(request_headers: &HeaderMap) -> Result<PathAndQuery, ConsoleError>
 fn forwarded_headers(request_headers: &HeaderMap) -> HeaderMap {
     let mut fields = headers::value_or_empty(request_headers, header::AUTHORIZATION).split([' ', ',']);
     let signed_headers = fields.find_map(|field| field.strip_prefix("SignedHeaders=")).unwrap_or_default();
-    let names: Vec<&str> = signed_headers.split(';').chain(ALWAYS_FORWARDED).collect();
-    let mut forwarded = headers::copy_named(request_headers, &names);
-    forwarded.insert(header::HOST, HeaderValue::from_static(HOST));
+    let names: Vec<&str> = signed_headers.split(';').chain(ALWAYS_FORWARDED_HEADERS).collect();
+    let mut forwarded = headers::copy_by_name(request_headers, &names);
+    forwarded.insert(header::HOST, HeaderValue::from_static(SIGNED_HOST));
     forwarded
 }

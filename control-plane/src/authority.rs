@@ -82,56 +82,60 @@ fn sign(
     clock: &Clock,
 ) -> Result<String, Error> {
     let issuer = Issuer::new(ca_params(days, clock)?, KeyPair::from_pem(ca_key)?);
-    let mut leaf = certificate_params(hosts.to_vec(), name, days, clock)?;
-    leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    Ok(leaf.signed_by(key, &issuer)?.pem())
+    let mut leaf_params = certificate_params(hosts.to_vec(), name, days, clock)?;
+    leaf_params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    leaf_params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(leaf_params.signed_by(key, &issuer)?.pem())
 }
 
 /// The reasons that certificates cannot be renewed.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
     #[error("cannot read {} ({reason}); create it with `bulkhead tls authority`", file.display())]
-    Key { file: PathBuf, reason: io::Error },
+    KeyUnreadable { file: PathBuf, reason: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot sign certificates: {0}")]
-    Signature(#[from] Error),
+    SigningFailed(#[from] Error),
     /// The CA has expired, or expires too soon.
     #[error("{0}")]
-    Expires(String),
+    CaExpiring(String),
     #[error("{} is not the key of {}", key.display(), certificate.display())]
-    Mismatch { key: PathBuf, certificate: PathBuf },
+    KeyMismatch { key: PathBuf, certificate: PathBuf },
 }
 
 /// A CA that renews the certificates that it has issued.
-pub struct Signer {
+pub struct CertificateRenewer {
     authority: CertificateAuthority,
     key: KeyPair,
     dir: PathBuf,
 }
 
-impl Signer {
+impl CertificateRenewer {
     /// Reads `ca.crt` and `ca.key` in `dir`.
     ///
     /// # Errors
     /// Fails if either file cannot be used, or if the CA has expired.
     pub fn open(dir: &Path, clock: &Clock) -> Result<Self, RenewalError> {
         let file = dir.join("ca.key");
-        let key = fs::read_to_string(&file).map_err(|reason| RenewalError::Key { file, reason })?;
-        let signer = Self {
+        let key = fs::read_to_string(&file).map_err(|reason| RenewalError::KeyUnreadable { file, reason })?;
+        let renewer = Self {
             authority: CertificateAuthority::open(&dir.join("ca.crt"))?,
             key: KeyPair::from_pem(key.trim_start_matches('\u{feff}'))?,
             dir: dir.to_owned(),
         };
-        if signer.authority.expires_at <= clock.machine_time() { Err(signer.expiry_error(clock)) } else { Ok(signer) }
+        if renewer.authority.expires_at <= clock.machine_time() {
+            Err(renewer.expiry_error(clock))
+        } else {
+            Ok(renewer)
+        }
     }
 
     fn expiry_error(&self, clock: &Clock) -> RenewalError {
         let file = self.dir.join("ca.crt");
         let expires_at = self.authority.expires_at;
         let file = file.display().to_string();
-        RenewalError::Expires(expiry::describe_expiry(
+        RenewalError::CaExpiring(expiry::describe_expiry(
             TlsPurpose::CertificateAuthority,
             &file,
             expires_at,
@@ -143,7 +147,7 @@ impl Signer {
     ///
     /// # Errors
     /// Fails with the reason why processes that trust this CA reject the certificate.
-    pub fn check_issued(&self, der: &[u8], certificate: &x509::Certificate) -> Result<(), String> {
+    pub fn check_issued_by_this_ca(&self, der: &[u8], certificate: &x509::Certificate) -> Result<(), String> {
         if certificate.is_self_signed() {
             return Err("it is self-signed".into());
         }
@@ -175,7 +179,7 @@ impl Signer {
         match self.authority.verify(&renewed_der, now) {
             Ok(()) => Ok((renewed_der, expires_at)),
             Err(_) => {
-                Err(RenewalError::Mismatch { key: self.dir.join("ca.key"), certificate: self.dir.join("ca.crt") })
+                Err(RenewalError::KeyMismatch { key: self.dir.join("ca.key"), certificate: self.dir.join("ca.crt") })
             }
         }
     }

@@ -11,8 +11,8 @@ use crate::{
     },
     http::sessions::sso::SsoConfig,
     limits::{
-        PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX,
-        sessions::{SESSION_LIFETIME_MINUTES, SESSION_MINUTES_MAX},
+        PROBE_INTERVAL_SECONDS_DEFAULT, PROBE_INTERVAL_SECONDS_MAX, UNDELETE_DAYS_MAX,
+        sessions::{DEFAULT_SESSION_MINUTES, SESSION_LIFETIME_MINUTES_MAX},
     },
     provision::ProvisionConfig,
 };
@@ -76,7 +76,7 @@ pub struct Config {
     pub workers: WorkersConfig,
     /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the
     /// same value on all nodes.
-    #[serde(default = "default_restore_days")]
+    #[serde(default = "default_undelete_days")]
     #[serde(rename = "restore_days")]
     pub undelete_days: u64,
     /// Seconds between probes of each cell through two routers' `s3` ports. The maximum is 30, and 0 disables probes.
@@ -194,16 +194,16 @@ impl Config {
     }
 }
 
-fn default_restore_days() -> u64 {
+fn default_undelete_days() -> u64 {
     DEFAULT_UNDELETE_DAYS
 }
 
 fn default_probe_seconds() -> u64 {
-    PROBE_SECONDS
+    PROBE_INTERVAL_SECONDS_DEFAULT
 }
 
 fn default_session_minutes() -> u64 {
-    SESSION_LIFETIME_MINUTES
+    DEFAULT_SESSION_MINUTES
 }
 
 impl DocumentedConfig for Config {
@@ -370,17 +370,23 @@ impl Validate for Config {
         if self.headroom.cells_max < 1 {
             return Err("headroom.cells_max is 0, but must be at least 1".into());
         }
-        if self.undelete_days > RESTORE_DAYS_MAX {
-            return Err(format!("restore_days is {}, but must be at most {RESTORE_DAYS_MAX}", self.undelete_days));
+        if self.undelete_days > UNDELETE_DAYS_MAX {
+            return Err(format!("restore_days is {}, but must be at most {UNDELETE_DAYS_MAX}", self.undelete_days));
         }
-        if self.probe_seconds > PROBE_SECONDS_MAX {
-            return Err(format!("probe_seconds is {}, but must be at most {PROBE_SECONDS_MAX}", self.probe_seconds));
+        if self.probe_seconds > PROBE_INTERVAL_SECONDS_MAX {
+            return Err(format!(
+                "probe_seconds is {}, but must be at most {PROBE_INTERVAL_SECONDS_MAX}",
+                self.probe_seconds
+            ));
         }
         if self.api == self.peer {
             return Err(format!("api and peer are both {}, but must use different ports", self.api));
         }
-        if !(1..=SESSION_MINUTES_MAX).contains(&self.session_minutes) {
-            return Err(format!("session_minutes is {}, but must be 1 to {SESSION_MINUTES_MAX}", self.session_minutes));
+        if !(1..=SESSION_LIFETIME_MINUTES_MAX).contains(&self.session_minutes) {
+            return Err(format!(
+                "session_minutes is {}, but must be 1 to {SESSION_LIFETIME_MINUTES_MAX}",
+                self.session_minutes
+            ));
         }
         if let Some(sso) = &self.sso {
             sso.validate()?;
@@ -394,8 +400,8 @@ impl Validate for Config {
             })?;
         }
 
-        if let Some(backup) = &self.snapshots {
-            backup.validate()?;
+        if let Some(snapshots) = &self.snapshots {
+            snapshots.validate()?;
         }
 
         check_plain_http_allowed(self.tls.as_ref(), self.plain_http, &[("api", self.api), ("peer", self.peer)])?;
@@ -489,7 +495,7 @@ mod tests {
 
     #[test]
     fn config_written_by_terraform_is_valid() {
-        let common = include_str!("../../terraform/modules/control-plane/config.toml.tftpl");
+        let common_template = include_str!("../../terraform/modules/control-plane/config.toml.tftpl");
         let members = (1..=3).map(|n| format!(r#"{{ node = {n}, az = "az-a", peer = "10.64.33.{n}:9003" }}"#));
         let members = format!("[{}]", members.collect::<Vec<_>>().join(", "));
         for provision in [
@@ -497,8 +503,8 @@ mod tests {
             include_str!("../../terraform/modules/control-plane/stamping.toml.tftpl"),
         ] {
             let tls = include_str!("../../terraform/modules/machine/tls.toml");
-            // The Terraform module writes `undelete_days` itself, in front of the templates.
-            let mut text = ["restore_days = 7\n", common, provision, tls].concat();
+            // The Terraform module writes the `restore_days` setting itself, before the text of the templates.
+            let mut text = ["restore_days = 7\n", common_template, provision, tls].concat();
             text = text.replace("${states.bucket}", "states").replace("${states.prefix}", "cells");
             text = text.replace("${headroom.floor_percent}", "50").replace("${headroom.cells_max}", "8");
 

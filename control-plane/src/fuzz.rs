@@ -9,6 +9,6 @@ pub const TARGETS: [Target; 2] = [("directory_copies", snapshot::fuzz), ("direct
 mod tests {
     #[test]
     fn fuzz_corpus_does_not_crash_parsers() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

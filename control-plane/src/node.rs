@@ -5,13 +5,13 @@ use crate::{
     accounts::controller::{AccountReconciler, purge::Purger, restrictions::RestrictionCollector},
     buckets::controller::ClaimReconciler,
     cell_client::CellAdminClient,
-    cell_recovery::controller::{CellRecoveryController, CheckpointWriter, ExpelledWritesSaver},
+    cell_recovery::controller::{CellRecoveryController, ExpelledWritesSaver, FreshnessMarkerWriter},
     cells::controller::{CellController, CertificationCanceller},
     certification::CertificateVerifier,
     config::Config,
     context::{
-        Context, config::SnapshotConfig, health::HealthState, tls_expiry::TlsExpiryTracker, trust::DirectoryTrust,
-        watch::CellMonitor,
+        Context, cell_monitor::CellMonitor, config::SnapshotConfig, directory_verification::DirectoryVerification,
+        health::HealthState, process_reports::ProcessReportTracker,
     },
     directory::Directory,
     dispatch::{ControlPlaneLocation, Dispatcher},
@@ -22,13 +22,15 @@ use crate::{
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
     },
     machine::DirectoryMachine,
-    membership::controller::FormGroup,
+    membership::controller::FormGroupJob,
     monitoring::{
-        api::gauges::with_gauges,
+        api::gauges::with_fleet_gauges,
         controller::{CellObserverJob, HealthCheckJob, probes::ProbeController},
     },
     placement::controller::{HeadroomController, HeadroomGaugeJob},
-    provision::{Provisioner, local::files::FleetNodeSettings, nodes::NodeProvisioner, rollouts::RolloutProvisioner},
+    provision::{
+        Provisioner, local::files::FleetNodeSettings, nodes::NodeProvisioner, rollout_provisioner::RolloutProvisioner,
+    },
     recovery::controller::{
         DirectoryReconciler, RecoveryJob, send_notes::RecoveryNotesSender, snapshots::SnapshotJob,
         write_off::WriteOffController,
@@ -38,10 +40,12 @@ use crate::{
     server,
     settings::controller::SettingsController,
     transfers::{
-        backups::controller::{BackupController, damage::ObjectRepairController, losses::RestrictionImporter},
+        backups::controller::{
+            BackupController, damage::ObjectRepairController, restriction_import::RestrictionImporter,
+        },
         moves::controller::MoveController,
         replication,
-        standbys::controller::{transfer, workers::StandbyController, written_off::WrittenOffCellController},
+        standbys::controller::{change_source, workers::StandbyController, written_off::WrittenOffCellController},
         workers::controller::WorkerTracker,
     },
 };
@@ -73,15 +77,15 @@ pub enum StartError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
-    Form(#[from] FormGroupError),
+    FormGroup(#[from] FormGroupError),
     #[error("cannot listen on {address}: {reason}")]
     Listen { address: SocketAddr, reason: std::io::Error },
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
 }
 
-/// The disk and the provisioners of a node in a simulation.
-pub struct SimulatedParts {
+/// The disk and the provisioners that replace the real ones when a node runs in a simulation.
+pub struct SimulatedDependencies {
     pub disk: MemoryDisk,
     pub node_provisioner: Arc<dyn NodeProvisioner>,
     pub rollout_provisioner: Arc<dyn RolloutProvisioner>,
@@ -91,7 +95,7 @@ pub struct SimulatedParts {
 pub struct Node {
     env: Env,
     replica: Replica,
-    /// The servers, in the order in which they are drained.
+    /// The HTTP servers, in the order in which they are shut down.
     servers: Vec<ServerHandle>,
 }
 
@@ -106,26 +110,30 @@ impl Node {
     }
 
     /// Like [`Node::start`], but runs on a [simulated machine](bulkhead_service::simulated).
-    pub fn simulate(config: Config, env: Env, parts: SimulatedParts) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with(config, env, Metrics::detached(), Some(parts)).boxed()
+    pub fn start_simulated(
+        config: Config,
+        env: Env,
+        dependencies: SimulatedDependencies,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_with(config, env, Metrics::without_global_recorder(), Some(dependencies)).boxed()
     }
 
     async fn start_with(
         config: Config,
         env: Env,
         metrics: Metrics,
-        simulated: Option<SimulatedParts>,
+        simulated: Option<SimulatedDependencies>,
     ) -> Result<Self, StartError> {
         let tokens = load_tokens(&config, &env)?;
         let transport = TransportSecurity::open(config.tls.as_ref(), &[config.api, config.peer], &env)?;
         BootstrapMode::check_can_start(&config.data)?;
 
         let replica = open_replica(&config, simulated.as_ref(), &transport, &env).await?;
-        // Refuse to start without data, unless a bootstrap mode was requested. Check whether the Raft group is formed,
-        // because a process that crashed before forming it leaves files but no data.
+        // Refuse to start without data, unless a bootstrap mode was requested. Test for a formed Raft group rather than
+        // for files, because a process that crashed before forming the group leaves files but no data.
         if BootstrapMode::load(&config.data)?.is_none() && !replica.is_formed().await? {
             replica.shutdown().await;
-            return Err(BootstrapError::NoData { data: config.data }.into());
+            return Err(BootstrapError::NoData { data_dir: config.data }.into());
         }
 
         let peer_server = http::serve(
@@ -145,40 +153,42 @@ impl Node {
             voters => config.bootstraps_raft_group().then_some(voters),
         };
 
-        let jobs = JobRunner::new(env.clone());
-        jobs.start(FormGroup::new(replica.clone(), voters, config.data.clone()));
+        let job_runner = JobRunner::new(env.clone());
+        job_runner.start(FormGroupJob::new(replica.clone(), voters, config.data.clone()));
         let directory = Directory::new(replica.clone(), env.clone());
-        let provisioner = new_provisioner(&config, &directory, &env)
-            .with_simulation(simulated.map(|parts| (parts.node_provisioner, parts.rollout_provisioner)));
+        let provisioner = new_provisioner(&config, &directory, &env).with_simulation(
+            simulated.map(|dependencies| (dependencies.node_provisioner, dependencies.rollout_provisioner)),
+        );
         let own_process = FleetProcess::ControlPlane { node: config.node };
-        let apis = config.api_addresses();
-        let other_apis: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
-        let other_nodes =
-            FailoverClient::new(Client::new(Some(&tokens.machine), transport.client_config()), &other_apis);
-        let certifier = CertificateVerifier::new(&config.certification, env.clock.clone())?;
-        warn_about_unsafe_config(&config, &provisioner, &certifier);
+        let api_addresses = config.api_addresses();
+        let other_api_addresses: Vec<_> = api_addresses.iter().copied().filter(|api| *api != config.api).collect();
+        let other_nodes_client =
+            FailoverClient::new(Client::new(Some(&tokens.machine), transport.client_config()), &other_api_addresses);
+        let certificate_verifier = CertificateVerifier::new(&config.certification, env.clock.clone())?;
+        warn_about_unsafe_config(&config, &provisioner, &certificate_verifier);
 
-        let cells = CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), transport.clone(), env.clone());
+        let cell_admin =
+            CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), transport.clone(), env.clone());
         let cx = Context {
-            dispatcher: new_dispatcher(&config, &directory, &cells, &provisioner, &env),
-            cell_admin: cells,
+            dispatcher: new_transfer_dispatcher(&config, &directory, &cell_admin, &provisioner, &env),
+            cell_admin,
             directory,
             provisioner,
-            certifier,
+            certificate_verifier,
             cell_monitor: CellMonitor::new(env.clock.clone()),
-            tls_expiry_tracker: TlsExpiryTracker::new(own_process.clone(), transport.clone(), env.clock.clone()),
+            process_reports: ProcessReportTracker::new(own_process.clone(), transport.clone(), env.clock.clone()),
             headroom_config: config.headroom,
             moves_config: config.moves,
             undelete_window_days: config.undelete_days,
-            api_addresses: apis,
+            api_addresses,
             endpoint_url: config.endpoint_url,
             dns_config: config.dns.map(Arc::new),
             env: env.clone(),
             node_id: config.node,
             running_backups: Default::default(),
             controller_wakeup: Arc::new(Notify::new()),
-            job_runner: jobs,
-            directory_trust: DirectoryTrust::default(),
+            job_runner,
+            directory_verification: DirectoryVerification::default(),
             health: HealthState::new(env.clock.now(), config.snapshots.clone()),
         };
 
@@ -189,33 +199,33 @@ impl Node {
         let tls_transport = transport.clone();
         env.tasks.spawn(
             "report certificates",
-            tls::report_until_stopped(
+            tls::report_certificates_until_stopped(
                 own_process,
                 None,
                 move || tls_transport.active_certificates(),
-                other_nodes,
+                other_nodes_client,
                 env.clone(),
             ),
         );
 
         let readiness_check = readiness_check(replica.clone());
-        let announce_readiness = health::notify_systemd(Arc::clone(&readiness_check));
+        let notify_systemd_when_ready = health::notify_systemd(Arc::clone(&readiness_check));
         let routes = server::build_api_router(cx.clone(), publisher, tokens)
-            .merge(health::routes(with_gauges(metrics, cx), readiness_check));
+            .merge(health::routes(with_fleet_gauges(metrics, cx), readiness_check));
         let api_server = http::serve(&env, config.api, api_options().with_transport_security(&transport), routes);
         let api_server = api_server.await.map_err(listen_error(config.api))?;
-        env.tasks.spawn("tell systemd", announce_readiness);
+        env.tasks.spawn("tell systemd", notify_systemd_when_ready);
         Ok(Self { env, replica, servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect() })
     }
 
-    /// Serves until the process is asked to stop or the directory fails, then drains.
+    /// Serves until the process is asked to stop or the directory fails, then shuts down gracefully.
     ///
     /// # Errors
     /// Fails if signals cannot be received, or if Raft has stopped after a disk error.
     pub fn run(self) -> BoxFuture<'static, std::io::Result<()>> {
         async move {
             let result = tokio::select! {
-                requested = shutdown::wait_for_signal() => requested,
+                signal_result = shutdown::wait_for_signal() => signal_result,
                 reason = self.replica.wait_for_fatal_error() => Err(std::io::Error::other(format!("Raft has stopped: {reason}"))),
             };
 
@@ -229,12 +239,12 @@ impl Node {
         .boxed()
     }
 
-    /// Drains and stops this node. The processes of local cells keep running.
+    /// Lets running requests finish, then stops this node. The processes of local cells keep running.
     pub async fn stop(self) {
         self.replica.step_down().await;
-        // Cancel long polls and background work first. Otherwise the drain would wait for them.
+        // Cancel long polls and background work first. Otherwise the shutdown of the servers would wait for them.
         self.env.tasks.stop_token().cancel();
-        shutdown::drain(&self.env, self.servers, SHUTDOWN_TIMEOUT).await;
+        shutdown::drain_servers_and_stop_tasks(&self.env, self.servers, SHUTDOWN_TIMEOUT).await;
         self.replica.shutdown().await;
     }
 }
@@ -244,31 +254,31 @@ fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, ConfigErr
     let machine = config::read_token(&config.machine_token_file)?;
     let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
-    let default_worker_file = || config.machine_token_file.with_file_name("worker.token");
+    let default_worker_token_file = || config.machine_token_file.with_file_name("worker.token");
 
     Ok(ConfiguredTokens {
         admin,
         machine,
-        worker_token_file: config.workers.token_file.clone().unwrap_or_else(default_worker_file),
+        worker_token_file: config.workers.token_file.clone().unwrap_or_else(default_worker_token_file),
         sessions,
     })
 }
 
-fn new_dispatcher(
+fn new_transfer_dispatcher(
     config: &Config,
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     provisioner: &Provisioner,
     env: &Env,
 ) -> Dispatcher {
     let default_region = provisioner.default_region().to_owned();
     let node_region = config.workers.region.clone().unwrap_or_else(|| default_region.clone());
-    let site = ControlPlaneLocation {
+    let location = ControlPlaneLocation {
         node_region,
         default_region,
         is_single_machine: provisioner.local_provisioner().is_some() && config.workers.region.is_none(),
     };
-    Dispatcher::new(directory.clone(), cells.clone(), site, config.moves.bytes_per_second, env.clone())
+    Dispatcher::new(directory.clone(), cell_admin.clone(), location, config.moves.bytes_per_second, env.clone())
 }
 
 fn api_options() -> ListenerOptions {
@@ -308,7 +318,7 @@ fn new_provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisi
     Provisioner::new(&config.provision, node_settings, blueprints, key_file, directory, env)
 }
 
-fn warn_about_unsafe_config(config: &Config, provisioner: &Provisioner, certifier: &CertificateVerifier) {
+fn warn_about_unsafe_config(config: &Config, provisioner: &Provisioner, certificate_verifier: &CertificateVerifier) {
     if config.spans_machines() && provisioner.local_provisioner().is_some() {
         tracing::warn!(
             "local cells run on the current leader's machine, where other control plane nodes cannot manage them; use \
@@ -316,7 +326,7 @@ fn warn_about_unsafe_config(config: &Config, provisioner: &Provisioner, certifie
         );
     }
 
-    if certifier.has_waivers() {
+    if certificate_verifier.has_waivers() {
         tracing::warn!("cells with the dev blueprint accept accounts without a certificate; use this only for tests");
     }
 }
@@ -327,7 +337,7 @@ fn listen_error(address: SocketAddr) -> impl FnOnce(std::io::Error) -> StartErro
 
 async fn open_replica(
     config: &Config,
-    simulated: Option<&SimulatedParts>,
+    simulated: Option<&SimulatedDependencies>,
     transport: &TransportSecurity,
     env: &Env,
 ) -> Result<Replica, StartError> {
@@ -344,7 +354,7 @@ async fn open_replica(
         transport_security: transport.clone(),
     };
 
-    if let Some(SimulatedParts { disk, .. }) = simulated {
+    if let Some(SimulatedDependencies { disk, .. }) = simulated {
         let client = Client::new(replica_config.peer_token.as_ref(), transport.client_config());
         return Ok(
             Replica::open_simulated(replica_config, Arc::new(DirectoryMachine), env.clone(), disk, client).await?
@@ -361,29 +371,32 @@ fn start_jobs(
     snapshots: Option<SnapshotConfig>,
     probe_seconds: u64,
 ) {
-    let Context { directory, cell_admin: cells, provisioner, certifier, env, job_runner: jobs, .. } = cx.clone();
-    let headroom = HeadroomController::new(cx);
-    jobs.start(RecoveryJob::new(DirectoryReconciler::new(cx, data_dir)));
-    jobs.start(RoutingTableJob(publisher, directory.clone()));
-    jobs.start(CellObserverJob::new(cx.clone()));
-    jobs.start(HealthCheckJob(cx.clone()));
-    jobs.start(HeadroomGaugeJob(headroom.clone(), BTreeSet::new()));
+    let Context { directory, cell_admin, provisioner, certificate_verifier, env, job_runner, .. } = cx.clone();
+    let headroom_controller = HeadroomController::new(cx);
+    job_runner.start(RecoveryJob::new(DirectoryReconciler::new(cx, data_dir)));
+    job_runner.start(RoutingTableJob(publisher, directory.clone()));
+    job_runner.start(CellObserverJob::new(cx.clone()));
+    job_runner.start(HealthCheckJob(cx.clone()));
+    job_runner.start(HeadroomGaugeJob(headroom_controller.clone(), BTreeSet::new()));
     if let Some(config) = snapshots {
-        jobs.start(SnapshotJob(cx.clone(), config));
+        job_runner.start(SnapshotJob(cx.clone(), config));
     }
     if provisioner.local_provisioner().is_none() {
-        jobs.start(CertificationCanceller(cx.clone()));
+        job_runner.start(CertificationCanceller(cx.clone()));
     }
 
     let inspection_permits = Arc::new(Semaphore::new(cx.moves_config.concurrency));
     cx.start_per_cell_controller(AccountReconciler(cx.clone()));
-    cx.start_per_cell_controller(Purger::new(directory.clone(), cells.clone(), env.clone()));
+    cx.start_per_cell_controller(Purger::new(directory.clone(), cell_admin.clone(), env.clone()));
     cx.start_per_cell_controller(ClaimReconciler::new(cx.clone()));
-    cx.start_controller(headroom);
+    cx.start_controller(headroom_controller);
     cx.start_controller(SettingsController(cx.clone()));
     cx.start_controller(RolloutController::new(cx.clone()));
     cx.start_controller(WorkerTracker::new(cx.clone()));
-    cx.start_pool_controller(MoveController::new(Arc::clone(&inspection_permits), transfer::transfer_all));
+    cx.start_pool_controller(MoveController::new(
+        Arc::clone(&inspection_permits),
+        change_source::change_source_of_standbys,
+    ));
     cx.start_pool_controller(StandbyController::new(inspection_permits));
     cx.start_pool_controller(BackupController::default());
     cx.start_controller(ObjectRepairController::new(cx.clone()));
@@ -394,7 +407,7 @@ fn start_jobs(
     cx.start_per_cell_controller(WrittenOffCellController(cx.clone()));
     cx.start_controller(CellRecoveryController::new(cx.clone()));
     cx.start_per_cell_controller(ExpelledWritesSaver(cx.clone()));
-    cx.start_per_cell_controller(CheckpointWriter::new(cx.clone()));
+    cx.start_per_cell_controller(FreshnessMarkerWriter::new(cx.clone()));
     cx.start_controller(RestrictionImporter::new(cx.clone()));
     if probe_seconds > 0 {
         cx.start_pool_controller(ProbeController::new(Duration::from_secs(probe_seconds)));
@@ -402,7 +415,7 @@ fn start_jobs(
     if let Some(hosts) = provisioner.host_provisioner() {
         cx.start_controller(HostController::new(cx.clone(), Arc::clone(hosts)));
     }
-    cx.start_per_cell_controller(CellController::new(directory, cells, provisioner, certifier, env));
+    cx.start_per_cell_controller(CellController::new(directory, cell_admin, provisioner, certificate_verifier, env));
 }
 
 fn readiness_check(replica: Replica) -> health::ReadinessCheck {

@@ -28,7 +28,7 @@ use tempfile::TempDir;
 const ADMIN_TOKEN: &str = "admin-admin-admin-admin-admin-admin";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A loopback address that no other test process uses, so that ports can be chosen beforehand.
+/// Returns a loopback address that no other test process uses, so that the tests can use fixed ports.
 fn address(node: u64, port: u16) -> SocketAddr {
     let [.., high, low] = std::process::id().to_be_bytes();
     let node = u8::try_from(node).expect("three nodes");
@@ -104,29 +104,29 @@ fn config(dir: &Path, node: u64) -> Config {
 async fn start(dir: &TempDir, node: u64) -> Node {
     let config = config(dir.path(), node);
     std::fs::create_dir_all(&config.data).expect("writable");
-    Node::start(config, Env::for_tests(node), Metrics::detached()).await.expect("the node starts")
+    Node::start(config, Env::for_tests(node), Metrics::without_global_recorder()).await.expect("the node starts")
 }
 
-fn api(nodes: &[u64]) -> FailoverClient {
+fn api_client(nodes: &[u64]) -> FailoverClient {
     let token = Token::new(ADMIN_TOKEN).expect("long enough");
     let addresses: Vec<_> = nodes.iter().map(|node| address(*node, 9002)).collect();
     FailoverClient::new(Client::new(Some(&token), None), &addresses)
 }
 
 /// Requests a new cell through `node`, and waits until the leader has recorded the cell and failed to start it.
-async fn stamp_cell(node: u64, name: &str) {
+async fn request_cell_and_await_failure(node: u64, name: &str) {
     let request =
         StampCell { name: name.parse().expect("a label"), blueprint: "dev".into(), region: None, blueprint_text: None };
     let operation: Result<Operation, _> =
-        api(&[node]).call_json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
+        api_client(&[node]).call_json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
     let path = format!("/v1/operations/{}", operation.expect("the request is accepted").id);
     let deadline = Clock::system().now() + TIMEOUT;
 
     loop {
         let operation: Operation =
-            api(&[node]).call_json(Method::GET, &path, None::<&()>, TIMEOUT).await.expect("an operation");
+            api_client(&[node]).call_json(Method::GET, &path, None::<&()>, TIMEOUT).await.expect("an operation");
         match operation.state {
-            OperationState::Failed { why: reason } => break assert!(reason.contains("cannot be started"), "{reason}"),
+            OperationState::Failed { reason } => break assert!(reason.contains("cannot be started"), "{reason}"),
             OperationState::Running => assert!(Clock::system().now() < deadline, "{:?}", operation.steps),
             OperationState::Succeeded => panic!("the cell cannot start without binaries"),
         }
@@ -135,7 +135,8 @@ async fn stamp_cell(node: u64, name: &str) {
 }
 
 async fn list_cells(node: u64) -> Vec<CellId> {
-    let response: Result<Vec<Cell>, _> = api(&[node]).call_json(Method::GET, "/v1/cells", None::<&()>, TIMEOUT).await;
+    let response: Result<Vec<Cell>, _> =
+        api_client(&[node]).call_json(Method::GET, "/v1/cells", None::<&()>, TIMEOUT).await;
     let mut cells: Vec<_> = response.expect("listed").into_iter().map(|cell| cell.cell).collect();
     cells.sort();
     cells
@@ -145,7 +146,7 @@ async fn list_cells(node: u64) -> Vec<CellId> {
 async fn wait_until_unready(node: u64) -> String {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
-        match api(&[node]).call_json::<(), serde_json::Value>(Method::GET, "/readyz", None, TIMEOUT).await {
+        match api_client(&[node]).call_json::<(), serde_json::Value>(Method::GET, "/readyz", None, TIMEOUT).await {
             Err(error) => return error.to_string(),
             Ok(_) => assert!(Clock::system().now() < deadline, "the node still reports that it is ready"),
         }
@@ -158,7 +159,7 @@ async fn wait_for_leader(node: u64) -> NodeId {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
         let status: ControlPlaneStatus =
-            api(&[node]).call_json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await.expect("a status");
+            api_client(&[node]).call_json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await.expect("a status");
         match status.leader {
             Some(leader) => return leader,
             None => assert!(Clock::system().now() < deadline, "no leader was elected"),
@@ -169,7 +170,7 @@ async fn wait_for_leader(node: u64) -> NodeId {
 
 async fn sign_in(node: u64) -> Token {
     let created: Result<CreatedSession, _> =
-        api(&[node]).call_json(Method::POST, "/v1/sessions", None::<&()>, TIMEOUT).await;
+        api_client(&[node]).call_json(Method::POST, "/v1/sessions", None::<&()>, TIMEOUT).await;
     Token::new(&created.expect("signed in").token).expect("a token")
 }
 
@@ -180,14 +181,14 @@ fn cell_ids(names: &[&str]) -> Vec<CellId> {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_node_control_plane_survives_loss_of_any_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    // The first node starts last, because it forms the group as soon as it runs.
+    // Node 1 starts last, because it tries to form the Raft group as soon as it runs.
     let mut nodes = Vec::new();
     for node in [2, 3, 1] {
         nodes.push((NodeId(node), start(&dir, node).await));
     }
 
     wait_for_leader(1).await;
-    stamp_cell(2, "c1").await;
+    request_cell_and_await_failure(2, "c1").await;
     for node in 1..=3 {
         assert_eq!(list_cells(node).await, cell_ids(&["c1"]), "cells listed by node {node}");
         let data_dir = dir.path().join(format!("node-{node}"));
@@ -202,7 +203,7 @@ async fn three_node_control_plane_survives_loss_of_any_node() {
     let position = nodes.iter().position(|(node, _)| *node == stopped_id).expect("one of the three");
     nodes.remove(position).1.stop().await;
     let survivors: Vec<u64> = nodes.iter().map(|(node, _)| node.0).collect();
-    stamp_cell(survivors[0], "c2").await;
+    request_cell_and_await_failure(survivors[0], "c2").await;
     assert_eq!(list_cells(survivors[1]).await, cell_ids(&["c1", "c2"]));
 
     nodes.push((stopped_id, start(&dir, stopped_id.0).await));
@@ -216,7 +217,7 @@ async fn three_node_control_plane_survives_loss_of_any_node() {
 
     for path in ["/v1/routing", "/v1/routing/changes?after=0"] {
         let response: Result<serde_json::Value, _> =
-            api(&[isolated_id.0]).call_json(Method::GET, path, None::<&()>, TIMEOUT).await;
+            api_client(&[isolated_id.0]).call_json(Method::GET, path, None::<&()>, TIMEOUT).await;
         let status =
             response.expect_err("an isolated node must not serve its routing table, which may be stale").status();
         assert_eq!(status, Some(http::StatusCode::SERVICE_UNAVAILABLE), "{path}");

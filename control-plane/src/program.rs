@@ -53,7 +53,7 @@ async fn run(file: &Path, arguments: &Arguments) -> anyhow::Result<()> {
     let identity = ProcessIdentity { service: "bulkhead-control-plane", labels };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity).context("telemetry")?;
     open_files::raise_open_file_limit()?;
-    fail_point::arm(config.api.ip().is_loopback())?;
+    fail_point::enable_from_env(config.api.ip().is_loopback())?;
 
     let node = Node::start(config, env, telemetry.metrics()).await.inspect_err(|error| {
         tracing::error!(%error, "the node failed to start");

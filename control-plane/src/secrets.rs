@@ -4,7 +4,7 @@
 use bulkhead_model::AccessKeyId;
 use bulkhead_service::env::Rng;
 
-const PREFIX: &str = "BK";
+const KEY_ID_PREFIX: &str = "BK";
 const ID_ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// Letters and digits only, so that a secret needs no quoting in shells, URLs and configuration files.
 const SECRET_ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
@@ -13,7 +13,7 @@ const SECRET_CHARS: usize = 40;
 
 /// A random access key id: `BK` and 18 characters, 90 random bits.
 pub fn generate_access_key_id(rng: &Rng) -> AccessKeyId {
-    let id = format!("{PREFIX}{}", random_text(rng, ID_ALPHABET, 20 - PREFIX.len()));
+    let id = format!("{KEY_ID_PREFIX}{}", random_text(rng, ID_ALPHABET, 20 - KEY_ID_PREFIX.len()));
     id.parse().expect("20 characters of A-Z and 2-7")
 }
 

@@ -6,11 +6,11 @@ use crate::{
     cell_client::CellAdminClient,
     certification::{
         CertificateVerifier,
-        gate::tests::{SEED, passing_statement, signed_document},
+        gate::tests::{SIGNING_KEY_SEED, passing_statement, signed_document},
     },
     context::{
-        Context, config::HeadroomConfig, dns::DnsConfig, health::HealthState, tls_expiry::TlsExpiryTracker,
-        trust::DirectoryTrust, watch::CellMonitor,
+        Context, cell_monitor::CellMonitor, config::HeadroomConfig, directory_verification::DirectoryVerification,
+        dns::DnsConfig, health::HealthState, process_reports::ProcessReportTracker,
     },
     directory::{
         Directory,
@@ -19,7 +19,7 @@ use crate::{
     },
     dispatch::{ControlPlaneLocation, Dispatcher},
     http::{access::ConfiguredTokens, sessions::Sessions},
-    limits::sessions::SESSION_LIFETIME_MINUTES,
+    limits::sessions::DEFAULT_SESSION_MINUTES,
     machine::DirectoryMachine,
     placement::plan::headroom::declared_capacity,
     provision::{
@@ -59,16 +59,16 @@ pub const ADMIN_TOKEN: &str = "admin-admin-admin-admin-admin-admin";
 pub const MACHINE_TOKEN: &str = "machine-machine-machine-machine-machine";
 const PEER_TOKEN: &str = "peer-peer-peer-peer-peer-peer-peer";
 
-/// Default build of the simulated cell.
+/// The build that the simulated cell reports by default.
 pub const BUILD: &str = "0.1.0";
 pub const BLUEPRINT: &str = include_str!("../../blueprints/dev.toml");
 
 type SharedFakeCell = Arc<Mutex<cell::FakeCell>>;
 
-/// The state machine of a build that reads formats up to the given version.
-struct FormatLimitedMachine(u8);
+/// The directory's state machine in a build that supports format versions only up to the given one.
+struct FormatLimitedStateMachine(u8);
 
-impl StateMachine for FormatLimitedMachine {
+impl StateMachine for FormatLimitedStateMachine {
     fn families(&self) -> &'static [StateColumnFamily] {
         DirectoryMachine.families()
     }
@@ -82,65 +82,66 @@ impl StateMachine for FormatLimitedMachine {
     }
 }
 
-/// A node and its cell `c1`. Wall time stands still until a test advances it.
+/// A control-plane node and its simulated cell `c1`. Wall time stands still until a test advances it.
 pub struct ControlPlaneFixture {
     pub cx: Context,
     pub fake_cell: SharedFakeCell,
-    router: Router,
+    api_router: Router,
     publisher: Arc<RoutingPublisher>,
-    pub dir: TempDir,
+    pub temp_dir: TempDir,
     pub cell_admin_address: SocketAddr,
 }
 
 impl ControlPlaneFixture {
     pub async fn start() -> Self {
-        let world = Self::start_before_comparison().await;
-        world.cx.directory_trust.finish_comparison(Vec::new());
-        world
+        let fixture = Self::start_with_unverified_directory().await;
+        fixture.cx.directory_verification.finish_comparison(Vec::new());
+        fixture
     }
 
     /// Starts a node that has not yet compared its directory with the cells.
-    pub async fn start_before_comparison() -> Self {
-        Self::start_with(Arc::new(DirectoryMachine)).await
+    pub async fn start_with_unverified_directory() -> Self {
+        Self::start_with_state_machine(Arc::new(DirectoryMachine)).await
     }
 
-    /// Like [`ControlPlaneFixture::start_before_comparison`], but the directory stays at `format`.
+    /// Like [`ControlPlaneFixture::start_with_unverified_directory`], but the directory is never upgraded beyond format
+    /// version `format`.
     pub async fn start_at_format(format: u8) -> Self {
-        let world = Self::start_with(Arc::new(FormatLimitedMachine(format))).await;
-        assert!(world.cx.directory.supports_format(format).await);
-        world
+        let fixture = Self::start_with_state_machine(Arc::new(FormatLimitedStateMachine(format))).await;
+        assert!(fixture.cx.directory.wait_until_format_supported(format).await);
+        fixture
     }
 
-    async fn start_with(machine: Arc<dyn StateMachine>) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+    async fn start_with_state_machine(state_machine: Arc<dyn StateMachine>) -> Self {
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
         let env = Env::for_tests(1);
-        let directory = Directory::new(replica(&dir, machine, &env).await, env.clone());
+        let directory = Directory::new(open_replica(&temp_dir, state_machine, &env).await, env.clone());
         let cell = SharedFakeCell::default();
         let fake_cell_server =
             server::serve(&env, loopback(), ListenerOptions::new("fake cell"), cell::routes(Arc::clone(&cell)));
-        let admin = fake_cell_server.await.expect("a free port").address;
+        let admin_address = fake_cell_server.await.expect("a free port").address;
         let clock = env.clock.clone();
-        std::fs::write(dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
+        std::fs::write(temp_dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
 
-        let provisioner = provisioner(dir.path(), &directory, &env);
-        let cells =
+        let provisioner = provisioner(temp_dir.path(), &directory, &env);
+        let cell_admin =
             CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), TransportSecurity::Plain, env.clone());
-        let site = ControlPlaneLocation {
+        let location = ControlPlaneLocation {
             node_region: "us-east-1".into(),
             default_region: "us-east-1".into(),
             is_single_machine: false,
         };
         let cx = Context {
-            dispatcher: Dispatcher::new(directory.clone(), cells.clone(), site, 1 << 30, env.clone()),
-            cell_admin: cells,
+            dispatcher: Dispatcher::new(directory.clone(), cell_admin.clone(), location, 1 << 30, env.clone()),
+            cell_admin,
             provisioner,
-            certifier: CertificateVerifier::with_key(
-                SigningKey::from_seed(&SEED).verifying_key(),
+            certificate_verifier: CertificateVerifier::with_key(
+                SigningKey::from_seed(&SIGNING_KEY_SEED).verifying_key(),
                 false,
                 clock.clone(),
             ),
             cell_monitor: CellMonitor::new(clock.clone()),
-            tls_expiry_tracker: TlsExpiryTracker::new(
+            process_reports: ProcessReportTracker::new(
                 FleetProcess::ControlPlane { node: NodeId(1) },
                 TransportSecurity::Plain,
                 clock,
@@ -156,21 +157,21 @@ impl ControlPlaneFixture {
             running_backups: Default::default(),
             controller_wakeup: Arc::default(),
             job_runner: JobRunner::new(env.clone()),
-            directory_trust: DirectoryTrust::default(),
+            directory_verification: DirectoryVerification::default(),
             health: HealthState::new(env.clock.now(), None),
             api_addresses: Vec::new(),
         };
 
         let publisher = Arc::new(RoutingPublisher::new());
         cx.job_runner.start(RoutingTableJob(Arc::clone(&publisher), cx.directory.clone()));
-        let router = router(&cx, &publisher);
-        let world = Self { cx, fake_cell: cell, router, publisher, dir, cell_admin_address: admin };
-        world.add_cell("c1", "us-east-1", 100).await;
-        world
+        let api_router = build_api_router(&cx, &publisher);
+        let fixture = Self { cx, fake_cell: cell, api_router, publisher, temp_dir, cell_admin_address: admin_address };
+        fixture.add_cell("c1", "us-east-1", 100).await;
+        fixture
     }
 
     /// Adds a certified cell with the simulated admin API.
-    pub async fn add_cell(&self, name: &str, region: &str, accounts: u64) {
+    pub async fn add_cell(&self, name: &str, region: &str, account_capacity: u64) {
         let cell: CellId = name.parse().expect("a label");
         let az = "az-a".parse().expect("a label");
         let node = CellNode { node: NodeId(1), az, s3: loopback(), admin: self.cell_admin_address, peer: loopback() };
@@ -184,23 +185,28 @@ impl ControlPlaneFixture {
             blueprint: "dev".into(),
             blueprint_hash: blueprint.hash(),
             region: region.into(),
-            capacity: ResourceAmounts { accounts, ..declared_capacity(&blueprint.capacity) },
+            capacity: ResourceAmounts { accounts: account_capacity, ..declared_capacity(&blueprint.capacity) },
         })
         .await;
 
-        self.propose(Command::PlanCell { cell: cell.clone(), nodes: vec![node] }).await;
+        self.propose(Command::SetCellNodes { cell: cell.clone(), nodes: vec![node] }).await;
         for to in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
             self.set_cell_state(name, to).await;
         }
-        self.certify(name, &self.certificate(name)).await;
+        self.store_certificate(name, &self.certificate(name)).await;
     }
 
-    /// Moves a cell to another state.
+    /// Changes the state of a cell.
     pub async fn set_cell_state(&self, name: &str, to: CellState) {
         let cell: CellId = name.parse().expect("a label");
-        let state_since = self.cell_record(name).state_entered_at;
-        self.propose(Command::AdvanceCell { cell, expected_since: state_since, to, note: "moved by a test".into() })
-            .await;
+        let state_entered_at = self.cell_record(name).state_entered_at;
+        self.propose(Command::AdvanceCellState {
+            cell,
+            expected_state_entered_at: state_entered_at,
+            to,
+            note: "moved by a test".into(),
+        })
+        .await;
     }
 
     /// A valid certificate for a simulated cell.
@@ -210,15 +216,15 @@ impl ControlPlaneFixture {
     }
 
     /// Records a certificate as if it had passed verification.
-    pub async fn certify(&self, name: &str, document: &str) {
-        let parsed =
+    pub async fn store_certificate(&self, name: &str, document: &str) {
+        let statement =
             bulkhead_api::certificate::Certificate::parse(document.as_bytes()).expect("a certificate").statement;
         let certificate_summary = CertificateSummary {
-            blueprint_hash: parsed.blueprint_hash,
-            build: parsed.build,
+            blueprint_hash: statement.blueprint_hash,
+            build: statement.build,
             digest: "d".into(),
-            issued: parsed.issued,
-            expires: parsed.expires,
+            issued_at: statement.issued_at,
+            expires_at: statement.expires_at,
         };
 
         let cell = name.parse().expect("a label");
@@ -237,24 +243,24 @@ impl ControlPlaneFixture {
 
     /// The directory that contains one directory for each cell.
     pub fn cells_dir(&self) -> PathBuf {
-        self.dir.path().join("cells")
+        self.temp_dir.path().join("cells")
     }
 
     /// Advances wall time.
     pub fn advance_clock(&self, duration: Duration) {
-        self.cx.env.clock.set_wall_time(self.cx.env.clock.wall_time().plus(duration));
+        self.cx.env.clock.set_manual_time(self.cx.env.clock.wall_time().plus(duration));
     }
 
-    /// Publishes DNS names through the API from now on.
-    pub fn publish_names(&mut self, dns: DnsConfig) {
+    /// Makes the API use this DNS configuration from now on.
+    pub fn enable_dns(&mut self, dns: DnsConfig) {
         self.cx.dns_config = Some(Arc::new(dns));
-        self.router = router(&self.cx, &self.publisher);
+        self.api_router = build_api_router(&self.cx, &self.publisher);
     }
 
     /// Accounts that are deleted with their data from now on can be undeleted for a week.
     pub fn allow_undelete_for_a_week(&mut self) {
         self.cx.undelete_window_days = 7;
-        self.router = router(&self.cx, &self.publisher);
+        self.api_router = build_api_router(&self.cx, &self.publisher);
     }
 
     /// Calls the API with the admin token.
@@ -302,31 +308,31 @@ impl ControlPlaneFixture {
 
         let body = body.map_or_else(Body::empty, |body| Body::from(body.to_string()));
         let request = request.body(body).expect("a request");
-        let response = self.router.clone().oneshot(request).await.expect("infallible");
+        let response = self.api_router.clone().oneshot(request).await.expect("infallible");
         let status = response.status();
         let body = response.into_body().collect().await.expect("a body").to_bytes();
         (status, serde_json::from_slice(&body).unwrap_or(Value::Null))
     }
 
     /// Requests `path` with the machine token and the given `Accept` header, and returns the response body.
-    pub async fn get_bytes(&self, accept: &str, path: &str) -> Vec<u8> {
+    pub async fn get_with_accept_header(&self, accept: &str, path: &str) -> Vec<u8> {
         let authorization = format!("Bearer {MACHINE_TOKEN}");
         let request = Request::get(path).header(header::AUTHORIZATION, authorization).header(header::ACCEPT, accept);
         let request = request.body(Body::empty()).expect("a request");
-        let response = self.router.clone().oneshot(request).await.expect("infallible");
+        let response = self.api_router.clone().oneshot(request).await.expect("infallible");
         assert_eq!(response.status(), StatusCode::OK);
         assert!(response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes() == accept.as_bytes()));
         response.into_body().collect().await.expect("a body").to_bytes().to_vec()
     }
 }
 
-fn router(cx: &Context, publisher: &Arc<RoutingPublisher>) -> Router {
+fn build_api_router(cx: &Context, publisher: &Arc<RoutingPublisher>) -> Router {
     crate::server::build_api_router(cx.clone(), Arc::clone(publisher), test_tokens(&cx.env))
 }
 
 pub fn test_tokens(env: &Env) -> ConfiguredTokens {
     let token = |text| Token::new(text).expect("long enough");
-    let sessions = Sessions::new(Some(&token(PEER_TOKEN)), SESSION_LIFETIME_MINUTES, None, env);
+    let sessions = Sessions::new(Some(&token(PEER_TOKEN)), DEFAULT_SESSION_MINUTES, None, env);
     ConfiguredTokens {
         admin: token(ADMIN_TOKEN),
         machine: token(MACHINE_TOKEN),
@@ -335,12 +341,12 @@ pub fn test_tokens(env: &Env) -> ConfiguredTokens {
     }
 }
 
-async fn replica(dir: &TempDir, machine: Arc<dyn StateMachine>, env: &Env) -> Replica {
+async fn open_replica(temp_dir: &TempDir, state_machine: Arc<dyn StateMachine>, env: &Env) -> Replica {
     let node = NodeId(1);
     let az = "az-a".parse().expect("a label");
     let peer = loopback();
     let config = ReplicaConfig {
-        dir: dir.path().join("directory"),
+        dir: temp_dir.path().join("directory"),
         node_id: node,
         az,
         peer_address: peer,
@@ -352,17 +358,17 @@ async fn replica(dir: &TempDir, machine: Arc<dyn StateMachine>, env: &Env) -> Re
     };
 
     let az = config.az.clone();
-    let replica = Replica::open(config, machine, env.clone()).await.expect("a new directory");
+    let replica = Replica::open(config, state_machine, env.clone()).await.expect("a new directory");
     replica.form_group(&[Member { node, az, peer_address: peer }]).await.expect("formed");
     replica
 }
 
 /// A provisioner whose programs do not exist, so that every start fails.
-fn provisioner(dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
+fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
     let config = LocalConfig {
-        cells_dir: dir.join("cells"),
-        run_dir: dir.join("run"),
-        binaries_dir: dir.join("nothing"),
+        cells_dir: temp_dir.join("cells"),
+        run_dir: temp_dir.join("run"),
+        binaries_dir: temp_dir.join("nothing"),
         port_base: 9100,
         node_addresses: Vec::new(),
         region: "us-east-1".into(),
@@ -371,11 +377,18 @@ fn provisioner(dir: &std::path::Path, directory: &Directory, env: &Env) -> Provi
     };
 
     let rng = env.rng.clone();
-    let machine_token_file = dir.join("machine.token");
+    let machine_token_file = temp_dir.join("machine.token");
     let fleet_node_settings =
         FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
-    let key_file = dir.join("certification.key");
-    Provisioner::new(&ProvisionConfig::Local(config), fleet_node_settings, Some(dir.into()), key_file, directory, env)
+    let key_file = temp_dir.join("certification.key");
+    Provisioner::new(
+        &ProvisionConfig::Local(config),
+        fleet_node_settings,
+        Some(temp_dir.into()),
+        key_file,
+        directory,
+        env,
+    )
 }
 
 fn loopback() -> SocketAddr {

@@ -20,55 +20,55 @@ pub enum LookupResult {
         soa: Record,
     },
     /// This server does not have the information. The resolver should try another server.
-    Unknown,
+    CannotAnswer,
     Rejected,
 }
 
 pub struct Authority {
     pub zone: CurrentZone,
     pub routing_table: Arc<SharedRoutingTable>,
-    pub nodes: Arc<NodeTracker>,
+    pub node_tracker: Arc<NodeTracker>,
     pub rng: Rng,
 }
 
 impl Authority {
-    /// Looks up the records for a query. Every name below an account resolves like the account, so that a client can
-    /// also address a bucket that it is about to create.
+    /// Looks up the records for a query. Every subdomain of an account's name resolves like that name, so that a client
+    /// can also address a bucket that it is about to create.
     pub fn look_up(&self, query: &Query) -> LookupResult {
-        let Some(zone) = self.zone.get() else { return LookupResult::Unknown };
+        let Some(zone) = self.zone.get() else { return LookupResult::CannotAnswer };
         let is_zone_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
         if is_zone_transfer || query.query_class != DNSClass::IN || !zone.origin.zone_of(&query.name) {
             return LookupResult::Rejected;
         }
 
         // Read the flag before the table. In the opposite order, an old table could be paired with a newer flag and be
-        // mistaken for current.
-        let is_current = self.routing_table.is_authoritative();
+        // mistaken for authoritative.
+        let is_authoritative = self.routing_table.is_authoritative();
         let table = self.routing_table.snapshot();
         let soa = || zone.soa(table.version);
 
-        let Some(label) = query.name.iter().rev().nth(zone.origin.iter().count()) else {
+        let Some(account_label) = query.name.iter().rev().nth(zone.origin.iter().count()) else {
             return match query.query_type {
                 RecordType::SOA | RecordType::ANY => LookupResult::Records(vec![soa()]),
-                RecordType::NS => LookupResult::Records(zone.ns()),
+                RecordType::NS => LookupResult::Records(zone.ns_records()),
                 _ => LookupResult::NoData { soa: soa() },
             };
         };
 
-        let Ok(account) = String::from_utf8_lossy(label).parse::<AccountId>() else {
+        let Ok(account) = String::from_utf8_lossy(account_label).parse::<AccountId>() else {
             return LookupResult::NoSuchName { soa: soa() };
         };
-        let Some(placement) = table.accounts.get(&account) else {
-            return if is_current { LookupResult::NoSuchName { soa: soa() } } else { LookupResult::Unknown };
+        let Some(account_route) = table.accounts.get(&account) else {
+            return if is_authoritative { LookupResult::NoSuchName { soa: soa() } } else { LookupResult::CannotAnswer };
         };
         if !matches!(query.query_type, RecordType::A | RecordType::AAAA | RecordType::ANY) {
             return LookupResult::NoData { soa: soa() };
         }
 
-        let Some(routes) = table.cells.get(&placement.cell) else { return LookupResult::Unknown };
-        let addresses = self.nodes.addresses(account, &placement.cell, routes);
+        let Some(routes) = table.cells.get(&account_route.cell) else { return LookupResult::CannotAnswer };
+        let addresses = self.node_tracker.addresses(account, &account_route.cell, routes);
         if addresses.is_empty() {
-            return LookupResult::Unknown;
+            return LookupResult::CannotAnswer;
         }
 
         let mut records = address_records(query, addresses);
@@ -87,7 +87,7 @@ impl Authority {
         let conditions = [
             (self.zone.get().is_some(), "a zone ([dns] with name_servers in the control plane's configuration)"),
             (self.routing_table.snapshot().version > 0, "a routing table"),
-            (self.nodes.have_been_probed(), "the first probe of each cell"),
+            (self.node_tracker.has_probed_every_cell(), "the first probe of each cell"),
         ];
         conditions.into_iter().filter(|(is_met, _)| !is_met).map(|(_, condition)| condition.to_owned()).collect()
     }

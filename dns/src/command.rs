@@ -33,9 +33,9 @@ async fn run(file: &Path) -> anyhow::Result<()> {
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise_open_file_limit()?;
 
-    let admin = crate::start(&env, &config, telemetry.metrics()).await?;
+    let admin_server = crate::start(&env, &config, telemetry.metrics()).await?;
     shutdown::wait_for_signal().await.context("waiting for a signal")?;
-    shutdown::drain(&env, vec![admin], SHUTDOWN_TIMEOUT).await;
+    shutdown::drain_servers_and_stop_tasks(&env, vec![admin_server], SHUTDOWN_TIMEOUT).await;
     telemetry.shutdown().await;
     Ok(())
 }

@@ -35,7 +35,7 @@ use zone::CurrentZone;
 async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<ServerHandle> {
     let transport_security = TransportSecurity::open(config.tls.as_ref(), &[config.admin], env)?;
     let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport_security.client_config());
-    let fleet = Arc::new(FleetMembership::load(&config.data, client.clone())?);
+    let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client.clone(), &config.control_plane);
 
     let saved_table = routing::load(&config.data).unwrap_or_else(|error| {
@@ -45,34 +45,36 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<S
 
     let table = Arc::new(SharedRoutingTable::new(saved_table.unwrap_or_default(), Box::new(|_| {})));
     let zone = CurrentZone::load(&config.data);
-    let nodes = NodeTracker::start(env, Arc::clone(&table), nodes::http_probe(client));
-    let authority =
-        Arc::new(Authority { zone: zone.clone(), routing_table: Arc::clone(&table), nodes, rng: env.rng.clone() });
+    let node_tracker = NodeTracker::start(env, Arc::clone(&table), nodes::http_probe(client));
+    let authority = Arc::new(Authority {
+        zone: zone.clone(),
+        routing_table: Arc::clone(&table),
+        node_tracker,
+        rng: env.rng.clone(),
+    });
     for &address in &config.listen {
         listeners::start(env, address, &authority).await.with_context(|| format!("cannot listen on {address}"))?;
     }
 
     let zone_sync = zone.keep_updated(env.clone(), control_plane.clone(), config.data.clone());
-    spawn_until_stopped(env, "zone", Arc::clone(&fleet).run_when_allowed(env.clone(), zone_sync));
-    routing::TableSync {
-        env: env.clone(),
-        table,
-        control_plane,
-        data_dir: config.data.clone(),
-        fleet_membership: fleet,
-    }
-    .start();
+    spawn_until_stopped(
+        env,
+        "zone",
+        Arc::clone(&fleet_membership).run_when_control_plane_allowed(env.clone(), zone_sync),
+    );
+    routing::TableSync { env: env.clone(), table, control_plane, data_dir: config.data.clone(), fleet_membership }
+        .start();
 
     let readiness_check: ReadinessCheck = Arc::new(move || authority.unmet_readiness_conditions());
     spawn_until_stopped(env, "tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
-    let admin = serve(
+    let admin_server = serve(
         env,
         config.admin,
         ListenerOptions::new("admin").with_transport_security(&transport_security),
         health::routes(metrics, readiness_check),
     );
 
-    admin.await.with_context(|| format!("cannot listen on {}", config.admin))
+    admin_server.await.with_context(|| format!("cannot listen on {}", config.admin))
 }
 
 /// Spawns a task that is cancelled at shutdown.

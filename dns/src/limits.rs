@@ -21,7 +21,7 @@ pub const NS_TTL_SECONDS: u32 = 3600;
 pub const ZONE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause between two requests for the zone while no zone is known yet.
 pub const ZONE_INITIAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
-pub const ZONE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const ZONE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest query, and the largest UDP response. A datagram of this size fits the minimum MTU of IPv6.
 pub const MESSAGE_BYTES_MAX: u16 = 1232;
@@ -29,7 +29,7 @@ pub const MESSAGE_BYTES_MAX: u16 = 1232;
 pub const CONNECTIONS_MAX: usize = 1024;
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 32;
 /// The time that a TCP client has to send its next query and accept the response.
-pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const TCP_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a listening socket fails, for example for lack of file descriptors.
 pub const SOCKET_ERROR_PAUSE: Duration = Duration::from_millis(100);
 

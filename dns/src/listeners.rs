@@ -2,7 +2,7 @@
 
 use crate::{
     authority::Authority,
-    limits::{CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX, EXCHANGE_TIMEOUT, MESSAGE_BYTES_MAX, SOCKET_ERROR_PAUSE},
+    limits::{CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX, MESSAGE_BYTES_MAX, SOCKET_ERROR_PAUSE, TCP_QUERY_TIMEOUT},
     message::{Transport, respond},
     spawn_until_stopped,
 };
@@ -68,7 +68,7 @@ async fn pause_on_error<T>(result: io::Result<T>) -> Option<T> {
 /// Answers the queries on a connection, and returns the reason for closing it.
 pub async fn serve_connection(mut stream: impl AsyncRead + AsyncWrite + Unpin, authority: &Authority) -> io::Error {
     loop {
-        match timeout(EXCHANGE_TIMEOUT, exchange(&mut stream, authority)).await {
+        match timeout(TCP_QUERY_TIMEOUT, answer_one_query(&mut stream, authority)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return error,
             Err(elapsed) => return elapsed.into(),
@@ -76,7 +76,7 @@ pub async fn serve_connection(mut stream: impl AsyncRead + AsyncWrite + Unpin, a
     }
 }
 
-async fn exchange(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), authority: &Authority) -> io::Result<()> {
+async fn answer_one_query(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), authority: &Authority) -> io::Result<()> {
     let length = stream.read_u16().await?;
     if length > MESSAGE_BYTES_MAX {
         return Err(io::ErrorKind::InvalidData.into());

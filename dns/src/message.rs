@@ -64,7 +64,7 @@ fn fill_response(authority: &Authority, request: &Message, response: &mut Messag
         LookupResult::Records(records) => (ResponseCode::NoError, records, None),
         LookupResult::NoData { soa } => (ResponseCode::NoError, Vec::new(), Some(soa)),
         LookupResult::NoSuchName { soa } => (ResponseCode::NXDomain, Vec::new(), Some(soa)),
-        LookupResult::Unknown => return ResponseCode::ServFail,
+        LookupResult::CannotAnswer => return ResponseCode::ServFail,
         LookupResult::Rejected => return ResponseCode::Refused,
     };
 

@@ -10,8 +10,8 @@ use anyhow::{Context as _, ensure};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::endpoint::{EndpointStatus, STATUS_PATH},
-    node_shards,
     routing::NodeRoute,
+    shuffle_sharding,
 };
 use bulkhead_router::routing::SharedRoutingTable;
 use bulkhead_service::{
@@ -49,7 +49,7 @@ enum ProbeState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Health {
+struct NodeHealth {
     state: ProbeState,
     /// The public address that the node last reported.
     address: Option<IpAddr>,
@@ -62,15 +62,15 @@ pub struct NodeTracker {
     table: Arc<SharedRoutingTable>,
     probe: Probe,
     /// One entry for each running probe task.
-    health: RwLock<HashMap<NodeKey, Health>>,
+    health: RwLock<HashMap<NodeKey, NodeHealth>>,
 }
 
 impl NodeTracker {
     /// Starts to probe the nodes in `table`, including those that are added later.
     pub fn start(env: &Env, table: Arc<SharedRoutingTable>, probe: Probe) -> Arc<Self> {
-        let nodes = Arc::new(Self { env: env.clone(), table, probe, health: RwLock::default() });
-        spawn_until_stopped(env, "nodes", Arc::clone(&nodes).watch_table());
-        nodes
+        let tracker = Arc::new(Self { env: env.clone(), table, probe, health: RwLock::default() });
+        spawn_until_stopped(env, "nodes", Arc::clone(&tracker).watch_table());
+        tracker
     }
 
     /// Returns the addresses to which an account's name resolves, at most one in each AZ. The result is empty if no
@@ -80,24 +80,24 @@ impl NodeTracker {
     /// empty answer the client would certainly fail.
     pub fn addresses(&self, account: AccountId, cell: &CellId, routes: &[NodeRoute]) -> Vec<IpAddr> {
         let with_health = |route: &NodeRoute| {
-            let Health { state, address } = *self.health.read().get(&(cell.clone(), route.node))?;
+            let NodeHealth { state, address } = *self.health.read().get(&(cell.clone(), route.node))?;
             Some((route.node, (state, address?)))
         };
         let mut candidates: HashMap<_, _> = routes.iter().filter_map(with_health).collect();
         let best_state = candidates.values().map(|(state, _)| *state).min();
         candidates.retain(|_, (state, _)| Some(*state) == best_state);
 
-        // An account's shard is the subset of nodes that serve it, one per AZ. Other nodes would only forward to the
-        // shard, so they are used only if the whole shard is down.
+        // Each account is assigned one node per AZ. Other nodes would only forward its requests to those, so they are
+        // used only if all assigned nodes are down.
         let mut members: Vec<_> = routes.iter().map(|route| (route.az.clone(), route.node)).collect();
-        let mut shard = node_shards::nodes_for_account(account, &members);
-        if !shard.values().any(|node| candidates.contains_key(node)) {
+        let mut assigned_nodes = shuffle_sharding::nodes_for_account(account, &members);
+        if !assigned_nodes.values().any(|node| candidates.contains_key(node)) {
             members.retain(|(_, node)| candidates.contains_key(node));
-            shard = node_shards::nodes_for_account(account, &members);
+            assigned_nodes = shuffle_sharding::nodes_for_account(account, &members);
         }
 
         let mut addresses: Vec<_> =
-            shard.values().filter_map(|node| candidates.get(node)).map(|(_, address)| *address).collect();
+            assigned_nodes.values().filter_map(|node| candidates.get(node)).map(|(_, address)| *address).collect();
         // Nodes behind a load balancer may advertise the same address.
         addresses.sort_unstable();
         addresses.dedup();
@@ -105,7 +105,7 @@ impl NodeTracker {
     }
 
     /// Whether each cell has a node whose first probe has finished.
-    pub fn have_been_probed(&self) -> bool {
+    pub fn has_probed_every_cell(&self) -> bool {
         let health = self.health.read();
         self.table.snapshot().cells.iter().all(|(cell, routes)| {
             let mut node_healths = routes.iter().filter_map(|route| health.get(&(cell.clone(), route.node)));
@@ -127,8 +127,8 @@ impl NodeTracker {
             for route in routes {
                 if let Entry::Vacant(entry) = self.health.write().entry((cell.clone(), route.node)) {
                     let key = entry.key().clone();
-                    entry.insert(Health { state: ProbeState::Unprobed, address: None });
-                    spawn_until_stopped(&self.env, "probe", Arc::clone(self).monitor(key, delay));
+                    entry.insert(NodeHealth { state: ProbeState::Unprobed, address: None });
+                    spawn_until_stopped(&self.env, "probe", Arc::clone(self).probe_until_removed(key, delay));
                     delay += PROBE_STAGGER;
                 }
             }
@@ -136,11 +136,11 @@ impl NodeTracker {
     }
 
     /// Probes one node until it leaves the routing table.
-    async fn monitor(self: Arc<Self>, key: NodeKey, delay: Duration) {
+    async fn probe_until_removed(self: Arc<Self>, key: NodeKey, delay: Duration) {
         sleep(delay).await;
         let mut address = None;
         while let Some(internal_address) = self.internal_address(&key) {
-            let (state, problem) = match self.status(&key, internal_address).await {
+            let (state, problem) = match self.fetch_status(&key, internal_address).await {
                 Ok(status) => {
                     address = status.http.or(status.https).map(|public| public.ip().to_canonical());
                     (if status.ready { ProbeState::Ready } else { ProbeState::NotReady }, status.problem)
@@ -148,7 +148,7 @@ impl NodeTracker {
                 Err(error) => (ProbeState::Unreachable, Some(error.to_string())),
             };
 
-            let health = Health { state, address };
+            let health = NodeHealth { state, address };
             let previous = self.health.write().insert(key.clone(), health);
             if previous != Some(health) {
                 tracing::info!(cell = %key.0, node = %key.1, ?state, problem, "the health of a node changed");
@@ -163,7 +163,11 @@ impl NodeTracker {
         self.table.snapshot().cells.get(cell)?.iter().find(|route| route.node == *node).map(|route| route.s3_address)
     }
 
-    async fn status(&self, (cell, node): &NodeKey, internal_address: SocketAddr) -> anyhow::Result<EndpointStatus> {
+    async fn fetch_status(
+        &self,
+        (cell, node): &NodeKey,
+        internal_address: SocketAddr,
+    ) -> anyhow::Result<EndpointStatus> {
         let status = timeout(PROBE_TIMEOUT, (self.probe)(internal_address)).await.context("the probe timed out")??;
         let is_expected = status.cell == *cell && status.node == *node;
         ensure!(is_expected, "{internal_address} now belongs to node {} of cell {}", status.node, status.cell);
@@ -181,6 +185,6 @@ impl NodeTracker {
             metrics::gauge!("bulkhead_dns_nodes", "state" => label).set(count as f64);
         }
 
-        metrics::gauge!("bulkhead_dns_table_current").set(u8::from(self.table.is_current()));
+        metrics::gauge!("bulkhead_dns_table_current").set(u8::from(self.table.is_up_to_date()));
     }
 }

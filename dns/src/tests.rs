@@ -10,8 +10,8 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId, RoutingTable,
     api::{control_plane::DnsZone, endpoint::EndpointStatus},
-    node_shards,
     routing::{AccountRoute, NodeRoute, RoutingChange, VersionedChange},
+    shuffle_sharding,
 };
 use bulkhead_router::routing::SharedRoutingTable;
 use bulkhead_service::{Env, client::ClientError};
@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::{io::AsyncWriteExt as _, time::sleep};
 
-const ACCOUNT_HOST: &str = "123456789012.zone.test.";
+const ACCOUNT_DNS_NAME: &str = "123456789012.zone.test.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -51,7 +51,7 @@ struct TestFleet {
 }
 
 fn account() -> AccountId {
-    ACCOUNT_HOST[..12].parse().expect("an account ID")
+    ACCOUNT_DNS_NAME[..12].parse().expect("an account ID")
 }
 
 fn cell_id(cell: u16) -> CellId {
@@ -64,7 +64,7 @@ fn address(cell: u16, node: u16) -> SocketAddr {
     SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, cell, node], cell))
 }
 
-fn node_at(address: IpAddr) -> u16 {
+fn node_number_of(address: IpAddr) -> u16 {
     let IpAddr::V6(address) = address else { panic!("{address} is not a node") };
     address.segments()[7]
 }
@@ -76,7 +76,7 @@ fn routes(cell: u16, nodes: u16) -> Vec<NodeRoute> {
         .collect()
 }
 
-async fn status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointStatus, ClientError> {
+async fn scripted_status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointStatus, ClientError> {
     let cell = match fault {
         Some(Fault::Dead) => return Err(ClientError::ConnectionLost("connection reset".into())),
         Some(Fault::Hung) => std::future::pending().await,
@@ -84,7 +84,7 @@ async fn status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointSta
         Some(Fault::NotReady) | None => cell_id(address.port()),
     };
 
-    let node = node_at(address.ip());
+    let node = node_number_of(address.ip());
     let ready = fault != Some(Fault::NotReady);
     let status = format!(r#"{{"cell": "{cell}", "node": {node}, "http": "{address}", "ready": {ready}}}"#);
     Ok(serde_json::from_str(&status).expect("a status"))
@@ -114,18 +114,18 @@ impl TestFleet {
         let probe: Probe = Box::new(move |address| {
             let mut script = shared_script.lock();
             script.probe_count += 1;
-            Box::pin(status(address, script.faults.get(&address).copied()))
+            Box::pin(scripted_status(address, script.faults.get(&address).copied()))
         });
 
-        let nodes = NodeTracker::start(&env, Arc::clone(&table), probe);
+        let node_tracker = NodeTracker::start(&env, Arc::clone(&table), probe);
         let zone = CurrentZone::default();
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
         zone.set(Zone::new(&DnsZone { zone: "zone.test".into(), name_servers }).expect("a zone"));
 
-        let fleet = Self { authority: Authority { zone, routing_table: table, nodes, rng: env.rng }, script };
+        let fleet = Self { authority: Authority { zone, routing_table: table, node_tracker, rng: env.rng }, script };
         fleet.apply(RoutingChange::Account {
             account: account(),
-            home: AccountRoute { cell: cell_id(1), epoch: Epoch(1) },
+            route: AccountRoute { cell: cell_id(1), epoch: Epoch(1) },
         });
         fleet
     }
@@ -135,7 +135,7 @@ impl TestFleet {
         table.apply_changes(vec![VersionedChange { version: table.snapshot().version + 1, change }]);
     }
 
-    fn fail(&self, cell: u16, node: u16, fault: Fault) {
+    fn inject_fault(&self, cell: u16, node: u16, fault: Fault) {
         self.script.lock().faults.insert(address(cell, node), fault);
     }
 
@@ -148,9 +148,9 @@ impl TestFleet {
         self.send(&request(name, record_type), Transport::Udp)
     }
 
-    fn resolve(&self) -> BTreeSet<u16> {
-        let answers = self.query(ACCOUNT_HOST, RecordType::AAAA).answers;
-        answers.iter().map(|record| node_at(record.data.ip_addr().expect("an address"))).collect()
+    fn resolved_nodes(&self) -> BTreeSet<u16> {
+        let answers = self.query(ACCOUNT_DNS_NAME, RecordType::AAAA).answers;
+        answers.iter().map(|record| node_number_of(record.data.ip_addr().expect("an address"))).collect()
     }
 }
 
@@ -160,13 +160,13 @@ async fn failed_node_is_dropped_within_ten_seconds_and_returns_on_recovery() {
         for offset_ms in (10..4000).step_by(250) {
             let fleet = TestFleet::new(1, 3);
             sleep(Duration::from_millis(offset_ms)).await;
-            let ttl = fleet.query(ACCOUNT_HOST, RecordType::AAAA).answers[0].ttl;
-            fleet.fail(1, 2, fault);
+            let ttl = fleet.query(ACCOUNT_DNS_NAME, RecordType::AAAA).answers[0].ttl;
+            fleet.inject_fault(1, 2, fault);
             sleep(Duration::from_secs((10 - ttl).into())).await;
-            assert_eq!(fleet.resolve(), [1, 3].into(), "{fault:?} after {offset_ms} ms");
+            assert_eq!(fleet.resolved_nodes(), [1, 3].into(), "{fault:?} after {offset_ms} ms");
             fleet.script.lock().faults.clear();
             wait_for_probes().await;
-            assert_eq!(fleet.resolve(), [1, 2, 3].into());
+            assert_eq!(fleet.resolved_nodes(), [1, 2, 3].into());
         }
     }
 }
@@ -176,61 +176,61 @@ async fn thousand_hung_cells_do_not_delay_the_probes_of_another() {
     let fleet = TestFleet::new(1001, 3);
     wait_for_probes().await;
     assert!(fleet.authority.unmet_readiness_conditions().is_empty());
-    (2..=1001).for_each(|cell| (1..=3).for_each(|node| fleet.fail(cell, node, Fault::Hung)));
-    fleet.fail(1, 2, Fault::Hung);
+    (2..=1001).for_each(|cell| (1..=3).for_each(|node| fleet.inject_fault(cell, node, Fault::Hung)));
+    fleet.inject_fault(1, 2, Fault::Hung);
     wait_for_probes().await;
-    assert_eq!(fleet.resolve(), [1, 3].into());
+    assert_eq!(fleet.resolved_nodes(), [1, 3].into());
 }
 
 #[tokio::test(start_paused = true)]
-async fn probes_follow_the_members_of_a_cell() {
+async fn probes_track_changes_to_cell_membership() {
     let fleet = TestFleet::new(1, 3);
     wait_for_probes().await;
     fleet.apply(RoutingChange::Cell { cell: cell_id(1), nodes: routes(1, 4).split_off(1) });
-    assert_eq!(fleet.resolve(), [2, 3].into());
+    assert_eq!(fleet.resolved_nodes(), [2, 3].into());
     wait_for_probes().await;
-    assert_eq!(fleet.resolve(), [2, 3, 4].into());
-    fleet.apply(RoutingChange::CellGone { cell: cell_id(1) });
+    assert_eq!(fleet.resolved_nodes(), [2, 3, 4].into());
+    fleet.apply(RoutingChange::CellRemoved { cell: cell_id(1) });
     fleet.script.lock().probe_count = 0;
     wait_for_probes().await;
     assert_eq!(fleet.script.lock().probe_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn account_stays_on_its_shard_until_the_whole_shard_is_down() {
+async fn account_resolves_to_its_assigned_nodes_until_all_are_down() {
     let fleet = TestFleet::new(1, 9);
     let members: Vec<_> = routes(1, 9).into_iter().map(|route| (route.az, route.node)).collect();
-    let shard: BTreeSet<_> =
-        node_shards::nodes_for_account(account(), &members).values().map(|node| node.0 as u16).collect();
-    for &node in &shard {
+    let assigned_nodes: BTreeSet<_> =
+        shuffle_sharding::nodes_for_account(account(), &members).values().map(|node| node.0 as u16).collect();
+    for &node in &assigned_nodes {
         wait_for_probes().await;
-        assert_eq!(fleet.resolve(), shard.range(node..).copied().collect());
-        fleet.fail(1, node, Fault::Dead);
+        assert_eq!(fleet.resolved_nodes(), assigned_nodes.range(node..).copied().collect());
+        fleet.inject_fault(1, node, Fault::Dead);
     }
 
     wait_for_probes().await;
-    assert_eq!(fleet.resolve().difference(&shard).count(), 3);
+    assert_eq!(fleet.resolved_nodes().difference(&assigned_nodes).count(), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn cell_without_a_ready_node_resolves_to_its_healthiest_nodes() {
     let fleet = TestFleet::new(1, 3);
-    assert_eq!(fleet.query(ACCOUNT_HOST, RecordType::AAAA).metadata.response_code, ResponseCode::ServFail);
+    assert_eq!(fleet.query(ACCOUNT_DNS_NAME, RecordType::AAAA).metadata.response_code, ResponseCode::ServFail);
     assert_eq!(fleet.authority.unmet_readiness_conditions(), ["the first probe of each cell"]);
     wait_for_probes().await;
-    (1..=3).for_each(|node| fleet.fail(1, node, Fault::Dead));
+    (1..=3).for_each(|node| fleet.inject_fault(1, node, Fault::Dead));
     wait_for_probes().await;
-    assert_eq!(fleet.resolve(), [1, 2, 3].into());
-    fleet.fail(1, 3, Fault::NotReady);
+    assert_eq!(fleet.resolved_nodes(), [1, 2, 3].into());
+    fleet.inject_fault(1, 3, Fault::NotReady);
     wait_for_probes().await;
-    assert_eq!(fleet.resolve(), [3].into());
+    assert_eq!(fleet.resolved_nodes(), [3].into());
 }
 
 #[tokio::test(start_paused = true)]
 async fn unknown_account_gets_nxdomain_only_from_a_current_table() {
     let fleet = TestFleet::new(1, 3);
     for (is_current, code) in [(true, ResponseCode::NXDomain), (false, ResponseCode::ServFail)] {
-        fleet.authority.routing_table.set_current(is_current);
+        fleet.authority.routing_table.set_up_to_date(is_current);
         assert_eq!(fleet.query("210987654321.zone.test.", RecordType::A).metadata.response_code, code);
         assert_eq!(fleet.query("www.zone.test.", RecordType::A).metadata.response_code, ResponseCode::NXDomain);
     }
@@ -247,9 +247,9 @@ async fn large_response_requires_edns_or_tcp() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_requests_get_a_valid_response_and_responses_get_none() {
+async fn malformed_queries_are_answered_and_responses_are_ignored() {
     let fleet = TestFleet::new(1, 3);
-    let mut request = request(ACCOUNT_HOST, RecordType::AAAA);
+    let mut request = request(ACCOUNT_DNS_NAME, RecordType::AAAA);
     wait_for_probes().await;
 
     let intact = request.set_edns(Edns::new()).to_vec().expect("a request");

@@ -1,9 +1,11 @@
 //! Fetches the DNS zone's name and name servers from the control plane, and saves them to disk for use after a restart.
 
-use crate::limits::{NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL, ZONE_TIMEOUT};
+use crate::limits::{
+    NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL, ZONE_REQUEST_TIMEOUT,
+};
 use anyhow::{Context as _, ensure};
 use bulkhead_model::api::control_plane::DnsZone;
-use bulkhead_service::{Env, client::FailoverClient, directory, durable};
+use bulkhead_service::{Env, client::FailoverClient, durable, durable_dir};
 use hickory_proto::rr::{
     Name, RData, Record,
     rdata::{NS, SOA},
@@ -37,18 +39,26 @@ impl Zone {
     }
 
     /// The SOA record. Its serial number is the low 32 bits of the routing table's version.
-    pub fn soa(&self, version: u64) -> Record {
+    pub fn soa(&self, routing_table_version: u64) -> Record {
         // These timers, in seconds, have conventional values. Only secondary servers use them, and this server does not
         // support zone transfers.
         let refresh = 7200;
         let retry = 900;
         let expire = 1_209_600;
         let primary = self.name_servers[0].clone();
-        let soa = SOA::new(primary, self.contact.clone(), version as u32, refresh, retry, expire, SOA_TTL_SECONDS);
+        let soa = SOA::new(
+            primary,
+            self.contact.clone(),
+            routing_table_version as u32,
+            refresh,
+            retry,
+            expire,
+            SOA_TTL_SECONDS,
+        );
         Record::from_rdata(self.origin.clone(), SOA_TTL_SECONDS, RData::SOA(soa))
     }
 
-    pub fn ns(&self) -> Vec<Record> {
+    pub fn ns_records(&self) -> Vec<Record> {
         let record = |name: &Name| Record::from_rdata(self.origin.clone(), NS_TTL_SECONDS, RData::NS(NS(name.clone())));
         self.name_servers.iter().map(record).collect()
     }
@@ -100,13 +110,14 @@ impl CurrentZone {
         data_dir: &Path,
         saved_definition: Option<&DnsZone>,
     ) -> anyhow::Result<DnsZone> {
-        let definition = control_plane.call_json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_TIMEOUT).await?;
+        let definition =
+            control_plane.call_json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_REQUEST_TIMEOUT).await?;
         self.set(Zone::new(&definition)?);
         if saved_definition != Some(&definition) {
             let dir = data_dir.to_owned();
             let json = serde_json::to_vec(&definition)?;
             let save = move || {
-                directory::create_durably(&dir)?;
+                durable_dir::create_durably(&dir)?;
                 durable::replace(&dir.join(ZONE_FILE), durable::DEFAULT_MODE, &json)
             };
 

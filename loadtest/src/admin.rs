@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{
-        cell::{NodeLoad, NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
+        cell::{NodeLoad, NodeStatus, NodeStorage, PlaintextSecretKey, PutAccount, PutLimits},
         error::ApiError,
         faults::{Fault, FaultPermit, FaultStatus, LeftoverBucket, SimulatedUsage},
     },
@@ -72,7 +72,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the node does not respond.
-    pub async fn load(&self) -> Result<NodeLoad, CallError> {
+    pub async fn tenant_load(&self) -> Result<NodeLoad, CallError> {
         self.call(Method::GET, "/admin/v1/load", None::<&()>).await
     }
 
@@ -80,8 +80,8 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the node does not allow fault injection.
-    pub async fn allow_faults(&self, permission: &FaultPermit) -> Result<(), CallError> {
-        self.call(Method::PUT, "/admin/v1/drill", Some(permission)).await
+    pub async fn allow_faults(&self, permit: &FaultPermit) -> Result<(), CallError> {
+        self.call(Method::PUT, "/admin/v1/drill", Some(permit)).await
     }
 
     /// Returns the node's fault injection permission and its active faults.
@@ -119,12 +119,13 @@ impl AdminClient {
         }
     }
 
-    /// Sets the ballast: simulated usage that makes the cell behave as if it were fuller than it is.
+    /// Sets the simulated usage, which makes the cell behave as if it were fuller than it is. The API calls it
+    /// "ballast".
     ///
     /// # Errors
     /// Fails if the node has no fault injection permission for certification.
-    pub async fn set_simulated_usage(&self, ballast: SimulatedUsage) -> Result<(), CallError> {
-        self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&ballast)).await
+    pub async fn set_simulated_usage(&self, usage: SimulatedUsage) -> Result<(), CallError> {
+        self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&usage)).await
     }
 
     /// Creates an account.
@@ -155,7 +156,12 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the cell rejects the request.
-    pub async fn put_key(&self, account: AccountId, key: &AccessKeyId, put: &PutKey) -> Result<(), CallError> {
+    pub async fn put_key(
+        &self,
+        account: AccountId,
+        key: &AccessKeyId,
+        put: &PlaintextSecretKey,
+    ) -> Result<(), CallError> {
         self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(put)).await
     }
 
@@ -185,8 +191,8 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the node does not return its metrics.
-    pub async fn counter(&self, name: &str) -> anyhow::Result<u64> {
-        let result = timeout(ADMIN_TIMEOUT, self.exchange(Method::GET, "/metrics", None::<&()>)).await;
+    pub async fn read_counter(&self, name: &str) -> anyhow::Result<u64> {
+        let result = timeout(ADMIN_TIMEOUT, self.send_request(Method::GET, "/metrics", None::<&()>)).await;
         let (status, body) = result.with_context(|| format!("reading the metrics of {}", self.address))??;
         anyhow::ensure!(status == 200, "{} returned status {status} for its metrics", self.address);
         let text = String::from_utf8_lossy(&body);
@@ -201,20 +207,20 @@ impl AdminClient {
         request_body: Option<&Q>,
     ) -> Result<A, CallError> {
         let no_response = |error: &dyn std::fmt::Display| CallError::NoResponse(format!("{}: {error}", self.address));
-        let result = timeout(ADMIN_TIMEOUT, self.exchange(method, path, request_body)).await;
+        let result = timeout(ADMIN_TIMEOUT, self.send_request(method, path, request_body)).await;
         let (status, body) =
             result.map_err(|_| no_response(&"took too long"))?.map_err(|error| no_response(&format!("{error:#}")))?;
         if !(200..300).contains(&status) {
             let body_text = String::from_utf8_lossy(&body).into_owned();
-            let fallback_error = || ApiError::new(status.to_string(), body_text);
-            return Err(CallError::Rejected(serde_json::from_slice(&body).unwrap_or_else(|_| fallback_error())));
+            let error_from_raw_body = || ApiError::new(status.to_string(), body_text);
+            return Err(CallError::Rejected(serde_json::from_slice(&body).unwrap_or_else(|_| error_from_raw_body())));
         }
 
         let text: &[u8] = if body.is_empty() { b"null" } else { &body };
         serde_json::from_slice(text).map_err(|error| no_response(&error))
     }
 
-    async fn exchange<Q: Serialize>(
+    async fn send_request<Q: Serialize>(
         &self,
         method: Method,
         path: &str,
@@ -223,8 +229,8 @@ impl AdminClient {
         let body = request_body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
         let stream = tls::connect(self.address, self.tls.as_ref()).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let mut driver = JoinSet::new();
-        driver.spawn(connection);
+        let mut connection_task = JoinSet::new();
+        connection_task.spawn(connection);
 
         let request = Request::builder()
             .method(method)

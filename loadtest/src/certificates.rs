@@ -63,14 +63,14 @@ pub struct ReportArgs {
 /// # Errors
 /// Fails with the reason why the certificate is rejected.
 pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
-    let certificate = read(&args.certificate)?;
+    let certificate = read_certificate(&args.certificate)?;
     let text =
         std::fs::read_to_string(&args.blueprint).with_context(|| format!("reading {}", args.blueprint.display()))?;
     let blueprint = Blueprint::parse(&text)?;
     let hash = blueprint.hash();
     let key = read_public_key(&args.key)?;
-    let reference = args.reference.as_deref().map(read).transpose()?;
-    let band_percent = blueprint.certification.tolerance_percent;
+    let reference = args.reference.as_deref().map(read_certificate).transpose()?;
+    let tolerance_percent = blueprint.certification.tolerance_percent;
 
     let expected = ExpectedCertificate {
         blueprint_hash: &hash,
@@ -79,10 +79,9 @@ pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
         trusted_key: &key,
         cell: args.cell.as_ref(),
         profile_min: blueprint.certification.profile,
-        reference: reference.as_ref().map(|certificate| ReferenceCertificate {
-            statement: &certificate.statement,
-            tolerance_percent: band_percent,
-        }),
+        reference: reference
+            .as_ref()
+            .map(|certificate| ReferenceCertificate { statement: &certificate.statement, tolerance_percent }),
     };
 
     certificate::verify(&certificate, &expected).context("the certificate is refused")?;
@@ -95,10 +94,10 @@ pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
 /// Compares two certificates.
 ///
 /// # Errors
-/// Fails if a measurement lies outside the band.
+/// Fails if a measurement differs from the reference by more than the tolerance (`--band`).
 pub fn diff(args: &DiffArgs) -> anyhow::Result<()> {
-    let reference = read(&args.reference)?.statement;
-    let candidate = read(&args.certificate)?.statement;
+    let reference = read_certificate(&args.reference)?.statement;
+    let candidate = read_certificate(&args.certificate)?.statement;
     if reference.blueprint_hash != candidate.blueprint_hash {
         println!(
             "the certificates belong to different blueprints: {} and {}",
@@ -127,7 +126,7 @@ pub fn diff(args: &DiffArgs) -> anyhow::Result<()> {
 fn format_changes(
     reference: &CertificateStatement,
     candidate: &CertificateStatement,
-    band_percent: u64,
+    tolerance_percent: u64,
 ) -> Vec<String> {
     let mut lines =
         vec![format!("{:<11} {:<28} {:>14} {:>14} {:>8}", "phase", "figure", "reference", "this", "change")];
@@ -135,8 +134,8 @@ fn format_changes(
         for (name, before) in &phase.measurements {
             let Some(after) = candidate.measurement(phase.phase, name) else { continue };
             let change = if *before == 0 { 0.0 } else { after as f64 / *before as f64 * 100.0 - 100.0 };
-            let has_band = TOLERANCE_METRICS.contains(&(phase.phase, name.as_str()));
-            let annotation = match (has_band, change.abs() > band_percent as f64) {
+            let has_tolerance = TOLERANCE_METRICS.contains(&(phase.phase, name.as_str()));
+            let annotation = match (has_tolerance, change.abs() > tolerance_percent as f64) {
                 (true, true) => "  outside the band",
                 (true, false) => "  within the band",
                 (false, _) => "",
@@ -157,8 +156,8 @@ pub fn report(args: &ReportArgs) -> anyhow::Result<()> {
     let bytes = std::fs::read(&args.results).with_context(|| format!("reading {}", args.results.display()))?;
     let page =
         match (serde_json::from_slice::<CertificationTrace>(&bytes), serde_json::from_slice::<LoadReport>(&bytes)) {
-            (Ok(trace), _) => html::render_trace(&trace),
-            (Err(_), Ok(report)) => html::render_report(&report),
+            (Ok(trace), _) => html::render_certification_report(&trace),
+            (Err(_), Ok(report)) => html::render_load_report(&report),
             (Err(trace_error), Err(report_error)) => {
                 anyhow::bail!(
                     "{} is neither a trace ({trace_error}) nor a report of load ({report_error})",
@@ -172,7 +171,7 @@ pub fn report(args: &ReportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn read(file: &Path) -> anyhow::Result<Certificate> {
+fn read_certificate(file: &Path) -> anyhow::Result<Certificate> {
     let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
     Certificate::parse(&bytes).with_context(|| format!("{}", file.display()))
 }

@@ -44,8 +44,8 @@ impl From<Outcome<Result<u64, ContentMismatch>>> for OperationResult {
 
 /// A client that performs one operation after the other. Each operation has a result of type `R`.
 pub trait LoadWorker<R = OperationResult>: Send + 'static {
-    /// Does the next operation.
-    fn step(&mut self) -> impl Future<Output = R> + Send;
+    /// Performs the next operation.
+    fn run_operation(&mut self) -> impl Future<Output = R> + Send;
 }
 
 /// The result of an operation, and when the operation ran.
@@ -65,7 +65,7 @@ impl<R> TimedResult<R> {
 /// Results of the measuring window.
 #[derive(Debug, Clone)]
 pub struct WindowStats {
-    pub operations: u64,
+    pub successful_operations: u64,
     pub bytes: u64,
     pub seconds: f64,
     pub latency: LatencyHistogram,
@@ -73,31 +73,37 @@ pub struct WindowStats {
 }
 
 impl WindowStats {
-    /// A sample without operations.
+    /// Returns stats in which no operation has been recorded.
     pub fn empty() -> Self {
-        Self { operations: 0, bytes: 0, seconds: 0.0, latency: LatencyHistogram::default(), errors: BTreeMap::new() }
+        Self {
+            successful_operations: 0,
+            bytes: 0,
+            seconds: 0.0,
+            latency: LatencyHistogram::default(),
+            errors: BTreeMap::new(),
+        }
     }
 
     /// Successful operations per second.
     pub fn per_second(&self) -> f64 {
-        if self.seconds > 0.0 { self.operations as f64 / self.seconds } else { 0.0 }
+        if self.seconds > 0.0 { self.successful_operations as f64 / self.seconds } else { 0.0 }
     }
 
     /// Adds the result of an operation.
-    pub fn record(&mut self, step_result: OperationResult, latency: Duration) {
-        match step_result.error {
+    pub fn record(&mut self, result: OperationResult, latency: Duration) {
+        match result.error {
             Some(error) => *self.errors.entry(error).or_default() += 1,
             None => {
-                self.operations += 1;
-                self.bytes += step_result.bytes;
+                self.successful_operations += 1;
+                self.bytes += result.bytes;
                 self.latency.record(latency);
             }
         }
     }
 
-    /// Adds the counts of another sample. `seconds` stays the same.
+    /// Adds the counts of `other`. `seconds` stays the same.
     pub fn add(&mut self, other: &Self) {
-        self.operations += other.operations;
+        self.successful_operations += other.successful_operations;
         self.bytes += other.bytes;
         self.latency.merge(&other.latency);
         for (error, count) in &other.errors {
@@ -114,20 +120,20 @@ pub async fn run_closed_loop<W: LoadWorker>(
     mut on_window_boundary: impl FnMut(),
 ) -> WindowStats {
     let window_start = clock::now() + timing.ramp_up;
-    let end = window_start + timing.measuring_window;
+    let window_end = window_start + timing.measuring_window;
     let mut tasks = JoinSet::new();
     for worker in workers {
-        spawn(&mut tasks, Box::pin(run(worker, window_start, end)));
+        spawn_worker(&mut tasks, Box::pin(run_worker_in_window(worker, window_start, window_end)));
     }
 
     tokio::time::sleep_until(window_start.into()).await;
     on_window_boundary();
-    tokio::time::sleep_until(end.into()).await;
+    tokio::time::sleep_until(window_end.into()).await;
     on_window_boundary();
 
     let mut total = WindowStats::empty();
-    while let Some(sample) = tasks.join_next().await {
-        total.add(&sample.expect("a worker does not panic and is not aborted"));
+    while let Some(stats) = tasks.join_next().await {
+        total.add(&stats.expect("a worker does not panic and is not aborted"));
     }
 
     total.seconds = timing.measuring_window.as_secs_f64();
@@ -169,21 +175,21 @@ pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> an
 
 /// Spawns a worker. This function is not generic, so that Tokio's task code is compiled in this crate, which is
 /// optimised even in development builds.
-fn spawn(tasks: &mut JoinSet<WindowStats>, worker: BoxFuture<'static, WindowStats>) {
+fn spawn_worker(tasks: &mut JoinSet<WindowStats>, worker: BoxFuture<'static, WindowStats>) {
     tasks.spawn(worker);
 }
 
-async fn run<W: LoadWorker>(worker: W, window_start: Instant, end: Instant) -> WindowStats {
-    let mut sample = WindowStats::empty();
+async fn run_worker_in_window<W: LoadWorker>(worker: W, window_start: Instant, window_end: Instant) -> WindowStats {
+    let mut stats = WindowStats::empty();
     let record = |operation: TimedResult| {
-        if (window_start..end).contains(&operation.ended_at) {
+        if (window_start..window_end).contains(&operation.ended_at) {
             let latency = operation.latency();
-            sample.record(operation.result, latency);
+            stats.record(operation.result, latency);
         }
     };
 
-    run_worker(worker, None, |now| now >= end, record).await;
-    sample
+    run_worker(worker, None, |now| now >= window_end, record).await;
+    stats
 }
 
 /// Runs one operation after the other until `is_finished` returns true for the current time, and records each.
@@ -201,7 +207,7 @@ pub async fn run_worker<R>(
             return;
         }
 
-        let result = worker.step().await;
+        let result = worker.run_operation().await;
         record(TimedResult { started_at, ended_at: clock::now(), result });
 
         if let Some(interval) = interval {
@@ -219,7 +225,7 @@ mod tests {
     }
 
     impl LoadWorker for SleepingWorker {
-        async fn step(&mut self) -> OperationResult {
+        async fn run_operation(&mut self) -> OperationResult {
             tokio::time::sleep(Duration::from_millis(10)).await;
             OperationResult { bytes: 4, error: self.should_fail.then(|| "503 SlowDown".to_owned()) }
         }
@@ -228,14 +234,14 @@ mod tests {
     #[tokio::test]
     async fn closed_loop_counts_window_operations_and_errors_separately() {
         let timing = RunTiming { ramp_up: Duration::from_millis(50), measuring_window: Duration::from_millis(200) };
-        let mut calls = 0;
+        let mut boundary_calls = 0;
         let workers = vec![SleepingWorker { should_fail: false }, SleepingWorker { should_fail: true }];
-        let sample = run_closed_loop(workers, timing, || calls += 1).await;
-        assert!((5..=21).contains(&sample.operations), "{} operations", sample.operations);
-        assert_eq!(sample.bytes, sample.operations * 4);
-        assert!(sample.errors["503 SlowDown"] > 0);
-        assert!(sample.latency.quantile_ms(0.0) >= 10.0, "{} ms", sample.latency.quantile_ms(0.0));
-        assert_eq!(calls, 2);
+        let stats = run_closed_loop(workers, timing, || boundary_calls += 1).await;
+        assert!((5..=21).contains(&stats.successful_operations), "{} operations", stats.successful_operations);
+        assert_eq!(stats.bytes, stats.successful_operations * 4);
+        assert!(stats.errors["503 SlowDown"] > 0);
+        assert!(stats.latency.quantile_ms(0.0) >= 10.0, "{} ms", stats.latency.quantile_ms(0.0));
+        assert_eq!(boundary_calls, 2);
     }
 
     #[tokio::test]
@@ -256,14 +262,14 @@ mod tests {
     struct Counter(u64);
 
     impl LoadWorker<u64> for Counter {
-        async fn step(&mut self) -> u64 {
+        async fn run_operation(&mut self) -> u64 {
             self.0 += 1;
             self.0
         }
     }
 
     #[tokio::test]
-    async fn paced_worker_records_every_operation_and_keeps_its_interval() {
+    async fn worker_with_interval_records_every_operation_and_keeps_interval() {
         let interval = Duration::from_millis(2);
         let operations = std::cell::RefCell::new(Vec::new());
         let is_finished = |_| operations.borrow().len() == 3;

@@ -4,9 +4,9 @@
 //! This crate uses only S3, the `bulkhead` command line and the processes' public endpoints. It must not depend on any
 //! server crate.
 //!
-//! The crate of fault drills and benchmarks depends on this one, but unlike this one is not optimised in development
-//! builds. An `async fn` is compiled in the crate that polls it, so futures that do much work per request are boxed or
-//! spawned here.
+//! The crate in `loadtest/drills`, which contains fault injection tests and benchmarks, depends on this one, but unlike
+//! this one is not optimised in development builds. An `async fn` is compiled in the crate that polls it, so futures
+//! that do much work per request are boxed or spawned here.
 
 pub mod admin;
 pub mod certificates;

@@ -1,5 +1,5 @@
-//! The limits and timeouts of the load test. Every such constant belongs in this file. A private cluster is a temporary
-//! local fleet that a test starts for itself.
+//! The limits and timeouts of the load test. Every such constant belongs in this file. A temporary fleet is a local
+//! fleet that a test starts for itself.
 
 use std::time::Duration;
 
@@ -15,43 +15,45 @@ pub const BODY_BUFFER_BYTES: usize = 128 << 10;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default timeout for a response, and for the next bytes of its body.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of writes with unknown outcome per key. Clients stop writing a key that reaches it.
+/// The maximum number of writes with unknown outcome that are tracked per key. Beyond it, a client either stops writing
+/// the key or stops checking its reads.
 pub const UNKNOWN_WRITES_PER_KEY_MAX: usize = 64;
 /// The longest latency that a histogram records, in microseconds. Longer latencies are recorded as this value.
 pub const LATENCY_MAX_MICROS: u64 = 120_000_000;
 /// The timeout of a `bulkhead` command.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of consistency violations that are kept for the report.
-pub const VIOLATIONS_MAX: usize = 20;
+pub const REPORTED_VIOLATIONS_MAX: usize = 20;
 /// Time within which a restarted process must be ready.
 pub const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request or check is retried while it waits for the service to become available, for example after a
 /// restart.
 pub const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time within which `bulkhead dev up` must have started a private cluster. It opens RocksDB, forms two cells and
+/// Time within which `bulkhead dev up` must have started a temporary fleet. It opens RocksDB, forms two cells and
 /// creates an account.
-pub const UP_TIMEOUT: Duration = Duration::from_secs(120);
-/// Ports reserved for a private cluster.
-pub const CLUSTER_PORTS: u16 = 110;
-/// The number of port ranges that are tried when searching for free ports for a private cluster.
-pub const PORT_ATTEMPTS: u16 = 50;
-/// Extent size of a private cluster.
-pub const EXTENT_BYTES: u64 = 256 << 20;
-/// Free disk space that a private cluster needs at its start, for its extents, its reserve and the data of a run.
-pub const CLUSTER_FREE_BYTES_MIN: u64 = 5 << 30;
+pub const DEV_UP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The number of ports reserved for a temporary fleet.
+pub const TEMPORARY_FLEET_PORT_COUNT: u16 = 110;
+/// The number of port ranges that are tried when searching for free ports for a temporary fleet.
+pub const PORT_RANGE_ATTEMPTS_MAX: u16 = 50;
+/// The extent size of a temporary fleet.
+pub const TEMPORARY_FLEET_EXTENT_BYTES: u64 = 256 << 20;
+/// Free disk space that a temporary fleet needs at its start, for its extents, its reserved space and the data of a
+/// run.
+pub const TEMPORARY_FLEET_FREE_BYTES_MIN: u64 = 5 << 30;
 /// The maximum number of requests of one account that may wait for a connection. Further requests are counted as never
 /// sent.
-pub const QUEUE_MAX: usize = 50_000;
+pub const QUEUED_REQUESTS_MAX: usize = 50_000;
 /// Longest sleep of the thread that schedules requests, so that it soon notices a stop.
 pub const SCHEDULER_SLEEP_MAX: Duration = Duration::from_millis(50);
 /// The part size of multipart uploads in a workload, which is the smallest that S3 allows.
 pub const MULTIPART_PART_BYTES: u64 = 5 << 20;
-/// Connections that fill one account's bucket before a run.
-pub const FILL_CONNECTIONS: u32 = 8;
+/// The number of connections that write one account's objects before a run, or read them back afterwards.
+pub const ACCOUNT_FILL_CONNECTIONS: u32 = 8;
 /// Attempts to write an object that a run needs, while the service rejects requests because of overload.
-pub const FILL_ATTEMPTS: u32 = 100;
-/// The maximum number of accounts that are created to get one in the desired cell.
-pub const ACCOUNT_PLACEMENT_ATTEMPTS_MAX: usize = 12;
+pub const FILL_WRITE_ATTEMPTS_MAX: u32 = 100;
+/// The maximum number of attempts to create a suitable account, for example one that is placed in the desired cell.
+pub const ACCOUNT_CREATION_ATTEMPTS_MAX: usize = 12;
 /// The maximum number of connections per account in a certification's overload phase. The four test accounts together
 /// stay within the connection limit of one node.
 pub const OVERLOAD_CONNECTIONS_MAX: u16 = 1_000;
@@ -64,14 +66,14 @@ pub const FILL_DURATION_MAX: Duration = Duration::from_secs(10 * 60);
 pub const CELL_FILL_CONNECTIONS: usize = 64;
 /// Time after the last write within which every chunk must have all three copies. A write is acknowledged before its
 /// third copy is made.
-pub const COPIES_TIMEOUT: Duration = Duration::from_secs(5);
+pub const ALL_COPIES_WRITTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between the probe writes that measure how long writes fail after the leader is killed.
-pub const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+pub const WRITE_PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// The timeout of each of those probe writes.
-pub const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+pub const WRITE_PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The longest time for which probe writes are sent after the leader is killed.
-pub const PROBE_DEADLINE: Duration = Duration::from_secs(30);
-/// The number of messages in one request. This and the long-poll wait are the maximums that SQS allows.
+pub const WRITE_PROBE_DURATION_MAX: Duration = Duration::from_secs(30);
+/// The number of messages in one request. This and [`LONG_POLL_SECONDS`] are the maximums that SQS allows.
 pub const MESSAGE_BATCH_SIZE: usize = 10;
 pub const LONG_POLL_SECONDS: u32 = 20;
 /// The maximum number of points per line in an HTML report's plot. Longer series are downsampled.

@@ -1,5 +1,5 @@
-//! Reads process and disk statistics from the kernel: CPU time, memory, device flushes. They are `None` on systems
-//! other than Linux, and for remote processes.
+//! Reads process and disk statistics from the kernel: CPU time, memory, device flushes. The functions return `None` on
+//! systems other than Linux, and for remote processes.
 
 use rustix::{
     process::{Pid, Resource, Rlimit, getrlimit, setpriority_process, setrlimit},
@@ -9,7 +9,7 @@ use std::{fs, io, ops::Range, os::unix::fs::MetadataExt as _, path::Path, proces
 
 /// The identity and CPU time of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Process {
+pub struct ProcessStats {
     /// Start time in clock ticks since boot; together with the pid it identifies the process.
     pub start_ticks: u64,
     /// The user and system time of all threads, in milliseconds.
@@ -17,7 +17,7 @@ pub struct Process {
 }
 
 /// The process `pid`; `None` if it does not exist or is a zombie.
-pub fn process_stats(pid: u32) -> Option<Process> {
+pub fn process_stats(pid: u32) -> Option<ProcessStats> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name (field 2) is in parentheses and may contain any character. Parsing therefore starts after the
     // last `)`, at field 3, the state.
@@ -28,7 +28,7 @@ pub fn process_stats(pid: u32) -> Option<Process> {
     }
 
     let ticks_per_second = rustix::param::clock_ticks_per_second();
-    Some(Process {
+    Some(ProcessStats {
         start_ticks: numeric_field(22)?,
         cpu_millis: (numeric_field(14)? + numeric_field(15)?) * 1000 / ticks_per_second,
     })
@@ -68,7 +68,7 @@ pub fn memory_bytes() -> Option<u64> {
 }
 
 /// The kernel release.
-pub fn kernel() -> Option<String> {
+pub fn kernel_release() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/osrelease").ok().map(|text| text.trim().to_owned())
 }
 
@@ -173,13 +173,13 @@ pub fn device_counters(path: &Path) -> Option<DeviceCounters> {
         format!("{link}/stat")
     };
 
-    parse_device(&fs::read_to_string(stat).ok()?)
+    parse_device_stat(&fs::read_to_string(stat).ok()?)
 }
 
-fn parse_device(stat: &str) -> Option<DeviceCounters> {
-    const SECTOR: u64 = 512;
+fn parse_device_stat(stat: &str) -> Option<DeviceCounters> {
+    const SECTOR_BYTES: u64 = 512;
     let fields: Vec<u64> = stat.split_ascii_whitespace().filter_map(|text| text.parse().ok()).collect();
-    Some(DeviceCounters { flushes: *fields.get(15)?, bytes_written: fields.get(6)? * SECTOR })
+    Some(DeviceCounters { flushes: *fields.get(15)?, bytes_written: fields.get(6)? * SECTOR_BYTES })
 }
 
 #[cfg(test)]
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_bytes_counts_allocated_blocks_and_not_holes() {
+    fn disk_usage_counts_allocated_blocks_but_not_holes() {
         let directory = tempfile::tempdir().expect("a directory");
         let before = disk_usage_bytes(directory.path());
         fs::create_dir(directory.path().join("below")).expect("the directory is created");
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn disk_stat_line_yields_flushes_and_bytes() {
         let line = "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17";
-        assert_eq!(parse_device(line), Some(DeviceCounters { flushes: 16, bytes_written: 7 * 512 }));
-        assert_eq!(parse_device("1 2 3"), None);
+        assert_eq!(parse_device_stat(line), Some(DeviceCounters { flushes: 16, bytes_written: 7 * 512 }));
+        assert_eq!(parse_device_stat("1 2 3"), None);
     }
 }

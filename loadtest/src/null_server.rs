@@ -1,7 +1,8 @@
-//! A stub server that does almost no work. It is used to find the load test's own limit, and to show how the load test
-//! reports a stalled server.
+//! A stub S3 server that does almost no work. It is used to find the highest load that the load test itself can
+//! generate, and to show how the load test reports a stalled server.
 //!
-//! It stores only the version and length of each object, and generates the bytes for reads. It can stall once.
+//! It stores only the version and length of each object, and generates the bytes for reads. It can be configured to
+//! stop responding for one period.
 
 use crate::{client::Payload, clock, workload::ObjectContent};
 use bytes::Bytes;
@@ -38,7 +39,7 @@ struct Store {
 /// Serves `listener` until cancelled.
 pub fn serve(listener: TcpListener, stall: Option<Stall>) -> BoxFuture<'static, ()> {
     let store = Arc::new(Store { version_and_length_by_path: Mutex::default(), stall });
-    Box::pin(accept(listener, move |request| handle(store.clone(), request)))
+    Box::pin(serve_connections(listener, move |request| handle(store.clone(), request)))
 }
 
 /// Rejects all requests on `listener` with `503 SlowDown` until cancelled.
@@ -47,11 +48,13 @@ pub fn reject_all(listener: TcpListener) -> BoxFuture<'static, ()> {
         let body = Bytes::from_static(b"<Error><Code>SlowDown</Code></Error>");
         Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).body(Payload::Bytes(body))
     };
-    Box::pin(accept(listener, slow_down))
+    Box::pin(serve_connections(listener, slow_down))
 }
 
-async fn accept<A, E>(listener: TcpListener, handler: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static)
-where
+async fn serve_connections<A, E>(
+    listener: TcpListener,
+    handler: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static,
+) where
     A: Future<Output = Result<Response<Payload>, E>> + Send,
     E: std::error::Error + Send + Sync + 'static,
 {
@@ -84,10 +87,10 @@ async fn handle(store: Arc<Store>, request: Request<Incoming>) -> Result<Respons
         length += frame.data_ref().map_or(0, Bytes::len) as u64;
     }
 
-    if let Some(Stall { starts_at: from, duration }) = store.stall {
+    if let Some(Stall { starts_at, duration }) = store.stall {
         let now = clock::now();
-        if now >= from && now < from + duration {
-            tokio::time::sleep_until((from + duration).into()).await;
+        if now >= starts_at && now < starts_at + duration {
+            tokio::time::sleep_until((starts_at + duration).into()).await;
         }
     }
 

@@ -15,21 +15,24 @@ use std::{ops::Range, sync::Arc};
 pub async fn populate(
     target: &Arc<S3Target>,
     bucket: &str,
-    numbers: Range<u64>,
+    object_numbers: Range<u64>,
     connections: u64,
     key_and_length: impl Fn(u64) -> (String, u64) + Send + 'static,
 ) -> anyhow::Result<()> {
-    let writers: Vec<(Session, String)> = (0..connections.min(numbers.end.saturating_sub(numbers.start)))
+    let writers: Vec<(Session, String)> = (0..connections.min(object_numbers.end.saturating_sub(object_numbers.start)))
         .map(|_| (Session::new(target.clone(), PayloadSigning::Unsigned), bucket.to_owned()))
         .collect();
 
-    let tasks =
-        spawn_for_each(writers, numbers.map(key_and_length), |(session, bucket), (key, length): (String, u64)| {
+    let tasks = spawn_for_each(
+        writers,
+        object_numbers.map(key_and_length),
+        |(session, bucket), (key, length): (String, u64)| {
             Box::pin(async move {
                 let content = ObjectContent::new(&key, 1, length);
                 session.ensure_object(bucket, &key, 1, content).await.require_ok(&format!("filling {key}"))
             })
-        });
+        },
+    );
 
     join_tasks(tasks).await.map(drop)
 }

@@ -22,7 +22,7 @@ pub fn main() -> ExitCode {
 
     let is_built_in = Command::has_subcommand(&command) || matches!(&*command, "-V" | "--version");
     if !is_built_in {
-        let Err(error) = exec_drills();
+        let Err(error) = exec_drills_program();
         eprintln!("bulkhead-loadtest: {error:#}");
         eprintln!(
             "Only certify, verify, diff and report work without bulkhead-drills. For the other commands, copy it from \
@@ -35,20 +35,20 @@ pub fn main() -> ExitCode {
         }
     }
 
-    block_on(Arguments::parse().command.run())
+    run_to_exit_code(Arguments::parse().command.run())
 }
 
 /// Returns the path of the `bulkhead-drills` executable of this build.
 ///
 /// # Errors
 /// Fails if the path of the running executable is not known.
-pub fn drills_path() -> io::Result<PathBuf> {
+pub fn drills_program_path() -> io::Result<PathBuf> {
     Ok(env::current_exe()?.with_file_name("bulkhead-drills"))
 }
 
 /// Replaces this process with `bulkhead-drills`. The program name is kept, because the help prints it.
-fn exec_drills() -> anyhow::Result<Infallible> {
-    let path = drills_path().context("cannot locate bulkhead-drills")?;
+fn exec_drills_program() -> anyhow::Result<Infallible> {
+    let path = drills_program_path().context("cannot locate bulkhead-drills")?;
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
 
@@ -58,7 +58,7 @@ fn exec_drills() -> anyhow::Result<Infallible> {
 
 /// Runs a command on a new runtime, and prints its error.
 #[tokio::main]
-pub async fn block_on(command: LocalBoxFuture<'static, anyhow::Result<()>>) -> ExitCode {
+pub async fn run_to_exit_code(command: LocalBoxFuture<'static, anyhow::Result<()>>) -> ExitCode {
     match command.await {
         Ok(()) => ExitCode::SUCCESS,
         // Prints the error here, because a returned error would be printed with a backtrace.

@@ -13,7 +13,8 @@ pub struct BenchmarkRow {
     pub object_bytes: u64,
     pub clients: usize,
     pub operations: u64,
-    pub per_second: f64,
+    #[serde(rename = "per_second")]
+    pub operations_per_second: f64,
     pub mib_per_second: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -23,26 +24,27 @@ pub struct BenchmarkRow {
     pub cost: ResourceCost,
 }
 
-/// The cost of a window's operations, as far as the kernel reports it.
+/// The resources that the operations of one measuring window used, as far as the kernel reports them.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct ResourceCost {
     /// Share of the machine's CPU that this program used, 0 to 1.
-    pub client_cpu_share: f64,
-    /// CPU time of router and nodes together.
+    #[serde(rename = "client_cpu_share")]
+    pub client_cpu_fraction: f64,
+    /// The CPU time of the router and the nodes together.
     pub server_cpu_ms_per_operation: Option<f64>,
-    /// Flushes of the cluster's device, including those of other programs.
+    /// Flushes of the disk that holds the cluster's data, including those caused by other programs.
     pub flushes_per_operation: Option<f64>,
     pub bytes_written_per_operation: Option<f64>,
 }
 
 impl BenchmarkRow {
-    /// Computes a row from a sample.
+    /// Computes a row from the statistics of a measuring window.
     pub fn new(
         operation: &'static str,
         via: &'static str,
         object_bytes: u64,
         clients: usize,
-        sample: &WindowStats,
+        stats: &WindowStats,
         cost: ResourceCost,
     ) -> Self {
         Self {
@@ -50,13 +52,13 @@ impl BenchmarkRow {
             via,
             object_bytes,
             clients,
-            operations: sample.operations,
-            per_second: sample.per_second(),
-            mib_per_second: sample.bytes as f64 / sample.seconds / f64::from(1 << 20),
-            p50_ms: sample.latency.quantile_ms(0.5),
-            p99_ms: sample.latency.quantile_ms(0.99),
-            max_ms: sample.latency.max_ms(),
-            errors: sample.errors.clone(),
+            operations: stats.successful_operations,
+            operations_per_second: stats.per_second(),
+            mib_per_second: stats.bytes as f64 / stats.seconds / f64::from(1 << 20),
+            p50_ms: stats.latency.quantile_ms(0.5),
+            p99_ms: stats.latency.quantile_ms(0.99),
+            max_ms: stats.latency.max_ms(),
+            errors: stats.errors.clone(),
             cost,
         }
     }
@@ -81,7 +83,7 @@ impl BenchmarkRow {
     }
 
     /// The row as text.
-    pub fn line(&self) -> String {
+    pub fn to_table_line(&self) -> String {
         let format_optional = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2}"));
         let errors: u64 = self.errors.values().sum();
         format!(
@@ -90,21 +92,21 @@ impl BenchmarkRow {
             self.via,
             format_size(self.object_bytes),
             self.clients,
-            self.per_second,
+            self.operations_per_second,
             self.mib_per_second,
             self.p50_ms,
             self.p99_ms,
             errors,
             format_optional(self.cost.server_cpu_ms_per_operation),
             format_optional(self.cost.flushes_per_operation),
-            self.cost.client_cpu_share * 100.0
+            self.cost.client_cpu_fraction * 100.0
         )
     }
 }
 
 /// Exact statistics of individually recorded requests. Bytes and latencies are those of the successful requests.
 #[derive(Debug, Clone, Default)]
-pub struct RequestSummary {
+pub struct RequestLatencySummary {
     /// All requests, including the failed ones.
     pub requests: usize,
     pub errors: BTreeMap<String, usize>,
@@ -115,7 +117,7 @@ pub struct RequestSummary {
     pub max: Duration,
 }
 
-impl RequestSummary {
+impl RequestLatencySummary {
     /// Summarises requests from their results and latencies.
     pub fn new<'a>(requests: impl IntoIterator<Item = (&'a OperationResult, Duration)>) -> Self {
         let mut summary = Self::default();
@@ -141,19 +143,19 @@ impl RequestSummary {
     }
 
     /// Number of failed requests.
-    pub fn failed(&self) -> usize {
+    pub fn failed_count(&self) -> usize {
         self.errors.values().sum()
     }
 }
 
-impl fmt::Display for RequestSummary {
+impl fmt::Display for RequestLatencySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [p50, p99, max] = [self.p50, self.p99, self.max].map(milliseconds);
         write!(
             f,
             "{:6} requests, {:4} errors, p50 {p50:7.1} ms, p99 {p99:7.1} ms, max {max:8.1} ms",
             self.requests,
-            self.failed()
+            self.failed_count()
         )?;
         self.errors.iter().try_for_each(|(error, count)| write!(f, "; {count} x {error}"))
     }
@@ -202,7 +204,7 @@ mod tests {
         let failure = OperationResult { bytes: 10, error: Some("500 InternalError".to_owned()) };
         let successes = (1..=100).rev().map(|millis| (&success, Duration::from_millis(millis)));
 
-        let summary = RequestSummary::new(successes.chain([(&failure, Duration::from_secs(5))]));
+        let summary = RequestLatencySummary::new(successes.chain([(&failure, Duration::from_secs(5))]));
 
         assert_eq!(summary.bytes, 1_000);
         assert_eq!(format!("{:.2}", milliseconds(summary.mean)), "50.50");
@@ -210,7 +212,7 @@ mod tests {
             summary.to_string(),
             "   101 requests,    1 errors, p50    51.0 ms, p99   100.0 ms, max    100.0 ms; 1 x 500 InternalError"
         );
-        assert_eq!(RequestSummary::new([(&failure, Duration::from_secs(5))]).max, Duration::ZERO);
+        assert_eq!(RequestLatencySummary::new([(&failure, Duration::from_secs(5))]).max, Duration::ZERO);
     }
 
     #[test]

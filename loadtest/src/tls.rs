@@ -68,7 +68,7 @@ impl TlsClient {
     pub fn load(files: &TlsFiles) -> anyhow::Result<Self> {
         let key = PrivateKeyDer::from_pem_slice(&read_pem(&files.key)?);
         let key = key.with_context(|| format!("reading a private key from {}", files.key.display()))?;
-        let config = config_with_ca(&files.ca)?.with_client_auth_cert(certificates(&files.certificate)?, key);
+        let config = builder_with_ca(&files.ca)?.with_client_auth_cert(read_certificates(&files.certificate)?, key);
         let config = config.with_context(|| format!("using the certificate in {}", files.certificate.display()))?;
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
@@ -79,7 +79,7 @@ impl TlsClient {
     /// # Errors
     /// Fails if the file is unusable.
     pub fn without_client_certificate(ca: &Path) -> anyhow::Result<Self> {
-        Ok(Self(TlsConnector::from(Arc::new(config_with_ca(ca)?.with_no_client_auth()))))
+        Ok(Self(TlsConnector::from(Arc::new(builder_with_ca(ca)?.with_no_client_auth()))))
     }
 
     /// Performs the TLS handshake on a connection to `address`, within [`CONNECT_TIMEOUT`]. The server's certificate
@@ -93,11 +93,11 @@ impl TlsClient {
     }
 }
 
-type Config = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
+type ClientConfigBuilder = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
 
-fn config_with_ca(ca: &Path) -> anyhow::Result<Config> {
+fn builder_with_ca(ca: &Path) -> anyhow::Result<ClientConfigBuilder> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
+    for certificate in read_certificates(ca)? {
         roots.add(certificate).with_context(|| format!("using the CA in {}", ca.display()))?;
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
@@ -109,7 +109,7 @@ fn read_pem(file: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bulkhead_model::text::bytes_without_bom(&bytes).to_vec())
 }
 
-fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+fn read_certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(file)?).collect();
     let certificates = certificates.with_context(|| format!("reading certificates from {}", file.display()))?;
     anyhow::ensure!(!certificates.is_empty(), "{} holds no certificate", file.display());

@@ -3,7 +3,7 @@
 
 use crate::{routing::SharedRoutingTable, upstream::Upstreams};
 use axum::{Json, extract::Path, routing::get};
-use bulkhead_model::{CellId, NodeId, comparison::RequestStats};
+use bulkhead_model::{CellId, NodeId, request_stats::RequestStats};
 use bulkhead_service::{
     health::{self, ReadinessCheck},
     telemetry::Metrics,
@@ -32,7 +32,7 @@ fn node_stats(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, RequestS
 /// Returns a check that lists the prerequisites that the router is still missing before it can serve.
 pub fn readiness_check(table: Arc<SharedRoutingTable>) -> ReadinessCheck {
     Arc::new(move || {
-        let is_empty = table.snapshot().version == 0;
-        if is_empty { vec!["a routing table".to_owned()] } else { Vec::new() }
+        let has_no_table = table.snapshot().version == 0;
+        if has_no_table { vec!["a routing table".to_owned()] } else { Vec::new() }
     })
 }

@@ -20,21 +20,21 @@ pub struct Arguments {
 
 /// Runs the program with the arguments of this process.
 #[tokio::main]
-pub async fn run(create_console: ConsoleFactory) -> ExitCode {
+pub async fn run(console_factory: ConsoleFactory) -> ExitCode {
     match Arguments::parse().config.config_file_or_exit::<Config>() {
-        Ok(file) => shutdown::report_exit("bulkhead-router", serve(file, create_console).await),
+        Ok(file) => shutdown::report_exit("bulkhead-router", serve(file, console_factory).await),
         Err(exit_code) => exit_code,
     }
 }
 
-async fn serve(file: &Path, create_console: ConsoleFactory) -> anyhow::Result<()> {
+async fn serve(file: &Path, console_factory: ConsoleFactory) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     let env = Env::system();
     let identity = ProcessIdentity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise_open_file_limit()?;
 
-    let router = crate::start(env, &config, telemetry.metrics(), create_console).await?;
+    let router = crate::start(env, &config, telemetry.metrics(), console_factory).await?;
     shutdown::wait_for_signal().await.context("waiting for a signal")?;
     router.stop().await;
     telemetry.shutdown().await;

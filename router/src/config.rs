@@ -43,7 +43,7 @@ pub struct Config {
     pub website_domains: Vec<String>,
     /// Maximum number of connections from one IP address, up to the listener's total of 8,192. Clients behind the same
     /// NAT or HTTP proxy share this limit.
-    #[serde(default = "connections_per_source_max")]
+    #[serde(default = "default_connections_per_source")]
     pub connections_per_source_max: usize,
     /// HTTPS listener for S3 clients.
     pub s3_tls: Option<S3Tls>,
@@ -81,7 +81,7 @@ pub struct S3Tls {
     pub http2: bool,
 }
 
-pub(crate) fn connections_per_source_max() -> usize {
+pub(crate) fn default_connections_per_source() -> usize {
     limits::CONNECTIONS_PER_SOURCE_MAX
 }
 
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn per_source_connection_limit_is_configurable_with_default() {
+    fn per_source_connection_limit_has_default_and_is_configurable() {
         let parse_limit = |text: &str| toml::from_str::<Config>(text).map(|config| config.connections_per_source_max);
         assert_eq!(parse_limit(VALID_CONFIG), Ok(limits::CONNECTIONS_PER_SOURCE_MAX));
         assert_eq!(parse_limit(&format!("connections_per_source_max = 8000\n{VALID_CONFIG}")), Ok(8_000));

@@ -36,9 +36,9 @@ pub enum RouterError {
     #[error("{0}")]
     Malformed(&'static str),
     #[error("The AWS Access Key Id you provided does not exist in our records.")]
-    UnknownKey,
+    UnknownAccessKey,
     #[error("Access Denied")]
-    Anonymous,
+    MissingCredentials,
     /// An unsigned request names a role that belongs to no known account.
     #[error("Not authorized to perform sts:AssumeRoleWithWebIdentity")]
     UnknownRole,
@@ -67,7 +67,7 @@ pub enum RouterError {
     #[error("Your socket connection to the server was not read from or written to within the timeout period.")]
     BodyStalled,
     #[error("The request body terminated unexpectedly")]
-    BodyBroken,
+    BodyIncomplete,
     #[error("No node that serves your account can be reached. Please try again.")]
     Unreachable,
     /// The cell's circuit breaker is open, or it is half-open and already has its maximum number of trial requests.
@@ -76,7 +76,7 @@ pub enum RouterError {
     /// This router has reached its limit of requests in flight to the cell, or the account has reached its share of
     /// that limit.
     #[error("Please reduce your request rate.")]
-    CellFull,
+    CellConcurrencyLimit,
     /// The cell has rejected most of the account's recent requests.
     #[error("Please reduce your request rate.")]
     Throttled,
@@ -92,10 +92,10 @@ pub enum RouterError {
 
 impl RouterError {
     /// Returns the reason, if the request is rejected because of load or because its cell is not available.
-    pub fn reason(self) -> Option<Reason> {
+    pub fn rejection_reason(self) -> Option<Reason> {
         match self {
             Self::Overloaded => Some(Reason::RouterBusy),
-            Self::CellFull => Some(Reason::CellSlots),
+            Self::CellConcurrencyLimit => Some(Reason::CellSlots),
             Self::CellUnavailable => Some(Reason::CellUnavailable),
             Self::Throttled => Some(Reason::Throttled),
             Self::AccountMoving => Some(Reason::AccountMoves),
@@ -107,21 +107,21 @@ impl RouterError {
     pub fn responsible_party(self) -> ResponsibleParty {
         match self {
             Self::Malformed(_)
-            | Self::UnknownKey
-            | Self::Anonymous
+            | Self::UnknownAccessKey
+            | Self::MissingCredentials
             | Self::UnknownRole
             | Self::NotImplemented(_)
             | Self::UnknownBucket
             | Self::MethodNotAllowed
             | Self::BodyTooLarge
             | Self::BodyStalled
-            | Self::BodyBroken => ResponsibleParty::Client,
+            | Self::BodyIncomplete => ResponsibleParty::Client,
             Self::UnknownCell | Self::StaleTable | Self::NoRouter | Self::Overloaded | Self::ShuttingDown => {
                 ResponsibleParty::Router
             }
             Self::Unreachable
             | Self::CellUnavailable
-            | Self::CellFull
+            | Self::CellConcurrencyLimit
             | Self::Throttled
             | Self::AccountMoving
             | Self::InvalidResponse
@@ -133,23 +133,23 @@ impl RouterError {
     pub fn s3_status_and_code(self) -> (StatusCode, &'static str) {
         match self {
             Self::Malformed(_) => (StatusCode::BAD_REQUEST, "InvalidRequest"),
-            Self::UnknownKey => (StatusCode::FORBIDDEN, "InvalidAccessKeyId"),
-            Self::Anonymous | Self::UnknownRole => (StatusCode::FORBIDDEN, "AccessDenied"),
+            Self::UnknownAccessKey => (StatusCode::FORBIDDEN, "InvalidAccessKeyId"),
+            Self::MissingCredentials | Self::UnknownRole => (StatusCode::FORBIDDEN, "AccessDenied"),
             Self::NotImplemented(_) => (StatusCode::BAD_REQUEST, "InvalidAction"),
             Self::UnknownBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
             Self::BodyTooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
             Self::BodyStalled => (StatusCode::BAD_REQUEST, "RequestTimeout"),
-            Self::BodyBroken => (StatusCode::BAD_REQUEST, "IncompleteBody"),
+            Self::BodyIncomplete => (StatusCode::BAD_REQUEST, "IncompleteBody"),
             Self::UnknownCell
             | Self::StaleTable
             | Self::NoRouter
             | Self::Unreachable
             | Self::CellUnavailable
             | Self::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
-            // S3 has no such status, but every S3 client treats it as a temporary fault.
+            // S3 never returns status 502, but every S3 client treats it as a temporary error.
             Self::InvalidResponse => (StatusCode::BAD_GATEWAY, "InternalError"),
-            Self::Overloaded | Self::CellFull | Self::Throttled | Self::AccountMoving => {
+            Self::Overloaded | Self::CellConcurrencyLimit | Self::Throttled | Self::AccountMoving => {
                 (StatusCode::SERVICE_UNAVAILABLE, "SlowDown")
             }
             Self::OutcomeUnknown => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
@@ -157,7 +157,7 @@ impl RouterError {
     }
 
     /// Builds the response for an S3 client. The response to a `HEAD` has no body.
-    pub fn response(self, method: &Method, resource: &str, request_id: RequestId) -> Response<Bytes> {
+    pub fn s3_response(self, method: &Method, resource: &str, request_id: RequestId) -> Response<Bytes> {
         let (status, code) = self.s3_status_and_code();
         let body = if *method == Method::HEAD { String::new() } else { self.s3_xml(code, resource, request_id) };
         self.build_response(status, "application/xml", body, request_id)
@@ -165,9 +165,9 @@ impl RouterError {
 
     /// Builds the response for an IAM or STS client. These use the AWS Query protocol, which has a different error
     /// document and different codes.
-    pub fn query_response(self, request_id: RequestId) -> Response<Bytes> {
-        let (code, message) = self.query_error();
-        self.query_xml_response("https://iam.amazonaws.com/doc/2010-05-08/", code, &message, request_id)
+    pub fn iam_or_sts_response(self, request_id: RequestId) -> Response<Bytes> {
+        let (code, message) = self.query_protocol_code_and_message();
+        self.query_protocol_response("https://iam.amazonaws.com/doc/2010-05-08/", code, &message, request_id)
     }
 
     /// Builds the response for an SQS or SNS client.
@@ -177,44 +177,55 @@ impl RouterError {
         is_json: bool,
         request_id: RequestId,
     ) -> Response<Bytes> {
-        let (code, message) =
-            if self == Self::UnknownRole { ("AccessDenied", "Access Denied".to_owned()) } else { self.query_error() };
+        let (code, message) = if self == Self::UnknownRole {
+            ("AccessDenied", "Access Denied".to_owned())
+        } else {
+            self.query_protocol_code_and_message()
+        };
         let code = service.error_name(code);
         if !is_json {
-            return self.query_xml_response(service.xml_namespace(), code, &message, request_id);
+            return self.query_protocol_response(service.xml_namespace(), code, &message, request_id);
         }
 
         let mut response =
             self.json_response(messaging::CONTENT_TYPE, &format!("com.amazonaws.sqs#{code}"), &message, request_id);
         let query_error_header =
-            HeaderValue::try_from(format!("{code};{}", self.query_error_type())).expect("codes are ASCII");
+            HeaderValue::try_from(format!("{code};{}", self.query_protocol_error_type())).expect("codes are ASCII");
         response.headers_mut().insert(messaging::QUERY_ERROR_HEADER, query_error_header);
         response
     }
 
-    fn query_error_type(self) -> &'static str {
+    fn query_protocol_error_type(self) -> &'static str {
         if self.s3_status_and_code().0.is_server_error() { "Receiver" } else { "Sender" }
     }
 
-    fn query_error(self) -> (&'static str, String) {
+    fn query_protocol_code_and_message(self) -> (&'static str, String) {
         match self {
-            Self::UnknownKey => {
+            Self::UnknownAccessKey => {
                 ("InvalidClientTokenId", "The security token included in the request is invalid.".to_owned())
             }
-            Self::Anonymous => ("MissingAuthenticationToken", "Request is missing Authentication Token".to_owned()),
+            Self::MissingCredentials => {
+                ("MissingAuthenticationToken", "Request is missing Authentication Token".to_owned())
+            }
             _ => (self.s3_status_and_code().1, self.message()),
         }
     }
 
-    fn query_xml_response(self, namespace: &str, code: &str, message: &str, request_id: RequestId) -> Response<Bytes> {
+    fn query_protocol_response(
+        self,
+        namespace: &str,
+        code: &str,
+        message: &str,
+        request_id: RequestId,
+    ) -> Response<Bytes> {
         let status = self.s3_status_and_code().0;
-        let error_type = self.query_error_type();
+        let error_type = self.query_protocol_error_type();
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<ErrorResponse \
              xmlns=\"{namespace}\"><Error><Type>{error_type}</Type><Code>{code}</Code><Message>"
         );
 
-        escape(&mut xml, message);
+        push_xml_escaped(&mut xml, message);
         write!(xml, "</Message></Error><RequestId>{request_id}</RequestId></ErrorResponse>")
             .expect("writing to a string cannot fail");
         self.build_response(status, "text/xml", xml, request_id)
@@ -222,7 +233,7 @@ impl RouterError {
 
     /// Builds the JSON response for a KMS client.
     pub fn kms_response(self, request_id: RequestId) -> Response<Bytes> {
-        let (name, message) = if self == Self::Anonymous {
+        let (name, message) = if self == Self::MissingCredentials {
             ("MissingAuthenticationTokenException", "Request is missing Authentication Token".to_owned())
         } else {
             (kms::error_name(self.s3_status_and_code().1), self.message())
@@ -265,7 +276,7 @@ impl RouterError {
     }
 
     fn message(self) -> String {
-        self.reason().map_or_else(|| self.to_string(), |reason| format!("{self} (reason: {reason})"))
+        self.rejection_reason().map_or_else(|| self.to_string(), |reason| format!("{self} (reason: {reason})"))
     }
 
     fn s3_xml(self, code: &str, resource: &str, request_id: RequestId) -> String {
@@ -273,16 +284,16 @@ impl RouterError {
         xml.push_str("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>");
         xml.push_str(code);
         xml.push_str("</Code><Message>");
-        escape(&mut xml, &self.message());
+        push_xml_escaped(&mut xml, &self.message());
         xml.push_str("</Message><Resource>");
-        escape(&mut xml, resource);
+        push_xml_escaped(&mut xml, resource);
         write!(xml, "</Resource><RequestId>{request_id}</RequestId><HostId>{request_id}</HostId></Error>")
             .expect("writing to a string cannot fail");
         xml
     }
 }
 
-fn escape(output: &mut String, text: &str) {
+fn push_xml_escaped(output: &mut String, text: &str) {
     for character in text.chars() {
         match character {
             '<' => output.push_str("&lt;"),
@@ -304,7 +315,7 @@ mod tests {
 
     #[test]
     fn error_is_s3_xml_with_escaped_content() {
-        let response = RouterError::UnknownBucket.response(&Method::GET, "/b/<x>&\"\u{1}", RequestId(1));
+        let response = RouterError::UnknownBucket.s3_response(&Method::GET, "/b/<x>&\"\u{1}", RequestId(1));
         let body = std::str::from_utf8(response.body()).expect("UTF-8");
         assert_eq!(response.status(), StatusCode::NOT_FOUND);
         assert_eq!(
@@ -317,21 +328,22 @@ mod tests {
 
     #[test]
     fn iam_and_sts_errors_use_query_xml() {
-        for (fault, status, error_type, code) in [
-            (RouterError::UnknownKey, 403, "Sender", "InvalidClientTokenId"),
+        for (router_error, status, error_type, code) in [
+            (RouterError::UnknownAccessKey, 403, "Sender", "InvalidClientTokenId"),
             (RouterError::NotImplemented("AssumeRoleWithSAML"), 400, "Sender", "InvalidAction"),
             (RouterError::CellUnavailable, 503, "Receiver", "ServiceUnavailable"),
         ] {
-            let response = fault.query_response(RequestId(1));
+            let response = router_error.iam_or_sts_response(RequestId(1));
             let body = std::str::from_utf8(response.body()).expect("UTF-8");
             assert_eq!(
                 (response.status().as_u16(), &response.headers()[header::CONTENT_TYPE]),
                 (status, &HeaderValue::from_static("text/xml"))
             );
 
-            let error = format!("<Error><Type>{error_type}</Type><Code>{code}</Code><Message>");
-            let id = "</Message></Error><RequestId>00000000000000000000000000000001</RequestId></ErrorResponse>";
-            assert!(body.contains(&error) && body.ends_with(id), "{body}");
+            let expected_error = format!("<Error><Type>{error_type}</Type><Code>{code}</Code><Message>");
+            let expected_suffix =
+                "</Message></Error><RequestId>00000000000000000000000000000001</RequestId></ErrorResponse>";
+            assert!(body.contains(&expected_error) && body.ends_with(expected_suffix), "{body}");
         }
 
         assert!(RouterError::NotImplemented("AssumeRoleWithSAML").to_string().contains("AssumeRoleWithSAML"));
@@ -339,13 +351,13 @@ mod tests {
 
     #[test]
     fn kms_errors_use_json() {
-        for (fault, status, name) in [
-            (RouterError::UnknownKey, 403, "UnrecognizedClientException"),
-            (RouterError::Anonymous, 403, "MissingAuthenticationTokenException"),
+        for (router_error, status, name) in [
+            (RouterError::UnknownAccessKey, 403, "UnrecognizedClientException"),
+            (RouterError::MissingCredentials, 403, "MissingAuthenticationTokenException"),
             (RouterError::Throttled, 503, "ThrottlingException"),
             (RouterError::OutcomeUnknown, 500, "KMSInternalException"),
         ] {
-            let response = fault.kms_response(RequestId(1));
+            let response = router_error.kms_response(RequestId(1));
             let body: serde_json::Value = serde_json::from_slice(response.body()).expect("JSON");
             assert_eq!((response.status().as_u16(), body["__type"].as_str()), (status, Some(name)));
             assert!(body["message"].is_string() && response.headers().contains_key(kms::REQUEST_ID_HEADER), "{body}");
@@ -354,14 +366,14 @@ mod tests {
 
     #[test]
     fn head_error_response_has_no_body() {
-        assert!(RouterError::UnknownBucket.response(&Method::HEAD, "/b", RequestId(1)).body().is_empty());
+        assert!(RouterError::UnknownBucket.s3_response(&Method::HEAD, "/b", RequestId(1)).body().is_empty());
     }
 
     #[test]
     fn retryable_errors_include_retry_after() {
-        for fault in [RouterError::Overloaded, RouterError::OutcomeUnknown] {
-            let response = fault.response(&Method::PUT, "/b", RequestId(1));
-            assert_eq!(response.headers()[header::RETRY_AFTER], "1", "{fault:?}");
+        for router_error in [RouterError::Overloaded, RouterError::OutcomeUnknown] {
+            let response = router_error.s3_response(&Method::PUT, "/b", RequestId(1));
+            assert_eq!(response.headers()[header::RETRY_AFTER], "1", "{router_error:?}");
         }
     }
 }

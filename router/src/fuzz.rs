@@ -38,9 +38,9 @@ fn routed_requests(input: &[u8]) {
 
 fn acme_responses(input: &[u8]) {
     let _ = responses::suggested_renewal_time(input, "serial");
-    let _ = x509::Certificate::parse(input).map(|certificate| certificate.authority_key_and_serial());
+    let _ = x509::Certificate::parse(input).map(|certificate| certificate.authority_key_id_and_serial());
     let Ok(value) = HeaderValue::from_bytes(input) else { return };
-    let retry_at = responses::retry_at(&HeaderMap::from_iter([(header::RETRY_AFTER, value)]), Timestamp(0));
+    let retry_at = responses::parse_retry_after(&HeaderMap::from_iter([(header::RETRY_AFTER, value)]), Timestamp(0));
     assert!(retry_at <= Some(Timestamp(0).plus(ACME_RETRY_AFTER_MAX)));
 }
 
@@ -48,6 +48,6 @@ fn acme_responses(input: &[u8]) {
 mod tests {
     #[test]
     fn fuzz_corpus_does_not_crash_parsers() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

@@ -20,7 +20,7 @@ mod relay;
 pub mod routing;
 pub mod upstream;
 
-use acme::Acme;
+use acme::CertificateManager;
 use bulkhead_model::{RoutingTable, api::control_plane::FleetProcess};
 use bulkhead_service::{
     Env,
@@ -38,7 +38,7 @@ use console::{ConsoleFactory, S3Ports};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
 use listeners::HttpsConfig;
-use phases::{proved_connections::ProvedConnections, response::ResponseBody, voucher::VoucherCache};
+use phases::{response::ResponseBody, verified_connections::VerifiedConnections, voucher::VoucherCache};
 use routing::{FleetMembership, FleetMembershipError, SavedTableError, SharedRoutingTable, TableSync};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
@@ -61,20 +61,20 @@ pub struct Router {
     pub routing_table: Arc<SharedRoutingTable>,
     pub upstreams: Arc<Upstreams>,
     /// One permit for each request in flight.
-    pub slots: Arc<Semaphore>,
+    pub request_permits: Arc<Semaphore>,
     /// One permit for each long poll, which waits for queue messages.
-    pub long_poll_slots: Arc<Semaphore>,
-    /// Bytes of bodies that may be buffered for all cells together.
-    pub buffered_bytes: Arc<Semaphore>,
+    pub long_poll_permits: Arc<Semaphore>,
+    /// One permit for each byte of request bodies that may be buffered, for all cells together.
+    pub buffer_byte_permits: Arc<Semaphore>,
     pub settings: LiveSettings,
-    /// The client connections that have proved that they hold an account's key, because a cell accepted one of their
-    /// requests.
-    pub proved_connections: ProvedConnections,
-    pub vouchers: VoucherCache,
+    /// The client connections that are known to hold an account's access key, because a cell verified the signature of
+    /// one of their requests.
+    pub verified_connections: VerifiedConnections,
+    pub key_voucher_cache: VoucherCache,
     /// One permit for each request that waits for an unknown access key or bucket to appear in the routing table.
-    pub unknown_lookup_slots: Semaphore,
+    pub table_wait_permits: Semaphore,
     /// One permit for each unsigned STS request whose form body is being read.
-    pub unsigned_sts_slots: Semaphore,
+    pub unsigned_sts_permits: Semaphore,
     /// Set if this router runs inside a cell's node as a cell endpoint. Its routing table then stays empty.
     local_cell: Option<Arc<endpoint::LocalCell>>,
 }
@@ -100,7 +100,7 @@ impl Router {
     ) -> Self {
         let upstreams = Arc::new(upstreams);
         let upstreams_for_callback = Arc::clone(&upstreams);
-        let on_publish = Box::new(move |table: &RoutingTable| upstreams_for_callback.reconcile(table));
+        let on_publish = Box::new(move |table: &RoutingTable| upstreams_for_callback.update_from_table(table));
         let table = Arc::new(SharedRoutingTable::new(saved_table, on_publish));
         Arc::clone(&upstreams).start_health_checks();
 
@@ -109,14 +109,14 @@ impl Router {
             domains,
             routing_table: table,
             upstreams,
-            slots: Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX)),
-            long_poll_slots: Arc::new(Semaphore::new(limits::LONG_POLLS_MAX)),
-            buffered_bytes: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_MAX)),
+            request_permits: Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX)),
+            long_poll_permits: Arc::new(Semaphore::new(limits::LONG_POLLS_MAX)),
+            buffer_byte_permits: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_MAX)),
             settings,
-            proved_connections: ProvedConnections::default(),
-            vouchers: VoucherCache::default(),
-            unknown_lookup_slots: Semaphore::new(limits::UNKNOWN_LOOKUPS_MAX),
-            unsigned_sts_slots: Semaphore::new(limits::CONCURRENT_UNSIGNED_STS_MAX),
+            verified_connections: VerifiedConnections::default(),
+            key_voucher_cache: VoucherCache::default(),
+            table_wait_permits: Semaphore::new(limits::ROUTING_ENTRY_WAITERS_MAX),
+            unsigned_sts_permits: Semaphore::new(limits::CONCURRENT_UNSIGNED_STS_MAX),
             local_cell: None,
         }
     }
@@ -125,7 +125,8 @@ impl Router {
     pub fn handler(self: Arc<Self>) -> impl Handler<ResponseBody> {
         tower::service_fn(move |request: Request<RequestBody>| {
             let router = Arc::clone(&self);
-            // Boxed: this future takes kilobytes, which would be copied at each step from here to the connection.
+            // The future is boxed because it is several kilobytes large, and each layer between here and the connection
+            // would copy it.
             Box::pin(async move { Ok::<_, Infallible>(phases::serve(&router, request).await) })
         })
     }
@@ -177,7 +178,7 @@ impl RunningRouter {
 
     /// Lets the requests in flight finish, then stops. Returns whether everything finished in time.
     pub async fn stop(self) -> bool {
-        shutdown::drain(
+        shutdown::drain_servers_and_stop_tasks(
             &self.env,
             [self.s3, self.admin].into_iter().chain(self.s3_tls).chain(self.console).collect(),
             limits::SHUTDOWN_TIMEOUT,
@@ -194,27 +195,28 @@ pub fn start<'a>(
     env: Env,
     config: &'a Config,
     metrics: Metrics,
-    create_console: ConsoleFactory,
+    console_factory: ConsoleFactory,
 ) -> BoxFuture<'a, Result<RunningRouter, StartError>> {
     // Boxing compiles the future once here, and not in every program that polls it.
-    start_inner(env, config, metrics, create_console).boxed()
+    start_inner(env, config, metrics, console_factory).boxed()
 }
 
 async fn start_inner(
     env: Env,
     config: &Config,
     metrics: Metrics,
-    create_console: ConsoleFactory,
+    console_factory: ConsoleFactory,
 ) -> Result<RunningRouter, StartError> {
     let transport = TransportSecurity::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
     let client = Client::new(Some(&token), transport.client_config());
-    let fleet = Arc::new(FleetMembership::load(&config.data, client.clone())?);
+    let fleet_membership = Arc::new(FleetMembership::load(&config.data, client.clone())?);
     let control_plane = FailoverClient::new(client, &config.control_plane);
     let upstreams = Upstreams::new(env.clone(), transport.client_config());
     let settings = LiveSettings::open(&config.data, None);
     let poll_settings = settings.clone().poll_until_stopped(control_plane.clone(), env.clone());
-    env.tasks.spawn("settings", Arc::clone(&fleet).run_when_allowed(env.clone(), poll_settings));
+    env.tasks
+        .spawn("settings", Arc::clone(&fleet_membership).run_when_control_plane_allowed(env.clone(), poll_settings));
 
     let domains = Domains { s3: config.domains.clone(), websites: config.website_domains.clone() };
     let router = Router::new(env.clone(), domains, load_saved_table(config), upstreams, settings);
@@ -225,13 +227,13 @@ async fn start_inner(
         table: Arc::clone(&table),
         control_plane: control_plane.clone(),
         data_dir: config.data.clone(),
-        fleet_membership: Arc::clone(&fleet),
+        fleet_membership: Arc::clone(&fleet_membership),
     };
 
     sync.start();
     let certificates = match &config.s3_tls {
         None => None,
-        Some(s3_tls) => Some(public_tls(s3_tls, &config.data, &control_plane, &fleet, &env).await?),
+        Some(s3_tls) => Some(start_public_tls(s3_tls, &config.data, &control_plane, &fleet_membership, &env).await?),
     };
 
     let redirect = config.s3_tls.as_ref().is_some_and(|tls| tls.redirect);
@@ -250,7 +252,7 @@ async fn start_inner(
     };
 
     let console =
-        console::start(Arc::clone(&router), config, create_console, s3_ports, certificates.as_ref(), &transport)
+        console::start(Arc::clone(&router), config, console_factory, s3_ports, certificates.as_ref(), &transport)
             .await?;
     let readiness_check = admin::readiness_check(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
@@ -273,42 +275,48 @@ async fn start_inner(
             .collect()
     };
 
-    let report = tls::report_until_stopped(
-        FleetProcess::Router { admin: admin.address },
+    let report = tls::report_certificates_until_stopped(
+        FleetProcess::Router { admin_address: admin.address },
         Some(s3.address),
         certificates_in_use,
         control_plane,
         env.clone(),
     );
 
-    env.tasks.spawn("report certificates", fleet.run_when_allowed(env.clone(), report));
+    env.tasks.spawn("report certificates", fleet_membership.run_when_control_plane_allowed(env.clone(), report));
     Ok(RunningRouter { env, s3, s3_tls, console, admin, routing_table: table })
 }
 
 /// Sets up TLS for clients, with the configured certificates and the ACME certificate.
-async fn public_tls(
+async fn start_public_tls(
     config: &S3Tls,
-    data: &Path,
+    data_dir: &Path,
     control_plane: &FailoverClient,
-    fleet: &Arc<FleetMembership>,
+    fleet_membership: &Arc<FleetMembership>,
     env: &Env,
 ) -> Result<tls::PublicTls, StartError> {
     let mut certificates = config.certificates.clone();
     if let Some(acme_config) = &config.acme {
-        let acme = Acme::open(acme_config, data, control_plane.clone(), Arc::clone(fleet), env.clone());
+        let acme = CertificateManager::open(
+            acme_config,
+            data_dir,
+            control_plane.clone(),
+            Arc::clone(fleet_membership),
+            env.clone(),
+        );
         let acme = acme.map_err(StartError::Acme)?;
         let address = acme_config.listen;
         let challenges = serve(env, address, ListenerOptions::new("acme"), acme.challenge_routes());
         challenges.await.map_err(|error| StartError::Listen { address, error })?;
-        certificates.push(acme.files());
+        certificates.push(acme.tls_files());
         env.tasks.spawn("acme", acme.run());
     }
 
     Ok(tls::open_public_tls(&certificates, config.http2, env)?)
 }
 
-/// The saved table. If it is unusable, logs the error and starts with an empty one: the control plane will send a newer
-/// table.
+/// Loads the saved routing table. If it is unusable, logs the error and returns an empty table, which the control plane
+/// will replace.
 fn load_saved_table(config: &Config) -> RoutingTable {
     let log_unusable = |error: &SavedTableError| tracing::error!(%error, "starting without a routing table");
     routing::load(&config.data).inspect_err(log_unusable).ok().flatten().unwrap_or_default()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Requests in flight through this router.
 pub const IN_FLIGHT_MAX: usize = 8192;
-/// Requests in flight to one cell. A cell that hangs must leave slots for the others.
+/// The maximum number of requests in flight to one cell, so that a cell that hangs leaves capacity for the others.
 pub const IN_FLIGHT_PER_CELL_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_PER_CELL_MAX * 8 <= IN_FLIGHT_MAX);
 /// The part of a cell's requests in flight that one account may use. The rest is for the other accounts in the cell.
@@ -21,8 +21,8 @@ pub const LONG_POLLS_PER_ACCOUNT_MAX: u64 = 512;
 pub const LONG_POLL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(ATTEMPT_TIMEOUT);
 /// A node with pending long polls is probed if it has sent no response for this long.
 pub const LONG_POLL_PROBE_AFTER: Duration = Duration::from_secs(4);
-/// How long a stopping router lets an SQS receive finish. If a receive is abandoned, the messages that it got stay
-/// hidden until their visibility timeout expires.
+/// How long a stopping router waits for an SQS `ReceiveMessage` call to finish. If the call is abandoned, the messages
+/// that it received stay hidden until their visibility timeout expires.
 pub const LONG_POLL_STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// The maximum number of client connections. A cell that hangs ties up at most a quarter of them, because requests
@@ -38,11 +38,11 @@ pub const UPSTREAM_RECEIVE_BUFFER_BYTES: usize = 256 << 10;
 
 /// Bodies of known length up to this size are buffered, so that the request can be sent again. All bodies that SQS and
 /// SNS accept are buffered too.
-pub const REPLAY_BODY_BYTES_MAX: u64 = 64 << 10;
-/// The maximum size of an unsigned STS request, which the router reads within `QUERY_TIMEOUT` to find its account. The
-/// cells have the same limits.
-pub const QUERY_BYTES_MAX: usize = 64 << 10;
-pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+pub const RESENDABLE_BODY_BYTES_MAX: u64 = 64 << 10;
+/// The maximum size of an unsigned STS request, which the router reads within `UNSIGNED_STS_READ_TIMEOUT` to find its
+/// account. The cells have the same limits.
+pub const UNSIGNED_STS_BYTES_MAX: usize = 64 << 10;
+pub const UNSIGNED_STS_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Unsigned STS requests that are read concurrently. Further ones are rejected at once.
 pub const CONCURRENT_UNSIGNED_STS_MAX: usize = 64;
 /// The bytes of an unbuffered body that must arrive before the request is sent to a cell.
@@ -53,33 +53,33 @@ pub const BUFFERED_BYTES_MAX: usize = 128 << 20;
 const _: () = assert!(BUFFERED_BYTES_PER_CELL_MAX * 4 <= BUFFERED_BYTES_MAX);
 /// The part of a cell's buffer that one account may use.
 pub const BUFFERED_BYTES_PER_ACCOUNT_MAX: u64 = BUFFERED_BYTES_PER_CELL_MAX as u64 * 3 / 4;
-const _: () = assert!(REPLAY_BODY_BYTES_MAX as usize * 512 <= BUFFERED_BYTES_PER_CELL_MAX);
+const _: () = assert!(RESENDABLE_BODY_BYTES_MAX as usize * 512 <= BUFFERED_BYTES_PER_CELL_MAX);
 /// A write up to this size is sent to the cell's leader if the leader is known. Such a body is stored in the Raft log
 /// entry, so sending it to the leader saves a network hop.
 pub const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
 /// The largest body of one request: a part of 5 GiB, plus its `aws-chunked` framing.
 pub const BODY_BYTES_MAX: u64 = (5 << 30) + (64 << 20);
 
-/// Parameters of client-side throttling. If a cell rejects an account's requests, the router forwards at most
-/// `THROTTLE_FACTOR` times the number that the cell recently accepted, plus `THROTTLE_FLOOR`. The counts halve every
-/// [`THROTTLE_HALF_LIFE`]. Starting from zero accepted requests, the rate recovers to a thousand per second within
-/// seconds.
+/// Parameters of adaptive throttling in the router. If a cell rejects an account's requests, the router forwards at
+/// most `THROTTLE_FACTOR` times the number that the cell recently accepted, plus `THROTTLE_EXTRA_REQUESTS`. The counts
+/// halve every [`THROTTLE_HALF_LIFE`]. Starting from zero accepted requests, the rate recovers to a thousand per second
+/// within seconds.
 pub const THROTTLE_FACTOR: f64 = 1.5;
-pub const THROTTLE_FLOOR: f64 = 8.0;
+pub const THROTTLE_EXTRA_REQUESTS: f64 = 8.0;
 pub const THROTTLE_HALF_LIFE: Duration = Duration::from_millis(500);
-/// The maximum number of accounts that are throttled per cell. An account counts once for each class of requests. The
-/// requests of further accounts are forwarded without throttling.
+/// The maximum number of accounts that are throttled per cell. An account counts once for each class of its requests,
+/// such as reads or writes. The requests of further accounts are forwarded without throttling.
 pub const THROTTLED_ACCOUNTS_MAX: usize = 4_096;
 
-/// After a cell has accepted a request from a connection, the router assumes for this long that the connection's client
-/// holds the account's key. This is longer than a connection may stay idle.
-pub const KEY_PROOF_TTL: Duration = Duration::from_secs(90);
-pub const PROVED_CONNECTIONS_MAX: usize = CONNECTIONS_MAX * 2;
-const _: () = assert!(KEY_PROOF_TTL.as_secs() > bulkhead_service::limits::IDLE_TIMEOUT.as_secs());
+/// After a cell has verified the signature of a request from a connection, the router assumes for this long that the
+/// connection's client holds the account's access key. This is longer than a connection may stay idle.
+pub const VERIFIED_CONNECTION_TTL: Duration = Duration::from_secs(90);
+pub const VERIFIED_CONNECTIONS_MAX: usize = CONNECTIONS_MAX * 2;
+const _: () = assert!(VERIFIED_CONNECTION_TTL.as_secs() > bulkhead_service::limits::IDLE_TIMEOUT.as_secs());
 
 /// The total time for all attempts of a request that can be sent again. It is far longer than a leader election.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one attempt of a replayable request may take until its response starts.
+/// How long one attempt of a request with a buffered body may take until its response starts.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(ATTEMPT_TIMEOUT.as_secs() * 3 <= REQUEST_TIMEOUT.as_secs());
 /// The timeout of a copy, which transfers up to 5 GiB before its response starts.
@@ -89,8 +89,8 @@ pub const STREAM_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a node neither asks for the body (`100 Continue`) nor responds within this time, another node is tried.
 pub const CONTINUE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A hedged request is sent to another node when the first attempt takes longer than nearly all responses of its node.
-/// The delay stays within these bounds.
+/// The bounds of the delay before a hedged request is sent to another node. Within them, the delay is longer than
+/// nearly all responses of the first node take.
 pub const HEDGE_DELAY_MIN: Duration = Duration::from_secs(1);
 pub const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(HEDGE_DELAY_MAX.as_secs() < ATTEMPT_TIMEOUT.as_secs());
@@ -101,9 +101,9 @@ pub const ATTEMPTS_MAX: u32 = 32;
 pub const LOST_CONNECTIONS_MAX: u32 = 2;
 
 /// Each request to a cell adds at most this many retries to the cell's retry budget. A setting may lower the value.
-pub const RETRIES_PER_REQUEST: f64 = 0.1;
-/// The number of retries per second that is always allowed. It is not added to the budget from [`RETRIES_PER_REQUEST`]:
-/// the larger of the two applies.
+pub const RETRY_CREDIT_PER_REQUEST_MAX: f64 = 0.1;
+/// The number of retries per second that is always allowed. It is not added to the budget from
+/// [`RETRY_CREDIT_PER_REQUEST_MAX`]: the larger of the two applies.
 pub const RETRIES_PER_SECOND_MIN: f64 = 50.0;
 /// The maximum retry budget that can accumulate.
 pub const RETRY_BUDGET_MAX: f64 = 500.0;
@@ -111,7 +111,7 @@ pub const RETRY_BUDGET_MAX: f64 = 500.0;
 /// requests would otherwise fail.
 pub const RETRIES_RESERVED_FOR_FAILURES: f64 = RETRY_BUDGET_MAX / 2.0;
 /// The pause before a retry is random, up to this bound. The bound doubles with each retry, up to `BACKOFF_MAX`.
-pub const BACKOFF_FIRST: Duration = Duration::from_millis(25);
+pub const BACKOFF_INITIAL: Duration = Duration::from_millis(25);
 pub const BACKOFF_MAX: Duration = Duration::from_millis(800);
 
 /// A node's circuit breaker opens after this many failures in a row, or when the node is unreachable, unresponsive or
@@ -121,8 +121,8 @@ pub const NODE_BREAKER: BreakerConfig = BreakerConfig {
     min_failure_duration: Duration::ZERO,
     pause_initial: Duration::from_millis(500),
     pause_max: Duration::from_secs(4),
-    trials_initial: 1,
-    trials_max: 8,
+    trial_limit_initial: 1,
+    trial_limit_max: 8,
     ramp_duration: Duration::ZERO,
 };
 /// A cell's breaker opens after this many failures in a row over at least a second, or when the breakers of all its
@@ -132,34 +132,34 @@ pub const CELL_BREAKER: BreakerConfig = BreakerConfig {
     min_failure_duration: Duration::from_secs(1),
     pause_initial: Duration::from_millis(500),
     pause_max: Duration::from_secs(2),
-    trials_initial: 4,
-    trials_max: 256,
+    trial_limit_initial: 4,
+    trial_limit_max: 256,
     ramp_duration: Duration::from_secs(2),
 };
-const _: () = assert!(CELL_BREAKER.trials_max as usize <= IN_FLIGHT_PER_CELL_MAX);
+const _: () = assert!(CELL_BREAKER.trial_limit_max as usize <= IN_FLIGHT_PER_CELL_MAX);
 /// How often the health of nodes is evaluated.
 pub const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node is slow if its reads take this multiple of its peers' median, and at least `SLOW_MARGIN_MIN` longer.
-pub const SLOW_FACTOR: f64 = 3.0;
-pub const SLOW_MARGIN_MIN: Duration = Duration::from_millis(20);
+/// A node is slow if its reads take this multiple of its peers' median, and at least `SLOW_NODE_LATENCY_MARGIN` longer.
+pub const SLOW_NODE_LATENCY_FACTOR: f64 = 3.0;
+pub const SLOW_NODE_LATENCY_MARGIN: Duration = Duration::from_millis(20);
 /// The minimum number of reads between two checks that is needed to evaluate a node.
 pub const SLOW_NODE_SAMPLES_MIN: u64 = 5;
 /// The number of consecutive checks that must find a node slow.
-pub const SLOW_CHECKS_MIN: u32 = 3;
+pub const CONSECUTIVE_SLOW_CHECKS_MIN: u32 = 3;
 /// One in this many reads goes to any usable node, so that the latency of nodes that seem slow or are idle stays
 /// current.
-pub const EXPLORE_ONE_IN: u64 = 64;
-/// An account's reads go to one preferred node until this many are in flight there. A node of a large cell can serve
-/// far more, but the limit is per router, and there may be many routers.
-pub const AFFINITY_LOAD_MAX: usize = 64;
-/// An account's reads also go to other nodes if those take less than half as long, and are faster by at least this
-/// much.
-pub const AFFINITY_SLOWER_MAX: Duration = Duration::from_millis(2);
+pub const RANDOM_NODE_READ_ONE_IN: u64 = 64;
+/// An account's reads go to one preferred node, its affinity node, until this many are in flight there. A node of a
+/// large cell can serve far more, but the limit is per router, and there may be many routers.
+pub const AFFINITY_NODE_LOAD_MAX: usize = 64;
+/// An account's reads also go to other nodes if those take less than half as long as its affinity node, and are faster
+/// by at least this much.
+pub const AFFINITY_NODE_EXTRA_LATENCY_MAX: Duration = Duration::from_millis(2);
 /// In the estimate of a node's load, a response counts as one additional read for each multiple of this size.
 pub const LOAD_UNIT_BYTES: u64 = 64 << 10;
 /// The maximum additional reads that one response counts as, since a slow client may take hours to read it.
-pub const LOAD_UNITS_MAX: usize = AFFINITY_LOAD_MAX / 4;
+pub const LOAD_UNITS_PER_RESPONSE_MAX: usize = AFFINITY_NODE_LOAD_MAX / 4;
 /// Half-life of an observed latency, so that a node that was slow once is tried again.
 pub const LATENCY_HALF_LIFE: Duration = Duration::from_secs(5);
 
@@ -169,43 +169,43 @@ pub const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
 /// How long a request for an unknown access key or bucket waits for it to appear in the routing table, in case it was
 /// just created.
-pub const UNKNOWN_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
+pub const ROUTING_ENTRY_WAIT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Requests that may wait for an unknown key or bucket concurrently. Further ones are rejected at once.
-pub const UNKNOWN_LOOKUPS_MAX: usize = 64;
+pub const ROUTING_ENTRY_WAITERS_MAX: usize = 64;
 /// How long a request waits for a newer routing table after its cell reported that it does not serve the account. After
-/// `MOVED_TABLE_REFETCH_DELAY`, the table's digest is compared with the control plane's.
-pub const MOVED_TIMEOUT: Duration = Duration::from_secs(2);
-pub const MOVED_TABLE_REFETCH_DELAY: Duration = Duration::from_millis(250);
+/// `MOVE_DIGEST_CHECK_DELAY`, the table's digest is compared with the control plane's.
+pub const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+pub const MOVE_DIGEST_CHECK_DELAY: Duration = Duration::from_millis(250);
 
-/// The maximum number of requests that cell endpoints may have in flight when relaying through a router, and of idle
-/// connections that their nodes may keep open to it.
-pub const RELAYED_MAX: usize = IN_FLIGHT_MAX / 2;
+/// The maximum number of relayed requests that one router serves at a time. The next constant limits the idle
+/// connections that cell endpoints may keep open to it.
+pub const RELAYED_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 2;
 pub const RELAY_IDLE_CONNECTIONS_MAX: usize = 2048;
 /// The maximum number of connections to the admin listener. Relayed requests use at most three quarters of them, so
 /// that the rest remain for health checks and metrics.
 pub const ADMIN_CONNECTIONS_MAX: usize = 8192;
-const _: () = assert!(RELAYED_MAX + RELAY_IDLE_CONNECTIONS_MAX <= ADMIN_CONNECTIONS_MAX * 3 / 4);
-/// How long a router lets a node stall on a relayed request. Such stalls are caused by a slow client of the node, so
-/// this is longer than the node's own timeouts for that client.
+const _: () = assert!(RELAYED_IN_FLIGHT_MAX + RELAY_IDLE_CONNECTIONS_MAX <= ADMIN_CONNECTIONS_MAX * 3 / 4);
+/// How long a router waits for a node that makes no progress on a relayed request. Such stalls are caused by a slow
+/// client of the node, so this is longer than the node's own timeouts for that client.
 pub const RELAY_STALL_TIMEOUT: Duration = Duration::from_secs(4 * 60);
 /// How long a router may send no response, not even to a probe, before a node tries another router.
 pub const RELAY_UNRESPONSIVE_AFTER: Duration = PROBE_TIMEOUT.saturating_mul(2);
 /// The number of attempts of a relayed request that may lose their connection. Idle connections to a restarted router
 /// fail in this way.
 pub const RELAY_LOST_CONNECTIONS_MAX: usize = 4;
-/// A router counts as distant if its probes take this much longer than those of the nearest one.
-pub const RELAY_DISTANT_MARGIN: Duration = Duration::from_millis(20);
+/// A router counts as nearby unless its probes take this much longer than those of the nearest one.
+pub const RELAY_NEARBY_LATENCY_MARGIN: Duration = Duration::from_millis(20);
 /// One in this many relayed requests triggers a new measurement of a router's latency.
 pub const RELAY_PROBE_ONE_IN: u64 = 1024;
 /// How long a node remembers that a router has lost contact with the control plane.
-pub const RELAY_STALE_FOR: Duration = Duration::from_secs(2);
+pub const RELAY_AVOID_STALE_ROUTER_FOR: Duration = Duration::from_secs(2);
 /// How long a node waits for the response of a router that still responds to probes. The router's own timeouts end
 /// every request sooner.
 pub const RELAY_TIMEOUT: Duration = COPY_TIMEOUT.saturating_add(REQUEST_TIMEOUT);
-/// How long a node retries a relayed request that is rejected because an account is moving. Covers the time that a move
-/// waits for uploads, and its cutover.
-pub const RELAY_MOVING_TIMEOUT: Duration = Duration::from_secs(20);
-const _: () = assert!(RELAY_MOVING_TIMEOUT.as_millis() > MOVED_TIMEOUT.as_millis());
+/// How long a node retries a relayed request that is rejected because an account is moving. It is long enough for the
+/// move to wait for running uploads and to complete its cutover.
+pub const RELAY_MOVE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const _: () = assert!(RELAY_MOVE_RETRY_TIMEOUT.as_millis() > MOVE_WAIT_TIMEOUT.as_millis());
 /// The largest value of `endpoint.drain_seconds`.
 pub const ENDPOINT_DRAIN_SECONDS_MAX: u64 = 300;
 
@@ -213,17 +213,17 @@ pub const ENDPOINT_DRAIN_SECONDS_MAX: u64 = 300;
 pub const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for reading the whole routing table, which is about 200 MB with a million accounts, five million buckets
 /// and two million keys.
-pub const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const TABLE_FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the table's digest is compared with the control plane's.
 pub const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed call to the control plane is random, up to this bound. The bound doubles up to
 /// `SYNC_BACKOFF_MAX`.
-pub const SYNC_BACKOFF_FIRST: Duration = Duration::from_millis(100);
+pub const SYNC_BACKOFF_INITIAL: Duration = Duration::from_millis(100);
 pub const SYNC_BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// The table is saved at most this often. Saving also takes at most `1 / SAVE_ONE_IN` of the time, so that steady
-/// changes to a large table do not keep the disk busy.
-pub const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-pub const SAVE_ONE_IN: u32 = 20;
+/// The minimum pause between two saves of the routing table. The pause is also at least `TABLE_SAVE_PAUSE_FACTOR` times
+/// as long as the last save took, so that steady changes to a large table do not keep the disk busy.
+pub const TABLE_SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub const TABLE_SAVE_PAUSE_FACTOR: u32 = 20;
 
 /// How long a voucher (a cell's attestation of an access key, for use by other cells) is used before a new one is
 /// requested. If the cell does not respond, the voucher is used up to `VOUCHER_AGE_MAX`. Cells accept a voucher for
@@ -236,7 +236,7 @@ pub const VOUCHERS_CACHED_MAX: usize = 1_024;
 /// How long background work may take to finish at shutdown.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of the requests that succeeded or got a `503`, one in this many is logged at level info.
-pub const REQUEST_EVENT_SAMPLE: u128 = 64;
+pub const REQUESTS_PER_LOG_SAMPLE: u128 = 64;
 
 /// How long a CA may take to issue a certificate.
 pub const ACME_TIMEOUT: Duration = Duration::from_secs(120);
@@ -254,23 +254,23 @@ pub const ACME_BACKOFF: [Duration; 6] = [
 /// The longest `Retry-After` that is honoured. The rate limits of Let's Encrypt span at most a week.
 pub const ACME_RETRY_AFTER_MAX: Duration = Duration::from_hours(7 * 24);
 /// The pause after a successful order, in case the CA asks to renew every new certificate at once.
-pub const ACME_REORDER_PAUSE: Duration = Duration::from_hours(1);
+pub const ACME_PAUSE_AFTER_SUCCESS: Duration = Duration::from_hours(1);
 /// The initial pause of a single router after it failed before placing an order, for example because it could not reach
 /// the CA. The pause doubles with each failure.
-pub const ACME_RETRY_FIRST: Duration = Duration::from_secs(10);
-pub const ACME_RETRY_MAX: Duration = Duration::from_hours(1);
+pub const ACME_LOCAL_RETRY_DELAY_INITIAL: Duration = Duration::from_secs(10);
+pub const ACME_LOCAL_RETRY_DELAY_MAX: Duration = Duration::from_hours(1);
 /// Bounds of the pause between two requests for renewal information.
-pub const ACME_ARI_PAUSE_MIN: Duration = Duration::from_mins(1);
-pub const ACME_ARI_PAUSE_MAX: Duration = Duration::from_hours(6);
+pub const ACME_RENEWAL_INFO_INTERVAL_MIN: Duration = Duration::from_mins(1);
+pub const ACME_RENEWAL_INFO_INTERVAL_MAX: Duration = Duration::from_hours(6);
 /// How often a router reads the fleet's ACME state, and the timeout of one read or write.
 pub const ACME_POLL_INTERVAL: Duration = Duration::from_secs(3);
-pub const ACME_SHARE_TIMEOUT: Duration = Duration::from_secs(15);
+pub const ACME_SHARED_STATE_TIMEOUT: Duration = Duration::from_secs(15);
 /// After one router has started an order, the other routers wait this long for its result before they may order.
-pub const ACME_LEASE: Duration = Duration::from_mins(3);
-const _: () = assert!(ACME_TIMEOUT.as_secs() + 3 * ACME_SHARE_TIMEOUT.as_secs() < ACME_LEASE.as_secs());
+pub const ACME_ORDER_LEASE: Duration = Duration::from_mins(3);
+const _: () = assert!(ACME_TIMEOUT.as_secs() + 3 * ACME_SHARED_STATE_TIMEOUT.as_secs() < ACME_ORDER_LEASE.as_secs());
 /// How long the control plane must be unavailable before a router that urgently needs a certificate orders its own.
-pub const ACME_ORDER_ALONE_AFTER: Duration = Duration::from_mins(10);
-/// How long a stopping router waits for its order.
+pub const ACME_INDEPENDENT_ORDER_DELAY: Duration = Duration::from_mins(10);
+/// How long a stopping router waits for a certificate order that it has in progress.
 pub const ACME_STOP_GRACE: Duration = Duration::from_secs(3);
 const _: () = assert!(ACME_STOP_GRACE.as_secs() < SHUTDOWN_TIMEOUT.as_secs());
 /// The validity of the self-signed certificate that is served until the first order succeeds. It is short enough that

@@ -45,18 +45,18 @@ pub fn start<'a>(
 
     Box::pin(async move {
         let mut tls_listener = None;
-        let mut redirect_to = None;
+        let mut redirect_port = None;
         if let Some(HttpsConfig { name, listen, certificates, redirects_http: redirect }) = https {
             let options =
                 ListenerOptions { name, tls: Some(Arc::clone(&certificates.server_config)), ..options.clone() };
             let start_future =
                 serve(&router.env, listen, options, handler.clone().map_request(set_client_address.clone()));
             let listener = start_future.await.map_err(|error| StartError::Listen { address: listen, error })?;
-            redirect_to = redirect.then_some(listener.address.port());
+            redirect_port = redirect.then_some(listener.address.port());
             tls_listener = Some(listener);
         }
 
-        let plain_listener = match redirect_to {
+        let plain_listener = match redirect_port {
             Some(port) => {
                 serve(
                     &router.env,

@@ -46,16 +46,16 @@ pub struct TrustedProxiesConfig {
 impl TryFrom<TrustedProxiesConfig> for TrustedProxies {
     type Error = String;
 
-    fn try_from(entries: TrustedProxiesConfig) -> Result<Self, String> {
+    fn try_from(config: TrustedProxiesConfig) -> Result<Self, String> {
         Ok(Self {
-            x_forwarded_for: parse_networks("x_forwarded_for", &entries.x_forwarded_for)?,
-            proxy_protocol: parse_networks("proxy_protocol", &entries.proxy_protocol)?,
+            x_forwarded_for: parse_networks("x_forwarded_for", &config.x_forwarded_for)?,
+            proxy_protocol: parse_networks("proxy_protocol", &config.proxy_protocol)?,
         })
     }
 }
 
 fn parse_networks(field: &str, entries: &[String]) -> Result<Arc<[IpNetwork]>, String> {
-    let network = |entry: &String| {
+    let parse_entry = |entry: &String| {
         // Reject very broad ranges. Such a range is unlikely to belong to the operator, and any host in it could forge
         // the client address.
         IpNetwork::parse(entry).filter(|network| !network.is_considered_public()).ok_or_else(|| {
@@ -66,7 +66,7 @@ fn parse_networks(field: &str, entries: &[String]) -> Result<Arc<[IpNetwork]>, S
         })
     };
 
-    entries.iter().map(network).collect()
+    entries.iter().map(parse_entry).collect()
 }
 
 impl TrustedProxies {
@@ -169,7 +169,7 @@ mod tests {
             ("10.0.0.1", &["[2001:db8::1]:5000"], "2001:db8::1"),
             ("10.0.0.1", &["[2001:db8::1]"], "2001:db8::1"),
             ("::ffff:10.0.0.1", &["192.0.2.1"], "192.0.2.1"),
-            // All addresses are proxies, so the first one sent the request itself.
+            // All addresses are trusted proxies, so the leftmost one sent the request itself.
             ("10.0.0.1", &["10.0.0.3, 10.0.0.2"], "10.0.0.3"),
             ("10.0.0.1", &["192.0.2.1, unknown"], "10.0.0.1"),
             ("10.0.0.1", &["192.0.2.1, , 10.0.0.2"], "10.0.0.2"),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_or_too_broad_entry_is_rejected_by_name() {
+    fn error_names_invalid_or_too_broad_entry() {
         let check = |text: &str| toml::from_str::<TrustedProxies>(text).map_err(|error| error.to_string());
         assert_eq!(check(""), Ok(TrustedProxies::default()));
         assert!(check(r#"proxy_protocol = ["10.0.0.0/8", "::1", "2001:db8::/32"]"#).is_ok());

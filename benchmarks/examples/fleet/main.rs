@@ -47,28 +47,28 @@ fn main() -> anyhow::Result<()> {
     let parameters = FleetParameters {
         accounts: arguments.accounts,
         mean_bytes: arguments.mean_bytes as f64,
-        sigma: arguments.sigma,
-        growth_days: arguments.growth_days,
+        log_size_std_dev: arguments.sigma,
+        growth_time_constant_days: arguments.growth_days,
         seed: arguments.seed,
         capacity: blueprint.capacity,
     };
 
     let year_stats = simulate::run(&parameters, &Env::system())?;
-    report(&year_stats);
+    print_report(&year_stats);
     if let Some(dir) = &arguments.plots {
         draw_plots(&year_stats, dir)?;
     }
     Ok(())
 }
 
-fn report(year_stats: &YearStats) {
+fn print_report(year_stats: &YearStats) {
     let Some(last_day) = year_stats.days.last() else { return };
     let percent = |share: f64| format!("{:.1}%", share * 100.0);
     println!("accounts placed                     {}", year_stats.placed_accounts);
     println!("refused for want of room            {}", year_stats.rejected_accounts);
     println!("decisions per second                {:.0}", year_stats.decisions_per_second);
     println!("cells stamped                       {}", last_day.cells);
-    println!("cells an ideal packing needs        {}", last_day.ideal_cells);
+    println!("cells an ideal packing needs        {}", last_day.ideal_cell_count);
     println!("cells closed at their soft limit    {}", last_day.closed_cells);
 
     println!(
@@ -98,12 +98,12 @@ fn report(year_stats: &YearStats) {
     println!("cells over 100% once all have grown {}", year_stats.overfull_cells);
     println!(
         "share of accounts, fullest cell     {:.3}% (an even share is {:.3}%)",
-        year_stats.max_account_share * 100.0,
+        year_stats.max_cell_share_of_accounts * 100.0,
         100.0 / last_day.cells as f64
     );
 
-    println!("share of bytes, fullest cell        {:.3}%", year_stats.max_byte_share * 100.0);
-    println!("share of a cell, largest account    {}", percent(year_stats.largest_account_share));
+    println!("share of bytes, fullest cell        {:.3}%", year_stats.max_cell_share_of_bytes * 100.0);
+    println!("share of a cell, largest account    {}", percent(year_stats.largest_account_share_of_cell));
 }
 
 fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
@@ -116,7 +116,7 @@ fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
         "day",
         vec![
             daily_series("stamped", "a", |day| day.cells as f64),
-            daily_series("ideal packing", "b", |day| day.ideal_cells as f64),
+            daily_series("ideal packing", "b", |day| day.ideal_cell_count as f64),
             daily_series("closed at the soft limit", "c", |day| day.closed_cells as f64),
         ],
     );
@@ -151,14 +151,14 @@ fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
     );
 
     for (name, chart) in [("cells", cells_chart), ("fill", usage_chart), ("balance", balance_chart)] {
-        let document = chart.document().with_context(|| format!("the plot of {name} has no points"))?;
+        let document = chart.to_svg_document().with_context(|| format!("the plot of {name} has no points"))?;
         std::fs::write(dir.join(format!("fleet-{name}.svg")), document)?;
     }
     Ok(())
 }
 
 fn line_series(name: &'static str, css_class: &'static str, points: Vec<(f64, f64)>) -> Series<'static> {
-    Series { name, css_class, points, has_dots: false, max_gap: f64::INFINITY }
+    Series { name, css_class, points, has_dots: false, max_connected_x_distance: f64::INFINITY }
 }
 
 fn chart(title: &'static str, x_unit: &'static str, series: Vec<Series<'static>>) -> Plot<'static> {

@@ -1,7 +1,7 @@
-//! Mock ("stand-in") cells for the fleet benchmark. Every node has a listener that responds from memory to admin API
-//! calls and to probes, the control plane's synthetic S3 requests.
+//! Mock cells for the fleet benchmark. Every node has a listener that responds from memory to admin API calls and to
+//! probes, the control plane's synthetic S3 requests.
 
-use crate::{LOOPBACK, TOKEN, records};
+use crate::{LOOPBACK_IP, MACHINE_TOKEN, records};
 use anyhow::{Context as _, Result};
 use axum::{
     Json,
@@ -11,13 +11,13 @@ use bulkhead_model::{
     AccountId, Blueprint, CellId,
     api::{
         cell::{
-            ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary, PutKey, SUMMARY_PATH,
-            StoredConfiguration,
+            ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary, PlaintextSecretKey,
+            SUMMARY_PATH, StoredConfiguration,
         },
         usage::UsageRequest,
     },
     headers,
-    holdings::InventoryDigest,
+    inventory::InventoryDigest,
 };
 use bulkhead_service::{
     Env,
@@ -54,12 +54,12 @@ pub struct Cell {
     pub id: CellId,
     /// The cell's accounts, in ascending order.
     pub accounts: Vec<AccountId>,
-    holdings_summary: InventoryDigest,
+    inventory_digest: InventoryDigest,
     nodes: OnceLock<Vec<NodeSummary>>,
     objects: Mutex<BTreeMap<String, Bytes>>,
     /// If set, the nodes accept connections but never respond.
     pub is_hung: AtomicBool,
-    pub summary_gaps: Mutex<GapTracker>,
+    pub summary_poll_gaps: Mutex<GapTracker>,
     pub probe_gaps: Mutex<GapTracker>,
 }
 
@@ -97,10 +97,10 @@ impl MockFleet {
             let ids = (0..accounts_per_cell)
                 .map(|n| AccountId::new(AccountId::FIRST + (n * cell_count + number) as u64 * id_spacing));
             let accounts = ids.collect::<Result<Vec<_>, _>>()?;
-            let (nodes, objects, is_hung, summary_gaps, probe_gaps) = Default::default();
+            let (nodes, objects, is_hung, summary_poll_gaps, probe_gaps) = Default::default();
             let id = format!("c{number}").parse()?;
-            let holdings_summary = records::holdings_summary(&accounts);
-            Ok(Cell { id, accounts, holdings_summary, nodes, objects, is_hung, summary_gaps, probe_gaps })
+            let inventory_digest = records::inventory_digest(&accounts);
+            Ok(Cell { id, accounts, inventory_digest, nodes, objects, is_hung, summary_poll_gaps, probe_gaps })
         };
 
         let cells = (1..=cell_count).map(build_cell).collect::<Result<_>>()?;
@@ -114,57 +114,62 @@ impl MockFleet {
 
     /// Starts three nodes for each cell. Returns them as `--node` arguments.
     pub async fn serve_cells(self: &Arc<Self>) -> Result<Vec<String>> {
-        let mut arguments = Vec::new();
+        let mut node_arguments = Vec::new();
         for (cell_index, cell) in self.cells.iter().enumerate() {
             let mut addresses = Vec::new();
             for node in 0..3 {
                 addresses.push(self.listen(Some((cell_index, node))).await?);
             }
-            arguments.extend(addresses.iter().map(|address| format!("--node={}={address}", cell.id)));
-            cell.nodes.get_or_init(|| records::nodes(self, cell, &addresses));
+            node_arguments.extend(addresses.iter().map(|address| format!("--node={}={address}", cell.id)));
+            cell.nodes.get_or_init(|| records::node_summaries(self, cell, &addresses));
         }
 
-        Ok(arguments)
+        Ok(node_arguments)
     }
 
-    /// Listens as a node of a cell, or as a router if `node` is `None`.
+    /// Listens as a node of a cell, or as a router if `node` is `None`. `node` holds the index of the cell and the
+    /// index of the node within it.
     pub async fn listen(self: &Arc<Self>, node: Option<(usize, usize)>) -> Result<SocketAddr> {
         let fleet = Arc::clone(self);
         let handler = tower::service_fn(move |request| Arc::clone(&fleet).respond(node, request));
-        Ok(serve(&self.env, (LOOPBACK, 0).into(), ListenerOptions::new("stand-in"), handler).await?.address)
+        Ok(serve(&self.env, (LOOPBACK_IP, 0).into(), ListenerOptions::new("stand-in"), handler).await?.address)
     }
 
     async fn respond(self: Arc<Self>, node: Option<(usize, usize)>, request: Request<RequestBody>) -> Result<Response> {
-        let (head, body) = request.into_parts();
+        let (request_parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let probe_target =
-            head.uri.path().strip_prefix("/sthree-probe-c").map(|rest| rest.split_once('/').unwrap_or((rest, "")));
-        let cell_index = node.map(|(cell, _)| cell).or_else(|| probe_target?.0.parse::<usize>().ok()?.checked_sub(1));
+        let probe_cell_and_key = request_parts
+            .uri
+            .path()
+            .strip_prefix("/sthree-probe-c")
+            .map(|rest| rest.split_once('/').unwrap_or((rest, "")));
+        let cell_index =
+            node.map(|(cell, _)| cell).or_else(|| probe_cell_and_key?.0.parse::<usize>().ok()?.checked_sub(1));
         let cell = cell_index.and_then(|cell_index| self.cells.get(cell_index)).context("no such cell")?;
         if cell.is_hung.load(Relaxed) {
             self.env.tasks.stop_token().cancelled().await;
         }
 
-        let Some((_, key)) = probe_target else {
-            return self.handle_admin(cell, node.context("not a node")?.1, &head, &body);
+        let Some((_, key)) = probe_cell_and_key else {
+            return self.handle_admin(cell, node.context("not a node")?.1, &request_parts, &body);
         };
-        let is_routed = node.is_none() || head.headers.contains_key(headers::REQUEST_ID);
-        self.count_call(match (node, is_routed) {
+        let is_via_router = node.is_none() || request_parts.headers.contains_key(headers::REQUEST_ID);
+        self.count_call(match (node, is_via_router) {
             (None, _) => "probe requests through stand-in routers",
             (Some(_), true) => "probe requests through the real router",
             (Some(_), false) => "probe requests through cell endpoints",
         });
 
         let mut objects = cell.objects.lock();
-        Ok(match head.method {
+        Ok(match request_parts.method {
             Method::PUT => {
                 objects.insert(key.into(), body.to_vec().into());
                 StatusCode::OK.into_response()
             }
-            // Count the probe as successful here. The control plane sends its DELETE only after the probe's other three
-            // requests have succeeded.
+            // Record a successful probe when its DELETE arrives. The control plane sends the DELETE only after the
+            // probe's other three requests have succeeded.
             Method::DELETE => {
-                if objects.remove(key).is_some() && is_routed {
+                if objects.remove(key).is_some() && is_via_router {
                     cell.probe_gaps.lock().record(self.env.clock.now());
                 }
                 StatusCode::NO_CONTENT.into_response()
@@ -176,32 +181,33 @@ impl MockFleet {
         })
     }
 
-    fn handle_admin(&self, cell: &Cell, node: usize, head: &Parts, body: &[u8]) -> Result<Response> {
-        let path = head.uri.path();
+    fn handle_admin(&self, cell: &Cell, node: usize, request_parts: &Parts, body: &[u8]) -> Result<Response> {
+        let path = request_parts.uri.path();
         let nodes = cell.nodes.get().context("the cell is starting")?;
         self.count_call(path);
 
-        // The `after` parameter is an account id, or a bucket name that ends with one. In both cases, take the account
-        // id from the end of the query.
-        let after: Option<AccountId> = head.uri.query().and_then(|query| query.rsplit(['=', '-']).next()?.parse().ok());
+        // The `after` parameter is an account id, or a bucket name that ends with an account id. In both cases, take
+        // the account id from the end of the query.
+        let after: Option<AccountId> =
+            request_parts.uri.query().and_then(|query| query.rsplit(['=', '-']).next()?.parse().ok());
         let remaining_accounts =
             cell.accounts[cell.accounts.partition_point(|account| Some(*account) <= after)..].iter().copied();
         if path == SUMMARY_PATH {
-            cell.summary_gaps.lock().record(self.env.clock.now());
+            cell.summary_poll_gaps.lock().record(self.env.clock.now());
         }
 
         let now = self.env.clock.wall_time();
         Ok(match path.trim_start_matches("/admin/v1/") {
-            "summary" => Json(records::summary(nodes, now)).into_response(),
+            "summary" => Json(records::cell_summary(nodes, now)).into_response(),
             "status" => Json(&nodes[node].status).into_response(),
             "load" => Json(&nodes[node].load).into_response(),
-            "storage" => Json(&records::summary(nodes, now).nodes[node].storage).into_response(),
+            "storage" => Json(&records::cell_summary(nodes, now).nodes[node].storage).into_response(),
             "jobs" => Json(&nodes[node].jobs).into_response(),
             "/_bulkhead/endpoint" => Json(&nodes[node].endpoint).into_response(),
-            "probe" => Json(PutKey { secret_access_key: TOKEN.into() }).into_response(),
+            "probe" => Json(PlaintextSecretKey { secret_access_key: MACHINE_TOKEN.into() }).into_response(),
             "fleet" | "fleet/notes" => StatusCode::NO_CONTENT.into_response(),
             "claims/settle" => Json(ClaimOutcome::BucketExists).into_response(),
-            "holdings" => Json(&cell.holdings_summary).into_response(),
+            "holdings" => Json(&cell.inventory_digest).into_response(),
             "holdings/accounts" => {
                 json_list(remaining_accounts.take(INVENTORY_PAGE_ACCOUNTS_MAX).map(records::account))
             }
@@ -209,11 +215,11 @@ impl MockFleet {
             "holdings/configuration" => Json(StoredConfiguration::default()).into_response(),
             "holdings/copies" | "holdings/tombstones" | "holdings/largest" | "lost-chunks" => "[]".into_response(),
             "usage" => {
-                let UsageRequest { period_bounds: bounds } = serde_json::from_slice(body)?;
+                let UsageRequest { period_bounds } = serde_json::from_slice(body)?;
                 json_list(
                     remaining_accounts
                         .take(USAGE_ACCOUNTS_PER_RESPONSE)
-                        .map(|account| records::usage(account, &bounds)),
+                        .map(|account| records::usage(account, &period_bounds)),
                 )
             }
             _ => StatusCode::NOT_FOUND.into_response(),

@@ -1,8 +1,8 @@
-//! Measures a real control plane and one real router against mock ("stand-in") cells and routers. `make bench-fleet`
-//! runs it, and docs/internals/fleet-scale.md describes the method.
+//! Measures a real control plane and one real router against mock cells and routers. `make bench-fleet` runs it, and
+//! docs/internals/fleet-scale.md describes the method.
 
-mod callers;
 mod cells;
+mod mock_clients;
 mod processes;
 mod records;
 
@@ -27,11 +27,11 @@ use std::{
 };
 use tokio::{sync::watch, time::sleep};
 
-const TOKEN: &str = "the-token-of-cells-and-routers-in-a-benchmark";
+const MACHINE_TOKEN: &str = "the-token-of-cells-and-routers-in-a-benchmark";
 /// A separate loopback address keeps thousands of listeners from using up the ports of other programs.
-const LOOPBACK: [u8; 4] = [127, 77, 0, 1];
+const LOOPBACK_IP: [u8; 4] = [127, 77, 0, 1];
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Each latency is the worst of this many samples.
+/// Each reported latency is the worst of this many samples.
 const SAMPLES: usize = 5;
 
 #[derive(Parser)]
@@ -62,13 +62,13 @@ async fn main() -> Result<()> {
         let mut bench = Bench {
             processes: Processes::prepare(&arguments.bin, &fleet, &node_arguments).await?,
             fleet,
-            router_versions: Vec::new(),
+            routing_table_versions: Vec::new(),
         };
 
         bench
             .run(&arguments)
             .await
-            .inspect_err(|_| eprintln!("The logs are in {}", bench.processes.keep_dir().display()))?;
+            .inspect_err(|_| eprintln!("The logs are in {}", bench.processes.disable_dir_cleanup().display()))?;
 
         bench.processes.stop().await?;
         env.tasks.shutdown(TIMEOUT).await;
@@ -80,27 +80,27 @@ async fn main() -> Result<()> {
 struct Bench {
     fleet: Arc<MockFleet>,
     processes: Processes,
-    router_versions: Vec<watch::Receiver<u64>>,
+    routing_table_versions: Vec<watch::Receiver<u64>>,
 }
 
 impl Bench {
     async fn run(&mut self, arguments: &Arguments) -> Result<()> {
         let accounts = self.fleet.cells.len() * arguments.accounts;
         self.processes.start("control-plane")?;
-        let restore_time = self.retry_until_ok(60 * TIMEOUT, async || {
+        let recovery_time = self.retry_until_ok(60 * TIMEOUT, async || {
             let recovery: RecoveryStatus = self.processes.get("/v1/recovery").await?;
             ensure!(recovery.is_complete && recovery.conflicts.is_empty(), "{recovery:?}");
             Ok(())
         });
 
-        print_duration("restore --from-cells", restore_time.await?);
+        print_duration("restore --from-cells", recovery_time.await?);
         let status: ControlPlaneStatus = self.processes.get("/v1/status").await?;
         ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
         println!("  {:<44}{} MiB", "peak memory of the restore", self.processes.memory_mib("VmHWM:")?);
         self.processes.start("router")?;
         self.retry_until_ok(10 * TIMEOUT, async || self.processes.router_table_version(&self.fleet).await.map(drop))
             .await?;
-        self.router_versions = callers::start(&self.fleet, &self.processes, arguments.routers - 1).await?;
+        self.routing_table_versions = mock_clients::start(&self.fleet, &self.processes, arguments.routers - 1).await?;
         self.retry_until_ok(4 * TIMEOUT, async || self.check_health().await).await?;
 
         // A failed check is reported at the end, so that the other measurements can help to explain it.
@@ -130,8 +130,8 @@ impl Bench {
         });
 
         print_duration("until health reports the cell", detection_time.await?);
-        let hung_result = self.measure_idle(Duration::from_secs(arguments.seconds.min(15))).await;
-        idle_result.and(hung_result).and(self.measure_latencies("hung").await)
+        let hung_cell_result = self.measure_idle(Duration::from_secs(arguments.seconds.min(15))).await;
+        idle_result.and(hung_cell_result).and(self.measure_latencies("hung").await)
     }
 
     /// Retries a check until it succeeds. Returns the elapsed time.
@@ -164,7 +164,7 @@ impl Bench {
         let clock = &self.fleet.env.clock;
         let cells = &self.fleet.cells[1..];
         let take_longest_gaps = || {
-            let summary_gap = cells.iter().map(|cell| cell.summary_gaps.lock().take_longest(clock.now())).max();
+            let summary_gap = cells.iter().map(|cell| cell.summary_poll_gaps.lock().take_longest(clock.now())).max();
             let probe_gap = cells.iter().map(|cell| cell.probe_gaps.lock().take_longest(clock.now())).max();
             (summary_gap.unwrap_or_default(), probe_gap.unwrap_or_default())
         };
@@ -195,7 +195,7 @@ impl Bench {
     }
 
     async fn measure_latencies(&self, phase: &str) -> Result<()> {
-        let Self { fleet, processes, router_versions } = self;
+        let Self { fleet, processes, routing_table_versions } = self;
         self.measure_worst_latency("health", async |_| {
             serde_json::from_str::<HealthReport>(&processes.run_cli(&["health", "--json"]).await?)?;
             Ok(())
@@ -235,7 +235,7 @@ impl Bench {
                     "the router did not get the change"
                 );
                 ensure!(
-                    router_versions.iter().all(|version| *version.borrow() > version_before),
+                    routing_table_versions.iter().all(|version| *version.borrow() > version_before),
                     "a stand-in router did not get the change"
                 );
                 Ok(())

@@ -1,6 +1,6 @@
 //! Configures and runs the real programs of the fleet benchmark: the control plane, one router and the CLI.
 
-use crate::{LOOPBACK, TIMEOUT, TOKEN, cells::MockFleet, records};
+use crate::{LOOPBACK_IP, MACHINE_TOKEN, TIMEOUT, cells::MockFleet, records};
 use anyhow::{Context as _, Result, ensure};
 use bulkhead_model::api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup};
 use bulkhead_service::{auth::Token, client::Client};
@@ -23,9 +23,9 @@ pub struct Processes {
     children: Vec<Child>,
     pub dir: TempDir,
     pub api_address: SocketAddr,
-    router_address: SocketAddr,
+    router_admin_address: SocketAddr,
     pub admin_client: Client,
-    machine_client: Client,
+    machine_token_client: Client,
 }
 
 impl Processes {
@@ -33,13 +33,13 @@ impl Processes {
     /// `node_arguments` are the `--node` arguments that list their nodes.
     pub async fn prepare(bin_dir: &Path, fleet: &MockFleet, node_arguments: &[String]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let port_reservations = [(); 4].map(|()| TcpListener::bind(SocketAddr::from((LOOPBACK, 0))));
-        let [api_address, peer_address, s3_address, router_address] =
+        let port_reservations = [(); 4].map(|()| TcpListener::bind(SocketAddr::from((LOOPBACK_IP, 0))));
+        let [api_address, peer_address, s3_address, router_admin_address] =
             port_reservations.map(|listener| listener?.local_addr());
         let api_address = api_address?;
         let peer_address = peer_address?;
         let s3_address = s3_address?;
-        let router_address = router_address?;
+        let router_admin_address = router_admin_address?;
         let base_dir = dir.path().display();
 
         // The Terraform provisioner is configured because it does not try to start or stop the mock nodes. Terraform
@@ -56,7 +56,7 @@ impl Processes {
             [provision.terraform]
             dir = '{base_dir}/cells'
             region = 'us-east-1'
-            admin_token = ['echo', '{TOKEN}']
+            admin_token = ['echo', '{MACHINE_TOKEN}']
             binaries = '{base_dir}/none'
             modules = '{base_dir}/none'
             program = '{base_dir}/none'
@@ -66,7 +66,7 @@ impl Processes {
         let router_config = format!(
             "data = '{base_dir}/router'
             s3 = '{s3_address}'
-            admin = '{router_address}'
+            admin = '{router_admin_address}'
             control_plane = ['{api_address}']
             control_plane_token_file = '{base_dir}/machine.token'"
         );
@@ -79,8 +79,8 @@ impl Processes {
         write("control-plane.toml", &control_plane_config)?;
         write("router.toml", &router_config)?;
         write("admin.token", ADMIN_TOKEN)?;
-        write("machine.token", TOKEN)?;
-        write("certification.key", &hex::encode(records::SEED))?;
+        write("machine.token", MACHINE_TOKEN)?;
+        write("certification.key", &hex::encode(records::SIGNING_KEY_SEED))?;
         write("blueprints/dev.toml", &fleet.blueprint)?;
         for cell in &fleet.cells {
             write(&format!("cells/{}/certification/1/certificate.json", cell.id), &records::certificate(fleet, cell))?;
@@ -89,15 +89,15 @@ impl Processes {
         let config_argument = format!("--config={base_dir}/control-plane.toml");
         let client = |token| Token::new(token).map(|token| Client::new(Some(&token), None));
         let admin_client = client(ADMIN_TOKEN)?;
-        let machine_client = client(TOKEN)?;
+        let machine_token_client = client(MACHINE_TOKEN)?;
         let processes = Self {
             bin_dir: bin_dir.into(),
             children: Vec::new(),
             dir,
             api_address,
-            router_address,
+            router_admin_address,
             admin_client,
-            machine_client,
+            machine_token_client,
         };
 
         let mut restore_args = vec!["control-plane", "restore", "--from-cells", &config_argument];
@@ -106,10 +106,10 @@ impl Processes {
         Ok(processes)
     }
 
-    pub fn start(&mut self, role: &str) -> Result<()> {
-        let log = fs::File::create(self.dir.path().join(format!("{role}.log")))?;
-        let mut command = Command::new(self.bin_dir.join(format!("bulkhead-{role}")));
-        command.arg("--config").arg(self.dir.path().join(format!("{role}.toml")));
+    pub fn start(&mut self, program: &str) -> Result<()> {
+        let log = fs::File::create(self.dir.path().join(format!("{program}.log")))?;
+        let mut command = Command::new(self.bin_dir.join(format!("bulkhead-{program}")));
+        command.arg("--config").arg(self.dir.path().join(format!("{program}.toml")));
         self.children.push(command.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?);
         Ok(())
     }
@@ -121,7 +121,7 @@ impl Processes {
         Ok(())
     }
 
-    pub fn keep_dir(&mut self) -> &Path {
+    pub fn disable_dir_cleanup(&mut self) -> &Path {
         self.dir.disable_cleanup(true);
         self.dir.path()
     }
@@ -148,27 +148,27 @@ impl Processes {
         let cell = fleet.cells.last().context("there are no cells")?;
         let lookup = RouteLookup { cell: cell.id.clone(), accounts: cell.accounts[..1].to_vec() };
         let routes: CellRoutes = self
-            .machine_client
-            .call_json(Method::POST, self.router_address, LOOKUP_PATH, Some(&lookup), TIMEOUT)
+            .machine_token_client
+            .call_json(Method::POST, self.router_admin_address, LOOKUP_PATH, Some(&lookup), TIMEOUT)
             .await?;
         ensure!(routes.is_current && routes.accounts_not_routed_here.is_empty(), "the router's table is not current");
         Ok(routes.version)
     }
 
-    fn proc_file(&self, name: &str) -> Result<String> {
+    fn read_proc_file(&self, name: &str) -> Result<String> {
         let pid = self.children.first().and_then(Child::id).context("the control plane is not running")?;
         Ok(fs::read_to_string(format!("/proc/{pid}/{name}"))?)
     }
 
     /// User and system time of the control plane. Linux reports both in hundredths of a second.
     pub fn cpu_time(&self) -> Result<Duration> {
-        let stat = self.proc_file("stat")?;
+        let stat = self.read_proc_file("stat")?;
         let ticks: Result<u64, _> = stat.split(' ').skip(13).take(2).map(str::parse::<u64>).sum();
         Ok(Duration::from_millis(10 * ticks?))
     }
 
     pub fn memory_mib(&self, field: &str) -> Result<u64> {
-        let status = self.proc_file("status")?;
+        let status = self.read_proc_file("status")?;
         let kib = status.split_whitespace().skip_while(|word| *word != field).nth(1);
         Ok(kib.context("the control plane has exited")?.parse::<u64>()? >> 10)
     }

@@ -17,14 +17,14 @@ use bulkhead_model::{
         usage::{AccountUsageReport, BucketUsageReport, PeriodUsage, Traffic},
     },
     certification::{CertificationProfile, Phase},
-    holdings::{InventoryDigest, InventoryHasher},
+    inventory::{InventoryDigest, InventoryHasher},
 };
 use bulkhead_transfer::replication;
 use std::{net::SocketAddr, time::Duration};
 
 /// The seed of the key that signs certificates.
-pub const SEED: [u8; 32] = [7; 32];
-const BUILD: &str = "stand-in";
+pub const SIGNING_KEY_SEED: [u8; 32] = [7; 32];
+const BUILD_ID: &str = "stand-in";
 
 pub fn account(account: AccountId) -> StoredAccount {
     StoredAccount {
@@ -32,7 +32,7 @@ pub fn account(account: AccountId) -> StoredAccount {
         display_name: format!("team-{account}"),
         email: format!("{account}@example.com"),
         epoch: Epoch(1),
-        keys: vec![format!("BKBENCHA{account}").parse().expect("20 capitals and digits")],
+        keys: vec![format!("BKBENCHA{account}").parse().expect("the key id has 20 uppercase letters and digits")],
         limits: Default::default(),
         limits_version: 0,
         quota: Default::default(),
@@ -47,7 +47,7 @@ pub fn bucket(account: AccountId) -> StoredBucket {
     StoredBucket { bucket: format!("bucket-{account}"), account, claim: ClaimId(account.value()) }
 }
 
-pub fn holdings_summary(accounts: &[AccountId]) -> InventoryDigest {
+pub fn inventory_digest(accounts: &[AccountId]) -> InventoryDigest {
     let mut hasher = InventoryHasher::default();
     for &id in accounts {
         let account = account(id);
@@ -60,7 +60,7 @@ pub fn holdings_summary(accounts: &[AccountId]) -> InventoryDigest {
     hasher.finish()
 }
 
-pub fn usage(id: AccountId, bounds: &[Timestamp]) -> AccountUsageReport {
+pub fn usage(id: AccountId, period_bounds: &[Timestamp]) -> AccountUsageReport {
     let bytes = id.value() % 1_000_003;
     let traffic = Traffic { reads: 100, writes: 10, ..Traffic::default() };
     let period = |(&from, &to)| PeriodUsage {
@@ -73,29 +73,29 @@ pub fn usage(id: AccountId, bounds: &[Timestamp]) -> AccountUsageReport {
         uploads: 0,
         traffic,
     };
-    let periods = bounds.iter().zip(bounds.iter().skip(1)).map(period).collect();
+    let periods = period_bounds.iter().zip(period_bounds.iter().skip(1)).map(period).collect();
     let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current_size: None }];
     AccountUsageReport { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current_size: None }
 }
 
-pub fn summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
+pub fn cell_summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
     let mut nodes = nodes.to_vec();
     nodes.iter_mut().for_each(|node| node.storage.now = now);
     CellSummary { nodes }
 }
 
-pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
-    let azs = ["az-a", "az-b", "az-c"].map(|az| az.parse().expect("a label"));
+pub fn node_summaries(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
+    let azs = ["az-a", "az-b", "az-c"].map(|az| az.parse().expect("the AZ name is valid"));
     let members: Vec<_> = (1..)
         .map(NodeId)
         .zip(azs)
         .zip(addresses)
-        .map(|((node, az), &peer)| Member { node, az, peer_address: peer })
+        .map(|((node, az), &peer_address)| Member { node, az, peer_address })
         .collect();
     let accounts = cell.accounts.len() as u64;
     let replication_revision = Some(replication::sources_digest(&replication::ReplicationSources::new()));
 
-    let summary = |member: &Member| {
+    let node_summary = |member: &Member| {
         let node = member.node;
         let address = Some(member.peer_address);
         let status = NodeStatus {
@@ -103,7 +103,7 @@ pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<No
             node,
             az: member.az.clone(),
             blueprint_hash: fleet.blueprint_hash.clone(),
-            build: BUILD.into(),
+            build: BUILD_ID.into(),
             ready: true,
             is_serving: Some(true),
             readiness_blockers: Vec::new(),
@@ -116,7 +116,7 @@ pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<No
                 .iter()
                 .map(|member| MemberRole { node: member.node, slot: member.node.0, is_voter: true })
                 .collect(),
-            is_wiped: false,
+            must_be_replaced: false,
             missing_copies: Some(0),
             usage: CellUsage { accounts, buckets: accounts, ..CellUsage::default() },
             fleet: Some(FleetId(1)),
@@ -127,7 +127,7 @@ pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<No
         let load = NodeLoad {
             node,
             is_isolation_enabled: true,
-            limit_units: 1,
+            concurrency_limit_units: 1,
             used_units: 0,
             queued: 0,
             admitted: 0,
@@ -142,7 +142,7 @@ pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<No
             node,
             http: address,
             https: None,
-            redirects: false,
+            redirects_to_https: false,
             ready: true,
             problem: None,
             relay_problem: None,
@@ -152,7 +152,7 @@ pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<No
         NodeSummary {
             status,
             load,
-            storage: storage(member),
+            storage: node_storage(member),
             jobs,
             endpoint,
             replication_revision,
@@ -163,36 +163,36 @@ pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<No
         }
     };
 
-    members.iter().map(summary).collect()
+    members.iter().map(node_summary).collect()
 }
 
-fn storage(member: &Member) -> NodeStorage {
+fn node_storage(member: &Member) -> NodeStorage {
     let condition = DiskCondition::Healthy;
-    let (sync, read) = Default::default();
+    let (sync_latency, read_latency) = Default::default();
     NodeStorage {
         node: member.node,
         az: member.az.clone(),
         now: Timestamp(0),
-        machine_clock: None,
+        machine_time: None,
         disk_totals: DiskStatus {
             condition,
             full: false,
             free_bytes: Some(1 << 40),
             reserve_bytes: 0,
-            sync_latency: sync,
-            read_latency: read,
+            sync_latency,
+            read_latency,
         },
         disks: vec![NodeDisk { state: NodeDiskState::Healthy, has_index: true, ..NodeDisk::default() }],
         shard_disks: None,
         repair_progress: None,
-        coding: None,
+        erasure_coding: None,
         chunks: 0,
         extents: Vec::new(),
         trash: Default::default(),
         missing_copies: 0,
         corrupt_chunks: 0,
         repair_backlog: 0,
-        chunks_without_source: 0,
+        chunks_without_intact_copy: 0,
         repaired_copies: 0,
         repaired_bytes: 0,
         freed_chunks: 0,
@@ -205,7 +205,7 @@ fn storage(member: &Member) -> NodeStorage {
 
 /// Returns a signed certificate with made-up measurements, so that the control plane has one to verify.
 pub fn certificate(fleet: &MockFleet, cell: &Cell) -> String {
-    let stats = |phase| {
+    let phase_measurements = |phase| {
         TOLERANCE_METRICS.iter().filter(|metric| metric.0 == phase).map(|metric| (metric.1.to_owned(), 1_000)).collect()
     };
     let issued_at = fleet.env.clock.wall_time();
@@ -215,17 +215,22 @@ pub fn certificate(fleet: &MockFleet, cell: &Cell) -> String {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),
         blueprint_hash: fleet.blueprint_hash.clone(),
-        build: BUILD.into(),
+        build: BUILD_ID.into(),
         cell: cell.id.clone(),
         machine: MachineInfo { cpus: 1, cpu_model, memory_bytes: 0, kernel, shared_with_load_test: true },
         profile: CertificationProfile::Quick,
-        issued: issued_at,
-        expires: issued_at.plus(Duration::from_hours(30 * 24)),
+        issued_at,
+        expires_at: issued_at.plus(Duration::from_hours(30 * 24)),
         phases: Phase::ALL
-            .map(|phase| PhaseMeasurements { phase, start_offset_ms: 0, duration_ms: 1, measurements: stats(phase) })
+            .map(|phase| PhaseMeasurements {
+                phase,
+                start_offset_ms: 0,
+                duration_ms: 1,
+                measurements: phase_measurements(phase),
+            })
             .into(),
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };
 
-    statement.sign(&SigningKey::from_seed(&SEED)).to_json()
+    statement.sign(&SigningKey::from_seed(&SIGNING_KEY_SEED)).to_json()
 }

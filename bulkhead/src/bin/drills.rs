@@ -14,7 +14,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
-        // Only `bulkhead pages` uses this command, so the help omits it.
+        // `pages` writes the manual pages and shell completions. Only `bulkhead pages` calls it, so the help omits it.
         [command, share_dir] if command == "pages" => match pages::write(&[Arguments::command()], Path::new(share_dir))
         {
             Ok(()) => ExitCode::SUCCESS,

@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{
-        cell::{AccountDocument, AccountUsage, PutAccount, PutKey, PutLimits, PutSettings},
+        cell::{AccountDocument, AccountUsage, PlaintextSecretKey, PutAccount, PutLimits, PutSettings},
         control_plane::{AccountState, Quota},
     },
 };
@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use std::str::FromStr;
 
 /// `PUT /admin/v1/accounts/{account}/document`
-pub(super) async fn put_document(
+pub(super) async fn put_desired_state(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
@@ -43,11 +43,11 @@ pub(super) fn to_set_account_command(
     account: AccountId,
     document: AccountDocument,
 ) -> Result<SetAccount, AdminError> {
-    let limits = validate_limits(document.limits())?;
-    let settings = to_settings(admin, document.settings());
+    let limits = validate_limits(document.to_put_limits())?;
+    let settings = to_settings(admin, document.to_put_settings());
     let AccountDocument { state, display_name, email, epoch, new_key, deleted_keys, .. } = document;
-    let new_key =
-        new_key.map(|key| seal_credential(admin, account, &key.id, &key.secret).map(|sealed| (key.id, sealed)));
+    let new_key = new_key
+        .map(|key| encrypt_credential(admin, account, &key.id, &key.secret).map(|credential| (key.id, credential)));
     let may_create = state == AccountState::Creating;
     let record = Account { display_name, email, epoch };
     Ok(SetAccount { account, may_create, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
@@ -129,7 +129,7 @@ pub(super) async fn put_key(
 ) -> Result<StatusCode, AdminError> {
     let account: AccountId = parse_id(&account)?;
     let key: AccessKeyId = parse_id(&key)?;
-    let credential = seal_credential(&admin, account, &key, &parse_json(&body)?)?;
+    let credential = encrypt_credential(&admin, account, &key, &parse_json(&body)?)?;
     admin.execute(Command::PutCredential { key, credential }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -169,11 +169,11 @@ fn to_settings(admin: &AdminState, request: PutSettings) -> AccountSettingsRecor
     }
 }
 
-fn seal_credential(
+fn encrypt_credential(
     admin: &AdminState,
     account: AccountId,
     key: &AccessKeyId,
-    request: &PutKey,
+    request: &PlaintextSecretKey,
 ) -> Result<Credential, AdminError> {
     if request.secret_access_key.is_empty() {
         return Err(AdminError::InvalidRequest("secret_access_key is empty".into()));

@@ -1,5 +1,5 @@
-//! Admin calls for the cell as a whole: forming its Raft group, reporting its status, and settling claims. A claim is
-//! an account's reservation of a bucket name, and settling it determines whether the bucket was created.
+//! Admin calls for the cell as a whole: forming its Raft group, reporting its status, and resolving claims. A claim is
+//! an account's reservation of a bucket name, and resolving it determines whether the bucket was created.
 
 use super::{AdminState, accounts::parse_json, error::AdminError};
 use axum::{Json, body::Bytes, extract::State};
@@ -9,13 +9,13 @@ use bulkhead_cell_index::{
     move_state,
 };
 use bulkhead_model::api::cell::{
-    CellUsage, ClaimOutcome, FormRaftGroup, IndexReplicaStatus, MemberRole, NodeStatus, SettleClaim,
+    CellUsage, ClaimOutcome, FormRaftGroup, IndexReplicaStatus, MemberRole, NodeStatus, ResolveClaim,
 };
 use bulkhead_transfer::AccountPresence;
 use http::StatusCode;
 
 /// `POST /admin/v1/form`
-pub(super) async fn form(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+pub(super) async fn form_raft_group(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let FormRaftGroup { members } = parse_json(&body)?;
     admin.index.replica().form_group_with_voters(&members, admin.properties.voter_count).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -25,14 +25,14 @@ pub(super) async fn form(State(admin): State<AdminState>, body: Bytes) -> Result
 pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeStatus>, AdminError> {
     let replica = admin.index.replica();
     let replica_status = replica.status();
-    let waits_for = (admin.readiness_check)();
+    let readiness_blockers = (admin.readiness_check)();
     let missing_copies = missing_copy_count(&admin);
     let usage = admin.index.local_view().cell_usage()?;
-    let replication_overhead = admin.index.local_view().replication_overhead(admin.node_context.raw_budget)?;
+    let replication_overhead = admin.index.local_view().replication_overhead(admin.node_context.raw_space_budget)?;
     let usage =
         CellUsage { reserved_unused: admin.reserved_capacity.unused(&admin).await, replication_overhead, ..usage };
     let fleet = admin.index.local_view().fleet_id()?;
-    let identity = admin.properties;
+    let properties = admin.properties;
 
     let roles = replica_status.slots.iter().map(|(node, slot)| MemberRole {
         node: *node,
@@ -41,31 +41,31 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeS
     });
 
     Ok(Json(NodeStatus {
-        cell: identity.cell,
-        node: identity.node,
-        az: identity.az,
-        blueprint_hash: identity.blueprint_hash,
-        build: identity.build,
-        ready: waits_for.is_empty(),
-        is_serving: Some(replica_status.is_ready && !replica_status.is_wiped && !replica.is_quorum_lost()),
-        readiness_blockers: waits_for,
+        cell: properties.cell,
+        node: properties.node,
+        az: properties.az,
+        blueprint_hash: properties.blueprint_hash,
+        build: properties.build,
+        ready: readiness_blockers.is_empty(),
+        is_serving: Some(replica_status.is_ready && !replica_status.must_be_replaced && !replica.is_quorum_lost()),
+        readiness_blockers,
         leader: replica_status.leader,
         term: replica_status.term,
         applied_index: replica_status.applied_entries,
         members: replica_status.members,
         learners: replica_status.learners,
         roles: roles.collect(),
-        is_wiped: replica_status.is_wiped,
+        must_be_replaced: replica_status.must_be_replaced,
         missing_copies,
         usage,
         fleet,
-        region: Some(identity.region),
-        s3_address: Some(identity.s3_address),
+        region: Some(properties.region),
+        s3_address: Some(properties.s3_address),
     }))
 }
 
 /// `GET /admin/v1/replica`
-pub(super) async fn replica(State(admin): State<AdminState>) -> Json<IndexReplicaStatus> {
+pub(super) async fn replica_status(State(admin): State<AdminState>) -> Json<IndexReplicaStatus> {
     let replica = admin.index.replica();
     Json(IndexReplicaStatus { format: replica.format_version(), digests: replica.digests() })
 }
@@ -80,28 +80,36 @@ pub(super) fn missing_copy_count(admin: &AdminState) -> Option<u64> {
 }
 
 /// `POST /admin/v1/claims/settle`
-pub(super) async fn settle_claim(
+pub(super) async fn resolve_claim(
     State(admin): State<AdminState>,
     body: Bytes,
 ) -> Result<Json<ClaimOutcome>, AdminError> {
-    let SettleClaim { bucket, account, claim } = parse_json(&body)?;
-    // Reject the call if the account is fenced here or is only a copy. Only the cell that serves the account knows
-    // whether the bucket exists.
+    let ResolveClaim { bucket, account, claim } = parse_json(&body)?;
+    // Reject the call if this cell has fenced the account or has only a copy of it. Only the cell that serves the
+    // account knows whether the bucket exists.
     let routed_epoch =
         match move_state::load(admin.index.linearizable_view(admin.deadline()).await?.reader(), account)?.presence {
             AccountPresence::Serving { epoch } => Some((account, epoch)),
             AccountPresence::Absent { .. } => None,
             presence @ (AccountPresence::Fenced { .. } | AccountPresence::Copy { .. }) => {
-                return Err(Rejection::UnexpectedPresence(presence).into());
+                return Err(Rejection::UnexpectedAccountState(presence).into());
             }
         };
 
-    let command = Command::SettleClaim { name: bucket, claim };
-    match admin.index.execute(RequestMetadata { request_id: None, routed_epoch }, command, admin.deadline()).await?? {
-        CommandResponse::ClaimSettled { bucket_exists: true } => Ok(Json(ClaimOutcome::BucketExists)),
-        CommandResponse::ClaimSettled { bucket_exists: false } => Ok(Json(ClaimOutcome::BucketAbsent)),
+    let command = Command::ResolveClaim { name: bucket, claim };
+    match admin
+        .index
+        .execute(
+            RequestMetadata { request_id: None, routed_account_and_epoch: routed_epoch },
+            command,
+            admin.deadline(),
+        )
+        .await??
+    {
+        CommandResponse::ClaimResolved { bucket_exists: true } => Ok(Json(ClaimOutcome::BucketExists)),
+        CommandResponse::ClaimResolved { bucket_exists: false } => Ok(Json(ClaimOutcome::BucketAbsent)),
         CommandResponse::Ok
-        | CommandResponse::EpochOpened { .. }
+        | CommandResponse::UploadEpochOpened { .. }
         | CommandResponse::BucketCreated { .. }
         | CommandResponse::BucketDeleted
         | CommandResponse::ObjectPut { .. }
@@ -113,7 +121,7 @@ pub(super) async fn settle_claim(
         | CommandResponse::VersionsDeleted(_)
         | CommandResponse::Expired(_)
         | CommandResponse::ConsumerAdded { .. }
-        | CommandResponse::DigestProgress { .. }
+        | CommandResponse::ScanProgress { .. }
         | CommandResponse::Queue(_)
         | CommandResponse::ExpiryProgress { .. } => Err(AdminError::UnexpectedOutcome),
     }

@@ -5,23 +5,23 @@ use super::{
     AdminState,
     error::AdminError,
     moves::damage::{
-        holders::{BlobReferrerSearch, Holder},
         names::{self, ChunkOwner},
+        referencing_objects::{ReferencingObject, ReferencingObjectSearch},
     },
 };
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{keys, view::IndexView};
-use bulkhead_cell_limits::moves::LOST_CHUNKS_LISTED;
+use bulkhead_cell_limits::moves::LISTED_LOST_CHUNKS_MAX;
 use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_transfer::damage::LostChunk;
 use std::sync::Arc;
 
-pub(super) async fn list(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    list_with_objects(
+pub(super) async fn list_lost(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+    list_chunks_with_objects(
         &admin,
         admin.chunk_store.repair_queue().lost_chunks(),
-        Arc::clone(&admin.transfer_service.referrer_search),
+        Arc::clone(&admin.transfer_service.referencing_object_search),
     )
     .await
 }
@@ -30,28 +30,28 @@ pub(super) async fn list(State(admin): State<AdminState>) -> Result<Json<Vec<Los
 /// returns.
 pub(super) async fn list_unavailable(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
     let repair_queue = admin.chunk_store.repair_queue();
-    // The search for the objects that use a chunk keeps its progress for only one set of chunks. If lost chunks are
-    // using that state, start a separate, temporary search.
+    // The node's incremental search for the objects that reference damaged chunks can track only one set of chunks at a
+    // time. If it is in use for lost chunks, start a separate, temporary search.
     let search = if repair_queue.lost_chunks().is_empty() {
-        Arc::clone(&admin.transfer_service.referrer_search)
+        Arc::clone(&admin.transfer_service.referencing_object_search)
     } else {
         Arc::default()
     };
     let chunks = repair_queue.unavailable_chunks().into_iter().map(|chunk| (chunk, false)).collect();
-    list_with_objects(&admin, chunks, search).await
+    list_chunks_with_objects(&admin, chunks, search).await
 }
 
-async fn list_with_objects(
+async fn list_chunks_with_objects(
     admin: &AdminState,
     lost_chunks: Vec<(ChunkId, bool)>,
-    search: Arc<BlobReferrerSearch>,
+    search: Arc<ReferencingObjectSearch>,
 ) -> Result<Json<Vec<LostChunk>>, AdminError> {
     if lost_chunks.is_empty() {
         return Ok(Json(Vec::new()));
     }
 
     let cell = admin.properties.cell.clone();
-    let describe = move |view: &IndexView| {
+    let describe_chunks = move |view: &IndexView| {
         let mut sorted_chunks = Vec::new();
         for (chunk, is_unrecoverable) in lost_chunks {
             let ref_counts = keys::undo::ref_counts(chunk.blob.into()).get(view.reader())?;
@@ -72,30 +72,35 @@ async fn list_with_objects(
             chunks_with_owner.extend(
                 names::find_owner(view.reader(), chunk)?.map(|owner| (chunk, is_unrecoverable, is_deleted, owner)),
             );
-            if chunks_with_owner.len() == LOST_CHUNKS_LISTED {
+            if chunks_with_owner.len() == LISTED_LOST_CHUNKS_MAX {
                 break;
             }
         }
 
-        let mut references =
+        let mut objects_by_chunk =
             search.advance(view.reader(), &chunks_with_owner.iter().map(|(chunk, ..)| *chunk).collect())?;
         let mut entries = Vec::new();
-        for (chunk, is_unrecoverable, is_deleted, ChunkOwner { account, bucket, key, version_id, chunk_name: name }) in
-            chunks_with_owner
+        for (
+            chunk,
+            is_unrecoverable,
+            is_deleted,
+            ChunkOwner { account, bucket, key, version_id, chunk_name: portable_name },
+        ) in chunks_with_owner
         {
-            let to_location = |Holder { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
-            let locations =
-                references.remove(&chunk).map(|references| references.into_iter().map(to_location).collect());
+            let to_location = |ReferencingObject { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
+            let locations = objects_by_chunk
+                .remove(&chunk)
+                .map(|referencing_objects| referencing_objects.into_iter().map(to_location).collect());
             for (bucket, key, version_id) in locations.unwrap_or_else(|| vec![(bucket, key, version_id)]) {
                 let cell = cell.clone();
                 let object =
                     DamagedObject { account_id: account, bucket, key, version_id, cell, is_unrecoverable, is_deleted };
-                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, portable_name: name.clone() });
+                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, portable_name: portable_name.clone() });
             }
         }
 
         Ok(entries)
     };
 
-    Ok(Json(admin.query(describe).await?))
+    Ok(Json(admin.query(describe_chunks).await?))
 }

@@ -7,14 +7,14 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_index::{command::Command, format::V15, resend};
-use bulkhead_cell_ops::replication_locks::is_missing_object_lock;
+use bulkhead_cell_ops::replication_object_lock::is_missing_object_lock;
 use bulkhead_model::{
     AccountId,
     api::{cell::ResendReplicas, control_plane::DestinationCheckResult},
 };
 
 /// Reports whether a replication destination bucket is missing the Object Lock configuration that it needs.
-pub(super) async fn check(
+pub(super) async fn check_object_lock(
     State(admin): State<AdminState>,
     body: Bytes,
 ) -> Result<Json<DestinationCheckResult>, AdminError> {
@@ -31,11 +31,12 @@ pub(super) async fn resend(
     Path(account): Path<AccountId>,
     Json(request): Json<ResendReplicas>,
 ) -> Result<Json<Option<String>>, AdminError> {
-    let plan = admin.query(move |view| resend::plan(view, account, request)).await?;
+    let command_and_next_position =
+        admin.query(move |view| resend::next_resend_command(view, account, request)).await?;
     admin.require_format(V15)?;
-    let Some((command, next)) = plan else { return Ok(Json(None)) };
+    let Some((command, next)) = command_and_next_position else { return Ok(Json(None)) };
     if next.is_none() || !command.versions.is_empty() {
-        admin.execute(Command::Resend(account, command)).await?;
+        admin.execute(Command::ResendReplicas(account, command)).await?;
     }
     Ok(Json(next.map(|position| position.encode())))
 }

@@ -4,7 +4,7 @@ use axum::{Json, response::IntoResponse};
 use bulkhead_cell_index::{command::Rejection, index::SubmitError, queue::command::QueueRejection};
 use bulkhead_cell_ops::{OpError, faults::FaultError, identities::IdentityError};
 use bulkhead_model::{
-    api::error::{ApiError, OTHER_FLEET},
+    api::error::{ApiError, OTHER_FLEET_CODE},
     headers,
 };
 use bulkhead_raft_store::{FormGroupError, MembershipError, ReadError, StoreError};
@@ -21,7 +21,7 @@ pub(super) enum AdminError {
     #[error("{0}")]
     NoSuchResource(String),
     #[error("this request shape is not quarantined on this node")]
-    NoSuchShape,
+    NotQuarantined,
     #[error(transparent)]
     Rejected(#[from] Rejection),
     #[error(transparent)]
@@ -31,7 +31,7 @@ pub(super) enum AdminError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Form(#[from] FormGroupError),
+    FormGroup(#[from] FormGroupError),
     #[error(transparent)]
     Membership(#[from] MembershipError),
     #[error(transparent)]
@@ -40,9 +40,9 @@ pub(super) enum AdminError {
     #[error("{0}")]
     DiskChangeFailed(String),
     #[error("cannot update the node's list of disks: {0}")]
-    SavedDisks(std::io::Error),
+    DiskListUpdateFailed(std::io::Error),
     #[error("the change is not confirmed yet")]
-    ChangeUnconfirmed,
+    ChangeOutcomeUnknown,
     #[error("the index cannot be read")]
     Store(#[from] StoreError),
     #[error("the index returned an unexpected outcome")]
@@ -67,7 +67,9 @@ impl AdminError {
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         match self {
             Self::InvalidRequest(_) => (StatusCode::BAD_REQUEST, "invalid"),
-            Self::NoSuchAccount | Self::NoSuchResource(_) | Self::NoSuchShape => (StatusCode::NOT_FOUND, "not_found"),
+            Self::NoSuchAccount | Self::NoSuchResource(_) | Self::NotQuarantined => {
+                (StatusCode::NOT_FOUND, "not_found")
+            }
             Self::Rejected(rejection) => rejection_status(rejection),
             Self::Identity(error) => identity_status(error),
             Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => {
@@ -75,10 +77,10 @@ impl AdminError {
             }
             Self::Submit(SubmitError::OutcomeUnknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Submit(SubmitError::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, "invalid"),
-            Self::Form(_) | Self::Membership(_) | Self::DiskChangeFailed(_) => (StatusCode::CONFLICT, "conflict"),
+            Self::FormGroup(_) | Self::Membership(_) | Self::DiskChangeFailed(_) => (StatusCode::CONFLICT, "conflict"),
             Self::Fault(error) => fault_status(error),
-            Self::ChangeUnconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
-            Self::Store(_) | Self::SavedDisks(_) | Self::UnexpectedOutcome | Self::Internal(_) => {
+            Self::ChangeOutcomeUnknown => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
+            Self::Store(_) | Self::DiskListUpdateFailed(_) | Self::UnexpectedOutcome | Self::Internal(_) => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "internal")
             }
         }
@@ -91,16 +93,16 @@ impl AdminError {
             Self::InvalidRequest(_)
             | Self::NoSuchAccount
             | Self::NoSuchResource(_)
-            | Self::NoSuchShape
+            | Self::NotQuarantined
             | Self::Rejected(_)
             | Self::Identity(_)
             | Self::Submit(SubmitError::OutcomeUnknown(_) | SubmitError::TooLarge { .. })
-            | Self::Form(_)
+            | Self::FormGroup(_)
             | Self::Membership(_)
             | Self::Fault(_)
             | Self::DiskChangeFailed(_)
-            | Self::SavedDisks(_)
-            | Self::ChangeUnconfirmed
+            | Self::DiskListUpdateFailed(_)
+            | Self::ChangeOutcomeUnknown
             | Self::Store(_)
             | Self::UnexpectedOutcome
             | Self::Internal(_) => false,
@@ -122,7 +124,7 @@ fn fault_status(error: &FaultError) -> (StatusCode, &'static str) {
         FaultError::InjectionNotEnabled
         | FaultError::NotCertifying
         | FaultError::HasBuckets { .. }
-        | FaultError::DrillsNotAllowed => (StatusCode::CONFLICT, "conflict"),
+        | FaultError::TestFaultsNotAllowed => (StatusCode::CONFLICT, "conflict"),
         FaultError::InvalidDuration(_) | FaultError::NoSuchNode(_) | FaultError::NoSuchDisk(_) => {
             (StatusCode::BAD_REQUEST, "invalid")
         }
@@ -172,14 +174,14 @@ fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
         | Rejection::TooManyFeedConsumers { .. }
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
-        | Rejection::UnexpectedPresence(_)
+        | Rejection::UnexpectedAccountState(_)
         | Rejection::ClockBehind
         | Rejection::RewindInProgress
         | Rejection::OutsideUndoLog
         | Rejection::MayBeLastCopy
         | Rejection::Queue(_)
         | Rejection::InvalidImport => (StatusCode::CONFLICT, "conflict"),
-        Rejection::BelongsToOtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
+        Rejection::BelongsToOtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET_CODE),
     }
 }
 

@@ -1,6 +1,6 @@
-//! Admin calls for fault injection. Faults are allowed only on a *marked* node, meaning one on which an operator has
-//! enabled them for a limited time. These calls mark the node, inject faults, and set the cell's ballast (capacity that
-//! is counted as used in order to test a full cell). [`bulkhead_cell_ops::faults`] decides whether a fault is allowed.
+//! Admin calls for fault injection. Faults are allowed only on a node to which an operator has given a temporary
+//! permit. These calls grant the permit, inject faults, and set the cell's simulated usage, which makes the cell appear
+//! full without storing data. [`bulkhead_cell_ops::faults`] decides whether a fault is allowed.
 
 use super::{AdminState, accounts::parse_json, error::AdminError};
 use axum::{Json, body::Bytes, extract::State};
@@ -12,20 +12,20 @@ use http::StatusCode;
 use std::path::PathBuf;
 
 /// `PUT /admin/v1/drill`
-pub(super) async fn mark(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let mark: FaultPermit = parse_json(&body)?;
-    admin.fault_injector.enable(mark, count_tenant_buckets(&admin).await?)?;
+pub(super) async fn enable_faults(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+    let permit: FaultPermit = parse_json(&body)?;
+    admin.fault_injector.enable(permit, count_tenant_buckets(&admin).await?)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn count_tenant_buckets(admin: &AdminState) -> Result<u64, AdminError> {
     // The read is linearizable, so it includes a bucket that a tenant has just created through another node.
     let view = admin.index.linearizable_view(admin.deadline()).await?;
-    let reserved_count = view.internal_account_buckets()?.len() as u64;
-    Ok(view.cell_usage()?.buckets.saturating_sub(reserved_count))
+    let internal_bucket_count = view.internal_account_buckets()?.len() as u64;
+    Ok(view.cell_usage()?.buckets.saturating_sub(internal_bucket_count))
 }
 
-/// `GET /admin/v1/drill/left`
+/// `GET /admin/v1/drill/left`: lists the buckets that an interrupted certification left behind.
 pub(super) async fn list_leftover_buckets(
     State(admin): State<AdminState>,
 ) -> Result<Json<Vec<LeftoverBucket>>, AdminError> {
@@ -38,14 +38,14 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Json<FaultStatus>
     Json(admin.fault_injector.status())
 }
 
-/// `DELETE /admin/v1/drill`: ends fault injection and removes the ballast. This is allowed even after the node's mark
-/// has expired, because the ballast may still be set.
-pub(super) async fn end_drill(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
+/// `DELETE /admin/v1/drill`: ends fault injection and removes the simulated usage. This is allowed even after the
+/// node's permit has expired, because the simulated usage may still be set.
+pub(super) async fn disable_faults(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
     let was_certifying = admin.fault_injector.is_certifying();
     admin.fault_injector.disable();
     admin.chunk_store.local_store().reset_latencies();
-    if admin.index.linearizable_view(admin.deadline()).await?.ballast()? != Usage::default() {
-        admin.execute(Command::SetBallast { ballast: Usage::default() }).await?;
+    if admin.index.linearizable_view(admin.deadline()).await?.simulated_usage()? != Usage::default() {
+        admin.execute(Command::SetSimulatedUsage { simulated_usage: Usage::default() }).await?;
     }
 
     if was_certifying {
@@ -72,17 +72,17 @@ pub(super) async fn inject_fault(State(admin): State<AdminState>, body: Bytes) -
 
     admin.fault_injector.inject(&fault, &members)?;
     if let Fault::LoseDisk { path } = fault {
-        lose_disk(&admin, path).await?;
+        simulate_disk_loss(&admin, path).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Simulates the loss of a disk, changing only the node's memory. The disk returns when the fault ends, the mark
+/// Simulates the loss of a disk, changing only the node's memory. The disk returns when the fault ends, the permit
 /// expires or the node restarts.
-async fn lose_disk(admin: &AdminState, path: PathBuf) -> Result<(), AdminError> {
-    let faults_cleared = admin.fault_injector.faults_cleared();
-    // Check again that the cell has no tenants. Since this node was marked, a tenant may have created a bucket through
-    // another node or been moved here.
+async fn simulate_disk_loss(admin: &AdminState, path: PathBuf) -> Result<(), AdminError> {
+    let faults_cleared = admin.fault_injector.wait_until_faults_cleared();
+    // Check again that the cell has no tenants. Since this node received its permit, a tenant may have created a bucket
+    // through another node or been moved here.
     let bucket_count = count_tenant_buckets(admin).await?;
     if bucket_count > 0 {
         return Err(FaultError::HasBuckets { buckets: bucket_count }.into());
@@ -94,24 +94,24 @@ async fn lose_disk(admin: &AdminState, path: PathBuf) -> Result<(), AdminError> 
         return Err(AdminError::InvalidRequest(format!("this node has no disk in service at {}", path.display())));
     }
 
-    let chunks = admin.chunk_store.clone();
-    let stopping = admin.env.tasks.stop_token();
-    let to_invalid = |error: DiskChangeError| AdminError::InvalidRequest(error.to_string());
-    if !disks.iter().any(|disk| disk.path() != path && disk.is_writable()) {
-        let restore_chunks = local_store.simulate_chunk_loss(&path).map_err(to_invalid)?;
+    let chunk_store = admin.chunk_store.clone();
+    let stop_token = admin.env.tasks.stop_token();
+    let to_invalid_request = |error: DiskChangeError| AdminError::InvalidRequest(error.to_string());
+    if !disks.iter().any(|disk| disk.path() != path && disk.is_preferred_for_writes()) {
+        let undo_chunk_loss = local_store.simulate_chunk_loss(&path).map_err(to_invalid_request)?;
         admin.env.tasks.spawn("restore-lost-chunks", async move {
-            stopping.run_until_cancelled(faults_cleared).await;
-            restore_chunks();
+            stop_token.run_until_cancelled(faults_cleared).await;
+            undo_chunk_loss();
         });
         return Ok(());
     }
 
     let outage = bulkhead_cell_chunks::DiskOutage::Failed("certification is testing the loss of this disk".into());
-    local_store.take_out_of_service(&path, outage).map_err(to_invalid)?;
+    local_store.take_out_of_service(&path, outage).map_err(to_invalid_request)?;
     admin.env.tasks.spawn("return-lost-disk", async move {
-        let replace_result = stopping.run_until_cancelled(async {
+        let replace_result = stop_token.run_until_cancelled(async {
             faults_cleared.await;
-            chunks.local_store().replace_disk(&path, &path).await
+            chunk_store.local_store().replace_disk(&path, &path).await
         });
         if let Some(Err(error)) = replace_result.await {
             tracing::error!(disk = %path.display(), %error, "could not return a disk to service; restart the node");
@@ -121,12 +121,15 @@ async fn lose_disk(admin: &AdminState, path: PathBuf) -> Result<(), AdminError> 
     Ok(())
 }
 
-/// `PUT /admin/v1/drill/ballast`
-pub(super) async fn set_ballast(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+/// `PUT /admin/v1/drill/ballast`: sets the simulated usage.
+pub(super) async fn set_simulated_usage(
+    State(admin): State<AdminState>,
+    body: Bytes,
+) -> Result<StatusCode, AdminError> {
     let SimulatedUsage { bytes, objects } = parse_json(&body)?;
     if !admin.fault_injector.is_certifying() {
         return Err(FaultError::NotCertifying.into());
     }
-    admin.execute(Command::SetBallast { ballast: Usage { bytes, objects } }).await?;
+    admin.execute(Command::SetSimulatedUsage { simulated_usage: Usage { bytes, objects } }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,4 +1,4 @@
-//! Admin calls that join the cell to a fleet and report the cell's holdings (its accounts, keys and bucket names) to
+//! Admin calls that join the cell to a fleet and report the cell's inventory (its accounts, keys and bucket names) to
 //! the fleet's directory.
 
 use super::{
@@ -16,7 +16,7 @@ use axum::{
 use bulkhead_cell_index::{
     cell_recovery,
     command::{Command, Rejection},
-    format, inventory, recovery,
+    directory_recovery, format, inventory,
 };
 use bulkhead_model::{
     AccountId,
@@ -25,7 +25,7 @@ use bulkhead_model::{
         StoredConfiguration, StoredCopy,
     },
     headers,
-    holdings::InventoryDigest,
+    inventory::InventoryDigest,
     tombstone::Tombstone,
 };
 use bulkhead_raft_store::ReadError;
@@ -39,10 +39,14 @@ pub(super) async fn join(State(admin): State<AdminState>, body: Bytes) -> Result
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `PUT /admin/v1/fleet/notes`
-pub(super) async fn put_notes(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+/// `PUT /admin/v1/fleet/notes`: replaces the opaque text that the control plane stores in the cell for use when it
+/// recovers its directory.
+pub(super) async fn put_fleet_recovery_notes(
+    State(admin): State<AdminState>,
+    body: Bytes,
+) -> Result<StatusCode, AdminError> {
     admin.require_format(format::V14)?;
-    admin.execute(Command::PutFleetNotes(parse_json(&body)?)).await?;
+    admin.execute(Command::PutFleetRecoveryNotes(parse_json(&body)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -53,18 +57,18 @@ pub(super) struct PageQuery {
 }
 
 /// `GET /admin/v1/holdings`
-pub(super) async fn holdings_summary(State(admin): State<AdminState>) -> Result<Json<InventoryDigest>, AdminError> {
+pub(super) async fn inventory_digest(State(admin): State<AdminState>) -> Result<Json<InventoryDigest>, AdminError> {
     let read_future = admin.query(|view| {
         Ok((inventory::inventory_digest(view.reader())?, cell_recovery::latest_recovery(view.reader())?))
     });
-    let (summary, recovery) = read_future.await?;
+    let (digest, recovery) = read_future.await?;
 
     // Fail until the cell's recovery has finished. The recovered index may have lost deletions, and the directory would
     // otherwise adopt the deleted keys and buckets.
     if recovery.is_some_and(|recovery| !recovery.is_finished) {
         return Err(ReadError("the cell's recovery has not finished".into()).into());
     }
-    Ok(Json(summary))
+    Ok(Json(digest))
 }
 
 /// `GET /admin/v1/holdings/accounts`
@@ -89,7 +93,7 @@ pub(super) async fn list_buckets(
     Ok(Json(read_future.await?))
 }
 
-/// `GET /admin/v1/holdings/copies`
+/// `GET /admin/v1/holdings/copies`: lists the accounts whose data this cell has but does not serve.
 pub(super) async fn list_copies(
     State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
@@ -97,7 +101,7 @@ pub(super) async fn list_copies(
     let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
     let default_quota = admin.reserved_capacity.default_quota;
     let read_future = admin.query(move |view| {
-        recovery::unserved_accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX)
+        directory_recovery::unserved_accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX)
     });
     Ok(Json(read_future.await?))
 }
@@ -108,14 +112,18 @@ pub(super) async fn list_tombstones(
     Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<Tombstone>>, AdminError> {
     let after = after.unwrap_or_default();
-    Ok(Json(admin.query(move |view| recovery::tombstones(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX)).await?))
+    Ok(Json(
+        admin
+            .query(move |view| directory_recovery::tombstones(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX))
+            .await?,
+    ))
 }
 
 /// `GET /admin/v1/holdings/configuration`
 pub(super) async fn get_configuration(
     State(admin): State<AdminState>,
 ) -> Result<Json<StoredConfiguration>, AdminError> {
-    Ok(Json(admin.query(|view| recovery::configuration(view.reader())).await?))
+    Ok(Json(admin.query(|view| directory_recovery::stored_configuration(view.reader())).await?))
 }
 
 /// `GET /admin/v1/holdings/largest`
@@ -124,7 +132,7 @@ pub(super) async fn list_largest_accounts(
 ) -> Result<Json<Vec<LargeAccount>>, AdminError> {
     Ok(Json(
         admin
-            .query(|view| inventory::largest(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX))
+            .query(|view| inventory::largest_accounts(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX))
             .await?,
     ))
 }

@@ -1,6 +1,6 @@
 //! Gauges that are sampled at each scrape: this node's view of the cell's usage, and the node's load, disks and clock.
 
-use super::{AdminState, coding, storage};
+use super::{AdminState, erasure_coding, storage};
 use bulkhead_cell_index::keys;
 use bulkhead_model::{
     Timestamp,
@@ -35,13 +35,12 @@ impl OptionalGauges {
 
 pub fn with_gauges(metrics: Metrics, admin: AdminState) -> Metrics {
     let optional_gauges = Mutex::new(OptionalGauges::default());
-    metrics.with_sampler(move || {
+    metrics.with_scrape_callback(move || {
         let view = admin.index.local_view();
         match view.cell_usage().and_then(|usage| Ok((usage, keys::meta::cell_state().get(view.reader())?))) {
-            Ok((usage, cell_record)) => {
+            Ok((usage, cell_state)) => {
                 record_usage(&usage, &admin.capacity);
-                gauge!("bulkhead_cell_saved_bytes")
-                    .set(cell_record.unwrap_or_default().blob_sharing.saved_bytes as f64);
+                gauge!("bulkhead_cell_saved_bytes").set(cell_state.unwrap_or_default().blob_sharing.saved_bytes as f64);
             }
             Err(error) => tracing::error!(%error, "the cell's usage cannot be read"),
         }
@@ -55,7 +54,7 @@ pub fn with_gauges(metrics: Metrics, admin: AdminState) -> Metrics {
         record_load(&admin);
         let mut gauges = optional_gauges.lock();
         record_machine_gauges(&admin, &mut gauges);
-        if let Some(stats) = coding::stats(&admin) {
+        if let Some(stats) = erasure_coding::stats(&admin) {
             record_coding_progress(&stats, &mut gauges);
         }
 
@@ -66,21 +65,21 @@ pub fn with_gauges(metrics: Metrics, admin: AdminState) -> Metrics {
 
 fn record_usage(usage: &CellUsage, capacity: &Capacity) {
     gauge!("bulkhead_cell_buckets").set(usage.buckets as f64);
-    for (dimension, used, max) in [
+    for (dimension, used, dimension_capacity) in [
         ("bytes", usage.occupied_bytes(), capacity.bytes),
         ("objects", usage.objects, capacity.objects),
         ("accounts", usage.accounts, capacity.accounts),
     ] {
         gauge!("bulkhead_cell_used", "dimension" => dimension).set(used as f64);
-        gauge!("bulkhead_cell_capacity", "dimension" => dimension).set(max as f64);
+        gauge!("bulkhead_cell_capacity", "dimension" => dimension).set(dimension_capacity as f64);
     }
 }
 
 fn record_coding_progress(stats: &CodingStats, gauges: &mut OptionalGauges) {
     for (phase, bytes) in [
-        ("small", stats.small_bytes),
-        ("waiting", stats.waiting_bytes),
-        ("coded", stats.coded_bytes),
+        ("small", stats.too_small_to_code_bytes),
+        ("waiting", stats.awaiting_coding_bytes),
+        ("coded", stats.copies_and_shards_bytes),
         ("shards_only", stats.shards_only_bytes),
     ] {
         gauge!("bulkhead_coding_bytes", "phase" => phase).set(bytes as f64);
@@ -97,7 +96,9 @@ fn record_load(admin: &AdminState) {
     gauge!("bulkhead_admission_queued").set(load.queued_count as f64);
 
     // The number of series is bounded, because admission control tracks only the busiest accounts.
-    for (account, account_stats) in load.top_accounts.into_iter().filter(|(account, _)| !account.is_reserved()) {
+    for (account, account_stats) in
+        load.top_accounts.into_iter().filter(|(account, _)| !account.is_reserved_for_testing())
+    {
         let labels = [("account", account.to_string())];
         gauge!("bulkhead_account_admitted_units", &labels).set(account_stats.charged_units as f64);
         gauge!("bulkhead_account_queue_seconds", &labels).set(account_stats.wait_time);
@@ -123,14 +124,14 @@ fn record_machine_gauges(admin: &AdminState, gauges: &mut OptionalGauges) {
     let disk_stats = admin.chunk_store.local_store().stats();
     let job_stats = admin.job_stats.snapshot();
     let now = admin.env.clock.wall_time();
-    let remaining_seconds = storage::redundancy_estimate(admin).map_or(Some(0), |redundancy| redundancy.seconds_left);
+    let repair_seconds_left = storage::repair_progress(admin).map_or(Some(0), |progress| progress.seconds_left);
     let age_seconds = |timestamp: Timestamp| (now.0 as f64 - timestamp.0 as f64) / 1e3;
 
     for (name, value) in [
         ("bulkhead_chunk_disk_free_bytes", disk_stats.free_bytes.map(|free| free as f64)),
         ("bulkhead_chunk_disk_reserve_bytes", Some(disk_stats.reserve_bytes as f64)),
         ("bulkhead_chunk_missing_copies", super::cell::missing_copy_count(admin).map(|missing| missing as f64)),
-        ("bulkhead_chunk_redundancy_seconds", remaining_seconds.map(|seconds| seconds as f64)),
+        ("bulkhead_chunk_redundancy_seconds", repair_seconds_left.map(|seconds| seconds as f64)),
         ("bulkhead_chunk_scrub_age_seconds", job_stats.scrub.verified_since.map(age_seconds)),
         ("bulkhead_chunk_census_age_seconds", job_stats.census.ended_at.map(age_seconds)),
         ("bulkhead_clock_offset_seconds", Some(-age_seconds(admin.env.clock.machine_time()))),

@@ -5,11 +5,11 @@ use axum::{Json, extract::State};
 use bulkhead_model::api::cell::NodeJobs;
 
 pub(super) async fn list(State(admin): State<AdminState>) -> Json<NodeJobs> {
-    let queues = admin.job_stats.snapshot().queue_survey;
+    let last_queue_scan = admin.job_stats.snapshot().last_queue_scan;
     Json(NodeJobs {
         node: admin.properties.node,
         now: admin.env.clock.wall_time(),
         jobs: admin.job_runner.list(),
-        queues,
+        queues: last_queue_scan,
     })
 }

@@ -6,12 +6,12 @@
 
 mod access;
 mod accounts;
+mod audit_log;
 mod cell;
-mod changes;
-mod coding;
 mod damage;
 mod destinations;
 pub mod disks;
+mod erasure_coding;
 mod error;
 pub mod faults;
 mod fleet;
@@ -22,6 +22,7 @@ mod load;
 mod locks;
 mod members;
 pub mod moves;
+mod paused_actions;
 mod probe;
 mod purge;
 mod quarantine;
@@ -31,7 +32,6 @@ mod restrictions;
 mod rewind;
 mod storage;
 pub mod summary;
-mod timers;
 mod usage;
 mod users;
 
@@ -46,12 +46,12 @@ use axum::{
     middleware::from_fn_with_state,
     routing::{delete, get, post, put},
 };
-use bulkhead_cell_admission::{AdmissionGate, poison::Quarantine};
+use bulkhead_cell_admission::{AdmissionGate, quarantine::Quarantine};
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     command::{Command, CommandResponse},
     index::{IndexHandle, RequestMetadata},
-    seal::CellKey,
     view::IndexView,
 };
 use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::JobStats};
@@ -99,10 +99,9 @@ pub struct AdminState {
     pub properties: NodeProperties,
     pub index: IndexHandle,
     pub chunk_store: ChunkStore,
-    pub disk_changes: disks::DiskChanges,
+    pub disk_changes: disks::DiskChangeState,
     /// Progress and results of the background jobs.
     pub job_stats: Arc<JobStats>,
-    /// The runner of the background jobs.
     pub job_runner: JobRunner,
     /// The accounts whose data the purge job is deleting.
     pub purge_requests: PurgeRequests,
@@ -139,7 +138,7 @@ impl AdminState {
     ) -> Result<(), AdminError> {
         match tokio::time::timeout_at(self.deadline(), change).await {
             Ok(result) => Ok(result?),
-            Err(_) => Err(AdminError::ChangeUnconfirmed),
+            Err(_) => Err(AdminError::ChangeOutcomeUnknown),
         }
     }
 
@@ -159,8 +158,8 @@ impl AdminState {
         Ok(self.index.execute(RequestMetadata::default(), command, self.deadline()).await??)
     }
 
-    /// Runs `read` on a linearizable view of the index. It runs on a blocking thread, so that a long read does not
-    /// delay other requests.
+    /// Runs `read` on a linearizable view of the index, using a blocking thread so that a long read does not delay
+    /// other requests.
     async fn query<T: Send + 'static>(
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
@@ -193,54 +192,57 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
     let health_routes = health::routes(metrics, Arc::clone(&admin.readiness_check));
     recovery::routes()
         .merge(restrictions::routes())
-        .route("/admin/v1/form", post(cell::form))
+        .route("/admin/v1/form", post(cell::form_raft_group))
         .route("/admin/v1/status", get(cell::status))
-        .route("/admin/v1/replica", get(cell::replica))
+        .route("/admin/v1/replica", get(cell::replica_status))
         .route("/admin/v1/fleet", put(fleet::join))
-        .route("/admin/v1/holdings", get(fleet::holdings_summary))
+        .route("/admin/v1/holdings", get(fleet::inventory_digest))
         .route("/admin/v1/holdings/accounts", get(fleet::list_accounts))
         .route("/admin/v1/holdings/buckets", get(fleet::list_buckets))
         .route("/admin/v1/holdings/copies", get(fleet::list_copies))
         .route("/admin/v1/holdings/tombstones", get(fleet::list_tombstones))
         .route("/admin/v1/holdings/configuration", get(fleet::get_configuration))
-        .route("/admin/v1/fleet/notes", put(fleet::put_notes).layer(DefaultBodyLimit::max(FLEET_NOTES_BYTES_MAX)))
+        .route(
+            "/admin/v1/fleet/notes",
+            put(fleet::put_fleet_recovery_notes).layer(DefaultBodyLimit::max(FLEET_NOTES_BYTES_MAX)),
+        )
         .route("/admin/v1/holdings/largest", get(fleet::list_largest_accounts))
         .route("/admin/v1/storage", get(storage::get_report))
         .route("/admin/v1/disks", post(disks::add))
         .route("/admin/v1/disks/remove", post(disks::remove))
         .route("/admin/v1/disks/replace", post(disks::replace))
-        .route(bulkhead_transfer::damage::LOST_CHUNKS_PATH, get(damage::list))
+        .route(bulkhead_transfer::damage::LOST_CHUNKS_PATH, get(damage::list_lost))
         .route(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable))
         .route("/admin/v1/load", get(load::get_load))
         .route("/admin/v1/jobs", get(jobs::list))
-        .route("/admin/v1/changes", post(changes::find))
-        .route("/admin/v1/probe", post(probe::prepare))
+        .route("/admin/v1/changes", post(audit_log::search))
+        .route("/admin/v1/probe", post(probe::create_probe_account))
         .route("/admin/v1/lifecycle", get(lifecycle::get_reports))
         .route("/admin/v1/quarantine", get(quarantine::list))
         .route("/admin/v1/quarantine/{shape}", delete(quarantine::lift))
-        .route("/admin/v1/drill", put(faults::mark).get(faults::status).delete(faults::end_drill))
+        .route("/admin/v1/drill", put(faults::enable_faults).get(faults::status).delete(faults::disable_faults))
         .route("/admin/v1/drill/left", get(faults::list_leftover_buckets))
         .route("/admin/v1/drill/fault", post(faults::inject_fault))
-        .route("/admin/v1/drill/ballast", put(faults::set_ballast))
-        .route("/admin/v1/claims/settle", post(cell::settle_claim))
-        .route("/admin/v1/destinations/check", post(destinations::check))
+        .route("/admin/v1/drill/ballast", put(faults::set_simulated_usage))
+        .route("/admin/v1/claims/settle", post(cell::resolve_claim))
+        .route("/admin/v1/destinations/check", post(destinations::check_object_lock))
         .route("/admin/v1/accounts/{account}/resend", post(destinations::resend))
         .route("/admin/v1/accounts/{account}/principals", post(users::principal_ids))
         .route("/admin/v1/members", post(members::add))
         .route("/admin/v1/scrub", post(members::scrub))
         .route("/admin/v1/voters", put(members::set_voters))
         .route("/admin/v1/accounts/{account}", put(accounts::put).get(accounts::get_usage).delete(accounts::delete))
-        .route("/admin/v1/accounts/{account}/document", put(accounts::put_document))
+        .route("/admin/v1/accounts/{account}/document", put(accounts::put_desired_state))
         .route("/admin/v1/accounts/{account}/locks", post(locks::find))
         .route("/admin/v1/accounts/{account}/usage", post(usage::for_account))
         .route("/admin/v1/usage", post(usage::for_all_accounts))
         .route("/admin/v1/accounts/{account}/purge", post(purge::run))
-        .route("/admin/v1/accounts/{account}/undo-log", get(rewind::get_undo_log).put(rewind::set_days))
+        .route("/admin/v1/accounts/{account}/undo-log", get(rewind::get_undo_log).put(rewind::set_retention_days))
         .route("/admin/v1/accounts/{account}/restores", post(rewind::start))
         .route("/admin/v1/accounts/{account}/restores/plan", post(rewind::plan))
         .route("/admin/v1/accounts/{account}/restores/cancel", post(rewind::cancel))
-        .route("/admin/v1/accounts/{account}/timers", get(timers::get_timers))
-        .route("/admin/v1/accounts/{account}/timers/confirm", post(timers::confirm))
+        .route("/admin/v1/accounts/{account}/timers", get(paused_actions::get_paused_actions))
+        .route("/admin/v1/accounts/{account}/timers/confirm", post(paused_actions::confirm))
         .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))
         .route("/admin/v1/accounts/{account}/access", post(access::explain))
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))

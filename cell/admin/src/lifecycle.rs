@@ -15,16 +15,16 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub(super) async fn get_reports(State(admin): State<AdminState>) -> Result<Json<CellLifecycle>, AdminError> {
-    Ok(Json(admin.query(|view| reports(view, RULES_PER_RESPONSE_MAX)).await?))
+    Ok(Json(admin.query(|view| build_lifecycle_report(view, RULES_PER_RESPONSE_MAX)).await?))
 }
 
 /// Returns the last pass and the buckets that have rules, with at most `max_rules` rules in total.
-fn reports<R: StateReader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifecycle, StoreError> {
+fn build_lifecycle_report<R: StateReader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifecycle, StoreError> {
     let mut lifecycle = CellLifecycle { pass: to_api_pass(&view.lifecycle_pass()?), ..CellLifecycle::default() };
     let bucket_ids = view.buckets_with_lifecycle(BucketId(0))?;
     let mut rule_count = 0;
     for (index, id) in bucket_ids.iter().enumerate() {
-        let Some(state) = view.bucket_state(*id)? else { continue };
+        let Some(bucket_state) = view.bucket_state(*id)? else { continue };
         let report = view.lifecycle_report(*id)?;
         rule_count += report.as_ref().map_or(1, |report| report.rules.len().max(1));
         if rule_count > max_rules {
@@ -34,8 +34,8 @@ fn reports<R: StateReader>(view: &IndexView<R>, max_rules: usize) -> Result<Cell
 
         let times = report.as_ref().map(|report| (report.started_at, report.finished_at));
         lifecycle.buckets.push(BucketLifecycle {
-            bucket: state.name,
-            account: state.owner,
+            bucket: bucket_state.name,
+            account: bucket_state.owner,
             started_at: times.map(|(started_at, _)| started_at),
             finished_at: times.map(|(_, finished_at)| finished_at),
             rules: report
@@ -52,11 +52,11 @@ fn reports<R: StateReader>(view: &IndexView<R>, max_rules: usize) -> Result<Cell
 
 /// Converts the stored lifecycle pass to its API type. Returns `None` if no pass has started yet.
 fn to_api_pass(last_pass: &LifecyclePass) -> Option<cell::LifecyclePass> {
-    let LifecyclePass { started_at, node, reported_at, next_bucket: next } = *last_pass;
+    let LifecyclePass { started_at, node, reported_at, next_bucket } = *last_pass;
     (started_at > Timestamp(0)).then(|| cell::LifecyclePass {
         started_at,
         node: NodeId(node),
-        running: next.is_some(),
+        running: next_bucket.is_some(),
         reported_at,
     })
 }
@@ -68,9 +68,9 @@ fn to_rule_outcome(report: LifecycleRuleReport) -> RuleOutcome {
         expired_count: expired,
         freed_bytes,
         locked_count: locked,
-        remaining_count: remaining,
+        remaining_count: unconfirmed_deletions,
     } = report;
-    RuleOutcome { rule, examined, expired, freed_bytes, locked, remaining }
+    RuleOutcome { rule, examined, expired, freed_bytes, locked, unconfirmed_deletions }
 }
 
 #[cfg(test)]
@@ -90,12 +90,12 @@ mod tests {
             filter: ObjectFilter::default(),
             expiration: None,
             noncurrent_expiration: None,
-            abort_uploads_days: Some(1),
+            abort_uploads_after_days: Some(1),
             transitions: Vec::new(),
         };
 
         let change =
-            BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::AllClasses128K };
+            BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::AllClasses128K };
         test_index.run_ok(Command::ChangeBucket { bucket, change });
         bucket
     }
@@ -103,8 +103,11 @@ mod tests {
     #[test]
     fn buckets_with_rules_report_results_of_last_pass() {
         let mut test_index = TestIndex::new();
-        assert_eq!(reports(&test_index.view(), 10).expect("the in-memory index is readable"), CellLifecycle::default());
-        let finished_bucket = create_bucket_with_rules(&mut test_index, "done", 1);
+        assert_eq!(
+            build_lifecycle_report(&test_index.view(), 10).expect("the in-memory index is readable"),
+            CellLifecycle::default()
+        );
+        let processed_bucket = create_bucket_with_rules(&mut test_index, "done", 1);
         let next_bucket = create_bucket_with_rules(&mut test_index, "next", 2);
         test_index.create_bucket("without", 1);
 
@@ -124,14 +127,20 @@ mod tests {
             reported_at: Timestamp(0),
             next_bucket: Some(next_bucket),
         };
-        test_index.run_ok(Command::ReportLifecycle { pass, bucket_report: Some((finished_bucket, report)) });
+        test_index.run_ok(Command::ReportLifecycle { pass, bucket_report: Some((processed_bucket, report)) });
 
-        let lifecycle = reports(&test_index.view(), 10).expect("the in-memory index is readable");
+        let lifecycle = build_lifecycle_report(&test_index.view(), 10).expect("the in-memory index is readable");
         let pass = lifecycle.pass.expect("a pass has started");
         assert_eq!((pass.started_at, pass.node, pass.running), (Timestamp(4), NodeId(3), true));
 
-        let rule =
-            RuleOutcome { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 70, locked: 3, remaining: 2 };
+        let rule = RuleOutcome {
+            rule: "old".into(),
+            examined: 9,
+            expired: 4,
+            freed_bytes: 70,
+            locked: 3,
+            unconfirmed_deletions: 2,
+        };
         let bucket = |name: &str, owner, times: Option<(u64, u64)>, rules| BucketLifecycle {
             bucket: name.into(),
             account: account(owner),
@@ -150,7 +159,7 @@ mod tests {
         for name in ["one", "two", "three"] {
             create_bucket_with_rules(&mut test_index, name, 1);
         }
-        let lifecycle = reports(&test_index.view(), 2).expect("the in-memory index is readable");
+        let lifecycle = build_lifecycle_report(&test_index.view(), 2).expect("the in-memory index is readable");
         assert_eq!((lifecycle.buckets.len(), lifecycle.omitted_buckets), (2, 1));
     }
 }

@@ -10,9 +10,9 @@ use bulkhead_model::{
 
 pub(super) async fn get_load(State(admin): State<AdminState>) -> Json<NodeLoad> {
     let AdmissionLoad {
-        enabled,
-        concurrency_limit: limit,
-        units_in_use: held_units,
+        enabled: is_isolation_enabled,
+        concurrency_limit: limit_units,
+        units_in_use: used_units,
         queued_count: queued,
         admitted_count: admitted,
         completed_count: completed,
@@ -24,9 +24,9 @@ pub(super) async fn get_load(State(admin): State<AdminState>) -> Json<NodeLoad> 
     let rejected = rejected.into_iter().map(|(reason, count)| (reason.name(), count)).chain(over_limit_counts);
     Json(NodeLoad {
         node: admin.properties.node,
-        is_isolation_enabled: enabled,
-        limit_units: limit,
-        used_units: held_units,
+        is_isolation_enabled,
+        concurrency_limit_units: limit_units,
+        used_units,
         queued: queued as u64,
         admitted,
         completed,
@@ -38,5 +38,10 @@ pub(super) async fn get_load(State(admin): State<AdminState>) -> Json<NodeLoad> 
 
 fn to_account_load((account, account_stats): (AccountId, AccountAdmissionStats)) -> AccountLoad {
     let AccountAdmissionStats { charged_units: units, wait_time, rejected_count: rejected } = account_stats;
-    AccountLoad { account, units, waited_ms: u64::try_from(wait_time.as_millis()).unwrap_or(u64::MAX), rejected }
+    AccountLoad {
+        account,
+        admitted_units: units,
+        waited_ms: u64::try_from(wait_time.as_millis()).unwrap_or(u64::MAX),
+        rejected,
+    }
 }

@@ -15,7 +15,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
-    list::lockable::{self, ScanPosition},
+    list::version_scan::{self, ScanPosition},
     move_state,
     restrictions::{self, ConfigItemKind},
     version::{Retention, RetentionMode, VersionAttributes},
@@ -51,7 +51,7 @@ fn search<R: StateReader>(
 ) -> Result<AccountLocks, StoreError> {
     let now = view.last_command_time()?;
     let mut account_locks = AccountLocks::default();
-    let next = lockable::scan(view, account, after, max_versions, |object| {
+    let next = version_scan::scan_object_lock_buckets(view, account, after, max_versions, |object| {
         add_version_locks(&mut account_locks, &object.attributes, now)
     })?;
     if after.is_none() {
@@ -61,15 +61,15 @@ fn search<R: StateReader>(
 }
 
 /// Counts the versions whose locks may have been lost when the account was recovered from older data. Returns 0 unless
-/// this cell serves the account, because the locks can be confirmed only in the serving cell.
+/// this cell serves the account, because an operator can confirm the locks only in the serving cell.
 fn versions_with_unknown_locks<R: StateReader>(view: &IndexView<R>, account: AccountId) -> Result<u64, StoreError> {
     if !matches!(move_state::load(view.reader(), account)?.presence, AccountPresence::Serving { .. }) {
         return Ok(0);
     }
 
     let mut count = 0;
-    for item in restrictions::paused_items(view.reader(), account)? {
-        if item.kind == ConfigItemKind::ObjectLocks
+    for item in restrictions::paused_config_items(view.reader(), account)? {
+        if item.kind == ConfigItemKind::LostObjectLocks
             && let Some(bucket) = view.bucket(&String::from_utf8_lossy(&item.name))?
             && bucket.owner == account
         {
@@ -85,11 +85,11 @@ fn add_version_locks(account_locks: &mut AccountLocks, attributes: &VersionAttri
     let Some(Retention { mode, until }) = attributes.retention.filter(|retention| retention.until > now) else {
         return;
     };
-    let latest_expiry = match mode {
+    let latest_retain_until = match mode {
         RetentionMode::Compliance => &mut account_locks.compliance_until,
         RetentionMode::Governance => &mut account_locks.governance_until,
     };
-    *latest_expiry = (*latest_expiry).max(Some(until));
+    *latest_retain_until = (*latest_retain_until).max(Some(until));
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-    fn locked_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
+    fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
         let bucket = test_index.create_bucket(name, 1);
         for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
         {
@@ -119,7 +119,7 @@ mod tests {
             .run_ok(Command::PutObject(PutObject { attributes, ..put }))
             .split_version()
             .1
-            .expect("the bucket has versions")
+            .expect("the bucket is versioned")
     }
 
     fn retention_attributes(test_index: &TestIndex, mode: RetentionMode, days: u64) -> (VersionAttributes, Timestamp) {
@@ -151,8 +151,8 @@ mod tests {
     fn latest_lock_is_found_with_any_page_size() {
         let mut test_index = TestIndex::new();
         test_index.create_bucket("plain", 1);
-        let first_bucket = locked_bucket(&mut test_index, "first");
-        let second_bucket = locked_bucket(&mut test_index, "second");
+        let first_bucket = create_object_lock_bucket(&mut test_index, "first");
+        let second_bucket = create_object_lock_bucket(&mut test_index, "second");
         let (long_retention, compliance_until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
         let (short_retention, _) = retention_attributes(&test_index, RetentionMode::Compliance, 5);
         let (governance_retention, governance_until) = retention_attributes(&test_index, RetentionMode::Governance, 30);
@@ -183,21 +183,21 @@ mod tests {
         }
 
         test_index.time = Timestamp(test_index.time.0 + 10 * DAY_MS);
-        test_index.open_new_epoch();
+        test_index.open_new_upload_epoch();
         assert_eq!(search_all_pages(&test_index, 2), AccountLocks { compliance_until: None, ..expected });
     }
 
     #[test]
-    fn locked_version_blocks_deletion_of_itself_bucket_and_account() {
+    fn lock_blocks_deletion_of_version_bucket_and_account() {
         let mut test_index = TestIndex::new();
-        let bucket = locked_bucket(&mut test_index, "locked");
+        let bucket = create_object_lock_bucket(&mut test_index, "locked");
         let (attributes, until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
         let version = put(&mut test_index, bucket, "k", attributes);
         let object =
             DeleteObject { key: "k".into(), version: Some(ClientVersionId::Id(version)), ..Default::default() };
         let delete_version = Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: true };
         let CommandResponse::VersionsDeleted(outcomes) = test_index.run_ok(delete_version) else {
-            panic!("the bucket has versions")
+            panic!("the bucket is versioned")
         };
         assert_eq!(outcomes, [Err(Rejection::ObjectLocked { until: Some(until) })]);
 

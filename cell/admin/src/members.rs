@@ -26,14 +26,14 @@ pub(super) async fn set_voters(State(admin): State<AdminState>, body: Bytes) -> 
     let SetMembers { members: voters } = parse_json(&body)?;
     if admin.properties.erasure_scheme.is_some() {
         let replica_status = admin.index.replica().status();
-        let remaining_members = replica_status
+        let members_after = replica_status
             .members
             .iter()
             .chain(&replica_status.learners)
             .filter(|member| voters.contains(&member.node));
 
         let azs_before: BTreeSet<_> = replica_status.members.iter().map(|member| &member.az).collect();
-        let azs_after: BTreeSet<_> = remaining_members.map(|member| &member.az).collect();
+        let azs_after: BTreeSet<_> = members_after.map(|member| &member.az).collect();
         if azs_before != azs_after {
             let message = "cannot change the AZs of an erasure-coded cell, because they determine where its shards \
                 are; replace each node with one in the same AZ";
@@ -41,7 +41,7 @@ pub(super) async fn set_voters(State(admin): State<AdminState>, body: Bytes) -> 
         }
     }
 
-    admin.await_membership_change(admin.index.replica().set_voters(&voters)).await?;
+    admin.await_membership_change(admin.index.replica().set_members(&voters)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

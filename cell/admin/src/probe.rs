@@ -12,11 +12,13 @@ use bulkhead_cell_limits::{PROBE_BYTES_MAX, PROBE_OBJECTS_MAX};
 use bulkhead_cell_ops::create_bucket::UNCLAIMED;
 use bulkhead_model::{
     AccountId,
-    api::{cell::PutKey, control_plane::ResourceAmounts},
+    api::{cell::PlaintextSecretKey, control_plane::ResourceAmounts},
     probe,
 };
 
-pub(super) async fn prepare(State(admin): State<AdminState>) -> Result<Json<PutKey>, AdminError> {
+pub(super) async fn create_probe_account(
+    State(admin): State<AdminState>,
+) -> Result<Json<PlaintextSecretKey>, AdminError> {
     admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
     let account = AccountId::PROBE;
     let key = probe::access_key_id();
@@ -25,16 +27,16 @@ pub(super) async fn prepare(State(admin): State<AdminState>) -> Result<Json<PutK
 
     if admin.index.local_view().bucket(&name)?.is_none() {
         let credential = admin.cell_key.encrypt_secret(&admin.env.rng, account, &key, &secret);
-        let bytes = Some(PROBE_BYTES_MAX);
-        let objects = Some(PROBE_OBJECTS_MAX);
+        let bytes_max = Some(PROBE_BYTES_MAX);
+        let objects_max = Some(PROBE_OBJECTS_MAX);
         let desired_state = SetAccount {
             account,
             may_create: true,
             record: Account { display_name: "probes".into(), email: String::new(), epoch: probe::EPOCH },
             limits: RateLimitsRecord::default(),
             settings: AccountSettingsRecord {
-                bytes_max: bytes,
-                objects_max: objects,
+                bytes_max,
+                objects_max,
                 reserved_capacity: Some(ResourceAmounts::default()),
                 version: 1,
                 ..AccountSettingsRecord::default()
@@ -52,5 +54,5 @@ pub(super) async fn prepare(State(admin): State<AdminState>) -> Result<Json<PutK
         }
     }
 
-    Ok(Json(PutKey { secret_access_key: secret }))
+    Ok(Json(PlaintextSecretKey { secret_access_key: secret }))
 }

@@ -13,7 +13,7 @@ use serde::Deserialize;
 /// Query parameters with which the control plane confirms that the account was deleted. A suspension alone is not a
 /// reason to delete data.
 #[derive(Deserialize)]
-pub(super) struct DeletionQuery {
+pub(super) struct PurgeQuery {
     /// The epoch at which the account was deleted. An account that has been restored since then has a higher epoch.
     epoch: Option<u64>,
 }
@@ -22,7 +22,7 @@ pub(super) struct DeletionQuery {
 pub(super) async fn run(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
-    Query(DeletionQuery { epoch }): Query<DeletionQuery>,
+    Query(PurgeQuery { epoch }): Query<PurgeQuery>,
 ) -> Result<Json<AccountPurgeStatus>, AdminError> {
     let account = parse_id(&account)?;
     let view = admin.index.linearizable_view(admin.deadline()).await?;
@@ -56,12 +56,12 @@ pub(super) async fn run(
     }
 
     let progress = admin.purge_requests.request(account, admin.env.clock.now());
-    let PurgeProgress { deleted_versions: deleted, last_bucket, locked_versions: locked, is_finished, .. } = progress;
+    let PurgeProgress { deleted_versions, last_bucket, locked_versions, is_finished, .. } = progress;
     Ok(Json(AccountPurgeStatus {
-        deleted,
+        deleted_versions,
         last_bucket,
         remaining_buckets: bucket_count,
-        locked: if is_finished { locked } else { 0 },
+        locked_versions: if is_finished { locked_versions } else { 0 },
     }))
 }
 
@@ -72,7 +72,7 @@ mod tests {
     use http::{Method, StatusCode};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn purge_requires_deletion_record_at_current_epoch() {
+    async fn purge_requires_deletion_epoch_to_match_current_epoch() {
         let node = TestNode::start_with_raft_group().await;
         node.put_account(ACCOUNT_PATH, 2).await;
         while node.admin.index.replica().format_version() < super::VERSIONING_MIN_FORMAT {

@@ -1,12 +1,12 @@
 //! Lists the quarantined request shapes, and lifts their quarantine. A shape is the fingerprint of a request. The node
-//! blocks the shapes of requests that were running when processes crashed.
+//! blocks requests that have the same shape as one that was running when a process crashed.
 
 use super::{AdminState, error::AdminError};
 use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_cell_admission::poison::{EnforcementScope, QuarantinedShape};
+use bulkhead_cell_admission::quarantine::{EnforcementScope, QuarantinedShape};
 use bulkhead_model::api::cell::{QuarantineScope, QuarantinedRequest};
 use http::StatusCode;
 
@@ -20,7 +20,7 @@ pub(super) async fn list(State(admin): State<AdminState>) -> Json<Vec<Quarantine
 pub(super) async fn lift(State(admin): State<AdminState>, Path(shape): Path<String>) -> Result<StatusCode, AdminError> {
     let hash = u64::from_str_radix(&shape, 16)
         .map_err(|_| AdminError::InvalidRequest(format!("invalid request shape {shape:?}: expected 16 hex digits")))?;
-    if admin.quarantine.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NoSuchShape) }
+    if admin.quarantine.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NotQuarantined) }
 }
 
 fn to_api(shape: QuarantinedShape) -> QuarantinedRequest {

@@ -23,34 +23,34 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{
     Timestamp,
-    api::cell::{INVENTORY_PAGE_ACCOUNTS_MAX, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+    api::cell::{INVENTORY_PAGE_ACCOUNTS_MAX, IndexCopyStatus, IndexRecovery, RecoverIndex, UncheckedAccount},
 };
 use bulkhead_transfer::{
     ticket::PublicKey,
-    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndex},
+    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndexSummary},
 };
 use http::StatusCode;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route("/admin/v1/recovery", post(start).get(get_latest))
+        .route("/admin/v1/recovery", post(start).get(get_latest_recovery))
         .route("/admin/v1/recovery/index", get(get_index_status))
-        .route("/admin/v1/recovery/expel", post(expel).delete(readmit))
+        .route("/admin/v1/recovery/expel", post(expel).delete(clear_expulsion))
         .route(EXPELLED_INDEX_PATH, get(get_expelled_index))
-        .route(EXPELLED_KEY_PATH, get(get_expelled_key))
-        .route("/admin/v1/recovery/accounts/{account}", put(resume).delete(mark_checked))
-        .route("/admin/v1/recovery/checkpoint", put(write_checkpoint))
+        .route(EXPELLED_KEY_PATH, get(get_expelled_node_public_key))
+        .route("/admin/v1/recovery/accounts/{account}", put(resume_account).delete(mark_account_checked))
+        .route("/admin/v1/recovery/checkpoint", put(write_freshness_marker))
         .route("/admin/v1/recovery/finish", post(finish))
-        .route("/admin/v1/holdings/unchecked", get(list_unchecked))
+        .route("/admin/v1/holdings/unchecked", get(list_unchecked_accounts))
 }
 
-async fn get_index_status(State(admin): State<AdminState>) -> Result<Json<IndexCopy>, AdminError> {
+async fn get_index_status(State(admin): State<AdminState>) -> Result<Json<IndexCopyStatus>, AdminError> {
     let replica = admin.index.replica();
     let log_end = replica.log_end().await?;
-    Ok(Json(IndexCopy {
-        log_end,
+    Ok(Json(IndexCopyStatus {
+        last_log_id: log_end,
         last_change_at: admin.index.local_view().last_command_time()?,
-        is_damaged: replica.damage().is_some(),
+        is_damaged: replica.damage_reason().is_some(),
         voter_sets: replica.voter_sets(),
     }))
 }
@@ -60,34 +60,34 @@ async fn expel(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCod
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn readmit(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
-    admin.await_membership_change(admin.index.replica().readmit()).await?;
+async fn clear_expulsion(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
+    admin.await_membership_change(admin.index.replica().clear_own_expulsion()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<ExpelledIndex>, AdminError> {
+async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<ExpelledIndexSummary>, AdminError> {
     let local_view = admin.index.with_expelled_state().await?.local_view();
-    let last_change = local_view.last_command_time()?;
+    let last_changed_at = local_view.last_command_time()?;
     let (accounts, copies) = admin
         .query_view(local_view, |view| {
-            Ok((inventory::account_ids(view.reader())?, inventory::copied_account_ids(view.reader())?))
+            Ok((inventory::account_ids(view.reader())?, inventory::account_ids_with_copies(view.reader())?))
         })
         .await?;
-    Ok(Json(ExpelledIndex { accounts, copies, last_changed_at: last_change }))
+    Ok(Json(ExpelledIndexSummary { accounts, copies, last_changed_at }))
 }
 
-async fn get_expelled_key(State(admin): State<AdminState>) -> Json<PublicKey> {
-    Json(admin.transfer_service.expelled_public_key())
+async fn get_expelled_node_public_key(State(admin): State<AdminState>) -> Json<PublicKey> {
+    Json(admin.transfer_service.expelled_node_public_key())
 }
 
 async fn start(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let RecoverIndex { term, members, expelled, at: recovered_at } = parse_json(&body)?;
     let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled_nodes: expelled });
-    // The command carries no timestamp, so it is applied at the time of the last surviving change.
+    // The command's timestamp is zero, so it is applied at the time of the last change in the surviving index.
     let envelope = CommandEnvelope {
         proposed_at: Timestamp::default(),
         request_id: None,
-        routed_epoch: None,
+        routed_account_and_epoch: None,
         request_details: None,
         command,
     };
@@ -102,16 +102,16 @@ async fn start(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCod
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn write_checkpoint(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+async fn write_freshness_marker(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     admin.require_format(format::V15)?;
-    execute(&admin, RecoveryCommand::Checkpoint(parse_json(&body)?)).await
+    execute(&admin, RecoveryCommand::StoreFreshnessMarker(parse_json(&body)?)).await
 }
 
-async fn get_latest(State(admin): State<AdminState>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
+async fn get_latest_recovery(State(admin): State<AdminState>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
     Ok(Json(admin.query(|view| cell_recovery::latest_recovery(view.reader())).await?))
 }
 
-async fn list_unchecked(
+async fn list_unchecked_accounts(
     State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<UncheckedAccount>>, AdminError> {
@@ -123,7 +123,7 @@ async fn list_unchecked(
     ))
 }
 
-async fn resume(
+async fn resume_account(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
@@ -131,12 +131,15 @@ async fn resume(
     let account = Box::new(to_set_account_command(&admin, parse_id(&account)?, parse_json(&body)?)?);
     execute(
         &admin,
-        RecoveryCommand::ResumeAccount { account, day_ms: admin.node_context.day_length.day_length().millis() },
+        RecoveryCommand::ResumeAccount { account, day_length_ms: admin.node_context.day_length.day_length().millis() },
     )
     .await
 }
 
-async fn mark_checked(State(admin): State<AdminState>, Path(account): Path<String>) -> Result<StatusCode, AdminError> {
+async fn mark_account_checked(
+    State(admin): State<AdminState>,
+    Path(account): Path<String>,
+) -> Result<StatusCode, AdminError> {
     execute(&admin, RecoveryCommand::MarkChecked { account: parse_id(&account)? }).await
 }
 

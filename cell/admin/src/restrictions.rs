@@ -12,11 +12,11 @@ use axum::{
 use bulkhead_cell_index::{
     command::Command,
     format::V15,
-    keys::{self, accounts, tags::AccountTag},
+    keys::{self, accounts, row_types::AccountTag},
     restrictions::{self, ConfigItem, RestrictionCommand, accounts_with_row_type},
     view::IndexView,
 };
-use bulkhead_cell_limits::{PENDING_ACCOUNTS_MAX, RESTRICTIONS_BODY_BYTES_MAX, RESTRICTIONS_PAGE_BYTES};
+use bulkhead_cell_limits::{ACCOUNTS_NEEDING_ACTION_MAX, RESTRICTIONS_BODY_BYTES_MAX, RESTRICTIONS_PAGE_BYTES};
 use bulkhead_model::{
     AccountId,
     api::cell::{AccountRestrictions, AccountsNeedingAction, ActivateCopy},
@@ -58,7 +58,7 @@ async fn activate(
     execute(
         &admin,
         account,
-        RestrictionCommand::Activate { activation, day_ms: admin.node_context.day_length.day_length().millis() },
+        RestrictionCommand::Activate { activation, day_length_ms: admin.node_context.day_length.day_length().millis() },
     )
     .await
 }
@@ -71,7 +71,7 @@ async fn execute(
     // Do a linearizable read first, so that the format check sees the Raft group's current storage format.
     admin.index.linearizable_view(admin.deadline()).await?;
     admin.require_format(V15)?;
-    admin.execute(Command::Restrict(account, command)).await?;
+    admin.execute(Command::Restriction(account, command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -112,33 +112,41 @@ fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<Accou
 
 /// Returns the accounts that need action from the control plane or an operator.
 ///
-/// The list of accounts with restrictions not yet reported to the control plane is rotated by `rotation` before it is
-/// truncated, so that accounts that keep changing cannot crowd out the others.
-pub(super) fn pending_accounts(view: &IndexView, rotation: usize) -> Result<AccountsNeedingAction, StoreError> {
+/// The list of accounts with restrictions not yet reported to the control plane is rotated by `rotation_offset` before
+/// it is truncated, so that accounts that keep changing cannot permanently displace the others.
+pub(super) fn accounts_needing_action(
+    view: &IndexView,
+    rotation_offset: usize,
+) -> Result<AccountsNeedingAction, StoreError> {
     let all_accounts_with = |family, tag| accounts_with_row_type(view.reader(), family, tag, None, usize::MAX);
-    let mut unreported = all_accounts_with(keys::meta::FAMILY, keys::restrictions::UNREPORTED_PREFIX[0])?;
-    let start_index = rotation.checked_rem(unreported.len()).unwrap_or(0);
+    let mut unreported = all_accounts_with(keys::meta::FAMILY, keys::restrictions::UNREPORTED_CHANGES_PREFIX[0])?;
+    let start_index = rotation_offset.checked_rem(unreported.len()).unwrap_or(0);
     unreported.rotate_left(start_index);
-    unreported.truncate(PENDING_ACCOUNTS_MAX);
+    unreported.truncate(ACCOUNTS_NEEDING_ACTION_MAX);
 
-    let mut paused = Vec::new();
-    let mut unsent = Vec::new();
+    let mut with_paused_rules = Vec::new();
+    let mut with_unsent_writes = Vec::new();
     for account in all_accounts_with(accounts::FAMILY, AccountTag::Paused as u8)? {
-        if paused.len() + unsent.len() < PENDING_ACCOUNTS_MAX && !view.is_fenced_or_copy(account)? {
-            let items = restrictions::paused_items(view.reader(), account)?;
-            unsent.extend(items.iter().any(ConfigItem::is_unsent_expiry_rule).then_some(account));
-            paused.extend((!items.iter().all(ConfigItem::is_unsent_expiry_rule)).then_some(account));
+        if with_paused_rules.len() + with_unsent_writes.len() < ACCOUNTS_NEEDING_ACTION_MAX
+            && !view.is_fenced_or_copy(account)?
+        {
+            let paused_items = restrictions::paused_config_items(view.reader(), account)?;
+            with_unsent_writes
+                .extend(paused_items.iter().any(ConfigItem::is_unsent_writes_expiry_rule).then_some(account));
+            with_paused_rules
+                .extend((!paused_items.iter().all(ConfigItem::is_unsent_writes_expiry_rule)).then_some(account));
         }
     }
 
     let failed_accounts =
         all_replication_queues(view)?.into_iter().filter(|queue| queue.is_failed_queue).map(|queue| queue.account);
-    let replication_failed = BTreeSet::from_iter(failed_accounts).into_iter().take(PENDING_ACCOUNTS_MAX).collect();
+    let with_failed_replication =
+        BTreeSet::from_iter(failed_accounts).into_iter().take(ACCOUNTS_NEEDING_ACTION_MAX).collect();
     Ok(AccountsNeedingAction {
         with_unreported_restrictions: unreported,
-        with_paused_rules: paused,
-        with_failed_replication: replication_failed,
-        with_unsent_writes: unsent,
+        with_paused_rules,
+        with_failed_replication,
+        with_unsent_writes,
         error: None,
     })
 }

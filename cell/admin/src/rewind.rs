@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     format::{UNDO_MIN_FORMAT, V14},
     keys, move_state,
     rewind::{
-        self, PlannedRewindPage, Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope, RewindWork,
+        self, PlannedRewindPage, Rewind, RewindCommand, RewindItemCounts, RewindPageAction, RewindPosition, RewindScope,
     },
     undo::{self, UndoCommand},
     view::IndexView,
@@ -26,7 +26,7 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::AccountPresence;
 
-/// Parses the account id and returns a view of the index. Fails unless the cell has the account.
+/// Parses the account id, and returns it with a view of the index. Fails unless the cell has the account.
 pub(super) async fn served_account_view(
     admin: &AdminState,
     account: &str,
@@ -82,7 +82,14 @@ fn to_rewind_status(rewind: Rewind) -> RewindStatus {
         ..
     } = rewind;
 
-    let RewindItemCounts { compared, restored, deleted, buckets, identities, failed } = counts;
+    let RewindItemCounts {
+        compared,
+        restored,
+        deleted,
+        restored_buckets: buckets,
+        restored_identities: identities,
+        failed,
+    } = counts;
     let counts = RewindCounts { compared, restored, deleted, buckets, identities, failed };
     RewindStatus {
         id,
@@ -95,7 +102,7 @@ fn to_rewind_status(rewind: Rewind) -> RewindStatus {
     }
 }
 
-pub(super) async fn set_days(
+pub(super) async fn set_retention_days(
     State(admin): State<AdminState>,
     Path(account_param): Path<String>,
     Json(SetUndoDays { days }): Json<SetUndoDays>,
@@ -119,7 +126,7 @@ fn validate_target(
 ) -> Result<RewindScope, AdminError> {
     let RewindTarget { at: target_time, bucket, prefix } = target;
     let invalid = |reason: String| Err(AdminError::InvalidRequest(reason));
-    if let Some(reason) = undo::rejection_reason(view.reader(), account, target_time, now)? {
+    if let Some(reason) = undo::past_read_rejection_reason(view.reader(), account, target_time, now)? {
         return invalid(reason);
     }
     if prefix.as_ref().is_some_and(|prefix| bucket.is_none() || prefix.len() > KEY_BYTES_MAX) {
@@ -144,15 +151,15 @@ pub(super) async fn start(
     Json(BeginRewind { target, id }): Json<BeginRewind>,
 ) -> Result<Json<UndoLogStatus>, AdminError> {
     let (account, view) = served_account_view(&admin, &account_param).await?;
-    let target = validate_target(&view, account, target, admin.env.clock.wall_time())?;
+    let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     drop(view);
 
     let command = if admin.index.replica().format_version() >= V14 {
-        let day_ms = admin.node_context.day_length.day_length().millis();
-        let managed_key = admin.node_context.managed_key_id(account).await?;
-        Command::Rewind(RewindCommand::Begin { account, id, scope: target, day_ms, managed_key_id: managed_key })
+        let day_length_ms = admin.node_context.day_length.day_length().millis();
+        let managed_key_id = admin.node_context.managed_key_id(account).await?;
+        Command::Rewind(RewindCommand::Begin { account, id, scope, day_length_ms, managed_key_id })
     } else {
-        Command::Undo(UndoCommand::BeginRewind { account, id, scope: target })
+        Command::Undo(UndoCommand::BeginRewind { account, id, scope })
     };
 
     admin.execute(command).await?;
@@ -179,35 +186,37 @@ pub(super) async fn plan(
     Json(RewindPlanRequest { target, from }): Json<RewindPlanRequest>,
 ) -> Result<Json<RewindPlan>, AdminError> {
     let (account, view) = served_account_view(&admin, &account).await?;
-    let target = validate_target(&view, account, target, admin.env.clock.wall_time())?;
-    let from = from.map_or_else(|| Ok(target.start_position()), |from| serde_json::from_str(&from));
+    let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
+    let from = from.map_or_else(|| Ok(scope.start_position()), |from| serde_json::from_str(&from));
     let from =
         from.map_err(|_| AdminError::InvalidRequest("`from` must be the `next` value of a previous page".into()))?;
     let read_plan = move |view: &IndexView| {
-        let planned_page = rewind::plan_page(view.reader(), account, &target, &from)?;
-        let RewindWork::Bucket { name, .. } = &planned_page.page.work else { return Ok((planned_page, Vec::new())) };
+        let planned_page = rewind::plan_page(view.reader(), account, &scope, &from)?;
+        let RewindPageAction::Bucket { name, .. } = &planned_page.page.action else {
+            return Ok((planned_page, Vec::new()));
+        };
         let reactivated_rules =
-            rewind::rule_changes(view.reader(), account, name, target.target_time)?.reactivated_rules;
+            rewind::rule_changes(view.reader(), account, name, scope.target_time)?.reactivated_rule_ids;
         let reactivated_rules: Vec<_> = reactivated_rules.into_iter().map(|id| format!("{name}/{id}")).collect();
         Ok((planned_page, reactivated_rules))
     };
 
     let (PlannedRewindPage { page, effects }, reactivated_rules) = admin.query(read_plan).await?;
-    let items: Vec<_> = match page.work {
-        RewindWork::Identities(items) => {
-            items.into_iter().map(|(kind, name)| (rewind::kind_name(kind), name)).collect()
+    let items: Vec<_> = match page.action {
+        RewindPageAction::Identities(items) => {
+            items.into_iter().map(|(kind, name)| (rewind::identity_kind_name(kind), name)).collect()
         }
-        RewindWork::Bucket { name, .. } => vec![("bucket", name)],
-        RewindWork::Objects { bucket, keys } => {
+        RewindPageAction::Bucket { name, .. } => vec![("bucket", name)],
+        RewindPageAction::Objects { bucket, keys } => {
             keys.into_iter().map(|key| ("object", format!("{bucket}/{key}"))).collect()
         }
-        RewindWork::RecordFailure(_) | RewindWork::Nothing => Vec::new(),
+        RewindPageAction::RecordFailure(_) | RewindPageAction::Nothing => Vec::new(),
     };
 
     let changes =
         items.into_iter().zip(effects).map(|((kind, name), effect)| PlannedChange { effect, kind: kind.into(), name });
     let to_rule_change =
-        |name| PlannedChange { effect: RewindEffect::BringBack, kind: "paused lifecycle rule".into(), name };
+        |name| PlannedChange { effect: RewindEffect::Recreate, kind: "paused lifecycle rule".into(), name };
     let changes = changes.chain(reactivated_rules.into_iter().map(to_rule_change));
     let next =
         (page.next_position != RewindPosition::Done).then(|| serde_json::to_string(&page.next_position)).transpose();

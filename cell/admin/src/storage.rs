@@ -1,9 +1,9 @@
 //! `GET /admin/v1/storage`: the state of this node's chunks, without contacting other nodes.
 
-use super::{AdminState, coding};
+use super::{AdminState, erasure_coding};
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::{DiskOutage, DiskStats, DiskStore, ExtentStats, health::DiskState, latency::LatencyStats};
-use bulkhead_cell_jobs::stats::{CensusStats, JobStatsSnapshot, RemovalStats, ScrubStats};
+use bulkhead_cell_jobs::stats::{CensusStats, JobStatsSnapshot, ScrubStats, TrashRemovalStats};
 use bulkhead_cell_limits::EXTENTS_LISTED_MAX;
 use bulkhead_model::api::cell::{
     CensusStatus, DiskCondition, DiskLatency, DiskStatus, ExtentStatus, NodeDisk, NodeDiskState, NodeStorage,
@@ -19,20 +19,20 @@ pub(super) fn report(
     list_extents: impl FnOnce(&[ExtentStats]) -> Vec<ExtentStatus>,
 ) -> NodeStorage {
     let disk_stats = admin.chunk_store.local_store().stats();
-    let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: removal_stats, queue_survey: _ } =
+    let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: removal_stats, last_queue_scan: _ } =
         admin.job_stats.snapshot();
-    let repairs = admin.chunk_store.repair_queue();
+    let repair_queue = admin.chunk_store.repair_queue();
     NodeStorage {
         node: admin.properties.node,
         az: admin.properties.az.clone(),
         now: admin.env.clock.wall_time(),
-        machine_clock: Some(admin.env.clock.machine_time()),
+        machine_time: Some(admin.env.clock.machine_time()),
         chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
         trash: trash_report(&disk_stats, &removal_stats),
         missing_copies: admin.job_stats.known_missing_count(&admin.chunk_store),
         corrupt_chunks: disk_stats.corrupt_chunks as u64,
-        repair_backlog: repairs.len() as u64,
+        repair_backlog: repair_queue.len() as u64,
         repaired_copies: repair.copies_repaired,
         repaired_bytes: repair.bytes_repaired,
         freed_chunks: freed.chunk_count,
@@ -41,18 +41,19 @@ pub(super) fn report(
         census: census_report(&census),
         scrub: scrub_report(&scrub),
         disks: node_disks(admin),
-        shard_disks: (admin.properties.min_data_disks > 1).then(|| shard_disks(admin)),
-        repair_progress: redundancy_estimate(admin),
-        coding: coding::stats(admin),
+        shard_disks: (admin.properties.min_data_disks > 1).then(|| shard_disk_counts(admin)),
+        repair_progress: repair_progress(admin),
+        erasure_coding: erasure_coding::stats(admin),
         disk_totals: disk_report(disk_stats),
-        // Read the lost chunks after `missing`. A lost chunk stops counting as missing before the repair job updates
-        // `chunks_without_source`, so it could otherwise appear in neither count.
-        chunks_without_source: repair.chunks_without_source.max(repairs.lost_chunks().len() as u64),
+        // Read the lost chunks after `missing_copies`. A lost chunk stops counting as missing before the repair job
+        // updates `chunks_without_source` (the chunks of which no node has an intact copy), so it could otherwise
+        // appear in neither count.
+        chunks_without_intact_copy: repair.chunks_without_source.max(repair_queue.lost_chunks().len() as u64),
     }
 }
 
 /// Returns an estimate of the data that remains to be repaired, or `None` if the node is known to have all its chunks.
-pub(super) fn redundancy_estimate(admin: &AdminState) -> Option<RepairProgress> {
+pub(super) fn repair_progress(admin: &AdminState) -> Option<RepairProgress> {
     let estimate = admin.job_stats.repair_estimate(&admin.chunk_store, admin.env.clock.now());
     (estimate.seconds_left != Some(0)).then_some(RepairProgress {
         missing_bytes: estimate.bytes_left.unwrap_or(0),
@@ -61,13 +62,13 @@ pub(super) fn redundancy_estimate(admin: &AdminState) -> Option<RepairProgress> 
     })
 }
 
-fn shard_disks(admin: &AdminState) -> ShardDiskCounts {
+fn shard_disk_counts(admin: &AdminState) -> ShardDiskCounts {
     // Count the disks before checking for missing copies. If a disk changes in between, the number of missing copies
-    // becomes unknown and the result is not reported as settled.
+    // becomes unknown, so repair is not reported as finished.
     let disks = admin.chunk_store.local_store().count_shard_disks(admin.properties.min_data_disks);
-    let is_settled =
+    let is_repair_finished =
         super::cell::missing_copy_count(admin).is_some() && admin.chunk_store.repair_queue().missing_local_count() == 0;
-    ShardDiskCounts { is_repair_settled: is_settled, ..disks }
+    ShardDiskCounts { is_all_possible_repair_done: is_repair_finished, ..disks }
 }
 
 pub(super) fn node_disks(admin: &AdminState) -> Vec<NodeDisk> {
@@ -114,7 +115,7 @@ pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
     }
 }
 
-/// Lists the extents with the most dead bytes, and sums up the others in one entry.
+/// Lists the extents with the most dead bytes, and adds one entry with the totals of the others.
 fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<ExtentStatus> {
     if lists_all || all_extents.len() <= EXTENTS_LISTED_MAX {
         return all_extents.iter().map(extent_report).collect();
@@ -130,21 +131,15 @@ fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<Extent
         state: "mixed".into(),
         live_bytes: other_extents.iter().map(|extent| extent.live_bytes).sum(),
         dead_bytes: other_extents.iter().map(|extent| extent.dead_bytes).sum(),
-        corrupt: other_extents.iter().map(|extent| u64::from(extent.corrupt_records)).sum(),
+        corrupt_records: other_extents.iter().map(|extent| u64::from(extent.corrupt_records)).sum(),
     };
 
     listed_extents.into_iter().map(extent_report).chain([others_total]).collect()
 }
 
-fn trash_report(disk: &DiskStats, removal_stats: &RemovalStats) -> TrashStatus {
-    let RemovalStats {
-        extents,
-        bytes,
-        dead_records: dead,
-        dead_bytes,
-        moved_records: moved,
-        reinstated_records: rescued,
-    } = *removal_stats;
+fn trash_report(disk: &DiskStats, removal_stats: &TrashRemovalStats) -> TrashStatus {
+    let TrashRemovalStats { extents, bytes, dead_records: dead, dead_bytes, moved_records: moved, reinstated_records } =
+        *removal_stats;
     TrashStatus {
         extents: disk.trash_extents as u64,
         bytes: disk.trash_bytes,
@@ -153,7 +148,7 @@ fn trash_report(disk: &DiskStats, removal_stats: &RemovalStats) -> TrashStatus {
         dead_records: dead,
         dead_bytes,
         moved_records: moved,
-        still_needed_records: rescued,
+        still_needed_records: reinstated_records,
     }
 }
 
@@ -185,21 +180,27 @@ fn extent_report(stats: &ExtentStats) -> ExtentStatus {
         state: format!("{:?}", stats.state).to_lowercase(),
         live_bytes: stats.live_bytes,
         dead_bytes: stats.dead_bytes,
-        corrupt: stats.corrupt_records.into(),
+        corrupt_records: stats.corrupt_records.into(),
     }
 }
 
 fn census_report(census: &CensusStats) -> CensusStatus {
     let CensusStats { started_at, ended_at, chunks_checked: chunks, chunks_freed: freed, chunks_missing: missing } =
         *census;
-    CensusStatus { started_at, finished_at: ended_at, chunks, freed, missing }
+    CensusStatus {
+        started_at,
+        finished_at: ended_at,
+        checked_chunks: chunks,
+        freed_chunks: freed,
+        missing_chunks: missing,
+    }
 }
 
 fn scrub_report(scrub: &ScrubStats) -> ScrubStatus {
     let ScrubStats {
         verified_since, started_at, chunks_read: read, chunks_total: total, chunks_damaged: damaged, ..
     } = *scrub;
-    ScrubStatus { verified_since, started_at, read, total, damaged }
+    ScrubStatus { verified_since, started_at, read_chunks: read, total_chunks: total, damaged_chunks: damaged }
 }
 
 #[cfg(test)]
@@ -222,7 +223,12 @@ mod tests {
         let listed_extents = summarize_extents(&all_extents, false);
         let [other_extents] = &listed_extents[EXTENTS_LISTED_MAX..] else { panic!("{} entries", listed_extents.len()) };
         assert_eq!(
-            (other_extents.extent.as_str(), other_extents.live_bytes, other_extents.dead_bytes, other_extents.corrupt),
+            (
+                other_extents.extent.as_str(),
+                other_extents.live_bytes,
+                other_extents.dead_bytes,
+                other_extents.corrupt_records
+            ),
             ("3 others", 21, 6, 3)
         );
     }

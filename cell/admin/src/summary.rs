@@ -18,15 +18,15 @@ use std::sync::Arc;
 
 const PEER_PATH: &str = "/summary";
 
-/// The handles from which this node collects a summary.
-pub struct SummarySources {
+/// Collects the summary of this node and those of its peers.
+pub struct SummaryCollector {
     pub admin: AdminState,
     /// The client for calls to peers, which presents the peer token.
-    pub peers: Client,
+    pub peer_client: Client,
     pub get_endpoint_status: Box<dyn Fn() -> BoxFuture<'static, EndpointStatus> + Send + Sync>,
 }
 
-impl SummarySources {
+impl SummaryCollector {
     /// The routes for the admin listener and for the peer listener.
     pub fn routes(self, admin_token: Token, peer_token: Token) -> [Router; 2] {
         let admin = Router::new()
@@ -41,12 +41,12 @@ impl SummarySources {
     }
 }
 
-async fn cell_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json<CellSummary>, AdminError> {
-    let replica_status = sources.admin.index.replica().status();
+async fn cell_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<Json<CellSummary>, AdminError> {
+    let replica_status = collector.admin.index.replica().status();
     let mut calls = Vec::new();
     for member in replica_status.members.iter().chain(&replica_status.learners) {
-        if member.node != sources.admin.properties.node {
-            calls.push(sources.peers.call_json::<(), NodeSummary>(
+        if member.node != collector.admin.properties.node {
+            calls.push(collector.peer_client.call_json::<(), NodeSummary>(
                 Method::GET,
                 member.peer_address,
                 PEER_PATH,
@@ -56,14 +56,14 @@ async fn cell_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json
         }
     }
 
-    let (own_summary, peer_summaries) = join(node_summary(State(Arc::clone(&sources))), join_all(calls)).await;
+    let (own_summary, peer_summaries) = join(node_summary(State(Arc::clone(&collector))), join_all(calls)).await;
     // Omit the peers that did not respond. The control plane queries them directly, and reports their errors.
     Ok(Json(CellSummary { nodes: peer_summaries.into_iter().flatten().chain([own_summary?.0]).collect() }))
 }
 
-async fn node_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json<NodeSummary>, AdminError> {
-    let admin = &sources.admin;
-    let endpoint = (sources.get_endpoint_status)().await;
+async fn node_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<Json<NodeSummary>, AdminError> {
+    let admin = &collector.admin;
+    let endpoint = (collector.get_endpoint_status)().await;
     let Json(status) = cell::status(State(admin.clone())).await?;
     let Json(mut load) = load::get_load(State(admin.clone())).await;
     let Json(mut jobs) = jobs::list(State(admin.clone())).await;
@@ -72,22 +72,30 @@ async fn node_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json
 
     let storage = storage::report(admin, |_| Vec::new());
     let view = admin.index.local_view();
-    let revision = admin.node_context.env.tasks.run_blocking_work(move || crate::moves::sources::revision(&view)).await;
+    let sources_digest_result = admin
+        .node_context
+        .env
+        .tasks
+        .run_blocking_work(move || crate::moves::replication_sources::sources_digest(&view))
+        .await;
 
-    // An error can be ignored here. Without a revision, the control plane requests the full list of replication
-    // sources, and that call reports the error.
-    let replication_revision = revision.ok().and_then(Result::ok);
-    let index_damage = admin.index.replica().damage();
+    // An error can be ignored here. If the summary has no digest of the replication sources, the control plane requests
+    // their full list, and that call reports the error.
+    let replication_revision = sources_digest_result.ok().and_then(Result::ok);
+    let index_damage = admin.index.replica().damage_reason();
     let recovery = bulkhead_cell_index::cell_recovery::latest_recovery(admin.index.local_view().reader())?;
-    let requests = admin.node_context.request_outcomes.recent(admin.env.clock.wall_time());
+    let request_outcomes = admin.node_context.request_outcomes.recent(admin.env.clock.wall_time());
     let view = admin.index.local_view();
-    let rotation = admin.env.clock.wall_time().0 as usize;
-    let pending_result =
-        admin.env.tasks.run_blocking_work(move || crate::restrictions::pending_accounts(&view, rotation)).await;
+    let rotation_offset = admin.env.clock.wall_time().0 as usize;
+    let accounts_result = admin
+        .env
+        .tasks
+        .run_blocking_work(move || crate::restrictions::accounts_needing_action(&view, rotation_offset))
+        .await;
 
     // The summary must not fail here, because a node with a damaged index must still be able to report the damage.
     let with_error = |error: String| AccountsNeedingAction { error: Some(error), ..AccountsNeedingAction::default() };
-    let pending_accounts = match pending_result {
+    let accounts_needing_action = match accounts_result {
         Ok(result) => result.unwrap_or_else(|error| with_error(error.to_string())),
         Err(error) => with_error(error.to_string()),
     };
@@ -101,7 +109,7 @@ async fn node_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json
         replication_revision,
         index_damage,
         recovery,
-        requests,
-        accounts_needing_action: pending_accounts,
+        requests: request_outcomes,
+        accounts_needing_action,
     }))
 }

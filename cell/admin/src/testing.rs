@@ -1,8 +1,10 @@
 //! Builds a cell without a network for this crate's tests: an index of one node, and chunk stores on simulated disks.
 
 use bulkhead_cell_chunks::{ChunkStore, LocalStoreConfig, Topology, disk::FaultyDisk, remote::LoopbackTransport};
-use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST, index::IndexHandle, testing::account};
-use bulkhead_cell_ops::{Caller, NodeContext, Requester, encryption::Keyring, get_object, names::ControlPlaneClient};
+use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST_FORMAT, index::IndexHandle, testing::account};
+use bulkhead_cell_ops::{
+    Caller, NodeContext, Requester, control_plane_client::ControlPlaneClient, encryption::Keyring, get_object,
+};
 use bulkhead_model::{Blueprint, NodeId, RequestId, api::cell::Member};
 use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
@@ -22,11 +24,8 @@ pub fn blueprint() -> Blueprint {
 }
 
 fn members() -> Vec<Member> {
-    let peer = ([127, 0, 0, 1], 1).into();
-    (1..)
-        .zip(blueprint().topology.azs)
-        .map(|(node, az)| Member { node: NodeId(node), az, peer_address: peer })
-        .collect()
+    let peer_address = ([127, 0, 0, 1], 1).into();
+    (1..).zip(blueprint().topology.azs).map(|(node, az)| Member { node: NodeId(node), az, peer_address }).collect()
 }
 
 /// Opens a chunk store on each disk. The topology has three nodes; those without a disk are down.
@@ -53,13 +52,19 @@ pub async fn open_chunk_stores(
 }
 
 /// Opens node 1, whose Raft group is not formed yet.
-pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key: [u8; 32], env: Env) -> NodeContext {
-    let Member { node, az, peer_address: peer } = members().remove(0);
+pub async fn open_node(
+    dir: &Path,
+    blueprint: Blueprint,
+    chunk_store: ChunkStore,
+    cell_key: [u8; 32],
+    env: Env,
+) -> NodeContext {
+    let Member { node, az, peer_address } = members().remove(0);
     let config = ReplicaConfig {
         dir: dir.to_owned(),
         node_id: node,
         az,
-        peer_address: peer,
+        peer_address,
         cache_bytes: 8 << 20,
         resources: Default::default(),
         checkpoint_log_bytes: 64 << 20,
@@ -72,15 +77,16 @@ pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key
         .await
         .expect("the replica opens in a new directory");
     let index = IndexHandle::new(replica, env.clone(), node);
-    let name_client = ControlPlaneClient::new(FailoverClient::new(Client::new(None, None), &[]), env.clock.clone());
-    NodeContext::new(index, chunks, name_client, Keyring::from_cell_key(key), env, &blueprint.sizes)
+    let control_plane_client =
+        ControlPlaneClient::new(FailoverClient::new(Client::new(None, None), &[]), env.clock.clone());
+    NodeContext::new(index, chunk_store, control_plane_client, Keyring::from_cell_key(cell_key), env, &blueprint.sizes)
 }
 
 /// Forms a Raft group that consists only of node 1, and waits until it uses the newest storage format.
 pub async fn form_raft_group(node: &NodeContext) {
     let replica = node.index.replica();
     replica.form_group(&members()[..1]).await.expect("a single node can form a group");
-    wait_until(&node.env, "the group", || replica.status().is_ready && replica.format_version() == NEWEST).await;
+    wait_until(&node.env, "the group", || replica.status().is_ready && replica.format_version() == NEWEST_FORMAT).await;
 }
 
 pub async fn wait_until(env: &Env, description: &str, condition: impl Fn() -> bool) {

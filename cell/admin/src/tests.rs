@@ -24,7 +24,7 @@ use bulkhead_model::{
         error::ApiError,
     },
     blueprint::Capacity,
-    holdings::InventoryDigest,
+    inventory::InventoryDigest,
 };
 use bulkhead_transfer::ticket::{PUBLIC_KEY_PATH, PublicKey, TicketClaims, TicketGrant, TicketKey};
 use http::{Method, Request, StatusCode};
@@ -46,7 +46,7 @@ pub(super) struct TestNode {
 
 impl TestNode {
     /// Returns a node whose cell has no Raft group yet.
-    async fn unformed() -> Self {
+    async fn start_without_raft_group() -> Self {
         let env = Env::for_tests(1);
         let dir = TempDir::new().expect("a temporary directory");
         let local_config = LocalStoreConfig { node: NodeId(1), extent_bytes: 1 << 20, chunk_bytes: 64 << 10 };
@@ -62,7 +62,7 @@ impl TestNode {
         let quarantine = Quarantine::open(&dir.path().join("poison"), NodeId(1), env.clock.clone()).expect("writable");
 
         let admin = AdminState {
-            disk_changes: crate::disks::DiskChanges::new(dir.path()),
+            disk_changes: crate::disks::DiskChangeState::new(dir.path()),
             transfer_service: TransferService::new(node_context.clone(), &Token::new(TOKEN).expect("long enough")),
             node_context,
             properties: NodeProperties {
@@ -70,9 +70,9 @@ impl TestNode {
                 lists_all_extents: true,
                 min_data_disks: 1,
                 erasure_scheme: None,
-                cell: "c1".parse().expect("a label"),
+                cell: "c1".parse().expect("the cell id is valid"),
                 node: NodeId(1),
-                az: "az-a".parse().expect("a label"),
+                az: "az-a".parse().expect("the AZ name is valid"),
                 blueprint_hash: "hash".into(),
                 build: "build".into(),
                 region: "us-east-1".into(),
@@ -97,13 +97,13 @@ impl TestNode {
             }),
         };
 
-        let app = routes(admin.clone(), Token::new(TOKEN).expect("long enough"), Metrics::detached());
+        let app = routes(admin.clone(), Token::new(TOKEN).expect("long enough"), Metrics::without_global_recorder());
         Self { admin, app, _dir: dir }
     }
 
     /// Returns a node that has formed a single-node Raft group.
     pub async fn start_with_raft_group() -> Self {
-        let node = Self::unformed().await;
+        let node = Self::start_without_raft_group().await;
         let members = json!({ "members": [{ "node": 1, "az": "az-a", "peer": "127.0.0.1:1" }] });
         for _ in 0..2 {
             let (status, body) = node.call(Method::POST, "/admin/v1/form", Some(members.clone())).await;
@@ -142,7 +142,7 @@ fn error_code(body: &[u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_reports_not_ready_until_group_is_formed() {
-    let node = TestNode::unformed().await;
+    let node = TestNode::start_without_raft_group().await;
     let (status, body) = node.call(Method::GET, "/admin/v1/status", None).await;
     assert_eq!(status, StatusCode::OK);
     let node_status: NodeStatus = serde_json::from_slice(&body).expect("a status");
@@ -170,7 +170,7 @@ async fn account_and_key_are_created_and_deleted() {
     let usage: AccountUsage = serde_json::from_slice(&body).expect("an account");
     assert_eq!((usage.display_name.as_str(), usage.epoch.0, usage.buckets), ("n", 2, 0));
 
-    let key = "AKIAIOSFODNN7EXAMPLE".parse().expect("twenty characters");
+    let key = "AKIAIOSFODNN7EXAMPLE".parse().expect("the access key id is valid");
     let view =
         node.admin.index.linearizable_view(node.admin.deadline()).await.expect("the single-node index is readable");
     let credential = view.credential(&key).expect("readable").expect("it was put");
@@ -204,10 +204,10 @@ async fn rejected_calls_return_matching_status_and_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settling_bucket_name_claim_reports_whether_bucket_exists() {
+async fn resolving_bucket_name_claim_reports_whether_bucket_exists() {
     let node = TestNode::start_with_raft_group().await;
     assert_eq!(node.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
-    let owner: AccountId = "100000000001".parse().expect("twelve digits");
+    let owner: AccountId = "100000000001".parse().expect("the account id is valid");
     let create = create_bucket("here", 1, 3);
     node.admin.execute(create).await.expect("the name is free");
 
@@ -219,11 +219,11 @@ async fn settling_bucket_name_claim_reports_whether_bucket_exists() {
     }
 
     let late_create = create_bucket("gone", 1, 3);
-    assert!(node.admin.execute(late_create).await.is_err(), "settling the claim blocks a late bucket creation");
+    assert!(node.admin.execute(late_create).await.is_err(), "resolving the claim blocks a late bucket creation");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blob_ids_are_unique_and_closed_epoch_is_replaced() {
+async fn blob_ids_are_unique_and_closed_upload_epoch_is_replaced() {
     let node = TestNode::start_with_raft_group().await;
     let index = &node.admin.index;
     let deadline = node.admin.deadline();
@@ -252,7 +252,7 @@ async fn node_reports_chunk_storage_state() {
     assert_eq!(status, StatusCode::OK, "{}", String::from_utf8_lossy(&body));
     let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
     assert_eq!((storage.node, storage.missing_copies, storage.repair_backlog), (NodeId(1), 1, 1));
-    assert_eq!((storage.scrub.damaged, storage.chunks, storage.disk_totals.full), (2, 0, false));
+    assert_eq!((storage.scrub.damaged_chunks, storage.chunks, storage.disk_totals.full), (2, 0, false));
     assert_eq!(storage.disk_totals.condition, DiskCondition::Healthy);
 }
 
@@ -262,11 +262,11 @@ async fn lost_chunk_is_reported_before_repair_round_finishes() {
     let chunk = ChunkId { blob: 7, index: 0 };
     node.admin.chunk_store.report_missing_locally(chunk);
     node.admin.chunk_store.repair_queue().record_lost(chunk, false);
-    for (published_count, expected_count) in [(0, 1), (3, 3)] {
-        node.admin.job_stats.set_chunks_without_source(published_count);
+    for (last_repair_round_count, expected_count) in [(0, 1), (3, 3)] {
+        node.admin.job_stats.set_chunks_without_source(last_repair_round_count);
         let (_, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
         let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
-        assert_eq!(storage.chunks_without_source, expected_count);
+        assert_eq!(storage.chunks_without_intact_copy, expected_count);
     }
 }
 
@@ -323,15 +323,15 @@ async fn limits_are_stored_and_reported_with_cell_defaults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn faults_require_drill_and_certification_requires_empty_cell() {
+async fn faults_need_a_permit_and_certification_needs_an_empty_cell() {
     let node = TestNode::start_with_raft_group().await;
     let inject_fault = |body| node.call(Method::POST, "/admin/v1/drill/fault", Some(body));
-    let set_ballast =
+    let set_simulated_usage =
         || node.call(Method::PUT, "/admin/v1/drill/ballast", Some(json!({ "bytes": 1 << 30, "objects": 5 })));
     for (status, body) in [
         inject_fault(json!("kill")).await,
         inject_fault(json!({ "slow_disk": { "ms": 5 } })).await,
-        set_ballast().await,
+        set_simulated_usage().await,
     ] {
         assert_eq!((status, error_code(&body)), (StatusCode::CONFLICT, "conflict".to_owned()));
     }
@@ -339,7 +339,7 @@ async fn faults_require_drill_and_certification_requires_empty_cell() {
     let start_certification =
         || node.call(Method::PUT, "/admin/v1/drill", Some(json!({ "purpose": "certify", "seconds": 60 })));
     assert_eq!(start_certification().await.0, StatusCode::NO_CONTENT);
-    assert_eq!(set_ballast().await.0, StatusCode::NO_CONTENT);
+    assert_eq!(set_simulated_usage().await.0, StatusCode::NO_CONTENT);
 
     let usage = node.admin.index.local_view().cell_usage().expect("readable");
     assert_eq!((usage.bytes, usage.objects), (1 << 30, 5));
@@ -361,7 +361,7 @@ async fn cell_joins_one_fleet_and_rejects_calls_from_others() {
     let node = TestNode::start_with_raft_group().await;
     let own_fleet = "0".repeat(31) + "1";
     let other_fleet = "0".repeat(31) + "2";
-    while node.admin.index.replica().format_version() < bulkhead_cell_index::format::NEWEST {
+    while node.admin.index.replica().format_version() < bulkhead_cell_index::format::NEWEST_FORMAT {
         tokio::task::yield_now().await;
     }
 
@@ -392,7 +392,7 @@ async fn cell_joins_one_fleet_and_rejects_calls_from_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holdings_list_only_items_tracked_by_directory() {
+async fn inventory_lists_only_items_tracked_by_directory() {
     let node = TestNode::start_with_raft_group().await;
     // Test the reserved account (used for certification) first and then delete it, because the cell has capacity for
     // only one account.
@@ -421,13 +421,14 @@ async fn holdings_list_only_items_tracked_by_directory() {
     let get = async |path: &str| node.call(Method::GET, path, None).await.1;
     let accounts: Vec<StoredAccount> =
         serde_json::from_slice(&get("/admin/v1/holdings/accounts").await).expect("accounts");
-    let key_counts: Vec<_> = accounts.iter().map(|holding| (holding.account_id, holding.keys.len())).collect();
+    let key_counts: Vec<_> =
+        accounts.iter().map(|stored_account| (stored_account.account_id, stored_account.keys.len())).collect();
     assert_eq!(key_counts, [(owner, 1)], "certification accounts and IAM user keys are not listed");
 
     let list_buckets = async |after: &str| -> Vec<String> {
         let page = get(&format!("/admin/v1/holdings/buckets{after}")).await;
         let page: Vec<StoredBucket> = serde_json::from_slice(&page).expect("buckets");
-        page.into_iter().map(|holding| format!("{} {}", holding.bucket, holding.claim)).collect()
+        page.into_iter().map(|stored_bucket| format!("{} {}", stored_bucket.bucket, stored_bucket.claim)).collect()
     };
 
     assert_eq!(
@@ -435,36 +436,37 @@ async fn holdings_list_only_items_tracked_by_directory() {
         (vec!["a 3".to_owned(), "a-b 4".into(), "b 5".into()], vec!["a-b 4".into(), "b 5".into()])
     );
 
-    let holdings_sum: InventoryDigest = serde_json::from_slice(&get("/admin/v1/holdings").await).expect("a sum");
-    let mut expected = bulkhead_model::holdings::InventoryHasher::default();
-    accounts[0].keys.iter().for_each(|key| expected.add_key(key, owner));
+    let inventory_digest: InventoryDigest =
+        serde_json::from_slice(&get("/admin/v1/holdings").await).expect("an inventory digest");
+    let mut expected_hasher = bulkhead_model::inventory::InventoryHasher::default();
+    accounts[0].keys.iter().for_each(|key| expected_hasher.add_key(key, owner));
     for (name, claim) in [("b", 5), ("a", 3), ("a-b", 4)] {
-        expected.add_bucket(name, owner, ClaimId(claim));
+        expected_hasher.add_bucket(name, owner, ClaimId(claim));
     }
 
-    let mut without_limits = expected;
-    without_limits.add_account(owner, bulkhead_model::Epoch(1), 0, 0);
-    assert_eq!(holdings_sum, without_limits.finish());
+    let mut hasher_without_limits = expected_hasher;
+    hasher_without_limits.add_account(owner, bulkhead_model::Epoch(1), 0, 0);
+    assert_eq!(inventory_digest, hasher_without_limits.finish());
 
     let limits = json!({ "limits": {}, "version": 7 });
     assert_eq!(node.call(Method::PUT, &format!("{ACCOUNT_PATH}/limits"), Some(limits)).await.0, StatusCode::NO_CONTENT);
-    expected.add_account(owner, bulkhead_model::Epoch(1), 7, 0);
+    expected_hasher.add_account(owner, bulkhead_model::Epoch(1), 7, 0);
     assert_eq!(
-        serde_json::from_slice::<InventoryDigest>(&get("/admin/v1/holdings").await).expect("a sum"),
-        expected.finish()
+        serde_json::from_slice::<InventoryDigest>(&get("/admin/v1/holdings").await).expect("an inventory digest"),
+        expected_hasher.finish()
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ending_drill_resets_disk_latency_samples() {
+async fn ending_fault_injection_resets_disk_latency_samples() {
     let node = TestNode::start_with_raft_group().await;
-    let disk = node.admin.chunk_store.local_store();
+    let local_store = node.admin.chunk_store.local_store();
     let account = AccountId::new(AccountId::FIRST_RESERVED).expect("in range");
     let chunk = Chunk { id: ChunkId { blob: 1, index: 0 }, account, payload: Payload::with_crcs(vec![7; 100].into()) };
-    disk.put(chunk, node.admin.deadline()).await.expect("the disk has free space");
-    assert_ne!(disk.stats().sync_latency.sample_count, 0);
+    local_store.put(chunk, node.admin.deadline()).await.expect("the disk has free space");
+    assert_ne!(local_store.stats().sync_latency.sample_count, 0);
     node.call(Method::DELETE, "/admin/v1/drill", None).await;
-    assert_eq!(disk.stats().sync_latency.sample_count, 0);
+    assert_eq!(local_store.stats().sync_latency.sample_count, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -474,8 +476,12 @@ async fn ticket_is_accepted_only_on_transfer_route() {
     let account = "100000000001".parse().expect("an id");
     let expires_at = bulkhead_model::Timestamp(u64::MAX);
     let key = TicketKey::new(&node.admin.properties.cell, &Token::new(TOKEN).expect("long enough"));
-    let ticket =
-        key.issue(&TicketClaims { account, grant: TicketGrant::SendReplicas { job: 0 }, peer_key: None, expires_at });
+    let ticket = key.issue(&TicketClaims {
+        account,
+        grant: TicketGrant::SendReplicas { job_number: 0 },
+        peer_key: None,
+        expires_at,
+    });
 
     for (request, expected) in [
         (Request::post(&transfer_path), StatusCode::OK),
@@ -484,7 +490,8 @@ async fn ticket_is_accepted_only_on_transfer_route() {
         (Request::post(format!("{ACCOUNT_PATH}/purge?epoch=1")), StatusCode::UNAUTHORIZED),
         (Request::post(PUBLIC_KEY_PATH), StatusCode::UNAUTHORIZED),
     ] {
-        let request = request.header("authorization", ticket.authorization_header().expect("hex digits"));
+        let request =
+            request.header("authorization", ticket.authorization_header().expect("the ticket is a valid header value"));
         let body = Body::from(vec![0; ADMIN_BODY_BYTES_MAX + 1]);
         assert_eq!(node.send(request.body(body).expect("a request")).await.0, expected);
     }
@@ -497,7 +504,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
         StatusCode::UNAUTHORIZED
     );
 
-    let is_upgraded = || node.admin.index.replica().format_version() == bulkhead_cell_index::format::NEWEST;
+    let is_upgraded = || node.admin.index.replica().format_version() == bulkhead_cell_index::format::NEWEST_FORMAT;
     crate::testing::wait_until(&node.admin.env, "the newest format", is_upgraded).await;
     serde_json::from_slice::<PublicKey>(&node.call(Method::POST, PUBLIC_KEY_PATH, None).await.1).expect("a key");
 }

@@ -29,23 +29,23 @@ pub(super) async fn for_account(
     body: Bytes,
 ) -> Result<Json<AccountUsageReport>, AdminError> {
     let account = parse_id::<AccountId>(&account)?;
-    let bounds = parse_bounds(&body)?;
+    let period_bounds = parse_period_bounds(&body)?;
     let capacity = admin.capacity.clone();
-    let report_query = admin.query(move |view| {
+    let report_future = admin.query(move |view| {
         let Some(record) = view.account(account)? else { return Ok(None) };
-        let buckets = metering::usage(view.reader(), account, &bounds)?;
+        let buckets = metering::usage(view.reader(), account, &period_bounds)?;
         let queues = queue::usage::for_account(view.reader(), &capacity, account)?;
-        let current_sizes = metering::account_sizes(view.reader(), account)?;
+        let current_size = metering::account_sizes(view.reader(), account)?;
         Ok(Some(AccountUsageReport {
             account_id: account,
             display_name: record.display_name,
             buckets,
             queues,
-            current_size: current_sizes,
+            current_size,
         }))
     });
 
-    Ok(Json(report_query.await?.ok_or(AdminError::NoSuchAccount)?))
+    Ok(Json(report_future.await?.ok_or(AdminError::NoSuchAccount)?))
 }
 
 #[derive(Deserialize)]
@@ -59,35 +59,35 @@ pub(super) async fn for_all_accounts(
     Query(PageQuery { after }): Query<PageQuery>,
     body: Bytes,
 ) -> Result<Json<Vec<AccountUsageReport>>, AdminError> {
-    let bounds = parse_bounds(&body)?;
+    let period_bounds = parse_period_bounds(&body)?;
     let capacity = admin.capacity.clone();
-    let reports_query = admin.query(move |view| {
-        let accounts = inventory::names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
+    let reports_future = admin.query(move |view| {
+        let accounts = inventory::account_names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
         let build_report = |(account_id, display_name)| {
-            let buckets = metering::usage(view.reader(), account_id, &bounds)?;
+            let buckets = metering::usage(view.reader(), account_id, &period_bounds)?;
             let queues = queue::usage::for_account(view.reader(), &capacity, account_id)?;
-            let current_sizes = metering::account_sizes(view.reader(), account_id)?;
-            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current_size: current_sizes })
+            let current_size = metering::account_sizes(view.reader(), account_id)?;
+            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current_size })
         };
         accounts.into_iter().map(build_report).collect()
     });
 
-    Ok(Json(reports_query.await?))
+    Ok(Json(reports_future.await?))
 }
 
-fn parse_bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
-    let UsageRequest { period_bounds: bounds } = parse_json(body)?;
-    let period_count = bounds.len().saturating_sub(1);
+fn parse_period_bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
+    let UsageRequest { period_bounds } = parse_json(body)?;
+    let period_count = period_bounds.len().saturating_sub(1);
     if !(1..=PERIODS_MAX).contains(&period_count) {
         return Err(AdminError::InvalidRequest(format!(
             "the number of periods must be 1 to {PERIODS_MAX}, not {period_count}"
         )));
     }
 
-    if bounds.iter().any(|bound| bound.0 % HOUR_MS != 0) || !bounds.is_sorted_by(|a, b| a < b) {
+    if period_bounds.iter().any(|bound| bound.0 % HOUR_MS != 0) || !period_bounds.is_sorted_by(|a, b| a < b) {
         return Err(AdminError::InvalidRequest("period boundaries must be whole hours in ascending order".into()));
     }
-    Ok(bounds.into_iter().map(Hour::containing).collect())
+    Ok(period_bounds.into_iter().map(Hour::containing).collect())
 }
 
 #[cfg(test)]
@@ -97,7 +97,7 @@ mod tests {
         super::tests::{ACCOUNT_PATH, TestNode},
         *,
     };
-    use bulkhead_cell_index::{command::Command, format::USAGE_MIN_FORMAT, metering::Hour, traffic::ServedRequest};
+    use bulkhead_cell_index::{command::Command, format::METERING_MIN_FORMAT, metering::Hour, traffic::ServedRequest};
     use bulkhead_cell_jobs::{Job as _, usage::UsageMetering};
     use bulkhead_model::ClaimId;
     use bulkhead_s3::CallClass;
@@ -108,11 +108,11 @@ mod tests {
     async fn served_requests_are_metered_exactly_once() {
         let node = TestNode::start_with_raft_group().await;
         node.put_account(ACCOUNT_PATH, 1).await;
-        while node.admin.index.replica().format_version() < USAGE_MIN_FORMAT {
+        while node.admin.index.replica().format_version() < METERING_MIN_FORMAT {
             tokio::task::yield_now().await;
         }
 
-        let owner = AccountId::new(100_000_000_001).expect("twelve digits");
+        let owner = AccountId::new(100_000_000_001).expect("the account id is valid");
         let create =
             Command::CreateBucket { name: "b".into(), owner, claim: ClaimId(1), location: None, changes: Vec::new() };
         node.admin.execute(create).await.expect("the cell has capacity for a bucket");
@@ -143,9 +143,9 @@ mod tests {
             job.step().await.expect("the cell is up");
         }
 
-        let bounds = [hour.start_time(), Hour(hour.0 + 1).start_time()];
+        let period_bounds = [hour.start_time(), Hour(hour.0 + 1).start_time()];
         let path = format!("{ACCOUNT_PATH}/usage");
-        let (status, body) = node.call(Method::POST, &path, Some(json!({ "bounds": bounds }))).await;
+        let (status, body) = node.call(Method::POST, &path, Some(json!({ "bounds": period_bounds }))).await;
         let usage: AccountUsageReport = serde_json::from_slice(&body).expect("usage");
         let traffic_by_bucket: Vec<_> =
             usage.buckets.iter().map(|bucket| (bucket.bucket.as_deref(), bucket.periods[0].traffic)).collect();
@@ -154,7 +154,7 @@ mod tests {
             traffic_by_bucket
                 .iter()
                 .find(|(bucket, _)| *bucket == name)
-                .map(|(_, name)| (name.reads, name.lists, name.errors))
+                .map(|(_, traffic)| (traffic.reads, traffic.lists, traffic.errors))
         };
 
         assert_eq!(
@@ -164,7 +164,7 @@ mod tests {
 
         assert_eq!(usage.totals_by_period()[0].traffic.server_errors, 1);
         let (_, all_accounts_body) =
-            node.call(Method::POST, "/admin/v1/usage", Some(json!({ "bounds": bounds }))).await;
+            node.call(Method::POST, "/admin/v1/usage", Some(json!({ "bounds": period_bounds }))).await;
         assert_eq!(serde_json::from_slice::<Vec<AccountUsageReport>>(&all_accounts_body).expect("a page"), [usage]);
 
         for invalid_bounds in [json!([]), json!([0]), json!([0, 1]), json!([3_600_000, 0])] {

@@ -62,8 +62,8 @@ pub(super) async fn change(
     body: Bytes,
 ) -> Result<Json<UserChangeResult>, AdminError> {
     let account = parse_id(&account)?;
-    let ChangeUsers { request, change } = parse_json(&body)?;
-    let caller = Caller::internal(account, Requester::root(account), request, admin.deadline());
+    let ChangeUsers { request: request_id, change } = parse_json(&body)?;
+    let caller = Caller::internal(account, Requester::root(account), request_id, admin.deadline());
     let apply_change = |edit: &mut IdentityEdit<'_>| match &change {
         UserChange::CreateUser { user } => {
             let created_user = edit.create_identity(IdentityKind::User, user, "/", Vec::new())?;
@@ -121,10 +121,10 @@ mod tests {
 
     impl UsersClient {
         async fn change(&self, request_number: u128, change: UserChange) -> Result<UserChangeResult, (u16, String)> {
-            // Put the number in the random bits of the request id, because those bits identify all attempts of one
-            // request.
+            // Put the number in the upper 64 bits of the request id. These bits are normally random, and are the same
+            // in all attempts of one request.
             let change = ChangeUsers { request: RequestId(request_number << 64), change };
-            let body = serde_json::to_value(change).expect("plain values");
+            let body = serde_json::to_value(change).expect("the request serializes");
 
             // Retry on 503. A newly formed cell rejects changes to users until it has upgraded its storage format,
             // which takes a few seconds.
@@ -159,8 +159,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn user_management_follows_iam_rules() {
-        let users = UsersClient(TestNode::start_with_raft_group().await);
-        assert_eq!(users.0.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
+        let client = UsersClient(TestNode::start_with_raft_group().await);
+        assert_eq!(client.0.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
         let create = |name: &str| UserChange::CreateUser { user: name.into() };
         let assert_rejected = |outcome: Result<UserChangeResult, (u16, String)>, status: u16, expected_text: &str| {
             let (actual_status, message) = outcome.err().expect(expected_text);
@@ -168,28 +168,28 @@ mod tests {
         };
 
         for _ in 0..2 {
-            let result = users.change(1, create("bob")).await;
+            let result = client.change(1, create("bob")).await;
             let Ok(UserChangeResult::User(bob)) = result else { panic!("a retried request returns the same response") };
             assert_eq!((bob.name.as_str(), bob.arn.as_str()), ("bob", "arn:aws:iam::100000000001:user/bob"));
         }
 
-        assert_rejected(users.change(2, create("Bob")).await, 409, "already exists");
-        assert_rejected(users.change(3, create("a b")).await, 400, "A-Z, a-z, 0-9");
+        assert_rejected(client.change(2, create("Bob")).await, 409, "already exists");
+        assert_rejected(client.change(3, create("a b")).await, 400, "A-Z, a-z, 0-9");
 
-        let (first_key, secret) = users.create_key(4).await.expect("bob exists");
+        let (first_key, secret) = client.create_key(4).await.expect("bob exists");
         assert_eq!(
-            users.create_key(4).await,
+            client.create_key(4).await,
             Ok((first_key.clone(), secret.clone())),
             "a retried request returns the same key"
         );
 
         let credential =
-            users.0.admin.index.local_view().credential(&first_key).expect("readable").expect("it was made");
-        assert_eq!(users.0.admin.cell_key.decrypt_secret(&first_key, &credential), Ok(secret));
-        let (second_key, _) = users.create_key(5).await.expect("a user may have two keys");
-        assert_eq!(users.create_key(6).await.map_err(|(status, _)| status), Err(422));
+            client.0.admin.index.local_view().credential(&first_key).expect("readable").expect("it was made");
+        assert_eq!(client.0.admin.cell_key.decrypt_secret(&first_key, &credential), Ok(secret));
+        let (second_key, _) = client.create_key(5).await.expect("a user may have two keys");
+        assert_eq!(client.create_key(6).await.map_err(|(status, _)| status), Err(422));
 
-        let listed_users = users.list().await;
+        let listed_users = client.list().await;
         assert_eq!(listed_users.len(), 1);
         let mut keys: Vec<_> =
             listed_users[0].keys.iter().map(|key| (key.access_key_id.clone(), key.disabled)).collect();
@@ -200,14 +200,14 @@ mod tests {
         assert_eq!(keys, expected);
 
         let delete = || UserChange::DeleteUser { user: "bob".into() };
-        assert_rejected(users.change(7, delete()).await, 409, "delete access keys");
+        assert_rejected(client.change(7, delete()).await, 409, "delete access keys");
         for (request_number, key) in [(8, first_key), (9, second_key)] {
             let change = UserChange::DeleteKey { user: "bob".into(), key: key.to_string() };
-            assert!(users.change(request_number, change).await.is_ok());
+            assert!(client.change(request_number, change).await.is_ok());
         }
 
-        assert!(users.change(10, delete()).await.is_ok());
-        assert_rejected(users.change(11, delete()).await, 404, "bob cannot be found");
-        assert_eq!(users.list().await, []);
+        assert!(client.change(10, delete()).await.is_ok());
+        assert_rejected(client.change(11, delete()).await, 404, "bob cannot be found");
+        assert_eq!(client.list().await, []);
     }
 }

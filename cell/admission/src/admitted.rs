@@ -4,7 +4,7 @@
 use super::admission::{AdmissionError, AdmissionGate, AdmissionPermit, AdmissionRequest};
 use super::cost::Cost;
 use super::queue::Priority;
-use bulkhead_cell_limits::{PRIORITY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX};
+use bulkhead_cell_limits::{EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX};
 use parking_lot::Mutex;
 use std::{
     pin::pin,
@@ -20,7 +20,7 @@ pub struct AdmittedRequest {
     gate: AdmissionGate,
     request: AdmissionRequest,
     /// The total units of all stages so far.
-    staged_units: AtomicU64,
+    total_stage_units: AtomicU64,
     state: Mutex<ExecutionState>,
 }
 
@@ -37,9 +37,9 @@ impl AdmittedRequest {
     /// # Errors
     /// Returns an [`AdmissionError`] if the request is rejected. No part of it was executed.
     pub async fn admit(gate: &AdmissionGate, request: AdmissionRequest) -> Result<Arc<Self>, AdmissionError> {
-        let held_units = gate.admit(request).await?;
-        let state = Mutex::new(ExecutionState { permit: Some(held_units), timing: Some((gate.now(), request.cost)) });
-        Ok(Arc::new(Self { gate: gate.clone(), request, staged_units: AtomicU64::new(0), state }))
+        let permit = gate.admit(request).await?;
+        let state = Mutex::new(ExecutionState { permit: Some(permit), timing: Some((gate.now(), request.cost)) });
+        Ok(Arc::new(Self { gate: gate.clone(), request, total_stage_units: AtomicU64::new(0), state }))
     }
 
     /// Waits for a request body (such as an XML document) that must be read before any of the request's work can start.
@@ -47,7 +47,7 @@ impl AdmittedRequest {
     ///
     /// # Errors
     /// Returns the error of `input`, or an [`AdmissionError`].
-    pub async fn read_document<T, E: From<AdmissionError>>(
+    pub async fn await_body_before_work<T, E: From<AdmissionError>>(
         &self,
         input: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
@@ -79,17 +79,17 @@ impl AdmittedRequest {
             input.await?
         };
 
-        if !self.restart_timing_if_holding() {
-            let held_units = self.gate.stage(self.next_stage_request(remaining_cost)).await?;
+        if !self.restart_timing_and_check_permit() {
+            let permit = self.gate.admit_stage(self.next_stage_request(remaining_cost)).await?;
             *self.state.lock() =
-                ExecutionState { permit: Some(held_units), timing: Some((self.gate.now(), remaining_cost)) };
+                ExecutionState { permit: Some(permit), timing: Some((self.gate.now(), remaining_cost)) };
         }
 
         Ok(value)
     }
 
     /// Whether the request still holds units. Also restarts the latency sample, so that it excludes the preceding wait.
-    fn restart_timing_if_holding(&self) -> bool {
+    fn restart_timing_and_check_permit(&self) -> bool {
         let mut state = self.state.lock();
         state.timing = state.timing.map(|(_, cost)| (self.gate.now(), cost));
         state.permit.is_some()
@@ -98,38 +98,38 @@ impl AdmittedRequest {
     /// Releases the held units. Call this before a step that may wait for the client, for another service, or for
     /// buffer memory that slow clients are using.
     pub fn release_permit(&self) {
-        drop(self.take_units());
+        drop(self.take_permit());
     }
 
-    /// Takes the held units from the request and stops the timing.
-    fn take_units(&self) -> Option<AdmissionPermit> {
+    /// Takes the permit from the request and stops the timing.
+    fn take_permit(&self) -> Option<AdmissionPermit> {
         let mut state = self.state.lock();
         state.timing = None;
         state.permit.take()
     }
 
     /// Waits until one stage of the request's work is admitted. The stage holds `cost` until it ends, and the request
-    /// itself holds no units meanwhile. If a body arrives promptly, its first stage uses the units that the request
-    /// already holds.
+    /// itself holds no units meanwhile. If the request's body arrives promptly, the first stage reuses the units that
+    /// the request already holds.
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
     pub async fn admit_stage(&self, cost: Cost) -> Result<AdmissionPermit, AdmissionError> {
-        let held_units = self.take_units();
+        let permit = self.take_permit();
         let request = self.next_stage_request(cost);
-        match held_units.filter(|held_units| request.priority == Priority::PrepaidStage && held_units.is_enough(cost)) {
-            Some(held_units) => Ok(self.gate.start_stage(held_units, request.class, cost)),
-            None => self.gate.stage(request).await,
+        match permit.filter(|permit| request.priority == Priority::PrepaidStage && permit.covers(cost)) {
+            Some(permit) => Ok(self.gate.start_stage(permit, request.class, cost)),
+            None => self.gate.admit_stage(request).await,
         }
     }
 
     /// Builds the admission request for the next stage. The account is not charged again for the first stage, unless
     /// that stage costs more than was charged at admission.
     fn next_stage_request(&self, cost: Cost) -> AdmissionRequest {
-        let previous_units = self.staged_units.fetch_add(cost.units(), Ordering::Relaxed);
+        let previous_units = self.total_stage_units.fetch_add(cost.units(), Ordering::Relaxed);
         let priority = match previous_units {
             0 if cost <= self.request.cost => Priority::PrepaidStage,
-            0..PRIORITY_STAGE_UNITS_MAX => Priority::EarlyStage,
+            0..EARLY_STAGE_UNITS_MAX => Priority::EarlyStage,
             _ => Priority::LaterStage,
         };
         AdmissionRequest { cost, priority, deadline: self.gate.now() + STAGE_WAIT_MAX, ..self.request }
@@ -139,12 +139,12 @@ impl AdmittedRequest {
     /// may return immediately and would distort the lowest latency.
     pub fn finish(&self, succeeded: bool) {
         let mut state = self.state.lock();
-        let held_units = state.permit.take();
+        let permit = state.permit.take();
         let timing = state.timing.take();
         drop(state);
-        drop(held_units);
+        drop(permit);
         if let (Some((started_at, cost)), true) = (timing, succeeded) {
-            self.gate.sample(self.request.class, cost, self.gate.now() - started_at);
+            self.gate.record_latency(self.request.class, cost, self.gate.now() - started_at);
         }
     }
 }

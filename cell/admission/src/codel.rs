@@ -7,8 +7,8 @@
 //! counts as standing until 100 ms have passed without several accounts waiting.
 
 use bulkhead_cell_limits::{
-    QUEUE_GAP_GRACE_INTERVAL, QUEUE_GAP_GRACE_MAX, QUEUE_GAP_MAX, QUEUE_STANDING_AFTER, QUEUE_STANDING_ENDS_AFTER,
-    STANDING_QUEUE_WAIT_MAX,
+    DRAIN_EXTENSION_INTERVAL, DRAIN_EXTENSION_MAX, QUEUE_STALL_THRESHOLD, STANDING_QUEUE_ENDS_AFTER,
+    STANDING_QUEUE_STARTS_AFTER, STANDING_QUEUE_WAIT_MAX,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ pub struct CoDel {
     /// When work last completed.
     last_completion_at: Option<Instant>,
     /// When the queue was last given extra time to drain after a stall.
-    last_grace_at: Option<Instant>,
+    last_drain_extension_at: Option<Instant>,
     /// When several accounts last waited in a standing queue.
     last_standing_at: Option<Instant>,
 }
@@ -34,14 +34,16 @@ impl CoDel {
     /// once in 5 s.
     pub fn record_completion(&mut self, now: Instant) {
         let last_progress_at = self.last_completion_at.or(self.contended_since);
-        let gap =
+        let stall_duration =
             last_progress_at.map_or(Duration::ZERO, |last_progress_at| now.saturating_duration_since(last_progress_at));
-        let extends_grace = gap > QUEUE_GAP_MAX
-            && self.last_grace_at.is_none_or(|last_grace_at| now >= last_grace_at + QUEUE_GAP_GRACE_INTERVAL);
+        let extends_drain_time = stall_duration > QUEUE_STALL_THRESHOLD
+            && self
+                .last_drain_extension_at
+                .is_none_or(|last_drain_extension_at| now >= last_drain_extension_at + DRAIN_EXTENSION_INTERVAL);
 
-        if let (Some(contended_since), true) = (&mut self.contended_since, extends_grace) {
-            *contended_since = now + gap.min(QUEUE_GAP_GRACE_MAX);
-            self.last_grace_at = Some(now);
+        if let (Some(contended_since), true) = (&mut self.contended_since, extends_drain_time) {
+            *contended_since = now + stall_duration.min(DRAIN_EXTENSION_MAX);
+            self.last_drain_extension_at = Some(now);
             self.last_standing_at = None;
         }
 
@@ -49,7 +51,7 @@ impl CoDel {
     }
 
     /// Records whether several accounts are still waiting after every request that could start has started.
-    pub fn record_waiting(&mut self, now: Instant, has_multiple_accounts: bool) {
+    pub fn record_contention(&mut self, now: Instant, has_multiple_accounts: bool) {
         self.contended_since = has_multiple_accounts.then(|| self.contended_since.unwrap_or(now));
         if has_multiple_accounts && self.is_standing(now) {
             self.last_standing_at = Some(now);
@@ -58,9 +60,9 @@ impl CoDel {
 
     fn is_standing(&self, now: Instant) -> bool {
         let was_standing =
-            self.last_standing_at.is_some_and(|last_standing_at| now < last_standing_at + QUEUE_STANDING_ENDS_AFTER);
+            self.last_standing_at.is_some_and(|last_standing_at| now < last_standing_at + STANDING_QUEUE_ENDS_AFTER);
         was_standing
-            || self.contended_since.is_some_and(|contended_since| now >= contended_since + QUEUE_STANDING_AFTER)
+            || self.contended_since.is_some_and(|contended_since| now >= contended_since + STANDING_QUEUE_STARTS_AFTER)
     }
 
     /// Returns how long a request may have waited and still be admitted.
@@ -81,39 +83,42 @@ mod tests {
         let started_at = Env::system().clock.now();
         let mut codel = CoDel::default();
         let mut now = started_at;
-        while now < started_at + QUEUE_STANDING_AFTER {
+        while now < started_at + STANDING_QUEUE_STARTS_AFTER {
             codel.record_completion(now);
-            codel.record_waiting(now, true);
+            codel.record_contention(now, true);
             assert_eq!(codel.max_wait(now), Duration::MAX);
-            now += QUEUE_GAP_MAX / 2;
+            now += QUEUE_STALL_THRESHOLD / 2;
         }
 
         codel.record_completion(now);
         assert_eq!(codel.max_wait(now), STANDING_QUEUE_WAIT_MAX);
-        codel.record_waiting(now, true);
-        for empty_time in [QUEUE_STANDING_ENDS_AFTER - MILLISECOND, QUEUE_STANDING_ENDS_AFTER] {
-            codel.record_waiting(now, false);
-            now += empty_time;
+        codel.record_contention(now, true);
+        for uncontended_duration in [STANDING_QUEUE_ENDS_AFTER - MILLISECOND, STANDING_QUEUE_ENDS_AFTER] {
+            codel.record_contention(now, false);
+            now += uncontended_duration;
             codel.record_completion(now);
-            codel.record_waiting(now, true);
-            let expected = if empty_time < QUEUE_STANDING_ENDS_AFTER { STANDING_QUEUE_WAIT_MAX } else { Duration::MAX };
-            assert_eq!(codel.max_wait(now), expected, "empty for {empty_time:?}");
+            codel.record_contention(now, true);
+            let expected =
+                if uncontended_duration < STANDING_QUEUE_ENDS_AFTER { STANDING_QUEUE_WAIT_MAX } else { Duration::MAX };
+            assert_eq!(codel.max_wait(now), expected, "empty for {uncontended_duration:?}");
         }
     }
 
     #[test]
-    fn stall_gives_queue_equal_extra_time_to_drain() {
-        for (gap, grace) in [(QUEUE_GAP_MAX * 2, QUEUE_GAP_MAX * 2), (Duration::from_secs(3), QUEUE_GAP_GRACE_MAX)] {
+    fn stall_extends_drain_time_by_its_duration() {
+        for (stall_duration, extra_drain_time) in
+            [(QUEUE_STALL_THRESHOLD * 2, QUEUE_STALL_THRESHOLD * 2), (Duration::from_secs(3), DRAIN_EXTENSION_MAX)]
+        {
             let started_at = Env::system().clock.now();
             let mut codel = CoDel::default();
             codel.record_completion(started_at);
-            codel.record_waiting(started_at, true);
+            codel.record_contention(started_at, true);
 
-            let resumed_at = started_at + gap;
+            let resumed_at = started_at + stall_duration;
             codel.record_completion(resumed_at);
-            codel.record_waiting(resumed_at, true);
+            codel.record_contention(resumed_at, true);
 
-            let standing_at = resumed_at + grace + QUEUE_STANDING_AFTER;
+            let standing_at = resumed_at + extra_drain_time + STANDING_QUEUE_STARTS_AFTER;
             assert_eq!(codel.max_wait(resumed_at), Duration::MAX);
             assert_eq!(codel.max_wait(standing_at - MILLISECOND), Duration::MAX);
             assert_eq!(codel.max_wait(standing_at), STANDING_QUEUE_WAIT_MAX);
@@ -125,14 +130,14 @@ mod tests {
         let started_at = Env::system().clock.now();
         let mut codel = CoDel::default();
         codel.record_completion(started_at);
-        codel.record_waiting(started_at, true);
+        codel.record_contention(started_at, true);
 
         let mut now = started_at;
         let mut standing_count = 0;
         for _ in 0..20 {
-            now += QUEUE_GAP_MAX + MILLISECOND;
+            now += QUEUE_STALL_THRESHOLD + MILLISECOND;
             codel.record_completion(now);
-            codel.record_waiting(now, true);
+            codel.record_contention(now, true);
             standing_count += u32::from(codel.max_wait(now) == STANDING_QUEUE_WAIT_MAX);
         }
 

@@ -6,8 +6,8 @@
 //! same costs.
 
 use bulkhead_cell_limits::{
-    BYTES_READ_PER_UNIT, BYTES_WRITTEN_PER_UNIT, COST_COMMIT, COST_VIEW, DELETE_COMMAND_KEYS_MAX, DELETE_KEYS_MAX,
-    DOCUMENT_BYTES_PER_DELETED_KEY, DOCUMENT_BYTES_PER_PART, INLINE_BYTES_MAX, KEYS_DELETED_PER_UNIT,
+    BYTES_READ_PER_UNIT, BYTES_WRITTEN_PER_UNIT, COST_COMMIT, COST_INDEX_READ, DELETE_COMMAND_KEYS_MAX,
+    DELETE_KEYS_MAX, DOCUMENT_BYTES_PER_DELETED_KEY, DOCUMENT_BYTES_PER_PART, INLINE_BYTES_MAX, KEYS_DELETED_PER_UNIT,
     KEYS_LISTED_PER_UNIT, LIST_KEYS_MAX, PART_NUMBER_MAX, PARTS_COMPLETED_PER_UNIT, STAGE_UNITS_MAX,
 };
 use bulkhead_s3::WorkKind;
@@ -35,23 +35,23 @@ impl Cost {
     /// response are charged as they are transferred ([`Cost::for_write`], [`Cost::for_read`]), because the client
     /// controls how long that takes. A body that is small enough to be stored inline in the index is covered by the
     /// cost of the commit.
-    pub fn for_request(work: WorkKind, declared: &DeclaredSize) -> Self {
+    pub fn for_request(work_kind: WorkKind, declared: &DeclaredSize) -> Self {
         let body_bytes = declared.body_bytes.unwrap_or(0);
-        Self::from_units(match work {
-            WorkKind::Lookup => COST_VIEW,
-            WorkKind::Page(_) => {
+        Self::from_units(match work_kind {
+            WorkKind::Lookup => COST_INDEX_READ,
+            WorkKind::ListPage(_) => {
                 let listed_keys = declared.max_keys.unwrap_or(u64::MAX).min(LIST_KEYS_MAX as u64);
-                COST_VIEW + listed_keys / KEYS_LISTED_PER_UNIT
+                COST_INDEX_READ + listed_keys / KEYS_LISTED_PER_UNIT
             }
-            WorkKind::Store if body_bytes > INLINE_BYTES_MAX as u64 => {
+            WorkKind::StoreBody if body_bytes > INLINE_BYTES_MAX as u64 => {
                 Self::for_write(body_bytes).units().max(COST_COMMIT)
             }
-            WorkKind::Store | WorkKind::Commit => COST_COMMIT,
-            WorkKind::Assemble => {
+            WorkKind::StoreBody | WorkKind::Commit => COST_COMMIT,
+            WorkKind::AssembleParts => {
                 let parts = (body_bytes / DOCUMENT_BYTES_PER_PART).min(PART_NUMBER_MAX.into());
                 COST_COMMIT + parts / PARTS_COMPLETED_PER_UNIT
             }
-            WorkKind::DeleteEach => {
+            WorkKind::DeleteListedObjects => {
                 let keys = (body_bytes / DOCUMENT_BYTES_PER_DELETED_KEY).clamp(1, DELETE_KEYS_MAX as u64);
                 COST_COMMIT * keys.div_ceil(DELETE_COMMAND_KEYS_MAX as u64) + keys / KEYS_DELETED_PER_UNIT
             }
@@ -101,9 +101,9 @@ mod tests {
     }
 
     #[test]
-    fn work_is_priced_by_bytes_keys_and_commits() {
+    fn cost_depends_on_bytes_keys_and_commits() {
         assert_eq!(cost(Call::PutObject, 4 << 10), 4);
-        assert_eq!(cost(Call::PutObject, 64 << 10), 4, "the price of a commit is the minimum");
+        assert_eq!(cost(Call::PutObject, 64 << 10), 4, "the cost of a commit is the minimum");
         assert_eq!(cost(Call::PutObject, (64 << 10) + 1), 4);
         assert_eq!(cost(Call::PutObject, 512 << 10), 16);
         assert_eq!(cost(Call::CopyObject, 512 << 10), 4, "a copy is charged as it reads and writes");

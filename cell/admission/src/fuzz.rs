@@ -1,11 +1,11 @@
 //! The fuzz targets of this crate. Each is defined next to the parsers that it tests.
 
-use crate::poison;
+use crate::quarantine;
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 2] =
-    [("crash_logs", poison::exchange::fuzz), ("noted_requests", poison::fuzz_slots)];
+    [("crash_logs", quarantine::exchange::fuzz), ("noted_requests", quarantine::fuzz_slots)];
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {
-    bulkhead_fuzzing::replay(&TARGETS);
+    bulkhead_fuzzing::run_seeds_and_mutations(&TARGETS);
 }

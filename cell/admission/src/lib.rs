@@ -9,19 +9,19 @@
 //!
 //! This crate must not know about storage or HTTP. Its only knowledge of S3 is the list of calls.
 
-mod adaptive;
 mod admission;
 mod admitted;
 mod codel;
+mod concurrency_limit;
 pub mod cost;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-pub mod poison;
+pub mod quarantine;
 mod queue;
 pub mod rates;
-mod top;
+mod top_accounts;
 
 pub use admission::{AdmissionError, AdmissionGate, AdmissionLoad, AdmissionPermit, AdmissionRequest};
 pub use admitted::AdmittedRequest;
 pub use queue::Priority;
-pub use top::AccountAdmissionStats;
+pub use top_accounts::AccountAdmissionStats;

@@ -1,9 +1,9 @@
 //! Compaction copies the live chunks out of a mostly dead extent (an append-only file of chunks) and then moves the
 //! extent to the trash, where it is kept until none of its data can be needed.
 //!
-//! - A record is copied through the writer, which syncs it like any other record. It is then read back from the medium
-//!   and verified. Only then does the chunk index point to the copy. Until then, reads use the original. A chunk that
-//!   is freed or replaced in the meantime is not switched to the copy.
+//! - A record is copied through the disk's writer thread, which syncs it like any other record. It is then read back,
+//!   bypassing the page cache, and verified. Only then does the chunk index point to the copy. Until then, reads use
+//!   the original. If a chunk is freed or replaced in the meantime, the copy is not used.
 //! - An extent goes to the trash only when the chunk index points to nothing in it and all its damaged records have
 //!   been replaced.
 //! - A crash at any step leaves each chunk at its old location, its new location or both, with the same bytes.
@@ -22,8 +22,8 @@ use crate::{
     writer::WriteOutcome,
 };
 use bulkhead_cell_limits::{
-    COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_LIVE_PERCENT, OPEN_EXTENT_DEAD_BYTES_MIN,
-    OPEN_EXTENT_DEAD_FRACTION, REPLICA_TIMEOUT_MAX, TRASH_EXTENTS_MAX,
+    COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_LIVE_PERCENT_THRESHOLD,
+    OPEN_EXTENT_DEAD_BYTES_MIN, OPEN_EXTENT_DEAD_DIVISOR, REPLICA_TIMEOUT_MAX, TRASH_EXTENTS_MAX,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -90,32 +90,33 @@ enum Step {
     Evacuate(ExtentId),
 }
 
-/// Selects the extent with the smallest live fraction, if that is below `live_percent`. Otherwise selects an open
-/// extent that is mostly dead for sealing.
-fn plan_next_step(usages: &[(ExtentId, ExtentUsage)], extent_bytes: u64, live_percent: u128) -> Step {
-    let is_mostly_dead = |usage: &ExtentUsage| {
-        usage.corrupt_records == 0 && u128::from(usage.live_bytes) * 100 < u128::from(usage.used_bytes) * live_percent
+/// Selects the extent with the smallest live fraction, if that is below `live_percent_threshold`. Otherwise selects an
+/// open extent that is mostly dead for sealing.
+fn plan_next_step(usages: &[(ExtentId, ExtentUsage)], extent_bytes: u64, live_percent_threshold: u128) -> Step {
+    let is_worth_compacting = |usage: &ExtentUsage| {
+        usage.corrupt_records == 0
+            && u128::from(usage.live_bytes) * 100 < u128::from(usage.used_bytes) * live_percent_threshold
     };
 
-    // A disk that stores shards has two open extents: one for shards and one for full copies. The copies may all be
-    // freed, with no further writes to bring their extent to the dead-bytes threshold, so an open extent without live
-    // bytes is then sealed too.
-    let has_two_open = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
+    // A disk that stores shards has two open extents: one for shards and one for full copies. If all the copies are
+    // freed and no new ones are written, their extent never reaches the dead-bytes threshold. An open extent without
+    // live bytes is therefore sealed too.
+    let has_multiple_open_extents = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
     let disk_live_bytes: u64 = usages.iter().map(|(_, usage)| usage.live_bytes).sum();
-    let open_dead_bytes_max =
-        disk_live_bytes.max(OPEN_EXTENT_DEAD_BYTES_MIN).min(extent_bytes / OPEN_EXTENT_DEAD_FRACTION);
+    let dead_bytes_to_seal =
+        disk_live_bytes.max(OPEN_EXTENT_DEAD_BYTES_MIN).min(extent_bytes / OPEN_EXTENT_DEAD_DIVISOR);
 
     let mut best_candidate: Option<(u128, ExtentId)> = None;
     let mut extent_to_seal = None;
-    for (id, usage) in usages.iter().filter(|(_, usage)| is_mostly_dead(usage)) {
+    for (id, usage) in usages.iter().filter(|(_, usage)| is_worth_compacting(usage)) {
         match usage.state {
             ExtentState::Sealed | ExtentState::Failed => {
                 let live_ppm = u128::from(usage.live_bytes) * 1_000_000 / u128::from(usage.used_bytes.max(1));
                 best_candidate = Some(best_candidate.map_or((live_ppm, *id), |best| best.min((live_ppm, *id))));
             }
-            ExtentState::Open if usage.dead_bytes() >= open_dead_bytes_max => extent_to_seal = Some(*id),
-            ExtentState::Open if has_two_open && usage.live_bytes == 0 => extent_to_seal = Some(*id),
-            ExtentState::Open | ExtentState::Kept => {}
+            ExtentState::Open if usage.dead_bytes() >= dead_bytes_to_seal => extent_to_seal = Some(*id),
+            ExtentState::Open if has_multiple_open_extents && usage.live_bytes == 0 => extent_to_seal = Some(*id),
+            ExtentState::Open | ExtentState::Frozen => {}
         }
     }
 
@@ -129,12 +130,17 @@ fn plan_next_step(usages: &[(ExtentId, ExtentUsage)], extent_bytes: u64, live_pe
 impl DiskStore {
     /// Does one step of compaction within `budget`. Concurrent calls run one after the other.
     pub async fn compact_once(&self, budget: CompactionBudget) -> CompactionReport {
-        self.compact_with(budget, IoClass::Background, COMPACTION_LIVE_PERCENT).await
+        self.compact_once_with(budget, IoClass::Background, COMPACTION_LIVE_PERCENT_THRESHOLD).await
     }
 
     /// Like [`DiskStore::compact_once`], but with the given I/O priority `class`, and for extents of which less than
-    /// `live_percent` percent is live.
-    pub async fn compact_with(&self, budget: CompactionBudget, class: IoClass, live_percent: u128) -> CompactionReport {
+    /// `live_percent_threshold` percent is live.
+    pub async fn compact_once_with(
+        &self,
+        budget: CompactionBudget,
+        class: IoClass,
+        live_percent_threshold: u128,
+    ) -> CompactionReport {
         let _guard = self.compaction_lock.lock().await;
         let mut report = CompactionReport {
             outcome: CompactionOutcome::NothingToCompact,
@@ -143,17 +149,18 @@ impl DiskStore {
             damaged_chunks: Vec::new(),
         };
 
-        report.outcome =
-            match plan_next_step(&self.components.index.extent_usages(), self.config.extent_bytes, live_percent) {
-                Step::Idle => CompactionOutcome::NothingToCompact,
-                Step::Seal(_) | Step::Evacuate(_) if self.components.trash.len() >= TRASH_EXTENTS_MAX => {
-                    CompactionOutcome::TrashFull
-                }
-                Step::Seal(id) => self.seal(id).await.map_or_else(failed_outcome, |()| CompactionOutcome::Sealed(id)),
-                Step::Evacuate(id) => {
-                    self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome)
-                }
-            };
+        report.outcome = match plan_next_step(
+            &self.components.index.extent_usages(),
+            self.config.extent_bytes,
+            live_percent_threshold,
+        ) {
+            Step::Idle => CompactionOutcome::NothingToCompact,
+            Step::Seal(_) | Step::Evacuate(_) if self.components.trash.len() >= TRASH_EXTENTS_MAX => {
+                CompactionOutcome::TrashFull
+            }
+            Step::Seal(id) => self.seal(id).await.map_or_else(failed_outcome, |()| CompactionOutcome::Sealed(id)),
+            Step::Evacuate(id) => self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome),
+        };
 
         metrics::counter!("bulkhead_chunk_compacted_bytes_total").increment(report.moved_bytes);
         report
@@ -222,8 +229,8 @@ impl DiskStore {
             }
 
             let entries = extent_records(&extent).inspect_err(|error| {
-                components.health.record_damage(&format!("reading extent {id}: {error}"));
-                components.index.update_extent(id, ExtentState::Kept, extent.usage.used_bytes);
+                components.health.mark_suspect(&format!("reading extent {id}: {error}"));
+                components.index.update_extent(id, ExtentState::Frozen, extent.usage.used_bytes);
             })?;
 
             let located_entries = entries.into_iter().map(|entry| (entry, RecordLocation::new(id, &entry)));
@@ -277,7 +284,7 @@ impl DiskStore {
         let chunk = Chunk { id, account: entry.header.account, payload };
         let to = match self.append_record(chunk, Some(from), deadline).await {
             Ok(WriteOutcome::WrittenAt(to)) => to,
-            Ok(WriteOutcome::Unneeded) => return Ok(0),
+            Ok(WriteOutcome::Skipped) => return Ok(0),
             Err(ReplicaWriteError::DiskFull) => return Err(CompactionOutcome::DiskFull.into()),
             Err(error) => return Err(failed_outcome(error).into()),
         };
@@ -316,7 +323,7 @@ mod tests {
 
     fn plan_for(usages: &[ExtentUsage]) -> Step {
         let usages_by_id: Vec<_> = (0..).map(ExtentId).zip(usages.iter().copied()).collect();
-        plan_next_step(&usages_by_id, 1_000, COMPACTION_LIVE_PERCENT)
+        plan_next_step(&usages_by_id, 1_000, COMPACTION_LIVE_PERCENT_THRESHOLD)
     }
 
     #[test]
@@ -331,7 +338,7 @@ mod tests {
 
     #[test]
     fn extent_that_may_hold_unknown_chunks_is_skipped() {
-        assert_eq!(plan_for(&[usage(ExtentState::Kept, 0, 1_000)]), Step::Idle);
+        assert_eq!(plan_for(&[usage(ExtentState::Frozen, 0, 1_000)]), Step::Idle);
         let damaged = ExtentUsage { corrupt_records: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
         assert_eq!(plan_for(&[damaged]), Step::Idle);
     }

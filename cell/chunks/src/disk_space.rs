@@ -21,9 +21,10 @@ pub const DISK_SPACE_PATH: &str = "/chunks/room";
 /// Nodes of older builds ignore it and only report whether the disk has space.
 const SHORTFALL_REQUEST: [u8; 1] = [1];
 
-/// The disk space that each node last reported, and whether space is scarce in the cell.
+/// The disk space that each node last reported, and whether space is *scarce*: at least one node is full, and no
+/// majority is known to have space.
 #[derive(Debug, Default)]
-pub struct DiskSpaceWatch {
+pub struct DiskSpaceTracker {
     node_states: Mutex<BTreeMap<NodeId, NodeSpaceState>>,
     is_scarce: AtomicBool,
 }
@@ -34,8 +35,8 @@ struct NodeSpaceState {
     /// Whether the node last reported that its disk is full.
     is_full: bool,
     /// The number of requests that have failed since the node's last response.
-    missed_rounds: u32,
-    /// The bytes that the node had to free to have space again, as of the last round of polling. `None` if the node did
+    consecutive_failed_polls: u32,
+    /// The bytes that the node must free to have space again, as of the last round of polling. `None` if the node did
     /// not report this.
     shortfall_bytes: Option<u64>,
 }
@@ -58,7 +59,7 @@ impl SpaceReport {
     }
 }
 
-impl DiskSpaceWatch {
+impl DiskSpaceTracker {
     /// Processes a round of responses. `None` means that the node did not respond. The state of nodes that are not
     /// listed is dropped.
     fn record_round(&self, responses: &[(NodeId, Option<SpaceReport>)], is_voter: impl Fn(NodeId) -> bool) {
@@ -69,11 +70,11 @@ impl DiskSpaceWatch {
             let is_voter = is_voter(*node);
             let state = match *report {
                 Some(SpaceReport { is_full, shortfall_bytes: shortfall }) => {
-                    NodeSpaceState { is_voter, is_full, missed_rounds: 0, shortfall_bytes: shortfall }
+                    NodeSpaceState { is_voter, is_full, consecutive_failed_polls: 0, shortfall_bytes: shortfall }
                 }
                 None => NodeSpaceState {
                     is_voter,
-                    missed_rounds: previous_state.missed_rounds.saturating_add(1),
+                    consecutive_failed_polls: previous_state.consecutive_failed_polls.saturating_add(1),
                     shortfall_bytes: None,
                     ..previous_state
                 },
@@ -86,7 +87,9 @@ impl DiskSpaceWatch {
             let full_count = nodes.iter().filter(|node_state| node_state.is_full).count();
             let unresponsive_count = nodes
                 .iter()
-                .filter(|node_state| !node_state.is_full && node_state.missed_rounds >= FAILED_SPACE_POLLS_MAX)
+                .filter(|node_state| {
+                    !node_state.is_full && node_state.consecutive_failed_polls >= FAILED_SPACE_POLLS_MAX
+                })
                 .count();
             (nodes.len(), full_count, unresponsive_count)
         });
@@ -104,12 +107,12 @@ impl DiskSpaceWatch {
     /// Returns the bytes that each node must free so that a majority has space. Returns `None` if too few nodes have
     /// reported their shortfall.
     fn shortfall(&self) -> Option<u64> {
-        let [all_shortfall, voters_shortfall] = all_nodes_and_voters(&self.node_states.lock()).map(|nodes| {
+        let [all_nodes_shortfall, voters_shortfall] = all_nodes_and_voters(&self.node_states.lock()).map(|nodes| {
             let mut shortfalls: Vec<_> = nodes.iter().filter_map(|node_state| node_state.shortfall_bytes).collect();
             shortfalls.sort_unstable();
             shortfalls.get(nodes.len() / 2).copied()
         });
-        Some(all_shortfall?.max(voters_shortfall?)).filter(|shortfall| *shortfall > 0)
+        Some(all_nodes_shortfall?.max(voters_shortfall?)).filter(|shortfall| *shortfall > 0)
     }
 }
 
@@ -208,25 +211,28 @@ mod tests {
 
     #[test]
     fn learners_with_space_do_not_compensate_for_full_voters() {
-        let watch = DiskSpaceWatch::default();
+        let tracker = DiskSpaceTracker::default();
         for (full_nodes, expected) in [(1..=2, true), (3..=6, false), (4..=8, true)] {
             let report = |is_full: bool| Some(SpaceReport { is_full, shortfall_bytes: Some(is_full.into()) });
             let responses: Vec<_> = (1..=9).map(|node| (NodeId(node), report(full_nodes.contains(&node)))).collect();
-            watch.record_round(&responses, |node| node.0 <= 3);
-            assert_eq!((watch.is_scarce.load(Ordering::Relaxed), watch.shortfall().is_some()), (expected, expected));
+            tracker.record_round(&responses, |node| node.0 <= 3);
+            assert_eq!(
+                (tracker.is_scarce.load(Ordering::Relaxed), tracker.shortfall().is_some()),
+                (expected, expected)
+            );
         }
     }
 
     #[test]
     fn last_report_applies_until_a_node_is_unresponsive_for_too_long() {
-        let watch = DiskSpaceWatch::default();
+        let tracker = DiskSpaceTracker::default();
         let is_scarce_after_round = |first, second| {
             let report = |has_space: Option<bool>| has_space.map(|has_space| SpaceReport::decode(&[has_space.into()]));
-            watch.record_round(
+            tracker.record_round(
                 &[(NodeId(1), report(first)), (NodeId(2), report(second)), (NodeId(3), report(Some(true)))],
                 |_| true,
             );
-            watch.is_scarce.load(Ordering::Relaxed)
+            tracker.is_scarce.load(Ordering::Relaxed)
         };
 
         assert!(!is_scarce_after_round(Some(false), Some(true)));
@@ -240,22 +246,22 @@ mod tests {
 
     #[test]
     fn shortfall_is_known_only_if_a_majority_reports_it() {
-        let short_by = |bytes: u64| Some(SpaceReport::decode(&[&[0][..], &bytes.to_be_bytes()].concat()));
-        let report_with_space = Some(SpaceReport::decode(&[1]));
+        let report_with_shortfall = |bytes: u64| Some(SpaceReport::decode(&[&[0][..], &bytes.to_be_bytes()].concat()));
+        let report_with_free_space = Some(SpaceReport::decode(&[1]));
         let full_on_older_build = Some(SpaceReport::decode(&[0]));
         let no_response = None;
-        let watch = DiskSpaceWatch::default();
+        let tracker = DiskSpaceTracker::default();
 
         for (responses, expected) in [
-            ([short_by(9), short_by(1), short_by(5)], Some(5)),
-            ([short_by(9), no_response, no_response], None),
-            ([short_by(9), report_with_space, short_by(5)], Some(5)),
-            ([short_by(9), report_with_space, no_response], Some(9)),
-            ([short_by(9), report_with_space, report_with_space], None),
-            ([short_by(9), full_on_older_build, full_on_older_build], None),
+            ([report_with_shortfall(9), report_with_shortfall(1), report_with_shortfall(5)], Some(5)),
+            ([report_with_shortfall(9), no_response, no_response], None),
+            ([report_with_shortfall(9), report_with_free_space, report_with_shortfall(5)], Some(5)),
+            ([report_with_shortfall(9), report_with_free_space, no_response], Some(9)),
+            ([report_with_shortfall(9), report_with_free_space, report_with_free_space], None),
+            ([report_with_shortfall(9), full_on_older_build, full_on_older_build], None),
         ] {
-            watch.record_round(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
-            assert_eq!(watch.shortfall(), expected, "{responses:?}");
+            tracker.record_round(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
+            assert_eq!(tracker.shortfall(), expected, "{responses:?}");
         }
     }
 }

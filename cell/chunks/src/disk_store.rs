@@ -17,10 +17,12 @@ use crate::{
     trash::Trash,
     writer::{ExtentWriter, WriteOutcome, WriteRequest, WriterMessage},
 };
-use bulkhead_cell_limits::{CACHED_READ_BYTES_MAX, CHUNK_READS_MAX, CHUNK_WRITES_QUEUED_MAX, PENDING_WRITE_BYTES_MAX};
+use bulkhead_cell_limits::{
+    CACHED_READ_BYTES_MAX, CHUNK_WRITES_QUEUED_MAX, CONCURRENT_CHUNK_READS_MAX, PENDING_WRITE_BYTES_MAX,
+};
 use bulkhead_service::{
     env::{Clock, Rng, Tasks},
-    stall,
+    simulated_wait,
 };
 use parking_lot::Mutex;
 use std::{
@@ -50,7 +52,8 @@ pub struct DiskStore {
     path: PathBuf,
     writes_enabled: bool,
     pub(super) disk_set: Weak<DiskSet>,
-    /// Whether a monitor keeps the free space up to date, so that callers need not query the disk.
+    /// Whether a monitor task periodically measures and caches the disk's free space, so that callers need not query
+    /// the disk.
     pub(super) is_monitored: bool,
     pub(super) config: LocalStoreConfig,
     pub(super) clock: Clock,
@@ -65,10 +68,10 @@ pub struct DiskStore {
     pacer: Pacer,
     write_queue: mpsc::Sender<WriterMessage>,
     /// The receiving end of `write_queue`. The writer takes it when it starts.
-    receiver: Mutex<Option<mpsc::Receiver<WriterMessage>>>,
-    write_byte_permits: Arc<Semaphore>,
+    write_queue_receiver: Mutex<Option<mpsc::Receiver<WriterMessage>>>,
+    write_memory_permits: Arc<Semaphore>,
     read_permits: Arc<Semaphore>,
-    writer: Mutex<Option<JoinHandle<()>>>,
+    writer_thread: Mutex<Option<JoinHandle<()>>>,
     pub(super) recovery_report: OnceLock<RecoveryReport>,
 }
 
@@ -104,21 +107,25 @@ impl DiskStore {
             rng: env.rng.clone(),
             pacer,
             write_queue: queue,
-            receiver: Mutex::new(Some(receiver)),
-            write_byte_permits: Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX)),
-            read_permits: Arc::new(Semaphore::new(CHUNK_READS_MAX)),
-            writer: Mutex::default(),
+            write_queue_receiver: Mutex::new(Some(receiver)),
+            write_memory_permits: Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX)),
+            read_permits: Arc::new(Semaphore::new(CONCURRENT_CHUNK_READS_MAX)),
+            writer_thread: Mutex::default(),
             recovery_report: OnceLock::new(),
         })
     }
 
-    /// Attaches the disk, reads its extents and starts the writer. See [`Disk::attach`] for `create`.
-    pub(super) async fn open(&self, create: bool) -> Result<(), OpenError> {
+    /// Attaches the disk, reads its extents and starts the writer. If `create_if_missing` is set, a disk whose files
+    /// are missing is treated as a new, empty disk.
+    pub(super) async fn open(&self, create_if_missing: bool) -> Result<(), OpenError> {
         let components = self.components.clone();
         let config = self.config;
         let is_monitored = self.is_monitored;
         let recovery_task = self.tasks.run_blocking_work(move || {
-            components.disk.attach(create).map_err(|source| OpenError::Io { operation: "opening", source })?;
+            components
+                .disk
+                .attach(create_if_missing)
+                .map_err(|source| OpenError::Io { operation: "opening", source })?;
             let result = recover(&*components.disk, config.node, &components.index, &components.spare_extents);
             if is_monitored && let Err(error) = components.disk.free_bytes() {
                 tracing::warn!(%error, "the free space of a disk is unknown");
@@ -130,24 +137,28 @@ impl DiskStore {
             |reason: String| OpenError::Io { operation: "reading the extents", source: io::Error::other(reason) };
         let recovery_report = recovery_task.await.map_err(|error| interrupted_error(error.to_string()))??;
         let recovery_report = self.recovery_report.get_or_init(|| recovery_report);
-        let DiskComponents { disk, index, health, spare_extents: spares, .. } = self.components.clone();
+        let DiskComponents { disk, index, health, spare_extents, .. } = self.components.clone();
         tracing::info!(recovered = ?recovery_report, extents = index.extent_count(), "the chunk store is open");
         if recovery_report.is_disk_suspect {
             health.record_error("opening", &io::Error::other("an extent could not be synced, sealed or removed"));
         }
         if recovery_report.damaged_extents > 0 {
-            health.record_damage(&format!("{} extents cannot be read", recovery_report.damaged_extents));
+            health.mark_suspect(&format!("{} extents cannot be read", recovery_report.damaged_extents));
         }
         if let Some(last_extent) = recovery_report.next_extent_id.checked_sub(1) {
             self.extent_id_allocator.advance_past(ExtentId(last_extent));
         }
 
-        let queue = self.receiver.lock().take().ok_or_else(|| interrupted_error("the store was closed".to_owned()))?;
+        let queue = self
+            .write_queue_receiver
+            .lock()
+            .take()
+            .ok_or_else(|| interrupted_error("the store was closed".to_owned()))?;
         let writer = ExtentWriter {
             disk,
             index,
             health,
-            spare_extents: spares,
+            spare_extents,
             node: config.node,
             extent_bytes: config.extent_bytes,
             reserve_bytes: config.reserve_bytes(),
@@ -164,7 +175,7 @@ impl DiskStore {
             had_write_burst: false,
         };
 
-        *self.writer.lock() = start_writer(writer, &self.tasks)?;
+        *self.writer_thread.lock() = start_writer(writer, &self.tasks)?;
         Ok(())
     }
 
@@ -198,20 +209,14 @@ impl DiskStore {
 
         let write = async {
             let _permit = self.pacer.acquire(class, byte_count.into()).await;
-            let byte_permit = Arc::clone(&self.write_byte_permits)
+            let memory_permit = Arc::clone(&self.write_memory_permits)
                 .acquire_many_owned(byte_count)
                 .await
                 .map_err(|_| ReplicaWriteError::Stopping)?;
 
             let (reply, reply_receiver) = oneshot::channel();
-            let message = WriterMessage::Write(WriteRequest {
-                chunk,
-                deadline,
-                moved_from,
-                reply,
-                memory_permit: byte_permit,
-                pending_guard: pending_write,
-            });
+            let message =
+                WriterMessage::Write(WriteRequest { chunk, deadline, moved_from, reply, memory_permit, pending_write });
 
             self.write_queue.send(message).await.map_err(|_| ReplicaWriteError::Stopping)?;
             reply_receiver.await.map_err(|_| ReplicaWriteError::Stopping)?
@@ -313,10 +318,10 @@ impl DiskStore {
                 let now = clock.now();
                 components.health.read_latencies.record(now, now.duration_since(started_at));
                 if let Err(ReplicaReadError::Damaged(reason)) = &outcome {
-                    components.health.record_damage(reason);
+                    components.health.mark_suspect(reason);
                 }
 
-                stall::defer(move || drop(permit));
+                simulated_wait::run_after_waits(move || drop(permit));
                 outcome
             });
 
@@ -383,11 +388,11 @@ impl DiskStore {
     /// Writes the queued chunks, seals the open extents, and stops the writer. Later puts fail with
     /// [`ReplicaWriteError::Stopping`].
     pub(super) async fn shutdown(&self) {
-        drop(self.receiver.lock().take());
+        drop(self.write_queue_receiver.lock().take());
         // An error means that the writer has already stopped.
         drop(self.write_queue.send(WriterMessage::Stop).await);
 
-        let writer = self.writer.lock().take();
+        let writer = self.writer_thread.lock().take();
         if let Some(writer) = writer {
             let join_result = self.tasks.run_blocking_work(move || writer.join()).await;
             if !matches!(join_result, Ok(Ok(()))) {

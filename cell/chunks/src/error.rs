@@ -11,7 +11,7 @@ pub enum PutError {
     /// Too few replicas stored the chunk. A retry, with the same chunk id or another, may succeed.
     #[error("only {durable} of {needed} required copies were stored: {reason}")]
     NotEnoughReplicas { durable: usize, needed: usize, reason: String },
-    /// Every replica that rejected the write has only its reserved disk space left.
+    /// Every replica that rejected the write did so because only its reserved disk space is left.
     #[error("the disks have reached their reserve")]
     DiskFull,
     #[error("the chunk was not durable on enough replicas before its deadline")]
@@ -51,14 +51,14 @@ pub enum OpenError {
     #[error("the extent size is {extent} bytes, but must be at least {needed} to hold a chunk of {chunk} bytes")]
     ExtentTooSmall { extent: u64, needed: u64, chunk: u32 },
     #[error("extent {name} has format version {found}; this build reads up to {newest}")]
-    Version { name: String, found: u16, newest: u16 },
+    UnsupportedVersion { name: String, found: u16, newest: u16 },
 }
 
 /// Why a disk was not added or replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskChangeError {
     #[error("the node has no disk with this directory")]
-    Unknown,
+    NoSuchDisk,
     #[error("the node already has a disk with this directory")]
     AlreadyExists,
     #[error("the disk is still in service")]
@@ -91,7 +91,7 @@ pub enum ReplicaWriteError {
     /// The peer was not reached, or the connection was lost. The copy may be durable there.
     #[error("the peer did not answer: {0}")]
     Unreachable(String),
-    /// The peer sent an invalid response or rejected the token.
+    /// The peer sent an invalid response or rejected this node's authentication token.
     #[error("the peer returned {0}")]
     Protocol(String),
 }
@@ -112,7 +112,7 @@ pub enum ReplicaReadError {
     Stopping,
     #[error("the peer did not answer: {0}")]
     Unreachable(String),
-    /// The peer sent an invalid response or rejected the token.
+    /// The peer sent an invalid response or rejected this node's authentication token.
     #[error("the peer returned {0}")]
     Protocol(String),
 }

@@ -14,8 +14,8 @@ use std::{
     },
 };
 
-const SUFFIX: &str = ".extent";
-const UNFINISHED_SUFFIX: &str = ".new";
+const EXTENT_SUFFIX: &str = ".extent";
+const TEMPORARY_SUFFIX: &str = ".new";
 const TRASH_SUFFIX: &str = ".trash";
 
 /// The id of an extent. A new extent gets a larger id than every other extent of the node.
@@ -24,7 +24,7 @@ pub struct ExtentId(pub u32);
 
 impl fmt::Display for ExtentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}{SUFFIX}", self.0)
+        write!(f, "{:08x}{EXTENT_SUFFIX}", self.0)
     }
 }
 
@@ -50,14 +50,14 @@ pub enum FileKind {
     /// An extent that compaction has emptied, but that has not been removed yet.
     Trash(ExtentId),
     /// A file that was partly created or partly removed, or is kept for reuse. None of its contents are needed.
-    Unfinished(ExtentId),
+    Temporary(ExtentId),
     Unrecognised,
 }
 
 impl FileKind {
     pub fn parse(name: &str) -> Self {
-        let (name, kind): (_, fn(ExtentId) -> Self) = if let Some(name) = name.strip_suffix(UNFINISHED_SUFFIX) {
-            (name, Self::Unfinished)
+        let (name, kind): (_, fn(ExtentId) -> Self) = if let Some(name) = name.strip_suffix(TEMPORARY_SUFFIX) {
+            (name, Self::Temporary)
         } else if let Some(name) = name.strip_suffix(TRASH_SUFFIX) {
             (name, Self::Trash)
         } else {
@@ -69,7 +69,7 @@ impl FileKind {
 
 impl ExtentId {
     fn parse(name: &str) -> Option<Self> {
-        let digits = name.strip_suffix(SUFFIX)?;
+        let digits = name.strip_suffix(EXTENT_SUFFIX)?;
         let is_hexadecimal = digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit());
         u32::from_str_radix(digits, 16).ok().filter(|_| is_hexadecimal).map(Self)
     }
@@ -80,8 +80,8 @@ impl ExtentId {
     }
 
     /// Returns the file name that the extent has while it is being created or removed, or is kept for reuse.
-    pub fn unfinished_file_name(self) -> String {
-        format!("{self}{UNFINISHED_SUFFIX}")
+    pub fn temporary_file_name(self) -> String {
+        format!("{self}{TEMPORARY_SUFFIX}")
     }
 }
 
@@ -106,14 +106,14 @@ impl Extent {
         spare_file_name: Option<String>,
     ) -> io::Result<Self> {
         let is_reused = spare_file_name.is_some();
-        let temporary_name = spare_file_name.unwrap_or_else(|| id.unfinished_file_name());
+        let temporary_name = spare_file_name.unwrap_or_else(|| id.temporary_file_name());
         let file =
             if is_reused { disk.open_for_reuse(&temporary_name, len) } else { disk.create(&temporary_name, len) };
         let header = ExtentHeader { node, extent_id: id.0, nonce }.encode();
         let result = file.and_then(|file| {
             file.write_at(&mut [IoSlice::new(&header)], 0)?;
             file.sync()?;
-            check_header(&*file, &header)?;
+            verify_stored_header(&*file, &header)?;
             disk.rename(&temporary_name, &id.to_string())?;
             Ok(Self { id, nonce, file })
         });
@@ -145,7 +145,7 @@ impl Extent {
     }
 }
 
-fn check_header(file: &dyn DiskFile, header: &[u8]) -> io::Result<()> {
+fn verify_stored_header(file: &dyn DiskFile, header: &[u8]) -> io::Result<()> {
     file.evict_cached(0..PAGE_BYTES)?;
     let mut stored_header = Vec::new();
     file.read_at(&mut stored_header, header.len(), 0)?;
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(ExtentId(0x1f).trash_file_name(), "0000001f.extent.trash");
         for (name, kind) in [
             ("0000001f.extent", FileKind::Extent(ExtentId(0x1f))),
-            ("0000001f.extent.new", FileKind::Unfinished(ExtentId(0x1f))),
+            ("0000001f.extent.new", FileKind::Temporary(ExtentId(0x1f))),
             ("0000001f.extent.trash", FileKind::Trash(ExtentId(0x1f))),
             ("0000001f.trash", FileKind::Unrecognised),
             ("1f.extent", FileKind::Unrecognised),

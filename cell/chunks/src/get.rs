@@ -39,28 +39,28 @@ impl HedgeDelay {
 /// # Errors
 /// See [`GetError`].
 pub(super) async fn get(
-    shared: &Arc<ChunkStoreInner>,
+    store: &Arc<ChunkStoreInner>,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
 ) -> Result<Bytes, GetError> {
-    let replicas = shared.replica_nodes(id);
+    let replicas = store.replica_nodes(id);
     let mut hedged_read = HedgedRead {
-        shared,
+        store,
         id,
         range,
         deadline,
         untried_nodes: replicas.into(),
         running_reads: FuturesUnordered::new(),
         failures: Vec::new(),
-        substitutes: Vec::new(),
+        substitute_nodes: Vec::new(),
     };
 
     timeout_at(deadline, hedged_read.run()).await.unwrap_or(Err(GetError::DeadlineExceeded))
 }
 
 struct HedgedRead<'a> {
-    shared: &'a Arc<ChunkStoreInner>,
+    store: &'a Arc<ChunkStoreInner>,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
@@ -70,7 +70,7 @@ struct HedgedRead<'a> {
     failures: Vec<(NodeId, ReplicaReadError)>,
     /// The nodes that may hold the chunk in place of a replica. They are looked up only after the first read has
     /// failed.
-    substitutes: Vec<Member>,
+    substitute_nodes: Vec<Member>,
 }
 
 impl HedgedRead<'_> {
@@ -87,7 +87,7 @@ impl HedgedRead<'_> {
                         return Ok(bytes);
                     }
                 }
-                () = sleep(self.shared.hedge_delay.get()), if !self.untried_nodes.is_empty() => {
+                () = sleep(self.store.hedge_delay.get()), if !self.untried_nodes.is_empty() => {
                     metrics::counter!("bulkhead_chunk_reads_hedged_total").increment(1);
                     self.start_next_read();
                 }
@@ -97,17 +97,17 @@ impl HedgedRead<'_> {
 
     fn start_next_read(&mut self) -> bool {
         let Some(member) = self.untried_nodes.pop_front() else { return false };
-        let shared = Arc::clone(self.shared);
+        let store = Arc::clone(self.store);
         let id = self.id;
         let range = self.range.clone();
         let deadline = self.deadline;
         let span = tracing::debug_span!("chunk_read", chunk = %id, node = %member.node);
 
         let read = async move {
-            let started_at = shared.env.clock.now();
-            let outcome = shared.read_from(&member, id, range, IoClass::Foreground, deadline).await;
+            let started_at = store.env.clock.now();
+            let outcome = store.read_from(&member, id, range, IoClass::Foreground, deadline).await;
             if outcome.is_ok() {
-                shared.hedge_delay.record(shared.env.clock.now().saturating_duration_since(started_at));
+                store.hedge_delay.record(store.env.clock.now().saturating_duration_since(started_at));
             }
             (member.node, outcome)
         };
@@ -131,13 +131,13 @@ impl HedgedRead<'_> {
         };
 
         if self.failures.is_empty() {
-            self.substitutes = self.shared.substitute_nodes(self.id);
-            self.untried_nodes.extend(self.substitutes.iter().cloned());
+            self.substitute_nodes = self.store.substitute_nodes(self.id);
+            self.untried_nodes.extend(self.substitute_nodes.iter().cloned());
         }
 
-        let is_replica = self.substitutes.iter().all(|substitute| substitute.node != node);
+        let is_replica = self.substitute_nodes.iter().all(|substitute| substitute.node != node);
         if is_replica && matches!(error, ReplicaReadError::Missing | ReplicaReadError::Damaged(_)) {
-            self.shared.report_missing(self.id, node);
+            self.store.report_missing(self.id, node);
         }
 
         metrics::counter!("bulkhead_chunk_reads_elsewhere_total").increment(1);

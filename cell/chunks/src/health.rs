@@ -2,7 +2,7 @@
 //! see [`crate::latency`].
 
 use crate::{ReplicaReadError, ReplicaWriteError, disk::is_resource_exhausted, latency::LatencyWindow};
-use bulkhead_cell_limits::EXTENT_FAILURES_MAX;
+use bulkhead_cell_limits::IO_ERRORS_PER_DISK_MAX;
 use parking_lot::Mutex;
 use std::{
     io,
@@ -11,10 +11,10 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// Health of the disk.
+/// The health of a disk. It returns to `Healthy` only when the disk is reopened.
 ///
 /// ```text
-///  Healthy ─► Suspect ─► Failed      back to Healthy only by reopening the disk
+///  Healthy ─► Suspect ─► Failed
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum DiskState {
@@ -31,7 +31,7 @@ pub enum DiskState {
 /// ```text
 ///  Opening ─► in service ◄─► Hung
 ///     ▲          ├─► Failed ── replaced ──────────────┐
-///     │          └─► Missing ─ replaced, or is back ──┤
+///     │          └─► Missing ─ replaced or remounted ─┤
 ///     └───────────────────────────────────────────────┘
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,17 +101,17 @@ impl DiskHealth {
     }
 
     /// Sets the outage if `should_replace` returns true for the current one. Returns whether it changed.
-    pub(crate) fn set_outage(
+    pub(crate) fn set_outage_if(
         &self,
         should_replace: impl FnOnce(Option<&DiskOutage>) -> bool,
         new_outage: Option<DiskOutage>,
     ) -> bool {
         self.outage.send_if_modified(|current| {
-            let is_changed = *current != new_outage && should_replace(current.as_ref());
-            if is_changed {
+            let has_changed = *current != new_outage && should_replace(current.as_ref());
+            if has_changed {
                 *current = new_outage;
             }
-            is_changed
+            has_changed
         })
     }
 
@@ -120,7 +120,8 @@ impl DiskHealth {
         self.run_until_outage(|_| true, work)
     }
 
-    /// Like [`DiskHealth::while_in_service`], but also runs `work` on a disk that has failed.
+    /// Like [`DiskHealth::while_in_service`], but also runs `work` on a disk that has failed or that an operator has
+    /// taken offline.
     pub(crate) fn while_readable<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, DiskOutage>> {
         self.run_until_outage(|outage| !matches!(outage, DiskOutage::Failed(_) | DiskOutage::Offline), work)
     }
@@ -163,7 +164,7 @@ impl DiskHealth {
         tracing::error!(dir = %self.dir.display(), what = operation, %error, "the chunk disk is suspect");
         metrics::counter!("bulkhead_chunk_disk_errors_total").increment(1);
         if is_resource_exhausted(error) {
-            return self.record_damage(&format!("{operation}: {error}"));
+            return self.mark_suspect(&format!("{operation}: {error}"));
         }
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
@@ -172,7 +173,7 @@ impl DiskHealth {
 
     /// Marks the disk as suspect because a copy could not be read or failed verification. This does not count towards
     /// the limit at which the disk rejects writes.
-    pub fn record_damage(&self, reason: &str) {
+    pub fn mark_suspect(&self, reason: &str) {
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
         if *state == DiskState::Healthy {
@@ -202,7 +203,7 @@ impl DiskState {
             Self::Failed { .. } => return Self::Failed { last_error: error },
         };
 
-        if failures < EXTENT_FAILURES_MAX {
+        if failures < IO_ERRORS_PER_DISK_MAX {
             Self::Suspect { failures, last_error: error }
         } else {
             Self::Failed { last_error: error }
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn disk_with_too_many_errors_rejects_writes() {
         let health = DiskHealth::new(Path::new("chunks"), Clock::system().now());
-        for _ in 1..EXTENT_FAILURES_MAX {
+        for _ in 1..IO_ERRORS_PER_DISK_MAX {
             health.record_error("testing", &io::Error::other("EIO"));
             assert_eq!(health.check_writable(), Ok(()));
         }

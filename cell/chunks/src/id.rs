@@ -1,7 +1,7 @@
 //! The ids of chunks and of their erasure-coded shards.
 //!
-//! A shard is stored like a chunk, with the index `1 << 31 | scheme << 28 | chunk << 5 | shard`. This is part of the
-//! on-disk format.
+//! A shard is stored like a chunk. The `index` field of its id is `1 << 31 | scheme << 28 | chunk << 5 |
+//! shard`, where `chunk` is the chunk's position in its blob. This is part of the on-disk format.
 
 use bulkhead_model::erasure::ErasureScheme;
 use std::fmt;
@@ -44,7 +44,7 @@ impl ChunkId {
 
     /// Returns whether this id can have shards, which requires that it is not a shard itself and that its index fits
     /// into a shard id.
-    pub(crate) fn can_be_coded(self) -> bool {
+    pub(crate) fn can_be_erasure_coded(self) -> bool {
         self.index <= CHUNK_MASK
     }
 

@@ -13,7 +13,7 @@ use crate::{
     extent::{Extent, ExtentId},
     format::{FooterEntry, PAGE_BYTES, record_bytes},
 };
-use bulkhead_cell_limits::FREE_BATCH_CHUNKS_MAX;
+use bulkhead_cell_limits::CHUNK_INDEX_BATCH_SIZE;
 use parking_lot::RwLock;
 use std::{
     collections::BTreeMap,
@@ -28,18 +28,19 @@ pub struct RecordLocation {
     /// The offset of the record's header in the extent, in pages.
     offset_pages: u32,
     pub len: u32,
-    /// The CRC32C of the CRC table. Two chunks with equal length and table CRC are treated as identical.
+    /// The CRC32C of the record's table of block CRCs. Two chunks with equal `len` and equal `crc_table_checksum` are
+    /// treated as identical.
     pub crc_table_checksum: u32,
 }
 
 impl RecordLocation {
     /// The location of a footer entry's record.
     pub fn new(extent: ExtentId, entry: &FooterEntry) -> Self {
-        let page =
+        let offset_pages =
             u32::try_from(entry.offset / PAGE_BYTES).expect("an extent of at most 4 GiB has at most a million pages");
         Self {
             extent_id: extent,
-            offset_pages: page,
+            offset_pages,
             len: entry.header.len,
             crc_table_checksum: entry.header.crc_table_checksum,
         }
@@ -53,9 +54,9 @@ impl RecordLocation {
 
 /// A [`ChunkId`] without the padding of its 16-byte alignment. Both types have the same sort order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Key(u64, u64, u32);
+struct PackedChunkId(u64, u64, u32);
 
-impl From<ChunkId> for Key {
+impl From<ChunkId> for PackedChunkId {
     fn from(id: ChunkId) -> Self {
         let [high, low] =
             [id.blob >> 64, id.blob & u128::from(u64::MAX)].map(|half| u64::try_from(half).expect("half of 128 bits"));
@@ -63,8 +64,8 @@ impl From<ChunkId> for Key {
     }
 }
 
-impl From<Key> for ChunkId {
-    fn from(Key(high, low, index): Key) -> Self {
+impl From<PackedChunkId> for ChunkId {
+    fn from(PackedChunkId(high, low, index): PackedChunkId) -> Self {
         Self { blob: (u128::from(high) << 64) | u128::from(low), index }
     }
 }
@@ -73,7 +74,7 @@ impl From<Key> for ChunkId {
 ///
 /// - An `Open` extent becomes `Sealed` or `Failed`. In either state, it is moved to the trash for deletion once it has
 ///   no live or damaged records.
-/// - An extent that becomes `Kept` stays so until the disk is next opened.
+/// - An extent that becomes `Frozen` stays so until the disk is next opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExtentState {
     /// The writer appends to the extent.
@@ -84,7 +85,7 @@ pub enum ExtentState {
     Failed,
     /// The extent could not be renamed, or could not be read completely and so may hold unknown chunks. It stays
     /// unchanged until the disk is next opened.
-    Kept,
+    Frozen,
 }
 
 /// The usage of an extent. Byte counts cover whole records, including their headers and padding.
@@ -132,12 +133,12 @@ impl ExtentEntry {
         Self { extent, usage, footerless_records: None }
     }
 
-    fn is_empty(&self) -> bool {
-        let is_closed = match self.usage.state {
+    fn can_be_trashed(&self) -> bool {
+        let is_sealed_or_failed = match self.usage.state {
             ExtentState::Sealed | ExtentState::Failed => true,
-            ExtentState::Open | ExtentState::Kept => false,
+            ExtentState::Open | ExtentState::Frozen => false,
         };
-        is_closed && self.usage.live_bytes == 0 && self.usage.corrupt_records == 0
+        is_sealed_or_failed && self.usage.live_bytes == 0 && self.usage.corrupt_records == 0
     }
 }
 
@@ -149,14 +150,14 @@ pub struct ChunkIndex {
 
 #[derive(Default)]
 struct Tables {
-    chunks: BTreeMap<Key, RecordLocation>,
+    chunks: BTreeMap<PackedChunkId, RecordLocation>,
     /// The damaged record of each chunk that has no intact one.
-    corrupt: BTreeMap<Key, RecordLocation>,
+    corrupt_locations: BTreeMap<PackedChunkId, RecordLocation>,
     extents: BTreeMap<ExtentId, ExtentEntry>,
-    /// The live bytes of the extents that [`ChunkIndex::close_extents`] has dropped.
-    closed_live_bytes: u64,
-    /// The last chunk that [`ChunkIndex::next_corrupt`] returned. The next call continues after it.
-    corrupt_cursor: Option<Key>,
+    /// The live bytes of the extents that [`ChunkIndex::close_extents`] has removed from `extents`.
+    closed_extents_live_bytes: u64,
+    /// The last chunk that [`ChunkIndex::next_corrupt_chunks`] returned. The next call continues after it.
+    corrupt_cursor: Option<PackedChunkId>,
 }
 
 impl Tables {
@@ -173,15 +174,15 @@ impl Tables {
     }
 
     /// Removes the damaged record of the chunk from the index, if there is one.
-    fn clear_corrupt(&mut self, key: Key) {
-        if let Some(damaged_location) = self.corrupt.remove(&key) {
+    fn clear_corrupt(&mut self, key: PackedChunkId) {
+        if let Some(damaged_location) = self.corrupt_locations.remove(&key) {
             self.update_usage(damaged_location.extent_id, |usage| {
                 usage.corrupt_records = usage.corrupt_records.saturating_sub(1)
             });
         }
     }
 
-    fn insert(&mut self, key: Key, location: RecordLocation) {
+    fn insert(&mut self, key: PackedChunkId, location: RecordLocation) {
         self.clear_corrupt(key);
         if let Some(old_location) = self.chunks.insert(key, location) {
             self.subtract_live_bytes(old_location);
@@ -201,8 +202,8 @@ impl ChunkIndex {
     }
 
     /// Returns the extent if it has no live or damaged records and will not be written again.
-    pub fn empty_extent(&self, id: ExtentId) -> Option<ExtentEntry> {
-        self.extent(id).filter(ExtentEntry::is_empty)
+    pub fn extent_if_unneeded(&self, id: ExtentId) -> Option<ExtentEntry> {
+        self.extent(id).filter(ExtentEntry::can_be_trashed)
     }
 
     /// Removes an extent that has been moved to the trash.
@@ -248,7 +249,7 @@ impl ChunkIndex {
 
     /// Points the chunk to `location`, unless another record of it is known.
     pub fn insert_if_absent(&self, id: ChunkId, location: RecordLocation) {
-        let key = Key::from(id);
+        let key = PackedChunkId::from(id);
         let mut tables = self.tables.write();
         if !tables.chunks.contains_key(&key) {
             tables.insert(key, location);
@@ -258,24 +259,24 @@ impl ChunkIndex {
     /// Points the chunk to `to`, which must be durable, if it is still at `from`. Returns whether the location was
     /// changed.
     pub fn relocate(&self, id: ChunkId, from: RecordLocation, to: RecordLocation) -> bool {
-        let key = Key::from(id);
+        let key = PackedChunkId::from(id);
         let mut tables = self.tables.write();
-        let is_at_source = tables.chunks.get(&key) == Some(&from);
-        if is_at_source {
+        let is_still_at_old_location = tables.chunks.get(&key) == Some(&from);
+        if is_still_at_old_location {
             tables.insert(key, to);
         }
-        is_at_source
+        is_still_at_old_location
     }
 
     /// Marks a chunk's record as damaged, so that the chunk counts as missing. Does nothing if another record has
     /// already replaced the damaged one.
     pub fn mark_corrupt(&self, id: ChunkId, damaged_location: RecordLocation) {
-        let key = Key::from(id);
+        let key = PackedChunkId::from(id);
         let mut tables = self.tables.write();
         if tables.chunks.get(&key) == Some(&damaged_location) {
             tables.chunks.remove(&key);
             tables.subtract_live_bytes(damaged_location);
-            tables.corrupt.insert(key, damaged_location);
+            tables.corrupt_locations.insert(key, damaged_location);
             tables.update_usage(damaged_location.extent_id, |usage| usage.corrupt_records += 1);
         }
     }
@@ -283,9 +284,9 @@ impl ChunkIndex {
     /// Drops chunks that are no longer needed.
     pub fn free(&self, ids: &[ChunkId]) -> FreedStats {
         let mut freed = FreedStats::default();
-        for batch in ids.chunks(FREE_BATCH_CHUNKS_MAX) {
+        for batch in ids.chunks(CHUNK_INDEX_BATCH_SIZE) {
             let mut tables = self.tables.write();
-            for key in batch.iter().copied().map(Key::from) {
+            for key in batch.iter().copied().map(PackedChunkId::from) {
                 tables.clear_corrupt(key);
                 if let Some(location) = tables.chunks.remove(&key) {
                     tables.subtract_live_bytes(location);
@@ -300,34 +301,43 @@ impl ChunkIndex {
 
     /// The first `max` chunks after `after`, in the order of their ids.
     pub fn list_page(&self, after: Option<ChunkId>, max: usize) -> Vec<ChunkId> {
-        let from = after.map_or(Unbounded, |after| Excluded(Key::from(after)));
+        let from = after.map_or(Unbounded, |after| Excluded(PackedChunkId::from(after)));
         self.tables.read().chunks.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect()
     }
 
     /// Returns the chunks with ids from `first` to `last`, inclusive.
     pub fn list_range(&self, first: ChunkId, last: ChunkId) -> Vec<ChunkId> {
-        self.tables.read().chunks.range(Key::from(first)..=Key::from(last)).map(|(key, _)| (*key).into()).collect()
+        self.tables
+            .read()
+            .chunks
+            .range(PackedChunkId::from(first)..=PackedChunkId::from(last))
+            .map(|(key, _)| (*key).into())
+            .collect()
     }
 
     /// Up to `max` chunks without an intact record. Successive calls cycle through all of them.
-    pub fn next_corrupt(&self, max: usize) -> Vec<ChunkId> {
+    pub fn next_corrupt_chunks(&self, max: usize) -> Vec<ChunkId> {
         let mut tables = self.tables.write();
         let from = tables.corrupt_cursor.map_or(Unbounded, Excluded);
         let ids: Vec<ChunkId> =
-            tables.corrupt.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect();
-        tables.corrupt_cursor = ids.last().filter(|_| ids.len() == max).map(|id| Key::from(*id));
+            tables.corrupt_locations.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect();
+        tables.corrupt_cursor = ids.last().filter(|_| ids.len() == max).map(|id| PackedChunkId::from(*id));
         ids
     }
 
     /// The first `max` chunks without an intact record.
     pub fn list_corrupt(&self, max: usize) -> Vec<ChunkId> {
-        self.tables.read().corrupt.keys().take(max).map(|key| (*key).into()).collect()
+        self.tables.read().corrupt_locations.keys().take(max).map(|key| (*key).into()).collect()
     }
 
     /// Returns whether the full copy or any shard of `chunk` is damaged and has no intact record on this disk.
     pub fn is_corrupt(&self, chunk: ChunkId) -> bool {
-        let blob_range = Key::from(chunk)..=Key::from(ChunkId { index: u32::MAX, ..chunk });
-        self.tables.read().corrupt.range(blob_range).any(|(key, _)| ChunkId::from(*key).whole_chunk_id() == chunk)
+        let blob_range = PackedChunkId::from(chunk)..=PackedChunkId::from(ChunkId { index: u32::MAX, ..chunk });
+        self.tables
+            .read()
+            .corrupt_locations
+            .range(blob_range)
+            .any(|(key, _)| ChunkId::from(*key).whole_chunk_id() == chunk)
     }
 
     /// Removes the damaged record of a chunk that has a copy on another disk.
@@ -336,7 +346,7 @@ impl ChunkIndex {
     }
 
     /// The files of the first `max` extents after `after`.
-    pub fn files(&self, after: Option<ExtentId>, max: usize) -> Vec<(ExtentId, Arc<dyn DiskFile>)> {
+    pub fn extent_files(&self, after: Option<ExtentId>, max: usize) -> Vec<(ExtentId, Arc<dyn DiskFile>)> {
         let tables = self.tables.read();
         let extents = tables.extents.range((after.map_or(Unbounded, Excluded), Unbounded));
         extents.take(max).map(|(id, entry)| (*id, Arc::clone(&entry.extent.file))).collect()
@@ -346,7 +356,7 @@ impl ChunkIndex {
     pub fn close_extents(&self) {
         let mut tables = self.tables.write();
         let extents = std::mem::take(&mut tables.extents);
-        tables.closed_live_bytes += extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>();
+        tables.closed_extents_live_bytes += extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>();
         // Release the lock first, because closing a file can block.
         drop(tables);
         drop(extents);
@@ -355,7 +365,7 @@ impl ChunkIndex {
     /// Returns the total size in bytes of the records that the index points to.
     pub fn live_bytes(&self) -> u64 {
         let tables = self.tables.read();
-        tables.closed_live_bytes + tables.extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>()
+        tables.closed_extents_live_bytes + tables.extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>()
     }
 
     /// The chunks in an extent, in the order of their records. Visits the whole index, in batches.
@@ -363,7 +373,7 @@ impl ChunkIndex {
         let mut records = Vec::new();
         let mut next_start = Some(Unbounded);
         while let Some(from) = next_start.take() {
-            for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(FREE_BATCH_CHUNKS_MAX) {
+            for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(CHUNK_INDEX_BATCH_SIZE) {
                 records.extend((location.extent_id == extent).then_some((location.offset_pages, *key)));
                 next_start = Some(Excluded(*key));
             }
@@ -380,7 +390,7 @@ impl ChunkIndex {
 
     /// Number of chunks without an intact record.
     pub fn corrupt_count(&self) -> usize {
-        self.tables.read().corrupt.len()
+        self.tables.read().corrupt_locations.len()
     }
 
     /// Number of extents.
@@ -403,7 +413,7 @@ impl ChunkIndex {
         for location in tables.chunks.values() {
             counts.entry(location.extent_id).or_default().0 += record_bytes(location.len);
         }
-        for location in tables.corrupt.values() {
+        for location in tables.corrupt_locations.values() {
             counts.entry(location.extent_id).or_default().1 += 1;
         }
         counts

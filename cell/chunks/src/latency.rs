@@ -1,6 +1,7 @@
-//! The latency of a disk over the last minute, which reveals a disk that is slow but does not fail.
+//! Measures the latency of a disk over the last minute, which reveals a disk that is slow but does not fail.
 //!
-//! This module does not decide whether a disk is slow. The latencies are compared with those of the cell's other nodes.
+//! This module does not decide whether a disk is slow. That is decided elsewhere, by comparing these latencies with
+//! those of the cell's other nodes.
 
 use bulkhead_cell_limits::LATENCY_WINDOW;
 use parking_lot::Mutex;
@@ -9,11 +10,11 @@ use tokio::time::Instant;
 
 /// The number of time slots in the window. When the window advances, all samples of the oldest slot are dropped
 /// together.
-const SLOTS: usize = 6;
+const TIME_SLOT_COUNT: usize = 6;
 /// The number of buckets per doubling of the latency, so a reported value is at most 25% too high.
 const BUCKETS_PER_DOUBLING: u32 = 4;
 /// The buckets cover up to 2³⁰ µs (18 minutes). Longer operations are counted in the last bucket.
-const BUCKETS: usize = 30 * BUCKETS_PER_DOUBLING as usize;
+const BUCKET_COUNT: usize = 30 * BUCKETS_PER_DOUBLING as usize;
 
 /// The 99th percentile latency of the operations in a window.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,27 +29,30 @@ pub struct LatencyStats {
 #[derive(Debug)]
 pub struct LatencyWindow {
     created_at: Instant,
-    slots: Mutex<[Slot; SLOTS]>,
+    slots: Mutex<[TimeSlot; TIME_SLOT_COUNT]>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Slot {
+struct TimeSlot {
     /// Number of the time slot, counted from when the window was created.
     slot_number: u64,
-    buckets: [u32; BUCKETS],
+    buckets: [u32; BUCKET_COUNT],
 }
 
 impl LatencyWindow {
     pub fn new(now: Instant) -> Self {
-        Self { created_at: now, slots: Mutex::new([Slot { slot_number: 0, buckets: [0; BUCKETS] }; SLOTS]) }
+        Self {
+            created_at: now,
+            slots: Mutex::new([TimeSlot { slot_number: 0, buckets: [0; BUCKET_COUNT] }; TIME_SLOT_COUNT]),
+        }
     }
 
     pub fn record(&self, now: Instant, latency: Duration) {
         let slot_number = self.slot_number_at(now);
         let mut slots = self.slots.lock();
-        let index = usize::try_from(slot_number % SLOTS as u64).expect("below the number of slots");
+        let index = usize::try_from(slot_number % TIME_SLOT_COUNT as u64).expect("below the number of slots");
         if slots[index].slot_number != slot_number {
-            slots[index] = Slot { slot_number, buckets: [0; BUCKETS] };
+            slots[index] = TimeSlot { slot_number, buckets: [0; BUCKET_COUNT] };
         }
         let count = &mut slots[index].buckets[bucket_index(latency)];
         *count = count.saturating_add(1);
@@ -62,8 +66,8 @@ impl LatencyWindow {
     pub fn p99(&self, now: Instant) -> LatencyStats {
         let slot_number = self.slot_number_at(now);
         let slots = *self.slots.lock();
-        let recent_slots = slots.iter().filter(|slot| slot.slot_number + SLOTS as u64 > slot_number);
-        let mut bucket_totals = [0_u64; BUCKETS];
+        let recent_slots = slots.iter().filter(|slot| slot.slot_number + TIME_SLOT_COUNT as u64 > slot_number);
+        let mut bucket_totals = [0_u64; BUCKET_COUNT];
         for slot in recent_slots {
             for (sum, count) in bucket_totals.iter_mut().zip(slot.buckets) {
                 *sum += u64::from(count);
@@ -71,17 +75,17 @@ impl LatencyWindow {
         }
 
         let samples = bucket_totals.iter().sum::<u64>();
-        let tail_samples = samples / 100;
+        let slowest_percent_count = samples / 100;
         let mut cumulative_count = 0;
         let index = bucket_totals.iter().position(|count| {
             cumulative_count += count;
-            cumulative_count > 0 && cumulative_count >= samples - tail_samples
+            cumulative_count > 0 && cumulative_count >= samples - slowest_percent_count
         });
-        LatencyStats { sample_count: samples, p99: index.map_or(Duration::ZERO, upper_bound) }
+        LatencyStats { sample_count: samples, p99: index.map_or(Duration::ZERO, bucket_upper_bound) }
     }
 
     fn slot_number_at(&self, now: Instant) -> u64 {
-        let slot_millis = LATENCY_WINDOW.as_millis() / SLOTS as u128;
+        let slot_millis = LATENCY_WINDOW.as_millis() / TIME_SLOT_COUNT as u128;
         u64::try_from(now.saturating_duration_since(self.created_at).as_millis() / slot_millis).unwrap_or(u64::MAX)
     }
 }
@@ -90,15 +94,16 @@ fn bucket_index(latency: Duration) -> usize {
     // Count shorter latencies as 4 µs, so that every power-of-two range can be split into four buckets of whole
     // microseconds.
     let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(4);
-    let doubling = micros.ilog2() - 2;
-    let quarter = (micros >> doubling) - 4;
-    ((doubling * BUCKETS_PER_DOUBLING) as usize + usize::try_from(quarter).expect("below four")).min(BUCKETS - 1)
+    let power_of_two_range = micros.ilog2() - 2;
+    let bucket_in_range = (micros >> power_of_two_range) - 4;
+    ((power_of_two_range * BUCKETS_PER_DOUBLING) as usize + usize::try_from(bucket_in_range).expect("below four"))
+        .min(BUCKET_COUNT - 1)
 }
 
-fn upper_bound(bucket: usize) -> Duration {
-    let doubling = bucket / BUCKETS_PER_DOUBLING as usize;
-    let quarter = bucket % BUCKETS_PER_DOUBLING as usize;
-    Duration::from_micros((5 + quarter as u64) << doubling)
+fn bucket_upper_bound(bucket: usize) -> Duration {
+    let power_of_two_range = bucket / BUCKETS_PER_DOUBLING as usize;
+    let bucket_in_range = bucket % BUCKETS_PER_DOUBLING as usize;
+    Duration::from_micros((5 + bucket_in_range as u64) << power_of_two_range)
 }
 
 #[cfg(test)]
@@ -116,9 +121,9 @@ mod tests {
         }
 
         window.record(now, Duration::from_secs(2));
-        let fast_latency = window.p99(now);
-        assert_eq!(fast_latency.sample_count, 100);
-        assert!((1_000..1_250).contains(&fast_latency.p99.as_micros()), "{fast_latency:?}");
+        let stats_with_one_slow_sample = window.p99(now);
+        assert_eq!(stats_with_one_slow_sample.sample_count, 100);
+        assert!((1_000..1_250).contains(&stats_with_one_slow_sample.p99.as_micros()), "{stats_with_one_slow_sample:?}");
         window.record(now, Duration::from_secs(2));
 
         let slow_p99_micros = window.p99(now).p99.as_micros();
@@ -139,9 +144,9 @@ mod tests {
     #[test]
     fn bucket_bound_is_at_most_25_percent_above_its_samples() {
         for micros in [0, 1, 4, 5, 7, 8, 9, 1_000, 65_535, 65_536, 999_999_999] {
-            let bound = upper_bound(bucket_index(Duration::from_micros(micros))).as_micros();
+            let bound = bucket_upper_bound(bucket_index(Duration::from_micros(micros))).as_micros();
             assert!(bound > u128::from(micros) && bound * 4 <= u128::from(micros.max(4)) * 5 + 4, "{micros}: {bound}");
         }
-        assert_eq!(bucket_index(Duration::MAX), BUCKETS - 1);
+        assert_eq!(bucket_index(Duration::MAX), BUCKET_COUNT - 1);
     }
 }

@@ -1,23 +1,21 @@
 //! The chunk store. It keeps chunks of object data in append-only files (extents) on local disks, and replicates them
 //! across the cell's AZs. It works only with chunk ids, not with object names.
 //!
-//! ```text
-//! ChunkStore (replicate) ─ put, get ─► LocalStore (local) ─► a DiskStore for each disk ─► writer ─► Disk
-//!        │                       │           └─ reader ─ index ◄─ recover ◄─ scan
-//!        │                       ├─ stats: list, verify
-//!        │                       └─ compact ─► trash ─► removed
-//!        └─► Remote (other nodes)
-//! ```
+//! - A [`ChunkStore`] replicates chunks. It uses this node's [`LocalStore`], and reaches the other nodes through a
+//!   [`remote::PeerTransport`].
+//! - A [`LocalStore`] has one [`DiskStore`] for each disk of the node.
+//! - A [`DiskStore`] appends chunks to the extents on a [`disk::Disk`]. It finds them through an in-memory [`index`],
+//!   which [`recover`] rebuilds from the extents when the disk is opened.
+//! - [`compact`] empties mostly dead extents and moves them to the [`trash`], from which they are later removed.
 
-mod alternatives;
 pub mod compact;
-mod contents;
 pub mod disk;
 pub mod disk_space;
 mod disk_store;
 pub mod erasure;
 pub mod error;
 pub mod extent;
+mod extent_contents;
 pub mod format;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -45,6 +43,7 @@ mod spares;
 pub mod stats;
 pub mod trash;
 mod writer;
+mod wrong_copies;
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@
 //! between background operations.
 
 use bulkhead_cell_limits::{
-    BACKGROUND_BYTES_PER_SECOND_MIN, BACKGROUND_OPERATIONS_MAX, DEFAULT_LATENCY_OBJECTIVE, PACE_INTERVAL,
+    BACKGROUND_BYTES_PER_SECOND_MIN, BACKGROUND_OPERATIONS_MAX, DEFAULT_LATENCY_OBJECTIVE, PACE_ADJUST_INTERVAL,
 };
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use tokio::{
 
 /// The window size that allows one concurrent operation. Windows are fixed-point numbers in eighths of an operation, so
 /// that they can be smaller than one.
-const ONE_OPERATION: u32 = 8;
+const WINDOW_UNITS_PER_OPERATION: u32 = 8;
 
 /// The priority class of a disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Pacer {
     state: Mutex<State>,
     /// A fair lock that the next background operation holds while it waits, so that operations start in the order of
     /// their arrival.
-    queue: tokio::sync::Mutex<()>,
+    arrival_order_lock: tokio::sync::Mutex<()>,
     operation_finished: Notify,
 }
 
@@ -56,7 +56,7 @@ struct IntervalStats {
     foreground_count: u64,
     /// The number of foreground operations that took more than half of the latency objective. The other half is left
     /// for the rest of the tenant's request.
-    slow_count: u64,
+    slow_foreground_count: u64,
     /// The latency of the slowest operation of any class. Even without tenant traffic, it estimates how long a tenant
     /// request would have to wait for the disk.
     max_latency: Duration,
@@ -64,15 +64,15 @@ struct IntervalStats {
 }
 
 impl IntervalStats {
-    fn next_window(&self, window: u32, latency_objective: Duration) -> u32 {
-        if self.slow_count * 100 > self.foreground_count {
-            (window / 2).clamp(1, ONE_OPERATION)
-        } else if window < ONE_OPERATION {
+    fn next_window_size(&self, window: u32, latency_objective: Duration) -> u32 {
+        if self.slow_foreground_count * 100 > self.foreground_count {
+            (window / 2).clamp(1, WINDOW_UNITS_PER_OPERATION)
+        } else if window < WINDOW_UNITS_PER_OPERATION {
             window + 1
         } else if self.max_latency > latency_objective / 4 {
-            (window / 2).max(ONE_OPERATION)
+            (window / 2).max(WINDOW_UNITS_PER_OPERATION)
         } else if self.was_window_full {
-            (window + ONE_OPERATION).min(BACKGROUND_OPERATIONS_MAX * ONE_OPERATION)
+            (window + WINDOW_UNITS_PER_OPERATION).min(BACKGROUND_OPERATIONS_MAX * WINDOW_UNITS_PER_OPERATION)
         } else {
             window
         }
@@ -92,7 +92,7 @@ impl Pacer {
         let now = clock.now();
         let state = State {
             latency_objective: DEFAULT_LATENCY_OBJECTIVE,
-            window: ONE_OPERATION,
+            window: WINDOW_UNITS_PER_OPERATION,
             running_count: 0,
             pause_until: now,
             adjusted_at: now,
@@ -102,7 +102,7 @@ impl Pacer {
         Self {
             clock,
             state: Mutex::new(state),
-            queue: tokio::sync::Mutex::default(),
+            arrival_order_lock: tokio::sync::Mutex::default(),
             operation_finished: Notify::new(),
         }
     }
@@ -116,8 +116,8 @@ impl Pacer {
     /// must not already hold a permit for this disk. This function is cancel safe.
     pub async fn acquire(&self, class: IoClass, bytes: u64) -> PacerPermit<'_> {
         if class == IoClass::Background {
-            let _queue_guard = self.queue.lock().await;
-            while self.state.lock().is_full() {
+            let _arrival_order_guard = self.arrival_order_lock.lock().await;
+            while self.state.lock().is_window_full() {
                 self.operation_finished.notified().await;
             }
 
@@ -128,7 +128,7 @@ impl Pacer {
 
             let mut state = self.state.lock();
             state.running_count += 1;
-            state.interval_stats.was_window_full |= state.is_full();
+            state.interval_stats.was_window_full |= state.is_window_full();
         }
 
         PacerPermit { pacer: self, class, bytes, started_at: self.clock.now() }
@@ -136,8 +136,8 @@ impl Pacer {
 }
 
 impl State {
-    fn is_full(&self) -> bool {
-        self.running_count >= (self.window / ONE_OPERATION).max(1)
+    fn is_window_full(&self) -> bool {
+        self.running_count >= (self.window / WINDOW_UNITS_PER_OPERATION).max(1)
     }
 }
 
@@ -150,10 +150,10 @@ impl Drop for PacerPermit<'_> {
         match self.class {
             IoClass::Foreground => {
                 state.interval_stats.foreground_count += 1;
-                state.interval_stats.slow_count += u64::from(latency > state.latency_objective / 2);
+                state.interval_stats.slow_foreground_count += u64::from(latency > state.latency_objective / 2);
             }
             IoClass::Background => {
-                let pause = latency * ONE_OPERATION.saturating_sub(state.window) / state.window;
+                let pause = latency * WINDOW_UNITS_PER_OPERATION.saturating_sub(state.window) / state.window;
                 let max_pause_micros = self.bytes.saturating_mul(1_000_000) / BACKGROUND_BYTES_PER_SECOND_MIN;
                 state.pause_until = now + pause.min(Duration::from_micros(max_pause_micros));
                 state.running_count -= 1;
@@ -162,8 +162,9 @@ impl Drop for PacerPermit<'_> {
             IoClass::Urgent => {}
         }
 
-        if now >= state.adjusted_at + PACE_INTERVAL {
-            state.window = std::mem::take(&mut state.interval_stats).next_window(state.window, state.latency_objective);
+        if now >= state.adjusted_at + PACE_ADJUST_INTERVAL {
+            state.window =
+                std::mem::take(&mut state.interval_stats).next_window_size(state.window, state.latency_objective);
             state.adjusted_at = now;
         }
     }
@@ -175,8 +176,8 @@ mod tests {
     use std::cell::Cell;
     use tokio::time::{sleep, timeout};
 
-    /// Returns how many 10 ms operations of `class` 32 workers finish in 20 seconds, while each tenant operation takes
-    /// `tenant_latency_ms`.
+    /// Runs 32 workers for 20 seconds and returns how many operations of `class` they finish. Each of these operations
+    /// takes 10 ms. A tenant meanwhile runs operations that take `tenant_latency_ms` each.
     async fn count_finished(pacer: &Pacer, class: IoClass, tenant_latency_ms: u64) -> u32 {
         let count = Cell::new(0);
         let run_operations = async |class, latency_ms| loop {

@@ -62,7 +62,7 @@ impl Payload {
     /// a mismatch.
     pub fn verify(data: Bytes, crcs: impl Into<Arc<[u32]>>) -> Result<Self, BlockCrcMismatch> {
         let crcs = crcs.into();
-        check(&data, &crcs)?;
+        check_crcs(&data, &crcs)?;
         Ok(Self { data, crcs })
     }
 
@@ -80,7 +80,7 @@ impl Payload {
 ///
 /// # Errors
 /// Returns [`BlockCrcMismatch`] with the first block that does not match.
-pub fn check(data: &[u8], crcs: &[u32]) -> Result<(), BlockCrcMismatch> {
+pub fn check_crcs(data: &[u8], crcs: &[u32]) -> Result<(), BlockCrcMismatch> {
     let block_count = data.len().div_ceil(BLOCK_BYTES);
     if block_count != crcs.len() {
         return Err(BlockCrcMismatch { block: block_count.min(crcs.len()) });
@@ -93,27 +93,28 @@ pub fn check(data: &[u8], crcs: &[u32]) -> Result<(), BlockCrcMismatch> {
 /// Returns the CRC32C of a byte string that consists of whole blocks with the CRCs `crcs`, followed by the bytes
 /// `rest`.
 fn crc_of_blocks(crcs: &[u32], rest: &[u8]) -> u32 {
-    let blocks_crc =
-        crcs.iter().fold(0, |prefix_crc, crc| multiply(prefix_crc, const { shift_polynomial(BLOCK_BYTES) }) ^ crc);
-    append_crc(blocks_crc, crc_fast::crc32_iscsi(rest), rest.len())
+    let blocks_crc = crcs
+        .iter()
+        .fold(0, |prefix_crc, crc| multiply_polynomials(prefix_crc, const { shift_polynomial(BLOCK_BYTES) }) ^ crc);
+    combine_crcs(blocks_crc, crc_fast::crc32_iscsi(rest), rest.len())
 }
 
-/// Returns the CRC32C of two consecutive byte strings. The library's equivalent is slower, because it squares matrices
-/// in every call.
-pub(crate) fn append_crc(prefix_crc: u32, suffix_crc: u32, suffix_len: usize) -> u32 {
-    multiply(prefix_crc, shift_polynomial(suffix_len)) ^ suffix_crc
+/// Returns the CRC32C of two consecutive byte strings. The equivalent function in `crc_fast` is slower, because it
+/// squares matrices in every call.
+pub(crate) fn combine_crcs(prefix_crc: u32, suffix_crc: u32, suffix_len: usize) -> u32 {
+    multiply_polynomials(prefix_crc, shift_polynomial(suffix_len)) ^ suffix_crc
 }
 
-/// Returns the polynomial `x^(8 * bytes)`, in the representation that [`multiply`] uses. Multiplying a CRC by it shifts
-/// the CRC past `bytes` bytes.
+/// Returns the polynomial `x^(8 * bytes)`, in the representation that [`multiply_polynomials`] uses. Multiplying a CRC
+/// by it shifts the CRC past `bytes` bytes.
 const fn shift_polynomial(mut bytes: usize) -> u32 {
     let mut power = 1 << 31;
     let mut square = 1 << 23;
     while bytes != 0 {
         if bytes & 1 == 1 {
-            power = multiply(power, square);
+            power = multiply_polynomials(power, square);
         }
-        square = multiply(square, square);
+        square = multiply_polynomials(square, square);
         bytes >>= 1;
     }
 
@@ -121,7 +122,7 @@ const fn shift_polynomial(mut bytes: usize) -> u32 {
 }
 
 /// Multiplies polynomials over GF(2), modulo the polynomial of CRC32C. The highest bit is the constant term.
-const fn multiply(mut left: u32, mut right: u32) -> u32 {
+const fn multiply_polynomials(mut left: u32, mut right: u32) -> u32 {
     let mut product = 0;
     while left != 0 {
         product ^= (left >> 31) * right;
@@ -148,7 +149,7 @@ pub struct VerifiedBlocks {
 }
 
 impl VerifiedBlocks {
-    /// The bytes `range` of the chunk, if these blocks cover it.
+    /// Returns the bytes at `range` in the chunk, if these blocks cover that range.
     pub fn slice_range(&self, range: &Range<u32>) -> Option<Bytes> {
         let from = range.start.checked_sub(self.start_offset)? as usize;
         let to = range.end.checked_sub(self.start_offset)? as usize;
@@ -156,7 +157,7 @@ impl VerifiedBlocks {
     }
 }
 
-/// Numbers of the blocks that cover bytes `range`.
+/// Returns the indexes of the blocks that cover the byte range `range`.
 pub fn covering_blocks(range: &Range<u32>) -> Range<usize> {
     range.start as usize / BLOCK_BYTES..(range.end as usize).div_ceil(BLOCK_BYTES)
 }

@@ -24,7 +24,7 @@ const POINTS_PER_NODE: usize = 128;
 pub struct Topology {
     members: BTreeMap<NodeId, Member>,
     voters: Vec<NodeId>,
-    /// The node of each slot, by the slot's number.
+    /// The node that occupies each slot, keyed by slot number.
     node_by_slot: BTreeMap<u64, NodeId>,
     method: RankingMethod,
 }
@@ -56,10 +56,10 @@ impl Topology {
 
     /// Creates the topology from the status of the cell's Raft group. If two nodes have the same slot, the one with the
     /// higher id is replacing the other, and gets the chunks.
-    pub fn from_status(group: &RaftStatus) -> Self {
+    pub fn from_status(raft_status: &RaftStatus) -> Self {
         let mut node_by_slot = BTreeMap::new();
-        node_by_slot.extend(group.slots.iter().map(|(node, slot)| (slot.number(), *node)));
-        let method = match group.slots.values().next() {
+        node_by_slot.extend(raft_status.slots.iter().map(|(node, slot)| (slot.number(), *node)));
+        let method = match raft_status.slots.values().next() {
             Some(Slot::EvenSpread(_)) => RankingMethod::Rendezvous,
             Some(Slot::HashRing(_)) | None => {
                 let points: Vec<_> =
@@ -68,8 +68,8 @@ impl Topology {
             }
         };
 
-        let members = group.members.iter().map(|member| (member.node, member.clone())).collect();
-        Self { members, voters: group.voters.clone(), node_by_slot, method }
+        let members = raft_status.members.iter().map(|member| (member.node, member.clone())).collect();
+        Self { members, voters: raft_status.voters.clone(), node_by_slot, method }
     }
 
     /// Returns the nodes that should hold this chunk. All slots are ranked by the chunk's hash, and the highest-ranked
@@ -88,9 +88,9 @@ impl Topology {
         }
     }
 
-    /// Returns the nodes that can store a chunk while one of its [replicas](Self::replicas) is down. These are all
+    /// Returns the nodes that can store a chunk while one of its [replicas](Self::replica_nodes) is down. These are all
     /// other nodes, in an order that depends on the chunk.
-    pub fn substitutes(&self, id: ChunkId) -> Vec<&Member> {
+    pub fn substitute_nodes(&self, id: ChunkId) -> Vec<&Member> {
         let replicas = self.replica_nodes(id);
         self.ranked_slots(id)
             .filter_map(|slot| self.member_in_slot(slot))
@@ -98,7 +98,8 @@ impl Topology {
             .collect()
     }
 
-    /// The node of each shard of a chunk, by the shard's number. Empty if the cell has no members.
+    /// Returns the node that holds each shard of a chunk, indexed by shard number. The result is empty if the cell has
+    /// no members.
     pub fn shard_nodes(&self, chunk: ChunkId, scheme: ErasureScheme) -> Vec<&Member> {
         let mut members_by_az = BTreeMap::<_, Vec<&Member>>::new();
         for member in self.ranked_slots(chunk.whole_chunk_id()).filter_map(|slot| self.member_in_slot(slot)) {
@@ -106,8 +107,8 @@ impl Topology {
         }
 
         let mut az_members: Vec<_> = members_by_az.into_values().collect();
-        let first_az = hash(chunk.whole_chunk_id()).checked_rem(az_members.len() as u64).unwrap_or(0);
-        az_members.rotate_left(first_az as usize);
+        let first_az_index = hash(chunk.whole_chunk_id()).checked_rem(az_members.len() as u64).unwrap_or(0);
+        az_members.rotate_left(first_az_index as usize);
 
         let round_robin = az_members.iter().cycle().take(scheme.total_shards()).enumerate();
         round_robin.map(|(number, nodes)| nodes[number / az_members.len() % nodes.len()]).collect()
@@ -135,7 +136,7 @@ fn hash(id: ChunkId) -> u64 {
     [(id.blob >> 64) as u64, id.blob as u64, id.index.into()].into_iter().fold(0, mix)
 }
 
-/// Adds a number to a hash, with the constants of the `SplitMix64` generator.
+/// Mixes a number into a hash, with the constants of the `SplitMix64` generator.
 fn mix(hash: u64, number: u64) -> u64 {
     let hash = hash.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -149,16 +150,16 @@ mod tests {
     use proptest::prelude::*;
 
     fn member(node: u64) -> Member {
-        let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("a label");
+        let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("the AZ name is valid");
         Member { node: NodeId(node), az, peer_address: ([127, 0, 0, 1], 1000).into() }
     }
 
-    fn cell(nodes_per_az: u64) -> Topology {
+    fn hash_ring_topology(nodes_per_az: u64) -> Topology {
         Topology::new((1..=nodes_per_az * 3).map(member).collect())
     }
 
     /// Builds a topology with the given nodes of a nine-node cell. Node 10 has the slot of node 1.
-    fn with_slots(make_slot: fn(u64) -> Slot, nodes: std::ops::RangeInclusive<u64>) -> Topology {
+    fn topology_with_slots(make_slot: fn(u64) -> Slot, nodes: std::ops::RangeInclusive<u64>) -> Topology {
         let slots = nodes.clone().map(|node| (NodeId(node), make_slot((node - 1) % 9 + 1))).collect();
         Topology::from_status(&RaftStatus { members: nodes.map(member).collect(), slots, ..RaftStatus::default() })
     }
@@ -169,30 +170,30 @@ mod tests {
 
     #[test]
     fn placement_matches_golden_values() {
-        let topology = cell(3);
+        let topology = hash_ring_topology(3);
         let chunks = [(0, 0), (1 << 64, 0), (1 << 64, 1), ((7 << 64) | 99, 5), (u128::MAX, u32::MAX)];
         assert_eq!(
             chunks.map(|(blob, index)| replica_nodes(&topology, blob, index)),
             [[6, 7, 2], [5, 1, 3], [7, 9, 5], [5, 6, 1], [3, 5, 1]]
         );
 
-        let even_topology = with_slots(Slot::EvenSpread, 1..=9);
+        let rendezvous_topology = topology_with_slots(Slot::EvenSpread, 1..=9);
         assert_eq!(
-            chunks.map(|(blob, index)| replica_nodes(&even_topology, blob, index)),
+            chunks.map(|(blob, index)| replica_nodes(&rendezvous_topology, blob, index)),
             [[3, 5, 7], [4, 9, 2], [3, 4, 2], [8, 1, 3], [4, 6, 8]]
         );
     }
 
     #[test]
     fn three_node_cell_places_every_chunk_on_all_nodes() {
-        let mut nodes = replica_nodes(&cell(1), 5, 6);
+        let mut nodes = replica_nodes(&hash_ring_topology(1), 5, 6);
         nodes.sort_unstable();
         assert_eq!(nodes, [1, 2, 3]);
     }
 
     #[test]
     fn hash_ring_spreads_chunks_roughly_evenly() {
-        let topology = cell(3);
+        let topology = hash_ring_topology(3);
         let mut counts = BTreeMap::<u64, u32>::new();
         for number in 0..3_000 {
             for node in replica_nodes(&topology, number, 0) {
@@ -206,7 +207,7 @@ mod tests {
 
     #[test]
     fn cell_formed_with_slots_fills_its_nodes_evenly() {
-        let topology = with_slots(Slot::EvenSpread, 1..=9);
+        let topology = topology_with_slots(Slot::EvenSpread, 1..=9);
         let mut counts = [0; 9];
         for number in 0..60_000_u32 {
             let blob = (u128::from(number / 1_000) << 64) | u128::from(number % 1_000 / 4);
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn shard_placement_is_stable_and_spreads_data_shards_evenly() {
-        let topology = with_slots(Slot::EvenSpread, 1..=9);
+        let topology = topology_with_slots(Slot::EvenSpread, 1..=9);
         let mut counts = [0; 9];
         assert_eq!(shard_nodes(&topology, 1 << 64, ErasureScheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
         for blob in 0..1_800 {
@@ -236,22 +237,22 @@ mod tests {
     proptest! {
         #[test]
         fn each_az_has_a_third_of_the_shards_on_as_many_nodes_as_possible(blob: u128, nodes_per_az in 1..7_usize) {
-            let topology = cell(nodes_per_az as u64);
+            let topology = hash_ring_topology(nodes_per_az as u64);
             for scheme in ErasureScheme::ALL {
                 let nodes = shard_nodes(&topology, blob, scheme);
                 prop_assert_eq!(nodes.len(), scheme.total_shards());
                 for node in &nodes {
-                    let in_az = nodes.iter().filter(|other| *other % 3 == node % 3).count();
-                    let on_node = nodes.iter().filter(|other| *other == node).count();
-                    prop_assert_eq!(in_az, scheme.shards_per_az());
-                    prop_assert!(on_node <= scheme.shards_per_az().div_ceil(nodes_per_az));
+                    let shards_in_az = nodes.iter().filter(|other| *other % 3 == node % 3).count();
+                    let shards_on_node = nodes.iter().filter(|other| *other == node).count();
+                    prop_assert_eq!(shards_in_az, scheme.shards_per_az());
+                    prop_assert!(shards_on_node <= scheme.shards_per_az().div_ceil(nodes_per_az));
                 }
             }
         }
 
         #[test]
         fn replacement_gets_the_shards_of_its_predecessor(blob: u128) {
-            let holders = |nodes| shard_nodes(&with_slots(Slot::EvenSpread, nodes), blob, ErasureScheme::NinePlusSix);
+            let holders = |nodes| shard_nodes(&topology_with_slots(Slot::EvenSpread, nodes), blob, ErasureScheme::NinePlusSix);
             let expected: Vec<_> = holders(1..=9).into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
             prop_assert_eq!(&holders(1..=10), &expected, "during the change");
             prop_assert_eq!(&holders(2..=10), &expected);
@@ -269,17 +270,17 @@ mod tests {
 
         #[test]
         fn replacement_inherits_chunks_and_no_other_chunk_moves(blob: u128, index: u32) {
-            for slot in [Slot::HashRing, Slot::EvenSpread] {
-                let before = replica_nodes(&with_slots(slot, 1..=9), blob, index);
+            for make_slot in [Slot::HashRing, Slot::EvenSpread] {
+                let before = replica_nodes(&topology_with_slots(make_slot, 1..=9), blob, index);
                 let expected: Vec<_> = before.into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
-                prop_assert_eq!(&replica_nodes(&with_slots(slot, 1..=10), blob, index), &expected, "during the change");
-                prop_assert_eq!(&replica_nodes(&with_slots(slot, 2..=10), blob, index), &expected);
+                prop_assert_eq!(&replica_nodes(&topology_with_slots(make_slot, 1..=10), blob, index), &expected, "during the change");
+                prop_assert_eq!(&replica_nodes(&topology_with_slots(make_slot, 2..=10), blob, index), &expected);
             }
         }
 
         #[test]
         fn every_chunk_is_in_every_az_once(blob: u128, index in 0..1_u32 << 31, nodes_per_az in 1..6_u64) {
-            let topology = cell(nodes_per_az);
+            let topology = hash_ring_topology(nodes_per_az);
             let azs: BTreeSet<_> = topology.replica_nodes(ChunkId { blob, index }).iter().map(|member| member.az.clone()).collect();
             prop_assert_eq!(azs.len(), 3);
             prop_assert_eq!(topology.replica_nodes(ChunkId { blob, index }).len(), 3);

@@ -13,7 +13,7 @@ use crate::{
     payload::Chunk,
     replicate::{ChunkStoreInner, WRITE_QUORUM},
 };
-use bulkhead_cell_limits::THIRD_COPY_TIMEOUT;
+use bulkhead_cell_limits::THIRD_COPY_BUDGET_TIMEOUT;
 use bulkhead_model::{NodeId, api::cell::Member};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use std::{collections::VecDeque, sync::Arc};
@@ -22,14 +22,14 @@ use tracing::Instrument as _;
 
 /// The state of writing one chunk to several nodes.
 struct ReplicatedWrite {
-    shared: Arc<ChunkStoreInner>,
+    store: Arc<ChunkStoreInner>,
     chunk: Chunk,
     deadline: Instant,
-    running_copies: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), ReplicaWriteError>)>>,
+    copies_in_flight: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), ReplicaWriteError>)>>,
     /// The nodes to which copies are still being written.
-    running_nodes: Vec<NodeId>,
+    nodes_in_flight: Vec<NodeId>,
     /// Replicas that were skipped so far because they recently failed to respond.
-    uncontacted_suspects: VecDeque<Member>,
+    skipped_replicas: VecDeque<Member>,
     /// All nodes to which a copy was sent.
     contacted_members: Vec<Member>,
     durable_count: usize,
@@ -41,12 +41,12 @@ struct ReplicatedWrite {
 /// # Errors
 /// See [`PutError`].
 pub(super) fn put(
-    shared: &Arc<ChunkStoreInner>,
+    store: &Arc<ChunkStoreInner>,
     chunk: Chunk,
     deadline: Instant,
 ) -> BoxFuture<'_, Result<(), PutError>> {
     Box::pin(async move {
-        let mut write = ReplicatedWrite::new(shared, chunk, deadline);
+        let mut write = ReplicatedWrite::new(store, chunk, deadline);
         match timeout_at(deadline, write.wait_until_durable()).await {
             Ok(Ok(())) => {
                 write.continue_in_background().await;
@@ -59,18 +59,18 @@ pub(super) fn put(
 }
 
 impl ReplicatedWrite {
-    fn new(shared: &Arc<ChunkStoreInner>, chunk: Chunk, deadline: Instant) -> Self {
-        let now = shared.env.clock.now();
-        let replicas = shared.replica_nodes(chunk.id);
+    fn new(store: &Arc<ChunkStoreInner>, chunk: Chunk, deadline: Instant) -> Self {
+        let now = store.env.clock.now();
+        let replicas = store.replica_nodes(chunk.id);
         let (suspect_replicas, healthy_replicas): (Vec<_>, Vec<_>) =
-            replicas.into_iter().partition(|member| shared.peer_breakers.is_suspect(member.node, now));
+            replicas.into_iter().partition(|member| store.peer_breakers.is_suspect(member.node, now));
         let mut write = Self {
-            shared: Arc::clone(shared),
+            store: Arc::clone(store),
             chunk,
             deadline,
-            running_copies: FuturesUnordered::new(),
-            running_nodes: Vec::new(),
-            uncontacted_suspects: suspect_replicas.into(),
+            copies_in_flight: FuturesUnordered::new(),
+            nodes_in_flight: Vec::new(),
+            skipped_replicas: suspect_replicas.into(),
             contacted_members: Vec::new(),
             durable_count: 0,
             failures: Vec::new(),
@@ -81,33 +81,34 @@ impl ReplicatedWrite {
     }
 
     fn start_copy(&mut self, member: Member) {
-        let shared = Arc::clone(&self.shared);
+        let store = Arc::clone(&self.store);
         let chunk = self.chunk.clone();
         let deadline = self.deadline;
         let span = tracing::info_span!("chunk_copy", chunk = %chunk.id, node = %member.node);
-        self.running_nodes.push(member.node);
+        self.nodes_in_flight.push(member.node);
         self.contacted_members.push(member.clone());
-        let copy = async move { (member.node, shared.copy_to(&member, &chunk, IoClass::Foreground, deadline).await) };
-        self.running_copies.push(copy.instrument(span).boxed());
+        let copy =
+            async move { (member.node, store.write_copy_to(&member, &chunk, IoClass::Foreground, deadline).await) };
+        self.copies_in_flight.push(copy.instrument(span).boxed());
     }
 
     /// Waits until enough copies are durable, or until that has become impossible.
     async fn wait_until_durable(&mut self) -> Result<(), PutError> {
         // A single-node cell needs only one copy. Such cells exist only in simulations, which use them for speed.
-        let is_single_node = self.shared.env.tasks.simulated_disk_delay().is_some()
-            && self.shared.replica_nodes(self.chunk.id).len() == 1;
+        let is_single_node =
+            self.store.env.tasks.simulated_disk_delay().is_some() && self.store.replica_nodes(self.chunk.id).len() == 1;
         let required_count = if is_single_node { 1 } else { WRITE_QUORUM };
         while self.durable_count < required_count {
-            while self.durable_count + self.running_copies.len() < required_count
+            while self.durable_count + self.copies_in_flight.len() < required_count
                 && let Some(member) = self.next_target()
             {
                 self.start_copy(member);
             }
 
-            if self.durable_count + self.running_copies.len() < required_count {
+            if self.durable_count + self.copies_in_flight.len() < required_count {
                 return Err(put_error(self.durable_count, &self.failures));
             }
-            if let Some((node, outcome)) = self.running_copies.next().await {
+            if let Some((node, outcome)) = self.copies_in_flight.next().await {
                 self.on_copy_finished(node, outcome);
             }
         }
@@ -115,7 +116,7 @@ impl ReplicatedWrite {
         Ok(())
     }
 
-    /// Chooses a node in an AZ that has no durable or running copy. Nodes that recently failed come last.
+    /// Chooses a node in an AZ that has no durable copy and no copy in flight. Nodes that recently failed come last.
     fn next_target(&mut self) -> Option<Member> {
         // Use a substitute only for a node that is down. If a node rejected the chunk, for example because it is full,
         // repair could not copy the chunk to it later either.
@@ -138,17 +139,17 @@ impl ReplicatedWrite {
                 .all(|contacted_member| contacted_member != member && is_down(contacted_member))
         };
 
-        let now = self.shared.env.clock.now();
-        let candidates = self.uncontacted_suspects.iter().cloned().chain(self.shared.substitute_nodes(self.chunk.id));
+        let now = self.store.env.clock.now();
+        let candidates = self.skipped_replicas.iter().cloned().chain(self.store.substitute_nodes(self.chunk.id));
         let target = candidates
             .filter(is_eligible)
-            .min_by_key(|member| self.shared.peer_breakers.is_suspect(member.node, now))?;
-        self.uncontacted_suspects.retain(|member| *member != target);
+            .min_by_key(|member| self.store.peer_breakers.is_suspect(member.node, now))?;
+        self.skipped_replicas.retain(|member| *member != target);
         Some(target)
     }
 
     fn on_copy_finished(&mut self, node: NodeId, outcome: Result<(), ReplicaWriteError>) {
-        self.running_nodes.retain(|running_node| *running_node != node);
+        self.nodes_in_flight.retain(|running_node| *running_node != node);
         match outcome {
             Ok(()) => self.durable_count += 1,
             Err(error) => {
@@ -163,28 +164,28 @@ impl ReplicatedWrite {
     /// continue in the background.
     async fn continue_in_background(mut self) {
         for (node, _) in &self.failures {
-            self.shared.report_missing(self.chunk.id, *node);
+            self.store.report_missing(self.chunk.id, *node);
         }
-        for member in &self.uncontacted_suspects {
-            self.shared.report_missing(self.chunk.id, member.node);
+        for member in &self.skipped_replicas {
+            self.store.report_missing(self.chunk.id, member.node);
         }
 
         self.failures.clear();
-        if self.running_copies.is_empty() {
+        if self.copies_in_flight.is_empty() {
             return;
         }
 
         let bytes = u32::try_from(self.chunk.payload.data().len()).expect("the store checked the chunk's size");
-        let permit = Arc::clone(&self.shared.third_copy_budget).acquire_many_owned(bytes);
+        let permit = Arc::clone(&self.store.third_copy_budget).acquire_many_owned(bytes);
         tokio::select! {
             biased;
-            Some((node, outcome)) = self.running_copies.next() => self.on_late_copy_finished(node, outcome),
-            permit = timeout(THIRD_COPY_TIMEOUT, permit) => match permit {
+            Some((node, outcome)) = self.copies_in_flight.next() => self.on_background_copy_finished(node, outcome),
+            permit = timeout(THIRD_COPY_BUDGET_TIMEOUT, permit) => match permit {
                 Ok(Ok(permit)) => {
-                    let tasks = self.shared.env.tasks.clone();
+                    let tasks = self.store.env.tasks.clone();
                     let span = tracing::Span::current();
                     let remaining_copies = async move {
-                        self.finish().await;
+                        self.wait_for_remaining_copies().await;
                         drop(permit);
                     };
                     tasks.spawn("third-copy", remaining_copies.instrument(span));
@@ -194,17 +195,17 @@ impl ReplicatedWrite {
         }
     }
 
-    async fn finish(&mut self) {
-        while let Some((node, outcome)) = self.running_copies.next().await {
-            self.on_late_copy_finished(node, outcome);
+    async fn wait_for_remaining_copies(&mut self) {
+        while let Some((node, outcome)) = self.copies_in_flight.next().await {
+            self.on_background_copy_finished(node, outcome);
         }
     }
 
-    fn on_late_copy_finished(&mut self, node: NodeId, outcome: Result<(), ReplicaWriteError>) {
+    fn on_background_copy_finished(&mut self, node: NodeId, outcome: Result<(), ReplicaWriteError>) {
         let has_failed = outcome.is_err();
         self.on_copy_finished(node, outcome);
         if has_failed {
-            self.shared.report_missing(self.chunk.id, node);
+            self.store.report_missing(self.chunk.id, node);
         }
     }
 
@@ -212,10 +213,10 @@ impl ReplicatedWrite {
     /// node is too slow. The copy is queued for repair, and is cancelled when `self` is dropped.
     fn abandon_third_copy(&self) {
         metrics::counter!("bulkhead_chunk_third_copies_given_up_total").increment(1);
-        for node in &self.running_nodes {
+        for node in &self.nodes_in_flight {
             tracing::debug!(chunk = %self.chunk.id, %node, "a third copy was too slow");
-            self.shared.peer_breakers.record_failure(*node, self.shared.env.clock.now());
-            self.shared.report_missing(self.chunk.id, *node);
+            self.store.peer_breakers.record_failure(*node, self.store.env.clock.now());
+            self.store.report_missing(self.chunk.id, *node);
         }
     }
 }

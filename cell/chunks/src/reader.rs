@@ -4,11 +4,12 @@
 //! on this disk until it is written again. A read that fails for lack of memory leaves the copy in the index.
 
 use crate::{
-    ChunkId, ReplicaReadError, contents,
+    ChunkId, ReplicaReadError,
     disk::{Disk as _, is_resource_exhausted, read_bytes},
     disk_store::DiskComponents,
     erasure::is_invalid_shard,
     extent::Extent,
+    extent_contents,
     format::{RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes, record_bytes},
     index::{ChunkIndex, RecordLocation},
     payload::{BLOCK_BYTES, Payload, VerifiedBlocks, covering_blocks},
@@ -41,7 +42,7 @@ pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Optio
     let (location, extent) =
         index.get_with_extent(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
     let read = |len, offset| extent.file.read_cached(len, offset).map(Bytes::from);
-    let blocks = read_with(&extent, id, &location, range, read).ok()?;
+    let blocks = read_blocks_with(&extent, id, &location, range, read).ok()?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
     Some(blocks)
 }
@@ -94,16 +95,16 @@ fn read_bypassing_cache(
 ) -> Result<VerifiedBlocks, ReplicaReadError> {
     let end = location.offset() + record_bytes(location.len);
     extent.file.evict_cached(location.offset()..end).map_err(classify_io_error)?;
-    read_with(extent, id, location, &(0..location.len), |len, offset| extent.file.read_uncached(len, offset))
+    read_blocks_with(extent, id, location, &(0..location.len), |len, offset| extent.file.read_uncached(len, offset))
 }
 
 /// Returns whether a record is unreadable because its whole disk is failing, in which case the record may be intact.
-/// The disk's monitor runs the same probe and takes the disk out of service.
+/// The disk's health monitor makes the same test write and takes the disk out of service.
 fn is_unreadable_due_to_disk_failure(disk_components: &DiskComponents, location: RecordLocation) -> bool {
     let is_disk_failure =
         |error: io::Error| !is_resource_exhausted(&error) && error.kind() != io::ErrorKind::ReadOnlyFilesystem;
     let is_unreadable =
-        |extent: &Extent| contents::read(&*extent.file, location.offset(), record_bytes(location.len)).is_err();
+        |extent: &Extent| extent_contents::read(&*extent.file, location.offset(), record_bytes(location.len)).is_err();
     disk_components.disk.probe_write().is_err_and(is_disk_failure)
         && disk_components.index.extent(location.extent_id).is_some_and(|entry| is_unreadable(&entry.extent))
 }
@@ -137,34 +138,34 @@ fn read_record(
     location: &RecordLocation,
     range: &Range<u32>,
 ) -> Result<VerifiedBlocks, ReplicaReadError> {
-    read_with(extent, id, location, range, |len, offset| read_bytes(&*extent.file, len, offset))
+    read_blocks_with(extent, id, location, range, |len, offset| read_bytes(&*extent.file, len, offset))
 }
 
 /// Reads and verifies the blocks that cover `range`. `read` takes a length and an offset in the extent.
-fn read_with(
+fn read_blocks_with(
     extent: &Extent,
     id: ChunkId,
     location: &RecordLocation,
     range: &Range<u32>,
     read: impl Fn(usize, u64) -> io::Result<Bytes>,
 ) -> Result<VerifiedBlocks, ReplicaReadError> {
-    let blocks = covering_blocks(range);
-    let from = blocks.start * BLOCK_BYTES;
-    let to = (blocks.end * BLOCK_BYTES).min(location.len as usize);
+    let block_range = covering_blocks(range);
+    let from = block_range.start * BLOCK_BYTES;
+    let to = (block_range.end * BLOCK_BYTES).min(location.len as usize);
     let payload_offset = header_and_crc_table_bytes(location.len);
 
     // If the range starts in the first block, fetch the header, the CRC table and the payload in a single read.
     let first_read_len = if from == 0 { payload_offset + to } else { payload_offset };
     let record_prefix = read(first_read_len, location.offset()).map_err(classify_io_error)?;
-    let crcs = check_head(&record_prefix, extent, id, location).map_err(ReplicaReadError::Damaged)?;
+    let crcs = check_record_header(&record_prefix, extent, id, location).map_err(ReplicaReadError::Damaged)?;
     let data = if from == 0 {
         record_prefix.slice(payload_offset..)
     } else {
         read(to - from, location.offset() + (payload_offset + from) as u64).map_err(classify_io_error)?
     };
 
-    let payload =
-        Payload::verify(data, &crcs[blocks]).map_err(|bad_block| ReplicaReadError::Damaged(bad_block.to_string()))?;
+    let payload = Payload::verify(data, &crcs[block_range])
+        .map_err(|crc_mismatch| ReplicaReadError::Damaged(crc_mismatch.to_string()))?;
     if payload.data().len() == location.len as usize && is_invalid_shard(id, &payload) {
         return Err(ReplicaReadError::Damaged("the shard does not match its trailer".to_owned()));
     }
@@ -174,17 +175,17 @@ fn read_with(
 }
 
 /// Checks the record's header against the chunk index, and returns the CRCs of all blocks.
-fn check_head(
+fn check_record_header(
     record_prefix: &[u8],
     extent: &Extent,
     id: ChunkId,
     location: &RecordLocation,
 ) -> Result<Vec<u32>, String> {
-    let head = RecordHeader::decode(record_prefix, extent.nonce, location.offset())
+    let header = RecordHeader::decode(record_prefix, extent.nonce, location.offset())
         .map_err(|error| format!("invalid chunk header: {error}"))?;
-    if (head.id, head.len, head.crc_table_checksum) != (id, location.len, location.crc_table_checksum) {
+    if (header.id, header.len, header.crc_table_checksum) != (id, location.len, location.crc_table_checksum) {
         return Err("the header belongs to another chunk".to_owned());
     }
-    let table = &record_prefix[RECORD_HEADER_BYTES..header_and_crc_table_bytes(head.len)];
-    decode_crc_table(table, head.crc_table_checksum).map_err(|error| format!("invalid CRC table: {error}"))
+    let crc_table = &record_prefix[RECORD_HEADER_BYTES..header_and_crc_table_bytes(header.len)];
+    decode_crc_table(crc_table, header.crc_table_checksum).map_err(|error| format!("invalid CRC table: {error}"))
 }

@@ -6,9 +6,10 @@
 //! hold records that never reached the disk.
 
 use crate::{
-    OpenError, contents,
+    OpenError,
     disk::{Disk, is_out_of_file_descriptors},
     extent::{Extent, ExtentId, FileKind},
+    extent_contents,
     format::{ExtentHeader, FORMAT_VERSION, FooterEntry, FormatError, PAGE_BYTES},
     index::{ChunkIndex, ExtentEntry, ExtentState, ExtentUsage, RecordLocation},
     reader,
@@ -18,10 +19,10 @@ use crate::{
 use bulkhead_model::NodeId;
 use std::sync::Arc;
 
-/// The results of recovery, for the log and the metrics.
+/// The results of opening a disk's extents at startup, for the log and the metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Number of the next extent.
+    /// The id that the next new extent gets.
     pub next_extent_id: u32,
     pub chunk_count: usize,
     /// The number of extents that had no valid footer, so that their records had to be found by a scan.
@@ -61,7 +62,7 @@ pub(super) fn recover(
                     recover_extent(disk, node, id, index, &mut report)?;
                 }
             }
-            FileKind::Unfinished(id) => {
+            FileKind::Temporary(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
                 if let Err(error) = spares.keep_for_reuse(name.clone(), disk) {
                     tracing::error!(name, %error, "an unfinished extent could neither be kept for reuse nor removed");
@@ -77,7 +78,8 @@ pub(super) fn recover(
 }
 
 /// Puts an extent from the trash (extents that compaction has emptied) back in use, because a restarted node no longer
-/// knows that its records were garbage. Chunks that were moved out of it then have two records; see [`index_extent`].
+/// knows that its records were garbage. Chunks that were moved out of it then have two records; see
+/// [`add_extent_to_index`].
 fn restore_from_trash(disk: &dyn Disk, id: ExtentId, names: &[String], report: &mut RecoveryReport) -> bool {
     if names.binary_search(&id.to_string()).is_ok() {
         tracing::error!(extent = %id, "an extent exists both in use and in trash: the one in trash is left alone");
@@ -114,22 +116,22 @@ fn recover_extent(
         }
     };
 
-    let header = contents::read(&*file, 0, PAGE_BYTES.min(len)).map(|page| ExtentHeader::decode(&page));
+    let header = extent_contents::read(&*file, 0, PAGE_BYTES.min(len)).map(|page| ExtentHeader::decode(&page));
     let header = match header {
         Ok(Ok(header)) if header.node != node => {
             return Err(OpenError::BelongsToOtherNode { expected: node.0, found: header.node.0 });
         }
         Ok(Err(FormatError::UnsupportedVersion(version))) => {
-            return Err(OpenError::Version { name: id.to_string(), found: version, newest: FORMAT_VERSION });
+            return Err(OpenError::UnsupportedVersion { name: id.to_string(), found: version, newest: FORMAT_VERSION });
         }
         Ok(Ok(header)) => Some(header),
         Ok(Err(_)) | Err(_) => None,
     };
 
-    if let Some((trailer, entries)) = contents::read_footer(&*file, len) {
+    if let Some((trailer, entries)) = extent_contents::read_footer(&*file, len) {
         let used_bytes = trailer.entries_offset.saturating_sub(PAGE_BYTES);
         let extent = Arc::new(Extent { id, nonce: trailer.nonce, file });
-        index_extent(
+        add_extent_to_index(
             index,
             ExtentEntry::new(extent, ExtentUsage::new(ExtentState::Sealed, used_bytes)),
             &entries,
@@ -153,30 +155,26 @@ fn recover_unsealed(disk: &dyn Disk, extent: Extent, index: &ChunkIndex, report:
         report.is_disk_suspect = true;
     }
 
-    let scan_result = match contents::scan_medium(&extent) {
+    let scan_result = match extent_contents::scan_uncached(&extent) {
         Ok(scan_result) => scan_result,
         Err(error) => return record_damaged_extent(extent.id, &error, report),
     };
 
     report.damaged_records += scan_result.damaged_records;
     tracing::info!(extent = ?extent, records = scan_result.entries.len(), damaged = scan_result.damaged_records, "an extent without a footer was scanned");
-    if scan_result.end == PAGE_BYTES {
+    if scan_result.data_end == PAGE_BYTES {
         return remove_empty_extent(disk, &extent.id.to_string(), report);
     }
 
     let state = seal(&extent, &scan_result);
     report.is_disk_suspect |= state != ExtentState::Sealed;
-    let used_bytes =
-        if state == ExtentState::Sealed { scan_result.end } else { scan_result.len }.saturating_sub(PAGE_BYTES);
-    let entries = (state != ExtentState::Sealed).then(|| scan_result.entries[..].into());
+    let used_bytes = if state == ExtentState::Sealed { scan_result.data_end } else { scan_result.file_len }
+        .saturating_sub(PAGE_BYTES);
+    let footerless_records = (state != ExtentState::Sealed).then(|| scan_result.entries[..].into());
 
-    index_extent(
+    add_extent_to_index(
         index,
-        ExtentEntry {
-            extent: Arc::new(extent),
-            usage: ExtentUsage::new(state, used_bytes),
-            footerless_records: entries,
-        },
+        ExtentEntry { extent: Arc::new(extent), usage: ExtentUsage::new(state, used_bytes), footerless_records },
         &scan_result.entries,
         report,
     );
@@ -186,10 +184,10 @@ fn seal(extent: &Extent, scan_result: &ScanResult) -> ExtentState {
     if scan_result.unreadable_count > 0 {
         tracing::error!(extent = ?extent, unreadable = scan_result.unreadable_count, "parts of an extent cannot be \
             read: it stays unsealed");
-        return ExtentState::Kept;
+        return ExtentState::Frozen;
     }
 
-    match extent.seal(&scan_result.entries, scan_result.end) {
+    match extent.seal(&scan_result.entries, scan_result.data_end) {
         Ok(()) => ExtentState::Sealed,
         Err(error) => {
             tracing::error!(extent = ?extent, %error, "an extent could not be sealed");
@@ -198,13 +196,19 @@ fn seal(extent: &Extent, scan_result: &ScanResult) -> ExtentState {
     }
 }
 
-/// Adds an extent's records to the index. If a chunk has two records, the one in the newer extent is used unless it is
-/// damaged.
+/// Adds an extent's records to the chunk index. If a chunk has two records, the one in the newer extent is used unless
+/// it is damaged.
 ///
 /// The newer extent does not always hold the later write. On a nearly full disk, compaction may have moved the chunk to
 /// an older extent that was still open. The original record is then used, and compaction moves the chunk again.
-/// Likewise, if the later write had replaced wrong bytes, the next read of the chunk detects and replaces them again.
-fn index_extent(index: &ChunkIndex, extent_entry: ExtentEntry, entries: &[FooterEntry], report: &mut RecoveryReport) {
+/// Likewise, if the later write had replaced bytes that passed their checksums but failed decryption, the next read of
+/// the chunk detects and replaces them again.
+fn add_extent_to_index(
+    index: &ChunkIndex,
+    extent_entry: ExtentEntry,
+    entries: &[FooterEntry],
+    report: &mut RecoveryReport,
+) {
     let id = extent_entry.extent.id;
     index.add_extent(extent_entry);
     for entry in entries {

@@ -96,8 +96,8 @@ impl LoopbackTransport {
         self.nodes.write().remove(&node);
     }
 
-    fn store_of(&self, store_of: NodeId) -> Option<Arc<LocalStore>> {
-        self.nodes.read().get(&store_of).cloned()
+    fn store_of(&self, node: NodeId) -> Option<Arc<LocalStore>> {
+        self.nodes.read().get(&node).cloned()
     }
 }
 

@@ -43,9 +43,9 @@ pub enum ChunkRepairError {
 /// Counts the repair reads in progress on each node, so that the next read goes to the least loaded source. Each read
 /// holds a clone of its node's `Arc`.
 #[derive(Default)]
-pub(super) struct SourceLoads(Mutex<BTreeMap<NodeId, Arc<()>>>);
+pub(super) struct RepairReadCounts(Mutex<BTreeMap<NodeId, Arc<()>>>);
 
-impl SourceLoads {
+impl RepairReadCounts {
     /// Counts a read from `node` as in progress until the returned guard is dropped.
     pub(super) fn start_read(&self, node: NodeId) -> Arc<()> {
         Arc::clone(self.0.lock().entry(node).or_default())
@@ -96,16 +96,17 @@ impl ChunkStore {
 
     /// Removes a copy from the repair queue. The copy stays queued if it belongs on this node and is missing here,
     /// which happens if its disk was lost after the caller checked it.
-    pub fn resolve_repair(&self, copy: &MissingCopy) {
+    pub fn dequeue_repair(&self, copy: &MissingCopy) {
         if copy.node != self.node()
             || self.local_store().has_chunk(copy.chunk_id)
             || !self.is_placed_here(copy.chunk_id)
         {
-            self.repair_queue().resolve(copy);
+            self.repair_queue().remove(copy);
         }
     }
 
-    /// Records that no node has this chunk, and queues its copies or shards for repair.
+    /// Records that no node has this chunk, and queues its copies or shards for repair. `is_unrecoverable` means that
+    /// no other cell and no backup has it either.
     pub fn record_lost(&self, id: ChunkId, is_unrecoverable: bool) {
         let id = id.whole_chunk_id();
         let layout = self.inner.local_layout(id);
@@ -146,9 +147,9 @@ impl ChunkStore {
 
         let search_result = match self.find_copy(request, Some(target), class, deadline).await {
             Ok((_, chunk)) => Ok(chunk),
-            Err(copy_error) => match self.inner.linearizable_layout(request.chunk_id, deadline).await {
+            Err(find_copy_error) => match self.inner.linearizable_layout(request.chunk_id, deadline).await {
                 Err(reason) => Err(ChunkRepairError::SourceUnavailable(reason)),
-                Ok(None) => Err(copy_error),
+                Ok(None) => Err(find_copy_error),
                 // The chunk was erasure-coded and its full copies were freed after the repair was planned, so no repair
                 // is needed.
                 Ok(Some(layout)) if !layout.has_full_copies => return Ok(()),
@@ -159,15 +160,15 @@ impl ChunkStore {
                             account: request.account,
                             payload: Payload::with_crcs(data),
                         }),
-                        Err(ChunkRepairError::NoIntactCopy(_)) => Err(copy_error),
+                        Err(ChunkRepairError::NoIntactCopy(_)) => Err(find_copy_error),
                         Err(error) => Err(error),
                     }
                 }
             },
         };
 
-        let chunk = self.record_search_result(request, search_result)?;
-        Ok(self.inner.copy_to(target, &chunk, class, deadline).await?)
+        let chunk = self.record_found_or_lost(request, search_result)?;
+        Ok(self.inner.write_copy_to(target, &chunk, class, deadline).await?)
     }
 
     /// Reads a full copy of the chunk from any node that has one. Returns that node and the chunk.
@@ -185,11 +186,11 @@ impl ChunkStore {
         replicas.sort_by_cached_key(|member| {
             // Without a target, the caller needs the bytes on this node. Prefer the local copy then, because it saves a
             // network transfer.
-            let needs_transfer = target.is_some() || member.node != self.inner.node;
+            let needs_network_transfer = target.is_some() || member.node != self.inner.node;
             (
                 self.inner.peer_breakers.is_suspect(member.node, now),
-                needs_transfer,
-                self.inner.repair_source_loads.read_count(member.node),
+                needs_network_transfer,
+                self.inner.repair_read_counts.read_count(member.node),
             )
         });
 
@@ -199,7 +200,8 @@ impl ChunkStore {
         let non_replicas = members.into_iter().filter(|member| !replicas.contains(member));
         let mut sources: Vec<_> = replicas.iter().cloned().chain(non_replicas).collect();
 
-        // Try the target last. It counts its copy as missing, but the copy may still be readable on a failed disk.
+        // Try the target last. It treats its own copy as missing, but that copy may still be readable on a disk that is
+        // out of service.
         sources.retain(|source| target.is_none_or(|target| target.node != source.node));
         sources.extend(target.cloned());
         if sources.is_empty() {
@@ -207,7 +209,7 @@ impl ChunkStore {
         }
 
         for source in sources {
-            let read_guard = self.inner.repair_source_loads.start_read(source.node);
+            let read_guard = self.inner.repair_read_counts.start_read(source.node);
             let read_result =
                 self.inner.read_from(&source, request.chunk_id, 0..request.chunk_len, class, deadline).await;
             drop(read_guard);
@@ -235,13 +237,13 @@ impl ChunkStore {
     }
 
     /// Records a chunk as found or lost, according to a search of all its copies and shards.
-    pub(crate) fn record_search_result<T>(
+    pub(crate) fn record_found_or_lost<T>(
         &self,
         request: RepairRequest,
         search_result: Result<T, ChunkRepairError>,
     ) -> Result<T, ChunkRepairError> {
         match &search_result {
-            Ok(_) => self.inner.repair_queue.record_found(request.chunk_id),
+            Ok(_) => self.inner.repair_queue.record_available_again(request.chunk_id),
             Err(ChunkRepairError::NoIntactCopy(reason)) => {
                 let RepairRequest { chunk_id: chunk, account, .. } = request;
                 if !self.inner.repair_queue.is_lost(chunk) {
@@ -257,12 +259,12 @@ impl ChunkStore {
 
     /// Returns the number of tenant reads and writes that this node took part in. The count never decreases.
     pub fn foreground_operation_count(&self) -> u64 {
-        self.inner.operation_count.load(Ordering::Relaxed)
+        self.inner.foreground_operation_count.load(Ordering::Relaxed)
     }
 
     /// Counts a tenant's read or write.
     pub fn record_foreground_operation(&self) {
-        self.inner.operation_count.fetch_add(1, Ordering::Relaxed);
+        self.inner.foreground_operation_count.fetch_add(1, Ordering::Relaxed);
     }
 }
 

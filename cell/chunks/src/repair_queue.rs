@@ -33,8 +33,8 @@ pub struct RepairQueue {
 struct QueueState {
     local_copies: BTreeMap<MissingCopy, bool>,
     remote_copies: BTreeMap<MissingCopy, bool>,
-    /// The queued chunks that no node has. The value is true if the chunk is unrecoverable, because no other cell and
-    /// no backup has it either.
+    /// The queued chunks that no node has. The value is true if the chunk is unrecoverable, which means that no other
+    /// cell and no backup has it either.
     lost_chunks: BTreeMap<ChunkId, bool>,
     unavailable_chunks: BTreeSet<ChunkId>,
     dropped_local_count: u64,
@@ -46,17 +46,17 @@ impl QueueState {
     }
 
     /// Whether any id from `first` to `last` is queued for any node.
-    fn has_any_in_range(&self, first: ChunkId, last: ChunkId) -> bool {
+    fn is_any_queued_in_range(&self, first: ChunkId, last: ChunkId) -> bool {
         let first = MissingCopy { chunk_id: first, node: NodeId(0) };
         let last = MissingCopy { chunk_id: last, node: NodeId(u64::MAX) };
         self.local_copies.range(first..=last).chain(self.remote_copies.range(first..=last)).next().is_some()
     }
 
-    fn has_shard_of(&self, chunk: ChunkId) -> bool {
+    fn is_any_shard_queued(&self, chunk: ChunkId) -> bool {
         let is_queued = |scheme: ErasureScheme| {
-            self.has_any_in_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
+            self.is_any_queued_in_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
         };
-        chunk.can_be_coded() && ErasureScheme::ALL.into_iter().any(is_queued)
+        chunk.can_be_erasure_coded() && ErasureScheme::ALL.into_iter().any(is_queued)
     }
 
     fn publish_gauge(&self) {
@@ -90,28 +90,28 @@ impl RepairQueue {
         self.state.lock().dropped_local_count
     }
 
-    /// Removes a copy that is still missing on this node, to make space in the queue. The copy is counted as dropped,
-    /// so that the next census finds it again.
-    pub fn postpone(&self, chunk: ChunkId) {
+    /// Removes this node's copy of `chunk` from the queue, although it is still missing, to make space for others. The
+    /// copy is counted as dropped, so that the next census finds it again.
+    pub fn leave_to_next_census(&self, chunk: ChunkId) {
         self.state.lock().dropped_local_count += 1;
-        self.resolve(&MissingCopy { chunk_id: chunk, node: self.node });
+        self.remove(&MissingCopy { chunk_id: chunk, node: self.node });
     }
 
-    /// Removes a copy that exists now or is not needed any more.
-    pub fn resolve(&self, copy: &MissingCopy) {
+    /// Removes a copy from the queue, because it has been repaired or is no longer needed.
+    pub fn remove(&self, copy: &MissingCopy) {
         let mut state = self.state.lock();
         state.copies_mut(copy.node == self.node).remove(copy);
         let chunk = copy.chunk_id.whole_chunk_id();
 
         // Keep the chunk marked as lost while any of its shards is queued, because one restored shard does not make the
         // chunk readable.
-        if state.lost_chunks.contains_key(&chunk) && !state.has_shard_of(chunk) {
+        if state.lost_chunks.contains_key(&chunk) && !state.is_any_shard_queued(chunk) {
             state.lost_chunks.remove(&chunk);
         }
         state.publish_gauge();
     }
 
-    /// Records whether the index references the chunk.
+    /// Records whether the cell's index references the chunk.
     pub fn set_referenced(&self, copy: &MissingCopy, is_referenced: bool) {
         if let Some(stored_is_referenced) = self.state.lock().copies_mut(copy.node == self.node).get_mut(copy) {
             *stored_is_referenced = is_referenced;
@@ -143,17 +143,17 @@ impl RepairQueue {
     }
 
     /// Records that a chunk cannot be read or rebuilt. The call is ignored unless a copy or shard of the chunk is
-    /// queued, because [`Self::resolve`] would otherwise never clear the record.
+    /// queued, because [`Self::remove`] would otherwise never clear the record.
     pub fn record_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
         let mut state = self.state.lock();
         let chunk = chunk.whole_chunk_id();
-        if state.has_any_in_range(chunk, chunk) || state.has_shard_of(chunk) {
+        if state.is_any_queued_in_range(chunk, chunk) || state.is_any_shard_queued(chunk) {
             *state.lost_chunks.entry(chunk).or_default() |= is_unrecoverable;
         }
     }
 
     /// Records that some node has the chunk again.
-    pub fn record_found(&self, chunk: ChunkId) {
+    pub fn record_available_again(&self, chunk: ChunkId) {
         self.state.lock().lost_chunks.remove(&chunk.whole_chunk_id());
     }
 
@@ -208,7 +208,7 @@ mod tests {
         let local_copy = MissingCopy { chunk_id: chunk_id(7), node: NodeId(1) };
         repair_queue.add(local_copy);
         assert_eq!((repair_queue.missing_local_count(), repair_queue.list()[0]), (1, local_copy));
-        repair_queue.resolve(&local_copy);
+        repair_queue.remove(&local_copy);
         assert_eq!(repair_queue.missing_local_count(), 0);
     }
 
@@ -227,15 +227,15 @@ mod tests {
             (0, 1, vec![(chunk, true)])
         );
 
-        repair_queue.record_found(chunk);
+        repair_queue.record_available_again(chunk);
         assert_eq!((repair_queue.missing_local_count(), repair_queue.is_lost(chunk)), (1, false));
         repair_queue.record_lost(chunk, false);
-        repair_queue.resolve(&local_copy);
+        repair_queue.remove(&local_copy);
         assert_eq!(repair_queue.lost_chunks(), []);
     }
 
     #[test]
-    fn coded_chunk_stays_lost_while_any_shard_is_queued() {
+    fn erasure_coded_chunk_stays_lost_while_any_shard_is_queued() {
         let repair_queue = RepairQueue::new(NodeId(1));
         let chunk = ChunkId { blob: 7, index: 2 };
         let shard =
@@ -246,10 +246,10 @@ mod tests {
             repair_queue.record_lost(ChunkId { index, ..chunk }, true);
         }
 
-        repair_queue.resolve(&shard(0));
-        repair_queue.resolve(&MissingCopy { chunk_id: chunk, node: NodeId(1) });
+        repair_queue.remove(&shard(0));
+        repair_queue.remove(&MissingCopy { chunk_id: chunk, node: NodeId(1) });
         assert_eq!((repair_queue.missing_local_count(), repair_queue.lost_chunks()), (0, vec![(chunk, true)]));
-        repair_queue.resolve(&shard(8));
+        repair_queue.remove(&shard(8));
         assert_eq!(repair_queue.lost_chunks(), []);
     }
 

@@ -7,7 +7,7 @@
 use crate::{
     ChunkId, GetError, OpenError, PutError, ReplicaReadError, ReplicaWriteError, Topology,
     disk::Disk,
-    disk_space::DiskSpaceWatch,
+    disk_space::DiskSpaceTracker,
     erasure::{self, ErasureLayout, ErasureLayoutSource, ReconstructionCache},
     get::HedgeDelay,
     local::{LocalStore, LocalStoreConfig},
@@ -15,7 +15,7 @@ use crate::{
     payload::{Chunk, Payload, VerifiedBlocks},
     peer_breakers::PeerBreakers,
     remote::PeerTransport,
-    repair::SourceLoads,
+    repair::RepairReadCounts,
     repair_queue::{MissingCopy, RepairQueue},
 };
 use arc_swap::ArcSwapOption;
@@ -49,88 +49,88 @@ pub(super) struct ChunkStoreInner {
     pub peer_transport: Arc<dyn PeerTransport>,
     pub topology: ArcSwapOption<Topology>,
     pub peer_breakers: PeerBreakers,
-    pub disk_space: DiskSpaceWatch,
+    pub disk_space: DiskSpaceTracker,
     pub repair_queue: RepairQueue,
-    /// Bounds the bytes of third copies that continue in the background.
+    /// Limits the total bytes of the third copies that are still being written after their puts were acknowledged.
     pub third_copy_budget: Arc<Semaphore>,
     /// The size of `third_copy_budget` in bytes. The same limit applies to request bodies from peers.
-    buffer_bytes: AtomicUsize,
+    peer_buffer_bytes: AtomicUsize,
     pub hedge_delay: HedgeDelay,
-    pub repair_source_loads: SourceLoads,
+    pub repair_read_counts: RepairReadCounts,
     /// Looks up whether and how a chunk is erasure-coded. Set only in cells that use erasure coding.
-    layouts: OnceLock<Arc<dyn ErasureLayoutSource>>,
+    layout_source: OnceLock<Arc<dyn ErasureLayoutSource>>,
     pub reconstruction_cache: ReconstructionCache,
     /// The number of tenant reads and writes so far. Background jobs use it to detect whether the disk is idle.
-    pub operation_count: AtomicU64,
+    pub foreground_operation_count: AtomicU64,
     pub env: Env,
 }
 
 impl ChunkStore {
-    /// Opens a store with the single local disk `disk`. Other nodes are called through `remote`.
+    /// Opens a store with the single local disk `disk`. Other nodes are called through `peer_transport`.
     ///
     /// # Errors
     /// Fails if the disk cannot be read or holds another node's extents.
     pub async fn open(
         config: LocalStoreConfig,
         disk: Arc<dyn Disk>,
-        remote: Arc<dyn PeerTransport>,
+        peer_transport: Arc<dyn PeerTransport>,
         env: Env,
     ) -> Result<Self, OpenError> {
-        Ok(Self::new(LocalStore::open(config, disk, &env).await?, remote, env))
+        Ok(Self::new(LocalStore::open(config, disk, &env).await?, peer_transport, env))
     }
 
-    /// Creates a store that keeps this node's chunks in `local` and calls other nodes through `remote`.
-    pub fn new(local: LocalStore, remote: Arc<dyn PeerTransport>, env: Env) -> Self {
-        let node = local.node();
-        let shared = ChunkStoreInner {
+    /// Creates a store that keeps this node's chunks in `local_store` and calls other nodes through `peer_transport`.
+    pub fn new(local_store: LocalStore, peer_transport: Arc<dyn PeerTransport>, env: Env) -> Self {
+        let node = local_store.node();
+        let inner = ChunkStoreInner {
             node,
-            local_store: Arc::new(local),
-            peer_transport: remote,
+            local_store: Arc::new(local_store),
+            peer_transport,
             topology: ArcSwapOption::empty(),
             peer_breakers: PeerBreakers::default(),
-            disk_space: DiskSpaceWatch::default(),
+            disk_space: DiskSpaceTracker::default(),
             repair_queue: RepairQueue::new(node),
             third_copy_budget: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
-            buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
+            peer_buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
             hedge_delay: HedgeDelay::default(),
-            repair_source_loads: SourceLoads::default(),
-            layouts: OnceLock::new(),
+            repair_read_counts: RepairReadCounts::default(),
+            layout_source: OnceLock::new(),
             reconstruction_cache: ReconstructionCache::default(),
-            operation_count: AtomicU64::new(0),
+            foreground_operation_count: AtomicU64::new(0),
             env,
         };
 
-        Self { inner: Arc::new(shared) }
+        Self { inner: Arc::new(inner) }
     }
 
     /// Applies a blueprint's buffer sizes and latency objectives. Call it once, before [`crate::peer::routes`].
     pub fn configure(&self, blueprint: &Blueprint) {
-        let ChunkStoreInner { local_store: local, third_copy_budget, buffer_bytes, .. } = &*self.inner;
+        let ChunkStoreInner { local_store, third_copy_budget, peer_buffer_bytes, .. } = &*self.inner;
         let bytes = usize::try_from(blueprint.peer_buffer_bytes()).expect("at most 2 GiB");
-        third_copy_budget.add_permits(bytes.saturating_sub(buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
+        third_copy_budget.add_permits(bytes.saturating_sub(peer_buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
         if let Some(budget) = blueprint.raw_space_budget() {
-            local.reserve_for_shards(blueprint.node_share(budget.coder_reserve() / 3));
+            local_store.reserve_for_shards(blueprint.per_node_share(budget.erasure_coding_reserve() / 3));
         }
 
         let objective_ms = blueprint.slo.get_p99_ms.min(blueprint.slo.put_p99_ms);
         if objective_ms > 0 {
-            local.set_latency_objective(Duration::from_millis(objective_ms));
+            local_store.set_latency_objective(Duration::from_millis(objective_ms));
         }
     }
 
     /// Returns the limit on the total bytes of foreground request bodies that this node buffers for its peers.
-    pub(crate) fn buffer_bytes(&self) -> usize {
-        self.inner.buffer_bytes.load(Ordering::Relaxed)
+    pub(crate) fn peer_buffer_bytes(&self) -> usize {
+        self.inner.peer_buffer_bytes.load(Ordering::Relaxed)
     }
 
-    /// Sets the nodes that hold chunks. Before that, puts fail with [`PutError::NotEnoughReplicas`].
+    /// Sets the nodes that hold chunks. Until it is called, puts fail with [`PutError::NotEnoughReplicas`].
     pub fn set_topology(&self, topology: Topology) {
         self.inner.topology.store(Some(Arc::new(topology)));
     }
 
     /// Enables reads of erasure-coded chunks. Call it before the first read; later calls have no effect.
-    pub fn set_layout_source(&self, layouts: Arc<dyn ErasureLayoutSource>) {
-        self.inner.layouts.get_or_init(|| layouts);
+    pub fn set_layout_source(&self, layout_source: Arc<dyn ErasureLayoutSource>) {
+        self.inner.layout_source.get_or_init(|| layout_source);
     }
 
     /// Stores a chunk. On return it is durable on two nodes in different AZs, and the third copy continues in the
@@ -142,11 +142,11 @@ impl ChunkStore {
     /// Returns a [`PutError`] with the cause. The bytes may still be durable on some node.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
         self.record_foreground_operation();
-        let local = &self.inner.local_store;
+        let local_store = &self.inner.local_store;
         // Reject chunks above this cell's chunk size while the build can still be rolled back, because an older build
         // could neither repair nor compact them.
-        let allows_oversized_chunk = data.len() > local.chunk_bytes() as usize && !build::is_on_trial();
-        let max_bytes = if allows_oversized_chunk { local.chunk_bytes_max() } else { local.chunk_bytes() };
+        let allows_oversized_chunk = data.len() > local_store.chunk_bytes() as usize && !build::is_on_trial();
+        let max_bytes = if allows_oversized_chunk { local_store.chunk_bytes_max() } else { local_store.chunk_bytes() };
         if data.is_empty() || data.len() > max_bytes as usize {
             return Err(PutError::InvalidSize { bytes: data.len(), max: max_bytes });
         }
@@ -161,7 +161,7 @@ impl ChunkStore {
     /// # Errors
     /// Returns a [`GetError`], whose variant shows whether the chunk is missing or only unreachable.
     pub async fn get(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Bytes, GetError> {
-        self.get_parts(id, range, deadline).await.map(|parts| erasure::concat_parts(&parts))
+        self.get_buffers(id, range, deadline).await.map(|parts| erasure::concat_parts(&parts))
     }
 
     /// Like [`Self::get`], but returns the bytes of each shard as a separate buffer, which avoids copying them into
@@ -169,7 +169,7 @@ impl ChunkStore {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::get`].
-    pub fn get_parts(
+    pub fn get_buffers(
         &self,
         id: ChunkId,
         range: Range<u32>,
@@ -177,11 +177,11 @@ impl ChunkStore {
     ) -> BoxFuture<'_, Result<Vec<Bytes>, GetError>> {
         Box::pin(async move {
             self.record_foreground_operation();
-            let Some(layouts) = self.inner.layouts.get() else {
+            let Some(layout_source) = self.inner.layout_source.get() else {
                 return super::get::get(&self.inner, id, range, deadline).await.map(|bytes| vec![bytes]);
             };
             // Boxed, so that the future stays small in cells without erasure coding.
-            let read = erasure::get(&self.inner, &**layouts, id, range, deadline).boxed();
+            let read = erasure::get(&self.inner, &**layout_source, id, range, deadline).boxed();
             tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::DeadlineExceeded))
         })
     }
@@ -212,7 +212,8 @@ impl ChunkStore {
 }
 
 impl ChunkStoreInner {
-    /// Returns the nodes that hold `id`. This node comes first, and nodes that recently failed to respond come last.
+    /// Returns the nodes that should hold `id`. This node comes first, and nodes that recently failed to respond come
+    /// last.
     pub fn replica_nodes(&self, id: ChunkId) -> Vec<Member> {
         let Some(topology) = self.topology.load_full() else { return Vec::new() };
         let now = self.env.clock.now();
@@ -225,7 +226,7 @@ impl ChunkStoreInner {
     pub fn substitute_nodes(&self, id: ChunkId) -> Vec<Member> {
         let Some(topology) = self.topology.load_full() else { return Vec::new() };
         let now = self.env.clock.now();
-        let mut substitutes: Vec<Member> = topology.substitutes(id).into_iter().cloned().collect();
+        let mut substitutes: Vec<Member> = topology.substitute_nodes(id).into_iter().cloned().collect();
         substitutes.sort_by_key(|member| self.peer_breakers.is_suspect(member.node, now));
         substitutes
     }
@@ -233,7 +234,7 @@ impl ChunkStoreInner {
     /// Returns the layout of a chunk according to this node's index, which may be stale. `None` does not prove that the
     /// chunk is not erasure-coded.
     pub fn local_layout(&self, id: ChunkId) -> Option<ErasureLayout> {
-        self.layouts.get()?.local_layout(id).unwrap_or_else(|error| {
+        self.layout_source.get()?.local_layout(id).unwrap_or_else(|error| {
             tracing::warn!(chunk = %id, error, "the layout of a chunk could not be looked up");
             None
         })
@@ -241,12 +242,12 @@ impl ChunkStoreInner {
 
     /// Returns the up-to-date erasure coding layout of a chunk, or `None` if the chunk is not erasure-coded.
     pub async fn linearizable_layout(&self, id: ChunkId, deadline: Instant) -> Result<Option<ErasureLayout>, String> {
-        let Some(layouts) = self.layouts.get() else { return Ok(None) };
-        layouts.linearizable_layout(id, deadline).await
+        let Some(layout_source) = self.layout_source.get() else { return Ok(None) };
+        layout_source.linearizable_layout(id, deadline).await
     }
 
     /// Stores a copy on one node.
-    pub async fn copy_to(
+    pub async fn write_copy_to(
         &self,
         member: &Member,
         chunk: &Chunk,

@@ -11,12 +11,12 @@ use crate::{
         FooterEntry, PAGE_BYTES, RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes,
         record_bytes,
     },
-    payload::check,
+    payload::check_crcs,
 };
 use std::io;
 
 /// Bytes read at a time.
-const WINDOW_BYTES: u64 = 1 << 20;
+const READ_WINDOW_BYTES: u64 = 1 << 20;
 
 /// The contents of an extent without a footer.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,9 +29,9 @@ pub struct ScanResult {
     /// them would lose them permanently.
     pub unreadable_count: usize,
     /// The offset at which all non-zero data ends. A footer written here overwrites nothing.
-    pub end: u64,
+    pub data_end: u64,
     /// Length of the file.
-    pub len: u64,
+    pub file_len: u64,
 }
 
 /// Reads the records of an extent with this `nonce`.
@@ -44,27 +44,27 @@ pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
     // file is read.
     let written_end = file.written_end_offset().map_or(len, |end| end.next_multiple_of(PAGE_BYTES).min(len));
     let mut window = ReadWindow { file, file_len: len, start: 0, bytes: Vec::new() };
-    let mut result = ScanResult { end: PAGE_BYTES, len, ..ScanResult::default() };
+    let mut result = ScanResult { data_end: PAGE_BYTES, file_len: len, ..ScanResult::default() };
     let mut offset = PAGE_BYTES;
 
     while offset + PAGE_BYTES <= written_end {
-        let (step_bytes, is_blank) = match window.read_at(offset, PAGE_BYTES) {
+        let (step_bytes, is_zero_page) = match window.read_at(offset, PAGE_BYTES) {
             Err(_) => {
                 result.unreadable_count += 1;
                 (PAGE_BYTES, false)
             }
             Ok(page) => match RecordHeader::decode(page, nonce, offset) {
-                Ok(head) => {
-                    let record = window.read_at(offset, record_bytes(head.len).min(len - offset));
-                    result.add_record(FooterEntry { header: head, offset }, record);
-                    (record_bytes(head.len), false)
+                Ok(header) => {
+                    let record = window.read_at(offset, record_bytes(header.len).min(len - offset));
+                    result.add_record(FooterEntry { header, offset }, record);
+                    (record_bytes(header.len), false)
                 }
                 Err(_) => (PAGE_BYTES, page.iter().all(|byte| *byte == 0)),
             },
         };
 
         offset += step_bytes;
-        result.end = if is_blank { result.end } else { offset };
+        result.data_end = if is_zero_page { result.data_end } else { offset };
     }
 
     Ok(result)
@@ -80,11 +80,11 @@ impl ScanResult {
     }
 }
 
-fn is_intact(record: &[u8], head: &RecordHeader) -> bool {
-    let payload_offset = header_and_crc_table_bytes(head.len);
-    let Some(payload) = record.get(payload_offset..payload_offset + head.len as usize) else { return false };
-    let crcs = decode_crc_table(&record[RECORD_HEADER_BYTES..payload_offset], head.crc_table_checksum);
-    crcs.is_ok_and(|crcs| check(payload, &crcs).is_ok())
+fn is_intact(record: &[u8], header: &RecordHeader) -> bool {
+    let payload_offset = header_and_crc_table_bytes(header.len);
+    let Some(payload) = record.get(payload_offset..payload_offset + header.len as usize) else { return false };
+    let crcs = decode_crc_table(&record[RECORD_HEADER_BYTES..payload_offset], header.crc_table_checksum);
+    crcs.is_ok_and(|crcs| check_crcs(payload, &crcs).is_ok())
 }
 
 struct ReadWindow<'a> {
@@ -99,7 +99,8 @@ impl ReadWindow<'_> {
     fn read_at(&mut self, offset: u64, len: u64) -> io::Result<&[u8]> {
         if offset < self.start || offset + len > self.start + self.bytes.len() as u64 {
             // If the full window cannot be read, retry with only the requested range, which may be readable.
-            self.fill(offset, len.max(WINDOW_BYTES).min(self.file_len - offset)).or_else(|_| self.fill(offset, len))?;
+            self.fill(offset, len.max(READ_WINDOW_BYTES).min(self.file_len - offset))
+                .or_else(|_| self.fill(offset, len))?;
         }
         let from = to_usize(offset - self.start)?;
         Ok(&self.bytes[from..from + to_usize(len)?])

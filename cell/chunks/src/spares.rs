@@ -9,7 +9,7 @@
 //!   extent.
 
 use crate::disk::{Disk, DiskFile};
-use bulkhead_cell_limits::{EXTENT_RELEASE_STEP_BYTES, PREFILL_STEP_BYTES, SPARE_EXTENT_SPACE_DIVISOR};
+use bulkhead_cell_limits::{EXTENT_TRUNCATE_STEP_BYTES, PREFILL_STEP_BYTES, SPARE_EXTENT_SPACE_DIVISOR};
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -28,7 +28,7 @@ struct Spare {
     name: String,
     bytes: u64,
     /// The open file and the offset at which prefilling continues. `None` if the spare needs no more prefilling.
-    prefill_position: Option<(Arc<dyn DiskFile>, u64)>,
+    prefill_progress: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
 impl SpareExtents {
@@ -43,7 +43,7 @@ impl SpareExtents {
         total_bytes(&self.spares.lock())
     }
 
-    /// Closes the spares without removing their files.
+    /// Forgets all spares and closes any of their files that are open. The files are not removed.
     pub(super) fn close_all(&self) {
         let spares = std::mem::take(&mut *self.spares.lock());
         drop(spares);
@@ -56,7 +56,7 @@ impl SpareExtents {
         if bytes < self.extent_bytes / 2 {
             return remove_in_steps(&name, disk);
         }
-        self.spares.lock().push_back(Spare { name, bytes, prefill_position: None });
+        self.spares.lock().push_back(Spare { name, bytes, prefill_progress: None });
         Ok(())
     }
 
@@ -65,8 +65,8 @@ impl SpareExtents {
         let bytes = self.extent_bytes;
         let free_bytes = disk.free_bytes()?;
         if self.bytes() == 0 && bytes <= self.allowed_bytes(free_bytes.saturating_sub(bytes)) {
-            let prefill_position = Some((disk.create(&name, bytes)?, 0));
-            self.spares.lock().push_back(Spare { name, bytes, prefill_position });
+            let prefill_progress = Some((disk.create(&name, bytes)?, 0));
+            self.spares.lock().push_back(Spare { name, bytes, prefill_progress });
         }
         Ok(())
     }
@@ -78,18 +78,18 @@ impl SpareExtents {
             .spares
             .lock()
             .front_mut()
-            .and_then(|spare| spare.prefill_position.take().zip(Some(spare.name.clone())));
+            .and_then(|spare| spare.prefill_progress.take().zip(Some(spare.name.clone())));
 
         let Some(((file, offset), name)) = next_prefill else { return Ok(false) };
         let end = self.extent_bytes.min(offset + PREFILL_STEP_BYTES);
-        let zeros = vec![0; usize::try_from(end - offset).expect("at most a step")];
+        let zeros = vec![0; usize::try_from(end - offset).expect("the length is at most PREFILL_STEP_BYTES")];
         if let Err(error) = file.write_at(&mut [IoSlice::new(&zeros)], offset).and_then(|()| file.sync()) {
             self.spares.lock().retain(|spare| spare.name != name);
             return disk.remove(&name).and(Err(error));
         }
 
         if let Some(spare) = self.spares.lock().front_mut().filter(|spare| spare.name == name) {
-            spare.prefill_position = (end < spare.bytes).then_some((file, end));
+            spare.prefill_progress = (end < spare.bytes).then_some((file, end));
         }
         Ok(true)
     }
@@ -130,7 +130,7 @@ fn remove_in_steps(name: &str, disk: &dyn Disk) -> io::Result<()> {
     let file = disk.open(name)?;
     let mut len = file.len()?;
     while len > 0 {
-        len = len.saturating_sub(EXTENT_RELEASE_STEP_BYTES);
+        len = len.saturating_sub(EXTENT_TRUNCATE_STEP_BYTES);
         file.set_len(len)?;
         file.sync()?;
     }

@@ -5,10 +5,11 @@
 //! extents counts as live until it is freed again.
 
 use crate::{
-    ChunkId, DiskStore, ReplicaReadError, contents,
+    ChunkId, DiskStore, ReplicaReadError,
     disk::Disk as _,
     disk_store::DiskComponents,
     extent::ExtentId,
+    extent_contents,
     health::DiskState,
     index::{ExtentState, ExtentUsage, RecordLocation},
     latency::LatencyStats,
@@ -95,17 +96,16 @@ impl DiskStore {
     /// Fails if the disk is out of service or the node is stopping.
     pub async fn chunks_in(&self, extent: ExtentId) -> Result<Vec<ChunkId>, String> {
         self.run_blocking(move |DiskComponents { index, .. }| {
-            let Some(indexed_extent) =
-                index.extent(extent).filter(|indexed_extent| indexed_extent.usage.live_bytes > 0)
+            let Some(extent_entry) = index.extent(extent).filter(|extent_entry| extent_entry.usage.live_bytes > 0)
             else {
                 return Ok(Vec::new());
             };
 
-            let file = &*indexed_extent.extent.file;
-            let footer = (indexed_extent.usage.state == ExtentState::Sealed)
-                .then(|| contents::read_footer(file, file.len().ok()?));
+            let file = &*extent_entry.extent.file;
+            let footer = (extent_entry.usage.state == ExtentState::Sealed)
+                .then(|| extent_contents::read_footer(file, file.len().ok()?));
             let Some((_, mut entries)) =
-                footer.flatten().filter(|(trailer, _)| trailer.nonce == indexed_extent.extent.nonce)
+                footer.flatten().filter(|(trailer, _)| trailer.nonce == extent_entry.extent.nonce)
             else {
                 return Ok(index.chunks_in_extent(extent));
             };
@@ -145,8 +145,8 @@ impl DiskStore {
         }
     }
 
-    /// Returns the free space of the disk, if known. For a monitored disk, returns a cached value that is up to a
-    /// second old instead of waiting.
+    /// Returns the free space of the disk, if known. If a health monitor runs for the disk, returns the monitor's
+    /// cached value, which is up to a second old, instead of querying the disk.
     pub fn free_bytes(&self) -> Option<u64> {
         let disk = &self.components.disk;
         if self.is_monitored { disk.last_free_bytes().filter(|_| !disk.is_closed()) } else { disk.free_bytes().ok() }
@@ -165,7 +165,7 @@ impl DiskStore {
         if !self.is_monitored
             && let Err(error) = disk.check_present()
         {
-            health.record_damage(&error.to_string());
+            health.mark_suspect(&error.to_string());
         }
 
         DiskStats {

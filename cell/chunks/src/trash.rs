@@ -1,6 +1,6 @@
 //! The trash holds extents that compaction has emptied. An extent is removed once every record in it is confirmed to be
 //! unreferenced (dead) or moved. Its file may then be kept as a spare, for reuse as a new extent; see
-//! [`super::spare_extents`].
+//! [`super::spares`].
 //!
 //! ```text
 //!  emptied ─ rename, durable ─► trash ─ every record dead or moved ─► removed, or a spare
@@ -14,10 +14,11 @@
 //!   again.
 
 use crate::{
-    ChunkId, DiskStore, contents,
+    ChunkId, DiskStore,
     disk::Disk as _,
     disk_store::DiskComponents,
     extent::ExtentId,
+    extent_contents,
     format::{FooterEntry, record_bytes},
     index::{ExtentEntry, ExtentState, RecordLocation},
 };
@@ -87,17 +88,18 @@ impl Trash {
         drop(extents);
     }
 
-    /// Moves an extent to the trash if nothing in it is needed. Returns false if it has become needed again since it
-    /// was chosen.
+    /// Moves an extent to the trash if nothing in it is needed. Returns false if it has become needed again since
+    /// compaction chose it.
     ///
     /// # Errors
-    /// Fails if the extent cannot be renamed. The extent is then retained, since its name on the disk is unknown.
+    /// Fails if the extent cannot be renamed. Its name on the disk is then unknown, so it is marked as
+    /// [`ExtentState::Frozen`] and stays unchanged until the disk is next opened.
     pub(super) fn add(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<bool> {
-        let Some(extent_entry) = disk_components.index.empty_extent(id) else { return Ok(false) };
+        let Some(extent_entry) = disk_components.index.extent_if_unneeded(id) else { return Ok(false) };
         let bytes = extent_entry.extent.file.len()?;
         if let Err(error) = disk_components.disk.rename(&id.to_string(), &id.trash_file_name()) {
             disk_components.health.record_error("moving an extent to trash", &error);
-            disk_components.index.update_extent(id, ExtentState::Kept, extent_entry.usage.used_bytes);
+            disk_components.index.update_extent(id, ExtentState::Frozen, extent_entry.usage.used_bytes);
             return Err(error);
         }
 
@@ -115,7 +117,7 @@ impl Trash {
     fn remove(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<()> {
         let record_error =
             |error: &io::Error| disk_components.health.record_error("removing an extent in trash", error);
-        let name = id.unfinished_file_name();
+        let name = id.temporary_file_name();
         disk_components.disk.rename(&id.trash_file_name(), &name).inspect_err(record_error)?;
 
         let removed_extent = self.extents.lock().remove(&id);
@@ -160,18 +162,18 @@ impl Trash {
 impl DiskStore {
     /// Removes the trashed extents whose records are all confirmed to be unreferenced or stored elsewhere. Restores any
     /// extent that holds a needed chunk.
-    pub async fn empty_trash(&self, references: &dyn ReferenceChecker) -> TrashReport {
+    pub async fn empty_trash(&self, reference_checker: &dyn ReferenceChecker) -> TrashReport {
         let mut report = TrashReport::default();
-        self.empty_trash_into(references, &mut report).await;
+        self.empty_trash_into(reference_checker, &mut report).await;
         report
     }
 
-    pub(super) async fn empty_trash_into(&self, references: &dyn ReferenceChecker, report: &mut TrashReport) {
+    pub(super) async fn empty_trash_into(&self, reference_checker: &dyn ReferenceChecker, report: &mut TrashReport) {
         let _guard = self.compaction_lock.lock().await;
         let mut cursor = None;
         while let Some((id, trashed_extent)) = self.components.trash.oldest_after(cursor) {
             cursor = Some(id);
-            if let Err(reason) = self.remove_or_restore(id, trashed_extent, references, report).await {
+            if let Err(reason) = self.remove_or_restore(id, trashed_extent, reference_checker, report).await {
                 tracing::warn!(extent = %id, why = reason, "an extent stays in trash");
                 report.blocked_reason = Some(reason);
             }
@@ -190,30 +192,32 @@ impl DiskStore {
         &self,
         id: ExtentId,
         trashed_extent: TrashedExtent,
-        references: &dyn ReferenceChecker,
+        reference_checker: &dyn ReferenceChecker,
         report: &mut TrashReport,
     ) -> Result<(), String> {
         let TrashedExtent { extent_entry, bytes } = trashed_extent;
         let entries = self.run_blocking(move |_| extent_records(&extent_entry)).await?;
         let is_stored_elsewhere =
             |entry: &FooterEntry| self.has_chunk(entry.header.id) || self.is_stored_on_node(entry.header.id);
-        let (moved_records, unmoved_records): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_stored_elsewhere);
+        let (moved_records, records_without_other_copy): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(is_stored_elsewhere);
         let mut needed_records = Vec::new();
 
-        for batch in unmoved_records.chunks(TRASH_CHECK_BATCH_MAX) {
+        for batch in records_without_other_copy.chunks(TRASH_CHECK_BATCH_MAX) {
             let ids: Vec<_> = batch.iter().map(|entry| entry.header.id).collect();
-            let needed_ids: HashSet<_> = references.needed_chunks(&ids).await?.into_iter().collect();
+            let needed_ids: HashSet<_> = reference_checker.needed_chunks(&ids).await?.into_iter().collect();
             needed_records.extend(batch.iter().filter(|entry| needed_ids.contains(&entry.header.id)).copied());
         }
 
         if needed_records.is_empty() {
             self.run_blocking(move |disk_components| disk_components.trash.remove(id, disk_components)).await?;
             metrics::counter!("bulkhead_chunk_trash_removed_bytes_total").increment(bytes);
-            tracing::info!(extent = %id, bytes, dead = unmoved_records.len(), moved = moved_records.len(), "an extent was removed");
+            tracing::info!(extent = %id, bytes, dead = records_without_other_copy.len(), moved = moved_records.len(), "an extent was removed");
             report.removed_extents += 1;
             report.reclaimed_bytes += bytes;
-            report.dead_records += unmoved_records.len();
-            report.dead_bytes += unmoved_records.iter().map(|entry| record_bytes(entry.header.len)).sum::<u64>();
+            report.dead_records += records_without_other_copy.len();
+            report.dead_bytes +=
+                records_without_other_copy.iter().map(|entry| record_bytes(entry.header.len)).sum::<u64>();
             report.moved_records += moved_records.len();
             return Ok(());
         }
@@ -247,6 +251,6 @@ impl DiskStore {
 pub(super) fn extent_records(extent_entry: &ExtentEntry) -> io::Result<Vec<FooterEntry>> {
     match &extent_entry.footerless_records {
         Some(entries) => Ok(entries.to_vec()),
-        None => contents::sealed_records(&extent_entry.extent),
+        None => extent_contents::sealed_extent_records(&extent_entry.extent),
     }
 }

@@ -3,7 +3,7 @@
 //! that lists its records.
 //!
 //! - Chunks that compaction moves are written after tenants' chunks, with a sync of their own. They are written when
-//!   nothing else is queued or when they have waited for [`BACKGROUND_WRITE_AGE_MAX`], so that space is reclaimed
+//!   nothing else is queued or when they have waited for [`COMPACTION_WRITE_DELAY_MAX`], so that space is reclaimed
 //!   regardless of tenant load.
 //! - A chunk is acknowledged, and enters the chunk index, only after the sync that covers it has succeeded.
 //! - A write or sync error fails the batch and closes the extent. The next batch goes to another extent. A sync is
@@ -32,14 +32,14 @@ use crate::{
     spares::SpareExtents,
 };
 use bulkhead_cell_limits::{
-    BACKGROUND_WRITE_AGE_MAX, CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, EXTENT_GROWTH_BYTES_MIN,
-    EXTENT_GROWTH_DIVISOR, PREFILL_AFTER_BURST_MAX,
+    CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, COMPACTION_WRITE_DELAY_MAX, EXTENT_GROWTH_BYTES_MIN,
+    EXTENT_GROWTH_DIVISOR, PREFILL_TRIGGER_FILL_TIME,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{
     env::{Clock, Rng, Tasks},
     fail_point::FailPoint,
-    stall,
+    simulated_wait,
 };
 use std::{
     collections::HashSet,
@@ -62,7 +62,7 @@ pub struct WriteRequest {
     pub reply: oneshot::Sender<Result<WriteOutcome, ReplicaWriteError>>,
     /// The permits that count the chunk's bytes against the queue's memory limit.
     pub memory_permit: OwnedSemaphorePermit,
-    pub(super) pending_guard: PendingWrite,
+    pub(super) pending_write: PendingWrite,
 }
 
 /// Outcome of a successful write.
@@ -71,7 +71,7 @@ pub enum WriteOutcome {
     WrittenAt(RecordLocation),
     /// The chunk was not written, because it is already stored or because a chunk that was to be moved is no longer at
     /// its old location.
-    Unneeded,
+    Skipped,
 }
 
 pub enum WriterMessage {
@@ -107,7 +107,7 @@ pub struct ExtentWriter {
     /// The open extent for the kind of record that is being written: shards if `is_writing_shards`, and otherwise full
     /// copies.
     pub active_extent: Option<OpenExtent>,
-    /// The open extent for the other kind of record.
+    /// The open extent for the other kind of record: full copies if `is_writing_shards`, and otherwise shards.
     pub inactive_extent: Option<OpenExtent>,
     pub is_writing_shards: bool,
     pub(super) extent_id_allocator: Arc<ExtentIdAllocator>,
@@ -116,7 +116,7 @@ pub struct ExtentWriter {
     pub had_write_burst: bool,
 }
 
-/// An extent that is written to.
+/// An extent to which the writer is appending.
 pub struct OpenExtent {
     extent: Arc<Extent>,
     /// Size of the file, all of which is allocated.
@@ -124,8 +124,8 @@ pub struct OpenExtent {
     /// Offset of the next record.
     tail: u64,
     entries: Vec<FooterEntry>,
-    /// Whether the extent was created in the disk's reserve.
-    is_in_reserve: bool,
+    /// Whether the extent was created in the disk's reserved space, in which case it accepts only compaction writes.
+    uses_reserved_space: bool,
     created_at: Instant,
 }
 
@@ -143,8 +143,8 @@ impl OpenExtent {
 /// A write request, with the header and the CRC table of its record.
 struct Record {
     request: WriteRequest,
-    head: RecordHeader,
-    table: Vec<u8>,
+    header: RecordHeader,
+    crc_table: Vec<u8>,
 }
 
 impl Record {
@@ -153,7 +153,7 @@ impl Record {
     }
 
     fn is_shard(&self) -> bool {
-        self.head.id.as_shard().is_some()
+        self.header.id.as_shard().is_some()
     }
 }
 
@@ -172,13 +172,13 @@ impl ExtentWriter {
     /// Processes the queued messages, starting with `first`. Returns whether to continue.
     fn process_batch(&mut self, first: WriterMessage) -> bool {
         let (requests, control_message) = self.collect_batch(first);
-        self.commit(requests);
-        let is_deferral_over =
-            self.deferred_since.is_some_and(|since| self.clock.now() >= since + BACKGROUND_WRITE_AGE_MAX);
-        if control_message.is_some() || is_deferral_over || self.queue.is_empty() {
+        self.write_requests(requests);
+        let are_deferred_writes_due =
+            self.deferred_since.is_some_and(|since| self.clock.now() >= since + COMPACTION_WRITE_DELAY_MAX);
+        if control_message.is_some() || are_deferred_writes_due || self.queue.is_empty() {
             self.deferred_since = None;
             let deferred_writes = std::mem::take(&mut self.deferred_writes);
-            self.commit(deferred_writes);
+            self.write_requests(deferred_writes);
         }
 
         match control_message {
@@ -238,19 +238,19 @@ impl ExtentWriter {
         (requests, None)
     }
 
-    fn commit(&mut self, mut requests: Vec<WriteRequest>) {
+    fn write_requests(&mut self, mut requests: Vec<WriteRequest>) {
         while !requests.is_empty() {
             let (records, duplicates) = self.prepare_records(requests);
             let (shards, copies) = records.into_iter().partition(Record::is_shard);
-            self.store(copies);
-            self.store(shards);
+            self.write_across_extents(copies);
+            self.write_across_extents(shards);
             requests = duplicates;
         }
     }
 
     /// Writes records of one kind (shards or full copies) to as many extents as they need. The records must be either
     /// all compaction writes or all ordinary writes, since only compaction may use the reserve.
-    fn store(&mut self, mut records: Vec<Record>) {
+    fn write_across_extents(&mut self, mut records: Vec<Record>) {
         while let Some(first) = records.first() {
             if let Err(error) = self.ensure_space(first) {
                 return fail_all(records, &error);
@@ -258,7 +258,7 @@ impl ExtentWriter {
             let fitting_count =
                 self.active_extent.as_ref().map_or(0, |open_extent| open_extent.count_fitting(&records));
             let rest = records.split_off(fitting_count);
-            self.write(std::mem::replace(&mut records, rest));
+            self.write_and_sync(std::mem::replace(&mut records, rest));
         }
     }
 
@@ -270,29 +270,29 @@ impl ExtentWriter {
         let mut duplicates = Vec::new();
         let mut ids = HashSet::new();
         for request in requests {
-            let table = encode_crc_table(request.chunk.payload.crcs());
+            let crc_table = encode_crc_table(request.chunk.payload.crcs());
             let Chunk { id, account, ref payload } = request.chunk;
             let len = u32::try_from(payload.data().len()).expect("the store checked the chunk's size");
-            let head = RecordHeader { id, account, len, crc_table_checksum: crc_fast::crc32_iscsi(&table) };
+            let header = RecordHeader { id, account, len, crc_table_checksum: crc_fast::crc32_iscsi(&crc_table) };
             if request.reply.is_closed() {
                 metrics::counter!("bulkhead_chunk_writes_abandoned_total").increment(1);
             } else if request.deadline <= now {
                 respond(request, Err(ReplicaWriteError::DeadlineExceeded));
             } else if request.moved_from.is_some() && self.index.get(id) != request.moved_from {
-                respond(request, Ok(WriteOutcome::Unneeded));
+                respond(request, Ok(WriteOutcome::Skipped));
             } else if let (None, Some((existing, extent))) = (request.moved_from, self.index.get_with_extent(id)) {
-                let has_same_content = (existing.len, existing.crc_table_checksum) == (len, head.crc_table_checksum);
-                let presence_check = extent.check_present(&*self.disk).map_err(|error| to_node_error(&error));
+                let has_same_content = (existing.len, existing.crc_table_checksum) == (len, header.crc_table_checksum);
+                let file_exists_result = extent.check_present(&*self.disk).map_err(|error| to_write_error(&error));
                 respond(
                     request,
                     if has_same_content {
-                        presence_check.map(|()| WriteOutcome::Unneeded)
+                        file_exists_result.map(|()| WriteOutcome::Skipped)
                     } else {
                         Err(ReplicaWriteError::ContentConflict)
                     },
                 );
             } else if ids.insert(id) {
-                records.push(Record { request, head, table });
+                records.push(Record { request, header, crc_table });
             } else {
                 duplicates.push(request);
             }
@@ -308,8 +308,10 @@ impl ExtentWriter {
         }
 
         self.grow_or_seal(record);
-        let may_use_inactive_extent = self.active_extent.is_none() && self.inactive_extent.is_some();
-        if may_use_inactive_extent && self.disk.free_bytes().is_ok_and(|free_bytes| self.needs_reserve(free_bytes)) {
+        let may_share_inactive_extent = self.active_extent.is_none() && self.inactive_extent.is_some();
+        if may_share_inactive_extent
+            && self.disk.free_bytes().is_ok_and(|free_bytes| self.new_extent_needs_reserve(free_bytes))
+        {
             self.active_extent = self.inactive_extent.take();
             self.grow_or_seal(record);
         }
@@ -319,16 +321,17 @@ impl ExtentWriter {
         }
 
         self.update_reserve_status();
-        let is_in_reserve = self.active_extent.as_ref().is_some_and(|open_extent| open_extent.is_in_reserve);
-        if is_in_reserve && !record.is_compaction_write() { Err(ReplicaWriteError::DiskFull) } else { Ok(()) }
+        let uses_reserved_space =
+            self.active_extent.as_ref().is_some_and(|open_extent| open_extent.uses_reserved_space);
+        if uses_reserved_space && !record.is_compaction_write() { Err(ReplicaWriteError::DiskFull) } else { Ok(()) }
     }
 
     /// Lets an extent that was created in the reserve accept all writes, once the disk has free space again.
     fn update_reserve_status(&mut self) {
-        if let Some(open_extent) = self.active_extent.as_mut().filter(|open_extent| open_extent.is_in_reserve) {
-            open_extent.is_in_reserve =
+        if let Some(open_extent) = self.active_extent.as_mut().filter(|open_extent| open_extent.uses_reserved_space) {
+            open_extent.uses_reserved_space =
                 !self.disk.free_bytes().is_ok_and(|free_bytes| free_bytes >= self.reserve_bytes);
-            self.health.set_full(open_extent.is_in_reserve);
+            self.health.set_full(open_extent.uses_reserved_space);
         }
     }
 
@@ -341,24 +344,25 @@ impl ExtentWriter {
     fn grow_or_seal(&mut self, record: &Record) {
         self.grow(record);
         if let Some(full_extent) =
-            self.active_extent.as_ref().filter(|open_extent| !open_extent.has_space(1, record_bytes(record.head.len)))
+            self.active_extent.as_ref().filter(|open_extent| !open_extent.has_space(1, record_bytes(record.header.len)))
         {
-            let is_from_tenant = !record.is_compaction_write() && !record.is_shard();
+            let is_tenant_write = !record.is_compaction_write() && !record.is_shard();
             let has_full_size = full_extent.len == self.extent_bytes;
-            self.had_write_burst |=
-                is_from_tenant && has_full_size && self.clock.now() <= full_extent.created_at + PREFILL_AFTER_BURST_MAX;
+            self.had_write_burst |= is_tenant_write
+                && has_full_size
+                && self.clock.now() <= full_extent.created_at + PREFILL_TRIGGER_FILL_TIME;
             self.seal();
         }
     }
 
     fn grow(&mut self, record: &Record) {
         let Some(open_extent) = &self.active_extent else { return };
-        let required_bytes = open_extent.required_len(1, record_bytes(record.head.len));
+        let required_bytes = open_extent.required_len(1, record_bytes(record.header.len));
         if required_bytes <= open_extent.len || required_bytes > self.extent_bytes {
             return;
         }
 
-        let len = self.with_preallocation(required_bytes);
+        let len = self.len_with_preallocation(required_bytes);
         if !self.disk.free_bytes().is_ok_and(|free_bytes| free_bytes >= self.reserve_bytes + (len - open_extent.len)) {
             return;
         }
@@ -366,8 +370,9 @@ impl ExtentWriter {
             return self.report_error("growing an extent", &error);
         }
 
-        // Make the new length durable before writing records. Recovery looks for a footer in the last page, so after a
-        // crash the file must not end inside a record's payload, which a tenant controls.
+        // Make the new length durable before writing records. When the disk is opened, the last page is searched for a
+        // footer. After a crash the file must therefore not end inside a record's payload, where a tenant could forge a
+        // footer.
         let Some(mut open_extent) = self.active_extent.take() else { return };
         open_extent.len = len;
         match open_extent.extent.file.sync() {
@@ -380,13 +385,13 @@ impl ExtentWriter {
     }
 
     /// Returns the size to allocate for an extent that needs `required_bytes` now.
-    fn with_preallocation(&self, required_bytes: u64) -> u64 {
+    fn len_with_preallocation(&self, required_bytes: u64) -> u64 {
         let extra_bytes = (self.index.live_bytes() / EXTENT_GROWTH_DIVISOR).max(EXTENT_GROWTH_BYTES_MIN);
         (required_bytes + extra_bytes).next_multiple_of(PAGE_BYTES).min(self.extent_bytes)
     }
 
     /// Returns whether a new extent would use the reserve of a disk that has `free_bytes` of free space.
-    fn needs_reserve(&self, free_bytes: u64) -> bool {
+    fn new_extent_needs_reserve(&self, free_bytes: u64) -> bool {
         free_bytes < self.extent_bytes.saturating_add(self.reserve_bytes)
     }
 
@@ -396,21 +401,21 @@ impl ExtentWriter {
         if let Err(error) = &result {
             self.report_error("creating an extent", error);
         }
-        result.map_err(|error| to_node_error(&error))
+        result.map_err(|error| to_write_error(&error))
     }
 
     fn try_create_extent(&mut self, first: &Record) -> io::Result<OpenExtent> {
         let free_bytes = self.disk.free_bytes()?;
-        let is_in_reserve = self.needs_reserve(free_bytes);
-        self.health.set_full(is_in_reserve);
+        let uses_reserved_space = self.new_extent_needs_reserve(free_bytes);
+        self.health.set_full(uses_reserved_space);
 
-        let len = match (is_in_reserve, first.is_compaction_write()) {
+        let len = match (uses_reserved_space, first.is_compaction_write()) {
             (false, _) => self.extent_bytes,
-            (true, true) => self.bytes_for_compaction(free_bytes),
+            (true, true) => self.compaction_extent_len(free_bytes),
             (true, false) => 0,
         };
 
-        let required_bytes = PAGE_BYTES + record_bytes(first.head.len) + footer_bytes(1);
+        let required_bytes = PAGE_BYTES + record_bytes(first.header.len) + footer_bytes(1);
         if len < required_bytes {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -422,7 +427,8 @@ impl ExtentWriter {
 
         // Allocate the whole length now if the extent is in the reserve, because it cannot grow later. Do the same for
         // a spare, because truncating it would discard the already written blocks that make it fast.
-        let len = if is_in_reserve || spare.is_some() { len } else { self.with_preallocation(required_bytes) };
+        let len =
+            if uses_reserved_space || spare.is_some() { len } else { self.len_with_preallocation(required_bytes) };
         let nonce = self.rng.u64();
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), ExtentUsage::new(ExtentState::Open, 0)));
@@ -432,14 +438,14 @@ impl ExtentWriter {
             len,
             tail: PAGE_BYTES,
             entries: Vec::new(),
-            is_in_reserve,
+            uses_reserved_space,
             created_at: self.clock.now(),
         })
     }
 
     /// Returns the size in bytes of the extent that compaction may create in the reserve, or 0 if there is too little
     /// space.
-    fn bytes_for_compaction(&self, free_bytes: u64) -> u64 {
+    fn compaction_extent_len(&self, free_bytes: u64) -> u64 {
         if self.has_metadata_index {
             return if free_bytes >= self.extent_bytes + COMPACTION_RESERVE_BYTES { self.extent_bytes } else { 0 };
         }
@@ -451,17 +457,17 @@ impl ExtentWriter {
 
     fn prefill(&mut self) -> io::Result<bool> {
         if std::mem::take(&mut self.had_write_burst) && self.health.check_writable().is_ok() {
-            self.spare_extents.create(self.extent_id_allocator.next().unfinished_file_name(), &*self.disk)?;
+            self.spare_extents.create(self.extent_id_allocator.next().temporary_file_name(), &*self.disk)?;
         }
         self.spare_extents.prefill(&*self.disk)
     }
 
     /// Writes records that fit the open extent, syncs once, and responds to their requests.
-    fn write(&mut self, records: Vec<Record>) {
+    fn write_and_sync(&mut self, records: Vec<Record>) {
         let Some(mut open_extent) = self.active_extent.take() else {
             return fail_all(records, &ReplicaWriteError::Stopping);
         };
-        let bytes = records.iter().map(|record| u64::from(record.head.len)).sum::<u64>();
+        let bytes = records.iter().map(|record| u64::from(record.header.len)).sum::<u64>();
         let entries = open_extent.assign_offsets(&records);
         let write_result =
             self.timed("bulkhead_chunk_write_seconds", || write_records(&open_extent.extent, &entries, &records));
@@ -472,7 +478,7 @@ impl ExtentWriter {
             // The extent is not used again, because its contents after the last acknowledged record are unknown.
             self.report_error("writing chunks", &error);
             self.mark_failed(&open_extent);
-            return fail_all(records, &to_node_error(&error));
+            return fail_all(records, &to_write_error(&error));
         }
 
         FailPoint::ChunkSynced.hit();
@@ -486,7 +492,7 @@ impl ExtentWriter {
 
         let id = open_extent.extent.id;
         for (record, entry) in records.iter().zip(&entries).filter(|(record, _)| !record.is_compaction_write()) {
-            self.index.insert(record.head.id, RecordLocation::new(id, entry));
+            self.index.insert(record.header.id, RecordLocation::new(id, entry));
         }
 
         open_extent.entries.extend(&entries);
@@ -554,7 +560,7 @@ impl OpenExtent {
     fn count_fitting(&self, records: &[Record]) -> usize {
         let mut bytes = 0;
         let fits = |(index, record): &(usize, &Record)| {
-            bytes += record_bytes(record.head.len);
+            bytes += record_bytes(record.header.len);
             self.has_space(index + 1, bytes)
         };
         records.iter().enumerate().take_while(fits).count()
@@ -564,8 +570,8 @@ impl OpenExtent {
     fn assign_offsets(&self, records: &[Record]) -> Vec<FooterEntry> {
         let mut offset = self.tail;
         let next_entry = |record: &Record| {
-            let entry = FooterEntry { header: record.head, offset };
-            offset += record_bytes(record.head.len);
+            let entry = FooterEntry { header: record.header, offset };
+            offset += record_bytes(record.header.len);
             entry
         };
         records.iter().map(next_entry).collect()
@@ -575,19 +581,19 @@ impl OpenExtent {
 fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[Record]) -> io::Result<()> {
     const ZEROS: &[u8] = &[0; PAGE_BYTES as usize];
     let Some(first) = entries.first() else { return Ok(()) };
-    let heads: Vec<_> = entries.iter().map(|entry| entry.header.encode(extent.nonce, entry.offset)).collect();
+    let encoded_headers: Vec<_> = entries.iter().map(|entry| entry.header.encode(extent.nonce, entry.offset)).collect();
     let mut buffers = Vec::with_capacity(records.len() * 4);
-    for (record, head) in records.iter().zip(&heads) {
+    for (record, encoded_header) in records.iter().zip(&encoded_headers) {
         let payload = record.request.chunk.payload.data();
-        let used_bytes = header_and_crc_table_bytes(record.head.len) + payload.len();
+        let used_bytes = header_and_crc_table_bytes(record.header.len) + payload.len();
         let padding = used_bytes.next_multiple_of(ZEROS.len()) - used_bytes;
-        buffers.extend([&head[..], &record.table, payload, &ZEROS[..padding]].map(IoSlice::new));
+        buffers.extend([&encoded_header[..], &record.crc_table, payload, &ZEROS[..padding]].map(IoSlice::new));
     }
 
     extent.file.write_at(&mut buffers, first.offset)
 }
 
-fn to_node_error(error: &io::Error) -> ReplicaWriteError {
+fn to_write_error(error: &io::Error) -> ReplicaWriteError {
     match error.kind() {
         io::ErrorKind::StorageFull => ReplicaWriteError::DiskFull,
         _ => ReplicaWriteError::DiskFailed(error.to_string()),
@@ -601,11 +607,11 @@ fn fail_all(records: Vec<Record>, error: &ReplicaWriteError) {
 }
 
 fn respond(request: WriteRequest, outcome: Result<WriteOutcome, ReplicaWriteError>) {
-    let WriteRequest { reply, memory_permit: budget, pending_guard: pending, .. } = request;
-    stall::defer(move || {
-        drop(pending);
+    let WriteRequest { reply, memory_permit, pending_write, .. } = request;
+    simulated_wait::run_after_waits(move || {
+        drop(pending_write);
         // Ignore a send error, because the caller may have stopped waiting.
         drop(reply.send(outcome));
-        drop(budget);
+        drop(memory_permit);
     });
 }

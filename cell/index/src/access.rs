@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketAccess {
     /// The policy document as the client sent it, except that the ARNs of users and roles are paired with their unique
-    /// ids ([`bulkhead_policy::with_ids`]). It was validated when it was set.
+    /// ids ([`bulkhead_policy::add_principal_ids`]). It was validated when it was set.
     pub policy: Option<String>,
     /// The public access block settings. `None` if the client has deleted them, in which case public access is not
     /// blocked.
@@ -88,7 +88,7 @@ impl Default for BucketAccess {
     fn default() -> Self {
         Self {
             policy: None,
-            public_access_block: Some(PublicAccessBlock::ALL),
+            public_access_block: Some(PublicAccessBlock::BLOCK_ALL),
             has_ownership_controls: true,
             ownership: ObjectOwnership::default(),
             acl_grants: Grants::new(),
@@ -106,12 +106,12 @@ pub struct PublicAccessBlock {
     pub ignore_public_acls: bool,
     /// Rejects new policies that allow public access.
     pub block_public_policy: bool,
-    /// Restricts a bucket whose policy allows public access to the owner's account.
+    /// If the bucket's policy allows public access, limits that access to the owner's account.
     pub restrict_public_buckets: bool,
 }
 
 impl PublicAccessBlock {
-    pub const ALL: Self = Self {
+    pub const BLOCK_ALL: Self = Self {
         block_public_acls: true,
         ignore_public_acls: true,
         block_public_policy: true,

@@ -178,12 +178,11 @@ pub enum OutboxMessage {
 /// account, its objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedBucket {
-    /// The keys of the last deleted rows in the column families `parts` and `upload_count`. The next scan starts after
-    /// them.
-    pub last_deleted_part: Option<Vec<u8>>,
-    pub last_deleted_upload: Option<Vec<u8>>,
+    /// The keys of the last deleted rows in the column families `parts` and `uploads`. The next scan starts after them.
+    pub last_deleted_part_key: Option<Vec<u8>>,
+    pub last_deleted_upload_key: Option<Vec<u8>>,
     pub has_objects: bool,
     /// The keys of the last deleted rows in the column families `objects` and `versions`.
-    pub last_deleted_object: Option<Vec<u8>>,
-    pub last_deleted_version: Option<Vec<u8>>,
+    pub last_deleted_object_key: Option<Vec<u8>>,
+    pub last_deleted_version_key: Option<Vec<u8>>,
 }

@@ -1,9 +1,9 @@
-//! The records and commands for recovering a cell from one node's index, which may lack recent changes. Each account
-//! passes through these states:
+//! The records and commands for recovering a cell from one node's index, which may lack recent changes. The commands
+//! take each account through these states:
 //!
-//! ```text
-//!  Begin ─► fenced and unchecked ─► Resume ─► served and unchecked ─► Checked
-//! ```
+//! - After [`RecoveryCommand::Begin`], it is fenced and unchecked.
+//! - After [`RecoveryCommand::ResumeAccount`], it is served and unchecked.
+//! - After [`RecoveryCommand::MarkChecked`], it is recovered.
 //!
 //! A *fenced* account is not served. An account is *unchecked* until the control plane has checked whether another copy
 //! of it is newer. It takes no part in transfers until then, so it cannot overwrite such a copy.
@@ -15,7 +15,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, NodeId, Timestamp,
-    api::cell::{IndexRecovery, RollbackCheckpoint, UncheckedAccount},
+    api::cell::{FreshnessMarker, IndexRecovery, UncheckedAccount},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
@@ -32,14 +32,14 @@ pub enum RecoveryCommand {
     /// account if the index does not have it.
     ResumeAccount {
         account: Box<SetAccount>,
-        day_ms: u64,
+        day_length_ms: u64,
     },
     MarkChecked {
         account: AccountId,
     },
     /// Finishes the recovery. Does nothing while any account is unchecked.
     Finish,
-    Checkpoint(RollbackCheckpoint),
+    StoreFreshnessMarker(FreshnessMarker),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,18 +57,20 @@ pub struct GcProtectedEpochs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LastCheckpoint {
+pub enum LastFreshnessMarker {
     At(Timestamp),
-    /// A recovery has started since the last checkpoint. The index is then expected to be behind, and is not reported
-    /// as outdated.
-    Recovered,
+    /// A recovery has started since the last freshness marker was stored. The index is then expected to be behind, and
+    /// is not reported as outdated.
+    RecoveryStarted,
 }
 
-/// Returns the time of the index's last checkpoint, if it is earlier than `expected`.
-pub fn outdated_checkpoint(view: &dyn StateReader, expected: Timestamp) -> Result<Option<Timestamp>, StoreError> {
-    Ok(match keys::meta::last_checkpoint().get(view)?.unwrap_or(LastCheckpoint::At(Timestamp::default())) {
-        LastCheckpoint::At(checkpoint_time) => (checkpoint_time < expected).then_some(checkpoint_time),
-        LastCheckpoint::Recovered => None,
+/// Returns the time of the index's last freshness marker (a timestamp that is stored to detect a rolled-back index), if
+/// it is earlier than `expected`. The index has then lost changes, for example because it was restored from older
+/// disks.
+pub fn outdated_freshness_marker(view: &dyn StateReader, expected: Timestamp) -> Result<Option<Timestamp>, StoreError> {
+    Ok(match keys::meta::last_freshness_marker().get(view)?.unwrap_or(LastFreshnessMarker::At(Timestamp::default())) {
+        LastFreshnessMarker::At(marker_time) => (marker_time < expected).then_some(marker_time),
+        LastFreshnessMarker::RecoveryStarted => None,
     })
 }
 
@@ -83,7 +85,7 @@ pub fn unchecked_accounts(
     max: usize,
 ) -> Result<Vec<UncheckedAccount>, StoreError> {
     let start_key = after.map_or(keys::meta::UNCHECKED_ACCOUNT_PREFIX.into(), |after| {
-        [keys::meta::unchecked_account(after).key, vec![0]].concat()
+        [keys::meta::unchecked_after_recovery(after).key, vec![0]].concat()
     });
     let mut cursor = view.cursor(keys::meta::FAMILY);
     cursor.seek(&start_key)?;

@@ -1,11 +1,11 @@
 //! Records which blobs are erasure coded. A cell that uses only replication has none of these rows.
 //!
-//! ```text
-//!  copies only ──MarkCoded──► Phase::Coded ──DropCopies──► Phase::ShardsOnly
-//!  Queue::Waiting             Queue::Coded                 Queue::Dropped, until Dequeue
-//! ```
+//! - A new blob has only full copies, and is in [`CodingQueue::Waiting`].
+//! - `MarkCoded` advances it to [`CodingPhase::CopiesAndShards`] and the queue of the same name.
+//! - `MarkCopiesFreeable` advances it to [`CodingPhase::ShardsOnly`]. It stays in [`CodingQueue::CopiesToFree`] until
+//!   `Dequeue`.
 //!
-//! A blob only advances through these phases, and only while it is referenced.
+//! A blob never returns to an earlier phase, and advances only while it is referenced.
 
 use crate::{
     format,
@@ -17,13 +17,13 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// The number of copies of a replicated chunk.
-const COPIES: u64 = 3;
+const COPIES_PER_CHUNK: u64 = 3;
 
 /// A blob that has erasure-coded shards. After the blob is released, this row is kept until the blob is garbage
 /// collected, because running reads may still need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CodedBlob {
-    #[serde(with = "numbered")]
+    #[serde(with = "scheme_as_number")]
     pub scheme: ErasureScheme,
     /// The length in the chunk store. Like `chunk_bytes`, it includes the encryption tags.
     pub len: u64,
@@ -52,8 +52,8 @@ pub enum CodingCommand {
     /// The proposer has stored every shard of these blobs durably and read it back.
     MarkCoded(Vec<BlobId>),
     /// The grace period of these blobs has passed, and the proposer has since verified that every shard exists.
-    DropCopies(Vec<BlobId>),
-    /// Deletes entries of [`CodingQueue::CopiesDropped`] that every running node has had time to see.
+    MarkCopiesFreeable(Vec<BlobId>),
+    /// Deletes entries of [`CodingQueue::CopiesToFree`] that every running node has had time to see.
     Dequeue(Vec<CodingQueuePosition>),
 }
 
@@ -65,7 +65,7 @@ pub enum CodingQueue {
     /// Blobs with both copies and shards, by the time at which they were coded.
     CopiesAndShards = 2,
     /// Blobs whose copies each node must free, ordered by the time at which freeing was allowed.
-    CopiesDropped = 3,
+    CopiesToFree = 3,
 }
 
 /// The position of an entry in a queue. Entries are sorted by it.
@@ -79,7 +79,7 @@ impl CodingQueue {
         from: CodingQueuePosition,
         max: usize,
     ) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
-        let mut cursor = view.cursor(keys::replays::FAMILY);
+        let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
         cursor.seek(&keys::coding::queue_entry(self, from).key)?;
         let mut entries = Vec::new();
         while entries.len() < max
@@ -114,19 +114,19 @@ pub struct CodingUsage {
 impl CodingUsage {
     /// The size of all copies and shards, including garbage. Padding and space that awaits compaction are not counted.
     pub fn raw_bytes(&self, scheme: ErasureScheme) -> u64 {
-        COPIES * (self.replicated_only.bytes + self.waiting.bytes + self.copies_and_shards.bytes)
+        COPIES_PER_CHUNK * (self.replicated_only.bytes + self.waiting.bytes + self.copies_and_shards.bytes)
             + scheme.raw_bytes(self.copies_and_shards.bytes + self.shards_only.bytes)
             + self.garbage_raw_bytes
     }
 
     /// The value of [`Self::raw_bytes`] once coding and garbage collection have finished.
-    pub fn settled_raw_bytes(&self, scheme: ErasureScheme) -> u64 {
-        COPIES * self.replicated_only.bytes
+    pub fn eventual_raw_bytes(&self, scheme: ErasureScheme) -> u64 {
+        COPIES_PER_CHUNK * self.replicated_only.bytes
             + scheme.raw_bytes(self.waiting.bytes + self.copies_and_shards.bytes + self.shards_only.bytes)
     }
 }
 
-/// The cell's totals. They are all zero in a replicated cell.
+/// Returns the cell's totals by coding phase. They are all zero in a cell that does not use erasure coding.
 pub fn usage<R: StateReader + ?Sized>(view: &R) -> Result<CodingUsage, StoreError> {
     Ok(keys::coding::usage().get(view)?.unwrap_or_default())
 }
@@ -134,14 +134,16 @@ pub fn usage<R: StateReader + ?Sized>(view: &R) -> Result<CodingUsage, StoreErro
 /// The size of the copies and shards of one blob.
 pub(crate) fn raw_bytes(len: u64, coded: Option<CodedBlob>) -> u64 {
     match coded {
-        None => COPIES * len,
-        Some(CodedBlob { scheme, phase: CodingPhase::CopiesAndShards, .. }) => COPIES * len + scheme.raw_bytes(len),
+        None => COPIES_PER_CHUNK * len,
+        Some(CodedBlob { scheme, phase: CodingPhase::CopiesAndShards, .. }) => {
+            COPIES_PER_CHUNK * len + scheme.raw_bytes(len)
+        }
         Some(CodedBlob { scheme, phase: CodingPhase::ShardsOnly, .. }) => scheme.raw_bytes(len),
     }
 }
 
 /// Encodes a scheme as its number, which does not depend on the order of the variants.
-mod numbered {
+mod scheme_as_number {
     use bulkhead_model::erasure::ErasureScheme;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 

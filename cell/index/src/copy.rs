@@ -5,9 +5,10 @@ use super::{
     feed::RowChange,
     format,
     keys::{
-        accounts, buckets, credentials, entry_with_prefix, objects, parts, prefix_end,
-        subject::{RowSubject, row_subject},
-        tags::{AccountTag, RowCategory},
+        accounts, buckets, credentials, entry_with_prefix, objects,
+        owner::{RowOwner, owner_from_key},
+        parts, prefix_end,
+        row_types::{AccountTag, RowCategory},
         uploads,
         versions::{self, VersionRowKind},
     },
@@ -18,28 +19,28 @@ use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
 
 /// Returns up to `max` of an account's rows in the column family `accounts`, starting after the key `after`. Only rows
-/// whose [`RowCategory`] is in `owners` are included.
+/// whose [`RowCategory`], as returned by `belongs`, is in `categories` are included.
 pub fn account_rows(
     view: &dyn StateReader,
     account: AccountId,
-    owners: &[RowCategory],
+    categories: &[RowCategory],
     after: &[u8],
     max: usize,
 ) -> Result<Vec<RowChange>, StoreError> {
-    account_page(view, account, owners, after, (max, usize::MAX))
+    account_page(view, account, categories, after, (max, usize::MAX))
 }
 
 /// Like [`account_rows`], but stops once the values add up to `max_bytes`.
 pub fn account_page(
     view: &dyn StateReader,
     account: AccountId,
-    owners: &[RowCategory],
+    categories: &[RowCategory],
     after: &[u8],
     (max, max_bytes): (usize, usize),
 ) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
     let mut bytes = 0;
-    for row_type in AccountTag::ALL.iter().filter(|row_type| owners.contains(&row_type.belongs())) {
+    for row_type in AccountTag::ALL.iter().filter(|row_type| categories.contains(&row_type.belongs())) {
         if rows.len() >= max || bytes >= max_bytes {
             break;
         }
@@ -88,7 +89,7 @@ pub fn credential_rows(view: &dyn StateReader, account: AccountId) -> Result<Vec
 }
 
 /// Whether a row's value is a message of a queue.
-pub fn is_message_row(family: StateColumnFamily, key: &[u8]) -> bool {
+pub fn is_queue_message_row(family: StateColumnFamily, key: &[u8]) -> bool {
     family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Message)
 }
 
@@ -107,7 +108,7 @@ pub fn row_layout(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result
     })
 }
 
-/// The buckets of an account, by name.
+/// The buckets of an account, ordered by name.
 pub fn buckets(view: &dyn StateReader, account: AccountId) -> Result<Vec<(String, Bucket)>, StoreError> {
     let owner_prefix = buckets::owner_prefix(account);
     let mut cursor = view.cursor(buckets::FAMILY);
@@ -165,7 +166,7 @@ pub fn bucket_content_page(
         let from = if family.index == start_family { start_key } else { &bucket_prefix };
         for_each_row(view, family, from, &bucket_prefix, |key, value| {
             let is_after_start = family.index != start_family || key != start_key;
-            if is_after_start && row_subject(family, key)? != RowSubject::Cell {
+            if is_after_start && owner_from_key(family, key)? != RowOwner::Cell {
                 rows.push(row_change(family, key, value));
                 bytes += value.len();
             }

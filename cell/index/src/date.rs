@@ -8,9 +8,10 @@ use time::{
     macros::format_description,
 };
 
-const BASIC_FORMAT: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
+const AMZ_DATE_FORMAT: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
 
-/// The last second that the formats can express. A rule or a retention may specify a later date.
+/// The last second that the formats can express. Later times, which a lifecycle rule or an object lock retention may
+/// specify, are clamped to it.
 const MAX_TIME: Timestamp = Timestamp(253_402_300_799_000);
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
@@ -22,14 +23,14 @@ pub fn http_date(time: Timestamp) -> String {
 
 /// The format of signatures: `20130524T000000Z`.
 pub fn amz_date(time: Timestamp) -> String {
-    format_time(time, BASIC_FORMAT)
+    format_time(time, AMZ_DATE_FORMAT)
 }
 
 /// The format of XML bodies. It uses whole seconds like the header format, because clients compare the two.
 pub fn xml_date(time: Timestamp) -> String {
-    const DOCUMENT_FORMAT: &[BorrowedFormatItem<'_>] =
+    const XML_DATE_FORMAT: &[BorrowedFormatItem<'_>] =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].000Z");
-    format_time(time, DOCUMENT_FORMAT)
+    format_time(time, XML_DATE_FORMAT)
 }
 
 /// The format of XML bodies, with milliseconds.
@@ -71,7 +72,7 @@ pub fn parse_amz_date(text: &str) -> Option<Timestamp> {
 }
 
 /// Parses a date with milliseconds, such as `20130524T000000123Z`.
-pub fn parse_basic_exact(text: &str) -> Option<Timestamp> {
+pub fn parse_amz_date_with_millis(text: &str) -> Option<Timestamp> {
     let (second, fraction) = text.strip_suffix('Z').filter(|text| text.len() == 18)?.split_at_checked(15)?;
     Some(Timestamp(parse_amz_date(&format!("{second}Z"))?.0 + u64::from(parse_digits(fraction)?)))
 }
@@ -93,9 +94,9 @@ pub fn parse_http_date(text: &str) -> Option<Timestamp> {
         } else if let Some(number) = parse_digits(word) {
             numbers.push(number);
         } else {
-            let is_day = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"].contains(&abbreviation.as_str());
+            let is_weekday = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"].contains(&abbreviation.as_str());
             let is_zone = ["GMT", "UTC", "UT", "Z", "+0000"].contains(&word);
-            (is_day || is_zone).then_some(())?;
+            (is_weekday || is_zone).then_some(())?;
         }
     }
 
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn document_dates_are_parsed_in_any_time_zone() {
+    fn xml_dates_are_parsed_in_any_time_zone() {
         for text in [
             "1994-11-06T08:49:37Z",
             "1994-11-06T08:49:37.000Z",

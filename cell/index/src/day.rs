@@ -2,7 +2,7 @@
 //! can be shorter in test cells.
 
 use crate::lifecycle::DayLength;
-use bulkhead_model::settings::LIFECYCLE_DAY;
+use bulkhead_model::settings::LIFECYCLE_DAY_SECONDS;
 use bulkhead_service::settings::LiveSettings;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl DayLengthSource {
     }
 
     pub fn day_length(&self) -> DayLength {
-        let length = self.0.as_ref().map(|settings| Duration::from_secs(settings.number(&LIFECYCLE_DAY, None)));
+        let length = self.0.as_ref().map(|settings| Duration::from_secs(settings.number(&LIFECYCLE_DAY_SECONDS, None)));
         length.map_or_else(DayLength::default, DayLength::with_length)
     }
 }

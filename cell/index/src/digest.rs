@@ -1,9 +1,9 @@
-//! Digests that prove that two copies of a bucket are equal without reading them. A digest is the sum of the hashes of
-//! all rows.
+//! Digests with which two copies of a bucket can be compared without reading their rows. A digest is the sum of the
+//! hashes of all rows.
 //!
-//! The sum does not depend on the order of the rows. `apply` maintains it by adding the hash of each new row and
-//! subtracting the hash of the old one, so it is exact at every position of the log. Bucket ids and blob ids are
-//! omitted, because they differ between cells.
+//! The sum does not depend on the order of the rows. The state machine maintains it by adding the hash of each new row
+//! and subtracting the hash of the old one, so it is exact at every position of the Raft log. Bucket ids and blob ids
+//! are omitted, because they differ between cells.
 
 use super::{
     encryption::Encryption,
@@ -43,7 +43,7 @@ pub struct BucketDigest {
     pub sum: HashSum,
     /// Number of rows in the sum.
     pub row_count: u64,
-    /// The family and key of the last row that the sum includes. `None` if it includes all rows.
+    /// The column family index and key of the last row that the sum includes. `None` if it includes all rows.
     pub hashed_up_to: Option<(u8, Vec<u8>)>,
 }
 
@@ -65,12 +65,12 @@ impl BucketDigest {
         new_value: Option<&[u8]>,
     ) -> Result<(), StoreError> {
         if let Some(old_value) = old_value {
-            self.sum.subtract(hash(family, key, old_value)?);
+            self.sum.subtract(hash_bucket_row(family, key, old_value)?);
             self.row_count = self.row_count.saturating_sub(1);
         }
 
         if let Some(new_value) = new_value {
-            self.sum.add(hash(family, key, new_value)?);
+            self.sum.add(hash_bucket_row(family, key, new_value)?);
             self.row_count += 1;
         }
         Ok(())
@@ -78,8 +78,8 @@ impl BucketDigest {
 }
 
 /// Hashes a row of a bucket, omitting the fields that differ between cells.
-fn hash(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError> {
-    let is_by_name_row = family == buckets::FAMILY && buckets::is_by_name(key);
+fn hash_bucket_row(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError> {
+    let is_by_name_row = family == buckets::FAMILY && buckets::is_by_name_key(key);
     let key = match family {
         buckets::FAMILY if is_by_name_row => key.to_vec(),
         // Keys in `buckets` start with a one-byte row type, followed by the bucket id. Hash only the row type.
@@ -89,9 +89,9 @@ fn hash(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result<HashSum, 
 
     let value = match family {
         buckets::FAMILY if is_by_name_row => normalize::<Bucket>(value, |bucket| bucket.id = BucketId(0))?,
-        objects::FAMILY => normalize(value, clear_blobs)?,
-        versions::FAMILY if !versions::is_delete_marker(&key) => normalize(value, clear_blobs)?,
-        uploads::FAMILY => normalize::<Upload>(value, |upload| clear_origins(&mut upload.encryption))?,
+        objects::FAMILY => normalize(value, clear_blob_references)?,
+        versions::FAMILY if !versions::is_delete_marker(&key) => normalize(value, clear_blob_references)?,
+        uploads::FAMILY => normalize::<Upload>(value, |upload| clear_origin_blob_ids(&mut upload.encryption))?,
         parts::FAMILY => normalize::<Part>(value, |part| (part.segments, part.origin_blob_ids) = Default::default())?,
         buckets::FAMILY | versions::FAMILY => value.to_vec(),
         StateColumnFamily { name, .. } => {
@@ -102,11 +102,11 @@ fn hash(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result<HashSum, 
         }
     };
 
-    Ok(hash_raw_row(family, &key, &value))
+    Ok(hash_unnormalized_row(family, &key, &value))
 }
 
-/// Hashes a row without modifying it.
-pub fn hash_raw_row(family: StateColumnFamily, key: &[u8], value: &[u8]) -> HashSum {
+/// Hashes a row as it is, without omitting any fields.
+pub fn hash_unnormalized_row(family: StateColumnFamily, key: &[u8], value: &[u8]) -> HashSum {
     let lengths = [key.len() as u64, value.len() as u64].map(u64::to_be_bytes);
     let hash: [u8; 32] = Sha256::new()
         .chain_update([family.index])
@@ -124,12 +124,12 @@ pub fn hash_raw_row(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Hash
     sum
 }
 
-fn clear_blobs(object: &mut Object) {
+fn clear_blob_references(object: &mut Object) {
     object.layout = Layout::Segments(Vec::new());
-    clear_origins(&mut object.encryption);
+    clear_origin_blob_ids(&mut object.encryption);
 }
 
-fn clear_origins(encryption: &mut Option<Encryption>) {
+fn clear_origin_blob_ids(encryption: &mut Option<Encryption>) {
     if let Some(encryption) = encryption {
         encryption.origin_blob_ids.clear();
     }

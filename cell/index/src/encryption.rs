@@ -54,10 +54,10 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    pub fn new(account_key: AccountKeyId, kind: KeyKind) -> Self {
+    pub fn new(account_key_id: AccountKeyId, key_kind: KeyKind) -> Self {
         Self {
-            account_key_id: account_key,
-            key_kind: kind,
+            account_key_id,
+            key_kind,
             request_headers: UploadEncryptionHeaders::Unspecified,
             origin_blob_ids: BTreeMap::new(),
         }
@@ -74,7 +74,7 @@ impl Encryption {
 pub enum KeyKind {
     /// SSE-S3: the account's key.
     Account,
-    /// SSE-KMS.
+    /// SSE-KMS: a KMS key that the tenant manages.
     Named(Box<NamedKeyRef>),
     /// SSE-C: a key that the client sends with each call. `key_check_value` is derived from the key, and is used to
     /// detect a wrong key.
@@ -181,15 +181,15 @@ impl RootKeys {
 /// A bucket's encryption configuration. The default is that of a new bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketEncryption {
-    pub default: DefaultEncryption,
-    /// Whether new objects may have SSE-C.
+    pub default_encryption: DefaultEncryption,
+    /// Whether new objects may use SSE-C.
     pub allows_customer_keys: bool,
 }
 
 impl BucketEncryption {
     /// Whether new objects use SSE-KMS unless their requests specify otherwise.
-    pub fn has_default_key(&self) -> bool {
-        self.default.key != DefaultKey::Account
+    pub fn has_default_kms_key(&self) -> bool {
+        self.default_encryption.key != DefaultKey::Account
     }
 }
 
@@ -229,8 +229,8 @@ pub struct EncryptObject {
     pub bucket: BucketId,
     pub key: String,
     pub version: ClientVersionId,
-    /// The first blob of the version that was read: see [`Layout::first_blob`]. If the version now has a different
-    /// first blob, it was replaced in the meantime.
+    /// The first blob that the version had when it was read: see [`Layout::first_blob`]. If the version now has a
+    /// different first blob, it was replaced in the meantime.
     pub expected_first_blob: Option<BlobId>,
     pub layout: Layout,
     pub body: Option<Bytes>,
@@ -238,7 +238,7 @@ pub struct EncryptObject {
 }
 
 impl Layout {
-    /// `None` for an empty object that was made of parts.
+    /// Returns the first blob of the body, or `None` for an empty multipart object.
     pub fn first_blob(&self) -> Option<BlobId> {
         match self {
             Self::Inline(blob) => Some(*blob),

@@ -23,20 +23,21 @@ use tokio::time::Instant;
 
 /// The request with which this process opens its next epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum OpenRequest {
+pub enum OpenEpochRequest {
     /// Opens the process's first epoch. Any epochs that are still open for this node belong to an earlier process, and
     /// are closed.
     First,
-    /// Closes the process's epochs up to `to`, except those in `keep`, which uploads still use.
-    Next { to: UploadEpoch, keep: Vec<UploadEpoch> },
+    /// Opens another epoch, and closes the process's epochs up to `close_up_to`, except those in `keep_open`, which
+    /// uploads still use.
+    Next { close_up_to: UploadEpoch, keep_open: Vec<UploadEpoch> },
 }
 
 /// An epoch that was opened and is not known to be closed.
 #[derive(Debug)]
 struct EpochState {
     opened_at: Instant,
-    next_number: u64,
-    leases: usize,
+    next_blob_number: u64,
+    lease_count: usize,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +48,7 @@ struct AllocatorState {
     /// The most recently opened epoch, even if it has since been closed.
     newest: Option<UploadEpoch>,
     /// The number of the first blob in each epoch.
-    first_number: u64,
+    first_blob_number: u64,
 }
 
 /// The upload epochs of this process.
@@ -74,26 +75,26 @@ impl BlobLease {
 impl Drop for BlobLease {
     fn drop(&mut self) {
         if let Some(epoch_state) = self.epochs.state.lock().open_epochs.get_mut(&self.blob.epoch) {
-            epoch_state.leases -= 1;
+            epoch_state.lease_count -= 1;
         }
     }
 }
 
 impl UploadEpochs {
     pub fn new(rng: &Rng) -> Self {
-        // 63 bits, so that counting up from it never overflows.
-        let state = AllocatorState { first_number: rng.u64() >> 1, ..AllocatorState::default() };
+        // Use only 63 random bits, so that incrementing the blob number never overflows.
+        let state = AllocatorState { first_blob_number: rng.u64() >> 1, ..AllocatorState::default() };
         Self { state: Mutex::new(state), ..Self::default() }
     }
 
-    /// Allocates the next blob id. Calls `open` if there is no current epoch.
+    /// Allocates the next blob id. Calls `open_epoch` if there is no current epoch.
     ///
     /// # Errors
-    /// Fails if `open` fails.
+    /// Fails if `open_epoch` fails.
     pub async fn lease<E, F: Future<Output = Result<UploadEpoch, E>>>(
         self: &Arc<Self>,
         now: Instant,
-        open: impl Fn(OpenRequest) -> F,
+        open_epoch: impl Fn(OpenEpochRequest) -> F,
     ) -> Result<BlobLease, E> {
         loop {
             if let Some(lease) = self.lease_current() {
@@ -101,7 +102,7 @@ impl UploadEpochs {
             }
             let _open_guard = self.open_lock.lock().await;
             if self.state.lock().current.is_none() {
-                self.open(now, &open).await?;
+                self.open(now, &open_epoch).await?;
             }
         }
     }
@@ -109,18 +110,18 @@ impl UploadEpochs {
     /// Opens another epoch, and closes the epochs without uploads.
     ///
     /// # Errors
-    /// Fails if `open` fails.
+    /// Fails if `open_epoch` fails.
     pub async fn rotate<E, F: Future<Output = Result<UploadEpoch, E>>>(
         &self,
         now: Instant,
-        open: impl Fn(OpenRequest) -> F,
+        open_epoch: impl Fn(OpenEpochRequest) -> F,
     ) -> Result<(), E> {
         let _open_guard = self.open_lock.lock().await;
-        self.open(now, &open).await
+        self.open(now, &open_epoch).await
     }
 
     /// Stops using `epoch`, which the index has closed.
-    pub fn close(&self, epoch: UploadEpoch) {
+    pub fn record_closed(&self, epoch: UploadEpoch) {
         let mut state = self.state.lock();
         state.open_epochs.remove(&epoch);
         state.current = state.current.filter(|current| *current != epoch);
@@ -134,10 +135,10 @@ impl UploadEpochs {
     async fn open<E, F: Future<Output = Result<UploadEpoch, E>>>(
         &self,
         now: Instant,
-        open: &impl Fn(OpenRequest) -> F,
+        open_epoch: &impl Fn(OpenEpochRequest) -> F,
     ) -> Result<(), E> {
-        let open_request = self.state.lock().plan(now);
-        let epoch = open(open_request.clone()).await?;
+        let open_request = self.state.lock().plan_open_request(now);
+        let epoch = open_epoch(open_request.clone()).await?;
         self.state.lock().record_opened(epoch, &open_request, now);
         Ok(())
     }
@@ -152,36 +153,37 @@ impl AllocatorState {
     fn next_blob(&mut self) -> Option<BlobId> {
         let epoch = self.current?;
         let epoch_state = self.open_epochs.get_mut(&epoch)?;
-        let number = epoch_state.next_number;
-        epoch_state.next_number += 1;
-        epoch_state.leases += 1;
+        let number = epoch_state.next_blob_number;
+        epoch_state.next_blob_number += 1;
+        epoch_state.lease_count += 1;
         Some(BlobId { epoch, number })
     }
 
     /// Decides which epochs the next request closes, without changing any state. Keeps the current epoch even if it has
     /// no uploads, because one may start before the next epoch is open.
-    fn plan(&self, now: Instant) -> OpenRequest {
-        let Some(to) = self.newest else { return OpenRequest::First };
+    fn plan_open_request(&self, now: Instant) -> OpenEpochRequest {
+        let Some(close_up_to) = self.newest else { return OpenEpochRequest::First };
         let is_in_use = |(epoch, epoch_state): &(&UploadEpoch, &EpochState)| {
-            epoch_state.leases > 0 || self.current == Some(**epoch)
+            epoch_state.lease_count > 0 || self.current == Some(**epoch)
         };
         let is_within_lifetime = |(_, epoch_state): &(&UploadEpoch, &EpochState)| {
             now.saturating_duration_since(epoch_state.opened_at) < UPLOAD_EPOCH_LIFETIME
         };
         let kept_epochs =
             self.open_epochs.iter().rev().filter(is_in_use).filter(is_within_lifetime).map(|(epoch, _)| *epoch);
-        let mut keep: Vec<_> = kept_epochs.take(UPLOAD_EPOCHS_PER_NODE_MAX - 1).collect();
-        keep.reverse();
-        OpenRequest::Next { to, keep }
+        let mut keep_open: Vec<_> = kept_epochs.take(UPLOAD_EPOCHS_PER_NODE_MAX - 1).collect();
+        keep_open.reverse();
+        OpenEpochRequest::Next { close_up_to, keep_open }
     }
 
-    fn record_opened(&mut self, epoch: UploadEpoch, open_request: &OpenRequest, now: Instant) {
+    fn record_opened(&mut self, epoch: UploadEpoch, open_request: &OpenEpochRequest, now: Instant) {
         let is_kept = |epoch: &UploadEpoch| match open_request {
-            OpenRequest::First => false,
-            OpenRequest::Next { keep, .. } => keep.contains(epoch),
+            OpenEpochRequest::First => false,
+            OpenEpochRequest::Next { keep_open, .. } => keep_open.contains(epoch),
         };
         self.open_epochs.retain(|epoch, _| is_kept(epoch));
-        self.open_epochs.insert(epoch, EpochState { opened_at: now, next_number: self.first_number, leases: 0 });
+        self.open_epochs
+            .insert(epoch, EpochState { opened_at: now, next_blob_number: self.first_blob_number, lease_count: 0 });
         self.current = Some(epoch);
         self.newest = Some(epoch);
     }
@@ -196,11 +198,11 @@ mod tests {
     /// Opens epochs 1, 2, 3, … and records each request.
     #[derive(Default)]
     struct FakeCell {
-        requests: RefCell<Vec<OpenRequest>>,
+        requests: RefCell<Vec<OpenEpochRequest>>,
     }
 
     impl FakeCell {
-        async fn open(&self, open_request: OpenRequest) -> Result<UploadEpoch, Infallible> {
+        async fn open(&self, open_request: OpenEpochRequest) -> Result<UploadEpoch, Infallible> {
             self.requests.borrow_mut().push(open_request);
             Ok(UploadEpoch(self.requests.borrow().len() as u64))
         }
@@ -212,7 +214,7 @@ mod tests {
             }
         }
 
-        async fn rotate(&self, epochs: &UploadEpochs, now: Instant) -> OpenRequest {
+        async fn rotate(&self, epochs: &UploadEpochs, now: Instant) -> OpenEpochRequest {
             match epochs.rotate(now, |open_request| self.open(open_request)).await {
                 Ok(()) => self.requests.borrow().last().expect("the rotation made a request").clone(),
                 Err(never) => match never {},
@@ -228,25 +230,35 @@ mod tests {
         BlobId { epoch: UploadEpoch(epoch), number }
     }
 
-    fn next_request(to: u64, keep: &[u64]) -> OpenRequest {
-        OpenRequest::Next { to: UploadEpoch(to), keep: keep.iter().map(|epoch| UploadEpoch(*epoch)).collect() }
+    fn next_epoch_request(close_up_to: u64, keep_open: &[u64]) -> OpenEpochRequest {
+        OpenEpochRequest::Next {
+            close_up_to: UploadEpoch(close_up_to),
+            keep_open: keep_open.iter().map(|epoch| UploadEpoch(*epoch)).collect(),
+        }
     }
 
     #[tokio::test]
     async fn epoch_stays_open_while_an_upload_uses_it() {
         let epochs = Arc::new(UploadEpochs::default());
         let cell = FakeCell::default();
-        let slow_lease = cell.lease(&epochs).await;
-        assert_eq!((slow_lease.blob(), cell.requests.borrow().as_slice()), (blob(1, 0), &[OpenRequest::First][..]));
-        assert_eq!(cell.rotate(&epochs, now()).await, next_request(1, &[1]));
+        let long_lived_lease = cell.lease(&epochs).await;
+        assert_eq!(
+            (long_lived_lease.blob(), cell.requests.borrow().as_slice()),
+            (blob(1, 0), &[OpenEpochRequest::First][..])
+        );
+        assert_eq!(cell.rotate(&epochs, now()).await, next_epoch_request(1, &[1]));
 
-        let quick_lease = cell.lease(&epochs).await;
-        assert_eq!(quick_lease.blob(), blob(2, 0));
-        drop(quick_lease);
-        assert_eq!(cell.rotate(&epochs, now()).await, next_request(2, &[1, 2]), "the current epoch stays open");
-        assert_eq!(cell.rotate(&epochs, now()).await, next_request(3, &[1, 3]), "epoch 2 has no uploads and is closed");
-        drop(slow_lease);
-        assert_eq!(cell.rotate(&epochs, now()).await, next_request(4, &[4]));
+        let short_lived_lease = cell.lease(&epochs).await;
+        assert_eq!(short_lived_lease.blob(), blob(2, 0));
+        drop(short_lived_lease);
+        assert_eq!(cell.rotate(&epochs, now()).await, next_epoch_request(2, &[1, 2]), "the current epoch stays open");
+        assert_eq!(
+            cell.rotate(&epochs, now()).await,
+            next_epoch_request(3, &[1, 3]),
+            "epoch 2 has no uploads and is closed"
+        );
+        drop(long_lived_lease);
+        assert_eq!(cell.rotate(&epochs, now()).await, next_epoch_request(4, &[4]));
         assert_eq!(epochs.open_count(), 2);
     }
 
@@ -268,8 +280,8 @@ mod tests {
         let cell = FakeCell::default();
         let stalled_lease = cell.lease(&epochs).await;
         let before_expiry = now() + UPLOAD_EPOCH_LIFETIME - Duration::from_secs(60);
-        assert_eq!(cell.rotate(&epochs, before_expiry).await, next_request(1, &[1]));
-        assert_eq!(cell.rotate(&epochs, now() + UPLOAD_EPOCH_LIFETIME).await, next_request(2, &[2]));
+        assert_eq!(cell.rotate(&epochs, before_expiry).await, next_epoch_request(1, &[1]));
+        assert_eq!(cell.rotate(&epochs, now() + UPLOAD_EPOCH_LIFETIME).await, next_epoch_request(2, &[2]));
         drop(stalled_lease);
         assert_eq!(epochs.open_count(), 2);
     }
@@ -282,15 +294,15 @@ mod tests {
         cell.rotate(&epochs, now()).await;
 
         let rejected_lease = cell.lease(&epochs).await;
-        epochs.close(rejected_lease.blob().epoch);
+        epochs.record_closed(rejected_lease.blob().epoch);
         assert_eq!(cell.lease(&epochs).await.blob(), blob(3, 0));
         assert_eq!(
             cell.requests.borrow().last(),
-            Some(&next_request(2, &[1])),
+            Some(&next_epoch_request(2, &[1])),
             "the epoch of {older_lease:?} stays open"
         );
 
-        epochs.close(rejected_lease.blob().epoch);
+        epochs.record_closed(rejected_lease.blob().epoch);
         assert_eq!(
             cell.lease(&epochs).await.blob(),
             blob(3, 1),

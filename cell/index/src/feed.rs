@@ -48,12 +48,13 @@ pub struct FeedEntry {
     /// Ordered by column family and key. The value of a queue message is truncated after its
     /// [`MessagePlacement`](crate::queue::MessagePlacement).
     pub rows: Vec<RowChange>,
-    /// Whether the command only [relocated](crate::relocation) bytes or applied lifecycle transitions. Copies of the
-    /// account must apply such an entry, but losing it in a failover loses no tenant write.
+    /// Whether the command only [relocated](crate::relocation) data to other blobs or changed storage classes by
+    /// lifecycle rules. Copies of the account must apply such an entry, but losing it in a failover loses no tenant
+    /// write.
     pub is_relocation: bool,
 }
 
-/// A row of the index after a change. [`keys::subject::row_subject`] determines which account or bucket it belongs to.
+/// A row of the index after a change. [`keys::owner::owner_from_key`] determines which account or bucket it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowChange {
     /// The index of the row's column family.
@@ -97,22 +98,28 @@ pub enum FeedPage {
     EntriesLost,
 }
 
-/// Returns the number of the first entry that a view does not have yet, or `None` if the account has no feed.
+/// Returns the number that the next entry of the account's feed will get, as of `view`, or `None` if the account has no
+/// feed.
 pub fn next_entry_number(view: &dyn StateReader, account: AccountId) -> Result<Option<u64>, StoreError> {
     Ok(keys::feeds::feed(account).get(view)?.map(|feed| feed.next_entry))
 }
 
 /// Reads an account's feed starting at entry `next_entry`, until the entries add up to `max_bytes`. Returns at least
 /// one entry if there is any.
-pub fn read(view: &dyn StateReader, account: AccountId, next: u64, max_bytes: usize) -> Result<FeedPage, StoreError> {
+pub fn read_page(
+    view: &dyn StateReader,
+    account: AccountId,
+    next_entry: u64,
+    max_bytes: usize,
+) -> Result<FeedPage, StoreError> {
     let feed = keys::feeds::feed(account).get(view)?;
-    if feed.is_none_or(|feed| next < feed.first_entry || next > feed.next_entry) {
+    if feed.is_none_or(|feed| next_entry < feed.first_entry || next_entry > feed.next_entry) {
         return Ok(FeedPage::EntriesLost);
     }
 
     let prefix = keys::feeds::entry_prefix(account);
-    let mut cursor = view.cursor(keys::replays::FAMILY);
-    cursor.seek(&keys::feeds::entry(account, next).key)?;
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
+    cursor.seek(&keys::feeds::entry(account, next_entry).key)?;
 
     let mut entries = Vec::new();
     let mut bytes = 0;
@@ -128,8 +135,8 @@ pub fn read(view: &dyn StateReader, account: AccountId, next: u64, max_bytes: us
 }
 
 /// Returns whether any feed has entries that all its consumers have read.
-pub fn has_unneeded_entries(view: &dyn StateReader) -> Result<bool, StoreError> {
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+pub fn has_fully_consumed_entries(view: &dyn StateReader) -> Result<bool, StoreError> {
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((_, feed)) = keys::feeds::feed_at(&*cursor)? {
         if feed.consumers.iter().all(|consumer| consumer.next_entry > feed.first_entry) {

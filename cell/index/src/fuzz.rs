@@ -11,9 +11,9 @@ use super::{
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
-    format::{Record, decode, decode_class, decode_version, encode},
+    format::{Record, decode, decode_object_version, decode_storage_class, encode},
     identity::{AccessKeyLastUse, IdentitiesRevision, Identity, ManagedPolicy, UserAccessKey},
-    keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, replays, uploads, versions},
+    keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, recorded_outcomes, uploads, versions},
     lifecycle::Lifecycle,
     logging::LoggingConfig,
     move_state::{AccountSecret, KmsKeyRegion, MoveState},
@@ -29,13 +29,13 @@ use super::{
 };
 use crate::rewind::Rewind;
 
-macro_rules! try_each {
+macro_rules! check_round_trips {
     ($input:ident: $($record:ty),+ $(,)?) => { $(check_round_trip::<$record>($input);)+ };
 }
 
 /// Decodes the input as each kind of record.
 pub fn records(input: &[u8]) {
-    try_each! { input:
+    check_round_trips! { input:
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
         Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, IdentitiesRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
@@ -45,12 +45,12 @@ pub fn records(input: &[u8]) {
 
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an encoded object starts with a valid `ObjectHead`");
-        assert!(decode_version(input, &head).is_ok());
-        // Re-encode the object first. Both functions rely on the format number, which may be wrong in the fuzzer's
-        // input.
+        assert!(decode_object_version(input, &head).is_ok());
+        // Re-encode the object first. `decode_object_version` and `decode_storage_class` rely on the format number,
+        // which may be wrong in the fuzzer's input.
         let stored = encode(&object);
-        assert_eq!(decode_version(&stored, &head), Ok(object.version()));
-        assert_eq!(decode_class(&stored), Ok(object.headers.storage_class()));
+        assert_eq!(decode_object_version(&stored, &head), Ok(object.version()));
+        assert_eq!(decode_storage_class(&stored), Ok(object.headers.storage_class()));
     }
 }
 
@@ -90,7 +90,7 @@ pub fn keys(input: &[u8]) {
         garbage::parse_key(input),
         objects::parse_key(input),
         parts::parse_number(input),
-        replays::parse_age_key(input),
+        recorded_outcomes::parse_age_key(input),
     );
 }
 
@@ -98,5 +98,5 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 2] = [("index_keys", keys), ("inde
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {
-    bulkhead_fuzzing::replay(&TARGETS);
+    bulkhead_fuzzing::run_seeds_and_mutations(&TARGETS);
 }

@@ -42,8 +42,8 @@ pub struct Identity {
 /// The fields that only roles have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// The policy that determines who may assume the role, as the client sent it, but with unique ids
-    /// ([`bulkhead_policy::with_ids`]). It was valid when it was stored.
+    /// The policy that determines who may assume the role, as the client sent it, but with the unique ids of its users
+    /// and roles added by [`bulkhead_policy::add_principal_ids`]. It was valid when it was stored.
     #[serde(rename = "trust")]
     pub trust_policy: String,
     pub description: Option<String>,
@@ -73,7 +73,7 @@ pub struct ManagedPolicy {
     /// The number of the version that is in effect.
     pub default_version: u32,
     /// The highest version number so far.
-    pub last_version: u32,
+    pub last_version_number: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +94,7 @@ pub struct UserAccessKey {
     pub expires_at: Option<Timestamp>,
 }
 
-/// The last use of an access key, to the hour. Needs format 6.
+/// The last use of an access key, accurate to one hour. Needs format 6.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKeyLastUse {
     pub used_at: Timestamp,
@@ -116,7 +116,7 @@ pub struct IdentityProvider {
     pub created_at: Timestamp,
 }
 
-/// Which table an identity is in.
+/// Whether an identity is a user, a group or a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdentityKind {
     User,
@@ -167,8 +167,8 @@ pub enum IdentityChange {
     },
     /// Needs format 15.
     RevokeSession(AccessKeyId),
-    /// Also revokes the share links that the session has created.
-    RevokeSessionAndLinks(AccessKeyId),
+    /// Like `RevokeSession`, but also revokes the share links that the session has created.
+    RevokeSessionAndShareLinks(AccessKeyId),
     /// Imposes restrictions that cannot be derived from the changed rows.
     AddRestrictions(Vec<Restriction>),
 }

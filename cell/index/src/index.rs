@@ -5,13 +5,13 @@
 
 use super::{
     command::{Command, CommandEnvelope, CommandResponse, Outcome},
-    epochs::{BlobLease, OpenRequest, UploadEpochs},
+    epochs::{BlobLease, OpenEpochRequest, UploadEpochs},
     format,
-    notification::EventCause,
+    notification::RequestDetails,
     record::{UploadEpoch, UploadId},
     view::IndexView,
 };
-use crate::gate::OwnershipGate;
+use crate::ownership_gate::OwnershipGate;
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState};
 use bulkhead_service::Env;
@@ -48,7 +48,7 @@ pub struct RequestMetadata {
     /// The request's id. A retried request returns the recorded outcome.
     pub request_id: Option<RequestId>,
     /// The account's epoch as the router knows it.
-    pub routed_epoch: Option<(AccountId, Epoch)>,
+    pub routed_account_and_epoch: Option<(AccountId, Epoch)>,
 }
 
 /// A node's handle to the index.
@@ -57,8 +57,8 @@ pub struct IndexHandle {
     replica: Replica,
     env: Env,
     node: NodeId,
-    epochs: Arc<UploadEpochs>,
-    gate: OwnershipGate,
+    upload_epochs: Arc<UploadEpochs>,
+    ownership_gate: OwnershipGate,
     /// The last state of a node that was expelled from its Raft group. If set, all reads return this state.
     expelled_state: Option<SharedState>,
 }
@@ -66,61 +66,61 @@ pub struct IndexHandle {
 impl IndexHandle {
     /// Creates a handle for `node` that uses the node's replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
-        let epochs = Arc::new(UploadEpochs::new(&env.rng));
-        Self { replica, env, node, epochs, gate: OwnershipGate::default(), expelled_state: None }
+        let upload_epochs = Arc::new(UploadEpochs::new(&env.rng));
+        Self { replica, env, node, upload_epochs, ownership_gate: OwnershipGate::default(), expelled_state: None }
     }
 
     #[must_use]
-    pub fn with_gate(self, gate: OwnershipGate) -> Self {
-        Self { gate, ..self }
+    pub fn with_ownership_gate(self, ownership_gate: OwnershipGate) -> Self {
+        Self { ownership_gate, ..self }
     }
 
-    /// Returns a handle that reads [the last state](Replica::expelled_state) of this node, which was expelled from its
-    /// Raft group. Code that serves tenants or deletes data must not use this handle.
+    /// Returns a handle that reads [the last state](Replica::state_with_whole_log_applied) of this node, which was
+    /// expelled from its Raft group. Code that serves tenants or deletes data must not use this handle.
     ///
     /// # Errors
     /// Fails if this node is not expelled, or cannot read its index.
     pub async fn with_expelled_state(&self) -> Result<Self, ReadError> {
-        Ok(Self { expelled_state: Some(self.replica.expelled_state().await?), ..self.clone() })
+        Ok(Self { expelled_state: Some(self.replica.state_with_whole_log_applied().await?), ..self.clone() })
     }
 
     pub fn ownership_gate(&self) -> &OwnershipGate {
-        &self.gate
+        &self.ownership_gate
     }
 
-    /// Adds a timestamp to `command` and submits it. Until this node has confirmed its clock, it uses time 0, so the
-    /// command is applied at the index's current time, which never decreases.
+    /// Adds a timestamp to `command` and submits it. Until this node has agreed on the time with its peers, the
+    /// timestamp is 0. The command is then applied at the index's current time, which never decreases.
     ///
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].
     pub async fn execute(
         &self,
-        origin: RequestMetadata,
+        metadata: RequestMetadata,
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, SubmitError> {
-        self.execute_with_cause(origin, None, command, deadline).await
+        self.execute_with_request_details(metadata, None, command, deadline).await
     }
 
     /// Like [`IndexHandle::execute`], but adds the details of the client's request for the command's event
-    /// notifications. Pass a `cause` only if the cell's format is 14 or later.
+    /// notifications. Pass `request_details` only if the cell's format version is 14 or later.
     ///
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].
-    pub async fn execute_with_cause(
+    pub async fn execute_with_request_details(
         &self,
-        origin: RequestMetadata,
-        cause: Option<EventCause>,
+        metadata: RequestMetadata,
+        request_details: Option<RequestDetails>,
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, SubmitError> {
-        let RequestMetadata { request_id: request, routed_epoch } = origin;
+        let RequestMetadata { request_id, routed_account_and_epoch } = metadata;
         self.submit(
             CommandEnvelope {
-                proposed_at: self.time()?,
-                request_id: request,
-                routed_epoch,
-                request_details: cause,
+                proposed_at: self.command_timestamp()?,
+                request_id,
+                routed_account_and_epoch,
+                request_details,
                 command,
             },
             deadline,
@@ -128,11 +128,11 @@ impl IndexHandle {
         .await
     }
 
-    /// Returns the timestamp for a command. Fails if this node's clock is unconfirmed and the index has no time yet,
-    /// because the age of new records could not be determined.
-    fn time(&self) -> Result<Timestamp, SubmitError> {
+    /// Returns the timestamp for a command. Fails if this node has not agreed on the time with its peers and the index
+    /// has no time yet, because the age of new records could not be determined.
+    fn command_timestamp(&self) -> Result<Timestamp, SubmitError> {
         let clock = &self.env.clock;
-        if !clock.is_unconfirmed() {
+        if !clock.may_be_wrong() {
             return Ok(clock.wall_time());
         }
 
@@ -184,7 +184,9 @@ impl IndexHandle {
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].
     pub async fn rotate_upload_epoch(&self, deadline: Instant) -> Result<(), SubmitError> {
-        self.epochs.rotate(self.env.clock.now(), |open_request| self.propose_epoch(open_request, deadline)).await
+        self.upload_epochs
+            .rotate(self.env.clock.now(), |open_request| self.propose_open_epoch(open_request, deadline))
+            .await
     }
 
     /// Allocates a blob id that is never reused. Its epoch stays open while the lease is held, for at most
@@ -193,21 +195,23 @@ impl IndexHandle {
     /// # Errors
     /// Fails like [`IndexHandle::submit`] if an epoch must be opened and cannot be.
     pub async fn lease_blob_id(&self, deadline: Instant) -> Result<BlobLease, SubmitError> {
-        self.epochs.lease(self.env.clock.now(), |open_request| self.propose_epoch(open_request, deadline)).await
+        self.upload_epochs
+            .lease(self.env.clock.now(), |open_request| self.propose_open_epoch(open_request, deadline))
+            .await
     }
 
     /// Reports that a command was rejected because this epoch is closed. The next blob id will come from a new epoch.
     pub fn on_epoch_closed(&self, epoch: UploadEpoch) {
-        self.epochs.close(epoch);
+        self.upload_epochs.record_closed(epoch);
     }
 
     /// Returns the number of this node's upload epochs that are not known to be closed.
     pub fn open_epoch_count(&self) -> usize {
-        self.epochs.open_count()
+        self.upload_epochs.open_count()
     }
 
     /// Generates an id for a multipart upload that starts now.
-    pub fn upload_id(&self) -> UploadId {
+    pub fn generate_upload_id(&self) -> UploadId {
         UploadId::generate(self.env.clock.wall_time(), self.env.rng.u64())
     }
 
@@ -216,15 +220,21 @@ impl IndexHandle {
         &self.replica
     }
 
-    async fn propose_epoch(&self, open_request: OpenRequest, deadline: Instant) -> Result<UploadEpoch, SubmitError> {
+    async fn propose_open_epoch(
+        &self,
+        open_request: OpenEpochRequest,
+        deadline: Instant,
+    ) -> Result<UploadEpoch, SubmitError> {
         let node = self.node;
         let command = match open_request {
-            OpenRequest::First => Command::OpenUploadEpoch { node },
-            OpenRequest::Next { to, keep } => Command::RotateUploadEpoch { node, close_up_to: to, keep_open: keep },
+            OpenEpochRequest::First => Command::OpenUploadEpoch { node },
+            OpenEpochRequest::Next { close_up_to, keep_open } => {
+                Command::RotateUploadEpoch { node, close_up_to, keep_open }
+            }
         };
 
         match self.execute(RequestMetadata::default(), command, deadline).await? {
-            Ok(CommandResponse::EpochOpened { epoch }) => Ok(epoch),
+            Ok(CommandResponse::UploadEpochOpened { epoch }) => Ok(epoch),
             other => Err(SubmitError::OutcomeUnknown(format!(
                 "opening an upload epoch had the unexpected outcome {other:?}"
             ))),

@@ -1,13 +1,14 @@
-//! Lists the cell's *holdings*: the accounts, root access keys and bucket names that it contains. The control plane
+//! Lists the cell's inventory: the accounts, root access keys and bucket names that it contains. The control plane
 //! compares them with its directory, which records the same items.
 //!
 //! The accounts of certification load tests and the keys of IAM users are omitted, because the directory does not
-//! record them. Hidden buckets and copies of accounts that other cells serve are omitted too.
+//! record them. Also omitted are the hidden buckets that hold unsent writes, and copies of accounts that other cells
+//! serve.
 
 use super::{
     bookkeeping::ClaimFence,
     format,
-    keys::{self, entry_with_prefix, tags::AccountTag},
+    keys::{self, entry_with_prefix, row_types::AccountTag},
     move_state::{self, UNSERVED_EPOCH},
     record::{Account, AccountSettingsRecord, Bucket, RateLimitsRecord},
 };
@@ -17,7 +18,7 @@ use bulkhead_model::{
         cell::{LargeAccount, StoredAccount, StoredBucket},
         control_plane::Quota,
     },
-    holdings::{InventoryDigest, InventoryHasher},
+    inventory::{InventoryDigest, InventoryHasher},
 };
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
@@ -50,9 +51,9 @@ pub fn account_ids(view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError>
 }
 
 /// The ids of the accounts of which the cell holds a copy, such as a standby, in ascending order.
-pub fn copied_account_ids(view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError> {
+pub fn account_ids_with_copies(view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError> {
     let mut ids = Vec::new();
-    super::recovery::for_each_move_state(view, |account, move_state| {
+    super::directory_recovery::for_each_move_state(view, |account, move_state| {
         if matches!(move_state.presence, AccountPresence::Copy { .. }) {
             ids.push(account);
         }
@@ -70,7 +71,7 @@ pub fn describe_account(
 ) -> Result<StoredAccount, StoreError> {
     let RateLimitsRecord { limits, version } = keys::accounts::rate_limits(account).get(view)?.unwrap_or_default();
     let settings: AccountSettingsRecord = keys::accounts::settings(account).get(view)?.unwrap_or_default();
-    let reserved = settings.reservation(default_quota);
+    let reserved_capacity = settings.reservation(default_quota);
     let AccountSettingsRecord {
         bytes_max: bytes,
         objects_max: objects,
@@ -85,11 +86,11 @@ pub fn describe_account(
         display_name: record.display_name,
         email: record.email,
         epoch: record.epoch,
-        keys: root_keys(view, account)?,
+        keys: root_access_keys(view, account)?,
         limits,
         limits_version: version,
         quota: Quota { bytes, objects, buckets },
-        reserved,
+        reserved: reserved_capacity,
         suspended,
         disabled_keys,
         settings_version,
@@ -97,7 +98,7 @@ pub fn describe_account(
 }
 
 /// Up to `max` accounts with an id above `after`, with their names.
-pub fn names(
+pub fn account_names(
     view: &dyn StateReader,
     after: Option<AccountId>,
     max: usize,
@@ -120,7 +121,7 @@ pub fn buckets(view: &dyn StateReader, after: &str, max: usize) -> Result<Vec<St
     Ok(listed_buckets)
 }
 
-/// Returns the counts and the digest of all holdings.
+/// Returns the counts and the digest of the cell's accounts, root access keys and bucket names.
 pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, StoreError> {
     let mut hasher = InventoryHasher::default();
     // All keys are read with one cursor, because creating one per account takes seconds in a cell with 50,000 accounts.
@@ -133,11 +134,11 @@ pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, Store
     settings_cursor.seek(&keys::accounts::settings_prefix())?;
     for_each_account(view, None, |account, record| {
         let limits_version = keys::accounts::rate_limits(account)
-            .find(&mut *limits_cursor)?
-            .map_or(0, |limits_version| limits_version.version);
+            .read_with_cursor(&mut *limits_cursor)?
+            .map_or(0, |rate_limits| rate_limits.version);
         let settings_version = keys::accounts::settings(account)
-            .find(&mut *settings_cursor)?
-            .map_or(0, |settings_version| settings_version.version);
+            .read_with_cursor(&mut *settings_cursor)?
+            .map_or(0, |settings| settings.version);
         hasher.add_account(account, record.epoch, limits_version, settings_version);
 
         let prefix = keys::credentials::account_prefix(account);
@@ -145,7 +146,7 @@ pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, Store
             credentials_cursor.advance()?;
         }
 
-        root_keys_at(&mut *credentials_cursor, &prefix)?.iter().for_each(|key| hasher.add_key(key, account));
+        root_access_keys_at(&mut *credentials_cursor, &prefix)?.iter().for_each(|key| hasher.add_key(key, account));
         Ok(true)
     })?;
 
@@ -155,28 +156,28 @@ pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, Store
     })?;
 
     let mut fence_cursor = view.cursor(keys::buckets::FAMILY);
-    fence_cursor.seek(&keys::buckets::FENCE_PREFIX)?;
-    while let Some((_, value)) = entry_with_prefix(&*fence_cursor, &keys::buckets::FENCE_PREFIX) {
+    fence_cursor.seek(&keys::buckets::CLAIM_FENCE_PREFIX)?;
+    while let Some((_, value)) = entry_with_prefix(&*fence_cursor, &keys::buckets::CLAIM_FENCE_PREFIX) {
         hasher.record_claim(format::decode::<ClaimFence>(value)?.claim);
         fence_cursor.advance()?;
     }
 
-    // Include the last bucket name claim (a numbered reservation) that each moved account has fenced. An account that
-    // came from a lost cell may reject higher claim numbers than this cell has seen.
-    super::recovery::for_each_move_state(view, |_, move_state| {
+    // Include each moved account's `last_fenced_claim`. An account that came from a lost cell may reject higher claim
+    // numbers than this cell has seen.
+    super::directory_recovery::for_each_move_state(view, |_, move_state| {
         hasher.record_claim(move_state.last_fenced_claim);
         Ok(true)
     })?;
     Ok(hasher.finish())
 }
 
-/// The `max` accounts with the most bytes, and the `max` with the most objects.
-pub fn largest(view: &dyn StateReader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
+/// Returns the `max` accounts with the most bytes, followed by the `max` remaining accounts with the most objects.
+pub fn largest_accounts(view: &dyn StateReader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     let mut large_accounts = Vec::new();
     cursor.seek(&[AccountTag::Totals as u8])?;
     while let Some((account, totals)) = keys::accounts::totals_at(&*cursor)? {
-        if !account.is_reserved() && totals.usage.objects > 0 {
+        if !account.is_reserved_for_testing() && totals.usage.objects > 0 {
             large_accounts.push(LargeAccount { account, bytes: totals.usage.bytes, objects: totals.usage.objects });
         }
         cursor.advance()?;
@@ -190,7 +191,7 @@ pub fn largest(view: &dyn StateReader, max: usize) -> Result<Vec<LargeAccount>, 
 }
 
 /// All accounts by their canonical ids.
-pub fn canonical_ids(view: &dyn StateReader) -> Result<HashMap<String, AccountId>, StoreError> {
+pub fn accounts_by_canonical_id(view: &dyn StateReader) -> Result<HashMap<String, AccountId>, StoreError> {
     let mut accounts = HashMap::new();
     for_each_account(view, None, |account, _| {
         accounts.insert(account.canonical_id(), account);
@@ -207,13 +208,13 @@ fn for_each_account(
 ) -> Result<(), StoreError> {
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     let first_id = after.map_or(AccountId::FIRST, |after| after.value() + 1);
-    cursor.seek(&keys::accounts::first_record_key(first_id))?;
+    cursor.seek(&keys::accounts::record_seek_key(first_id))?;
     while let Some((account, mut record)) = keys::accounts::record_at(&*cursor)? {
-        if account.is_reserved() {
+        if account.is_reserved_for_testing() {
             break;
         }
 
-        let epoch = if record.epoch == UNSERVED_EPOCH { owning_epoch(view, account)? } else { Some(record.epoch) };
+        let epoch = if record.epoch == UNSERVED_EPOCH { ownership_epoch(view, account)? } else { Some(record.epoch) };
         if let Some(epoch) = epoch {
             record.epoch = epoch;
             if !visit(account, record)? {
@@ -229,7 +230,7 @@ fn for_each_account(
 
 /// Returns the epoch at which the cell owns an account, or `None` for a copy. An account that is fenced for a move
 /// still belongs to the cell until a later step of the move changes that.
-fn owning_epoch(view: &dyn StateReader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+fn ownership_epoch(view: &dyn StateReader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
     Ok(match move_state::load(view, account)?.presence {
         AccountPresence::Serving { epoch } | AccountPresence::Fenced { epoch } => Some(epoch),
         AccountPresence::Copy { .. } | AccountPresence::Absent { .. } => None,
@@ -241,14 +242,16 @@ fn for_each_bucket(
     after: &str,
     mut visit: impl FnMut(String, Bucket) -> bool,
 ) -> Result<(), StoreError> {
-    let has_copies = keys::meta::cell_state().get(view)?.is_some_and(|cell| cell.fenced_or_copy_account_count > 0);
+    let has_unserved_accounts =
+        keys::meta::cell_state().get(view)?.is_some_and(|cell_state| cell_state.fenced_or_copy_account_count > 0);
     let mut cursor = view.cursor(keys::buckets::FAMILY);
     // No name contains a zero byte, so this is the first key that follows `after`.
     cursor.seek(&keys::buckets::by_name(&format!("{after}\0")).key)?;
     while let Some((name, value)) = entry_with_prefix(&*cursor, &keys::buckets::NAME_PREFIX) {
         let name: String = keys::buckets::parse_name(name)?;
         let record: Bucket = format::decode(value)?;
-        let is_owned = !record.owner.is_reserved() && (!has_copies || owning_epoch(view, record.owner)?.is_some());
+        let is_owned = !record.owner.is_reserved_for_testing()
+            && (!has_unserved_accounts || ownership_epoch(view, record.owner)?.is_some());
         if is_owned && !super::unsent::is_hidden_bucket(&name) && !visit(name, record) {
             break;
         }
@@ -258,15 +261,15 @@ fn for_each_bucket(
     Ok(())
 }
 
-fn root_keys(view: &dyn StateReader, account: AccountId) -> Result<Vec<AccessKeyId>, StoreError> {
+fn root_access_keys(view: &dyn StateReader, account: AccountId) -> Result<Vec<AccessKeyId>, StoreError> {
     let prefix = keys::credentials::account_prefix(account);
     let mut cursor = view.cursor(keys::credentials::FAMILY);
     cursor.seek(&prefix)?;
-    root_keys_at(&mut *cursor, &prefix)
+    root_access_keys_at(&mut *cursor, &prefix)
 }
 
 /// Returns the root user's keys among the rows with this prefix, starting at `cursor`.
-fn root_keys_at(cursor: &mut dyn Cursor, prefix: &[u8]) -> Result<Vec<AccessKeyId>, StoreError> {
+fn root_access_keys_at(cursor: &mut dyn Cursor, prefix: &[u8]) -> Result<Vec<AccessKeyId>, StoreError> {
     let mut root_key_ids = Vec::new();
     while let Some((rest, _)) = entry_with_prefix(&*cursor, prefix) {
         let key = keys::credentials::parse_access_key(rest)?;

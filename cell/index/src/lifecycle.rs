@@ -13,7 +13,8 @@ pub struct Lifecycle {
     pub revision: u64,
     pub rules: Vec<LifecycleRule>,
     pub transition_min_size: TransitionMinSize,
-    /// The ids of the rules that a restore or failover has reactivated. They delete nothing until they are confirmed.
+    /// The ids of the rules that a restore, rewind or failover has reactivated. They delete nothing until an operator
+    /// confirms them.
     pub paused_rule_ids: BTreeSet<String>,
 }
 
@@ -27,7 +28,7 @@ pub enum TransitionMinSize {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "crate::format::StoredRule", into = "crate::format::StoredRule")]
+#[serde(from = "crate::format::StoredLifecycleRule", into = "crate::format::StoredLifecycleRule")]
 pub struct LifecycleRule {
     pub id: String,
     pub is_enabled: bool,
@@ -35,7 +36,7 @@ pub struct LifecycleRule {
     pub expiration: Option<Expiration>,
     pub noncurrent_expiration: Option<NoncurrentExpiration>,
     /// Aborts uploads this many days after they were initiated.
-    pub abort_uploads_days: Option<u32>,
+    pub abort_uploads_after_days: Option<u32>,
     /// Storage class transitions. A rule that has any requires data format 14.
     pub transitions: Vec<Transition>,
 }
@@ -106,7 +107,7 @@ impl ObjectFilter {
     }
 
     /// Whether the filter tests sizes or tags, which delete markers and uploads do not have.
-    pub fn tests_size_or_tags(&self) -> bool {
+    pub fn has_size_or_tag_condition(&self) -> bool {
         !self.tags.is_empty() || self.larger_than.is_some() || self.smaller_than.is_some()
     }
 }
@@ -132,7 +133,7 @@ impl DayLength {
     }
 
     /// Returns the start of the day that contains `time`.
-    pub fn start(self, time: Timestamp) -> Timestamp {
+    pub fn start_of_day(self, time: Timestamp) -> Timestamp {
         Timestamp(time.0 - time.0 % self.millis())
     }
 
@@ -142,9 +143,9 @@ impl DayLength {
 
     /// Returns the end of the day that is `days` after `start_time`. S3 adds the days and rounds up to midnight UTC.
     pub fn end_after_days(self, start_time: Timestamp, days: u32) -> Timestamp {
-        let day_ms = self.millis();
-        let deadline_ms = start_time.0.saturating_add(day_ms.saturating_mul(days.into()));
-        Timestamp(deadline_ms.div_ceil(day_ms).saturating_mul(day_ms))
+        let day_length_ms = self.millis();
+        let deadline_ms = start_time.0.saturating_add(day_length_ms.saturating_mul(days.into()));
+        Timestamp(deadline_ms.div_ceil(day_length_ms).saturating_mul(day_length_ms))
     }
 }
 
@@ -160,9 +161,13 @@ impl Lifecycle {
     /// Returns the ids of the rules that replacing `current` with this configuration would activate: those that are
     /// enabled here, but are missing, different, disabled or paused in `current`.
     pub fn newly_active_rules(&self, current: Option<&Self>) -> BTreeSet<String> {
-        let is_active =
+        let is_already_active =
             |rule: &LifecycleRule| current.is_some_and(|current| current.active_rules().any(|other| other == rule));
-        self.rules.iter().filter(|rule| rule.is_enabled && !is_active(rule)).map(|rule| rule.id.clone()).collect()
+        self.rules
+            .iter()
+            .filter(|rule| rule.is_enabled && !is_already_active(rule))
+            .map(|rule| rule.id.clone())
+            .collect()
     }
 
     /// Returns when a current object expires, and the rule that expires it. If several rules match, the earliest expiry
@@ -171,10 +176,10 @@ impl Lifecycle {
         &self,
         input: &FilterInput<'_>,
         written_at: Timestamp,
-        day: DayLength,
+        day_length: DayLength,
     ) -> Option<(Timestamp, &LifecycleRule)> {
         let expires_at = |rule: &LifecycleRule| match rule.expiration? {
-            Expiration::Days(days) => Some(day.end_after_days(written_at, days)),
+            Expiration::Days(days) => Some(day_length.end_after_days(written_at, days)),
             Expiration::Date(date) => Some(date),
             Expiration::ExpiredDeleteMarkers | Expiration::Never => None,
         };
@@ -186,21 +191,22 @@ impl Lifecycle {
         expirations.min_by_key(|(expires_at, _)| *expires_at)
     }
 
-    /// Returns when a noncurrent version expires, and by which rule. `newer_count` is the number of newer noncurrent
-    /// objects. It is `None` for a delete marker, which no rule retains. `replaced_at` is when the next newer version
-    /// was written.
+    /// Returns when a noncurrent version expires, and by which rule. `newer_version_count` is the number of newer
+    /// noncurrent objects. It is `None` for a delete marker, to which `versions_to_keep` does not apply. `replaced_at`
+    /// is when the next newer version was written.
     pub fn noncurrent_expiry(
         &self,
         input: &FilterInput<'_>,
-        newer_count: Option<u32>,
+        newer_version_count: Option<u32>,
         replaced_at: Timestamp,
-        day: DayLength,
+        day_length: DayLength,
     ) -> Option<(Timestamp, &LifecycleRule)> {
         let expires_at = |rule: &LifecycleRule| {
-            let is_kept = |keep_count| newer_count.is_some_and(|newer_count| newer_count < keep_count);
+            let is_kept =
+                |keep_count| newer_version_count.is_some_and(|newer_version_count| newer_version_count < keep_count);
             let expiration =
                 rule.noncurrent_expiration.filter(|expiration| !expiration.versions_to_keep.is_some_and(is_kept))?;
-            Some(day.end_after_days(replaced_at, expiration.days))
+            Some(day_length.end_after_days(replaced_at, expiration.days))
         };
 
         let expirations = self
@@ -217,16 +223,17 @@ impl Lifecycle {
         &self,
         key: &str,
         written_at: Timestamp,
-        day: DayLength,
+        day_length: DayLength,
     ) -> Option<(Timestamp, &LifecycleRule)> {
         let expires_at = |rule: &LifecycleRule| match rule.expiration? {
-            Expiration::Days(days) => Some(day.end_after_days(written_at, days)),
+            Expiration::Days(days) => Some(day_length.end_after_days(written_at, days)),
             Expiration::Date(date) => Some(date),
             Expiration::ExpiredDeleteMarkers => Some(written_at),
             Expiration::Never => None,
         };
 
-        let matches_key = |rule: &&LifecycleRule| !rule.filter.tests_size_or_tags() && rule.filter.matches_key(key);
+        let matches_key =
+            |rule: &&LifecycleRule| !rule.filter.has_size_or_tag_condition() && rule.filter.matches_key(key);
         self.active_rules()
             .filter(matches_key)
             .filter_map(|rule| Some((expires_at(rule)?, rule)))
@@ -238,10 +245,12 @@ impl Lifecycle {
         &self,
         key: &str,
         initiated_at: Timestamp,
-        day: DayLength,
+        day_length: DayLength,
     ) -> Option<(Timestamp, &LifecycleRule)> {
-        let matches_key = |rule: &&LifecycleRule| !rule.filter.tests_size_or_tags() && rule.filter.matches_key(key);
-        let expires_at = |rule: &LifecycleRule| Some(day.end_after_days(initiated_at, rule.abort_uploads_days?));
+        let matches_key =
+            |rule: &&LifecycleRule| !rule.filter.has_size_or_tag_condition() && rule.filter.matches_key(key);
+        let expires_at =
+            |rule: &LifecycleRule| Some(day_length.end_after_days(initiated_at, rule.abort_uploads_after_days?));
         self.active_rules()
             .filter(matches_key)
             .filter_map(|rule| Some((expires_at(rule)?, rule)))
@@ -279,7 +288,7 @@ mod tests {
             filter,
             expiration,
             noncurrent_expiration: None,
-            abort_uploads_days: None,
+            abort_uploads_after_days: None,
             transitions: Vec::new(),
         }
     }
@@ -299,12 +308,12 @@ mod tests {
 
     #[test]
     fn expiry_days_round_up_to_midnight() {
-        let day = DayLength::default();
+        let day_length = DayLength::default();
         for (written_at, days, expected) in
             [(10 * HOUR_MS, 3, 4 * DAY_MS), (0, 3, 3 * DAY_MS), (DAY_MS - 1, 0, DAY_MS), (DAY_MS + 1, 1, 3 * DAY_MS)]
         {
             assert_eq!(
-                day.end_after_days(Timestamp(written_at), days),
+                day_length.end_after_days(Timestamp(written_at), days),
                 Timestamp(expected),
                 "{written_at} and {days} days"
             );
@@ -320,7 +329,7 @@ mod tests {
     fn earliest_enabled_matching_rule_determines_expiry() {
         let disabled_rule = LifecycleRule { is_enabled: false, ..rule("off", "", Some(Expiration::Days(0))) };
         let date = Expiration::Date(Timestamp(5 * DAY_MS));
-        let rules = lifecycle_with(vec![
+        let lifecycle = lifecycle_with(vec![
             rule("ten", "", Some(Expiration::Days(10))),
             rule("date", "logs/", Some(date)),
             disabled_rule,
@@ -328,7 +337,7 @@ mod tests {
         ]);
 
         let expiry = |key| {
-            rules
+            lifecycle
                 .expiry(&input(key), Timestamp(HOUR_MS), DayLength::default())
                 .map(|(expires_at, rule)| (expires_at.0 / DAY_MS, rule.id.as_str()))
         };
@@ -355,15 +364,17 @@ mod tests {
     #[test]
     fn noncurrent_expiry_counts_from_replacement_and_keeps_newest() {
         let noncurrent = Some(NoncurrentExpiration { days: 2, versions_to_keep: Some(1) });
-        let rules = lifecycle_with(vec![LifecycleRule { noncurrent_expiration: noncurrent, ..rule("r", "", None) }]);
-        let expiry =
-            |newer_count| rules.noncurrent_expiry(&input("k"), newer_count, Timestamp(DAY_MS), DayLength::default());
+        let lifecycle =
+            lifecycle_with(vec![LifecycleRule { noncurrent_expiration: noncurrent, ..rule("r", "", None) }]);
+        let expiry = |newer_version_count| {
+            lifecycle.noncurrent_expiry(&input("k"), newer_version_count, Timestamp(DAY_MS), DayLength::default())
+        };
         assert!(expiry(Some(0)).is_none());
-        for newer_count in [Some(1), None] {
+        for newer_version_count in [Some(1), None] {
             assert_eq!(
-                expiry(newer_count).map(|(expires_at, _)| expires_at),
+                expiry(newer_version_count).map(|(expires_at, _)| expires_at),
                 Some(Timestamp(3 * DAY_MS)),
-                "{newer_count:?}"
+                "{newer_version_count:?}"
             );
         }
     }

@@ -37,12 +37,12 @@ pub enum GcVerdict {
 
 /// The verdicts on the full copies and on the erasure-coded shards of one blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Verdicts {
+pub struct BlobGcVerdicts {
     pub copies: GcVerdict,
     pub shards: GcVerdict,
 }
 
-impl Verdicts {
+impl BlobGcVerdicts {
     /// Combines the verdict on a blob with its erasure coding state. Both must come from the same state of the index.
     pub fn new(blob_verdict: GcVerdict, coded: Option<CodedBlob>) -> Self {
         match coded.map(|coded| coded.phase) {
@@ -57,14 +57,14 @@ impl Verdicts {
     }
 
     /// The verdict on one record of the chunk store.
-    pub fn for_record(self, is_shard: bool) -> GcVerdict {
+    pub fn for_copy_or_shard(self, is_shard: bool) -> GcVerdict {
         if is_shard { self.shards } else { self.copies }
     }
 }
 
 /// A position in the list of released blobs, which is ordered by release time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GarbageKey {
+pub struct GarbagePosition {
     pub released_at: Timestamp,
     /// `None` starts at the first blob released at that time.
     pub blob: Option<BlobId>,
@@ -78,31 +78,31 @@ pub struct BlobLiveness<R> {
     open_epochs: BTreeSet<UploadEpoch>,
     /// The upload epochs whose unreferenced blobs are kept after a recovery of the cell. See
     /// [`GcProtectedEpochs`](crate::cell_recovery::GcProtectedEpochs).
-    kept_epochs: Range<u64>,
+    gc_protected_epochs: Range<u64>,
     grace_period: Duration,
-    has_coding: bool,
+    has_erasure_coding: bool,
 }
 
 impl<R: StateReader> BlobLiveness<R> {
     /// Reads the state in `view`. Released bytes are kept for `grace_period`, measured in the index's own time, which
     /// never decreases.
     pub fn new(view: IndexView<R>, grace_period: Duration) -> Result<Self, StoreError> {
-        let cell = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
+        let cell_state = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
         let open_epochs = view.open_upload_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();
-        let has_coding = keys::coding::usage().get(view.reader())?.is_some();
-        let kept_record = keys::meta::kept_epochs()
+        let has_erasure_coding = keys::coding::usage().get(view.reader())?.is_some();
+        let protection = keys::meta::gc_protected_epochs()
             .get(view.reader())?
-            .filter(|kept_record| cell.last_applied_at < kept_record.expires_at);
-        let kept_epochs = kept_record.map_or(0..0, |kept_record| kept_record.epochs);
+            .filter(|protection| cell_state.last_applied_at < protection.expires_at);
+        let gc_protected_epochs = protection.map_or(0..0, |protection| protection.epochs);
 
         Ok(Self {
             view,
-            now: cell.last_applied_at,
-            last_epoch: cell.last_upload_epoch,
+            now: cell_state.last_applied_at,
+            last_epoch: cell_state.last_upload_epoch,
             open_epochs,
-            kept_epochs,
+            gc_protected_epochs,
             grace_period,
-            has_coding,
+            has_erasure_coding,
         })
     }
 
@@ -116,15 +116,15 @@ impl<R: StateReader> BlobLiveness<R> {
         &self.view
     }
 
-    /// Whether blobs of this epoch can no longer be referenced.
-    pub fn is_closed(&self, epoch: UploadEpoch) -> bool {
+    /// Whether blobs of this epoch can no longer get their first reference.
+    pub fn is_epoch_closed(&self, epoch: UploadEpoch) -> bool {
         is_closed(epoch, self.last_epoch, self.open_epochs.contains(&epoch))
     }
 
     /// Whether the grace period plus `extra_time` has passed for bytes that were released at `released_at`.
-    pub fn is_past_grace(&self, released_at: Timestamp, extra_time: Duration) -> bool {
-        let retention_ms = u64::try_from((self.grace_period + extra_time).as_millis()).unwrap_or(u64::MAX);
-        released_at.0.saturating_add(retention_ms) <= self.now.0
+    pub fn is_past_grace_period(&self, released_at: Timestamp, extra_time: Duration) -> bool {
+        let delay_ms = u64::try_from((self.grace_period + extra_time).as_millis()).unwrap_or(u64::MAX);
+        released_at.0.saturating_add(delay_ms) <= self.now.0
     }
 
     /// The verdict on a blob as a whole. [`Self::verdicts`] distinguishes its copies from its shards.
@@ -133,20 +133,20 @@ impl<R: StateReader> BlobLiveness<R> {
         Ok(match self.state(blob)? {
             Some(BlobState::Referenced { .. }) => GcVerdict::Referenced,
             Some(BlobState::Released { at }) => {
-                kept_if(!self.is_closed(blob.epoch) || !self.is_past_grace(at, Duration::ZERO))
+                kept_if(!self.is_epoch_closed(blob.epoch) || !self.is_past_grace_period(at, Duration::ZERO))
             }
-            None => kept_if(!self.is_closed(blob.epoch) || self.kept_epochs.contains(&blob.epoch.0)),
+            None => kept_if(!self.is_epoch_closed(blob.epoch) || self.gc_protected_epochs.contains(&blob.epoch.0)),
         })
     }
 
     /// The verdicts on the copies and the shards of a blob.
-    pub fn verdicts(&self, blob: BlobId) -> Result<Verdicts, StoreError> {
-        Ok(Verdicts::new(self.verdict(blob)?, self.coded_blob(blob)?))
+    pub fn verdicts(&self, blob: BlobId) -> Result<BlobGcVerdicts, StoreError> {
+        Ok(BlobGcVerdicts::new(self.verdict(blob)?, self.coded_blob(blob)?))
     }
 
     /// The scheme and phase of a blob, or `None` if it is not coded.
     pub fn coded_blob(&self, blob: BlobId) -> Result<Option<CodedBlob>, StoreError> {
-        if self.has_coding { keys::coding::coded_blob(blob).get(self.view.reader()) } else { Ok(None) }
+        if self.has_erasure_coding { keys::coding::coded_blob(blob).get(self.view.reader()) } else { Ok(None) }
     }
 
     /// The recorded state of a blob.
@@ -155,7 +155,7 @@ impl<R: StateReader> BlobLiveness<R> {
     }
 
     /// Returns up to `max` released blobs starting at `from`, in the order of their release.
-    pub fn garbage(&self, from: GarbageKey, max: usize) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
+    pub fn released_blobs(&self, from: GarbagePosition, max: usize) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
         let mut cursor = self.view.reader().cursor(keys::garbage::FAMILY);
         let first_blob = BlobId { epoch: UploadEpoch(0), number: 0 };
         cursor.seek(&keys::garbage::row(from.released_at, from.blob.unwrap_or(first_blob)).key)?;

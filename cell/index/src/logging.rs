@@ -27,7 +27,7 @@ pub enum LogKeyFormat {
 }
 
 /// The names of all buckets that have a logging configuration.
-pub fn logged_buckets(view: &dyn StateReader) -> Result<HashSet<String>, StoreError> {
+pub fn buckets_with_access_logging(view: &dyn StateReader) -> Result<HashSet<String>, StoreError> {
     let mut names = HashSet::new();
     let mut cursor = view.cursor(keys::buckets::FAMILY);
     cursor.seek(&keys::buckets::LOGGING_PREFIX)?;

@@ -7,7 +7,7 @@
 //! is the same in every cell.
 
 use super::record::{BlobId, Layout, Object, Part, Segment};
-use bulkhead_cell_limits::dedup::{RUN_WEIGHT, SEGMENT_WEIGHT};
+use bulkhead_cell_limits::dedup::{RUN_METADATA_BYTES, SEGMENT_METADATA_BYTES};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -55,7 +55,7 @@ impl<S: PartialEq> Run<S> {
 /// Whether the segments and the manifest describe exactly `len` bytes. The state machine checks this for every new
 /// record, and readers rely on it.
 pub fn is_valid(segments: &[Segment], manifest: Option<&Manifest>, len: u64) -> bool {
-    let Some(Manifest { piece_counts: pieces, runs }) = manifest else {
+    let Some(Manifest { piece_counts, runs }) = manifest else {
         return segments.iter().try_fold(0u64, |sum, segment| sum.checked_add(segment.len)) == Some(len);
     };
     let is_within_segment = |run: &Run<u32>| {
@@ -63,23 +63,28 @@ pub fn is_valid(segments: &[Segment], manifest: Option<&Manifest>, len: u64) -> 
         run.source.is_none_or(|index| segments.get(index as usize).is_some_and(|segment| end <= segment.len))
     };
 
-    pieces.len() == segments.len()
+    piece_counts.len() == segments.len()
         && runs.iter().all(is_within_segment)
         && runs.iter().try_fold(0u64, |sum, run| sum.checked_add(run.len)) == Some(len)
 }
 
 /// Returns the runs that make up the byte range `range` of a [valid](is_valid) record.
-pub fn runs(segments: &[Segment], manifest: Option<&Manifest>, origins: &OriginBlobIds, range: Range<u64>) -> Vec<Run> {
+pub fn runs(
+    segments: &[Segment],
+    manifest: Option<&Manifest>,
+    origin_blob_ids: &OriginBlobIds,
+    range: Range<u64>,
+) -> Vec<Run> {
     let whole_segments =
         (0..).zip(segments).map(|(index, segment)| Run { source: Some(index), offset: 0, len: segment.len });
     let manifest_runs = manifest.into_iter().flat_map(|manifest| manifest.runs.iter().copied());
     let resolve = |index: u32| {
         let segment = segments[index as usize];
-        let pieces = manifest.map_or(0, |manifest| manifest.piece_counts[index as usize]);
+        let piece_count = manifest.map_or(0, |manifest| manifest.piece_counts[index as usize]);
         SourceBlob {
             segment,
-            origin_blob_id: origins.get(&segment.blob).copied().unwrap_or(segment.blob),
-            piece_count: pieces,
+            origin_blob_id: origin_blob_ids.get(&segment.blob).copied().unwrap_or(segment.blob),
+            piece_count,
         }
     };
 
@@ -107,14 +112,14 @@ impl Object {
     /// has no runs.
     pub fn runs(&self, range: Range<u64>) -> Vec<Run> {
         let Layout::Segments(segments) = &self.layout else { return Vec::new() };
-        let origins = self.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
-        runs(segments, self.manifest.as_deref(), origins.unwrap_or(&OriginBlobIds::new()), range)
+        let origin_blob_ids = self.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
+        runs(segments, self.manifest.as_deref(), origin_blob_ids.unwrap_or(&OriginBlobIds::new()), range)
     }
 }
 
 impl Part {
-    /// Estimates how many bytes the part's segments and runs add to its record: see [`weight`].
-    pub fn weight(&self) -> u32 {
+    /// Estimates how many bytes the part's segments and runs add to its record: see [`estimated_metadata_size`].
+    pub fn estimated_metadata_size(&self) -> u32 {
         estimated_metadata_size(
             self.segments.len(),
             self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()),
@@ -124,11 +129,12 @@ impl Part {
 
 /// Estimates how many bytes larger a record with this many segments and runs is than a record with a single blob.
 pub fn estimated_metadata_size(segments: usize, runs: usize) -> u32 {
-    let bytes = segments.saturating_sub(1) * SEGMENT_WEIGHT as usize + runs.saturating_sub(1) * RUN_WEIGHT as usize;
+    let bytes = segments.saturating_sub(1) * SEGMENT_METADATA_BYTES as usize
+        + runs.saturating_sub(1) * RUN_METADATA_BYTES as usize;
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// The segments, manifest and origins of a record that is assembled from runs.
+/// The segments, manifest and origin blob ids of a record that is assembled from runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssembledLayout {
     /// Lists each blob once.
@@ -141,16 +147,18 @@ pub struct AssembledLayout {
 impl FromIterator<Run> for AssembledLayout {
     fn from_iter<I: IntoIterator<Item = Run>>(input_runs: I) -> Self {
         let mut layout = Self::default();
-        let mut positions = BTreeMap::new();
-        let mut pieces = Vec::new();
+        let mut segment_positions = BTreeMap::new();
+        let mut piece_counts = Vec::new();
         let mut runs = Vec::new();
         for Run { source, offset, len } in input_runs {
-            let source = source.map(|SourceBlob { segment, origin_blob_id: origin, piece_count }| {
-                *positions.entry(segment.blob).or_insert_with(|| {
-                    layout.origin_blob_ids.extend((origin != segment.blob).then_some((segment.blob, origin)));
+            let source = source.map(|SourceBlob { segment, origin_blob_id, piece_count }| {
+                *segment_positions.entry(segment.blob).or_insert_with(|| {
+                    layout
+                        .origin_blob_ids
+                        .extend((origin_blob_id != segment.blob).then_some((segment.blob, origin_blob_id)));
                     layout.segments.push(segment);
-                    pieces.push(piece_count);
-                    u32::try_from(pieces.len() - 1)
+                    piece_counts.push(piece_count);
+                    u32::try_from(piece_counts.len() - 1)
                         .expect("the size limit of a record keeps its segment count within u32")
                 })
             });
@@ -164,15 +172,14 @@ impl FromIterator<Run> for AssembledLayout {
             len: segment.len,
         });
 
-        let manifest =
-            whole_segments.ne(runs.iter().copied()).then(|| Box::new(Manifest { piece_counts: pieces, runs }));
+        let manifest = whole_segments.ne(runs.iter().copied()).then(|| Box::new(Manifest { piece_counts, runs }));
         Self { manifest, ..layout }
     }
 }
 
 impl AssembledLayout {
-    /// Estimates how many bytes the segments and runs add to the record: see [`weight`].
-    pub fn weight(&self) -> u32 {
+    /// Estimates how many bytes the segments and runs add to the record: see [`estimated_metadata_size`].
+    pub fn estimated_metadata_size(&self) -> u32 {
         estimated_metadata_size(
             self.segments.len(),
             self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()),

@@ -57,8 +57,8 @@ impl StorageMeter {
     }
 }
 
-/// The progress of the initial count of noncurrent versions: either the rows of the family `noncurrent_versions` before
-/// a key have been counted, or all of them.
+/// The progress of the initial count of noncurrent versions: either the rows of the column family `versions` before a
+/// key have been counted, or all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VersionCountProgress {
     CountedBefore(Vec<u8>),
@@ -81,7 +81,7 @@ pub struct MeteredBucketName(pub String);
 /// The number of requests and the bytes transferred in one hour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeteredTraffic {
-    /// The number of requests of each class, indexed by [`bulkhead_s3::Class::index`].
+    /// The number of requests of each class, in the order reads, writes, lists and deletes.
     pub requests: [u64; 4],
     pub errors: u64,
     pub server_errors: u64,
@@ -107,30 +107,30 @@ struct UsageSample {
     byte_ms: u128,
     usage: Usage,
     uploads: u64,
-    versions: u64,
+    noncurrent_versions: u64,
 }
 
-/// Returns the usage of each bucket of an account in each period between two consecutive `bounds`. Deleted buckets are
-/// included.
+/// Returns the usage of each bucket of an account in each period between two consecutive `period_bounds`. Deleted
+/// buckets are included.
 pub fn usage(
     view: &dyn StateReader,
     account: AccountId,
-    bounds: &[Hour],
+    period_bounds: &[Hour],
 ) -> Result<Vec<BucketUsageReport>, StoreError> {
-    Ok(usage_page(view, account, bounds, BucketId(0), usize::MAX)?.0)
+    Ok(usage_page(view, account, period_bounds, BucketId(0), usize::MAX)?.0)
 }
 
 /// Like [`usage`], for at most `max` buckets starting at `from`. Also returns the start of the next page.
 pub fn usage_page(
     view: &dyn StateReader,
     account: AccountId,
-    bounds: &[Hour],
+    period_bounds: &[Hour],
     from: BucketId,
     max: usize,
 ) -> Result<(Vec<BucketUsageReport>, Option<BucketId>), StoreError> {
-    let cell = keys::meta::cell_state().get(view)?.unwrap_or_default();
+    let cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
     let mut names: BTreeMap<BucketId, String> = BTreeMap::new();
-    let prefix = metering::account_prefix(metering::BUCKET_NAME, account);
+    let prefix = metering::account_prefix(metering::BUCKET_NAME_TAG, account);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::bucket_name(account, from).key)?;
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix).filter(|_| names.len() <= max) {
@@ -148,37 +148,38 @@ pub fn usage_page(
         states.insert(id, state);
     }
 
-    let metering_started_at = move_state::load(view, account)?.metered_since.unwrap_or(cell.metering_started_at);
+    let metering_started_at = move_state::load(view, account)?.metered_since.unwrap_or(cell_state.metering_started_at);
     names.insert(BucketId(0), String::new());
-    let mut used_buckets = Vec::new();
+    let mut reports = Vec::new();
     let mut names = names.split_off(&from).into_iter();
     for (bucket, name) in names.by_ref().take(max) {
         let samples = usage_samples(
             view,
             account,
             (bucket, states.get(&bucket)),
-            bounds,
+            period_bounds,
             metering_started_at,
-            cell.last_applied_at,
+            cell_state.last_applied_at,
         )?;
-        let traffic = traffic(view, account, bucket, bounds)?;
-        let periods = bounds.windows(2).zip(samples.windows(2)).zip(traffic).map(|((bounds, samples), traffic)| {
-            let byte_ms = samples[1].byte_ms.saturating_sub(samples[0].byte_ms);
-            PeriodUsage {
-                from: bounds[0].start_time(),
-                to: bounds[1].start_time(),
-                byte_hours: u64::try_from(byte_ms / u128::from(HOUR_MS)).unwrap_or(u64::MAX),
-                bytes: samples[1].usage.bytes,
-                objects: samples[1].usage.objects,
-                uploads: samples[1].uploads,
-                noncurrent_versions: samples[1].versions,
-                traffic,
-            }
-        });
+        let traffic = traffic(view, account, bucket, period_bounds)?;
+        let periods =
+            period_bounds.windows(2).zip(samples.windows(2)).zip(traffic).map(|((period_bounds, samples), traffic)| {
+                let byte_ms = samples[1].byte_ms.saturating_sub(samples[0].byte_ms);
+                PeriodUsage {
+                    from: period_bounds[0].start_time(),
+                    to: period_bounds[1].start_time(),
+                    byte_hours: u64::try_from(byte_ms / u128::from(HOUR_MS)).unwrap_or(u64::MAX),
+                    bytes: samples[1].usage.bytes,
+                    objects: samples[1].usage.objects,
+                    uploads: samples[1].uploads,
+                    noncurrent_versions: samples[1].noncurrent_versions,
+                    traffic,
+                }
+            });
 
         let periods: Vec<_> = periods.collect();
         if periods.iter().any(|period| !period.is_empty()) {
-            used_buckets.push(BucketUsageReport {
+            reports.push(BucketUsageReport {
                 bucket: (!name.is_empty()).then_some(name),
                 periods,
                 current_size: sizes.remove(&bucket),
@@ -186,7 +187,7 @@ pub fn usage_page(
         }
     }
 
-    Ok((used_buckets, names.next().map(|(bucket, _)| bucket)))
+    Ok((reports, names.next().map(|(bucket, _)| bucket)))
 }
 
 /// Returns the logical size of a bucket with this `usage`, and its stored size after deduplication.
@@ -213,7 +214,7 @@ fn usage_samples(
     now: Timestamp,
 ) -> Result<Vec<UsageSample>, StoreError> {
     let Some(first_hour) = hours.first() else { return Ok(Vec::new()) };
-    let prefix = metering::bucket_prefix(metering::HOUR, account, bucket);
+    let prefix = metering::bucket_prefix(metering::METERED_HOUR_TAG, account, bucket);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::hour(account, bucket, *first_hour).key)?;
 
@@ -237,14 +238,14 @@ fn usage_samples(
             // The bucket did not change between `time` and the hour of the next row, so calculate backwards from that
             // row.
             (Some((rest, value)), _) => {
-                let next_hour: MeteredHour = format::decode(value)?;
+                let next_row: MeteredHour = format::decode(value)?;
                 let gap_ms = metering::parse_hour(rest)?.start_time().0.saturating_sub(time.0);
-                let byte_ms = next_hour.byte_ms.saturating_sub(u128::from(next_hour.usage.bytes) * u128::from(gap_ms));
+                let byte_ms = next_row.byte_ms.saturating_sub(u128::from(next_row.usage.bytes) * u128::from(gap_ms));
                 UsageSample {
                     byte_ms,
-                    usage: next_hour.usage,
-                    uploads: next_hour.uploads,
-                    versions: next_hour.noncurrent_versions,
+                    usage: next_row.usage,
+                    uploads: next_row.uploads,
+                    noncurrent_versions: next_row.noncurrent_versions,
                 }
             }
             (None, Some(state)) => {
@@ -253,11 +254,11 @@ fn usage_samples(
                     byte_ms,
                     usage: state.usage,
                     uploads: state.upload_count,
-                    versions: state.storage_meter.noncurrent_versions,
+                    noncurrent_versions: state.storage_meter.noncurrent_versions,
                 }
             }
             // The bucket was deleted, and its last row contains the final total.
-            (None, None) => UsageSample { usage: Usage::default(), uploads: 0, versions: 0, ..last_sample },
+            (None, None) => UsageSample { usage: Usage::default(), uploads: 0, noncurrent_versions: 0, ..last_sample },
         };
 
         samples.push(last_sample);
@@ -266,36 +267,31 @@ fn usage_samples(
     Ok(samples)
 }
 
-/// Returns the bucket's request totals for each period between two consecutive `bounds`.
+/// Returns the bucket's request totals for each period between two consecutive `period_bounds`.
 fn traffic(
     view: &dyn StateReader,
     account: AccountId,
     bucket: BucketId,
-    bounds: &[Hour],
+    period_bounds: &[Hour],
 ) -> Result<Vec<Traffic>, StoreError> {
-    let mut sums = vec![Traffic::default(); bounds.len().saturating_sub(1)];
-    let Some(first_hour) = bounds.first() else { return Ok(sums) };
-    let prefix = metering::bucket_prefix(metering::TRAFFIC, account, bucket);
+    let mut sums = vec![Traffic::default(); period_bounds.len().saturating_sub(1)];
+    let Some(first_hour) = period_bounds.first() else { return Ok(sums) };
+    let prefix = metering::bucket_prefix(metering::TRAFFIC_TAG, account, bucket);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::traffic(account, bucket, *first_hour).key)?;
 
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix) {
         let hour = metering::parse_hour(rest)?;
-        // Select the last period that starts before the end of this hour.
+        // Select the period that contains this hour.
         let Some(sum) =
-            bounds.partition_point(|bound| *bound <= hour).checked_sub(1).and_then(|index| sums.get_mut(index))
+            period_bounds.partition_point(|bound| *bound <= hour).checked_sub(1).and_then(|index| sums.get_mut(index))
         else {
             break;
         };
 
-        let MeteredTraffic {
-            requests: [reads, writes, lists, deletes],
-            errors,
-            server_errors: faults,
-            bytes_in,
-            bytes_out,
-        } = format::decode(value)?;
-        sum.add(&Traffic { reads, writes, lists, deletes, errors, server_errors: faults, bytes_in, bytes_out });
+        let MeteredTraffic { requests: [reads, writes, lists, deletes], errors, server_errors, bytes_in, bytes_out } =
+            format::decode(value)?;
+        sum.add(&Traffic { reads, writes, lists, deletes, errors, server_errors, bytes_in, bytes_out });
         cursor.advance()?;
     }
 

@@ -11,7 +11,7 @@ use super::{
     format::V14,
     keys::{
         self,
-        tags::{AccountTag, BucketTag},
+        row_types::{AccountTag, BucketTag},
     },
     record::{BlobId, Bucket, BucketId},
 };
@@ -19,7 +19,7 @@ use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, PresenceOrder,
-    call::OrderParams,
+    call::PresenceOrderParams,
     discard::{DiscardProof, RESTORE_FEED_CONSUMER},
 };
 use bytes::Bytes;
@@ -33,7 +33,8 @@ pub const UNSERVED_EPOCH: Epoch = Epoch(0);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveState {
     pub presence: AccountPresence,
-    /// The number of pages that the copy has imported.
+    /// The step number of the last page that the copy has imported. Each page increments it, and a new import series
+    /// advances it further.
     pub import_step: u64,
     pub position: CopyPosition,
     /// Reservations of bucket names (claims) up to this id cannot create buckets, because the cell that previously
@@ -48,7 +49,7 @@ pub struct MoveState {
 
 impl MoveState {
     /// Whether the copy is incomplete or was made from a backup. `feed` is the copy's change feed.
-    pub fn is_provisional(&self, feed: Option<&Feed>) -> bool {
+    pub fn is_incomplete_or_restored(&self, feed: Option<&Feed>) -> bool {
         let is_restored =
             feed.is_some_and(|feed| feed.consumers.iter().any(|consumer| consumer.name == RESTORE_FEED_CONSUMER));
         is_restored || self.position.scan != ScanProgress::Done
@@ -62,7 +63,7 @@ impl MoveState {
             Some(stored_state) if stored_state.presence.is_stored_but_not_served() => stored_state,
             Some(stored_state) => Self { presence: serving_presence.unwrap_or(stored_state.presence), ..stored_state },
             None => Self {
-                presence: serving_presence.unwrap_or(AccountPresence::Absent { after: UNSERVED_EPOCH }),
+                presence: serving_presence.unwrap_or(AccountPresence::Absent { last_epoch: UNSERVED_EPOCH }),
                 import_step: 0,
                 position: CopyPosition::default(),
                 last_fenced_claim: ClaimId(0),
@@ -121,7 +122,7 @@ pub enum MoveCommand {
     ChangePresence {
         account: AccountId,
         order: PresenceOrder,
-        parameters: OrderParams,
+        parameters: PresenceOrderParams,
     },
     /// Registers a consumer of the account's change feed, unless it is already registered.
     AddFeedConsumer {
@@ -131,21 +132,21 @@ pub enum MoveCommand {
     /// Imports a page into a copy. Does nothing if the copy has already imported this step.
     Import {
         account: AccountId,
-        first_epoch: Epoch,
+        copy_start_epoch: Epoch,
         import_step: u64,
         page: Box<ImportPage>,
     },
     /// Performs only the incremental cleanup that is part of every command, which deletes some rows of discarded
     /// buckets. Also deletes the change feed entries that no consumer needs.
-    Sweep,
+    CleanUp,
     // The following commands require format 13 or later.
     /// Like `AddFeedConsumer`, but the consumer is never removed, even if it stops reporting its position.
-    AddPinnedFeedConsumer {
+    AddPermanentFeedConsumer {
         account: AccountId,
         feed_consumer: String,
     },
-    /// Deletes a copy if it has imported exactly `expected_import_step` pages. Unlike the order `Discard`, this allows
-    /// a new copy to start at the same epoch.
+    /// Deletes a copy if it is at exactly the import step `expected_import_step`. Unlike [`PresenceOrder::Discard`],
+    /// this allows a new copy to start at the same epoch.
     DeleteCopy {
         account: AccountId,
         expected_import_step: u64,
@@ -156,11 +157,11 @@ pub enum MoveCommand {
         region: String,
     },
     // The following commands require format 14 or later.
-    /// Like `PresenceOrder`, but deletes a copy only if `proof` shows that this is safe.
+    /// Like `ChangePresence`, but deletes a copy only if `proof` shows that this is safe.
     ChangePresenceWithProof {
         account: AccountId,
         order: PresenceOrder,
-        parameters: OrderParams,
+        parameters: PresenceOrderParams,
         proof: DiscardProof,
     },
     /// Like `DeleteCopy`, but deletes the copy only if `proof` shows that this is safe.
@@ -172,19 +173,19 @@ pub enum MoveCommand {
     /// Like `Import`, but rows may reference any live, encrypted blob of the account. Rejected if such a blob has been
     /// released in the meantime. New blobs are indexed by the id under which they were encrypted, so that later pages
     /// can reference them too.
-    ImportShared {
+    ImportWithSharedBlobs {
         account: AccountId,
-        first_epoch: Epoch,
+        copy_start_epoch: Epoch,
         import_step: u64,
         page: Box<ImportPage>,
     },
     /// Stores the cell's private key, unless the cell already has one.
     CreatePrivateKey(TransferPrivateKey),
-    /// Like `ImportShared`, but rejected unless the copy is at the preceding step and at position `expected_position`.
-    /// The step alone is ambiguous, because a rebuilt copy reuses its step numbers.
+    /// Like `ImportWithSharedBlobs`, but rejected unless the copy is at the preceding step and at position
+    /// `expected_position`. The step alone is ambiguous, because a rebuilt copy reuses its step numbers.
     ImportAtPosition {
         account: AccountId,
-        first_epoch: Epoch,
+        copy_start_epoch: Epoch,
         import_step: u64,
         expected_position: Box<CopyPosition>,
         page: Box<ImportPage>,
@@ -193,11 +194,11 @@ pub enum MoveCommand {
     /// earlier import jobs are no longer accepted. Does nothing unless the cell has this copy.
     StartImportSeries {
         account: AccountId,
-        first_epoch: Epoch,
+        copy_start_epoch: Epoch,
     },
     // The following commands require format 15 or later.
     /// Switches a standby to the cell to which its account has moved. The standby continues at entry
-    /// `first_served_feed_entry` of that cell's change feed. Applies only if the standby is at this step.
+    /// `first_served_feed_entry` of that cell's change feed. Applies only if the standby is at `expected_import_step`.
     ChangeStandbySource {
         account: AccountId,
         expected_import_step: u64,
@@ -211,7 +212,7 @@ pub enum MoveCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KmsKeyRegion(pub String);
 
-/// A page of an account's rows, all read from the same snapshot of the source cell.
+/// A page of an account's rows, all read from the same view of the source cell's index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportPage {
     /// The position of the copy after this page.
@@ -233,10 +234,10 @@ impl ImportPage {
     /// any change to a row type that they do not recognize.
     pub fn required_formats(&self) -> impl Iterator<Item = u8> {
         let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
-        rows.filter_map(|RowChange { family_index: family, key, value }| {
-            let is_format_14_row_type = (*family == keys::accounts::FAMILY.index
+        rows.filter_map(|RowChange { family_index, key, value }| {
+            let is_format_14_row_type = (*family_index == keys::accounts::FAMILY.index
                 && AccountTag::of(key).is_some_and(AccountTag::is_queue_row))
-                || (*family == keys::buckets::FAMILY.index
+                || (*family_index == keys::buckets::FAMILY.index
                     && matches!(BucketTag::of(key), Some(BucketTag::Notifications | BucketTag::Deduplication)));
             value.as_ref().and_then(|value| value.first().copied()).max(is_format_14_row_type.then_some(V14))
         })
@@ -256,12 +257,12 @@ pub struct BucketPage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketMetadata {
     pub bucket: Bucket,
-    pub last_version_number: u64,
+    pub version_counter: u64,
     pub last_lifecycle_revision: u64,
     /// See [`super::bookkeeping::BucketState::metering_bucket_id`].
     pub metering_bucket_id: BucketId,
     /// The bucket's cumulative usage in bytes times milliseconds, and the time up to which it is counted.
-    pub metered_usage: (u128, Timestamp),
+    pub metered_byte_ms: (u128, Timestamp),
 }
 
 /// The secret from which an account's sessions and upload ids are derived, encrypted with the cell's key. Only an

@@ -18,7 +18,7 @@ pub struct NamedKey {
     pub description: String,
     pub state: KeyState,
     /// The key policy as the client sent it, with the unique ids of its users and roles added by
-    /// [`bulkhead_policy::with_ids`]. It was validated when it was stored.
+    /// [`bulkhead_policy::add_principal_ids`]. It was validated when it was stored.
     pub policy: String,
     pub tags: Tags,
     /// `None` while automatic rotation is off.
@@ -43,9 +43,9 @@ pub enum KeyState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyDeletionSchedule {
     /// The end of the waiting period.
-    pub waiting_ends_at: Timestamp,
+    pub waiting_period_ends_at: Timestamp,
     /// The length of the waiting period.
-    pub waiting_days: u32,
+    pub waiting_period_days: u32,
     /// The latest known end of a `COMPLIANCE` retention period among the object versions that are encrypted with this
     /// key. The key must not be destroyed before then, and such a period can never be shortened.
     pub locked_until: Option<Timestamp>,
@@ -53,8 +53,8 @@ pub struct KeyDeletionSchedule {
 
 impl KeyDeletionSchedule {
     /// The earliest time at which the key may be destroyed.
-    pub fn due_at(self) -> Timestamp {
-        self.locked_until.map_or(self.waiting_ends_at, |until| until.max(self.waiting_ends_at))
+    pub fn earliest_deletion_time(self) -> Timestamp {
+        self.locked_until.map_or(self.waiting_period_ends_at, |until| until.max(self.waiting_period_ends_at))
     }
 }
 
@@ -66,8 +66,8 @@ pub struct KeyRotation {
 }
 
 impl KeyRotation {
-    pub fn next_due_at(self, day: DayLength) -> Timestamp {
-        self.period_started_at.plus(day.duration() * self.period_days)
+    pub fn next_due_at(self, day_length: DayLength) -> Timestamp {
+        self.period_started_at.plus(day_length.duration() * self.period_days)
     }
 }
 
@@ -91,7 +91,7 @@ impl Object {
 
     pub fn named_key_id(&self) -> Option<NamedKeyId> {
         match &self.encryption.as_ref()?.key_kind {
-            KeyKind::Named(key_use) => Some(key_use.key_id),
+            KeyKind::Named(key_ref) => Some(key_ref.key_id),
             KeyKind::Account | KeyKind::Customer { .. } => None,
         }
     }

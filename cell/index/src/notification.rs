@@ -78,7 +78,7 @@ pub struct NotificationRule {
     pub id: String,
     pub destination: MessageDestination,
     pub filter: EventFilter,
-    pub original: OriginalRule,
+    pub original_rule: OriginalRule,
 }
 
 /// The destination and filter as the client wrote them. The state machine stores these fields without interpreting
@@ -110,7 +110,7 @@ pub fn listener_queue_name(id: QueueId) -> String {
 
 /// Commands that open, renew and close a listener. Each of them is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ListenCommand {
+pub enum ListenerCommand {
     Open(BucketId, EventFilter),
     /// Extends the listener's expiry time. Rejected if the listener has already been removed, because it may have
     /// missed events.
@@ -120,7 +120,7 @@ pub enum ListenCommand {
 
 /// The client's request that led to a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventCause {
+pub struct RequestDetails {
     pub verb: RequestVerb,
     /// The value of `aws:userid`.
     pub principal: String,
@@ -134,7 +134,7 @@ pub struct EventCause {
 /// PostObject and CopyObject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestVerb {
-    Plain,
+    Other,
     Post,
     Copy,
 }
@@ -147,7 +147,7 @@ pub struct BucketEvent {
     /// The id of the rule. Empty for a listener.
     pub rule_id: String,
     /// `None` if the cell made the change itself.
-    pub cause: Option<EventCause>,
+    pub request_details: Option<RequestDetails>,
     /// `None` in the test event that is sent when a notification rule is configured.
     pub object: Option<ObjectEvent>,
 }
@@ -160,13 +160,13 @@ pub struct ObjectEvent {
     pub version: Option<ClientVersionId>,
     /// The size and ETag of the object or part.
     pub size_and_etag: Option<(u64, Etag)>,
-    pub upload: Option<UploadId>,
+    pub upload_id: Option<UploadId>,
     pub part_number: Option<u16>,
 }
 
 impl ObjectEvent {
     pub fn for_version(kind: Kind, key: &str, version: Option<ClientVersionId>) -> Self {
-        Self { kind, key: key.to_owned(), version, size_and_etag: None, upload: None, part_number: None }
+        Self { kind, key: key.to_owned(), version, size_and_etag: None, upload_id: None, part_number: None }
     }
 
     pub fn for_object(kind: Kind, key: &str, object: &Object) -> Self {
@@ -176,7 +176,7 @@ impl ObjectEvent {
         }
     }
 
-    pub fn for_upload(kind: Kind, key: &str, upload: UploadId) -> Self {
-        Self { upload: Some(upload), ..Self::for_version(kind, key, None) }
+    pub fn for_upload(kind: Kind, key: &str, upload_id: UploadId) -> Self {
+        Self { upload_id: Some(upload_id), ..Self::for_version(kind, key, None) }
     }
 }

@@ -11,7 +11,7 @@ impl IndexView {
     pub fn raw_usage(&self) -> Result<RawSpaceUsage, StoreError> {
         let usage = coding::usage(self.reader())?;
         Ok(RawSpaceUsage {
-            replicated: usage.replicated_only.bytes,
+            too_small_to_code: usage.replicated_only.bytes,
             awaiting_coding: usage.waiting.bytes,
             copies_and_shards: usage.copies_and_shards.bytes,
             shards_only: usage.shards_only.bytes,
@@ -19,7 +19,8 @@ impl IndexView {
         })
     }
 
-    /// See [`RawSpaceBudget::replication_overhead`]. Returns `None` in a replicated cell, which has no budget.
+    /// See [`RawSpaceBudget::replication_overhead`]. Returns `None` in a cell without erasure coding, which has no
+    /// budget.
     ///
     /// # Errors
     /// Fails if the store cannot be read.

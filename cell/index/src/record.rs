@@ -95,7 +95,7 @@ impl Layout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Etag {
     pub md5: [u8; 16],
-    pub parts: Option<u32>,
+    pub part_count: Option<u32>,
 }
 
 impl Etag {
@@ -103,7 +103,7 @@ impl Etag {
     pub fn from_parts(parts: impl ExactSizeIterator<Item = [u8; 16]>) -> Self {
         let count = u32::try_from(parts.len()).ok();
         let hasher = parts.fold(Md5::new(), |hasher, part| hasher.chain_update(part));
-        Self { md5: hasher.finalize().into(), parts: count }
+        Self { md5: hasher.finalize().into(), part_count: count }
     }
 }
 
@@ -288,8 +288,8 @@ pub struct Upload {
     pub attributes: VersionAttributes,
     /// The encryption of all parts. `None` for an upload that started before encryption was introduced.
     pub encryption: Option<Encryption>,
-    /// The total [weight](super::manifest::weight) (estimated metadata size) of the parts that reference existing
-    /// blobs, including parts that were later replaced.
+    /// The total [estimated metadata size](super::manifest::estimated_metadata_size) of the parts that reference
+    /// existing blobs, including parts that were later replaced.
     pub shared_parts_metadata_size: u32,
 }
 

@@ -22,7 +22,7 @@ pub enum PackCommand {
     Relocate { replacements: BTreeMap<BlobId, BlobReplacement>, referencing_versions: Vec<ReferencingVersion> },
     /// Adds packs to the fingerprint index under the given fingerprint prefixes, unless they are already indexed or
     /// have been released.
-    IndexFingerprints(BTreeMap<BlobId, Vec<u64>>),
+    AddToFingerprintIndex(BTreeMap<BlobId, Vec<u64>>),
 }
 
 /// A new blob that consists of some ranges of an old one.
@@ -44,7 +44,7 @@ impl BlobAncestry {
     pub fn locate(&self, range: Range<u64>) -> Vec<(SourceBlob, Vec<Range<u64>>)> {
         let mut ranges = Vec::from([range]);
         let locate_in_ancestor = |(source, kept_ranges): &(SourceBlob, ByteRanges)| {
-            ranges = ranges.iter().flat_map(|range| kept_ranges.select(range)).collect();
+            ranges = ranges.iter().flat_map(|range| kept_ranges.to_original_ranges(range)).collect();
             (*source, ranges.clone())
         };
         self.0.iter().map(locate_in_ancestor).collect()
@@ -69,12 +69,15 @@ impl ByteRanges {
 
     /// Treats the ranges as if they were concatenated, and returns the original ranges that correspond to the bytes
     /// `requested` of that concatenation.
-    fn select(&self, requested: &Range<u64>) -> Vec<Range<u64>> {
+    fn to_original_ranges(&self, requested: &Range<u64>) -> Vec<Range<u64>> {
         let mut parts = Vec::new();
         let mut offset = 0;
         for range in &self.0 {
-            let position = |logical_offset: u64| range.end.min(range.start + logical_offset.saturating_sub(offset));
-            parts.extend(Some(position(requested.start)..position(requested.end)).filter(|part| !part.is_empty()));
+            let original_offset =
+                |concatenated_offset: u64| range.end.min(range.start + concatenated_offset.saturating_sub(offset));
+            parts.extend(
+                Some(original_offset(requested.start)..original_offset(requested.end)).filter(|part| !part.is_empty()),
+            );
             offset += range.end - range.start;
         }
         parts
@@ -96,18 +99,18 @@ impl ByteRanges {
 
 impl BlobReplacement {
     /// Returns the offset of each run in the new blob, or `None` if the new blob does not contain all of their bytes.
-    fn offsets(&self, runs: &[&mut Run<u32>]) -> Option<Vec<u64>> {
+    fn offsets_in_new_blob(&self, runs: &[&mut Run<u32>]) -> Option<Vec<u64>> {
         let kept_ranges = self.kept_ranges.as_slice();
-        let mut starts = vec![0];
+        let mut new_range_starts = vec![0];
         for (index, range) in kept_ranges.iter().enumerate() {
-            starts.push(starts[index] + range.end - range.start);
+            new_range_starts.push(new_range_starts[index] + range.end - range.start);
         }
 
-        let offset = |Run { offset, len, .. }: Run<u32>| {
-            let index = kept_ranges.partition_point(|range| range.end < offset + len);
-            Some(starts[index] + offset.checked_sub(kept_ranges.get(index)?.start)?)
+        let new_offset = |Run { offset: old_offset, len, .. }: Run<u32>| {
+            let index = kept_ranges.partition_point(|range| range.end < old_offset + len);
+            Some(new_range_starts[index] + old_offset.checked_sub(kept_ranges.get(index)?.start)?)
         };
-        runs.iter().map(|run| offset(**run)).collect()
+        runs.iter().map(|run| new_offset(**run)).collect()
     }
 }
 
@@ -124,19 +127,19 @@ pub fn relocate(object: &mut Object, replacements: &BTreeMap<BlobId, BlobReplace
     for (index, segment) in (0u32..).zip(segments.iter_mut()) {
         let Some(replacement) = replacements.get(&segment.blob) else { continue };
         let runs: Vec<_> = manifest.runs.iter_mut().filter(|run| run.source == Some(index)).collect();
-        let Some(offsets) = replacement.offsets(&runs) else { continue };
-        runs.into_iter().zip(offsets).for_each(|(run, offset)| run.offset = offset);
+        let Some(offsets_in_new_blob) = replacement.offsets_in_new_blob(&runs) else { continue };
+        runs.into_iter().zip(offsets_in_new_blob).for_each(|(run, offset)| run.offset = offset);
         manifest.piece_counts[index as usize] = replacement.new_blob.piece_count;
         replaced_segments.push(std::mem::replace(segment, replacement.new_blob.segment));
     }
 
-    for old in replaced_segments.iter().filter(|old| !segments.contains(old)) {
-        encryption.origin_blob_ids.remove(&old.blob);
+    for old_segment in replaced_segments.iter().filter(|old_segment| !segments.contains(old_segment)) {
+        encryption.origin_blob_ids.remove(&old_segment.blob);
     }
     replaced_segments
 }
 
-/// Whether two records of a key reference the same bytes, or did so before a relocation.
+/// Whether two object records for the same key reference the same bytes, or did so before a relocation.
 pub fn has_same_bytes(first: &Object, second: &Object) -> bool {
     let write_identity =
         |object: &Object| object.manifest.as_ref().map(|_| (object.modified_at, object.version, object.etag));
@@ -149,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn range_is_located_through_two_rewrites() {
+    fn range_is_located_through_two_compactions() {
         let source = SourceBlob {
             segment: Segment { blob: 1.into(), len: 1, chunk_bytes: 1 },
             origin_blob_id: 1.into(),

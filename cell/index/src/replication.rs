@@ -5,7 +5,7 @@
 //! the versions that await replication.
 
 use super::{
-    format::REPLICAS_MIN_FORMAT,
+    format::REPLICATION_MIN_FORMAT,
     lifecycle::{FilterInput, ObjectFilter},
     record::BucketId,
     sharing::BlobReferences,
@@ -39,7 +39,7 @@ pub struct ReplicationRule {
     pub replicates_kms_objects: Option<bool>,
     /// Whether the rule explicitly disables two options: first the replication of changes to replicas, and second the
     /// replication of existing objects.
-    pub disabled_options: (bool, bool),
+    pub explicitly_disabled_options: (bool, bool),
     pub destination: ReplicationDestination,
 }
 
@@ -51,7 +51,7 @@ pub struct ReplicationDestination {
     /// The KMS key that encrypts the replicas of SSE-KMS objects.
     pub kms_key: Option<String>,
     /// The storage class of replicas. `None` keeps the class of the source.
-    #[serde(with = "crate::storage_class::numbered")]
+    #[serde(with = "crate::storage_class::scheme_as_number")]
     pub storage_class: Option<StorageClass>,
     /// Whether the rule has `AccessControlTranslation`. This has no effect, because the destination's owner always owns
     /// the replicas.
@@ -61,7 +61,7 @@ pub struct ReplicationDestination {
 impl ReplicationDestination {
     /// Returns the oldest data format in which this destination can be stored.
     pub fn min_format(&self) -> u8 {
-        self.storage_class.unwrap_or_default().min_format().max(REPLICAS_MIN_FORMAT)
+        self.storage_class.unwrap_or_default().min_format().max(REPLICATION_MIN_FORMAT)
     }
 }
 
@@ -76,32 +76,32 @@ pub enum ReplicationStatus {
     /// A replica whose legal hold was copied from its source, so the source may also remove the hold. Requires data
     /// format 14.
     ReplicaWithSourceLegalHold,
-    /// A replica whose owner has changed its tags. `source_tags` is a digest of the source's tags at that time. A
+    /// A replica whose owner has changed its tags. `source_tags_digest` identifies the source's tags at that time. A
     /// source may resend an unchanged version, so the owner's tags are overwritten only if the source's tags no longer
     /// match the digest. Requires data format 15.
     RetaggedReplica {
-        source_tags: u64,
-        is_held_by_source: bool,
+        source_tags_digest: u64,
+        has_source_legal_hold: bool,
     },
 }
 
 impl ReplicationStatus {
-    pub fn for_replica(is_held_by_source: bool, source_tags_digest: Option<u64>) -> Self {
+    pub fn for_replica(has_source_legal_hold: bool, source_tags_digest: Option<u64>) -> Self {
         match source_tags_digest {
-            Some(source_tags) => Self::RetaggedReplica { source_tags, is_held_by_source },
-            None if is_held_by_source => Self::ReplicaWithSourceLegalHold,
+            Some(source_tags_digest) => Self::RetaggedReplica { source_tags_digest, has_source_legal_hold },
+            None if has_source_legal_hold => Self::ReplicaWithSourceLegalHold,
             None => Self::Replica,
         }
     }
 
     pub fn has_source_legal_hold(self) -> bool {
-        matches!(self, Self::ReplicaWithSourceLegalHold | Self::RetaggedReplica { is_held_by_source: true, .. })
+        matches!(self, Self::ReplicaWithSourceLegalHold | Self::RetaggedReplica { has_source_legal_hold: true, .. })
     }
 
     /// The digest of the source's tags, if the replica's owner has replaced them.
     pub fn source_tags_digest(self) -> Option<u64> {
-        let Self::RetaggedReplica { source_tags, .. } = self else { return None };
-        Some(source_tags)
+        let Self::RetaggedReplica { source_tags_digest, .. } = self else { return None };
+        Some(source_tags_digest)
     }
 
     pub fn name(self) -> &'static str {
@@ -126,15 +126,15 @@ impl ReplicationStatus {
 /// The properties of a version that replication rules test.
 #[derive(Debug, Clone, Copy)]
 pub enum ReplicationCandidate<'s> {
-    Object { filter_input: FilterInput<'s>, has_named_key: bool },
+    Object { filter_input: FilterInput<'s>, uses_kms_key: bool },
     DeleteMarker { key: &'s str },
 }
 
 impl<'s> ReplicationCandidate<'s> {
-    pub fn for_object(key: &'s str, for_object: &'s super::record::Object) -> Self {
-        let kind = for_object.encryption.as_ref().map(|encryption| &encryption.key_kind);
-        let filter_input = FilterInput { key, len: for_object.len, tags: &for_object.attributes.tags };
-        Self::Object { filter_input, has_named_key: matches!(kind, Some(super::encryption::KeyKind::Named(_))) }
+    pub fn object(key: &'s str, object: &'s super::record::Object) -> Self {
+        let kind = object.encryption.as_ref().map(|encryption| &encryption.key_kind);
+        let filter_input = FilterInput { key, len: object.len, tags: &object.attributes.tags };
+        Self::Object { filter_input, uses_kms_key: matches!(kind, Some(super::encryption::KeyKind::Named(_))) }
     }
 }
 
@@ -145,7 +145,7 @@ impl ReplicationConfig {
         let matches = |rule: &&ReplicationRule| match &candidate {
             ReplicationCandidate::Object { filter_input, .. } => rule.filter.matches(filter_input),
             ReplicationCandidate::DeleteMarker { key } => {
-                !rule.filter.tests_size_or_tags() && rule.filter.matches_key(key)
+                !rule.filter.has_size_or_tag_condition() && rule.filter.matches_key(key)
             }
         };
 
@@ -158,8 +158,8 @@ impl ReplicationConfig {
         }
 
         let replicates = |rule: &&ReplicationRule| match candidate {
-            ReplicationCandidate::Object { has_named_key, .. } => {
-                !has_named_key || rule.replicates_kms_objects == Some(true)
+            ReplicationCandidate::Object { uses_kms_key, .. } => {
+                !uses_kms_key || rule.replicates_kms_objects == Some(true)
             }
             ReplicationCandidate::DeleteMarker { .. } => rule.replicates_delete_markers != Some(false),
         };
@@ -181,15 +181,15 @@ pub fn attributes_hash(attributes: &VersionAttributes) -> u64 {
 pub enum ReplicationCommand {
     /// Stores a version that was created in another bucket or cell.
     StoreVersion { bucket: BucketId, key: String, version: IncomingVersion },
-    /// Sets the status of versions, unless their revision has changed in the meantime.
+    /// Sets the status of versions, unless their [`attributes_hash`] has changed in the meantime.
     UpdateStatus { bucket: BucketId, versions: Vec<ReplicationStatusUpdate> },
-    // The following commands require format 14 or later.
+    // The following commands require data format 14 or later.
     /// Creates the account's hidden bucket, unless it already exists. The bucket holds writes that had not reached the
     /// standby before a failover: see [`super::unsent`].
-    CreateUnsentBucket { account: bulkhead_model::AccountId },
+    CreateUnsentWritesBucket { account: bulkhead_model::AccountId },
     /// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has
     /// it.
-    MergeUnsent { bucket: BucketId, unsent_key: String },
+    MergeUnsentWrite { bucket: BucketId, unsent_key: String },
     /// Increments the account's [`LatestReplicationJob`], which invalidates the credentials of earlier jobs.
     StartJob { account: AccountId },
 }
@@ -217,25 +217,26 @@ pub enum IncomingVersion {
         body: Option<Bytes>,
         started_at: Timestamp,
     },
-    /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Needs format 14.
+    /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Requires data format 14.
     ReplicaKeepingLegalHold {
         object: Bytes,
         body: Option<Bytes>,
     },
     /// A version that the account's former cell had not copied to the standby before a failover. It is stored in a
-    /// hidden bucket. If it already exists, only its locks are added. Needs format 14.
+    /// hidden bucket. If it already exists, only its retention and legal hold are added. Requires data format 14.
     Unsent {
         object: Bytes,
         body: Option<Bytes>,
     },
-    /// Like `Restored`, for an encrypted object that can reference existing blobs of its account. Needs format 14.
-    RestoredShared {
+    /// Like `Restored`, for an encrypted object that can reference existing blobs of its account. Requires data format
+    /// 14.
+    RestoredWithSharedBlobs {
         object: Bytes,
         references: BlobReferences,
         started_at: Timestamp,
     },
-    /// Like `Restored`, or like `RestoredShared` if it has `references`. Keeps the object's legal hold, and its
-    /// retention unless that has ended. Needs format 15.
+    /// Like `Restored`, or like `RestoredWithSharedBlobs` if it has `references`. Keeps the object's legal hold, and
+    /// its retention unless that has ended. Requires data format 15.
     RestoredWithLocks {
         object: Bytes,
         body: Option<Bytes>,

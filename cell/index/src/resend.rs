@@ -7,14 +7,16 @@
 
 use crate::{
     copy, keys,
-    list::lockable::{self, ScanPosition},
+    list::version_scan::{self, ScanPosition},
     record::BucketId,
     replication::{ReplicationCandidate, ReplicationStatus},
     restrictions::{self, replication_history::ReplicationHistory},
     version::VersionId,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{CROSS_CELL_CLOCK_SKEW_MAX, DELIVERY_PERIODS_MAX, RESEND_VERSIONS_PER_CALL};
+use bulkhead_cell_limits::moves::{
+    CROSS_CELL_CLOCK_SKEW_MAX, REPLICATION_SUMMARY_PERIODS_MAX, RESEND_VERSIONS_PER_CALL,
+};
 use bulkhead_model::{AccountId, Timestamp, api::cell::ResendReplicas};
 use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
@@ -24,13 +26,13 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicationSummary {
     /// The time of the destination's latest data loss for which all affected versions have been queued again.
-    pub resent_until: Timestamp,
-    /// Sorted so that both fields of [`Period`] ascend.
-    periods: Vec<Period>,
+    pub last_handled_loss_at: Timestamp,
+    /// Sorted so that both fields of [`DeliveryPeriod`] ascend.
+    periods: Vec<DeliveryPeriod>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Period {
+struct DeliveryPeriod {
     end: Timestamp,
     /// No version that was delivered in this period or later was written before this time.
     #[serde(rename = "oldest")]
@@ -41,12 +43,12 @@ impl ReplicationSummary {
     pub fn add(&mut self, written_at: Timestamp, now: Timestamp) {
         self.periods.retain(|period| period.oldest_written_at < written_at);
         if self.periods.last().is_none_or(|last| last.end < now) {
-            self.periods.push(Period { end: now, oldest_written_at: written_at });
+            self.periods.push(DeliveryPeriod { end: now, oldest_written_at: written_at });
         }
 
         // If there are too many periods, merge the two adjacent ones that are shortest relative to their age. This
         // keeps the summary most precise for recent deliveries.
-        let age_per_length = |index: &usize| {
+        let age_to_length_ratio = |index: &usize| {
             let start = index
                 .checked_sub(2)
                 .map_or(self.periods[0].oldest_written_at, |earlier_index| self.periods[earlier_index].end)
@@ -54,14 +56,14 @@ impl ReplicationSummary {
             now.0.saturating_sub(start) * 100 / self.periods[*index].end.0.saturating_sub(start).max(1)
         };
 
-        if self.periods.len() > DELIVERY_PERIODS_MAX
-            && let Some(index) = (1..self.periods.len()).max_by_key(age_per_length)
+        if self.periods.len() > REPLICATION_SUMMARY_PERIODS_MAX
+            && let Some(index) = (1..self.periods.len()).max_by_key(age_to_length_ratio)
         {
             self.periods[index - 1].end = self.periods.remove(index).end;
         }
     }
 
-    fn oldest_delivered_since(&self, time: Timestamp) -> Option<Timestamp> {
+    fn oldest_write_delivered_since(&self, time: Timestamp) -> Option<Timestamp> {
         self.periods.iter().find(|period| period.end >= time).map(|period| period.oldest_written_at)
     }
 }
@@ -71,46 +73,47 @@ impl ReplicationSummary {
 pub struct ResendVersions {
     pub destination: String,
     pub versions: Vec<(BucketId, String, VersionId)>,
-    /// The new value for the summary's `resent_until`. Only the last page of a scan sets it.
-    pub resent_until: Option<Timestamp>,
+    /// The new value for the summary's `last_handled_loss_at`. Only the last page of a scan sets it.
+    pub last_handled_loss_at: Option<Timestamp>,
 }
 
 /// Returns the next command and the position at which to continue, or `None` if all losses have already been handled.
-pub fn plan<R: StateReader>(
+pub fn next_resend_command<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     ResendReplicas { destination, mut losses, after }: ResendReplicas,
 ) -> Result<Option<(ResendVersions, Option<ScanPosition>)>, StoreError> {
-    let deliveries =
+    let summary =
         keys::restrictions::replication_summary(account, &destination).get(view.reader())?.unwrap_or_default();
-    losses.retain(|loss| loss.at > deliveries.resent_until);
+    losses.retain(|loss| loss.occurred_at > summary.last_handled_loss_at);
     let Some(since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
     let since = since.minus(CROSS_CELL_CLOCK_SKEW_MAX);
     // Deliveries before data format 15 are not in the summary, so always resend at least the versions that were written
     // during the lost period.
     let oldest_written_at =
-        deliveries.oldest_delivered_since(since).map_or(since, |oldest_written_at| oldest_written_at.min(since));
+        summary.oldest_write_delivered_since(since).map_or(since, |oldest_written_at| oldest_written_at.min(since));
 
     let account_restrictions = restrictions::load(view.reader(), account)?;
-    let mut sources = BTreeMap::new();
+    let mut history_by_source_bucket = BTreeMap::new();
     for (name, bucket) in copy::buckets(view.reader(), account)? {
         if let Some(replication) = keys::buckets::replication(bucket.id).get(view.reader())?
             && replication.rules.iter().any(|rule| rule.destination.bucket == destination)
         {
-            sources.insert(bucket.id, ReplicationHistory::new(&account_restrictions, &name, replication));
+            history_by_source_bucket
+                .insert(bucket.id, ReplicationHistory::new(&account_restrictions, &name, replication));
         }
     }
 
     let mut versions = Vec::new();
-    let next_position = lockable::scan_buckets(
+    let next_position = version_scan::scan_buckets(
         view,
         account,
-        |bucket| sources.contains_key(&bucket.id),
+        |bucket| history_by_source_bucket.contains_key(&bucket.id),
         after.as_deref().and_then(ScanPosition::parse).as_ref(),
         RESEND_VERSIONS_PER_CALL,
         |bucket, key, version, object| {
             let (status, replication_candidate) = match object {
-                Some(object) => (object.replication_status, ReplicationCandidate::for_object(key, object)),
+                Some(object) => (object.replication_status, ReplicationCandidate::object(key, object)),
                 None => {
                     let marker = keys::versions::delete_marker(bucket, key, version).get(view.reader())?;
                     (marker.and_then(|marker| marker.replication_status), ReplicationCandidate::DeleteMarker { key })
@@ -119,7 +122,7 @@ pub fn plan<R: StateReader>(
 
             if status == Some(ReplicationStatus::Completed)
                 && version.written_at() >= oldest_written_at
-                && sources[&bucket]
+                && history_by_source_bucket[&bucket]
                     .original_destinations(replication_candidate, version.written_at())
                     .iter()
                     .any(|target| target.bucket == destination)
@@ -131,8 +134,8 @@ pub fn plan<R: StateReader>(
         },
     )?;
 
-    let resent_until = losses.iter().map(|loss| loss.at).max().filter(|_| next_position.is_none());
-    Ok(Some((ResendVersions { destination, versions, resent_until }, next_position)))
+    let last_handled_loss_at = losses.iter().map(|loss| loss.occurred_at).max().filter(|_| next_position.is_none());
+    Ok(Some((ResendVersions { destination, versions, last_handled_loss_at }, next_position)))
 }
 
 #[cfg(test)]
@@ -142,20 +145,20 @@ mod tests {
     #[test]
     fn summary_covers_lost_period_and_at_most_twice_as_much() {
         let now = 100_000;
-        let mut deliveries = ReplicationSummary::default();
-        (1..=now).for_each(|time_ms| deliveries.add(Timestamp(time_ms), Timestamp(time_ms)));
+        let mut summary = ReplicationSummary::default();
+        (1..=now).for_each(|time_ms| summary.add(Timestamp(time_ms), Timestamp(time_ms)));
 
-        assert_eq!(deliveries.periods.len(), DELIVERY_PERIODS_MAX);
+        assert_eq!(summary.periods.len(), REPLICATION_SUMMARY_PERIODS_MAX);
         for age in [10, 100, 1_000, 10_000] {
             let oldest_written_at =
-                deliveries.oldest_delivered_since(Timestamp(now - age)).expect("the summary must cover this time");
+                summary.oldest_write_delivered_since(Timestamp(now - age)).expect("the summary must cover this time");
             assert!((age..=2 * age).contains(&(now - oldest_written_at.0)), "{age}: {oldest_written_at:?}");
         }
-        assert_eq!(deliveries.oldest_delivered_since(Timestamp(now + 1)), None);
+        assert_eq!(summary.oldest_write_delivered_since(Timestamp(now + 1)), None);
 
-        deliveries.add(Timestamp(1), Timestamp(now + 1));
+        summary.add(Timestamp(1), Timestamp(now + 1));
         assert_eq!(
-            deliveries.oldest_delivered_since(Timestamp(now)),
+            summary.oldest_write_delivered_since(Timestamp(now)),
             Some(Timestamp(1)),
             "the late delivery of an old version must be included"
         );

@@ -9,18 +9,18 @@ use super::{
     format,
     keys::{
         self, accounts, buckets, entry_with_prefix,
-        tags::{AccountTag, BucketTag},
+        row_types::{AccountTag, BucketTag},
     },
     lifecycle::Lifecycle,
-    past::{ComparisonCursor, KeyComparison, PointInTimeBucket},
+    point_in_time::{ComparisonCursor, KeyComparison, PointInTimeBucket},
     record::{Bucket, Object},
     relocation,
     undo::{self, IDENTITY_KINDS, UndoItem},
 };
-use bulkhead_cell_limits::undo::{COMPARED_PER_PAGE, IDENTITIES_PER_PAGE, REWOUND_PER_PAGE};
+use bulkhead_cell_limits::undo::{KEYS_COMPARED_PER_PAGE, REWIND_CHANGES_PER_PAGE, REWIND_PAGE_IDENTITIES_MAX};
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::RewindEffect};
 use bulkhead_raft_store::{StateReader, StoreError};
-use bulkhead_transfer::call::OrderParams;
+use bulkhead_transfer::call::PresenceOrderParams;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -39,8 +39,8 @@ pub struct RewindScope {
 pub struct Rewind {
     pub id: u32,
     pub scope: RewindScope,
-    /// The start time. All changes that the rewind makes have later times. An item that is changed after this time is
-    /// skipped.
+    /// The start time. All changes that the rewind makes have later times. An item that a client changes after this
+    /// time is not rewound.
     pub started_at: Timestamp,
     pub ended_at: Option<Timestamp>,
     pub applied_page_count: u64,
@@ -52,23 +52,29 @@ pub struct Rewind {
     /// these things.
     pub has_data_loss_safeguards: bool,
     pub is_cancelled: bool,
-    /// The account's managed KMS key, which exists without a row in the index. Any other key without a row has been
-    /// destroyed, so the objects that it encrypted are skipped.
+    /// The account's default KMS key, which the service manages and which exists without a row in the index. Any other
+    /// key without a row has been destroyed, so the objects that it encrypted are skipped.
     pub managed_key_id: Option<NamedKeyId>,
 }
 
-/// Commands that return an account to an earlier state. All require data format 14. `day_ms` is the length of a day,
-/// which is used for the waiting periods before KMS keys are deleted.
+/// Commands that return an account to an earlier state. All require data format 14. `day_length_ms` is the length of
+/// one day of the waiting period before a KMS key is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindCommand {
     /// Starts a rewind, and restarts the waiting periods of KMS keys that are pending deletion. Does nothing if the
     /// last rewind has this id.
-    Begin { account: AccountId, id: u32, scope: RewindScope, day_ms: u64, managed_key_id: Option<NamedKeyId> },
+    Begin { account: AccountId, id: u32, scope: RewindScope, day_length_ms: u64, managed_key_id: Option<NamedKeyId> },
     /// Stops the rewind with this id, if it is running. Changes that were already made are kept.
     Cancel { account: AccountId, id: u32 },
     /// Activates a copy that may be missing changes, as the `ActivateCopy` step of a move does. Also pauses the copy's
     /// lifecycle rules and restarts its pending key deletions.
-    ActivateCopy { account: AccountId, first_epoch: Epoch, epoch: Epoch, parameters: OrderParams, day_ms: u64 },
+    ActivateCopy {
+        account: AccountId,
+        copy_epoch: Epoch,
+        epoch: Epoch,
+        presence_params: PresenceOrderParams,
+        day_length_ms: u64,
+    },
     /// Resumes the paused lifecycle rules of the account, or of one bucket.
     ConfirmLifecycleRules { account: AccountId, bucket: Option<String> },
 }
@@ -78,8 +84,8 @@ pub struct RewindItemCounts {
     pub compared: u64,
     pub restored: u64,
     pub deleted: u64,
-    pub buckets: u64,
-    pub identities: u64,
+    pub restored_buckets: u64,
+    pub restored_identities: u64,
     pub failed: u64,
 }
 
@@ -103,13 +109,13 @@ pub enum RewindPosition {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindPage {
-    pub work: RewindWork,
+    pub action: RewindPageAction,
     pub compared_count: u64,
     pub next_position: RewindPosition,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RewindWork {
+pub enum RewindPageAction {
     /// The identities to rewind, each given by its kind and name.
     Identities(Vec<(u8, String)>),
     /// Rewinds a bucket's settings. If `claim` holds a reservation of the bucket's name, the deleted bucket is
@@ -157,7 +163,7 @@ fn rewind_effect<T>(
 ) -> Option<RewindEffect> {
     match (earlier, current) {
         (Some(earlier), Some(current)) => (!is_same(earlier, current)).then_some(RewindEffect::Revert),
-        (Some(_), None) => Some(RewindEffect::BringBack),
+        (Some(_), None) => Some(RewindEffect::Recreate),
         (None, Some(_)) => Some(RewindEffect::Delete),
         (None, None) => None,
     }
@@ -165,7 +171,7 @@ fn rewind_effect<T>(
 
 /// Returns the change that restores a key's earlier object. Dates, version ids and locks are never restored, so they
 /// are not compared.
-pub fn object_effect(earlier: Option<&Object>, current: Option<&Object>) -> Option<RewindEffect> {
+pub fn object_rewind_effect(earlier: Option<&Object>, current: Option<&Object>) -> Option<RewindEffect> {
     rewind_effect(earlier, current, |earlier, current| {
         relocation::has_same_bytes(earlier, current)
             && earlier.etag == current.etag
@@ -187,7 +193,15 @@ pub fn past_and_current_identity(
 ) -> Result<[Option<Bytes>; 2], StoreError> {
     let current = view.get(accounts::FAMILY, &accounts::key_with_name(kind, account, name))?;
     let item = UndoItem { bucket: "", kind, key: name };
-    Ok([undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), time, current.as_deref())?, current])
+    Ok([
+        undo::value_at(
+            &mut *view.cursor(keys::recorded_outcomes::SHARED_FAMILY),
+            (account, item),
+            time,
+            current.as_deref(),
+        )?,
+        current,
+    ])
 }
 
 /// Returns the account's bucket `name` as it was at `time`, and as it is now.
@@ -200,7 +214,12 @@ pub fn past_and_current_bucket(
     let current = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account);
     let item = UndoItem { bucket: name, kind: BucketTag::ByName as u8, key: "" };
     let encoded = current.as_ref().map(format::encode);
-    let earlier = undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), time, encoded.as_deref())?;
+    let earlier = undo::value_at(
+        &mut *view.cursor(keys::recorded_outcomes::SHARED_FAMILY),
+        (account, item),
+        time,
+        encoded.as_deref(),
+    )?;
     Ok([earlier.map(|earlier| format::decode(&earlier)).transpose()?, current])
 }
 
@@ -210,7 +229,7 @@ pub fn changed_settings(
     view: &dyn StateReader,
     past_bucket: &PointInTimeBucket,
 ) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
-    let mut records = view.cursor(keys::replays::FAMILY);
+    let mut undo_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let mut differences = Vec::new();
     for kind in buckets::setting_kinds() {
         let current = past_bucket
@@ -221,7 +240,7 @@ pub fn changed_settings(
 
         let item = UndoItem { bucket: &past_bucket.name, kind: kind as u8, key: "" };
         let earlier =
-            undo::value_at(&mut *records, (past_bucket.account, item), past_bucket.as_of, current.as_deref())?;
+            undo::value_at(&mut *undo_cursor, (past_bucket.account, item), past_bucket.as_of, current.as_deref())?;
         let is_same = match (kind, &earlier, &current) {
             (BucketTag::ByName, Some(earlier), Some(current)) => {
                 format::decode::<Bucket>(earlier)?.encryption == format::decode::<Bucket>(current)?.encryption
@@ -244,7 +263,7 @@ pub fn changed_settings(
 #[derive(Debug, Default)]
 pub struct RuleChanges {
     /// The ids of the lifecycle rules that are not in force now.
-    pub reactivated_rules: BTreeSet<String>,
+    pub reactivated_rule_ids: BTreeSet<String>,
     /// Whether the bucket still exists, and had different replication rules at the target time.
     pub replication_differs: bool,
 }
@@ -261,7 +280,7 @@ pub fn rule_changes(
         changes.replication_differs |= kind == BucketTag::Replication && id.is_some();
         if let (BucketTag::Lifecycle, Some(earlier)) = (kind, earlier) {
             let current = id.map(|id| buckets::lifecycle(id).get(view)).transpose()?.flatten();
-            changes.reactivated_rules = format::decode::<Lifecycle>(&earlier)?.newly_active_rules(current.as_ref());
+            changes.reactivated_rule_ids = format::decode::<Lifecycle>(&earlier)?.newly_active_rules(current.as_ref());
         }
     }
 
@@ -272,34 +291,33 @@ pub fn rule_changes(
 pub fn plan_page(
     view: &dyn StateReader,
     account: AccountId,
-    target: &RewindScope,
+    scope: &RewindScope,
     from: &RewindPosition,
 ) -> Result<PlannedRewindPage, StoreError> {
     let empty_page = |next| PlannedRewindPage {
-        page: RewindPage { work: RewindWork::Nothing, compared_count: 0, next_position: next },
+        page: RewindPage { action: RewindPageAction::Nothing, compared_count: 0, next_position: next },
         effects: Vec::new(),
     };
     match from {
-        RewindPosition::Identities { kind, from } => plan_identities(view, account, target.target_time, (*kind, from)),
+        RewindPosition::Identities { kind, from } => plan_identities(view, account, scope.target_time, (*kind, from)),
         RewindPosition::Bucket { from } => {
             let name = next_bucket(view, account, from)?;
             let Some(name) =
-                name.filter(|name| target.bucket.as_ref().is_none_or(|target_bucket| target_bucket == name))
+                name.filter(|name| scope.bucket.as_ref().is_none_or(|target_bucket| target_bucket == name))
             else {
                 return Ok(empty_page(RewindPosition::Done));
             };
 
-            let next =
-                RewindPosition::Objects { bucket: name.clone(), from: target.prefix.clone().unwrap_or_default() };
-            let effect = match past_and_current_bucket(view, account, &name, target.target_time)? {
+            let next = RewindPosition::Objects { bucket: name.clone(), from: scope.prefix.clone().unwrap_or_default() };
+            let effect = match past_and_current_bucket(view, account, &name, scope.target_time)? {
                 [None, None] => return Ok(empty_page(RewindPosition::after_bucket(&name))),
-                [Some(_), None] => RewindEffect::BringBack,
-                [Some(_), Some(current)] if target.prefix.is_none() => {
+                [Some(_), None] => RewindEffect::Recreate,
+                [Some(_), Some(current)] if scope.prefix.is_none() => {
                     let past_bucket = PointInTimeBucket {
                         account,
                         name: name.clone(),
                         id: Some(current.id),
-                        as_of: target.target_time,
+                        as_of: scope.target_time,
                     };
                     if changed_settings(view, &past_bucket)?
                         .iter()
@@ -314,7 +332,7 @@ pub fn plan_page(
 
             Ok(PlannedRewindPage {
                 page: RewindPage {
-                    work: RewindWork::Bucket { name, claim: None },
+                    action: RewindPageAction::Bucket { name, claim: None },
                     compared_count: 0,
                     next_position: next,
                 },
@@ -322,14 +340,14 @@ pub fn plan_page(
             })
         }
         RewindPosition::Objects { bucket: name, from } => {
-            let [_, current] = past_and_current_bucket(view, account, name, target.target_time)?;
+            let [_, current] = past_and_current_bucket(view, account, name, scope.target_time)?;
             let past_bucket = PointInTimeBucket {
                 account,
                 name: name.clone(),
                 id: current.map(|current| current.id),
-                as_of: target.target_time,
+                as_of: scope.target_time,
             };
-            plan_objects(view, &past_bucket, target.prefix.as_deref().unwrap_or_default(), from)
+            plan_objects(view, &past_bucket, scope.prefix.as_deref().unwrap_or_default(), from)
         }
         RewindPosition::Done => Ok(empty_page(RewindPosition::Done)),
     }
@@ -345,14 +363,14 @@ pub fn next_bucket(view: &dyn StateReader, account: AccountId, from: &str) -> Re
 
     let next_owned =
         entry_with_prefix(&*bucket_cursor, &owner_prefix).map(|(name, _)| buckets::parse_name(name)).transpose()?;
-    let mut records = view.cursor(keys::replays::FAMILY);
+    let mut undo_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let account_prefix = keys::undo::account_prefix(account);
 
     // Skip the empty bucket name, under which identities are recorded.
-    records.seek(&keys::undo::seek_key(&account_prefix, from.max("\0").as_bytes()))?;
-    let next_recorded =
-        entry_with_prefix(&*records, &account_prefix).map(|(rest, _)| keys::undo::parse_name(rest)).transpose()?;
-    Ok(next_owned.into_iter().chain(next_recorded).min())
+    undo_cursor.seek(&keys::undo::seek_key(&account_prefix, from.max("\0").as_bytes()))?;
+    let next_with_undo_records =
+        entry_with_prefix(&*undo_cursor, &account_prefix).map(|(rest, _)| keys::undo::parse_name(rest)).transpose()?;
+    Ok(next_owned.into_iter().chain(next_with_undo_records).min())
 }
 
 fn plan_identities(
@@ -361,24 +379,25 @@ fn plan_identities(
     time: Timestamp,
     (first_kind, from): (u8, &str),
 ) -> Result<PlannedRewindPage, StoreError> {
-    let mut records = view.cursor(keys::replays::FAMILY);
+    let mut undo_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let mut items = Vec::new();
     let mut effects = Vec::new();
     let mut next = RewindPosition::Bucket { from: String::new() };
-    let mut remaining_comparisons = COMPARED_PER_PAGE;
+    let mut remaining_comparisons = KEYS_COMPARED_PER_PAGE;
 
     'kinds: for kind in IDENTITY_KINDS.map(|tag| tag as u8).into_iter().filter(|kind| *kind >= first_kind) {
         let kind_prefix = keys::undo::kind_prefix(account, "", kind);
-        records.seek(&keys::undo::seek_key(&kind_prefix, if kind == first_kind { from.as_bytes() } else { b"" }))?;
-        while let Some((rest, _)) = entry_with_prefix(&*records, &kind_prefix) {
+        undo_cursor
+            .seek(&keys::undo::seek_key(&kind_prefix, if kind == first_kind { from.as_bytes() } else { b"" }))?;
+        while let Some((rest, _)) = entry_with_prefix(&*undo_cursor, &kind_prefix) {
             let name = keys::undo::parse_name(rest)?;
-            if remaining_comparisons == 0 || items.len() == IDENTITIES_PER_PAGE {
+            if remaining_comparisons == 0 || items.len() == REWIND_PAGE_IDENTITIES_MAX {
                 next = RewindPosition::Identities { kind, from: name };
                 break 'kinds;
             }
 
             remaining_comparisons -= 1;
-            records.seek(&keys::undo::seek_key(&kind_prefix, format!("{name}\0").as_bytes()))?;
+            undo_cursor.seek(&keys::undo::seek_key(&kind_prefix, format!("{name}\0").as_bytes()))?;
             let [earlier, current] = past_and_current_identity(view, account, (kind, &name), time)?;
             if let Some(effect) = rewind_effect(earlier, current, |earlier, current| earlier == current) {
                 items.push((kind, name));
@@ -388,7 +407,7 @@ fn plan_identities(
     }
 
     Ok(PlannedRewindPage {
-        page: RewindPage { work: RewindWork::Identities(items), compared_count: 0, next_position: next },
+        page: RewindPage { action: RewindPageAction::Identities(items), compared_count: 0, next_position: next },
         effects,
     })
 }
@@ -410,7 +429,7 @@ fn plan_objects(
     while let Some(KeyComparison { key, past_value: earlier, current_value: current }) =
         comparison_cursor.next_comparison()?.filter(|comparison| comparison.key.starts_with(prefix))
     {
-        if compared_count == COMPARED_PER_PAGE || page_cost >= REWOUND_PER_PAGE {
+        if compared_count == KEYS_COMPARED_PER_PAGE || page_cost >= REWIND_CHANGES_PER_PAGE {
             next = RewindPosition::Objects { bucket: past_bucket.name.clone(), from: key };
             break;
         }
@@ -423,7 +442,7 @@ fn plan_objects(
         let decode = |value: Option<Bytes>| value.map(|value| format::decode::<Object>(&value)).transpose();
         let earlier = decode(earlier)?;
         let current = decode(current)?;
-        if let Some(effect) = object_effect(earlier.as_ref(), current.as_ref()) {
+        if let Some(effect) = object_rewind_effect(earlier.as_ref(), current.as_ref()) {
             page_cost += earlier.iter().chain(&current).map(|object| object.layout.blob_count()).fold(1, usize::max);
             keys.push(key);
             effects.push(effect);
@@ -432,7 +451,7 @@ fn plan_objects(
 
     Ok(PlannedRewindPage {
         page: RewindPage {
-            work: RewindWork::Objects { bucket: past_bucket.name.clone(), keys },
+            action: RewindPageAction::Objects { bucket: past_bucket.name.clone(), keys },
             compared_count,
             next_position: next,
         },
@@ -441,7 +460,7 @@ fn plan_objects(
 }
 
 /// Returns the display name of an identity kind.
-pub fn kind_name(kind: u8) -> &'static str {
+pub fn identity_kind_name(kind: u8) -> &'static str {
     match AccountTag::of(&[kind]) {
         Some(AccountTag::User) => "user",
         Some(AccountTag::Group) => "group",

@@ -16,9 +16,9 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The setting of a bucket that deduplicates new objects.
+/// Marks a bucket in which new objects are deduplicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deduplication;
+pub struct DeduplicationEnabled;
 
 /// A blob that is or may become shared. The row is deleted together with the blob's state or inline body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,8 @@ pub struct SharedBlob {
     pub account: AccountId,
     /// The id under which the blob was encrypted.
     pub origin_blob_id: BlobId,
-    /// The plaintext sizes, as in a [`Segment`]. An inline body has `chunk_bytes` 0.
+    /// The plaintext sizes of the blob and of each of its chunks, as in a [`Segment`]. An inline body has `chunk_bytes`
+    /// 0.
     pub len: u64,
     pub chunk_bytes: u32,
     /// See [`Manifest::piece_counts`].
@@ -40,8 +41,8 @@ pub struct SharedBlob {
 
 impl SharedBlob {
     pub fn to_source_blob(&self, blob: BlobId) -> SourceBlob {
-        let Self { origin_blob_id: origin, len, chunk_bytes, piece_count: pieces, .. } = *self;
-        SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: origin, piece_count: pieces }
+        let Self { origin_blob_id, len, chunk_bytes, piece_count, .. } = *self;
+        SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id, piece_count }
     }
 }
 
@@ -64,7 +65,7 @@ pub fn stored_size(logical_bytes: u64, savings: Option<DedupSavings>) -> u64 {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellSharingState {
     /// Whether the cell has ever had a [`SharedBlob`] or a manifest.
-    pub is_used: bool,
+    pub has_ever_shared_blobs: bool,
     /// The sum of all accounts' savings, in bytes.
     pub saved_bytes: i64,
 }

@@ -12,11 +12,11 @@ use crate::{
 use bulkhead_raft_store::record::V1;
 use serde::{Deserialize, Serialize};
 
-/// The name of the reserved entry. A header name cannot contain a colon, so no client can send it.
-const CLASS_ENTRY: &str = ":class";
+/// The name of the reserved metadata entry. A header name cannot contain a colon, so no client can send it.
+const STORAGE_CLASS_METADATA_KEY: &str = ":class";
 
-/// The classes of general-purpose buckets. Replication rules store a class's discriminant, and transitions store its
-/// position in this enum.
+/// The storage classes of S3's general-purpose buckets. Replication rules store a class's discriminant, and lifecycle
+/// transitions store its position in this enum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageClass {
     #[default]
@@ -62,7 +62,7 @@ impl StorageClass {
     }
 
     /// The position in S3's order of transitions. Lifecycle rules only move an object to a colder class.
-    pub fn coldness(self) -> u8 {
+    pub fn transition_rank(self) -> u8 {
         match self {
             Self::Standard | Self::ReducedRedundancy => 0,
             Self::StandardIa => 1,
@@ -75,7 +75,7 @@ impl StorageClass {
     }
 
     /// Whether the class is for infrequent access, so that erasure coding does not wait for its objects to age.
-    pub fn is_coded_immediately(self) -> bool {
+    pub fn is_erasure_coded_immediately(self) -> bool {
         match self {
             Self::Standard | Self::ReducedRedundancy | Self::IntelligentTiering => false,
             Self::StandardIa | Self::OnezoneIa | Self::GlacierIr | Self::Glacier | Self::DeepArchive => true,
@@ -95,22 +95,22 @@ impl StorageClass {
 
 impl ContentHeaders {
     pub fn storage_class(&self) -> StorageClass {
-        let entry = self.metadata_entries.last().filter(|(name, _)| name == CLASS_ENTRY);
+        let entry = self.metadata_entries.last().filter(|(name, _)| name == STORAGE_CLASS_METADATA_KEY);
         entry.and_then(|(_, class)| StorageClass::from_name(class)).unwrap_or_default()
     }
 
     #[must_use]
     pub fn with_storage_class(mut self, class: StorageClass) -> Self {
-        self.metadata_entries.retain(|(name, _)| name != CLASS_ENTRY);
+        self.metadata_entries.retain(|(name, _)| name != STORAGE_CLASS_METADATA_KEY);
         if class != StorageClass::Standard {
-            self.metadata_entries.push((CLASS_ENTRY.to_owned(), class.name().to_owned()));
+            self.metadata_entries.push((STORAGE_CLASS_METADATA_KEY.to_owned(), class.name().to_owned()));
         }
         self
     }
 
     /// The `x-amz-meta-` entries that the client has sent.
     pub fn user_metadata(&self) -> impl Iterator<Item = &(String, String)> {
-        self.metadata_entries.iter().filter(|(name, _)| name != CLASS_ENTRY)
+        self.metadata_entries.iter().filter(|(name, _)| name != STORAGE_CLASS_METADATA_KEY)
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    usage::{TRAFFIC_REPORTS_MAX, TRAFFIC_ROWS_PER_COMMAND, TRAFFIC_TRACKED_MAX},
+    usage::{PENDING_TRAFFIC_REPORTS_MAX, TRAFFIC_COUNTERS_MAX, TRAFFIC_ROWS_PER_COMMAND},
 };
 use bulkhead_model::{AccountId, RequestId};
 use bulkhead_raft_store::StoreError;
@@ -66,13 +66,13 @@ impl TrafficRecorder {
         let HourlyTraffic { buckets, accounts } = &mut pending.current_hour;
         // Any client can send requests for nonexistent buckets. Failed requests may therefore fill only half of the
         // table, which leaves space for billable requests.
-        let has_capacity = buckets.len() + accounts.len()
-            < if request.has_failed { TRAFFIC_TRACKED_MAX / 2 } else { TRAFFIC_TRACKED_MAX };
+        let has_room_for_new_counter = buckets.len() + accounts.len()
+            < if request.has_failed { TRAFFIC_COUNTERS_MAX / 2 } else { TRAFFIC_COUNTERS_MAX };
 
         let traffic_sum = match (bucket, account) {
             (Some(bucket), _) if buckets.contains_key(bucket) => buckets.get_mut(bucket),
-            (Some(bucket), _) if has_capacity => Some(buckets.entry(bucket.to_owned()).or_default()),
-            (None, Some(account)) if has_capacity || accounts.contains_key(&account) => {
+            (Some(bucket), _) if has_room_for_new_counter => Some(buckets.entry(bucket.to_owned()).or_default()),
+            (None, Some(account)) if has_room_for_new_counter || accounts.contains_key(&account) => {
                 Some(accounts.entry(account).or_default())
             }
             (Some(_) | None, _) => None,
@@ -96,7 +96,7 @@ impl TrafficRecorder {
         self.reports.lock().await.0.len()
     }
 
-    fn take(&self) -> Vec<(Hour, HourlyTraffic)> {
+    fn take_pending(&self) -> Vec<(Hour, HourlyTraffic)> {
         let mut pending = self.pending.lock();
         let hour = pending.hour.unwrap_or(Hour(0));
         pending.rotate(hour);
@@ -108,7 +108,7 @@ impl PendingTraffic {
     fn rotate(&mut self, hour: Hour) {
         let traffic = std::mem::take(&mut self.current_hour);
         if let Some(previous_hour) = self.hour.filter(|_| !traffic.buckets.is_empty() || !traffic.accounts.is_empty()) {
-            if self.earlier_hours.len() >= TRAFFIC_REPORTS_MAX {
+            if self.earlier_hours.len() >= PENDING_TRAFFIC_REPORTS_MAX {
                 self.earlier_hours.remove(0);
             }
             self.earlier_hours.push((previous_hour, traffic));
@@ -119,10 +119,10 @@ impl PendingTraffic {
 
 impl MeteredTraffic {
     fn add(&mut self, request: &ServedRequest) {
-        let ServedRequest { class, has_failed, is_server_error: is_fault, bytes_in, bytes_out } = request;
+        let ServedRequest { class, has_failed, is_server_error, bytes_in, bytes_out } = request;
         self.requests[class.index()] += 1;
         self.errors += u64::from(*has_failed);
-        self.server_errors += u64::from(*is_fault);
+        self.server_errors += u64::from(*is_server_error);
         self.bytes_in = self.bytes_in.saturating_add(*bytes_in);
         self.bytes_out = self.bytes_out.saturating_add(*bytes_out);
     }
@@ -134,25 +134,25 @@ struct UnconfirmedReports(VecDeque<(RequestId, Command)>);
 
 impl UnconfirmedReports {
     async fn send(&mut self, recorder: &TrafficRecorder, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
-        for (hour, traffic) in recorder.take() {
+        for (hour, traffic) in recorder.take_pending() {
             let rows = attribute_to_owners(&index.local_view(), traffic);
             let rows: Vec<_> = rows.map_err(|error| SubmitError::NotExecuted(error.to_string()))?.into_iter().collect();
             for rows in rows.chunks(TRAFFIC_ROWS_PER_COMMAND) {
                 let rows =
                     rows.iter().map(|((account, bucket), traffic_sum)| (*account, *bucket, *traffic_sum)).collect();
-                let command = Command::Meter(MeterCommand::AddTraffic { hour, rows });
+                let command = Command::Metering(MeterCommand::AddTraffic { hour, rows });
                 self.0.push_back((RequestId(env.rng.u128()), command));
             }
         }
 
-        while self.0.len() > TRAFFIC_REPORTS_MAX {
+        while self.0.len() > PENDING_TRAFFIC_REPORTS_MAX {
             tracing::warn!("dropping request usage data because recent usage reports were not confirmed");
             self.0.pop_front();
         }
 
-        while let Some((request, command)) = self.0.front() {
-            let origin = RequestMetadata { request_id: Some(*request), routed_epoch: None };
-            let outcome = index.execute(origin, command.clone(), env.clock.now() + COMMIT_TIMEOUT).await?;
+        while let Some((request_id, command)) = self.0.front() {
+            let metadata = RequestMetadata { request_id: Some(*request_id), routed_account_and_epoch: None };
+            let outcome = index.execute(metadata, command.clone(), env.clock.now() + COMMIT_TIMEOUT).await?;
             if let Err(rejection) = outcome {
                 tracing::warn!(refusal = %rejection, "a report of usage was refused");
             }
@@ -172,8 +172,8 @@ fn attribute_to_owners(
         accounts.into_iter().map(|(account, traffic_sum)| ((account, BucketId(0)), traffic_sum)).collect();
     for (name, traffic_sum) in buckets {
         if let Some(bucket) = view.bucket(&name)? {
-            let metered_as = view.bucket_state(bucket.id)?.and_then(|state| state.metering_bucket_id);
-            rows.insert((bucket.owner, metered_as.unwrap_or(bucket.id)), traffic_sum);
+            let metering_bucket_id = view.bucket_state(bucket.id)?.and_then(|state| state.metering_bucket_id);
+            rows.insert((bucket.owner, metering_bucket_id.unwrap_or(bucket.id)), traffic_sum);
         }
     }
 
@@ -196,7 +196,7 @@ mod tests {
         };
         (0..100_000).for_each(|n| recorder.record(Hour(1), Some(&n.to_string()), None, failed_request));
         recorder.record(Hour(1), Some("real"), None, ServedRequest { has_failed: false, ..failed_request });
-        let buckets = &recorder.take()[0].1.buckets;
-        assert!(buckets.contains_key("real") && buckets.len() <= TRAFFIC_TRACKED_MAX);
+        let buckets = &recorder.take_pending()[0].1.buckets;
+        assert!(buckets.contains_key("real") && buckets.len() <= TRAFFIC_COUNTERS_MAX);
     }
 }

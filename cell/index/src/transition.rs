@@ -28,7 +28,7 @@ pub enum TransitionSchedule {
 
 /// The time from which a version's age in days is counted.
 #[derive(Debug, Clone, Copy)]
-pub enum Age {
+pub enum AgeBasis {
     Current {
         written_at: Timestamp,
     },
@@ -51,20 +51,22 @@ pub struct DueTransition {
 }
 
 impl TransitionSchedule {
-    pub fn is_for_current(self) -> bool {
+    pub fn is_for_current_version(self) -> bool {
         !matches!(self, Self::Noncurrent { .. })
     }
 
     /// Returns the time at which a version is due, or `None` if the schedule does not apply to the version.
-    pub fn due_at(self, age: Age, day: DayLength) -> Option<Timestamp> {
+    pub fn due_at(self, age: AgeBasis, day_length: DayLength) -> Option<Timestamp> {
         match (self, age) {
-            (Self::Days(days), Age::Current { written_at }) => Some(day.end_after_days(written_at, days)),
-            (Self::Date(date), Age::Current { .. }) => Some(date),
-            (Self::Noncurrent { days, versions_to_keep: keep }, Age::Noncurrent { replaced_at, newer_count }) => {
-                keep.is_none_or(|keep| newer_count >= keep).then(|| day.end_after_days(replaced_at, days))
+            (Self::Days(days), AgeBasis::Current { written_at }) => Some(day_length.end_after_days(written_at, days)),
+            (Self::Date(date), AgeBasis::Current { .. }) => Some(date),
+            (Self::Noncurrent { days, versions_to_keep }, AgeBasis::Noncurrent { replaced_at, newer_count }) => {
+                versions_to_keep
+                    .is_none_or(|versions_to_keep| newer_count >= versions_to_keep)
+                    .then(|| day_length.end_after_days(replaced_at, days))
             }
-            (Self::Days(_) | Self::Date(_), Age::Noncurrent { .. })
-            | (Self::Noncurrent { .. }, Age::Current { .. }) => None,
+            (Self::Days(_) | Self::Date(_), AgeBasis::Noncurrent { .. })
+            | (Self::Noncurrent { .. }, AgeBasis::Current { .. }) => None,
         }
     }
 }
@@ -74,15 +76,17 @@ impl Lifecycle {
     /// with the index of its rule.
     pub fn transitions(&self, filter_input: &FilterInput<'_>, from: StorageClass) -> Vec<(usize, Transition)> {
         let mut eligible_transitions = Vec::new();
-        for (position, rule) in self.rules.iter().enumerate() {
+        for (rule_index, rule) in self.rules.iter().enumerate() {
             if rule.transitions.is_empty() || !self.is_active(rule) || !rule.filter.matches(filter_input) {
                 continue;
             }
 
             for transition in &rule.transitions {
                 let to = transition.storage_class;
-                if to.coldness() > from.coldness() && filter_input.len >= self.min_object_bytes(rule, to) {
-                    eligible_transitions.push((position, *transition));
+                if to.transition_rank() > from.transition_rank()
+                    && filter_input.len >= self.min_bytes_for_transition(rule, to)
+                {
+                    eligible_transitions.push((rule_index, *transition));
                 }
             }
         }
@@ -90,9 +94,9 @@ impl Lifecycle {
         eligible_transitions
     }
 
-    fn min_object_bytes(&self, rule: &LifecycleRule, to: StorageClass) -> u64 {
+    fn min_bytes_for_transition(&self, rule: &LifecycleRule, to: StorageClass) -> u64 {
         let filters_by_size = rule.filter.larger_than.is_some() || rule.filter.smaller_than.is_some();
-        let is_exempt = self.transition_min_size == TransitionMinSize::VariesByClass && to.is_archival();
-        if filters_by_size || is_exempt { 0 } else { TRANSITION_BYTES_MIN }
+        let is_exempt_from_min_size = self.transition_min_size == TransitionMinSize::VariesByClass && to.is_archival();
+        if filters_by_size || is_exempt_from_min_size { 0 } else { TRANSITION_BYTES_MIN }
     }
 }

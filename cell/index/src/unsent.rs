@@ -7,13 +7,13 @@
 
 use super::{
     format::{self, Record},
-    history::{self, RowReader, StoredVersion},
     keys::{buckets, entry_with_prefix, named_keys, objects},
     named_key::NamedKey,
     record::{Bucket, BucketId, Object},
     replication::ReplicationStatus,
     restrictions::{self, grants},
     version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
+    version_lookup::{self, RowReader, StoredVersion},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -29,8 +29,8 @@ pub fn is_hidden_bucket(bucket: &str) -> bool {
 
 /// Returns a unique name for a new hidden bucket. Copies of an account tell a recreated bucket from its predecessor by
 /// the id of its name reservation. A hidden bucket has no reservation, so its name must never be reused.
-pub fn bucket_name(account: AccountId, created: Timestamp, number: u64) -> String {
-    format!("{HIDDEN_BUCKET_PREFIX}{account}-{}-{number}", created.0)
+pub fn new_hidden_bucket_name(account: AccountId, created_at: Timestamp, number: u64) -> String {
+    format!("{HIDDEN_BUCKET_PREFIX}{account}-{}-{number}", created_at.0)
 }
 
 /// The account's hidden bucket. It exists only while it has versions.
@@ -67,10 +67,10 @@ pub struct UnsentMetadata {
 impl UnsentMetadata {
     /// Whether the unsent version has a legal hold that the bucket's owner placed, while the hold on `current` was only
     /// copied from its replication source. The owner's hold then takes precedence.
-    pub fn overrides_source_legal_hold(&self, has_hold: bool, current: &Object) -> bool {
+    pub fn overrides_source_legal_hold(&self, has_legal_hold: bool, current: &Object) -> bool {
         let is_held_by_source =
             |status: Option<ReplicationStatus>| status.is_some_and(|status| status.has_source_legal_hold());
-        has_hold && !is_held_by_source(self.replica_status) && is_held_by_source(current.replication_status)
+        has_legal_hold && !is_held_by_source(self.replica_status) && is_held_by_source(current.replication_status)
     }
 }
 
@@ -91,19 +91,20 @@ impl UnsentVersion {
     /// Returns the version's key in the hidden bucket: `bucket/key/`, followed by the version id and the encoded
     /// [`UnsentMetadata`], both in hex.
     pub fn hidden_bucket_key(&self) -> String {
-        self.prefix() + &hex::encode(format::encode(&self.metadata))
+        self.hidden_key_prefix() + &hex::encode(format::encode(&self.metadata))
     }
 
-    pub fn parse(id: &str) -> Option<Self> {
-        let (bucket, rest) = id.split_once('/')?;
-        let (key, digits) = rest.rsplit_once('/')?;
-        let origin = format::decode(&hex::decode(digits.get(32..)?).ok()?).ok()?;
-        Some(Self { bucket: bucket.to_owned(), key: key.to_owned(), metadata: origin })
-            .filter(|unsent| unsent.hidden_bucket_key() == id)
+    pub fn parse(hidden_key: &str) -> Option<Self> {
+        let (bucket, rest) = hidden_key.split_once('/')?;
+        let (key, hex_suffix) = rest.rsplit_once('/')?;
+        let metadata = format::decode(&hex::decode(hex_suffix.get(32..)?).ok()?).ok()?;
+        Some(Self { bucket: bucket.to_owned(), key: key.to_owned(), metadata })
+            .filter(|unsent| unsent.hidden_bucket_key() == hidden_key)
     }
 
-    /// The part of [`Self::hidden_bucket_key`] that does not depend on the failover.
-    fn prefix(&self) -> String {
+    /// The part of [`Self::hidden_bucket_key`] that precedes the metadata. It identifies the version, and does not
+    /// depend on the failover.
+    fn hidden_key_prefix(&self) -> String {
         format!("{}/{}/{:032x}", self.bucket, self.key, self.metadata.version.id.0)
     }
 }
@@ -115,15 +116,15 @@ pub fn find_version(
     key: &str,
     id: VersionId,
 ) -> Result<Option<Object>, StoreError> {
-    match rows.row(&objects::row(bucket, key))?.filter(|current| current.version().id == id) {
+    match rows.get_row(&objects::row(bucket, key))?.filter(|current| current.version().id == id) {
         Some(current) => Ok(Some(current)),
-        None => Ok(history::find_noncurrent(rows, bucket, key, id)?.and_then(StoredVersion::into_object)),
+        None => Ok(version_lookup::find_noncurrent(rows, bucket, key, id)?.and_then(StoredVersion::into_object)),
     }
 }
 
-/// Returns the objects that may be this version: the one in its original bucket, and those already in the hidden
-/// bucket.
-pub fn find_candidates(
+/// Returns the stored objects that may be the same version as `unsent`: the one in its original bucket, and those
+/// already in the hidden bucket.
+pub fn find_possible_duplicates(
     view: &impl StateReader,
     account: AccountId,
     unsent: &UnsentVersion,
@@ -137,7 +138,7 @@ pub fn find_candidates(
 
     if let Some(hidden_bucket_record) = hidden_bucket(view, account)? {
         let mut cursor = view.cursor(objects::FAMILY);
-        let prefix = objects::key_prefix(hidden_bucket_record.id, unsent.prefix().as_bytes());
+        let prefix = objects::key_prefix(hidden_bucket_record.id, unsent.hidden_key_prefix().as_bytes());
         cursor.seek(&prefix)?;
 
         // Skip rows with a further slash. They belong to a longer object key that happens to start with this prefix.
@@ -181,20 +182,19 @@ impl VersionLocks {
 
     /// Whether these locks protect at least as long and as strictly as `other`.
     pub fn covers(self, other: Self) -> bool {
-        (self.has_legal_hold || !other.has_legal_hold) && outlasts(self.retention, other.retention)
+        (self.has_legal_hold || !other.has_legal_hold) && retention_covers(self.retention, other.retention)
     }
 
     /// Returns the weakest locks that cover both, or `None` if one retention is longer and the other has a stricter
     /// mode.
     pub fn union(self, other: Self) -> Option<Self> {
-        let legal_hold = self.has_legal_hold || other.has_legal_hold;
-        let candidates =
-            [self.retention, other.retention].map(|retention| Self { retention, has_legal_hold: legal_hold });
+        let has_legal_hold = self.has_legal_hold || other.has_legal_hold;
+        let candidates = [self.retention, other.retention].map(|retention| Self { retention, has_legal_hold });
         candidates.into_iter().find(|locks| locks.covers(self) && locks.covers(other))
     }
 }
 
-fn outlasts(retention: Option<Retention>, other: Option<Retention>) -> bool {
+fn retention_covers(retention: Option<Retention>, other: Option<Retention>) -> bool {
     let Some(other) = other else { return true };
     retention.is_some_and(|retention| {
         retention.until >= other.until && (retention.mode == other.mode || retention.mode == RetentionMode::Compliance)

@@ -1,4 +1,4 @@
-//! Versions, tags and locks of objects, and the modes of buckets that allow them.
+//! Versions, tags and locks of objects, and the bucket settings that enable versioning and object lock.
 
 use super::{access::Grants, record::Object};
 use bulkhead_model::Timestamp;

@@ -1,4 +1,4 @@
-//! Typed queries on one consistent snapshot of the index, the cell's metadata database.
+//! Typed queries on one consistent, point-in-time view of the index, the cell's metadata database.
 //!
 //! The queries return stored values without checking permissions. The `ops` crate enforces access control.
 
@@ -7,7 +7,6 @@ use super::{
     bookkeeping::{AccountTotals, BucketState, LifecyclePass, LifecycleReport, OutboxMessage, StoredFleetId},
     encryption::{AccountKey, NamedKeyId, RootKeys},
     format,
-    history::{self, StoredVersion},
     identity::{
         AccessKeyLastUse, IdentitiesRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
     },
@@ -20,12 +19,13 @@ use super::{
     },
     logging::LoggingConfig,
     named_key::{KeyAlias, NamedKey},
-    past::{PointInTimeBucket, PointInTimeView},
+    point_in_time::{PointInTimeBucket, PointInTimeView},
     record::{
         Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Credential, Object, OpenUploadEpoch, Part,
         RateLimitsRecord, Upload, UploadEpoch, UploadId, Usage,
     },
     version::{ClientVersionId, Tags, Versioning},
+    version_lookup::{self, StoredVersion},
     website::WebsiteConfig,
 };
 use bulkhead_model::{
@@ -38,26 +38,26 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError, View};
 use bytes::Bytes;
 
-/// A consistent snapshot of the index.
+/// A consistent, point-in-time view of the index.
 pub struct IndexView<R = View> {
     reader: R,
     /// The bucket whose objects are shown as they were at a past time.
-    past_bucket: Option<Box<PointInTimeBucket>>,
+    point_in_time_bucket: Option<Box<PointInTimeBucket>>,
 }
 
 impl<R: StateReader> IndexView<R> {
     pub fn new(reader: R) -> Self {
-        Self { reader, past_bucket: None }
+        Self { reader, point_in_time_bucket: None }
     }
 
     /// Returns a view that shows this bucket's objects and listings as they were at the bucket's past time.
     pub fn at_point_in_time(self, bucket: PointInTimeBucket) -> Self {
-        Self { past_bucket: Some(Box::new(bucket)), ..self }
+        Self { point_in_time_bucket: Some(Box::new(bucket)), ..self }
     }
 
     /// Returns the past state in which this view shows a bucket, or `None` if it shows the current state.
-    pub fn past_bucket(&self, bucket: BucketId) -> Option<&PointInTimeBucket> {
-        self.past_bucket.as_deref().filter(|past_bucket| past_bucket.id == Some(bucket))
+    pub fn point_in_time_bucket(&self, bucket: BucketId) -> Option<&PointInTimeBucket> {
+        self.point_in_time_bucket.as_deref().filter(|point_in_time_bucket| point_in_time_bucket.id == Some(bucket))
     }
 
     /// Returns the underlying reader, for queries that this type does not offer.
@@ -153,7 +153,7 @@ impl<R: StateReader> IndexView<R> {
 
     /// The current object of this key.
     pub fn object(&self, bucket: BucketId, key: &str) -> Result<Option<Object>, StoreError> {
-        self.read_bucket(bucket, |reader| keys::objects::row(bucket, key).get(reader))
+        self.read_at_bucket_time(bucket, |reader| keys::objects::row(bucket, key).get(reader))
     }
 
     /// Returns the given version of a key, or the newest version if `version_id` is `None`. Returns `None` if the
@@ -165,12 +165,12 @@ impl<R: StateReader> IndexView<R> {
         version_id: Option<ClientVersionId>,
     ) -> Result<Option<StoredVersion>, StoreError> {
         if let Some(version_id) = version_id {
-            return history::find_version(&self.reader, bucket.id, key, version_id);
+            return version_lookup::find_version(&self.reader, bucket.id, key, version_id);
         }
         if let Some(object) = self.object(bucket.id, key)? {
             return Ok(Some(StoredVersion::Current(object)));
         }
-        if bucket.mode.versioning == Versioning::Never || self.past_bucket.is_some() {
+        if bucket.mode.versioning == Versioning::Never || self.point_in_time_bucket.is_some() {
             return Ok(None);
         }
 
@@ -270,7 +270,7 @@ impl<R: StateReader> IndexView<R> {
         Ok(values)
     }
 
-    /// The user of an access key; `None` for a key of the root user.
+    /// The record that links an access key to its IAM user; `None` for a key of the root user.
     pub fn user_access_key(&self, key: &AccessKeyId) -> Result<Option<UserAccessKey>, StoreError> {
         keys::identities::user_access_key(key).get(&self.reader)
     }
@@ -327,14 +327,14 @@ impl<R: StateReader> IndexView<R> {
     /// its body.
     pub fn inline_body(&self, blob: BlobId) -> Result<Bytes, StoreError> {
         match self.reader.get(keys::inline::FAMILY, &keys::inline::key(blob))? {
-            Some(encoded) => Ok(format::decode_body(&encoded)?),
+            Some(encoded) => Ok(format::decode_inline_body(&encoded)?),
             None => {
                 Err(StoreError::Corrupt { subject: "an inline body", reason: format!("{blob:?} is named but absent") })
             }
         }
     }
 
-    /// The stored size of all inline bodies. 0 unless the blueprint limits them.
+    /// The stored size of all inline bodies. It is tracked only if the blueprint limits it, and is 0 otherwise.
     pub fn inline_bytes(&self) -> Result<u64, StoreError> {
         Ok(keys::meta::inline_usage().get(&self.reader)?.map_or(0, |usage| usage.bytes))
     }
@@ -358,9 +358,9 @@ impl<R: StateReader> IndexView<R> {
     /// All open upload epochs, oldest first: at most a few hundred per node.
     pub fn open_upload_epochs(&self) -> Result<Vec<(UploadEpoch, OpenUploadEpoch)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::meta::FAMILY);
-        cursor.seek(&keys::meta::EPOCH_PREFIX)?;
+        cursor.seek(&keys::meta::OPEN_EPOCH_PREFIX)?;
         let mut epochs = Vec::new();
-        while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::EPOCH_PREFIX) {
+        while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::OPEN_EPOCH_PREFIX) {
             epochs.push((UploadEpoch(keys::meta::parse_number(rest)?), format::decode(value)?));
             cursor.advance()?;
         }
@@ -426,8 +426,8 @@ impl<R: StateReader> IndexView<R> {
     ///
     /// # Errors
     /// Fails if the state cannot be read.
-    pub fn ballast(&self) -> Result<Usage, StoreError> {
-        Ok(keys::meta::ballast().get(&self.reader)?.unwrap_or_default())
+    pub fn simulated_usage(&self) -> Result<Usage, StoreError> {
+        Ok(keys::meta::simulated_usage().get(&self.reader)?.unwrap_or_default())
     }
 
     /// Returns the time of the most recent command, or 0 if none has been applied.
@@ -435,7 +435,8 @@ impl<R: StateReader> IndexView<R> {
         Ok(keys::meta::cell_state().get(&self.reader)?.unwrap_or_default().last_applied_at)
     }
 
-    /// Returns the number of ticks so far. A tick is a replicated unit of time: see `bulkhead_cell_jobs::tick_count`.
+    /// Returns the number of ticks so far. A tick is a periodic command that measures time in the replicated state: see
+    /// `bulkhead_cell_jobs::ticks`.
     pub fn tick_count(&self) -> Result<u64, StoreError> {
         Ok(keys::meta::cell_state().get(&self.reader)?.unwrap_or_default().tick_count)
     }
@@ -458,11 +459,11 @@ impl<R: StateReader> IndexView<R> {
 
     /// A page of a bucket's objects: see [`list_objects`].
     pub fn list_objects(&self, bucket: BucketId, query: &ListQuery<'_>) -> Result<ListPage, StoreError> {
-        self.read_bucket(bucket, |reader| list_objects(reader, bucket, query))
+        self.read_at_bucket_time(bucket, |reader| list_objects(reader, bucket, query))
     }
 
-    fn read_bucket<T>(&self, id: BucketId, read: impl FnOnce(&dyn StateReader) -> T) -> T {
-        match self.past_bucket(id) {
+    fn read_at_bucket_time<T>(&self, id: BucketId, read: impl FnOnce(&dyn StateReader) -> T) -> T {
+        match self.point_in_time_bucket(id) {
             Some(bucket) => read(&PointInTimeView { view: &self.reader, bucket }),
             None => read(&self.reader),
         }

@@ -14,32 +14,33 @@ use bulkhead_cell_chunks::{
 };
 use bulkhead_cell_index::liveness::{BlobLiveness, GcVerdict};
 use bulkhead_cell_limits::{
-    COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT,
-    COMPACTION_STEP_BYTES, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TIGHT_FREE_PERCENT, TIGHT_LIVE_PERCENT,
-    TRASH_CHECK_TIMEOUT, URGENT_FREE_PERCENT,
+    COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT_THRESHOLD, COMPACTION_STEP_BYTES,
+    COMPACTION_THROTTLED_BYTES_PER_SECOND, LOW_SPACE_COMPACTION_LIVE_PERCENT, LOW_SPACE_FREE_PERCENT,
+    PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TRASH_CHECK_TIMEOUT, URGENT_COMPACTION_FREE_PERCENT,
 };
-use bulkhead_model::settings::COMPACTION;
+use bulkhead_model::settings::COMPACTION_PACE;
 use std::{sync::Arc, time::Duration};
 
-/// Checks with the index, and with the nodes that should have a chunk, whether a record is still needed before its
-/// extent is permanently removed.
+/// Before an extent is permanently removed, asks the index, and the nodes on which its chunks are placed, whether any
+/// of those chunks is still needed.
 struct IndexReferenceChecker(JobContext);
 
 #[async_trait]
 impl ReferenceChecker for IndexReferenceChecker {
-    /// Returns all chunks except those that the index reports as free, which can never be referenced again, and those
-    /// that other nodes store instead of this one.
+    /// Returns all chunks except those that the index reports as collectable, which can never be referenced again, and
+    /// those that other nodes store instead of this one.
     async fn needed_chunks(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
-        let JobContext { index, chunks, env, grace_period: grace, .. } = &self.0;
+        let JobContext { index, chunks, env, grace_period, .. } = &self.0;
         let view =
             index.linearizable_view(env.clock.now() + TRASH_CHECK_TIMEOUT).await.map_err(|error| error.to_string())?;
         let ids = ids.to_vec();
-        let grace = *grace;
+        let grace_period = *grace_period;
         let needed = read_blocking(&env.tasks, move || {
-            let blob_liveness = BlobLiveness::new(view, grace)?;
+            let blob_liveness = BlobLiveness::new(view, grace_period)?;
             let mut needed = Vec::new();
             for id in ids {
-                if blob_liveness.verdicts(id.blob.into())?.for_record(id.as_shard().is_some()) != GcVerdict::Collectable
+                if blob_liveness.verdicts(id.blob.into())?.for_copy_or_shard(id.as_shard().is_some())
+                    != GcVerdict::Collectable
                 {
                     needed.push(id);
                 }
@@ -53,10 +54,10 @@ impl ReferenceChecker for IndexReferenceChecker {
         let survey = ChunkSurvey::query(chunks, placed_elsewhere.iter().copied().collect(), &env.clock).await;
         for chunk in placed_elsewhere {
             match survey.copy_status(chunk, &chunks.replica_nodes(chunk)) {
-                CopyStatus::AllPresent | CopyStatus::Enough => {}
+                CopyStatus::AllPresent | CopyStatus::QuorumPresent => {}
                 // The chunk belongs on other nodes, but they are not known to have enough copies. Keep it; the next
                 // census frees it if that is safe.
-                CopyStatus::TooFew | CopyStatus::Unknown => needed_here.push(chunk),
+                CopyStatus::BelowQuorum | CopyStatus::Unknown => needed_here.push(chunk),
             }
         }
 
@@ -107,7 +108,7 @@ async fn repeat_while_idle<F: Future<Output = bool>>(
 
 impl Job for Compaction {
     const NAME: &'static str = "compaction";
-    const RETRY_MAX: Duration = Duration::ZERO;
+    const RETRY_DELAY_MAX: Duration = Duration::ZERO;
     /// Why an extent was not compacted.
     type Error = String;
 
@@ -124,12 +125,16 @@ impl Job for Compaction {
 impl DiskJob for DiskCompaction {
     async fn step(&mut self) -> Result<Duration, String> {
         let JobContext { chunks, stats, tenant_load, settings, .. } = &self.cx;
-        let pace = settings.choice(&COMPACTION, None, None);
+        let pace = settings.selected_option(&COMPACTION_PACE, None, None);
         let free_percent = free_percent(&self.disk);
         let (bytes_per_second, class) = rate_and_class(pace, tenant_load.is_node_saturated(), free_percent);
-        let live_percent = if free_percent < TIGHT_FREE_PERCENT { TIGHT_LIVE_PERCENT } else { COMPACTION_LIVE_PERCENT };
+        let live_percent_max = if free_percent < LOW_SPACE_FREE_PERCENT {
+            LOW_SPACE_COMPACTION_LIVE_PERCENT
+        } else {
+            COMPACTION_LIVE_PERCENT_THRESHOLD
+        };
         let budget = CompactionBudget { bytes_max: COMPACTION_STEP_BYTES, bytes_per_second_max: bytes_per_second };
-        let result = self.disk.compact_with(budget, class, live_percent).await;
+        let result = self.disk.compact_once_with(budget, class, live_percent_max).await;
         for chunk in &result.damaged_chunks {
             tracing::error!(%chunk, "a chunk is damaged on this disk; queued for repair");
             chunks.report_missing_locally(*chunk);
@@ -150,7 +155,8 @@ impl DiskJob for DiskCompaction {
     }
 }
 
-/// The percentage of a disk's space beyond the reserve that is free. A disk whose size is unknown counts as empty.
+/// The percentage of the space of a disk that is free, not counting the reserved space. A disk whose size is unknown
+/// counts as empty.
 fn free_percent(disk: &DiskStore) -> u64 {
     let stats = disk.stats();
     let usable = |bytes: u64| bytes.saturating_sub(stats.reserve_bytes);
@@ -164,10 +170,10 @@ fn free_percent(disk: &DiskStore) -> u64 {
 
 /// Returns the maximum rate and the I/O class of compaction at the pace `gentle`, `normal` or `eager`.
 fn rate_and_class(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, IoClass) {
-    let is_slow = pace == "gentle" || (is_saturated && free_percent >= URGENT_FREE_PERCENT);
-    let is_urgent = pace == "eager" || free_percent < URGENT_FREE_PERCENT;
+    let is_slow = pace == "gentle" || (is_saturated && free_percent >= URGENT_COMPACTION_FREE_PERCENT);
+    let is_urgent = pace == "eager" || free_percent < URGENT_COMPACTION_FREE_PERCENT;
     (
-        if is_slow { COMPACTION_BYTES_PER_SECOND_BUSY } else { COMPACTION_BYTES_PER_SECOND_MAX },
+        if is_slow { COMPACTION_THROTTLED_BYTES_PER_SECOND } else { COMPACTION_BYTES_PER_SECOND_MAX },
         if is_urgent { IoClass::Urgent } else { IoClass::Background },
     )
 }
@@ -185,14 +191,9 @@ fn log_emptied_trash(trash_report: &TrashReport) {
     }
 
     if trash_report.removed_extents > 0 {
-        let TrashReport {
-            removed_extents: extents,
-            reclaimed_bytes: bytes,
-            dead_records: dead,
-            moved_records: moved,
-            ..
-        } = *trash_report;
-        tracing::info!(extents, bytes, dead, moved, "trash was emptied");
+        let TrashReport { removed_extents: extents, reclaimed_bytes: bytes, dead_records, moved_records, .. } =
+            *trash_report;
+        tracing::info!(extents, bytes, dead = dead_records, moved = moved_records, "trash was emptied");
     }
 }
 
@@ -210,10 +211,10 @@ mod tests {
     }
 
     #[test]
-    fn compaction_paces_differ_and_never_fall_below_the_floor() {
-        let min_rate = COMPACTION_BYTES_PER_SECOND_BUSY;
+    fn compaction_paces_differ_and_never_fall_below_the_minimum_rate() {
+        let min_rate = COMPACTION_THROTTLED_BYTES_PER_SECOND;
         let max_rate = COMPACTION_BYTES_PER_SECOND_MAX;
-        let SettingKind::Choice { options: choices, default } = COMPACTION.kind else {
+        let SettingKind::Choice { options: choices, default } = COMPACTION_PACE.kind else {
             panic!("the compaction setting must be a choice")
         };
         assert_eq!((choices, default), (&["gentle", "normal", "eager"][..], "normal"));
@@ -230,7 +231,7 @@ mod tests {
         );
 
         assert_eq!(
-            rate_and_class("normal", true, URGENT_FREE_PERCENT - 1),
+            rate_and_class("normal", true, URGENT_COMPACTION_FREE_PERCENT - 1),
             (max_rate, IoClass::Urgent),
             "compaction runs at full speed if the disk is nearly full"
         );

@@ -1,19 +1,19 @@
 //! Rotates this node's upload epoch, the period to which each new blob belongs. A new epoch is opened at startup and
-//! every few minutes, so that the old ones drain and are closed. A blob that is unreferenced when its epoch closes can
-//! never be referenced, so it is garbage.
+//! every few minutes, so that the old ones can be closed once their uploads have finished. A blob that is unreferenced
+//! when its epoch closes can never be referenced, so it is garbage.
 
 use super::{Job, JobProgress};
 use bulkhead_cell_index::index::{IndexHandle, SubmitError};
-use bulkhead_cell_limits::{EPOCH_ROTATION_INTERVAL, EPOCH_TIMEOUT};
+use bulkhead_cell_limits::{EPOCH_OPEN_TIMEOUT, EPOCH_ROTATION_INTERVAL};
 use bulkhead_service::Env;
 use std::time::Duration;
 
-pub struct EpochRotation {
+pub struct UploadEpochRotation {
     pub index: IndexHandle,
     pub env: Env,
 }
 
-impl Job for EpochRotation {
+impl Job for UploadEpochRotation {
     const NAME: &'static str = "epochs";
     type Error = SubmitError;
 
@@ -22,7 +22,7 @@ impl Job for EpochRotation {
         // stopped, in which case the node is shutting down.
         let mut status = self.index.replica().watch_status();
         if status.wait_for(|status| status.is_ready).await.is_ok() {
-            self.index.rotate_upload_epoch(self.env.clock.now() + EPOCH_TIMEOUT).await?;
+            self.index.rotate_upload_epoch(self.env.clock.now() + EPOCH_OPEN_TIMEOUT).await?;
         }
         Ok(EPOCH_ROTATION_INTERVAL + self.env.rng.jitter(Duration::from_secs(1)))
     }

@@ -5,7 +5,7 @@ use super::Job;
 use bulkhead_cell_index::index::IndexHandle;
 use bulkhead_cell_limits::journals::{JOURNAL_SYNC_INTERVAL, UNDELIVERED_BYTES_MAX};
 use bulkhead_cell_ops::journal::Journals;
-use bulkhead_model::settings::AUDIT_BYTES;
+use bulkhead_model::settings::AUDIT_JOURNAL_BYTES_MAX;
 use bulkhead_service::{env::Tasks, settings::LiveSettings};
 use std::{io, sync::Arc, time::Duration};
 
@@ -23,17 +23,17 @@ impl Job for JournalMaintenance {
     async fn step(&mut self) -> io::Result<Duration> {
         let journals = Arc::clone(&self.journals);
         let index = self.index.clone();
-        let bytes_max = self.settings.number(&AUDIT_BYTES, None);
+        let bytes_max = self.settings.number(&AUDIT_JOURNAL_BYTES_MAX, None);
         let maintain = move || {
-            let changes = &journals.change_journal.journal;
-            let access = &journals.access_logs.journal;
+            let change_journal = &journals.change_journal.journal;
+            let access_journal = &journals.access_logs.journal;
             // Each operation runs even if another fails.
             let results = [
                 journals.access_logs.refresh_logged_buckets(&index.local_view()).map_err(io::Error::other),
-                changes.trim(bytes_max).map(drop),
-                access.trim(UNDELIVERED_BYTES_MAX).map(|bytes| access.record_lost_bytes(bytes)),
-                changes.sync(),
-                access.sync(),
+                change_journal.trim(bytes_max).map(drop),
+                access_journal.trim(UNDELIVERED_BYTES_MAX).map(|bytes| access_journal.record_lost_bytes(bytes)),
+                change_journal.sync(),
+                access_journal.sync(),
             ];
 
             results.into_iter().collect::<io::Result<()>>()

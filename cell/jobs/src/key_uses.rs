@@ -1,13 +1,13 @@
 //! Records when access keys were last used.
 
 use super::Job;
-use bulkhead_cell_index::{index::IndexHandle, key_uses::KeyUseBuffer};
+use bulkhead_cell_index::{access_key_uses::AccessKeyUseBuffer, index::IndexHandle};
 use bulkhead_cell_limits::KEY_USES_FLUSH_INTERVAL;
 use bulkhead_service::Env;
 use std::{convert::Infallible, time::Duration};
 
 pub struct KeyUseRecorder {
-    pub uses: KeyUseBuffer,
+    pub uses: AccessKeyUseBuffer,
     pub index: IndexHandle,
     pub env: Env,
 }

@@ -23,7 +23,7 @@ pub mod rewind;
 pub mod root_keys;
 pub mod scrub;
 #[cfg(test)]
-mod slow_cell;
+mod slow_disk_cell;
 pub mod startup_reserve;
 pub mod stats;
 mod survey;
@@ -72,16 +72,16 @@ pub struct MaintenanceJobs {
     pub day_length: DayLengthSource,
     /// The scrub job reads and verifies every stored byte within this period.
     pub scrub_period: Duration,
-    /// The file in which older builds save the progress of scrub. Each disk's progress and the list of damaged chunks
-    /// are saved next to it.
+    /// The file in which older builds save the progress of the scrub job. Each disk's progress and the list of damaged
+    /// chunks are saved next to it.
     pub legacy_scrub_file: PathBuf,
     /// Pause between two censuses.
     pub census_interval: Duration,
     /// Accounts whose data are to be deleted.
     pub purge_requests: purge::PurgeRequests,
     pub capacity: Capacity,
-    /// `None` in a replicated cell.
-    pub raw_budget: Option<RawSpaceBudget>,
+    /// `None` in a cell without erasure coding.
+    pub raw_space_budget: Option<RawSpaceBudget>,
 }
 
 impl MaintenanceJobs {
@@ -96,67 +96,72 @@ impl MaintenanceJobs {
             census_interval,
             purge_requests,
             capacity,
-            raw_budget,
+            raw_space_budget,
         } = self;
 
         let index = cx.index.clone();
         let env = cx.env.clone();
         runner.start(ticks::TickJob::new(index.clone(), env.clone()));
-        runner.start(sweep::Sweep::new(index.clone(), env.clone()));
-        runner.start(epochs::EpochRotation { index, env });
+        runner.start(sweep::DiscardedRowCleanup::new(index.clone(), env.clone()));
+        runner.start(epochs::UploadEpochRotation { index, env });
         runner.start(garbage::GarbageCollector::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census_interval));
 
-        let damage_file = scrub_file.with_file_name("damaged.json");
+        let damaged_chunks_file = scrub_file.with_file_name("damaged.json");
         runner.start(scrub::Scrub::new(cx.clone(), scrub_period, scrub_file));
-        runner.start(repair::Repair::new(cx.clone(), Some(damage_file)));
+        runner.start(repair::Repair::new(cx.clone(), Some(damaged_chunks_file)));
         runner.start(compact::Compaction::new(cx.clone()));
         runner.start(purge::PurgeJob::new(cx.clone(), purge_requests));
         runner.start(queues::QueueMaintenance::new(cx.clone(), capacity.clone()));
-        runner.start(undo::UndoLogMaintenance::new(cx.clone(), capacity, raw_budget));
+        runner.start(undo::UndoLogMaintenance::new(cx.clone(), capacity, raw_space_budget));
         runner.start(lifecycle::LifecycleJob::new(cx, day_length, node));
     }
 }
 
 /// Starts the jobs that do follow-up work for client requests, and those that maintain encryption keys.
 ///
-/// `key_source` holds the path of the root key file and the cell key. `census_interval` is the pause between two
-/// censuses (comparisons of a node's chunks with the index).
-pub fn start_request_jobs(
-    cell: &NodeContext,
-    key_source: (PathBuf, [u8; 32]),
+/// `key_file_and_cell_key` holds the path of the root key file and the cell key. `census_interval` is the pause between
+/// two censuses (comparisons of a node's chunks with the index).
+pub fn start_follow_up_and_key_jobs(
+    node_cx: &NodeContext,
+    key_file_and_cell_key: (PathBuf, [u8; 32]),
     census_interval: Duration,
     runner: &JobRunner,
 ) {
-    let NodeContext { index, control_plane_client: name_client, keyring, env, .. } = cell.clone();
-    runner.start(usage::UsageMetering::new(cell.traffic.clone(), index.clone(), env.clone()));
-    runner.start(key_uses::KeyUseRecorder { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
-    runner.start(rewind::RewindJob::new(index.clone(), name_client.clone(), env.clone()));
-    runner.start(outbox::Outbox::new(index.clone(), name_client, env.clone()));
+    let NodeContext { index, control_plane_client, keyring, env, .. } = node_cx.clone();
+    runner.start(usage::UsageMetering::new(node_cx.traffic.clone(), index.clone(), env.clone()));
+    runner.start(key_uses::KeyUseRecorder {
+        uses: node_cx.access_key_uses.clone(),
+        index: index.clone(),
+        env: env.clone(),
+    });
+    runner.start(rewind::RewindJob::new(index.clone(), control_plane_client.clone(), env.clone()));
+    runner.start(outbox::Outbox::new(index.clone(), control_plane_client, env.clone()));
 
     runner.start(named_keys::NamedKeyMaintenance::new(
         index.clone(),
         keyring.clone(),
-        cell.day_length.clone(),
+        node_cx.day_length.clone(),
         env.clone(),
     ));
 
-    runner.start(root_keys::RootKeyMaintenance::new(keyring, key_source, index, env));
-    runner.start(old_objects::OldObjectEncryption::new(cell.clone()));
-    runner.start(packs::PackRewriteJob::new(cell.clone(), census_interval));
-    runner.start(webhooks::WebhookDispatcher::new(cell.clone()));
+    runner.start(root_keys::RootKeyMaintenance::new(keyring, key_file_and_cell_key, index, env));
+    runner.start(old_objects::ExistingObjectEncryption::new(node_cx.clone()));
+    runner.start(packs::PackRewriteJob::new(node_cx.clone(), census_interval));
+    runner.start(webhooks::WebhookDispatcher::new(node_cx.clone()));
 }
 
 /// Starts the jobs that maintain the node's request journals and deliver access logs.
-pub fn start_journal_jobs(cell: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &JobRunner) {
-    let NodeContext { index, settings, env, .. } = cell.clone();
+pub fn start_journal_jobs(node_cx: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &JobRunner) {
+    let NodeContext { index, settings, env, .. } = node_cx.clone();
     runner.start(journals::JournalMaintenance { journals: Arc::clone(journals), index, settings, tasks: env.tasks });
-    runner.start(log_delivery::LogDelivery::new(cell.clone(), Arc::clone(journals), region.to_owned()));
+    runner.start(log_delivery::LogDelivery::new(node_cx.clone(), Arc::clone(journals), region.to_owned()));
 }
 
-/// Creates a job runner. Jobs that set `YIELDS` slow down while tenant requests use most of the node's capacity.
+/// Creates a job runner. Jobs that set `YIELDS_TO_TRAFFIC` slow down while tenant requests use most of the node's
+/// capacity.
 pub fn create_runner(admission: AdmissionGate, env: Env) -> JobRunner {
-    JobRunner::new(env).yielding_while(move || admission.utilisation_percent() > TENANT_LOAD_PERCENT_MAX)
+    JobRunner::new(env).with_busy_check(move || admission.utilisation_percent() > TENANT_LOAD_PERCENT_MAX)
 }
 
 /// Why a job failed to read or change the index.

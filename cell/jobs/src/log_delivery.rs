@@ -16,7 +16,7 @@ use bulkhead_cell_ops::{
     },
     logging::{LogObject, deliver},
 };
-use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_SECONDS};
+use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_INTERVAL_SECONDS};
 use bulkhead_transfer::AccountPresence;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,14 +29,14 @@ use tokio::time::Instant;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 pub struct LogDelivery {
-    cell: NodeContext,
+    node: NodeContext,
     journals: Arc<Journals>,
     region: String,
     /// When the journal was last sealed, which closes its current file so that it can be delivered.
     sealed_at: Option<Instant>,
     files: VecDeque<JournalFile>,
     /// The objects of the first file that are not stored yet; `None` until it is read.
-    objects: Option<Vec<LogObject>>,
+    pending_objects: Option<Vec<LogObject>>,
     delivered_objects: u64,
     rejected_objects: u64,
 }
@@ -50,14 +50,14 @@ pub enum DeliveryError {
 }
 
 impl LogDelivery {
-    pub fn new(cell: NodeContext, journals: Arc<Journals>, region: String) -> Self {
+    pub fn new(node: NodeContext, journals: Arc<Journals>, region: String) -> Self {
         Self {
-            cell,
+            node,
             journals,
             region,
             sealed_at: None,
             files: VecDeque::new(),
-            objects: None,
+            pending_objects: None,
             delivered_objects: 0,
             rejected_objects: 0,
         }
@@ -68,7 +68,7 @@ impl LogDelivery {
         work: impl FnOnce(&Journal) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let journals = Arc::clone(&self.journals);
-        self.cell
+        self.node
             .env
             .tasks
             .run_blocking_work(move || work(&journals.access_logs.journal))
@@ -80,9 +80,9 @@ impl LogDelivery {
     /// logs are not delayed.
     async fn store(&mut self, object: LogObject) -> Result<(), OpError> {
         let account = object.owner;
-        let bucket = object.target.clone();
+        let bucket = object.target_bucket.clone();
         let bytes = object.lines.len();
-        match Box::pin(deliver(&self.cell, object)).await {
+        match Box::pin(deliver(&self.node, object)).await {
             Ok(()) => self.delivered_objects += 1,
             Err(
                 error @ (OpError::AccessDenied(_)
@@ -108,7 +108,7 @@ impl LogDelivery {
     /// Returns whether another cell serves the account now. An account that is only fenced (blocked during a move) does
     /// not count, because this cell may serve it again.
     fn has_moved_away(&self, account: AccountId) -> Result<bool, OpError> {
-        let presence = move_state::load(self.cell.index.local_view().reader(), account)?.presence;
+        let presence = move_state::load(self.node.index.local_view().reader(), account)?.presence;
         Ok(matches!(presence, AccountPresence::Copy { .. } | AccountPresence::Absent { .. }))
     }
 }
@@ -120,31 +120,31 @@ impl Job for LogDelivery {
 
     async fn step(&mut self) -> Result<Duration, DeliveryError> {
         let Some(file) = self.files.front().cloned() else {
-            let now = self.cell.env.clock.now();
-            let interval_seconds = self.cell.settings.number(&ACCESS_LOG_SECONDS, None);
+            let now = self.node.env.clock.now();
+            let interval_seconds = self.node.settings.number(&ACCESS_LOG_INTERVAL_SECONDS, None);
             if self.sealed_at.is_some_and(|sealed_at| now < sealed_at + Duration::from_secs(interval_seconds)) {
                 return Ok(DELIVERY_POLL_INTERVAL);
             }
-            (self.files, self.sealed_at) = (self.with_journal(Journal::seal_and_list_files).await?.into(), Some(now));
+            (self.files, self.sealed_at) = (self.with_journal(Journal::close_and_list_files).await?.into(), Some(now));
             self.journals.access_logs.reset_quotas();
             return Ok(Duration::ZERO);
         };
 
-        match self.objects.as_ref().map(|objects| objects.last().cloned()) {
+        match self.pending_objects.as_ref().map(|objects| objects.last().cloned()) {
             None => {
                 let region = self.region.clone();
-                self.objects = Some(
+                self.pending_objects = Some(
                     self.with_journal(move |journal| Ok(build_log_objects(journal, &file.read()?, &region))).await?,
                 );
             }
             Some(Some(object)) => {
                 self.store(object).await?;
-                self.objects.as_mut().and_then(Vec::pop);
+                self.pending_objects.as_mut().and_then(Vec::pop);
             }
             Some(None) => {
                 self.with_journal(move |_| file.remove()).await?;
                 self.files.pop_front();
-                self.objects = None;
+                self.pending_objects = None;
             }
         }
 
@@ -174,15 +174,18 @@ fn build_log_objects(journal: &Journal, text: &str, region: &str) -> Vec<LogObje
         lines.extend([&line, "\n"]);
     }
 
-    let objects = groups.into_iter().map(|((owner, source, logging, day), (last_entry_at, lines))| {
+    let objects = groups.into_iter().map(|((owner, source_bucket, logging, day), (last_entry_at, lines))| {
         let format = logging.key_format.unwrap_or(LogKeyFormat::Simple);
         let (day, time) =
             log_key_dates(if format == LogKeyFormat::ByEventTime { Timestamp(day * DAY_MS) } else { last_entry_at });
-        let partition =
-            if format == LogKeyFormat::Simple { String::new() } else { format!("{owner}/{region}/{source}/{day}/") };
+        let partition = if format == LogKeyFormat::Simple {
+            String::new()
+        } else {
+            format!("{owner}/{region}/{source_bucket}/{day}/")
+        };
         let content_hash = hex::encode_upper(&blake3::hash(lines.as_bytes()).as_bytes()[..8]);
         let key = format!("{}{partition}{time}-{content_hash}", logging.prefix);
-        LogObject { owner, source, target: logging.target_bucket, key, lines: lines.into() }
+        LogObject { owner, source_bucket, target_bucket: logging.target_bucket, key, lines: lines.into() }
     });
 
     objects.collect()

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::encryption::{
-    OLD_OBJECT_ATTEMPTS, OLD_OBJECT_BYTES_PER_SECOND, OLD_OBJECTS_PAUSE, OLD_OBJECTS_PER_STEP_MAX,
+    OLD_OBJECT_ATTEMPTS, OLD_OBJECT_BYTES_PER_SECOND, OLD_OBJECTS_PASS_PAUSE, OLD_OBJECTS_PER_STEP_MAX,
     OLD_OBJECTS_POLL_INTERVAL,
 };
 use bulkhead_cell_ops::{NodeContext, OpError, encrypt_object};
@@ -23,8 +23,8 @@ use bulkhead_raft_store::{StateReader as _, StoreError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub struct OldObjectEncryption {
-    cell: NodeContext,
+pub struct ExistingObjectEncryption {
+    node: NodeContext,
     pass: Pass,
     /// When the last pass ended, and how many versions it left unencrypted.
     last_pass: Option<(Instant, u64)>,
@@ -35,18 +35,19 @@ pub struct OldObjectEncryption {
 /// The progress of a pass.
 #[derive(Debug, Default)]
 struct Pass {
-    /// The name of the current bucket, or a name that sorts before it.
-    bucket: Vec<u8>,
+    /// The name of the bucket being scanned. Between buckets, the scan continues at the first name that is not less
+    /// than this.
+    bucket_name: Vec<u8>,
     /// The last version of the current bucket that was examined.
     last_examined: Option<(String, VersionId)>,
     /// A version to retry, and the number of attempts so far.
-    retry: Option<(ScanResult, u32)>,
+    retry: Option<(ScanStepResult, u32)>,
     failed_versions: u64,
 }
 
 /// The result of one step of the scan.
 #[derive(Debug)]
-enum ScanResult {
+enum ScanStepResult {
     Unencrypted(Box<Bucket>, String, Version),
     NoneInThisStep,
     End,
@@ -54,22 +55,22 @@ enum ScanResult {
 
 impl Pass {
     /// Advances to the next unencrypted version, examining at most [`OLD_OBJECTS_PER_STEP_MAX`] versions.
-    fn scan_next(&mut self, view: &IndexView) -> Result<ScanResult, StoreError> {
+    fn scan_next(&mut self, view: &IndexView) -> Result<ScanStepResult, StoreError> {
         let mut cursor = view.reader().cursor(buckets::FAMILY);
-        cursor.seek(&[&buckets::NAME_PREFIX[..], &self.bucket].concat())?;
+        cursor.seek(&[&buckets::NAME_PREFIX[..], &self.bucket_name].concat())?;
         let Some((name, bucket)) = entry_with_prefix(&*cursor, &buckets::NAME_PREFIX) else {
-            return Ok(ScanResult::End);
+            return Ok(ScanStepResult::End);
         };
-        if name != self.bucket {
-            self.bucket = name.to_vec();
+        if name != self.bucket_name {
+            self.bucket_name = name.to_vec();
             self.last_examined = None;
         }
 
         let bucket: Bucket = format::decode(bucket)?;
         // Skip the buckets of an account that this cell does not serve. The cell that serves the account encrypts them.
         if view.is_fenced_or_copy(bucket.owner)? {
-            self.bucket.push(0);
-            return Ok(ScanResult::NoneInThisStep);
+            self.bucket_name.push(0);
+            return Ok(ScanStepResult::NoneInThisStep);
         }
 
         let start_position = self
@@ -81,7 +82,7 @@ impl Pass {
         for _ in 0..OLD_OBJECTS_PER_STEP_MAX {
             let Some((key, _, encoded_version)) = versions.entry() else {
                 // Appending a zero byte gives the first name after this one.
-                self.bucket.push(0);
+                self.bucket_name.push(0);
                 break;
             };
 
@@ -95,22 +96,22 @@ impl Pass {
 
             self.last_examined = Some((key.to_owned(), version.id));
             if is_unencrypted {
-                return Ok(ScanResult::Unencrypted(Box::new(bucket), key.to_owned(), version));
+                return Ok(ScanStepResult::Unencrypted(Box::new(bucket), key.to_owned(), version));
             }
             versions.advance()?;
         }
 
-        Ok(ScanResult::NoneInThisStep)
+        Ok(ScanStepResult::NoneInThisStep)
     }
 }
 
-impl OldObjectEncryption {
-    pub fn new(cell: NodeContext) -> Self {
-        Self { cell, pass: Pass::default(), last_pass: None, encrypted_versions: 0, encrypted_bytes: 0 }
+impl ExistingObjectEncryption {
+    pub fn new(node: NodeContext) -> Self {
+        Self { node, pass: Pass::default(), last_pass: None, encrypted_versions: 0, encrypted_bytes: 0 }
     }
 
     fn is_enabled(&self) -> bool {
-        self.cell.settings.is_on(&ENCRYPT_OLD_OBJECTS, None, None) && self.cell.supports_encryption()
+        self.node.settings.is_on(&ENCRYPT_OLD_OBJECTS, None, None) && self.node.supports_encryption()
     }
 
     /// Runs one step of a pass. Returns the pause after it, or `None` when the pass has finished.
@@ -120,15 +121,15 @@ impl OldObjectEncryption {
     pub async fn advance(&mut self) -> Result<Option<Duration>, OpError> {
         let (scan_result, attempts) = match self.pass.retry.take() {
             Some(retry) => retry,
-            None => (self.pass.scan_next(&self.cell.index.local_view())?, 0),
+            None => (self.pass.scan_next(&self.node.index.local_view())?, 0),
         };
 
         match scan_result {
-            ScanResult::Unencrypted(bucket, key, version) => {
+            ScanStepResult::Unencrypted(bucket, key, version) => {
                 let result =
-                    Box::pin(encrypt_object::run(&self.cell, &bucket, &key, version.client_version_id())).await;
+                    Box::pin(encrypt_object::run(&self.node, &bucket, &key, version.client_version_id())).await;
                 if result.is_err() && attempts + 1 < OLD_OBJECT_ATTEMPTS {
-                    self.pass.retry = Some((ScanResult::Unencrypted(bucket, key, version), attempts + 1));
+                    self.pass.retry = Some((ScanStepResult::Unencrypted(bucket, key, version), attempts + 1));
                 } else if result.is_err() {
                     self.pass.failed_versions += 1;
                 }
@@ -138,28 +139,28 @@ impl OldObjectEncryption {
                 self.encrypted_bytes += bytes;
                 Ok(Some(duration_at_rate(bytes, OLD_OBJECT_BYTES_PER_SECOND)))
             }
-            ScanResult::NoneInThisStep => Ok(Some(Duration::ZERO)),
-            ScanResult::End => {
-                self.last_pass = Some((self.cell.env.clock.now(), std::mem::take(&mut self.pass).failed_versions));
+            ScanStepResult::NoneInThisStep => Ok(Some(Duration::ZERO)),
+            ScanStepResult::End => {
+                self.last_pass = Some((self.node.env.clock.now(), std::mem::take(&mut self.pass).failed_versions));
                 Ok(None)
             }
         }
     }
 }
 
-impl Job for OldObjectEncryption {
+impl Job for ExistingObjectEncryption {
     const NAME: &'static str = "old objects";
     const YIELDS_TO_TRAFFIC: bool = true;
     type Error = OpError;
 
     async fn step(&mut self) -> Result<Duration, OpError> {
-        if !self.is_enabled() || !self.cell.index.replica().is_leader() {
+        if !self.is_enabled() || !self.node.index.replica().is_leader() {
             self.pass = Pass::default();
             self.last_pass = None;
             return Ok(OLD_OBJECTS_POLL_INTERVAL);
         }
 
-        if self.last_pass.is_some_and(|(ended_at, _)| self.cell.env.clock.now() < ended_at + OLD_OBJECTS_PAUSE) {
+        if self.last_pass.is_some_and(|(ended_at, _)| self.node.env.clock.now() < ended_at + OLD_OBJECTS_PASS_PAUSE) {
             return Ok(OLD_OBJECTS_POLL_INTERVAL);
         }
         Ok(self.advance().await?.unwrap_or(OLD_OBJECTS_POLL_INTERVAL))
@@ -170,8 +171,8 @@ impl Job for OldObjectEncryption {
             _ if !self.is_enabled() => {
                 format!("off; enable with `bulkhead setting set {} true`", ENCRYPT_OLD_OBJECTS.name)
             }
-            _ if !self.pass.bucket.is_empty() => {
-                format!("bucket {}", String::from_utf8_lossy(&self.pass.bucket).trim_end_matches('\0'))
+            _ if !self.pass.bucket_name.is_empty() => {
+                format!("bucket {}", String::from_utf8_lossy(&self.pass.bucket_name).trim_end_matches('\0'))
             }
             Some((_, 0)) => "the last pass left no object unencrypted".to_owned(),
             Some((_, failed)) => format!("the last pass could not encrypt {}", format_count(failed, "version")),

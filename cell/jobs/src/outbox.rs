@@ -6,8 +6,8 @@
 
 use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{bookkeeping::OutboxMessage, command::Command, index::IndexHandle};
-use bulkhead_cell_limits::{OUTBOX_BATCH, OUTBOX_INTERVAL, OUTBOX_MESSAGE_TIMEOUT};
-use bulkhead_cell_ops::names::{ControlPlaneClient, ReleaseError};
+use bulkhead_cell_limits::{OUTBOX_INTERVAL, OUTBOX_MESSAGE_TIMEOUT, OUTBOX_MESSAGES_PER_STEP};
+use bulkhead_cell_ops::control_plane_client::{ControlPlaneClient, ReleaseError};
 use bulkhead_service::Env;
 use std::time::Duration;
 
@@ -22,14 +22,14 @@ pub enum OutboxError {
 
 pub struct Outbox {
     index: IndexHandle,
-    name_client: ControlPlaneClient,
+    control_plane: ControlPlaneClient,
     env: Env,
     delivered: u64,
 }
 
 impl Outbox {
-    pub fn new(index: IndexHandle, name_client: ControlPlaneClient, env: Env) -> Self {
-        Self { index, name_client, env, delivered: 0 }
+    pub fn new(index: IndexHandle, control_plane: ControlPlaneClient, env: Env) -> Self {
+        Self { index, control_plane, env, delivered: 0 }
     }
 }
 
@@ -44,11 +44,13 @@ impl Job for Outbox {
             return Ok(OUTBOX_INTERVAL);
         }
 
-        for (sequence, message) in self.index.local_view().outbox_messages(OUTBOX_BATCH).map_err(IndexError::from)? {
+        for (sequence, message) in
+            self.index.local_view().outbox_messages(OUTBOX_MESSAGES_PER_STEP).map_err(IndexError::from)?
+        {
             let deadline = self.env.clock.now() + OUTBOX_MESSAGE_TIMEOUT;
             match message {
                 OutboxMessage::ReleaseName { name, claim } => {
-                    self.name_client.release_bucket_name(&name, claim, deadline).await?
+                    self.control_plane.release_bucket_name(&name, claim, deadline).await?
                 }
             }
             execute(&self.index, Command::AcknowledgeOutbox { sequence }, deadline).await?;

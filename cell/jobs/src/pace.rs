@@ -74,19 +74,19 @@ impl DiskActivity {
 /// Spaces operations so that a rate is kept on average.
 #[derive(Debug)]
 pub struct Throttle {
-    next_slot_at: Instant,
+    next_start_at: Instant,
 }
 
 impl Throttle {
     pub fn new(now: Instant) -> Self {
-        Self { next_slot_at: now }
+        Self { next_start_at: now }
     }
 
     /// Returns the time at which the next operation may start. The operation after it starts at least `pause` later.
     /// Unused time does not accumulate.
-    pub fn reserve_slot(&mut self, now: Instant, pause: Duration) -> Instant {
-        let start_at = self.next_slot_at.max(now);
-        self.next_slot_at = start_at + pause;
+    pub fn reserve_start_time(&mut self, now: Instant, pause: Duration) -> Instant {
+        let start_at = self.next_start_at.max(now);
+        self.next_start_at = start_at + pause;
         start_at
     }
 }
@@ -123,13 +123,13 @@ mod tests {
     fn throttle_keeps_the_rate_and_does_not_catch_up() {
         let now = Env::system().clock.now();
         let mut throttle = Throttle::new(now);
-        let second = duration_at_rate(4 << 20, 4 << 20);
-        assert_eq!(second, Duration::from_secs(1));
-        assert_eq!(throttle.reserve_slot(now, second), now);
-        assert_eq!(throttle.reserve_slot(now, second), now + second);
+        let one_second = duration_at_rate(4 << 20, 4 << 20);
+        assert_eq!(one_second, Duration::from_secs(1));
+        assert_eq!(throttle.reserve_start_time(now, one_second), now);
+        assert_eq!(throttle.reserve_start_time(now, one_second), now + one_second);
 
-        let late = now + second * 10;
-        assert_eq!(throttle.reserve_slot(late, second), late);
-        assert_eq!(throttle.reserve_slot(late, second), late + second);
+        let late = now + one_second * 10;
+        assert_eq!(throttle.reserve_start_time(late, one_second), late);
+        assert_eq!(throttle.reserve_start_time(late, one_second), late + one_second);
     }
 }

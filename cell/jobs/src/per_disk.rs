@@ -1,7 +1,7 @@
 //! Runs one job's steps on all disks concurrently, so that a slow, hung or failing disk delays no other.
 
 use bulkhead_cell_chunks::{DiskStore, LocalStore};
-use bulkhead_cell_limits::DISK_JOBS_INTERVAL;
+use bulkhead_cell_limits::DISK_JOB_POLL_INTERVAL;
 use bulkhead_service::env::Clock;
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
@@ -13,7 +13,7 @@ pub trait DiskJob: Send + 'static {
     fn step(&mut self) -> impl Future<Output = Result<Duration, String>> + Send;
 
     /// Returns whether the next step should start before the current pause has ended. Checked at least every
-    /// [`DISK_JOBS_INTERVAL`].
+    /// [`DISK_JOB_POLL_INTERVAL`].
     fn should_wake(&self) -> bool {
         false
     }
@@ -27,7 +27,7 @@ struct Worker<J> {
 
 enum State<J> {
     Pausing(J, Instant),
-    Working(BoxFuture<'static, (J, Result<Duration, String>)>),
+    Running(BoxFuture<'static, (J, Result<Duration, String>)>),
 }
 
 /// A worker for each disk in service. Workers run only during [`Self::step`], so the job must call it again without a
@@ -43,27 +43,27 @@ impl<J: DiskJob> PerDiskWorkers<J> {
         Self { local_store, clock, workers: Vec::new() }
     }
 
-    /// Runs the workers until one finishes a step. `create` makes the worker for a new disk.
+    /// Runs the workers until one finishes a step. `create_job` creates the job for a new disk.
     ///
     /// While any disk is failing, this returns only errors. Otherwise a successful step on another disk would reset the
     /// job's failure count.
-    pub async fn step(&mut self, create: impl Fn(Arc<DiskStore>) -> J) -> Result<Duration, String> {
+    pub async fn step(&mut self, create_job: impl Fn(Arc<DiskStore>) -> J) -> Result<Duration, String> {
         loop {
-            self.sync_workers_with_disks(&create);
+            self.sync_workers_with_disks(&create_job);
             let now = self.clock.now();
             self.workers = self.workers.drain(..).map(|worker| worker.start_if_due(now)).collect();
-            if self.is_working() || self.is_failing() {
+            if self.is_any_step_running() || self.is_any_disk_failing() {
                 timeout_at(self.next_due_at(), self.wait_for_next_step()).await.unwrap_or(Ok(()))?;
             }
 
-            if !self.is_failing() {
+            if !self.is_any_disk_failing() {
                 let pause = self.next_due_at().saturating_duration_since(self.clock.now());
-                return Ok(if self.is_working() { Duration::ZERO } else { pause });
+                return Ok(if self.is_any_step_running() { Duration::ZERO } else { pause });
             }
         }
     }
 
-    fn sync_workers_with_disks(&mut self, create: impl Fn(Arc<DiskStore>) -> J) {
+    fn sync_workers_with_disks(&mut self, create_job: impl Fn(Arc<DiskStore>) -> J) {
         let mut disks = self.local_store.disks();
         disks.retain(|disk| disk.is_in_service());
         // Remove the workers of disks that have left service, but never in the middle of a step. A running step returns
@@ -73,7 +73,7 @@ impl<J: DiskJob> PerDiskWorkers<J> {
 
         for disk in disks {
             if !self.workers.iter().any(|worker| Arc::ptr_eq(&disk, &worker.disk)) {
-                let state = State::Pausing(create(Arc::clone(&disk)), self.clock.now());
+                let state = State::Pausing(create_job(Arc::clone(&disk)), self.clock.now());
                 self.workers.push(Worker { disk, state, is_failing: false });
             }
         }
@@ -83,10 +83,11 @@ impl<J: DiskJob> PerDiskWorkers<J> {
         poll_fn(|cx| {
             let mut poll_result = Poll::Pending;
             for worker in &mut self.workers {
-                let State::Working(step) = &mut worker.state else { continue };
+                let State::Running(step) = &mut worker.state else { continue };
                 let Poll::Ready((job, outcome)) = step.poll_unpin(cx) else { continue };
                 worker.is_failing = outcome.is_err();
-                worker.state = State::Pausing(job, self.clock.now() + *outcome.as_ref().unwrap_or(&DISK_JOBS_INTERVAL));
+                worker.state =
+                    State::Pausing(job, self.clock.now() + *outcome.as_ref().unwrap_or(&DISK_JOB_POLL_INTERVAL));
                 outcome.map_err(|error| format!("{}: {error}", worker.disk.path().display()))?;
                 poll_result = Poll::Ready(Ok(()));
             }
@@ -97,14 +98,14 @@ impl<J: DiskJob> PerDiskWorkers<J> {
     }
 
     fn next_due_at(&self) -> Instant {
-        self.workers.iter().filter_map(Worker::due_at).fold(self.clock.now() + DISK_JOBS_INTERVAL, Instant::min)
+        self.workers.iter().filter_map(Worker::due_at).fold(self.clock.now() + DISK_JOB_POLL_INTERVAL, Instant::min)
     }
 
-    fn is_working(&self) -> bool {
+    fn is_any_step_running(&self) -> bool {
         self.workers.iter().any(|worker| worker.due_at().is_none())
     }
 
-    fn is_failing(&self) -> bool {
+    fn is_any_disk_failing(&self) -> bool {
         self.workers.iter().any(|worker| worker.is_failing)
     }
 }
@@ -114,7 +115,7 @@ impl<J: DiskJob> Worker<J> {
     fn due_at(&self) -> Option<Instant> {
         match self.state {
             State::Pausing(_, due_at) => Some(due_at),
-            State::Working(_) => None,
+            State::Running(_) => None,
         }
     }
 
@@ -125,9 +126,9 @@ impl<J: DiskJob> Worker<J> {
                     let outcome = job.step().await;
                     (job, outcome)
                 };
-                State::Working(step.boxed())
+                State::Running(step.boxed())
             }
-            state @ (State::Pausing(..) | State::Working(_)) => state,
+            state @ (State::Pausing(..) | State::Running(_)) => state,
         };
 
         Self { state, ..self }

@@ -80,7 +80,7 @@ pub struct PurgeProgress {
     /// Whether nothing is left, or only locked versions and their buckets.
     pub is_finished: bool,
     /// The name of the current bucket. If that bucket no longer exists, the purge continues with the next one.
-    bucket: String,
+    current_bucket: String,
     /// Where the next page starts, once a locked version has been found in this bucket. Until then this is `None` and
     /// each page starts at the first version, because all earlier versions have been deleted.
     resume_after: Option<(String, VersionId)>,
@@ -104,12 +104,12 @@ impl PurgeProgress {
         };
 
         for (name, bucket) in buckets {
-            if name < self.bucket {
+            if name < self.current_bucket {
                 continue;
             }
 
-            if name != self.bucket {
-                self.bucket = name.clone();
+            if name != self.current_bucket {
+                self.current_bucket = name.clone();
                 self.resume_after = None;
             }
 
@@ -142,7 +142,7 @@ impl PurgeProgress {
                 results.into_iter().map(|result| result.map(drop)).collect()
             }
             Ok(_) => {
-                self.last_bucket = Some(self.bucket.clone());
+                self.last_bucket = Some(self.current_bucket.clone());
                 return Ok(());
             }
             // An object was written just before the account was suspended, or another node is purging the account too.
@@ -162,7 +162,7 @@ impl PurgeProgress {
     }
 }
 
-/// Versions of a bucket to delete with one command, each with its id.
+/// Returns as many versions of a bucket as one command can delete, each with its id.
 fn read_page<R: StateReader>(
     view: &IndexView<R>,
     bucket: BucketId,
@@ -246,7 +246,7 @@ mod tests {
     use bulkhead_model::Timestamp;
     use bulkhead_service::env::Clock;
 
-    fn suspend(test_index: &mut TestIndex, suspended: bool, version: u64) {
+    fn set_suspended(test_index: &mut TestIndex, suspended: bool, version: u64) {
         let settings = AccountSettingsRecord { is_suspended: suspended, version, ..AccountSettingsRecord::default() };
         test_index.run_ok(Command::PutSettings { account: account(1), settings });
     }
@@ -265,7 +265,7 @@ mod tests {
         panic!("the purge did not finish: {progress:?}");
     }
 
-    fn versioned_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
+    fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
         let bucket = test_index.create_bucket(name, 1);
         for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
         {
@@ -283,25 +283,25 @@ mod tests {
     fn purge_empties_the_account_and_leaves_other_accounts_intact() {
         let mut test_index = TestIndex::new();
         let unversioned_bucket = test_index.create_bucket("plain", 1);
-        let history_bucket = versioned_bucket(&mut test_index, "history");
+        let bucket_with_versions = create_object_lock_bucket(&mut test_index, "history");
         let other_account_bucket = test_index.create_bucket("o", 2);
         for n in 0..2 * DELETE_COMMAND_KEYS_MAX + 10 {
             put(&mut test_index, unversioned_bucket, &format!("{n}"), VersionAttributes::default());
-            put(&mut test_index, history_bucket, &format!("{}", n / 3), VersionAttributes::default());
+            put(&mut test_index, bucket_with_versions, &format!("{}", n / 3), VersionAttributes::default());
         }
 
-        test_index.run_ok(delete_objects(history_bucket, &["7"]));
+        test_index.run_ok(delete_objects(bucket_with_versions, &["7"]));
         test_index.run_ok(create_upload(unversioned_bucket, "up", upload_id(1)));
         put(&mut test_index, other_account_bucket, "k", VersionAttributes::default());
 
-        let progress_while_active = purge(&mut test_index);
+        let progress_before_suspension = purge(&mut test_index);
         assert_eq!(
-            (progress_while_active.deleted_versions, progress_while_active.is_finished),
+            (progress_before_suspension.deleted_versions, progress_before_suspension.is_finished),
             (0, true),
             "the account is not suspended"
         );
 
-        suspend(&mut test_index, true, 1);
+        set_suspended(&mut test_index, true, 1);
         let versions = 2 * (2 * DELETE_COMMAND_KEYS_MAX as u64 + 10) + 1;
         let final_progress = purge(&mut test_index);
         assert_eq!((final_progress.deleted_versions, final_progress.locked_versions), (versions, 0));
@@ -312,8 +312,8 @@ mod tests {
     #[test]
     fn purge_deletes_all_but_locked_versions_and_finishes() {
         let mut test_index = TestIndex::new();
-        let locked_bucket = versioned_bucket(&mut test_index, "a-locked");
-        let unlocked_bucket = versioned_bucket(&mut test_index, "b-free");
+        let locked_bucket = create_object_lock_bucket(&mut test_index, "a-locked");
+        let unlocked_bucket = create_object_lock_bucket(&mut test_index, "b-free");
         let until = Timestamp(test_index.time.0 + 1_000_000);
         let retention = Some(Retention { mode: RetentionMode::Governance, until });
 
@@ -324,7 +324,7 @@ mod tests {
             put(&mut test_index, unlocked_bucket, &format!("{n}"), VersionAttributes::default());
         }
 
-        suspend(&mut test_index, true, 1);
+        set_suspended(&mut test_index, true, 1);
         assert_eq!(purge(&mut test_index).locked_versions, 3);
         let totals = test_index.view().account_totals(account(1)).expect("in-memory read");
         assert_eq!((totals.bucket_count, totals.usage.objects), (1, 3));

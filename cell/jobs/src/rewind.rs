@@ -6,11 +6,11 @@ use bulkhead_cell_index::{
     command::{Command, Rejection},
     index::IndexHandle,
     keys::{self, entry_with_prefix},
-    rewind::{self, PlannedRewindPage, Rewind, RewindPage, RewindPosition, RewindWork},
+    rewind::{self, PlannedRewindPage, Rewind, RewindPage, RewindPageAction, RewindPosition},
     undo::UndoCommand,
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, undo::REWIND_POLL_INTERVAL};
-use bulkhead_cell_ops::names::{ClaimError, ControlPlaneClient};
+use bulkhead_cell_ops::control_plane_client::{ClaimError, ControlPlaneClient};
 use bulkhead_model::{AccountId, Timestamp, api::cell::RewindEffect};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::Env;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 pub struct RewindJob {
     index: IndexHandle,
-    name_client: ControlPlaneClient,
+    control_plane: ControlPlaneClient,
     env: Env,
     last_account: Option<AccountId>,
 }
@@ -38,13 +38,13 @@ fn next_running_rewind(
     view: &dyn StateReader,
     last_account: Option<AccountId>,
 ) -> Result<Option<(AccountId, Rewind)>, StoreError> {
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let after =
         last_account.map(|last_account| [keys::undo::running_rewind_marker(last_account).key, vec![0]].concat());
-    for from in after.into_iter().chain([keys::undo::REWINDING_PREFIX.into()]) {
+    for from in after.into_iter().chain([keys::undo::RUNNING_REWIND_PREFIX.into()]) {
         cursor.seek(&from)?;
-        if let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::undo::REWINDING_PREFIX) {
-            let account = keys::undo::parse_account(rest)?;
+        if let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &keys::undo::RUNNING_REWIND_PREFIX) {
+            let account = keys::undo::parse_account(key_suffix)?;
             return Ok(keys::undo::latest_rewind(account).get(view)?.map(|rewind| (account, rewind)));
         }
     }
@@ -52,64 +52,64 @@ fn next_running_rewind(
     Ok(None)
 }
 
-/// Guards rewinds that were started in index format 12, which cannot pause lifecycle rules or preserve replication
-/// rules. If the page would revert the settings of an existing bucket whose rules have changed, it is replaced with a
-/// page that reports a failure.
-fn without_rule_changes(
+/// Protects against data loss in rewinds that were started with data format 12, which cannot pause lifecycle rules or
+/// preserve replication rules. If the page would revert the settings of an existing bucket whose rules have changed, it
+/// is replaced with a page that reports a failure.
+fn fail_page_if_rules_changed(
     view: &dyn StateReader,
     account: AccountId,
     target_time: Timestamp,
     planned_page: PlannedRewindPage,
 ) -> Result<PlannedRewindPage, StoreError> {
-    let (RewindWork::Bucket { name, .. }, [RewindEffect::Revert]) =
-        (&planned_page.page.work, &planned_page.effects[..])
+    let (RewindPageAction::Bucket { name, .. }, [RewindEffect::Revert]) =
+        (&planned_page.page.action, &planned_page.effects[..])
     else {
         return Ok(planned_page);
     };
     let changes = rewind::rule_changes(view, account, name, target_time)?;
-    if changes.reactivated_rules.is_empty() && !changes.replication_differs {
+    if changes.reactivated_rule_ids.is_empty() && !changes.replication_differs {
         return Ok(planned_page);
     }
 
-    let work = RewindWork::RecordFailure(format!(
+    let failure_action = RewindPageAction::RecordFailure(format!(
         "the settings of bucket {name}: its lifecycle or replication rules have changed; retry the rewind after all \
          nodes in the cell are upgraded"
     ));
-    Ok(PlannedRewindPage { page: RewindPage { work, ..planned_page.page }, effects: Vec::new() })
+    Ok(PlannedRewindPage { page: RewindPage { action: failure_action, ..planned_page.page }, effects: Vec::new() })
 }
 
 impl RewindJob {
-    pub fn new(index: IndexHandle, name_client: ControlPlaneClient, env: Env) -> Self {
-        Self { index, name_client, env, last_account: None }
+    pub fn new(index: IndexHandle, control_plane: ControlPlaneClient, env: Env) -> Self {
+        Self { index, control_plane, env, last_account: None }
     }
 
     /// If the page recreates a deleted bucket, reserves (claims) the bucket's name with the control plane. The control
     /// plane later removes a claim for which no bucket was created.
-    async fn add_claim(
+    async fn claim_name_if_recreating_bucket(
         &self,
         account: AccountId,
         PlannedRewindPage { page, effects }: PlannedRewindPage,
     ) -> Result<RewindPage, RewindError> {
-        let (RewindWork::Bucket { name, .. }, [RewindEffect::BringBack]) = (&page.work, &effects[..]) else {
+        let (RewindPageAction::Bucket { name, .. }, [RewindEffect::Recreate]) = (&page.action, &effects[..]) else {
             return Ok(page);
         };
-        let reason = match self
-            .name_client
-            .claim_bucket_name(name, account, self.env.clock.now() + COMMIT_TIMEOUT)
-            .await
-        {
-            Ok(claim) => {
-                return Ok(RewindPage { work: RewindWork::Bucket { name: name.clone(), claim: Some(claim) }, ..page });
-            }
-            Err(ClaimError::NameTaken) => {
-                "the name now belongs to another account, or this account is suspended".into()
-            }
-            Err(ClaimError::Invalid(reason)) => reason,
-            Err(error @ ClaimError::Unavailable(_)) => return Err(RewindError::Claim(error)),
-        };
+        let reason =
+            match self.control_plane.claim_bucket_name(name, account, self.env.clock.now() + COMMIT_TIMEOUT).await {
+                Ok(claim) => {
+                    return Ok(RewindPage {
+                        action: RewindPageAction::Bucket { name: name.clone(), claim: Some(claim) },
+                        ..page
+                    });
+                }
+                Err(ClaimError::NameTaken) => {
+                    "the name now belongs to another account, or this account is suspended".into()
+                }
+                Err(ClaimError::Invalid(reason)) => reason,
+                Err(error @ ClaimError::Unavailable(_)) => return Err(RewindError::Claim(error)),
+            };
 
         Ok(RewindPage {
-            work: RewindWork::RecordFailure(format!("bucket {name}: {reason}")),
+            action: RewindPageAction::RecordFailure(format!("bucket {name}: {reason}")),
             next_position: RewindPosition::after_bucket(name),
             ..page
         })
@@ -128,12 +128,8 @@ impl Job for RewindJob {
             None
         };
 
-        let Some((
-            account,
-            Rewind {
-                id, applied_page_count: step, scope: target, position, has_data_loss_safeguards: is_guarded, ..
-            },
-        )) = running_rewind
+        let Some((account, Rewind { id, applied_page_count, scope, position, has_data_loss_safeguards, .. })) =
+            running_rewind
         else {
             return Ok(REWIND_POLL_INTERVAL);
         };
@@ -141,17 +137,22 @@ impl Job for RewindJob {
         self.last_account = Some(account);
         let started_at = self.env.clock.now();
         let planned_page = read_blocking(&self.env.tasks, move || {
-            let planned_page = rewind::plan_page(view.reader(), account, &target, &position)?;
-            if is_guarded {
+            let planned_page = rewind::plan_page(view.reader(), account, &scope, &position)?;
+            if has_data_loss_safeguards {
                 Ok(planned_page)
             } else {
-                without_rule_changes(view.reader(), account, target.target_time, planned_page)
+                fail_page_if_rules_changed(view.reader(), account, scope.target_time, planned_page)
             }
         });
 
-        let page = self.add_claim(account, planned_page.await?).await?;
+        let page = self.claim_name_if_recreating_bucket(account, planned_page.await?).await?;
         let execute_page = |page| {
-            let command = Command::Undo(UndoCommand::ApplyRewindPage { account, id, expected_page_count: step, page });
+            let command = Command::Undo(UndoCommand::ApplyRewindPage {
+                account,
+                id,
+                expected_page_count: applied_page_count,
+                page,
+            });
             execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT)
         };
 
@@ -160,7 +161,7 @@ impl Job for RewindJob {
             Ok(_) | Err(IndexError::Rejected(Rejection::NoSuchBucket)) => {}
             Err(IndexError::Rejected(rejection)) if rejection.is_final() => {
                 execute_page(RewindPage {
-                    work: RewindWork::RecordFailure(format!("all remaining changes: {rejection}")),
+                    action: RewindPageAction::RecordFailure(format!("all remaining changes: {rejection}")),
                     compared_count: 0,
                     next_position: RewindPosition::Done,
                 })
@@ -169,8 +170,8 @@ impl Job for RewindJob {
             Err(error) => return Err(error.into()),
         }
 
-        // Pause for as long as the step took, so that a rewind leaves half of the Raft log's time to other accounts.
-        // Cap the pause, so that a stalled step does not double the delay.
+        // Pause for as long as the step took, so that a rewind occupies the Raft log at most half of the time. Cap the
+        // pause, so that a stalled step does not double the delay.
         Ok(REWIND_POLL_INTERVAL.min(self.env.clock.now() - started_at))
     }
 }

@@ -8,8 +8,8 @@
 
 use crate::Job;
 use bulkhead_cell_limits::{
-    IDLE_WAL_GROWTH_BYTES, IDLE_WAL_SAMPLES, STARTUP_RESERVE_AMPLE_BYTES, STARTUP_RESERVE_BYTES,
-    STARTUP_RESERVE_BYTES_MIN, STARTUP_RESERVE_POLL_INTERVAL, STARTUP_RESERVE_RESIZE_INTERVAL,
+    IDLE_WAL_GROWTH_BYTES, IDLE_WAL_SAMPLES, STARTUP_RESERVE_BYTES, STARTUP_RESERVE_BYTES_MIN,
+    STARTUP_RESERVE_POLL_INTERVAL, STARTUP_RESERVE_RESIZE_INTERVAL, STARTUP_RESERVE_SCALING_FREE_BYTES,
     STARTUP_RESERVE_STEP_BYTES,
 };
 use bulkhead_raft_store::Replica;
@@ -55,7 +55,7 @@ impl StartupReserve {
     }
 
     /// Makes the size of the file follow the WAL of `index`.
-    pub fn scale_with(&mut self, index: Replica) {
+    pub fn scale_with_wal_of(&mut self, index: Replica) {
         self.index = Some(index);
     }
 
@@ -87,8 +87,8 @@ impl StartupReserve {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Creates or resizes the file, and flushes an idle WAL. The file takes space from the disk's reserve only if it is
-    /// too small to cover the WAL.
+    /// Creates or resizes the file, and flushes an idle WAL. The file takes space from the disk's reserve only if it
+    /// would otherwise free too little space to flush the WAL.
     fn resize(&mut self) -> io::Result<()> {
         let current_bytes = self.file_bytes();
         let available_bytes = self.free_bytes()?.saturating_add(current_bytes).saturating_sub(self.disk_reserve_bytes);
@@ -104,7 +104,7 @@ impl StartupReserve {
 
         let is_flush_due = wal_bytes.is_some_and(|bytes| self.activity.is_flush_due(bytes));
         match &self.index {
-            Some(index) if is_flush_due && available_bytes >= STARTUP_RESERVE_AMPLE_BYTES => index.flush_state(),
+            Some(index) if is_flush_due && available_bytes >= STARTUP_RESERVE_SCALING_FREE_BYTES => index.flush_state(),
             _ => Ok(()),
         }
     }
@@ -122,15 +122,15 @@ impl StartupReserve {
 
 /// The size that the file should have. `available_bytes` is the space beyond the disk's reserve, including the file.
 fn target_bytes(current_bytes: u64, available_bytes: u64, wal_bytes: Option<u64>) -> u64 {
-    let scaled_bytes = wal_bytes.map(|bytes| {
+    let wal_based_bytes = wal_bytes.map(|bytes| {
         let rounded = bytes - bytes % STARTUP_RESERVE_STEP_BYTES;
         (STARTUP_RESERVE_BYTES_MIN + 2 * rounded).min(STARTUP_RESERVE_BYTES)
     });
 
-    match scaled_bytes {
-        Some(scaled_bytes) if available_bytes >= STARTUP_RESERVE_AMPLE_BYTES => scaled_bytes,
+    match wal_based_bytes {
+        Some(wal_based_bytes) if available_bytes >= STARTUP_RESERVE_SCALING_FREE_BYTES => wal_based_bytes,
         _ if available_bytes >= STARTUP_RESERVE_BYTES => STARTUP_RESERVE_BYTES,
-        Some(scaled_bytes) if current_bytes > 0 => scaled_bytes.max(current_bytes),
+        Some(wal_based_bytes) if current_bytes > 0 => wal_based_bytes.max(current_bytes),
         _ => current_bytes,
     }
 }
@@ -144,7 +144,7 @@ struct WalActivity {
 }
 
 impl WalActivity {
-    /// Records the size of the WAL, and returns whether it is idle and long enough to be worth a flush.
+    /// Records the size of the WAL, and returns whether it is idle and large enough to be worth a flush.
     fn is_flush_due(&mut self, bytes: u64) -> bool {
         if bytes.abs_diff(self.bytes) > IDLE_WAL_GROWTH_BYTES {
             *self = Self { bytes, idle_samples: 0 };
@@ -161,19 +161,20 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn scaled_file_follows_the_wal_while_space_is_ample() {
-        let targets = [0, 10, 500].map(|wal| target_bytes(50 * MIB, STARTUP_RESERVE_AMPLE_BYTES, Some(wal * MIB)));
+    fn file_size_follows_the_wal_while_space_is_ample() {
+        let targets =
+            [0, 10, 500].map(|wal| target_bytes(50 * MIB, STARTUP_RESERVE_SCALING_FREE_BYTES, Some(wal * MIB)));
         assert_eq!(targets, [4 * MIB, 24 * MIB, STARTUP_RESERVE_BYTES]);
     }
 
     #[test]
-    fn file_has_its_full_size_if_unscaled_or_space_is_short() {
+    fn file_has_its_full_size_without_a_wal_or_if_space_is_short() {
         assert_eq!(target_bytes(0, u64::MAX, None), STARTUP_RESERVE_BYTES);
-        assert_eq!(target_bytes(4 * MIB, STARTUP_RESERVE_AMPLE_BYTES - 1, Some(0)), STARTUP_RESERVE_BYTES);
+        assert_eq!(target_bytes(4 * MIB, STARTUP_RESERVE_SCALING_FREE_BYTES - 1, Some(0)), STARTUP_RESERVE_BYTES);
     }
 
     #[test]
-    fn file_on_a_full_disk_covers_the_wal_and_is_not_recreated() {
+    fn file_on_a_full_disk_grows_with_the_wal_but_is_not_recreated() {
         assert_eq!(target_bytes(4 * MIB, 0, Some(10 * MIB)), 24 * MIB);
         for wal_bytes in [None, Some(0)] {
             assert_eq!(target_bytes(STARTUP_RESERVE_BYTES, 0, wal_bytes), STARTUP_RESERVE_BYTES);
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_long_idle_wal_is_flushed() {
+    fn wal_is_flushed_only_if_large_and_idle() {
         let count_flushes = |start: u64, growth: u64| {
             let mut activity = WalActivity::default();
             (0..100).filter(|sample| activity.is_flush_due(start + sample * growth)).count()

@@ -3,7 +3,7 @@
 use crate::redundancy::RedundancyState;
 pub use crate::redundancy::RepairEstimate;
 use bulkhead_cell_chunks::{FreedStats, Topology, TrashReport};
-use bulkhead_model::{NodeId, Timestamp, api::cell::QueueSurvey, erasure::ErasureScheme};
+use bulkhead_model::{NodeId, Timestamp, api::cell::QueueScanResult, erasure::ErasureScheme};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -17,9 +17,9 @@ pub struct JobStatsSnapshot {
     /// Chunks that are no longer needed, and whose space compaction will reclaim.
     pub freed: FreedStats,
     /// Extents that were deleted from the trash after it was proven that this node no longer needs their records.
-    pub trash_removal: RemovalStats,
-    /// The result of the last complete scan of the index's queues.
-    pub queue_survey: Option<QueueSurvey>,
+    pub trash_removal: TrashRemovalStats,
+    /// The result of the last complete scan of tenants' message queues.
+    pub last_queue_scan: Option<QueueScanResult>,
 }
 
 /// The census: the comparison of this node's chunks with the index.
@@ -47,8 +47,8 @@ pub struct ScrubStats {
     pub chunks_total: u64,
     /// The number of damaged chunks that were found.
     pub chunks_damaged: u64,
-    /// The last [request](JobStats::request_scrub) for which a pass has finished.
-    pub finished_request: Option<NodeId>,
+    /// The replacement node for which the last [requested](JobStats::request_scrub) pass has finished.
+    pub scrub_finished_for_node: Option<NodeId>,
 }
 
 /// Repair: the recreation of missing copies.
@@ -62,7 +62,7 @@ pub struct RepairStats {
 
 /// Extents removed from trash.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RemovalStats {
+pub struct TrashRemovalStats {
     pub extents: u64,
     pub bytes: u64,
     /// Records that were no longer needed, and their bytes.
@@ -83,7 +83,7 @@ pub struct JobStats {
     current: Mutex<JobStatsSnapshot>,
     /// The cell's nodes when the last complete census started.
     census_topology: Mutex<Option<Arc<Topology>>>,
-    pub(crate) scrub_request: Mutex<Option<NodeId>>,
+    pub(crate) scrub_requested_for_node: Mutex<Option<NodeId>>,
     pub(crate) redundancy: Mutex<RedundancyState>,
     /// Notified when the census has queued missing copies.
     pub(crate) missing_copies_queued: Arc<Notify>,
@@ -147,8 +147,8 @@ impl JobStats {
 
     /// Requests one pass of scrub at full speed before `new_node` replaces a node. Returns whether it has finished.
     pub fn request_scrub(&self, new_node: NodeId) -> bool {
-        *self.scrub_request.lock() = Some(new_node);
-        self.current.lock().scrub.finished_request == Some(new_node)
+        *self.scrub_requested_for_node.lock() = Some(new_node);
+        self.current.lock().scrub.scrub_finished_for_node == Some(new_node)
     }
 
     pub fn record_repair(&self, bytes: u32) {
@@ -158,8 +158,8 @@ impl JobStats {
         repair.bytes_repaired += u64::from(bytes);
     }
 
-    pub fn record_queue_survey(&self, survey: QueueSurvey) {
-        self.current.lock().queue_survey = Some(survey);
+    pub fn record_queue_scan(&self, scan_result: QueueScanResult) {
+        self.current.lock().last_queue_scan = Some(scan_result);
     }
 
     pub fn set_chunks_without_source(&self, chunks: u64) {

@@ -2,7 +2,7 @@
 //! responses.
 
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, Topology, replicate::WRITE_QUORUM};
-use bulkhead_cell_limits::{CHUNK_QUERY_IDS_MAX, SURVEY_TIMEOUT};
+use bulkhead_cell_limits::{CHUNK_QUERY_IDS_MAX, CHUNK_QUERY_TIMEOUT};
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_service::env::Clock;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -29,7 +29,7 @@ impl ChunkSurvey {
     /// [`Self::redundancy_margin`] needs.
     pub async fn query_with_siblings(store: &ChunkStore, topology: &Topology, ids: &[ChunkId], clock: &Clock) -> Self {
         let mut queries = BTreeMap::new();
-        for first in ids.iter().copied().map(first_sibling).collect::<BTreeSet<_>>() {
+        for first in ids.iter().copied().map(first_shard_or_chunk).collect::<BTreeSet<_>>() {
             for (id, member) in placements(topology, first) {
                 queries.entry(member.node).or_insert_with(|| (member.clone(), Vec::new())).1.push(id);
             }
@@ -41,7 +41,7 @@ impl ChunkSurvey {
         let responses = queries.into_iter().map(|(node, (member, chunks))| async move {
             let mut stored = HashSet::new();
             for ids in chunks.chunks(CHUNK_QUERY_IDS_MAX) {
-                match store.chunk_presence_on(&member, ids, clock.now() + SURVEY_TIMEOUT).await {
+                match store.chunk_presence_on(&member, ids, clock.now() + CHUNK_QUERY_TIMEOUT).await {
                     Ok(is_stored) => {
                         stored.extend(ids.iter().zip(is_stored).filter(|(_, is_stored)| *is_stored).map(|(id, _)| *id))
                     }
@@ -72,11 +72,11 @@ impl ChunkSurvey {
             return if responses().any(|response| response.is_none()) {
                 CopyStatus::Unknown
             } else {
-                CopyStatus::TooFew
+                CopyStatus::BelowQuorum
             };
         }
 
-        if present_count == replicas.len() { CopyStatus::AllPresent } else { CopyStatus::Enough }
+        if present_count == replicas.len() { CopyStatus::AllPresent } else { CopyStatus::QuorumPresent }
     }
 
     /// Returns how many more copies the chunk can lose or, given the id of a shard, how many more shards.
@@ -93,7 +93,7 @@ impl ChunkSurvey {
 }
 
 /// Maps all shards of a chunk to the first one. The id of a whole chunk is returned unchanged.
-pub fn first_sibling(id: ChunkId) -> ChunkId {
+pub fn first_shard_or_chunk(id: ChunkId) -> ChunkId {
     id.as_shard().map_or(id, |shard| id.shard_id(shard.scheme, 0))
 }
 
@@ -116,7 +116,7 @@ pub struct RedundancyMargin {
 
 impl RedundancyMargin {
     /// The chunk has no redundancy left, so the next failure makes it unreadable.
-    pub const ZERO: Self = Self { tolerable_losses: Some(0), is_certain: true };
+    pub const NO_REDUNDANCY: Self = Self { tolerable_losses: Some(0), is_certain: true };
     /// The disks in service do not have enough copies or shards to read the chunk.
     pub const UNREADABLE: Self = Self { tolerable_losses: None, is_certain: true };
 }
@@ -126,8 +126,8 @@ impl RedundancyMargin {
 pub enum CopyStatus {
     AllPresent,
     /// Enough to acknowledge a write. Repair makes the others.
-    Enough,
-    TooFew,
+    QuorumPresent,
+    BelowQuorum,
     /// A node did not respond, so there may be enough copies.
     Unknown,
 }
@@ -154,10 +154,10 @@ mod tests {
 
         for (responses, expected) in [
             (&[(1, true), (2, true), (3, true)][..], CopyStatus::AllPresent),
-            (&[(1, true), (2, true), (3, false)], CopyStatus::Enough),
-            (&[(1, true), (2, true)], CopyStatus::Enough),
+            (&[(1, true), (2, true), (3, false)], CopyStatus::QuorumPresent),
+            (&[(1, true), (2, true)], CopyStatus::QuorumPresent),
             (&[(1, true), (2, false), (4, true)], CopyStatus::Unknown),
-            (&[(1, true), (2, false), (3, false), (4, true)], CopyStatus::TooFew),
+            (&[(1, true), (2, false), (3, false), (4, true)], CopyStatus::BelowQuorum),
             (&[], CopyStatus::Unknown),
         ] {
             assert_eq!(copies(responses), expected, "{responses:?}");
@@ -165,7 +165,7 @@ mod tests {
 
         assert_eq!(
             ChunkSurvey::default().copy_status(chunk, &[]),
-            CopyStatus::TooFew,
+            CopyStatus::BelowQuorum,
             "the cell's nodes are not known"
         );
     }

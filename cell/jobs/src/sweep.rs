@@ -14,20 +14,20 @@ use bulkhead_cell_limits::{
 use bulkhead_service::Env;
 use std::time::Duration;
 
-pub struct Sweep {
+pub struct DiscardedRowCleanup {
     index: IndexHandle,
     env: Env,
     /// The number of deleted buckets that still have rows.
     deleted_buckets: u64,
 }
 
-impl Sweep {
+impl DiscardedRowCleanup {
     pub fn new(index: IndexHandle, env: Env) -> Self {
         Self { index, env, deleted_buckets: 0 }
     }
 }
 
-impl Job for Sweep {
+impl Job for DiscardedRowCleanup {
     const NAME: &'static str = "sweep";
     const YIELDS_TO_TRAFFIC: bool = true;
     type Error = IndexError;
@@ -35,9 +35,10 @@ impl Job for Sweep {
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let has_work = {
             let view = self.index.local_view();
-            let cell = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
-            self.deleted_buckets = cell.deleted_bucket_count;
-            cell.deleted_bucket_count > 0 || cell.feed_count > 0 && feed::has_unneeded_entries(view.reader())?
+            let cell_state = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
+            self.deleted_buckets = cell_state.deleted_bucket_count;
+            cell_state.deleted_bucket_count > 0
+                || cell_state.feed_count > 0 && feed::has_fully_consumed_entries(view.reader())?
         };
 
         let replica = self.index.replica();
@@ -45,7 +46,7 @@ impl Job for Sweep {
             return Ok(SWEEP_POLL_INTERVAL);
         }
 
-        execute(&self.index, Command::Move(MoveCommand::Sweep), self.env.clock.now() + COMMIT_TIMEOUT).await?;
+        execute(&self.index, Command::Move(MoveCommand::CleanUp), self.env.clock.now() + COMMIT_TIMEOUT).await?;
         Ok(SWEEP_PAUSE)
     }
 

@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     undo::{
-        EXPIRY_COMMANDS_MAX, PUTS_PER_EXPIRY_COMMAND, RECLAIM_DELAY_AFTER_GRACE, SHORTAGE_MARGIN_FRACTION,
+        EXPIRY_COMMANDS_MAX, PUTS_PER_EXPIRY_COMMAND, RECLAIM_DELAY_AFTER_GRACE, SHORTAGE_MARGIN_DIVISOR,
         UNDO_POLL_INTERVAL, UNDO_SCAN_INTERVAL,
     },
 };
@@ -27,17 +27,24 @@ use tokio::time::Instant;
 pub struct UndoLogMaintenance {
     cx: JobContext,
     capacity: Capacity,
-    raw_budget: Option<RawSpaceBudget>,
+    raw_space_budget: Option<RawSpaceBudget>,
     size: UndoSize,
     /// When to scan all logs again, unless the cell fills up first.
     next_scan_at: Instant,
     /// The bytes that the logs may keep, while they are being shortened because the disks are full.
-    disk_limit: Option<u64>,
+    bytes_max_during_shortage: Option<u64>,
 }
 
 impl UndoLogMaintenance {
-    pub fn new(cx: JobContext, capacity: Capacity, raw_budget: Option<RawSpaceBudget>) -> Self {
-        Self { next_scan_at: cx.env.clock.now(), cx, capacity, raw_budget, size: UndoSize::default(), disk_limit: None }
+    pub fn new(cx: JobContext, capacity: Capacity, raw_space_budget: Option<RawSpaceBudget>) -> Self {
+        Self {
+            next_scan_at: cx.env.clock.now(),
+            cx,
+            capacity,
+            raw_space_budget,
+            size: UndoSize::default(),
+            bytes_max_during_shortage: None,
+        }
     }
 
     async fn execute_command(&self, command: UndoCommand) -> Result<(), IndexError> {
@@ -50,50 +57,51 @@ impl Job for UndoLogMaintenance {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let JobContext { index, settings, chunks, env, grace_period: grace, .. } = &self.cx;
-        let disk_limit = self.disk_limit.take();
-        let cell = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
-        self.size = cell.undo_logs.size;
+        let JobContext { index, settings, chunks, env, grace_period, .. } = &self.cx;
+        let bytes_max_during_shortage = self.bytes_max_during_shortage.take();
+        let cell_state = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
+        self.size = cell_state.undo_logs.size;
         metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.size.bytes as f64);
         if !index.replica().is_leader() || index.replica().format_version() < UNDO_MIN_FORMAT {
             return Ok(UNDO_POLL_INTERVAL);
         }
 
-        // Read the version first, so that the value is at least as new as the version.
+        // Read the settings version first, so that `days` is at least as new as that version.
         let version = settings.version();
         let days = u16::try_from(settings.number(&UNDO_DAYS, None)).unwrap_or(u16::MAX);
 
         // Update the default only if the setting is explicitly set. A missing setting may have been lost in a recovery
         // of the control plane's directory, and falling back to the built-in default could delete undo logs.
         if settings.is_set(&UNDO_DAYS)
-            && days != cell.undo_logs.default_days
-            && version > cell.undo_logs.settings_version
+            && days != cell_state.undo_logs.default_days
+            && version > cell_state.undo_logs.settings_version
         {
             self.execute_command(UndoCommand::SetDefaultDays { days, settings_version: version }).await?;
             self.next_scan_at = env.clock.now();
         }
 
-        let overhead = index.local_view().replication_overhead(self.raw_budget)?.unwrap_or(0);
+        let overhead = index.local_view().replication_overhead(self.raw_space_budget)?.unwrap_or(0);
         let mut limit = UndoSize {
-            bytes: self.capacity.bytes.saturating_sub(cell.stored_bytes() + overhead),
-            records: self.capacity.objects.saturating_sub(cell.usage.objects),
+            bytes: self.capacity.bytes.saturating_sub(cell_state.stored_bytes() + overhead),
+            records: self.capacity.objects.saturating_sub(cell_state.usage.objects),
         };
 
         let shortage_bytes = match chunks.bytes_to_free() {
-            Some(shortage_bytes) if self.raw_budget.is_some() => {
+            Some(shortage_bytes) if self.raw_space_budget.is_some() => {
                 shortage_after_dropping_copies(shortage_bytes, index.local_view().raw_usage()?)
             }
             shortage_bytes => shortage_bytes,
         };
 
         let shortage = shortage_bytes.map(|shortage_bytes| DiskShortage {
-            bytes_to_free: shortage_bytes
-                .saturating_add(chunks.local_store().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
-            reclaim_delay: *grace + RECLAIM_DELAY_AFTER_GRACE,
+            bytes_to_free: shortage_bytes.saturating_add(chunks.local_store().extent_bytes() / SHORTAGE_MARGIN_DIVISOR),
+            reclaim_delay: *grace_period + RECLAIM_DELAY_AFTER_GRACE,
         });
 
         let is_over_limit = shortage.is_some() || self.size.excess_over(limit) != UndoSize::default();
-        if cell.undo_logs == undo::CellUndoState::default() || !is_over_limit && env.clock.now() < self.next_scan_at {
+        if cell_state.undo_logs == undo::CellUndoState::default()
+            || !is_over_limit && env.clock.now() < self.next_scan_at
+        {
             return Ok(UNDO_POLL_INTERVAL);
         }
 
@@ -102,23 +110,23 @@ impl Job for UndoLogMaintenance {
         let plan_task = read_blocking(&env.tasks, move || {
             let reader = view.reader();
             let now = view.last_command_time()?;
-            let disk_limit = match shortage {
-                Some(shortage) => undo::bytes_max_during_shortage(reader, now, shortage, disk_limit)?,
+            let bytes_max_during_shortage = match shortage {
+                Some(shortage) => undo::bytes_max_during_shortage(reader, now, shortage, bytes_max_during_shortage)?,
                 None => None,
             };
-            limit.bytes = limit.bytes.min(disk_limit.unwrap_or(u64::MAX));
-            Ok((undo::due_commands(reader, now, Some(limit), concurrency)?, disk_limit))
+            limit.bytes = limit.bytes.min(bytes_max_during_shortage.unwrap_or(u64::MAX));
+            Ok((undo::due_commands(reader, now, Some(limit), concurrency)?, bytes_max_during_shortage))
         });
 
-        let (commands, disk_limit) = plan_task.await?;
-        self.disk_limit = disk_limit;
+        let (commands, bytes_max_during_shortage) = plan_task.await?;
+        self.bytes_max_during_shortage = bytes_max_during_shortage;
         if commands.is_empty() {
             self.next_scan_at = env.clock.now() + UNDO_SCAN_INTERVAL;
             return Ok(UNDO_POLL_INTERVAL);
         }
 
         for command in commands {
-            if let UndoCommand::ExpireRecords { is_early: true, .. } = command {
+            if let UndoCommand::ExpireRecords { is_before_retention_ends: true, .. } = command {
                 metrics::counter!("bulkhead_cell_undo_log_shortenings_total").increment(1);
             }
             try_join_all((0..concurrency).map(|_| self.execute_command(command.clone()))).await?;
@@ -135,7 +143,7 @@ impl Job for UndoLogMaintenance {
 /// Returns the shortage that remains once erasure-coded blobs have dropped their full copies. Dropping them frees space
 /// as quickly as shortening a log would. `shortage_bytes` and `usage` both count one copy of each blob.
 fn shortage_after_dropping_copies(shortage_bytes: u64, usage: RawSpaceUsage) -> Option<u64> {
-    shortage_bytes.checked_sub(usage.copies_and_shards).filter(|rest| *rest > 0)
+    shortage_bytes.checked_sub(usage.copies_and_shards).filter(|remaining_bytes| *remaining_bytes > 0)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
-    format::USAGE_MIN_FORMAT,
+    format::METERING_MIN_FORMAT,
     index::IndexHandle,
     keys,
     metering::{Hour, MeterCommand, VersionCountProgress},
@@ -36,11 +36,11 @@ impl UsageMetering {
     }
 
     async fn execute_command(&self, command: MeterCommand) -> Result<CommandResponse, IndexError> {
-        execute(&self.index, Command::Meter(command), self.env.clock.now() + COMMIT_TIMEOUT).await
+        execute(&self.index, Command::Metering(command), self.env.clock.now() + COMMIT_TIMEOUT).await
     }
 
     /// Deletes the hourly usage records that are older than the retention period.
-    async fn expire(&self, now: Timestamp) -> Result<(), IndexError> {
+    async fn delete_expired_usage(&self, now: Timestamp) -> Result<(), IndexError> {
         let retention_ms = u64::try_from(USAGE_RETENTION.as_millis()).unwrap_or(u64::MAX);
         let before = Hour::containing(Timestamp(now.0.saturating_sub(retention_ms)));
         let mut next = Some(Vec::new());
@@ -61,28 +61,28 @@ impl Job for UsageMetering {
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
         // Keep the request counts in memory until all nodes can read the format of usage records.
-        if self.index.replica().format_version() < USAGE_MIN_FORMAT {
+        if self.index.replica().format_version() < METERING_MIN_FORMAT {
             return Ok(FORMAT_POLL_INTERVAL);
         }
 
-        let cell = keys::meta::cell_state().get(self.index.local_view().reader())?.unwrap_or_default();
-        let count_state = keys::meta::version_count_progress().get(self.index.local_view().reader())?;
+        let cell_state = keys::meta::cell_state().get(self.index.local_view().reader())?.unwrap_or_default();
+        let version_count_progress = keys::meta::version_count_progress().get(self.index.local_view().reader())?;
         let mut pause = TRAFFIC_REPORT_INTERVAL;
         if self.index.replica().is_leader() {
-            if cell.metering_started_at == Timestamp::default() {
+            if cell_state.metering_started_at == Timestamp::default() {
                 self.execute_command(MeterCommand::Start).await?;
             }
 
-            if count_state != Some(VersionCountProgress::Complete)
+            if version_count_progress != Some(VersionCountProgress::Complete)
                 && self.execute_command(MeterCommand::CountVersions).await?
-                    == (CommandResponse::DigestProgress { is_complete: false })
+                    == (CommandResponse::ScanProgress { is_complete: false })
             {
                 pause = VERSION_COUNT_PAUSE;
             }
 
             let now = self.env.clock.now();
             if self.last_expiry_at.is_none_or(|last| now.saturating_duration_since(last) >= USAGE_EXPIRY_INTERVAL) {
-                self.expire(cell.last_applied_at).await?;
+                self.delete_expired_usage(cell_state.last_applied_at).await?;
                 self.last_expiry_at = Some(now);
             }
         }

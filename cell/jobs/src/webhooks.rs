@@ -14,7 +14,7 @@ use bulkhead_cell_limits::sns::{
 };
 use bulkhead_cell_ops::{
     NodeContext, OpError,
-    sns::webhook::{self, DeliveryStats, Sender},
+    sns::webhook::{self, DeliveryStats, WebhookSender},
 };
 use bulkhead_model::AccountId;
 use std::{collections::BTreeMap, time::Duration};
@@ -27,9 +27,9 @@ use tokio::{
 type Webhook = (AccountId, String);
 
 pub struct WebhookDispatcher {
-    cell: NodeContext,
-    sender: Sender,
-    /// The last queue of the previous scan, if more follow.
+    node: NodeContext,
+    sender: WebhookSender,
+    /// The last queue that the previous scan read. `None` if that scan reached the end of the queues.
     last_scanned: Option<(AccountId, QueueId)>,
     /// The webhooks that need a worker, each with the earliest time at which its worker may start. They are served in
     /// the order of these times.
@@ -39,10 +39,10 @@ pub struct WebhookDispatcher {
 }
 
 impl WebhookDispatcher {
-    pub fn new(cell: NodeContext) -> Self {
-        let sender = Sender::new(cell.clone());
+    pub fn new(node: NodeContext) -> Self {
+        let sender = WebhookSender::new(node.clone());
         Self {
-            cell,
+            node,
             sender,
             last_scanned: None,
             waiting: BTreeMap::new(),
@@ -73,7 +73,7 @@ impl WebhookDispatcher {
                     Rejection::AccountMoved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue),
                 )) => {}
                 Err(error) => {
-                    self.waiting.insert(webhook.clone(), self.cell.env.clock.now() + WORKER_TIME_SLICE);
+                    self.waiting.insert(webhook.clone(), self.node.env.clock.now() + WORKER_TIME_SLICE);
                     outcome = Err(error);
                 }
             }
@@ -85,14 +85,14 @@ impl WebhookDispatcher {
     }
 
     async fn scan(&mut self) -> Result<(), OpError> {
-        let index = self.cell.index.clone();
+        let index = self.node.index.clone();
         let after = self.last_scanned.take();
-        let now = self.cell.env.clock.wall_time();
+        let now = self.node.env.clock.wall_time();
         if read::backlogs(index.local_view().reader(), after, 1)?.is_empty() {
             return Ok(());
         }
 
-        let (due_webhooks, last_queue) = read_blocking(&self.cell.env.tasks, move || {
+        let (due_webhooks, last_queue) = read_blocking(&self.node.env.tasks, move || {
             let view = index.local_view();
             let mut due_webhooks = Vec::new();
             let page = read::backlogs(view.reader(), after, SCANNED_QUEUES_MAX)?;
@@ -116,14 +116,14 @@ impl WebhookDispatcher {
 
         self.last_scanned = last_queue;
         for webhook in due_webhooks.into_iter().filter(|webhook| !self.workers.contains_key(webhook)) {
-            self.waiting.entry(webhook).or_insert(self.cell.env.clock.now());
+            self.waiting.entry(webhook).or_insert(self.node.env.clock.now());
         }
         Ok(())
     }
 
     fn start_workers(&mut self) {
-        let now = self.cell.env.clock.now();
-        let tasks = &self.cell.env.tasks;
+        let now = self.node.env.clock.now();
+        let tasks = &self.node.env.tasks;
         let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting));
         waiting.sort_by_key(|(_, ready_at)| *ready_at);
         for ((account, queue), ready_at) in waiting {
@@ -134,12 +134,12 @@ impl WebhookDispatcher {
             }
 
             let sender = self.sender.clone();
-            let stopping = tasks.stop_token();
+            let stop_token = tasks.stop_token();
             let (result_sender, worker) = oneshot::channel();
             self.workers.insert((account, queue.clone()), worker);
             tasks.spawn("webhook", async move {
                 // The receiver is dropped only when the process stops.
-                stopping
+                stop_token
                     .run_until_cancelled(async { drop(result_sender.send(sender.deliver(account, &queue).await)) })
                     .await;
             });
@@ -157,12 +157,12 @@ fn can_start_worker(account_workers: usize, total_workers: usize) -> bool {
 impl Job for WebhookDispatcher {
     const NAME: &'static str = "webhooks";
     /// The failure of one worker must not delay the others.
-    const RETRY_MAX: Duration = SCAN_INTERVAL;
+    const RETRY_DELAY_MAX: Duration = SCAN_INTERVAL;
     type Error = OpError;
 
     async fn step(&mut self) -> Result<Duration, OpError> {
         let outcome = self.collect_results();
-        if self.cell.index.replica().is_leader() {
+        if self.node.index.replica().is_leader() {
             self.scan().await?;
             self.start_workers();
         } else {

@@ -4,7 +4,7 @@
 //! separately, such as a chunk write.
 
 use super::{CHUNK_BYTES_MAX, CHUNK_FILL_TIMEOUT, READ_SLICE_BYTES};
-use bulkhead_raft_store::limits::{REPORT_INTERVAL, REPORT_TIMEOUT};
+use bulkhead_raft_store::limits::{STATUS_REPORT_INTERVAL, STATUS_REPORT_TIMEOUT};
 use std::time::Duration;
 
 /// Keys of one DeleteObjects request, as in S3.
@@ -13,7 +13,7 @@ pub const DELETE_KEYS_MAX: usize = 1_000;
 /// verified anyway, and is counted this many times in its account's statistics.
 pub const EARLY_REJECTIONS_PER_SAMPLE: u64 = 8;
 /// The cost of opening a view of the index and making one lookup. Costs are in units of a 4 KiB GET.
-pub const COST_VIEW: u64 = 1;
+pub const COST_INDEX_READ: u64 = 1;
 /// The cost of a commit. A 4 KiB PUT takes 0.30 ms of CPU, and its share of an fdatasync on three nodes.
 pub const COST_COMMIT: u64 = 4;
 /// The number of bytes read that cost one unit. A GET of 1 MiB takes 0.89 ms, which is 8 units.
@@ -35,7 +35,7 @@ pub const DOCUMENT_BYTES_PER_PART: u64 = 100;
 /// The maximum number of units of the concurrency limit that one stage holds, which equals the cost of writing 480 KiB.
 /// Larger stages, such as a chunk of 4 MiB, are capped at this, so that other work still fits under the smallest limit.
 pub const STAGE_UNITS_MAX: u64 = 15;
-/// The number of admission queues: see `admit::queue`.
+/// The number of queues in which a node's requests wait for admission.
 pub const ADMISSION_QUEUE_COUNT: usize = 128;
 /// The number of admission queues that are assigned to each account (shuffle sharding).
 pub const QUEUES_PER_ACCOUNT: usize = 8;
@@ -68,40 +68,38 @@ const _: () = assert!(
 /// immediately.
 pub const ACCOUNT_SHARE_PERCENT: u64 = 75;
 /// Interval between adjustments of the concurrency limit.
-pub const LIMIT_WINDOW: Duration = Duration::from_millis(200);
+pub const CONCURRENCY_ADJUST_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of latency samples that an adjustment needs. A kind of work is taken into account if it has at least a
 /// quarter of this number.
-pub const LIMIT_SAMPLES: u32 = 20;
+pub const CONCURRENCY_ADJUST_SAMPLES_MIN: u32 = 20;
 /// A latency is slow when it exceeds the lowest recent one by this factor.
-pub const LATENCY_TOLERANCE: u32 = 3;
+pub const SLOW_LATENCY_FACTOR: u32 = 3;
 /// A latency below this is never slow: a commit that shares its fdatasync with many others takes longer than a single
 /// commit, which is harmless.
 pub const LATENCY_TARGET_MIN: Duration = Duration::from_millis(25);
 /// A latency above this is always slow.
 pub const LATENCY_TARGET_MAX: Duration = Duration::from_secs(1);
 /// Under load, how often concurrency is reduced to measure the lowest latency again.
-pub const LATENCY_PROBE_INTERVAL: Duration = Duration::from_secs(20);
+pub const LATENCY_CALIBRATION_INTERVAL: Duration = Duration::from_secs(20);
 /// The duration of one latency probe.
-pub const LATENCY_PROBE_DURATION: Duration = Duration::from_millis(250);
+pub const LATENCY_CALIBRATION_DURATION: Duration = Duration::from_millis(250);
 /// Requests up to this cost are used as latency samples for views and commits.
-pub const COST_SAMPLED_MAX: u64 = 8;
+pub const LATENCY_SAMPLE_COST_MAX: u64 = 8;
 /// The cost of the download slices that are used as latency samples for reads.
 pub const COST_SLICE_READ: u64 = READ_SLICE_BYTES as u64 / BYTES_READ_PER_UNIT;
 /// The minimum cost of the chunks that are used as latency samples for writes: half of a 4 MiB chunk. Smaller chunks
 /// are not sampled, since several are written at once.
-pub const COST_CHUNK_SAMPLED_MIN: u64 = 64;
-const _: () = assert!(COST_CHUNK_SAMPLED_MIN > COST_SLICE_READ, "a slice read must not be sampled as a chunk write");
+pub const CHUNK_SAMPLE_COST_MIN: u64 = 64;
+const _: () = assert!(CHUNK_SAMPLE_COST_MIN > COST_SLICE_READ, "a slice read must not be sampled as a chunk write");
 const _: () = assert!(
-    (4 << 20) / BYTES_WRITTEN_PER_UNIT < COST_CHUNK_SAMPLED_MIN * LATENCY_TOLERANCE as u64,
+    (4 << 20) / BYTES_WRITTEN_PER_UNIT < CHUNK_SAMPLE_COST_MIN * SLOW_LATENCY_FACTOR as u64,
     "a 4 MiB chunk must not count as slow compared with a smaller one"
 );
 /// The first stages of a request, up to this total cost, have priority over all requests that have not started. This
 /// covers a chunk of 4 MiB and its commit.
-pub const PRIORITY_STAGE_UNITS_MAX: u64 = 160;
-const _: () = assert!(
-    (4 << 20) / BYTES_WRITTEN_PER_UNIT < PRIORITY_STAGE_UNITS_MAX,
-    "a single-chunk object must queue only once"
-);
+pub const EARLY_STAGE_UNITS_MAX: u64 = 160;
+const _: () =
+    assert!((4 << 20) / BYTES_WRITTEN_PER_UNIT < EARLY_STAGE_UNITS_MAX, "a single-chunk object must queue only once");
 /// How long a request may wait for admission before it is rejected. This must outlast an election, because requests
 /// that wait for a leader keep their units and block the queue. An election starts 1.7 to 2.2 s after the leader's last
 /// message, and writes resume within 3 s of its crash.
@@ -111,75 +109,77 @@ pub const STAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 const _: () = assert!(QUEUE_WAIT_MAX.as_millis() > 3_000, "queued requests must outlast an election");
 /// While only one account waits, its requests may wait until this long before their deadlines. That leaves time for the
 /// work itself.
-pub const SOLE_WAITER_DEADLINE_MARGIN: Duration = Duration::from_secs(2);
+pub const SINGLE_ACCOUNT_DEADLINE_MARGIN: Duration = Duration::from_secs(2);
 const _: () = assert!(
     QUEUE_WAIT_MAX.as_millis() < STAGE_WAIT_MAX.as_millis(),
     "a started request may wait longer than a new one"
 );
 /// The queue counts as a standing queue, as in CoDel, once several accounts have been waiting continuously for this
 /// long although work kept completing. Requests that have waited for [`STANDING_QUEUE_WAIT_MAX`] are then rejected.
-pub const QUEUE_STANDING_AFTER: Duration = Duration::from_millis(400);
-/// If no work completes for longer than this, for example during an election, the period counts as a gap. After a gap,
-/// the queue gets a grace period of the same length to drain.
-pub const QUEUE_GAP_MAX: Duration = Duration::from_millis(200);
-/// The maximum grace period after a gap.
-pub const QUEUE_GAP_GRACE_MAX: Duration = Duration::from_secs(1);
-/// A grace period is granted only once in this time, because a node with more gaps is overloaded.
-pub const QUEUE_GAP_GRACE_INTERVAL: Duration = Duration::from_secs(5);
+pub const STANDING_QUEUE_STARTS_AFTER: Duration = Duration::from_millis(400);
+/// If no work completes for longer than this, for example during an election, the period counts as a stall. After a
+/// stall, the queue gets as much extra time to drain as the stall lasted.
+pub const QUEUE_STALL_THRESHOLD: Duration = Duration::from_millis(200);
+/// The maximum extra time after a stall.
+pub const DRAIN_EXTENSION_MAX: Duration = Duration::from_secs(1);
+/// Extra time is granted only once in this interval, because a node that stalls more often is overloaded.
+pub const DRAIN_EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest wait in a standing queue.
 pub const STANDING_QUEUE_WAIT_MAX: Duration = Duration::from_millis(50);
-const _: () = assert!(STANDING_QUEUE_WAIT_MAX.as_millis() < QUEUE_STANDING_AFTER.as_millis());
+const _: () = assert!(STANDING_QUEUE_WAIT_MAX.as_millis() < STANDING_QUEUE_STARTS_AFTER.as_millis());
 /// The queue stops counting as standing only after no account has waited for this long. The delay is needed because
 /// rejecting all late requests at once empties the queue only for a moment.
-pub const QUEUE_STANDING_ENDS_AFTER: Duration = Duration::from_millis(100);
+pub const STANDING_QUEUE_ENDS_AFTER: Duration = Duration::from_millis(100);
 /// The number of requests that are left in a standing queue instead of being rejected. They are served soon, and most
 /// of their clients wait for a response before they send more.
 pub const STANDING_QUEUE_EXEMPT_REQUESTS: usize = 8;
 /// How long a request waits for its client before it releases the units that it holds.
 pub const RELEASE_UNITS_AFTER: Duration = Duration::from_millis(20);
 /// The number of accounts in the statistics of waiting and rejected requests.
-pub const TOP_ACCOUNTS: usize = 64;
+pub const TOP_ACCOUNTS_MAX: usize = 64;
 /// The period that those statistics cover.
 pub const TOP_ACCOUNTS_WINDOW: Duration = Duration::from_secs(60);
 /// Accounts whose limits a node tracks at once. Idle accounts are dropped; when all are busy, requests of further
 /// accounts are throttled.
 pub const ACCOUNTS_ACTIVE_MAX: usize = 65_536;
 /// The burst size of the rate limits. An account that was idle may at once use as much as its rates allow in this time.
-pub const LIMIT_BURST: Duration = Duration::from_secs(1);
+pub const RATE_LIMIT_BURST: Duration = Duration::from_secs(1);
 /// A large body is read no faster than its account's limit in bytes per second. This many bytes of each body are
 /// exempt.
-pub const PACE_FREE_BYTES: u64 = 256 << 10;
+pub const UNTHROTTLED_BODY_BYTES: u64 = 256 << 10;
 /// The minimum rate at which a body is read, in bytes per second. At this rate a chunk fills before its timeout.
-pub const PACE_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
-const _: () = assert!(PACE_BYTES_PER_SECOND_MIN * CHUNK_FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
+pub const THROTTLED_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
+const _: () = assert!(THROTTLED_BYTES_PER_SECOND_MIN * CHUNK_FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
 /// The shortest pause between two reads of a rate-limited body. Shorter pauses are skipped, because they are not worth
 /// a timer.
-pub const PACE_DELAY_MIN: Duration = Duration::from_millis(5);
+pub const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(5);
 /// Each node has an equal share of an account's rate limit, and lends unused parts of it to its peers. It always keeps
 /// its share divided by this number.
-pub const LIMIT_FLOOR_DIVISOR: u32 = 10;
+pub const RETAINED_RATE_SHARE_DIVISOR: u32 = 10;
 /// How often an active account's limits are read from the index. A change takes effect within this time on a node that
 /// has applied it.
-pub const LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a node may use a part of a rate limit that it has borrowed from a peer, counted from its request.
-pub const LOAN_BORROWER_DURATION: Duration = Duration::from_secs(2);
-/// How long the lender cannot use a share that it has lent.
-pub const LOAN_LENDER_DURATION: Duration = Duration::from_millis(2_500);
+pub const RATE_LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node may use a part of a rate limit that it has borrowed from a peer, counted from the time of its
+/// request.
+pub const BORROWED_RATE_TTL: Duration = Duration::from_secs(2);
+/// How long after lending a part of a rate limit to a peer the node may use that part itself again.
+pub const LENT_RATE_RECLAIM_DELAY: Duration = Duration::from_millis(2_500);
 const _: () = assert!(
-    LOAN_BORROWER_DURATION.as_millis() < LOAN_LENDER_DURATION.as_millis(),
+    BORROWED_RATE_TTL.as_millis() < LENT_RATE_RECLAIM_DELAY.as_millis(),
     "a loan must expire at the borrower before it does at the lender"
 );
-const _: () = assert!(REPORT_INTERVAL.as_millis() + REPORT_TIMEOUT.as_millis() < LOAN_BORROWER_DURATION.as_millis());
-/// Outstanding loans to one peer.
+const _: () =
+    assert!(STATUS_REPORT_INTERVAL.as_millis() + STATUS_REPORT_TIMEOUT.as_millis() < BORROWED_RATE_TTL.as_millis());
+/// The maximum number of outstanding loans of an account's rate limit to one peer.
 pub const LOANS_PER_PEER_MAX: usize = 4;
 /// The maximum number of accounts whose demand one node reports to another. The accounts closest to a limit are chosen.
-pub const DEMANDS_PER_REPORT: usize = 256;
-/// The maximum size of a report of demands.
-pub const REPORT_BYTES_MAX: usize = 32 << 10;
-/// Bytes per second that count as one unit of demand.
+pub const ACCOUNTS_PER_DEMAND_REPORT_MAX: usize = 256;
+/// The maximum size of the message in which a node reports its accounts' demand to a peer.
+pub const DEMAND_REPORT_BYTES_MAX: usize = 32 << 10;
+/// The unit in which a node reports the demand for byte rates to its peers, in bytes per second.
 pub const BYTES_PER_DEMAND_UNIT: u64 = 1 << 10;
 /// The longest `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// A node reports the outcomes of requests for this many intervals of this length.
-pub const OUTCOME_INTERVALS: u64 = 6;
+pub const RECENT_OUTCOME_INTERVAL_COUNT: u64 = 6;
 pub const OUTCOME_INTERVAL_MS: u64 = 5_000;

@@ -10,8 +10,8 @@ pub const ITEMS_IN_FLIGHT_MAX: usize = 16;
 pub const BATCH_TIME_MAX: Duration = Duration::from_secs(15);
 /// The maximum number of pack tables (lists of the deduplicated pieces in a blob) that one ListPieces or FindPieces
 /// request reads.
-pub const TABLES_READ_MAX: usize = 32;
-/// The number of hints (entries of the deduplication index) that are read in one admission stage, and the number that
-/// cost one admission unit.
-pub const HINTS_PER_PAGE: usize = 16_384;
-pub const HINTS_PER_UNIT: u64 = 256;
+pub const PACK_TABLES_READ_MAX: usize = 32;
+/// The number of entries of the fingerprint index that are read in one admission stage, and the number that cost one
+/// admission unit.
+pub const FINGERPRINTS_PER_PAGE: usize = 16_384;
+pub const FINGERPRINTS_PER_ADMISSION_UNIT: u64 = 256;

@@ -15,15 +15,15 @@ const _: () = assert!(CHUNK_BYTES_MAX as usize <= PENDING_WRITE_BYTES_MAX);
 /// long for the last.
 pub const CHUNK_BATCH_BYTES_MAX: usize = 16 << 20;
 /// How long chunks moved by compaction may wait while tenants' chunks keep the writer busy.
-pub const BACKGROUND_WRITE_AGE_MAX: Duration = Duration::from_millis(250);
+pub const COMPACTION_WRITE_DELAY_MAX: Duration = Duration::from_millis(250);
 /// The size of the buffer for direct I/O writes, and of one such write. Larger writes would delay the syncs of other
 /// files at the device, and smaller ones would reduce throughput. It is one page more than 256 KiB, so that a record's
 /// header needs no separate write.
 pub const DIRECT_WRITE_BYTES: usize = 260 << 10;
 /// Concurrent reads of chunks on one disk. Each holds at most one chunk in memory.
-pub const CHUNK_READS_MAX: usize = 32;
+pub const CONCURRENT_CHUNK_READS_MAX: usize = 32;
 /// Threads for blocking work, started on demand: tokio's default, plus those that 64 hung disks can hold.
-pub const BLOCKING_THREADS_MAX: usize = 512 + 64 * (CHUNK_READS_MAX + 4);
+pub const BLOCKING_THREADS_MAX: usize = 512 + 64 * (CONCURRENT_CHUNK_READS_MAX + 4);
 /// Free space kept for Raft, the index and deletions. No extent is created for ordinary writes, and nothing is added to
 /// the index, unless this and one extent for compaction stay free.
 pub const DISK_RESERVE_BYTES: u64 = (1 << 30) - STARTUP_RESERVE_BYTES;
@@ -32,17 +32,18 @@ pub const DISK_RESERVE_BYTES: u64 = (1 << 30) - STARTUP_RESERVE_BYTES;
 /// space.
 pub const COMPACTION_RESERVE_BYTES: u64 = DISK_RESERVE_BYTES / 2;
 /// The maximum number of chunks that are freed while holding the lock once, because readers wait for that lock.
-pub const FREE_BATCH_CHUNKS_MAX: usize = 1_000;
+pub const CHUNK_INDEX_BATCH_SIZE: usize = 1_000;
 /// The window in which a disk's latency is measured.
 pub const LATENCY_WINDOW: Duration = Duration::from_secs(60);
 /// An extent is compacted when less than this share of it is live.
-pub const COMPACTION_LIVE_PERCENT: u128 = 70;
+pub const COMPACTION_LIVE_PERCENT_THRESHOLD: u128 = 70;
 /// The extent that is open for writing is also compacted when its dead records exceed the extent size divided by this
 /// number.
-pub const OPEN_EXTENT_DEAD_FRACTION: u64 = 8;
+pub const OPEN_EXTENT_DEAD_DIVISOR: u64 = 8;
 /// The open extent is also compacted when its dead records exceed both this size and all live data of the disk.
 pub const OPEN_EXTENT_DEAD_BYTES_MIN: u64 = 2 << 20;
-/// An open extent preallocates the live bytes of its disk divided by this number, but at least the minimum.
+/// An open extent preallocates the live bytes of its disk divided by this number, but at least
+/// [`EXTENT_GROWTH_BYTES_MIN`].
 pub const EXTENT_GROWTH_DIVISOR: u64 = 4;
 pub const EXTENT_GROWTH_BYTES_MIN: u64 = 1 << 20;
 /// The payload bytes that compaction copies per sync. An ordinary write may have to wait for that sync.
@@ -57,7 +58,7 @@ pub const TRASH_EXTENTS_MAX: usize = 4;
 pub const SPARE_EXTENT_SPACE_DIVISOR: u64 = 32;
 /// A spare file is prefilled with zeros after tenants have filled an extent within this time. With slower writes, the
 /// gain would not be worth the wear on the disk.
-pub const PREFILL_AFTER_BURST_MAX: Duration = Duration::from_secs(120);
+pub const PREFILL_TRIGGER_FILL_TIME: Duration = Duration::from_secs(120);
 /// The minimum extent size for prefilling spare files. Smaller extents fill up too quickly for one prefilled spare to
 /// help.
 pub const PREFILLED_EXTENT_BYTES_MIN: u64 = 256 << 20;
@@ -69,7 +70,7 @@ pub const PREFILL_STEPS_MAX: usize = 128;
 pub const TRASH_CHECK_BATCH_MAX: usize = 1_000;
 /// The number of extents that may fail with I/O errors before the disk accepts no more writes. Each failed extent keeps
 /// its preallocated space until the node restarts.
-pub const EXTENT_FAILURES_MAX: u32 = 8;
+pub const IO_ERRORS_PER_DISK_MAX: u32 = 8;
 /// The interval between health checks of each disk. The `_TICKS` limits below count these intervals.
 pub const DISK_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Ticks without progress after which new chunks avoid a disk.
@@ -77,7 +78,7 @@ pub const DISK_STALLED_TICKS: u64 = 2;
 /// Ticks without progress after which a disk is taken out of service. A drive retries a bad sector for about 7 seconds.
 pub const DISK_HUNG_TICKS: u64 = 15;
 /// The number of ticks that a single I/O call may take on a disk that still completes other calls.
-pub const DISK_CALL_TICKS_MAX: u64 = 60;
+pub const DISK_IO_CALL_TICKS_MAX: u64 = 60;
 /// Ticks between the test writes that find a failure of an idle disk.
 pub const DISK_PROBE_TICKS: u64 = 10;
 /// How long closing a disk waits for the calls that are running on it.
@@ -87,14 +88,14 @@ pub const EXTENTS_CHECKED_PER_TICK: usize = 128;
 /// An empty disk gets at most this many times the writes of an equally busy disk that is nearly full.
 pub const DISK_WEIGHT_RATIO_MAX: u64 = 4;
 /// With less free space than this, the index's disk gets no chunks while another disk has twice as much free space.
-pub const INDEX_DISK_HEADROOM_BYTES: u64 = 128 << 30;
+pub const INDEX_DISK_FREE_BYTES_MIN: u64 = 128 << 30;
 /// A put returns once two copies are stored. This limits the bytes of the third copies that are still being written
 /// afterwards.
 pub const THIRD_COPY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(CHUNK_BYTES_MAX as usize <= THIRD_COPY_BYTES_MAX);
 /// How long a put waits for its third copy to fit within [`THIRD_COPY_BYTES_MAX`]. After that, the copy is left to
 /// repair.
-pub const THIRD_COPY_TIMEOUT: Duration = Duration::from_millis(100);
+pub const THIRD_COPY_BUDGET_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for one chunk on one replica, whatever the deadline of the request.
 pub const REPLICA_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// How long a read waits for one replica before it also asks the next (hedged request).
@@ -102,14 +103,14 @@ pub const READ_HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// How long repair waits for a shard before it also reads the remaining ones.
 pub const REBUILD_HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// Bytes of chunks that reads reconstruct at once. Each takes about twice its size in memory.
-pub const RECONSTRUCTING_BYTES_MAX: usize = 64 << 20;
-const _: () = assert!(CHUNK_BYTES_MAX as usize <= RECONSTRUCTING_BYTES_MAX);
+pub const RECONSTRUCTION_MEMORY_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(CHUNK_BYTES_MAX as usize <= RECONSTRUCTION_MEMORY_BYTES_MAX);
 /// Bytes of reconstructed chunks that are kept for the following slices of downloads.
-pub const RECONSTRUCTED_BYTES_MAX: usize = 64 << 20;
+pub const RECONSTRUCTED_CACHE_BYTES_MAX: usize = 64 << 20;
 /// The number of reconstructed chunks that are cached.
-pub const RECONSTRUCTED_CHUNKS_MAX: usize = 128;
+pub const RECONSTRUCTED_CACHE_CHUNKS_MAX: usize = 128;
 /// How long a reconstructed chunk is cached.
-pub const RECONSTRUCTED_TTL: Duration = Duration::from_secs(2);
+pub const RECONSTRUCTED_CACHE_TTL: Duration = Duration::from_secs(2);
 /// Consecutive failures after which a peer is tried last.
 pub const PEER_FAILURES_MAX: u32 = 3;
 /// Consecutive failed polls of a peer's free space before the peer counts as down. Together they take longer than a
@@ -127,4 +128,4 @@ pub const REPAIRS_QUEUED_MAX: usize = 65_536;
 /// Chunks in one request that asks a peer which of them it has.
 pub const CHUNK_QUERY_IDS_MAX: usize = 1_024;
 /// Bytes of a removed extent that are returned to the file system at once.
-pub const EXTENT_RELEASE_STEP_BYTES: u64 = 8 << 20;
+pub const EXTENT_TRUNCATE_STEP_BYTES: u64 = 8 << 20;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 /// A request waits for a new check of its account's route if the last check started longer ago than this.
-pub const CHECK_TTL: Duration = Duration::from_secs(3);
+pub const ROUTE_CHECK_TTL: Duration = Duration::from_secs(3);
 /// How often the routes of accounts in use are checked.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request waits for a check before it is relayed.
-pub const CHECK_WAIT_MAX: Duration = Duration::from_secs(7);
+pub const ROUTE_CHECK_WAIT_MAX: Duration = Duration::from_secs(7);
 /// How long an account counts as in use after its last request.
 pub const ACCOUNT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a check waits for the routers and the control plane together.
@@ -21,13 +21,13 @@ pub const LOOKUP_ROUTERS_MAX: usize = 3;
 pub const LOOKUP_ACCOUNTS_MAX: usize = 10_000;
 /// How long a check waits for the index when there is no router to relay requests to. Long enough to outlast a leader
 /// election.
-pub const INDEX_TIMEOUT: Duration = Duration::from_secs(5);
+pub const INDEX_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The average time between two requests for the list of routers.
-pub const DISCOVERY_INTERVAL: Duration = Duration::from_secs(20);
+pub const ROUTER_DISCOVERY_INTERVAL: Duration = Duration::from_secs(20);
 /// The time between two requests for the list of routers while the node knows no router.
-pub const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub const ROUTER_DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a request for the list of routers.
-pub const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(6);
+pub const ROUTER_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a router is remembered after the control plane stops listing it. Long enough to outlast a restart of the
 /// router or the control plane.
 pub const ROUTER_TTL: Duration = Duration::from_secs(600);
@@ -39,5 +39,6 @@ pub const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub const CACHE_ENTRIES_MAX: usize = 4_096;
 
 // Steady traffic never waits for a check, even if every lookup times out.
-const _: () = assert!(CHECK_INTERVAL.as_millis() + LOOKUP_TIMEOUT.as_millis() < CHECK_TTL.as_millis());
-const _: () = assert!(LOOKUP_TIMEOUT.as_millis() + INDEX_TIMEOUT.as_millis() < CHECK_WAIT_MAX.as_millis());
+const _: () = assert!(ROUTE_CHECK_INTERVAL.as_millis() + LOOKUP_TIMEOUT.as_millis() < ROUTE_CHECK_TTL.as_millis());
+const _: () =
+    assert!(LOOKUP_TIMEOUT.as_millis() + INDEX_CATCH_UP_TIMEOUT.as_millis() < ROUTE_CHECK_WAIT_MAX.as_millis());

@@ -12,10 +12,10 @@ pub const FEED_CONSUMERS_MAX: usize = 8;
 pub const FEED_BYTES_MAX: u64 = 256 << 20;
 /// The number of leading bytes of a queue message's row that a feed entry keeps, which is enough for the message's
 /// position in its queue. Whole messages would fill the feed, since every receive changes a message.
-pub const FEED_MESSAGE_BYTES: usize = 32;
+pub const FEED_MESSAGE_PREFIX_BYTES: usize = 32;
 /// How long a consumer may be inactive before it is removed.
 pub const FEED_CONSUMER_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Entries of a feed that one command deletes at most.
-pub const FEED_ENTRIES_DELETED_MAX: usize = 256;
+pub const FEED_ENTRY_DELETES_PER_COMMAND: usize = 256;
 /// Rows that one command adds to a bucket's digest.
 pub const DIGEST_ROWS_PER_COMMAND: usize = 1_000;

@@ -14,7 +14,7 @@ pub const ACCESS_KEYS_PER_ACCOUNT_MAX: u64 = 100;
 /// Uploads in progress of one account.
 pub const UPLOADS_PER_ACCOUNT_MAX: u64 = 100_000;
 /// The maximum number of leftover rows of a deleted bucket's uploads that one command deletes.
-pub const DROPPED_ROWS_PER_COMMAND: usize = 64;
+pub const DELETED_BUCKET_ROWS_PER_COMMAND: usize = 64;
 /// The minimum time between two ticks, measured by a monotonic clock. Ticks are a replicated counter that measures time
 /// for expiry: see `bulkhead_cell_jobs::ticks`.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(60);
@@ -29,14 +29,14 @@ const _: () =
 pub const OUTCOMES_EXPIRED_PER_COMMAND: usize = 4;
 /// Recorded outcomes that a tick expires, so that the table also shrinks without writes.
 pub const OUTCOMES_EXPIRED_PER_TICK: usize = 4_096;
-/// The limit of recorded outcomes before format 14. Later formats use `Capacity::recorded_outcomes_max`. At the limit,
-/// writes are throttled, since expiring an outcome early could execute a request twice.
+/// The limit of recorded outcomes before data format 14. Later formats use `Capacity::recorded_outcomes_max`. At the
+/// limit, writes are throttled, since expiring an outcome early could execute a request twice.
 pub const LEGACY_OUTCOMES_MAX: u64 = 4_000_000;
 /// How often a node records when access keys were last used. A new use is recorded only if it is [`KEY_USE_RESOLUTION`]
-/// later than the recorded one, and for at most [`KEY_USES_MAX`] keys.
+/// later than the recorded one, and for at most [`BUFFERED_KEY_USES_MAX`] keys.
 pub const KEY_USES_FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 pub const KEY_USE_RESOLUTION: Duration = Duration::from_secs(60 * 60);
-pub const KEY_USES_MAX: usize = 4_096;
+pub const BUFFERED_KEY_USES_MAX: usize = 4_096;
 /// How long an upload may write under one upload epoch (a period to which a node's new blobs belong). After that, the
 /// epoch is closed and the upload is rejected.
 pub const UPLOAD_EPOCH_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -48,5 +48,5 @@ const _: () =
 /// Garbage rows that one command deletes. This many fit in one Raft entry.
 pub const GARBAGE_ROWS_PER_COMMAND: usize = 512;
 const _: () = assert!(GARBAGE_ROWS_PER_COMMAND * 32 <= RAFT_ENTRY_BYTES_MAX);
-/// A node that runs a lifecycle pass reports at least this often, or another node takes over.
+/// A node that runs a lifecycle pass must report its progress at least this often. Otherwise another node takes over.
 pub const LIFECYCLE_LEASE: Duration = Duration::from_secs(5 * 60);

@@ -16,18 +16,18 @@ pub const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between polls of the outbox.
 pub const OUTBOX_INTERVAL: Duration = Duration::from_millis(250);
 /// Outbox messages that are sent in one step.
-pub const OUTBOX_BATCH: usize = 32;
+pub const OUTBOX_MESSAGES_PER_STEP: usize = 32;
 /// Timeout for one outbox message: the control plane's response, and the commit of its acknowledgement.
 pub const OUTBOX_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two upload epochs of a node. Bytes that were never referenced can be freed only after their epoch
 /// is closed.
 pub const EPOCH_ROTATION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Timeout for opening an epoch.
-pub const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
+pub const EPOCH_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the leader waits beyond [`super::UPLOAD_EPOCH_LIFETIME`] before it closes an epoch that its node has not
 /// closed. If the node has left the cell, the leader waits only this long after the epoch was opened.
-pub const EPOCH_ABSENT_MAX: Duration = Duration::from_secs(60 * 60);
-/// Interval between passes over the garbage.
+pub const ABANDONED_EPOCH_CLOSE_DELAY: Duration = Duration::from_secs(60 * 60);
+/// Interval between passes over the garbage rows, which list the blobs that are no longer referenced.
 pub const GARBAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// Garbage rows that are read at once.
 pub const GARBAGE_PAGE_ROWS: usize = 1_024;
@@ -39,7 +39,7 @@ pub const GARBAGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const CENSUS_PAGE_LOCAL_CHUNKS: usize = 1_024;
 /// Blobs of the index that the census compares at once.
 pub const CENSUS_PAGE_BLOBS: usize = 1_024;
-/// The maximum number of chunks, of the blobs that were read from the index, that the census compares at once.
+/// The maximum total number of chunks in the blobs that the census compares at once.
 pub const CENSUS_PAGE_CHUNKS: u64 = 4_096;
 /// Timeout for a linearizable view for the census.
 pub const CENSUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,16 +47,17 @@ pub const CENSUS_TIMEOUT: Duration = Duration::from_secs(10);
 pub const CENSUS_PAUSE: Duration = Duration::from_millis(5);
 /// Interval between checks whether a census is due, or can continue.
 pub const CENSUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The census pauses while this node lacks this many copies. The rest of the repair queue is for copies that readers
-/// find missing.
+/// The census pauses while this many of the node's missing copies are queued for repair. The rest of the repair queue
+/// is for copies that readers find missing.
 pub const CENSUS_QUEUED_REPAIRS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
 /// The maximum number of chunks without a reachable copy that stay in the repair queue. More of them would keep the
 /// census from queueing repairable chunks.
 pub const REPAIRS_WITHOUT_SOURCE_MAX: usize = CENSUS_QUEUED_REPAIRS_MAX / 8 * 7;
-/// While the census pauses, chunks with one copy left are queued until this node lacks this many copies.
-pub const REPAIRS_URGENT_MAX: usize = REPAIRS_QUEUED_MAX / 4 * 3;
+/// While the census pauses, chunks with one copy left are still queued, until the repair queue has this many of the
+/// node's missing copies.
+pub const URGENT_REPAIRS_QUEUED_MAX: usize = REPAIRS_QUEUED_MAX / 4 * 3;
 /// Interval between adjustments of a disk's pace.
-pub const PACE_INTERVAL: Duration = Duration::from_millis(250);
+pub const PACE_ADJUST_INTERVAL: Duration = Duration::from_millis(250);
 /// The p99 latency of tenant requests that background I/O must not push a disk beyond, until the blueprint's own
 /// objective is known.
 pub const DEFAULT_LATENCY_OBJECTIVE: Duration = Duration::from_millis(250);
@@ -65,20 +66,21 @@ pub const BACKGROUND_OPERATIONS_MAX: u32 = 16;
 /// The pause after a background operation on a disk is no longer than the operation's bytes take at this rate.
 pub const BACKGROUND_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Longest time until a job notices a new disk.
-pub const DISK_JOBS_INTERVAL: Duration = Duration::from_secs(5);
+pub const DISK_JOB_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Concurrent repairs for each disk of a node. Each holds one chunk in memory.
 pub const REPAIRS_PER_DISK: usize = 4;
 /// Memory for the chunks that a node is repairing.
-pub const REPAIR_BYTES_MAX: usize = 512 << 20;
+pub const REPAIR_MEMORY_BYTES_MAX: usize = 512 << 20;
 /// The next round of repair starts without a pause after a round that made this many copies.
-pub const REPAIR_BUSY_ROUND_COPIES: usize = 256;
+pub const REPAIR_COPIES_TO_SKIP_PAUSE: usize = 256;
 /// The reported rate of repair is the average over this time.
 pub const REPAIR_RATE_WINDOW: Duration = Duration::from_secs(60);
-/// Below this percentage of free space, a disk compacts extents that are up to [`TIGHT_LIVE_PERCENT`] live.
-pub const TIGHT_FREE_PERCENT: u64 = 12;
-pub const TIGHT_LIVE_PERCENT: u128 = 95;
+/// Below this percentage of free space, a disk compacts extents that are up to [`LOW_SPACE_COMPACTION_LIVE_PERCENT`]
+/// live.
+pub const LOW_SPACE_FREE_PERCENT: u64 = 12;
+pub const LOW_SPACE_COMPACTION_LIVE_PERCENT: u128 = 95;
 /// Below this percentage of free space, compaction does not yield to tenants.
-pub const URGENT_FREE_PERCENT: u64 = 7;
+pub const URGENT_COMPACTION_FREE_PERCENT: u64 = 7;
 /// Interval between checks whether tenants use the disk.
 pub const BUSY_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Rate of tenants' operations above which the disk counts as busy.
@@ -99,14 +101,15 @@ pub const REPAIR_ROUND_DURATION: Duration = Duration::from_secs(30);
 pub const REPAIR_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Timeout for making one copy.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for one query to a peer or the index.
-pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for asking a peer which chunks it has, or the index whether they are needed.
+pub const CHUNK_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Payload that one step of compaction copies.
 pub const COMPACTION_STEP_BYTES: u64 = 64 << 20;
 /// Pause when another step of compaction would achieve nothing.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
-/// Rate of compaction on each disk at the pace `gentle`, or while tenants' requests queue for admission to the node.
-pub const COMPACTION_BYTES_PER_SECOND_BUSY: u64 = 16 << 20;
+/// The rate of compaction on each disk when the setting `cell.compaction` is `gentle`, or while tenants' requests queue
+/// for admission to the node.
+pub const COMPACTION_THROTTLED_BYTES_PER_SECOND: u64 = 16 << 20;
 /// Timeout for asking the index whether the records of an extent in trash are needed.
 pub const TRASH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks whether a pass of lifecycle rules is due.
@@ -122,7 +125,7 @@ pub const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts for each command of a lifecycle pass.
 pub const LIFECYCLE_ATTEMPTS: usize = 10;
 /// The damaged copies and shards that a node remembers across a restart. Scrub finds any others again.
-pub const DAMAGE_SAVED_MAX: usize = 32_768;
+pub const SAVED_DAMAGED_CHUNKS_MAX: usize = 32_768;
 /// How many of the saved damaged records are read again before each round of repair.
 pub const DAMAGE_RECHECKS_PER_ROUND: usize = 256;
 /// How often a node looks for data disks that have no label yet.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The size at which a journal starts its next file. A file is read into memory as a whole.
-pub const JOURNAL_FILE_BYTES: u64 = 8 << 20;
+pub const JOURNAL_FILE_TARGET_BYTES: u64 = 8 << 20;
 /// Pause between two syncs of the journals, and between two checks of which buckets are logged.
 pub const JOURNAL_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum size of the access logs that wait for delivery. Beyond this, the oldest are dropped.
@@ -15,7 +15,7 @@ pub const DELIVERY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub const LOG_PREFIX_BYTES_MAX: usize = 512;
 /// The maximum length in characters of a client-supplied text in a journal, such as the user agent. A percent-encoded
 /// key fits.
-pub const LOGGED_TEXT_MAX: usize = 4_096;
+pub const LOGGED_TEXT_CHARACTERS_MAX: usize = 4_096;
 /// How long a node searches its journal for one call.
 pub const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// Access logs of one account between two deliveries. Further logs are dropped, so that they do not displace those of

@@ -17,7 +17,7 @@ pub mod moves;
 pub mod named_keys;
 pub mod notifications;
 pub mod packs;
-mod poison;
+mod quarantine;
 pub mod queue_maintenance;
 pub mod queue_requests;
 pub mod queues;
@@ -27,7 +27,7 @@ pub mod sqs;
 pub mod undo;
 pub mod usage;
 
-pub use self::{admission::*, chunks::*, index::*, jobs::*, poison::*, s3::*};
+pub use self::{admission::*, chunks::*, index::*, jobs::*, quarantine::*, s3::*};
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ const _: () = assert!(DELETE_COMMAND_KEYS_MAX * (1_024 + 256) <= RAFT_ENTRY_BYTE
 /// How long a router may stall while reading a response or sending a body, and how far it may fall behind the minimum
 /// rate. Much longer than the router's own limits for slow clients: otherwise the cell would abort such requests first,
 /// and appear broken to the router.
-pub const ROUTER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub const ROUTER_STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Size of the file that reserves space for startup, taken from the disk's reserve of 1 GiB. A node that cannot start
 /// for lack of space deletes the file, because opening the index flushes up to 128 MiB of its write-ahead log and
 /// creates new files.
@@ -64,26 +64,29 @@ pub const STARTUP_RESERVE_BYTES: u64 = 256 << 20;
 pub const STARTUP_RESERVE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A development node scales the startup reserve file with its write-ahead log while this much is free beyond the
 /// disk's reserve.
-pub const STARTUP_RESERVE_AMPLE_BYTES: u64 = 2 << 30;
-/// The size of a scaled file while the write-ahead log is shorter than one step.
+pub const STARTUP_RESERVE_SCALING_FREE_BYTES: u64 = 2 << 30;
+/// The smallest size of a startup reserve file that is scaled with the write-ahead log. It applies while the log is
+/// shorter than [`STARTUP_RESERVE_STEP_BYTES`].
 pub const STARTUP_RESERVE_BYTES_MIN: u64 = 4 << 20;
 pub const STARTUP_RESERVE_STEP_BYTES: u64 = 1 << 20;
-/// Interval between adjustments of a scaled file.
+/// Interval between adjustments of a startup reserve file that is scaled with the write-ahead log.
 pub const STARTUP_RESERVE_RESIZE_INTERVAL: Duration = Duration::from_secs(2);
-/// A write-ahead log is idle if it grows by at most this many bytes during this many adjustments.
+/// A write-ahead log is idle if it grows by at most this many bytes during [`IDLE_WAL_SAMPLES`] adjustments of the
+/// startup reserve file.
 pub const IDLE_WAL_GROWTH_BYTES: u64 = 256 << 10;
 pub const IDLE_WAL_SAMPLES: u32 = 10;
 /// Size of a request body of the admin API.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
-/// The maximum size of the request with which the control plane stores its recovery notes in a cell. The notes list the
-/// cells of the fleet.
+/// The maximum size of the request with which the control plane stores, in a cell, the information that it needs for
+/// its own recovery. This includes the list of the fleet's cells.
 pub const FLEET_NOTES_BYTES_MAX: usize = 896 << 10;
 /// The maximum size of one account's restrictions, as JSON.
 pub const RESTRICTIONS_BODY_BYTES_MAX: usize = 2 << 20;
 /// A page of restrictions includes no further account once it has reached this size.
 pub const RESTRICTIONS_PAGE_BYTES: usize = 32 << 10;
-/// The number of accounts in each category of pending work that a node's summary lists.
-pub const PENDING_ACCOUNTS_MAX: usize = 64;
+/// The maximum number of accounts that a node's summary of restrictions lists in each category, such as accounts with
+/// paused rules or unsent writes.
+pub const ACCOUNTS_NEEDING_ACTION_MAX: usize = 64;
 /// The number of sessions and share links that an account can revoke within eight days. Sign-outs may use at most half
 /// of this limit.
 pub const REVOKED_SESSIONS_MAX: usize = 4_096;

@@ -28,13 +28,13 @@ const _: () = assert!(
         <= RAFT_ENTRY_BYTES_MAX / 4
 );
 /// Days between two rotations, and their default, as in KMS.
-pub const ROTATION_DAYS: RangeInclusive<u32> = 90..=2_560;
+pub const ROTATION_DAYS_RANGE: RangeInclusive<u32> = 90..=2_560;
 pub const ROTATION_DAYS_DEFAULT: u32 = 365;
 /// Days that a key waits for its deletion, and their default, as in KMS.
-pub const WAITING_DAYS: RangeInclusive<u32> = 7..=30;
-pub const WAITING_DAYS_DEFAULT: u32 = 30;
+pub const DELETION_WAITING_DAYS_RANGE: RangeInclusive<u32> = 7..=30;
+pub const DELETION_WAITING_DAYS_DEFAULT: u32 = 30;
 /// Entries of a page of keys, aliases or tags, and their default.
-pub const PAGE_ENTRIES: RangeInclusive<u32> = 1..=1_000;
+pub const PAGE_ENTRIES_RANGE: RangeInclusive<u32> = 1..=1_000;
 pub const PAGE_ENTRIES_DEFAULT: u32 = 100;
 /// The number of keys that one step of the rotation and deletion job reads.
 pub const KEYS_PER_STEP: usize = 100;

@@ -11,18 +11,19 @@ pub const RULES_BYTES_MAX: usize = 64 << 10;
 
 /// Listeners of one account, and of a cell. One command copies an event to all listeners of its bucket.
 pub const LISTENERS_PER_ACCOUNT_MAX: u64 = 32;
-pub const LISTENERS_MAX: u64 = 2_048;
+pub const LISTENERS_PER_CELL_MAX: u64 = 2_048;
 /// Lagging listeners are disconnected once an account's messages exceed its message quota divided by this number.
 pub const LISTENER_QUOTA_DIVISOR: u64 = 2;
 /// How long a listener stays registered after its node stops renewing its lease, and how often the node renews it.
-pub const LISTENER_LEASE: Duration = Duration::from_secs(120);
+pub const LISTENER_LEASE_DURATION: Duration = Duration::from_secs(120);
 pub const LISTENER_RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a listener retries a command. Far longer than an election.
 pub const LISTENER_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-const _: () =
-    assert!(2 * (LISTENER_RENEWAL_INTERVAL.as_secs() + LISTENER_RETRY_TIMEOUT.as_secs()) < LISTENER_LEASE.as_secs());
+const _: () = assert!(
+    2 * (LISTENER_RENEWAL_INTERVAL.as_secs() + LISTENER_RETRY_TIMEOUT.as_secs()) < LISTENER_LEASE_DURATION.as_secs()
+);
 /// The pause between two reads of a listener's queue, and the events of one read.
 pub const LISTENER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const LISTENER_BATCH_MAX: usize = 256;
 /// The longest time that a stream may be idle. A router aborts a response after a minute without data.
-pub const LISTENER_PING_MAX: Duration = Duration::from_secs(10);
+pub const LISTENER_PING_INTERVAL_MAX: Duration = Duration::from_secs(10);

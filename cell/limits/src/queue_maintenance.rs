@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 /// The job reads one page of accounts in this interval. A page includes no further account after this many rows.
-pub const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
-pub const SURVEY_ROWS: usize = 2 * super::queues::QUEUES_PER_ACCOUNT_MAX;
+pub const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+pub const QUEUE_SCAN_ROWS_PER_PAGE: usize = 2 * super::queues::QUEUES_PER_ACCOUNT_MAX;
 /// Queues of one account that the job works on at once.
-pub const DUE_PER_ACCOUNT_MAX: usize = 64;
+pub const DUE_QUEUES_PER_ACCOUNT_MAX: usize = 64;
 /// The pause between two commands.
 pub const COMMAND_PAUSE: Duration = Duration::from_millis(5);
 /// Expired messages are deleted this much later, so that one command deletes many. They are not delivered meanwhile.

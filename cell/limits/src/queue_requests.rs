@@ -10,4 +10,4 @@ pub const LABEL_BYTES_MAX: usize = 80;
 pub const UNVERIFIED_BYTES_MAX: u64 = 32 << 20;
 /// How long a long-polling request counts as a possible cause if the node crashes. After this time it is only waiting
 /// for messages.
-pub const WAITER_SUSPICION_DURATION: Duration = Duration::from_millis(100);
+pub const LONG_POLL_CRASH_TRACKING_DURATION: Duration = Duration::from_millis(100);

@@ -18,11 +18,11 @@ pub const SUBSCRIPTIONS_MAX: usize = 32;
 
 /// The bytes of a message's two keys and of RocksDB's overhead. They count against the quota together with its record.
 pub const MESSAGE_OVERHEAD_BYTES: u64 = 80;
-/// Messages may use up to an account's byte quota, and up to the cell's capacity, divided by this number. This is in
-/// addition to the space for objects.
-pub const QUOTA_DIVISOR: u64 = 10;
+/// An account's messages may use its byte quota divided by this number, and a cell's messages may use its capacity
+/// divided by this number. This is in addition to the space for objects.
+pub const MESSAGE_QUOTA_DIVISOR: u64 = 10;
 /// The maximum size of all messages in a cell. Every node stores every message.
-pub const CELL_BYTES_MAX: u64 = 16 << 30;
+pub const CELL_MESSAGE_BYTES_MAX: u64 = 16 << 30;
 /// An account's message quota is at most the cell's message quota divided by this number.
 pub const ACCOUNT_SHARE_DIVISOR: u64 = 4;
 /// Bucket events cannot be rejected, so they are stored until the account or the cell reaches this multiple of its
@@ -33,10 +33,10 @@ pub const EVENT_QUOTA_FACTOR: u64 = 2;
 pub const EXAMINED_MESSAGES_MAX: usize = 256;
 pub const EXAMINED_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of invisible (delayed or in-flight) messages that are counted for a queue's attributes.
-pub const HIDDEN_COUNTED_MAX: u64 = 120_000;
+pub const INVISIBLE_MESSAGES_COUNTED_MAX: u64 = 120_000;
 
 /// The longest wait of a receive, as in SQS.
-pub const WAIT_MAX: Duration = Duration::from_secs(20);
+pub const RECEIVE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The maximum number of requests that wait for messages on one node, in total and per account. Each occupies a
 /// connection, and the limit leaves half of the node's connections for S3 requests.
 pub const WAITERS_MAX: usize = 2_048;

@@ -55,13 +55,13 @@ pub const FORM_FIELDS_MAX: usize = 200;
 pub const FORM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests to IAM or STS and forms that are read concurrently. They need a limit because their signatures are verified
 /// only after they have been read.
-pub const CONCURRENT_QUERY_READS_MAX: usize = 64;
+pub const CONCURRENT_UNVERIFIED_READS_MAX: usize = 64;
 /// Roles of an account.
 pub const ROLES_MAX: usize = 1_000;
 /// Size of a role's trust policy, without white space, as in IAM.
 pub const TRUST_POLICY_CHARACTERS_MAX: usize = 2_048;
-/// How long the credentials of a session may be valid, in seconds, as in STS. The maximums apply to a role, a role that
-/// another role assumes, a user and the root user, in that order.
+/// How long the credentials of a session may be valid, in seconds, as in STS. The four maximums apply, in order, to a
+/// role, to a role that is assumed by another role, to a user and to the root user.
 pub const SESSION_SECONDS_MIN: u32 = 900;
 pub const SESSION_SECONDS_MAX: u32 = 43_200;
 pub const CHAINED_SESSION_SECONDS_MAX: u32 = 3_600;
@@ -70,9 +70,9 @@ pub const ROOT_SESSION_SECONDS_MAX: u32 = 3_600;
 /// The default duration of a sign-in session.
 pub const SIGN_IN_SECONDS_DEFAULT: u32 = 28_800;
 /// The duration of the credentials of a share link. The maximum equals that of a presigned URL.
-pub const SHARE_SECONDS_MIN: u32 = 60;
-pub const SHARE_SECONDS_DEFAULT: u32 = 3_600;
-pub const SHARE_SECONDS_MAX: u32 = 604_800;
+pub const SHARE_LINK_SECONDS_MIN: u32 = 60;
+pub const SHARE_LINK_SECONDS_DEFAULT: u32 = 3_600;
+pub const SHARE_LINK_SECONDS_MAX: u32 = 604_800;
 /// The lowest value of a role's maximum session duration, which is also the default.
 pub const ROLE_SESSION_SECONDS_MIN: u32 = 3_600;
 /// Size of the policy that limits a session, as in STS.
@@ -93,7 +93,7 @@ pub const TRANSITION_BYTES_MIN: u64 = 128 << 10;
 /// Length of a rule's id, as in S3.
 pub const RULE_ID_CHARACTERS_MAX: usize = 255;
 /// Noncurrent versions that a rule can keep, as in S3.
-pub const NEWER_VERSIONS_MAX: u32 = 100;
+pub const NEWER_NONCURRENT_VERSIONS_MAX: u32 = 100;
 /// Chunks of one request body in memory: one is filled while the others are stored.
 pub const CHUNKS_IN_FLIGHT_MAX: usize = 3;
 /// Timeout for writing or reading a chunk.
@@ -101,16 +101,16 @@ pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request body waits for memory before the client is told to slow down. This is less than the 3 s
 /// (`CONTINUE_TIMEOUT`) after which the router gives up on a node that does not ask for the body, so that this node
 /// responds first.
-pub const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
+pub const REQUEST_MEMORY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a slice of a response body waits for memory. This is longer, because a response that has already started
 /// would be cut off.
-pub const BUDGET_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const RESPONSE_MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The part of a memory budget that is reserved for small bodies is the budget divided by this number.
 pub const SMALL_BODY_RESERVE_DIVISOR: u64 = 8;
 /// How long a client may take to fill one chunk while other requests wait for memory. If none wait, it may take longer.
 pub const CHUNK_FILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest piece that is hashed on an async thread: about 100 µs of MD5.
-pub const HASH_INLINE_BYTES_MAX: usize = 64 << 10;
+/// The largest buffer that is hashed on an async thread: about 100 µs of MD5.
+pub const ASYNC_THREAD_HASH_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a thread hashes before it yields to others: about 400 µs.
 pub const HASH_STEP_BYTES: usize = 256 << 10;
 /// One thread computes MD5 for every this many cores. The other cores are needed to receive, encrypt and store the same
@@ -146,7 +146,7 @@ pub const PRESIGN_SECONDS_MAX: i64 = 7 * 24 * 60 * 60;
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a copy may run before the response is started without its result. After that, a space character is sent
 /// every [`RESPONSE_KEEPALIVE_INTERVAL`] to keep the connection open.
-pub const RESPONSE_DELAY_MAX: Duration = Duration::from_secs(20);
+pub const KEEPALIVE_START_DELAY: Duration = Duration::from_secs(20);
 pub const RESPONSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum timeout of a request, regardless of the timeout that its sender specifies.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -165,7 +165,7 @@ pub const VOUCHER_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// signature is verified.
 pub const CACHED_REGION_BYTES_MAX: usize = 64;
 /// One in this many successful requests is logged at level info.
-pub const REQUEST_EVENT_SAMPLE: u128 = 64;
+pub const REQUESTS_PER_LOG_SAMPLE: u128 = 64;
 /// The body of a rejected request is read and discarded up to this size, so that its connection can be reused.
 pub const DISCARDED_BODY_BYTES_MAX: u64 = 64 << 10;
 /// Timeout for discarding the body of a rejected request.

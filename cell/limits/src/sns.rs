@@ -9,7 +9,7 @@ pub const SUBJECT_CHARACTERS_MAX: usize = 100;
 /// every publish reads.
 pub const ATTRIBUTE_BYTES_MAX: usize = 2_048;
 /// Subscriptions in one page of a listing, as in SNS.
-pub const LISTED_MAX: usize = 100;
+pub const LISTED_SUBSCRIPTIONS_MAX: usize = 100;
 
 /// The bounds of a delivery policy, as in SNS.
 pub const RETRIES_MAX: u32 = 100;
@@ -18,7 +18,7 @@ pub const WEBHOOK_RETENTION_SECONDS: u32 = 14 * 24 * 3_600;
 
 /// The time within which an endpoint must send the header of its response, and the maximum size of that header.
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(15);
-pub const WEBHOOK_HEAD_BYTES_MAX: usize = 32 << 10;
+pub const WEBHOOK_RESPONSE_HEAD_BYTES_MAX: usize = 32 << 10;
 /// A message is sent again after this time if its node failed to record the result.
 pub const WEBHOOK_VISIBILITY_SECONDS: u32 = 25;
 const _: () = assert!(WEBHOOK_TIMEOUT.as_secs() < WEBHOOK_VISIBILITY_SECONDS as u64);

@@ -12,54 +12,54 @@ pub const UNDO_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The time that an operator has to rewind an account after resuming it, before its old records expire.
 pub const RETENTION_AFTER_SUSPENSION: Duration = Duration::from_hours(24);
 /// Records are deleted this long after they expire, so that one command deletes many.
-pub const UNDO_EXPIRY_SLACK: Duration = Duration::from_secs(60);
+pub const UNDO_DELETION_DELAY: Duration = Duration::from_secs(60);
 /// The number of records plus referenced blobs that one command deletes. The last record may exceed the limit with its
 /// blobs.
 pub const RECORDS_EXPIRED_PER_COMMAND: usize = 128;
-/// The job submits one concurrent expiry command for every this many declared PUTs per second, up to
-/// [`EXPIRY_COMMANDS_MAX`]. Deletion then keeps up with the PUTs if a round takes up to 64 ms.
+/// The job submits one concurrent expiry command for every this many PUTs per second of the cell's declared capacity,
+/// up to [`EXPIRY_COMMANDS_MAX`]. Deletion then keeps up with the PUTs if a round takes up to 64 ms.
 pub const PUTS_PER_EXPIRY_COMMAND: u64 = 2_000;
 pub const EXPIRY_COMMANDS_MAX: u64 = 32;
 /// Accounts whose records one step of the job deletes.
 pub const EXPIRY_ACCOUNTS_MAX: usize = 64;
 /// The maximum size of a page of an undo log that is being moved to another cell, unless it has only one record. Values
 /// count twice, because the target adds the original ids of their blobs.
-pub const LOG_PAGE_BYTES_MAX: usize = 2 * super::moves::PAGE_BYTES_MAX;
+pub const UNDO_LOG_PAGE_BYTES_MAX: usize = 2 * super::moves::PAGE_BYTES_MAX;
 /// The maximum number of commands that one call from a transfer worker executes to delete leftover undo records from a
 /// copy of an account.
 pub const CLEAR_COMMANDS_PER_CALL: usize = 16;
 /// When disks are full, the undo logs release the extent size divided by this number in addition to the shortage,
 /// because compaction ignores an extent with little garbage.
-pub const SHORTAGE_MARGIN_FRACTION: u64 = 3;
+pub const SHORTAGE_MARGIN_DIVISOR: u64 = 3;
 /// Time after the grace period for the upload epochs of released blobs to close, and for garbage collection and
 /// compaction to run.
 pub const RECLAIM_DELAY_AFTER_GRACE: Duration = EPOCH_ROTATION_INTERVAL.saturating_add(GARBAGE_ROW_RETENTION);
 
 /// Records that a point-in-time read follows to find the last tags of a deleted object. With more records, the tags are
 /// unknown.
-pub const TAG_RECORDS_MAX: usize = 128;
+pub const TAG_LOOKUP_UNDO_RECORDS_MAX: usize = 128;
 /// Parent folders of a key that a point-in-time read tries as `s3:prefix`.
-pub const LISTED_FOLDERS_MAX: usize = 16;
+pub const PARENT_FOLDERS_TRIED_MAX: usize = 16;
 
 /// The maximum number of index seeks for one page of a listing of deleted objects. The search of one folder gives up
 /// after the same number.
 pub const DELETED_LISTING_SEEKS_MAX: u64 = 4_000;
-/// Records of a key that are read one by one before the last record is found by bisection.
-pub const DELETED_LINEAR_SEEKS: usize = 8;
+/// The number of undo records of a key that are read one by one before the last record is searched for by bisection.
+pub const LINEAR_SEEKS_BEFORE_BISECTION: usize = 8;
 /// The number of most recent undo records of a deleted key that are searched for a readable object.
-pub const DELETED_RECORDS_MAX: usize = 8;
+pub const DELETED_KEY_RECORDS_SEARCHED_MAX: usize = 8;
 
 /// How often the leader checks for rewinds that have started.
 pub const REWIND_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Keys that one page of a rewind compares.
-pub const COMPARED_PER_PAGE: u64 = 20_000;
+pub const KEYS_COMPARED_PER_PAGE: u64 = 20_000;
 /// The number of objects plus referenced blobs that one page of a rewind changes. The last object may exceed the limit
 /// with its blobs. The limit is small, because all requests of the cell wait while a page is applied.
-pub const REWOUND_PER_PAGE: usize = 64;
-const _: () = assert!(REWOUND_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit an entry of the log");
+pub const REWIND_CHANGES_PER_PAGE: usize = 64;
+const _: () = assert!(REWIND_CHANGES_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit in a Raft entry");
 /// Users, groups, roles and policies that one page changes. The number is large so that they usually change together.
-pub const IDENTITIES_PER_PAGE: usize = 2_000;
+pub const REWIND_PAGE_IDENTITIES_MAX: usize = 2_000;
 /// Paused lifecycle rules of one bucket whose ids the admin API lists.
 pub const PAUSED_RULES_LISTED_MAX: usize = 3;
 /// Failures whose reasons a rewind keeps.
-pub const REWIND_FAILURES_KEPT: usize = 20;
+pub const REWIND_FAILURE_REASONS_MAX: usize = 20;

@@ -5,18 +5,18 @@ use std::time::Duration;
 /// How long hourly usage is kept.
 pub const USAGE_RETENTION: Duration = Duration::from_secs(100 * 24 * 3600);
 /// Rows that one command examines to delete old rows, or to count versions.
-pub const METERED_ROWS_PER_COMMAND: usize = 1_000;
+pub const SCANNED_ROWS_PER_COMMAND: usize = 1_000;
 /// How often a node reports the requests that it has served. Counts that a node has not reported when it crashes are
 /// lost.
 pub const TRAFFIC_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// How often a node checks whether all nodes can read the format of usage records.
 pub const FORMAT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Buckets and accounts whose requests a node counts between two reports. Requests of further ones are not counted.
-pub const TRAFFIC_TRACKED_MAX: usize = 16_384;
+pub const TRAFFIC_COUNTERS_MAX: usize = 16_384;
 /// Buckets and accounts in one report.
 pub const TRAFFIC_ROWS_PER_COMMAND: usize = 4_096;
 /// Reports that wait for a leader. When there are more, the oldest is lost.
-pub const TRAFFIC_REPORTS_MAX: usize = 32;
+pub const PENDING_TRAFFIC_REPORTS_MAX: usize = 32;
 /// The pause between two commands of the one-time count of the versions that were written before an upgrade added
 /// version counting.
 pub const VERSION_COUNT_PAUSE: Duration = Duration::from_millis(200);
@@ -27,11 +27,12 @@ pub const USAGE_ACCOUNTS_PER_RESPONSE: usize = 100;
 /// Periods in one usage query: the hours of a month, plus one.
 pub const PERIODS_MAX: usize = 745;
 /// Periods in a response of GetAccountUsage.
-pub const TENANT_PERIODS_DEFAULT: u32 = 30;
-pub const TENANT_PERIODS_MAX: u32 = 100;
+pub const TENANT_USAGE_PERIODS_DEFAULT: u32 = 30;
+pub const TENANT_USAGE_PERIODS_MAX: u32 = 100;
 /// Buckets in a response of GetAccountUsage.
-pub const TENANT_BUCKETS_MAX: usize = 100;
+pub const USAGE_PAGE_BUCKETS_MAX: usize = 100;
 /// The maximum product of buckets and hours in a response of GetAccountUsage. A bucket has at most two rows for each
 /// hour.
-pub const TENANT_BUCKET_HOURS_MAX: u32 = 24_000;
-const _: () = assert!(TENANT_PERIODS_MAX * 24 <= TENANT_BUCKET_HOURS_MAX, "a page must have room for one bucket");
+pub const USAGE_PAGE_BUCKET_HOURS_MAX: u32 = 24_000;
+const _: () =
+    assert!(TENANT_USAGE_PERIODS_MAX * 24 <= USAGE_PAGE_BUCKET_HOURS_MAX, "a page must have room for one bucket");

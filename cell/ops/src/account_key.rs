@@ -25,8 +25,8 @@ impl NodeContext {
 
     /// Returns the region in the ARNs of an account's KMS keys. It is the region of the account's first cell and never
     /// changes, so a possibly stale local view is sufficient.
-    pub fn kms_key_region(&self, account: AccountId) -> Arc<str> {
-        match bulkhead_cell_index::keys::accounts::key_region(account).get(self.index.local_view().reader()) {
+    pub fn arn_region(&self, account: AccountId) -> Arc<str> {
+        match bulkhead_cell_index::keys::accounts::kms_key_region(account).get(self.index.local_view().reader()) {
             Ok(Some(stored_region)) => stored_region.0.into(),
             Ok(None) => Arc::clone(&self.region),
             Err(error) => {
@@ -65,7 +65,7 @@ impl NodeContext {
     /// Returns [`OpError::AccountKeyUnavailable`] if the account's key cannot be unwrapped.
     pub async fn managed_key_id(&self, account: AccountId) -> Result<Option<NamedKeyId>, OpError> {
         let Some(wrapped_key) = self.index.local_view().account_key(account)? else { return Ok(None) };
-        Ok(Some(super::kms::usage::managed_key(&self.unwrap_key(account, &wrapped_key).await?).key_id))
+        Ok(Some(super::kms::usage::aws_managed_key(&self.unwrap_key(account, &wrapped_key).await?).key_id))
     }
 
     async fn unwrap_key(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<UnwrappedAccountKey, OpError> {
@@ -76,7 +76,7 @@ impl NodeContext {
     /// key back.
     async fn create_key(&self, caller: &Caller, account: AccountId) -> Result<UnwrappedAccountKey, OpError> {
         for _ in 0..KEY_CREATION_ATTEMPTS {
-            let (wrapped_key, roots) = {
+            let (wrapped_key, root_keys) = {
                 let view = self.linearizable_view(caller).await?;
                 (view.account_key(account)?, view.root_keys()?)
             };
@@ -85,17 +85,17 @@ impl NodeContext {
                 return self.unwrap_key(account, &wrapped_key).await;
             }
 
-            let root = self.keyring.root_for_new_key(roots);
+            let root_key_name = self.keyring.root_key_for_new_account_key(root_keys);
             let secret = Secret::random(&self.env.rng);
             let key = self
                 .keyring
-                .wrap_account_key(&self.env.rng, &root, account, &secret)
+                .wrap_account_key(&self.env.rng, &root_key_name, account, &secret)
                 .await
                 .map_err(|error| self.key_unavailable_error(error))?;
 
             let command = Command::EncryptionKey(AccountKeyCommand::Create { account, key });
             let outcome = self.index.execute(
-                RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch },
+                RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch },
                 command,
                 caller.deadline,
             );
@@ -111,8 +111,8 @@ impl NodeContext {
         Err(OpError::NotExecuted("the root key changed while the account key was being created".into()))
     }
 
-    /// Converts a key error for the tenant, who learns only that the key cannot be used. The job for root keys reports
-    /// the reason to operators.
+    /// Converts a key error for the tenant, who learns only that the key cannot be used. The job that maintains the
+    /// root keys reports the reason to operators.
     fn key_unavailable_error(&self, error: RootKeyError) -> OpError {
         self.keyring.record_failure(error.clone());
         match error {

@@ -5,9 +5,9 @@
 use super::{Caller, OpError, authorise::Resource};
 use bulkhead_cell_index::{
     access::{BucketAccess, Grants, ObjectOwnership, Permission},
-    history::StoredVersion,
     record::Bucket,
     restrictions::{ConfigItemKind, is_paused_for_bucket},
+    version_lookup::StoredVersion,
     view::IndexView,
 };
 use bulkhead_raft_store::StateReader;
@@ -69,11 +69,11 @@ pub(super) fn allows<R: StateReader>(
         (AclScope::Object, None) => return Ok(false),
     };
 
-    let ignores_public = access.public_access_block.is_some_and(|block| block.ignore_public_acls);
+    let ignores_public_acls = access.public_access_block.is_some_and(|block| block.ignore_public_acls);
     Ok(grants.iter().any(|grant| {
         let covers_permission = grant.permission == permission || grant.permission == Permission::FullControl;
         covers_permission
-            && !(ignores_public && grant.grantee.is_public())
+            && !(ignores_public_acls && grant.grantee.is_public())
             && grant.grantee.matches(&caller.requester.identity)
     }))
 }

@@ -12,16 +12,16 @@ use bulkhead_cell_index::{
     access::{BucketAccess, Grants, ObjectOwnership},
     command::Rejection,
     encryption::{Encryption, KeyKind, UploadEncryptionHeaders},
-    history::StoredVersion,
     record::{Bucket, UploadId},
     restrictions::{ConfigItemKind, is_paused_for_bucket},
     version::{ClientVersionId, Tags, VersionAttributes},
+    version_lookup::StoredVersion,
     view::IndexView,
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
-    ConditionValueList, Decision, DecisionReason, Key, Policies, Policy, StatementRef, TagOwner, Values, decide,
-    may_assume_role,
+    ConditionValueList, ConditionValueSource, Decision, DecisionReason, Key, Policies, Policy, StatementRef, TagOwner,
+    decide, may_assume_role,
 };
 use bulkhead_raft_store::StateReader;
 use bulkhead_s3::Call;
@@ -71,13 +71,13 @@ impl Resource<'_> {
 /// The decision about a request, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessVerdict {
-    /// Allowed: the caller is the root user of the bucket's owner or delivers its logs, and no policy applies to this
-    /// request.
-    AllowedAsRoot,
+    /// Allowed without an Allow statement, because the caller is the root user of the bucket's owner or is the service
+    /// that delivers its access logs.
+    AllowedByDefault,
     /// Denied: only the bucket's owner and its users may read and change the bucket's policy.
     DeniedOwnerOnly,
     /// Denied: the bucket is closed to other accounts and to unsigned requests. See [`is_open_to_caller`].
-    DeniedToOutsiders,
+    DeniedAsPrivateBucket,
     /// Allowed by an ACL.
     AllowedByAcl,
     DecidedByPolicies(Decision),
@@ -86,8 +86,8 @@ pub enum AccessVerdict {
 impl AccessVerdict {
     pub fn is_allowed(&self) -> bool {
         match self {
-            Self::AllowedAsRoot | Self::AllowedByAcl => true,
-            Self::DeniedOwnerOnly | Self::DeniedToOutsiders => false,
+            Self::AllowedByDefault | Self::AllowedByAcl => true,
+            Self::DeniedOwnerOnly | Self::DeniedAsPrivateBucket => false,
             Self::DecidedByPolicies(decision) => decision.allowed,
         }
     }
@@ -116,15 +116,15 @@ pub fn authorise(
     }
 
     // A point-in-time read is a read of a version, although the request does not specify one.
-    if resource.key.is_some() && view.past_bucket(bucket.id).is_some() {
-        reject_if_denied(view, caller, call.permission_for_version(), bucket, resource)?;
+    if resource.key.is_some() && view.point_in_time_bucket(bucket.id).is_some() {
+        reject_if_explicitly_denied(view, caller, call.permission_for_version(), bucket, resource)?;
     }
 
     let action = if resource.version.is_some() { call.permission_for_version() } else { call.permission() };
     authorise_action(view, caller, action, bucket, resource)
 }
 
-/// Like [`authorise`], for an action that is not a call of its own.
+/// Like [`authorise`], for a policy action that does not correspond to an S3 call.
 ///
 /// # Errors
 /// Returns [`OpError::AccessDenied`] if the action is not allowed.
@@ -137,13 +137,13 @@ pub fn authorise_action(
 ) -> Result<(), OpError> {
     reject_if_not_served(view, caller, bucket)?;
     match evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? {
-        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl => Ok(()),
+        AccessVerdict::AllowedByDefault | AccessVerdict::AllowedByAcl => Ok(()),
         // The caller who initiated an upload needs no permission for it. Only an explicit Deny applies.
         AccessVerdict::DecidedByPolicies(decision) if resource.is_own_upload && !decision.is_explicit_deny() => Ok(()),
         AccessVerdict::DecidedByPolicies(decision) => {
             bucket_decision_to_result(view, &decision, caller, action, bucket, resource)
         }
-        verdict @ (AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders) => {
+        verdict @ (AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedAsPrivateBucket) => {
             let identity = &caller.requester.identity;
             tracing::debug!(caller = ?identity, owner = %bucket.owner, action, ?verdict, "denied");
             Err(access_denied(None))
@@ -153,7 +153,7 @@ pub fn authorise_action(
 
 /// Fails only if a policy explicitly denies the action. Used for an action that is implied by another permission, and
 /// so needs no Allow of its own.
-pub(super) fn reject_if_denied(
+pub(super) fn reject_if_explicitly_denied(
     view: &IndexView,
     caller: &Caller,
     action: &str,
@@ -164,8 +164,8 @@ pub(super) fn reject_if_denied(
         AccessVerdict::DecidedByPolicies(decision) if decision.is_explicit_deny() => {
             bucket_decision_to_result(view, &decision, caller, action, bucket, resource)
         }
-        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl | AccessVerdict::DecidedByPolicies(_) => Ok(()),
-        AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders => Err(access_denied(None)),
+        AccessVerdict::AllowedByDefault | AccessVerdict::AllowedByAcl | AccessVerdict::DecidedByPolicies(_) => Ok(()),
+        AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedAsPrivateBucket => Err(access_denied(None)),
     }
 }
 
@@ -175,8 +175,8 @@ pub(super) fn reject_if_denied(
 /// Also rejects requests to a bucket of an account that this cell stores only as a copy. The view has checked the epoch
 /// of the account that the request was sent to, but the bucket may belong to another account.
 fn reject_if_not_served(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
-    let checked_account = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
-    if bucket.owner != checked_account && view.is_fenced_or_copy(bucket.owner)? {
+    let routed_account = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
+    if bucket.owner != routed_account && view.is_fenced_or_copy(bucket.owner)? {
         return Err(OpError::Overloaded(bulkhead_model::rejection::Reason::AccountMoves));
     }
     if !caller.belongs_to(bucket.owner) && view.account_settings(bucket.owner)?.is_suspended {
@@ -201,7 +201,7 @@ pub fn evaluate<R: StateReader>(
     // to everyone.
     let is_policy_action = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"].contains(&action);
     if caller.is_root_of(bucket.owner) && (access.policy.is_none() || is_policy_action) {
-        return Ok(AccessVerdict::AllowedAsRoot);
+        return Ok(AccessVerdict::AllowedByDefault);
     }
 
     // Access to the bucket's policy cannot be granted to another account.
@@ -209,7 +209,7 @@ pub fn evaluate<R: StateReader>(
         return Ok(AccessVerdict::DeniedOwnerOnly);
     }
     if !is_open_to_caller(access, caller, bucket, resource.bucket) {
-        return Ok(AccessVerdict::DeniedToOutsiders);
+        return Ok(AccessVerdict::DeniedAsPrivateBucket);
     }
 
     let policy =
@@ -222,18 +222,23 @@ pub fn evaluate<R: StateReader>(
     let needs_tags = applicable_policies.into_iter().any(Policy::needs_object_tags);
     let tags = if needs_tags { object_tags(view, bucket, resource)? } else { None };
     let version = selected_version(view, bucket, resource)?;
-    let upload = encryption_of_upload(view, bucket, resource)?;
+    let upload_encryption = encryption_of_upload(view, bucket, resource)?;
     let caller = &*with_bucket_tags(view, caller, bucket, policies.resource)?;
     let arn = resource.arn();
-    let facts = ResourceFacts { owner: bucket.owner, tags: tags.as_deref(), version, upload: upload.as_ref() };
-    let decision = decide_for(caller, action, &arn, bucket.owner, facts, policies);
+    let resource_attributes = ResourceAttributes {
+        owner: bucket.owner,
+        tags: tags.as_deref(),
+        version,
+        upload_encryption: upload_encryption.as_ref(),
+    };
+    let decision = evaluate_policies(caller, action, &arn, bucket.owner, resource_attributes, policies);
 
     // The caller is the service that delivers access logs. PutBucketLogging has already checked the permission to write
     // to this bucket, so only an explicit Deny stops the delivery.
     if decision.reason == DecisionReason::NotAllowedByResource
         && matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_))
     {
-        return Ok(AccessVerdict::AllowedAsRoot);
+        return Ok(AccessVerdict::AllowedByDefault);
     }
 
     if decision.reason != DecisionReason::NotAllowedByResource
@@ -248,12 +253,12 @@ pub fn evaluate<R: StateReader>(
 
     // Users of another account also need an identity policy that allows the action, as they would for a resource of
     // their own account.
-    let identity_decision = decide_for(
+    let identity_decision = evaluate_policies(
         caller,
         action,
         &arn,
         identity.account(),
-        facts,
+        resource_attributes,
         caller.requester.caller_policies.with_resource_policy(&identity_policies, None),
     );
 
@@ -273,44 +278,53 @@ pub fn authorise_in_account(caller: &Caller, action: &str, arn: &str) -> Result<
         AccessVerdict::DecidedByPolicies(decision) => {
             decision_to_result(&decision, caller, action, caller.account, || arn.to_owned())
         }
-        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl => Ok(()),
-        AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders => Err(access_denied(None)),
+        AccessVerdict::AllowedByDefault | AccessVerdict::AllowedByAcl => Ok(()),
+        AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedAsPrivateBucket => Err(access_denied(None)),
     }
 }
 
 /// Like [`authorise_in_account`], but returns the decision with its reason.
 pub fn evaluate_in_account(caller: &Caller, action: &str, arn: &str) -> AccessVerdict {
     if caller.is_root_of(caller.account) {
-        return AccessVerdict::AllowedAsRoot;
+        return AccessVerdict::AllowedByDefault;
     }
 
     let identity_policies: Vec<&Policy> =
         caller.requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
-    let facts = ResourceFacts { owner: caller.account, tags: Some(&[]), version: None, upload: None };
-    AccessVerdict::DecidedByPolicies(decide_for(
+    let resource_attributes =
+        ResourceAttributes { owner: caller.account, tags: Some(&[]), version: None, upload_encryption: None };
+    AccessVerdict::DecidedByPolicies(evaluate_policies(
         caller,
         action,
         arn,
         caller.account,
-        facts,
+        resource_attributes,
         caller.requester.caller_policies.with_resource_policy(&identity_policies, None),
     ))
 }
 
-/// Checks that `caller` may assume the role `arn` in its own account through `action`. `trust` is the role's trust
-/// policy, or `None` if there is no such role.
+/// Checks that `caller` may assume the role `arn` in its own account through `action`. `trust_policy` is the role's
+/// trust policy, or `None` if there is no such role.
 ///
 /// # Errors
 /// Returns [`OpError::AccessDenied`] if the caller may not assume the role.
-pub fn authorise_assume_role(caller: &Caller, action: &str, arn: &str, trust: Option<&str>) -> Result<(), OpError> {
+pub fn authorise_assume_role(
+    caller: &Caller,
+    action: &str,
+    arn: &str,
+    trust_policy: Option<&str>,
+) -> Result<(), OpError> {
     let invalid_policy =
         |error: bulkhead_policy::InvalidPolicy| OpError::Internal(format!("the policy of {arn}: {error}"));
-    let trust = trust.map(Policy::for_role_trust).transpose().map_err(invalid_policy)?;
+    let trust_policy = trust_policy.map(Policy::for_role_trust).transpose().map_err(invalid_policy)?;
     let identity_policies: Vec<&Policy> =
         caller.requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
     let identity = &caller.requester.identity;
     let owner = caller.account;
-    let values = RequestValues { caller, facts: ResourceFacts { owner, tags: Some(&[]), version: None, upload: None } };
+    let values = RequestValues {
+        caller,
+        resource_attributes: ResourceAttributes { owner, tags: Some(&[]), version: None, upload_encryption: None },
+    };
     let request = bulkhead_policy::AccessRequest {
         caller: identity,
         action,
@@ -320,7 +334,7 @@ pub fn authorise_assume_role(caller: &Caller, action: &str, arn: &str, trust: Op
     };
     if may_assume_role(
         &request,
-        caller.requester.caller_policies.with_resource_policy(&identity_policies, trust.as_ref()),
+        caller.requester.caller_policies.with_resource_policy(&identity_policies, trust_policy.as_ref()),
     ) {
         return Ok(());
     }
@@ -337,7 +351,7 @@ pub fn authorise_assume_role(caller: &Caller, action: &str, arn: &str, trust: Op
         if identity_decision.is_explicit_deny() || identity_decision.reason == DecisionReason::NotAllowedBySession {
             denial::explain(caller, action, arn, owner, &identity_decision.reason)
         } else {
-            denial::explain_trust(caller, action)
+            denial::explain_assume_role_denial(caller, action)
         };
 
     Err(access_denied(Some(Denial { message, explanation })))
@@ -345,21 +359,21 @@ pub fn authorise_assume_role(caller: &Caller, action: &str, arn: &str, trust: Op
 
 /// The attributes of a resource that policies can test.
 #[derive(Clone, Copy)]
-struct ResourceFacts<'f> {
+struct ResourceAttributes<'f> {
     owner: AccountId,
     /// `None` if the object's tags are unknown.
     tags: Option<&'f [(String, String)]>,
     version: Option<ClientVersionId>,
     /// The encryption of the upload that the call continues.
-    upload: Option<&'f Encryption>,
+    upload_encryption: Option<&'f Encryption>,
 }
 
-impl ResourceFacts<'_> {
+impl ResourceAttributes<'_> {
     /// Returns the value that the header for `key` had in the request that initiated the upload. The upload's later
     /// calls do not repeat the header.
-    fn declared_value(&self, key: &Key) -> Option<&str> {
-        let Encryption { key_kind: kind, request_headers: declared_headers, .. } = self.upload?;
-        match (key, declared_headers, kind) {
+    fn encryption_header_value(&self, key: &Key) -> Option<&str> {
+        let Encryption { key_kind: kind, request_headers, .. } = self.upload_encryption?;
+        match (key, request_headers, kind) {
             (Key::Encryption, UploadEncryptionHeaders::AlgorithmOnly, KeyKind::Account) => Some("AES256"),
             (
                 Key::Encryption,
@@ -373,16 +387,16 @@ impl ResourceFacts<'_> {
 }
 
 /// Evaluates the policies for a resource of `owner`.
-fn decide_for(
+fn evaluate_policies(
     caller: &Caller,
     action: &str,
     arn: &str,
     owner: AccountId,
-    facts: ResourceFacts<'_>,
+    resource_attributes: ResourceAttributes<'_>,
     policies: Policies<'_>,
 ) -> Decision {
     let identity = &caller.requester.identity;
-    let values = RequestValues { caller, facts };
+    let values = RequestValues { caller, resource_attributes };
     let request = bulkhead_policy::AccessRequest {
         caller: identity,
         action,
@@ -430,8 +444,8 @@ fn decision_to_result(
     Err(access_denied(Some(Denial { message, explanation })))
 }
 
-/// Like [`decision_to_result`]. If the policies test the stored object, only callers who may list the bucket get the
-/// exact reason.
+/// Like [`decision_to_result`]. If the policies have conditions on the stored object, only callers who may list the
+/// bucket get the exact reason.
 fn bucket_decision_to_result(
     view: &IndexView,
     decision: &Decision,
@@ -442,7 +456,7 @@ fn bucket_decision_to_result(
 ) -> Result<(), OpError> {
     let outcome = decision_to_result(decision, caller, action, bucket.owner, || resource.arn());
     let has_details = matches!(outcome, Err(OpError::AccessDenied(Some(_))));
-    if !has_details || resource.key.is_none() || !policies_test_object(view, caller, bucket, resource)? {
+    if !has_details || resource.key.is_none() || !policies_depend_on_object(view, caller, bucket, resource)? {
         return outcome;
     }
 
@@ -455,7 +469,7 @@ fn bucket_decision_to_result(
 }
 
 /// Whether a decision can depend on the stored object or upload, so that its reason could reveal that one exists.
-fn policies_test_object(
+fn policies_depend_on_object(
     view: &IndexView,
     caller: &Caller,
     bucket: &Bucket,
@@ -534,7 +548,7 @@ pub fn mask_not_found(view: &IndexView, caller: &Caller, bucket: &Bucket, name: 
     match authorise(view, caller, Call::ListObjectsV2, bucket, name.into()) {
         Ok(()) => error,
         Err(rejection @ OpError::AccessDenied(Some(_))) => {
-            match policies_test_object(view, caller, bucket, name.into()) {
+            match policies_depend_on_object(view, caller, bucket, name.into()) {
                 Ok(true) => denial::hidden_object_error(),
                 Ok(false) => denial::hide_object_existence(rejection),
                 Err(failure) => failure,
@@ -558,10 +572,12 @@ fn object_tags<R: StateReader>(
     Ok(
         match (
             view.version(bucket, key, resource.version)?.and_then(StoredVersion::into_object),
-            view.past_bucket(bucket.id),
+            view.point_in_time_bucket(bucket.id),
         ) {
             (Some(_), _) if is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectTags)? => None,
-            (Some(past_object), Some(past)) => past.latest_tags(view.reader(), bucket, key, &past_object)?,
+            (Some(past_object), Some(past_bucket)) => {
+                past_bucket.latest_tags(view.reader(), bucket, key, &past_object)?
+            }
             (Some(object), None) => Some(object.attributes.tags),
             (None, _) => Some(Tags::new()),
         },
@@ -574,7 +590,9 @@ fn selected_version<R: StateReader>(
     bucket: &Bucket,
     resource: Resource<'_>,
 ) -> Result<Option<ClientVersionId>, OpError> {
-    let Some(key) = resource.key.filter(|_| view.past_bucket(bucket.id).is_some()) else { return Ok(resource.version) };
+    let Some(key) = resource.key.filter(|_| view.point_in_time_bucket(bucket.id).is_some()) else {
+        return Ok(resource.version);
+    };
     Ok(view.object(bucket.id, key)?.map(|past_object| past_object.version().client_version_id()))
 }
 
@@ -614,28 +632,32 @@ fn encryption_of_upload<R: StateReader>(
 /// The values that policy conditions can test: those of the request, the requester and the object.
 struct RequestValues<'v> {
     caller: &'v Caller,
-    facts: ResourceFacts<'v>,
+    resource_attributes: ResourceAttributes<'v>,
 }
 
-impl Values for RequestValues<'_> {
+impl ConditionValueSource for RequestValues<'_> {
     fn is_unknown(&self, key: &Key) -> bool {
-        (self.facts.tags.is_none() && matches!(key, Key::ExistingObjectTag(_))) || self.caller.requester.is_unknown(key)
+        (self.resource_attributes.tags.is_none() && matches!(key, Key::ExistingObjectTag(_)))
+            || self.caller.requester.is_unknown(key)
     }
 
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        if let Some(declared_value) = self.facts.declared_value(key) {
-            return vec![declared_value.into()];
+        if let Some(encryption_header_value) = self.resource_attributes.encryption_header_value(key) {
+            return vec![encryption_header_value.into()];
         }
 
         match key {
             Key::ExistingObjectTag(tag) => {
-                let entry = self.facts.tags.unwrap_or_default().iter().find(|(tag_key, _)| tag_key == tag);
+                let entry =
+                    self.resource_attributes.tags.unwrap_or_default().iter().find(|(tag_key, _)| tag_key == tag);
                 entry.map(|(_, value)| value.as_str().into()).into_iter().collect()
             }
-            Key::ResourceAccount | Key::GlobalResourceAccount => vec![self.facts.owner.to_string().into()],
+            Key::ResourceAccount | Key::GlobalResourceAccount => {
+                vec![self.resource_attributes.owner.to_string().into()]
+            }
             // DeleteObjects and copies specify versions outside the query string.
             Key::VersionId => {
-                self.facts.version.map(|version| version_id::format(version).into()).into_iter().collect()
+                self.resource_attributes.version.map(|version| version_id::format(version).into()).into_iter().collect()
             }
             other => self.caller.requester.get(other),
         }
@@ -681,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn public_policy_opens_a_bucket_only_when_its_block_is_lifted() {
+    fn public_policy_opens_a_bucket_only_if_public_access_is_unrestricted() {
         let bucket = Bucket {
             id: BucketId(1),
             owner: account(0),
@@ -698,10 +720,10 @@ mod tests {
             ))
         };
 
-        let unrestricted = Some(PublicAccessBlock { restrict_public_buckets: false, ..PublicAccessBlock::ALL });
+        let unrestricted = Some(PublicAccessBlock { restrict_public_buckets: false, ..PublicAccessBlock::BLOCK_ALL });
         let public_policy = policy("\"*\"");
         let single_account_policy = policy(r#"{"AWS":"100000000001"}"#);
-        let blocked = Some(PublicAccessBlock::ALL);
+        let blocked = Some(PublicAccessBlock::BLOCK_ALL);
         for (policy, block, is_open_to_others) in [
             (None, None, false),
             (public_policy.clone(), blocked, false),

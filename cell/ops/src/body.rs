@@ -12,7 +12,7 @@ pub type BodyStream = Pin<Box<dyn Stream<Item = Result<Bytes, BodyError>> + Send
 /// Why a body could not be read to its end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
-    /// The connection closed early, or the framing stopped short.
+    /// The connection closed early, or the chunked encoding ended before the body was complete.
     #[error("the body ended early: {0}")]
     Incomplete(String),
     #[error("a chunk or the trailer of the body has an invalid signature")]
@@ -21,16 +21,16 @@ pub enum BodyError {
     Malformed(String),
     #[error("the client sent the body too slowly")]
     TooSlow,
-    /// The file of a form has more bytes than its policy allows.
+    /// The file in a browser form upload (POST) has more bytes than the form's policy allows.
     #[error("the body has more than {max} bytes")]
     TooLarge { max: u64 },
-    /// The file of a form has fewer bytes than its policy requires.
+    /// The file in a browser form upload (POST) has fewer bytes than the form's policy requires.
     #[error("the body has fewer than {min} bytes")]
     TooSmall { min: u64 },
-    /// The body is that of a copy, whose source cannot be read.
+    /// The body is read from the source object of a copy request, and that read failed.
     #[error("the copy source cannot be read: {0}")]
     CopySourceUnreadable(String),
-    /// The body belongs to a copy, and admission control rejected a further read of its source.
+    /// The body is read from the source object of a copy request, and admission control rejected one of the reads.
     #[error("the copy source is temporarily unavailable: {0}")]
     CopyReadRejected(Reason),
 }
@@ -38,7 +38,7 @@ pub enum BodyError {
 /// A request's body, with the length and digests that the client declares.
 pub struct Body {
     pub stream: BodyStream,
-    /// Bytes after decoding (`x-amz-decoded-content-length`, else `Content-Length`).
+    /// The decoded length in bytes, from `x-amz-decoded-content-length` or, if that is absent, `Content-Length`.
     pub len: Option<u64>,
     pub declared_digests: DeclaredDigests,
 }
@@ -61,15 +61,15 @@ pub struct DeclaredChecksum {
 
 /// Returns the trailer's checksum as raw bytes, or `None` if the trailer has none. Called once, after the stream has
 /// ended.
-pub type Trailer = Box<dyn FnOnce() -> Option<Vec<u8>> + Send>;
+pub type TrailerChecksumReader = Box<dyn FnOnce() -> Option<Vec<u8>> + Send>;
 
 /// Where the client supplies a checksum's value.
 pub enum ExpectedChecksum {
     /// The client specifies at most the algorithm. The checksum is computed and stored, but not compared.
     Undeclared,
-    /// In a header, raw bytes.
+    /// The value was sent in a header, and has been decoded to raw bytes.
     Header(Vec<u8>),
-    Trailer(Trailer),
+    Trailer(TrailerChecksumReader),
 }
 
 impl DeclaredChecksum {

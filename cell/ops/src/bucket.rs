@@ -1,9 +1,9 @@
-//! Looks up the bucket of a call.
+//! Looks up and authorises the bucket that an API call refers to.
 //!
-//! A read uses its linearizable view. A write first uses the node's local view, which may be stale but saves a round
-//! trip to the leader. That is safe: the command carries the bucket's id, which is never reused, so the state machine
-//! (`apply`) rejects the command if the bucket was deleted, and the name is then looked up in a linearizable view. The
-//! same happens if the stale view has no such bucket, or one of another account.
+//! A read looks the bucket up in a linearizable view. A write first uses the node's local view, which may be stale but
+//! saves a round trip to the leader. That is safe because the command carries the bucket's id, which is never reused.
+//! If the bucket was deleted, the state machine rejects the command, and the name is looked up again in a linearizable
+//! view. A linearizable view is also used if the local view has no such bucket or denies access to it.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -13,9 +13,9 @@ use super::{
 use bulkhead_cell_index::{
     access::Grants,
     command::{Command, CommandResponse, EtagMatch, Rejection, WriteCondition},
-    history::StoredVersion,
     record::{Bucket, BucketId, UploadId},
     version::{ClientVersionId, VersionAttributes, Versioning},
+    version_lookup::StoredVersion,
     view::IndexView,
 };
 use bulkhead_model::RequestId;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 /// This bit is flipped in the request id when a command is submitted again because its bucket id was stale. With the
 /// same id, the index would return the recorded rejection of the first attempt.
-pub(super) const RESUBMIT_BIT: u128 = 1 << 127;
+pub(super) const RESUBMITTED_REQUEST_ID_BIT: u128 = 1 << 127;
 
 /// Returns the bucket of `resource`, if the caller may make this call on it.
 ///
@@ -49,12 +49,12 @@ pub struct WriteTarget {
     name: String,
     key: Option<String>,
     version: Option<ClientVersionId>,
-    upload: Option<UploadId>,
+    upload_id: Option<UploadId>,
     is_own_upload: bool,
     call: Call,
     /// Whether `bucket` comes from a linearizable view.
-    is_fresh: bool,
-    /// Whether the caller may only create objects, not replace them. See [`may_only_create`].
+    is_from_linearizable_view: bool,
+    /// Whether the caller may create objects but not replace them. See [`may_only_create`].
     pub(super) may_only_create: bool,
 }
 
@@ -77,7 +77,7 @@ fn may_only_create(
 
 /// Returns whether a new object would replace a noncurrent null version, such as one below a delete marker. This needs
 /// a separate check, because write conditions only examine the current object.
-fn replaces_hidden_version(view: &IndexView, bucket: &Bucket, key: Option<&str>) -> Result<bool, OpError> {
+fn replaces_noncurrent_null_version(view: &IndexView, bucket: &Bucket, key: Option<&str>) -> Result<bool, OpError> {
     let Some(key) = key.filter(|_| bucket.mode.versioning == Versioning::Suspended) else { return Ok(false) };
     Ok(matches!(view.version(bucket, key, Some(ClientVersionId::Null))?, Some(StoredVersion::Noncurrent(_))))
 }
@@ -87,23 +87,33 @@ fn replaces_hidden_version(view: &IndexView, bucket: &Bucket, key: Option<&str>)
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
 pub async fn authorise_write<'r>(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     call: Call,
     resource: impl Into<Resource<'r>>,
 ) -> Result<WriteTarget, OpError> {
     let resource = resource.into();
-    let Resource { bucket: name, key, version, upload_id: upload, is_own_upload } = resource;
-    let target = |bucket, is_fresh, may_only_create| {
+    let Resource { bucket: name, key, version, upload_id, is_own_upload } = resource;
+    let build_target = |bucket, is_from_linearizable_view, may_only_create| {
         let name = name.to_owned();
         let key = key.map(str::to_owned);
-        WriteTarget { bucket, name, key, version, upload, is_own_upload, call, is_fresh, may_only_create }
+        WriteTarget {
+            bucket,
+            name,
+            key,
+            version,
+            upload_id,
+            is_own_upload,
+            call,
+            is_from_linearizable_view,
+            may_only_create,
+        }
     };
 
     let locally_authorised_bucket = {
-        let view = cell.index.local_view();
-        // The objects of DeleteObjects are authorised individually and only once, so only the root user may use a stale
-        // view.
+        let view = node.index.local_view();
+        // DeleteObjects authorises each object separately, and that is not repeated if the bucket turns out to be
+        // stale. For that call, only the root user may therefore use the local view.
         let accepts_stale_view = |bucket: &Bucket| call != Call::DeleteObjects || caller.is_root_of(bucket.owner);
         let is_allowed = |bucket: &Bucket| {
             authorise(&view, caller, call, bucket, resource).is_ok()
@@ -113,57 +123,65 @@ pub async fn authorise_write<'r>(
     };
 
     if let Some(bucket) = locally_authorised_bucket {
-        return Ok(target(bucket, false, false));
+        return Ok(build_target(bucket, false, false));
     }
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let bucket = find_authorised(&view, caller, call, resource)?;
     let may_only_create = may_only_create(&view, caller, call, &bucket, resource)?;
-    if may_only_create && replaces_hidden_version(&view, &bucket, key)? {
+    if may_only_create && replaces_noncurrent_null_version(&view, &bucket, key)? {
         return Err(OpError::AccessDenied(None));
     }
-    Ok(target(bucket, true, may_only_create))
+    Ok(build_target(bucket, true, may_only_create))
 }
 
 impl WriteTarget {
-    /// Submits the command that `command` builds for the bucket's id, and submits it once more if that id was stale.
+    /// Submits the command that `build_command` builds for the bucket's id, and submits it once more if that id was
+    /// stale.
     ///
     /// # Errors
     /// Returns the command's rejection, or [`OpError::OutcomeUnknown`] if it may have been executed.
     pub async fn execute(
         &self,
-        cell: &NodeContext,
+        node: &NodeContext,
         caller: &Caller,
         request_id: RequestId,
         deadline: Instant,
-        command: impl Fn(BucketId) -> Command,
+        build_command: impl Fn(BucketId) -> Command,
     ) -> Result<CommandResponse, OpError> {
-        let first_result = cell.execute(caller, request_id, command(self.bucket.id), deadline).await;
+        let first_result = node.execute(caller, request_id, build_command(self.bucket.id), deadline).await;
         let first_result = first_result.map_err(|error| self.translate_condition_error(error));
-        if self.is_fresh || !matches!(first_result, Err(OpError::Rejected(Rejection::NoSuchBucket))) {
+        if self.is_from_linearizable_view || !matches!(first_result, Err(OpError::Rejected(Rejection::NoSuchBucket))) {
             return first_result;
         }
 
         let caller = Caller { deadline, ..caller.clone() };
-        let view = cell.linearizable_view(&caller).await?;
-        let current = self.find_authorised(&view, &caller)?;
+        let view = node.linearizable_view(&caller).await?;
+        let current_bucket = self.find_authorised(&view, &caller)?;
 
         // The bucket was recreated. Do not write to it if it now belongs to another account, or if the caller may now
         // only create objects in it.
-        if current.owner != self.bucket.owner || may_only_create(&view, &caller, self.call, &current, self.resource())?
+        if current_bucket.owner != self.bucket.owner
+            || may_only_create(&view, &caller, self.call, &current_bucket, self.resource())?
         {
             return first_result;
         }
-        cell.execute(&caller, RequestId(request_id.0 ^ RESUBMIT_BIT), command(current.id), deadline).await
+        node.execute(
+            &caller,
+            RequestId(request_id.0 ^ RESUBMITTED_REQUEST_ID_BIT),
+            build_command(current_bucket.id),
+            deadline,
+        )
+        .await
     }
 
     /// The bucket, object or version that the call is made on.
     pub fn resource(&self) -> Resource<'_> {
-        let Self { version, upload, is_own_upload, .. } = *self;
-        Resource { bucket: &self.name, key: self.key.as_deref(), version, upload_id: upload, is_own_upload }
+        let Self { version, upload_id, is_own_upload, .. } = *self;
+        Resource { bucket: &self.name, key: self.key.as_deref(), version, upload_id, is_own_upload }
     }
 
-    /// The object that the call writes.
+    /// Returns the location of the object that the call writes.
     pub(super) fn location(&self) -> ObjectLocation<'_> {
         ObjectLocation { owner: self.bucket.owner, bucket: &self.name, key: self.key.as_deref().unwrap_or_default() }
     }
@@ -190,7 +208,7 @@ impl WriteTarget {
     /// Fails with [`OpError::AccessDenied`] or [`OpError::AclsDisabled`].
     pub async fn check_attributes(
         &self,
-        cell: &NodeContext,
+        node: &NodeContext,
         caller: &Caller,
         attributes: &VersionAttributes,
     ) -> Result<(), OpError> {
@@ -202,7 +220,7 @@ impl WriteTarget {
         // PutObjectAcl permission.
         let acl = if self.may_only_create { Grants::new() } else { attributes.acl.clone() };
         let attributes_to_authorise = VersionAttributes { acl, ..attributes.clone() };
-        self.check(cell, caller, |view| {
+        self.check_with_linearizable_fallback(node, caller, |view| {
             authorise_attributes(view, caller, &attributes_to_authorise, &self.bucket, self.resource())?;
             authorise_acl(view, &attributes.acl, &self.bucket)
         })
@@ -213,28 +231,31 @@ impl WriteTarget {
     ///
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] or [`OpError::AclsDisabled`].
-    pub async fn check_acl(&self, cell: &NodeContext, caller: &Caller, grants: &Grants) -> Result<(), OpError> {
-        self.check(cell, caller, |view| authorise_acl(view, grants, &self.bucket)).await
+    pub async fn check_acl(&self, node: &NodeContext, caller: &Caller, grants: &Grants) -> Result<(), OpError> {
+        self.check_with_linearizable_fallback(node, caller, |view| authorise_acl(view, grants, &self.bucket)).await
     }
 
     /// Checks that the caller may bypass governance retention.
     ///
     /// # Errors
     /// Returns [`OpError::AccessDenied`] if the caller lacks that permission.
-    pub async fn check_bypass(&self, cell: &NodeContext, caller: &Caller) -> Result<(), OpError> {
+    pub async fn check_governance_bypass(&self, node: &NodeContext, caller: &Caller) -> Result<(), OpError> {
         let action = "s3:BypassGovernanceRetention";
-        self.check(cell, caller, |view| authorise_action(view, caller, action, &self.bucket, self.resource())).await
+        self.check_with_linearizable_fallback(node, caller, |view| {
+            authorise_action(view, caller, action, &self.bucket, self.resource())
+        })
+        .await
     }
 
     /// Runs `check` on the node's local view. That view may be stale, so a denial is checked again in a linearizable
     /// view.
-    async fn check(
+    async fn check_with_linearizable_fallback(
         &self,
-        cell: &NodeContext,
+        node: &NodeContext,
         caller: &Caller,
         check: impl Fn(&IndexView) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
-        if check(&cell.index.local_view()).is_ok() { Ok(()) } else { check(&cell.linearizable_view(caller).await?) }
+        if check(&node.index.local_view()).is_ok() { Ok(()) } else { check(&node.linearizable_view(caller).await?) }
     }
 
     /// Returns the bucket of the same name in `view`.

@@ -29,13 +29,13 @@ pub struct Response {
     pub notifications: NotificationRules,
     pub cors: CorsRules,
     pub website: Option<WebsiteConfig>,
-    pub deduplicates: bool,
+    pub is_deduplication_enabled: bool,
 }
 
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
-pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &String) -> Result<Response, OpError> {
-    let view = cell.linearizable_view(caller).await?;
+pub async fn run(node: &NodeContext, caller: &Caller, call: Call, bucket: &String) -> Result<Response, OpError> {
+    let view = node.linearizable_view(caller).await?;
     let bucket = bucket::find_authorised(&view, caller, call, bucket)?;
     Ok(Response {
         owner: bucket.owner,
@@ -49,6 +49,6 @@ pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &Strin
         notifications: keys::buckets::notifications(bucket.id).get(view.reader())?.unwrap_or_default(),
         cors: view.cors(bucket.id)?,
         website: view.website(bucket.id)?,
-        deduplicates: keys::buckets::deduplication(bucket.id).get(view.reader())?.is_some(),
+        is_deduplication_enabled: keys::buckets::deduplication(bucket.id).get(view.reader())?.is_some(),
     })
 }

@@ -4,7 +4,7 @@
 use super::{OpError, denial::PolicySource, identities::attributes::CallerAttributes, policies::PolicyCache};
 use bulkhead_cell_admission::{AdmissionPermit, AdmittedRequest, cost::Cost};
 use bulkhead_model::{AccountId, Epoch, RequestId};
-use bulkhead_policy::{ConditionValueList, Identity, Key, NoConditionValues, Policies, Policy, Values};
+use bulkhead_policy::{ConditionValueList, ConditionValueSource, Identity, Key, NoConditionValues, Policies, Policy};
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 use tokio::time::Instant;
@@ -20,18 +20,18 @@ pub struct CallerPolicies {
     /// The names of the policies in `identity_policies`, in the same order. Empty if they are not known.
     pub policy_sources: Arc<[PolicySource]>,
     /// Whether denials come with an [explanation](super::denial).
-    pub explains_denials: bool,
+    pub wants_denial_explanations: bool,
 }
 
 impl CallerPolicies {
     /// Returns whether one of these policies, or the resource's policy, refers to a condition key that `predicate`
     /// accepts.
-    pub(super) fn any_uses_condition_key(&self, resource: Option<&Policy>, predicate: fn(&Key) -> bool) -> bool {
+    pub(super) fn any_uses_condition_key(&self, resource_policy: Option<&Policy>, predicate: fn(&Key) -> bool) -> bool {
         self.identity_policies
             .iter()
             .chain(&self.session_policy)
             .map(Arc::as_ref)
-            .chain(resource)
+            .chain(resource_policy)
             .flat_map(Policy::condition_keys)
             .any(predicate)
     }
@@ -39,10 +39,10 @@ impl CallerPolicies {
     /// Returns all policies that apply to a request, including the resource's policy.
     pub(super) fn with_resource_policy<'p>(
         &'p self,
-        identity: &'p [&'p Policy],
-        resource: Option<&'p Policy>,
+        identity_policies: &'p [&'p Policy],
+        resource_policy: Option<&'p Policy>,
     ) -> Policies<'p> {
-        Policies { identity, session: self.session_policy.as_deref(), resource }
+        Policies { identity: identity_policies, session: self.session_policy.as_deref(), resource: resource_policy }
     }
 }
 
@@ -51,7 +51,7 @@ pub struct Requester {
     pub identity: bulkhead_policy::Caller,
     pub caller_policies: CallerPolicies,
     /// The values of the policy condition keys that come from the request itself.
-    pub condition_values: Box<dyn Values + Send + Sync>,
+    pub condition_values: Box<dyn ConditionValueSource + Send + Sync>,
     pub policy_cache: PolicyCache,
 }
 
@@ -68,7 +68,7 @@ impl Requester {
     }
 }
 
-impl Values for Requester {
+impl ConditionValueSource for Requester {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let caller_values = self
             .identity
@@ -83,12 +83,12 @@ impl Values for Requester {
 }
 
 /// The condition key values of a request, with additional values that override them for one decision.
-struct AddedValues(ConditionValueList, Arc<Requester>);
+struct OverriddenConditionValues(ConditionValueList, Arc<Requester>);
 
-impl Values for AddedValues {
+impl ConditionValueSource for OverriddenConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        let added = self.0.get(key);
-        if added.is_empty() { self.1.condition_values.get(key) } else { added }
+        let overrides = self.0.get(key);
+        if overrides.is_empty() { self.1.condition_values.get(key) } else { overrides }
     }
 }
 
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Requester {
     }
 }
 
-/// The caller of one call.
+/// The context of one API call: who makes it, its request id, its deadline and its admission state.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// The account whose limits and budgets the call uses: that of the requester, or the bucket's owner if the request
@@ -109,8 +109,8 @@ pub struct Caller {
     pub call: Option<Call>,
     /// Makes writes idempotent: a retry under the same id gets the recorded outcome.
     pub request_id: RequestId,
-    /// The account and its epoch (a counter that increases when the account changes cells) according to the router. The
-    /// call fails with `Moved` if the cell has another epoch.
+    /// The account and its epoch according to the router. The call fails with `AccountMoved` if the account has a
+    /// different epoch in this cell.
     pub routed_epoch: Option<(AccountId, Epoch)>,
     /// Deadline for reads and writes of the index. After a streamed body the commit gets a new one
     /// ([`bulkhead_cell_limits::COMMIT_TIMEOUT`]), because the client decides how long the body takes.
@@ -135,13 +135,13 @@ impl Caller {
 
     /// The same caller, with additional values for condition keys.
     #[must_use]
-    pub fn with_condition_values(&self, added: ConditionValueList) -> Self {
+    pub fn with_condition_values(&self, overrides: ConditionValueList) -> Self {
         let Requester { identity, caller_policies, policy_cache, .. } = &*self.requester;
-        let values = Box::new(AddedValues(added, Arc::clone(&self.requester)));
+        let condition_values = Box::new(OverriddenConditionValues(overrides, Arc::clone(&self.requester)));
         let requester = Requester {
             identity: identity.clone(),
             caller_policies: caller_policies.clone(),
-            condition_values: values,
+            condition_values,
             policy_cache: policy_cache.clone(),
         };
 
@@ -158,8 +158,8 @@ impl Caller {
         self.requester.identity == bulkhead_policy::Caller::Authenticated(Identity::Root(owner))
     }
 
-    /// Waits until the node's concurrency limit has capacity for the next stage (separately admitted step) of the call.
-    /// Dropping the result releases the capacity.
+    /// Waits until the node's concurrency limit has capacity for the next stage of the call. A stage is a step that is
+    /// admitted separately, such as reading a chunk. Dropping the result releases the capacity.
     ///
     /// # Errors
     /// Returns [`OpError::Overloaded`] if admission control rejects the stage.
@@ -170,16 +170,17 @@ impl Caller {
         }
     }
 
-    /// Releases the call's share of the concurrency limit until its next stage.
-    pub(super) fn release_units(&self) {
+    /// Stops counting the call against the concurrency limit until its next stage is admitted.
+    pub(super) fn release_admission_permit(&self) {
         if let Some(admitted) = &self.admission {
             admitted.release_permit();
         }
     }
 
-    /// Awaits the client's body or another server's response, then admits the commit that follows. If `work` lasts
-    /// longer than [`RELEASE_UNITS_AFTER`](bulkhead_cell_limits::RELEASE_UNITS_AFTER), the call releases its share of
-    /// the concurrency limit meanwhile.
+    /// Awaits `work`, which waits for the client's body or another server's response, and then obtains admission for
+    /// the commit that follows. If `work` lasts longer than
+    /// [`RELEASE_UNITS_AFTER`](bulkhead_cell_limits::RELEASE_UNITS_AFTER), the call releases its share of the
+    /// concurrency limit meanwhile.
     ///
     /// # Errors
     /// Returns the error of `work`, or [`OpError::Overloaded`] if admission control rejects the commit.

@@ -18,34 +18,36 @@ pub struct Request {
 }
 
 /// # Errors
-/// Fails with `NoSuchBucket`, `BucketMode` or [`OpError::AclsDisabled`].
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
+/// Fails with `NoSuchBucket` or [`OpError::AclsDisabled`], or if the bucket's versioning or Object Lock state does not
+/// allow the change.
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { call, bucket, change } = request;
-    let target = bucket::authorise_write(cell, caller, call, &bucket).await?;
+    let target = bucket::authorise_write(node, caller, call, &bucket).await?;
     if let BucketChange::Acl(grants) = &change {
-        target.check_acl(cell, caller, grants).await?;
+        target.check_acl(node, caller, grants).await?;
     }
     if let BucketChange::Logging(Some(logging)) = &change {
-        logging::check_target(cell, caller, target.bucket.owner, &bucket, logging).await?;
+        logging::check_target(node, caller, target.bucket.owner, &bucket, logging).await?;
     }
-    if !replication::check_change(cell, caller, &bucket, &change).await? {
+    if !replication::should_apply_bucket_change(node, caller, &bucket, &change).await? {
         return Ok(());
     }
 
     if matches!(change, BucketChange::Encryption { .. }) {
-        upgrade::require_format(cell, caller, change.required_format(), "Server-side encryption").await?;
+        upgrade::require_format(node, caller, change.required_format(), "Server-side encryption").await?;
     } else if matches!(change, BucketChange::Deduplication { .. }) {
-        upgrade::require_format(cell, caller, change.required_format(), "Deduplication").await?;
+        upgrade::require_format(node, caller, change.required_format(), "Deduplication").await?;
     } else if change.required_format() >= V14 {
-        upgrade::require_format(cell, caller, change.required_format(), "This bucket configuration").await?;
+        upgrade::require_format(node, caller, change.required_format(), "This bucket configuration").await?;
     }
 
-    if let BucketChange::Notifications { rules, sends_test_event: sends_test } = &change {
-        notifications::check_destinations(cell, caller, (target.bucket.owner, &bucket), &rules.0, *sends_test).await?;
+    if let BucketChange::Notifications { rules, sends_test_event } = &change {
+        notifications::check_destinations(node, caller, (target.bucket.owner, &bucket), &rules.0, *sends_test_event)
+            .await?;
     }
 
-    let command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };
-    match target.execute(cell, caller, caller.request_id, caller.deadline, command).await? {
+    let build_command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };
+    match target.execute(node, caller, caller.request_id, caller.deadline, build_command).await? {
         CommandResponse::Ok => Ok(()),
         other => Err(unexpected_response_error(&other)),
     }

@@ -14,7 +14,7 @@ pub struct Request {
     pub call: Call,
     pub bucket: String,
     pub key: String,
-    /// `None` is the current version.
+    /// `None` selects the current version.
     pub version: Option<ClientVersionId>,
     pub change: ObjectChange,
 }
@@ -23,26 +23,26 @@ pub struct Request {
 ///
 /// # Errors
 /// Returns [`OpError::InvalidArgument`] if retention would end in the past. Can also fail with `NoSuchBucket`,
-/// `NoSuchKey`, `NoSuchVersion`, `IsMarker`, `NoObjectLock` or `Locked`.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Option<VersionId>, OpError> {
+/// `NoSuchKey`, `NoSuchVersion` or `IsDeleteMarker`, or if Object Lock is not enabled or forbids the change.
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Option<VersionId>, OpError> {
     let Request { call, bucket, key, version, change } = request;
-    let target = bucket::authorise_write(cell, caller, call, (&bucket, &key, version)).await?;
-    if let ObjectChange::Retention { retention, bypass_governance: bypass } = &change {
-        if *bypass {
-            target.check_bypass(cell, caller).await?;
+    let target = bucket::authorise_write(node, caller, call, (&bucket, &key, version)).await?;
+    if let ObjectChange::Retention { retention, bypass_governance } = &change {
+        if *bypass_governance {
+            target.check_governance_bypass(node, caller).await?;
         }
-        retention::check_date_in_future(cell, caller, *retention).await?;
+        retention::check_date_in_future(node, caller, *retention).await?;
     }
 
     if let ObjectChange::Acl(grants) = &change {
-        target.check_acl(cell, caller, grants).await?;
+        target.check_acl(node, caller, grants).await?;
     }
-    if change == ObjectChange::Restore {
-        upgrade::require_format(cell, caller, V14, "RestoreObject").await?;
+    if change == ObjectChange::RestoreObject {
+        upgrade::require_format(node, caller, V14, "RestoreObject").await?;
     }
 
-    let command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };
-    match target.execute(cell, caller, caller.request_id, caller.deadline, command).await?.split_version() {
+    let build_command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };
+    match target.execute(node, caller, caller.request_id, caller.deadline, build_command).await?.split_version() {
         (CommandResponse::Ok, version) => Ok(version),
         (other, _) => Err(unexpected_response_error(&other)),
     }

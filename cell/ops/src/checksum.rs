@@ -31,7 +31,7 @@ pub fn algorithm_name(algorithm: ChecksumAlgorithm) -> &'static str {
     }
 }
 
-/// Length of a value in bytes.
+/// Returns the length of the algorithm's checksum in bytes.
 pub fn value_len(algorithm: ChecksumAlgorithm) -> usize {
     match algorithm {
         ChecksumAlgorithm::Crc32 | ChecksumAlgorithm::Crc32c => 4,

@@ -1,5 +1,5 @@
-//! CompleteMultipartUpload: the listed parts become the object, and the others are freed. The index's state machine
-//! (`apply`) makes the final decision.
+//! CompleteMultipartUpload: the listed parts become the object, and the others are freed. This module validates the
+//! request, but the index's state machine decides whether the upload is completed.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -29,9 +29,9 @@ pub struct Request {
     pub condition: WriteCondition,
     /// The client's checksum of the whole object: raw bytes, without the `-<parts>` of a composite one.
     pub checksum: Option<(ChecksumAlgorithm, Vec<u8>)>,
-    /// `x-amz-checksum-type`. If present, it must match the upload's type.
+    /// The value of `x-amz-checksum-type`. If present, it must match the upload's checksum type.
     pub checksum_kind: Option<ChecksumKind>,
-    /// `x-amz-mp-object-size`.
+    /// The object's size according to the client, from `x-amz-mp-object-size`.
     pub expected_len: Option<u64>,
     pub encryption: RequestedEncryption,
 }
@@ -59,24 +59,25 @@ pub struct Response {
 /// # Errors
 /// Fails with `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `EntityTooLarge`, `BadDigest` or
 /// `PreconditionFailed`, or with [`OpError::MalformedXml`] if no part is listed.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     if request.parts.is_empty() || request.parts.len() > usize::from(PART_NUMBER_MAX) {
         return Err(OpError::MalformedXml("the list must have 1 to 10,000 parts"));
     }
 
     let resource = uploads::resource_for_write((&request.bucket, &request.key), request.upload_id);
-    let target = bucket::authorise_write(cell, caller, Call::CompleteMultipartUpload, resource).await?;
-    let (checked_parts, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload_id).await
+    let target = bucket::authorise_write(node, caller, Call::CompleteMultipartUpload, resource).await?;
+    let (checked_parts, encryption) = match uploads::find(node, caller, &target, &request.key, request.upload_id).await
     {
         Ok(upload) => {
-            let view = cell.index.local_view();
+            let view = node.index.local_view();
             let stored_encryption = upload.encryption.as_ref();
             check_matches_upload(&request.encryption, stored_encryption)?;
 
-            // As in S3, only an upload with checksums needs the customer's key here. rclone sends none.
-            let key = request.encryption.customer_key();
-            if key.is_some() || upload.checksum.is_some() {
-                check_customer_key(cell, caller, &view, (target.bucket.owner, stored_encryption), key).await?;
+            // As in S3, the customer's key (SSE-C) is required here only if the upload has checksums. Some clients,
+            // such as rclone, do not send it with this call.
+            let customer_key = request.encryption.customer_key();
+            if customer_key.is_some() || upload.checksum.is_some() {
+                check_customer_key(node, caller, &view, (target.bucket.owner, stored_encryption), customer_key).await?;
             }
 
             (
@@ -87,7 +88,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         // Either the upload is unknown, or this is a retry of the request that completed it. Submit the command anyway,
         // because the state machine returns the recorded outcome for a retry.
         Err(OpError::Rejected(Rejection::NoSuchUpload)) => {
-            let existing = cell.index.local_view().object(target.bucket.id, &request.key)?;
+            let existing = node.index.local_view().object(target.bucket.id, &request.key)?;
             let listed_parts = convert_parts(&request.parts, None)?;
             (
                 CheckedParts { listed_parts, checksum: None, tags: Tags::new() },
@@ -97,7 +98,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         Err(error) => return Err(error),
     };
 
-    let command = |bucket| {
+    let build_command = |bucket| {
         Command::CompleteUpload(CompleteUpload {
             bucket,
             key: request.key.clone(),
@@ -109,41 +110,41 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         })
     };
 
-    let result = target.execute(cell, caller, caller.request_id, caller.deadline, command).await;
+    let result = target.execute(node, caller, caller.request_id, caller.deadline, build_command).await;
     match result.map(CommandResponse::split_version) {
         // The client declared no checksum, so only the declared size can be wrong.
         Err(OpError::Rejected(Rejection::BadDigest)) if checked_parts.checksum.is_none() => {
-            Err(OpError::InvalidRequest(WRONG_SIZE))
+            Err(OpError::InvalidRequest(SIZE_MISMATCH_MESSAGE))
         }
         Ok((CommandResponse::UploadCompleted { etag, checksum, len, .. }, version)) => {
             let filter_input = FilterInput { key: &request.key, len, tags: &checked_parts.tags };
-            let view = cell.index.local_view();
-            let now = cell.env.clock.wall_time();
-            let expiry = Expiry::for_object(&view, &target.bucket, &filter_input, now, cell.day_length.day_length())?;
-            let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption.as_ref());
+            let view = node.index.local_view();
+            let now = node.env.clock.wall_time();
+            let expiry = Expiry::for_object(&view, &target.bucket, &filter_input, now, node.day_length.day_length())?;
+            let encryption = ResponseEncryption::from_stored(node, target.bucket.owner, encryption.as_ref());
             Ok(Response { etag, len, checksum, version, expiry, encryption })
         }
         Ok((other, _)) => Err(unexpected_response_error(&other)),
         Err(OpError::Rejected(Rejection::NoSuchUpload)) => {
-            let response = find_completed_object(cell, caller, &target, &request, &checked_parts.listed_parts).await?;
+            let response = find_completed_object(node, caller, &target, &request, &checked_parts.listed_parts).await?;
             response.ok_or_else(|| Rejection::NoSuchUpload.into())
         }
         Err(error) => Err(error),
     }
 }
 
-const WRONG_SIZE: &str = "The provided 'x-amz-mp-object-size' header does not match what was computed";
+const SIZE_MISMATCH_MESSAGE: &str = "The provided 'x-amz-mp-object-size' header does not match what was computed";
 
-/// Returns the existing object, if it consists of the listed parts and is no older than the upload. A client that lost
-/// the response retries the request, but its upload no longer exists because it was completed.
+/// Returns the existing object, if it consists of the listed parts and is no older than the upload. This handles a
+/// client that lost the response and retries the request after its upload has been completed.
 async fn find_completed_object(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
     request: &Request,
     listed_parts: &[ListedPart],
 ) -> Result<Option<Response>, OpError> {
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let bucket = target.find_authorised(&view, caller)?;
     let object = view.object(bucket.id, &request.key)?;
     let expected_etag = Etag::from_parts(listed_parts.iter().map(|part| part.md5));
@@ -162,14 +163,15 @@ async fn find_completed_object(
             ClientVersionId::Id(version) => Some(version),
             ClientVersionId::Null => None,
         };
-        let encryption = ResponseEncryption::from_stored(cell, bucket.owner, object.encryption.as_ref());
+        let encryption = ResponseEncryption::from_stored(node, bucket.owner, object.encryption.as_ref());
         let Object { etag, len, checksum, .. } = object;
         Response { etag, len, checksum, version, expiry: None, encryption }
     }))
 }
 
-/// The listed parts and the object's checksum for the command, as raw values of the upload's algorithm. If the upload
-/// has none, the checksums of the listed parts are dropped: they were verified when the parts were uploaded.
+/// The validated part list and object checksum, in the form that the command needs. Checksums are raw bytes in the
+/// upload's algorithm. If the upload has no algorithm, the checksums of the listed parts are dropped, because they were
+/// verified when the parts were uploaded.
 #[derive(Debug)]
 struct CheckedParts {
     listed_parts: Vec<ListedPart>,
@@ -224,11 +226,11 @@ fn convert_parts(parts: &[RequestedPart], algorithm: Option<ChecksumAlgorithm>) 
 
 fn convert_part(part: &RequestedPart, algorithm: Option<ChecksumAlgorithm>) -> Result<ListedPart, OpError> {
     let number = part.number;
-    let invalid = || OpError::from(Rejection::InvalidPart { number });
-    let etag = part.etag.filter(|etag| etag.parts.is_none()).ok_or_else(invalid)?;
+    let invalid_part_error = || OpError::from(Rejection::InvalidPart { number });
+    let etag = part.etag.filter(|etag| etag.part_count.is_none()).ok_or_else(invalid_part_error)?;
     let checksum = match (&part.checksum, algorithm) {
         (Some((declared, value)), Some(algorithm)) if *declared == algorithm => Some(value.clone()),
-        (Some(_), Some(_)) => return Err(invalid()),
+        (Some(_), Some(_)) => return Err(invalid_part_error()),
         (Some(_), None) | (None, _) => None,
     };
 
@@ -256,7 +258,7 @@ mod tests {
     }
 
     fn part(checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) -> RequestedPart {
-        RequestedPart { number: 1, etag: Some(Etag { md5: [1; 16], parts: None }), checksum }
+        RequestedPart { number: 1, etag: Some(Etag { md5: [1; 16], part_count: None }), checksum }
     }
 
     #[test]
@@ -278,9 +280,12 @@ mod tests {
 
     #[test]
     fn object_checksum_must_match_the_upload_algorithm_and_kind() {
-        let check = |algorithm, kind, upload| {
+        let check = |algorithm, kind, upload_checksum| {
             let checksum = Some((algorithm, vec![8]));
-            check_parts(&Request { checksum, checksum_kind: kind, ..request(part(Some((CRC32, vec![9])))) }, upload)
+            check_parts(
+                &Request { checksum, checksum_kind: kind, ..request(part(Some((CRC32, vec![9])))) },
+                upload_checksum,
+            )
         };
 
         let full_object = Some((CRC32, ChecksumKind::FullObject));
@@ -294,8 +299,8 @@ mod tests {
             "{other_algorithm_result:?}"
         );
 
-        for upload in [full_object, None] {
-            let result = check(CRC32, Some(ChecksumKind::Composite), upload);
+        for upload_checksum in [full_object, None] {
+            let result = check(CRC32, Some(ChecksumKind::Composite), upload_checksum);
             assert!(matches!(result, Err(OpError::InvalidRequest(_))), "{result:?}");
         }
         assert!(matches!(check(CRC32, None, None), Err(OpError::InvalidRequest(_))));
@@ -306,8 +311,8 @@ mod tests {
         let request_with_gap = request(RequestedPart { number: 3, ..part(None) });
         let result = check_parts(&request_with_gap, Some((CRC32, ChecksumKind::Composite)));
         assert!(matches!(result, Err(OpError::Rejected(Rejection::InvalidPartOrder))), "{result:?}");
-        for upload in [None, Some((CRC32, ChecksumKind::FullObject))] {
-            assert!(check_parts(&request_with_gap, upload).is_ok());
+        for upload_checksum in [None, Some((CRC32, ChecksumKind::FullObject))] {
+            assert!(check_parts(&request_with_gap, upload_checksum).is_ok());
         }
     }
 }

@@ -27,11 +27,11 @@ pub enum IfRange {
 impl ReadConditions {
     /// Whether to honour the requested range. Returns false if `If-Range` shows that the client holds part of another
     /// version.
-    pub fn allows_range(&self, etag: &Etag, modified: Timestamp) -> bool {
+    pub fn allows_range(&self, etag: &Etag, modified_at: Timestamp) -> bool {
         match &self.if_range {
             None => true,
-            Some(IfRange::Etag(etag_match)) => matches(etag_match, etag),
-            Some(IfRange::Unmodified(since)) => modified.unix_seconds() == since.unix_seconds(),
+            Some(IfRange::Etag(etag_match)) => etag_matches(etag_match, etag),
+            Some(IfRange::Unmodified(since)) => modified_at.unix_seconds() == since.unix_seconds(),
         }
     }
 }
@@ -66,25 +66,25 @@ pub enum ConditionResult {
 
 /// Evaluates the conditions against an object's ETag and modification time. An `If-Modified-Since` later than both
 /// `now` and the modification time is ignored, since the object may still change before that date.
-pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, now: Timestamp) -> ConditionResult {
-    let modified = modified.unix_seconds();
+pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified_at: Timestamp, now: Timestamp) -> ConditionResult {
+    let modified_seconds = modified_at.unix_seconds();
     if let Some(etag_match) = &conditions.if_match {
-        if !matches(etag_match, etag) {
+        if !etag_matches(etag_match, etag) {
             return ConditionResult::Failed(ReadCondition::IfMatch);
         }
     } else if let Some(since) = conditions.if_unmodified_since
-        && modified > since.unix_seconds()
+        && modified_seconds > since.unix_seconds()
     {
         return ConditionResult::Failed(ReadCondition::IfUnmodifiedSince);
     }
 
-    if let Some(excluded) = &conditions.if_none_match {
-        if matches(excluded, etag) {
+    if let Some(etag_match) = &conditions.if_none_match {
+        if etag_matches(etag_match, etag) {
             return ConditionResult::NotModified(ReadCondition::IfNoneMatch);
         }
     } else if let Some(since) = conditions.if_modified_since
-        && modified <= since.unix_seconds()
-        && since.unix_seconds() <= modified.max(now.unix_seconds())
+        && modified_seconds <= since.unix_seconds()
+        && since.unix_seconds() <= modified_seconds.max(now.unix_seconds())
     {
         return ConditionResult::NotModified(ReadCondition::IfModifiedSince);
     }
@@ -93,7 +93,7 @@ pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, n
 }
 
 /// Whether an object's ETag matches the condition.
-pub fn matches(etag_match: &EtagMatch, etag: &Etag) -> bool {
+pub fn etag_matches(etag_match: &EtagMatch, etag: &Etag) -> bool {
     match etag_match {
         EtagMatch::Any => true,
         EtagMatch::OneOf(etags) => etags.contains(etag),
@@ -104,15 +104,15 @@ pub fn matches(etag_match: &EtagMatch, etag: &Etag) -> bool {
 mod tests {
     use super::*;
 
-    const MODIFIED: Timestamp = Timestamp(100_900);
-    const ETAG: Etag = Etag { md5: [1; 16], parts: None };
+    const MODIFIED_AT: Timestamp = Timestamp(100_900);
+    const ETAG: Etag = Etag { md5: [1; 16], part_count: None };
 
     fn same_etag() -> Option<EtagMatch> {
         Some(EtagMatch::OneOf(vec![ETAG]))
     }
 
     fn other_etag() -> Option<EtagMatch> {
-        Some(EtagMatch::OneOf(vec![Etag { md5: [1; 16], parts: Some(1) }]))
+        Some(EtagMatch::OneOf(vec![Etag { md5: [1; 16], part_count: Some(1) }]))
     }
 
     fn seconds(seconds: u64) -> Option<Timestamp> {
@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn if_range_of_another_version_ignores_the_range() {
-        let allows = |if_range| ReadConditions { if_range, ..ReadConditions::default() }.allows_range(&ETAG, MODIFIED);
+        let allows =
+            |if_range| ReadConditions { if_range, ..ReadConditions::default() }.allows_range(&ETAG, MODIFIED_AT);
         let etag = |etag_match: Option<EtagMatch>| etag_match.map(IfRange::Etag);
         assert!(allows(None) && allows(etag(same_etag())) && !allows(etag(other_etag())));
         let since = |seconds: u64| Some(IfRange::Unmodified(Timestamp(seconds * 1000)));
@@ -135,7 +136,7 @@ mod tests {
         let any = || Some(EtagMatch::Any);
 
         // If-Match, If-None-Match, If-Modified-Since, If-Unmodified-Since
-        for (if_match, if_none_match, modified, unmodified, expected) in [
+        for (if_match, if_none_match, if_modified_since, if_unmodified_since, expected) in [
             (None, None, None, None, Proceed),
             (same_etag(), None, None, None, Proceed),
             (any(), None, None, None, Proceed),
@@ -156,14 +157,9 @@ mod tests {
             (same_etag(), same_etag(), None, None, NotModified(IfNoneMatch)),
             (None, same_etag(), None, seconds(99), Failed(IfUnmodifiedSince)),
         ] {
-            let conditions = ReadConditions {
-                if_match,
-                if_none_match,
-                if_modified_since: modified,
-                if_unmodified_since: unmodified,
-                if_range: None,
-            };
-            assert_eq!(evaluate(&conditions, &ETAG, MODIFIED, Timestamp(101_000)), expected, "{conditions:?}");
+            let conditions =
+                ReadConditions { if_match, if_none_match, if_modified_since, if_unmodified_since, if_range: None };
+            assert_eq!(evaluate(&conditions, &ETAG, MODIFIED_AT, Timestamp(101_000)), expected, "{conditions:?}");
         }
     }
 }

@@ -2,23 +2,23 @@
 //! index.
 
 use super::{
-    Caller, OpError, bucket::RESUBMIT_BIT, budget::MemoryBudgets, encryption::Keyring, faults::FaultInjector,
-    grantees::CanonicalIds, initiator::InitiatorTagger, journal::Journals, md5_pool::Md5Pool,
-    names::ControlPlaneClient, outcomes::RequestOutcomes, queues::LongPollWaiters, streamed::StreamedUploads,
-    upload_body::ChunkingPolicy,
+    Caller, OpError, bucket::RESUBMITTED_REQUEST_ID_BIT, budget::MemoryBudgets,
+    control_plane_client::ControlPlaneClient, encryption::Keyring, faults::FaultInjector, grantees::CanonicalIdCache,
+    initiator::InitiatorTagger, journal::Journals, md5_pool::Md5Pool, outcomes::RequestOutcomes,
+    queues::LongPollWaiters, streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
+    access_key_uses::AccessKeyUseBuffer,
+    cell_key::CellKey,
     command::{Command, CommandResponse, Rejection},
     day::DayLengthSource,
     format::{MOVES_MIN_FORMAT, V14},
     index::{IndexHandle, RequestMetadata},
-    key_uses::KeyUseBuffer,
-    keys::replays,
+    keys::recorded_outcomes,
     move_state::UNSERVED_EPOCH,
     record::UploadId,
-    seal::CellKey,
     traffic::TrafficRecorder,
     view::IndexView,
 };
@@ -44,10 +44,10 @@ pub struct NodeContext {
     /// The cell's capacity, which is used here to limit inline bodies and to show quotas to tenants. The index's state
     /// machine enforces the quotas.
     pub capacity: Capacity,
-    /// `None` in a replicated cell.
-    pub raw_budget: Option<RawSpaceBudget>,
+    /// The limits on raw disk usage in an erasure-coded cell. `None` in a cell that only replicates its chunks.
+    pub raw_space_budget: Option<RawSpaceBudget>,
     pub env: Env,
-    pub budgets: MemoryBudgets,
+    pub memory_budgets: MemoryBudgets,
     pub md5_pool: Md5Pool,
     /// Admission queue and concurrency limit.
     pub admission: AdmissionGate,
@@ -55,32 +55,32 @@ pub struct NodeContext {
     pub chunking: ChunkingPolicy,
     /// Tracks whether the cell is being certified (load tested), and injects faults during the test. `None` on a node
     /// that cannot be certified.
-    pub injector: Option<FaultInjector>,
+    pub fault_injector: Option<FaultInjector>,
     /// The length of a day for lifecycle rules.
     pub day_length: DayLengthSource,
     pub settings: LiveSettings,
     /// Records which access keys were used.
-    pub key_uses: KeyUseBuffer,
+    pub access_key_uses: AccessKeyUseBuffer,
     /// Counts the requests that were served.
     pub traffic: TrafficRecorder,
     pub request_outcomes: RequestOutcomes,
     /// `None` on a simulated node, which has no files.
     pub journals: Option<Arc<Journals>>,
     pub cell_key: CellKey,
-    /// Identifies the initiators of multipart uploads that were started before the cell supported account moves. Newer
-    /// uploads use a per-account tagger.
-    pub initiator_tagger: InitiatorTagger,
+    /// Computes the tag in an upload id that identifies the upload's initiator, for multipart uploads that were started
+    /// before the cell supported account moves. Newer uploads use a per-account tagger.
+    pub legacy_initiator_tagger: InitiatorTagger,
     pub streamed_uploads: StreamedUploads,
     pub long_poll_waiters: LongPollWaiters,
-    /// Finds the accounts that ACLs refer to.
-    pub canonical_ids: CanonicalIds,
+    /// Maps the canonical ids in ACLs to accounts.
+    pub canonical_ids: CanonicalIdCache,
 }
 
 impl NodeContext {
     pub fn new(
         index: IndexHandle,
         chunks: ChunkStore,
-        name_client: ControlPlaneClient,
+        control_plane_client: ControlPlaneClient,
         keyring: Keyring,
         env: Env,
         sizes: &NodeSizes,
@@ -92,32 +92,32 @@ impl NodeContext {
         Self {
             index,
             chunks,
-            control_plane_client: name_client,
+            control_plane_client,
             keyring,
             region: "us-east-1".into(),
             capacity: Capacity::storage_only(0, 0, 0),
-            raw_budget: None,
+            raw_space_budget: None,
             md5_pool: if env.tasks.simulated_disk_delay().is_some() {
                 Md5Pool::for_simulation()
             } else {
                 Md5Pool::default()
             },
             env,
-            budgets,
+            memory_budgets: budgets,
             admission,
             chunking,
-            injector: None,
+            fault_injector: None,
             day_length: DayLengthSource::default(),
             settings: LiveSettings::default(),
-            key_uses: KeyUseBuffer::default(),
+            access_key_uses: AccessKeyUseBuffer::default(),
             traffic: TrafficRecorder::default(),
             request_outcomes: RequestOutcomes::default(),
             journals: None,
             cell_key: CellKey::new([0; 32]),
-            initiator_tagger: InitiatorTagger::default(),
+            legacy_initiator_tagger: InitiatorTagger::default(),
             streamed_uploads: StreamedUploads::default(),
             long_poll_waiters: LongPollWaiters::default(),
-            canonical_ids: CanonicalIds::default(),
+            canonical_ids: CanonicalIdCache::default(),
         }
     }
 
@@ -129,11 +129,12 @@ impl NodeContext {
         Self { capacity, ..self }
     }
 
-    pub fn with_raw_budget(self, raw_budget: Option<RawSpaceBudget>) -> Self {
-        Self { raw_budget, ..self }
+    pub fn with_raw_space_budget(self, raw_space_budget: Option<RawSpaceBudget>) -> Self {
+        Self { raw_space_budget, ..self }
     }
 
-    /// Whether the index accepts further inline bodies. Writes in progress are not counted, and may exceed the limit.
+    /// Whether the index has space for more inline bodies. Writes in progress are not counted, so they may take it over
+    /// the limit.
     ///
     /// # Errors
     /// Fails if the index cannot be read.
@@ -154,12 +155,12 @@ impl NodeContext {
 
     /// Sets the cell's key, from which the secrets of accounts are derived.
     pub fn with_cell_key(self, cell_key: &[u8; 32]) -> Self {
-        Self { cell_key: CellKey::new(*cell_key), initiator_tagger: InitiatorTagger::new(cell_key), ..self }
+        Self { cell_key: CellKey::new(*cell_key), legacy_initiator_tagger: InitiatorTagger::new(cell_key), ..self }
     }
 
     /// Returns whether all nodes of the cell support account moves, and therefore per-account secrets, as far as this
     /// node knows.
-    pub(super) fn supports_moves(&self) -> bool {
+    pub(super) fn supports_account_moves(&self) -> bool {
         self.index.replica().format_version() >= MOVES_MIN_FORMAT
     }
 
@@ -169,20 +170,23 @@ impl NodeContext {
         owner: AccountId,
         caller: &bulkhead_policy::Caller,
     ) -> Result<UploadId, OpError> {
-        let initiator_tagger =
-            if self.supports_moves() { &self.initiator_tagger_for(owner)? } else { &self.initiator_tagger };
-        Ok(initiator_tagger.tag(self.index.upload_id(), caller))
+        let initiator_tagger = if self.supports_account_moves() {
+            &self.initiator_tagger_for(owner)?
+        } else {
+            &self.legacy_initiator_tagger
+        };
+        Ok(initiator_tagger.tag(self.index.generate_upload_id(), caller))
     }
 
     /// Whether `caller` initiated an upload in a bucket of `owner`.
     pub(super) fn is_initiator(
         &self,
         owner: AccountId,
-        upload: UploadId,
+        upload_id: UploadId,
         caller: &bulkhead_policy::Caller,
     ) -> Result<bool, OpError> {
-        Ok(self.initiator_tagger_for(owner)?.is_initiated_by(upload, caller)
-            || self.initiator_tagger.is_initiated_by(upload, caller))
+        Ok(self.initiator_tagger_for(owner)?.is_initiated_by(upload_id, caller)
+            || self.legacy_initiator_tagger.is_initiated_by(upload_id, caller))
     }
 
     fn initiator_tagger_for(&self, owner: AccountId) -> Result<InitiatorTagger, OpError> {
@@ -190,13 +194,13 @@ impl NodeContext {
     }
 
     /// Adds the fault injector, which also tracks the certification state.
-    pub fn with_injector(self, injector: FaultInjector) -> Self {
-        Self { injector: Some(injector), ..self }
+    pub fn with_fault_injector(self, fault_injector: FaultInjector) -> Self {
+        Self { fault_injector: Some(fault_injector), ..self }
     }
 
     /// Whether the cell is being certified. If so, only accounts reserved for certification may create buckets.
     pub(super) fn is_certifying(&self) -> bool {
-        self.injector.as_ref().is_some_and(FaultInjector::is_certifying)
+        self.fault_injector.as_ref().is_some_and(FaultInjector::is_certifying)
     }
 
     /// The deadline of a commit that starts now, after the body has arrived.
@@ -217,13 +221,13 @@ impl NodeContext {
         command: Command,
         deadline: Instant,
     ) -> Result<CommandResponse, OpError> {
-        let origin = RequestMetadata { request_id: Some(request_id), routed_epoch: caller.routed_epoch };
+        let metadata = RequestMetadata { request_id: Some(request_id), routed_account_and_epoch: caller.routed_epoch };
         // Attach the details of the request for event notifications even if the bucket seems to have no notification
         // rules, since the node's local view of the rules may be stale.
-        let needs_cause = command.can_produce_events() && self.index.replica().format_version() >= V14;
-        let cause = if needs_cause { super::notifications::event_cause(caller) } else { None };
-        let rejection = match self.index.execute_with_cause(origin, cause, command, deadline).await? {
-            Ok(result) => return Ok(result),
+        let needs_event_cause = command.can_produce_events() && self.index.replica().format_version() >= V14;
+        let event_cause = if needs_event_cause { super::notifications::event_cause(caller) } else { None };
+        let rejection = match self.index.execute_with_request_details(metadata, event_cause, command, deadline).await? {
+            Ok(response) => return Ok(response),
             Err(rejection) => rejection,
         };
 
@@ -236,38 +240,38 @@ impl NodeContext {
     /// A linearizable view of the index. Fails with `AccountMoved` if the account's epoch is not the one that the
     /// router sent.
     pub(super) async fn linearizable_view(&self, caller: &Caller) -> Result<IndexView, OpError> {
-        if let Some(route) = caller.routed_epoch {
-            return self.view_as_routed(route, caller.request_id, caller.deadline).await;
+        if let Some(routed_epoch) = caller.routed_epoch {
+            return self.view_at_routed_epoch(routed_epoch, caller.request_id, caller.deadline).await;
         }
         let view = self.index.linearizable_view(caller.deadline).await?;
         if view.is_fenced_or_copy(caller.account)? {
-            Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into())
+            Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into())
         } else {
             Ok(view)
         }
     }
 
-    /// Like [`Self::linearizable_view`], for a request that a router has sent to an account at an epoch.
+    /// Like [`Self::linearizable_view`], but takes the account and the epoch that the router sent with the request.
     ///
     /// # Errors
-    /// Fails with `AccountMoved` if the epoch differs, unless the request has already been executed here. Such a
-    /// request must get its recorded outcome, because after `AccountMoved` the account's new cell would execute it
-    /// again.
-    pub async fn view_as_routed(
+    /// Fails with `AccountMoved` if the account has another epoch in this cell, unless the request has already been
+    /// executed here. Such a request must get its recorded outcome, because after `AccountMoved` the account's new cell
+    /// would execute it again.
+    pub async fn view_at_routed_epoch(
         &self,
         (account, epoch): (AccountId, Epoch),
         request_id: RequestId,
         deadline: Instant,
     ) -> Result<IndexView, OpError> {
         let view = self.index.linearizable_view(deadline).await?;
-        let record = view.account(account)?;
-        let current_epoch = record.as_ref().map_or(UNSERVED_EPOCH, |record| record.epoch);
+        let account_record = view.account(account)?;
+        let current_epoch = account_record.as_ref().map_or(UNSERVED_EPOCH, |account_record| account_record.epoch);
         if current_epoch == epoch {
             return Ok(view);
         }
 
-        match (replays::by_request(request_id).get(view.reader())?, record) {
-            (None, _) => Err(Rejection::AccountMoved { current: current_epoch }.into()),
+        match (recorded_outcomes::by_request(request_id).get(view.reader())?, account_record) {
+            (None, _) => Err(Rejection::AccountMoved { current_epoch }.into()),
             (Some(_), Some(_)) => Ok(view),
             (Some(_), None) => {
                 Err(OpError::OutcomeUnknown("the account has left the cell since the request was executed".into()))
@@ -282,26 +286,28 @@ pub(super) fn recorded_outcome(
     view: &IndexView,
     caller: &Caller,
 ) -> Result<Option<Result<CommandResponse, Rejection>>, OpError> {
-    let read_recorded = |request_id| replays::by_request(request_id).get(view.reader());
-    let first_outcome = read_recorded(caller.request_id)?.map(|record| record.outcome);
+    let read_outcome_record = |request_id| recorded_outcomes::by_request(request_id).get(view.reader());
+    let first_outcome = read_outcome_record(caller.request_id)?.map(|record| record.outcome);
     let resubmitted_record = match &first_outcome {
-        Some(Err(Rejection::NoSuchBucket)) => read_recorded(RequestId(caller.request_id.0 ^ RESUBMIT_BIT))?,
+        Some(Err(Rejection::NoSuchBucket)) => {
+            read_outcome_record(RequestId(caller.request_id.0 ^ RESUBMITTED_REQUEST_ID_BIT))?
+        }
         Some(_) | None => None,
     };
     Ok(resubmitted_record.map(|record| record.outcome).or(first_outcome))
 }
 
-/// The error for a command that returned another command's result.
-pub(super) fn unexpected_response_error(result: &CommandResponse) -> OpError {
-    OpError::OutcomeUnknown(format!("unexpected result from the index: {result:?}"))
+/// Returns the error for a response whose type does not match the command that was submitted.
+pub(super) fn unexpected_response_error(response: &CommandResponse) -> OpError {
+    OpError::OutcomeUnknown(format!("unexpected result from the index: {response:?}"))
 }
 
 /// Runs a possibly slow read of the index on the blocking pool.
 pub(super) async fn run_blocking<T: Send + 'static>(
-    cell: &NodeContext,
+    node: &NodeContext,
     work: impl FnOnce() -> Result<T, OpError> + Send + 'static,
 ) -> Result<T, OpError> {
-    match cell.env.tasks.run_blocking_work(work).await {
+    match node.env.tasks.run_blocking_work(work).await {
         Ok(result) => result,
         Err(error) => Err(OpError::Internal(format!("the read of the index was aborted: {error}"))),
     }

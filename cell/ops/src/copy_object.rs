@@ -15,10 +15,10 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection, WriteCondition},
     format::V15,
-    history::StoredVersion,
     record::{Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Etag},
-    restrictions::{RestrictionCommand, may_have_unsent_writes, must_record_copy},
+    restrictions::{RestrictionCommand, may_have_unsent_writes, must_record_object_copy},
     version::{ClientVersionId, Tags, VersionAttributes, VersionId, Versioning},
+    version_lookup::StoredVersion,
     view::IndexView,
 };
 use bulkhead_cell_limits::PART_BYTES_MAX;
@@ -43,7 +43,7 @@ pub struct SourceObject {
     pub customer_key: Option<CustomerKey>,
 }
 
-/// `x-amz-metadata-directive`.
+/// Whether the new object gets the source's metadata or the request's (`x-amz-metadata-directive`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum MetadataDirective {
     #[default]
@@ -68,9 +68,9 @@ pub struct Request {
     pub condition: WriteCondition,
     /// The new object's tags; `None` copies those of the source.
     pub tags: Option<Tags>,
-    /// The retention and legal hold of the new object, which are never copied from the source. Any tags in this value
-    /// are ignored in favour of `tags`.
-    pub lock_attributes: VersionAttributes,
+    /// The retention, legal hold and ACL of the new object, which are never copied from the source. Any tags in this
+    /// value are ignored in favour of `tags`.
+    pub locks_and_acl: VersionAttributes,
     /// The encryption of the new object. The source's is never copied.
     pub encryption: RequestedEncryption,
 }
@@ -78,7 +78,7 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub checksum: Option<Checksum>,
     pub version: Option<VersionId>,
     /// The version that was copied, if its bucket has versioning.
@@ -92,7 +92,7 @@ pub struct Response {
 /// # Errors
 /// Fails like a GET of the source or a PUT of the destination, except that a failed condition on the source always
 /// returns `412`.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request {
         mut source,
         bucket,
@@ -103,13 +103,13 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         checksum,
         condition,
         tags,
-        lock_attributes: lock,
+        locks_and_acl,
         encryption,
     } = request;
 
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class(cell, caller, headers.storage_class()).await?;
+    upgrade::require_storage_class(node, caller, headers.storage_class()).await?;
 
     let is_self_copy = source.bucket == bucket && source.key == key;
     let changes_object = directive == MetadataDirective::Replace
@@ -123,23 +123,23 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         return Err(OpError::InvalidRequest(SELF_COPY_MESSAGE));
     }
 
-    let target = bucket::authorise_write(cell, caller, Call::CopyObject, (&bucket, &key)).await?;
-    let view = cell.linearizable_view(caller).await?;
+    let target = bucket::authorise_write(node, caller, Call::CopyObject, (&bucket, &key)).await?;
+    let view = node.linearizable_view(caller).await?;
     let outcome = recorded_outcome(&view, caller)?;
     if let Some(outcome) = outcome.filter(|outcome| !matches!(outcome, Err(Rejection::NoSuchBucket))) {
-        let output = outcome.map_err(|rejection| target.translate_condition_error(rejection.into()))?;
-        return response_for_retry(cell, &view, &target.find_authorised(&view, caller)?, &key, output);
+        let command_response = outcome.map_err(|rejection| target.translate_condition_error(rejection.into()))?;
+        return response_for_retry(node, &view, &target.find_authorised(&view, caller)?, &key, command_response);
     }
 
-    retention::check_date_in_future(cell, caller, lock.retention).await?;
+    retention::check_date_in_future(node, caller, locks_and_acl.retention).await?;
     let view = super::point_in_time::resolve_alias(
-        cell,
+        node,
         view,
         caller,
         &mut source.bucket,
         Some((&source.key, source.version)),
     )?;
-    let (copy_source, source_version) = open_source(cell, &view, caller, &source).await?;
+    let (copy_source, source_version) = open_source(node, &view, caller, &source).await?;
     let object = &copy_source.object;
     if object.len > PART_BYTES_MAX {
         return Err(OpError::InvalidRequest(SOURCE_TOO_LARGE_MESSAGE));
@@ -156,27 +156,28 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     if tags.is_none() {
-        record_copy(cell, caller, &view, &source, &target).await?;
+        record_copy_of_stale_tags(node, caller, &view, &source, &target).await?;
     } else if is_self_copy {
-        record_retagging(cell, caller, &view, &target).await?;
+        record_tag_replacement(node, caller, &view, &target).await?;
     }
 
-    let attributes = VersionAttributes { tags: tags.unwrap_or_else(|| object.attributes.tags.clone()), ..lock };
-    target.check_attributes(cell, caller, &attributes).await?;
+    let attributes =
+        VersionAttributes { tags: tags.unwrap_or_else(|| object.attributes.tags.clone()), ..locks_and_acl };
+    target.check_attributes(node, caller, &attributes).await?;
     let len = object.len;
-    let selected_key = data_keys::select_for_write(cell, caller, &target, &encryption, true).await?;
-    let destination = ObjectWriter {
-        cell,
+    let selected_key = data_keys::select_key_for_write(node, caller, &target, &encryption, true).await?;
+    let object_writer = ObjectWriter {
+        node,
         caller,
         target: &target,
         data_key: selected_key.key.as_ref(),
-        part_number_and_weight: None,
+        part_number_and_manifest_bytes: None,
     };
-    let stored_body = destination.copy(view, copy_source, 0..len, algorithm).await?;
+    let stored_body = object_writer.copy(view, copy_source, 0..len, algorithm).await?;
 
-    let put_object::Response { etag, modified_at: modified, checksum, version, expiry, encryption, .. } =
+    let put_object::Response { etag, modified_at, checksum, version, expiry, encryption, .. } =
         put_object::commit_object(
-            cell,
+            node,
             caller,
             &target,
             stored_body,
@@ -184,13 +185,13 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         )
         .await?;
 
-    Ok(Response { etag, modified, checksum, version, source_version, expiry, encryption })
+    Ok(Response { etag, modified_at, checksum, version, source_version, expiry, encryption })
 }
 
 /// Records a copy between two buckets if the source's tags may be outdated, which can happen after a recovery from data
 /// loss. The record prevents the copied tags from granting access through the destination bucket's policy.
-pub(super) async fn record_copy(
-    cell: &NodeContext,
+pub(super) async fn record_copy_of_stale_tags(
+    node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
     source: &SourceObject,
@@ -198,9 +199,10 @@ pub(super) async fn record_copy(
 ) -> Result<(), OpError> {
     let owner = target.bucket.owner;
     let destination = target.resource().bucket;
-    if source.bucket != destination && must_record_copy(view.reader(), owner, &source.bucket, destination)? {
-        let command = RestrictionCommand::RecordCopy { source: source.bucket.clone(), destination: destination.into() };
-        cell.execute(caller, caller.nth_request_id(1), Command::Restrict(owner, command), caller.deadline).await?;
+    if source.bucket != destination && must_record_object_copy(view.reader(), owner, &source.bucket, destination)? {
+        let command =
+            RestrictionCommand::RecordObjectCopy { source: source.bucket.clone(), destination: destination.into() };
+        node.execute(caller, caller.nth_request_id(1), Command::Restriction(owner, command), caller.deadline).await?;
     }
     Ok(())
 }
@@ -208,16 +210,16 @@ pub(super) async fn record_copy(
 /// Records that copying an object onto itself replaced its tags. After a failover, the account's previous cell may hold
 /// tag changes that never reached this cell. The record lets this copy take precedence over those changes, even if the
 /// tags in this cell stay the same.
-async fn record_retagging(
-    cell: &NodeContext,
+async fn record_tag_replacement(
+    node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
     target: &bucket::WriteTarget,
 ) -> Result<(), OpError> {
     let owner = target.bucket.owner;
-    if cell.index.replica().format_version() >= V15 && may_have_unsent_writes(view.reader(), owner)? {
+    if node.index.replica().format_version() >= V15 && may_have_unsent_writes(view.reader(), owner)? {
         let command = RestrictionCommand::RecordRetagging { bucket: target.resource().bucket.into() };
-        cell.execute(caller, caller.nth_request_id(1), Command::Restrict(owner, command), caller.deadline).await?;
+        node.execute(caller, caller.nth_request_id(1), Command::Restriction(owner, command), caller.deadline).await?;
     }
     Ok(())
 }
@@ -225,32 +227,32 @@ async fn record_retagging(
 /// Builds the response to a retry of a completed copy. The source may have changed since then, even through the copy
 /// itself if it overwrote its source.
 fn response_for_retry(
-    cell: &NodeContext,
+    node: &NodeContext,
     view: &IndexView,
     bucket: &Bucket,
     key: &str,
-    output: CommandResponse,
+    command_response: CommandResponse,
 ) -> Result<Response, OpError> {
-    let (output, version) = output.split_version();
-    let CommandResponse::ObjectPut { etag, modified_at: modified } = output else {
-        return Err(unexpected_response_error(&output));
+    let (command_response, version) = command_response.split_version();
+    let CommandResponse::ObjectPut { etag, modified_at } = command_response else {
+        return Err(unexpected_response_error(&command_response));
     };
     let object = view.version(bucket, key, version.map(ClientVersionId::Id))?.and_then(StoredVersion::into_object);
     let object = object.filter(|object| object.etag == etag);
     let encryption = ResponseEncryption::from_stored(
-        cell,
+        node,
         bucket.owner,
         object.as_ref().and_then(|object| object.encryption.as_ref()),
     );
 
     let checksum = object.and_then(|object| object.checksum);
-    Ok(Response { etag, modified, checksum, version, source_version: None, expiry: None, encryption })
+    Ok(Response { etag, modified_at, checksum, version, source_version: None, expiry: None, encryption })
 }
 
 /// Looks up the source in `view` and checks its conditions. Returns the source with its data key, and its version if
 /// the bucket has versioning. UploadPartCopy uses this too.
 pub(super) async fn open_source(
-    cell: &NodeContext,
+    node: &NodeContext,
     view: &IndexView,
     caller: &Caller,
     source: &SourceObject,
@@ -267,10 +269,10 @@ pub(super) async fn open_source(
     let location_and_encryption =
         (ObjectLocation { owner: bucket.owner, bucket: &source.bucket, key: &source.key }, object.encryption.as_ref());
     let data_key =
-        data_keys::load_for_object(cell, caller, view, location_and_encryption, source.customer_key.as_ref()).await?;
+        data_keys::load_object_key(node, caller, view, location_and_encryption, source.customer_key.as_ref()).await?;
 
-    match conditions::evaluate(&source.conditions, &object.etag, object.modified_at, cell.env.clock.wall_time()) {
-        ConditionResult::Proceed => Ok((CopySource { bucket, object, key: data_key }, version)),
+    match conditions::evaluate(&source.conditions, &object.etag, object.modified_at, node.env.clock.wall_time()) {
+        ConditionResult::Proceed => Ok((CopySource { bucket, object, data_key }, version)),
         ConditionResult::NotModified(condition) | ConditionResult::Failed(condition) => {
             Err(OpError::ReadConditionFailed(condition))
         }

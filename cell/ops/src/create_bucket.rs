@@ -1,9 +1,9 @@
 //! CreateBucket: claims (reserves) the name at the control plane, then commits the bucket to the index.
 //!
-//! A crash between the two steps leaves a claim without a bucket. The control plane later settles such a claim by
-//! asking the cell whether the bucket exists. That query also fences the claim, which means that the cell rejects any
-//! later commit that uses it. While the call waits for the control plane, it does not count against the node's
-//! concurrency limit.
+//! A crash between the two steps leaves a claim without a bucket. The control plane later resolves such a claim: it
+//! asks the cell whether the bucket exists, and releases the name if not. That query also fences the claim, which means
+//! that the cell rejects any later commit that uses it. While the call waits for the control plane, it does not count
+//! against the node's concurrency limit.
 //!
 //! While the cell is being certified (load-tested before it accepts tenants), only accounts reserved for certification
 //! can create buckets. The control plane does not know these accounts, so their bucket names are not claimed.
@@ -12,7 +12,7 @@ use super::{
     Caller, NodeContext, OpError, acls,
     authorise::authorise_in_account,
     context::unexpected_response_error,
-    names::{ClaimError, ReleaseError},
+    control_plane_client::{ClaimError, ReleaseError},
 };
 use bulkhead_cell_index::{
     access::{BucketAccess, ObjectOwnership},
@@ -20,7 +20,7 @@ use bulkhead_cell_index::{
     index::RequestMetadata,
     move_state,
 };
-use bulkhead_model::{ClaimId, names, settings::BUCKETS_WITH_ACLS};
+use bulkhead_model::{ClaimId, names, settings::NEW_BUCKETS_ALLOW_ACLS};
 use bulkhead_s3::Call;
 use bulkhead_transfer::AccountPresence;
 
@@ -40,14 +40,14 @@ pub struct Request {
 /// Returns `BucketAlreadyExists` if another account owns the name, `BucketAlreadyOwnedByYou` if the caller owns it,
 /// [`OpError::ControlPlaneUnavailable`] if the control plane is unreachable, and [`OpError::AclsDisabled`] if an ACL is
 /// requested for a bucket with ACLs disabled.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { bucket: name, location, initial_settings: mut changes } = request;
     names::check_bucket_name(&name).map_err(|error| OpError::InvalidBucketName(error.to_string()))?;
     let calls = changes.iter().map(BucketChange::s3_call).chain([Call::CreateBucket]);
     for call in calls {
         authorise_in_account(caller, call.permission(), &format!("arn:aws:s3:::{name}"))?;
     }
-    if cell.settings.is_on(&BUCKETS_WITH_ACLS, None, None) {
+    if node.settings.is_on(&NEW_BUCKETS_ALLOW_ACLS, None, None) {
         changes.splice(
             ..0,
             [BucketChange::Ownership(ObjectOwnership::BucketOwnerPreferred), BucketChange::PublicAccessBlock(None)],
@@ -57,15 +57,15 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     check_acl(&changes)?;
     let owner = caller.account;
     let mut request_id = caller.request_id;
-    if cell.is_certifying() != owner.is_reserved() || owner == bulkhead_model::AccountId::PROBE {
+    if node.is_certifying() != owner.is_reserved_for_testing() || owner == bulkhead_model::AccountId::PROBE {
         return Err(OpError::ControlPlaneUnavailable(
             "the cell is being certified, or the account is reserved for certification".into(),
         ));
     }
 
-    if owner.is_reserved() {
+    if owner.is_reserved_for_testing() {
         let command = Command::CreateBucket { name, owner, claim: UNCLAIMED, location, changes };
-        return match cell.execute(caller, request_id, command, caller.deadline).await? {
+        return match node.execute(caller, request_id, command, caller.deadline).await? {
             CommandResponse::BucketCreated { .. } => Ok(()),
             other => Err(unexpected_response_error(&other)),
         };
@@ -73,16 +73,16 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     for is_last_attempt in [false, true] {
         let claim_future = async {
-            cell.control_plane_client.claim_bucket_name(&name, owner, caller.deadline).await.map_err(OpError::from)
+            node.control_plane_client.claim_bucket_name(&name, owner, caller.deadline).await.map_err(OpError::from)
         };
-        caller.release_units();
+        caller.release_admission_permit();
         let claim = caller.await_then_admit_commit(claim_future).await?;
         let location = location.clone();
         let changes = changes.clone();
         let command = Command::CreateBucket { name: name.clone(), owner, claim, location, changes };
         let create_future = async {
-            check_may_replace_bucket(cell, caller, &name).await?;
-            cell.execute(caller, request_id, command, caller.deadline).await
+            check_may_replace_bucket(node, caller, &name).await?;
+            node.execute(caller, request_id, command, caller.deadline).await
         };
 
         match create_future.await {
@@ -92,19 +92,19 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
             // new one.
             Err(OpError::Rejected(Rejection::ClaimFenced)) if !is_last_attempt => {
                 let release_future = async {
-                    cell.control_plane_client
+                    node.control_plane_client
                         .release_bucket_name(&name, claim, caller.deadline)
                         .await
                         .map_err(OpError::from)
                 };
-                caller.release_units();
+                caller.release_admission_permit();
                 caller.await_then_admit_commit(release_future).await?;
                 request_id = caller.nth_request_id(1);
             }
             Err(OpError::Rejected(rejection)) => {
                 if should_release_name(&rejection) {
-                    caller.release_units();
-                    if let Err(error) = release_unused_name(cell, caller, &name, claim).await {
+                    caller.release_admission_permit();
+                    if let Err(error) = release_unused_name(node, caller, &name, claim).await {
                         tracing::info!(name, %error, "cannot release the name of a refused bucket; the control plane \
                             will");
                     }
@@ -119,16 +119,17 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 }
 
 /// Checks whether the new bucket may replace another account's bucket of the same name in this cell. That is allowed
-/// only if the cell holds just a copy of the other account, or the account is absent. An account that was fenced here
-/// by a failover may have object versions that no other cell has, so its bucket must be kept.
-async fn check_may_replace_bucket(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
+/// only if the other account is served elsewhere and this cell holds just a copy of it, or if that account is no longer
+/// in this cell. An account that was fenced here by a failover may have object versions that no other cell has, so its
+/// bucket must be kept.
+async fn check_may_replace_bucket(node: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
     // Check the local state first, to avoid a linearizable read. It may be stale, but any conflicting bucket is old
     // enough to appear in it.
-    if cell.index.local_view().bucket(name)?.is_none_or(|existing| existing.owner == caller.account) {
+    if node.index.local_view().bucket(name)?.is_none_or(|existing| existing.owner == caller.account) {
         return Ok(());
     }
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let Some(existing_bucket) = view.bucket(name)?.filter(|existing| existing.owner != caller.account) else {
         return Ok(());
     };
@@ -164,22 +165,22 @@ fn should_release_name(rejection: &Rejection) -> bool {
 
 /// Releases a name for which no bucket was created. The claim is fenced first, because a concurrent CreateBucket of the
 /// same account may hold the same claim and could otherwise still create the bucket.
-async fn release_unused_name(cell: &NodeContext, caller: &Caller, name: &str, claim: ClaimId) -> Result<(), OpError> {
-    let settle_command = Command::SettleClaim { name: name.to_owned(), claim };
+async fn release_unused_name(node: &NodeContext, caller: &Caller, name: &str, claim: ClaimId) -> Result<(), OpError> {
+    let resolve_command = Command::ResolveClaim { name: name.to_owned(), claim };
     // The command has no request id, because a retry of the call uses another claim and must not receive this command's
     // recorded outcome.
-    match cell
+    match node
         .index
         .execute(
-            RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch },
-            settle_command,
+            RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch },
+            resolve_command,
             caller.deadline,
         )
         .await??
     {
-        CommandResponse::ClaimSettled { bucket_exists: true } => Ok(()),
-        CommandResponse::ClaimSettled { bucket_exists: false } => {
-            Ok(cell.control_plane_client.release_bucket_name(name, claim, caller.deadline).await?)
+        CommandResponse::ClaimResolved { bucket_exists: true } => Ok(()),
+        CommandResponse::ClaimResolved { bucket_exists: false } => {
+            Ok(node.control_plane_client.release_bucket_name(name, claim, caller.deadline).await?)
         }
         other => Err(unexpected_response_error(&other)),
     }
@@ -190,7 +191,7 @@ impl From<ClaimError> for OpError {
         match error {
             ClaimError::NameTaken => Rejection::BucketAlreadyExists.into(),
             ClaimError::Invalid(reason) => Self::InvalidBucketName(reason),
-            // If the claim succeeded despite the error, the control plane settles it later, because no bucket was
+            // If the claim succeeded despite the error, the control plane releases it later, because no bucket was
             // created.
             ClaimError::Unavailable(reason) => Self::ControlPlaneUnavailable(reason),
         }

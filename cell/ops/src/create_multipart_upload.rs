@@ -32,7 +32,7 @@ pub struct Request {
 pub struct Response {
     pub upload_id: UploadId,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// When a lifecycle rule aborts the upload.
+    /// When a lifecycle rule will abort the upload.
     pub expiry: Option<Expiry>,
     pub encryption: Option<ResponseEncryption>,
 }
@@ -40,7 +40,7 @@ pub struct Response {
 /// # Errors
 /// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::InvalidRequest`] if the algorithm does not
 /// support the checksum kind.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request {
         bucket,
         key,
@@ -52,46 +52,38 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     } = request;
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class(cell, caller, headers.storage_class()).await?;
+    upgrade::require_storage_class(node, caller, headers.storage_class()).await?;
 
     let checksum = resolve_checksum_type(algorithm, kind)?;
-    let target = bucket::authorise_write(cell, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
-    target.check_attributes(cell, caller, &attributes).await?;
-    retention::check_date_in_future(cell, caller, attributes.retention).await?;
+    let target = bucket::authorise_write(node, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
+    target.check_attributes(node, caller, &attributes).await?;
+    retention::check_date_in_future(node, caller, attributes.retention).await?;
 
-    let selected_key = data_keys::select_for_write(cell, caller, &target, &requested_encryption, true).await?;
+    let selected_key = data_keys::select_key_for_write(node, caller, &target, &requested_encryption, true).await?;
     let encryption = selected_key
         .key
-        .map(|key| Encryption { request_headers: requested_encryption.declared_headers(), ..key.encryption });
-    let upload = cell.new_upload_id(target.bucket.owner, &caller.requester.identity)?;
+        .map(|key| Encryption { request_headers: requested_encryption.upload_encryption_headers(), ..key.encryption });
+    let upload_id = node.new_upload_id(target.bucket.owner, &caller.requester.identity)?;
     let build_command = |bucket| {
         let key = key.clone();
         let headers = headers.clone();
         let attributes = attributes.clone();
-        Command::CreateUpload {
-            bucket,
-            key,
-            upload_id: upload,
-            headers,
-            checksum,
-            attributes,
-            encryption: encryption.clone(),
-        }
+        Command::CreateUpload { bucket, key, upload_id, headers, checksum, attributes, encryption: encryption.clone() }
     };
 
-    match target.execute(cell, caller, caller.request_id, caller.deadline, build_command).await? {
-        CommandResponse::UploadCreated { upload_id: upload } => {
-            let rules = match target.bucket.mode.has_lifecycle {
-                true => cell.index.local_view().lifecycle(target.bucket.id)?,
+    match target.execute(node, caller, caller.request_id, caller.deadline, build_command).await? {
+        CommandResponse::UploadCreated { upload_id } => {
+            let lifecycle = match target.bucket.mode.has_lifecycle {
+                true => node.index.local_view().lifecycle(target.bucket.id)?,
                 false => None,
             };
 
-            let expiry = rules
-                .as_ref()
-                .and_then(|rules| rules.upload_expiry(&key, upload.initiated_at(), cell.day_length.day_length()));
+            let expiry = lifecycle.as_ref().and_then(|lifecycle| {
+                lifecycle.upload_expiry(&key, upload_id.initiated_at(), node.day_length.day_length())
+            });
             let expiry = expiry.map(|(expires_at, rule)| Expiry { expires_at, rule_id: rule.id.clone() });
-            let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption.as_ref());
-            Ok(Response { upload_id: upload, checksum, expiry, encryption })
+            let encryption = ResponseEncryption::from_stored(node, target.bucket.owner, encryption.as_ref());
+            Ok(Response { upload_id, checksum, expiry, encryption })
         }
         other => Err(unexpected_response_error(&other)),
     }

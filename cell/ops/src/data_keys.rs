@@ -7,7 +7,7 @@ use super::{
     Caller, NodeContext, OpError,
     bucket::WriteTarget,
     encryption::{Secret, UnwrappedAccountKey, blocks::BlobCipher},
-    kms::usage::{self, KeyPurpose, MANAGED_KEY_ALIAS, UsageContext},
+    kms::usage::{self, KeyPurpose, KeyUseContext, MANAGED_KEY_ALIAS},
 };
 use bulkhead_cell_index::{
     encryption::{
@@ -19,7 +19,7 @@ use bulkhead_cell_index::{
 use bulkhead_model::AccountId;
 use std::fmt;
 
-/// The entry that S3 adds to every encryption context.
+/// The key of the entry that S3 adds to every encryption context.
 pub const ARN_CONTEXT_KEY: &str = "aws:s3:arn";
 
 /// The encryption that a client requests for a new object.
@@ -28,13 +28,13 @@ pub struct RequestedEncryption {
     /// `None` selects the bucket's default.
     pub method: Option<EncryptionMethod>,
     /// Whether to use an S3 Bucket Key; see [`NamedKeyRef::uses_bucket_key`]. `None` selects the bucket's default.
-    pub bucket_key: Option<bool>,
+    pub uses_bucket_key: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EncryptionMethod {
     SseS3,
-    /// SSE-KMS. `key` is an id, an alias or an ARN; `None` selects the account's managed key.
+    /// SSE-KMS. `key` is an id, an alias or an ARN; `None` selects the account's built-in key, `alias/aws/s3`.
     SseKms {
         key: Option<String>,
         context: EncryptionContext,
@@ -52,7 +52,7 @@ impl RequestedEncryption {
     }
 
     /// Returns the encryption headers that a multipart upload stores for policy evaluation.
-    pub(super) fn declared_headers(&self) -> UploadEncryptionHeaders {
+    pub(super) fn upload_encryption_headers(&self) -> UploadEncryptionHeaders {
         match &self.method {
             Some(EncryptionMethod::SseKms { key: Some(key), .. }) => {
                 UploadEncryptionHeaders::AlgorithmAndKey(key.clone())
@@ -79,19 +79,19 @@ impl fmt::Debug for CustomerKey {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResponseEncryption {
     SseS3,
-    SseKms { arn: String, context: EncryptionContext, bucket_key: bool },
+    SseKms { arn: String, context: EncryptionContext, uses_bucket_key: bool },
     SseC,
 }
 
 impl ResponseEncryption {
     /// Returns `None` for an object that is not encrypted.
-    pub(super) fn from_stored(cell: &NodeContext, owner: AccountId, encryption: Option<&Encryption>) -> Option<Self> {
+    pub(super) fn from_stored(node: &NodeContext, owner: AccountId, encryption: Option<&Encryption>) -> Option<Self> {
         Some(match &encryption?.key_kind {
             KeyKind::Account => Self::SseS3,
-            KeyKind::Named(key_use) => Self::SseKms {
-                arn: key_use.key_id.arn(&cell.kms_key_region(owner), owner),
-                context: key_use.context.clone(),
-                bucket_key: key_use.uses_bucket_key,
+            KeyKind::Named(key_ref) => Self::SseKms {
+                arn: key_ref.key_id.arn(&node.arn_region(owner), owner),
+                context: key_ref.context.clone(),
+                uses_bucket_key: key_ref.uses_bucket_key,
             },
             KeyKind::Customer { .. } => Self::SseC,
         })
@@ -122,7 +122,7 @@ impl DataKey {
         &self.secret
     }
 
-    /// Whether either key decrypts the blobs of the other.
+    /// Whether both keys have the same secret, so that each can decrypt the blobs that the other encrypted.
     pub(super) fn has_same_secret(&self, other: &Self) -> bool {
         self.secret.derive_bytes::<32>("comparison", &[]) == other.secret.derive_bytes::<32>("comparison", &[])
     }
@@ -133,11 +133,11 @@ impl DataKey {
 
     /// Returns the ETag of a body with this MD5. As in S3, the ETag equals the MD5 only with SSE-S3, because a listing
     /// must not reveal the content of an object whose key the caller lacks.
-    pub(super) fn etag(&self, md5: Etag) -> Etag {
+    pub(super) fn etag(&self, md5_etag: Etag) -> Etag {
         match self.encryption.key_kind {
-            KeyKind::Account => md5,
+            KeyKind::Account => md5_etag,
             KeyKind::Named(_) | KeyKind::Customer { .. } => {
-                Etag { md5: self.secret.derive_bytes("etag", &md5.md5), ..md5 }
+                Etag { md5: self.secret.derive_bytes("etag", &md5_etag.md5), ..md5_etag }
             }
         }
     }
@@ -152,10 +152,11 @@ pub struct ObjectLocation<'p> {
 }
 
 impl ObjectLocation<'_> {
-    /// The value of [`ARN_CONTEXT_KEY`]: the ARN of the object, or that of the bucket for a bucket key.
-    pub(super) fn arn(self, bucket_key: bool) -> String {
+    /// Returns the value of [`ARN_CONTEXT_KEY`]: the bucket's ARN if an S3 Bucket Key is used, and otherwise the
+    /// object's ARN.
+    pub(super) fn arn(self, uses_bucket_key: bool) -> String {
         let Self { bucket, key, .. } = self;
-        if bucket_key { format!("arn:aws:s3:::{bucket}") } else { format!("arn:aws:s3:::{bucket}/{key}") }
+        if uses_bucket_key { format!("arn:aws:s3:::{bucket}") } else { format!("arn:aws:s3:::{bucket}/{key}") }
     }
 }
 
@@ -165,53 +166,53 @@ pub(super) struct SelectedKey {
     pub key: Option<DataKey>,
     /// Whether SSE-S3 was selected because a possibly stale view showed no default KMS key for the bucket. The index
     /// must then confirm at commit time that the bucket still has none.
-    pub assumes_no_default_key: bool,
+    pub assumes_no_default_kms_key: bool,
 }
 
 /// Selects the key for a new object.
 ///
 /// If the request specifies no encryption and this node sees no default KMS key for the bucket, SSE-S3 is selected
-/// without a round trip to the leader. The commit fails if that information was stale. Set `is_costly_to_retry` to read
-/// the bucket's current settings instead.
+/// without a round trip to the leader. The commit fails if that information was stale. A call that is costly to retry
+/// should set `must_read_current_default` to read the bucket's current settings instead.
 ///
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`], [`OpError::Kms`], [`OpError::AccessDenied`] or
 /// [`OpError::AccountKeyUnavailable`].
-pub(super) async fn select_for_write(
-    cell: &NodeContext,
+pub(super) async fn select_key_for_write(
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
     requested: &RequestedEncryption,
-    is_costly_to_retry: bool,
+    must_read_current_default: bool,
 ) -> Result<SelectedKey, OpError> {
     // As in S3, access logs use SSE-S3 regardless of the bucket's default.
     let is_access_log = matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_));
     let uses_account_key = match requested.method {
         Some(EncryptionMethod::SseS3) => true,
-        None => is_access_log || !(target.bucket.encryption.has_default_key() || is_costly_to_retry),
+        None => is_access_log || !(target.bucket.encryption.has_default_kms_key() || must_read_current_default),
         Some(EncryptionMethod::SseKms { .. } | EncryptionMethod::SseC(_)) => false,
     };
 
-    if uses_account_key && cell.supports_encryption() {
-        let key = DataKey::from_account_key(cell.get_or_create_account_key(caller, target.bucket.owner).await?);
+    if uses_account_key && node.supports_encryption() {
+        let key = DataKey::from_account_key(node.get_or_create_account_key(caller, target.bucket.owner).await?);
         return Ok(SelectedKey {
             key: Some(key),
-            assumes_no_default_key: requested.method.is_none() && !is_access_log,
+            assumes_no_default_kms_key: requested.method.is_none() && !is_access_log,
         });
     }
 
     // Obtain a linearizable view before checking again, so that a lagging node catches up and sees whether the cell has
     // enabled encryption.
-    let view = cell.linearizable_view(caller).await?;
-    if !cell.supports_encryption() {
+    let view = node.linearizable_view(caller).await?;
+    if !node.supports_encryption() {
         return match requested.method {
             Some(_) => Err(OpError::UpgradeRequired("Server-side encryption")),
-            None => Ok(SelectedKey { key: None, assumes_no_default_key: false }),
+            None => Ok(SelectedKey { key: None, assumes_no_default_kms_key: false }),
         };
     }
 
     let bucket_encryption = target.find_authorised(&view, caller)?.encryption;
-    let account_key = cell.get_or_create_account_key(caller, target.bucket.owner).await?;
+    let account_key = node.get_or_create_account_key(caller, target.bucket.owner).await?;
     let key = match effective_method(requested, &bucket_encryption) {
         EncryptionMethod::SseS3 => DataKey::from_account_key(account_key),
         EncryptionMethod::SseC(key) if bucket_encryption.allows_customer_keys => {
@@ -219,94 +220,95 @@ pub(super) async fn select_for_write(
         }
         EncryptionMethod::SseC(_) => return Err(OpError::AccessDenied(Some(SSE_C_BLOCKED_MESSAGE.into()))),
         EncryptionMethod::SseKms { key, context } => {
-            let bucket_key = requested.bucket_key.unwrap_or(bucket_encryption.default.uses_bucket_key);
+            let uses_bucket_key =
+                requested.uses_bucket_key.unwrap_or(bucket_encryption.default_encryption.uses_bucket_key);
             let key = key.as_deref().unwrap_or(MANAGED_KEY_ALIAS);
-            for_named_key(
-                cell,
+            data_key_from_named_key(
+                node,
                 caller,
                 (&view, &account_key),
                 (target.location(), KeyPurpose::Object),
-                (key, context, bucket_key),
+                (key, context, uses_bucket_key),
             )?
         }
     };
 
-    Ok(SelectedKey { key: Some(key), assumes_no_default_key: false })
+    Ok(SelectedKey { key: Some(key), assumes_no_default_kms_key: false })
 }
 
 /// Returns an SSE-KMS data key that uses the newest version of the named key.
-pub(super) fn for_named_key(
-    cell: &NodeContext,
+pub(super) fn data_key_from_named_key(
+    node: &NodeContext,
     caller: &Caller,
     (view, account_key): (&IndexView, &UnwrappedAccountKey),
     (location, purpose): (ObjectLocation<'_>, KeyPurpose),
-    (name, context, bucket_key): (&str, EncryptionContext, bool),
+    (key_name, context, uses_bucket_key): (&str, EncryptionContext, bool),
 ) -> Result<DataKey, OpError> {
-    if let Some(arn) =
-        context.get(ARN_CONTEXT_KEY).filter(|arn| **arn != location.arn(false) && **arn != location.arn(bucket_key))
+    if let Some(arn) = context
+        .get(ARN_CONTEXT_KEY)
+        .filter(|arn| **arn != location.arn(false) && **arn != location.arn(uses_bucket_key))
     {
         let reason = "the value in the encryption context must be the ARN of the object; correct it or leave it out";
         return Err(OpError::InvalidArgument { name: ARN_CONTEXT_KEY, value: arn.clone(), reason });
     }
 
-    let usage_context =
-        usage_context(cell, caller, view, account_key, context_with_arn(&context, location, bucket_key))?;
-    let key_version = usage::key_for_encryption(&usage_context, name, purpose)?;
+    let key_use_context =
+        key_use_context(node, caller, view, account_key, context_with_arn(&context, location, uses_bucket_key))?;
+    let key_version = usage::key_for_encryption(&key_use_context, key_name, purpose)?;
     let secret = bind_to_context(&key_version.secret, &context);
-    let key_use =
-        NamedKeyRef { key_id: key_version.key_id, version: key_version.version, context, uses_bucket_key: bucket_key };
-    Ok(DataKey { encryption: Encryption::new(account_key.id, KeyKind::Named(Box::new(key_use))), secret })
+    let key_ref = NamedKeyRef { key_id: key_version.key_id, version: key_version.version, context, uses_bucket_key };
+    Ok(DataKey { encryption: Encryption::new(account_key.id, KeyKind::Named(Box::new(key_ref))), secret })
 }
 
-/// Returns the secret of a stored object for a backup, without checking policies. Returns `None` if only the client has
-/// the key, or if the named key was destroyed.
+/// Returns the secret of a stored object without checking policies, for internal work such as a backup or a restore.
+/// Returns `None` if only the client has the key, or if the named key was destroyed.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn secret_for_backup(
+pub fn secret_bypassing_policies(
     view: &IndexView,
     account_key: &UnwrappedAccountKey,
     kind: &KeyKind,
 ) -> Result<Option<Secret>, OpError> {
-    let key_use = match kind {
+    let key_ref = match kind {
         KeyKind::Account => return Ok(Some(account_key.secret.clone())),
         KeyKind::Customer { .. } => return Ok(None),
-        KeyKind::Named(key_use) => key_use,
+        KeyKind::Named(key_ref) => key_ref,
     };
 
-    let managed_key = usage::managed_key(account_key);
-    let secret = match view.named_key(account_key.account, key_use.key_id)? {
-        Some(key) => account_key.unwrap_named_key_version(&key, key_use.version).ok(),
-        None => (managed_key.key_id == key_use.key_id).then_some(managed_key.secret),
+    let managed_key = usage::aws_managed_key(account_key);
+    let secret = match view.named_key(account_key.account, key_ref.key_id)? {
+        Some(key) => account_key.unwrap_named_key_version(&key, key_ref.version).ok(),
+        None => (managed_key.key_id == key_ref.key_id).then_some(managed_key.secret),
     };
-    Ok(secret.map(|secret| bind_to_context(&secret, &key_use.context)))
+    Ok(secret.map(|secret| bind_to_context(&secret, &key_ref.context)))
 }
 
 /// Returns a key with which to re-encrypt an object whose secret this cell lacks. The object was encrypted under
-/// `deposed_key`, the account key in the cell that lost the account in a failover. The new key is the newest version of
-/// the same KMS key if the account has that key, and SSE-S3 otherwise.
+/// `deposed_account_key`, the account key in the cell that lost the account in a failover. The new key is the newest
+/// version of the same KMS key if the account has that key, and SSE-S3 otherwise.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
 pub fn reencryption_key(
     view: &IndexView,
-    (deposed_key, current_key): (&UnwrappedAccountKey, &UnwrappedAccountKey),
+    (deposed_account_key, current_account_key): (&UnwrappedAccountKey, &UnwrappedAccountKey),
     kind: &KeyKind,
 ) -> Result<DataKey, OpError> {
-    let KeyKind::Named(key_use) = kind else { return Ok(DataKey::from_account_key(current_key.clone())) };
-    let key_id = if key_use.key_id == usage::managed_key(deposed_key).key_id {
-        usage::managed_key(current_key).key_id
+    let KeyKind::Named(key_ref) = kind else { return Ok(DataKey::from_account_key(current_account_key.clone())) };
+    let key_id = if key_ref.key_id == usage::aws_managed_key(deposed_account_key).key_id {
+        usage::aws_managed_key(current_account_key).key_id
     } else {
-        key_use.key_id
+        key_ref.key_id
     };
 
     let version_count =
-        view.named_key(current_key.account, key_id)?.map_or(1, |named_key| named_key.wrapped_versions.len());
+        view.named_key(current_account_key.account, key_id)?.map_or(1, |named_key| named_key.wrapped_versions.len());
     let version = u32::try_from(version_count.saturating_sub(1)).unwrap_or(u32::MAX);
-    let kind = KeyKind::Named(Box::new(NamedKeyRef { key_id, version, ..NamedKeyRef::clone(key_use) }));
-    Ok(match secret_for_backup(view, current_key, &kind)? {
-        Some(secret) => DataKey { encryption: Encryption::new(current_key.id, kind), secret },
-        None => DataKey::from_account_key(current_key.clone()),
+    let kind = KeyKind::Named(Box::new(NamedKeyRef { key_id, version, ..NamedKeyRef::clone(key_ref) }));
+    Ok(match secret_bypassing_policies(view, current_account_key, &kind)? {
+        Some(secret) => DataKey { encryption: Encryption::new(current_account_key.id, kind), secret },
+        None => DataKey::from_account_key(current_account_key.clone()),
     })
 }
 
@@ -315,7 +317,7 @@ const SSE_C_BLOCKED_MESSAGE: &str = "This bucket has blocked upload requests tha
     BlockedEncryptionTypes set to NONE.";
 
 fn effective_method(requested: &RequestedEncryption, bucket_encryption: &BucketEncryption) -> EncryptionMethod {
-    requested.method.clone().unwrap_or_else(|| match &bucket_encryption.default.key {
+    requested.method.clone().unwrap_or_else(|| match &bucket_encryption.default_encryption.key {
         DefaultKey::Account => EncryptionMethod::SseS3,
         DefaultKey::Named(key) => EncryptionMethod::SseKms { key: key.clone(), context: EncryptionContext::new() },
     })
@@ -325,29 +327,29 @@ fn effective_method(requested: &RequestedEncryption, bucket_encryption: &BucketE
 ///
 /// # Errors
 /// Fails like [`check_customer_key`], or with [`OpError::Kms`] or [`OpError::AccessDenied`].
-pub(super) async fn load_for_object(
-    cell: &NodeContext,
+pub(super) async fn load_object_key(
+    node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
     (location, encryption): (ObjectLocation<'_>, Option<&Encryption>),
     customer_key: Option<&CustomerKey>,
 ) -> Result<Option<DataKey>, OpError> {
-    let customer_secret = check_customer_key(cell, caller, view, (location.owner, encryption), customer_key).await?;
+    let customer_secret = check_customer_key(node, caller, view, (location.owner, encryption), customer_key).await?;
     let Some(encryption) = encryption else { return Ok(None) };
-    let account_key = cell.account_key_by_id(caller, view, location.owner, encryption.account_key_id).await?;
+    let account_key = node.account_key_by_id(caller, view, location.owner, encryption.account_key_id).await?;
     let secret = match (&encryption.key_kind, customer_secret) {
-        (KeyKind::Named(key_use), _) => {
-            let usage_context = usage_context(
-                cell,
+        (KeyKind::Named(key_ref), _) => {
+            let key_use_context = key_use_context(
+                node,
                 caller,
                 view,
                 &account_key,
-                context_with_arn(&key_use.context, location, key_use.uses_bucket_key),
+                context_with_arn(&key_ref.context, location, key_ref.uses_bucket_key),
             )?;
 
             bind_to_context(
-                &usage::secret_for_decryption(&usage_context, key_use.key_id, key_use.version)?,
-                &key_use.context,
+                &usage::secret_for_decryption(&key_use_context, key_ref.key_id, key_ref.version)?,
+                &key_ref.context,
             )
         }
         (KeyKind::Account | KeyKind::Customer { .. }, Some(customer_secret)) => customer_secret,
@@ -363,7 +365,7 @@ pub(super) async fn load_for_object(
 /// # Errors
 /// Fails with [`OpError::InvalidRequest`] or [`OpError::AccountKeyUnavailable`].
 pub(super) async fn check_customer_key(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
     (owner, encryption): (AccountId, Option<&Encryption>),
@@ -378,7 +380,7 @@ pub(super) async fn check_customer_key(
     };
 
     let key = DataKey::from_customer_key(
-        &cell.account_key_by_id(caller, view, owner, encryption.account_key_id).await?,
+        &node.account_key_by_id(caller, view, owner, encryption.account_key_id).await?,
         customer_key,
     );
     if key.encryption.key_kind == encryption.key_kind {
@@ -400,15 +402,16 @@ const WRONG_KEY_MESSAGE: &str = "The provided encryption parameters did not matc
 /// Returns [`OpError::InvalidRequest`] if the call specifies a different method than the upload uses.
 pub(super) fn check_matches_upload(
     requested: &RequestedEncryption,
-    upload: Option<&Encryption>,
+    upload_encryption: Option<&Encryption>,
 ) -> Result<(), OpError> {
-    match (&requested.method, upload.map(|upload| &upload.key_kind)) {
+    match (&requested.method, upload_encryption.map(|upload| &upload.key_kind)) {
         (None | Some(EncryptionMethod::SseC(_)), _) | (Some(EncryptionMethod::SseS3), Some(KeyKind::Account)) => Ok(()),
-        (Some(EncryptionMethod::SseKms { key, context }), Some(KeyKind::Named(key_use)))
-            if (context.is_empty() || *context == key_use.context)
+        (Some(EncryptionMethod::SseKms { key, context }), Some(KeyKind::Named(key_ref)))
+            if (context.is_empty() || *context == key_ref.context)
                 && key.as_ref().is_none_or(|key| {
-                    key.ends_with(&key_use.key_id.to_string())
-                        || upload.is_some_and(|upload| upload.request_headers == requested.declared_headers())
+                    key.ends_with(&key_ref.key_id.to_string())
+                        || upload_encryption
+                            .is_some_and(|upload| upload.request_headers == requested.upload_encryption_headers())
                 }) =>
         {
             Ok(())
@@ -419,19 +422,25 @@ pub(super) fn check_matches_upload(
     }
 }
 
-fn usage_context<'u>(
-    cell: &'u NodeContext,
+fn key_use_context<'u>(
+    node: &'u NodeContext,
     caller: &'u Caller,
     view: &'u IndexView,
     account_key: &'u UnwrappedAccountKey,
     context: EncryptionContext,
-) -> Result<UsageContext<'u>, OpError> {
+) -> Result<KeyUseContext<'u>, OpError> {
     if caller.requester.identity == bulkhead_policy::Caller::Anonymous {
         return Err(OpError::InvalidRequest(
             "Requests specifying Server Side Encryption with AWS KMS managed keys require AWS Signature Version 4.",
         ));
     }
-    Ok(UsageContext { view, caller, region: cell.kms_key_region(account_key.account), account_key, context })
+    Ok(KeyUseContext {
+        view,
+        caller,
+        region: node.arn_region(account_key.account),
+        account_key,
+        encryption_context: context,
+    })
 }
 
 /// Returns the encryption context for policy evaluation. The object's actual ARN replaces any ARN that the client
@@ -439,10 +448,10 @@ fn usage_context<'u>(
 fn context_with_arn(
     client_context: &EncryptionContext,
     location: ObjectLocation<'_>,
-    bucket_key: bool,
+    uses_bucket_key: bool,
 ) -> EncryptionContext {
     let mut context = client_context.clone();
-    context.insert(ARN_CONTEXT_KEY.to_owned(), location.arn(bucket_key));
+    context.insert(ARN_CONTEXT_KEY.to_owned(), location.arn(uses_bucket_key));
     context
 }
 

@@ -15,15 +15,15 @@ pub struct Request {
 
 /// # Errors
 /// Fails with `NoSuchBucket` or `BucketNotEmpty`.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
-    let view = cell.linearizable_view(caller).await?;
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
+    let view = node.linearizable_view(caller).await?;
     if let Some(outcome) = recorded_outcome(&view, caller)? {
         return Ok(outcome.map(drop)?);
     }
 
-    let bucket = bucket::find_authorised(&view, caller, Call::DeleteBucket, &request.bucket)?.id;
-    let command = Command::DeleteBucket { bucket, name: request.bucket };
-    match cell.execute(caller, caller.request_id, command, caller.deadline).await? {
+    let bucket_id = bucket::find_authorised(&view, caller, Call::DeleteBucket, &request.bucket)?.id;
+    let command = Command::DeleteBucket { bucket: bucket_id, name: request.bucket };
+    match node.execute(caller, caller.request_id, command, caller.deadline).await? {
         CommandResponse::BucketDeleted => Ok(()),
         other => Err(unexpected_response_error(&other)),
     }

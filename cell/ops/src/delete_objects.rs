@@ -37,19 +37,19 @@ pub struct Request {
 /// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::MalformedXml`] if there are no objects or too
 /// many.
 pub async fn run(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     request: Request,
 ) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
     if request.objects.is_empty() || request.objects.len() > DELETE_KEYS_MAX {
         return Err(OpError::MalformedXml("the list must have 1 to 1,000 objects"));
     }
-    delete(cell, caller, request).await
+    delete(node, caller, request).await
 }
 
 /// Deletes the objects that the caller may delete. The others get [`OpError::AccessDenied`].
 pub(super) async fn delete(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     request: Request,
 ) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
@@ -57,36 +57,38 @@ pub(super) async fn delete(
         validate::check_key(&object.key)?;
     }
 
-    let target = bucket::authorise_write(cell, caller, Call::DeleteObjects, &request.bucket).await?;
-    let mut denial_errors = find_denials(cell, caller, &target.bucket, &request).await?;
+    let target = bucket::authorise_write(node, caller, Call::DeleteObjects, &request.bucket).await?;
+    let mut denial_errors = find_denials(node, caller, &target.bucket, &request).await?;
     if denial_errors.is_empty() {
-        return execute(cell, caller, &target, &request.objects, request.bypass_governance).await;
+        return delete_in_batches(node, caller, &target, &request.objects, request.bypass_governance).await;
     }
 
     let objects = request.objects.iter().enumerate().filter(|(index, _)| !denial_errors.contains_key(index));
     let objects: Vec<DeleteObject> = objects.map(|(_, object)| object.clone()).collect();
-    let mut delete_results = execute(cell, caller, &target, &objects, request.bypass_governance).await?.into_iter();
+    let mut delete_results =
+        delete_in_batches(node, caller, &target, &objects, request.bypass_governance).await?.into_iter();
     let outcome_at = |index| denial_errors.remove(&index).map(Err).or_else(|| delete_results.next());
     Ok((0..request.objects.len()).filter_map(outcome_at).collect())
 }
 
 /// Returns the errors for objects that the caller may not delete, keyed by position in the request. The node's local
-/// view may be stale, so denials are confirmed with a current view.
+/// view may be stale, so denials are confirmed with a linearizable view.
 async fn find_denials(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     bucket: &Bucket,
     request: &Request,
 ) -> Result<BTreeMap<usize, OpError>, OpError> {
-    let check = |view: &IndexView| {
-        let may_delete = |object: &DeleteObject| {
+    let denials_in_view = |view: &IndexView| {
+        let authorise_deletion = |object: &DeleteObject| {
             let resource = Resource::from((&request.bucket, &object.key, object.version));
             authorise(view, caller, Call::DeleteObject, bucket, resource)?;
             // A recovery may have lost some of the bucket's object locks, so versions must not be deleted until an
-            // operator confirms it. The index would reject the deletion too, but without telling the client why.
+            // operator confirms the recovery. The index would reject the deletion too, but without telling the client
+            // why.
             if object.version.is_some()
                 && bucket.mode.object_lock.is_some()
-                && is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectLocks)?
+                && is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::LostObjectLocks)?
             {
                 return Err(OpError::AccessDenied(Some(LOCKS_LOST_MESSAGE.into())));
             }
@@ -99,18 +101,22 @@ async fn find_denials(
 
         let indexed_objects = request.objects.iter().enumerate();
         indexed_objects
-            .filter_map(|(index, object)| Some((index, may_delete(object).err()?)))
+            .filter_map(|(index, object)| Some((index, authorise_deletion(object).err()?)))
             .collect::<BTreeMap<_, _>>()
     };
 
-    let denial_errors = check(&cell.index.local_view());
-    if denial_errors.is_empty() { Ok(denial_errors) } else { Ok(check(&cell.linearizable_view(caller).await?)) }
+    let denial_errors = denials_in_view(&node.index.local_view());
+    if denial_errors.is_empty() {
+        Ok(denial_errors)
+    } else {
+        Ok(denials_in_view(&node.linearizable_view(caller).await?))
+    }
 }
 
 /// Deletes the objects in batches of [`DELETE_COMMAND_KEYS_MAX`], so that a command fits in a Raft entry even with the
 /// longest keys. If the first batch fails, the whole call fails. If a later batch fails, only its keys get the error.
-async fn execute(
-    cell: &NodeContext,
+async fn delete_in_batches(
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
     objects: &[DeleteObject],
@@ -118,25 +124,25 @@ async fn execute(
 ) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
     // Before the cell's data format reaches version 4, no bucket has versioning. A deletion of the `null` version is
     // then sent without a version, so that nodes of older builds can decode the command.
-    let predates_versioning = cell.index.replica().format_version() < VERSIONING_MIN_FORMAT;
-    let to_compatible_form = |mut object: DeleteObject| {
+    let predates_versioning = node.index.replica().format_version() < VERSIONING_MIN_FORMAT;
+    let strip_unsupported_null_version = |mut object: DeleteObject| {
         object.version = object.version.filter(|version| !predates_versioning || *version != ClientVersionId::Null);
         object
     };
 
     let mut outcomes = Vec::with_capacity(objects.len());
     for (batch_index, batch) in objects.chunks(DELETE_COMMAND_KEYS_MAX).enumerate() {
-        let objects: Vec<_> = batch.iter().cloned().map(to_compatible_form).collect();
+        let objects: Vec<_> = batch.iter().cloned().map(strip_unsupported_null_version).collect();
         let build_command = |bucket| Command::DeleteObjects { bucket, objects: objects.clone(), bypass_governance };
-        match target.execute(cell, caller, caller.nth_request_id(batch_index), caller.deadline, build_command).await {
+        match target.execute(node, caller, caller.nth_request_id(batch_index), caller.deadline, build_command).await {
             Ok(CommandResponse::ObjectsDeleted(delete_results)) => {
                 let delete_results = delete_results.into_iter().map(|result| result.map(|()| DeleteResult::default()));
                 outcomes
-                    .extend(batch.iter().zip(delete_results).map(|(object, result)| client_outcome(object, result)));
+                    .extend(batch.iter().zip(delete_results).map(|(object, result)| to_client_result(object, result)));
             }
             Ok(CommandResponse::VersionsDeleted(delete_results)) => {
                 outcomes
-                    .extend(batch.iter().zip(delete_results).map(|(object, result)| client_outcome(object, result)));
+                    .extend(batch.iter().zip(delete_results).map(|(object, result)| to_client_result(object, result)));
             }
             Ok(other) => return Err(unexpected_response_error(&other)),
             Err(error) if batch_index == 0 => return Err(error),
@@ -154,7 +160,7 @@ async fn execute(
 
 /// Converts an outcome for the client. As S3 documents, a missing key fails `If-Match` but satisfies conditions on size
 /// and time. Neither case adds a delete marker.
-fn client_outcome(object: &DeleteObject, result: Result<DeleteResult, Rejection>) -> Result<DeleteResult, OpError> {
+fn to_client_result(object: &DeleteObject, result: Result<DeleteResult, Rejection>) -> Result<DeleteResult, OpError> {
     match result {
         // If the request specified a version, `NoSuchKey` can also mean that the version is a delete marker, which is
         // not deleted.

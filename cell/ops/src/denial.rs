@@ -39,21 +39,22 @@ pub struct PolicySource {
     pub is_managed: bool,
 }
 
-/// Describes the statement at `position`, which is in one of the caller's policies or in the policy of `resource`.
+/// Describes the statement that `statement_ref` refers to, which is in one of the caller's policies or in the policy of
+/// `resource_policy_holder`.
 pub fn describe_statement(
     allows: bool,
-    position: &StatementRef,
-    sources: &[PolicySource],
-    resource: PolicyHolder,
+    statement_ref: &StatementRef,
+    policy_sources: &[PolicySource],
+    resource_policy_holder: PolicyHolder,
 ) -> AccessReason {
-    let source = position.identity_policy_index.and_then(|index| sources.get(index));
+    let source = statement_ref.identity_policy_index.and_then(|index| policy_sources.get(index));
     AccessReason::Statement(DecidingStatement {
         allows,
-        holder: source.map_or(resource, |source| source.holder.clone()),
+        holder: source.map_or(resource_policy_holder, |source| source.holder.clone()),
         policy: source.map(|source| source.name.clone()),
         managed: source.is_some_and(|source| source.is_managed),
-        number: position.statement + 1,
-        sid: position.sid.clone(),
+        number: statement_ref.statement_index + 1,
+        sid: statement_ref.sid.clone(),
     })
 }
 
@@ -65,23 +66,24 @@ pub(crate) fn explain(
     owner: AccountId,
     reason: &DecisionReason,
 ) -> Option<String> {
-    let identity = identity_if_explaining(caller)?;
-    let sources = &caller.requester.caller_policies.policy_sources;
+    let identity = identity_if_explanation_requested(caller)?;
+    let policy_sources = &caller.requester.caller_policies.policy_sources;
     if identity.account() != owner {
         return Some(OTHER_ACCOUNT_EXPLANATION.into());
     }
 
-    let resource = match arn.strip_prefix("arn:aws:s3:::").and_then(|path| path.split('/').next()) {
+    let resource_policy_holder = match arn.strip_prefix("arn:aws:s3:::").and_then(|path| path.split('/').next()) {
         Some(bucket) => PolicyHolder::Bucket(bucket.to_owned()),
         None => PolicyHolder::Resource(arn.to_owned()),
     };
 
-    let describe_missing_statement = |holder| AccessReason::NoStatement { missing_in: Some(holder) }.to_string();
+    let describe_missing_allow =
+        |holder| AccessReason::NoStatement { holder_lacking_statement: Some(holder) }.to_string();
     let text = match reason {
-        DecisionReason::Statement(position)
-            if position.identity_policy_index.is_none_or(|index| index < sources.len()) =>
+        DecisionReason::Statement(statement_ref)
+            if statement_ref.identity_policy_index.is_none_or(|index| index < policy_sources.len()) =>
         {
-            describe_statement(false, position, sources, resource).to_string()
+            describe_statement(false, statement_ref, policy_sources, resource_policy_holder).to_string()
         }
         // A statement that is not among the caller's policies belongs to the session policy. This happens for a
         // federated user that the root user created, whose session policy also serves as its identity policy.
@@ -89,11 +91,11 @@ pub(crate) fn explain(
             "a statement of the session policy denies it".into()
         }
         DecisionReason::NotAllowedBySession => "no statement allows it; add one to the session policy".into(),
-        DecisionReason::NotAllowedByResource => describe_missing_statement(resource),
+        DecisionReason::NotAllowedByResource => describe_missing_allow(resource_policy_holder),
         DecisionReason::NotAllowedByIdentity | DecisionReason::AccountRoot => match identity {
-            Identity::User { name, .. } => describe_missing_statement(PolicyHolder::User(name.clone())),
-            Identity::Session { role, .. } => describe_missing_statement(PolicyHolder::Role(role.clone())),
-            Identity::Root(_) => describe_missing_statement(resource),
+            Identity::User { name, .. } => describe_missing_allow(PolicyHolder::User(name.clone())),
+            Identity::Session { role, .. } => describe_missing_allow(PolicyHolder::Role(role.clone())),
+            Identity::Root(_) => describe_missing_allow(resource_policy_holder),
             Identity::Federated { .. } => {
                 "no statement allows it; add one to a policy of the user who created the session".into()
             }
@@ -104,8 +106,8 @@ pub(crate) fn explain(
 }
 
 /// Explains why a role cannot be assumed, without revealing whether it exists.
-pub(crate) fn explain_trust(caller: &Caller, action: &str) -> Option<String> {
-    identity_if_explaining(caller).map(|_| {
+pub(crate) fn explain_assume_role_denial(caller: &Caller, action: &str) -> Option<String> {
+    identity_if_explanation_requested(caller).map(|_| {
         format!(
             "{action}: the role does not exist, its trust policy does not allow it, or the role trusts the whole \
              account and no policy of the caller allows it"
@@ -130,7 +132,7 @@ pub(crate) fn hide_object_existence(mut error: OpError) -> OpError {
 }
 
 /// The caller's identity, if the caller asked for explanations.
-fn identity_if_explaining(caller: &Caller) -> Option<&Identity> {
+fn identity_if_explanation_requested(caller: &Caller) -> Option<&Identity> {
     let bulkhead_policy::Caller::Authenticated(identity) = &caller.requester.identity else { return None };
-    caller.requester.caller_policies.explains_denials.then_some(identity)
+    caller.requester.caller_policies.wants_denial_explanations.then_some(identity)
 }

@@ -62,10 +62,10 @@ impl ExtraHashers {
 
     fn update_in_background(mut self: Box<Self>, bytes: Bytes) -> JoinHandle<Box<Self>> {
         spawn_blocking(move || {
-            // Yield the CPU between steps, so that on busy cores a small request does not have to wait until a whole
+            // Yield the CPU after each block, so that on busy cores a small request does not have to wait until a whole
             // chunk is hashed.
-            for step in bytes.chunks(HASH_STEP_BYTES) {
-                self.update(step);
+            for block in bytes.chunks(HASH_STEP_BYTES) {
+                self.update(block);
                 std::thread::yield_now();
             }
             self
@@ -94,14 +94,14 @@ impl<'a> BodyHasher<'a> {
         }
 
         let (mut md5, mut extra_hashers) = state.wait_until_idle().await?;
-        if bytes.len() <= pool.inline_bytes_max {
+        if bytes.len() <= pool.unpooled_bytes_max {
             md5.update(&bytes);
             extra_hashers.iter_mut().for_each(|extra_hashers| extra_hashers.update(&bytes));
             return Ok(Self { pool, state: State::Idle(md5, extra_hashers), crc });
         }
 
         let extra_hashers = extra_hashers.map(|extra_hashers| extra_hashers.update_in_background(bytes.clone()));
-        Ok(Self { pool, state: State::Busy(pool.add(md5, bytes), extra_hashers), crc })
+        Ok(Self { pool, state: State::Busy(pool.submit_update(md5, bytes), extra_hashers), crc })
     }
 
     /// Returns the hashes of all added bytes.
@@ -113,7 +113,7 @@ impl<'a> BodyHasher<'a> {
         let (sha256, checksum) =
             extra_hashers.map_or((None, None), |extra_hashers| (extra_hashers.sha256, extra_hashers.checksum));
         Ok(BodyDigests {
-            etag: Etag { md5: md5.finish(), parts: None },
+            etag: Etag { md5: md5.finish(), part_count: None },
             sha256: sha256.map(|sha256| sha256.finalize().into()),
             checksum: checksum.or(self.crc.map(|crc| *crc)).map(|(algorithm, hasher)| Checksum {
                 algorithm,
@@ -153,8 +153,8 @@ pub fn verify_declared(declared: DeclaredDigests, digests: &BodyDigests) -> Resu
         return Err(OpError::BadDigest(DigestKind::ContentSha256));
     }
 
-    let Some(DeclaredChecksum { algorithm, expected: value }) = declared.checksum else { return Ok(()) };
-    let value = match value {
+    let Some(DeclaredChecksum { algorithm, expected }) = declared.checksum else { return Ok(()) };
+    let expected_value = match expected {
         ExpectedChecksum::Undeclared => return Ok(()),
         ExpectedChecksum::Header(value) => value,
         ExpectedChecksum::Trailer(read_trailer) => read_trailer()
@@ -162,7 +162,7 @@ pub fn verify_declared(declared: DeclaredDigests, digests: &BodyDigests) -> Resu
     };
 
     let computed = digests.checksum.as_ref();
-    if computed.is_some_and(|computed| computed.algorithm == algorithm && computed.value == value) {
+    if computed.is_some_and(|computed| computed.algorithm == algorithm && computed.value == expected_value) {
         Ok(())
     } else {
         Err(OpError::BadDigest(DigestKind::Checksum(algorithm)))

@@ -1,4 +1,5 @@
-//! Streams a response body as a series of verified slices of an object, with bounded read-ahead.
+//! Streams a response body as a series of slices (byte ranges of an object) whose checksums have been verified, with
+//! bounded read-ahead.
 //!
 //! Each read counts against the node's concurrency limit until it finishes. Reads therefore run in separate tasks:
 //! inside the stream they would make progress only while the client reads, so a stalled client would use up the limit.
@@ -16,27 +17,27 @@ use std::{
 };
 
 /// Verified bytes of an object, in order.
-pub type ReadStream = Pin<Box<dyn Stream<Item = Result<Bytes, ReadFault>> + Send>>;
+pub type ReadStream = Pin<Box<dyn Stream<Item = Result<Bytes, BodyReadError>> + Send>>;
 
 /// The rest of a response body cannot be read. The connection must be aborted, because the client could mistake a
 /// normally closed body for a complete one.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the object's bytes cannot be read: {0}")]
-pub struct ReadFault(pub OpError);
+pub struct BodyReadError(pub OpError);
 
 /// Returns a stream over a body that is already in memory.
 pub fn from_bytes(bytes: Bytes) -> ReadStream {
     if bytes.is_empty() { Box::pin(stream::empty()) } else { Box::pin(stream::iter([Ok(bytes)])) }
 }
 
-/// Opens a body made of `slices`, each given as its length and a future that reads it. Up to `read_ahead` reads run in
-/// tasks. Returns once the first slice has been read.
+/// Opens a body made of `slices`, each given as its length and a future that reads it. Up to `read_ahead_slices` reads
+/// run in tasks. Returns once the first slice has been read.
 ///
 /// # Errors
 /// Fails if the first slice cannot be read.
 pub async fn open<P, F>(
     slices: P,
-    read_ahead: usize,
+    read_ahead_slices: usize,
     budget: MemoryBudget,
     tasks: &Tasks,
 ) -> Result<ReadStream, OpError>
@@ -51,7 +52,7 @@ where
         async move {
             // Memory is reserved here, in slice order, and not in the tasks. Otherwise a later slice could reserve the
             // remaining memory and block an earlier one.
-            let memory_share = budget.acquire(len).await?;
+            let memory_reservation = budget.acquire(len).await?;
             let mut read = Box::pin(read);
 
             // The first slice is often the only one. Poll its read once here, to avoid spawning a task if the data is
@@ -59,20 +60,20 @@ where
             if slice_index == 0
                 && let Poll::Ready(bytes) = futures::poll!(&mut read)
             {
-                return Ok(memory_share.hold_parts(bytes?));
+                return Ok(memory_reservation.attach_to_buffers(bytes?));
             }
 
             let bytes =
                 tasks.run_in_task(read).await.unwrap_or_else(|error| Err(OpError::Internal(error.to_string())))?;
-            Ok(memory_share.hold_parts(bytes))
+            Ok(memory_reservation.attach_to_buffers(bytes))
         }
     };
 
-    let mut reads = Box::pin(stream::iter(slices.enumerate()).map(fetch).buffered(read_ahead));
+    let mut reads = Box::pin(stream::iter(slices.enumerate()).map(fetch).buffered(read_ahead_slices));
     let Some(first_slice) = reads.next().await.transpose()? else { return Ok(Box::pin(stream::empty())) };
-    let rest = reads.map(|slice: Result<Vec<Bytes>, OpError>| slice.map_err(ReadFault));
-    let parts = |slice: Vec<Bytes>| stream::iter(slice.into_iter().map(Ok::<Bytes, ReadFault>));
-    Ok(Box::pin(stream::once(ready(Ok(first_slice))).chain(rest).map_ok(parts).try_flatten()))
+    let rest = reads.map(|slice: Result<Vec<Bytes>, OpError>| slice.map_err(BodyReadError));
+    let stream_buffers = |slice: Vec<Bytes>| stream::iter(slice.into_iter().map(Ok::<Bytes, BodyReadError>));
+    Ok(Box::pin(stream::once(ready(Ok(first_slice))).chain(rest).map_ok(stream_buffers).try_flatten()))
 }
 
 #[cfg(test)]
@@ -114,7 +115,7 @@ mod tests {
     }
 
     /// Returns the test content of a slice: ten bytes that each equal the slice's index.
-    fn bytes(slice: &ChunkSlice) -> Bytes {
+    fn slice_content(slice: &ChunkSlice) -> Bytes {
         vec![u8::try_from(slice.chunk.index).expect("the slice index fits in a byte"); 10].into()
     }
 
@@ -124,7 +125,7 @@ mod tests {
         let counter = fetch_count.clone();
         let fetch = move |slice: ChunkSlice| {
             counter.fetch_add(1, Ordering::SeqCst);
-            async move { Ok(bytes(&slice)) }
+            async move { Ok(slice_content(&slice)) }
         };
 
         let budget = MemoryBudget::new(1_000);
@@ -141,15 +142,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slice_holds_memory_until_all_its_parts_are_dropped() {
-        let parts = vec![Bytes::from("ab"), Bytes::from("c")];
+    async fn slice_holds_memory_until_all_its_buffers_are_dropped() {
+        let buffers = vec![Bytes::from("ab"), Bytes::from("c")];
         let budget = MemoryBudget::without_reserve(100);
-        let reads = std::iter::once((3, ready(Ok(parts.clone()))));
+        let reads = std::iter::once((3, ready(Ok(buffers.clone()))));
         let body = super::open(reads, 1, budget.clone(), &Tasks::default()).await.expect("readable");
-        let mut received_parts: Vec<Bytes> = body.try_collect().await.expect("readable");
-        assert_eq!(received_parts, parts);
+        let mut received_buffers: Vec<Bytes> = body.try_collect().await.expect("readable");
+        assert_eq!(received_buffers, buffers);
         for free_bytes in [97, 100] {
-            received_parts.pop();
+            received_buffers.pop();
             assert_eq!(budget.free_bytes(), free_bytes);
         }
     }
@@ -159,7 +160,7 @@ mod tests {
         let fetch_failing_at = |bad_index: u32| {
             move |slice: ChunkSlice| {
                 let is_readable = slice.chunk.index != bad_index;
-                ready(if is_readable { Ok(bytes(&slice)) } else { Err(OpError::Internal("no copy".into())) })
+                ready(if is_readable { Ok(slice_content(&slice)) } else { Err(OpError::Internal("no copy".into())) })
             }
         };
 
@@ -170,7 +171,7 @@ mod tests {
             Err(OpError::Internal(_))
         ));
 
-        let body = open(slices(3), budget, &tasks, fetch_failing_at(1)).await.expect("the first is readable");
+        let body = open(slices(3), budget, &tasks, fetch_failing_at(1)).await.expect("the first slice is readable");
         assert!(body.try_collect::<Vec<_>>().await.is_err());
     }
 
@@ -178,7 +179,7 @@ mod tests {
     async fn reader_holding_previous_slice_does_not_deadlock() {
         let fetch = |slice: ChunkSlice| async move {
             yield_now().await;
-            Ok::<Bytes, OpError>(bytes(&slice))
+            Ok::<Bytes, OpError>(slice_content(&slice))
         };
 
         for _ in 0..20 {
@@ -212,7 +213,7 @@ mod tests {
                 for _ in 0..10 * slice.chunk.index {
                     yield_now().await;
                 }
-                Ok::<Bytes, OpError>(bytes(&slice))
+                Ok::<Bytes, OpError>(slice_content(&slice))
             }
         };
 
@@ -225,13 +226,13 @@ mod tests {
 
         timeout(Duration::from_secs(10), wait_for_release)
             .await
-            .expect("reads that run ahead release their units even though the client is not reading");
+            .expect("reads that run ahead release their admission permits even though the client is not reading");
         drop(body);
     }
 
     #[tokio::test]
     async fn empty_input_yields_empty_body() {
-        let fetch = |slice: ChunkSlice| ready(Ok(bytes(&slice)));
+        let fetch = |slice: ChunkSlice| ready(Ok(slice_content(&slice)));
         let body =
             open(slices(0), MemoryBudget::new(100), &Tasks::default(), fetch).await.expect("an empty body opens");
         assert_eq!(body.count().await, 0);

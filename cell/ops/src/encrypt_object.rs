@@ -13,9 +13,9 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::EncryptObject,
-    history::StoredVersion,
     record::{Bucket, Layout, Segment},
     version::ClientVersionId,
+    version_lookup::StoredVersion,
 };
 use bulkhead_model::{AccountId, RequestId};
 use futures::TryStreamExt as _;
@@ -26,16 +26,16 @@ use md5::{Digest as _, Md5};
 /// # Errors
 /// Fails like GET and PUT. After a failure, the version is either unchanged or fully encrypted.
 pub async fn run(
-    cell: &NodeContext,
+    node: &NodeContext,
     bucket: &Bucket,
     key: &str,
     version: ClientVersionId,
 ) -> Result<Option<u64>, OpError> {
-    let caller = internal_caller(cell, bucket.owner);
-    let view = cell.linearizable_view(&caller).await?;
+    let caller = internal_caller(node, bucket.owner);
+    let view = node.linearizable_view(&caller).await?;
     let existing = view.version(bucket, key, Some(version))?.and_then(StoredVersion::into_object);
     let Some(old_object) = existing.filter(|object| object.encryption.is_none()) else { return Ok(None) };
-    let data_key = DataKey::from_account_key(cell.get_or_create_account_key(&caller, bucket.owner).await?);
+    let data_key = DataKey::from_account_key(node.get_or_create_account_key(&caller, bucket.owner).await?);
 
     // `stored_bodies` holds the leases that protect the new blobs from garbage collection, so it must live until the
     // command's outcome is known.
@@ -43,13 +43,13 @@ pub async fn run(
         Layout::Inline(blob) => {
             let body = view.inline_body(*blob)?;
             drop(view);
-            let stored_body = store_inline(cell, &caller, &data_key, body).await?;
+            let stored_body = store_inline(node, &caller, &data_key, body).await?;
             let layout = stored_body.layout();
             (vec![stored_body], layout)
         }
         Layout::Segments(segments) => {
             drop(view);
-            let stored_bodies = store_segments(cell, bucket.owner, &data_key, segments).await?;
+            let stored_bodies = store_segments(node, bucket.owner, &data_key, segments).await?;
             let layout = Layout::Segments(stored_bodies.iter().map(StoredBody::segment).collect());
             (stored_bodies, layout)
         }
@@ -65,7 +65,7 @@ pub async fn run(
         encryption: data_key.encryption,
     }));
 
-    match cell.execute(&caller, caller.request_id, command, cell.commit_deadline()).await {
+    match node.execute(&caller, caller.request_id, command, node.commit_deadline()).await {
         Ok(_) => Ok(Some(old_object.len)),
         Err(OpError::Rejected(Rejection::NoSuchVersion | Rejection::NoSuchBucket)) => Ok(None),
         Err(error) => Err(error),
@@ -73,15 +73,15 @@ pub async fn run(
 }
 
 async fn store_inline(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     key: &DataKey,
     plaintext: bytes::Bytes,
 ) -> Result<StoredBody, OpError> {
     let len = u32::try_from(plaintext.len()).unwrap_or(u32::MAX);
-    let chunking = ChunkingPolicy { inline_bytes_max: Some(len), ..cell.chunking };
+    let chunking = ChunkingPolicy { inline_bytes_max: Some(len), ..node.chunking };
     let stored_body =
-        store::store_body(cell, caller, caller.account, chunking, Some(key), Body::from_bytes(plaintext.clone()))
+        store::store_body(node, caller, caller.account, chunking, Some(key), Body::from_bytes(plaintext.clone()))
             .await?;
     let encrypted = stored_body.body.inline_data.clone().unwrap_or_default();
     require_copy_matches(store::decrypt_inline(key, stored_body.lease.blob(), len.into(), encrypted)? == plaintext)?;
@@ -91,26 +91,27 @@ async fn store_inline(
 /// Encrypts each segment into a separate new blob. The segments cannot be merged, because a blob cannot be larger than
 /// the maximum size of an upload part.
 async fn store_segments(
-    cell: &NodeContext,
+    node: &NodeContext,
     owner: AccountId,
     key: &DataKey,
     segments: &[Segment],
 ) -> Result<Vec<StoredBody>, OpError> {
-    let chunking = ChunkingPolicy { inline_bytes_max: None, ..cell.chunking };
+    let chunking = ChunkingPolicy { inline_bytes_max: None, ..node.chunking };
     let mut stored_bodies = Vec::new();
     for segment in segments.iter().filter(|segment| segment.len > 0) {
-        let caller = internal_caller(cell, owner);
+        let caller = internal_caller(node, owner);
         let len = segment.len;
         let read = |segment, key| {
-            let content = ObjectData { layout: Layout::Segments(vec![segment]), manifest: None, len, data_key: key };
-            store::read_for_copy(cell, &caller, cell.index.local_view(), content, 0..len)
+            let object_data =
+                ObjectData { layout: Layout::Segments(vec![segment]), manifest: None, len, data_key: key };
+            store::read_for_copy(node, &caller, node.index.local_view(), object_data, 0..len)
         };
 
         let body =
             Body { stream: read(*segment, None).await?, len: Some(len), declared_digests: DeclaredDigests::default() };
-        let stored_body = store::store_body(cell, &caller, owner, chunking, Some(key), body).await?;
+        let stored_body = store::store_body(node, &caller, owner, chunking, Some(key), body).await?;
         let read_back = read(stored_body.segment(), Some(key.clone())).await?;
-        let md5 = read_back.try_fold(Md5::new(), async |md5, piece| Ok(md5.chain_update(piece))).await?.finalize();
+        let md5 = read_back.try_fold(Md5::new(), async |md5, bytes| Ok(md5.chain_update(bytes))).await?.finalize();
         require_copy_matches(md5[..] == stored_body.body.etag.md5)?;
         stored_bodies.push(stored_body);
     }
@@ -122,6 +123,6 @@ fn require_copy_matches(is_same: bool) -> Result<(), OpError> {
     if is_same { Ok(()) } else { Err(OpError::Internal("the encrypted copy does not match the original".into())) }
 }
 
-fn internal_caller(cell: &NodeContext, account: AccountId) -> Caller {
-    Caller::internal(account, Requester::root(account), RequestId(cell.env.rng.u128()), cell.commit_deadline())
+fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {
+    Caller::internal(account, Requester::root(account), RequestId(node.env.rng.u128()), node.commit_deadline())
 }

@@ -35,8 +35,8 @@ pub enum OpError {
     /// A client error, with its SQS or SNS error code.
     #[error("{message}")]
     Messaging { code: &'static str, message: String },
-    /// Vault cannot unwrap the account's key. Not executed. The router must not try another node, which would use the
-    /// same Vault.
+    /// Vault cannot unwrap the account's key. The call was not executed. The router must not try another node, which
+    /// would use the same Vault.
     #[error("the account's key cannot be unwrapped")]
     AccountKeyUnavailable,
     /// The given feature is available only once all nodes of the cell run a build that supports it.
@@ -84,31 +84,33 @@ pub enum OpError {
     /// A list in the request is empty or longer than the schema allows.
     #[error("{0}")]
     MalformedXml(&'static str),
-    /// The control plane, which assigns bucket names, cannot be reached. Not executed.
+    /// The control plane, which assigns bucket names, cannot be reached. The call was not executed.
     #[error("bucket names cannot be claimed now: {0}")]
     ControlPlaneUnavailable(String),
-    /// The control plane or the cell of a replication destination cannot be reached. Not executed.
+    /// The control plane or the cell of a replication destination cannot be reached. The call was not executed.
     #[error("a replication destination cannot be checked now: {0}")]
     DestinationUnavailable(String),
-    /// The node has no memory for the body now, or the index cannot record another request id. Not executed; the router
-    /// may try another node.
+    /// The node has no memory for the body now, or the index cannot record another request id. The call was not
+    /// executed, and the router may try another node.
     #[error("too busy: {0}")]
     SlowDown(Reason),
-    /// Admission control rejected the request: the account's queues are full, or the request waited too long. Not
-    /// executed. The router must not try another node, since the retries of one busy account would overload all of
-    /// them.
+    /// Admission control rejected the request, because the account's queues are full or the request waited too long.
+    /// The call was not executed. The router must not try another node, since the retries of one busy account would
+    /// overload all of them.
     #[error("overloaded: {0}")]
     Overloaded(Reason),
-    /// Too few nodes have disk space above their reserve. Not executed; reads and deletes still work.
+    /// Too few nodes have more free disk space than the reserved minimum. The call was not executed; reads and deletes
+    /// still work.
     #[error("the cell's disks are full")]
     DiskFull,
-    /// Certainly not executed: the request may be retried here or on another node.
+    /// The call was certainly not executed, so it may be retried here or on another node.
     #[error("not executed: {0}")]
     NotExecuted(String),
-    /// This node cannot reach a majority of the cell, so it can neither read nor write. Certainly not executed.
+    /// This node cannot reach a majority of the cell, so it can neither read nor write. The call was certainly not
+    /// executed.
     #[error("most nodes of the cell do not answer")]
     NoQuorum,
-    /// A write that may have been executed, or may still be.
+    /// The write may have been executed, or may still be executed later.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),
     /// A fault in the cell, such as a chunk without an intact copy. A write that fails with this was not executed.

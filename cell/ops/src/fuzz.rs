@@ -11,5 +11,5 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 4] = [
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {
-    bulkhead_fuzzing::replay(&TARGETS);
+    bulkhead_fuzzing::run_seeds_and_mutations(&TARGETS);
 }

@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     BUCKETS_PER_ACCOUNT_MAX,
-    usage::{TENANT_BUCKET_HOURS_MAX, TENANT_BUCKETS_MAX},
+    usage::{USAGE_PAGE_BUCKET_HOURS_MAX, USAGE_PAGE_BUCKETS_MAX},
 };
 use bulkhead_model::{
     AccountId, EffectiveLimits, Timestamp,
@@ -25,9 +25,9 @@ pub struct Request {
     /// The length of one history period in hours: 1 or 24.
     pub period_hours: u32,
     /// The number of periods to return, ending with the current one. With 0, the response has no history.
-    pub periods: u32,
+    pub period_count: u32,
     /// The first bucket of the page.
-    pub from: BucketId,
+    pub first_bucket: BucketId,
     pub max_buckets: usize,
 }
 
@@ -44,7 +44,8 @@ pub struct Response {
     pub queues: Option<QueueUsage>,
     pub limits: EffectiveLimits,
     /// The start time of each period, followed by the end time of the last period.
-    pub bounds: Vec<Timestamp>,
+    #[serde(rename = "bounds")]
+    pub period_bounds: Vec<Timestamp>,
     pub history: Vec<BucketUsageReport>,
     pub next_continuation_token: Option<String>,
 }
@@ -60,7 +61,7 @@ pub struct QuotaUsage {
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
 pub async fn run(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     request: Request,
     limits: EffectiveLimits,
@@ -72,32 +73,32 @@ pub async fn run(
         authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
     }
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let account = caller.account;
-    let queues = queue::usage::for_account(view.reader(), &cell.capacity, account)?;
-    let period_bounds = request.period_bounds(Hour::containing(cell.env.clock.wall_time()));
-    run_blocking(cell, move || {
+    let queues = queue::usage::for_account(view.reader(), &node.capacity, account)?;
+    let period_bounds = request.period_bounds(Hour::containing(node.env.clock.wall_time()));
+    run_blocking(node, move || {
         let totals = view.account_totals(account)?;
-        let quota = view.account_settings(account)?;
-        let buckets_max = quota.buckets_max.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
+        let settings = view.account_settings(account)?;
+        let buckets_max = settings.buckets_max.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
         let (mut history, next_bucket) = match request.page_size() {
             0 => (Vec::new(), None),
-            max => metering::usage_page(view.reader(), account, &period_bounds, request.from, max)?,
+            page_size => metering::usage_page(view.reader(), account, &period_bounds, request.first_bucket, page_size)?,
         };
 
         history.retain(|bucket_usage| !bucket_usage.bucket.as_deref().is_some_and(unsent::is_hidden_bucket));
         Ok(Response {
             account_id: account,
             display_name: Owner::load(&view, account)?.display_name,
-            bytes: QuotaUsage { used: totals.usage.bytes, quota: quota.bytes_max },
-            objects: QuotaUsage { used: totals.usage.objects, quota: quota.objects_max },
+            bytes: QuotaUsage { used: totals.usage.bytes, quota: settings.bytes_max },
+            objects: QuotaUsage { used: totals.usage.objects, quota: settings.objects_max },
             buckets: QuotaUsage { used: totals.bucket_count, quota: Some(buckets_max) },
             stored_bytes: metering::account_sizes(view.reader(), account)?
                 .ok_or(Rejection::NoSuchAccount)?
                 .stored_bytes,
             queues,
             limits,
-            bounds: period_bounds.into_iter().map(Hour::start_time).collect(),
+            period_bounds: period_bounds.into_iter().map(Hour::start_time).collect(),
             history,
             next_continuation_token: next_bucket.map(|bucket| bucket.0.to_string()),
         })
@@ -108,13 +109,17 @@ pub async fn run(
 impl Request {
     fn period_bounds(self, now: Hour) -> Vec<Hour> {
         let end = (now.0 + 1).next_multiple_of(self.period_hours);
-        (0..=self.periods).rev().map(|periods_ago| Hour(end.saturating_sub(periods_ago * self.period_hours))).collect()
+        (0..=self.period_count)
+            .rev()
+            .map(|periods_ago| Hour(end.saturating_sub(periods_ago * self.period_hours)))
+            .collect()
     }
 
     /// Returns the number of buckets on a page. The longer the history, the fewer buckets a page has, so that the work
     /// for one request stays bounded.
     fn page_size(self) -> usize {
-        let budgeted_buckets = TENANT_BUCKET_HOURS_MAX.checked_div(self.periods * self.period_hours).unwrap_or(0);
-        self.max_buckets.min(TENANT_BUCKETS_MAX).min(budgeted_buckets as usize)
+        let buckets_within_work_limit =
+            USAGE_PAGE_BUCKET_HOURS_MAX.checked_div(self.period_count * self.period_hours).unwrap_or(0);
+        self.max_buckets.min(USAGE_PAGE_BUCKETS_MAX).min(buckets_within_work_limit as usize)
     }
 }

@@ -1,4 +1,4 @@
-//! GetBucketAcl and GetObjectAcl: return the owner and the effective grants to others.
+//! GetBucketAcl and GetObjectAcl: return the owner, and the grants to other accounts and groups that are in effect.
 
 use super::{
     Caller, NodeContext, OpError, Owner,
@@ -22,7 +22,7 @@ pub struct Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    /// Owns the bucket and all objects in it.
+    /// The account that owns the bucket and all objects in it.
     pub owner: Owner,
     /// Empty if ACLs are disabled, regardless of earlier grants.
     pub grants: Grants,
@@ -32,9 +32,9 @@ pub struct Response {
 
 /// # Errors
 /// Fails with `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion` or `IsDeleteMarker`.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket: name, object } = request;
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let (call, resource) = match &object {
         None => (Call::GetBucketAcl, Resource::from(&name)),
         Some((key, version)) => (Call::GetObjectAcl, Resource::from((&name, key, *version))),
@@ -47,8 +47,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         None => access.acl_grants,
         Some((key, version)) => match read::find_version(&view, &bucket, key, *version) {
             Ok(stored_object) => stored_object.object.attributes.acl,
-            // A delete marker has no ACL. Return the error for a request that specifies the marker's version, even if
-            // this request did not.
+            // A delete marker has no ACL. Always report it as if the request had specified the marker's version id,
+            // even if the request was for the current version.
             Err(OpError::Rejected(Rejection::IsDeleteMarker { version, .. })) => {
                 return Err(Rejection::IsDeleteMarker { version, is_current: false }.into());
             }
@@ -57,6 +57,6 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     };
 
     let grants = if access.ownership == ObjectOwnership::BucketOwnerEnforced { Grants::new() } else { grants };
-    let display_names = grantees::display_names(cell, &grants).await?;
+    let display_names = grantees::display_names(node, &grants).await?;
     Ok(Response { owner, grants, display_names })
 }

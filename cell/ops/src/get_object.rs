@@ -42,14 +42,14 @@ pub struct Response {
 }
 
 /// # Errors
-/// Fails with `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `IsMarker`, [`OpError::NotModified`],
+/// Fails with `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `IsDeleteMarker`, [`OpError::NotModified`],
 /// [`OpError::ReadConditionFailed`], [`OpError::InvalidRange`] or [`OpError::InvalidPartNumber`], or if the object's
 /// encryption key cannot be used.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
     let view = point_in_time::resolve_alias(
-        cell,
-        cell.linearizable_view(caller).await?,
+        node,
+        node.linearizable_view(caller).await?,
         caller,
         &mut bucket,
         Some((&key, version)),
@@ -63,13 +63,14 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     );
 
     let data_key =
-        data_keys::load_for_object(cell, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
-    let ReadSelection { metadata: mut head, partial_range: range, byte_range: bytes } =
-        read::select_bytes(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall_time())?;
-    head.fill_from_bucket(cell, &view, &bucket_record, &stored_object)?;
-    head.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
+        data_keys::load_object_key(node, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
+    let ReadSelection { metadata: mut metadata, partial_range: range, byte_range } =
+        read::select_bytes(&stored_object.object, &conditions, range, part_number, node.env.clock.wall_time())?;
+    metadata.fill_from_bucket(node, &view, &bucket_record, &stored_object)?;
+    metadata.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
 
-    let len = bytes.end - bytes.start;
-    let body = store::read(cell, caller, &view, ObjectData::from_object(stored_object.object, data_key), bytes).await?;
-    Ok(Response { metadata: head, range, len, body })
+    let len = byte_range.end - byte_range.start;
+    let body =
+        store::read(node, caller, &view, ObjectData::from_object(stored_object.object, data_key), byte_range).await?;
+    Ok(Response { metadata, range, len, body })
 }

@@ -25,19 +25,19 @@ pub struct Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    pub head: ObjectMetadata,
+    pub metadata: ObjectMetadata,
     /// In ascending order; empty unless the object is multipart.
     pub parts: Vec<PartSummary>,
     /// The number of the last part on this page, if more pages follow.
-    pub next: Option<u16>,
+    pub next_part_number_marker: Option<u16>,
 }
 
 /// # Errors
 /// Fails with `NoSuchBucket` or `NoSuchKey`.
-pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
-    let view = cell.linearizable_view(caller).await?;
+pub async fn run(node: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
+    let view = node.linearizable_view(caller).await?;
     let object = Some((request.key.as_str(), request.version));
-    let view = super::point_in_time::resolve_alias(cell, view, caller, &mut request.bucket, object)?;
+    let view = super::point_in_time::resolve_alias(node, view, caller, &mut request.bucket, object)?;
     let resource = (&request.bucket, &request.key, request.version);
     let bucket = bucket::find_authorised(&view, caller, Call::GetObjectAttributes, resource)?;
     authorise(&view, caller, Call::GetObject, &bucket, resource.into())?;
@@ -45,16 +45,16 @@ pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> R
     let stored_object = read::find_version(&view, &bucket, &request.key, request.version)
         .map_err(|error| mask_not_found(&view, caller, &bucket, &request.bucket, error))?;
     let owner_and_encryption = (bucket.owner, stored_object.object.encryption.as_ref());
-    check_customer_key(cell, caller, &view, owner_and_encryption, request.customer_key.as_ref()).await?;
+    check_customer_key(node, caller, &view, owner_and_encryption, request.customer_key.as_ref()).await?;
 
-    let mut head = ObjectMetadata::from(&stored_object.object);
-    head.fill_from_bucket(cell, &view, &bucket, &stored_object)?;
+    let mut metadata = ObjectMetadata::from(&stored_object.object);
+    metadata.fill_from_bucket(node, &view, &bucket, &stored_object)?;
     let mut parts: Vec<_> =
         stored_object.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();
     let max = request.max_parts.min(LIST_KEYS_MAX);
     let has_more = parts.len() > max;
     parts.truncate(max);
 
-    let next = parts.last().filter(|_| has_more).map(|part| part.number);
-    Ok(Response { head, parts, next })
+    let next_part_number_marker = parts.last().filter(|_| has_more).map(|part| part.number);
+    Ok(Response { metadata, parts, next_part_number_marker })
 }

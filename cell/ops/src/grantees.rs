@@ -13,22 +13,22 @@ use tokio::time::Instant;
 
 /// A cache that maps canonical ids to the accounts of this cell. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct CanonicalIds(Arc<Mutex<Cache>>);
+pub struct CanonicalIdCache(Arc<Mutex<CacheState>>);
 
 #[derive(Default)]
-struct Cache {
+struct CacheState {
     accounts: HashMap<String, AccountId>,
     /// When all accounts were last scanned.
     last_scan_at: Option<Instant>,
 }
 
-impl CanonicalIds {
+impl CanonicalIdCache {
     fn find(&self, id: &str) -> Option<AccountId> {
         self.0.lock().accounts.get(id).copied()
     }
 
-    /// Whether to scan all accounts now. Allows at most one scan per [`CANONICAL_IDS_SCAN_INTERVAL`], regardless of the
-    /// number of requests.
+    /// Returns whether the caller should scan all accounts now, and if so records the scan. Allows at most one scan per
+    /// [`CANONICAL_IDS_SCAN_INTERVAL`], regardless of the number of requests.
     fn try_start_scan(&self, now: Instant) -> bool {
         let mut cache = self.0.lock();
         let is_due = cache.last_scan_at.is_none_or(|last_scan_at| now >= last_scan_at + CANONICAL_IDS_SCAN_INTERVAL);
@@ -44,24 +44,24 @@ impl CanonicalIds {
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub(super) async fn display_names(cell: &NodeContext, grants: &Grants) -> Result<HashMap<String, String>, OpError> {
+pub(super) async fn display_names(node: &NodeContext, grants: &Grants) -> Result<HashMap<String, String>, OpError> {
     let ids = grants.iter().filter_map(|grant| match &grant.grantee {
         Grantee::Account(id) => Some(id.clone()),
         Grantee::AllUsers | Grantee::AuthenticatedUsers => None,
     });
 
     let ids: Vec<String> = ids.collect();
-    let canonical_ids = &cell.canonical_ids;
-    if ids.iter().any(|id| canonical_ids.find(id).is_none()) && canonical_ids.try_start_scan(cell.env.clock.now()) {
-        let view = cell.index.local_view();
-        let accounts = run_blocking(cell, move || Ok(inventory::canonical_ids(view.reader())?)).await?;
-        canonical_ids.0.lock().accounts = accounts;
+    let cache = &node.canonical_ids;
+    if ids.iter().any(|id| cache.find(id).is_none()) && cache.try_start_scan(node.env.clock.now()) {
+        let view = node.index.local_view();
+        let accounts = run_blocking(node, move || Ok(inventory::accounts_by_canonical_id(view.reader())?)).await?;
+        cache.0.lock().accounts = accounts;
     }
 
     let mut names = HashMap::new();
     for id in ids {
-        let Some(account) = canonical_ids.find(&id) else { continue };
-        if let Some(record) = cell.index.local_view().account(account)? {
+        let Some(account) = cache.find(&id) else { continue };
+        if let Some(record) = node.index.local_view().account(account)? {
             names.insert(id, record.display_name);
         }
     }
@@ -75,12 +75,12 @@ mod tests {
 
     #[test]
     fn account_scans_are_rate_limited() {
-        let ids = CanonicalIds::default();
+        let cache = CanonicalIdCache::default();
         let now = bulkhead_service::env::Clock::system().now();
-        assert!(ids.try_start_scan(now) && !ids.try_start_scan(now));
+        assert!(cache.try_start_scan(now) && !cache.try_start_scan(now));
         assert!(
-            !ids.try_start_scan(now + CANONICAL_IDS_SCAN_INTERVAL / 2)
-                && ids.try_start_scan(now + CANONICAL_IDS_SCAN_INTERVAL)
+            !cache.try_start_scan(now + CANONICAL_IDS_SCAN_INTERVAL / 2)
+                && cache.try_start_scan(now + CANONICAL_IDS_SCAN_INTERVAL)
         );
     }
 }

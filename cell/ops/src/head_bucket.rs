@@ -18,16 +18,17 @@ pub struct Response {
     /// The location that was requested at creation. `None` means `us-east-1`.
     pub location: Option<String>,
     pub owner: AccountId,
-    /// The bucket's bytes and objects. Returned only to the account that owns the bucket.
+    /// The bucket's usage in bytes and objects, and its size before and after deduplication. Returned only to the
+    /// account that owns the bucket.
     pub usage: Option<(Usage, DataSize)>,
 }
 
 /// # Errors
 /// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::AccessDenied`] if the caller may not make the
 /// call.
-pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
     let view =
-        point_in_time::resolve_alias(cell, cell.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
+        point_in_time::resolve_alias(node, node.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
     let bucket = bucket::find_authorised(&view, caller, request.call, &request.bucket)?;
     let usage = view.bucket_usage(bucket.id)?.filter(|_| caller.belongs_to(bucket.owner));
     let sizes = usage.map(|usage| metering::bucket_sizes(view.reader(), bucket.id, usage)).transpose()?;

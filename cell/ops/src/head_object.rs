@@ -25,8 +25,8 @@ pub struct Response {
 
 /// # Errors
 /// Fails like [`super::get_object::run`], except that the data is never read.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    run_as(cell, caller, Call::HeadObject, request).await
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    run_for_call(node, caller, Call::HeadObject, request).await
 }
 
 /// Like [`run`], but checks the permission for `call`, an operation that reads one attribute of the object, such as its
@@ -34,11 +34,16 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 ///
 /// # Errors
 /// Fails like [`run`].
-pub async fn run_as(cell: &NodeContext, caller: &Caller, call: Call, request: Request) -> Result<Response, OpError> {
+pub async fn run_for_call(
+    node: &NodeContext,
+    caller: &Caller,
+    call: Call,
+    request: Request,
+) -> Result<Response, OpError> {
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
     let view = point_in_time::resolve_alias(
-        cell,
-        cell.linearizable_view(caller).await?,
+        node,
+        node.linearizable_view(caller).await?,
         caller,
         &mut bucket,
         Some((&key, version)),
@@ -48,17 +53,17 @@ pub async fn run_as(cell: &NodeContext, caller: &Caller, call: Call, request: Re
         .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     if call == Call::HeadObject {
         let owner_and_encryption = (bucket_record.owner, stored_object.object.encryption.as_ref());
-        check_customer_key(cell, caller, &view, owner_and_encryption, customer_key.as_ref()).await?;
+        check_customer_key(node, caller, &view, owner_and_encryption, customer_key.as_ref()).await?;
     }
 
-    let ReadSelection { metadata: mut head, partial_range: range, byte_range: bytes } =
-        read::select_bytes(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall_time())?;
-    head.fill_from_bucket(cell, &view, &bucket_record, &stored_object)?;
+    let ReadSelection { metadata: mut metadata, partial_range: range, byte_range } =
+        read::select_bytes(&stored_object.object, &conditions, range, part_number, node.env.clock.wall_time())?;
+    metadata.fill_from_bucket(node, &view, &bucket_record, &stored_object)?;
 
     // Only HeadObject needs its attributes filtered. Every other call reads one specific attribute and has already been
     // authorised for it.
     if call == Call::HeadObject {
-        head.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
+        metadata.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
     }
-    Ok(Response { metadata: head, range, len: bytes.end - bytes.start, bucket: bucket_record })
+    Ok(Response { metadata, range, len: byte_range.end - byte_range.start, bucket: bucket_record })
 }

@@ -28,22 +28,22 @@ impl InitiatorTagger {
     }
 
     /// Whether `caller` initiated the upload. All anonymous callers count as the same caller.
-    pub fn is_initiated_by(&self, upload: UploadId, caller: &Caller) -> bool {
-        upload.0 & TAG_MASK == self.compute_tag(upload, caller)
+    pub fn is_initiated_by(&self, upload_id: UploadId, caller: &Caller) -> bool {
+        upload_id.0 & TAG_MASK == self.compute_tag(upload_id, caller)
     }
 
-    fn compute_tag(&self, upload: UploadId, caller: &Caller) -> u128 {
+    fn compute_tag(&self, upload_id: UploadId, caller: &Caller) -> u128 {
         let caller_id = match caller {
             Caller::Anonymous => "anonymous".to_owned(),
             Caller::Service(_) => bulkhead_policy::LOG_DELIVERY_PRINCIPAL.to_owned(),
             // Web identities only assume roles and never start uploads.
-            Caller::WebIdentity(web) => web.provider_arn.clone(),
+            Caller::WebIdentity(web_identity) => web_identity.provider_arn.clone(),
             // Use the unique user id and not the name, so that a new user with the same name does not count as the
             // initiator.
             Caller::Authenticated(identity) => caller.condition_value(&Key::UserId).unwrap_or_else(|| identity.arn()),
         };
 
-        let [a, b, c, d, ..] = mac(&self.0, &[&(upload.0 & !TAG_MASK).to_be_bytes(), caller_id.as_bytes()]);
+        let [a, b, c, d, ..] = mac(&self.0, &[&(upload_id.0 & !TAG_MASK).to_be_bytes(), caller_id.as_bytes()]);
         u32::from_be_bytes([a, b, c, d]).into()
     }
 }
@@ -71,12 +71,15 @@ mod tests {
         let untagged_id = UploadId::generate(Timestamp(9), u64::MAX / 3);
 
         for caller in &callers {
-            let upload = tagger.tag(untagged_id, caller);
-            assert_eq!(upload.initiated_at(), Timestamp(9));
+            let upload_id = tagger.tag(untagged_id, caller);
+            assert_eq!(upload_id.initiated_at(), Timestamp(9));
             let matching_callers: Vec<&Caller> =
-                callers.iter().filter(|caller| tagger.is_initiated_by(upload, caller)).collect();
+                callers.iter().filter(|caller| tagger.is_initiated_by(upload_id, caller)).collect();
             assert_eq!(matching_callers, [caller]);
-            assert!(!other_tagger.is_initiated_by(upload, caller), "a tagger with another key must not accept the tag");
+            assert!(
+                !other_tagger.is_initiated_by(upload_id, caller),
+                "a tagger with another key must not accept the tag"
+            );
         }
     }
 }

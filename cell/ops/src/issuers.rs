@@ -5,7 +5,7 @@ pub use bulkhead_oidc::{Claims, IdentityToken, TokenError, check_host_allowed};
 
 use crate::identities::attributes::SessionTags;
 use bulkhead_cell_limits::{IAM_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
-use bulkhead_model::{AccountId, settings::IDENTITY_PROVIDERS};
+use bulkhead_model::{AccountId, settings::IDENTITY_PROVIDER_HOSTS};
 use bulkhead_oidc::{
     AllowedHosts, TokenVerifier,
     limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT},
@@ -19,13 +19,14 @@ const _: () = assert!(
 );
 const _: () = assert!(ISSUER_FETCH_TIMEOUT.as_secs() * 2 <= REQUEST_TIMEOUT.as_secs());
 
-/// A [`TokenVerifier`] that contacts only the hosts that are currently listed in the setting [`IDENTITY_PROVIDERS`].
-pub struct Issuers {
+/// A [`TokenVerifier`] that contacts only the hosts that are currently listed in the setting
+/// [`IDENTITY_PROVIDER_HOSTS`].
+pub struct IdentityTokenVerifier {
     verifier: TokenVerifier,
     settings: LiveSettings,
 }
 
-impl Issuers {
+impl IdentityTokenVerifier {
     pub fn new(env: Env, settings: LiveSettings) -> Self {
         Self { verifier: TokenVerifier::new(env), settings }
     }
@@ -35,7 +36,7 @@ impl Issuers {
     /// # Errors
     /// Fails like [`TokenVerifier::verify`].
     pub async fn verify(&self, account: AccountId, token: &IdentityToken, deadline: Instant) -> Result<(), TokenError> {
-        let hosts = AllowedHosts::Listed(self.settings.allowed_hosts(&IDENTITY_PROVIDERS));
+        let hosts = AllowedHosts::Listed(self.settings.allowed_hosts(&IDENTITY_PROVIDER_HOSTS));
         self.verifier.verify(Some(account), &hosts, token, deadline).await
     }
 }

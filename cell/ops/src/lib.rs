@@ -1,4 +1,5 @@
-//! The calls of the S3 API as typed functions: one file per call with its `Request`, its `Response` and `run`.
+//! The calls of the S3 API as typed functions. Each call has a file with its `Request`, its `Response` and its `run`
+//! function.
 //!
 //! This crate does not depend on HTTP or XML. A write stores its bytes, commits the index entry that refers to them,
 //! and responds once that entry is applied. A read obtains one linearizable view of the index and uses it throughout.
@@ -16,6 +17,7 @@ pub mod change_object;
 pub mod checksum;
 pub mod complete_multipart_upload;
 pub mod conditions;
+pub mod control_plane_client;
 pub mod copy_object;
 pub mod create_bucket;
 pub mod create_multipart_upload;
@@ -54,7 +56,6 @@ pub mod list_objects;
 pub mod list_parts;
 pub mod logging;
 pub mod md5_pool;
-pub mod names;
 pub mod notifications;
 pub mod outcomes;
 pub mod owner;
@@ -65,10 +66,10 @@ pub mod queues;
 pub mod range;
 pub mod read;
 pub mod replication;
-pub mod replication_locks;
+pub mod replication_object_lock;
 pub mod sqs;
 pub mod store;
-pub mod streamed;
+pub mod streamed_uploads;
 pub mod upload_body;
 pub mod upload_id;
 pub mod upload_part;

@@ -28,26 +28,26 @@ pub struct Response {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub name: String,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
     /// `None` means `us-east-1`.
     pub location: Option<String>,
 }
 
 /// # Errors
 /// Fails if the index cannot be read in time.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let owner = Owner::load(&view, caller.account)?;
-    let Request { prefix, start_after: after, entries_max: max } = request;
+    let Request { prefix, start_after, entries_max } = request;
     let query = BucketsQuery {
         prefix: prefix.as_deref().unwrap_or_default(),
-        after: after.as_deref().max(Some(bulkhead_cell_index::unsent::NAME_AFTER_HIDDEN_BUCKETS)),
-        max_buckets: max.unwrap_or(usize::MAX),
+        after: start_after.as_deref().max(Some(bulkhead_cell_index::unsent::NAME_AFTER_HIDDEN_BUCKETS)),
+        max_buckets: entries_max.unwrap_or(usize::MAX),
     };
 
-    let BucketsPage { buckets, next_marker: next } = view.list_buckets(caller.account, &query)?;
-    let entry =
-        |(name, bucket): (String, Bucket)| Entry { name, created: bucket.created_at, location: bucket.location };
-    Ok(Response { owner, buckets: buckets.into_iter().map(entry).collect(), next_marker: next })
+    let BucketsPage { buckets, next_marker } = view.list_buckets(caller.account, &query)?;
+    let to_entry =
+        |(name, bucket): (String, Bucket)| Entry { name, created_at: bucket.created_at, location: bucket.location };
+    Ok(Response { owner, buckets: buckets.into_iter().map(to_entry).collect(), next_marker })
 }

@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
         ListQuery,
         deleted::{DeletedObject, list_deleted},
     },
-    past::PointInTimeBucket,
+    point_in_time::PointInTimeBucket,
     undo,
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
@@ -22,16 +22,16 @@ use bulkhead_s3::Call;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Response {
     /// `None` if the account has no undo log.
-    pub window: Option<Window>,
+    pub readable_period: Option<ReadablePeriod>,
     pub objects: Vec<Entry>,
     pub prefixes: Vec<String>,
     /// [`Request::start_after`] for the next page; `None` if this is the last.
-    pub next: Option<String>,
+    pub next_marker: Option<String>,
 }
 
 /// The period that point-in-time aliases can read. Both bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Window {
+pub struct ReadablePeriod {
     pub days: u16,
     pub earliest: Timestamp,
     pub latest: Timestamp,
@@ -41,45 +41,55 @@ pub struct Window {
 pub struct Entry {
     pub object: list_objects::Entry,
     pub deleted_at: Timestamp,
-    /// The point in time that `alias` refers to.
-    pub readable_at: Timestamp,
+    /// The last time at which the object existed. `point_in_time_alias` refers to this time.
+    pub last_readable_at: Timestamp,
     /// A point-in-time alias of the bucket that contains the object.
-    pub alias: String,
+    pub point_in_time_alias: String,
 }
 
 /// Requires the same permissions as listing a point-in-time alias.
 ///
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.linearizable_view(caller).await?;
-    let Request { bucket: name, prefix, delimiter, start_after: after, entries_max: max } = request;
-    bucket::find_authorised(&view, caller, Call::ListDeletedObjects, &name)?;
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let view = node.linearizable_view(caller).await?;
+    let Request { bucket: bucket_name, prefix, delimiter, start_after: after, entries_max } = request;
+    bucket::find_authorised(&view, caller, Call::ListDeletedObjects, &bucket_name)?;
 
-    let live_bucket = bucket::find_authorised(&view, caller, Call::ListObjectsV2, &name)?;
+    let live_bucket = bucket::find_authorised(&view, caller, Call::ListObjectsV2, &bucket_name)?;
     if !caller.belongs_to(live_bucket.owner) {
         return Err(OpError::AccessDenied(Some("Only the account that owns a bucket can read its undo log.".into())));
     }
 
     let Some(undo_window) = undo::window(view.reader(), live_bucket.owner)? else { return Ok(Response::default()) };
-    let latest = cell.env.clock.wall_time();
-    let window = Window { days: undo_window.days, earliest: undo_window.earliest_time(latest), latest };
-    let bucket =
-        PointInTimeBucket { account: live_bucket.owner, name, id: Some(live_bucket.id), as_of: window.earliest };
-    run_blocking(cell, move || {
+    let latest = node.env.clock.wall_time();
+    let readable_period =
+        ReadablePeriod { days: undo_window.days, earliest: undo_window.earliest_time(latest), latest };
+    let past_bucket = PointInTimeBucket {
+        account: live_bucket.owner,
+        name: bucket_name,
+        id: Some(live_bucket.id),
+        as_of: readable_period.earliest,
+    };
+    run_blocking(node, move || {
         let delimiter = delimiter.as_deref();
         let after = after.as_deref();
-        let query = ListQuery { prefix: &prefix, delimiter, after, max_keys: max.min(LIST_KEYS_MAX) };
-        let page = list_deleted(view.reader(), &bucket, &query)?;
-        let entry = |DeletedObject { object, deleted_at, last_readable_at: readable_at }| Entry {
-            object: list_objects::entry(object),
+        let query = ListQuery { prefix: &prefix, delimiter, after, max_keys: entries_max.min(LIST_KEYS_MAX) };
+        let page = list_deleted(view.reader(), &past_bucket, &query)?;
+        let to_entry = |DeletedObject { object, deleted_at, last_readable_at }| Entry {
+            object: list_objects::to_entry(object),
             deleted_at,
-            readable_at,
-            alias: point_in_time::alias(&bucket.name, readable_at),
+            last_readable_at,
+            point_in_time_alias: point_in_time::alias(&past_bucket.name, last_readable_at),
         };
 
-        let objects = page.objects.into_iter().map(entry).collect();
-        Ok(Response { window: Some(window), objects, prefixes: page.common_prefixes, next: page.next_marker })
+        let objects = page.objects.into_iter().map(to_entry).collect();
+        Ok(Response {
+            readable_period: Some(readable_period),
+            objects,
+            prefixes: page.common_prefixes,
+            next_marker: page.next_marker,
+        })
     })
     .await
 }

@@ -2,7 +2,7 @@
 
 use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking};
 use bulkhead_cell_index::{
-    list::{ListedUpload, UploadMarker, UploadsPage, UploadsQuery},
+    list::{ListedUpload, UploadPageMarker, UploadsPage, UploadsQuery},
     record::{ChecksumAlgorithm, ChecksumKind, UploadId},
     storage_class::StorageClass,
 };
@@ -19,7 +19,7 @@ pub struct Request {
     pub delimiter: Option<String>,
     /// `key-marker` and `upload-id-marker`. The listing starts after that upload or, without an id, after all uploads
     /// of the key.
-    pub after: Option<(String, Option<UploadId>)>,
+    pub start_after: Option<(String, Option<UploadId>)>,
     /// The maximum number of uploads and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
     pub entries_max: usize,
 }
@@ -30,7 +30,7 @@ pub struct Response {
     pub prefixes: Vec<String>,
     /// The marker for the next page: the key and id of this page's last upload, or its last common prefix without an
     /// id.
-    pub next: Option<(String, Option<UploadId>)>,
+    pub next_marker: Option<(String, Option<UploadId>)>,
     pub owner: Owner,
 }
 
@@ -38,40 +38,40 @@ pub struct Response {
 pub struct Entry {
     pub key: String,
     pub upload_id: UploadId,
-    pub initiated: Timestamp,
+    pub initiated_at: Timestamp,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    pub class: StorageClass,
+    pub storage_class: StorageClass,
 }
 
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.linearizable_view(caller).await?;
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let view = node.linearizable_view(caller).await?;
     let bucket = bucket::find_authorised(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
-    let page = run_blocking(cell, move || {
+    let page = run_blocking(node, move || {
         let query = UploadsQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
-            key_marker: request.after.as_ref().map(|(key, _)| key.as_str()),
-            upload_id_marker: request.after.as_ref().and_then(|(_, upload)| *upload),
+            key_marker: request.start_after.as_ref().map(|(key, _)| key.as_str()),
+            upload_id_marker: request.start_after.as_ref().and_then(|(_, upload_id)| *upload_id),
             max_uploads: request.entries_max.min(LIST_KEYS_MAX),
         };
         Ok(view.list_uploads(bucket.id, &query)?)
     });
 
-    let UploadsPage { uploads, common_prefixes, next_marker: next, visited_entries } = page.await?;
+    let UploadsPage { uploads, common_prefixes, next_marker, visited_entries } = page.await?;
     metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
-    let next = next.map(|UploadMarker { key, upload_id: upload }| (key, upload));
-    Ok(Response { uploads: uploads.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
+    let next_marker = next_marker.map(|UploadPageMarker { key, upload_id }| (key, upload_id));
+    Ok(Response { uploads: uploads.into_iter().map(to_entry).collect(), prefixes: common_prefixes, next_marker, owner })
 }
 
-fn entry(ListedUpload { key, upload_id: upload, record }: ListedUpload) -> Entry {
+fn to_entry(ListedUpload { key, upload_id, record }: ListedUpload) -> Entry {
     Entry {
         key,
-        upload_id: upload,
-        initiated: record.initiated_at,
+        upload_id,
+        initiated_at: record.initiated_at,
         checksum: record.checksum,
-        class: record.headers.storage_class(),
+        storage_class: record.headers.storage_class(),
     }
 }

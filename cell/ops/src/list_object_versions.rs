@@ -1,4 +1,5 @@
-//! ListObjectVersions: one page of a bucket's versions and delete markers, by key and then the newest first.
+//! ListObjectVersions: returns one page of a bucket's versions and delete markers, ordered by key and then from newest
+//! to oldest.
 
 use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking};
 use bulkhead_cell_index::{
@@ -20,7 +21,7 @@ pub struct Request {
     /// Together with a key marker, starts the listing after this version of the key.
     pub version_marker: Option<ClientVersionId>,
     /// The maximum number of versions and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
-    pub max: usize,
+    pub entries_max: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,19 +32,19 @@ pub struct Response {
 
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.linearizable_view(caller).await?;
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let view = node.linearizable_view(caller).await?;
     let bucket = bucket::find_authorised(&view, caller, Call::ListObjectVersions, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 
     // Run the listing on a blocking thread, because it reads from disk for each key.
-    let page = run_blocking(cell, move || {
+    let page = run_blocking(node, move || {
         let query = VersionsQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
             key_marker: request.key_marker.as_deref(),
             version_marker: request.version_marker,
-            max_versions: request.max.min(LIST_KEYS_MAX),
+            max_versions: request.entries_max.min(LIST_KEYS_MAX),
         };
         Ok(view.list_versions(bucket.id, &query)?)
     });

@@ -38,31 +38,31 @@ pub struct Entry {
     pub key: String,
     pub len: u64,
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    pub class: StorageClass,
+    pub storage_class: StorageClass,
 }
 
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    list(cell, caller, Call::ListObjects, request).await
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    list(node, caller, Call::ListObjects, request).await
 }
 
 /// Shared by ListObjects and ListObjectsV2.
 pub(super) async fn list(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     call: Call,
     mut request: Request,
 ) -> Result<Response, OpError> {
     let view =
-        point_in_time::resolve_alias(cell, cell.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
+        point_in_time::resolve_alias(node, node.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
     let bucket = bucket::find_authorised(&view, caller, call, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 
     // Run the listing on a blocking thread, because it reads from disk for each key.
-    let page = run_blocking(cell, move || {
+    let page = run_blocking(node, move || {
         let query = ListQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
@@ -72,13 +72,20 @@ pub(super) async fn list(
         Ok(view.list_objects(bucket.id, &query)?)
     });
 
-    let ListPage { objects, common_prefixes, next_marker: next, visited_entries } = page.await?;
+    let ListPage { objects, common_prefixes, next_marker, visited_entries } = page.await?;
     metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
     tracing::debug!(touched = visited_entries, objects = objects.len(), prefixes = common_prefixes.len(), "listed");
-    Ok(Response { objects: objects.into_iter().map(entry).collect(), common_prefixes, next_marker: next, owner })
+    Ok(Response { objects: objects.into_iter().map(to_entry).collect(), common_prefixes, next_marker, owner })
 }
 
-pub(super) fn entry(ListedObject { key, head, storage_class: class }: ListedObject) -> Entry {
-    let ObjectHead { len, etag, modified_at: modified, checksum } = head;
-    Entry { key, len, etag, modified, checksum: checksum.map(|checksum| (checksum.algorithm, checksum.kind)), class }
+pub(super) fn to_entry(ListedObject { key, head, storage_class }: ListedObject) -> Entry {
+    let ObjectHead { len, etag, modified_at, checksum } = head;
+    Entry {
+        key,
+        len,
+        etag,
+        modified_at,
+        checksum: checksum.map(|checksum| (checksum.algorithm, checksum.kind)),
+        storage_class,
+    }
 }

@@ -35,7 +35,7 @@ pub struct Response {
     /// The number of the last part on this page, if more pages follow.
     pub next_marker: Option<u16>,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    pub class: StorageClass,
+    pub storage_class: StorageClass,
     pub owner: Owner,
 }
 
@@ -44,35 +44,36 @@ pub struct Entry {
     pub number: u16,
     pub len: u64,
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub checksum: Option<Checksum>,
 }
 
 /// # Errors
 /// Fails with `NoSuchUpload` if the upload does not exist.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, upload_id: upload, start_after: after, entries_max: max, customer_key } = request;
-    let view = cell.linearizable_view(caller).await?;
-    let resource = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let Request { bucket, key, upload_id, start_after: after, entries_max, customer_key } = request;
+    let view = node.linearizable_view(caller).await?;
+    let resource = uploads::resource_for_abort_or_list(node, &caller.requester.identity, (&bucket, &key), upload_id)?;
     let bucket = bucket::find_authorised(&view, caller, Call::ListParts, resource)?;
     let owner = Owner::load(&view, bucket.owner)?;
-    let record = view.upload(bucket.id, &key, upload)?.ok_or(Rejection::NoSuchUpload)?;
-    if let Some(key) = &customer_key {
-        check_customer_key(cell, caller, &view, (bucket.owner, record.encryption.as_ref()), Some(key)).await?;
+    let upload_record = view.upload(bucket.id, &key, upload_id)?.ok_or(Rejection::NoSuchUpload)?;
+    if let Some(customer_key) = &customer_key {
+        check_customer_key(node, caller, &view, (bucket.owner, upload_record.encryption.as_ref()), Some(customer_key))
+            .await?;
     }
 
-    let page = run_blocking(cell, move || {
-        let query = PartsQuery { key: &key, upload_id: upload, after, max_parts: max.min(LIST_KEYS_MAX) };
+    let page = run_blocking(node, move || {
+        let query = PartsQuery { key: &key, upload_id, after, max_parts: entries_max.min(LIST_KEYS_MAX) };
         Ok(view.list_parts(bucket.id, &query)?)
     });
 
-    let PartsPage { parts, next } = page.await?;
-    let checksum = record.checksum;
-    let class = record.headers.storage_class();
-    Ok(Response { parts: parts.into_iter().map(entry).collect(), next_marker: next, checksum, class, owner })
+    let PartsPage { parts, next_marker } = page.await?;
+    let checksum = upload_record.checksum;
+    let storage_class = upload_record.headers.storage_class();
+    Ok(Response { parts: parts.into_iter().map(to_entry).collect(), next_marker, checksum, storage_class, owner })
 }
 
-fn entry((number, part): (u16, Part)) -> Entry {
-    let Part { len, etag, modified_at: modified, checksum, .. } = part;
-    Entry { number, len, etag, modified, checksum }
+fn to_entry((number, part): (u16, Part)) -> Entry {
+    let Part { len, etag, modified_at, checksum, .. } = part;
+    Entry { number, len, etag, modified_at, checksum }
 }

@@ -21,8 +21,8 @@ use bytes::Bytes;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogObject {
     pub owner: AccountId,
-    pub source: String,
-    pub target: String,
+    pub source_bucket: String,
+    pub target_bucket: String,
     pub key: String,
     pub lines: Bytes,
 }
@@ -30,17 +30,18 @@ pub struct LogObject {
 /// Checks that the target is a bucket of the same owner, and that either the caller may write to it or its policy
 /// allows log delivery as S3 requires.
 pub(super) async fn check_target(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     owner: AccountId,
-    source: &str,
+    source_bucket: &str,
     logging: &LoggingConfig,
 ) -> Result<(), OpError> {
-    let view = cell.linearizable_view(caller).await?;
-    let missing_error = OpError::InvalidLogTarget(
+    let view = node.linearizable_view(caller).await?;
+    let missing_target_error = OpError::InvalidLogTarget(
         "The target bucket does not exist, or is not owned by the owner of the source bucket.",
     );
-    let target = view.bucket(&logging.target_bucket)?.filter(|target| target.owner == owner).ok_or(missing_error)?;
+    let target =
+        view.bucket(&logging.target_bucket)?.filter(|target| target.owner == owner).ok_or(missing_target_error)?;
     if target.mode.object_lock.is_some() {
         return Err(OpError::InvalidLogTarget("A bucket with object lock cannot be the target for access logs."));
     }
@@ -50,16 +51,16 @@ pub(super) async fn check_target(
     match evaluate(
         &view,
         &access,
-        &delivery_caller(cell, owner, source),
+        &delivery_caller(node, owner, source_bucket),
         Call::PutObject.permission(),
         &target,
         resource,
     )? {
         AccessVerdict::DecidedByPolicies(decision) if decision.allowed => Ok(()),
-        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl => {
+        AccessVerdict::AllowedByDefault | AccessVerdict::AllowedByAcl => {
             authorise(&view, caller, Call::PutObject, &target, resource)
         }
-        AccessVerdict::DecidedByPolicies(_) | AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders => {
+        AccessVerdict::DecidedByPolicies(_) | AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedAsPrivateBucket => {
             Err(OpError::InvalidLogTarget(
                 "The policy of the target bucket denies s3:PutObject to logging.s3.amazonaws.com.",
             ))
@@ -71,43 +72,47 @@ pub(super) async fn check_target(
 ///
 /// # Errors
 /// Fails like PutObject.
-pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpError> {
-    let LogObject { owner, source, target, key, lines } = object;
+pub async fn deliver(node: &NodeContext, object: LogObject) -> Result<(), OpError> {
+    let LogObject { owner, source_bucket, target_bucket, key, lines } = object;
     let request = put_object::Request {
         headers: ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() },
         condition: WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) },
-        ..put_object::Request::new(target, key, Body::from_bytes(lines))
+        ..put_object::Request::new(target_bucket, key, Body::from_bytes(lines))
     };
 
-    match put_object::run(cell, &delivery_caller(cell, owner, &source), request).await {
+    match put_object::run(node, &delivery_caller(node, owner, &source_bucket), request).await {
         Ok(_) | Err(OpError::Rejected(Rejection::PreconditionFailed)) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// The caller that delivers the logs of the bucket `source`.
-fn delivery_caller(cell: &NodeContext, account: AccountId, source: &str) -> Caller {
+/// Returns the caller that delivers the access logs of `source_bucket`.
+fn delivery_caller(node: &NodeContext, account: AccountId, source_bucket: &str) -> Caller {
     let requester = Requester {
         identity: bulkhead_policy::Caller::Service(account),
         condition_values: Box::new(
-            service_condition_values(cell, source, Some(LOG_DELIVERY_PRINCIPAL))
+            service_condition_values(node, source_bucket, Some(LOG_DELIVERY_PRINCIPAL))
                 .with(&Key::ObjectCreationOperation, [true]),
         ),
         ..Requester::root(account)
     };
-    Caller::internal(account, requester, RequestId(cell.env.rng.u128()), cell.commit_deadline())
+    Caller::internal(account, requester, RequestId(node.env.rng.u128()), node.commit_deadline())
 }
 
-/// Returns the values of policy condition keys for a request that the cell makes on behalf of the bucket `source`.
+/// Returns the values of policy condition keys for a request that the cell makes on behalf of `source_bucket`.
 /// `service` is the service principal, or `None` if the cell acts as a role.
-pub(super) fn service_condition_values(cell: &NodeContext, source: &str, service: Option<&str>) -> ConditionValueList {
-    let now = cell.env.clock.wall_time();
+pub(super) fn service_condition_values(
+    node: &NodeContext,
+    source_bucket: &str,
+    service: Option<&str>,
+) -> ConditionValueList {
+    let now = node.env.clock.wall_time();
     ConditionValueList::default()
-        .with(&Key::SourceArn, [format!("arn:aws:s3:::{source}")])
+        .with(&Key::SourceArn, [format!("arn:aws:s3:::{source_bucket}")])
         .with(&Key::SecureTransport, [true])
         .with(&Key::CurrentTime, [xml_date(now)])
         .with(&Key::EpochTime, [now.unix_seconds()])
-        .with(&Key::RequestedRegion, [&cell.region])
+        .with(&Key::RequestedRegion, [&node.region])
         .with(&Key::PrincipalServiceName, service)
         .with(&Key::PrincipalServiceNamesList, service)
 }

@@ -1,6 +1,6 @@
 //! Counts how many recent tenant requests this node has rejected or failed, for `bulkhead health`.
 
-use bulkhead_cell_limits::{OUTCOME_INTERVAL_MS, OUTCOME_INTERVALS};
+use bulkhead_cell_limits::{OUTCOME_INTERVAL_MS, RECENT_OUTCOME_INTERVAL_COUNT};
 use bulkhead_model::{
     Timestamp,
     api::cell::{RequestCounts, RequestGroup},
@@ -15,12 +15,13 @@ pub struct RequestOutcomes(Arc<Mutex<Vec<RequestCounts>>>);
 impl RequestOutcomes {
     /// Counts a request. `error` is set only for a failure that is the cell's fault, and not for client errors.
     pub fn record(&self, now: Timestamp, group: RequestGroup, error: Option<&str>) {
-        let interval = now.0 / OUTCOME_INTERVAL_MS;
+        let interval_number = now.0 / OUTCOME_INTERVAL_MS;
         let mut intervals = self.0.lock();
-        let position = intervals.iter().rposition(|counts| counts.interval == interval && counts.group == group);
+        let position =
+            intervals.iter().rposition(|counts| counts.interval_number == interval_number && counts.group == group);
         let position = position.unwrap_or_else(|| {
             intervals.retain(|counts| is_recent(counts, now));
-            intervals.push(RequestCounts { group, interval, total: 0, failed: 0, error: None });
+            intervals.push(RequestCounts { group, interval_number, total: 0, failed: 0, error: None });
             intervals.len() - 1
         });
 
@@ -38,5 +39,5 @@ impl RequestOutcomes {
 }
 
 fn is_recent(counts: &RequestCounts, now: Timestamp) -> bool {
-    counts.interval.abs_diff(now.0 / OUTCOME_INTERVAL_MS) < OUTCOME_INTERVALS
+    counts.interval_number.abs_diff(now.0 / OUTCOME_INTERVAL_MS) < RECENT_OUTCOME_INTERVAL_COUNT
 }

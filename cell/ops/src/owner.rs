@@ -13,7 +13,7 @@ pub struct Owner {
 impl Owner {
     /// Looks up the display name, which is empty if the view does not have the account.
     pub(super) fn load(view: &IndexView, account: AccountId) -> Result<Self, OpError> {
-        let display_name = view.account(account)?.map(|record| record.display_name).unwrap_or_default();
+        let display_name = view.account(account)?.map(|account_record| account_record.display_name).unwrap_or_default();
         Ok(Self { account, display_name })
     }
 }

@@ -10,11 +10,11 @@ use super::{
     bucket,
 };
 use bulkhead_cell_index::{
-    command::Rejection, date, past::PointInTimeBucket, undo, version::ClientVersionId, view::IndexView,
+    command::Rejection, date, point_in_time::PointInTimeBucket, undo, version::ClientVersionId, view::IndexView,
 };
-use bulkhead_cell_limits::undo::LISTED_FOLDERS_MAX;
+use bulkhead_cell_limits::undo::PARENT_FOLDERS_TRIED_MAX;
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, Values};
+use bulkhead_policy::{ConditionValueSource, Key};
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 
@@ -22,7 +22,7 @@ use std::{borrow::Cow, sync::Arc};
 pub(super) fn parse_alias(name: &str) -> Option<(&str, Timestamp)> {
     let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
     let time = time.to_ascii_uppercase();
-    Some((bucket, date::parse_amz_date(&time).or_else(|| date::parse_basic_exact(&time))?))
+    Some((bucket, date::parse_amz_date(&time).or_else(|| date::parse_amz_date_with_millis(&time))?))
 }
 
 /// Returns the alias of a bucket at the given time.
@@ -41,7 +41,7 @@ pub fn alias(bucket: &str, timestamp: Timestamp) -> String {
 /// # Errors
 /// Fails with `NoSuchBucket`, [`OpError::AccessDenied`] or [`OpError::PointInTimeUnavailable`].
 pub fn resolve_alias(
-    cell: &NodeContext,
+    node: &NodeContext,
     view: IndexView,
     caller: &Caller,
     name: &mut String,
@@ -57,7 +57,7 @@ pub fn resolve_alias(
     }
 
     if let Some(reason) =
-        undo::rejection_reason(view.reader(), live_bucket.owner, timestamp, cell.env.clock.wall_time())?
+        undo::past_read_rejection_reason(view.reader(), live_bucket.owner, timestamp, node.env.clock.wall_time())?
     {
         return Err(OpError::PointInTimeUnavailable(reason));
     }
@@ -83,12 +83,12 @@ pub fn resolve_alias(
     Ok(view)
 }
 
-/// Checks that the caller may list the versions of `key`, by listing the whole bucket, the key itself, or a folder that
-/// contains the key.
+/// Checks that the caller may list the versions of `key`. It is enough that the caller's permissions allow one listing
+/// that would include the key: of the whole bucket, of the key itself, or of a folder that contains the key.
 fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str) -> Result<(), OpError> {
     let folders = || std::iter::once("").chain(key.match_indices('/').filter_map(|(index, _)| key.get(..=index)));
     let direct_listings = [(None, None), (Some(key), None), (Some(key), Some("/")), (folders().next_back(), Some("/"))];
-    let recursive_listings = folders().take(LISTED_FOLDERS_MAX).map(|folder| (Some(folder), None));
+    let recursive_listings = folders().take(PARENT_FOLDERS_TRIED_MAX).map(|folder| (Some(folder), None));
     let original_requester = &caller.requester;
     let mut last_denial = None;
 
@@ -96,7 +96,7 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
         let requester = Arc::new(Requester {
             identity: original_requester.identity.clone(),
             caller_policies: original_requester.caller_policies.clone(),
-            condition_values: Box::new(ListingValues {
+            condition_values: Box::new(ListingConditionValues {
                 original_requester: Arc::clone(original_requester),
                 prefix: prefix.map(str::to_owned),
                 delimiter,
@@ -114,13 +114,13 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
 }
 
 /// The condition values of a request, as if it were a listing with these parameters.
-struct ListingValues {
+struct ListingConditionValues {
     original_requester: Arc<Requester>,
     prefix: Option<String>,
     delimiter: Option<&'static str>,
 }
 
-impl Values for ListingValues {
+impl ConditionValueSource for ListingConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
             Key::Prefix => self.prefix.iter().map(Cow::from).collect(),

@@ -11,26 +11,27 @@ use std::{collections::HashMap, sync::Arc};
 #[derive(Debug, Clone, Default)]
 pub struct PolicyCache(Arc<Mutex<CacheState>>);
 
-/// Rejects a policy that uses features newer than the cell's data format version, `format`. Some nodes might be unable
-/// to parse such a policy, and would reject every caller that it applies to.
+/// Rejects a policy that uses features newer than `data_format`, the cell's data format version. Some nodes might be
+/// unable to parse such a policy, and would reject every caller that it applies to. The "extended" condition keys are
+/// those that were added in data format 14.
 ///
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`].
-pub fn check_supported_by_format(policy: &Policy, format: u8) -> Result<(), OpError> {
-    if policy.uses_kms() && format < bulkhead_cell_index::format::ENCRYPTION_MIN_FORMAT {
+pub fn check_supported_by_format(policy: &Policy, data_format: u8) -> Result<(), OpError> {
+    if policy.uses_kms() && data_format < bulkhead_cell_index::format::ENCRYPTION_MIN_FORMAT {
         return Err(OpError::UpgradeRequired("A policy that refers to KMS"));
     }
-    if policy.uses_replication() && format < bulkhead_cell_index::format::REPLICAS_MIN_FORMAT {
+    if policy.uses_replication() && data_format < bulkhead_cell_index::format::REPLICATION_MIN_FORMAT {
         return Err(OpError::UpgradeRequired("A policy that refers to replication"));
     }
-    if policy.needs_format_15() && format < bulkhead_cell_index::format::V15 {
+    if policy.needs_index_format_15() && data_format < bulkhead_cell_index::format::V15 {
         return Err(OpError::UpgradeRequired("A policy with sts:RevokeSession"));
     }
-    if policy.needs_format_14() && format < bulkhead_cell_index::format::V14 {
+    if policy.needs_index_format_14() && data_format < bulkhead_cell_index::format::V14 {
         return Err(OpError::UpgradeRequired("A policy that refers to SQS, SNS or an action that AWS does not have"));
     }
     if let Some(key) =
-        policy.condition_keys().find(|key| key.is_extended() && format < bulkhead_cell_index::format::V14)
+        policy.condition_keys().find(|key| key.is_extended() && data_format < bulkhead_cell_index::format::V14)
     {
         return Err(OpError::UpgradeRequired(key.name()));
     }
@@ -125,20 +126,20 @@ mod tests {
 
     #[test]
     fn policy_is_parsed_once_and_cache_is_bounded() {
-        let policies = PolicyCache::default();
-        let text = |sid: &str| {
+        let cache = PolicyCache::default();
+        let policy_text = |sid: &str| {
             format!(
                 r#"{{"Statement":{{"Sid":"{sid}","Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::b/*"}}}}"#
             )
         };
 
-        let first = policies.bucket_policy(&text("a"), "b").expect("valid");
-        assert!(Arc::ptr_eq(&first, &policies.bucket_policy(&text("a"), "b").expect("valid")));
+        let first = cache.bucket_policy(&policy_text("a"), "b").expect("valid");
+        assert!(Arc::ptr_eq(&first, &cache.bucket_policy(&policy_text("a"), "b").expect("valid")));
         let padding = "x".repeat(PARSED_POLICY_BYTES_MAX / 3);
         for n in 0..6 {
-            policies.bucket_policy(&text(&format!("{n}{padding}")), "b").expect("valid");
-            assert!(policies.0.lock().text_bytes <= PARSED_POLICY_BYTES_MAX);
+            cache.bucket_policy(&policy_text(&format!("{n}{padding}")), "b").expect("valid");
+            assert!(cache.0.lock().text_bytes <= PARSED_POLICY_BYTES_MAX);
         }
-        assert!(policies.bucket_policy("{}", "b").is_err());
+        assert!(cache.bucket_policy("{}", "b").is_err());
     }
 }

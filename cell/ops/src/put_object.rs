@@ -58,33 +58,33 @@ pub struct Response {
 
 /// # Errors
 /// After an error the object has not been stored, unless the error is [`OpError::OutcomeUnknown`].
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket, key, headers, condition, attributes, encryption, body } = request;
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class(cell, caller, headers.storage_class()).await?;
+    upgrade::require_storage_class(node, caller, headers.storage_class()).await?;
 
-    let target = bucket::authorise_write(cell, caller, Call::PutObject, (&bucket, &key)).await?;
-    target.check_attributes(cell, caller, &attributes).await?;
-    retention::check_date_in_future(cell, caller, attributes.retention).await?;
+    let target = bucket::authorise_write(node, caller, Call::PutObject, (&bucket, &key)).await?;
+    target.check_attributes(node, caller, &attributes).await?;
+    retention::check_date_in_future(node, caller, attributes.retention).await?;
 
-    let is_large = body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN);
-    if is_large {
-        check_condition_early(cell, caller, &target, &condition).await?;
+    let is_large_body = body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN);
+    if is_large_body {
+        check_condition_early(node, caller, &target, &condition).await?;
     }
 
-    let selected_key = data_keys::select_for_write(cell, caller, &target, &encryption, is_large).await?;
-    let stored_body = ObjectWriter {
-        cell,
+    let selected_key = data_keys::select_key_for_write(node, caller, &target, &encryption, is_large_body).await?;
+    let staged_data = ObjectWriter {
+        node,
         caller,
         target: &target,
         data_key: selected_key.key.as_ref(),
-        part_number_and_weight: None,
+        part_number_and_manifest_bytes: None,
     }
     .store(body)
     .await?;
     let new_object = NewObject { key, headers, condition, attributes, selected_key };
-    commit_object(cell, caller, &target, stored_body, new_object).await
+    commit_object(node, caller, &target, staged_data, new_object).await
 }
 
 /// The metadata of a new object.
@@ -99,15 +99,15 @@ pub(super) struct NewObject {
 
 /// Commits the stored bytes as an object. Shared with CopyObject.
 pub(super) async fn commit_object(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
-    stored_body: StagedData,
+    staged_data: StagedData,
     new_object: NewObject,
 ) -> Result<Response, OpError> {
     let encryption = new_object.selected_key.key.as_ref().map(|key| &key.encryption);
-    let VerifiedBody { len, etag, checksum, .. } = stored_body.body.clone();
-    let build_command = |StagedData { body, layout, shared, .. }: &StagedData, bucket| {
+    let VerifiedBody { len, etag, checksum, .. } = staged_data.body.clone();
+    let build_command = |StagedData { body, layout, shared_data, .. }: &StagedData, bucket| {
         let put = command::PutObject {
             bucket,
             key: new_object.key.clone(),
@@ -120,35 +120,37 @@ pub(super) async fn commit_object(
             body: body.inline_data.clone(),
             attributes: new_object.attributes.clone(),
             encryption: encryption.cloned(),
-            assumes_no_default_kms_key: new_object.selected_key.assumes_no_default_key,
+            assumes_no_default_kms_key: new_object.selected_key.assumes_no_default_kms_key,
         };
 
-        let Some(SharedData { manifest, origins, references }) = shared.clone() else { return Command::PutObject(put) };
-        let encryption = put.encryption.map(|encryption| Encryption { origin_blob_ids: origins, ..encryption });
+        let Some(SharedData { manifest, origin_blob_ids, references }) = shared_data.clone() else {
+            return Command::PutObject(put);
+        };
+        let encryption = put.encryption.map(|encryption| Encryption { origin_blob_ids, ..encryption });
         let put = Box::new(command::PutObject { body: None, encryption, ..put });
-        Command::ShareBlobs(SharedWriteCommand::PutObject { put, manifest, references })
+        Command::WriteWithSharedBlobs(SharedWriteCommand::PutObject { put, manifest, references })
     };
 
-    let destination = ObjectWriter {
-        cell,
+    let writer = ObjectWriter {
+        node,
         caller,
         target,
         data_key: new_object.selected_key.key.as_ref(),
-        part_number_and_weight: None,
+        part_number_and_manifest_bytes: None,
     };
-    match destination.commit(stored_body, build_command).await?.split_version() {
-        (CommandResponse::ObjectPut { etag, modified_at: modified }, version) => {
-            let filter_input = FilterInput { key: &new_object.key, len, tags: &new_object.attributes.tags };
+    match writer.commit(staged_data, build_command).await?.split_version() {
+        (CommandResponse::ObjectPut { etag, modified_at }, version) => {
+            let lifecycle_filter_input = FilterInput { key: &new_object.key, len, tags: &new_object.attributes.tags };
             let expiry = Expiry::for_object(
-                &cell.index.local_view(),
+                &node.index.local_view(),
                 &target.bucket,
-                &filter_input,
-                modified,
-                cell.day_length.day_length(),
+                &lifecycle_filter_input,
+                modified_at,
+                node.day_length.day_length(),
             )?;
 
-            let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption);
-            Ok(Response { etag, modified_at: modified, len, checksum, version, expiry, encryption })
+            let encryption = ResponseEncryption::from_stored(node, target.bucket.owner, encryption);
+            Ok(Response { etag, modified_at, len, checksum, version, expiry, encryption })
         }
         (other, _) => Err(unexpected_response_error(&other)),
     }
@@ -159,7 +161,7 @@ pub(super) async fn commit_object(
 /// the extra round trip. A retry of an executed request skips the check, so that the commit can return the recorded
 /// outcome.
 async fn check_condition_early(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
     condition: &WriteCondition,
@@ -169,13 +171,13 @@ async fn check_condition_early(
         return Ok(());
     }
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     if recorded_outcome(&view, caller)?.is_some() {
         return Ok(());
     }
 
     let bucket = target.find_authorised(&view, caller)?;
-    let current = view.object(bucket.id, target.resource().key.unwrap_or_default())?;
-    let result = condition::check(&condition, current.map(|object| object.etag));
+    let current_object = view.object(bucket.id, target.resource().key.unwrap_or_default())?;
+    let result = condition::check(&condition, current_object.map(|object| object.etag));
     result.map_err(|rejection| target.translate_condition_error(rejection.into()))
 }

@@ -49,7 +49,7 @@ pub fn chunk_id(blob: BlobId, index: u32) -> ChunkId {
 #[derive(Debug, Clone)]
 pub struct ChunkSlices {
     segments: std::vec::IntoIter<Segment>,
-    current: Option<Segment>,
+    current_segment: Option<Segment>,
     /// Position in the current segment.
     offset: u64,
     /// The number of bytes not yet returned.
@@ -71,7 +71,13 @@ impl ChunkSlices {
             current = segments.next();
         }
 
-        Self { segments, current, offset, remaining_bytes: range.end.saturating_sub(range.start), slice_bytes_max }
+        Self {
+            segments,
+            current_segment: current,
+            offset,
+            remaining_bytes: range.end.saturating_sub(range.start),
+            slice_bytes_max,
+        }
     }
 }
 
@@ -79,7 +85,7 @@ impl Iterator for ChunkSlices {
     type Item = ChunkSlice;
 
     fn next(&mut self) -> Option<ChunkSlice> {
-        let segment = self.current.filter(|_| self.remaining_bytes > 0)?;
+        let segment = self.current_segment.filter(|_| self.remaining_bytes > 0)?;
         let chunk_bytes = u64::from(segment.chunk_bytes);
         let index = self.offset / chunk_bytes;
         let start = self.offset % chunk_bytes;
@@ -92,15 +98,15 @@ impl Iterator for ChunkSlices {
         self.remaining_bytes -= len;
         if self.offset >= segment.len {
             // Skip empty segments, which would cause an endless loop.
-            self.current = self.segments.find(|next| next.len > 0);
+            self.current_segment = self.segments.find(|next| next.len > 0);
             self.offset = 0;
         }
 
-        let bytes_from_chunk_start = segment.len - index * chunk_bytes;
+        let segment_bytes_from_chunk_start = segment.len - index * chunk_bytes;
         let chunk = ChunkPosition {
             index: u32::try_from(index).expect("a 5 TiB object in 64 KiB chunks has fewer than 2^32 chunks"),
-            len: to_u32(bytes_from_chunk_start.min(chunk_bytes)),
-            is_last: bytes_from_chunk_start <= chunk_bytes,
+            len: to_u32(segment_bytes_from_chunk_start.min(chunk_bytes)),
+            is_last: segment_bytes_from_chunk_start <= chunk_bytes,
         };
 
         Some(ChunkSlice { blob: segment.blob, chunk, range: to_u32(start)..to_u32(start + len) })
@@ -142,8 +148,8 @@ mod tests {
         }
     }
 
-    /// Every byte of the object, as (blob, chunk, offset in the chunk).
-    fn all_bytes(segments: &[Segment]) -> Vec<(u64, u32, u32)> {
+    /// Returns the location of every byte of the object, as its blob number, chunk index and offset in the chunk.
+    fn byte_locations(segments: &[Segment]) -> Vec<(u64, u32, u32)> {
         let segment_bytes = |segment: &Segment| {
             let blob = segment.blob.number;
             let chunk_bytes = u64::from(segment.chunk_bytes);
@@ -164,10 +170,10 @@ mod tests {
                 Segment { blob: BlobId { epoch: UploadEpoch(0), number: number as u64 }, len, chunk_bytes }
             };
             let segments: Vec<_> = lens.iter().enumerate().map(segment).collect();
-            let object_bytes = all_bytes(&segments);
-            let end = (start + len).min(object_bytes.len() as u64);
+            let locations = byte_locations(&segments);
+            let end = (start + len).min(locations.len() as u64);
             let start = start.min(end);
-            let expected = &object_bytes[start as usize..end as usize];
+            let expected = &locations[start as usize..end as usize];
             let mut actual = vec![];
             for slice in ChunkSlices::new(segments, start..end, slice_bytes_max) {
                 prop_assert!(!slice.range.is_empty() && slice.range.len() <= slice_bytes_max as usize);

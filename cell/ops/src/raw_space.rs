@@ -13,10 +13,10 @@ impl NodeContext {
     /// Checks that three copies of `len` bytes fit. Always succeeds in a cell that does not use erasure coding.
     ///
     /// # Errors
-    /// Fails with [`Reason::CodingBehind`] if background erasure coding can free the space, and otherwise with
-    /// [`Rejection::CellFull`].
+    /// Fails with [`Reason::CodingBehind`] (erasure coding is lagging) if background erasure coding can free the space,
+    /// and otherwise with [`Rejection::CellFull`].
     pub fn check_raw_space(&self, kind: WriteKind, len: u64) -> Result<(), OpError> {
-        let Some(budget) = self.raw_budget.filter(|_| len > 0) else { return Ok(()) };
+        let Some(budget) = self.raw_space_budget.filter(|_| len > 0) else { return Ok(()) };
         let view = self.index.local_view();
         let usage = view.raw_usage()?;
         if budget.has_room_for(usage, kind, len) {
@@ -27,7 +27,7 @@ impl NodeContext {
         let max = self.capacity.bytes;
         // Report a full cell only if the write would not fit even after erasure coding has caught up. Otherwise return
         // a retryable error, even above the cell's capacity, because a full cell still accepts overwrites.
-        if used.saturating_add(len) > max && !budget.has_room_for(usage.after_coding(), kind, len) {
+        if used.saturating_add(len) > max && !budget.has_room_for(usage.after_erasure_coding(), kind, len) {
             return Err(Rejection::CellFull { dimension: CapacityDimension::Bytes, used, max }.into());
         }
         Err(OpError::Overloaded(Reason::CodingBehind))

@@ -3,7 +3,7 @@
 
 use super::{
     Caller, NodeContext, OpError, Requester,
-    authorise::{authorise_action, authorise_assume_role, authorise_in_account, reject_if_denied},
+    authorise::{authorise_action, authorise_assume_role, authorise_in_account, reject_if_explicitly_denied},
     caller::CallerPolicies,
     data_keys::{self, DataKey, ObjectLocation},
     identities::{
@@ -13,19 +13,19 @@ use super::{
     kms::usage::KeyPurpose,
     logging::service_condition_values,
     policies::PolicyCache,
-    replication_locks,
+    replication_object_lock,
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Rejection},
     encryption::KeyKind,
-    format::REPLICAS_MIN_FORMAT,
-    history::StoredVersion,
+    format::REPLICATION_MIN_FORMAT,
     identity::IdentityKind,
     keys,
     record::{Bucket, Object},
     replication::ReplicationDestination,
     restrictions,
     version::{ClientVersionId, Versioning},
+    version_lookup::StoredVersion,
     view::IndexView,
 };
 use bulkhead_model::{AccountId, RequestId, api::control_plane::CheckDestination};
@@ -33,37 +33,38 @@ use bulkhead_policy::{ConditionValueList, Identity, Key, REPLICATION_PRINCIPAL, 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The name of the role's sessions, as in S3.
+/// The session name that is used when the replication role is assumed. It is the same as in S3.
 const SESSION_NAME: &str = "s3-replication";
 
-/// Validates a change to a bucket's settings against its replication configuration. Returns false if the change would
-/// have no effect and can be skipped.
-pub(super) async fn check_change(
-    cell: &NodeContext,
+/// Validates a change to a bucket's settings against its replication configuration. Returns `false` if the change can
+/// be skipped, which is the case if it removes a configuration that does not exist. The removal is not skipped if
+/// another cell or a backup may have changes of the account that are missing from this cell.
+pub(super) async fn should_apply_bucket_change(
+    node: &NodeContext,
     caller: &Caller,
     name: &str,
     change: &BucketChange,
 ) -> Result<bool, OpError> {
-    let rules = match change {
-        BucketChange::Replication(rules) => rules.as_ref(),
+    let config = match change {
+        BucketChange::Replication(config) => config.as_ref(),
         BucketChange::Versioning { enabled: false } => None,
-        BucketChange::ObjectLock { .. } => return check_enabling_object_lock(cell, caller, name).await.map(|()| true),
+        BucketChange::ObjectLock { .. } => return check_enabling_object_lock(node, caller, name).await.map(|()| true),
         _ => return Ok(true),
     };
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
-    let Some(rules) = rules else {
+    let Some(config) = config else {
         return match (change, keys::buckets::replication(bucket.id).get(view.reader())?.is_some()) {
-            (BucketChange::Replication(_), has_rules) => {
-                Ok(has_rules || restrictions::has_missing_changes(view.reader(), bucket.owner)?)
+            (BucketChange::Replication(_), has_config) => {
+                Ok(has_config || restrictions::has_missing_changes(view.reader(), bucket.owner)?)
             }
             (_, false) => Ok(true),
             (_, true) => Err(OpError::InvalidRequest("Versioning cannot be suspended while the bucket is replicated.")),
         };
     };
 
-    if cell.index.replica().format_version() < REPLICAS_MIN_FORMAT {
+    if node.index.replica().format_version() < REPLICATION_MIN_FORMAT {
         return Err(OpError::UpgradeRequired("Replication"));
     }
 
@@ -78,15 +79,15 @@ pub(super) async fn check_change(
     }
 
     let role =
-        view.identity(bucket.owner, IdentityKind::Role, rules.role_arn.rsplit('/').next().unwrap_or_default())?;
+        view.identity(bucket.owner, IdentityKind::Role, config.role_arn.rsplit('/').next().unwrap_or_default())?;
     let pass_role_values = ConditionValueList::default()
         .with(&Key::PassedToService, [REPLICATION_PRINCIPAL])
         .with(&Key::AssociatedResourceArn, [format!("arn:aws:s3:::{name}")])
         .with_tags(TagOwner::Identity, &role.map(|role| role.tags).unwrap_or_default());
 
-    authorise_in_account(&caller.with_condition_values(pass_role_values), "iam:PassRole", &rules.role_arn)?;
-    ReplicationRole::assume(cell, &view, (name, &bucket), &rules.role_arn)?;
-    for ReplicationDestination { bucket: destination, .. } in rules.rules.iter().map(|rule| &rule.destination) {
+    authorise_in_account(&caller.with_condition_values(pass_role_values), "iam:PassRole", &config.role_arn)?;
+    ReplicationRole::assume(node, &view, (name, &bucket), &config.role_arn)?;
+    for ReplicationDestination { bucket: destination, .. } in config.rules.iter().map(|rule| &rule.destination) {
         if destination == name {
             return Err(OpError::InvalidRequest("Destination bucket cannot be the same as the source bucket."));
         }
@@ -101,18 +102,18 @@ pub(super) async fn check_change(
     }
 
     if bucket.mode.object_lock.is_some() {
-        replication_locks::check(cell, caller, &view, (name, bucket.owner), rules).await?;
+        replication_object_lock::check_destinations(node, caller, &view, (name, bucket.owner), config).await?;
     }
     Ok(true)
 }
 
 /// Checks that all replication destinations have Object Lock, before Object Lock is enabled on the source bucket.
-async fn check_enabling_object_lock(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
-    let view = cell.linearizable_view(caller).await?;
+async fn check_enabling_object_lock(node: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
+    let view = node.linearizable_view(caller).await?;
     let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
     match keys::buckets::replication(bucket.id).get(view.reader())? {
-        Some(rules) if bucket.mode.object_lock.is_none() => {
-            replication_locks::check(cell, caller, &view, (name, bucket.owner), &rules).await
+        Some(config) if bucket.mode.object_lock.is_none() => {
+            replication_object_lock::check_destinations(node, caller, &view, (name, bucket.owner), &config).await
         }
         Some(_) | None => Ok(()),
     }
@@ -127,7 +128,8 @@ pub struct ReplicationRole {
     id: String,
     policies: Vec<String>,
     /// The bucket that is replicated.
-    pub source: String,
+    #[serde(rename = "source")]
+    pub source_bucket: String,
 }
 
 impl ReplicationRole {
@@ -136,9 +138,9 @@ impl ReplicationRole {
     /// # Errors
     /// Fails with [`OpError::InvalidRequest`] if the role does not exist or does not trust S3.
     pub fn assume(
-        cell: &NodeContext,
+        node: &NodeContext,
         view: &IndexView,
-        (source, bucket): (&str, &Bucket),
+        (source_bucket, bucket): (&str, &Bucket),
         arn: &str,
     ) -> Result<Self, OpError> {
         const INVALID_ROLE_MESSAGE: &str = "The Role must be a role of the bucket's account whose trust policy allows \
@@ -147,8 +149,13 @@ impl ReplicationRole {
         let role = view.identity(account, IdentityKind::Role, arn.rsplit('/').next().unwrap_or_default())?;
         let role = role.filter(|role| arn == format!("arn:aws:iam::{account}:role{}{}", role.path, role.name));
         let role = role.ok_or(OpError::InvalidRequest(INVALID_ROLE_MESSAGE))?;
-        let service_caller =
-            build_caller(cell, account, source, bulkhead_policy::Caller::Service(account), CallerPolicies::default());
+        let service_caller = build_caller(
+            node,
+            account,
+            source_bucket,
+            bulkhead_policy::Caller::Service(account),
+            CallerPolicies::default(),
+        );
         let values = ConditionValueList::default()
             .with_tags(TagOwner::Identity, &role.tags)
             .with(&Key::RoleSessionName, [SESSION_NAME]);
@@ -166,78 +173,89 @@ impl ReplicationRole {
 
         let policies =
             identities::effective_policies(view, account, &role)?.into_iter().map(|policy| policy.document).collect();
-        Ok(Self { account, path: role.path, name: role.name, id: role.id, policies, source: source.to_owned() })
+        Ok(Self {
+            account,
+            path: role.path,
+            name: role.name,
+            id: role.id,
+            policies,
+            source_bucket: source_bucket.to_owned(),
+        })
     }
 
-    /// Returns the role in `request` with a policy that allows everything, so that only the destination's policy
-    /// decides.
-    pub(super) fn unrestricted(request: &CheckDestination) -> Self {
+    /// Returns the role that `request` describes, with a policy that allows everything, so that only the destination
+    /// bucket's policy decides.
+    pub(super) fn with_allow_all_policy(request: &CheckDestination) -> Self {
         const ALLOW_ALL_POLICY: &str =
             r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"s3:*","Resource":"*"}}"#;
-        let CheckDestination { account, source, role_path: path, role_name: name, role_id: id, .. } = request.clone();
-        Self { account, path, name, id, policies: vec![ALLOW_ALL_POLICY.to_owned()], source }
+        let CheckDestination { account, source: source_bucket, role_path: path, role_name: name, role_id: id, .. } =
+            request.clone();
+        Self { account, path, name, id, policies: vec![ALLOW_ALL_POLICY.to_owned()], source_bucket }
     }
 
-    /// Returns the role as a caller on buckets of `owner`.
+    /// Returns a `Caller` with which the role accesses the buckets of the account `owner`.
     ///
     /// # Errors
     /// Fails if a policy cannot be read.
-    pub fn to_caller(&self, cell: &NodeContext, owner: AccountId) -> Result<Caller, OpError> {
-        let parsed_policies = PolicyCache::default();
-        let identity =
-            self.policies.iter().map(|policy| parsed_policies.identity_policy(policy)).collect::<Result<_, _>>()?;
+    pub fn to_caller(&self, node: &NodeContext, owner: AccountId) -> Result<Caller, OpError> {
+        let policy_cache = PolicyCache::default();
+        let identity_policies =
+            self.policies.iter().map(|policy| policy_cache.identity_policy(policy)).collect::<Result<_, _>>()?;
         let account = self.account;
         let path = self.path.clone();
         let role = self.name.clone();
         let id = Some(self.id.clone());
 
-        let session = bulkhead_policy::Caller::Authenticated(Identity::Session {
+        let session_identity = bulkhead_policy::Caller::Authenticated(Identity::Session {
             account,
             path,
             role,
-            id,
-            session: SESSION_NAME.into(),
+            role_id: id,
+            session_name: SESSION_NAME.into(),
         });
 
-        let attributes = Arc::new(self.attributes(cell)?);
+        let attributes = Arc::new(self.attributes(node)?);
         Ok(build_caller(
-            cell,
+            node,
             owner,
-            &self.source,
-            session,
-            CallerPolicies { identity_policies: identity, attributes, ..CallerPolicies::default() },
+            &self.source_bucket,
+            session_identity,
+            CallerPolicies { identity_policies, attributes, ..CallerPolicies::default() },
         ))
     }
 
     /// Returns the attributes of the role's session. The role's tags are available only in the cell that serves its
     /// account, and are marked as unknown in any other cell.
-    fn attributes(&self, cell: &NodeContext) -> Result<CallerAttributes, OpError> {
-        let view = cell.index.local_view();
-        let session = CallerAttributes { issued_at: Some(cell.env.clock.wall_time()), ..CallerAttributes::default() };
+    fn attributes(&self, node: &NodeContext) -> Result<CallerAttributes, OpError> {
+        let view = node.index.local_view();
+        let session_attributes =
+            CallerAttributes { issued_at: Some(node.env.clock.wall_time()), ..CallerAttributes::default() };
         Ok(match view.identity(self.account, IdentityKind::Role, &self.name)?.filter(|role| role.id == self.id) {
-            Some(role) if !view.is_fenced_or_copy(self.account)? => CallerAttributes { tags: role.tags, ..session },
-            Some(_) | None => CallerAttributes { unknown: UnknownAttributes::Tags, ..session },
+            Some(role) if !view.is_fenced_or_copy(self.account)? => {
+                CallerAttributes { tags: role.tags, ..session_attributes }
+            }
+            Some(_) | None => CallerAttributes { unknown_attributes: UnknownAttributes::Tags, ..session_attributes },
         })
     }
 }
 
 fn build_caller(
-    cell: &NodeContext,
+    node: &NodeContext,
     account: AccountId,
-    source: &str,
+    source_bucket: &str,
     identity: bulkhead_policy::Caller,
     caller_policies: CallerPolicies,
 ) -> Caller {
     let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION_PRINCIPAL);
-    let values = Box::new(service_condition_values(cell, source, service));
+    let values = Box::new(service_condition_values(node, source_bucket, service));
     let requester = Arc::new(Requester {
         identity,
         caller_policies,
         condition_values: values,
         policy_cache: PolicyCache::default(),
     });
-    let request_id = RequestId(cell.env.rng.u128());
-    let deadline = cell.commit_deadline();
+    let request_id = RequestId(node.env.rng.u128());
+    let deadline = node.commit_deadline();
     Caller { account, requester, request_id, routed_epoch: None, deadline, admission: None, call: None }
 }
 
@@ -247,8 +265,8 @@ fn build_caller(
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] or [`OpError::Kms`].
 pub async fn authorise_source_read(
-    cell: &NodeContext,
-    role: &Caller,
+    node: &NodeContext,
+    role_caller: &Caller,
     (view, bucket): (&IndexView, &Bucket),
     (bucket_name, key): (&String, &String),
     object: &Object,
@@ -256,10 +274,12 @@ pub async fn authorise_source_read(
     let resource = (bucket_name, key, Some(object.version().client_version_id())).into();
     // As in S3, s3:GetObjectVersion is sufficient, but it does not override a Deny of
     // s3:GetObjectVersionForReplication.
-    match authorise_action(view, role, "s3:GetObjectVersion", bucket, resource) {
-        Ok(()) => reject_if_denied(view, role, "s3:GetObjectVersionForReplication", bucket, resource)?,
+    match authorise_action(view, role_caller, "s3:GetObjectVersion", bucket, resource) {
+        Ok(()) => {
+            reject_if_explicitly_denied(view, role_caller, "s3:GetObjectVersionForReplication", bucket, resource)?
+        }
         Err(OpError::AccessDenied(_)) => {
-            authorise_action(view, role, "s3:GetObjectVersionForReplication", bucket, resource)?
+            authorise_action(view, role_caller, "s3:GetObjectVersionForReplication", bucket, resource)?
         }
         Err(error) => return Err(error),
     }
@@ -272,15 +292,15 @@ pub async fn authorise_source_read(
         (object.attributes.has_legal_hold, "s3:GetObjectLegalHold"),
     ] {
         if is_present {
-            reject_if_denied(view, role, action, bucket, resource)?;
+            reject_if_explicitly_denied(view, role_caller, action, bucket, resource)?;
         }
     }
 
     let encryption =
         object.encryption.as_ref().filter(|encryption| !matches!(encryption.key_kind, KeyKind::Customer { .. }));
-    data_keys::load_for_object(
-        cell,
-        role,
+    data_keys::load_object_key(
+        node,
+        role_caller,
         view,
         (ObjectLocation { owner: bucket.owner, bucket: bucket_name, key }, encryption),
         None,
@@ -294,13 +314,13 @@ pub async fn authorise_source_read(
 /// # Errors
 /// Fails with [`OpError::AccessDenied`], [`OpError::InvalidRequest`] or `NoSuchBucket`.
 pub fn authorise_destination_write(
-    (view, role): (&IndexView, &Caller),
+    (view, role_caller): (&IndexView, &Caller),
     (destination, key): (&ReplicationDestination, &String),
     object: Option<&Object>,
 ) -> Result<Bucket, OpError> {
     let bucket = view
         .bucket(&destination.bucket)?
-        .filter(|bucket| bucket.owner == role.account)
+        .filter(|bucket| bucket.owner == role_caller.account)
         .ok_or(Rejection::NoSuchBucket)?;
 
     if destination.expected_owner.is_some_and(|expected| expected != bucket.owner) {
@@ -311,16 +331,16 @@ pub fn authorise_destination_write(
 
     let action = if object.is_some() { "s3:ReplicateObject" } else { "s3:ReplicateDelete" };
     let resource = (&destination.bucket, key, None::<ClientVersionId>).into();
-    authorise_action(view, role, action, &bucket, resource)?;
+    authorise_action(view, role_caller, action, &bucket, resource)?;
     if let Some(object) = object {
         let replica = view
             .version(&bucket, key, Some(object.version().client_version_id()))?
             .and_then(StoredVersion::into_object);
         if object.attributes.tags != replica.map(|replica| replica.attributes.tags).unwrap_or_default() {
-            reject_if_denied(view, role, "s3:ReplicateTags", &bucket, resource)?;
+            reject_if_explicitly_denied(view, role_caller, "s3:ReplicateTags", &bucket, resource)?;
         }
         if destination.overrides_owner {
-            reject_if_denied(view, role, "s3:ObjectOwnerOverrideToBucketOwner", &bucket, resource)?;
+            reject_if_explicitly_denied(view, role_caller, "s3:ObjectOwnerOverrideToBucketOwner", &bucket, resource)?;
         }
     }
 
@@ -335,31 +355,31 @@ pub fn authorise_destination_write(
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`], [`OpError::Kms`] or [`OpError::InvalidRequest`].
-pub async fn replica_key(
-    cell: &NodeContext,
-    (view, role): (&IndexView, &Caller),
+pub async fn data_key_for_replica(
+    node: &NodeContext,
+    (view, role_caller): (&IndexView, &Caller),
     (bucket, destination, key): (&Bucket, &ReplicationDestination, &str),
     object: &Object,
 ) -> Result<Option<DataKey>, OpError> {
     let Some(encryption) = &object.encryption else { return Ok(None) };
-    let account_key = cell.get_or_create_account_key(role, bucket.owner).await?;
+    let account_key = node.get_or_create_account_key(role_caller, bucket.owner).await?;
     let is_same_account_key = account_key.id == encryption.account_key_id;
     match (&encryption.key_kind, &destination.kms_key) {
         (KeyKind::Account, _) => Ok((!is_same_account_key).then(|| DataKey::from_account_key(account_key))),
         (KeyKind::Customer { .. }, _) if is_same_account_key && bucket.encryption.allows_customer_keys => Ok(None),
-        (KeyKind::Named(key_use), Some(key_name)) => {
+        (KeyKind::Named(key_ref), Some(key_name)) => {
             let location = ObjectLocation { owner: bucket.owner, bucket: &destination.bucket, key };
-            let mut context = key_use.context.clone();
+            let mut context = key_ref.context.clone();
             if let Some(arn) = context.get_mut(data_keys::ARN_CONTEXT_KEY) {
-                *arn = location.arn(key_use.uses_bucket_key);
+                *arn = location.arn(key_ref.uses_bucket_key);
             }
 
-            data_keys::for_named_key(
-                cell,
-                role,
+            data_keys::data_key_from_named_key(
+                node,
+                role_caller,
                 (view, &account_key),
                 (location, KeyPurpose::Replica),
-                (key_name, context, key_use.uses_bucket_key),
+                (key_name, context, key_ref.uses_bucket_key),
             )
             .map(Some)
         }

@@ -9,16 +9,16 @@ use bulkhead_cell_index::version::Retention;
 /// # Errors
 /// Fails with [`OpError::InvalidArgument`] if the date is in the past.
 pub(super) async fn check_date_in_future(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     retention: Option<Retention>,
 ) -> Result<(), OpError> {
     let Some(Retention { until, .. }) = retention else { return Ok(()) };
-    if until > cell.env.clock.wall_time() {
+    if until > node.env.clock.wall_time() {
         return Ok(());
     }
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     if until > view.last_command_time()? || recorded_outcome(&view, caller)?.is_some() {
         return Ok(());
     }

@@ -1,8 +1,8 @@
 //! The data of a new object or part before it is committed: a new blob, deduplicated pieces, or the blobs of a copy's
 //! source.
 //!
-//! A run is a range of consecutive bytes of a blob that an object uses. The weight of a write estimates the index bytes
-//! that its references to shared data need, and is limited for each write and each multipart upload.
+//! References to shared data enlarge the index record of an object. Their estimated size is limited for each write and
+//! for each multipart upload.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -27,7 +27,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     PART_BYTES_MAX,
-    dedup::{UPLOAD_WEIGHT_MAX, WRITE_WEIGHT_MAX},
+    dedup::{UPLOAD_MANIFEST_BYTES_MAX, WRITE_MANIFEST_BYTES_MAX},
 };
 use futures::{FutureExt as _, TryStreamExt as _};
 use std::ops::Range;
@@ -36,7 +36,7 @@ pub(super) struct StagedData {
     pub body: VerifiedBody,
     pub layout: Layout,
     /// The references to data that other objects may also use. `None` if the data is a single new blob.
-    pub shared: Option<SharedData>,
+    pub shared_data: Option<SharedData>,
     /// These leases keep new chunks from being freed until the outcome of the commit is known.
     pub leases: Vec<BlobLease>,
 }
@@ -44,13 +44,18 @@ pub(super) struct StagedData {
 #[derive(Clone)]
 pub(super) struct SharedData {
     pub manifest: Option<Box<Manifest>>,
-    pub origins: OriginBlobIds,
+    pub origin_blob_ids: OriginBlobIds,
     pub references: BlobReferences,
 }
 
 impl From<StoredBody> for StagedData {
     fn from(stored_body: StoredBody) -> Self {
-        Self { layout: stored_body.layout(), body: stored_body.body, shared: None, leases: vec![stored_body.lease] }
+        Self {
+            layout: stored_body.layout(),
+            body: stored_body.body,
+            shared_data: None,
+            leases: vec![stored_body.lease],
+        }
     }
 }
 
@@ -58,33 +63,34 @@ impl From<StoredBody> for StagedData {
 pub(super) struct CopySource {
     pub bucket: Bucket,
     pub object: Object,
-    pub key: Option<DataKey>,
+    pub data_key: Option<DataKey>,
 }
 
-/// The object or part that a request writes.
+/// Stores and commits the data of the object or part that a request writes.
 #[derive(Clone, Copy)]
 pub(super) struct ObjectWriter<'d> {
-    pub cell: &'d NodeContext,
+    pub node: &'d NodeContext,
     pub caller: &'d Caller,
     pub target: &'d WriteTarget,
     pub data_key: Option<&'d DataKey>,
-    /// For a part: the part number, and the total weight of the upload's parts so far.
-    pub part_number_and_weight: Option<(u16, u32)>,
+    /// Set when writing a part. Holds the part number, and the estimated size of the manifests (references to shared
+    /// data) that the upload's parts already have.
+    pub part_number_and_manifest_bytes: Option<(u16, u32)>,
 }
 
 impl ObjectWriter<'_> {
     /// Stores a body, and deduplicates it if the bucket has deduplication enabled.
     pub async fn store(self, body: Body) -> Result<StagedData, OpError> {
-        let Self { cell, caller, target, data_key: key, .. } = self;
+        let Self { node, caller, target, data_key: key, .. } = self;
         let should_deduplicate = self.should_deduplicate(body.len)?;
         let Some(key) = key.filter(|_| should_deduplicate) else { return self.store_as_single_blob(body).await };
-        store::check_disk_space(cell)?;
-        let blobs = AccountBlobStore::new(cell, caller, target.bucket.owner, key.secret());
+        store::check_disk_space(node)?;
+        let blob_store = AccountBlobStore::new(node, caller, target.bucket.owner, key.secret());
         let previous_runs = self.previous_runs()?;
-        caller.await_then_admit_commit(dedup::store(&blobs, body, previous_runs, self.weight_max())).await
+        caller.await_then_admit_commit(dedup::store(&blob_store, body, previous_runs, self.manifest_bytes_max())).await
     }
 
-    /// Copies bytes `range` of an object, by reference if possible.
+    /// Copies the bytes in `range` of an object, by reference if possible.
     pub async fn copy(
         self,
         view: IndexView,
@@ -92,14 +98,14 @@ impl ObjectWriter<'_> {
         range: Range<u64>,
         algorithm: Option<ChecksumAlgorithm>,
     ) -> Result<StagedData, OpError> {
-        let Self { cell, caller, .. } = self;
+        let Self { node, caller, .. } = self;
         let len = range.end - range.start;
-        store::check_disk_space(cell)?;
+        store::check_disk_space(node)?;
 
         let shared_layout = self.share_by_reference(&copy_source, range.clone())?;
-        let CopySource { object, key, .. } = copy_source;
-        let Some((layout, shared)) = shared_layout else {
-            let stream = store::read_for_copy(cell, caller, view, ObjectData::from_object(object, key), range).await?;
+        let CopySource { object, data_key: key, .. } = copy_source;
+        let Some((layout, shared_data)) = shared_layout else {
+            let stream = store::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
             let declared_digests = DeclaredDigests {
                 checksum: algorithm.map(DeclaredChecksum::without_expected_value),
                 ..DeclaredDigests::default()
@@ -107,22 +113,22 @@ impl ObjectWriter<'_> {
             return self.store(Body { stream, len: Some(len), declared_digests }).await;
         };
 
-        let inline = if let Layout::Inline(blob) = layout { Some(view.inline_body(blob)?) } else { None };
+        let inline_data = if let Layout::Inline(blob) = layout { Some(view.inline_body(blob)?) } else { None };
         let checksum = object.checksum.clone().filter(|checksum| Some(checksum.algorithm) == algorithm);
-        let mut body = VerifiedBody { len, etag: object.etag, checksum, inline_data: inline };
+        let mut body = VerifiedBody { len, etag: object.etag, checksum, inline_data };
 
         // As in S3, a copy has the MD5 of its bytes as its ETag. The MD5 is not recorded for a range or a multipart
         // object, so it must be computed.
-        if len < object.len || body.etag.parts.is_some() || body.checksum.is_some() != algorithm.is_some() {
-            let stream = store::read_for_copy(cell, caller, view, ObjectData::from_object(object, key), range).await?;
+        if len < object.len || body.etag.part_count.is_some() || body.checksum.is_some() != algorithm.is_some() {
+            let stream = store::read_for_copy(node, caller, view, ObjectData::from_object(object, key), range).await?;
             let hashing =
-                stream.err_into().try_fold(BodyHasher::new(&cell.md5_pool, algorithm, false), BodyHasher::update);
+                stream.err_into().try_fold(BodyHasher::new(&node.md5_pool, algorithm, false), BodyHasher::update);
             let body_digests = caller.await_then_admit_commit(hashing.boxed()).await?.finish().await?;
             body.etag = self.data_key.map_or(body_digests.etag, |key| key.etag(body_digests.etag));
             body.checksum = body_digests.checksum;
         }
 
-        Ok(StagedData { body, layout, shared: Some(shared), leases: Vec::new() })
+        Ok(StagedData { body, layout, shared_data: Some(shared_data), leases: Vec::new() })
     }
 
     /// Submits the command that references the data. If the data can no longer be shared, stores it again and submits a
@@ -132,17 +138,17 @@ impl ObjectWriter<'_> {
         staged_data: StagedData,
         build_command: impl Fn(&StagedData, BucketId) -> Command,
     ) -> Result<CommandResponse, OpError> {
-        let Self { cell, caller, target, .. } = self;
-        let first_command = |bucket| build_command(&staged_data, bucket);
-        match target.execute(cell, caller, caller.request_id, cell.commit_deadline(), first_command).await {
+        let Self { node, caller, target, .. } = self;
+        let build_first_command = |bucket| build_command(&staged_data, bucket);
+        match target.execute(node, caller, caller.request_id, node.commit_deadline(), build_first_command).await {
             Err(OpError::Rejected(Rejection::BlobNotShareable)) => {}
             outcome => return outcome,
         }
 
-        let caller = &Caller { deadline: cell.commit_deadline(), ..caller.clone() };
-        let unshared_data = ObjectWriter { caller, ..self }.unshare(staged_data).boxed().await?;
+        let caller = &Caller { deadline: node.commit_deadline(), ..caller.clone() };
+        let unshared_data = ObjectWriter { caller, ..self }.copy_into_new_blob(staged_data).boxed().await?;
         target
-            .execute(cell, caller, caller.request_id, cell.commit_deadline(), |bucket| {
+            .execute(node, caller, caller.request_id, node.commit_deadline(), |bucket| {
                 build_command(&unshared_data, bucket)
             })
             .await
@@ -150,21 +156,21 @@ impl ObjectWriter<'_> {
 
     /// Copies shared data into a new blob. The shared blobs may have lost their last reference, in which case they stay
     /// readable only for the grace period. After that the request fails, and the client retries.
-    async fn unshare(self, staged_data: StagedData) -> Result<StagedData, OpError> {
-        let Self { cell, caller, .. } = self;
-        let StagedData { body, layout, shared, leases: _leases } = staged_data;
-        let (SharedData { manifest, origins, .. }, mut key) =
-            shared.zip(self.data_key.cloned()).ok_or(Rejection::BlobNotShareable)?;
-        key.encryption.origin_blob_ids = origins;
+    async fn copy_into_new_blob(self, staged_data: StagedData) -> Result<StagedData, OpError> {
+        let Self { node, caller, .. } = self;
+        let StagedData { body, layout, shared_data, leases: _leases } = staged_data;
+        let (SharedData { manifest, origin_blob_ids, .. }, mut key) =
+            shared_data.zip(self.data_key.cloned()).ok_or(Rejection::BlobNotShareable)?;
+        key.encryption.origin_blob_ids = origin_blob_ids;
 
-        let VerifiedBody { len, etag, checksum, inline_data: inline } = body;
-        let plaintext_body = match (layout, inline) {
+        let VerifiedBody { len, etag, checksum, inline_data } = body;
+        let plaintext_body = match (layout, inline_data) {
             (Layout::Inline(blob), Some(ciphertext)) => {
                 Body::from_bytes(store::decrypt_inline(&key, blob, len, ciphertext)?)
             }
             (layout, _) => {
-                let content = ObjectData { layout, manifest, len, data_key: Some(key) };
-                let stream = store::read_for_copy(cell, caller, cell.index.local_view(), content, 0..len).await?;
+                let object_data = ObjectData { layout, manifest, len, data_key: Some(key) };
+                let stream = store::read_for_copy(node, caller, node.index.local_view(), object_data, 0..len).await?;
                 Body { stream, len: Some(len), declared_digests: DeclaredDigests::default() }
             }
         };
@@ -176,34 +182,36 @@ impl ObjectWriter<'_> {
     }
 
     async fn store_as_single_blob(self, body: Body) -> Result<StagedData, OpError> {
-        let Self { cell, caller, target, data_key: key, part_number_and_weight: part } = self;
-        let may_inline = part.is_none() && cell.has_inline_capacity()?;
+        let Self { node, caller, target, data_key: key, part_number_and_manifest_bytes: part_info } = self;
+        let may_inline = part_info.is_none() && node.has_inline_capacity()?;
         let chunking =
-            ChunkingPolicy { inline_bytes_max: cell.chunking.inline_bytes_max.filter(|_| may_inline), ..cell.chunking };
-        Ok(store::store_body(cell, caller, target.bucket.owner, chunking, key, body).await?.into())
+            ChunkingPolicy { inline_bytes_max: node.chunking.inline_bytes_max.filter(|_| may_inline), ..node.chunking };
+        Ok(store::store_body(node, caller, target.bucket.owner, chunking, key, body).await?.into())
     }
 
-    fn weight_max(self) -> u32 {
-        WRITE_WEIGHT_MAX
-            .min(UPLOAD_WEIGHT_MAX.saturating_sub(self.part_number_and_weight.map_or(0, |(_, weight)| weight)))
+    fn manifest_bytes_max(self) -> u32 {
+        WRITE_MANIFEST_BYTES_MAX.min(
+            UPLOAD_MANIFEST_BYTES_MAX
+                .saturating_sub(self.part_number_and_manifest_bytes.map_or(0, |(_, used_bytes)| used_bytes)),
+        )
     }
 
     /// Whether to deduplicate the write. Uploads by other accounts are never deduplicated, because their speed would
-    /// reveal which data the bucket's owner already has. Archive manifests are also excluded, because one damaged
-    /// shared chunk would make all similar archives unreadable.
+    /// reveal which data the bucket's owner already has. The manifest objects that `bulkhead archive` writes are also
+    /// excluded, because one damaged shared chunk would make all similar archives unreadable.
     fn should_deduplicate(self, len: Option<u64>) -> Result<bool, OpError> {
-        Ok(dedup::should_deduplicate(self.cell, &self.target.bucket, self.data_key, len)?
+        Ok(dedup::should_deduplicate(self.node, &self.target.bucket, self.data_key, len)?
             && self.caller.belongs_to(self.target.bucket.owner)
-            && !self.target.location().key.ends_with(bulkhead_pieces::MANIFEST_SUFFIX)
-            && dedup::min_manifest_bytes(len) < self.weight_max())
+            && !self.target.location().key.ends_with(bulkhead_pieces::ARCHIVE_MANIFEST_SUFFIX)
+            && dedup::min_manifest_bytes(len) < self.manifest_bytes_max())
     }
 
     /// Returns the runs of the object that currently has the destination key, or, when writing a part, the runs of that
     /// object's part with the same number. Returns no runs if the object has no manifest.
     fn previous_runs(self) -> Result<Vec<Run>, OpError> {
-        let object = self.cell.index.local_view().object(self.target.bucket.id, self.target.location().key)?;
+        let object = self.node.index.local_view().object(self.target.bucket.id, self.target.location().key)?;
         let Some(object) = object.filter(|object| object.manifest.is_some()) else { return Ok(Vec::new()) };
-        let Some((number, _)) = self.part_number_and_weight else { return Ok(object.runs(0..PART_BYTES_MAX)) };
+        let Some((number, _)) = self.part_number_and_manifest_bytes else { return Ok(object.runs(0..PART_BYTES_MAX)) };
         let offset_of_part =
             |part_number| object.parts.iter().filter(|part| part.number < part_number).map(|part| part.len).sum();
         Ok(object.runs(offset_of_part(number)..offset_of_part(number + 1)))
@@ -215,10 +223,10 @@ impl ObjectWriter<'_> {
         copy_source: &CopySource,
         range: Range<u64>,
     ) -> Result<Option<(Layout, SharedData)>, OpError> {
-        let CopySource { bucket, object, key } = copy_source;
+        let CopySource { bucket, object, data_key: key } = copy_source;
         let Some((source_key, destination_key)) = key.as_ref().zip(self.data_key) else { return Ok(None) };
-        let is_upgraded = self.cell.index.replica().format_version() >= V14;
-        if !is_upgraded
+        let format_supports_sharing = self.node.index.replica().format_version() >= V14;
+        if !format_supports_sharing
             || range.is_empty()
             || bucket.owner != self.target.bucket.owner
             || !source_key.has_same_secret(destination_key)
@@ -228,37 +236,42 @@ impl ObjectWriter<'_> {
 
         let references = BlobReferences { source_bucket: Some(bucket.id), ..BlobReferences::default() };
         if let Layout::Inline(_) = object.layout {
-            let shared =
-                SharedData { manifest: None, origins: source_key.encryption.origin_blob_ids.clone(), references };
-            return Ok(self.part_number_and_weight.is_none().then(|| (object.layout.clone(), shared)));
+            let shared_data = SharedData {
+                manifest: None,
+                origin_blob_ids: source_key.encryption.origin_blob_ids.clone(),
+                references,
+            };
+            return Ok(self.part_number_and_manifest_bytes.is_none().then(|| (object.layout.clone(), shared_data)));
         }
 
         let len = range.end - range.start;
         let runs = object.runs(range);
         // Tenants deduplicate existing objects by copying them. If deduplication applies and the source is not yet
         // stored in packs (blobs of deduplicated pieces), copy the bytes instead of sharing them.
-        let is_packed = runs.iter().filter_map(|run| run.source).all(|source| source.piece_count > 0);
+        let is_stored_in_packs = runs.iter().filter_map(|run| run.source).all(|source| source.piece_count > 0);
 
         // A source that may be damaged is read instead of shared, so that the copy fails and does not replace an intact
         // object.
-        if (!is_packed && self.should_deduplicate(Some(len))?) || runs.iter().any(|run| may_be_lost(self.cell, run)) {
+        if (!is_stored_in_packs && self.should_deduplicate(Some(len))?)
+            || runs.iter().any(|run| may_be_lost(self.node, run))
+        {
             return Ok(None);
         }
 
-        let assembly: AssembledLayout = runs.into_iter().collect();
+        let assembled_layout: AssembledLayout = runs.into_iter().collect();
         // A layout with a manifest may use only a small part of each blob. Allow it only with SSE-S3, because only then
         // can the cell rewrite such blobs to reclaim the space.
-        let is_allowed = assembly.weight() <= self.weight_max()
-            && (assembly.manifest.is_none() || destination_key.encryption.key_kind == KeyKind::Account);
-        let AssembledLayout { segments, manifest, origin_blob_ids: origins } = assembly;
-        Ok(is_allowed.then_some((Layout::Segments(segments), SharedData { manifest, origins, references })))
+        let is_allowed = assembled_layout.estimated_metadata_size() <= self.manifest_bytes_max()
+            && (assembled_layout.manifest.is_none() || destination_key.encryption.key_kind == KeyKind::Account);
+        let AssembledLayout { segments, manifest, origin_blob_ids } = assembled_layout;
+        Ok(is_allowed.then_some((Layout::Segments(segments), SharedData { manifest, origin_blob_ids, references })))
     }
 }
 
 /// Whether a chunk of the run is lost, or is damaged on this node and not yet repaired.
-pub(super) fn may_be_lost(cell: &NodeContext, run: &Run) -> bool {
+pub(super) fn may_be_lost(node: &NodeContext, run: &Run) -> bool {
     let segments = run.source.map(|source| source.segment).into_iter().collect();
     ChunkSlices::new(segments, run.offset..run.offset + run.len, u32::MAX)
         .map(|slice| chunk_id(slice.blob, slice.chunk.index))
-        .any(|chunk| cell.chunks.repair_queue().is_lost(chunk) || cell.chunks.local_store().is_damaged(chunk))
+        .any(|chunk| node.chunks.repair_queue().is_lost(chunk) || node.chunks.local_store().is_damaged(chunk))
 }

@@ -24,7 +24,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     CHUNK_BYTES_MAX, READ_AHEAD_SLICES, READ_SLICE_BYTES,
-    dedup::{READ_AHEAD_SHORT_SLICES, SHORT_SLICE_BYTES},
+    dedup::{SHORT_READS_IN_FLIGHT_MAX, SHORT_SLICE_BYTES},
 };
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bytes::Bytes;
@@ -72,7 +72,7 @@ impl ObjectData {
 /// Reads and writes encrypted blobs of one account.
 #[derive(Clone)]
 pub struct AccountBlobStore {
-    pub cell: NodeContext,
+    pub node: NodeContext,
     pub caller: Caller,
     pub account: AccountId,
     /// The key from which the keys of the blobs are derived.
@@ -80,8 +80,8 @@ pub struct AccountBlobStore {
 }
 
 impl AccountBlobStore {
-    pub fn new(cell: &NodeContext, caller: &Caller, account: AccountId, secret: &Secret) -> Self {
-        Self { cell: cell.clone(), caller: caller.clone(), account, secret: secret.clone() }
+    pub fn new(node: &NodeContext, caller: &Caller, account: AccountId, secret: &Secret) -> Self {
+        Self { node: node.clone(), caller: caller.clone(), account, secret: secret.clone() }
     }
 
     /// Reads plaintext bytes of a blob into memory. The caller must limit the size of `range`.
@@ -95,7 +95,7 @@ impl AccountBlobStore {
         let mut buffers = Vec::new();
         for slice in ChunkSlices::new(vec![source.segment], range, READ_SLICE_BYTES) {
             buffers.extend(
-                read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin_blob_id)), &slice).await?,
+                read_slice(&self.node, &self.caller, Some((&self.secret, source.origin_blob_id)), &slice).await?,
             );
         }
         Ok(buffers)
@@ -104,33 +104,33 @@ impl AccountBlobStore {
 
 /// Rejects a write if disk space is low. Even a write without chunks grows the index on all nodes, and could otherwise
 /// use up the space that is reserved for the index and the Raft log.
-pub(super) fn check_disk_space(cell: &NodeContext) -> Result<(), OpError> {
-    if cell.chunks.is_space_scarce() { Err(OpError::DiskFull) } else { Ok(()) }
+pub(super) fn check_disk_space(node: &NodeContext) -> Result<(), OpError> {
+    if node.chunks.is_space_scarce() { Err(OpError::DiskFull) } else { Ok(()) }
 }
 
 pub(super) fn put_chunk<'a>(
-    cell: &'a NodeContext,
+    node: &'a NodeContext,
     caller: &'a Caller,
     account: AccountId,
     id: ChunkId,
     bytes: Bytes,
 ) -> BoxFuture<'a, Result<(), OpError>> {
     Box::pin(async move {
-        let blob_bytes = u64::from(id.index) * u64::from(cell.chunking.chunk_bytes) + bytes.len() as u64;
-        cell.check_raw_space_for_request(caller, WriteKind::InProgress, blob_bytes)?;
+        let blob_bytes = u64::from(id.index) * u64::from(node.chunking.chunk_bytes) + bytes.len() as u64;
+        node.check_raw_space_for_request(caller, WriteKind::InProgress, blob_bytes)?;
         let _permit = caller.admit_stage(Cost::for_write(bytes.len() as u64)).await?;
         tokio::select! {
             biased;
-            put = cell.chunks.put(id, account, bytes, cell.chunk_deadline()) => Ok(put?),
+            put = node.chunks.put(id, account, bytes, node.chunk_deadline()) => Ok(put?),
             // Fail early, because the object could not be committed without a quorum.
-            () = cell.index.replica().quorum_lost() => Err(OpError::NoQuorum),
+            () = node.index.replica().wait_until_quorum_lost() => Err(OpError::NoQuorum),
         }
     })
 }
 
 /// Stores `body` under a new blob id. The chunks are eventually freed unless a committed command refers to the blob.
 pub(super) fn store_body<'a>(
-    cell: &'a NodeContext,
+    node: &'a NodeContext,
     caller: &'a Caller,
     account: AccountId,
     chunking: ChunkingPolicy,
@@ -138,19 +138,19 @@ pub(super) fn store_body<'a>(
     body: Body,
 ) -> BoxFuture<'a, Result<StoredBody, OpError>> {
     Box::pin(async move {
-        check_disk_space(cell)?;
+        check_disk_space(node)?;
         let len = body.len.unwrap_or(chunking.chunk_bytes.into());
         if chunking.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
-            cell.check_raw_space_for_request(caller, WriteKind::New, len)?;
+            node.check_raw_space_for_request(caller, WriteKind::New, len)?;
         }
 
-        let lease = cell.index.lease_blob_id(caller.deadline).await?;
+        let lease = node.index.lease_blob_id(caller.deadline).await?;
         let blob = lease.blob();
-        let store = |index, bytes| put_chunk(cell, caller, account, chunk_id(blob, index), bytes);
-        let budget = cell.budgets.incoming.for_account(caller.account);
+        let store_chunk = |index, bytes| put_chunk(node, caller, account, chunk_id(blob, index), bytes);
+        let budget = node.memory_budgets.incoming.for_account(caller.account);
         let cipher = key.map(|key| Box::new(key.cipher(blob)));
         let mut body = caller
-            .await_then_admit_commit(ingest(body, chunking, cipher.as_deref(), &budget, &cell.md5_pool, store))
+            .await_then_admit_commit(ingest(body, chunking, cipher.as_deref(), &budget, &node.md5_pool, store_chunk))
             .await?;
         body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
         Ok(StoredBody { lease, body, chunk_bytes: chunking.chunk_bytes })
@@ -159,28 +159,29 @@ pub(super) fn store_body<'a>(
 
 /// Reads `range` of an object as a response body. Returns once the first slice has been read.
 pub(super) async fn read(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     view: &IndexView,
-    content: ObjectData,
+    object_data: ObjectData,
     range: Range<u64>,
 ) -> Result<ReadStream, OpError> {
-    read_with_budget(cell, caller, view, content, range, cell.budgets.outgoing.for_account(caller.account)).await
+    read_with_budget(node, caller, view, object_data, range, node.memory_budgets.outgoing.for_account(caller.account))
+        .await
 }
 
 /// Reads `range` of an object as the body of a copy. Each copy has its own read-ahead budget, because copies that
 /// shared a budget could exhaust it and deadlock. The view is dropped here, so that a long copy does not keep it open.
 pub(super) async fn read_for_copy(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     view: IndexView,
-    content: ObjectData,
+    object_data: ObjectData,
     range: Range<u64>,
 ) -> Result<BodyStream, OpError> {
     let budget = MemoryBudget::without_reserve(u64::from(READ_SLICE_BYTES) * READ_AHEAD_SLICES as u64);
-    let stream = read_with_budget(cell, caller, &view, content, range, budget).await?;
+    let stream = read_with_budget(node, caller, &view, object_data, range, budget).await?;
     Ok(stream
-        .map_err(|fault| match fault.0 {
+        .map_err(|stream_error| match stream_error.0 {
             OpError::Overloaded(reason) | OpError::SlowDown(reason) => BodyError::CopyReadRejected(reason),
             error => BodyError::CopySourceUnreadable(error.to_string()),
         })
@@ -188,15 +189,15 @@ pub(super) async fn read_for_copy(
 }
 
 fn read_with_budget<'a>(
-    cell: &'a NodeContext,
+    node: &'a NodeContext,
     caller: &'a Caller,
     view: &'a IndexView,
-    content: ObjectData,
+    object_data: ObjectData,
     range: Range<u64>,
     budget: MemoryBudget,
 ) -> BoxFuture<'a, Result<ReadStream, OpError>> {
     Box::pin(async move {
-        let ObjectData { layout, manifest, len, data_key: key } = content;
+        let ObjectData { layout, manifest, len, data_key: key } = object_data;
         let segments = match layout {
             Layout::Inline(blob) => {
                 let mut body = view.inline_body(blob)?;
@@ -209,15 +210,15 @@ fn read_with_budget<'a>(
             Layout::Segments(segments) => segments,
         };
 
-        // Release the request's admission units, because the first slice may have to wait for memory.
-        caller.release_units();
-        let (secret, origins) = key.map(|key| (key.secret().clone(), key.encryption.origin_blob_ids)).unzip();
-        let runs = manifest::runs(&segments, manifest.as_deref(), &origins.unwrap_or_default(), range.clone());
+        // Release the request's share of the concurrency limit, because the first slice may have to wait for memory.
+        caller.release_admission_permit();
+        let (secret, origin_blob_ids) = key.map(|key| (key.secret().clone(), key.encryption.origin_blob_ids)).unzip();
+        let runs = manifest::runs(&segments, manifest.as_deref(), &origin_blob_ids.unwrap_or_default(), range.clone());
         let has_short_runs =
             manifest.is_some() && (range.end - range.start) / u64::from(READ_SLICE_BYTES / 2) < runs.len() as u64;
 
-        let (slice_bytes, read_ahead) = if has_short_runs {
-            (SHORT_SLICE_BYTES, READ_AHEAD_SHORT_SLICES)
+        let (slice_bytes, read_ahead_slices) = if has_short_runs {
+            (SHORT_SLICE_BYTES, SHORT_READS_IN_FLIGHT_MAX)
         } else {
             (READ_SLICE_BYTES, READ_AHEAD_SLICES)
         };
@@ -233,15 +234,15 @@ fn read_with_budget<'a>(
             slices.map(move |slice| (slice, source.map(|source| source.origin_blob_id)))
         });
 
-        let read_context = Arc::new((cell.clone(), caller.clone(), secret));
-        let reads = slices.map(move |(slice, origin)| {
+        let read_context = Arc::new((node.clone(), caller.clone(), secret));
+        let reads = slices.map(move |(slice, origin_blob_id)| {
             let read_context = Arc::clone(&read_context);
             let len = slice.range.end - slice.range.start;
             let read = async move {
-                let (cell, caller, secret) = &*read_context;
-                match origin {
-                    Some(origin) => {
-                        read_slice(cell, caller, secret.as_ref().map(|secret| (secret, origin)), &slice).await
+                let (node, caller, secret) = &*read_context;
+                match origin_blob_id {
+                    Some(origin_blob_id) => {
+                        read_slice(node, caller, secret.as_ref().map(|secret| (secret, origin_blob_id)), &slice).await
                     }
                     None => caller
                         .admit_stage(Cost::for_read(len.into()))
@@ -253,14 +254,14 @@ fn read_with_budget<'a>(
             (len, read.boxed())
         });
 
-        download_body::open(reads, read_ahead, budget, &cell.env.tasks).boxed().await
+        download_body::open(reads, read_ahead_slices, budget, &node.env.tasks).boxed().await
     })
 }
 
 /// Reads one slice of a chunk. For an encrypted blob, `key` holds the secret and the blob id under which the data was
 /// encrypted.
 async fn read_slice(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     key: Option<(&Secret, BlobId)>,
     slice: &ChunkSlice,
@@ -268,36 +269,36 @@ async fn read_slice(
     let ChunkSlice { blob, chunk, range } = slice;
     let _permit = caller.admit_stage(Cost::for_read(u64::from(range.end - range.start))).await?;
     let id = chunk_id(*blob, chunk.index);
-    let get = |stored_range| cell.chunks.get_parts(id, stored_range, cell.chunk_deadline());
-    let Some((secret, origin)) = key else { return Ok(get(range.clone()).await?) };
+    let read_stored_range = |stored_range| node.chunks.get_buffers(id, stored_range, node.chunk_deadline());
+    let Some((secret, origin_blob_id)) = key else { return Ok(read_stored_range(range.clone()).await?) };
 
-    let ciphertext = get(chunk.stored_range(range)).await?;
-    let decrypt_result = BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, ciphertext);
+    let ciphertext = read_stored_range(chunk.stored_range(range)).await?;
+    let decrypt_result = BlobCipher::new(secret, origin_blob_id).decrypt_buffers(*chunk, range, ciphertext);
     let error = match decrypt_result {
         Ok(plaintext) => return Ok(plaintext),
         Err(error) => decryption_error(*blob, *chunk, error),
     };
 
     let owner = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
-    let plaintext = decrypt_from_other_copies(cell, owner, (secret, origin), slice).boxed().await;
+    let plaintext = decrypt_from_other_copies(node, owner, (secret, origin_blob_id), slice).boxed().await;
     Ok(vec![plaintext.ok_or(error)?])
 }
 
 /// Reads a slice that failed decryption from the other copies or shards, and replaces the corrupt ones.
 pub async fn decrypt_from_other_copies(
-    cell: &NodeContext,
+    node: &NodeContext,
     owner: AccountId,
-    (secret, origin): (&Secret, BlobId),
+    (secret, origin_blob_id): (&Secret, BlobId),
     slice: &ChunkSlice,
 ) -> Option<Bytes> {
     let ChunkSlice { blob, chunk, range } = slice;
     let id = chunk_id(*blob, chunk.index);
-    let cipher = BlobCipher::new(secret, origin);
+    let cipher = BlobCipher::new(secret, origin_blob_id);
 
-    let mut alternatives = cell.chunks.read_alternatives(id, chunk.stored_range(range), cell.chunk_deadline());
-    while let Some(ciphertext) = alternatives.next().await {
+    let mut candidates = node.chunks.read_candidates(id, chunk.stored_range(range), node.chunk_deadline());
+    while let Some(ciphertext) = candidates.next().await {
         if let Ok(plaintext) = cipher.decrypt(*chunk, range, ciphertext) {
-            repair_chunk(cell, owner, &cipher, slice).await;
+            repair_chunk(node, owner, &cipher, slice).await;
             return Some(plaintext);
         }
     }
@@ -305,15 +306,15 @@ pub async fn decrypt_from_other_copies(
 }
 
 /// Repairs the chunk of `slice` from a copy that decrypts completely. If the repair fails, the next read tries again.
-async fn repair_chunk(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &ChunkSlice) {
+async fn repair_chunk(node: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &ChunkSlice) {
     let id = chunk_id(slice.blob, slice.chunk.index);
     let full_range = 0..slice.chunk.len;
-    let deadline = cell.chunk_deadline();
+    let deadline = node.chunk_deadline();
 
-    let mut alternatives = cell.chunks.read_alternatives(id, slice.chunk.stored_range(&full_range), deadline);
-    while let Some(ciphertext) = alternatives.next().await {
+    let mut candidates = node.chunks.read_candidates(id, slice.chunk.stored_range(&full_range), deadline);
+    while let Some(ciphertext) = candidates.next().await {
         if cipher.decrypt(slice.chunk, &full_range, ciphertext.clone()).is_ok() {
-            if let Err(error) = cell.chunks.replace_wrong_copies(id, owner, ciphertext, deadline).await {
+            if let Err(error) = node.chunks.replace_wrong_copies(id, owner, ciphertext, deadline).await {
                 tracing::warn!(chunk = %id, %error, "could not correct every copy or shard of a chunk");
             }
             return;

@@ -5,27 +5,27 @@ use super::{Caller, NodeContext, OpError};
 use bulkhead_cell_index::storage_class::StorageClass;
 
 pub(super) async fn require_format(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
-    format: u8,
+    required_format: u8,
     feature: &'static str,
 ) -> Result<(), OpError> {
-    let is_upgraded = || cell.index.replica().format_version() >= format;
+    let is_upgraded = || node.index.replica().format_version() >= required_format;
     if !is_upgraded() {
         // This node's replica may be behind. Taking a linearizable view makes it catch up before the version is checked
         // again.
-        cell.linearizable_view(caller).await?;
+        node.linearizable_view(caller).await?;
     }
     if is_upgraded() { Ok(()) } else { Err(OpError::UpgradeRequired(feature)) }
 }
 
 pub(super) async fn require_storage_class(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     class: StorageClass,
 ) -> Result<(), OpError> {
     if class == StorageClass::Standard {
         return Ok(());
     }
-    require_format(cell, caller, class.min_format(), "A storage class other than STANDARD").await
+    require_format(node, caller, class.min_format(), "A storage class other than STANDARD").await
 }

@@ -3,8 +3,8 @@
 use super::OpError;
 use bulkhead_cell_index::{command::Rejection, record::UploadId};
 
-pub fn format(upload: UploadId) -> String {
-    format!("{:032x}", upload.0)
+pub fn format(upload_id: UploadId) -> String {
+    format!("{:032x}", upload_id.0)
 }
 
 /// Parses an upload id.
@@ -15,6 +15,6 @@ pub fn parse(text: &str) -> Result<UploadId, OpError> {
     u128::from_str_radix(text, 16)
         .ok()
         .map(UploadId)
-        .filter(|upload| format(*upload) == text)
+        .filter(|upload_id| format(*upload_id) == text)
         .ok_or(OpError::Rejected(Rejection::NoSuchUpload))
 }

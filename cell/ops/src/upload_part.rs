@@ -39,60 +39,64 @@ pub struct Response {
 /// # Errors
 /// Fails with `NoSuchUpload` if the upload does not exist, and with [`OpError::InvalidRequest`] if the checksum
 /// algorithm differs from the upload's.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, upload_id: upload, part_number: number, encryption, mut body } = request;
+pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let Request { bucket, key, upload_id, part_number: number, encryption, mut body } = request;
     validate::check_key(&key)?;
     validate::check_part_number(number)?;
 
-    let target =
-        bucket::authorise_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload))
-            .await?;
-    let record = uploads::find(cell, caller, &target, &key, upload).await?;
-    body.declared_digests.checksum = part_checksum(&record, body.declared_digests.checksum)?;
+    let target = bucket::authorise_write(
+        node,
+        caller,
+        Call::UploadPart,
+        uploads::resource_for_write((&bucket, &key), upload_id),
+    )
+    .await?;
+    let upload_record = uploads::find(node, caller, &target, &key, upload_id).await?;
+    body.declared_digests.checksum = part_checksum(&upload_record, body.declared_digests.checksum)?;
 
-    let data_key = uploads::data_key(cell, caller, &target, &record, &encryption).await?;
-    let part = Part { key, upload, number, record, data_key };
-    let destination = part.destination(cell, caller, &target);
-    commit(destination, &part, destination.store(body).await?).await
+    let data_key = uploads::data_key(node, caller, &target, &upload_record, &encryption).await?;
+    let part = PendingPart { key, upload_id, number, upload_record, data_key };
+    let writer = part.writer(node, caller, &target);
+    commit(writer, &part, writer.store(body).await?).await
 }
 
 /// Identifies a part to be stored, and holds its upload's record and data key.
-pub(super) struct Part {
+pub(super) struct PendingPart {
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     pub number: u16,
-    pub record: Upload,
+    pub upload_record: Upload,
     pub data_key: Option<DataKey>,
 }
 
-impl Part {
-    pub fn destination<'d>(
+impl PendingPart {
+    pub fn writer<'d>(
         &'d self,
-        cell: &'d NodeContext,
+        node: &'d NodeContext,
         caller: &'d Caller,
         target: &'d WriteTarget,
     ) -> ObjectWriter<'d> {
         ObjectWriter {
-            cell,
+            node,
             caller,
             target,
             data_key: self.data_key.as_ref(),
-            part_number_and_weight: Some((self.number, self.record.shared_parts_metadata_size)),
+            part_number_and_manifest_bytes: Some((self.number, self.upload_record.shared_parts_metadata_size)),
         }
     }
 }
 
 /// Commits `staged_data` to the index as the content of `part`. UploadPartCopy also uses this function.
 pub(super) async fn commit(
-    destination: ObjectWriter<'_>,
-    part: &Part,
+    writer: ObjectWriter<'_>,
+    part: &PendingPart,
     staged_data: StagedData,
 ) -> Result<Response, OpError> {
     let VerifiedBody { len, etag, checksum, .. } = staged_data.body.clone();
-    let &Part { ref key, upload, number, ref record, .. } = part;
+    let &PendingPart { ref key, upload_id, number, ref upload_record, .. } = part;
     let encryption =
-        ResponseEncryption::from_stored(destination.cell, destination.target.bucket.owner, record.encryption.as_ref());
-    let build_command = |StagedData { layout, shared, .. }: &StagedData, bucket| {
+        ResponseEncryption::from_stored(writer.node, writer.target.bucket.owner, upload_record.encryption.as_ref());
+    let build_command = |StagedData { layout, shared_data, .. }: &StagedData, bucket| {
         let segments = match layout {
             Layout::Segments(segments) => segments.clone(),
             // Only an empty part is inline.
@@ -100,21 +104,25 @@ pub(super) async fn commit(
         };
 
         let key = key.clone();
-        let checksum = checksum.clone().filter(|_| record.checksum.is_some());
-        let (modified, manifest, origins) = Default::default();
-        let part =
-            record::Part { len, etag, modified_at: modified, checksum, segments, manifest, origin_blob_ids: origins };
-        let Some(SharedData { manifest, origins, references }) = shared.clone() else {
-            return Command::PutPart { bucket, key, upload_id: upload, part_number: number, part };
+        let checksum = checksum.clone().filter(|_| upload_record.checksum.is_some());
+        let (modified_at, manifest, origin_blob_ids) = Default::default();
+        let part = record::Part { len, etag, modified_at, checksum, segments, manifest, origin_blob_ids };
+        let Some(SharedData { manifest, origin_blob_ids, references }) = shared_data.clone() else {
+            return Command::PutPart { bucket, key, upload_id, part_number: number, part };
         };
-        let part = Box::new(record::Part { manifest, origin_blob_ids: origins, ..part });
-        Command::ShareBlobs(SharedWriteCommand::PutPart { bucket, key, upload, number, part, references })
+        let part = Box::new(record::Part { manifest, origin_blob_ids, ..part });
+        Command::WriteWithSharedBlobs(SharedWriteCommand::PutPart {
+            bucket,
+            key,
+            upload: upload_id,
+            number,
+            part,
+            references,
+        })
     };
 
-    match destination.commit(staged_data, build_command).await? {
-        CommandResponse::PartPut { modified_at: modified } => {
-            Ok(Response { etag, modified_at: modified, checksum, encryption })
-        }
+    match writer.commit(staged_data, build_command).await? {
+        CommandResponse::PartPut { modified_at } => Ok(Response { etag, modified_at, checksum, encryption }),
         other => Err(unexpected_response_error(&other)),
     }
 }

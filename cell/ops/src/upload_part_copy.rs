@@ -3,9 +3,9 @@
 use super::{
     Caller, NodeContext, OpError, bucket,
     context::recorded_outcome,
-    copy_object::{SOURCE_TOO_LARGE_MESSAGE, SourceObject, open_source, record_copy},
+    copy_object::{SOURCE_TOO_LARGE_MESSAGE, SourceObject, open_source, record_copy_of_stale_tags},
     data_keys::{RequestedEncryption, ResponseEncryption},
-    upload_part::{Part, Response, commit},
+    upload_part::{PendingPart, Response, commit},
     uploads, validate,
 };
 use bulkhead_cell_index::{
@@ -21,7 +21,8 @@ use std::ops::Range;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub source: SourceObject,
-    /// `x-amz-copy-source-range`: first and last byte, both included; must lie within the source.
+    /// The first and last byte to copy, both inclusive, from `x-amz-copy-source-range`. The range must lie within the
+    /// source.
     pub source_range: Option<(u64, u64)>,
     pub bucket: String,
     pub key: String,
@@ -36,39 +37,42 @@ pub struct Request {
 /// Returns the errors of an UploadPart and those of a GET of the source, except that a failed condition always results
 /// in `412`.
 pub async fn run(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     request: Request,
 ) -> Result<(Response, Option<ClientVersionId>), OpError> {
-    let Request { mut source, source_range: range, bucket, key, upload_id: upload, part_number: number, encryption } =
-        request;
+    let Request { mut source, source_range: range, bucket, key, upload_id, part_number: number, encryption } = request;
     validate::check_key(&key)?;
     validate::check_part_number(number)?;
 
-    let target =
-        bucket::authorise_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload))
-            .await?;
-    let record = uploads::find(cell, caller, &target, &key, upload).await?;
-    let data_key = uploads::data_key(cell, caller, &target, &record, &encryption).await?;
-    let view = cell.linearizable_view(caller).await?;
-    let part = Part { key, upload, number, record, data_key };
+    let target = bucket::authorise_write(
+        node,
+        caller,
+        Call::UploadPart,
+        uploads::resource_for_write((&bucket, &key), upload_id),
+    )
+    .await?;
+    let upload_record = uploads::find(node, caller, &target, &key, upload_id).await?;
+    let data_key = uploads::data_key(node, caller, &target, &upload_record, &encryption).await?;
+    let view = node.linearizable_view(caller).await?;
+    let part = PendingPart { key, upload_id, number, upload_record, data_key };
 
-    if let Some(Ok(CommandResponse::PartPut { modified_at: modified })) = recorded_outcome(&view, caller)?
-        && let Some(response) = replay_response(cell, &view, &target.find_authorised(&view, caller)?, &part)?
-        && response.modified_at == modified
+    if let Some(Ok(CommandResponse::PartPut { modified_at })) = recorded_outcome(&view, caller)?
+        && let Some(response) = response_for_retry(node, &view, &target.find_authorised(&view, caller)?, &part)?
+        && response.modified_at == modified_at
     {
         return Ok((response, None));
     }
 
     let view = super::point_in_time::resolve_alias(
-        cell,
+        node,
         view,
         caller,
         &mut source.bucket,
         Some((&source.key, source.version)),
     )?;
-    let (copy_source, copied_version) = open_source(cell, &view, caller, &source).await?;
-    record_copy(cell, caller, &view, &source, &target).await?;
+    let (copy_source, copied_version) = open_source(node, &view, caller, &source).await?;
+    record_copy_of_stale_tags(node, caller, &view, &source, &target).await?;
 
     let range = resolve_copy_range(range, copy_source.object.len)?;
     let len = range.end - range.start;
@@ -76,25 +80,25 @@ pub async fn run(
         return Err(OpError::InvalidRequest(SOURCE_TOO_LARGE_MESSAGE));
     }
 
-    let destination = part.destination(cell, caller, &target);
-    let algorithm = part.record.checksum.unzip().0;
-    let staged_data = destination.copy(view, copy_source, range, algorithm).await?;
-    Ok((commit(destination, &part, staged_data).await?, copied_version))
+    let writer = part.writer(node, caller, &target);
+    let algorithm = part.upload_record.checksum.unzip().0;
+    let staged_data = writer.copy(view, copy_source, range, algorithm).await?;
+    Ok((commit(writer, &part, staged_data).await?, copied_version))
 }
 
 /// Builds the response to a retry of a completed copy from the stored part, because the source may have changed since
 /// then.
-fn replay_response(
-    cell: &NodeContext,
+fn response_for_retry(
+    node: &NodeContext,
     view: &IndexView,
     bucket: &Bucket,
-    part: &Part,
+    part: &PendingPart,
 ) -> Result<Option<Response>, OpError> {
-    let stored_part = view.part(bucket.id, &part.key, part.upload, part.number)?;
-    let encryption = ResponseEncryption::from_stored(cell, bucket.owner, part.record.encryption.as_ref());
-    Ok(stored_part.map(|record::Part { etag, modified_at: modified, checksum, .. }| Response {
+    let stored_part = view.part(bucket.id, &part.key, part.upload_id, part.number)?;
+    let encryption = ResponseEncryption::from_stored(node, bucket.owner, part.upload_record.encryption.as_ref());
+    Ok(stored_part.map(|record::Part { etag, modified_at, checksum, .. }| Response {
         etag,
-        modified_at: modified,
+        modified_at,
         checksum,
         encryption,
     }))

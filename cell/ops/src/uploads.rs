@@ -2,8 +2,8 @@
 //!
 //! The record can be read from the node's local, possibly stale, view of the index. This is safe because the state
 //! machine rejects the command if the upload no longer exists, and because only one field of the record ever changes:
-//! its weight, an estimate of the index bytes that its parts need for references to shared data. A linearizable view is
-//! needed only if the local view has no record.
+//! the estimate of the index bytes that its parts need for references to shared data. A linearizable view is needed
+//! only if the local view has no record.
 
 use super::{
     Caller, NodeContext, OpError,
@@ -22,31 +22,31 @@ use bulkhead_cell_index::{
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn resource<'r>(
-    cell: &NodeContext,
-    caller: &bulkhead_policy::Caller,
+pub fn resource_for_abort_or_list<'r>(
+    node: &NodeContext,
+    identity: &bulkhead_policy::Caller,
     (bucket, key): (&'r String, &'r String),
-    upload: UploadId,
+    upload_id: UploadId,
 ) -> Result<Resource<'r>, OpError> {
     let bucket_record =
-        cell.index.local_view().bucket(bucket)?.filter(|_| *caller != bulkhead_policy::Caller::Anonymous);
+        node.index.local_view().bucket(bucket)?.filter(|_| *identity != bulkhead_policy::Caller::Anonymous);
     let is_own_upload =
-        bucket_record.map_or(Ok(false), |bucket_record| cell.is_initiator(bucket_record.owner, upload, caller))?;
+        bucket_record.map_or(Ok(false), |bucket_record| node.is_initiator(bucket_record.owner, upload_id, identity))?;
     Ok(Resource { is_own_upload, ..Resource::from((bucket, key)) })
 }
 
 /// Returns the resource against which a call that adds a part or completes the upload is authorised.
-pub fn resource_for_write<'r>((bucket, key): (&'r String, &'r String), upload: UploadId) -> Resource<'r> {
-    Resource { upload_id: Some(upload), ..Resource::from((bucket, key)) }
+pub fn resource_for_write<'r>((bucket, key): (&'r String, &'r String), upload_id: UploadId) -> Resource<'r> {
+    Resource { upload_id: Some(upload_id), ..Resource::from((bucket, key)) }
 }
 
 /// Returns the data key of an upload's parts, or `None` if the upload started before encryption was enabled.
 ///
 /// # Errors
-/// Fails like [`super::data_keys::load_for_object`], or if `requested_encryption` conflicts with the upload's
+/// Fails like [`super::data_keys::load_object_key`], or if `requested_encryption` conflicts with the upload's
 /// encryption.
 pub(super) async fn data_key(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
     upload: &Upload,
@@ -58,10 +58,10 @@ pub(super) async fn data_key(
     // never changes, so the local view is sufficient for it.
     let uses_named_key =
         stored_encryption.is_some_and(|stored_encryption| matches!(stored_encryption.key_kind, KeyKind::Named(_)));
-    let view = if uses_named_key { cell.linearizable_view(caller).await? } else { cell.index.local_view() };
+    let view = if uses_named_key { node.linearizable_view(caller).await? } else { node.index.local_view() };
 
-    data_keys::load_for_object(
-        cell,
+    data_keys::load_object_key(
+        node,
         caller,
         &view,
         (target.location(), stored_encryption),
@@ -76,20 +76,20 @@ pub(super) async fn data_key(
 /// Fails with `NoSuchUpload` if there is none, and with [`OpError::AccessDenied`] if the caller may only add objects
 /// and did not start the upload.
 pub(super) async fn find(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
     key: &str,
-    upload: UploadId,
+    upload_id: UploadId,
 ) -> Result<Upload, OpError> {
-    if target.may_only_create && !cell.is_initiator(target.bucket.owner, upload, &caller.requester.identity)? {
+    if target.may_only_create && !node.is_initiator(target.bucket.owner, upload_id, &caller.requester.identity)? {
         return Err(OpError::AccessDenied(None));
     }
-    if let Some(record) = cell.index.local_view().upload(target.bucket.id, key, upload)? {
+    if let Some(record) = node.index.local_view().upload(target.bucket.id, key, upload_id)? {
         return Ok(record);
     }
 
-    let view = cell.linearizable_view(caller).await?;
+    let view = node.linearizable_view(caller).await?;
     let bucket = target.find_authorised(&view, caller)?;
-    Ok(view.upload(bucket.id, key, upload)?.ok_or(Rejection::NoSuchUpload)?)
+    Ok(view.upload(bucket.id, key, upload_id)?.ok_or(Rejection::NoSuchUpload)?)
 }

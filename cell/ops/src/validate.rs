@@ -9,14 +9,14 @@ use bulkhead_model::names::KEY_BYTES_MAX;
 ///
 /// # Errors
 /// Fails with [`OpError::KeyTooLong`] if it is too long, and with [`OpError::InvalidArgument`] if it is empty.
-pub fn check_key(check_key: &str) -> Result<(), OpError> {
-    let len = check_key.len();
+pub fn check_key(key: &str) -> Result<(), OpError> {
+    let len = key.len();
     let max = KEY_BYTES_MAX;
     if len > max {
         return Err(OpError::KeyTooLong { len, max });
     }
 
-    if check_key.is_empty() {
+    if key.is_empty() {
         return Err(OpError::InvalidArgument {
             name: "key",
             value: String::new(),
@@ -32,17 +32,17 @@ pub fn check_key(check_key: &str) -> Result<(), OpError> {
 ///
 /// # Errors
 /// Fails with [`OpError::InvalidRedirect`], [`OpError::MetadataTooLarge`] or [`OpError::InvalidRequest`].
-pub fn check_headers(check_headers: &ContentHeaders) -> Result<(), OpError> {
+pub fn check_headers(headers: &ContentHeaders) -> Result<(), OpError> {
     let is_invalid_redirect =
         |location: &&String| !["/", "http://", "https://"].iter().any(|prefix| location.starts_with(prefix));
-    if let Some(location) = check_headers.website_redirect_location.as_ref().filter(is_invalid_redirect) {
+    if let Some(location) = headers.website_redirect_location.as_ref().filter(is_invalid_redirect) {
         return Err(OpError::InvalidRedirect(location.clone()));
     }
-    if check_headers.user_metadata().count() > USER_METADATA_ENTRIES_MAX {
+    if headers.user_metadata().count() > USER_METADATA_ENTRIES_MAX {
         return Err(OpError::InvalidRequest("An object can have at most 64 user metadata entries."));
     }
 
-    let len = check_headers.user_metadata().map(|(name, value)| name.len() + value.len()).sum();
+    let len = headers.user_metadata().map(|(name, value)| name.len() + value.len()).sum();
     let max = USER_METADATA_BYTES_MAX;
     if len > max { Err(OpError::MetadataTooLarge { len, max }) } else { Ok(()) }
 }
@@ -73,8 +73,8 @@ mod tests {
     #[test]
     fn user_metadata_count_and_size_are_limited() {
         let validate_metadata = |entries: usize, value: &str| {
-            let user = (0..entries).map(|n| (n.to_string(), value.to_owned())).collect();
-            super::check_headers(&ContentHeaders { metadata_entries: user, ..ContentHeaders::default() })
+            let metadata_entries = (0..entries).map(|n| (n.to_string(), value.to_owned())).collect();
+            super::check_headers(&ContentHeaders { metadata_entries, ..ContentHeaders::default() })
         };
         assert!(validate_metadata(USER_METADATA_ENTRIES_MAX, "").is_ok());
         assert!(matches!(validate_metadata(USER_METADATA_ENTRIES_MAX + 1, ""), Err(OpError::InvalidRequest(_))));

@@ -1,8 +1,8 @@
 //! Writes lines of S3's server access log to the node's journal, for requests to buckets that have logging enabled.
 
-use super::{changes::AffectedResources, context::RequestContext, error::Code};
+use super::{audit::AffectedResources, context::RequestContext, error::Code};
 use bulkhead_cell_index::date::log_date;
-use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
+use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::journal::access::{AccessLogEntry, AccessLogs};
 use bulkhead_model::{AccountId, Timestamp, headers};
 use bulkhead_policy::{Caller, Identity};
@@ -11,66 +11,75 @@ use bulkhead_s3::{Call, ResourceKind};
 use http::Uri;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-const KEY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const KEY_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Clients control some fields, so characters that could terminate a field or a line are escaped.
-const QUOTED_ESCAPES: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
-const FIELD_ESCAPES: &AsciiSet = &QUOTED_ESCAPES.add(b' ');
+const QUOTED_FIELD_ESCAPE_SET: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
+const UNQUOTED_FIELD_ESCAPE_SET: &AsciiSet = &QUOTED_FIELD_ESCAPE_SET.add(b' ');
 /// The name suffixes of query parameters that are redacted in the log.
 const SECRET_PARAMETER_SUFFIXES: [&str; 3] = ["signature", "security-token", "customer-key"];
-/// The prefix of the operation name in the line for each object of a batch.
+/// The prefix of the operation name in the log lines that describe the individual objects of a batch.
 const BATCH_OPERATION_PREFIX: &str = "BATCH";
 
-pub fn record(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreError> {
-    let Some(name) = cx.head.address.bucket.as_deref().filter(|name| logs.is_logged(name)) else { return Ok(()) };
+pub fn log_request(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreError> {
+    let Some(bucket_name) =
+        cx.head.address.bucket.as_deref().filter(|bucket_name| logs.has_logging_enabled(bucket_name))
+    else {
+        return Ok(());
+    };
     // Throttled requests are not logged, so that rejecting a flood of requests stays cheap.
     if cx.response_state.error_code == Some(Code::SlowDown) {
         return Ok(());
     }
 
-    let view = cx.cell().index.local_view();
-    let Some(bucket) = view.bucket(name)? else { return Ok(()) };
+    let view = cx.node().index.local_view();
+    let Some(bucket) = view.bucket(bucket_name)? else { return Ok(()) };
     let Some(logging) = view.logging(bucket.id)? else { return Ok(()) };
-    let now = cx.cell().env.clock.wall_time();
+    let now = cx.node().env.clock.wall_time();
     let owner = bucket.owner;
-    let mut entry = AccessLogEntry { at: now, owner, bucket: name.to_owned(), logging, line: String::new() };
-    let mut append = |operation: &str, key: Option<&str>, code| {
-        entry.line = format_line(cx, now, owner, operation, key, code);
+    let mut entry = AccessLogEntry { at: now, owner, bucket: bucket_name.to_owned(), logging, line: String::new() };
+    let mut append = |operation: &str, key: Option<&str>, item_error_code| {
+        entry.line = format_line(cx, now, owner, operation, key, item_error_code);
         logs.append(&entry);
     };
 
     append(&operation_name(cx), cx.head.address.key.as_deref(), None);
-    let verb = cx.identified_call.map_or("", |(call, _)| call.name().trim_end_matches("Objects"));
-    let item_operation = || format!("{BATCH_OPERATION_PREFIX}.{}.OBJECT", verb.to_uppercase());
+    let batch_verb = cx.identified_call.map_or("", |(call, _)| call.name().trim_end_matches("Objects"));
+    let item_operation = || format!("{BATCH_OPERATION_PREFIX}.{}.OBJECT", batch_verb.to_uppercase());
     match &cx.affected_resources {
         _ if cx.response_state.error_code.is_some() => {}
         AffectedResources::Objects(keys) => keys.iter().for_each(|key| append(&item_operation(), Some(key), None)),
         AffectedResources::ArchiveBatch(items) => {
-            items.iter().for_each(|(key, code)| append(&item_operation(), Some(key), *code))
+            items.iter().for_each(|(key, item_error_code)| append(&item_operation(), Some(key), *item_error_code))
         }
-        AffectedResources::RequestAddress | AffectedResources::Identities { .. } | AffectedResources::Shared(_) => {}
+        AffectedResources::RequestAddress
+        | AffectedResources::IdentitiesOrKeys { .. }
+        | AffectedResources::SharedObject(_) => {}
     }
 
     Ok(())
 }
 
-/// Formats one log line. `code` is the error of one object of a batch.
+/// Formats one log line. `item_error_code` is the error of one object of a batch.
 fn format_line(
     cx: &RequestContext,
     now: Timestamp,
     owner: AccountId,
     operation: &str,
     key: Option<&str>,
-    code: Option<Code>,
+    item_error_code: Option<Code>,
 ) -> String {
     let head = &cx.head;
     let response_state = &cx.response_state;
     let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let unquoted = |text: Option<&str>| encode_field(text, FIELD_ESCAPES);
+    let unquoted = |text: Option<&str>| encode_field(text, UNQUOTED_FIELD_ESCAPE_SET);
     let quoted = |text: Option<&str>| {
-        format!("\"{}\"", encode_field(text.filter(|_| !operation.starts_with(BATCH_OPERATION_PREFIX)), QUOTED_ESCAPES))
+        format!(
+            "\"{}\"",
+            encode_field(text.filter(|_| !operation.starts_with(BATCH_OPERATION_PREFIX)), QUOTED_FIELD_ESCAPE_SET)
+        )
     };
     let format_bytes = |bytes: u64| if bytes == 0 { "-".to_owned() } else { bytes.to_string() };
-    let elapsed = cx.cell().env.clock.now().saturating_duration_since(cx.started_at);
+    let elapsed = cx.node().env.clock.now().saturating_duration_since(cx.started_at);
     let requester = match &cx.identity {
         Caller::Authenticated(Identity::Root(account)) => Some(account.canonical_id()),
         Caller::Authenticated(_) | Caller::Anonymous | Caller::WebIdentity(_) | Caller::Service(_) => cx.caller_arn(),
@@ -78,15 +87,17 @@ fn format_line(
 
     let object_len = match cx.identified_call.filter(|_| response_state.error_code.is_none()) {
         Some((Call::PutObject | Call::UploadPart, _)) => {
-            let decoded_len =
-                head.query.get(bulkhead_pieces::delta::QUERY_PARAMETER).or(header("x-amz-decoded-content-length"));
+            let decoded_len = head
+                .query
+                .get(bulkhead_pieces::delta::DELTA_QUERY_PARAMETER)
+                .or(header("x-amz-decoded-content-length"));
             decoded_len.or(header("content-length")).and_then(|len| len.parse().ok())
         }
         Some((Call::GetObject | Call::HeadObject, _)) => response_state.object_len,
         _ => None,
     };
 
-    let (signature, authentication) = match header("authorization") {
+    let (signature_version, authentication_type) = match header("authorization") {
         Some(value) => (if value.starts_with("AWS ") { "SigV2" } else { "SigV4" }, "AuthHeader"),
         None if head.query.has("X-Amz-Signature") => ("SigV4", "QueryString"),
         None if head.query.has("Signature") => ("SigV2", "QueryString"),
@@ -104,10 +115,10 @@ fn format_line(
         unquoted(requester.as_deref()),
         cx.request_id.to_string(),
         unquoted(Some(operation)),
-        encode_field(key, KEY_ESCAPES),
+        encode_field(key, KEY_ESCAPE_SET),
         quoted(Some(&format!("{} {} HTTP/1.1", head.method, without_secrets(&head.uri)))),
-        code.map_or(response_state.status, Code::status).as_str().to_owned(),
-        unquoted(code.or(response_state.error_code).map(Code::name)),
+        item_error_code.map_or(response_state.status, Code::status).as_str().to_owned(),
+        unquoted(item_error_code.or(response_state.error_code).map(Code::name)),
         format_bytes(if matches!(cx.affected_resources, AffectedResources::ArchiveBatch(_)) && key.is_some() {
             0
         } else {
@@ -120,9 +131,9 @@ fn format_line(
         quoted(header("user-agent")),
         unquoted(head.query.get("versionId")),
         cx.api.node_headers.host_id.clone(),
-        signature.to_owned(),
+        signature_version.to_owned(),
         unquoted(None), // cipher suite
-        authentication.to_owned(),
+        authentication_type.to_owned(),
         unquoted(header("host")),
         unquoted(tls_version.as_deref()),
         unquoted(None), // access point
@@ -134,7 +145,7 @@ fn format_line(
 
 fn encode_field(text: Option<&str>, escapes: &'static AsciiSet) -> String {
     let text = text.filter(|text| !text.is_empty()).unwrap_or("-");
-    utf8_percent_encode(text, escapes).flat_map(str::chars).take(LOGGED_TEXT_MAX).collect()
+    utf8_percent_encode(text, escapes).flat_map(str::chars).take(LOGGED_TEXT_CHARACTERS_MAX).collect()
 }
 
 fn without_secrets(uri: &Uri) -> String {
@@ -166,7 +177,10 @@ fn operation_name(cx: &RequestContext) -> String {
         Call::UploadPart => "PART",
         Call::PostObject => "OBJECT",
         Call::ListObjectsV2 => "BUCKET",
-        _ => match (call.selectors().iter().copied().find(|selector| !selector.ends_with('?')), call.resource_kind()) {
+        _ => match (
+            call.distinguishing_parameters().iter().copied().find(|parameter| !parameter.ends_with('?')),
+            call.resource_kind(),
+        ) {
             (None, ResourceKind::Object) => "OBJECT",
             (None, _) => "BUCKET",
             (Some("uploadId"), _) => "UPLOAD",

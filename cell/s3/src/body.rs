@@ -32,18 +32,18 @@ pub type IncomingBody = BoxBody<Bytes, BoxError>;
 
 /// Counts the bytes of a request and its response, and charges them to the account.
 pub struct TrafficMeter {
-    permit: Permit,
+    rate_limit_permit: Permit,
     received_bytes: AtomicU64,
 }
 
 impl TrafficMeter {
-    pub fn new(permit: Permit) -> Self {
-        Self { permit, received_bytes: AtomicU64::new(0) }
+    pub fn new(rate_limit_permit: Permit) -> Self {
+        Self { rate_limit_permit, received_bytes: AtomicU64::new(0) }
     }
 
-    /// The account's share of a busy cell, relative to other accounts.
-    pub fn weight(&self) -> u32 {
-        u32::try_from(self.permit.weight()).unwrap_or(u32::MAX)
+    /// Returns the account's scheduling weight, which determines its share of a busy cell relative to other accounts.
+    pub fn scheduling_weight(&self) -> u32 {
+        u32::try_from(self.rate_limit_permit.weight()).unwrap_or(u32::MAX)
     }
 
     /// Bytes of the body received so far, before decoding.
@@ -54,21 +54,20 @@ impl TrafficMeter {
     /// Charges the account for the bytes that decompression adds to the body, and waits if the account exceeds its rate
     /// limit.
     pub async fn charge_decompressed(&self, bytes: u64) {
-        let wait = self.permit.record_received(bytes);
+        let wait = self.rate_limit_permit.record_received(bytes);
         if !wait.is_zero() {
             tokio::time::sleep(wait).await;
         }
     }
 
-    /// Stops counting the request towards the account's concurrency limit while it waits for queue messages. See
-    /// [`Permit::park`].
-    pub fn park(&self) {
-        self.permit.park();
+    /// Stops counting the request towards the account's concurrency limit while it waits for queue messages.
+    pub fn exclude_from_concurrency_limit(&self) {
+        self.rate_limit_permit.exclude_from_concurrency_limit();
     }
 
     /// Counts bytes of the response that were sent.
     pub fn record_sent(&self, bytes: u64) {
-        self.permit.record_sent(bytes);
+        self.rate_limit_permit.record_sent(bytes);
     }
 }
 
@@ -81,17 +80,17 @@ pub fn is_discardable(headers: &HeaderMap) -> bool {
 
 /// Reads and discards the rest of a body, since the connection can be used again only after the body's end.
 pub async fn discard(mut body: IncomingBody) {
-    let mut drain = pin!(async { while let Some(Ok(_)) = body.frame().await {} });
+    let mut read_to_end = pin!(async { while let Some(Ok(_)) = body.frame().await {} });
     // The body has usually arrived with the headers, so poll once before setting up a timer.
-    if drain.as_mut().now_or_never().is_none() {
+    if read_to_end.as_mut().now_or_never().is_none() {
         // If the client does not finish within the timeout, its connection is closed.
-        let _ = tokio::time::timeout(DISCARD_TIMEOUT, drain).await;
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, read_to_end).await;
     }
 }
 
 /// Returns the data frames of a body, metered and paced to the account's rate limit. Read timeouts are enforced by the
 /// connection, not here.
-fn frames(body: IncomingBody, meter: Arc<TrafficMeter>) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
+fn metered_frames(body: IncomingBody, meter: Arc<TrafficMeter>) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
     futures::stream::unfold(Some(body), move |body| {
         let meter = Arc::clone(&meter);
         async move {
@@ -106,7 +105,7 @@ fn frames(body: IncomingBody, meter: Arc<TrafficMeter>) -> impl Stream<Item = Re
                 if !data.is_empty() {
                     let bytes = data.len() as u64;
                     meter.received_bytes.fetch_add(bytes, Ordering::Relaxed);
-                    let wait = meter.permit.record_received(bytes);
+                    let wait = meter.rate_limit_permit.record_received(bytes);
                     if !wait.is_zero() {
                         // Pausing the reads applies backpressure to the client.
                         tokio::time::sleep(wait).await;
@@ -125,23 +124,23 @@ fn to_body_error(error: &BoxError) -> BodyError {
     }
 }
 
-/// Reads a whole XML body and verifies it against the headers. The result holds its share of `budget` until it is
-/// dropped.
+/// Reads a whole XML body and verifies it against the headers. The result holds its reservation from `budget` until it
+/// is dropped.
 ///
 /// # Errors
 /// Fails if the body is too large, incomplete or too slow, or does not match the headers.
-pub async fn read_document(
+pub async fn read_xml_body(
     body: Option<IncomingBody>,
     meter: Arc<TrafficMeter>,
     declaration: &BodyDeclaration,
     budget: &MemoryBudget,
 ) -> Result<Bytes, Error> {
-    if declaration.framing != Framing::Plain {
+    if declaration.framing != Framing::NotChunked {
         return Err(Error::new(Code::NotImplemented, "An XML body cannot be sent as aws-chunked."));
     }
 
     let Some(body) = body else {
-        declaration.verify_document(b"")?;
+        declaration.verify_xml_body(b"")?;
         return Ok(Bytes::new());
     };
 
@@ -151,10 +150,10 @@ pub async fn read_document(
         return Err(Error::new(Code::MaxMessageLengthExceeded, message));
     };
 
-    let share = budget.acquire(len).await?;
+    let reservation = budget.acquire(len).await?;
     let mut document = Vec::with_capacity(len as usize);
     let read_frames = async {
-        let mut frames = pin!(frames(body, meter));
+        let mut frames = pin!(metered_frames(body, meter));
         while let Some(frame) = frames.next().await {
             // No length check is needed here, because the connection enforces the declared content length.
             document.extend_from_slice(&frame?);
@@ -164,15 +163,15 @@ pub async fn read_document(
 
     tokio::select! {
         read = tokio::time::timeout(DOCUMENT_TIMEOUT, read_frames) => read.map_err(|_| BodyError::TooSlow)??,
-        () = budget.wait_until_share_must_yield() => return Err(BodyError::TooSlow.into()),
+        () = budget.wait_until_must_release() => return Err(BodyError::TooSlow.into()),
     }
 
-    declaration.verify_document(&document)?;
-    Ok(share.attach_to(document))
+    declaration.verify_xml_body(&document)?;
+    Ok(reservation.attach_to(document))
 }
 
 /// Returns the body as decoded object data, with the length and digests that the headers and the trailer declare.
-/// `signing` is the request's signing key and signature, if it was signed with Signature Version 4.
+/// `chunk_signing` is the request's signing key and signature, if it was signed with Signature Version 4.
 ///
 /// # Errors
 /// Fails with `InvalidRequest` if the body's chunks cannot be verified.
@@ -180,16 +179,16 @@ pub fn object_body(
     body: Option<IncomingBody>,
     meter: Arc<TrafficMeter>,
     declaration: BodyDeclaration,
-    signing: Option<(SigningKey, String)>,
+    chunk_signing: Option<(SigningKey, String)>,
 ) -> Result<Body, Error> {
     let trailer_slot = TrailerSlot::default();
-    let decoder = match (declaration.framing, signing) {
-        (Framing::Plain, _) => None,
-        (Framing::Unsigned, _) => Some(Decoder::unsigned()),
-        (Framing::Signed { is_trailer_signed }, Some((key, previous_signature))) => {
+    let decoder = match (declaration.framing, chunk_signing) {
+        (Framing::NotChunked, _) => None,
+        (Framing::UnsignedChunks, _) => Some(Decoder::unsigned()),
+        (Framing::SignedChunks { is_trailer_signed }, Some((key, previous_signature))) => {
             Some(Decoder::signed(SignatureChain { key, previous_signature }, is_trailer_signed))
         }
-        (Framing::Signed { .. }, None) => {
+        (Framing::SignedChunks { .. }, None) => {
             return Err(Error::new(Code::InvalidRequest, "Signed chunks require Signature Version 4."));
         }
     };
@@ -199,9 +198,9 @@ pub fn object_body(
         (None, Some(decoder)) => {
             decode_stream(futures::stream::empty(), decoder, declaration.declared_trailer(), &trailer_slot)
         }
-        (Some(body), None) => Box::pin(frames(body, meter)),
+        (Some(body), None) => Box::pin(metered_frames(body, meter)),
         (Some(body), Some(decoder)) => {
-            decode_stream(frames(body, meter), decoder, declaration.declared_trailer(), &trailer_slot)
+            decode_stream(metered_frames(body, meter), decoder, declaration.declared_trailer(), &trailer_slot)
         }
     };
 
@@ -285,7 +284,7 @@ mod tests {
             .admit(account, LimitDimension::Writes, (FRAME_COUNT * FRAME_BYTES) as u64)
             .expect("the account is within its rate limit");
         let started_at = clock.now();
-        let results: Vec<_> = frames(body, Arc::new(TrafficMeter::new(permit))).collect().await;
+        let results: Vec<_> = metered_frames(body, Arc::new(TrafficMeter::new(permit))).collect().await;
         assert!(results.len() == FRAME_COUNT && results.iter().all(Result::is_ok));
 
         let elapsed_ms = started_at.elapsed().as_millis();

@@ -22,11 +22,11 @@ pub const CHECKSUM_HEADER_PREFIX: &str = "x-amz-checksum-";
 /// The framing of the body inside HTTP, as declared by `x-amz-content-sha256`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
-    Plain,
+    NotChunked,
     /// `aws-chunked` without signatures on the chunks.
-    Unsigned,
+    UnsignedChunks,
     /// `aws-chunked` with a signature on each chunk, and perhaps on the trailer.
-    Signed {
+    SignedChunks {
         is_trailer_signed: bool,
     },
 }
@@ -56,8 +56,8 @@ impl BodyDeclaration {
     /// # Errors
     /// Fails if a header is malformed, or if two headers contradict each other.
     pub fn from_headers(head: &RequestHead) -> Result<Self, Error> {
-        let declaration = Self::read_without_checksum(head)?;
-        let checksum = declared_checksum(head, declaration.framing != Framing::Plain)?;
+        let declaration = Self::from_headers_without_checksum(head)?;
+        let checksum = declared_checksum(head, declaration.framing != Framing::NotChunked)?;
         Ok(Self { checksum, ..declaration })
     }
 
@@ -66,10 +66,11 @@ impl BodyDeclaration {
     ///
     /// # Errors
     /// Fails in the same cases as [`BodyDeclaration::from_headers`].
-    pub fn read_without_checksum(head: &RequestHead) -> Result<Self, Error> {
+    pub fn from_headers_without_checksum(head: &RequestHead) -> Result<Self, Error> {
         let content_sha256 = head.header_text("x-amz-content-sha256")?;
         let framing = parse_framing(content_sha256)?;
-        let length_header = if framing == Framing::Plain { "content-length" } else { "x-amz-decoded-content-length" };
+        let length_header =
+            if framing == Framing::NotChunked { "content-length" } else { "x-amz-decoded-content-length" };
         let md5 = match head.header_text("content-md5")? {
             None => None,
             Some(value) => {
@@ -78,9 +79,9 @@ impl BodyDeclaration {
         };
 
         let sha256 = match content_sha256 {
-            Some(hex) if framing == Framing::Plain && hex != "UNSIGNED-PAYLOAD" => {
+            Some(hex_digest) if framing == Framing::NotChunked && hex_digest != "UNSIGNED-PAYLOAD" => {
                 let mut sha256 = [0; 32];
-                hex::decode_to_slice(hex, &mut sha256).map_err(|_| {
+                hex::decode_to_slice(hex_digest, &mut sha256).map_err(|_| {
                     let message = "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, STREAMING-UNSIGNED-PAYLOAD-TRAILER, \
                         STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid \
                         sha256 value.";
@@ -94,8 +95,9 @@ impl BodyDeclaration {
         Ok(Self { framing, len: head.parse_header(length_header)?, md5, sha256, checksum: None })
     }
 
-    /// If the client declared no checksum, requests that a CRC64NVME be computed and stored, as S3 does. It costs a
-    /// fiftieth of the MD5 that every ETag needs (measured at 14 GB/s against 0.2 GB/s).
+    /// If the client declared no checksum, requests that a CRC64NVME be computed and stored, as S3 does. This adds
+    /// little work, because the CRC is far faster than the MD5 that every ETag needs (measured at 14 GB/s against 0.2
+    /// GB/s).
     pub fn with_default_checksum(mut self) -> Self {
         self.checksum.get_or_insert((ChecksumAlgorithm::Crc64Nvme, ChecksumSource::Computed));
         self
@@ -118,7 +120,7 @@ impl BodyDeclaration {
     ///
     /// # Errors
     /// Fails with the error for the first mismatch.
-    pub fn verify_document(&self, document: &[u8]) -> Result<(), OpError> {
+    pub fn verify_xml_body(&self, document: &[u8]) -> Result<(), OpError> {
         let received_len = document.len() as u64;
         if let Some(declared_len) = self.len.filter(|declared_len| *declared_len != received_len) {
             return Err(OpError::IncompleteBody { declared: declared_len, received: received_len });
@@ -167,14 +169,14 @@ impl BodyDeclaration {
 
 fn parse_framing(content_sha256: Option<&str>) -> Result<Framing, Error> {
     Ok(match content_sha256 {
-        Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER") => Framing::Unsigned,
-        Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD") => Framing::Signed { is_trailer_signed: false },
-        Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER") => Framing::Signed { is_trailer_signed: true },
+        Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER") => Framing::UnsignedChunks,
+        Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD") => Framing::SignedChunks { is_trailer_signed: false },
+        Some("STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER") => Framing::SignedChunks { is_trailer_signed: true },
         Some(unsupported) if unsupported.starts_with("STREAMING-") => {
             let message = format!("x-amz-content-sha256: {unsupported} is not implemented.");
             return Err(Error::new(Code::NotImplemented, message));
         }
-        Some(_) | None => Framing::Plain,
+        Some(_) | None => Framing::NotChunked,
     })
 }
 
@@ -220,12 +222,12 @@ const MULTIPLE_CHECKSUMS_MESSAGE: &str =
 pub fn checksum_header(head: &RequestHead) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
     let mut checksum = None;
     for (name, value) in &head.headers {
-        let Some(kind) = name.as_str().strip_prefix(CHECKSUM_HEADER_PREFIX) else { continue };
-        if ["algorithm", "mode", "type"].contains(&kind) {
+        let Some(header_suffix) = name.as_str().strip_prefix(CHECKSUM_HEADER_PREFIX) else { continue };
+        if ["algorithm", "mode", "type"].contains(&header_suffix) {
             continue;
         }
 
-        let Some(algorithm) = parse_algorithm(kind) else {
+        let Some(algorithm) = parse_algorithm(header_suffix) else {
             let message = "The algorithm type you specified in x-amz-checksum- header is invalid.";
             return Err(Error::new(Code::InvalidRequest, message));
         };
@@ -260,13 +262,13 @@ mod tests {
     use super::*;
     use crate::head::tests::test_head;
 
-    fn read(headers: &[(&str, &str)]) -> Result<BodyDeclaration, Error> {
+    fn parse_declaration(headers: &[(&str, &str)]) -> Result<BodyDeclaration, Error> {
         BodyDeclaration::from_headers(&test_head("PUT", "/b/k", headers))
     }
 
     #[test]
     fn plain_body_is_verified_against_length_and_digests() {
-        let declaration = read(&[
+        let declaration = parse_declaration(&[
             ("content-length", "3"),
             ("content-md5", "kAFQmDzST7DWlj99KOF/cg=="),
             ("x-amz-checksum-crc32", "NSRBwg=="),
@@ -275,36 +277,42 @@ mod tests {
         ])
         .expect("well formed");
 
-        assert_eq!((declaration.framing, declaration.len), (Framing::Plain, Some(3)));
-        assert!(declaration.verify_document(b"abc").is_ok());
+        assert_eq!((declaration.framing, declaration.len), (Framing::NotChunked, Some(3)));
+        assert!(declaration.verify_xml_body(b"abc").is_ok());
         assert!(matches!(
-            declaration.verify_document(b"abcd"),
+            declaration.verify_xml_body(b"abcd"),
             Err(OpError::IncompleteBody { declared: 3, received: 4 })
         ));
-        assert!(matches!(declaration.verify_document(b"abd"), Err(OpError::BadDigest(DigestKind::ContentSha256))));
+        assert!(matches!(declaration.verify_xml_body(b"abd"), Err(OpError::BadDigest(DigestKind::ContentSha256))));
     }
 
     #[test]
     fn each_digest_is_verified_independently() {
-        let header =
+        let checksum_header_name =
             |algorithm| format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::algorithm_name(algorithm).to_lowercase());
         let mut cases = vec![("content-md5".to_owned(), "kAFQmDzST7DWlj99KOF/cg==".to_owned(), DigestKind::ContentMd5)];
         for algorithm in checksum::ALGORITHMS {
             let mut hasher = ChecksumHasher::new(algorithm);
             hasher.update(b"abc");
-            cases.push((header(algorithm), BASE64.encode(hasher.finish()), DigestKind::Checksum(algorithm)));
+            cases.push((
+                checksum_header_name(algorithm),
+                BASE64.encode(hasher.finish()),
+                DigestKind::Checksum(algorithm),
+            ));
         }
 
-        for (name, value, digest) in cases {
-            let declaration = read(&[(&name, &value)]).expect("well formed");
-            assert!(declaration.has_digest() && declaration.verify_document(b"abc").is_ok(), "{name}");
-            assert!(matches!(declaration.verify_document(b"abd"), Err(OpError::BadDigest(actual)) if actual == digest));
+        for (name, value, expected_digest_kind) in cases {
+            let declaration = parse_declaration(&[(&name, &value)]).expect("well formed");
+            assert!(declaration.has_digest() && declaration.verify_xml_body(b"abc").is_ok(), "{name}");
+            assert!(
+                matches!(declaration.verify_xml_body(b"abd"), Err(OpError::BadDigest(actual)) if actual == expected_digest_kind)
+            );
         }
     }
 
     #[test]
     fn chunked_body_uses_decoded_content_length() {
-        let declaration = read(&[
+        let declaration = parse_declaration(&[
             ("content-length", "99"),
             ("x-amz-decoded-content-length", "5"),
             ("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER"),
@@ -312,7 +320,7 @@ mod tests {
         ])
         .expect("well formed");
 
-        assert_eq!((declaration.framing, declaration.len), (Framing::Unsigned, Some(5)));
+        assert_eq!((declaration.framing, declaration.len), (Framing::UnsignedChunks, Some(5)));
         let trailer = ChecksumSource::Trailer("x-amz-checksum-crc64nvme".into());
         assert_eq!(declaration.checksum, Some((ChecksumAlgorithm::Crc64Nvme, trailer)));
     }
@@ -334,7 +342,7 @@ mod tests {
             (&[("x-amz-content-sha256", "abc")], Code::InvalidArgument),
             (&[("x-amz-content-sha256", "STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD")], Code::NotImplemented),
         ] {
-            assert_eq!(read(headers).expect_err("refused").code, code, "{headers:?}");
+            assert_eq!(parse_declaration(headers).expect_err("refused").code, code, "{headers:?}");
         }
     }
 }

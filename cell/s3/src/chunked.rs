@@ -86,7 +86,7 @@ impl Decoder {
         Self { signing: Some(signing), ..Self::unsigned() }
     }
 
-    /// Consumes `input` and returns the next non-empty piece of payload, or `None` when the input is exhausted.
+    /// Consumes `input` and returns the next non-empty fragment of the payload, or `None` when the input is exhausted.
     ///
     /// # Errors
     /// Fails if the framing is malformed or a signature does not match.
@@ -105,7 +105,7 @@ impl Decoder {
                 }
                 State::Size | State::PayloadEnd | State::Trailer => {
                     if let Some(line) = self.take_line(input)? {
-                        self.on_line(&line)?;
+                        self.process_line(&line)?;
                     }
                 }
                 // Some clients send an extra line break.
@@ -159,14 +159,14 @@ impl Decoder {
 
     /// Returns the next complete line without its line ending, or `None` if the input ends first.
     fn take_line(&mut self, input: &mut Bytes) -> Result<Option<Vec<u8>>, BodyError> {
-        let end = input.iter().position(|&byte| byte == b'\n');
-        let part = input.split_to(end.map_or(input.len(), |index| index + 1));
-        if self.line.len() + part.len() > CHUNK_HEADER_BYTES_MAX {
+        let newline_index = input.iter().position(|&byte| byte == b'\n');
+        let line_fragment = input.split_to(newline_index.map_or(input.len(), |index| index + 1));
+        if self.line.len() + line_fragment.len() > CHUNK_HEADER_BYTES_MAX {
             return Err(malformed("a line is too long"));
         }
 
-        self.line.extend_from_slice(&part);
-        if end.is_none() {
+        self.line.extend_from_slice(&line_fragment);
+        if newline_index.is_none() {
             return Ok(None);
         }
 
@@ -178,25 +178,25 @@ impl Decoder {
         Ok(Some(line))
     }
 
-    fn on_line(&mut self, line: &[u8]) -> Result<(), BodyError> {
+    fn process_line(&mut self, line: &[u8]) -> Result<(), BodyError> {
         let text = std::str::from_utf8(line).map_err(|_| malformed("a line is not UTF-8"))?;
         match self.state {
             State::Size => {
-                let size = self.on_chunk_header(text)?;
+                let size = self.parse_chunk_header(text)?;
                 if size == 0 {
-                    self.end_chunk()?;
+                    self.verify_completed_chunk()?;
                     self.state = State::Trailer;
                 } else {
                     self.state = State::Payload { remaining: size };
                 }
             }
             State::PayloadEnd if text.is_empty() => {
-                self.end_chunk()?;
+                self.verify_completed_chunk()?;
                 self.state = State::Size;
             }
             State::PayloadEnd => return Err(malformed("a chunk is longer than its declared size")),
             // minio-go sends an empty line before the trailer's signature.
-            State::Trailer if text.is_empty() && self.awaits_signature() => {}
+            State::Trailer if text.is_empty() && self.awaits_trailer_signature() => {}
             State::Trailer if text.is_empty() => self.state = State::Done,
             State::Trailer => {
                 self.trailer_bytes += line.len();
@@ -213,12 +213,12 @@ impl Decoder {
     }
 
     /// Whether the trailer's signature is still to come. A body that ends without one fails in [`Decoder::finish`].
-    fn awaits_signature(&self) -> bool {
+    fn awaits_trailer_signature(&self) -> bool {
         let is_signed = self.signing.as_ref().is_some_and(|signing| signing.is_trailer_signed);
         is_signed && !self.trailers.iter().any(|(name, _)| name == "x-amz-trailer-signature")
     }
 
-    fn on_chunk_header(&mut self, text: &str) -> Result<u64, BodyError> {
+    fn parse_chunk_header(&mut self, text: &str) -> Result<u64, BodyError> {
         let (size, extension) = text.split_once(';').map_or((text, None), |(size, rest)| (size, Some(rest)));
         if size.is_empty() || !size.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(malformed("a chunk's size is not hexadecimal"));
@@ -232,7 +232,7 @@ impl Decoder {
         Ok(size)
     }
 
-    fn end_chunk(&mut self) -> Result<(), BodyError> {
+    fn verify_completed_chunk(&mut self) -> Result<(), BodyError> {
         if let Some(signing) = &mut self.signing {
             let chunk_hasher = std::mem::take(&mut signing.chunk_hasher);
             if !signing.chain.verify_chunk(chunk_hasher, &signing.chunk_signature) {
@@ -254,11 +254,11 @@ mod tests {
     use bulkhead_cell_index::date::parse_amz_date;
     use proptest::prelude::*;
 
-    /// Feeds `encoded` to the decoder in pieces of `piece_bytes` bytes.
-    fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
+    /// Feeds `encoded` to the decoder in fragments of `fragment_bytes` bytes.
+    fn decode(mut decoder: Decoder, encoded: &[u8], fragment_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
         let mut payload = Vec::new();
-        for piece in encoded.chunks(piece_bytes) {
-            let mut input = Bytes::copy_from_slice(piece);
+        for fragment in encoded.chunks(fragment_bytes) {
+            let mut input = Bytes::copy_from_slice(fragment);
             while let Some(bytes) = decoder.next_payload(&mut input)? {
                 payload.extend_from_slice(&bytes);
             }
@@ -322,7 +322,7 @@ mod tests {
 
     /// Returns the signature chain of the example in S3's documentation, "Signature calculations for the Authorization
     /// header: multiple chunks".
-    fn documented_chain() -> SignatureChain {
+    fn aws_example_signature_chain() -> SignatureChain {
         let scope =
             CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
         let date = parse_amz_date("20130524T000000Z").expect("a date");
@@ -338,7 +338,7 @@ mod tests {
         }
     }
 
-    fn documented_body() -> Vec<u8> {
+    fn aws_example_body() -> Vec<u8> {
         let mut encoded = Vec::new();
         for (len, signature) in [
             (65536, "ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648"),
@@ -354,21 +354,21 @@ mod tests {
     }
 
     #[test]
-    fn documented_signed_body_verifies_unless_modified() {
-        let mut encoded = documented_body();
-        let (payload, _) =
-            decode(Decoder::signed(documented_chain(), false), &encoded, 1000).expect("the signatures are valid");
+    fn aws_example_body_verifies_unless_modified() {
+        let mut encoded = aws_example_body();
+        let (payload, _) = decode(Decoder::signed(aws_example_signature_chain(), false), &encoded, 1000)
+            .expect("the signatures are valid");
         assert_eq!(payload, vec![b'a'; 66560]);
         encoded[100] ^= 1;
-        let corrupted_result = decode(Decoder::signed(documented_chain(), false), &encoded, 1000);
+        let corrupted_result = decode(Decoder::signed(aws_example_signature_chain(), false), &encoded, 1000);
         assert_eq!(corrupted_result, Err(BodyError::SignatureMismatch));
     }
 
     #[test]
     fn signed_body_requires_chunk_and_trailer_signatures() {
-        let unsigned_chunk = decode(Decoder::signed(documented_chain(), false), b"1\r\na\r\n0\r\n\r\n", 5);
+        let unsigned_chunk = decode(Decoder::signed(aws_example_signature_chain(), false), b"1\r\na\r\n0\r\n\r\n", 5);
         assert!(matches!(unsigned_chunk, Err(BodyError::Malformed(_))));
-        let unsigned_trailer = decode(Decoder::signed(documented_chain(), true), &documented_body(), 5);
+        let unsigned_trailer = decode(Decoder::signed(aws_example_signature_chain(), true), &aws_example_body(), 5);
         assert!(matches!(unsigned_trailer, Err(BodyError::Malformed(_))));
     }
 
@@ -381,7 +381,8 @@ mod tests {
             }
         }
 
-        /// The result does not depend on how the input is split into pieces.
+        /// The result is the same for every `chunk` (the size of the encoded chunks) and `step` (the number of bytes
+        /// passed to the decoder at a time).
         #[test]
         fn result_is_independent_of_input_splits(body in proptest::collection::vec(any::<u8>(), 1..300), chunk in 1_usize..100, step in 1_usize..50) {
             let mut encoded = Vec::new();

@@ -5,19 +5,19 @@
 
 use super::{
     S3Api, access_log,
+    audit::{self, AffectedResources},
     body::{IncomingBody, TrafficMeter, object_body},
     body_declaration::BodyDeclaration,
-    changes::{self, AffectedResources},
-    copies::CrossCellCopySide,
+    condition_values::RequestConditionValues,
+    cross_cell_copy::CrossCellCopySide,
     error::{Code, Error},
     form::Form,
     head::RequestHead,
     signature::SigningKey,
-    values::RequestConditionValues,
 };
-use bulkhead_cell_admission::{AdmittedRequest, poison::InFlightGuard};
+use bulkhead_cell_admission::{AdmittedRequest, quarantine::InFlightGuard};
 use bulkhead_cell_index::{command::Rejection, metering::Hour, traffic::ServedRequest};
-use bulkhead_cell_limits::{PART_BYTES_MAX, REQUEST_EVENT_SAMPLE, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX};
+use bulkhead_cell_limits::{PART_BYTES_MAX, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX, REQUESTS_PER_LOG_SAMPLE};
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError, Requester,
     body::Body,
@@ -44,20 +44,21 @@ pub struct RequestContext {
     pub head: Arc<RequestHead>,
     pub request_id: RequestId,
     pub started_at: Instant,
-    /// The time that earlier attempts of this long poll have already waited.
-    pub waited: Duration,
+    /// For a long poll (a request that waits for messages or events), the time that its earlier attempts have already
+    /// waited.
+    pub earlier_attempts_wait_time: Duration,
     pub deadline: Instant,
     /// The account and its epoch (a counter that increases when the account changes cells) according to the router.
     /// `None` without a router.
-    pub routed_epoch: Option<(AccountId, Epoch)>,
+    pub routed_account_epoch: Option<(AccountId, Epoch)>,
     /// Whether the router reports that an earlier attempt of this write may have been executed.
     pub is_retry: bool,
     /// The account that owns the access key, according to the router. That account may be served by another cell.
-    pub key_account: Option<AccountId>,
+    pub access_key_account: Option<AccountId>,
     /// Set if the request is the source half or the target half of a copy between cells.
     pub cross_cell_copy_side: Option<CrossCellCopySide>,
     pub span: Span,
-    /// The call, and the time at which authentication finished.
+    /// The S3 call that the request makes, and the time at which authentication finished. `None` until both are known.
     pub identified_call: Option<(Call, Instant)>,
     /// The access key that signed the request; `None` for temporary credentials.
     pub access_key_id: Option<AccessKeyId>,
@@ -71,7 +72,7 @@ pub struct RequestContext {
     /// The session whose credentials signed the request, if this cell serves its account.
     pub session: Option<Arc<Session>>,
     /// The person who uses the credentials, for audit records (see [`Session::audit_subject`]). If another cell serves
-    /// the signer's account, the value comes from that cell's attestation of the signer.
+    /// the signer's account, that cell supplies the value when it confirms the signer's identity.
     pub audit_subject: Option<String>,
     /// The session tags in the identity token of the request.
     pub identity_token_tags: Option<SessionTags>,
@@ -82,10 +83,11 @@ pub struct RequestContext {
     pub account: Option<AccountId>,
     /// The signing key and the request's signature, which start the chain of chunk signatures in the body. Set only for
     /// Signature Version 4.
-    pub chunk_signing: Option<(SigningKey, String)>,
-    /// How many of the account's requests a rejection of this request is counted as. It exceeds 1 if this request is a
-    /// sample of requests that were rejected early. See [`super::protection`].
-    pub sample_weight: u64,
+    pub chunk_signing_seed: Option<(SigningKey, String)>,
+    /// The number of rejections to count if this request is rejected. Most requests over a limit are rejected before
+    /// their signature is verified and are not counted. A sample is verified, and each sampled request is counted for
+    /// the others too. See [`super::protection`].
+    pub rejection_sample_weight: u64,
     /// Counts the request's bytes. Set once the request has passed the account's limits.
     pub meter: Option<Arc<TrafficMeter>>,
     /// The request's share of the node's concurrency limit.
@@ -93,13 +95,14 @@ pub struct RequestContext {
     /// Marks the request as in flight, so that it can be identified and quarantined if it crashes the node.
     pub in_flight_guard: Option<InFlightGuard>,
     /// Counts the request as a running upload, which a move waits for before it blocks the account in this cell.
-    pub streamed_upload: Option<bulkhead_cell_ops::streamed::StreamedUpload>,
+    pub running_upload_guard: Option<bulkhead_cell_ops::streamed_uploads::RunningUploadGuard>,
     /// The body, until it is read.
     pub body: Option<IncomingBody>,
     /// The form fields of a PostObject request.
     pub form: Option<Form>,
-    /// The XML body of a call that takes one.
-    pub xml_body: Bytes,
+    /// The complete body of a call whose body is not object data, such as an XML document, a JSON document or an IAM
+    /// form.
+    pub buffered_body: Bytes,
     pub response_state: ResponseState,
     /// The objects or identities that the request changes, for the journals.
     pub affected_resources: AffectedResources,
@@ -150,12 +153,14 @@ impl RequestContext {
         Self {
             request_id: id,
             started_at,
-            waited: Duration::from_millis(parse_header(request_headers, headers::WAITED_MS).unwrap_or_default()),
+            earlier_attempts_wait_time: Duration::from_millis(
+                parse_header(request_headers, headers::WAITED_MS).unwrap_or_default(),
+            ),
             deadline: started_at + timeout.min(REQUEST_TIMEOUT_MAX),
-            routed_epoch: parse_header(request_headers, headers::ACCOUNT)
+            routed_account_epoch: parse_header(request_headers, headers::ACCOUNT)
                 .zip(parse_header(request_headers, headers::EPOCH)),
             is_retry: request_headers.contains_key(headers::RETRY_OF_UNKNOWN_OUTCOME),
-            key_account: parse_header(request_headers, headers::SIGNER),
+            access_key_account: parse_header(request_headers, headers::SIGNER),
             span,
             cross_cell_copy_side: None,
             identified_call: None,
@@ -169,16 +174,16 @@ impl RequestContext {
             identity_token_tags: None,
             requester: OnceLock::new(),
             account: None,
-            chunk_signing: None,
-            sample_weight: 1,
+            chunk_signing_seed: None,
+            rejection_sample_weight: 1,
             meter: None,
             admission: None,
             in_flight_guard: None,
-            streamed_upload: None,
+            running_upload_guard: None,
             body,
             form: None,
             affected_resources: AffectedResources::RequestAddress,
-            xml_body: Bytes::new(),
+            buffered_body: Bytes::new(),
             response_state: ResponseState {
                 status,
                 error_code: None,
@@ -225,14 +230,14 @@ impl RequestContext {
     }
 
     fn build_caller(&self, requester: Arc<Requester>, account: AccountId) -> Caller {
-        let Self { request_id: id, deadline, routed_epoch: route, .. } = *self;
+        let Self { request_id: id, deadline, routed_account_epoch, .. } = *self;
         let call = self.identified_call.map(|(call, _)| call);
         Caller {
             account,
             requester,
             call,
             request_id: id,
-            routed_epoch: route,
+            routed_epoch: routed_account_epoch,
             deadline,
             admission: self.admission.clone(),
         }
@@ -240,24 +245,27 @@ impl RequestContext {
 
     fn build_requester(&self) -> Requester {
         let head = Arc::clone(&self.head);
-        let document = self.xml_body.clone();
-        let form_algorithm = self.form.as_ref().and_then(Form::algorithm);
-        let time = self.cell().env.clock.wall_time();
+        let xml_body = self.buffered_body.clone();
+        let post_signature_algorithm = self.form.as_ref().and_then(Form::signature_algorithm);
+        let time = self.node().env.clock.wall_time();
         let web_identity = self.web_identity.clone();
 
-        let values = RequestConditionValues {
+        let condition_values = RequestConditionValues {
             head,
-            xml_body: document,
+            xml_body,
             time,
-            post_signature_algorithm: form_algorithm,
+            post_signature_algorithm,
             web_identity,
-            region: Arc::clone(&self.cell().region),
+            region: Arc::clone(&self.node().region),
         };
 
         Requester {
             identity: self.identity.clone(),
-            caller_policies: CallerPolicies { explains_denials: self.explains_denials, ..self.policies.clone() },
-            condition_values: Box::new(values),
+            caller_policies: CallerPolicies {
+                wants_denial_explanations: self.explains_denials,
+                ..self.policies.clone()
+            },
+            condition_values: Box::new(condition_values),
             policy_cache: self.api.policy_cache.clone(),
         }
     }
@@ -273,7 +281,7 @@ impl RequestContext {
     /// Returns the request head for modification.
     ///
     /// # Errors
-    /// Fails with `InternalError` once the head is shared.
+    /// Fails with `InternalError` once the head's `Arc` has been cloned.
     pub fn head_mut(&mut self) -> Result<&mut RequestHead, Error> {
         Ok(Arc::get_mut(&mut self.head).ok_or(Code::InternalError)?)
     }
@@ -287,7 +295,7 @@ impl RequestContext {
         }
     }
 
-    pub fn cell(&self) -> &NodeContext {
+    pub fn node(&self) -> &NodeContext {
         &self.api.cell
     }
 
@@ -313,7 +321,7 @@ impl RequestContext {
         }
         declaration.len = Some(len);
         let meter = self.meter()?;
-        object_body(self.body.take(), meter, declaration, self.chunk_signing.take())
+        object_body(self.body.take(), meter, declaration, self.chunk_signing_seed.take())
     }
 
     /// Records that the request panicked and returns the error for the client. The panic hook has already logged the
@@ -336,19 +344,19 @@ impl RequestContext {
 
     /// Counts the request's outcome for `bulkhead health`. Probes, unauthenticated requests and expected errors, such
     /// as an exceeded account limit, are left out.
-    fn count_outcome(&self) {
+    fn record_outcome_for_health(&self) {
         let ResponseState { status, error_code: code, reason, end, .. } = self.response_state;
-        let is_expected = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
+        let is_expected_error = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
             || matches!(status.as_u16(), STATUS_CLIENT_DISCONNECTED | 501);
-        if is_expected || self.account.is_none_or(|account| account == AccountId::PROBE) {
+        if is_expected_error || self.account.is_none_or(|account| account == AccountId::PROBE) {
             return;
         }
 
-        let cell = self.cell();
+        let cell = self.node();
         let has_failed = status.is_server_error() || reason.is_some() || end == ResponseEnd::Failed;
         // Ignore failures while the cell is being certified, because that load test overloads and fills the cell on
         // purpose.
-        if has_failed && cell.injector.as_ref().is_some_and(|injector| injector.is_certifying()) {
+        if has_failed && cell.fault_injector.as_ref().is_some_and(|fault_injector| fault_injector.is_certifying()) {
             return;
         }
 
@@ -362,20 +370,21 @@ impl RequestContext {
         cell.request_outcomes.record(cell.env.clock.wall_time(), group, has_failed.then_some(error_name));
     }
 
-    fn record(&mut self) {
+    fn record_metrics_and_log(&mut self) {
         let _entered = self.span.enter();
         let ResponseState { status, error_code: code, reason, ready_at, bytes_sent, end, .. } = self.response_state;
         let operation = self.operation();
         let now = self.api.cell.env.clock.now();
-        let total = now - self.started_at;
+        let total_duration = now - self.started_at;
         let authenticated_at = self.identified_call.map_or(self.started_at, |(_, identified_at)| identified_at);
         trace_context::set_attribute(&self.span, "operation", operation);
         metrics::counter!("bulkhead_s3_requests_total", "operation" => operation, "status" => status.as_str().to_owned())
             .increment(1);
-        metrics::histogram!("bulkhead_s3_request_seconds", "operation" => operation).record(total.as_secs_f64());
+        metrics::histogram!("bulkhead_s3_request_seconds", "operation" => operation)
+            .record(total_duration.as_secs_f64());
 
-        let received = self.meter.as_ref().map_or(0, |meter| meter.received_bytes());
-        for (direction, bytes) in [("in", received), ("out", bytes_sent)] {
+        let received_bytes = self.meter.as_ref().map_or(0, |meter| meter.received_bytes());
+        for (direction, bytes) in [("in", received_bytes), ("out", bytes_sent)] {
             if bytes > 0 {
                 metrics::counter!("bulkhead_s3_bytes_total", "direction" => direction).increment(bytes);
             }
@@ -383,12 +392,12 @@ impl RequestContext {
 
         let succeeded = status.as_u16() < 400 && end == ResponseEnd::Complete;
         if let Some((call, _)) = self.identified_call {
-            let is_fault = code.is_some_and(super::reply::is_cell_failure) || end == ResponseEnd::Failed;
+            let is_server_error = code.is_some_and(super::reply::is_cell_failure) || end == ResponseEnd::Failed;
             let served_request = ServedRequest {
                 class: call.class(),
-                has_failed: is_fault || status.as_u16() >= 400,
-                is_server_error: is_fault,
-                bytes_in: received,
+                has_failed: is_server_error || status.as_u16() >= 400,
+                is_server_error,
+                bytes_in: received_bytes,
                 bytes_out: bytes_sent,
             };
 
@@ -398,7 +407,7 @@ impl RequestContext {
         }
 
         if let Some(in_flight) = self.in_flight_guard.take().filter(|_| succeeded) {
-            in_flight.mark_executed();
+            in_flight.mark_completed();
         }
 
         macro_rules! log_request {
@@ -414,12 +423,12 @@ impl RequestContext {
                     code = code.map(Code::name),
                     reason = reason.map(Reason::name),
                     end = ?end,
-                    bytes_in = received,
+                    bytes_in = received_bytes,
                     bytes_out = bytes_sent,
                     verify_us = micros(authenticated_at.saturating_duration_since(self.started_at)),
                     call_us = micros(ready_at.saturating_duration_since(authenticated_at)),
                     send_us = micros(now.saturating_duration_since(ready_at)),
-                    total_us = micros(total),
+                    total_us = micros(total_duration),
                 )
             };
         }
@@ -430,7 +439,7 @@ impl RequestContext {
         match (
             status.is_server_error() || end == ResponseEnd::Failed,
             is_subject_to_sampling,
-            self.request_id.0.is_multiple_of(REQUEST_EVENT_SAMPLE),
+            self.request_id.0.is_multiple_of(REQUESTS_PER_LOG_SAMPLE),
         ) {
             (true, false, _) => log_request!(warn),
             (false, false, _) | (_, true, true) => log_request!(info),
@@ -441,11 +450,11 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
-        self.record();
-        self.count_outcome();
-        if let Some(journals) = &self.cell().journals {
-            changes::record(self, &journals.change_journal);
-            if let Err(error) = access_log::record(self, &journals.access_logs) {
+        self.record_metrics_and_log();
+        self.record_outcome_for_health();
+        if let Some(journals) = &self.node().journals {
+            audit::record(self, &journals.change_journal);
+            if let Err(error) = access_log::log_request(self, &journals.access_logs) {
                 tracing::error!(request_id = %self.request_id, %error, "the request is missing in its bucket's access \
                     log");
             }

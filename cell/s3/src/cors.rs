@@ -67,10 +67,10 @@ fn preflight_reply(head: &RequestHead, rules: &[CorsRule]) -> Result<Reply, Erro
     let requested_headers: Vec<String> = names.collect();
 
     let rule = rules.iter().find(|rule| {
-        let allows = |name: &String| {
+        let is_header_allowed = |name: &String| {
             rule.allowed_headers.iter().any(|allowed| matches_pattern(&allowed.to_ascii_lowercase(), name))
         };
-        rule_matches(rule, origin, method) && requested_headers.iter().all(allows)
+        rule_matches(rule, origin, method) && requested_headers.iter().all(is_header_allowed)
     });
 
     let rule = rule.ok_or_else(|| {
@@ -113,25 +113,25 @@ fn rule_matches(rule: &CorsRule, origin: &str, method: &str) -> bool {
 fn response_headers(rule: &CorsRule, origin: &str) -> HeaderMap {
     let allows_any_origin = rule.allowed_origins.iter().any(|allowed| allowed == "*");
     let mut headers = HeaderMap::new();
-    let mut put = |name: HeaderName, value: String| {
+    let mut insert_header = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(name, value);
         }
     };
 
-    put(header::ACCESS_CONTROL_ALLOW_ORIGIN, if allows_any_origin { "*" } else { origin }.to_owned());
-    put(header::ACCESS_CONTROL_ALLOW_METHODS, rule.allowed_methods.join(", "));
+    insert_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, if allows_any_origin { "*" } else { origin }.to_owned());
+    insert_header(header::ACCESS_CONTROL_ALLOW_METHODS, rule.allowed_methods.join(", "));
     if !allows_any_origin {
-        put(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true".to_owned());
+        insert_header(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true".to_owned());
     }
     if !rule.exposed_headers.is_empty() {
-        put(header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.exposed_headers.join(", "));
+        insert_header(header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.exposed_headers.join(", "));
     }
     if let Some(seconds) = rule.max_age_seconds {
-        put(header::ACCESS_CONTROL_MAX_AGE, seconds.to_string());
+        insert_header(header::ACCESS_CONTROL_MAX_AGE, seconds.to_string());
     }
 
-    put(header::VARY, format!("Origin, {REQUESTED_HEADERS}, {REQUESTED_METHOD}"));
+    insert_header(header::VARY, format!("Origin, {REQUESTED_HEADERS}, {REQUESTED_METHOD}"));
     headers
 }
 

@@ -19,7 +19,7 @@ const REASON_ENCODE_SET: &AsciiSet = &CONTROLS.add(b'%');
 /// Whether the client requested an explanation. The header must be signed, so that the holder of a presigned URL cannot
 /// learn about the signer's policies.
 pub fn is_explanation_requested(signature: &RequestSignature, head: &RequestHead) -> bool {
-    signature.covers(EXPLAIN_HEADER)
+    signature.is_header_signed(EXPLAIN_HEADER)
         && head.headers.get(EXPLAIN_HEADER).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 

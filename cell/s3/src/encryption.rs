@@ -7,7 +7,7 @@ use super::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::encryption::EncryptionContext;
-use bulkhead_cell_limits::encryption::{CONTEXT_BYTES_MAX, KEY_NAME_BYTES_MAX};
+use bulkhead_cell_limits::encryption::{ENCRYPTION_CONTEXT_BYTES_MAX, KEY_NAME_BYTES_MAX};
 use bulkhead_cell_ops::data_keys::{
     ARN_CONTEXT_KEY, CustomerKey, EncryptionMethod, RequestedEncryption, ResponseEncryption,
 };
@@ -17,32 +17,32 @@ use http::{HeaderMap, HeaderValue};
 use md5::{Digest as _, Md5};
 use std::net::IpAddr;
 
-/// The algorithm names of SSE-S3 and SSE-KMS. Unlike other header values, they are case-sensitive, because policy
-/// conditions compare the header exactly as it was sent.
+/// The algorithm names of SSE-S3 (`AES256`) and SSE-KMS (`aws:kms`). Unlike other header values, they are
+/// case-sensitive, because policy conditions compare the header exactly as it was sent.
 pub const AES256: &str = "AES256";
-pub const KMS: &str = "aws:kms";
+pub const AWS_KMS: &str = "aws:kms";
 
 const ALGORITHM_HEADER: &str = "x-amz-server-side-encryption";
 const KEY_ID_HEADER: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const CONTEXT_HEADER: &str = "x-amz-server-side-encryption-context";
 const BUCKET_KEY_HEADER: &str = "x-amz-server-side-encryption-bucket-key-enabled";
 /// The headers of SSE-S3 and SSE-KMS, which reads do not accept.
-pub const WRITE_ONLY_HEADERS: [&str; 4] = [ALGORITHM_HEADER, KEY_ID_HEADER, CONTEXT_HEADER, BUCKET_KEY_HEADER];
+pub const WRITE_ONLY_SSE_HEADERS: [&str; 4] = [ALGORITHM_HEADER, KEY_ID_HEADER, CONTEXT_HEADER, BUCKET_KEY_HEADER];
 
 /// The names of the headers that carry a customer-provided key (SSE-C).
-pub struct CustomerHeaders {
+pub struct CustomerKeyHeaderNames {
     pub algorithm: &'static str,
     pub key: &'static str,
     pub md5: &'static str,
 }
 
-pub const CUSTOMER_KEY_HEADERS: CustomerHeaders = CustomerHeaders {
+pub const CUSTOMER_KEY_HEADERS: CustomerKeyHeaderNames = CustomerKeyHeaderNames {
     algorithm: "x-amz-server-side-encryption-customer-algorithm",
     key: "x-amz-server-side-encryption-customer-key",
     md5: "x-amz-server-side-encryption-customer-key-md5",
 };
 /// The SSE-C headers for the source of a copy.
-pub const SOURCE_CUSTOMER_KEY_HEADERS: CustomerHeaders = CustomerHeaders {
+pub const SOURCE_CUSTOMER_KEY_HEADERS: CustomerKeyHeaderNames = CustomerKeyHeaderNames {
     algorithm: "x-amz-copy-source-server-side-encryption-customer-algorithm",
     key: "x-amz-copy-source-server-side-encryption-customer-key",
     md5: "x-amz-copy-source-server-side-encryption-customer-key-md5",
@@ -73,7 +73,7 @@ pub fn check_header_names(call: Call, head: &RequestHead) -> Result<(), Error> {
     for name in
         names.filter(|name| name.starts_with(ALGORITHM_HEADER) || name.starts_with("x-amz-copy-source-server-side-"))
     {
-        let is_accepted = if WRITE_ONLY_HEADERS.contains(&name) {
+        let is_accepted = if WRITE_ONLY_SSE_HEADERS.contains(&name) {
             WRITE_CALLS.contains(&call) || call == Call::ListParts
         } else if CUSTOMER_KEY_HEADERS.names().contains(&name) {
             true
@@ -95,9 +95,9 @@ pub fn check_header_names(call: Call, head: &RequestHead) -> Result<(), Error> {
 ///
 /// # Errors
 /// Fails if a header is malformed, or if two headers contradict each other.
-pub fn parse_requested(head: &RequestHead) -> Result<RequestedEncryption, Error> {
+pub fn parse_requested_encryption(head: &RequestHead) -> Result<RequestedEncryption, Error> {
     let algorithm = head.header_text(ALGORITHM_HEADER)?;
-    let key = head.header_text(KEY_ID_HEADER)?;
+    let kms_key_id = head.header_text(KEY_ID_HEADER)?;
     let context = head.header_text(CONTEXT_HEADER)?;
     let method = match (algorithm, CUSTOMER_KEY_HEADERS.parse_key(head)?) {
         (Some(_), Some(_)) => {
@@ -106,10 +106,10 @@ pub fn parse_requested(head: &RequestHead) -> Result<RequestedEncryption, Error>
             return Err(invalid_argument(message));
         }
         (Some(name), None) if is_kms(name)? => Some(EncryptionMethod::SseKms {
-            key: key.map(parse_key_name).transpose()?,
+            key: kms_key_id.map(parse_kms_key_reference).transpose()?,
             context: context.map(parse_encryption_context).transpose()?.unwrap_or_default(),
         }),
-        _ if key.is_some() || context.is_some() => {
+        _ if kms_key_id.is_some() || context.is_some() => {
             let message = "Server Side Encryption with AWS KMS managed key requires HTTP header \
                 x-amz-server-side-encryption : aws:kms";
             return Err(invalid_argument(message));
@@ -118,10 +118,12 @@ pub fn parse_requested(head: &RequestHead) -> Result<RequestedEncryption, Error>
         (None, customer_key) => customer_key.map(EncryptionMethod::SseC),
     };
 
-    let bucket_key = head.header_text(BUCKET_KEY_HEADER)?.map(|text| text.to_ascii_lowercase().parse()).transpose();
+    let uses_bucket_key =
+        head.header_text(BUCKET_KEY_HEADER)?.map(|text| text.to_ascii_lowercase().parse()).transpose();
     Ok(RequestedEncryption {
         method,
-        bucket_key: bucket_key.map_err(|_| invalid_argument(format!("{BUCKET_KEY_HEADER} must be true or false.")))?,
+        uses_bucket_key: uses_bucket_key
+            .map_err(|_| invalid_argument(format!("{BUCKET_KEY_HEADER} must be true or false.")))?,
     })
 }
 
@@ -132,7 +134,7 @@ pub fn parse_requested(head: &RequestHead) -> Result<RequestedEncryption, Error>
 pub fn is_kms(algorithm: &str) -> Result<bool, Error> {
     match algorithm {
         AES256 => Ok(false),
-        KMS => Ok(true),
+        AWS_KMS => Ok(true),
         "aws:kms:dsse" => {
             Err(Error::new(Code::NotImplemented, "aws:kms:dsse is not implemented. Use AES256 or aws:kms."))
         }
@@ -142,7 +144,7 @@ pub fn is_kms(algorithm: &str) -> Result<bool, Error> {
 
 /// # Errors
 /// Fails if `text` is too long for a key id, ARN or alias, or has invalid characters.
-pub fn parse_key_name(text: &str) -> Result<String, Error> {
+pub fn parse_kms_key_reference(text: &str) -> Result<String, Error> {
     if text.len() > KEY_NAME_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         let max = KEY_NAME_BYTES_MAX;
         return Err(invalid_argument(format!(
@@ -155,16 +157,17 @@ pub fn parse_key_name(text: &str) -> Result<String, Error> {
 /// # Errors
 /// Fails if `text` is too long or is not a base64-encoded JSON object with string values.
 pub fn parse_encryption_context(text: &str) -> Result<EncryptionContext, Error> {
-    let json = BASE64.decode(text).ok().filter(|json| json.len() <= CONTEXT_BYTES_MAX);
+    let json = BASE64.decode(text).ok().filter(|json| json.len() <= ENCRYPTION_CONTEXT_BYTES_MAX);
     let context: EncryptionContext = json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
         invalid_argument(format!(
             "The header '{CONTEXT_HEADER}' shall be Base64-encoded UTF-8 string holding JSON which represents a \
-             string-string map, of at most {CONTEXT_BYTES_MAX} bytes"
+             string-string map, of at most {ENCRYPTION_CONTEXT_BYTES_MAX} bytes"
         ))
     })?;
 
-    // Policies match context keys case-insensitively. Reject other spellings of the ARN key that S3 adds, so that a
-    // client cannot supply a value that a policy would mistake for it.
+    // S3 adds the object's ARN to the context under `ARN_CONTEXT_KEY`, and policies match context keys
+    // case-insensitively. Reject other spellings of that key, so that a client cannot supply a value that a policy
+    // would mistake for the ARN.
     if context.keys().any(|name| name != ARN_CONTEXT_KEY && name.eq_ignore_ascii_case(ARN_CONTEXT_KEY)) {
         return Err(invalid_argument(format!(
             "The header '{CONTEXT_HEADER}' must spell {ARN_CONTEXT_KEY} in lower case."
@@ -173,7 +176,7 @@ pub fn parse_encryption_context(text: &str) -> Result<EncryptionContext, Error> 
     Ok(context)
 }
 
-impl CustomerHeaders {
+impl CustomerKeyHeaderNames {
     fn names(&self) -> [&'static str; 3] {
         [self.algorithm, self.key, self.md5]
     }
@@ -221,7 +224,7 @@ impl CustomerHeaders {
 
 /// Whether the request came over TLS, or from the router's own machine.
 fn is_secure(head: &RequestHead) -> Result<bool, Error> {
-    let is_local = |client: &str| client.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
+    let is_local = |client_ip: &str| client_ip.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
     Ok(head.headers.contains_key(headers::TLS_VERSION) || head.header_text(headers::CLIENT_IP)?.is_none_or(is_local))
 }
 
@@ -229,9 +232,9 @@ fn is_secure(head: &RequestHead) -> Result<bool, Error> {
 pub fn with_encryption_headers(
     mut reply: Reply,
     encryption: Option<&ResponseEncryption>,
-    request: &RequestHead,
+    request_head: &RequestHead,
 ) -> Reply {
-    insert_headers(&mut reply.headers, encryption, request);
+    insert_headers(&mut reply.headers, encryption, request_head);
     if let Some(ResponseEncryption::SseKms { context, .. }) = encryption
         && !context.is_empty()
     {
@@ -246,23 +249,23 @@ pub fn with_encryption_headers(
 pub fn insert_headers(
     response_headers: &mut HeaderMap,
     encryption: Option<&ResponseEncryption>,
-    request: &RequestHead,
+    request_head: &RequestHead,
 ) {
     let static_value = HeaderValue::from_static;
     match encryption {
         None => {}
         Some(ResponseEncryption::SseS3) => drop(response_headers.insert(ALGORITHM_HEADER, static_value(AES256))),
-        Some(ResponseEncryption::SseKms { arn, bucket_key, .. }) => {
-            response_headers.insert(ALGORITHM_HEADER, static_value(KMS));
+        Some(ResponseEncryption::SseKms { arn, uses_bucket_key, .. }) => {
+            response_headers.insert(ALGORITHM_HEADER, static_value(AWS_KMS));
             response_headers
                 .extend(HeaderValue::try_from(arn).map(|arn| (http::HeaderName::from_static(KEY_ID_HEADER), arn)));
-            if *bucket_key {
+            if *uses_bucket_key {
                 response_headers.insert(BUCKET_KEY_HEADER, static_value("true"));
             }
         }
         Some(ResponseEncryption::SseC) => {
             response_headers.insert(CUSTOMER_KEY_HEADERS.algorithm, static_value(AES256));
-            if let Some(md5) = request.headers.get(CUSTOMER_KEY_HEADERS.md5) {
+            if let Some(md5) = request_head.headers.get(CUSTOMER_KEY_HEADERS.md5) {
                 response_headers.insert(CUSTOMER_KEY_HEADERS.md5, md5.clone());
             }
         }
@@ -280,9 +283,9 @@ mod tests {
 
     #[test]
     fn algorithm_header_is_rejected_on_reads_and_ignored_on_deletes() {
-        let request = test_head("GET", "/b/k", &[(ALGORITHM_HEADER, AES256)]);
+        let request_head = test_head("GET", "/b/k", &[(ALGORITHM_HEADER, AES256)]);
         for (call, is_accepted) in [(Call::GetObject, false), (Call::HeadObject, false), (Call::DeleteObject, true)] {
-            assert_eq!(check_header_names(call, &request).is_ok(), is_accepted, "{}", call.name());
+            assert_eq!(check_header_names(call, &request_head).is_ok(), is_accepted, "{}", call.name());
         }
     }
 
@@ -290,7 +293,8 @@ mod tests {
     fn customer_key_requires_tls_or_loopback() {
         let key = BASE64.encode([1; 32]);
         let md5 = BASE64.encode(Md5::digest([1; 32]));
-        for (client, tls, is_accepted) in [("192.0.2.1", false, false), ("192.0.2.1", true, true), ("::1", false, true)]
+        for (client_ip, tls, is_accepted) in
+            [("192.0.2.1", false, false), ("192.0.2.1", true, true), ("::1", false, true)]
         {
             let mut request_headers = vec![
                 (CUSTOMER_KEY_HEADERS.algorithm, AES256),
@@ -298,10 +302,11 @@ mod tests {
                 (CUSTOMER_KEY_HEADERS.md5, &md5),
             ];
 
-            request_headers
-                .extend([(headers::CLIENT_IP, client)].into_iter().chain(tls.then_some((headers::TLS_VERSION, "1.3"))));
+            request_headers.extend(
+                [(headers::CLIENT_IP, client_ip)].into_iter().chain(tls.then_some((headers::TLS_VERSION, "1.3"))),
+            );
             let result = CUSTOMER_KEY_HEADERS.parse_key(&test_head("PUT", "/b/k", &request_headers));
-            assert_eq!(result.as_ref().ok(), is_accepted.then_some(&Some(CustomerKey([1; 32]))), "{client} {tls}");
+            assert_eq!(result.as_ref().ok(), is_accepted.then_some(&Some(CustomerKey([1; 32]))), "{client_ip} {tls}");
             assert!(result.err().is_none_or(|error| error.message.contains("secure connection")));
         }
     }

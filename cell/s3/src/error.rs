@@ -3,7 +3,7 @@
 //! The errors of [`bulkhead_cell_ops`] are matched without a `_` arm, so that adding an error there fails to compile
 //! until it is mapped here.
 
-use super::headers::{DELETE_MARKER, VERSION_ID};
+use super::headers::{DELETE_MARKER_HEADER, VERSION_ID_HEADER};
 use bulkhead_cell_index::{
     command::{BucketModeConflict, CapacityDimension, Rejection},
     date::http_date,
@@ -188,7 +188,8 @@ impl Error {
         self
     }
 
-    /// Sets the reason for a rejection and appends it to the message.
+    /// Records why the request was rejected, such as overload or a lack of space, and appends that reason to the
+    /// message.
     #[must_use]
     pub fn with_reason(self, reason: Reason) -> Self {
         Self { message: format!("{} (reason: {reason})", self.message).into(), reason: Some(reason), ..self }
@@ -212,7 +213,7 @@ impl Error {
     }
 
     /// Sets [`headers::REJECTED_COUNT`], which tells the router to count this rejection as `request_count` rejected
-    /// requests of the account.
+    /// requests of the account. The count differs from 1 if rejections are sampled.
     #[must_use]
     pub fn with_rejection_count(self, request_count: u64) -> Self {
         self.with_header(HeaderName::from_static(headers::REJECTED_COUNT), HeaderValue::from(request_count))
@@ -253,7 +254,7 @@ impl From<OpError> for Error {
         match &error {
             OpError::Rejected(rejection) => from_rejection(rejection),
             OpError::AccessDenied(denial) => super::denials::denial_error(denial.clone()),
-            OpError::AclsDisabled => acls_disabled(),
+            OpError::AclsDisabled => acls_disabled_error(),
             OpError::Identity(error) => from_identity_error(error),
             OpError::Kms(error) => from_kms_error(error),
             OpError::Messaging { code, message } => {
@@ -264,7 +265,7 @@ impl From<OpError> for Error {
                 Self::new(Code::SlowDown, message).with_reason(Reason::KeyUnavailable).with_retry_after(5)
             }
             OpError::UpgradeRequired(_) => Self::new(Code::NotImplemented, error.to_string()),
-            OpError::NotModified(head) => not_modified(head),
+            OpError::NotModified(metadata) => not_modified_error(metadata),
             OpError::ReadConditionFailed(condition) => {
                 Self::new(Code::PreconditionFailed, format!("{}: {condition}", Code::PreconditionFailed.message()))
             }
@@ -272,7 +273,7 @@ impl From<OpError> for Error {
                 Self::from(Code::InvalidRange).with_header(header::CONTENT_RANGE, format!("bytes */{len}"))
             }
             OpError::InvalidPartNumber { .. } => Code::InvalidPartNumber.into(),
-            OpError::BadDigest(digest) => bad_digest(*digest),
+            OpError::BadDigest(digest) => bad_digest_error(*digest),
             OpError::IncompleteBody { .. } => Code::IncompleteBody.into(),
             OpError::BodyLongerThanDeclared { .. } => Self::new(
                 Code::IncompleteBody,
@@ -303,16 +304,16 @@ impl From<OpError> for Error {
             OpError::SlowDown(reason) => {
                 Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1).mark_not_executed()
             }
-            // Do not set `mark_not_executed`, which would make the router retry. Retries for a moving account would use
-            // up the retry budget that all accounts share.
+            // Do not call `mark_not_executed`, which would make the router retry. Retries for a moving account would
+            // use up the retry budget that all accounts share.
             OpError::Overloaded(reason @ Reason::AccountMoves) => {
-                let header_name = HeaderName::from_static(headers::MOVING);
+                let header_name = HeaderName::from_static(headers::ACCOUNT_MOVING);
                 Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1).with_header(header_name, "1")
             }
             OpError::Overloaded(reason) => Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1),
-            OpError::DiskFull => disk_full(),
+            OpError::DiskFull => disk_full_error(),
             OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed(),
-            OpError::NoQuorum => no_quorum(),
+            OpError::NoQuorum => no_quorum_error(),
             OpError::OutcomeUnknown(_) => {
                 let message = "The outcome of the request is not known. It may have succeeded.";
                 let header_name = HeaderName::from_static(headers::OUTCOME_UNKNOWN);
@@ -324,7 +325,7 @@ impl From<OpError> for Error {
 }
 
 /// The error while this node cannot reach a majority of its cell.
-pub fn no_quorum() -> Error {
+pub fn no_quorum_error() -> Error {
     let message = "Most nodes of the cell that holds this account do not answer. The request was not executed. Reads \
         and writes will fail until the nodes recover. Please try again.";
     let header_name = HeaderName::from_static(headers::NO_QUORUM);
@@ -335,9 +336,9 @@ pub fn no_quorum() -> Error {
         .mark_not_executed()
 }
 
-/// Returns the error for full disks. `mark_not_executed` is not set, because the whole cell is full and other nodes
-/// would reject the request too.
-fn disk_full() -> Error {
+/// Returns the error for full disks. It is not marked for a retry by the router, because the whole cell is full and
+/// other nodes would reject the request too.
+fn disk_full_error() -> Error {
     Error::new(
         Code::SlowDown,
         "The disks of the cell that holds this bucket are full. Writes will fail until space is freed. You can still \
@@ -347,7 +348,7 @@ fn disk_full() -> Error {
     .with_retry_after(30)
 }
 
-fn acls_disabled() -> Error {
+fn acls_disabled_error() -> Error {
     let code = Code::AccessControlListNotSupported;
     let advice = "Use a bucket policy instead, or enable ACLs with PutBucketOwnershipControls.";
     Error::new(code, format!("{}. {advice}", code.message()))
@@ -381,20 +382,21 @@ fn from_kms_error(error: &KmsError) -> Error {
 }
 
 /// Builds the `304 Not Modified` response, with the headers that a cache needs to revalidate its copy.
-fn not_modified(head: &ObjectMetadata) -> Error {
+fn not_modified_error(metadata: &ObjectMetadata) -> Error {
     let error = Error::from(Code::NotModified)
-        .with_header(header::ETAG, format!("\"{}\"", etag::format(&head.etag)))
-        .with_header(header::LAST_MODIFIED, http_date(head.modified_at));
+        .with_header(header::ETAG, format!("\"{}\"", etag::format(&metadata.etag)))
+        .with_header(header::LAST_MODIFIED, http_date(metadata.modified_at));
     let cache_headers =
-        [(header::CACHE_CONTROL, &head.headers.cache_control), (header::EXPIRES, &head.headers.expires)];
+        [(header::CACHE_CONTROL, &metadata.headers.cache_control), (header::EXPIRES, &metadata.headers.expires)];
     let cache_headers = cache_headers.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
     cache_headers.fold(error, |error, (name, value)| error.with_header(name, value))
 }
 
 fn from_rejection(rejection: &Rejection) -> Error {
     let code = match rejection {
-        Rejection::AccountMoved { current } => {
-            return Error::from(Code::Moved).with_header(HeaderName::from_static(headers::MOVED), current.to_string());
+        Rejection::AccountMoved { current_epoch } => {
+            return Error::from(Code::Moved)
+                .with_header(HeaderName::from_static(headers::ACCOUNT_MOVED), current_epoch.to_string());
         }
         Rejection::NoSuchAccount => Code::AccessDenied,
         // Only admin API commands produce these rejections.
@@ -406,7 +408,7 @@ fn from_rejection(rejection: &Rejection) -> Error {
         | Rejection::TooManyFeedConsumers { .. }
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
-        | Rejection::UnexpectedPresence(_)
+        | Rejection::UnexpectedAccountState(_)
         | Rejection::ClockBehind
         | Rejection::RewindInProgress
         | Rejection::OutsideUndoLog
@@ -432,27 +434,29 @@ fn from_rejection(rejection: &Rejection) -> Error {
             return Error::new(Code::InvalidPart, format!("{} (part {number})", Code::InvalidPart.message()));
         }
         Rejection::InvalidPartOrder => Code::InvalidPartOrder,
-        Rejection::EntityTooSmall { .. } => return with_details(Code::EntityTooSmall, rejection),
-        Rejection::EntityTooLarge { .. } => return with_details(Code::EntityTooLarge, rejection),
+        Rejection::EntityTooSmall { .. } => return error_with_rejection_details(Code::EntityTooSmall, rejection),
+        Rejection::EntityTooLarge { .. } => return error_with_rejection_details(Code::EntityTooLarge, rejection),
         Rejection::BadDigest => {
             return Error::new(Code::BadDigest, "The checksum you specified does not match that of the whole object.");
         }
         // Return 507, which clients do not retry, because a retry could not succeed.
-        Rejection::CellFull { dimension, used, max } => return cell_full(*dimension, *used, *max),
+        Rejection::CellFull { dimension, used, max } => return cell_full_error(*dimension, *used, *max),
         // Return `QuotaExceeded`, as other S3-compatible stores do.
-        Rejection::AccountQuotaExceeded { dimension, used, max } => return over_quota(*dimension, *used, *max),
-        Rejection::TooManyBuckets { .. } => return with_details(Code::TooManyBuckets, rejection),
-        Rejection::TooManyDeletes { .. } => return with_details(Code::MalformedXML, rejection),
-        Rejection::ObjectLocked { until } => return object_locked(*until),
+        Rejection::AccountQuotaExceeded { dimension, used, max } => {
+            return quota_exceeded_error(*dimension, *used, *max);
+        }
+        Rejection::TooManyBuckets { .. } => return error_with_rejection_details(Code::TooManyBuckets, rejection),
+        Rejection::TooManyDeletes { .. } => return error_with_rejection_details(Code::MalformedXML, rejection),
+        Rejection::ObjectLocked { until } => return object_locked_error(*until),
         Rejection::NoSuchVersion => Code::NoSuchVersion,
         Rejection::TooManyTags { .. } => return Error::new(Code::BadRequest, rejection.to_string()),
         Rejection::ObjectLockNotEnabled => {
             return Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
         }
         Rejection::BucketModeConflict(conflict) => {
-            return Error::new(Code::InvalidBucketState, conflict_message(*conflict));
+            return Error::new(Code::InvalidBucketState, bucket_mode_conflict_message(*conflict));
         }
-        Rejection::IsDeleteMarker { version, is_current } => return delete_marker(*version, *is_current),
+        Rejection::IsDeleteMarker { version, is_current } => return delete_marker_error(*version, *is_current),
         Rejection::TooManyUploads { .. } => {
             return Error::new(Code::InvalidRequest, format!("There are too many uploads in progress: {rejection}"));
         }
@@ -491,7 +495,7 @@ fn from_queue_rejection(rejection: QueueRejection) -> Error {
     Error { messaging_error_name: Some(name), ..Error::new(Code::InvalidArgument, message) }
 }
 
-fn object_locked(until: Option<Timestamp>) -> Error {
+fn object_locked_error(until: Option<Timestamp>) -> Error {
     let until =
         until.map_or_else(|| "while it has a legal hold".to_owned(), |until| format!("until {}", http_date(until)));
     Error::new(
@@ -500,12 +504,12 @@ fn object_locked(until: Option<Timestamp>) -> Error {
     )
 }
 
-fn conflict_message(conflict: BucketModeConflict) -> &'static str {
+fn bucket_mode_conflict_message(conflict: BucketModeConflict) -> &'static str {
     match conflict {
         BucketModeConflict::LockWithoutVersioning => {
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         }
-        BucketModeConflict::SuspendedUnderLock => {
+        BucketModeConflict::SuspendVersioningWithObjectLock => {
             "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
         }
     }
@@ -513,21 +517,23 @@ fn conflict_message(conflict: BucketModeConflict) -> &'static str {
 
 /// Returns `404` if a read without a version id finds a delete marker, and `405` if the request specifies the marker's
 /// version id.
-fn delete_marker(version: Version, is_current: bool) -> Error {
+fn delete_marker_error(version: Version, is_current: bool) -> Error {
     let error = if is_current {
         Error::from(Code::NoSuchKey)
     } else {
         let error = Error::from(Code::MethodNotAllowed).with_header(header::ALLOW, "DELETE");
         error.with_header(header::LAST_MODIFIED, http_date(version.id.written_at()))
     };
-    error.with_header(DELETE_MARKER, "true").with_header(VERSION_ID, version_id::format(version.client_version_id()))
+    error
+        .with_header(DELETE_MARKER_HEADER, "true")
+        .with_header(VERSION_ID_HEADER, version_id::format(version.client_version_id()))
 }
 
-fn with_details(code: Code, rejection: &Rejection) -> Error {
+fn error_with_rejection_details(code: Code, rejection: &Rejection) -> Error {
     Error::new(code, format!("{}: {rejection}", code.message()))
 }
 
-fn bad_digest(digest: DigestKind) -> Error {
+fn bad_digest_error(digest: DigestKind) -> Error {
     match digest {
         DigestKind::ContentMd5 => Code::BadDigest.into(),
         DigestKind::ContentSha256 => Code::XAmzContentSHA256Mismatch.into(),
@@ -561,13 +567,13 @@ fn from_body_error(error: &BodyError) -> Error {
     }
 }
 
-fn cell_full(dimension: CapacityDimension, used: u64, max: u64) -> Error {
+fn cell_full_error(dimension: CapacityDimension, used: u64, max: u64) -> Error {
     let usage = format_usage(dimension, used, max);
     let message = format!("The request would exceed the cell's capacity ({usage}). Contact your operator.");
     Error::new(Code::InsufficientStorage, message)
 }
 
-fn over_quota(dimension: CapacityDimension, used: u64, max: u64) -> Error {
+fn quota_exceeded_error(dimension: CapacityDimension, used: u64, max: u64) -> Error {
     let usage = format_usage(dimension, used, max);
     let advice = "Delete objects or ask your operator to raise the quota.";
     Error::new(Code::QuotaExceeded, format!("The request would exceed the account's quota ({usage}). {advice}"))
@@ -611,9 +617,12 @@ mod tests {
             assert_eq!(has_header(error.clone(), headers::OUTCOME_UNKNOWN), is_outcome_unknown, "{error}");
         }
 
-        let moved_error = Error::from(OpError::from(Rejection::AccountMoved { current: Epoch(3) }));
+        let moved_error = Error::from(OpError::from(Rejection::AccountMoved { current_epoch: Epoch(3) }));
         assert_eq!(moved_error.code.status().as_u16(), 421);
-        assert_eq!(moved_error.headers, [(HeaderName::from_static(headers::MOVED), HeaderValue::from_static("3"))]);
+        assert_eq!(
+            moved_error.headers,
+            [(HeaderName::from_static(headers::ACCOUNT_MOVED), HeaderValue::from_static("3"))]
+        );
     }
 
     #[test]

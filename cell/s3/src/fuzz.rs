@@ -13,15 +13,15 @@ use super::{
     body_declaration::BodyDeclaration,
     calls::{locks, tags},
     chunked::{Decoder, SignatureChain, Trailers},
+    condition_values::RequestConditionValues,
     head::RequestHead,
     headers::content_headers,
     signature::{CredentialScope, RequestSignature, SigningKey, SigningKeyCache},
-    values::RequestConditionValues,
 };
 use bulkhead_cell_index::date::parse_amz_date;
 use bulkhead_cell_ops::body::BodyError;
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, Values as _};
+use bulkhead_policy::{ConditionValueSource as _, Key};
 use bytes::Bytes;
 use http::Method;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 
 /// The input is an HTTP request. Its head is parsed and its signature is checked.
 pub fn heads(input: &[u8]) {
-    let Some((parts, document)) = bulkhead_fuzzing::parse_request(input) else { return };
+    let Some((parts, body)) = bulkhead_fuzzing::parse_request(input) else { return };
     let mut head = RequestHead::new(parts);
     if head.parse_address(&["s3.test".to_owned()]).is_err() {
         return;
@@ -48,18 +48,18 @@ pub fn heads(input: &[u8]) {
     let _ =
         (head.identify_call(), BodyDeclaration::from_headers(&head), content_headers(&head), tags::from_header(&head));
     let _ = (locks::from_headers(&head), locks::requests_governance_bypass(&head));
-    let document = Bytes::copy_from_slice(document);
+    let xml_body = Bytes::copy_from_slice(body);
     let head = Arc::new(head);
     let time = Timestamp(1_369_353_600_000);
-    let values = RequestConditionValues {
+    let condition_values = RequestConditionValues {
         head,
-        xml_body: document,
+        xml_body,
         time,
         post_signature_algorithm: None,
         web_identity: None,
         region: "us-east-1".into(),
     };
-    Key::names().filter_map(|name| Key::parse(&name)).for_each(|key| drop(values.get(&key)));
+    Key::names().filter_map(|name| Key::parse(&name)).for_each(|key| drop(condition_values.get(&key)));
 }
 
 /// Asserts that a valid signature becomes invalid if the secret or the HTTP method changes.
@@ -74,13 +74,13 @@ fn check_signature(signature: &RequestSignature, head: &mut RequestHead) {
     }
 }
 
-/// Checks that the result does not depend on how the body is split into pieces, and that a signed body decodes to the
-/// same content with and without signature verification.
+/// Checks that the result does not depend on how the input is split into fragments, and that a signed body decodes to
+/// the same content with and without signature verification.
 pub fn chunked_bodies(input: &[u8]) {
     let unsigned_result = decode(Decoder::unsigned(), input, input.len());
     assert_eq!(unsigned_result, decode(Decoder::unsigned(), input, 1));
     for has_signed_trailer in [false, true] {
-        let signed_result = decode(Decoder::signed(signature_chain(), has_signed_trailer), input, input.len());
+        let signed_result = decode(Decoder::signed(seed_signature_chain(), has_signed_trailer), input, input.len());
         assert!(signed_result.is_err() || signed_result == unsigned_result, "{signed_result:?}");
     }
 
@@ -94,10 +94,10 @@ pub fn chunked_bodies(input: &[u8]) {
     assert_eq!(decode(Decoder::unsigned(), &reencoded, 7), Ok((payload, trailers)));
 }
 
-fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
+fn decode(mut decoder: Decoder, encoded: &[u8], fragment_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
     let mut payload = Vec::new();
-    for piece in encoded.chunks(piece_bytes.max(1)) {
-        let mut input = Bytes::copy_from_slice(piece);
+    for fragment in encoded.chunks(fragment_bytes.max(1)) {
+        let mut input = Bytes::copy_from_slice(fragment);
         while let Some(bytes) = decoder.next_payload(&mut input)? {
             payload.extend_from_slice(&bytes);
         }
@@ -106,7 +106,7 @@ fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(V
 }
 
 /// Returns the signature chain with which the seed inputs are signed.
-fn signature_chain() -> SignatureChain {
+fn seed_signature_chain() -> SignatureChain {
     let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
     let date = parse_amz_date("20130524T000000Z").expect("a date");
     SignatureChain { key: SigningKey::new([0; 32], &scope, date), previous_signature: "0".repeat(64) }
@@ -128,5 +128,5 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 11] = [
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {
-    bulkhead_fuzzing::replay(&TARGETS);
+    bulkhead_fuzzing::run_seeds_and_mutations(&TARGETS);
 }

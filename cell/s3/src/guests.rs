@@ -29,14 +29,18 @@ impl S3Api {
             return Err(Error::new(Code::InvalidRequest, message));
         }
         cx.identity = bulkhead_policy::Caller::Anonymous;
-        self.accept_guest(cx, call).await
+        self.accept_if_bucket_grants_access(cx, call).await
     }
 
     /// Accepts a request if its bucket grants access to the caller.
     ///
     /// # Errors
     /// Fails with `AccessDenied` or `NoSuchBucket`.
-    pub(super) async fn accept_guest(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
+    pub(super) async fn accept_if_bucket_grants_access(
+        &self,
+        cx: &mut RequestContext,
+        call: Call,
+    ) -> Result<(), Error> {
         let Some(bucket_name) = cx.head.address.bucket.clone().filter(|_| call.messaging_service().is_none()) else {
             return Err(Code::AccessDenied.into());
         };
@@ -68,7 +72,7 @@ fn authorise_guest(
         (Call::DeleteObjects, _) => (Call::DeleteObject, Resource::from((bucket_name, &wildcard_key))),
         (call @ (Call::AbortMultipartUpload | Call::ListParts), Some(key)) => {
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default())?;
-            (call, uploads::resource(cx.cell(), &cx.identity, (bucket_name, key), upload)?)
+            (call, uploads::resource_for_abort_or_list(cx.node(), &cx.identity, (bucket_name, key), upload)?)
         }
         (call @ (Call::UploadPart | Call::UploadPartCopy | Call::CompleteMultipartUpload), Some(key)) => {
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The head of a request, parsed once: its address, query parameters and headers.
+//! The head of a request, parsed once: its address (the bucket and object key), query parameters and headers.
 
 use super::error::{Code, Error};
 use bulkhead_model::headers;
@@ -52,8 +52,10 @@ impl RequestHead {
         let host = self.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let website_bucket = self.headers.get(headers::WEBSITE_BUCKET).and_then(|bucket| bucket.to_str().ok());
         let host_bucket = if self.headers.contains_key(headers::ACCOUNT_HOST) {
-            let target =
-                self.uri.path_and_query().and_then(|path| path.as_str().strip_prefix(headers::ACCOUNT_HOST_PREFIX));
+            let target = self
+                .uri
+                .path_and_query()
+                .and_then(|path| path.as_str().strip_prefix(headers::ACCOUNT_HOST_PATH_PREFIX));
             self.uri = target.and_then(|target| target.parse().ok()).ok_or(Code::InvalidURI)?;
             bucket_in_cell_endpoint_host(without_port(host), domains)
         } else {
@@ -106,21 +108,21 @@ impl RequestHead {
             self.headers.contains_key(name)
         });
         result.map_err(|error| match error {
-            UnknownCall::Method => Code::MethodNotAllowed.into(),
-            UnknownCall::Conflict(names) => {
+            UnknownCall::UnsupportedMethod => Code::MethodNotAllowed.into(),
+            UnknownCall::ConflictingSubresources(names) => {
                 let message = format!("Conflicting query string parameters: {}", names.join(", "));
                 Error::new(Code::InvalidArgument, message)
             }
-            UnknownCall::Misplaced(_, name) if name == "versionId" => {
+            UnknownCall::InapplicableParameter(_, name) if name == "versionId" => {
                 Error::new(Code::InvalidArgument, "This operation does not accept a version-id.")
             }
-            UnknownCall::Misplaced(call, name) => {
+            UnknownCall::InapplicableParameter(call, name) => {
                 Error::new(Code::InvalidArgument, format!("{} does not accept the parameter {name}.", call.name()))
             }
-            UnknownCall::Unknown(name) if name == "list-type" => {
+            UnknownCall::UnknownSubresource(name) if name == "list-type" => {
                 Error::new(Code::InvalidArgument, "Invalid List Type specified in Request")
             }
-            UnknownCall::Unknown(name) => {
+            UnknownCall::UnknownSubresource(name) => {
                 Error::new(Code::NotImplemented, format!("The query parameter {name} is not implemented."))
             }
         })
@@ -176,9 +178,9 @@ pub mod tests {
 
     #[test]
     fn query_parameters_become_headers_except_checksum_and_signature() {
-        let query = "/b/k?x-amz-meta-a=1&X-Amz-Acl=private&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32\
+        let target = "/b/k?x-amz-meta-a=1&X-Amz-Acl=private&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32\
                      &X-Amz-Date=1&partNumber=1";
-        let mut head = test_head("GET", query, &[("x-amz-meta-a", "2")]);
+        let mut head = test_head("GET", target, &[("x-amz-meta-a", "2")]);
         head.add_headers_from_query().expect("valid");
         let text = |name| head.header_text(name).expect("valid");
         assert_eq!((text("x-amz-meta-a"), text("x-amz-acl")), (Some("2"), Some("private")));
@@ -195,7 +197,7 @@ pub mod tests {
             ("PUT", "/b/k?append", Code::NotImplemented),
         ] {
             assert_eq!(
-                test_head(method, target, &[]).identify_call().expect_err("refused").code,
+                test_head(method, target, &[]).identify_call().expect_err("the request matches no call").code,
                 code,
                 "{method} {target}"
             );

@@ -31,10 +31,10 @@ pub const WEBSITE_REDIRECT: &str = "x-amz-website-redirect-location";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 /// The restore expiry date that is reported for objects in archival storage classes (the year 2100). Such objects are
 /// always readable, but clients expect a date.
-pub const RESTORED_UNTIL: Timestamp = Timestamp(4_102_444_800_000);
+pub const REPORTED_RESTORE_EXPIRY: Timestamp = Timestamp(4_102_444_800_000);
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
-pub const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
-pub const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
+pub const VERSION_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-version-id");
+pub const DELETE_MARKER_HEADER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
 const EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");
 const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
 
@@ -63,7 +63,7 @@ pub fn content_headers(head: &RequestHead) -> Result<ContentHeaders, Error> {
 
     let headers = ContentHeaders {
         content_type: ascii_header("content-type")?,
-        content_encoding: stored_encoding(&head.headers)?,
+        content_encoding: content_encoding_to_store(&head.headers)?,
         content_language: ascii_header("content-language")?,
         content_disposition: utf8_header("content-disposition")?,
         cache_control: ascii_header("cache-control")?,
@@ -95,7 +95,7 @@ pub fn parse_storage_class(name: &str) -> Result<StorageClass, Error> {
 
 /// Returns the content encoding without `aws-chunked`, which applies only to the transfer. All header lines are read,
 /// because the Java and Go SDKs send `aws-chunked` in a separate one.
-fn stored_encoding(headers: &HeaderMap) -> Result<Option<String>, Error> {
+fn content_encoding_to_store(headers: &HeaderMap) -> Result<Option<String>, Error> {
     let mut encodings = Vec::new();
     for value in headers.get_all(header::CONTENT_ENCODING) {
         let codings = value.to_str().map_err(|_| not_utf8_error("content-encoding"))?.split(',').map(str::trim);
@@ -143,16 +143,16 @@ pub struct OptionalHeaders {
 /// # Errors
 /// Fails if an override in the query is not a valid header value.
 pub fn object_headers(
-    object: &ObjectMetadata,
+    metadata: &ObjectMetadata,
     optional_headers: OptionalHeaders,
-    request: &RequestHead,
+    request_head: &RequestHead,
 ) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::with_capacity(16);
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    insert_header(&mut headers, header::ETAG, &format!("\"{}\"", etag::format(&object.etag)))?;
-    insert_header(&mut headers, header::LAST_MODIFIED, &http_date(object.modified_at))?;
+    insert_header(&mut headers, header::ETAG, &format!("\"{}\"", etag::format(&metadata.etag)))?;
+    insert_header(&mut headers, header::LAST_MODIFIED, &http_date(metadata.modified_at))?;
 
-    let stored_headers = &object.headers;
+    let stored_headers = &metadata.headers;
     insert_header(
         &mut headers,
         header::CONTENT_TYPE,
@@ -177,7 +177,7 @@ pub fn object_headers(
     }
 
     if stored_headers.storage_class().is_archival() {
-        let status = format!(r#"ongoing-request="false", expiry-date="{}""#, http_date(RESTORED_UNTIL));
+        let status = format!(r#"ongoing-request="false", expiry-date="{}""#, http_date(REPORTED_RESTORE_EXPIRY));
         insert_header(&mut headers, HeaderName::from_static("x-amz-restore"), &status)?;
     }
 
@@ -186,33 +186,33 @@ pub fn object_headers(
         insert_header(&mut headers, name, &encode_rfc2047(value))?;
     }
 
-    if let Some(parts) = object.part_count.filter(|_| optional_headers.is_part_request) {
-        headers.insert(PARTS_COUNT, parts.into());
+    if let Some(part_count) = metadata.part_count.filter(|_| optional_headers.is_part_request) {
+        headers.insert(PARTS_COUNT, part_count.into());
     }
 
-    if let Some(checksum) = object.checksum.as_ref().filter(|_| optional_headers.include_checksum) {
+    if let Some(checksum) = metadata.checksum.as_ref().filter(|_| optional_headers.include_checksum) {
         insert_checksum_header(
             &mut headers,
             checksum,
-            object.part_count.filter(|_| !optional_headers.is_part_request),
+            metadata.part_count.filter(|_| !optional_headers.is_part_request),
         )?;
         headers.insert(CHECKSUM_TYPE, HeaderValue::from_static(checksum_type_name(checksum.kind)));
     }
 
-    insert_attribute_headers(&mut headers, &object.attributes)?;
-    encryption::insert_headers(&mut headers, object.encryption.as_ref(), request);
-    if let Some(version) = object.version {
-        insert_header(&mut headers, VERSION_ID, &version_id::format(version))?;
+    insert_attribute_headers(&mut headers, &metadata.attributes)?;
+    encryption::insert_headers(&mut headers, metadata.encryption.as_ref(), request_head);
+    if let Some(version) = metadata.version {
+        insert_header(&mut headers, VERSION_ID_HEADER, &version_id::format(version))?;
     }
-    if let Some(status) = object.replication_status {
+    if let Some(status) = metadata.replication_status {
         insert_header(&mut headers, HeaderName::from_static("x-amz-replication-status"), status.name())?;
     }
-    if let Some(expiry) = &object.expiry {
+    if let Some(expiry) = &metadata.expiry {
         insert_header(&mut headers, EXPIRATION, &expiration_header_value(expiry))?;
     }
 
     for (parameter, header) in RESPONSE_OVERRIDES {
-        if let Some(value) = request.query.get(parameter) {
+        if let Some(value) = request_head.query.get(parameter) {
             insert_header(&mut headers, header, value)?;
         }
     }
@@ -220,7 +220,7 @@ pub fn object_headers(
     Ok(headers)
 }
 
-/// Adds the headers for tags and locks.
+/// Adds the headers for tags, retention and legal hold.
 fn insert_attribute_headers(headers: &mut HeaderMap, attributes: &VersionAttributes) -> Result<(), Error> {
     if !attributes.tags.is_empty() {
         headers.insert(HeaderName::from_static("x-amz-tagging-count"), attributes.tags.len().into());
@@ -241,7 +241,7 @@ fn insert_attribute_headers(headers: &mut HeaderMap, attributes: &VersionAttribu
 /// Adds the new version's id and expiry to the response to a write.
 pub fn with_version_headers(mut reply: Reply, version: Option<VersionId>, expiry: Option<&Expiry>) -> Reply {
     if let Some(version) = version {
-        reply = reply.with_header(VERSION_ID, version_id::format(ClientVersionId::Id(version)));
+        reply = reply.with_header(VERSION_ID_HEADER, version_id::format(ClientVersionId::Id(version)));
     }
     match expiry {
         Some(expiry) => reply.with_header(EXPIRATION, expiration_header_value(expiry)),
@@ -264,17 +264,21 @@ const RULE_ID_ENCODE_SET: &percent_encoding::AsciiSet = &percent_encoding::CONTR
 ///
 /// # Errors
 /// Does not fail in practice, because base64 text is always a valid header value.
-pub fn insert_checksum_header(headers: &mut HeaderMap, checksum: &Checksum, parts: Option<u32>) -> Result<(), Error> {
+pub fn insert_checksum_header(
+    headers: &mut HeaderMap,
+    checksum: &Checksum,
+    part_count: Option<u32>,
+) -> Result<(), Error> {
     let name = format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::algorithm_name(checksum.algorithm).to_ascii_lowercase());
     let name = HeaderName::try_from(name).map_err(|_| Code::InternalError)?;
-    insert_header(headers, name, &checksum_text(checksum, parts))
+    insert_header(headers, name, &checksum_text(checksum, part_count))
 }
 
-/// Formats a checksum in base64. A composite checksum gets the suffix `-<parts>`.
-pub fn checksum_text(checksum: &Checksum, parts: Option<u32>) -> String {
+/// Formats a checksum in base64. A composite checksum gets the suffix `-<part_count>`.
+pub fn checksum_text(checksum: &Checksum, part_count: Option<u32>) -> String {
     let text = BASE64.encode(&checksum.value);
-    match (checksum.kind, parts) {
-        (ChecksumKind::Composite, Some(parts)) => format!("{text}-{parts}"),
+    match (checksum.kind, part_count) {
+        (ChecksumKind::Composite, Some(part_count)) => format!("{text}-{part_count}"),
         (ChecksumKind::Composite | ChecksumKind::FullObject, _) => text,
     }
 }
@@ -304,10 +308,10 @@ mod tests {
         HeaderValue::from_static(text)
     }
 
-    fn object_head(headers: ContentHeaders) -> ObjectMetadata {
+    fn object_metadata(headers: ContentHeaders) -> ObjectMetadata {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::Composite, value: vec![0, 0, 0, 1] };
-        let etag = Etag { md5: [0xab; 16], parts: Some(2) };
+        let etag = Etag { md5: [0xab; 16], part_count: Some(2) };
         ObjectMetadata {
             replication_status: None,
             len: 5,
@@ -352,7 +356,7 @@ mod tests {
             [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]
         );
 
-        let returned_headers = response_headers(&object_head(stored_headers), OptionalHeaders::default(), "/b/k");
+        let returned_headers = response_headers(&object_metadata(stored_headers), OptionalHeaders::default(), "/b/k");
         for name in put_request.headers.keys().filter(|name| ![header::CONTENT_ENCODING, header::HOST].contains(name)) {
             assert_eq!(returned_headers.get(name), put_request.headers.get(name), "{name}");
         }
@@ -383,7 +387,7 @@ mod tests {
         let stored_headers =
             content_headers(&request_head("PUT", "/b/k", &[("x-amz-meta-name", "Müller"), ("x-amz-meta-a", "b c")]));
         let returned_headers = response_headers(
-            &object_head(stored_headers.expect("the headers are valid")),
+            &object_metadata(stored_headers.expect("the headers are valid")),
             OptionalHeaders::default(),
             "/b/k",
         );
@@ -394,7 +398,7 @@ mod tests {
 
     #[test]
     fn checksum_and_part_count_are_returned_on_request() {
-        let object = object_head(ContentHeaders::default());
+        let object = object_metadata(ContentHeaders::default());
         let full_headers =
             response_headers(&object, OptionalHeaders { include_checksum: true, is_part_request: false }, "/b/k");
         assert_eq!(
@@ -417,7 +421,7 @@ mod tests {
     #[test]
     fn query_overrides_response_headers() {
         let returned_headers = response_headers(
-            &object_head(ContentHeaders::default()),
+            &object_metadata(ContentHeaders::default()),
             OptionalHeaders::default(),
             "/b/k?response-content-type=text%2Fhtml&response-expires=never",
         );
@@ -428,7 +432,7 @@ mod tests {
         );
 
         let result = object_headers(
-            &object_head(ContentHeaders::default()),
+            &object_metadata(ContentHeaders::default()),
             OptionalHeaders::default(),
             &request_head("GET", "/b/k?response-content-type=a%0Ab", &[]),
         );

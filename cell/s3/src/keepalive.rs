@@ -5,9 +5,9 @@
 use super::{
     error::Error,
     reply::{Reply, ReplyContent},
-    xml::DECLARATION,
+    xml::XML_DECLARATION,
 };
-use bulkhead_cell_limits::{RESPONSE_DELAY_MAX, RESPONSE_KEEPALIVE_INTERVAL};
+use bulkhead_cell_limits::{KEEPALIVE_START_DELAY, RESPONSE_KEEPALIVE_INTERVAL};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{
@@ -20,9 +20,9 @@ use tracing::{Instrument as _, Span};
 /// The body of a response that was started before the result was available.
 pub struct KeepAliveBody {
     work: BoxFuture<'static, Result<Reply, Error>>,
-    has_started: bool,
+    has_sent_xml_declaration: bool,
     /// Fires when the next space is due.
-    filler_timer: Pin<Box<Sleep>>,
+    next_space_timer: Pin<Box<Sleep>>,
 }
 
 /// The next part of a keep-alive response.
@@ -41,35 +41,38 @@ pub async fn respond_with_keepalive(
     work: impl Future<Output = Result<Reply, Error>> + Send + 'static,
 ) -> Result<Reply, Error> {
     let mut work = Box::pin(work);
-    if let Ok(outcome) = timeout(RESPONSE_DELAY_MAX, &mut work).await {
+    if let Ok(outcome) = timeout(KEEPALIVE_START_DELAY, &mut work).await {
         return outcome;
     }
     let work = work.instrument(Span::current()).boxed();
-    let keep_alive =
-        KeepAliveBody { work, has_started: false, filler_timer: Box::pin(sleep(RESPONSE_KEEPALIVE_INTERVAL)) };
+    let keep_alive = KeepAliveBody {
+        work,
+        has_sent_xml_declaration: false,
+        next_space_timer: Box::pin(sleep(RESPONSE_KEEPALIVE_INTERVAL)),
+    };
     Ok(Reply { content: ReplyContent::Deferred(keep_alive), ..Reply::xml(String::new()) })
 }
 
 impl KeepAliveBody {
     /// Must not be polled again after [`KeepAliveEvent::Finished`].
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<KeepAliveEvent> {
-        if !std::mem::replace(&mut self.has_started, true) {
-            return Poll::Ready(KeepAliveEvent::Filler(DECLARATION));
+        if !std::mem::replace(&mut self.has_sent_xml_declaration, true) {
+            return Poll::Ready(KeepAliveEvent::Filler(XML_DECLARATION));
         }
         if let Poll::Ready(outcome) = self.work.as_mut().poll(cx) {
             return Poll::Ready(KeepAliveEvent::Finished(outcome));
         }
 
-        ready!(self.filler_timer.as_mut().poll(cx));
-        self.filler_timer = Box::pin(sleep(RESPONSE_KEEPALIVE_INTERVAL));
+        ready!(self.next_space_timer.as_mut().poll(cx));
+        self.next_space_timer = Box::pin(sleep(RESPONSE_KEEPALIVE_INTERVAL));
         Poll::Ready(KeepAliveEvent::Filler(" "))
     }
 }
 
 /// Removes the XML declaration from the document. The declaration must precede the whitespace, so it has already been
 /// sent.
-pub fn strip_declaration(document: Bytes) -> Bytes {
-    if document.starts_with(DECLARATION.as_bytes()) { document.slice(DECLARATION.len()..) } else { document }
+pub fn strip_xml_declaration(document: Bytes) -> Bytes {
+    if document.starts_with(XML_DECLARATION.as_bytes()) { document.slice(XML_DECLARATION.len()..) } else { document }
 }
 
 #[cfg(test)]
@@ -115,13 +118,13 @@ mod tests {
         let reply = reply_after(32, Ok(())).await.expect("the response has started");
         assert_eq!((reply.status.as_u16(), reply.headers["content-type"].as_bytes()), (200, &b"application/xml"[..]));
         let (filler_text, document) = read_to_end(reply).await;
-        assert_eq!(filler_text, format!("{DECLARATION}  "));
-        assert_eq!(strip_declaration(document.expect("the work succeeds")), "<Result></Result>");
+        assert_eq!(filler_text, format!("{XML_DECLARATION}  "));
+        assert_eq!(strip_xml_declaration(document.expect("the work succeeds")), "<Result></Result>");
     }
 
     #[tokio::test(start_paused = true)]
     async fn error_after_whitespace_is_delivered() {
         let reply = reply_after(32, Err(Code::SlowDown)).await.expect("the response has started");
-        assert_eq!(read_to_end(reply).await, (format!("{DECLARATION}  "), Err(Code::SlowDown)));
+        assert_eq!(read_to_end(reply).await, (format!("{XML_DECLARATION}  "), Err(Code::SlowDown)));
     }
 }

@@ -2,22 +2,23 @@
 //! limits and admission control, reads any XML body, and dispatches to the call's handler.
 //!
 //! One rule determines how tolerant the API is. **A header or parameter that would change what is stored, returned or
-//! permitted is either implemented or rejected by name. Everything else is accepted as in S3.** So enumerated values
-//! are case-insensitive, a header that requests the default is not an error, and a malformed date or range is ignored
-//! where HTTP requires that.
+//! permitted is either implemented or rejected with an error that names it. Everything else is accepted as in S3.** So
+//! enumerated values are case-insensitive, a header that requests the default is not an error, and a malformed date or
+//! range is ignored where HTTP requires that.
 //!
 //! The table in [`bulkhead_s3`] lists the calls. [`calls`] has a file for each implemented call, which translates
 //! between HTTP and [`bulkhead_cell_ops`]. This crate does not access storage directly.
 
 mod access_log;
+mod audit;
 mod body;
 mod body_declaration;
 mod calls;
-mod changes;
 mod chunked;
+mod condition_values;
 mod context;
-mod copies;
 mod cors;
+mod cross_cell_copy;
 mod denials;
 mod encryption;
 mod error;
@@ -30,7 +31,6 @@ mod headers;
 mod keepalive;
 mod kms;
 mod messaging;
-mod moved;
 mod parameters;
 mod protection;
 mod query;
@@ -39,8 +39,8 @@ mod shares;
 mod signature;
 mod sns;
 mod sqs;
+mod stale_route;
 mod unsupported_headers;
-mod values;
 mod vouchers;
 mod web_identity;
 mod website;
@@ -50,19 +50,21 @@ pub use protection::RequestGuards;
 pub use reply::ResponseBody;
 pub use vouchers::VoucherKey;
 
-use body::{IncomingBody, discard, is_discardable, read_document};
+use body::{IncomingBody, discard, is_discardable, read_xml_body};
 use body_declaration::BodyDeclaration;
-use bulkhead_cell_index::{identity::AccessKeyLastUse, seal::CellKey};
-use bulkhead_cell_limits::{CACHED_REGION_BYTES_MAX, CONCURRENT_QUERY_READS_MAX, queue_requests::UNVERIFIED_BYTES_MAX};
-use bulkhead_cell_ops::{NodeContext, budget::MemoryBudget, issuers::Issuers, policies::PolicyCache};
-use bulkhead_model::{AccountId, CellId, NodeId, headers::VOUCHER_REQUEST};
+use bulkhead_cell_index::{cell_key::CellKey, identity::AccessKeyLastUse};
+use bulkhead_cell_limits::{
+    CACHED_REGION_BYTES_MAX, CONCURRENT_UNVERIFIED_READS_MAX, queue_requests::UNVERIFIED_BYTES_MAX,
+};
+use bulkhead_cell_ops::{NodeContext, budget::MemoryBudget, issuers::IdentityTokenVerifier, policies::PolicyCache};
+use bulkhead_model::{AccountId, CellId, NodeId, headers::KEY_VOUCHER_REQUEST};
 use bulkhead_s3::{BodyKind, Call};
 #[cfg(debug_assertions)]
 use bulkhead_service::flaw::{self, InjectedError};
 use bulkhead_service::http::BoxError;
 use bytes::Bytes;
 use context::RequestContext;
-use copies::CrossCellCopySide;
+use cross_cell_copy::CrossCellCopySide;
 use error::{Code, Error};
 use futures::{FutureExt, future::BoxFuture};
 use http::{Method, Request, Response};
@@ -71,7 +73,7 @@ use reply::{NodeHeaders, Reply};
 use shares::ShareScope;
 use signature::{
     RequestSignature,
-    keys::{Keys, RequestCredentials, Signer},
+    keys::{AccessKeyResolver, RequestCredentials, Signer},
 };
 use std::{
     convert::Infallible,
@@ -102,48 +104,48 @@ pub struct S3Service(Arc<S3Api>);
 /// The state that all requests share.
 struct S3Api {
     cell: NodeContext,
-    access_keys: Keys,
-    protection: RequestGuards,
+    access_keys: AccessKeyResolver,
+    guards: RequestGuards,
     /// The region that this cell reports.
     region: String,
     domains: Vec<String>,
     node_headers: NodeHeaders,
     policy_cache: PolicyCache,
-    fleet_key: VoucherKey,
-    issuers: Issuers,
+    voucher_key: VoucherKey,
+    identity_token_verifier: IdentityTokenVerifier,
     /// Limits how many bodies of IAM, STS and KMS requests are read concurrently.
-    query_permits: Arc<Semaphore>,
-    /// Limits how many forms have their fields read concurrently.
-    form_permits: Arc<Semaphore>,
+    iam_body_read_permits: Arc<Semaphore>,
+    /// Limits how many PostObject forms have their fields read concurrently.
+    post_form_read_permits: Arc<Semaphore>,
     /// The memory budget for the bodies of SQS and SNS requests, which must be read before their signatures can be
     /// verified.
-    unverified_budget: MemoryBudget,
+    unverified_body_budget: MemoryBudget,
 }
 
-/// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys. `fleet_key` decrypts vouchers, in which
-/// other cells attest to the identity of a signer.
+/// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys. `voucher_key` decrypts vouchers. A
+/// voucher is a statement in which another cell confirms the identity of a signer whose account it serves.
 pub fn build_service(
     cell: NodeContext,
     cell_key: CellKey,
-    fleet_key: VoucherKey,
-    protection: RequestGuards,
+    voucher_key: VoucherKey,
+    guards: RequestGuards,
     identity: &NodeIdentity,
 ) -> S3Service {
     let domains = identity.domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
-    let policies = PolicyCache::default();
+    let policy_cache = PolicyCache::default();
     S3Service(Arc::new(S3Api {
-        access_keys: Keys::new(cell.index.clone(), cell_key, policies.clone()),
+        access_keys: AccessKeyResolver::new(cell.index.clone(), cell_key, policy_cache.clone()),
         node_headers: NodeHeaders::new(&identity.cell, identity.node),
         region: identity.region.clone(),
-        issuers: Issuers::new(cell.env.clone(), cell.settings.clone()),
+        identity_token_verifier: IdentityTokenVerifier::new(cell.env.clone(), cell.settings.clone()),
         cell,
-        protection,
+        guards,
         domains,
-        policy_cache: policies,
-        fleet_key,
-        query_permits: Arc::new(Semaphore::new(CONCURRENT_QUERY_READS_MAX)),
-        form_permits: Arc::new(Semaphore::new(CONCURRENT_QUERY_READS_MAX)),
-        unverified_budget: MemoryBudget::new(UNVERIFIED_BYTES_MAX),
+        policy_cache,
+        voucher_key,
+        iam_body_read_permits: Arc::new(Semaphore::new(CONCURRENT_UNVERIFIED_READS_MAX)),
+        post_form_read_permits: Arc::new(Semaphore::new(CONCURRENT_UNVERIFIED_READS_MAX)),
+        unverified_body_budget: MemoryBudget::new(UNVERIFIED_BYTES_MAX),
     }))
 }
 
@@ -192,14 +194,14 @@ impl S3Api {
             Err(_panic) => Err(cx.record_panic()),
         };
 
-        cx.streamed_upload = None;
+        cx.running_upload_guard = None;
         // Frees the request's share of the concurrency limit before waiting for the client again.
         if let Some(admitted) = &cx.admission {
             // Do not report the latency of SQS and SNS requests to admission control. Many of them commit nothing, and
             // their short latency would make writes seem slow by comparison.
-            let is_timed =
+            let reports_latency =
                 cx.identified_call.is_some_and(|(call, _)| call.messaging_service().is_none() && !call.is_long_poll());
-            admitted.finish(outcome.is_ok() && is_timed);
+            admitted.finish(outcome.is_ok() && reports_latency);
         }
 
         let unread_body = cx.body.take().filter(|_| outcome.is_err() && is_discardable(&cx.head.headers));
@@ -223,13 +225,13 @@ impl S3Api {
             None => {}
         }
 
-        if cx.head.headers.contains_key(VOUCHER_REQUEST) {
+        if cx.head.headers.contains_key(KEY_VOUCHER_REQUEST) {
             return self.issue_voucher(cx).await;
         }
 
         self.check_route_before_body(cx).await?;
         cx.head_mut()?.parse_address(&self.domains)?;
-        cx.cross_cell_copy_side = CrossCellCopySide::read(cx.head_mut()?)?;
+        cx.cross_cell_copy_side = CrossCellCopySide::parse_and_reset_content_length(cx.head_mut()?)?;
         if cx.head.method == Method::OPTIONS {
             return self.preflight(cx).await;
         }
@@ -270,11 +272,11 @@ impl S3Api {
         self.admit(cx, call).await?;
         self.record_in_flight(cx, call)?;
         if call.body_kind() == BodyKind::Document {
-            self.receive_document(cx, call).await?;
+            self.receive_xml_body(cx, call).await?;
         }
 
         let reply = match cx.cross_cell_copy_side {
-            Some(CrossCellCopySide::Source) => copies::serve_source(cx).await,
+            Some(CrossCellCopySide::Source) => cross_cell_copy::serve_copy_source(cx).await,
             None if call.is_long_poll() => messaging::handle_long_poll(call, cx).await,
             Some(CrossCellCopySide::Target { .. }) | None => calls::dispatch(call, cx).await,
         };
@@ -283,8 +285,8 @@ impl S3Api {
         reply.or_else(|error| if error.is_not_executed() { self.require_quorum().and(Err(error)) } else { Err(error) })
     }
 
-    /// Checks the service in the signature, and reads the body if verifying the signature needs it. Returns the call to
-    /// make.
+    /// Checks that the request is signed for the call's service, and reads the body if verifying the signature needs
+    /// it. Returns the call, which the body may have refined to `SqsReceive`.
     async fn prepare_verification(
         &self,
         cx: &mut RequestContext,
@@ -301,7 +303,7 @@ impl S3Api {
 
         if signature.service() != "s3" {
             // Look up the access key first, so that no body is read for an unknown key.
-            let (signer, _) = self.signer(cx, &signature.access_key).await?;
+            let (signer, _) = self.look_up_signer(cx, &signature.access_key).await?;
             if call.messaging_service().is_some() {
                 return self.read_messaging_request(cx, call, signer.credential.account).await;
             }
@@ -314,11 +316,11 @@ impl S3Api {
     /// Fails immediately if the node cannot reach a quorum. Every call needs the index, which needs a majority of the
     /// nodes.
     fn require_quorum(&self) -> Result<(), Error> {
-        if self.cell.index.replica().is_quorum_lost() { Err(error::no_quorum()) } else { Ok(()) }
+        if self.cell.index.replica().is_quorum_lost() { Err(error::no_quorum_error()) } else { Ok(()) }
     }
 
     /// Verifies the signature and records the signer in `cx`. Returns the call to make, which is GetObject for the
-    /// source half of a copy between cells.
+    /// source side of a copy between cells.
     async fn authenticate(
         &self,
         cx: &mut RequestContext,
@@ -329,7 +331,7 @@ impl S3Api {
         signature.check_time(clock.wall_time()).map_err(|error| {
             // A node whose clock may be wrong cannot validate the request's date, so the router should try another
             // node.
-            if clock.is_unconfirmed() {
+            if clock.may_be_wrong() {
                 Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed()
             } else {
                 error
@@ -337,45 +339,47 @@ impl S3Api {
         })?;
 
         cx.access_key_id = signature.access_key.parse().ok().filter(|_| !cx.head.headers.contains_key(SECURITY_TOKEN));
-        if let Some(voucher) = self.voucher(cx, &signature)? {
-            return self.accept_with_voucher(cx, call, &signature, voucher).await;
+        if let Some(voucher) = self.attached_voucher(cx, &signature)? {
+            return self.authenticate_with_voucher(cx, call, &signature, voucher).await;
         }
 
         self.reject_early(cx, call, &signature.access_key)?;
-        let (signer, secret) = self.signer(cx, &signature.access_key).await?;
+        let (signer, secret) = self.look_up_signer(cx, &signature.access_key).await?;
         let signing_key = signature.verify(&secret, &signer.signing_key_cache, &cx.head)?;
-        let share = signer.session.as_deref().and_then(ShareScope::from_session);
-        cx.explains_denials = share.is_none() && denials::is_explanation_requested(&signature, &cx.head);
-        self.check_signer(cx, signer.credential.account)?;
+        let share_scope = signer.session.as_deref().and_then(ShareScope::from_session);
+        cx.explains_denials = share_scope.is_none() && denials::is_explanation_requested(&signature, &cx.head);
+        self.reject_if_signer_account_moved(cx, signer.credential.account)?;
 
         // Update the access key's last-used time only once per cached lookup of the key, which is precise enough.
-        if let Some(key) = cx.access_key_id.as_ref().filter(|_| !signer.is_use_recorded.load(Ordering::Relaxed)) {
-            signer.is_use_recorded.store(true, Ordering::Relaxed);
+        if let Some(key) =
+            cx.access_key_id.as_ref().filter(|_| !signer.is_last_used_time_recorded.load(Ordering::Relaxed))
+        {
+            signer.is_last_used_time_recorded.store(true, Ordering::Relaxed);
             let region = signature.scope().map_or(self.region.as_str(), |scope| &scope.region);
             let region = region.chars().take(CACHED_REGION_BYTES_MAX).collect();
-            self.cell.key_uses.record_use(
+            self.cell.access_key_uses.record_use(
                 key,
                 AccessKeyLastUse { used_at: clock.wall_time(), region, service: signature.service().to_owned() },
             );
         }
 
-        cx.chunk_signing = signing_key.map(|key| (key, signature.signature));
+        cx.chunk_signing_seed = signing_key.map(|key| (key, signature.signature));
         cx.account = Some(signer.credential.account);
         cx.identity = signer.identity.clone();
         cx.policies = signer.policies.clone();
         cx.web_identity = signer.web_identity.clone();
         cx.session = signer.session.clone();
         cx.audit_subject = signer.session.as_ref().and_then(|session| session.audit_subject.clone());
-        share.map_or(Ok(()), |share| share.check(cx, call))?;
+        share_scope.map_or(Ok(()), |share| share.check(cx, call))?;
         rewrite_if_copy_source(cx, call)
     }
 
     /// Looks up the signer and the secret key of the request's credentials.
-    async fn signer(&self, cx: &RequestContext, access_key: &str) -> Result<(Arc<Signer>, String), Error> {
+    async fn look_up_signer(&self, cx: &RequestContext, access_key: &str) -> Result<(Arc<Signer>, String), Error> {
         let credentials = RequestCredentials {
-            key: access_key,
+            access_key_id: access_key,
             session_token: cx.head.header_text(SECURITY_TOKEN)?,
-            account: cx.key_account,
+            account: cx.access_key_account,
         };
         self.access_keys.find(credentials, self.cell.env.clock.wall_time(), cx.started_at, cx.deadline).await
     }
@@ -387,35 +391,35 @@ impl S3Api {
 
     /// Reads the request's XML body. If the client sends it slowly, the request gives up its share of the concurrency
     /// limit and is admitted again.
-    async fn receive_document(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
-        let read_declaration = if call == Call::CompleteMultipartUpload {
-            BodyDeclaration::read_without_checksum
+    async fn receive_xml_body(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
+        let parse_declaration = if call == Call::CompleteMultipartUpload {
+            BodyDeclaration::from_headers_without_checksum
         } else {
             BodyDeclaration::from_headers
         };
 
-        let declaration = read_declaration(&cx.head)?;
+        let declaration = parse_declaration(&cx.head)?;
         if call == Call::DeleteObjects && !declaration.has_digest() {
             let message = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*";
             return Err(Error::new(Code::InvalidRequest, message));
         }
 
-        let budget = self.cell.budgets.incoming.for_account(cx.account()?);
-        let read_future = read_document(cx.body.take(), cx.meter()?, &declaration, &budget);
-        cx.xml_body = match &cx.admission {
-            Some(admitted) => admitted.read_document(read_future).await?,
+        let budget = self.cell.memory_budgets.incoming.for_account(cx.account()?);
+        let read_future = read_xml_body(cx.body.take(), cx.meter()?, &declaration, &budget);
+        cx.buffered_body = match &cx.admission {
+            Some(admitted) => admitted.await_body_before_work(read_future).await?,
             None => read_future.await?,
         };
         Ok(())
     }
 }
 
-/// Rewrites the source half of a copy between cells into a read of the source. This must follow authentication, because
+/// Rewrites the source side of a copy between cells into a read of the source. This must follow authentication, because
 /// the signature covers the client's original head.
 fn rewrite_if_copy_source(cx: &mut RequestContext, call: Call) -> Result<Call, Error> {
     if cx.cross_cell_copy_side != Some(CrossCellCopySide::Source) {
         return Ok(call);
     }
-    copies::rewrite_as_source_read(cx.head_mut()?)?;
+    cross_cell_copy::rewrite_as_source_read(cx.head_mut()?)?;
     Ok(Call::GetObject)
 }

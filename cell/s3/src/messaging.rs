@@ -7,19 +7,19 @@ use super::{
     query,
     reply::Reply,
 };
-use bulkhead_cell_limits::queue_requests::WAITER_SUSPICION_DURATION;
+use bulkhead_cell_limits::queue_requests::LONG_POLL_CRASH_TRACKING_DURATION;
 use bulkhead_cell_ops::{OpError, sns::SnsOps};
 use bulkhead_model::AccountId;
 use bulkhead_s3::{
     Call,
-    messaging::{BODY_BYTES_MAX, account_in_arn, is_sqs_receive, topic_to_confirm},
+    messaging::{BODY_BYTES_MAX, account_id_from_arn, is_sqs_receive, topic_to_confirm},
 };
 use tokio::time::timeout;
 
 impl S3Api {
     /// Reads the body, which is needed to verify the signature. Returns the call, refined to `SqsReceive` if the body
-    /// holds a ReceiveMessage action. The memory comes from a separate budget for unverified requests, because anyone
-    /// can send an access key id of `account` and could otherwise exhaust its upload budget.
+    /// holds a ReceiveMessage action. The memory comes from a separate budget for unverified requests. Otherwise anyone
+    /// who knows an access key id of `account` could exhaust that account's upload budget.
     pub(super) async fn read_messaging_request(
         &self,
         cx: &mut RequestContext,
@@ -38,7 +38,7 @@ impl S3Api {
             return Err(Error::new(Code::MaxMessageLengthExceeded, message));
         }
 
-        let reservation = self.unverified_budget.for_account(account).acquire(len).await?;
+        let reservation = self.unverified_body_budget.for_account(account).acquire(len).await?;
         let body = query::read_body(cx, len as usize, |bytes| reservation.attach_to(bytes)).await?;
         Ok(if call == Call::Sqs && is_sqs_receive(&cx.head.uri, &cx.head.headers, &body) {
             Call::SqsReceive
@@ -50,18 +50,18 @@ impl S3Api {
     /// Accepts an unsigned SNS request if it confirms a subscription through its `SubscribeURL`. A request with a body
     /// is rejected, because the body could specify another action.
     pub(super) async fn accept_subscription_confirmation(&self, cx: &mut RequestContext) -> Result<(), Error> {
-        let topic = topic_to_confirm(&cx.head.query).filter(|_| cx.body.is_none()).ok_or(Code::AccessDenied)?;
+        let topic_arn = topic_to_confirm(&cx.head.query).filter(|_| cx.body.is_none()).ok_or(Code::AccessDenied)?;
         let matches_route =
-            |account: &AccountId| cx.routed_epoch.is_none_or(|(routed_account, _)| routed_account == *account);
-        let account = account_in_arn(topic).filter(matches_route).ok_or(Code::AccessDenied)?;
+            |account: &AccountId| cx.routed_account_epoch.is_none_or(|(routed_account, _)| routed_account == *account);
+        let account = account_id_from_arn(topic_arn).filter(matches_route).ok_or(Code::AccessDenied)?;
         if self.cell.index.local_view().account_settings(account).map_err(OpError::from)?.is_suspended {
             return Err(Code::AccessDenied.into());
         }
 
         // The token is checked here, because otherwise an unauthenticated client could use up the account's rate
         // limits.
-        let topics = SnsOps { cell: &self.cell, caller: &cx.caller_for_account(account) };
-        topics.check_token(topic, cx.head.query.get("Token").unwrap_or_default()).await?;
+        let sns = SnsOps { node: &self.cell, caller: &cx.caller_for_account(account) };
+        sns.verify_confirmation_token(topic_arn, cx.head.query.get("Token").unwrap_or_default()).await?;
         cx.account = Some(account);
         Ok(())
     }
@@ -71,11 +71,11 @@ impl S3Api {
 /// it waits. After a short time it is also no longer marked as in flight, so that it is not quarantined as a possible
 /// cause if the node crashes.
 pub async fn handle_long_poll(call: Call, cx: &mut RequestContext) -> Result<Reply, Error> {
-    cx.meter()?.park();
+    cx.meter()?.exclude_from_concurrency_limit();
     let in_flight = cx.in_flight_guard.take();
     let mut handler_future = calls::dispatch(call, cx);
-    let early_reply = timeout(WAITER_SUSPICION_DURATION, &mut handler_future).await.ok().transpose()?;
-    in_flight.into_iter().for_each(|record| record.mark_executed());
+    let early_reply = timeout(LONG_POLL_CRASH_TRACKING_DURATION, &mut handler_future).await.ok().transpose()?;
+    in_flight.into_iter().for_each(|guard| guard.mark_completed());
     match early_reply {
         Some(reply) => Ok(reply),
         None => handler_future.await,

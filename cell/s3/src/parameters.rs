@@ -110,13 +110,13 @@ impl Parameters {
 
     /// Removes and returns a list of strings, as in `TagKeys.member.1`.
     pub fn take_list(&mut self, name: &str) -> Result<Vec<String>, OpError> {
-        self.members(name).into_iter().map(|member| member.into_text(name)).collect()
+        self.take_members(name).into_iter().map(|member| member.into_text(name)).collect()
     }
 
     /// Removes and returns a map of strings, sorted by key. `entry_field_names` are the names of an entry's key and
     /// value in form encoding, as in `Attributes.entry.1.key`.
     pub fn take_map(&mut self, name: &str, entry_field_names: [&str; 2]) -> Result<Tags, OpError> {
-        self.entries(name, entry_field_names)?
+        self.take_entries(name, entry_field_names)?
             .into_iter()
             .map(|(key, value)| Ok((key, value.into_text(name)?)))
             .collect()
@@ -148,13 +148,13 @@ impl Parameters {
             Ok((name, MessageAttribute { value: value.into(), ..attribute }))
         };
 
-        self.entries(name, ["Name", "Value"])?.into_iter().map(parse_attribute).collect()
+        self.take_entries(name, ["Name", "Value"])?.into_iter().map(parse_attribute).collect()
     }
 
     /// Removes and returns the entries of a batch with their ids. The caller must call `reject_unused` on each entry.
     /// The error names for an invalid batch are the same in SQS and SNS.
     pub fn take_batch(&mut self, name: &str) -> Result<Vec<(String, Self)>, OpError> {
-        let members = self.members(name);
+        let members = self.take_members(name);
         let mut entries = Vec::<(String, Self)>::new();
         if !(1..=BATCH_MESSAGES_MAX).contains(&members.len()) {
             let code = if members.is_empty() { "EmptyBatchRequest" } else { "TooManyEntriesInBatchRequest" };
@@ -197,7 +197,7 @@ impl Parameters {
 
     /// Removes and returns the members of a list, ordered by position. A value without a position is treated as a list
     /// of one member.
-    fn members(&mut self, name: &str) -> Vec<Self> {
+    fn take_members(&mut self, name: &str) -> Vec<Self> {
         let mut list = self.take(name);
         if list.text.as_ref().is_some_and(|text| !text.is_empty())
             || list.fields.iter().any(|(position, _)| position.parse::<u32>().is_err())
@@ -208,7 +208,11 @@ impl Parameters {
         list.fields.into_iter().map(|(_, member)| member).collect()
     }
 
-    fn entries(&mut self, name: &str, [key_field, value_field]: [&str; 2]) -> Result<BTreeMap<String, Self>, OpError> {
+    fn take_entries(
+        &mut self,
+        name: &str,
+        [key_field, value_field]: [&str; 2],
+    ) -> Result<BTreeMap<String, Self>, OpError> {
         let invalid_error = || invalid_parameter(format!("The parameter {name} must be a map with distinct keys."));
         let entries: Vec<_> = if self.is_json {
             Some(self.take(name)).filter(|map| map.text.is_none()).ok_or_else(invalid_error)?.fields
@@ -217,7 +221,7 @@ impl Parameters {
                 let entry = (member.take(key_field).into_text(name)?, member.take(value_field));
                 member.reject_unused().map(|()| entry)
             };
-            self.members(name).into_iter().map(parse_entry).collect::<Result<_, _>>()?
+            self.take_members(name).into_iter().map(parse_entry).collect::<Result<_, _>>()?
         };
 
         let count = entries.len();
@@ -261,8 +265,8 @@ fn messaging_error(code: &'static str, message: String) -> OpError {
     OpError::Messaging { code, message }
 }
 
-/// Builds the parameter tree from JSON. The field counts down the number of values that may still be parsed. Numbers
-/// and booleans become strings, as in form encoding.
+/// Builds the parameter tree from JSON. The tuple field is the number of values that may still be parsed. Numbers and
+/// booleans become strings, as in form encoding.
 struct JsonSeed<'l>(&'l mut usize);
 
 impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {

@@ -1,14 +1,14 @@
 //! The checks that run before a request's body is read and the request is executed: the account's limits, admission
 //! control, and the quarantine of requests that crash nodes.
 //!
-//! An account may send a hundred times its limit, and `loadtest refusal` requires a rejection to cost at most a tenth
-//! as much as serving the request. Verifying the signature first makes a rejection a fifth more expensive, which misses
-//! that target. So if the access key's account is over its limits or has full admission queues, the request is rejected
-//! before its signature is verified ([`S3Api::reject_early`]).
+//! An account may send requests at a hundred times its limit, so the load test `loadtest refusal` requires that
+//! rejecting a request costs at most a tenth as much as serving it. Verifying the signature first makes a rejection 20%
+//! more expensive, which misses that target. So if the access key's account is over its limits or has full admission
+//! queues, the request is rejected before its signature is verified ([`S3Api::reject_early`]).
 //!
 //! Only verified requests count against an account. Someone who knows only a key's id can learn that the account is
-//! over a limit, but cannot push it over. One in [`EARLY_REJECTIONS_PER_SAMPLE`] of the requests that would be rejected
-//! is verified anyway, and is counted on behalf of all of them.
+//! over a limit, but cannot cause it to exceed one. One in [`EARLY_REJECTIONS_PER_SAMPLE`] of the requests that would
+//! be rejected is verified anyway, and its rejection is counted that many times.
 
 use super::{
     S3Api,
@@ -19,7 +19,7 @@ use super::{
 use bulkhead_cell_admission::{
     AdmissionRequest, AdmittedRequest, Priority,
     cost::{Cost, DeclaredSize},
-    poison::{self, EnforcementScope, Quarantine, RequestShape},
+    quarantine::{self, EnforcementScope, Quarantine, RequestShape},
     rates::{LimitDimension, LimitError, LimitExceeded, RateLimiter},
 };
 use bulkhead_cell_index::date::http_date;
@@ -37,9 +37,9 @@ pub struct RequestGuards {
     pub quarantine: Quarantine,
 }
 
-/// A request with this header crashes a process in which the fail point `poison-request` is armed. Otherwise the header
-/// has no effect.
-const POISON_HEADER: &str = "x-amz-meta-bulkhead-poison";
+/// A request with this header crashes the process if a test has enabled the fail point `poison-request`. Otherwise the
+/// header has no effect.
+const CRASH_TEST_HEADER: &str = "x-amz-meta-bulkhead-poison";
 
 impl S3Api {
     /// Rejects a request before its signature is verified if the limits or queues of the key's account would reject it
@@ -51,13 +51,15 @@ impl S3Api {
         }
 
         let Some(account) = self.access_keys.cached_account(access_key, cx.started_at) else { return Ok(()) };
-        let limit_result = self.protection.limiter.reject_early(account, call.class().into()).map_err(slow_down_error);
-        let check_admission = || self.cell.admission.reject_early(account, cx.deadline).map_err(Error::from);
+        let limit_result =
+            self.guards.limiter.check_before_authentication(account, call.class().into()).map_err(slow_down_error);
+        let check_admission =
+            || self.cell.admission.check_before_authentication(account, cx.deadline).map_err(Error::from);
         let Err(error) = limit_result.and_then(|()| check_admission()) else { return Ok(()) };
 
         // Request ids are random, so this is a random sample.
         if cx.request_id.0.is_multiple_of(EARLY_REJECTIONS_PER_SAMPLE.into()) {
-            cx.sample_weight = EARLY_REJECTIONS_PER_SAMPLE;
+            cx.rejection_sample_weight = EARLY_REJECTIONS_PER_SAMPLE;
             return Ok(());
         }
 
@@ -68,31 +70,32 @@ impl S3Api {
     /// Counts the request against its account's limits, or rejects it.
     pub(super) fn apply_limits(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         let account = cx.account()?;
-        let class = LimitDimension::from(call.class());
-        let header_length = |name| cx.head.parse_header::<u64>(name).ok().flatten();
+        let dimension = LimitDimension::from(call.class());
+        let length_from_header = |name| cx.head.parse_header::<u64>(name).ok().flatten();
 
         // Cap the size that the account is charged for. A longer body is rejected later without being read.
-        let body_bytes = header_length("content-length").unwrap_or_default().min(PART_BYTES_MAX);
-        let limiter = &self.protection.limiter;
+        let body_bytes = length_from_header("content-length").unwrap_or_default().min(PART_BYTES_MAX);
+        let limiter = &self.guards.limiter;
         let result = if cx.is_retry {
-            limiter.admit_retry(account, class, body_bytes)
+            limiter.admit_retry(account, dimension, body_bytes)
         } else {
-            limiter.admit(account, class, body_bytes)
+            limiter.admit(account, dimension, body_bytes)
         };
 
-        let permit = result.map_err(|error| self.reject_over_limit(account, class, error, cx.sample_weight))?;
+        let permit =
+            result.map_err(|error| self.reject_over_limit(account, dimension, error, cx.rejection_sample_weight))?;
         cx.meter = Some(Arc::new(TrafficMeter::new(permit)));
         Ok(())
     }
 
     /// Counts each item of a batch as a request, or rejects the batch. [`Self::apply_limits`] has already counted the
     /// first item.
-    pub(super) fn limit_batch(&self, cx: &RequestContext, item_count: u64) -> Result<(), Error> {
+    pub(super) fn apply_limits_to_batch(&self, cx: &RequestContext, item_count: u64) -> Result<(), Error> {
         let account = cx.account()?;
-        let class = LimitDimension::from(cx.call()?.class());
+        let dimension = LimitDimension::from(cx.call()?.class());
         let result =
-            self.protection.limiter.charge_batch_items(account, class, item_count.saturating_sub(1), cx.is_retry);
-        result.map_err(|error| self.reject_over_limit(account, class, error, 1))
+            self.guards.limiter.charge_batch_items(account, dimension, item_count.saturating_sub(1), cx.is_retry);
+        result.map_err(|error| self.reject_over_limit(account, dimension, error, 1))
     }
 
     /// Records `request_count` rejections and returns the error. The count is more than one if this request was sampled
@@ -100,21 +103,21 @@ impl S3Api {
     fn reject_over_limit(
         &self,
         account: AccountId,
-        class: LimitDimension,
+        request_dimension: LimitDimension,
         error: LimitError,
         request_count: u64,
     ) -> Error {
         let limit_name = match error {
-            LimitError::LimitExceeded(LimitExceeded { dimension, .. }) => dimension.limit().name(),
+            LimitError::LimitExceeded(LimitExceeded { dimension, .. }) => dimension.limit_kind().name(),
             LimitError::TooManyAccounts => "accounts_active",
         };
 
-        metrics::counter!("bulkhead_limit_refusals_total", "limit" => limit_name, "class" => class.limit().name())
+        metrics::counter!("bulkhead_limit_refusals_total", "limit" => limit_name, "class" => request_dimension.limit_kind().name())
             .increment(request_count);
-        self.cell.admission.record_over_limit(account, limit_name, request_count);
+        self.cell.admission.record_account_limit_rejections(account, limit_name, request_count);
 
         // Subtract one, because the limiter has already counted this request.
-        self.protection.limiter.count_early_rejections(account, class, request_count - 1);
+        self.guards.limiter.count_early_rejections(account, request_dimension, request_count - 1);
         slow_down_error(error).with_rejection_count(request_count)
     }
 
@@ -122,13 +125,19 @@ impl S3Api {
     pub(super) async fn admit(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         let account = cx.account()?;
         let class = call.class();
-        let request_count = cx.sample_weight;
+        let request_count = cx.rejection_sample_weight;
         let cost = Cost::for_request(call.work_kind(), &declared_size(cx, call, self.cell.chunking.chunk_bytes.into()));
         let priority = if cx.is_retry { Priority::EarlyStage } else { Priority::NewRequest };
-        let request =
-            AdmissionRequest { account, weight: cx.meter()?.weight(), class, cost, priority, deadline: cx.deadline };
+        let request = AdmissionRequest {
+            account,
+            weight: cx.meter()?.scheduling_weight(),
+            class,
+            cost,
+            priority,
+            deadline: cx.deadline,
+        };
         let admitted = AdmittedRequest::admit(&self.cell.admission, request).await.map_err(|error| {
-            self.cell.admission.count_early_rejections(account, class, error, request_count - 1);
+            self.cell.admission.count_unauthenticated_rejections(account, class, error, request_count - 1);
             Error::from(OpError::from(error)).with_rejection_count(request_count)
         })?;
 
@@ -136,22 +145,23 @@ impl S3Api {
         Ok(())
     }
 
-    /// Records the request as in flight, or rejects it because similar requests have crashed nodes. This is the last
-    /// check, because a request that is rejected for another reason is harmless and need not be recorded.
+    /// Records the request as in flight, or rejects it because requests of the same shape (a fingerprint of the
+    /// account, operation and parameters) have crashed nodes. This is the last check, because a request that is
+    /// rejected for another reason is harmless and need not be recorded.
     pub(super) fn record_in_flight(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
-        let shape = RequestShape::for_request(cx.account()?, call.name(), &cx.head.uri, &cx.head.headers);
-        let in_flight = self.protection.quarantine.enter(&shape).map_err(|shape_record| {
-            let scope = match shape_record.scope {
+        let request_shape = RequestShape::for_request(cx.account()?, call.name(), &cx.head.uri, &cx.head.headers);
+        let in_flight = self.guards.quarantine.start_request(&request_shape).map_err(|quarantined_shape| {
+            let scope = match quarantined_shape.scope {
                 EnforcementScope::ThisNode => "node",
                 EnforcementScope::OneAtATime => "alone",
                 EnforcementScope::Cell => "cell",
             };
             metrics::counter!("bulkhead_quarantine_refusals_total", "scope" => scope).increment(1);
-            quarantine_error(&shape_record)
+            quarantine_error(&quarantined_shape)
         })?;
 
         cx.in_flight_guard = Some(in_flight);
-        if cx.head.headers.contains_key(POISON_HEADER) {
+        if cx.head.headers.contains_key(CRASH_TEST_HEADER) {
             FailPoint::PoisonRequest.hit();
         }
         Ok(())
@@ -162,18 +172,24 @@ impl S3Api {
 /// chunk, because each later chunk is admitted separately. Malformed values are treated as absent here and are rejected
 /// later.
 fn declared_size(cx: &RequestContext, call: Call, chunk_bytes: u64) -> DeclaredSize {
-    let header_length = |name| cx.head.parse_header::<u64>(name).ok().flatten();
+    let length_from_header = |name| cx.head.parse_header::<u64>(name).ok().flatten();
     let body_bytes = match call.body_kind() {
         BodyKind::Nothing => None,
-        BodyKind::Document => Some(header_length("content-length").unwrap_or(DOCUMENT_BYTES_MAX as u64)),
-        BodyKind::Bytes => header_length("x-amz-decoded-content-length").or_else(|| header_length("content-length")),
+        BodyKind::Document => Some(length_from_header("content-length").unwrap_or(DOCUMENT_BYTES_MAX as u64)),
+        BodyKind::Bytes => {
+            length_from_header("x-amz-decoded-content-length").or_else(|| length_from_header("content-length"))
+        }
     };
 
     let page_size = match call.work_kind() {
         // Ignore the requested page size, because these calls can scan as much for a short page as for a full one.
-        WorkKind::Page(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
-        WorkKind::Page(parameter) => cx.head.query.get(parameter).and_then(|page_size| page_size.parse().ok()),
-        WorkKind::Lookup | WorkKind::Commit | WorkKind::Store | WorkKind::Assemble | WorkKind::DeleteEach => None,
+        WorkKind::ListPage(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
+        WorkKind::ListPage(parameter) => cx.head.query.get(parameter).and_then(|page_size| page_size.parse().ok()),
+        WorkKind::Lookup
+        | WorkKind::Commit
+        | WorkKind::StoreBody
+        | WorkKind::AssembleParts
+        | WorkKind::DeleteListedObjects => None,
     };
 
     DeclaredSize {
@@ -187,7 +203,7 @@ fn declared_size(cx: &RequestContext, call: Call, chunk_bytes: u64) -> DeclaredS
 fn slow_down_error(error: LimitError) -> Error {
     match error {
         LimitError::LimitExceeded(LimitExceeded { dimension, retry_after }) => {
-            let limit = dimension.limit();
+            let limit = dimension.limit_kind();
             let message =
                 format!("{} The account is over its limit {limit} ({}).", Code::SlowDown.message(), limit.unit());
             Error::new(Code::SlowDown, message)
@@ -208,7 +224,7 @@ fn seconds_rounded_up(wait: Duration) -> u64 {
 /// because the node is executing another request that is suspected of causing crashes), the status is `503` and the
 /// router tries another node. If the whole cell rejects it, the status is `403`, which clients and routers do not
 /// retry.
-fn quarantine_error(quarantined_shape: &poison::QuarantinedShape) -> Error {
+fn quarantine_error(quarantined_shape: &quarantine::QuarantinedShape) -> Error {
     match quarantined_shape.scope {
         EnforcementScope::ThisNode | EnforcementScope::OneAtATime => {
             Error::from(Code::ServiceUnavailable).with_reason(Reason::Quarantined).mark_not_executed()
@@ -243,7 +259,7 @@ mod tests {
 
     #[test]
     fn node_quarantine_is_rerouted_and_cell_quarantine_is_final() {
-        let quarantined_shape = |scope| poison::QuarantinedShape {
+        let quarantined_shape = |scope| quarantine::QuarantinedShape {
             hash: 0xAB,
             account: AccountId::new(AccountId::FIRST).expect("in range"),
             operation: "PutObject".into(),

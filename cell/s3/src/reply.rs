@@ -5,7 +5,7 @@ use super::{
     context::{RequestContext, ResponseEnd, ResponseState},
     denials,
     error::{Code, Error},
-    keepalive::{KeepAliveBody, KeepAliveEvent, strip_declaration},
+    keepalive::{KeepAliveBody, KeepAliveEvent, strip_xml_declaration},
     kms, query, sns, sqs,
     xml::XmlWriter,
 };
@@ -85,52 +85,53 @@ impl NodeHeaders {
 
 /// Builds the HTTP response. The request is logged and counted later, when the response body is dropped.
 pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>) -> Response<ResponseBody> {
-    let id = cx.request_id.to_string();
+    let request_id = cx.request_id.to_string();
     let is_head = cx.head.method == Method::HEAD;
-    let reason = outcome.as_ref().err().and_then(|error| error.reason);
-    if let Some(reason) = reason {
+    let rejection_reason = outcome.as_ref().err().and_then(|error| error.reason);
+    if let Some(reason) = rejection_reason {
         metrics::counter!("bulkhead_s3_refusals_total", "reason" => reason.name()).increment(1);
     }
 
     let (code, reply) = match outcome {
         Ok(reply) => (None, reply),
-        Err(error) => (Some(error.code), service_error_reply(&cx, denials::explain_in_header(&cx, error), &id)),
+        Err(error) => (Some(error.code), service_error_reply(&cx, denials::explain_in_header(&cx, error), &request_id)),
     };
 
-    let is_failure = code.is_some_and(is_cell_failure) && !reply.headers.contains_key(headers::NOT_EXECUTED);
+    let counts_as_cell_failure =
+        code.is_some_and(is_cell_failure) && !reply.headers.contains_key(headers::NOT_EXECUTED);
     // Update the cell's failure rate. Requests that were rejected before execution are left out, because they do not
     // indicate whether the cell is healthy.
-    if is_failure || (cx.admission.is_some() && code != Some(Code::SlowDown)) {
-        cx.api.cell.admission.record_completed(is_failure);
+    if counts_as_cell_failure || (cx.admission.is_some() && code != Some(Code::SlowDown)) {
+        cx.api.cell.admission.record_completed(counts_as_cell_failure);
     }
 
     let Reply { status, headers, content } = reply;
     let now = cx.api.cell.env.clock.now();
     let content_length = headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
-    let total_len =
+    let object_len_from_range =
         headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('/')?.1.parse().ok());
-    let is_uncertain = is_failure || matches!(content, ReplyContent::Deferred(_));
+    let is_outcome_unknown = counts_as_cell_failure || matches!(content, ReplyContent::Deferred(_));
 
     cx.response_state = ResponseState {
         status,
         error_code: code,
-        reason,
+        reason: rejection_reason,
         ready_at: now,
-        object_len: total_len.or(content_length),
-        is_outcome_unknown: is_uncertain,
+        object_len: object_len_from_range.or(content_length),
+        is_outcome_unknown,
         ..cx.response_state
     };
 
-    let header_values = &cx.api.node_headers;
+    let node_header_values = &cx.api.node_headers;
     let node_header = if cx.api.cell.index.replica().is_leader() {
-        &header_values.leader_header
+        &node_header_values.leader_header
     } else {
-        &header_values.follower_header
+        &node_header_values.follower_header
     };
 
-    let node_headers = [
-        ("x-amz-request-id", HeaderValue::try_from(id).expect("hex digits")),
-        ("x-amz-id-2", header_values.host_id_header.clone()),
+    let standard_headers = [
+        ("x-amz-request-id", HeaderValue::try_from(request_id).expect("hex digits")),
+        ("x-amz-id-2", node_header_values.host_id_header.clone()),
         (headers::NODE, node_header.clone()),
     ];
 
@@ -141,7 +142,7 @@ pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>
     }
 
     *response.headers_mut() = headers;
-    response.headers_mut().extend(node_headers.map(|(name, value)| (HeaderName::from_static(name), value)));
+    response.headers_mut().extend(standard_headers.map(|(name, value)| (HeaderName::from_static(name), value)));
     if cx.identity == Caller::Anonymous {
         response.headers_mut().insert(headers::SIGNATURE_UNVERIFIED, HeaderValue::from_static("1"));
     }
@@ -159,15 +160,15 @@ pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>
 }
 
 /// Formats an error in the protocol of the request's service.
-fn service_error_reply(cx: &RequestContext, error: Error, id: &str) -> Reply {
+fn service_error_reply(cx: &RequestContext, error: Error, request_id: &str) -> Reply {
     match cx.head.identify_call() {
-        Ok(call) if call.is_iam_or_sts() => query::error_reply(error, id),
-        Ok(Call::KeyManagement) => kms::error_reply(error, id),
-        Ok(Call::Sqs) => sqs::error_reply(error, &cx.head, id),
-        Ok(Call::Sns) => sns::error_reply(error, id),
+        Ok(call) if call.is_iam_or_sts() => query::error_reply(error, request_id),
+        Ok(Call::KeyManagement) => kms::error_reply(error, request_id),
+        Ok(Call::Sqs) => sqs::error_reply(error, &cx.head, request_id),
+        Ok(Call::Sns) => sns::error_reply(error, request_id),
         Ok(_) | Err(_) => {
             let has_body = cx.head.method != Method::HEAD && error.code != Code::NotModified;
-            error_reply(error, has_body.then(|| (cx.head.uri.path(), id, &*cx.api.node_headers.host_id)))
+            error_reply(error, has_body.then(|| (cx.head.uri.path(), request_id, &*cx.api.node_headers.host_id)))
         }
     }
 }
@@ -229,7 +230,7 @@ impl ResponseBody {
         });
 
         self.content = match reply.content {
-            ReplyContent::Buffered(document) => ReplyContent::Buffered(strip_declaration(document)),
+            ReplyContent::Buffered(document) => ReplyContent::Buffered(strip_xml_declaration(document)),
             other => other,
         };
         self.remaining_bytes = self.size_hint().exact();

@@ -29,7 +29,7 @@ pub struct ShareScope {
 }
 
 impl ShareScope {
-    /// Returns the limits of a session from GetShareCredentials, or `None` for any other session.
+    /// Returns the scope of a session from GetShareCredentials, or `None` for any other session.
     pub fn from_session(session: &Session) -> Option<Self> {
         match &session.purpose {
             SessionPurpose::ShareLink(object) => Some(Self { object: object.clone(), expires: session.expires_at }),
@@ -43,7 +43,7 @@ impl ShareScope {
     /// # Errors
     /// Fails with `ExpiredToken`, or with `AccessDenied` for anything but a read of the shared object.
     pub fn check(&self, cx: &RequestContext, call: Call) -> Result<(), Error> {
-        if self.expires <= cx.cell().env.clock.wall_time() {
+        if self.expires <= cx.node().env.clock.wall_time() {
             return Err(Code::ExpiredToken.into());
         }
 

@@ -1,7 +1,7 @@
 //! Rejects headers that are not implemented and would change what is stored, returned or permitted.
 
 use super::{
-    calls::parse_source_name,
+    calls::parse_copy_source_header,
     encryption,
     error::{Code, Error},
     head::RequestHead,
@@ -36,7 +36,7 @@ const OBJECT_CREATING_CALLS: &[Call] =
 
 /// Headers that are accepted only with the listed values, ignoring case. These values request behaviour that Bulkhead
 /// already has.
-const RESTRICTED_VALUES: &[(&str, &[&str])] = &[
+const HEADERS_WITH_ALLOWED_VALUES: &[(&str, &[&str])] = &[
     ("x-amz-bucket-namespace", &["global"]),
     ("x-amz-bucket-object-lock-enabled", &["true", "false"]),
     ("x-amz-tagging-directive", &["COPY", "REPLACE"]),
@@ -52,13 +52,17 @@ const COMMON_HEADERS: &[&str] = &["x-amz-checksum-mode", "x-amz-content-sha256",
 /// Fails with an S3 error that identifies the header.
 pub fn check(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
     if head.headers.keys().any(|name| name.as_str().starts_with("x-amz-") && !COMMON_HEADERS.contains(&name.as_str())) {
-        check_amz(call, head, owner_of)?;
+        check_amz_headers(call, head, owner_of)?;
     }
-    check_conditions(call, head)
+    check_conditional_headers(call, head)
 }
 
 /// Checks the headers whose names begin with `x-amz-`.
-fn check_amz(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
+fn check_amz_headers(
+    call: Call,
+    head: &RequestHead,
+    owner_of: impl Fn(&str) -> Option<AccountId>,
+) -> Result<(), Error> {
     let is_unsupported = |name: &str| {
         UNSUPPORTED_HEADERS
             .iter()
@@ -77,7 +81,7 @@ fn check_amz(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<A
         }
     }
 
-    for (name, allowed) in RESTRICTED_VALUES {
+    for (name, allowed) in HEADERS_WITH_ALLOWED_VALUES {
         if let Some(value) = head.header_text(name)?
             && !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
         {
@@ -89,7 +93,7 @@ fn check_amz(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<A
     storage_class(head)?;
     let source_bucket = head
         .header_text("x-amz-copy-source")?
-        .and_then(|source_bucket| parse_source_name(source_bucket).ok())
+        .and_then(|copy_source| parse_copy_source_header(copy_source).ok())
         .map(|(bucket, ..)| bucket);
 
     for (name, bucket) in [
@@ -107,7 +111,7 @@ fn check_amz(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<A
 }
 
 /// Rejects conditional headers that a write would not evaluate, so that they are never silently ignored.
-fn check_conditions(call: Call, head: &RequestHead) -> Result<(), Error> {
+fn check_conditional_headers(call: Call, head: &RequestHead) -> Result<(), Error> {
     if !call.class().is_mutation() {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 //!
 //! A bucket can grant access to accounts that other cells serve. For a request from such an account, the router gets a
 //! voucher from the signer's cell ([`S3Api::issue_voucher`]) and sends it to the bucket's cell together with the
-//! request ([`S3Api::accept_with_voucher`]). No cell calls another.
+//! request ([`S3Api::authenticate_with_voucher`]). No cell calls another.
 //!
 //! A voucher does not contain the secret access key. It contains the signing key for one day and region, and the
 //! policies and attributes of the key's holder. It is valid for [`VOUCHER_LIFETIME`].
@@ -18,7 +18,7 @@ use super::{
     signature::{CredentialScope, RequestSignature},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
-use bulkhead_cell_index::seal::CellKey;
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_limits::VOUCHER_LIFETIME;
 use bulkhead_cell_ops::{
     caller::CallerPolicies,
@@ -34,11 +34,12 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use std::sync::Arc;
 
-/// The first byte of a voucher, which identifies its format. An incompatible change to [`Voucher`] needs a new number.
-/// Appending fields is compatible, because builds ignore trailing bytes that they do not know.
-const FORMAT: u8 = 1;
+/// The first byte of a voucher identifies its format. This is the format for all credentials except those of share
+/// links. An incompatible change to [`Voucher`] needs a new number. Appending fields is compatible, because builds
+/// ignore trailing bytes that they do not know.
+const FORMAT_WITHOUT_SHARE: u8 = 1;
 /// The format that has a [`ShareScope`] before the other fields. Older builds reject it, which is intended because they
-/// would not enforce the share.
+/// would not limit the credentials to the shared object.
 const FORMAT_WITH_SHARE: u8 = 2;
 /// Associated data that prevents a voucher from being mistaken for other data encrypted with the same key.
 const ASSOCIATED_DATA: &[u8] = b"voucher";
@@ -72,9 +73,9 @@ pub(super) struct Voucher {
     attributes: Option<(CallerAttributes, Option<WebIdentity>)>,
     /// The user behind a session, for the audit trail. It is encoded after the attributes, and is omitted if they are.
     #[serde(skip)]
-    person: Option<String>,
+    audit_subject: Option<String>,
     #[serde(skip)]
-    share: Option<ShareScope>,
+    share_scope: Option<ShareScope>,
 }
 
 fn scope_fields(scope: &CredentialScope) -> [String; 4] {
@@ -83,21 +84,21 @@ fn scope_fields(scope: &CredentialScope) -> [String; 4] {
 }
 
 impl Voucher {
-    fn seal(&self, key: &VoucherKey, rng: &Rng) -> String {
-        let expect_message = "plain data, and a vector takes all of it";
-        let mut bytes = match &self.share {
-            Some(share) => postcard::to_extend(&(share, self), vec![FORMAT_WITH_SHARE]).expect(expect_message),
-            None => postcard::to_extend(self, vec![FORMAT]).expect(expect_message),
+    fn encrypt(&self, key: &VoucherKey, rng: &Rng) -> String {
+        let panic_message = "plain data, and a vector takes all of it";
+        let mut bytes = match &self.share_scope {
+            Some(share) => postcard::to_extend(&(share, self), vec![FORMAT_WITH_SHARE]).expect(panic_message),
+            None => postcard::to_extend(self, vec![FORMAT_WITHOUT_SHARE]).expect(panic_message),
         };
 
-        if let Identity::Session { id, .. } = &self.holder {
-            bytes = postcard::to_extend(id, bytes).expect(expect_message);
+        if let Identity::Session { role_id: id, .. } = &self.holder {
+            bytes = postcard::to_extend(id, bytes).expect(panic_message);
         }
 
         if let Some(attributes) = &self.attributes {
-            bytes = postcard::to_extend(attributes, bytes).expect(expect_message);
-            if let Some(person) = &self.person {
-                bytes = postcard::to_extend(person, bytes).expect(expect_message);
+            bytes = postcard::to_extend(attributes, bytes).expect(panic_message);
+            if let Some(audit_subject) = &self.audit_subject {
+                bytes = postcard::to_extend(audit_subject, bytes).expect(panic_message);
             }
         }
 
@@ -106,10 +107,10 @@ impl Voucher {
 
     /// Decrypts a voucher for `scope`. Returns `None` if the text is not a voucher for that scope or if the voucher has
     /// expired.
-    fn open(text: &[u8], key: &VoucherKey, scope: &CredentialScope, now: Timestamp) -> Option<Self> {
+    fn decrypt(text: &[u8], key: &VoucherKey, scope: &CredentialScope, now: Timestamp) -> Option<Self> {
         let bytes = key.0.decrypt_bytes(&BASE64.decode(text).ok()?, ASSOCIATED_DATA).ok()?;
         let (share, bytes) = match bytes.split_first()? {
-            (&FORMAT, bytes) => (None, bytes),
+            (&FORMAT_WITHOUT_SHARE, bytes) => (None, bytes),
             (&FORMAT_WITH_SHARE, bytes) => {
                 postcard::take_from_bytes(bytes).map(|(share, rest)| (Some(share), rest)).ok()?
             }
@@ -117,15 +118,15 @@ impl Voucher {
         };
 
         let (mut voucher, mut rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        voucher.share = share;
-        if let Identity::Session { id, .. } = &mut voucher.holder {
+        voucher.share_scope = share;
+        if let Identity::Session { role_id: id, .. } = &mut voucher.holder {
             (*id, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
         }
 
         if !rest.is_empty() {
             let (attributes, rest) = postcard::take_from_bytes(rest).ok()?;
             voucher.attributes = Some(attributes);
-            voucher.person = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+            voucher.audit_subject = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
         }
 
         Some(voucher).filter(|voucher| voucher.scope == scope_fields(scope) && now < voucher.expires)
@@ -139,10 +140,10 @@ pub fn fuzz(input: &[u8]) {
     let key = VoucherKey(CellKey::new([1; 32]));
     let rng = Rng::from_seed(1);
     let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope");
-    let open = |text: &str| Voucher::open(text.as_bytes(), &key, &scope, Timestamp(0));
-    assert!(std::str::from_utf8(input).ok().and_then(open).is_none(), "a forged voucher was accepted");
-    if let Some(voucher) = open(&BASE64.encode(key.0.encrypt_bytes(&rng, input, ASSOCIATED_DATA))) {
-        assert_eq!(open(&voucher.seal(&key, &rng)), Some(voucher));
+    let decrypt = |text: &str| Voucher::decrypt(text.as_bytes(), &key, &scope, Timestamp(0));
+    assert!(std::str::from_utf8(input).ok().and_then(decrypt).is_none(), "a forged voucher was accepted");
+    if let Some(voucher) = decrypt(&BASE64.encode(key.0.encrypt_bytes(&rng, input, ASSOCIATED_DATA))) {
+        assert_eq!(decrypt(&voucher.encrypt(&key, &rng)), Some(voucher));
     }
 }
 
@@ -155,12 +156,12 @@ impl S3Api {
     pub(super) async fn issue_voucher(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
         let scope = cx
             .head
-            .header_text(headers::VOUCHER_REQUEST)?
+            .header_text(headers::KEY_VOUCHER_REQUEST)?
             .and_then(CredentialScope::parse)
             .ok_or(Code::AuthorizationHeaderMalformed)?;
         self.check_route(cx).await?;
 
-        let (signer, secret) = self.signer(cx, &scope.access_key).await?;
+        let (signer, secret) = self.look_up_signer(cx, &scope.access_key).await?;
         let Caller::Authenticated(holder) = signer.identity.clone() else { return Err(Code::AccessDenied.into()) };
         let document = |policy: &Arc<Policy>| policy.document().to_owned();
         let mut voucher = Voucher {
@@ -173,16 +174,16 @@ impl S3Api {
                 CallerAttributes::clone(&signer.policies.attributes),
                 signer.web_identity.as_deref().cloned(),
             )),
-            person: signer.session.as_ref().and_then(|session| session.audit_subject.clone()),
-            share: signer.session.as_deref().and_then(ShareScope::from_session),
+            audit_subject: signer.session.as_ref().and_then(|session| session.audit_subject.clone()),
+            share_scope: signer.session.as_deref().and_then(ShareScope::from_session),
             holder,
         };
 
-        let mut text = voucher.seal(&self.fleet_key, &self.cell.env.rng);
+        let mut text = voucher.encrypt(&self.voucher_key, &self.cell.env.rng);
         if text.len() > headers::VOUCHER_CHARACTERS_MAX {
             // Drop the attributes to make the voucher fit. The holder then loses only access that depends on them.
             voucher.attributes = None;
-            text = voucher.seal(&self.fleet_key, &self.cell.env.rng);
+            text = voucher.encrypt(&self.voucher_key, &self.cell.env.rng);
         }
 
         if text.len() > headers::VOUCHER_CHARACTERS_MAX {
@@ -203,11 +204,16 @@ impl S3Api {
     ///
     /// # Errors
     /// Fails if the voucher is not valid.
-    pub(super) fn voucher(&self, cx: &RequestContext, signature: &RequestSignature) -> Result<Option<Voucher>, Error> {
-        let (Some(text), Some(scope)) = (cx.head.headers.get(headers::VOUCHER), signature.scope()) else {
+    pub(super) fn attached_voucher(
+        &self,
+        cx: &RequestContext,
+        signature: &RequestSignature,
+    ) -> Result<Option<Voucher>, Error> {
+        let (Some(text), Some(scope)) = (cx.head.headers.get(headers::KEY_VOUCHER), signature.scope()) else {
             return Ok(None);
         };
-        let decrypted_voucher = Voucher::open(text.as_bytes(), &self.fleet_key, scope, self.cell.env.clock.wall_time());
+        let decrypted_voucher =
+            Voucher::decrypt(text.as_bytes(), &self.voucher_key, scope, self.cell.env.clock.wall_time());
         let Some(voucher) = decrypted_voucher else {
             tracing::warn!(
                 access_key = scope.access_key,
@@ -226,32 +232,33 @@ impl S3Api {
         Ok(local_epoch.is_none().then_some(voucher))
     }
 
-    /// Authenticates a request with a voucher from the signer's cell. Returns the call to execute, which is a read if
-    /// this cell holds only the source of a copy.
+    /// Authenticates a request with a voucher from the signer's cell. Returns the call to execute. For a copy between
+    /// cells whose source is in this cell, that call is a read of the source.
     ///
     /// # Errors
     /// Fails if the signature is not valid, or if the bucket does not grant access to the signer.
-    pub(super) async fn accept_with_voucher(
+    pub(super) async fn authenticate_with_voucher(
         &self,
         cx: &mut RequestContext,
         call: Call,
         signature: &RequestSignature,
         voucher: Voucher,
     ) -> Result<Call, Error> {
-        let key = signature.verify_with(voucher.signing_key, &cx.head)?;
-        voucher.share.as_ref().map_or(Ok(()), |share| share.check(cx, call))?;
-        cx.chunk_signing = Some((key, signature.signature.clone()));
-        cx.explains_denials = voucher.share.is_none() && super::denials::is_explanation_requested(signature, &cx.head);
+        let key = signature.verify_with_signing_key(voucher.signing_key, &cx.head)?;
+        voucher.share_scope.as_ref().map_or(Ok(()), |share| share.check(cx, call))?;
+        cx.chunk_signing_seed = Some((key, signature.signature.clone()));
+        cx.explains_denials =
+            voucher.share_scope.is_none() && super::denials::is_explanation_requested(signature, &cx.head);
 
         let parse_policy = |document: &String| self.policy_cache.identity_policy(document);
-        let is_role = matches!(voucher.holder, Identity::Session { .. });
+        let is_role_session = matches!(voucher.holder, Identity::Session { .. });
         let unknown_attributes =
-            if is_role { UnknownAttributes::Everything } else { UnknownAttributes::TagsAndIssueTime };
+            if is_role_session { UnknownAttributes::All } else { UnknownAttributes::TagsAndIssueTime };
         let (attributes, web_identity) = voucher
             .attributes
-            .unwrap_or((CallerAttributes { unknown: unknown_attributes, ..CallerAttributes::default() }, None));
+            .unwrap_or((CallerAttributes { unknown_attributes, ..CallerAttributes::default() }, None));
         cx.web_identity = web_identity.map(Arc::new);
-        cx.audit_subject = voucher.person;
+        cx.audit_subject = voucher.audit_subject;
 
         cx.policies = CallerPolicies {
             attributes: Arc::new(attributes),
@@ -262,7 +269,7 @@ impl S3Api {
 
         cx.identity = Caller::Authenticated(voucher.holder);
         let call = rewrite_if_copy_source(cx, call)?;
-        self.accept_guest(cx, call).await?;
+        self.accept_if_bucket_grants_access(cx, call).await?;
         Ok(call)
     }
 }
@@ -273,8 +280,8 @@ mod tests {
     use bulkhead_cell_ops::identities::purpose::SharedObject;
     use bulkhead_model::AccountId;
 
-    fn fleet_key(letter: &str) -> VoucherKey {
-        VoucherKey::new(&Token::new(&letter.repeat(32)).expect("long enough"))
+    fn voucher_key(token_letter: &str) -> VoucherKey {
+        VoucherKey::new(&Token::new(&token_letter.repeat(32)).expect("long enough"))
     }
 
     fn scope() -> CredentialScope {
@@ -293,8 +300,8 @@ mod tests {
             policies: vec!["{}".into()],
             session_policy: None,
             attributes: None,
-            person: None,
-            share: None,
+            audit_subject: None,
+            share_scope: None,
         }
     }
 
@@ -303,49 +310,56 @@ mod tests {
         let scope = scope();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let voucher = voucher(Identity::User { account, path: "/".into(), name: "bob".into(), id: "AIDA1".into() });
-        let text = voucher.seal(&fleet_key("a"), &Rng::from_seed(1));
-        let open = |letter, scope, now| Voucher::open(text.as_bytes(), &fleet_key(letter), scope, Timestamp(now));
-        assert_eq!(open("a", &scope, 8), Some(voucher));
-        assert_eq!(open("a", &scope, 9), None, "the voucher has expired");
-        assert_eq!(open("b", &scope, 8), None, "the voucher is from another fleet");
+        let text = voucher.encrypt(&voucher_key("a"), &Rng::from_seed(1));
+        let decrypt = |token_letter, scope, now| {
+            Voucher::decrypt(text.as_bytes(), &voucher_key(token_letter), scope, Timestamp(now))
+        };
+        assert_eq!(decrypt("a", &scope, 8), Some(voucher));
+        assert_eq!(decrypt("a", &scope, 9), None, "the voucher has expired");
+        assert_eq!(decrypt("b", &scope, 8), None, "the voucher is from another fleet");
 
         let other_scope = CredentialScope { date: "20261121".into(), ..scope.clone() };
-        assert_eq!(open("a", &other_scope, 8), None, "the voucher is for another day");
+        assert_eq!(decrypt("a", &other_scope, 8), None, "the voucher is for another day");
     }
 
     #[test]
     fn attributes_follow_the_fields_that_older_builds_read() {
-        let old = voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range")));
+        let without_attributes = voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range")));
         let attributes = CallerAttributes {
             tags: vec![("k".into(), "v".into())],
             issued_at: Some(Timestamp(7)),
             ..CallerAttributes::default()
         };
-        let new = Voucher { attributes: Some((attributes, None)), ..old.clone() };
-        let text = new.seal(&fleet_key("a"), &Rng::from_seed(1));
-        let bytes = fleet_key("a")
+        let with_attributes = Voucher { attributes: Some((attributes, None)), ..without_attributes.clone() };
+        let text = with_attributes.encrypt(&voucher_key("a"), &Rng::from_seed(1));
+        let bytes = voucher_key("a")
             .0
             .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
-            .expect("of this fleet");
+            .expect("the voucher was encrypted with this key");
 
-        assert_eq!(postcard::take_from_bytes(&bytes[1..]), Ok((old, &b"\x01\x01k\x01v\0\0\0\x01\x07\0"[..])));
-        assert_eq!(Voucher::open(text.as_bytes(), &fleet_key("a"), &scope(), Timestamp(8)), Some(new));
+        assert_eq!(
+            postcard::take_from_bytes(&bytes[1..]),
+            Ok((without_attributes, &b"\x01\x01k\x01v\0\0\0\x01\x07\0"[..]))
+        );
+        assert_eq!(Voucher::decrypt(text.as_bytes(), &voucher_key("a"), &scope(), Timestamp(8)), Some(with_attributes));
     }
 
     #[test]
     fn share_voucher_uses_format_that_older_builds_reject() {
         let share =
             Some(ShareScope { object: SharedObject::new("bkt", "k", None).expect("valid"), expires: Timestamp(5) });
-        let share_voucher =
-            Voucher { share, ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range"))) };
-        let text = share_voucher.seal(&fleet_key("a"), &Rng::from_seed(1));
-        let bytes = fleet_key("a")
+        let share_voucher = Voucher {
+            share_scope: share,
+            ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range")))
+        };
+        let text = share_voucher.encrypt(&voucher_key("a"), &Rng::from_seed(1));
+        let bytes = voucher_key("a")
             .0
             .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
-            .expect("of this fleet");
+            .expect("the voucher was encrypted with this key");
 
         assert!(bytes.starts_with(b"\x02\x03bkt\x01k\0\x05"));
-        assert_eq!(Voucher::open(text.as_bytes(), &fleet_key("a"), &scope(), Timestamp(8)), Some(share_voucher));
+        assert_eq!(Voucher::decrypt(text.as_bytes(), &voucher_key("a"), &scope(), Timestamp(8)), Some(share_voucher));
     }
 
     #[test]
@@ -355,24 +369,25 @@ mod tests {
             let path = "/".into();
             let role = "reader".into();
             let session = "job".into();
-            voucher(Identity::Session { account, path, role, id: id.map(str::to_owned), session })
+            voucher(Identity::Session { account, path, role, role_id: id.map(str::to_owned), session_name: session })
         };
 
-        let open = |text: &str| Voucher::open(text.as_bytes(), &fleet_key("a"), &scope(), Timestamp(8));
-        let text = role_voucher(Some("AROA1")).seal(&fleet_key("a"), &Rng::from_seed(1));
-        assert_eq!(open(&text), Some(role_voucher(Some("AROA1"))));
+        let decrypt = |text: &str| Voucher::decrypt(text.as_bytes(), &voucher_key("a"), &scope(), Timestamp(8));
+        let text = role_voucher(Some("AROA1")).encrypt(&voucher_key("a"), &Rng::from_seed(1));
+        assert_eq!(decrypt(&text), Some(role_voucher(Some("AROA1"))));
 
         // Older builds write vouchers without the role id. The last assertion checks that they can also decode a new
         // voucher.
-        let bytes = postcard::to_extend(&role_voucher(None), vec![FORMAT]).expect("plain data");
+        let bytes = postcard::to_extend(&role_voucher(None), vec![FORMAT_WITHOUT_SHARE])
+            .expect("the voucher can be serialized");
         let old_format_text =
-            BASE64.encode(fleet_key("a").0.encrypt_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));
-        assert_eq!(open(&old_format_text), Some(role_voucher(None)));
+            BASE64.encode(voucher_key("a").0.encrypt_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));
+        assert_eq!(decrypt(&old_format_text), Some(role_voucher(None)));
 
-        let bytes = fleet_key("a")
+        let bytes = voucher_key("a")
             .0
             .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
-            .expect("of this fleet");
+            .expect("the voucher was encrypted with this key");
         assert_eq!(postcard::from_bytes::<Voucher>(&bytes[1..]), Ok(role_voucher(None)));
     }
 }

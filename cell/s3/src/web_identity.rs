@@ -27,28 +27,29 @@ impl S3Api {
     /// Fails with `AccessDenied` for actions that require a signature, and with a specific error if the token is not
     /// valid.
     pub(super) async fn authenticate_web_identity(&self, cx: &mut RequestContext) -> Result<(), Error> {
-        let document = query::read_form(cx).await?;
-        let form = Form::parse(&cx.head.uri, &document, Caller::Anonymous, None)?;
+        let form_body = query::read_form(cx).await?;
+        let form = Form::parse(&cx.head.uri, &form_body, Caller::Anonymous, None)?;
         let action = Action::find(form.action()).filter(|action| action.is_implemented && !action.needs_signature());
         let action = action.ok_or(Code::AccessDenied)?;
         let token = IdentityToken::parse(form.required("WebIdentityToken")?)?;
-        let account =
-            action.account_from_parameters(|name| form.get(name)).and_then(|account| account.parse::<AccountId>().ok());
+        let account = action
+            .account_id_from_parameters(|name| form.get(name))
+            .and_then(|account| account.parse::<AccountId>().ok());
         let account = account.ok_or(Code::AccessDenied)?;
-        let provider = self.provider(cx, account, &token.claims.issuer).await?;
+        let provider = self.find_identity_provider(cx, account, &token.claims.issuer).await?;
         let audience = token.claims.matching_audience(&provider.client_ids)?.to_owned();
         let clock = &self.cell.env.clock;
 
         token.claims.check_validity_period(clock.wall_time()).map_err(|error| {
             // As with signatures, a node whose clock may be wrong tells the router to try another node.
-            if clock.is_unconfirmed() {
+            if clock.may_be_wrong() {
                 Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed()
             } else {
                 error.into()
             }
         })?;
 
-        self.issuers.verify(account, &token, cx.deadline).await?;
+        self.identity_token_verifier.verify(account, &token, cx.deadline).await?;
         cx.identity_token_tags = Some(session_tags(&token.claims)?);
 
         let mut claims: Vec<_> = token.claims.string_claims().map(|(name, values)| (name.to_owned(), values)).collect();
@@ -68,7 +69,12 @@ impl S3Api {
     }
 
     /// Returns the account's identity provider whose URL is `issuer`.
-    async fn provider(&self, cx: &RequestContext, account: AccountId, issuer: &str) -> Result<IdentityProvider, Error> {
+    async fn find_identity_provider(
+        &self,
+        cx: &RequestContext,
+        account: AccountId,
+        issuer: &str,
+    ) -> Result<IdentityProvider, Error> {
         let local_view = self.cell.index.local_view();
         let name = provider_name(issuer);
         let candidate = match local_view.identity_provider(account, name).map_err(OpError::from)? {

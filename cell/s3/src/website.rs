@@ -5,7 +5,7 @@
 
 use super::{
     S3Api,
-    calls::page,
+    calls::website_page,
     context::RequestContext,
     error::{Code, Error},
     headers::WEBSITE_REDIRECT,
@@ -35,7 +35,7 @@ impl S3Api {
             _ => return Err(Code::MethodNotAllowed.into()),
         };
 
-        let (bucket, website) = self.website(cx).await?;
+        let (bucket, website) = self.load_website(cx).await?;
         let path = cx.key();
         let head = cx.head_mut()?;
 
@@ -61,7 +61,7 @@ impl S3Api {
         self.record_in_flight(cx, call)?;
         let is_directory = path.is_empty() || path.ends_with('/');
         let key = if is_directory { format!("{path}{}", pages.index_document) } else { path.clone() };
-        let reply = match page::serve_object(cx, key, page::PageChoice::Client).await {
+        let reply = match website_page::serve_object(cx, key, website_page::PageChosenBy::Client).await {
             Ok(reply) => reply,
             Err(error) if is_missing_or_forbidden(&error) => return missing_page_reply(cx, &pages, &path, error).await,
             Err(error) => return Err(error),
@@ -73,8 +73,8 @@ impl S3Api {
         }
     }
 
-    /// The request's bucket and its website.
-    async fn website(&self, cx: &RequestContext) -> Result<(Bucket, WebsiteConfig), Error> {
+    /// Returns the request's bucket and its website configuration.
+    async fn load_website(&self, cx: &RequestContext) -> Result<(Bucket, WebsiteConfig), Error> {
         // Use a linearizable read, because the local index may not yet have a configuration change that was already
         // acknowledged to the owner.
         let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
@@ -98,7 +98,7 @@ fn is_missing_or_forbidden(error: &Error) -> bool {
 
 /// Reads an index or error document. Returns `None` if it is missing or not public.
 async fn find_page(cx: &RequestContext, key: String) -> Result<Option<Reply>, Error> {
-    match page::serve_object(cx, key, page::PageChoice::Website).await {
+    match website_page::serve_object(cx, key, website_page::PageChosenBy::WebsiteConfig).await {
         Ok(reply) => Ok(Some(reply)),
         Err(error) if is_missing_or_forbidden(&error) => Ok(None),
         Err(error) => Err(error),
@@ -153,17 +153,18 @@ fn first_matching_rule<'p>(pages: &'p WebsitePages, key: &str, status: Option<St
 }
 
 /// Builds the redirect for `key`. `prefix` is the rule's key prefix, which the redirect may replace.
-fn redirect_reply(cx: &RequestContext, target: &Redirect, prefix: Option<&str>, key: &str) -> Reply {
+fn redirect_reply(cx: &RequestContext, redirect: &Redirect, prefix: Option<&str>, key: &str) -> Reply {
     let request_host = cx.head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_tls = cx.head.headers.contains_key(headers::TLS_VERSION);
-    let protocol = target.protocol.unwrap_or(if is_tls { Protocol::Https } else { Protocol::Http });
-    let location = location(protocol, target.host.as_deref().unwrap_or(request_host), &new_key(target, prefix, key));
-    let status = target.status.and_then(|status| StatusCode::from_u16(status).ok());
+    let protocol = redirect.protocol.unwrap_or(if is_tls { Protocol::Https } else { Protocol::Http });
+    let location =
+        location(protocol, redirect.host.as_deref().unwrap_or(request_host), &redirected_key(redirect, prefix, key));
+    let status = redirect.status.and_then(|status| StatusCode::from_u16(status).ok());
     Reply::empty(status.unwrap_or(StatusCode::MOVED_PERMANENTLY)).with_header(header::LOCATION, location)
 }
 
-fn new_key(target: &Redirect, prefix: Option<&str>, key: &str) -> String {
-    match &target.key_replacement {
+fn redirected_key(redirect: &Redirect, prefix: Option<&str>, key: &str) -> String {
+    match &redirect.key_replacement {
         None => key.to_owned(),
         Some(KeyReplacement::Whole(key)) => key.clone(),
         Some(KeyReplacement::Prefix(new_prefix)) => {
@@ -181,11 +182,11 @@ fn location(protocol: Protocol, host: &str, key: &str) -> String {
 mod tests {
     use super::*;
 
-    fn rule(prefix: Option<&str>, status: Option<u16>, key: Option<KeyReplacement>) -> RoutingRule {
+    fn rule(prefix: Option<&str>, status: Option<u16>, key_replacement: Option<KeyReplacement>) -> RoutingRule {
         RoutingRule {
             if_key_prefix: prefix.map(str::to_owned),
             if_status: status,
-            redirect: Redirect { key_replacement: key, ..Redirect::default() },
+            redirect: Redirect { key_replacement, ..Redirect::default() },
         }
     }
 
@@ -208,7 +209,7 @@ mod tests {
             ("new/a", Some(StatusCode::FORBIDDEN), Some("login/new/a")),
         ] {
             let result = first_matching_rule(&pages, key, status)
-                .map(|rule| new_key(&rule.redirect, rule.if_key_prefix.as_deref(), key));
+                .map(|rule| redirected_key(&rule.redirect, rule.if_key_prefix.as_deref(), key));
             assert_eq!(result.as_deref(), expected, "{key} {status:?}");
         }
 

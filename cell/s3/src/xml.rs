@@ -27,7 +27,8 @@ impl Element {
         let unexpected_document_error = || malformed_xml("not the expected document");
         let text = std::str::from_utf8(document).map_err(|_| unexpected_document_error())?;
         let mut forbidden_character = text.chars().find(|c| !is_xml_char(*c));
-        let element = if forbidden_character.is_none() { Self::read(text, &mut forbidden_character) } else { None };
+        let element =
+            if forbidden_character.is_none() { Self::parse_tree(text, &mut forbidden_character) } else { None };
         match forbidden_character {
             Some(character) => Err(malformed_xml(&format!(
                 "it contains the character U+{:04X}, which XML 1.0 does not allow. A key with this character can be \
@@ -40,7 +41,7 @@ impl Element {
 
     /// Returns `None` if the document is malformed. If it refers to a character that XML does not allow, that character
     /// is stored in `forbidden_character`.
-    fn read(document: &str, forbidden_character: &mut Option<char>) -> Option<Self> {
+    fn parse_tree(document: &str, forbidden_character: &mut Option<char>) -> Option<Self> {
         let mut reader = Reader::from_str(document);
         let mut open_elements = vec![Self::default()];
         let mut element_count = 0;
@@ -117,7 +118,7 @@ pub fn malformed_xml(reason: &str) -> Error {
 }
 
 /// The first line of every document.
-pub const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
+pub const XML_DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// A document being written.
 #[derive(Debug, Default)]
@@ -131,7 +132,7 @@ impl XmlWriter {
 
     /// Writes a whole document in the given namespace, or in none.
     pub fn document_in_namespace(root: &str, namespace: Option<&str>, write: impl FnOnce(&mut Self)) -> String {
-        let mut xml = Self(DECLARATION.to_owned());
+        let mut xml = Self(XML_DECLARATION.to_owned());
         let attribute = namespace.map(|namespace| format!(" xmlns=\"{namespace}\"")).unwrap_or_default();
         xml.element(root, &attribute, write);
         xml.0
@@ -144,7 +145,7 @@ impl XmlWriter {
         xml.0
     }
 
-    /// Adds XML that was written before.
+    /// Appends XML that is already formatted, such as the result of [`XmlWriter::fragment`], without escaping it.
     pub fn raw(&mut self, fragment: &str) {
         self.append(&[fragment]);
     }
@@ -163,7 +164,7 @@ impl XmlWriter {
 
     /// Writes an element that contains text.
     pub fn text(&mut self, name: &str, text: &str) {
-        self.parent_element(name, |xml| xml.escape(text));
+        self.parent_element(name, |xml| xml.write_escaped(text));
     }
 
     /// Writes an element with human-readable text. Characters that XML does not allow are replaced, so that every
@@ -192,19 +193,19 @@ impl XmlWriter {
     /// are escaped because some clients drop text that consists only of them. XML does not allow the other control
     /// characters, but S3 writes them in keys as character references. Clients that use such keys request
     /// `encoding-type=url`.
-    pub fn escape(&mut self, text: &str) {
+    pub fn write_escaped(&mut self, text: &str) {
         let mut rest = text;
         while let Some(offset) = rest.find(|c: char| matches!(c, '&' | '<' | '>') || (c < ' ' && c != '\t')) {
-            let (plain, special) = rest.split_at(offset);
+            let (plain, from_special_character) = rest.split_at(offset);
             self.0.push_str(plain);
-            match special.as_bytes()[0] {
+            match from_special_character.as_bytes()[0] {
                 b'&' => self.0.push_str("&amp;"),
                 b'<' => self.0.push_str("&lt;"),
                 b'>' => self.0.push_str("&gt;"),
                 control => write!(self.0, "&#x{control:x};").expect("writing to a String cannot fail"),
             }
 
-            rest = &special[1..];
+            rest = &from_special_character[1..];
         }
 
         self.0.push_str(rest);
@@ -220,8 +221,8 @@ mod tests {
         let text = "<?xml version='1.0'?><!-- a --><s:Delete xmlns:s=\"x\">\n \
             <Object><Key>&#128512;&amp;<![CDATA[<b>]]>&#13;</Key></Object><Quiet/></s:Delete>\n";
         let parsed = Element::parse(text.as_bytes(), "Delete").expect("well formed");
-        assert_eq!(parsed.children[0].child_text("Key").expect("one"), Some("😀&<b>\r"));
-        assert_eq!(parsed.child_text("Quiet").expect("one"), Some(""));
+        assert_eq!(parsed.children[0].child_text("Key").expect("there is one Key element"), Some("😀&<b>\r"));
+        assert_eq!(parsed.child_text("Quiet").expect("there is one Quiet element"), Some(""));
         assert!(
             parsed.reject_unknown_children(&["Object", "Quiet"]).is_ok()
                 && parsed.reject_unknown_children(&["Object"]).is_err()
@@ -235,7 +236,7 @@ mod tests {
         for text in
             ["", "text", "<Delete>", "<Delete></Other>", "<Other/>", "<Delete>&x;</Delete>", &too_deep, &too_wide]
         {
-            let error = Element::parse(text.as_bytes(), "Delete").expect_err("refused");
+            let error = Element::parse(text.as_bytes(), "Delete").expect_err("the document is invalid");
             assert_eq!(error.code, Code::MalformedXML, "{}", &text[..text.len().min(40)]);
         }
 
@@ -248,7 +249,8 @@ mod tests {
         for (text, code_point) in
             [("a\u{1}", "U+0001"), ("&#x1f;", "U+001F"), ("\0", "U+0000"), ("&#11;", "U+000B"), ("\u{ffff}", "U+FFFF")]
         {
-            let error = Element::parse(format!("<Delete>{text}</Delete>").as_bytes(), "Delete").expect_err("refused");
+            let error = Element::parse(format!("<Delete>{text}</Delete>").as_bytes(), "Delete")
+                .expect_err("the document has a forbidden character");
             assert!(
                 error.code == Code::MalformedXML && error.message.contains(code_point),
                 "{text:?}: {}",
@@ -274,6 +276,6 @@ mod tests {
 
         // Remove the key's last character before parsing, because XML 1.0 does not allow it.
         let parsed = Element::parse(document.replace("&#x1;", "").as_bytes(), "Result").expect("well formed");
-        assert_eq!(parsed.child_text("Key").expect("one"), Some(&key[..key.len() - 1]));
+        assert_eq!(parsed.child_text("Key").expect("there is one Key element"), Some(&key[..key.len() - 1]));
     }
 }

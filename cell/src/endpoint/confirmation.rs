@@ -1,15 +1,15 @@
-//! Confirms that a node's saved routes are still valid after a restart, if neither the control plane nor an up-to-date
-//! router does so.
+//! Confirms after a restart that a node's saved routes are still valid, for the case that neither the control plane nor
+//! an up-to-date router can be reached.
 //!
 //! Accounts may have failed over to another cell while this whole cell was down, so the saved routes cannot simply be
-//! trusted. The node therefore takes over the routes of a peer whose routes are confirmed. Without such a peer, only an
+//! trusted. The node therefore copies the routes of a peer whose routes are confirmed. Without such a peer, only an
 //! operator can confirm the routes.
 
 use super::{PublicEndpoint, known_routes::KnownRoutes, routes::Routes};
 use crate::config::Config;
 use axum::{Json, middleware::from_fn_with_state, routing::get};
-use bulkhead_cell_index::{gate::RoutingView as _, index::IndexHandle};
-use bulkhead_cell_limits::endpoint::{DISCOVERY_INTERVAL, DISCOVERY_RETRY_INTERVAL, LOOKUP_TIMEOUT};
+use bulkhead_cell_index::{index::IndexHandle, ownership_gate::RoutingView as _};
+use bulkhead_cell_limits::endpoint::{LOOKUP_TIMEOUT, ROUTER_DISCOVERY_INTERVAL, ROUTER_DISCOVERY_RETRY_INTERVAL};
 use bulkhead_service::{
     auth::{self, Token},
     client::Client,
@@ -30,7 +30,7 @@ const OVERRIDE_FILE: &str = "confirm-routes";
 
 impl PublicEndpoint {
     /// Returns the HTTP handler with which the other nodes of the cell fetch this node's routes, if they are confirmed.
-    pub fn peer_routes(&self, token: Token) -> axum::Router {
+    pub fn peer_api(&self, token: Token) -> axum::Router {
         let routes = Arc::clone(&self.routes);
         let handler =
             get(async move || Json(routes.is_confirmed.load(Relaxed).then(|| routes.known_routes.borrow().clone())));
@@ -48,18 +48,17 @@ pub struct RouteConfirmer {
 
 impl RouteConfirmer {
     pub fn new(config: &Config, routes: Arc<Routes>, index: IndexHandle, transport: &TransportSecurity) -> Self {
-        let peers = Client::new(Some(&config.peer_token), transport.client_config());
-        let confirmation =
-            Self { routes, index, peer_client: peers, override_file: config.file.data.join(OVERRIDE_FILE) };
+        let peer_client = Client::new(Some(&config.peer_token), transport.client_config());
+        let confirmer = Self { routes, index, peer_client, override_file: config.file.data.join(OVERRIDE_FILE) };
         // Remove any file left over from an earlier outage, because it does not apply to this one.
-        confirmation.consume_override_file();
-        confirmation
+        confirmer.consume_override_file();
+        confirmer
     }
 
     pub async fn run(self, clock: Clock) {
-        let mut warn_at = Some(clock.now() + DISCOVERY_INTERVAL);
-        while !self.routes.is_confirmed() {
-            if self.query_peers().await || self.consume_override_file() {
+        let mut warn_at = Some(clock.now() + ROUTER_DISCOVERY_INTERVAL);
+        while !self.routes.has_checked_routes() {
+            if self.merge_confirmed_peer_routes().await || self.consume_override_file() {
                 return self.routes.is_confirmed.store(true, Relaxed);
             }
 
@@ -71,18 +70,18 @@ impl RouteConfirmer {
                 );
             }
 
-            clock.sleep_coarse(DISCOVERY_RETRY_INTERVAL).await;
+            clock.sleep_coarse(ROUTER_DISCOVERY_RETRY_INTERVAL).await;
         }
     }
 
-    async fn query_peers(&self) -> bool {
+    async fn merge_confirmed_peer_routes(&self) -> bool {
         let request = |peer| {
             self.peer_client.call_json::<(), Option<KnownRoutes>>(Method::GET, peer, PEER_PATH, None, LOOKUP_TIMEOUT)
         };
-        let calls: Vec<_> =
+        let peer_requests: Vec<_> =
             self.index.replica().status().members.iter().map(|member| request(member.peer_address)).collect();
         // Peers that do not respond are ignored.
-        let peer_routes: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
+        let peer_routes: Vec<_> = join_all(peer_requests).await.into_iter().flatten().flatten().collect();
 
         let is_confirmed = !peer_routes.is_empty();
         self.routes.change(|known_routes| peer_routes.into_iter().for_each(|other| known_routes.merge(other))).await;

@@ -1,9 +1,9 @@
-//! The routing information that a node saves across restarts: the addresses of routers and nodes, and the accounts that
-//! have been routed away from this cell (*revoked*).
+//! The routing information that a node saves across restarts: the addresses of routers and nodes, and a route
+//! revocation for each account that the fleet no longer routes to this cell.
 
 use bulkhead_cell_limits::endpoint::ROUTER_TTL;
 use bulkhead_model::{AccountId, Epoch, api::endpoint::CellRoutes, routing::NodeRoute};
-use bulkhead_service::{directory, durable};
+use bulkhead_service::{durable, durable_dir};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fs, io, net::SocketAddr, path::Path};
 use tokio::time::Instant;
@@ -15,21 +15,23 @@ const FILE: &str = "endpoint.json";
 pub struct KnownRoutes {
     pub routers: Vec<SocketAddr>,
     pub nodes: Vec<NodeRoute>,
-    pub revoked: BTreeMap<AccountId, Revocation>,
+    #[serde(rename = "revoked")]
+    pub revocations: BTreeMap<AccountId, RouteRevocation>,
     /// Whether revocations may be missing because the saved file was unreadable. Stays set until all accounts have been
     /// checked.
     pub is_incomplete: bool,
     #[serde(skip)]
-    unlisted_since: BTreeMap<SocketAddr, Instant>,
+    routers_unlisted_since: BTreeMap<SocketAddr, Instant>,
 }
 
 /// Records that a routing table did not route an account to this cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revocation {
+pub struct RouteRevocation {
     /// The account's epoch in the other cell; `None` if the table did not have the account.
     epoch: Option<Epoch>,
-    /// The version of that table. Older tables cannot lift the revocation.
-    version: u64,
+    /// The version of the routing table that caused the revocation. Older tables cannot remove the revocation.
+    #[serde(rename = "version")]
+    table_version: u64,
 }
 
 impl KnownRoutes {
@@ -47,34 +49,38 @@ impl KnownRoutes {
     }
 
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        directory::create_durably(dir)?;
+        durable_dir::create_durably(dir)?;
         durable::replace(&dir.join(FILE), durable::DEFAULT_MODE, &serde_json::to_vec(self)?)
     }
 
     /// Whether the account, which the index serves at `epoch`, has been routed away from this cell. If `epoch` is later
     /// than the revocation, the account has moved back.
     pub fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool {
-        self.revoked.get(&account).is_some_and(|revocation| revocation.epoch.is_none_or(|other| other >= epoch))
+        self.revocations
+            .get(&account)
+            .is_some_and(|revocation| revocation.epoch.is_none_or(|revocation_epoch| revocation_epoch >= epoch))
     }
 
     /// Merges another node's revocations into this node's.
     pub fn merge(&mut self, other: Self) {
         self.is_incomplete |= other.is_incomplete;
-        for (account, revocation) in other.revoked {
-            let current = self.revoked.entry(account).or_insert(revocation);
-            *current = std::cmp::max_by_key(*current, revocation, |candidate| candidate.version);
+        for (account, revocation) in other.revocations {
+            let current = self.revocations.entry(account).or_insert(revocation);
+            *current = std::cmp::max_by_key(*current, revocation, |candidate| candidate.table_version);
         }
     }
 
     /// Applies the result of a lookup of `accounts`.
     pub fn update(&mut self, accounts: &[AccountId], routes: &CellRoutes, now: Instant) {
         for account in accounts {
-            match (self.revoked.get(account), routes.accounts_not_routed_here.get(account)) {
-                (Some(existing), _) if existing.version > routes.version => {}
+            match (self.revocations.get(account), routes.accounts_not_routed_here.get(account)) {
+                (Some(existing), _) if existing.table_version > routes.version => {}
                 // Keep the entry if only the table's version has changed, which avoids a write to disk.
                 (Some(existing), Some(epoch)) if existing.epoch == *epoch => {}
-                (_, Some(&epoch)) => drop(self.revoked.insert(*account, Revocation { epoch, version: routes.version })),
-                (_, None) => drop(self.revoked.remove(account)),
+                (_, Some(&epoch)) => {
+                    drop(self.revocations.insert(*account, RouteRevocation { epoch, table_version: routes.version }))
+                }
+                (_, None) => drop(self.revocations.remove(account)),
             }
         }
 
@@ -90,11 +96,11 @@ impl KnownRoutes {
     /// a control plane that has just started does not know all routers yet.
     fn update_routers(&mut self, listed: &[SocketAddr], now: Instant) {
         let unlisted = self.routers.iter().filter(|router| !listed.contains(router));
-        self.unlisted_since = unlisted
-            .map(|router| (*router, self.unlisted_since.get(router).copied().unwrap_or(now)))
+        self.routers_unlisted_since = unlisted
+            .map(|router| (*router, self.routers_unlisted_since.get(router).copied().unwrap_or(now)))
             .filter(|(_, since)| now < *since + ROUTER_TTL)
             .collect();
-        self.routers = listed.iter().chain(self.unlisted_since.keys()).copied().collect();
+        self.routers = listed.iter().chain(self.routers_unlisted_since.keys()).copied().collect();
     }
 }
 
@@ -108,29 +114,29 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let now = Clock::system().now();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let local_routes = |version| CellRoutes { version, ..CellRoutes::default() };
+        let table_routing_here = |version| CellRoutes { version, ..CellRoutes::default() };
         let mut known_routes = KnownRoutes::load(dir.path());
 
         known_routes.update(
             &[account],
-            &CellRoutes { accounts_not_routed_here: [(account, Some(Epoch(3)))].into(), ..local_routes(7) },
+            &CellRoutes { accounts_not_routed_here: [(account, Some(Epoch(3)))].into(), ..table_routing_here(7) },
             now,
         );
 
         known_routes.save(dir.path()).expect("saved");
 
         let mut known_routes = KnownRoutes::load(dir.path());
-        known_routes.update(&[account], &local_routes(6), now);
-        known_routes.update(&[], &local_routes(8), now);
+        known_routes.update(&[account], &table_routing_here(6), now);
+        known_routes.update(&[], &table_routing_here(8), now);
         assert!(known_routes.is_revoked(account, Epoch(2)));
         assert!(!known_routes.is_revoked(account, Epoch(4)), "the account has moved back");
         known_routes.update(
             &[account],
-            &CellRoutes { accounts_not_routed_here: [(account, None)].into(), ..local_routes(8) },
+            &CellRoutes { accounts_not_routed_here: [(account, None)].into(), ..table_routing_here(8) },
             now,
         );
         assert!(known_routes.is_revoked(account, Epoch(4)), "the account was written off");
-        known_routes.update(&[account], &local_routes(9), now);
+        known_routes.update(&[account], &table_routing_here(9), now);
         assert_eq!(known_routes, KnownRoutes::default());
 
         fs::write(dir.path().join(FILE), "{").expect("written");
@@ -138,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_router_is_dropped_after_grace_period() {
+    fn unlisted_router_is_dropped_after_ttl() {
         let mut known_routes = KnownRoutes::default();
         let start = Clock::system().now();
         let [a, b] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));

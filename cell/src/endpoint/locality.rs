@@ -1,11 +1,11 @@
 //! Decides from the local index which requests the endpoint serves without a router.
 
 use super::{
-    checks::RouteChecks,
+    route_checks::RouteChecks,
     routes::{LookupFreshness, Routes},
 };
 use bulkhead_cell_index::{
-    feed::CONSUMER_NEVER_EXPIRES, gate::RoutingView as _, index::IndexHandle, keys, view::IndexView,
+    feed::CONSUMER_NEVER_EXPIRES, index::IndexHandle, keys, ownership_gate::RoutingView as _, view::IndexView,
 };
 use bulkhead_cell_limits::endpoint::CACHE_ENTRIES_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
@@ -25,23 +25,33 @@ pub struct LocalAccounts {
     index: IndexHandle,
     clock: Clock,
     routes: Arc<Routes>,
-    checks: Arc<RouteChecks>,
+    route_checks: Arc<RouteChecks>,
     status: watch::Receiver<RaftStatus>,
     applied_position: watch::Receiver<u64>,
-    buckets: Cache<String, AccountId>,
-    keys: Cache<AccessKeyId, AccountId>,
-    epochs: Cache<AccountId, Epoch>,
+    bucket_owners: Cache<String, AccountId>,
+    access_key_owners: Cache<AccessKeyId, AccountId>,
+    account_epochs: Cache<AccountId, Epoch>,
 }
 
 impl LocalAccounts {
-    pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, checks: Arc<RouteChecks>) -> Self {
+    pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, route_checks: Arc<RouteChecks>) -> Self {
         let status = index.replica().watch_status();
         let applied_position = index.replica().watch_applied();
-        let (buckets, keys, epochs) = Default::default();
-        Self { index, clock, routes, checks, status, applied_position, buckets, keys, epochs }
+        let (bucket_owners, access_key_owners, account_epochs) = Default::default();
+        Self {
+            index,
+            clock,
+            routes,
+            route_checks,
+            status,
+            applied_position,
+            bucket_owners,
+            access_key_owners,
+            account_epochs,
+        }
     }
 
-    fn cached<Q: Ord + ToOwned<Owned = K> + ?Sized, K: Ord + std::borrow::Borrow<Q>, V: Copy>(
+    fn read_through_cache<Q: Ord + ToOwned<Owned = K> + ?Sized, K: Ord + std::borrow::Borrow<Q>, V: Copy>(
         &self,
         cache: &Cache<K, V>,
         key: &Q,
@@ -66,17 +76,21 @@ impl LocalAccounts {
         Some(value)
     }
 
-    fn local_epoch(&self, account: AccountId) -> Option<Epoch> {
-        self.cached(&self.epochs, &account, |view| {
+    fn epoch_if_directly_servable(&self, account: AccountId) -> Option<Epoch> {
+        self.read_through_cache(&self.account_epochs, &account, |view| {
             // Reserved accounts are internal, for the cell's certification load test, and must not be reachable by
             // clients.
-            if account.is_reserved() || has_standby(view, account)? { Ok(None) } else { view.account_epoch(account) }
+            if account.is_reserved_for_testing() || has_standby(view, account)? {
+                Ok(None)
+            } else {
+                view.account_epoch(account)
+            }
         })
     }
 }
 
 /// Whether the account has a standby. A standby appears as a consumer of the account's change feed that is in another
-/// cell and is pinned. A pinned consumer never expires, and is kept even if the feed overflows.
+/// cell and is marked as never expiring. Such a consumer is kept even if the feed overflows.
 fn has_standby(view: &IndexView, account: AccountId) -> Result<bool, StoreError> {
     let mut feed_consumers = keys::feeds::feed(account).get(view.reader())?.into_iter().flat_map(|feed| feed.consumers);
     Ok(feed_consumers.any(|consumer| {
@@ -86,30 +100,36 @@ fn has_standby(view: &IndexView, account: AccountId) -> Result<bool, StoreError>
 
 impl LocalAccountLookup for LocalAccounts {
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
-        self.cached(&self.buckets, bucket, |view| Ok(view.bucket(bucket)?.map(|bucket| bucket.owner)))
+        self.read_through_cache(&self.bucket_owners, bucket, |view| Ok(view.bucket(bucket)?.map(|bucket| bucket.owner)))
     }
 
     fn key_owner(&self, key: &AccessKeyId) -> Option<AccountId> {
-        self.cached(&self.keys, key, |view| Ok(view.credential(key)?.map(|credential| credential.account)))
+        self.read_through_cache(&self.access_key_owners, key, |view| {
+            Ok(view.credential(key)?.map(|credential| credential.account))
+        })
     }
 
     fn epoch(&self, account: AccountId) -> Option<Epoch> {
-        let check = self.checks.last(account).filter(|check| check.is_index_current)?;
-        let epoch = self.local_epoch(account)?;
-        let is_confirmed = match check.reply {
+        let check = self.route_checks.last_check(account).filter(|check| check.is_index_current)?;
+        let epoch = self.epoch_if_directly_servable(account)?;
+        let is_confirmed = match check.lookup_freshness {
             LookupFreshness::Current => true,
-            LookupFreshness::Stale | LookupFreshness::None if self.routes.known_routes.borrow().is_incomplete => false,
-            LookupFreshness::Stale | LookupFreshness::None => self.routes.is_confirmed(),
+            LookupFreshness::Stale | LookupFreshness::NoUsableReply
+                if self.routes.known_routes.borrow().is_incomplete =>
+            {
+                false
+            }
+            LookupFreshness::Stale | LookupFreshness::NoUsableReply => self.routes.has_checked_routes(),
         };
-        (is_confirmed && !self.routes.is_revoked(account, epoch)).then_some(epoch)
+        (is_confirmed && !self.routes.is_reassigned(account, epoch)).then_some(epoch)
     }
 
     fn is_ready(&self) -> bool {
-        self.status.borrow().is_ready && !self.index.replica().is_quorum_lost() && !self.clock.is_unconfirmed()
+        self.status.borrow().is_ready && !self.index.replica().is_quorum_lost() && !self.clock.may_be_wrong()
     }
 
-    fn pending_wait(&self, account: AccountId) -> Option<BoxFuture<'_, ()>> {
-        self.local_epoch(account)?;
-        Some(self.checks.require(account)?.boxed())
+    fn wait_for_route_check(&self, account: AccountId) -> Option<BoxFuture<'_, ()>> {
+        self.epoch_if_directly_servable(account)?;
+        Some(self.route_checks.wait_for_check_if_needed(account)?.boxed())
     }
 }

@@ -6,17 +6,17 @@
 //! the cell, and needs three more rules:
 //!
 //! - An account with a standby is always relayed to a router ([`locality`]).
-//! - Other accounts are served only after a recent attempt to confirm their routes ([`checks`]). If no server replies,
-//!   the saved routes apply ([`known_routes`]), so the cell works without routers and control plane.
+//! - Other accounts are served only after a recent attempt to confirm their routes ([`route_checks`]). If no server
+//!   replies, the saved routes apply ([`known_routes`]), so the cell works without routers and control plane.
 //! - The saved routes do not apply after a restart until they are confirmed.
 //!
 //! A failure of the endpoint never stops the node, which still serves the routers.
 
-mod checkpoint;
-mod checks;
 mod confirmation;
+mod freshness_marker;
 mod known_routes;
 mod locality;
+mod route_checks;
 mod routes;
 mod status;
 
@@ -24,7 +24,7 @@ use crate::config::{Config, ConfigFile};
 use bulkhead_cell_limits::endpoint::LISTEN_RETRY_INTERVAL;
 use bulkhead_cell_ops::NodeContext;
 use bulkhead_model::{
-    api::{control_plane::TlsCertificate, endpoint::EndpointStatus},
+    api::{control_plane::TlsCertificateInfo, endpoint::EndpointStatus},
     routing::NodeRoute,
 };
 use bulkhead_router::endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostingNode};
@@ -34,10 +34,10 @@ use bulkhead_service::{
     http::ServerHandle,
     tls::{self, TransportSecurity},
 };
-use checks::RouteChecks;
 use futures::FutureExt as _;
 use locality::LocalAccounts;
 use parking_lot::Mutex;
+use route_checks::RouteChecks;
 pub use routes::Routes;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::Notify;
@@ -79,22 +79,23 @@ impl PublicEndpoint {
         })
     }
 
-    /// Opens the listeners, or keeps trying in the background. Returns routes for the admin listener.
+    /// Opens the listeners, or keeps trying in the background. Returns the HTTP handlers for the admin listener.
     pub async fn start(
         self: &Arc<Self>,
         config: &Config,
-        cell: NodeContext,
+        node_context: NodeContext,
         s3: bulkhead_cell_s3::S3Service,
         transport: &TransportSecurity,
     ) -> axum::Router {
-        let admin = self.admin_routes(config.admin_token.clone());
-        let Some(options) = self.config.endpoint.clone() else { return admin };
-        let NodeContext { index, env, settings, .. } = cell;
+        let admin_routes = self.admin_routes(config.admin_token.clone());
+        let Some(endpoint_config) = self.config.endpoint.clone() else { return admin_routes };
+        let NodeContext { index, env, settings, .. } = node_context;
         let routes = Arc::clone(&self.routes);
-        let checks = Arc::new(RouteChecks::new(env.clock.clone()));
-        let locality = LocalAccounts::new(index.clone(), env.clock.clone(), Arc::clone(&routes), Arc::clone(&checks));
+        let route_checks = Arc::new(RouteChecks::new(env.clock.clone()));
+        let local_accounts =
+            LocalAccounts::new(index.clone(), env.clock.clone(), Arc::clone(&routes), Arc::clone(&route_checks));
 
-        let host = HostingNode {
+        let hosting_node = HostingNode {
             env: env.clone(),
             cell: self.config.cell.clone(),
             node: NodeRoute { node: self.config.node, az: self.config.az.clone(), s3_address: self.config.s3 },
@@ -102,26 +103,28 @@ impl PublicEndpoint {
             settings,
             transport: transport.clone(),
             machine_token: config.control_plane_token.clone(),
-            local_accounts: Arc::new(locality),
+            local_accounts: Arc::new(local_accounts),
         };
 
-        let endpoint = Endpoint::new(host, &options, s3);
-        let admin = admin.merge(endpoint.admin_routes());
+        let endpoint = Endpoint::new(hosting_node, &endpoint_config, s3);
+        let admin_routes = admin_routes.merge(endpoint.admin_routes());
         Self::sync_addresses(&env, endpoint.clone(), Arc::clone(&routes));
-        spawn(&env, "endpoint checks", checks.run(Arc::clone(&routes), index));
-        spawn(&env, "endpoint relay tests", Arc::clone(self).test_relay(routes, env.clock.clone()));
+        spawn_until_stopped(&env, "endpoint checks", route_checks.run(Arc::clone(&routes), index));
+        spawn_until_stopped(&env, "endpoint relay tests", Arc::clone(self).run_relay_tests(routes, env.clock.clone()));
 
-        if !self.listen(&endpoint, &options).await {
+        if !self.listen(&endpoint, &endpoint_config).await {
             let public_endpoint = Arc::clone(self);
             let clock = env.clock.clone();
-            spawn(&env, "endpoint listeners", async move {
-                while !public_endpoint.state.lock().is_stopping && !public_endpoint.listen(&endpoint, &options).await {
+            spawn_until_stopped(&env, "endpoint listeners", async move {
+                while !public_endpoint.state.lock().is_stopping
+                    && !public_endpoint.listen(&endpoint, &endpoint_config).await
+                {
                     clock.sleep_coarse(LISTEN_RETRY_INTERVAL).await;
                 }
             });
         }
 
-        admin
+        admin_routes
     }
 
     /// Passes the addresses of the routers and nodes to `endpoint`, now and whenever they change.
@@ -133,7 +136,7 @@ impl PublicEndpoint {
         };
 
         update();
-        spawn(env, "endpoint addresses", async move {
+        spawn_until_stopped(env, "endpoint addresses", async move {
             while routes_watch.changed().await.is_ok() {
                 update();
             }
@@ -141,8 +144,8 @@ impl PublicEndpoint {
     }
 
     /// Tries to open the listeners, and returns whether that succeeded.
-    async fn listen(&self, endpoint: &Endpoint, options: &EndpointConfig) -> bool {
-        let result = endpoint.listen(options).await;
+    async fn listen(&self, endpoint: &Endpoint, endpoint_config: &EndpointConfig) -> bool {
+        let result = endpoint.listen(endpoint_config).await;
         let mut state = self.state.lock();
         let error = result.as_ref().err().map(ToString::to_string);
         if error.is_some() && error != state.error {
@@ -155,11 +158,14 @@ impl PublicEndpoint {
     }
 
     pub fn status(&self) -> EndpointStatus {
-        let options = self.config.endpoint.as_ref();
+        let endpoint_config = self.config.endpoint.as_ref();
         let is_node_ready = (self.readiness_check)().is_empty();
         let advertised_address = |ServerHandle { address, .. }: &ServerHandle| {
             let listen_ip = if address.ip().is_unspecified() { self.config.s3.ip() } else { address.ip() };
-            SocketAddr::new(options.and_then(|options| options.advertise).unwrap_or(listen_ip), address.port())
+            SocketAddr::new(
+                endpoint_config.and_then(|endpoint_config| endpoint_config.advertise).unwrap_or(listen_ip),
+                address.port(),
+            )
         };
 
         let state = self.state.lock();
@@ -170,7 +176,9 @@ impl PublicEndpoint {
             node: self.config.node,
             http: listeners.map(|listeners| advertised_address(&listeners.http)),
             https: listeners.and_then(|listeners| listeners.https.as_ref()).map(advertised_address),
-            redirects: options.and_then(|options| options.tls.as_ref()).is_some_and(|tls| tls.redirect),
+            redirects_to_https: endpoint_config
+                .and_then(|endpoint_config| endpoint_config.tls.as_ref())
+                .is_some_and(|tls| tls.redirect),
             ready: is_node_ready && listeners.is_some() && has_routers && !state.is_stopping,
             problem: state.error.clone(),
             relay_problem: None,
@@ -178,24 +186,26 @@ impl PublicEndpoint {
     }
 
     /// The certificates that the endpoint presents to clients.
-    pub fn certificates(&self) -> Vec<TlsCertificate> {
+    pub fn certificates(&self) -> Vec<TlsCertificateInfo> {
         let state = self.state.lock();
         state
             .listeners
             .iter()
-            .flat_map(|listeners| &listeners.certificates)
+            .flat_map(|listeners| &listeners.public_tls)
             .flat_map(tls::PublicTls::active_certificates)
             .collect()
     }
 
     /// Reports that the endpoint is not ready, and keeps serving for `drain_seconds` so that DNS can stop directing
     /// clients to it. Returns the open listeners.
-    pub async fn withdraw(&self) -> Vec<ServerHandle> {
+    pub async fn drain(&self) -> Vec<ServerHandle> {
         let was_ready = self.status().ready;
         self.state.lock().is_stopping = true;
-        if let Some(options) = self.config.endpoint.as_ref().filter(|options| was_ready && options.drain_seconds > 0) {
-            tracing::info!(seconds = options.drain_seconds, "waiting for clients to leave the cell endpoint");
-            tokio::time::sleep(Duration::from_secs(options.drain_seconds)).await;
+        if let Some(endpoint_config) =
+            self.config.endpoint.as_ref().filter(|endpoint_config| was_ready && endpoint_config.drain_seconds > 0)
+        {
+            tracing::info!(seconds = endpoint_config.drain_seconds, "waiting for clients to leave the cell endpoint");
+            tokio::time::sleep(Duration::from_secs(endpoint_config.drain_seconds)).await;
         }
         let listeners = self.state.lock().listeners.take();
         listeners.into_iter().flat_map(|listeners| listeners.https.into_iter().chain([listeners.http])).collect()
@@ -203,6 +213,6 @@ impl PublicEndpoint {
 }
 
 /// Runs `work` until the node stops.
-fn spawn(env: &Env, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+fn spawn_until_stopped(env: &Env, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
     env.tasks.spawn(name, env.tasks.stop_token().run_until_cancelled_owned(work).map(drop));
 }

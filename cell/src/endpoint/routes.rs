@@ -1,15 +1,18 @@
 //! Queries the routers and the control plane for the routes of accounts, and saves the results.
 
-use super::{checkpoint::AwaitedCheckpoint, confirmation::RouteConfirmer, known_routes::KnownRoutes, spawn};
+use super::{
+    confirmation::RouteConfirmer, freshness_marker::RequiredFreshnessMarker, known_routes::KnownRoutes,
+    spawn_until_stopped,
+};
 use crate::config::Config;
 use bulkhead_cell_index::{
-    gate::{OwnershipGate, RoutingView},
     index::IndexHandle,
     inventory, keys,
+    ownership_gate::{OwnershipGate, RoutingView},
 };
 use bulkhead_cell_limits::endpoint::{
-    DISCOVERY_INTERVAL, DISCOVERY_RETRY_INTERVAL, DISCOVERY_TIMEOUT, LOOKUP_ACCOUNTS_MAX, LOOKUP_HEDGE_DELAY,
-    LOOKUP_ROUTERS_MAX, LOOKUP_TIMEOUT,
+    LOOKUP_ACCOUNTS_MAX, LOOKUP_HEDGE_DELAY, LOOKUP_ROUTERS_MAX, LOOKUP_TIMEOUT, ROUTER_DISCOVERY_INTERVAL,
+    ROUTER_DISCOVERY_RETRY_INTERVAL, ROUTER_DISCOVERY_TIMEOUT,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId,
@@ -38,7 +41,7 @@ use tokio::{
 /// The freshness of the best reply to a route lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LookupFreshness {
-    None,
+    NoUsableReply,
     /// From a router that has lost contact with the control plane.
     Stale,
     Current,
@@ -52,7 +55,7 @@ pub struct Routes {
     /// Whether the cell did not belong to a fleet yet when this node started. Such a node serves requests without
     /// waiting for confirmation, but does not confirm its peers' routes until its own are confirmed.
     started_outside_fleet: bool,
-    checkpoint: AwaitedCheckpoint,
+    freshness_marker: RequiredFreshnessMarker,
     env: Env,
     started_at: Instant,
     cell: CellId,
@@ -69,29 +72,29 @@ pub struct Routes {
     saved_routes: Mutex<KnownRoutes>,
 }
 
-/// Whether the cell belongs to a fleet, judging by the fleet metadata (notes) in its index. Every control plane that
-/// can confirm routes also writes this metadata to its cells.
+/// Whether the cell belongs to a fleet, judging by whether its index contains the metadata from which the directory can
+/// be recovered. Every control plane that can confirm routes also writes this metadata to its cells.
 fn is_in_fleet(index: &IndexHandle) -> bool {
     !matches!(keys::meta::fleet_recovery_notes().get(index.local_view().reader()), Ok(None))
 }
 
 impl RoutingView for Routes {
-    fn is_confirmed(&self) -> bool {
+    fn has_checked_routes(&self) -> bool {
         self.started_outside_fleet || self.is_confirmed.load(Relaxed)
     }
 
-    fn is_outdated(&self) -> bool {
-        self.checkpoint.is_missing()
+    fn is_index_outdated(&self) -> bool {
+        self.freshness_marker.is_missing()
     }
 
-    fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool {
+    fn is_reassigned(&self, account: AccountId, epoch: Epoch) -> bool {
         self.known_routes.borrow().is_revoked(account, epoch)
     }
 }
 
 impl Routes {
-    /// Starts tracking the fleet's routing. Also returns `index` with a gate that admits requests according to these
-    /// routes.
+    /// Starts tracking the fleet's routing. Also returns `index` with an [`OwnershipGate`], which uses these routes to
+    /// decide which accounts the cell may act on.
     pub async fn start(
         config: &Config,
         index: IndexHandle,
@@ -100,22 +103,27 @@ impl Routes {
     ) -> (Arc<Self>, IndexHandle) {
         let routes = Arc::new(Self::open(config, &index, transport, env.clone()));
         if !routes.started_outside_fleet {
-            routes.checkpoint.refresh(&routes.client, &routes.control_plane).await;
-            let confirmation = RouteConfirmer::new(config, Arc::clone(&routes), index.clone(), transport);
-            spawn(env, "route confirmation", confirmation.run(env.clock.clone()));
+            routes.freshness_marker.refresh(&routes.client, &routes.control_plane).await;
+            let confirmer = RouteConfirmer::new(config, Arc::clone(&routes), index.clone(), transport);
+            spawn_until_stopped(env, "route confirmation", confirmer.run(env.clock.clone()));
         }
-        spawn(env, "route discovery", Arc::clone(&routes).discover(index.clone(), config.file.endpoint.is_some()));
-        (Arc::clone(&routes), index.with_gate(OwnershipGate::new(routes)))
+        spawn_until_stopped(
+            env,
+            "route discovery",
+            Arc::clone(&routes).run_discovery(index.clone(), config.file.endpoint.is_some()),
+        );
+        (Arc::clone(&routes), index.with_ownership_gate(OwnershipGate::new(routes)))
     }
 
     fn open(config: &Config, index: &IndexHandle, transport: &TransportSecurity, env: Env) -> Self {
-        let configured_routers = config.file.endpoint.iter().flat_map(|options| options.routers.clone()).collect();
+        let configured_routers =
+            config.file.endpoint.iter().flat_map(|endpoint_config| endpoint_config.routers.clone()).collect();
         let known_routes = KnownRoutes::load(&config.file.data);
         Self {
             known_routes: watch::Sender::new(known_routes.clone()),
             is_confirmed: AtomicBool::new(false),
             started_outside_fleet: !is_in_fleet(index),
-            checkpoint: AwaitedCheckpoint::new(config, index.clone()),
+            freshness_marker: RequiredFreshnessMarker::new(config, index.clone()),
             cell: config.file.cell.clone(),
             node: config.file.node,
             data_dir: config.file.data.clone(),
@@ -138,7 +146,7 @@ impl Routes {
         self.configured_routers.clone()
     }
 
-    fn preferred_routers(&self) -> Vec<SocketAddr> {
+    fn routers_in_query_order(&self) -> Vec<SocketAddr> {
         let mut routers = self.routers();
         let first = self.first_router_index.load(Relaxed).checked_rem(routers.len()).unwrap_or(0);
         routers.rotate_left(first);
@@ -146,11 +154,11 @@ impl Routes {
     }
 
     /// Checks that at least one router responds. Returns the error message if none does.
-    pub async fn test_routers(&self) -> Option<String> {
+    pub async fn router_connectivity_error(&self) -> Option<String> {
         let lookup = RouteLookup { cell: self.cell.clone(), accounts: Vec::new() };
-        let is_overdue = self.env.clock.now() > self.started_at + DISCOVERY_INTERVAL;
-        let mut error = is_overdue.then(|| "the control plane has not listed any router yet".to_owned());
-        for router in self.preferred_routers() {
+        let is_router_list_overdue = self.env.clock.now() > self.started_at + ROUTER_DISCOVERY_INTERVAL;
+        let mut error = is_router_list_overdue.then(|| "the control plane has not listed any router yet".to_owned());
+        for router in self.routers_in_query_order() {
             error = Some(format!("router {router}: {}", self.query(router, &lookup).await.err()?));
         }
         error
@@ -162,14 +170,16 @@ impl Routes {
         let min_version = self.max_table_version.load(Relaxed).max(1);
         let replies = self.query_hedged(&lookup, min_version).await;
         let usable_replies = replies.into_iter().filter(|routes| routes.is_current || routes.version >= min_version);
-        let Some(routes) = usable_replies.max_by_key(|routes| routes.version) else { return LookupFreshness::None };
-        self.apply(&lookup, &routes).await;
+        let Some(routes) = usable_replies.max_by_key(|routes| routes.version) else {
+            return LookupFreshness::NoUsableReply;
+        };
+        self.apply_lookup_reply(&lookup, &routes).await;
 
         // If the table does not list this node, a cell recovery may have expelled the node while it was down. Do not
         // let such a reply confirm the routes.
         let is_unlisted = !routes.nodes.is_empty() && routes.nodes.iter().all(|route| route.node != self.node);
-        if is_unlisted && !self.is_confirmed() {
-            return LookupFreshness::None;
+        if is_unlisted && !self.has_checked_routes() {
+            return LookupFreshness::NoUsableReply;
         }
         if routes.is_current { LookupFreshness::Current } else { LookupFreshness::Stale }
     }
@@ -177,14 +187,14 @@ impl Routes {
     /// Sends the lookup to one server after another, hedging if a server is slow. Routers are queried first, because
     /// their number grows with the fleet's traffic.
     async fn query_hedged(&self, lookup: &RouteLookup, min_version: u64) -> Vec<CellRoutes> {
-        let mut routers = self.preferred_routers();
+        let mut routers = self.routers_in_query_order();
         routers.truncate(LOOKUP_ROUTERS_MAX);
         let mut servers = routers.iter().chain(&self.control_plane);
         let clock = &self.env.clock;
         let mut pending = FuturesUnordered::new();
         let mut replies = Vec::new();
         let deadline = clock.now() + LOOKUP_TIMEOUT;
-        let mut skipped_routers = routers.len();
+        let mut skipped_router_count = routers.len();
 
         while clock.now() < deadline {
             if let Some(&server) = servers.next() {
@@ -193,7 +203,8 @@ impl Routes {
 
             match tokio::time::timeout_at(deadline.min(clock.now() + LOOKUP_HEDGE_DELAY), pending.next()).await {
                 Ok(Some((server, Ok(routes)))) if routes.is_current && routes.version >= min_version => {
-                    skipped_routers = routers.iter().position(|router| *router == server).unwrap_or(skipped_routers);
+                    skipped_router_count =
+                        routers.iter().position(|router| *router == server).unwrap_or(skipped_router_count);
                     replies.push(routes);
                     break;
                 }
@@ -204,7 +215,7 @@ impl Routes {
             }
         }
 
-        self.first_router_index.fetch_add(skipped_routers, Relaxed);
+        self.first_router_index.fetch_add(skipped_router_count, Relaxed);
         replies
     }
 
@@ -217,7 +228,7 @@ impl Routes {
         }
     }
 
-    async fn apply(&self, lookup: &RouteLookup, routes: &CellRoutes) {
+    async fn apply_lookup_reply(&self, lookup: &RouteLookup, routes: &CellRoutes) {
         self.max_table_version.fetch_max(routes.version, Relaxed);
         self.change(|known_routes| known_routes.update(&lookup.accounts, routes, self.env.clock.now())).await;
     }
@@ -246,16 +257,16 @@ impl Routes {
 
     /// Polls the control plane for the list of routers. After a start or a loss of contact, also looks up the routes of
     /// all of the cell's accounts, including idle ones.
-    async fn discover(self: Arc<Self>, index: IndexHandle, has_endpoint: bool) {
+    async fn run_discovery(self: Arc<Self>, index: IndexHandle, has_endpoint: bool) {
         while !has_endpoint && !is_in_fleet(&index) {
-            self.env.clock.sleep_coarse(DISCOVERY_RETRY_INTERVAL).await;
+            self.env.clock.sleep_coarse(ROUTER_DISCOVERY_RETRY_INTERVAL).await;
         }
 
         let control_plane = FailoverClient::new(self.client.clone(), &self.control_plane);
-        let mut recheck_freshness = LookupFreshness::None;
+        let mut last_full_check_freshness = LookupFreshness::NoUsableReply;
         let mut last_round_at = self.env.clock.now();
         loop {
-            let reply = match self.list_routers(&control_plane, &index).await {
+            let lookup_freshness = match self.refresh_router_list(&control_plane, &index).await {
                 Ok(()) => LookupFreshness::Current,
                 Err(error) => {
                     tracing::debug!(%error, "cannot get the list of routers; using the saved one");
@@ -263,64 +274,71 @@ impl Routes {
                 }
             };
 
-            if reply == LookupFreshness::Current && !self.started_outside_fleet {
-                self.checkpoint.refresh(&self.client, &self.control_plane).await;
+            if lookup_freshness == LookupFreshness::Current && !self.started_outside_fleet {
+                self.freshness_marker.refresh(&self.client, &self.control_plane).await;
             }
 
-            let was_paused = self.env.clock.now() > last_round_at + DISCOVERY_INTERVAL * 2;
-            recheck_freshness = if was_paused { LookupFreshness::None } else { recheck_freshness.min(reply) };
-            if reply != LookupFreshness::None && index.replica().status().is_ready {
-                match self.recheck_account_routes(&index, reply > recheck_freshness).await {
-                    Ok(worst_reply) => recheck_freshness = worst_reply.min(reply),
+            let was_paused = self.env.clock.now() > last_round_at + ROUTER_DISCOVERY_INTERVAL * 2;
+            last_full_check_freshness = if was_paused {
+                LookupFreshness::NoUsableReply
+            } else {
+                last_full_check_freshness.min(lookup_freshness)
+            };
+            if lookup_freshness != LookupFreshness::NoUsableReply && index.replica().status().is_ready {
+                match self.recheck_account_routes(&index, lookup_freshness > last_full_check_freshness).await {
+                    Ok(worst_freshness) => last_full_check_freshness = worst_freshness.min(lookup_freshness),
                     Err(error) => tracing::debug!(%error, "cannot check the routes of idle accounts; will retry"),
                 }
             }
 
             last_round_at = self.env.clock.now();
-            let is_urgent = !self.is_confirmed.load(Relaxed)
+            let should_retry_soon = !self.is_confirmed.load(Relaxed)
                 || self.routers().is_empty()
-                || (recheck_freshness == LookupFreshness::None && reply != LookupFreshness::None);
-            let pause = if is_urgent { DISCOVERY_RETRY_INTERVAL } else { DISCOVERY_INTERVAL };
-            self.env.clock.sleep_coarse(pause / 2 + self.env.rng.jitter(pause)).await;
+                || (last_full_check_freshness == LookupFreshness::NoUsableReply
+                    && lookup_freshness != LookupFreshness::NoUsableReply);
+            let interval = if should_retry_soon { ROUTER_DISCOVERY_RETRY_INTERVAL } else { ROUTER_DISCOVERY_INTERVAL };
+            self.env.clock.sleep_coarse(interval / 2 + self.env.rng.jitter(interval)).await;
         }
     }
 
-    async fn list_routers(&self, control_plane: &FailoverClient, index: &IndexHandle) -> anyhow::Result<()> {
+    async fn refresh_router_list(&self, control_plane: &FailoverClient, index: &IndexHandle) -> anyhow::Result<()> {
         if let Some(fleet) = index.local_view().fleet_id()? {
             self.client.set_fleet_id(fleet);
         }
         let lookup = RouteLookup { cell: self.cell.clone(), accounts: Vec::new() };
-        let routes =
-            control_plane.call_json_idempotent(Method::POST, LOOKUP_PATH, Some(&lookup), DISCOVERY_TIMEOUT).await?;
-        self.apply(&lookup, &routes).await;
+        let routes = control_plane
+            .call_json_idempotent(Method::POST, LOOKUP_PATH, Some(&lookup), ROUTER_DISCOVERY_TIMEOUT)
+            .await?;
+        self.apply_lookup_reply(&lookup, &routes).await;
         Ok(())
     }
 
-    /// Looks up the routes of all accounts, or only of those that were routed to another cell (revoked). Drops the
-    /// revocations of accounts that are no longer in the index. Returns the least current of the replies.
+    /// Looks up the routes of all accounts if `check_all` is set, and otherwise only of those that are no longer routed
+    /// to this cell. Drops the revocations of accounts that are no longer in the index. Returns the lowest freshness
+    /// among the replies.
     async fn recheck_account_routes(&self, index: &IndexHandle, check_all: bool) -> anyhow::Result<LookupFreshness> {
-        let revoked: Vec<_> = self.known_routes.borrow().revoked.keys().copied().collect();
-        let mut worst_reply = LookupFreshness::Current;
+        let revoked: Vec<_> = self.known_routes.borrow().revocations.keys().copied().collect();
+        let mut worst_freshness = LookupFreshness::Current;
         if !check_all && revoked.is_empty() {
-            return Ok(worst_reply);
+            return Ok(worst_freshness);
         }
 
-        let view = index.linearizable_view(self.env.clock.now() + DISCOVERY_TIMEOUT).await?;
+        let view = index.linearizable_view(self.env.clock.now() + ROUTER_DISCOVERY_TIMEOUT).await?;
         let local_accounts = self.env.tasks.run_blocking_work(move || inventory::account_ids(view.reader())).await??;
         let (revoked, departed_accounts): (Vec<_>, Vec<_>) =
             revoked.into_iter().partition(|id| local_accounts.binary_search(id).is_ok());
         let accounts = if check_all { local_accounts } else { revoked };
         for page in accounts.chunks(LOOKUP_ACCOUNTS_MAX) {
-            worst_reply = worst_reply.min(self.look_up(page.to_vec()).await);
+            worst_freshness = worst_freshness.min(self.look_up(page.to_vec()).await);
         }
 
         self.change(|known_routes| {
-            known_routes.revoked.retain(|account, _| departed_accounts.binary_search(account).is_err());
-            known_routes.is_incomplete &= !(check_all && worst_reply == LookupFreshness::Current);
+            known_routes.revocations.retain(|account, _| departed_accounts.binary_search(account).is_err());
+            known_routes.is_incomplete &= !(check_all && worst_freshness == LookupFreshness::Current);
         })
         .await;
 
-        self.is_confirmed.fetch_or(check_all && worst_reply == LookupFreshness::Current, Relaxed);
-        Ok(worst_reply)
+        self.is_confirmed.fetch_or(check_all && worst_freshness == LookupFreshness::Current, Relaxed);
+        Ok(worst_freshness)
     }
 }

@@ -1,4 +1,4 @@
-//! Serves the endpoint's status on the node's internal listeners.
+//! Serves the cell endpoint's status on the node's internal listeners.
 
 use super::{PublicEndpoint, routes::Routes};
 use axum::{Json, middleware::from_fn_with_state, response::IntoResponse as _, routing::get};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tower::Service as _;
 
 impl PublicEndpoint {
-    /// The route for the admin listener.
+    /// The HTTP handler that serves the status on the admin listener.
     pub(super) fn admin_routes(self: &Arc<Self>, token: Token) -> axum::Router {
         let endpoint = Arc::clone(self);
         let tokens = Arc::<[Token]>::from([token]);
@@ -35,14 +35,16 @@ impl PublicEndpoint {
     async fn relay_error(&self) -> Option<String> {
         self.relay_test_requested.notify_one();
         let last_error = self.state.lock().relay_error.clone()?;
-        tokio::time::timeout(LOOKUP_HEDGE_DELAY, self.routes.test_routers()).await.unwrap_or(Some(last_error))
+        tokio::time::timeout(LOOKUP_HEDGE_DELAY, self.routes.router_connectivity_error())
+            .await
+            .unwrap_or(Some(last_error))
     }
 
     /// Tests the connection to the routers while the admin status is being polled, so that idle nodes report it too.
-    pub(super) async fn test_relay(self: Arc<Self>, routes: Arc<Routes>, clock: Clock) {
+    pub(super) async fn run_relay_tests(self: Arc<Self>, routes: Arc<Routes>, clock: Clock) {
         loop {
             self.relay_test_requested.notified().await;
-            let error = routes.test_routers().await;
+            let error = routes.router_connectivity_error().await;
             self.state.lock().relay_error = error;
             clock.sleep_coarse(RELAY_TEST_INTERVAL).await;
         }
@@ -50,14 +52,15 @@ impl PublicEndpoint {
 
     /// Adds the status call to the internal S3 listener, because the routing table contains only that listener's
     /// address.
-    pub fn with_status(
+    pub fn with_status_handler(
         self: &Arc<Self>,
         mut s3: bulkhead_cell_s3::S3Service,
         token: Token,
     ) -> impl Handler<Either<bulkhead_cell_s3::ResponseBody, axum::body::Body>> + use<> {
         let endpoint = Arc::clone(self);
         tower::service_fn(move |request: Request<RequestBody>| {
-            // Without the token, the path may be an object key in a virtual-hosted-style request.
+            // Require the token as well as the path, because in a virtual-hosted-style request the same path may be an
+            // object key.
             if request.uri().path() == STATUS_PATH && token.is_presented_in(request.headers()) {
                 return ok(Json(endpoint.status()).into_response().map(Either::Right)).boxed().right_future();
             }

@@ -1,5 +1,5 @@
-//! In-process tests of a cell: its index, its operations, and its responses to bad input. They form one test binary,
-//! because each binary links all of RocksDB.
+//! In-process tests of a cell: its index, its operations, and its responses to bad input. They are built as one test
+//! binary, because each additional binary would link all of RocksDB again.
 
 pub mod apply;
 mod bad_input;

@@ -23,9 +23,10 @@ pub struct Providers {
     limiter: ConcurrencyLimiter,
 }
 
-/// The public settings of a provider.
+/// The public settings of a provider. If `only` is set, the provider can be used only for tenant sign-in or only for
+/// operator sign-in.
 #[derive(Serialize)]
-pub struct Summary<'a> {
+pub struct ProviderSummary<'a> {
     name: &'a str,
     issuer: &'a str,
     client_id: &'a str,
@@ -33,7 +34,7 @@ pub struct Summary<'a> {
     only: &'a Option<ConsoleArea>,
 }
 
-/// The values that a client needs to start the code flow.
+/// The values that a client needs to start the OAuth authorization code flow.
 #[derive(Serialize)]
 struct CodeFlowParameters<'a> {
     issuer: &'a str,
@@ -54,35 +55,40 @@ impl Providers {
         })
     }
 
-    pub fn summaries(&self) -> Vec<Summary<'_>> {
+    pub fn summaries(&self) -> Vec<ProviderSummary<'_>> {
         let configs = self.providers.iter().map(|provider| &provider.config);
         configs
-            .map(|OidcProviderConfig { name, issuer, client_id, only, .. }| Summary { name, issuer, client_id, only })
+            .map(|OidcProviderConfig { name, issuer, client_id, only, .. }| ProviderSummary {
+                name,
+                issuer,
+                client_id,
+                only,
+            })
             .collect()
     }
 
-    pub async fn describe(&self, encoded_name: &str) -> Result<Response, ConsoleError> {
+    pub async fn code_flow_parameters(&self, encoded_name: &str) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
-        let authorization_endpoint = provider.metadata().await?.authorization_endpoint;
+        let authorization_endpoint = provider.discovery_document().await?.authorization_endpoint;
         let OidcProviderConfig { issuer, client_id, scopes, .. } = &provider.config;
         Ok(Json(CodeFlowParameters { issuer, client_id, authorization_endpoint, scopes }).into_response())
     }
 
     /// Exchanges an authorization code or a refresh token for an ID token.
-    pub async fn redeem(
+    pub async fn exchange_grant(
         &self,
         encoded_name: &str,
         peer: ClientAddress,
         body: RequestBody,
     ) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
-        let grant = serde_json::from_slice(&read_body(body, limits::FORM_BYTES_MAX).await?).map_err(|_| {
+        let grant = serde_json::from_slice(&read_body(body, limits::SMALL_REQUEST_BYTES_MAX).await?).map_err(|_| {
             ConsoleError::invalid(
                 "the body must be JSON with code, code_verifier and redirect_uri, or with refresh_token",
             )
         })?;
         let _permit = self.limiter.acquire(peer)?;
-        Ok(Json(provider.redeem(&grant).await?).into_response())
+        Ok(Json(provider.exchange_grant(&grant).await?).into_response())
     }
 
     fn find(&self, encoded_name: &str) -> Result<&Provider, ConsoleError> {

@@ -19,17 +19,17 @@ pub struct Provider {
     client: ExternalClient,
     clock: Clock,
     /// Stays locked during discovery, so that concurrent requests share the result.
-    cache: Mutex<Option<CachedMetadata>>,
+    cache: Mutex<Option<CachedDiscovery>>,
 }
 
-struct CachedMetadata {
+struct CachedDiscovery {
     expires_at: Instant,
-    result: Result<Metadata, ConsoleError>,
+    result: Result<DiscoveryDocument, ConsoleError>,
 }
 
-/// The discovery document.
+/// The provider's OpenID Connect discovery document.
 #[derive(Clone, Deserialize)]
-pub struct Metadata {
+pub struct DiscoveryDocument {
     issuer: String,
     pub authorization_endpoint: String,
     token_endpoint: String,
@@ -72,53 +72,60 @@ impl Provider {
         })
     }
 
-    pub async fn metadata(&self) -> Result<Metadata, ConsoleError> {
+    pub async fn discovery_document(&self) -> Result<DiscoveryDocument, ConsoleError> {
         let mut cache = self.cache.lock().await;
         if let Some(cached) = cache.as_ref().filter(|cached| self.clock.now() < cached.expires_at) {
             return cached.result.clone();
         }
-        let result = self.discover().await.inspect_err(|error| tracing::warn!(%error, "OpenID discovery failed"));
-        let lifetime = if result.is_ok() { limits::DISCOVERY_LIFETIME } else { limits::DISCOVERY_FAILURE_LIFETIME };
-        *cache = Some(CachedMetadata { expires_at: self.clock.now() + lifetime, result: result.clone() });
+        let result = self
+            .fetch_discovery_document()
+            .await
+            .inspect_err(|error| tracing::warn!(%error, "OpenID discovery failed"));
+        let lifetime = if result.is_ok() { limits::DISCOVERY_CACHE_TTL } else { limits::DISCOVERY_FAILURE_CACHE_TTL };
+        *cache = Some(CachedDiscovery { expires_at: self.clock.now() + lifetime, result: result.clone() });
         result
     }
 
-    async fn discover(&self) -> Result<Metadata, ConsoleError> {
+    async fn fetch_discovery_document(&self) -> Result<DiscoveryDocument, ConsoleError> {
         let issuer = &self.config.issuer;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let response = self.send(Request::get(&url).body(Bytes::new())).await?;
         if response.status() != StatusCode::OK {
-            return Err(self.failure(format!("{url} returned {}", response.status())));
+            return Err(self.provider_error(format!("{url} returned {}", response.status())));
         }
 
-        let metadata: Metadata = serde_json::from_slice(response.body())
-            .map_err(|error| self.failure(format!("{url} is not a discovery document: {error}")))?;
-        if metadata.issuer != *issuer {
-            return Err(self.failure(format!("it reports issuer {:?}, but {issuer:?} is configured", metadata.issuer)));
+        let discovery_document: DiscoveryDocument = serde_json::from_slice(response.body())
+            .map_err(|error| self.provider_error(format!("{url} is not a discovery document: {error}")))?;
+        if discovery_document.issuer != *issuer {
+            return Err(self.provider_error(format!(
+                "it reports issuer {:?}, but {issuer:?} is configured",
+                discovery_document.issuer
+            )));
         }
 
-        for endpoint in [&metadata.authorization_endpoint, &metadata.token_endpoint] {
-            let is_local = !is_https(issuer) && Origin::from_url(endpoint).is_some_and(|origin| origin.is_loopback());
-            if !is_https(endpoint) && !is_local {
-                return Err(self.failure(format!("its endpoint {endpoint:?} is not an HTTPS URL")));
+        for endpoint in [&discovery_document.authorization_endpoint, &discovery_document.token_endpoint] {
+            let is_allowed_loopback =
+                !is_https(issuer) && Origin::from_url(endpoint).is_some_and(|origin| origin.is_loopback());
+            if !is_https(endpoint) && !is_allowed_loopback {
+                return Err(self.provider_error(format!("its endpoint {endpoint:?} is not an HTTPS URL")));
             }
         }
 
-        Ok(metadata)
+        Ok(discovery_document)
     }
 
     /// Exchanges `grant` for tokens at the token endpoint. Never retries, because an authorization code can be used
     /// only once.
-    pub async fn redeem(&self, grant: &Grant) -> Result<Tokens, ConsoleError> {
-        let metadata = self.metadata().await?;
-        let response = self.send(self.token_request(&metadata, grant)).await?;
+    pub async fn exchange_grant(&self, grant: &Grant) -> Result<Tokens, ConsoleError> {
+        let discovery_document = self.discovery_document().await?;
+        let response = self.send(self.token_request(&discovery_document, grant)).await?;
         if response.status() == StatusCode::OK {
             // Do not report the parser's error, because it could quote a token.
-            return serde_json::from_slice(response.body()).map_err(|_| self.failure("it returned no ID token"));
+            return serde_json::from_slice(response.body()).map_err(|_| self.provider_error("it returned no ID token"));
         }
 
         let Ok(TokenErrorResponse { error, error_description }) = serde_json::from_slice(response.body()) else {
-            return Err(self.failure(format!("its token endpoint returned {}", response.status())));
+            return Err(self.provider_error(format!("its token endpoint returned {}", response.status())));
         };
         let reason = error_description.map_or_else(|| error.clone(), |description| format!("{error}: {description}"));
         Err(match error.as_str() {
@@ -126,12 +133,12 @@ impl Provider {
                 "{} rejected the request ({reason}); sign in again",
                 self.config.name
             )),
-            _ => self.failure(reason),
+            _ => self.provider_error(reason),
         })
     }
 
-    fn token_request(&self, metadata: &Metadata, grant: &Grant) -> http::Result<Request<Bytes>> {
-        let mut request = Request::post(&metadata.token_endpoint)
+    fn token_request(&self, discovery_document: &DiscoveryDocument, grant: &Grant) -> http::Result<Request<Bytes>> {
+        let mut request = Request::post(&discovery_document.token_endpoint)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .header(header::ACCEPT, "application/json");
         let mut fields = match grant {
@@ -145,7 +152,7 @@ impl Provider {
         };
 
         let client_id = self.config.client_id.as_str();
-        let methods = &metadata.token_endpoint_auth_methods_supported;
+        let methods = &discovery_document.token_endpoint_auth_methods_supported;
         match self.secret.as_deref() {
             Some(secret) if methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic") => {
                 let [user, password] = [client_id, secret].map(|text| utf8_percent_encode(text, QUERY_ENCODE_SET));
@@ -160,12 +167,12 @@ impl Provider {
     }
 
     async fn send(&self, request: http::Result<Request<Bytes>>) -> Result<Response<Bytes>, ConsoleError> {
-        let request = request.map_err(|error| self.failure(error))?;
-        let response = self.client.call(request, limits::PROVIDER_TIMEOUT, limits::PROVIDER_RESPONSE_BYTES_MAX).await;
-        response.map_err(|error| self.failure(error))
+        let request = request.map_err(|error| self.provider_error(error))?;
+        let response = self.client.call(request, limits::OIDC_REQUEST_TIMEOUT, limits::OIDC_RESPONSE_BYTES_MAX).await;
+        response.map_err(|error| self.provider_error(error))
     }
 
-    fn failure(&self, reason: impl Display) -> ConsoleError {
+    fn provider_error(&self, reason: impl Display) -> ConsoleError {
         let message = format!("identity provider {} cannot be used: {reason}", self.config.name);
         ConsoleError::new(StatusCode::BAD_GATEWAY, "provider_error", message)
     }

@@ -19,9 +19,9 @@ const DIRECTORY_MODE: u32 = 0o040_755;
 
 /// The output of the synchronous zip writer that has not been sent yet.
 #[derive(Default)]
-struct Buffer(Mutex<Vec<u8>>);
+struct OutputBuffer(Mutex<Vec<u8>>);
 
-impl Buffer {
+impl OutputBuffer {
     async fn send_if_at_least(&self, bytes_min: usize, sender: &mut mpsc::Sender<Bytes>) -> Result<(), ConsoleError> {
         if self.0.lock().len() < bytes_min {
             return Ok(());
@@ -31,7 +31,7 @@ impl Buffer {
     }
 }
 
-impl Write for &Buffer {
+impl Write for &OutputBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().write(bytes)
     }
@@ -44,27 +44,27 @@ impl Write for &Buffer {
 /// Returns the bytes of the zip file. The stream drives the writer, so dropping it stops the work and releases
 /// `permit`.
 pub fn stream(
-    bucket: BucketClient,
+    bucket_client: BucketClient,
     entries: Vec<Entry>,
     permit: Permit,
 ) -> BoxStream<'static, Result<Bytes, ConsoleError>> {
     let (sender, chunks) = mpsc::channel(0);
     let writer = stream::once(async move {
         let _permit = permit;
-        write(&bucket, entries, sender).await
+        write_zip(&bucket_client, entries, sender).await
     });
     stream::select(chunks.map(Ok), writer.filter_map(|result| ready(result.err().map(Err)))).boxed()
 }
 
-async fn write(
-    bucket: &BucketClient,
+async fn write_zip(
+    bucket_client: &BucketClient,
     entries: Vec<Entry>,
     mut sender: mpsc::Sender<Bytes>,
 ) -> Result<(), ConsoleError> {
-    let buffer = Buffer::default();
+    let buffer = OutputBuffer::default();
     let mut zip = ZipArchiveWriter::new(&buffer);
     for Entry { name, object } in entries {
-        buffer.send_if_at_least(limits::ZIP_CHUNK_BYTES, &mut sender).await?;
+        buffer.send_if_at_least(limits::ZIP_BUFFER_BYTES, &mut sender).await?;
         let modified = UtcDateTime::from_unix(object.modified.unix_timestamp());
         if name.ends_with('/') {
             let directory = zip.new_dir(name.as_str()).last_modified(modified).unix_permissions(DIRECTORY_MODE);
@@ -72,15 +72,15 @@ async fn write(
             continue;
         }
 
-        let mut content = bucket.read(&object.key).await?.into_data_stream();
+        let mut content = bucket_client.read(&object.key).await?.into_data_stream();
         let file = zip.new_file(name.as_str()).last_modified(modified).unix_permissions(FILE_MODE);
-        let (file, checksum) = file.start().map_err(ConsoleError::internal)?;
-        let mut writer = checksum.wrap(file);
+        let (file, writer_config) = file.start().map_err(ConsoleError::internal)?;
+        let mut writer = writer_config.wrap(file);
         while let Some(bytes) = content.next().await {
             let bytes =
                 bytes.map_err(|error| ConsoleError::unavailable(format!("cannot read {:?}: {error}", object.key)))?;
             writer.write_all(&bytes).map_err(ConsoleError::internal)?;
-            buffer.send_if_at_least(limits::ZIP_CHUNK_BYTES, &mut sender).await?;
+            buffer.send_if_at_least(limits::ZIP_BUFFER_BYTES, &mut sender).await?;
         }
 
         writer.finish().and_then(|(file, descriptor)| file.finish(descriptor)).map_err(ConsoleError::internal)?;

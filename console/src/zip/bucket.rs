@@ -1,7 +1,7 @@
 //! Lists and reads objects through the S3 API, so that the caller's policies and rate limits apply.
 
-use super::Form;
-use crate::{Request, S3Handler, error::ConsoleError, headers, limits, s3::HOST};
+use super::DownloadForm;
+use crate::{Request, S3Handler, error::ConsoleError, headers, limits, s3::SIGNED_HOST};
 use axum::body::{Body, to_bytes};
 use bulkhead_model::text;
 use bulkhead_s3_client::{
@@ -22,9 +22,9 @@ pub struct BucketClient {
     s3: S3Handler,
     signer: Signer,
     session_token: String,
-    name: String,
+    bucket_name: String,
     /// The browser's request, which supplies the address, TLS version and user agent for policy conditions.
-    caller: Parts,
+    browser_request: Parts,
 }
 
 pub struct Object {
@@ -34,26 +34,33 @@ pub struct Object {
 }
 
 impl BucketClient {
-    pub(super) fn new(env: Env, s3: S3Handler, form: &Form, caller: Parts) -> Self {
+    pub(super) fn new(env: Env, s3: S3Handler, form: &DownloadForm, browser_request: Parts) -> Self {
         let signer = Signer {
             region: SIGNING_REGION.into(),
             access_key_id: form.access_key_id.clone(),
             secret_access_key: form.secret_access_key.clone(),
         };
-        Self { env, s3, signer, session_token: form.session_token.clone(), name: form.bucket.clone(), caller }
+        Self {
+            env,
+            s3,
+            signer,
+            session_token: form.session_token.clone(),
+            bucket_name: form.bucket.clone(),
+            browser_request,
+        }
     }
 
     /// All objects below `prefix`. Fails if they exceed the limits of a zip file.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, ConsoleError> {
         let malformed_error = || ConsoleError::internal("the listing of the folder is malformed");
-        let mut request = S3Request::new(Method::GET, &self.name, "")
+        let mut request = S3Request::new(Method::GET, &self.bucket_name, "")
             .query("encoding-type", "url")
             .query("list-type", "2")
             .query("prefix", prefix);
 
         let mut objects = Vec::new();
         let mut key_bytes = 0;
-        for _ in 0..limits::ZIP_PAGES_MAX {
+        for _ in 0..limits::ZIP_LISTING_PAGES_MAX {
             let document = read_document(self.get(&request, "list the folder").await?).await?;
             let page = Listing::parse(&document).ok_or_else(malformed_error)?;
             for entry in page.entries {
@@ -63,7 +70,7 @@ impl BucketClient {
                 objects.push(Object { key, size: entry.size, modified });
             }
 
-            if objects.len() > limits::ZIP_OBJECTS_MAX || key_bytes > limits::ZIP_KEY_BYTES_MAX {
+            if objects.len() > limits::ZIP_OBJECTS_MAX || key_bytes > limits::ZIP_TOTAL_KEY_BYTES_MAX {
                 break;
             }
             if !page.is_truncated {
@@ -77,19 +84,20 @@ impl BucketClient {
         Err(ConsoleError::invalid(format!(
             "a zip file is limited to {} objects and {} of names; download a smaller folder, or use an S3 client",
             limits::ZIP_OBJECTS_MAX,
-            text::format_bytes(limits::ZIP_KEY_BYTES_MAX as u64)
+            text::format_bytes(limits::ZIP_TOTAL_KEY_BYTES_MAX as u64)
         )))
     }
 
     pub async fn read(&self, key: &str) -> Result<Body, ConsoleError> {
-        self.get(&S3Request::new(Method::GET, &self.name, key), &format!("read {key:?}")).await
+        self.get(&S3Request::new(Method::GET, &self.bucket_name, key), &format!("read {key:?}")).await
     }
 
-    /// Retries temporary errors such as `SlowDown`. `action` describes the request in error messages.
-    async fn get(&self, unsigned: &S3Request, action: &str) -> Result<Body, ConsoleError> {
+    /// Sends a GET request, and retries temporary errors such as `SlowDown`. `action_description` describes the request
+    /// in error messages.
+    async fn get(&self, unsigned: &S3Request, action_description: &str) -> Result<Body, ConsoleError> {
         let mut backoffs = (0..limits::S3_RETRIES_MAX).map(|retry| limits::S3_FIRST_BACKOFF * 2_u32.pow(retry));
         loop {
-            let request = self.request(unsigned)?;
+            let request = self.sign_request(unsigned)?;
             let (head, body) = (self.s3)(request).await.into_parts();
             if head.status == StatusCode::OK {
                 return Ok(body);
@@ -98,28 +106,33 @@ impl BucketClient {
             let document = read_document(body).await?;
             let Some(backoff) = backoffs.next().filter(|_| responses::is_retryable(head.status, &document)) else {
                 let S3Error { code, message, .. } = responses::parse_error(&document);
-                return Err(ConsoleError::new(head.status, "s3_error", format!("cannot {action}: {message} ({code})")));
+                return Err(ConsoleError::new(
+                    head.status,
+                    "s3_error",
+                    format!("cannot {action_description}: {message} ({code})"),
+                ));
             };
             tokio::time::sleep(backoff + self.env.rng.jitter(backoff)).await;
         }
     }
 
-    fn request(&self, unsigned: &S3Request) -> Result<Request, ConsoleError> {
+    fn sign_request(&self, unsigned: &S3Request) -> Result<Request, ConsoleError> {
         let unsigned = unsigned.clone().session_token(Some(self.session_token.clone()));
-        let signed_headers = unsigned.signed_headers(&self.signer, HOST, self.env.clock.wall_time());
+        let signed_headers = unsigned.signed_headers(&self.signer, SIGNED_HOST, self.env.clock.wall_time());
         let target = unsigned.path_and_query();
-        let mut request = Request::new(RequestBody::from_response(Empty::new(), STALL_TIMEOUT, self.env.clock.clone()));
+        let mut request =
+            Request::new(RequestBody::from_http_body(Empty::new(), STALL_TIMEOUT, self.env.clock.clone()));
         *request.uri_mut() =
             target.parse().map_err(|_| ConsoleError::invalid("the bucket name or prefix is too long"))?;
         *request.headers_mut() =
             signed_headers.map_err(|_| ConsoleError::invalid("the credentials contain invalid characters"))?;
-        request.headers_mut().extend(headers::copy_named(&self.caller.headers, &["user-agent"]));
-        *request.extensions_mut() = self.caller.extensions.clone();
+        request.headers_mut().extend(headers::copy_by_name(&self.browser_request.headers, &["user-agent"]));
+        *request.extensions_mut() = self.browser_request.extensions.clone();
         Ok(request)
     }
 }
 
 async fn read_document(body: Body) -> Result<Bytes, ConsoleError> {
-    let document = to_bytes(body, limits::S3_DOCUMENT_BYTES_MAX).await;
+    let document = to_bytes(body, limits::S3_XML_RESPONSE_BYTES_MAX).await;
     document.map_err(|error| ConsoleError::unavailable(format!("cannot read a response from S3: {error}")))
 }

@@ -9,7 +9,9 @@ mod names;
 #[cfg(test)]
 mod tests;
 
-use crate::{S3Handler, client_peer, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body};
+use crate::{
+    S3Handler, client_address, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body,
+};
 use axum::{body::Body, response::Response};
 use bucket::BucketClient;
 use bulkhead_s3_client::QUERY_ENCODE_SET;
@@ -24,7 +26,7 @@ pub struct ZipDownloads {
     limiter: ConcurrencyLimiter,
 }
 
-struct Form {
+struct DownloadForm {
     access_key_id: String,
     secret_access_key: String,
     session_token: String,
@@ -37,7 +39,11 @@ impl ZipDownloads {
         Self {
             env,
             s3,
-            limiter: ConcurrencyLimiter::new("zip downloads", limits::ZIPS_MAX, limits::ZIPS_PER_SOURCE_MAX),
+            limiter: ConcurrencyLimiter::new(
+                "zip downloads",
+                limits::ZIP_DOWNLOADS_MAX,
+                limits::ZIP_DOWNLOADS_PER_SOURCE_MAX,
+            ),
         }
     }
 
@@ -55,17 +61,17 @@ impl ZipDownloads {
             ));
         }
 
-        let form = Form::parse(&read_body(body, limits::FORM_BYTES_MAX).await?)?;
-        let permit = self.limiter.acquire(client_peer(&head))?;
-        let bucket = BucketClient::new(self.env.clone(), self.s3.clone(), &form, head);
-        let objects = bucket.list(&form.prefix).await?;
+        let form = DownloadForm::parse(&read_body(body, limits::SMALL_REQUEST_BYTES_MAX).await?)?;
+        let permit = self.limiter.acquire(client_address(&head))?;
+        let bucket_client = BucketClient::new(self.env.clone(), self.s3.clone(), &form, head);
+        let objects = bucket_client.list(&form.prefix).await?;
         if objects.is_empty() {
             return Err(ConsoleError::not_found("the folder contains no objects"));
         }
 
         let folder = form.folder().to_owned();
-        let entries = self.env.tasks.run_blocking_work(move || names::assign(&folder, objects));
-        let mut chunks = archive::stream(bucket, entries.await.map_err(ConsoleError::internal)?, permit);
+        let entries = self.env.tasks.run_blocking_work(move || names::assign_entry_names(&folder, objects));
+        let mut chunks = archive::stream(bucket_client, entries.await.map_err(ConsoleError::internal)?, permit);
         let first_chunk = chunks.try_next().await?;
         let remaining_chunks = chunks.inspect_err(|error| tracing::info!(%error, "aborted a zip download"));
 
@@ -77,7 +83,7 @@ impl ZipDownloads {
     }
 }
 
-impl Form {
+impl DownloadForm {
     fn parse(body: &[u8]) -> Result<Self, ConsoleError> {
         let optional = |name: &str| {
             let field = form_urlencoded::parse(body).find(|(key, value)| key == name && !value.is_empty());
@@ -104,7 +110,7 @@ impl Form {
         let name = self.folder().rsplit('/').find(|segment| !segment.is_empty()).unwrap_or(&self.bucket);
         format!(
             "attachment; filename*=UTF-8''{}.zip",
-            utf8_percent_encode(&names::safe_segment(name), QUERY_ENCODE_SET)
+            utf8_percent_encode(&names::sanitize_segment(name), QUERY_ENCODE_SET)
         )
     }
 }

@@ -11,16 +11,16 @@ pub struct Entry {
 
 /// Assigns each object an entry name relative to `folder`. A key that needs no sanitizing keeps its name, unless a
 /// directory has the same name.
-pub fn assign(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
-    let mut names = Names::default();
+pub fn assign_entry_names(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
+    let mut names = UsedNames::default();
     let mut entries = Vec::with_capacity(objects.len());
     for object in objects {
         let relative = object.key.strip_prefix(folder).unwrap_or(&object.key);
         // Only an empty object is a folder marker. Any other object must become a file, or its data would be lost.
         let name = match relative.strip_suffix('/') {
             None if object.size == 0 && relative.is_empty() => continue,
-            Some(directory) if object.size == 0 => safe_path(directory) + "/",
-            Some(_) | None => safe_path(relative),
+            Some(directory) if object.size == 0 => sanitize_path(directory) + "/",
+            Some(_) | None => sanitize_path(relative),
         };
 
         *names.use_counts.entry(name.clone()).or_default() += 1;
@@ -30,18 +30,18 @@ pub fn assign(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
     for Entry { name, object } in &mut entries {
         let was_changed = object.key.strip_prefix(folder) != Some(name.as_str());
         if names.is_directory(name) || (was_changed && names.use_counts[name.as_str()] > 1) {
-            *name = names.reserve_numbered(name);
+            *name = names.reserve_numbered_name(name);
         }
     }
 
     entries
 }
 
-fn safe_path(path: &str) -> String {
-    path.split('/').map(safe_segment).collect::<Vec<_>>().join("/")
+fn sanitize_path(path: &str) -> String {
+    path.split('/').map(sanitize_segment).collect::<Vec<_>>().join("/")
 }
 
-pub fn safe_segment(segment: &str) -> String {
+pub fn sanitize_segment(segment: &str) -> String {
     // Windows ignores trailing spaces, so ".. " also refers to the parent directory.
     if segment.trim_matches(['.', ' ']).is_empty() {
         return "_".repeat(segment.len().max(1));
@@ -50,26 +50,27 @@ pub fn safe_segment(segment: &str) -> String {
 }
 
 #[derive(Default)]
-struct Names {
+struct UsedNames {
     use_counts: BTreeMap<String, usize>,
-    /// One counter serves all names, so that many collisions do not take quadratic time.
-    last_number: usize,
+    /// The number in the latest ` (N)` suffix. One counter serves all names, so that many collisions do not take
+    /// quadratic time.
+    last_suffix_number: usize,
 }
 
-impl Names {
+impl UsedNames {
     fn is_directory(&self, name: &str) -> bool {
         let prefix = format!("{name}/");
         self.use_counts.range::<String, _>(&prefix..).next().is_some_and(|(next, _)| next.starts_with(&prefix))
     }
 
     /// Reserves an unused name of the form `report (1).txt`.
-    fn reserve_numbered(&mut self, name: &str) -> String {
+    fn reserve_numbered_name(&mut self, name: &str) -> String {
         let (path, slash) = name.split_at(name.trim_end_matches('/').len());
         let dot = path.rfind('.').filter(|dot| !path[*dot..].contains('/'));
         let (stem, extension) = path.split_at(dot.unwrap_or(path.len()));
         loop {
-            self.last_number += 1;
-            let candidate = format!("{stem} ({}){extension}", self.last_number);
+            self.last_suffix_number += 1;
+            let candidate = format!("{stem} ({}){extension}", self.last_suffix_number);
             if !self.use_counts.contains_key(&candidate) && !self.is_directory(&candidate) {
                 self.use_counts.insert(candidate.clone(), 1);
                 return candidate + slash;

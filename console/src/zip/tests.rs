@@ -18,29 +18,32 @@ use http_body_util::Full;
 use parking_lot::Mutex;
 use std::{iter::repeat_with, ops::Range, sync::Arc};
 
-fn downloads(responses: impl IntoIterator<Item = Response, IntoIter: Send + 'static>) -> ZipDownloads {
+fn scripted_downloads(responses: impl IntoIterator<Item = Response, IntoIter: Send + 'static>) -> ZipDownloads {
     let responses = Mutex::new(responses.into_iter());
     let s3: S3Handler = Arc::new(move |_| ready(responses.lock().next().expect("a scripted response")).boxed());
     ZipDownloads::new(Env::for_tests(1), s3)
 }
 
-async fn start(downloads: &ZipDownloads) -> Result<Response, ConsoleError> {
+async fn start_download(downloads: &ZipDownloads) -> Result<Response, ConsoleError> {
     let request =
         Request::post("/api/zip").extension(ClientAddress(([127, 0, 0, 1], 1).into())).body(()).expect("valid");
     let form = Full::from("access_key_id=a&secret_access_key=b&session_token=c&bucket=photos");
-    let body = RequestBody::from_response(form, STALL_TIMEOUT, downloads.env.clock.clone());
+    let body = RequestBody::from_http_body(form, STALL_TIMEOUT, downloads.env.clock.clone());
     downloads.start(request.into_parts().0, body).await
 }
 
-fn page(keys: Range<usize>, is_truncated: bool) -> Response {
+fn listing_page(keys: Range<usize>, is_truncated: bool) -> Response {
     let entry = |key| format!("<Contents><Key>{key}</Key><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>");
     let entries: String = keys.map(entry).collect();
-    let next = format!("<IsTruncated>{is_truncated}</IsTruncated><NextContinuationToken>t</NextContinuationToken>");
-    format!("<ListBucketResult>{entries}{next}</ListBucketResult>").into_response()
+    let pagination_xml =
+        format!("<IsTruncated>{is_truncated}</IsTruncated><NextContinuationToken>t</NextContinuationToken>");
+    format!("<ListBucketResult>{entries}{pagination_xml}</ListBucketResult>").into_response()
 }
 
-fn pages(key_count: usize) -> impl Iterator<Item = Response> {
-    (0..key_count).step_by(1000).map(move |first| page(first..key_count.min(first + 1000), first + 1000 < key_count))
+fn listing_pages(key_count: usize) -> impl Iterator<Item = Response> {
+    (0..key_count)
+        .step_by(1000)
+        .map(move |first| listing_page(first..key_count.min(first + 1000), first + 1000 < key_count))
 }
 
 fn slow_down() -> Response {
@@ -48,44 +51,49 @@ fn slow_down() -> Response {
 }
 
 async fn count_entries(downloads: &ZipDownloads) -> u64 {
-    let zip = to_bytes(start(downloads).await.expect("accepted").into_body(), usize::MAX).await.expect("complete");
+    let zip =
+        to_bytes(start_download(downloads).await.expect("accepted").into_body(), usize::MAX).await.expect("complete");
     rawzip::ZipArchive::from_slice(&zip).expect("a zip file").entries_hint()
 }
 
 #[tokio::test(start_paused = true)]
 async fn throttled_requests_are_retried_for_a_limited_time() {
-    let recovering = downloads([slow_down(), page(0..1, false), slow_down(), slow_down(), "data".into_response()]);
-    assert_eq!(count_entries(&recovering).await, 1);
-    let error = start(&downloads(repeat_with(slow_down))).await.expect_err("always throttled");
+    let briefly_throttled =
+        scripted_downloads([slow_down(), listing_page(0..1, false), slow_down(), slow_down(), "data".into_response()]);
+    assert_eq!(count_entries(&briefly_throttled).await, 1);
+    let error = start_download(&scripted_downloads(repeat_with(slow_down))).await.expect_err("always throttled");
     assert!(error.to_string().contains("SlowDown"), "{error}");
 }
 
 #[tokio::test]
 async fn interrupted_object_aborts_download() {
-    let interrupted = Body::from_stream(stream::iter([Ok(vec![0; limits::ZIP_CHUNK_BYTES]), Err("connection lost")]));
-    let response = start(&downloads([page(0..1, false), interrupted.into_response()])).await.expect("accepted");
+    let interrupted = Body::from_stream(stream::iter([Ok(vec![0; limits::ZIP_BUFFER_BYTES]), Err("connection lost")]));
+    let response = start_download(&scripted_downloads([listing_page(0..1, false), interrupted.into_response()]))
+        .await
+        .expect("accepted");
     assert!(to_bytes(response.into_body(), usize::MAX).await.is_err());
 }
 
 #[tokio::test]
 async fn folder_is_complete_at_limit_and_rejected_above_it() {
-    let folder = |keys| downloads(pages(keys).chain(repeat_with(Response::default)));
+    let downloads_with_keys =
+        |key_count| scripted_downloads(listing_pages(key_count).chain(repeat_with(Response::default)));
     // This many entries require the zip64 format.
-    assert_eq!(count_entries(&folder(limits::ZIP_OBJECTS_MAX)).await, 100_000);
-    let error = start(&folder(limits::ZIP_OBJECTS_MAX + 1)).await.expect_err("too many objects");
+    assert_eq!(count_entries(&downloads_with_keys(limits::ZIP_OBJECTS_MAX)).await, 100_000);
+    let error = start_download(&downloads_with_keys(limits::ZIP_OBJECTS_MAX + 1)).await.expect_err("too many objects");
     assert!(error.to_string().contains("limited to 100000 objects"), "{error}");
 }
 
 #[tokio::test]
 async fn download_holds_permit_until_client_disconnects() {
-    let script = || [page(0..1, false), vec![0_u8; limits::ZIP_CHUNK_BYTES].into_response()];
-    let downloads = downloads(repeat_with(script).flatten());
+    let download_responses = || [listing_page(0..1, false), vec![0_u8; limits::ZIP_BUFFER_BYTES].into_response()];
+    let downloads = scripted_downloads(repeat_with(download_responses).flatten());
     let mut responses = Vec::new();
-    for _ in 0..limits::ZIPS_PER_SOURCE_MAX {
-        responses.push(start(&downloads).await.expect("a free permit"));
+    for _ in 0..limits::ZIP_DOWNLOADS_PER_SOURCE_MAX {
+        responses.push(start_download(&downloads).await.expect("a free permit"));
     }
 
-    assert!(start(&downloads).await.is_err());
+    assert!(start_download(&downloads).await.is_err());
     responses.pop();
-    assert!(start(&downloads).await.is_ok());
+    assert!(start_download(&downloads).await.is_ok());
 }

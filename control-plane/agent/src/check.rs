@@ -2,8 +2,8 @@
 
 use super::machine;
 use crate::limits::{
-    DISK_BYTES_MIN, MEMORY_BYTES_ADVISED, MEMORY_BYTES_MIN, REACHABILITY_TIMEOUT, SYNCS_PER_SECOND_ADVISED,
-    SYNCS_PER_SECOND_MIN,
+    DISK_BYTES_MIN, MEMORY_BYTES_MIN, MEMORY_BYTES_RECOMMENDED, REACHABILITY_TIMEOUT, SYNCS_PER_SECOND_MIN,
+    SYNCS_PER_SECOND_RECOMMENDED,
 };
 use bulkhead_hosting::{
     error::HostError,
@@ -42,7 +42,7 @@ pub struct CheckResult {
 }
 
 impl CheckResult {
-    fn ok(check: &'static str, finding: impl Into<String>) -> Self {
+    fn new(check: &'static str, finding: impl Into<String>) -> Self {
         Self { check, verdict: Verdict::Ok, finding: finding.into(), reason: "", remedy: String::new() }
     }
 
@@ -79,23 +79,24 @@ impl fmt::Display for CheckResult {
 /// The results of all checks, and the measurements of the machine.
 #[derive(Debug, Clone, Serialize)]
 pub struct CheckReport {
-    pub lines: Vec<CheckResult>,
+    #[serde(rename = "lines")]
+    pub results: Vec<CheckResult>,
     pub machine: MachineHardware,
 }
 
 impl CheckReport {
     pub fn has_failed(&self) -> bool {
-        self.lines.iter().any(|check_result| check_result.verdict == Verdict::Failed)
+        self.results.iter().any(|check_result| check_result.verdict == Verdict::Failed)
     }
 
     pub fn text(&self) -> String {
-        self.lines.iter().map(ToString::to_string).collect()
+        self.results.iter().map(ToString::to_string).collect()
     }
 }
 
 /// The address and roles that the machine would have in the fleet, as far as they are known.
 #[derive(Debug, Clone, Copy)]
-pub struct HostPlacement<'a> {
+pub struct PlannedHost<'a> {
     /// The address, and the host name or text from which it was resolved.
     pub address: Option<(IpAddr, &'a str)>,
     pub roles: HostRoles,
@@ -108,18 +109,18 @@ pub struct HostPlacement<'a> {
 ///
 /// # Errors
 /// Fails if the directories cannot be listed.
-pub fn run(host_dir: &HostDir, placement: HostPlacement<'_>, clock: &Clock) -> Result<CheckReport, HostError> {
-    let id = machine::id();
+pub fn run(host_dir: &HostDir, planned_host: PlannedHost<'_>, clock: &Clock) -> Result<CheckReport, HostError> {
+    let id = machine::id_digest();
     let cores = machine::cores();
     let memory_bytes = machine::memory_bytes();
     let mut machine =
         MachineHardware { id, cores, memory_bytes, syncs_per_second: u64::MAX, write_bytes_per_second: u64::MAX };
     let mut results = vec![check_memory(&machine)];
-    results.extend(placement.address.map(check_address));
+    results.extend(planned_host.address.map(check_address));
 
     // Skip the port check on a machine that is already a host, because its own processes use the ports.
     if !HostDir::exists_at(&host_dir.dir) {
-        results.push(check_ports(placement.roles));
+        results.push(check_ports(planned_host.roles));
     }
 
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -131,7 +132,7 @@ pub fn run(host_dir: &HostDir, placement: HostPlacement<'_>, clock: &Clock) -> R
         match mounted_disks.contains(&dir) {
             true => results.extend(check_disk(&dir, &mounts, &mut machine, clock)),
             false => {
-                results.push(CheckResult::ok("mount", format!("nothing is mounted on {}", dir.display())).warn_if(
+                results.push(CheckResult::new("mount", format!("nothing is mounted on {}", dir.display())).warn_if(
                     true,
                     "only mounted disks are used",
                     format!("sudo mount {}", dir.display()),
@@ -140,26 +141,26 @@ pub fn run(host_dir: &HostDir, placement: HostPlacement<'_>, clock: &Clock) -> R
         }
     }
 
-    if let Some((requirements, ahead_ms)) = placement.requirements {
-        results.extend([check_clock(ahead_ms), check_build(&requirements.build)]);
+    if let Some((requirements, control_plane_ahead_ms)) = planned_host.requirements {
+        results.extend([check_clock(control_plane_ahead_ms), check_build(&requirements.build)]);
         results.extend(
             requirements.other_hosts.iter().map(|(az, host_address)| check_reachable(az.as_str(), *host_address)),
         );
     }
 
-    Ok(CheckReport { lines: results, machine })
+    Ok(CheckReport { results, machine })
 }
 
 fn check_memory(machine: &MachineHardware) -> CheckResult {
     let total_bytes = machine.memory_bytes;
-    CheckResult::ok("memory", format!("{}, {}", format_bytes(total_bytes), text::format_count(machine.cores, "core")))
+    CheckResult::new("memory", format!("{}, {}", format_bytes(total_bytes), text::format_count(machine.cores, "core")))
         .fail_if(
             total_bytes < MEMORY_BYTES_MIN,
             "nodes would run out of memory",
             format!("provide at least {} of memory", format_bytes(MEMORY_BYTES_MIN)),
         )
         .warn_if(
-            total_bytes < MEMORY_BYTES_ADVISED,
+            total_bytes < MEMORY_BYTES_RECOMMENDED,
             "the `small` blueprint requires more memory",
             "provide 16 GiB, or create a smaller blueprint: bulkhead blueprint fit",
         )
@@ -173,7 +174,7 @@ fn check_address((ip, specified_address): (IpAddr, &str)) -> CheckResult {
     };
 
     let remedy = "use --address with an address that `ip -brief address` lists";
-    CheckResult::ok("address", finding)
+    CheckResult::new("address", finding)
         .fail_if(
             ip.is_loopback() || ip.is_unspecified(),
             "other machines cannot reach this machine at that address; Debian maps the host name to 127.0.1.1 in \
@@ -184,8 +185,8 @@ fn check_address((ip, specified_address): (IpAddr, &str)) -> CheckResult {
 }
 
 fn check_ports(roles: HostRoles) -> CheckResult {
-    let mut required_ports = ports::NODES.concat();
-    required_ports.extend([ports::ENDPOINT, ports::ENDPOINT_TLS]);
+    let mut required_ports = ports::NODE_PORT_SETS.concat();
+    required_ports.extend([ports::CELL_ENDPOINT, ports::CELL_ENDPOINT_TLS]);
     required_ports.extend([ports::S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
     required_ports.extend(
         [ports::API, ports::PEER, ports::ENROLMENT, ports::WORKER_ADMIN].into_iter().filter(|_| roles.control_plane),
@@ -201,9 +202,9 @@ fn check_ports(roles: HostRoles) -> CheckResult {
 
     let format_ports = |ports: &[u16]| ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match required_ports.iter().copied().filter(is_taken).collect::<Vec<_>>().as_slice() {
-        [] => CheckResult::ok("ports", format!("{} are free", format_ports(&required_ports))),
+        [] => CheckResult::new("ports", format!("{} are free", format_ports(&required_ports))),
         used_ports @ [first_port, ..] => {
-            CheckResult::ok("ports", format!("another program uses {}", format_ports(used_ports))).fail_if(
+            CheckResult::new("ports", format!("another program uses {}", format_ports(used_ports))).fail_if(
                 true,
                 "Bulkhead's processes listen on the same ports on every host",
                 format!("stop that program; find it with sudo ss -tlnp 'sport = :{first_port}'"),
@@ -218,12 +219,12 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &C
     let (mount_point, fs_type) = machine::file_system(mounts, &canonical).unwrap_or(("/", "unknown"));
     let mount_advice = "sudo mkfs.ext4 DEVICE, add it to /etc/fstab, and mount it";
     let mut results = vec![
-        CheckResult::ok("mount", format!("{dir_name} is on {mount_point}")).warn_if(
+        CheckResult::new("mount", format!("{dir_name} is on {mount_point}")).warn_if(
             mount_point == "/",
             "the operating system shares this disk, so filling it stops both the system and Bulkhead",
             format!("{mount_advice} on {dir_name}"),
         ),
-        CheckResult::ok("file system", format!("{dir_name} has {fs_type}"))
+        CheckResult::new("file system", format!("{dir_name} has {fs_type}"))
             .fail_if(
                 matches!(fs_type, "tmpfs" | "ramfs"),
                 "this file system loses all data when the power fails",
@@ -237,7 +238,7 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &C
     ];
 
     let free_bytes = machine::free_bytes(dir).unwrap_or(0);
-    results.push(CheckResult::ok("disk", format!("{dir_name} has {} free", format_bytes(free_bytes))).fail_if(
+    results.push(CheckResult::new("disk", format!("{dir_name} has {} free", format_bytes(free_bytes))).fail_if(
         free_bytes < DISK_BYTES_MIN,
         "a node needs 8 GiB for its data files, log and reserve, even when it is nearly empty",
         format!("free some space, or {mount_advice} on {dir_name}"),
@@ -247,12 +248,12 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &C
         return results;
     }
 
-    results.push(match machine::measure(dir, clock) {
+    results.push(match machine::measure_disk(dir, clock) {
         Ok((syncs_per_second, write_bytes_per_second)) => {
             machine.syncs_per_second = machine.syncs_per_second.min(syncs_per_second);
             machine.write_bytes_per_second = machine.write_bytes_per_second.min(write_bytes_per_second);
             let reason = "every client write waits for two disk syncs";
-            CheckResult::ok(
+            CheckResult::new(
                 "fdatasync",
                 format!(
                     "{dir_name} sustains {syncs_per_second} syncs/s and writes {}/s",
@@ -265,12 +266,12 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &C
                 "stop other users of the disk (sudo iotop), or use an SSD",
             )
             .warn_if(
-                syncs_per_second < SYNCS_PER_SECOND_ADVISED,
+                syncs_per_second < SYNCS_PER_SECOND_RECOMMENDED,
                 reason,
                 "use an SSD with power-loss protection",
             )
         }
-        Err(error) => CheckResult::ok("owner", error.to_string()).fail_if(
+        Err(error) => CheckResult::new("owner", error.to_string()).fail_if(
             true,
             "the agent and its nodes need write access, and run as the owner of the host's data directory",
             format!("run this with sudo; if you did: sudo chown bulkhead: {dir_name}"),
@@ -280,45 +281,47 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &C
     results
 }
 
-fn check_clock(ahead_ms: i64) -> CheckResult {
-    let direction = if ahead_ms > 0 { "behind" } else { "ahead of" };
-    CheckResult::ok(
+fn check_clock(control_plane_ahead_ms: i64) -> CheckResult {
+    let direction = if control_plane_ahead_ms > 0 { "behind" } else { "ahead of" };
+    CheckResult::new(
         "clock",
         format!(
             "{} {direction} the control plane's clock",
-            text::format_duration(std::time::Duration::from_millis(ahead_ms.unsigned_abs()))
+            text::format_duration(std::time::Duration::from_millis(control_plane_ahead_ms.unsigned_abs()))
         ),
     )
     .fail_if(
-        u128::from(ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis(),
+        u128::from(control_plane_ahead_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis(),
         "signatures, certificates and object locks depend on the time",
         "sudo timedatectl set-ntp true, on the machine whose clock is wrong",
     )
 }
 
-fn check_build(fleet_build: &str) -> CheckResult {
+fn check_build(control_plane_build: &str) -> CheckResult {
     let own_build = build::current_build();
-    if own_build == fleet_build {
-        return CheckResult::ok("build", own_build);
+    if own_build == control_plane_build {
+        return CheckResult::new("build", own_build);
     }
 
-    CheckResult::ok("build", format!("this machine has {own_build}, but the control plane runs {fleet_build}")).fail_if(
-        true,
-        "a cell is certified for one build",
-        "install the package that the control plane runs: sudo apt install --allow-downgrades ./bulkhead_*.deb",
-    )
+    CheckResult::new("build", format!("this machine has {own_build}, but the control plane runs {control_plane_build}"))
+        .fail_if(
+            true,
+            "a cell is certified for one build",
+            "install the package that the control plane runs: sudo apt install --allow-downgrades ./bulkhead_*.deb",
+        )
 }
 
 /// Checks that another host is reachable. A refused connection also proves that the host responded.
 fn check_reachable(az: &str, host_address: IpAddr) -> CheckResult {
-    match TcpStream::connect_timeout(&SocketAddr::new(host_address, ports::NODES[0][2]), REACHABILITY_TIMEOUT) {
+    match TcpStream::connect_timeout(&SocketAddr::new(host_address, ports::NODE_PORT_SETS[0][2]), REACHABILITY_TIMEOUT)
+    {
         Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
-            CheckResult::ok("network", format!("{host_address} in {az} cannot be reached: {error}")).fail_if(
+            CheckResult::new("network", format!("{host_address} in {az} cannot be reached: {error}")).fail_if(
                 true,
                 "every write is replicated to the other AZs",
                 format!("check `ip route get {host_address}`, and allow TCP ports 9000 to 9015 between all hosts"),
             )
         }
-        Ok(_) | Err(_) => CheckResult::ok("network", format!("{host_address} in {az} is reachable")),
+        Ok(_) | Err(_) => CheckResult::new("network", format!("{host_address} in {az} is reachable")),
     }
 }

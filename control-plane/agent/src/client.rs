@@ -1,5 +1,5 @@
-//! The host's client of the control plane. It reports to every node, accepts orders (the host's desired state) from any
-//! of them, and downloads builds.
+//! The host's client of the control plane. It reports to every node, accepts the host's desired state from any of them,
+//! and downloads builds.
 
 use super::report;
 use bulkhead_hosting::{
@@ -7,8 +7,8 @@ use bulkhead_hosting::{
     error::{HostError, io_error_at},
     files::write_atomically,
     host_dir::{self, HostDir},
-    limits::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
-    protocol::{HostMode, HostOrders, HostReport, ReportResponse, ports},
+    limits::{BUILD_BYTES_MAX, BUILD_DOWNLOAD_TIMEOUT, CALL_TIMEOUT},
+    protocol::{HostDesiredState, HostMode, HostReport, ReportResponse, ports},
     readiness::is_ready,
 };
 use bulkhead_model::{Timestamp, text};
@@ -33,7 +33,7 @@ pub struct ControlPlaneClient {
 
 impl ControlPlaneClient {
     /// Sends a report, as described for [`report::send_to_all`].
-    pub async fn report(
+    pub async fn send_report(
         &self,
         addresses: &[IpAddr],
         report: &HostReport,
@@ -53,16 +53,24 @@ impl ControlPlaneClient {
         }))
     }
 
-    /// Saves the certificate and orders from a response if they are new.
+    /// Saves the certificate and the desired state from a response if they are new.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn save(&self, response: &ReportResponse, current_orders: Option<&HostOrders>) -> Result<(), HostError> {
+    pub fn save_response(
+        &self,
+        response: &ReportResponse,
+        current_desired_state: Option<&HostDesiredState>,
+    ) -> Result<(), HostError> {
         if let Some(certificate) = &response.certificate {
             write_atomically(&self.host_dir.tls().certificate, certificate)?;
             tracing::info!("renewed the host's TLS certificate");
         }
-        if current_orders == Some(&response.orders) { Ok(()) } else { self.host_dir.save_orders(&response.orders) }
+        if current_desired_state == Some(&response.desired_state) {
+            Ok(())
+        } else {
+            self.host_dir.save_desired_state(&response.desired_state)
+        }
     }
 
     pub fn certificate_expires_at(&self) -> Option<Timestamp> {
@@ -76,26 +84,26 @@ impl ControlPlaneClient {
         join_all(admin_addresses.iter().map(check)).await.into_iter().flatten().collect()
     }
 
-    /// Installs the builds that the orders list, from any control-plane node that has them.
+    /// Installs the builds that the desired state lists, from any control-plane node that has them.
     ///
     /// # Errors
     /// Fails if no node has a build, or if it cannot be written to disk.
-    pub async fn fetch_ordered_builds(&self, orders: &HostOrders) -> Result<(), HostError> {
-        if orders.mode == HostMode::Leave {
+    pub async fn fetch_desired_builds(&self, desired_state: &HostDesiredState) -> Result<(), HostError> {
+        if desired_state.mode == HostMode::StopPermanently {
             return Ok(());
         }
 
-        let required_builds: Vec<&str> = orders
+        let required_builds: Vec<&str> = desired_state
             .builds
             .by_process
             .values()
-            .chain([&orders.default_build])
-            .chain(&orders.builds.next_build)
+            .chain([&desired_state.default_build])
+            .chain(&desired_state.builds.next_build)
             .map(String::as_str)
             .collect();
 
         let sources: Vec<_> =
-            orders.control_plane.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+            desired_state.control_plane_addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
         self.fetch_builds(&required_builds, &sources, "/v1/host/builds").await
     }
 
@@ -112,19 +120,22 @@ impl ControlPlaneClient {
         for build in required_builds {
             let mut result = Ok(());
             for source in sources {
-                let Some(download) = PendingInstall::start(&self.host_dir, build)? else { break };
+                let Some(pending_install) = PendingInstall::start(&self.host_dir, build)? else { break };
                 let timeout_error =
-                    |_| HostError::Build { build: (*build).into(), reason: "the download timed out".into() };
-                result = tokio::time::timeout(BUILD_TIMEOUT, self.fetch(*source, path, build, download))
-                    .await
-                    .map_err(timeout_error)
-                    .flatten();
+                    |_| HostError::InstallFailed { build: (*build).into(), reason: "the download timed out".into() };
+                result = tokio::time::timeout(
+                    BUILD_DOWNLOAD_TIMEOUT,
+                    self.download_build(*source, path, build, pending_install),
+                )
+                .await
+                .map_err(timeout_error)
+                .flatten();
 
                 if result.is_ok() {
                     tracing::info!(build, "installed a build");
-                    let run_files = self.host_dir.processes().list()?;
+                    let processes = self.host_dir.process_manager().list()?;
                     let running_builds: Vec<_> =
-                        run_files.iter().filter_map(|run_file| Some(run_file.inspect_running()?.build)).collect();
+                        processes.iter().filter_map(|process| Some(process.inspect_running()?.build)).collect();
                     let builds_to_keep =
                         running_builds.iter().map(String::as_str).chain(required_builds.iter().copied());
                     builds::prune(&self.host_dir, &builds_to_keep.collect::<Vec<_>>())?;
@@ -137,14 +148,14 @@ impl ControlPlaneClient {
         Ok(())
     }
 
-    async fn fetch(
+    async fn download_build(
         &self,
         source: SocketAddr,
         path: &str,
         build: &str,
-        mut download: PendingInstall,
+        mut pending_install: PendingInstall,
     ) -> Result<(), HostError> {
-        let build_error = |reason: String| HostError::Build { build: build.into(), reason };
+        let build_error = |reason: String| HostError::InstallFailed { build: build.into(), reason };
         let path = format!("{path}/{build}");
         let request = self.client.build_request(Method::GET, source, &path, full_body(""));
         let response = async { self.client.open_stream(request?, CALL_TIMEOUT).await };
@@ -156,9 +167,9 @@ impl ControlPlaneClient {
             remaining_bytes = remaining_bytes.checked_sub(data.len()).ok_or_else(|| {
                 build_error(format!("the program is larger than {}", text::format_bytes(BUILD_BYTES_MAX as u64)))
             })?;
-            download.program.write_all(&data).map_err(io_error_at(&self.host_dir.file_path("builds")))?;
+            pending_install.program.write_all(&data).map_err(io_error_at(&self.host_dir.file_path("builds")))?;
         }
 
-        download.finish()
+        pending_install.finish()
     }
 }

@@ -1,5 +1,5 @@
-//! Generates the configuration of each process from the host's orders (the desired state that the control plane sends),
-//! then applies the operator's override files.
+//! Generates the configuration of each process from the desired state that the control plane sends, then applies the
+//! operator's override files.
 
 use bulkhead_hosting::{
     builds,
@@ -8,11 +8,11 @@ use bulkhead_hosting::{
     host_dir::{self, HostDir, HostIdentity},
     limits::DEFAULT_UNDELETE_DAYS,
     process::{ProcessSpec, listener_addresses, path_to_string},
+    process_record::ProcessRole,
     protocol::{
-        CONTROL_PLANE_PROCESS, FleetSecret, HostOrders, NodeRef, NodeSetup, ROUTER_PROCESS, WORKER_PROCESS,
+        CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, NodeRef, NodeSetup, ROUTER_PROCESS, WORKER_PROCESS,
         WorkerSetup, ports,
     },
-    run_file::ProcessRole,
 };
 use bulkhead_model::NodeId;
 use std::{
@@ -23,21 +23,21 @@ use toml::{Table, Value, toml};
 
 /// The desired configuration of a process.
 #[derive(Debug, Clone)]
-pub struct Service {
+pub struct DesiredProcess {
     pub spec: ProcessSpec,
     pub config_file: PathBuf,
     pub config: String,
     /// The file of overrides, if there is one.
-    pub overrides: Option<PathBuf>,
+    pub overrides_file: Option<PathBuf>,
     /// The address at which the process reports whether it is ready.
     pub admin: SocketAddr,
 }
 
-/// Builds the services of one host.
+/// Generates the configuration of each process of one host.
 pub struct ConfigGenerator<'a> {
     pub host_dir: &'a HostDir,
     pub identity: &'a HostIdentity,
-    pub orders: &'a HostOrders,
+    pub desired_state: &'a HostDesiredState,
     pub overrides_dir: &'a Path,
 }
 
@@ -55,23 +55,23 @@ impl ConfigGenerator<'_> {
     }
 
     fn api_addresses(&self) -> Vec<SocketAddr> {
-        self.orders.control_plane.iter().map(|address| SocketAddr::new(*address, ports::API)).collect()
+        self.desired_state.control_plane_addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect()
     }
 
-    fn file(&self, name: &str) -> String {
+    fn file_path(&self, name: &str) -> String {
         path_to_string(&self.host_dir.file_path(name))
     }
 
-    fn secret(&self, secret: FleetSecret) -> String {
+    fn secret_path(&self, secret: FleetSecret) -> String {
         path_to_string(&self.host_dir.secret_file(secret))
     }
 
-    /// Builds the control plane's service.
+    /// Generates the configuration of the control-plane node.
     ///
     /// # Errors
     /// Fails if the build name is invalid or the overrides cannot be read. The same applies to the methods below.
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
-    pub fn control_plane(&self, node: NodeId) -> Result<Service, HostError> {
+    pub fn control_plane(&self, node: NodeId) -> Result<DesiredProcess, HostError> {
         let api = self.own_address(ports::API);
         let peer = self.own_address(ports::PEER);
         let identity = self.identity;
@@ -81,24 +81,24 @@ impl ConfigGenerator<'_> {
         let config = toml! {
             node = (node.0 as i64)
             az = (identity.az.as_str())
-            data = (self.file(CONTROL_PLANE_PROCESS))
+            data = (self.file_path(CONTROL_PLANE_PROCESS))
             api = (api.to_string())
             peer = (peer.to_string())
             apis = (to_strings(&apis))
-            token_file = (self.secret(FleetSecret::AdminToken))
-            machine_token_file = (self.secret(FleetSecret::MachineToken))
-            peer_token_file = (self.secret(FleetSecret::PeerToken))
+            token_file = (self.secret_path(FleetSecret::AdminToken))
+            machine_token_file = (self.secret_path(FleetSecret::MachineToken))
+            peer_token_file = (self.secret_path(FleetSecret::PeerToken))
             restore_days = (DEFAULT_UNDELETE_DAYS as i64)
             [provision.hosts]
             dir = (path_to_string(&self.host_dir.dir))
-            binaries = (path_to_string(&builds::dir(self.host_dir, self.orders.build_of(CONTROL_PLANE_PROCESS))?))
+            binaries = (path_to_string(&builds::dir(self.host_dir, self.desired_state.build_of(CONTROL_PLANE_PROCESS))?))
             enrolment = (self.own_address(ports::ENROLMENT).to_string())
             region = (identity.region.as_str())
             domains = (identity.domains.clone())
             [certification]
-            key_file = (self.secret(FleetSecret::CertificationKey))
+            key_file = (self.secret_path(FleetSecret::CertificationKey))
             [backup]
-            dir = (self.file("backups"))
+            dir = (self.file_path("backups"))
         };
 
         let spec = ProcessSpec {
@@ -107,19 +107,19 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::ControlPlane)
         };
 
-        self.service("control-plane", spec, self.host_dir.file_path("control-plane.toml"), config, api)
+        self.desired_process("control-plane", spec, self.host_dir.file_path("control-plane.toml"), config, api)
     }
 
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
-    pub fn router(&self) -> Result<Service, HostError> {
+    pub fn router(&self) -> Result<DesiredProcess, HostError> {
         let s3 = self.wildcard_address(ports::S3);
         let admin = self.own_address(ports::ROUTER_ADMIN);
         let config = toml! {
-            data = (self.file(ROUTER_PROCESS))
+            data = (self.file_path(ROUTER_PROCESS))
             s3 = (s3.to_string())
             admin = (admin.to_string())
             control_plane = (to_strings(&self.api_addresses()))
-            control_plane_token_file = (self.secret(FleetSecret::MachineToken))
+            control_plane_token_file = (self.secret_path(FleetSecret::MachineToken))
             domains = (self.identity.domains.clone())
         };
 
@@ -130,11 +130,11 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Router)
         };
 
-        self.service("router", spec, self.host_dir.file_path("router.toml"), config, admin)
+        self.desired_process("router", spec, self.host_dir.file_path("router.toml"), config, admin)
     }
 
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
-    pub fn worker(&self, setup: &WorkerSetup) -> Result<Service, HostError> {
+    pub fn worker(&self, setup: &WorkerSetup) -> Result<DesiredProcess, HostError> {
         let admin = self.own_address(ports::WORKER_ADMIN);
         let mut config = toml! {
             name = (self.identity.name.as_str())
@@ -144,7 +144,7 @@ impl ConfigGenerator<'_> {
         };
 
         // If the overrides of this host's control-plane node declare a region for its workers, this worker uses that
-        // region too, unless the orders specify one.
+        // region too, unless the desired state specifies one.
         let control_plane_overrides = read_table(&self.overrides_dir.join("control-plane.toml"))?;
         let declared_region = control_plane_overrides.and_then(|config| config.get("workers")?.get("region").cloned());
         config.extend(
@@ -158,10 +158,10 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Worker)
         };
 
-        self.service("worker", spec, self.host_dir.file_path("worker.toml"), config, admin)
+        self.desired_process("worker", spec, self.host_dir.file_path("worker.toml"), config, admin)
     }
 
-    pub fn node(&self, node_ref: &NodeRef, setup: &NodeSetup) -> Result<Service, HostError> {
+    pub fn node(&self, node_ref: &NodeRef, setup: &NodeSetup) -> Result<DesiredProcess, HostError> {
         let dir = self.host_dir.node_dir(node_ref);
         let node = &node_ref.node;
         let config = Table::try_from(NodeConfig {
@@ -195,7 +195,7 @@ impl ConfigGenerator<'_> {
             ..self.base_spec(ProcessRole::Cell)
         };
 
-        self.service("cell", spec, dir.join("config.toml"), config.expect("it has string keys"), node.admin)
+        self.desired_process("cell", spec, dir.join("config.toml"), config.expect("it has string keys"), node.admin)
     }
 
     /// Returns a specification with the fields that all processes share. The name and log default to those of the
@@ -213,36 +213,40 @@ impl ConfigGenerator<'_> {
         }
     }
 
-    fn service(
+    fn desired_process(
         &self,
-        kind: &str,
+        program_suffix: &str,
         spec: ProcessSpec,
         config_file: PathBuf,
         mut config: Table,
         admin: SocketAddr,
-    ) -> Result<Service, HostError> {
+    ) -> Result<DesiredProcess, HostError> {
         config.insert("tls".into(), Value::try_from(self.host_dir.tls()).expect("it has string keys"));
-        let file = self.overrides_dir.join(format!("{kind}.toml"));
-        let overrides = read_table(&file)?;
+        let overrides_path = self.overrides_dir.join(format!("{program_suffix}.toml"));
+        let overrides = read_table(&overrides_path)?;
         let is_overridden = overrides.is_some();
-        overlay(&mut config, overrides.unwrap_or_default());
+        apply_overrides(&mut config, overrides.unwrap_or_default());
 
-        let program = builds::dir(self.host_dir, self.orders.build_of(&spec.name))?.join(format!("bulkhead-{kind}"));
+        let program = builds::dir(self.host_dir, self.desired_state.build_of(&spec.name))?
+            .join(format!("bulkhead-{program_suffix}"));
         let spec = ProcessSpec {
             argv: vec![path_to_string(&program), "--config".into(), path_to_string(&config_file)],
             ..spec
         };
 
-        let config =
-            format!("# Written by bulkhead-host. Changes belong into {}.\n{}", file.display(), to_toml(&config));
-        Ok(Service { spec, config_file, config, overrides: is_overridden.then_some(file), admin })
+        let config = format!(
+            "# Written by bulkhead-host. Changes belong into {}.\n{}",
+            overrides_path.display(),
+            to_toml(&config)
+        );
+        Ok(DesiredProcess { spec, config_file, config, overrides_file: is_overridden.then_some(overrides_path), admin })
     }
 }
 
 /// Reads a TOML file. Returns `None` if the file does not exist.
 pub(super) fn read_table(file: &Path) -> Result<Option<Table>, HostError> {
     let table = host_dir::read_text(file)?.map(|text| text.parse::<Table>()).transpose();
-    table.map_err(|reason| HostError::Invalid { file: file.into(), reason: reason.to_string() })
+    table.map_err(|reason| HostError::InvalidFile { file: file.into(), reason: reason.to_string() })
 }
 
 fn to_strings(addresses: &[SocketAddr]) -> Vec<String> {
@@ -250,10 +254,10 @@ fn to_strings(addresses: &[SocketAddr]) -> Vec<String> {
 }
 
 /// Applies `overrides` to `base`. Tables are merged, and all other values are replaced.
-pub(super) fn overlay(base: &mut Table, overrides: Table) {
+pub(super) fn apply_overrides(base: &mut Table, overrides: Table) {
     for (key, value) in overrides {
         match (base.get_mut(&key), value) {
-            (Some(Value::Table(base)), Value::Table(overrides)) => overlay(base, overrides),
+            (Some(Value::Table(base)), Value::Table(overrides)) => apply_overrides(base, overrides),
             (_, value) => drop(base.insert(key, value)),
         }
     }

@@ -35,8 +35,9 @@ fn is_rotational(device: u64) -> Option<bool> {
     ["queue", "../queue"].into_iter().find_map(read).map(|flag| flag.trim() == "1")
 }
 
-/// Whether two configurations are equal, apart from the disks that are mounted in the host's directory.
-pub(super) fn is_same_config(host_dir: &HostDir, running: &str, desired: &str) -> bool {
+/// Returns whether two configurations are equal, ignoring the entries for the disks that are mounted in the host's data
+/// directory.
+pub(super) fn is_same_config_ignoring_disks(host_dir: &HostDir, running: &str, desired: &str) -> bool {
     let is_mount =
         |disk: &Value| disk.as_str().is_some_and(|dir| Path::new(dir).starts_with(host_dir.file_path("disks")));
     let without_mounts = |text: &str| {

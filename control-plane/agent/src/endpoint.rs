@@ -1,10 +1,10 @@
 //! Derives the cell endpoint of a host's node (the listeners to which clients connect directly) from the routers'
 //! settings and the operator's `endpoint.toml`.
 //!
-//! Unless the operator configures otherwise, an endpoint is never more exposed than the routers: it uses the same
-//! listen addresses, certificates and redirect, and stays off where those are unknown or cannot be used.
+//! Unless the operator configures otherwise, an endpoint is never more exposed than the routers. It uses the same
+//! listen addresses, certificates and HTTPS redirect, and it stays disabled if those are unknown or cannot be used.
 
-use super::configs::{ConfigGenerator, overlay, read_table};
+use super::configs::{ConfigGenerator, apply_overrides, read_table};
 use bulkhead_hosting::{
     error::HostError,
     files::to_toml,
@@ -24,13 +24,13 @@ pub enum DesiredEndpoint {
     /// The text of the node's endpoint file.
     On(String),
     Off,
-    /// The routers' settings are not known at the moment.
+    /// The routers' settings are not known at the moment, so the endpoint stays as it is.
     Unchanged,
 }
 
 /// Whether this host's router serves only plain HTTP, on all addresses. `None` if its configuration cannot be read.
-pub fn router_is_unrestricted(host_dir: &HostDir) -> Option<bool> {
-    read_table(&host_dir.file_path(ROUTER_CONFIG)).ok()?.as_ref().map(is_unrestricted)
+pub fn router_serves_only_plain_http(host_dir: &HostDir) -> Option<bool> {
+    read_table(&host_dir.file_path(ROUTER_CONFIG)).ok()?.as_ref().map(is_plain_http_on_all_addresses)
 }
 
 impl ConfigGenerator<'_> {
@@ -41,23 +41,23 @@ impl ConfigGenerator<'_> {
     pub fn endpoint(&self) -> Result<DesiredEndpoint, HostError> {
         let file = self.overrides_dir.join(OVERRIDES_FILE);
         let mut overrides = read_table(&file)?.unwrap_or_default();
-        let is_forced = match overrides.remove("enabled") {
+        let is_explicitly_enabled = match overrides.remove("enabled") {
             None if self.identity.serves_cell_endpoint => false,
             Some(Value::Boolean(true)) => true,
             None | Some(Value::Boolean(false)) => return Ok(DesiredEndpoint::Off),
-            Some(_) => return Err(HostError::Invalid { file, reason: "enabled must be true or false".into() }),
+            Some(_) => return Err(HostError::InvalidFile { file, reason: "enabled must be true or false".into() }),
         };
 
-        let Some(router) = self.router_settings()? else { return Ok(DesiredEndpoint::Unchanged) };
-        let mut endpoint = self.inherit_from_router(&router);
-        overlay(&mut endpoint, overrides);
-        if !is_forced {
+        let Some(router_config) = self.router_settings()? else { return Ok(DesiredEndpoint::Unchanged) };
+        let mut endpoint = self.inherit_from_router(&router_config);
+        apply_overrides(&mut endpoint, overrides);
+        if !is_explicitly_enabled {
             // A host without a router may lack the routers' overrides, because the operator may have put them only on
-            // hosts that run one. If the local settings show no restriction, rely on the control plane's report of
-            // whether the routers are unrestricted.
-            let has_router_settings = self.orders.router || !is_unrestricted(&router);
-            match has_router_settings.then_some(true).or(self.orders.routers_are_unrestricted) {
-                Some(true) if is_usable(&endpoint, &router) => {}
+            // hosts that run one. If the local settings specify plain HTTP on all addresses, rely on the control
+            // plane's report of whether the routers do the same.
+            let has_router_settings = self.desired_state.runs_router || !is_plain_http_on_all_addresses(&router_config);
+            match has_router_settings.then_some(true).or(self.desired_state.routers_serve_only_plain_http) {
+                Some(true) if is_usable(&endpoint, &router_config) => {}
                 Some(_) => return Ok(DesiredEndpoint::Off),
                 None => return Ok(DesiredEndpoint::Unchanged),
             }
@@ -70,33 +70,34 @@ impl ConfigGenerator<'_> {
     /// Returns the routers' settings. Prefers the configuration that the host's router was started with, because the
     /// router has validated it.
     fn router_settings(&self) -> Result<Option<Table>, HostError> {
-        if self.orders.router {
+        if self.desired_state.runs_router {
             return read_table(&self.host_dir.file_path(ROUTER_CONFIG));
         }
-        let mut router = read_table(&self.overrides_dir.join(ROUTER_CONFIG))?.unwrap_or_default();
-        router.entry("s3").or_insert_with(|| self.wildcard_address(ports::S3).to_string().into());
-        Ok(Some(router))
+        let mut router_config = read_table(&self.overrides_dir.join(ROUTER_CONFIG))?.unwrap_or_default();
+        router_config.entry("s3").or_insert_with(|| self.wildcard_address(ports::S3).to_string().into());
+        Ok(Some(router_config))
     }
 
-    fn inherit_from_router(&self, router: &Table) -> Table {
-        let mut endpoint = select(router, &["website_domains", "connections_per_source_max", "trusted_proxies"]);
-        endpoint.extend(listen_on(router.get("s3"), ports::ENDPOINT));
-        if let Some(Value::Table(s3_tls)) = router.get("s3_tls") {
-            let mut tls = select(s3_tls, &["redirect", "http2"]);
-            tls.extend(listen_on(s3_tls.get("listen"), ports::ENDPOINT_TLS));
+    fn inherit_from_router(&self, router_config: &Table) -> Table {
+        let mut endpoint =
+            copy_keys(router_config, &["website_domains", "connections_per_source_max", "trusted_proxies"]);
+        endpoint.extend(listen_entry(router_config.get("s3"), ports::CELL_ENDPOINT));
+        if let Some(Value::Table(s3_tls)) = router_config.get("s3_tls") {
+            let mut tls = copy_keys(s3_tls, &["redirect", "http2"]);
+            tls.extend(listen_entry(s3_tls.get("listen"), ports::CELL_ENDPOINT_TLS));
             let mut certificates = s3_tls.get("certificates").and_then(Value::as_array).cloned().unwrap_or_default();
-            if !self.orders.router {
+            if !self.desired_state.runs_router {
                 // Drop certificates whose key file is missing here, because the files may have been copied only to the
                 // routers' hosts. The node itself reports any other problem with them.
                 let is_missing = |file: &str| matches!(Path::new(file).try_exists(), Ok(false));
                 certificates.retain(|files| !files.get("key").and_then(Value::as_str).is_some_and(is_missing));
             } else if s3_tls.contains_key("acme") {
-                let data = router
+                let router_data_dir = router_config
                     .get("data")
                     .and_then(Value::as_str)
                     .map_or_else(|| self.host_dir.file_path(ROUTER_PROCESS), Into::into);
-                let files =
-                    ["certificate", "key"].map(|key| (key.into(), path_to_string(&data.join("acme.pem")).into()));
+                let files = ["certificate", "key"]
+                    .map(|key| (key.into(), path_to_string(&router_data_dir.join("acme.pem")).into()));
                 certificates.push(Table::from_iter(files).into());
             }
 
@@ -112,18 +113,23 @@ impl ConfigGenerator<'_> {
     }
 }
 
-fn is_unrestricted(router: &Table) -> bool {
-    !router.contains_key("s3_tls") && parse_address(router.get("s3")).is_some_and(|s3| s3.ip().is_unspecified())
+fn is_plain_http_on_all_addresses(router_config: &Table) -> bool {
+    !router_config.contains_key("s3_tls")
+        && parse_address(router_config.get("s3")).is_some_and(|s3| s3.ip().is_unspecified())
 }
 
-/// Whether clients could use the endpoint, and it would not take a port from the router.
-fn is_usable(endpoint: &Table, router: &Table) -> bool {
+/// Returns whether clients could use the endpoint and its ports do not conflict with the router's.
+fn is_usable(endpoint: &Table, router_config: &Table) -> bool {
     let tls = endpoint.get("tls");
     let listen_addresses: Vec<_> =
         [endpoint.get("listen"), field(tls, "listen")].into_iter().filter_map(parse_address).collect();
-    let tables = [router.get("s3_tls"), router.get("console"), field(router.get("s3_tls"), "acme")];
-    let mut router_addresses =
-        tables.map(|table| field(table, "listen")).into_iter().chain([router.get("s3")]).filter_map(parse_address);
+    let listener_tables =
+        [router_config.get("s3_tls"), router_config.get("console"), field(router_config.get("s3_tls"), "acme")];
+    let mut router_addresses = listener_tables
+        .map(|table| field(table, "listen"))
+        .into_iter()
+        .chain([router_config.get("s3")])
+        .filter_map(parse_address);
     let is_missing_certificate = field(tls, "certificates").and_then(Value::as_array).is_some_and(Vec::is_empty);
     !is_missing_certificate
         && listen_addresses.iter().any(|listen| !listen.ip().is_loopback())
@@ -131,7 +137,7 @@ fn is_usable(endpoint: &Table, router: &Table) -> bool {
             .any(|router_address| listen_addresses.iter().any(|listen| listen.port() == router_address.port()))
 }
 
-fn select(table: &Table, keys: &[&str]) -> Table {
+fn copy_keys(table: &Table, keys: &[&str]) -> Table {
     keys.iter().filter_map(|key| Some(((*key).to_owned(), table.get(*key)?.clone()))).collect()
 }
 
@@ -144,6 +150,6 @@ fn parse_address(value: Option<&Value>) -> Option<SocketAddr> {
 }
 
 /// A `listen` entry with the IP address of a router's listener and another port.
-fn listen_on(router: Option<&Value>, port: u16) -> Option<(String, Value)> {
-    Some(("listen".into(), SocketAddr::new(parse_address(router)?.ip(), port).to_string().into()))
+fn listen_entry(router_listener: Option<&Value>, port: u16) -> Option<(String, Value)> {
+    Some(("listen".into(), SocketAddr::new(parse_address(router_listener)?.ip(), port).to_string().into()))
 }

@@ -1,12 +1,12 @@
-//! The host agent, `bulkhead-host`. It runs the processes listed in its orders, the desired state that the control
-//! plane sends.
+//! The host agent, `bulkhead-host`. It runs the processes listed in the desired state that the control plane sends.
 //!
 //! A machine becomes a host with `bulkhead host join`, which checks the machine, enrols it and stores its identity. The
-//! agent then sends reports to the control plane, receives orders, and derives each process's configuration and build
-//! from them.
+//! agent then sends reports to the control plane, receives the desired state, and derives each process's configuration
+//! and build from it.
 //!
-//! The agent opens no ports and builds every path and command line itself. It saves the last orders, so a fleet can
-//! start without its control plane. It stops or deletes a node only when explicitly ordered to.
+//! The agent opens no ports, and constructs every path and command line itself. It saves the last desired state, so a
+//! fleet can start without its control plane. It stops or deletes a node only if the desired state explicitly requires
+//! that.
 
 pub mod check;
 mod client;

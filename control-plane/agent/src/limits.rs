@@ -9,9 +9,9 @@ pub const LOG_BYTES_MAX: u64 = 64 << 20;
 pub const DISK_TEST_DURATION: Duration = Duration::from_secs(1);
 pub const DISK_TEST_BYTES: u64 = 128 << 20;
 pub const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The minimum resources that a machine needs to join. Below the `ADVISED` values, it gets a warning.
+/// The minimum resources that a machine needs to join. Below the `RECOMMENDED` values, it gets a warning.
 pub const DISK_BYTES_MIN: u64 = 8 << 30;
 pub const MEMORY_BYTES_MIN: u64 = 1 << 30;
-pub const MEMORY_BYTES_ADVISED: u64 = 12 << 30;
+pub const MEMORY_BYTES_RECOMMENDED: u64 = 12 << 30;
 pub const SYNCS_PER_SECOND_MIN: u64 = 10;
-pub const SYNCS_PER_SECOND_ADVISED: u64 = 200;
+pub const SYNCS_PER_SECOND_RECOMMENDED: u64 = 200;

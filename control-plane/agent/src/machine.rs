@@ -23,7 +23,7 @@ pub fn boot_id() -> String {
 }
 
 /// Returns a digest of the machine's id, because systemd advises against exposing the id itself.
-pub fn id() -> Option<String> {
+pub fn id_digest() -> Option<String> {
     let id = fs::read_to_string("/etc/machine-id").ok().filter(|id| id.trim().len() == 32)?;
     Some(hex::encode(Sha256::digest(format!("bulkhead host {}", id.trim()))))
 }
@@ -78,12 +78,12 @@ pub fn file_system<'m>(mounts: &'m str, dir: &Path) -> Option<(&'m str, &'m str)
 ///
 /// # Errors
 /// Fails if a file cannot be written in `dir`.
-pub fn measure(dir: &Path, clock: &Clock) -> Result<(u64, u64), HostError> {
+pub fn measure_disk(dir: &Path, clock: &Clock) -> Result<(u64, u64), HostError> {
     let path = dir.join("measurement");
     let run_measurement = || -> io::Result<(u64, u64)> {
         let file = fs::File::create(&path)?;
         fs::remove_file(&path)?;
-        let syncs_per_second = |block: &[u8]| -> io::Result<u64> {
+        let measure_synced_writes_per_second = |block: &[u8]| -> io::Result<u64> {
             let started_at = clock.now();
             let mut count = 0;
             while count == 0
@@ -99,8 +99,8 @@ pub fn measure(dir: &Path, clock: &Clock) -> Result<(u64, u64), HostError> {
 
         let mut bytes = vec![0; 4 << 20];
         Rng::from_os().fill(&mut bytes);
-        let write_bytes_per_second = syncs_per_second(&bytes)? * bytes.len() as u64;
-        Ok((syncs_per_second(&bytes[..4 << 10])?, write_bytes_per_second))
+        let write_bytes_per_second = measure_synced_writes_per_second(&bytes)? * bytes.len() as u64;
+        Ok((measure_synced_writes_per_second(&bytes[..4 << 10])?, write_bytes_per_second))
     };
 
     run_measurement().map_err(io_error_at(dir))

@@ -1,13 +1,13 @@
-//! `bulkhead-host`, the host agent. It applies its orders (the desired state from the control plane), sends reports and
-//! downloads builds in three concurrent loops, so that a slow shutdown or download does not delay the reports.
+//! `bulkhead-host`, the host agent. It applies the desired state from the control plane, sends reports and downloads
+//! builds in three concurrent loops, so that a slow shutdown or download does not delay the reports.
 
 use super::{client::ControlPlaneClient, runner::Agent, supervisor};
 use anyhow::Context as _;
 use bulkhead_hosting::{
     files::create_private_dir,
     host_dir::{self, HostDir},
-    limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_INTERVAL},
-    protocol::{HasMeasurements as _, HostOrders, HostReport, ReportResponse},
+    limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
+    protocol::{HasMeasurements as _, HostDesiredState, HostReport, ReportResponse},
 };
 use bulkhead_service::{
     Env,
@@ -49,10 +49,10 @@ pub async fn main() -> ExitCode {
 /// State shared between the loops.
 #[derive(Default)]
 struct SharedState {
-    orders: Option<HostOrders>,
+    desired_state: Option<HostDesiredState>,
     /// The latest report, or `None` until the agent has run its first reconciliation pass.
     report: Option<HostReport>,
-    fetch_error: Option<String>,
+    build_download_error: Option<String>,
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
@@ -85,15 +85,15 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         host_dir: host_dir.clone(),
     };
 
-    let shared = Mutex::new(SharedState { orders: host_dir.load_orders()?, ..SharedState::default() });
-    let initial_nodes = identity.control_plane.clone();
+    let shared = Mutex::new(SharedState { desired_state: host_dir.load_desired_state()?, ..SharedState::default() });
+    let initial_addresses = identity.control_plane_addresses.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = apply_loop(agent, Client::new(None, transport.client_config()), &shared) => Ok(()),
-        () = report_loop(&control_plane_client, &initial_nodes, &shared) => Ok(()),
-        () = fetch_loop(&control_plane_client, &shared) => Ok(()),
-        requested = shutdown::wait_for_signal() => Ok(requested?),
+        () = reconcile_loop(agent, Client::new(None, transport.client_config()), &shared) => Ok(()),
+        () = report_loop(&control_plane_client, &initial_addresses, &shared) => Ok(()),
+        () = fetch_builds_loop(&control_plane_client, &shared) => Ok(()),
+        signal_result = shutdown::wait_for_signal() => Ok(signal_result?),
     }
 }
 
@@ -104,55 +104,67 @@ fn lock(host_dir: &HostDir) -> anyhow::Result<File> {
     Ok(lock)
 }
 
-async fn apply_loop(mut agent: Agent, client: Client, shared: &Mutex<SharedState>) {
+async fn reconcile_loop(mut agent: Agent, client: Client, shared: &Mutex<SharedState>) {
     loop {
-        let orders = shared.lock().orders.clone();
-        let mut pass = agent.reconcile(orders.as_ref()).await;
-        let ready_processes = ControlPlaneClient::ready_processes(&client, &pass.admin_addresses).await;
-        pass.report.processes.iter_mut().for_each(|process| {
+        let desired_state = shared.lock().desired_state.clone();
+        let mut reconcile_result = agent.reconcile(desired_state.as_ref()).await;
+        let ready_processes = ControlPlaneClient::ready_processes(&client, &reconcile_result.admin_addresses).await;
+        reconcile_result.report.processes.iter_mut().for_each(|process| {
             process.is_ready = process.running.is_some() && ready_processes.contains(&process.name)
         });
 
-        let previous_report = shared.lock().report.replace(pass.report.clone()).unwrap_or_default();
-        for error in pass.report.errors.iter().filter(|error| !previous_report.errors.contains(error)) {
+        let previous_report = shared.lock().report.replace(reconcile_result.report.clone()).unwrap_or_default();
+        for error in reconcile_result.report.errors.iter().filter(|error| !previous_report.errors.contains(error)) {
             tracing::warn!("{error}");
         }
         sleep(RECONCILE_INTERVAL).await;
     }
 }
 
-async fn report_loop(control_plane_client: &ControlPlaneClient, initial_nodes: &[IpAddr], shared: &Mutex<SharedState>) {
+async fn report_loop(
+    control_plane_client: &ControlPlaneClient,
+    initial_addresses: &[IpAddr],
+    shared: &Mutex<SharedState>,
+) {
     let mut last_error = None;
-    let mut orders_tag = None;
+    let mut desired_state_tag = None;
     let current_report = || {
         let shared = shared.lock();
         let mut report = shared.report.clone()?;
-        report.errors.extend(shared.fetch_error.clone());
+        report.errors.extend(shared.build_download_error.clone());
         Some(report)
     };
 
     loop {
-        let current_orders = shared.lock().orders.clone();
+        let current_desired_state = shared.lock().desired_state.clone();
         let Some(report) = current_report() else {
-            sleep(REPORT_INTERVAL).await;
+            sleep(REPORT_POLL_INTERVAL).await;
             continue;
         };
 
         let outgoing_report = HostReport {
             certificate_expires_at: control_plane_client.certificate_expires_at(),
-            last_orders_tag: orders_tag.clone(),
+            last_desired_state_etag: desired_state_tag.clone(),
             ..report.clone()
         };
 
         let is_outdated = || current_report().is_some_and(|latest| latest.differs_ignoring_measurements(&report));
-        let on_response = |response: ReportResponse| match control_plane_client.save(&response, current_orders.as_ref())
+        let on_response = |response: ReportResponse| match control_plane_client
+            .save_response(&response, current_desired_state.as_ref())
         {
-            Ok(()) => (shared.lock().orders, orders_tag) = (Some(response.orders), response.orders_tag),
+            Ok(()) => {
+                (shared.lock().desired_state, desired_state_tag) =
+                    (Some(response.desired_state), response.desired_state_etag)
+            }
             Err(error) => tracing::error!(%error, "cannot save the new desired state, so it was not applied"),
         };
 
-        let nodes = current_orders.as_ref().map_or(initial_nodes, |orders| &orders.control_plane);
-        let Some(result) = control_plane_client.report(nodes, &outgoing_report, is_outdated, on_response).await else {
+        let addresses = current_desired_state
+            .as_ref()
+            .map_or(initial_addresses, |desired_state| &desired_state.control_plane_addresses);
+        let Some(result) =
+            control_plane_client.send_report(addresses, &outgoing_report, is_outdated, on_response).await
+        else {
             continue;
         };
         match (result, last_error.take()) {
@@ -169,22 +181,22 @@ async fn report_loop(control_plane_client: &ControlPlaneClient, initial_nodes: &
             }
         }
 
-        sleep(REPORT_INTERVAL).await;
+        sleep(REPORT_POLL_INTERVAL).await;
     }
 }
 
-async fn fetch_loop(control_plane_client: &ControlPlaneClient, shared: &Mutex<SharedState>) {
+async fn fetch_builds_loop(control_plane_client: &ControlPlaneClient, shared: &Mutex<SharedState>) {
     loop {
-        let orders = shared.lock().orders.clone();
-        let error = match orders {
-            Some(orders) => {
-                control_plane_client.fetch_ordered_builds(&orders).await.err().map(|error| error.to_string())
+        let desired_state = shared.lock().desired_state.clone();
+        let error = match desired_state {
+            Some(desired_state) => {
+                control_plane_client.fetch_desired_builds(&desired_state).await.err().map(|error| error.to_string())
             }
             None => None,
         };
 
-        let pause = if error.is_some() { DOWNLOAD_RETRY_PAUSE } else { REPORT_INTERVAL };
-        shared.lock().fetch_error = error;
+        let pause = if error.is_some() { DOWNLOAD_RETRY_PAUSE } else { REPORT_POLL_INTERVAL };
+        shared.lock().build_download_error = error;
         sleep(pause).await;
     }
 }

@@ -1,6 +1,6 @@
-//! Sends a machine's report to every node of the control plane, and waits for its orders (its desired state).
+//! Sends a machine's report to every node of the control plane, and waits for the machine's desired state.
 
-use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_INTERVAL, REPORT_RETRY_PAUSE};
+use bulkhead_hosting::limits::{CALL_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_POLL_INTERVAL, REPORT_RETRY_PAUSE};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 /// The timeout of a long-polling call, whose response the control plane may delay.
 pub const LONG_POLL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(CALL_TIMEOUT);
 
-/// Calls all nodes and passes the first response to `on_response`. Any node's response will do: it comes from a
+/// Calls all nodes and passes the first response to `on_response`. Any node's response is acceptable: it comes from a
 /// linearizable read, so it is never older than a response from an earlier call of this function.
 ///
 /// Retries nodes that fail, so that a restarted node soon has the report. Returns an error once all have failed.
@@ -24,17 +24,17 @@ pub async fn send_to_all<A, E, F: Future<Output = Result<A, E>>>(
         (node, call(node).await)
     };
 
-    let response_received = async {
+    let call_all_nodes = async {
         let mut calls: FuturesUnordered<_> = nodes.iter().map(|node| call_after(Duration::ZERO, *node)).collect();
-        let mut remaining_nodes: BTreeSet<_> = nodes.iter().copied().collect();
+        let mut nodes_without_failure: BTreeSet<_> = nodes.iter().copied().collect();
         on_response(loop {
             // Without any node, there is nothing to do until the report changes.
             let Some(result) = calls.next().await else { return std::future::pending().await };
             match result {
                 (_, Ok(response)) => break response,
                 (node, Err(error)) => {
-                    remaining_nodes.remove(&node);
-                    if remaining_nodes.is_empty() {
+                    nodes_without_failure.remove(&node);
+                    if nodes_without_failure.is_empty() {
                         return Some(Err(error));
                     }
                     calls.push(call_after(REPORT_RETRY_PAUSE, node));
@@ -48,15 +48,15 @@ pub async fn send_to_all<A, E, F: Future<Output = Result<A, E>>>(
     };
 
     let wait_until_outdated = async {
-        sleep(REPORT_INTERVAL).await;
+        sleep(REPORT_POLL_INTERVAL).await;
         while !is_outdated() {
-            sleep(REPORT_INTERVAL).await;
+            sleep(REPORT_POLL_INTERVAL).await;
         }
     };
 
     tokio::select! {
         biased;
-        result = response_received => result,
+        result = call_all_nodes => result,
         () = wait_until_outdated => None,
     }
 }

@@ -1,12 +1,12 @@
-//! Applies a host's orders (its desired state) and reports which processes are running. Each pass inspects the machine,
-//! so the agent can resume after a crash.
+//! Applies a host's desired state and reports which processes are running. Each pass inspects the machine, so the agent
+//! can resume after a crash.
 //!
 //! A running process is restarted only when the control plane permits the host to restart
-//! ([`HostMode::RestartOutdated`]) or when a rollout reaches the process. A node that is missing from the orders keeps
-//! running, because the directory may have been recovered from an older snapshot.
+//! ([`HostMode::RestartOutdated`]) or when a rollout reaches the process. A node that is missing from the desired state
+//! keeps running, because the directory may have been recovered from an older snapshot.
 
 use super::{
-    configs::{ConfigGenerator, Service},
+    configs::{ConfigGenerator, DesiredProcess},
     disks,
     endpoint::{self, DesiredEndpoint},
     machine,
@@ -20,12 +20,12 @@ use bulkhead_hosting::{
     host_dir::{self, HostDir, HostIdentity},
     limits::CONFIG_CHECK_TIMEOUT,
     process::{OperatorStopPolicy, ProcessManager, StopMode, log_tail},
+    process_record::{ProcessRecord, ProcessRole},
     protocol::{
-        CONTROL_PLANE_PROCESS, HostMode, HostOrders, HostReport, NodeAction, NodeRef, NodeSetup, ProcessReport,
+        CONTROL_PLANE_PROCESS, HostDesiredState, HostMode, HostReport, NodeAction, NodeRef, NodeSetup, ProcessReport,
         ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
     },
     restarts::RestartBackoff,
-    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_service::{Env, build};
 use std::{
@@ -40,16 +40,16 @@ use tokio::time::Instant;
 pub struct Agent {
     host_dir: HostDir,
     identity: HostIdentity,
-    overrides: PathBuf,
-    processes: ProcessManager,
+    overrides_dir: PathBuf,
+    process_manager: ProcessManager,
     restart_backoff: RestartBackoff,
     /// The latest configuration checks, by process name and override file.
     config_checks: BTreeMap<(String, PathBuf), CheckedConfig>,
-    applied_version: u64,
+    applied_desired_state_version: u64,
     env: Env,
 }
 
-/// The last configuration with overrides that was checked.
+/// The cached result of checking a configuration that has overrides.
 struct CheckedConfig {
     program: String,
     config: String,
@@ -64,9 +64,9 @@ struct EndpointChange {
     needs_restart: bool,
 }
 
-/// The result of a pass.
+/// The result of one call of [`Agent::reconcile`].
 #[derive(Debug, Default)]
-pub struct PassResult {
+pub struct ReconcileResult {
     /// The report, without the readiness of the processes, which must be queried from each of them.
     pub report: HostReport,
     /// The admin address of each running process.
@@ -74,165 +74,186 @@ pub struct PassResult {
 }
 
 impl Agent {
-    pub fn new(host_dir: HostDir, identity: HostIdentity, overrides: PathBuf, env: Env) -> Self {
-        let processes = host_dir.processes();
+    pub fn new(host_dir: HostDir, identity: HostIdentity, overrides_dir: PathBuf, env: Env) -> Self {
+        let process_manager = host_dir.process_manager();
         let restart_backoff = RestartBackoff::default();
         let config_checks = BTreeMap::new();
-        Self { host_dir, identity, overrides, processes, restart_backoff, config_checks, applied_version: 0, env }
+        Self {
+            host_dir,
+            identity,
+            overrides_dir,
+            process_manager,
+            restart_backoff,
+            config_checks,
+            applied_desired_state_version: 0,
+            env,
+        }
     }
 
-    /// Brings the machine one step closer to its orders. Failures are added to the report and do not block the other
-    /// steps.
-    pub async fn reconcile(&mut self, orders: Option<&HostOrders>) -> PassResult {
-        let mut pass = PassResult::default();
-        pass.report.control_plane = orders.map(|orders| orders.control_plane.clone()).unwrap_or_default();
-        if let Some(orders) = orders
-            && let Err(error) = self.apply_orders(orders, &mut pass).await
+    /// Brings the machine one step closer to its desired state. Failures are added to the report and do not block the
+    /// other steps.
+    pub async fn reconcile(&mut self, desired_state: Option<&HostDesiredState>) -> ReconcileResult {
+        let mut reconcile_result = ReconcileResult::default();
+        reconcile_result.report.control_plane_addresses =
+            desired_state.map(|desired_state| desired_state.control_plane_addresses.clone()).unwrap_or_default();
+        if let Some(desired_state) = desired_state
+            && let Err(error) = self.apply_desired_state(desired_state, &mut reconcile_result).await
         {
-            pass.report.errors.push(error.to_string());
+            reconcile_result.report.errors.push(error.to_string());
         }
 
-        if let Err(error) = self.fill_report(&mut pass.report) {
-            pass.report.errors.push(error.to_string());
+        if let Err(error) = self.fill_report(&mut reconcile_result.report) {
+            reconcile_result.report.errors.push(error.to_string());
         }
-        pass
+        reconcile_result
     }
 
-    async fn apply_orders(&mut self, orders: &HostOrders, pass: &mut PassResult) -> Result<(), HostError> {
-        let is_drained =
-            matches!(&orders.mode, HostMode::StopUntilReboot { boot_id: boot } if *boot == machine::boot_id());
-        if is_drained || orders.mode == HostMode::Leave {
+    async fn apply_desired_state(
+        &mut self,
+        desired_state: &HostDesiredState,
+        reconcile_result: &mut ReconcileResult,
+    ) -> Result<(), HostError> {
+        let is_drained = matches!(&desired_state.mode, HostMode::StopUntilReboot { boot_id: drained_boot_id } if *drained_boot_id == machine::boot_id());
+        if is_drained || desired_state.mode == HostMode::StopPermanently {
             // If this host runs the fleet's only control-plane node, keep that node running during a drain, because
-            // nothing else could order the host to resume.
+            // nothing else could tell the host to resume.
             let keeps_running = |name: &str| {
-                is_drained && name == CONTROL_PLANE_PROCESS && orders.control_plane == [self.identity.address]
+                is_drained
+                    && name == CONTROL_PLANE_PROCESS
+                    && desired_state.control_plane_addresses == [self.identity.address]
             };
             let (processes_to_keep, processes_to_stop): (Vec<_>, Vec<_>) =
-                self.processes.list()?.into_iter().partition(|run_file| keeps_running(&run_file.name));
-            let stops = processes_to_stop.iter().map(|run_file| self.stop(&run_file.name));
+                self.process_manager.list()?.into_iter().partition(|process| keeps_running(&process.name));
+            let stops = processes_to_stop.iter().map(|process| self.stop(&process.name));
             futures::future::try_join_all(stops).await?;
-            processes_to_keep.into_iter().try_for_each(|run_file| self.restart_if_exited(run_file))?;
-            self.applied_version = orders.version;
+            processes_to_keep.into_iter().try_for_each(|process| self.restart_if_exited(process))?;
+            self.applied_desired_state_version = desired_state.version;
             return Ok(());
         }
 
-        builds::set_on_trial(&self.host_dir, orders.builds.trial_build.as_deref())?;
-        let orders = &self.with_running_builds(orders)?;
+        builds::set_on_trial(&self.host_dir, desired_state.builds.trial_build.as_deref())?;
+        let desired_state = &self.with_running_builds(desired_state)?;
         let host_dir = self.host_dir.clone();
         let identity = self.identity.clone();
-        let overrides = self.overrides.clone();
-        let configs = ConfigGenerator { host_dir: &host_dir, identity: &identity, orders, overrides_dir: &overrides };
-        let mut services = Vec::new();
-        let mut are_nodes_stopped = true;
+        let overrides_dir = self.overrides_dir.clone();
+        let generator =
+            ConfigGenerator { host_dir: &host_dir, identity: &identity, desired_state, overrides_dir: &overrides_dir };
+        let mut desired_processes = Vec::new();
+        let mut all_stops_succeeded = true;
 
-        if let Some(node) = orders.control_plane_node {
-            services.push((
+        if let Some(node) = desired_state.control_plane_node {
+            desired_processes.push((
                 CONTROL_PLANE_PROCESS.to_owned(),
-                self.prepare_control_plane().and_then(|()| configs.control_plane(node)),
+                self.prepare_control_plane().and_then(|()| generator.control_plane(node)),
             ));
         }
 
-        services.extend(orders.router.then(|| (ROUTER_PROCESS.to_owned(), configs.router())));
-        if let Some(setup) = &orders.worker {
-            services.push((
+        desired_processes.extend(desired_state.runs_router.then(|| (ROUTER_PROCESS.to_owned(), generator.router())));
+        if let Some(setup) = &desired_state.worker {
+            desired_processes.push((
                 WORKER_PROCESS.to_owned(),
-                self.prepare_worker(orders, setup).and_then(|()| configs.worker(setup)),
+                self.prepare_worker(desired_state, setup).and_then(|()| generator.worker(setup)),
             ));
         }
 
-        for order in &orders.nodes {
-            let node = &order.node;
-            let result = match &order.action {
+        for desired_node in &desired_state.nodes {
+            let node = &desired_node.node;
+            let result = match &desired_node.action {
                 NodeAction::Run(setup) => {
-                    services
-                        .push((node.name(), self.prepare_node(node, setup).and_then(|()| configs.node(node, setup))));
+                    desired_processes
+                        .push((node.name(), self.prepare_node(node, setup).and_then(|()| generator.node(node, setup))));
                     continue;
                 }
                 NodeAction::Stop => self.stop_node(node, false).await,
                 NodeAction::Remove => self.stop_node(node, true).await,
             };
 
-            are_nodes_stopped &= result.is_ok();
-            pass.report.errors.extend(result.err().map(|error| format!("{}: {error}", node.name())));
+            all_stops_succeeded &= result.is_ok();
+            reconcile_result.report.errors.extend(result.err().map(|error| format!("{}: {error}", node.name())));
         }
 
         let mut managed_names = Vec::new();
-        for (name, service) in services {
-            let may_restart =
-                orders.mode == HostMode::RestartOutdated || orders.builds.restartable_process.as_ref() == Some(&name);
-            let result = match service {
-                Ok(service) => self.ensure_running(&configs, &service, may_restart, pass).await,
+        for (name, desired_process) in desired_processes {
+            let may_restart = desired_state.mode == HostMode::RestartOutdated
+                || desired_state.builds.restartable_process.as_ref() == Some(&name);
+            let result = match desired_process {
+                Ok(desired_process) => {
+                    self.ensure_running(&generator, &desired_process, may_restart, reconcile_result).await
+                }
                 Err(error) => Err(error),
             };
 
             match result {
                 Ok(()) => managed_names.push(name),
-                Err(error) => pass.report.errors.push(format!("{name}: {error}")),
+                Err(error) => reconcile_result.report.errors.push(format!("{name}: {error}")),
             }
         }
 
-        // Processes that are not in the orders, or have no valid new configuration, continue as they were started.
-        for run_file in self.processes.list()?.into_iter().filter(|run_file| !managed_names.contains(&run_file.name)) {
-            let admin = run_file.addresses.get("admin").or(run_file.addresses.get("api"));
-            pass.admin_addresses.extend(admin.map(|admin| (run_file.name.clone(), *admin)));
-            self.restart_if_exited(run_file)?;
+        // A process that is not in the desired state, or whose new configuration is invalid, keeps the configuration
+        // with which it was started.
+        for process in self.process_manager.list()?.into_iter().filter(|process| !managed_names.contains(&process.name))
+        {
+            let admin = process.addresses.get("admin").or(process.addresses.get("api"));
+            reconcile_result.admin_addresses.extend(admin.map(|admin| (process.name.clone(), *admin)));
+            self.restart_if_exited(process)?;
         }
 
-        self.applied_version = if are_nodes_stopped { orders.version } else { self.applied_version };
+        self.applied_desired_state_version =
+            if all_stops_succeeded { desired_state.version } else { self.applied_desired_state_version };
         Ok(())
     }
 
-    /// Returns a copy of the orders in which each running process keeps its current build, unless a rollout has reached
-    /// that process. Otherwise a directory that was recovered from an older snapshot could downgrade processes.
-    fn with_running_builds(&self, orders: &HostOrders) -> Result<HostOrders, HostError> {
-        let mut orders = orders.clone();
-        for run_file in self.processes.list()?.into_iter().filter(ProcessRecord::is_alive) {
-            if let Some(build) = run_file
+    /// Returns a copy of the desired state in which each running process keeps its current build, unless a rollout has
+    /// reached that process. Otherwise a directory that was recovered from an older snapshot could downgrade processes.
+    fn with_running_builds(&self, desired_state: &HostDesiredState) -> Result<HostDesiredState, HostError> {
+        let mut desired_state = desired_state.clone();
+        for process in self.process_manager.list()?.into_iter().filter(ProcessRecord::is_alive) {
+            if let Some(build) = process
                 .program_dir_name()
-                .filter(|_| orders.builds.restartable_process.as_ref() != Some(&run_file.name))
+                .filter(|_| desired_state.builds.restartable_process.as_ref() != Some(&process.name))
             {
-                orders.builds.by_process.insert(run_file.name.clone(), build.into());
+                desired_state.builds.by_process.insert(process.name.clone(), build.into());
             }
         }
 
-        Ok(orders)
+        Ok(desired_state)
     }
 
-    /// Starts a service that is not running, or restarts an outdated service if that is allowed.
+    /// Starts a process that is not running, or restarts an outdated process if that is allowed.
     async fn ensure_running(
         &mut self,
-        configs: &ConfigGenerator<'_>,
-        service: &Service,
+        generator: &ConfigGenerator<'_>,
+        desired_process: &DesiredProcess,
         may_restart: bool,
-        pass: &mut PassResult,
+        reconcile_result: &mut ReconcileResult,
     ) -> Result<(), HostError> {
-        let name = &service.spec.name;
+        let name = &desired_process.spec.name;
         let now = self.env.clock.now();
-        let program = Path::new(&service.spec.argv[0]);
+        let program = Path::new(&desired_process.spec.argv[0]);
         if !program.exists() {
-            return Err(HostError::Invalid {
+            return Err(HostError::InvalidFile {
                 file: program.into(),
                 reason: "its build has not been downloaded yet".into(),
             });
         }
 
-        if let Some(file) = &service.overrides {
-            self.check_config(service, None, file).await?;
+        if let Some(file) = &desired_process.overrides_file {
+            self.check_config(desired_process, None, file).await?;
         }
 
         // A problem with the endpoint must not keep the node from starting.
-        let endpoint = self.endpoint_change(configs, service).await.unwrap_or_else(|error| {
-            pass.report.errors.push(format!("{name}: the cell endpoint was not changed: {error}"));
+        let endpoint = self.endpoint_change(generator, desired_process).await.unwrap_or_else(|error| {
+            reconcile_result.report.errors.push(format!("{name}: the cell endpoint was not changed: {error}"));
             None
         });
 
-        pass.admin_addresses.insert(name.clone(), service.admin);
-        match self.processes.find(name)? {
-            Some(run_file) if run_file.is_alive() => {
+        reconcile_result.admin_addresses.insert(name.clone(), desired_process.admin);
+        match self.process_manager.find(name)? {
+            Some(process) if process.is_alive() => {
                 self.restart_backoff.record_alive(name, now);
-                if run_file.argv == service.spec.argv
-                    && host_dir::read_text(&service.config_file)?.is_some_and(|running_config| {
-                        disks::is_same_config(&self.host_dir, &running_config, &service.config)
+                if process.argv == desired_process.spec.argv
+                    && host_dir::read_text(&desired_process.config_file)?.is_some_and(|running_config| {
+                        disks::is_same_config_ignoring_disks(&self.host_dir, &running_config, &desired_process.config)
                     })
                     && !endpoint.as_ref().is_some_and(|change| change.needs_restart)
                 {
@@ -240,7 +261,7 @@ impl Agent {
                 }
 
                 if !may_restart {
-                    pass.report.processes.push(ProcessReport {
+                    reconcile_result.report.processes.push(ProcessReport {
                         name: name.clone(),
                         is_outdated: true,
                         ..Default::default()
@@ -251,135 +272,149 @@ impl Agent {
                 tracing::info!(name, "restarting the process with a new build or configuration");
                 self.stop(name).await?;
             }
-            Some(run_file) if run_file.is_stopped_by_operator => {
-                pass.report
+            Some(process) if process.is_stopped_by_operator => {
+                reconcile_result
+                    .report
                     .errors
                     .push(format!("{name} was stopped manually; run `bulkhead node start {name}` on the host"));
                 return Ok(());
             }
-            Some(run_file) if run_file.argv == service.spec.argv && !self.restart_backoff.poll_restart(name, now) => {
+            Some(process)
+                if process.argv == desired_process.spec.argv
+                    && !self.restart_backoff.record_dead_and_check_restart(name, now) =>
+            {
                 if self.restart_backoff.is_crash_looping(name) {
-                    pass.report
+                    reconcile_result
+                        .report
                         .errors
-                        .push(format!("{name} keeps exiting; last output: {}", log_tail(&run_file.log_file)));
+                        .push(format!("{name} keeps exiting; last output: {}", log_tail(&process.log_file)));
                 }
                 return Ok(());
             }
             Some(_) | None => {}
         }
 
-        write_atomically(&service.config_file, &service.config)?;
+        write_atomically(&desired_process.config_file, &desired_process.config)?;
         if let Some(change) = endpoint {
-            endpoint_file::write(&service.config_file, change.config.as_deref())?;
+            endpoint_file::write(&desired_process.config_file, change.config.as_deref())?;
         }
 
-        self.processes.start(&service.spec, OperatorStopPolicy::Respect)?;
+        self.process_manager.start(&desired_process.spec, OperatorStopPolicy::Respect)?;
         tracing::info!(name, "started the process");
         Ok(())
     }
 
-    /// Returns `None` if the service is not a node, or its endpoint file is up to date.
+    /// Returns `None` if the process is not a cell's node, or its endpoint file is up to date.
     async fn endpoint_change(
         &mut self,
-        configs: &ConfigGenerator<'_>,
-        service: &Service,
+        generator: &ConfigGenerator<'_>,
+        desired_process: &DesiredProcess,
     ) -> Result<Option<EndpointChange>, HostError> {
-        if service.spec.role != ProcessRole::Cell {
+        if desired_process.spec.role != ProcessRole::Cell {
             return Ok(None);
         }
 
-        let config = match configs.endpoint()? {
+        let config = match generator.endpoint()? {
             DesiredEndpoint::On(config) => Some(config),
             DesiredEndpoint::Off => None,
             DesiredEndpoint::Unchanged => return Ok(None),
         };
 
-        let current = endpoint_file::read(&service.config_file)?;
+        let current = endpoint_file::read(&desired_process.config_file)?;
         if config == current {
             return Ok(None);
         }
 
-        let file = self.overrides.join(endpoint::OVERRIDES_FILE);
+        let file = self.overrides_dir.join(endpoint::OVERRIDES_FILE);
         let is_overridden = file.try_exists().map_err(io_error_at(&file))?;
         if is_overridden {
-            self.check_config(service, config.as_deref(), &file).await?;
+            self.check_config(desired_process, config.as_deref(), &file).await?;
         }
 
         // Do not restart the node just to add its first endpoint during an upgrade. The rollout restarts the node
         // anyway, and a second restart would disturb the rollout.
-        let orders = configs.orders;
-        let is_upgrading =
-            orders.builds.trial_build.is_some() || orders.build_of(&service.spec.name) != build::current_build();
+        let desired_state = generator.desired_state;
+        let is_upgrading = desired_state.builds.trial_build.is_some()
+            || desired_state.build_of(&desired_process.spec.name) != build::current_build();
         Ok(Some(EndpointChange { config, needs_restart: current.is_some() || is_overridden || !is_upgrading }))
     }
 
     /// Runs the program with `--check` to validate a configuration with the overrides from `file`.
-    async fn check_config(&mut self, service: &Service, endpoint: Option<&str>, file: &Path) -> Result<(), HostError> {
-        let key = (service.spec.name.clone(), file.to_owned());
-        let argv = &service.spec.argv;
-        let config = [service.config.as_str(), endpoint.unwrap_or_default()].concat();
+    async fn check_config(
+        &mut self,
+        desired_process: &DesiredProcess,
+        endpoint: Option<&str>,
+        file: &Path,
+    ) -> Result<(), HostError> {
+        let key = (desired_process.spec.name.clone(), file.to_owned());
+        let argv = &desired_process.spec.argv;
+        let config = [desired_process.config.as_str(), endpoint.unwrap_or_default()].concat();
         let now = self.env.clock.now();
-        let is_still_valid = |previous: &CheckedConfig| {
+        let is_still_current = |previous: &CheckedConfig| {
             let is_recent = previous.errors.as_ref().is_none_or(|(_, retry_at)| now < *retry_at);
             previous.program == argv[0] && previous.config == config && is_recent
         };
 
-        if !self.config_checks.get(&key).is_some_and(is_still_valid) {
-            let proposed_file = service.config_file.with_extension("proposed.toml");
+        if !self.config_checks.get(&key).is_some_and(is_still_current) {
+            let proposed_file = desired_process.config_file.with_extension("proposed.toml");
             endpoint_file::write(&proposed_file, endpoint)?;
-            write_atomically(&proposed_file, &service.config)?;
+            write_atomically(&proposed_file, &desired_process.config)?;
 
             let mut command = tokio::process::Command::new(&argv[0]);
             command.arg("--config").arg(&proposed_file).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
             let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
             let output = output.map_err(std::io::Error::other).flatten().map_err(io_error_at(Path::new(&argv[0])))?;
             let errors = String::from_utf8_lossy(&output.stderr);
-            let has_heading = errors.trim().contains('\n');
-            let errors = errors.lines().skip(has_heading.into()).map(str::trim).collect::<Vec<_>>().join("; ");
+            let has_heading_line = errors.trim().contains('\n');
+            let errors = errors.lines().skip(has_heading_line.into()).map(str::trim).collect::<Vec<_>>().join("; ");
             let errors = (!output.status.success()).then_some((errors, now + CONFIG_CHECK_TIMEOUT));
             self.config_checks.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, errors });
         }
 
         let errors = self.config_checks.get(&key).and_then(|previous| previous.errors.clone());
-        errors.map_or(Ok(()), |(reason, _)| Err(HostError::Invalid { file: file.into(), reason }))
+        errors.map_or(Ok(()), |(reason, _)| Err(HostError::InvalidFile { file: file.into(), reason }))
     }
 
-    fn restart_if_exited(&mut self, run_file: ProcessRecord) -> Result<(), HostError> {
+    fn restart_if_exited(&mut self, process: ProcessRecord) -> Result<(), HostError> {
         let now = self.env.clock.now();
-        if run_file.is_alive() {
-            self.restart_backoff.record_alive(&run_file.name, now);
-        } else if !run_file.is_stopped_by_operator && self.restart_backoff.poll_restart(&run_file.name, now) {
-            self.processes.restart_unless_stopped(run_file)?;
+        if process.is_alive() {
+            self.restart_backoff.record_alive(&process.name, now);
+        } else if !process.is_stopped_by_operator
+            && self.restart_backoff.record_dead_and_check_restart(&process.name, now)
+        {
+            self.process_manager.restart_unless_stopped(process)?;
         }
         Ok(())
     }
 
-    /// Stops a process and removes its run file, which records how the process was started.
+    /// Stops a process and removes the record of how it was started.
     async fn stop(&self, name: &str) -> Result<(), HostError> {
-        if let Some(run_file) = self.processes.find(name)? {
-            run_file.stop(StopMode::Graceful, &self.env.clock).await?;
-            self.processes.remove_record(name)?;
+        if let Some(process) = self.process_manager.find(name)? {
+            process.stop(StopMode::Graceful, &self.env.clock).await?;
+            self.process_manager.remove_record(name)?;
         }
         Ok(())
     }
 
-    /// Sets a control-plane node that has no data yet to join the other nodes and copy their database, unless another
-    /// bootstrap mode was set.
+    /// If the control-plane node has neither data nor a bootstrap mode yet, configures it to join the other nodes and
+    /// copy their database.
     fn prepare_control_plane(&self) -> Result<(), HostError> {
         let data_dir = self.host_dir.file_path(CONTROL_PLANE_PROCESS);
-        let to_host_error =
-            |error: bootstrap::BootstrapError| HostError::Invalid { file: data_dir.clone(), reason: error.to_string() };
+        let to_host_error = |error: bootstrap::BootstrapError| HostError::InvalidFile {
+            file: data_dir.clone(),
+            reason: error.to_string(),
+        };
         match BootstrapMode::check_can_start(&data_dir) {
             Err(bootstrap::BootstrapError::NoData { .. }) => BootstrapMode::Join.save(&data_dir).map_err(to_host_error),
             result => result.map_err(to_host_error),
         }
     }
 
-    fn prepare_worker(&self, orders: &HostOrders, setup: &WorkerSetup) -> Result<(), HostError> {
+    fn prepare_worker(&self, desired_state: &HostDesiredState, setup: &WorkerSetup) -> Result<(), HostError> {
         if host_dir::read_text(&self.host_dir.worker_token_file())?.as_ref() != Some(&setup.token.0) {
             write_atomically(&self.host_dir.worker_token_file(), &setup.token.0)?;
         }
-        let build_dir = builds::dir(&self.host_dir, orders.build_of(WORKER_PROCESS))?;
+        let build_dir = builds::dir(&self.host_dir, desired_state.build_of(WORKER_PROCESS))?;
         if build_dir.is_dir() { builds::link_program_names(&build_dir) } else { Ok(()) }
     }
 
@@ -388,7 +423,7 @@ impl Agent {
     fn has_node_dir(&self, node: &NodeRef) -> Result<bool, HostError> {
         let file = self.host_dir.node_dir(node).join("node.json");
         match host_dir::read_json::<NodeRef>(&file)? {
-            Some(existing) if existing.cell_created_at != node.cell_created_at => Err(HostError::Invalid {
+            Some(existing) if existing.cell_created_at != node.cell_created_at => Err(HostError::InvalidFile {
                 file,
                 reason: "the data belongs to another cell with the same name and was not changed".into(),
             }),
@@ -410,7 +445,9 @@ impl Agent {
             write_if_missing(&dir.join(name), || secret.0.clone())?;
         }
 
-        if setup.is_certifying && self.processes.find(&node.name())?.is_some_and(|run_file| run_file.is_alive()) {
+        if setup.is_cell_being_certified
+            && self.process_manager.find(&node.name())?.is_some_and(|process| process.is_alive())
+        {
             self.restart_backoff.reset(&node.name());
         }
         Ok(())
@@ -450,25 +487,25 @@ impl Agent {
     fn fill_report(&self, report: &mut HostReport) -> Result<(), HostError> {
         let outdated_processes = std::mem::take(&mut report.processes);
         report.boot_id = machine::boot_id();
-        report.router_is_unrestricted = endpoint::router_is_unrestricted(&self.host_dir);
+        report.router_serves_only_plain_http = endpoint::router_serves_only_plain_http(&self.host_dir);
         report.nodes = self.host_dir.nodes()?;
-        for run_file in self.processes.list()? {
-            let is_outdated = outdated_processes.iter().any(|process| process.name == run_file.name);
+        for process in self.process_manager.list()? {
+            let is_outdated = outdated_processes.iter().any(|outdated| outdated.name == process.name);
             report.processes.push(ProcessReport {
-                running: run_file.inspect_running(),
-                last_started_build: run_file.program_dir_name().map(str::to_owned),
-                is_stopped_by_operator: run_file.is_stopped_by_operator,
+                running: process.inspect_running(),
+                last_started_build: process.program_dir_name().map(str::to_owned),
+                is_stopped_by_operator: process.is_stopped_by_operator,
                 is_ready: false,
                 is_outdated,
-                name: run_file.name,
+                name: process.name,
             });
 
-            report.errors.extend(rotate_log(&run_file.log_file).err().map(|error| error.to_string()));
+            report.errors.extend(rotate_log(&process.log_file).err().map(|error| error.to_string()));
         }
 
-        // The version is set only after the nodes and processes are listed, because the control plane treats anything
-        // that is missing from a report with this version as removed.
-        report.orders_version = self.applied_version;
+        // Report the applied version of the desired state only after the nodes and processes have been listed. The
+        // control plane treats anything that is missing from a report with this version as removed.
+        report.desired_state_version = self.applied_desired_state_version;
         report.builds = builds::list(&self.host_dir)?;
         report.disks = disks::report(&self.host_dir)?;
         report.free_bytes = report.disks.iter().map(|disk| disk.free_bytes).sum();

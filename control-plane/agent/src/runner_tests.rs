@@ -5,8 +5,8 @@ use bulkhead_api::CellNode;
 use bulkhead_hosting::{
     host_dir::{HostDir, HostIdentity},
     protocol::{
-        BuildAssignments, HostMode, HostOrders, HostReport, NodeAction, NodeOrder, NodeRef, NodeSetup, Secret,
-        WorkerSetup,
+        BuildAssignments, HostDesiredState, HostMode, HostReport, NodeAction, NodeDesiredState, NodeRef, NodeSetup,
+        Secret, WorkerSetup,
     },
 };
 use bulkhead_model::{NodeId, Timestamp};
@@ -14,7 +14,7 @@ use bulkhead_service::Env;
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 /// With `--check`, rejects an endpoint file that has the key `colour`.
-const PROGRAM: &str = r#"#!/bin/sh
+const FAKE_PROGRAM: &str = r#"#!/bin/sh
 [ "$3" = --check ] || exec sleep 600
 ! grep -qs colour "${2%.toml}.endpoint.toml"
 "#;
@@ -23,9 +23,9 @@ struct TestHost {
     agent: Agent,
     host_dir: HostDir,
     builds: BuildAssignments,
-    router: bool,
+    runs_router: bool,
     worker: Option<WorkerSetup>,
-    routers_are_unrestricted: Option<bool>,
+    routers_serve_only_plain_http: Option<bool>,
     _dir: tempfile::TempDir,
 }
 
@@ -34,62 +34,62 @@ impl TestHost {
         Self::with_endpoint(true)
     }
 
-    fn with_endpoint(opens_endpoint: bool) -> Self {
+    fn with_endpoint(serves_cell_endpoint: bool) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let host_dir = HostDir::new(dir.path()).expect("absolute");
         for build in ["builds/1", "builds/2"] {
             let program = host_dir.file_path(build).join("bulkhead-cell");
             fs::create_dir_all(host_dir.file_path(build)).expect("writable");
-            fs::write(&program, PROGRAM).expect("writable");
-            fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("ours");
+            fs::write(&program, FAKE_PROGRAM).expect("writable");
+            fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("the test owns the file");
         }
 
         let identity = HostIdentity {
             name: "h1".parse().expect("a label"),
             az: "az-a".parse().expect("a label"),
             address: [10, 0, 0, 1].into(),
-            control_plane: Vec::new(),
+            control_plane_addresses: Vec::new(),
             region: "r".into(),
             domains: Vec::new(),
-            serves_cell_endpoint: opens_endpoint,
+            serves_cell_endpoint,
         };
 
         Self {
             agent: Agent::new(host_dir.clone(), identity, host_dir.file_path("host.d"), Env::system()),
             host_dir,
             builds: BuildAssignments::default(),
-            router: false,
+            runs_router: false,
             worker: None,
-            routers_are_unrestricted: None,
+            routers_serve_only_plain_http: None,
             _dir: dir,
         }
     }
 
-    async fn apply_orders(&mut self, duty: HostMode, build: &str, nodes: &[(NodeRef, NodeAction)]) -> HostReport {
-        let nodes = nodes.iter().cloned().map(|(node, action)| NodeOrder { node, action }).collect();
+    async fn reconcile(&mut self, mode: HostMode, build: &str, nodes: &[(NodeRef, NodeAction)]) -> HostReport {
+        let nodes = nodes.iter().cloned().map(|(node, action)| NodeDesiredState { node, action }).collect();
         let control_plane = Vec::new();
         let build = build.into();
-        let orders = HostOrders {
+        let desired_state = HostDesiredState {
             version: 1,
-            mode: duty,
+            mode,
             default_build: build,
             builds: self.builds.clone(),
-            control_plane,
+            control_plane_addresses: control_plane,
             control_plane_node: None,
-            router: self.router,
+            runs_router: self.runs_router,
             worker: self.worker.clone(),
-            routers_are_unrestricted: self.routers_are_unrestricted,
+            routers_serve_only_plain_http: self.routers_serve_only_plain_http,
             nodes,
         };
 
-        self.agent.reconcile(Some(&orders)).await.report
+        self.agent.reconcile(Some(&desired_state)).await.report
     }
 
-    /// Runs passes until the node is running. Several may be needed, because executing a program that was just written
-    /// can fail briefly with `ETXTBSY`.
+    /// Reconciles until the node is running. Several passes may be needed, because executing a program that was just
+    /// written can fail briefly with `ETXTBSY`.
     async fn start_node(&mut self) -> u32 {
         for _ in 0..3_000 {
-            self.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
+            self.reconcile(HostMode::Serve, "1", &[running_node()]).await;
             match self.pid() {
                 Some(pid) => return pid,
                 None => tokio::time::sleep(bulkhead_hosting::limits::POLL_INTERVAL).await,
@@ -104,8 +104,8 @@ impl TestHost {
     }
 
     /// Permits the host to restart its processes, and returns the node's `[endpoint]` table.
-    async fn endpoint(&mut self) -> Option<toml::Value> {
-        self.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
+    async fn apply_and_read_endpoint(&mut self) -> Option<toml::Value> {
+        self.reconcile(HostMode::RestartOutdated, "1", &[running_node()]).await;
         let text = fs::read_to_string(self.host_dir.file_path("nodes/c1-1/config.endpoint.toml")).ok()?;
         text.parse::<toml::Table>().expect("valid").remove("endpoint")
     }
@@ -113,10 +113,10 @@ impl TestHost {
     fn pid(&self) -> Option<u32> {
         Some(
             self.host_dir
-                .processes()
+                .process_manager()
                 .find("c1-1")
                 .expect("readable")
-                .filter(|run_file| run_file.is_alive())?
+                .filter(|process| process.is_alive())?
                 .instance?
                 .pid,
         )
@@ -131,7 +131,7 @@ fn node(cell: &str, number: u8) -> NodeRef {
     NodeRef { cell: cell.parse().expect("a label"), cell_created_at: Timestamp(5), node }
 }
 
-fn run_order() -> (NodeRef, NodeAction) {
+fn running_node() -> (NodeRef, NodeAction) {
     let secret = || Secret("s".into());
     let region = "r".into();
     let blueprint = String::new();
@@ -141,7 +141,7 @@ fn run_order() -> (NodeRef, NodeAction) {
         admin_token: secret(),
         peer_token: secret(),
         cell_key: secret(),
-        is_certifying: false,
+        is_cell_being_certified: false,
     };
 
     (node("c1", 1), NodeAction::Run(Box::new(setup)))
@@ -158,10 +158,10 @@ async fn mounting_or_losing_a_disk_does_not_restart_the_node() {
     let other_file_system = tempfile::tempdir_in("/dev/shm").expect("a temporary directory");
     std::os::unix::fs::symlink(other_file_system.path(), &mount).expect("writable");
 
-    let report = host.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
+    let report = host.reconcile(HostMode::RestartOutdated, "1", &[running_node()]).await;
     assert_eq!((host.pid(), report.disks.len()), (Some(original_pid), 2));
 
-    host.apply_orders(HostMode::Leave, "1", &[]).await;
+    host.reconcile(HostMode::StopPermanently, "1", &[]).await;
     let restarted_pid = host.start_node().await;
     assert!(
         fs::read_to_string(host.host_dir.file_path("nodes/c1-1/config.toml"))
@@ -170,39 +170,39 @@ async fn mounting_or_losing_a_disk_does_not_restart_the_node() {
     );
 
     fs::remove_file(&mount).expect("writable");
-    let report = host.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
+    let report = host.reconcile(HostMode::RestartOutdated, "1", &[running_node()]).await;
     assert_eq!((host.pid(), report.disks.len()), (Some(restarted_pid), 1));
-    host.apply_orders(HostMode::Leave, "1", &[]).await;
+    host.reconcile(HostMode::StopPermanently, "1", &[]).await;
 }
 
 #[tokio::test]
-async fn node_is_removed_only_by_an_order_for_that_node_and_cell() {
+async fn node_is_removed_only_if_desired_state_names_that_node_and_cell() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;
-    let unlisted_report = host.apply_orders(HostMode::Serve, "1", &[]).await;
-    assert_eq!((host.pid(), unlisted_report.nodes), (Some(pid), vec![node("c1", 1)]));
+    let report_with_node_omitted = host.reconcile(HostMode::Serve, "1", &[]).await;
+    assert_eq!((host.pid(), report_with_node_omitted.nodes), (Some(pid), vec![node("c1", 1)]));
 
     let same_name_node = NodeRef { cell_created_at: Timestamp(4), ..node("c1", 1) };
-    let report = host.apply_orders(HostMode::Serve, "1", &[(same_name_node, NodeAction::Remove)]).await;
+    let report = host.reconcile(HostMode::Serve, "1", &[(same_name_node, NodeAction::Remove)]).await;
     assert!(host.pid() == Some(pid) && report.errors[0].contains("another cell"), "{report:?}");
-    host.apply_orders(HostMode::Serve, "1", &[(node("c1", 1), NodeAction::Remove)]).await;
+    host.reconcile(HostMode::Serve, "1", &[(node("c1", 1), NodeAction::Remove)]).await;
     assert!(host.pid().is_none() && !host.host_dir.node_dir(&node("c1", 1)).exists());
 }
 
 #[tokio::test]
-async fn running_process_restarts_only_when_host_is_permitted() {
+async fn running_process_restarts_only_when_restart_is_permitted() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;
-    host.apply_orders(HostMode::RestartOutdated, "2", &[run_order()]).await;
+    host.reconcile(HostMode::RestartOutdated, "2", &[running_node()]).await;
     assert_eq!(host.pid(), Some(pid), "only a rollout changes its build");
 
-    let (node, NodeAction::Run(setup)) = run_order() else { panic!("expected NodeAction::Run") };
-    let changed_orders = [(node, NodeAction::Run(Box::new(NodeSetup { region: "another".into(), ..*setup })))];
-    let report = host.apply_orders(HostMode::Serve, "1", &changed_orders).await;
+    let (node, NodeAction::Run(setup)) = running_node() else { panic!("expected NodeAction::Run") };
+    let changed_nodes = [(node, NodeAction::Run(Box::new(NodeSetup { region: "another".into(), ..*setup })))];
+    let report = host.reconcile(HostMode::Serve, "1", &changed_nodes).await;
     assert!(host.pid() == Some(pid) && report.processes[0].is_outdated, "{report:?}");
-    host.apply_orders(HostMode::RestartOutdated, "1", &changed_orders).await;
+    host.reconcile(HostMode::RestartOutdated, "1", &changed_nodes).await;
     assert_ne!(host.pid(), Some(pid));
-    assert!(host.apply_orders(HostMode::Leave, "", &[]).await.processes.is_empty());
+    assert!(host.reconcile(HostMode::StopPermanently, "", &[]).await.processes.is_empty());
 }
 
 #[tokio::test]
@@ -210,107 +210,114 @@ async fn rollout_restarts_only_its_target_and_marks_build_on_trial() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;
     let process_builds = [("c1-1".into(), "2".into())].into();
-    let on_trial = Some("2".into());
+    let trial_build = Some("2".into());
     host.builds = BuildAssignments {
         by_process: process_builds,
         restartable_process: Some("router".into()),
         next_build: None,
-        trial_build: on_trial,
+        trial_build,
     };
-    host.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
+    host.reconcile(HostMode::Serve, "1", &[running_node()]).await;
     assert_eq!(host.pid(), Some(pid));
 
     let missing_build = BuildAssignments { restartable_process: Some("c1-1".into()), ..BuildAssignments::default() };
     let builds = std::mem::replace(&mut host.builds, missing_build);
-    let report = host.apply_orders(HostMode::Serve, "3", &[run_order()]).await;
+    let report = host.reconcile(HostMode::Serve, "3", &[running_node()]).await;
     assert!(host.pid() == Some(pid) && report.errors[0].contains("not been downloaded"), "{report:?}");
     host.builds = BuildAssignments { restartable_process: Some("c1-1".into()), ..builds };
-    host.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
+    host.reconcile(HostMode::Serve, "1", &[running_node()]).await;
     assert_ne!(host.pid(), Some(pid));
     assert_eq!(
         ["1", "2"].map(|build| host.host_dir.file_path(&format!("builds/{build}/on-trial")).exists()),
         [false, true]
     );
-    host.apply_orders(HostMode::Leave, "", &[]).await;
+    host.reconcile(HostMode::StopPermanently, "", &[]).await;
 }
 
 #[tokio::test]
 async fn endpoint_is_never_more_exposed_than_router() {
     let mut host = TestHost::new();
     host.start_node().await;
-    host.router = true;
+    host.runs_router = true;
     host.write("host.d/endpoint.toml", "");
-    assert_eq!(host.endpoint().await, None, "the router has not started yet");
+    assert_eq!(host.apply_and_read_endpoint().await, None, "the router has not started yet");
     host.write("router.toml", "s3 = '10.9.9.9:80'\ntrusted_proxies.proxy_protocol = ['10.0.0.9']");
 
-    let endpoint = host.endpoint().await.expect("on");
+    let endpoint = host.apply_and_read_endpoint().await.expect("the endpoint is enabled");
     assert_eq!(endpoint["listen"], "10.9.9.9:9005".into());
     assert_eq!(endpoint["trusted_proxies"]["proxy_protocol"][0], "10.0.0.9".into());
 
-    let acme = "s3 = '127.0.0.1:9000'\ns3_tls = { listen = '0.0.0.0:443', redirect = true, acme = {} }";
-    host.write("router.toml", acme);
-    let endpoint = host.endpoint().await.expect("on");
+    let acme_config = "s3 = '127.0.0.1:9000'\ns3_tls = { listen = '0.0.0.0:443', redirect = true, acme = {} }";
+    host.write("router.toml", acme_config);
+    let endpoint = host.apply_and_read_endpoint().await.expect("the endpoint is enabled");
     assert_eq!(endpoint["listen"], "127.0.0.1:9005".into());
     assert_eq!(endpoint["advertise"], "10.0.0.1".into());
     assert_eq!(endpoint["tls"]["listen"], "0.0.0.0:9006".into());
     assert_eq!(endpoint["tls"]["redirect"], true.into());
     assert_eq!(endpoint["tls"]["certificates"][0]["key"].as_str(), host.host_dir.file_path("router/acme.pem").to_str());
-    assert_eq!(host.apply_orders(HostMode::Serve, "1", &[run_order()]).await.router_is_unrestricted, Some(false));
+    assert_eq!(
+        host.reconcile(HostMode::Serve, "1", &[running_node()]).await.router_serves_only_plain_http,
+        Some(false)
+    );
 
     for unusable in ["s3 = '127.0.0.1:9000'", "s3 = '0.0.0.0:9000'\nconsole.listen = '0.0.0.0:9005'"] {
         host.write("router.toml", unusable);
-        assert_eq!(host.endpoint().await, None, "{unusable}");
+        assert_eq!(host.apply_and_read_endpoint().await, None, "{unusable}");
     }
 
-    host.router = false;
+    host.runs_router = false;
     for (reported, is_on) in [(None, false), (Some(true), true), (None, true), (Some(false), false)] {
-        host.routers_are_unrestricted = reported;
-        assert_eq!(host.endpoint().await.is_some(), is_on, "{reported:?}");
+        host.routers_serve_only_plain_http = reported;
+        assert_eq!(host.apply_and_read_endpoint().await.is_some(), is_on, "{reported:?}");
     }
 
-    host.write("host.d/router.toml", acme);
-    assert_eq!(host.endpoint().await, None, "only routers receive the ACME certificate");
-    host.write("host.d/router.toml", &acme.replace("acme = {}", "certificates = [{ key = '/missing' }]"));
-    assert_eq!(host.endpoint().await, None, "the certificate is not on this host");
-    host.apply_orders(HostMode::Leave, "", &[]).await;
+    host.write("host.d/router.toml", acme_config);
+    assert_eq!(host.apply_and_read_endpoint().await, None, "only routers receive the ACME certificate");
+    host.write("host.d/router.toml", &acme_config.replace("acme = {}", "certificates = [{ key = '/missing' }]"));
+    assert_eq!(host.apply_and_read_endpoint().await, None, "the certificate is not on this host");
+    host.reconcile(HostMode::StopPermanently, "", &[]).await;
 }
 
 #[tokio::test]
-async fn upgraded_host_opens_no_port_until_operator_enables_it() {
+async fn host_enrolled_by_older_build_opens_endpoint_only_if_enabled() {
     let mut host = TestHost::with_endpoint(false);
-    host.routers_are_unrestricted = Some(true);
+    host.routers_serve_only_plain_http = Some(true);
     host.start_node().await;
-    assert_eq!(host.endpoint().await, None);
+    assert_eq!(host.apply_and_read_endpoint().await, None);
     host.write("host.d/endpoint.toml", "enabled = true");
-    assert!(host.endpoint().await.is_some());
-    host.apply_orders(HostMode::Leave, "", &[]).await;
+    assert!(host.apply_and_read_endpoint().await.is_some());
+    host.reconcile(HostMode::StopPermanently, "", &[]).await;
 }
 
 #[tokio::test]
 async fn neither_an_upgrade_nor_an_invalid_endpoint_file_interrupts_a_node() {
     let mut host = TestHost::new();
-    host.routers_are_unrestricted = Some(true);
+    host.routers_serve_only_plain_http = Some(true);
     host.write("host.d/endpoint.toml", "not TOML");
 
     let pid = host.start_node().await;
     for invalid in ["not TOML", "enabled = 'no'", "colour = 1"] {
         host.write("host.d/endpoint.toml", invalid);
-        let report = host.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
+        let report = host.reconcile(HostMode::RestartOutdated, "1", &[running_node()]).await;
         assert!(host.pid() == Some(pid) && report.errors[0].contains("endpoint.toml"), "{report:?}");
     }
 
     fs::remove_file(host.host_dir.file_path("host.d/endpoint.toml")).expect("written");
-    assert_eq!((host.endpoint().await, host.pid()), (None, Some(pid)), "the node still runs an older build");
+    assert_eq!(
+        (host.apply_and_read_endpoint().await, host.pid()),
+        (None, Some(pid)),
+        "the node still runs an older build"
+    );
     host.builds = BuildAssignments {
         by_process: [("c1-1".into(), "2".into())].into(),
         restartable_process: Some("c1-1".into()),
         ..BuildAssignments::default()
     };
 
-    assert_eq!(host.endpoint().await.expect("on")["listen"], "0.0.0.0:9005".into());
+    assert_eq!(host.apply_and_read_endpoint().await.expect("the endpoint is enabled")["listen"], "0.0.0.0:9005".into());
     host.write("host.d/endpoint.toml", "enabled = false");
-    assert_eq!(host.endpoint().await, None);
-    host.apply_orders(HostMode::Leave, "", &[]).await;
+    assert_eq!(host.apply_and_read_endpoint().await, None);
+    host.reconcile(HostMode::StopPermanently, "", &[]).await;
 }
 
 #[tokio::test]
@@ -321,8 +328,8 @@ async fn worker_starts_in_host_region_with_build_installed_by_older_agent() {
     host.write("host.d/control-plane.toml", "workers.region = 'eu'");
     host.worker = Some(WorkerSetup { region: None, token: Secret("secret".into()) });
 
-    let report = host.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
-    host.apply_orders(HostMode::Leave, "", &[]).await;
+    let report = host.reconcile(HostMode::Serve, "1", &[running_node()]).await;
+    host.reconcile(HostMode::StopPermanently, "", &[]).await;
     assert!(report.process("worker").is_some() && report.errors.is_empty(), "{report:?}");
 
     let text = fs::read_to_string(host.host_dir.file_path("worker.toml")).expect("written");

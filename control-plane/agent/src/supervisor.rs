@@ -1,5 +1,5 @@
 //! Supervises the single server on a machine created by Terraform, and switches its build during rollouts. The control
-//! plane selects the build through *orders*, the server's desired state.
+//! plane selects the build in the desired state that it sends.
 //!
 //! Unlike the host agent, the supervisor gets no configuration from the control plane, and the server stops when the
 //! supervisor does.
@@ -10,11 +10,11 @@ use bulkhead_hosting::{
     builds,
     error::HostError,
     host_dir::{self, HostDir},
-    limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_INTERVAL},
+    limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
     process::{OperatorStopPolicy, ProcessManager, ProcessSpec, StopMode},
-    protocol::{HasMeasurements as _, ServerOrders, ServerReport, SupervisedServer},
+    process_record::ProcessRole,
+    protocol::{HasMeasurements as _, ServerDesiredState, ServerReport, SupervisedServer},
     restarts::RestartBackoff,
-    run_file::ProcessRole,
 };
 use bulkhead_model::{CellId, HostName, NodeId};
 use bulkhead_service::{
@@ -35,7 +35,7 @@ use std::{
 use tokio::time::sleep;
 
 const PROCESS_NAME: &str = "server";
-const ORDERS_FILE: &str = "orders.json";
+const DESIRED_STATE_FILE: &str = "orders.json";
 
 /// The keys of a server's configuration that identify the server and its control plane. The server validates the other
 /// keys itself.
@@ -81,11 +81,11 @@ impl Validate for ServerConfig {
 struct Supervisor {
     server: SupervisedServer,
     config_file: PathBuf,
-    control_plane: Vec<SocketAddr>,
+    control_plane_addresses: Vec<SocketAddr>,
     control_plane_client: ControlPlaneClient,
-    processes: ProcessManager,
+    process_manager: ProcessManager,
     /// `None` until the control plane has responded for the first time.
-    orders: Mutex<Option<ServerOrders>>,
+    desired_state: Mutex<Option<ServerDesiredState>>,
     env: Env,
 }
 
@@ -102,53 +102,53 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
     let token = config::read_token(token_file)?;
     let transport = TransportSecurity::open(server_config.tls.as_ref(), &[], &env)?;
 
-    let control_plane = if server_config.control_plane.is_empty() {
+    let control_plane_addresses = if server_config.control_plane.is_empty() {
         Vec::from_iter(server_config.api)
     } else {
         server_config.control_plane
     };
 
-    anyhow::ensure!(!control_plane.is_empty(), "no control plane address is configured");
+    anyhow::ensure!(!control_plane_addresses.is_empty(), "no control plane address is configured");
     builds::install_running_program(&host_dir, builds::open_running_program()?)?;
     let supervisor = Supervisor {
-        orders: Mutex::new(host_dir::read_json(&host_dir.file_path(ORDERS_FILE))?),
-        processes: ProcessManager::supervised(host_dir.file_path("run")),
+        desired_state: Mutex::new(host_dir::read_json(&host_dir.file_path(DESIRED_STATE_FILE))?),
+        process_manager: ProcessManager::supervised(host_dir.file_path("run")),
         control_plane_client: ControlPlaneClient {
             client: Client::new(Some(&token), transport.client_config()),
             host_dir,
         },
         server,
         config_file,
-        control_plane,
+        control_plane_addresses,
         env,
     };
 
     tokio::select! {
-        () = supervisor.keep_running() => {}
-        () = supervisor.keep_reporting() => {}
-        () = supervisor.keep_fetching() => {}
-        requested = shutdown::wait_for_signal() => requested?,
+        () = supervisor.reconcile_loop() => {}
+        () = supervisor.report_loop() => {}
+        () = supervisor.fetch_builds_loop() => {}
+        signal_result = shutdown::wait_for_signal() => signal_result?,
     }
 
-    if supervisor.processes.find(PROCESS_NAME)?.is_some() {
-        supervisor.processes.stop(PROCESS_NAME, StopMode::Graceful, &supervisor.env.clock).await?;
+    if supervisor.process_manager.find(PROCESS_NAME)?.is_some() {
+        supervisor.process_manager.stop(PROCESS_NAME, StopMode::Graceful, &supervisor.env.clock).await?;
     }
     Ok(())
 }
 
-/// Keeps the previous build if the new orders specify none, which happens if the control plane's directory was restored
-/// from before a rollout. Falling back to the supervisor's own build is unsafe, because it may be too old for the
-/// server's data.
-fn with_previous_build(orders: ServerOrders, previous: Option<&ServerOrders>) -> ServerOrders {
-    previous.filter(|_| orders.build.is_none()).map_or(orders, |previous| ServerOrders {
+/// Keeps the previous build if the new desired state specifies none, which happens if the control plane's directory was
+/// recovered from a snapshot taken before a rollout. Falling back to the supervisor's own build is unsafe, because it
+/// may be too old for the server's data.
+fn with_previous_build(desired_state: ServerDesiredState, previous: Option<&ServerDesiredState>) -> ServerDesiredState {
+    previous.filter(|_| desired_state.build.is_none()).map_or(desired_state, |previous| ServerDesiredState {
         build: previous.build.clone(),
         trial_build: previous.trial_build.clone(),
-        ..ServerOrders::default()
+        ..ServerDesiredState::default()
     })
 }
 
 /// Logs a problem when it first appears or changes.
-fn warn_once(last_problem: &mut Option<String>, current_problem: Option<String>) {
+fn warn_if_changed(last_problem: &mut Option<String>, current_problem: Option<String>) {
     if let Some(problem) = current_problem.as_ref().filter(|_| current_problem != *last_problem) {
         tracing::warn!("{problem}");
     }
@@ -156,53 +156,56 @@ fn warn_once(last_problem: &mut Option<String>, current_problem: Option<String>)
 }
 
 impl Supervisor {
-    async fn keep_running(&self) {
+    async fn reconcile_loop(&self) {
         let mut restart_backoff = RestartBackoff::default();
         let mut last_error = None;
         loop {
-            warn_once(&mut last_error, self.reconcile(&mut restart_backoff).await.err().map(|error| error.to_string()));
+            warn_if_changed(
+                &mut last_error,
+                self.reconcile(&mut restart_backoff).await.err().map(|error| error.to_string()),
+            );
             sleep(RECONCILE_INTERVAL).await;
         }
     }
 
     /// Starts the server if it is not running, and restarts it when a rollout reaches it.
     async fn reconcile(&self, restart_backoff: &mut RestartBackoff) -> Result<(), HostError> {
-        // A new machine does not start its server until it has orders, because the fleet may already write formats that
-        // the machine's initial build cannot read.
-        let Some(orders) = self.orders.lock().clone() else { return Ok(()) };
+        // A new machine does not start its server until it has a desired state, because the fleet may already write
+        // formats that the machine's initial build cannot read.
+        let Some(desired_state) = self.desired_state.lock().clone() else { return Ok(()) };
         let host_dir = &self.control_plane_client.host_dir;
         let now = self.env.clock.now();
-        let build = orders.build.as_deref().unwrap_or(build::current_build());
+        let build = desired_state.build.as_deref().unwrap_or(build::current_build());
         let dir = builds::dir(host_dir, build)?;
 
         if !dir.is_dir() {
-            return Err(HostError::Build {
+            return Err(HostError::InstallFailed {
                 build: build.into(),
                 reason: "the build has not been downloaded yet".into(),
             });
         }
 
-        builds::set_on_trial(host_dir, orders.trial_build.as_deref())?;
-        match self.processes.find(PROCESS_NAME)? {
-            Some(run_file) if run_file.is_alive() => {
+        builds::set_on_trial(host_dir, desired_state.trial_build.as_deref())?;
+        match self.process_manager.find(PROCESS_NAME)? {
+            Some(process) if process.is_alive() => {
                 restart_backoff.record_alive(PROCESS_NAME, now);
-                if !orders.may_restart || run_file.program_dir_name() == Some(build) {
+                if !desired_state.may_restart || process.program_dir_name() == Some(build) {
                     return Ok(());
                 }
                 tracing::info!(build, "restarting the server with a different build");
-                run_file.stop(StopMode::Graceful, &self.env.clock).await?;
+                process.stop(StopMode::Graceful, &self.env.clock).await?;
             }
-            Some(run_file)
-                if run_file.program_dir_name() == Some(build)
-                    && !run_file.is_stopped_by_operator
-                    && !restart_backoff.poll_restart(PROCESS_NAME, now) =>
+            Some(process)
+                if process.program_dir_name() == Some(build)
+                    && !process.is_stopped_by_operator
+                    && !restart_backoff.record_dead_and_check_restart(PROCESS_NAME, now) =>
             {
                 return Ok(());
             }
             Some(_) | None => {}
         }
 
-        Ok(self.processes.start(&self.spec(&dir), OperatorStopPolicy::Override).map(drop)?)
+        Ok(self.process_manager.start(&self.spec(&dir), OperatorStopPolicy::StartAnyway).map(drop)?)
     }
 
     fn spec(&self, build_dir: &Path) -> ProcessSpec {
@@ -220,43 +223,43 @@ impl Supervisor {
             cell: None,
             az: None,
             node: NodeId(0),
-            argv: argv.map(|word| word.to_string_lossy().into_owned()).into(),
+            argv: argv.map(|argument| argument.to_string_lossy().into_owned()).into(),
             addresses: BTreeMap::new(),
             log_file: PathBuf::new(),
         }
     }
 
-    async fn keep_reporting(&self) {
+    async fn report_loop(&self) {
         let mut last_error = None;
-        let mut tag = None;
+        let mut desired_state_tag = None;
         loop {
-            let error = self.report(&mut tag).await.err();
-            warn_once(
+            let error = self.report(&mut desired_state_tag).await.err();
+            warn_if_changed(
                 &mut last_error,
                 error.map(|reason| format!("cannot get the desired state from the control plane: {reason:#}")),
             );
-            sleep(REPORT_INTERVAL).await;
+            sleep(REPORT_POLL_INTERVAL).await;
         }
     }
 
-    fn build_report(&self) -> Result<ServerReport, HostError> {
+    fn current_report(&self) -> Result<ServerReport, HostError> {
         let host_dir = &self.control_plane_client.host_dir;
-        let run_file = self.processes.find(PROCESS_NAME)?;
+        let process = self.process_manager.find(PROCESS_NAME)?;
         Ok(ServerReport {
             server: self.server.clone(),
-            running: run_file.as_ref().and_then(|run_file| run_file.inspect_running()),
-            last_started_build: run_file.as_ref().and_then(|run_file| run_file.program_dir_name()).map(str::to_owned),
-            last_stopped_instance: run_file.and_then(|run_file| run_file.last_stopped_instance),
+            running: process.as_ref().and_then(|process| process.inspect_running()),
+            last_started_build: process.as_ref().and_then(|process| process.program_dir_name()).map(str::to_owned),
+            last_stopped_instance: process.and_then(|process| process.last_stopped_instance),
             builds: builds::list(host_dir)?,
-            last_orders_tag: None,
+            last_desired_state_etag: None,
         })
     }
 
-    /// Reports to every control-plane node, and saves the orders from the first response. `tag` identifies the last
-    /// orders that were saved.
-    async fn report(&self, tag: &mut Option<String>) -> anyhow::Result<()> {
-        let report = self.build_report()?;
-        let outgoing_report = ServerReport { last_orders_tag: tag.clone(), ..report.clone() };
+    /// Reports to every control-plane node, and saves the desired state from the first response. `desired_state_tag`
+    /// identifies the last desired state that was saved.
+    async fn report(&self, desired_state_tag: &mut Option<String>) -> anyhow::Result<()> {
+        let report = self.current_report()?;
+        let outgoing_report = ServerReport { last_desired_state_etag: desired_state_tag.clone(), ..report.clone() };
         let call = |address| {
             self.control_plane_client.client.call_json(
                 Method::POST,
@@ -267,51 +270,53 @@ impl Supervisor {
             )
         };
 
-        let is_outdated = || self.build_report().map_or(true, |latest| latest.differs_ignoring_measurements(&report));
+        let is_outdated = || self.current_report().map_or(true, |latest| latest.differs_ignoring_measurements(&report));
         let mut save_result = Ok(());
-        let on_response = |mut orders: ServerOrders| {
-            let new_tag = orders.orders_tag.take();
-            save_result = self.save(orders).map(|()| *tag = new_tag);
+        let on_response = |mut desired_state: ServerDesiredState| {
+            let new_tag = desired_state.desired_state_etag.take();
+            save_result = self.save_desired_state(desired_state).map(|()| *desired_state_tag = new_tag);
         };
 
-        if let Some(Err(error)) = report::send_to_all(&self.control_plane, call, is_outdated, on_response).await {
-            // Start without orders in two cases: the control plane is too old to send any (404), or this is a
+        if let Some(Err(error)) =
+            report::send_to_all(&self.control_plane_addresses, call, is_outdated, on_response).await
+        {
+            // Start without a desired state in two cases: the control plane is too old to send one (404), or this is a
             // control-plane node, which may be the first and have no other node to ask.
-            let may_start_without_orders = matches!(self.server, SupervisedServer::ControlPlane { .. })
+            let may_start_without_desired_state = matches!(self.server, SupervisedServer::ControlPlane { .. })
                 || error.status() == Some(StatusCode::NOT_FOUND);
-            if !may_start_without_orders || self.orders.lock().is_some() {
+            if !may_start_without_desired_state || self.desired_state.lock().is_some() {
                 return Err(error.into());
             }
-            save_result = self.save(ServerOrders::default());
+            save_result = self.save_desired_state(ServerDesiredState::default());
         }
 
         Ok(save_result?)
     }
 
-    fn save(&self, orders: ServerOrders) -> Result<(), HostError> {
+    fn save_desired_state(&self, desired_state: ServerDesiredState) -> Result<(), HostError> {
         let host_dir = &self.control_plane_client.host_dir;
-        let previous = self.orders.lock().clone();
-        let orders = with_previous_build(orders, previous.as_ref());
-        if previous.as_ref() != Some(&orders) {
-            host_dir::write_json(&host_dir.file_path(ORDERS_FILE), &orders)?;
-            *self.orders.lock() = Some(orders);
+        let previous = self.desired_state.lock().clone();
+        let desired_state = with_previous_build(desired_state, previous.as_ref());
+        if previous.as_ref() != Some(&desired_state) {
+            host_dir::write_json(&host_dir.file_path(DESIRED_STATE_FILE), &desired_state)?;
+            *self.desired_state.lock() = Some(desired_state);
         }
         Ok(())
     }
 
-    async fn keep_fetching(&self) {
+    async fn fetch_builds_loop(&self) {
         let mut last_error = None;
         loop {
-            let ServerOrders { build, next_build: next, .. } = self.orders.lock().clone().unwrap_or_default();
+            let ServerDesiredState { build, next_build, .. } = self.desired_state.lock().clone().unwrap_or_default();
             let required_builds: Vec<&str> =
-                [build::current_build()].into_iter().chain(build.as_deref()).chain(next.as_deref()).collect();
+                [build::current_build()].into_iter().chain(build.as_deref()).chain(next_build.as_deref()).collect();
             let result = self
                 .control_plane_client
-                .fetch_builds(&required_builds, &self.control_plane, "/v1/servers/builds")
+                .fetch_builds(&required_builds, &self.control_plane_addresses, "/v1/servers/builds")
                 .await;
 
-            warn_once(&mut last_error, result.err().map(|error| error.to_string()));
-            sleep(if last_error.is_some() { DOWNLOAD_RETRY_PAUSE } else { REPORT_INTERVAL }).await;
+            warn_if_changed(&mut last_error, result.err().map(|error| error.to_string()));
+            sleep(if last_error.is_some() { DOWNLOAD_RETRY_PAUSE } else { REPORT_POLL_INTERVAL }).await;
         }
     }
 }
@@ -322,10 +327,11 @@ mod tests {
 
     #[test]
     fn server_keeps_its_build_if_directory_has_no_rollout_record() {
-        let orders_for = |build: &str| ServerOrders { build: Some(build.into()), ..ServerOrders::default() };
-        let previous = ServerOrders { may_restart: true, ..orders_for("2") };
-        assert_eq!(with_previous_build(ServerOrders::default(), Some(&previous)), orders_for("2"));
-        assert_eq!(with_previous_build(orders_for("3"), Some(&previous)), orders_for("3"));
-        assert_eq!(with_previous_build(ServerOrders::default(), None), ServerOrders::default());
+        let state_with_build =
+            |build: &str| ServerDesiredState { build: Some(build.into()), ..ServerDesiredState::default() };
+        let previous = ServerDesiredState { may_restart: true, ..state_with_build("2") };
+        assert_eq!(with_previous_build(ServerDesiredState::default(), Some(&previous)), state_with_build("2"));
+        assert_eq!(with_previous_build(state_with_build("3"), Some(&previous)), state_with_build("3"));
+        assert_eq!(with_previous_build(ServerDesiredState::default(), None), ServerDesiredState::default());
     }
 }

@@ -83,10 +83,12 @@ pub struct Account {
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
     #[serde(default)]
-    pub buckets: u64,
+    #[serde(rename = "buckets")]
+    pub bucket_count: u64,
     /// A deleted account can be undeleted until this time, and afterwards as long as its purge has not started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restorable_until: Option<Timestamp>,
+    #[serde(rename = "restorable_until")]
+    pub undelete_deadline: Option<Timestamp>,
     /// The URLs of the account's cell endpoint, the preferred one first. Absent in lists, and if none is known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,

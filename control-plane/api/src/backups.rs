@@ -56,7 +56,7 @@ pub enum BackupScope {
 pub struct BackupPoint {
     pub at: Timestamp,
     pub chain: String,
-    /// The number of the last index in the chain that is needed to restore this point.
+    /// The number of the last backup index file in the chain that is needed to restore this point.
     #[serde(rename = "index")]
     pub last_index_number: u32,
     pub cell: CellId,
@@ -73,7 +73,7 @@ pub struct BackupPoint {
 pub struct AccountBackupStatus {
     pub account_id: AccountId,
     #[serde(rename = "last")]
-    pub last_point: Option<BackupPoint>,
+    pub last_backup: Option<BackupPoint>,
     #[serde(rename = "due")]
     pub due_at: Timestamp,
     /// The reason that the last attempt failed.
@@ -88,7 +88,8 @@ pub struct BackupOverview {
     /// The scopes in which new accounts are also backed up.
     pub scopes: Vec<BackupScope>,
     pub accounts: Vec<AccountBackupStatus>,
-    pub last_good_drill: Option<BackupRestore>,
+    #[serde(rename = "last_good_drill")]
+    pub last_successful_drill: Option<BackupRestore>,
     /// The reason that this fleet can restore from the target but not write to it. Present only in the response to
     /// setting the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -142,8 +143,15 @@ pub enum RestoreKind {
     /// is used.
     Account { to: Option<CellId> },
     /// Restores the current objects of a bucket into an existing bucket of the account.
-    Objects { bucket: String, prefix: String, is_one_key: bool, into: String },
-    /// Restores a temporary copy, which is compared, read and then deleted.
+    Objects {
+        bucket: String,
+        prefix: String,
+        #[serde(rename = "is_one_key")]
+        is_single_key: bool,
+        #[serde(rename = "into")]
+        destination_bucket: String,
+    },
+    /// Restores a temporary copy, verifies and reads it, and then deletes it.
     Drill { to: Option<CellId> },
 }
 
@@ -151,7 +159,8 @@ pub enum RestoreKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRestore {
     pub account_id: AccountId,
-    pub point: BackupPoint,
+    #[serde(rename = "point")]
+    pub backup_point: BackupPoint,
     #[serde(rename = "what")]
     pub kind: RestoreKind,
     pub skip_damaged: bool,

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellRecoveryPlan {
     /// The node with the newest surviving index.
-    pub source: NodeId,
+    #[serde(rename = "source")]
+    pub source_node: NodeId,
     /// The time of the last change in that index. Later changes may be missing.
     #[serde(rename = "last_change")]
     pub last_change_at: Timestamp,
@@ -28,7 +29,8 @@ pub struct CellRecovery {
     /// The expelled nodes that have not been replaced yet.
     pub nodes_to_replace: Vec<NodeId>,
     /// Up to 32 accounts that stay out of service until an operator acts. Empty while the checks are making progress.
-    pub blocked: Vec<BlockedAccount>,
+    #[serde(rename = "blocked")]
+    pub blocked_accounts: Vec<BlockedAccount>,
     /// The accounts whose last backup may contain changes that the cell is missing, each with the time of that backup.
     pub newer_backups: Vec<(AccountId, Timestamp)>,
 }

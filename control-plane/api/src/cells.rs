@@ -37,11 +37,13 @@ pub struct Cell {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<bulkhead_model::api::cell::MemberRole>,
     pub replacement: Option<NodeReplacement>,
-    pub accounts: u64,
+    #[serde(rename = "accounts")]
+    pub account_count: u64,
     pub created_at: Timestamp,
     /// When `state` was entered.
     #[serde(default)]
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub state_entered_at: Timestamp,
     #[serde(default)]
     pub region: String,
     /// The capacity that its blueprint declares.
@@ -59,7 +61,8 @@ pub struct Cell {
     pub closed_reason: Option<String>,
     /// The last operation on the cell.
     #[serde(default)]
-    pub operation: Option<u64>,
+    #[serde(rename = "operation")]
+    pub last_operation_id: Option<u64>,
 }
 
 /// The replacement of a node by a new one in the same AZ. Node ids are never reused.
@@ -88,7 +91,8 @@ pub enum ReplaceStep {
     /// The new node starts without a vote and catches up.
     Joining,
     /// The old node is stopped, and the new one takes over its slot and its vote.
-    Swapping,
+    #[serde(rename = "swapping")]
+    TakingOver,
     /// The new node serves requests while its chunks are copied to it.
     Repairing,
 }
@@ -117,7 +121,10 @@ pub enum CellState {
     Active,
     /// Stamping failed, and the cell's processes are stopped. An operator can resume the stamping or tear the cell
     /// down.
-    Failed { why: String },
+    Failed {
+        #[serde(rename = "why")]
+        reason: String,
+    },
     /// The request is recorded, but no work has started.
     Requested,
     /// The load test is measuring the cell against its blueprint.
@@ -146,9 +153,15 @@ pub enum ClosedBy {
     /// An operator closed the cell, and only an operator can reopen it.
     Operator,
     /// Usage reached a soft limit. The cell reopens automatically once usage is well below the limit.
-    SoftLimit { why: String },
+    SoftLimit {
+        #[serde(rename = "why")]
+        reason: String,
+    },
     /// The cell's certificate is missing or no longer valid. The cell reopens automatically once it has a valid one.
-    Certificate { why: String },
+    Certificate {
+        #[serde(rename = "why")]
+        reason: String,
+    },
 }
 
 /// A node of a cell, with all its addresses.
@@ -186,7 +199,7 @@ pub struct CellNodeStorage {
     pub unreachable_reason: Option<String>,
     /// The operations for which this node's disk is much slower than the disks of most nodes in the cell.
     #[serde(rename = "slow")]
-    pub slow_operations: Vec<String>,
+    pub slow_disk_operations: Vec<String>,
 }
 
 /// The tenant load of a cell, by node.
@@ -217,7 +230,7 @@ impl fmt::Display for ClosedBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Operator => f.write_str("an operator closed it"),
-            Self::SoftLimit { why: reason } | Self::Certificate { why: reason } => f.write_str(reason),
+            Self::SoftLimit { reason } | Self::Certificate { reason } => f.write_str(reason),
         }
     }
 }

@@ -18,16 +18,17 @@ pub const CERTIFICATE_VERSION: u32 = 1;
 /// The largest document that is read, in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 /// How far the clocks of signer and verifier may differ.
-pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// The metrics that must stay within a tolerance band around those of the blueprint's reference certificate:
-/// throughput, and median latency at the declared capacity. Tail latency is not included, because it has its own
-/// objective, and because two runs on one machine differ by more than any useful band.
+/// The metrics that must stay within a tolerance of those in the blueprint's reference certificate. They are the
+/// request rate at which the cell saturates (`knee_per_second`), and the throughput and median latency at the declared
+/// capacity. Tail latency is not included, because it has its own objective, and because two runs on one machine differ
+/// by more than any useful tolerance.
 pub const TOLERANCE_METRICS: [(Phase, &str); 4] = [
     (Phase::Ramp, "knee_per_second"),
-    (Phase::Hold, "done_per_second"),
-    (Phase::Hold, "put_p50_us"),
-    (Phase::Hold, "get_p50_us"),
+    (Phase::SteadyLoad, "done_per_second"),
+    (Phase::SteadyLoad, "put_p50_us"),
+    (Phase::SteadyLoad, "get_p50_us"),
 ];
 
 /// A signed certificate, as it is stored in a file.
@@ -51,8 +52,10 @@ pub struct CertificateStatement {
     pub cell: CellId,
     pub machine: MachineInfo,
     pub profile: CertificationProfile,
-    pub issued: Timestamp,
-    pub expires: Timestamp,
+    #[serde(rename = "issued")]
+    pub issued_at: Timestamp,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
     pub phases: Vec<PhaseMeasurements>,
     pub criteria: Vec<Criterion>,
 }
@@ -124,12 +127,12 @@ pub struct VerifyingKey([u8; 32]);
 /// A secret key, for signing.
 pub struct SigningKey(Ed25519KeyPair);
 
-/// The text is not a key.
+/// The error for text that is not a valid key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a key must be 64 hex digits")]
 pub struct KeyError;
 
-/// The bytes are not a certificate.
+/// The reason that a document cannot be parsed as a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
     #[error("a certificate must not exceed {CERTIFICATE_BYTES_MAX} bytes, but this one has {0}")]
@@ -144,7 +147,7 @@ pub struct ExpectedCertificate<'a> {
     pub blueprint_hash: &'a str,
     pub build: &'a str,
     pub now: Timestamp,
-    /// The trusted key.
+    /// The public key of the only signer that is trusted.
     pub trusted_key: &'a VerifyingKey,
     /// The cell that the certificate must be for. `None` accepts any cell.
     pub cell: Option<&'a CellId>,
@@ -189,9 +192,9 @@ pub enum VerifyError {
     Failed { phase: Phase, quantity: String, actual: u64, threshold: Threshold },
     #[error(
         "a result is outside the band: {metric} in phase {phase} is {actual}, but must be {min} to {max} (within \
-         {band_percent}% of the reference)"
+         {tolerance_percent}% of the reference)"
     )]
-    OutsideBand { phase: Phase, metric: String, actual: u64, band_percent: u64, min: u64, max: u64 },
+    OutsideTolerance { phase: Phase, metric: String, actual: u64, tolerance_percent: u64, min: u64, max: u64 },
 }
 
 /// Checks whether a certificate is valid.
@@ -223,15 +226,16 @@ pub fn verify(certificate: &Certificate, expected: &ExpectedCertificate<'_>) -> 
     }
 }
 
-/// Checks time, blueprint, build, cell and profile.
+/// Checks that the certificate has not expired, was not issued in the future, and has the expected blueprint, build,
+/// cell and profile.
 fn check_applicability(
     statement: &CertificateStatement,
     expected: &ExpectedCertificate<'_>,
 ) -> Result<(), VerifyError> {
-    let issued_at = statement.issued;
-    let expires_at = statement.expires;
+    let issued_at = statement.issued_at;
+    let expires_at = statement.expires_at;
     let now = expected.now;
-    if issued_at > now.plus(CLOCK_SKEW) {
+    if issued_at > now.plus(CLOCK_SKEW_MAX) {
         return Err(VerifyError::NotYetIssued { ahead_ms: issued_at.0 - now.0 });
     }
     if expires_at <= now {
@@ -258,27 +262,27 @@ fn check_applicability(
     Ok(())
 }
 
-/// Returns an error for each metric of [`TOLERANCE_METRICS`] that is missing or lies outside the band around the
-/// reference. Metrics that are missing from the reference are skipped.
+/// Returns an error for each metric of [`TOLERANCE_METRICS`] that is missing or differs from the reference by more than
+/// the tolerance. Metrics that are missing from the reference are skipped.
 pub fn tolerance_violations(
     statement: &CertificateStatement,
     reference: &ReferenceCertificate<'_>,
 ) -> Vec<VerifyError> {
-    let band_percent = reference.tolerance_percent;
+    let tolerance_percent = reference.tolerance_percent;
     let violations = TOLERANCE_METRICS.into_iter().filter_map(|(phase, metric)| {
         let measured = statement.measurement(phase, metric);
         let reference_value = reference.statement.measurement(phase, metric)?;
-        let tolerance = reference_value.saturating_mul(band_percent) / 100;
+        let tolerance = reference_value.saturating_mul(tolerance_percent) / 100;
         let min = reference_value.saturating_sub(tolerance);
         let max = reference_value.saturating_add(tolerance);
         let measured = measured.unwrap_or(0);
-        let is_within_band = (min..=max).contains(&measured);
+        let is_within_tolerance = (min..=max).contains(&measured);
 
-        (!is_within_band).then(|| VerifyError::OutsideBand {
+        (!is_within_tolerance).then(|| VerifyError::OutsideTolerance {
             phase,
             metric: metric.into(),
             actual: measured,
-            band_percent,
+            tolerance_percent,
             min,
             max,
         })

@@ -5,7 +5,7 @@ use super::*;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-fn key() -> SigningKey {
+fn signing_key() -> SigningKey {
     SigningKey::from_seed(&[7; 32])
 }
 
@@ -38,8 +38,8 @@ fn statement() -> CertificateStatement {
             shared_with_load_test: true,
         },
         profile: CertificationProfile::Quick,
-        issued: NOW.minus(DAY),
-        expires: NOW.plus(DAY),
+        issued_at: NOW.minus(DAY),
+        expires_at: NOW.plus(DAY),
         phases,
         criteria: criteria.to_vec(),
     }
@@ -68,25 +68,25 @@ fn verify_with<'a>(
 fn sign_modified(change: impl FnOnce(&mut CertificateStatement)) -> Certificate {
     let mut statement = statement();
     change(&mut statement);
-    statement.sign(&key())
+    statement.sign(&signing_key())
 }
 
 #[test]
 fn valid_certificate_survives_json_round_trip() {
-    let certificate = statement().sign(&key());
+    let certificate = statement().sign(&signing_key());
     let parsed = Certificate::parse(certificate.to_json().as_bytes()).expect("as written");
     assert_eq!(parsed, certificate);
-    assert_eq!(verify_with(&parsed, &key().verifying_key(), |_| ()), Ok(()));
+    assert_eq!(verify_with(&parsed, &signing_key().verifying_key(), |_| ()), Ok(()));
 }
 
 #[test]
 fn any_change_after_signing_is_detected() {
-    let valid = statement().sign(&key());
+    let valid = statement().sign(&signing_key());
     let mut changed_measurement = valid.clone();
     changed_measurement.statement.criteria[2].measured = 1;
 
     let mut extended_expiry = valid.clone();
-    extended_expiry.statement.expires = NOW.plus(DAY * 1000);
+    extended_expiry.statement.expires_at = NOW.plus(DAY * 1000);
     let mut changed_signature = valid.clone();
     changed_signature
         .signature
@@ -96,7 +96,7 @@ fn any_change_after_signing_is_detected() {
     let mut malformed_signature = valid.clone();
     malformed_signature.signature.ed25519 = "x".into();
     for tampered in [changed_measurement, extended_expiry, changed_signature, malformed_signature] {
-        assert_eq!(verify_with(&tampered, &key().verifying_key(), |_| ()), Err(VerifyError::Tampered));
+        assert_eq!(verify_with(&tampered, &signing_key().verifying_key(), |_| ()), Err(VerifyError::Tampered));
     }
 
     let json = valid.to_json().replacen("\"version\": 1", "\"note\": 1, \"version\": 1", 1);
@@ -106,50 +106,55 @@ fn any_change_after_signing_is_detected() {
 #[test]
 fn certificate_signed_with_other_key_is_rejected() {
     let other_key = SigningKey::from_seed(&[8; 32]);
-    let error = verify_with(&statement().sign(&other_key), &key().verifying_key(), |_| ()).expect_err("another key");
-    assert_eq!(error, VerifyError::OtherKey { actual: other_key.verifying_key(), expected: key().verifying_key() });
+    let error =
+        verify_with(&statement().sign(&other_key), &signing_key().verifying_key(), |_| ()).expect_err("another key");
+    assert_eq!(
+        error,
+        VerifyError::OtherKey { actual: other_key.verifying_key(), expected: signing_key().verifying_key() }
+    );
     let mut forged = statement().sign(&other_key);
-    forged.signature.key = key().verifying_key();
-    assert_eq!(verify_with(&forged, &key().verifying_key(), |_| ()), Err(VerifyError::Tampered));
+    forged.signature.key = signing_key().verifying_key();
+    assert_eq!(verify_with(&forged, &signing_key().verifying_key(), |_| ()), Err(VerifyError::Tampered));
 }
 
 #[test]
 fn certificate_is_valid_only_between_issue_and_expiry() {
-    let valid = statement().sign(&key());
-    let verify_at = |now| verify_with(&valid, &key().verifying_key(), |expected| expected.now = now);
+    let valid = statement().sign(&signing_key());
+    let verify_at = |now| verify_with(&valid, &signing_key().verifying_key(), |expected| expected.now = now);
     assert_eq!(verify_at(NOW.plus(DAY)), Err(VerifyError::Expired { ago_ms: 0 }));
-    assert_eq!(verify_at(NOW.minus(DAY).minus(CLOCK_SKEW)), Ok(()));
-    let before_issue = NOW.minus(DAY).minus(CLOCK_SKEW * 2);
+    assert_eq!(verify_at(NOW.minus(DAY).minus(CLOCK_SKEW_MAX)), Ok(()));
+    let before_issue = NOW.minus(DAY).minus(CLOCK_SKEW_MAX * 2);
     assert_eq!(verify_at(before_issue), Err(VerifyError::NotYetIssued { ahead_ms: 600_000 }));
 }
 
 #[test]
 fn mismatched_certificate_error_reports_the_mismatch() {
-    let valid = statement().sign(&key());
-    let text = |result: Result<(), VerifyError>| result.expect_err("refused").to_string();
+    let valid = statement().sign(&signing_key());
+    let error_text = |result: Result<(), VerifyError>| result.expect_err("refused").to_string();
     assert_eq!(
-        text(verify_with(&valid, &key().verifying_key(), |expected| expected.blueprint_hash = "h2")),
+        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.blueprint_hash = "h2")),
         "it was issued for another blueprint, dev (h1); expected h2"
     );
 
     assert_eq!(
-        text(verify_with(&valid, &key().verifying_key(), |expected| expected.build = "0.2.0")),
+        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.build = "0.2.0")),
         "it was issued for another build, 0.1.0; expected 0.2.0"
     );
 
     let c2 = "c2".parse().expect("a label");
     assert_eq!(
-        text(verify_with(&valid, &key().verifying_key(), |expected| expected.cell = Some(&c2))),
+        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.cell = Some(&c2))),
         "it was issued for another cell, c1; expected c2"
     );
 
     assert_eq!(
-        text(verify_with(&valid, &key().verifying_key(), |expected| expected.profile_min = CertificationProfile::Full)),
+        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.profile_min =
+            CertificationProfile::Full)),
         "its profile is quick, but full is required"
     );
 
     let newer = sign_modified(|statement| statement.version = 2);
-    assert_eq!(verify_with(&newer, &key().verifying_key(), |_| ()), Err(VerifyError::Version { actual: 2 }));
+    assert_eq!(verify_with(&newer, &signing_key().verifying_key(), |_| ()), Err(VerifyError::Version { actual: 2 }));
 }
 
 #[test]
@@ -159,7 +164,7 @@ fn unmet_criterion_is_rejected_despite_recorded_verdict() {
         statement.criteria[4].passed = true;
     });
     assert_eq!(
-        verify_with(&failed, &key().verifying_key(), |_| ()).expect_err("three requests failed").to_string(),
+        verify_with(&failed, &signing_key().verifying_key(), |_| ()).expect_err("three requests failed").to_string(),
         "it failed in phase recovery: failed requests is 3, but must be at most 0"
     );
 }
@@ -168,12 +173,15 @@ fn unmet_criterion_is_rejected_despite_recorded_verdict() {
 fn missing_phase_is_rejected() {
     for phase in Phase::ALL {
         let incomplete = sign_modified(|statement| statement.criteria.retain(|criterion| criterion.phase != phase));
-        assert_eq!(verify_with(&incomplete, &key().verifying_key(), |_| ()), Err(VerifyError::MissingPhase { phase }));
+        assert_eq!(
+            verify_with(&incomplete, &signing_key().verifying_key(), |_| ()),
+            Err(VerifyError::MissingPhase { phase })
+        );
     }
 }
 
 #[test]
-fn measurements_must_be_within_band_of_reference() {
+fn measurements_must_be_within_tolerance_of_reference() {
     let reference = statement();
     let verify_measurement = |measured: u64| {
         let certificate = sign_modified(|statement| {
@@ -181,20 +189,20 @@ fn measurements_must_be_within_band_of_reference() {
                 phase.measurements.values_mut().for_each(|value| *value = measured);
             }
         });
-        verify_with(&certificate, &key().verifying_key(), |expected| {
+        verify_with(&certificate, &signing_key().verifying_key(), |expected| {
             expected.reference = Some(ReferenceCertificate { statement: &reference, tolerance_percent: 10 });
         })
     };
 
     assert_eq!((verify_measurement(900), verify_measurement(1_100)), (Ok(()), Ok(())));
     for measured in [899, 1_101] {
-        let error = verify_measurement(measured).expect_err("outside");
+        let error = verify_measurement(measured).expect_err("the measurement is outside the tolerance");
         let metric = "knee_per_second".to_owned();
-        let expected = VerifyError::OutsideBand {
+        let expected = VerifyError::OutsideTolerance {
             phase: Phase::Ramp,
             metric,
             actual: measured,
-            band_percent: 10,
+            tolerance_percent: 10,
             min: 900,
             max: 1_100,
         };
@@ -203,15 +211,15 @@ fn measurements_must_be_within_band_of_reference() {
     }
 
     let unmeasured = sign_modified(|statement| statement.phases.clear());
-    let result = verify_with(&unmeasured, &key().verifying_key(), |expected| {
+    let result = verify_with(&unmeasured, &signing_key().verifying_key(), |expected| {
         expected.reference = Some(ReferenceCertificate { statement: &reference, tolerance_percent: 10 });
     });
-    assert!(matches!(result, Err(VerifyError::OutsideBand { actual: 0, .. })), "{result:?}");
+    assert!(matches!(result, Err(VerifyError::OutsideTolerance { actual: 0, .. })), "{result:?}");
 }
 
 #[test]
 fn signature_of_fixed_statement_is_stable() {
-    let certificate = statement().sign(&key());
+    let certificate = statement().sign(&signing_key());
     assert_eq!(
         certificate.signature.key.to_string(),
         "ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"
@@ -224,7 +232,7 @@ const EXPECTED_SIGNATURE_PREFIX: &str = "402090502de421ce6e48e8532ac84660aeb8408
 
 #[test]
 fn debug_output_omits_secret_key() {
-    let debug_output = format!("{:?}", key());
+    let debug_output = format!("{:?}", signing_key());
     assert!(!debug_output.contains("0707"), "{debug_output}");
     assert!(SigningKey::from_hex("07").is_err());
     assert!(SigningKey::from_hex(&"07".repeat(32)).is_ok());

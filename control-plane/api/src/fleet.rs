@@ -30,7 +30,7 @@ pub enum CellCertificate {
 #[schemars(rename = "Considered")]
 pub struct PlacementCandidate {
     pub cell: CellId,
-    /// The dimension with the least headroom, and that headroom in thousandths of the soft limit.
+    /// The resource with the least free capacity. `free_permille` is that capacity in thousandths of the soft limit.
     #[serde(rename = "scarcest")]
     pub scarcest_dimension: ResourceKind,
     pub free_permille: u64,
@@ -76,7 +76,8 @@ pub struct FleetOverview {
     pub headroom_percent: u64,
     /// The headroom below which a new cell is stamped in a region. `None` if the control plane does not stamp cells
     /// automatically.
-    pub floor_percent: Option<u64>,
+    #[serde(rename = "floor_percent")]
+    pub headroom_floor_percent: Option<u64>,
     /// The control plane's next action in the region with the lowest headroom, or the condition that it is waiting for.
     #[serde(rename = "next")]
     pub next_action: String,

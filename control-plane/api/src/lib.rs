@@ -3,8 +3,8 @@
 //! Routers and cells must not depend on this crate. Their part of the API is in [`bulkhead_model::api::control_plane`].
 //!
 //! `GET /v1/openapi.json` describes every call; it is generated from the table of routes and these types. A write may
-//! carry an [idempotency key](bulkhead_model::api::control_plane::IDEMPOTENCY_KEY). If it is retried with the same key,
-//! it is executed only once. A long-running call returns `202` and an [`Operation`] to poll at
+//! carry an [idempotency key](bulkhead_model::api::control_plane::IDEMPOTENCY_KEY_HEADER). If it is retried with the
+//! same key, it is executed only once. A long-running call returns `202` and an [`Operation`] to poll at
 //! `GET /v1/operations/{operation}`.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
@@ -57,7 +57,7 @@ pub use standbys::{AddStandby, Failover, FailoverRequest, SetRegions, Standby, S
 pub use status::{ControlPlaneStatus, MetricsTarget};
 pub use tls::{ExpiringTlsCertificate, TlsStatus};
 pub use unsent::{
-    AbandonedVersions, AwaitedCell, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
+    AbandonedVersions, CellPendingCopy, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
     UnsentMergeResult, UnsentVersions,
 };
 pub use write_off::{AffectedAccount, AffectedCopy, WriteOffImpact, WrittenOffAccount};

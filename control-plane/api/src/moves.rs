@@ -20,6 +20,7 @@ pub struct MoveRequest {
 #[serde(rename_all = "snake_case")]
 pub enum MoveState {
     /// Returned by a dry run if the move is possible.
+    #[serde(rename = "possible")]
     Possible,
     /// The account is being copied, and the source still serves it.
     Copying,
@@ -71,7 +72,8 @@ pub struct MoveProgress {
     pub bytes: u64,
     pub bytes_copied: u64,
     /// Changes at the source that the target has not seen yet.
-    pub lag: u64,
+    #[serde(rename = "lag")]
+    pub lag_changes: u64,
     /// The minimum time needed to copy the remaining bytes at the configured rate.
     #[serde(rename = "seconds_left")]
     pub remaining_seconds: u64,
@@ -87,7 +89,7 @@ pub struct KeptCopy {
     pub kept_until: Timestamp,
     /// Whether the copy still receives the account's changes, so that the move can be undone.
     #[serde(rename = "follows")]
-    pub is_following: bool,
+    pub receives_changes: bool,
     /// The reason that the copy no longer receives changes, or has not been deleted.
     #[serde(rename = "why")]
     pub reason: Option<String>,

@@ -38,7 +38,10 @@ pub enum OperationKind {
 pub enum OperationState {
     Running,
     Succeeded,
-    Failed { why: String },
+    Failed {
+        #[serde(rename = "why")]
+        reason: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -121,7 +124,8 @@ pub struct CreatedSession {
     /// The caller's name in the audit log.
     pub name: String,
     pub role: Role,
-    pub expires: Timestamp,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
 }
 
 /// One change in the audit log. Never contains secrets.

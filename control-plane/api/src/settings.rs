@@ -30,7 +30,8 @@ pub struct SetSetting {
     pub value: Option<Value>,
     /// Fractions of the accounts that get a different value.
     #[serde(default)]
-    pub shares: Vec<PercentOverride>,
+    #[serde(rename = "shares")]
+    pub percent_overrides: Vec<PercentOverride>,
     #[serde(default)]
     pub target: SettingTarget,
     /// The version of the setting that this change is based on. Critical settings require it.
@@ -68,7 +69,8 @@ pub struct Setting {
     /// Earlier values, oldest first. A rollback restores the last entry.
     pub history: Vec<PastValues>,
     /// A description of how the setting got its current values.
-    pub note: String,
+    #[serde(rename = "note")]
+    pub last_change_description: String,
     /// A description of the next step.
     #[serde(rename = "next")]
     pub next_step: String,
@@ -79,8 +81,10 @@ pub struct Setting {
 pub struct ConfiguredValues {
     pub fleet: Option<SettingValue>,
     /// Values that cells got as part of a wave.
-    pub waves: BTreeMap<CellId, SettingValue>,
-    pub cells: BTreeMap<CellId, SettingValue>,
+    #[serde(rename = "waves")]
+    pub wave_overrides: BTreeMap<CellId, SettingValue>,
+    #[serde(rename = "cells")]
+    pub cell_overrides: BTreeMap<CellId, SettingValue>,
 }
 
 /// A change that is being rolled out in waves of cells.
@@ -96,7 +100,7 @@ pub struct SettingRollout {
     pub updated_cells: Vec<UpdatedCell>,
     /// The cells that do not have the change yet, in the order in which they will receive it.
     #[serde(rename = "left")]
-    pub remaining: Vec<CellId>,
+    pub remaining_cells: Vec<CellId>,
     pub bake_seconds: u64,
     /// When the last step was taken.
     #[serde(rename = "since")]

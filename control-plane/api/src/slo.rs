@@ -43,21 +43,23 @@ pub struct ErrorBudget {
     #[serde(rename = "allowed")]
     pub allowed_fraction: f64,
     pub requests: u64,
-    pub bad: u64,
+    #[serde(rename = "bad")]
+    pub failed_or_slow: u64,
     /// The remaining fraction of the budget: 1 if it is unused, negative if it is exceeded, and `null` if there were no
     /// requests.
     #[serde(rename = "left")]
-    pub remaining: Option<f64>,
+    pub remaining_fraction: Option<f64>,
 }
 
 impl ErrorBudget {
-    pub fn new(allowed_per_million: u64, requests: u64, bad: u64) -> Self {
-        let allowed = allowed_per_million as f64 / 1e6;
+    pub fn new(allowed_per_million: u64, requests: u64, failed_or_slow: u64) -> Self {
+        let allowed_fraction = allowed_per_million as f64 / 1e6;
         Self {
-            allowed_fraction: allowed,
+            allowed_fraction,
             requests,
-            bad,
-            remaining: (requests > 0).then(|| 1.0 - bad as f64 / (allowed * requests as f64)),
+            failed_or_slow,
+            remaining_fraction: (requests > 0)
+                .then(|| 1.0 - failed_or_slow as f64 / (allowed_fraction * requests as f64)),
         }
     }
 }

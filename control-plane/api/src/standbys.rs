@@ -93,5 +93,6 @@ pub struct Failover {
     pub incomplete_reason: Option<String>,
     /// One page of the unsent changes, oldest first.
     pub changes: Vec<UnsentChange>,
-    pub pages: u32,
+    #[serde(rename = "pages")]
+    pub page_count: u32,
 }

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TlsStatus {
     /// The number of processes that have reported their certificates.
-    pub processes: u64,
+    #[serde(rename = "processes")]
+    pub process_count: u64,
     /// The earliest expiry time of those certificates.
-    pub first_expires_at: Option<Timestamp>,
+    #[serde(rename = "first_expires_at")]
+    pub earliest_expires_at: Option<Timestamp>,
     /// Certificates that have expired or expire within 30 days, ordered by expiry time.
     pub expiring: Vec<ExpiringTlsCertificate>,
     /// Nodes of cells and of the control plane that have not reported since this node started. Their certificates may
@@ -31,5 +33,6 @@ pub struct ExpiringTlsCertificate {
     /// a new one.
     pub reported_at: Timestamp,
     /// The recommended action.
-    pub help: String,
+    #[serde(rename = "help")]
+    pub recommended_action: String,
 }

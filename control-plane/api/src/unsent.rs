@@ -1,23 +1,24 @@
 //! API types for unsent versions, which a cell acknowledged but had not copied to the standby before a failover. They
 //! are kept with their account until they are merged or expire.
 
-use bulkhead_model::{CellId, api::control_plane::KeptUnsentVersion};
+use bulkhead_model::{CellId, api::control_plane::SavedUnsentVersion};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "KeptVersions")]
 pub struct UnsentVersions {
-    pub versions: Vec<KeptUnsentVersion>,
+    pub versions: Vec<SavedUnsentVersion>,
     /// Whether more versions follow the last one.
     pub has_more: bool,
     /// Cells that lost the account in a failover and may still have unsent versions that are not listed here.
     #[serde(rename = "awaited")]
-    pub awaited_cells: Vec<AwaitedCell>,
+    pub awaited_cells: Vec<CellPendingCopy>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AwaitedCell {
+#[schemars(rename = "AwaitedCell")]
+pub struct CellPendingCopy {
     pub cell: CellId,
     /// The reason that the cell's versions have not been copied yet.
     #[serde(rename = "why")]
@@ -38,7 +39,7 @@ pub struct ListUnsentRequest {
 #[schemars(rename = "MergeKept")]
 pub struct MergeUnsentRequest {
     pub id: String,
-    /// Merges a version with SSE-S3 if the account no longer has its KMS key.
+    /// If the account no longer has the version's KMS key, merges the version with SSE-S3 encryption instead.
     #[serde(default)]
     pub allow_sse_s3: bool,
 }
@@ -52,7 +53,8 @@ pub struct UnsentMergeResult {
     pub skip_reason: Option<String>,
     /// Whether the version was merged without its public grants, because its bucket blocks them.
     #[serde(default)]
-    pub has_lost_grants: bool,
+    #[serde(rename = "has_lost_grants")]
+    pub public_grants_removed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -12,9 +12,11 @@ pub struct WriteOffImpact {
     /// The reason that the cell is not considered lost, and therefore cannot be written off.
     #[serde(rename = "not_lost")]
     pub rejection_reason: Option<String>,
-    pub accounts: u64,
+    #[serde(rename = "accounts")]
+    pub account_count: u64,
     /// The number of bucket names that the accounts hold.
-    pub buckets: u64,
+    #[serde(rename = "buckets")]
+    pub bucket_count: u64,
     /// The amount of data that the cell last reported. `None` if the cell has not reported since this control-plane
     /// node started.
     #[serde(rename = "held")]
@@ -35,7 +37,7 @@ pub struct AffectedCopy {
     pub cell: CellId,
     /// Whether the copy is complete and was still receiving its account's changes.
     #[serde(rename = "follows")]
-    pub is_following: bool,
+    pub receives_changes: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,7 +46,8 @@ pub struct AffectedAccount {
     pub account_id: AccountId,
     pub display_name: String,
     pub email: String,
-    pub buckets: u64,
+    #[serde(rename = "buckets")]
+    pub bucket_count: u64,
 }
 
 /// An account of a cell that was written off.
@@ -55,5 +58,6 @@ pub struct WrittenOffAccount {
     pub email: String,
     pub written_off_at: Timestamp,
     /// The names of the account's buckets, which are available again. The list is complete once the cell is retired.
-    pub buckets: Vec<String>,
+    #[serde(rename = "buckets")]
+    pub bucket_names: Vec<String>,
 }

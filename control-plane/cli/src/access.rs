@@ -2,7 +2,7 @@
 
 use super::{CliError, Connection, Output, account_ref::AccountRef};
 use crate::endpoints::accounts;
-use bulkhead_model::api::cell::{AccessBlock, AccessExplanation, ExplainAccess, Requester};
+use bulkhead_model::api::cell::{AccessExplanation, BlockingSetting, ExplainAccess, Requester};
 use clap::{Args, Subcommand};
 use std::str::FromStr;
 
@@ -93,8 +93,8 @@ fn format_explanation(explanation: &AccessExplanation) -> String {
     let mut text = if blocked_by.is_empty() {
         format!("{verdict}: {reason}\n")
     } else {
-        let blocks: Vec<_> = blocked_by.iter().map(describe_block).collect();
-        format!("{verdict}: {}\nBased on the policies alone: {reason}\n", blocks.join(", and "))
+        let blocking_settings: Vec<_> = blocked_by.iter().map(describe_blocking_setting).collect();
+        format!("{verdict}: {}\nBased on the policies alone: {reason}\n", blocking_settings.join(", and "))
     };
 
     if !missing_keys.is_empty() {
@@ -108,10 +108,10 @@ fn format_explanation(explanation: &AccessExplanation) -> String {
     text
 }
 
-fn describe_block(block: &AccessBlock) -> String {
-    match block {
-        AccessBlock::SuspendedAccount(account) => format!("account {account} is suspended"),
-        AccessBlock::RestrictPublicBuckets(bucket) => {
+fn describe_blocking_setting(setting: &BlockingSetting) -> String {
+    match setting {
+        BlockingSetting::SuspendedAccount(account) => format!("account {account} is suspended"),
+        BlockingSetting::RestrictPublicBuckets(bucket) => {
             format!("the public access block of bucket {bucket} (RestrictPublicBuckets) allows only the bucket owner")
         }
     }
@@ -145,7 +145,7 @@ mod tests {
             ),
             (
                 false,
-                AccessReason::NoStatement { missing_in: Some(bucket()) },
+                AccessReason::NoStatement { holder_lacking_statement: Some(bucket()) },
                 "no: no statement allows it; add one to the policy of bucket site\n",
             ),
         ] {
@@ -156,12 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn explanation_lists_blocks_first_and_missing_values_last() {
+    fn explanation_lists_blocking_settings_first_and_missing_keys_last() {
         let account = bulkhead_model::AccountId::new(123_456_789_012).expect("twelve digits");
         let explanation = AccessExplanation {
             allowed: false,
             decided_by: AccessReason::RootUser,
-            blocked_by: vec![AccessBlock::SuspendedAccount(account)],
+            blocked_by: vec![BlockingSetting::SuspendedAccount(account)],
             missing_condition_keys: vec!["aws:SourceIp".into()],
         };
 

@@ -6,8 +6,9 @@ use super::{
     amount, moves,
     operation::{self, WaitOption},
     output::{format_time, key_value_lines, render_table},
+    paused_actions,
     prompt::Confirmation,
-    standby, timers,
+    standby,
 };
 use crate::{
     account_limits::{self, StorageUsage},
@@ -227,7 +228,7 @@ pub enum Command {
     /// A rewind, a restore or a forced failover pauses lifecycle rules so that they do not delete data unexpectedly. A
     /// restore also pauses replication and webhooks. Review the rules, then resume them with --confirm.
     #[command(after_help = "Example: bulkhead account timers team-a --confirm")]
-    Timers(timers::Command),
+    Timers(paused_actions::Command),
     /// Show or change how far back an account can be rewound.
     ///
     /// Also shows the disk space used by the undo log, and the most recent rewind.
@@ -264,23 +265,23 @@ impl Command {
 
                 let new_account = api.call_with_body(accounts::CREATE, &request).await?;
                 let warning = account_limits::quota_warning(api, &new_account.cell, &request.quota).await;
-                Ok(Output::formatted(created_text, &new_account)
+                Ok(Output::formatted(format_created_account, &new_account)
                     .append_text(&duplicate_name_warning(api, &new_account).await)
                     .append_text(&warning))
             }
-            Self::List => Ok(Output::formatted(list_text, &api.list_accounts().await?)),
+            Self::List => Ok(Output::formatted(format_account_list, &api.list_accounts().await?)),
             Self::Show { account } => show(api, &api.call(accounts::SHOW.with_ids(&account)).await?, json).await,
             Self::Limits { account, limits } => {
                 let current = api.call(accounts::SHOW.with_ids(&account)).await?;
                 let account = api
                     .call_with_body(accounts::SET_LIMITS.with_ids(&account), &limits.apply_to(current.limits))
                     .await?;
-                Ok(Output::formatted(show_text, &account))
+                Ok(Output::formatted(format_account, &account))
             }
             Self::Explain { account } => {
                 let explanation = api.call(accounts::EXPLAIN_PLACEMENT.with_ids(&account)).await?;
                 let name = api.account_names([explanation.account_id]).await.label_for(explanation.account_id);
-                Ok(Output::new(explain_text(name, &explanation), &explanation))
+                Ok(Output::new(placement_text(name, &explanation), &explanation))
             }
             Self::Quota { account, quota } => {
                 let current = api.call(accounts::SHOW.with_ids(&account)).await?;
@@ -364,8 +365,8 @@ async fn purge(
     }
     let operation =
         api.call(accounts::PURGE.with_ids(account).with_query("now", skip_undelete_period.then_some(true))).await?;
-    let result = operation::watch(api, operation, wait, "").await?;
-    Ok(Output::new(api.add_account_names(&operation::format_after_watch(&result)).await, &result))
+    let watched_operation = operation::watch(api, operation, wait, "").await?;
+    Ok(Output::new(api.add_account_names(&operation::format_after_watch(&watched_operation)).await, &watched_operation))
 }
 
 /// Returns the confirmation prompt for a purge, which describes the account and states whether it can be undeleted.
@@ -386,14 +387,17 @@ async fn purge_confirmation_text(
         ),
     };
 
-    Ok(format!("{}\nThis deletes the account with everything in its buckets. {undelete_note}", show_text(&details)))
+    Ok(format!(
+        "{}\nThis deletes the account with everything in its buckets. {undelete_note}",
+        format_account(&details)
+    ))
 }
 
 fn account_output(account: Account) -> Result<Output, CliError> {
-    Ok(Output::formatted(show_text, &account))
+    Ok(Output::formatted(format_account, &account))
 }
 
-fn explain_text(account_label: String, explanation: &PlacementExplanation) -> String {
+fn placement_text(account_label: String, explanation: &PlacementExplanation) -> String {
     let regions =
         if explanation.regions.is_empty() { "that of its cell".to_owned() } else { explanation.regions.join(", ") };
     let anti_affinity_group = explanation.anti_affinity_group.clone().unwrap_or_else(|| "none".into());
@@ -443,7 +447,7 @@ async fn duplicate_name_warning(api: &Connection, new_account: &CreatedAccount) 
     }
 }
 
-fn created_text(new_account: &CreatedAccount) -> String {
+fn format_created_account(new_account: &CreatedAccount) -> String {
     let summary = key_value_lines(&[
         ("account", account_label(&new_account.display_name, new_account.account_id)),
         ("email", new_account.email.clone()),
@@ -462,7 +466,7 @@ fn endpoint_text(urls: &[String]) -> String {
     if urls.is_empty() { "none reported by the cell; use the router endpoint".into() } else { urls.join(" or ") }
 }
 
-fn list_text(accounts: &[Account]) -> String {
+fn format_account_list(accounts: &[Account]) -> String {
     let format_row = |account: &Account| {
         [
             account.account_id.to_string(),
@@ -479,7 +483,7 @@ fn list_text(accounts: &[Account]) -> String {
     render_table(["id", "name", "email", "cell", "state", "created"], accounts.iter().map(format_row), empty_message)
 }
 
-fn show_text(account: &Account) -> String {
+fn format_account(account: &Account) -> String {
     format_details(account, StorageUsage::NotRequested)
 }
 
@@ -497,7 +501,7 @@ fn format_details(account: &Account, storage_usage: StorageUsage) -> String {
         ("storage", storage),
         ("objects", objects),
         ("buckets", buckets),
-        ("reserved", account_limits::reserved_text(&account.reserved)),
+        ("reserved", account_limits::reservation_text(&account.reserved)),
     ])
 }
 
@@ -511,8 +515,7 @@ fn state_text(account: &Account) -> String {
         AccountState::Deleted => "deleted",
     };
 
-    let undelete_note = account
-        .restorable_until
-        .map(|undelete_note| format!(", can be undeleted until {}", format_time(undelete_note)));
+    let undelete_note =
+        account.undelete_deadline.map(|deadline| format!(", can be undeleted until {}", format_time(deadline)));
     state.to_owned() + &undelete_note.unwrap_or_default()
 }

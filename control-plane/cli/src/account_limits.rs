@@ -14,8 +14,8 @@ use clap::Args;
 use std::{str::FromStr, time::Duration};
 use tokio::time::timeout;
 
-/// How long a command waits for information that it can do without, such as storage usage or cell capacity.
-const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a command waits for optional information, such as storage usage or cell capacity.
+const OPTIONAL_DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limits to set. An option that is not given changes nothing.
 #[derive(Debug, Clone, Default, Args)]
@@ -171,7 +171,8 @@ impl StorageUsage {
     /// Fetches the account's latest usage. Returns `Unavailable` on an error or a timeout, so that an account can still
     /// be shown while its cell is down.
     pub async fn fetch(api: &Connection, account: AccountId) -> Self {
-        let Ok(Ok(report)) = timeout(DETAILS_TIMEOUT, api.call(monitoring::ACCOUNT_USAGE.with_ids(&account))).await
+        let Ok(Ok(report)) =
+            timeout(OPTIONAL_DETAILS_TIMEOUT, api.call(monitoring::ACCOUNT_USAGE.with_ids(&account))).await
         else {
             return Self::Unavailable;
         };
@@ -191,7 +192,7 @@ impl StorageUsage {
         [
             (size, account.quota.bytes.map(format_bytes)),
             (objects, account.quota.objects.map(|quota| quota.to_string())),
-            (format!("{} used, ", account.buckets), account.quota.buckets.map(|quota| quota.to_string())),
+            (format!("{} used, ", account.bucket_count), account.quota.buckets.map(|quota| quota.to_string())),
         ]
         .map(|(used, quota)| quota.map_or_else(|| format!("{used}no quota"), |quota| format!("{used}quota {quota}")))
     }
@@ -204,7 +205,7 @@ pub async fn quota_warning(api: &Connection, cell: &CellId, quota: &Quota) -> St
         return String::new();
     }
 
-    let Ok(Ok(cell_details)) = timeout(DETAILS_TIMEOUT, api.call(cells::SHOW.with_ids(cell))).await else {
+    let Ok(Ok(cell_details)) = timeout(OPTIONAL_DETAILS_TIMEOUT, api.call(cells::SHOW.with_ids(cell))).await else {
         return String::new();
     };
     let warning = |quota: Option<u64>, capacity: u64, format_value: fn(u64) -> String| {
@@ -223,7 +224,7 @@ pub async fn quota_warning(api: &Connection, cell: &CellId, quota: &Quota) -> St
 }
 
 /// Formats a reservation, such as `100 requests/s, 1.0 GiB`.
-pub fn reserved_text(reserved: &Reservation) -> String {
+pub fn reservation_text(reserved: &Reservation) -> String {
     let [requests, size, objects] =
         [reserved.requests, reserved.bytes, reserved.objects].map(|amount| amount.filter(|amount| *amount > 0));
     list_or_none([
@@ -288,8 +289,8 @@ mod tests {
     #[test]
     fn reservation_text_lists_nonzero_amounts() {
         let reserved = Reservation { requests: Some(100), bytes: Some(0), objects: Some(7) };
-        assert_eq!(reserved_text(&reserved), "100 requests/s, 7 objects");
-        assert_eq!(reserved_text(&Reservation::default()), "none");
+        assert_eq!(reservation_text(&reserved), "100 requests/s, 7 objects");
+        assert_eq!(reservation_text(&Reservation::default()), "none");
     }
 
     #[test]

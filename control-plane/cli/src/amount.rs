@@ -8,8 +8,8 @@ use bytesize::ByteSize;
 /// Fails if the number is malformed, negative or too large.
 pub fn parse(text: &str) -> Result<u64, String> {
     let text = text.trim().replace(char::is_whitespace, " ");
-    // `ByteSize` rounds a fraction of a byte down and saturates on overflow. Reject both cases: a fraction without a
-    // multiplier, and a result of `u64::MAX`.
+    // `ByteSize` rounds a fraction of a byte down and saturates on overflow. Therefore reject a fraction that has no
+    // unit larger than a byte, and reject a result of `u64::MAX`.
     let has_multiplier = text.trim_end_matches(['b', 'B']).ends_with(char::is_alphabetic);
     let is_valid = |amount: &u64| *amount < u64::MAX && (has_multiplier || !text.contains('.'));
     let amount_with_unit = text.parse::<ByteSize>().ok().map(|size| size.0).filter(is_valid);

@@ -4,7 +4,7 @@ use crate::{
     CliError, Output,
     output::{format_time, render_table},
     prompt::Confirmation,
-    tenant::{S3Options, TenantSession, print_rows},
+    tenant::{S3CommandContext, S3Options, print_rows},
 };
 use bulkhead_archive::{
     self as archive, Archive, Change, DeleteScope, Error, S3Url,
@@ -29,7 +29,7 @@ pub enum Command {
         /// The directory to archive.
         directory: PathBuf,
         #[command(flatten)]
-        target: Target,
+        target: ArchiveLocation,
         /// Archive in the same bucket to compare with. Default: the latest one under the same parent prefix.
         #[arg(long, value_name = "URL")]
         previous: Option<S3Url>,
@@ -49,7 +49,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead archive restore s3://backups/site/monday restored images")]
     Restore {
         #[command(flatten)]
-        target: Target,
+        target: ArchiveLocation,
         /// The directory to restore into.
         directory: PathBuf,
         /// Files or directories to restore, relative to the top of the archive. Default: all.
@@ -62,7 +62,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead archive diff s3://backups/site/monday /srv/site")]
     Diff {
         #[command(flatten)]
-        target: Target,
+        target: ArchiveLocation,
         /// The URL of a later archive, or a directory.
         other: PathBuf,
     },
@@ -70,14 +70,14 @@ pub enum Command {
     ///
     /// Also fails if the archive lacks files that could not be read when it was created.
     #[command(after_help = "Example: bulkhead archive verify s3://backups/site/monday")]
-    Verify(Target),
+    Verify(ArchiveLocation),
     /// Delete an archive.
     ///
     /// Other archives are unaffected, even if they share data with this one.
     #[command(after_help = "Example: bulkhead archive delete s3://backups/site/monday")]
     Delete {
         #[command(flatten)]
-        target: Target,
+        target: ArchiveLocation,
         /// Delete an unfinished archive, with every object and upload under NAME/.
         #[arg(long)]
         unfinished: bool,
@@ -90,7 +90,7 @@ pub enum Command {
 }
 
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct ArchiveLocation {
     /// The archive, as `s3://BUCKET/NAME`.
     url: S3Url,
     #[command(flatten)]
@@ -100,44 +100,44 @@ pub struct Target {
 impl Command {
     pub async fn run(self, json: bool) -> Result<Output, CliError> {
         match self {
-            Self::Create { directory, target: Target { url, s3 }, previous } => {
-                s3.run(url, Some("Creating"), move |session| create(session, &directory, previous.as_ref())).await
+            Self::Create { directory, target: ArchiveLocation { url, s3 }, previous } => {
+                s3.run(url, Some("Creating"), move |cx| create(cx, &directory, previous.as_ref())).await
             }
             Self::List { url, files: false, s3 } => s3.run(url, None, list).await,
-            Self::List { url, files: true, s3 } => s3.run(url, None, move |session| list_files(session, json)).await,
-            Self::Restore { target: Target { url, s3 }, directory, paths, overwrite } => {
-                s3.run(url, Some("Restoring"), move |session| restore(session, &directory, &paths, overwrite)).await
+            Self::List { url, files: true, s3 } => s3.run(url, None, move |cx| list_files(cx, json)).await,
+            Self::Restore { target: ArchiveLocation { url, s3 }, directory, paths, overwrite } => {
+                s3.run(url, Some("Restoring"), move |cx| restore(cx, &directory, &paths, overwrite)).await
             }
-            Self::Diff { target: Target { url, s3 }, other } => {
-                s3.run(url, None, move |session| diff(session, &other, json)).await
+            Self::Diff { target: ArchiveLocation { url, s3 }, other } => {
+                s3.run(url, None, move |cx| diff(cx, &other, json)).await
             }
-            Self::Verify(Target { url, s3 }) => s3.run(url, Some("Verifying"), verify).await,
-            Self::Delete { target: Target { url, s3 }, unfinished, force, yes: confirmation } => {
+            Self::Verify(ArchiveLocation { url, s3 }) => s3.run(url, Some("Verifying"), verify).await,
+            Self::Delete { target: ArchiveLocation { url, s3 }, unfinished, force, yes: confirmation } => {
                 let scope = match (unfinished, force) {
-                    (_, true) => DeleteScope::Forced,
-                    (true, false) => DeleteScope::Unfinished,
-                    (false, false) => DeleteScope::Listed,
+                    (_, true) => DeleteScope::EntirePrefix,
+                    (true, false) => DeleteScope::UnfinishedArchive,
+                    (false, false) => DeleteScope::ListedFiles,
                 };
 
                 let deleted_objects_text =
-                    if scope == DeleteScope::Listed { "its files" } else { "every object under its prefix" };
+                    if scope == DeleteScope::ListedFiles { "its files" } else { "every object under its prefix" };
                 confirmation.confirm(&format!("This deletes the archive {url} and {deleted_objects_text}."))?;
-                s3.run(url, Some("Deleting"), move |session| delete(session, scope)).await
+                s3.run(url, Some("Deleting"), move |cx| delete(cx, scope)).await
             }
         }
     }
 }
 
-fn open(session: &TenantSession) -> Result<Archive<'_>, Error> {
-    Archive::open(&session.bucket, &session.url.path)
+fn open(cx: &S3CommandContext) -> Result<Archive<'_>, Error> {
+    Archive::open(&cx.bucket, &cx.url.path)
 }
 
 fn format_totals(totals: FileTotals) -> String {
     format!("{} ({})", format_count(totals.files, "file"), format_bytes(totals.bytes))
 }
 
-fn create(session: &TenantSession, directory: &Path, previous: Option<&S3Url>) -> Result<Output, Error> {
-    let TenantSession { bucket, url, .. } = session;
+fn create(cx: &S3CommandContext, directory: &Path, previous: Option<&S3Url>) -> Result<Output, Error> {
+    let S3CommandContext { bucket, url, .. } = cx;
     if previous.is_some_and(|previous| previous.bucket != url.bucket) {
         return Err(Error::Usage(format!("--previous must be an archive in the bucket {}", url.bucket)));
     }
@@ -148,10 +148,10 @@ fn create(session: &TenantSession, directory: &Path, previous: Option<&S3Url>) -
     if let Some(previous) = &result.previous {
         text += &format!("{} had not changed since {previous}.\n", format_count(result.unchanged_files, "file"));
     }
-    Ok(session.output(text, result))
+    Ok(cx.output(text, result))
 }
 
-fn list(session: &TenantSession) -> Result<Output, Error> {
+fn list(cx: &S3CommandContext) -> Result<Output, Error> {
     #[derive(Serialize)]
     struct Row {
         url: String,
@@ -162,7 +162,7 @@ fn list(session: &TenantSession) -> Result<Output, Error> {
         totals: Option<FileTotals>,
     }
 
-    let rows = archive::list(&session.bucket, &session.url.path)?.into_iter().map(|(url, header, is_damaged)| Row {
+    let rows = archive::list(&cx.bucket, &cx.url.path)?.into_iter().map(|(url, header, is_damaged)| Row {
         url,
         state: match &header.summary {
             None => "unfinished",
@@ -186,54 +186,54 @@ fn list(session: &TenantSession) -> Result<Output, Error> {
         ]
     });
 
-    let empty_message = format!("There are no archives in {}.", session.url);
+    let empty_message = format!("There are no archives in {}.", cx.url);
     Ok(Output::new(
         render_table(["archive", "started", "state", "contents", "directory"], table_rows, &empty_message),
         &rows,
     ))
 }
 
-fn list_files(session: &TenantSession, json: bool) -> Result<Output, Error> {
+fn list_files(cx: &S3CommandContext, json: bool) -> Result<Output, Error> {
     let format_entry = |entry: &ManifestEntry| {
         let modified = format_time(Timestamp(u64::try_from(entry.mtime.0).unwrap_or(0).saturating_mul(1_000)));
         let target = entry.symlink_target.as_ref().map(|target| format!(" -> {target}")).unwrap_or_default();
         format!("{:04o}  {:>10}  {modified}  {}{target}", entry.mode, format_bytes(entry.size), entry.path)
     };
-    let archive = open(session)?;
+    let archive = open(cx)?;
     let mut entries = archive.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.path.0.is_empty()));
     print_rows(json, format_entry, |print| entries.try_for_each(|entry| print(entry?)))
 }
 
-fn restore(session: &TenantSession, directory: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Output, Error> {
-    let totals = archive::restore(&open(session)?, directory, paths, overwrite)?;
-    Ok(session.output(format!("Restored {} to {}.\n", format_totals(totals), directory.display()), totals))
+fn restore(cx: &S3CommandContext, directory: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Output, Error> {
+    let totals = archive::restore(&open(cx)?, directory, paths, overwrite)?;
+    Ok(cx.output(format!("Restored {} to {}.\n", format_totals(totals), directory.display()), totals))
 }
 
-fn diff(session: &TenantSession, other: &Path, json: bool) -> Result<Output, Error> {
-    let old = open(session)?;
+fn diff(cx: &S3CommandContext, other: &Path, json: bool) -> Result<Output, Error> {
+    let old = open(cx)?;
     let format_change = |change: &Change| format!("{:8}  {}", change.change, change.path);
     let Some(url) = other.to_str().filter(|other| other.starts_with("s3://")) else {
         return print_rows(json, format_change, |print| archive::diff_directory(&old, other, print));
     };
     let url: S3Url = url.parse().map_err(|error| Error::Usage(format!("{url}: {error}")))?;
-    let bucket = session.bucket.with_bucket_name(&url.bucket);
+    let bucket = cx.bucket.with_bucket_name(&url.bucket);
     let new = Archive::open(&bucket, &url.path)?;
     print_rows(json, format_change, |print| archive::diff_archives(&old, &new, print))
 }
 
-fn verify(session: &TenantSession) -> Result<Output, Error> {
-    let totals = open(session)?.verify()?;
-    Ok(session.output(format!("Verified {} in {}.\n", format_totals(totals), session.url), totals))
+fn verify(cx: &S3CommandContext) -> Result<Output, Error> {
+    let totals = open(cx)?.verify()?;
+    Ok(cx.output(format!("Verified {} in {}.\n", format_totals(totals), cx.url), totals))
 }
 
-fn delete(session: &TenantSession, scope: DeleteScope) -> Result<Output, Error> {
-    let result = archive::delete(&session.bucket, &session.url.path, scope)?;
-    let mut text = format!("Deleted {}.\n", session.url);
+fn delete(cx: &S3CommandContext, scope: DeleteScope) -> Result<Output, Error> {
+    let result = archive::delete(&cx.bucket, &cx.url.path, scope)?;
+    let mut text = format!("Deleted {}.\n", cx.url);
     if result.versions_remain {
         text += "The bucket has versioning, so the files remain as old versions until a lifecycle rule expires them.\n";
     }
     if result.other_objects_remain {
         text += "Kept other objects under this prefix, which were not part of the archive or had been replaced.\n";
     }
-    Ok(session.output(text, result))
+    Ok(cx.output(text, result))
 }

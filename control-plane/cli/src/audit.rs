@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{endpoints::access, names::mentioned_accounts};
 use bulkhead_api::AuditEntry;
-use bulkhead_control_plane::{directory::caller::INTERNAL_CALLER, limits::AUDIT_ENTRIES_PER_RESPONSE};
+use bulkhead_control_plane::{directory::caller::INTERNAL_CALLER, limits::HISTORY_ENTRIES_PER_RESPONSE};
 use bulkhead_model::api::audit::{AuditQueryResult, AuditedChange};
 use bulkhead_model::text::{format_bytes, format_count};
 use clap::Args;
@@ -53,7 +53,7 @@ pub struct Audit {
 }
 
 impl Audit {
-    fn query(&self) -> [(&'static str, Option<String>); 7] {
+    fn query_parameters(&self) -> [(&'static str, Option<String>); 7] {
         let Self { who, what, from, to, bucket, object, .. } = self;
         let account = &self.account.as_ref().map(AccountRef::to_string);
         [
@@ -76,9 +76,14 @@ impl Audit {
         let mut after = self.after;
         loop {
             let page = api
-                .call(access::AUDIT_LOG.without_ids().with_query("after", Some(after)).with_queries(&self.query()))
+                .call(
+                    access::AUDIT_LOG
+                        .without_ids()
+                        .with_query("after", Some(after))
+                        .with_queries(&self.query_parameters()),
+                )
                 .await?;
-            let is_last_page = page.len() < AUDIT_ENTRIES_PER_RESPONSE;
+            let is_last_page = page.len() < HISTORY_ENTRIES_PER_RESPONSE;
             for entry in page {
                 after = entry.sequence;
                 if show_internal || !is_internal(&entry) {
@@ -87,7 +92,7 @@ impl Audit {
                     hidden_count += 1;
                 }
 
-                if entries.len() == AUDIT_ENTRIES_PER_RESPONSE {
+                if entries.len() == HISTORY_ENTRIES_PER_RESPONSE {
                     return Ok((entries, hidden_count));
                 }
             }
@@ -100,10 +105,10 @@ impl Audit {
 
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         if self.requests || self.bucket.is_some() || self.object.is_some() {
-            let result = api.call(access::LIST_TENANT_CHANGES.without_ids().with_queries(&self.query())).await?;
-            return Ok(
-                Output::formatted(requests_text, &result).with_exit_status((!result.gap_reasons.is_empty()).into())
-            );
+            let result =
+                api.call(access::LIST_TENANT_CHANGES.without_ids().with_queries(&self.query_parameters())).await?;
+            return Ok(Output::formatted(tenant_changes_text, &result)
+                .with_exit_status((!result.gap_reasons.is_empty()).into()));
         }
 
         let (entries, hidden_count) =
@@ -121,7 +126,7 @@ impl Audit {
                 entry.author.clone(),
                 action_name(entry),
                 names.annotate(&entry.target),
-                changed_fields(entry),
+                summarize_change(entry),
             ]
         };
 
@@ -138,7 +143,7 @@ impl Audit {
             ));
         }
 
-        if let Some(last) = entries.get(AUDIT_ENTRIES_PER_RESPONSE - 1) {
+        if let Some(last) = entries.get(HISTORY_ENTRIES_PER_RESPONSE - 1) {
             text.push_str(&format!("For later entries, add --after {}\n", last.sequence));
         }
 
@@ -190,20 +195,21 @@ fn action_name(entry: &AuditEntry) -> String {
     words
 }
 
-fn requests_text(result: &AuditQueryResult) -> String {
+fn tenant_changes_text(result: &AuditQueryResult) -> String {
     let format_row = |change: &AuditedChange| {
-        let object = match (&change.object, &change.object_hash) {
+        let object = match (&change.object_key, &change.object_key_hash) {
             (Some(key), _) => format!("/{key}"),
             (None, Some(hash)) => format!("/(key {hash})"),
             (None, None) => String::new(),
         };
 
-        let person = change.oidc_identity.as_ref().map(|person| format!(" ({})", person.escape_debug()));
+        let oidc_identity =
+            change.oidc_identity.as_ref().map(|oidc_identity| format!(" ({})", oidc_identity.escape_debug()));
         [
             format_time(change.at),
-            format!("{}{}", change.caller, person.unwrap_or_default()),
+            format!("{}{}", change.caller, oidc_identity.unwrap_or_default()),
             change.access_key_id.as_ref().map_or("-", |key| key.as_str()).to_owned(),
-            change.address.clone().unwrap_or_else(|| "-".into()),
+            change.client_address.clone().unwrap_or_else(|| "-".into()),
             format!("{}{}", change.action, if change.is_outcome_unknown { " (outcome unknown)" } else { "" }),
             // Tenants choose these names, so escape them to keep control characters from reaching the operator's
             // terminal.
@@ -219,11 +225,12 @@ fn requests_text(result: &AuditQueryResult) -> String {
         text.push_str(&format!("For earlier requests, add --to {exact_time}\n"));
     }
 
-    text.extend(result.gap_reasons.iter().map(|gap| format!("INCOMPLETE  {gap}\n")));
+    text.extend(result.gap_reasons.iter().map(|reason| format!("INCOMPLETE  {reason}\n")));
     text
 }
 
-/// Describes a changed field. Limits and quotas appear as flags with their new values. Bookkeeping fields are omitted.
+/// Describes a changed field. Limits and quotas appear as flags with their new values. Fields that hold only a version,
+/// a timestamp or the state last confirmed by the cell are omitted.
 fn describe_field(name: &str, before: Option<&Value>, after: &Value) -> Vec<String> {
     let unset_text = match name {
         "limits" => "default",
@@ -244,7 +251,7 @@ fn describe_field(name: &str, before: Option<&Value>, after: &Value) -> Vec<Stri
 }
 
 /// Summarizes an entry as `created`, `removed` or a list of the fields that changed.
-fn changed_fields(entry: &AuditEntry) -> String {
+fn summarize_change(entry: &AuditEntry) -> String {
     let parse_fields = |record: &Option<String>| {
         let parsed = record.as_deref().and_then(|text| serde_json::from_str(text).ok());
         match parsed {
@@ -289,11 +296,11 @@ mod tests {
             after: after.map(str::to_owned),
         };
 
-        assert_eq!(changed_fields(&entry(Some(r#"{"a":1,"b":2}"#), Some(r#"{"a":1,"b":3}"#))), "b");
+        assert_eq!(summarize_change(&entry(Some(r#"{"a":1,"b":2}"#), Some(r#"{"a":1,"b":3}"#))), "b");
         let quota =
             |bytes, version| format!(r#"{{"quota":{{"bytes":{bytes},"objects":1}},"settings_version":{version}}}"#);
-        assert_eq!(changed_fields(&entry(Some(&quota("5", 1)), Some(&quota("null", 2)))), "--bytes none");
-        assert_eq!(changed_fields(&entry(None, Some("{}"))), "created");
-        assert_eq!(changed_fields(&entry(Some("{}"), None)), "removed");
+        assert_eq!(summarize_change(&entry(Some(&quota("5", 1)), Some(&quota("null", 2)))), "--bytes none");
+        assert_eq!(summarize_change(&entry(None, Some("{}"))), "created");
+        assert_eq!(summarize_change(&entry(Some("{}"), None)), "removed");
     }
 }

@@ -42,7 +42,7 @@ pub enum Command {
     /// CA files must exist on every control plane machine. Requires an admin token.
     #[command(after_help = "Example: bulkhead backup target https://s3.example.org/backups --key-file backup.key \
         --credentials-file backup.credentials")]
-    Target(Target),
+    Target(TargetOptions),
     /// Make this fleet the owner of the backup target.
     ///
     /// The fleet that owned the target stops writing to it. Requires an admin token.
@@ -58,7 +58,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead backup start --cell c1")]
     Start {
         #[command(flatten)]
-        scope: Scope,
+        scope: ScopeOptions,
         #[command(flatten)]
         wait: WaitOption,
     },
@@ -68,7 +68,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead backup stop team-a")]
     Stop {
         #[command(flatten)]
-        scope: Scope,
+        scope: ScopeOptions,
     },
     /// Show the backup schedule and each account's latest backup.
     ///
@@ -124,7 +124,7 @@ pub enum Command {
 }
 
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct TargetOptions {
     /// Where to store backups: a directory, or a bucket URL such as `https://HOST/BUCKET/PREFIX`.
     ///
     /// If the bucket is part of the host name, use `https://BUCKET.HOST/PREFIX?style=virtual`.
@@ -171,7 +171,7 @@ pub struct Target {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct Scope {
+pub struct ScopeOptions {
     /// Account name, email address or id.
     account: Option<AccountRef>,
     /// Select all current and future accounts of this cell.
@@ -237,14 +237,14 @@ impl Command {
             Self::TakeOver { yes } => {
                 let warning =
                     "This fleet will own the backup target. The previous owner will no longer be able to write to it.";
-                let outdated_warnings = backup_selection::outdated_account_warnings(api).await;
-                let outdated_warnings =
-                    outdated_warnings.unwrap_or_else(|error| format!("Could not check for newer backups: {error}\n"));
-                yes.confirm(&format!("{outdated_warnings}{warning}"), "take-over")?;
+                let newer_backup_warnings = backup_selection::newer_backup_warnings(api).await;
+                let newer_backup_warnings = newer_backup_warnings
+                    .unwrap_or_else(|error| format!("Could not check for newer backups: {error}\n"));
+                yes.confirm(&format!("{newer_backup_warnings}{warning}"), "take-over")?;
 
-                let overview = api.call(backups::TAKE_OVER).await?;
+                let overview = api.call(backups::TAKE_OVER_TARGET).await?;
                 let message = "This fleet now owns the target. Start backups with `bulkhead backup start --all`.\n";
-                Ok(Output::new(outdated_warnings + message, &overview))
+                Ok(Output::new(newer_backup_warnings + message, &overview))
             }
             Self::Start { scope, wait } => start(api, &scope.resolve(api).await?, wait).await,
             Self::Stop { scope } => {
@@ -258,7 +258,7 @@ impl Command {
                     Some(account) => vec![api.call(backups::LIST_STORED_FOR_ACCOUNT.with_ids(&account)).await?],
                     None => list_stored_backups(api).await?,
                 };
-                Ok(Output::formatted(stored_text, &stored_backups))
+                Ok(Output::formatted(stored_backups_text, &stored_backups))
             }
             Self::Restore(restore) => restore.run(api).await,
             Self::Drill { account, to, wait } => {
@@ -275,7 +275,7 @@ impl Command {
             Self::Remove { account, yes } => {
                 let name = api.account_names([account]).await.label_for(account);
                 yes.confirm(&format!("This permanently deletes all backups of account {name}."), &account.to_string())?;
-                api.call(backups::DELETE_ALL.with_ids(&account)).await?;
+                api.call(backups::DELETE_ACCOUNT_BACKUPS.with_ids(&account)).await?;
                 Ok(Output::message(format!("Deleted all backups of account {name}.")))
             }
         }
@@ -284,21 +284,21 @@ impl Command {
 
 async fn backups_output(api: &Connection, overview: BackupOverview) -> Output {
     let mut ids: Vec<_> = overview.accounts.iter().map(|backup| backup.account_id).collect();
-    ids.extend(overview.last_good_drill.as_ref().map(|drill| drill.account_id));
+    ids.extend(overview.last_successful_drill.as_ref().map(|drill| drill.account_id));
     let names = api.account_names(ids).await;
-    Output::new(list_text(&overview, &names), &overview)
+    Output::new(format_backup_overview(&overview, &names), &overview)
 }
 
-/// Returns the URL of a backup target, or `None` if `to` is a directory. `http://` is assumed for a localhost address
-/// without a scheme.
-fn target_url(to: &str) -> Option<String> {
-    if to.starts_with("localhost:") || to.starts_with("127.0.0.1:") {
-        return Some(format!("http://{to}"));
+/// Returns the URL of a backup target, or `None` if `location` is a directory. `http://` is assumed for a localhost
+/// address without a scheme.
+fn target_url(location: &str) -> Option<String> {
+    if location.starts_with("localhost:") || location.starts_with("127.0.0.1:") {
+        return Some(format!("http://{location}"));
     }
-    to.contains("://").then(|| to.to_owned())
+    location.contains("://").then(|| location.to_owned())
 }
 
-impl Target {
+impl TargetOptions {
     fn into_backup_target(self) -> Result<BackupTarget, CliError> {
         let to_absolute_path = |file: String| match std::path::absolute(Path::new(&file)) {
             Ok(path) => Ok(path.to_string_lossy().into_owned()),
@@ -322,7 +322,7 @@ impl Target {
     }
 }
 
-impl Scope {
+impl ScopeOptions {
     async fn resolve(self, api: &Connection) -> Result<BackupScope, CliError> {
         Ok(match (self.account, self.cell) {
             (Some(account), _) => BackupScope::Account(api.call(accounts::SHOW.with_ids(&account)).await?.account_id),
@@ -337,18 +337,18 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
     let clock = Clock::system();
     let mut overview: BackupOverview = api.call_with_body(backups::START, scope).await?;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let due_by_account: BTreeMap<_, _> =
+    let due_time_by_account: BTreeMap<_, _> =
         overview.accounts.iter().map(|backup| (backup.account_id, backup.due_at)).collect();
 
     let is_running = |backup: &AccountBackupStatus| {
         backup.last_error.is_none()
-            && due_by_account
+            && due_time_by_account
                 .get(&backup.account_id)
-                .is_some_and(|due| backup.last_point.as_ref().is_none_or(|last| last.at < *due))
+                .is_some_and(|due| backup.last_backup.as_ref().is_none_or(|last| last.at < *due))
     };
 
     let mut progress = Progress::start();
-    let total = due_by_account.len() as u64;
+    let total = due_time_by_account.len() as u64;
     while overview.accounts.iter().any(is_running) && clock.now() < deadline {
         let running_count = overview.accounts.iter().map(|backup| u64::from(is_running(backup))).sum::<u64>();
         let progress_amount = match overview.accounts.as_slice() {
@@ -359,22 +359,22 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
         progress.update("Backing up", progress_amount);
         tokio::time::sleep(RECONCILE_INTERVAL).await;
         overview = api.call(backups::LIST).await?;
-        overview.accounts.retain(|backup| due_by_account.contains_key(&backup.account_id));
+        overview.accounts.retain(|backup| due_time_by_account.contains_key(&backup.account_id));
     }
 
     drop(progress);
-    let ids: Vec<_> = due_by_account.keys().copied().collect();
+    let ids: Vec<_> = due_time_by_account.keys().copied().collect();
     let names = api.account_names(ids.clone()).await;
     let listed_accounts: BTreeSet<_> = overview.accounts.iter().map(|backup| backup.account_id).collect();
-    for account in due_by_account.keys().filter(|account| !listed_accounts.contains(account)) {
+    for account in due_time_by_account.keys().filter(|account| !listed_accounts.contains(account)) {
         let name = names.label_for(*account);
         eprintln!("Could not confirm the backup of account {name}: its backups were stopped, or it was purged.");
     }
 
-    let has_failed = listed_accounts.len() < due_by_account.len()
+    let has_failed = listed_accounts.len() < due_time_by_account.len()
         || overview.accounts.iter().any(|backup| backup.last_error.is_some() || wait.wait > 0 && is_running(backup));
-    let output =
-        Output::new(accounts_text(&overview.accounts, &names), &overview.accounts).with_exit_status(has_failed.into());
+    let output = Output::new(format_backup_statuses(&overview.accounts, &names), &overview.accounts)
+        .with_exit_status(has_failed.into());
     super::damage::fail_if_damaged(api, &ids, output).await
 }
 
@@ -431,8 +431,8 @@ impl Restore {
                 RestoreKind::Objects {
                     bucket,
                     prefix: self.key.or(self.prefix).unwrap_or_default(),
-                    is_one_key: is_single_key,
-                    into: destination_bucket,
+                    is_single_key,
+                    destination_bucket,
                 }
             }
         };
@@ -449,7 +449,7 @@ impl Restore {
             return wait_and_report(api, vec![restore], String::new(), self.wait).await;
         }
 
-        let selection = backup_selection::select(api, self.cell.as_ref()).await?;
+        let selection = backup_selection::select_accounts_to_restore(api, self.cell.as_ref()).await?;
         let mut restores = Vec::new();
         let mut errors = selection.failures;
         for account in selection.accounts {
@@ -490,25 +490,25 @@ async fn start_restore(
     api.call(backups::LAST_RESTORE.with_ids(&account)).await.ok().filter(is_matching_restore).ok_or(error)
 }
 
-fn list_text(overview: &BackupOverview, names: &AccountNames) -> String {
+fn format_backup_overview(overview: &BackupOverview, names: &AccountNames) -> String {
     let Some(target) = &overview.target else {
         return "No backup target is set. Set one with `bulkhead backup target`.\n".into();
     };
-    let BackupTarget { location: to, interval_hours, full_interval_days: full_days, keep_days, .. } = target;
-    let format_scope = |format_scope: &BackupScope| {
-        if let BackupScope::Cell(cell) = format_scope { format!("in cell {cell}") } else { "all".into() }
+    let BackupTarget { location, interval_hours, full_interval_days, keep_days, .. } = target;
+    let format_scope = |scope: &BackupScope| {
+        if let BackupScope::Cell(cell) = scope { format!("in cell {cell}") } else { "all".into() }
     };
     let scopes: Vec<_> = overview.scopes.iter().map(format_scope).collect();
     let drill = overview
-        .last_good_drill
+        .last_successful_drill
         .as_ref()
         .map(|drill| format!("{}  {}", format_time(drill.started_at), describe_restore(drill, names).trim_end()));
 
     let interval = format_count(interval_hours, "hour");
-    let full_interval = format_count(full_days, "day");
+    let full_interval = format_count(full_interval_days, "day");
     let retention = format_count(keep_days, "day");
     let summary = key_value_lines(&[
-        ("target", to.clone()),
+        ("target", location.clone()),
         ("schedule", format!("every {interval}, full backup every {full_interval}, kept for {retention}")),
         ("new accounts included", if scopes.is_empty() { "none".into() } else { scopes.join(", ") }),
         ("last successful drill", drill.unwrap_or_else(|| "none".into())),
@@ -516,13 +516,13 @@ fn list_text(overview: &BackupOverview, names: &AccountNames) -> String {
 
     match &overview.read_only_reason {
         Some(reason) => format!("{summary}\nThe target is read-only: {reason}.\n"),
-        None => format!("{summary}\n{}", accounts_text(&overview.accounts, names)),
+        None => format!("{summary}\n{}", format_backup_statuses(&overview.accounts, names)),
     }
 }
 
-fn accounts_text(accounts: &[AccountBackupStatus], names: &AccountNames) -> String {
+fn format_backup_statuses(accounts: &[AccountBackupStatus], names: &AccountNames) -> String {
     let format_row = |backup: &AccountBackupStatus| {
-        let [backup_time, objects, size, written] = backup.last_point.as_ref().map_or_else(
+        let [backup_time, objects, size, written] = backup.last_backup.as_ref().map_or_else(
             || ["none", "", "", ""].map(str::to_owned),
             |last| {
                 [
@@ -550,13 +550,14 @@ fn accounts_text(accounts: &[AccountBackupStatus], names: &AccountNames) -> Stri
     render_table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, empty_message)
 }
 
-fn stored_text(stored_backups: &[StoredBackups]) -> String {
+fn stored_backups_text(stored_backups: &[StoredBackups]) -> String {
     let points = stored_backups
         .iter()
         .flat_map(|account_backups| account_backups.points.iter().map(move |point| (account_backups, point)));
     let rows = points.map(|(account_backups, point)| {
         [
-            backup_selection::label(account_backups) + if account_backups.purged { " (purged)" } else { "" },
+            backup_selection::account_label_from_backup(account_backups)
+                + if account_backups.purged { " (purged)" } else { "" },
             format_time(point.at),
             point.cell.to_string(),
             point.objects.to_string(),
@@ -572,10 +573,9 @@ fn stored_text(stored_backups: &[StoredBackups]) -> String {
         "No backups found in the target.",
     );
 
-    stored_backups
-        .iter()
-        .flat_map(|account_backups| &account_backups.damaged_files)
-        .fold(text, |text, damage| format!("{text}{damage}; later backups in the same chain cannot be restored.\n"))
+    stored_backups.iter().flat_map(|account_backups| &account_backups.damaged_files).fold(text, |text, damaged_file| {
+        format!("{text}{damaged_file}; later backups in the same chain cannot be restored.\n")
+    })
 }
 
 #[cfg(test)]

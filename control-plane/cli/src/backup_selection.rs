@@ -17,7 +17,7 @@ pub struct RestoreSelection {
 
 /// Formats the account's name and id. The name is taken from the backup, because the account may no longer be in the
 /// fleet.
-pub fn label(StoredBackups { account_id, display_name, .. }: &StoredBackups) -> String {
+pub fn account_label_from_backup(StoredBackups { account_id, display_name, .. }: &StoredBackups) -> String {
     display_name.as_ref().map_or_else(|| account_id.to_string(), |name| crate::names::account_label(name, *account_id))
 }
 
@@ -26,11 +26,11 @@ pub async fn list_stored_backups(api: &Connection) -> Result<Vec<StoredBackups>,
     api.fetch_all_pages(|| backups::LIST_STORED.without_ids(), |account_backups| account_backups.account_id).await
 }
 
-/// Returns a warning line for each account that another fleet has backed up since the account was restored here, as
-/// happens after a restore rehearsal.
-pub async fn outdated_account_warnings(api: &Connection) -> Result<String, CliError> {
+/// Returns a warning line for each account that another fleet has backed up since the account was restored in this
+/// fleet. This happens if the restore was only a test and the original fleet kept running.
+pub async fn newer_backup_warnings(api: &Connection) -> Result<String, CliError> {
     let backed_up_accounts =
-        api.call(backups::LIST).await?.accounts.into_iter().filter(|backup| backup.last_point.is_some());
+        api.call(backups::LIST).await?.accounts.into_iter().filter(|backup| backup.last_backup.is_some());
     let backed_up_accounts: Vec<_> = backed_up_accounts.map(|backup| backup.account_id).collect();
 
     let mut lines = String::new();
@@ -39,7 +39,8 @@ pub async fn outdated_account_warnings(api: &Connection) -> Result<String, CliEr
         .iter()
         .filter(|backups| backups.cell.is_some() && !backed_up_accounts.contains(&backups.account_id))
     {
-        let Some(restore) = api.find(backups::LAST_RESTORE.with_ids(&account_backups.account_id)).await? else {
+        let Some(restore) = api.call_optional(backups::LAST_RESTORE.with_ids(&account_backups.account_id)).await?
+        else {
             continue;
         };
         let newer_backup_time = account_backups
@@ -54,7 +55,7 @@ pub async fn outdated_account_warnings(api: &Connection) -> Result<String, CliEr
                 "Account {} lacks the changes in its backup of {}, which was taken after its restore. To get them, \
                  purge the account and restore it again before you start backups. The purge deletes everything that \
                  was written to the account in this fleet, so download that first.\n",
-                label(account_backups),
+                account_label_from_backup(account_backups),
                 format_time(backup_time)
             );
         }
@@ -64,7 +65,10 @@ pub async fn outdated_account_warnings(api: &Connection) -> Result<String, CliEr
 }
 
 /// Selects the accounts to restore: those that were lost with `only_cell`, or all lost accounts if it is `None`.
-pub async fn select(api: &Connection, only_cell: Option<&CellId>) -> Result<RestoreSelection, CliError> {
+pub async fn select_accounts_to_restore(
+    api: &Connection,
+    only_cell: Option<&CellId>,
+) -> Result<RestoreSelection, CliError> {
     let mut cells: Vec<Cell> = api.call(cells::LIST).await?;
     let mut lost_accounts = Vec::new();
     cells.retain(|cell| only_cell.is_none_or(|only_cell| *only_cell == cell.cell));
@@ -92,14 +96,15 @@ pub async fn select(api: &Connection, only_cell: Option<&CellId>) -> Result<Rest
     let has_write_off_list = only_cell.is_some() && cells.iter().any(is_removed);
     let mut not_written_off_notes = String::new();
 
-    for backups in
-        backups_by_account.into_values().filter(|backups| only_cell.is_none_or(|cell| may_have_been_in(backups, cell)))
+    for backups in backups_by_account
+        .into_values()
+        .filter(|backups| only_cell.is_none_or(|cell| may_have_been_in_cell(backups, cell)))
     {
         if !has_write_off_list || backups.purged {
             candidates.push(backups);
         } else if backups.cell.is_none() {
             let id = backups.account_id;
-            let name = label(&backups);
+            let name = account_label_from_backup(&backups);
             not_written_off_notes += &format!(
                 "Account {name} was not written off with this cell. If it is lost, run `bulkhead backup restore \
                  {id}`.\n"
@@ -107,28 +112,28 @@ pub async fn select(api: &Connection, only_cell: Option<&CellId>) -> Result<Rest
         }
     }
 
-    let selection = classify(candidates.iter());
+    let selection = select_restorable(candidates.iter());
     Ok(RestoreSelection { notes: selection.notes + &not_written_off_notes, ..selection })
 }
 
 /// Returns whether the account's last backup was made in the cell. Also returns true if all its backups are damaged,
 /// because the cell is then unknown.
-fn may_have_been_in(account_backups: &StoredBackups, cell: &CellId) -> bool {
+fn may_have_been_in_cell(account_backups: &StoredBackups, cell: &CellId) -> bool {
     account_backups.points.last().map_or(!account_backups.damaged_files.is_empty(), |last| last.cell == *cell)
 }
 
-fn classify<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> RestoreSelection {
+fn select_restorable<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> RestoreSelection {
     let mut selection = RestoreSelection::default();
     for account_backups in candidates {
-        let StoredBackups { account_id, points, damaged_files: damaged, purged, cell, .. } = account_backups;
-        let account = format!("Account {}", label(account_backups));
+        let StoredBackups { account_id, points, damaged_files, purged, cell, .. } = account_backups;
+        let account = format!("Account {}", account_label_from_backup(account_backups));
         if let Some(cell) = cell {
             selection.notes += &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
         } else if *purged {
             selection.notes +=
                 &format!("{account} was deleted. To restore it anyway, run `bulkhead backup restore {account_id}`.\n");
         } else if points.is_empty() {
-            let reason = damaged.first().map_or("it has no complete backup", String::as_str);
+            let reason = damaged_files.first().map_or("it has no complete backup", String::as_str);
             selection.failures += &format!("{account} was not restored: {reason}\n");
         } else {
             selection.accounts.push(*account_id);
@@ -185,11 +190,11 @@ mod tests {
         let failed_over =
             StoredBackups { points: vec![later_dated_point, point.clone()], ..make_backups(4, "failed-over") };
         assert!(
-            may_have_been_in(&failed_over, &point.cell),
+            may_have_been_in_cell(&failed_over, &point.cell),
             "the cell of the newest chain must be used, even if an older chain has a later timestamp"
         );
 
-        let RestoreSelection { accounts, failures, notes } = classify(candidates.iter());
+        let RestoreSelection { accounts, failures, notes } = select_restorable(candidates.iter());
         assert_eq!(accounts, [candidates[0].account_id]);
         assert!(notes.contains(&format!("erased ({}) was deleted", candidates[1].account_id)), "{notes}");
         assert!(notes.contains(&format!("alive ({}) exists in cell c1", candidates[2].account_id)), "{notes}");

@@ -82,7 +82,8 @@ struct BlueprintSummary<'a> {
 /// Estimated resource needs and repair times of a cell that is filled to capacity.
 #[derive(Serialize)]
 struct Sizing {
-    raw_per_usable: f64,
+    #[serde(rename = "raw_per_usable")]
+    raw_to_usable_ratio: f64,
     node_disk_bytes: u64,
     node_memory_bytes: u64,
     disk_repair_seconds: u64,
@@ -93,7 +94,7 @@ impl<'a> BlueprintSummary<'a> {
     fn new(blueprint: &'a Blueprint) -> Self {
         let repair_times = blueprint.repair_times();
         let sizing = Sizing {
-            raw_per_usable: blueprint.raw_to_usable_ratio(),
+            raw_to_usable_ratio: blueprint.raw_to_usable_ratio(),
             node_disk_bytes: blueprint.disk_space_bytes(),
             node_memory_bytes: blueprint.memory_bytes(),
             disk_repair_seconds: repair_times.disk.as_secs(),
@@ -107,10 +108,10 @@ impl<'a> BlueprintSummary<'a> {
 impl Command {
     /// # Errors
     /// Fails if the file cannot be read or is not a valid blueprint.
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::Fit { name, nodes_per_az, erasure } => {
-                let hosts = settings.connect()?.call(hosts::LIST).await?;
+                let hosts = options.connect()?.call(hosts::LIST).await?;
                 let blueprint = fit::propose_blueprint_with_scheme(name.as_str(), &hosts, nodes_per_az, erasure)
                     .map_err(CliError::Failed)?;
                 let text =
@@ -194,7 +195,7 @@ fn nodes_text(blueprint: &Blueprint) -> String {
     format!("{} in {}", blueprint.node_count(), format_count(blueprint.topology.azs.len(), "AZ"))
 }
 
-fn format_rounded_up(time: Duration) -> String {
+fn format_duration_rounded_up(time: Duration) -> String {
     match time.as_secs().div_ceil(60) {
         minutes @ ..180 => format_count(minutes, "minute"),
         minutes => format_count(minutes.div_ceil(60), "hour"),
@@ -237,9 +238,9 @@ fn machine_text(blueprint: &Blueprint) -> String {
 fn redundancy_row(blueprint: &Blueprint) -> (&'static str, String) {
     match blueprint.redundancy {
         Redundancy::Replicate { copies } => ("copies", copies.to_string()),
-        Redundancy::Erasure(ErasureConfig { scheme, after_seconds, blob_bytes_min }) => {
+        Redundancy::Erasure(ErasureConfig { scheme, coding_delay_seconds, blob_bytes_min }) => {
             let size = format_bytes(blob_bytes_min);
-            let age = format_rounded_up(Duration::from_secs(after_seconds));
+            let age = format_duration_rounded_up(Duration::from_secs(coding_delay_seconds));
             ("coding", format!("{scheme} for objects of {size} or more, after {age}; otherwise 3 copies"))
         }
     }
@@ -273,13 +274,16 @@ pub fn format_blueprint(blueprint: &Blueprint) -> String {
         ("memory", format!("{} per node", format_bytes(blueprint.memory_bytes()))),
         (
             "disk repair",
-            format!("about {} at half load, assuming {disk_rate}/s per disk", format_rounded_up(repair_times.disk)),
+            format!(
+                "about {} at half load, assuming {disk_rate}/s per disk",
+                format_duration_rounded_up(repair_times.disk)
+            ),
         ),
         (
             "node repair",
             format!(
                 "about {} at half load, assuming a network of {network_rate}/s",
-                format_rounded_up(repair_times.node)
+                format_duration_rounded_up(repair_times.node)
             ),
         ),
     ])
@@ -290,7 +294,7 @@ mod tests {
     use super::*;
     use clap::Parser as _;
 
-    fn settings() -> GlobalOptions {
+    fn options() -> GlobalOptions {
         crate::Arguments::parse_from(["bulkhead", "status"]).settings
     }
 
@@ -301,18 +305,18 @@ mod tests {
     #[tokio::test]
     async fn show_canonical_and_print_agree_on_blueprint_hash() {
         let blueprint = read(&blueprint_path("aws-small.toml")).expect("valid");
-        let output = Command::Show { file: blueprint_path("aws-small.toml") }.run(&settings()).await.expect("valid");
+        let output = Command::Show { file: blueprint_path("aws-small.toml") }.run(&options()).await.expect("valid");
         assert!(output.render(false).contains(&blueprint.hash()) && output.render(true).contains(&blueprint.hash()));
 
         let canonical_json = Command::Canonical { file: blueprint_path("aws-small.toml") }
-            .run(&settings())
+            .run(&options())
             .await
             .expect("valid")
             .render(false);
 
         assert_eq!(Blueprint::parse_canonical(&canonical_json).expect("canonical").hash(), blueprint.hash());
         let source = Command::Print { file: "aws-small".into() }
-            .run(&settings())
+            .run(&options())
             .await
             .expect("the blueprint is built in")
             .render(false);
@@ -331,7 +335,7 @@ mod tests {
     #[tokio::test]
     async fn error_for_missing_blueprint_includes_file_name() {
         let error = Command::Show { file: blueprint_path("none.toml") }
-            .run(&settings())
+            .run(&options())
             .await
             .expect_err("the file does not exist")
             .to_string();

@@ -239,18 +239,20 @@ impl Command {
             Self::Retire { cell, yes: confirmation, wait } => {
                 remove_cell(api, &cell, cells::RETIRE, confirmation, wait).await
             }
-            Self::WriteOff { cell, name, discard_writes: true, .. } => {
-                write_off::discard_writes(api, &cell, name).await
+            Self::WriteOff { cell, name: confirmation, discard_writes: true, .. } => {
+                write_off::discard_unsent_writes(api, &cell, confirmation).await
             }
-            Self::WriteOff { cell, name, wait, .. } => write_off::start(api, &cell, name, wait).await,
-            Self::Recover { cell, accept_incomplete, name, wait } => {
-                cell_recovery::run(api, &cell, &accept_incomplete, name, wait).await
+            Self::WriteOff { cell, name: confirmation, wait, .. } => {
+                write_off::start(api, &cell, confirmation, wait).await
+            }
+            Self::Recover { cell, accept_incomplete, name: confirmation, wait } => {
+                cell_recovery::run(api, &cell, &accept_incomplete, confirmation, wait).await
             }
             Self::WrittenOff { cell } => write_off::list(api, &cell).await,
             Self::Show { cell } => show(api, &cell).await,
             Self::Damaged { cell } => damage::list(api, cell).await,
             Self::Certificate { cell } => {
-                let document = api.text(cells::CERTIFICATE.with_ids(&cell)).await?;
+                let document = api.call_for_text(cells::CERTIFICATE.with_ids(&cell)).await?;
                 let json: serde_json::Value = serde_json::from_str(&document).unwrap_or_default();
                 Ok(Output::new(document, &json))
             }
@@ -258,14 +260,19 @@ impl Command {
                 let document = std::fs::read_to_string(&certificate)
                     .map_err(|error| CliError::Failed(format!("{} cannot be read: {error}", certificate.display())))?;
                 let document = document.trim_start_matches('\u{feff}').to_owned();
-                cell_output(api.send_text(cells::SET_CERTIFICATE.with_ids(&cell), document).await?)
+                cell_output(api.send_raw_json(cells::SET_CERTIFICATE.with_ids(&cell), document).await?)
             }
             Self::Close { cell } => cell_output(api.call(cells::CLOSE.with_ids(&cell)).await?),
             Self::Open { cell } => cell_output(api.call(cells::OPEN.with_ids(&cell)).await?),
             Self::Drain { cell, yes: confirmation, wait } => {
                 confirmation
                     .confirm(&format!("This moves all accounts out of cell {cell} and closes it permanently."))?;
-                damage::check_drain(api, &cell, cell_output(moves::drain(api, &cell, wait).await?)?).await
+                damage::fail_if_drained_accounts_damaged(
+                    api,
+                    &cell,
+                    cell_output(moves::drain(api, &cell, wait).await?)?,
+                )
+                .await
             }
             Self::ReplaceNode(replace) => replace.run(api).await,
             Self::Load { cell } => load::show(api, &cell).await,
@@ -276,19 +283,19 @@ impl Command {
             Self::Lifecycle { cell } => lifecycle::show(api, &cell).await,
             Self::Quarantine { cell } => quarantine::list(api, &cell).await,
             Self::Lift { cell, shape } => quarantine::lift(api, &cell, &shape).await,
-            Self::List => Ok(Output::formatted(list_text, &api.call(cells::LIST).await?)),
+            Self::List => Ok(Output::formatted(format_cell_list, &api.call(cells::LIST).await?)),
         }
     }
 }
 
 fn cell_output(cell: Cell) -> Result<Output, CliError> {
-    Ok(Output::formatted(show_text, &cell))
+    Ok(Output::formatted(format_cell, &cell))
 }
 
 async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let details = api.call(cells::SHOW.with_ids(&cell)).await?;
     let storage = api.call(cells::STORAGE.with_ids(&cell)).await?;
-    let text = format!("{}\n{}", show_text(&details), storage::format_storage(cell, &storage));
+    let text = format!("{}\n{}", format_cell(&details), storage::format_storage(cell, &storage));
     Ok(Output::new(text, &CellWithStorage { cell: details, storage }))
 }
 
@@ -316,14 +323,14 @@ async fn remove_cell(
     if confirmation.will_prompt() {
         let details = api.call(cells::SHOW.with_ids(&cell)).await?;
         confirmation
-            .confirm(&format!("{}\nThis removes the cell, including its machines and files.", show_text(&details)))?;
+            .confirm(&format!("{}\nThis removes the cell, including its machines and files.", format_cell(&details)))?;
     }
     let started_operation = api.call(endpoint.with_ids(cell)).await?;
-    let finished_operation = operation::watch(api, started_operation, wait, "").await?;
-    Ok(Output::formatted(operation::format_after_watch, &finished_operation))
+    let watched_operation = operation::watch(api, started_operation, wait, "").await?;
+    Ok(Output::formatted(operation::format_after_watch, &watched_operation))
 }
 
-fn list_text(cells: &[Cell]) -> String {
+fn format_cell_list(cells: &[Cell]) -> String {
     let format_row = |cell: &Cell| {
         [
             cell.cell.to_string(),
@@ -332,7 +339,7 @@ fn list_text(cells: &[Cell]) -> String {
             cell.region.clone(),
             fleet::format_certificate(&cell.certificate),
             cell.nodes.len().to_string(),
-            cell.accounts.to_string(),
+            cell.account_count.to_string(),
             format_time(cell.created_at),
         ]
     };
@@ -347,19 +354,19 @@ fn list_text(cells: &[Cell]) -> String {
 }
 
 /// Formats one cell and its nodes.
-pub fn show_text(cell: &Cell) -> String {
+pub fn format_cell(cell: &Cell) -> String {
     let mut rows = vec![
         ("cell", cell.cell.to_string()),
         ("state", fleet::format_state(&cell.state, cell.down_reason.as_ref())),
         ("blueprint", format!("{} ({})", cell.blueprint, cell.blueprint_hash)),
         ("region", cell.region.clone()),
         ("certificate", fleet::format_certificate(&cell.certificate)),
-        ("accounts", cell.accounts.to_string()),
+        ("accounts", cell.account_count.to_string()),
         ("accepts accounts", cell.closed_reason.clone().map_or_else(|| "yes".into(), |reason| format!("no: {reason}"))),
         ("created", format_time(cell.created_at)),
     ];
 
-    if let CellState::Failed { why: reason } = &cell.state {
+    if let CellState::Failed { reason } = &cell.state {
         rows.push(("cause", reason.clone()));
     }
     if let Some(replacement) = &cell.replacement {

@@ -17,15 +17,15 @@ const DIRECTORY_ON_HOLD_NOTE: &str = "The directory is still being recovered. Ac
 pub async fn run(
     api: &Connection,
     cell: &CellId,
-    accepted_accounts: &[AccountId],
+    accepted_incomplete_accounts: &[AccountId],
     confirmation: TypedConfirmation,
     wait: WaitOption,
 ) -> Result<Output, CliError> {
-    for account in accepted_accounts {
+    for account in accepted_incomplete_accounts {
         api.call_with_body(cell_recovery::ACCEPT_INCOMPLETE_ACCOUNT.with_ids(&cell), account).await?;
     }
 
-    if let Some(plan) = find_plan(api, cell, Duration::from_secs(wait.wait)).await? {
+    if let Some(plan) = fetch_recovery_plan(api, cell, Duration::from_secs(wait.wait)).await? {
         confirmation.confirm(&confirmation_text(cell, &plan), cell.as_str())?;
         let plan = api.call_with_body(cell_recovery::START.with_ids(&cell), &plan).await?;
         if wait.wait == 0 {
@@ -39,14 +39,14 @@ pub async fn run(
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     loop {
-        let timeout_error = match api.call(cell_recovery::SHOW.with_ids(&cell)).await {
+        let error_if_timed_out = match api.call(cell_recovery::SHOW.with_ids(&cell)).await {
             Ok(None) => {
                 let message =
                     format!("cell {cell} needs no recovery, because a majority of its voters have their data");
                 return Err(CliError::Failed(message));
             }
-            Ok(Some(recovery)) if recovery.is_finished || !recovery.blocked.is_empty() => {
-                let mut text = summary(cell, &recovery);
+            Ok(Some(recovery)) if recovery.is_finished || !recovery.blocked_accounts.is_empty() => {
+                let mut text = recovery_summary(cell, &recovery);
                 if !api.call(endpoints::recovery::SHOW).await?.is_complete {
                     text += DIRECTORY_ON_HOLD_NOTE;
                 }
@@ -58,7 +58,7 @@ pub async fn run(
         };
 
         if clock.now() >= deadline {
-            return Err(timeout_error);
+            return Err(error_if_timed_out);
         }
         clock.sleep_coarse(RECONCILE_INTERVAL).await;
     }
@@ -66,7 +66,11 @@ pub async fn run(
 
 /// Returns the recovery plan, or `None` if the cell is working. Retries, because a surviving node takes a few seconds
 /// to notice that it has lost its majority.
-async fn find_plan(api: &Connection, cell: &CellId, timeout: Duration) -> Result<Option<CellRecoveryPlan>, CliError> {
+async fn fetch_recovery_plan(
+    api: &Connection,
+    cell: &CellId,
+    timeout: Duration,
+) -> Result<Option<CellRecoveryPlan>, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + timeout;
     loop {
@@ -93,13 +97,13 @@ fn confirmation_text(cell: &CellId, plan: &CellRecoveryPlan) -> String {
          These nodes can never rejoin the cell: {}\n\
          If one of them still has its index, start it instead. By continuing, you confirm that none of them is \
          serving clients.",
-        plan.source,
+        plan.source_node,
         format_time(plan.last_change_at),
         node_names(cell, &plan.expelled)
     )
 }
 
-fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
+fn recovery_summary(cell: &CellId, recovery: &CellRecovery) -> String {
     let mut lines = vec![
         format!(
             "Cell {cell} was recovered at {}. Changes after {} may be missing.",
@@ -116,7 +120,7 @@ fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
         ));
     }
 
-    for blocked in &recovery.blocked {
+    for blocked in &recovery.blocked_accounts {
         lines.push(format!("Account {} is out of service, because {}.", blocked.account_id, blocked.reason));
     }
 

@@ -1,6 +1,6 @@
 //! Finds the control plane (from options, the environment or the data directory) and calls its API.
 
-use super::{CliError, GLOBAL_OPTIONS};
+use super::{CliError, GLOBAL_OPTIONS_HEADING};
 use crate::{
     endpoints::accounts,
     limits::{API_RESPONSE_BYTES_MAX, DEFAULT_API_PORT},
@@ -10,7 +10,7 @@ use crate::{
 use bulkhead_api::Account;
 use bulkhead_control_plane::{
     http::{
-        endpoint::{EndpointSpec, Target},
+        endpoint::{EndpointSpec, ResolvedEndpoint},
         openapi,
     },
     limits::CLI_REQUEST_TIMEOUT,
@@ -19,14 +19,14 @@ use bulkhead_control_plane::{
 use bulkhead_hosting::{
     host_dir::{self, HostDir},
     process::ProcessManager,
+    process_record::ProcessRole,
     protocol::ports,
-    run_file::ProcessRole,
 };
 use bulkhead_model::{
     AccountId,
     api::{
-        control_plane::{IDEMPOTENCY_KEY, TlsCertificate},
-        error::{ApiError, UNAVAILABLE},
+        control_plane::{IDEMPOTENCY_KEY_HEADER, TlsCertificateInfo},
+        error::{ApiError, UNAVAILABLE_CODE},
     },
 };
 use bulkhead_service::{
@@ -58,41 +58,41 @@ pub struct GlobalOptions {
     /// Data directory of the fleet on this machine.
     ///
     /// On a host, /var/lib/bulkhead/host is used if the default directory does not exist.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_DATA", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_DATA", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
     pub data: PathBuf,
     /// Address of the control plane API, such as localhost:9002.
     ///
     /// Separate multiple addresses with commas; they are tried in order. Default: the addresses recorded in the data
     /// directory.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
     pub endpoint: Option<String>,
     /// File containing the API token.
     ///
     /// Default: `<data>/admin.token`, or the session from `bulkhead login`.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// CA certificate for mutual TLS.
     ///
     /// The three TLS options default to the files in `<data>/tls`, if they exist.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TLS_CA", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
     /// Client certificate for mutual TLS.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TLS_CERT", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// Private key of the client certificate.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TLS_KEY", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
     /// Unique string that makes a change safe to retry.
     ///
     /// A change that is retried with the same key is applied only once. Default: a random key.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_IDEMPOTENCY_KEY", value_name = "KEY")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "BULKHEAD_IDEMPOTENCY_KEY", value_name = "KEY")]
     pub idempotency_key: Option<String>,
 }
 
 impl GlobalOptions {
     /// Replaces the default data directory with the host agent's directory if this machine has joined a fleet as a
     /// host, or is about to (`becomes_host`).
-    pub fn with_host_defaults(self, becomes_host: bool) -> Self {
+    pub fn with_host_data_dir_default(self, becomes_host: bool) -> Self {
         let is_host = || !self.data.exists() && HostDir::exists_at(Path::new(host_dir::DEFAULT_DIR));
         if self.data == Path::new(DEFAULT_DATA_DIR) && (becomes_host || is_host()) {
             Self { data: host_dir::DEFAULT_DIR.into(), ..self }
@@ -101,16 +101,16 @@ impl GlobalOptions {
         }
     }
 
-    /// The fleet's processes on this machine.
-    pub fn processes(&self) -> ProcessManager {
+    /// Returns the manager of the fleet's processes on this machine.
+    pub fn process_manager(&self) -> ProcessManager {
         ProcessManager::new(self.data.join("run"))
     }
 
     /// Returns whether an option or a local data directory selects a fleet. If so, a session saved by `bulkhead login`
     /// is never used, even if the selected fleet has no token, because the session may belong to another fleet.
     pub(crate) fn selects_fleet(&self) -> bool {
-        let has_data = self.data != Path::new(DEFAULT_DATA_DIR) || !matches!(self.data.try_exists(), Ok(false));
-        has_data || self.endpoint.is_some() || self.token_file.is_some() || self.tls_cert.is_some()
+        let selects_data_dir = self.data != Path::new(DEFAULT_DATA_DIR) || !matches!(self.data.try_exists(), Ok(false));
+        selects_data_dir || self.endpoint.is_some() || self.token_file.is_some() || self.tls_cert.is_some()
     }
 
     /// Creates a connection to the control plane. Nothing is sent yet.
@@ -136,7 +136,7 @@ impl GlobalOptions {
             Some(endpoint) => {
                 resolve_addresses(endpoint).ok_or_else(|| CliError::InvalidEndpoint { endpoint: endpoint.clone() })?
             }
-            None => self.local_control_planes()?,
+            None => self.local_api_addresses()?,
         };
 
         let tls = self.mutual_tls()?;
@@ -166,10 +166,10 @@ impl GlobalOptions {
 
         let endpoint = self.endpoint.clone().unwrap_or_default();
         if endpoint.starts_with("http://") {
-            return if explicit_files.is_some() { Err(CliError::TlsUnused { endpoint }) } else { Ok(None) };
+            return if explicit_files.is_some() { Err(CliError::TlsWithHttpEndpoint { endpoint }) } else { Ok(None) };
         }
 
-        let files = explicit_files.or_else(|| certificates::find(&self.data));
+        let files = explicit_files.or_else(|| certificates::find_for_mutual_tls(&self.data));
         if files.is_none() && endpoint.starts_with("https://") {
             return Err(CliError::TlsMissing { endpoint });
         }
@@ -178,21 +178,22 @@ impl GlobalOptions {
 
     /// Returns the API addresses of the control plane nodes on this machine, running ones first. On a host, returns the
     /// addresses that the host has recorded.
-    fn local_control_planes(&self) -> Result<Vec<SocketAddr>, CliError> {
+    fn local_api_addresses(&self) -> Result<Vec<SocketAddr>, CliError> {
         let host_dir = HostDir::new(&self.data)?;
         if let Some(identity) = host_dir.load_identity()? {
             return Ok(host_dir
-                .control_plane(&identity)?
+                .control_plane_addresses(&identity)?
                 .into_iter()
                 .map(|address| (address, ports::API).into())
                 .collect());
         }
 
-        let mut run_files = self.processes().list()?;
-        run_files.retain(|run| run.role == ProcessRole::ControlPlane);
-        run_files.sort_by_key(|run| !run.is_alive());
+        let mut processes = self.process_manager().list()?;
+        processes.retain(|process| process.role == ProcessRole::ControlPlane);
+        processes.sort_by_key(|process| !process.is_alive());
 
-        let api_addresses: Vec<_> = run_files.iter().filter_map(|run| run.addresses.get("api").copied()).collect();
+        let api_addresses: Vec<_> =
+            processes.iter().filter_map(|process| process.addresses.get("api").copied()).collect();
         Ok(if api_addresses.is_empty() { vec![loopback(DEFAULT_API_PORT)] } else { api_addresses })
     }
 }
@@ -231,7 +232,7 @@ pub struct Connection {
     session: Option<Arc<OperatorSession>>,
     idempotency_key: Option<String>,
     /// The TLS certificates that the CLI itself uses.
-    pub certificates_in_use: Vec<TlsCertificate>,
+    pub certificates_in_use: Vec<TlsCertificateInfo>,
 }
 
 impl Connection {
@@ -260,17 +261,20 @@ impl Connection {
     ///
     /// # Errors
     /// Fails with a [`CliError`] that contains the API's error message. The same applies to all calls below.
-    pub async fn call<A: DeserializeOwned>(&self, target: impl Into<Target<(), A>>) -> Result<A, CliError> {
+    pub async fn call<A: DeserializeOwned>(&self, target: impl Into<ResolvedEndpoint<(), A>>) -> Result<A, CliError> {
         let target = target.into();
-        // Send `null` for a POST, as earlier builds do. The server compares the bodies of requests that have the same
-        // idempotency key, so a retry from either build must match.
+        // Send the JSON body `null` for a POST, as earlier builds do. The server compares the bodies of requests that
+        // have the same idempotency key, so a retry must have the same body whichever build sends it.
         let body = if target.method == Method::POST { "null" } else { "" };
-        self.send_text(target, body.into()).await
+        self.send_raw_json(target, body.into()).await
     }
 
     /// Reads a resource. Returns `None` only if the control plane reports that it does not exist.
-    pub async fn find<A: DeserializeOwned>(&self, target: Target<(), A>) -> Result<Option<A>, CliError> {
-        match self.send_with_failover(target.method, &target.path, Bytes::new()).await {
+    pub async fn call_optional<A: DeserializeOwned>(
+        &self,
+        target: ResolvedEndpoint<(), A>,
+    ) -> Result<Option<A>, CliError> {
+        match self.send_to_any_node(target.method, &target.path, Bytes::new()).await {
             Err(ClientError::Rejected { status: http::StatusCode::NOT_FOUND, .. }) => Ok(None),
             response => response.and_then(|body| parse_body(&body)).map(Some).map_err(|error| self.to_cli_error(error)),
         }
@@ -278,22 +282,26 @@ impl Connection {
 
     pub async fn call_with_body<Q: Serialize, A: DeserializeOwned>(
         &self,
-        target: impl Into<Target<Q, A>>,
+        target: impl Into<ResolvedEndpoint<Q, A>>,
         body: &Q,
     ) -> Result<A, CliError> {
         let body = serde_json::to_string(body).expect("API types have string keys and plain values");
-        self.send_text(target.into(), body).await
+        self.send_raw_json(target.into(), body).await
     }
 
     /// Sends a JSON document unchanged.
-    pub async fn send_text<Q, A: DeserializeOwned>(&self, target: Target<Q, A>, body: String) -> Result<A, CliError> {
-        let response = self.send_with_failover(target.method, &target.path, body.into()).await;
+    pub async fn send_raw_json<Q, A: DeserializeOwned>(
+        &self,
+        target: ResolvedEndpoint<Q, A>,
+        body: String,
+    ) -> Result<A, CliError> {
+        let response = self.send_to_any_node(target.method, &target.path, body.into()).await;
         response.and_then(|response| parse_body(&response)).map_err(|error| self.to_cli_error(error))
     }
 
     /// Calls an endpoint and returns the response body without parsing it.
-    pub async fn text<A>(&self, target: Target<(), A>) -> Result<String, CliError> {
-        let response = self.send_with_failover(target.method, &target.path, Bytes::new()).await;
+    pub async fn call_for_text<A>(&self, target: ResolvedEndpoint<(), A>) -> Result<String, CliError> {
+        let response = self.send_to_any_node(target.method, &target.path, Bytes::new()).await;
         Ok(String::from_utf8_lossy(&response.map_err(|error| self.to_cli_error(error))?).into_owned())
     }
 
@@ -311,7 +319,7 @@ impl Connection {
     /// Reads a list that is paged by account id, until a page is empty.
     pub async fn fetch_all_pages<T: DeserializeOwned>(
         &self,
-        list_target: impl Fn() -> Target<(), Vec<T>>,
+        list_target: impl Fn() -> ResolvedEndpoint<(), Vec<T>>,
         account_id_of: fn(&T) -> AccountId,
     ) -> Result<Vec<T>, CliError> {
         let mut items = Vec::new();
@@ -326,7 +334,7 @@ impl Connection {
     }
 
     /// Streams a response body of any length to a file.
-    pub async fn download(&self, target: Target<(), ()>, file: &Path) -> Result<(), CliError> {
+    pub async fn download(&self, target: ResolvedEndpoint<(), ()>, file: &Path) -> Result<(), CliError> {
         let file_error = |error: std::io::Error| CliError::Failed(format!("{}: {error}", file.display()));
         let mut last_error = ClientError::InvalidRequest("no address is configured".into());
         for address in &self.addresses {
@@ -362,7 +370,7 @@ impl Connection {
 
     /// Tries the addresses in order, starting with the one that responded last. A change is sent to the next address
     /// only if the previous node certainly did not execute it, and it keeps the same idempotency key.
-    async fn send_with_failover(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
+    async fn send_to_any_node(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
         let idempotency_key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
         let idempotency_key =
             HeaderValue::try_from(idempotency_key).map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
@@ -404,7 +412,7 @@ impl Connection {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
         if *method != Method::GET {
-            headers.insert(IDEMPOTENCY_KEY, idempotency_key.clone());
+            headers.insert(IDEMPOTENCY_KEY_HEADER, idempotency_key.clone());
         }
 
         let response = self.client.call(request, CLI_REQUEST_TIMEOUT, API_RESPONSE_BYTES_MAX).await?;
@@ -425,7 +433,7 @@ impl Connection {
 /// Returns whether the control plane reports that it did not execute the request, as a node does when it is partitioned
 /// from the others.
 fn was_not_executed(error: &ClientError) -> bool {
-    matches!(error, ClientError::Rejected { error, .. } if error.code == UNAVAILABLE)
+    matches!(error, ClientError::Rejected { error, .. } if error.code == UNAVAILABLE_CODE)
 }
 
 fn parse_body<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
@@ -480,8 +488,8 @@ mod tests {
                 .expect("a free port")
                 .address
         };
-        let partitioned = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE)).await;
-        let indeterminate = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
+        let partitioned = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE_CODE)).await;
+        let outcome_unknown = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
         let healthy = serve(Router::new().route("/", post(async || Json(7)))).await;
         let send_change = async |addresses: [SocketAddr; 2]| {
             let connection = Connection::new(Client::new(None, None), addresses.to_vec(), Path::new("token"));
@@ -490,10 +498,10 @@ mod tests {
 
         assert_eq!(send_change([partitioned, healthy]).await, Ok(7));
         assert_eq!(send_change([loopback(1), healthy]).await, Ok(7));
-        assert_eq!(send_change([indeterminate, healthy]).await, Err("outcome_unknown".into()));
+        assert_eq!(send_change([outcome_unknown, healthy]).await, Err("outcome_unknown".into()));
         assert_eq!(
             send_change([partitioned, loopback(1)]).await,
-            Err(UNAVAILABLE.into()),
+            Err(UNAVAILABLE_CODE.into()),
             "an error response must take precedence over a connection error"
         );
     }
@@ -507,7 +515,7 @@ mod tests {
                 http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes).await.expect("a free port");
             let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
 
-            let result = connection.find(Endpoint::<(), u64>::get("/", "").into()).await;
+            let result = connection.call_optional(Endpoint::<(), u64>::get("/", "").into()).await;
 
             assert_eq!(result.ok(), expected, "{status}");
         }
@@ -517,7 +525,7 @@ mod tests {
     fn mutual_tls_is_used_if_set_by_options_or_data_directory() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data = dir.path().to_owned();
-        let settings = |endpoint: &str, files: [Option<&str>; 3]| {
+        let options = |endpoint: &str, files: [Option<&str>; 3]| {
             let [tls_ca, tls_cert, tls_key] = files.map(|file| file.map(PathBuf::from));
             let endpoint = (!endpoint.is_empty()).then(|| endpoint.to_owned());
             let data = data.clone();
@@ -526,7 +534,7 @@ mod tests {
 
         let all_files = [Some("ca"), Some("cert"), Some("key")];
         let selected_ca = |endpoint, files| {
-            let result = settings(endpoint, files).tls_config();
+            let result = options(endpoint, files).tls_config();
             result.map(|tls| tls.map(|tls| tls.ca)).map_err(|error| error.to_string())
         };
 

@@ -15,7 +15,7 @@ pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliE
 }
 
 /// Returns the damaged objects that `is_selected` accepts, except deleted ones.
-pub async fn fetch_objects(
+pub async fn fetch_damaged_objects(
     api: &Connection,
     is_selected: impl Fn(&DamagedObject) -> bool,
 ) -> Result<Vec<DamagedObject>, CliError> {
@@ -40,7 +40,7 @@ pub fn format_objects(objects: &[DamagedObject]) -> String {
 /// Makes the command fail if any of these transferred accounts has damaged objects, and lists the objects on standard
 /// error.
 pub async fn fail_if_damaged(api: &Connection, accounts: &[AccountId], output: Output) -> Result<Output, CliError> {
-    let damaged = fetch_objects(api, |object| accounts.contains(&object.account_id)).await?;
+    let damaged = fetch_damaged_objects(api, |object| accounts.contains(&object.account_id)).await?;
     if damaged.is_empty() {
         return Ok(output);
     }
@@ -50,7 +50,11 @@ pub async fn fail_if_damaged(api: &Connection, accounts: &[AccountId], output: O
 }
 
 /// Runs [`fail_if_damaged`] for the accounts that moved out of a drained cell.
-pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
+pub async fn fail_if_drained_accounts_damaged(
+    api: &Connection,
+    cell: &CellId,
+    output: Output,
+) -> Result<Output, CliError> {
     let overview = api.call(moves::LIST).await?;
     let completed_moves = overview
         .moves

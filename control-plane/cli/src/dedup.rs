@@ -3,7 +3,7 @@
 use crate::{
     CliError, Output,
     output::key_value_lines,
-    tenant::{S3Options, TenantSession},
+    tenant::{S3CommandContext, S3Options},
 };
 use bulkhead_archive::{Error, S3Url, dedup};
 use bulkhead_model::text::format_bytes;
@@ -13,13 +13,13 @@ use clap::{Args, Subcommand};
 pub enum Command {
     /// Deduplicate new objects in a bucket.
     #[command(after_help = "Example: bulkhead dedup enable s3://backups")]
-    Enable(Target),
+    Enable(BucketOptions),
     /// Stop deduplicating new objects in a bucket.
     #[command(after_help = "Example: bulkhead dedup disable s3://backups")]
-    Disable(Target),
+    Disable(BucketOptions),
     /// Show a bucket's setting, and its logical and stored bytes.
     #[command(after_help = "Example: bulkhead dedup status s3://backups")]
-    Status(Target),
+    Status(BucketOptions),
     /// Estimate how much space deduplication would save.
     ///
     /// Downloads the current version of each object and changes nothing. Specify a prefix to examine part of a large
@@ -34,7 +34,7 @@ pub enum Command {
 }
 
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct BucketOptions {
     /// The bucket, as `s3://BUCKET`.
     #[arg(value_parser = parse_bucket_url)]
     url: S3Url,
@@ -51,9 +51,9 @@ fn parse_bucket_url(text: &str) -> Result<S3Url, &'static str> {
 impl Command {
     pub async fn run(self) -> Result<Output, CliError> {
         match self {
-            Self::Enable(Target { url, s3 }) => s3.run(url, None, |session| set_enabled(session, true)).await,
-            Self::Disable(Target { url, s3 }) => s3.run(url, None, |session| set_enabled(session, false)).await,
-            Self::Status(Target { url, s3 }) => s3.run(url, None, status).await,
+            Self::Enable(BucketOptions { url, s3 }) => s3.run(url, None, |cx| set_enabled(cx, true)).await,
+            Self::Disable(BucketOptions { url, s3 }) => s3.run(url, None, |cx| set_enabled(cx, false)).await,
+            Self::Status(BucketOptions { url, s3 }) => s3.run(url, None, status).await,
             Self::Estimate { url, s3 } => s3.run(url, Some("Reading"), estimate).await,
         }
     }
@@ -63,17 +63,17 @@ fn state_label(enabled: bool) -> &'static str {
     if enabled { "enabled" } else { "disabled" }
 }
 
-fn set_enabled(session: &TenantSession, enabled: bool) -> Result<Output, Error> {
-    dedup::set_enabled(&session.bucket, enabled)?;
+fn set_enabled(cx: &S3CommandContext, enabled: bool) -> Result<Output, Error> {
+    dedup::set_enabled(&cx.bucket, enabled)?;
     Ok(Output::message(format!(
         "Deduplication is {} for new objects in {}. Existing objects are unchanged.",
         state_label(enabled),
-        session.url
+        cx.url
     )))
 }
 
-fn status(session: &TenantSession) -> Result<Output, Error> {
-    let status = dedup::status(&session.bucket)?;
+fn status(cx: &S3CommandContext) -> Result<Output, Error> {
+    let status = dedup::status(&cx.bucket)?;
     let mut rows = vec![("deduplication", state_label(status.enabled).to_owned())];
     if let Some((logical_size, stored_size)) = status.logical_bytes.zip(status.stored_bytes) {
         rows.extend([
@@ -86,15 +86,15 @@ fn status(session: &TenantSession) -> Result<Output, Error> {
     Ok(Output::new(key_value_lines(&rows), &status))
 }
 
-fn estimate(session: &TenantSession) -> Result<Output, Error> {
-    let estimate = dedup::estimate(&session.bucket, &session.url.path)?;
+fn estimate(cx: &S3CommandContext) -> Result<Output, Error> {
+    let estimate = dedup::estimate(&cx.bucket, &cx.url.path)?;
     let text = key_value_lines(&[
         ("objects", estimate.objects.to_string()),
         ("logical", format_bytes(estimate.logical_bytes)),
         ("estimated stored", format_bytes(estimate.estimated_stored_bytes)),
         ("estimated saving", format_saving(estimate.logical_bytes, estimate.estimated_stored_bytes)),
     ]);
-    Ok(session.output(text, estimate))
+    Ok(cx.output(text, estimate))
 }
 
 fn format_saving(logical_size: u64, stored_size: u64) -> String {

@@ -26,13 +26,13 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    pub async fn run(self, global_options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
-            Self::Up(options) if !options.foreground => local_fleet::up(&settings.data, options).await,
+            Self::Up(options) if !options.foreground => local_fleet::up(&global_options.data, options).await,
             Self::Up(options) => {
                 // Listen for signals before starting the fleet, so that an interrupt during startup also stops the
                 // processes that have already started.
-                let data_dir = &settings.data;
+                let data_dir = &global_options.data;
                 let shutdown_signal = shutdown::wait_for_signal();
                 let run_fleet = async {
                     println!("{}", local_fleet::up(data_dir, options).await?.render(false));
@@ -47,8 +47,8 @@ impl Command {
                 let stop_result = local_fleet::down(data_dir).await;
                 result.and(stop_result)
             }
-            Self::Console => local_fleet::new_console_link(settings).await,
-            Self::Down => local_fleet::down(&settings.data).await,
+            Self::Console => local_fleet::new_console_link(global_options).await,
+            Self::Down => local_fleet::down(&global_options.data).await,
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{CliError, Connection, Output, output::render_table, prompt::Confirmation};
 use crate::endpoints::cells;
 use bulkhead_api::CellNodeStorage;
-use bulkhead_control_plane::monitoring::rules::disks::{repair_progress, shard_disk_shortage};
+use bulkhead_control_plane::monitoring::rules::disks::{describe_repair_progress, shard_disk_shortage};
 use bulkhead_model::{
     CellId, NodeId,
     api::cell::{
@@ -97,7 +97,10 @@ impl Command {
             Self::List { name } => list(api, name.as_deref()).await,
             Self::Add { node: (cell, node), path, shared_device, reuse } => {
                 let disk = api
-                    .call_with_body(cells::ADD_DISK.with_ids(&cell, &node), &AddDisk { path, shared_device, reuse })
+                    .call_with_body(
+                        cells::ADD_DISK.with_ids(&cell, &node),
+                        &AddDisk { path, allow_shared_device: shared_device, allow_reuse: reuse },
+                    )
                     .await?;
                 Ok(Output::new(format!("Added disk {} to node {cell}-{node}.\n", disk.path), &disk))
             }
@@ -111,7 +114,7 @@ impl Command {
                 let new_disk = api
                     .call_with_body(
                         endpoint.with_ids(&cell, &node),
-                        &ReplaceDisk { disk, new_mount_point: with, shared_device },
+                        &ReplaceDisk { disk, new_mount_point: with, allow_shared_device: shared_device },
                     )
                     .await?;
                 let text = format!(
@@ -145,23 +148,25 @@ impl Command {
 struct NodeDisks {
     node: String,
     disks: Vec<NodeDisk>,
-    redundancy: Option<RepairProgress>,
+    #[serde(rename = "redundancy")]
+    repair_status: Option<RepairProgress>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_disks: Option<ShardDiskCounts>,
     /// The reason that the node's disks are not listed.
-    unreachable: Option<String>,
+    #[serde(rename = "unreachable")]
+    unreachable_reason: Option<String>,
 }
 
 impl NodeDisks {
     fn from_report(cell: &CellId, report: CellNodeStorage) -> Self {
-        let (disks, redundancy, shard_disks) = report
+        let (disks, repair_status, shard_disks) = report
             .storage
             .map(|storage| (storage.disks, storage.repair_progress, storage.shard_disks))
             .unwrap_or_default();
         let older_build_message =
             || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
-        let unreachable = report.unreachable_reason.or_else(|| disks.is_empty().then(older_build_message));
-        Self { node: format!("{cell}-{}", report.node), disks, redundancy, shard_disks, unreachable }
+        let unreachable_reason = report.unreachable_reason.or_else(|| disks.is_empty().then(older_build_message));
+        Self { node: format!("{cell}-{}", report.node), disks, repair_status, shard_disks, unreachable_reason }
     }
 }
 
@@ -186,21 +191,23 @@ async fn list(api: &Connection, name: Option<&str>) -> Result<Output, CliError> 
         return Err(CliError::Failed(format!("no running cell or node is named {name}; run `bulkhead cell list`")));
     }
 
-    let is_incomplete = nodes.iter().any(|node| node.unreachable.is_some());
+    let is_incomplete = nodes.iter().any(|node| node.unreachable_reason.is_some());
     Ok(Output::formatted(format_disks, nodes.as_slice()).with_exit_status(is_incomplete.into()))
 }
 
 fn format_disks(nodes: &[NodeDisks]) -> String {
     let mut rows = Vec::new();
     let mut notes = String::new();
-    for NodeDisks { node, disks, redundancy, shard_disks, unreachable } in nodes {
+    for NodeDisks { node, disks, repair_status, shard_disks, unreachable_reason } in nodes {
         for disk in disks {
             rows.push(disk_row(node, disk));
             notes.extend(disk.reason.iter().map(|reason| format!("{node}: {}: {reason}\n", disk.path)));
         }
-        notes.extend(redundancy.map(|redundancy| format!("{node}: {}\n", repair_progress(redundancy))));
+        notes.extend(
+            repair_status.map(|repair_status| format!("{node}: {}\n", describe_repair_progress(repair_status))),
+        );
         notes.extend(shard_disks.and_then(shard_disk_shortage).map(|reason| format!("{node} {reason}\n")));
-        notes.extend(unreachable.iter().map(|reason| format!("{node} did not report its disks: {reason}\n")));
+        notes.extend(unreachable_reason.iter().map(|reason| format!("{node} did not report its disks: {reason}\n")));
     }
 
     let headings = ["node", "disk", "state", "size", "free", "live", "chunks", "read p99", "sync p99"];
@@ -209,7 +216,7 @@ fn format_disks(nodes: &[NodeDisks]) -> String {
 }
 
 fn disk_row(node: &str, disk: &NodeDisk) -> [String; 9] {
-    let format_size = |format_size: Option<u64>| format_size.map_or_else(|| "?".to_owned(), format_bytes);
+    let format_optional_size = |size: Option<u64>| size.map_or_else(|| "?".to_owned(), format_bytes);
     let format_p99 = |latency: DiskLatency| match latency.samples {
         0 => "-".to_owned(),
         _ => format!("{:.1} ms", latency.p99_microseconds as f64 / 1e3),
@@ -219,8 +226,8 @@ fn disk_row(node: &str, disk: &NodeDisk) -> [String; 9] {
         node.to_owned(),
         format!("{}{}", disk.path, if disk.has_index { " (index)" } else { "" }),
         if disk.full && disk.state == NodeDiskState::Healthy { "full" } else { disk.state.name() }.to_owned(),
-        format_size(disk.total_bytes),
-        format_size(disk.free_bytes),
+        format_optional_size(disk.total_bytes),
+        format_optional_size(disk.free_bytes),
         format_bytes(disk.live_bytes),
         disk.chunks.to_string(),
         format_p99(disk.read_latency),

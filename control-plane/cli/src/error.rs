@@ -45,13 +45,13 @@ pub enum CliError {
     #[error("--endpoint {endpoint} requires a client certificate; specify --tls-ca, --tls-cert and --tls-key")]
     TlsMissing { endpoint: String },
     #[error("--endpoint {endpoint} does not use TLS, but --tls-cert is set; use https:// or remove the TLS options")]
-    TlsUnused { endpoint: String },
+    TlsWithHttpEndpoint { endpoint: String },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
-    Renewal(#[from] RenewalError),
+    TlsRenewal(#[from] RenewalError),
     #[error("cannot create TLS certificates: {0}")]
-    Certificates(#[from] rcgen::Error),
+    CertificateCreation(#[from] rcgen::Error),
     #[error("{}: {reason}", file.display())]
     Blueprint { file: PathBuf, reason: String },
     #[error(transparent)]
@@ -61,7 +61,7 @@ pub enum CliError {
     #[error(transparent)]
     Host(#[from] bulkhead_hosting::error::HostError),
     #[error(transparent)]
-    Dev(#[from] DevError),
+    DevFleet(#[from] DevError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
@@ -71,7 +71,7 @@ pub enum CliError {
 }
 
 /// Formats an error as one line of JSON.
-pub fn json(code: &str, message: &str) -> String {
+pub fn format_json_error(code: &str, message: &str) -> String {
     let error = Value::from_iter([("code", code), ("message", message)]);
     Value::from_iter([("error", error)]).to_string()
 }
@@ -86,21 +86,21 @@ impl CliError {
             Self::InvalidEndpoint { .. }
             | Self::TlsIncomplete { .. }
             | Self::TlsMissing { .. }
-            | Self::TlsUnused { .. } => "usage",
-            Self::Untrusted { .. } | Self::Tls(_) | Self::Renewal(_) | Self::Certificates(_) => "tls",
+            | Self::TlsWithHttpEndpoint { .. } => "usage",
+            Self::Untrusted { .. } | Self::Tls(_) | Self::TlsRenewal(_) | Self::CertificateCreation(_) => "tls",
             Self::Archive(error) => error.code(),
             Self::Failed(_)
             | Self::Blueprint { .. }
             | Self::Process(_)
             | Self::Provision(_)
             | Self::Host(_)
-            | Self::Dev(_)
+            | Self::DevFleet(_)
             | Self::Snapshot(_)
             | Self::Bootstrap(_) => "other",
         }
     }
 
-    /// Converts the error of an API call to `addresses` that was made with the token in `token_file`.
+    /// Converts the error of an API call. `addresses` and `token_file` are those that the call used.
     pub fn from_client_error(addresses: &[impl ToString], token_file: &std::path::Path, error: ClientError) -> Self {
         let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match error {
@@ -121,7 +121,7 @@ impl CliError {
 
 /// If `message` starts with an API field, replaces the field with the flag that sets it.
 fn replace_field_with_flag(message: String) -> String {
-    let Some((field, rest)) = bulkhead_model::error_text::invalid_field(&message) else {
+    let Some((field, rest)) = bulkhead_model::error_text::split_invalid_field_error(&message) else {
         return message;
     };
     let is_limit = bulkhead_model::LimitKind::ALL.iter().any(|limit| limit.to_string() == field);

@@ -17,8 +17,8 @@ const BAR_WIDTH: u64 = 20;
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
     let fleet = api.call(placement::FLEET).await?;
     Ok(Output::formatted(format_fleet, &fleet)
-        .append_text(&moves::proposals_text(api).await)
-        .append_text(&health::worst_problems_text(api).await))
+        .append_text(&moves::format_proposed_moves(api).await)
+        .append_text(&health::format_most_severe_problems(api).await))
 }
 
 fn format_fleet(fleet: &FleetOverview) -> String {
@@ -79,7 +79,7 @@ fn format_fleet(fleet: &FleetOverview) -> String {
         text.push_str(&render_table(["region", "blueprint", "headroom", "next step"], rows, ""));
     }
 
-    let floor = fleet.floor_percent.map_or_else(|| "none".to_owned(), |floor| format!("{floor}%"));
+    let floor = fleet.headroom_floor_percent.map_or_else(|| "none".to_owned(), |floor| format!("{floor}%"));
     text.push_str(&format!(
         "\nHeadroom: {}% of one cell (floor: {floor})\nNext step: {}\n",
         fleet.headroom_percent, fleet.next_action
@@ -183,7 +183,7 @@ mod tests {
         let mut fleet = FleetOverview {
             cells: vec![cell],
             headroom_percent: 90,
-            floor_percent: None,
+            headroom_floor_percent: None,
             next_action: "nothing".into(),
             headroom: vec![headroom("eu-west", 90)],
         };

@@ -7,14 +7,14 @@ use bulkhead_model::text::format_count;
 
 /// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as
 /// "critical".
-pub const CRITICAL: u8 = 2;
+pub const EXIT_STATUS_CRITICAL: u8 = 2;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
     let health = api.call(monitoring::HEALTH).await?;
     let exit_status = match health.worst_severity() {
         None => 0,
         Some(Severity::Warning) => 1,
-        Some(Severity::Outage) => CRITICAL,
+        Some(Severity::Outage) => EXIT_STATUS_CRITICAL,
     };
     Ok(Output::new(api.add_account_names(&format_health(&health)).await, &health).with_exit_status(exit_status))
 }
@@ -28,22 +28,23 @@ fn format_health(health: &HealthReport) -> String {
         return format!("No problems found. {summary}");
     }
 
-    let format_problem = |Problem { severity, subject, description, tenant_impact, since, help, kind }: &Problem| {
-        let severity = severity.name().to_uppercase();
-        format!(
-            "{severity}  {subject}: {description}\n  since    {}\n  impact   {tenant_impact}\n  action   {help}\n  \
-             runbook  docs/operators/runbooks.md#{}\n\n",
-            format_time(*since),
-            kind.name()
-        )
-    };
+    let format_problem =
+        |Problem { severity, subject, description, tenant_impact, since, recommended_action, kind }: &Problem| {
+            let severity = severity.name().to_uppercase();
+            format!(
+                "{severity}  {subject}: {description}\n  since    {}\n  impact   {tenant_impact}\n  action   \
+                 {recommended_action}\n  runbook  docs/operators/runbooks.md#{}\n\n",
+                format_time(*since),
+                kind.name()
+            )
+        };
 
     let problems_text: String = health.problems.iter().map(format_problem).collect();
     problems_text + &summary
 }
 
 /// Returns one line for each of the most severe problems, to append to the output of other commands.
-pub async fn worst_problems_text(api: &Connection) -> String {
+pub async fn format_most_severe_problems(api: &Connection) -> String {
     const PROBLEMS_MAX: usize = 3;
     let health: HealthReport = match api.call(monitoring::HEALTH).await {
         Ok(health) => health,

@@ -6,7 +6,7 @@
 use clap::{Arg, Command};
 
 /// The top-level commands by task, in the order in which `bulkhead --help` lists them.
-pub const GROUPS: [(&str, &[&str]); 6] = [
+pub const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Set up and upgrade a fleet", &["dev", "init", "host", "blueprint", "tls", "dns", "setting", "rollout"]),
     ("Monitor the fleet", &["health", "status", "fleet", "slo", "usage", "audit", "operation"]),
     ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane"]),
@@ -20,7 +20,7 @@ const COMMAND_FOOTER: &str = "For global options such as --json and --endpoint, 
 const COMMAND_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 
 /// Groups the commands of `root`, lists its global options only once, and puts each option beside its description.
-pub fn compact(root: Command) -> Command {
+pub fn with_compact_help(root: Command) -> Command {
     // clap copies each global option into every subcommand that has no option with the same ID. Adding hidden copies
     // first keeps the global options out of the subcommands' help.
     let global_options = root.get_arguments().filter(|option| option.is_global_set());
@@ -43,8 +43,8 @@ fn overview_template(root: &Command) -> String {
     // Follow the format of clap's own command list: every line is indented, and only the lines that hold a command name
     // are indented by two spaces.
     let mut commands = format!("{header_style}Commands:{header_style:#}\n");
-    for (task, names) in GROUPS {
-        commands.push_str(&format!(" {header_style}{task}:{header_style:#}\n"));
+    for (heading, names) in COMMAND_GROUPS {
+        commands.push_str(&format!(" {header_style}{heading}:{header_style:#}\n"));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let name = command.get_name();
             let summary = command.get_about().map(ToString::to_string).unwrap_or_default();

@@ -13,12 +13,13 @@ use futures::future::join_all;
 use serde::Serialize;
 use std::{net::SocketAddr, time::Duration};
 
-/// The response from one control plane address.
+/// The jobs of the control plane node at one address, or the reason that it could not be reached.
 #[derive(Serialize)]
 struct ControlPlaneJobs {
     address: SocketAddr,
     jobs: Option<NodeJobs>,
-    unreachable: Option<String>,
+    #[serde(rename = "unreachable")]
+    unreachable_reason: Option<String>,
 }
 
 /// Lists the jobs of every control plane node. Each node is queried directly, because some jobs run on every node and
@@ -27,17 +28,17 @@ pub async fn list_control_plane_jobs(api: &Connection) -> Result<Output, CliErro
     let fetch_jobs = async |(address, node): (SocketAddr, Connection)| (address, node.call(membership::JOBS).await);
     let mut nodes = Vec::new();
     for (address, response) in join_all(api.per_node_connections().map(fetch_jobs)).await {
-        let unreachable = response.as_ref().err().map(ToString::to_string);
-        nodes.push(ControlPlaneJobs { address, jobs: response.ok(), unreachable });
+        let unreachable_reason = response.as_ref().err().map(ToString::to_string);
+        nodes.push(ControlPlaneJobs { address, jobs: response.ok(), unreachable_reason });
     }
 
     let responsive_nodes: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
-    let unreachable_nodes =
-        nodes.iter().filter_map(|node| Some(format!("{}: {}", node.address, node.unreachable.as_ref()?)));
+    let unreachable_messages =
+        nodes.iter().filter_map(|node| Some(format!("{}: {}", node.address, node.unreachable_reason.as_ref()?)));
     if responsive_nodes.is_empty() {
-        return Err(CliError::Failed(unreachable_nodes.collect::<Vec<_>>().join("\n")));
+        return Err(CliError::Failed(unreachable_messages.collect::<Vec<_>>().join("\n")));
     }
-    Ok(Output::new(format_jobs("control-plane", &responsive_nodes, unreachable_nodes), &nodes))
+    Ok(Output::new(format_jobs("control-plane", &responsive_nodes, unreachable_messages), &nodes))
 }
 
 /// Formats the output of `cell jobs`.
@@ -50,20 +51,25 @@ pub fn format_cell_jobs(cell: &str, nodes: &[CellNodeJobs]) -> String {
     )
 }
 
-/// Formats the job table and the errors. `group` is the first part of each node's name: the cell, or `control-plane`.
-fn format_jobs(group: &str, nodes: &[&NodeJobs], unreachable_nodes: impl Iterator<Item = String>) -> String {
-    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| job_row(group, node, job)));
+/// Formats the job table and the errors. `node_name_prefix` is the cell's name, or `control-plane`.
+fn format_jobs(
+    node_name_prefix: &str,
+    nodes: &[&NodeJobs],
+    unreachable_messages: impl Iterator<Item = String>,
+) -> String {
+    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| job_row(node_name_prefix, node, job)));
     let mut text =
         render_table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node responded.");
-    let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| describe_failure(group, node, job)));
-    let notes: Vec<_> = failures.chain(unreachable_nodes).collect();
-    if !notes.is_empty() {
-        text.push_str(&format!("\n{}\n", notes.join("\n")));
+    let failures =
+        nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| describe_failure(node_name_prefix, node, job)));
+    let error_lines: Vec<_> = failures.chain(unreachable_messages).collect();
+    if !error_lines.is_empty() {
+        text.push_str(&format!("\n{}\n", error_lines.join("\n")));
     }
     text
 }
 
-fn job_row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
+fn job_row(node_name_prefix: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
     let state = match job.state {
         _ if job.consecutive_failures > 0 => "FAILING",
         JobState::Working => "running",
@@ -72,11 +78,11 @@ fn job_row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
     };
 
     let next_step_text =
-        job.next_step_at.map_or_else(|| "-".to_owned(), |next_step_text| time_until(node.now, next_step_text));
+        job.next_step_at.map_or_else(|| "-".to_owned(), |next_step_at| time_until(node.now, next_step_at));
     let step_duration =
         job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| format_duration(Duration::from_millis(ms)));
     [
-        format!("{group}-{}", node.node),
+        format!("{node_name_prefix}-{}", node.node),
         job.job.clone(),
         state.to_owned(),
         format_age(node.now, job.last_step_at),
@@ -100,7 +106,7 @@ fn format_progress(job: &JobStatus) -> String {
 }
 
 /// Describes the last error of a job, and whether the job is still failing.
-fn describe_failure(group: &str, node: &NodeJobs, job: &JobStatus) -> Option<String> {
+fn describe_failure(node_name_prefix: &str, node: &NodeJobs, job: &JobStatus) -> Option<String> {
     let JobFailure { at, reason } = job.last_error.as_ref()?;
     let status = match job.consecutive_failures {
         0 => "has recovered".to_owned(),
@@ -109,7 +115,7 @@ fn describe_failure(group: &str, node: &NodeJobs, job: &JobStatus) -> Option<Str
     };
 
     Some(format!(
-        "{group}-{}: {} {status}; last error {}: {reason}",
+        "{node_name_prefix}-{}: {} {status}; last error {}: {reason}",
         node.node,
         job.job,
         format_age(node.now, Some(*at))

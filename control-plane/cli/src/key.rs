@@ -87,7 +87,7 @@ impl Command {
         match self {
             Self::Create { account } => {
                 let created_key = api.call(accounts::CREATE_KEY.with_ids(&account)).await?;
-                Ok(Output::new(created_key_text(api, &created_key).await, &created_key))
+                Ok(Output::new(format_created_key(api, &created_key).await, &created_key))
             }
             Self::Find { key, stop, yes: confirmation } => {
                 let mut owner = api.call(accounts::FIND_KEY.with_ids(&key)).await?;
@@ -102,27 +102,27 @@ impl Command {
                     owner.disabled = true;
                 }
 
-                Ok(Output::formatted(owner_text, &owner))
+                Ok(Output::formatted(format_key_owner, &owner))
             }
             Self::Rotate { account, key } => {
                 let created_key = api.call(accounts::ROTATE_KEY.with_ids(&account, &key)).await?;
                 let disabled_message =
                     format!("Disabled the old key. To enable it again, run `bulkhead key enable {account} {key}`");
                 let old_key_status = created_key.old_key_error.clone().unwrap_or(disabled_message);
-                let text = created_key_text(api, &created_key).await + &format!("\n{old_key_status}.\n");
+                let text = format_created_key(api, &created_key).await + &format!("\n{old_key_status}.\n");
                 Ok(Output::new(text, &created_key))
             }
             Self::Disable { account, key } => {
                 let keys = api.call(accounts::DISABLE_KEY.with_ids(&account, &key)).await?;
-                Ok(Output::new(list_text(&account, &keys), &keys))
+                Ok(Output::new(format_key_list(&account, &keys), &keys))
             }
             Self::Enable { account, key } => {
                 let keys = api.call(accounts::ENABLE_KEY.with_ids(&account, &key)).await?;
-                Ok(Output::new(list_text(&account, &keys), &keys))
+                Ok(Output::new(format_key_list(&account, &keys), &keys))
             }
             Self::List { account } => {
                 let keys = api.call(accounts::LIST_KEYS.with_ids(&account)).await?;
-                Ok(Output::new(list_text(&account, &keys), &keys))
+                Ok(Output::new(format_key_list(&account, &keys), &keys))
             }
             Self::Delete { account, key, yes: confirmation } => {
                 confirmation.confirm(&format!(
@@ -136,7 +136,7 @@ impl Command {
     }
 }
 
-fn owner_text(owner: &KeyOwner) -> String {
+fn format_key_owner(owner: &KeyOwner) -> String {
     let KeyOwner { access_key_id: key, account_id: account, display_name, email, user, disabled } = owner;
     let state =
         if *disabled { "stopped".to_owned() } else { format!("active; stop it with `bulkhead key find {key} --stop`") };
@@ -150,7 +150,7 @@ fn owner_text(owner: &KeyOwner) -> String {
     ])
 }
 
-async fn created_key_text(api: &Connection, created_key: &CreatedKey) -> String {
+async fn format_created_key(api: &Connection, created_key: &CreatedKey) -> String {
     let names = api.account_names([created_key.account_id]).await;
     let summary = key_value_lines(&[
         ("account", names.label_for(created_key.account_id)),
@@ -160,7 +160,7 @@ async fn created_key_text(api: &Connection, created_key: &CreatedKey) -> String 
     format!("{summary}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
-fn list_text(account: &AccountRef, keys: &[AccessKeyInfo]) -> String {
+fn format_key_list(account: &AccountRef, keys: &[AccessKeyInfo]) -> String {
     let format_state = |key: &AccessKeyInfo| if key.disabled { "disabled" } else { "active" }.to_owned();
     let rows = keys.iter().map(|key| [key.access_key_id.to_string(), format_state(key), format_time(key.created_at)]);
     let empty_message = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");

@@ -1,5 +1,5 @@
-//! The commands of `bulkhead`. Each calls the control plane's API or S3, or manages this machine's processes, and
-//! returns an [`Output`].
+//! The commands of `bulkhead`. Each one calls the control plane's API, calls S3, or manages this machine's processes,
+//! and returns an [`Output`].
 //!
 //! Commands never read the directory (the control plane's database) directly. They only use the API.
 
@@ -42,6 +42,7 @@ mod names;
 mod node;
 mod operation;
 mod output;
+mod paused_actions;
 mod progress;
 mod prompt;
 mod quarantine;
@@ -55,7 +56,6 @@ mod standby;
 mod status;
 mod storage;
 mod tenant;
-mod timers;
 mod tls;
 mod token;
 mod unsent;
@@ -79,7 +79,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use std::{ffi::OsString, process::ExitCode};
 
 /// The help heading of the options that every command accepts.
-const GLOBAL_OPTIONS: &str = "Global options";
+const GLOBAL_OPTIONS_HEADING: &str = "Global options";
 /// The exit status for invalid arguments, as in clap.
 const USAGE_EXIT_STATUS: u8 = 2;
 
@@ -100,7 +100,7 @@ pub struct Arguments {
     ///
     /// If the command fails, the last line on standard error is a JSON object with the fields `error.code` and
     /// `error.message`.
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING)]
     pub json: bool,
     #[command(subcommand)]
     command: Command,
@@ -109,7 +109,7 @@ pub struct Arguments {
 impl Arguments {
     /// The exit status if the command fails.
     pub fn failure_exit_status(&self) -> u8 {
-        if matches!(self.command, Command::Health) { health::CRITICAL } else { 1 }
+        if matches!(self.command, Command::Health) { health::EXIT_STATUS_CRITICAL } else { 1 }
     }
 }
 
@@ -260,7 +260,7 @@ enum Command {
 pub async fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let version: &'static str = format_version(build::current_build()).leak();
-    let matches = help::compact(Arguments::command()).version(version).try_get_matches_from(&args);
+    let matches = help::with_compact_help(Arguments::command()).version(version).try_get_matches_from(&args);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
@@ -272,11 +272,11 @@ pub async fn main() -> ExitCode {
 
     let json = arguments.json;
     let failure_status = arguments.failure_exit_status();
-    let settings = arguments.settings.clone();
+    let options = arguments.settings.clone();
 
-    // `settings` is used to look up the names of account ids in an error message. Skip that for `login`, whose errors
-    // may refer to a different fleet.
-    let settings = (!matches!(arguments.command, Command::Login(_))).then_some(settings);
+    // The global options are needed to connect and look up the names of the accounts in an error message. Skip that
+    // lookup for `login`, whose errors may refer to a different fleet.
+    let options = (!matches!(arguments.command, Command::Login(_))).then_some(options);
     let error = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
             Ok(()) => return ExitCode::from(output.exit_status),
@@ -285,7 +285,7 @@ pub async fn main() -> ExitCode {
         Err(error) => error,
     };
 
-    eprintln!("{}", error_report(&error, settings, json).await);
+    eprintln!("{}", error_report(&error, options, json).await);
     ExitCode::from(failure_status)
 }
 
@@ -299,20 +299,21 @@ fn format_version(build: &str) -> String {
 fn usage_error_json(args: &[OsString], error: &clap::Error) -> Option<String> {
     let wants_json = args.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     let message = error.to_string();
-    (wants_json && error.use_stderr()).then(|| error::json("usage", message.trim_start_matches("error: ").trim_end()))
+    (wants_json && error.use_stderr())
+        .then(|| error::format_json_error("usage", message.trim_start_matches("error: ").trim_end()))
 }
 
 /// Returns the text that a failed command prints on standard error.
-async fn error_report(error: &CliError, settings: Option<GlobalOptions>, json: bool) -> String {
+async fn error_report(error: &CliError, options: Option<GlobalOptions>, json: bool) -> String {
     let mut message = error.to_string();
     if json {
-        return error::json(error.code(), &message);
+        return error::format_json_error(error.code(), &message);
     }
 
     if matches!(error, CliError::Failed(_))
         && !names::mentioned_accounts(&message).is_empty()
-        && let Some(settings) = settings
-        && let Ok(api) = settings.with_host_defaults(false).connect()
+        && let Some(options) = options
+        && let Ok(api) = options.with_host_data_dir_default(false).connect()
     {
         message = api.add_account_names(&message).await;
     }
@@ -323,50 +324,50 @@ async fn error_report(error: &CliError, settings: Option<GlobalOptions>, json: b
 /// Runs one command.
 ///
 /// # Errors
-/// Fails with a [`CliError`] that gives the cause and the next step.
+/// Fails with a [`CliError`] that gives the cause and tells the user what to do.
 pub fn run(arguments: Arguments) -> BoxFuture<'static, Result<Output, CliError>> {
     execute(arguments).boxed()
 }
 
 async fn execute(arguments: Arguments) -> Result<Output, CliError> {
-    let settings = &match &arguments.command {
+    let options = &match &arguments.command {
         Command::Dev(_) => arguments.settings,
-        Command::Init(_) => arguments.settings.with_host_defaults(true),
-        Command::Host(command) => arguments.settings.with_host_defaults(command.is_for_new_machines()),
-        _ => arguments.settings.with_host_defaults(false),
+        Command::Init(_) => arguments.settings.with_host_data_dir_default(true),
+        Command::Host(command) => arguments.settings.with_host_data_dir_default(command.is_for_new_machines()),
+        _ => arguments.settings.with_host_data_dir_default(false),
     };
 
     match arguments.command {
-        Command::Init(init) => init.run(settings).await,
-        Command::Host(command) => command.run(settings).await,
-        Command::Account(command) => command.run(&settings.connect()?, arguments.json).await,
-        Command::Key(command) => command.run(&settings.connect()?).await,
-        Command::User(command) => command.run(&settings.connect()?).await,
-        Command::Access(command) => command.run(&settings.connect()?).await,
-        Command::Cell(command) => command.run(&settings.connect()?).await,
-        Command::Node(node::Command::Replace(replace)) => replace.run(&settings.connect()?).await,
-        Command::Node(command) => command.run(settings).await,
-        Command::Disk(command) => command.run(&settings.connect()?).await,
-        Command::Blueprint(command) => command.run(settings).await,
+        Command::Init(init) => init.run(options).await,
+        Command::Host(command) => command.run(options).await,
+        Command::Account(command) => command.run(&options.connect()?, arguments.json).await,
+        Command::Key(command) => command.run(&options.connect()?).await,
+        Command::User(command) => command.run(&options.connect()?).await,
+        Command::Access(command) => command.run(&options.connect()?).await,
+        Command::Cell(command) => command.run(&options.connect()?).await,
+        Command::Node(node::Command::Replace(replace)) => replace.run(&options.connect()?).await,
+        Command::Node(command) => command.run(options).await,
+        Command::Disk(command) => command.run(&options.connect()?).await,
+        Command::Blueprint(command) => command.run(options).await,
         Command::Tls(command) => command.run(&Clock::system()),
-        Command::ControlPlane(command) => command.run(settings).await,
-        Command::Rollout(command) => command.run(&settings.connect()?).await,
-        Command::Backup(command) => command.run(&settings.connect()?).await,
-        Command::Fleet => fleet::show(&settings.connect()?).await,
-        Command::Dns => dns::zone(&settings.connect()?).await,
-        Command::Operation(command) => command.run(&settings.connect()?).await,
-        Command::Audit(audit) => audit.run(&settings.connect()?, arguments.json).await,
-        Command::Health => health::show(&settings.connect()?).await,
-        Command::Slo { account } => slo::show(&settings.connect()?, account).await,
-        Command::Usage(usage) => usage.run(&settings.connect()?, arguments.json).await,
-        Command::Setting(command) => command.run(&settings.connect()?).await,
-        Command::Worker(command) => command.run(&settings.connect()?).await,
-        Command::Token(command) => command.run(&settings.connect()?).await,
-        Command::Login(login) => login.run(settings).await,
+        Command::ControlPlane(command) => command.run(options).await,
+        Command::Rollout(command) => command.run(&options.connect()?).await,
+        Command::Backup(command) => command.run(&options.connect()?).await,
+        Command::Fleet => fleet::show(&options.connect()?).await,
+        Command::Dns => dns::zone(&options.connect()?).await,
+        Command::Operation(command) => command.run(&options.connect()?).await,
+        Command::Audit(audit) => audit.run(&options.connect()?, arguments.json).await,
+        Command::Health => health::show(&options.connect()?).await,
+        Command::Slo { account } => slo::show(&options.connect()?, account).await,
+        Command::Usage(usage) => usage.run(&options.connect()?, arguments.json).await,
+        Command::Setting(command) => command.run(&options.connect()?).await,
+        Command::Worker(command) => command.run(&options.connect()?).await,
+        Command::Token(command) => command.run(&options.connect()?).await,
+        Command::Login(login) => login.run(options).await,
         Command::Logout(logout) => logout.run().await,
-        Command::Status => status::show(&settings.connect()?, &Clock::system()).await,
+        Command::Status => status::show(&options.connect()?, &Clock::system()).await,
         Command::Archive(command) => command.run(arguments.json).await,
         Command::Dedup(command) => command.run().await,
-        Command::Dev(command) => command.run(settings).await,
+        Command::Dev(command) => command.run(options).await,
     }
 }

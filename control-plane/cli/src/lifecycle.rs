@@ -13,7 +13,7 @@ use bulkhead_model::{
 };
 
 pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let lifecycle = api.call(cells::LIFECYCLE.with_ids(&cell)).await?;
+    let lifecycle = api.call(cells::LIFECYCLE_RULE_RESULTS.with_ids(&cell)).await?;
     let ids: Vec<_> = lifecycle.buckets.iter().map(|bucket| bucket.account).collect();
     let names = api.account_names(ids).await;
     Ok(Output::new(format_lifecycle(cell.as_str(), &lifecycle, &names), &lifecycle))
@@ -28,12 +28,12 @@ fn format_lifecycle(cell: &str, lifecycle: &CellLifecycle, names: &AccountNames)
         text.push_str(&format!("Not shown: {} with rules.\n", format_count(lifecycle.omitted_buckets, "more bucket")));
     }
 
-    let pass_summary = lifecycle.pass.as_ref().map(|last_pass| describe_pass(cell, last_pass)).unwrap_or_default();
+    let pass_summary = lifecycle.pass.as_ref().map(|pass| describe_pass(cell, pass)).unwrap_or_default();
     format!("{text}{pass_summary}")
 }
 
-fn describe_pass(cell: &str, describe_pass: &LifecyclePass) -> String {
-    let LifecyclePass { started_at, node, running, reported_at } = describe_pass;
+fn describe_pass(cell: &str, pass: &LifecyclePass) -> String {
+    let LifecyclePass { started_at, node, running, reported_at } = pass;
     let started_at = format_time(*started_at);
     let reported_at = format_time(*reported_at);
     if *running {
@@ -44,16 +44,17 @@ fn describe_pass(cell: &str, describe_pass: &LifecyclePass) -> String {
 }
 
 fn bucket_rows(bucket: &BucketLifecycle, names: &AccountNames) -> Vec<[String; 10]> {
-    let format_time = |timestamp: Option<Timestamp>| timestamp.map_or_else(|| "not yet".to_owned(), format_time);
-    let full_row = |columns: [String; 6]| {
+    let format_optional_time =
+        |timestamp: Option<Timestamp>| timestamp.map_or_else(|| "not yet".to_owned(), format_time);
+    let prepend_bucket_columns = |columns: [String; 6]| {
         let [rule, examined, expired, freed, locked, pending] = columns;
         let name = bucket.bucket.clone();
         let account = names.label_for(bucket.account);
         [
             name,
             account,
-            format_time(bucket.started_at),
-            format_time(bucket.finished_at),
+            format_optional_time(bucket.started_at),
+            format_optional_time(bucket.finished_at),
             rule,
             examined,
             expired,
@@ -64,16 +65,16 @@ fn bucket_rows(bucket: &BucketLifecycle, names: &AccountNames) -> Vec<[String; 1
     };
 
     if bucket.rules.is_empty() {
-        return vec![full_row(["-"; 6].map(str::to_owned))];
+        return vec![prepend_bucket_columns(["-"; 6].map(str::to_owned))];
     }
 
     let rule_columns = |outcome: &RuleOutcome| {
-        let RuleOutcome { rule, examined, expired, freed_bytes, locked, remaining: pending } = outcome;
+        let RuleOutcome { rule, examined, expired, freed_bytes, locked, unconfirmed_deletions: pending } = outcome;
         let [examined, expired, locked, pending] = [examined, expired, locked, pending].map(ToString::to_string);
         [rule.clone(), examined, expired, format_bytes(*freed_bytes), locked, pending]
     };
 
-    bucket.rules.iter().map(rule_columns).map(full_row).collect()
+    bucket.rules.iter().map(rule_columns).map(prepend_bucket_columns).collect()
 }
 
 #[cfg(test)]
@@ -86,8 +87,14 @@ mod tests {
     #[test]
     fn table_has_row_per_rule_and_per_bucket_awaiting_first_pass() {
         let account = AccountId::new(123_456_789_012).expect("twelve digits");
-        let rule =
-            RuleOutcome { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 1_536, locked: 3, remaining: 2 };
+        let rule = RuleOutcome {
+            rule: "old".into(),
+            examined: 9,
+            expired: 4,
+            freed_bytes: 1_536,
+            locked: 3,
+            unconfirmed_deletions: 2,
+        };
         let finished_at = Some(Timestamp(STARTED_AT.0 + 60_000));
         let finished_bucket = BucketLifecycle {
             bucket: "a".into(),

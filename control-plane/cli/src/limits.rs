@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 /// Number of example names that a rewind preview shows for each kind of change.
-pub const EXAMPLE_CHANGES_MAX: u64 = 3;
+pub const REWIND_PREVIEW_EXAMPLES_MAX: u64 = 3;
 /// How often the CLI polls a running rewind.
 pub const REWIND_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the CLI waits by default for a recovery, or for the replacement of a control plane node.
-pub const RECOVER_WAIT_SECONDS: u64 = 300;
+pub const RECOVERY_WAIT_SECONDS: u64 = 300;
 /// Maximum size of an API response.
 pub const API_RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// How long the CLI watches an operation by default.
-pub const WATCH_SECONDS: u64 = 3_600;
+/// How long the CLI waits by default for an operation to finish.
+pub const OPERATION_WAIT_SECONDS: u64 = 3_600;
 /// How long the CLI waits by default for a node to be replaced.
 pub const REPLACE_WAIT_SECONDS: u64 = 3_600;
 /// How long `dev up` waits for its cells to be created. This allows for two consecutive load tests (certifications) on
@@ -20,9 +20,9 @@ pub const DEV_STAMP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long `dev up` waits for each process to become ready.
 pub const DEV_READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Validity of the certificates of a development fleet, which are never renewed.
-pub const DEV_CERTIFICATE_DAYS: u32 = 3_650;
+pub const DEV_CERTIFICATE_VALIDITY_DAYS: u32 = 3_650;
 /// Default validity of a CA that an operator creates, and of the certificates that it issues.
-pub const AUTHORITY_DAYS: u32 = 3_650;
+pub const DEFAULT_CA_VALIDITY_DAYS: u32 = 3_650;
 pub const CERTIFICATE_VALIDITY_DAYS: u32 = 90;
 /// Port at which the CLI looks for a control plane by default.
 pub const DEFAULT_API_PORT: u16 = 9002;
@@ -30,9 +30,9 @@ pub const DEFAULT_API_PORT: u16 = 9002;
 pub const DEV_UP_LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long `dev up` waits for the lock on a control plane node's database to be released. A killed process holds the
 /// lock until its last write finishes.
-pub const DIRECTORY_UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many times a node may exit and be restarted while `dev up` waits for it.
-pub const NODE_EXITS_MAX: usize = 2;
+pub const DATABASE_UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// `dev up` stops waiting for a node once the node has exited this many times.
+pub const DEV_NODE_EXITS_MAX: usize = 2;
 /// The free disk space that a new local fleet requires. Cells reject writes when less than about 1 GiB is free.
 pub const NEW_FLEET_FREE_BYTES_MIN: u64 = 2 << 30;
 /// How often progress is printed when standard error is not a terminal.
@@ -40,17 +40,17 @@ pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Default validity of an invitation, the token that lets a host join the fleet.
 pub const INVITATION_VALIDITY_SECONDS: u64 = 15 * 60;
 /// How long `host join` retries if the control plane is unreachable.
-pub const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(15);
+pub const HOST_JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Validity of the CA that `init` creates.
-pub const CA_DAYS: u32 = 20 * 365;
-/// Defaults for each wave (stage) of a rollout: how long the updated processes are monitored, and how many requests of
-/// each kind they must serve.
-pub const WAVE_SECONDS: u64 = 600;
-pub const WAVE_REQUESTS: u64 = 1_000;
-/// `dev up` uses shorter rollout waves, because a user is waiting for the command.
-pub const DEV_WAVE_SECONDS: u64 = 2;
-pub const DEV_WAVE_REQUESTS: u64 = 100;
-/// How long `login` waits for the user to sign in, and then for the browser to receive the last page.
+pub const INIT_CA_VALIDITY_DAYS: u32 = 20 * 365;
+/// Defaults for the bake after each wave of a rollout: how long the updated processes are monitored, and how many
+/// requests of each kind they must serve.
+pub const DEFAULT_BAKE_SECONDS: u64 = 600;
+pub const DEFAULT_BAKE_REQUESTS: u64 = 1_000;
+/// `dev up` uses a shorter bake, because a user is waiting for the command.
+pub const DEV_BAKE_SECONDS: u64 = 2;
+pub const DEV_BAKE_REQUESTS: u64 = 100;
+/// How long `login` waits for the user to sign in, and then for the browser to receive the page that shows the result.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 pub const LOGIN_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of each request that `login` sends to the console.
@@ -65,14 +65,13 @@ pub const RENEWABLE_SESSION_SECONDS: u32 = 3_600;
 /// Credentials are renewed this long before they expire. botocore uses the same margin, and would otherwise request new
 /// credentials before every request.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(15 * 60);
-/// If renewal fails, the old credentials are used as long as they have at least this much validity left.
+/// If renewal fails, the old credentials are used provided that they remain valid for at least this long.
 pub const CREDENTIALS_VALIDITY_MIN: Duration = Duration::from_secs(60);
 /// Minimum and maximum length of the name of a role session.
 pub const SESSION_NAME_LENGTH_BOUNDS: (usize, usize) = (2, 64);
-/// The number of unsent versions (writes that had not reached the standby before a failover) that the CLI merges
-/// concurrently.
-pub const CONCURRENT_MERGES_MAX: usize = 8;
-/// The maximum number of characters of an object's key that are used in the name of its downloaded file.
-pub const FILE_KEY_CHARS_MAX: usize = 180;
+/// The number of unsent writes that the CLI concurrently merges into the account after a failover.
+pub const CONCURRENT_UNSENT_MERGES_MAX: usize = 8;
+/// When an unsent write is downloaded, at most this many characters of its key are used in the file name.
+pub const KEY_CHARS_IN_FILE_NAME_MAX: usize = 180;
 /// The number of cells whose usage is fetched concurrently.
 pub const CONCURRENT_USAGE_FETCHES_MAX: usize = 16;

@@ -15,7 +15,7 @@ use crate::{
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveRequest, MoveState, ProposedMove};
-use bulkhead_control_plane::limits::{POLL_PAUSE, RECONCILE_INTERVAL};
+use bulkhead_control_plane::limits::{POLL_INTERVAL, RECONCILE_INTERVAL};
 use bulkhead_model::{
     CellId, Timestamp,
     text::{format_bytes, format_count, format_duration},
@@ -68,17 +68,17 @@ pub enum Command {
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
         None => {
-            let listing = api.call(moves::LIST).await?;
-            let mut ids: Vec<_> = listing.moves.iter().map(|entry| entry.account_id).collect();
-            ids.extend(listing.copies.iter().map(|entry| entry.account_id));
+            let overview = api.call(moves::LIST).await?;
+            let mut ids: Vec<_> = overview.moves.iter().map(|entry| entry.account_id).collect();
+            ids.extend(overview.copies.iter().map(|entry| entry.account_id));
             let names = api.account_names(ids).await;
-            Ok(Output::new(list_text(&listing, &names), &listing))
+            Ok(Output::new(format_move_overview(&overview, &names), &overview))
         }
         Some(Command::Cancel { account, wait }) => {
             let cancelled_move = api.call(moves::CANCEL.with_ids(&account)).await?;
             let names = api.account_names([cancelled_move.account_id]).await;
-            let final_state = watch(api, cancelled_move, wait, &names, Progress::start()).await?;
-            Ok(Output::new(describe_move(&final_state, &names), &final_state))
+            let final_move = watch(api, cancelled_move, wait, &names, Progress::start()).await?;
+            Ok(Output::new(describe_move(&final_move, &names), &final_move))
         }
         Some(Command::Undo { account, wait }) => {
             wait_and_report(api, api.call(moves::UNDO.with_ids(&account)).await?, wait).await
@@ -90,15 +90,20 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
                 "You will not be able to undo the move"
             };
             confirmation.confirm(&format!("This deletes the kept copies of account {account}. {consequence}."))?;
-            release(api, &account, force, wait).await
+            delete_kept_copies(api, &account, force, wait).await
         }
     }
 }
 
 /// Requests the deletion of an account's kept copies, and waits until they are deleted or a deletion is blocked.
-async fn release(api: &Connection, account: &AccountRef, force: bool, wait: WaitOption) -> Result<Output, CliError> {
+async fn delete_kept_copies(
+    api: &Connection,
+    account: &AccountRef,
+    force: bool,
+    wait: WaitOption,
+) -> Result<Output, CliError> {
     let copies: Vec<KeptCopy> =
-        api.call(moves::RELEASE.with_ids(account).with_query("force", force.then_some(true))).await?;
+        api.call(moves::RELEASE_COPIES.with_ids(account).with_query("force", force.then_some(true))).await?;
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let is_pending_deletion = |kept_copy: &KeptCopy| {
@@ -106,11 +111,11 @@ async fn release(api: &Connection, account: &AccountRef, force: bool, wait: Wait
             && copies.iter().any(|copy| (copy.account_id, &copy.cell) == (kept_copy.account_id, &kept_copy.cell))
     };
 
-    let mut is_deleted = force;
-    while !is_deleted && wait.wait > 0 {
-        tokio::time::sleep(POLL_PAUSE).await;
+    let mut are_all_deleted = force;
+    while !are_all_deleted && wait.wait > 0 {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let remaining_copy = api.call(moves::LIST).await?.copies.into_iter().find(is_pending_deletion);
-        is_deleted = remaining_copy.is_none();
+        are_all_deleted = remaining_copy.is_none();
         if let Some(KeptCopy { cell, reason, .. }) =
             remaining_copy.filter(|remaining_copy| remaining_copy.reason.is_some() || clock.now() >= deadline)
         {
@@ -122,7 +127,7 @@ async fn release(api: &Connection, account: &AccountRef, force: bool, wait: Wait
         }
     }
 
-    let state = if is_deleted { "was deleted" } else { "is being deleted" };
+    let state = if are_all_deleted { "was deleted" } else { "is being deleted" };
     let format_line =
         |copy: &KeptCopy| format!("The copy of account {} in cell {} {state}.\n", copy.account_id, copy.cell);
     let text: String = copies.iter().map(format_line).collect();
@@ -141,14 +146,14 @@ pub async fn start(
 
 async fn wait_and_report(api: &Connection, account_move: AccountMove, wait: WaitOption) -> Result<Output, CliError> {
     let names = api.account_names([account_move.account_id]).await;
-    let final_state = watch(api, account_move, wait, &names, Progress::start()).await?;
-    if final_state.state == MoveState::Failed {
-        return Err(CliError::Failed(describe_move(&final_state, &names).trim_end().to_owned()));
+    let final_move = watch(api, account_move, wait, &names, Progress::start()).await?;
+    if final_move.state == MoveState::Failed {
+        return Err(CliError::Failed(describe_move(&final_move, &names).trim_end().to_owned()));
     }
 
-    let output = Output::new(describe_move(&final_state, &names), &final_state);
-    if final_state.state == MoveState::Done {
-        super::damage::fail_if_damaged(api, &[final_state.account_id], output).await
+    let output = Output::new(describe_move(&final_move, &names), &final_move);
+    if final_move.state == MoveState::Done {
+        super::damage::fail_if_damaged(api, &[final_move.account_id], output).await
     } else {
         Ok(output)
     }
@@ -164,13 +169,14 @@ pub(super) async fn watch(
 ) -> Result<AccountMove, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    while !matches!(account_move.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
+    while !matches!(account_move.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0
+    {
         if clock.now() >= deadline {
             let description = format!("the move of account {}", account_move.account_id);
             return Err(wait.timeout_error(&description, "`bulkhead account moves`"));
         }
         show_progress(&mut progress, &account_move, names);
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let latest = api.call(moves::SHOW.with_ids(&account_move.account_id)).await?;
         account_move = updated_move(account_move, latest)?;
     }
@@ -190,7 +196,7 @@ fn show_progress(progress: &mut Progress, account_move: &AccountMove, names: &Ac
         done: progress.bytes_copied,
         total: Some(progress.bytes),
     });
-    progress.update(&format!("{verb} {}{reason}", format_route(account_move, names)), amount);
+    progress.update(&format!("{verb} {}{reason}", format_account_and_cells(account_move, names)), amount);
 }
 
 /// Returns the updated state of a watched move. The control plane reports only an account's latest move. If that is a
@@ -213,16 +219,16 @@ fn updated_move(watched: AccountMove, latest: AccountMove) -> Result<AccountMove
 /// Drains a cell and waits until it is empty. Prints each account that has moved or cannot move.
 pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<Cell, CliError> {
     let clock = Clock::system();
-    let mut reported_reasons = BTreeMap::new();
+    let mut last_printed_reasons = BTreeMap::new();
     let started_at = clock.wall_time();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let mut cell_status = api.call(moves::DRAIN.with_ids(&cell)).await?;
     let mut progress = Progress::start();
-    let total = cell_status.accounts;
+    let initial_account_count = cell_status.account_count;
 
     while matches!(cell_status.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
-            let remaining_accounts = format_count(cell_status.accounts, "account");
+            let remaining_accounts = format_count(cell_status.account_count, "account");
             let timeout = format_duration(Duration::from_secs(wait.wait));
             return Err(CliError::Failed(format!(
                 "cell {cell} still has {remaining_accounts} (including copies) after {timeout}; the drain continues \
@@ -230,19 +236,21 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
             )));
         }
 
-        let moved_count = total.saturating_sub(cell_status.accounts);
-        progress
-            .update_bar_only(&format!("Draining cell {cell}"), ProgressAmount::Accounts { done: moved_count, total });
+        let moved_count = initial_account_count.saturating_sub(cell_status.account_count);
+        progress.update_bar_only(
+            &format!("Draining cell {cell}"),
+            ProgressAmount::Accounts { done: moved_count, total: initial_account_count },
+        );
         tokio::time::sleep(RECONCILE_INTERVAL).await;
         cell_status = api.call(cells::SHOW.with_ids(&cell)).await?;
 
-        let listing = api.call(moves::LIST).await?;
-        for account_move in listing.moves.iter().rev() {
-            let is_reportable = account_move.from == *cell
+        let overview = api.call(moves::LIST).await?;
+        for account_move in overview.moves.iter().rev() {
+            let should_print = account_move.from == *cell
                 && account_move.state_entered_at >= started_at
                 && (account_move.state == MoveState::Done || account_move.reason.is_some());
-            if is_reportable
-                && reported_reasons.insert(account_move.account_id, account_move.reason.clone())
+            if should_print
+                && last_printed_reasons.insert(account_move.account_id, account_move.reason.clone())
                     != Some(account_move.reason.clone())
             {
                 let names = api.account_names([account_move.account_id]).await;
@@ -254,7 +262,7 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
     if cell_status.state == CellState::Active {
         return Err(CliError::Failed(format!("the drain was cancelled because cell {cell} was reopened")));
     }
-    if wait.wait > 0 && (cell_status.state == CellState::Lost || cell_status.accounts > 0) {
+    if wait.wait > 0 && (cell_status.state == CellState::Lost || cell_status.account_count > 0) {
         return Err(CliError::Failed(format!("cell {cell} was written off before its drain finished")));
     }
     Ok(cell_status)
@@ -262,7 +270,7 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
 
 /// Formats the suggested moves for `bulkhead fleet`. Returns an empty string if the control plane is too old to suggest
 /// any.
-pub async fn proposals_text(api: &Connection) -> String {
+pub async fn format_proposed_moves(api: &Connection) -> String {
     let format_line = |proposal: &ProposedMove| {
         let ProposedMove { account_id, from, to, reason } = proposal;
         format!(
@@ -271,28 +279,30 @@ pub async fn proposals_text(api: &Connection) -> String {
         )
     };
 
-    let text: String = api.call(moves::PROPOSALS).await.unwrap_or_default().iter().map(format_line).collect();
+    let text: String = api.call(moves::LIST_PROPOSALS).await.unwrap_or_default().iter().map(format_line).collect();
     api.add_account_names(&text).await
 }
 
-fn format_route(account_move: &AccountMove, names: &AccountNames) -> String {
+fn format_account_and_cells(account_move: &AccountMove, names: &AccountNames) -> String {
     let to = account_move.to.as_ref().map_or_else(|| "another cell".to_owned(), ToString::to_string);
     format!("{} from {} to {to}", names.label_for(account_move.account_id), account_move.from)
 }
 
 fn describe_move(account_move: &AccountMove, names: &AccountNames) -> String {
-    let route = format_route(account_move, names);
+    let account_and_cells = format_account_and_cells(account_move, names);
     let details = format_details(account_move);
     let details = if details.is_empty() { details } else { format!(": {details}") };
     match account_move.state {
-        MoveState::Possible => format!("Would move {route}{details}. Nothing was changed.\n"),
-        MoveState::Done => format!("Moved {route}{details}.\n"),
-        MoveState::Failed | MoveState::Resuming => format!("Did not move {route}{details}.\n"),
-        MoveState::Copying | MoveState::Fencing | MoveState::Switched => format!("Moving {route}{details}.\n"),
+        MoveState::Possible => format!("Would move {account_and_cells}{details}. Nothing was changed.\n"),
+        MoveState::Done => format!("Moved {account_and_cells}{details}.\n"),
+        MoveState::Failed | MoveState::Resuming => format!("Did not move {account_and_cells}{details}.\n"),
+        MoveState::Copying | MoveState::Fencing | MoveState::Switched => {
+            format!("Moving {account_and_cells}{details}.\n")
+        }
     }
 }
 
-/// Formats those of the move's progress, lag, cutover pause and last error that are known.
+/// Formats the move's progress, lag, cutover pause and last error, omitting any that are unknown.
 fn format_details(account_move: &AccountMove) -> String {
     let mut parts = Vec::new();
     if let Some(progress) = &account_move.progress {
@@ -310,7 +320,9 @@ fn format_details(account_move: &AccountMove) -> String {
 
         let remaining_time = format_duration(Duration::from_secs(progress.remaining_seconds));
         parts.extend((progress.remaining_seconds > 1).then(|| format!("at least {remaining_time} to finish")));
-        parts.extend((progress.lag > 0).then(|| format!("{} behind", format_count(progress.lag, "change"))));
+        parts.extend(
+            (progress.lag_changes > 0).then(|| format!("{} behind", format_count(progress.lag_changes, "change"))),
+        );
     }
 
     let format_pause = |ms| format_duration(Duration::from_millis(ms));
@@ -326,7 +338,7 @@ fn format_details(account_move: &AccountMove) -> String {
     parts.join("; ")
 }
 
-fn list_text(listing: &MoveOverview, names: &AccountNames) -> String {
+fn format_move_overview(overview: &MoveOverview, names: &AccountNames) -> String {
     let move_row = |account_move: &AccountMove| {
         let to = account_move.to.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
         let state = format!("{:?}", account_move.state).to_lowercase();
@@ -343,7 +355,7 @@ fn list_text(listing: &MoveOverview, names: &AccountNames) -> String {
     let empty_message = "No recent moves. Start one with `bulkhead account move ACCOUNT`.";
     let mut text = render_table(
         ["account", "from", "to", "state", "since", "details"],
-        listing.moves.iter().map(move_row),
+        overview.moves.iter().map(move_row),
         empty_message,
     );
 
@@ -353,7 +365,7 @@ fn list_text(listing: &MoveOverview, names: &AccountNames) -> String {
         } else {
             format_time(kept_copy.kept_until)
         };
-        let can_undo = if kept_copy.is_following { "yes" } else { "no" };
+        let can_undo = if kept_copy.receives_changes { "yes" } else { "no" };
         [
             names.label_for(kept_copy.account_id),
             kept_copy.cell.to_string(),
@@ -363,11 +375,11 @@ fn list_text(listing: &MoveOverview, names: &AccountNames) -> String {
         ]
     };
 
-    if !listing.copies.is_empty() {
+    if !overview.copies.is_empty() {
         text.push('\n');
         text.push_str(&render_table(
             ["account", "copy in", "kept until", "can undo", "details"],
-            listing.copies.iter().map(copy_row),
+            overview.copies.iter().map(copy_row),
             "",
         ));
     }

@@ -10,9 +10,10 @@ use std::{
     time::Duration,
 };
 
-/// Up to this many accounts are requested individually. For larger sets, pages of the account list are read first.
-const SINGLE_LOOKUPS_MAX: usize = 500;
-const PAGES_MAX: usize = 10;
+/// The maximum number of accounts that are looked up individually. If there are more, names are first taken from pages
+/// of the account list.
+const INDIVIDUAL_LOOKUPS_MAX: usize = 500;
+const ACCOUNT_LIST_PAGES_MAX: usize = 10;
 const CONCURRENT_LOOKUPS: usize = 8;
 /// The longest that looking up names may delay a command.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,17 +53,17 @@ pub fn mentioned_accounts(text: &str) -> Vec<AccountId> {
     find_mentions(text).into_iter().map(|(_, id)| id).collect()
 }
 
-/// Returns the position and value of the id in each `account ID` or `Account ID`. Skips text in backticks and
-/// `--account ID`, so that suggested commands stay valid.
+/// Returns the position and value of the id in each occurrence of `account <id>`, with a lower-case or capital A. Skips
+/// text in backticks and `--account <id>`, so that suggested commands stay valid.
 fn find_mentions(text: &str) -> Vec<(Range<usize>, AccountId)> {
     let parse_mention = |(offset, word): (usize, &str)| {
         let prefix = text[..offset].strip_suffix(['a', 'A'])?;
         let range = offset + word.len()..offset + word.len() + ID_DIGITS;
         let id: AccountId = text.get(range.clone())?.parse().ok()?;
-        let is_quoted = prefix.rsplit('\n').next()?.matches('`').count() % 2 == 1;
+        let is_in_backticks = prefix.rsplit('\n').next()?.matches('`').count() % 2 == 1;
         let is_in_word = prefix.ends_with(|letter: char| letter == '-' || letter.is_alphanumeric())
             || text[range.end..].starts_with(char::is_alphanumeric);
-        (!is_quoted && !is_in_word).then_some((range, id))
+        (!is_in_backticks && !is_in_word).then_some((range, id))
     };
 
     text.match_indices("ccount ").filter_map(parse_mention).collect()
@@ -83,15 +84,16 @@ impl Connection {
         })
     }
 
-    /// Turns `account 123456789012` into `account team-a (123456789012)`, except in commands.
+    /// Turns `account 123456789012` into `account team-a (123456789012)`, except in the command lines that `text`
+    /// suggests.
     pub async fn add_account_names(&self, text: &str) -> String {
         self.account_names(mentioned_accounts(text)).await.annotate(text)
     }
 
     async fn fetch_names(&self, mut unresolved_ids: BTreeSet<AccountId>, names: &mut AccountNames) {
         let mut after: Option<AccountId> = None;
-        for _ in 0..PAGES_MAX {
-            if unresolved_ids.len() <= SINGLE_LOOKUPS_MAX {
+        for _ in 0..ACCOUNT_LIST_PAGES_MAX {
+            if unresolved_ids.len() <= INDIVIDUAL_LOOKUPS_MAX {
                 break;
             }
 
@@ -105,7 +107,7 @@ impl Connection {
             }
         }
 
-        let unresolved_ids: Vec<AccountId> = unresolved_ids.into_iter().take(SINGLE_LOOKUPS_MAX).collect();
+        let unresolved_ids: Vec<AccountId> = unresolved_ids.into_iter().take(INDIVIDUAL_LOOKUPS_MAX).collect();
         for batch in unresolved_ids.chunks(CONCURRENT_LOOKUPS) {
             let lookups: Vec<_> = batch.iter().map(|id| self.call(accounts::SHOW.with_ids(id))).collect();
             let results = futures::future::join_all(lookups).await;

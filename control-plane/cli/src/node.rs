@@ -1,16 +1,16 @@
-//! `bulkhead node`: manages the processes on this machine through their run files, which record each process's PID and
-//! command line. Only `replace` needs the control plane.
+//! `bulkhead node`: manages the processes on this machine through their process records, files that hold each process's
+//! PID and command line. Only `replace` needs the control plane.
 
 use super::{CliError, GlobalOptions, Output, control_plane, output::render_table};
 use crate::local_fleet::DevError;
-use bulkhead_control_plane::{config::Config, provision::local::programs};
+use bulkhead_control_plane::{config::Config, provision::local::rollouts};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
     host_dir::HostDir,
     limits::POLL_INTERVAL,
     process::{ProcessManager, StartOutcome, StopMode, log_tail},
-    run_file::{ProcessRecord, ProcessRole},
+    process_record::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{config, env::Clock};
@@ -84,16 +84,17 @@ pub struct ProcessInfo {
     pid: Option<u32>,
     alive: bool,
     /// An operator stopped the process, so it is not restarted automatically.
-    held: bool,
+    #[serde(rename = "held")]
+    is_stopped_by_operator: bool,
     addresses: BTreeMap<String, SocketAddr>,
     argv: Vec<String>,
     log: PathBuf,
 }
 
 impl From<ProcessRecord> for ProcessInfo {
-    fn from(run_file: ProcessRecord) -> Self {
-        let alive = run_file.is_alive();
-        let pid = run_file.instance.as_ref().map(|instance| instance.pid);
+    fn from(process_record: ProcessRecord) -> Self {
+        let alive = process_record.is_alive();
+        let pid = process_record.instance.as_ref().map(|instance| instance.pid);
         let ProcessRecord {
             name,
             role,
@@ -104,34 +105,34 @@ impl From<ProcessRecord> for ProcessInfo {
             argv,
             mut addresses,
             log_file: log,
-            is_stopped_by_operator: held,
+            is_stopped_by_operator,
             last_stopped_instance: _,
-        } = run_file;
-        if let (ProcessRole::Cell, Some(config)) = (role, argv.last()) {
-            addresses.extend(endpoint_file::listeners(config.as_ref()));
+        } = process_record;
+        if let (ProcessRole::Cell, Some(config_file)) = (role, argv.last()) {
+            addresses.extend(endpoint_file::listeners(config_file.as_ref()));
         }
-        Self { name, role, cell, az, node, pid, alive, held, addresses, argv, log }
+        Self { name, role, cell, az, node, pid, alive, is_stopped_by_operator, addresses, argv, log }
     }
 }
 
 impl Command {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
-        let processes = &settings.processes();
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        let processes = &options.process_manager();
         match self {
             Self::List => {
                 let process_infos: Vec<ProcessInfo> = processes.list()?.into_iter().map(ProcessInfo::from).collect();
-                Ok(Output::formatted(list_text, &process_infos))
+                Ok(Output::formatted(format_process_list, &process_infos))
             }
             // On a host, let the host agent start the processes, so that they inherit its user and resource limits.
-            Self::Start { names, .. } if HostDir::exists_at(&settings.data) => {
-                names.iter().try_for_each(|name| processes.release(name))?;
+            Self::Start { names, .. } if HostDir::exists_at(&options.data) => {
+                names.iter().try_for_each(|name| processes.clear_operator_stop(name))?;
                 Ok(Output::message(format!("Asked the host's agent to start {}.", names.join(", "))))
             }
             Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
             Self::Stop { names } => stop_processes(processes, names, StopMode::Graceful).await,
             Self::Kill { names } => stop_processes(processes, names, StopMode::Kill).await,
             Self::Switch { run, name, to } => {
-                match programs::switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
+                match rollouts::switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
                     true => Ok(Output::message(format!("Restarted {name} with {}.", to.display()))),
                     false => Err(CliError::Failed(format!(
                         "{name} exited after starting with {} and was rolled back to its previous build",
@@ -159,11 +160,11 @@ async fn start(processes: &ProcessManager, names: Vec<String>, wait: Duration) -
     let mut lines = Vec::new();
     let mut started_processes = Vec::new();
     for name in names {
-        let run_file = processes.get(&name)?;
-        check_data_exists(&run_file)?;
-        let is_new = processes.force_start(run_file)? == StartOutcome::Started;
-        started_processes.extend(is_new.then(|| processes.get(&name)).transpose()?);
-        lines.push(if is_new { format!("Started {name}.") } else { format!("{name} is already running.") });
+        let process_record = processes.get(&name)?;
+        check_control_plane_data_exists(&process_record)?;
+        let was_started = processes.force_start(process_record)? == StartOutcome::Started;
+        started_processes.extend(was_started.then(|| processes.get(&name)).transpose()?);
+        lines.push(if was_started { format!("Started {name}.") } else { format!("{name} is already running.") });
     }
 
     let clock = Clock::system();
@@ -184,8 +185,10 @@ async fn start(processes: &ProcessManager, names: Vec<String>, wait: Duration) -
 
 /// Fails if a control plane would start without its database. The process would detect this too, but would report it
 /// only in its log.
-fn check_data_exists(run_file: &ProcessRecord) -> Result<(), CliError> {
-    let config = (run_file.role == ProcessRole::ControlPlane).then(|| control_plane::config_path(run_file)).flatten();
+fn check_control_plane_data_exists(process_record: &ProcessRecord) -> Result<(), CliError> {
+    let config = (process_record.role == ProcessRole::ControlPlane)
+        .then(|| control_plane::config_path(process_record))
+        .flatten();
     // If the configuration cannot be read, the process reports the error itself.
     match config.and_then(|file| config::load::<Config>(&file).ok()) {
         Some(config) => Ok(BootstrapMode::check_can_start(&config.data)?),
@@ -213,9 +216,9 @@ async fn stop_processes(
     Ok(Output::message(lines.join("\n")))
 }
 
-fn list_text(process_infos: &[ProcessInfo]) -> String {
+fn format_process_list(process_infos: &[ProcessInfo]) -> String {
     let format_row = |process: &ProcessInfo| {
-        let state = match (process.alive, process.held) {
+        let state = match (process.alive, process.is_stopped_by_operator) {
             (true, _) => "running",
             (false, true) => "stopped",
             (false, false) => "dead",

@@ -7,12 +7,12 @@ use super::{
 };
 use crate::{
     endpoints::{cells, operations},
-    limits::WATCH_SECONDS,
+    limits::OPERATION_WAIT_SECONDS,
     names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{CellState, Operation, OperationKind, OperationState, OperationStep};
-use bulkhead_control_plane::limits::POLL_PAUSE;
+use bulkhead_control_plane::limits::POLL_INTERVAL;
 use bulkhead_model::{AccountId, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -45,7 +45,7 @@ pub enum Command {
 #[derive(Debug, Clone, Copy, Args)]
 pub struct WaitOption {
     /// Seconds to wait for completion; 0 returns immediately. The operation continues in the background.
-    #[arg(long, value_name = "SECONDS", default_value_t = WATCH_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = OPERATION_WAIT_SECONDS)]
     pub wait: u64,
 }
 
@@ -70,7 +70,7 @@ impl Command {
                 let all_operations = api.call(operations::LIST).await?;
                 let ids: Vec<_> = all_operations.iter().filter_map(target_account).collect();
                 let names = api.account_names(ids).await;
-                Ok(Output::new(list_text(&all_operations, &names), &all_operations))
+                Ok(Output::new(format_operation_list(&all_operations, &names), &all_operations))
             }
             Self::Show { operation } => {
                 let details = api.call(operations::SHOW.with_ids(&operation)).await?;
@@ -98,8 +98,9 @@ pub async fn watch(
     let mut operation = initial_operation;
     let mut last_printed = None::<OperationStep>;
     let mut progress = Progress::start();
-    let shows_stages = progress.has_bar() && operation.kind == OperationKind::StampCell;
-    let expected_duration = if shows_stages { last_stamp_duration(api, &operation.target).await } else { None };
+    let shows_cell_creation_stages = progress.has_bar() && operation.kind == OperationKind::StampCell;
+    let expected_duration =
+        if shows_cell_creation_stages { last_stamp_duration(api, &operation.target).await } else { None };
 
     loop {
         // The control plane keeps only the most recent steps. If the last printed step is no longer among them, all
@@ -113,7 +114,7 @@ pub async fn watch(
         last_printed = operation.steps.last().cloned();
         match &operation.state {
             OperationState::Succeeded => return Ok(operation),
-            OperationState::Failed { why: reason } => {
+            OperationState::Failed { reason } => {
                 let target = &operation.target;
                 let description = kind_label(operation.kind);
                 return Err(CliError::Failed(format!("{description} {target} failed: {reason}{hint}")));
@@ -132,14 +133,14 @@ pub async fn watch(
 
         let elapsed = Duration::from_millis(clock.wall_time().0.saturating_sub(operation.started_at.0));
         let remaining_time = expected_duration.and_then(|expected_duration| expected_duration.checked_sub(elapsed));
-        let amount = if shows_stages {
+        let amount = if shows_cell_creation_stages {
             cell_creation_progress(api, &operation.target, remaining_time).await
         } else {
             ProgressAmount::Unknown
         };
 
         progress.update_bar_only(&format!("{} {}", kind_label(operation.kind), operation.target), amount);
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         operation = api.call(operations::SHOW.with_ids(&operation.id)).await?;
     }
 }
@@ -175,8 +176,8 @@ fn target_account(operation: &Operation) -> Option<AccountId> {
     operation.target.parse().ok().filter(|_| operation.kind == OperationKind::PurgeAccount)
 }
 
-fn kind_label(kind_label: OperationKind) -> &'static str {
-    match kind_label {
+fn kind_label(kind: OperationKind) -> &'static str {
+    match kind {
         OperationKind::StampCell => "stamping cell",
         OperationKind::DismantleCell => "removing cell",
         OperationKind::ReplaceNode => "replacing a node of",
@@ -185,15 +186,15 @@ fn kind_label(kind_label: OperationKind) -> &'static str {
     }
 }
 
-fn state_label(state_label: &OperationState) -> &'static str {
-    match state_label {
+fn state_label(state: &OperationState) -> &'static str {
+    match state {
         OperationState::Running => "running",
         OperationState::Succeeded => "succeeded",
         OperationState::Failed { .. } => "failed",
     }
 }
 
-fn list_text(all_operations: &[Operation], names: &AccountNames) -> String {
+fn format_operation_list(all_operations: &[Operation], names: &AccountNames) -> String {
     let format_row = |operation: &Operation| {
         let last_step = operation.steps.last().map(|step| step.description.clone()).unwrap_or_default();
         let target = target_account(operation).map_or_else(|| operation.target.clone(), |id| names.label_for(id));
@@ -213,16 +214,16 @@ fn list_text(all_operations: &[Operation], names: &AccountNames) -> String {
     render_table(["id", "operation", "state", "by", "started", "last step"], rows, "There are no operations yet.")
 }
 
-/// Formats an operation after [`watch`]. Omits the steps if standard output is the same file as standard error, which
-/// has just shown them.
+/// Formats an operation after [`watch`] has returned. Omits the steps if standard output and standard error are the
+/// same file, because `watch` has already printed them there.
 pub fn format_after_watch(operation: &Operation) -> String {
     let file_id = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
     let steps_already_shown =
         rustix::fs::fstat(std::io::stdout()).map(file_id) == rustix::fs::fstat(std::io::stderr()).map(file_id);
-    if steps_already_shown { headline(operation) } else { format_with_steps(operation) }
+    if steps_already_shown { format_summary_line(operation) } else { format_with_steps(operation) }
 }
 
-fn headline(operation: &Operation) -> String {
+fn format_summary_line(operation: &Operation) -> String {
     format!(
         "Operation {} ({} {}): {}\n",
         operation.id,
@@ -234,11 +235,11 @@ fn headline(operation: &Operation) -> String {
 
 /// Formats an operation with its steps.
 fn format_with_steps(operation: &Operation) -> String {
-    let mut text = headline(operation);
+    let mut text = format_summary_line(operation);
     for step in &operation.steps {
         text.push_str(&format!("{}  {}\n", format_time(step.at), step.description));
     }
-    if let OperationState::Failed { why: reason } = &operation.state {
+    if let OperationState::Failed { reason } = &operation.state {
         text.push_str(&format!("cause: {reason}\n"));
     }
     text

@@ -81,8 +81,8 @@ pub fn render_table<const N: usize>(
 
     let mut widths = headings.map(str::len);
     for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.width());
+        for (width, value) in widths.iter_mut().zip(row) {
+            *width = (*width).max(value.width());
         }
     }
 
@@ -90,8 +90,8 @@ pub fn render_table<const N: usize>(
     let header_row = headings.map(str::to_uppercase);
     for row in std::iter::once(&header_row).chain(&rows) {
         let mut line = String::new();
-        for (width, cell) in widths.iter().zip(row) {
-            line.push_str(&pad_column(cell, *width));
+        for (width, value) in widths.iter().zip(row) {
+            line.push_str(&pad_column(value, *width));
         }
         text.push_str(line.trim_end());
         text.push('\n');
@@ -101,9 +101,9 @@ pub fn render_table<const N: usize>(
 }
 
 /// Formats one `name value` pair per line, with the values aligned.
-pub fn key_value_lines(key_value_lines: &[(&str, String)]) -> String {
-    let width = key_value_lines.iter().map(|(name, _)| name.width()).max().unwrap_or(0);
-    key_value_lines.iter().map(|(name, value)| format!("{}{value}\n", pad_column(name, width))).collect()
+pub fn key_value_lines(pairs: &[(&str, String)]) -> String {
+    let width = pairs.iter().map(|(name, _)| name.width()).max().unwrap_or(0);
+    pairs.iter().map(|(name, value)| format!("{}{value}\n", pad_column(name, width))).collect()
 }
 
 /// Pads `text` to `width` terminal columns and adds the gap before the next column.

@@ -40,7 +40,7 @@ pub enum ProgressAmount {
 impl ProgressAmount {
     /// Returns the amount done and the total. The total is an estimate, so it is returned as `None` if the amount done
     /// exceeds it.
-    fn position(self) -> Option<(u64, Option<u64>)> {
+    fn done_and_total(self) -> Option<(u64, Option<u64>)> {
         let (done, total) = match self {
             Self::Unknown => return None,
             Self::Bytes { done, total } => (done, total),
@@ -51,13 +51,14 @@ impl ProgressAmount {
 
     /// Formats the amount, the rate and the remaining time. `rate` is per second.
     fn format_stats(self, rate: Option<f64>, elapsed: Duration) -> String {
-        let (done, total) = self.position().unwrap_or_default();
+        let (done, total) = self.done_and_total().unwrap_or_default();
         let format_amount = |format_number: fn(u64) -> String| match total {
             Some(total) => format!("{} of {}", format_number(done), format_number(total)),
             None => format_number(done),
         };
 
-        let format_count = |label: &str| Some(format!("{label}: {}", format_amount(|number| number.to_string())));
+        let format_labelled_count =
+            |label: &str| Some(format!("{label}: {}", format_amount(|number| number.to_string())));
         let estimated_remaining_time =
             total.zip(rate).map(|(total, rate)| Duration::from_secs(((total - done) as f64 / rate) as u64));
         let (amount, speed, remaining_time) = match self {
@@ -68,12 +69,12 @@ impl ProgressAmount {
                 estimated_remaining_time,
             ),
             Self::Accounts { .. } => (
-                format_count("accounts"),
+                format_labelled_count("accounts"),
                 rate.map(|rate| format!("{:.0}/h", rate * 3_600.0)),
                 estimated_remaining_time,
             ),
             Self::Steps { label, remaining_time, .. } => {
-                (format_count(label), rate.map(|rate| format!("{:.1}/min", rate * 60.0)), remaining_time)
+                (format_labelled_count(label), rate.map(|rate| format!("{:.1}/min", rate * 60.0)), remaining_time)
             }
         };
 
@@ -91,8 +92,8 @@ pub struct Progress {
     clock: Clock,
     started_at: Instant,
     last_line_at: Instant,
-    /// The first amount that was reported, with its time. Work that was done before the command started does not count
-    /// towards the rate.
+    /// The time and value of the first reported amount. The rate is measured from here, so that it excludes work done
+    /// before the command started.
     baseline: Option<(Instant, u64)>,
 }
 
@@ -129,7 +130,7 @@ impl Progress {
             return self.update_bar_only(message, amount);
         }
 
-        let stats = self.sample_and_format(amount);
+        let stats = self.update_rate_and_format(amount);
         let now = self.clock.now();
         if now >= self.last_line_at + PROGRESS_LINE_INTERVAL {
             self.last_line_at = now;
@@ -137,27 +138,28 @@ impl Progress {
         }
     }
 
-    /// Redraws the bar, and does nothing if there is none. For callers that already log each step and need no periodic
-    /// lines.
+    /// Redraws the bar, or does nothing if there is no bar. Use this if the caller already logs each step and needs no
+    /// periodic lines.
     pub fn update_bar_only(&mut self, message: &str, amount: ProgressAmount) {
         let Some(bar) = self.bar.clone() else { return };
-        let (done, total) = amount.position().unwrap_or_default();
+        let (done, total) = amount.done_and_total().unwrap_or_default();
         let template = if total.is_some() { BAR_TEMPLATE } else { SPINNER_TEMPLATE };
         bar.set_style(ProgressStyle::with_template(template).expect("both templates are valid"));
         bar.set_message(message.to_owned());
-        bar.set_prefix(self.sample_and_format(amount));
+        bar.set_prefix(self.update_rate_and_format(amount));
         bar.update(|state| {
             state.set_len(total.unwrap_or(done));
             state.set_pos(done);
         });
 
-        // Force the redraw, because the setters above have used up the redraw rate limit of `indicatif`.
+        // Force the redraw, because `indicatif` limits how often it redraws and the setters above have reached that
+        // limit.
         bar.force_draw();
     }
 
-    fn sample_and_format(&mut self, amount: ProgressAmount) -> String {
+    fn update_rate_and_format(&mut self, amount: ProgressAmount) -> String {
         let now = self.clock.now();
-        let rate = amount.position().and_then(|(done, _)| self.rate(now, done));
+        let rate = amount.done_and_total().and_then(|(done, _)| self.rate(now, done));
         amount.format_stats(rate, now - self.started_at)
     }
 

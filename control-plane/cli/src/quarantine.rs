@@ -1,7 +1,7 @@
 //! `bulkhead cell quarantine` and `bulkhead cell lift`: list and unblock quarantined requests.
 //!
-//! A cell temporarily blocks requests that were running when nodes crashed. It identifies them by a fingerprint, called
-//! their *shape*.
+//! A cell temporarily blocks requests that were running when nodes crashed. It identifies them by a fingerprint, which
+//! the output labels "shape".
 
 use super::{
     CliError, Connection, Output,
@@ -18,9 +18,9 @@ pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     Ok(Output::new(format_quarantine(cell.as_str(), &nodes, &names), &nodes))
 }
 
-pub async fn lift(api: &Connection, cell: &CellId, shape: &str) -> Result<Output, CliError> {
-    api.call(cells::LIFT_QUARANTINE.with_ids(&cell, &shape)).await?;
-    Ok(Output::message(format!("Released {shape} from quarantine. Cell {cell} will accept it within seconds.")))
+pub async fn lift(api: &Connection, cell: &CellId, fingerprint: &str) -> Result<Output, CliError> {
+    api.call(cells::LIFT_QUARANTINE.with_ids(&cell, &fingerprint)).await?;
+    Ok(Output::message(format!("Released {fingerprint} from quarantine. Cell {cell} will accept it within seconds.")))
 }
 
 fn format_quarantine(cell: &str, nodes: &[NodeQuarantine], names: &AccountNames) -> String {
@@ -65,7 +65,7 @@ mod tests {
     use bulkhead_model::{AccountId, NodeId, Timestamp, api::cell::QuarantinedRequest};
 
     #[test]
-    fn output_lists_rejections_per_node_and_unreachable_nodes() {
+    fn output_lists_quarantined_requests_and_unreachable_nodes() {
         let entry = QuarantinedRequest {
             fingerprint: "00c0ffee00c0ffee".into(),
             account: AccountId::new(123_456_789_012).expect("twelve digits"),

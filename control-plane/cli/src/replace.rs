@@ -7,8 +7,8 @@ use crate::{
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{NodeReplacement, ReplaceStep};
-use bulkhead_control_plane::limits::POLL_PAUSE;
-use bulkhead_model::{CellId, NodeId, error_text::StepKind, text::format_duration};
+use bulkhead_control_plane::limits::POLL_INTERVAL;
+use bulkhead_model::{CellId, NodeId, error_text::OperationStepKind, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::Args;
 use std::time::Duration;
@@ -61,8 +61,8 @@ impl ReplaceNodeCommand {
     fn target(&self) -> Result<(CellId, NodeId), String> {
         let NodeRef { cell, id } = self.name.as_ref().or(self.node.as_ref()).ok_or(INVALID_NODE_MESSAGE)?;
         match (cell, &self.cell) {
-            (Some(node_cell), Some(flag_cell)) if node_cell != flag_cell => {
-                Err(format!("node {node_cell}-{id} is not in cell {flag_cell}"))
+            (Some(node_cell), Some(cell_option)) if node_cell != cell_option => {
+                Err(format!("node {node_cell}-{id} is not in cell {cell_option}"))
             }
             (Some(cell), _) | (None, Some(cell)) => Ok((cell.clone(), *id)),
             (None, None) => Err(INVALID_NODE_MESSAGE.into()),
@@ -90,8 +90,8 @@ impl ReplaceNodeCommand {
     }
 }
 
-/// Replaces a lost node, and waits only until the new node has joined the cell. It does not wait for the repair of its
-/// data, which may need the replacements of the other lost nodes.
+/// Replaces a lost node, and waits only until the new node has joined the cell. It does not wait for the new node's
+/// data to be repaired, because the repair may require the other lost nodes to be replaced first.
 async fn replace_until_joined(
     api: &Connection,
     cell_id: &CellId,
@@ -108,7 +108,7 @@ async fn replace_until_joined(
                  command for the nodes that it still lists"
             )));
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         cell = api.call(cells::SHOW.with_ids(cell_id)).await?;
     }
 
@@ -129,35 +129,35 @@ pub async fn run(
     let deadline = clock.now() + Duration::from_secs(wait_seconds);
     let endpoint = if is_lost { cells::REPLACE_LOST_NODE } else { cells::REPLACE_NODE };
     let mut cell = api.call(endpoint.with_ids(cell_id, &node)).await?;
-    let replacement = cell.replacement.clone();
-    let mut reported_step = None;
-    let mut reported_problem = None;
+    let initial_replacement = cell.replacement.clone();
+    let mut last_printed_step = None;
+    let mut last_printed_wait_reason = None;
 
     while let Some(replacement) = &cell.replacement
         && clock.now() < deadline
     {
-        if reported_step.replace(replacement.step) != Some(replacement.step) {
+        if last_printed_step.replace(replacement.step) != Some(replacement.step) {
             progress.log(replacement.step_entered_at, &describe_progress(cell_id, replacement));
         }
 
         progress.update_bar_only(&format!("Replacing node {cell_id}-{}", replacement.old), ProgressAmount::Unknown);
-        if let Some(operation_id) = cell.operation {
+        if let Some(operation_id) = cell.last_operation_id {
             let operation = api.call(operations::SHOW.with_ids(&operation_id)).await?;
-            let last_problem = operation
-                .steps
-                .into_iter()
-                .last()
-                .map(|step| step.description)
-                .filter(|message| matches!(StepKind::from_text(message), StepKind::Blocked | StepKind::Verifying));
+            let wait_reason = operation.steps.into_iter().last().map(|step| step.description).filter(|message| {
+                matches!(
+                    OperationStepKind::from_text(message),
+                    OperationStepKind::Blocked | OperationStepKind::Verifying
+                )
+            });
 
-            if let Some(message) =
-                last_problem.filter(|message| reported_problem.replace(message.clone()).as_ref() != Some(message))
+            if let Some(message) = wait_reason
+                .filter(|message| last_printed_wait_reason.replace(message.clone()).as_ref() != Some(message))
             {
                 progress.log(clock.wall_time(), &format!("The replacement {message}"));
             }
         }
 
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         cell = api.call(cells::SHOW.with_ids(cell_id)).await?;
     }
 
@@ -170,19 +170,21 @@ pub async fn run(
     }
 
     let new_node_note =
-        replacement.map(|replacement| format!(" with {cell_id}-{}", replacement.new)).unwrap_or_default();
+        initial_replacement.map(|replacement| format!(" with {cell_id}-{}", replacement.new)).unwrap_or_default();
     let text = match &cell.replacement {
         None => format!("Replaced node {cell_id}-{node}{new_node_note}.\n"),
         Some(replacement) if wait_seconds == 0 => describe_progress(cell_id, replacement),
         Some(replacement) => {
             let timeout = format_duration(Duration::from_secs(wait_seconds));
-            let state = describe_progress(cell_id, replacement);
+            let progress_text = describe_progress(cell_id, replacement);
             let hint = format!("Keep waiting with `bulkhead node replace {cell_id}-{}`.", replacement.old);
-            return Err(CliError::Failed(format!("the replacement is not complete after {timeout}. {state}{hint}")));
+            return Err(CliError::Failed(format!(
+                "the replacement is not complete after {timeout}. {progress_text}{hint}"
+            )));
         }
     };
 
-    let damaged_objects = damage::fetch_objects(api, |object| object.cell == *cell_id).await?;
+    let damaged_objects = damage::fetch_damaged_objects(api, |object| object.cell == *cell_id).await?;
     let damage_report = api.add_account_names(&damage::format_objects(&damaged_objects)).await;
     Ok(Output::new(text + &damage_report, &cell).with_exit_status(u8::from(!damage_report.is_empty())))
 }
@@ -192,7 +194,7 @@ pub fn describe_progress(cell: &CellId, replacement: &NodeReplacement) -> String
     let NodeReplacement { old, new, step, .. } = replacement;
     let step = match step {
         ReplaceStep::Joining => "is catching up",
-        ReplaceStep::Swapping => "is taking over",
+        ReplaceStep::TakingOver => "is taking over",
         ReplaceStep::Repairing => "is serving requests while its data is copied",
     };
     format!("Replacing {cell}-{old} with {cell}-{new}: the new node {step}.\n")

@@ -56,7 +56,7 @@ fn show_progress(progress: &mut Progress, restore: &BackupRestore, names: &Accou
     };
 
     // A backup records the size of the whole account, but not the size of a bucket or prefix.
-    let total = (!matches!(restore.kind, RestoreKind::Objects { .. })).then_some(restore.point.bytes);
+    let total = (!matches!(restore.kind, RestoreKind::Objects { .. })).then_some(restore.backup_point.bytes);
     progress.update(&message, ProgressAmount::Bytes { done: restore.outcome.bytes, total });
 }
 
@@ -81,7 +81,7 @@ pub async fn wait_and_report(
             && restore.outcome.failure_reason.is_none()
     };
 
-    let timer_notice = super::timers::paused_timers_notice(
+    let paused_actions_text = super::paused_actions::paused_actions_notice(
         api,
         restores.iter().filter(is_completed_restore).map(|restore| restore.account_id).collect(),
     )
@@ -99,7 +99,7 @@ pub async fn wait_and_report(
     let text = restores
         .iter()
         .map(|restore| describe_restore(restore, &names))
-        .chain([start_errors, suspension_notices, timer_notice])
+        .chain([start_errors, suspension_notices, paused_actions_text])
         .collect();
 
     let output = Output::new(text, &restores).with_exit_status(has_failed.into());
@@ -121,32 +121,34 @@ async fn suspension_notice(api: &Connection, id: AccountId, names: &AccountNames
 }
 
 pub fn describe_restore(restore: &BackupRestore, names: &AccountNames) -> String {
-    let BackupRestore { account_id, point, kind: restore_kind, started_at, finished_at, outcome, .. } = restore;
+    let BackupRestore { account_id, backup_point, kind: restore_kind, started_at, finished_at, outcome, .. } = restore;
     let account = names.label_for(*account_id);
     let format_destination = |to: &Option<CellId>| to.as_ref().map(|to| format!(" into cell {to}")).unwrap_or_default();
     let (kind_label, success_verb, destination) = match restore_kind {
         RestoreKind::Account { to } => ("restore", "Restored", format_destination(to)),
-        RestoreKind::Objects { into, .. } => ("restore", "Restored", format!(" into bucket {into}")),
+        RestoreKind::Objects { destination_bucket: into, .. } => {
+            ("restore", "Restored", format!(" into bucket {into}"))
+        }
         RestoreKind::Drill { to } => ("restore drill", "Drill passed: restored", format_destination(to)),
     };
 
-    let description = format!("The {kind_label} of account {account}{destination}");
+    let restore_label = format!("The {kind_label} of account {account}{destination}");
     let amount = format!("{} ({})", format_count(outcome.objects, "object"), format_bytes(outcome.bytes));
     let mut text = match (finished_at, &outcome.failure_reason, &outcome.last_error) {
-        (Some(_), Some(reason), _) => format!("{description} has failed: {reason}\n"),
+        (Some(_), Some(reason), _) => format!("{restore_label} has failed: {reason}\n"),
         (Some(finished_at), None, _) => {
             let elapsed = format_duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0)));
-            let backup_time = format_time(point.at);
+            let backup_time = format_time(backup_point.at);
             let verb = if outcome.skipped_count == 0 { success_verb } else { "Restored only" };
             format!(
                 "{verb} {amount} of account {account}{destination} in {elapsed}, from the backup of {backup_time}.\n"
             )
         }
         (None, _, Some(reason)) => {
-            format!("{description} is being retried, so its result is not known yet: {reason}\n")
+            format!("{restore_label} is being retried, so its result is not known yet: {reason}\n")
         }
-        (None, Some(reason), None) => format!("{description} is being stopped: {reason}\n"),
-        (None, None, None) => format!("{description} is under way: {amount} so far.\n"),
+        (None, Some(reason), None) => format!("{restore_label} is being stopped: {reason}\n"),
+        (None, None, None) => format!("{restore_label} is under way: {amount} so far.\n"),
     };
 
     if finished_at.is_some() && outcome.skipped_count > 0 {

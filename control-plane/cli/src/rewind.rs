@@ -1,19 +1,19 @@
 //! `bulkhead account rewind --at` and `bulkhead account undo-log`.
 //!
 //! A rewind returns an account, bucket or prefix to an earlier time. It uses the undo log, which stores the previous
-//! values of recent changes.
+//! values of recently changed objects, settings and identities.
 
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
     operation::WaitOption,
     output::{format_time, key_value_lines, render_table},
+    paused_actions,
     prompt::Confirmation,
-    timers,
 };
 use crate::{
     endpoints::{accounts, rewind},
-    limits::{EXAMPLE_CHANGES_MAX, REWIND_POLL_INTERVAL},
+    limits::{REWIND_POLL_INTERVAL, REWIND_PREVIEW_EXAMPLES_MAX},
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_control_plane::http::periods::{format_with_millis, parse_past_time};
@@ -84,18 +84,18 @@ impl RewindOptions {
         if show || confirmation.will_prompt() {
             let preview = preview(api, account, &target).await?;
             if show {
-                return Ok(Some(Output::new(preview_text(&preview, &target), &preview)));
+                return Ok(Some(Output::new(format_preview(&preview, &target), &preview)));
             }
-            confirmation.confirm(&preview_text(&preview, &target))?;
+            confirmation.confirm(&format_preview(&preview, &target))?;
         }
 
         let rewind_id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
-        let mut current_log =
+        let mut undo_log_status =
             api.call_with_body(rewind::BEGIN.with_ids(account), &BeginRewind { target, id: rewind_id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         let mut progress = Progress::start();
         loop {
-            let Some(rewind) = current_log.rewind.filter(|rewind| rewind.id == rewind_id) else {
+            let Some(rewind) = undo_log_status.rewind.filter(|rewind| rewind.id == rewind_id) else {
                 let reason = "has moved or is being rewound again, so the result of this rewind is not known";
                 return Err(CliError::Failed(format!("account {account} {reason}; check it with --show")));
             };
@@ -108,7 +108,7 @@ impl RewindOptions {
             let compared_keys = format_count(rewind.counts.compared, "key");
             progress.update(&format!("Rewinding {account}: {compared_keys} compared"), ProgressAmount::Unknown);
             tokio::time::sleep(REWIND_POLL_INTERVAL).await;
-            current_log = api.call(rewind::UNDO_LOG.with_ids(account)).await.map_err(|error| {
+            undo_log_status = api.call(rewind::UNDO_LOG.with_ids(account)).await.map_err(|error| {
                 CliError::Failed(format!(
                     "the rewind has started, but its result is not known: {error}\nCheck it with `bulkhead account \
                      undo-log {account}`."
@@ -119,8 +119,8 @@ impl RewindOptions {
 }
 
 async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliError> {
-    let log = api.call(rewind::UNDO_LOG.with_ids(&account)).await?;
-    let Some(last_rewind) = log.rewind else {
+    let undo_log_status = api.call(rewind::UNDO_LOG.with_ids(&account)).await?;
+    let Some(last_rewind) = undo_log_status.rewind else {
         return Err(CliError::Failed(format!("account {account} has no rewind to cancel")));
     };
     let rewind = api.call_with_body(rewind::CANCEL.with_ids(&account), &CancelRewind { id: last_rewind.id }).await?;
@@ -134,13 +134,13 @@ async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliErr
 /// Reports the changes that a rewind has made, and the lifecycle rules and scheduled KMS key deletions that it has
 /// paused or restarted.
 async fn report(api: &Connection, account: &AccountRef, rewind: &RewindStatus) -> Output {
-    let timer_notice = match api.call(accounts::SHOW.with_ids(&account)).await {
-        Ok(details) => timers::paused_timers_notice(api, vec![details.account_id]).await,
+    let paused_actions_text = match api.call(accounts::SHOW.with_ids(&account)).await {
+        Ok(details) => paused_actions::paused_actions_notice(api, vec![details.account_id]).await,
         Err(error) => {
             format!("Could not list paused lifecycle rules: {error}. Run `bulkhead account timers {account}`.\n")
         }
     };
-    Output::new(key_value_lines(&rewind_summary_rows(rewind, account)) + &timer_notice, rewind)
+    Output::new(key_value_lines(&rewind_summary_rows(rewind, account)) + &paused_actions_text, rewind)
 }
 
 async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) -> Result<Preview, CliError> {
@@ -153,7 +153,7 @@ async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) 
         for change in changes {
             let count = preview.counts.entry(change.kind.clone()).or_default().entry(change.effect).or_default();
             *count += 1;
-            preview.examples.extend((*count <= EXAMPLE_CHANGES_MAX).then_some(change));
+            preview.examples.extend((*count <= REWIND_PREVIEW_EXAMPLES_MAX).then_some(change));
         }
 
         request.from = next;
@@ -163,12 +163,12 @@ async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) 
     }
 }
 
-fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
+fn format_preview(preview: &Preview, target: &RewindTarget) -> String {
     let mut rows = Vec::new();
     for (kind, effects) in &preview.counts {
         for (effect, count) in effects {
             let verb = match effect {
-                RewindEffect::BringBack => "restore",
+                RewindEffect::Recreate => "restore",
                 RewindEffect::Revert => "revert",
                 RewindEffect::Delete => "delete",
             };
@@ -177,7 +177,7 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
             // Tenants choose these names, so escape them to keep control characters from reaching the operator's
             // terminal.
             let names: Vec<_> = examples.map(|change| change.name.escape_debug().to_string()).collect();
-            let ellipsis = if *count > EXAMPLE_CHANGES_MAX { ", …" } else { "" };
+            let ellipsis = if *count > REWIND_PREVIEW_EXAMPLES_MAX { ", …" } else { "" };
             rows.push([verb.to_owned(), kind.clone(), count.to_string(), names.join(", ") + ellipsis]);
         }
     }
@@ -242,25 +242,25 @@ fn rewind_summary_rows(rewind: &RewindStatus, account: &AccountRef) -> Vec<(&'st
     lines
 }
 
-/// Shows an account's undo log, after setting its retention if `days` is specified.
+/// Shows an account's undo log, after setting its retention if `retention_request` is specified.
 pub async fn undo_log(
     api: &Connection,
     account: &AccountRef,
-    days: Option<SetUndoDays>,
+    retention_request: Option<SetUndoDays>,
     confirmation: Confirmation,
 ) -> Result<Output, CliError> {
-    let mut log = api.call(rewind::UNDO_LOG.with_ids(account)).await?;
-    if let Some(request) = days {
-        if log.records > 0 && request.days.is_none_or(|days| days < log.days) {
+    let mut undo_log_status = api.call(rewind::UNDO_LOG.with_ids(account)).await?;
+    if let Some(request) = retention_request {
+        if undo_log_status.records > 0 && request.days.is_none_or(|days| days < undo_log_status.days) {
             confirmation.confirm(&format!(
                 "{}\nThis permanently deletes records that are older than the new retention period.",
-                log_text(&log, account)
+                format_undo_log(&undo_log_status, account)
             ))?;
         }
-        log = api.call_with_body(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?;
+        undo_log_status = api.call_with_body(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?;
     }
 
-    Ok(Output::new(log_text(&log, account), &log))
+    Ok(Output::new(format_undo_log(&undo_log_status, account), &undo_log_status))
 }
 
 /// Parses the value of `--days`.
@@ -269,27 +269,30 @@ pub fn parse_days(text: &str) -> Result<SetUndoDays, &'static str> {
     days.map(|days| SetUndoDays { days }).map_err(|_| "expected a number of days, or `default`")
 }
 
-fn log_text(log: &UndoLogStatus, account: &AccountRef) -> String {
-    let default_note = if log.is_default { " (default from the setting cell.undo-days)" } else { "" };
+fn format_undo_log(undo_log_status: &UndoLogStatus, account: &AccountRef) -> String {
+    let default_note = if undo_log_status.is_default { " (default from the setting cell.undo-days)" } else { "" };
     let mut lines = vec![
-        ("retention", format!("{}{default_note}", format_count(log.days, "day"))),
-        ("earliest rewind", log.earliest.map_or_else(|| "none (the undo log is disabled)".into(), format_with_millis)),
+        ("retention", format!("{}{default_note}", format_count(undo_log_status.days, "day"))),
+        (
+            "earliest rewind",
+            undo_log_status.earliest.map_or_else(|| "none (the undo log is disabled)".into(), format_with_millis),
+        ),
         (
             "size",
             format!(
                 "{} of overwritten and deleted objects in {}",
-                format_bytes(log.bytes),
-                format_count(log.records, "record")
+                format_bytes(undo_log_status.bytes),
+                format_count(undo_log_status.records, "record")
             ),
         ),
     ];
 
     lines.extend(
-        log.shortened_at.map(|shortened_at| {
+        undo_log_status.shortened_at.map(|shortened_at| {
             ("last shortened", format!("{}, because the cell was full", format_time(shortened_at)))
         }),
     );
 
-    lines.extend(log.rewind.iter().flat_map(|rewind| rewind_summary_rows(rewind, account)));
+    lines.extend(undo_log_status.rewind.iter().flat_map(|rewind| rewind_summary_rows(rewind, account)));
     key_value_lines(&lines)
 }

@@ -9,19 +9,19 @@ use super::{
 };
 use crate::{
     endpoints::{operations, rollouts},
-    limits::{WAVE_REQUESTS, WAVE_SECONDS},
+    limits::{DEFAULT_BAKE_REQUESTS, DEFAULT_BAKE_SECONDS},
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::OperationStep;
 use bulkhead_control_plane::{
-    directory::record::rollout::{BuildRollout, RolloutPace, RolloutState, Wave},
+    directory::record::rollout::{BuildRollout, RolloutCriteria, RolloutState, Wave},
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
 use bulkhead_hosting::{
     builds::{self, BuildInfo},
     error::io_error_at,
     host_dir::HostDir,
-    limits::REPORT_INTERVAL,
+    limits::REPORT_POLL_INTERVAL,
 };
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
@@ -48,12 +48,12 @@ pub enum Command {
         #[arg(long, value_name = "PATH-OR-VERSION")]
         build: Option<PathBuf>,
         /// Seconds to monitor each wave before starting the next.
-        #[arg(long, value_name = "SECONDS", default_value_t = WAVE_SECONDS)]
+        #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_BAKE_SECONDS)]
         bake_seconds: u64,
         /// Number of requests of each kind (write, read, list and delete) that a wave must serve.
         ///
         /// The control plane sends synthetic requests if tenant traffic is too low.
-        #[arg(long, default_value_t = WAVE_REQUESTS)]
+        #[arg(long, default_value_t = DEFAULT_BAKE_REQUESTS)]
         requests: u64,
         /// Skip certification in a temporary cell.
         ///
@@ -114,7 +114,7 @@ impl Command {
                 start(
                     api,
                     &program,
-                    RolloutPace { bake_seconds, requests_min: requests, finishes_automatically: finish },
+                    RolloutCriteria { bake_seconds, requests_min: requests, finishes_automatically: finish },
                     !no_new_cell,
                     wait,
                 )
@@ -147,12 +147,12 @@ impl Command {
 pub async fn start(
     api: &Connection,
     build: &Path,
-    pace: RolloutPace,
+    criteria: RolloutCriteria,
     certify_in_new_cell: bool,
     wait: WaitOption,
 ) -> Result<RolloutStatus, CliError> {
     let initial_status = api.call(rollouts::STATUS).await?;
-    let host_dir = HostDir { dir: initial_status.home };
+    let host_dir = HostDir { dir: initial_status.builds_parent_dir };
     if !host_dir.dir.is_dir() {
         let dir = host_dir.dir.display();
         return Err(CliError::Failed(format!("{dir} not found; run this command on a control plane machine")));
@@ -165,7 +165,7 @@ pub async fn start(
 
     let is_already_deployed = initial_status.processes_by_build.len() == 1
         && initial_status.processes_by_build.contains_key(&build_info.build);
-    api.call_with_body(rollouts::START, &StartRollout { build_info, pace, certify_in_new_cell }).await?;
+    api.call_with_body(rollouts::START, &StartRollout { build_info, pace: criteria, certify_in_new_cell }).await?;
     if is_already_deployed {
         eprintln!("The fleet already runs this build, so the rollout only checks it. Use --build to select another.");
     }
@@ -203,8 +203,8 @@ fn find_executable(host_dir: &HostDir, path_or_name: &Path) -> Result<PathBuf, C
     Ok(std::path::absolute(&executable).map_err(io_error_at(&executable))?)
 }
 
-/// Follows the rollout until it finishes or the wait expires. Errors are retried, because the rollout also restarts the
-/// control plane.
+/// Follows the rollout until it finishes or the wait expires. Failed requests are retried, because the rollout also
+/// restarts the control plane.
 async fn watch(api: &Connection, wait: WaitOption) -> Result<RolloutStatus, CliError> {
     let clock = Clock::system();
     let mut last_printed = None::<OperationStep>;
@@ -230,27 +230,29 @@ async fn watch(api: &Connection, wait: WaitOption) -> Result<RolloutStatus, CliE
             Err(error @ CliError::Failed(_)) if last_printed.is_none() => return Err(error),
             Err(error @ CliError::Unauthorized { .. }) => return Err(error),
             status if clock.now() >= deadline => return status,
-            Ok(_) | Err(_) => tokio::time::sleep(REPORT_INTERVAL).await,
+            Ok(_) | Err(_) => tokio::time::sleep(REPORT_POLL_INTERVAL).await,
         }
     }
 }
 
-/// Returns how many processes have been upgraded. The remaining time is estimated from the monitoring time of the
-/// remaining waves (stages of the rollout) and the duration of the latest restart.
+/// Returns how many processes have been upgraded. The remaining time is estimated from the bake time of the remaining
+/// waves and the duration of the latest restart.
 fn progress_amount(rollout: &BuildRollout) -> ProgressAmount {
-    let total = rollout.builds_before.values().filter(|build| **build != rollout.build).count() as u64;
+    let total = rollout.initial_builds.values().filter(|build| **build != rollout.build).count() as u64;
     let is_restarting = rollout.restart.as_ref().is_some_and(|restart| rollout.has_updated(&restart.process));
     let done = (rollout.updated_processes.len() as u64).saturating_sub(is_restarting.into());
-    let restart_seconds = total.saturating_sub(done) * rollout.restart_seconds.first().copied().unwrap_or_default();
-    let remaining_time = Duration::from_secs(rollout.waves.len() as u64 * rollout.pace.bake_seconds + restart_seconds);
+    let restart_seconds =
+        total.saturating_sub(done) * rollout.recent_restart_seconds.first().copied().unwrap_or_default();
+    let remaining_time =
+        Duration::from_secs(rollout.waves.len() as u64 * rollout.criteria.bake_seconds + restart_seconds);
     let is_certifying = matches!(rollout.waves.first(), Some(Wave::NewCell { .. }));
-    let is_predictable = rollout.state == RolloutState::Running && !is_certifying && total > 0;
+    let can_estimate_time = rollout.state == RolloutState::Running && !is_certifying && total > 0;
 
     ProgressAmount::Steps {
         done,
         total,
         label: "processes upgraded",
-        remaining_time: is_predictable.then_some(remaining_time),
+        remaining_time: can_estimate_time.then_some(remaining_time),
     }
 }
 
@@ -261,14 +263,18 @@ fn format_status(status: &RolloutStatus) -> String {
         [build.clone(), if names.len() > 12 { format!("{} processes", names.len()) } else { names.join(", ") }]
     });
 
-    let tested_build_rows =
-        status.proofs.iter().filter(|proof| status.processes_by_build.contains_key(&proof.build)).map(|proof| {
-            let tested_by = if proof.certificate.is_some() { "certification" } else { "rollout (not certified)" };
+    let tested_build_rows = status
+        .proven_builds
+        .iter()
+        .filter(|proven_build| status.processes_by_build.contains_key(&proven_build.build))
+        .map(|proven_build| {
+            let tested_by =
+                if proven_build.certificate_digest.is_some() { "certification" } else { "rollout (not certified)" };
             [
-                proof.build.clone(),
-                proof.blueprint_hash.chars().take(12).collect(),
-                proof.cell.to_string(),
-                format_time(proof.proven_at),
+                proven_build.build.clone(),
+                proven_build.blueprint_hash.chars().take(12).collect(),
+                proven_build.cell.to_string(),
+                format_time(proven_build.proven_at),
                 tested_by.into(),
             ]
         });
@@ -291,13 +297,15 @@ fn format_status(status: &RolloutStatus) -> String {
 }
 
 fn describe_rollout(rollout: &BuildRollout) -> String {
-    let is_unchanged =
-        rollout.updated_processes.is_empty() && rollout.builds_before.values().all(|build| *build == rollout.build);
+    let has_nothing_to_upgrade =
+        rollout.updated_processes.is_empty() && rollout.initial_builds.values().all(|build| *build == rollout.build);
     let state = match &rollout.state {
         RolloutState::Running => "running; follow it with `bulkhead rollout status --wait 3600`".into(),
         RolloutState::Paused => "paused".into(),
-        RolloutState::Done => "on trial; you can roll back until you run `bulkhead rollout finish`".into(),
-        RolloutState::Finished if is_unchanged => "nothing to upgrade: the fleet already runs this build".into(),
+        RolloutState::AwaitingFinish => "on trial; you can roll back until you run `bulkhead rollout finish`".into(),
+        RolloutState::Finished if has_nothing_to_upgrade => {
+            "nothing to upgrade: the fleet already runs this build".into()
+        }
         RolloutState::Finished => "finished".into(),
         RolloutState::RollingBack { reason } => format!("rolling back: {reason}"),
         RolloutState::RolledBack { reason } => format!("rolled back: {reason}"),
@@ -325,15 +333,15 @@ mod tests {
     fn rollout(previous_build: &str, state: RolloutState) -> BuildRollout {
         BuildRollout {
             build: "new".into(),
-            pace: RolloutPace { bake_seconds: 60, requests_min: 1, finishes_automatically: false },
-            has_new_format: false,
+            criteria: RolloutCriteria { bake_seconds: 60, requests_min: 1, finishes_automatically: false },
+            has_new_data_format: false,
             state,
             waves: vec![Wave::Routers],
-            builds_before: [("router-1".to_owned(), previous_build.to_owned())].into(),
+            initial_builds: [("router-1".to_owned(), previous_build.to_owned())].into(),
             previous_build: previous_build.into(),
             updated_processes: Vec::new(),
             restart: None,
-            restart_seconds: vec![5],
+            recent_restart_seconds: vec![5],
             progress: String::new(),
             operation: 1,
             version: 1,

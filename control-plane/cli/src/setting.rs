@@ -8,7 +8,7 @@ use super::{
 use crate::endpoints::settings;
 use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
 use bulkhead_control_plane::{
-    limits::{BAKE_SECONDS_DEFAULT, POLL_PAUSE},
+    limits::{BAKE_SECONDS_DEFAULT, POLL_INTERVAL},
     settings::rules::values_after_change,
 };
 use bulkhead_model::{
@@ -39,7 +39,7 @@ pub enum Command {
         after_help = "Example: bulkhead setting set router.second-tries off --share 10=reads --share 10=all --wave \
             c1,c2"
     )]
-    Set(Box<Set>),
+    Set(Box<SetCommand>),
     /// Roll back the most recent change to a setting.
     ///
     /// The rollback applies to all cells at once. It also works on a change that is still in progress.
@@ -54,14 +54,14 @@ pub enum Command {
 }
 
 #[derive(Debug, Args)]
-pub struct Set {
+pub struct SetCommand {
     /// Name of the setting, as shown by `bulkhead setting list`.
     setting: String,
     /// New value, or `default` to remove the value set for the fleet, --cell or --wave.
     value: String,
     /// Use a different value for a percentage of accounts, such as 10=reads. May be repeated.
     #[arg(long = "share", value_name = "PERCENT=VALUE")]
-    shares: Vec<ShareOption>,
+    shares: Vec<PercentOverrideOption>,
     /// Set the value for this cell only.
     ///
     /// A value set with --cell overrides one set with --wave. Both override the fleet-wide value.
@@ -80,11 +80,11 @@ pub struct Set {
     wait: WaitOption,
 }
 
-/// A `--share` option, such as `10=reads`.
+/// A `--share` option, such as `10=reads`, which gives a percentage of the accounts a different value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct ShareOption(PercentOverride);
+struct PercentOverrideOption(PercentOverride);
 
-impl FromStr for ShareOption {
+impl FromStr for PercentOverrideOption {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -127,7 +127,7 @@ impl Command {
     }
 }
 
-impl Set {
+impl SetCommand {
     fn into_request(self) -> SetSetting {
         let target = match self.cell {
             Some(cell) => SettingTarget::Cell(cell),
@@ -137,7 +137,11 @@ impl Set {
 
         SetSetting {
             value: Some(self.value).filter(|value| value != "default").map(|value| value.as_str().into()),
-            shares: self.shares.into_iter().map(|ShareOption(share)| share).collect(),
+            percent_overrides: self
+                .shares
+                .into_iter()
+                .map(|PercentOverrideOption(percent_override)| percent_override)
+                .collect(),
             target,
             expected_version: self.expected_version,
             bake_seconds: Some(self.bake_seconds),
@@ -155,12 +159,12 @@ async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> 
         values_after_change(initial_setting.values.clone(), &change.target, change.new_value.as_ref());
     let name = initial_setting.name.clone();
     let mut current = initial_setting;
-    let mut reported_version = 0;
+    let mut last_printed_version = 0;
 
     loop {
-        if current.version != reported_version {
-            eprintln!("{name}: {}", current.note);
-            reported_version = current.version;
+        if current.version != last_printed_version {
+            eprintln!("{name}: {}", current.last_change_description);
+            last_printed_version = current.version;
         }
 
         if current.rollout.is_none() {
@@ -168,7 +172,7 @@ async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> 
             return if is_applied {
                 Ok(current)
             } else {
-                Err(CliError::Failed(format!("{name} was not changed: {}", current.note)))
+                Err(CliError::Failed(format!("{name} was not changed: {}", current.last_change_description)))
             };
         }
 
@@ -180,13 +184,13 @@ async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> 
             )));
         }
 
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         current = api.call(settings::SHOW.with_ids(&name)).await?;
     }
 }
 
 fn setting_row(setting: &Setting) -> [String; 6] {
-    let override_count = setting.values.waves.len() + setting.values.cells.len();
+    let override_count = setting.values.wave_overrides.len() + setting.values.cell_overrides.len();
     [
         setting.name.clone(),
         format_value(setting.values.fleet.as_ref(), &setting.default),
@@ -199,11 +203,13 @@ fn setting_row(setting: &Setting) -> [String; 6] {
 
 /// Formats a value, followed by the values for percentages of accounts, such as `off, 10% reads`.
 fn format_value(configured: Option<&SettingValue>, default: &Value) -> String {
-    let Some(SettingValue { value, percent_overrides: shares }) = configured else {
+    let Some(SettingValue { value, percent_overrides }) = configured else {
         return format!("{default} (default)");
     };
-    let shares = shares.iter().map(|share| format!(", {}% {}", share.percent, share.value));
-    std::iter::once(value.to_string()).chain(shares).collect()
+    let override_texts = percent_overrides
+        .iter()
+        .map(|percent_override| format!(", {}% {}", percent_override.percent, percent_override.value));
+    std::iter::once(value.to_string()).chain(override_texts).collect()
 }
 
 fn format_setting(setting: &Setting) -> String {
@@ -220,7 +226,7 @@ fn format_setting(setting: &Setting) -> String {
     rows.extend(
         setting
             .values
-            .waves
+            .wave_overrides
             .iter()
             .map(|(cell, value)| ("wave override", format!("{cell}: {}", format_or_default(Some(value))))),
     );
@@ -228,7 +234,7 @@ fn format_setting(setting: &Setting) -> String {
     rows.extend(
         setting
             .values
-            .cells
+            .cell_overrides
             .iter()
             .map(|(cell, value)| ("cell override", format!("{cell}: {}", format_or_default(Some(value))))),
     );
@@ -236,7 +242,7 @@ fn format_setting(setting: &Setting) -> String {
     if let Some(rollout) = &setting.rollout {
         let new_value = format_or_default(rollout.new_value.as_ref());
         let updated_cells = rollout.updated_cells.len();
-        let total_cells = rollout.updated_cells.len() + rollout.remaining.len();
+        let total_cells = rollout.updated_cells.len() + rollout.remaining_cells.len();
         rows.push((
             "changing to",
             format!(
@@ -248,8 +254,8 @@ fn format_setting(setting: &Setting) -> String {
     }
 
     rows.push(("next step", setting.next_step.clone()));
-    if !setting.note.is_empty() {
-        rows.push(("note", setting.note.clone()));
+    if !setting.last_change_description.is_empty() {
+        rows.push(("note", setting.last_change_description.clone()));
     }
 
     let history = setting.history.iter().rev();
@@ -268,16 +274,17 @@ mod tests {
 
     #[test]
     fn share_option_accepts_only_percent_equals_value() {
-        let share = |percent, value: &str| Ok(ShareOption(PercentOverride { percent, value: value.into() }));
-        assert_eq!("10=reads".parse(), share(10, "reads"));
-        assert_eq!("5=true".parse(), share(5, "true"));
+        let parsed_override =
+            |percent, value: &str| Ok(PercentOverrideOption(PercentOverride { percent, value: value.into() }));
+        assert_eq!("10=reads".parse(), parsed_override(10, "reads"));
+        assert_eq!("5=true".parse(), parsed_override(5, "true"));
         for invalid in ["reads", "10", "=reads", "x=reads"] {
-            assert!(invalid.parse::<ShareOption>().is_err(), "{invalid}");
+            assert!(invalid.parse::<PercentOverrideOption>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn formatted_value_shows_shares_and_labels_defaults() {
+    fn formatted_value_shows_percent_overrides_and_labels_defaults() {
         let value = SettingValue {
             value: "off".into(),
             percent_overrides: vec![PercentOverride { percent: 10, value: "reads".into() }],

@@ -50,10 +50,16 @@ fn format_report(report: &SloReport) -> String {
 fn budget_row(
     source: String,
     objective: &str,
-    ErrorBudget { allowed_fraction: allowed, requests, bad, remaining }: ErrorBudget,
+    ErrorBudget {
+        allowed_fraction: allowed_bad_fraction,
+        requests,
+        failed_or_slow: bad_requests,
+        remaining_fraction: remaining,
+    }: ErrorBudget,
 ) -> [String; 6] {
-    let success_percent = |bad_fraction: f64| format!("{}%", ((1.0 - bad_fraction) * 1e6).round() / 1e4);
-    let actual = remaining.map_or_else(|| "-".to_owned(), |_| success_percent(bad as f64 / requests as f64));
+    let format_success_percent = |bad_fraction: f64| format!("{}%", ((1.0 - bad_fraction) * 1e6).round() / 1e4);
+    let actual =
+        remaining.map_or_else(|| "-".to_owned(), |_| format_success_percent(bad_requests as f64 / requests as f64));
     let remaining = match remaining {
         None => "-".to_owned(),
         Some(remaining) if remaining < 0.0 => format!("NONE ({:.1}x the budget used)", 1.0 - remaining),
@@ -62,10 +68,10 @@ fn budget_row(
 
     [
         source,
-        format!("{} {objective}", success_percent(allowed)),
+        format!("{} {objective}", format_success_percent(allowed_bad_fraction)),
         actual,
         requests.to_string(),
-        bad.to_string(),
+        bad_requests.to_string(),
         remaining,
     ]
 }

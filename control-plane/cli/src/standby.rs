@@ -1,4 +1,4 @@
-//! `bulkhead account standby`, `failover` and `set_regions`. A standby is a continuously updated copy of an account in
+//! `bulkhead account standby`, `failover` and `regions`. A standby is a continuously updated copy of an account in
 //! another region.
 
 use super::{
@@ -17,7 +17,7 @@ use crate::{
 use bulkhead_api::{
     AccountMove, AddStandby, Cell, CellState, FailoverRequest, MoveState, SetRegions, Standby, StandbyState,
 };
-use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::CONCURRENT_ACCOUNTS};
+use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::CONCURRENT_ACCOUNT_REQUESTS};
 use bulkhead_model::{
     AccountId, CellId,
     text::{format_count, format_duration},
@@ -51,7 +51,7 @@ impl AccountSelection {
 
     /// Like [`Self::find`], but also includes accounts that were lost with their cell and still have a copy in another
     /// cell.
-    async fn find_with_lost(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
+    async fn find_including_lost(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
         if let Some(id) = self.explicit_id() {
             return Ok(vec![id]);
         }
@@ -139,7 +139,7 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             let standby_list = api.call(standbys::LIST).await?;
             let ids: Vec<_> = standby_list.iter().map(|standby| standby.account_id).collect();
             let names = api.account_names(ids).await;
-            Ok(Output::new(list_text(&standby_list, &names), &standby_list))
+            Ok(Output::new(format_standby_list(&standby_list, &names), &standby_list))
         }
         Some(Command::Add { accounts: account_selection, in_region, to, wait }) => {
             let accounts = match account_selection.explicit_id() {
@@ -185,7 +185,7 @@ async fn add(
         let is_copying = standby_list.iter().any(|standby| standby.state == StandbyState::Copying);
         if !is_copying || clock.now() >= deadline {
             drop(progress);
-            let is_in_requested_location = |standby: &&Standby| {
+            let is_complete_in_requested_location = |standby: &&Standby| {
                 standby.state == StandbyState::Following
                     && request
                         .cell
@@ -193,15 +193,19 @@ async fn add(
                         .map_or(request.region.as_ref() == Some(&standby.region), |cell| *cell == standby.cell)
             };
 
-            let protected_accounts: BTreeSet<_> =
-                standby_list.iter().filter(is_in_requested_location).map(|standby| standby.account_id).collect();
-            for account in accounts.iter().filter(|account| wait.wait > 0 && !protected_accounts.contains(account)) {
+            let accounts_with_standby: BTreeSet<_> = standby_list
+                .iter()
+                .filter(is_complete_in_requested_location)
+                .map(|standby| standby.account_id)
+                .collect();
+            for account in accounts.iter().filter(|account| wait.wait > 0 && !accounts_with_standby.contains(account)) {
                 errors.push_str(&format!("Account {account} has no complete standby in the requested location.\n"));
             }
 
             let has_failed = !errors.is_empty() || is_copying && wait.wait > 0;
-            let output = Output::new(list_text(&standby_list, &names) + &names.annotate(&errors), &standby_list)
-                .with_exit_status(has_failed.into());
+            let output =
+                Output::new(format_standby_list(&standby_list, &names) + &names.annotate(&errors), &standby_list)
+                    .with_exit_status(has_failed.into());
             return super::damage::fail_if_damaged(api, accounts, output).await;
         }
 
@@ -214,22 +218,22 @@ async fn add(
     }
 }
 
-fn list_text(standby_list: &[Standby], names: &AccountNames) -> String {
+fn format_standby_list(standby_list: &[Standby], names: &AccountNames) -> String {
     let format_row = |standby: &Standby| {
         let lag = standby.lag_changes.zip(standby.lag_ms).map(|(changes, ms)| {
             format!("{}, {}", format_count(changes, "change"), format_duration(Duration::from_millis(ms)))
         });
 
-        let in_sync = standby
+        let last_sync = standby
             .last_sync_point
-            .map(|in_sync| format!("{} at position {}", format_time(in_sync.at), in_sync.feed_position));
+            .map(|last_sync| format!("{} at position {}", format_time(last_sync.at), last_sync.feed_position));
         [
             names.label_for(standby.account_id),
             standby.serving_cell.as_ref().map_or_else(|| "none".into(), ToString::to_string),
             format!("{} in {}", standby.cell, standby.region),
             format!("{:?}", standby.state).to_lowercase(),
             lag.unwrap_or_else(|| "unknown".into()),
-            in_sync.unwrap_or_else(|| "not yet".into()),
+            last_sync.unwrap_or_else(|| "not yet".into()),
             standby.stalled_reason.clone().unwrap_or_default(),
         ]
     };
@@ -260,8 +264,8 @@ pub struct FailOver {
     wait: WaitOption,
 }
 
-const ISOLATED_CELL_WARNING: &str = "If the old cell is only disconnected, stop the routers and workers that can still \
-    reach it. Unless every account has an up-to-date standby, also stop the cell's nodes or block their endpoint \
+const DISCONNECTED_CELL_WARNING: &str = "If the old cell is only disconnected, stop the routers and workers that can \
+    still reach it. Unless every account has an up-to-date standby, also stop the cell's nodes or block their endpoint \
     ports. Otherwise clients there can still read and write the old data.\n";
 
 /// The result of one account's failover.
@@ -270,7 +274,8 @@ struct FailoverResult {
     account_id: AccountId,
     /// The cell that serves the account now, or is about to.
     to: Option<CellId>,
-    /// Whether the previous cell may have unsent writes: writes that had not reached the standby.
+    /// Whether the failover took place without contacting the previous cell, which may therefore have writes that did
+    /// not reach the standby.
     is_forced: bool,
     #[serde(skip)]
     is_done: bool,
@@ -280,18 +285,18 @@ struct FailoverResult {
 
 impl FailOver {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let accounts = self.accounts.find_with_lost(api).await?;
-        let selection_text = format_count(accounts.len(), "account");
+        let accounts = self.accounts.find_including_lost(api).await?;
+        let account_count_text = format_count(accounts.len(), "account");
         self.yes.confirm(&format!(
-            "This fails over {selection_text}. If the current cell is down or you use --force, writes that have not \
-             reached the standby will be missing.\n{ISOLATED_CELL_WARNING}By continuing, you confirm that you have \
-             done so, or that the cell is not disconnected."
+            "This fails over {account_count_text}. If the current cell is down or you use --force, writes that have \
+             not reached the standby will be missing.\n{DISCONNECTED_CELL_WARNING}By continuing, you confirm that you \
+             have done so, or that the cell is not disconnected."
         ))?;
 
         let names = api.account_names(accounts.clone()).await;
         let results: Vec<_> = stream::iter(accounts)
             .map(|account| self.fail_over_account(api, account, &names).boxed())
-            .buffered(CONCURRENT_ACCOUNTS)
+            .buffered(CONCURRENT_ACCOUNT_REQUESTS)
             .collect()
             .await;
 
@@ -317,8 +322,8 @@ impl FailOver {
         let is_completed_forced_failover = |result: &&FailoverResult| result.is_forced && result.is_done;
         let forced_accounts: Vec<_> =
             results.iter().filter(is_completed_forced_failover).map(|result| result.account_id).collect();
-        let text = if forced_accounts.is_empty() { text } else { text + ISOLATED_CELL_WARNING };
-        let text = text + &super::timers::paused_timers_notice(api, forced_accounts).await;
+        let text = if forced_accounts.is_empty() { text } else { text + DISCONNECTED_CELL_WARNING };
+        let text = text + &super::paused_actions::paused_actions_notice(api, forced_accounts).await;
         Ok(Output::new(text, &results).with_exit_status(results.iter().any(|result| result.to.is_none()).into()))
     }
 

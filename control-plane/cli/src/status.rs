@@ -6,7 +6,7 @@ use super::{
 };
 use crate::endpoints::membership;
 use bulkhead_api::TlsStatus;
-use bulkhead_model::{Timestamp, api::control_plane::TlsCertificate, text::format_count};
+use bulkhead_model::{Timestamp, api::control_plane::TlsCertificateInfo, text::format_count};
 use bulkhead_service::{
     env::Clock,
     limits::CERTIFICATE_REPORT_INTERVAL,
@@ -22,18 +22,17 @@ pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
         .leader
         .map_or("none; no changes are possible until a leader is elected".into(), |node| format!("node {node}"));
     let nodes: Vec<_> = status.nodes.iter().map(ToString::to_string).collect();
-    let format_count = |format_count: Option<u64>| {
-        format_count.map_or_else(|| "unknown".to_owned(), |format_count| format_count.to_string())
-    };
+    let count_or_unknown =
+        |optional_count: Option<u64>| optional_count.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
 
     let mut rows = vec![
         ("build", status.build.clone()),
         ("node", format!("{} (members: {})", status.node, nodes.join(", "))),
         ("leader", leader),
-        ("cells", format_count(status.cells)),
-        ("accounts", format_count(status.accounts)),
-        ("buckets", format_count(status.buckets)),
-        ("routing version", format_count(status.routing_version)),
+        ("cells", count_or_unknown(status.cells)),
+        ("accounts", count_or_unknown(status.accounts)),
+        ("buckets", count_or_unknown(status.buckets)),
+        ("routing version", count_or_unknown(status.routing_version)),
         (
             "certification",
             if status.certification_waived { "WAIVED for the dev blueprint (for tests)" } else { "required" }.into(),
@@ -43,17 +42,19 @@ pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
     rows.extend(status.unavailable_reason.clone().map(|reason| ("problem", reason)));
     rows.extend(status.tls.as_ref().map(|tls| ("tls", tls_summary(tls))));
     let warnings = expiry_warnings(status.tls.as_ref(), &api.certificates_in_use, clock.machine_time());
-    Ok(Output::new(key_value_lines(&rows) + &warnings, &status).append_text(&health::worst_problems_text(api).await))
+    Ok(Output::new(key_value_lines(&rows) + &warnings, &status)
+        .append_text(&health::format_most_severe_problems(api).await))
 }
 
 /// Formats the number of processes that have reported their certificates, the earliest expiry, and the processes that
 /// have not reported.
 fn tls_summary(tls: &TlsStatus) -> String {
-    let earliest_expiry =
-        tls.first_expires_at.map(|earliest_expiry| format!("; the first expires on {}", format_date(earliest_expiry)));
+    let earliest_expiry = tls
+        .earliest_expires_at
+        .map(|earliest_expiry| format!("; the first expires on {}", format_date(earliest_expiry)));
     let summary = format!(
         "certificates reported by {}{}",
-        format_count(tls.processes, "process"),
+        format_count(tls.process_count, "process"),
         earliest_expiry.unwrap_or_default()
     );
     if tls.unreported_nodes.is_empty() {
@@ -75,7 +76,7 @@ fn abbreviated_list(names: &[String]) -> String {
 
 /// Formats a warning for each certificate, of the fleet's processes or of this CLI, that has expired or expires soon.
 /// Processes with an identical warning share one line.
-fn expiry_warnings(tls: Option<&TlsStatus>, own_certificates: &[TlsCertificate], now: Timestamp) -> String {
+fn expiry_warnings(tls: Option<&TlsStatus>, cli_certificates: &[TlsCertificateInfo], now: Timestamp) -> String {
     let fleet_warnings = tls.iter().flat_map(|tls| &tls.expiring).map(|certificate| {
         let is_stale = certificate.reported_at.plus(CERTIFICATE_REPORT_INTERVAL * 5) < now;
         let stale_note = if is_stale {
@@ -89,8 +90,8 @@ fn expiry_warnings(tls: Option<&TlsStatus>, own_certificates: &[TlsCertificate],
         )
     });
 
-    let own_warnings = own_certificates.iter().filter(|certificate| expires_soon(certificate.expires_at, now));
-    let own_warnings = own_warnings.map(|certificate| {
+    let cli_warnings = cli_certificates.iter().filter(|certificate| expires_soon(certificate.expires_at, now));
+    let cli_warnings = cli_warnings.map(|certificate| {
         (
             describe_expiry(certificate.purpose, &certificate.file, certificate.expires_at, now),
             "this command".to_owned(),
@@ -98,7 +99,7 @@ fn expiry_warnings(tls: Option<&TlsStatus>, own_certificates: &[TlsCertificate],
     });
     let mut lines: Vec<(String, Vec<String>)> = Vec::new();
 
-    for (message, process) in fleet_warnings.chain(own_warnings) {
+    for (message, process) in fleet_warnings.chain(cli_warnings) {
         match lines.iter_mut().find(|(existing, _)| *existing == message) {
             Some((_, processes)) => processes.push(process),
             None => lines.push((message, vec![process])),
@@ -125,7 +126,7 @@ mod tests {
             file: "/tls/node.crt".into(),
             expires_at: now.plus(day),
             reported_at: now,
-            help: String::new(),
+            recommended_action: String::new(),
         };
 
         let expired = ExpiringTlsCertificate {
@@ -136,8 +137,8 @@ mod tests {
         };
 
         let tls = TlsStatus {
-            processes: 3,
-            first_expires_at: Some(now),
+            process_count: 3,
+            earliest_expires_at: Some(now),
             expiring: vec![
                 expired,
                 certificate.clone(),
@@ -146,14 +147,14 @@ mod tests {
             unreported_nodes: (4..16).map(|node| format!("c1-{node}")).collect(),
         };
 
-        let own_certificate = TlsCertificate {
+        let cli_certificate = TlsCertificateInfo {
             purpose: TlsPurpose::ProcessIdentity,
             file: "operator.crt".into(),
             expires_at: now.plus(day * 2),
         };
         let renewal_hint = "renew it with `bulkhead tls renew`";
         assert_eq!(
-            expiry_warnings(Some(&tls), &[own_certificate], now).lines().collect::<Vec<_>>(),
+            expiry_warnings(Some(&tls), &[cli_certificate], now).lines().collect::<Vec<_>>(),
             [
                 format!(
                     "WARNING c1-3: the certificate in /tls/node.crt expired on 2026-03-01; {renewal_hint} (last \

@@ -32,8 +32,8 @@ pub fn format_storage(cell: &CellId, storage: &CellStorage) -> String {
 
 /// Formats the number of missing chunks. After a node has lost a disk, it does not know which chunks are missing until
 /// its next census (a comparison of its chunks with the index), so a count of zero is shown as `counting`.
-fn format_missing_chunks(count: u64, needs_repair: bool) -> String {
-    if count == 0 && needs_repair { "counting".into() } else { count.to_string() }
+fn format_missing_chunks(count: u64, is_repair_in_progress: bool) -> String {
+    if count == 0 && is_repair_in_progress { "counting".into() } else { count.to_string() }
 }
 
 fn chunks_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
@@ -49,7 +49,7 @@ fn chunks_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
         node_storage.repair_backlog.to_string(),
         node_storage.repaired_copies.to_string(),
         scrub_status(node_storage),
-        node_storage.scrub.damaged.to_string(),
+        node_storage.scrub.damaged_chunks.to_string(),
         format_age(node_storage.now, node_storage.census.finished_at),
     ]
 }
@@ -83,7 +83,7 @@ fn space_row(cell: &CellId, node: &CellNodeStorage) -> [String; 11] {
 fn disk_condition(node: &CellNodeStorage, node_storage: &NodeStorage) -> String {
     let label = match &node_storage.disk_totals.condition {
         DiskCondition::Healthy if node_storage.disk_totals.full => "full",
-        DiskCondition::Healthy if !node.slow_operations.is_empty() => "slow",
+        DiskCondition::Healthy if !node.slow_disk_operations.is_empty() => "slow",
         DiskCondition::Healthy => "healthy",
         DiskCondition::Suspect { .. } => "suspect",
         DiskCondition::Failed { .. } => "failed",
@@ -94,8 +94,8 @@ fn disk_condition(node: &CellNodeStorage, node_storage: &NodeStorage) -> String 
 /// Formats the time since the last complete scrub started or, if none has completed yet, the progress of the first one.
 fn scrub_status(node_storage: &NodeStorage) -> String {
     match (node_storage.scrub.verified_since, node_storage.scrub.started_at) {
-        (None, Some(_)) => format!("{} of {}", node_storage.scrub.read, node_storage.scrub.total),
-        (since, _) => format_age(node_storage.now, since),
+        (None, Some(_)) => format!("{} of {}", node_storage.scrub.read_chunks, node_storage.scrub.total_chunks),
+        (verified_since, _) => format_age(node_storage.now, verified_since),
     }
 }
 
@@ -116,7 +116,8 @@ fn format_extents(cell: &CellId, storage: &CellStorage) -> String {
     }
 
     let format_row = |(node, extent): &(bulkhead_model::NodeId, ExtentStatus)| {
-        let ExtentStatus { extent, state, live_bytes: live, dead_bytes: dead, corrupt } = extent.clone();
+        let ExtentStatus { extent, state, live_bytes: live, dead_bytes: dead, corrupt_records: corrupt } =
+            extent.clone();
         [
             format!("{cell}-{node}"),
             extent,
@@ -140,17 +141,17 @@ fn format_extents(cell: &CellId, storage: &CellStorage) -> String {
 
 /// Formats a line for each problem that an operator should investigate.
 fn format_problems(cell: &CellId, storage: &CellStorage) -> String {
-    let mut notes = String::new();
+    let mut problem_lines = String::new();
     let mut add_problem = |node: &CellNodeStorage, message: String| {
         // Writing to a string cannot fail.
-        let _ = writeln!(notes, "{cell}-{}: {message}", node.node);
+        let _ = writeln!(problem_lines, "{cell}-{}: {message}", node.node);
     };
 
     for node in &storage.nodes {
         if let Some(reason) = &node.unreachable_reason {
             add_problem(node, format!("unreachable: {reason}"));
         }
-        for description in &node.slow_operations {
+        for description in &node.slow_disk_operations {
             add_problem(node, format!("disk is slow: {description}"));
         }
 
@@ -173,18 +174,18 @@ fn format_problems(cell: &CellId, storage: &CellStorage) -> String {
             );
         }
 
-        if node_storage.chunks_without_source > 0 {
+        if node_storage.chunks_without_intact_copy > 0 {
             add_problem(
                 node,
                 format!(
                     "{} cannot be repaired: no node has a copy",
-                    format_count(node_storage.chunks_without_source, "chunk")
+                    format_count(node_storage.chunks_without_intact_copy, "chunk")
                 ),
             );
         }
     }
 
-    if notes.is_empty() { notes } else { format!("\n{notes}") }
+    if problem_lines.is_empty() { problem_lines } else { format!("\n{problem_lines}") }
 }
 
 fn live_percent(live: u64, dead: u64) -> String {
@@ -204,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_ages_and_ratios_are_short() {
+    fn sizes_ages_and_percentages_are_formatted_compactly() {
         assert_eq!(
             [format_bytes(0), format_bytes(1_536), format_bytes(20 << 30)],
             ["0 B", "1.5 KiB", "20.0 GiB"].map(str::to_owned)
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn outdated_count_of_missing_chunks_is_not_shown_as_zero() {
+    fn zero_missing_chunks_is_shown_as_counting_during_repair() {
         assert_eq!(
             [format_missing_chunks(0, true), format_missing_chunks(0, false), format_missing_chunks(7, true)],
             ["counting", "0", "7"]
@@ -235,7 +236,7 @@ mod tests {
             node: bulkhead_model::NodeId(3),
             storage: None,
             unreachable_reason: Some("refused".into()),
-            slow_operations: vec![],
+            slow_disk_operations: vec![],
         };
 
         let output =

@@ -36,36 +36,38 @@ pub struct S3Options {
 }
 
 impl S3Options {
-    /// Runs `work` on a blocking thread. If `activity` is set, such as "Restoring", shows a progress display with that
-    /// label. The exit status is 1 if `work` reports any non-fatal problem, such as an unreadable file.
+    /// Runs `work` on a blocking thread. If `progress_label` is set, such as "Restoring", shows a progress display with
+    /// that label. The exit status is 1 if `work` reports any non-fatal problem, such as an unreadable file.
     pub async fn run(
         self,
         url: S3Url,
-        activity: Option<&str>,
-        work: impl FnOnce(&TenantSession) -> Result<Output, Error> + Send + 'static,
+        progress_label: Option<&str>,
+        work: impl FnOnce(&S3CommandContext) -> Result<Output, Error> + Send + 'static,
     ) -> Result<Output, CliError> {
         let Self { endpoint_url, profile, region, ca_bundle } = self;
         let profile = Profile::load(ProfileOverrides { endpoint_url, profile, region, ca_bundle })?;
         let progress =
-            Arc::new(Mutex::new(if activity.is_some() { Progress::start() } else { Progress::without_bar() }));
+            Arc::new(Mutex::new(if progress_label.is_some() { Progress::start() } else { Progress::without_bar() }));
         let env = Env::system();
         let progress_for_log = progress.clone();
         let clock = env.clock.clone();
         let monitor = Arc::new(ProgressMonitor::new(move |line| {
             progress_for_log.lock().unwrap_or_else(PoisonError::into_inner).log(clock.wall_time(), line)
         }));
-        let message = activity.map(|activity| format!("{activity} {url}"));
+        let message = progress_label.map(|progress_label| format!("{progress_label} {url}"));
         let bucket = BucketClient::new(profile, &url.bucket, monitor.clone(), env.clone())?;
-        let session = TenantSession { bucket, url, monitor: monitor.clone() };
-        let mut task = pin!(env.tasks.run_blocking_work(move || work(&session)));
+        let context = S3CommandContext { bucket, url, monitor: monitor.clone() };
+        let mut task = pin!(env.tasks.run_blocking_work(move || work(&context)));
 
         let output = loop {
             if let Ok(result) = tokio::time::timeout(REDRAW_INTERVAL, &mut task).await {
                 break result.map_err(|error| CliError::Failed(error.to_string()))??;
             }
             if let Some(message) = &message {
-                let amount =
-                    ProgressAmount::Bytes { done: monitor.done_bytes.get(), total: Some(monitor.total_bytes.get()) };
+                let amount = ProgressAmount::Bytes {
+                    done: monitor.processed_bytes.get(),
+                    total: Some(monitor.total_bytes.get()),
+                };
                 progress.lock().unwrap_or_else(PoisonError::into_inner).update(message, amount);
             }
         };
@@ -82,13 +84,13 @@ impl S3Options {
     }
 }
 
-pub struct TenantSession {
+pub struct S3CommandContext {
     pub bucket: BucketClient,
     pub url: S3Url,
     monitor: Arc<ProgressMonitor>,
 }
 
-impl TenantSession {
+impl S3CommandContext {
     /// Creates an output whose JSON contains `result`, the URL, and the non-fatal problems that the command has
     /// reported.
     pub fn output<T: Serialize>(&self, text: String, result: T) -> Output {
@@ -109,13 +111,13 @@ impl TenantSession {
 pub fn print_rows<T: Serialize>(
     json: bool,
     format_row: fn(&T) -> String,
-    produce: impl FnOnce(&mut dyn FnMut(T) -> Result<(), Error>) -> Result<(), Error>,
+    produce_rows: impl FnOnce(&mut dyn FnMut(T) -> Result<(), Error>) -> Result<(), Error>,
 ) -> Result<Output, Error> {
     let mut out = BufWriter::new(io::stdout());
     let mut separator = "";
     out.write_all(if json { b"[" } else { b"" })?;
 
-    let result = produce(&mut |row| {
+    let result = produce_rows(&mut |row| {
         if !json {
             return Ok(writeln!(out, "{}", format_row(&row))?);
         }

@@ -12,16 +12,16 @@ use super::{
 };
 use crate::{
     endpoints::standbys,
-    limits::{CONCURRENT_MERGES_MAX, FILE_KEY_CHARS_MAX},
+    limits::{CONCURRENT_UNSENT_MERGES_MAX, KEY_CHARS_IN_FILE_NAME_MAX},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{
-    AwaitedCell, Failover, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes, UnsentMergeResult,
-    UnsentVersions,
+    CellPendingCopy, Failover, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
+    UnsentMergeResult, UnsentVersions,
 };
 use bulkhead_model::{
-    api::control_plane::{KeptUnsentVersion, UnsentChange},
-    error_text::ChangeKind,
+    api::control_plane::{SavedUnsentVersion, UnsentChange},
+    error_text::UnsentChangeKind,
     text::{format_bytes, format_count},
 };
 use bulkhead_service::durable;
@@ -79,20 +79,21 @@ struct UnsentListing {
     last_failover: Option<Failover>,
     /// The saved unsent versions, or `null` if the account's cell does not respond.
     #[serde(rename = "kept")]
-    saved_versions: Option<Vec<KeptUnsentVersion>>,
+    saved_versions: Option<Vec<SavedUnsentVersion>>,
     #[serde(rename = "awaited")]
-    pending_cells: Vec<AwaitedCell>,
+    cells_pending_copy: Vec<CellPendingCopy>,
 }
 
 /// The result of merging or downloading one version.
 #[derive(Serialize)]
 struct VersionResult {
     #[serde(flatten)]
-    version: KeptUnsentVersion,
+    version: SavedUnsentVersion,
     file: Option<PathBuf>,
     #[serde(rename = "skipped")]
     skip_reason: Option<String>,
-    has_lost_grants: bool,
+    #[serde(rename = "has_lost_grants")]
+    public_grants_removed: bool,
 }
 
 #[derive(Serialize)]
@@ -102,7 +103,7 @@ struct Report {
     #[serde(rename = "left_out")]
     excluded_count: usize,
     #[serde(rename = "awaited")]
-    pending_cells: Vec<AwaitedCell>,
+    cells_pending_copy: Vec<CellPendingCopy>,
 }
 
 impl Unsent {
@@ -114,7 +115,7 @@ impl Unsent {
             return self.list(api).await;
         }
 
-        let (mut saved_versions, pending_cells) = self.fetch_saved_versions(api).await?;
+        let (mut saved_versions, cells_pending_copy) = self.fetch_saved_versions(api).await?;
         let saved_count = saved_versions.len();
         if self.only_unsent {
             let incomplete_error = || CliError::Failed("the list of unsent changes is not complete".into());
@@ -134,25 +135,25 @@ impl Unsent {
                     version,
                     file: skip_reason.is_none().then_some(file),
                     skip_reason,
-                    has_lost_grants: false,
+                    public_grants_removed: false,
                 });
             }
         } else {
             let merges = stream::iter(saved_versions).map(|version| self.merge_version(api, version).boxed());
-            versions = merges.buffered(CONCURRENT_MERGES_MAX).collect().await;
+            versions = merges.buffered(CONCURRENT_UNSENT_MERGES_MAX).collect().await;
         }
 
         Ok(report_output(
             if self.merge { "Merged" } else { "Downloaded" },
-            &Report { versions, pending_cells, excluded_count },
+            &Report { versions, cells_pending_copy, excluded_count },
         ))
     }
 
     async fn fetch_saved_versions(
         &self,
         api: &Connection,
-    ) -> Result<(Vec<KeptUnsentVersion>, Vec<AwaitedCell>), CliError> {
-        let UnsentVersions { mut versions, mut has_more, awaited_cells: pending_cells } =
+    ) -> Result<(Vec<SavedUnsentVersion>, Vec<CellPendingCopy>), CliError> {
+        let UnsentVersions { mut versions, mut has_more, awaited_cells: cells_pending_copy } =
             api.call_with_body(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest::default()).await?;
         while let Some(after) = versions.last().filter(|_| has_more).map(|last| last.id.clone()) {
             let page =
@@ -163,12 +164,12 @@ impl Unsent {
 
         versions
             .retain(|version| self.bucket.as_ref().is_none_or(|selected_bucket| *selected_bucket == version.bucket));
-        Ok((versions, pending_cells))
+        Ok((versions, cells_pending_copy))
     }
 
     async fn last_failover(&self, api: &Connection) -> Result<Failover, CliError> {
         let mut failover = api.call(standbys::LAST_FAILOVER.with_ids(&self.account)).await?;
-        for page in 1..failover.pages {
+        for page in 1..failover.page_count {
             failover.changes.extend(
                 api.call(standbys::LAST_FAILOVER.with_ids(&self.account).with_query("page", Some(page))).await?.changes,
             );
@@ -181,13 +182,13 @@ impl Unsent {
         let saved_versions = self.fetch_saved_versions(api).await;
         // If the control plane's database was recovered from an older snapshot, it may have no record of the failover,
         // even though saved versions exist.
-        let has_versions = saved_versions
-            .as_ref()
-            .is_ok_and(|(saved_versions, pending_cells)| !saved_versions.is_empty() || !pending_cells.is_empty());
+        let has_versions = saved_versions.as_ref().is_ok_and(|(saved_versions, cells_pending_copy)| {
+            !saved_versions.is_empty() || !cells_pending_copy.is_empty()
+        });
 
         let (mut text, last_failover) = match last_failover {
             Ok(last_failover) => {
-                let text = api.add_account_names(&changes_text(&last_failover)).await;
+                let text = api.add_account_names(&format_unsent_changes(&last_failover)).await;
                 (text, Some(last_failover))
             }
             Err(error) if has_versions => (format!("The changes cannot be listed: {error}\n"), None),
@@ -195,13 +196,13 @@ impl Unsent {
         };
 
         match saved_versions {
-            Ok((saved_versions, pending_cells)) => {
-                text.push_str(&saved_versions_text(&self.account, &saved_versions));
-                text.push_str(&possibly_deleted_text(last_failover.as_ref(), &saved_versions));
-                text.push_str(&pending_cells_text(&pending_cells));
+            Ok((saved_versions, cells_pending_copy)) => {
+                text.push_str(&format_saved_versions(&self.account, &saved_versions));
+                text.push_str(&possibly_deleted_warning(last_failover.as_ref(), &saved_versions));
+                text.push_str(&format_pending_cells(&cells_pending_copy));
                 Ok(Output::new(
                     text,
-                    &UnsentListing { last_failover, saved_versions: Some(saved_versions), pending_cells },
+                    &UnsentListing { last_failover, saved_versions: Some(saved_versions), cells_pending_copy },
                 ))
             }
             Err(error) => {
@@ -211,19 +212,20 @@ impl Unsent {
         }
     }
 
-    async fn merge_version(&self, api: &Connection, version: KeptUnsentVersion) -> VersionResult {
+    async fn merge_version(&self, api: &Connection, version: SavedUnsentVersion) -> VersionResult {
         let request = MergeUnsentRequest { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
         let result = api.call_with_body(standbys::MERGE_UNSENT.with_ids(&self.account), &request).await;
-        let UnsentMergeResult { skip_reason, has_lost_grants } = result
-            .unwrap_or_else(|error| UnsentMergeResult { skip_reason: Some(error.to_string()), has_lost_grants: false });
-        VersionResult { version, file: None, skip_reason, has_lost_grants }
+        let UnsentMergeResult { skip_reason, public_grants_removed } = result.unwrap_or_else(|error| {
+            UnsentMergeResult { skip_reason: Some(error.to_string()), public_grants_removed: false }
+        });
+        VersionResult { version, file: None, skip_reason, public_grants_removed }
     }
 
     /// Downloads one version to a temporary file, and renames it to `file` when it is complete.
     async fn download_version(
         &self,
         api: &Connection,
-        version: &KeptUnsentVersion,
+        version: &SavedUnsentVersion,
         file: &Path,
     ) -> Result<(), CliError> {
         let file_error = |reason: io::Error| CliError::Failed(format!("{}: {reason}", file.display()));
@@ -271,18 +273,19 @@ impl Unsent {
 
 /// Returns the file name for a downloaded version. Tenants choose keys, so only safe characters of the key are used. A
 /// digest of the id makes the name unique.
-fn file_name(version: &KeptUnsentVersion) -> String {
+fn file_name(version: &SavedUnsentVersion) -> String {
     let sanitize = |letter: char| if letter.is_ascii_alphanumeric() || "-.".contains(letter) { letter } else { '_' };
-    let key: String = version.key.chars().take(FILE_KEY_CHARS_MAX).map(sanitize).collect();
+    let key: String = version.key.chars().take(KEY_CHARS_IN_FILE_NAME_MAX).map(sanitize).collect();
     format!("{}-{key}", hex::encode(&Sha256::digest(&version.id)[..8]))
 }
 
-fn report_output(verb: &str, report_output: &Report) -> Output {
-    let Report { versions, pending_cells, excluded_count } = report_output;
+fn report_output(verb: &str, report: &Report) -> Output {
+    let Report { versions, cells_pending_copy, excluded_count } = report;
     let format_row = |version_result: &VersionResult| {
         let saved_path = version_result.file.as_ref().map(|file| file.display().to_string());
-        let grants_note =
-            version_result.has_lost_grants.then(|| "merged without its public grants, which the bucket blocks".into());
+        let grants_note = version_result
+            .public_grants_removed
+            .then(|| "merged without its public grants, which the bucket blocks".into());
         let result = version_result
             .skip_reason
             .as_ref()
@@ -290,7 +293,7 @@ fn report_output(verb: &str, report_output: &Report) -> Output {
             .or(saved_path)
             .or(grants_note)?;
 
-        let KeptUnsentVersion { bucket, key, version, .. } = &version_result.version;
+        let SavedUnsentVersion { bucket, key, version, .. } = &version_result.version;
         Some([bucket.clone(), key.escape_debug().to_string(), version.clone(), result])
     };
 
@@ -313,24 +316,24 @@ fn report_output(verb: &str, report_output: &Report) -> Output {
         ));
     }
 
-    text.push_str(&pending_cells_text(pending_cells));
-    Output::new(text, report_output).with_exit_status((skipped_count > 0 || !pending_cells.is_empty()).into())
+    text.push_str(&format_pending_cells(cells_pending_copy));
+    Output::new(text, report).with_exit_status((skipped_count > 0 || !cells_pending_copy.is_empty()).into())
 }
 
-fn pending_cells_text(pending_cells: &[AwaitedCell]) -> String {
-    let format_line = |AwaitedCell { cell, reason }: &AwaitedCell| {
+fn format_pending_cells(cells_pending_copy: &[CellPendingCopy]) -> String {
+    let format_line = |CellPendingCopy { cell, reason }: &CellPendingCopy| {
         let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         format!("Cell {cell} may have further versions that have not been copied yet{reason}\n")
     };
-    pending_cells.iter().map(format_line).collect()
+    cells_pending_copy.iter().map(format_line).collect()
 }
 
-fn saved_versions_text(account: &AccountRef, saved_versions: &[KeptUnsentVersion]) -> String {
+fn format_saved_versions(account: &AccountRef, saved_versions: &[SavedUnsentVersion]) -> String {
     if saved_versions.is_empty() {
         return "No unsent versions are available.\n".into();
     }
 
-    let format_row = |version: &KeptUnsentVersion| {
+    let format_row = |version: &SavedUnsentVersion| {
         let key = version.key.escape_debug().to_string();
         let kept_until = version.kept_until.map_or_else(|| "legal hold".into(), format_time);
         [
@@ -354,23 +357,25 @@ fn saved_versions_text(account: &AccountRef, saved_versions: &[KeptUnsentVersion
     )
 }
 
-/// Returns the saved versions that the failover lists among its unsent changes, or `None` if that list is incomplete.
+/// Returns the saved versions that appear in the failover's list of unsent changes, or `None` if that list is
+/// incomplete.
 fn versions_in_unsent_changes(
     failover: &Failover,
-    saved_versions: &[KeptUnsentVersion],
-) -> Option<Vec<KeptUnsentVersion>> {
+    saved_versions: &[SavedUnsentVersion],
+) -> Option<Vec<SavedUnsentVersion>> {
     let mut changes_by_object = BTreeMap::<_, Vec<_>>::new();
     failover.changes.iter().for_each(|change| {
         changes_by_object.entry((change.bucket.as_ref(), change.name.as_ref())).or_default().push(change)
     });
 
-    // The changes also include versions that merely became noncurrent. Those have a different change kind, and are
-    // selected only if they are locked.
+    // The failover's unsent changes also include versions that merely became noncurrent, which have a kind other than
+    // `UnsentChangeKind::Object`. Such a version is returned only if it is locked.
     let unsent_versions = saved_versions.iter().filter(|saved_version| {
         changes_by_object.get(&(Some(&saved_version.bucket), Some(&saved_version.key))).into_iter().flatten().any(
             |change| {
                 change.version.as_ref().is_none_or(|version| *version == saved_version.version)
-                    && (saved_version.is_locked || ChangeKind::from_text(&change.description) == ChangeKind::Object)
+                    && (saved_version.is_locked
+                        || UnsentChangeKind::from_text(&change.description) == UnsentChangeKind::Object)
             },
         )
     });
@@ -379,7 +384,7 @@ fn versions_in_unsent_changes(
         .then(|| unsent_versions.cloned().collect())
 }
 
-fn possibly_deleted_text(failover: Option<&Failover>, saved_versions: &[KeptUnsentVersion]) -> String {
+fn possibly_deleted_warning(failover: Option<&Failover>, saved_versions: &[SavedUnsentVersion]) -> String {
     match failover.and_then(|failover| versions_in_unsent_changes(failover, saved_versions)) {
         Some(unsent_versions) if unsent_versions.len() < saved_versions.len() => format!(
             "The unsent changes do not account for {}, which the tenant may have deleted after the failover. A merge \
@@ -393,13 +398,13 @@ fn possibly_deleted_text(failover: Option<&Failover>, saved_versions: &[KeptUnse
     }
 }
 
-fn changes_text(failover: &Failover) -> String {
+fn format_unsent_changes(failover: &Failover) -> String {
     let Failover { account_id, from, to, at, .. } = failover;
     let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", format_time(*at));
     let Some(unsent_count) = failover.unsent_count.map(|unsent_count| format_count(unsent_count, "change")) else {
         text.push_str(&format!("Unsent writes can be listed once cell {from} is back.\n"));
-        if let Some(in_sync) = failover.last_sync_point {
-            text.push_str(&format!("All writes before {} reached the standby.\n", format_time(in_sync.at)));
+        if let Some(last_sync) = failover.last_sync_point {
+            text.push_str(&format!("All writes before {} reached the standby.\n", format_time(last_sync.at)));
         }
         return text;
     };
@@ -425,7 +430,7 @@ fn changes_text(failover: &Failover) -> String {
     if failover
         .changes
         .iter()
-        .any(|change| ChangeKind::from_text(&change.description) == ChangeKind::EncryptionKeyWritten)
+        .any(|change| UnsentChangeKind::from_text(&change.description) == UnsentChangeKind::EncryptionKeyWritten)
     {
         text.push_str(
             "Missing KMS keys are copied without their aliases, and the tenant must enable them. A key is not copied \
@@ -434,7 +439,11 @@ fn changes_text(failover: &Failover) -> String {
         );
     }
 
-    if failover.changes.iter().any(|change| ChangeKind::from_text(&change.description) == ChangeKind::MessageWritten) {
+    if failover
+        .changes
+        .iter()
+        .any(|change| UnsentChangeKind::from_text(&change.description) == UnsentChangeKind::MessageWritten)
+    {
         text.push_str("Unsent messages need no merge. Bulkhead copies them to their queues.\n");
     }
     text
@@ -457,7 +466,7 @@ mod tests {
             let version = empty_string();
             let etag = empty_string();
 
-            file_name(&KeptUnsentVersion {
+            file_name(&SavedUnsentVersion {
                 id,
                 bucket,
                 key,

@@ -39,8 +39,8 @@ pub struct Usage {
     #[arg(long, conflicts_with = "account")]
     cell: Option<CellId>,
     /// Sort accounts by this value, largest first.
-    #[arg(long, value_name = "COLUMN", value_enum, default_value_t = Column::ByteHours, conflicts_with = "account")]
-    top: Column,
+    #[arg(long, value_name = "COLUMN", value_enum, default_value_t = SortColumn::ByteHours, conflicts_with = "account")]
+    top: SortColumn,
     /// Print CSV with exact numbers.
     ///
     /// Names that start with =, +, - or @ are prefixed with an apostrophe so that spreadsheets treat them as text.
@@ -56,7 +56,7 @@ enum Period {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Column {
+enum SortColumn {
     ByteHours,
     Bytes,
     Objects,
@@ -72,7 +72,7 @@ enum Column {
     BytesOut,
 }
 
-impl Column {
+impl SortColumn {
     fn value(self, usage: &PeriodUsage) -> u64 {
         match self {
             Self::ByteHours => usage.byte_hours,
@@ -114,7 +114,7 @@ impl Usage {
             None => fetch_all_accounts(api, self.cell.as_ref(), &query).await?,
         };
 
-        // Both output formats are slow to build for many accounts, so only the requested one is built.
+        // Building either output is slow if there are many accounts, so only the requested one (text or JSON) is built.
         if json {
             return Ok(Output::new(String::new(), &report));
         }
@@ -203,12 +203,12 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
         ]
     };
 
-    let sizes = sizes_table(report, by_bucket);
+    let shared_sizes_table = shared_data_sizes_table(report, by_bucket);
     let headings = [
         "from",
         if by_bucket { "bucket" } else { "account" },
         "byte-hours",
-        if sizes.is_empty() { "stored" } else { "logical" },
+        if shared_sizes_table.is_empty() { "stored" } else { "logical" },
         "objects",
         "versions",
         "uploads",
@@ -219,7 +219,7 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
     ];
 
     let text = render_table(headings, rows.iter().map(format_row), "No usage in this period.")
-        + &sizes
+        + &shared_sizes_table
         + &queues_table(report);
     // If no cell has any accounts, `final_until` is not set, so omit the note about it.
     if report.accounts.is_empty() {
@@ -230,7 +230,7 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
 
 /// Formats a table of the accounts, or of the buckets, whose logical and stored sizes differ because they share data.
 /// Returns an empty string if there are none.
-fn sizes_table(report: &UsageReport, by_bucket: bool) -> String {
+fn shared_data_sizes_table(report: &UsageReport, by_bucket: bool) -> String {
     let mut entries = Vec::new();
     for account in &report.accounts {
         let name =

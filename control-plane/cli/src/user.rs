@@ -46,11 +46,11 @@ pub enum Command {
     },
     /// Manage the access keys of a user.
     #[command(subcommand, after_help = "Example: bulkhead user key list team-a backup")]
-    Key(Key),
+    Key(KeyCommand),
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Key {
+pub enum KeyCommand {
     /// Create an access key for a user.
     ///
     /// The secret access key is shown only once.
@@ -94,11 +94,11 @@ impl Command {
             Self::Create { account, user } => {
                 let created_user =
                     api.call_with_body(accounts::CREATE_USER.with_ids(&account), &CreateUser { name: user }).await?;
-                Ok(Output::new(created_user_text(&account, &created_user), &created_user))
+                Ok(Output::new(format_created_user(&account, &created_user), &created_user))
             }
             Self::List { account } => {
                 let users = api.call(accounts::LIST_USERS.with_ids(&account)).await?;
-                Ok(Output::new(list_text(&account, &users), &users))
+                Ok(Output::new(format_user_list(&account, &users), &users))
             }
             Self::Delete { account, user, yes: confirmation } => {
                 confirmation.confirm(&format!("This deletes user {user} of account {account}."))?;
@@ -110,18 +110,18 @@ impl Command {
     }
 }
 
-impl Key {
+impl KeyCommand {
     async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account, user, days } => {
                 let request = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
                 let created_key =
                     api.call_with_body(accounts::CREATE_USER_KEY.with_ids(&account, &user), &request).await?;
-                Ok(Output::formatted(created_key_text, &created_key))
+                Ok(Output::formatted(format_created_key, &created_key))
             }
             Self::List { account, user } => {
                 let keys = api.call(accounts::LIST_USER_KEYS.with_ids(&account, &user)).await?;
-                Ok(Output::new(keys_text(&account, &user, &keys), &keys))
+                Ok(Output::new(format_key_list(&account, &user, &keys), &keys))
             }
             Self::Delete { account, user, key, yes: confirmation } => {
                 confirmation.confirm(&format!("This permanently deletes key {key} of user {user}."))?;
@@ -132,7 +132,7 @@ impl Key {
     }
 }
 
-fn created_user_text(account: &AccountRef, created_user: &User) -> String {
+fn format_created_user(account: &AccountRef, created_user: &User) -> String {
     let name = &created_user.name;
     let details = key_value_lines(&[("user", name.clone()), ("arn", created_user.arn.clone())]);
     format!(
@@ -141,7 +141,7 @@ fn created_user_text(account: &AccountRef, created_user: &User) -> String {
     )
 }
 
-fn created_key_text(created_key: &CreatedUserKey) -> String {
+fn format_created_key(created_key: &CreatedUserKey) -> String {
     let details = key_value_lines(&[
         ("user", created_key.user.clone()),
         ("access key id", created_key.access_key_id.to_string()),
@@ -151,7 +151,7 @@ fn created_key_text(created_key: &CreatedUserKey) -> String {
     format!("{details}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
-fn list_text(account: &AccountRef, users: &[User]) -> String {
+fn format_user_list(account: &AccountRef, users: &[User]) -> String {
     let format_row = |user: &User| {
         let groups = if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(", ") };
         [user.name.clone(), groups, user.keys.len().to_string(), format_time(user.created_at)]
@@ -161,7 +161,7 @@ fn list_text(account: &AccountRef, users: &[User]) -> String {
     render_table(["user", "groups", "keys", "created"], users.iter().map(format_row), &empty_message)
 }
 
-fn keys_text(account: &AccountRef, user: &str, keys: &[UserKey]) -> String {
+fn format_key_list(account: &AccountRef, user: &str, keys: &[UserKey]) -> String {
     let format_state = |key: &UserKey| if key.disabled { "disabled" } else { "active" }.to_owned();
     let rows: Vec<_> = keys
         .iter()

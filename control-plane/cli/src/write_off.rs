@@ -14,10 +14,10 @@ use bulkhead_model::{
     text::{format_bytes, format_count},
 };
 
-const ISOLATED_CELL_WARNING: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, \
+const DISCONNECTED_CELL_WARNING: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, \
     their endpoints keep accepting writes, which are saved only if the cell is reconnected.\n";
 
-pub async fn discard_writes(
+pub async fn discard_unsent_writes(
     api: &Connection,
     cell: &CellId,
     confirmation: TypedConfirmation,
@@ -26,7 +26,7 @@ pub async fn discard_writes(
         &format!("This gives up all data that only cell {cell} has, including locked versions.\n"),
         cell.as_str(),
     )?;
-    api.call(recovery::DISCARD_WRITES.with_ids(&cell)).await?;
+    api.call(recovery::DISCARD_UNSENT_WRITES.with_ids(&cell)).await?;
     Ok(Output::message(format!("Gave up the data of cell {cell}.")))
 }
 
@@ -42,9 +42,10 @@ pub async fn start(
         return Err(CliError::Failed(reason));
     }
 
-    let warning = api.add_account_names(&impact_text(&write_off_impact)).await;
+    let warning = api.add_account_names(&format_impact(&write_off_impact)).await;
     confirmation.confirm(&warning, cell.as_str())?;
-    let notes = api.add_account_names(&copies_text(&write_off_impact.copies)).await + ISOLATED_CELL_WARNING;
+    let notes =
+        api.add_account_names(&format_affected_copies(&write_off_impact.copies)).await + DISCONNECTED_CELL_WARNING;
     let write_off_operation = api.call(recovery::WRITE_OFF.with_ids(&cell)).await?;
     let RecoveryStatus { unresponsive_cells, .. } = api.call(recovery::SHOW).await?;
     let other_cells: Vec<String> =
@@ -64,12 +65,14 @@ pub async fn start(
     Ok(Output::new(operation::format_after_watch(&final_operation) + &hint + &notes, &final_operation))
 }
 
-fn copies_text(copies: &[AffectedCopy]) -> String {
-    let format_line = |AffectedCopy { account_id, cell, is_following: is_up_to_date }: &AffectedCopy| {
-        let (kind, force_flag) = if *is_up_to_date { ("a", "") } else { ("an old or incomplete", " --force") };
+fn format_affected_copies(copies: &[AffectedCopy]) -> String {
+    let format_line = |AffectedCopy { account_id, cell, receives_changes: is_up_to_date }: &AffectedCopy| {
+        let (copy_qualifier, force_flag) =
+            if *is_up_to_date { ("a", "") } else { ("an old or incomplete", " --force") };
         format!(
-            "Cell {cell} has {kind} copy of account {account_id}, so the account's bucket names stay reserved. If the \
-             copy is complete, `bulkhead account failover {account_id} --to {cell}{force_flag}` puts it in service.\n"
+            "Cell {cell} has {copy_qualifier} copy of account {account_id}, so the account's bucket names stay \
+             reserved. If the copy is complete, `bulkhead account failover {account_id} --to {cell}{force_flag}` puts \
+             it in service.\n"
         )
     };
     copies.iter().map(format_line).collect()
@@ -77,13 +80,13 @@ fn copies_text(copies: &[AffectedCopy]) -> String {
 
 /// Lists the accounts that were written off with a cell.
 pub async fn fetch_accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
-    api.fetch_all_pages(|| recovery::WRITTEN_OFF.with_ids(cell), |account| account.account_id).await
+    api.fetch_all_pages(|| recovery::LIST_WRITTEN_OFF_ACCOUNTS.with_ids(cell), |account| account.account_id).await
 }
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let written_off_accounts = fetch_accounts(api, cell).await?;
     let format_row = |account: &WrittenOffAccount| {
-        let buckets = if account.buckets.is_empty() { "-".into() } else { account.buckets.join(" ") };
+        let buckets = if account.bucket_names.is_empty() { "-".into() } else { account.bucket_names.join(" ") };
         [
             account.account_id.to_string(),
             account.display_name.clone(),
@@ -104,18 +107,18 @@ pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     ))
 }
 
-fn impact_text(write_off_impact: &WriteOffImpact) -> String {
+fn format_impact(write_off_impact: &WriteOffImpact) -> String {
     let WriteOffImpact {
         cell,
         rejection_reason: _,
-        accounts,
-        buckets,
+        account_count: accounts,
+        bucket_count: buckets,
         last_reported_storage: storage,
         largest_accounts,
         copies,
     } = write_off_impact;
 
-    let copies = copies_text(copies);
+    let copies = format_affected_copies(copies);
     let storage_text = storage.map_or_else(
         || "Its size is not known because it has not reported since the control plane started.".to_owned(),
         |storage| {
@@ -128,7 +131,7 @@ fn impact_text(write_off_impact: &WriteOffImpact) -> String {
             account.account_id.to_string(),
             account.display_name.clone(),
             account.email.clone(),
-            account.buckets.to_string(),
+            account.bucket_count.to_string(),
         ]
     };
 
@@ -150,7 +153,7 @@ fn impact_text(write_off_impact: &WriteOffImpact) -> String {
         "This permanently writes off cell {cell} with {accounts} and {buckets}. \
          {storage_text}\n{accounts_text}{unlisted_text}{copies}The accounts' access keys and email addresses will be \
          freed, and so will the bucket names of those without a backup. The cell's machines and files will be \
-         removed.\n{ISOLATED_CELL_WARNING}By continuing, you confirm that no client can reach them."
+         removed.\n{DISCONNECTED_CELL_WARNING}By continuing, you confirm that no client can reach them."
     )
 }
 
@@ -168,19 +171,19 @@ mod tests {
         let write_off_impact = WriteOffImpact {
             cell: "c3".parse().expect("a valid cell name"),
             rejection_reason: None,
-            accounts: 3,
-            buckets: 9,
+            account_count: 3,
+            bucket_count: 9,
             last_reported_storage: Some(StorageAmount { bytes: 4_096, objects: 2 }),
-            largest_accounts: vec![AffectedAccount { account_id, display_name, email, buckets: 7 }],
+            largest_accounts: vec![AffectedAccount { account_id, display_name, email, bucket_count: 7 }],
             copies: Vec::new(),
         };
 
-        let text = impact_text(&write_off_impact);
+        let text = format_impact(&write_off_impact);
         for part in ["cell c3", "3 accounts and 9 buckets", "4.0 KiB", "team-a@example.org", "and 2 more accounts"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
 
-        let text = impact_text(&WriteOffImpact { last_reported_storage: None, ..write_off_impact });
+        let text = format_impact(&WriteOffImpact { last_reported_storage: None, ..write_off_impact });
         assert!(text.contains("is not known"), "{text}");
     }
 }

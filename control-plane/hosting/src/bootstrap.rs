@@ -45,13 +45,13 @@ pub struct CellNodeAddress {
 /// An error in checking or saving a node's bootstrap mode.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    #[error("{}", no_data_message(data))]
-    NoData { data: PathBuf },
+    #[error("{}", no_data_message(data_dir))]
+    NoData { data_dir: PathBuf },
     #[error(
         "{} already contains control plane data. Start the control plane with that data, or move the data away first",
-        data.display()
+        data_dir.display()
     )]
-    HasData { data: PathBuf },
+    HasData { data_dir: PathBuf },
     #[error("{}: {reason}", file.display())]
     File { file: PathBuf, reason: io::Error },
 }
@@ -107,7 +107,7 @@ impl BootstrapMode {
         if database_path(data_dir).is_dir() || Self::load(data_dir)?.is_some() {
             return Ok(());
         }
-        Err(BootstrapError::NoData { data: data_dir.into() })
+        Err(BootstrapError::NoData { data_dir: data_dir.into() })
     }
 
     /// Saves this mode for the node's next start.
@@ -117,7 +117,7 @@ impl BootstrapMode {
     pub fn save(&self, data_dir: &Path) -> Result<(), BootstrapError> {
         let database_dir = database_path(data_dir);
         if database_dir.try_exists().map_err(|reason| BootstrapError::File { file: database_dir, reason })? {
-            return Err(BootstrapError::HasData { data: data_dir.into() });
+            return Err(BootstrapError::HasData { data_dir: data_dir.into() });
         }
         let file = mode_file(data_dir);
         let text = serde_json::to_string(self).expect("plain data with string keys");
@@ -125,7 +125,7 @@ impl BootstrapMode {
         result.map_err(|error| BootstrapError::File { file, reason: io::Error::other(error.to_string()) })
     }
 
-    /// Removes the saved mode and the snapshot. Idempotent.
+    /// Removes the saved mode and the snapshot from which the database was to be restored. Idempotent.
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
@@ -153,8 +153,8 @@ mod tests {
         let data_dir = dir.path().join("control-plane");
         let error =
             BootstrapMode::check_can_start(&data_dir).expect_err("the node has no data and no mode").to_string();
-        for help in ["volume is mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
-            assert!(error.contains(help), "{error}");
+        for expected_hint in ["volume is mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
+            assert!(error.contains(expected_hint), "{error}");
         }
 
         assert!(!data_dir.exists(), "a check writes nothing");

@@ -6,10 +6,10 @@
 use crate::{
     error::{HostError, io_error_at},
     host_dir::{self, HostDir},
-    limits::{BUILD_NAME_LEN_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
+    limits::{BUILD_NAME_LEN_MAX, CONFIG_CHECK_TIMEOUT, UNUSED_BUILDS_KEPT},
     protocol::RunningProcess,
 };
-use bulkhead_service::{build, directory, durable};
+use bulkhead_service::{build, durable, durable_dir};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -48,20 +48,20 @@ pub struct FormatRange {
 }
 
 impl FormatRange {
-    /// Returns whether the build supports a newer format than `written_format`, the format that the data is currently
-    /// stored in.
+    /// Returns whether the build supports a newer format than `stored_format`, the format in which the data is
+    /// currently stored.
     ///
     /// # Errors
-    /// Fails if the build cannot read `written_format`, because it is too old or because an intermediate upgrade was
+    /// Fails if the build cannot read `stored_format`, because it is too old or because an intermediate upgrade was
     /// skipped.
-    pub fn is_newer_than(self, written_format: u8) -> Result<bool, String> {
+    pub fn supports_newer_format_than(self, stored_format: u8) -> Result<bool, String> {
         let Self { oldest, newest } = self;
-        let help = match written_format {
-            _ if written_format > newest => "choose a newer build",
-            _ if written_format < oldest => "first roll out and finish a build that reads both",
-            _ => return Ok(newest > written_format),
+        let advice = match stored_format {
+            _ if stored_format > newest => "choose a newer build",
+            _ if stored_format < oldest => "first roll out and finish a build that reads both",
+            _ => return Ok(newest > stored_format),
         };
-        Err(format!("writes format {written_format}, but the build reads {oldest} to {newest}; {help}"))
+        Err(format!("writes format {stored_format}, but the build reads {oldest} to {newest}; {advice}"))
     }
 }
 
@@ -88,7 +88,7 @@ impl BuildInfo {
         let reason = "the program does not report which formats it reads; it is not `bulkhead`, or is too old to \
             support rollouts";
         serde_json::from_slice(&output.stdout)
-            .map_err(|_| HostError::Invalid { file: program.into(), reason: reason.into() })
+            .map_err(|_| HostError::InvalidFile { file: program.into(), reason: reason.into() })
     }
 }
 
@@ -101,16 +101,16 @@ impl fmt::Display for BuildInfo {
 /// Checks that `build` is a valid build name, which also ensures that it is not a path.
 ///
 /// # Errors
-/// Returns [`HostError::BuildName`] if it is not.
+/// Returns [`HostError::InvalidBuildName`] if it is not.
 pub fn check_name(build: &str) -> Result<(), HostError> {
     let has_valid_chars = build.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
     let is_valid =
         has_valid_chars && build.len() <= BUILD_NAME_LEN_MAX && build.starts_with(|first: char| first.is_ascii_digit());
-    if is_valid { Ok(()) } else { Err(HostError::BuildName(build.into())) }
+    if is_valid { Ok(()) } else { Err(HostError::InvalidBuildName(build.into())) }
 }
 
 /// Returns the linker's build id, which follows the `+` in the name of a build.
-pub fn linker_id(build: &str) -> Option<&str> {
+pub fn linker_build_id(build: &str) -> Option<&str> {
     build.split_once('+').map(|(_, id)| id)
 }
 
@@ -149,7 +149,7 @@ impl PendingInstall {
 
         let temp_dir = host_dir.file_path("builds").join(format!("new-{build}"));
         let program_file = host_dir::not_found_as_none(fs::remove_dir_all(&temp_dir)).and_then(|_| {
-            directory::create_durably(&temp_dir)?;
+            durable_dir::create_durably(&temp_dir)?;
             fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(temp_dir.join("bulkhead"))
         });
         Ok(Some(Self { program: program_file.map_err(io_error_at(&temp_dir))?, build: build.into(), temp_dir, dir }))
@@ -162,9 +162,13 @@ impl PendingInstall {
         drop(program);
 
         let actual_build = build::build_of_program(&temp_dir.join("bulkhead")).map_err(io_error_at(&temp_dir))?;
-        // Compare only the linker's build ids, because the version in front of them is not read from the file.
-        if linker_id(&actual_build) != linker_id(&build) {
-            return Err(HostError::Build { build, reason: format!("the received program is build {actual_build}") });
+        // Compare only the linker's build ids. The other part of a build's name, the version, cannot be read from the
+        // program file.
+        if linker_build_id(&actual_build) != linker_build_id(&build) {
+            return Err(HostError::InstallFailed {
+                build,
+                reason: format!("the received program is build {actual_build}"),
+            });
         }
 
         link_program_names(&temp_dir)?;
@@ -193,7 +197,7 @@ pub fn install_running_program(host_dir: &HostDir, program: File) -> Result<(), 
 }
 
 /// Installs the program of a running process, even if its file was deleted. Returns `false` if the process has exited.
-pub fn install_running(host_dir: &HostDir, process: &RunningProcess) -> Result<bool, HostError> {
+pub fn install_program_of_process(host_dir: &HostDir, process: &RunningProcess) -> Result<bool, HostError> {
     let program = PathBuf::from(format!("/proc/{}/exe", process.instance.pid));
     let program_file = host_dir::not_found_as_none(File::open(&program)).map_err(io_error_at(&program))?;
     program_file.map_or(Ok(false), |program| install(host_dir, &process.build, program).map(|()| true))
@@ -208,11 +212,11 @@ pub fn install(host_dir: &HostDir, build: &str, mut program: File) -> Result<(),
 
 /// Marks one build as on trial (it can still be rolled back) and clears the mark of all others. See
 /// [`build::is_on_trial`].
-pub fn set_on_trial(host_dir: &HostDir, on_trial: Option<&str>) -> Result<(), HostError> {
+pub fn set_on_trial(host_dir: &HostDir, trial_build: Option<&str>) -> Result<(), HostError> {
     for build in list(host_dir)? {
         let dir = dir(host_dir, &build)?;
         let marker_file = dir.join(build::ON_TRIAL_FILE);
-        let result = match (marker_file.try_exists().map_err(io_error_at(&marker_file))?, on_trial == Some(&build)) {
+        let result = match (marker_file.try_exists().map_err(io_error_at(&marker_file))?, trial_build == Some(&build)) {
             (false, true) => File::create(&marker_file).and_then(|_| File::open(&dir)?.sync_all()),
             (true, false) => fs::remove_file(&marker_file),
             (true, true) | (false, false) => Ok(()),
@@ -223,7 +227,7 @@ pub fn set_on_trial(host_dir: &HostDir, on_trial: Option<&str>) -> Result<(), Ho
     Ok(())
 }
 
-/// Deletes all but the newest [`BUILDS_KEPT`] of the builds that are not `needed_builds`.
+/// Deletes the builds that are not in `needed_builds`, except for the newest [`UNUSED_BUILDS_KEPT`] of them.
 pub fn prune(host_dir: &HostDir, needed_builds: &[&str]) -> Result<(), HostError> {
     let mut unneeded_builds = Vec::new();
     for build in list(host_dir)?.into_iter().filter(|build| !needed_builds.contains(&build.as_str())) {
@@ -233,12 +237,13 @@ pub fn prune(host_dir: &HostDir, needed_builds: &[&str]) -> Result<(), HostError
     }
 
     unneeded_builds.sort_unstable();
-    unneeded_builds.iter().rev().skip(BUILDS_KEPT).try_for_each(|(_, dir)| {
-        // Rename the directory first, because a partly deleted build would count as installed under its own name.
-        let trash_dir = host_dir.file_path("builds").join("old");
-        let result = host_dir::not_found_as_none(fs::remove_dir_all(&trash_dir))
-            .and_then(|_| durable::sync_and_rename(dir, &trash_dir));
-        result.and_then(|()| fs::remove_dir_all(&trash_dir)).map_err(io_error_at(dir))
+    unneeded_builds.iter().rev().skip(UNUSED_BUILDS_KEPT).try_for_each(|(_, dir)| {
+        // Rename the directory first, because a partly deleted directory that still had the build's name would count as
+        // an installed build.
+        let deleting_dir = host_dir.file_path("builds").join("old");
+        let result = host_dir::not_found_as_none(fs::remove_dir_all(&deleting_dir))
+            .and_then(|_| durable::sync_and_rename(dir, &deleting_dir));
+        result.and_then(|()| fs::remove_dir_all(&deleting_dir)).map_err(io_error_at(dir))
     })
 }
 
@@ -248,11 +253,22 @@ mod tests {
     use std::io::Write as _;
 
     #[test]
-    fn build_that_skips_a_format_step_is_rejected() {
+    fn build_that_cannot_read_stored_format_is_rejected() {
         let readable_formats = FormatRange { oldest: 3, newest: 5 };
-        assert_eq!([3, 5].map(|written_format| readable_formats.is_newer_than(written_format)), [Ok(true), Ok(false)]);
-        assert!(readable_formats.is_newer_than(2).is_err_and(|reason| reason.ends_with("a build that reads both")));
-        assert!(readable_formats.is_newer_than(6).is_err_and(|reason| reason.ends_with("choose a newer build")));
+        assert_eq!(
+            [3, 5].map(|stored_format| readable_formats.supports_newer_format_than(stored_format)),
+            [Ok(true), Ok(false)]
+        );
+        assert!(
+            readable_formats
+                .supports_newer_format_than(2)
+                .is_err_and(|reason| reason.ends_with("a build that reads both"))
+        );
+        assert!(
+            readable_formats
+                .supports_newer_format_than(6)
+                .is_err_and(|reason| reason.ends_with("choose a newer build"))
+        );
     }
 
     #[test]
@@ -260,13 +276,13 @@ mod tests {
         let temp_dir = tempfile::tempdir().expect("a temporary directory");
         let host_dir = HostDir::new(temp_dir.path()).expect("absolute");
         for path in ["../../usr/bin", "/bin", "..", "0/../..", "", "0 ; reboot"] {
-            assert!(matches!(dir(&host_dir, path), Err(HostError::BuildName(_))), "{path}");
+            assert!(matches!(dir(&host_dir, path), Err(HostError::InvalidBuildName(_))), "{path}");
         }
 
         let mut pending_install =
             PendingInstall::start(&host_dir, "0.1.0+0123456789ab").expect("writable").expect("new");
         pending_install.program.write_all(&fs::read("/bin/sh").expect("a program")).expect("writable");
-        assert!(matches!(pending_install.finish(), Err(HostError::Build { .. })));
+        assert!(matches!(pending_install.finish(), Err(HostError::InstallFailed { .. })));
         assert!(list(&host_dir).expect("readable").is_empty());
     }
 }

@@ -48,9 +48,12 @@ pub fn write(config_path: &Path, text: Option<&str>) -> Result<(), HostError> {
 /// The configured addresses by listener name, for display. Empty if the file is missing or invalid.
 pub fn listeners(config_path: &Path) -> Vec<(String, SocketAddr)> {
     let document = read(config_path).ok().flatten().and_then(|text| text.parse::<Table>().ok()).unwrap_or_default();
-    let http_table = document.get("endpoint");
-    [("endpoint", http_table), ("endpoint-tls", http_table.and_then(|http_table| http_table.get("tls")))]
-        .into_iter()
-        .filter_map(|(name, table)| Some((name.into(), table?.get("listen")?.as_str()?.parse().ok()?)))
-        .collect()
+    let endpoint_table = document.get("endpoint");
+    [
+        ("endpoint", endpoint_table),
+        ("endpoint-tls", endpoint_table.and_then(|endpoint_table| endpoint_table.get("tls"))),
+    ]
+    .into_iter()
+    .filter_map(|(name, table)| Some((name.into(), table?.get("listen")?.as_str()?.parse().ok()?)))
+    .collect()
 }

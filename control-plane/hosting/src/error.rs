@@ -11,11 +11,11 @@ pub enum HostError {
     #[error(transparent)]
     Process(#[from] ProcessError),
     #[error("{} is not valid: {reason}", file.display())]
-    Invalid { file: PathBuf, reason: String },
+    InvalidFile { file: PathBuf, reason: String },
     #[error("invalid build id {0:?}; expected an id such as 0.1.0+078f2ff431dd")]
-    BuildName(String),
+    InvalidBuildName(String),
     #[error("build {build} cannot be installed: {reason}")]
-    Build { build: String, reason: String },
+    InstallFailed { build: String, reason: String },
 }
 
 /// Returns a function for `map_err` that adds the file's path to an I/O error.

@@ -14,7 +14,7 @@ impl HostReport {
     }
 
     /// Returns the number of disks that would hold chunks, and their total free space.
-    pub fn data_disks(&self, has_index_disk: bool) -> (u64, u64) {
+    pub fn data_disk_count_and_free_bytes(&self, has_index_disk: bool) -> (u64, u64) {
         let disk_count = self.disks.len().max(1) as u64;
         match has_index_disk {
             true => (disk_count - 1, self.free_bytes.saturating_sub(self.index_free_bytes())),
@@ -22,10 +22,10 @@ impl HostReport {
         }
     }
 
-    /// Returns the maximum number of bytes that a node can store with erasure coding, if it keeps `shards` shards of
-    /// each chunk and each must be on a different disk. Under that rule, a disk that is much larger than the others
-    /// cannot be filled. `index_disk_bytes` is the space for chunks on the disk that holds the index.
-    pub fn shard_space(&self, index_disk_bytes: Option<u64>, shards: u32) -> u64 {
+    /// Returns the maximum number of bytes that a node can store with erasure coding, if it keeps `shards_per_chunk`
+    /// shards of each chunk and each must be on a different disk. Under that rule, a disk that is much larger than the
+    /// others cannot be filled. `index_disk_bytes` is the space for chunks on the disk that holds the index.
+    pub fn shard_capacity_bytes(&self, index_disk_bytes: Option<u64>, shards_per_chunk: u32) -> u64 {
         let mut sizes: Vec<u64> =
             self.disks.iter().skip(1).map(|disk| disk.free_bytes).chain(index_disk_bytes).collect();
         sizes.sort_unstable();
@@ -34,24 +34,25 @@ impl HostReport {
         // on the other disks. This gives one upper bound for each value of `large_disks`.
         let upper_bound = |large_disks: u32| {
             let remaining_bytes: u64 = sizes.iter().rev().skip(large_disks as usize).sum();
-            remaining_bytes / u64::from(shards - large_disks) * u64::from(shards)
+            remaining_bytes / u64::from(shards_per_chunk - large_disks) * u64::from(shards_per_chunk)
         };
-        (1..shards).map(upper_bound).min().unwrap_or(u64::MAX)
+        (1..shards_per_chunk).map(upper_bound).min().unwrap_or(u64::MAX)
     }
 }
 
 /// Returns why the host is too small for a node, or `None` if it is large enough.
 pub fn too_small_reason(machine: &MachineHardware, report: &HostReport, blueprint: &Blueprint) -> Option<String> {
-    let (disk_count, free_bytes) = report.data_disks(blueprint.has_index_disk());
+    let (disk_count, free_bytes) = report.data_disk_count_and_free_bytes(blueprint.has_index_disk());
     let index_disk_bytes = (!blueprint.has_index_disk()).then(|| report.index_free_bytes());
-    let shard_bytes = report.shard_space(index_disk_bytes, blueprint.disks_per_node_min());
+    let shard_capacity_bytes = report.shard_capacity_bytes(index_disk_bytes, blueprint.disks_per_node_min());
 
     // An older blueprint declares no hardware. Apply only the minimal requirements to it, so that its existing cells
     // can still find hosts for replacement nodes.
-    let (index_bytes, memory_bytes) = match blueprint.hardware == Hardware::default() && blueprint.erasure().is_none() {
-        true => (0, blueprint.memory_bytes_min()),
-        false => (blueprint.index_space_bytes(), blueprint.memory_bytes()),
-    };
+    let (required_index_bytes, required_memory_bytes) =
+        match blueprint.hardware == Hardware::default() && blueprint.erasure().is_none() {
+            true => (0, blueprint.memory_bytes_min()),
+            false => (blueprint.index_space_bytes(), blueprint.memory_bytes()),
+        };
 
     let (available, required) = if blueprint.requires_directory_format_12() && report.disks.is_empty() {
         ("an older build".into(), "a newer one".into())
@@ -59,15 +60,15 @@ pub fn too_small_reason(machine: &MachineHardware, report: &HostReport, blueprin
         (format_count(disk_count, "data disk"), blueprint.data_disk_count().to_string())
     } else if free_bytes < blueprint.data_space_bytes() {
         (format!("{} free", format_bytes(free_bytes)), format_bytes(blueprint.data_space_bytes()))
-    } else if shard_bytes < blueprint.data_space_bytes() {
+    } else if shard_capacity_bytes < blueprint.data_space_bytes() {
         (
-            format!("disks of unequal sizes that can hold {} of shards", format_bytes(shard_bytes)),
+            format!("disks of unequal sizes that can hold {} of shards", format_bytes(shard_capacity_bytes)),
             format_bytes(blueprint.data_space_bytes()),
         )
-    } else if report.index_free_bytes() < index_bytes {
-        (format!("{} free for the index", format_bytes(report.index_free_bytes())), format_bytes(index_bytes))
-    } else if machine.memory_bytes < memory_bytes {
-        (format!("{} of memory", format_bytes(machine.memory_bytes)), format_bytes(memory_bytes))
+    } else if report.index_free_bytes() < required_index_bytes {
+        (format!("{} free for the index", format_bytes(report.index_free_bytes())), format_bytes(required_index_bytes))
+    } else if machine.memory_bytes < required_memory_bytes {
+        (format!("{} of memory", format_bytes(machine.memory_bytes)), format_bytes(required_memory_bytes))
     } else {
         return None;
     };

@@ -15,7 +15,7 @@ use crate::{
     error::{HostError, io_error_at},
     files,
     process::ProcessManager,
-    protocol::{FleetSecret, HostOrders, NodeRef},
+    protocol::{FleetSecret, HostDesiredState, NodeRef},
 };
 use bulkhead_model::{Az, HostName};
 use bulkhead_service::tls::TlsConfig;
@@ -37,7 +37,8 @@ pub struct HostIdentity {
     pub az: Az,
     pub address: IpAddr,
     /// The addresses of the control plane at the time of joining.
-    pub control_plane: Vec<IpAddr>,
+    #[serde(rename = "control_plane")]
+    pub control_plane_addresses: Vec<IpAddr>,
     pub region: String,
     pub domains: Vec<String>,
     /// Whether the host's nodes serve cell endpoints (S3 listeners that bypass the routers). False if the host joined
@@ -94,7 +95,7 @@ impl HostDir {
         })
     }
 
-    pub fn processes(&self) -> ProcessManager {
+    pub fn process_manager(&self) -> ProcessManager {
         ProcessManager::dedicated(self.file_path("run"))
     }
 
@@ -112,17 +113,20 @@ impl HostDir {
         write_json(&self.file_path("host.json"), identity)
     }
 
-    pub fn load_orders(&self) -> Result<Option<HostOrders>, HostError> {
+    pub fn load_desired_state(&self) -> Result<Option<HostDesiredState>, HostError> {
         read_json(&self.file_path("orders.json"))
     }
 
-    pub fn save_orders(&self, orders: &HostOrders) -> Result<(), HostError> {
-        write_json(&self.file_path("orders.json"), orders)
+    pub fn save_desired_state(&self, desired_state: &HostDesiredState) -> Result<(), HostError> {
+        write_json(&self.file_path("orders.json"), desired_state)
     }
 
     /// Returns the most recently received addresses of the control plane.
-    pub fn control_plane(&self, identity: &HostIdentity) -> Result<Vec<IpAddr>, HostError> {
-        Ok(self.load_orders()?.map_or_else(|| identity.control_plane.clone(), |orders| orders.control_plane))
+    pub fn control_plane_addresses(&self, identity: &HostIdentity) -> Result<Vec<IpAddr>, HostError> {
+        Ok(self.load_desired_state()?.map_or_else(
+            || identity.control_plane_addresses.clone(),
+            |desired_state| desired_state.control_plane_addresses,
+        ))
     }
 
     /// Lists the cell nodes that have a directory on this host.
@@ -142,11 +146,11 @@ impl HostDir {
     /// Returns the additional disks that are mounted. A disk whose metadata cannot be read is omitted.
     pub fn disks(&self) -> Result<Vec<PathBuf>, HostError> {
         let device = |dir: &Path| dir.metadata().map(|metadata| metadata.dev());
-        let own_device = device(&self.dir).map_err(io_error_at(&self.dir))?;
+        let host_dir_device = device(&self.dir).map_err(io_error_at(&self.dir))?;
         Ok(self
             .mount_points()?
             .into_iter()
-            .filter(|dir| device(dir).is_ok_and(|device| device != own_device))
+            .filter(|dir| device(dir).is_ok_and(|device| device != host_dir_device))
             .collect())
     }
 }
@@ -175,7 +179,7 @@ pub fn read_text(file: &Path) -> Result<Option<String>, HostError> {
 
 pub fn read_json<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, HostError> {
     let parsed = read_text(file)?.map(|text| serde_json::from_str(&text)).transpose();
-    parsed.map_err(|reason| HostError::Invalid { file: file.to_owned(), reason: reason.to_string() })
+    parsed.map_err(|reason| HostError::InvalidFile { file: file.to_owned(), reason: reason.to_string() })
 }
 
 pub fn write_json<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError> {

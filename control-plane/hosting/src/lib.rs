@@ -1,5 +1,5 @@
 //! Manages a fleet's processes on one machine: the data directory, the installed builds, the records of started
-//! processes (run files), and the messages between a host and the control plane.
+//! processes, and the messages between a host and the control plane.
 //!
 //! The host agent, the control plane's provisioners and the CLI all use this crate, so it must not depend on any of
 //! them.
@@ -13,7 +13,7 @@ pub mod hardware;
 pub mod host_dir;
 pub mod limits;
 pub mod process;
+pub mod process_record;
 pub mod protocol;
 pub mod readiness;
 pub mod restarts;
-pub mod run_file;

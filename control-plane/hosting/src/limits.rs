@@ -5,13 +5,13 @@ use std::time::Duration;
 /// The host agent's intervals, in order: between reconciliation passes, between checks for a changed status report, and
 /// before retrying a failed download of a build.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+pub const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const DOWNLOAD_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Timeout of an HTTP request that the host agent sends.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-pub const READINESS_BYTES_MAX: usize = 64 << 10;
-/// How long the control plane holds a host's report request open while the host's orders (its desired state) are
-/// unchanged. An idle host therefore reports this often.
+pub const READINESS_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// How long the control plane holds a host's report request open while the host's desired state is unchanged. An idle
+/// host therefore reports this often.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before a report is sent again to a control plane node after a failed attempt.
 pub const REPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -22,19 +22,21 @@ pub const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub const BUILD_NAME_LEN_MAX: usize = 64;
 /// The maximum size of a build's executable, and the timeout for fetching it.
 pub const BUILD_BYTES_MAX: usize = 1 << 30;
-pub const BUILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub const BUILD_DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The number of unused builds that a host keeps for rollbacks.
-pub const BUILDS_KEPT: usize = 3;
+pub const UNUSED_BUILDS_KEPT: usize = 3;
 
 /// The pause before a crashed node process is restarted. It doubles with each consecutive crash.
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause before a restart.
 pub const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A process that has exited this many times in a row is reported with the end of its log.
-pub const RESTARTS_BEFORE_REPORT: u32 = 3;
-/// How long a stopped process may take to exit before it is killed.
+/// A process that has exited this many times in a row is reported as crash-looping, together with the last lines of its
+/// log.
+pub const CRASH_LOOP_THRESHOLD: u32 = 3;
+/// How long a process may take to exit after SIGTERM before it is killed.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Clocks that differ by more than this are reported as a problem. S3 rejects signatures that are 15 minutes off.
+/// Clocks that differ by more than this are reported as a problem. S3 rejects a signed request whose time is wrong by
+/// 15 minutes.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 /// The interval at which a condition is polled, such as the exit of a process.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);

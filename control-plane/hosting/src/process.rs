@@ -1,11 +1,11 @@
-//! Starts, finds and stops local processes through their run files, which record each process's PID and command line. A
-//! process that an operator has stopped is *held*: it is not restarted automatically.
+//! Starts, finds and stops local processes through their process records: files in the run directory that hold each
+//! process's PID and command line. A process that an operator has stopped is not restarted automatically.
 //!
 //! Starting or stopping a process locks the run directory, so no process is started twice. A child inherits the lock
 //! until it calls `exec`. If the parent is killed before it records the PID, the next holder of the lock finds the
 //! child by its command line.
 
-use super::run_file::{ProcessInstance, ProcessRecord, ProcessRole};
+use super::process_record::{ProcessInstance, ProcessRecord, ProcessRole};
 use crate::limits::{POLL_INTERVAL, STOP_TIMEOUT};
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{durable, env::Clock, fail_point::FailPoint};
@@ -23,7 +23,7 @@ use std::{
 };
 use tokio::process::Command;
 
-/// An error of a process or of its run file.
+/// An error in starting or stopping a process, or in accessing its record.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
     #[error("{name} cannot be started ({program}): {reason}")]
@@ -69,11 +69,11 @@ pub enum OperatorStopPolicy {
     /// Leave the process stopped.
     Respect,
     /// Start the process anyway, because an operator requested it.
-    Override,
+    StartAnyway,
 }
 
 impl From<ProcessRecord> for ProcessSpec {
-    fn from(run_file: ProcessRecord) -> Self {
+    fn from(record: ProcessRecord) -> Self {
         let ProcessRecord {
             name,
             role,
@@ -86,7 +86,7 @@ impl From<ProcessRecord> for ProcessSpec {
             instance: _,
             is_stopped_by_operator: _,
             last_stopped_instance: _,
-        } = run_file;
+        } = record;
         Self { name, role, cell, az, node, argv, addresses, log_file: log }
     }
 }
@@ -98,7 +98,7 @@ pub enum StartOutcome {
     /// The process was already running.
     AlreadyRunning,
     /// An operator stopped the process, so it was not started.
-    Held,
+    StoppedByOperator,
 }
 
 /// How to stop a process.
@@ -110,42 +110,42 @@ pub enum StopMode {
     Kill,
 }
 
-/// Manages the processes whose run files are in one directory. Cheap to clone.
+/// Manages the processes whose records are in one directory. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ProcessManager {
     run_dir: PathBuf,
-    mode: Mode,
+    mode: LaunchMode,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum LaunchMode {
     /// A whole fleet shares the machine, so each process gets fewer worker threads.
-    Shared,
-    Dedicated,
+    SharedMachine,
+    DedicatedMachine,
     Supervised,
 }
 
 impl ProcessManager {
-    /// `run_dir` is the directory of the run files. It is created when the first process starts.
+    /// `run_dir` is the directory of the process records. It is created when the first process starts.
     pub fn new(run_dir: PathBuf) -> Self {
-        Self { run_dir, mode: Mode::Shared }
+        Self { run_dir, mode: LaunchMode::SharedMachine }
     }
 
     /// Like [`ProcessManager::new`], for processes that may each use all cores.
     pub fn dedicated(run_dir: PathBuf) -> Self {
-        Self { run_dir, mode: Mode::Dedicated }
+        Self { run_dir, mode: LaunchMode::DedicatedMachine }
     }
 
     /// Like [`ProcessManager::new`], for a child that inherits this process's standard output and error instead of
     /// writing to a log file.
     pub fn supervised(run_dir: PathBuf) -> Self {
-        Self { run_dir, mode: Mode::Supervised }
+        Self { run_dir, mode: LaunchMode::Supervised }
     }
 
     /// Returns all processes: the control plane first, then routers, then cells.
     ///
     /// # Errors
-    /// Fails if a run file cannot be read. The same applies to all methods below.
+    /// Fails if a process record cannot be read. The same applies to all methods below.
     pub fn list(&self) -> Result<Vec<ProcessRecord>, ProcessError> {
         let entries = match fs::read_dir(&self.run_dir) {
             Ok(entries) => entries,
@@ -153,46 +153,46 @@ impl ProcessManager {
             Err(reason) => return Err(ProcessError::File { file: self.run_dir.clone(), reason }),
         };
 
-        let mut run_files = Vec::new();
+        let mut records = Vec::new();
         for entry in entries {
             let file = entry.map_err(|reason| ProcessError::File { file: self.run_dir.clone(), reason })?.path();
             if file.extension().is_some_and(|extension| extension == "json") {
-                run_files.extend(read(&file)?);
+                records.extend(read_record(&file)?);
             }
         }
 
-        run_files.sort_by(|a, b| (a.role, &a.cell, a.node).cmp(&(b.role, &b.cell, b.node)));
-        Ok(run_files)
+        records.sort_by(|a, b| (a.role, &a.cell, a.node).cmp(&(b.role, &b.cell, b.node)));
+        Ok(records)
     }
 
     /// The process with this name, if there is one.
     pub fn find(&self, name: &str) -> Result<Option<ProcessRecord>, ProcessError> {
-        read(&self.file(name))
+        read_record(&self.record_path(name))
     }
 
     /// The process with this name, or an error that lists all names.
     pub fn get(&self, name: &str) -> Result<ProcessRecord, ProcessError> {
-        if let Some(run_file) = self.find(name)? {
-            return Ok(run_file);
+        if let Some(record) = self.find(name)? {
+            return Ok(record);
         }
-        let known_names = self.list()?.into_iter().map(|run_file| run_file.name).collect::<Vec<_>>().join(", ");
+        let known_names = self.list()?.into_iter().map(|record| record.name).collect::<Vec<_>>().join(", ");
         Err(ProcessError::NotFound { name: name.into(), known_names })
     }
 
     /// Starts a detached process: in its own process group, without input, and with its output appended to its log.
     /// Must be called within a tokio runtime, which reaps the process.
-    pub fn start(&self, spec: &ProcessSpec, hold_policy: OperatorStopPolicy) -> Result<StartOutcome, ProcessError> {
+    pub fn start(&self, spec: &ProcessSpec, stop_policy: OperatorStopPolicy) -> Result<StartOutcome, ProcessError> {
         let _lock = self.lock()?;
         let stopped_instance = match self.find(&spec.name)? {
-            Some(run_file) if run_file.is_alive() => return Ok(StartOutcome::AlreadyRunning),
-            Some(run_file) if run_file.is_stopped_by_operator && hold_policy == OperatorStopPolicy::Respect => {
-                return Ok(StartOutcome::Held);
+            Some(record) if record.is_alive() => return Ok(StartOutcome::AlreadyRunning),
+            Some(record) if record.is_stopped_by_operator && stop_policy == OperatorStopPolicy::Respect => {
+                return Ok(StartOutcome::StoppedByOperator);
             }
-            run_file => run_file.and_then(|run_file| run_file.last_stopped_instance),
+            record => record.and_then(|record| record.last_stopped_instance),
         };
 
         let ProcessSpec { name, role, cell, az, node, argv, addresses, log_file: log } = spec.clone();
-        let run_file = ProcessRecord {
+        let record = ProcessRecord {
             name,
             role,
             cell,
@@ -206,42 +206,42 @@ impl ProcessManager {
             last_stopped_instance: stopped_instance,
         };
 
-        self.save(&run_file)?;
+        self.save(&record)?;
         let instance = spawn(spec, self.mode)?;
         FailPoint::ProcessStarted.hit();
-        self.save(&ProcessRecord { instance, ..run_file })?;
+        self.save(&ProcessRecord { instance, ..record })?;
         Ok(StartOutcome::Started)
     }
 
-    /// Starts a process with the command line in its run file, even if an operator stopped it.
-    pub fn force_start(&self, run_file: ProcessRecord) -> Result<StartOutcome, ProcessError> {
-        self.start(&run_file.into(), OperatorStopPolicy::Override)
+    /// Starts a process with the command line in its record, even if an operator stopped it.
+    pub fn force_start(&self, record: ProcessRecord) -> Result<StartOutcome, ProcessError> {
+        self.start(&record.into(), OperatorStopPolicy::StartAnyway)
     }
 
     /// Restarts a process that has exited by itself.
-    pub fn restart_unless_stopped(&self, run_file: ProcessRecord) -> Result<StartOutcome, ProcessError> {
-        self.start(&run_file.into(), OperatorStopPolicy::Respect)
+    pub fn restart_unless_stopped(&self, record: ProcessRecord) -> Result<StartOutcome, ProcessError> {
+        self.start(&record.into(), OperatorStopPolicy::Respect)
     }
 
-    /// Stops a process and marks it as held, so that only an operator starts it again. Returns once the process has
-    /// exited.
+    /// Stops a process and marks it as stopped by an operator, so that only an operator starts it again. Returns once
+    /// the process has exited.
     pub async fn stop(&self, name: &str, stop: StopMode, clock: &Clock) -> Result<(), ProcessError> {
-        let run_file = {
+        let record = {
             let _lock = self.lock()?;
-            let run_file = self.get(name)?;
+            let record = self.get(name)?;
             let stopped_instance =
-                run_file.instance.clone().filter(ProcessInstance::is_alive).or(run_file.last_stopped_instance);
-            let run_file =
-                ProcessRecord { is_stopped_by_operator: true, last_stopped_instance: stopped_instance, ..run_file };
-            self.save(&run_file)?;
-            run_file
+                record.instance.clone().filter(ProcessInstance::is_alive).or(record.last_stopped_instance);
+            let record =
+                ProcessRecord { is_stopped_by_operator: true, last_stopped_instance: stopped_instance, ..record };
+            self.save(&record)?;
+            record
         };
 
-        run_file.stop(stop, clock).await
+        record.stop(stop, clock).await
     }
 
-    /// Clears the held mark of a process, so that it can be restarted automatically.
-    pub fn release(&self, name: &str) -> Result<(), ProcessError> {
+    /// Clears the mark that an operator stopped the process, so that it can be restarted automatically.
+    pub fn clear_operator_stop(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;
         self.save(&ProcessRecord { is_stopped_by_operator: false, ..self.get(name)? })
     }
@@ -249,28 +249,28 @@ impl ProcessManager {
     /// Changes a process to use the program of the same name in `dir` from its next start on.
     pub fn set_program_dir(&self, name: &str, dir: &Path) -> Result<ProcessRecord, ProcessError> {
         let _lock = self.lock()?;
-        let run_file = self.get(name)?.with_program_in(dir);
-        self.save(&run_file).map(|()| run_file)
+        let record = self.get(name)?.with_program_in(dir);
+        self.save(&record).map(|()| record)
     }
 
-    /// Deletes the run file of a process that has exited, if the file exists.
+    /// Deletes the record of a process that has exited, if the record exists.
     pub fn remove_record(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;
-        let file = self.file(name);
+        let file = self.record_path(name);
         match self.find(name)? {
-            Some(run_file) if run_file.is_alive() => Err(ProcessError::StillRunning { name: name.into() }),
+            Some(record) if record.is_alive() => Err(ProcessError::StillRunning { name: name.into() }),
             Some(_) => fs::remove_file(&file).map_err(|reason| ProcessError::File { file, reason }),
             None => Ok(()),
         }
     }
 
-    fn file(&self, name: &str) -> PathBuf {
+    fn record_path(&self, name: &str) -> PathBuf {
         self.run_dir.join(format!("{name}.json"))
     }
 
-    fn save(&self, run_file: &ProcessRecord) -> Result<(), ProcessError> {
-        let file = self.file(&run_file.name);
-        let text = serde_json::to_string_pretty(run_file)
+    fn save(&self, record: &ProcessRecord) -> Result<(), ProcessError> {
+        let file = self.record_path(&record.name);
+        let text = serde_json::to_string_pretty(record)
             .map_err(|reason| ProcessError::Malformed { file: file.clone(), reason })?;
         let result = durable::replace_with(&file, durable::DEFAULT_MODE, |new_file| {
             // Under sudo, give the file to the run directory's owner, so that the service that restarts the process can
@@ -302,8 +302,8 @@ impl ProcessRecord {
     ///
     /// # Errors
     /// Fails if the process cannot be signalled or does not exit.
-    pub async fn stop(&self, stop: StopMode, clock: &Clock) -> Result<(), ProcessError> {
-        let first_signal = match stop {
+    pub async fn stop(&self, stop_mode: StopMode, clock: &Clock) -> Result<(), ProcessError> {
+        let first_signal = match stop_mode {
             StopMode::Graceful => Signal::TERM,
             StopMode::Kill => Signal::KILL,
         };
@@ -323,28 +323,27 @@ impl ProcessRecord {
     }
 }
 
-fn read(file: &Path) -> Result<Option<ProcessRecord>, ProcessError> {
+fn read_record(file: &Path) -> Result<Option<ProcessRecord>, ProcessError> {
     let text = match fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(reason) => return Err(ProcessError::File { file: file.to_owned(), reason }),
     };
 
-    let run_file: ProcessRecord =
+    let record: ProcessRecord =
         serde_json::from_str(&text).map_err(|reason| ProcessError::Malformed { file: file.to_owned(), reason })?;
-    let instance =
-        run_file.instance.or_else(|| ProcessInstance::find_by_command_line(&run_file.argv, &run_file.log_file));
-    Ok(Some(ProcessRecord { instance, ..run_file }))
+    let instance = record.instance.or_else(|| ProcessInstance::find_by_command_line(&record.argv, &record.log_file));
+    Ok(Some(ProcessRecord { instance, ..record }))
 }
 
 /// Starts a process, which may already have exited when this function returns. Returns `None` if `/proc` cannot be
 /// read.
-fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<ProcessInstance>, ProcessError> {
+fn spawn(spec: &ProcessSpec, mode: LaunchMode) -> Result<Option<ProcessInstance>, ProcessError> {
     let (program, arguments) =
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
     let start_error = |reason| ProcessError::Start { name: spec.name.clone(), program: program.into(), reason };
     let mut command = Command::new(program);
-    if mode != Mode::Supervised {
+    if mode != LaunchMode::Supervised {
         spec.log_file.parent().map_or(Ok(()), fs::create_dir_all).map_err(start_error)?;
         let log = OpenOptions::new().create(true).append(true).open(&spec.log_file).map_err(start_error)?;
         command.stderr(log.try_clone().map_err(start_error)?).stdout(log);
@@ -353,7 +352,7 @@ fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<ProcessInstance>, Proc
     command.args(arguments).process_group(0).kill_on_drop(false);
     // Keep the child from sending readiness notifications to systemd on behalf of this service.
     command.env_remove("NOTIFY_SOCKET");
-    if mode == Mode::Shared && env::var_os(WORKER_THREADS_VAR).is_none() {
+    if mode == LaunchMode::SharedMachine && env::var_os(WORKER_THREADS_VAR).is_none() {
         command.env(
             WORKER_THREADS_VAR,
             worker_threads(thread::available_parallelism().map_or(1, usize::from)).to_string(),
@@ -368,8 +367,8 @@ fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<ProcessInstance>, Proc
 /// [`worker_threads`] chooses the number.
 const WORKER_THREADS_VAR: &str = "TOKIO_WORKER_THREADS";
 
-/// Returns half the number of cores, because all of the fleet's processes share the machine. In a measurement on two
-/// cores, one thread per core used about 17% more CPU for a small PUT.
+/// Returns half the number of cores, because all of the fleet's processes share the machine. When measured on two
+/// cores, running one thread per core instead used about 17% more CPU for a small PUT.
 fn worker_threads(cores: usize) -> usize {
     cores.div_ceil(2)
 }

@@ -1,12 +1,13 @@
 //! JSON messages between hosts, the CLI and the control plane. Different builds exchange them, so new fields need
 //! defaults.
 //!
-//! Each host's agent sends a *report* (its current state) and receives *orders* (its desired state). A supervisor,
-//! which runs one server on a machine created by Terraform, does the same with [`ServerReport`] and [`ServerOrders`].
+//! Each host's agent sends a *report* of its current state, and receives its *desired state* (called `desired_state` in
+//! the JSON). A supervisor, which runs one server on a machine created by Terraform, does the same with
+//! [`ServerReport`] and [`ServerDesiredState`].
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::run_file::ProcessInstance;
+use crate::process_record::ProcessInstance;
 use bulkhead_api::CellNode;
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
 use schemars::JsonSchema;
@@ -25,11 +26,11 @@ pub mod ports {
     pub const PEER: u16 = 9003;
     pub const ENROLMENT: u16 = 9004;
     /// The cell endpoint of the host's node, for plain HTTP and for HTTPS.
-    pub const ENDPOINT: u16 = 9005;
-    pub const ENDPOINT_TLS: u16 = 9006;
+    pub const CELL_ENDPOINT: u16 = 9005;
+    pub const CELL_ENDPOINT_TLS: u16 = 9006;
     pub const WORKER_ADMIN: u16 = 9008;
     /// The S3, admin and peer ports of a cell's node. The second set is for a node that replaces one on the same host.
-    pub const NODES: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
+    pub const NODE_PORT_SETS: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
 }
 
 /// The name of a node's process, such as `c1-2`.
@@ -129,7 +130,8 @@ pub struct JoinRequirementsRequest {
     pub invitation: Secret,
     /// The machine's own host token, if it has one. It identifies a machine that has already used the invitation but
     /// did not receive the response.
-    pub token: Option<Secret>,
+    #[serde(rename = "token")]
+    pub host_token: Option<Secret>,
 }
 
 /// The requirements that a machine must meet to join.
@@ -152,13 +154,15 @@ pub struct EnrolRequest {
     pub address: IpAddr,
     /// The token that the machine generated and authenticates with from now on. It begins with the host's name and a
     /// dot.
-    pub token: Secret,
+    #[serde(rename = "token")]
+    pub host_token: Secret,
     /// A P-256 point in hex. The private key stays on the machine.
     pub public_key: String,
     pub build: String,
     pub machine: MachineHardware,
     /// The id of the control plane node that the machine already runs, if any.
-    pub runs_control_plane: Option<NodeId>,
+    #[serde(rename = "runs_control_plane")]
+    pub control_plane_node_id: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -175,7 +179,7 @@ pub struct EnrolResponse {
 /// The processes and builds that a host should run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Orders")]
-pub struct HostOrders {
+pub struct HostDesiredState {
     /// Changes whenever the host's record in the control plane's database changes.
     pub version: u64,
     #[serde(rename = "duty")]
@@ -186,14 +190,17 @@ pub struct HostOrders {
     #[serde(default)]
     pub builds: BuildAssignments,
     /// The addresses of the control plane's nodes.
-    pub control_plane: Vec<IpAddr>,
+    #[serde(rename = "control_plane")]
+    pub control_plane_addresses: Vec<IpAddr>,
     /// The id of the control plane's node on this host.
     pub control_plane_node: Option<NodeId>,
-    pub router: bool,
+    #[serde(rename = "router")]
+    pub runs_router: bool,
     /// Whether all routers serve only plain HTTP, on all addresses. Absent if that is unknown.
     #[serde(default)]
-    pub routers_are_unrestricted: Option<bool>,
-    pub nodes: Vec<NodeOrder>,
+    #[serde(rename = "routers_are_unrestricted")]
+    pub routers_serve_only_plain_http: Option<bool>,
+    pub nodes: Vec<NodeDesiredState>,
     #[serde(default)]
     pub worker: Option<WorkerSetup>,
 }
@@ -205,7 +212,7 @@ pub struct WorkerSetup {
     pub token: Secret,
 }
 
-impl HostOrders {
+impl HostDesiredState {
     pub fn build_of(&self, process: &str) -> &str {
         self.builds.by_process.get(process).unwrap_or(&self.default_build)
     }
@@ -248,11 +255,13 @@ pub enum HostMode {
         boot_id: String,
     },
     /// The host has been removed: stop all processes permanently.
-    Leave,
+    #[serde(rename = "leave")]
+    StopPermanently,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NodeOrder {
+#[schemars(rename = "NodeOrder")]
+pub struct NodeDesiredState {
     pub node: NodeRef,
     pub action: NodeAction,
 }
@@ -278,7 +287,7 @@ pub struct NodeSetup {
     pub cell_key: Secret,
     /// Whether the cell is being certified. A certification kills nodes on purpose, so restarts do not back off.
     #[serde(rename = "is_certified_now")]
-    pub is_certifying: bool,
+    pub is_cell_being_certified: bool,
 }
 
 /// A file system of a host.
@@ -296,33 +305,36 @@ pub struct DiskReport {
 #[serde(default)]
 #[schemars(rename = "Report")]
 pub struct HostReport {
-    /// The [`HostOrders::version`] that was last carried out.
+    /// The [`HostDesiredState::version`] that the host last applied.
     #[serde(rename = "version")]
-    pub orders_version: u64,
-    /// The addresses of the control plane in those orders.
-    pub control_plane: Vec<IpAddr>,
+    pub desired_state_version: u64,
+    /// The addresses of the control plane in the desired state that the host last applied.
+    #[serde(rename = "control_plane")]
+    pub control_plane_addresses: Vec<IpAddr>,
     #[serde(rename = "boot")]
     pub boot_id: String,
     pub builds: Vec<String>,
     /// Free bytes of all its disks.
     pub free_bytes: u64,
-    /// One entry for each file system, starting with the one for the index. Empty from older builds.
+    /// One entry for each file system, starting with the one that holds a node's index. Older builds report an empty
+    /// list.
     pub disks: Vec<DiskReport>,
     /// The nodes whose data is on the host.
     pub nodes: Vec<NodeRef>,
     pub processes: Vec<ProcessReport>,
     /// Whether the host's router serves only plain HTTP, on all addresses. Absent if that is unknown.
-    pub router_is_unrestricted: Option<bool>,
-    /// The orders that the host cannot carry out, each with the reason.
+    #[serde(rename = "router_is_unrestricted")]
+    pub router_serves_only_plain_http: Option<bool>,
+    /// The parts of the desired state that the host cannot apply, each with the reason.
     #[serde(rename = "troubles")]
     pub errors: Vec<String>,
     /// The time at which the host's certificate expires.
     pub certificate_expires_at: Option<Timestamp>,
-    /// The `orders_tag` of the last response that the host received. If its orders are still the same, the control
+    /// The ETag of the last desired state that the host received. If the desired state is still the same, the control
     /// plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "known_tag")]
-    pub last_orders_tag: Option<String>,
+    pub last_desired_state_etag: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -374,18 +386,19 @@ pub struct ServerReport {
     #[serde(rename = "stopped")]
     pub last_stopped_instance: Option<ProcessInstance>,
     pub builds: Vec<String>,
-    /// The `orders_tag` of the last response that the supervisor received. If its orders are still the same, the
+    /// The ETag of the last desired state that the supervisor received. If the desired state is still the same, the
     /// control plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "known_tag")]
-    pub last_orders_tag: Option<String>,
+    pub last_desired_state_etag: Option<String>,
 }
 
 /// The builds that the latest rollout has assigned to a supervised server. It corresponds to [`BuildAssignments`] for a
 /// host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct ServerOrders {
+#[schemars(rename = "ServerOrders")]
+pub struct ServerDesiredState {
     /// `None` before the first rollout, in which case the supervisor's own build is used.
     pub build: Option<String>,
     /// Whether the server may be restarted now.
@@ -395,10 +408,10 @@ pub struct ServerOrders {
     pub next_build: Option<String>,
     #[serde(rename = "on_trial")]
     pub trial_build: Option<String>,
-    /// Identifies these orders in the next report. Absent from older builds.
+    /// The ETag of this desired state, to be sent in the next report. Older builds omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tag")]
-    pub orders_tag: Option<String>,
+    pub desired_state_etag: Option<String>,
 }
 
 pub const CONTROL_PLANE_PROCESS: &str = "control-plane";
@@ -415,13 +428,14 @@ impl HostReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Answer")]
 pub struct ReportResponse {
-    pub orders: HostOrders,
+    #[serde(rename = "orders")]
+    pub desired_state: HostDesiredState,
     /// A renewed TLS certificate for the host, if the current one is due for renewal.
     pub certificate: Option<String>,
-    /// Identifies these orders in the next report. Absent from older builds.
+    /// The ETag of this desired state, to be sent in the next report. Older builds omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tag")]
-    pub orders_tag: Option<String>,
+    pub desired_state_etag: Option<String>,
 }
 
 /// A host as displayed to operators.
@@ -432,7 +446,7 @@ pub struct Host {
     pub address: IpAddr,
     pub roles: HostRoles,
     pub state: HostState,
-    /// The reasons why the state has not changed yet, and the orders that the host cannot carry out.
+    /// The reasons why the host's state has not changed yet, and the parts of its desired state that it cannot apply.
     #[serde(rename = "waits_for")]
     pub blockers: Vec<String>,
     /// The builds that its processes run.

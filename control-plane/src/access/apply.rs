@@ -24,7 +24,7 @@ pub fn create(changes: &mut ChangeSet<'_>, name: String, role: Role, digest: Str
     }
 
     let created_at = changes.command_time();
-    changes.put_token(&name, &TokenRecord { role, digest, created: created_at })?;
+    changes.put_token(&name, &TokenRecord { role, digest, created_at })?;
     Ok(CommandResult::Ok)
 }
 

@@ -35,7 +35,7 @@ pub const SIGN_OUT: Endpoint<(), ()> =
 pub const CREATE_TOKEN: Endpoint<CreateToken, CreatedToken> =
     Endpoint::post("/v1/tokens", "Create a token. It is shown only once.")
         .require_admin()
-        .no_sessions()
+        .require_permanent_token()
         .with_status(201);
 pub const LIST_TOKENS: Endpoint<(), Vec<TokenInfo>> =
     Endpoint::get("/v1/tokens", "List the names and roles of all tokens.").require_admin();

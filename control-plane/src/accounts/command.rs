@@ -13,13 +13,14 @@ pub struct MergeRestrictions {
     pub account: Option<AccountId>,
     pub restrictions: Restrictions,
     /// Whether the account's cell may be missing these restrictions.
-    pub needs_delivery: bool,
+    #[serde(rename = "needs_delivery")]
+    pub must_send_to_cell: bool,
 }
 
 impl DirectoryCommand for MergeRestrictions {
     const TAG: Option<u32> = Some(67);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V13
     }
 

@@ -24,7 +24,7 @@ pub const LIST: Endpoint<(), Vec<Account>> =
         ("limit", "maximum number of accounts"),
     ]);
 pub const SHOW: Endpoint<(), Account, 1> = Endpoint::get("/v1/accounts/{account}", "Get an account.");
-pub const URLS: Endpoint<(), Vec<String>, 1> =
+pub const LIST_URLS: Endpoint<(), Vec<String>, 1> =
     Endpoint::get("/v1/accounts/{account}/endpoints", "List the URLs of the account's cell endpoint.")
         .allow_machine_token();
 pub const EXPLAIN_PLACEMENT: Endpoint<(), PlacementExplanation, 1> =
@@ -86,7 +86,7 @@ pub const CREATE_USER_KEY: Endpoint<CreateUserKey, CreatedUserKey, 2> =
         .with_status(201);
 pub const DELETE_USER_KEY: Endpoint<(), (), 3> =
     Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.");
-pub const PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_read_only(
+pub const RESOLVE_PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_read_only(
     "/v1/accounts/{account}/principals",
     "Get the unique ids of users and roles by their ARNs.",
 )

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct SoftDeletion {
     /// The time until which the account's data is kept.
     #[serde(rename = "until")]
-    pub restorable_until: Timestamp,
-    /// The state to which the account is undeleted.
+    pub undelete_deadline: Timestamp,
+    /// The state to which the account returns when it is undeleted.
     #[serde(rename = "was")]
     pub previous_state: AccountState,
 }

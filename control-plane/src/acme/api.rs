@@ -16,15 +16,15 @@ use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
 use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::STATE, state).add(endpoints::REPLACE, replace)
+    routes.add(endpoints::GET_STATE, get_state).add(endpoints::REPLACE_STATE, replace_state)
 }
 
-async fn state(State(cx): State<Context>, PathId(id): PathId<String>) -> ApiResult<AcmeState> {
+async fn get_state(State(cx): State<Context>, PathId(id): PathId<String>) -> ApiResult<AcmeState> {
     require_ready(&cx).await?;
     Ok(Json(AcmeState { encrypted_state: read::encrypted_state(&cx.directory.linearizable_view().await?, &id)? }))
 }
 
-async fn replace(
+async fn replace_state(
     State(cx): State<Context>,
     PathId(id): PathId<String>,
     JsonBody(ReplaceAcmeState { expected, encrypted_state }): JsonBody<ReplaceAcmeState>,
@@ -38,14 +38,14 @@ async fn replace(
     }
 
     require_ready(&cx).await?;
-    cx.directory.propose(AcmeCommand::ReplaceAcmeState { id, expected, sealed: encrypted_state }).await?;
+    cx.directory.propose(AcmeCommand::ReplaceAcmeState { id, expected, encrypted_state }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Fails if the directory (the control plane's database) cannot serve ACME states yet. While it is importing a
 /// snapshot, it must not report a state as missing, because a router would then order another certificate.
 async fn require_ready(cx: &Context) -> Result<(), HttpError> {
-    cx.require_trusted_directory().await?;
+    cx.require_directory_verified().await?;
     if cx.directory.raft_replica().format_version() < V12 {
         return Err(HttpError::unavailable(
             "routers cannot share certificates until every control plane node is upgraded",

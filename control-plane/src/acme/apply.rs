@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub fn run(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> ApplyResult {
-    let AcmeCommand::ReplaceAcmeState { id, expected, sealed: encrypted_state } = command;
+    let AcmeCommand::ReplaceAcmeState { id, expected, encrypted_state } = command;
     let current = read::encrypted_state(changes.view, &id)?;
     if current != expected && current.as_ref() != Some(&encrypted_state) {
         return Err(

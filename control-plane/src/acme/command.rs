@@ -5,19 +5,20 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcmeCommand {
-    /// Stores the encrypted state `sealed` if the current state equals `expected`. Idempotent.
+    /// Stores `encrypted_state` if the current state equals `expected`. Idempotent.
     ReplaceAcmeState {
         id: String,
         #[serde(rename = "seen")]
         expected: Option<String>,
-        sealed: String,
+        #[serde(rename = "sealed")]
+        encrypted_state: String,
     },
 }
 
 impl DirectoryCommand for AcmeCommand {
     const TAG: Option<u32> = Some(65);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V12
     }
 }

@@ -3,11 +3,11 @@
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
 
-pub const STATE: Endpoint<(), AcmeState, 1> =
+pub const GET_STATE: Endpoint<(), AcmeState, 1> =
     Endpoint::get("/v1/acme/{id}", "Get the routers' encrypted state of an ACME certificate.")
         .require_admin()
         .allow_machine_token();
-pub const REPLACE: Endpoint<ReplaceAcmeState, (), 1> =
+pub const REPLACE_STATE: Endpoint<ReplaceAcmeState, (), 1> =
     Endpoint::put("/v1/acme/{id}", "Replace the state of an ACME certificate, unless it has changed.")
         .require_admin()
         .allow_machine_token()

@@ -1,5 +1,5 @@
-//! Compare-and-swap registers through which routers share ACME certificates and agree on which router orders them.
-//! Routers encrypt the contents.
+//! Stores the state through which routers share ACME certificates and agree on which router requests them from the CA.
+//! Routers encrypt the state, and update it with compare-and-swap.
 
 pub mod api;
 pub mod apply;

@@ -12,5 +12,5 @@ pub fn encrypted_state(view: &dyn StateReader, id: &str) -> Result<Option<String
 }
 
 pub fn all_states(view: &dyn StateReader) -> Result<Vec<(String, AcmeRecord)>, StoreError> {
-    scan_prefix(view, keys::ACME, |rest| parse_text_id("an ACME certificate", rest))
+    scan_prefix(view, keys::ACME_PREFIX, |rest| parse_text_id("an ACME certificate", rest))
 }

@@ -27,14 +27,14 @@ use bulkhead_api::Bucket;
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
-        cell::{ClaimOutcome, SettleClaim},
+        cell::{ClaimOutcome, ResolveClaim},
         control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
     },
     names,
     tombstone::{DeletedResource, Tombstone},
 };
 use bulkhead_raft_store::StateReader;
-use bulkhead_worker::backups::archive::BackupRepository;
+use bulkhead_worker::backups::repository::BackupRepository;
 use http::StatusCode;
 use serde::Deserialize;
 
@@ -43,7 +43,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::CLAIM, claim)
         .add(endpoints::SHOW, show)
         .add(endpoints::RELEASE, release)
-        .add(endpoints::CHECK_DESTINATION, check_destination)
+        .add(endpoints::CHECK_REPLICATION_DESTINATION, check_replication_destination)
 }
 
 pub async fn claim(State(cx): State<Context>, JsonBody(request): JsonBody<ClaimBucket>) -> ApiResult<ClaimResponse> {
@@ -72,7 +72,7 @@ pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> ApiR
     Ok(Json(Bucket { bucket, account: record.account, claim: record.claim, committed: record.committed }))
 }
 
-async fn check_destination(
+async fn check_replication_destination(
     State(cx): State<Context>,
     JsonBody(request): JsonBody<CheckDestination>,
 ) -> ApiResult<DestinationCheckResult> {
@@ -112,8 +112,8 @@ pub async fn release(
     if let Some((account, account_record, has_copies)) = find_owner(&cx, &bucket, claim).await? {
         // Confirm with the account's current cell that the bucket does not exist. The caller may be a cell that no
         // longer serves the account, after a failover or after it was declared lost.
-        let request = SettleClaim { bucket: bucket.clone(), account, claim };
-        if cx.cell_admin.settle_claim(&account_record.cell, &request).await? == ClaimOutcome::BucketExists {
+        let request = ResolveClaim { bucket: bucket.clone(), account, claim };
+        if cx.cell_admin.resolve_claim(&account_record.cell, &request).await? == ClaimOutcome::BucketExists {
             return Ok(StatusCode::NO_CONTENT);
         }
 
@@ -130,8 +130,8 @@ pub async fn release(
         // Keep the name reserved if the account has lost writes that another copy still has. The bucket may have been
         // empty, and thus deletable, only because of that loss.
         let has_losses = has_copies && unsent::has_unsaved_losses(&cx.directory.linearizable_view().await?, account)?;
-        if has_losses && !matches!(unsent::cell_with_lost_writes(&cx, account).await, Ok(None)) {
-            cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
+        if has_losses && !matches!(unsent::cell_holding_lost_writes(&cx, account).await, Ok(None)) {
+            cx.directory.propose(StandbyCommand::ReserveLostBucketName { bucket: bucket.clone(), claim }).await?;
         }
     }
 
@@ -177,32 +177,34 @@ pub(super) fn check_not_held_by_written_off_copy(
 /// recovered from another cell or a backup.
 async fn check_not_reserved(cx: &Context, request: &ClaimBucket) -> Result<(), HttpError> {
     let view = cx.directory.local_view();
-    let owner = read::tombstones::lost_bucket_owner(&view, &request.bucket)?;
+    let owner = read::tombstones::reserved_bucket_name_owner(&view, &request.bucket)?;
     let Some(account) = owner.filter(|owner| *owner != request.account) else { return Ok(()) };
 
-    let has_returned_cell = match read::written_off_account(&view, account)? {
+    let is_written_off_cell_reachable = match read::written_off_account(&view, account)? {
         Some(record) => cx.cell_admin.reachable_written_off_nodes(&record.cell)?.is_some(),
         None => false,
     };
 
-    if has_returned_cell || unsent::cell_with_lost_writes(cx, account).await?.is_some() {
+    if is_written_off_cell_reachable || unsent::cell_holding_lost_writes(cx, account).await?.is_some() {
         return Err(HttpError::conflict(
             "the bucket name belongs to an account whose data in another cell may still include the bucket",
         ));
     }
 
-    let is_lost = match read::account(&view, account)? {
+    let is_account_lost = match read::account(&view, account)? {
         // The account's record can still exist while its lost cell is being written off, so check the cell's state.
         Some(record) => read::cell(&view, &record.cell)?.is_none_or(|cell| !is_routed(&cell.state)),
         None => read::tombstones::purged_account(&view, account)?.is_none(),
     };
 
     // Also keep the name during a restore, which recreates the account before its buckets.
-    let may_be_restored = is_lost || read::backups::running_restore(&view, account)?.is_some();
-    let Some(target) = read::backups::backup_plan(&view)?.target.filter(|_| may_be_restored) else { return Ok(()) };
+    let may_be_restored = is_account_lost || read::backups::running_restore(&view, account)?.is_some();
+    let Some(backup_target) = read::backups::backup_config(&view)?.target.filter(|_| may_be_restored) else {
+        return Ok(());
+    };
     drop(view);
 
-    if BackupRepository::open(target, &cx.env).await?.list_chains(account).await?.is_empty() {
+    if BackupRepository::open(backup_target, &cx.env).await?.list_chains(account).await?.is_empty() {
         return Ok(());
     }
     Err(HttpError::conflict("the bucket name belongs to a written-off account that still has a backup"))

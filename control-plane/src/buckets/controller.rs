@@ -20,14 +20,14 @@ use crate::{
     limits::PENDING_CLAIM_TIMEOUT,
 };
 use bulkhead_model::{
-    api::cell::{ClaimOutcome, SettleClaim},
+    api::cell::{ClaimOutcome, ResolveClaim},
     tombstone::DeletedResource,
 };
 use futures::FutureExt as _;
 use std::collections::BTreeMap;
 
-/// The background job that resolves (settles) pending claims of bucket names. The first round after a leader election
-/// resolves all of them, and later rounds resolve those that have timed out.
+/// The background job that resolves pending claims of bucket names. The first round after a leader election resolves
+/// all of them, and later rounds resolve those that have timed out.
 pub struct ClaimReconciler {
     cx: Context,
     is_first_round: bool,
@@ -61,7 +61,7 @@ impl PerCellController for ClaimReconciler {
 
         Ok(claims_by_cell
             .into_iter()
-            .map(|(cell, claims)| (cell, settle_all(self.cx.clone(), claims).boxed()))
+            .map(|(cell, claims)| (cell, resolve_claims(self.cx.clone(), claims).boxed()))
             .collect())
     }
 
@@ -70,12 +70,12 @@ impl PerCellController for ClaimReconciler {
     }
 }
 
-/// Settles the claims of one cell. Failures are retried in a later round, as are all remaining claims if the cell does
+/// Resolves the claims of one cell. Failures are retried in a later round, as are all remaining claims if the cell does
 /// not respond.
-async fn settle_all(cx: Context, claims: Vec<(String, BucketRecord)>) -> Result<(), DirectoryError> {
+async fn resolve_claims(cx: Context, claims: Vec<(String, BucketRecord)>) -> Result<(), DirectoryError> {
     for (name, bucket) in claims {
         let Some(owner) = read::account(&cx.directory.local_view(), bucket.account)? else { continue };
-        if let Err(error) = settle(&cx.directory, &cx.cell_admin, &owner, name.clone(), bucket).await {
+        if let Err(error) = resolve_claim(&cx.directory, &cx.cell_admin, &owner, name.clone(), bucket).await {
             tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
             if error.unresponsive_cell().is_some() {
                 break;
@@ -86,15 +86,15 @@ async fn settle_all(cx: Context, claims: Vec<(String, BucketRecord)>) -> Result<
     Ok(())
 }
 
-async fn settle(
+async fn resolve_claim(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     owner: &Account,
     bucket: String,
     record: BucketRecord,
 ) -> Result<(), CellError> {
-    let request = SettleClaim { bucket: bucket.clone(), account: record.account, claim: record.claim };
-    let outcome = cells.settle_claim(&owner.cell, &request).await?;
+    let request = ResolveClaim { bucket: bucket.clone(), account: record.account, claim: record.claim };
+    let outcome = cell_admin.resolve_claim(&owner.cell, &request).await?;
     // Discard the response if the account has moved in the meantime (its epoch has changed), because its previous cell
     // no longer has its buckets.
     let current_owner =
@@ -109,7 +109,7 @@ async fn settle(
             // The bucket may have existed and just been deleted. Import its tombstone (deletion record) from the cell,
             // or a failover would bring the bucket back.
             let deleted_bucket = DeletedResource::Bucket { name: bucket.clone(), claim: record.claim };
-            let mut tombstones = cells.stored_tombstones(&owner.cell).await?;
+            let mut tombstones = cell_admin.stored_tombstones(&owner.cell).await?;
             tombstones.retain(|tombstone| tombstone.account == record.account && tombstone.resource == deleted_bucket);
             directory.add_tombstones(tombstones).await?;
             Command::ReleaseBucket { bucket, claim: record.claim }

@@ -9,7 +9,7 @@ pub const CLAIM: Endpoint<ClaimBucket, ClaimResponse> =
     Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").require_admin().allow_machine_token();
 pub const SHOW: Endpoint<(), Bucket, 1> =
     Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").allow_machine_token();
-pub const CHECK_DESTINATION: Endpoint<CheckDestination, DestinationCheckResult> =
+pub const CHECK_REPLICATION_DESTINATION: Endpoint<CheckDestination, DestinationCheckResult> =
     Endpoint::post_read_only("/v1/destinations/check", "Check whether a replication destination lacks Object Lock.")
         .require_admin()
         .allow_machine_token();

@@ -4,7 +4,7 @@ use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
     api::{
-        cell::{AccountDocument, PutKey, PutSettings},
+        cell::{AccountDocument, PlaintextSecretKey, PutSettings},
         control_plane::AccountState,
     },
 };
@@ -25,15 +25,15 @@ impl CellAdminClient {
         let path = format!("/admin/v1/accounts/{account}/document");
         match self.call_any_node(cell, Method::PUT, &path, Some(document)).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
-                self.put_in_parts(cell, account, document).await
+                self.put_account_with_legacy_calls(cell, account, document).await
             }
             result => result,
         }
     }
 
-    /// Sends a document in several calls, to a cell with nodes of an older build. Keys that must stop working are sent
-    /// first.
-    async fn put_in_parts(
+    /// Sends an account's desired state in several calls, to a cell with nodes of an older build. Deleted keys are
+    /// removed first.
+    async fn put_account_with_legacy_calls(
         &self,
         cell: &CellId,
         account: AccountId,
@@ -44,13 +44,14 @@ impl CellAdminClient {
             self.delete_key(cell, account, key).await?;
         }
         if document.state == AccountState::Creating {
-            self.call_any_node::<_, ()>(cell, Method::PUT, &path, Some(&document.account())).await?;
+            self.call_any_node::<_, ()>(cell, Method::PUT, &path, Some(&document.to_put_account())).await?;
         }
         if document.version.limits > 0 {
-            self.call_any_node::<_, ()>(cell, Method::PUT, &format!("{path}/limits"), Some(&document.limits())).await?;
+            self.call_any_node::<_, ()>(cell, Method::PUT, &format!("{path}/limits"), Some(&document.to_put_limits()))
+                .await?;
         }
         if document.version.settings > 0 {
-            self.put_settings(cell, account, &document.settings()).await?;
+            self.put_settings(cell, account, &document.to_put_settings()).await?;
         }
 
         match &document.new_key {
@@ -84,8 +85,8 @@ impl CellAdminClient {
 
     /// Returns the secret key of the account that the control plane uses for synthetic health-check requests. The cell
     /// creates the account if necessary.
-    pub async fn probe_account_key(&self, cell: &CellId) -> Result<PutKey, CellError> {
-        self.race_all_nodes(cell, Method::POST, "/admin/v1/probe", None::<()>).await
+    pub async fn probe_account_key(&self, cell: &CellId) -> Result<PlaintextSecretKey, CellError> {
+        self.call_any_node_concurrently(cell, Method::POST, "/admin/v1/probe", None::<()>).await
     }
 
     /// Creates a key in the cell, with its secret.
@@ -94,7 +95,7 @@ impl CellAdminClient {
         cell: &CellId,
         account: AccountId,
         key: &AccessKeyId,
-        body: &PutKey,
+        body: &PlaintextSecretKey,
     ) -> Result<(), CellError> {
         self.call_any_node(cell, Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(body)).await
     }

@@ -5,7 +5,7 @@ use super::{CellAdminClient, CellError, restrictions::default_if_unsupported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::cell::{
-        AccountDocument, AccountRestrictions, IndexCopy, IndexRecovery, RecoverIndex, RollbackCheckpoint,
+        AccountDocument, AccountRestrictions, FreshnessMarker, IndexCopyStatus, IndexRecovery, RecoverIndex,
         UncheckedAccount,
     },
 };
@@ -17,7 +17,7 @@ impl CellAdminClient {
     ///
     /// # Errors
     /// Fails if the node or cell does not confirm. The same applies to all calls below.
-    pub async fn index_copy(&self, cell: &CellId, node: SocketAddr) -> Result<IndexCopy, CellError> {
+    pub async fn index_copy_status(&self, cell: &CellId, node: SocketAddr) -> Result<IndexCopyStatus, CellError> {
         self.call_node(cell, node, Method::GET, "/admin/v1/recovery/index", None::<&()>).await
     }
 
@@ -30,12 +30,12 @@ impl CellAdminClient {
         self.call_node(cell, node, Method::POST, "/admin/v1/recovery/expel", Some(&expelled_nodes)).await
     }
 
-    pub async fn readmit(&self, cell: &CellId, node: SocketAddr) -> Result<(), CellError> {
+    pub async fn readmit_expelled_node(&self, cell: &CellId, node: SocketAddr) -> Result<(), CellError> {
         self.call_node(cell, node, Method::DELETE, "/admin/v1/recovery/expel", None::<&()>).await
     }
 
     /// Returns a page of the restrictions (records of withdrawn access) in one node's copy of the index.
-    pub async fn local_restrictions(
+    pub async fn restrictions_on_node(
         &self,
         cell: &CellId,
         node: SocketAddr,
@@ -49,10 +49,10 @@ impl CellAdminClient {
         self.call_node(cell, node, Method::POST, "/admin/v1/recovery", Some(body)).await
     }
 
-    /// Writes a checkpoint to the cell: a timestamp that later reveals whether the cell was started from older disks.
-    /// Returns false if the cell's format is too old to support checkpoints.
-    pub async fn write_checkpoint(&self, cell: &CellId, checkpoint: &RollbackCheckpoint) -> Result<bool, CellError> {
-        let result = self.call_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(checkpoint)).await;
+    /// Writes a freshness marker to the cell: a timestamp that later reveals whether the cell's disks were restored to
+    /// an older state. Returns false if the cell's index format is too old to support such markers.
+    pub async fn write_freshness_marker(&self, cell: &CellId, marker: &FreshnessMarker) -> Result<bool, CellError> {
+        let result = self.call_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(marker)).await;
         default_if_unsupported(result.map(|()| true))
     }
 
@@ -60,11 +60,11 @@ impl CellAdminClient {
         default_if_unsupported(self.call_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
     }
 
-    pub async fn unchecked_accounts(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {
+    pub async fn accounts_unchecked_since_recovery(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {
         self.fetch_all_pages(cell, "unchecked", |unchecked: &UncheckedAccount| unchecked.account.to_string()).await
     }
 
-    pub async fn resume_account(
+    pub async fn resume_account_after_recovery(
         &self,
         cell: &CellId,
         account: AccountId,
@@ -73,7 +73,7 @@ impl CellAdminClient {
         self.call_any_node(cell, Method::PUT, &format!("/admin/v1/recovery/accounts/{account}"), Some(document)).await
     }
 
-    pub async fn mark_checked(&self, cell: &CellId, account: AccountId) -> Result<(), CellError> {
+    pub async fn mark_checked_after_recovery(&self, cell: &CellId, account: AccountId) -> Result<(), CellError> {
         self.call_any_node(cell, Method::DELETE, &format!("/admin/v1/recovery/accounts/{account}"), None::<&()>).await
     }
 

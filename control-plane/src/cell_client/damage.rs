@@ -18,7 +18,7 @@ impl CellAdminClient {
     pub async fn lost_chunks(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
         let mut chunks = BTreeMap::new();
         let mut unrecoverable_by_chunk = BTreeMap::new();
-        let responses = self.on_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
+        let responses = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
         for chunk in responses.into_iter().filter_map(|(_, response)| response.ok()).flatten() {
             *unrecoverable_by_chunk.entry(chunk.id).or_insert(true) &= chunk.object.is_unrecoverable;
             chunks.insert((chunk.id, DamagedObject { is_unrecoverable: false, ..chunk.object.clone() }), chunk);
@@ -30,14 +30,15 @@ impl CellAdminClient {
 
     /// Whether all of these nodes confirm that the chunks which they cannot repair belong only to deleted objects.
     pub async fn has_lost_only_deleted_objects(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
-        let lost_by_node = self.on_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
-        let unavailable_by_node = self.on_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
+        let lost_by_node = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
+        let unavailable_by_node =
+            self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
         // The list may be truncated, but chunks of deleted objects are listed last. If it contains only such chunks, no
         // chunk of a live object was cut off.
         let is_deleted_and_unrecoverable = |chunk: &LostChunk| chunk.object.is_deleted && chunk.object.is_unrecoverable;
-        let is_harmless =
+        let are_all_of_deleted_objects =
             |chunks: Vec<LostChunk>| !chunks.is_empty() && chunks.iter().all(is_deleted_and_unrecoverable);
-        Ok(lost_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(is_harmless))
+        Ok(lost_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(are_all_of_deleted_objects))
             && unavailable_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(|chunks| chunks.is_empty())))
     }
 
@@ -52,7 +53,7 @@ impl CellAdminClient {
     /// Returns the chunks that cannot be read until a disk or node of the cell is available again, according to the
     /// nodes that respond.
     pub async fn unavailable_chunks(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
-        let responses = self.on_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
+        let responses = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
         Ok(responses.into_iter().filter_map(|(_, response)| response.ok()).flatten().collect())
     }
 }

@@ -1,7 +1,7 @@
 //! Changes the disks of a node, and finds slow disks by comparing their latency with the cell's median.
 
 use super::{CellAdminClient, CellError};
-use crate::limits::{SLOW_DISK_FLOOR_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};
+use crate::limits::{SLOW_DISK_MIN_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};
 use bulkhead_api::CellNodeStorage;
 use bulkhead_model::{
     CellId, NodeId,
@@ -48,7 +48,7 @@ pub struct NodeStorageResponse {
     pub storage: Result<NodeStorage, String>,
 }
 
-/// Compares the nodes of a cell, and marks slow disks.
+/// Compares the disk latencies of a cell's nodes, and marks the slow disks.
 pub fn compare_disk_latencies(mut responses: Vec<NodeStorageResponse>) -> Vec<CellNodeStorage> {
     // Index disks and data disks are compared separately, because the index is often on a faster kind of disk.
     for has_index in [true, false] {
@@ -73,7 +73,7 @@ pub fn compare_disk_latencies(mut responses: Vec<NodeStorageResponse>) -> Vec<Ce
 
     let nodes = responses.iter().map(|response| CellNodeStorage {
         node: response.node,
-        slow_operations: response.storage.as_ref().map(slowness_reasons).unwrap_or_default(),
+        slow_disk_operations: response.storage.as_ref().map(slowness_reasons).unwrap_or_default(),
         storage: response.storage.as_ref().ok().cloned(),
         unreachable_reason: response.storage.as_ref().err().cloned(),
     });
@@ -110,7 +110,7 @@ fn has_enough_samples(latency: &DiskLatency) -> bool {
 fn slowness_reason(operation: &str, latency: DiskLatency, median: Option<u64>) -> Option<String> {
     let median = median?;
     let latency = Some(latency).filter(has_enough_samples)?.p99_microseconds;
-    let threshold = median.saturating_mul(SLOW_DISK_RATIO).max(SLOW_DISK_FLOOR_MICROSECONDS);
+    let threshold = median.saturating_mul(SLOW_DISK_RATIO).max(SLOW_DISK_MIN_MICROSECONDS);
     (latency > threshold)
         .then(|| format!("{operation}: p99 {} ms, cell's median {} ms", latency / 1_000, median / 1_000))
 }
@@ -124,13 +124,13 @@ pub(crate) mod tests {
     };
 
     pub fn node_response(node: u64, samples: u64, p99_milliseconds: u64) -> NodeStorageResponse {
-        let sync = DiskLatency { samples, p99_microseconds: p99_milliseconds * 1_000 };
+        let sync_latency = DiskLatency { samples, p99_microseconds: p99_milliseconds * 1_000 };
         let disk = DiskStatus {
             condition: DiskCondition::Healthy,
             full: false,
             free_bytes: None,
             reserve_bytes: 0,
-            sync_latency: sync,
+            sync_latency,
             read_latency: DiskLatency::default(),
         };
 
@@ -138,19 +138,19 @@ pub(crate) mod tests {
             node: NodeId(node),
             az: "az-a".parse().expect("a valid AZ name"),
             now: Timestamp(0),
-            machine_clock: None,
+            machine_time: None,
             disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,
             repair_progress: None,
-            coding: None,
+            erasure_coding: None,
             chunks: 0,
             extents: vec![],
             trash: TrashStatus::default(),
             missing_copies: 0,
             corrupt_chunks: 0,
             repair_backlog: 0,
-            chunks_without_source: 0,
+            chunks_without_intact_copy: 0,
             repaired_copies: 0,
             repaired_bytes: 0,
             freed_chunks: 0,
@@ -166,21 +166,21 @@ pub(crate) mod tests {
     fn slow_nodes(responses: Vec<NodeStorageResponse>) -> Vec<u64> {
         compare_disk_latencies(responses)
             .into_iter()
-            .filter(|node| !node.slow_operations.is_empty())
+            .filter(|node| !node.slow_disk_operations.is_empty())
             .map(|node| node.node.0)
             .collect()
     }
 
     #[test]
     fn data_disk_is_compared_only_with_other_data_disks() {
-        let node = |(node, data_ms): (u64, u64)| {
+        let node = |(node, data_disk_latency_ms): (u64, u64)| {
             let disk = |has_index, milliseconds: u64| {
-                let read = DiskLatency { samples: 500, p99_microseconds: milliseconds * 1_000 };
-                NodeDisk { has_index, read_latency: read, state: NodeDiskState::Healthy, ..NodeDisk::default() }
+                let read_latency = DiskLatency { samples: 500, p99_microseconds: milliseconds * 1_000 };
+                NodeDisk { has_index, read_latency, state: NodeDiskState::Healthy, ..NodeDisk::default() }
             };
             let mut response = node_response(node, 0, 0);
             response.storage.as_mut().expect("the node reported its storage").disks =
-                vec![disk(true, 1), disk(false, data_ms)];
+                vec![disk(true, 1), disk(false, data_disk_latency_ms)];
             response
         };
 
@@ -220,6 +220,6 @@ pub(crate) mod tests {
         let nodes =
             compare_disk_latencies(vec![unreachable_node, node_response(2, 500, 1), node_response(3, 500, 900)]);
         assert_eq!(nodes[0].unreachable_reason.as_deref(), Some("refused"));
-        assert!(nodes.iter().all(|node| node.slow_operations.is_empty()));
+        assert!(nodes.iter().all(|node| node.slow_disk_operations.is_empty()));
     }
 }

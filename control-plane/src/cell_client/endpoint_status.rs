@@ -26,6 +26,6 @@ impl CellAdminClient {
     /// Fails if the node does not respond.
     pub async fn plain_http_endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<SocketAddr>, CellError> {
         let status = self.endpoint_status(cell, node).await?;
-        Ok(status.filter(|status| status.ready && !status.redirects).and_then(|status| status.http))
+        Ok(status.filter(|status| status.ready && !status.redirects_to_https).and_then(|status| status.http))
     }
 }

@@ -7,7 +7,7 @@ use bulkhead_transfer::{
     CellClient,
     call::TransferFailure,
     ticket::{PublicKey, Ticket},
-    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndex},
+    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndexSummary},
 };
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
@@ -17,8 +17,12 @@ impl CellAdminClient {
     ///
     /// # Errors
     /// Fails if the node has left the cell or does not respond. The same applies to all calls below.
-    pub async fn expelled_index(&self, cell: &CellId, node: NodeId) -> Result<Option<ExpelledIndex>, CellError> {
-        let address = self.address_of(cell, node)?;
+    pub async fn expelled_index_summary(
+        &self,
+        cell: &CellId,
+        node: NodeId,
+    ) -> Result<Option<ExpelledIndexSummary>, CellError> {
+        let address = self.admin_address_of(cell, node)?;
         match self.call_node(cell, address, Method::GET, EXPELLED_INDEX_PATH, None::<&()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             result => result.map(Some),
@@ -32,7 +36,7 @@ impl CellAdminClient {
         node: NodeId,
         account: AccountId,
     ) -> Result<CellClient, CellError> {
-        let address = self.address_of(cell, node)?;
+        let address = self.admin_address_of(cell, node)?;
         Ok(CellClient::new(cell.clone(), account, self.admin_client(cell).await?, &[address]).with_expelled_node(node))
     }
 
@@ -48,32 +52,35 @@ impl CellAdminClient {
             self.public_key(&target_access.cell).await?.ok_or_else(|| not_upgraded_error(&target_access.cell))?;
         let source = self.expelled_node_client(cell, node, target_access.account).await.map_err(transient_failure)?;
         let target = self.transfer_client_for_peer(&target_access.cell, target_access.account, None).await?;
-        Ok(vec![source.with_peer_key(target_key), target.with_peer_key(self.expelled_key(cell, node).await?)])
+        Ok(vec![
+            source.with_peer_key(target_key),
+            target.with_peer_key(self.expelled_node_public_key(cell, node).await?),
+        ])
     }
 
     /// Issues a ticket (a worker's temporary permission) for the cell that receives the writes of an expelled node.
-    pub async fn ticket_from_expelled(
+    pub async fn ticket_to_receive_expelled_writes(
         &self,
         cell: &CellId,
         node: NodeId,
         target_access: &TransferAccess,
         expires_at: Timestamp,
     ) -> Result<Ticket, TransferFailure> {
-        let peer_key = self.expelled_key(cell, node).await?;
-        self.ticket_with_peer(target_access, peer_key, expires_at)
+        let peer_key = self.expelled_node_public_key(cell, node).await?;
+        self.issue_ticket_with_peer_key(target_access, peer_key, expires_at)
             .await?
             .ok_or_else(|| not_upgraded_error(&target_access.cell))
     }
 
-    pub fn address_of(&self, cell: &CellId, node: NodeId) -> Result<SocketAddr, CellError> {
+    pub fn admin_address_of(&self, cell: &CellId, node: NodeId) -> Result<SocketAddr, CellError> {
         let nodes = self.directory.local_cell(cell)?.map(|record| record.nodes).unwrap_or_default();
         let address = nodes.iter().find(|member| member.node == node).map(|member| member.admin);
         address.ok_or_else(|| CellError::Unreachable { cell: cell.clone(), reason: format!("it has no node {node}") })
     }
 
     /// Fetches the public key of an expelled node. It is not cached, because it changes when the node restarts.
-    async fn expelled_key(&self, cell: &CellId, node: NodeId) -> Result<PublicKey, TransferFailure> {
-        let address = self.address_of(cell, node).map_err(transient_failure)?;
+    async fn expelled_node_public_key(&self, cell: &CellId, node: NodeId) -> Result<PublicKey, TransferFailure> {
+        let address = self.admin_address_of(cell, node).map_err(transient_failure)?;
         self.call_node(cell, address, Method::GET, EXPELLED_KEY_PATH, None::<&()>).await.map_err(transient_failure)
     }
 }

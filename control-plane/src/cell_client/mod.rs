@@ -18,7 +18,9 @@ pub mod tickets;
 
 use crate::{
     directory::{Directory, DirectoryError, read},
-    limits::{CELL_CALL_DEADLINE, CONCURRENT_NODE_QUERIES, LOCK_SEARCH_TIMEOUT, POLL_PAUSE, REQUEST_DEADLINE},
+    limits::{
+        API_REQUEST_TIMEOUT, CELL_CALL_TIMEOUT, CONCURRENT_NODE_QUERIES, OBJECT_LOCK_SEARCH_TIMEOUT, POLL_INTERVAL,
+    },
     provision::tokens::{CellTokens, TokenError},
 };
 use bulkhead_api::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine};
@@ -30,10 +32,10 @@ use bulkhead_model::{
         cell::{
             AccessExplanation, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle, ChangeUsers,
             ClaimOutcome, ExplainAccess, FindLocks, FormRaftGroup, IndexReplicaStatus, JoinFleet, Member, NodeJobs,
-            NodeLoad, NodeStatus, SetMembers, SettleClaim, StoredAccount, StoredBucket, User, UserChange,
+            NodeLoad, NodeStatus, ResolveClaim, SetMembers, StoredAccount, StoredBucket, User, UserChange,
             UserChangeResult,
         },
-        error::OTHER_FLEET,
+        error::OTHER_FLEET_CODE,
         usage::{AccountUsageReport, UsageRequest},
     },
 };
@@ -87,8 +89,8 @@ pub enum CellError {
 
 impl CellError {
     /// Whether the cell belongs to another fleet.
-    pub fn is_of_another_fleet(&self) -> bool {
-        matches!(self, Self::Rejected { code, .. } if code == OTHER_FLEET)
+    pub fn is_other_fleet_rejection(&self) -> bool {
+        matches!(self, Self::Rejected { code, .. } if code == OTHER_FLEET_CODE)
     }
 
     /// Returns the cell if the error means that it did not respond.
@@ -102,7 +104,7 @@ impl CellError {
     }
 }
 
-/// The creation time of a cell, and the fleet on whose behalf it is called.
+/// The creation time of a cell, and the id of the fleet that calls it.
 type CellIdentity = (Timestamp, Option<FleetId>);
 
 /// Client for all cells. Cheap to clone.
@@ -121,7 +123,7 @@ pub struct CellAdminClient {
     last_responder: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
     /// Limits the concurrent direct queries of nodes that are missing from a cell's summary.
     direct_call_permits: Arc<tokio::sync::Semaphore>,
-    keys: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
+    key_cache: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
 }
 
 impl CellAdminClient {
@@ -136,7 +138,7 @@ impl CellAdminClient {
             clients: Arc::default(),
             direct_call_permits: Arc::new(tokio::sync::Semaphore::new(CONCURRENT_NODE_QUERIES)),
             last_responder: Arc::default(),
-            keys: Arc::default(),
+            key_cache: Arc::default(),
         }
     }
 
@@ -151,10 +153,10 @@ impl CellAdminClient {
     }
 
     /// Removes the cached state of a deleted cell.
-    pub fn forget(&self, cell: &CellId) {
+    pub fn clear_cached_state(&self, cell: &CellId) {
         self.clients.lock().remove(cell);
         self.last_responder.lock().remove(cell);
-        self.keys.lock().remove(cell);
+        self.key_cache.lock().remove(cell);
     }
 
     /// Requests that the cell delete the data of a suspended account. Call it repeatedly until no data remains.
@@ -194,8 +196,8 @@ impl CellAdminClient {
         after: Option<AccountId>,
         query: &UsageRequest,
     ) -> Result<Vec<AccountUsageReport>, CellError> {
-        let after_query = after.map(|after_query| format!("?after={after_query}")).unwrap_or_default();
-        self.call_any_node(cell, Method::POST, &format!("/admin/v1/usage{after_query}"), Some(query)).await
+        let after = after.map(|after| format!("?after={after}")).unwrap_or_default();
+        self.call_any_node(cell, Method::POST, &format!("/admin/v1/usage{after}"), Some(query)).await
     }
 
     pub async fn check_destination(
@@ -207,14 +209,14 @@ impl CellAdminClient {
     }
 
     /// Checks whether a bucket was created under a name claim. If not, the cell rejects any later use of the claim.
-    pub async fn settle_claim(&self, cell: &CellId, body: &SettleClaim) -> Result<ClaimOutcome, CellError> {
+    pub async fn resolve_claim(&self, cell: &CellId, body: &ResolveClaim) -> Result<ClaimOutcome, CellError> {
         self.call_any_node(cell, Method::POST, "/admin/v1/claims/settle", Some(body)).await
     }
 
     /// Makes the cell a member of the fleet. A cell that belongs to another fleet rejects the call. All nodes are
     /// called concurrently.
     pub async fn join_fleet(&self, cell: &CellId, fleet: FleetId) -> Result<(), CellError> {
-        self.race_all_nodes(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
+        self.call_any_node_concurrently(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
     }
 
     /// Returns the first page of the cell's accounts, as reported by this node.
@@ -232,17 +234,17 @@ impl CellAdminClient {
         self.fetch_all_pages(cell, "buckets", |entry: &StoredBucket| entry.bucket.clone()).await
     }
 
-    /// Fetches all pages of one of the lists of the cell's contents. An empty page ends the list.
+    /// Fetches all pages of the list `list_name`, such as the cell's accounts or buckets. An empty page ends the list.
     async fn fetch_all_pages<T: DeserializeOwned>(
         &self,
         cell: &CellId,
-        list: &str,
+        list_name: &str,
         cursor_of: fn(&T) -> String,
     ) -> Result<Vec<T>, CellError> {
         let mut items = Vec::new();
         let mut query = String::new();
         loop {
-            let path = format!("/admin/v1/holdings/{list}{query}");
+            let path = format!("/admin/v1/holdings/{list_name}{query}");
             let page: Vec<T> = self.call_any_node(cell, Method::GET, &path, None::<&()>).await?;
             let Some(last) = page.last() else { return Ok(items) };
             query = format!("?after={}", cursor_of(last));
@@ -255,10 +257,10 @@ impl CellAdminClient {
         self.call_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
     }
 
-    /// Searches all versions of an account for locks. `next` of the result is set if the search did not finish within
-    /// [`LOCK_SEARCH_TIMEOUT`].
+    /// Searches all versions of an account for locks. The result has a continuation cursor if the search did not finish
+    /// within [`OBJECT_LOCK_SEARCH_TIMEOUT`].
     pub async fn find_object_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
-        let deadline = self.env.clock.now() + LOCK_SEARCH_TIMEOUT;
+        let deadline = self.env.clock.now() + OBJECT_LOCK_SEARCH_TIMEOUT;
         let mut locks = AccountLocks::default();
         loop {
             let body = FindLocks { after: locks.next.take() };
@@ -275,7 +277,8 @@ impl CellAdminClient {
         }
     }
 
-    /// Checks whether a request on behalf of an account, or on one of its buckets, would be allowed.
+    /// Checks whether an S3 request that is made by the account, or that is addressed to one of its buckets, would be
+    /// allowed.
     pub async fn explain_access(
         &self,
         cell: &CellId,
@@ -355,7 +358,7 @@ impl CellAdminClient {
             let attempt = async move {
                 let path = format!("/admin/v1/accounts/{}", AccountId::FIRST);
                 let read =
-                    client.call_json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_DEADLINE);
+                    client.call_json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_TIMEOUT);
                 match read.await.map_err(|error| cell_error(&cell, error)) {
                     // A "no such account" error also shows that the read completed.
                     Ok(_) | Err(CellError::Rejected { .. }) => Ok(()),
@@ -375,29 +378,33 @@ impl CellAdminClient {
         cell: &CellId,
         nodes: &[CellNode],
     ) -> Result<Vec<NodeStorageResponse>, CellError> {
-        let responses = self.on_all_nodes(cell, nodes, "/admin/v1/storage").await?;
+        let responses = self.get_from_all_nodes(cell, nodes, "/admin/v1/storage").await?;
         Ok(responses.into_iter().map(|(node, storage)| NodeStorageResponse { node, storage }).collect())
     }
 
-    /// Returns the format and the digests of each node's index. Older builds do not report them.
-    pub async fn replicas(
+    /// Returns the format version and the content digests of each node's copy of the index. Older builds do not report
+    /// them.
+    pub async fn index_replica_statuses(
         &self,
         cell: &CellId,
         nodes: &[CellNode],
     ) -> Result<Vec<(NodeId, Result<IndexReplicaStatus, String>)>, CellError> {
-        self.on_all_nodes(cell, nodes, "/admin/v1/replica").await
+        self.get_from_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
     /// Returns the newest index format that any node of the cell writes, or `None` if the cell's build is too old to
     /// report one.
     pub async fn index_format(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Option<u8>, CellError> {
-        let formats =
-            self.replicas(cell, nodes).await?.into_iter().filter_map(|(_, replica)| Some(replica.ok()?.format));
+        let formats = self
+            .index_replica_statuses(cell, nodes)
+            .await?
+            .into_iter()
+            .filter_map(|(_, replica)| Some(replica.ok()?.format));
         if let Some(format) = formats.max() {
             return Ok(Some(format));
         }
 
-        match self.race_all_nodes(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
+        match self.call_any_node_concurrently(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             response => response.map(|replica: IndexReplicaStatus| Some(replica.format)),
         }
@@ -405,20 +412,20 @@ impl CellAdminClient {
 
     /// Returns the load of all nodes of a cell. A node that does not respond is included with its error.
     pub async fn load_report(&self, cell: &CellId, nodes: &[CellNode]) -> Result<CellLoad, CellError> {
-        let responses = self.on_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
+        let responses = self.get_from_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
         let entries = responses.map(|(node, load)| {
-            let (load, unreachable) = split_result(load);
-            CellNodeLoad { node, load, unreachable_reason: unreachable }
+            let (load, unreachable_reason) = split_result(load);
+            CellNodeLoad { node, load, unreachable_reason }
         });
         Ok(CellLoad { nodes: entries.collect() })
     }
 
     /// Returns the background jobs of all nodes of a cell. A node that does not respond is included with its error.
     pub async fn jobs(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<CellNodeJobs>, CellError> {
-        let responses = self.on_all_nodes::<NodeJobs>(cell, nodes, "/admin/v1/jobs").await?.into_iter();
+        let responses = self.get_from_all_nodes::<NodeJobs>(cell, nodes, "/admin/v1/jobs").await?.into_iter();
         let entries = responses.map(|(node, jobs)| {
-            let (jobs, unreachable) = split_result(jobs);
-            CellNodeJobs { node, jobs, unreachable_reason: unreachable }
+            let (jobs, unreachable_reason) = split_result(jobs);
+            CellNodeJobs { node, jobs, unreachable_reason }
         });
         Ok(entries.collect())
     }
@@ -428,7 +435,7 @@ impl CellAdminClient {
         let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
         let calls = nodes.iter().map(|node| {
-            client.call_json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_DEADLINE)
+            client.call_json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_TIMEOUT)
         });
         let responses = futures::future::join_all(calls).await;
         let mut results = AuditQueryResult::default();
@@ -445,38 +452,42 @@ impl CellAdminClient {
 
     /// Returns the quarantined requests of each node: those that the node rejects because requests with the same
     /// fingerprint crashed nodes.
-    pub async fn quarantine(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<NodeQuarantine>, CellError> {
-        let responses = self.on_all_nodes::<Vec<_>>(cell, nodes, "/admin/v1/quarantine").await?.into_iter();
+    pub async fn quarantined_requests(
+        &self,
+        cell: &CellId,
+        nodes: &[CellNode],
+    ) -> Result<Vec<NodeQuarantine>, CellError> {
+        let responses = self.get_from_all_nodes::<Vec<_>>(cell, nodes, "/admin/v1/quarantine").await?.into_iter();
         let entries = responses.map(|(node, quarantined)| {
-            let (quarantined, unreachable) = split_result(quarantined);
-            NodeQuarantine { node, quarantined: quarantined.unwrap_or_default(), unreachable_reason: unreachable }
+            let (quarantined, unreachable_reason) = split_result(quarantined);
+            NodeQuarantine { node, quarantined: quarantined.unwrap_or_default(), unreachable_reason }
         });
         Ok(entries.collect())
     }
 
     /// Calls all nodes concurrently. Returns each node's response or error.
-    async fn on_all_nodes<A: DeserializeOwned>(
+    async fn get_from_all_nodes<A: DeserializeOwned>(
         &self,
         cell: &CellId,
         nodes: &[CellNode],
         path: &str,
     ) -> Result<Vec<(NodeId, Result<A, String>)>, CellError> {
-        // A requested or retired cell has no nodes, and may have no admin token.
+        // A cell that is not provisioned yet, or that is retired, has no nodes and may have no admin token.
         if nodes.is_empty() {
             return Ok(Vec::new());
         }
 
         let client = self.admin_client(cell).await?;
         let calls = nodes.iter().map(async |node| {
-            let response = client.call_json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_DEADLINE).await;
+            let response = client.call_json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_TIMEOUT).await;
             (node.node, response.map_err(|error| error.to_string()))
         });
         Ok(futures::future::join_all(calls).await)
     }
 
-    /// Makes a node accept requests with the fingerprint `shape` again. The node notifies the other nodes.
-    pub async fn lift_quarantine(&self, cell: &CellId, node: SocketAddr, shape: &str) -> Result<(), CellError> {
-        self.call_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{shape}"), None::<&()>).await
+    /// Makes a node accept requests with this fingerprint again. The node notifies the other nodes.
+    pub async fn lift_quarantine(&self, cell: &CellId, node: SocketAddr, fingerprint: &str) -> Result<(), CellError> {
+        self.call_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{fingerprint}"), None::<&()>).await
     }
 
     async fn admin_client(&self, cell: &CellId) -> Result<Client, CellError> {
@@ -500,7 +511,7 @@ impl CellAdminClient {
     fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
         let nodes = match self.reachable_written_off_nodes(cell)? {
-            Some(returned_nodes) => returned_nodes,
+            Some(written_off_nodes) => written_off_nodes,
             None => self.without_expelled(cell, record.map(|record| record.nodes).unwrap_or_default())?,
         };
         Ok(last_responder_first(nodes, self.last_responder.lock().get(cell).copied()))
@@ -524,11 +535,11 @@ impl CellAdminClient {
         body: Option<&Q>,
     ) -> Result<A, CellError> {
         let client = self.admin_client(cell).await?;
-        client.call_json(method, node, path, body, CELL_CALL_DEADLINE).await.map_err(|error| cell_error(cell, error))
+        client.call_json(method, node, path, body, CELL_CALL_TIMEOUT).await.map_err(|error| cell_error(cell, error))
     }
 
     /// Calls all nodes concurrently, and returns the first successful response.
-    async fn race_all_nodes<Q, A>(
+    async fn call_any_node_concurrently<Q, A>(
         &self,
         cell: &CellId,
         method: Method,
@@ -545,7 +556,7 @@ impl CellAdminClient {
             let client = client.clone();
             let method = method.clone();
             let body = body.clone();
-            async move { client.call_json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
+            async move { client.call_json(method, node.admin, path, body.as_ref(), CELL_CALL_TIMEOUT).await }.boxed()
         };
 
         first_success(cell, nodes.into_iter().map(call_node).collect()).await
@@ -565,13 +576,13 @@ impl CellAdminClient {
     {
         let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
-        let deadline = self.env.clock.now() + REQUEST_DEADLINE;
+        let deadline = self.env.clock.now() + API_REQUEST_TIMEOUT;
         let mut last_error = CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() };
         let mut maybe_executed = false;
 
         while self.env.clock.now() < deadline && !nodes.is_empty() {
             for node in &nodes {
-                let timeout = CELL_CALL_DEADLINE.min(deadline.saturating_duration_since(self.env.clock.now()));
+                let timeout = CELL_CALL_TIMEOUT.min(deadline.saturating_duration_since(self.env.clock.now()));
                 match client.call_json(method.clone(), node.admin, path, body, timeout).await {
                     Ok(response) => {
                         self.last_responder.lock().insert(cell.clone(), node.admin);
@@ -589,7 +600,7 @@ impl CellAdminClient {
                 }
             }
 
-            tokio::time::sleep(POLL_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
 
         Err(match last_error {
@@ -602,8 +613,8 @@ impl CellAdminClient {
     }
 }
 
-/// Returns the first successful response. If all calls fail, a rejection is returned in preference to another node's
-/// failure to respond.
+/// Returns the first successful response. If all calls fail and any node has rejected the call, returns that rejection
+/// instead of the other errors.
 async fn first_success<A>(
     cell: &CellId,
     mut responses: FuturesUnordered<BoxFuture<'_, Result<A, ClientError>>>,

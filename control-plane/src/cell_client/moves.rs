@@ -30,7 +30,7 @@ impl CellAdminClient {
         let record = read::written_off_cell(&self.directory.local_view(), cell_id)?;
         Ok(record
             .filter(|record| {
-                matches!(record.write_recovery, WriteRecoveryState::Running(_) | WriteRecoveryState::Saved)
+                matches!(record.write_recovery_state, WriteRecoveryState::Running(_) | WriteRecoveryState::Saved)
             })
             .map(|record| record.nodes))
     }
@@ -38,9 +38,9 @@ impl CellAdminClient {
     /// Returns the admin addresses of a cell that is in service, or that was written off and has become reachable
     /// again.
     pub fn transfer_addresses(&self, cell_id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
-        let returned_addresses =
+        let written_off_addresses =
             self.reachable_written_off_nodes(cell_id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
-        Ok(self.admin_addresses(cell_id)?.or(returned_addresses))
+        Ok(self.admin_addresses(cell_id)?.or(written_off_addresses))
     }
 
     /// Returns the number of messages in an account's queues. Returns `None` if the account uses no queues, the cell
@@ -64,6 +64,6 @@ impl CellAdminClient {
     /// Returns the accounts that store the most data in a cell. All nodes are called concurrently, so that a cell that
     /// is down is detected quickly.
     pub async fn largest_accounts(&self, cell_id: &CellId) -> Result<Vec<LargeAccount>, CellError> {
-        self.race_all_nodes(cell_id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
+        self.call_any_node_concurrently(cell_id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
     }
 }

@@ -1,12 +1,12 @@
 //! Calls that are used to rebuild a lost directory (the control plane's database) from the cells.
 
 use super::{CellAdminClient, CellError, first_success, restrictions::default_if_unsupported};
-use crate::limits::{CELL_CALL_DEADLINE, POLL_PAUSE, RECONCILE_INTERVAL};
+use crate::limits::{CELL_CALL_TIMEOUT, POLL_INTERVAL, RECONCILE_INTERVAL};
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccountId, CellId,
     api::cell::{StoredConfiguration, StoredCopy},
-    holdings::InventoryDigest,
+    inventory::InventoryDigest,
     tombstone::Tombstone,
 };
 use bulkhead_service::client::{Client, ClientError};
@@ -30,21 +30,23 @@ impl CellAdminClient {
     ///
     /// The computation takes seconds in a large cell. The call therefore waits up to `timeout`, but only for nodes that
     /// keep responding to status requests, so that a cell that is down is detected quickly.
-    pub async fn holdings(&self, cell: &CellId, timeout: Duration) -> Result<InventoryDigest, CellError> {
+    pub async fn inventory_digest(&self, cell: &CellId, timeout: Duration) -> Result<InventoryDigest, CellError> {
         let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
-        let responses =
-            nodes.into_iter().map(|node| fetch_node_holdings(client.clone(), node.admin, timeout).boxed()).collect();
+        let responses = nodes
+            .into_iter()
+            .map(|node| fetch_node_inventory_digest(client.clone(), node.admin, timeout).boxed())
+            .collect();
         first_success(cell, responses).await
     }
 
     /// Returns the cell's tombstones (deletion records). A cell whose build does not support this call has none.
     pub async fn stored_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
-        default_if_unsupported(self.fetch_all_pages(cell, "tombstones", Tombstone::path).await)
+        default_if_unsupported(self.fetch_all_pages(cell, "tombstones", Tombstone::storage_key).await)
     }
 
-    /// Returns the cell from which the account's copy in `cell` is updated. Returns `None` for a copy that was left
-    /// behind by a move, and with older builds, because neither records its source.
+    /// Returns the cell from which the account's copy in `cell` is updated. Returns `None` for a kept copy that a move
+    /// left behind, or if the cell runs an older build, because the source is not recorded in those cases.
     pub async fn source_of_copy(&self, cell: &CellId, account: AccountId) -> Result<Option<CellId>, CellError> {
         let query =
             AccountId::new(account.value() - 1).map(|previous_id| format!("?after={previous_id}")).unwrap_or_default();
@@ -57,7 +59,7 @@ impl CellAdminClient {
     /// Whether no process responds at a node's admin address.
     pub async fn is_unresponsive(&self, node: &CellNode) -> bool {
         let client = self.s3_client();
-        let result = client.call_json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
+        let result = client.call_json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_TIMEOUT).await;
         match result {
             Ok(())
             | Err(
@@ -77,21 +79,21 @@ impl CellAdminClient {
     }
 
     /// Stores data in the cell that is needed to rebuild the directory if it is lost.
-    pub async fn put_notes(&self, cell: &CellId, notes: &str) -> Result<(), CellError> {
+    pub async fn put_fleet_recovery_notes(&self, cell: &CellId, notes: &str) -> Result<(), CellError> {
         self.call_any_node(cell, Method::PUT, "/admin/v1/fleet/notes", Some(notes)).await
     }
 }
 
-async fn fetch_node_holdings(
+async fn fetch_node_inventory_digest(
     client: Client,
     node: SocketAddr,
     timeout: Duration,
 ) -> Result<InventoryDigest, ClientError> {
-    let status_failure = async {
-        tokio::time::sleep(POLL_PAUSE).await;
+    let wait_for_status_failure = async {
+        tokio::time::sleep(POLL_INTERVAL).await;
         loop {
             match client
-                .call_json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_DEADLINE)
+                .call_json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_TIMEOUT)
                 .await
             {
                 Ok(_) | Err(ClientError::Rejected { .. }) => tokio::time::sleep(RECONCILE_INTERVAL).await,
@@ -103,7 +105,7 @@ async fn fetch_node_holdings(
     tokio::select! {
         biased;
         response = client.call_json::<(), InventoryDigest>(Method::GET, node, "/admin/v1/holdings", None, timeout) => response,
-        error = status_failure => Err(error),
+        error = wait_for_status_failure => Err(error),
     }
 }
 
@@ -117,7 +119,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn holdings_call_ends_when_node_fails_a_status_request() {
+    async fn inventory_call_ends_when_node_fails_a_status_request() {
         let routes = Router::new()
             .route("/admin/v1/holdings", get(std::future::pending::<()>))
             .route("/admin/v1/status", get("not JSON"));
@@ -125,7 +127,8 @@ mod tests {
             .await
             .expect("a free port");
         let response =
-            fetch_node_holdings(Client::new(None, None), node.address, crate::limits::REQUEST_DEADLINE).await;
+            fetch_node_inventory_digest(Client::new(None, None), node.address, crate::limits::API_REQUEST_TIMEOUT)
+                .await;
         assert!(matches!(response, Err(ClientError::MalformedResponse(_))), "{response:?}");
     }
 }

@@ -33,7 +33,7 @@ impl CellAdminClient {
 
     /// Requests that the cell resend one page of objects to their S3 replication destinations. Returns the cursor of
     /// the next page.
-    pub async fn resend(
+    pub async fn resend_replicas(
         &self,
         cell: &CellId,
         account: AccountId,
@@ -42,8 +42,14 @@ impl CellAdminClient {
         default_if_unsupported(self.call_account_api(cell, account, (Method::POST, "resend"), Some(request)).await)
     }
 
-    /// Sends an activation request for the account. Returns false if the cell's build does not support this call.
-    pub async fn activate(&self, cell: &CellId, account: AccountId, request: &ActivateCopy) -> Result<bool, CellError> {
+    /// Makes the cell serve its copy of the account, which may be missing changes. Returns false if the cell's build
+    /// does not support this call.
+    pub async fn activate_copy(
+        &self,
+        cell: &CellId,
+        account: AccountId,
+        request: &ActivateCopy,
+    ) -> Result<bool, CellError> {
         default_if_unsupported(
             self.call_account_api(cell, account, (Method::POST, "activation"), Some(request)).await.map(|()| true),
         )

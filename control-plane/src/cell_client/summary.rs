@@ -1,11 +1,11 @@
 //! Collects the state of a cell's nodes. While the cell is healthy, one node returns a summary of all nodes in a single
 //! call.
 //!
-//! Invariant: a node counts as unresponsive only after a direct call to it has failed, and until a direct call
-//! succeeds.
+//! Invariant: a node counts as unresponsive only after a direct call to it has failed. It then stays unresponsive until
+//! a direct call succeeds.
 
 use super::{CellAdminClient, CellError};
-use crate::limits::SUMMARY_TIMEOUT;
+use crate::limits::CELL_SUMMARY_TIMEOUT;
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -30,7 +30,7 @@ use tokio::time::Instant;
 pub struct CellReport {
     pub polled_at: Instant,
     /// `polled_at` as wall-clock time, for comparison with the nodes' clocks.
-    pub polled_at_wall: Timestamp,
+    pub polled_at_wall_time: Timestamp,
     /// The nodes, in the same order as in the cell's record.
     pub nodes: Vec<NodeObservation>,
     /// The objects with lost chunks (`damaged`), and those that are unreadable until a disk or node is available again
@@ -51,8 +51,8 @@ pub struct NodeObservation {
     pub replication_revision: Option<u64>,
     pub index_damage: Option<String>,
     pub recovery: Option<IndexRecovery>,
-    pub requests: Vec<RequestCounts>,
-    pub pending: Option<AccountsNeedingAction>,
+    pub request_counts: Vec<RequestCounts>,
+    pub accounts_needing_action: Option<AccountsNeedingAction>,
 }
 
 impl CellReport {
@@ -62,12 +62,12 @@ impl CellReport {
 
     /// Returns whether any node that responded reports chunks of which no node has an intact copy.
     pub fn has_lost_chunks(&self) -> bool {
-        self.nodes.iter().flat_map(|entry| &entry.storage).any(|storage| storage.chunks_without_source > 0)
+        self.nodes.iter().flat_map(|entry| &entry.storage).any(|storage| storage.chunks_without_intact_copy > 0)
     }
 
     /// Returns the node's status, or `None` if the node did not respond.
     pub fn status_of(&self, node: NodeId) -> Option<&NodeStatus> {
-        self.nodes.iter().flat_map(|summary| &summary.status).find(|status| status.node == node)
+        self.nodes.iter().flat_map(|observation| &observation.status).find(|status| status.node == node)
     }
 
     /// The latest recovery of the cell's index that any node reports.
@@ -75,24 +75,25 @@ impl CellReport {
         self.nodes.iter().flat_map(|entry| &entry.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))
     }
 
-    /// Returns the accounts for which the cell has work pending, as reported by the most up-to-date node (the one with
-    /// the highest applied log position).
-    pub fn pending_accounts(&self) -> Option<&AccountsNeedingAction> {
-        let reported_values = self
-            .nodes
-            .iter()
-            .filter_map(|entry| Some((entry.status.as_ref().ok()?.applied_index, entry.pending.as_ref()?)));
-        reported_values.max_by_key(|(applied, _)| *applied).map(|(_, pending)| pending)
+    /// Returns the accounts that need action from the control plane or an operator, as reported by the most up-to-date
+    /// node (the one with the highest applied log position).
+    pub fn accounts_needing_action(&self) -> Option<&AccountsNeedingAction> {
+        let values_by_applied_index = self.nodes.iter().filter_map(|entry| {
+            Some((entry.status.as_ref().ok()?.applied_index, entry.accounts_needing_action.as_ref()?))
+        });
+        values_by_applied_index
+            .max_by_key(|(applied, _)| *applied)
+            .map(|(_, accounts_needing_action)| accounts_needing_action)
     }
 
     /// Returns the revision of the cell's replication configuration, as reported by the most up-to-date node. Returns
     /// `None` if no node reported one.
     pub fn replication_revision(&self) -> Option<u64> {
-        let reported_values = self
+        let values_by_applied_index = self
             .nodes
             .iter()
             .filter_map(|entry| Some((entry.status.as_ref().ok()?.applied_index, entry.replication_revision?)));
-        reported_values.max().map(|(_, revision)| revision)
+        values_by_applied_index.max().map(|(_, revision)| revision)
     }
 }
 
@@ -107,8 +108,8 @@ impl From<NodeSummary> for NodeObservation {
             replication_revision,
             index_damage,
             recovery,
-            requests,
-            accounts_needing_action: pending,
+            requests: request_counts,
+            accounts_needing_action,
         } = summary;
 
         let load = Some(load);
@@ -125,8 +126,8 @@ impl From<NodeSummary> for NodeObservation {
             replication_revision,
             index_damage,
             recovery,
-            requests,
-            pending: Some(pending),
+            request_counts,
+            accounts_needing_action: Some(accounts_needing_action),
         }
     }
 }
@@ -143,22 +144,23 @@ impl CellAdminClient {
         previous_report: Option<&CellReport>,
     ) -> CellReport {
         let polled_at = self.env.clock.now();
-        let polled_at_wall = self.env.clock.wall_time();
+        let polled_at_wall_time = self.env.clock.wall_time();
         let (unresponsive_nodes, responsive_nodes): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| {
             previous_report.is_some_and(|previous_report| previous_report.is_unresponsive(node.node))
         });
-        let retries = join_all(unresponsive_nodes.into_iter().map(|node| self.query_node(cell, node, true).boxed()));
-        let (mut responses, retry_responses) =
-            join(self.query_via_summary(cell, responsive_nodes, round), retries).await;
-        responses.extend(retry_responses);
+        let unresponsive_node_queries =
+            join_all(unresponsive_nodes.into_iter().map(|node| self.query_node(cell, node, true).boxed()));
+        let (mut responses, unresponsive_node_responses) =
+            join(self.query_via_summary(cell, responsive_nodes, round), unresponsive_node_queries).await;
+        responses.extend(unresponsive_node_responses);
         responses.sort_by_key(|entry| nodes.iter().position(|node| node.node == entry.node));
-        CellReport { polled_at, polled_at_wall, nodes: responses, damaged: Vec::new(), unavailable: Vec::new() }
+        CellReport { polled_at, polled_at_wall_time, nodes: responses, damaged: Vec::new(), unavailable: Vec::new() }
     }
 
     async fn query_via_summary(&self, cell: &CellId, nodes: Vec<&CellNode>, round: usize) -> Vec<NodeObservation> {
-        let Some(first_node) = nodes.get(round % nodes.len().max(1)) else { return Vec::new() };
-        let call = self.call_node(cell, first_node.admin, Method::GET, SUMMARY_PATH, None::<&()>);
-        let mut summaries = match tokio::time::timeout(SUMMARY_TIMEOUT, call).await {
+        let Some(summary_node) = nodes.get(round % nodes.len().max(1)) else { return Vec::new() };
+        let call = self.call_node(cell, summary_node.admin, Method::GET, SUMMARY_PATH, None::<&()>);
+        let mut summaries = match tokio::time::timeout(CELL_SUMMARY_TIMEOUT, call).await {
             Ok(Ok(CellSummary { nodes })) => nodes,
             // The node is down or runs an older build. Treat the summary as empty, so that every node is queried
             // directly.
@@ -179,10 +181,11 @@ impl CellAdminClient {
     }
 
     /// Queries one node directly, with five concurrent calls. A semaphore limits how many nodes are queried in this way
-    /// at once, because an overloaded control plane misses many summaries and must not add to its own load.
+    /// at once, because on an overloaded control plane many summary requests time out, and direct queries would add to
+    /// its load.
     ///
-    /// Without a permit, the node's status is requested first, so that an unresponsive node costs only one call and
-    /// never waits for a permit.
+    /// If no permit is free, or if the node was unresponsive before, only its status is requested at first. An
+    /// unresponsive node therefore costs only one call and never waits for a permit.
     async fn query_node(&self, cell: &CellId, node: &CellNode, was_unresponsive: bool) -> NodeObservation {
         let mut permit = self.direct_call_permits.try_acquire().ok().filter(|_| !was_unresponsive);
         if permit.is_none() {
@@ -200,8 +203,8 @@ impl CellAdminClient {
                     replication_revision: None,
                     index_damage: None,
                     recovery: None,
-                    requests: Vec::new(),
-                    pending: None,
+                    request_counts: Vec::new(),
+                    accounts_needing_action: None,
                 };
             }
 
@@ -231,8 +234,8 @@ impl CellAdminClient {
             replication_revision: None,
             index_damage: None,
             recovery: None,
-            requests: Vec::new(),
-            pending: None,
+            request_counts: Vec::new(),
+            accounts_needing_action: None,
         }
     }
 }

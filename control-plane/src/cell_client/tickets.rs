@@ -5,7 +5,7 @@
 //! indicate a problem with the account's data.
 
 use super::{CellAdminClient, CellError, cell_error};
-use crate::limits::{CELL_CALL_DEADLINE, OLD_FORMAT_CACHE_TTL, PUBLIC_KEY_CACHE_TTL};
+use crate::limits::{CELL_CALL_TIMEOUT, PUBLIC_KEY_CACHE_TTL, TICKETS_UNSUPPORTED_CACHE_TTL};
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_transfer::{
     CellClient,
@@ -39,12 +39,12 @@ pub(super) struct CachedKeys {
     /// Distinguishes the cell from an earlier one with the same name.
     created_at: Timestamp,
     refresh_at: Instant,
-    /// `None` if the cell's format is too old to support tickets.
+    /// `None` if the cell's index format is too old to support tickets.
     keys: Option<CellKeys>,
 }
 
 impl CellAdminClient {
-    /// Issues a ticket. Returns `None` if the format of the cell or its peer is too old to support tickets.
+    /// Issues a ticket. Returns `None` if the data format of the cell or its peer is too old to support tickets.
     ///
     /// # Errors
     /// Fails if a cell's keys are not cached and cannot be fetched. The same applies to the functions below.
@@ -53,31 +53,35 @@ impl CellAdminClient {
         access: &TransferAccess,
         expires_at: Timestamp,
     ) -> Result<Option<Ticket>, TransferFailure> {
-        let Some((cell_keys, peer)) = self.keys_with_peer(&access.cell, access.peer_cell.as_ref()).await? else {
+        let Some((cell_keys, peer_key)) = self.cell_keys_and_peer_key(&access.cell, access.peer_cell.as_ref()).await?
+        else {
             return Ok(None);
         };
         Ok(Some(cell_keys.ticket_key.issue(&TicketClaims {
             account: access.account,
             grant: access.grant.clone(),
-            peer_key: peer,
+            peer_key,
             expires_at,
         })))
     }
 
     /// Like [`Self::issue_ticket`], but with an explicit public key for the peer, such as that of a single node.
-    pub(super) async fn ticket_with_peer(
+    pub(super) async fn issue_ticket_with_peer_key(
         &self,
         access: &TransferAccess,
-        peer: PublicKey,
+        peer_key: PublicKey,
         expires_at: Timestamp,
     ) -> Result<Option<Ticket>, TransferFailure> {
         let claims =
-            TicketClaims { account: access.account, grant: access.grant.clone(), peer_key: Some(peer), expires_at };
-        Ok(self.keys_with_peer(&access.cell, None).await?.map(|(cell_keys, _)| cell_keys.ticket_key.issue(&claims)))
+            TicketClaims { account: access.account, grant: access.grant.clone(), peer_key: Some(peer_key), expires_at };
+        Ok(self
+            .cell_keys_and_peer_key(&access.cell, None)
+            .await?
+            .map(|(cell_keys, _)| cell_keys.ticket_key.issue(&claims)))
     }
 
     pub(super) async fn public_key(&self, cell: &CellId) -> Result<Option<PublicKey>, TransferFailure> {
-        Ok(self.keys_with_peer(cell, None).await?.map(|(cell_keys, _)| cell_keys.public_key))
+        Ok(self.cell_keys_and_peer_key(cell, None).await?.map(|(cell_keys, _)| cell_keys.public_key))
     }
 
     /// Returns a transfer client that uses the cell's admin token. The cell encrypts secrets for `peer` if both cells
@@ -91,14 +95,14 @@ impl CellAdminClient {
         let nodes = self
             .transfer_addresses(cell)
             .map_err(transient_failure)?
-            .ok_or_else(|| transient_failure(out_of_service(cell)))?;
+            .ok_or_else(|| transient_failure(out_of_service_error(cell)))?;
 
         let cell_client =
             CellClient::new(cell.clone(), account, self.admin_client(cell).await.map_err(transient_failure)?, &nodes);
         if peer.is_some()
-            && let Some((_, Some(peer))) = self.keys_with_peer(cell, peer).await?
+            && let Some((_, Some(peer_key))) = self.cell_keys_and_peer_key(cell, peer).await?
         {
-            return Ok(cell_client.with_peer_key(peer));
+            return Ok(cell_client.with_peer_key(peer_key));
         }
 
         Ok(cell_client)
@@ -112,33 +116,39 @@ impl CellAdminClient {
         key: &BackupKey,
     ) -> Result<Option<SealedBackupKey>, TransferFailure> {
         Ok(self
-            .keys_with_peer(cell, None)
+            .cell_keys_and_peer_key(cell, None)
             .await?
             .map(|(cell_keys, _)| cell_keys.ticket_key.seal_backup_key(&self.env.rng, account, key)))
     }
 
     pub async fn accepts_tickets(&self, cell: &CellId) -> Result<bool, CellError> {
-        Ok(self.keys_of(cell).await?.is_some())
+        Ok(self.cached_or_fetched_keys(cell).await?.is_some())
     }
 
-    pub fn evict_public_keys(&self, cell: &CellId) {
-        self.keys.lock().remove(cell);
+    pub fn evict_cached_keys(&self, cell: &CellId) {
+        self.key_cache.lock().remove(cell);
     }
 
-    async fn keys_with_peer(
+    async fn cell_keys_and_peer_key(
         &self,
         cell: &CellId,
         peer: Option<&CellId>,
     ) -> Result<Option<(CellKeys, Option<PublicKey>)>, TransferFailure> {
-        let Some(cell_keys) = self.keys_of(cell).await.map_err(transient_failure)? else { return Ok(None) };
+        let Some(cell_keys) = self.cached_or_fetched_keys(cell).await.map_err(transient_failure)? else {
+            return Ok(None);
+        };
         let Some(peer) = peer else { return Ok(Some((cell_keys, None))) };
-        Ok(self.keys_of(peer).await.map_err(transient_failure)?.map(|peer| (cell_keys, Some(peer.public_key))))
+        Ok(self
+            .cached_or_fetched_keys(peer)
+            .await
+            .map_err(transient_failure)?
+            .map(|peer| (cell_keys, Some(peer.public_key))))
     }
 
-    async fn keys_of(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
-        let created_at = self.directory.local_cell(cell)?.ok_or_else(|| out_of_service(cell))?.created;
+    async fn cached_or_fetched_keys(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
+        let created_at = self.directory.local_cell(cell)?.ok_or_else(|| out_of_service_error(cell))?.created;
         let now = self.env.clock.now();
-        let cached_keys = match self.keys.lock().get_mut(cell).filter(|cached| cached.created_at == created_at) {
+        let cached_keys = match self.key_cache.lock().get_mut(cell).filter(|cached| cached.created_at == created_at) {
             Some(cached) if now < cached.refresh_at => return Ok(cached.keys.clone()),
             Some(CachedKeys { keys: Some(keys), refresh_at, .. }) => {
                 // Postpone the next refresh now, so that other callers keep using the cached keys while this one
@@ -160,21 +170,23 @@ impl CellAdminClient {
         };
 
         let refresh_at =
-            self.env.clock.now() + if keys.is_some() { PUBLIC_KEY_CACHE_TTL } else { OLD_FORMAT_CACHE_TTL };
-        self.keys.lock().insert(cell.clone(), CachedKeys { created_at, refresh_at, keys: keys.clone() });
+            self.env.clock.now() + if keys.is_some() { PUBLIC_KEY_CACHE_TTL } else { TICKETS_UNSUPPORTED_CACHE_TTL };
+        self.key_cache.lock().insert(cell.clone(), CachedKeys { created_at, refresh_at, keys: keys.clone() });
         Ok(keys)
     }
 
     /// Calls all nodes concurrently, so that a hung node does not delay the cutover of a move.
     async fn fetch_keys(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
-        let nodes =
-            self.transfer_addresses(cell)?.filter(|nodes| !nodes.is_empty()).ok_or_else(|| out_of_service(cell))?;
+        let nodes = self
+            .transfer_addresses(cell)?
+            .filter(|nodes| !nodes.is_empty())
+            .ok_or_else(|| out_of_service_error(cell))?;
         let client = self.admin_client(cell).await?;
         let call_node = |node: SocketAddr| {
             let client = client.clone();
             let call = async move {
                 match client
-                    .call_json::<(), PublicKey>(Method::POST, node, PUBLIC_KEY_PATH, None, CELL_CALL_DEADLINE)
+                    .call_json::<(), PublicKey>(Method::POST, node, PUBLIC_KEY_PATH, None, CELL_CALL_TIMEOUT)
                     .await
                 {
                     Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
@@ -196,7 +208,7 @@ impl CellAdminClient {
     }
 }
 
-fn out_of_service(cell: &CellId) -> CellError {
+fn out_of_service_error(cell: &CellId) -> CellError {
     CellError::Unreachable { cell: cell.clone(), reason: "it is out of service".into() }
 }
 
@@ -212,39 +224,39 @@ mod tests {
 
     #[tokio::test]
     async fn cached_key_is_used_during_outage_but_not_for_recreated_cell() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let cell: CellId = "c1".parse().expect("a valid cell name");
-        let cells = &world.cx.cell_admin;
+        let cell_admin = &fixture.cx.cell_admin;
         let account = AccountId::PROBE;
         let access = TransferAccess {
             cell: cell.clone(),
             account,
-            grant: TicketGrant::SendReplicas { job: 0 },
+            grant: TicketGrant::SendReplicas { job_number: 0 },
             peer_cell: Some(cell.clone()),
         };
         let verifier = TicketKey::new(&cell, &Token::new(ADMIN_TOKEN).expect("long enough"));
 
-        let refreshed_peer = async |key: Option<PublicKey>, is_down: bool| {
-            world.fake_cell.lock().public_key = key;
-            world.fake_cell.lock().forced_status = is_down.then_some(StatusCode::SERVICE_UNAVAILABLE);
-            cells.keys.lock().values_mut().for_each(|cached| cached.refresh_at = cells.env.clock.now());
-            let peer = |ticket| verifier.verify(&ticket, account, Timestamp(0)).expect("valid").peer_key;
-            cells.issue_ticket(&access, Timestamp(1)).await.map(|ticket| ticket.and_then(peer))
+        let peer_key_after_refresh = async |key: Option<PublicKey>, is_down: bool| {
+            fixture.fake_cell.lock().public_key = key;
+            fixture.fake_cell.lock().forced_status = is_down.then_some(StatusCode::SERVICE_UNAVAILABLE);
+            cell_admin.key_cache.lock().values_mut().for_each(|cached| cached.refresh_at = cell_admin.env.clock.now());
+            let peer_key_of = |ticket| verifier.verify(&ticket, account, Timestamp(0)).expect("valid").peer_key;
+            cell_admin.issue_ticket(&access, Timestamp(1)).await.map(|ticket| ticket.and_then(peer_key_of))
         };
 
         let [first_key, second_key] = [1, 2].map(|byte| Some(PublicKey([byte; 32])));
-        assert_eq!(refreshed_peer(None, false).await, Ok(None));
+        assert_eq!(peer_key_after_refresh(None, false).await, Ok(None));
         assert!(
-            matches!(refreshed_peer(None, true).await, Err(TransferFailure::Transient(_))),
-            "the format is unknown"
+            matches!(peer_key_after_refresh(None, true).await, Err(TransferFailure::Transient(_))),
+            "no key is cached, so it is unknown whether the cell supports tickets"
         );
-        assert_eq!(refreshed_peer(first_key, false).await, Ok(first_key));
-        assert_eq!(refreshed_peer(second_key, true).await, Ok(first_key));
+        assert_eq!(peer_key_after_refresh(first_key, false).await, Ok(first_key));
+        assert_eq!(peer_key_after_refresh(second_key, true).await, Ok(first_key));
 
         // Change the cached creation time, so that the cached key appears to belong to an earlier cell with the same
         // name.
-        cells.keys.lock().values_mut().for_each(|cached| cached.created_at.0 ^= 1);
-        assert!(matches!(refreshed_peer(second_key, true).await, Err(TransferFailure::Transient(_))));
-        assert_eq!(refreshed_peer(second_key, false).await, Ok(second_key));
+        cell_admin.key_cache.lock().values_mut().for_each(|cached| cached.created_at.0 ^= 1);
+        assert!(matches!(peer_key_after_refresh(second_key, true).await, Err(TransferFailure::Transient(_))));
+        assert_eq!(peer_key_after_refresh(second_key, false).await, Ok(second_key));
     }
 }

@@ -5,7 +5,7 @@ use super::{
     endpoints,
     plan::{
         accounts::{self, AccountCheckError, AccountVerdict},
-        survivors::Survey,
+        survivors::SurvivorSurvey,
     },
 };
 use crate::{
@@ -31,10 +31,10 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PLAN, plan)
         .add(endpoints::START, start)
         .add(endpoints::SHOW, show)
-        .add(endpoints::ACCEPT_INCOMPLETE_ACCOUNT, accept)
+        .add(endpoints::ACCEPT_INCOMPLETE_ACCOUNT, accept_incomplete_account)
 }
 
-async fn cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, HttpError> {
+async fn require_cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, HttpError> {
     let record =
         read::cell(&cx.directory.linearizable_view().await?, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
     if !cell::should_run(&record.state) || cell::is_being_stamped(&record.state) {
@@ -44,8 +44,8 @@ async fn cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, HttpError> {
 }
 
 async fn plan(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Option<CellRecoveryPlan>> {
-    let cell = cell_in_service(&cx, &id).await?;
-    Ok(Json(Survey::collect(&cx, &id, &cell).await?.plan()))
+    let cell = require_cell_in_service(&cx, &id).await?;
+    Ok(Json(SurvivorSurvey::collect(&cx, &id, &cell).await?.plan()))
 }
 
 async fn start(
@@ -53,22 +53,22 @@ async fn start(
     PathId(id): PathId<CellId>,
     JsonBody(confirmed_plan): JsonBody<CellRecoveryPlan>,
 ) -> Result<(StatusCode, Json<CellRecoveryPlan>), HttpError> {
-    cx.require_trusted_directory().await?;
-    let cell = cell_in_service(&cx, &id).await?;
-    let survey = Survey::collect(&cx, &id, &cell).await?;
+    cx.require_directory_verified().await?;
+    let cell = require_cell_in_service(&cx, &id).await?;
+    let survey = SurvivorSurvey::collect(&cx, &id, &cell).await?;
     let Some(plan) = survey.plan().filter(|plan| plan.expelled == confirmed_plan.expelled) else {
         return Err(HttpError::conflict(format!(
             "a node of cell {id} has started or stopped meanwhile; run the command again"
         )));
     };
 
-    record_audit_entry(&cx, "RecoverCell", format!("cell {id} from node {id}-{}", plan.source)).await;
+    record_audit_entry(&cx, "RecoverCell", format!("cell {id} from node {id}-{}", plan.source_node)).await;
     survey.recover(&cx, plan.expelled.clone()).await?;
     Ok((StatusCode::ACCEPTED, Json(plan)))
 }
 
 async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Option<CellRecovery>> {
-    let cell = cell_in_service(&cx, &id).await?;
+    let cell = require_cell_in_service(&cx, &id).await?;
     let Some(recovery) = cx.cell_admin.latest_recovery(&id).await? else { return Ok(Json(None)) };
     let blocked = if recovery.is_finished {
         Vec::new()
@@ -79,11 +79,11 @@ async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResul
     let view = cx.directory.linearizable_view().await?;
     let mut newer_backups = Vec::new();
     for (account, record) in backups::read::all_backups(&view)? {
-        // List the backups that were taken after the index's last change. Match on the backup's cell as well as on the
-        // account's current cell, because the account may have moved since the backup.
+        // List the backups that were taken after the surviving index's last change. Match on the backup's cell as well
+        // as on the account's current cell, because the account may have moved since the backup.
         if let Some(last_backup) = record
             .backup
-            .last_point
+            .last_backup
             .filter(|last_backup| (recovery.last_change_at..recovery.at).contains(&last_backup.at))
             && (last_backup.cell == id
                 || read::account(&view, account)?.is_some_and(|account_record| account_record.cell == id))
@@ -98,44 +98,50 @@ async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResul
         last_change_at: recovery.last_change_at,
         is_finished: recovery.is_finished,
         nodes_to_replace: nodes_to_replace.collect(),
-        blocked,
+        blocked_accounts: blocked,
         newer_backups,
     })))
 }
 
-async fn accept(
+async fn accept_incomplete_account(
     State(cx): State<Context>,
     PathId(id): PathId<CellId>,
     JsonBody(account): JsonBody<AccountId>,
 ) -> ApiResult<AccountId> {
-    cx.require_trusted_directory().await?;
-    cell_in_service(&cx, &id).await?;
-    let rejection =
+    cx.require_directory_verified().await?;
+    require_cell_in_service(&cx, &id).await?;
+    let not_incomplete_error =
         || HttpError::conflict(format!("the recovery of cell {id} does not list account {account} as incomplete"));
-    let recovery =
-        cx.cell_admin.latest_recovery(&id).await?.filter(|recovery| !recovery.is_finished).ok_or_else(rejection)?;
+    let recovery = cx
+        .cell_admin
+        .latest_recovery(&id)
+        .await?
+        .filter(|recovery| !recovery.is_finished)
+        .ok_or_else(not_incomplete_error)?;
 
-    let pending_accounts = accounts::unchecked_accounts(&cx, &id).await.map_err(HttpError::unavailable)?;
-    let unchecked_account =
-        pending_accounts.iter().find(|unchecked_account| unchecked_account.account == account).ok_or_else(rejection)?;
+    let unchecked_accounts = accounts::unchecked_accounts(&cx, &id).await.map_err(HttpError::unavailable)?;
+    let unchecked_account = unchecked_accounts
+        .iter()
+        .find(|unchecked_account| unchecked_account.account == account)
+        .ok_or_else(not_incomplete_error)?;
     let verdict = accounts::evaluate(&cx, &id, unchecked_account).await.map_err(HttpError::unavailable)?;
-    let AccountVerdict::MayLackOlderData(epoch) = verdict else { return Err(rejection()) };
+    let AccountVerdict::MayLackOlderData(epoch) = verdict else { return Err(not_incomplete_error()) };
 
     record_audit_entry(&cx, "AcceptIncompleteAccount", format!("account {account} in cell {id}")).await;
     accounts::return_to_service(&cx, &id, unchecked_account, epoch, &recovery).await.map_err(HttpError::unavailable)?;
     Ok(Json(account))
 }
 
-/// Returns the accounts that wait for an operator, among the first few that are still unchecked. Returns an empty list
-/// if the recovery can still process any of those by itself.
+/// Returns the accounts that wait for an operator, among the first [`CONCURRENT_ACCOUNT_CHECKS`] unchecked accounts.
+/// Returns an empty list if the recovery can still process any of those by itself.
 async fn blocked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, AccountCheckError> {
-    let mut pending_accounts = accounts::unchecked_accounts(cx, cell).await?;
-    pending_accounts.truncate(CONCURRENT_ACCOUNT_CHECKS);
+    let mut unchecked_accounts = accounts::unchecked_accounts(cx, cell).await?;
+    unchecked_accounts.truncate(CONCURRENT_ACCOUNT_CHECKS);
     let verdicts: Vec<_> =
-        pending_accounts.iter().map(|unchecked_account| accounts::evaluate(cx, cell, unchecked_account)).collect();
+        unchecked_accounts.iter().map(|unchecked_account| accounts::evaluate(cx, cell, unchecked_account)).collect();
 
     let mut blocked = Vec::new();
-    for (verdict, unchecked_account) in try_join_all(verdicts).await?.into_iter().zip(&pending_accounts) {
+    for (verdict, unchecked_account) in try_join_all(verdicts).await?.into_iter().zip(&unchecked_accounts) {
         let account_id = unchecked_account.account;
         let reason = match verdict {
             AccountVerdict::Blocked(reason) => reason,

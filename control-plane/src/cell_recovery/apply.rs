@@ -1,20 +1,24 @@
-//! Stores the time of each cell's last checkpoint (a timestamp that reveals a rollback of its disks), and whether the
-//! writes of each node that a cell recovery has expelled have been saved.
+//! Stores the time of each cell's last freshness marker (a timestamp that reveals a rollback of its disks). Also
+//! stores, for each expelled node, whether its writes have been saved.
 
-use super::command::{RecordCheckpoint, RecordExpelledWrites};
+use super::command::{RecordExpelledWrites, RecordFreshnessMarker};
 use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
     command::CommandResult,
     keys, read,
-    record::{deleted_or_lost::LastCheckpoint, expelled::ExpelledWriteRecovery},
+    record::{deleted_or_lost::LastFreshnessMarker, expelled::ExpelledWriteRecovery},
 };
 
-pub fn record_checkpoint(
+pub fn record_freshness_marker(
     changes: &mut ChangeSet<'_>,
-    RecordCheckpoint { cell, created, at }: RecordCheckpoint,
+    RecordFreshnessMarker { cell, created, at }: RecordFreshnessMarker,
 ) -> ApplyResult {
-    if at > read::last_checkpoint_at(changes.view, &cell)? {
-        changes.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { cell_created: created, committed_at: at });
+    if at > read::last_freshness_marker_at(changes.view, &cell)? {
+        changes.put(
+            keys::META,
+            keys::freshness_marker(&cell),
+            &LastFreshnessMarker { cell_created: created, committed_at: at },
+        );
     }
     Ok(CommandResult::Ok)
 }
@@ -25,7 +29,7 @@ pub fn record_expelled_writes(
 ) -> ApplyResult {
     let stored = read::expelled_node(changes.view, &cell, node)?;
     if stored.is_some_and(|stored| {
-        stored.loss_count == record.loss_count && stored.write_recovery != ExpelledWriteRecovery::Saved
+        stored.loss_count == record.loss_count && stored.write_recovery_state != ExpelledWriteRecovery::Saved
     }) {
         changes.put(keys::META, keys::expelled_node(&cell, node), &record);
     }

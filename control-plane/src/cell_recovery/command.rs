@@ -1,23 +1,23 @@
-//! The commands that record a cell's checkpoint (a timestamp that reveals a rollback of its disks) and the state of the
-//! nodes that a recovery has expelled from their cell. Their stored formats must not change.
+//! The commands that record a cell's freshness marker (a timestamp that reveals a rollback of its disks) and the state
+//! of the nodes that a recovery has expelled from their cell. Their stored formats must not change.
 
 use crate::directory::{command::DirectoryCommand, format::V13, record::expelled::ExpelledNode};
 use bulkhead_model::{CellId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Records that the cell has committed the checkpoint with the timestamp `at`.
+/// Records that the cell has committed the freshness marker with the timestamp `at`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordCheckpoint {
+pub struct RecordFreshnessMarker {
     pub cell: CellId,
     /// The cell's creation time, which distinguishes it from a later cell with the same name.
     pub created: Timestamp,
     pub at: Timestamp,
 }
 
-impl DirectoryCommand for RecordCheckpoint {
+impl DirectoryCommand for RecordFreshnessMarker {
     const TAG: Option<u32> = Some(69);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V13
     }
 
@@ -37,7 +37,7 @@ pub struct RecordExpelledWrites {
 impl DirectoryCommand for RecordExpelledWrites {
     const TAG: Option<u32> = Some(70);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V13
     }
 

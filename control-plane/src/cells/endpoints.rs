@@ -20,7 +20,7 @@ pub const RETIRE: Endpoint<(), Operation, 1> =
     Endpoint::post("/v1/cells/{cell}/retire", "Remove a drained cell.").require_admin().with_status(202);
 pub const CERTIFICATE: Endpoint<(), serde_json::Value, 1> =
     Endpoint::get("/v1/cells/{cell}/certificate", "Get the cell's signed certificate.");
-pub const TRACE: Endpoint<(), serde_json::Value, 1> = Endpoint::get(
+pub const CERTIFICATION_TRACE: Endpoint<(), serde_json::Value, 1> = Endpoint::get(
     "/v1/cells/{cell}/certificate/trace",
     "Get the measurements behind the cell's certificate. Only the node that ran the load test has them.",
 );
@@ -46,7 +46,7 @@ pub const REMOVE_LOST_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
 pub const LOAD: Endpoint<(), CellLoad, 1> = Endpoint::get("/v1/cells/{cell}/load", "Get the load on each node.");
 pub const JOBS: Endpoint<(), Vec<CellNodeJobs>, 1> =
     Endpoint::get("/v1/cells/{cell}/jobs", "List the background jobs of each node.");
-pub const LIFECYCLE: Endpoint<(), CellLifecycle, 1> =
+pub const LIFECYCLE_RULE_RESULTS: Endpoint<(), CellLifecycle, 1> =
     Endpoint::get("/v1/cells/{cell}/lifecycle", "Get the results of lifecycle rules in the cell.");
 pub const QUARANTINE: Endpoint<(), Vec<NodeQuarantine>, 1> =
     Endpoint::get("/v1/cells/{cell}/quarantine", "List request shapes that are quarantined for crashing a node.");

@@ -11,14 +11,15 @@ use futures::future::join_all;
 /// # Errors
 /// Fails if the cell cannot be queried.
 pub async fn fetch_chunk_reports(
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     cell: &CellId,
     nodes: &[CellNode],
 ) -> Result<Vec<ChunkReport>, CellError> {
-    // Query the status (missing copies) before the storage (chunks without a source). A chunk moves from the first
-    // count to the second, so the opposite order could overlook it.
-    let statuses = join_all(nodes.iter().map(|node| cells.node_status(cell, node.admin))).await;
-    let responses = cells.storage_reports(cell, nodes).await?;
+    // Query the nodes' status, which counts missing copies, before their storage reports, which count chunks that have
+    // no intact copy to repair from. A chunk moves from the first count to the second, so the opposite order could
+    // overlook it.
+    let statuses = join_all(nodes.iter().map(|node| cell_admin.node_status(cell, node.admin))).await;
+    let responses = cell_admin.storage_reports(cell, nodes).await?;
     let reports = nodes.iter().zip(statuses).zip(responses).map(|((node, status), response)| {
         let storage = response.storage.ok();
         // A disk may have failed after the status call. If the storage report shows a repair in progress, a count of
@@ -26,9 +27,10 @@ pub async fn fetch_chunk_reports(
         let is_repairing = storage.as_ref().is_none_or(|storage| storage.repair_progress.is_some());
         let status = status.ok().filter(|status| status.ready);
         let shard_disks = storage.as_ref().filter(|_| status.is_some()).and_then(|storage| storage.shard_disks);
-        let coding = storage.as_ref().and_then(|storage| storage.coding.as_ref());
-        let scheme =
-            coding.and_then(|coding| ErasureScheme::ALL.into_iter().find(|scheme| scheme.name() == coding.scheme));
+        let erasure_coding = storage.as_ref().and_then(|storage| storage.erasure_coding.as_ref());
+        let scheme = erasure_coding.and_then(|erasure_coding| {
+            ErasureScheme::ALL.into_iter().find(|scheme| scheme.name() == erasure_coding.scheme)
+        });
 
         ChunkReport {
             node: node.node,
@@ -36,11 +38,11 @@ pub async fn fetch_chunk_reports(
             missing_copies: status
                 .and_then(|status| status.missing_copies)
                 .filter(|missing| *missing > 0 || !is_repairing),
-            chunks_without_source: storage.as_ref().map_or(0, |storage| storage.chunks_without_source),
+            chunks_without_intact_copy: storage.as_ref().map_or(0, |storage| storage.chunks_without_intact_copy),
             disks: storage.map(|storage| storage.disks),
-            is_settled: shard_disks.is_some_and(|disks| disks.is_repair_settled),
+            is_repair_finished: shard_disks.is_some_and(|disks| disks.is_all_possible_repair_done),
             missing_disks: shard_disks.map_or(0, |disks| disks.needed.saturating_sub(disks.writable) as usize),
-            scheme,
+            erasure_scheme: scheme,
         }
     });
 

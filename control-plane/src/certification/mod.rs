@@ -11,7 +11,7 @@ use crate::{
         read,
         record::{Cell, CertificateStatus, CertificateSummary},
     },
-    limits::{RENEWAL_LEAD_TIME, RENEWAL_VALIDITY},
+    limits::{CELL_CERTIFICATE_RENEWAL_LEAD_TIME, RENEWED_CELL_CERTIFICATE_VALIDITY},
 };
 use bulkhead_api::certificate::{CertificateStatement, SigningKey, VerifyingKey};
 use bulkhead_model::{CellId, certification::Certification};
@@ -59,7 +59,7 @@ impl CertificateVerifier {
         Ok(Self { key, is_waiver_enabled: config.waived, clock })
     }
 
-    /// Creates a certifier that verifies certificates with the given key.
+    /// Creates a verifier that trusts the given key.
     pub fn with_key(key: VerifyingKey, is_waiver_enabled: bool, clock: Clock) -> Self {
         Self { key, is_waiver_enabled, clock }
     }
@@ -88,7 +88,7 @@ impl CertificateVerifier {
         build: &str,
     ) -> Result<bool, StoreError> {
         let cells = BTreeMap::from_iter(read::cells(view)?);
-        Ok(reference_statement(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
+        Ok(reference_certificate_statement(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
     }
 
     /// Verifies a certificate document for a cell. This reads the local replica, so call
@@ -103,7 +103,8 @@ impl CertificateVerifier {
         build: &str,
     ) -> Result<Result<AcceptedCertificate, CertificateRejection>, StoreError> {
         let cells = directory.local_cells()?;
-        let reference = reference_statement(&directory.local_view(), &cells, id, &cell.blueprint_hash, build)?;
+        let reference =
+            reference_certificate_statement(&directory.local_view(), &cells, id, &cell.blueprint_hash, build)?;
         let requirements = CertificateRequirements {
             cell: id,
             blueprint_hash: &cell.blueprint_hash,
@@ -140,7 +141,7 @@ impl CertificateVerifier {
         };
 
         // The measurements were checked when the certificate was stored. Only the signature and the values that may
-        // have changed are checked again.
+        // have changed are checked again, so the least strict profile is used.
         let certification = Certification {
             profile: bulkhead_model::certification::CertificationProfile::Quick,
             ..Certification::default()
@@ -158,7 +159,7 @@ impl CertificateVerifier {
         let is_proven = requirements.build != certificate_summary.build
             && read::proven_builds(view)?.find(requirements.build, &cell.blueprint_hash).is_some();
         let requirements = CertificateRequirements {
-            now: if has_tenants(cell) { certificate_summary.issued } else { requirements.now },
+            now: if has_tenants(cell) { certificate_summary.issued_at } else { requirements.now },
             ..requirements
         };
         Ok(gate::check_still_valid(&record.document, &requirements, is_proven).err().map(|error| error.to_string()))
@@ -174,12 +175,14 @@ impl CertificateVerifier {
     ) -> Result<Option<Command>, StoreError> {
         let now = self.clock.wall_time();
         let CertificateStatus::Certified(certificate_summary) = &cell.certificate else { return Ok(None) };
-        if !has_tenants(cell) || certificate_summary.expires > now.plus(RENEWAL_LEAD_TIME) {
+        if !has_tenants(cell) || certificate_summary.expires_at > now.plus(CELL_CERTIFICATE_RENEWAL_LEAD_TIME) {
             return Ok(None);
         }
 
-        let certificate_summary =
-            CertificateSummary { expires: now.plus(RENEWAL_VALIDITY), ..certificate_summary.clone() };
+        let certificate_summary = CertificateSummary {
+            expires_at: now.plus(RENEWED_CELL_CERTIFICATE_VALIDITY),
+            ..certificate_summary.clone()
+        };
         let document = read::certificate(view, id)?.map(|record| record.document);
         Ok(document.map(|document| Command::CertifyCell { cell: id.clone(), certificate_summary, document }))
     }
@@ -192,7 +195,7 @@ fn has_tenants(cell: &Cell) -> bool {
 
 /// Returns the reference certificate of a blueprint, which is the oldest certificate of another cell with the same
 /// blueprint and build.
-fn reference_statement(
+fn reference_certificate_statement(
     view: &dyn StateReader,
     cells: &BTreeMap<CellId, Cell>,
     id: &CellId,
@@ -205,8 +208,8 @@ fn reference_statement(
         let is_comparable = other_id != id
             && certificate_summary.blueprint_hash == blueprint_hash
             && certificate_summary.build == build;
-        if is_comparable && oldest.as_ref().is_none_or(|(issued, _)| certificate_summary.issued < *issued) {
-            oldest = Some((certificate_summary.issued, other_id));
+        if is_comparable && oldest.as_ref().is_none_or(|(issued, _)| certificate_summary.issued_at < *issued) {
+            oldest = Some((certificate_summary.issued_at, other_id));
         }
     }
 

@@ -3,7 +3,8 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::limits::{
-    BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN, CONCURRENT_MOVES_MAX, KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN,
+    CONCURRENT_MOVES_MAX, KEPT_COPY_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, SNAPSHOT_INTERVAL_SECONDS_MIN,
+    SNAPSHOT_RETENTION_DAYS_MAX,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -55,8 +56,8 @@ impl MovesConfig {
     /// Fails if a setting is out of range. The message identifies the setting.
     pub fn validate(&self) -> Result<(), String> {
         let Self { keep_days, concurrency, bytes_per_second, automatic: _ } = *self;
-        if keep_days > KEEP_DAYS_MAX {
-            return Err(format!("moves.keep_days is {keep_days}, but must be at most {KEEP_DAYS_MAX}"));
+        if keep_days > KEPT_COPY_DAYS_MAX {
+            return Err(format!("moves.keep_days is {keep_days}, but must be at most {KEPT_COPY_DAYS_MAX}"));
         }
         if !(1..=CONCURRENT_MOVES_MAX).contains(&concurrency) {
             return Err(format!("moves.at_once is {concurrency}, but must be from 1 to {CONCURRENT_MOVES_MAX}"));
@@ -95,14 +96,18 @@ impl SnapshotConfig {
     /// # Errors
     /// Fails if a setting is out of range. The message identifies the setting.
     pub fn validate(&self) -> Result<(), String> {
-        if self.interval_seconds < BACKUP_SECONDS_MIN {
+        if self.interval_seconds < SNAPSHOT_INTERVAL_SECONDS_MIN {
             let value = self.interval_seconds;
-            return Err(format!("backup.every_seconds is {value}, but must be at least {BACKUP_SECONDS_MIN}"));
+            return Err(format!(
+                "backup.every_seconds is {value}, but must be at least {SNAPSHOT_INTERVAL_SECONDS_MIN}"
+            ));
         }
 
-        if !(1..=BACKUP_DAYS_MAX).contains(&self.keep_days) {
+        if !(1..=SNAPSHOT_RETENTION_DAYS_MAX).contains(&self.keep_days) {
             let value = self.keep_days;
-            return Err(format!("backup.keep_days is {value}, but must be between 1 and {BACKUP_DAYS_MAX}"));
+            return Err(format!(
+                "backup.keep_days is {value}, but must be between 1 and {SNAPSHOT_RETENTION_DAYS_MAX}"
+            ));
         }
         Ok(())
     }

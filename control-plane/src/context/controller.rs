@@ -10,13 +10,14 @@ use bulkhead_service::jobs::{Job, JobProgress};
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 use tokio::sync::Notify;
 
-/// A job that takes steps only while this node is leader and the directory is known not to be behind the cells. Start
-/// it with [`Context::start_controller`].
+/// A job that takes steps only while this node is leader, and only after a comparison has shown that the directory is
+/// up to date with the cells. Start it with [`Context::start_controller`].
 pub trait Controller: Job {
     /// Whether the controller also runs while the directory is on hold, that is, while a recovery is waiting for cells.
-    /// Set this only for controllers that delete nothing and resume nothing, or that check the hold themselves.
+    /// Set this only for controllers that neither delete anything nor resume suspended accounts or work, or that check
+    /// the hold themselves.
     const RUNS_ON_HOLD: bool = false;
-    /// Whether a change through the API wakes the controller before its next interval.
+    /// Whether a change that is made through the API wakes the controller before its next interval.
     const WAKES_ON_CHANGE: bool = true;
 
     /// Called before the first step of each term as leader. The previous leader's work has stopped.
@@ -38,7 +39,7 @@ const NOT_LEADER: &str = "idle: this node is not the leader";
 struct LeaderOnlyJob<C> {
     cx: Context,
     controller: C,
-    /// Why the controller did not run at the last step.
+    /// The reason that the controller did not run in the last step, or `None` if it ran.
     idle_reason: Option<&'static str>,
 }
 
@@ -46,7 +47,7 @@ impl<C: Controller> Job for LeaderOnlyJob<C> {
     const NAME: &'static str = C::NAME;
     /// Backoff is capped at the normal interval. One step covers many accounts or cells, and the failure of one must
     /// not slow down the others.
-    const RETRY_MAX: Duration = if C::RETRY_MAX.is_zero() { Duration::ZERO } else { RECONCILE_INTERVAL };
+    const RETRY_DELAY_MAX: Duration = if C::RETRY_DELAY_MAX.is_zero() { Duration::ZERO } else { RECONCILE_INTERVAL };
     type Error = C::Error;
 
     async fn step(&mut self) -> Result<Duration, C::Error> {
@@ -81,9 +82,9 @@ impl<C: Controller> Job for LeaderOnlyJob<C> {
 pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static str> {
     if !cx.directory.raft_replica().is_leader() {
         Some(NOT_LEADER)
-    } else if !matches!(cx.directory_trust.untrusted_reason(&cx.directory), Ok(None)) {
+    } else if !matches!(cx.directory_verification.unverified_reason(&cx.directory), Ok(None)) {
         Some("idle: the directory is being compared with the cells")
-    } else if !runs_on_hold && !matches!(cx.directory_trust.hold_reason(&cx.directory), Ok(None)) {
+    } else if !runs_on_hold && !matches!(cx.directory_verification.hold_reason(&cx.directory), Ok(None)) {
         Some("idle: a recovery is waiting for cells")
     } else {
         None
@@ -140,17 +141,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn controller_reports_idle_until_directory_is_confirmed() {
-        let world = ControlPlaneFixture::start_before_comparison().await;
+    async fn controller_is_idle_until_directory_is_compared_with_cells() {
+        let fixture = ControlPlaneFixture::start_with_unverified_directory().await;
         let mut job = LeaderOnlyJob {
-            cx: world.cx.clone(),
+            cx: fixture.cx.clone(),
             controller: RecordingController::default(),
             idle_reason: Some("starting"),
         };
 
         assert_eq!(job.step().await, Ok(RECONCILE_INTERVAL));
         assert_eq!(job.progress().activity, "idle: the directory is being compared with the cells");
-        world.cx.directory_trust.finish_comparison(Vec::new());
+        fixture.cx.directory_verification.finish_comparison(Vec::new());
         for _ in 0..2 {
             assert_eq!(job.step().await, Err("the cell does not answer"));
         }

@@ -1,7 +1,8 @@
 //! The `[dns]` table of the configuration: the zone in which each account has its own name, `ACCOUNT.zone`.
 //!
 //! With `name_servers`, `bulkhead-dns` resolves the name to the account's cell. With `routers`, the records can be
-//! exported instead, and list the account's shuffle shard of the routers ([`bulkhead_model::router_shards`]).
+//! exported instead, and list the subset of the routers that shuffle sharding assigns to the account
+//! ([`bulkhead_model::router_shards`]).
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -89,14 +90,14 @@ impl DnsConfig {
         }
 
         match (self.has_name_servers(), self.routers.is_empty()) {
-            (true, true) => self.validate_served_zone(domains),
-            (true, false) => self.validate_served_zone(domains).and(self.validate_routers()),
+            (true, true) => self.validate_zone_and_name_servers(domains),
+            (true, false) => self.validate_zone_and_name_servers(domains).and(self.validate_routers()),
             (false, false) => self.validate_routers(),
             (false, true) => Err("[dns] requires name_servers for bulkhead-dns, or routers to export records".into()),
         }
     }
 
-    fn validate_served_zone(&self, domains: &[String]) -> Result<(), String> {
+    fn validate_zone_and_name_servers(&self, domains: &[String]) -> Result<(), String> {
         let zone = &self.zone;
         if zone.split('.').any(|label| label.len() == 12 && label.bytes().all(|b| b.is_ascii_digit())) {
             return Err(format!("dns.zone is {zone:?}, but a label of 12 digits would be read as an account ID"));
@@ -164,7 +165,7 @@ mod tests {
         config.validate(&["s3.example".into()]).map(|()| config)
     }
 
-    fn routers(addresses: &[&str]) -> String {
+    fn routers_toml(addresses: &[&str]) -> String {
         let row = |(n, address): (usize, &&str)| {
             format!("[[routers]]\nname = \"router-{}\"\naddress = \"{address}\"\n", n + 1)
         };
@@ -173,7 +174,7 @@ mod tests {
 
     #[test]
     fn account_name_resolves_to_its_assigned_routers() {
-        let three_routers = routers(&["192.0.2.1", "192.0.2.2", "192.0.2.3"]);
+        let three_routers = routers_toml(&["192.0.2.1", "192.0.2.2", "192.0.2.3"]);
         let config = parse(&format!("zone = \"a.example.org\"\n{three_routers}")).expect("valid");
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         assert_eq!(config.account_dns_name(account), format!("{account}.a.example.org"));
@@ -190,15 +191,15 @@ mod tests {
 
     #[test]
     fn invalid_dns_config_is_rejected_with_reason() {
-        let two_routers = routers(&["192.0.2.1", "192.0.2.2"]);
-        let served_config = |zone: &str, server: &str| format!("zone = {zone:?}\nname_servers = [{server:?}]");
-        assert!(parse(&served_config("my-s3.example", "ns.example")).expect("valid").has_name_servers());
+        let two_routers = routers_toml(&["192.0.2.1", "192.0.2.2"]);
+        let name_server_config = |zone: &str, server: &str| format!("zone = {zone:?}\nname_servers = [{server:?}]");
+        assert!(parse(&name_server_config("my-s3.example", "ns.example")).expect("valid").has_name_servers());
         for (text, reason) in [
             ("zone = \"a.example\"".into(), "requires name_servers"),
-            (served_config("a.s3.example", "ns.example"), "whose subdomains are buckets"),
-            (served_config("a.123456789012.example", "ns.example"), "read as an account ID"),
-            (served_config("a.example", "ns.a.example"), "outside the zone"),
-            (served_config("a.example", "192.0.2.1"), "use a host name"),
+            (name_server_config("a.s3.example", "ns.example"), "whose subdomains are buckets"),
+            (name_server_config("a.123456789012.example", "ns.example"), "read as an account ID"),
+            (name_server_config("a.example", "ns.a.example"), "outside the zone"),
+            (name_server_config("a.example", "192.0.2.1"), "use a host name"),
             (format!("zone = \"A.example\"\n{two_routers}"), "dns.zone is \"A.example\""),
             (format!("zone = \"\"\n{two_routers}"), "dns.zone is \"\""),
             (format!("zone = \"a.example\"\nhand = 3\n{two_routers}"), "dns.hand is 3, but must be from 1 to 2"),
@@ -209,7 +210,7 @@ mod tests {
                 "mixes IPv4 and IPv6",
             ),
         ] {
-            let error = parse(&text).expect_err("refused");
+            let error = parse(&text).expect_err("the configuration is rejected");
             assert!(error.contains(reason), "{error}");
         }
     }

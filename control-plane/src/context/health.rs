@@ -20,65 +20,67 @@ use tokio::time::Instant;
 #[derive(Clone)]
 pub struct HealthState {
     pub started_at: Instant,
-    pub backup: Option<Arc<SnapshotConfig>>,
+    pub snapshot_config: Option<Arc<SnapshotConfig>>,
     pub latest_report: Arc<Mutex<Option<HealthReport>>>,
-    pub protection: Arc<Mutex<ProtectionIndexes>>,
+    pub data_protection_indexes: Arc<Mutex<DataProtectionIndexes>>,
     /// The retired cells whose nodes have contacted the control plane, with the time of the last contact.
     pub retired_cell_contacts: Arc<Mutex<BTreeMap<CellId, Instant>>>,
-    /// The cells for which this node's last attempt to write a checkpoint failed.
-    pub failed_checkpoints: Arc<Mutex<BTreeMap<CellId, FailedCheckpoints>>>,
+    /// The cells for which this node's last attempt to write a freshness marker failed.
+    pub freshness_marker_failures: Arc<Mutex<BTreeMap<CellId, FreshnessMarkerFailures>>>,
 }
 
 #[derive(Default)]
-pub struct FailedCheckpoints {
+pub struct FreshnessMarkerFailures {
     /// The number of failures in a row.
     pub count: u32,
     pub last_error: String,
 }
 
 impl HealthState {
-    pub fn new(now: Instant, backup: Option<SnapshotConfig>) -> Self {
+    pub fn new(now: Instant, snapshot_config: Option<SnapshotConfig>) -> Self {
         Self {
             started_at: now,
-            backup: backup.map(Arc::new),
+            snapshot_config: snapshot_config.map(Arc::new),
             latest_report: Arc::default(),
-            protection: Arc::default(),
+            data_protection_indexes: Arc::default(),
             retired_cell_contacts: Arc::default(),
-            failed_checkpoints: Arc::default(),
+            freshness_marker_failures: Arc::default(),
         }
     }
 }
 
-/// Indexes of the per-account backup, copy and restore tables. They let a health check read only the rows that have
-/// changed or have a problem. Each `ChangeTracker` follows the changes to one table.
-pub struct ProtectionIndexes {
+/// In-memory indexes of the per-account backup, copy and restore tables. They let a health check read only the rows
+/// that have changed or have a problem. Each `ChangeTracker` follows the changes to one table.
+pub struct DataProtectionIndexes {
     pub backups: (ChangeTracker, BackupIndex),
     pub copies: (ChangeTracker, CopyIndex),
     pub accounts: ChangeTracker,
-    /// The accounts whose last restore or last restore drill has failed.
+    /// The accounts whose last restore or last restore drill has failed. The first table covers each account's last
+    /// finished restore or drill. The second covers drills whose record in the first table was overwritten by a real
+    /// restore.
     pub failed_restores: [CachedTable<AccountId, ()>; 2],
 }
 
 #[derive(Default)]
 pub struct BackupIndex {
-    /// The start time, and the interval in hours, of the backup plan on which the index is based.
-    pub plan: Option<(Timestamp, Option<u32>)>,
+    /// The start time, and the interval in hours, of the backup configuration that this index was computed from.
+    pub computed_for_config: Option<(Timestamp, Option<u32>)>,
     /// The time at which each account's backup becomes overdue.
     pub overdue_at: Schedule<AccountId, Timestamp>,
     pub last_backup_at: Schedule<AccountId, Timestamp>,
-    pub selected_accounts: BTreeSet<AccountId>,
-    /// The accounts that the backup plan selects and that have a usable backup in the backup target.
+    pub backup_enabled_accounts: BTreeSet<AccountId>,
+    /// The accounts that are selected for backups and that have a usable backup in the backup target.
     pub backed_up_accounts: BTreeSet<AccountId>,
 }
 
 #[derive(Default)]
 pub struct CopyIndex {
-    /// The drained cells on which the index is based.
-    pub drained_cells: BTreeSet<CellId>,
+    /// The cells that were being drained, or had been drained, when this index was computed.
+    pub draining_cells: BTreeSet<CellId>,
     /// The time at which each copy becomes overdue.
     pub overdue_at: Schedule<CopyId, Timestamp>,
     pub last_in_sync_at: Schedule<CopyId, Timestamp>,
-    /// The accounts that can fail over.
+    /// For each account that can fail over, the cells to which it can do so.
     pub failover_targets: BTreeMap<AccountId, FailoverTargets>,
 }
 
@@ -90,7 +92,7 @@ pub struct FailoverTargets {
     pub cells: Vec<(CellId, bool)>,
 }
 
-impl Default for ProtectionIndexes {
+impl Default for DataProtectionIndexes {
     fn default() -> Self {
         let failed_restore_table = |prefix| {
             CachedTable::new(

@@ -1,18 +1,18 @@
 //! Shared state for API handlers and controllers: the directory, the cell client, the provisioner and this node's
 //! observations.
 
+pub mod cell_monitor;
 pub mod config;
 pub mod controller;
+pub mod directory_verification;
 pub mod dns;
 pub mod endpoint_url;
 pub mod health;
 pub mod observation;
 pub mod outage;
+pub mod process_reports;
 pub mod progress;
 pub mod rounds;
-pub mod tls_expiry;
-pub mod trust;
-pub mod watch;
 pub mod workers;
 
 use crate::{
@@ -21,15 +21,15 @@ use crate::{
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{Env, jobs::JobRunner};
+use cell_monitor::CellMonitor;
 use config::{HeadroomConfig, MovesConfig};
+use directory_verification::DirectoryVerification;
 use dns::DnsConfig;
 use endpoint_url::EndpointUrlTemplate;
 use health::HealthState;
+use process_reports::ProcessReportTracker;
 use std::{net::SocketAddr, sync::Arc};
-use tls_expiry::TlsExpiryTracker;
 use tokio::sync::Notify;
-use trust::DirectoryTrust;
-use watch::CellMonitor;
 
 /// The state of handlers and controllers. Cheap to clone.
 #[derive(Clone)]
@@ -38,9 +38,9 @@ pub struct Context {
     pub cell_admin: CellAdminClient,
     pub dispatcher: Dispatcher,
     pub provisioner: Provisioner,
-    pub certifier: CertificateVerifier,
+    pub certificate_verifier: CertificateVerifier,
     pub cell_monitor: CellMonitor,
-    pub tls_expiry_tracker: TlsExpiryTracker,
+    pub process_reports: ProcessReportTracker,
     pub headroom_config: HeadroomConfig,
     pub moves_config: MovesConfig,
     /// Published DNS names; `None` when the configuration has none.
@@ -56,7 +56,7 @@ pub struct Context {
     /// The background jobs of this node.
     pub job_runner: JobRunner,
     pub running_backups: progress::RunningBackups,
-    pub directory_trust: DirectoryTrust,
+    pub directory_verification: DirectoryVerification,
     pub health: HealthState,
     /// The addresses at which the control plane serves its API.
     pub api_addresses: Vec<SocketAddr>,

@@ -1,6 +1,7 @@
-//! Pure conversions from the status reports of a cell's nodes to input for rules.
+//! Pure functions that summarise the status reports of a cell's nodes, for the code that makes decisions about the
+//! cell.
 
-use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS_MIN};
+use crate::limits::{FAILED_REQUESTS_THRESHOLD, FAILING_RATIO_DENOMINATOR};
 use bulkhead_model::{CellId, text};
 
 /// The observed state of one node.
@@ -46,7 +47,7 @@ pub enum CellHealth {
     /// No node of the cell responds.
     Unreachable,
     /// The cell no longer runs.
-    Gone,
+    Removed,
 }
 
 impl CellHealth {
@@ -60,14 +61,14 @@ impl CellHealth {
             )),
             Self::Failing { failed, total } => Some(format!("{failed} of {total} requests to cell {cell} failed")),
             Self::Unreachable => Some(format!("no node of cell {cell} answers")),
-            Self::ReadyNodes(_) | Self::Unknown | Self::Gone => None,
+            Self::ReadyNodes(_) | Self::Unknown | Self::Removed => None,
         }
     }
 }
 
 /// Returns `(failed, total)` if failures are frequent enough for the cell to count as failing.
-pub fn significant_failures(failed: u64, total: u64) -> Option<(u64, u64)> {
+pub fn failures_if_above_threshold(failed: u64, total: u64) -> Option<(u64, u64)> {
     // A node updates the two counters separately, so `failed` may briefly be larger.
     let total = total.max(failed);
-    (failed >= FAILING_REQUESTS_MIN && failed * FAILING_ONE_IN >= total).then_some((failed, total))
+    (failed >= FAILED_REQUESTS_THRESHOLD && failed * FAILING_RATIO_DENOMINATOR >= total).then_some((failed, total))
 }

@@ -11,7 +11,7 @@ pub enum NodeReport {
     Serving,
     WaitingFor(Vec<String>),
     /// The node cannot be queried, because a TLS certificate was rejected.
-    Untrusted(String),
+    TlsRejected(String),
     Unreachable,
 }
 
@@ -32,7 +32,7 @@ pub fn outage_reason(cell: &CellId, nodes: &[(NodeId, NodeReport)]) -> Option<St
         NodeReport::WaitingFor(conditions) => {
             Some(format!("node {cell}-{node} is waiting for {}", conditions.join(", ")))
         }
-        NodeReport::Untrusted(reason) => Some(format!("cannot query node {cell}-{node}: {reason}")),
+        NodeReport::TlsRejected(reason) => Some(format!("cannot query node {cell}-{node}: {reason}")),
         NodeReport::Serving | NodeReport::Unreachable => None,
     });
 
@@ -62,12 +62,16 @@ mod tests {
             "node c1-3 does not answer; node c1-1 is waiting for a majority; node c1-2 is waiting for a majority";
         assert_eq!(reason.as_deref(), Some(expected));
 
-        let untrusted =
-            nodes([NodeReport::Untrusted("it expired".into()), NodeReport::Unreachable, NodeReport::Unreachable]);
+        let with_tls_rejection =
+            nodes([NodeReport::TlsRejected("it expired".into()), NodeReport::Unreachable, NodeReport::Unreachable]);
         assert_eq!(
-            outage_reason(&cell, &untrusted).as_deref(),
+            outage_reason(&cell, &with_tls_rejection).as_deref(),
             Some("nodes c1-2, c1-3 do not answer; cannot query node c1-1: it expired")
         );
-        assert_eq!(unreachable_nodes(&untrusted).count(), 2, "starting node 1 again would not help");
+        assert_eq!(
+            unreachable_nodes(&with_tls_rejection).count(),
+            2,
+            "node 1 is running, so it does not count as unreachable"
+        );
     }
 }

@@ -8,7 +8,8 @@ use bulkhead_service::jobs::Job;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
-/// At most one step for each cell. The steps of busy cells are dropped without being polled.
+/// At most one step for each cell. If a cell's previous step is still running, its new step is dropped without being
+/// polled.
 pub type CellSteps = Vec<(CellId, BoxFuture<'static, Result<(), DirectoryError>>)>;
 
 /// A controller that takes one step for each cell in every round. Start it with [`Context::start_per_cell_controller`].
@@ -46,14 +47,14 @@ impl<C> RoundRunner<C> {
 impl<C: PerCellController> Job for RoundRunner<C> {
     const NAME: &'static str = C::NAME;
     /// No backoff after a failure, because a pause would suspend the running steps.
-    const RETRY_MAX: Duration = Duration::ZERO;
+    const RETRY_DELAY_MAX: Duration = Duration::ZERO;
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
         let Self { cx, controller, busy_cells, running_steps } = self;
         let mut wakeup = pin!(cx.controller_wakeup.notified());
-        let mut outcome = cx.directory.linearizable_view().await.and_then(|_| controller.plan_round()).map(|round| {
-            for (cell, step) in round.into_iter().filter(|(cell, _)| busy_cells.insert(cell.clone())) {
+        let mut outcome = cx.directory.linearizable_view().await.and_then(|_| controller.plan_round()).map(|steps| {
+            for (cell, step) in steps.into_iter().filter(|(cell, _)| busy_cells.insert(cell.clone())) {
                 running_steps.push(step.map(|result| (cell, result)).boxed());
             }
         });
@@ -127,8 +128,8 @@ mod tests {
 
     #[tokio::test]
     async fn hung_cell_delays_no_other_cell_and_runs_one_step_at_a_time() {
-        let world = ControlPlaneFixture::start().await;
-        let mut job = RoundRunner::new(world.cx.clone(), RecordingController::default());
+        let fixture = ControlPlaneFixture::start().await;
+        let mut job = RoundRunner::new(fixture.cx.clone(), RecordingController::default());
         for _ in 0..2 {
             job.step().await.expect("readable");
         }

@@ -1,10 +1,11 @@
-//! [Controllers](super::controller) whose work, such as an account move, takes longer than one step. Their worker
-//! futures are polled only inside steps, so they stop when the controller stops.
+//! [Controllers](super::controller) whose work, such as an account move, takes longer than one step. In this module, a
+//! worker is a future that does one piece of work, not a transfer worker. Workers are polled only inside steps, so they
+//! stop when the controller stops.
 
 use super::{Context, controller::Controller};
 use crate::{
     directory::DirectoryError,
-    limits::{RECONCILE_INTERVAL, REPORT_FAILURE_AFTER, WORKER_FAILURE_REPORT_DURATION},
+    limits::{RECONCILE_INTERVAL, STALL_REPORT_AFTER, WORKER_FAILURE_REPORT_DURATION},
 };
 use bulkhead_service::{
     env::Clock,
@@ -32,7 +33,7 @@ pub trait WorkerPool: Send + 'static {
     /// Returns the work that should be running. Work that is in `running` is not started again.
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<Self::Work>) -> Result<Vec<Self::Work>, DirectoryError>;
 
-    fn worker(&self, cx: Context, work: Self::Work) -> BoxFuture<'static, Result<(), Self::Error>>;
+    fn create_worker(&self, cx: Context, work: Self::Work) -> BoxFuture<'static, Result<(), Self::Error>>;
 
     /// Discards the pool's in-memory state. Called after its workers have been cancelled.
     fn reset(&mut self) {}
@@ -53,13 +54,13 @@ struct PoolController<P: WorkerPool> {
 impl<P: WorkerPool> Job for PoolController<P> {
     const NAME: &'static str = P::NAME;
     /// No backoff after a failure, because a pause would suspend all workers.
-    const RETRY_MAX: Duration = Duration::ZERO;
+    const RETRY_DELAY_MAX: Duration = Duration::ZERO;
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, String> {
         let due_work = self.pool.due_work(&self.cx, &self.workers.active_work);
         for work in due_work.iter().flatten() {
-            self.workers.start(work.clone(), |work| self.pool.worker(self.cx.clone(), work));
+            self.workers.start(work.clone(), |work| self.pool.create_worker(self.cx.clone(), work));
         }
         self.workers.run(&self.cx.env.clock, &self.cx.controller_wakeup, RECONCILE_INTERVAL).await?;
         due_work.map(|_| Duration::ZERO).map_err(|error| error.to_string())
@@ -84,9 +85,9 @@ impl<P: WorkerPool> Controller for PoolController<P> {
 pub struct FailureStreak(Option<Instant>);
 
 impl FailureStreak {
-    /// Records a failure. Returns whether the failures have lasted for [`REPORT_FAILURE_AFTER`].
+    /// Records a failure. Returns whether the failures have lasted for [`STALL_REPORT_AFTER`].
     pub fn record_failure(&mut self, clock: &Clock) -> bool {
-        clock.now() >= *self.0.get_or_insert(clock.now()) + REPORT_FAILURE_AFTER
+        clock.now() >= *self.0.get_or_insert(clock.now()) + STALL_REPORT_AFTER
     }
 
     /// Records a success. Returns whether the previous attempt had failed.
@@ -109,8 +110,8 @@ impl<W> Default for Workers<W> {
 }
 
 impl<W: Ord + Clone + Debug + Send + 'static> Workers<W> {
-    /// Starts a piece of work unless it is running. Work that fails counts as running for one more interval, which
-    /// paces its retries.
+    /// Starts a piece of work unless it is running. Work that fails counts as running for another
+    /// [`RECONCILE_INTERVAL`], which delays its retry.
     pub fn start<E: Display, F>(&mut self, work: W, run: impl FnOnce(W) -> F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,

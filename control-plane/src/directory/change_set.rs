@@ -2,8 +2,8 @@
 //! audit entries.
 //!
 //! Reads see the state before the command, so a command may write each record at most once. Each audit entry holds the
-//! caller and the record before and after the change. Commands of format 1 have no caller, so they leave no audit
-//! entries.
+//! caller and the record before and after the change. Commands of directory format 1 have no caller, so they leave no
+//! audit entries.
 
 use super::{
     command::{CommandEnvelope, CommandResult, DirectoryCommand, Rejection, recovery::ImportedRow},
@@ -21,7 +21,9 @@ use super::{
         setting::SettingsVersion,
     },
 };
-use crate::limits::{AUDIT_KEPT, IDEMPOTENCY_KEYS_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT, ROUTING_CHANGES_KEPT};
+use crate::limits::{
+    AUDIT_ENTRIES_KEPT, IDEMPOTENCY_KEYS_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT, ROUTING_CHANGES_KEPT,
+};
 use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
 use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing};
 use bulkhead_raft_store::{Mutation, StateColumnFamily, StateReader, StoreError};
@@ -45,15 +47,15 @@ pub type ApplyResult<T = CommandResult> = Result<T, ApplyError>;
 pub struct ChangeSet<'a> {
     pub view: &'a dyn StateReader,
     pub meta: DirectoryMeta,
-    /// The newest format that all members of the Raft group can read.
+    /// The newest version of the directory's format that all members of the Raft group can read.
     pub format_version: u8,
-    /// Whether the command only copies existing state from cells or a snapshot. Such a command does not add or remove
-    /// restrictions as a side effect.
-    pub is_import: bool,
+    /// Whether the command must not impose or lift restrictions as a side effect. This is set for commands that only
+    /// copy existing state from cells or a snapshot.
+    pub skips_derived_restrictions: bool,
     counters: Counters,
     initial_counters: Counters,
     caller: Option<String>,
-    action: String,
+    audit_action_name: String,
     mutations: Vec<Mutation>,
 }
 
@@ -69,16 +71,16 @@ impl<'a> ChangeSet<'a> {
         meta.last_command_at = meta.last_command_at.max(envelope.time);
 
         let caller = envelope.caller.clone();
-        let action = envelope.command.name();
+        let audit_action_name = envelope.command.name();
         Ok(Self {
             view,
             meta,
             format_version: format,
-            is_import: false,
+            skips_derived_restrictions: false,
             counters,
             initial_counters: counters,
             caller,
-            action,
+            audit_action_name,
             mutations: Vec::new(),
         })
     }
@@ -88,7 +90,7 @@ impl<'a> ChangeSet<'a> {
         self.meta.last_command_at
     }
 
-    /// Returns the caller's name, which is empty for commands of format 1.
+    /// Returns the caller's name, which is empty for commands of directory format 1.
     pub fn caller(&self) -> String {
         self.caller.clone().unwrap_or_default()
     }
@@ -150,8 +152,9 @@ impl<'a> ChangeSet<'a> {
         self.put(keys::WRITTEN_OFF, keys::written_off_bucket(id, name), &());
     }
 
-    /// Stores an account whose number of bucket names changed. The tenant made this change, so there is no audit entry.
-    pub fn put_account_bucket_count(&mut self, id: AccountId, record: &Account) {
+    /// Stores an account whose number of bucket names changed. The audit log does not cover a tenant's own changes, so
+    /// no entry is added.
+    pub fn put_account_without_audit(&mut self, id: AccountId, record: &Account) {
         self.put(keys::ACCOUNTS, keys::account(id), record);
     }
 
@@ -163,13 +166,13 @@ impl<'a> ChangeSet<'a> {
         self.delete(keys::EMAILS, normalized_email.into());
     }
 
-    pub fn put_key(&mut self, id: &AccessKeyId, record: &AccessKeyRecord) -> Result<(), StoreError> {
+    pub fn put_access_key(&mut self, id: &AccessKeyId, record: &AccessKeyRecord) -> Result<(), StoreError> {
         self.audit_change(format!("key {id}"), read::access_key(self.view, id)?.as_ref(), Some(record));
         self.put(keys::ACCESS_KEYS, keys::access_key(id), record);
         Ok(())
     }
 
-    pub fn delete_key(&mut self, id: &AccessKeyId) -> Result<(), StoreError> {
+    pub fn delete_access_key(&mut self, id: &AccessKeyId) -> Result<(), StoreError> {
         self.audit_change(format!("key {id}"), read::access_key(self.view, id)?.as_ref(), None);
         self.delete(keys::ACCESS_KEYS, keys::access_key(id));
         Ok(())
@@ -183,7 +186,7 @@ impl<'a> ChangeSet<'a> {
 
     /// Stores a cell whose reserved capacity changed. The audit log records the account that caused the change, so
     /// there is no entry for the cell.
-    pub fn put_cell_reservation(&mut self, id: &CellId, record: &Cell) {
+    pub fn put_cell_without_audit(&mut self, id: &CellId, record: &Cell) {
         self.put(keys::CELLS, keys::cell(id), record);
     }
 
@@ -199,12 +202,12 @@ impl<'a> ChangeSet<'a> {
     pub fn put_move(&mut self, id: AccountId, record: &MoveRecord) -> Result<(), StoreError> {
         let before = read::moves::running_move(self.view, id)?.map(|before| before.state);
         self.audit_change(format!("move of account {id}"), before.as_ref(), Some(&record.state));
-        self.put_move_unaudited(id, record);
+        self.put_move_without_audit(id, record);
         Ok(())
     }
 
     /// Stores a move without an audit entry.
-    pub fn put_move_unaudited(&mut self, id: AccountId, record: &MoveRecord) {
+    pub fn put_move_without_audit(&mut self, id: AccountId, record: &MoveRecord) {
         let running_key = keys::running_move(id);
         let finished_key = keys::finished_move(id);
         let (key, other_key) =
@@ -218,7 +221,12 @@ impl<'a> ChangeSet<'a> {
     }
 
     /// Stores or deletes the record of an account's copy in a cell. Only changes of its state are audited.
-    pub fn put_copy(&mut self, id: AccountId, cell: &CellId, record: Option<&CopyRecord>) -> Result<(), StoreError> {
+    pub fn put_or_delete_account_copy(
+        &mut self,
+        id: AccountId,
+        cell: &CellId,
+        record: Option<&CopyRecord>,
+    ) -> Result<(), StoreError> {
         let before = read::moves::account_copy(self.view, id, cell)?.map(|before| before.state);
         let kind = if record.is_some_and(|record| record.standby.is_some()) { "standby" } else { "copy" };
         self.audit_change(
@@ -231,7 +239,7 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    pub fn put_drain(&mut self, cell: &CellId, record: Option<&Drain>) -> Result<(), StoreError> {
+    pub fn put_or_delete_drain(&mut self, cell: &CellId, record: Option<&Drain>) -> Result<(), StoreError> {
         self.audit_change(format!("drain of cell {cell}"), read::moves::drain(self.view, cell)?.as_ref(), record);
         self.put_or_delete_meta(keys::drain(cell), record);
         Ok(())
@@ -241,15 +249,15 @@ impl<'a> ChangeSet<'a> {
         let before = read::hosts::host(self.view, name)?;
         self.audit_change(
             format!("host {name}"),
-            before.map(redact_token).as_ref(),
-            Some(&redact_token(record.clone())),
+            before.map(redact_token_digest).as_ref(),
+            Some(&redact_token_digest(record.clone())),
         );
         self.put(keys::META, keys::host(name), record);
         Ok(())
     }
 
     pub fn remove_host(&mut self, name: &HostName, record: &HostRecord) {
-        self.audit_change(format!("host {name}"), Some(&redact_token(record.clone())), None);
+        self.audit_change(format!("host {name}"), Some(&redact_token_digest(record.clone())), None);
         self.delete(keys::META, keys::host(name));
         self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
     }
@@ -258,7 +266,7 @@ impl<'a> ChangeSet<'a> {
         self.put(keys::META, keys::ROLLOUT_KEY.into(), record);
     }
 
-    pub fn put_proofs(&mut self, proofs: &BuildProofs) {
+    pub fn put_build_proofs(&mut self, proofs: &BuildProofs) {
         self.put(keys::META, keys::BUILD_PROOFS_KEY.into(), proofs);
     }
 
@@ -316,12 +324,12 @@ impl<'a> ChangeSet<'a> {
     /// Stores the identity of the fleet.
     pub fn put_fleet(&mut self, fleet: &FleetRecord) -> Result<(), StoreError> {
         self.audit_change("fleet".into(), read::fleet(self.view)?.as_ref(), Some(fleet));
-        self.put(keys::META, keys::FLEET_KEY.into(), fleet);
+        self.put(keys::META, keys::FLEET_RECORD_KEY.into(), fleet);
         Ok(())
     }
 
     /// Stores a row of a snapshot of the directory.
-    pub fn import(&mut self, family: StateColumnFamily, row: ImportedRow) -> Result<(), StoreError> {
+    pub fn import_snapshot_row(&mut self, family: StateColumnFamily, row: ImportedRow) -> Result<(), StoreError> {
         if family == keys::META && row.key == keys::META_KEY {
             let meta: DirectoryMeta = format::decode(&row.value)?;
             self.meta = DirectoryMeta { last_command_at: self.meta.last_command_at.max(meta.last_command_at), ..meta };
@@ -332,9 +340,9 @@ impl<'a> ChangeSet<'a> {
     }
 
     /// Increments the version counter of all settings, and returns it.
-    pub fn next_settings_version(&mut self) -> Result<u64, StoreError> {
+    pub fn increment_settings_version(&mut self) -> Result<u64, StoreError> {
         let version = SettingsVersion(read::settings_version(self.view)?.0 + 1);
-        self.put(keys::META, keys::SETTINGS_KEY.into(), &version);
+        self.put(keys::META, keys::SETTINGS_VERSION_KEY.into(), &version);
         Ok(version.0)
     }
 
@@ -359,7 +367,7 @@ impl<'a> ChangeSet<'a> {
     }
 
     /// Deletes all stored routing changes.
-    pub fn clear_changes(&mut self) -> Result<(), StoreError> {
+    pub fn clear_routing_changes(&mut self) -> Result<(), StoreError> {
         for key in read::scan(self.view, keys::ROUTING_CHANGES, &[], usize::MAX, |key, _| Ok(key.to_vec()))? {
             self.delete(keys::ROUTING_CHANGES, key);
         }
@@ -389,8 +397,8 @@ impl<'a> ChangeSet<'a> {
         step: &str,
         state: OperationState,
     ) -> Result<u64, StoreError> {
-        self.counters.last_operation += 1;
-        let number = self.counters.last_operation;
+        self.counters.last_operation_id += 1;
+        let number = self.counters.last_operation_id;
         let now = self.command_time();
         let steps = vec![OperationStep { at: now, description: step.into() }];
         let record = OperationRecord { kind, target, state, steps, started_at: now, started_by: self.caller() };
@@ -440,12 +448,12 @@ impl<'a> ChangeSet<'a> {
             &IdempotentRequest { request_digest, started_at: self.command_time(), response: None },
         );
 
-        self.put(keys::IDEMPOTENT_REQUESTS, keys::idempotent_number(number), &IdempotencyKey(key));
+        self.put(keys::IDEMPOTENT_REQUESTS, keys::idempotency_sequence_number(number), &IdempotencyKey(key));
         if let Some(expired) = number.checked_sub(IDEMPOTENCY_KEYS_KEPT).filter(|&expired| expired > 0) {
             if let Some(old) = read::idempotency_key_by_number(self.view, expired)? {
                 self.delete_idempotent_request(&old);
             }
-            self.delete(keys::IDEMPOTENT_REQUESTS, keys::idempotent_number(expired));
+            self.delete(keys::IDEMPOTENT_REQUESTS, keys::idempotency_sequence_number(expired));
         }
 
         Ok(())
@@ -462,11 +470,11 @@ impl<'a> ChangeSet<'a> {
     pub fn audit_change<T: Serialize + PartialEq>(&mut self, target: String, before: Option<&T>, after: Option<&T>) {
         let to_json = |record: &T| serde_json::to_string(record).expect("records have string keys and plain values");
         if before != after {
-            self.add_audit(target, before.map(to_json), after.map(to_json));
+            self.add_audit_entry(target, before.map(to_json), after.map(to_json));
         }
     }
 
-    pub fn put_hold(&mut self, hold: Option<&RecoveryHold>) -> Result<(), StoreError> {
+    pub fn put_or_delete_hold(&mut self, hold: Option<&RecoveryHold>) -> Result<(), StoreError> {
         self.audit_change("hold of the recovery".into(), read::recovery_hold(self.view)?.as_ref(), hold);
         self.put_or_delete_meta(keys::HOLD_KEY.into(), hold);
         Ok(())
@@ -476,30 +484,30 @@ impl<'a> ChangeSet<'a> {
     /// token made. Routers continue to receive the routing table.
     pub fn hold_for_review(&mut self) -> Result<(), StoreError> {
         if read::recovery_hold(self.view)?.is_none() {
-            self.put_hold(Some(&RecoveryHold { awaited_cells: BTreeSet::new() }))?;
+            self.put_or_delete_hold(Some(&RecoveryHold { awaited_cells: BTreeSet::new() }))?;
         }
         Ok(())
     }
 
     /// Adds an audit entry that has no before and after records.
-    pub fn audit_action(&mut self, action: String, target: String) {
-        self.action = action;
+    pub fn audit_action(&mut self, audit_action_name: String, target: String) {
+        self.audit_action_name = audit_action_name;
         self.audit_command(target);
     }
 
     /// Like [`Self::audit_action`], with the command's name as the action.
     pub fn audit_command(&mut self, target: String) {
-        self.add_audit(target, None, None);
+        self.add_audit_entry(target, None, None);
     }
 
-    fn add_audit(&mut self, target: String, before: Option<String>, after: Option<String>) {
+    fn add_audit_entry(&mut self, target: String, before: Option<String>, after: Option<String>) {
         let Some(caller) = self.caller.clone() else { return };
-        self.counters.last_audit += 1;
-        let number = self.counters.last_audit;
+        self.counters.last_audit_entry_id += 1;
+        let number = self.counters.last_audit_entry_id;
         let now = self.command_time();
-        let record = AuditRecord { at: now, caller, action: self.action.clone(), target, before, after };
+        let record = AuditRecord { at: now, caller, action: self.audit_action_name.clone(), target, before, after };
         self.put(keys::AUDIT, keys::numbered_record(number), &record);
-        if let Some(expired) = number.checked_sub(AUDIT_KEPT).filter(|&expired| expired > 0) {
+        if let Some(expired) = number.checked_sub(AUDIT_ENTRIES_KEPT).filter(|&expired| expired > 0) {
             self.delete(keys::AUDIT, keys::numbered_record(expired));
         }
     }
@@ -517,6 +525,6 @@ impl<'a> ChangeSet<'a> {
 }
 
 /// Returns the host record without its token digest, which must not appear in the audit log.
-fn redact_token(record: HostRecord) -> HostRecord {
+fn redact_token_digest(record: HostRecord) -> HostRecord {
     HostRecord { token_digest: String::new(), ..record }
 }

@@ -7,9 +7,10 @@ use super::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
         TokenRecord,
-        backups::{BackupPlan, ScheduleChangedAt, TargetChangedAt},
+        backups::{BackupConfig, BackupTargetChangedAt, ScheduleChangedAt},
         deleted_or_lost::{
-            LastCheckpoint, ReservedBucketName, StoredRestrictions, StoredTombstone, WrittenOffAccount, WrittenOffCell,
+            LastFreshnessMarker, ReservedBucketName, StoredRestrictions, StoredTombstone, WrittenOffAccount,
+            WrittenOffCell,
         },
         fleet::{FleetRecord, RecoveryHold},
         generation::VersionGeneration,
@@ -34,7 +35,7 @@ pub const V3: u8 = 3;
 pub const V4: u8 = 4;
 /// Added default quotas.
 pub const V5: u8 = 5;
-/// Added restarting a replacement whose new node died.
+/// Added the command that restarts a node replacement whose new node has failed.
 pub const V6: u8 = 6;
 /// Added the fleet's identity, recovery from cells, reservations that are separate from limits, lost cells, and
 /// undeleting accounts.
@@ -85,16 +86,16 @@ records! {
     BuildProofs => "proofs of builds";
     V11;
     FailoverRecord => "failover",
-    BackupPlan => "plan of backups";
+    BackupConfig => "plan of backups";
     V12;
     VersionGeneration => "generation",
     RecoveryHold => "hold of a recovery",
     StoredTombstone => "tombstone";
     V13;
     StoredRestrictions => "restrictions",
-    LastCheckpoint => "a checkpoint",
+    LastFreshnessMarker => "a checkpoint",
     WrittenOffCell => "written-off cell",
-    TargetChangedAt => "time of the backup target",
+    BackupTargetChangedAt => "time of the backup target",
     ScheduleChangedAt => "last stop of backups",
     ReservedBucketName => "reserved bucket name";
 }
@@ -191,17 +192,17 @@ impl Record for Rejection {
             | Self::AccountNotEmpty { .. }
             | Self::TooManyKeys { .. }
             | Self::NoSuchKey { .. }
-            | Self::KeyGone(_)
+            | Self::KeyDeleted(_)
             | Self::KeyNotDeleting(_)
             | Self::NoSuchCell(_)
             | Self::CellExists { .. }
             | Self::TooManyCells { .. }
             | Self::InvalidCellTransition { .. }
-            | Self::CellAlreadyPlanned(_)
+            | Self::CellAddressesAlreadyAssigned(_)
             | Self::CellNotActive { .. }
             | Self::NoSuchNode { .. }
-            | Self::ReplacementUnderWay { .. }
-            | Self::NoSuchReplacement { .. }
+            | Self::ReplacementInProgress { .. }
+            | Self::WrongReplacementStep { .. }
             | Self::BucketTaken
             | Self::TooManyBuckets { .. } => V1,
             Self::CellStateChanged { .. }

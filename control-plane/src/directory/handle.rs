@@ -3,11 +3,11 @@
 use super::{
     caller,
     changes::{AccountWatch, CachedTable, ChangeListeners, ChangeTracker},
-    command::{CommandOutcome, CommandResult, DisasterCommand, Proposal, Rejection},
+    command::{CommandOutcome, CommandResult, DisasterRecoveryCommand, Proposal, Rejection},
     format, keys, read,
     record::Cell,
 };
-use crate::limits::{DIRECTORY_DEADLINE, FORMAT_VERSION_TIMEOUT, POLL_PAUSE};
+use crate::limits::{DIRECTORY_TIMEOUT, FORMAT_VERSION_TIMEOUT, POLL_INTERVAL};
 use bulkhead_model::{AccountId, CellId, Timestamp, tombstone::Tombstone};
 use bulkhead_raft_store::{ProposeError, Replica, StoreError, View};
 use bulkhead_service::Env;
@@ -38,12 +38,12 @@ pub struct Directory {
     env: Env,
     change_notify: Arc<Notify>,
     pub(super) listeners: Arc<ChangeListeners>,
-    cells: Arc<Mutex<CachedTable<CellId, Cell>>>,
-    pending: Arc<Mutex<CachedTable<keys::PendingItem, ()>>>,
+    cell_cache: Arc<Mutex<CachedTable<CellId, Cell>>>,
+    pending_item_cache: Arc<Mutex<CachedTable<keys::PendingItem, ()>>>,
 }
 
 impl Directory {
-    /// Wraps a replica whose machine is [`crate::machine::DirectoryMachine`].
+    /// Wraps a replica whose state machine is [`crate::machine::DirectoryMachine`].
     pub fn new(replica: Replica, env: Env) -> Self {
         let listeners = Arc::<ChangeListeners>::default();
         replica.add_observer(Arc::<ChangeListeners>::clone(&listeners));
@@ -57,12 +57,12 @@ impl Directory {
             CachedTable::new(ChangeTracker::new(keys::PENDING, ""), read::parse_pending_key, |_| Ok(Some(())));
         let cells = Arc::new(Mutex::new(cells));
         let pending = Arc::new(Mutex::new(pending));
-        Self { replica, env, change_notify: Arc::default(), listeners, cells, pending }
+        Self { replica, env, change_notify: Arc::default(), listeners, cell_cache: cells, pending_item_cache: pending }
     }
 
     /// Waits up to [`FORMAT_VERSION_TIMEOUT`] until all control plane nodes can read format `version`. Returns false on
     /// timeout.
-    pub async fn supports_format(&self, version: u8) -> bool {
+    pub async fn wait_until_format_supported(&self, version: u8) -> bool {
         self.wait_for_format(version, self.env.clock.now() + FORMAT_VERSION_TIMEOUT).await;
         self.replica.format_version() >= version
     }
@@ -71,7 +71,7 @@ impl Directory {
     /// upgraded, reaches it within a second.
     async fn wait_for_format(&self, version: u8, deadline: Instant) {
         while self.replica.format_version() < version && self.env.clock.now() < deadline {
-            tokio::time::sleep(POLL_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -85,7 +85,7 @@ impl Directory {
     }
 
     async fn replicate(&self, command: Proposal) -> Result<CommandResult, DirectoryError> {
-        let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
+        let deadline = self.env.clock.now() + DIRECTORY_TIMEOUT;
         self.wait_for_format(command.format_version, deadline).await;
         let caller = (self.replica.format_version() >= format::V2).then(caller::current_name);
         let envelope = command.encode(self.env.clock.wall_time(), caller);
@@ -107,7 +107,7 @@ impl Directory {
     /// Fails in the same cases as [`Directory::propose`].
     pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
         if !tombstones.is_empty() && self.replica.format_version() >= format::V12 {
-            self.propose(DisasterCommand::AddTombstones(tombstones)).await?;
+            self.propose(DisasterRecoveryCommand::AddTombstones(tombstones)).await?;
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Directory {
     /// # Errors
     /// Returns [`DirectoryError::Unavailable`] if no leader confirms the view in time.
     pub async fn linearizable_view(&self) -> Result<View, DirectoryError> {
-        let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
+        let deadline = self.env.clock.now() + DIRECTORY_TIMEOUT;
         self.replica.linearizable_view(deadline).await.map_err(|error| DirectoryError::Unavailable(error.to_string()))
     }
 
@@ -148,18 +148,18 @@ impl Directory {
 
     /// Returns all cells from the local replica. Decodes only the records that have changed since the last call.
     pub fn local_cells(&self) -> Result<Arc<BTreeMap<CellId, Cell>>, StoreError> {
-        self.cells.lock().get(self)
+        self.cell_cache.lock().get(self)
     }
 
     /// Returns the items that controllers must still complete, from the local replica. They are cached, because a scan
     /// would have to skip over many recently deleted entries.
     pub fn local_pending_items(&self) -> Result<Vec<keys::PendingItem>, StoreError> {
-        Ok(self.pending.lock().get(self)?.keys().cloned().collect())
+        Ok(self.pending_item_cache.lock().get(self)?.keys().cloned().collect())
     }
 
     /// Watches an account's record, deletion, move, copies, failovers, backups, restores and tombstones. Also watches
-    /// the nodes, state and drain of every cell, the backup plan and the hold. Create the watch before reading any of
-    /// them.
+    /// the nodes, state and drain of every cell, the backup configuration and the recovery's hold. Create the watch
+    /// before reading any of them.
     pub fn watch_account(&self, account: AccountId) -> AccountWatch {
         AccountWatch::new(Arc::clone(&self.listeners), account)
     }

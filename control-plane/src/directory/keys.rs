@@ -9,7 +9,7 @@ pub const ACCOUNTS: StateColumnFamily = family(0, "accounts");
 pub const EMAILS: StateColumnFamily = family(1, "emails");
 /// Access key id → [`super::record::AccessKeyRecord`].
 pub const ACCESS_KEYS: StateColumnFamily = family(2, "keys");
-/// Bucket name → [`super::record::BucketClaim`].
+/// Bucket name → [`super::record::BucketRecord`].
 pub const BUCKETS: StateColumnFamily = family(3, "buckets");
 /// Cell id → [`super::record::Cell`].
 pub const CELLS: StateColumnFamily = family(4, "cells");
@@ -18,14 +18,15 @@ pub const ROUTING_CHANGES: StateColumnFamily = family(5, "changes");
 /// Miscellaneous records:
 /// - [`META_KEY`] → [`super::record::DirectoryMeta`]
 /// - [`COUNTERS_KEY`] → [`super::record::Counters`]
-/// - [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`]
-/// - [`FLEET_KEY`] → [`super::record::fleet::Fleet`]
+/// - [`SETTINGS_VERSION_KEY`] → [`super::record::setting::SettingsVersion`]
+/// - [`FLEET_RECORD_KEY`] → [`super::record::fleet::FleetRecord`]
 /// - [`revoked_token`] → nothing
 /// - [`probe_results`] → the cell's record in [`crate::monitoring::record`]
 /// - [`running_move`] and [`finished_move`] → [`super::record::moves::MoveRecord`]
 /// - [`account_copy`] → [`super::record::moves::CopyRecord`]
 /// - [`drain`] → [`super::record::moves::Drain`]
-/// - [`host`], [`invitation`] and [`removed_host`] → the records of [`super::record::hosts`]
+/// - [`host`] and [`removed_host`] → the records of [`super::record::hosts`]
+/// - [`invitation`] → [`crate::hosts::record::Invitation`]
 pub const META: StateColumnFamily = family(6, "meta");
 /// Item that a controller must finish ([`PendingItem`]) → nothing. The entry exists exactly as long as the item is
 /// pending.
@@ -37,7 +38,8 @@ pub const CERTIFICATES: StateColumnFamily = family(8, "certificates");
 pub const ANTI_AFFINITY: StateColumnFamily = family(9, "apart");
 /// Number (8 bytes, big-endian) → [`super::record::OperationRecord`].
 pub const OPERATIONS: StateColumnFamily = family(10, "operations");
-/// Number (8 bytes, big-endian) → [`super::record::AuditRecord`]; the last [`crate::limits::AUDIT_KEPT`] of them.
+/// Number (8 bytes, big-endian) → [`super::record::AuditRecord`]; the last [`crate::limits::AUDIT_ENTRIES_KEPT`] of
+/// them.
 pub const AUDIT: StateColumnFamily = family(11, "audit");
 /// Name → [`super::record::TokenRecord`].
 pub const TOKENS: StateColumnFamily = family(12, "tokens");
@@ -89,9 +91,9 @@ pub const META_KEY: &[u8] = b"meta";
 /// Key of [`super::record::Counters`] in [`META`].
 pub const COUNTERS_KEY: &[u8] = b"counters";
 /// Key of [`super::record::setting::SettingsVersion`] in [`META`].
-pub const SETTINGS_KEY: &[u8] = b"settings";
-/// Key of [`super::record::fleet::Fleet`] in [`META`].
-pub const FLEET_KEY: &[u8] = b"fleet";
+pub const SETTINGS_VERSION_KEY: &[u8] = b"settings";
+/// Key of [`super::record::fleet::FleetRecord`] in [`META`].
+pub const FLEET_RECORD_KEY: &[u8] = b"fleet";
 /// The key of [`super::record::generation::VersionGeneration`] in [`META`].
 pub const GENERATION_KEY: &[u8] = b"generation";
 /// Key of [`super::record::fleet::RecoveryHold`] in [`META`].
@@ -104,41 +106,42 @@ pub const BUILD_PROOFS_KEY: &[u8] = b"proofs";
 /// Prefix of the keys of [`revoked_token`].
 pub const REVOKED_TOKEN_PREFIX: &str = "revoked/";
 /// Prefix of the keys of [`probe_results`].
-pub const PROBE_RESULTS: &str = "probed/";
+pub const PROBE_RESULTS_PREFIX: &str = "probed/";
 /// Prefixes of the keys of [`running_move`], [`finished_move`], [`account_copy`] and [`drain`].
-pub const RUNNING_MOVES: &str = "moving/";
-pub const FINISHED_MOVES: &str = "moved/";
+pub const RUNNING_MOVE_PREFIX: &str = "moving/";
+pub const FINISHED_MOVE_PREFIX: &str = "moved/";
 pub const COPY_PREFIX: &str = "copy/";
 pub const DRAIN_PREFIX: &str = "drain/";
-/// Prefix of the keys of `lost_standby`. Since version 13.
-pub const LOST_STANDBYS: &str = "lost-standby/";
-pub const RESERVED_NAMES: &str = "reserved-name/";
-pub const ACCOUNT_RESTRICTIONS: &str = "restrictions/";
-pub const WRITTEN_OFF_CELLS: &str = "written-off-cell/";
+/// Prefixes of the keys of `lost_standby`, `reserved_bucket_name`, `restrictions` and `written_off_cell`. Since
+/// directory format 13.
+pub const LOST_STANDBY_PREFIX: &str = "lost-standby/";
+pub const RESERVED_NAME_PREFIX: &str = "reserved-name/";
+pub const ACCOUNT_RESTRICTIONS_PREFIX: &str = "restrictions/";
+pub const WRITTEN_OFF_CELL_PREFIX: &str = "written-off-cell/";
 /// Prefixes of the keys of [`failover`] and [`unsent_writes`].
 pub const FAILOVER_PREFIX: &str = "failover/";
-pub const UNSENT_WRITES: &str = "unsent/";
-/// The key in [`META`] of the backup plan. The prefixes that follow are for [`account_record`]: an account's backups,
-/// its running restore, and its last finished restore.
-pub const BACKUP_PLAN_KEY: &[u8] = b"backups";
+pub const UNSENT_WRITES_PREFIX: &str = "unsent/";
+/// The key in [`META`] of the backup configuration. The prefixes that follow are for [`account_key_with_prefix`]: an
+/// account's backups, its running restore, and its last finished restore.
+pub const BACKUP_CONFIG_KEY: &[u8] = b"backups";
 pub const BACKUP_PREFIX: &str = "backup/";
 pub const RUNNING_RESTORE_PREFIX: &str = "restoring/";
 pub const FINISHED_RESTORE_PREFIX: &str = "restored/";
-/// The key in [`META`] of [`super::record::backups::TargetChangedAt`].
+/// The key in [`META`] of [`super::record::backups::BackupTargetChangedAt`].
 pub const BACKUP_TARGET_CHANGED_KEY: &[u8] = b"target-changed";
 /// The keys in [`META`] of [`super::record::backups::ScheduleChangedAt`].
 pub const BACKUPS_STARTED_KEY: &[u8] = b"started-backups";
 pub const BACKUPS_STOPPED_KEY: &[u8] = b"stopped-backups";
 /// Prefix of the key that preserves an account's last restore drill after a real restore has overwritten it in
-/// [`FINISHED_RESTORE_PREFIX`]. Since version 12.
+/// [`FINISHED_RESTORE_PREFIX`]. Since directory format 12.
 pub const PRESERVED_DRILL_PREFIX: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
 pub const HOST_PREFIX: &str = "host/";
-pub const INVITATIONS: &str = "invitation/";
+pub const INVITATION_PREFIX: &str = "invitation/";
 pub const REMOVED_HOST_PREFIX: &str = "removed-host/";
-/// Prefix of the keys of [`acme`]. Since version 12.
-pub const ACME: &str = "acme/";
-/// Prefix of the keys of [`worker`]. Since version 12.
+/// Prefix of the keys of [`acme`]. Since directory format 12.
+pub const ACME_PREFIX: &str = "acme/";
+/// Prefix of the keys of [`worker`]. Since directory format 12.
 pub const WORKER_PREFIX: &str = "worker/";
 pub const STALLED_REPLICATION_KEY: &[u8] = b"stalled-replication";
 
@@ -159,26 +162,26 @@ pub fn written_off_bucket(account: AccountId, bucket: &str) -> Vec<u8> {
 /// Key in [`META`] of the
 /// [`super::record::deleted_or_lost::StoredRestrictions`] of an account, or of the fleet if `account` is `None`.
 pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
-    account.map_or_else(|| "restrictions".into(), |account| format!("{ACCOUNT_RESTRICTIONS}{account}").into())
+    account.map_or_else(|| "restrictions".into(), |account| format!("{ACCOUNT_RESTRICTIONS_PREFIX}{account}").into())
 }
 
 /// Key of `super::record::deleted_or_lost::ReservedBucketName` in `META`.
 pub fn reserved_bucket_name(bucket: &str) -> Vec<u8> {
-    format!("{RESERVED_NAMES}{bucket}").into()
+    format!("{RESERVED_NAME_PREFIX}{bucket}").into()
 }
 
 /// Key in `META` that marks a standby whose cell was written off, until an operator replaces or removes it.
 pub fn lost_standby(account: AccountId, cell: &CellId) -> Vec<u8> {
-    format!("{LOST_STANDBYS}{account}/{cell}").into()
+    format!("{LOST_STANDBY_PREFIX}{account}/{cell}").into()
 }
 
 /// Key of `super::record::deleted_or_lost::WrittenOffCell` in `META`.
 pub fn written_off_cell(cell: &CellId) -> Vec<u8> {
-    format!("{WRITTEN_OFF_CELLS}{cell}").into()
+    format!("{WRITTEN_OFF_CELL_PREFIX}{cell}").into()
 }
 
-/// Key of `super::record::deleted_or_lost::LastCheckpoint` in `META`.
-pub fn checkpoint(cell: &CellId) -> Vec<u8> {
+/// Key of `super::record::deleted_or_lost::LastFreshnessMarker` in `META`.
+pub fn freshness_marker(cell: &CellId) -> Vec<u8> {
     format!("checkpoint/{cell}").into()
 }
 
@@ -204,7 +207,7 @@ pub fn revoked_token(digest: &str) -> Vec<u8> {
 
 /// Key in [`META`] of the results of a cell's probes.
 pub fn probe_results(cell: &CellId) -> Vec<u8> {
-    format!("{PROBE_RESULTS}{cell}").into()
+    format!("{PROBE_RESULTS_PREFIX}{cell}").into()
 }
 
 /// Key in [`META`] of the node that was most recently declared lost in a cell.
@@ -212,19 +215,19 @@ pub fn lost_node(cell: &CellId) -> Vec<u8> {
     format!("lost-node/{cell}").into()
 }
 
-/// Key in [`META`] that marks an account as already deleted when its cell was written off. Since version 12.
-pub fn deleted_when_lost(account: AccountId) -> Vec<u8> {
+/// Key in [`META`] that marks an account as already deleted when its cell was written off. Since directory format 12.
+pub fn deleted_before_write_off(account: AccountId) -> Vec<u8> {
     format!("deleted-when-lost/{account}").into()
 }
 
 /// Key in [`META`] of an account's move that is in progress.
 pub fn running_move(account: AccountId) -> Vec<u8> {
-    format!("{RUNNING_MOVES}{account}").into()
+    format!("{RUNNING_MOVE_PREFIX}{account}").into()
 }
 
 /// Key in [`META`] of an account's last finished move. It exists only while no move is in progress.
 pub fn finished_move(account: AccountId) -> Vec<u8> {
-    format!("{FINISHED_MOVES}{account}").into()
+    format!("{FINISHED_MOVE_PREFIX}{account}").into()
 }
 
 /// Key in [`META`] of an account's copy in a cell.
@@ -237,19 +240,19 @@ pub fn failover(account: AccountId, from: &CellId) -> Vec<u8> {
     format!("{FAILOVER_PREFIX}{account}/{from}").into()
 }
 
-/// Key in [`META`] of one page of the writes that were unsent at this failover.
+/// Key in [`META`] of one page of the unsent writes of the account's failover from the cell `from`.
 pub fn unsent_writes(account: AccountId, from: &CellId, page: u32) -> Vec<u8> {
-    format!("{UNSENT_WRITES}{account}/{from}/{page}").into()
+    format!("{UNSENT_WRITES_PREFIX}{account}/{from}/{page}").into()
 }
 
-/// Key in [`META`] of a record of [`super::record::backups`].
-pub fn account_record(prefix: &str, account: AccountId) -> Vec<u8> {
+/// Key in [`META`] of an account's backup or restore record. `prefix` selects the kind of record.
+pub fn account_key_with_prefix(prefix: &str, account: AccountId) -> Vec<u8> {
     format!("{prefix}{account}").into()
 }
 
-/// Key in [`META`] of the [`super::record::deleted_or_lost::StoredTombstone`] with this path.
-pub fn tombstone(path: &str) -> Vec<u8> {
-    format!("{TOMBSTONE_PREFIX}{path}").into()
+/// Key in [`META`] of the [`super::record::deleted_or_lost::StoredTombstone`] with this storage key.
+pub fn tombstone(storage_key: &str) -> Vec<u8> {
+    format!("{TOMBSTONE_PREFIX}{storage_key}").into()
 }
 
 /// Key in [`META`] of a cell's drain.
@@ -259,7 +262,7 @@ pub fn drain(cell: &CellId) -> Vec<u8> {
 
 /// Key in [`META`] of the state of an ACME certificate.
 pub fn acme(id: &str) -> Vec<u8> {
-    format!("{ACME}{id}").into()
+    format!("{ACME_PREFIX}{id}").into()
 }
 
 /// Key in [`META`] of a transfer worker.
@@ -272,14 +275,14 @@ pub fn host(name: &HostName) -> Vec<u8> {
     format!("{HOST_PREFIX}{name}").into()
 }
 
-/// Key in [`META`] of the worker role of a host. Since version 12.
+/// Key in [`META`] of the worker role of a host. Since directory format 12.
 pub fn worker_role(name: &HostName) -> Vec<u8> {
     format!("worker-role/{name}").into()
 }
 
 /// Key in [`META`] of an invitation, by the digest of its token.
 pub fn invitation(digest: &str) -> Vec<u8> {
-    format!("{INVITATIONS}{digest}").into()
+    format!("{INVITATION_PREFIX}{digest}").into()
 }
 
 /// Key in [`META`] of a removed host, by the digest of its token.
@@ -293,8 +296,8 @@ pub fn routing_change(version: u64) -> Vec<u8> {
 }
 
 /// Key of a numbered record, such as an operation or an audit entry.
-pub fn numbered_record(numbered_record: u64) -> Vec<u8> {
-    numbered_record.to_be_bytes().to_vec()
+pub fn numbered_record(number: u64) -> Vec<u8> {
+    number.to_be_bytes().to_vec()
 }
 
 /// Key of an idempotent request.
@@ -303,7 +306,7 @@ pub fn idempotent_request(key: &str) -> Vec<u8> {
 }
 
 /// Key of the entry that maps a number to an idempotency key.
-pub fn idempotent_number(number: u64) -> Vec<u8> {
+pub fn idempotency_sequence_number(number: u64) -> Vec<u8> {
     [b"n".as_slice(), &number.to_be_bytes()].concat()
 }
 

@@ -1,7 +1,7 @@
 //! The directory stores accounts, keys, bucket names and cells in a state machine on `bulkhead-raft-store`.
 //!
 //! Invariants: `apply` is pure. Every persisted value starts with its format version. Every change that routers need is
-//! also written to the column family `changes` under the next routing version, in the same batch as the change itself.
+//! also written to [`keys::ROUTING_CHANGES`] under the next routing version, in the same batch as the change itself.
 //! This module does not use HTTP and does not contact cells.
 
 pub mod apply;

@@ -20,46 +20,46 @@ pub struct ControlPlaneLocation {
 
 /// The regions and nodes that the directory records for a job. The job is restarted when they change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct JobRoute {
+pub(super) struct JobTopology {
     pub account: AccountId,
     pub allowed_regions: Vec<String>,
-    /// The region and the nodes of each cell. The last cell is the target.
+    /// The region of each cell, and the admin addresses of its nodes. The last cell is the job's target.
     pub cells: Vec<(String, Vec<SocketAddr>)>,
 }
 
 impl ControlPlaneLocation {
     /// Whether a worker with this configured region may handle the account's data.
-    pub(super) fn allows(&self, route: &JobRoute, region: Option<&String>) -> bool {
+    pub(super) fn allows_worker_region(&self, topology: &JobTopology, region: Option<&String>) -> bool {
         region.is_none() && self.is_single_machine
-            || route.allowed_regions.contains(region.unwrap_or(&self.default_region))
+            || topology.allowed_regions.contains(region.unwrap_or(&self.default_region))
     }
 
-    pub(super) fn allows_built_in(&self, route: &JobRoute) -> bool {
-        self.is_single_machine || route.allowed_regions.contains(&self.node_region)
+    pub(super) fn allows_built_in_worker(&self, topology: &JobTopology) -> bool {
+        self.is_single_machine || topology.allowed_regions.contains(&self.node_region)
     }
 
     /// Chooses a worker, preferring the region of the target cell, then that of the source cell. Within a region,
     /// rendezvous hashing spreads the accounts, so that adding or removing a worker restarts few jobs.
-    pub(super) fn choose(
+    pub(super) fn choose_worker(
         &self,
-        route: &JobRoute,
-        state: &ConnectionTable,
+        topology: &JobTopology,
+        connections: &ConnectionTable,
         declined: &DeclinedWorkers,
     ) -> Option<Arc<WorkerConnection>> {
         let is_eligible = |worker: &&Arc<WorkerConnection>| {
-            self.allows(route, worker.record.region.as_ref())
-                && declined.get(&worker.name).is_none_or(|(connection, _)| *connection != worker.id)
+            self.allows_worker_region(topology, worker.record.region.as_ref())
+                && declined.get(&worker.name).is_none_or(|(connection_id, _)| *connection_id != worker.id)
         };
 
         let rank = |worker: &&Arc<WorkerConnection>| {
             let region = worker.record.region.as_ref().unwrap_or(&self.default_region);
-            let hash: [u8; 32] = Sha256::digest(format!("{} {}", worker.name, route.account)).into();
-            (route.cells.iter().rposition(|(cell_region, _)| cell_region == region), hash)
+            let hash: [u8; 32] = Sha256::digest(format!("{} {}", worker.name, topology.account)).into();
+            (topology.cells.iter().rposition(|(cell_region, _)| cell_region == region), hash)
         };
 
-        state.workers.values().filter(is_eligible).max_by_key(rank).cloned()
+        connections.workers.values().filter(is_eligible).max_by_key(rank).cloned()
     }
 }
 
-/// The workers that have declined a job, each with its connection and its reason.
+/// The workers that have declined a job. Maps each worker's name to its connection id and its reason.
 pub(super) type DeclinedWorkers = BTreeMap<String, (u64, String)>;

@@ -1,5 +1,5 @@
-//! The transfer workers that are connected to this leader, with their jobs and undelivered orders. This state is kept
-//! only in memory, so a new leader restarts all jobs.
+//! The transfer workers that are connected to this leader, with their jobs and their undelivered orders to start, renew
+//! or stop jobs. This state is kept only in memory, so a new leader restarts all jobs.
 
 use crate::{
     directory::record::workers::WorkerRecord,
@@ -29,7 +29,7 @@ pub struct WorkerConnections {
 pub(super) struct ConnectionTable {
     pub workers: BTreeMap<String, Arc<WorkerConnection>>,
     /// Whether this node has been leader for long enough that every running worker has connected.
-    pub is_connect_period_over: bool,
+    pub is_reconnect_grace_over: bool,
 }
 
 /// The connection of one worker process. It consists of successive long polls, through which the worker receives its
@@ -38,16 +38,16 @@ pub struct WorkerConnection {
     pub id: u64,
     pub name: String,
     pub record: WorkerRecord,
-    instance: u64,
+    instance_id: u64,
     /// The id of the process that had this worker name before. Its polls are rejected, so that two workers with the
     /// same name do not displace each other forever.
-    replaced_instance: Option<u64>,
+    replaced_instance_id: Option<u64>,
     queue: Mutex<Queue>,
     order_queued: Notify,
 }
 
 struct Queue {
-    last_poll: Instant,
+    last_poll_at: Instant,
     acknowledged_count: u64,
     orders: VecDeque<JobOrder>,
     jobs: BTreeMap<u64, watch::Sender<Option<JobState>>>,
@@ -75,39 +75,32 @@ impl WorkerConnections {
     /// # Errors
     /// Returns the reason why the worker is rejected.
     pub fn accept_poll(&self, name: &str, poll: WorkerPoll) -> Result<Arc<WorkerConnection>, String> {
-        let WorkerPoll {
-            region,
-            admin,
-            build,
-            instance_id: instance,
-            connection_id: connection,
-            received_order_count: received,
-        } = poll;
-        let last_poll = self.env.clock.now();
-        let replaced_instance = match self.get(name) {
-            Some(existing) if Some(existing.id) == connection => {
-                existing.acknowledge(received, last_poll);
+        let WorkerPoll { region, admin, build, instance_id, connection_id, received_order_count } = poll;
+        let last_poll_at = self.env.clock.now();
+        let replaced_instance_id = match self.get(name) {
+            Some(existing) if Some(existing.id) == connection_id => {
+                existing.acknowledge(received_order_count, last_poll_at);
                 return Ok(existing);
             }
-            Some(existing) if existing.replaced_instance == Some(instance) => {
+            Some(existing) if existing.replaced_instance_id == Some(instance_id) => {
                 return Err(format!("another worker named {name} is running; give each worker its own name"));
             }
-            Some(existing) if existing.instance == instance => existing.replaced_instance,
-            Some(existing) => Some(existing.instance),
+            Some(existing) if existing.instance_id == instance_id => existing.replaced_instance_id,
+            Some(existing) => Some(existing.instance_id),
             None if self.state.borrow().workers.len() >= WORKERS_MAX => {
                 return Err(format!("a fleet can have at most {WORKERS_MAX} workers"));
             }
             None => None,
         };
 
-        let new = Arc::new(WorkerConnection {
+        let new_connection = Arc::new(WorkerConnection {
             id: self.env.rng.u64(),
             name: name.to_owned(),
             record: WorkerRecord { region, admin_address: admin, build, down_since: None },
-            instance,
-            replaced_instance,
+            instance_id,
+            replaced_instance_id,
             queue: Mutex::new(Queue {
-                last_poll,
+                last_poll_at,
                 acknowledged_count: 0,
                 orders: VecDeque::new(),
                 jobs: BTreeMap::new(),
@@ -115,26 +108,26 @@ impl WorkerConnections {
             order_queued: Notify::new(),
         });
 
-        self.state.send_modify(|state| drop(state.workers.insert(name.to_owned(), Arc::clone(&new))));
-        Ok(new)
+        self.state.send_modify(|state| drop(state.workers.insert(name.to_owned(), Arc::clone(&new_connection))));
+        Ok(new_connection)
     }
 
     /// Disconnects unresponsive workers. Returns whether this node has been leader for long enough that a worker
     /// without a connection can be considered down.
     pub fn disconnect_unresponsive(&self, leader_since: Instant) -> bool {
         let now = self.env.clock.now();
-        let is_connect_period_over = now >= leader_since + WORKER_DOWN_TIMEOUT;
+        let is_reconnect_grace_over = now >= leader_since + WORKER_DOWN_TIMEOUT;
         self.state.send_if_modified(|state| {
-            let before = (state.workers.len(), state.is_connect_period_over);
+            let before = (state.workers.len(), state.is_reconnect_grace_over);
             state.workers.retain(|_, connection| {
                 let queue = connection.queue.lock();
-                now < queue.last_poll + WORKER_DOWN_TIMEOUT && queue.orders.len() < ORDERS_QUEUED_MAX
+                now < queue.last_poll_at + WORKER_DOWN_TIMEOUT && queue.orders.len() < ORDERS_QUEUED_MAX
             });
-            state.is_connect_period_over = is_connect_period_over;
-            before != (state.workers.len(), is_connect_period_over)
+            state.is_reconnect_grace_over = is_reconnect_grace_over;
+            before != (state.workers.len(), is_reconnect_grace_over)
         });
 
-        is_connect_period_over
+        is_reconnect_grace_over
     }
 
     /// Forgets all workers without stopping their jobs.
@@ -144,16 +137,16 @@ impl WorkerConnections {
 }
 
 impl WorkerConnection {
-    fn acknowledge(&self, received: u64, now: Instant) {
+    fn acknowledge(&self, received_order_count: u64, now: Instant) {
         let mut queue = self.queue.lock();
-        queue.last_poll = now;
-        while queue.acknowledged_count < received && queue.orders.pop_front().is_some() {
+        queue.last_poll_at = now;
+        while queue.acknowledged_count < received_order_count && queue.orders.pop_front().is_some() {
             queue.acknowledged_count += 1;
         }
     }
 
     /// Waits until there are unacknowledged orders, and returns up to [`ORDERS_PER_POLL`] of the oldest.
-    pub async fn orders(&self) -> Vec<JobOrder> {
+    pub async fn wait_for_orders(&self) -> Vec<JobOrder> {
         loop {
             let order_queued = self.order_queued.notified();
             let orders: Vec<_> = self.queue.lock().orders.iter().take(ORDERS_PER_POLL).cloned().collect();
@@ -170,12 +163,12 @@ impl WorkerConnection {
     }
 
     /// Passes reports to their jobs. Ignores outdated reports, and those of jobs that this worker no longer has.
-    pub fn report(&self, reports: JobReports) {
+    pub fn deliver_reports(&self, reports: JobReports) {
         let queue = self.queue.lock();
-        for (job, new) in reports {
+        for (job, new_state) in reports {
             let Some(state) = queue.jobs.get(&job) else { continue };
-            if state.borrow().as_ref().is_none_or(|old| old.sequence() < new.sequence()) {
-                state.send_replace(Some(new));
+            if state.borrow().as_ref().is_none_or(|old_state| old_state.sequence() < new_state.sequence()) {
+                state.send_replace(Some(new_state));
             }
         }
     }

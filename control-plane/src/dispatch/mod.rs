@@ -4,7 +4,7 @@
 //!  controller ─► Job ─► supervise ─► connections ◄═ polls, reports ═ worker ─► execute ─► Task
 //! ```
 //!
-//! The worker and its tasks are in [`bulkhead_worker`]. This module must not know what any task does.
+//! The worker and its tasks are in [`bulkhead_worker`]. This module must not depend on what any task does.
 
 mod choose;
 pub mod connections;
@@ -29,7 +29,7 @@ use connections::WorkerConnections;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use std::{marker::PhantomData, sync::Arc};
-use supervise::Supervisor;
+use supervise::JobRunner;
 use tokio::sync::watch;
 
 /// The prefix of the error of a job that cannot run, because no worker is in the account's allowed regions.
@@ -40,20 +40,20 @@ pub const NO_WORKER_ERROR_PREFIX: &str = "no transfer worker is running in the a
 pub struct Dispatcher {
     pub connections: Arc<WorkerConnections>,
     directory: Directory,
-    cells: CellAdminClient,
-    site: Arc<ControlPlaneLocation>,
-    /// Limits the data in flight. It is shared by all jobs of the built-in worker.
-    window: InFlightWindow,
+    cell_admin: CellAdminClient,
+    control_plane_location: Arc<ControlPlaneLocation>,
+    /// Limits the bytes in flight. It is shared by all jobs of the built-in worker.
+    in_flight_window: InFlightWindow,
     bytes_per_second: u64,
     env: Env,
 }
 
 impl Dispatcher {
-    /// `bytes_per_second` limits each job.
+    /// Creates a dispatcher that limits each job to `bytes_per_second`.
     pub fn new(
         directory: Directory,
-        cells: CellAdminClient,
-        site: ControlPlaneLocation,
+        cell_admin: CellAdminClient,
+        control_plane_location: ControlPlaneLocation,
         bytes_per_second: u64,
         env: Env,
     ) -> Self {
@@ -61,9 +61,9 @@ impl Dispatcher {
         Self {
             connections,
             directory,
-            cells,
-            site: Arc::new(site),
-            window: InFlightWindow::default(),
+            cell_admin,
+            control_plane_location: Arc::new(control_plane_location),
+            in_flight_window: InFlightWindow::default(),
             bytes_per_second,
             env,
         }
@@ -81,15 +81,22 @@ impl Dispatcher {
         let task = execute::encode(&task);
         let dispatcher = self.clone();
         let kind = TaskKind::for_task::<T>();
-        let supervisor =
-            Arc::new(Supervisor { dispatcher, account, accesses, kind, task, is_built_in_only: false, progress });
-        Job { supervisor, future: Mutex::new(None), reports, task: PhantomData }
+        let runner = Arc::new(JobRunner {
+            dispatcher,
+            account,
+            accesses,
+            kind,
+            encoded_task: task,
+            is_built_in_only: false,
+            progress,
+        });
+        Job { runner, future: Mutex::new(None), reports, task: PhantomData }
     }
 }
 
 /// A task on a worker. Dropping the job tells the worker to stop, but does not wait for that.
 pub struct Job<T> {
-    supervisor: Arc<Supervisor>,
+    runner: Arc<JobRunner>,
     /// The mutex only makes the job `Sync`.
     future: Mutex<Option<BoxFuture<'static, Result<String, CodedFailure>>>>,
     reports: watch::Receiver<String>,
@@ -107,7 +114,7 @@ impl<T: Task> Job<T> {
     /// could not be encrypted for transport because its cell runs an older build.
     #[must_use]
     pub fn require_built_in_worker(mut self) -> Self {
-        Arc::make_mut(&mut self.supervisor).is_built_in_only = true;
+        Arc::make_mut(&mut self.runner).is_built_in_only = true;
         self
     }
 
@@ -117,17 +124,17 @@ impl<T: Task> Job<T> {
     /// # Errors
     /// Returns the task's own failure, or [`TransferFailure::Transient`] if no worker can run it.
     pub async fn next_update(&mut self) -> Result<JobUpdate<T::Report>, TransferFailure> {
-        Ok(self.next_with_code().await?)
+        Ok(self.next_update_with_error_code().await?)
     }
 
-    async fn next_with_code(&mut self) -> Result<JobUpdate<T::Report>, CodedFailure> {
+    async fn next_update_with_error_code(&mut self) -> Result<JobUpdate<T::Report>, CodedFailure> {
         let decode = |report: &str| {
             let to_parse_error =
                 |error| TransferFailure::Transient(format!("cannot read the worker's report: {error}")).into();
             serde_json::from_str(report).map_err(to_parse_error)
         };
 
-        let future = self.future.get_mut().get_or_insert_with(|| Arc::clone(&self.supervisor).run().boxed());
+        let future = self.future.get_mut().get_or_insert_with(|| Arc::clone(&self.runner).run().boxed());
         tokio::select! {
             biased;
             Ok(()) = self.reports.changed() => decode(&self.reports.borrow_and_update()).map(JobUpdate::Progress),
@@ -144,7 +151,7 @@ impl<T: Task> Job<T> {
     /// # Errors
     /// Fails in the same cases as [`Job::next_update`].
     pub async fn run_to_completion(self) -> Result<T::Report, TransferFailure> {
-        Ok(self.finish_with_code().await?)
+        Ok(self.run_with_error_code().await?)
     }
 
     /// Like [`Job::run_to_completion`], but the error includes a code, so that the caller can detect that no worker is
@@ -152,9 +159,9 @@ impl<T: Task> Job<T> {
     ///
     /// # Errors
     /// Fails in the same cases as [`Job::next_update`].
-    pub async fn finish_with_code(mut self) -> Result<T::Report, CodedFailure> {
+    pub async fn run_with_error_code(mut self) -> Result<T::Report, CodedFailure> {
         loop {
-            if let JobUpdate::Done(report) = self.next_with_code().await? {
+            if let JobUpdate::Done(report) = self.next_update_with_error_code().await? {
                 return Ok(report);
             }
         }

@@ -3,7 +3,7 @@
 
 use super::{
     Dispatcher, NO_WORKER_ERROR_PREFIX,
-    choose::{DeclinedWorkers, JobRoute},
+    choose::{DeclinedWorkers, JobTopology},
     connections::{ConnectionTable, WorkerConnection},
 };
 use crate::{
@@ -23,12 +23,12 @@ use std::{convert::Infallible, sync::Arc};
 use tokio::{sync::watch, time::sleep};
 
 #[derive(Clone)]
-pub(super) struct Supervisor {
+pub(super) struct JobRunner {
     pub dispatcher: Dispatcher,
     pub account: AccountId,
     pub accesses: Vec<TransferAccess>,
     pub kind: TaskKind,
-    pub task: String,
+    pub encoded_task: String,
     pub is_built_in_only: bool,
     pub progress: watch::Sender<String>,
 }
@@ -37,10 +37,11 @@ pub(super) struct Supervisor {
 enum JobLocation {
     Worker(Arc<WorkerConnection>),
     BuiltIn,
-    /// A cell's build does not accept tickets, so only the leader's built-in worker can access it.
-    BuiltInUntilUpgraded,
+    /// The job has no tickets, because a cell's build does not support them or because the job requires the built-in
+    /// worker. Only the leader's built-in worker can run it.
+    BuiltInWithoutTickets,
     /// This leader is new, and a suitable worker has not connected yet.
-    Pending,
+    AwaitingWorker,
 }
 
 struct Watches {
@@ -52,7 +53,7 @@ fn transient_failure(error: impl ToString) -> TransferFailure {
     TransferFailure::Transient(error.to_string())
 }
 
-impl Supervisor {
+impl JobRunner {
     /// Returns the task's final report.
     pub async fn run(self: Arc<Self>) -> Result<String, CodedFailure> {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
@@ -60,19 +61,19 @@ impl Supervisor {
             Watches { directory: directory.watch_account(self.account), workers: connections.subscribe() };
         let mut declined = DeclinedWorkers::new();
         loop {
-            let route = self.route()?;
-            let (location, cells) = match self.issue_tickets(&route).await? {
-                Some(cells) => (self.choose_location(&route, &watches, &declined)?, cells),
-                None => (JobLocation::BuiltInUntilUpgraded, Vec::new()),
+            let topology = self.topology()?;
+            let (location, cell_accesses) = match self.issue_tickets(&topology).await? {
+                Some(cell_accesses) => (self.choose_location(&topology, &watches, &declined)?, cell_accesses),
+                None => (JobLocation::BuiltInWithoutTickets, Vec::new()),
             };
 
             let result = tokio::select! {
                 biased;
-                outdated = self.wait_until_outdated((&route, &location), &mut watches, &declined) => {
-                    outdated?;
+                restart_needed = self.wait_until_restart_needed((&topology, &location), &mut watches, &declined) => {
+                    restart_needed?;
                     continue;
                 }
-                result = self.attempt((&route, &location), cells) => result,
+                result = self.run_at_location((&topology, &location), cell_accesses) => result,
             };
 
             match (result, location) {
@@ -87,27 +88,31 @@ impl Supervisor {
         }
     }
 
-    fn route(&self) -> Result<JobRoute, TransferFailure> {
+    fn topology(&self) -> Result<JobTopology, TransferFailure> {
         let view = self.dispatcher.directory.local_view();
         let mut cells = Vec::new();
         for TransferAccess { cell: id, grant, .. } in &self.accesses {
-            let returned_nodes =
-                self.dispatcher.cells.reachable_written_off_nodes(id).map_err(transient_failure)?.filter(|_| {
-                    matches!(grant, TicketGrant::SendUnsent | TicketGrant::Export { .. } | TicketGrant::RepairDamaged)
+            let written_off_nodes =
+                self.dispatcher.cell_admin.reachable_written_off_nodes(id).map_err(transient_failure)?.filter(|_| {
+                    matches!(
+                        grant,
+                        TicketGrant::SendUnsentWrites | TicketGrant::Export { .. } | TicketGrant::RepairLostChunks
+                    )
                 });
 
             let record = read::cell(&view, id)
                 .map_err(transient_failure)?
-                .filter(|record| cell::should_run(&record.state) || returned_nodes.is_some());
+                .filter(|record| cell::should_run(&record.state) || written_off_nodes.is_some());
             let record =
                 record.ok_or_else(|| transient_failure("the cell has been removed or written off").in_cell(id))?;
-            let region = record.region_or(&self.dispatcher.site.default_region).to_owned();
+            let region = record.region_or(&self.dispatcher.control_plane_location.default_region).to_owned();
 
-            let addresses = if let TicketGrant::SendExpelled { node: expelled_node } = grant {
-                vec![self.dispatcher.cells.address_of(id, *expelled_node).map_err(transient_failure)?]
+            let addresses = if let TicketGrant::SendFromExpelledNode { node: expelled_node } = grant {
+                vec![self.dispatcher.cell_admin.admin_address_of(id, *expelled_node).map_err(transient_failure)?]
             } else {
-                let members = || self.dispatcher.cells.without_expelled(id, record.nodes).map_err(transient_failure);
-                returned_nodes.map_or_else(members, Ok)?.iter().map(|node| node.admin).collect()
+                let members =
+                    || self.dispatcher.cell_admin.without_expelled(id, record.nodes).map_err(transient_failure);
+                written_off_nodes.map_or_else(members, Ok)?.iter().map(|node| node.admin).collect()
             };
 
             cells.push((region, addresses));
@@ -119,56 +124,61 @@ impl Supervisor {
         let cell_regions = || cells.iter().map(|(region, _)| region.clone()).collect();
         let mut allowed_regions = recorded_regions.filter(|regions| !regions.is_empty()).unwrap_or_else(cell_regions);
         allowed_regions.dedup();
-        Ok(JobRoute { account: self.account, allowed_regions, cells })
+        Ok(JobTopology { account: self.account, allowed_regions, cells })
     }
 
     /// Issues a ticket for each cell of the job. Returns `None` if a cell's build does not support tickets, or the job
     /// must run on the built-in worker.
-    async fn issue_tickets(&self, route: &JobRoute) -> Result<Option<Vec<CellAccess>>, TransferFailure> {
+    async fn issue_tickets(&self, topology: &JobTopology) -> Result<Option<Vec<CellAccess>>, TransferFailure> {
         if self.is_built_in_only {
             return Ok(None);
         }
 
         let expires = self.dispatcher.env.clock.wall_time().plus(TICKET_LIFETIME);
-        let mut cells = Vec::new();
-        for (access, (_, nodes)) in self.accesses.iter().zip(&route.cells) {
-            let client = &self.dispatcher.cells;
+        let mut cell_accesses = Vec::new();
+        for (access, (_, nodes)) in self.accesses.iter().zip(&topology.cells) {
+            let cell_admin = &self.dispatcher.cell_admin;
             let ticket = match self.expelled_source() {
                 Some((cell, node, target_access)) if target_access == access => {
-                    Some(client.ticket_from_expelled(cell, node, target_access, expires).await?)
+                    Some(cell_admin.ticket_to_receive_expelled_writes(cell, node, target_access, expires).await?)
                 }
-                Some(_) | None => client.issue_ticket(access, expires).await.map_err(transient_failure)?,
+                Some(_) | None => cell_admin.issue_ticket(access, expires).await.map_err(transient_failure)?,
             };
 
             let Some(ticket) = ticket else { return Ok(None) };
-            cells.push(CellAccess { cell: access.cell.clone(), account: access.account, nodes: nodes.clone(), ticket });
+            cell_accesses.push(CellAccess {
+                cell: access.cell.clone(),
+                account: access.account,
+                nodes: nodes.clone(),
+                ticket,
+            });
         }
 
-        Ok(Some(cells))
+        Ok(Some(cell_accesses))
     }
 
     fn choose_location(
         &self,
-        route: &JobRoute,
+        topology: &JobTopology,
         watches: &Watches,
         declined: &DeclinedWorkers,
     ) -> Result<JobLocation, CodedFailure> {
-        let Dispatcher { site, directory, .. } = &self.dispatcher;
-        let state = watches.workers.borrow();
-        if let Some(worker) = site.choose(route, &state, declined) {
+        let Dispatcher { control_plane_location, directory, .. } = &self.dispatcher;
+        let connections = watches.workers.borrow();
+        if let Some(worker) = control_plane_location.choose_worker(topology, &connections, declined) {
             return Ok(JobLocation::Worker(worker));
         }
 
-        if !state.is_connect_period_over {
+        if !connections.is_reconnect_grace_over {
             for (name, record) in read::workers::all(&directory.local_view()).map_err(transient_failure)? {
-                let is_expected = record.down_since.is_none() && !state.workers.contains_key(&name);
-                if is_expected && site.allows(route, record.region.as_ref()) {
-                    return Ok(JobLocation::Pending);
+                let is_expected = record.down_since.is_none() && !connections.workers.contains_key(&name);
+                if is_expected && control_plane_location.allows_worker_region(topology, record.region.as_ref()) {
+                    return Ok(JobLocation::AwaitingWorker);
                 }
             }
         }
 
-        if site.allows_built_in(route) {
+        if control_plane_location.allows_built_in_worker(topology) {
             return Ok(JobLocation::BuiltIn);
         }
 
@@ -180,40 +190,42 @@ impl Supervisor {
                 code: TransferErrorCode::NoWorker,
                 failure: transient_failure(format!(
                     "{NO_WORKER_ERROR_PREFIX} ({}); start one there",
-                    route.allowed_regions.join(", ")
+                    topology.allowed_regions.join(", ")
                 )),
             },
         })
     }
 
     /// Waits until the job must be restarted, because its cells or the choice of worker have changed. Only long-running
-    /// background jobs (`runs_unattended`) move when a better worker appears. The others are short or would lose work,
-    /// so they stay on their worker while it is connected.
-    async fn wait_until_outdated(
+    /// background jobs (`runs_without_leader`) move when a better worker appears. The others are short or would lose
+    /// work, so they stay on their worker while it is connected.
+    async fn wait_until_restart_needed(
         &self,
-        (route, location): (&JobRoute, &JobLocation),
+        (topology, location): (&JobTopology, &JobLocation),
         watches: &mut Watches,
         declined: &DeclinedWorkers,
     ) -> Result<(), CodedFailure> {
         let is_pinned = !self.kind.runs_without_leader;
-        while self.route()? == *route {
-            let is_current = match location {
-                JobLocation::BuiltInUntilUpgraded => {
-                    is_pinned || !matches!(self.issue_tickets(route).await, Ok(Some(_)))
+        while self.topology()? == *topology {
+            let should_keep_location = match location {
+                JobLocation::BuiltInWithoutTickets => {
+                    is_pinned || !matches!(self.issue_tickets(topology).await, Ok(Some(_)))
                 }
                 JobLocation::Worker(assigned) if is_pinned => {
                     self.dispatcher.connections.get(&assigned.name).is_some_and(|current| current.id == assigned.id)
                 }
                 JobLocation::Worker(assigned) => {
-                    matches!(self.choose_location(route, watches, declined)?, JobLocation::Worker(best) if best.id == assigned.id)
+                    matches!(self.choose_location(topology, watches, declined)?, JobLocation::Worker(best) if best.id == assigned.id)
                 }
                 JobLocation::BuiltIn => {
-                    is_pinned || !matches!(self.choose_location(route, watches, declined)?, JobLocation::Worker(_))
+                    is_pinned || !matches!(self.choose_location(topology, watches, declined)?, JobLocation::Worker(_))
                 }
-                JobLocation::Pending => matches!(self.choose_location(route, watches, declined)?, JobLocation::Pending),
+                JobLocation::AwaitingWorker => {
+                    matches!(self.choose_location(topology, watches, declined)?, JobLocation::AwaitingWorker)
+                }
             };
 
-            if !is_current {
+            if !should_keep_location {
                 break;
             }
 
@@ -221,78 +233,88 @@ impl Supervisor {
                 biased;
                 () = watches.directory.changed() => {}
                 changed = watches.workers.changed() => changed.map_err(transient_failure)?,
-                () = sleep(TICKET_RETRY_PAUSE), if matches!(location, JobLocation::BuiltInUntilUpgraded) => {}
+                () = sleep(TICKET_RETRY_PAUSE), if matches!(location, JobLocation::BuiltInWithoutTickets) => {}
             }
         }
 
         Ok(())
     }
 
-    async fn attempt(
+    async fn run_at_location(
         &self,
-        (route, location): (&JobRoute, &JobLocation),
-        cells: Vec<CellAccess>,
+        (topology, location): (&JobTopology, &JobLocation),
+        cell_accesses: Vec<CellAccess>,
     ) -> Result<String, TaskError> {
-        let Dispatcher { env, window, bytes_per_second, .. } = &self.dispatcher;
+        let Dispatcher { env, in_flight_window, bytes_per_second, .. } = &self.dispatcher;
         let (sender, states) = watch::channel(None);
-        let task = self.task.clone();
+        let task = self.encoded_task.clone();
         match location {
-            JobLocation::Pending => std::future::pending().await,
+            JobLocation::AwaitingWorker => std::future::pending().await,
             JobLocation::Worker(worker) => {
-                self.count_job("process");
+                self.increment_job_metric("process");
                 let job = env.rng.u64();
                 let kind = self.kind.name.to_owned();
                 let _assignment = worker.assign(job, sender);
                 let sent_at = Some(env.clock.wall_time());
-                worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second, sent_at });
+                worker.send(JobOrder::Start {
+                    job,
+                    kind,
+                    task,
+                    cells: cell_accesses,
+                    bytes_per_second: *bytes_per_second,
+                    sent_at,
+                });
 
                 tokio::select! {
                     biased;
                     result = self.forward_reports(states) => result,
-                    never = self.renew_tickets(route, worker, job) => match never {},
+                    never = self.renew_tickets(topology, worker, job) => match never {},
                 }
             }
-            JobLocation::BuiltIn | JobLocation::BuiltInUntilUpgraded => {
-                self.count_job("built-in");
-                let links = self.built_in_links(location).await?;
+            JobLocation::BuiltIn | JobLocation::BuiltInWithoutTickets => {
+                self.increment_job_metric("built-in");
+                let cell_clients = self.built_in_cell_clients(location).await?;
                 let reporter: JobStateReporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
-                let throttle = Throttle::new(env.clock.clone(), *bytes_per_second, window);
-                let _task_guard = self.kind.spawn(task, links, throttle, env, reporter);
+                let throttle = Throttle::new(env.clock.clone(), *bytes_per_second, in_flight_window);
+                let _task_guard = self.kind.spawn(task, cell_clients, throttle, env, reporter);
                 self.forward_reports(states).await
             }
         }
     }
 
-    async fn built_in_links(&self, location: &JobLocation) -> Result<Vec<CellClient>, TransferFailure> {
+    async fn built_in_cell_clients(&self, location: &JobLocation) -> Result<Vec<CellClient>, TransferFailure> {
         if let Some((cell, node, target_access)) = self.expelled_source() {
-            return self.dispatcher.cells.clients_for_expelled_transfer(cell, node, target_access).await;
+            return self.dispatcher.cell_admin.clients_for_expelled_transfer(cell, node, target_access).await;
         }
 
-        let mut links = Vec::new();
+        let mut cell_clients = Vec::new();
         for TransferAccess { cell, account, peer_cell: peer, .. } in &self.accesses {
             // Decide once, from `location`, whether secrets are encrypted for the peer cell. A cell may finish its
-            // upgrade during this loop, and both links must use the same key.
+            // upgrade during this loop, and both clients must use the same key.
             let peer = peer.as_ref().filter(|_| matches!(location, JobLocation::BuiltIn));
-            let link = self.dispatcher.cells.transfer_client_for_peer(cell, *account, peer).await;
-            links.push(link.map_err(transient_failure)?);
+            let cell_client = self.dispatcher.cell_admin.transfer_client_for_peer(cell, *account, peer).await;
+            cell_clients.push(cell_client.map_err(transient_failure)?);
         }
 
-        Ok(links)
+        Ok(cell_clients)
     }
 
     /// Returns the cell and id of the expelled node that the job reads from, and the access to the cell that receives
     /// the node's writes.
     fn expelled_source(&self) -> Option<(&CellId, NodeId, &TransferAccess)> {
-        let [TransferAccess { cell, grant: TicketGrant::SendExpelled { node: expelled_node }, .. }, target_access] =
-            &self.accesses[..]
+        let [
+            TransferAccess { cell, grant: TicketGrant::SendFromExpelledNode { node: expelled_node }, .. },
+            target_access,
+        ] = &self.accesses[..]
         else {
             return None;
         };
         Some((cell, *expelled_node, target_access))
     }
 
-    fn count_job(&self, worker: &'static str) {
-        metrics::counter!("bulkhead_transfer_jobs_total", "kind" => self.kind.name, "worker" => worker).increment(1);
+    fn increment_job_metric(&self, worker_kind: &'static str) {
+        metrics::counter!("bulkhead_transfer_jobs_total", "kind" => self.kind.name, "worker" => worker_kind)
+            .increment(1);
     }
 
     async fn forward_reports(&self, mut states: watch::Receiver<Option<JobState>>) -> Result<String, TaskError> {
@@ -308,12 +330,12 @@ impl Supervisor {
         Err(transient_failure("the control plane is stopping").into())
     }
 
-    async fn renew_tickets(&self, route: &JobRoute, worker: &WorkerConnection, job: u64) -> Infallible {
+    async fn renew_tickets(&self, topology: &JobTopology, worker: &WorkerConnection, job: u64) -> Infallible {
         let mut pause = TICKET_RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;
             let unsupported = || transient_failure("a cell no longer supports tickets");
-            pause = match self.issue_tickets(route).await.and_then(|cells| cells.ok_or_else(unsupported)) {
+            pause = match self.issue_tickets(topology).await.and_then(|cells| cells.ok_or_else(unsupported)) {
                 Ok(cells) => {
                     worker.send(JobOrder::Renew { job, cells });
                     TICKET_RENEWAL_INTERVAL

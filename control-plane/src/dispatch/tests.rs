@@ -34,9 +34,9 @@ use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::{advance, timeout};
 
-const TOKEN: &str = "worker-worker-worker-worker-worker-worker";
+const WORKER_TOKEN: &str = "worker-worker-worker-worker-worker-worker";
 const TIMEOUT: Duration = Duration::from_secs(60);
-const KINDS: &[TaskKind] = &[TaskKind::for_task::<IdentifyWorker>()];
+const TASK_KINDS: &[TaskKind] = &[TaskKind::for_task::<IdentifyWorker>()];
 
 /// A task that reports its worker's wall clock, which the tests set to the worker's number, and never finishes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -44,8 +44,8 @@ struct IdentifyWorker;
 
 impl Task for IdentifyWorker {
     const KIND: &'static str = "locate";
-    const RUNS_UNATTENDED: bool = true;
-    const STORES_DATES: bool = WriteBackup::STORES_DATES;
+    const RUNS_WITHOUT_LEADER: bool = true;
+    const STORES_TIMESTAMPS: bool = WriteBackup::STORES_TIMESTAMPS;
     type Report = u64;
 
     fn run(self, task_context: TaskContext<u64>) -> BoxFuture<'static, Result<u64, TaskError>> {
@@ -58,57 +58,59 @@ fn loopback() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-fn poll_request(instance: u64, connection: Option<u64>) -> WorkerPoll {
+fn poll_request(instance_id: u64, connection_id: Option<u64>) -> WorkerPoll {
     WorkerPoll {
         region: None,
         admin: loopback(),
         build: "b".into(),
-        instance_id: instance,
-        connection_id: connection,
+        instance_id,
+        connection_id,
         received_order_count: 0,
     }
 }
 
 /// A fleet with cell `c1` in the control plane's region, and `c2` in `eu`.
-struct Fleet {
-    world: ControlPlaneFixture,
+struct TestFleet {
+    fixture: ControlPlaneFixture,
     api: SocketAddr,
 }
 
-impl Fleet {
+impl TestFleet {
     async fn start() -> Self {
-        let world = ControlPlaneFixture::start().await;
-        world.add_cell("c2", "eu", 100).await;
-        world.fake_cell.lock().public_key = Some(PublicKey([1; 32]));
+        let fixture = ControlPlaneFixture::start().await;
+        fixture.add_cell("c2", "eu", 100).await;
+        fixture.fake_cell.lock().public_key = Some(PublicKey([1; 32]));
 
-        let worker_file = world.dir.path().join("worker.token");
-        std::fs::write(&worker_file, TOKEN).expect("writable");
-        let tokens = ConfiguredTokens { worker_token_file: worker_file, ..testing::test_tokens(&world.cx.env) };
-        let routes = crate::server::build_api_router(world.cx.clone(), Arc::new(RoutingPublisher::new()), tokens);
+        let worker_token_file = fixture.temp_dir.path().join("worker.token");
+        std::fs::write(&worker_token_file, WORKER_TOKEN).expect("writable");
+        let tokens = ConfiguredTokens { worker_token_file, ..testing::test_tokens(&fixture.cx.env) };
+        let routes = crate::server::build_api_router(fixture.cx.clone(), Arc::new(RoutingPublisher::new()), tokens);
         let api =
-            serve(&world.cx.env, loopback(), ListenerOptions::new("api"), routes).await.expect("a free port").address;
-        Self { world, api }
+            serve(&fixture.cx.env, loopback(), ListenerOptions::new("api"), routes).await.expect("a free port").address;
+        Self { fixture, api }
     }
 
     async fn add_worker(&self, number: u64, region: &str, kinds: &'static [TaskKind]) {
         let env = Env::for_tests(number + 1);
         let name = format!("w{number}");
-        env.clock.set_wall_time(Timestamp(number));
+        env.clock.set_manual_time(Timestamp(number));
 
         let config = Config {
             name: name.clone(),
             region: Some(region.into()),
             admin: loopback(),
             control_plane: vec![self.api],
-            token_file: self.world.dir.path().join("worker.token"),
+            token_file: self.fixture.temp_dir.path().join("worker.token"),
             telemetry: Default::default(),
             tls: None,
             plain_http: false,
         };
 
-        Worker::start_with(kinds, config, env, Metrics::detached()).await.expect("a valid configuration");
+        Worker::start_with_task_kinds(kinds, config, env, Metrics::without_global_recorder())
+            .await
+            .expect("a valid configuration");
         let wait_for_connection = async {
-            while self.world.cx.dispatcher.connections.get(&name).is_none() {
+            while self.fixture.cx.dispatcher.connections.get(&name).is_none() {
                 tokio::task::yield_now().await;
             }
         };
@@ -121,23 +123,23 @@ impl Fleet {
         let access = |cell: &&str| TransferAccess {
             cell: cell.parse().expect("a label"),
             account,
-            grant: TicketGrant::ReadDamaged,
+            grant: TicketGrant::ReadChunksForRepair,
             peer_cell: None,
         };
-        self.world.cx.dispatcher.create_job(account, cells.iter().map(access).collect(), IdentifyWorker)
+        self.fixture.cx.dispatcher.create_job(account, cells.iter().map(access).collect(), IdentifyWorker)
     }
 
     fn built_in_worker_update(&self) -> Result<JobUpdate<u64>, TransferFailure> {
-        Ok(JobUpdate::Progress(self.world.cx.env.clock.wall_time().0))
+        Ok(JobUpdate::Progress(self.fixture.cx.env.clock.wall_time().0))
     }
 }
 
 #[tokio::test]
 async fn job_runs_in_allowed_region_and_prefers_target_region() {
-    let fleet = Fleet::start().await;
+    let fleet = TestFleet::start().await;
     let mut job = fleet.job(&["c1", "c2"]);
     assert_eq!(job.next_update().await, fleet.built_in_worker_update());
-    fleet.add_worker(1, "us-east-1", KINDS).await;
+    fleet.add_worker(1, "us-east-1", TASK_KINDS).await;
     assert_eq!(timeout(TIMEOUT, job.next_update()).await, Ok(Ok(JobUpdate::Progress(1))));
 
     let result = fleet.job(&["c2"]).next_update().await;
@@ -145,7 +147,7 @@ async fn job_runs_in_allowed_region_and_prefers_target_region() {
         matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("regions (eu)")),
         "{result:?}"
     );
-    fleet.add_worker(2, "eu", KINDS).await;
+    fleet.add_worker(2, "eu", TASK_KINDS).await;
     assert_eq!(fleet.job(&["c2", "c1"]).next_update().await, Ok(JobUpdate::Progress(1)));
     assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(2)));
     assert_eq!(fleet.job(&["c1"]).require_built_in_worker().next_update().await, fleet.built_in_worker_update());
@@ -153,8 +155,8 @@ async fn job_runs_in_allowed_region_and_prefers_target_region() {
 
 #[tokio::test]
 async fn declined_job_is_assigned_to_another_worker() {
-    let fleet = Fleet::start().await;
-    fleet.add_worker(1, "us-east-1", KINDS).await;
+    let fleet = TestFleet::start().await;
+    fleet.add_worker(1, "us-east-1", TASK_KINDS).await;
     fleet.add_worker(2, "eu", &[]).await;
     assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(1)));
     let result = fleet.job(&["c2"]).next_update().await;
@@ -165,22 +167,22 @@ async fn declined_job_is_assigned_to_another_worker() {
 }
 
 #[tokio::test]
-async fn worker_with_fast_clock_declines_jobs_that_store_dates() {
-    let fleet = Fleet::start().await;
-    let latest_allowed_ms = fleet.world.cx.env.clock.wall_time().plus(CLOCK_AHEAD_MAX).0;
-    fleet.add_worker(latest_allowed_ms + 1, "eu", KINDS).await;
+async fn worker_with_clock_ahead_declines_jobs_that_store_timestamps() {
+    let fleet = TestFleet::start().await;
+    let latest_allowed_ms = fleet.fixture.cx.env.clock.wall_time().plus(CLOCK_AHEAD_MAX).0;
+    fleet.add_worker(latest_allowed_ms + 1, "eu", TASK_KINDS).await;
     let result = fleet.job(&["c2"]).next_update().await;
     assert!(
         matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("clock is ahead")),
         "{result:?}"
     );
-    fleet.add_worker(latest_allowed_ms, "eu", KINDS).await;
+    fleet.add_worker(latest_allowed_ms, "eu", TASK_KINDS).await;
     assert_eq!(fleet.job(&["c2"]).next_update().await, Ok(JobUpdate::Progress(latest_allowed_ms)));
 }
 
 #[tokio::test]
 async fn worker_token_is_required_for_jobs_and_rejected_elsewhere() {
-    let fleet = Fleet::start().await;
+    let fleet = TestFleet::start().await;
     let rejection_status = async |token: &str, path: &str| {
         let client = Client::new(Some(&Token::new(token).expect("long enough")), None);
         let response: Result<serde_json::Value, _> =
@@ -194,13 +196,13 @@ async fn worker_token_is_required_for_jobs_and_rejected_elsewhere() {
         (MACHINE_TOKEN, &*poll_path),
         (ADMIN_TOKEN, &poll_path),
         (MACHINE_TOKEN, &report_path),
-        (TOKEN, "/v1/accounts"),
+        (WORKER_TOKEN, "/v1/accounts"),
     ] {
         assert_eq!(rejection_status(token, path).await, Some(401), "{path}");
     }
 
-    assert_eq!(rejection_status(TOKEN, &poll_path).await, None);
-    std::fs::write(fleet.world.dir.path().join("worker.token"), MACHINE_TOKEN).expect("writable");
+    assert_eq!(rejection_status(WORKER_TOKEN, &poll_path).await, None);
+    std::fs::write(fleet.fixture.temp_dir.path().join("worker.token"), MACHINE_TOKEN).expect("writable");
     assert_eq!(
         rejection_status(MACHINE_TOKEN, &poll_path).await,
         Some(401),
@@ -213,8 +215,8 @@ async fn restarted_worker_is_replaced_and_unreachable_worker_is_disconnected() {
     let env = Env::for_tests(1);
     let connections = WorkerConnections::new(env.clone());
     let started_at = env.clock.now();
-    let accept = |instance, connection| {
-        connections.accept_poll("w1", poll_request(instance, connection)).map(|worker| worker.id).ok()
+    let accept = |instance_id, connection_id| {
+        connections.accept_poll("w1", poll_request(instance_id, connection_id)).map(|worker| worker.id).ok()
     };
     let first = accept(1, None);
     let second = accept(2, None);

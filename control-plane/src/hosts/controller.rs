@@ -32,15 +32,21 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 /// The controller of hosts.
 pub struct HostController {
     cx: Context,
-    hosts: Arc<HostProvisioner>,
-    /// The version of the in-memory host index and the report change counter at the last pass that found nothing to do.
+    host_provisioner: Arc<HostProvisioner>,
+    /// The version of the in-memory host index, and the number of changes to the hosts' reports, at the last pass that
+    /// found nothing to do.
     idle_revision: Option<(u64, u64)>,
     worker_tracker: ChangeTracker,
 }
 
 impl HostController {
-    pub fn new(cx: Context, hosts: Arc<HostProvisioner>) -> Self {
-        Self { cx, hosts, idle_revision: None, worker_tracker: ChangeTracker::new(keys::META, keys::WORKER_PREFIX) }
+    pub fn new(cx: Context, host_provisioner: Arc<HostProvisioner>) -> Self {
+        Self {
+            cx,
+            host_provisioner,
+            idle_revision: None,
+            worker_tracker: ChangeTracker::new(keys::META, keys::WORKER_PREFIX),
+        }
     }
 }
 
@@ -50,21 +56,22 @@ impl Job for HostController {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.cx;
-        let hosts = &*self.hosts;
+        let host_provisioner = &*self.host_provisioner;
         // Wait until the local replica is up to date, so that the in-memory host index includes every committed change.
         drop(cx.directory.linearizable_view().await?);
 
-        let index = hosts.index()?;
-        let control_planes: Vec<_> = index.control_planes.iter().map(|host| hosts.with_report(host)).collect();
-        if let Err(error) = sync_membership(cx.directory.raft_replica(), &control_planes).await {
+        let host_index = host_provisioner.index()?;
+        let control_plane_hosts: Vec<_> =
+            host_index.control_plane_hosts.iter().map(|host| host_provisioner.with_report(host)).collect();
+        if let Err(error) = sync_membership(cx.directory.raft_replica(), &control_plane_hosts).await {
             tracing::info!(%error, "could not update the control plane's members to match its hosts yet");
         }
 
-        let revision = (index.version, hosts.reports.change_count());
+        let revision = (host_index.version, host_provisioner.reports.change_count());
         if self.worker_tracker.take_changed(&cx.directory) || self.idle_revision != Some(revision) {
             self.idle_revision = None;
-            let is_idle = advance_restart_permits(cx, hosts).await?;
-            remove_orphaned_workers(cx, hosts).await?;
+            let is_idle = advance_restart_permits(cx, host_provisioner).await?;
+            remove_orphaned_workers(cx, host_provisioner).await?;
             self.idle_revision = is_idle.then_some(revision);
         }
 
@@ -78,7 +85,7 @@ impl Controller for HostController {
 
 /// Removes the transfer workers of removed hosts once they are down. Removing one earlier is pointless, because a
 /// connected worker would be recorded again.
-async fn remove_orphaned_workers(cx: &Context, hosts: &HostProvisioner) -> Result<(), ProvisionError> {
+async fn remove_orphaned_workers(cx: &Context, host_provisioner: &HostProvisioner) -> Result<(), ProvisionError> {
     let view = cx.directory.local_view();
     let workers = read::workers::all(&view)?;
     let removed_hosts = read::hosts::removed_hosts(&view)?;
@@ -87,7 +94,7 @@ async fn remove_orphaned_workers(cx: &Context, hosts: &HostProvisioner) -> Resul
         let was_removed = removed_hosts
             .iter()
             .any(|(_, host)| worker.admin_address == SocketAddr::new(host.address, ports::WORKER_ADMIN));
-        if worker.down_since.is_some() && was_removed && hosts.worker_token(&name)?.is_none() {
+        if worker.down_since.is_some() && was_removed && host_provisioner.worker_token(&name)?.is_none() {
             cx.directory.propose(WorkerCommand::RemoveWorker { name }).await?;
         }
     }
@@ -97,21 +104,21 @@ async fn remove_orphaned_workers(cx: &Context, hosts: &HostProvisioner) -> Resul
 
 /// Advances the restart permit (the permission to stop a host's processes) of at most one host. Returns true if there
 /// is nothing to do until a record or a report changes.
-async fn advance_restart_permits(cx: &Context, hosts: &HostProvisioner) -> Result<bool, ProvisionError> {
+async fn advance_restart_permits(cx: &Context, host_provisioner: &HostProvisioner) -> Result<bool, ProvisionError> {
     let directory = &cx.directory;
     let view = directory.linearizable_view().await?;
-    let all_hosts = hosts.observed_hosts(&view)?;
+    let all_hosts = host_provisioner.observed_hosts(&view)?;
     let cells = read::cells(&view)?;
     let is_rollout_restarting = read::last_rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
-    hosts.forget_removed_nodes(&all_hosts).await?;
+    host_provisioner.delete_removed_node_entries(&all_hosts).await?;
 
-    let fleet = FleetState::new(&all_hosts, &cells, directory.raft_replica().status().members.len());
+    let fleet_state = FleetState::new(&all_hosts, &cells, directory.raft_replica().status().members.len());
     // Change only one host per pass, because the next decision depends on this change.
     let mut next_permit = None;
     let mut hosts_needed_for_data = Vec::new();
     for host in &all_hosts {
-        let PermitDecision::ChangeTo(to) = fleet.decide_permit(host) else { continue };
+        let PermitDecision::ChangeTo(to) = fleet_state.decide_permit(host) else { continue };
         let is_stopping = to.is_out_of_service() && !host.record.restart_permit.is_out_of_service();
         if is_stopping && let Some(cell) = cell_needing_host(cx, host, &cells).await {
             hosts_needed_for_data.push((host.name.clone(), cell));
@@ -121,16 +128,17 @@ async fn advance_restart_permits(cx: &Context, hosts: &HostProvisioner) -> Resul
         }
     }
 
-    *hosts.hosts_needed_for_data.lock() = hosts_needed_for_data;
+    *host_provisioner.hosts_with_needed_data.lock() = hosts_needed_for_data;
     if let Some((host, to)) = next_permit.filter(|(host, to)| {
         !is_rollout_restarting || host.record.restart_permit.is_out_of_service() || !to.is_out_of_service()
     }) {
         tracing::info!(host = %host.name, ?to, "a host's maintenance state is changing");
-        let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.restart_permit.clone(), to };
+        let command =
+            HostCommand::SetRestartPermit { name: host.name.clone(), from: host.record.restart_permit.clone(), to };
         directory.propose(command).await?;
     }
 
-    Ok(all_hosts.iter().all(|host| fleet.decide_permit(host) == PermitDecision::NoChange))
+    Ok(all_hosts.iter().all(|host| fleet_state.decide_permit(host) == PermitDecision::NoChange))
 }
 
 /// Returns whether the processes that must take over a host's work are ready. They are queried directly, because the
@@ -147,8 +155,8 @@ fn peer_addresses(host: &ObservedHost, all_hosts: &[ObservedHost]) -> Vec<Socket
     for other in all_hosts.iter().filter(|other| other.record.az != host.record.az) {
         let nodes_in_same_cells = other
             .record
-            .running_nodes()
-            .filter(|node| host.record.running_nodes().any(|own_node| own_node.cell == node.cell));
+            .nodes_desired_to_run()
+            .filter(|node| host.record.nodes_desired_to_run().any(|own_node| own_node.cell == node.cell));
 
         peer_addresses.extend(
             nodes_in_same_cells.filter(|node| is_process_ready(other, &node.name())).map(|node| node.node.admin),
@@ -170,11 +178,11 @@ fn peer_addresses(host: &ObservedHost, all_hosts: &[ObservedHost]) -> Vec<Socket
 /// that the host's whole AZ stops, because all hosts of one AZ can be drained at the same time.
 async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, Cell)]) -> Option<CellId> {
     for (id, cell) in cells {
-        if !host.record.running_nodes().any(|node| node.cell == *id && is_process_ready(host, &node.name())) {
+        if !host.record.nodes_desired_to_run().any(|node| node.cell == *id && is_process_ready(host, &node.name())) {
             continue;
         }
 
-        let scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()) {
+        let erasure_scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()) {
             Ok(erasure) => erasure.map(|erasure| erasure.scheme),
             Err(error) => {
                 tracing::warn!(cell = %id, %error, "cannot read the blueprint; asking the nodes for the scheme");
@@ -183,7 +191,7 @@ async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, 
         };
 
         match fetch_chunk_reports(&cx.cell_admin, id, &cell.nodes).await {
-            Ok(reports) if can_stop_az(scheme, &host.record.az, &reports) => continue,
+            Ok(reports) if can_stop_az(erasure_scheme, &host.record.az, &reports) => continue,
             Ok(_) => {}
             Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether data is missing"),
         }
@@ -196,21 +204,21 @@ async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, 
 
 /// Updates the control plane's Raft membership to match its hosts. New hosts join as learners first. The voters only
 /// change to a set of three, because two voters cannot tolerate a failure.
-async fn sync_membership(replica: &Replica, all_hosts: &[ObservedHost]) -> Result<(), MembershipError> {
+async fn sync_membership(replica: &Replica, control_plane_hosts: &[ObservedHost]) -> Result<(), MembershipError> {
     let desired: Vec<(&ObservedHost, NodeId)> =
-        all_hosts.iter().filter_map(|host| Some((host, host.record.control_plane_node_id?))).collect();
+        control_plane_hosts.iter().filter_map(|host| Some((host, host.record.control_plane_node_id?))).collect();
     let raft_status = replica.status();
     let desired_ids = desired.iter().map(|(_, node)| *node).collect::<Vec<_>>();
     let contains = |members: &[Member], node: NodeId| members.iter().any(|member| member.node == node);
-    let has_all_members = desired.len() == CONTROL_PLANE_NODE_COUNT;
+    let has_all_hosts = desired.len() == CONTROL_PLANE_NODE_COUNT;
     let remaining_voters: Vec<NodeId> =
         desired_ids.iter().copied().filter(|node| contains(&raft_status.members, *node)).collect();
     let has_removed_members =
         raft_status.members.iter().chain(&raft_status.learners).any(|member| !desired_ids.contains(&member.node));
 
     // Remove the member of a removed host first, because its successor may have the same address.
-    if has_all_members && has_removed_members && !remaining_voters.is_empty() {
-        return replica.set_voters(&remaining_voters).await;
+    if has_all_hosts && has_removed_members && !remaining_voters.is_empty() {
+        return replica.set_members(&remaining_voters).await;
     }
 
     for (host, node) in &desired {
@@ -226,12 +234,12 @@ async fn sync_membership(replica: &Replica, all_hosts: &[ObservedHost]) -> Resul
         }
     }
 
-    if has_all_members
+    if has_all_hosts
         && remaining_voters != desired_ids
         && desired.iter().all(|(host, _)| is_process_ready(host, CONTROL_PLANE_PROCESS))
     {
         tracing::info!(ids = ?desired_ids, "changing the control plane's voters");
-        replica.set_voters(&desired_ids).await?;
+        replica.set_members(&desired_ids).await?;
     }
 
     Ok(())
@@ -245,17 +253,17 @@ mod tests {
 
     #[tokio::test]
     async fn serving_host_is_needed_while_other_azs_are_missing_shards() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let mut host = serving_hosts().0.remove(0);
         let id: CellId = "c1".parse().expect("a label");
-        let mut cells = [(id.clone(), world.cell_record("c1"))];
-        let coded_blueprint = built_in("dev-coded").expect("built in");
-        std::fs::write(world.dir.path().join("dev-coded.toml"), coded_blueprint).expect("writable");
+        let mut cells = [(id.clone(), fixture.cell_record("c1"))];
+        let erasure_coded_blueprint = built_in("dev-coded").expect("built in");
+        std::fs::write(fixture.temp_dir.path().join("dev-coded.toml"), erasure_coded_blueprint).expect("writable");
         cells[0].1.blueprint = "dev-coded".into();
-        cells[0].1.blueprint_hash = Blueprint::parse(coded_blueprint).expect("valid").hash();
-        assert_eq!(cell_needing_host(&world.cx, &host, &cells).await, Some(id));
+        cells[0].1.blueprint_hash = Blueprint::parse(erasure_coded_blueprint).expect("valid").hash();
+        assert_eq!(cell_needing_host(&fixture.cx, &host, &cells).await, Some(id));
         host.report = None;
-        assert_eq!(cell_needing_host(&world.cx, &host, &cells).await, None, "the node is already down");
+        assert_eq!(cell_needing_host(&fixture.cx, &host, &cells).await, None, "the node is already down");
     }
 
     #[test]

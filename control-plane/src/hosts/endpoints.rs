@@ -5,7 +5,7 @@
 use crate::{directory::record::hosts::WorkerRole, http::endpoint::Endpoint};
 use bulkhead_hosting::protocol::{
     EnrolRequest, EnrolResponse, Host, HostReport, HostRoles, InviteResponse, JoinRequirements,
-    JoinRequirementsRequest, ReportResponse, ServerOrders, ServerReport,
+    JoinRequirementsRequest, ReportResponse, ServerDesiredState, ServerReport,
 };
 use bulkhead_model::Az;
 use schemars::JsonSchema;
@@ -29,12 +29,12 @@ pub const REPORT: Endpoint<HostReport, ReportResponse> =
     Endpoint::post_read_only("/v1/host/report", "Report a host's status and get its desired state.").hosts_only();
 pub const BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts_only();
-pub const SERVER_REPORT: Endpoint<ServerReport, ServerOrders> =
+pub const SUPERVISOR_REPORT: Endpoint<ServerReport, ServerDesiredState> =
     Endpoint::post_read_only("/v1/servers/report", "Report a supervisor's status and get the build to run.")
         .require_admin()
         .allow_machine_token()
         .allow_workers();
-pub const SERVER_BUILD: Endpoint<(), (), 1> =
+pub const SUPERVISOR_BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.")
         .require_admin()
         .allow_machine_token()

@@ -13,5 +13,5 @@ pub fn invitation(view: &dyn StateReader, digest: &str) -> Result<Option<Invitat
 
 /// Returns all invitations, each with the digest of its token.
 pub fn invitations(view: &dyn StateReader) -> Result<Vec<(String, Invitation)>, StoreError> {
-    scan_prefix(view, keys::INVITATIONS, |key_suffix| parse_text_id("an invitation", key_suffix))
+    scan_prefix(view, keys::INVITATION_PREFIX, |key_suffix| parse_text_id("an invitation", key_suffix))
 }

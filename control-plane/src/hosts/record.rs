@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 pub struct Invitation {
     pub az: Az,
     pub roles: HostRoles,
-    pub expires: Timestamp,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
     /// The token digest of the host that has used the invitation.
     pub used_by: Option<String>,
     pub worker: Option<WorkerRole>,

@@ -32,7 +32,7 @@ const REMOVED_HOST_CALLER: &str = "a removed host";
 
 /// The access requirements of an API call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Access {
+pub struct AccessRequirements {
     pub role: Role,
     /// Whether routers and cells may also make the call, with the machine token.
     pub allows_machine_token: bool,
@@ -49,7 +49,7 @@ pub struct Access {
     pub allows_anonymous: bool,
 }
 
-impl Access {
+impl AccessRequirements {
     /// Allows every operator.
     pub const READ: Self = Self {
         role: Role::ReadOnly,
@@ -85,10 +85,10 @@ impl Authenticator {
     /// fleets could otherwise claim each other's bucket names.
     fn check_fleet(&self, request_headers: &HeaderMap) -> Result<Option<FleetId>, HttpError> {
         let own_fleet = read::fleet(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
-        let claimed_fleet =
+        let caller_fleet =
             request_headers.get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
-        match (own_fleet.map(|own_fleet| own_fleet.id), claimed_fleet) {
-            (Some(own_fleet), Some(claimed_fleet)) if claimed_fleet != Some(own_fleet) => {
+        match (own_fleet.map(|own_fleet| own_fleet.id), caller_fleet) {
+            (Some(own_fleet), Some(caller_fleet)) if caller_fleet != Some(own_fleet) => {
                 Err(HttpError::other_fleet(own_fleet))
             }
             (own_fleet, _) => Ok(own_fleet),
@@ -97,13 +97,14 @@ impl Authenticator {
 
     /// Whether the request has the token of an operator, with any role.
     pub fn is_operator(&self, headers: &HeaderMap) -> bool {
-        self.authenticate(headers, Access::READ).is_ok()
+        self.authenticate(headers, AccessRequirements::READ).is_ok()
     }
 
     /// Issues a session in exchange for the request's permanent operator token.
     pub fn exchange_token(&self, headers: &HeaderMap) -> Result<CreatedSession, HttpError> {
-        let caller = self.authenticate(headers, Access { allows_sessions: false, ..Access::READ })?;
-        Ok(self.tokens.sessions.for_token(caller, &token_digest(bearer_token(headers)?.as_bytes())))
+        let caller =
+            self.authenticate(headers, AccessRequirements { allows_sessions: false, ..AccessRequirements::READ })?;
+        Ok(self.tokens.sessions.issue_for_api_token(caller, &token_digest(bearer_token(headers)?.as_bytes())))
     }
 
     /// Authenticates a host. A host's token starts with the host's name.
@@ -114,7 +115,7 @@ impl Authenticator {
         let (name, digest) = parsed.ok_or_else(HttpError::unauthorized)?;
         let view = self.directory.local_view();
         let name = match read::hosts::host(&view, &name)? {
-            Some(_) if read::is_admin_token_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
+            Some(_) if read::is_token_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
             Some(host) if auth::constant_time_eq(host.token_digest.as_bytes(), digest.as_bytes()) => {
                 format!("{HOST_CALLER_PREFIX}{name}")
             }
@@ -126,7 +127,7 @@ impl Authenticator {
         Ok(Caller { name, role: Role::ReadOnly })
     }
 
-    fn authenticate(&self, headers: &HeaderMap, access: Access) -> Result<Caller, HttpError> {
+    fn authenticate(&self, headers: &HeaderMap, access: AccessRequirements) -> Result<Caller, HttpError> {
         if access.is_hosts_only {
             return self.authenticate_host(headers);
         }
@@ -136,8 +137,7 @@ impl Authenticator {
         let is_machine = self.tokens.machine.is_presented_in(headers);
         let caller = |name: &str, role| Caller { name: name.to_owned(), role };
         if is_admin {
-            if read::is_admin_token_revoked(&self.directory.local_view(), &token_digest(self.tokens.admin.as_bytes()))?
-            {
+            if read::is_token_revoked(&self.directory.local_view(), &token_digest(self.tokens.admin.as_bytes()))? {
                 return Err(HttpError::forbidden(
                     "the first admin token is revoked; specify another with --token-file, or write a new token to the \
                      control plane's token_file and restart the control plane",
@@ -191,9 +191,10 @@ impl Authenticator {
         matched.ok_or_else(HttpError::unauthorized)
     }
 
-    fn authenticate_session(&self, token: &str, access: Access) -> Result<Caller, HttpError> {
+    fn authenticate_session(&self, token: &str, access: AccessRequirements) -> Result<Caller, HttpError> {
         let revocations = read::restrictions(&self.directory.local_view(), None)?;
-        let caller = self.tokens.sessions.authenticate(token, &revocations, |name| self.token_digest(name))?;
+        let caller =
+            self.tokens.sessions.authenticate(token, &revocations, |name| self.unrevoked_token_digest(name))?;
         if !access.allows_sessions {
             return Err(HttpError::forbidden(
                 "a session cannot create tokens or other sessions; use a permanent token",
@@ -203,11 +204,11 @@ impl Authenticator {
     }
 
     /// The digest of the token with this name, unless it is revoked.
-    fn token_digest(&self, name: &str) -> Result<Option<String>, HttpError> {
+    fn unrevoked_token_digest(&self, name: &str) -> Result<Option<String>, HttpError> {
         let view = self.directory.local_view();
         if name == INITIAL_TOKEN_NAME {
             let digest = token_digest(self.tokens.admin.as_bytes());
-            return Ok((!read::is_admin_token_revoked(&view, &digest)?).then_some(digest));
+            return Ok((!read::is_token_revoked(&view, &digest)?).then_some(digest));
         }
         Ok(read::token(&view, name)?.map(|record| record.digest))
     }
@@ -225,8 +226,8 @@ pub fn token_digest(token: &[u8]) -> String {
 
 /// Middleware that rejects callers without permission, runs the request on behalf of the caller, and executes a write
 /// with an idempotency key only once.
-pub async fn guard(
-    State((authenticator, access)): State<(Arc<Authenticator>, Access)>,
+pub async fn authorize_request(
+    State((authenticator, access)): State<(Arc<Authenticator>, AccessRequirements)>,
     request: Request,
     next: Next,
 ) -> Response {

@@ -1,17 +1,17 @@
 //! Typed definitions of API calls. The server registers a handler for each, the OpenAPI document describes them, and
 //! the CLI calls them.
 
-use super::access::Access;
+use super::access::AccessRequirements;
 use bulkhead_api::Role;
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{fmt::Display, marker::PhantomData};
 
-/// An API call whose request body is a `Q`, whose response is an `A`, and whose path has `IDS` parameters. The type
-/// `()` means that there is no JSON body.
-pub struct Endpoint<Q, A, const IDS: usize = 0> {
+/// An API call whose request body is a `Req`, whose response is a `Resp`, and whose path has `PARAM_COUNT` parameters.
+/// The type `()` means that there is no JSON body.
+pub struct Endpoint<Req, Resp, const PARAM_COUNT: usize = 0> {
     pub spec: EndpointSpec,
-    types: PhantomData<fn(Q) -> A>,
+    types: PhantomData<fn(Req) -> Resp>,
 }
 
 /// The parts of an [`Endpoint`] that do not depend on its types.
@@ -20,18 +20,18 @@ pub struct EndpointSpec {
     pub method: Method,
     pub path: &'static str,
     pub summary: &'static str,
-    pub access: Access,
+    pub access: AccessRequirements,
     /// The name and description of each query parameter.
     pub query: &'static [(&'static str, &'static str)],
     /// The HTTP status of a successful response.
     pub status: u16,
 }
 
-impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
+impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
     const fn new(method: Method, mutates: bool, path: &'static str, summary: &'static str) -> Self {
-        assert!(count_parameters(path) == IDS, "the path has another number of parameters than the type");
+        assert!(count_parameters(path) == PARAM_COUNT, "the number of parameters in the path must equal PARAM_COUNT");
         let role = if mutates { Role::Operator } else { Role::ReadOnly };
-        let access = Access { role, mutates, ..Access::READ };
+        let access = AccessRequirements { role, mutates, ..AccessRequirements::READ };
         Self { spec: EndpointSpec { method, path, summary, access, query: &[], status: 200 }, types: PhantomData }
     }
 
@@ -81,7 +81,7 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
     }
 
     /// Requires a permanent token.
-    pub const fn no_sessions(mut self) -> Self {
+    pub const fn require_permanent_token(mut self) -> Self {
         self.spec.access.allows_sessions = false;
         self
     }
@@ -92,30 +92,30 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
         self
     }
 
-    pub const fn with_query_params(mut self, with_query_params: &'static [(&'static str, &'static str)]) -> Self {
-        self.spec.query = with_query_params;
+    pub const fn with_query_params(mut self, query_params: &'static [(&'static str, &'static str)]) -> Self {
+        self.spec.query = query_params;
         self
     }
 
-    pub const fn with_status(mut self, with_status: u16) -> Self {
-        self.spec.status = with_status;
+    pub const fn with_status(mut self, status: u16) -> Self {
+        self.spec.status = status;
         self
     }
 
-    fn fill_path(self, ids: [&dyn Display; IDS]) -> Target<Q, A> {
+    fn fill_path(self, ids: [&dyn Display; PARAM_COUNT]) -> ResolvedEndpoint<Req, Resp> {
         let mut ids = ids.into_iter();
         let fill_segment = |part: &str| match part.starts_with('{').then(|| ids.next()).flatten() {
             Some(id) => percent_encode(id),
             None => part.to_owned(),
         };
         let path = self.spec.path.split('/').map(fill_segment).collect::<Vec<_>>().join("/");
-        Target { method: self.spec.method, path, types: PhantomData }
+        ResolvedEndpoint { method: self.spec.method, path, types: PhantomData }
     }
 }
 
 fn percent_encode(value: &dyn Display) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(&value.to_string(), RESERVED).to_string()
+    const ESCAPED_CHARS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(&value.to_string(), ESCAPED_CHARS).to_string()
 }
 
 const fn count_parameters(path: &str) -> usize {
@@ -128,39 +128,44 @@ const fn count_parameters(path: &str) -> usize {
     count
 }
 
-impl<Q, A> Endpoint<Q, A> {
-    pub fn without_ids(self) -> Target<Q, A> {
+impl<Req, Resp> Endpoint<Req, Resp> {
+    pub fn without_ids(self) -> ResolvedEndpoint<Req, Resp> {
         self.fill_path([])
     }
 }
 
-impl<Q, A> Endpoint<Q, A, 1> {
-    pub fn with_ids(self, id: &impl Display) -> Target<Q, A> {
+impl<Req, Resp> Endpoint<Req, Resp, 1> {
+    pub fn with_ids(self, id: &impl Display) -> ResolvedEndpoint<Req, Resp> {
         self.fill_path([id])
     }
 }
 
-impl<Q, A> Endpoint<Q, A, 2> {
-    pub fn with_ids(self, first: &impl Display, second: &impl Display) -> Target<Q, A> {
+impl<Req, Resp> Endpoint<Req, Resp, 2> {
+    pub fn with_ids(self, first: &impl Display, second: &impl Display) -> ResolvedEndpoint<Req, Resp> {
         self.fill_path([first, second])
     }
 }
 
-impl<Q, A> Endpoint<Q, A, 3> {
-    pub fn with_ids(self, first: &impl Display, second: &impl Display, third: &impl Display) -> Target<Q, A> {
+impl<Req, Resp> Endpoint<Req, Resp, 3> {
+    pub fn with_ids(
+        self,
+        first: &impl Display,
+        second: &impl Display,
+        third: &impl Display,
+    ) -> ResolvedEndpoint<Req, Resp> {
         self.fill_path([first, second, third])
     }
 }
 
 /// An [`Endpoint`] with its parameters filled in.
-pub struct Target<Q, A> {
+pub struct ResolvedEndpoint<Req, Resp> {
     pub method: Method,
     /// The path, including the query string.
     pub path: String,
-    types: PhantomData<fn(Q) -> A>,
+    types: PhantomData<fn(Req) -> Resp>,
 }
 
-impl<Q, A> Target<Q, A> {
+impl<Req, Resp> ResolvedEndpoint<Req, Resp> {
     /// Adds a query parameter if it has a value.
     #[must_use]
     pub fn with_query(mut self, name: &str, value: Option<impl Display>) -> Self {
@@ -174,12 +179,12 @@ impl<Q, A> Target<Q, A> {
     /// Adds the query parameters that have a value.
     #[must_use]
     pub fn with_queries(self, parameters: &[(&str, Option<String>)]) -> Self {
-        parameters.iter().fold(self, |target, (name, value)| target.with_query(name, value.as_ref()))
+        parameters.iter().fold(self, |resolved, (name, value)| resolved.with_query(name, value.as_ref()))
     }
 }
 
-impl<Q, A> From<Endpoint<Q, A>> for Target<Q, A> {
-    fn from(endpoint: Endpoint<Q, A>) -> Self {
+impl<Req, Resp> From<Endpoint<Req, Resp>> for ResolvedEndpoint<Req, Resp> {
+    fn from(endpoint: Endpoint<Req, Resp>) -> Self {
         endpoint.without_ids()
     }
 }
@@ -191,11 +196,11 @@ mod tests {
     #[test]
     fn ids_fill_path_in_order_and_values_are_percent_encoded() {
         const KEY: Endpoint<(), (), 2> = Endpoint::get("/v1/accounts/{account}/keys/{key}", "");
-        let target = KEY
+        let resolved = KEY
             .with_ids(&"team a/b", &7)
             .with_query("from", Some("14:05+01"))
             .with_query("to", None::<u8>)
             .with_query("by", Some(1));
-        assert_eq!(target.path, "/v1/accounts/team%20a%2Fb/keys/7?from=14%3A05%2B01&by=1");
+        assert_eq!(resolved.path, "/v1/accounts/team%20a%2Fb/keys/7?from=14%3A05%2B01&by=1");
     }
 }

@@ -12,7 +12,7 @@ use axum::{
 use bulkhead_model::{
     FleetId,
     account_limits::LimitError,
-    api::error::{ApiError, OTHER_FLEET, UNAVAILABLE},
+    api::error::{ApiError, OTHER_FLEET_CODE, UNAVAILABLE_CODE},
 };
 use http::StatusCode;
 
@@ -41,11 +41,11 @@ impl HttpError {
     }
 
     pub fn unauthorized() -> Self {
-        Self::unauthenticated("send a valid token as Authorization: Bearer <token>")
+        Self::unauthorized_with_reason("send a valid token as Authorization: Bearer <token>")
     }
 
     /// Like [`HttpError::unauthorized`], but with the reason that the credentials were rejected.
-    pub fn unauthenticated(message: impl ToString) -> Self {
+    pub fn unauthorized_with_reason(message: impl ToString) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 
@@ -73,7 +73,7 @@ impl HttpError {
     pub fn other_fleet(own_fleet: FleetId) -> Self {
         let message =
             format!("this control plane belongs to fleet {own_fleet}, but the caller belongs to another fleet");
-        Self::new(StatusCode::CONFLICT, OTHER_FLEET, message)
+        Self::new(StatusCode::CONFLICT, OTHER_FLEET_CODE, message)
     }
 
     /// The request is well-formed but cannot be accepted.
@@ -83,7 +83,7 @@ impl HttpError {
 
     /// The request was not executed and had no effect.
     pub fn unavailable(message: impl ToString) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE, message)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE_CODE, message)
     }
 
     /// The request may have been executed, or may be executed later. The caller must check the result.
@@ -152,7 +152,7 @@ impl From<Rejection> for HttpError {
         let (status, code) = match &rejection {
             Rejection::NoSuchAccount(_)
             | Rejection::NoSuchKey { .. }
-            | Rejection::KeyGone(_)
+            | Rejection::KeyDeleted(_)
             | Rejection::NoSuchCell(_)
             | Rejection::NoSuchOperation(_)
             | Rejection::NoSuchToken(_)
@@ -168,10 +168,10 @@ impl From<Rejection> for HttpError {
             | Rejection::KeyNotDeleting(_)
             | Rejection::CellExists { .. }
             | Rejection::InvalidCellTransition { .. }
-            | Rejection::CellAlreadyPlanned(_)
+            | Rejection::CellAddressesAlreadyAssigned(_)
             | Rejection::CellNotActive { .. }
-            | Rejection::ReplacementUnderWay { .. }
-            | Rejection::NoSuchReplacement { .. }
+            | Rejection::ReplacementInProgress { .. }
+            | Rejection::WrongReplacementStep { .. }
             | Rejection::CellStateChanged { .. }
             | Rejection::CellHasAccounts { .. }
             | Rejection::WrongCellState { .. }

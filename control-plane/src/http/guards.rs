@@ -7,14 +7,16 @@ impl Context {
     /// Fails while the directory may be behind the cells, or is on hold because a recovery is waiting for cells. Use it
     /// for calls that assign, move or delete something.
     pub async fn require_directory_not_on_hold(&self) -> Result<(), HttpError> {
-        self.require_trusted_directory().await?;
-        self.directory_trust.hold_reason(&self.directory)?.map_or(Ok(()), |reason| Err(HttpError::unavailable(reason)))
+        self.require_directory_verified().await?;
+        self.directory_verification
+            .hold_reason(&self.directory)?
+            .map_or(Ok(()), |reason| Err(HttpError::unavailable(reason)))
     }
 
     /// Fails until the directory has been compared with the cells, but succeeds while it is on hold. Use it for calls
     /// that must work while a recovery waits for a lost cell.
-    pub async fn require_trusted_directory(&self) -> Result<(), HttpError> {
-        match self.directory_trust.untrusted_reason_after_comparison(&self.directory, &self.env.clock).await? {
+    pub async fn require_directory_verified(&self) -> Result<(), HttpError> {
+        match self.directory_verification.unverified_reason_after_comparison(&self.directory, &self.env.clock).await? {
             None => Ok(()),
             Some(reason) => Err(HttpError::unavailable(reason)),
         }

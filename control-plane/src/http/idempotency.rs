@@ -1,8 +1,7 @@
 //! Idempotency keys: a write with a key is executed once, and retries get the same response.
 //!
 //! Responses are stored without secrets, so a caller that loses a new access key's secret must create another key.
-//! Responses that report no change or an unknown outcome are not stored, because every call is also safe to retry
-//! without a key.
+//! Conflicts and server errors are not stored, because every call is also safe to retry without a key.
 
 use super::error::HttpError;
 use crate::{
@@ -20,7 +19,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::api::control_plane::IDEMPOTENCY_KEY;
+use bulkhead_model::api::control_plane::IDEMPOTENCY_KEY_HEADER;
 use http::{HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
 
@@ -31,7 +30,7 @@ const SECRET_FIELDS: [&str; 2] = ["secret_access_key", "token"];
 
 /// Runs a write, unless the caller has run it before with the same key.
 pub async fn run_once(directory: &Directory, caller: &Caller, request: Request, next: Next) -> Response {
-    let Some(key) = request.headers().get(IDEMPOTENCY_KEY) else { return next.run(request).await };
+    let Some(key) = request.headers().get(IDEMPOTENCY_KEY_HEADER) else { return next.run(request).await };
     match run_with_key(directory, caller, key.clone(), request, next).await {
         Ok(response) => response,
         Err(failure) => failure.into_response(),
@@ -47,17 +46,18 @@ async fn run_with_key(
 ) -> Result<Response, HttpError> {
     let key = key.to_str().ok().filter(|key| (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&key.len()));
     let invalid_key_message =
-        format!("{IDEMPOTENCY_KEY} must be 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
+        format!("{IDEMPOTENCY_KEY_HEADER} must be 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
     let key = format!("{}/{}", caller.name, key.ok_or_else(|| HttpError::bad_request(invalid_key_message))?);
-    let (parts, content) = request.into_parts();
-    let content = body::to_bytes(content, BODY_BYTES_MAX).await.map_err(HttpError::bad_request)?;
+    let (parts, body_bytes) = request.into_parts();
+    let body_bytes = body::to_bytes(body_bytes, BODY_BYTES_MAX).await.map_err(HttpError::bad_request)?;
     let mut hash = Sha256::new();
-    for part in [parts.method.as_str().as_bytes(), parts.uri.to_string().as_bytes(), &content] {
+    for part in [parts.method.as_str().as_bytes(), parts.uri.to_string().as_bytes(), &body_bytes] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
 
-    let begin_command = Command::BeginIdempotent { key: key.clone(), request: hex::encode(hash.finalize()) };
+    let begin_command =
+        Command::BeginIdempotentRequest { key: key.clone(), request_digest: hex::encode(hash.finalize()) };
     match directory.propose(begin_command).await? {
         CommandResult::DuplicateRequest { response: Some(response) } => return replay_response(response),
         CommandResult::DuplicateRequest { response: None } => {
@@ -72,20 +72,21 @@ async fn run_with_key(
         | CommandResult::SettingChanged { .. } => {}
     }
 
-    let response = next.run(Request::from_parts(parts, Body::from(content))).await;
+    let response = next.run(Request::from_parts(parts, Body::from(body_bytes))).await;
     store_response(directory, key, response).await
 }
 
 async fn store_response(directory: &Directory, key: String, response: Response) -> Result<Response, HttpError> {
-    let (parts, content) = response.into_parts();
-    let content = body::to_bytes(content, usize::MAX).await.map_err(|error| HttpError::failed(error.to_string()))?;
+    let (parts, body_bytes) = response.into_parts();
+    let body_bytes =
+        body::to_bytes(body_bytes, usize::MAX).await.map_err(|error| HttpError::failed(error.to_string()))?;
     // Conflicts are not stored, because a retry must see the state at the time of the retry.
     let is_transient = parts.status.is_server_error() || parts.status == StatusCode::CONFLICT;
-    let should_store = !is_transient && content.len() <= IDEMPOTENT_RESPONSE_BYTES_MAX;
+    let should_store = !is_transient && body_bytes.len() <= IDEMPOTENT_RESPONSE_BYTES_MAX;
     let stored =
-        should_store.then(|| StoredResponse { status: parts.status.as_u16(), body: without_secrets(&content) });
+        should_store.then(|| StoredResponse { status: parts.status.as_u16(), body: without_secrets(&body_bytes) });
 
-    match directory.propose(Command::FinishIdempotent { key, response: stored }).await {
+    match directory.propose(Command::FinishIdempotentRequest { key, response: stored }).await {
         Ok(_) => {}
         // The request was executed, so its response is returned even if it could not be stored.
         Err(error @ (DirectoryError::Unavailable(_) | DirectoryError::OutcomeUnknown(_))) => {
@@ -94,7 +95,7 @@ async fn store_response(directory: &Directory, key: String, response: Response) 
         Err(error) => return Err(error.into()),
     }
 
-    Ok(Response::from_parts(parts, Body::from(content)))
+    Ok(Response::from_parts(parts, Body::from(body_bytes)))
 }
 
 fn replay_response(response: StoredResponse) -> Result<Response, HttpError> {

@@ -19,7 +19,9 @@ const ACCOUNTS_PREFIX: &str = "/v1/accounts/";
 pub fn resolve_account_in_uri(authenticator: &Authenticator, mut request: Request) -> Request {
     // Looking up a name reads all accounts, so only operators may trigger it.
     let find_if_operator = |name: &str| {
-        authenticator.is_operator(request.headers()).then(|| find(&authenticator.directory, name).ok()?)?
+        authenticator
+            .is_operator(request.headers())
+            .then(|| find_account_by_name_or_email(&authenticator.directory, name).ok()?)?
     };
     if let Some(uri) = rewrite_uri(request.uri(), find_if_operator) {
         *request.uri_mut() = uri;
@@ -63,11 +65,11 @@ fn rewrite_uri(uri: &Uri, find: impl Fn(&str) -> Option<AccountId>) -> Option<Ur
 
 /// Returns the account that a parameter identifies by id, email address or name.
 pub fn resolve_account(directory: &Directory, name: &str) -> Result<AccountId, HttpError> {
-    name.parse().or_else(|_| find(directory, name)?.ok_or_else(|| account_not_found(name)))
+    name.parse().or_else(|_| find_account_by_name_or_email(directory, name)?.ok_or_else(|| account_not_found(name)))
 }
 
 /// The account with this email address, or the only one with this name.
-pub fn find(directory: &Directory, name: &str) -> Result<Option<AccountId>, StoreError> {
+pub fn find_account_by_name_or_email(directory: &Directory, name: &str) -> Result<Option<AccountId>, StoreError> {
     let view = directory.local_view();
     if name.contains('@') {
         return read::account_id_by_email(&view, &normalize_email(name));

@@ -97,7 +97,7 @@ pub fn period_boundaries(
 
     boundaries.push(to);
     let to_timestamp =
-        |bound: OffsetDateTime| u64::try_from(bound.unix_timestamp()).map(|seconds| Timestamp(seconds * 1_000));
+        |boundary: OffsetDateTime| u64::try_from(boundary.unix_timestamp()).map(|seconds| Timestamp(seconds * 1_000));
     boundaries
         .into_iter()
         .map(to_timestamp)
@@ -154,7 +154,7 @@ mod tests {
     fn formatted_boundaries(from: &str, to: &str, granularity: Granularity) -> Result<Vec<String>, String> {
         let parse = |text: &str| (!text.is_empty()).then(|| parse_hour("from", text)).transpose();
         let boundaries = period_boundaries(parse(from)?, parse(to)?, granularity, NOW)?;
-        Ok(boundaries.iter().map(|bound| crate::directory::rules::cell::format_time(*bound)).collect())
+        Ok(boundaries.iter().map(|boundary| crate::directory::rules::cell::format_time(*boundary)).collect())
     }
 
     #[test]

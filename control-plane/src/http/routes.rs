@@ -19,10 +19,10 @@ use std::{any::TypeId, sync::Arc};
 type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
 
 /// A call with the schemas of its body and its response.
-pub struct CallDescription {
-    pub call: EndpointSpec,
-    pub body: Option<MakeSchema>,
-    pub response: Option<MakeSchema>,
+pub struct EndpointDescription {
+    pub spec: EndpointSpec,
+    pub request_schema: Option<MakeSchema>,
+    pub response_schema: Option<MakeSchema>,
 }
 
 fn schema<T: JsonSchema + 'static>() -> Option<MakeSchema> {
@@ -41,29 +41,34 @@ impl FromRef<Arc<Self>> for Context {
 pub struct Routes {
     router: Router<Arc<Context>>,
     authenticator: Arc<Authenticator>,
-    calls: Vec<CallDescription>,
+    descriptions: Vec<EndpointDescription>,
 }
 
 impl Routes {
     pub fn new(authenticator: Arc<Authenticator>) -> Self {
-        Self { router: Router::new(), authenticator, calls: Vec::new() }
+        Self { router: Router::new(), authenticator, descriptions: Vec::new() }
     }
 
     /// Adds a handler, wrapped in the middleware that authorises its caller.
-    pub fn add<Q: JsonSchema + 'static, A: JsonSchema + 'static, const IDS: usize, T: 'static>(
+    pub fn add<Req: JsonSchema + 'static, Resp: JsonSchema + 'static, const PARAM_COUNT: usize, T: 'static>(
         mut self,
-        Endpoint { spec: call, .. }: Endpoint<Q, A, IDS>,
+        Endpoint { spec, .. }: Endpoint<Req, Resp, PARAM_COUNT>,
         handler: impl Handler<T, Arc<Context>>,
     ) -> Self {
-        let filter = MethodFilter::try_from(call.method.clone()).expect("the API uses only ordinary methods");
-        let guard_state = (Arc::clone(&self.authenticator), call.access);
-        let route = on(filter, handler).route_layer(middleware::from_fn_with_state(guard_state, access::guard));
-        self.router = self.router.route(call.path, route);
-        self.calls.push(CallDescription { call, body: schema::<Q>(), response: schema::<A>() });
+        let filter = MethodFilter::try_from(spec.method.clone()).expect("the API uses only ordinary methods");
+        let authorization_state = (Arc::clone(&self.authenticator), spec.access);
+        let route = on(filter, handler)
+            .route_layer(middleware::from_fn_with_state(authorization_state, access::authorize_request));
+        self.router = self.router.route(spec.path, route);
+        self.descriptions.push(EndpointDescription {
+            spec,
+            request_schema: schema::<Req>(),
+            response_schema: schema::<Resp>(),
+        });
         self
     }
 
-    pub fn finish(self) -> (Router<Arc<Context>>, Vec<CallDescription>) {
-        (self.router, self.calls)
+    pub fn finish(self) -> (Router<Arc<Context>>, Vec<EndpointDescription>) {
+        (self.router, self.descriptions)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const HOSTS_MAX: usize = 16_384;
 /// The maximum number of stored invitations, whether used or not.
 pub const INVITATIONS_MAX: usize = 16_384;
-/// The same limits for commands of format 10, which every build must apply identically.
+/// The same limits for commands of directory format 10, which every build must apply identically.
 pub const HOSTS_MAX_V10: usize = 512;
 pub const INVITATIONS_MAX_V10: usize = 1_024;
 pub const INVITATION_SECONDS_MAX: u64 = 60 * 60;
@@ -18,19 +18,20 @@ pub const ENROLMENT_CONNECTIONS_MAX: usize = 256;
 pub const ENROLMENT_CONNECTIONS_PER_SOURCE_MAX: usize = 8;
 pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 
-/// How long a host's certificate is valid. It is renewed when [`CERTIFICATE_RENEWAL_MARGIN`] remains, so a fleet may be
-/// switched off for that long.
-pub const CERTIFICATE_VALIDITY_DAYS: u32 = 365;
-pub const CERTIFICATE_RENEWAL_MARGIN: Duration = Duration::from_secs(275 * 24 * 60 * 60);
+/// How long a host's TLS certificate is valid. It is renewed when [`TLS_CERTIFICATE_RENEWAL_MARGIN`] remains, so a
+/// fleet can be switched off for that long without its certificates expiring.
+pub const TLS_CERTIFICATE_VALIDITY_DAYS: u32 = 365;
+pub const TLS_CERTIFICATE_RENEWAL_MARGIN: Duration = Duration::from_secs(275 * 24 * 60 * 60);
 
-/// How often the control plane checks whether a host's orders have changed while it holds that host's long poll.
-pub const ORDERS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the control plane checks whether a host's orders (the processes and builds that it should run) have
+/// changed while that host's long poll is waiting.
+pub const DESIRED_STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A control plane node that has run for this long has received a report from every host, because hosts retried while
 /// it was down.
 pub const REPORT_GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// A host that has not reported for this long is considered unreachable.
-pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(16);
+pub const HOST_UNREACHABLE_AFTER: Duration = Duration::from_secs(16);
 const _: () = assert!(
-    UNREACHABLE_AFTER.as_secs()
+    HOST_UNREACHABLE_AFTER.as_secs()
         > HEARTBEAT_INTERVAL.as_secs() + 2 * CALL_TIMEOUT.as_secs() + REPORT_RETRY_PAUSE.as_secs()
 );

@@ -4,8 +4,8 @@ use bulkhead_oidc::limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT};
 use std::time::Duration;
 
 /// Default and maximum lifetime of a session.
-pub const SESSION_LIFETIME_MINUTES: u64 = 8 * 60;
-pub const SESSION_MINUTES_MAX: u64 = 24 * 60;
+pub const DEFAULT_SESSION_MINUTES: u64 = 8 * 60;
+pub const SESSION_LIFETIME_MINUTES_MAX: u64 = 24 * 60;
 /// The maximum number of groups that a session records as the reason for its role.
 pub const SESSION_GROUPS_MAX: usize = 8;
 /// Size of the claim that names a person. OpenID Connect sets the same limit for `sub`.

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-/// The fleet-wide limit in the command `AddStandby`, which is used until the directory has format 12. It must never
-/// change.
+/// The fleet-wide limit on standbys that the command `AddStandby` enforces. That command is used before directory
+/// format 12. The limit must never change.
 pub const STANDBYS_MAX_V11: usize = 4_096;
-/// Standbys of a fleet, and of one account. The leader keeps a job for each, and lists all of them in one response.
+/// The maximum number of standbys in a fleet, and of one account. The leader keeps a job for each, and lists all of
+/// them in one response.
 pub const STANDBYS_MAX: usize = 65_536;
 pub const STANDBYS_PER_ACCOUNT_MAX: usize = 2;
 /// A standby is regularly compared with its account. These are the number of comparison results that one directory
 /// command records, and the pause during which more results are collected.
-pub const COMPARISONS_PER_COMMAND: usize = 512;
-pub const COMPARISONS_PAUSE: Duration = Duration::from_secs(1);
+pub const SYNC_POINTS_PER_COMMAND: usize = 512;
+pub const SYNC_POINT_BATCH_PAUSE: Duration = Duration::from_secs(1);
 /// A standby's job is restarted if its report of a comparison appears older than this when it arrives.
-pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
+pub const COMPARISON_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// `health` reports a standby that has not been in sync for this long.
 pub const OUT_OF_SYNC_AFTER: Duration = Duration::from_secs(5 * 60);
 /// The number of pages of unsent changes that the directory keeps for one failover. Further changes are only counted.
@@ -25,8 +26,9 @@ pub const UNSENT_PAGE_COPY_ATTEMPTS: usize = 2;
 pub const UNSENT_COPY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The maximum number of abandoned versions that a response lists.
 pub const ABANDONED_VERSIONS_LISTED_MAX: usize = 10_000;
-/// Accounts that the CLI fails over concurrently, and standbys whose lag one request queries concurrently.
-pub const CONCURRENT_ACCOUNTS: usize = 32;
+/// The number of accounts that the CLI fails over concurrently, and the number of standbys whose lag one request
+/// queries concurrently.
+pub const CONCURRENT_ACCOUNT_REQUESTS: usize = 32;
 /// How long a listing of standbys waits for their lag values.
 pub const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Without `--force`, a failover that would leave unsent changes behind is allowed only if the account's cell has been
@@ -39,9 +41,10 @@ pub const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub const REGIONS_MAX: usize = 16;
 
 /// Accounts with stalled replication that `health` lists. The others are only counted.
-pub const STALLS_LISTED_MAX: usize = 10;
-/// The number of characters of a stalled account's error that the directory stores.
-pub const STALL_REASON_CHARS_MAX: usize = 500;
+pub const STALLED_ACCOUNTS_LISTED_MAX: usize = 10;
+/// The number of characters of an error message that the directory stores, for example for an account whose replication
+/// has stalled.
+pub const STORED_ERROR_CHARS_MAX: usize = 500;
 /// The number of epochs that a failover skips while a recovered directory waits for cells. The directory may not know
 /// the account's latest epoch, so this exceeds the number that an account can have used since the directory's snapshot
 /// was taken.
@@ -50,7 +53,7 @@ pub const EPOCHS_SKIPPED_ON_HOLD: u64 = 1_000_000;
 /// How often the nodes of a written-off cell are polled to see whether they have come back.
 pub const WRITTEN_OFF_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a finished move waits for a standby to read the rest of the source cell's change feed.
-pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+pub const STANDBY_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host that still has a node of a written-off cell after this long was probably disconnected during the write-off,
 /// so its node may hold unsaved writes.
 pub const WRITTEN_OFF_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,13 +4,15 @@ use crate::{
     accounts::record::SoftDeletion,
     acme::{command::AcmeCommand, record::AcmeRecord},
     directory::{
-        command::{CommandEnvelope, CommandOutcome, DisasterCommand, hosts::HostCommand, workers::WorkerCommand},
+        command::{
+            CommandEnvelope, CommandOutcome, DisasterRecoveryCommand, hosts::HostCommand, workers::WorkerCommand,
+        },
         format::{Record, decode, encode},
         record::{
             AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
             DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
             TokenRecord,
-            backups::{BackupPlan, RestoreRecord},
+            backups::{BackupConfig, RestoreRecord},
             deleted_or_lost::WrittenOffAccount,
             fleet::FleetRecord,
             generation::VersionGeneration,
@@ -40,8 +42,8 @@ pub fn directory_records(input: &[u8]) {
     try_each! { input:
         Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters, SoftDeletion, EmailOwner, CommandEnvelope, FleetRecord, VersionGeneration, IdempotencyKey, IdempotentRequest, AccessKeyRecord,
         DirectoryMeta, OperationRecord, CommandOutcome, SettingRecord, RoutingChangeRecord, SettingsVersion, TokenRecord, WrittenOffAccount, MoveRecord, CopyRecord, Drain,
-        HostRecord, Invitation, RemovedHost, BuildRollout, BuildProofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentChangePage,
-        CommandEnvelope<MoveCommand>, CommandEnvelope<HostCommand>, CommandEnvelope<RolloutCommand>, CommandEnvelope<StandbyCommand>, CommandEnvelope<BackupCommand>, CommandEnvelope<DisasterCommand>,
+        HostRecord, Invitation, RemovedHost, BuildRollout, BuildProofs, BackupConfig, BackupRecord, RestoreRecord, FailoverRecord, UnsentChangePage,
+        CommandEnvelope<MoveCommand>, CommandEnvelope<HostCommand>, CommandEnvelope<RolloutCommand>, CommandEnvelope<StandbyCommand>, CommandEnvelope<BackupCommand>, CommandEnvelope<DisasterRecoveryCommand>,
         AcmeRecord, CommandEnvelope<AcmeCommand>, WorkerRecord, StalledReplication, CommandEnvelope<WorkerCommand>,
     }
 }

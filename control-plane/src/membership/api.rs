@@ -26,7 +26,7 @@ use bulkhead_model::{
 use bulkhead_service::build;
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, get_status).add(endpoints::JOBS, jobs)
+    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, get_status).add(endpoints::JOBS, list_jobs)
 }
 
 pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStatus> {
@@ -35,8 +35,9 @@ pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStat
     let replica = cx.directory.raft_replica();
     let raft_status = replica.status();
 
-    // Omit the counts if this node has no data or cannot reach a majority, because they could be zero or too low.
-    let unknown_reason = if raft_status.is_wiped {
+    // Omit the counts of accounts, buckets and cells if this node has no data or cannot reach a majority, because they
+    // could be zero or too low.
+    let unavailable_reason = if raft_status.must_be_replaced {
         Some(format!("node {} has lost its data; run `bulkhead control-plane replace-node {}`", cx.node_id, cx.node_id))
     } else if raft_status.members.is_empty() {
         Some("this node has no directory yet".to_owned())
@@ -44,13 +45,13 @@ pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStat
         replica.describe_quorum_wait().map(|condition| format!("this node is waiting for {condition}"))
     };
 
-    let if_known = |count: u64| unknown_reason.is_none().then_some(count);
+    let if_known = |count: u64| unavailable_reason.is_none().then_some(count);
     let cells = read::cells(&view)?;
     let running_cells =
         cells.iter().filter(|(_, cell)| cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state));
     let nodes = running_cells.flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
     let nodes = nodes.map(|(cell, node)| FleetProcess::Node { cell, node });
-    let control_plane = raft_status.members.iter().map(|member| FleetProcess::ControlPlane { node: member.node });
+    let control_plane_nodes = raft_status.members.iter().map(|member| FleetProcess::ControlPlane { node: member.node });
 
     Ok(Json(ControlPlaneStatus {
         build: build::current_build().into(),
@@ -61,9 +62,9 @@ pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStat
         buckets: if_known(meta.bucket_count),
         cells: if_known(meta.cell_count),
         routing_version: if_known(meta.routing_version),
-        certification_waived: cx.certifier.has_waivers(),
-        unavailable_reason: unknown_reason,
-        tls: cx.tls_expiry_tracker.status(&nodes.chain(control_plane).collect()),
+        certification_waived: cx.certificate_verifier.has_waivers(),
+        unavailable_reason,
+        tls: cx.process_reports.tls_status(&nodes.chain(control_plane_nodes).collect()),
         undelete_days: cx.undelete_window_days,
     }))
 }
@@ -86,7 +87,7 @@ pub async fn replace_node(
         return Err(HttpError::conflict(format!("node {old} is the control plane's leader, so it is not lost")));
     }
 
-    let to_failure = |error: bulkhead_raft_store::MembershipError| HttpError::unavailable(error);
+    let to_http_error = |error: bulkhead_raft_store::MembershipError| HttpError::unavailable(error);
     let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
     let remaining_voters: Vec<NodeId> =
         voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
@@ -99,16 +100,16 @@ pub async fn replace_node(
 
     if voters.contains(&old) {
         // Remove the old node first, because the new one may have the same address.
-        replica.set_voters(&remaining_voters).await.map_err(to_failure)?;
+        replica.set_members(&remaining_voters).await.map_err(to_http_error)?;
     } else if !is_retry {
         return Err(HttpError::not_found(format!("the control plane has no node {old}")));
     }
 
-    replica.add_learner(&new).await.map_err(to_failure)?;
-    replica.set_voters(&[remaining_voters, vec![new.node]].concat()).await.map_err(to_failure)?;
+    replica.add_learner(&new).await.map_err(to_http_error)?;
+    replica.set_members(&[remaining_voters, vec![new.node]].concat()).await.map_err(to_http_error)?;
     get_status(State(cx)).await
 }
 
-async fn jobs(State(cx): State<Context>) -> Json<NodeJobs> {
+async fn list_jobs(State(cx): State<Context>) -> Json<NodeJobs> {
     Json(NodeJobs { node: cx.node_id, now: cx.env.clock.wall_time(), jobs: cx.job_runner.list(), queues: None })
 }

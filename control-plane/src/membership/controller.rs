@@ -7,9 +7,9 @@ use bulkhead_raft_store::Replica;
 use bulkhead_service::jobs::Job;
 use std::{path::PathBuf, time::Duration};
 
-/// Forms the Raft group, or waits until another node has formed it. Then removes this node's permission to start a new
-/// fleet, so that the node does not start another one if it loses its directory.
-pub struct FormGroup {
+/// Forms the Raft group, or waits until another node has formed it. Then clears the saved `--new-fleet` bootstrap mode,
+/// so that this node does not start another fleet if it loses its directory.
+pub struct FormGroupJob {
     replica: Replica,
     /// The members, if this node forms the group.
     voters: Option<Vec<Member>>,
@@ -17,15 +17,15 @@ pub struct FormGroup {
     is_finished: bool,
 }
 
-impl FormGroup {
+impl FormGroupJob {
     pub fn new(replica: Replica, voters: Option<Vec<Member>>, data_dir: PathBuf) -> Self {
         Self { replica, voters, data_dir, is_finished: false }
     }
 }
 
-impl Job for FormGroup {
+impl Job for FormGroupJob {
     const NAME: &'static str = "form group";
-    const RETRY_MAX: Duration = RECONCILE_INTERVAL;
+    const RETRY_DELAY_MAX: Duration = RECONCILE_INTERVAL;
     type Error = anyhow::Error;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {

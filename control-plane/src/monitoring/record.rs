@@ -1,12 +1,12 @@
-//! The results of a cell's probes (synthetic requests), as the directory stores them. A breach is a run of consecutive
-//! rounds with failed or slow probes.
+//! The results of a cell's probes (synthetic requests), as the directory stores them. A breach is a sequence of
+//! consecutive rounds with failed or slow probes.
 
 use crate::{
     directory::{
         command::probes::{ProbeCounts, ProbeResults},
         format::V8,
     },
-    limits::{PROBE_FAILURE_REPORT_AFTER, PROBE_RESULT_AGE_MAX, SLO_BREACHES_MAX, SLO_DAYS},
+    limits::{PROBE_FAILURE_REPORT_AFTER, PROBE_RESULT_AGE_MAX, SLO_BREACHES_MAX, SLO_WINDOW_DAYS},
 };
 use bulkhead_api::slo::{CellSlo, ErrorBudget, SloBreach};
 use bulkhead_model::{CellId, Timestamp, certification::Slo, error_text::ProblemSubject};
@@ -21,7 +21,8 @@ pub struct ProbeHistory {
     #[serde(rename = "at")]
     pub recorded_at: Timestamp,
     /// The counts of each day, keyed by days since 1970.
-    pub days: BTreeMap<u64, ProbeCounts>,
+    #[serde(rename = "days")]
+    pub counts_by_day: BTreeMap<u64, ProbeCounts>,
     pub breaches: Vec<SloBreach>,
     /// The time since which every round has had a failure.
     #[serde(rename = "failing")]
@@ -30,42 +31,44 @@ pub struct ProbeHistory {
 
 impl ProbeHistory {
     pub fn add(&mut self, now: Timestamp, ProbeResults { counts, symptom, cause }: ProbeResults) {
-        let day = self.days.entry(now.0 / DAY_MS).or_default();
+        let day = self.counts_by_day.entry(now.0 / DAY_MS).or_default();
         *day = day.plus(counts);
-        let is_fresh = now <= self.recorded_at.plus(PROBE_RESULT_AGE_MAX);
-        let open_breach = self.breaches.last_mut().filter(|last| last.to == self.recorded_at && is_fresh);
+        let is_last_result_recent = now <= self.recorded_at.plus(PROBE_RESULT_AGE_MAX);
+        let ongoing_breach =
+            self.breaches.last_mut().filter(|last| last.to == self.recorded_at && is_last_result_recent);
         let ProbeCounts { failed, slow, .. } = counts;
 
-        // A symptom without failed or slow requests also counts as a failure. It comes from the extra probe of a router
-        // that was already failing, whose requests are not counted.
+        // A result that has a `symptom` (the description of an error) but no failed or slow requests also counts as a
+        // failure. It comes from the extra probe of a router that was already failing, whose requests are not counted.
         let is_failing = failed > 0 || (symptom.is_some() && slow == 0);
-        match (symptom, open_breach) {
+        match (symptom, ongoing_breach) {
             (None, _) => {}
             (Some(symptom), None) => self.breaches.push(SloBreach { from: now, to: now, failed, slow, symptom, cause }),
-            (Some(symptom), Some(open_breach)) => {
-                if failed > 0 && open_breach.failed == 0 {
-                    open_breach.symptom = symptom;
+            (Some(symptom), Some(ongoing_breach)) => {
+                if failed > 0 && ongoing_breach.failed == 0 {
+                    ongoing_breach.symptom = symptom;
                 }
 
-                open_breach.to = now;
-                open_breach.failed += failed;
-                open_breach.slow += slow;
+                ongoing_breach.to = now;
+                ongoing_breach.failed += failed;
+                ongoing_breach.slow += slow;
 
                 // A cause that concerns the whole cell replaces the node or router problem that was recorded first.
                 let concerns_cell =
                     matches!(cause.as_deref().map(ProblemSubject::from_text), Some(ProblemSubject::Cell(_)));
-                open_breach.cause = open_breach.cause.take().filter(|_| !concerns_cell).or(cause);
+                ongoing_breach.cause = ongoing_breach.cause.take().filter(|_| !concerns_cell).or(cause);
             }
         }
 
-        self.failing_since = is_failing.then(|| self.failing_since.filter(|_| is_fresh).unwrap_or(now));
+        self.failing_since = is_failing.then(|| self.failing_since.filter(|_| is_last_result_recent).unwrap_or(now));
         self.recorded_at = now;
-        self.prune(window_start(now));
+        self.prune(slo_window_start(now));
     }
 
-    /// Removes the results before `cutoff`, and the smallest finished breach if there are too many.
+    /// Removes the results before `cutoff`. If there are too many breaches, also removes the finished breach with the
+    /// fewest failed requests.
     fn prune(&mut self, cutoff: Timestamp) {
-        self.days.retain(|day, _| day * DAY_MS >= cutoff.0);
+        self.counts_by_day.retain(|day, _| day * DAY_MS >= cutoff.0);
         self.breaches.retain(|breach| breach.to >= cutoff);
         if self.breaches.len() > SLO_BREACHES_MAX {
             let smallest =
@@ -82,27 +85,27 @@ impl ProbeHistory {
     }
 
     pub fn into_slo_report(mut self, cell: CellId, objectives: &Slo, now: Timestamp) -> CellSlo {
-        self.prune(window_start(now));
+        self.prune(slo_window_start(now));
         let ProbeCounts { requests, failed, slow } =
-            self.days.into_values().fold(ProbeCounts::default(), ProbeCounts::plus);
+            self.counts_by_day.into_values().fold(ProbeCounts::default(), ProbeCounts::plus);
         CellSlo {
             cell,
             probed_at: (requests > 0).then_some(self.recorded_at),
             availability: ErrorBudget::new(objectives.failures_per_million_max(), requests, failed),
-            latency: ErrorBudget::new(SLOW_PER_MILLION, requests.saturating_sub(failed), slow),
+            latency: ErrorBudget::new(SLOW_PER_MILLION_MAX, requests.saturating_sub(failed), slow),
             breaches: self.breaches,
         }
     }
 }
 
 /// Returns the midnight at which the window of the error budgets starts.
-pub fn window_start(now: Timestamp) -> Timestamp {
-    Timestamp((now.0 / DAY_MS).saturating_sub(SLO_DAYS - 1) * DAY_MS)
+pub fn slo_window_start(now: Timestamp) -> Timestamp {
+    Timestamp((now.0 / DAY_MS).saturating_sub(SLO_WINDOW_DAYS - 1) * DAY_MS)
 }
 
 pub const DAY_MS: u64 = 24 * 3_600_000;
 
 /// The allowed share of slow requests. Latency objectives apply to the 99th percentile.
-const SLOW_PER_MILLION: u64 = 10_000;
+const SLOW_PER_MILLION_MAX: u64 = 10_000;
 
 records! { V8; ProbeHistory => "results of probes"; }

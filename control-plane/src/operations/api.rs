@@ -13,7 +13,7 @@ use crate::{
         extract::PathId,
         routes::Routes,
     },
-    limits::AUDIT_ENTRIES_PER_RESPONSE,
+    limits::HISTORY_ENTRIES_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::Operation;
@@ -27,7 +27,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<Operation>> {
-    let operations = read::recent_operations(&cx.directory.linearizable_view().await?, AUDIT_ENTRIES_PER_RESPONSE)?;
+    let operations = read::recent_operations(&cx.directory.linearizable_view().await?, HISTORY_ENTRIES_PER_RESPONSE)?;
     Ok(Json(operations.into_iter().map(|(id, record)| to_api_operation(id, record)).collect()))
 }
 

@@ -1,4 +1,4 @@
-//! Long-running operations, which other modules start and operators follow.
+//! Long-running operations, which other modules start and whose progress operators can query.
 
 pub mod api;
 pub mod endpoints;

@@ -17,34 +17,38 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 
-/// Reserves the id, email address, key and capacity for a new account in the candidate with the most headroom, and
+/// Reserves the id, email address, key and capacity for a new account in the candidate cell with the most headroom, and
 /// records why that cell was chosen. `default_quotas` has one quota for each candidate, which supplies the values that
-/// the account's own quota leaves unset. Commands from before version 7 have no `reserved`; for them, the limits and
-/// the quota are reserved.
+/// the account's own quota leaves unset. `reserved` is `None` for commands from before version 7 of the directory's
+/// format; for them, capacity equal to the account's limits and quota is reserved.
 pub fn place_account(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     command: PlaceAccount,
     default_quotas: &[Quota],
     reserved: Option<ResourceAmounts>,
 ) -> ApplyResult {
     let normalized_email = account::normalize_email(&command.email);
-    check_unused(set, &normalized_email, command.account, &command.key)?;
-    // Commands from format 7 on have `reserved`, and their regions are not checked here. The proposer has already done
-    // so, because only it knows the region of a cell that was created in format 1.
+    check_identifiers_unused(changes, &normalized_email, command.account, &command.key)?;
+    // If the command has `reserved`, its regions are not checked here. The node that proposed it has already checked
+    // them, because only that node knows the default region, which applies to old cell records without a region.
     let regions: &[String] = if reserved.is_some() { &[] } else { &command.regions };
     let has_reservation = reserved.is_some_and(|reserved| reserved != ResourceAmounts::default());
     let reserved = reserved.unwrap_or_else(|| record::legacy_reservation(&command.limits, &command.quota));
     let requested = ResourceAmounts { accounts: 1, ..reserved };
     let mut evaluations = Vec::new();
     for candidate in &command.candidates {
-        evaluations.push(evaluate_candidate(set, &command, regions, candidate, requested)?);
+        evaluations.push(evaluate_candidate(changes, &command, regions, candidate, requested)?);
     }
 
     let mut eligible: Vec<&EvaluatedCell> =
         evaluations.iter().filter(|evaluation| evaluation.placement_candidate.rejection_reason.is_none()).collect();
-    let loads: Vec<_> = eligible.iter().map(|evaluation| evaluation.load).collect();
-    let Some(chosen) = headroom::choose_cell(&loads, requested).map(|position| eligible.swap_remove(position)) else {
-        return Err(Rejection::NoCellFits { reason: explain_no_fit(&evaluations, &command.excluded_cells) }.into());
+    let capacity_usages: Vec<_> = eligible.iter().map(|evaluation| evaluation.capacity_usage).collect();
+    let Some(chosen) =
+        headroom::choose_cell(&capacity_usages, requested).map(|position| eligible.swap_remove(position))
+    else {
+        return Err(
+            Rejection::NoCellFits { reason: explain_why_no_cell_fits(&evaluations, &command.excluded_cells) }.into()
+        );
     };
     let cell = chosen.placement_candidate.cell.clone();
     let mut cell_record = chosen.cell.clone();
@@ -52,16 +56,15 @@ pub fn place_account(
     let quota = command.quota.or(position.and_then(|index| default_quotas.get(index)).copied().unwrap_or_default());
     cell_record.account_count += 1;
     cell_record.reserved = cell_record.reserved.zip_with(reserved, u64::saturating_add);
-    set.put_cell_reservation(&cell, &cell_record);
+    changes.put_cell_without_audit(&cell, &cell_record);
     if let Some(group) = &command.anti_affinity_group {
-        set.put_anti_affinity(group, &cell);
+        changes.put_anti_affinity(group, &cell);
     }
 
-    set.put_email(&normalized_email, command.account);
-    let created_at = set.command_time();
-    let key =
-        AccessKeyRecord { account: command.account, state: KeyState::Creating, created: created_at, disabled: false };
-    set.put_key(&command.key, &key)?;
+    changes.put_email(&normalized_email, command.account);
+    let created_at = changes.command_time();
+    let key = AccessKeyRecord { account: command.account, state: KeyState::Creating, created_at, disabled: false };
+    changes.put_access_key(&command.key, &key)?;
 
     let considered = evaluations.into_iter().map(|evaluation| evaluation.placement_candidate).collect();
     let record = Account {
@@ -77,33 +80,33 @@ pub fn place_account(
         ..Account::new(command.display_name, command.email, cell.clone(), created_at)
     };
 
-    set.put_account(command.account, &record)?;
-    set.mark_pending(&PendingItem::Account(command.account));
-    set.meta.account_count += 1;
+    changes.put_account(command.account, &record)?;
+    changes.mark_pending(&PendingItem::Account(command.account));
+    changes.meta.account_count += 1;
     Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
 }
 
 struct EvaluatedCell {
     cell: Cell,
-    load: load::CapacityUsage,
+    capacity_usage: load::CapacityUsage,
     placement_candidate: PlacementCandidate,
 }
 
 fn evaluate_candidate(
-    set: &ChangeSet<'_>,
+    changes: &ChangeSet<'_>,
     command: &PlaceAccount,
     regions: &[String],
     candidate: &CandidateCell,
     requested: ResourceAmounts,
 ) -> Result<EvaluatedCell, StoreError> {
     let id = &candidate.cell;
-    let Some(cell) = read::cell(set.view, id)? else {
+    let Some(cell) = read::cell(changes.view, id)? else {
         return Err(StoreError::Corrupt { subject: "candidate", reason: format!("cell {id} not found") });
     };
-    let load = cell.load(candidate.usage);
+    let capacity_usage = cell.capacity_usage(candidate.usage);
 
     let group_conflict = match &command.anti_affinity_group {
-        Some(group) => read::has_anti_affinity_member(set.view, group, id)?
+        Some(group) => read::has_anti_affinity_member(changes.view, group, id)?
             .then(|| format!("it already has an account in anti-affinity group {group}")),
         None => None,
     };
@@ -111,12 +114,12 @@ fn evaluate_candidate(
     let is_wrong_region = !regions.is_empty() && !regions.contains(&cell.region);
     let region_conflict = is_wrong_region.then(|| format!("it is in {}", cell.region));
     let rejection_reason = cell
-        .closed_reason(set.command_time())
+        .closed_reason(changes.command_time())
         .or(region_conflict)
         .or(group_conflict)
-        .or_else(|| load.rejection_reason(requested));
+        .or_else(|| capacity_usage.rejection_reason(requested));
 
-    let scarcest = load.scarcest_dimension();
+    let scarcest = capacity_usage.scarcest_dimension();
     let placement_candidate = PlacementCandidate {
         cell: id.clone(),
         scarcest_dimension: scarcest.dimension,
@@ -124,11 +127,11 @@ fn evaluate_candidate(
         rejection_reason,
     };
 
-    Ok(EvaluatedCell { cell, load, placement_candidate })
+    Ok(EvaluatedCell { cell, capacity_usage, placement_candidate })
 }
 
 /// Lists the reason why each candidate was rejected and each other cell was excluded.
-fn explain_no_fit(evaluations: &[EvaluatedCell], excluded_cells: &[(CellId, String)]) -> String {
+fn explain_why_no_cell_fits(evaluations: &[EvaluatedCell], excluded_cells: &[(CellId, String)]) -> String {
     let considered = evaluations.iter().map(|evaluation| &evaluation.placement_candidate);
     let considered = considered
         .filter_map(|entry| entry.rejection_reason.as_ref().map(|reason| format!("{}: {reason}", entry.cell)));
@@ -140,20 +143,21 @@ fn explain_no_fit(evaluations: &[EvaluatedCell], excluded_cells: &[(CellId, Stri
     format!("{}; stamp another with `bulkhead cell stamp`", reasons.join("; "))
 }
 
-/// Replaces the capacity that is reserved for an account in its cell.
+/// Replaces the capacity that is reserved for an account in its cell. Does nothing for a command that records no
+/// caller, because such a command is limited to version 1 of the directory's format, which has no reservations.
 pub fn set_reservation(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     record: &mut Account,
     requested: ResourceAmounts,
 ) -> Result<(), StoreError> {
-    if !set.has_caller() || requested == record.reserved {
+    if !changes.has_caller() || requested == record.reserved {
         return Ok(());
     }
 
-    if let Some(mut cell) = read::cell(set.view, &record.cell)? {
+    if let Some(mut cell) = read::cell(changes.view, &record.cell)? {
         let reserved_by_others = cell.reserved.zip_with(record.reserved, u64::saturating_sub);
         cell.reserved = reserved_by_others.zip_with(requested, u64::saturating_add);
-        set.put_cell_reservation(&record.cell, &cell);
+        changes.put_cell_without_audit(&record.cell, &cell);
     }
 
     record.reserved = requested;
@@ -161,17 +165,22 @@ pub fn set_reservation(
 }
 
 /// Rejects a new account whose email address, id or key id is already in use.
-pub fn check_unused(set: &ChangeSet<'_>, normalized_email: &str, id: AccountId, key: &AccessKeyId) -> ApplyResult<()> {
-    if let Some(holder) = read::account_id_by_email(set.view, normalized_email)? {
-        let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
+pub fn check_identifiers_unused(
+    changes: &ChangeSet<'_>,
+    normalized_email: &str,
+    id: AccountId,
+    key: &AccessKeyId,
+) -> ApplyResult<()> {
+    if let Some(holder) = read::account_id_by_email(changes.view, normalized_email)? {
+        let state = read::account(changes.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
         return Err(Rejection::EmailTaken { account: holder, state }.into());
     }
 
     // The id of a written-off account cannot be reused, because its bucket names are released by account id.
-    if read::account(set.view, id)?.is_some() || read::written_off_account(set.view, id)?.is_some() {
+    if read::account(changes.view, id)?.is_some() || read::written_off_account(changes.view, id)?.is_some() {
         return Err(Rejection::AccountIdTaken(id).into());
     }
-    if read::access_key(set.view, key)?.is_some() {
+    if read::access_key(changes.view, key)?.is_some() {
         return Err(Rejection::KeyIdTaken.into());
     }
     Ok(())

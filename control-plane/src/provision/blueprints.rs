@@ -27,10 +27,10 @@ pub fn built_in(name: &str) -> Option<&'static str> {
     BUILT_IN.into_iter().find_map(|(built_in_name, text)| (built_in_name == name).then_some(text))
 }
 
-/// Loads the cells' own copies of blueprints, and the blueprints from which new cells are stamped.
+/// Loads the blueprints from which new cells are stamped, and the copy that each existing cell keeps of its blueprint.
 #[derive(Debug, Clone)]
 pub struct BlueprintStore {
-    /// Contains a subdirectory for each cell, which holds the cell's copy.
+    /// Contains a subdirectory for each cell, which holds the cell's copy of its blueprint.
     cells_dir: PathBuf,
     /// Contains a file for each blueprint. If `None`, the built-in blueprints are used.
     source_dir: Option<PathBuf>,
@@ -60,10 +60,10 @@ impl BlueprintStore {
         }
 
         let actual_hash = blueprint.hash();
-        let blueprint = name.into();
+        let blueprint_name = name.into();
         Err(ProvisionError::BlueprintChanged {
             cell: cell.clone(),
-            blueprint,
+            blueprint: blueprint_name,
             found: actual_hash,
             expected: hash.into(),
         })
@@ -123,7 +123,7 @@ impl BlueprintStore {
         Ok(blueprint)
     }
 
-    /// Like [`BlueprintStore::load_current`], for stamping a cell.
+    /// Like [`BlueprintStore::load_current`], but also checks that a cell can be stamped from the blueprint.
     ///
     /// # Errors
     /// Also fails if no cell could meet the capacity and objectives that the blueprint declares.
@@ -189,20 +189,29 @@ mod tests {
         fs::write(&file, BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");
 
         let modified = blueprints.load_current("dev").expect("valid");
-        assert_eq!(blueprints.for_cell(&cell, "dev", &original.hash()).expect("its own").hash(), original.hash());
         assert_eq!(
-            blueprints.for_cell(&cell, "dev", &modified.hash()).expect("a later cell of the name").hash(),
+            blueprints.for_cell(&cell, "dev", &original.hash()).expect("the cell's own copy is found").hash(),
+            original.hash()
+        );
+        assert_eq!(
+            blueprints
+                .for_cell(&cell, "dev", &modified.hash())
+                .expect("a later cell of the same name uses the modified file")
+                .hash(),
             modified.hash()
         );
 
-        let error = blueprints.for_cell(&cell, "dev", "another").expect_err("neither").to_string();
+        let error = blueprints
+            .for_cell(&cell, "dev", "another")
+            .expect_err("neither the copy nor the file has this hash")
+            .to_string();
         assert!(error.contains("has changed since cell c1 was requested"), "{error}");
         fs::write(dir.path().join("config.toml"), "node = 1").expect("writable");
         assert_eq!(blueprints.names(), ["dev"], "a file that is not a blueprint is not listed");
     }
 
     #[test]
-    fn built_in_blueprints_are_used_without_directory() {
+    fn built_in_blueprints_are_used_without_source_dir() {
         let blueprints = BlueprintStore::new("/nowhere".into(), None);
         for name in blueprints.names() {
             assert_eq!(blueprints.load_current(&name).map(|blueprint| blueprint.name).ok(), Some(name));

@@ -8,7 +8,7 @@
 use super::{ProvisionError, local::files::blueprint_file, tokens::CellTokens};
 use crate::{
     directory::record::Cell,
-    limits::{CERTIFICATE_BYTES_MAX, TRACE_BYTES_MAX},
+    limits::{CERTIFICATE_BYTES_MAX, LOAD_TEST_TRACE_BYTES_MAX},
 };
 use bulkhead_hosting::{
     files::create_private_dir,
@@ -16,7 +16,7 @@ use bulkhead_hosting::{
         OperatorStopPolicy, ProcessError, ProcessManager, ProcessSpec, StartOutcome, StopMode, listener_addresses,
         path_to_string,
     },
-    run_file::ProcessRole,
+    process_record::ProcessRole,
 };
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::CertificationProfile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
@@ -26,9 +26,9 @@ use std::{
 };
 
 /// The name of the process, and of the directory with all attempts of a cell.
-const NAME: &str = "certification";
+const CERTIFICATION_NAME: &str = "certification";
 /// Lines from the end of the log that are reported when an attempt fails.
-const LOG_LINES: usize = 4;
+const LOG_TAIL_LINES: usize = 4;
 
 /// The state of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum AttemptState {
 
 /// Certifies cells. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Certifications {
+pub struct CertificationRunner {
     /// Contains a subdirectory for each cell.
     cells_dir: PathBuf,
     /// The directory with `bulkhead-loadtest`.
@@ -54,7 +54,7 @@ pub struct Certifications {
     tokens: CellTokens,
 }
 
-impl Certifications {
+impl CertificationRunner {
     pub fn new(
         cells_dir: PathBuf,
         binaries_dir: PathBuf,
@@ -66,11 +66,11 @@ impl Certifications {
     }
 
     fn certification_dir(&self, cell: &CellId) -> PathBuf {
-        self.cells_dir.join(cell.as_str()).join(NAME)
+        self.cells_dir.join(cell.as_str()).join(CERTIFICATION_NAME)
     }
 
-    fn attempt_dir(&self, cell: &CellId, since: Timestamp) -> PathBuf {
-        self.certification_dir(cell).join(since.0.to_string())
+    fn attempt_dir(&self, cell: &CellId, certifying_since: Timestamp) -> PathBuf {
+        self.certification_dir(cell).join(certifying_since.0.to_string())
     }
 
     /// Returns the state of the attempt that belongs to the cell's current `Certifying` state.
@@ -79,8 +79,10 @@ impl Certifications {
     /// Fails if the run file or the certificate cannot be read.
     pub fn attempt_state(&self, id: &CellId, cell: &Cell) -> Result<AttemptState, ProvisionError> {
         let dir = self.attempt_dir(id, cell.state_entered_at);
-        let Some(run_file) = ProcessManager::new(dir.clone()).find(NAME)? else { return Ok(AttemptState::NotStarted) };
-        if run_file.is_alive() {
+        let Some(process_record) = ProcessManager::new(dir.clone()).find(CERTIFICATION_NAME)? else {
+            return Ok(AttemptState::NotStarted);
+        };
+        if process_record.is_alive() {
             return Ok(AttemptState::Running);
         }
 
@@ -97,7 +99,7 @@ impl Certifications {
                 fs::read_to_string(&file).map_err(|reason| ProvisionError::File { file, reason })?,
             )),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(AttemptState::Failed(log_tail(&run_file.log_file)))
+                Ok(AttemptState::Failed(log_tail(&process_record.log_file)))
             }
             Err(reason) => Err(ProvisionError::File { file, reason }),
         }
@@ -118,10 +120,10 @@ impl Certifications {
     ///
     /// # Errors
     /// Fails if a file cannot be read or is too large.
-    pub fn trace(&self, id: &CellId, certificate: &str) -> Result<Option<String>, ProvisionError> {
+    pub fn read_measurements(&self, id: &CellId, certificate: &str) -> Result<Option<String>, ProvisionError> {
         for dir in list_subdirectories(&self.certification_dir(id))? {
             if read_if_present(dir.join("certificate.json"), CERTIFICATE_BYTES_MAX)?.as_deref() == Some(certificate) {
-                return read_if_present(dir.join("trace.json"), TRACE_BYTES_MAX);
+                return read_if_present(dir.join("trace.json"), LOAD_TEST_TRACE_BYTES_MAX);
             }
         }
         Ok(None)
@@ -130,8 +132,8 @@ impl Certifications {
     /// Starts the attempt for the cell's current `Certifying` state, unless it was already started. Stops earlier
     /// attempts and deletes their files.
     ///
-    /// `is_first` is whether this is the first cell with its blueprint and build. Only then does the load test fill the
-    /// cell with real objects, because other cells would give the same results.
+    /// The load test fills the cell with real objects only if `is_first_of_blueprint_and_build` is set, because later
+    /// cells with the same blueprint and build would give the same results.
     ///
     /// # Errors
     /// Fails if the load test cannot be started, or if the cell's admin token is unavailable.
@@ -140,7 +142,7 @@ impl Certifications {
         id: &CellId,
         cell: &Cell,
         profile: CertificationProfile,
-        is_first: bool,
+        is_first_of_blueprint_and_build: bool,
         clock: &Clock,
     ) -> Result<StartOutcome, ProvisionError> {
         let dir = self.attempt_dir(id, cell.state_entered_at);
@@ -150,7 +152,7 @@ impl Certifications {
         let token_file = self.tokens.admin_token_file(id).await?;
         let option = |name: &str, value: String| [format!("--{name}"), value];
         let node_args = cell.nodes.iter().flat_map(|node| option("node", format!("{},{}", node.s3, node.admin)));
-        let tls = self.tls.iter().flat_map(|tls| {
+        let tls_args = self.tls.iter().flat_map(|tls| {
             [("tls-ca", &tls.ca), ("tls-cert", &tls.certificate), ("tls-key", &tls.key)]
                 .into_iter()
                 .flat_map(|(name, file)| option(name, path_to_string(file)))
@@ -165,11 +167,11 @@ impl Certifications {
             .chain(option("profile", profile.to_string()))
             .chain(option("signing-key", path_to_string(&self.signing_key_file)))
             .chain(option("out", path_to_string(&dir)))
-            .chain((!is_first).then(|| option("fill-seconds", "0".into())).into_iter().flatten())
-            .chain(tls);
+            .chain((!is_first_of_blueprint_and_build).then(|| option("fill-seconds", "0".into())).into_iter().flatten())
+            .chain(tls_args);
 
         let spec = ProcessSpec {
-            name: NAME.into(),
+            name: CERTIFICATION_NAME.into(),
             role: ProcessRole::Certification,
             cell: Some(id.clone()),
             az: None,
@@ -197,8 +199,8 @@ impl Certifications {
                 continue;
             }
             let processes = ProcessManager::new(dir.clone());
-            if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
-                processes.stop(NAME, StopMode::Kill, clock).await?;
+            if processes.find(CERTIFICATION_NAME)?.is_some_and(|process_record| process_record.is_alive()) {
+                processes.stop(CERTIFICATION_NAME, StopMode::Kill, clock).await?;
             }
             fs::remove_dir_all(&dir).map_err(|reason| ProvisionError::File { file: dir, reason })?;
         }
@@ -221,15 +223,15 @@ impl Certifications {
     pub async fn stop(&self, id: &CellId, clock: &Clock) -> Result<(), ProvisionError> {
         for dir in list_subdirectories(&self.certification_dir(id))? {
             let processes = ProcessManager::new(dir);
-            if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
-                processes.stop(NAME, StopMode::Kill, clock).await?;
+            if processes.find(CERTIFICATION_NAME)?.is_some_and(|process_record| process_record.is_alive()) {
+                processes.stop(CERTIFICATION_NAME, StopMode::Kill, clock).await?;
             }
         }
         Ok(())
     }
 }
 
-/// Stops all running certifications below a directory of cells, for `dev down`, and returns their number.
+/// Stops all running certifications of the cells in `cells_dir`, and returns their number. Used by `bulkhead dev down`.
 ///
 /// # Errors
 /// Fails if a process does not exit.
@@ -241,10 +243,10 @@ pub async fn stop_all(cells_dir: &Path, clock: &Clock) -> Result<usize, ProcessE
     };
 
     for cell_dir in list_dirs(cells_dir)? {
-        for attempt_dir in list_dirs(&cell_dir.join(NAME))? {
+        for attempt_dir in list_dirs(&cell_dir.join(CERTIFICATION_NAME))? {
             let processes = ProcessManager::new(attempt_dir.clone());
-            if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
-                processes.stop(NAME, StopMode::Kill, clock).await?;
+            if processes.find(CERTIFICATION_NAME)?.is_some_and(|process_record| process_record.is_alive()) {
+                processes.stop(CERTIFICATION_NAME, StopMode::Kill, clock).await?;
                 // Delete the attempt's files, so that the interruption is not mistaken for a failure of the cell and a
                 // new attempt is started later.
                 fs::remove_dir_all(&attempt_dir).map_err(|reason| ProcessError::File { file: attempt_dir, reason })?;
@@ -285,10 +287,10 @@ fn list_subdirectories(dir: &Path) -> Result<Vec<PathBuf>, ProvisionError> {
     Ok(dirs)
 }
 
-/// The last lines of a log, as the cause of a failure.
+/// Returns the last lines of a log, to be reported as the cause of a failure.
 fn log_tail(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-    let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join(" / ");
+    let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join(" / ");
     if tail.is_empty() { format!("no output; see the log at {}", log.display()) } else { tail }
 }

@@ -1,5 +1,5 @@
-//! Long polling: delays the response to a machine's report until its orders (desired state) change. One waiting request
-//! watches the directory on behalf of all of them.
+//! Long polling: delays the response to a machine's report until its desired state changes. One of the waiting requests
+//! polls the directory for changes on behalf of all the others.
 
 use super::ProvisionError;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
         format, keys, read,
         record::{Cell, rollout::BuildRollout},
     },
-    limits::hosts::ORDERS_CHECK_INTERVAL,
+    limits::hosts::DESIRED_STATE_CHECK_INTERVAL,
 };
 use bulkhead_api::CellState;
 use bulkhead_hosting::limits::HEARTBEAT_INTERVAL;
@@ -24,14 +24,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Returns a hash that identifies the orders, like an ETag. Machines only echo this tag, so they need not know every
-/// field of the orders.
-pub fn orders_etag(orders: &impl Serialize) -> String {
-    hex::encode(Sha256::digest(serde_json::to_vec(orders).expect("plain data with string keys")))
+/// Returns a hash that identifies a desired state, like an ETag. Machines only echo this tag, so they need not know
+/// every field of the desired state.
+pub fn desired_state_etag(desired_state: &impl Serialize) -> String {
+    hex::encode(Sha256::digest(serde_json::to_vec(desired_state).expect("plain data with string keys")))
 }
 
-/// Holds the waiting requests until orders may have changed. `S` is the state that the orders of many machines depend
-/// on, other than the directory's records.
+/// Holds the waiting requests until a desired state may have changed. `S` contains the values, other than the
+/// directory's records, that the desired states of many machines depend on.
 pub struct LongPoll<S> {
     directory: Directory,
     rollout: Mutex<CachedTable<(), Arc<BuildRollout>>>,
@@ -64,7 +64,7 @@ impl<S: PartialEq> LongPoll<S> {
         Self { directory, rollout: Mutex::new(rollout), watcher, changed: Notify::new() }
     }
 
-    /// The last rollout, without its progress and version, which do not affect orders.
+    /// The last rollout, without its progress and version, which do not affect any desired state.
     pub fn rollout(&self) -> Result<Option<Arc<BuildRollout>>, StoreError> {
         Ok(self.rollout.lock().get(&self.directory)?.get(&()).cloned())
     }
@@ -93,7 +93,7 @@ impl<S: PartialEq> LongPoll<S> {
         timeout(HEARTBEAT_INTERVAL, wait_for_change).await.unwrap_or(Ok(()))
     }
 
-    /// Polls the inputs that all orders share until they change, and then wakes all waiting requests.
+    /// Polls the inputs that all desired states share until they change, and then wakes all waiting requests.
     async fn watch(&self, shared_inputs: &impl Fn() -> Result<S, ProvisionError>) -> Result<(), ProvisionError> {
         let mut watcher = self.watcher.lock().await;
         loop {
@@ -103,7 +103,7 @@ impl<S: PartialEq> LongPoll<S> {
                 self.changed.notify_waiters();
                 return Ok(());
             }
-            sleep(ORDERS_CHECK_INTERVAL).await;
+            sleep(DESIRED_STATE_CHECK_INTERVAL).await;
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Provisioners start the nodes of a recorded cell: as processes of this machine, on hosts, or on machines that
-//! Terraform creates.
+//! Provisioners start the nodes of a cell that is recorded in the directory: as processes of this machine, on hosts, or
+//! on machines that Terraform creates.
 //!
 //! All implement [`NodeProvisioner`], and share the handling of blueprints, tokens and certifications.
 
@@ -12,7 +12,7 @@ pub mod local;
 pub mod long_poll;
 pub mod nodes;
 pub mod reports;
-pub mod rollouts;
+pub mod rollout_provisioner;
 pub mod terraform;
 pub mod tokens;
 
@@ -23,18 +23,18 @@ use bulkhead_hosting::{error::HostError, process::ProcessError, protocol::FleetS
 use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, env::Clock};
-use certifications::Certifications;
+use certifications::CertificationRunner;
 use hosts::{HostProvisioner, HostsConfig};
 use local::{
     LocalConfig, LocalProvisioner,
     files::{self, FleetNodeSettings},
 };
 use nodes::{CellRef, NodeProvisioner, Progress};
-use rollouts::RolloutProvisioner;
+use rollout_provisioner::RolloutProvisioner;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
-use terraform::{TerraformConfig, TerraformError, TerraformProvisioner, programs::Supervisors};
+use terraform::{TerraformConfig, TerraformError, TerraformProvisioner, supervisors::Supervisors};
 use tokens::{CellTokens, TokenError};
 
 /// How the nodes of cells are provisioned: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
@@ -76,17 +76,17 @@ pub enum ProvisionError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{0}")]
-    NoHost(String),
+    NoSuitableHost(String),
     #[error(transparent)]
     Host(#[from] HostError),
     #[error("a certificate cannot be issued: {0}")]
-    Certificate(#[from] rcgen::Error),
+    TlsCertificate(#[from] rcgen::Error),
     #[error(
         "{} belongs to another cell with the same name and was not changed. If that cell has tenants, add it back with \
          `bulkhead control-plane recover --from-cells`. If the files are no longer needed, remove them",
         cell_dir.display()
     )]
-    OtherCell { cell_dir: PathBuf },
+    DirBelongsToOtherCell { cell_dir: PathBuf },
     #[error("{} is missing, and a new key could not decrypt the cell's data; restore it from your copy", file.display())]
     KeyLost { file: PathBuf },
 }
@@ -95,13 +95,13 @@ pub enum ProvisionError {
 #[derive(Clone)]
 pub struct Provisioner {
     pub blueprints: BlueprintStore,
-    pub certifications: Certifications,
+    pub certifications: CertificationRunner,
     pub node_provisioner: Arc<dyn NodeProvisioner>,
     directory: Directory,
     tokens: CellTokens,
     /// Contains a subdirectory for each cell.
     cells_dir: PathBuf,
-    region: String,
+    default_region: String,
     local: Option<Arc<LocalProvisioner>>,
     hosts: Option<Arc<HostProvisioner>>,
     supervisors: Option<Arc<Supervisors>>,
@@ -120,26 +120,28 @@ impl Provisioner {
         directory: &Directory,
         env: &Env,
     ) -> Self {
-        let (cells_dir, region, binaries, tokens) = match config {
-            ProvisionConfig::Local(LocalConfig { cells_dir: dir, region, binaries_dir: binaries, .. }) => {
-                (dir.clone(), region, binaries, CellTokens::Files { cells_dir: dir.clone() })
+        let (cells_dir, region, binaries_dir, tokens) = match config {
+            ProvisionConfig::Local(LocalConfig { cells_dir: dir, region, binaries_dir, .. }) => {
+                (dir.clone(), region, binaries_dir, CellTokens::Files { cells_dir: dir.clone() })
             }
-            ProvisionConfig::Terraform(TerraformConfig { dir, region, binaries, admin_token, .. }) => (
+            ProvisionConfig::Terraform(TerraformConfig {
+                dir, region, binaries: binaries_dir, admin_token, ..
+            }) => (
                 dir.clone(),
                 region,
-                binaries,
+                binaries_dir,
                 CellTokens::Command { argv: admin_token.clone(), cells_dir: dir.clone() },
             ),
-            ProvisionConfig::Hosts(config @ HostsConfig { dir, region, binaries_dir: binaries, .. }) => {
+            ProvisionConfig::Hosts(config @ HostsConfig { dir, region, binaries_dir, .. }) => {
                 let cells_dir = dir.join("cells");
                 let fleet_key_file = config.host_dir().secret_file(FleetSecret::FleetKey);
-                (cells_dir.clone(), region, binaries, CellTokens::Derived { key_file: fleet_key_file, cells_dir })
+                (cells_dir.clone(), region, binaries_dir, CellTokens::Derived { key_file: fleet_key_file, cells_dir })
             }
         };
 
-        let certifications = Certifications::new(
+        let certifications = CertificationRunner::new(
             cells_dir.clone(),
-            binaries.clone(),
+            binaries_dir.clone(),
             signing_key_file,
             fleet_settings.tls.clone(),
             tokens.clone(),
@@ -149,40 +151,42 @@ impl Provisioner {
         let mut local = None;
         let mut hosts = None;
         let mut supervisors = None;
-        let (nodes, rollouts): (Arc<dyn NodeProvisioner>, Arc<dyn RolloutProvisioner>) = match config {
-            ProvisionConfig::Local(config) => {
-                let provisioner = LocalProvisioner::new(config.clone(), fleet_settings, directory.clone(), env.clone());
-                let provisioner = local.insert(Arc::new(provisioner));
-                (provisioner.clone(), provisioner.clone())
-            }
-            ProvisionConfig::Terraform(config) => {
-                let terraform = TerraformProvisioner::new(config.clone(), blueprints.clone(), env.clone());
-                let new_supervisors =
-                    Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
-                (Arc::new(terraform), supervisors.insert(Arc::new(new_supervisors)).clone())
-            }
-            ProvisionConfig::Hosts(config) => {
-                let provisioner =
-                    HostProvisioner::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
-                let provisioner = hosts.insert(Arc::new(provisioner));
-                (provisioner.clone(), provisioner.clone())
-            }
-        };
+        let (node_provisioner, rollout_provisioner): (Arc<dyn NodeProvisioner>, Arc<dyn RolloutProvisioner>) =
+            match config {
+                ProvisionConfig::Local(config) => {
+                    let provisioner =
+                        LocalProvisioner::new(config.clone(), fleet_settings, directory.clone(), env.clone());
+                    let provisioner = local.insert(Arc::new(provisioner));
+                    (provisioner.clone(), provisioner.clone())
+                }
+                ProvisionConfig::Terraform(config) => {
+                    let terraform = TerraformProvisioner::new(config.clone(), blueprints.clone(), env.clone());
+                    let new_supervisors =
+                        Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
+                    (Arc::new(terraform), supervisors.insert(Arc::new(new_supervisors)).clone())
+                }
+                ProvisionConfig::Hosts(config) => {
+                    let provisioner =
+                        HostProvisioner::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
+                    let provisioner = hosts.insert(Arc::new(provisioner));
+                    (provisioner.clone(), provisioner.clone())
+                }
+            };
 
         let region = region.clone();
         let directory = directory.clone();
         Self {
             blueprints,
             certifications,
-            node_provisioner: nodes,
+            node_provisioner,
             directory,
             tokens,
             cells_dir,
-            region,
+            default_region: region,
             local,
             hosts,
             supervisors,
-            rollout_provisioner: rollouts,
+            rollout_provisioner,
         }
     }
 
@@ -190,8 +194,8 @@ impl Provisioner {
     #[must_use]
     pub fn with_simulation(self, simulation: Option<(Arc<dyn NodeProvisioner>, Arc<dyn RolloutProvisioner>)>) -> Self {
         match simulation {
-            Some((nodes, rollouts)) => {
-                Self { node_provisioner: nodes, rollout_provisioner: rollouts, local: None, ..self }
+            Some((node_provisioner, rollout_provisioner)) => {
+                Self { node_provisioner, rollout_provisioner, local: None, ..self }
             }
             None => self,
         }
@@ -199,7 +203,7 @@ impl Provisioner {
 
     /// The default region of cells.
     pub fn default_region(&self) -> &str {
-        &self.region
+        &self.default_region
     }
 
     /// Returns the source of the cells' admin tokens.
@@ -220,8 +224,9 @@ impl Provisioner {
         }
     }
 
-    /// Returns the request time that is recorded in a cell's directory on this machine. It distinguishes cells of the
-    /// same name: only the cell whose record has this time may change or remove those files.
+    /// Returns the time at which the cell was requested, according to the marker file among the cell's files on this
+    /// machine. It distinguishes cells of the same name: only the cell whose record has this time may change or remove
+    /// those files.
     pub fn cell_requested_at(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
         files::requested_at(&self.cells_dir.join(id.as_str()))
     }
@@ -236,7 +241,7 @@ impl Provisioner {
         self.supervisors.as_deref()
     }
 
-    /// The hosts, if nodes run on them.
+    /// The host provisioner, if nodes run on hosts.
     pub fn host_provisioner(&self) -> Option<&Arc<HostProvisioner>> {
         self.hosts.as_ref()
     }
@@ -247,37 +252,37 @@ impl Provisioner {
     /// Fails if there are not enough ports or hosts, or if Terraform failed.
     pub async fn plan_nodes(
         &self,
-        target: CellRef<'_>,
+        cell_ref: CellRef<'_>,
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let blueprint = self.blueprint(target.id, target.record)?;
+        let blueprint = self.blueprint(cell_ref.id, cell_ref.record)?;
         // Save a copy of the blueprint before Terraform creates anything. The same blueprint is needed to destroy the
         // machines, and the original file may change.
-        self.blueprints.save_copy(target.id, &blueprint)?;
-        self.node_provisioner.plan(target, &blueprint, used_ports).await
+        self.blueprints.save_copy(cell_ref.id, &blueprint)?;
+        self.node_provisioner.plan_nodes(cell_ref, &blueprint, used_ports).await
     }
 
     /// Writes the files that these nodes and the cell's certification need, unless they exist.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn prepare_files(&self, target: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        self.blueprints.save_copy(target.id, &self.blueprint(target.id, target.record)?)?;
-        self.node_provisioner.prepare(target, nodes)
+    pub fn prepare_files(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        self.blueprints.save_copy(cell_ref.id, &self.blueprint(cell_ref.id, cell_ref.record)?)?;
+        self.node_provisioner.prepare(cell_ref, nodes)
     }
 
     /// Removes the processes or machines of a cell, then its files. Safe to retry.
     ///
     /// # Errors
     /// Fails if a process does not exit, Terraform fails, or a file cannot be removed.
-    pub async fn dismantle(&self, target: CellRef<'_>, clock: &Clock) -> Result<Progress<()>, ProvisionError> {
-        let cell_dir = self.cells_dir.join(target.id.as_str());
+    pub async fn dismantle(&self, cell_ref: CellRef<'_>, clock: &Clock) -> Result<Progress<()>, ProvisionError> {
+        let cell_dir = self.cells_dir.join(cell_ref.id.as_str());
         if self.local.is_some() {
-            files::claim_cell_dir(&cell_dir, target.record.created, false)?;
+            files::mark_cell_dir_owner(&cell_dir, cell_ref.record.created, false)?;
         }
 
-        self.certifications.delete_attempts(target.id, None, clock).await?;
-        if let pending @ Progress::Pending(_) = self.node_provisioner.dismantle(target).await? {
+        self.certifications.delete_attempts(cell_ref.id, None, clock).await?;
+        if let pending @ Progress::Pending(_) = self.node_provisioner.dismantle(cell_ref).await? {
             return Ok(pending);
         }
 

@@ -14,7 +14,8 @@ use std::{collections::BTreeSet, time::Duration};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress<T> {
     Done(T),
-    /// Describes the work that is still in progress, for display in the cell's operation.
+    /// Describes the work that is still in progress. Operators see this text as a step of the operation that changes
+    /// the cell.
     Pending(String),
 }
 
@@ -24,7 +25,7 @@ impl<T> Progress<T> {
     }
 }
 
-/// A cell, as the directory records it.
+/// A cell's id together with its record in the directory.
 #[derive(Debug, Clone, Copy)]
 pub struct CellRef<'a> {
     pub id: &'a CellId,
@@ -45,9 +46,9 @@ pub trait NodeProvisioner: Send + Sync {
     fn startup_timeout(&self) -> Duration;
 
     /// Plans the addresses of a new cell's nodes. `used_ports` are the ports of all cells.
-    async fn plan(
+    async fn plan_nodes(
         &self,
-        target: CellRef<'_>,
+        cell_ref: CellRef<'_>,
         blueprint: &Blueprint,
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError>;
@@ -55,38 +56,38 @@ pub trait NodeProvisioner: Send + Sync {
     /// The addresses of the node `new` that replaces `old`, in the same AZ.
     async fn plan_replacement(
         &self,
-        target: CellRef<'_>,
+        cell_ref: CellRef<'_>,
         new: NodeId,
         old: &CellNode,
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError>;
 
     /// Writes the files that planned nodes need before their first start.
-    fn prepare(&self, target: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError>;
+    fn prepare(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError>;
 
     /// Ensures that a node is running, unless it was retired or an operator stopped it.
-    async fn ensure_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError>;
+    async fn ensure_running(&self, cell_ref: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError>;
 
     /// Whether a node that is being replaced may still be running. `is_responding` is true if it has just responded to
     /// the control plane.
-    fn may_be_running(&self, target: CellRef<'_>, node: NodeId, is_responding: bool) -> Result<bool, ProvisionError>;
+    fn may_be_running(&self, cell_ref: CellRef<'_>, node: NodeId, is_responding: bool) -> Result<bool, ProvisionError>;
 
     /// Permanently stops a node that is being replaced.
-    async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError>;
+    async fn retire_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError>;
 
     /// Frees the resources of a retired node. Called once the cell's data is fully replicated again.
-    async fn release(&self, target: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError>;
+    async fn free_retired_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError>;
 
     /// Stops the new nodes of abandoned replacements.
-    async fn stop_abandoned_replacements(&self, target: CellRef<'_>) -> Result<(), ProvisionError>;
+    async fn stop_abandoned_replacements(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError>;
 
     /// Stops a cell that has failed or is lost. Its data is kept for diagnosis.
-    async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError>;
+    async fn stop(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError>;
 
     /// Removes all nodes of a cell with their data.
-    async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError>;
+    async fn dismantle(&self, cell_ref: CellRef<'_>) -> Result<Progress<()>, ProvisionError>;
 
     /// Returns the nodes that can be discovered without the directory. A recovery uses them to rebuild a lost
     /// directory.
-    fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError>;
+    fn discover_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError>;
 }

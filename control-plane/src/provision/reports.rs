@@ -1,7 +1,7 @@
 //! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory
 //! only.
 
-use crate::limits::hosts::{HOSTS_MAX, REPORT_GRACE_PERIOD, UNREACHABLE_AFTER};
+use crate::limits::hosts::{HOST_UNREACHABLE_AFTER, HOSTS_MAX, REPORT_GRACE_PERIOD};
 use bulkhead_hosting::protocol::HasMeasurements;
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
@@ -26,7 +26,8 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
         Self { latest: Mutex::default(), change_count: AtomicU64::new(0), retention, started_at: clock.now(), clock }
     }
 
-    /// Stores a report, replacing the machine's previous one. Reports of machines beyond [`HOSTS_MAX`] are dropped.
+    /// Stores a report, replacing the machine's previous one. Once [`HOSTS_MAX`] machines have a retained report, the
+    /// reports of further machines are dropped.
     pub fn record(&self, name: Name, report: Report) {
         let mut latest = self.latest.lock();
         let now = self.clock.now();
@@ -38,7 +39,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
         }
 
         if latest.get(&name).is_none_or(|(received_at, previous)| {
-            now >= *received_at + UNREACHABLE_AFTER || previous.differs_ignoring_measurements(&report)
+            now >= *received_at + HOST_UNREACHABLE_AFTER || previous.differs_ignoring_measurements(&report)
         }) {
             self.change_count.fetch_add(1, Ordering::SeqCst);
         }
@@ -55,7 +56,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
     /// The number of machines that are currently reporting.
     pub fn reporting_count(&self) -> usize {
         let now = self.clock.now();
-        self.latest.lock().values().filter(|(received_at, _)| now < *received_at + UNREACHABLE_AFTER).count()
+        self.latest.lock().values().filter(|(received_at, _)| now < *received_at + HOST_UNREACHABLE_AFTER).count()
     }
 
     /// Whether this process has been running long enough that a machine without a report counts as unreachable.
@@ -69,7 +70,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
         self.latest
             .lock()
             .get(name)
-            .filter(|(received_at, _)| now < *received_at + UNREACHABLE_AFTER)
+            .filter(|(received_at, _)| now < *received_at + HOST_UNREACHABLE_AFTER)
             .map(|(_, report)| report.clone())
     }
 

@@ -89,8 +89,8 @@ pub fn derive_cell_secret(key_file: &Path, cell: &CellId, purpose: &str) -> Resu
 ///
 /// # Errors
 /// Fails if the key cannot be read.
-pub fn worker_token(key_file: &Path, host_digest: &str) -> Result<String, TokenError> {
-    hmac_hex(key_file, &format!("bulkhead worker {host_digest}"))
+pub fn worker_token(key_file: &Path, host_token_digest: &str) -> Result<String, TokenError> {
+    hmac_hex(key_file, &format!("bulkhead worker {host_token_digest}"))
 }
 
 fn hmac_hex(key_file: &Path, label: &str) -> Result<String, TokenError> {

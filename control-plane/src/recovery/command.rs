@@ -31,7 +31,8 @@ pub struct RestoreConfiguration {
     pub saved_at: Timestamp,
     pub settings: Vec<SavedSetting>,
     /// The names of buckets that were lost in a write-off, each with the account for which the name is reserved.
-    pub reserved_names: Vec<(String, AccountId)>,
+    #[serde(rename = "reserved_names")]
+    pub reserved_bucket_names: Vec<(String, AccountId)>,
     /// The last rollout, which decides which build a process runs.
     pub rollout: Option<BuildRollout>,
     /// The written-off cells, whose nodes may come back online with writes that must be saved.
@@ -42,7 +43,7 @@ pub struct RestoreConfiguration {
 impl DirectoryCommand for RestoreConfiguration {
     const TAG: Option<u32> = Some(68);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V13
     }
 

@@ -12,10 +12,10 @@ pub const WRITE_OFF: Endpoint<(), Operation, 1> = Endpoint::post(
 )
 .require_admin()
 .with_status(202);
-pub const WRITTEN_OFF: Endpoint<(), Vec<WrittenOffAccount>, 1> =
+pub const LIST_WRITTEN_OFF_ACCOUNTS: Endpoint<(), Vec<WrittenOffAccount>, 1> =
     Endpoint::get("/v1/cells/{cell}/written-off", "List the accounts that were written off with the cell.")
         .with_query_params(&[("after", "start listing after this account id")]);
-pub const SNAPSHOT: Endpoint<(), ()> =
+pub const DOWNLOAD_SNAPSHOT: Endpoint<(), ()> =
     Endpoint::get("/v1/backup", "Download a snapshot of the directory for `bulkhead control-plane recover`.")
         .require_admin();
 pub const SHOW: Endpoint<(), RecoveryStatus> =
@@ -27,6 +27,6 @@ pub const FINISH: Endpoint<(), RecoveryStatus> = Endpoint::post(
 .require_admin();
 pub const ADD_NODE: Endpoint<CellNodeAddress, RecoveryStatus> =
     Endpoint::post("/v1/recovery/nodes", "Add the address of a node that the recovery cannot find.").require_admin();
-pub const DISCARD_WRITES: Endpoint<(), (), 1> =
+pub const DISCARD_UNSENT_WRITES: Endpoint<(), (), 1> =
     Endpoint::delete("/v1/cells/{cell}/unsent", "Give up the data of a written-off cell that has returned.")
         .require_admin();

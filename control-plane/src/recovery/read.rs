@@ -2,7 +2,7 @@
 
 use crate::directory::{
     format, keys,
-    read::{account_key_after, parse_account_key, parse_text_id, scan},
+    read::{account_key_after, decode_account_id, parse_text_id, scan},
     record::{AccessKeyRecord, BucketRecord, deleted_or_lost::WrittenOffAccount},
 };
 use bulkhead_model::{AccessKeyId, AccountId, CellId, Timestamp};
@@ -29,7 +29,7 @@ pub const SNAPSHOT_PREFIX: &str = "directory-";
 pub const SNAPSHOT_SUFFIX: &str = ".copy";
 
 /// Calls `visit` with every access key.
-pub fn for_each_key(
+pub fn for_each_access_key(
     view: &dyn StateReader,
     mut visit: impl FnMut(AccessKeyId, AccessKeyRecord),
 ) -> Result<(), StoreError> {
@@ -67,7 +67,7 @@ pub fn written_off_accounts(
     cursor.seek(&account_key_after(after))?;
     while let Some((key, value)) = cursor.entry() {
         let (account, name) = key.split_at(key.len().min(size_of::<u64>()));
-        let account = parse_account_key(account)?;
+        let account = decode_account_id(account)?;
         if !name.is_empty() {
             let name = parse_text_id("bucket", name)?;
             if let Some((_, _, buckets)) = accounts.last_mut() {

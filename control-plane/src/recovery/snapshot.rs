@@ -26,9 +26,9 @@ use std::{
 };
 
 /// The value of [`Header::kind`].
-const KIND: &str = "bulkhead directory";
+const SNAPSHOT_KIND: &str = "bulkhead directory";
 /// The version of the file layout. The records inside have their own format versions.
-const FORMAT: u32 = 1;
+const FILE_FORMAT_VERSION: u32 = 1;
 const END_MARKER: u8 = 0xFF;
 /// The maximum header size. A file with a longer first line is not a snapshot.
 const HEADER_BYTES_MAX: u64 = 4 << 10;
@@ -78,13 +78,14 @@ pub fn write(
     writer: &mut dyn Write,
 ) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
-    // Declare format 7 unless there are records of version 8, so that older builds can read the snapshot.
-    let kind = KIND.to_owned();
+    // Declare version 7 of the directory's format unless there are records of version 8, so that older builds can read
+    // the snapshot.
+    let kind = SNAPSHOT_KIND.to_owned();
     let record_format = if has_version_8_records(view)? { format::V8 } else { format::V7 };
-    let header = Header { kind, format: FORMAT, fleet, record_format, build: build.into(), taken_at };
+    let header = Header { kind, format: FILE_FORMAT_VERSION, fleet, record_format, build: build.into(), taken_at };
     let mut sink = HashingWriter { writer, hash: Sha256::new() };
     let file_error = |reason| SnapshotError::File { file: "the snapshot".into(), reason };
-    let line = serde_json::to_string(&header).expect("plain data with string keys");
+    let line = serde_json::to_string(&header).expect("the header is serializable as JSON");
     sink.write_all(format!("{line}\n").as_bytes()).map_err(file_error)?;
 
     let mut count = 0_u64;
@@ -94,7 +95,7 @@ pub fn write(
         let mut cursor = view.cursor(*family);
         cursor.seek(&[])?;
         while let Some((key, value)) = cursor.entry() {
-            if *family != keys::META || key != keys::FLEET_KEY {
+            if *family != keys::META || key != keys::FLEET_RECORD_KEY {
                 write_row(&mut sink, family.index, [key, value]).map_err(file_error)?;
                 count += 1;
             }
@@ -109,7 +110,7 @@ pub fn write(
 
 fn has_version_8_records(view: &dyn StateReader) -> Result<bool, StoreError> {
     let mut cursor = view.cursor(keys::META);
-    for prefix in [keys::PROBE_RESULTS, keys::REVOKED_TOKEN_PREFIX].map(str::as_bytes) {
+    for prefix in [keys::PROBE_RESULTS_PREFIX, keys::REVOKED_TOKEN_PREFIX].map(str::as_bytes) {
         cursor.seek(prefix)?;
         if cursor.entry().is_some_and(|(key, _)| key.starts_with(prefix)) {
             return Ok(true);
@@ -149,7 +150,7 @@ impl Write for HashingWriter<'_> {
 pub struct DirectorySnapshot {
     file: PathBuf,
     pub header: Header,
-    /// Hex SHA-256.
+    /// The snapshot's SHA-256 checksum, in hexadecimal.
     pub digest: String,
     pub row_count: u64,
 }
@@ -188,15 +189,15 @@ fn read_header<R: BufRead>(file: &Path, mut reader: R) -> Result<(Header, RowRea
 
     let not_a_snapshot = || SnapshotError::NotASnapshot { file: file.into() };
     let header: Header = serde_json::from_slice(&line).map_err(|_| not_a_snapshot())?;
-    if header.kind != KIND || !line.ends_with(b"\n") {
+    if header.kind != SNAPSHOT_KIND || !line.ends_with(b"\n") {
         return Err(not_a_snapshot());
     }
-    if header.format > FORMAT || header.record_format > format::NEWEST {
+    if header.format > FILE_FORMAT_VERSION || header.record_format > format::NEWEST {
         return Err(SnapshotError::NewerFormat { file: file.into(), build: header.build });
     }
 
     let hash = Sha256::new().chain_update(&line);
-    Ok((header, RowReader { file: file.into(), reader, hash, row_count: 0, trailer_count: None }))
+    Ok((header, RowReader { file: file.into(), reader, hash, row_count: 0, trailer_row_count: None }))
 }
 
 /// Reads records one by one.
@@ -206,19 +207,19 @@ struct RowReader<R> {
     hash: Sha256,
     row_count: u64,
     /// The number of records according to the trailer, or `None` until the trailer has been read.
-    trailer_count: Option<[u8; 8]>,
+    trailer_row_count: Option<[u8; 8]>,
 }
 
 impl<R: BufRead> RowReader<R> {
     /// The next record; `None` after the last.
     fn next_row(&mut self) -> Result<Option<ImportedRow>, SnapshotError> {
-        if self.trailer_count.is_some() {
+        if self.trailer_row_count.is_some() {
             return Ok(None);
         }
 
         let [family] = self.read_hashed()?;
         if family == END_MARKER {
-            self.trailer_count = Some(self.read_hashed()?);
+            self.trailer_row_count = Some(self.read_hashed()?);
             return Ok(None);
         }
 
@@ -234,7 +235,7 @@ impl<R: BufRead> RowReader<R> {
 
     /// Verifies the trailer and returns the checksum.
     fn check_trailer(&mut self) -> Result<[u8; 32], SnapshotError> {
-        let count = self.trailer_count.map(u64::from_be_bytes);
+        let count = self.trailer_row_count.map(u64::from_be_bytes);
         let computed = self.hash.clone().finalize();
         let hash: [u8; 32] = self.read_unhashed()?;
         if count != Some(self.row_count) || hash != <[u8; 32]>::from(computed) {
@@ -333,10 +334,10 @@ mod tests {
     use std::fs;
 
     fn write_snapshot() -> (tempfile::TempDir, PathBuf, Vec<u8>) {
-        let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-        fleet.apply_ok(Command::Recover(RecoveryStep::Found { fleet: FleetId(7) }));
+        let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+        fixture.apply_ok(Command::Recover(RecoveryStep::InitialiseFleet { fleet: FleetId(7) }));
         let mut bytes = Vec::new();
-        write(&fleet.store, "0.1.0", Timestamp(5), &mut bytes).expect("written");
+        write(&fixture.store, "0.1.0", Timestamp(5), &mut bytes).expect("written");
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("copy");
         fs::write(&file, &bytes).expect("writable");
@@ -358,7 +359,10 @@ mod tests {
         let rows: Vec<ImportedRow> =
             snapshot.batches(1).expect("readable").flat_map(|batch| batch.expect("whole")).collect();
         assert!(rows.iter().any(|row| row.family == keys::ACCOUNTS.index));
-        assert!(rows.iter().all(|row| row.family != keys::ROUTING_CHANGES.index), "routers fetch the whole table");
+        assert!(
+            rows.iter().all(|row| row.family != keys::ROUTING_CHANGES.index),
+            "routing changes are omitted, because routers fetch the whole table"
+        );
     }
 
     #[test]
@@ -381,8 +385,12 @@ mod tests {
             assert!(open_error(not_a_snapshot).contains("is not a snapshot"));
         }
 
-        let records = |format: u8| format!("\"records\":{format}");
-        let newer = String::from_utf8_lossy(&bytes).replacen(&records(format::V7), &records(format::NEWEST + 1), 1);
+        let record_format_field = |format: u8| format!("\"records\":{format}");
+        let newer = String::from_utf8_lossy(&bytes).replacen(
+            &record_format_field(format::V7),
+            &record_format_field(format::NEWEST + 1),
+            1,
+        );
         assert!(open_error(newer.as_bytes()).contains("newer format"));
     }
 }

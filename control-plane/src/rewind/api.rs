@@ -3,7 +3,7 @@
 
 use super::endpoints;
 use crate::{
-    accounts::api::identities::{record_audit_entry, resolve_account_cell, to_failure},
+    accounts::api::identities::{cell_error_to_http, record_audit_entry, resolve_account_cell},
     context::Context,
     directory::rules::cell::format_time,
     http::{error::ApiResult, extract::JsonBody, routes::Routes},
@@ -13,44 +13,44 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, ConfirmRules, PausedActions, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget,
-    SetUndoDays, UndoLogStatus,
+    BeginRewind, CancelRewind, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest, RewindStatus,
+    RewindTarget, SetUndoDays, UndoLogStatus,
 };
 use http::Method;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CANCEL, cancel)
-        .add(endpoints::TIMERS, timers)
-        .add(endpoints::CONFIRM_RULES, confirm_rules)
-        .add(endpoints::UNDO_LOG, show)
-        .add(endpoints::SET_UNDO_DAYS, set_days)
+        .add(endpoints::PAUSED_ACTIONS, get_paused_actions)
+        .add(endpoints::RESUME_PAUSED_ACTIONS, resume_lifecycle_rules)
+        .add(endpoints::UNDO_LOG, show_undo_log)
+        .add(endpoints::SET_UNDO_DAYS, set_undo_days)
         .add(endpoints::BEGIN, start)
         .add(endpoints::PLAN, plan)
 }
 
-async fn show(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<UndoLogStatus> {
+async fn show_undo_log(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     cx.cell_admin
         .call_account_api(&cell, account, (Method::GET, "undo-log"), None::<&()>)
         .await
         .map(Json)
-        .map_err(to_failure)
+        .map_err(cell_error_to_http)
 }
 
-async fn set_days(
+async fn set_undo_days(
     State(cx): State<Context>,
     Path(account): Path<String>,
     JsonBody(days): JsonBody<SetUndoDays>,
 ) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let log: UndoLogStatus = cx
+    let undo_log_status: UndoLogStatus = cx
         .cell_admin
         .call_account_api(&cell, account, (Method::PUT, "undo-log"), Some(&days))
         .await
-        .map_err(to_failure)?;
-    record_audit_entry(&cx, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
-    Ok(Json(log))
+        .map_err(cell_error_to_http)?;
+    record_audit_entry(&cx, "SetUndoDays", format!("{} days of account {account}", undo_log_status.days)).await;
+    Ok(Json(undo_log_status))
 }
 
 async fn start(
@@ -59,15 +59,15 @@ async fn start(
     JsonBody(request): JsonBody<BeginRewind>,
 ) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let log = cx
+    let undo_log_status = cx
         .cell_admin
         .call_account_api(&cell, account, (Method::POST, "restores"), Some(&request))
         .await
-        .map_err(to_failure)?;
+        .map_err(cell_error_to_http)?;
     let RewindTarget { at, bucket, .. } = request.target;
     let scope = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
     record_audit_entry(&cx, "RestoreToMoment", format!("{scope} at {} of account {account}", format_time(at))).await;
-    Ok(Json(log))
+    Ok(Json(undo_log_status))
 }
 
 async fn plan(
@@ -80,7 +80,7 @@ async fn plan(
         .call_account_api(&cell, account, (Method::POST, "restores/plan"), Some(&request))
         .await
         .map(Json)
-        .map_err(to_failure)
+        .map_err(cell_error_to_http)
 }
 
 async fn cancel(
@@ -93,7 +93,7 @@ async fn cancel(
         .cell_admin
         .call_account_api(&cell, account, (Method::POST, "restores/cancel"), Some(&request))
         .await
-        .map_err(to_failure)?;
+        .map_err(cell_error_to_http)?;
 
     if rewind.cancelled {
         record_audit_entry(
@@ -107,31 +107,31 @@ async fn cancel(
     Ok(Json(rewind))
 }
 
-async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<PausedActions> {
+async fn get_paused_actions(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<PausedActions> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     cx.cell_admin
         .call_account_api(&cell, account, (Method::GET, "timers"), None::<&()>)
         .await
         .map(Json)
-        .map_err(to_failure)
+        .map_err(cell_error_to_http)
 }
 
-async fn confirm_rules(
+async fn resume_lifecycle_rules(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    JsonBody(request): JsonBody<ConfirmRules>,
+    JsonBody(request): JsonBody<ResumePausedActions>,
 ) -> ApiResult<PausedActions> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let timers = cx
+    let paused_actions = cx
         .cell_admin
         .call_account_api(&cell, account, (Method::POST, "timers/confirm"), Some(&request))
         .await
-        .map_err(to_failure)?;
+        .map_err(cell_error_to_http)?;
 
     let scope = request.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
     record_audit_entry(&cx, "ConfirmLifecycleRules", format!("{scope} of account {account}")).await;
     if request.restore_access {
         record_audit_entry(&cx, "RestoreWithdrawnAccess", format!("{scope} of account {account}")).await;
     }
-    Ok(Json(timers))
+    Ok(Json(paused_actions))
 }

@@ -2,8 +2,8 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, ConfirmRules, PausedActions, RewindPlan, RewindPlanRequest, RewindStatus, SetUndoDays,
-    UndoLogStatus,
+    BeginRewind, CancelRewind, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest, RewindStatus,
+    SetUndoDays, UndoLogStatus,
 };
 
 pub const CANCEL: Endpoint<CancelRewind, RewindStatus, 1> = Endpoint::post(
@@ -11,9 +11,9 @@ pub const CANCEL: Endpoint<CancelRewind, RewindStatus, 1> = Endpoint::post(
     "Cancel a rewind. Changes that it has already made are kept.",
 )
 .require_admin();
-pub const TIMERS: Endpoint<(), PausedActions, 1> =
+pub const PAUSED_ACTIONS: Endpoint<(), PausedActions, 1> =
     Endpoint::get("/v1/accounts/{account}/timers", "List paused lifecycle rules and KMS keys pending deletion.");
-pub const CONFIRM_RULES: Endpoint<ConfirmRules, PausedActions, 1> =
+pub const RESUME_PAUSED_ACTIONS: Endpoint<ResumePausedActions, PausedActions, 1> =
     Endpoint::post("/v1/accounts/{account}/timers/confirm", "Resume paused lifecycle rules.").require_admin();
 pub const UNDO_LOG: Endpoint<(), UndoLogStatus, 1> =
     Endpoint::get("/v1/accounts/{account}/undo-log", "Show the undo log's time range and size, and the latest rewind.");

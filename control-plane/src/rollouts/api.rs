@@ -21,11 +21,11 @@ use crate::{
         routes::Routes,
     },
     limits::{
-        BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE, RECORD_BYTES_MAX, RECORD_BYTES_MAX_V11,
+        BAKE_SECONDS_MAX, CELL_CALL_TIMEOUT, POLL_INTERVAL, RECORD_BYTES_MAX, RECORD_BYTES_MAX_V11,
         hosts::REPORT_GRACE_PERIOD,
-        rollouts::{RECORD_PERCENT_MAX, UPDATED_PROCESS_BYTES, WAVE_REQUESTS_MAX},
+        rollouts::{INITIAL_RECORD_SIZE_PERCENT_MAX, RECORD_BYTES_PER_UPDATED_PROCESS, WAVE_REQUESTS_MAX},
     },
-    provision::rollouts::{Process, ProcessGroup},
+    provision::rollout_provisioner::{Process, ProcessGroup},
 };
 use axum::{Json, extract::State};
 use bulkhead_hosting::{
@@ -50,7 +50,7 @@ pub fn routes(routes: Routes) -> Routes {
 
 /// Streams the executable of a build to a machine that downloads it.
 pub async fn download_program(cx: &Context, build: &str) -> Result<axum::body::Body, HttpError> {
-    let dir = builds::dir(&HostDir { dir: cx.provisioner.rollout_provisioner.home() }, build)
+    let dir = builds::dir(&HostDir { dir: cx.provisioner.rollout_provisioner.builds_parent_dir() }, build)
         .map_err(HttpError::bad_request)?;
     let program = tokio::fs::File::open(dir.join("bulkhead")).await;
     let program = program.map_err(|reason| {
@@ -91,9 +91,9 @@ async fn status(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
     Ok(Json(RolloutStatus {
         rollout: read::last_rollout(&view)?,
         processes_by_build: builds,
-        proofs: proofs.0,
+        proven_builds: proofs.0,
         unproven_cells: unproven,
-        home: provisioner.home(),
+        builds_parent_dir: provisioner.builds_parent_dir(),
     }))
 }
 
@@ -105,7 +105,7 @@ async fn propose_command(State(cx): State<Context>, command: RolloutCommand) -> 
 
 async fn start(
     State(cx): State<Context>,
-    JsonBody(StartRollout { build_info, pace, certify_in_new_cell: new_cell }): JsonBody<StartRollout>,
+    JsonBody(StartRollout { build_info, pace, certify_in_new_cell }): JsonBody<StartRollout>,
 ) -> Result<(StatusCode, Json<RolloutStatus>), HttpError> {
     builds::check_name(&build_info.build).map_err(HttpError::bad_request)?;
     if pace.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&pace.requests_min) {
@@ -117,11 +117,11 @@ async fn start(
     }
 
     cx.require_directory_not_on_hold().await?;
-    // Wait for format 10, which rollouts require. A control plane that was just upgraded by hand switches to it after
-    // about a second.
-    let deadline = cx.env.clock.now() + CELL_CALL_DEADLINE;
+    // Wait for version 10 of the directory's format, which rollouts require. A control plane that was just upgraded by
+    // hand switches to it after about a second.
+    let deadline = cx.env.clock.now() + CELL_CALL_TIMEOUT;
     while cx.directory.raft_replica().format_version() < format::V10 && cx.env.clock.now() < deadline {
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     let view = cx.directory.linearizable_view().await?;
@@ -135,40 +135,47 @@ async fn start(
     let mut trial_cell_names = (last_rollout.map_or(0, |last_rollout| last_rollout.version) + 1..)
         .map(|number| format!("trial-{number}").parse());
     let waves = rules::plan_waves(&cells, |cell| {
-        let is_certified =
-            proofs.find(&build_info.build, &cell.blueprint_hash).is_some_and(|proof| proof.certificate.is_some());
+        let is_certified = proofs
+            .find(&build_info.build, &cell.blueprint_hash)
+            .is_some_and(|proof| proof.certificate_digest.is_some());
         let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
-        trial_cell_names.by_ref().take(cells.len() + 1).flatten().find(is_free).filter(|_| new_cell && !is_certified)
+        trial_cell_names
+            .by_ref()
+            .take(cells.len() + 1)
+            .flatten()
+            .find(is_free)
+            .filter(|_| certify_in_new_cell && !is_certified)
     });
 
     let rollout = BuildRollout {
-        pace,
-        has_new_format,
+        criteria: pace,
+        has_new_data_format: has_new_format,
         state: RolloutState::Running,
         waves,
-        builds_before: running_builds(&processes)
+        initial_builds: running_builds(&processes)
             .map(|(process, build)| (process.name.clone(), build.clone()))
             .collect(),
         previous_build: most_common_build(&processes).unwrap_or_else(|| build_info.build.clone()),
         updated_processes: Vec::new(),
         restart: None,
-        restart_seconds: Vec::new(),
+        recent_restart_seconds: Vec::new(),
         progress: "started".into(),
         operation: 0,
         version: 0,
         build: build_info.build,
     };
 
-    check_size(&rollout, &processes, cx.directory.raft_replica().format_version())?;
+    check_record_size(&rollout, &processes, cx.directory.raft_replica().format_version())?;
     Ok((StatusCode::ACCEPTED, propose_command(State(cx), RolloutCommand::StartRollout(Box::new(rollout))).await?))
 }
 
 /// Rejects a rollout whose record would outgrow a Raft entry before every process is upgraded.
-fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), HttpError> {
+fn check_record_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), HttpError> {
     let max_bytes = if directory_format >= format::V12 { RECORD_BYTES_MAX } else { RECORD_BYTES_MAX_V11 };
-    let max_bytes = max_bytes * RECORD_PERCENT_MAX / 100;
+    let max_bytes = max_bytes * INITIAL_RECORD_SIZE_PERCENT_MAX / 100;
     let count = processes.len();
-    let growth_bytes: usize = processes.iter().map(|process| process.name.len() + UPDATED_PROCESS_BYTES).sum();
+    let growth_bytes: usize =
+        processes.iter().map(|process| process.name.len() + RECORD_BYTES_PER_UPDATED_PROCESS).sum();
     let needed_bytes = format::encode(rollout).len() + growth_bytes;
 
     if needed_bytes > max_bytes {
@@ -200,7 +207,7 @@ async fn wait_for_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> 
             let reason = "is not installed; run `bulkhead rollout start --build PATH` on a control plane machine";
             return Err(HttpError::not_found(format!("build {build} {reason}")));
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -217,10 +224,10 @@ fn most_common_build(processes: &[Process]) -> Option<String> {
 /// # Errors
 /// Fails if the build cannot read the format that the directory or a cell writes, or if a cell does not respond.
 async fn has_new_format(cx: &Context, build_info: &BuildInfo, cells: &[(CellId, Cell)]) -> Result<bool, HttpError> {
-    let check = |owner: &str, readable_formats: FormatRange, written_format: u8| {
+    let check = |component: &str, readable_formats: FormatRange, written_format: u8| {
         readable_formats
-            .is_newer_than(written_format)
-            .map_err(|reason| HttpError::unprocessable(format!("{owner} {reason}")))
+            .supports_newer_format_than(written_format)
+            .map_err(|reason| HttpError::unprocessable(format!("{component} {reason}")))
     };
     let mut is_newer = check("the control plane", build_info.directory, cx.directory.raft_replica().format_version())?;
     let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::takes_part_in_rollouts(cell)).collect();
@@ -249,16 +256,17 @@ mod tests {
         recovery::snapshot::{self, DirectorySnapshot},
         testing::ControlPlaneFixture,
     };
-    use bulkhead_hosting::run_file::ProcessInstance;
+    use bulkhead_hosting::process_record::ProcessInstance;
     use bulkhead_model::{FleetId, NodeId, Timestamp};
 
     fn rollout_with_processes(count: usize) -> (BuildRollout, Vec<Process>) {
         let admin = ([127, 0, 0, 1], 0).into();
-        let process = |n| Process::unreported(format!("router-{n:013}"), ProcessGroup::Routers, NodeId(1), admin, None);
+        let process =
+            |n| Process::without_report(format!("router-{n:013}"), ProcessGroup::Routers, NodeId(1), admin, None);
         let fleet_processes: Vec<_> = (0..count).map(process).collect();
-        let builds_before =
+        let initial_builds =
             fleet_processes.iter().map(|process| (process.name.clone(), "0.1.0+078f2ff431dd".into())).collect();
-        (BuildRollout { builds_before, ..rules::tests::sample_rollout(Vec::new()) }, fleet_processes)
+        (BuildRollout { initial_builds, ..rules::tests::sample_rollout(Vec::new()) }, fleet_processes)
     }
 
     #[test]
@@ -266,7 +274,7 @@ mod tests {
         for (count, expected) in [(7_000, [true, true]), (28_000, [false, true]), (29_000, [false, false])] {
             let (rollout, fleet_processes) = rollout_with_processes(count);
             assert_eq!(
-                [format::V11, format::V12].map(|format| check_size(&rollout, &fleet_processes, format).is_ok()),
+                [format::V11, format::V12].map(|format| check_record_size(&rollout, &fleet_processes, format).is_ok()),
                 expected
             );
         }
@@ -277,11 +285,11 @@ mod tests {
         let old = ControlPlaneFixture::start().await;
         let new = ControlPlaneFixture::start().await;
         let fleet = FleetId(1);
-        let stored = |world: &ControlPlaneFixture| {
-            read::last_rollout(&world.cx.directory.local_view()).expect("readable").expect("started")
+        let stored = |fixture: &ControlPlaneFixture| {
+            read::last_rollout(&fixture.cx.directory.local_view()).expect("readable").expect("started")
         };
         let (rollout, fleet_processes) = rollout_with_processes(28_000);
-        old.propose(Command::Recover(RecoveryStep::Found { fleet })).await;
+        old.propose(Command::Recover(RecoveryStep::InitialiseFleet { fleet })).await;
         old.propose(RolloutCommand::StartRollout(Box::new(rollout))).await;
 
         let instance = Some(ProcessInstance { pid: 1 << 22, start_ticks: 1 << 35, boot_id: "b".repeat(36) });
@@ -291,34 +299,34 @@ mod tests {
             .collect();
 
         let next = Box::new(BuildRollout { updated_processes, ..stored(&old) });
-        old.propose(RolloutCommand::StepRollout { next, step: None }).await;
+        old.propose(RolloutCommand::UpdateRollout { next, step_description: None }).await;
 
-        let file = old.dir.path().join("snapshot");
+        let file = old.temp_dir.path().join("snapshot");
         let mut bytes = Vec::new();
         snapshot::write(&old.cx.directory.local_view(), "1", Timestamp(0), &mut bytes).expect("written");
         std::fs::write(&file, bytes).expect("writable");
 
         let opened_snapshot = DirectorySnapshot::open(&file).expect("valid");
-        new.propose(Command::Recover(RecoveryStep::Begin {
+        new.propose(Command::Recover(RecoveryStep::StartRecovery {
             fleet,
             snapshot_hash: Some(opened_snapshot.digest.clone()),
         }))
         .await;
 
         for rows in opened_snapshot.batches(IMPORT_BYTES_PER_COMMAND).expect("readable") {
-            new.propose(Command::Recover(RecoveryStep::Import { rows: rows.expect("valid") })).await;
+            new.propose(Command::Recover(RecoveryStep::ImportSnapshotRows { rows: rows.expect("valid") })).await;
         }
         assert_eq!(stored(&new).updated_processes.len(), 28_000);
     }
 
     #[tokio::test]
     async fn cell_that_fails_to_report_format_is_not_treated_as_old() {
-        let world = ControlPlaneFixture::start().await;
-        let cells = [("c1".parse().expect("a label"), world.cell_record("c1"))];
+        let fixture = ControlPlaneFixture::start().await;
+        let cells = [("c1".parse().expect("a label"), fixture.cell_record("c1"))];
         let build_info = BuildInfo::current(1, crate::directory::format::NEWEST);
-        world.fake_cell.lock().is_old_build = true;
-        assert!(has_new_format(&world.cx, &build_info, &cells).await.is_ok_and(|is_newer| is_newer));
-        world.fake_cell.lock().is_old_build = false;
-        assert!(has_new_format(&world.cx, &build_info, &cells).await.is_err());
+        fixture.fake_cell.lock().is_old_build = true;
+        assert!(has_new_format(&fixture.cx, &build_info, &cells).await.is_ok_and(|is_newer| is_newer));
+        fixture.fake_cell.lock().is_old_build = false;
+        assert!(has_new_format(&fixture.cx, &build_info, &cells).await.is_err());
     }
 }

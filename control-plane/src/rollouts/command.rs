@@ -14,22 +14,25 @@ use serde::{Deserialize, Serialize};
 pub enum RolloutCommand {
     StartRollout(Box<BuildRollout>),
     /// Replaces the record, unless it has changed since the version in `next`.
-    StepRollout {
+    #[serde(rename = "StepRollout")]
+    UpdateRollout {
         next: Box<BuildRollout>,
-        step: Option<String>,
+        #[serde(rename = "step")]
+        step_description: Option<String>,
     },
     PauseRollout,
     ResumeRollout,
     RollBackRollout,
     FinishRollout,
-    ProveBuild(BuildProof),
+    #[serde(rename = "ProveBuild")]
+    RecordBuildProof(BuildProof),
 }
 
 impl DirectoryCommand for RolloutCommand {
     const TAG: Option<u32> = Some(61);
 
-    fn version(&self) -> u8 {
-        let (Self::StartRollout(record) | Self::StepRollout { next: record, .. }) = self else { return V10 };
+    fn min_format_version(&self) -> u8 {
+        let (Self::StartRollout(record) | Self::UpdateRollout { next: record, .. }) = self else { return V10 };
         if encode(&**record).len() > RECORD_BYTES_MAX_V11 { V12 } else { V10 }
     }
 }

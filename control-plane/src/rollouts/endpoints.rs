@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    directory::record::rollout::{BuildProof, BuildRollout, RolloutPace},
+    directory::record::rollout::{BuildProof, BuildRollout, RolloutCriteria},
     http::endpoint::Endpoint,
 };
 use bulkhead_hosting::builds::BuildInfo;
@@ -30,7 +30,7 @@ pub struct StartRollout {
     /// The output of the build's `bulkhead about`. The executable must be in `builds/` on a control plane machine.
     #[serde(rename = "about")]
     pub build_info: BuildInfo,
-    pub pace: RolloutPace,
+    pub pace: RolloutCriteria,
     /// Certify the build in a new cell first, unless it is certified for the blueprint.
     #[serde(rename = "new_cell")]
     pub certify_in_new_cell: bool,
@@ -43,10 +43,12 @@ pub struct RolloutStatus {
     /// The running processes, grouped by build.
     #[serde(rename = "builds")]
     pub processes_by_build: BTreeMap<String, Vec<String>>,
-    pub proofs: Vec<BuildProof>,
+    #[serde(rename = "proofs")]
+    pub proven_builds: Vec<BuildProof>,
     /// The cells whose build has not been tested with their blueprint.
     #[serde(rename = "unproven")]
     pub unproven_cells: Vec<CellId>,
     /// The directory that contains `builds/` on the responding machine.
-    pub home: PathBuf,
+    #[serde(rename = "home")]
+    pub builds_parent_dir: PathBuf,
 }

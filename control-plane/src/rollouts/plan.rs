@@ -5,7 +5,7 @@ use crate::{
     directory::record::Cell,
     provision::{
         ProvisionError,
-        rollouts::{Process, ProcessGroup, RolloutProvisioner},
+        rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
 use bulkhead_model::CellId;

@@ -8,18 +8,20 @@ use crate::{
     context::Context,
     limits::{
         PROBE_TIMEOUT,
-        rollouts::{ENDPOINT_REACH_TIMEOUT, LOAD_DURATION, LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX},
+        rollouts::{
+            ENDPOINT_RESPONSE_TIMEOUT, SYNTHETIC_LOAD_OBJECT_BYTES, SYNTHETIC_LOAD_PASS_DURATION,
+            SYNTHETIC_LOAD_ROUNDS_MAX,
+        },
     },
-    provision::rollouts::{Process, ProcessGroup},
+    provision::rollout_provisioner::{Process, ProcessGroup},
     s3::{
         Request, Signer,
         responses::{self, Listing},
     },
 };
 use bulkhead_model::{
-    CellId,
-    comparison::{RequestKind, RequestStats},
-    probe,
+    CellId, probe,
+    request_stats::{RequestKind, RequestStats},
 };
 use bulkhead_service::{Env, client::Client};
 use bytes::Bytes;
@@ -28,7 +30,7 @@ use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
 /// The key prefix of a rollout's test objects.
-const PREFIX: &str = "rollout-";
+const KEY_PREFIX: &str = "rollout-";
 
 /// An object that is written, read, listed and deleted, in the order of [`RequestKind::ALL`].
 pub struct TestObject {
@@ -65,48 +67,55 @@ impl TestObject {
 }
 
 /// Whether a request to a cell endpoint gets any response, even an error.
-pub async fn is_responding(client: &Client, signer: &Signer, address: SocketAddr, bucket: &str, env: &Env) -> bool {
+pub async fn is_endpoint_responding(
+    client: &Client,
+    signer: &Signer,
+    address: SocketAddr,
+    bucket: &str,
+    env: &Env,
+) -> bool {
     let request = Request::new(Method::HEAD, bucket, "");
-    request.send(signer, client, address, env.clock.wall_time(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
+    request.send(signer, client, address, env.clock.wall_time(), ENDPOINT_RESPONSE_TIMEOUT).await.is_ok()
 }
 
 pub struct SyntheticLoad {
     client: Client,
     /// The client for routers and cell endpoints, which do not use the fleet's internal TLS.
-    plain_client: Client,
+    plain_http_client: Client,
     signer: Signer,
     bucket: String,
     env: Env,
 }
 
 impl SyntheticLoad {
-    /// Returns `None` if the cell's format is too old for synthetic requests.
+    /// Returns `None` if the cell's data format is too old for synthetic requests.
     ///
     /// # Errors
-    /// Fails if the cell does not return its probe key.
+    /// Fails if the cell does not return the access key of its probe account.
     pub async fn new(cx: &Context, cell: &CellId) -> Result<Option<Self>, CellError> {
         let signer = match cx.cell_admin.probe_account_key(cell).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
-            key => Signer::for_probes(key?.secret_access_key),
+            key => Signer::for_probe_account(key?.secret_access_key),
         };
 
         Ok(Some(Self {
             client: cx.cell_admin.s3_client(),
-            plain_client: Client::new(None, None),
+            plain_http_client: Client::new(None, None),
             signer,
             bucket: probe::bucket_name(cell),
             env: cx.env.clone(),
         }))
     }
 
-    /// Sends the requests of one pass, and returns the request statistics of each process.
+    /// Sends rounds of requests to each process for one pass of the rollout controller, and returns the request
+    /// statistics of each process.
     ///
     /// # Errors
     /// Fails at the first successful response with incorrect content, and describes it.
     pub async fn run(&self, processes: &[&Process]) -> Result<Vec<RequestStats>, String> {
-        let deadline = self.env.clock.now() + LOAD_DURATION;
+        let deadline = self.env.clock.now() + SYNTHETIC_LOAD_PASS_DURATION;
         let mut stats_by_process = vec![RequestStats::default(); processes.len()];
-        for bytes in LOAD_OBJECT_BYTES.into_iter().cycle().take(LOAD_ROUNDS_MAX) {
+        for bytes in SYNTHETIC_LOAD_OBJECT_BYTES.into_iter().cycle().take(SYNTHETIC_LOAD_ROUNDS_MAX) {
             let rounds = processes.iter().zip(&mut stats_by_process).filter_map(|(process, stats)| {
                 Some(self.run_round(&process.name, self.client_for(process), process.s3_address?, bytes, stats))
             });
@@ -128,18 +137,18 @@ impl SyntheticLoad {
         node: &Process,
         address: SocketAddr,
     ) -> Result<Option<RequestStats>, String> {
-        if !is_responding(&self.plain_client, &self.signer, address, &self.bucket, &self.env).await {
+        if !is_endpoint_responding(&self.plain_http_client, &self.signer, address, &self.bucket, &self.env).await {
             return Ok(None);
         }
         let name = format!("the endpoint of {}", node.name);
         let mut stats = RequestStats::default();
-        let [.., largest] = LOAD_OBJECT_BYTES;
-        self.run_round(&name, &self.plain_client, address, largest, &mut stats).await?;
+        let [.., largest] = SYNTHETIC_LOAD_OBJECT_BYTES;
+        self.run_round(&name, &self.plain_http_client, address, largest, &mut stats).await?;
         Ok(Some(stats))
     }
 
     /// Deletes one page of the objects whose deletion failed in earlier waves. The next wave deletes the rest.
-    pub async fn clean_up(&self, process: &Process) {
+    pub async fn delete_leftover_objects(&self, process: &Process) {
         let Some(address) = process.s3_address else { return };
         let send = async |object: &TestObject, kind| {
             let now = self.env.clock.wall_time();
@@ -147,7 +156,7 @@ impl SyntheticLoad {
         };
 
         let object = |key| TestObject::new(&self.bucket, key, String::new());
-        let Ok(listing) = send(&object(PREFIX), RequestKind::List).await else { return };
+        let Ok(listing) = send(&object(KEY_PREFIX), RequestKind::List).await else { return };
         let Some(listing) = Listing::parse(listing.body()) else { return };
         for entry in &listing.entries {
             if !send(&object(&entry.key), RequestKind::Delete)
@@ -169,7 +178,7 @@ impl SyntheticLoad {
     ) -> Result<(), String> {
         let clock = &self.env.clock;
         // Use a new key each time, because an earlier deletion that timed out may still be executed.
-        let key = format!("{PREFIX}{:032x}", self.env.rng.u128());
+        let key = format!("{KEY_PREFIX}{:032x}", self.env.rng.u128());
         let object = TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1));
         let mut is_written = false;
 
@@ -204,6 +213,6 @@ impl SyntheticLoad {
     }
 
     fn client_for(&self, process: &Process) -> &Client {
-        if process.group == ProcessGroup::Routers { &self.plain_client } else { &self.client }
+        if process.group == ProcessGroup::Routers { &self.plain_http_client } else { &self.client }
     }
 }

@@ -6,7 +6,7 @@ use bulkhead_model::{
     RoutingTable, Timestamp,
     api::{
         control_plane::{DnsZone, RoutingChanges},
-        endpoint::{CHECKPOINT_PATH, CellRoutes, CheckpointLookup, LOOKUP_PATH, RouteLookup},
+        endpoint::{CellRoutes, FRESHNESS_MARKER_PATH, FreshnessMarkerLookup, LOOKUP_PATH, RouteLookup},
     },
     routing::TableDigest,
 };
@@ -21,8 +21,8 @@ pub const TABLE: Endpoint<(), RoutingTable> =
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::post_read_only(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
         .allow_machine_token();
-pub const CHECKPOINT: Endpoint<CheckpointLookup, Timestamp> =
-    Endpoint::post_read_only(CHECKPOINT_PATH, "Get the checkpoint that a node needs before it serves requests.")
+pub const FRESHNESS_MARKER: Endpoint<FreshnessMarkerLookup, Timestamp> =
+    Endpoint::post_read_only(FRESHNESS_MARKER_PATH, "Get the checkpoint that a node needs before it serves requests.")
         .allow_machine_token();
 pub const CHANGES: Endpoint<(), RoutingChanges> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")

@@ -2,7 +2,7 @@
 
 use crate::directory::{
     format, keys,
-    read::{account_key_after, meta, parse_account_key, parse_big_endian, parse_text_id, scan},
+    read::{account_key_after, decode_account_id, meta, parse_big_endian, parse_text_id, scan},
     record::{AccessKeyRecord, Account, BucketRecord, KeyState, RoutingChangeRecord},
     rules::account::is_routed,
 };
@@ -14,10 +14,10 @@ use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Returns the cell and epoch of every routed account. The rest of each record is not kept in memory, because there may
 /// be a million accounts.
-pub fn account_locations(view: &dyn StateReader) -> Result<Vec<(AccountId, AccountRoute)>, StoreError> {
+pub fn account_routes(view: &dyn StateReader) -> Result<Vec<(AccountId, AccountRoute)>, StoreError> {
     let locations = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
         let Account { cell, epoch, state, .. } = format::decode(value)?;
-        Ok(is_routed(state).then_some((parse_account_key(key)?, AccountRoute { cell, epoch })))
+        Ok(is_routed(state).then_some((decode_account_id(key)?, AccountRoute { cell, epoch })))
     });
     Ok(locations?.into_iter().flatten().collect())
 }
@@ -72,5 +72,5 @@ pub fn account_ids_after(
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<AccountId>, StoreError> {
-    scan(view, keys::ACCOUNTS, &account_key_after(after), max, |key, _| parse_account_key(key))
+    scan(view, keys::ACCOUNTS, &account_key_after(after), max, |key, _| decode_account_id(key))
 }

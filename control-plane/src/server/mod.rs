@@ -1,7 +1,7 @@
 //! Assembles the API, `/v1`, from the routes of all modules.
 
 #[cfg(test)]
-mod rules_tests;
+mod common_behaviour_tests;
 #[cfg(test)]
 mod tests;
 
@@ -56,14 +56,14 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
     let authenticator = Arc::new(Authenticator { tokens, directory: cx.directory.clone() });
     let (router, endpoints) =
         ROUTE_MODULES.iter().fold(Routes::new(Arc::clone(&authenticator)), |routes, add| add(routes)).finish();
-    let document = Arc::new(openapi::document(&endpoints));
+    let openapi_document = Arc::new(openapi::document(&endpoints));
 
     let service = router
-        .route(openapi::DOCUMENT.spec.path, axum::routing::get(async move || Json(document.as_ref().clone())))
+        .route(openapi::DOCUMENT.spec.path, axum::routing::get(async move || Json(openapi_document.as_ref().clone())))
         .fallback(async || HttpError::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
         .method_not_allowed_fallback(async || HttpError::method_not_allowed())
-        // The layers are listed outermost first. Separate calls would box every layer, and each request would copy the
-        // boxes.
+        // The layers are listed outermost first. They are added in one call, because each call to `layer` allocates a
+        // boxed service that every request has to clone.
         .layer((
             middleware::from_fn(extract::trace_request),
             middleware::from_fn(names::explain_unknown_account),

@@ -5,7 +5,7 @@ use crate::{
     testing::{ControlPlaneFixture, MACHINE_TOKEN, test_tokens},
 };
 use bulkhead_model::{
-    api::control_plane::{FleetProcess, TlsCertificate, TlsPurpose},
+    api::control_plane::{FleetProcess, TlsCertificateInfo, TlsPurpose},
     routing::binary,
 };
 use bulkhead_raft_store::StateReader as _;
@@ -27,20 +27,20 @@ fn account_body() -> Option<Value> {
     Some(json(r#"{ "name": "Ada", "email": "ada@example.com" }"#))
 }
 
-fn code(body: &Value) -> &str {
+fn error_code(body: &Value) -> &str {
     body["code"].as_str().unwrap_or_default()
 }
 
-async fn create_account(world: &ControlPlaneFixture) -> String {
-    let (status, created) = world.call_api(Method::POST, "/v1/accounts", account_body()).await;
+async fn create_account(fixture: &ControlPlaneFixture) -> String {
+    let (status, created) = fixture.call_api(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
     created["account_id"].as_str().expect("an id").to_owned()
 }
 
 #[tokio::test]
 async fn account_secret_is_stored_only_in_its_cell() {
-    let world = ControlPlaneFixture::start().await;
-    let (status, created) = world.call_api(Method::POST, "/v1/accounts", account_body()).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let (status, created) = fixture.call_api(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
 
     let mut fields: Vec<_> = created.as_object().expect("an object").keys().map(String::as_str).collect();
@@ -50,8 +50,8 @@ async fn account_secret_is_stored_only_in_its_cell() {
     assert_eq!(fields, expected);
 
     let secret = created["secret_access_key"].as_str().expect("a secret");
-    assert_eq!(world.fake_cell.lock().keys.values().collect::<Vec<_>>(), [secret]);
-    let view = world.cx.directory.local_view();
+    assert_eq!(fixture.fake_cell.lock().keys.values().collect::<Vec<_>>(), [secret]);
+    let view = fixture.cx.directory.local_view();
     for &family in FAMILIES {
         let mut cursor = view.cursor(family);
         cursor.seek(&[]).expect("readable");
@@ -62,7 +62,7 @@ async fn account_secret_is_stored_only_in_its_cell() {
         }
     }
 
-    let (_, list_response) = world.call_api(Method::GET, "/v1/accounts", None).await;
+    let (_, list_response) = fixture.call_api(Method::GET, "/v1/accounts", None).await;
     assert_eq!(
         (&list_response[0]["account_id"], &list_response[0]["state"]),
         (&created["account_id"], &Value::from("active"))
@@ -71,47 +71,48 @@ async fn account_secret_is_stored_only_in_its_cell() {
 
 #[tokio::test]
 async fn routing_feed_delivers_account_key_and_bucket() {
-    let world = ControlPlaneFixture::start().await;
-    let account = create_account(&world).await;
-    let claim = Some(json(&format!(r#"{{ "bucket": "photos", "account": "{account}" }}"#)));
-    let (status, claim_response) = world.call_api_as(Some(MACHINE_TOKEN), Method::POST, "/v1/buckets", claim).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let account = create_account(&fixture).await;
+    let claim_body = Some(json(&format!(r#"{{ "bucket": "photos", "account": "{account}" }}"#)));
+    let (status, claim_response) =
+        fixture.call_api_as(Some(MACHINE_TOKEN), Method::POST, "/v1/buckets", claim_body).await;
     assert_eq!((status, &claim_response), (StatusCode::OK, &json(r#"{ "claim": 1 }"#)));
 
     let mut table = bulkhead_model::RoutingTable::default();
     while table.buckets.is_empty() {
         let path = format!("/v1/routing/changes?after={}", table.version);
-        let (status, body) = world.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
+        let (status, body) = fixture.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
         assert_eq!((status, &body["reset"]), (StatusCode::OK, &Value::from(false)));
         let changes: bulkhead_model::api::control_plane::RoutingChanges =
             serde_json::from_value(body).expect("changes");
         changes.changes.into_iter().for_each(|change| table.apply(change));
     }
 
-    let (_, full_table) = world.call_api_as(Some(MACHINE_TOKEN), Method::GET, "/v1/routing", None).await;
+    let (_, full_table) = fixture.call_api_as(Some(MACHINE_TOKEN), Method::GET, "/v1/routing", None).await;
     assert_eq!(serde_json::from_value::<bulkhead_model::RoutingTable>(full_table).expect("a table"), table);
     assert_eq!((table.accounts.len(), table.keys.len(), table.cells.len()), (1, 1, 1));
 
-    let bytes = world.get_bytes(binary::CONTENT_TYPE, "/v1/routing").await;
+    let bytes = fixture.get_with_accept_header(binary::CONTENT_TYPE, "/v1/routing").await;
     let mut decoder = binary::Decoder::new(&bulkhead_model::RoutingTable::default());
     decoder.push(&bytes).expect("a table");
     assert_eq!(decoder.finish().expect("complete"), table);
 }
 
 #[tokio::test]
-async fn feed_responds_on_change_and_resets_future_version() {
-    let world = ControlPlaneFixture::start().await;
-    let version = read::meta(&world.cx.directory.local_view()).expect("readable").routing_version;
+async fn routing_feed_reports_changes_and_resets_client_with_unknown_version() {
+    let fixture = ControlPlaneFixture::start().await;
+    let version = read::meta(&fixture.cx.directory.local_view()).expect("readable").routing_version;
     let path = format!("/v1/routing/changes?after={version}");
-    let long_poll = world.call_api(Method::GET, &path, None);
-    let (response, _account) = tokio::join!(long_poll, create_account(&world));
+    let long_poll = fixture.call_api(Method::GET, &path, None);
+    let (response, _account) = tokio::join!(long_poll, create_account(&fixture));
     assert!(!response.1["changes"].as_array().expect("changes").is_empty());
-    let (_, future_response) = world.call_api(Method::GET, "/v1/routing/changes?after=999999", None).await;
-    assert_eq!(future_response, json(r#"{ "reset": true, "changes": [] }"#));
+    let (_, unknown_version_response) = fixture.call_api(Method::GET, "/v1/routing/changes?after=999999", None).await;
+    assert_eq!(unknown_version_response, json(r#"{ "reset": true, "changes": [] }"#));
 }
 
 #[tokio::test]
 async fn each_token_grants_only_its_endpoints() {
-    let world = ControlPlaneFixture::start().await;
+    let fixture = ControlPlaneFixture::start().await;
     let cases = [
         (None, "/v1/accounts", StatusCode::UNAUTHORIZED),
         (None, "/v1/routing", StatusCode::UNAUTHORIZED),
@@ -122,30 +123,30 @@ async fn each_token_grants_only_its_endpoints() {
     ];
 
     for (token, path, expected) in cases {
-        let (status, _) = world.call_api_as(token, Method::GET, path, None).await;
+        let (status, _) = fixture.call_api_as(token, Method::GET, path, None).await;
         assert_eq!(status, expected, "{path} with {token:?}");
     }
 }
 
 #[tokio::test]
 async fn status_lists_expiring_certificates_that_processes_report() {
-    let world = ControlPlaneFixture::start().await;
-    let env = &world.cx.env;
+    let fixture = ControlPlaneFixture::start().await;
+    let env = &fixture.cx.env;
     let token = |text| Token::new(text).expect("long enough");
-    let routes = super::build_api_router(world.cx.clone(), Default::default(), test_tokens(env));
+    let routes = super::build_api_router(fixture.cx.clone(), Default::default(), test_tokens(env));
     let address = "127.0.0.1:0".parse().expect("an address");
     let server = serve(env, address, ListenerOptions::new("api"), routes).await.expect("a free port");
-    let (_, initial_status) = world.call_api(Method::GET, "/v1/status", None).await;
+    let (_, initial_status) = fixture.call_api(Method::GET, "/v1/status", None).await;
     assert!(initial_status["tls"].is_null(), "no process has reported certificates: {initial_status}");
 
     let expires_at = env.clock.machine_time().plus(Duration::from_hours(24));
     let certificates =
-        || vec![TlsCertificate { purpose: TlsPurpose::S3Clients, file: "/tls/s3.crt".into(), expires_at }];
-    let router = FleetProcess::Router { admin: "0.0.0.0:9001".parse().expect("an address") };
-    let endpoints = FailoverClient::new(Client::new(Some(&token(MACHINE_TOKEN)), None), &[server.address]);
+        || vec![TlsCertificateInfo { purpose: TlsPurpose::S3Clients, file: "/tls/s3.crt".into(), expires_at }];
+    let router_process = FleetProcess::Router { admin_address: "0.0.0.0:9001".parse().expect("an address") };
+    let control_plane_client = FailoverClient::new(Client::new(Some(&token(MACHINE_TOKEN)), None), &[server.address]);
     let wait_for_report = async {
         loop {
-            let (_, status) = world.call_api(Method::GET, "/v1/status", None).await;
+            let (_, status) = fixture.call_api(Method::GET, "/v1/status", None).await;
             if !status["tls"].is_null() {
                 return status["tls"].clone();
             }
@@ -154,7 +155,7 @@ async fn status_lists_expiring_certificates_that_processes_report() {
     };
 
     let status = tokio::select! {
-        () = tls::report_until_stopped(router, None, certificates, endpoints, env.clone()) => panic!("reporting continues until the process stops"),
+        () = tls::report_certificates_until_stopped(router_process, None, certificates, control_plane_client, env.clone()) => panic!("reporting continues until the process stops"),
         status = tokio::time::timeout(Duration::from_secs(30), wait_for_report) => status.expect("a report"),
     };
 
@@ -165,24 +166,24 @@ async fn status_lists_expiring_certificates_that_processes_report() {
         (&json(r#""router 127.0.0.1:9001""#), &json(r#""/tls/s3.crt""#))
     );
 
-    let (_, targets) = world.call_api(Method::GET, "/v1/targets", None).await;
+    let (_, targets) = fixture.call_api(Method::GET, "/v1/targets", None).await;
     let targets = targets.as_array().expect("a list");
     assert!(targets.contains(&json(r#"{ "targets": ["127.0.0.1:9001"], "labels": { "role": "router" } }"#)));
-    let cells: Vec<_> = targets.iter().filter(|target| target["labels"]["cell"] == "c1").collect();
-    assert_eq!(cells.len(), world.cell_record("c1").nodes.len(), "{targets:?}");
+    let cell_targets: Vec<_> = targets.iter().filter(|target| target["labels"]["cell"] == "c1").collect();
+    assert_eq!(cell_targets.len(), fixture.cell_record("c1").nodes.len(), "{targets:?}");
 }
 
 #[tokio::test]
-async fn rejections_explain_valid_input() {
-    let world = ControlPlaneFixture::start().await;
-    create_account(&world).await;
-    let email = |email: &str| Some(json(&format!(r#"{{ "name": "x", "email": "{email}" }}"#)));
+async fn rejections_explain_what_input_is_valid() {
+    let fixture = ControlPlaneFixture::start().await;
+    create_account(&fixture).await;
+    let body_with_email = |email: &str| Some(json(&format!(r#"{{ "name": "x", "email": "{email}" }}"#)));
     let cases = [
-        (Method::POST, "/v1/accounts", email("nobody"), StatusCode::BAD_REQUEST, "exactly one '@'"),
+        (Method::POST, "/v1/accounts", body_with_email("nobody"), StatusCode::BAD_REQUEST, "exactly one '@'"),
         (
             Method::POST,
             "/v1/accounts",
-            email("ADA@example.com"),
+            body_with_email("ADA@example.com"),
             StatusCode::CONFLICT,
             "use that account or another address",
         ),
@@ -215,11 +216,11 @@ async fn rejections_explain_valid_input() {
         (Method::PATCH, "/v1/accounts", None, StatusCode::METHOD_NOT_ALLOWED, "method not allowed"),
     ];
 
-    for (method, path, body, expected, reason) in cases {
-        let (status, response) = world.call_api(method.clone(), path, body).await;
+    for (method, path, body, expected, expected_text) in cases {
+        let (status, response) = fixture.call_api(method.clone(), path, body).await;
         assert_eq!(status, expected, "{method} {path}: {response}");
         assert!(
-            response["message"].as_str().is_some_and(|message| message.contains(reason)),
+            response["message"].as_str().is_some_and(|message| message.contains(expected_text)),
             "{method} {path}: {response}"
         );
     }
@@ -227,104 +228,106 @@ async fn rejections_explain_valid_input() {
 
 #[tokio::test]
 async fn bucket_name_belongs_to_first_claimant_until_released() {
-    let world = ControlPlaneFixture::start().await;
-    let first = create_account(&world).await;
-    let (_, second) =
-        world.call_api(Method::POST, "/v1/accounts", Some(json(r#"{ "name": "B", "email": "b@example.com" }"#))).await;
-    let claim = |account: &Value| Some(json(&format!(r#"{{ "bucket": "photos", "account": {account} }}"#)));
-    let (_, claim_response) = world.call_api(Method::POST, "/v1/buckets", claim(&Value::from(first.clone()))).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let first = create_account(&fixture).await;
+    let (_, second) = fixture
+        .call_api(Method::POST, "/v1/accounts", Some(json(r#"{ "name": "B", "email": "b@example.com" }"#)))
+        .await;
+    let claim_body = |account: &Value| Some(json(&format!(r#"{{ "bucket": "photos", "account": {account} }}"#)));
+    let (_, claim_response) =
+        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&Value::from(first.clone()))).await;
     assert_eq!(claim_response, json(r#"{ "claim": 1 }"#));
 
-    let (status, response) = world.call_api(Method::POST, "/v1/buckets", claim(&second["account_id"])).await;
-    assert_eq!((status, code(&response)), (StatusCode::CONFLICT, "conflict"));
+    let (status, response) = fixture.call_api(Method::POST, "/v1/buckets", claim_body(&second["account_id"])).await;
+    assert_eq!((status, error_code(&response)), (StatusCode::CONFLICT, "conflict"));
     let account_path = format!("/v1/accounts/{first}");
-    assert_eq!(world.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
+    assert_eq!(fixture.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
 
     let release_path = "/v1/buckets/photos?claim=1";
-    assert_eq!(world.call_api(Method::DELETE, release_path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(fixture.call_api(Method::DELETE, release_path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
-        world.call_api(Method::POST, "/v1/buckets", claim(&second["account_id"])).await.1,
+        fixture.call_api(Method::POST, "/v1/buckets", claim_body(&second["account_id"])).await.1,
         json(r#"{ "claim": 2 }"#)
     );
 
-    assert_eq!(world.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(world.fake_cell.lock().accounts.len(), 1);
+    assert_eq!(fixture.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(fixture.fake_cell.lock().accounts.len(), 1);
 }
 
 #[tokio::test]
 async fn keys_are_created_and_deleted_with_secrets_only_in_cell() {
-    let world = ControlPlaneFixture::start().await;
-    let path = format!("/v1/accounts/{}/keys", create_account(&world).await);
-    let (status, created) = world.call_api(Method::POST, &path, None).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let path = format!("/v1/accounts/{}/keys", create_account(&fixture).await);
+    let (status, created) = fixture.call_api(Method::POST, &path, None).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
 
-    let (_, list_response) = world.call_api(Method::GET, &path, None).await;
+    let (_, list_response) = fixture.call_api(Method::GET, &path, None).await;
     assert_eq!(list_response.as_array().expect("keys").len(), 2);
     assert!(!list_response.to_string().contains("secret"));
 
     let key_path = format!("{path}/{}", created["access_key_id"].as_str().expect("an id"));
-    assert_eq!(world.call_api(Method::DELETE, &key_path, None).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(world.fake_cell.lock().keys.len(), 1);
-    assert_eq!(world.call_api(Method::DELETE, &key_path, None).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(fixture.call_api(Method::DELETE, &key_path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(fixture.fake_cell.lock().keys.len(), 1);
+    assert_eq!(fixture.call_api(Method::DELETE, &key_path, None).await.0, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
 async fn account_creation_that_fails_in_cell_is_undone() {
-    let world = ControlPlaneFixture::start().await;
-    world.fake_cell.lock().forced_status = Some(StatusCode::BAD_REQUEST);
-    let (status, response) = world.call_api(Method::POST, "/v1/accounts", account_body()).await;
-    assert_eq!((status, code(&response)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.fake_cell.lock().forced_status = Some(StatusCode::BAD_REQUEST);
+    let (status, response) = fixture.call_api(Method::POST, "/v1/accounts", account_body()).await;
+    assert_eq!((status, error_code(&response)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
 
-    let (_, list_response) = world.call_api(Method::GET, "/v1/accounts", None).await;
+    let (_, list_response) = fixture.call_api(Method::GET, "/v1/accounts", None).await;
     assert_eq!(list_response[0]["state"], Value::from("deleting"));
-    let mut reconciler = crate::accounts::controller::AccountReconciler(world.cx.clone());
+    let mut reconciler = crate::accounts::controller::AccountReconciler(fixture.cx.clone());
     let reconciliation = crate::context::rounds::run_once(&mut reconciler);
-    world.fake_cell.lock().forced_status = None;
+    fixture.fake_cell.lock().forced_status = None;
     reconciliation.await.expect("readable");
-    assert_eq!(world.call_api(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));
-    world.advance_clock(Duration::from_secs(1));
-    create_account(&world).await;
+    assert_eq!(fixture.call_api(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));
+    fixture.advance_clock(Duration::from_secs(1));
+    create_account(&fixture).await;
 }
 
 #[tokio::test]
 async fn limits_are_set_at_creation_and_later_and_reach_the_cell() {
-    let world = ControlPlaneFixture::start().await;
+    let fixture = ControlPlaneFixture::start().await;
     let body = json(r#"{ "name": "Ada", "email": "ada@example.com", "limits": { "write_requests": 50 } }"#);
-    let (status, created) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+    let (status, created) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
 
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
-    let (_, account) = world.call_api(Method::GET, &path, None).await;
+    let (_, account) = fixture.call_api(Method::GET, &path, None).await;
     assert_eq!((&account["limits"]["write_requests"], &account["limits_in_force"]), (&50.into(), &true.into()));
 
-    let cell_limits = |world: &ControlPlaneFixture| {
-        world.fake_cell.lock().limits.values().next().copied().expect("the cell received the limits")
+    let cell_limits = |fixture: &ControlPlaneFixture| {
+        fixture.fake_cell.lock().limits.values().next().copied().expect("the cell received the limits")
     };
-    assert_eq!((cell_limits(&world).version, cell_limits(&world).limits.write_requests), (1, Some(50)));
+    assert_eq!((cell_limits(&fixture).version, cell_limits(&fixture).limits.write_requests), (1, Some(50)));
 
     let limits_path = format!("{path}/limits");
-    let (status, account) = world.call_api(Method::PUT, &limits_path, Some(json(r#"{ "list_requests": 7 }"#))).await;
+    let (status, account) = fixture.call_api(Method::PUT, &limits_path, Some(json(r#"{ "list_requests": 7 }"#))).await;
     assert_eq!((status, &account["limits"]["list_requests"]), (StatusCode::OK, &7.into()), "{account}");
     assert_eq!(
-        (cell_limits(&world).version, cell_limits(&world).limits.write_requests),
+        (cell_limits(&fixture).version, cell_limits(&fixture).limits.write_requests),
         (2, None),
         "an update replaces all limits"
     );
 
-    let (status, response) = world.call_api(Method::PUT, &limits_path, Some(json(r#"{ "bytes_in": 1 }"#))).await;
-    assert_eq!((status, code(&response)), (StatusCode::BAD_REQUEST, "invalid"));
-    world.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
-    let (status, response) = world.call_api(Method::PUT, &limits_path, Some(json(r#"{ "weight": 20 }"#))).await;
-    assert_eq!((status, code(&response)), (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"));
-    let (_, account) = world.call_api(Method::GET, &path, None).await;
+    let (status, response) = fixture.call_api(Method::PUT, &limits_path, Some(json(r#"{ "bytes_in": 1 }"#))).await;
+    assert_eq!((status, error_code(&response)), (StatusCode::BAD_REQUEST, "invalid"));
+    fixture.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    let (status, response) = fixture.call_api(Method::PUT, &limits_path, Some(json(r#"{ "weight": 20 }"#))).await;
+    assert_eq!((status, error_code(&response)), (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"));
+    let (_, account) = fixture.call_api(Method::GET, &path, None).await;
     assert_eq!((&account["limits"]["weight"], &account["limits_in_force"]), (&20.into(), &false.into()));
 }
 
 #[tokio::test]
 async fn cell_jobs_are_listed_by_node() {
-    let world = ControlPlaneFixture::start().await;
-    let (status, body) = world.call_api(Method::GET, "/v1/cells/c1/jobs", None).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let (status, body) = fixture.call_api(Method::GET, "/v1/cells/c1/jobs", None).await;
     assert_eq!(status, StatusCode::OK, "{body}");
     assert_eq!(body[0]["jobs"]["now"], json("5"), "{body}");
-    assert_eq!(world.call_api(Method::GET, "/v1/cells/c9/jobs", None).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(fixture.call_api(Method::GET, "/v1/cells/c9/jobs", None).await.0, StatusCode::NOT_FOUND);
 }

@@ -20,7 +20,7 @@ use crate::{
         extract::{self, JsonBody, QueryParams},
         routes::Routes,
     },
-    limits::{BAKE_SECONDS_DEFAULT, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN, LONG_POLL_CELLS_MIN},
+    limits::{BAKE_SECONDS_DEFAULT, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN, SETTINGS_LONG_POLL_CELLS_MIN},
     routing::publisher::RoutingPublisher,
 };
 use axum::{
@@ -31,7 +31,7 @@ use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
 use bulkhead_model::{
     CellId,
     api::control_plane::ProcessSettings,
-    settings::{self, ALL_SETTINGS, SettingReader, SettingRule, SettingValue},
+    settings::{self, ALL_SETTINGS, ScopedSettingValues, SettingReader, SettingValue},
 };
 use bulkhead_raft_store::View;
 use bulkhead_service::limits::SETTINGS_LONG_POLL_WAIT;
@@ -45,7 +45,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SHOW, show)
         .add(endpoints::SET, set)
         .add(endpoints::ROLL_BACK, roll_back)
-        .add(endpoints::FOR_MACHINES, settings_for_process)
+        .add(endpoints::GET_FOR_PROCESS, settings_for_process)
 }
 
 pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<Setting>> {
@@ -65,10 +65,10 @@ pub async fn set(
     JsonBody(request): JsonBody<SetSetting>,
 ) -> Result<(StatusCode, Json<Setting>), HttpError> {
     let setting = find_setting(&name)?;
-    let SetSetting { value, shares, target, expected_version, bake_seconds } = request;
+    let SetSetting { value, percent_overrides, target, expected_version, bake_seconds } = request;
     let new_value = match value {
-        Some(value) => Some(SettingValue { value, percent_overrides: shares }),
-        None if shares.is_empty() => None,
+        Some(value) => Some(SettingValue { value, percent_overrides }),
+        None if percent_overrides.is_empty() => None,
         None => {
             return Err(HttpError::bad_request(format!(
                 "setting {name} for a share of accounts also requires a value for all other accounts"
@@ -91,7 +91,7 @@ pub async fn set(
         )));
     }
 
-    if setting.requires_base_version && expected_version.is_none() {
+    if setting.requires_expected_version && expected_version.is_none() {
         let version =
             super::read::setting(&cx.directory.linearizable_view().await?, &name)?.unwrap_or_default().version;
         return Err(HttpError::unprocessable(format!(
@@ -101,9 +101,9 @@ pub async fn set(
     }
 
     let change = command::SetSetting { setting: name, target, to: new_value, expected_version, bake_seconds };
-    publisher.begin_generation(&cx.directory).await?;
+    publisher.ensure_generation_started(&cx.directory).await?;
     cx.directory.propose(Command::SetSetting(change)).await?;
-    Ok((StatusCode::ACCEPTED, wake_and_describe(&cx, setting).await?))
+    Ok((StatusCode::ACCEPTED, wake_controllers_and_describe(&cx, setting).await?))
 }
 
 pub async fn roll_back(
@@ -113,13 +113,13 @@ pub async fn roll_back(
     JsonBody(RollBackSetting { expected_version }): JsonBody<RollBackSetting>,
 ) -> ApiResult<Setting> {
     let setting = find_setting(&name)?;
-    publisher.begin_generation(&cx.directory).await?;
+    publisher.ensure_generation_started(&cx.directory).await?;
     cx.directory.propose(Command::RollBackSetting { setting: name, expected_version, reason: None }).await?;
-    wake_and_describe(&cx, setting).await
+    wake_controllers_and_describe(&cx, setting).await
 }
 
-/// Wakes the controllers, and returns the setting.
-async fn wake_and_describe(cx: &Context, setting: &settings::Setting) -> ApiResult<Setting> {
+/// Wakes the controllers, and returns the current state of the setting.
+async fn wake_controllers_and_describe(cx: &Context, setting: &settings::Setting) -> ApiResult<Setting> {
     cx.controller_wakeup.notify_waiters();
     describe_setting(cx, &cx.directory.linearizable_view().await?, setting).map(Json)
 }
@@ -133,8 +133,8 @@ fn find_setting(name: &str) -> Result<&'static settings::Setting, HttpError> {
 
 fn describe_setting(cx: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, HttpError> {
     let record = super::read::setting(view, setting.name)?.unwrap_or_default();
-    let SettingRecord { version, configured, rollout, history, note } = record;
-    let next = match &rollout {
+    let SettingRecord { version, configured, rollout, history, last_change_description: note } = record;
+    let next_step_text = match &rollout {
         None => "nothing".to_owned(),
         Some(rollout) => {
             let cells: std::collections::HashMap<CellId, _> = read::cells(view)?.into_iter().collect();
@@ -148,13 +148,13 @@ fn describe_setting(cx: &Context, view: &View, setting: &settings::Setting) -> R
         description: setting.description.to_owned(),
         allowed_values: setting.kind.to_string(),
         default: setting.kind.default_value(),
-        critical: setting.requires_base_version,
+        critical: setting.requires_expected_version,
         version,
         values: configured,
         rollout,
         history,
-        note,
-        next_step: next,
+        last_change_description: note,
+        next_step: next_step_text,
     })
 }
 
@@ -177,31 +177,31 @@ pub async fn settings_for_process(
 ) -> ApiResult<ProcessSettings> {
     let cell: Option<CellId> = cell.as_deref().map(extract::parse_id).transpose()?;
     if wait {
-        let stopping = cx.env.tasks.stop_token();
-        stopping
+        let stop_token = cx.env.tasks.stop_token();
+        stop_token
             .run_until_cancelled(tokio::time::timeout(
                 SETTINGS_LONG_POLL_WAIT,
-                publisher.settings_changed(known_version),
+                publisher.wait_for_settings_change(known_version),
             ))
             .await;
     }
 
     let view = cx.directory.local_view();
-    let long_poll = read::meta(&view)?.cell_count >= LONG_POLL_CELLS_MIN;
+    let long_poll = read::meta(&view)?.cell_count >= SETTINGS_LONG_POLL_CELLS_MIN;
     let version = read::generation(&view)?.published_version(read::settings_version(&view)?);
-    let unchanged = ProcessSettings { version, long_poll, ..ProcessSettings::default() };
+    let response_without_values = ProcessSettings { version, long_poll, ..ProcessSettings::default() };
 
-    // During a recovery, send a cell its settings in `held_back` instead of `rules`, so that it does not apply them
-    // all. The recovery restores `cell.undo-days` only at its end, and until then the directory's value could make a
-    // cell delete undo logs.
-    let is_held_back = cell.is_some() && read::is_on_hold(&view)?;
-    let has_update = if is_held_back {
-        cx.directory_trust.untrusted_reason(&cx.directory)?.is_none()
+    // During a recovery, a cell receives the setting values in `rules_during_recovery` instead of `rules`, and then
+    // applies only some of them. The recovery restores `cell.undo-days` only at its end, and until then the directory's
+    // value could make a cell delete undo logs.
+    let is_cell_during_recovery = cell.is_some() && read::is_on_hold(&view)?;
+    let has_update = if is_cell_during_recovery {
+        cx.directory_verification.unverified_reason(&cx.directory)?.is_none()
     } else {
         version != known_version
     };
     if !has_update {
-        return Ok(Json(unchanged));
+        return Ok(Json(response_without_values));
     }
 
     // Nodes also get the routers' settings, which apply to their cell endpoints.
@@ -210,18 +210,18 @@ pub async fn settings_for_process(
     };
     let records = super::read::settings(&view)?.into_iter().filter(|(name, _)| is_relevant(name));
 
-    let rule = |record: &SettingRecord| match &cell {
-        Some(cell) => SettingRule {
+    let values_for_caller = |record: &SettingRecord| match &cell {
+        Some(cell) => ScopedSettingValues {
             fleet: rules::value_for_cell(&record.configured, record.rollout.as_ref(), cell),
-            ..SettingRule::default()
+            ..ScopedSettingValues::default()
         },
-        None => rules::fleet_rule(&record.configured, record.rollout.as_ref()),
+        None => rules::values_for_routers(&record.configured, record.rollout.as_ref()),
     };
 
-    let rules = Some(records.map(|(name, record)| (name, rule(&record))).collect());
-    Ok(Json(if is_held_back {
-        ProcessSettings { rules_during_recovery: rules, ..unchanged }
+    let values_by_setting = Some(records.map(|(name, record)| (name, values_for_caller(&record))).collect());
+    Ok(Json(if is_cell_during_recovery {
+        ProcessSettings { values_during_recovery: values_by_setting, ..response_without_values }
     } else {
-        ProcessSettings { rules, ..unchanged }
+        ProcessSettings { scoped_values: values_by_setting, ..response_without_values }
     }))
 }

@@ -13,7 +13,7 @@ pub const ROLL_BACK: Endpoint<RollBackSetting, Setting, 1> = Endpoint::post(
     "/v1/settings/{setting}/rollback",
     "Roll back the running rollout, or the last change if none is running.",
 );
-pub const FOR_MACHINES: Endpoint<(), ProcessSettings> =
+pub const GET_FOR_PROCESS: Endpoint<(), ProcessSettings> =
     Endpoint::get("/v1/settings/for", "Get the settings for a router or a cell's nodes.")
         .allow_machine_token()
         .with_query_params(&[

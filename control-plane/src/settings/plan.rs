@@ -1,15 +1,15 @@
 //! Collects the inputs that decide the next step of a setting's rollout.
 
 use crate::{
-    context::{observation::CellHealth, watch::CellMonitor},
+    context::{cell_monitor::CellMonitor, observation::CellHealth},
     directory::{record::Cell, rules::cell},
 };
 use bulkhead_model::CellId;
 
-/// The latest observation of a cell.
-pub fn cell_health(record: Option<&Cell>, id: &CellId, watch: &CellMonitor) -> CellHealth {
+/// Returns the health of a cell as last observed, or `Removed` if the cell has no record or should not be running.
+pub fn cell_health(record: Option<&Cell>, id: &CellId, cell_monitor: &CellMonitor) -> CellHealth {
     match record {
-        Some(record) if cell::should_run(&record.state) => watch.health(id),
-        Some(_) | None => CellHealth::Gone,
+        Some(record) if cell::should_run(&record.state) => cell_monitor.health(id),
+        Some(_) | None => CellHealth::Removed,
     }
 }

@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 pub struct SettingRecord {
     /// Value of the counter [`crate::directory::record::setting::SettingsVersion`] at the last change of this setting.
     pub version: u64,
-    /// The configured values, without a rollout in progress.
+    /// The configured values. They exclude the value of a rollout that is in progress.
     #[serde(rename = "said")]
     pub configured: ConfiguredValues,
     pub rollout: Option<SettingRollout>,
-    /// The earlier configured values; the last [`crate::limits::SETTING_HISTORY_KEPT`], oldest first.
+    /// The last [`crate::limits::SETTING_HISTORY_KEPT`] earlier configured values, oldest first.
     pub history: Vec<PastValues>,
     /// A human-readable description of the last change.
-    pub note: String,
+    #[serde(rename = "note")]
+    pub last_change_description: String,
 }
 
 records! { V3; SettingRecord => "setting"; }

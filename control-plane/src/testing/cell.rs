@@ -14,12 +14,12 @@ use bulkhead_model::{
         cell::{
             AccessExplanation, AccountDocument, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle,
             CellUsage, ChangeUsers, ClaimOutcome, ExplainAccess, FindLocks, IndexReplicaStatus, Member, NodeJobs,
-            NodeLoad, NodeStatus, PutAccount, PutKey, PutLimits, PutSettings, SettleClaim, StoredAccount, StoredBucket,
-            User, UserChangeResult,
+            NodeLoad, NodeStatus, PlaintextSecretKey, PutAccount, PutLimits, PutSettings, ResolveClaim, StoredAccount,
+            StoredBucket, User, UserChangeResult,
         },
         error::ApiError,
     },
-    holdings::{InventoryDigest, InventoryHasher},
+    inventory::{InventoryDigest, InventoryHasher},
     tombstone::Tombstone,
 };
 use bulkhead_transfer::{
@@ -39,24 +39,24 @@ pub struct FakeCell {
     pub settings: BTreeMap<AccountId, PutSettings>,
     /// Usage that the cell reports, in addition to that of its accounts.
     pub extra_usage: CellUsage,
-    /// Bytes that accounts store.
+    /// The number of bytes that each account stores.
     pub stored_bytes: BTreeMap<AccountId, u64>,
     /// Build that the cell reports; [`BUILD`] by default.
     pub build: Option<String>,
     /// Buckets that exist, by name.
     pub buckets: BTreeSet<String>,
-    pub settle_requests: Vec<SettleClaim>,
+    pub resolve_claim_requests: Vec<ResolveClaim>,
     /// `None` if the cell's build has no tombstones.
     pub tombstones: Option<Vec<Tombstone>>,
-    /// Locks on the data of every account.
+    /// The object locks that the cell reports for every account.
     pub locks: AccountLocks,
     pub lifecycle: CellLifecycle,
     /// The purge progress reported for every account. `None` if the cell does not support the call.
-    pub purge: Option<AccountPurgeStatus>,
+    pub purge_status: Option<AccountPurgeStatus>,
     /// The response to `ExplainAccess` requests. `None` if the cell does not support the call.
-    pub access: Option<Result<AccessExplanation, (StatusCode, ApiError)>>,
+    pub explain_access_response: Option<Result<AccessExplanation, (StatusCode, ApiError)>>,
     /// The `ExplainAccess` requests that the cell has received.
-    pub access_queries: Vec<ExplainAccess>,
+    pub explain_access_requests: Vec<ExplainAccess>,
     pub users: Vec<User>,
     /// The `ChangeUsers` requests that the cell has received. `change_users_response` is the response to them.
     pub change_users_requests: Vec<ChangeUsers>,
@@ -65,22 +65,23 @@ pub struct FakeCell {
     pub is_unready: bool,
     /// The cell has just lost its majority, and its nodes have not noticed yet.
     pub has_lost_quorum: bool,
-    /// Failed requests that the cell reports.
+    /// The number of failed requests that the cell reports.
     pub failed_requests: u64,
     /// The accounts and buckets that the cell contains. `None` if its build cannot list them.
     pub inventory: Option<CellContents>,
-    /// How long the next checksum of the holdings takes to compute. The clock is advanced artificially, which requires
-    /// a single-threaded runtime.
-    pub checksum_delay: std::time::Duration,
-    /// If set, the response to every call.
+    /// How long the next digest of the inventory takes to compute. The delay is simulated by advancing the clock, which
+    /// requires a single-threaded runtime.
+    pub inventory_digest_delay: std::time::Duration,
+    /// If set, calls that change the cell, and some queries, respond with this status and have no effect.
     pub forced_status: Option<StatusCode>,
-    /// Whether the cell's build predates account documents and the `purging` setting.
+    /// Whether the cell's build predates `AccountDocument` (an account's whole state in one request) and the `purging`
+    /// setting.
     pub is_old_build: bool,
     /// The cell's node restarted with an empty disk.
-    pub is_empty: bool,
-    /// The format that the cell reports.
-    pub format: Option<u8>,
-    /// `None` if the cell is too old for tickets.
+    pub has_empty_disk: bool,
+    /// The format version that the cell reports for its index.
+    pub format_version: Option<u8>,
+    /// The cell's public key. `None` if the cell's build does not support worker tickets.
     pub public_key: Option<PublicKey>,
     /// Handles transfer calls. `None` if the cell does not support them.
     pub transfer_handler: Option<fn(&Call) -> Bytes>,
@@ -92,7 +93,7 @@ pub fn routes(cell: SharedFakeCell) -> Router {
     Router::new()
         .route("/admin/v1/accounts/{account}", account)
         .route("/admin/v1/accounts/{account}/keys/{key}", key)
-        .route("/admin/v1/accounts/{account}/document", put(put_document))
+        .route("/admin/v1/accounts/{account}/document", put(put_account_document))
         .route("/admin/v1/accounts/{account}/limits", put(put_limits))
         .route("/admin/v1/accounts/{account}/locks", post(find_locks))
         .route("/admin/v1/accounts/{account}/purge", post(purge))
@@ -104,12 +105,12 @@ pub fn routes(cell: SharedFakeCell) -> Router {
         .route("/admin/v1/load", axum::routing::get(load))
         .route("/admin/v1/lifecycle", axum::routing::get(lifecycle))
         .route("/admin/v1/jobs", axum::routing::get(jobs))
-        .route("/admin/v1/replica", get(replica))
+        .route("/admin/v1/replica", get(replica_status))
         .route(PUBLIC_KEY_PATH, post(public_key))
-        .route("/admin/v1/claims/settle", post(settle))
-        .route("/admin/v1/holdings", get(holdings))
-        .route("/admin/v1/holdings/accounts", get(held_accounts))
-        .route("/admin/v1/holdings/buckets", get(held_buckets))
+        .route("/admin/v1/claims/settle", post(resolve_claim))
+        .route("/admin/v1/holdings", get(inventory_digest))
+        .route("/admin/v1/holdings/accounts", get(list_inventory_accounts))
+        .route("/admin/v1/holdings/buckets", get(list_inventory_buckets))
         .route("/admin/v1/holdings/tombstones", get(tombstones))
         .with_state(cell)
 }
@@ -124,12 +125,12 @@ fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> St
     StatusCode::NO_CONTENT
 }
 
-/// Reports the replica's format. Responds with 404 if the cell simulates an old build, and otherwise with 503 unless
-/// the test has set a format.
-async fn replica(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexReplicaStatus>, StatusCode> {
+/// Reports the format version of the cell's index. If the test has not set one, responds with 404 if the cell simulates
+/// an old build, and otherwise with 503.
+async fn replica_status(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexReplicaStatus>, StatusCode> {
     let cell = cell.lock();
-    let failure = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(axum::Json(IndexReplicaStatus { format: cell.format.ok_or(failure)?, digests: BTreeMap::new() }))
+    let error_status = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
+    Ok(axum::Json(IndexReplicaStatus { format: cell.format_version.ok_or(error_status)?, digests: BTreeMap::new() }))
 }
 
 async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {
@@ -137,8 +138,8 @@ async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<Pub
     cell.forced_status.map_or(cell.public_key.map(axum::Json).ok_or(StatusCode::NOT_FOUND), Err)
 }
 
-async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<InventoryDigest>, StatusCode> {
-    let delay = std::mem::take(&mut cell.lock().checksum_delay);
+async fn inventory_digest(State(cell): State<SharedFakeCell>) -> Result<axum::Json<InventoryDigest>, StatusCode> {
+    let delay = std::mem::take(&mut cell.lock().inventory_digest_delay);
     // Advance the clock in small steps, so that other calls can finish before their deadlines.
     for _ in 0..delay.as_millis() {
         tokio::time::pause();
@@ -151,25 +152,25 @@ async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<Inven
         return Err(status);
     }
 
-    let holdings = cell.inventory.as_ref().ok_or(StatusCode::NOT_FOUND)?;
+    let inventory = cell.inventory.as_ref().ok_or(StatusCode::NOT_FOUND)?;
     let mut hasher = InventoryHasher::default();
-    for account in &holdings.accounts {
+    for account in &inventory.accounts {
         hasher.add_account(account.account_id, account.epoch, account.limits_version, account.settings_version);
         account.keys.iter().for_each(|key| hasher.add_key(key, account.account_id));
     }
 
-    holdings.buckets.iter().for_each(|bucket| hasher.add_bucket(&bucket.bucket, bucket.account, bucket.claim));
+    inventory.buckets.iter().for_each(|bucket| hasher.add_bucket(&bucket.bucket, bucket.account, bucket.claim));
     Ok(axum::Json(hasher.finish()))
 }
 
 /// Returns all accounts in the first page, and an empty second page.
-async fn held_accounts(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<StoredAccount>> {
-    let accounts = cell.lock().inventory.as_ref().map(|holdings| holdings.accounts.clone()).unwrap_or_default();
+async fn list_inventory_accounts(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<StoredAccount>> {
+    let accounts = cell.lock().inventory.as_ref().map(|inventory| inventory.accounts.clone()).unwrap_or_default();
     axum::Json(if uri.query().is_none() { accounts } else { Vec::new() })
 }
 
-async fn held_buckets(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<StoredBucket>> {
-    let buckets = cell.lock().inventory.as_ref().map(|holdings| holdings.buckets.clone()).unwrap_or_default();
+async fn list_inventory_buckets(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<StoredBucket>> {
+    let buckets = cell.lock().inventory.as_ref().map(|inventory| inventory.buckets.clone()).unwrap_or_default();
     axum::Json(if uri.query().is_none() { buckets } else { Vec::new() })
 }
 
@@ -208,8 +209,8 @@ async fn explain_access(
     axum::Json(request): axum::Json<ExplainAccess>,
 ) -> Response {
     let mut cell = cell.lock();
-    cell.access_queries.push(request);
-    match cell.access.clone() {
+    cell.explain_access_requests.push(request);
+    match cell.explain_access_response.clone() {
         Some(Ok(explanation)) => axum::Json(explanation).into_response(),
         Some(Err((status, error))) => (status, axum::Json(error)).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
@@ -259,11 +260,11 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
         readiness_blockers: if cell.is_unready { vec!["a majority".into()] } else { Vec::new() },
         leader: Some(NodeId(1)),
         term: 1,
-        applied_index: u64::from(!cell.is_empty),
-        members: if cell.is_empty { Vec::new() } else { vec![member()] },
+        applied_index: u64::from(!cell.has_empty_disk),
+        members: if cell.has_empty_disk { Vec::new() } else { vec![member()] },
         learners: Vec::new(),
         roles: Vec::new(),
-        is_wiped: false,
+        must_be_replaced: false,
         missing_copies: Some(0),
         usage: cell.extra_usage,
         fleet: None,
@@ -277,7 +278,7 @@ fn member() -> Member {
 }
 
 async fn purge(State(cell): State<SharedFakeCell>) -> Result<axum::Json<AccountPurgeStatus>, StatusCode> {
-    cell.lock().purge.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
+    cell.lock().purge_status.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
 }
 
 async fn transfer(State(cell): State<SharedFakeCell>, body: Bytes) -> Result<Bytes, StatusCode> {
@@ -293,7 +294,7 @@ async fn load(State(cell): State<SharedFakeCell>) -> axum::Json<NodeLoad> {
     axum::Json(NodeLoad {
         node: NodeId(1),
         is_isolation_enabled: true,
-        limit_units: 1,
+        concurrency_limit_units: 1,
         used_units: 0,
         queued: 0,
         admitted: 1_000,
@@ -304,7 +305,7 @@ async fn load(State(cell): State<SharedFakeCell>) -> axum::Json<NodeLoad> {
     })
 }
 
-async fn put_document(
+async fn put_account_document(
     State(cell): State<SharedFakeCell>,
     Path(account): Path<AccountId>,
     axum::Json(document): axum::Json<AccountDocument>,
@@ -315,8 +316,8 @@ async fn put_document(
 
     apply_change(&cell, |cell| {
         cell.accounts.insert(account);
-        cell.limits.extend((document.version.limits > 0).then(|| (account, document.limits())));
-        cell.settings.extend((document.version.settings > 0).then(|| (account, document.settings())));
+        cell.limits.extend((document.version.limits > 0).then(|| (account, document.to_put_limits())));
+        cell.settings.extend((document.version.settings > 0).then(|| (account, document.to_put_settings())));
         cell.keys.retain(|key, _| !document.deleted_keys.contains(key));
         cell.keys.extend(document.new_key.map(|key| (key.id, key.secret.secret_access_key)));
     })
@@ -352,7 +353,7 @@ async fn delete_account(State(cell): State<SharedFakeCell>, Path(account): Path<
 async fn put_key(
     State(cell): State<SharedFakeCell>,
     Path((_, key)): Path<(AccountId, AccessKeyId)>,
-    axum::Json(body): axum::Json<PutKey>,
+    axum::Json(body): axum::Json<PlaintextSecretKey>,
 ) -> StatusCode {
     apply_change(&cell, |cell| {
         cell.keys.insert(key, body.secret_access_key);
@@ -373,15 +374,15 @@ async fn tombstones(
     Ok(axum::Json(if uri.query().is_none() { tombstones } else { Vec::new() }))
 }
 
-async fn settle(
+async fn resolve_claim(
     State(cell): State<SharedFakeCell>,
-    axum::Json(request): axum::Json<SettleClaim>,
+    axum::Json(request): axum::Json<ResolveClaim>,
 ) -> Result<axum::Json<ClaimOutcome>, StatusCode> {
     let mut cell = cell.lock();
     if let Some(status) = cell.forced_status {
         return Err(status);
     }
     let exists = cell.buckets.contains(&request.bucket);
-    cell.settle_requests.push(request);
+    cell.resolve_claim_requests.push(request);
     Ok(axum::Json(if exists { ClaimOutcome::BucketExists } else { ClaimOutcome::BucketAbsent }))
 }

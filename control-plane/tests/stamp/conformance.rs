@@ -2,7 +2,7 @@
 //!
 //! Like the controller, the test retries each call until it takes effect.
 
-use super::fleet::{Fleet, Provisioning, TIMEOUT};
+use super::fleet::{Fleet, FleetProvisioner, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_agent::runner::Agent;
 use bulkhead_api::{CellNode, CellState, NodeReplacement, ReplaceStep};
@@ -68,12 +68,12 @@ impl Fixture {
     async fn new(kind: ProvisionerKind) -> anyhow::Result<Self> {
         let fleet = Fleet::new(
             1,
-            if kind == ProvisionerKind::Terraform { Provisioning::Terraform } else { Provisioning::Local },
+            if kind == ProvisionerKind::Terraform { FleetProvisioner::Terraform } else { FleetProvisioner::Local },
         )?;
 
         let env = Env::system();
         let member = Member { node: NodeId(1), az: "az-a".parse()?, peer_address: "127.0.0.1:0".parse()? };
-        let replica = ReplicaConfig {
+        let replica_config = ReplicaConfig {
             dir: fleet.path("directory"),
             node_id: member.node,
             az: member.az.clone(),
@@ -85,7 +85,7 @@ impl Fixture {
             transport_security: Default::default(),
         };
 
-        let replica = Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?;
+        let replica = Replica::open(replica_config, Arc::new(DirectoryMachine), env.clone()).await?;
         replica.form_group(&[member]).await?;
         let directory = Directory::new(replica, env.clone());
         let mut config: toml::Table = fs::read_to_string(fleet.path("control-plane-0.toml"))?.parse()?;
@@ -137,12 +137,12 @@ impl Fixture {
         let az: bulkhead_model::Az = ["az-c", "az-a", "az-b"][usize::from(number % 3)].parse()?;
         let [.., high, low] = std::process::id().to_be_bytes();
         let address = IpAddr::from([127, high | 1, low, number]);
-        let digest = name.to_string();
+        let token_digest = name.to_string();
 
         let record = HostRecord {
             az: az.clone(),
             address,
-            token_digest: digest.clone(),
+            token_digest: token_digest.clone(),
             public_key: String::new(),
             machine: MachineHardware { memory_bytes: 1 << 40, ..MachineHardware::default() },
             control_plane_node_id: None,
@@ -154,7 +154,7 @@ impl Fixture {
         };
 
         let invite = HostCommand::InviteHost {
-            digest: digest.clone(),
+            invitation_digest: token_digest.clone(),
             az: az.clone(),
             roles: HostRoles::default(),
             lifetime_seconds: 3_600,
@@ -162,9 +162,10 @@ impl Fixture {
 
         self.wait_until("the directory has a leader", async || Ok(self.directory.linearizable_view().await.ok()))
             .await?;
-        for command in
-            [invite, HostCommand::EnrolHost { invitation: digest, name: name.clone(), record: Box::new(record) }]
-        {
+        for command in [
+            invite,
+            HostCommand::EnrolHost { invitation_digest: token_digest, name: name.clone(), record: Box::new(record) },
+        ] {
             self.directory.propose(command).await?;
         }
 
@@ -176,24 +177,24 @@ impl Fixture {
             name: name.clone(),
             az,
             address,
-            control_plane: Vec::new(),
+            control_plane_addresses: Vec::new(),
             region: "r".into(),
             domains: Vec::new(),
             serves_cell_endpoint: true,
         };
 
         let mut agent = Agent::new(host_dir, identity, self.fleet.path("no-overrides"), self.env.clone());
-        let hosts = Arc::clone(self.provisioner.host_provisioner().context("hosts")?);
+        let host_provisioner = Arc::clone(self.provisioner.host_provisioner().context("hosts")?);
         let directory = self.directory.clone();
         let shutdown_token = self.env.tasks.stop_token();
         self.env.tasks.spawn("agent", async move {
             while shutdown_token.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
                 let view = directory.local_view();
                 let record = read::hosts::host(&view, &name).expect("readable").expect("enrolled");
-                let orders = hosts.build_orders(&view, &name, &record).expect("readable");
-                let mut report = agent.reconcile(Some(&orders)).await.report;
+                let desired_state = host_provisioner.build_desired_state(&view, &name, &record).expect("readable");
+                let mut report = agent.reconcile(Some(&desired_state)).await.report;
                 report.free_bytes = 1 << 50;
-                hosts.reports.record(name.clone(), report);
+                host_provisioner.reports.record(name.clone(), report);
             }
         });
 
@@ -215,7 +216,7 @@ impl Fixture {
         }
     }
 
-    fn ledger(&self) -> String {
+    fn read_node_event_log(&self) -> String {
         fs::read_to_string(self.fleet.path("ledger")).unwrap_or_default()
     }
 
@@ -224,25 +225,26 @@ impl Fixture {
         match self.kind {
             ProvisionerKind::Local | ProvisionerKind::Hosts => TcpStream::connect(node.admin).is_ok(),
             ProvisionerKind::Terraform => {
-                ["made", "gone"].map(|word| self.ledger().contains(&format!("{word} {}", node.node))) == [true, false]
+                ["made", "gone"].map(|word| self.read_node_event_log().contains(&format!("{word} {}", node.node)))
+                    == [true, false]
             }
         }
     }
 
-    async fn start(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> anyhow::Result<()> {
-        let start = async || {
+    async fn start_nodes(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> anyhow::Result<()> {
+        let try_start = async || {
             self.provisioner.prepare_files(cell_ref, nodes)?;
             for node in nodes {
                 self.provisioner.node_provisioner.ensure_running(cell_ref, node).await?;
             }
             Ok(nodes.iter().all(|node| self.is_running(node)).then_some(()))
         };
-        self.wait_until("the nodes run", start).await
+        self.wait_until("the nodes run", try_start).await
     }
 
     async fn run_lifecycle(&self) -> anyhow::Result<()> {
         let id: CellId = "t2".parse()?;
-        let nodes = &self.provisioner.node_provisioner;
+        let node_provisioner = &self.provisioner.node_provisioner;
         let blueprint = Blueprint::parse(&fs::read_to_string(self.fleet.path("blueprints/dev.toml"))?)?;
         let name = blueprint.name.clone();
         let blueprint_hash = blueprint.hash();
@@ -263,7 +265,7 @@ impl Fixture {
         let mut cell = read::cell(&self.directory.linearizable_view().await?, &id)?.context("requested")?;
 
         let plan = async || {
-            Ok(if_done(self.provisioner.plan_nodes(CellRef { id: &id, record: &cell }, &BTreeSet::new()).await?))
+            Ok(value_if_done(self.provisioner.plan_nodes(CellRef { id: &id, record: &cell }, &BTreeSet::new()).await?))
         };
         let planned_nodes = self.wait_until("it is planned", plan).await?;
         ensure!(
@@ -276,7 +278,7 @@ impl Fixture {
         cell.nodes = planned_nodes;
         cell.last_node_id = NodeId(3);
         cell.state = CellState::Active;
-        self.start(CellRef { id: &id, record: &cell }, &cell.nodes).await?;
+        self.start_nodes(CellRef { id: &id, record: &cell }, &cell.nodes).await?;
 
         let old_node = cell.nodes[0].clone();
         let new_node_id = NodeId(4);
@@ -293,7 +295,9 @@ impl Fixture {
             cell.nodes.iter().flat_map(|node| [node.s3, node.admin, node.peer]).map(|address| address.port()).collect();
         let new_node = self
             .wait_until("a fourth is planned", async || {
-                Ok(if_done(nodes.plan_replacement(cell_ref, new_node_id, &old_node, &used_ports).await?))
+                Ok(value_if_done(
+                    node_provisioner.plan_replacement(cell_ref, new_node_id, &old_node, &used_ports).await?,
+                ))
             })
             .await?;
 
@@ -304,32 +308,34 @@ impl Fixture {
 
         cell.replacement.iter_mut().for_each(|replacement| replacement.planned_node = Some(new_node.clone()));
         let cell_ref = CellRef { id: &id, record: &cell };
-        self.start(cell_ref, std::slice::from_ref(&new_node)).await?;
+        self.start_nodes(cell_ref, std::slice::from_ref(&new_node)).await?;
         ensure!(
-            self.is_running(&old_node) && nodes.may_be_running(cell_ref, old_node.node, false)?,
+            self.is_running(&old_node) && node_provisioner.may_be_running(cell_ref, old_node.node, false)?,
             "the old node must keep running until it is retired"
         );
 
         let retire = async || {
-            nodes.retire(cell_ref, old_node.node).await?;
-            nodes.ensure_running(cell_ref, &old_node).await?;
-            Ok((!nodes.may_be_running(cell_ref, old_node.node, false)?).then_some(()))
+            node_provisioner.retire_node(cell_ref, old_node.node).await?;
+            node_provisioner.ensure_running(cell_ref, &old_node).await?;
+            Ok((!node_provisioner.may_be_running(cell_ref, old_node.node, false)?).then_some(()))
         };
 
         self.wait_until("the old node is retired", retire).await?;
         ensure!(!self.is_running(&old_node), "the retired node is still running");
 
         cell.nodes[0] = new_node;
-        self.release_and_remove(CellRef { id: &id, record: &cell }, old_node.node).await
+        self.free_old_node_and_remove_cell(CellRef { id: &id, record: &cell }, old_node.node).await
     }
 
-    /// Releases the node that was replaced, and removes the cell.
-    async fn release_and_remove(&self, cell_ref: CellRef<'_>, old_node: NodeId) -> anyhow::Result<()> {
+    /// Frees the resources of the node that was replaced, and removes the cell.
+    async fn free_old_node_and_remove_cell(&self, cell_ref: CellRef<'_>, old_node: NodeId) -> anyhow::Result<()> {
         let cell = cell_ref.record;
-        let nodes = &self.provisioner.node_provisioner;
-        self.wait_until("the old node is released", async || Ok(if_done(nodes.release(cell_ref, old_node).await?)))
-            .await?;
-        ensure!(cell.nodes.iter().all(|node| self.is_running(node)), "releasing the old node stopped another node");
+        let node_provisioner = &self.provisioner.node_provisioner;
+        self.wait_until("the old node is released", async || {
+            Ok(value_if_done(node_provisioner.free_retired_node(cell_ref, old_node).await?))
+        })
+        .await?;
+        ensure!(cell.nodes.iter().all(|node| self.is_running(node)), "freeing the old node stopped another node");
         ensure!(
             self.kind != ProvisionerKind::Terraform || self.fleet.path("t2.tfstate").exists(),
             "the Terraform state is not at the backend's configured path"
@@ -337,13 +343,13 @@ impl Fixture {
 
         for _ in 0..2 {
             self.wait_until("it is removed", async || {
-                Ok(if_done(self.provisioner.dismantle(cell_ref, &self.env.clock).await?))
+                Ok(value_if_done(self.provisioner.dismantle(cell_ref, &self.env.clock).await?))
             })
             .await?;
         }
 
         ensure!(
-            !cell.nodes.iter().any(|node| self.is_running(node)) && nodes.known_nodes()?.is_empty(),
+            !cell.nodes.iter().any(|node| self.is_running(node)) && node_provisioner.discover_nodes()?.is_empty(),
             "nodes remain after the cell was removed"
         );
 
@@ -353,16 +359,16 @@ impl Fixture {
         );
 
         ensure!(
-            self.kind != ProvisionerKind::Terraform || self.ledger().lines().count() == 8,
+            self.kind != ProvisionerKind::Terraform || self.read_node_event_log().lines().count() == 8,
             "each node must be created and destroyed exactly once: {}",
-            self.ledger()
+            self.read_node_event_log()
         );
 
         Ok(())
     }
 }
 
-fn if_done<T>(progress: Progress<T>) -> Option<T> {
+fn value_if_done<T>(progress: Progress<T>) -> Option<T> {
     match progress {
         Progress::Done(value) => Some(value),
         Progress::Pending(_) => None,

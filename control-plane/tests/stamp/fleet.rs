@@ -1,6 +1,6 @@
 //! Test harness that starts and kills control plane nodes, and inspects the processes and files they leave behind.
 
-use super::load_test::REJECT_MARKER_FILE;
+use super::load_test::FAIL_CERTIFICATION_FILE;
 use anyhow::Context as _;
 use bulkhead_api::{Cell, CellState, ControlPlaneStatus, Operation, StampCell};
 use bulkhead_hosting::bootstrap::BootstrapMode;
@@ -22,13 +22,13 @@ use std::{
 };
 use tempfile::TempDir;
 
-const TOKEN: &str = "admin-admin-admin-admin-admin-admin";
+const ADMIN_TOKEN: &str = "admin-admin-admin-admin-admin-admin";
 /// The timeout of every wait. It is far longer than the slowest machine needs.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The first port of all fleets, and the number of ports per fleet. The ports are below the kernel's range for outgoing
-/// connections, and above the ports of the load test's clusters, which run at the same time.
+/// The lowest port that any test fleet uses, and the number of ports per fleet. The ports are below the kernel's range
+/// for outgoing connections, and above the ports of the load test's clusters, which run at the same time.
 const FIRST_PORT: u16 = 26_000;
 const PORTS_PER_FLEET: u16 = 600;
 const FLEETS_MAX: u16 = 11;
@@ -41,7 +41,7 @@ pub enum WaitOutcome {
 
 /// The provisioner that creates the nodes of cells.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Provisioning {
+pub enum FleetProvisioner {
     Local,
     /// Uses the Terraform module in `modules`, with the variables in `fleet.json`.
     Terraform,
@@ -50,19 +50,19 @@ pub enum Provisioning {
 pub struct Fleet {
     dir: TempDir,
     /// The API address of each control plane node.
-    apis: Vec<SocketAddr>,
+    api_addresses: Vec<SocketAddr>,
     client: Client,
-    endpoints: FailoverClient,
+    failover_client: FailoverClient,
     clock: Clock,
     /// The control plane processes that were started and not killed, by node index.
-    children: BTreeMap<usize, Child>,
+    control_plane_processes: BTreeMap<usize, Child>,
     /// Binds the first port of the range, so that no other fleet uses the range.
     _port_guard: TcpListener,
 }
 
 impl Fleet {
     /// Writes the configuration of a control plane with one or three nodes.
-    pub fn new(node_count: usize, provisioning: Provisioning) -> anyhow::Result<Self> {
+    pub fn new(node_count: usize, provisioner: FleetProvisioner) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let path_of = |name: &str| dir.path().join(name);
         fs::create_dir_all(path_of("bin"))?;
@@ -75,7 +75,7 @@ impl Fleet {
         fs::write(path_of("blueprints/dev.toml"), include_str!("../../../blueprints/dev.toml"))?;
         let key = "7".repeat(64);
         let files = [
-            ("admin", TOKEN.to_owned()),
+            ("admin", ADMIN_TOKEN.to_owned()),
             ("machine", "m".repeat(40)),
             ("peer", "p".repeat(40)),
             ("certification", key),
@@ -92,21 +92,24 @@ impl Fleet {
         let first_port = port_guard.local_addr()?.port();
         let mut free_ports = (first_port..first_port + PORTS_PER_FLEET)
             .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
-        let mut addresses =
+        let mut take_free_addresses =
             || free_ports.by_ref().take(node_count).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-        let apis: Vec<SocketAddr> = addresses();
-        let peers: Vec<SocketAddr> = addresses();
-        let port = free_ports.next().context("no port is free")?;
+        let api_addresses: Vec<SocketAddr> = take_free_addresses();
+        let peer_addresses: Vec<SocketAddr> = take_free_addresses();
+        let port_base = free_ports.next().context("no port is free")?;
         let cells = path_string("cells");
         let binaries = path_string("bin");
-        let common = format!("dir = \"{cells}\"\nbinaries = \"{binaries}\"\nregion = \"us-east-1\"\n");
+        let common_settings = format!("dir = \"{cells}\"\nbinaries = \"{binaries}\"\nregion = \"us-east-1\"\n");
 
-        let provision = match provisioning {
-            Provisioning::Local => {
-                format!("[provision.local]\n{common}run = \"{}\"\nport_base = {port}\n", path_string("run"))
+        let provision_section = match provisioner {
+            FleetProvisioner::Local => {
+                format!(
+                    "[provision.local]\n{common_settings}run = \"{}\"\nport_base = {port_base}\n",
+                    path_string("run")
+                )
             }
-            Provisioning::Terraform => format!(
-                "[provision.terraform]\n{common}modules = \"{}\"\nvariables = \"{}\"\nadmin_token = [\"cat\", \
+            FleetProvisioner::Terraform => format!(
+                "[provision.terraform]\n{common_settings}modules = \"{}\"\nvariables = \"{}\"\nadmin_token = [\"cat\", \
                  \"{}\"]\n",
                 path_string("modules"),
                 path_string("fleet.json"),
@@ -115,15 +118,15 @@ impl Fleet {
         };
 
         let member = |(index, peer)| format!("{{ node = {}, az = \"az-a\", peer = \"{peer}\" }}", index + 1);
-        let members: Vec<_> = peers.iter().enumerate().map(member).collect();
-        for (index, (api, peer)) in apis.iter().zip(&peers).enumerate() {
+        let members: Vec<_> = peer_addresses.iter().enumerate().map(member).collect();
+        for (index, (api, peer)) in api_addresses.iter().zip(&peer_addresses).enumerate() {
             let config = format!(
                 "node = {}\ndata = \"{}\"\napi = \"{api}\"\npeer = \"{peer}\"\napis = {:?}\nmembers = [{}]\n\
                  peer_token_file = \"{}\"\ntoken_file = \"{}\"\nmachine_token_file = \"{}\"\n\
-                 blueprints = \"{}\"\n[certification]\nkey_file = \"{}\"\n{provision}",
+                 blueprints = \"{}\"\n[certification]\nkey_file = \"{}\"\n{provision_section}",
                 index + 1,
                 path_string(&format!("control-plane-{index}")),
-                apis.iter().map(ToString::to_string).collect::<Vec<_>>(),
+                api_addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
                 members.join(", "),
                 path_string("peer"),
                 path_string("admin"),
@@ -136,27 +139,27 @@ impl Fleet {
             BootstrapMode::NewFleet.save(&path_of(&format!("control-plane-{index}")))?;
         }
 
-        let client = Client::new(Some(&Token::new(TOKEN)?), None);
-        let endpoints = FailoverClient::new(client.clone(), &apis);
+        let client = Client::new(Some(&Token::new(ADMIN_TOKEN)?), None);
+        let failover_client = FailoverClient::new(client.clone(), &api_addresses);
         Ok(Self {
             dir,
-            apis,
+            api_addresses,
             client,
-            endpoints,
+            failover_client,
             clock: Clock::system(),
-            children: BTreeMap::new(),
+            control_plane_processes: BTreeMap::new(),
             _port_guard: port_guard,
         })
     }
 
     /// Returns a client that calls any node of the control plane.
     pub fn api_client(&self) -> FailoverClient {
-        self.endpoints.clone()
+        self.failover_client.clone()
     }
 
     /// Returns a separate client for each node of the control plane.
-    pub fn node_endpoints(&self) -> impl Iterator<Item = FailoverClient> {
-        self.apis.iter().map(|api| FailoverClient::new(self.client.clone(), &[*api]))
+    pub fn node_clients(&self) -> impl Iterator<Item = FailoverClient> {
+        self.api_addresses.iter().map(|api| FailoverClient::new(self.client.clone(), &[*api]))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -167,8 +170,8 @@ impl Fleet {
     /// is set, the nodes abort there.
     pub async fn start_control_plane(&mut self, fail_point: Option<&str>) -> anyhow::Result<()> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path("control-plane.log"))?;
-        for index in 0..self.apis.len() {
-            if self.children.contains_key(&index) {
+        for index in 0..self.api_addresses.len() {
+            if self.control_plane_processes.contains_key(&index) {
                 continue;
             }
 
@@ -180,20 +183,20 @@ impl Fleet {
             }
 
             let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?).spawn()?;
-            self.children.insert(index, child);
+            self.control_plane_processes.insert(index, child);
         }
 
         let deadline = self.clock.now() + TIMEOUT;
         loop {
             let mut all_have_leader = true;
-            for node in self.node_endpoints() {
+            for node in self.node_clients() {
                 let status: Result<ControlPlaneStatus, _> =
                     node.call_json(Method::GET, "/v1/status", None::<&()>, CALL_TIMEOUT).await;
                 all_have_leader &= status.is_ok_and(|status| status.leader.is_some());
             }
 
             // The control plane may reach its fail point before it responds.
-            if all_have_leader || self.has_exited()? {
+            if all_have_leader || self.have_all_exited()? {
                 return Ok(());
             }
 
@@ -204,7 +207,7 @@ impl Fleet {
 
     /// Kills all running control plane nodes with SIGKILL.
     pub fn kill_control_plane(&mut self) -> anyhow::Result<()> {
-        for (_, mut child) in std::mem::take(&mut self.children) {
+        for (_, mut child) in std::mem::take(&mut self.control_plane_processes) {
             child.kill()?;
             child.wait()?;
         }
@@ -223,27 +226,28 @@ impl Fleet {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
 
-        let mut child = self.children.remove(&(usize::try_from(leader.0)? - 1)).context("the leader runs")?;
+        let mut child =
+            self.control_plane_processes.remove(&(usize::try_from(leader.0)? - 1)).context("the leader runs")?;
         child.kill()?;
         child.wait()?;
         Ok(leader)
     }
 
     /// Whether all control plane processes have exited.
-    fn has_exited(&mut self) -> anyhow::Result<bool> {
-        for child in self.children.values_mut() {
+    fn have_all_exited(&mut self) -> anyhow::Result<bool> {
+        for child in self.control_plane_processes.values_mut() {
             if child.try_wait()?.is_none() {
                 return Ok(false);
             }
         }
-        self.children.clear();
+        self.control_plane_processes.clear();
         Ok(true)
     }
 
     /// Waits until the control plane has aborted at its fail point.
     pub async fn wait_for_crash(&mut self) -> anyhow::Result<()> {
         let deadline = self.clock.now() + TIMEOUT;
-        while !self.has_exited()? {
+        while !self.have_all_exited()? {
             anyhow::ensure!(self.clock.now() < deadline, "it does not die: {}", self.log_tail());
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -251,12 +255,12 @@ impl Fleet {
     }
 
     async fn send<A: serde::de::DeserializeOwned>(&self, method: Method, path: &str) -> Result<A, ClientError> {
-        self.endpoints.call_json(method, path, None::<&()>, CALL_TIMEOUT).await
+        self.failover_client.call_json(method, path, None::<&()>, CALL_TIMEOUT).await
     }
 
     pub async fn request_stamp(&self, cell: &str) -> anyhow::Result<Operation> {
         let request = StampCell { name: cell.parse()?, blueprint: "dev".into(), region: None, blueprint_text: None };
-        Ok(self.endpoints.call_json(Method::POST, "/v1/cells", Some(&request), CALL_TIMEOUT).await?)
+        Ok(self.failover_client.call_json(Method::POST, "/v1/cells", Some(&request), CALL_TIMEOUT).await?)
     }
 
     /// Requests an action on a cell. A lost connection is not an error, because the action may trigger the control
@@ -278,14 +282,14 @@ impl Fleet {
     ) -> anyhow::Result<WaitOutcome> {
         let deadline = self.clock.now() + TIMEOUT;
         loop {
-            if self.has_exited()? {
+            if self.have_all_exited()? {
                 return Ok(WaitOutcome::ControlPlaneDied);
             }
 
             let response: Result<Cell, _> = self.send(Method::GET, &format!("/v1/cells/{cell}")).await;
             match response {
                 Ok(record) if is_expected_state(&record.state) => return Ok(WaitOutcome::StateReached),
-                Ok(Cell { state: CellState::Failed { why: reason }, .. }) => anyhow::bail!("{cell} failed: {reason}"),
+                Ok(Cell { state: CellState::Failed { reason }, .. }) => anyhow::bail!("{cell} failed: {reason}"),
                 Ok(_) | Err(_) => {}
             }
 
@@ -310,7 +314,7 @@ impl Fleet {
         let deadline = self.clock.now() + TIMEOUT;
         loop {
             let response: Result<Cell, _> = self.send(Method::GET, &format!("/v1/cells/{cell}")).await;
-            if let Ok(Cell { state: CellState::Failed { why: reason }, .. }) = response {
+            if let Ok(Cell { state: CellState::Failed { reason }, .. }) = response {
                 return Ok(reason);
             }
             anyhow::ensure!(self.clock.now() < deadline, "{cell} does not fail: {}", self.log_tail());
@@ -344,19 +348,20 @@ impl Fleet {
     /// Returns the number of a cell's last operation, and the descriptions of its steps.
     pub async fn last_operation(&self, cell: &str) -> anyhow::Result<(u64, Vec<String>)> {
         let record: Cell = self.send(Method::GET, &format!("/v1/cells/{cell}")).await?;
-        let number = record.operation.context("a cell has an operation")?;
+        let number = record.last_operation_id.context("a cell has an operation")?;
         let operation: Operation = self.send(Method::GET, &format!("/v1/operations/{number}")).await?;
         Ok((number, operation.steps.into_iter().map(|step| step.description).collect()))
     }
 
-    pub fn reject_certificates(&self, reject: bool) -> anyhow::Result<()> {
-        let marker_file = self.path("cells").join(REJECT_MARKER_FILE);
-        if reject { fs::write(marker_file, "") } else { fs::remove_file(marker_file) }.context("the mark for refusals")
+    pub fn set_certification_fails(&self, should_fail: bool) -> anyhow::Result<()> {
+        let marker_file = self.path("cells").join(FAIL_CERTIFICATION_FILE);
+        if should_fail { fs::write(marker_file, "") } else { fs::remove_file(marker_file) }
+            .context("the mark for refusals")
     }
 
     /// Checks that exactly three node processes are running for a cell, and that the cell was certified exactly once.
     pub fn check_stamped_once(&self, cell: &str) -> anyhow::Result<()> {
-        let mut running_configs: Vec<String> = self.processes(cell)?;
+        let mut running_configs: Vec<String> = self.process_last_arguments(cell)?;
         running_configs.sort();
         let expected: Vec<String> = (1..=3)
             .map(|node| self.path("cells").join(format!("{cell}/{node}/config.toml")).display().to_string())
@@ -369,10 +374,10 @@ impl Fleet {
     pub fn certification_arguments(&self, cell: &str) -> anyhow::Result<String> {
         let attempts = list_dir(&self.path("cells").join(cell).join("certification"))?;
         anyhow::ensure!(attempts.len() == 1, "{cell} was certified in {attempts:?}");
-        let mut runs = list_dir(&attempts[0])?;
-        runs.retain(|file| file.to_string_lossy().contains("/run-"));
-        anyhow::ensure!(runs.len() == 1, "{cell} was certified by {} runs", runs.len());
-        Ok(fs::read_to_string(&runs[0])?)
+        let mut run_files = list_dir(&attempts[0])?;
+        run_files.retain(|file| file.to_string_lossy().contains("/run-"));
+        anyhow::ensure!(run_files.len() == 1, "{cell} was certified by {} runs", run_files.len());
+        Ok(fs::read_to_string(&run_files[0])?)
     }
 
     /// Kills the processes of the cells whose names start with `cell`. The control plane restarts them if the cell's
@@ -381,9 +386,9 @@ impl Fleet {
         let belongs_to_cell =
             |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(cell));
         for file in list_dir(&self.path("run")).unwrap_or_default().into_iter().filter(belongs_to_cell) {
-            let run =
+            let run_file =
                 fs::read_to_string(&file).ok().and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
-            let pid = run.and_then(|run| run["pid"].as_i64()).and_then(|pid| i32::try_from(pid).ok());
+            let pid = run_file.and_then(|run_file| run_file["pid"].as_i64()).and_then(|pid| i32::try_from(pid).ok());
             let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else { continue };
 
             // Check the command line first, because the pid may have been reused by another process.
@@ -397,20 +402,20 @@ impl Fleet {
 
     /// Checks that a cell has left no processes, files or port reservations behind.
     pub fn check_removed(&self, cell: &str) -> anyhow::Result<()> {
-        let running_processes = self.processes(cell)?;
+        let running_processes = self.process_last_arguments(cell)?;
         anyhow::ensure!(running_processes.is_empty(), "of {cell} there still run {running_processes:?}");
         let cell_dir = self.path("cells").join(cell);
         anyhow::ensure!(!cell_dir.exists(), "{} is still there", cell_dir.display());
 
-        let runs = list_dir(&self.path("run"))?;
+        let run_files = list_dir(&self.path("run"))?;
         let remaining_files: Vec<_> =
-            runs.iter().filter(|file| file.to_string_lossy().contains(&format!("/{cell}-"))).collect();
+            run_files.iter().filter(|file| file.to_string_lossy().contains(&format!("/{cell}-"))).collect();
         anyhow::ensure!(remaining_files.is_empty(), "run files are left: {remaining_files:?}");
         Ok(())
     }
 
     /// Returns the last argument of each process whose last argument is a path in the cell's directory.
-    fn processes(&self, cell: &str) -> anyhow::Result<Vec<String>> {
+    fn process_last_arguments(&self, cell: &str) -> anyhow::Result<Vec<String>> {
         let cell_dir = format!("{}/", self.path("cells").join(cell).display());
         let mut last_arguments = Vec::new();
         for entry in list_dir(Path::new("/proc"))? {

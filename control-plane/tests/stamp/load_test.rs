@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The name of a marker file in the cells directory. No certificate is written while the file exists.
-pub const REJECT_MARKER_FILE: &str = "refuses-certificates";
+pub const FAIL_CERTIFICATION_FILE: &str = "refuses-certificates";
 
 /// Writes a passing certificate for the cell that the arguments specify.
 pub fn run() -> anyhow::Result<()> {
@@ -29,11 +29,11 @@ pub fn run() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().collect();
     fs::write(out_dir.join(format!("run-{}", std::process::id())), arguments.join(" "))?;
 
-    let blueprint = option("--blueprint")?;
-    let cells_dir = Path::new(&blueprint).parent().and_then(Path::parent).context("a cell's directory")?;
-    anyhow::ensure!(!cells_dir.join(REJECT_MARKER_FILE).exists(), "no cell is good enough");
+    let blueprint_path = option("--blueprint")?;
+    let cells_dir = Path::new(&blueprint_path).parent().and_then(Path::parent).context("a cell's directory")?;
+    anyhow::ensure!(!cells_dir.join(FAIL_CERTIFICATION_FILE).exists(), "no cell is good enough");
 
-    let blueprint = Blueprint::parse(&fs::read_to_string(&blueprint)?)?;
+    let blueprint = Blueprint::parse(&fs::read_to_string(&blueprint_path)?)?;
     let issued_at: Timestamp = SystemTime::UNIX_EPOCH.elapsed().map(|now| Timestamp(now.as_millis() as u64))?;
     let criteria = Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0)));
     let statement = CertificateStatement {
@@ -50,8 +50,8 @@ pub fn run() -> anyhow::Result<()> {
             shared_with_load_test: true,
         },
         profile: CertificationProfile::Quick,
-        issued: issued_at,
-        expires: issued_at.plus(Duration::from_secs(3_600)),
+        issued_at,
+        expires_at: issued_at.plus(Duration::from_secs(3_600)),
         phases: Vec::new(),
         criteria: criteria.to_vec(),
     };

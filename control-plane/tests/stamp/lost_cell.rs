@@ -1,6 +1,6 @@
 //! Writes off a lost cell (declares it permanently lost) while the control plane crashes after each step.
 
-use super::fleet::{Fleet, Provisioning, WaitOutcome};
+use super::fleet::{Fleet, FleetProvisioner, WaitOutcome};
 use anyhow::Context as _;
 use bulkhead_api::{CellState, CreateAccount, CreatedAccount, WrittenOffAccount};
 use bulkhead_model::{
@@ -14,31 +14,34 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const BUCKETS: [&str; 2] = ["films", "photos"];
 /// The number of steps in a write-off: releasing the accounts, releasing the bucket names, finishing the write-off, and
 /// removing the cell.
-const STEPS: u64 = 4;
+const WRITE_OFF_STEPS: u64 = 4;
 
 /// Runs the test, and returns the number of steps at which the control plane crashed.
 pub async fn run() -> anyhow::Result<u64> {
-    let mut fleet = Fleet::new(1, Provisioning::Local)?;
+    let mut fleet = Fleet::new(1, FleetProvisioner::Local)?;
     let mut steps = 0;
-    while write_off(&mut fleet, &format!("l{steps}"), steps + 1).await? {
+    while write_off_with_crash(&mut fleet, &format!("l{steps}"), steps + 1).await? {
         steps += 1;
-        anyhow::ensure!(steps <= STEPS, "there are more than {STEPS} steps");
+        anyhow::ensure!(steps <= WRITE_OFF_STEPS, "there are more than {WRITE_OFF_STEPS} steps");
     }
-    anyhow::ensure!(steps == STEPS, "only {steps} steps were met: the walk does not see all of them");
+    anyhow::ensure!(steps == WRITE_OFF_STEPS, "only {steps} steps were met: the walk does not see all of them");
     Ok(steps)
 }
 
 /// Destroys a cell, and writes it off with a control plane that aborts after step number `crash_step`. Returns whether
 /// it aborted.
-async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Result<bool> {
+async fn write_off_with_crash(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Result<bool> {
     fleet.start_control_plane(None).await?;
     fleet.request_stamp(cell).await?;
     fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
 
     // Every round uses the same names, which checks that the previous write-off released them.
     create_account_with_buckets(fleet).await?;
-    let early_error = fleet.request_cell_action(cell, "write-off").await.err().context("its nodes are alive")?;
-    anyhow::ensure!(format!("{early_error:#}").contains("is running and still has data"), "{early_error:#}");
+    let running_cell_error = fleet.request_cell_action(cell, "write-off").await.err().context("its nodes are alive")?;
+    anyhow::ensure!(
+        format!("{running_cell_error:#}").contains("is running and still has data"),
+        "{running_cell_error:#}"
+    );
     fleet.kill_control_plane()?;
     std::fs::remove_dir_all(fleet.path("cells").join(cell))?;
     fleet.kill_nodes(cell);
@@ -59,7 +62,7 @@ async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Re
     let accounts: Vec<WrittenOffAccount> =
         fleet.api_client().call_json(Method::GET, &path, None::<&()>, CALL_TIMEOUT).await?;
     let emails_and_buckets: Vec<_> =
-        accounts.iter().map(|account| (account.email.as_str(), account.buckets.clone())).collect();
+        accounts.iter().map(|account| (account.email.as_str(), account.bucket_names.clone())).collect();
     anyhow::ensure!(
         emails_and_buckets == [("ada@example.com", BUCKETS.map(str::to_owned).to_vec())],
         "{emails_and_buckets:?}"
@@ -73,7 +76,7 @@ async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Re
     Ok(has_crashed)
 }
 
-/// Creates an account with bucket names.
+/// Creates an account, and claims the bucket names in `BUCKETS` for it.
 async fn create_account_with_buckets(fleet: &Fleet) -> anyhow::Result<()> {
     let api = fleet.api_client();
     let email = "ada@example.com".to_owned();

@@ -1,7 +1,7 @@
 //! Kills the leader of a three-node control plane while it creates accounts, claims bucket names and stamps (creates) a
 //! cell.
 
-use super::fleet::{Fleet, Provisioning, TIMEOUT};
+use super::fleet::{Fleet, FleetProvisioner, TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_api::{Account, Bucket, CellState, CreateAccount, CreatedAccount};
 use bulkhead_model::{
@@ -19,13 +19,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const NAMES_PER_ACCOUNT: usize = 20;
 /// The number of bucket names to claim before the leader is killed, and again afterwards.
-const NAMES_MIN: usize = 40;
+const CLAIMS_PER_PHASE: usize = 40;
 
 /// The state of the workload, including the writes that the control plane has acknowledged.
 #[derive(Default)]
 struct Workload {
     accounts: Vec<AccountId>,
-    names: Vec<(String, AccountId)>,
+    claimed_names: Vec<(String, AccountId)>,
     /// The time of the last acknowledged claim, and the longest interval between two claims.
     last_claim_at: Option<Instant>,
     longest_gap: Duration,
@@ -34,7 +34,7 @@ struct Workload {
 
 /// Runs the test, and returns the longest interval in which no bucket name could be claimed.
 pub async fn run() -> anyhow::Result<Duration> {
-    let mut fleet = Fleet::new(3, Provisioning::Local)?;
+    let mut fleet = Fleet::new(3, FleetProvisioner::Local)?;
     fleet.start_control_plane(None).await?;
     fleet.request_stamp("c1").await?;
     fleet.wait_for_state("c1", |state| *state == CellState::Active).await?;
@@ -49,7 +49,7 @@ pub async fn run() -> anyhow::Result<Duration> {
         workload.borrow_mut().last_claim_at = None;
         let api = fleet.api_client();
         let (result, ()) = futures::future::join(
-            lose_leader(&mut fleet, round, kill_state, &workload),
+            kill_leader_during_stamp(&mut fleet, round, kill_state, &workload),
             run_workload(&api, round, &workload),
         )
         .await;
@@ -59,8 +59,9 @@ pub async fn run() -> anyhow::Result<Duration> {
     }
 
     let workload = workload.into_inner();
-    for node in fleet.node_endpoints() {
-        let accounts: Vec<Account> = node.call_json(Method::GET, "/v1/accounts", None::<&()>, CALL_TIMEOUT).await?;
+    for node_client in fleet.node_clients() {
+        let accounts: Vec<Account> =
+            node_client.call_json(Method::GET, "/v1/accounts", None::<&()>, CALL_TIMEOUT).await?;
         for account in &workload.accounts {
             anyhow::ensure!(
                 accounts.iter().any(|listed_account| listed_account.account_id == *account),
@@ -68,9 +69,9 @@ pub async fn run() -> anyhow::Result<Duration> {
             );
         }
 
-        for (name, account) in &workload.names {
+        for (name, account) in &workload.claimed_names {
             let bucket: Bucket =
-                node.call_json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL_TIMEOUT).await?;
+                node_client.call_json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL_TIMEOUT).await?;
             anyhow::ensure!(bucket.account == *account, "{name} is another account's");
         }
     }
@@ -80,7 +81,7 @@ pub async fn run() -> anyhow::Result<Duration> {
 
 /// Stamps a cell, and kills the leader when the cell is in `kill_state`. Returns once the cell is active and enough
 /// names have been claimed after the kill.
-async fn lose_leader(
+async fn kill_leader_during_stamp(
     fleet: &mut Fleet,
     round: usize,
     kill_state: &CellState,
@@ -109,12 +110,12 @@ async fn lose_leader(
     result
 }
 
-/// Waits until another `NAMES_MIN` bucket names have been claimed.
+/// Waits until another `CLAIMS_PER_PHASE` bucket names have been claimed.
 async fn wait_for_more_claims(workload: &RefCell<Workload>) -> anyhow::Result<()> {
     let clock = Clock::system();
-    let initial_count = workload.borrow().names.len();
+    let initial_count = workload.borrow().claimed_names.len();
     let deadline = clock.now() + TIMEOUT;
-    while workload.borrow().names.len() < initial_count + NAMES_MIN {
+    while workload.borrow().claimed_names.len() < initial_count + CLAIMS_PER_PHASE {
         anyhow::ensure!(clock.now() < deadline, "nothing is made any more");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -147,7 +148,7 @@ async fn run_workload(api: &FailoverClient, round: usize, workload: &RefCell<Wor
                     .map_or(Duration::ZERO, |last_claim_at| now.saturating_duration_since(last_claim_at));
                 workload.longest_gap = workload.longest_gap.max(gap);
                 workload.last_claim_at = Some(now);
-                workload.names.push((bucket, account));
+                workload.claimed_names.push((bucket, account));
             }
         }
     }

@@ -14,7 +14,7 @@ mod terraform;
 
 use bulkhead_api::CellState;
 use conformance::ProvisionerKind;
-use fleet::{Fleet, Provisioning, WaitOutcome};
+use fleet::{Fleet, FleetProvisioner, WaitOutcome};
 use futures::future::{FutureExt as _, LocalBoxFuture, TryFutureExt as _};
 use libtest_mimic::{Arguments, Trial};
 use std::process::{Command, ExitCode};
@@ -61,7 +61,7 @@ fn tests() -> Vec<Trial> {
         test("write_off_finishes_after_a_crash_at_any_step", || {
             lost_cell::run().map_ok(|steps| println!("killed at {steps} steps")).boxed_local()
         }),
-        // The Terraform provisioner's conformance is checked by the next test.
+        // The Terraform provisioner's conformance is checked at the end of `terraform::run`.
         test("all_provisioners_pass_the_conformance_checks", || {
             conformance::run(ProvisionerKind::Local)
                 .and_then(|()| conformance::run(ProvisionerKind::Hosts))
@@ -74,10 +74,10 @@ fn tests() -> Vec<Trial> {
 
 /// Tests all fail points concurrently, each on its own fleet, because most of the time is spent waiting for elections.
 async fn crash_at_all_fail_points() -> anyhow::Result<()> {
-    let [before_point, after_point] = STEP_FAIL_POINTS;
+    let [before_record_fail_point, after_record_fail_point] = STEP_FAIL_POINTS;
     let runs = futures::future::try_join3(
-        crash_at_each_hit(before_point),
-        crash_at_each_hit(after_point),
+        crash_at_each_hit(before_record_fail_point),
+        crash_at_each_hit(after_record_fail_point),
         crash_at_each_hit(PROCESS_START_FAIL_POINT),
     );
 
@@ -91,20 +91,21 @@ async fn crash_at_all_fail_points() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Crashes the control plane at each hit of one fail point in turn. Returns the number of hits in a stamp.
+/// Stamps one cell for each time that a stamp reaches the fail point (each *hit*), and crashes the control plane at
+/// that hit. Returns the number of hits in a stamp.
 async fn crash_at_each_hit(fail_point: &str) -> anyhow::Result<u64> {
-    let mut fleet = Fleet::new(1, Provisioning::Local)?;
-    let mut steps = 0;
-    while stamp_with_crash(&mut fleet, &format!("w{steps}"), fail_point, steps + 1).await? {
-        steps += 1;
-        anyhow::ensure!(steps < STEPS_MAX, "the stamp has more steps than expected");
+    let mut fleet = Fleet::new(1, FleetProvisioner::Local)?;
+    let mut hits = 0;
+    while stamp_with_crash(&mut fleet, &format!("w{hits}"), fail_point, hits + 1).await? {
+        hits += 1;
+        anyhow::ensure!(hits < STEPS_MAX, "the stamp has more steps than expected");
     }
 
     // A removal starts no process, so it reaches only the step fail points.
     if STEP_FAIL_POINTS.contains(&fail_point) {
         tear_down_with_crash(&mut fleet, "r", fail_point).await?;
     }
-    Ok(steps)
+    Ok(hits)
 }
 
 /// Stamps a cell with a control plane that aborts at hit number `crash_hit` of a fail point, and then restarts the
@@ -143,7 +144,7 @@ async fn stamp_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str, crash
 
 /// Makes a stamp fail, and tears the cell down with a control plane that aborts during the teardown.
 async fn tear_down_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str) -> anyhow::Result<()> {
-    fleet.reject_certificates(true)?;
+    fleet.set_certification_fails(true)?;
     fleet.start_control_plane(None).await?;
     fleet.request_stamp(cell).await?;
     fleet.wait_for_state(cell, |state| matches!(state, CellState::Failed { .. })).await?;
@@ -155,5 +156,5 @@ async fn tear_down_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str) -
     fleet.wait_for_removal(cell).await?;
     fleet.check_removed(cell)?;
     fleet.kill_control_plane()?;
-    fleet.reject_certificates(false)
+    fleet.set_certification_fails(false)
 }

@@ -45,12 +45,12 @@ pub async fn run() -> anyhow::Result<()> {
     serve(listener, config).await
 }
 
-/// Starts a fake node in this process, and returns its admin address. `data` is the directory of its cell.
-pub async fn spawn_in_process(cell: &str, node: u64, data: &Path) -> anyhow::Result<SocketAddr> {
+/// Starts a fake node in this process, and returns its admin address.
+pub async fn spawn_in_process(cell: &str, node: u64, cell_dir: &Path) -> anyhow::Result<SocketAddr> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let admin = listener.local_addr()?;
     let az = ["az-a", "az-b", "az-c"][usize::try_from(node - 1)? % 3].parse()?;
-    let data = data.join(node.to_string()).join("data");
+    let data = cell_dir.join(node.to_string()).join("data");
     let config = Config { cell: cell.parse()?, node: NodeId(node), az, admin, data };
     Env::system().tasks.spawn("node", async move {
         serve(listener, config).await.expect("the listener is already bound");
@@ -61,7 +61,7 @@ pub async fn spawn_in_process(cell: &str, node: u64, data: &Path) -> anyhow::Res
 async fn serve(listener: tokio::net::TcpListener, config: Config) -> anyhow::Result<()> {
     let routes = Router::new()
         .route("/admin/v1/status", get(status))
-        .route("/admin/v1/form", post(form))
+        .route("/admin/v1/form", post(form_group))
         .route("/admin/v1/load", get(load))
         // Accept every change to an account, and report that every claimed bucket exists.
         .route("/admin/v1/accounts/{*what}", put(no_content).delete(no_content))
@@ -71,7 +71,7 @@ async fn serve(listener: tokio::net::TcpListener, config: Config) -> anyhow::Res
     Ok(axum::serve(listener, routes).await?)
 }
 
-async fn form(State(config): State<Config>) -> &'static str {
+async fn form_group(State(config): State<Config>) -> &'static str {
     std::fs::write(config.formed_marker_path(), "").expect("writable");
     "null"
 }
@@ -97,7 +97,7 @@ async fn status(State(config): State<Config>) -> Json<NodeStatus> {
         members: Vec::new(),
         learners: Vec::new(),
         roles: Vec::new(),
-        is_wiped: false,
+        must_be_replaced: false,
         missing_copies: None,
         usage: CellUsage::default(),
         fleet: None,
@@ -110,7 +110,7 @@ async fn load(State(config): State<Config>) -> Json<NodeLoad> {
     Json(NodeLoad {
         node: config.node,
         is_isolation_enabled: true,
-        limit_units: 1,
+        concurrency_limit_units: 1,
         used_units: 0,
         queued: 0,
         admitted: 0,

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 
-use crate::limits::workers::LABEL_BYTES_MAX;
+use crate::limits::workers::REGION_OR_BUILD_BYTES_MAX;
 use bulkhead_model::HostName;
 use bulkhead_service::{
     config::{DocumentedConfig, Validate},
@@ -65,8 +65,8 @@ ca = "/etc/bulkhead/tls/ca.crt"
 impl Validate for Config {
     fn validate(&self) -> Result<(), String> {
         self.name.parse::<HostName>().map_err(|reason| format!("name is invalid: {reason}"))?;
-        if self.region.as_ref().is_some_and(|region| !(1..=LABEL_BYTES_MAX).contains(&region.len())) {
-            return Err(format!("region must have 1 to {LABEL_BYTES_MAX} characters"));
+        if self.region.as_ref().is_some_and(|region| !(1..=REGION_OR_BUILD_BYTES_MAX).contains(&region.len())) {
+            return Err(format!("region must have 1 to {REGION_OR_BUILD_BYTES_MAX} characters"));
         }
         if self.control_plane.is_empty() {
             return Err("control_plane is empty; specify the address of every control plane node".into());

@@ -27,13 +27,18 @@ pub type JobStateReporter = Arc<dyn Fn(JobState) + Send + Sync>;
 pub struct TaskKind {
     pub name: &'static str,
     pub runs_without_leader: bool,
-    pub stores_dates: bool,
+    pub stores_timestamps: bool,
     run: fn(String, TaskContext<String>) -> TaskFuture,
 }
 
 impl TaskKind {
     pub const fn for_task<T: Task>() -> Self {
-        Self { name: T::KIND, runs_without_leader: T::RUNS_UNATTENDED, stores_dates: T::STORES_DATES, run: run::<T> }
+        Self {
+            name: T::KIND,
+            runs_without_leader: T::RUNS_WITHOUT_LEADER,
+            stores_timestamps: T::STORES_TIMESTAMPS,
+            run: run::<T>,
+        }
     }
 
     /// Runs the task in the background until the returned guard is dropped or the process stops.
@@ -83,8 +88,8 @@ fn run<T: Task>(
 ) -> TaskFuture {
     Box::pin(async move {
         // Omit the parser's message, because it could quote an encryption key from the task.
-        let to_parse_error = |_| TaskError::Declined("the worker's build cannot read the job".into());
-        let task: T = serde_json::from_str(&task).map_err(to_parse_error)?;
+        let decline_unreadable_job = |_| TaskError::Declined("the worker's build cannot read the job".into());
+        let task: T = serde_json::from_str(&task).map_err(decline_unreadable_job)?;
         let report = Arc::new(move |progress: T::Report| report(encode(&progress)));
         Ok(encode(&task.run(TaskContext { cell_clients, throttle, env, report_progress: report }).await?))
     })

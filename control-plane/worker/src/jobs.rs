@@ -41,8 +41,8 @@ struct State {
 struct RunningJob {
     kind: TaskKind,
     cell_clients: Vec<CellClient>,
-    renewed_at: Instant,
-    _task: DropGuard,
+    tickets_renewed_at: Instant,
+    _cancel_on_drop: DropGuard,
 }
 
 impl RunningJobs {
@@ -55,8 +55,8 @@ impl RunningJobs {
         self.state.lock().last_contact.is_some()
     }
 
-    /// Applies the orders in the leader's response to a poll. If the response starts a new connection, all running jobs
-    /// are stopped first.
+    /// Applies the orders (to start, renew or stop jobs) in the leader's response to a poll. If the response starts a
+    /// new connection, all running jobs are stopped first.
     pub fn apply_orders(self: &Arc<Self>, is_new_connection: bool, orders: Vec<JobOrder>) {
         let mut state = self.state.lock();
         let now = self.env.clock.now();
@@ -68,7 +68,7 @@ impl RunningJobs {
         for order in orders {
             match order {
                 JobOrder::Start { job: job_id, kind, task, cells, bytes_per_second, sent_at } => match self
-                    .check_job(&kind, sent_at)
+                    .check_can_run_task_kind(&kind, sent_at)
                 {
                     Ok(kind) => {
                         state.running_jobs.insert(job_id, self.start(job_id, (kind, task), cells, bytes_per_second));
@@ -80,7 +80,7 @@ impl RunningJobs {
                 },
                 JobOrder::Renew { job: job_id, cells } => {
                     let Some(running_job) = state.running_jobs.get_mut(&job_id) else { continue };
-                    running_job.renewed_at = now;
+                    running_job.tickets_renewed_at = now;
                     running_job
                         .cell_clients
                         .iter()
@@ -96,10 +96,10 @@ impl RunningJobs {
     }
 
     /// Returns the kind of task with this name, or the reason for declining the job.
-    fn check_job(&self, name: &str, sent_at: Option<Timestamp>) -> Result<TaskKind, String> {
+    fn check_can_run_task_kind(&self, name: &str, sent_at: Option<Timestamp>) -> Result<TaskKind, String> {
         let kind = self.kinds.iter().find(|kind| kind.name == name);
         let kind = kind.ok_or_else(|| format!("the worker's build does not support {name} jobs"))?;
-        if kind.stores_dates
+        if kind.stores_timestamps
             && sent_at.is_some_and(|sent_at| self.env.clock.wall_time() > sent_at.plus(CLOCK_AHEAD_MAX))
         {
             return Err("the worker's clock is ahead of the control plane's; synchronize the clocks".into());
@@ -121,8 +121,8 @@ impl RunningJobs {
         let jobs = Arc::clone(self);
         let reporter: JobStateReporter = Arc::new(move |state| jobs.record_state(job_id, state));
         let throttle = Throttle::new(self.env.clock.clone(), bytes_per_second, &self.transfer_window);
-        let task = kind.spawn(task, cell_clients.clone(), throttle, &self.env, reporter);
-        RunningJob { kind, cell_clients, renewed_at: self.env.clock.now(), _task: task }
+        let cancel_guard = kind.spawn(task, cell_clients.clone(), throttle, &self.env, reporter);
+        RunningJob { kind, cell_clients, tickets_renewed_at: self.env.clock.now(), _cancel_on_drop: cancel_guard }
     }
 
     fn record_state(&self, job_id: u64, job_state: JobState) {
@@ -153,8 +153,9 @@ impl RunningJobs {
         let state = self.state.lock();
         let now = self.env.clock.now();
         let is_connected = state.last_contact.is_some_and(|last_contact| now < last_contact + LEADER_CONTACT_TIMEOUT);
-        let can_continue =
-            |job: &RunningJob| now < job.renewed_at + TICKET_LIFETIME && (is_connected || job.kind.runs_without_leader);
+        let can_continue = |job: &RunningJob| {
+            now < job.tickets_renewed_at + TICKET_LIFETIME && (is_connected || job.kind.runs_without_leader)
+        };
         let expired_job_ids: Vec<_> =
             state.running_jobs.iter().filter(|(_, job)| !can_continue(job)).map(|(id, _)| *id).collect();
         metrics::gauge!("bulkhead_worker_connected").set(u8::from(is_connected));

@@ -16,21 +16,21 @@ use tokio::time::advance;
 const KINDS: &[TaskKind] = &[TaskKind::for_task::<EndlessTask<true>>(), TaskKind::for_task::<EndlessTask<false>>()];
 
 #[derive(Clone, Serialize, Deserialize)]
-struct EndlessTask<const UNATTENDED: bool>;
+struct EndlessTask<const WITHOUT_LEADER: bool>;
 
-impl<const UNATTENDED: bool> Task for EndlessTask<UNATTENDED> {
-    const KIND: &'static str = if UNATTENDED { "unattended" } else { "attended" };
-    const RUNS_UNATTENDED: bool = UNATTENDED;
+impl<const WITHOUT_LEADER: bool> Task for EndlessTask<WITHOUT_LEADER> {
+    const KIND: &'static str = if WITHOUT_LEADER { "unattended" } else { "attended" };
+    const RUNS_WITHOUT_LEADER: bool = WITHOUT_LEADER;
     type Report = ();
 
-    fn run(self, run: TaskContext<()>) -> BoxFuture<'static, Result<(), TaskError>> {
-        (run.report_progress)(());
+    fn run(self, task_context: TaskContext<()>) -> BoxFuture<'static, Result<(), TaskError>> {
+        (task_context.report_progress)(());
         std::future::pending().boxed()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_unattended_jobs_run_without_leader_until_tickets_expire() {
+async fn jobs_that_run_without_leader_continue_until_tickets_expire() {
     let jobs = RunningJobs::new(KINDS, Client::new(None, None), Env::for_tests(1));
     let start_order = |(job, kind): (u64, &str)| JobOrder::Start {
         job,

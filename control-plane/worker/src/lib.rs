@@ -58,7 +58,7 @@ pub enum StartError {
 /// A running worker.
 pub struct Worker {
     env: Env,
-    admin: ServerHandle,
+    admin_server: ServerHandle,
 }
 
 impl Worker {
@@ -67,14 +67,14 @@ impl Worker {
     /// # Errors
     /// Returns a [`StartError`]. An unreachable control plane is not an error.
     pub fn start(config: Config, env: Env, metrics: Metrics) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with(tasks::KINDS, config, env, metrics).boxed()
+        Self::start_with_task_kinds(tasks::KINDS, config, env, metrics).boxed()
     }
 
     /// Starts a worker that runs only the given kinds of tasks.
     ///
     /// # Errors
     /// As for [`Worker::start`].
-    pub async fn start_with(
+    pub async fn start_with_task_kinds(
         kinds: &'static [TaskKind],
         config: Config,
         env: Env,
@@ -88,36 +88,38 @@ impl Worker {
         let readiness_check: health::ReadinessCheck =
             Arc::new(move || Vec::from_iter((!readiness_jobs.has_connected()).then(|| "the control plane".to_owned())));
         let routes = health::routes(metrics, Arc::clone(&readiness_check));
-        let admin =
+        let admin_server =
             http::serve(&env, address, ListenerOptions::new("admin").with_transport_security(&transport), routes).await;
-        let admin = admin.map_err(|reason| StartError::Listen { address, reason })?;
+        let admin_server = admin_server.map_err(|reason| StartError::Listen { address, reason })?;
         env.tasks.spawn("tell systemd", health::notify_systemd(readiness_check));
 
-        let nodes = FailoverClient::new(Client::new(Some(&token), transport.client_config()), &config.control_plane);
-        let leader = LeaderClient { nodes, config: Config { admin: admin.address, ..config }, jobs };
+        let control_plane_client =
+            FailoverClient::new(Client::new(Some(&token), transport.client_config()), &config.control_plane);
+        let leader_client =
+            LeaderClient { control_plane_client, config: Config { admin: admin_server.address, ..config }, jobs };
         let shutdown_token = env.tasks.stop_token();
         let instance_id = env.rng.u64();
         env.tasks.spawn("follow the control plane", async move {
             tokio::select! {
                 biased;
                 () = shutdown_token.cancelled() => {}
-                () = leader.poll_loop(instance_id) => {}
-                () = leader.report_loop() => {}
-                () = leader.expiry_loop() => {}
+                () = leader_client.poll_loop(instance_id) => {}
+                () = leader_client.report_loop() => {}
+                () = leader_client.expiry_loop() => {}
             }
         });
 
-        Ok(Self { env, admin })
+        Ok(Self { env, admin_server })
     }
 
     pub async fn stop(self) {
-        shutdown::drain(&self.env, vec![self.admin], SHUTDOWN_TIMEOUT).await;
+        shutdown::drain_servers_and_stop_tasks(&self.env, vec![self.admin_server], SHUTDOWN_TIMEOUT).await;
     }
 }
 
 /// The worker's side of its connection to the leader.
 struct LeaderClient {
-    nodes: FailoverClient,
+    control_plane_client: FailoverClient,
     config: Config,
     jobs: Arc<RunningJobs>,
 }
@@ -128,7 +130,7 @@ impl LeaderClient {
         let timeout = self.config.control_plane.iter().map(|_| REQUEST_TIMEOUT).sum();
         // The worker's name has been validated, so it needs no URL escaping.
         let path = route.replace("{name}", &self.config.name);
-        self.nodes.call_json_idempotent(::http::Method::POST, &path, Some(body), timeout).await
+        self.control_plane_client.call_json_idempotent(::http::Method::POST, &path, Some(body), timeout).await
     }
 
     async fn poll_loop(&self, instance_id: u64) {

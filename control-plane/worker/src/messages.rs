@@ -1,5 +1,6 @@
-//! The messages between a transfer worker and the control plane's leader. Orders contain credentials (tickets) and
-//! encryption keys, so they do not implement `Debug`.
+//! The messages between a transfer worker and the control plane's leader. An *order* tells a worker to start a job,
+//! renew its tickets or stop it. Orders contain credentials (tickets) and encryption keys, so they do not implement
+//! `Debug`.
 
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 

@@ -32,7 +32,7 @@ async fn run(file: &Path) -> anyhow::Result<()> {
     let identity = ProcessIdentity { service: "bulkhead-worker", labels: vec![("worker", config.name.clone())] };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise_open_file_limit()?;
-    fail_point::arm(config.admin.ip().is_loopback())?;
+    fail_point::enable_from_env(config.admin.ip().is_loopback())?;
 
     let worker = Worker::start(config, env, telemetry.metrics()).await?;
     shutdown::wait_for_signal().await.context("waiting for a signal")?;

@@ -16,10 +16,10 @@ pub trait Task: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     const KIND: &'static str;
     /// Whether the task keeps running when the worker cannot reach the control plane. It then runs until its tickets
     /// (temporary permissions to call cells) expire.
-    const RUNS_UNATTENDED: bool;
+    const RUNS_WITHOUT_LEADER: bool;
     /// Whether the task stores timestamps from the worker's clock. A worker whose clock is ahead of the control plane's
     /// declines such a task.
-    const STORES_DATES: bool = false;
+    const STORES_TIMESTAMPS: bool = false;
     /// Describes progress, and finally the result. A report replaces any earlier one that has not been delivered.
     type Report: Serialize + DeserializeOwned + Send + 'static;
 
@@ -42,9 +42,9 @@ impl<R> TaskContext<R> {
     /// # Errors
     /// Fails if the job does not have exactly `N` of them.
     pub fn cell_clients<const N: usize>(&self) -> Result<&[CellClient; N], TaskError> {
-        let wrong_count =
+        let wrong_count_error =
             |_| TaskError::Declined(format!("the job has {} cells instead of {N}", self.cell_clients.len()));
-        self.cell_clients.as_slice().try_into().map_err(wrong_count)
+        self.cell_clients.as_slice().try_into().map_err(wrong_count_error)
     }
 }
 

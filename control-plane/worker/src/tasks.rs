@@ -5,7 +5,7 @@ use crate::{
     execute::TaskKind,
     moves::task::UpdateKeptCopy,
     replication,
-    standbys::task::{CopyUnsent, UpdateStandby},
+    standbys::task::{CopyUnsentWrites, UpdateStandby},
 };
 use bulkhead_transfer::copier::CopyAccountJob;
 
@@ -13,7 +13,7 @@ pub const KINDS: &[TaskKind] = &[
     TaskKind::for_task::<CopyAccountJob>(),
     TaskKind::for_task::<UpdateKeptCopy>(),
     TaskKind::for_task::<UpdateStandby>(),
-    TaskKind::for_task::<CopyUnsent>(),
+    TaskKind::for_task::<CopyUnsentWrites>(),
     TaskKind::for_task::<backups::task::WriteBackup>(),
     TaskKind::for_task::<backups::task::VerifyChain>(),
     TaskKind::for_task::<backups::task::RestoreAccount>(),

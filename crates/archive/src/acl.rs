@@ -19,7 +19,7 @@ const ACCESS_ATTRIBUTE: &str = "system.posix_acl_access";
 const DEFAULT_ATTRIBUTE: &str = "system.posix_acl_default";
 
 const HEADER_BYTES: usize = 4;
-const RULE_BYTES: usize = 8;
+const ACL_ENTRY_BYTES: usize = 8;
 const NAMED_USER: u8 = 0x02;
 const OWNING_GROUP: u8 = 0x04;
 const NAMED_GROUP: u8 = 0x08;
@@ -45,18 +45,19 @@ impl From<Acl> for String {
 
 impl Acl {
     /// Returns a mode that, without this ACL, gives no user more access than `mode` does with the ACL.
-    fn narrow(&self, mode: u32) -> u32 {
+    fn mode_without_acl(&self, mode: u32) -> u32 {
         let mask = mode >> 3 & 0o7;
         let mut group = mask;
         let mut others = mode & 0o7;
 
-        // Without the ACL, a named user or group member is treated as a member of the owning group or as anyone else.
-        for rule in self.0.get(HEADER_BYTES..).unwrap_or_default().chunks_exact(RULE_BYTES) {
-            let permissions = u32::from(rule[2]) & mask;
-            if matches!(rule[0], NAMED_USER | OWNING_GROUP) {
+        // Without the ACL, a named user falls back to the permissions of the owning group or of others, and a member of
+        // a named group to those of others.
+        for acl_entry in self.0.get(HEADER_BYTES..).unwrap_or_default().chunks_exact(ACL_ENTRY_BYTES) {
+            let permissions = u32::from(acl_entry[2]) & mask;
+            if matches!(acl_entry[0], NAMED_USER | OWNING_GROUP) {
                 group &= permissions;
             }
-            if matches!(rule[0], NAMED_USER | NAMED_GROUP) {
+            if matches!(acl_entry[0], NAMED_USER | NAMED_GROUP) {
                 others &= permissions;
             }
         }
@@ -70,7 +71,7 @@ impl Acl {
 pub fn read(file_or_dir: &File, name: &[u8], entry: &mut ManifestEntry) -> Result<()> {
     entry.acl = get(file_or_dir, name, ACCESS_ATTRIBUTE)?;
     if let Some(acl) = &entry.acl {
-        entry.mode = acl.narrow(entry.mode);
+        entry.mode = acl.mode_without_acl(entry.mode);
     }
     if entry.kind == EntryKind::Directory {
         entry.default_acl = get(file_or_dir, name, DEFAULT_ATTRIBUTE)?;
@@ -121,13 +122,13 @@ pub fn write(file: &File, entry: &ManifestEntry) -> Result<(), Errno> {
 mod tests {
     use super::*;
 
-    fn acl(rules: &[(u8, u8)]) -> Acl {
-        let rules = rules.iter().flat_map(|&(tag, permissions)| [tag, 0, permissions, 0, 0, 0, 0, 0]);
-        Acl([2, 0, 0, 0].into_iter().chain(rules).collect())
+    fn acl(acl_entries: &[(u8, u8)]) -> Acl {
+        let acl_entries = acl_entries.iter().flat_map(|&(tag, permissions)| [tag, 0, permissions, 0, 0, 0, 0, 0]);
+        Acl([2, 0, 0, 0].into_iter().chain(acl_entries).collect())
     }
 
     #[test]
-    fn narrowed_mode_grants_nothing_that_the_acl_denies() {
+    fn mode_without_acl_grants_nothing_that_the_acl_denies() {
         let cases = [
             ("shared with one user", 0o660, acl(&[(NAMED_USER, 6), (OWNING_GROUP, 0)]), 0o600),
             ("one user is excluded", 0o644, acl(&[(NAMED_USER, 0), (OWNING_GROUP, 4)]), 0o600),
@@ -137,7 +138,7 @@ mod tests {
         ];
 
         for (case, mode, acl, expected) in cases {
-            assert_eq!(acl.narrow(mode), expected, "{case}");
+            assert_eq!(acl.mode_without_acl(mode), expected, "{case}");
         }
     }
 }

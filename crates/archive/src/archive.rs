@@ -4,8 +4,8 @@ use crate::{
     BucketClient, Error, RawPath, Result,
     bucket::etag,
     limits::{ARCHIVES_LISTED_MAX, HEADER_BYTES_MAX},
-    manifest::{self, EntryKind, FileTotals, ManifestEntry, ManifestHeader, Summary},
-    names::{ArchiveName, MANIFEST_SUFFIX},
+    manifest::{self, ArchiveSummary, EntryKind, FileTotals, ManifestEntry, ManifestHeader},
+    names::{ARCHIVE_MANIFEST_SUFFIX, ArchiveName},
     objects::Sink,
     pipeline::{batches, process_in_order},
 };
@@ -56,7 +56,7 @@ impl ManifestMetadata {
 pub struct Archive<'b> {
     pub(crate) bucket: &'b BucketClient,
     pub(crate) manifest: ManifestMetadata,
-    pub(crate) summary: Summary,
+    pub(crate) summary: ArchiveSummary,
     /// A temporary copy of the manifest's lines after the header.
     manifest_lines: File,
 }
@@ -66,25 +66,26 @@ impl<'b> Archive<'b> {
         Self::load(bucket, ManifestMetadata::get(bucket, name)?)
     }
 
-    pub(crate) fn load(bucket: &'b BucketClient, head: ManifestMetadata) -> Result<Self> {
-        let Some(summary) = head.header.summary.clone() else {
+    pub(crate) fn load(bucket: &'b BucketClient, manifest: ManifestMetadata) -> Result<Self> {
+        let Some(summary) = manifest.header.summary.clone() else {
             return Err(Error::Conflict(format!(
                 "the archive {0} is unfinished; run `bulkhead archive create` again to finish it, or `bulkhead archive \
                  delete --unfinished` to delete every object under {0}/",
-                bucket.url(&head.name.0)
+                bucket.url(&manifest.name.0)
             )));
         };
 
         let mut manifest_lines = tempfile::tempfile().map_err(Error::TempFile)?;
         let mut digest = Sha256::new();
-        let download_result = bucket.download(&head.name.manifest_key(), head.header_len, head.size, &mut |bytes| {
-            digest.update(bytes);
-            manifest_lines.write_all(bytes).map_err(Error::TempFile)
-        });
+        let download_result =
+            bucket.download(&manifest.name.manifest_key(), manifest.header_len, manifest.size, &mut |bytes| {
+                digest.update(bytes);
+                manifest_lines.write_all(bytes).map_err(Error::TempFile)
+            });
 
-        download_result.map_err(|error| error.with_manifest_advice(bucket.url(&head.name.0)))?;
+        download_result.map_err(|error| error.with_manifest_advice(bucket.url(&manifest.name.0)))?;
         manifest::check_digest(&summary, digest)?;
-        Ok(Self { bucket, manifest: head, summary, manifest_lines })
+        Ok(Self { bucket, manifest, summary, manifest_lines })
     }
 
     /// Iterates over the manifest's entries. Only one of these iterators can be used at a time.
@@ -103,9 +104,9 @@ impl<'b> Archive<'b> {
         let name = &self.manifest.name;
         let expected = self.files()?.map(|file| file.map(|file| (name.object_key(&file.path), file.etag)));
         let mut expected = expected.collect::<Result<BTreeMap<_, _>>>()?;
-        for object in self.bucket.list_objects_request(&name.prefix()).paginate() {
+        for object in self.bucket.list_objects_request(&name.prefix()).all_entries() {
             let object = object?;
-            if expected.remove(&object.key).is_some_and(|etag| !may_be_same(&object.e_tag, &etag)) {
+            if expected.remove(&object.key).is_some_and(|etag| !may_have_same_contents(&object.e_tag, &etag)) {
                 return Ok(false);
             }
         }
@@ -117,7 +118,7 @@ impl<'b> Archive<'b> {
     pub fn verify(&self) -> Result<FileTotals> {
         let monitor = &self.bucket.monitor;
         let mut totals = FileTotals::default();
-        self.report_unarchived_paths(|_| true)?;
+        self.report_archiving_problems(|_| true)?;
         monitor.total_bytes.add(self.summary.totals.bytes);
 
         let check = |files: Vec<ManifestEntry>| {
@@ -143,8 +144,8 @@ impl<'b> Archive<'b> {
 
     /// Reports a problem for each selected path that `create` could not read, and warns of files that changed while
     /// they were archived.
-    pub(crate) fn report_unarchived_paths(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
-        let Summary { problem_count, unreadable_paths: unreadable, .. } = &self.summary;
+    pub(crate) fn report_archiving_problems(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
+        let ArchiveSummary { problem_count, unreadable_paths, .. } = &self.summary;
         let monitor = &self.bucket.monitor;
         if *problem_count == 0 {
             return Ok(());
@@ -159,7 +160,7 @@ impl<'b> Archive<'b> {
             }
         }
 
-        for path in unreadable.iter().filter(|path| is_selected(path)) {
+        for path in unreadable_paths.iter().filter(|path| is_selected(path)) {
             monitor.report_problem(
                 path,
                 &"the contents are missing, because they could not be read when the archive was created",
@@ -168,7 +169,7 @@ impl<'b> Archive<'b> {
 
         // The summary lists only some of the unreadable paths. Report the rest regardless of the selection, because any
         // of them could be selected.
-        let unlisted_count = problem_count.saturating_sub(changed_count + unreadable.len() as u64);
+        let unlisted_count = problem_count.saturating_sub(changed_count + unreadable_paths.len() as u64);
         if unlisted_count > 0 {
             let message = format!(
                 "the archive lacks {} that it does not list, because reading failed when it was created",
@@ -208,7 +209,7 @@ impl<'b> Archive<'b> {
         let mut hasher = blake3::Hasher::new();
         let mut receive = |bytes: &[u8]| {
             hasher.update(bytes);
-            self.bucket.monitor.done_bytes.add(bytes.len() as u64);
+            self.bucket.monitor.processed_bytes.add(bytes.len() as u64);
             sink(bytes)
         };
 
@@ -228,17 +229,17 @@ impl<'b> Archive<'b> {
 /// Returns the URLs and headers of the archives whose names start with `prefix`, oldest first. Does not search inside
 /// the archives that it finds.
 ///
-/// The boolean is true if a file is missing or was replaced, or the list of files is damaged.
+/// The boolean is true if the archive is damaged: a file is missing or was replaced, or the manifest is invalid.
 pub fn list(bucket: &BucketClient, prefix: &str) -> Result<Vec<(String, ManifestHeader, bool)>> {
     let mut names = BTreeSet::new();
     let mut archives = Vec::new();
-    search(bucket, prefix, &mut names)?;
+    find_archive_names(bucket, prefix, &mut names)?;
 
     let inspect = |name: ArchiveName| -> Result<_> {
-        let Some(head) = ManifestMetadata::find(bucket, &name)? else { return Ok(None) };
-        let header = head.header.clone();
+        let Some(manifest) = ManifestMetadata::find(bucket, &name)? else { return Ok(None) };
+        let header = manifest.header.clone();
         let is_damaged = header.summary.is_some()
-            && match Archive::load(bucket, head).and_then(|archive| archive.has_all_files()) {
+            && match Archive::load(bucket, manifest).and_then(|archive| archive.has_all_files()) {
                 Err(Error::InvalidManifest(_)) => true,
                 other => !other?,
             };
@@ -246,13 +247,13 @@ pub fn list(bucket: &BucketClient, prefix: &str) -> Result<Vec<(String, Manifest
     };
 
     let read = |name: String| Ok((bucket.url(&name), inspect(ArchiveName(name))));
-    process_in_order(names.into_iter().map(Ok), read, |(url, head)| {
-        match head {
+    process_in_order(names.into_iter().map(Ok), read, |(url, inspection)| {
+        match inspection {
             Err(error @ Error::InvalidManifest(_)) => bucket.monitor.report_problem(&url, &error),
-            head => archives.extend(
+            inspection => archives.extend(
                 bucket
                     .monitor
-                    .report_file_error(&url, head)?
+                    .report_file_error(&url, inspection)?
                     .flatten()
                     .map(|(header, is_damaged)| (url, header, is_damaged)),
             ),
@@ -265,19 +266,19 @@ pub fn list(bucket: &BucketClient, prefix: &str) -> Result<Vec<(String, Manifest
     Ok(archives)
 }
 
-/// Whether objects with these ETags can have the same contents. Copying a multipart object onto itself changes its
-/// ETag.
-fn may_be_same(etag: &str, other: &str) -> bool {
+/// Whether objects with these ETags can have the same contents. A multipart ETag (one with a `-`) proves no difference,
+/// because copying a multipart object onto itself changes its ETag.
+fn may_have_same_contents(etag: &str, other: &str) -> bool {
     etag == other || etag.contains('-') || other.contains('-')
 }
 
-fn search(bucket: &BucketClient, prefix: &str, names: &mut BTreeSet<String>) -> Result<()> {
+fn find_archive_names(bucket: &BucketClient, prefix: &str, names: &mut BTreeSet<String>) -> Result<()> {
     for page in bucket.list_objects_request(prefix).query("delimiter", "/").pages() {
         let page = page?;
         names.extend(
             page.entries
                 .iter()
-                .filter_map(|file| Some(ArchiveName::new(file.key.strip_suffix(MANIFEST_SUFFIX)?).ok()?.0)),
+                .filter_map(|file| Some(ArchiveName::new(file.key.strip_suffix(ARCHIVE_MANIFEST_SUFFIX)?).ok()?.0)),
         );
 
         if names.len() > ARCHIVES_LISTED_MAX {
@@ -290,7 +291,7 @@ fn search(bucket: &BucketClient, prefix: &str, names: &mut BTreeSet<String>) -> 
         for subprefix in page.prefixes {
             if subprefix.len() > prefix.len() && ArchiveName::new(&subprefix).is_ok_and(|name| !names.contains(&name.0))
             {
-                search(bucket, &subprefix, names)?;
+                find_archive_names(bucket, &subprefix, names)?;
             }
         }
     }

@@ -48,14 +48,14 @@ pub struct BucketClient {
 impl BucketClient {
     /// Creates a client for the bucket. Sends no request.
     pub fn new(profile: Profile, name: &str, monitor: Arc<ProgressMonitor>, env: Env) -> Result<Self> {
-        let roots = || {
+        let load_tls_config = || {
             profile
                 .ca_bundle
                 .as_deref()
                 .map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
         };
-        let roots = profile.origin.starts_with("https:").then(roots).transpose();
-        let client = ExternalClient::new(roots.map_err(|error| Error::Usage(error.to_string()))?);
+        let tls_config = profile.origin.starts_with("https:").then(load_tls_config).transpose();
+        let client = ExternalClient::new(tls_config.map_err(|error| Error::Usage(error.to_string()))?);
         let (large_transfer_lock, has_responded) = Default::default();
         let name = name.into();
         let profile = profile.into();
@@ -109,8 +109,8 @@ impl RequestBuilder<'_> {
         Self { request: self.request.header(name, value), ..self }
     }
 
-    /// Requires that the object has this ETag, or with `None` that no object exists.
-    pub fn require_etag(self, etag: Option<&str>) -> Self {
+    /// Makes the request conditional on the object's current ETag. With `None`, the object must not exist.
+    pub fn if_current_etag_is(self, etag: Option<&str>) -> Self {
         match etag {
             Some(etag) => self.header("if-match", format!("\"{etag}\"")),
             None => self.header("if-none-match", "*".into()),
@@ -130,7 +130,7 @@ impl RequestBuilder<'_> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let response = self.attempt(self.bucket.profile.credentials.get(self.bucket.env.clock.wall_time())?);
+            let response = self.send_once(self.bucket.profile.credentials.get(self.bucket.env.clock.wall_time())?);
             let has_responded = self.bucket.has_responded.fetch_or(response.is_ok(), Relaxed);
             let max_attempts = match &response {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => ATTEMPTS_WHILE_UNAVAILABLE_MAX,
@@ -169,13 +169,13 @@ impl RequestBuilder<'_> {
         let response = self.send()?;
         match responses::root_element_name(response.body()).as_deref() {
             Some("Error") => Err(self.rejection_error(&response)),
-            actual_root => responses::parse(response.body())
+            actual_root => responses::parse_xml(response.body())
                 .filter(|_| actual_root == Some(root))
                 .ok_or(Error::InvalidResponse(root)),
         }
     }
 
-    fn attempt(&self, credentials: Credentials) -> Result<Response<Bytes>, ClientError> {
+    fn send_once(&self, credentials: Credentials) -> Result<Response<Bytes>, ClientError> {
         let BucketClient { profile, client, runtime, env, monitor, .. } = self.bucket;
         let Credentials { access_key_id, secret_access_key, session_token } = credentials;
         let signer = Signer { region: profile.region.clone(), access_key_id, secret_access_key };

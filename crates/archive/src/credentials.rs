@@ -2,7 +2,7 @@
 
 use crate::{
     Error, Result,
-    limits::{CREDENTIAL_PROCESS_INTERVAL, CREDENTIALS_RENEWAL_MARGIN},
+    limits::{CREDENTIAL_PROCESS_INTERVAL_MIN, CREDENTIALS_RENEWAL_MARGIN},
 };
 use bulkhead_model::Timestamp;
 use parking_lot::Mutex;
@@ -59,12 +59,12 @@ impl CredentialSource {
         }
 
         let to_error = |reason| Error::Usage(format!("the credential_process of the AWS profile {reason}"));
-        Ok(cached.insert(run(command, now).map_err(to_error)?).credentials.clone())
+        Ok(cached.insert(run_credential_process(command, now).map_err(to_error)?).credentials.clone())
     }
 }
 
 /// Runs a `credential_process`. Errors include neither the command nor its output, since both can contain secrets.
-fn run(command: &str, now: Timestamp) -> Result<CachedCredentials, String> {
+fn run_credential_process(command: &str, now: Timestamp) -> Result<CachedCredentials, String> {
     let output =
         Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| format!("cannot be started: {error}"))?;
@@ -75,14 +75,14 @@ fn run(command: &str, now: Timestamp) -> Result<CachedCredentials, String> {
     let parsed = serde_json::from_slice::<ProcessOutput>(&output.stdout).ok().filter(|parsed| parsed.version == 1);
     let parsed = parsed.ok_or("must print a JSON object with Version 1, AccessKeyId and SecretAccessKey")?;
     let expires_at =
-        parsed.expiration.map(|text| timestamp(&text).ok_or("printed an invalid Expiration")).transpose()?;
-    let earliest_renewal = now.plus(CREDENTIAL_PROCESS_INTERVAL);
+        parsed.expiration.map(|text| parse_timestamp(&text).ok_or("printed an invalid Expiration")).transpose()?;
+    let earliest_renewal = now.plus(CREDENTIAL_PROCESS_INTERVAL_MIN);
     let renew_at =
         expires_at.map(|expires_at| expires_at.minus(CREDENTIALS_RENEWAL_MARGIN).max(earliest_renewal).min(expires_at));
     Ok(CachedCredentials { credentials: parsed.credentials, renew_at })
 }
 
-fn timestamp(text: &str) -> Option<Timestamp> {
+fn parse_timestamp(text: &str) -> Option<Timestamp> {
     let seconds = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp();
     Some(Timestamp(u64::try_from(seconds).ok()? * 1_000))
 }
@@ -95,19 +95,22 @@ mod tests {
     fn process_reruns_only_when_credentials_are_about_to_expire() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let source = CredentialSource::from_process(format!("cat '{}'", file.path().display()));
-        let key_at = |minute: u64, key_id: &str| {
+        let key_used_at = |minute: u64, key_id: &str| {
             let other_fields = r#""Version": 1, "SecretAccessKey": "s", "Expiration": "1970-01-01T01:00:00Z""#;
             std::fs::write(file.path(), format!(r#"{{"AccessKeyId": "{key_id}", {other_fields}}}"#)).expect("writable");
             source.get(Timestamp(minute * 60_000)).expect("credentials").access_key_id
         };
-        assert_eq!([key_at(0, "a"), key_at(30, "b"), key_at(55, "c"), key_at(55, "d")], ["a", "a", "c", "c"]);
+        assert_eq!(
+            [key_used_at(0, "a"), key_used_at(30, "b"), key_used_at(55, "c"), key_used_at(55, "d")],
+            ["a", "a", "c", "c"]
+        );
     }
 
     #[test]
     fn error_does_not_include_process_output() {
         for (command, reason) in [("echo hidden; exit 3", "failed"), (r#"echo '{"Version": "hidden"}'"#, "must print")]
         {
-            let error = run(command, Timestamp(0)).map(drop).expect_err(command);
+            let error = run_credential_process(command, Timestamp(0)).map(drop).expect_err(command);
             assert!(error.contains(reason) && !error.contains("hidden"), "{error}");
         }
     }

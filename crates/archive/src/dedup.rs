@@ -6,7 +6,7 @@ use crate::{
     limits::{INLINE_BYTES_MAX, SAMPLE_PIECES_MAX},
     pipeline::{batches, process_in_order},
 };
-use bulkhead_pieces::{FingerprintKey, is_zeros, split_into_pieces};
+use bulkhead_pieces::{FingerprintKey, is_all_zeros, split_into_pieces};
 use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
 use http::Method;
 use parking_lot::Mutex;
@@ -76,20 +76,21 @@ pub struct Estimate {
 pub fn estimate(bucket: &BucketClient, prefix: &str) -> Result<Estimate> {
     let sample = Mutex::default();
     let mut total = Estimate::default();
-    let scan_all = |objects: Vec<ResponseEntry>| {
-        let sizes = |object: &ResponseEntry| {
+    let sample_batch = |objects: Vec<ResponseEntry>| {
+        let total_and_unscanned_bytes = |object: &ResponseEntry| {
             let mut scanned_bytes = 0;
-            bucket
-                .monitor
-                .report_file_error(&object.key.escape_debug(), scan(bucket, object, &sample, &mut scanned_bytes))?;
+            bucket.monitor.report_file_error(
+                &object.key.escape_debug(),
+                sample_object_pieces(bucket, object, &sample, &mut scanned_bytes),
+            )?;
             Ok((object.size, object.size.saturating_sub(scanned_bytes)))
         };
-        objects.iter().map(sizes).collect::<Result<Vec<_>>>()
+        objects.iter().map(total_and_unscanned_bytes).collect::<Result<Vec<_>>>()
     };
 
     process_in_order(
-        batches(bucket.list_objects_request(prefix).paginate(), |object| object.size),
-        scan_all,
+        batches(bucket.list_objects_request(prefix).all_entries(), |object| object.size),
+        sample_batch,
         |sizes| {
             for (size, unscanned_bytes) in sizes {
                 total.objects += 1;
@@ -105,7 +106,7 @@ pub fn estimate(bucket: &BucketClient, prefix: &str) -> Result<Estimate> {
     Ok(total)
 }
 
-fn scan(
+fn sample_object_pieces(
     bucket: &BucketClient,
     object: &ResponseEntry,
     sample: &Mutex<PieceSample>,
@@ -120,12 +121,12 @@ fn scan(
 
     let mut data = Vec::new();
     bucket.download(&object.key, 0, object.size, &mut |bytes| {
-        bucket.monitor.done_bytes.add(bytes.len() as u64);
+        bucket.monitor.processed_bytes.add(bytes.len() as u64);
         data.extend_from_slice(bytes);
         let mut consumed_bytes = 0;
         for piece in split_into_pieces(&data, *scanned_bytes + data.len() as u64 == object.size) {
             consumed_bytes += piece.len();
-            if !is_zeros(piece) {
+            if !is_all_zeros(piece) {
                 let hash = FingerprintKey([0; 32]).fingerprint(piece).prefix();
                 sample.lock().add(hash, piece.len() as u64);
             }

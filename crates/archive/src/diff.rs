@@ -18,7 +18,8 @@ pub struct Change {
 type ReportFn<'r> = &'r mut dyn FnMut(Change) -> Result<()>;
 
 pub fn diff_archives(old: &Archive<'_>, new: &Archive<'_>, report: ReportFn<'_>) -> Result<()> {
-    join_by_path(old.entries()?, new.entries()?).try_for_each(|pair| compare(pair?).map_or(Ok(()), &mut *report))
+    join_by_path(old.entries()?, new.entries()?)
+        .try_for_each(|pair| classify_change(pair?).map_or(Ok(()), &mut *report))
 }
 
 pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: ReportFn<'_>) -> Result<()> {
@@ -38,13 +39,13 @@ pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: ReportFn<
             new.blake3 = hash;
         }
 
-        compare(pair).map_or(Ok(()), &mut *report)?;
+        classify_change(pair).map_or(Ok(()), &mut *report)?;
     }
 
     Ok(())
 }
 
-fn compare(pair: (Option<ManifestEntry>, Option<ManifestEntry>)) -> Option<Change> {
+fn classify_change(pair: (Option<ManifestEntry>, Option<ManifestEntry>)) -> Option<Change> {
     // A directory's mtime is ignored, because it only reflects changes to its entries.
     let metadata = |entry: &ManifestEntry| {
         let mtime = (entry.kind != EntryKind::Directory).then_some(entry.mtime);

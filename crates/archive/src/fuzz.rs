@@ -3,7 +3,7 @@
 use crate::{
     limits::KEY_BYTES_MAX,
     manifest::{self, EntryKind, ManifestEntry, ManifestHeader},
-    names::{ArchiveName, MANIFEST_SUFFIX},
+    names::{ARCHIVE_MANIFEST_SUFFIX, ArchiveName},
 };
 use std::{
     collections::BTreeSet,
@@ -12,14 +12,14 @@ use std::{
     path::{Component, Path},
 };
 
-pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("archive_manifests", archive_manifest)];
+pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("archive_manifests", fuzz_archive_manifest)];
 
 /// Checks that every accepted entry is inside a directory of the archive, has a unique key, and survives a round trip.
-fn archive_manifest(input: &[u8]) {
-    let Ok((_, len)) = ManifestHeader::parse(input) else { return };
+fn fuzz_archive_manifest(input: &[u8]) {
+    let Ok((_, header_len)) = ManifestHeader::parse(input) else { return };
     let mut directories = BTreeSet::new();
     let mut keys = BTreeSet::new();
-    for entry in manifest::parse_entries(&input[len as usize..]).map_while(Result::ok) {
+    for entry in manifest::parse_entries(&input[header_len as usize..]).map_while(Result::ok) {
         let path = Path::new(OsStr::from_bytes(&entry.path.0));
         assert!(path.components().all(|component| matches!(component, Component::Normal(_))));
         assert!(path.parent().is_none_or(|parent| directories.contains(parent)));
@@ -28,7 +28,7 @@ fn archive_manifest(input: &[u8]) {
         }
 
         let key = ArchiveName("name".into()).object_key(&entry.path);
-        assert!(key.len() <= KEY_BYTES_MAX && !key.ends_with(MANIFEST_SUFFIX) && keys.insert(key));
+        assert!(key.len() <= KEY_BYTES_MAX && !key.ends_with(ARCHIVE_MANIFEST_SUFFIX) && keys.insert(key));
         let reparsed: ManifestEntry =
             serde_json::from_slice(&manifest::encode_line(&entry)).expect("a written entry is valid");
         assert_eq!(reparsed, ManifestEntry { line_range: 0..0, ..entry });
@@ -37,14 +37,14 @@ fn archive_manifest(input: &[u8]) {
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {
-    bulkhead_fuzzing::replay(&TARGETS);
+    bulkhead_fuzzing::run_seeds_and_mutations(&TARGETS);
 }
 
 #[test]
 fn format_1_round_trips_unchanged() {
     let golden = include_bytes!("../../../tests/fuzz/seeds/archive_manifests/format-1");
-    let (header, len) = ManifestHeader::parse(golden).expect("a header");
-    let entries = manifest::parse_entries(&golden[len as usize..])
+    let (header, header_len) = ManifestHeader::parse(golden).expect("a header");
+    let entries = manifest::parse_entries(&golden[header_len as usize..])
         .flat_map(|entry| manifest::encode_line(&entry.expect("an entry")));
     assert_eq!(manifest::encode_line(&header).into_iter().chain(entries).collect::<Vec<_>>(), golden);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The number of batches, or parts of one file, that are processed concurrently.
-pub const WORKERS: usize = 4;
+pub const CONCURRENT_TASKS_MAX: usize = 4;
 /// Files up to this size are sent unsplit, in batches. Larger files are split into pieces, the content-defined units of
 /// deduplication.
 pub const SMALL_FILE_BYTES_MAX: u64 = 256 << 10;
@@ -18,11 +18,12 @@ pub const RESPONSE_BYTES_MAX: usize = 2 * PART_BYTES as usize;
 pub const PIECE_WINDOW_BYTES: u64 = 2 << 30;
 
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// A `credential_process` runs again this long before its credentials expire, but not more often than the interval.
+/// A `credential_process` runs again this long before its credentials expire, but at most once per
+/// `CREDENTIAL_PROCESS_INTERVAL_MIN`.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(600);
-pub const CREDENTIAL_PROCESS_INTERVAL: Duration = Duration::from_secs(30);
+pub const CREDENTIAL_PROCESS_INTERVAL_MIN: Duration = Duration::from_secs(30);
 /// The maximum number of attempts for a failing request. If the server is unavailable, `ATTEMPTS_WHILE_UNAVAILABLE_MAX`
-/// applies instead, which takes about two minutes.
+/// applies instead, so that retries continue for about two minutes.
 pub const ATTEMPTS_MAX: u32 = 6;
 pub const ATTEMPTS_WHILE_UNAVAILABLE_MAX: u32 = 24;
 pub const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
@@ -31,7 +32,7 @@ pub const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 pub const COPY_ROUNDS_MAX: u32 = 12;
 
 pub const KEY_BYTES_MAX: usize = 1_024;
-pub const NAME_BYTES_MAX: usize = 512;
+pub const ARCHIVE_NAME_BYTES_MAX: usize = 512;
 pub const PATH_BYTES_MAX: usize = 32 << 10;
 /// The maximum size of an ACL. It holds about 500 users and groups, which is the limit of ext4.
 pub const ACL_BYTES_MAX: usize = 4 << 10;
@@ -49,7 +50,7 @@ pub const SORTED_NAMES_MAX: usize = if cfg!(test) { 3 } else { 250_000 };
 pub const FINE_CTIME_RESOLUTION_MS: i64 = 50;
 pub const COARSE_CTIME_RESOLUTION_MS: i64 = 2_000;
 /// Blocks of zeros of this size are restored as holes.
-pub const HOLE_BYTES: usize = 64 << 10;
+pub const SPARSE_BLOCK_BYTES: usize = 64 << 10;
 
 pub const ARCHIVES_LISTED_MAX: usize = 100_000;
 /// The number of recent archives that are searched for a previous archive of the same directory.

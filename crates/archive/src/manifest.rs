@@ -7,7 +7,7 @@ use crate::{
     Error, RawPath, Result,
     acl::Acl,
     limits::{LINE_BYTES_MAX, PATH_BYTES_MAX},
-    names::is_relative,
+    names::is_safe_relative_path,
 };
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -18,12 +18,13 @@ use std::{
     ops::Range,
 };
 
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 1;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ManifestHeader {
-    pub bulkhead_archive: u32,
-    /// Random for each run of `create`.
+    #[serde(rename = "bulkhead_archive")]
+    pub format_version: u32,
+    /// A random id that differs for each invocation of `create`.
     pub id: String,
     #[serde(rename = "started")]
     pub started_at: Timestamp,
@@ -32,11 +33,11 @@ pub struct ManifestHeader {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_acls: bool,
     /// `None` until the archive is finished.
-    pub summary: Option<Summary>,
+    pub summary: Option<ArchiveSummary>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Summary {
+pub struct ArchiveSummary {
     #[serde(flatten)]
     pub totals: FileTotals,
     /// The number of files that could not be read, or that changed while they were read.
@@ -70,9 +71,12 @@ impl ManifestHeader {
     /// Parses the first line of `bytes`, and returns its length too.
     pub(crate) fn parse(bytes: &[u8]) -> Result<(Self, u64)> {
         let line = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
-        let header: Self = serde_json::from_slice(line).map_err(invalid)?;
-        if header.bulkhead_archive != FORMAT {
-            return Err(invalid(format!("format {} requires a newer version of bulkhead", header.bulkhead_archive)));
+        let header: Self = serde_json::from_slice(line).map_err(invalid_manifest_error)?;
+        if header.format_version != FORMAT_VERSION {
+            return Err(invalid_manifest_error(format!(
+                "format {} requires a newer version of bulkhead",
+                header.format_version
+            )));
         }
         Ok((header, line.len() as u64))
     }
@@ -97,7 +101,7 @@ pub struct ManifestEntry {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Seconds and nanoseconds.
+    /// The modification time, as seconds since the Unix epoch and nanoseconds.
     pub mtime: (i64, u32),
     #[serde(default)]
     pub size: u64,
@@ -141,7 +145,7 @@ impl ManifestEntry {
             Some(previous_path) => {
                 previous_path < path
                     && previous_path.0.starts_with(path.split_parent_and_name().0)
-                    && is_relative(path.without_trailing_slash())
+                    && is_safe_relative_path(path.without_trailing_slash())
                     && path.0.ends_with(b"/") == (*kind == EntryKind::Directory)
             }
         };
@@ -159,18 +163,22 @@ impl ManifestEntry {
 }
 
 pub(crate) fn encode_line(value: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(value).expect("plain data");
+    let mut line = serde_json::to_vec(value).expect("manifest headers and entries can always be serialized");
     line.push(b'\n');
     line
 }
 
-fn invalid(reason: impl ToString) -> Error {
+fn invalid_manifest_error(reason: impl ToString) -> Error {
     Error::InvalidManifest(reason.to_string())
 }
 
-pub(crate) fn check_digest(summary: &Summary, lines_digest: Sha256) -> Result<()> {
+pub(crate) fn check_digest(summary: &ArchiveSummary, lines_digest: Sha256) -> Result<()> {
     let is_match = hex::encode(lines_digest.finalize()) == summary.sha256;
-    if is_match { Ok(()) } else { Err(invalid("its checksum is wrong, so it was truncated or modified")) }
+    if is_match {
+        Ok(())
+    } else {
+        Err(invalid_manifest_error("its checksum is wrong, so it was truncated or modified"))
+    }
 }
 
 /// Parses the lines after the header. Every path is relative, and follows the entry of its parent directory.
@@ -185,10 +193,15 @@ pub(crate) fn parse_entries(mut lines: impl BufRead) -> impl Iterator<Item = Res
             return Ok(None);
         }
 
-        let entry =
-            ManifestEntry { line_range: offset..offset + len, ..serde_json::from_slice(&line).map_err(invalid)? };
+        let entry = ManifestEntry {
+            line_range: offset..offset + len,
+            ..serde_json::from_slice(&line).map_err(invalid_manifest_error)?
+        };
         if !entry.is_valid_after(previous_path.as_ref()) {
-            return Err(invalid(format!("the entry \"{}\" is unsafe, out of order or malformed", entry.path)));
+            return Err(invalid_manifest_error(format!(
+                "the entry \"{}\" is unsafe, out of order or malformed",
+                entry.path
+            )));
         }
 
         previous_path = Some(entry.path.clone());

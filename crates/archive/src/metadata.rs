@@ -8,16 +8,16 @@ use rustix::{
 };
 use std::{fs::File, os::unix::fs::MetadataExt as _};
 
-const SET_ID_BITS: u32 = 0o6000;
+const SETUID_SETGID_BITS: u32 = 0o6000;
 
 pub struct MetadataRestorer<'a> {
     archive: &'a Archive<'a>,
-    is_root: bool,
+    runs_as_root: bool,
 }
 
 impl<'a> MetadataRestorer<'a> {
     pub fn new(archive: &'a Archive<'a>) -> Self {
-        Self { archive, is_root: rustix::process::geteuid().is_root() }
+        Self { archive, runs_as_root: rustix::process::geteuid().is_root() }
     }
 
     /// Whether an existing file has all the metadata that this process can restore.
@@ -25,7 +25,7 @@ impl<'a> MetadataRestorer<'a> {
         let acl = entry.acl.as_ref().filter(|_| existing.gid == entry.gid);
         (existing.mtime, existing.mode, existing.acl.as_ref())
             == (entry.mtime, safe_mode(entry, existing.uid, existing.gid), acl)
-            && (!self.is_root || (existing.uid, existing.gid) == (entry.uid, entry.gid))
+            && (!self.runs_as_root || (existing.uid, existing.gid) == (entry.uid, entry.gid))
     }
 
     pub fn restore(&self, file: &File, entry: &ManifestEntry) -> Result<()> {
@@ -44,11 +44,11 @@ impl<'a> MetadataRestorer<'a> {
                 format!("Warning: {} has no ACL, because it cannot be given to group {}.", entry.path, entry.gid);
             self.archive.bucket.monitor.print_message(&warning);
         }
-        Ok(fs::futimens(file, &times(entry))?)
+        Ok(fs::futimens(file, &file_timestamps(entry))?)
     }
 
     pub fn restore_symlink(&self, parent: &File, name: &str, entry: &ManifestEntry) -> Result<()> {
-        if self.is_root {
+        if self.runs_as_root {
             let uid = Uid::from_raw(entry.uid);
             let gid = Gid::from_raw(entry.gid);
             self.report_failure(
@@ -58,20 +58,20 @@ impl<'a> MetadataRestorer<'a> {
             );
         }
 
-        Ok(fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(fs::utimensat(parent, name, &file_timestamps(entry), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     /// Returns the resulting owner and group. Users other than root can set only the group, and only to one of their
     /// own.
     fn set_owner(&self, file: &File, entry: &ManifestEntry) -> Result<(u32, u32)> {
         let existing = file.metadata()?;
-        let uid = if self.is_root { entry.uid } else { existing.uid() };
+        let uid = if self.runs_as_root { entry.uid } else { existing.uid() };
         if (existing.uid(), existing.gid()) == (uid, entry.gid) {
             return Ok((uid, entry.gid));
         }
 
         let result = fs::fchown(file, Some(Uid::from_raw(uid)), Some(Gid::from_raw(entry.gid)));
-        if self.is_root {
+        if self.runs_as_root {
             self.report_failure(entry, "owner", result);
         }
         // Read the owner back, because some file systems accept the call but ignore it.
@@ -92,7 +92,7 @@ impl<'a> MetadataRestorer<'a> {
 fn safe_mode(entry: &ManifestEntry, uid: u32, gid: u32) -> u32 {
     let mut mode = entry.mode;
     if (uid, gid) != (entry.uid, entry.gid) {
-        mode &= !SET_ID_BITS;
+        mode &= !SETUID_SETGID_BITS;
     }
 
     if gid != entry.gid {
@@ -105,7 +105,7 @@ fn safe_mode(entry: &ManifestEntry, uid: u32, gid: u32) -> u32 {
     mode
 }
 
-fn times(entry: &ManifestEntry) -> Timestamps {
+fn file_timestamps(entry: &ManifestEntry) -> Timestamps {
     let last_modification = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.into() };
     Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification }
 }

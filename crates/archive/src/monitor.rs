@@ -30,7 +30,7 @@ pub struct Problems {
 
 impl Problems {
     /// Returns the paths that the command skipped, among the first `PROBLEMS_KEPT_MAX` problems.
-    pub(crate) fn failed_paths(self) -> Vec<RawPath> {
+    pub(crate) fn skipped_paths(self) -> Vec<RawPath> {
         self.problems.into_iter().filter(|problem| !problem.is_file_stored).map(|problem| problem.path.into()).collect()
     }
 }
@@ -45,7 +45,7 @@ struct Problem {
 
 pub struct ProgressMonitor {
     /// The bytes of files that have been processed, and their total. The total is an estimate, or 0 if unknown.
-    pub done_bytes: Counter,
+    pub processed_bytes: Counter,
     pub total_bytes: Counter,
     /// Bytes of request bodies, including retries.
     pub sent_bytes: Counter,
@@ -55,8 +55,8 @@ pub struct ProgressMonitor {
 
 impl ProgressMonitor {
     pub fn new(print: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        let (done_bytes, total_bytes, sent_bytes, problems) = Default::default();
-        Self { done_bytes, total_bytes, sent_bytes, problems, print: Box::new(print) }
+        let (processed_bytes, total_bytes, sent_bytes, problems) = Default::default();
+        Self { processed_bytes, total_bytes, sent_bytes, problems, print: Box::new(print) }
     }
 
     pub fn problems(&self) -> Problems {

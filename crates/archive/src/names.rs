@@ -2,9 +2,9 @@
 
 use crate::{
     Error, Result,
-    limits::{KEY_BYTES_MAX, NAME_BYTES_MAX},
+    limits::{ARCHIVE_NAME_BYTES_MAX, KEY_BYTES_MAX},
 };
-pub use bulkhead_pieces::MANIFEST_SUFFIX;
+pub use bulkhead_pieces::ARCHIVE_MANIFEST_SUFFIX;
 use serde::{Deserialize, Serialize};
 use std::{
     fmt::{self, Write as _},
@@ -13,7 +13,7 @@ use std::{
 
 /// A substring that is reserved for the keys that the client generates. It never appears in an archive's name, or in a
 /// key that is a file's literal path.
-const RESERVED: &str = ".bulkhead-";
+const RESERVED_KEY_MARKER: &str = ".bulkhead-";
 
 /// `s3://BUCKET[/PATH]`.
 #[derive(Debug, Clone)]
@@ -47,17 +47,17 @@ pub struct ArchiveName(pub String);
 impl ArchiveName {
     pub fn new(path: &str) -> Result<Self> {
         let name = path.strip_suffix('/').unwrap_or(path);
-        if name.len() <= NAME_BYTES_MAX && is_safe_in_key(name) && is_relative(name.as_bytes()) {
+        if name.len() <= ARCHIVE_NAME_BYTES_MAX && is_safe_in_key(name) && is_safe_relative_path(name.as_bytes()) {
             return Ok(Self(name.into()));
         }
         Err(Error::Usage(format!(
             "{path:?} is not a valid archive name; specify s3://BUCKET/NAME, where NAME is a relative path of up to \
-             {NAME_BYTES_MAX} bytes without {RESERVED:?}"
+             {ARCHIVE_NAME_BYTES_MAX} bytes without {RESERVED_KEY_MARKER:?}"
         )))
     }
 
     pub fn manifest_key(&self) -> String {
-        format!("{}{MANIFEST_SUFFIX}", self.0)
+        format!("{}{ARCHIVE_MANIFEST_SUFFIX}", self.0)
     }
 
     pub fn prefix(&self) -> String {
@@ -73,17 +73,18 @@ impl ArchiveName {
     pub fn relative_key(&self, path: &RawPath) -> String {
         match str::from_utf8(&path.0) {
             Ok(text) if is_safe_in_key(text) && self.0.len() + text.len() < KEY_BYTES_MAX => text.into(),
-            Ok(_) | Err(_) => format!("{RESERVED}files/{}", blake3::hash(&path.0)),
+            Ok(_) | Err(_) => format!("{RESERVED_KEY_MARKER}files/{}", blake3::hash(&path.0)),
         }
     }
 }
 
 fn is_safe_in_key(text: &str) -> bool {
-    !text.contains(RESERVED) && !text.contains(|c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
+    !text.contains(RESERVED_KEY_MARKER)
+        && !text.contains(|c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
 }
 
 /// Whether the path is relative, and has no NUL bytes and no empty, `.` or `..` components.
-pub fn is_relative(path: &[u8]) -> bool {
+pub fn is_safe_relative_path(path: &[u8]) -> bool {
     !path.contains(&0) && path.split(|byte| *byte == b'/').all(|name| !matches!(name, b"" | b"." | b".."))
 }
 

@@ -50,7 +50,7 @@ impl BucketClient {
     }
 
     pub(crate) fn is_prefix_empty(&self, prefix: &str) -> Result<bool> {
-        Ok(self.list_objects_request(prefix).query("max-keys", 1).paginate().next().transpose()?.is_none())
+        Ok(self.list_objects_request(prefix).query("max-keys", 1).all_entries().next().transpose()?.is_none())
     }
 
     /// Builds a request that lists the unfinished multipart uploads under `prefix`.
@@ -70,8 +70,8 @@ impl RequestBuilder<'_> {
     /// One page of objects, uploads or parts, with decoded keys and unquoted ETags.
     pub fn fetch_page(&self) -> Result<Listing> {
         let mut page = Listing::parse(self.send()?.body()).ok_or(Error::InvalidResponse("listing"))?;
-        page.entries.iter_mut().for_each(|file| file.e_tag.retain(|c| c != '"'));
-        for key in page.entries.iter_mut().map(|file| &mut file.key).chain(&mut page.prefixes) {
+        page.entries.iter_mut().for_each(|entry| entry.e_tag.retain(|c| c != '"'));
+        for key in page.entries.iter_mut().map(|entry| &mut entry.key).chain(&mut page.prefixes) {
             *key = percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned();
         }
         Ok(page)
@@ -80,16 +80,16 @@ impl RequestBuilder<'_> {
     pub fn pages(self) -> impl Iterator<Item = Result<Listing>> {
         let mut next = Some(self);
         std::iter::from_fn(move || {
-            let call = next.take()?;
-            Some(call.fetch_page().and_then(|page| {
+            let request = next.take()?;
+            Some(request.fetch_page().and_then(|page| {
                 next = match (&page.next_token, page.entries.last()) {
                     _ if !page.is_truncated => None,
-                    (Some(token), _) => Some(call.query("continuation-token", token)),
+                    (Some(token), _) => Some(request.query("continuation-token", token)),
                     (None, Some(last)) if last.part_number > 0 => {
-                        Some(call.query("part-number-marker", last.part_number))
+                        Some(request.query("part-number-marker", last.part_number))
                     }
                     (None, Some(last)) if !last.upload_id.is_empty() => {
-                        Some(call.query("key-marker", &last.key).query("upload-id-marker", &last.upload_id))
+                        Some(request.query("key-marker", &last.key).query("upload-id-marker", &last.upload_id))
                     }
                     (None, _) => return Err(Error::InvalidResponse("listing")),
                 };
@@ -99,7 +99,7 @@ impl RequestBuilder<'_> {
         })
     }
 
-    pub fn paginate(self) -> impl Iterator<Item = Result<ResponseEntry>> {
+    pub fn all_entries(self) -> impl Iterator<Item = Result<ResponseEntry>> {
         self.pages().flat_map(|page| {
             page.map_or_else(|error| vec![Err(error)], |page| page.entries.into_iter().map(Ok).collect())
         })

@@ -1,13 +1,13 @@
 //! Processes streams in batches and in parallel, keeping their order.
 
-use crate::{Result, limits::WORKERS};
+use crate::{Result, limits::CONCURRENT_TASKS_MAX};
 use bulkhead_pieces::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use std::{collections::VecDeque, iter, panic, thread};
 
-/// Runs `work` on up to [`WORKERS`] jobs at a time, and passes the results to `finish` in order. Stops at the first
-/// error.
+/// Runs `work` on up to [`CONCURRENT_TASKS_MAX`] tasks at a time, and passes the results to `finish` in order. Stops at
+/// the first error.
 pub fn process_in_order<J: Send, R: Send>(
-    jobs: impl Iterator<Item = Result<J>>,
+    tasks: impl Iterator<Item = Result<J>>,
     work: impl Fn(J) -> Result<R> + Sync,
     mut finish: impl FnMut(R) -> Result<()>,
 ) -> Result<()> {
@@ -17,10 +17,10 @@ pub fn process_in_order<J: Send, R: Send>(
     };
     thread::scope(|scope| {
         let mut running = VecDeque::new();
-        for job in jobs {
-            let job = job?;
-            running.drain(..usize::from(running.len() == WORKERS)).try_for_each(&mut join)?;
-            running.push_back(scope.spawn(move || work(job)));
+        for task in tasks {
+            let task = task?;
+            running.drain(..usize::from(running.len() == CONCURRENT_TASKS_MAX)).try_for_each(&mut join)?;
+            running.push_back(scope.spawn(move || work(task)));
         }
         running.into_iter().try_for_each(join)
     })

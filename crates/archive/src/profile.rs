@@ -59,25 +59,26 @@ impl Profile {
                 )
             })?;
 
-        let origin = origin(&endpoint).ok_or_else(|| {
+        let origin = parse_origin(&endpoint).ok_or_else(|| {
             Error::Usage(
                 "the S3 endpoint is invalid; specify a URL without a path, such as https://s3.example.org".into(),
             )
         })?;
 
-        let uses_env_key = overrides.profile.is_none() && env_var("AWS_ACCESS_KEY_ID").is_some();
-        // Ignore the key of a profile that has a `role_arn`, because that key is meant only for assuming the role.
-        let key = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(|part| {
-            if uses_env_key {
+        let uses_env_credentials = overrides.profile.is_none() && env_var("AWS_ACCESS_KEY_ID").is_some();
+        // Ignore the access key of a profile that has a `role_arn`, because that key is meant only for assuming the
+        // role.
+        let credential_parts = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(|part| {
+            if uses_env_credentials {
                 env_var(&part.to_uppercase())
             } else {
                 profile_value(part).filter(|_| profile_value("role_arn").is_none())
             }
         });
 
-        let process =
-            raw_profile_value("credential_process").filter(|_| !uses_env_key && profile_value("role_arn").is_none());
-        let credentials = credential_source(key, process)?;
+        let credential_process = raw_profile_value("credential_process")
+            .filter(|_| !uses_env_credentials && profile_value("role_arn").is_none());
+        let credentials = credential_source(credential_parts, credential_process)?;
         let region = setting(overrides.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
             .unwrap_or_else(|| "us-east-1".into());
         let ca_bundle = setting(overrides.ca_bundle, &["AWS_CA_BUNDLE"], "ca_bundle").map(PathBuf::from);
@@ -85,8 +86,11 @@ impl Profile {
     }
 }
 
-fn credential_source(key: [Option<String>; 3], process: Option<&str>) -> Result<CredentialSource> {
-    match (key, process) {
+fn credential_source(
+    credential_parts: [Option<String>; 3],
+    credential_process: Option<&str>,
+) -> Result<CredentialSource> {
+    match (credential_parts, credential_process) {
         ([Some(access_key_id), Some(secret_access_key), session_token], _) => {
             Ok(CredentialSource::Fixed(Credentials { access_key_id, secret_access_key, session_token }))
         }
@@ -108,7 +112,7 @@ fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn origin(url: &str) -> Option<String> {
+fn parse_origin(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let scheme = uri.scheme_str()?;
     let host = uri.authority()?;

@@ -4,18 +4,18 @@
 //! have hard links elsewhere, are replaced and never modified. A file is renamed to its final name only after its hash
 //! has been verified.
 //!
-//! Each batch has three steps. Directories are created in order, files are written in parallel, and then hard links and
-//! directories are completed in order.
+//! Each batch has three steps. First, directories are created in order. Then files are written in parallel. Finally,
+//! hard links are created and the metadata of directories is restored, in order.
 
 use crate::{
     Archive, Error, RawPath, Result,
-    limits::HOLE_BYTES,
+    limits::SPARSE_BLOCK_BYTES,
     manifest::{EntryKind, FileTotals, ManifestEntry},
     metadata::MetadataRestorer,
     pipeline::{batches, process_in_order},
     tree::{DirectoryTree, READ_FLAGS},
 };
-use bulkhead_pieces::is_zeros;
+use bulkhead_pieces::is_all_zeros;
 use bytes::Bytes;
 use rustix::{
     fs::{self, AtFlags, FileType, Mode, OFlags},
@@ -52,35 +52,39 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         missing_paths.retain(|path| path.0 != entry.path.without_trailing_slash());
     }
 
-    archive.report_unarchived_paths(is_selected)?;
+    archive.report_archiving_problems(is_selected)?;
     if let Some(path) = missing_paths.first() {
         return Err(Error::Usage(format!(
             "the archive does not contain \"{path}\"; `bulkhead archive list --files` shows its paths"
         )));
     }
 
-    let is_new = prepare_target(target, overwrite)?;
+    let is_target_new = prepare_target(target, overwrite)?;
     let tree = DirectoryTree::open(target)?;
     let link_groups_dir = tempfile::tempdir().map_err(Error::TempFile)?;
     let restorer = Restorer { archive, link_groups_dir, overwrite, metadata_restorer: MetadataRestorer::new(archive) };
-    let mut planning_tree = tree.clone();
+    let mut preparing_tree = tree.clone();
     let mut finishing_tree = tree.clone();
     let mut totals = FileTotals::default();
-    let mut open_directories = Vec::new();
+    let mut unfinished_directories = Vec::new();
 
     // Skip the top directory's entry if the target already existed, so that it keeps its own mode and owner.
-    let entries = selected_entries()?.skip(usize::from(!is_new));
-    let jobs = entries.map(|entry| restorer.plan(&mut planning_tree, entry?)).filter_map(Result::transpose);
+    let entries = selected_entries()?.skip(usize::from(!is_target_new));
+    let prepared_entries =
+        entries.map(|entry| restorer.prepare_entry(&mut preparing_tree, entry?)).filter_map(Result::transpose);
     process_in_order(
-        batches(jobs, |(entry, _)| entry.size),
+        batches(prepared_entries, |(entry, _)| entry.size),
         |batch| restorer.write_all(tree.clone(), batch),
         |batch| {
-            for (entry, step) in batch {
-                restorer.finish_directories(&mut finishing_tree, &mut open_directories, Some(&entry.path))?;
+            for (entry, remaining_work) in batch {
+                restorer.finish_directories(&mut finishing_tree, &mut unfinished_directories, Some(&entry.path))?;
                 if entry.kind == EntryKind::Directory {
-                    open_directories.push(entry);
+                    unfinished_directories.push(entry);
                 } else if monitor
-                    .report_file_error(&entry.path, restorer.link(&mut finishing_tree, &entry, step))?
+                    .report_file_error(
+                        &entry.path,
+                        restorer.restore_hard_link(&mut finishing_tree, &entry, remaining_work),
+                    )?
                     .is_some()
                 {
                     totals.add(&entry);
@@ -91,7 +95,7 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         },
     )?;
 
-    restorer.finish_directories(&mut finishing_tree, &mut open_directories, None)?;
+    restorer.finish_directories(&mut finishing_tree, &mut unfinished_directories, None)?;
     Ok(totals)
 }
 
@@ -120,7 +124,7 @@ fn prepare_target(target: &Path, overwrite: bool) -> Result<bool> {
 
 /// The work that remains for an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum RemainingWork {
     Write,
     Link,
     Done,
@@ -136,15 +140,19 @@ struct Restorer<'a> {
 }
 
 impl Restorer<'_> {
-    fn plan(&self, tree: &mut DirectoryTree, entry: ManifestEntry) -> Result<Option<(ManifestEntry, Step)>> {
+    fn prepare_entry(
+        &self,
+        tree: &mut DirectoryTree,
+        entry: ManifestEntry,
+    ) -> Result<Option<(ManifestEntry, RemainingWork)>> {
         if entry.kind == EntryKind::Directory {
             let result = self.archive.bucket.monitor.report_file_error(&entry.path, make_directory(tree, &entry))?;
-            return Ok(result.map(|()| (entry, Step::Done)));
+            return Ok(result.map(|()| (entry, RemainingWork::Done)));
         }
 
         match self.link_group_file(&entry).map(File::create_new) {
-            None | Some(Ok(_)) => Ok(Some((entry, Step::Write))),
-            Some(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => Ok(Some((entry, Step::Link))),
+            None | Some(Ok(_)) => Ok(Some((entry, RemainingWork::Write))),
+            Some(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => Ok(Some((entry, RemainingWork::Link))),
             Some(Err(error)) => Err(Error::TempFile(error)),
         }
     }
@@ -158,24 +166,25 @@ impl Restorer<'_> {
     fn write_all(
         &self,
         mut tree: DirectoryTree,
-        mut batch: Vec<(ManifestEntry, Step)>,
-    ) -> Result<Vec<(ManifestEntry, Step)>> {
+        mut batch: Vec<(ManifestEntry, RemainingWork)>,
+    ) -> Result<Vec<(ManifestEntry, RemainingWork)>> {
         let monitor = &self.archive.bucket.monitor;
         let mut written = Vec::new();
-        for (entry, step) in &mut batch {
-            if self.overwrite && self.is_present(&mut tree, entry) {
-                monitor.done_bytes.add(entry.size);
-                *step = Step::Done;
+        for (entry, remaining_work) in &mut batch {
+            if self.overwrite && self.is_already_restored(&mut tree, entry) {
+                monitor.processed_bytes.add(entry.size);
+                *remaining_work = RemainingWork::Done;
             }
         }
 
-        let prefetched =
-            self.archive.prefetch(batch.iter().filter(|(_, step)| *step == Step::Write).map(|(entry, _)| entry))?;
-        for (entry, step) in batch {
-            if step != Step::Write
+        let prefetched = self.archive.prefetch(
+            batch.iter().filter(|(_, remaining_work)| *remaining_work == RemainingWork::Write).map(|(entry, _)| entry),
+        )?;
+        for (entry, remaining_work) in batch {
+            if remaining_work != RemainingWork::Write
                 || monitor.report_file_error(&entry.path, self.write(&mut tree, &entry, &prefetched))?.is_some()
             {
-                written.push((entry, step));
+                written.push((entry, remaining_work));
             }
         }
 
@@ -184,7 +193,7 @@ impl Restorer<'_> {
 
     /// Whether the file already exists with the right contents and metadata. A file that cannot be compared is restored
     /// again.
-    fn is_present(&self, tree: &mut DirectoryTree, entry: &ManifestEntry) -> bool {
+    fn is_already_restored(&self, tree: &mut DirectoryTree, entry: &ManifestEntry) -> bool {
         (entry.kind, entry.hard_link_id) == (EntryKind::File, None)
             && tree.open_file(&entry.path).is_ok_and(|(_, existing)| {
                 existing.size == entry.size && self.metadata_restorer.matches(&existing, entry)
@@ -198,7 +207,7 @@ impl Restorer<'_> {
         entry: &ManifestEntry,
         prefetched: &BTreeMap<String, Bytes>,
     ) -> Result<()> {
-        self.replace(tree, &entry.path, |parent, name| {
+        self.replace_atomically(tree, &entry.path, |parent, name| {
             if let Some(target) = &entry.symlink_target {
                 fs::symlinkat(&target.0[..], parent, name)?;
                 return self.metadata_restorer.restore_symlink(parent, name, entry);
@@ -215,9 +224,9 @@ impl Restorer<'_> {
             let file = File::from(fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
             let mut offset = 0;
             self.archive.read_file(entry, prefetched, &mut |bytes| {
-                for block in bytes.chunks(HOLE_BYTES) {
+                for block in bytes.chunks(SPARSE_BLOCK_BYTES) {
                     let end = offset + block.len() as u64;
-                    if end == entry.size || !is_zeros(block) {
+                    if end == entry.size || !is_all_zeros(block) {
                         file.write_all_at(block, offset)?;
                     }
                     offset = end;
@@ -230,7 +239,7 @@ impl Restorer<'_> {
     }
 
     /// Calls `create` with a temporary name in the parent directory, and renames the result.
-    fn replace(
+    fn replace_atomically(
         &self,
         tree: &mut DirectoryTree,
         path: &RawPath,
@@ -261,11 +270,16 @@ impl Restorer<'_> {
 
     /// Creates a hard link to an earlier member of the file's link group, or records the file as the group's first
     /// member.
-    fn link(&self, tree: &mut DirectoryTree, entry: &ManifestEntry, step: Step) -> Result<()> {
+    fn restore_hard_link(
+        &self,
+        tree: &mut DirectoryTree,
+        entry: &ManifestEntry,
+        remaining_work: RemainingWork,
+    ) -> Result<()> {
         let Some(group_file) = self.link_group_file(entry) else { return Ok(()) };
         let first_member = RawPath(std::fs::read(&group_file).map_err(Error::TempFile)?);
         if first_member.0.is_empty() {
-            if step == Step::Link {
+            if remaining_work == RemainingWork::Link {
                 self.write(tree, entry, &BTreeMap::new())?;
             }
             return std::fs::write(group_file, &entry.path.0).map_err(Error::TempFile);
@@ -273,22 +287,22 @@ impl Restorer<'_> {
 
         let directory = tree.directory(first_member.split_parent_and_name().0)?;
         let source = first_member.split_parent_and_name().1;
-        self.archive.bucket.monitor.done_bytes.add(entry.size);
-        self.replace(tree, &entry.path, |parent, name| {
+        self.archive.bucket.monitor.processed_bytes.add(entry.size);
+        self.replace_atomically(tree, &entry.path, |parent, name| {
             Ok(fs::linkat(directory, source, parent, name, AtFlags::empty())?)
         })
     }
 
-    /// Restores the metadata of the directories that are complete, meaning those in `open_directories` that do not
-    /// contain `next_path`.
+    /// Restores the metadata of the directories that are complete, meaning those in `unfinished_directories` that do
+    /// not contain `next_path`.
     fn finish_directories(
         &self,
         tree: &mut DirectoryTree,
-        open_directories: &mut Vec<ManifestEntry>,
+        unfinished_directories: &mut Vec<ManifestEntry>,
         next_path: Option<&RawPath>,
     ) -> Result<()> {
         while let Some(entry) =
-            open_directories.pop_if(|entry| !next_path.is_some_and(|next| entry.path.contains(next)))
+            unfinished_directories.pop_if(|entry| !next_path.is_some_and(|next| entry.path.contains(next)))
         {
             let result =
                 tree.directory(&entry.path.0).and_then(|directory| self.metadata_restorer.restore(&directory, &entry));

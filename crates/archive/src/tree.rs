@@ -49,8 +49,9 @@ impl DirectoryTree {
     pub fn open_file(&mut self, path: &RawPath) -> Result<(File, ManifestEntry)> {
         let (parent, name) = path.split_parent_and_name();
         let file = File::from(fs::openat(self.directory(parent)?, name, READ_FLAGS, Mode::empty())?);
-        let entry =
-            read_entry(&file, b"", path)?.filter(|entry| entry.kind == EntryKind::File).ok_or_else(replaced_error)?;
+        let entry = read_entry(&file, b"", path)?
+            .filter(|entry| entry.kind == EntryKind::File)
+            .ok_or_else(file_type_changed_error)?;
         Ok((file, entry))
     }
 
@@ -60,8 +61,8 @@ impl DirectoryTree {
 
     /// The entries of the tree in the order of an archive manifest. Unreadable ones are reported as problems.
     pub fn walk<'m>(&self, monitor: &'m ProgressMonitor) -> impl Iterator<Item = Result<ManifestEntry>> + use<'m> {
-        let top = DirectoryCursor { path: RawPath::default(), names: vec![Vec::new()], resume_after: None };
-        let mut walk = Walk { tree: self.clone(), levels: vec![top], monitor };
+        let top = DirectoryCursor { path: RawPath::default(), remaining_names: vec![Vec::new()], resume_after: None };
+        let mut walk = Walk { tree: self.clone(), cursors: vec![top], monitor };
         std::iter::from_fn(move || walk.advance().transpose())
     }
 
@@ -73,7 +74,7 @@ impl DirectoryTree {
         read_entry(&*self.directory(parent)?, name, path)
     }
 
-    /// Returns up to `SORTED_NAMES_MAX` names in the directory that sort next after `after`, in reverse order. The
+    /// Returns the first `SORTED_NAMES_MAX` names in the directory that sort after `after`, in descending order. The
     /// names of directories end with a slash.
     fn next_names(&mut self, path: &RawPath, after: &[u8]) -> Result<Vec<Vec<u8>>> {
         let directory = self.directory(&path.0)?;
@@ -84,12 +85,13 @@ impl DirectoryTree {
             let kind = child.file_type();
 
             // An error is ignored here, because it recurs and is reported when the entry is visited.
-            let stat = || {
+            let file_type_from_stat = || {
                 fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)
                     .map_or(kind, |stat| FileType::from_raw_mode(stat.st_mode))
             };
 
-            let is_directory = (if kind == FileType::Unknown { stat() } else { kind }) == FileType::Directory;
+            let is_directory =
+                (if kind == FileType::Unknown { file_type_from_stat() } else { kind }) == FileType::Directory;
             let sort_key = [name, if is_directory { &b"/"[..] } else { b"" }].concat();
             if !matches!(name, b"." | b"..") && sort_key[..] > *after {
                 first_names.push(sort_key);
@@ -103,7 +105,7 @@ impl DirectoryTree {
     }
 }
 
-fn replaced_error() -> Error {
+fn file_type_changed_error() -> Error {
     io::Error::other("the file was replaced by one of another type").into()
 }
 
@@ -122,7 +124,7 @@ pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Opt
 
     let kind = FileType::from_raw_mode(stat.stx_mode.into());
     if (kind == FileType::Directory) != matches!(path.0.last(), None | Some(b'/')) {
-        return Err(replaced_error());
+        return Err(file_type_changed_error());
     }
     if kind == FileType::Directory {
         entry.kind = EntryKind::Directory;
@@ -164,27 +166,27 @@ pub fn is_unchanged(old: &ManifestEntry, new: &ManifestEntry, archived_at: Times
 
 struct Walk<'m> {
     tree: DirectoryTree,
-    levels: Vec<DirectoryCursor>,
+    cursors: Vec<DirectoryCursor>,
     monitor: &'m ProgressMonitor,
 }
 
 struct DirectoryCursor {
     path: RawPath,
-    names: Vec<Vec<u8>>,
+    remaining_names: Vec<Vec<u8>>,
     resume_after: Option<Vec<u8>>,
 }
 
 impl Walk<'_> {
     fn advance(&mut self) -> Result<Option<ManifestEntry>> {
-        while let Some(level) = self.levels.last_mut() {
-            if let Some(name) = level.names.pop() {
-                let path = RawPath([&level.path.0[..], &name].concat());
+        while let Some(cursor) = self.cursors.last_mut() {
+            if let Some(name) = cursor.remaining_names.pop() {
+                let path = RawPath([&cursor.path.0[..], &name].concat());
                 match self.monitor.report_file_error(&path, self.tree.entry(&path))? {
                     Some(Some(entry)) => {
                         if entry.kind == EntryKind::Directory {
-                            self.levels.push(DirectoryCursor {
+                            self.cursors.push(DirectoryCursor {
                                 path,
-                                names: Vec::new(),
+                                remaining_names: Vec::new(),
                                 resume_after: Some(Vec::new()),
                             });
                         }
@@ -195,14 +197,18 @@ impl Walk<'_> {
                     }
                     None => {}
                 }
-            } else if let Some(after) = level.resume_after.take() {
-                level.names = self
+            } else if let Some(after) = cursor.resume_after.take() {
+                cursor.remaining_names = self
                     .monitor
-                    .report_file_error(&level.path, self.tree.next_names(&level.path, &after))?
+                    .report_file_error(&cursor.path, self.tree.next_names(&cursor.path, &after))?
                     .unwrap_or_default();
-                level.resume_after = level.names.first().filter(|_| level.names.len() == SORTED_NAMES_MAX).cloned();
+                cursor.resume_after = cursor
+                    .remaining_names
+                    .first()
+                    .filter(|_| cursor.remaining_names.len() == SORTED_NAMES_MAX)
+                    .cloned();
             } else {
-                self.levels.pop();
+                self.cursors.pop();
             }
         }
 

@@ -14,13 +14,13 @@ use std::{fs, path::PathBuf, thread};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// The number of mutations that a test runs for each target. The slowest target takes a second or two.
-const MUTATIONS: usize = 2_000;
+const MUTATIONS_PER_TARGET: usize = 2_000;
 
 /// Runs each target on its seeds and on mutations of them.
 ///
 /// # Panics
 /// Panics if a target panics, after printing the target's name and the input.
-pub fn replay(targets: &[Target]) {
+pub fn run_seeds_and_mutations(targets: &[Target]) {
     for (name, run) in targets {
         let seeds = seeds(name);
         let run_input = |bytes: &[u8]| {
@@ -30,8 +30,8 @@ pub fn replay(targets: &[Target]) {
 
         seeds.iter().for_each(|seed| run_input(seed));
         let mut random = Random::new(1);
-        for _ in 0..MUTATIONS {
-            run_input(&mutate::mutation(&seeds, &mut random));
+        for _ in 0..MUTATIONS_PER_TARGET {
+            run_input(&mutate::mutate_random_seed(&seeds, &mut random));
         }
     }
 }
@@ -39,7 +39,7 @@ pub fn replay(targets: &[Target]) {
 /// The inputs in the target's directory, in the order of their names.
 fn seeds(target: &str) -> Vec<Vec<u8>> {
     // Tests run in the directory of their package.
-    let current_dir = std::env::current_dir().expect("a test has a directory");
+    let current_dir = std::env::current_dir().expect("the working directory is readable");
     let root =
         current_dir.ancestors().find(|dir| dir.join("Cargo.lock").exists()).expect("the package is in the workspace");
     let dir = root.join("tests/fuzz/seeds").join(target);

@@ -31,7 +31,7 @@ impl Random {
 
 /// Byte sequences that often break parsers: line and string terminators, characters that are special in some format,
 /// and numbers at the limits of their types.
-const TOKENS: [&[u8]; 22] = [
+const SPECIAL_BYTE_SEQUENCES: [&[u8]; 22] = [
     b"\0",
     b"\n",
     b"\r\n",
@@ -57,7 +57,7 @@ const TOKENS: [&[u8]; 22] = [
 ];
 
 /// Returns one of the seeds with one to four random changes.
-pub fn mutation(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
+pub fn mutate_random_seed(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     let mut bytes = seeds[random.below(seeds.len())].clone();
     for _ in 0..=random.below(4) {
         let position = random.below(bytes.len() + 1);
@@ -85,8 +85,8 @@ pub fn mutation(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
                 bytes.splice(position..position, part);
             }
             _ => {
-                let token = TOKENS[random.below(TOKENS.len())];
-                bytes.splice(position..position, token.iter().copied());
+                let sequence = SPECIAL_BYTE_SEQUENCES[random.below(SPECIAL_BYTE_SEQUENCES.len())];
+                bytes.splice(position..position, sequence.iter().copied());
             }
         }
     }
@@ -103,7 +103,7 @@ mod tests {
         let seeds = [b"PROXY UNKNOWN\r\n".to_vec(), Vec::new()];
         let run = || {
             let mut random = Random::new(1);
-            (0..1_000).map(|_| mutation(&seeds, &mut random)).collect::<Vec<_>>()
+            (0..1_000).map(|_| mutate_random_seed(&seeds, &mut random)).collect::<Vec<_>>()
         };
 
         let mutations = run();

@@ -29,7 +29,7 @@ const SINES: [u32; 64] = [
 /// The rotations of each of the four rounds.
 const ROTATIONS: [[u32; 4]; 4] = [[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
 /// For each round, the index of the first word of the block that it uses, and its stride.
-const ORDER: [(usize, usize); 4] = [(0, 1), (1, 5), (5, 3), (0, 7)];
+const WORD_ORDER: [(usize, usize); 4] = [(0, 1), (1, 5), (5, 3), (0, 7)];
 
 /// A 32-bit word of one stream, or a vector with one word of each of several streams.
 trait Word: Copy + BitAnd<Output = Self> + BitOr<Output = Self> + BitXor<Output = Self> + Not<Output = Self> {
@@ -71,13 +71,13 @@ impl<S: Simd> Word for u32x8<S> {
 /// Returns the constants through `black_box`, so that the compiler cannot fold them. It would otherwise add them last,
 /// which lengthens the dependency chain between steps.
 #[inline(always)]
-fn sines() -> &'static [u32; 64] {
+fn opaque_sines() -> &'static [u32; 64] {
     std::hint::black_box(&SINES)
 }
 
 /// Adds blocks to one stream.
-pub fn compress_one(state: &mut State, blocks: &[Block]) {
-    let sines = sines();
+pub fn compress_one_stream(state: &mut State, blocks: &[Block]) {
+    let sines = opaque_sines();
     let mut working_state = *state;
     for block in blocks {
         working_state =
@@ -87,13 +87,13 @@ pub fn compress_one(state: &mut State, blocks: &[Block]) {
 }
 
 /// Adds blocks to each stream. All streams must have the same number of blocks.
-pub fn compress_many(level: Level, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
+pub fn compress_streams(level: Level, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
     dispatch!(level, simd => compress_in_lanes(simd, states, blocks));
 }
 
 #[inline(always)]
 fn compress_in_lanes<S: Simd>(simd: S, states: &mut [State; LANES], blocks: [&[Block]; LANES]) {
-    let sines = sines();
+    let sines = opaque_sines();
     let mut lane_state = [u32x8::splat(simd, 0); 4];
     for (i, word) in lane_state.iter_mut().enumerate() {
         *word = u32x8::from_slice(simd, &states.map(|state| state[i]));
@@ -139,8 +139,9 @@ fn round<W: Word, const ROUND: usize>(mut state: [W; 4], words: &[W; 16], sines:
     macro_rules! steps {
         ($($step:literal)*) => {$({
             let [a, b, c, d] = state;
-            let (first, stride) = ORDER[ROUND];
-            // Only `b` depends on the previous step, so it is used as late as possible.
+            let (first, stride) = WORD_ORDER[ROUND];
+            // `early` is the part of the sum that does not need `b`. Only `b` depends on the previous step, so it is
+            // used as late as possible.
             let early = a.plus(words[(first + stride * $step) % 16]).plus_constant(sines[16 * ROUND + $step]);
             let sum = match ROUND {
                 0 => early.plus(d ^ (b & (c ^ d))),

@@ -30,34 +30,34 @@ impl Md5 {
     /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         let blocks = self.split_blocks(bytes);
-        compress::compress_one(&mut self.state, blocks);
+        compress::compress_one_stream(&mut self.state, blocks);
     }
 
     /// The hash of all bytes added.
     pub fn finish(mut self) -> [u8; 16] {
         let bit_length = self.len.wrapping_mul(8).to_le_bytes();
         self.update(&[0x80]);
-        let padding_len = (2 * BLOCK_BYTES - bit_length.len() - self.partial_bytes()) % BLOCK_BYTES;
+        let padding_len = (2 * BLOCK_BYTES - bit_length.len() - self.partial_block_len()) % BLOCK_BYTES;
         self.update(&[0; BLOCK_BYTES][..padding_len]);
         self.update(&bit_length);
         std::array::from_fn(|i| self.state[i / 4].to_le_bytes()[i % 4])
     }
 
-    fn partial_bytes(&self) -> usize {
+    fn partial_block_len(&self) -> usize {
         (self.len % BLOCK_BYTES as u64) as usize
     }
 
     /// Completes and compresses the partial block, and buffers the trailing bytes. Returns the complete blocks in
     /// between, which the caller must compress.
     fn split_blocks<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [Block] {
-        let buffered_len = self.partial_bytes();
+        let buffered_len = self.partial_block_len();
         self.len += bytes.len() as u64;
         if buffered_len > 0 {
-            let first;
-            (first, bytes) = bytes.split_at(bytes.len().min(BLOCK_BYTES - buffered_len));
-            self.partial_block[buffered_len..][..first.len()].copy_from_slice(first);
-            if buffered_len + first.len() == BLOCK_BYTES {
-                compress::compress_one(&mut self.state, &[self.partial_block]);
+            let completing_bytes;
+            (completing_bytes, bytes) = bytes.split_at(bytes.len().min(BLOCK_BYTES - buffered_len));
+            self.partial_block[buffered_len..][..completing_bytes.len()].copy_from_slice(completing_bytes);
+            if buffered_len + completing_bytes.len() == BLOCK_BYTES {
+                compress::compress_one_stream(&mut self.state, &[self.partial_block]);
             }
         }
 
@@ -80,12 +80,12 @@ fn update_all_with<'a>(level: Level, streams: impl IntoIterator<Item = (&'a mut 
         let used_lanes = remaining.len().min(LANES);
         match &mut remaining[..used_lanes] {
             [] => return,
-            [(blocks, state)] => return compress::compress_one(state, blocks),
+            [(blocks, state)] => return compress::compress_one_stream(state, blocks),
             lanes => {
                 let common_blocks = lanes.iter().map(|(blocks, _)| blocks.len()).min().unwrap_or(0);
                 // Unused lanes duplicate the stream of another lane.
                 let mut states = std::array::from_fn(|lane| *lanes[lane % used_lanes].1);
-                compress::compress_many(
+                compress::compress_streams(
                     level,
                     &mut states,
                     std::array::from_fn(|lane| &lanes[lane % used_lanes].0[..common_blocks]),

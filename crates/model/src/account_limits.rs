@@ -138,7 +138,9 @@ impl AccountLimits {
     /// # Errors
     /// Returns the first limit that is out of bounds.
     pub fn validate(&self) -> Result<(), LimitError> {
-        LimitKind::ALL.into_iter().try_for_each(|limit| self.get(limit).map_or(Ok(()), |value| check(limit, value)))
+        LimitKind::ALL
+            .into_iter()
+            .try_for_each(|limit| self.get(limit).map_or(Ok(()), |value| check_bounds(limit, value)))
     }
 
     /// These limits, with `defaults` for those that are not set.
@@ -227,7 +229,7 @@ impl EffectiveLimits {
     /// # Errors
     /// Returns the first limit that is out of bounds.
     pub fn validate(&self) -> Result<(), LimitError> {
-        LimitKind::ALL.into_iter().try_for_each(|limit| check(limit, self.get(limit)))
+        LimitKind::ALL.into_iter().try_for_each(|limit| check_bounds(limit, self.get(limit)))
     }
 
     fn field_mut(&mut self, limit: LimitKind) -> &mut u64 {
@@ -244,7 +246,7 @@ impl EffectiveLimits {
     }
 }
 
-fn check(limit: LimitKind, value: u64) -> Result<(), LimitError> {
+fn check_bounds(limit: LimitKind, value: u64) -> Result<(), LimitError> {
     let (min, max, reason) = limit.bounds();
     if (min..=max).contains(&value) { Ok(()) } else { Err(LimitError { limit, value, min, max, reason }) }
 }

@@ -20,8 +20,8 @@ pub(crate) fn convert_to_numbers(table: &mut Table, path: &str) -> Result<bool, 
             Value::Table(inner) => converted |= convert_to_numbers(inner, &format!("{path}{key}."))?,
             Value::String(text) if key.contains("bytes") => {
                 let original_text = text.clone();
-                let bytes = parse(key, &original_text);
-                let bytes = bytes.map_err(|reason| BlueprintError::Size {
+                let bytes = parse_size(key, &original_text);
+                let bytes = bytes.map_err(|reason| BlueprintError::InvalidSize {
                     key: format!("{path}{key}"),
                     actual: original_text,
                     reason,
@@ -37,7 +37,7 @@ pub(crate) fn convert_to_numbers(table: &mut Table, path: &str) -> Result<bool, 
     Ok(converted)
 }
 
-fn parse(key: &str, text: &str) -> Result<i64, &'static str> {
+fn parse_size(key: &str, text: &str) -> Result<i64, &'static str> {
     let size = text.strip_suffix("/s").filter(|_| RATE_KEYS.contains(&key)).unwrap_or(text);
     let size: ByteSize = size.parse().map_err(|_| "not a size; use a number of bytes or a string such as \"40TiB\"")?;
     // On overflow, `ByteSize` saturates at `u64::MAX`. That value does not fit in an `i64`, so it is rejected here too.
@@ -51,7 +51,7 @@ mod tests {
 
     const AWS_SMALL_BLUEPRINT: &str = include_str!("../../../blueprints/aws-small.toml");
 
-    fn canonical_with_size(number: u64, size: &str) -> Result<String, String> {
+    fn canonical_json_replacing_size(number: u64, size: &str) -> Result<String, String> {
         let text = AWS_SMALL_BLUEPRINT.replace(&format!("= {number} "), &format!("= {size:?} "));
         assert_ne!(text, AWS_SMALL_BLUEPRINT);
         Blueprint::parse(&text).map(|blueprint| blueprint.canonical_json()).map_err(|error| error.to_string())
@@ -69,24 +69,24 @@ mod tests {
             (500 << 20, "500MiB/s"),
             (600 << 20, "600 MiB/s"),
         ] {
-            assert_eq!(canonical_with_size(number, size).as_ref(), Ok(&expected), "{size}");
+            assert_eq!(canonical_json_replacing_size(number, size).as_ref(), Ok(&expected), "{size}");
         }
     }
 
     #[test]
     fn invalid_size_is_reported_with_its_key() {
         for size in ["", "lots", "-1GiB", "4 TiBs", "1,5TiB", "6TiB/s"] {
-            let error = canonical_with_size(6 << 40, size).expect_err(size);
+            let error = canonical_json_replacing_size(6 << 40, size).expect_err(size);
             assert!(error.contains(&format!("capacity.bytes is {size:?}, which is not a size")), "{error}");
         }
 
         for (number, size) in [(6 << 40, "8EiB"), (6 << 40, "99999999999999999999999TiB"), (4 << 20, "4GiB")] {
-            let error = canonical_with_size(number, size).expect_err(size);
+            let error = canonical_json_replacing_size(number, size).expect_err(size);
             assert!(error.ends_with("which is too large"), "{error}");
         }
 
-        let error = canonical_with_size(4 << 20, "1GiB").expect_err("out of range");
+        let error = canonical_json_replacing_size(4 << 20, "1GiB").expect_err("out of range");
         assert!(error.contains("is 1073741824 (1.0 GiB), but must be 65536 (64.0 KiB) to"), "{error}");
-        assert!(canonical_with_size(50_000_000, "50MB").is_err(), "a number of objects has no unit");
+        assert!(canonical_json_replacing_size(50_000_000, "50MB").is_err(), "a number of objects has no unit");
     }
 }

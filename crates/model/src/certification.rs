@@ -57,10 +57,11 @@ impl fmt::Display for CertificationProfile {
 pub enum Phase {
     /// Fills the cell to the configured level, under light load.
     WarmUp,
-    /// Increases the load until the cell no longer keeps up. That load is called the knee.
+    /// Increases the load until the cell no longer keeps up. The highest load that it sustains is called the knee.
     Ramp,
     /// Runs at the declared capacity. The objectives must be met.
-    Hold,
+    #[serde(rename = "hold")]
+    SteadyLoad,
     /// Applies more load than the cell can serve.
     Overload,
     /// Reduces the load below capacity. The objectives must soon be met again, without intervention.
@@ -68,7 +69,8 @@ pub enum Phase {
     /// Runs at the declared capacity while an AZ goes down and comes back.
     AzLoss,
     /// Kills the current leader repeatedly.
-    Failover,
+    #[serde(rename = "failover")]
+    LeaderFailover,
     /// Slows every flush of one node's disk.
     SlowDisk,
     /// One account sends ten times its limit.
@@ -76,7 +78,8 @@ pub enum Phase {
     /// Deletes and overwrites many objects to create work for compaction and scrub.
     Background,
     /// Fills the cell to its capacity. Writes must be rejected with a clear error, and deletions must free space.
-    Full,
+    #[serde(rename = "full")]
+    CellFull,
     /// Reads back every acknowledged object.
     Verify,
 }
@@ -86,15 +89,15 @@ impl Phase {
     pub const ALL: [Self; 12] = [
         Self::WarmUp,
         Self::Ramp,
-        Self::Hold,
+        Self::SteadyLoad,
         Self::Overload,
         Self::Recovery,
         Self::AzLoss,
-        Self::Failover,
+        Self::LeaderFailover,
         Self::SlowDisk,
         Self::Isolation,
         Self::Background,
-        Self::Full,
+        Self::CellFull,
         Self::Verify,
     ];
 
@@ -103,15 +106,15 @@ impl Phase {
         match self {
             Self::WarmUp => "warm_up",
             Self::Ramp => "ramp",
-            Self::Hold => "hold",
+            Self::SteadyLoad => "hold",
             Self::Overload => "overload",
             Self::Recovery => "recovery",
             Self::AzLoss => "az_loss",
-            Self::Failover => "failover",
+            Self::LeaderFailover => "failover",
             Self::SlowDisk => "slow_disk",
             Self::Isolation => "isolation",
             Self::Background => "background",
-            Self::Full => "full",
+            Self::CellFull => "full",
             Self::Verify => "verify",
         }
     }
@@ -132,18 +135,21 @@ pub struct PhaseSchedule {
     pub fill_permille: u64,
     pub warm_up_ms: u64,
     pub ramp_ms: u64,
-    pub hold_ms: u64,
+    #[serde(rename = "hold_ms")]
+    pub steady_load_ms: u64,
     pub overload_ms: u64,
     pub recovery_ms: u64,
     /// How long the AZ is down. This does not include the time that its nodes need to rejoin.
     pub az_loss_ms: u64,
     /// The duration of each leader failover.
     pub failover_ms: u64,
-    pub failovers: u64,
+    #[serde(rename = "failovers")]
+    pub leader_kills: u64,
     pub slow_disk_ms: u64,
     pub isolation_ms: u64,
     pub background_ms: u64,
-    pub full_ms: u64,
+    #[serde(rename = "full_ms")]
+    pub cell_full_ms: u64,
 }
 
 impl PhaseSchedule {
@@ -152,16 +158,16 @@ impl PhaseSchedule {
         fill_permille: 0,
         warm_up_ms: 700,
         ramp_ms: 2_000,
-        hold_ms: 1_500,
+        steady_load_ms: 1_500,
         overload_ms: 800,
         recovery_ms: 2_200,
         az_loss_ms: 1_000,
         failover_ms: 2_000,
-        failovers: 1,
+        leader_kills: 1,
         slow_disk_ms: 800,
         isolation_ms: 1_200,
         background_ms: 1_000,
-        full_ms: 1_000,
+        cell_full_ms: 1_000,
     };
 
     /// The durations for blueprints that set none.
@@ -169,16 +175,16 @@ impl PhaseSchedule {
         fill_permille: 100,
         warm_up_ms: 60_000,
         ramp_ms: 120_000,
-        hold_ms: 600_000,
+        steady_load_ms: 600_000,
         overload_ms: 60_000,
         recovery_ms: 60_000,
         az_loss_ms: 120_000,
         failover_ms: 15_000,
-        failovers: 5,
+        leader_kills: 5,
         slow_disk_ms: 60_000,
         isolation_ms: 60_000,
         background_ms: 120_000,
-        full_ms: 30_000,
+        cell_full_ms: 30_000,
     };
 
     /// The planned duration of a phase, in milliseconds. `Verify` has none and takes as long as it needs.
@@ -186,15 +192,15 @@ impl PhaseSchedule {
         match phase {
             Phase::WarmUp => self.warm_up_ms,
             Phase::Ramp => self.ramp_ms,
-            Phase::Hold => self.hold_ms,
+            Phase::SteadyLoad => self.steady_load_ms,
             Phase::Overload => self.overload_ms,
             Phase::Recovery => self.recovery_ms,
             Phase::AzLoss => self.az_loss_ms,
-            Phase::Failover => self.failover_ms * self.failovers,
+            Phase::LeaderFailover => self.failover_ms * self.leader_kills,
             Phase::SlowDisk => self.slow_disk_ms,
             Phase::Isolation => self.isolation_ms,
             Phase::Background => self.background_ms,
-            Phase::Full => self.full_ms,
+            Phase::CellFull => self.cell_full_ms,
             Phase::Verify => 0,
         }
     }
@@ -226,10 +232,12 @@ pub struct Certification {
     /// The number of seconds after an overload within which the objectives must be met again, without intervention.
     pub recovery_seconds: u64,
     /// Allowed latency while an AZ is down, a disk is slow or compaction runs, in percent of the objectives.
-    pub degraded_percent: u64,
+    #[serde(rename = "degraded_percent")]
+    pub degraded_latency_percent: u64,
     /// The allowed p99 of the other accounts while one account sends ten times its limit, in percent of their p99
     /// without that load. A higher p99 also passes if it meets the objective.
-    pub neighbour_percent: u64,
+    #[serde(rename = "neighbour_percent")]
+    pub neighbour_latency_percent: u64,
     /// The longest allowed time without an acknowledged write after a leader was killed, in milliseconds.
     pub failover_gap_ms: u64,
     /// Allowed difference from the results of the reference certificate, in percent either way.
@@ -251,8 +259,8 @@ impl Default for Certification {
             goodput_percent: 90,
             recovery_percent: 80,
             recovery_seconds: 60,
-            degraded_percent: 200,
-            neighbour_percent: 150,
+            degraded_latency_percent: 200,
+            neighbour_latency_percent: 150,
             failover_gap_ms: 3_000,
             tolerance_percent: 10,
             quick: PhaseSchedule::QUICK,
@@ -309,14 +317,14 @@ impl Certification {
             ),
             bound(
                 "certification.degraded_percent",
-                self.degraded_percent,
+                self.degraded_latency_percent,
                 100,
                 1_000,
                 "the latency limit during a fault cannot be stricter than the normal limit",
             ),
             bound(
                 "certification.neighbour_percent",
-                self.neighbour_percent,
+                self.neighbour_latency_percent,
                 100,
                 1_000,
                 "the latency limit with a noisy neighbour cannot be stricter than the normal limit",
@@ -337,12 +345,12 @@ impl Certification {
             ),
         ];
 
-        for timetable in [&self.quick, &self.full] {
-            bounds.push(bound("fill_permille", timetable.fill_permille, 0, 900, "later phases need free space"));
-            bounds.push(bound("failovers", timetable.failovers, 1, 1_000, "leader loss must be tested"));
+        for schedule in [&self.quick, &self.full] {
+            bounds.push(bound("fill_permille", schedule.fill_permille, 0, 900, "later phases need free space"));
+            bounds.push(bound("failovers", schedule.leader_kills, 1, 1_000, "leader loss must be tested"));
             for phase in Phase::ALL.into_iter().filter(|phase| *phase != Phase::Verify) {
                 let reason = "a phase must be long enough to measure";
-                bounds.push(bound(phase.name(), timetable.duration_ms(phase), 200, PHASE_MS_MAX, reason));
+                bounds.push(bound(phase.name(), schedule.duration_ms(phase), 200, PHASE_MS_MAX, reason));
             }
         }
 

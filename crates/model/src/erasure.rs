@@ -92,13 +92,14 @@ impl fmt::Display for ErasureScheme {
 pub struct ErasureConfig {
     pub scheme: ErasureScheme,
     /// The age in seconds at which a blob is erasure-coded. Until then it has three copies.
-    pub after_seconds: u64,
+    #[serde(rename = "after_seconds")]
+    pub coding_delay_seconds: u64,
     /// Smaller blobs stay replicated.
     pub blob_bytes_min: u64,
 }
 
 impl Default for ErasureConfig {
     fn default() -> Self {
-        Self { scheme: ErasureScheme::default(), after_seconds: 24 * 60 * 60, blob_bytes_min: 1 << 20 }
+        Self { scheme: ErasureScheme::default(), coding_delay_seconds: 24 * 60 * 60, blob_bytes_min: 1 << 20 }
     }
 }

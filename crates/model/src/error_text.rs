@@ -6,16 +6,16 @@
 use serde::{Deserialize, Serialize};
 
 /// The prefix of every error from decoding a transfer message. Older builds treat any such error as an unknown call.
-pub const UNDECODABLE: &str = "a message of the move cannot be read";
+pub const UNDECODABLE_MESSAGE_PREFIX: &str = "a message of the move cannot be read";
 /// A node's response to a transfer call that it does not know.
 ///
 /// The second half is postcard's error for an unknown enum variant. Older builds also send this text for a call with an
 /// invalid value, but not for a truncated call.
-pub const UNKNOWN_CALL: &str = "a message of the move cannot be read: Serde Deserialization Error";
+pub const UNKNOWN_CALL_MESSAGE: &str = "a message of the move cannot be read: Serde Deserialization Error";
 /// The text of [`TransferErrorCode::CopyChanged`].
 pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
 /// The text of [`TransferErrorCode::TicketRevoked`].
-pub const TICKET_REVOKED: &str = "the ticket was revoked because a newer job has begun";
+pub const TICKET_REVOKED_MESSAGE: &str = "the ticket was revoked because a newer job has begun";
 
 /// The cause of a failed transfer, for the causes that a caller acts on. The numbers are sent between processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,9 +36,9 @@ impl TransferErrorCode {
     /// Translates a failure that arrived without a code. Its text may have a prefix, such as the name of the cell.
     pub fn from_text(text: &str) -> Self {
         let codes = [
-            (UNKNOWN_CALL, Self::UnknownCall),
+            (UNKNOWN_CALL_MESSAGE, Self::UnknownCall),
             (COPY_CHANGED_MESSAGE, Self::CopyChanged),
-            (TICKET_REVOKED, Self::TicketRevoked),
+            (TICKET_REVOKED_MESSAGE, Self::TicketRevoked),
         ];
         codes.into_iter().find(|(suffix, _)| text.ends_with(suffix)).map_or(Self::Other, |(_, code)| code)
     }
@@ -64,9 +64,9 @@ impl From<TransferErrorCode> for u8 {
 
 /// The prefix of the error recorded for an account's copy that is kept until an operator decides what to do with it.
 pub const DECISION_NEEDED_PREFIX: &str = "a decision is needed";
-/// Part of the recorded reason for keeping the copy in a cell that lost the account in a failover. It appears once all
-/// writes that had not reached the standby have been attempted, and only permanent failures remain.
-pub const CANNOT_BE_COPIED: &str = "cannot be copied";
+/// Part of the recorded reason for keeping the copy in a deposed cell. It appears once the control plane has tried to
+/// copy every unsent write, and only permanent failures remain.
+pub const UNCOPYABLE_WRITES_TEXT: &str = "cannot be copied";
 
 /// Whether the reason in a copy's record asks for an operator's decision.
 pub fn needs_decision(reason: &str) -> bool {
@@ -75,17 +75,17 @@ pub fn needs_decision(reason: &str) -> bool {
 
 /// Whether the reason in a copy's record reports that the remaining unsent writes cannot be copied.
 pub fn has_uncopyable_writes(reason: &str) -> bool {
-    reason.split_once("; the first is ").is_some_and(|(summary, _)| summary.ends_with(CANNOT_BE_COPIED))
+    reason.split_once("; the first is ").is_some_and(|(summary, _)| summary.ends_with(UNCOPYABLE_WRITES_TEXT))
 }
 
-/// The prefix of the text of a [`StepKind::Blocked`] step.
+/// The prefix of the text of a [`OperationStepKind::Blocked`] step.
 pub const BLOCKED_STEP_PREFIX: &str = "cannot go on";
-/// The prefix of the text of a [`StepKind::Verifying`] step.
+/// The prefix of the text of a [`OperationStepKind::Verifying`] step.
 pub const VERIFYING_STEP_PREFIX: &str = "waits for the other nodes to verify their shards";
 
 /// The kind of a step in an operation's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StepKind {
+pub enum OperationStepKind {
     /// The step reports why the operation cannot continue.
     Blocked,
     /// A node replacement is waiting for the verification of shards.
@@ -93,7 +93,7 @@ pub enum StepKind {
     Other,
 }
 
-impl StepKind {
+impl OperationStepKind {
     pub fn from_text(text: &str) -> Self {
         if text.starts_with(BLOCKED_STEP_PREFIX) {
             Self::Blocked
@@ -107,7 +107,7 @@ impl StepKind {
 
 /// The kind of an unsent change in a failover's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeKind {
+pub enum UnsentChangeKind {
     /// The current version of an object was written or deleted.
     Object,
     EncryptionKeyWritten,
@@ -115,7 +115,7 @@ pub enum ChangeKind {
     Other,
 }
 
-impl ChangeKind {
+impl UnsentChangeKind {
     pub fn from_text(text: &str) -> Self {
         match text {
             "object written" | "object deleted" => Self::Object,
@@ -148,12 +148,12 @@ impl<'a> ProblemSubject<'a> {
 }
 
 /// Splits an API error of the form "FIELD is PROBLEM" into the field and the problem.
-pub fn invalid_field(message: &str) -> Option<(&str, &str)> {
+pub fn split_invalid_field_error(message: &str) -> Option<(&str, &str)> {
     message.split_once(" is ").filter(|(field, _)| !field.contains(' '))
 }
 
 /// Whether the message of an S3 `AccessDenied` error reports an object lock. S3 has no separate code for that.
-pub fn is_object_lock(message: &str) -> bool {
+pub fn is_object_lock_denial(message: &str) -> bool {
     message.contains("protected by object lock")
 }
 
@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn decoding_failures_keep_the_text_that_older_builds_match() {
-        assert_eq!(UNDECODABLE, "a message of the move cannot be read");
-        assert!(UNKNOWN_CALL.starts_with(UNDECODABLE));
+        assert_eq!(UNDECODABLE_MESSAGE_PREFIX, "a message of the move cannot be read");
+        assert!(UNKNOWN_CALL_MESSAGE.starts_with(UNDECODABLE_MESSAGE_PREFIX));
     }
 
     #[test]
@@ -221,25 +221,25 @@ mod tests {
     #[test]
     fn operation_steps_are_translated() {
         for (text, kind) in [
-            ("cannot go on (will retry): no disk", StepKind::Blocked),
-            ("waits for the other nodes to verify their shards (see the jobs)", StepKind::Verifying),
-            ("resumed", StepKind::Other),
+            ("cannot go on (will retry): no disk", OperationStepKind::Blocked),
+            ("waits for the other nodes to verify their shards (see the jobs)", OperationStepKind::Verifying),
+            ("resumed", OperationStepKind::Other),
         ] {
-            assert_eq!(StepKind::from_text(text), kind, "{text}");
+            assert_eq!(OperationStepKind::from_text(text), kind, "{text}");
         }
     }
 
     #[test]
     fn unsent_changes_are_translated() {
         for (text, kind) in [
-            ("object written", ChangeKind::Object),
-            ("object deleted", ChangeKind::Object),
-            ("encryption key written", ChangeKind::EncryptionKeyWritten),
-            ("message written", ChangeKind::MessageWritten),
-            ("message received", ChangeKind::Other),
-            ("version written", ChangeKind::Other),
+            ("object written", UnsentChangeKind::Object),
+            ("object deleted", UnsentChangeKind::Object),
+            ("encryption key written", UnsentChangeKind::EncryptionKeyWritten),
+            ("message written", UnsentChangeKind::MessageWritten),
+            ("message received", UnsentChangeKind::Other),
+            ("version written", UnsentChangeKind::Other),
         ] {
-            assert_eq!(ChangeKind::from_text(text), kind, "{text}");
+            assert_eq!(UnsentChangeKind::from_text(text), kind, "{text}");
         }
     }
 
@@ -256,15 +256,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_single_word_is_an_invalid_field() {
-        assert_eq!(invalid_field("quota.bytes is too large"), Some(("quota.bytes", "too large")));
-        assert_eq!(invalid_field("the quota is too large"), None);
+    fn invalid_field_error_must_start_with_single_word() {
+        assert_eq!(split_invalid_field_error("quota.bytes is too large"), Some(("quota.bytes", "too large")));
+        assert_eq!(split_invalid_field_error("the quota is too large"), None);
     }
 
     #[test]
     fn errors_of_other_programs_are_translated() {
-        assert!(is_object_lock("Access Denied because object protected by object lock: this version is kept."));
-        assert!(!is_object_lock("Access Denied"));
+        assert!(is_object_lock_denial("Access Denied because object protected by object lock: this version is kept."));
+        assert!(!is_object_lock_denial("Access Denied"));
 
         assert!(is_stale_terraform_plan("Error: Saved plan is stale / The given plan file can no longer be applied"));
         assert!(!is_stale_terraform_plan("Error: Error acquiring the state lock"));

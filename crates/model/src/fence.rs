@@ -22,8 +22,8 @@ mod tests {
     #[test]
     fn claims_up_to_the_fence_are_rejected() {
         assert!(allows_claim(None, ClaimId(1)));
-        for (claim, admitted) in [(4, false), (5, false), (6, true)] {
-            assert_eq!(allows_claim(Some(ClaimId(5)), ClaimId(claim)), admitted, "{claim}");
+        for (claim, is_allowed) in [(4, false), (5, false), (6, true)] {
+            assert_eq!(allows_claim(Some(ClaimId(5)), ClaimId(claim)), is_allowed, "{claim}");
         }
     }
 

@@ -12,22 +12,23 @@ pub const CLIENT_IP: &str = "x-bulkhead-client";
 /// The TLS version of the client's connection, such as `1.3`, or `unknown` if a proxy reports TLS without a version.
 /// Absent if the client uses plain HTTP.
 pub const TLS_VERSION: &str = "x-bulkhead-tls";
-/// Present if the client connected directly to a cell's endpoint with the host `BUCKET.ACCOUNT.zone`.
+/// Marks a request that the client sent directly to a cell endpoint, using the account's DNS name
+/// (`BUCKET.ACCOUNT.zone`).
 pub const ACCOUNT_HOST: &str = "x-bulkhead-account-host";
 /// Precedes the path of a request with [`ACCOUNT_HOST`]. A node that does not support that header rejects this prefix,
 /// which is not valid UTF-8. Without the prefix, such a node would mistake the first part of the key for the bucket.
-pub const ACCOUNT_HOST_PREFIX: &str = "/%FF";
+pub const ACCOUNT_HOST_PATH_PREFIX: &str = "/%FF";
 /// Present on a streamed upload that a client sent directly to a cell's endpoint. An account move waits longer for such
 /// uploads to finish.
 pub const VIA_ENDPOINT: &str = "x-bulkhead-via-endpoint";
 /// The bucket whose website the request is for. Absent for calls of the S3 API.
 pub const WEBSITE_BUCKET: &str = "x-bulkhead-website";
-/// Set by the router to request a [`VOUCHER`] from the signer's cell. The value is the SigV4 credential scope of the
-/// request, which is routed to another cell.
-pub const VOUCHER_REQUEST: &str = "x-bulkhead-vouch";
-/// An attestation of the request's access key. The cell of the signer's account issues it when the request is routed to
-/// another cell, which does not know the key. Only cells can read it.
-pub const VOUCHER: &str = "x-bulkhead-voucher";
+/// Set by the router to request a [`KEY_VOUCHER`] from the signer's cell. The value is the SigV4 credential scope of
+/// the request, which is routed to another cell.
+pub const KEY_VOUCHER_REQUEST: &str = "x-bulkhead-vouch";
+/// A *voucher*: proof that the request's access key is valid. The cell of the signer's account issues it when the
+/// request is routed to another cell, which does not know the key. Only cells can read it.
+pub const KEY_VOUCHER: &str = "x-bulkhead-voucher";
 /// The maximum length of a voucher. It must fit into a request's header section together with the client's own headers.
 pub const VOUCHER_CHARACTERS_MAX: usize = 16 << 10;
 /// Set by the router on the two requests of a cross-cell copy. With `source`, the cell responds with the source object.
@@ -39,19 +40,19 @@ pub const COPY_SOURCE_PREFIX: &str = "x-bulkhead-source-";
 pub const EPOCH: &str = "x-bulkhead-epoch";
 /// Set by a cell on `421`: the cell does not serve the account under the epoch in the request. The value is the cell's
 /// epoch.
-pub const MOVED: &str = "x-bulkhead-moved";
+pub const ACCOUNT_MOVED: &str = "x-bulkhead-moved";
 /// Set on `503` if the request was not executed because one of its accounts is moving, such as the signer's or the copy
 /// source's. Set by a cell, and by a router in response to a relayed request.
-pub const MOVING: &str = "x-bulkhead-moving";
+pub const ACCOUNT_MOVING: &str = "x-bulkhead-moving";
 /// Set by a cell on a response to a request it certainly did not execute (not the leader yet, draining, overloaded):
 /// the router may send the request to another node, even if it is a write.
 pub const NOT_EXECUTED: &str = "x-bulkhead-not-executed";
 /// Set by a cell together with [`NOT_EXECUTED`] when the responding node cannot reach a majority. In a network
 /// partition, another node may still reach one. This node rejects requests until it reaches a majority again.
 pub const NO_QUORUM: &str = "x-bulkhead-no-quorum";
-/// Set by a cell when it rejects a request that exceeds the account's limits. The cell verifies only a sample of such
-/// requests, and the value is the number of rejected requests that this response represents. `0` means that the
-/// signature was not verified. The default is 1.
+/// Set by a cell when it rejects a request that exceeds the account's limits. The cell verifies the signatures of only
+/// a sample of such requests, and the value is the number of rejected requests that this response represents. `0` means
+/// that the signature was not verified. The default is 1.
 pub const REJECTED_COUNT: &str = "x-bulkhead-refused";
 /// Set by a cell on an error when it does not know whether it executed the request. The router may send the request
 /// again under the same [`REQUEST_ID`], by which the cell recognises a request that it already executed.
@@ -75,11 +76,11 @@ pub const WAITED_MS: &str = "x-bulkhead-waited-ms";
 pub const NODE: &str = "x-bulkhead-node";
 /// The id of one client request, 32 hex digits. A cell executes a write once per id.
 pub const REQUEST_ID: &str = "x-request-id";
-/// Set by a cell on HeadBucket. See [`Sizes`](crate::api::usage::DataSize).
+/// Set by a cell on HeadBucket. See [`DataSize`](crate::api::usage::DataSize).
 pub const LOGICAL_BYTES: &str = "x-bulkhead-logical-bytes";
 pub const STORED_BYTES: &str = "x-bulkhead-stored-bytes";
 /// Set by a cell on GetBucketLifecycleConfiguration: one digit for each rule, which is 1 if the rule is paused.
 /// A list of rule IDs could be too long for a header.
 pub const PAUSED_RULES: &str = "x-bulkhead-paused-rules";
 /// The only headers with Bulkhead's prefix that the router passes on to clients.
-pub const FOR_CLIENTS: &[&str] = &[LOGICAL_BYTES, STORED_BYTES, PAUSED_RULES];
+pub const FORWARDED_TO_CLIENTS: &[&str] = &[LOGICAL_BYTES, STORED_BYTES, PAUSED_RULES];

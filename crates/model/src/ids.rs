@@ -44,7 +44,7 @@ macro_rules! serde_as_text {
 pub struct AccountId(u64);
 
 impl AccountId {
-    const ALLOWED: &'static str = "exactly 12 decimal digits with no leading zero";
+    const ALLOWED_FORMAT: &'static str = "exactly 12 decimal digits with no leading zero";
     /// The smallest account id. Ids never start with 0, so they are safe from tools that drop leading zeros.
     pub const FIRST: u64 = 100_000_000_000;
     /// One past the largest account id.
@@ -58,7 +58,7 @@ impl AccountId {
     pub const PROBE: Self = Self(Self::END - 1);
 
     /// Whether the id is reserved for certifications or probes.
-    pub fn is_reserved(self) -> bool {
+    pub fn is_reserved_for_testing(self) -> bool {
         self.0 >= Self::FIRST_RESERVED
     }
 
@@ -70,7 +70,7 @@ impl AccountId {
         if (Self::FIRST..Self::END).contains(&value) {
             Ok(Self(value))
         } else {
-            Err(InvalidId::new(&value.to_string(), "an account id", Self::ALLOWED))
+            Err(InvalidId::new(&value.to_string(), "an account id", Self::ALLOWED_FORMAT))
         }
     }
 
@@ -94,7 +94,7 @@ impl fmt::Display for AccountId {
 impl FromStr for AccountId {
     type Err = InvalidId;
     fn from_str(text: &str) -> Result<Self, InvalidId> {
-        let invalid = || InvalidId::new(text, "an account id", Self::ALLOWED);
+        let invalid = || InvalidId::new(text, "an account id", Self::ALLOWED_FORMAT);
         if text.len() != 12 || !text.bytes().all(|b| b.is_ascii_digit()) {
             return Err(invalid());
         }
@@ -132,7 +132,7 @@ macro_rules! text_id {
     };
 }
 
-fn is_label(text: &str) -> bool {
+fn is_valid_label(text: &str) -> bool {
     (1..=32).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !text.starts_with('-')
@@ -141,15 +141,15 @@ fn is_label(text: &str) -> bool {
 
 text_id!(
     /// A cell, for example `c1`.
-    CellId, "a cell id", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_label
+    CellId, "a cell id", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_valid_label
 );
 text_id!(
     /// An availability zone, for example `az-a`: a group of machines that can fail together.
-    Az, "an AZ", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_label
+    Az, "an AZ", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_valid_label
 );
 text_id!(
     /// A server in a self-hosted fleet, for example `rack1-a`.
-    HostName, "a host name", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_label
+    HostName, "a host name", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_valid_label
 );
 text_id!(
     /// The public half of a credential: 20 characters, as in AWS.

@@ -19,7 +19,7 @@ const BLOB_BYTES_MAX: u64 = 5 << 30;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RawSpaceUsage {
     /// Blobs that are too small to be coded.
-    pub replicated: u64,
+    pub too_small_to_code: u64,
     /// Blobs that have copies and will be coded.
     pub awaiting_coding: u64,
     /// Blobs that have both copies and shards.
@@ -31,9 +31,9 @@ pub struct RawSpaceUsage {
 
 impl RawSpaceUsage {
     /// The usage once coding and garbage collection have finished.
-    pub fn after_coding(self) -> Self {
+    pub fn after_erasure_coding(self) -> Self {
         let shards_only = self.awaiting_coding + self.copies_and_shards + self.shards_only;
-        Self { replicated: self.replicated, shards_only, ..Self::default() }
+        Self { too_small_to_code: self.too_small_to_code, shards_only, ..Self::default() }
     }
 }
 
@@ -51,18 +51,18 @@ pub enum WriteKind {
 pub struct RawSpaceBudget {
     scheme: ErasureScheme,
     capacity: u64,
-    largest_blob: u64,
+    blob_bytes_max: u64,
 }
 
 impl RawSpaceBudget {
     /// Creates the budget for a cell. `capacity` is the blueprint's `capacity.bytes`.
     pub fn new(scheme: ErasureScheme, capacity: u64) -> Self {
-        Self { scheme, capacity, largest_blob: capacity.min(BLOB_BYTES_MAX) }
+        Self { scheme, capacity, blob_bytes_max: capacity.min(BLOB_BYTES_MAX) }
     }
 
     /// Lowers the assumed maximum blob size, so that a test can reach the limits with little data.
-    pub fn with_largest_blob(self, largest_blob: u64) -> Self {
-        Self { largest_blob, ..self }
+    pub fn with_blob_bytes_max(self, blob_bytes_max: u64) -> Self {
+        Self { blob_bytes_max, ..self }
     }
 
     pub fn scheme(&self) -> ErasureScheme {
@@ -71,45 +71,46 @@ impl RawSpaceBudget {
 
     /// The raw bytes that the disks must be able to hold.
     pub fn total_bytes(&self) -> u64 {
-        self.limit(WriteKind::InProgress) + self.coder_reserve()
+        self.limit(WriteKind::InProgress) + self.erasure_coding_reserve()
     }
 
     /// The raw bytes of all copies and shards.
-    pub fn used(&self, usage: RawSpaceUsage) -> u64 {
-        COPIES * (usage.replicated + usage.awaiting_coding + usage.copies_and_shards)
+    pub fn used_raw_bytes(&self, usage: RawSpaceUsage) -> u64 {
+        COPIES * (usage.too_small_to_code + usage.awaiting_coding + usage.copies_and_shards)
             + self.scheme.raw_bytes(usage.copies_and_shards + usage.shards_only)
             + usage.garbage_raw_bytes
     }
 
     /// Whether three copies of `len` more bytes fit now.
     pub fn has_room_for(&self, usage: RawSpaceUsage, kind: WriteKind, len: u64) -> bool {
-        self.used_outside_coder_reserve(usage).saturating_add(len.saturating_mul(COPIES)) <= self.limit(kind)
+        self.used_outside_coding_reserve(usage).saturating_add(len.saturating_mul(COPIES)) <= self.limit(kind)
     }
 
     /// Whether the coder may add the shards of `len` bytes. If not, it must wait until copies have been freed.
-    pub fn may_code(&self, usage: RawSpaceUsage, len: u64) -> bool {
+    pub fn has_room_to_erasure_code(&self, usage: RawSpaceUsage, len: u64) -> bool {
         usage.copies_and_shards == 0
-            || self.scheme.raw_bytes(usage.copies_and_shards + len) <= self.coder_reserve()
-            || self.used(usage) + self.scheme.raw_bytes(len) <= self.limit(WriteKind::Transfer) + self.coder_reserve()
+            || self.scheme.raw_bytes(usage.copies_and_shards + len) <= self.erasure_coding_reserve()
+            || self.used_raw_bytes(usage) + self.scheme.raw_bytes(len)
+                <= self.limit(WriteKind::Transfer) + self.erasure_coding_reserve()
     }
 
     /// Whether blobs should be coded regardless of their age, because there would soon be no space for their shards in
     /// addition to their copies.
     pub fn is_low_on_space(&self, usage: RawSpaceUsage) -> bool {
-        self.used(usage) + self.scheme.raw_bytes(usage.awaiting_coding) > self.scheme.raw_bytes(self.capacity)
+        self.used_raw_bytes(usage) + self.scheme.raw_bytes(usage.awaiting_coding) > self.scheme.raw_bytes(self.capacity)
     }
 
     /// Returns how much of `capacity.bytes` small blobs use in addition to their length, because they keep three copies
     /// instead of being coded.
     pub fn replication_overhead(&self, usage: RawSpaceUsage) -> u64 {
-        usage.replicated * COPIES * self.scheme.data_shards() as u64 / self.scheme.total_shards() as u64
-            - usage.replicated
+        usage.too_small_to_code * COPIES * self.scheme.data_shards() as u64 / self.scheme.total_shards() as u64
+            - usage.too_small_to_code
     }
 
     fn limit(&self, kind: WriteKind) -> u64 {
         let one_percent = self.capacity / 100;
         let transfer_limit =
-            self.scheme.raw_bytes(self.capacity) + one_percent + one_percent.max(COPIES * self.largest_blob);
+            self.scheme.raw_bytes(self.capacity) + one_percent + one_percent.max(COPIES * self.blob_bytes_max);
         match kind {
             WriteKind::Transfer => transfer_limit,
             WriteKind::New => transfer_limit + one_percent,
@@ -118,12 +119,12 @@ impl RawSpaceBudget {
     }
 
     /// Space for the shards of blobs whose copies have not been freed yet.
-    pub fn coder_reserve(&self) -> u64 {
-        (self.capacity / 100 * 3 / 2).max(self.scheme.raw_bytes(self.largest_blob))
+    pub fn erasure_coding_reserve(&self) -> u64 {
+        (self.capacity / 100 * 3 / 2).max(self.scheme.raw_bytes(self.blob_bytes_max))
     }
 
-    fn used_outside_coder_reserve(&self, usage: RawSpaceUsage) -> u64 {
-        self.used(usage) - self.scheme.raw_bytes(usage.copies_and_shards).min(self.coder_reserve())
+    fn used_outside_coding_reserve(&self, usage: RawSpaceUsage) -> u64 {
+        self.used_raw_bytes(usage) - self.scheme.raw_bytes(usage.copies_and_shards).min(self.erasure_coding_reserve())
     }
 }
 
@@ -147,13 +148,13 @@ mod tests {
                     usage.awaiting_coding += BLOB_BYTES;
                 }
 
-                while usage.awaiting_coding > 0 && budget.may_code(usage, BLOB_BYTES) {
+                while usage.awaiting_coding > 0 && budget.has_room_to_erasure_code(usage, BLOB_BYTES) {
                     usage.awaiting_coding -= BLOB_BYTES;
                     usage.copies_and_shards += BLOB_BYTES;
                 }
 
                 assert!(usage.copies_and_shards > 0, "{scheme} makes no progress: {usage:?}");
-                assert!(budget.used(usage) <= budget.total_bytes(), "{scheme} overfills: {usage:?}");
+                assert!(budget.used_raw_bytes(usage) <= budget.total_bytes(), "{scheme} overfills: {usage:?}");
                 assert!(budget.has_room_for(usage, WriteKind::New, 1 << 20), "{scheme} blocks tenants: {usage:?}");
                 usage.shards_only += usage.copies_and_shards;
                 usage.copies_and_shards = 0;
@@ -163,7 +164,7 @@ mod tests {
 
     #[test]
     fn small_blobs_fill_a_cell_at_three_fifths_of_its_capacity() {
-        let usage = RawSpaceUsage { replicated: 600, ..RawSpaceUsage::default() };
+        let usage = RawSpaceUsage { too_small_to_code: 600, ..RawSpaceUsage::default() };
         assert_eq!(RawSpaceBudget::new(ErasureScheme::FivePlusFour, 1_000).replication_overhead(usage), 400);
     }
 }

@@ -6,7 +6,7 @@
 
 /// The manual's entry for a reason, in Markdown.
 #[derive(Debug, Clone, Copy)]
-pub struct ReasonDescription {
+pub struct ReasonDocumentation {
     pub refused_by: &'static str,
     pub cause: &'static str,
     pub tenant_action: &'static str,
@@ -28,9 +28,9 @@ macro_rules! reasons {
                 match self { $(Self::$reason => $name),+ }
             }
 
-            pub fn description(self) -> ReasonDescription {
+            pub fn description(self) -> ReasonDocumentation {
                 match self {
-                    $(Self::$reason => ReasonDescription {
+                    $(Self::$reason => ReasonDocumentation {
                         refused_by: $refused_by,
                         cause: concat!($($cause),+).trim_start(),
                         tenant_action: $tenant,
@@ -77,8 +77,8 @@ reasons! {
     /// The account has 512 queued requests, or the node has 2,048 or too many long polls.
     QueueFull "queue_full", by: "Cell",
         tenant: "Reduce concurrency.",
-        operator: "Find the busiest accounts with `bulkhead cell load` and lower their limits or weights. See also \
-            the [limits of long polls](load-control.md#queues-and-long-polls).";
+        operator: "Find the busiest accounts with `bulkhead cell load` and lower their limits or weights. See also the \
+            [limits of long polls](load-control.md#queues-and-long-polls).";
 
     /// The request was queued for 4 s, or for 50 ms under sustained overload.
     QueueTime "queue_time", by: "Cell",
@@ -98,8 +98,8 @@ reasons! {
     /// The cell has reached its limit of write results, which it keeps to deduplicate retries.
     RecordedOutcomes "recorded_outcomes", by: "Cell",
         tenant: "Reduce the write rate.",
-        operator: "Lower the busiest accounts' write limits. Close the cell to new accounts. The limit [depends on \
-            the blueprint](../internals/checkpoints.md#limits-derived-from-the-blueprint).";
+        operator: "Lower the busiest accounts' write limits. Close the cell to new accounts. The limit [depends on the \
+            blueprint](../internals/checkpoints.md#limits-derived-from-the-blueprint).";
 
     /// Fewer than a majority of the nodes, or of the voters, have free space beyond the reserve of 768 MiB plus one
     /// data file (the blueprint's `extent_bytes`).

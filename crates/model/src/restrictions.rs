@@ -9,12 +9,12 @@ use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The maximum total size of the evictable entries. Beyond it, the oldest are dropped and recorded by
-/// `Restriction::Forgotten`.
+/// The maximum total size of the evictable entries. Beyond it, the oldest are dropped, which
+/// `Restriction::EvictionMarker` records.
 const EVICTABLE_BYTES_MAX: usize = 256 << 10;
 /// The nominal size of an entry, excluding the text of a grant or denial.
 const ENTRY_BYTES: usize = 128;
-const HINTS_MAX: usize = 200;
+const INDIRECT_DENIALS_MAX: usize = 200;
 /// How long session entries are kept. It exceeds the lifetime of any session or share link.
 const SESSION_RETENTION: Duration = Duration::from_hours(8 * 24);
 
@@ -23,55 +23,68 @@ const SESSION_RETENTION: Duration = Duration::from_hours(8 * 24);
 pub enum Restriction {
     Suspension,
     /// The region must not hold the account's data. If the entry is lifted, the region is explicitly allowed.
-    Region(String),
+    #[serde(rename = "region")]
+    ForbiddenRegion(String),
     DisabledKey(AccessKeyId),
     DeletedKey(AccessKeyId),
-    /// One session or share link.
-    Session(AccessKeyId),
+    /// The session or share link with this access key id was revoked.
+    #[serde(rename = "session")]
+    RevokedSession(AccessKeyId),
     /// All sessions and links that the role with this id issued before the restriction. The form `ISSUER since TIME`
     /// covers only the sessions and links that were issued between that time and the restriction.
-    RoleSessions(String),
-    /// The operator's token with this digest.
-    Token(String),
+    #[serde(rename = "role_sessions")]
+    RevokedRoleSessions(String),
+    /// The operator token with this digest was revoked.
+    #[serde(rename = "token")]
+    RevokedOperatorToken(String),
     /// A permission was withdrawn, or a delivery (replication rule or webhook) was removed. The scope identifies a
     /// bucket, an identity or another resource.
-    Grant {
+    #[serde(rename = "grant")]
+    RevokedGrant {
         scope: String,
         #[serde(rename = "what")]
         description: String,
     },
-    /// A `Deny` statement or a block was added.
+    /// A `Deny` statement or a setting that blocks access was added.
     Denial {
         scope: String,
         #[serde(rename = "what")]
         description: String,
     },
-    /// The part of a withdrawn grant that the scope still allowed afterwards. `withdrawn` is the description of that
+    /// The part of a revoked grant that the scope still allowed afterwards. `revoked_grant` is the description of that
     /// grant.
-    Remainder {
+    #[serde(rename = "remainder")]
+    StillAllowedPart {
         scope: String,
-        withdrawn: String,
+        #[serde(rename = "withdrawn")]
+        revoked_grant: String,
         #[serde(rename = "what")]
         description: String,
     },
     /// Marks that entries up to this entry's time were evicted to save space. Any grant from before that time may have
     /// been withdrawn.
-    Forgotten,
-    /// The share links that this session has created.
-    Links(AccessKeyId),
-    /// The operator's session with this digest.
-    OperatorSession(String),
-    /// All sessions that this operator started before the restriction.
-    Operator(String),
+    #[serde(rename = "forgotten")]
+    EvictionMarker,
+    /// The share links that this session created were revoked.
+    #[serde(rename = "links")]
+    RevokedShareLinks(AccessKeyId),
+    /// The operator session with this digest was revoked.
+    #[serde(rename = "operator_session")]
+    RevokedOperatorSession(String),
+    /// All sessions that this operator started before the restriction were revoked.
+    #[serde(rename = "operator")]
+    AllOperatorSessions(String),
     /// A grant was removed from the ACL of at least one object in the bucket. The objects are not listed, because there
     /// can be too many. Each account epoch has its own entry, so that a change after a failover does not hide an
     /// earlier one that never reached the standby.
-    ObjectAcls {
+    #[serde(rename = "object_acls")]
+    RevokedObjectAclGrant {
         bucket: String,
         epoch: Epoch,
     },
-    /// Like `ObjectAcls`, but for changes to object tags, on which policies can depend.
-    ObjectTags {
+    /// Like `RevokedObjectAclGrant`, but for changes to object tags, on which policies can depend.
+    #[serde(rename = "object_tags")]
+    ChangedObjectTags {
         bucket: String,
         epoch: Epoch,
     },
@@ -83,8 +96,10 @@ pub enum Restriction {
         cell: Option<CellId>,
         position: u64,
     },
-    /// The account was deleted or purged. A directory that still lists the account as active suspends it.
-    Deletion,
+    /// The account was deleted or purged. If a recovered directory still lists the account as active, the account is
+    /// suspended.
+    #[serde(rename = "deletion")]
+    AccountDeletion,
     /// The operator token with this name made changes after its revocation. An operator lifts the entry after reviewing
     /// them.
     MisusedToken(String),
@@ -95,13 +110,15 @@ pub enum Restriction {
         node: NodeId,
     },
     /// The KMS key of the bucket or of one of its objects changed, or the lock on a version was strengthened.
-    ObjectProtection {
+    #[serde(rename = "object_protection")]
+    ObjectKeyOrLockChange {
         bucket: String,
         epoch: Epoch,
     },
     /// Like `Denial`, but for a routine change that can restrict access only indirectly, such as a new group
-    /// membership. Hints have their own limit, so that they never cause a revocation to be evicted.
-    Hint {
+    /// membership. These entries have their own limit, so that they never cause a revocation to be evicted.
+    #[serde(rename = "hint")]
+    IndirectDenial {
         scope: String,
         #[serde(rename = "what")]
         description: String,
@@ -114,13 +131,13 @@ pub enum Restriction {
 impl Restriction {
     /// Returns the entry that records that objects were copied between two buckets while the account was missing
     /// changes.
-    pub fn for_object_copy(source: &str, destination: &str, epoch: Epoch) -> Self {
+    pub fn for_copy_between_buckets(source: &str, destination: &str, epoch: Epoch) -> Self {
         Self::Denial { scope: format!("bucket {source} copies"), description: format!("{destination} {}", epoch.0) }
     }
 
     /// The scope of a grant or a denial.
     pub fn scope(&self) -> Option<&str> {
-        if let Self::Grant { scope, .. } | Self::Denial { scope, .. } = self { Some(scope) } else { None }
+        if let Self::RevokedGrant { scope, .. } | Self::Denial { scope, .. } = self { Some(scope) } else { None }
     }
 
     /// Whether the entry records a loss of data instead of a withdrawal of access.
@@ -130,30 +147,40 @@ impl Restriction {
 
     /// Whether the account must serve no requests while the entry is in force.
     pub fn blocks_all_requests(&self) -> bool {
-        matches!(self, Self::Suspension | Self::Deletion)
+        matches!(self, Self::Suspension | Self::AccountDeletion)
     }
 
     fn is_session(&self) -> bool {
-        matches!(self, Self::Session(_) | Self::OperatorSession(_) | Self::Operator(_))
+        matches!(self, Self::RevokedSession(_) | Self::RevokedOperatorSession(_) | Self::AllOperatorSessions(_))
     }
 
     /// Returns the size that the entry counts towards `EVICTABLE_BYTES_MAX`, or `None` if it is not evicted by size.
     fn evictable_bytes(&self) -> Option<usize> {
         match self {
-            Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten | Self::Hint { .. } => None,
-            Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
+            Self::Suspension
+            | Self::AccountDeletion
+            | Self::ForbiddenRegion(_)
+            | Self::EvictionMarker
+            | Self::IndirectDenial { .. } => None,
+            Self::RevokedSession(_)
+            | Self::RevokedShareLinks(_)
+            | Self::RevokedOperatorSession(_)
+            | Self::AllOperatorSessions(_) => None,
             // Only recoveries add these entries, so there are few of them.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
-            Self::MisusedToken(_) | Self::ObjectProtection { .. } => Some(ENTRY_BYTES),
-            Self::ObjectAcls { .. } | Self::ObjectTags { .. } => Some(ENTRY_BYTES),
+            Self::MisusedToken(_) | Self::ObjectKeyOrLockChange { .. } => Some(ENTRY_BYTES),
+            Self::RevokedObjectAclGrant { .. } | Self::ChangedObjectTags { .. } => Some(ENTRY_BYTES),
             // Only operators can disable root keys, so a tenant cannot create many of these entries.
             Self::DisabledKey(key) if key.account().is_none() => None,
-            Self::DisabledKey(_) | Self::DeletedKey(_) | Self::RoleSessions(_) | Self::Token(_) => Some(ENTRY_BYTES),
-            Self::Grant { scope, description } | Self::Denial { scope, description } => {
+            Self::DisabledKey(_)
+            | Self::DeletedKey(_)
+            | Self::RevokedRoleSessions(_)
+            | Self::RevokedOperatorToken(_) => Some(ENTRY_BYTES),
+            Self::RevokedGrant { scope, description } | Self::Denial { scope, description } => {
                 Some(ENTRY_BYTES + scope.len() + description.len())
             }
-            Self::Remainder { scope, withdrawn, description } => {
-                Some(ENTRY_BYTES + scope.len() + withdrawn.len() + description.len())
+            Self::StillAllowedPart { scope, revoked_grant, description } => {
+                Some(ENTRY_BYTES + scope.len() + revoked_grant.len() + description.len())
             }
         }
     }
@@ -213,7 +240,7 @@ impl Restrictions {
     }
 
     /// Returns when access was last restricted. Entries that record data loss or a newer backup are ignored.
-    pub fn last_imposed_at(&self) -> Timestamp {
+    pub fn last_revocation_at(&self) -> Timestamp {
         let revocations = self.entries().filter(|(restriction, _)| {
             !restriction.is_data_loss() && !matches!(restriction, Restriction::NewerBackup(_))
         });
@@ -222,13 +249,13 @@ impl Restrictions {
 
     /// Imposes a restriction. The new entry supersedes the existing one even if the clock has gone backwards.
     pub fn impose(&mut self, restriction: Restriction, now: Timestamp) {
-        let previous = self.get(&restriction).max(self.get(&Restriction::Forgotten)).unwrap_or_default();
+        let previous = self.get(&restriction).max(self.get(&Restriction::EvictionMarker)).unwrap_or_default();
         let imposed_at = now.max(Timestamp(previous.imposed_at.0 + 1));
         self.0.insert(restriction, RestrictionState { imposed_at, is_lifted: false });
     }
 
     pub fn lift(&mut self, restriction: Restriction) {
-        if matches!(restriction, Restriction::Region(_)) || self.0.contains_key(&restriction) {
+        if matches!(restriction, Restriction::ForbiddenRegion(_)) || self.0.contains_key(&restriction) {
             self.0.entry(restriction).or_default().is_lifted = true;
         }
     }
@@ -245,7 +272,7 @@ impl Restrictions {
             let merged_entry = merged.0.entry(restriction.clone()).or_default();
             *merged_entry = *entry.max(merged_entry);
         }
-        merged.trim();
+        merged.enforce_size_limits();
         merged
     }
 
@@ -255,8 +282,8 @@ impl Restrictions {
         base.merge(self).filter(|restriction, entry| base.get(restriction) != Some(entry))
     }
 
-    /// Like `newer_than`, but also includes restrictions that were imposed during a period whose changes `base` has
-    /// lost, even if a merge would evict them.
+    /// Like `newer_than`, but also includes the restrictions that a merge would evict, if they were imposed during a
+    /// period whose changes `base` has lost.
     #[must_use]
     pub fn missing_from(&self, base: &Self) -> Self {
         let merged = base.merge(self);
@@ -286,7 +313,7 @@ impl Restrictions {
     /// Applies the region restrictions to a list of allowed regions.
     pub fn apply_to_regions(&self, mut allowed: Vec<String>) -> Vec<String> {
         for (restriction, entry) in self.entries() {
-            let Restriction::Region(region) = restriction else { continue };
+            let Restriction::ForbiddenRegion(region) = restriction else { continue };
             if !entry.is_lifted {
                 allowed.retain(|other| other != region);
             } else if !allowed.contains(region) {
@@ -301,7 +328,7 @@ impl Restrictions {
     pub fn with_indirect_denials_as_direct(&self) -> Self {
         let mut result = self.clone();
         for (restriction, entry) in self.entries() {
-            if let Restriction::Hint { scope, description } = restriction {
+            if let Restriction::IndirectDenial { scope, description } = restriction {
                 let denial = result
                     .0
                     .entry(Restriction::Denial { scope: scope.clone(), description: description.clone() })
@@ -313,27 +340,27 @@ impl Restrictions {
         result
     }
 
-    /// Keeps only the newest `HINTS_MAX` hints of each kind. A hint's kind is the text after the last colon in its
-    /// scope.
-    fn trim_hints(&mut self) {
+    /// Keeps only the newest `INDIRECT_DENIALS_MAX` indirect denials of each kind. The kind is the text after the last
+    /// colon in the scope.
+    fn trim_indirect_denials(&mut self) {
         let mut by_kind = BTreeMap::<_, Vec<_>>::new();
         for (restriction, entry) in self.entries() {
-            if let Restriction::Hint { scope, .. } = restriction {
+            if let Restriction::IndirectDenial { scope, .. } = restriction {
                 let kind = scope.rsplit_once(':').map(|(_, kind)| kind.to_owned());
                 by_kind.entry(kind).or_default().push((entry.imposed_at, restriction.clone()));
             }
         }
 
-        for mut hints in by_kind.into_values() {
-            hints.sort_unstable();
-            for (_, restriction) in hints.iter().rev().skip(HINTS_MAX) {
+        for mut denials in by_kind.into_values() {
+            denials.sort_unstable();
+            for (_, restriction) in denials.iter().rev().skip(INDIRECT_DENIALS_MAX) {
                 self.0.remove(restriction);
             }
         }
     }
 
-    fn trim(&mut self) {
-        self.trim_hints();
+    fn enforce_size_limits(&mut self) {
+        self.trim_indirect_denials();
 
         let sizes =
             self.entries().filter_map(|(restriction, entry)| Some((entry.imposed_at, restriction.evictable_bytes()?)));
@@ -344,19 +371,19 @@ impl Restrictions {
         for (imposed_at, bytes) in sizes.into_iter().rev() {
             total += bytes;
             if total > EVICTABLE_BYTES_MAX {
-                let forgotten = self.0.entry(Restriction::Forgotten).or_default();
-                forgotten.imposed_at = forgotten.imposed_at.max(imposed_at);
+                let marker = self.0.entry(Restriction::EvictionMarker).or_default();
+                marker.imposed_at = marker.imposed_at.max(imposed_at);
                 break;
             }
         }
 
-        let forgotten_until = self.get(&Restriction::Forgotten).map(|entry| entry.imposed_at);
-        let last_imposed_at = self.last_imposed_at();
+        let evicted_until = self.get(&Restriction::EvictionMarker).map(|entry| entry.imposed_at);
+        let last_revocation_at = self.last_revocation_at();
         self.0.retain(|restriction, entry| {
-            let is_forgotten = restriction.evictable_bytes().is_some() && Some(entry.imposed_at) <= forgotten_until;
-            let can_expire = restriction.is_session() || matches!(restriction, Restriction::Links(_));
-            let has_expired = can_expire && entry.imposed_at.plus(SESSION_RETENTION) < last_imposed_at;
-            !is_forgotten && !has_expired
+            let is_evicted = restriction.evictable_bytes().is_some() && Some(entry.imposed_at) <= evicted_until;
+            let can_expire = restriction.is_session() || matches!(restriction, Restriction::RevokedShareLinks(_));
+            let has_expired = can_expire && entry.imposed_at.plus(SESSION_RETENTION) < last_revocation_at;
+            !is_evicted && !has_expired
         });
     }
 
@@ -396,29 +423,30 @@ mod tests {
     }
 
     #[test]
-    fn old_hints_are_dropped_without_forgotten_marker() {
-        let hint = |number: u64| Restriction::Hint { scope: String::new(), description: number.to_string() };
+    fn old_indirect_denials_are_dropped_without_eviction_marker() {
+        let indirect_denial =
+            |number: u64| Restriction::IndirectDenial { scope: String::new(), description: number.to_string() };
         let mut unbounded = Restrictions::default();
-        (1..=5_000).for_each(|time| unbounded.impose(hint(time), Timestamp(time)));
+        (1..=5_000).for_each(|time| unbounded.impose(indirect_denial(time), Timestamp(time)));
 
         let bounded = Restrictions::default().merge(&unbounded);
 
-        assert_eq!(bounded.entries().count(), HINTS_MAX);
-        assert!(bounded.get(&hint(5_000)).is_some() && bounded.get(&Restriction::Forgotten).is_none());
+        assert_eq!(bounded.entries().count(), INDIRECT_DENIALS_MAX);
+        assert!(bounded.get(&indirect_denial(5_000)).is_some() && bounded.get(&Restriction::EvictionMarker).is_none());
         assert!(unbounded.newer_than(&bounded).is_empty(), "copies must converge");
     }
 
     #[test]
-    fn eviction_adds_forgotten_marker_and_keeps_suspension() {
+    fn eviction_adds_marker_and_keeps_suspension() {
         let mut unbounded = suspension_history(&[(true, 1)]);
         let capacity = (EVICTABLE_BYTES_MAX / ENTRY_BYTES) as u64;
         (1..=capacity + 10)
-            .for_each(|time| unbounded.impose(Restriction::RoleSessions(time.to_string()), Timestamp(time)));
+            .for_each(|time| unbounded.impose(Restriction::RevokedRoleSessions(time.to_string()), Timestamp(time)));
 
         let bounded = Restrictions::default().merge(&unbounded);
 
         assert_eq!(bounded.entries().count() as u64, capacity + 2);
-        assert_eq!(bounded.get(&Restriction::Forgotten).map(|entry| entry.imposed_at), Some(Timestamp(10)));
+        assert_eq!(bounded.get(&Restriction::EvictionMarker).map(|entry| entry.imposed_at), Some(Timestamp(10)));
         assert_eq!(bounded.is_imposed(&Restriction::Suspension), Some(true));
         assert!(unbounded.newer_than(&bounded).is_empty(), "copies must converge");
     }

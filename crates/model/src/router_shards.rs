@@ -1,5 +1,5 @@
-//! Shuffle sharding of the routers. An account's DNS name resolves to a small subset of the routers, called its shard.
-//! The computation is pure.
+//! Shuffle sharding of the routers. An account's DNS name resolves to a small subset of the routers, called its router
+//! shard. The subset depends only on the account id and the list of routers.
 //!
 //! A tenant that overloads its own routers causes a full outage for few others: with shards of 2 out of 8 routers, one
 //! account in 28 has the same shard. A router that joins or leaves affects only the shards that contain it. The hash
@@ -8,14 +8,14 @@
 use crate::AccountId;
 use sha2::{Digest, Sha256};
 
-/// Selects up to `size` of `routers` for `account`, in order of preference. The order of `routers` does not matter, but
-/// each should be listed only once.
-pub fn routers_for_account<T: AsRef<str>>(account: AccountId, routers: &[T], size: usize) -> Vec<&T> {
+/// Selects up to `shard_size` of `routers` for `account`, in order of preference. The order of `routers` does not
+/// matter, but each should be listed only once.
+pub fn routers_for_account<T: AsRef<str>>(account: AccountId, routers: &[T], shard_size: usize) -> Vec<&T> {
     let mut ranked: Vec<(u64, &T)> = routers.iter().map(|router| (score(account, router.as_ref()), router)).collect();
     ranked.sort_unstable_by(|(score_a, router_a), (score_b, router_b)| {
         score_b.cmp(score_a).then_with(|| router_a.as_ref().cmp(router_b.as_ref()))
     });
-    ranked.truncate(size);
+    ranked.truncate(shard_size);
     ranked.into_iter().map(|(_, router)| router).collect()
 }
 

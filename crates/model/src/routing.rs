@@ -46,14 +46,39 @@ pub struct NodeRoute {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(rename = "Change")]
 pub enum RoutingChange {
-    Cell { cell: CellId, nodes: Vec<NodeRoute> },
-    CellGone { cell: CellId },
-    Account { account: AccountId, home: AccountRoute },
-    AccountGone { account: AccountId },
-    Bucket { bucket: String, account: AccountId },
-    BucketGone { bucket: String },
-    Key { key: AccessKeyId, account: AccountId },
-    KeyGone { key: AccessKeyId },
+    Cell {
+        cell: CellId,
+        nodes: Vec<NodeRoute>,
+    },
+    #[serde(rename = "cell_gone")]
+    CellRemoved {
+        cell: CellId,
+    },
+    Account {
+        account: AccountId,
+        #[serde(rename = "home")]
+        route: AccountRoute,
+    },
+    #[serde(rename = "account_gone")]
+    AccountRemoved {
+        account: AccountId,
+    },
+    Bucket {
+        bucket: String,
+        account: AccountId,
+    },
+    #[serde(rename = "bucket_gone")]
+    BucketRemoved {
+        bucket: String,
+    },
+    Key {
+        key: AccessKeyId,
+        account: AccountId,
+    },
+    #[serde(rename = "key_gone")]
+    KeyRemoved {
+        key: AccessKeyId,
+    },
 }
 
 /// A change and the version of the table that includes it.
@@ -75,7 +100,7 @@ pub struct RoutingTable {
     pub keys: PackedMap<AccessKeyId, AccountId>,
 }
 
-/// Lets a router check its table, and bring it up to date, without fetching the control plane's.
+/// Lets a router check its routing table, and bring it up to date, without fetching the control plane's full table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TableDigest {
     pub version: u64,
@@ -121,13 +146,13 @@ impl RoutingTable {
             self.version = version;
             match change {
                 RoutingChange::Cell { cell, nodes } => drop(self.cells.insert(cell, nodes)),
-                RoutingChange::CellGone { cell } => drop(self.cells.remove(&cell)),
-                RoutingChange::Account { account, home } => accounts.put(&account, &home),
-                RoutingChange::AccountGone { account } => accounts.remove(&account),
+                RoutingChange::CellRemoved { cell } => drop(self.cells.remove(&cell)),
+                RoutingChange::Account { account, route } => accounts.put(&account, &route),
+                RoutingChange::AccountRemoved { account } => accounts.remove(&account),
                 RoutingChange::Bucket { bucket, account } => buckets.put(&bucket, &account),
-                RoutingChange::BucketGone { bucket } => buckets.remove(&bucket),
+                RoutingChange::BucketRemoved { bucket } => buckets.remove(&bucket),
                 RoutingChange::Key { key, account } => keys.put(&key, &account),
-                RoutingChange::KeyGone { key } => keys.remove(&key),
+                RoutingChange::KeyRemoved { key } => keys.remove(&key),
             }
         }
 

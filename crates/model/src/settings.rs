@@ -1,9 +1,10 @@
 //! Settings of routers and cells that can change at run time: their definitions, their allowed values, and the
 //! effective value for an account.
 //!
-//! A value can be overridden for a share, which is a percentage of the accounts. The selection is pure and the same in
-//! every process: an account in a 10% share is in it on every router, and stays in it when the share grows to 20%.
-//! Storage, rollout and distribution of settings are handled elsewhere.
+//! A value can be overridden for a percentage of the accounts. The API and the error messages call such a
+//! [`PercentOverride`] a *share*. Every process selects the same accounts: an account that a 10% override covers is
+//! covered on every router, and stays covered when the override grows to 20%. Storage, rollout and distribution of
+//! settings are handled elsewhere.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -12,9 +13,10 @@ mod hosts;
 mod value;
 
 pub use definitions::{
-    ACCESS_LOG_SECONDS, ALL_SETTINGS, AUDIT_BYTES, AUDIT_OBJECT_KEYS, BUCKETS_WITH_ACLS, CODING, COMPACTION,
-    COMPARE_NODES, ENCRYPT_OLD_OBJECTS, HEDGED_REQUESTS, IDENTITY_PROVIDERS, LIFECYCLE_DAY, REPAIR_RATE, RETRY_PERCENT,
-    Setting, SettingKind, SettingReader, THROTTLE, UNDO_DAYS, WEBHOOK_HOSTS, find_setting,
+    ACCESS_LOG_INTERVAL_SECONDS, ACCOUNT_THROTTLING, ALL_SETTINGS, AUDIT_JOURNAL_BYTES_MAX, AUDIT_SHOWS_OBJECT_KEYS,
+    COMPACTION_PACE, COMPARE_NODE_PERFORMANCE, ENCRYPT_OLD_OBJECTS, ERASURE_CODING_PACE, HEDGED_REQUESTS,
+    IDENTITY_PROVIDER_HOSTS, LIFECYCLE_DAY_SECONDS, NEW_BUCKETS_ALLOW_ACLS, REPAIR_BYTES_PER_SECOND_MAX, RETRY_PERCENT,
+    Setting, SettingKind, SettingReader, UNDO_DAYS, WEBHOOK_HOSTS, find_setting,
 };
 pub use hosts::{Host, HostAllowlist};
 pub use value::Value;
@@ -25,16 +27,16 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// The maximum number of shares in a value.
-pub const SHARES_MAX: usize = 8;
-/// All accounts, in percent.
+/// The maximum number of [`PercentOverride`]s in a [`SettingValue`].
+pub const PERCENT_OVERRIDES_MAX: usize = 8;
+/// The percentage that covers all accounts.
 const TOTAL_PERCENT: u64 = 100;
 
 /// A setting's value for the fleet or a cell, with optional overrides for percentages (shares) of the accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettingValue {
-    /// For accounts that are in no share.
+    /// The value for accounts that no percentage override covers.
     pub value: Value,
     #[serde(default)]
     #[serde(rename = "shares")]
@@ -47,7 +49,7 @@ pub struct SettingValue {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Share")]
 pub struct PercentOverride {
-    /// 1 to 100; the shares of a value add up to at most 100.
+    /// 1 to 100. The percentages of all overrides of a value add up to at most 100.
     pub percent: u64,
     pub value: Value,
 }
@@ -55,7 +57,7 @@ pub struct PercentOverride {
 /// The values of one setting: the fleet's, and those of cells that differ. `None` is the setting's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Rule")]
-pub struct SettingRule {
+pub struct ScopedSettingValues {
     pub fleet: Option<SettingValue>,
     #[serde(default)]
     pub cells: BTreeMap<CellId, Option<SettingValue>>,
@@ -66,8 +68,10 @@ pub struct SettingRule {
 pub struct Settings {
     /// Increases with each change of any setting.
     pub version: u64,
-    /// The rule of each setting, by the setting's name. Names that this build does not know are ignored.
-    pub rules: BTreeMap<String, SettingRule>,
+    /// The fleet's and the cells' values of each setting, by the setting's name. Names that this build does not know
+    /// are ignored.
+    #[serde(rename = "rules")]
+    pub scoped_values: BTreeMap<String, ScopedSettingValues>,
 }
 
 /// The reason why a value is rejected.
@@ -76,22 +80,22 @@ pub enum InvalidSetting {
     #[error("{setting} is {actual}, but must be {allowed}")]
     Value { setting: &'static str, actual: String, allowed: String },
     #[error("{setting} applies to a whole cell and cannot be set for a percentage of accounts")]
-    Shares { setting: &'static str },
-    #[error("{setting} has {count} shares, but at most {SHARES_MAX} are allowed")]
-    TooManyShares { setting: &'static str, count: usize },
+    PercentOverridesNotAllowed { setting: &'static str },
+    #[error("{setting} has {count} shares, but at most {PERCENT_OVERRIDES_MAX} are allowed")]
+    TooManyPercentOverrides { setting: &'static str, count: usize },
     #[error("a share of {setting} is {percent}%, but each share must be 1% to 100% and the total must not exceed 100%")]
     Percent { setting: &'static str, percent: u64 },
 }
 
 impl Setting {
-    /// Checks a value and its shares.
+    /// Checks a value and its percentage overrides.
     ///
     /// # Errors
     /// [`InvalidSetting`] describes the allowed values.
     pub fn check(&self, configured: &SettingValue) -> Result<(), InvalidSetting> {
         let setting = self.name;
-        for value in
-            std::iter::once(&configured.value).chain(configured.percent_overrides.iter().map(|share| &share.value))
+        for value in std::iter::once(&configured.value)
+            .chain(configured.percent_overrides.iter().map(|percent_override| &percent_override.value))
         {
             if !self.kind.allows(value) {
                 let actual = value.to_string();
@@ -101,14 +105,14 @@ impl Setting {
         }
 
         if !configured.percent_overrides.is_empty() && !self.allows_percent_overrides {
-            return Err(InvalidSetting::Shares { setting });
+            return Err(InvalidSetting::PercentOverridesNotAllowed { setting });
         }
-        if configured.percent_overrides.len() > SHARES_MAX {
-            return Err(InvalidSetting::TooManyShares { setting, count: configured.percent_overrides.len() });
+        if configured.percent_overrides.len() > PERCENT_OVERRIDES_MAX {
+            return Err(InvalidSetting::TooManyPercentOverrides { setting, count: configured.percent_overrides.len() });
         }
 
         let mut sum = 0_u64;
-        for percent in configured.percent_overrides.iter().map(|share| share.percent) {
+        for percent in configured.percent_overrides.iter().map(|percent_override| percent_override.percent) {
             sum = sum.saturating_add(percent);
             if percent == 0 || sum > TOTAL_PERCENT {
                 return Err(InvalidSetting::Percent { setting, percent });
@@ -125,16 +129,16 @@ impl SettingValue {
         Self { value, percent_overrides: Vec::new() }
     }
 
-    /// Returns the value of the account's share, or the base value if the account is in no share.
+    /// Returns the value of the percentage override that covers the account, or the base value if none does.
     fn for_account(&self, setting: &str, account: Option<AccountId>) -> &Value {
         let Some(account) = account.filter(|_| !self.percent_overrides.is_empty()) else { return &self.value };
         let percentile = account_percentile(setting, account);
         let mut end = 0;
-        let mut share_ends = self.percent_overrides.iter().map(|share| {
-            end += share.percent;
-            (end, &share.value)
+        let mut range_ends = self.percent_overrides.iter().map(|percent_override| {
+            end += percent_override.percent;
+            (end, &percent_override.value)
         });
-        share_ends.find(|(end, _)| percentile < *end).map_or(&self.value, |(_, value)| value)
+        range_ends.find(|(end, _)| percentile < *end).map_or(&self.value, |(_, value)| value)
     }
 }
 
@@ -152,22 +156,24 @@ impl Settings {
     /// # Errors
     /// The first invalid value.
     pub fn check(&self) -> Result<(), InvalidSetting> {
-        for (name, rule) in &self.rules {
+        for (name, values) in &self.scoped_values {
             let Some(setting) = find_setting(name) else { continue };
-            rule.fleet
+            values
+                .fleet
                 .iter()
-                .chain(rule.cells.values().flatten())
+                .chain(values.cells.values().flatten())
                 .try_for_each(|configured| setting.check(configured))?;
         }
         Ok(())
     }
 
-    /// Returns the configured value of a setting for a cell, with its shares, or `None` if the default applies.
+    /// Returns the configured value of a setting for a cell, with its percentage overrides, or `None` if the default
+    /// applies.
     pub fn configured_value(&self, setting: &Setting, cell: Option<&CellId>) -> Option<&SettingValue> {
-        let rule = self.rules.get(setting.name)?;
-        match cell.and_then(|cell| rule.cells.get(cell)) {
+        let values = self.scoped_values.get(setting.name)?;
+        match cell.and_then(|cell| values.cells.get(cell)) {
             Some(cell_value) => cell_value.as_ref(),
-            None => rule.fleet.as_ref(),
+            None => values.fleet.as_ref(),
         }
     }
 
@@ -179,7 +185,7 @@ impl Settings {
         configured.filter(|value| setting.kind.allows(value)).cloned().unwrap_or_else(|| setting.kind.default_value())
     }
 
-    /// Whether a setting has a configured value, as opposed to its default.
+    /// Whether a setting has a fleet-wide configured value, as opposed to its default.
     pub fn is_set(&self, setting: &Setting) -> bool {
         self.configured_value(setting, None).is_some()
     }

@@ -4,14 +4,14 @@ use bytesize::ByteSize;
 use std::{fmt::Display, time::Duration};
 
 /// A size with a binary unit, such as `10.6 MiB`.
-pub fn format_bytes(format_bytes: u64) -> String {
-    ByteSize(format_bytes).display().iec().to_string()
+pub fn format_bytes(bytes: u64) -> String {
+    ByteSize(bytes).display().iec().to_string()
 }
 
 /// A duration in its two largest units, such as `3m 20s`. Milliseconds appear only below one second.
-pub fn format_duration(format_duration: Duration) -> String {
-    let rounded = match format_duration.as_secs() {
-        0 => Duration::from_millis(format_duration.subsec_millis().into()),
+pub fn format_duration(duration: Duration) -> String {
+    let rounded = match duration.as_secs() {
+        0 => Duration::from_millis(duration.subsec_millis().into()),
         seconds @ 1..3_600 => Duration::from_secs(seconds),
         seconds @ 3_600..172_800 => Duration::from_secs(seconds / 60 * 60),
         // Format days here, because `humantime` would switch to months of 30.44 days.

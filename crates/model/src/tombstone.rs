@@ -22,7 +22,8 @@ pub struct Tombstone {
 #[serde(rename_all = "snake_case")]
 pub enum DeletedResource {
     Account,
-    Key(AccessKeyId),
+    #[serde(rename = "key")]
+    AccessKey(AccessKeyId),
     /// All of the account's buckets with this name that were created under this claim (numbered reservation of the
     /// name) or an earlier one.
     Bucket {
@@ -34,10 +35,10 @@ pub enum DeletedResource {
 impl DeletedResource {
     /// The key under which the tombstone is stored. A bucket name has one tombstone per account, however often it is
     /// deleted.
-    pub fn path(&self, account: AccountId) -> String {
+    pub fn storage_key(&self, account: AccountId) -> String {
         match self {
             Self::Account => account.to_string(),
-            Self::Key(key) => format!("{account}/key/{key}"),
+            Self::AccessKey(key) => format!("{account}/key/{key}"),
             Self::Bucket { name, .. } => format!("{account}/bucket/{name}"),
         }
     }
@@ -45,19 +46,19 @@ impl DeletedResource {
     /// Returns the claim if the resource is a bucket.
     pub fn claim(&self) -> Option<ClaimId> {
         match self {
-            Self::Account | Self::Key(_) => None,
+            Self::Account | Self::AccessKey(_) => None,
             Self::Bucket { claim, .. } => Some(*claim),
         }
     }
 }
 
 impl Tombstone {
-    /// See [`DeletedResource::path`].
-    pub fn path(&self) -> String {
-        self.resource.path(self.account)
+    /// See [`DeletedResource::storage_key`].
+    pub fn storage_key(&self) -> String {
+        self.resource.storage_key(self.account)
     }
 
-    /// Whether this is a later deletion than `other`, which has the same path.
+    /// Whether this is a later deletion than `other`, which has the same storage key.
     pub fn supersedes(&self, other: &Self) -> bool {
         (self.epoch, self.resource.claim()) > (other.epoch, other.resource.claim())
     }

@@ -3,7 +3,7 @@
 use crate::{
     AllowedHosts, TokenError,
     keys::IssuerKeys,
-    limits::{ISSUER_DOCUMENT_BYTES_MAX, ISSUER_HEAD_BYTES_MAX},
+    limits::{ISSUER_DOCUMENT_BYTES_MAX, ISSUER_HEADER_BYTES_MAX},
 };
 use bulkhead_service::{
     Env,
@@ -26,7 +26,7 @@ const ANONYMOUS_ACCESS_HINT: &str = "The URL must be readable without credential
 
 /// The parts of a discovery document that are needed here.
 #[derive(Deserialize)]
-struct Discovery {
+struct DiscoveryDocument {
     issuer: String,
     jwks_uri: String,
 }
@@ -36,10 +36,10 @@ struct Discovery {
 /// # Errors
 /// If the issuer is not allowed, cannot be reached, or returns an unusable response.
 pub async fn fetch_issuer_keys(env: &Env, hosts: &AllowedHosts, issuer: &str) -> Result<IssuerKeys, TokenError> {
-    let pool = pool_for(env, issuer).await?;
+    let pool = connection_pool_for(env, issuer).await?;
     let base = issuer.trim_end_matches('/');
     let url = format!("{base}/.well-known/openid-configuration");
-    let discovery: Discovery = serde_json::from_slice(&get(&pool, hosts, &url).await?)
+    let discovery: DiscoveryDocument = serde_json::from_slice(&get(&pool, hosts, &url).await?)
         .map_err(|error| provider_error(&url, format_args!("is not a valid discovery document: {error}")))?;
     if discovery.issuer != issuer {
         return Err(provider_error(&url, format_args!("belongs to another issuer, {}", discovery.issuer)));
@@ -47,7 +47,9 @@ pub async fn fetch_issuer_keys(env: &Env, hosts: &AllowedHosts, issuer: &str) ->
 
     match hosts.check(&discovery.jwks_uri) {
         Ok(()) if issuer.starts_with("https://") => fetch_key_set(&pool, hosts, &discovery.jwks_uri).await,
-        Ok(()) => fetch_key_set(&pool_for(env, &discovery.jwks_uri).await?, hosts, &discovery.jwks_uri).await,
+        Ok(()) => {
+            fetch_key_set(&connection_pool_for(env, &discovery.jwks_uri).await?, hosts, &discovery.jwks_uri).await
+        }
         // The host in `jwks_uri` is not allowed. By default, each Kubernetes API server puts its own IP address there,
         // but also serves the keys under the issuer's URL, so try that. Keep the issuer's path, because other paths on
         // its host may belong to another party.
@@ -59,18 +61,20 @@ pub async fn fetch_issuer_keys(env: &Env, hosts: &AllowedHosts, issuer: &str) ->
     }
 }
 
-async fn pool_for(env: &Env, url: &str) -> Result<Pool<client::Body>, TokenError> {
+async fn connection_pool_for(env: &Env, url: &str) -> Result<Pool<client::Body>, TokenError> {
     let tls = if url.starts_with("https://") {
-        let roots = env.tasks.run_blocking_work(tls::client_config_with_system_roots).await;
-        let roots = roots.map_err(|error| error.to_string()).and_then(|roots| roots.map_err(|error| error.to_string()));
-        Some(roots.map_err(|reason| {
+        let tls_config = env.tasks.run_blocking_work(tls::client_config_with_system_roots).await;
+        let tls_config = tls_config
+            .map_err(|error| error.to_string())
+            .and_then(|tls_config| tls_config.map_err(|error| error.to_string()));
+        Some(tls_config.map_err(|reason| {
             TokenError::IssuerUnreachable(format!("TLS certificates cannot be verified: {reason}."))
         })?)
     } else {
         None
     };
 
-    Ok(Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(ISSUER_HEAD_BYTES_MAX))))
+    Ok(Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(ISSUER_HEADER_BYTES_MAX))))
 }
 
 async fn fetch_key_set(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<IssuerKeys, TokenError> {
@@ -99,9 +103,9 @@ async fn get(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Resu
         return Err(provider_error(url, format_args!("returned status {}", response.status())));
     }
 
-    let too_long =
+    let body_error =
         || provider_error(url, format_args!("is truncated or larger than {ISSUER_DOCUMENT_BYTES_MAX} bytes"));
-    read_body(response.into_body()).await.ok_or_else(too_long)
+    read_body(response.into_body()).await.ok_or_else(body_error)
 }
 
 /// Reads a body up to the size limit. The future is boxed because the compiler cannot otherwise prove that it is

@@ -5,13 +5,14 @@ use super::{IdentityToken, keys::IssuerKeys};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::Timestamp;
 
-pub const TARGETS: [bulkhead_fuzzing::Target; 2] = [("identity_tokens", tokens), ("issuer_keys", issuer_keys)];
+pub const TARGETS: [bulkhead_fuzzing::Target; 2] =
+    [("identity_tokens", fuzz_identity_token), ("issuer_keys", fuzz_issuer_keys)];
 
 const NOW: Timestamp = Timestamp(1_000_000_000);
 
 /// The input has the header, claims and signature on separate lines. They are not base64-encoded, because mutations of
 /// encoded input would rarely get past the decoder.
-pub fn tokens(input: &[u8]) {
+pub fn fuzz_identity_token(input: &[u8]) {
     let _ = std::str::from_utf8(input).map(IdentityToken::parse);
     let parts: Vec<String> = input.splitn(3, |byte| *byte == b'\n').map(|part| BASE64.encode(part)).collect();
     let text = parts.join(".");
@@ -31,7 +32,7 @@ pub fn tokens(input: &[u8]) {
 }
 
 /// The input is an issuer's key set. The seed corpus contains the key that signed the test token.
-pub fn issuer_keys(input: &[u8]) {
+pub fn fuzz_issuer_keys(input: &[u8]) {
     let Ok(keys) = IssuerKeys::parse(input) else { return };
     let token = IdentityToken::parse(include_str!("token.txt").trim_end()).expect("a token");
     let is_valid = keys.is_signature_valid(&token);
@@ -42,5 +43,5 @@ pub fn issuer_keys(input: &[u8]) {
 
 #[test]
 fn fuzz_corpus_does_not_crash_parsers() {
-    bulkhead_fuzzing::replay(&TARGETS);
+    bulkhead_fuzzing::run_seeds_and_mutations(&TARGETS);
 }

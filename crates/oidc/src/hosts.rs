@@ -1,15 +1,15 @@
 //! Restricts the hosts from which an identity provider's keys may be fetched.
 
 use crate::TokenError;
-use bulkhead_model::settings::{Host, HostAllowlist, IDENTITY_PROVIDERS};
+use bulkhead_model::settings::{Host, HostAllowlist, IDENTITY_PROVIDER_HOSTS};
 
 /// Restricts the URLs of an issuer's discovery document and keys.
 #[derive(Debug, Clone)]
 pub enum AllowedHosts {
-    /// For issuers that tenants choose: the hosts in the setting [`IDENTITY_PROVIDERS`].
+    /// For issuers that tenants choose: the hosts in the setting [`IDENTITY_PROVIDER_HOSTS`].
     Listed(HostAllowlist),
     /// For an issuer that an operator has configured: any host over HTTPS, and loopback over HTTP.
-    AnySecure,
+    AnyHttpsOrLoopback,
 }
 
 impl AllowedHosts {
@@ -20,14 +20,14 @@ impl AllowedHosts {
     pub fn check(&self, url: &str) -> Result<(), TokenError> {
         match self {
             Self::Listed(hosts) => check_host_allowed(hosts, url),
-            // Parsing the host as a `HostAllowlist` list checks the scheme, because `HostAllowlist` accepts plain HTTP
-            // only for loopback addresses.
-            Self::AnySecure
+            // Parsing the host as a `HostAllowlist` checks the scheme, because such a list accepts plain HTTP only for
+            // loopback addresses.
+            Self::AnyHttpsOrLoopback
                 if Host::from_url(url).is_some_and(|host| HostAllowlist::parse(&host.to_string()).is_some()) =>
             {
                 Ok(())
             }
-            Self::AnySecure => Err(not_https_error(url)),
+            Self::AnyHttpsOrLoopback => Err(not_https_error(url)),
         }
     }
 }
@@ -42,7 +42,7 @@ pub fn check_host_allowed(hosts: &HostAllowlist, url: &str) -> Result<(), TokenE
         return Ok(());
     }
 
-    let setting = IDENTITY_PROVIDERS.name;
+    let setting = IDENTITY_PROVIDER_HOSTS.name;
     let message = format!(
         "Fetching identity provider keys from {host} is not allowed. An operator can allow it with `bulkhead setting \
          set {setting}`."

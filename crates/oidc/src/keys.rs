@@ -64,7 +64,7 @@ impl IssuerKeys {
 
     /// Whether the token was signed by one of the issuer's keys.
     pub fn is_signature_valid(&self, token: &IdentityToken) -> bool {
-        self.find(token).is_some_and(|key| key.has_signed(token))
+        self.find(token).is_some_and(|key| key.verifies_signature(token))
     }
 }
 
@@ -100,8 +100,8 @@ impl Key {
         id_matches && algorithm_matches && type_matches
     }
 
-    fn has_signed(&self, token: &IdentityToken) -> bool {
-        let text = token.signing_input.as_bytes();
+    fn verifies_signature(&self, token: &IdentityToken) -> bool {
+        let signing_input = token.signing_input.as_bytes();
         let signature = token.signature.as_slice();
         let result = match &self.material {
             KeyMaterial::Rsa { n, e } => {
@@ -111,10 +111,14 @@ impl Key {
                     Algorithm::RS512 => &RSA_PKCS1_2048_8192_SHA512,
                     _ => return false,
                 };
-                RsaPublicKeyComponents { n, e }.verify(parameters, text, signature)
+                RsaPublicKeyComponents { n, e }.verify(parameters, signing_input, signature)
             }
-            KeyMaterial::P256(point) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(text, signature),
-            KeyMaterial::P384(point) => UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(text, signature),
+            KeyMaterial::P256(point) => {
+                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signing_input, signature)
+            }
+            KeyMaterial::P384(point) => {
+                UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(signing_input, signature)
+            }
         };
 
         result.is_ok()

@@ -92,7 +92,7 @@ impl Claims {
         let time =
             |claim: &str| raw.get(claim).and_then(Value::as_f64).filter(|time| *time >= 0.0).map(|time| time as u64);
         let audiences = match text("azp") {
-            Some(party) => vec![party.to_owned()],
+            Some(authorized_party) => vec![authorized_party.to_owned()],
             None => to_strings(raw.get("aud")),
         };
 
@@ -137,12 +137,12 @@ impl Claims {
         Ok(())
     }
 
-    /// Returns the audience of the token that is one of `clients`.
+    /// Returns the audience of the token that is one of `client_ids`.
     ///
     /// # Errors
-    /// If no audience matches.
-    pub fn matching_audience(&self, clients: &[String]) -> Result<&str, TokenError> {
-        let matched = self.audiences.iter().find(|audience| clients.contains(audience));
+    /// Fails if no audience matches.
+    pub fn matching_audience(&self, client_ids: &[String]) -> Result<&str, TokenError> {
+        let matched = self.audiences.iter().find(|audience| client_ids.contains(audience));
         let mismatch_error = || {
             let audiences = self.audiences.join(", ");
             TokenError::Invalid(format!(

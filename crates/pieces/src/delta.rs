@@ -5,34 +5,34 @@
 use crate::{
     Fingerprint,
     frame::{self, Encoding, deserialize_at_most},
-    limits::{LITERAL_BYTES_MAX, PIECES_MAX},
+    limits::{LITERAL_BYTES_MAX, PIECES_PER_MESSAGE_MAX},
     messages::{ObjectName, Piece},
 };
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 /// The query parameter that marks a body as a delta. Its value is the decoded length.
-pub const QUERY_PARAMETER: &str = "bulkhead-delta";
+pub const DELTA_QUERY_PARAMETER: &str = "bulkhead-delta";
 
 /// One instruction of a delta, which produces the next bytes of the decoded body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeltaStep {
     Literal(BytesMut),
     Zeros(u64),
-    Reference(Reference),
+    Reference(PieceReference),
 }
 
-/// Consecutive pieces of an object.
+/// A reference to consecutive pieces of an object that is already stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reference {
+pub struct PieceReference {
     pub source: ObjectName,
     pub offset: u64,
     /// The length and fingerprint of each piece.
-    #[serde(deserialize_with = "deserialize_at_most::<PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_PER_MESSAGE_MAX, _, _>")]
     pub pieces: Vec<(u32, Fingerprint)>,
 }
 
-impl Reference {
+impl PieceReference {
     pub fn decoded_len(&self) -> u64 {
         self.pieces.iter().map(|(len, _)| u64::from(*len)).sum()
     }
@@ -53,59 +53,60 @@ impl DeltaStep {
     }
 }
 
-/// Builds a delta from the pieces of a body, in order. Merges neighbours into one step, and compresses literal bytes.
+/// Builds a delta from the pieces of a body, in order. Merges adjacent pieces of the same kind into one step, and
+/// compresses literal bytes.
 #[derive(Debug, Default)]
 pub struct DeltaWriter {
     frames: Vec<u8>,
-    last_step: Option<DeltaStep>,
+    pending_step: Option<DeltaStep>,
 }
 
 impl DeltaWriter {
     pub fn push_literal(&mut self, bytes: &[u8]) {
         for bytes in bytes.chunks(LITERAL_BYTES_MAX) {
-            match &mut self.last_step {
+            match &mut self.pending_step {
                 Some(DeltaStep::Literal(last)) if last.len() + bytes.len() <= LITERAL_BYTES_MAX => {
                     last.extend_from_slice(bytes);
                 }
-                Some(_) | None => self.start_step(Some(DeltaStep::Literal(bytes.into()))),
+                Some(_) | None => self.flush_and_start_step(Some(DeltaStep::Literal(bytes.into()))),
             }
         }
     }
 
-    pub fn zeros(&mut self, len: u64) {
-        match &mut self.last_step {
+    pub fn push_zeros(&mut self, len: u64) {
+        match &mut self.pending_step {
             Some(DeltaStep::Zeros(last)) => *last += len,
-            Some(_) | None => self.start_step(Some(DeltaStep::Zeros(len))),
+            Some(_) | None => self.flush_and_start_step(Some(DeltaStep::Zeros(len))),
         }
     }
 
     /// Adds a reference to a piece of the object `source`.
     pub fn push_reference(&mut self, source: &ObjectName, Piece { offset, len, fingerprint }: Piece) {
-        match &mut self.last_step {
+        match &mut self.pending_step {
             Some(DeltaStep::Reference(last))
-                if last.source == *source && last.end() == offset && last.pieces.len() < PIECES_MAX =>
+                if last.source == *source && last.end() == offset && last.pieces.len() < PIECES_PER_MESSAGE_MAX =>
             {
                 last.pieces.push((len, fingerprint));
             }
             Some(_) | None => {
-                let reference = Reference { source: source.clone(), offset, pieces: vec![(len, fingerprint)] };
-                self.start_step(Some(DeltaStep::Reference(reference)));
+                let reference = PieceReference { source: source.clone(), offset, pieces: vec![(len, fingerprint)] };
+                self.flush_and_start_step(Some(DeltaStep::Reference(reference)));
             }
         }
     }
 
-    /// The size of the delta so far, without its last step.
+    /// The encoded size of the delta so far, without the pending step.
     pub fn encoded_len(&self) -> usize {
         self.frames.len()
     }
 
     pub fn finish(mut self) -> Vec<u8> {
-        self.start_step(None);
+        self.flush_and_start_step(None);
         self.frames
     }
 
-    fn start_step(&mut self, next: Option<DeltaStep>) {
-        if let Some(step) = std::mem::replace(&mut self.last_step, next) {
+    fn flush_and_start_step(&mut self, next: Option<DeltaStep>) {
+        if let Some(step) = std::mem::replace(&mut self.pending_step, next) {
             let encoding = if matches!(step, DeltaStep::Literal(_)) { Encoding::Zstd } else { Encoding::Plain };
             self.frames.extend(frame::encode(&step, encoding));
         }

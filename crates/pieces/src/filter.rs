@@ -1,13 +1,12 @@
-//! A Bloom filter of an account's *hints*: the fingerprints of the pieces (units of deduplication) that are in its
-//! deduplication index. The false positive rate is about 1 in 1,700.
+//! A Bloom filter of the fingerprints in an account's deduplication index. The false positive rate is about 1 in 1,700.
 
 use crate::Fingerprint;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-const BYTES_PER_HINT: usize = 2;
+const BYTES_PER_FINGERPRINT: usize = 2;
 const BYTES_MIN: usize = 64;
-const PROBES: u64 = 8;
+const HASH_COUNT: u64 = 8;
 
 /// The default filter has no bits and matches every fingerprint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,10 +14,10 @@ pub struct BloomFilter(Bytes);
 
 impl BloomFilter {
     /// Builds a filter from these [prefixes](Fingerprint::prefix).
-    pub fn from_hints(hints: &[u64]) -> Self {
-        let len = (hints.len() * BYTES_PER_HINT).max(BYTES_MIN);
+    pub fn from_prefixes(prefixes: &[u64]) -> Self {
+        let len = (prefixes.len() * BYTES_PER_FINGERPRINT).max(BYTES_MIN);
         let mut bits = vec![0; len];
-        for (byte, mask) in hints.iter().flat_map(|hint| probes(*hint, len)) {
+        for (byte, mask) in prefixes.iter().flat_map(|prefix| bit_positions(*prefix, len)) {
             bits[byte] |= mask;
         }
         Self(bits.into())
@@ -27,16 +26,17 @@ impl BloomFilter {
     /// Whether the piece may be in the index. Only about one stored piece in eight is indexed, so callers should also
     /// ask the server about the piece's neighbours.
     pub fn may_contain(&self, fingerprint: Fingerprint) -> bool {
-        self.0.is_empty() || probes(fingerprint.prefix(), self.0.len()).all(|(byte, mask)| self.0[byte] & mask != 0)
+        self.0.is_empty()
+            || bit_positions(fingerprint.prefix(), self.0.len()).all(|(byte, mask)| self.0[byte] & mask != 0)
     }
 }
 
-/// Returns the byte index and bit mask of each probe. A fingerprint prefix is already a hash, so its two halves are
-/// used for double hashing.
-fn probes(prefix: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
+/// Returns the byte index and bit mask of each bit that represents a fingerprint prefix. The prefix is already a hash,
+/// so its two halves are used for double hashing.
+fn bit_positions(prefix: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
     let first = prefix >> 32;
     let step = (prefix & 0xffff_ffff) | 1;
-    let bits = (0..PROBES).map(move |probe| (first + probe * step) % (len as u64 * 8));
+    let bits = (0..HASH_COUNT).map(move |i| (first + i * step) % (len as u64 * 8));
     bits.map(|bit| (usize::try_from(bit / 8).expect("the index is less than `len`, which is a usize"), 1 << (bit % 8)))
 }
 
@@ -46,16 +46,17 @@ mod tests {
     use crate::FingerprintKey;
 
     #[test]
-    fn filter_matches_all_hints_with_few_false_positives() {
+    fn filter_matches_all_members_with_few_false_positives() {
         let fingerprints: Vec<_> =
             (0..21_000u32).map(|n| FingerprintKey([7; 32]).fingerprint(&n.to_be_bytes())).collect();
-        let (hints, others) = fingerprints.split_at(1_000);
-        let filter = BloomFilter::from_hints(&hints.iter().map(|hint| hint.prefix()).collect::<Vec<_>>());
-        assert!(hints.iter().all(|hint| filter.may_contain(*hint)));
+        let (indexed, others) = fingerprints.split_at(1_000);
+        let filter =
+            BloomFilter::from_prefixes(&indexed.iter().map(|fingerprint| fingerprint.prefix()).collect::<Vec<_>>());
+        assert!(indexed.iter().all(|fingerprint| filter.may_contain(*fingerprint)));
         assert!(others.iter().filter(|other| filter.may_contain(**other)).count() < 40);
         assert!(
             BloomFilter::default().may_contain(fingerprints[0])
-                && !BloomFilter::from_hints(&[]).may_contain(fingerprints[0])
+                && !BloomFilter::from_prefixes(&[]).may_contain(fingerprints[0])
         );
     }
 }

@@ -23,15 +23,15 @@ pub enum Encoding {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("the frame has the unknown encoding {0}")]
-    Encoding(u8),
+    UnknownEncoding(u8),
     #[error("the frame has {len} bytes, more than the {max} allowed")]
     TooLarge { len: usize, max: usize },
     #[error("the frame does not have the length that its header states")]
-    Length,
+    LengthMismatch,
     #[error("the frame cannot be decompressed: {0}")]
-    Compression(String),
+    Decompression(String),
     #[error("the message is malformed, or one of its lists is too long")]
-    Message,
+    MalformedMessage,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,14 +47,15 @@ impl FrameHeader {
     /// # Errors
     /// When the header is invalid, or either length exceeds `max_len`.
     pub fn read(frame: &[u8], max_len: usize) -> Result<Self, FrameError> {
-        let &[encoding, a, b, c, d, message @ ..] = frame.first_chunk::<HEADER_BYTES>().ok_or(FrameError::Length)?;
+        let &[encoding, a, b, c, d, message_len_bytes @ ..] =
+            frame.first_chunk::<HEADER_BYTES>().ok_or(FrameError::LengthMismatch)?;
         let encoding = match encoding {
             0 => Encoding::Plain,
             1 => Encoding::Zstd,
-            other => return Err(FrameError::Encoding(other)),
+            other => return Err(FrameError::UnknownEncoding(other)),
         };
 
-        let [payload_len, message_len] = [[a, b, c, d], message].map(|len| u32::from_be_bytes(len) as usize);
+        let [payload_len, message_len] = [[a, b, c, d], message_len_bytes].map(|len| u32::from_be_bytes(len) as usize);
         let len = payload_len.max(message_len);
         if len > max_len {
             Err(FrameError::TooLarge { len, max: max_len })
@@ -66,22 +67,22 @@ impl FrameHeader {
     /// Decodes the payload that follows this header. Never decompresses more than the declared length.
     ///
     /// # Errors
-    /// Unless the payload is exactly one `T`.
+    /// Fails if the payload is not exactly one encoded `T`.
     pub fn decode<T: DeserializeOwned>(self, payload: &[u8]) -> Result<T, FrameError> {
         let message = match self.encoding {
             Encoding::Plain => Cow::Borrowed(payload),
             Encoding::Zstd => zstd::bulk::decompress(payload, self.message_len)
-                .map_err(|error| FrameError::Compression(error.to_string()))?
+                .map_err(|error| FrameError::Decompression(error.to_string()))?
                 .into(),
         };
 
         if (payload.len(), message.len()) != (self.payload_len, self.message_len) {
-            return Err(FrameError::Length);
+            return Err(FrameError::LengthMismatch);
         }
 
         match postcard::take_from_bytes(&message) {
             Ok((message, [])) => Ok(message),
-            Ok(_) | Err(_) => Err(FrameError::Message),
+            Ok(_) | Err(_) => Err(FrameError::MalformedMessage),
         }
     }
 }

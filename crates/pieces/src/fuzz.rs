@@ -12,11 +12,11 @@ use crate::{
 use bulkhead_fuzzing::Target;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub const TARGETS: [Target; 1] = [("archive_frames", frames)];
+pub const TARGETS: [Target; 1] = [("archive_frames", fuzz_frames)];
 
 /// Decodes the input as every message type. Most mutations make the lengths in the header wrong, so the payload is also
 /// decoded with a correct header.
-fn frames(input: &[u8]) {
+fn fuzz_frames(input: &[u8]) {
     let payload = input.get(frame::HEADER_BYTES..).unwrap_or_default();
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes();
     for input in [input, &[&[0][..], &len, &len, payload].concat()] {
@@ -43,6 +43,6 @@ fn round_trip<T: Serialize + DeserializeOwned + PartialEq>(input: &[u8]) -> Opti
 mod tests {
     #[test]
     fn fuzz_corpus_does_not_crash_parsers() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

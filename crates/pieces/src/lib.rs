@@ -2,7 +2,6 @@
 //! messages of `docs/reference/archive-protocol.md`. Cells and clients must do all of this identically. This crate
 //! performs no I/O.
 
-mod cut;
 pub mod delta;
 pub mod filter;
 pub mod frame;
@@ -10,8 +9,10 @@ pub mod frame;
 pub mod fuzz;
 pub mod limits;
 pub mod messages;
+mod split;
 
-pub use cut::{Fingerprint, FingerprintKey, PIECE_BYTES_MAX, PIECE_BYTES_MIN, is_zeros, split_into_pieces};
+pub use split::{Fingerprint, FingerprintKey, PIECE_BYTES_MAX, PIECE_BYTES_MIN, is_all_zeros, split_into_pieces};
 
-/// The key of an archive manifest ends with this. Cells do not deduplicate such objects.
-pub const MANIFEST_SUFFIX: &str = ".bulkhead-archive";
+/// The key suffix of an archive manifest, the object that lists an archive's files. Cells do not deduplicate such
+/// objects.
+pub const ARCHIVE_MANIFEST_SUFFIX: &str = ".bulkhead-archive";

@@ -5,7 +5,7 @@ use crate::{
     Fingerprint,
     filter::BloomFilter,
     frame::deserialize_at_most,
-    limits::{BATCH_ITEMS_MAX, PAGE_PIECES_MAX, PIECES_MAX},
+    limits::{BATCH_ITEMS_MAX, PIECES_PER_MESSAGE_MAX, PIECES_PER_PAGE_MAX},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,34 +30,37 @@ pub struct Piece {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceList {
     /// The account's [`FingerprintKey`](crate::FingerprintKey).
-    pub key: [u8; 32],
+    #[serde(rename = "key")]
+    pub fingerprint_key: [u8; 32],
     pub etag: String,
     /// The pieces in order. Zeros and bytes that are not deduplicated are omitted.
-    #[serde(deserialize_with = "deserialize_at_most::<PAGE_PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_PER_PAGE_MAX, _, _>")]
     pub pieces: Vec<Piece>,
     /// The offset of the next page.
-    pub next: Option<u64>,
+    #[serde(rename = "next")]
+    pub next_offset: Option<u64>,
 }
 
 /// The response to `GET /BUCKET?bulkhead-filter`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceFilter {
     /// The account's [`FingerprintKey`](crate::FingerprintKey).
-    pub key: [u8; 32],
+    #[serde(rename = "key")]
+    pub fingerprint_key: [u8; 32],
     pub filter: BloomFilter,
 }
 
 /// `POST /BUCKET?bulkhead-find`. The response is [`FoundPieces`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindPieces {
-    #[serde(deserialize_with = "deserialize_at_most::<PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_PER_MESSAGE_MAX, _, _>")]
     pub fingerprints: Vec<Fingerprint>,
 }
 
 /// The objects that contain some of the requested pieces. Pieces that are not listed were not found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPieces {
-    #[serde(deserialize_with = "deserialize_at_most::<PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_PER_MESSAGE_MAX, _, _>")]
     pub objects: Vec<(ObjectName, Vec<Piece>)>,
 }
 
@@ -82,8 +85,8 @@ pub struct FetchedObject {
     pub bytes: Bytes,
 }
 
-/// `POST /BUCKET?bulkhead-copy`: copies `from + name` to `to + name` for all names, or for none. The response is
-/// [`CopyOutcome`].
+/// `POST /BUCKET?bulkhead-copy`: copies `source_prefix + name` to `target_prefix + name` for each of `names`. Either
+/// all objects are copied, or none. The response is [`CopyOutcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyObjects {
     #[serde(rename = "from")]
@@ -93,7 +96,8 @@ pub struct CopyObjects {
     #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
     pub names: Vec<String>,
     /// The [`etags_digest`] that the sources must have.
-    pub digest: [u8; 32],
+    #[serde(rename = "digest")]
+    pub expected_etags_digest: [u8; 32],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,13 +120,13 @@ pub fn etags_digest(etags: impl IntoIterator<Item = impl AsRef<str>>) -> [u8; 32
 #[serde(bound(deserialize = "T: Deserialize<'de>"))]
 pub struct BatchOutcomes<T> {
     #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
-    pub items: Vec<Result<T, Failure>>,
+    pub items: Vec<Result<T, ItemError>>,
 }
 
 /// The S3 error of one item. Retry the item if the status is 500 or above.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{code}: {message}")]
-pub struct Failure {
+pub struct ItemError {
     pub status: u16,
     pub code: String,
     pub message: String,

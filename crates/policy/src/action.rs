@@ -1,7 +1,7 @@
 //! The actions that can appear in IAM policies.
 
 use crate::{
-    key::NoConditionValues,
+    condition_key::NoConditionValues,
     pattern::{Pattern, PatternSyntax},
 };
 use bulkhead_s3::{
@@ -28,11 +28,11 @@ const ACTIONS_WITHOUT_CALL: [&str; 11] = [
     "s3:ReplicateObject",
 ];
 
-/// The actions that were added together with replication.
+/// The actions that only bucket replication uses. Builds without replication do not know them.
 const REPLICATION_ACTIONS: [&str; 3] = ["s3:GetObjectVersionForReplication", "s3:ReplicateDelete", "s3:ReplicateTags"];
 
 /// Bulkhead's own calls, whose actions do not exist in S3.
-const EXTENSIONS: [Call; 5] = [
+const S3_EXTENSION_CALLS: [Call; 5] = [
     Call::ListenBucketNotification,
     Call::GetPieceFilter,
     Call::GetBucketDeduplication,
@@ -104,30 +104,31 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
 
 /// A set of actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Actions {
-    members: Vec<bool>,
-    /// Whether one of the names matches only KMS actions. This and the following flags detect policies that older
-    /// builds would reject.
+pub struct ActionSet {
+    is_member_by_index: Vec<bool>,
+    /// Whether one of the parsed patterns matches only KMS actions. This and the following flags detect policies that
+    /// older builds would reject.
     pub uses_kms: bool,
-    /// Whether one of the names matches only actions that were added with replication.
+    /// Whether one of the parsed patterns matches only [`REPLICATION_ACTIONS`].
     pub uses_replication: bool,
-    /// Whether one of the names matches only actions that were added in index format 14, with queues and deduplication.
-    pub needs_format_14: bool,
-    /// Whether one of the names matches only `sts:RevokeSession`, which was added in index format 15.
-    pub needs_format_15: bool,
+    /// Whether one of the parsed patterns matches only actions that require index format 14: those of queues and
+    /// topics, and Bulkhead's extensions to S3 and STS.
+    pub needs_index_format_14: bool,
+    /// Whether one of the parsed patterns matches only `sts:RevokeSession`, which was added in index format 15.
+    pub needs_index_format_15: bool,
 }
 
-impl Actions {
-    /// Parses a list of action names, in which `*` and `?` are wildcards. Matching ignores case.
+impl ActionSet {
+    /// Parses a list of action names or patterns, in which `*` and `?` are wildcards. Matching ignores case.
     ///
     /// # Errors
-    /// The first name that matches no action.
+    /// Fails if a name matches no action, and reports the first such name.
     pub fn parse(names: &[String]) -> Result<Self, String> {
-        let mut members = vec![false; ACTIONS.len()];
+        let mut is_member_by_index = vec![false; ACTIONS.len()];
         let mut uses_kms = false;
         let mut uses_replication = false;
-        let mut needs_format_14 = false;
-        let mut needs_format_15 = false;
+        let mut needs_index_format_14 = false;
+        let mut needs_index_format_15 = false;
 
         for name in names {
             let pattern =
@@ -138,7 +139,7 @@ impl Actions {
             let mut is_only_format_14 = true;
             let mut is_only_format_15 = true;
 
-            for (is_member, (action, target)) in members.iter_mut().zip(ACTIONS.iter()) {
+            for (is_member, (action, target)) in is_member_by_index.iter_mut().zip(ACTIONS.iter()) {
                 if pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true) {
                     *is_member = true;
                     matched = true;
@@ -147,7 +148,7 @@ impl Actions {
                     is_only_replication &= REPLICATION_ACTIONS.contains(action);
                     is_only_format_14 &= matches!(target, ActionTarget::Messaging(_))
                         || STS_EXTENSIONS.contains(action)
-                        || EXTENSIONS.iter().any(|call| call.permission() == *action);
+                        || S3_EXTENSION_CALLS.iter().any(|call| call.permission() == *action);
                 }
             }
 
@@ -157,25 +158,25 @@ impl Actions {
 
             uses_kms |= is_only_kms;
             uses_replication |= is_only_replication;
-            needs_format_14 |= is_only_format_14;
-            needs_format_15 |= is_only_format_15;
+            needs_index_format_14 |= is_only_format_14;
+            needs_index_format_15 |= is_only_format_15;
         }
 
-        Ok(Self { members, uses_kms, uses_replication, needs_format_14, needs_format_15 })
+        Ok(Self { is_member_by_index, uses_kms, uses_replication, needs_index_format_14, needs_index_format_15 })
     }
 
     /// Returns the set of all actions that are not in this set.
     pub fn inverted(self) -> Self {
-        Self { members: self.members.into_iter().map(|is_member| !is_member).collect(), ..self }
+        Self { is_member_by_index: self.is_member_by_index.into_iter().map(|is_member| !is_member).collect(), ..self }
     }
 
     pub fn contains(&self, action: &str) -> bool {
-        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.members[index])
+        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.is_member_by_index[index])
     }
 
     /// The actions with their targets.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, ActionTarget)> {
-        ACTIONS.iter().zip(&self.members).filter_map(|(action, is_member)| is_member.then_some(*action))
+        ACTIONS.iter().zip(&self.is_member_by_index).filter_map(|(action, is_member)| is_member.then_some(*action))
     }
 }
 
@@ -183,8 +184,8 @@ impl Actions {
 mod tests {
     use super::*;
 
-    fn parse_actions(names: &[&str]) -> Result<Actions, String> {
-        Actions::parse(&names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
+    fn parse_actions(names: &[&str]) -> Result<ActionSet, String> {
+        ActionSet::parse(&names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
     }
 
     #[test]
@@ -207,9 +208,9 @@ mod tests {
 
     #[test]
     fn sts_extension_actions_need_format_14() {
-        let needs_format_14 = |name| parse_actions(&[name]).expect("known").needs_format_14;
-        assert!(STS_EXTENSIONS.into_iter().all(needs_format_14));
-        assert!(!needs_format_14("sts:Get*"));
+        let needs_index_format_14 = |name| parse_actions(&[name]).expect("known").needs_index_format_14;
+        assert!(STS_EXTENSIONS.into_iter().all(needs_index_format_14));
+        assert!(!needs_index_format_14("sts:Get*"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The conditions of a policy statement. Each has an operator, a condition key, and the values to compare with.
 
 use crate::{
-    key::{Key, ValueType, Values},
+    condition_key::{ConditionValueSource, Key, ValueType},
     operator::{ConditionTest, Operator, Quantifier},
     pattern::{Pattern, PatternSyntax},
 };
@@ -34,7 +34,7 @@ impl Condition {
     ///
     /// # Errors
     /// Returns a message that describes the problem and the allowed values.
-    pub fn parse(operator: &str, key: &str, values: &[String], allow_variables: bool) -> Result<Self, String> {
+    pub fn parse(operator: &str, key: &str, policy_values: &[String], allow_variables: bool) -> Result<Self, String> {
         let Some(parsed_operator) = Operator::parse(operator) else {
             let supported: Vec<_> = Operator::names().collect();
             return Err(format!(
@@ -49,7 +49,7 @@ impl Condition {
             return Err(format!("unknown condition key {name}; supported keys: {}", supported.join(", ")));
         };
 
-        if key.kind() == ValueType::TextList
+        if key.value_type() == ValueType::TextList
             && parsed_operator.quantifier.is_none()
             && parsed_operator.test != ConditionTest::Null
         {
@@ -59,11 +59,11 @@ impl Condition {
         }
 
         // A tag can hold a value of any type.
-        if !is_applicable(parsed_operator.test, key.kind()) && !matches!(key, Key::Tag(..)) {
+        if !is_applicable(parsed_operator.test, key.value_type()) && !matches!(key, Key::Tag(..)) {
             return Err(format!("{operator} does not match the type of {name}"));
         }
 
-        let operands = values
+        let operands = policy_values
             .iter()
             .map(|value| parse_operand(parsed_operator.test, value, allow_variables))
             .collect::<Result<_, _>>()?;
@@ -85,7 +85,7 @@ impl Condition {
     }
 
     /// Whether the condition requires the request to have one of the listed values, as opposed to excluding values.
-    pub fn is_positive(&self) -> bool {
+    pub fn requires_listed_value(&self) -> bool {
         let Operator { test, negated, if_exists, quantifier } = self.operator;
         !negated
             && !if_exists
@@ -97,7 +97,7 @@ impl Condition {
     }
 
     /// Whether every value is fixed: no wildcards, no variables, and no broad ranges of addresses.
-    pub fn is_narrow(&self) -> bool {
+    pub fn has_only_specific_values(&self) -> bool {
         self.operands.iter().all(|operand| match operand {
             Operand::Text(pattern) => !pattern.has_wildcard_or_variable(),
             Operand::Network(network) => !network.is_considered_public(),
@@ -106,14 +106,15 @@ impl Condition {
         })
     }
 
-    /// Whether the condition holds for a request. If a policy variable has no value in the request, a negated test
-    /// evaluates to `if_unresolved` and any other test fails. The result is also `if_unresolved` if a value is unknown.
-    pub fn holds(&self, values: &dyn Values, if_unresolved: bool) -> bool {
-        if self.keys().any(|key| values.is_unknown(key)) {
-            return if_unresolved;
+    /// Whether the condition holds for a request. `is_deny` tells whether it belongs to a `Deny` statement. If a policy
+    /// variable has no value in the request, a negated test holds only in a `Deny`, and any other test fails. If the
+    /// value of a key cannot be determined, the condition holds only in a `Deny`.
+    pub fn holds(&self, request_values: &dyn ConditionValueSource, is_deny: bool) -> bool {
+        if self.keys().any(|key| request_values.is_unknown(key)) {
+            return is_deny;
         }
 
-        let actual = values.get(&self.key);
+        let actual = request_values.get(&self.key);
         let Operator { test, negated, if_exists, quantifier } = self.operator;
         if test == ConditionTest::Null {
             return self.operands.contains(&Operand::Bool(actual.is_empty()));
@@ -128,25 +129,25 @@ impl Condition {
                 };
         }
 
-        let passes = |value: &Cow<'_, str>| match self.matches_any_operand(value, values) {
+        let passes = |value: &Cow<'_, str>| match self.matches_any_operand(value, request_values) {
             Some(is_match) => is_match != negated,
-            None => if_unresolved && negated,
+            None => is_deny && negated,
         };
 
         match quantifier {
             Some(Quantifier::Any) => actual.iter().any(passes),
             // When evaluating a `Deny`, any value of a tag is enough. Otherwise, adding a second tag whose key differs
             // only in case would bypass the denial.
-            None if if_unresolved && matches!(self.key, Key::Tag(..)) => actual.iter().any(passes),
+            None if is_deny && matches!(self.key, Key::Tag(..)) => actual.iter().any(passes),
             Some(Quantifier::All) | None => actual.iter().all(passes),
         }
     }
 
     /// Whether one of the policy's values matches. `None` if none does and a variable has no value.
-    fn matches_any_operand(&self, value: &str, values: &dyn Values) -> Option<bool> {
+    fn matches_any_operand(&self, value: &str, request_values: &dyn ConditionValueSource) -> Option<bool> {
         let mut result = Some(false);
         for operand in &self.operands {
-            match operand_matches(self.operator.test, operand, value, values) {
+            match operand_matches(self.operator.test, operand, value, request_values) {
                 Some(true) => return Some(true),
                 Some(false) => {}
                 None => result = None,
@@ -157,24 +158,24 @@ impl Condition {
     }
 }
 
-/// Whether a test makes sense for values of this kind.
-fn is_applicable(test: ConditionTest, kind: ValueType) -> bool {
+/// Whether a test can be applied to values of this type.
+fn is_applicable(test: ConditionTest, value_type: ValueType) -> bool {
     match test {
         ConditionTest::Equals | ConditionTest::EqualsIgnoreCase | ConditionTest::Like | ConditionTest::Null => true,
-        ConditionTest::Number(_) => kind == ValueType::Number,
-        ConditionTest::Date(_) => kind == ValueType::Date,
-        ConditionTest::Bool => kind == ValueType::Bool,
-        ConditionTest::IpAddress => kind == ValueType::IpAddress,
-        ConditionTest::Arn => kind == ValueType::Arn,
+        ConditionTest::Number(_) => value_type == ValueType::Number,
+        ConditionTest::Date(_) => value_type == ValueType::Date,
+        ConditionTest::Bool => value_type == ValueType::Bool,
+        ConditionTest::IpAddress => value_type == ValueType::IpAddress,
+        ConditionTest::Arn => value_type == ValueType::Arn,
     }
 }
 
 fn parse_operand(test: ConditionTest, value: &str, allow_variables: bool) -> Result<Operand, String> {
-    let text = |wildcards| Pattern::parse(value, PatternSyntax { wildcards, variables: allow_variables });
+    let parse_pattern = |wildcards| Pattern::parse(value, PatternSyntax { wildcards, variables: allow_variables });
     match test {
-        ConditionTest::Equals => text(false).map(Operand::Text),
-        ConditionTest::EqualsIgnoreCase => text(false).map(|pattern| Operand::Text(pattern.into_lowercase())),
-        ConditionTest::Like => text(true).map(Operand::Text),
+        ConditionTest::Equals => parse_pattern(false).map(Operand::Text),
+        ConditionTest::EqualsIgnoreCase => parse_pattern(false).map(|pattern| Operand::Text(pattern.into_lowercase())),
+        ConditionTest::Like => parse_pattern(true).map(Operand::Text),
         ConditionTest::Number(_) => {
             value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is not a number"))
         }
@@ -201,35 +202,40 @@ fn parse_operand(test: ConditionTest, value: &str, allow_variables: bool) -> Res
     }
 }
 
-fn operand_matches(test: ConditionTest, operand: &Operand, value: &str, values: &dyn Values) -> Option<bool> {
+fn operand_matches(
+    test: ConditionTest,
+    operand: &Operand,
+    value: &str,
+    request_values: &dyn ConditionValueSource,
+) -> Option<bool> {
     match (test, operand) {
         (ConditionTest::EqualsIgnoreCase, Operand::Text(pattern)) => {
-            pattern.matches(&value.to_lowercase(), &LowercaseValues(values))
+            pattern.matches(&value.to_lowercase(), &LowercaseValues(request_values))
         }
-        (_, Operand::Text(pattern)) => pattern.matches(value, values),
-        (ConditionTest::Number(order), Operand::Number(operand_value)) => {
+        (_, Operand::Text(pattern)) => pattern.matches(value, request_values),
+        (ConditionTest::Number(comparison), Operand::Number(operand_value)) => {
             let actual: Option<f64> = value.parse().ok();
             Some(
                 actual
-                    .and_then(|ordering| ordering.partial_cmp(operand_value))
-                    .is_some_and(|ordering| order.holds(ordering)),
+                    .and_then(|number| number.partial_cmp(operand_value))
+                    .is_some_and(|ordering| comparison.holds(ordering)),
             )
         }
-        (ConditionTest::Date(order), Operand::Date(operand_value)) => {
-            Some(parse_date(value).is_some_and(|actual| order.holds(actual.cmp(operand_value))))
+        (ConditionTest::Date(comparison), Operand::Date(operand_value)) => {
+            Some(parse_date(value).is_some_and(|actual| comparison.holds(actual.cmp(operand_value))))
         }
         (_, Operand::Bool(operand_value)) => {
             Some(value.eq_ignore_ascii_case(if *operand_value { "true" } else { "false" }))
         }
         (_, Operand::Network(network)) => Some(value.parse::<IpAddr>().is_ok_and(|address| network.contains(address))),
-        (_, Operand::Arn(parts)) => arn_matches(parts, value, values),
+        (_, Operand::Arn(parts)) => arn_matches(parts, value, request_values),
         (_, Operand::Number(_) | Operand::Date(_)) => Some(false),
     }
 }
 
-fn arn_matches(parts: &[Pattern], value: &str, values: &dyn Values) -> Option<bool> {
+fn arn_matches(parts: &[Pattern], value: &str, request_values: &dyn ConditionValueSource) -> Option<bool> {
     if let [pattern] = parts {
-        return pattern.matches(value, values);
+        return pattern.matches(value, request_values);
     }
 
     let actual: Vec<_> = value.splitn(6, ':').collect();
@@ -239,7 +245,7 @@ fn arn_matches(parts: &[Pattern], value: &str, values: &dyn Values) -> Option<bo
 
     let mut result = Some(true);
     for (part, actual) in parts.iter().zip(actual) {
-        match part.matches(actual, values) {
+        match part.matches(actual, request_values) {
             Some(true) => {}
             Some(false) => return Some(false),
             None => result = None,
@@ -259,9 +265,9 @@ pub fn parse_date(text: &str) -> Option<OffsetDateTime> {
 }
 
 /// The same values in lower case, for operators that ignore case.
-struct LowercaseValues<'v>(&'v dyn Values);
+struct LowercaseValues<'v>(&'v dyn ConditionValueSource);
 
-impl Values for LowercaseValues<'_> {
+impl ConditionValueSource for LowercaseValues<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         self.0.get(key).into_iter().map(|value| value.to_lowercase().into()).collect()
     }
@@ -274,7 +280,7 @@ mod tests {
     /// A request that has values for only one key.
     struct SingleKeyValues(Key, Vec<&'static str>);
 
-    impl Values for SingleKeyValues {
+    impl ConditionValueSource for SingleKeyValues {
         fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
             if *key == self.0 { self.1.iter().map(|value| (*value).into()).collect() } else { Vec::new() }
         }
@@ -293,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_compare_as_iam_documents_them() {
+    fn operators_behave_as_documented_for_iam() {
         for (operator, key, operands, actual, expected) in [
             ("StringEquals", "s3:prefix", &["a", "b"][..], &["b"][..], true),
             ("StringEquals", "s3:prefix", &["a*"], &["ab"], false),

@@ -4,10 +4,10 @@
 //! resource's policy, and by both if the caller belongs to another account.
 
 use crate::{
-    earlier_tags,
-    key::Values,
+    condition_key::ConditionValueSource,
     policy::{Effect, Policy, Statement},
     principal::{Caller, Identity, PrincipalMatch},
+    restore_point_tags,
 };
 use bulkhead_model::AccountId;
 
@@ -20,7 +20,7 @@ pub struct AccessRequest<'r> {
     pub resource: &'r str,
     /// The account that the resource belongs to.
     pub resource_owner: AccountId,
-    pub condition_values: &'r dyn Values,
+    pub condition_values: &'r dyn ConditionValueSource,
 }
 
 /// The policies that apply to a request.
@@ -41,7 +41,7 @@ pub struct StatementRef {
     /// The index in [`Policies::identity`], or `None` for the resource's policy.
     pub identity_policy_index: Option<usize>,
     /// The index of the statement in the policy, from 0.
-    pub statement: usize,
+    pub statement_index: usize,
     pub sid: Option<String>,
 }
 
@@ -74,16 +74,21 @@ impl Decision {
     }
 }
 
-/// Decides whether a request is allowed.
+/// Decides whether a request is allowed. If the account was restored to an earlier time and the tags had other values
+/// then, the request must be allowed with those values too.
 pub fn decide(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
-    earlier_tags::evaluate(request, |request| decide_once(request, policies), stricter)
+    restore_point_tags::decide_for_all_tag_sets(
+        request,
+        |request| decide_for_one_tag_set(request, policies),
+        stricter_decision,
+    )
 }
 
-fn stricter(a: Decision, b: Decision) -> Decision {
+fn stricter_decision(a: Decision, b: Decision) -> Decision {
     if b.is_explicit_deny() || a.allowed && !b.allowed { b } else { a }
 }
 
-fn decide_once(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
+fn decide_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     let identity_policies = policies.identity.iter().enumerate().map(|(index, policy)| (Some(index), *policy));
     let resource_policy = policies.resource.map(|policy| (None, policy));
     if let Some((statement_ref, _)) = identity_policies
@@ -140,41 +145,53 @@ fn decide_once(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision 
 /// decision to the account's identity policies.
 pub fn decide_for_kms_key(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     let decide = |request: &AccessRequest<'_>| {
-        let decision = decide_once(request, policies);
-        let is_granted =
+        let decision = decide_for_one_tag_set(request, policies);
+        let key_policy_allows =
             || policies.resource.is_some_and(|policy| find_statement(request, None, policy, Effect::Allow).is_some());
         let is_denied = decision.is_explicit_deny();
-        if is_denied || is_granted() { decision } else { make_decision(None, DecisionReason::NotAllowedByResource) }
+        if is_denied || key_policy_allows() {
+            decision
+        } else {
+            make_decision(None, DecisionReason::NotAllowedByResource)
+        }
     };
-    earlier_tags::evaluate(request, decide, stricter)
+    restore_point_tags::decide_for_all_tag_sets(request, decide, stricter_decision)
 }
 
 /// Decides whether the caller may assume a role. `policies.resource` is the role's trust policy. If it specifies only
 /// the caller's account, the caller's identity policies must also allow the action.
 pub fn may_assume_role(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
-    earlier_tags::evaluate(request, |request| is_trusted(request, policies), bool::min)
+    restore_point_tags::decide_for_all_tag_sets(
+        request,
+        |request| may_assume_for_one_tag_set(request, policies),
+        bool::min,
+    )
 }
 
-fn is_trusted(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
+fn may_assume_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
     let Some(trust_policy) = policies.resource else { return false };
-    let identity_has =
+    let identity_policy_matches =
         |effect| policies.identity.iter().any(|policy| find_statement(request, None, policy, effect).is_some());
-    let is_denied = identity_has(Effect::Deny) || find_statement(request, None, trust_policy, Effect::Deny).is_some();
+    let is_denied =
+        identity_policy_matches(Effect::Deny) || find_statement(request, None, trust_policy, Effect::Deny).is_some();
     if is_denied || is_blocked_by_session(request, policies) {
         return false;
     }
 
     match find_statement(request, None, trust_policy, Effect::Allow) {
         None => false,
-        Some((_, principal_match)) => principal_match >= PrincipalMatch::Direct || identity_has(Effect::Allow),
+        Some((_, principal_match)) => {
+            principal_match >= PrincipalMatch::Direct || identity_policy_matches(Effect::Allow)
+        }
     }
 }
 
 /// Whether the caller's session policy rejects the request. Returns false if there is no session policy.
 fn is_blocked_by_session(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
     let Some(session) = policies.session else { return false };
-    let session_has = |effect| find_statement(request, None, session, effect).is_some();
-    session_has(Effect::Deny) || !(session_has(Effect::Allow) || grants_to_session(request, policies.resource))
+    let session_policy_matches = |effect| find_statement(request, None, session, effect).is_some();
+    session_policy_matches(Effect::Deny)
+        || !(session_policy_matches(Effect::Allow) || grants_to_session(request, policies.resource))
 }
 
 /// Whether the policy of a resource in the caller's own account explicitly grants the request to this session.
@@ -202,11 +219,15 @@ fn find_statement(
     let mut best = None;
     for (index, statement) in policy.statements.iter().enumerate().filter(|(_, statement)| statement.effect == effect) {
         let principal_match = statement.match_request(caller, action, resource, *values);
-        if principal_match != PrincipalMatch::No
+        if principal_match != PrincipalMatch::NoMatch
             && best.as_ref().is_none_or(|(_, best_match)| principal_match > *best_match)
         {
             best = Some((
-                StatementRef { identity_policy_index: policy_index, statement: index, sid: statement.sid.clone() },
+                StatementRef {
+                    identity_policy_index: policy_index,
+                    statement_index: index,
+                    sid: statement.sid.clone(),
+                },
                 principal_match,
             ));
         }

@@ -28,7 +28,7 @@ pub struct Statement {
     pub not_action: Option<StringList>,
     pub resource: Option<StringList>,
     pub not_resource: Option<StringList>,
-    pub condition: Option<Entries<Entries<StringList>>>,
+    pub condition: Option<UniqueFields<UniqueFields<StringList>>>,
 }
 
 /// A value, or a list of them.
@@ -116,7 +116,7 @@ impl<'de> Deserialize<'de> for StringList {
 #[derive(Debug)]
 pub enum Principals {
     Everyone,
-    ByKind(Entries<StringList>),
+    ByKind(UniqueFields<StringList>),
 }
 
 impl<'de> Deserialize<'de> for Principals {
@@ -139,7 +139,7 @@ impl<'de> Deserialize<'de> for Principals {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Principals, A::Error> {
-                Entries::from_map(map).map(Principals::ByKind)
+                UniqueFields::from_map(map).map(Principals::ByKind)
             }
         }
 
@@ -149,9 +149,9 @@ impl<'de> Deserialize<'de> for Principals {
 
 /// The fields of a JSON object, in order. A repeated field is an error.
 #[derive(Debug)]
-pub struct Entries<T>(pub Vec<(String, T)>);
+pub struct UniqueFields<T>(pub Vec<(String, T)>);
 
-impl<T> Entries<T> {
+impl<T> UniqueFields<T> {
     fn from_map<'de, A: MapAccess<'de>>(mut map: A) -> Result<Self, A::Error>
     where
         T: Deserialize<'de>,
@@ -167,19 +167,19 @@ impl<T> Entries<T> {
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Entries<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for UniqueFields<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct PrincipalsVisitor<T>(PhantomData<T>);
 
         impl<'de, T: Deserialize<'de>> Visitor<'de> for PrincipalsVisitor<T> {
-            type Value = Entries<T>;
+            type Value = UniqueFields<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
-                Entries::from_map(map)
+                UniqueFields::from_map(map)
             }
         }
 

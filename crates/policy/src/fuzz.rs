@@ -1,7 +1,7 @@
 //! Fuzz targets for parsing and evaluating policies, and for wildcard patterns.
 
 use crate::{
-    AccessRequest, Caller, Identity, Key, NoConditionValues, Policies, Policy, ValueType, Values, decide,
+    AccessRequest, Caller, ConditionValueSource, Identity, Key, NoConditionValues, Policies, Policy, ValueType, decide,
     decide_for_kms_key, may_assume_role,
     pattern::{Pattern, PatternSyntax},
 };
@@ -10,7 +10,7 @@ use bulkhead_model::AccountId;
 use bulkhead_s3::messaging::MessagingService;
 use std::borrow::Cow;
 
-pub const TARGETS: [Target; 2] = [("policies", policies), ("patterns", patterns)];
+pub const TARGETS: [Target; 2] = [("policies", fuzz_policy), ("patterns", fuzz_pattern)];
 
 const DENY_ALL: &str = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
 /// Longer patterns and texts are not compared with the reference implementation, because they would find no further
@@ -20,9 +20,9 @@ const PATTERN_CHARACTERS_MAX: usize = 200;
 /// A request that has a value for every key.
 struct AllKeysPresent;
 
-impl Values for AllKeysPresent {
+impl ConditionValueSource for AllKeysPresent {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        let values: &[&str] = match key.kind() {
+        let values: &[&str] = match key.value_type() {
             ValueType::Text => &["a"],
             ValueType::TextList => &["a", "b"],
             ValueType::Number => &["10"],
@@ -36,7 +36,7 @@ impl Values for AllKeysPresent {
     }
 }
 
-fn policies(input: &[u8]) {
+fn fuzz_policy(input: &[u8]) {
     let Ok(document) = std::str::from_utf8(input) else { return };
     let parsed = [
         Policy::for_identity(document),
@@ -52,14 +52,15 @@ fn policies(input: &[u8]) {
         let _ = (policy.is_public(), policy.needs_object_tags(), policy.uses_kms());
     }
 
-    let [identity, bucket, trust, key] = parsed.each_ref().map(|parsed| parsed.as_ref().ok());
+    let [identity_policy, bucket_policy, trust_policy, key_policy] =
+        parsed.each_ref().map(|parsed| parsed.as_ref().ok());
     if parsed.iter().all(Result::is_err) {
         return;
     }
 
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let bob = Identity::User { account, path: "/".into(), name: "bob".into(), id: "AIDA".into() };
-    for values in [&AllKeysPresent as &dyn Values, &NoConditionValues] {
+    for values in [&AllKeysPresent as &dyn ConditionValueSource, &NoConditionValues] {
         for caller in
             [Caller::Anonymous, Caller::Authenticated(Identity::Root(account)), Caller::Authenticated(bob.clone())]
         {
@@ -71,20 +72,22 @@ fn policies(input: &[u8]) {
                 resource_owner: account,
                 condition_values: values,
             };
-            if let Some(policy) = identity {
+            if let Some(policy) = identity_policy {
                 check_identity_policy(policy, &request);
             }
 
-            decide(&request, Policies { identity: &[], session: None, resource: bucket });
+            decide(&request, Policies { identity: &[], session: None, resource: bucket_policy });
             let resource = "arn:aws:iam::100000000000:role/reader";
             let request = AccessRequest { action: "sts:AssumeRole", resource, ..request };
-            may_assume_role(&request, Policies { identity: &[], session: None, resource: trust });
+            may_assume_role(&request, Policies { identity: &[], session: None, resource: trust_policy });
 
             let resource = "arn:aws:kms:us-east-1:100000000000:key/a";
             let request = AccessRequest { action: "kms:Decrypt", resource, ..request };
-            let decision =
-                decide_for_kms_key(&request, Policies { identity: identity.as_slice(), session: None, resource: key });
-            assert!(key.is_some() || !decision.allowed, "a KMS key without a policy allowed a request");
+            let decision = decide_for_kms_key(
+                &request,
+                Policies { identity: identity_policy.as_slice(), session: None, resource: key_policy },
+            );
+            assert!(key_policy.is_some() || !decision.allowed, "a KMS key without a policy allowed a request");
         }
     }
 }
@@ -105,7 +108,7 @@ fn check_identity_policy(policy: &Policy, request: &AccessRequest<'_>) {
 
 /// The input is a pattern and a text on separate lines. Compares the result of matching with a reference
 /// implementation.
-fn patterns(input: &[u8]) {
+fn fuzz_pattern(input: &[u8]) {
     let Some((pattern, text)) = std::str::from_utf8(input).ok().and_then(|input| input.split_once('\n')) else {
         return;
     };
@@ -140,6 +143,6 @@ fn patterns(input: &[u8]) {
 mod tests {
     #[test]
     fn fuzz_corpus_does_not_crash_parsers() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

@@ -44,13 +44,13 @@ pub enum Quantifier {
     Any,
 }
 
-/// An operator with its prefix and suffix.
+/// A condition operator, with its optional `ForAllValues:` or `ForAnyValue:` prefix and `IfExists` suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operator {
     pub test: ConditionTest,
-    /// `Not…`: holds if no value in the policy passes the test.
+    /// Whether the name contains `Not`. The condition then holds if no value in the policy passes the test.
     pub negated: bool,
-    /// `…IfExists`: holds if the request lacks the key.
+    /// Whether the name ends in `IfExists`. The condition then also holds if the request lacks the key.
     pub if_exists: bool,
     pub quantifier: Option<Quantifier>,
 }

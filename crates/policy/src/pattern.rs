@@ -1,6 +1,6 @@
 //! Text with wildcards and policy variables, such as `arn:aws:s3:::home/${aws:username}/*`.
 
-use crate::key::{Key, ValueType, Values};
+use crate::condition_key::{ConditionValueSource, Key, ValueType};
 
 /// `*` matches any text and `?` any character. `${aws:username}` is replaced by the request's value, in which `*` and
 /// `?` match only themselves.
@@ -81,9 +81,9 @@ impl Pattern {
     }
 
     /// Whether `text` matches. `None` if a variable has no value in this request.
-    pub fn matches(&self, text: &str, values: &dyn Values) -> Option<bool> {
+    pub fn matches(&self, text: &str, values: &dyn ConditionValueSource) -> Option<bool> {
         if !self.tokens.iter().any(|token| matches!(token, Token::Variable { .. })) {
-            return Some(glob(&self.tokens, text));
+            return Some(glob_matches(&self.tokens, text));
         }
 
         let mut tokens = Vec::with_capacity(self.tokens.len());
@@ -97,7 +97,7 @@ impl Pattern {
             tokens.extend(value.chars().map(Token::Char));
         }
 
-        Some(glob(&tokens, text))
+        Some(glob_matches(&tokens, text))
     }
 
     /// The condition keys that the pattern's variables refer to.
@@ -144,14 +144,14 @@ fn variable_token(inner: &str) -> Result<Token, String> {
     };
 
     match Key::parse(name) {
-        Some(key) if key.kind() != ValueType::TextList => Ok(Token::Variable { key, default }),
+        Some(key) if key.value_type() != ValueType::TextList => Ok(Token::Variable { key, default }),
         Some(_) => Err(format!("{name} has several values and cannot be a variable")),
         None => Err(format!("unknown policy variable {name}")),
     }
 }
 
 /// Matches from left to right. On a mismatch, backtracks so that the last `*` consumes one more character.
-fn glob(tokens: &[Token], text: &str) -> bool {
+fn glob_matches(tokens: &[Token], text: &str) -> bool {
     let mut token_index = 0;
     let mut rest = text.chars();
     let mut last_star = None;
@@ -187,9 +187,9 @@ mod tests {
     use super::*;
     use std::borrow::Cow;
 
-    struct UsernameOnly;
+    struct UsernameOnlyValues;
 
-    impl Values for UsernameOnly {
+    impl ConditionValueSource for UsernameOnlyValues {
         fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
             if *key == Key::Username { vec!["b*b".into()] } else { Vec::new() }
         }
@@ -197,7 +197,7 @@ mod tests {
 
     fn matches(pattern: &str, text: &str) -> Option<bool> {
         let syntax = PatternSyntax { wildcards: true, variables: true };
-        Pattern::parse(pattern, syntax).expect("a pattern").matches(text, &UsernameOnly)
+        Pattern::parse(pattern, syntax).expect("a pattern").matches(text, &UsernameOnlyValues)
     }
 
     #[test]

@@ -1,14 +1,15 @@
 //! Parses IAM policies into statements, and checks what each kind of policy may contain.
 
 use crate::{
-    action::{ActionTarget, Actions},
+    action::{ActionSet, ActionTarget},
     condition::Condition,
+    condition_key::{ConditionValueSource, Key},
     document::{self, Document, Principals, StringList},
-    ids::id_from_pair,
-    key::{Key, Values},
     principal::{
-        Caller, LOG_DELIVERY_PRINCIPAL, NotifyingService, Principal, PrincipalMatch, REPLICATION_PRINCIPAL, exempts,
+        Caller, LOG_DELIVERY_PRINCIPAL, NotifyingService, Principal, PrincipalMatch, REPLICATION_PRINCIPAL,
+        not_principal_exempts,
     },
+    principal_ids::id_from_pair,
     resource::Resource,
 };
 use bulkhead_s3::messaging::MessagingService;
@@ -40,7 +41,7 @@ enum PolicyKind<'a> {
     /// A role's trust policy, which specifies who may assume the role. Its statements have no resource.
     Trust,
     /// A KMS key.
-    Key,
+    KmsKey,
     /// A queue or a topic.
     Messaging(MessagingService),
 }
@@ -59,7 +60,7 @@ pub(crate) struct Statement {
     pub effect: Effect,
     /// `None` in identity policies, which apply to the identity that they are attached to.
     principals: Option<MatchList<Principal>>,
-    actions: Actions,
+    actions: ActionSet,
     /// `None` in trust policies, which apply to the role itself.
     resources: Option<MatchList<Resource>>,
     conditions: Vec<Condition>,
@@ -95,7 +96,7 @@ impl Policy {
     /// # Errors
     /// The same as [`Self::for_identity`], and if the policy refers to actions or resources of other services.
     pub fn for_kms_key(document: &str) -> Result<Self, InvalidPolicy> {
-        Self::parse(document, PolicyKind::Key)
+        Self::parse(document, PolicyKind::KmsKey)
     }
 
     /// Parses the policy of a queue or a topic.
@@ -168,7 +169,7 @@ impl Policy {
 
     /// The keys that conditions and variables refer to.
     pub fn condition_keys(&self) -> impl Iterator<Item = &Key> {
-        self.statements.iter().flat_map(Statement::keys)
+        self.statements.iter().flat_map(Statement::condition_keys)
     }
 
     /// Whether the policy grants any access to everyone. A statement whose conditions restrict it to specific callers
@@ -196,18 +197,18 @@ impl Policy {
         })
     }
 
-    /// Whether the policy refers to an action or a resource that was added in index format 14, with queues and
-    /// deduplication.
-    pub fn needs_format_14(&self) -> bool {
+    /// Whether the policy refers to an action or a resource that requires index format 14: those of queues and topics,
+    /// and Bulkhead's extensions to S3 and STS.
+    pub fn needs_index_format_14(&self) -> bool {
         self.statements.iter().any(|statement| {
-            statement.actions.needs_format_14
+            statement.actions.needs_index_format_14
                 || statement.resources.iter().flat_map(|resources| &resources.items).any(Resource::is_messaging)
         })
     }
 
-    /// Whether the policy refers to `sts:RevokeSession`, which older builds do not support.
-    pub fn needs_format_15(&self) -> bool {
-        self.statements.iter().any(|statement| statement.actions.needs_format_15)
+    /// Whether the policy refers to `sts:RevokeSession`, which requires index format 15.
+    pub fn needs_index_format_15(&self) -> bool {
+        self.statements.iter().any(|statement| statement.actions.needs_index_format_15)
     }
 
     /// Whether the policy refers to a KMS action, resource or condition key. A wildcard that also matches actions of
@@ -216,7 +217,7 @@ impl Policy {
         self.statements.iter().any(|statement| {
             statement.actions.uses_kms
                 || statement.resources.iter().flat_map(|resources| &resources.items).any(Resource::is_kms)
-                || statement.keys().any(Key::is_kms)
+                || statement.condition_keys().any(Key::is_kms)
         })
     }
 }
@@ -235,7 +236,7 @@ impl Statement {
 
         let (StringList(names), inverted) =
             positive_or_negated("Action", raw.action, raw.not_action)?.ok_or("Action or NotAction is required")?;
-        let listed_actions = Actions::parse(&names)?;
+        let listed_actions = ActionSet::parse(&names)?;
         let actions = if inverted { listed_actions.inverted() } else { listed_actions };
         let principals = match (positive_or_negated("Principal", raw.principal, raw.not_principal)?, policy_kind) {
             (None, PolicyKind::Identity) => None,
@@ -265,8 +266,8 @@ impl Statement {
 
         let action_names = if inverted { &[][..] } else { &names };
         match (policy_kind, &resources) {
-            (PolicyKind::Bucket(bucket), Some(resources)) => check_for_bucket(bucket, action_names, resources)?,
-            (PolicyKind::Key, Some(resources)) => check_for_target(
+            (PolicyKind::Bucket(bucket), Some(resources)) => check_bucket_statement(bucket, action_names, resources)?,
+            (PolicyKind::KmsKey, Some(resources)) => check_statement_target(
                 ActionTarget::KmsKey,
                 action_names,
                 resources,
@@ -277,7 +278,7 @@ impl Statement {
                     MessagingService::Sqs => ["queue", "an SQS action, such as sqs:SendMessage"],
                     MessagingService::Sns => ["topic", "an SNS action, such as sns:Publish"],
                 };
-                check_for_target(ActionTarget::Messaging(service), action_names, resources, error_terms)?;
+                check_statement_target(ActionTarget::Messaging(service), action_names, resources, error_terms)?;
             }
             (PolicyKind::Identity | PolicyKind::Trust, _) | (_, None) => {}
         }
@@ -292,15 +293,21 @@ impl Statement {
         Ok(Self { sid: raw.sid, effect, principals, actions, resources, conditions })
     }
 
-    /// How specifically the statement's principal matches the caller, or `No` if the statement does not apply to this
-    /// request.
-    pub fn match_request(&self, caller: &Caller, action: &str, resource: &str, values: &dyn Values) -> PrincipalMatch {
+    /// How specifically the statement's principal matches the caller, or `NoMatch` if the statement does not apply to
+    /// this request.
+    pub fn match_request(
+        &self,
+        caller: &Caller,
+        action: &str,
+        resource: &str,
+        values: &dyn ConditionValueSource,
+    ) -> PrincipalMatch {
         if !self.actions.contains(action) {
-            return PrincipalMatch::No;
+            return PrincipalMatch::NoMatch;
         }
 
-        let is_notifier = |principal: &Principal| match (principal, caller) {
-            (Principal::Notifier(service), Caller::Service(_)) => {
+        let is_calling_service = |principal: &Principal| match (principal, caller) {
+            (Principal::NotifyingService(service), Caller::Service(_)) => {
                 values.get(&Key::PrincipalServiceName) == [service.principal_name()]
             }
             _ => false,
@@ -308,36 +315,40 @@ impl Statement {
 
         let principal_match = match &self.principals {
             None => PrincipalMatch::Direct,
-            Some(MatchList { items, inverted }) if items.iter().any(is_notifier) => {
+            Some(MatchList { items, inverted }) if items.iter().any(is_calling_service) => {
                 if *inverted {
-                    PrincipalMatch::No
+                    PrincipalMatch::NoMatch
                 } else {
                     PrincipalMatch::Direct
                 }
             }
             Some(MatchList { items, inverted: false }) => {
-                items.iter().map(|principal| principal.match_caller(caller)).max().unwrap_or(PrincipalMatch::No)
+                items.iter().map(|principal| principal.match_caller(caller)).max().unwrap_or(PrincipalMatch::NoMatch)
             }
-            Some(MatchList { items, inverted: true }) if exempts(items, caller) => PrincipalMatch::No,
-            // In a trust policy, `NotPrincipal` trusts only the caller's account, and not the caller directly. Older
-            // builds have stored such policies.
+            Some(MatchList { items, inverted: true }) if not_principal_exempts(items, caller) => {
+                PrincipalMatch::NoMatch
+            }
+            // In a trust policy, `NotPrincipal` matches only the caller's account, so the caller's identity policies
+            // must also allow the action. Older builds have stored such policies.
             Some(MatchList { inverted: true, .. }) if self.resources.is_none() && self.effect == Effect::Allow => {
-                caller.account().map_or(PrincipalMatch::No, |account| Principal::Account(account).match_caller(caller))
+                caller
+                    .account()
+                    .map_or(PrincipalMatch::NoMatch, |account| Principal::Account(account).match_caller(caller))
             }
             Some(MatchList { inverted: true, .. }) => PrincipalMatch::Direct,
         };
 
-        // If a policy variable has no value, the statement must neither allow anything nor fail to deny.
-        let if_unresolved = self.effect == Effect::Deny;
-        let applies = principal_match != PrincipalMatch::No
-            && self.resources.as_ref().is_none_or(|resources| resources.match_arn(resource, values, if_unresolved))
-            && self.conditions.iter().all(|condition| condition.holds(values, if_unresolved));
-        if applies { principal_match } else { PrincipalMatch::No }
+        // If a policy variable has no value, an `Allow` statement must not apply, and a `Deny` must not be bypassed.
+        let is_deny = self.effect == Effect::Deny;
+        let applies = principal_match != PrincipalMatch::NoMatch
+            && self.resources.as_ref().is_none_or(|resources| resources.matches_arn(resource, values, is_deny))
+            && self.conditions.iter().all(|condition| condition.holds(values, is_deny));
+        if applies { principal_match } else { PrincipalMatch::NoMatch }
     }
 
     /// The keys that conditions and variables refer to.
-    fn keys(&self) -> impl Iterator<Item = &Key> {
-        let resources = self.resources.iter().flat_map(|resources| &resources.items).flat_map(Resource::keys);
+    fn condition_keys(&self) -> impl Iterator<Item = &Key> {
+        let resources = self.resources.iter().flat_map(|resources| &resources.items).flat_map(Resource::condition_keys);
         self.conditions.iter().flat_map(Condition::keys).chain(resources)
     }
 
@@ -352,7 +363,7 @@ impl Statement {
                 condition.key(),
                 Key::SourceIp | Key::PrincipalArn | Key::PrincipalAccount | Key::UserId | Key::KmsKeyId
             );
-            identifies_caller && condition.is_positive() && condition.is_narrow()
+            identifies_caller && condition.requires_listed_value() && condition.has_only_specific_values()
         };
 
         self.effect == Effect::Allow && applies_to_everyone && !self.conditions.iter().any(restricts_callers)
@@ -360,15 +371,15 @@ impl Statement {
 }
 
 impl MatchList<Resource> {
-    /// Whether the list matches the ARN. If the result depends on a variable without a value, an inverted list returns
-    /// `if_unresolved` and a normal list returns false.
-    fn match_arn(&self, arn: &str, values: &dyn Values, if_unresolved: bool) -> bool {
+    /// Whether the list matches the ARN. If the result depends on a variable without a value, only an inverted list in
+    /// a `Deny` statement (`is_deny`) matches.
+    fn matches_arn(&self, arn: &str, values: &dyn ConditionValueSource, is_deny: bool) -> bool {
         let mut result = Some(false);
         for resource in &self.items {
             // If a variable's value is unknown, assume the value that gives the caller less access.
-            let is_unknown = resource.keys().any(|key| values.is_unknown(key));
+            let is_unknown = resource.condition_keys().any(|key| values.is_unknown(key));
             let matches = if is_unknown {
-                Some(if_unresolved != self.inverted && resource.may_match(arn))
+                Some(is_deny != self.inverted && resource.matches_literal_prefix(arn))
             } else {
                 resource.matches(arn, values)
             };
@@ -382,7 +393,7 @@ impl MatchList<Resource> {
 
         match result {
             Some(_) => self.inverted,
-            None => self.inverted && if_unresolved,
+            None => self.inverted && is_deny,
         }
     }
 }
@@ -414,13 +425,15 @@ fn parse_principals(principals: Principals, policy_kind: PolicyKind<'_>) -> Resu
                     }
                 }
             }
-            "CanonicalUser" => parsed.extend(names.into_iter().map(Principal::Canonical)),
+            "CanonicalUser" => parsed.extend(names.into_iter().map(Principal::CanonicalUser)),
             "Service" if matches!(policy_kind, PolicyKind::Messaging(_)) => {
-                let notifiers = [NotifyingService::S3, NotifyingService::Sns];
-                let supported = notifiers.map(NotifyingService::principal_name).join(" and ");
+                let notifying_services = [NotifyingService::S3, NotifyingService::Sns];
+                let supported = notifying_services.map(NotifyingService::principal_name).join(" and ");
                 for name in names {
-                    let service =
-                        notifiers.into_iter().find(|service| service.principal_name() == name).map(Principal::Notifier);
+                    let service = notifying_services
+                        .into_iter()
+                        .find(|service| service.principal_name() == name)
+                        .map(Principal::NotifyingService);
                     parsed.push(service.ok_or_else(|| {
                         format!("unsupported service {name:?}; this policy supports only {supported}")
                     })?);
@@ -450,7 +463,7 @@ fn parse_principals(principals: Principals, policy_kind: PolicyKind<'_>) -> Resu
                         "{other:?} is not an identity provider ARN, such as arn:aws:iam::ACCOUNT:oidc-provider/HOST"
                     ));
                 }
-                parsed.extend(names.into_iter().map(Principal::Provider));
+                parsed.extend(names.into_iter().map(Principal::IdentityProvider));
             }
             other => {
                 return Err(format!(
@@ -465,7 +478,7 @@ fn parse_principals(principals: Principals, policy_kind: PolicyKind<'_>) -> Resu
 }
 
 /// Checks that a bucket policy refers only to its own bucket, and that each action applies to one of the resources.
-fn check_for_bucket(bucket: &str, actions: &[String], resources: &MatchList<Resource>) -> Result<(), String> {
+fn check_bucket_statement(bucket: &str, actions: &[String], resources: &MatchList<Resource>) -> Result<(), String> {
     if let Some(other) = resources.items.iter().find(|resource| !resource.is_in_bucket(bucket)) {
         let bucket_arn = format!("arn:aws:s3:::{bucket}");
         return Err(format!("Resource must be {bucket_arn} or begin with {bucket_arn}/, but is {}", other.text));
@@ -474,7 +487,7 @@ fn check_for_bucket(bucket: &str, actions: &[String], resources: &MatchList<Reso
     let has_resource_for =
         |target| resources.inverted || resources.items.iter().any(|resource| resource.supports_target(target));
     for action in actions {
-        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| has_resource_for(target)) {
+        if !ActionSet::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| has_resource_for(target)) {
             return Err(format!(
                 "{action} does not apply to any Resource in the statement; object actions require \
                  arn:aws:s3:::{bucket}/*"
@@ -486,19 +499,19 @@ fn check_for_bucket(bucket: &str, actions: &[String], resources: &MatchList<Reso
 }
 
 /// Checks that the policy of a key, queue or topic refers only to that kind of resource.
-fn check_for_target(
+fn check_statement_target(
     expected_target: ActionTarget,
     actions: &[String],
     resources: &MatchList<Resource>,
-    [noun, expected_action]: [&str; 2],
+    [resource_noun, action_description]: [&str; 2],
 ) -> Result<(), String> {
     if let Some(other) = resources.items.iter().find(|resource| !resource.supports_target(expected_target)) {
-        return Err(format!("Resource must be * or the ARN of the {noun}, but is {}", other.text));
+        return Err(format!("Resource must be * or the ARN of the {resource_noun}, but is {}", other.text));
     }
 
     for action in actions {
-        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| target == expected_target) {
-            return Err(format!("{action} is not {expected_action}"));
+        if !ActionSet::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| target == expected_target) {
+            return Err(format!("{action} is not {action_description}"));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The caller of a request, and the principals of policy statements that are matched against it.
 
-use crate::{key::Key, web_identity::WebIdentity};
+use crate::{condition_key::Key, web_identity::WebIdentity};
 use bulkhead_model::AccountId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -90,8 +90,9 @@ pub enum Identity {
         /// The unique id of the role. It is transmitted separately after the other fields, and is `None` if the
         /// identity comes from a cell running an older build.
         #[serde(skip)]
-        id: Option<String>,
-        session: String,
+        role_id: Option<String>,
+        #[serde(rename = "session")]
+        session_name: String,
     },
     /// A federated user, whose temporary credentials were issued by a user or the root user.
     Federated { account: AccountId, name: String },
@@ -112,7 +113,7 @@ impl Identity {
         match self {
             Self::Root(account) => format!("arn:aws:iam::{account}:root"),
             Self::User { account, path, name, .. } => format!("arn:aws:iam::{account}:user{path}{name}"),
-            Self::Session { account, role, session, .. } => {
+            Self::Session { account, role, session_name: session, .. } => {
                 format!("arn:aws:sts::{account}:assumed-role/{role}/{session}")
             }
             Self::Federated { account, name } => format!("arn:aws:sts::{account}:federated-user/{name}"),
@@ -132,7 +133,7 @@ impl Identity {
         match self {
             Self::Root(account) => Some(account.to_string()),
             Self::User { id, .. } => Some(id.clone()),
-            Self::Session { id, session, .. } => id.as_ref().map(|id| format!("{id}:{session}")),
+            Self::Session { role_id: id, session_name: session, .. } => id.as_ref().map(|id| format!("{id}:{session}")),
             Self::Federated { account, name } => Some(format!("{account}:{name}")),
         }
     }
@@ -140,7 +141,7 @@ impl Identity {
     /// Returns the unique id of the caller's role for a role session, and the caller's own id otherwise.
     fn principal_id(&self) -> Option<String> {
         match self {
-            Self::Session { id, .. } => id.clone(),
+            Self::Session { role_id: id, .. } => id.clone(),
             Self::Root(_) | Self::User { .. } | Self::Federated { .. } => self.user_id(),
         }
     }
@@ -149,7 +150,7 @@ impl Identity {
 /// How specifically a statement's principal matches a caller, from least to most specific.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PrincipalMatch {
-    No,
+    NoMatch,
     /// Matches only the caller's account. Users of the account also need an identity policy that allows the request.
     ByAccount,
     /// Matches the caller itself, its role, or everyone.
@@ -164,20 +165,20 @@ pub enum Principal {
     Everyone,
     Account(AccountId),
     /// The canonical id of an account.
-    Canonical(String),
+    CanonicalUser(String),
     /// A user, a role or a role session, identified by ARN. Used for accounts that another cell serves, and in policies
     /// that an older build has stored.
     Arn(String),
-    /// A user, a role or a role session, identified by the unique id that [`crate::with_ids`] stores.
+    /// A user, a role or a role session, identified by the unique id that [`crate::add_principal_ids`] stores.
     Id(String),
     /// Callers with a token of the identity provider with this ARN.
-    Provider(String),
+    IdentityProvider(String),
     /// The service [`LOG_DELIVERY_PRINCIPAL`].
     LogDelivery,
     /// The service [`REPLICATION_PRINCIPAL`].
     Replication,
     /// Matches a [`Caller::Service`] whose request has this `aws:PrincipalServiceName`.
-    Notifier(NotifyingService),
+    NotifyingService(NotifyingService),
 }
 
 impl Principal {
@@ -236,23 +237,25 @@ impl Principal {
 
         let identity = match caller {
             Caller::Authenticated(identity) => identity,
-            Caller::WebIdentity(web) if *self == Self::Provider(web.provider_arn.clone()) => {
+            Caller::WebIdentity(web_identity) if *self == Self::IdentityProvider(web_identity.provider_arn.clone()) => {
                 return PrincipalMatch::Direct;
             }
             Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => {
                 return PrincipalMatch::Direct;
             }
-            Caller::Anonymous | Caller::WebIdentity(_) | Caller::Service(_) => return PrincipalMatch::No,
+            Caller::Anonymous | Caller::WebIdentity(_) | Caller::Service(_) => return PrincipalMatch::NoMatch,
         };
 
         match identity {
             Identity::Session { .. } | Identity::Federated { .. } if self.is_identity_itself(identity) => {
                 PrincipalMatch::Session
             }
-            _ if self.is_identity_itself(identity) || self.is_role_or_identity(identity) => PrincipalMatch::Direct,
+            _ if self.is_identity_itself(identity) || self.is_role_or_identity_itself(identity) => {
+                PrincipalMatch::Direct
+            }
             Identity::Root(_) if self.is_account(identity) => PrincipalMatch::Direct,
             _ if self.is_account(identity) => PrincipalMatch::ByAccount,
-            _ => PrincipalMatch::No,
+            _ => PrincipalMatch::NoMatch,
         }
     }
 
@@ -260,14 +263,14 @@ impl Principal {
     fn is_account(&self, identity: &Identity) -> bool {
         match self {
             Self::Account(account) => *account == identity.account(),
-            Self::Canonical(id) => *id == identity.account().canonical_id(),
+            Self::CanonicalUser(id) => *id == identity.account().canonical_id(),
             Self::Everyone
             | Self::Arn(_)
             | Self::Id(_)
-            | Self::Provider(_)
+            | Self::IdentityProvider(_)
             | Self::LogDelivery
             | Self::Replication
-            | Self::Notifier(_) => false,
+            | Self::NotifyingService(_) => false,
         }
     }
 
@@ -278,33 +281,33 @@ impl Principal {
             Self::Id(id) => identity.user_id().as_ref() == Some(id),
             Self::Everyone
             | Self::Account(_)
-            | Self::Canonical(_)
-            | Self::Provider(_)
+            | Self::CanonicalUser(_)
+            | Self::IdentityProvider(_)
             | Self::LogDelivery
             | Self::Replication
-            | Self::Notifier(_) => false,
+            | Self::NotifyingService(_) => false,
         }
     }
 
     /// Whether this is the ARN or the id of the role of `identity`, or of `identity` itself if it has no role.
-    fn is_role_or_identity(&self, identity: &Identity) -> bool {
+    fn is_role_or_identity_itself(&self, identity: &Identity) -> bool {
         match self {
             Self::Arn(arn) => *arn == identity.principal_arn(),
             Self::Id(id) => identity.principal_id().as_ref() == Some(id),
             Self::Everyone
             | Self::Account(_)
-            | Self::Canonical(_)
-            | Self::Provider(_)
+            | Self::CanonicalUser(_)
+            | Self::IdentityProvider(_)
             | Self::LogDelivery
             | Self::Replication
-            | Self::Notifier(_) => false,
+            | Self::NotifyingService(_) => false,
         }
     }
 }
 
 /// Whether a `NotPrincipal` list exempts `caller`. It must list the caller itself, its role if it has one, and its
 /// account.
-pub fn exempts(principals: &[Principal], caller: &Caller) -> bool {
+pub fn not_principal_exempts(principals: &[Principal], caller: &Caller) -> bool {
     if principals.contains(&Principal::Everyone) {
         return true;
     }
@@ -318,7 +321,7 @@ pub fn exempts(principals: &[Principal], caller: &Caller) -> bool {
         principals.iter().any(|principal| predicate(principal, identity))
     };
     let lists_identity =
-        || any_principal(Principal::is_identity_itself) && any_principal(Principal::is_role_or_identity);
+        || any_principal(Principal::is_identity_itself) && any_principal(Principal::is_role_or_identity_itself);
     any_principal(Principal::is_account) && (matches!(identity, Identity::Root(_)) || lists_identity())
 }
 
@@ -346,10 +349,10 @@ mod tests {
             ("100000000000", PrincipalMatch::ByAccount),
             ("arn:aws:iam::100000000000:root", PrincipalMatch::ByAccount),
             ("arn:aws:iam::100000000000:user/bob", PrincipalMatch::Direct),
-            ("arn:aws:iam::100000000000:user/bo", PrincipalMatch::No),
+            ("arn:aws:iam::100000000000:user/bo", PrincipalMatch::NoMatch),
             ("arn:aws:iam::100000000000:user/old AIDA", PrincipalMatch::Direct),
-            ("arn:aws:iam::100000000000:user/bob AIDA2", PrincipalMatch::No),
-            ("arn:aws:iam::100000000001:root", PrincipalMatch::No),
+            ("arn:aws:iam::100000000000:user/bob AIDA2", PrincipalMatch::NoMatch),
+            ("arn:aws:iam::100000000001:root", PrincipalMatch::NoMatch),
         ] {
             assert_eq!(Principal::parse(text).expect(text).match_caller(&bob()), expected, "{text}");
         }
@@ -360,7 +363,7 @@ mod tests {
             assert!(Principal::parse(invalid).is_err(), "{invalid}");
         }
 
-        assert_eq!(Principal::Account(account(0)).match_caller(&Caller::Anonymous), PrincipalMatch::No);
+        assert_eq!(Principal::Account(account(0)).match_caller(&Caller::Anonymous), PrincipalMatch::NoMatch);
     }
 
     #[test]
@@ -369,19 +372,19 @@ mod tests {
             account: account(0),
             path: "/app/".into(),
             role: "reader".into(),
-            id: Some("AROA1".into()),
-            session: "s1".into(),
+            role_id: Some("AROA1".into()),
+            session_name: "s1".into(),
         });
 
         assert_eq!(session.condition_value(&Key::UserId).as_deref(), Some("AROA1:s1"));
         for (name, expected) in [
             ("arn:aws:iam::100000000000:role/app/reader", PrincipalMatch::Direct),
             ("arn:aws:iam::100000000000:role/old AROA1", PrincipalMatch::Direct),
-            ("arn:aws:iam::100000000000:role/app/reader AROA2", PrincipalMatch::No),
+            ("arn:aws:iam::100000000000:role/app/reader AROA2", PrincipalMatch::NoMatch),
             ("arn:aws:sts::100000000000:assumed-role/reader/s1", PrincipalMatch::Session),
             ("arn:aws:sts::100000000000:assumed-role/old/s1 AROA1:s1", PrincipalMatch::Session),
-            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA2:s1", PrincipalMatch::No),
-            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA1:s2", PrincipalMatch::No),
+            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA2:s1", PrincipalMatch::NoMatch),
+            ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA1:s2", PrincipalMatch::NoMatch),
         ] {
             assert_eq!(Principal::parse(name).expect(name).match_caller(&session), expected, "{name}");
         }
@@ -391,27 +394,32 @@ mod tests {
     fn federated_user_and_web_identity_match_their_own_arns() {
         let federated = Caller::Authenticated(Identity::Federated { account: account(0), name: "page".into() });
         let provider = "arn:aws:iam::100000000000:oidc-provider/token.example.org".to_owned();
-        let web = Caller::WebIdentity(Arc::new(WebIdentity { provider_arn: provider.clone(), claims: Vec::new() }));
-        for (principal, expected_for_user, expected_for_web) in [
+        let web_identity =
+            Caller::WebIdentity(Arc::new(WebIdentity { provider_arn: provider.clone(), claims: Vec::new() }));
+        for (principal, expected_for_federated_user, expected_for_web_identity) in [
             (
                 Principal::parse("arn:aws:sts::100000000000:federated-user/page"),
                 PrincipalMatch::Session,
-                PrincipalMatch::No,
+                PrincipalMatch::NoMatch,
             ),
             (
                 Principal::parse("arn:aws:sts::100000000000:federated-user/other"),
-                PrincipalMatch::No,
-                PrincipalMatch::No,
+                PrincipalMatch::NoMatch,
+                PrincipalMatch::NoMatch,
             ),
-            (Principal::parse("100000000000"), PrincipalMatch::ByAccount, PrincipalMatch::No),
+            (Principal::parse("100000000000"), PrincipalMatch::ByAccount, PrincipalMatch::NoMatch),
             (Principal::parse("*"), PrincipalMatch::Direct, PrincipalMatch::Direct),
-            (Ok(Principal::Provider(provider.clone())), PrincipalMatch::No, PrincipalMatch::Direct),
-            (Ok(Principal::Provider(format!("{provider}/a"))), PrincipalMatch::No, PrincipalMatch::No),
+            (Ok(Principal::IdentityProvider(provider.clone())), PrincipalMatch::NoMatch, PrincipalMatch::Direct),
+            (
+                Ok(Principal::IdentityProvider(format!("{provider}/a"))),
+                PrincipalMatch::NoMatch,
+                PrincipalMatch::NoMatch,
+            ),
         ] {
             let principal = principal.expect("a principal");
             assert_eq!(
-                (principal.match_caller(&federated), principal.match_caller(&web)),
-                (expected_for_user, expected_for_web),
+                (principal.match_caller(&federated), principal.match_caller(&web_identity)),
+                (expected_for_federated_user, expected_for_web_identity),
                 "{principal:?}"
             );
         }
@@ -421,8 +429,11 @@ mod tests {
     fn not_principal_exempts_user_only_together_with_its_account() {
         let user = Principal::Arn("arn:aws:iam::100000000000:user/bob".into());
         let root = Principal::Account(account(0));
-        assert!(!exempts(std::slice::from_ref(&user), &bob()) && !exempts(std::slice::from_ref(&root), &bob()));
-        assert!(exempts(&[user, root.clone()], &bob()));
-        assert!(exempts(&[root], &Caller::Authenticated(Identity::Root(account(0)))));
+        assert!(
+            !not_principal_exempts(std::slice::from_ref(&user), &bob())
+                && !not_principal_exempts(std::slice::from_ref(&root), &bob())
+        );
+        assert!(not_principal_exempts(&[user, root.clone()], &bob()));
+        assert!(not_principal_exempts(&[root], &Caller::Authenticated(Identity::Root(account(0)))));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     action::ActionTarget,
-    key::{Key, Values},
+    condition_key::{ConditionValueSource, Key},
     pattern::{Pattern, PatternSyntax},
 };
 use bulkhead_s3::messaging::MessagingService;
@@ -16,11 +16,11 @@ const KMS_ARN_PREFIX: &str = "arn:aws:kms:";
 pub struct Resource {
     pub text: String,
     pattern: Pattern,
-    kind: Kind,
+    kind: ResourcePatternKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ResourcePatternKind {
     Any,
     Bucket,
     Object,
@@ -28,7 +28,7 @@ enum Kind {
     BucketAndObjects,
     Identity,
     /// KMS keys or their aliases.
-    Key,
+    KmsKey,
     Messaging(MessagingService),
 }
 
@@ -41,16 +41,16 @@ impl Resource {
         let pattern = Pattern::parse(text, PatternSyntax { wildcards: true, variables: allow_variables })?;
         let has_service_prefix = |service: &MessagingService| text.starts_with(&format!("arn:aws:{}:", service.name()));
         let kind = if text == "*" {
-            Kind::Any
+            ResourcePatternKind::Any
         } else if let Some(path) = text.strip_prefix(S3_ARN_PREFIX) {
             match (path.is_empty(), path.contains('/'), path.contains('*')) {
                 (true, ..) => return Err(format!("{text} does not specify a bucket")),
-                (_, true, _) => Kind::Object,
-                (_, false, true) => Kind::BucketAndObjects,
-                (_, false, false) => Kind::Bucket,
+                (_, true, _) => ResourcePatternKind::Object,
+                (_, false, true) => ResourcePatternKind::BucketAndObjects,
+                (_, false, false) => ResourcePatternKind::Bucket,
             }
         } else if IDENTITY_ARN_PREFIXES.iter().any(|start| text.starts_with(start)) {
-            Kind::Identity
+            ResourcePatternKind::Identity
         } else if let Some(rest) = text.strip_prefix(KMS_ARN_PREFIX) {
             let path = rest.splitn(3, ':').nth(2).unwrap_or_default();
             if !(pattern.has_wildcard_or_variable() || path.starts_with("key/") || path.starts_with("alias/")) {
@@ -59,14 +59,14 @@ impl Resource {
                      {KMS_ARN_PREFIX}REGION:ACCOUNT:alias/NAME"
                 ));
             }
-            Kind::Key
+            ResourcePatternKind::KmsKey
         } else if let Some(service) =
             [MessagingService::Sqs, MessagingService::Sns].into_iter().find(has_service_prefix)
         {
             if !pattern.has_wildcard_or_variable() && text.split(':').count() < 6 {
                 return Err(format!("{text} does not have the form arn:aws:{}:REGION:ACCOUNT:NAME", service.name()));
             }
-            Kind::Messaging(service)
+            ResourcePatternKind::Messaging(service)
         } else {
             let iam = IDENTITY_ARN_PREFIXES[0];
             return Err(format!(
@@ -79,12 +79,12 @@ impl Resource {
     }
 
     /// The condition keys that the resource's variables refer to.
-    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub fn condition_keys(&self) -> impl Iterator<Item = &Key> {
         self.pattern.condition_keys()
     }
 
     /// Whether the ARN begins with the text before the first wildcard or variable.
-    pub fn may_match(&self, arn: &str) -> bool {
+    pub fn matches_literal_prefix(&self, arn: &str) -> bool {
         arn.starts_with(&self.pattern.literal_prefix())
     }
 
@@ -98,28 +98,28 @@ impl Resource {
     /// Whether actions with this target can be allowed on the resource.
     pub fn supports_target(&self, target: ActionTarget) -> bool {
         match self.kind {
-            Kind::Any => true,
-            Kind::Bucket => target == ActionTarget::Bucket,
-            Kind::Object => target == ActionTarget::Object,
-            Kind::BucketAndObjects => matches!(target, ActionTarget::Bucket | ActionTarget::Object),
-            Kind::Identity => target == ActionTarget::Identity,
-            Kind::Key => target == ActionTarget::KmsKey,
-            Kind::Messaging(service) => target == ActionTarget::Messaging(service),
+            ResourcePatternKind::Any => true,
+            ResourcePatternKind::Bucket => target == ActionTarget::Bucket,
+            ResourcePatternKind::Object => target == ActionTarget::Object,
+            ResourcePatternKind::BucketAndObjects => matches!(target, ActionTarget::Bucket | ActionTarget::Object),
+            ResourcePatternKind::Identity => target == ActionTarget::Identity,
+            ResourcePatternKind::KmsKey => target == ActionTarget::KmsKey,
+            ResourcePatternKind::Messaging(service) => target == ActionTarget::Messaging(service),
         }
     }
 
     /// Whether the resource is an ARN of SQS or SNS.
     pub fn is_messaging(&self) -> bool {
-        matches!(self.kind, Kind::Messaging(_))
+        matches!(self.kind, ResourcePatternKind::Messaging(_))
     }
 
     /// Whether the resource is a KMS ARN.
     pub fn is_kms(&self) -> bool {
-        self.kind == Kind::Key
+        self.kind == ResourcePatternKind::KmsKey
     }
 
     /// Whether the resource matches this ARN. `None` if a variable has no value.
-    pub fn matches(&self, arn: &str, values: &dyn Values) -> Option<bool> {
+    pub fn matches(&self, arn: &str, values: &dyn ConditionValueSource) -> Option<bool> {
         self.pattern.matches(arn, values)
     }
 }

@@ -1,6 +1,6 @@
 //! A caller that was authenticated by an OpenID Connect identity provider.
 
-use crate::key::Key;
+use crate::condition_key::Key;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -46,7 +46,7 @@ impl WebIdentity {
     }
 
     /// The values of a condition key such as `token.example.org:sub`.
-    pub fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
+    pub fn condition_values(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let Key::Claim { issuer, claim } = key else { return Vec::new() };
         let own_issuer = self.issuer();
         let is_requested =
@@ -57,7 +57,7 @@ impl WebIdentity {
 
     /// Returns a copy without the claims that are available only to a role's trust policy.
     #[must_use]
-    pub fn for_session(&self) -> Self {
+    pub fn with_only_session_claims(&self) -> Self {
         let claims = self.claims.iter().filter(|(name, _)| SESSION_CLAIMS.contains(&name.as_str()));
         Self { provider_arn: self.provider_arn.clone(), claims: claims.cloned().collect() }
     }

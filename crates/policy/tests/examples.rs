@@ -1,25 +1,26 @@
 //! Tests policy evaluation against the examples from the IAM and S3 documentation in `examples.json`, and tests that a
 //! denial always wins.
 //!
-//! Each case in that file has the form `CALLER ACTION RESOURCE KEY=VALUE…: yes`. The bucket and the users belong to the
-//! account `OWNER`.
+//! Each case in that file has the form `CALLER ACTION RESOURCE KEY=VALUE…: yes`, where `yes` means allowed and `no`
+//! denied. The bucket and the users belong to `OWNER_ACCOUNT`.
 
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
-    AccessRequest, Caller, DecisionReason, Identity, Key, NoConditionValues, Policies, Policy, Values, decide,
-    may_assume_role,
+    AccessRequest, Caller, ConditionValueSource, DecisionReason, Identity, Key, NoConditionValues, Policies, Policy,
+    decide, may_assume_role,
 };
 use proptest::prelude::*;
 use std::borrow::Cow;
 
-const OWNER: &str = "111122223333";
+const OWNER_ACCOUNT: &str = "111122223333";
 
 #[derive(serde::Deserialize)]
 struct Example {
     #[serde(rename = "about")]
     description: String,
     #[serde(default)]
-    identity: Vec<serde_json::Value>,
+    #[serde(rename = "identity")]
+    identity_policies: Vec<serde_json::Value>,
     bucket: Option<serde_json::Value>,
     #[serde(rename = "asks")]
     cases: Vec<String>,
@@ -33,7 +34,7 @@ struct TestCase {
     allowed: bool,
 }
 
-impl Values for TestCase {
+impl ConditionValueSource for TestCase {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         self.values.iter().filter(|(candidate, _)| candidate == key).map(|(_, value)| value.as_str().into()).collect()
     }
@@ -47,7 +48,7 @@ fn parse_caller(text: &str) -> Caller {
         ["user", name] => Identity::User { account, path, name: name.into(), id: format!("AIDA{name}") },
         ["role", role, session] => {
             let id = Some(format!("AROA{role}"));
-            Identity::Session { account, path, role: role.into(), id, session: session.into() }
+            Identity::Session { account, path, role: role.into(), role_id: id, session_name: session.into() }
         }
         _ => Identity::Root(account),
     })
@@ -63,7 +64,7 @@ fn parse_case(line: &str) -> TestCase {
     let caller = parse_caller(caller_text);
     let resource = match action.split_once(':') {
         Some(("s3", _)) => format!("arn:aws:s3:::{resource}"),
-        _ => format!("arn:aws:iam::{OWNER}:{resource}"),
+        _ => format!("arn:aws:iam::{OWNER_ACCOUNT}:{resource}"),
     };
 
     let mut values: Vec<_> = words
@@ -96,7 +97,7 @@ fn bucket_policy(example: &Example, case: &TestCase) -> Option<Policy> {
 
 fn evaluate(case: &TestCase, identity: &[&Policy], resource: Option<&Policy>) -> (bool, DecisionReason) {
     let TestCase { caller, action, resource: arn, .. } = case;
-    let owner = OWNER.parse().expect("an account");
+    let owner = OWNER_ACCOUNT.parse().expect("an account");
     let request = AccessRequest { caller, action, resource: arn, resource_owner: owner, condition_values: case };
     let decision = decide(&request, Policies { identity, session: None, resource });
     (decision.allowed, decision.reason)
@@ -107,7 +108,7 @@ fn documented_examples_produce_documented_decisions() {
     let mut decision_count = 0;
     for example in examples() {
         let identity: Vec<_> =
-            example.identity.iter().map(|policy| Policy::for_identity(&policy.to_string())).collect();
+            example.identity_policies.iter().map(|policy| Policy::for_identity(&policy.to_string())).collect();
         let identity: Vec<Policy> = identity.into_iter().collect::<Result<_, _>>().expect(&example.description);
         for line in &example.cases {
             let case = parse_case(line);
@@ -121,8 +122,9 @@ fn documented_examples_produce_documented_decisions() {
     assert!(decision_count >= 150, "{decision_count} decisions");
 }
 
-/// Builds an identity policy. Each statement is given as whether it denies, an action index and a resource index.
-fn policy(statements: &[(bool, usize, usize)]) -> Option<Policy> {
+/// Builds an identity policy. Each statement is a tuple of whether it denies, an index into `ACTIONS` and an index into
+/// `RESOURCES`.
+fn build_identity_policy(statements: &[(bool, usize, usize)]) -> Option<Policy> {
     const ACTIONS: [&str; 5] = ["s3:GetObject", "s3:Get*", "s3:PutObject", "s3:*", "*"];
     const RESOURCES: [&str; 5] =
         ["*", "arn:aws:s3:::b/*", "arn:aws:s3:::b/a", "arn:aws:s3:::b/${aws:username}/*", "arn:aws:s3:::c/*"];
@@ -149,48 +151,52 @@ proptest! {
         line in 0..6_usize,
     ) {
         let lines = ["s3:GetObject b/a", "s3:GetObject b/bob/x", "s3:PutObject b/a", "s3:GetObject c/x", "s3:ListBucket b", "s3:DeleteObject c/x"];
-        let case = parse_case(&format!("{OWNER}:user/bob {}: no", lines[line]));
-        let base_policy = policy(&statements).expect("statements");
-        let deny_policy = policy(&[(true, denial.0, denial.1)]).expect("a statement");
+        let case = parse_case(&format!("{OWNER_ACCOUNT}:user/bob {}: no", lines[line]));
+        let base_policy = build_identity_policy(&statements).expect("statements");
+        let deny_policy = build_identity_policy(&[(true, denial.0, denial.1)]).expect("a statement");
         let (allowed_before, _) = evaluate(&case, &[&base_policy], None);
         let (allowed_after, reason) = evaluate(&case, &[&base_policy, &deny_policy], None);
-        prop_assert!(allowed_before || !allowed_after, "a denial allowed it: {reason:?}");
+        prop_assert!(allowed_before || !allowed_after, "adding a denial allowed the request: {reason:?}");
 
-        let allow_policy = policy(&[(false, denial.0, denial.1)]).expect("a statement");
+        let allow_policy = build_identity_policy(&[(false, denial.0, denial.1)]).expect("a statement");
         let (denial_applies, _) = evaluate(&case, &[&allow_policy], None);
         prop_assert!(!denial_applies || !allowed_after, "a denial was overruled: {reason:?}");
         let (allowed_reordered, _) = evaluate(&case, &[&deny_policy, &base_policy], None);
-        prop_assert_eq!(allowed_reordered, allowed_after, "the order counts");
+        prop_assert_eq!(allowed_reordered, allowed_after, "the decision depends on the order of the policies");
     }
 }
 
 #[test]
 fn session_is_limited_by_its_session_policy() {
-    let make_policy = |statements: &[(bool, usize, usize)]| policy(statements).expect("statements");
+    let make_policy = |statements: &[(bool, usize, usize)]| build_identity_policy(statements).expect("statements");
     let allow_read = make_policy(&[(false, 0, 1)]);
     let allow_all = make_policy(&[(false, 3, 0)]);
     let deny_one_key = make_policy(&[(false, 3, 0), (true, 3, 2)]);
-    let bucket = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}"#;
-    let bucket = Policy::for_bucket(bucket, "b").expect("valid");
+    let bucket_document =
+        r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}"#;
+    let bucket_policy = Policy::for_bucket(bucket_document, "b").expect("valid");
 
-    for (role, session, line, expected) in [
+    for (role_policy, session_policy, line, expected) in [
         (&allow_all, &allow_read, "s3:GetObject b/a", true),
         (&allow_all, &allow_read, "s3:PutObject b/a", false),
         (&allow_read, &allow_all, "s3:PutObject c/a", false),
         (&allow_all, &deny_one_key, "s3:GetObject b/a", false),
         (&allow_all, &deny_one_key, "s3:GetObject b/x", true),
     ] {
-        let case = parse_case(&format!("{OWNER}:role/r/s1 {line}: no"));
+        let case = parse_case(&format!("{OWNER_ACCOUNT}:role/r/s1 {line}: no"));
         let TestCase { caller, action, resource, .. } = &case;
         let request = AccessRequest {
             caller,
             action,
             resource,
-            resource_owner: OWNER.parse().expect("an account"),
+            resource_owner: OWNER_ACCOUNT.parse().expect("an account"),
             condition_values: &case,
         };
-        for bucket in [None, Some(&bucket)] {
-            let decision = decide(&request, Policies { identity: &[role], session: Some(session), resource: bucket });
+        for bucket in [None, Some(&bucket_policy)] {
+            let decision = decide(
+                &request,
+                Policies { identity: &[role_policy], session: Some(session_policy), resource: bucket },
+            );
             assert_eq!(decision.allowed, expected, "{line}: {:?}", decision.reason);
         }
     }
@@ -198,23 +204,23 @@ fn session_is_limited_by_its_session_policy() {
 
 #[test]
 fn session_policy_does_not_limit_direct_bucket_grant_to_session() {
-    let make_policy = |statement: (bool, usize, usize)| policy(&[statement]).expect("a statement");
+    let make_policy = |statement: (bool, usize, usize)| build_identity_policy(&[statement]).expect("a statement");
     let allow_other_bucket = make_policy((false, 3, 4));
-    let deny_this_bucket = policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements");
-    let case = parse_case(&format!("{OWNER}:role/r/s1 s3:GetObject b/a: no"));
+    let deny_this_bucket = build_identity_policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements");
+    let case = parse_case(&format!("{OWNER_ACCOUNT}:role/r/s1 s3:GetObject b/a: no"));
     let TestCase { caller, action, resource, .. } = &case;
 
-    for (name, session, owner, expected) in [
-        ("sts::111122223333:assumed-role/r/s1", &allow_other_bucket, OWNER, true),
-        ("sts::111122223333:assumed-role/r/s1", &deny_this_bucket, OWNER, false),
+    for (principal, session_policy, owner, expected) in [
+        ("sts::111122223333:assumed-role/r/s1", &allow_other_bucket, OWNER_ACCOUNT, true),
+        ("sts::111122223333:assumed-role/r/s1", &deny_this_bucket, OWNER_ACCOUNT, false),
         ("sts::111122223333:assumed-role/r/s1", &allow_other_bucket, "444455556666", false),
-        ("sts::111122223333:assumed-role/r/s2", &allow_other_bucket, OWNER, false),
-        ("iam::111122223333:role/r", &allow_other_bucket, OWNER, false),
+        ("sts::111122223333:assumed-role/r/s2", &allow_other_bucket, OWNER_ACCOUNT, false),
+        ("iam::111122223333:role/r", &allow_other_bucket, OWNER_ACCOUNT, false),
     ] {
-        let bucket = format!(
-            r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:{name}"}},"Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}}}"#
+        let bucket_document = format!(
+            r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:{principal}"}},"Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}}}"#
         );
-        let bucket = Policy::for_bucket(&bucket, "b").expect("valid");
+        let bucket_policy = Policy::for_bucket(&bucket_document, "b").expect("valid");
         let request = AccessRequest {
             caller,
             action,
@@ -222,8 +228,9 @@ fn session_policy_does_not_limit_direct_bucket_grant_to_session() {
             resource_owner: owner.parse().expect("an account"),
             condition_values: &case,
         };
-        let decision = decide(&request, Policies { identity: &[], session: Some(session), resource: Some(&bucket) });
-        assert_eq!(decision.allowed, expected, "{name} {owner}: {:?}", decision.reason);
+        let decision =
+            decide(&request, Policies { identity: &[], session: Some(session_policy), resource: Some(&bucket_policy) });
+        assert_eq!(decision.allowed, expected, "{principal} {owner}: {:?}", decision.reason);
     }
 }
 
@@ -232,7 +239,7 @@ fn role_can_be_assumed_only_by_trusted_principals() {
     let statement = |effect: &str, extra_fields: &str| {
         format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"sts:AssumeRole"{extra_fields}}}}}"#)
     };
-    let trust = |principal: &str| statement("Allow", &format!(r#","Principal":{{"AWS":"{principal}"}}"#));
+    let trust_document = |principal: &str| statement("Allow", &format!(r#","Principal":{{"AWS":"{principal}"}}"#));
     let identity_policy_with =
         |effect: &str| Policy::for_identity(&statement(effect, r#","Resource":"*""#)).expect("valid");
     let allow_assume = identity_policy_with("Allow");
@@ -250,9 +257,9 @@ fn role_can_be_assumed_only_by_trusted_principals() {
         ("100000000000:root", bob, None, false),
         ("100000000001:root", account, None, false),
     ] {
-        let trust = Policy::for_role_trust(&trust(trusted_principal)).expect("valid");
+        let trust_policy = Policy::for_role_trust(&trust_document(trusted_principal)).expect("valid");
         assert_eq!(
-            can_assume(caller_text, identity_policy, Some(&trust)),
+            can_assume(caller_text, identity_policy, Some(&trust_policy)),
             expected,
             "{caller_text} {trusted_principal}"
         );
@@ -279,7 +286,7 @@ fn role_can_be_assumed_only_by_trusted_principals() {
 }
 
 /// Whether the caller may assume a role of the account 100000000000.
-fn can_assume(caller_text: &str, identity_policy: Option<&Policy>, trust: Option<&Policy>) -> bool {
+fn can_assume(caller_text: &str, identity_policy: Option<&Policy>, trust_policy: Option<&Policy>) -> bool {
     let owner = "100000000000".parse().expect("an account");
     let resource = "arn:aws:iam::100000000000:role/r";
     let request = AccessRequest {
@@ -290,5 +297,5 @@ fn can_assume(caller_text: &str, identity_policy: Option<&Policy>, trust: Option
         condition_values: &NoConditionValues,
     };
     let identity_policies: Vec<&Policy> = identity_policy.into_iter().collect();
-    may_assume_role(&request, Policies { identity: &identity_policies, session: None, resource: trust })
+    may_assume_role(&request, Policies { identity: &identity_policies, session: None, resource: trust_policy })
 }

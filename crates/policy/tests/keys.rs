@@ -3,8 +3,8 @@
 use bulkhead_model::AccountId;
 use bulkhead_policy::{AccessRequest, Caller, Identity, NoConditionValues, Policies, Policy, decide_for_kms_key};
 
-const OWNER: u64 = AccountId::FIRST;
-const KEY: &str = "arn:aws:kms:us-east-1:100000000000:key/a";
+const OWNER_ACCOUNT: u64 = AccountId::FIRST;
+const KEY_ARN: &str = "arn:aws:kms:us-east-1:100000000000:key/a";
 
 fn account(id: u64) -> AccountId {
     AccountId::new(id).expect("in range")
@@ -25,18 +25,18 @@ fn statement(effect: &str, principal: &str) -> String {
 
 /// Returns whether `caller` may decrypt under a key policy made of `statements`. `identity_effect` is the effect of the
 /// caller's identity policy, if it has one.
-fn allows(statements: &[String], caller: &Caller, identity_effect: Option<&str>) -> bool {
+fn may_decrypt(statements: &[String], caller: &Caller, identity_effect: Option<&str>) -> bool {
     let key_policy = Policy::for_kms_key(&format!(r#"{{"Statement":[{}]}}"#, statements.join(","))).expect("valid");
     let identity_policy = identity_effect.map(|effect| {
-        let text = format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"kms:Decrypt","Resource":"{KEY}"}}}}"#);
+        let text = format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"kms:Decrypt","Resource":"{KEY_ARN}"}}}}"#);
         Policy::for_identity(&text).expect("valid")
     });
 
     let request = AccessRequest {
         caller,
         action: "kms:Decrypt",
-        resource: KEY,
-        resource_owner: account(OWNER),
+        resource: KEY_ARN,
+        resource_owner: account(OWNER_ACCOUNT),
         condition_values: &NoConditionValues,
     };
     decide_for_kms_key(
@@ -48,36 +48,36 @@ fn allows(statements: &[String], caller: &Caller, identity_effect: Option<&str>)
 
 #[test]
 fn key_policy_must_allow_use_of_the_key() {
-    let root = Caller::Authenticated(Identity::Root(account(OWNER)));
-    let bob = user(OWNER);
-    let foreign_user = user(OWNER + 1);
+    let root = Caller::Authenticated(Identity::Root(account(OWNER_ACCOUNT)));
+    let bob = user(OWNER_ACCOUNT);
+    let other_account_user = user(OWNER_ACCOUNT + 1);
     let owner_principal = "100000000000";
-    let foreign_principal = "100000000001";
+    let other_account_principal = "100000000001";
     let user_principal = "arn:aws:iam::100000000000:user/bob";
 
     for (principal, caller, identity_effect, expected) in [
         (owner_principal, &root, None, true),
         (owner_principal, &bob, None, false),
         (owner_principal, &bob, Some("Allow"), true),
-        (owner_principal, &foreign_user, Some("Allow"), false),
+        (owner_principal, &other_account_user, Some("Allow"), false),
         (user_principal, &bob, None, true),
         (user_principal, &bob, Some("Deny"), false),
         (user_principal, &root, None, false),
-        (foreign_principal, &root, None, false),
-        (foreign_principal, &bob, Some("Allow"), false),
-        (foreign_principal, &foreign_user, Some("Allow"), true),
-        (foreign_principal, &foreign_user, None, false),
-        ("arn:aws:iam::100000000001:user/bob", &foreign_user, None, false),
+        (other_account_principal, &root, None, false),
+        (other_account_principal, &bob, Some("Allow"), false),
+        (other_account_principal, &other_account_user, Some("Allow"), true),
+        (other_account_principal, &other_account_user, None, false),
+        ("arn:aws:iam::100000000001:user/bob", &other_account_user, None, false),
     ] {
         let statements = [statement("Allow", principal)];
         assert_eq!(
-            allows(&statements, caller, identity_effect),
+            may_decrypt(&statements, caller, identity_effect),
             expected,
             "{principal} {caller:?} {identity_effect:?}"
         );
 
         assert!(
-            !allows(&[statement("Allow", principal), statement("Deny", "*")], caller, identity_effect),
+            !may_decrypt(&[statement("Allow", principal), statement("Deny", "*")], caller, identity_effect),
             "an explicit Deny overrides an Allow"
         );
     }
@@ -92,7 +92,7 @@ fn key_policy_accepts_only_kms_actions_and_resources() {
     };
 
     for action in ["*", "kms:ReEncrypt*", "kms:CreateGrant", "KMS:generatedatakey*"] {
-        assert!(parse(action, "*").is_ok() && parse(action, KEY).is_ok(), "{action}");
+        assert!(parse(action, "*").is_ok() && parse(action, KEY_ARN).is_ok(), "{action}");
     }
 
     for (action, resource, expected_text) in [

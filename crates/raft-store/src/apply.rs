@@ -6,11 +6,11 @@
 
 use crate::{
     digests,
-    limits::{APPLY_BYTES_MAX, APPLY_ENTRIES_MAX, APPLY_INLINE_BYTES_MAX, APPLY_INLINE_ENTRIES_MAX},
+    limits::{APPLY_BATCH_BYTES_MAX, APPLY_BATCH_ENTRIES_MAX, APPLY_INLINE_BYTES_MAX, APPLY_INLINE_ENTRIES_MAX},
     log::payload_bytes,
     machine::{StateMachine, StoreError},
     snapshot::{Checkpoints, StoredCheckpoint},
-    store::{Overlay, StallPolicy, Store},
+    store::{Overlay, Store, WriteStallPolicy},
     types::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
     version::{self, RaiseFormatVersion},
 };
@@ -31,7 +31,7 @@ pub(crate) struct StateMachineAdapter {
     pub tasks: Tasks,
 }
 
-/// Takes one checkpoint.
+/// Creates one checkpoint, which openraft calls a snapshot.
 pub(crate) struct CheckpointBuilder {
     store: Arc<Store>,
     checkpoints: Arc<Checkpoints>,
@@ -47,7 +47,7 @@ impl StateMachineAdapter {
         // Simulations never apply inline, so that every write runs as a blocking task and takes simulated time.
         if is_small && self.tasks.simulated_disk_delay().is_none() {
             let maybe_outcomes =
-                apply_batch(&self.store, &*self.machine, &batch, StallPolicy::Reject).map_err(io::Error::other)?;
+                apply_batch(&self.store, &*self.machine, &batch, WriteStallPolicy::Reject).map_err(io::Error::other)?;
             if let Some(outcomes) = maybe_outcomes {
                 return Ok(outcomes);
             }
@@ -56,7 +56,7 @@ impl StateMachineAdapter {
         let store = Arc::clone(&self.store);
         let machine = Arc::clone(&self.machine);
         let maybe_outcomes =
-            run_blocking(&self.tasks, move || apply_batch(&store, &*machine, &batch, StallPolicy::Wait)).await?;
+            run_blocking(&self.tasks, move || apply_batch(&store, &*machine, &batch, WriteStallPolicy::Wait)).await?;
         maybe_outcomes.ok_or_else(|| io::Error::other("the state store refused a write that may wait"))
     }
 }
@@ -113,7 +113,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         run_blocking(&self.tasks, move || {
             version::check_readable(checkpoint.applied_state().format_version, newest_format)?;
             let database = store.install_checkpoint(&checkpoint.database_dir(), last_log_id.as_ref())?;
-            checkpoints.take(&database, store.families()).map(drop)
+            checkpoints.create(&database, store.families()).map(drop)
         })
         .await
     }
@@ -132,7 +132,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         let store = Arc::clone(&self.store);
         let checkpoints = Arc::clone(&self.checkpoints);
         let take_checkpoint = move || {
-            let checkpoint = checkpoints.take(&store.database(), store.families())?;
+            let checkpoint = checkpoints.create(&store.database(), store.families())?;
             // Once this function returns, the log may be purged up to this entry. Syncing the state now means that log
             // writes do not have to wait for that sync during the purge.
             checkpoint.applied_state().last_log_id.as_ref().map_or(Ok(()), |last| store.make_durable(last))?;
@@ -157,7 +157,7 @@ where
     let mut batch = Vec::new();
     let mut responders = Vec::new();
     let mut bytes = 0;
-    while batch.len() < APPLY_ENTRIES_MAX && bytes < APPLY_BYTES_MAX {
+    while batch.len() < APPLY_BATCH_ENTRIES_MAX && bytes < APPLY_BATCH_BYTES_MAX {
         let Some(item) = entries.next().await else { break };
         let (entry, responder) = item?;
         bytes += payload_bytes(&entry.payload);
@@ -174,14 +174,14 @@ pub(crate) fn apply_batch(
     store: &Store,
     machine: &dyn StateMachine,
     entries: &[Entry],
-    stall_policy: StallPolicy,
+    stall_policy: WriteStallPolicy,
 ) -> Result<Option<Vec<Outcome>>, StoreError> {
     let database = &*store.database();
     let mut overlay = Overlay::new(database);
     let mut outcomes = Vec::with_capacity(entries.len());
     let mut last_log_id = None;
     let mut membership = None;
-    let mut version = None;
+    let mut raised_format_version = None;
     let mut entry_digests = vec![0; entries.len()];
 
     for (entry, digest) in entries.iter().zip(&mut entry_digests) {
@@ -198,17 +198,20 @@ pub(crate) fn apply_batch(
                     None => database.applied_state()?.membership,
                 };
 
-                let new_version = raise_command.resulting_version(
+                let new_format_version = raise_command.resulting_version(
                     store.format_version(),
                     current_membership.membership().nodes().map(|(id, _)| *id),
                 );
-                version::check_readable(new_version, machine.newest_format())?;
-                version = Some(new_version.max(version.unwrap_or_default()));
+                version::check_readable(new_format_version, machine.newest_format())?;
+                raised_format_version = Some(new_format_version.max(raised_format_version.unwrap_or_default()));
                 Outcome::default()
             }
             EntryPayload::Normal(command) => {
-                let apply_output =
-                    machine.apply_at_version(version.unwrap_or(store.format_version()), &overlay, &command.0)?;
+                let apply_output = machine.apply_at_version(
+                    raised_format_version.unwrap_or(store.format_version()),
+                    &overlay,
+                    &command.0,
+                )?;
                 *digest = digests::entry_digest(&apply_output.mutations);
                 overlay.add(apply_output.mutations);
                 Outcome(apply_output.outcome)
@@ -222,7 +225,7 @@ pub(crate) fn apply_batch(
         database.delete_range(&mut write_batch, *family, keys)?;
     }
 
-    for (family, key, value) in overlay.rows() {
+    for (family, key, value) in overlay.changed_rows() {
         match value {
             Some(value) => database.put(&mut write_batch, family, key, value)?,
             None => database.delete(&mut write_batch, family, key)?,
@@ -230,18 +233,18 @@ pub(crate) fn apply_batch(
     }
 
     if let Some(last_log_id) = last_log_id
-        && !database.commit(write_batch, &last_log_id, membership.as_ref(), version, stall_policy)?
+        && !database.commit(write_batch, &last_log_id, membership.as_ref(), raised_format_version, stall_policy)?
     {
         return Ok(None);
     }
 
-    if let Some(version) = version {
-        store.record_version(version);
+    if let Some(raised_format_version) = raised_format_version {
+        store.record_format_version(raised_format_version);
     }
 
     for observer in store.observers.read().iter() {
         if overlay.deleted_ranges().is_empty() {
-            observer.on_rows_written(&mut overlay.rows());
+            observer.on_rows_written(&mut overlay.changed_rows());
         } else {
             observer.on_state_replaced();
         }

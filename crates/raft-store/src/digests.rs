@@ -2,18 +2,18 @@
 //! of a block have diverged. The digests are kept only in memory.
 
 use crate::{
-    limits::{DIGEST_ENTRIES, DIGESTS_KEPT},
+    limits::{DIGESTS_KEPT, ENTRIES_PER_DIGEST},
     machine::Mutation,
 };
 use crc_fast::{CrcAlgorithm, Digest};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug, Default)]
-pub(crate) struct Digests {
-    /// The last index of each complete block, and its digest.
+pub(crate) struct MutationDigests {
+    /// The log index of the last entry of each complete block, and the block's digest.
     complete_blocks: VecDeque<(u64, u64)>,
-    /// The next index of the incomplete block, and its sum so far. `None` if this process has missed one of the block's
-    /// entries.
+    /// The next log index of the incomplete block, and the sum of its entries' digests so far. `None` if this process
+    /// has missed one of the block's entries.
     current_block: Option<(u64, u64)>,
 }
 
@@ -35,18 +35,18 @@ pub(crate) fn entry_digest(mutations: &[Mutation]) -> u64 {
 
     let sum = mutations.iter().map(mutation_digest).fold(0, u64::wrapping_add);
     #[cfg(debug_assertions)]
-    if bulkhead_service::flaw::diverges() {
+    if bulkhead_service::flaw::reports_wrong_digests() {
         return sum.wrapping_add(1);
     }
     sum
 }
 
-impl Digests {
+impl MutationDigests {
     pub fn add(&mut self, index: u64, digest: u64) {
         let previous_sum = self.current_block.filter(|(next, _)| *next == index).map(|(_, sum)| sum);
-        let previous_sum = if index.is_multiple_of(DIGEST_ENTRIES) { Some(0) } else { previous_sum };
+        let previous_sum = if index.is_multiple_of(ENTRIES_PER_DIGEST) { Some(0) } else { previous_sum };
         self.current_block = previous_sum.map(|sum| (index + 1, sum.wrapping_add(digest)));
-        if let Some((_, sum)) = self.current_block.filter(|(next, _)| next.is_multiple_of(DIGEST_ENTRIES)) {
+        if let Some((_, sum)) = self.current_block.filter(|(next, _)| next.is_multiple_of(ENTRIES_PER_DIGEST)) {
             if self.complete_blocks.len() == DIGESTS_KEPT {
                 self.complete_blocks.pop_front();
             }
@@ -66,9 +66,9 @@ mod tests {
 
     #[test]
     fn partial_blocks_are_skipped_and_changed_value_changes_its_block() {
-        let digests_of = |first: u64, altered_index: u64| {
-            let mut digests = Digests::default();
-            for index in first..3 * DIGEST_ENTRIES + 1 {
+        let digests_of = |first_index: u64, altered_index: u64| {
+            let mut digests = MutationDigests::default();
+            for index in first_index..3 * ENTRIES_PER_DIGEST + 1 {
                 let family = StateColumnFamily { index: 0, name: "keys", has_large_values: false };
                 let value = vec![u8::from(index == altered_index)];
                 digests.add(index, entry_digest(&[Mutation::Put { family, key: index.to_be_bytes().into(), value }]));
@@ -76,12 +76,12 @@ mod tests {
             digests.complete_blocks().into_values().collect::<Vec<_>>()
         };
 
-        let reference = digests_of(0, u64::MAX);
+        let baseline = digests_of(0, u64::MAX);
         let restarted = digests_of(1, u64::MAX);
-        let diverged = digests_of(0, DIGEST_ENTRIES);
-        assert_eq!((reference.len(), &restarted[..]), (3, &reference[1..]));
+        let diverged = digests_of(0, ENTRIES_PER_DIGEST);
+        assert_eq!((baseline.len(), &restarted[..]), (3, &baseline[1..]));
         assert_eq!(
-            reference.iter().zip(diverged).map(|(digest, other)| *digest == other).collect::<Vec<_>>(),
+            baseline.iter().zip(diverged).map(|(digest, other)| *digest == other).collect::<Vec<_>>(),
             [true, false, true]
         );
     }

@@ -14,9 +14,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 type BlockDigests = BTreeMap<u64, u64>;
 
-pub(crate) fn comparable_digests(server: &PeerServer) -> BlockDigests {
-    let gate = &server.leader_ops.format_gate;
-    if gate.machine.is_on_trial() { BlockDigests::new() } else { gate.store.digests.lock().complete_blocks() }
+pub(crate) fn digests_unless_build_on_trial(server: &PeerServer) -> BlockDigests {
+    let format_gate = &server.leader_ops.format_gate;
+    if format_gate.machine.is_on_trial() {
+        BlockDigests::new()
+    } else {
+        format_gate.store.digests.lock().complete_blocks()
+    }
 }
 
 /// Periodically compares this node's digests with those of its peers, until the task is cancelled.
@@ -25,7 +29,7 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
     loop {
         server.leader_ops.env.clock.sleep_coarse(DIGEST_COMPARISON_INTERVAL).await;
         let database = server.leader_ops.format_gate.store.database();
-        let own_digests = comparable_digests(&server);
+        let own_digests = digests_unless_build_on_trial(&server);
         if own_digests == last_compared {
             continue;
         }
@@ -34,23 +38,18 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
         let mut calls = Vec::new();
         for (&id, peer) in membership.membership().nodes() {
             if id != server.node_id {
-                calls.push(peers.send_and_decode::<(), BlockDigests>(
-                    id,
-                    peer,
-                    path::DIGESTS,
-                    &(),
-                    STATE_HEALTH_TIMEOUT,
-                ));
+                calls.push(peers.send_message::<(), BlockDigests>(id, peer, path::DIGESTS, &(), STATE_HEALTH_TIMEOUT));
             }
         }
 
         // Treat a node that does not respond as having no digests.
         let peer_digests: Vec<_> = join_all(calls).await.into_iter().map(Result::unwrap_or_default).collect();
 
-        if let Some((block, damage_record)) =
-            contradicted_block(&own_digests, &peer_digests).zip(database.damage_record())
+        if let Some((block, damage_marker)) =
+            first_outvoted_block(&own_digests, &peer_digests).zip(database.damage_marker())
         {
-            damage_record.set(&format!("the entries up to {block} had a different result on most other nodes"));
+            damage_marker
+                .mark_damaged(&format!("the entries up to {block} had a different result on most other nodes"));
         }
         if peer_digests.iter().all(|other| other.keys().next_back() >= own_digests.keys().next_back()) {
             last_compared = own_digests;
@@ -59,15 +58,15 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
 }
 
 /// Returns the first block for which a majority of all nodes agree on a digest that differs from this node's.
-fn contradicted_block(own_digests: &BlockDigests, peer_digests: &[BlockDigests]) -> Option<u64> {
-    let is_contradicted = |block: &u64| {
+fn first_outvoted_block(own_digests: &BlockDigests, peer_digests: &[BlockDigests]) -> Option<u64> {
+    let is_outvoted = |block: &u64| {
         let differing =
             peer_digests.iter().filter_map(|other| other.get(block)).filter(|digest| **digest != own_digests[block]);
         differing
             .clone()
             .any(|digest| 2 * differing.clone().filter(|other| *other == digest).count() > peer_digests.len() + 1)
     };
-    own_digests.keys().copied().find(is_contradicted)
+    own_digests.keys().copied().find(is_outvoted)
 }
 
 #[cfg(test)]
@@ -75,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_agreeing_majority_contradicts_a_node() {
+    fn only_an_agreeing_majority_outvotes_a_node() {
         let blocks = |digest: Option<u64>| BlockDigests::from_iter(digest.map(|digest| (31, digest)));
         for (peer_digests, expected) in [
             ([Some(2), Some(2)], Some(31)),
@@ -83,7 +82,7 @@ mod tests {
             ([Some(2), Some(3)], None),
             ([Some(2), None], None),
         ] {
-            assert_eq!(contradicted_block(&blocks(Some(1)), &peer_digests.map(blocks)), expected, "{peer_digests:?}");
+            assert_eq!(first_outvoted_block(&blocks(Some(1)), &peer_digests.map(blocks)), expected, "{peer_digests:?}");
         }
     }
 }

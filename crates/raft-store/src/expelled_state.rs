@@ -21,7 +21,7 @@ use std::sync::Arc;
 impl Replica {
     /// Whether this node knows that a recovery has expelled it.
     pub fn is_expelled(&self) -> bool {
-        self.inner.peers.expulsions.contains_self()
+        self.inner.peers.expelled_nodes.contains_self()
     }
 
     /// Returns the state that results from applying this node's whole log, including entries that may not have been
@@ -29,12 +29,12 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if this node is not expelled, or if its state or log cannot be read.
-    pub fn expelled_state(&self) -> BoxFuture<'_, Result<SharedState, ReadError>> {
+    pub fn state_with_whole_log_applied(&self) -> BoxFuture<'_, Result<SharedState, ReadError>> {
         Box::pin(async move {
             if !self.is_expelled() {
                 return Err(read_error("this node has not been expelled"));
             }
-            if let Some(damage) = self.damage() {
+            if let Some(damage) = self.damage_reason() {
                 return Err(read_error(format!("this node's index is damaged: {damage}")));
             }
 
@@ -55,7 +55,8 @@ impl Replica {
 
             let entries = self.entries_from(position_after(applied.last_log_id.as_ref())).await?;
             let machine = Arc::clone(&self.inner.format_gate.machine);
-            let build = move || OwnedOverlay::build(view, |overlay| apply(overlay, &*machine, &applied, &entries));
+            let build =
+                move || OwnedOverlay::build(view, |overlay| apply_to_overlay(overlay, &*machine, &applied, &entries));
             let state: SharedState =
                 Arc::new(tasks.run_blocking_work(build).await.map_err(read_error)?.map_err(read_error)?);
             Ok(state)
@@ -77,24 +78,25 @@ impl Replica {
     }
 }
 
-fn apply(
+fn apply_to_overlay(
     overlay: &mut Overlay<'_>,
     machine: &dyn StateMachine,
     applied: &AppliedState,
     entries: &[Entry],
 ) -> Result<(), StoreError> {
-    let mut version = applied.format_version;
+    let mut format_version = applied.format_version;
     let mut membership = applied.membership.membership();
     for entry in entries {
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(new) => membership = new,
             EntryPayload::Normal(command) if let Some(raise_command) = RaiseFormatVersion::decode(&command.0)? => {
-                version = version.max(raise_command.resulting_version(version, membership.nodes().map(|(id, _)| *id)));
-                version::check_readable(version, machine.newest_format())?;
+                format_version = format_version
+                    .max(raise_command.resulting_version(format_version, membership.nodes().map(|(id, _)| *id)));
+                version::check_readable(format_version, machine.newest_format())?;
             }
             EntryPayload::Normal(command) => {
-                let mutations = machine.apply_at_version(version, &*overlay, &command.0)?.mutations;
+                let mutations = machine.apply_at_version(format_version, &*overlay, &command.0)?.mutations;
                 overlay.add(mutations);
             }
         }

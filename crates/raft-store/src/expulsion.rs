@@ -12,18 +12,18 @@ use std::{
 };
 
 /// The file that lists the ids of the expelled nodes, one per line.
-const FILE: &str = "EXPELLED";
+const EXPELLED_FILE: &str = "EXPELLED";
 
 #[derive(Debug, Default)]
-pub(crate) struct Expulsions {
+pub(crate) struct ExpelledNodes {
     pub own_id: u64,
     path: PathBuf,
     nodes: RwLock<BTreeSet<u64>>,
 }
 
-impl Expulsions {
+impl ExpelledNodes {
     pub fn load(dir: &Path, own_id: u64) -> io::Result<Self> {
-        let path = dir.join(FILE);
+        let path = dir.join(EXPELLED_FILE);
         let text = match fs::read_to_string(&path) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 String::new()
@@ -48,7 +48,7 @@ impl Expulsions {
         let mut nodes = self.nodes.write();
         change(&mut nodes);
         let lines: Vec<_> = nodes.iter().map(|node| format!("{node}\n")).collect();
-        files::replace(&self.path, lines.concat().as_bytes())
+        files::replace_atomically(&self.path, lines.concat().as_bytes())
     }
 
     pub fn contains(&self, node: u64) -> bool {
@@ -61,7 +61,7 @@ impl Expulsions {
 
     /// Returns whether the calling node is expelled. `caller` is `None` for older builds, which do not send their id.
     /// They cannot be members of a recovered group, so they count as expelled once any node has been expelled.
-    pub fn contains_caller(&self, caller: Option<u64>) -> bool {
+    pub fn is_caller_expelled(&self, caller: Option<u64>) -> bool {
         caller.map_or_else(|| !self.nodes.read().is_empty(), |caller| self.contains(caller))
     }
 }

@@ -1,7 +1,7 @@
 //! Fuzz targets: log records, checkpoint headers, and messages between nodes.
 
 use crate::{
-    log::record::{LogKey, LogPayload, LogVote},
+    log::record::{LogPayload, StoredLogId, StoredVote},
     network::{
         ProposeResponse,
         messages::{AppendResponse, WireVoteRequest},
@@ -17,13 +17,16 @@ use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderReque
 use raft_log::codeq::{Decode, Encode};
 use serde::{Serialize, de::DeserializeOwned};
 
-pub const TARGETS: [Target; 3] =
-    [("checkpoint_heads", checkpoint_headers), ("log_records", log_records), ("node_messages", node_messages)];
+pub const TARGETS: [Target; 3] = [
+    ("checkpoint_heads", fuzz_checkpoint_header),
+    ("log_records", fuzz_log_records),
+    ("node_messages", fuzz_node_messages),
+];
 
 /// Decodes the input as each kind of log record.
-fn log_records(input: &[u8]) {
-    check_record::<LogKey>(input);
-    check_record::<LogVote>(input);
+fn fuzz_log_records(input: &[u8]) {
+    check_record::<StoredLogId>(input);
+    check_record::<StoredVote>(input);
     check_record::<LogPayload>(input);
     if let Ok(Some(raise_command)) = RaiseFormatVersion::decode(input) {
         assert_eq!(RaiseFormatVersion::decode(&raise_command.encode()).ok(), Some(Some(raise_command)));
@@ -45,7 +48,7 @@ fn check_record<T: Encode + Decode>(input: &[u8]) {
 }
 
 /// Parses the input as a length prefix followed by a checkpoint header.
-fn checkpoint_headers(input: &[u8]) {
+fn fuzz_checkpoint_header(input: &[u8]) {
     let Some((prefix, header)) = input.split_first_chunk::<PREFIX_BYTES>() else { return };
     let _ = CheckpointHeader::len_from_prefix(*prefix);
     if let Ok(header) = CheckpointHeader::decode(header) {
@@ -55,7 +58,7 @@ fn checkpoint_headers(input: &[u8]) {
 }
 
 /// Decodes the input as each kind of message between nodes.
-fn node_messages(input: &[u8]) {
+fn fuzz_node_messages(input: &[u8]) {
     check_message::<AppendEntriesRequest<TypeConfig>>(input);
     check_message::<AppendResponse>(input);
     check_message::<WireVoteRequest>(input);
@@ -78,6 +81,6 @@ fn check_message<T: Serialize + DeserializeOwned>(input: &[u8]) {
 mod tests {
     #[test]
     fn fuzz_corpus_does_not_crash_parsers() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

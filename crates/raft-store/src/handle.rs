@@ -9,17 +9,17 @@ use crate::{
     },
     machine::{StateMachine, StateObserver},
     medium::{Backend, StorageMedium},
-    membership::{MembershipChange, MembershipError, leader_candidates},
+    membership::{MembershipError, MembershipManager, leader_candidates},
     memory::MemoryDisk,
+    monitor::status_from_metrics,
     network,
     open::{self, ReplicaInner, SharedInner},
     propose::{Leader, current_leader},
     quorum::NO_QUORUM_MESSAGE,
-    reports::{PeerStatusExchange, Reporter},
+    reports::{PeerStatusExchange, StatusReporter},
     resources::ResourceLimits,
     slots::Slot,
     store::View,
-    watch::status_from_metrics,
 };
 use bulkhead_model::{Az, NodeId, Timestamp, api::cell::Member};
 use bulkhead_service::{Env, auth::Token, client::Client, tls::TransportSecurity};
@@ -49,8 +49,8 @@ pub struct ReplicaConfig {
     pub checkpoint_log_bytes: u64,
     /// The token that peers must present, and that this node presents to them. `None` admits every caller.
     pub peer_token: Option<Token>,
-    /// How this node connects to its peers: in plaintext or with TLS. [`Replica::peer_api`] must be served the same
-    /// way.
+    /// How this node connects to its peers: in plaintext or with TLS. The server for [`Replica::peer_api`] must use the
+    /// same setting.
     pub transport_security: TransportSecurity,
 }
 
@@ -102,14 +102,14 @@ pub struct RaftStatus {
     pub is_ready: bool,
     /// This node has lost its data or was expelled by a recovery. It does not participate in the group and must be
     /// replaced.
-    pub is_wiped: bool,
+    pub must_be_replaced: bool,
     /// Why consensus has stopped on this node, for example a disk error.
-    pub failed: Option<String>,
+    pub fatal_error: Option<String>,
 }
 
 /// The error message of a node that must be replaced. It is returned immediately, because waiting for a leader would
 /// not help.
-const WIPED_MESSAGE: &str = "this node has lost its data";
+const DATA_LOST_MESSAGE: &str = "this node has lost its data";
 
 /// One member of a group.
 #[derive(Clone)]
@@ -147,7 +147,7 @@ impl Replica {
         Self::open_with_backend(Backend { medium: StorageMedium::Memory(disk.clone()), client }, config, machine, env)
     }
 
-    /// The future is boxed, so that the crates that poll it do not compile all of consensus again.
+    /// The future is boxed, so that the crates that poll it do not compile all of the Raft code again.
     fn open_with_backend(
         backend: Backend,
         config: ReplicaConfig,
@@ -157,7 +157,7 @@ impl Replica {
         async move { Ok(Self { inner: SharedInner::new(open::open(config, machine, env, backend).await?) }) }.boxed()
     }
 
-    /// The API for peers, to be served on `config.peer`. All routes are below `/raft/`.
+    /// The API for peers, to be served on `config.peer_address`. All routes are below `/raft/`.
     pub fn peer_api(&self) -> axum::Router {
         network::router(Arc::clone(&self.inner.server), self.inner.token.clone())
     }
@@ -181,7 +181,7 @@ impl Replica {
         members: &'a [Member],
         voter_count: usize,
     ) -> BoxFuture<'a, Result<(), FormGroupError>> {
-        Box::pin(async move { self.membership().form(members, voter_count).await })
+        Box::pin(async move { self.membership_change().form_group(members, voter_count).await })
     }
 
     /// Returns whether this node has ever been a member of a group.
@@ -189,7 +189,7 @@ impl Replica {
     /// # Errors
     /// Fails if consensus has stopped.
     pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormGroupError>> {
-        Box::pin(async move { Ok(!self.membership().current_members().await?.members.is_empty()) })
+        Box::pin(async move { Ok(!self.membership_change().current_nodes().await?.members.is_empty()) })
     }
 
     /// Proposes `command`, through the leader if this node is not the leader, and returns the state machine's outcome.
@@ -203,20 +203,20 @@ impl Replica {
     pub fn propose(&self, command: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Bytes, ProposeError>> {
         Box::pin(async move {
             metrics::counter!("bulkhead_replica_proposals_total").increment(1);
-            if self.inner.server.is_wiped() {
-                return Err(ProposeError::NotExecuted(WIPED_MESSAGE.into()));
+            if self.inner.server.must_be_replaced() {
+                return Err(ProposeError::NotExecuted(DATA_LOST_MESSAGE.into()));
             }
 
-            let gate = &self.inner.format_gate;
-            let allows_large = gate.machine.allows_large_commands(gate.machine.format_of(&command));
+            let format_gate = &self.inner.format_gate;
+            let allows_large = format_gate.machine.allows_large_commands(format_gate.machine.format_of(&command));
             let max_bytes = if allows_large { RAFT_ENTRY_BYTES_MAX } else { LEGACY_ENTRY_BYTES_MAX };
             if command.len() > max_bytes {
                 return Err(ProposeError::TooLarge { bytes: command.len(), max: max_bytes });
             }
-            if let Some(reason) = gate.rejection_reason(&command) {
+            if let Some(reason) = format_gate.rejection_reason(&command) {
                 return Err(ProposeError::NotExecuted(reason));
             }
-            self.inner.proposals.propose(command, deadline).await
+            self.inner.proposer.propose(command, deadline).await
         })
     }
 
@@ -230,16 +230,16 @@ impl Replica {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                view = self.confirmed_view(deadline) => view,
-                () = self.inner.proposals.quorum.wait_until_lost() => Err(ReadError(NO_QUORUM_MESSAGE.into())),
+                view = self.wait_for_linearizable_view(deadline) => view,
+                () = self.inner.proposer.quorum_tracker.wait_until_lost() => Err(ReadError(NO_QUORUM_MESSAGE.into())),
             }
         })
     }
 
-    async fn confirmed_view(&self, deadline: Instant) -> Result<View, ReadError> {
-        let position = loop {
-            if self.inner.server.is_wiped() {
-                return Err(ReadError(WIPED_MESSAGE.into()));
+    async fn wait_for_linearizable_view(&self, deadline: Instant) -> Result<View, ReadError> {
+        let required_entry_count = loop {
+            if self.inner.server.must_be_replaced() {
+                return Err(ReadError(DATA_LOST_MESSAGE.into()));
             }
 
             match self.inner.read_queue.read_index(deadline).await {
@@ -247,28 +247,28 @@ impl Replica {
                 Err(reason) if self.inner.env.clock.now() + LEADER_RETRY_DELAY >= deadline => {
                     return Err(ReadError(reason));
                 }
-                Err(_) => self.inner.proposals.wait_for_leader_change(deadline).await,
+                Err(_) => self.inner.proposer.wait_for_leader_change(deadline).await,
             }
         };
 
-        let mut applied = self.inner.store.watch_applied();
-        let wait = applied.wait_for(|applied| *applied >= position);
+        let mut applied = self.inner.store.watch_applied_position();
+        let wait = applied.wait_for(|applied| *applied >= required_entry_count);
         match time::timeout_at(deadline, wait).await.map(|wait| wait.map(drop)) {
             Ok(Ok(())) => Ok(self.local_view()),
             Ok(Err(_)) => Err(ReadError("this node is stopping".into())),
-            Err(_) => Err(ReadError(format!("entry {position} is not applied here yet"))),
+            Err(_) => Err(ReadError(format!("entry {required_entry_count} is not applied here yet"))),
         }
     }
 
     /// Returns whether the quorum is lost: no majority of the voters responds, so reads and proposals fail, even if
     /// [`Replica::status`] reports a leader.
     pub fn is_quorum_lost(&self) -> bool {
-        self.inner.proposals.quorum.is_lost()
+        self.inner.proposer.quorum_tracker.is_lost()
     }
 
     /// Resolves when the quorum is lost, so that work that needs other nodes can stop waiting for them.
-    pub async fn quorum_lost(&self) {
-        self.inner.proposals.quorum.wait_until_lost().await;
+    pub async fn wait_until_quorum_lost(&self) {
+        self.inner.proposer.quorum_tracker.wait_until_lost().await;
     }
 
     /// Reports every later change of this node's state to `observer`.
@@ -289,7 +289,8 @@ impl Replica {
         self.inner.store.database().wal_bytes()
     }
 
-    /// Empties the state store's write-ahead log by flushing the memtables. Blocks until no compaction is due.
+    /// Empties the state store's write-ahead log by flushing the memtables. Blocks until all pending compactions have
+    /// finished.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -301,12 +302,12 @@ impl Replica {
     pub fn status(&self) -> RaftStatus {
         let is_ready = self.inner.status.borrow().is_ready;
         let raft_metrics = self.inner.raft.metrics().borrow_watched().clone();
-        status_from_metrics(&raft_metrics, is_ready, self.inner.server.is_wiped())
+        status_from_metrics(&raft_metrics, is_ready, self.inner.server.must_be_replaced())
     }
 
-    /// Subscribes to the log position that local views include.
+    /// Subscribes to the number of log entries that this node has applied.
     pub fn watch_applied(&self) -> watch::Receiver<u64> {
-        self.inner.store.watch_applied()
+        self.inner.store.watch_applied_position()
     }
 
     /// Subscribes to the status.
@@ -318,16 +319,17 @@ impl Replica {
     /// process must then exit and restart from the data on stable storage.
     pub async fn wait_for_fatal_error(&self) -> String {
         let mut status = self.watch_status();
-        let failure = async move { status.wait_for(|status| status.failed.is_some()).await.ok()?.failed.clone() };
+        let failure =
+            async move { status.wait_for(|status| status.fatal_error.is_some()).await.ok()?.fatal_error.clone() };
         // The caller is usually the main thread. Waiting in a task avoids waking that thread for every status change.
-        let result = self.inner.restart.run_until_cancelled(self.inner.env.tasks.run_in_task(failure)).await;
+        let result = self.inner.restart_token.run_until_cancelled(self.inner.env.tasks.run_in_task(failure)).await;
         let Some(result) = result else { return "the index is damaged, and will be rebuilt at the next start".into() };
         result.ok().flatten().unwrap_or_else(|| "this node is stopping".into())
     }
 
     /// Describes the damage that was found in this node's state, if any. It is reported until the state is rebuilt.
-    pub fn damage(&self) -> Option<String> {
-        self.inner.store.damage()
+    pub fn damage_reason(&self) -> Option<String> {
+        self.inner.store.damage_reason()
     }
 
     /// Waits until this node is ready to serve. Returns whether it was ready by `deadline`.
@@ -367,7 +369,7 @@ impl Replica {
     }
 
     /// Returns the number of syncs of the log since it was opened. Concurrent proposals share a sync.
-    pub fn log_syncs(&self) -> u64 {
+    pub fn log_sync_count(&self) -> u64 {
         self.inner.log.sync_count()
     }
 
@@ -378,7 +380,7 @@ impl Replica {
     /// Fails if this node is not the leader, another change is in progress, or the new node does not respond or cannot
     /// read the group's format.
     pub fn add_learner<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership().add_learner(member).await })
+        Box::pin(async move { self.membership_change().add_learner(member).await })
     }
 
     /// Makes exactly these nodes the members; each must be in the group already, and all others leave it. In a group
@@ -388,8 +390,8 @@ impl Replica {
     /// # Errors
     /// Fails if this node is not the leader, a node is not in the group, a slot would be empty, or another change is in
     /// progress.
-    pub fn set_voters<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership().set_voters(voters).await })
+    pub fn set_members<'a>(&'a self, members: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership_change().set_members(members).await })
     }
 
     /// Transfers leadership to `to`, if this node is the leader. Returns at once; watch the status for the result.
@@ -397,7 +399,7 @@ impl Replica {
     /// # Errors
     /// Fails if consensus has stopped.
     pub fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership().transfer_leader(to).await })
+        Box::pin(async move { self.membership_change().transfer_leader(to).await })
     }
 
     /// If this node is the leader, transfers leadership to a voter that has all committed entries, so that stopping
@@ -438,11 +440,11 @@ impl Replica {
 
     /// Registers a source of data for the status reports that the nodes exchange once a second. Must be called before
     /// [`Replica::peer_api`].
-    pub fn add_peer_status_exchange(&self, part: Arc<dyn PeerStatusExchange>) {
-        self.inner.server.reports.add(part);
+    pub fn add_peer_status_exchange(&self, exchange: Arc<dyn PeerStatusExchange>) {
+        self.inner.server.reports.add_exchange(exchange);
     }
 
-    /// Sends a report to the other members now, and returns when they have responded or timed out.
+    /// Sends a status report to the other members now, and returns when they have responded or timed out.
     pub fn exchange_status_now(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let ReplicaInner { raft, node_id: node, server: peer_server, peers, env, .. } = &*self.inner;
@@ -450,24 +452,24 @@ impl Replica {
             let peers = peers.clone();
             let clock = env.clock.clone();
             let reports = Arc::clone(&peer_server.reports);
-            Reporter { raft, node_id: node.0, peers, reports, clock }.run_round().await;
+            StatusReporter { raft, node_id: node.0, peers, reports, clock }.run_round().await;
         })
     }
 
-    /// Subscribes to the wall clocks of the other members that responded in the last round of reports. The value
-    /// changes with each round.
+    /// Subscribes to the wall-clock times that the other members returned in the last round of status reports. The
+    /// value changes with each round.
     pub fn watch_peer_clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
-        self.inner.server.reports.peer_clocks.subscribe()
+        self.inner.server.reports.peer_clock_times.subscribe()
     }
 
-    fn membership(&self) -> MembershipChange<'_> {
-        let ReplicaInner { raft, node_id: node, server: peer_server, format_gate: gate, peers, env, .. } = &*self.inner;
-        MembershipChange {
+    fn membership_change(&self) -> MembershipManager<'_> {
+        let ReplicaInner { raft, node_id: node, server: peer_server, format_gate, peers, env, .. } = &*self.inner;
+        MembershipManager {
             raft,
-            identity: gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
+            identity: format_gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
             peers,
-            version: gate.store.format_version(),
-            machine: &*gate.machine,
+            format_version: format_gate.store.format_version(),
+            machine: &*format_gate.machine,
             env,
         }
     }

@@ -33,7 +33,8 @@ pub(crate) struct NodeIdentity {
     /// The newest format that the node can read; see [`crate::version`].
     pub newest_format: u8,
     /// The machine's wall clock.
-    pub clock: Timestamp,
+    #[serde(rename = "clock")]
+    pub wall_clock_time: Timestamp,
 }
 
 /// Returns the value of the header that identifies the target node of a call.
@@ -48,7 +49,7 @@ pub(crate) fn target_header_value(node: u64, incarnation: u64) -> String {
 ///
 /// # Errors
 /// Fails if another process holds the lock for [`LOCK_WAIT_MAX`].
-pub(crate) async fn lock(dir: &Path, clock: &Clock) -> Result<File, OpenError> {
+pub(crate) async fn lock_directory(dir: &Path, clock: &Clock) -> Result<File, OpenError> {
     let file = File::open(dir).map_err(|error| OpenError(format!("cannot open {}: {error}", dir.display())))?;
     let deadline = clock.now() + LOCK_WAIT_MAX;
     loop {
@@ -97,7 +98,7 @@ pub(crate) fn load_incarnation(dir: &Path, node: NodeId) -> Result<Option<u64>, 
 /// Fails if the file cannot be written.
 pub(crate) fn create_incarnation(dir: &Path, node: NodeId, rng: &Rng) -> Result<u64, OpenError> {
     let incarnation = rng.u64();
-    files::replace(&dir.join(NODE_FILE), format_node_file(node, incarnation).as_bytes())
+    files::replace_atomically(&dir.join(NODE_FILE), format_node_file(node, incarnation).as_bytes())
         .map_err(open_error("the NODE file"))?;
     Ok(incarnation)
 }
@@ -127,9 +128,9 @@ mod tests {
     async fn lock_is_acquired_once_the_previous_process_releases_it() {
         let dir = TempDir::new().expect("a directory");
         let clock = Clock::system();
-        let first_lock = lock(dir.path(), &clock).await.expect("the directory is not locked");
+        let first_lock = lock_directory(dir.path(), &clock).await.expect("the directory is not locked");
         let release_after = LOCK_WAIT_MAX / 2;
-        let next_lock = lock(dir.path(), &clock);
+        let next_lock = lock_directory(dir.path(), &clock);
         let release = async {
             time::sleep(release_after).await;
             drop(first_lock);
@@ -137,7 +138,7 @@ mod tests {
 
         let (next_lock, ()) = futures::future::join(next_lock, release).await;
         let _lock = next_lock.expect("the lock is free in time");
-        let error = lock(dir.path(), &clock).await.expect_err("the lock is still held").to_string();
+        let error = lock_directory(dir.path(), &clock).await.expect_err("the lock is still held").to_string();
         assert!(error.contains("used by another process"), "{error}");
     }
 
@@ -148,7 +149,7 @@ mod tests {
         let node = NodeId(3);
         assert_eq!(load_incarnation(path, node).ok(), Some(None));
         for subdir in ["log", "state"] {
-            fs::create_dir(path.join(subdir)).expect("made");
+            fs::create_dir(path.join(subdir)).expect("the directory is created");
         }
 
         fs::write(path.join("log/a.wal"), "").expect("written");

@@ -15,8 +15,8 @@ pub mod unreplicated;
 pub const LIBRARY_LOG_FILTER: &str = "openraft=warn,openraft::core::heartbeat=error,raft_log=warn,chunked_wal=warn";
 
 mod apply;
+mod data_directory;
 mod digests;
-mod directory;
 mod divergence;
 mod expelled_state;
 mod expulsion;
@@ -24,7 +24,9 @@ mod expulsion;
 pub mod fuzz;
 mod identity;
 mod log;
+mod log_pins;
 mod medium;
+mod monitor;
 mod network;
 mod open;
 mod propose;
@@ -41,11 +43,9 @@ mod slots;
 mod slow_leader;
 mod snapshot;
 mod store;
-mod transfers;
 mod types;
 mod version;
 mod voters;
-mod watch;
 
 pub use handle::{FormGroupError, OpenError, ProposeError, RaftStatus, ReadError, Replica, ReplicaConfig};
 pub use machine::{

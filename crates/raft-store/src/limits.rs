@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The size in bytes of the largest command that this build stores and receives.
 pub const RAFT_ENTRY_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 /// The largest command that all builds accept. See
-/// [`Machine::allows_large_commands`](crate::Machine::allows_large_commands).
+/// [`StateMachine::allows_large_commands`](crate::StateMachine::allows_large_commands).
 pub const LEGACY_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 /// The maximum number of entries in one append to a follower.
 pub const APPEND_ENTRIES_MAX: u64 = 1024;
@@ -16,9 +16,9 @@ pub const PEER_BODY_BYTES_MAX: usize = APPEND_BYTES_MAX + RAFT_ENTRY_BYTES_MAX +
 /// The largest response body from a peer. A response holds either the result of a command or a few numbers.
 pub const PEER_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of commands applied in one write to the state store.
-pub const APPLY_ENTRIES_MAX: usize = 1024;
-/// While a batch is applied, it caches up to this many of the rows that it reads per column family, if their values do
-/// not exceed the size below.
+pub const APPLY_BATCH_ENTRIES_MAX: usize = 1024;
+/// The maximum number of rows per column family that are cached while a batch is applied, and the largest value that is
+/// cached.
 pub const APPLY_CACHED_ROWS_MAX: usize = 256;
 pub const APPLY_CACHED_VALUE_BYTES_MAX: usize = 1024;
 /// Batches of up to this many commands and bytes are applied on the async runtime. Larger ones go to a blocking thread.
@@ -26,15 +26,15 @@ pub const APPLY_INLINE_ENTRIES_MAX: usize = 16;
 pub const APPLY_INLINE_BYTES_MAX: usize = 128 << 10;
 /// Default number of threads for the state store's flushes and compactions.
 pub const BACKGROUND_THREADS: u32 = 2;
-/// Default rate limit of the state store's flushes and compactions, which leaves disk bandwidth for
-/// requests. Ten times what a cell commits, because compaction writes data about ten times.
+/// Default rate limit of the state store's flushes and compactions, which leaves disk bandwidth for requests. It is ten
+/// times the rate at which a cell commits data, because compaction rewrites data about ten times.
 pub const BACKGROUND_BYTES_PER_SECOND: u64 = 128 << 20;
 /// Refill period of that rate limit. Each refill reaches the device as one burst, and requests wait behind it.
-pub const BACKGROUND_REFILL_PERIOD: Duration = Duration::from_millis(10);
+pub const BACKGROUND_RATE_LIMIT_REFILL_PERIOD: Duration = Duration::from_millis(10);
 /// The maximum bytes of commands applied in one write to the state store.
-pub const APPLY_BYTES_MAX: usize = 8 << 20;
+pub const APPLY_BATCH_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of proposals in flight on one node. Further proposals are rejected as not executed.
-pub const PROPOSALS_MAX: usize = 4096;
+pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4096;
 /// The maximum number of readers queued for the next read-index round. Further readers wait for space in the queue,
 /// until their deadline.
 pub const READ_WAITERS_MAX: usize = 8192;
@@ -55,9 +55,9 @@ pub const METRICS_POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 pub const GAUGE_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// After a leader change, how long a forwarded request still waits for the old leader's response, which may be in
 /// transit.
-pub const OLD_LEADER_GRACE: Duration = Duration::from_millis(50);
-/// How much longer a forwarded proposal waits while the old leader responds to probes. The wait is limited because that
-/// node's disk may be hung.
+pub const OLD_LEADER_IN_FLIGHT_WAIT: Duration = Duration::from_millis(50);
+/// How much longer a forwarded proposal waits while the old leader still responds to latency probes. The wait is
+/// limited because that node's disk may be hung.
 pub const OLD_LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two attempts while no leader is known.
 pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -86,37 +86,37 @@ pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a forwarded proposal that does not specify one.
 pub const DEFAULT_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node that is to become a member may take to report its identity.
-pub const IDENTITY_TIMEOUT: Duration = Duration::from_secs(2);
+pub const NODE_IDENTITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two latency probes of the other voters.
 pub const LATENCY_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of consecutive probes that are skipped while the group is idle and healthy.
-pub const LATENCY_SKIPS_MAX: u32 = 7;
+pub const LATENCY_PROBES_SKIPPED_MAX: u32 = 7;
 /// Timeout of a latency probe.
-pub const LATENCY_TIMEOUT: Duration = Duration::from_millis(600);
+pub const LATENCY_PROBE_TIMEOUT: Duration = Duration::from_millis(600);
 /// The number of consecutive probe rounds that must find a leader slow before it transfers leadership.
-pub const SLOW_LEADER_ROUNDS: u32 = 3;
+pub const SLOW_LEADER_PROBE_ROUNDS: u32 = 3;
 /// Probe rounds in a row without a majority after which the quorum counts as lost.
-pub const QUORUM_LOSS_ROUNDS: u32 = 2;
-/// A leader is slow if its latency is over this many times the median of its peers, and over [`LATENCY_MARGIN`] above
-/// it.
-pub const LATENCY_FACTOR: u64 = 3;
-pub const LATENCY_MARGIN: Duration = Duration::from_millis(20);
+pub const QUORUM_LOSS_PROBE_ROUNDS: u32 = 2;
+/// A leader is slow if its latency is more than this many times the median of its peers, and also exceeds that median
+/// by more than [`SLOW_LEADER_LATENCY_MARGIN`].
+pub const SLOW_LEADER_LATENCY_FACTOR: u64 = 3;
+pub const SLOW_LEADER_LATENCY_MARGIN: Duration = Duration::from_millis(20);
 /// The minimum time between two leadership transfers by slow leaders, because the cause of the slowness may have moved
 /// to the next leader.
 pub const SLOW_LEADER_COOLDOWN: Duration = Duration::from_secs(10);
 /// How long a leader that is about to stop waits for another node to take over.
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two status reports to the other members.
-pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+pub const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two reports while the node has no peers.
-pub const REPORT_INTERVAL_WITHOUT_PEERS: Duration = Duration::from_millis(100);
+pub const STATUS_REPORT_INTERVAL_WITHOUT_PEERS: Duration = Duration::from_millis(100);
 /// The timeout for the response to a report.
-pub const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+pub const STATUS_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Entries younger than this stay in the log even if a checkpoint covers them. A follower that was down for a shorter
 /// time can catch up without a checkpoint.
 pub const LOG_RETENTION: Duration = Duration::from_secs(3_600);
-/// The maximum number of retained entries that a checkpoint covers, regardless of their age. Each takes about 100 bytes
-/// of memory.
+/// The maximum number of entries that stay in the log although a checkpoint already covers them, even if they are
+/// younger than [`LOG_RETENTION`]. Each takes about 100 bytes of memory.
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 500_000;
 /// The default limit on pinned entries. Entries are pinned (not purged from the log) while a node that is catching up
 /// from a checkpoint still needs them.
@@ -126,12 +126,12 @@ pub const LOG_PINNED_SECONDS: u64 = 3_600;
 /// Pinned entries are released when the log's disk has less free space than this, which is before a cell would reject
 /// writes.
 pub const LOG_FREE_BYTES_MIN: u64 = 2 << 30;
-/// Pinned entries are also released when the node has made no progress for this long. Allows for the reboot of a
-/// server.
-pub const TRANSFER_STALL_MAX: Duration = Duration::from_secs(10 * 60);
-/// The maximum bytes of retained entries that a checkpoint covers, regardless of their age, as a multiple of the log
-/// size between two checkpoints.
-pub const LOG_CHECKPOINTS_KEPT: u64 = 4;
+/// Pinned entries are also released when the node that needs them has made no progress for this long. The time is long
+/// enough for a server to reboot.
+pub const LOG_PIN_STALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Limits the size of the entries that stay in the log although a checkpoint already covers them. The limit is this
+/// many times the bytes of log written between two checkpoints.
+pub const LOG_KEPT_CHECKPOINT_INTERVALS_MAX: u64 = 4;
 /// How often the position of the end of the log is sampled. The samples are used to estimate the age of entries.
 pub const LOG_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The log is purged only if at least this many entries can be removed.
@@ -158,36 +158,37 @@ pub const MEMTABLE_BYTES: u64 = 64 << 20;
 pub const METADATA_BLOCK_BYTES: usize = 4 << 10;
 /// The state store may use the process's file descriptor limit divided by this number, but at least [`OPEN_FILES_MIN`]
 /// descriptors.
-pub const OPEN_FILES_DIVISOR: u64 = 8;
+pub const OPEN_FILES_RLIMIT_DIVISOR: u64 = 8;
 pub const OPEN_FILES_MIN: u64 = 512;
 /// The default and the highest limit of open files. An open file needs a few KiB of memory.
 pub const OPEN_FILES_DEFAULT: u64 = 16_384;
 pub const OPEN_FILES_MAX: u64 = 65_536;
 /// The estimated number of objects per file of the state store. Ten million objects of 1 KiB take more than 1,000
 /// files.
-pub const OBJECTS_PER_FILE: u64 = 8_000;
+pub const OBJECTS_PER_STATE_FILE: u64 = 8_000;
 /// The state store starts to write a file back after this many dirty bytes. Its write-ahead log is synced only when a
 /// memtable is full. Without early write-back that sync would write 16 MiB at once, and requests would wait for it.
-pub const UNWRITTEN_BYTES_MAX: u64 = 256 << 10;
+pub const WRITEBACK_THRESHOLD_BYTES: u64 = 256 << 10;
 /// The memtables are flushed when the state store's write-ahead log reaches this multiple of their total size.
-pub const STATE_WAL_MEMTABLES: u64 = 2;
-/// In families with large values, values of at least this size are stored in blob files.
-pub const BLOB_BYTES_MIN: u64 = 1 << 10;
+pub const STATE_WAL_TO_MEMTABLE_RATIO: u64 = 2;
+/// In column families with large values, values of at least this size are stored in RocksDB blob files. These are
+/// unrelated to the blobs that hold object data.
+pub const BLOB_FILE_VALUE_BYTES_MIN: u64 = 1 << 10;
 /// The number of flushed (level 0) files at which the state store compacts them into the sorted levels. Every
 /// compaction rewrites the sorted data, so a higher number costs less, but a lookup may have to search each file.
-pub const LEVEL0_FILES_MAX: i32 = 8;
+pub const LEVEL0_COMPACTION_TRIGGER_FILES: i32 = 8;
 /// The percentages of garbage in blob files at which the state store starts and stops garbage collection.
-pub const BLOB_GARBAGE_PERCENT_MAX: u64 = 30;
-pub const BLOB_GARBAGE_PERCENT_TARGET: u64 = 15;
+pub const BLOB_GC_START_PERCENT: u64 = 30;
+pub const BLOB_GC_STOP_PERCENT: u64 = 15;
 /// During garbage collection, the fraction of blob files, oldest first, from which a compaction copies the live values.
 pub const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
 /// The bytes of a checkpoint that are verified without a pause.
-pub const VERIFY_STEP_BYTES: usize = 4 << 20;
+pub const CHECKPOINT_VERIFY_STEP_BYTES: usize = 4 << 20;
 /// The time from startup to the first scrub of the state, and between two scrubs.
-pub const SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
+pub const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
 pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// After each read, a scrub pauses for this many times the duration of the read.
-pub const SCRUB_IDLE_FACTOR: u32 = 4;
+pub const SCRUB_PAUSE_FACTOR: u32 = 4;
 /// How often a node checks whether its state is damaged, and whether it can restart to rebuild it.
 pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a damaged node waits for the other nodes to report the health of their states.
@@ -198,17 +199,18 @@ pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 pub const DIGEST_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 /// A voter that does not respond to this many consecutive rounds of status reports is demoted, and a learner is
 /// promoted in its place.
-pub const VOTER_ABSENT_ROUNDS: u64 = 60;
+pub const VOTER_MISSED_ROUNDS_MAX: u64 = 60;
 /// The maximum number of files in a checkpoint.
 pub const CHECKPOINT_FILES_MAX: usize = 100_000;
 /// Checkpoint data is read and sent in blocks of this many bytes.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 256 << 10;
-/// The maximum bytes in one call of a resumable transfer. A checkpoint that is no larger is sent in one request.
+/// The maximum bytes in one call of a resumable checkpoint transfer. A checkpoint that is no larger is sent in one
+/// request.
 pub const CHECKPOINT_CALL_BYTES_MAX: u64 = 1 << 20;
 /// Files that a resumable transfer sends concurrently.
 pub const CHECKPOINT_CONCURRENT_FILES: usize = 4;
 /// The maximum number of passes over the files of one checkpoint. Each restart of the receiver requires another pass.
-pub const CHECKPOINT_PASSES_MAX: usize = 16;
+pub const CHECKPOINT_SEND_ATTEMPTS_MAX: usize = 16;
 /// The maximum number of attempts to send and verify one file within a pass.
 pub const CHECKPOINT_FILE_ATTEMPTS_MAX: usize = 4;
 /// The pause before a failed call of a transfer is retried.
@@ -218,12 +220,13 @@ pub const CHECKPOINT_FREE_BYTES_MIN: u64 = 64 << 20;
 /// The largest header of a checkpoint on the wire. It lists the files.
 pub const CHECKPOINT_HEADER_BYTES_MAX: usize = 16 << 20;
 
-const _: () = assert!(APPLY_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
+const _: () = assert!(APPLY_BATCH_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
 const _: () = assert!(
     HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_TIMEOUT_MAX.as_millis(),
     "lost heartbeats must cause no election"
 );
-const _: () = assert!(ELECTION_TIMEOUT_MAX.as_millis() * 2 <= 2_500, "writes resume within 3 s of a leader's death");
+const _: () =
+    assert!(ELECTION_TIMEOUT_MAX.as_millis() * 2 <= 2_500, "writes must resume within 3 s after the leader fails");
 const _: () = assert!(
     QUORUM_LOST_HEARTBEAT_PAUSE.as_millis() >= ELECTION_TIMEOUT_MAX.as_millis() * 2,
     "the pause must be longer than an election"
@@ -233,13 +236,13 @@ const _: () = assert!(
     "the receiver gives up first"
 );
 const _: () = assert!(
-    (QUORUM_LOSS_ROUNDS + 1) as u128 * LATENCY_PROBE_INTERVAL.as_millis()
-        + QUORUM_LOSS_ROUNDS as u128 * LATENCY_TIMEOUT.as_millis()
+    (QUORUM_LOSS_PROBE_ROUNDS + 1) as u128 * LATENCY_PROBE_INTERVAL.as_millis()
+        + QUORUM_LOSS_PROBE_ROUNDS as u128 * LATENCY_PROBE_TIMEOUT.as_millis()
         < 2_000,
     "requests to a group without a majority must fail within two seconds"
 );
 const _: () = assert!(
-    BLOB_GARBAGE_PERCENT_TARGET < BLOB_GARBAGE_PERCENT_MAX,
+    BLOB_GC_STOP_PERCENT < BLOB_GC_START_PERCENT,
     "otherwise garbage collection would constantly start and stop"
 );
 const _: () = assert!(LOG_CACHE_BYTES_MAX >= 2 * LOG_FILE_BYTES_MAX, "the newest file must fit the cache");
@@ -248,6 +251,7 @@ const _: () = assert!(LOG_CACHE_BYTES_MAX >= 2 * LOG_FILE_BYTES_MAX, "the newest
 pub const PAGE_CACHE_DROP_ATTEMPTS: usize = 5;
 
 /// The number of log entries that one digest covers, and the number of digests that a node keeps. Digests are compared
-/// to detect diverged replicas, and even a busy cell keeps enough of them for one comparison.
-pub const DIGEST_ENTRIES: u64 = 32;
+/// to detect diverged replicas. Enough are kept that, even in a busy cell, the nodes still have digests in common when
+/// they compare them.
+pub const ENTRIES_PER_DIGEST: u64 = 32;
 pub const DIGESTS_KEPT: usize = 4_096;

@@ -90,8 +90,8 @@ pub trait StateMachine: Send + Sync + 'static {
         1
     }
 
-    /// Returns whether this build may still be rolled back. An existing group then keeps its format, so that the
-    /// previous build can read everything that is written.
+    /// Returns whether this build may still be rolled back. If so, an existing Raft group does not raise its format
+    /// version, so that the previous build can read everything that is written.
     fn is_on_trial(&self) -> bool {
         false
     }
@@ -113,7 +113,8 @@ pub trait StateMachine: Send + Sync + 'static {
         command.first().copied().unwrap_or_default()
     }
 
-    /// Decides what `command` does to the state in `view`, which includes all earlier commands. Pure.
+    /// Decides what `command` does to the state in `view`, which includes all earlier commands. This must be a pure
+    /// function.
     ///
     /// A rejected command has an outcome too, and no mutations.
     ///

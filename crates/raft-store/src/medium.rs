@@ -28,7 +28,7 @@ pub(crate) struct Backend {
     pub client: Client,
 }
 
-/// The Raft log, on either medium. Clones share it.
+/// The Raft log, stored in files or on a simulated disk. Clones refer to the same log.
 #[derive(Clone)]
 pub(crate) enum Log {
     Files(LogStore),
@@ -48,7 +48,7 @@ impl Log {
     pub fn sync_count(&self) -> u64 {
         match self {
             Self::Files(log) => log.sync_count(),
-            Self::Memory(log) => log.syncs(),
+            Self::Memory(log) => log.sync_count(),
         }
     }
 

@@ -1,12 +1,12 @@
 //! Changes of the Raft group's membership: forming it, adding learners, replacing voters and transferring leadership.
 //!
 //! Every node reports its identity and the formats that it can read before it becomes a member ([`crate::identity`],
-//! [`crate::version`]). A slot is a member's permanent position in the group, which its replacement inherits.
+//! [`crate::format_version`]). A slot is a member's permanent position in the group, which its replacement inherits.
 
 use crate::{
     handle::FormGroupError,
     identity::NodeIdentity,
-    limits::{DEFAULT_PROPOSAL_TIMEOUT, IDENTITY_TIMEOUT, LEADER_RETRY_DELAY},
+    limits::{DEFAULT_PROPOSAL_TIMEOUT, LEADER_RETRY_DELAY, NODE_IDENTITY_TIMEOUT},
     machine::StateMachine,
     network::PeerRpc,
     slots::{self, ReplacementPlan, Slot},
@@ -30,23 +30,24 @@ use tokio::time;
 #[error("the membership was not changed: {0}")]
 pub struct MembershipError(pub String);
 
-/// The nodes of a group, as described in [`Status`](crate::Status).
+/// The nodes of a group, as reported in [`RaftStatus`](crate::RaftStatus). `members` are the nodes that have a slot,
+/// whether or not they vote. `learners` are the nodes that are still joining.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Members {
+pub(crate) struct GroupNodes {
     pub members: Vec<Member>,
     pub learners: Vec<Member>,
     pub voters: Vec<NodeId>,
     pub slots: BTreeMap<NodeId, Slot>,
 }
 
-impl Members {
-    pub fn from_stored(stored: &StoredMembership) -> Self {
-        let group = stored.membership();
+impl GroupNodes {
+    pub fn from_stored(stored_membership: &StoredMembership) -> Self {
+        let membership = stored_membership.membership();
         let slots: BTreeMap<_, _> =
-            slots::assigned_slots(group).into_iter().map(|(id, slot)| (NodeId(id), slot)).collect();
-        let nodes = group.nodes().map(|(id, peer)| to_member(*id, peer));
+            slots::assigned_slots(membership).into_iter().map(|(id, slot)| (NodeId(id), slot)).collect();
+        let nodes = membership.nodes().map(|(id, peer)| to_member(*id, peer));
         let (members, learners) = nodes.partition(|node| slots.contains_key(&node.node));
-        Self { members, learners, voters: group.voter_ids().map(NodeId).collect(), slots }
+        Self { members, learners, voters: membership.voter_ids().map(NodeId).collect(), slots }
     }
 }
 
@@ -55,28 +56,28 @@ impl Members {
 pub(crate) fn leader_candidates(leader_metrics: &RaftMetrics<TypeConfig>) -> Vec<u64> {
     let voters: BTreeSet<u64> = leader_metrics.membership_config.membership().voter_ids().collect();
     let progress = leader_metrics.replication.iter().flatten();
-    let caught_up = progress.filter(|(id, caught_up)| {
-        **id != leader_metrics.id && voters.contains(id) && **caught_up >= leader_metrics.cluster_committed
+    let caught_up = progress.filter(|(id, matched)| {
+        **id != leader_metrics.id && voters.contains(id) && **matched >= leader_metrics.cluster_committed
     });
     caught_up.map(|(id, _)| *id).collect()
 }
 
-/// The context of a membership change.
-pub(crate) struct MembershipChange<'a> {
+/// Performs membership changes on this node.
+pub(crate) struct MembershipManager<'a> {
     pub raft: &'a Raft,
     /// This node's identity.
     pub identity: NodeIdentity,
     pub peers: &'a PeerRpc,
     /// The group's format version.
-    pub version: u8,
+    pub format_version: u8,
     pub machine: &'a dyn StateMachine,
     pub env: &'a Env,
 }
 
-impl MembershipChange<'_> {
+impl MembershipManager<'_> {
     /// Forms the group from new nodes. openraft starts a group with voters only, so the other members are added
     /// afterwards.
-    pub async fn form(&self, members: &[Member], voter_count: usize) -> Result<(), FormGroupError> {
+    pub async fn form_group(&self, members: &[Member], voter_count: usize) -> Result<(), FormGroupError> {
         let desired_members: BTreeMap<NodeId, &Member> = members.iter().map(|member| (member.node, member)).collect();
         let node = NodeId(self.identity.node);
         if desired_members.len() != members.len() {
@@ -87,33 +88,33 @@ impl MembershipChange<'_> {
         }
 
         let voters = slots::initial_voters(members, voter_count);
-        let has_learners =
+        let has_non_voting_members =
             voters.len() < members.len() && slots::has_duplicate_az(members.iter().map(|member| &member.az));
-        let existing_slots = self.current_members().await?.slots;
-        let is_half_formed =
-            has_learners && existing_slots == voters.iter().map(|id| (NodeId(*id), Slot::EvenSpread(*id))).collect();
-        if !existing_slots.is_empty() && !is_half_formed {
+        let existing_slots = self.current_nodes().await?.slots;
+        let only_learners_missing = has_non_voting_members
+            && existing_slots == voters.iter().map(|id| (NodeId(*id), Slot::EvenSpread(*id))).collect();
+        if !existing_slots.is_empty() && !only_learners_missing {
             return self.check_same_members(&desired_members).await;
         }
 
         let identity_results =
             futures::future::join_all(members.iter().map(|member| self.fetch_identity(member))).await;
         let identities = identity_results.into_iter().collect::<Result<Vec<_>, _>>().map_err(FormGroupError)?;
-        let has_slots =
-            has_learners && identities.iter().all(|identity| self.machine.allows_slots(identity.newest_format));
+        let uses_slots = has_non_voting_members
+            && identities.iter().all(|identity| self.machine.allows_slots(identity.newest_format));
 
         let peers = members.iter().zip(identities).map(|(member, identity)| {
             (
                 identity.node,
                 Peer {
-                    slot: has_slots.then_some(Slot::EvenSpread(identity.node)),
+                    slot: uses_slots.then_some(Slot::EvenSpread(identity.node)),
                     ..Peer::from_member(member, identity.incarnation)
                 },
             )
         });
 
-        let (voters, learners): (BTreeMap<_, _>, _) = peers.partition(|(id, _)| !has_slots || voters.contains(id));
-        if !(is_half_formed && has_slots) {
+        let (voters, learners): (BTreeMap<_, _>, _) = peers.partition(|(id, _)| !uses_slots || voters.contains(id));
+        if !(only_learners_missing && uses_slots) {
             match self.raft.initialize(voters).await {
                 Ok(()) => {}
                 Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
@@ -123,11 +124,11 @@ impl MembershipChange<'_> {
             }
         }
 
-        if has_slots { self.add_first_learners(learners).await } else { Ok(()) }
+        if uses_slots { self.add_initial_learners(learners).await } else { Ok(()) }
     }
 
-    /// Waits for the first election, and adds all members without a vote in one log entry.
-    async fn add_first_learners(&self, learners: BTreeMap<u64, Peer>) -> Result<(), FormGroupError> {
+    /// Waits for the first election, and then adds all non-voting members in one log entry.
+    async fn add_initial_learners(&self, learners: BTreeMap<u64, Peer>) -> Result<(), FormGroupError> {
         let add_learners = async {
             while self.raft.metrics().borrow_watched().last_applied.is_none() {
                 time::sleep(LEADER_RETRY_DELAY).await;
@@ -145,7 +146,7 @@ impl MembershipChange<'_> {
     }
 
     async fn check_same_members(&self, desired_members: &BTreeMap<NodeId, &Member>) -> Result<(), FormGroupError> {
-        let existing_members = self.current_members().await?.members;
+        let existing_members = self.current_nodes().await?.members;
         if existing_members.len() == desired_members.len()
             && existing_members.iter().all(|member| desired_members.get(&member.node) == Some(&member))
         {
@@ -155,11 +156,11 @@ impl MembershipChange<'_> {
         Err(FormGroupError(format!("the group already exists with other members: {ids:?}")))
     }
 
-    /// Returns the current members. Reads openraft's state directly, because its metrics may not yet show that the
-    /// group was formed.
-    pub async fn current_members(&self) -> Result<Members, FormGroupError> {
+    /// Returns the current nodes of the group. Reads openraft's state directly, because its metrics may not yet show
+    /// that the group was formed.
+    pub async fn current_nodes(&self) -> Result<GroupNodes, FormGroupError> {
         let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective())).await;
-        Ok(Members::from_stored(&*membership.map_err(|error| FormGroupError(error.to_string()))?))
+        Ok(GroupNodes::from_stored(&*membership.map_err(|error| FormGroupError(error.to_string()))?))
     }
 
     /// Requests the identity of a node that is to become a member. Retries for a while, because the node may still be
@@ -169,7 +170,7 @@ impl MembershipChange<'_> {
             return Ok(self.identity);
         }
 
-        let deadline = self.env.clock.now() + IDENTITY_TIMEOUT;
+        let deadline = self.env.clock.now() + NODE_IDENTITY_TIMEOUT;
         let identity = loop {
             let now = self.env.clock.now();
             match self.peers.fetch_identity(member.peer_address, deadline.saturating_duration_since(now)).await {
@@ -188,11 +189,11 @@ impl MembershipChange<'_> {
             ));
         }
 
-        if identity.newest_format < self.version {
+        if identity.newest_format < self.format_version {
             let newest_format = identity.newest_format;
-            let version = self.version;
+            let format_version = self.format_version;
             return Err(format!(
-                "node {} reads formats up to {newest_format}, but the group has {version}",
+                "node {} reads formats up to {newest_format}, but the group has {format_version}",
                 member.node
             ));
         }
@@ -215,33 +216,34 @@ impl MembershipChange<'_> {
         self.raft.add_learner(member.node.0, peer, false).await.map(drop).map_err(membership_error)
     }
 
-    /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is to leave, it transfers
-    /// leadership instead, because removing it would stop writes for the duration of an election.
-    pub async fn set_voters(&self, nodes: &[NodeId]) -> Result<(), MembershipError> {
+    /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is not among them, it
+    /// only transfers leadership and returns an error, because removing it would stop writes for the duration of an
+    /// election.
+    pub async fn set_members(&self, nodes: &[NodeId]) -> Result<(), MembershipError> {
         let ids: BTreeSet<u64> = nodes.iter().map(|id| id.0).collect();
         if ids.is_empty() || ids.len() != nodes.len() {
             return Err(MembershipError("specify at least one voter, without duplicates".into()));
         }
 
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let stored = &metrics.membership_config;
-        let group = metrics.membership_config.membership();
-        let succession = self.plan_succession(stored, &ids)?;
+        let stored_membership = &metrics.membership_config;
+        let membership = metrics.membership_config.membership();
+        let replacement_plan = self.plan_slot_inheritance(stored_membership, &ids)?;
 
         // Make the change conditional on the membership from which the slot assignment was computed.
-        let precondition = succession
+        let precondition = replacement_plan
             .is_some()
-            .then(|| Precondition::LastMembershipLogId { last_membership_log_id: *stored.log_id() });
+            .then(|| Precondition::LastMembershipLogId { last_membership_log_id: *stored_membership.log_id() });
         let ReplacementPlan { replacements, voters } =
-            succession.unwrap_or_else(|| ReplacementPlan { replacements: BTreeMap::new(), voters: ids.clone() });
-        let current_voters: BTreeSet<u64> = group.voter_ids().collect();
+            replacement_plan.unwrap_or_else(|| ReplacementPlan { replacements: BTreeMap::new(), voters: ids.clone() });
+        let current_voters: BTreeSet<u64> = membership.voter_ids().collect();
         if current_voters.difference(&voters).any(|id| ids.contains(id)) {
             return Err(MembershipError("a learner is being promoted".into()));
         }
 
         // openraft removes the voters that leave, but not the learners.
-        let removed_learners: BTreeSet<u64> = group.non_write_voter_ids().filter(|id| !ids.contains(id)).collect();
-        if current_voters == voters && removed_learners.is_empty() && group.get_joint_config().len() == 1 {
+        let removed_learners: BTreeSet<u64> = membership.non_write_voter_ids().filter(|id| !ids.contains(id)).collect();
+        if current_voters == voters && removed_learners.is_empty() && membership.get_joint_config().len() == 1 {
             return Ok(());
         }
 
@@ -270,26 +272,26 @@ impl MembershipChange<'_> {
 
     /// Decides which new node inherits the slot of each leaving member. Returns `None` if no slots are inherited, in
     /// which case all of `next_members` vote.
-    fn plan_succession(
+    fn plan_slot_inheritance(
         &self,
-        stored: &StoredMembership,
+        stored_membership: &StoredMembership,
         next_members: &BTreeSet<u64>,
     ) -> Result<Option<ReplacementPlan>, MembershipError> {
-        let group = stored.membership();
-        let has_learners = slots::assigned_slots(group).len() > group.voter_ids().count();
-        let requires_slots = has_learners || slots::was_formed_with_slots(group);
-        let azs = next_members.iter().filter_map(|id| Some(&group.get_node(id)?.az));
-        if !(requires_slots || self.machine.allows_slots(self.version) && slots::has_duplicate_az(azs)) {
+        let membership = stored_membership.membership();
+        let has_non_voting_members = slots::assigned_slots(membership).len() > membership.voter_ids().count();
+        let requires_slots = has_non_voting_members || slots::was_formed_with_slots(membership);
+        let azs = next_members.iter().filter_map(|id| Some(&membership.get_node(id)?.az));
+        if !(requires_slots || self.machine.allows_slots(self.format_version) && slots::has_duplicate_az(azs)) {
             return Ok(None);
         }
-        if let Some(id) = next_members.iter().find(|id| group.get_node(id).is_none()) {
+        if let Some(id) = next_members.iter().find(|id| membership.get_node(id).is_none()) {
             return Err(MembershipError(format!("node {id} is not in the group; add it first")));
         }
 
-        let succession = slots::plan_replacements(group, next_members);
+        let replacement_plan = slots::plan_replacements(membership, next_members);
         // A group that was formed without slots may change its size, so it is not an error if its slots cannot be
         // matched to the new members.
-        if requires_slots { succession.map(Some).map_err(MembershipError) } else { Ok(succession.ok()) }
+        if requires_slots { replacement_plan.map(Some).map_err(MembershipError) } else { Ok(replacement_plan.ok()) }
     }
 
     /// Transfers leadership from this node to another. Returns at once; watch the status for the result.

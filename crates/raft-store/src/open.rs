@@ -2,30 +2,30 @@
 
 use crate::{
     apply::StateMachineAdapter,
-    directory::DataDirectory,
+    data_directory::DataDirectory,
     divergence,
-    expulsion::Expulsions,
+    expulsion::ExpelledNodes,
     handle::{OpenError, RaftStatus, ReplicaConfig},
     limits::{
         APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_TIMEOUT, CONSENSUS_QUEUE_MAX, ELECTION_TIMEOUT_MAX,
         ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL, PURGE_ENTRIES_MIN, QUORUM_LOST_HEARTBEAT_PAUSE, READ_ROUND_TIMEOUT,
     },
+    log_pins::LogPins,
     machine::StateMachine,
     medium::{Backend, Log},
+    monitor::RaftMonitor,
     network::{NetworkFactory, PeerRpc, PeerServer, path},
     propose::{Leader, LeaderOps, Proposer, current_leader},
     quorum::QuorumTracker,
     read_index::FollowerVote,
     reads::{self, ReadIndexResult, ReadQueue},
     rebuild,
-    reports::Reporter,
+    reports::StatusReporter,
     scrub,
     slow_leader::LatencyProber,
     store::Store,
-    transfers::LogPins,
     types::Raft,
-    version::{FormatGate, VersionRaiser},
-    watch::Watcher,
+    version::{FormatGate, FormatVersionRaiser},
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{Env, auth::Token};
@@ -60,13 +60,13 @@ impl Deref for SharedInner {
     }
 }
 
-/// The state that all clones of a handle share.
+/// The state that all clones of a [`Replica`](crate::Replica) share.
 pub(crate) struct ReplicaInner {
     pub node_id: NodeId,
     pub raft: Raft,
     pub store: Arc<Store>,
     pub log: Log,
-    pub proposals: Arc<Proposer>,
+    pub proposer: Arc<Proposer>,
     pub read_queue: ReadQueue,
     pub server: Arc<PeerServer>,
     pub status: watch::Receiver<RaftStatus>,
@@ -74,7 +74,7 @@ pub(crate) struct ReplicaInner {
     pub env: Env,
     pub stop_token: CancellationToken,
     /// Cancelled when the node should restart to rebuild its state.
-    pub restart: CancellationToken,
+    pub restart_token: CancellationToken,
     pub format_gate: FormatGate,
     pub peers: PeerRpc,
     /// Locks the data directory against other processes.
@@ -88,18 +88,18 @@ pub(crate) async fn open(
     env: Env,
     backend: Backend,
 ) -> Result<ReplicaInner, OpenError> {
-    let expulsions = Expulsions::load(&config.dir, config.node_id.0).map_err(open_error("the EXPELLED file"))?;
-    let peers = PeerRpc::new(backend.client, expulsions);
-    let DataDirectory { store, checkpoints, log, log_end, incarnation, has_failed_to_rebuild, lock } =
+    let expelled_nodes = ExpelledNodes::load(&config.dir, config.node_id.0).map_err(open_error("the EXPELLED file"))?;
+    let peers = PeerRpc::new(backend.client, expelled_nodes);
+    let DataDirectory { store, checkpoints, log, log_end_position: log_end, incarnation, rebuild_failed, lock } =
         DataDirectory::open(&config, &*machine, &peers, &env, backend.medium).await?;
 
     let node = config.node_id.0;
-    let transfers = Arc::new(LogPins::new(env.clock.clone(), config.resources.pinned_entries_max));
+    let log_pins = Arc::new(LogPins::new(env.clock.clone(), config.resources.pinned_log_entries_max));
     let factory = NetworkFactory {
         node_id: node,
         peers: peers.clone(),
         tasks: env.tasks.clone(),
-        log_pins: Arc::clone(&transfers),
+        log_pins: Arc::clone(&log_pins),
     };
     let format_gate = FormatGate { store: Arc::clone(&store), machine: Arc::clone(&machine) };
     let machine_store = Arc::clone(&store);
@@ -112,53 +112,53 @@ pub(crate) async fn open(
 
     let stop = env.tasks.stop_token().child_token();
     let leader_ops = LeaderOps { raft: raft.clone(), env: env.clone(), format_gate: format_gate.clone() };
-    let quorum = Arc::<QuorumTracker>::default();
-    let proposals = Arc::new(Proposer::new(node, leader_ops.clone(), peers.clone(), Arc::clone(&quorum)));
+    let quorum_tracker = Arc::<QuorumTracker>::default();
+    let proposer = Arc::new(Proposer::new(node, leader_ops.clone(), peers.clone(), Arc::clone(&quorum_tracker)));
     let server = PeerServer {
         node_id: node,
         incarnation,
         raft: raft.clone(),
         leader_ops,
         checkpoints,
-        log_pins: Arc::clone(&transfers),
-        latencies: Arc::default(),
+        log_pins: Arc::clone(&log_pins),
+        latency_tracker: Arc::default(),
         reports: Arc::default(),
-        expulsions: Arc::clone(&peers.expulsions),
+        expelled_nodes: Arc::clone(&peers.expelled_nodes),
         is_restarting: AtomicBool::new(false),
-        was_called_as_earlier_incarnation: AtomicBool::new(false),
+        has_lost_data: AtomicBool::new(false),
     };
 
     let server = Arc::new(server);
-    let restart = start_damage_checks(&server, peers.clone(), has_failed_to_rebuild, &stop);
+    let restart_token = start_damage_checks(&server, peers.clone(), rebuild_failed, &stop);
     let (status_sender, status) = watch::channel(RaftStatus::default());
-    let watcher = Watcher {
+    let monitor = RaftMonitor {
         raft: raft.clone(),
         log: log.clone(),
         initial_log_end: log_end,
         checkpoint_log_bytes: config.checkpoint_log_bytes,
         status: status_sender,
         server: Arc::clone(&server),
-        transfers,
+        log_pins,
         stop: stop.clone(),
         clock: env.clock.clone(),
     };
 
-    env.tasks.spawn("replica.watch", watcher.run());
-    start_peer_tasks(&server, &peers, log.clone(), quorum, &stop);
-    let read_queue = start_reads(&env, Arc::clone(&proposals), stop.clone());
+    env.tasks.spawn("replica.watch", monitor.run());
+    start_peer_tasks(&server, &peers, log.clone(), quorum_tracker, &stop);
+    let read_queue = start_read_index_task(&env, Arc::clone(&proposer), stop.clone());
     Ok(ReplicaInner {
         node_id: config.node_id,
         raft,
         store,
         log,
-        proposals,
+        proposer,
         read_queue,
         server,
         status,
         token: config.peer_token,
         env,
         stop_token: stop,
-        restart,
+        restart_token,
         format_gate,
         peers,
         _lock: lock,
@@ -170,26 +170,26 @@ pub(crate) async fn open(
 fn start_damage_checks(
     server: &Arc<PeerServer>,
     peers: PeerRpc,
-    has_failed_to_rebuild: bool,
+    rebuild_failed: bool,
     stop: &CancellationToken,
 ) -> CancellationToken {
-    let restart = CancellationToken::new();
-    if server.leader_ops.format_gate.store.database().damage_record().is_none() {
-        return restart;
+    let restart_token = CancellationToken::new();
+    if server.leader_ops.format_gate.store.database().damage_marker().is_none() {
+        return restart_token;
     }
     let tasks = &server.leader_ops.env.tasks;
     tasks.spawn("replica.scrub", stop.clone().run_until_cancelled_owned(scrub::run(Arc::clone(server))).map(drop));
-    let comparison = divergence::run(Arc::clone(server), peers.clone());
-    tasks.spawn("replica.digests", stop.clone().run_until_cancelled_owned(comparison).map(drop));
+    let compare_digests = divergence::run(Arc::clone(server), peers.clone());
+    tasks.spawn("replica.digests", stop.clone().run_until_cancelled_owned(compare_digests).map(drop));
 
     let task_server = Arc::clone(server);
-    let restart_signal = restart.clone();
+    let task_restart_token = restart_token.clone();
     let watch_for_damage = async move {
-        rebuild::wait_until_restart_needed(&task_server, &peers, has_failed_to_rebuild).await;
-        restart_signal.cancel();
+        rebuild::wait_until_restart_needed(&task_server, &peers, rebuild_failed).await;
+        task_restart_token.cancel();
     };
     tasks.spawn("replica.rebuild", stop.clone().run_until_cancelled_owned(watch_for_damage).map(drop));
-    restart
+    restart_token
 }
 
 fn raft_config() -> openraft::Config {
@@ -218,34 +218,40 @@ fn raft_config() -> openraft::Config {
     }
 }
 
-/// Starts the tasks that send reports to the other members, raise the group's version, and probe latencies.
+/// Starts the tasks that send status reports to the other members, raise the group's format version, and probe
+/// latencies.
 fn start_peer_tasks(
     server: &PeerServer,
     peers: &PeerRpc,
     log: Log,
-    quorum: Arc<QuorumTracker>,
+    quorum_tracker: Arc<QuorumTracker>,
     stop: &CancellationToken,
 ) {
     let LeaderOps { raft, env, format_gate } = &server.leader_ops;
     let node = server.node_id;
     let reports = Arc::clone(&server.reports);
-    let formats = reports.peer_formats.subscribe();
+    let peer_formats = reports.peer_newest_formats.subscribe();
 
     let reporter =
-        Reporter { raft: raft.clone(), node_id: node, peers: peers.clone(), reports, clock: env.clock.clone() };
+        StatusReporter { raft: raft.clone(), node_id: node, peers: peers.clone(), reports, clock: env.clock.clone() };
     env.tasks.spawn("replica.reports", reporter.run(stop.clone()));
 
-    let raiser =
-        VersionRaiser { raft: raft.clone(), node, format_gate: format_gate.clone(), formats, stop: stop.clone() };
-    env.tasks.spawn("replica.version", raiser.run());
+    let version_raiser = FormatVersionRaiser {
+        raft: raft.clone(),
+        node,
+        format_gate: format_gate.clone(),
+        peer_newest_formats: peer_formats,
+        stop: stop.clone(),
+    };
+    env.tasks.spawn("replica.version", version_raiser.run());
 
     let prober = LatencyProber {
         raft: raft.clone(),
         node,
         log,
         peers: peers.clone(),
-        latencies: Arc::clone(&server.latencies),
-        quorum,
+        latency_tracker: Arc::clone(&server.latency_tracker),
+        quorum_tracker,
         clock: env.clock.clone(),
         stop: stop.clone(),
     };
@@ -254,30 +260,30 @@ fn start_peer_tasks(
 }
 
 /// Starts the one task that runs read-index rounds.
-fn start_reads(env: &Env, proposals: Arc<Proposer>, stop: CancellationToken) -> ReadQueue {
-    let (read_queue, rounds) = reads::queue();
+fn start_read_index_task(env: &Env, proposer: Arc<Proposer>, stop: CancellationToken) -> ReadQueue {
+    let (read_queue, batcher) = reads::queue();
     env.tasks.spawn("replica.reads", async move {
-        stop.run_until_cancelled(rounds.run(|| confirm_read_index(&proposals))).await;
+        stop.run_until_cancelled(batcher.run(|| confirm_read_index(&proposer))).await;
     });
     read_queue
 }
 
 /// Confirms the read index: locally if this node is the leader, otherwise on the leader.
-async fn confirm_read_index(proposals: &Proposer) -> ReadIndexResult {
+async fn confirm_read_index(proposer: &Proposer) -> ReadIndexResult {
     let confirm = async {
-        match current_leader(&proposals.leader_ops.raft, proposals.node_id) {
-            Leader::ThisNode => proposals.own_read_index().await,
+        match current_leader(&proposer.leader_ops.raft, proposer.node_id) {
+            Leader::ThisNode => proposer.local_read_index().await,
             Leader::Other(id, peer) => {
-                let vote = proposals.leader_ops.raft.with_raft_state(|state| *state.vote_ref()).await;
+                let vote = proposer.leader_ops.raft.with_raft_state(|state| *state.vote_ref()).await;
                 let follower =
-                    FollowerVote { node: proposals.node_id, vote: vote.map_err(|stopped| stopped.to_string())? };
+                    FollowerVote { node: proposer.node_id, vote: vote.map_err(|stopped| stopped.to_string())? };
                 tokio::select! {
                     biased;
-                    response = proposals.peers.send_and_decode(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
+                    response = proposer.peers.send_message(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
                         response.map_err(|error| format!("node {id}: {error}"))
                     }
-                    () = proposals.wait_until_replaced(id) => Err(format!("node {id} did not answer and is no longer \
-                        the leader")),
+                    () = proposer.wait_until_leader_replaced(id) => Err(format!("node {id} did not answer and is no \
+                        longer the leader")),
                 }
             }
             Leader::Unknown => Err("no leader is known".into()),

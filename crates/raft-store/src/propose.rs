@@ -5,7 +5,7 @@
 
 use crate::{
     handle::ProposeError,
-    limits::{LEADER_RETRY_DELAY, OLD_LEADER_GRACE, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_MAX},
+    limits::{LEADER_RETRY_DELAY, OLD_LEADER_IN_FLIGHT_WAIT, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_IN_FLIGHT_MAX},
     network::{CallError, PeerRpc, ProposeResponse, path},
     quorum::{NO_QUORUM_MESSAGE, QuorumTracker},
     types::{Command, Peer, Raft},
@@ -78,7 +78,7 @@ impl LeaderOps {
         match self.propose(command, self.env.clock.now() + timeout).await {
             Ok(outcome) => ProposeResponse::Outcome(outcome),
             Err(ProposeError::NotExecuted(reason)) => ProposeResponse::NotExecuted(reason),
-            Err(ProposeError::OutcomeUnknown(reason)) => ProposeResponse::Unknown(reason),
+            Err(ProposeError::OutcomeUnknown(reason)) => ProposeResponse::OutcomeUnknown(reason),
             Err(error @ ProposeError::TooLarge { .. }) => ProposeResponse::NotExecuted(error.to_string()),
         }
     }
@@ -89,34 +89,43 @@ pub(crate) struct Proposer {
     pub node_id: u64,
     pub leader_ops: LeaderOps,
     pub peers: PeerRpc,
-    pub quorum: Arc<QuorumTracker>,
+    pub quorum_tracker: Arc<QuorumTracker>,
     /// A rotating index that selects which follower this leader asks to confirm its leadership for a read.
-    pub next_follower: AtomicUsize,
-    permits: Arc<Semaphore>,
+    pub next_follower_index: AtomicUsize,
+    in_flight_permits: Arc<Semaphore>,
 }
 
 impl Proposer {
-    pub fn new(node: u64, leader_ops: LeaderOps, peers: PeerRpc, quorum: Arc<QuorumTracker>) -> Self {
-        let permits = Arc::new(Semaphore::new(PROPOSALS_MAX));
-        Self { node_id: node, leader_ops, peers, quorum, next_follower: AtomicUsize::new(0), permits }
+    pub fn new(node: u64, leader_ops: LeaderOps, peers: PeerRpc, quorum_tracker: Arc<QuorumTracker>) -> Self {
+        let in_flight_permits = Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX));
+        Self {
+            node_id: node,
+            leader_ops,
+            peers,
+            quorum_tracker,
+            next_follower_index: AtomicUsize::new(0),
+            in_flight_permits,
+        }
     }
 
     /// Proposes a command and returns its outcome. Retries until the deadline while no leader is known, or if the
-    /// leader certainly did not append the command: that is safe, and an election ends before most deadlines. Fails at
-    /// once if the quorum is lost, because no leader can be elected.
+    /// leader certainly did not append the command. Such a retry is safe, and elections are usually shorter than the
+    /// deadline. Fails at once if the quorum is lost, because no leader can be elected.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
-        let Ok(_permit) = self.permits.try_acquire() else {
-            return Err(ProposeError::NotExecuted(format!("this node has {PROPOSALS_MAX} proposals in flight")));
+        let Ok(_permit) = self.in_flight_permits.try_acquire() else {
+            return Err(ProposeError::NotExecuted(format!(
+                "this node has {PROPOSALS_IN_FLIGHT_MAX} proposals in flight"
+            )));
         };
-        let mut quorum_lost = pin!(self.quorum.wait_until_lost());
+        let mut quorum_lost = pin!(self.quorum_tracker.wait_until_lost());
         loop {
-            if self.quorum.is_lost() {
+            if self.quorum_tracker.is_lost() {
                 return Err(ProposeError::NotExecuted(NO_QUORUM_MESSAGE.into()));
             }
 
             let outcome = tokio::select! {
                 biased;
-                outcome = self.attempt(command.clone(), deadline) => outcome,
+                outcome = self.propose_once(command.clone(), deadline) => outcome,
                 // The outcome is unknown: the command may already be in a log, and may be committed when the other
                 // nodes return.
                 () = quorum_lost.as_mut() => return Err(ProposeError::OutcomeUnknown(NO_QUORUM_MESSAGE.into())),
@@ -134,7 +143,7 @@ impl Proposer {
     }
 
     /// Proposes once, to the leader that this node knows.
-    async fn attempt(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
+    async fn propose_once(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
         match current_leader(&self.leader_ops.raft, self.node_id) {
             Leader::ThisNode => self.leader_ops.propose(command, deadline).await,
             Leader::Other(id, peer) => self.forward(id, &peer, command, deadline).await,
@@ -153,14 +162,14 @@ impl Proposer {
         }
     }
 
-    /// Resolves [`OLD_LEADER_GRACE`] after a node other than `id` has become the leader. Without this, requests would
-    /// wait for a hung leader until their deadline.
-    pub async fn wait_until_replaced(&self, id: u64) {
+    /// Resolves [`OLD_LEADER_IN_FLIGHT_WAIT`] after a node other than `id` has become the leader. Without this,
+    /// requests would wait for a hung leader until their deadline.
+    pub async fn wait_until_leader_replaced(&self, id: u64) {
         let mut server_metrics = self.leader_ops.raft.server_metrics();
         loop {
             let leader = server_metrics.borrow_and_update().current_leader;
             if leader.is_some_and(|leader| leader != id) {
-                return time::sleep(OLD_LEADER_GRACE).await;
+                return time::sleep(OLD_LEADER_IN_FLIGHT_WAIT).await;
             }
 
             if server_metrics.changed().await.is_err() {
@@ -182,12 +191,12 @@ impl Proposer {
         }
 
         let request =
-            self.peers.send::<ProposeResponse>(id, peer, path::PROPOSE, client::full_body(command), remaining);
-        // Keep waiting for a replaced leader while it responds to probes. If it only transferred leadership because it
+            self.peers.send_body::<ProposeResponse>(id, peer, path::PROPOSE, client::full_body(command), remaining);
+        // Keep waiting for the former leader while it responds to probes. If it only transferred leadership because it
         // is slow, it will still report the outcome.
         let leader_unresponsive = async {
-            self.wait_until_replaced(id).await;
-            time::timeout(OLD_LEADER_RESPONSE_TIMEOUT, self.quorum.wait_until_unresponsive(id)).await
+            self.wait_until_leader_replaced(id).await;
+            time::timeout(OLD_LEADER_RESPONSE_TIMEOUT, self.quorum_tracker.wait_until_unresponsive(id)).await
         };
 
         let response = tokio::select! {
@@ -202,7 +211,7 @@ impl Proposer {
         match response {
             Ok(ProposeResponse::Outcome(outcome)) => Ok(outcome),
             Ok(ProposeResponse::NotExecuted(reason)) => Err(ProposeError::NotExecuted(reason)),
-            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::OutcomeUnknown(reason)),
+            Ok(ProposeResponse::OutcomeUnknown(reason)) => Err(ProposeError::OutcomeUnknown(reason)),
             Err(error) => Err(classify_forward_error(id, &error)),
         }
     }

@@ -5,19 +5,19 @@
 //! waits, and reports here which ones responded. During an election the quorum is not lost, because the voters still
 //! respond. The outcome of a command that was already sent remains unknown.
 
-use crate::limits::QUORUM_LOSS_ROUNDS;
+use crate::limits::QUORUM_LOSS_PROBE_ROUNDS;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
-/// The error of requests while the quorum is lost.
+/// The error message with which requests fail while the quorum is lost.
 pub(crate) const NO_QUORUM_MESSAGE: &str = "most nodes of the group do not answer";
 
 /// The state of the quorum as this node sees it. The quorum counts as present until probes have failed.
 #[derive(Debug, Default)]
 pub(crate) struct QuorumTracker {
     /// The number of consecutive probe rounds in which no majority responded.
-    missed_rounds: Mutex<u32>,
+    rounds_without_majority: Mutex<u32>,
     lost: watch::Sender<bool>,
     /// For each node that has responded recently, the number of rounds that it has missed since.
     missed_rounds_by_node: watch::Sender<BTreeMap<u64, u32>>,
@@ -37,7 +37,8 @@ impl QuorumTracker {
 
     /// Resolves when `node` has stopped responding to probes.
     pub async fn wait_until_unresponsive(&self, node: u64) {
-        let _ = self.missed_rounds_by_node.subscribe().wait_for(|responsive| !responsive.contains_key(&node)).await;
+        let _ =
+            self.missed_rounds_by_node.subscribe().wait_for(|missed_by_node| !missed_by_node.contains_key(&node)).await;
     }
 
     /// Returns whether any request is waiting to be notified of a lost quorum. The prober then probes more often, so
@@ -46,19 +47,19 @@ impl QuorumTracker {
         self.lost.receiver_count() > 0
     }
 
-    /// Records which nodes responded in a round, this one included. `configs` are the sets of voters: two while the
-    /// membership changes.
-    pub fn record_round(&self, configs: &[BTreeSet<u64>], responding: &BTreeSet<u64>) {
-        self.missed_rounds_by_node.send_modify(|responsive| {
-            responsive.values_mut().for_each(|missed| *missed += 1);
-            responsive.extend(responding.iter().map(|node| (*node, 0)));
-            responsive.retain(|_, missed| *missed < QUORUM_LOSS_ROUNDS);
+    /// Records which nodes responded in a probe round, including this node. There are two `voter_sets` while the
+    /// membership changes, and otherwise one.
+    pub fn record_round(&self, voter_sets: &[BTreeSet<u64>], responding: &BTreeSet<u64>) {
+        self.missed_rounds_by_node.send_modify(|missed_by_node| {
+            missed_by_node.values_mut().for_each(|missed| *missed += 1);
+            missed_by_node.extend(responding.iter().map(|node| (*node, 0)));
+            missed_by_node.retain(|_, missed| *missed < QUORUM_LOSS_PROBE_ROUNDS);
         });
 
         let is_lost = {
-            let mut missed = self.missed_rounds.lock();
-            *missed = if is_majority(configs, responding) { 0 } else { missed.saturating_add(1) };
-            *missed >= QUORUM_LOSS_ROUNDS
+            let mut missed = self.rounds_without_majority.lock();
+            *missed = if is_majority(voter_sets, responding) { 0 } else { missed.saturating_add(1) };
+            *missed >= QUORUM_LOSS_PROBE_ROUNDS
         };
 
         if self.lost.send_if_modified(|lost| std::mem::replace(lost, is_lost) != is_lost) {
@@ -73,9 +74,9 @@ impl QuorumTracker {
 }
 
 /// Returns whether these nodes can elect a leader. While the membership changes, that takes a majority of the old
-/// voters and a majority of the new ones. A group that is not formed yet counts as having a quorum. Pure.
-pub(crate) fn is_majority(configs: &[BTreeSet<u64>], responding: &BTreeSet<u64>) -> bool {
-    configs.iter().all(|voters| voters.is_empty() || voters.intersection(responding).count() * 2 > voters.len())
+/// voters and a majority of the new ones. A group that is not formed yet counts as having a quorum.
+pub(crate) fn is_majority(voter_sets: &[BTreeSet<u64>], responding: &BTreeSet<u64>) -> bool {
+    voter_sets.iter().all(|voters| voters.is_empty() || voters.intersection(responding).count() * 2 > voters.len())
 }
 
 #[cfg(test)]
@@ -88,7 +89,7 @@ mod tests {
 
     #[test]
     fn majority_counts_only_voters_and_requires_every_configuration() {
-        for (configs, responding, expected) in [
+        for (voter_sets, responding, expected) in [
             (vec![], set(&[1]), true),
             (vec![set(&[])], set(&[1]), true),
             (vec![set(&[1])], set(&[1]), true),
@@ -99,26 +100,26 @@ mod tests {
             (vec![set(&[1, 2, 3]), set(&[1, 2, 4])], set(&[1, 3]), false),
             (vec![set(&[1, 2, 3]), set(&[1, 2, 4])], set(&[1, 3, 4]), true),
         ] {
-            assert_eq!(is_majority(&configs, &responding), expected, "{responding:?} of {configs:?}");
+            assert_eq!(is_majority(&voter_sets, &responding), expected, "{responding:?} of {voter_sets:?}");
         }
     }
 
     #[tokio::test]
     async fn has_waiters_is_true_while_a_request_waits() {
-        let quorum = QuorumTracker::default();
-        let mut request = Box::pin(quorum.wait_until_lost());
-        assert!(futures::poll!(&mut request).is_pending() && quorum.has_waiters());
+        let tracker = QuorumTracker::default();
+        let mut request = Box::pin(tracker.wait_until_lost());
+        assert!(futures::poll!(&mut request).is_pending() && tracker.has_waiters());
         drop(request);
-        assert!(!quorum.has_waiters());
+        assert!(!tracker.has_waiters());
     }
 
     #[test]
     fn single_round_without_majority_does_not_lose_quorum() {
-        let quorum = QuorumTracker::default();
+        let tracker = QuorumTracker::default();
         let voters = [set(&[1, 2, 3])];
         let is_lost_after = |responding: &[u64]| {
-            quorum.record_round(&voters, &set(responding));
-            quorum.is_lost()
+            tracker.record_round(&voters, &set(responding));
+            tracker.is_lost()
         };
 
         assert!(!is_lost_after(&[1]));

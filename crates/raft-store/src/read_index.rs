@@ -1,10 +1,10 @@
 //! Confirms the read index: a position that includes every command acknowledged before the read began.
 //!
-//! The leader must know that no newer leader has acknowledged anything before that moment. The current vote of one
+//! The leader must know that no newer leader had acknowledged anything when the read began. The current vote of one
 //! follower can prove this: a newer leader needs a majority of the voters, and in a group of three each majority
-//! includes this follower or the leader. A follower that requests the index includes its vote. For its own reads the
-//! leader fetches the vote of one follower. In all other cases a round of heartbeats confirms the index. The protocol
-//! does not depend on clocks.
+//! includes this follower or the leader. A follower that requests the read index sends its vote with the request. For
+//! its own reads the leader fetches the vote of one follower. In all other cases a round of heartbeats confirms the
+//! read index. The protocol does not depend on clocks.
 
 use crate::{
     limits::FOLLOWER_CONFIRM_TIMEOUT,
@@ -32,9 +32,9 @@ impl LeaderOps {
         let leader = *self.raft.node_id();
         if let Some(follower) = follower {
             let confirmed_index = self.raft.with_raft_state(move |state| {
-                let voters = state.membership_state.effective().membership().get_joint_config();
+                let voter_sets = state.membership_state.effective().membership().get_joint_config();
                 let committed = state.local_committed();
-                is_leadership_confirmed(&follower, leader, state.vote_ref(), committed, voters)
+                is_leadership_confirmed(&follower, leader, state.vote_ref(), committed, voter_sets)
                     .then(|| position_after(committed))
             });
 
@@ -51,7 +51,7 @@ impl LeaderOps {
 
 impl Proposer {
     /// Returns the read index, if this node is the leader.
-    pub async fn own_read_index(&self) -> ReadIndexResult {
+    pub async fn local_read_index(&self) -> ReadIndexResult {
         let follower = self.fetch_follower_vote().await;
         self.leader_ops.read_index(follower).await
     }
@@ -59,7 +59,7 @@ impl Proposer {
     /// Fetches the vote of one follower. Returns `None` if one follower is not enough for a majority, or if the
     /// follower does not respond in time. After a failure, another follower is asked next time.
     async fn fetch_follower_vote(&self) -> Option<FollowerVote> {
-        let follower_index = self.next_follower.load(Ordering::Relaxed);
+        let follower_index = self.next_follower_index.load(Ordering::Relaxed);
         let (node, peer) = {
             let metrics = self.leader_ops.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -72,30 +72,30 @@ impl Proposer {
             (node, membership.get_node(&node)?.clone())
         };
 
-        let vote = self.peers.send_and_decode(node, &peer, path::CURRENT_VOTE, &(), FOLLOWER_CONFIRM_TIMEOUT).await;
+        let vote = self.peers.send_message(node, &peer, path::CURRENT_VOTE, &(), FOLLOWER_CONFIRM_TIMEOUT).await;
         if vote.is_err() {
-            self.next_follower.store(follower_index.wrapping_add(1), Ordering::Relaxed);
+            self.next_follower_index.store(follower_index.wrapping_add(1), Ordering::Relaxed);
         }
         Some(FollowerVote { node, vote: vote.ok()? })
     }
 }
 
 /// Returns whether the follower and `leader` together prove that no newer leader existed when the follower read its
-/// vote. `vote` and `committed` are the leader's own. The leader must have committed an entry in its own term, because
-/// only then does it know which entries earlier leaders committed. Pure.
+/// vote. `committed` is the leader's last committed entry. The leader must have committed an entry in its own term,
+/// because only then does it know which entries earlier leaders committed.
 fn is_leadership_confirmed(
     follower: &FollowerVote,
     leader: u64,
-    vote: &Vote,
+    leader_vote: &Vote,
     committed: Option<&LogId>,
-    voters: &[BTreeSet<u64>],
+    voter_sets: &[BTreeSet<u64>],
 ) -> bool {
-    let is_leader = vote.is_committed() && vote.leader_id.node_id == leader;
-    let has_committed = committed.is_some_and(|committed| committed.leader_id == vote.leader_id);
+    let is_leader = leader_vote.is_committed() && leader_vote.leader_id.node_id == leader;
+    let has_committed_in_own_term = committed.is_some_and(|committed| committed.leader_id == leader_vote.leader_id);
     is_leader
-        && has_committed
-        && follower.vote == *vote
-        && is_majority(voters, &BTreeSet::from([leader, follower.node]))
+        && has_committed_in_own_term
+        && follower.vote == *leader_vote
+        && is_majority(voter_sets, &BTreeSet::from([leader, follower.node]))
 }
 
 #[cfg(test)]
@@ -111,7 +111,7 @@ mod tests {
         let five_voters = [BTreeSet::from([1, 2, 3, 4, 5])];
         let joint_voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3, 4])];
 
-        for (case, expected, node, follower_vote, leader_vote, committed, voters) in [
+        for (case, expected, node, follower_vote, leader_vote, committed, voter_sets) in [
             ("a follower of three", true, 2, current_vote, current_vote, Some(committed(5)), &three_voters[..]),
             (
                 "it has voted for another leader",
@@ -165,7 +165,7 @@ mod tests {
         ] {
             let follower = FollowerVote { node, vote: follower_vote };
             assert_eq!(
-                is_leadership_confirmed(&follower, 1, &leader_vote, committed.as_ref(), voters),
+                is_leadership_confirmed(&follower, 1, &leader_vote, committed.as_ref(), voter_sets),
                 expected,
                 "{case}"
             );

@@ -11,7 +11,8 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// The log position that must be applied before a read is served, or the reason why it could not be confirmed.
+/// The log position that must be applied before a read is served, or the reason why it could not be confirmed. A
+/// position is a count of log entries.
 pub(crate) type ReadIndexResult = Result<u64, String>;
 
 /// The readers' end of the queue. Cheap to clone.
@@ -21,14 +22,14 @@ pub(crate) struct ReadQueue {
 }
 
 /// Takes readers from the queue and runs one read-index round for each batch of them.
-pub(crate) struct RoundRunner {
+pub(crate) struct ReadIndexBatcher {
     queue: mpsc::Receiver<oneshot::Sender<ReadIndexResult>>,
 }
 
 /// Creates the queue.
-pub(crate) fn queue() -> (ReadQueue, RoundRunner) {
+pub(crate) fn queue() -> (ReadQueue, ReadIndexBatcher) {
     let (sender, receiver) = mpsc::channel(READ_WAITERS_MAX);
-    (ReadQueue { queue: sender }, RoundRunner { queue: receiver })
+    (ReadQueue { queue: sender }, ReadIndexBatcher { queue: receiver })
 }
 
 impl ReadQueue {
@@ -43,7 +44,7 @@ impl ReadQueue {
     }
 }
 
-impl RoundRunner {
+impl ReadIndexBatcher {
     /// Yields, so that runnable requests can reach the queue and join this round instead of needing another. Costs
     /// nothing when the node is lightly loaded.
     async fn collect_more_readers(&mut self, readers: &mut Vec<oneshot::Sender<ReadIndexResult>>) {
@@ -63,13 +64,13 @@ impl RoundRunner {
     }
 
     /// Runs rounds while there are readers, until every [`ReadQueue`] is dropped.
-    pub async fn run<F: Future<Output = ReadIndexResult>>(mut self, round: impl Fn() -> F) {
+    pub async fn run<F: Future<Output = ReadIndexResult>>(mut self, confirm_read_index: impl Fn() -> F) {
         let mut readers = Vec::new();
         while self.queue.recv_many(&mut readers, READ_WAITERS_MAX).await > 0 {
             self.collect_more_readers(&mut readers).await;
             metrics::counter!("bulkhead_replica_read_rounds_total").increment(1);
             metrics::counter!("bulkhead_replica_reads_total").increment(readers.len() as u64);
-            let result = round().await;
+            let result = confirm_read_index().await;
             for reader in readers.drain(..) {
                 // Ignore a send error, which means that the reader has timed out.
                 drop(reader.send(result.clone()));
@@ -100,10 +101,10 @@ mod tests {
     fn start_rounds() -> (ReadQueue, Arc<RoundControl>, Env) {
         let env = Env::for_tests(1);
         let control = Arc::new(RoundControl { started_rounds: AtomicU64::new(0), finish_permits: Semaphore::new(0) });
-        let (read_queue, round_runner) = queue();
+        let (read_queue, batcher) = queue();
         let task_control = Arc::clone(&control);
         env.tasks.spawn("rounds", async move {
-            round_runner
+            batcher
                 .run(|| async {
                     let round_number = task_control.started_rounds.fetch_add(1, Ordering::SeqCst) + 1;
                     task_control.finish_permits.acquire().await.expect("never closed").forget();
@@ -121,7 +122,7 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(5), wait).await.expect("the round begins");
+        tokio::time::timeout(Duration::from_secs(5), wait).await.expect("the round starts");
     }
 
     #[tokio::test]

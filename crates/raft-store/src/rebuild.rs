@@ -13,7 +13,7 @@ use crate::{
     quorum::is_majority,
     snapshot::{self, Checkpoints, StoredCheckpoint, run_blocking},
     store::{
-        DamageRecord, Store, files,
+        DamageMarker, Store, files,
         verify::{VerifyPurpose, verify},
     },
     types::{Membership, Peer, position_after},
@@ -45,24 +45,25 @@ const MEMBERS_FILE: &str = "MEMBERS";
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct StateHealth {
     pub is_damaged: bool,
-    pub applied: u64,
+    #[serde(rename = "applied")]
+    pub applied_position: u64,
 }
 
 impl StateHealth {
     /// Returns whether this state can be copied to a node whose log begins at position `log_start`. It must be intact
     /// and include all earlier entries.
     fn can_be_source(self, log_start: u64) -> bool {
-        !self.is_damaged && self.applied >= log_start.max(1)
+        !self.is_damaged && self.applied_position >= log_start.max(1)
     }
 }
 
 /// Returns the health of the states of the other nodes that respond.
-async fn fetch_peer_health(node: u64, group: &Membership, peers: &PeerRpc) -> BTreeMap<u64, StateHealth> {
+async fn fetch_peer_health(node: u64, membership: &Membership, peers: &PeerRpc) -> BTreeMap<u64, StateHealth> {
     let mut calls = Vec::new();
-    for (&id, peer) in group.nodes() {
+    for (&id, peer) in membership.nodes() {
         if id != node {
             calls.push(async move {
-                Some((id, peers.send_and_decode(id, peer, path::STATE_HEALTH, &(), STATE_HEALTH_TIMEOUT).await.ok()?))
+                Some((id, peers.send_message(id, peer, path::STATE_HEALTH, &(), STATE_HEALTH_TIMEOUT).await.ok()?))
             });
         }
     }
@@ -72,47 +73,58 @@ async fn fetch_peer_health(node: u64, group: &Membership, peers: &PeerRpc) -> BT
 
 /// Returns whether a damaged node may restart: a majority must remain available, and some node must be able to provide
 /// a copy. Damaged nodes with lower ids restart first, so they do not count as available.
-fn may_restart(node: u64, log_start: u64, voters: &[BTreeSet<u64>], peer_health: &BTreeMap<u64, StateHealth>) -> bool {
+fn may_restart(
+    node: u64,
+    log_start: u64,
+    voter_sets: &[BTreeSet<u64>],
+    peer_health: &BTreeMap<u64, StateHealth>,
+) -> bool {
     let available_nodes =
-        peer_health.iter().filter(|(id, other)| !other.is_damaged || **id > node).map(|(id, _)| *id).collect();
-    is_majority(voters, &available_nodes) && peer_health.values().any(|other| other.can_be_source(log_start))
+        peer_health.iter().filter(|(id, health)| !health.is_damaged || **id > node).map(|(id, _)| *id).collect();
+    is_majority(voter_sets, &available_nodes) && peer_health.values().any(|health| health.can_be_source(log_start))
 }
 
 /// Returns when the state is damaged and the node should restart. Until then, a damaged leader tries to step down.
-pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &PeerRpc, has_failed_to_rebuild: bool) {
+pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &PeerRpc, last_rebuild_failed: bool) {
     let clock = &server.leader_ops.env.clock;
-    let mut retry_at = has_failed_to_rebuild.then(|| clock.now() + REBUILD_RETRY_DELAY);
+    let mut retry_at = last_rebuild_failed.then(|| clock.now() + REBUILD_RETRY_DELAY);
     loop {
         clock.sleep_coarse(DAMAGE_CHECK_INTERVAL).await;
-        let is_damaged = server.leader_ops.format_gate.store.damage().is_some();
+        let is_damaged = server.leader_ops.format_gate.store.damage_reason().is_some();
         metrics::gauge!("bulkhead_replica_damaged").set(u8::from(is_damaged));
         if !is_damaged {
             continue;
         }
 
         let metrics = server.raft.metrics().borrow_watched().clone();
-        let group = metrics.membership_config.membership();
-        let peer_health = fetch_peer_health(server.node_id, group, peers).await;
-        let is_safe = |peer_health: &_| {
-            may_restart(server.node_id, position_after(metrics.purged.as_ref()), group.get_joint_config(), peer_health)
+        let membership = metrics.membership_config.membership();
+        let peer_health = fetch_peer_health(server.node_id, membership, peers).await;
+        let is_safe_to_restart = |peer_health: &_| {
+            may_restart(
+                server.node_id,
+                position_after(metrics.purged.as_ref()),
+                membership.get_joint_config(),
+                peer_health,
+            )
         };
 
-        if retry_at.is_none_or(|retry_at| clock.now() >= retry_at) && is_safe(&peer_health) {
+        if retry_at.is_none_or(|retry_at| clock.now() >= retry_at) && is_safe_to_restart(&peer_health) {
             if let Err(error) = prepare_restart(server).await {
                 tracing::error!(%error, "cannot copy the index");
                 retry_at = Some(clock.now() + REBUILD_RETRY_DELAY);
                 continue;
             }
 
-            // If two nodes decide at the same time, at least one sees the other's flag when it queries its peers again.
+            // Set the flag and then query the peers again. If two nodes decide to restart at the same time, at least
+            // one of them sees that the other is restarting.
             server.is_restarting.store(true, Ordering::SeqCst);
-            if is_safe(&fetch_peer_health(server.node_id, group, peers).await) {
+            if is_safe_to_restart(&fetch_peer_health(server.node_id, membership, peers).await) {
                 return;
             }
             server.is_restarting.store(false, Ordering::SeqCst);
         }
 
-        let is_intact = |id: &u64| peer_health.get(id).is_some_and(|other| !other.is_damaged);
+        let is_intact = |id: &u64| peer_health.get(id).is_some_and(|health| !health.is_damaged);
         let successor = leader_candidates(&metrics).into_iter().find(is_intact);
         if let Some(successor) = successor
             && let Err(error) = server.raft.trigger().transfer_leader(successor).await
@@ -128,7 +140,7 @@ async fn prepare_restart(server: &PeerServer) -> io::Result<()> {
     let database = server.leader_ops.format_gate.store.database();
     let checkpoints = Arc::clone(&server.checkpoints);
     let check = move || {
-        database.damage_record().map_or(Ok(()), DamageRecord::persist)?;
+        database.damage_marker().map_or(Ok(()), DamageMarker::persist)?;
         let Some(checkpoint) = checkpoints.current() else { return Ok(()) };
         let files = files::list_dir(&checkpoint.database_dir())?;
         checkpoints.require_space(files.iter().map(|file| Ok(file.metadata()?.len())).sum::<io::Result<_>>()?)
@@ -137,7 +149,7 @@ async fn prepare_restart(server: &PeerServer) -> io::Result<()> {
     run_blocking(&server.leader_ops.env.tasks, check).await
 }
 
-/// The rebuild of a store that is not open.
+/// Rebuilds a damaged state at startup, before the store is opened.
 pub(crate) struct Rebuild<'a> {
     pub node: u64,
     pub dir: PathBuf,
@@ -149,16 +161,17 @@ pub(crate) struct Rebuild<'a> {
 }
 
 impl Rebuild<'_> {
-    /// Returns whether a copy was attempted and failed. The store is unchanged unless a copy has passed verification.
+    /// Replaces the state with a copy from another node. Returns `true` if copying was attempted and every attempt
+    /// failed. The store is unchanged unless a copy has passed verification.
     pub async fn run(mut self) -> io::Result<bool> {
-        let group = self.last_membership().await?;
+        let membership = self.last_membership().await?;
         let log_start = position_after(self.log.get_log_state().await?.last_purged_log_id.as_ref());
-        let mut sources = Vec::from_iter(fetch_peer_health(self.node, &group, self.peers).await);
+        let mut sources = Vec::from_iter(fetch_peer_health(self.node, &membership, self.peers).await);
         sources.retain(|(_, source)| source.can_be_source(log_start));
-        sources.sort_by_key(|(_, source)| std::cmp::Reverse(source.applied));
+        sources.sort_by_key(|(_, source)| std::cmp::Reverse(source.applied_position));
 
         for &(source, _) in &sources {
-            let Some(peer) = group.get_node(&source) else { continue };
+            let Some(peer) = membership.get_node(&source) else { continue };
             tracing::warn!(source, "the index is damaged; copying it from another node");
             match self.download(source, peer, log_start).await {
                 Ok(copy) => return self.install(copy).await.map(|()| false),
@@ -174,17 +187,18 @@ impl Rebuild<'_> {
     async fn last_membership(&mut self) -> io::Result<Membership> {
         let checkpoint = self.checkpoints.current();
         let from = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.position());
-        let mut group = checkpoint.map(|checkpoint| checkpoint.applied_state().membership.membership().clone());
+        let mut latest_membership =
+            checkpoint.map(|checkpoint| checkpoint.applied_state().membership.membership().clone());
 
         let mut entries = pin!(self.log.entries_stream(from..).await);
         while let Some(entry) = entries.try_next().await? {
             if let EntryPayload::Membership(membership) = entry.payload {
-                group = Some(membership);
+                latest_membership = Some(membership);
             }
         }
 
-        match group {
-            Some(group) => Ok(group),
+        match latest_membership {
+            Some(membership) => Ok(membership),
             None if self.dir.join(MEMBERS_FILE).try_exists()? => {
                 wire::decode(&fs::read(self.dir.join(MEMBERS_FILE))?).map_err(io::Error::other)
             }
@@ -209,10 +223,10 @@ impl Rebuild<'_> {
         let checkpoints = Arc::clone(self.checkpoints);
         let install = move || {
             let members = wire::encode(copy.applied_state().membership.membership()).map_err(io::Error::other)?;
-            files::replace(&self.dir.join(MEMBERS_FILE), &members)?;
+            files::replace_atomically(&self.dir.join(MEMBERS_FILE), &members)?;
             // The checkpoint shares the damaged files, and openraft would install it if it were ahead of the copy.
             checkpoints.delete_current()?;
-            Store::replace_closed(&self.dir, &copy.database_dir()).map_err(io::Error::other)
+            Store::replace_closed_database(&self.dir, &copy.database_dir()).map_err(io::Error::other)
         };
 
         run_blocking(&self.env.tasks, install).await?;
@@ -228,9 +242,9 @@ mod tests {
 
     #[test]
     fn damaged_node_restarts_only_if_a_majority_stays_and_a_source_exists() {
-        let intact = StateHealth { is_damaged: false, applied: 10 };
+        let intact = StateHealth { is_damaged: false, applied_position: 10 };
         let damaged = StateHealth { is_damaged: true, ..intact };
-        let behind = StateHealth { applied: 4, ..intact };
+        let behind = StateHealth { applied_position: 4, ..intact };
         for (node, peer_health, expected) in [
             (2, &[(1, intact), (3, intact)][..], true),
             (2, &[(1, intact)], false),

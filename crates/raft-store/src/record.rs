@@ -1,15 +1,15 @@
-//! Versioned binary values: one byte for the format, then postcard.
+//! Versioned binary values: one byte for the format version, followed by the postcard encoding.
 //!
-//! A released format is frozen, and the golden tests of each state machine pin its bytes. A type may only gain fields
-//! at its end and variants after the existing ones, each with the next format, so every older format can be read with
-//! the current types. A value is written in the oldest format that can express it, so that members with older builds
-//! can read it too.
+//! A released format never changes, and the golden tests of each state machine check its bytes. A type may only gain
+//! fields at its end and variants after the existing ones, each with the next format version, so every older format can
+//! be read with the current types. A value is written in the oldest format that can express it, so that members with
+//! older builds can read it too.
 
 use crate::machine::StoreError;
 use postcard::{Deserializer, de_flavors::Flavor, experimental::serialized_size};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The first format.
+/// The first format version.
 pub const V1: u8 = 1;
 
 /// Why bytes do not decode.
@@ -22,7 +22,7 @@ pub enum FormatError {
     #[error("{type_name} does not decode: {error}")]
     MalformedBody { type_name: &'static str, error: postcard::Error },
     #[error("{type_name} has {bytes} unexpected trailing bytes")]
-    Trailing { type_name: &'static str, bytes: usize },
+    TrailingBytes { type_name: &'static str, bytes: usize },
 }
 
 impl FormatError {
@@ -31,7 +31,7 @@ impl FormatError {
             Self::Empty { type_name }
             | Self::UnsupportedVersion { type_name, .. }
             | Self::MalformedBody { type_name, .. }
-            | Self::Trailing { type_name, .. } => type_name,
+            | Self::TrailingBytes { type_name, .. } => type_name,
         }
     }
 }
@@ -47,11 +47,11 @@ pub trait Record: Serialize + DeserializeOwned {
     /// The name of the type in error messages.
     const TYPE_NAME: &'static str;
     /// Whether more bytes may follow: true only for a type that is the prefix of a longer record.
-    const IS_PREFIX: bool = false;
+    const ALLOWS_TRAILING_BYTES: bool = false;
     /// The newest format of this type.
     const NEWEST_FORMAT: u8 = V1;
 
-    /// The oldest format that can express this value.
+    /// Returns the version of the oldest format that can express this value.
     fn version(&self) -> u8 {
         V1
     }
@@ -82,7 +82,8 @@ pub trait Record: Serialize + DeserializeOwned {
 /// They must be the last fields of the record, in this order, and the default of each must be encoded as zero-valued
 /// bytes. An older format is then the same encoding without the trailing zeros.
 ///
-/// The first argument is a function that returns the oldest format that can express the other fields.
+/// The first argument, `$others`, is a function that returns the oldest format that can express the record's other
+/// fields.
 #[macro_export]
 macro_rules! fields_added_later {
     ($others:expr; $($($field:ident).+: $format:expr),+ $(,)?) => {
@@ -105,7 +106,8 @@ macro_rules! fields_added_later {
     };
 }
 
-/// Declares records, each with the format that introduced it and its name in error messages.
+/// Implements [`Record`] for types that have a single format. Each group of arguments is a format, followed by
+/// `Type => "name in error messages"` pairs.
 #[macro_export]
 macro_rules! records {
     ($($format:expr; $($record:ty => $what:literal),+ $(,)?;)+) => {$($(
@@ -152,37 +154,38 @@ pub fn decode<T: Record>(bytes: &[u8]) -> Result<T, FormatError> {
 
     let (record, trailing_bytes) =
         T::read(version, body).map_err(|error| FormatError::MalformedBody { type_name: T::TYPE_NAME, error })?;
-    if trailing_bytes > 0 && !T::IS_PREFIX {
-        return Err(FormatError::Trailing { type_name: T::TYPE_NAME, bytes: trailing_bytes });
+    if trailing_bytes > 0 && !T::ALLOWS_TRAILING_BYTES {
+        return Err(FormatError::TrailingBytes { type_name: T::TYPE_NAME, bytes: trailing_bytes });
     }
     Ok(record)
 }
 
-/// Appends the plain encoding of a value, without a version.
+/// Appends the postcard encoding of a value, without a format byte.
 pub fn append_unversioned<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("serializing plain data into a Vec cannot fail")
 }
 
-/// Reads the plain encoding of a value as if `zeros` zero bytes followed `body`, and returns how many bytes follow the
-/// value. If `variant` is given, it is used as the enum's variant number, which `body` then does not contain.
+/// Reads the postcard encoding of a value as if `padding_len` zero bytes followed `body`, and returns how many bytes
+/// follow the value. If `variant` is given, it is used as the enum's variant number, which `body` then does not
+/// contain.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid value of this type.
 pub fn read_padded<T: DeserializeOwned>(
     variant: Option<u8>,
     body: &[u8],
-    zeros: usize,
+    padding_len: usize,
 ) -> postcard::Result<(T, usize)> {
-    let mut deserializer = Deserializer::from_flavor(ZeroPaddedSource { variant, body, zeros });
+    let mut deserializer = Deserializer::from_flavor(ZeroPaddedSource { variant, body, padding_len });
     let value = T::deserialize(&mut deserializer)?;
     Ok((value, deserializer.finalize()?))
 }
 
-/// The input of [`read_padded`]: an optional variant number, then `body`, then `zeros` zero bytes.
+/// The input of [`read_padded`]: an optional variant number, then `body`, then `padding_len` zero bytes.
 struct ZeroPaddedSource<'b> {
     variant: Option<u8>,
     body: &'b [u8],
-    zeros: usize,
+    padding_len: usize,
 }
 
 impl<'b> Flavor<'b> for ZeroPaddedSource<'b> {
@@ -196,7 +199,7 @@ impl<'b> Flavor<'b> for ZeroPaddedSource<'b> {
         if let Some(byte) = self.body.split_off_first() {
             return Ok(*byte);
         }
-        self.zeros = self.zeros.checked_sub(1).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        self.padding_len = self.padding_len.checked_sub(1).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
         Ok(0)
     }
 
@@ -209,11 +212,11 @@ impl<'b> Flavor<'b> for ZeroPaddedSource<'b> {
     }
 
     fn finalize(self) -> postcard::Result<usize> {
-        Ok(self.body.len() + self.zeros)
+        Ok(self.body.len() + self.padding_len)
     }
 }
 
-/// The empty value of an entry whose key holds all the information.
+/// The value of a row whose key holds all the information.
 impl Record for () {
     const TYPE_NAME: &'static str = "an index entry";
 }

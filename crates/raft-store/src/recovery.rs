@@ -1,7 +1,8 @@
 //! Forms a Raft group again after most of its voters are lost. Entries that no survivor has are lost too.
 //!
-//! 1. Every survivor [expels](Replica::expel) the other nodes, and reports where its log ends.
-//! 2. The survivor with the newest log [appends](Replica::recover) a membership in which it is the only voter.
+//! 1. Every survivor [expels](Replica::expel) the nodes that are down, and reports where its log ends.
+//! 2. The survivor with the newest log [appends](Replica::recover_as_sole_voter) a membership in which it is the only
+//!    voter.
 //! 3. That node elects itself, and [promotes](crate::voters) the others as they catch up.
 //!
 //! Expelled nodes keep their slots (positions in the group) until they are replaced, so no data moves. Every step is
@@ -17,7 +18,7 @@ use crate::{
 };
 use bulkhead_model::{
     NodeId,
-    api::cell::{LogEnd, Member},
+    api::cell::{LastLogId, Member},
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -31,26 +32,26 @@ use std::{
 };
 
 /// The leader id in the entries that a recovery appends. These entries use a new term, and no real node has this id.
-const RECOVERY_LEADER: u64 = 0;
+const RECOVERY_LEADER_ID: u64 = 0;
 
 impl Replica {
     /// Returns the last entry of this node's log, or `None` if the node has lost its data or was expelled.
     ///
     /// # Errors
     /// Fails if the log cannot be read.
-    pub fn log_end(&self) -> BoxFuture<'_, Result<Option<LogEnd>, MembershipError>> {
+    pub fn log_end(&self) -> BoxFuture<'_, Result<Option<LastLogId>, MembershipError>> {
         Box::pin(async move {
-            let to_log_end =
-                |id: LogId| LogEnd { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index };
-            Ok(self.last_entry().await?.map(to_log_end))
+            let to_last_log_id =
+                |id: LogId| LastLogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index };
+            Ok(self.last_log_id_if_usable().await?.map(to_last_log_id))
         })
     }
 
     /// Returns the sets of voters from each of which a leader needs a majority. There are two sets during a membership
     /// change, and otherwise one.
     pub fn voter_sets(&self) -> Vec<Vec<NodeId>> {
-        let stored = Arc::clone(&self.inner.raft.metrics().borrow_watched().membership_config);
-        stored
+        let stored_membership = Arc::clone(&self.inner.raft.metrics().borrow_watched().membership_config);
+        stored_membership
             .membership()
             .get_joint_config()
             .iter()
@@ -58,9 +59,9 @@ impl Replica {
             .collect()
     }
 
-    async fn last_entry(&self) -> Result<Option<LogId>, MembershipError> {
+    async fn last_log_id_if_usable(&self) -> Result<Option<LogId>, MembershipError> {
         let state = self.inner.log.clone().get_log_state().await.map_err(membership_error)?;
-        Ok(state.last_log_id.filter(|_| !self.inner.server.is_wiped()))
+        Ok(state.last_log_id.filter(|_| !self.inner.server.must_be_replaced()))
     }
 
     /// Makes this node stop communicating with `nodes`, and saves that decision on disk. `nodes` may include this node.
@@ -68,20 +69,20 @@ impl Replica {
     /// # Errors
     /// Fails if the change cannot be saved.
     pub fn expel(&self, nodes: Vec<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let expulsions = Arc::clone(&self.inner.peers.expulsions);
-        let save = move || expulsions.add(nodes.iter().map(|node| node.0));
+        let expelled_nodes = Arc::clone(&self.inner.peers.expelled_nodes);
+        let save = move || expelled_nodes.add(nodes.iter().map(|node| node.0));
         Box::pin(async move { run_blocking(&self.inner.env.tasks, save).await.map_err(membership_error) })
     }
 
     /// Lets this expelled node form its old group again with other expelled nodes, so that their data can be read. The
-    /// node is expelled again as soon as it reaches a survivor.
+    /// node is expelled again as soon as it contacts a node of the recovered group.
     ///
     /// # Errors
     /// Fails if the change cannot be saved.
-    pub fn readmit(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let expulsions = Arc::clone(&self.inner.peers.expulsions);
+    pub fn clear_own_expulsion(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
+        let expelled_nodes = Arc::clone(&self.inner.peers.expelled_nodes);
         Box::pin(async move {
-            run_blocking(&self.inner.env.tasks, move || expulsions.remove_self()).await.map_err(membership_error)
+            run_blocking(&self.inner.env.tasks, move || expelled_nodes.remove_self()).await.map_err(membership_error)
         })
     }
 
@@ -98,25 +99,26 @@ impl Replica {
     ) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let raft = &self.inner.raft;
-            let last = self.last_entry().await?.ok_or_else(|| membership_error("this node has lost its data"))?;
+            let last =
+                self.last_log_id_if_usable().await?.ok_or_else(|| membership_error("this node has lost its data"))?;
             if term <= last.leader_id.term {
                 return Err(membership_error("another recovery has already used this term"));
             }
-            let stored = raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
-            let group = stored.await.map_err(membership_error)?.membership().clone();
+            let stored_membership = raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+            let membership = stored_membership.await.map_err(membership_error)?.membership().clone();
 
-            let raise_command = RaiseFormatVersion {
+            let raise_format_version = RaiseFormatVersion {
                 to: self.inner.format_gate.machine.format_of(&command),
-                members: group.nodes().map(|(id, _)| *id).collect(),
+                members: membership.nodes().map(|(id, _)| *id).collect(),
             };
 
             let payloads = [
-                EntryPayload::Normal(Command(raise_command.encode().into())),
+                EntryPayload::Normal(Command(raise_format_version.encode().into())),
                 EntryPayload::Normal(Command(command)),
-                EntryPayload::Membership(with_only_voter(&group, self.inner.node_id.0, &members)?),
+                EntryPayload::Membership(with_only_voter(&membership, self.inner.node_id.0, &members)?),
             ];
 
-            let vote = Vote::new_committed(term, RECOVERY_LEADER);
+            let vote = Vote::new_committed(term, RECOVERY_LEADER_ID);
             let entry = |(index, payload)| Entry::new(LogId::new(vote.leader_id, index), payload);
             let entries = (last.index + 1..).zip(payloads).map(entry).collect();
 
@@ -128,10 +130,10 @@ impl Replica {
 
 /// Builds a membership in which `voter` is the only voter. The slots are reassigned to `members`, because the survivor
 /// may have missed replacements. Nodes that are joining are kept.
-fn with_only_voter(group: &Membership, voter: u64, members: &[Member]) -> Result<Membership, MembershipError> {
-    let assigned_slots = slots::assigned_slots(group);
+fn with_only_voter(membership: &Membership, voter: u64, members: &[Member]) -> Result<Membership, MembershipError> {
+    let assigned_slots = slots::assigned_slots(membership);
     let with_slot = |(id, peer): (&u64, &Peer)| (*id, Peer { slot: assigned_slots.get(id).copied(), ..peer.clone() });
-    let mut nodes: BTreeMap<_, _> = group.nodes().map(with_slot).collect();
+    let mut nodes: BTreeMap<_, _> = membership.nodes().map(with_slot).collect();
     for member in members {
         // This node has no record of the member. Give it incarnation (data directory id) 0, which matches no real
         // directory, so the member cannot take part until it is replaced.
@@ -139,8 +141,9 @@ fn with_only_voter(group: &Membership, voter: u64, members: &[Member]) -> Result
     }
 
     let member_ids: BTreeSet<_> = members.iter().map(|member| member.node.0).collect();
-    let extended = Membership::new(group.get_joint_config().clone(), nodes.clone()).map_err(membership_error)?;
-    nodes.extend(slots::plan_replacements(&extended, &member_ids).map_err(membership_error)?.replacements);
+    let with_missing_members =
+        Membership::new(membership.get_joint_config().clone(), nodes.clone()).map_err(membership_error)?;
+    nodes.extend(slots::plan_replacements(&with_missing_members, &member_ids).map_err(membership_error)?.replacements);
     nodes.retain(|id, peer| member_ids.contains(id) || peer.slot.is_none());
     Membership::new(vec![[voter].into()], nodes).map_err(membership_error)
 }

@@ -1,11 +1,12 @@
-//! The status reports that the nodes of a Raft group exchange once a second, combined in one message.
+//! The status reports that the nodes of a Raft group send each other once a second.
 //!
-//! A node sends a request to every other member. Each responds with its clock, the newest format that it can read, and
-//! any *parts*: extra payloads that the user of this crate has registered. This module must treat the parts as opaque.
+//! A node sends one request to every other member. Each responds with its clock, the newest format that it can read,
+//! and a payload for each [`PeerStatusExchange`] that the user of this crate has registered. This module must treat the
+//! payloads as opaque.
 
 use crate::{
     identity::NodeIdentity,
-    limits::{REPORT_INTERVAL, REPORT_INTERVAL_WITHOUT_PEERS, REPORT_TIMEOUT},
+    limits::{STATUS_REPORT_INTERVAL, STATUS_REPORT_INTERVAL_WITHOUT_PEERS, STATUS_REPORT_TIMEOUT},
     network::{PeerRpc, path, wire},
     types::{Peer, Raft},
 };
@@ -24,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 /// An extra payload in the status reports, which the user of a replica registers with
 /// [`Replica::add_peer_status_exchange`](crate::Replica::add_peer_status_exchange).
 pub trait PeerStatusExchange: Send + Sync + 'static {
-    /// Identifies the part. Nodes whose builds predate combined reports have a separate call for it, with this method
-    /// and path.
+    /// Identifies the exchange. Older builds, which do not combine the exchanges in one report, serve it separately
+    /// with this method and path.
     fn route(&self) -> (Method, &'static str);
 
     /// Returns the request that this node sends to the others in a round. `node_count` is the size of the group.
@@ -44,73 +45,75 @@ pub trait PeerStatusExchange: Send + Sync + 'static {
     }
 }
 
-/// The encoded parts of a report, each with its path.
+/// The encoded payload of each exchange in a report, with the path that identifies the exchange.
 pub(crate) type ExchangePayloads = Vec<(String, Vec<u8>)>;
 
 /// The response to a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReportResponse {
     identity: NodeIdentity,
-    parts: ExchangePayloads,
+    #[serde(rename = "parts")]
+    payloads: ExchangePayloads,
 }
 
-/// The parts that this node reports, and the latest values received from the other members.
+/// The registered exchanges, and the latest values received from the other members.
 #[derive(Default)]
-pub(crate) struct Reports {
-    parts: RwLock<Vec<Arc<dyn PeerStatusExchange>>>,
-    /// The clocks of the other members that responded in the last round.
-    pub peer_clocks: watch::Sender<Vec<Timestamp>>,
+pub(crate) struct StatusReports {
+    exchanges: RwLock<Vec<Arc<dyn PeerStatusExchange>>>,
+    /// The wall-clock times that the other members reported in the last round.
+    pub peer_clock_times: watch::Sender<Vec<Timestamp>>,
     /// The newest format that each of the other members can read; `None` if it did not respond.
-    pub peer_formats: watch::Sender<Vec<(u64, Option<u8>)>>,
+    pub peer_newest_formats: watch::Sender<Vec<(u64, Option<u8>)>>,
 }
 
-impl Reports {
-    pub fn add(&self, part: Arc<dyn PeerStatusExchange>) {
-        self.parts.write().push(part);
+impl StatusReports {
+    pub fn add_exchange(&self, exchange: Arc<dyn PeerStatusExchange>) {
+        self.exchanges.write().push(exchange);
     }
 
-    /// Returns the response to another member's report. Parts that this build does not know are omitted.
+    /// Returns the response to another member's report. Exchanges that this build does not know are omitted.
     pub fn respond(&self, identity: NodeIdentity, requests: &ExchangePayloads) -> ReportResponse {
-        let responses =
-            requests.iter().filter_map(|(path, request)| Some((path.clone(), self.part(path)?.respond(request)?)));
-        ReportResponse { identity, parts: responses.collect() }
+        let responses = requests
+            .iter()
+            .filter_map(|(path, request)| Some((path.clone(), self.find_exchange(path)?.respond(request)?)));
+        ReportResponse { identity, payloads: responses.collect() }
     }
 
-    /// Returns the paths at which nodes whose builds predate combined reports request a single part with POST.
+    /// Returns the paths at which older builds call a single exchange with POST.
     pub fn legacy_post_paths(&self) -> Vec<&'static str> {
-        let routes = self.parts.read().iter().map(|part| part.route()).collect::<Vec<_>>();
+        let routes = self.exchanges.read().iter().map(|exchange| exchange.route()).collect::<Vec<_>>();
         routes.into_iter().filter(|(method, _)| *method == Method::POST).map(|(_, path)| path).collect()
     }
 
-    /// Returns the part that has this path.
-    pub fn part(&self, path: &str) -> Option<Arc<dyn PeerStatusExchange>> {
-        self.parts.read().iter().find(|part| part.route().1 == path).cloned()
+    /// Returns the exchange that has this path.
+    pub fn find_exchange(&self, path: &str) -> Option<Arc<dyn PeerStatusExchange>> {
+        self.exchanges.read().iter().find(|exchange| exchange.route().1 == path).cloned()
     }
 }
 
-/// Removes all parts when it is dropped. They may refer to the replica, which would otherwise keep itself alive and its
-/// directory locked.
-struct ClearPartsOnDrop(Arc<Reports>);
+/// Removes all exchanges when it is dropped. They may refer to the replica, which would otherwise keep itself alive and
+/// its directory locked.
+struct ClearExchangesOnDrop(Arc<StatusReports>);
 
-impl Drop for ClearPartsOnDrop {
+impl Drop for ClearExchangesOnDrop {
     fn drop(&mut self) {
-        self.0.parts.write().clear();
+        self.0.exchanges.write().clear();
     }
 }
 
 /// Sends reports to the other members.
-pub(crate) struct Reporter {
+pub(crate) struct StatusReporter {
     pub raft: Raft,
     pub node_id: u64,
     pub peers: PeerRpc,
-    pub reports: Arc<Reports>,
+    pub reports: Arc<StatusReports>,
     pub clock: Clock,
 }
 
-impl Reporter {
+impl StatusReporter {
     /// Runs until the replica stops.
     pub async fn run(self, stop: CancellationToken) {
-        let _clear_parts = ClearPartsOnDrop(Arc::clone(&self.reports));
+        let _clear_exchanges = ClearExchangesOnDrop(Arc::clone(&self.reports));
         stop.run_until_cancelled(self.run_rounds()).await;
     }
 
@@ -119,39 +122,46 @@ impl Reporter {
             let started_at = self.clock.now();
             // Poll more often while this node has no peers, so that it receives the other members' clocks soon after it
             // joins a group.
-            let interval = if self.run_round().await == 0 { REPORT_INTERVAL_WITHOUT_PEERS } else { REPORT_INTERVAL };
+            let interval =
+                if self.run_round().await == 0 { STATUS_REPORT_INTERVAL_WITHOUT_PEERS } else { STATUS_REPORT_INTERVAL };
             self.clock.sleep_coarse((started_at + interval).saturating_duration_since(self.clock.now())).await;
         }
     }
 
-    /// Queries all other members once, and passes the responses to the parts. Returns the number of other members.
+    /// Queries all other members once, and passes the responses to the exchanges. Returns the number of other members.
     pub async fn run_round(&self) -> usize {
         let config = self.raft.metrics().borrow_watched().membership_config.clone();
-        let others: Vec<_> = config.membership().nodes().filter(|(id, _)| **id != self.node_id).collect();
-        let parts = self.reports.parts.read().clone();
+        let other_members: Vec<_> = config.membership().nodes().filter(|(id, _)| **id != self.node_id).collect();
+        let exchanges = self.reports.exchanges.read().clone();
         let requested_at = self.clock.now();
-        let requests: ExchangePayloads =
-            parts.iter().map(|part| (part.route().1.to_owned(), part.build_request(others.len() + 1))).collect();
+        let requests: ExchangePayloads = exchanges
+            .iter()
+            .map(|exchange| (exchange.route().1.to_owned(), exchange.build_request(other_members.len() + 1)))
+            .collect();
         let body = wire::encode(&requests).expect("strings and bytes always encode");
         let query_peer = async |(id, peer): &(&u64, &Peer)| (**id, self.query_peer(**id, peer, &body, &requests).await);
-        let responses = join_all(others.iter().map(query_peer)).await;
+        let responses = join_all(other_members.iter().map(query_peer)).await;
 
-        for part in parts {
-            let part_response = |(id, response): &(u64, Option<ReportResponse>)| {
-                let payload =
-                    response.iter().flat_map(|response| &response.parts).find(|(path, _)| path == part.route().1);
+        for exchange in exchanges {
+            let exchange_response = |(id, response): &(u64, Option<ReportResponse>)| {
+                let payload = response
+                    .iter()
+                    .flat_map(|response| &response.payloads)
+                    .find(|(path, _)| path == exchange.route().1);
                 (NodeId(*id), payload.map(|(_, payload)| payload.clone()))
             };
-            part.on_responses(responses.iter().map(part_response).collect(), requested_at);
+            exchange.on_responses(responses.iter().map(exchange_response).collect(), requested_at);
         }
 
         let identities =
             || responses.iter().map(|(id, response)| (*id, response.as_ref().map(|response| response.identity)));
-        self.reports.peer_clocks.send_replace(identities().filter_map(|(_, identity)| Some(identity?.clock)).collect());
-        self.reports.peer_formats.send_replace(
+        self.reports
+            .peer_clock_times
+            .send_replace(identities().filter_map(|(_, identity)| Some(identity?.wall_clock_time)).collect());
+        self.reports.peer_newest_formats.send_replace(
             identities().map(|(id, identity)| (id, identity.map(|identity| identity.newest_format))).collect(),
         );
-        others.len()
+        other_members.len()
     }
 
     async fn query_peer(
@@ -161,7 +171,11 @@ impl Reporter {
         body: &Bytes,
         requests: &ExchangePayloads,
     ) -> Option<ReportResponse> {
-        let response = self.peers.post(id, peer, path::REPORT, full_body(body.clone()), REPORT_TIMEOUT).await.ok()?;
+        let response = self
+            .peers
+            .post(id, peer, path::STATUS_REPORT, full_body(body.clone()), STATUS_REPORT_TIMEOUT)
+            .await
+            .ok()?;
         match response.status() {
             StatusCode::OK => wire::decode(response.body()).ok(),
             StatusCode::NOT_FOUND => self.query_legacy_peer(id, peer, requests).await,
@@ -169,18 +183,22 @@ impl Reporter {
         }
     }
 
-    /// Queries a node whose build predates combined reports and has a separate call for each part. Upgrades replace the
-    /// nodes one by one, so this is needed for as long as upgrades from such a build are supported.
+    /// Queries a node whose build predates combined reports and has a separate call for each exchange. Upgrades replace
+    /// the nodes one by one, so this is needed for as long as upgrades from such a build are supported.
     async fn query_legacy_peer(&self, id: u64, peer: &Peer, requests: &ExchangePayloads) -> Option<ReportResponse> {
-        let identity = self.peers.fetch_identity(peer.addr, REPORT_TIMEOUT).await.ok();
+        let identity = self.peers.fetch_identity(peer.addr, STATUS_REPORT_TIMEOUT).await.ok();
         let identity = identity.filter(|identity| (identity.node, identity.incarnation) == (id, peer.incarnation))?;
-        let query_part = async |(path, request): &(String, Vec<u8>)| {
-            let part = self.reports.part(path)?;
-            let response = self.peers.call(part.route(), peer.addr, request.clone(), REPORT_TIMEOUT).await.ok()?;
-            Some((path.clone(), part.parse_legacy_response(response.status(), response.body())?))
+        let query_exchange = async |(path, request): &(String, Vec<u8>)| {
+            let exchange = self.reports.find_exchange(path)?;
+            let response = self
+                .peers
+                .call_non_raft_endpoint(exchange.route(), peer.addr, request.clone(), STATUS_REPORT_TIMEOUT)
+                .await
+                .ok()?;
+            Some((path.clone(), exchange.parse_legacy_response(response.status(), response.body())?))
         };
 
-        let parts = join_all(requests.iter().map(query_part)).await.into_iter().flatten().collect();
-        Some(ReportResponse { identity, parts })
+        let payloads = join_all(requests.iter().map(query_exchange)).await.into_iter().flatten().collect();
+        Some(ReportResponse { identity, payloads })
     }
 }

@@ -3,15 +3,15 @@
 
 use crate::limits::{
     BACKGROUND_BYTES_PER_SECOND, BACKGROUND_THREADS, LOG_PINNED_ENTRIES_DEFAULT, LOG_PINNED_SECONDS, MEMTABLE_BYTES,
-    OBJECTS_PER_FILE, OPEN_FILES_DEFAULT, OPEN_FILES_MAX,
+    OBJECTS_PER_STATE_FILE, OPEN_FILES_DEFAULT, OPEN_FILES_MAX,
 };
 use bulkhead_model::Blueprint;
 
-/// Limits that depend on the size of a group. The default suits small groups.
+/// Limits that depend on how much data and load a Raft group has. The defaults suit a small state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResourceLimits {
     /// RocksDB's threads for flushes and compactions.
-    pub threads: u32,
+    pub background_threads: u32,
     /// The size of all memtables together.
     pub memtable_bytes: u64,
     /// The rate limit of flushes and compactions.
@@ -20,17 +20,17 @@ pub struct ResourceLimits {
     pub open_files: u64,
     /// The maximum number of log entries that are kept for a node that is catching up. Each takes about 100 bytes of
     /// memory.
-    pub pinned_entries_max: u64,
+    pub pinned_log_entries_max: u64,
 }
 
 impl Default for ResourceLimits {
     fn default() -> Self {
         Self {
-            threads: BACKGROUND_THREADS,
+            background_threads: BACKGROUND_THREADS,
             memtable_bytes: MEMTABLE_BYTES,
             background_bytes_per_second: BACKGROUND_BYTES_PER_SECOND,
             open_files: OPEN_FILES_DEFAULT,
-            pinned_entries_max: LOG_PINNED_ENTRIES_DEFAULT,
+            pinned_log_entries_max: LOG_PINNED_ENTRIES_DEFAULT,
         }
     }
 }
@@ -40,11 +40,11 @@ impl ResourceLimits {
     pub fn from_blueprint(blueprint: &Blueprint) -> Self {
         let capacity = &blueprint.capacity;
         Self {
-            threads: blueprint.index_threads(),
+            background_threads: blueprint.index_threads(),
             memtable_bytes: blueprint.index_memtable_bytes(),
             background_bytes_per_second: blueprint.index_background_bytes_per_second(),
-            open_files: (capacity.objects / OBJECTS_PER_FILE).clamp(OPEN_FILES_DEFAULT, OPEN_FILES_MAX),
-            pinned_entries_max: capacity
+            open_files: (capacity.objects / OBJECTS_PER_STATE_FILE).clamp(OPEN_FILES_DEFAULT, OPEN_FILES_MAX),
+            pinned_log_entries_max: capacity
                 .puts_per_second
                 .saturating_mul(LOG_PINNED_SECONDS)
                 .max(LOG_PINNED_ENTRIES_DEFAULT),

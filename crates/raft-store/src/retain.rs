@@ -1,8 +1,8 @@
-//! Decides how many log entries that a checkpoint covers are retained for followers that were offline.
+//! Decides how much of the log is retained after a checkpoint, for followers that were offline.
 //!
 //! A follower that was offline for less than [`LOG_RETENTION`] catches up from the log and reads only the entries that
 //! it missed. After a longer absence it gets a whole checkpoint. Bytes and entries are bounded too, because entries
-//! take memory. The caller purges only entries that a durable checkpoint covers. Pure.
+//! take memory. The caller purges only entries that a durable checkpoint covers. This module does no I/O.
 
 use crate::limits::{LOG_ENTRIES_KEPT_MAX, LOG_RETENTION, LOG_SAMPLE_INTERVAL};
 use std::collections::VecDeque;
@@ -19,45 +19,43 @@ struct LogSample {
     /// The index after the last entry.
     end: u64,
     /// The total bytes appended up to that point. Only differences between samples matter.
-    bytes: u64,
+    appended_bytes: u64,
 }
 
 /// Records how the log grew, for as long as entries are retained: one sample every [`LOG_SAMPLE_INTERVAL`], and more
 /// when the log grows fast.
 #[derive(Debug)]
-pub(crate) struct Retention {
+pub(crate) struct LogRetention {
     samples: VecDeque<LogSample>,
     max_bytes: u64,
 }
 
-impl Retention {
+impl LogRetention {
     /// Retains at most about `max_bytes` of entries that a checkpoint covers.
     pub fn new(max_bytes: u64) -> Self {
         Self { samples: VecDeque::new(), max_bytes }
     }
 
     /// Records where the log ends, if the next sample is due. Returns whether a sample was recorded.
-    pub fn record_sample(&mut self, now: Instant, end: u64, bytes: u64) -> bool {
+    pub fn record_sample(&mut self, now: Instant, end: u64, appended_bytes: u64) -> bool {
         let sample_step_bytes = self.max_bytes / SAMPLES_PER_BYTE_LIMIT;
-        if self
-            .samples
-            .back()
-            .is_some_and(|last| now < last.taken_at + LOG_SAMPLE_INTERVAL && bytes <= last.bytes + sample_step_bytes)
-        {
+        if self.samples.back().is_some_and(|last| {
+            now < last.taken_at + LOG_SAMPLE_INTERVAL && appended_bytes <= last.appended_bytes + sample_step_bytes
+        }) {
             return false;
         }
 
-        self.samples.push_back(LogSample { taken_at: now, end, bytes });
+        self.samples.push_back(LogSample { taken_at: now, end, appended_bytes });
         true
     }
 
     /// Returns the number of entries, counted from the first, that need not be retained. Drops samples that are no
     /// longer needed.
-    pub fn purgeable_entries(&mut self, now: Instant) -> u64 {
+    pub fn purgeable_entry_count(&mut self, now: Instant) -> u64 {
         let Some(last) = self.samples.back().copied() else { return 0 };
         let is_purgeable = |sample: &LogSample| {
             now >= sample.taken_at + LOG_RETENTION
-                || last.bytes.saturating_sub(sample.bytes) > self.max_bytes
+                || last.appended_bytes.saturating_sub(sample.appended_bytes) > self.max_bytes
                 || last.end.saturating_sub(sample.end) > LOG_ENTRIES_KEPT_MAX
         };
 
@@ -81,16 +79,16 @@ mod tests {
 
     #[test]
     fn only_entries_of_the_last_hour_are_retained() {
-        let mut retention = Retention::new(u64::MAX);
+        let mut retention = LogRetention::new(u64::MAX);
         let start = Clock::system().now();
-        assert_eq!(retention.purgeable_entries(start), 0);
+        assert_eq!(retention.purgeable_entry_count(start), 0);
         for minute in 0..180 {
             let now = start + MINUTE * minute;
             assert!(retention.record_sample(now, u64::from(minute) * 10, 0));
             assert!(!retention.record_sample(now + Duration::from_secs(1), 9_999, 0), "the next sample is not due yet");
             let expected = u64::from(minute.saturating_sub(60)) * 10;
-            assert_eq!(retention.purgeable_entries(now), expected, "in minute {minute}");
-            assert_eq!(retention.purgeable_entries(now), expected, "a second call returns the same result");
+            assert_eq!(retention.purgeable_entry_count(now), expected, "in minute {minute}");
+            assert_eq!(retention.purgeable_entry_count(now), expected, "a second call returns the same result");
         }
 
         assert!(retention.samples.len() <= 62, "{} samples", retention.samples.len());
@@ -99,7 +97,7 @@ mod tests {
     #[test]
     fn byte_and_entry_limits_apply_regardless_of_age() {
         let start = Clock::system().now();
-        let mut retention = Retention::new(1_000);
+        let mut retention = LogRetention::new(1_000);
         for n in 0..20 {
             assert!(
                 retention.record_sample(start, n, n * 100),
@@ -107,13 +105,13 @@ mod tests {
             );
         }
 
-        assert_eq!(retention.purgeable_entries(start), 8, "1,100 bytes follow entry 8, which exceeds the limit");
+        assert_eq!(retention.purgeable_entry_count(start), 8, "1,100 bytes follow entry 8, which exceeds the limit");
         assert!(retention.samples.len() <= 12, "{} samples", retention.samples.len());
-        let mut retention = Retention::new(u64::MAX);
+        let mut retention = LogRetention::new(u64::MAX);
         retention.record_sample(start, 7, 0);
         retention.record_sample(start + MINUTE, 7 + LOG_ENTRIES_KEPT_MAX, 0);
-        assert_eq!(retention.purgeable_entries(start + MINUTE), 0);
+        assert_eq!(retention.purgeable_entry_count(start + MINUTE), 0);
         retention.record_sample(start + MINUTE * 2, 8 + LOG_ENTRIES_KEPT_MAX, 0);
-        assert_eq!(retention.purgeable_entries(start + MINUTE * 2), 7);
+        assert_eq!(retention.purgeable_entry_count(start + MINUTE * 2), 7);
     }
 }

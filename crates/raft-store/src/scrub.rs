@@ -1,7 +1,7 @@
 //! Reads the whole state regularly, so that damage is found while other nodes still have intact copies.
 
 use crate::{
-    limits::{SCRUB_DELAY, SCRUB_INTERVAL},
+    limits::{FIRST_SCRUB_DELAY, SCRUB_INTERVAL},
     network::PeerServer,
     snapshot::run_blocking,
     store::{
@@ -14,46 +14,46 @@ use tokio::time::timeout;
 
 /// Scrubs the state periodically and on request, until the task is cancelled.
 pub(crate) async fn run(server: Arc<PeerServer>) {
-    let mut pause = SCRUB_DELAY;
+    let mut pause = FIRST_SCRUB_DELAY;
     loop {
         let is_requested = timeout(pause, server.log_pins.scrub_requested.notified()).await.is_ok();
         pause = match scrub(&server, is_requested).await {
             Ok(()) => SCRUB_INTERVAL,
             Err(error) => {
                 tracing::error!(%error, "cannot scrub the index");
-                SCRUB_DELAY
+                FIRST_SCRUB_DELAY
             }
         };
     }
 }
 
-async fn scrub(server: &PeerServer, includes_checkpoint: bool) -> io::Result<()> {
+async fn scrub(server: &PeerServer, verify_current_checkpoint: bool) -> io::Result<()> {
     let store = &server.leader_ops.format_gate.store;
     let database = store.database();
     // Verify the current checkpoint too. It is sent to followers, and may contain files that compaction has since
     // removed from the live state.
-    if includes_checkpoint && let Some(checkpoint) = server.checkpoints.current() {
+    if verify_current_checkpoint && let Some(checkpoint) = server.checkpoints.current() {
         verify_checkpoint(server, checkpoint.database_dir(), &database).await?;
     }
-    if store.damage().is_some() {
+    if store.damage_reason().is_some() {
         return Ok(());
     }
 
     let checkpoints = Arc::clone(&server.checkpoints);
     let source = Arc::clone(&database);
     let families = store.families();
-    let take_checkpoint = move || checkpoints.take_temporary(&source, families).map_err(io::Error::other);
+    let take_checkpoint = move || checkpoints.create_temporary(&source, families).map_err(io::Error::other);
     let checkpoint = run_blocking(&server.leader_ops.env.tasks, take_checkpoint).await?;
     verify_checkpoint(server, checkpoint.database_dir(), &database).await?;
     metrics::counter!("bulkhead_replica_scrubs_total").increment(1);
     Ok(())
 }
 
-/// Records any damage in `checkpoint` as damage of `database`.
-async fn verify_checkpoint(server: &PeerServer, checkpoint: PathBuf, database: &Database) -> io::Result<()> {
-    let Some(damage_record) = database.damage_record() else { return Ok(()) };
-    match verify(checkpoint, VerifyPurpose::Scrub, &server.leader_ops.env).await {
-        Err(VerifyError::Damaged(reason)) => damage_record.set(&reason),
+/// Verifies the checkpoint in `checkpoint_dir`, and records any damage in it as damage of `database`.
+async fn verify_checkpoint(server: &PeerServer, checkpoint_dir: PathBuf, database: &Database) -> io::Result<()> {
+    let Some(damage_marker) = database.damage_marker() else { return Ok(()) };
+    match verify(checkpoint_dir, VerifyPurpose::Scrub, &server.leader_ops.env).await {
+        Err(VerifyError::Damaged(reason)) => damage_marker.mark_damaged(&reason),
         result => result.map_err(io::Error::other)?,
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! Pure functions for slots, the permanent positions in a Raft group. A node that replaces another inherits its slot.
 //!
 //! A slot is stored with its node in the membership, so one log entry removes a node and passes on its slot. A member
-//! with a slot stays in the group even if it has no vote. Groups with one node in each AZ store slots only after a
-//! recovery.
+//! with a slot stays in the group even if it has no vote. A group with one node in each AZ does not store its slots
+//! until it has been recovered from the loss of most voters.
 
 use crate::types::{Membership, Peer};
 use bulkhead_model::{Az, api::cell::Member};
@@ -29,15 +29,15 @@ impl Slot {
 }
 
 /// The slot of every node that has finished joining. While a voter is replaced, two nodes have the same slot.
-pub(crate) fn assigned_slots(group: &Membership) -> BTreeMap<u64, Slot> {
-    let default_slots = group.voter_ids().map(|id| (id, Slot::HashRing(id)));
+pub(crate) fn assigned_slots(membership: &Membership) -> BTreeMap<u64, Slot> {
+    let default_slots = membership.voter_ids().map(|id| (id, Slot::HashRing(id)));
     let mut slots: BTreeMap<_, _> = default_slots.collect();
-    slots.extend(group.nodes().filter_map(|(id, peer)| Some((*id, peer.slot?))));
+    slots.extend(membership.nodes().filter_map(|(id, peer)| Some((*id, peer.slot?))));
     slots
 }
 
-pub(crate) fn was_formed_with_slots(group: &Membership) -> bool {
-    group.nodes().any(|(_, peer)| matches!(peer.slot, Some(Slot::EvenSpread(_))))
+pub(crate) fn was_formed_with_slots(membership: &Membership) -> bool {
+    membership.nodes().any(|(_, peer)| matches!(peer.slot, Some(Slot::EvenSpread(_))))
 }
 
 /// Returns whether any AZ occurs more than once.
@@ -64,36 +64,41 @@ pub(crate) struct ReplacementPlan {
 /// Gives the slot and the vote of each node that is not in `next_members` to a new node in the same AZ.
 ///
 /// # Errors
-/// Fails unless every slot ends up with exactly one node, and every node with a slot.
-pub(crate) fn plan_replacements(group: &Membership, next_members: &BTreeSet<u64>) -> Result<ReplacementPlan, String> {
-    let previous_slots = assigned_slots(group);
-    let mut holders = BTreeMap::new();
+/// Fails unless, afterwards, every slot has exactly one node and every node has a slot.
+pub(crate) fn plan_replacements(
+    membership: &Membership,
+    next_members: &BTreeSet<u64>,
+) -> Result<ReplacementPlan, String> {
+    let previous_slots = assigned_slots(membership);
+    let mut node_by_slot = BTreeMap::new();
     for (id, slot) in previous_slots.iter().filter(|(id, _)| next_members.contains(id)) {
-        if let Some(other) = holders.insert(*slot, *id) {
+        if let Some(other) = node_by_slot.insert(*slot, *id) {
             return Err(format!("nodes {other} and {id} have the same slot; list only one of them"));
         }
     }
 
     let mut replacements = BTreeMap::new();
-    for (id, peer) in group.nodes().filter(|(id, _)| next_members.contains(id) && !previous_slots.contains_key(id)) {
-        let is_in_az = |old_node: &u64| group.get_node(old_node).is_some_and(|old_node| old_node.az == peer.az);
+    for (id, peer) in membership.nodes().filter(|(id, _)| next_members.contains(id) && !previous_slots.contains_key(id))
+    {
+        let is_in_az = |old_node: &u64| membership.get_node(old_node).is_some_and(|old_node| old_node.az == peer.az);
         let Some((_, slot)) =
-            previous_slots.iter().find(|(old_node, slot)| is_in_az(old_node) && !holders.contains_key(*slot))
+            previous_slots.iter().find(|(old_node, slot)| is_in_az(old_node) && !node_by_slot.contains_key(*slot))
         else {
             return Err(format!("node {id} has no slot to inherit, because no node in {} is leaving", peer.az));
         };
-        holders.insert(*slot, *id);
+        node_by_slot.insert(*slot, *id);
         replacements.insert(*id, Peer { slot: Some(*slot), ..peer.clone() });
     }
 
-    if let Some((id, _)) = previous_slots.iter().find(|(_, slot)| !holders.contains_key(*slot)) {
+    if let Some((id, _)) = previous_slots.iter().find(|(_, slot)| !node_by_slot.contains_key(*slot)) {
         return Err(format!("node {id} cannot leave without a replacement in its AZ; list all nodes that stay"));
     }
 
-    let last_voters = group.get_joint_config().last().into_iter().flatten();
-    let mut voters: BTreeSet<_> = last_voters.filter_map(|id| holders.get(previous_slots.get(id)?).copied()).collect();
+    let newest_voter_set = membership.get_joint_config().last().into_iter().flatten();
+    let mut voters: BTreeSet<_> =
+        newest_voter_set.filter_map(|id| node_by_slot.get(previous_slots.get(id)?).copied()).collect();
     // In a group that was formed without slots, all members vote, except those that a recovery has expelled.
-    if !was_formed_with_slots(group) {
+    if !was_formed_with_slots(membership) {
         voters.extend(replacements.keys());
     }
     Ok(ReplacementPlan { replacements, voters })

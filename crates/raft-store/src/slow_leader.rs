@@ -14,8 +14,8 @@
 
 use crate::{
     limits::{
-        LATENCY_FACTOR, LATENCY_MARGIN, LATENCY_PROBE_INTERVAL, LATENCY_SKIPS_MAX, LATENCY_TIMEOUT,
-        SLOW_LEADER_COOLDOWN, SLOW_LEADER_ROUNDS,
+        LATENCY_PROBE_INTERVAL, LATENCY_PROBE_TIMEOUT, LATENCY_PROBES_SKIPPED_MAX, SLOW_LEADER_COOLDOWN,
+        SLOW_LEADER_LATENCY_FACTOR, SLOW_LEADER_LATENCY_MARGIN, SLOW_LEADER_PROBE_ROUNDS,
     },
     medium::Log,
     membership::leader_candidates,
@@ -48,7 +48,7 @@ pub(crate) struct LatencyReport {
 
 /// This node's measurements.
 #[derive(Debug, Default)]
-pub(crate) struct Latencies(Mutex<Measurements>);
+pub(crate) struct LatencyTracker(Mutex<Measurements>);
 
 #[derive(Debug, Default)]
 struct Measurements {
@@ -57,7 +57,7 @@ struct Measurements {
     peer_latencies_us: BTreeMap<u64, u64>,
 }
 
-impl Latencies {
+impl LatencyTracker {
     pub fn report(&self, node: u64) -> LatencyReport {
         let measurements = self.0.lock();
         let peer_latencies_us = measurements.peer_latencies_us.iter().map(|(peer, us)| (*peer, *us)).collect();
@@ -70,8 +70,8 @@ impl Latencies {
     }
 
     /// Returns whether all peers respond quickly. A single failed or slow probe makes this false.
-    fn are_all_low(&self) -> bool {
-        self.0.lock().peer_latencies_us.values().all(|us| u128::from(*us) < LATENCY_MARGIN.as_micros())
+    fn all_peers_respond_quickly(&self) -> bool {
+        self.0.lock().peer_latencies_us.values().all(|us| u128::from(*us) < SLOW_LEADER_LATENCY_MARGIN.as_micros())
     }
 
     /// Adds the measurements of a round. Peers that are not in the round are removed.
@@ -97,8 +97,8 @@ pub(crate) struct LatencyProber {
     pub node: u64,
     pub log: Log,
     pub peers: PeerRpc,
-    pub latencies: Arc<Latencies>,
-    pub quorum: Arc<QuorumTracker>,
+    pub latency_tracker: Arc<LatencyTracker>,
+    pub quorum_tracker: Arc<QuorumTracker>,
     pub clock: Clock,
     pub stop: CancellationToken,
 }
@@ -107,20 +107,20 @@ impl LatencyProber {
     /// Runs until the replica stops.
     pub async fn run(self) {
         let mut appended_bytes = self.log.appended_bytes();
-        let mut policy = HandoverPolicy::default();
-        let mut skips = 0;
+        let mut policy = LeaderTransferPolicy::default();
+        let mut skipped_probes = 0;
         while self.stop.run_until_cancelled(self.clock.sleep_coarse(LATENCY_PROBE_INTERVAL)).await.is_some() {
             let previous_bytes = std::mem::replace(&mut appended_bytes, self.log.appended_bytes());
-            if skips < LATENCY_SKIPS_MAX
+            if skipped_probes < LATENCY_PROBES_SKIPPED_MAX
                 && previous_bytes == appended_bytes
-                && !self.quorum.has_waiters()
-                && self.latencies.are_all_low()
+                && !self.quorum_tracker.has_waiters()
+                && self.latency_tracker.all_peers_respond_quickly()
             {
-                skips += 1;
+                skipped_probes += 1;
                 continue;
             }
 
-            skips = 0;
+            skipped_probes = 0;
             // Measure the sync time only if entries were appended. Syncing an idle log would give a meaningless result
             // and cause a needless disk flush.
             let (reports, ()) =
@@ -133,7 +133,7 @@ impl LatencyProber {
                 Leader::Other(..) | Leader::Unknown => None,
             };
 
-            if let Some(to) = policy.decide(successor, self.clock.now()) {
+            if let Some(to) = policy.decide_transfer(successor, self.clock.now()) {
                 tracing::warn!(to, ?reports, "transferring leadership because this node is much slower than its peers");
                 metrics::counter!("bulkhead_replica_slow_leader_handovers_total").increment(1);
                 if let Err(error) = self.raft.trigger().transfer_leader(to).await {
@@ -144,7 +144,7 @@ impl LatencyProber {
     }
 
     /// The reports of the voters that respond, this node included. A voter that does not respond is recorded with a
-    /// latency of [`LATENCY_TIMEOUT`].
+    /// latency of [`LATENCY_PROBE_TIMEOUT`].
     async fn probe_voters(&self) -> Vec<LatencyReport> {
         let config = self.raft.metrics().borrow_watched().membership_config.clone();
         let membership = config.membership();
@@ -153,19 +153,20 @@ impl LatencyProber {
         let probes = members.filter(|(id, _)| **id != self.node).map(|(&id, peer)| async move {
             let started_at = self.clock.now();
             let report: Option<LatencyReport> =
-                self.peers.send_and_decode(id, peer, path::LATENCY, &(), LATENCY_TIMEOUT).await.ok();
+                self.peers.send_message(id, peer, path::LATENCY_PROBE, &(), LATENCY_PROBE_TIMEOUT).await.ok();
             (id, self.clock.now().saturating_duration_since(started_at), report)
         });
 
         let round = futures::future::join_all(probes).await;
         let to_measurement = |(id, elapsed, report): &(u64, Duration, Option<LatencyReport>)| {
-            (*id, if report.is_some() { *elapsed } else { LATENCY_TIMEOUT })
+            (*id, if report.is_some() { *elapsed } else { LATENCY_PROBE_TIMEOUT })
         };
-        self.latencies.record_round(&round.iter().map(to_measurement).collect::<Vec<_>>());
+        self.latency_tracker.record_round(&round.iter().map(to_measurement).collect::<Vec<_>>());
 
         let reports = round.into_iter().filter_map(|(id, _, report)| report.filter(|report| report.node == id));
-        let reports: Vec<_> = reports.chain([self.latencies.report(self.node)]).collect();
-        self.quorum.record_round(membership.get_joint_config(), &reports.iter().map(|report| report.node).collect());
+        let reports: Vec<_> = reports.chain([self.latency_tracker.report(self.node)]).collect();
+        self.quorum_tracker
+            .record_round(membership.get_joint_config(), &reports.iter().map(|report| report.node).collect());
         reports
     }
 
@@ -175,30 +176,30 @@ impl LatencyProber {
             return;
         }
         let started_at = self.clock.now();
-        let result = time::timeout(LATENCY_TIMEOUT, self.log.sync()).await;
+        let result = time::timeout(LATENCY_PROBE_TIMEOUT, self.log.sync()).await;
         let elapsed = self.clock.now().saturating_duration_since(started_at);
         // Record a sync that failed or timed out as the maximum latency. A failure also stops consensus on this node.
-        self.latencies.record_sync(if matches!(result, Ok(Ok(()))) { elapsed } else { LATENCY_TIMEOUT });
+        self.latency_tracker.record_sync(if matches!(result, Ok(Ok(()))) { elapsed } else { LATENCY_PROBE_TIMEOUT });
     }
 }
 
-/// Decides on a leadership transfer after [`SLOW_LEADER_ROUNDS`] consecutive rounds that find the leader slow, and then
-/// not again for [`SLOW_LEADER_COOLDOWN`].
+/// Decides on a leadership transfer after [`SLOW_LEADER_PROBE_ROUNDS`] consecutive rounds that find the leader slow,
+/// and then not again for [`SLOW_LEADER_COOLDOWN`].
 #[derive(Debug, Default)]
-struct HandoverPolicy {
+struct LeaderTransferPolicy {
     slow_rounds: u32,
     cooldown_until: Option<Instant>,
 }
 
-impl HandoverPolicy {
-    fn decide(&mut self, successor: Option<u64>, now: Instant) -> Option<u64> {
+impl LeaderTransferPolicy {
+    fn decide_transfer(&mut self, successor: Option<u64>, now: Instant) -> Option<u64> {
         if successor.is_none() {
             self.slow_rounds = 0;
             return None;
         }
 
         self.slow_rounds += 1;
-        if self.slow_rounds < SLOW_LEADER_ROUNDS || self.cooldown_until.is_some_and(|until| now < until) {
+        if self.slow_rounds < SLOW_LEADER_PROBE_ROUNDS || self.cooldown_until.is_some_and(|until| now < until) {
             return None;
         }
 
@@ -208,9 +209,9 @@ impl HandoverPolicy {
     }
 }
 
-/// Returns the node that should replace `leader`, if the leader is slower than the median of its peers. That is the
-/// fastest `eligible` node, provided that the leader is slower than this node too. Returns `None` with fewer than two
-/// peers, because one peer cannot show which of the two nodes is slow. Pure.
+/// Returns the node that should replace `leader`, if the leader is much slower than the median of its peers. That is
+/// the fastest `eligible` node, provided that the leader is much slower than this node too. Returns `None` with fewer
+/// than two peers, because one peer cannot show which of the two nodes is slow.
 fn choose_successor(leader: u64, reports: &[LatencyReport], eligible: &[u64]) -> Option<u64> {
     let leader_latency = node_latency(leader, reports)?;
     let others = reports.iter().filter(|report| report.node != leader);
@@ -225,27 +226,27 @@ fn choose_successor(leader: u64, reports: &[LatencyReport], eligible: &[u64]) ->
     let median =
         if others.len().is_multiple_of(2) { others[middle - 1].0.midpoint(others[middle].0) } else { others[middle].0 };
     let (candidate_latency, candidate) = others.into_iter().find(|(_, node)| eligible.contains(node))?;
-    (is_slower(leader_latency, median) && is_slower(leader_latency, candidate_latency)).then_some(candidate)
+    (is_much_slower(leader_latency, median) && is_much_slower(leader_latency, candidate_latency)).then_some(candidate)
 }
 
-/// Returns whether `latency` is over [`LATENCY_FACTOR`] times `other`, and over [`LATENCY_MARGIN`] above it. Both are
-/// in microseconds.
-fn is_slower(latency: u64, other: u64) -> bool {
-    let margin = u64::try_from(LATENCY_MARGIN.as_micros()).unwrap_or(u64::MAX);
-    latency > other.saturating_mul(LATENCY_FACTOR) && latency - other > margin
+/// Returns whether `latency` is over [`SLOW_LEADER_LATENCY_FACTOR`] times `other`, and over
+/// [`SLOW_LEADER_LATENCY_MARGIN`] above it. Both are in microseconds.
+fn is_much_slower(latency: u64, other: u64) -> bool {
+    let margin = u64::try_from(SLOW_LEADER_LATENCY_MARGIN.as_micros()).unwrap_or(u64::MAX);
+    latency > other.saturating_mul(SLOW_LEADER_LATENCY_FACTOR) && latency - other > margin
 }
 
 /// A node's latency: the lower median of the other nodes' measurements of it, plus its sync time. `None` if no other
 /// node has measured it.
 fn node_latency(node: u64, reports: &[LatencyReport]) -> Option<u64> {
     let sync_us = reports.iter().find(|report| report.node == node)?.sync_us;
-    let measured_by =
+    let measurement_in =
         |report: &LatencyReport| report.peer_latencies_us.iter().find(|(peer, _)| *peer == node).map(|(_, us)| *us);
-    let mut peer_latencies_us: Vec<u64> =
-        reports.iter().filter(|report| report.node != node).filter_map(measured_by).collect();
-    peer_latencies_us.sort_unstable();
-    let middle = peer_latencies_us.len().checked_sub(1)? / 2;
-    Some(peer_latencies_us[middle].saturating_add(sync_us))
+    let mut measured_by_peers_us: Vec<u64> =
+        reports.iter().filter(|report| report.node != node).filter_map(measurement_in).collect();
+    measured_by_peers_us.sort_unstable();
+    let middle = measured_by_peers_us.len().checked_sub(1)? / 2;
+    Some(measured_by_peers_us[middle].saturating_add(sync_us))
 }
 
 #[cfg(test)]
@@ -270,12 +271,12 @@ mod tests {
 
     #[test]
     fn timed_out_probe_counts_as_high_latency() {
-        let latencies = Latencies::default();
+        let latency_tracker = LatencyTracker::default();
         let low_latency = Duration::from_millis(1);
-        latencies.record_round(&[(2, low_latency), (3, low_latency)]);
-        assert!(latencies.are_all_low());
-        latencies.record_round(&[(2, low_latency), (3, LATENCY_TIMEOUT)]);
-        assert!(!latencies.are_all_low());
+        latency_tracker.record_round(&[(2, low_latency), (3, low_latency)]);
+        assert!(latency_tracker.all_peers_respond_quickly());
+        latency_tracker.record_round(&[(2, low_latency), (3, LATENCY_PROBE_TIMEOUT)]);
+        assert!(!latency_tracker.all_peers_respond_quickly());
     }
 
     #[test]
@@ -327,11 +328,11 @@ mod tests {
     }
 
     #[test]
-    fn handover_requires_consecutive_rounds_and_a_cooldown() {
-        let mut policy = HandoverPolicy::default();
+    fn transfer_requires_consecutive_slow_rounds_and_a_cooldown() {
+        let mut policy = LeaderTransferPolicy::default();
         let now = Env::for_tests(1).clock.now();
         let mut run_rounds = |successors: &[Option<u64>], now| -> Vec<Option<u64>> {
-            successors.iter().map(|to| policy.decide(*to, now)).collect()
+            successors.iter().map(|to| policy.decide_transfer(*to, now)).collect()
         };
         let slow_round = Some(2);
         assert_eq!(run_rounds(&[slow_round, slow_round, None, slow_round, slow_round], now), [None; 5]);
@@ -342,11 +343,11 @@ mod tests {
 
     #[test]
     fn unresponsive_peer_becomes_slow_and_removed_peer_is_dropped() {
-        let latencies = Latencies::default();
-        latencies.record_round(&[(1, Duration::from_millis(1)), (2, Duration::from_millis(1))]);
-        latencies.record_round(&[(1, LATENCY_TIMEOUT)]);
-        let report = latencies.report(7);
-        let timeout_us = u64::try_from(LATENCY_TIMEOUT.as_micros()).expect("it fits");
+        let latency_tracker = LatencyTracker::default();
+        latency_tracker.record_round(&[(1, Duration::from_millis(1)), (2, Duration::from_millis(1))]);
+        latency_tracker.record_round(&[(1, LATENCY_PROBE_TIMEOUT)]);
+        let report = latency_tracker.report(7);
+        let timeout_us = u64::try_from(LATENCY_PROBE_TIMEOUT.as_micros()).expect("it fits");
         assert_eq!((report.node, report.peer_latencies_us), (7, vec![(1, (3_000 + timeout_us) / 4)]));
     }
 }

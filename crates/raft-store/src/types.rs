@@ -62,7 +62,7 @@ impl fmt::Debug for Outcome {
 pub(crate) struct Peer {
     pub addr: SocketAddr,
     pub az: Az,
-    /// The random number of the node's data directory. It distinguishes the node from an earlier one with the same id:
+    /// The random id of the node's data directory. It distinguishes the node from an earlier one with the same node id:
     /// see [`crate::identity`].
     pub incarnation: u64,
     /// The node's slot, its permanent position in the group. `None` for a node that is still joining, and for a voter
@@ -70,9 +70,9 @@ pub(crate) struct Peer {
     pub slot: Option<Slot>,
 }
 
-/// The stored form of a [`Peer`]. `V4` and `V6` have the same encoding as in format 1, where the first byte was the
-/// address family. A build that does not support slots fails to decode `WithSlot`, so it can never act on a membership
-/// that it has misinterpreted.
+/// The stored form of a [`Peer`]. `V4` and `V6` keep the encoding from before slots were introduced, in which the first
+/// byte was the address family. A build that does not support slots fails to decode `WithSlot`, so it can never act on
+/// a membership that it has misinterpreted.
 #[derive(Serialize, Deserialize)]
 enum StoredPeer {
     V4(SocketAddrV4, Az, u64),
@@ -103,7 +103,7 @@ impl From<StoredPeer> for Peer {
 impl Default for Peer {
     /// Returns a placeholder for openraft's conformance suite, which creates nodes but never contacts them.
     fn default() -> Self {
-        let az = "nowhere".parse().expect("a lower-case word is an AZ");
+        let az = "nowhere".parse().expect("the AZ name is valid");
         Self { addr: (Ipv4Addr::UNSPECIFIED, 0).into(), az, incarnation: 0, slot: None }
     }
 }
@@ -120,8 +120,8 @@ pub(crate) fn to_member(id: u64, peer: &Peer) -> Member {
     Member { node: NodeId(id), az: peer.az.clone(), peer_address: peer.addr }
 }
 
-/// The number of log entries up to and including `id`: 0 for `None`, 1 for the first entry. So an empty log compares
-/// below every entry.
+/// Returns the number of log entries up to and including `id`: 0 for `None`, 1 for the first entry. This crate calls
+/// such a count a *position*. The position of an empty log is less than that of any entry.
 pub(crate) fn position_after(id: Option<&LogId>) -> u64 {
     id.map_or(0, |id| id.index() + 1)
 }

@@ -8,7 +8,7 @@ use crate::{
     medium::StorageMedium,
     resources::ResourceLimits,
     snapshot::Checkpoints,
-    store::{OpenMode, StallPolicy, Store, View},
+    store::{OpenMode, Store, View, WriteStallPolicy},
     types::{Command, Entry, LogId},
     version::RaiseFormatVersion,
 };
@@ -25,8 +25,8 @@ pub struct UnreplicatedStore {
     machine: Arc<dyn StateMachine>,
     checkpoints: Checkpoints,
     checkpoint_log_bytes: u64,
-    /// Bytes of commands since the last checkpoint.
-    log_bytes: u64,
+    /// The total size of the commands that were applied since the last checkpoint.
+    bytes_since_checkpoint: u64,
 }
 
 impl UnreplicatedStore {
@@ -50,7 +50,13 @@ impl UnreplicatedStore {
             OpenMode::CreateIfMissing,
         )?;
 
-        Ok(Self { store, machine, checkpoints: Checkpoints::open(dir)?, checkpoint_log_bytes, log_bytes: 0 })
+        Ok(Self {
+            store,
+            machine,
+            checkpoints: Checkpoints::open(dir)?,
+            checkpoint_log_bytes,
+            bytes_since_checkpoint: 0,
+        })
     }
 
     /// Applies commands as one batch, and returns their outcomes. Takes a checkpoint when one is due.
@@ -65,19 +71,20 @@ impl UnreplicatedStore {
             .last_log_id
             .unwrap_or(LogId::new(LeaderId { term: 1, node_id: 1 }, 0));
         let to_entry = |command: Bytes| {
-            self.log_bytes += command.len() as u64;
+            self.bytes_since_checkpoint += command.len() as u64;
             Entry { log_id, payload: EntryPayload::Normal(Command(command)) }
         };
 
         let batch: Vec<Entry> = commands.into_iter().map(to_entry).collect();
-        let outcomes = apply_batch(&self.store, &*self.machine, &batch, StallPolicy::Wait)?.unwrap_or_default();
-        if self.log_bytes >= self.checkpoint_log_bytes {
+        let outcomes = apply_batch(&self.store, &*self.machine, &batch, WriteStallPolicy::Wait)?.unwrap_or_default();
+        if self.bytes_since_checkpoint >= self.checkpoint_log_bytes {
             self.checkpoint()?;
         }
         Ok(outcomes.into_iter().map(|outcome| outcome.0).collect())
     }
 
-    /// Returns the command that raises the format version of a state without members. The command has an empty result.
+    /// Returns the command that raises the format version of a store that has never been part of a Raft group. The
+    /// command's outcome is empty.
     pub fn raise_version_command(to: u8) -> Bytes {
         RaiseFormatVersion { to, members: Default::default() }.encode().into()
     }
@@ -87,8 +94,8 @@ impl UnreplicatedStore {
     /// # Errors
     /// Fails if the checkpoint cannot be written.
     pub fn checkpoint(&mut self) -> Result<(), StoreError> {
-        self.log_bytes = 0;
-        self.checkpoints.take(&self.store.database(), self.store.families()).map(drop)
+        self.bytes_since_checkpoint = 0;
+        self.checkpoints.create(&self.store.database(), self.store.families()).map(drop)
     }
 
     /// The current state.

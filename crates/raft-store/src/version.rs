@@ -53,9 +53,9 @@ impl RaiseFormatVersion {
     }
 
     /// Returns the version after this command. The result is deterministic, so it is the same on every replica.
-    pub fn resulting_version(&self, current: u8, members: impl IntoIterator<Item = u64>) -> u8 {
+    pub fn resulting_version(&self, current_version: u8, members: impl IntoIterator<Item = u64>) -> u8 {
         let covers_all_members = members.into_iter().all(|member| self.members.contains(&member));
-        if covers_all_members { self.to.max(current) } else { current }
+        if covers_all_members { self.to.max(current_version) } else { current_version }
     }
 }
 
@@ -90,37 +90,37 @@ impl FormatGate {
     }
 
     /// The identity that this node reports to its peers.
-    pub fn identity(&self, node: u64, incarnation: u64, clock: Timestamp) -> NodeIdentity {
-        NodeIdentity { node, incarnation, newest_format: self.machine.newest_format(), clock }
+    pub fn identity(&self, node: u64, incarnation: u64, wall_clock_time: Timestamp) -> NodeIdentity {
+        NodeIdentity { node, incarnation, newest_format: self.machine.newest_format(), wall_clock_time }
     }
 }
 
 /// Raises the version once every member reads a newer one. Acts only on the leader.
-pub(crate) struct VersionRaiser {
+pub(crate) struct FormatVersionRaiser {
     pub raft: Raft,
     pub node: u64,
     pub format_gate: FormatGate,
     /// The newest formats that the other members report in each round.
-    pub formats: watch::Receiver<Vec<(u64, Option<u8>)>>,
+    pub peer_newest_formats: watch::Receiver<Vec<(u64, Option<u8>)>>,
     pub stop: CancellationToken,
 }
 
-impl VersionRaiser {
+impl FormatVersionRaiser {
     /// Runs until the replica stops.
     pub async fn run(mut self) {
-        while let Some(Ok(())) = self.stop.run_until_cancelled(self.formats.changed()).await {
-            let mut member_formats = self.formats.borrow_and_update().clone();
+        while let Some(Ok(())) = self.stop.run_until_cancelled(self.peer_newest_formats.changed()).await {
+            let mut member_formats = self.peer_newest_formats.borrow_and_update().clone();
             member_formats.push((self.node, Some(self.format_gate.machine.newest_format())));
-            let current = self.format_gate.store.format_version();
-            if self.format_gate.machine.newest_format() <= current
+            let current_version = self.format_gate.store.format_version();
+            if self.format_gate.machine.newest_format() <= current_version
                 || !matches!(current_leader(&self.raft, self.node), Leader::ThisNode)
             {
                 continue;
             }
 
-            if may_raise(current, &*self.format_gate.machine)
+            if may_raise_version(current_version, &*self.format_gate.machine)
                 && let Some(raise_command) =
-                    plan_raise(current, self.format_gate.machine.newest_format(), &member_formats)
+                    plan_version_raise(current_version, self.format_gate.machine.newest_format(), &member_formats)
             {
                 tracing::info!(to = raise_command.to, "all members read a newer format: the group's version is raised");
                 let command = Command(raise_command.encode().into());
@@ -136,15 +136,20 @@ impl VersionRaiser {
 
 /// A build that is on trial (can still be rolled back) may raise only the version of a new group, which has no earlier
 /// build to roll back to.
-fn may_raise(current: u8, machine: &dyn StateMachine) -> bool {
-    current == BASE_FORMAT_VERSION || !machine.is_on_trial()
+fn may_raise_version(current_version: u8, machine: &dyn StateMachine) -> bool {
+    current_version == BASE_FORMAT_VERSION || !machine.is_on_trial()
 }
 
-/// Returns the command to propose, if every member can read a format above `current`.
-fn plan_raise(current: u8, newest_format: u8, member_formats: &[(u64, Option<u8>)]) -> Option<RaiseFormatVersion> {
+/// Returns the command to propose, if every member can read a format above `current_version`.
+fn plan_version_raise(
+    current_version: u8,
+    newest_format: u8,
+    member_formats: &[(u64, Option<u8>)],
+) -> Option<RaiseFormatVersion> {
     let common_format = member_formats.iter().map(|(_, format)| format.unwrap_or(0)).min()?;
     let to = common_format.min(newest_format);
-    (to > current).then(|| RaiseFormatVersion { to, members: member_formats.iter().map(|(id, _)| *id).collect() })
+    (to > current_version)
+        .then(|| RaiseFormatVersion { to, members: member_formats.iter().map(|(id, _)| *id).collect() })
 }
 
 #[cfg(test)]
@@ -163,7 +168,7 @@ mod tests {
     #[test]
     fn version_is_raised_to_newest_format_that_all_members_read() {
         let raised_version =
-            |members: &[(u64, Option<u8>)]| plan_raise(1, 3, members).map(|raise_command| raise_command.to);
+            |members: &[(u64, Option<u8>)]| plan_version_raise(1, 3, members).map(|raise_command| raise_command.to);
         assert_eq!(raised_version(&[(1, Some(3)), (2, Some(2)), (3, Some(4))]), Some(2));
         assert_eq!(
             raised_version(&[(1, Some(4)), (2, Some(5)), (3, Some(4))]),
@@ -191,8 +196,10 @@ mod tests {
             }
         }
 
-        assert!(may_raise(BASE_FORMAT_VERSION, &TrialMachine(true)) && may_raise(7, &TrialMachine(false)));
-        assert!(!may_raise(7, &TrialMachine(true)));
+        assert!(
+            may_raise_version(BASE_FORMAT_VERSION, &TrialMachine(true)) && may_raise_version(7, &TrialMachine(false))
+        );
+        assert!(!may_raise_version(7, &TrialMachine(true)));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Builds and signs S3 requests and parses the responses, for the control plane and for the tenants' commands.
+//! Builds and signs S3 requests and parses the responses. Used by the control plane and by the CLI commands for
+//! tenants.
 
 mod request;
 pub mod responses;

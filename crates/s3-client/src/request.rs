@@ -8,7 +8,7 @@ use http::{HeaderMap, Method, Response};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-const RESERVED_IN_PATH: &AsciiSet = &QUERY_ENCODE_SET.remove(b'/');
+const PATH_ENCODE_SET: &AsciiSet = &QUERY_ENCODE_SET.remove(b'/');
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// A request that is not signed yet. Callers sign it again for each retry.
@@ -25,11 +25,11 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request to S3. `key` is empty to address the bucket. `bucket` is empty to list buckets, or if the host name
-    /// contains the bucket.
+    /// Creates a request to S3. Pass an empty `key` to address the bucket itself. Pass an empty `bucket` to list
+    /// buckets, or if the host name contains the bucket.
     pub fn new(method: Method, bucket: &str, key: &str) -> Self {
         let slash = if bucket.is_empty() || key.is_empty() { "" } else { "/" };
-        let path = format!("/{}{slash}{}", encode(bucket), utf8_percent_encode(key, RESERVED_IN_PATH));
+        let path = format!("/{}{slash}{}", encode(bucket), utf8_percent_encode(key, PATH_ENCODE_SET));
 
         Self { service: "s3", method, path, query: BTreeMap::new(), headers: Vec::new(), body: Bytes::new() }
     }
@@ -195,7 +195,7 @@ mod tests {
         let request = Request::sts("Action=RevokeSession").session_token(Some("token".into()));
 
         let headers =
-            request.signed_headers(&Signer::for_probes("secret".into()), "host", Timestamp(0)).expect("valid");
+            request.signed_headers(&Signer::for_probe_account("secret".into()), "host", Timestamp(0)).expect("valid");
 
         let expected = "/sts/aws4_request, SignedHeaders=host;x-amz-content-sha256;x-amz-date;x-amz-security-token,";
         assert!(headers["authorization"].to_str().expect("ASCII").contains(expected));

@@ -31,13 +31,13 @@ pub struct ListingEntry {
 
 /// The child elements of a listing in document order, because versions and delete markers are interleaved.
 #[derive(Deserialize)]
-struct Children {
+struct ListingElements {
     #[serde(rename = "$value", default)]
-    elements: Vec<Child>,
+    elements: Vec<ListingElement>,
 }
 
 #[derive(Deserialize)]
-enum Child {
+enum ListingElement {
     #[serde(alias = "Upload", alias = "Part")]
     Contents(ListingEntry),
     Version(ListingEntry),
@@ -55,17 +55,17 @@ impl Listing {
     pub fn parse(document: &[u8]) -> Option<Self> {
         root_element_name(document).filter(|root| root.starts_with("List") && root.ends_with("Result"))?;
         let mut listing = Self::default();
-        for child in parse::<Children>(document)?.elements {
+        for child in parse_xml::<ListingElements>(document)?.elements {
             match child {
-                Child::Contents(entry) | Child::Version(entry) | Child::DeleteMarker(entry) => {
-                    listing.entries.push(entry)
-                }
-                Child::CommonPrefixes(entry) => listing.prefixes.push(entry.prefix),
-                Child::IsTruncated(is_truncated) => listing.is_truncated = is_truncated,
-                Child::NextContinuationToken(token) => {
+                ListingElement::Contents(entry)
+                | ListingElement::Version(entry)
+                | ListingElement::DeleteMarker(entry) => listing.entries.push(entry),
+                ListingElement::CommonPrefixes(entry) => listing.prefixes.push(entry.prefix),
+                ListingElement::IsTruncated(is_truncated) => listing.is_truncated = is_truncated,
+                ListingElement::NextContinuationToken(token) => {
                     listing.next_token = Some(token).filter(|token| !token.is_empty())
                 }
-                Child::Other => {}
+                ListingElement::Other => {}
             }
         }
 
@@ -99,7 +99,7 @@ pub fn bucket_names(document: &[u8]) -> Option<Vec<String>> {
     }
 
     root_element_name(document).filter(|root| root == "ListAllMyBucketsResult")?;
-    Some(parse::<Document>(document)?.buckets.entries.into_iter().map(|bucket| bucket.name).collect())
+    Some(parse_xml::<Document>(document)?.buckets.entries.into_iter().map(|bucket| bucket.name).collect())
 }
 
 #[derive(Default, Deserialize)]
@@ -114,7 +114,7 @@ pub struct S3Error {
 
 /// Parses an S3 error document. The fields are empty if the document is not an S3 error.
 pub fn parse_error(document: &[u8]) -> S3Error {
-    parse(document).unwrap_or_default()
+    parse_xml(document).unwrap_or_default()
 }
 
 /// Returns advice on which setting to change if the store redirects a request, or expects another region in the
@@ -167,7 +167,7 @@ pub fn root_element_name(document: &[u8]) -> Option<String> {
     }
 }
 
-pub fn parse<T: DeserializeOwned>(document: &[u8]) -> Option<T> {
+pub fn parse_xml<T: DeserializeOwned>(document: &[u8]) -> Option<T> {
     quick_xml::de::from_str(std::str::from_utf8(document).ok()?).ok()
 }
 

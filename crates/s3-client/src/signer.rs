@@ -18,7 +18,7 @@ pub struct Signer {
 
 impl Signer {
     /// Returns the signer for the account that is used to probe a cell.
-    pub fn for_probes(secret_access_key: String) -> Self {
+    pub fn for_probe_account(secret_access_key: String) -> Self {
         Self { region: "us-east-1".into(), access_key_id: probe::ACCESS_KEY_ID.into(), secret_access_key }
     }
 

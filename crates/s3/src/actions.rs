@@ -4,16 +4,17 @@
 /// Passes all rows to the macro `$use_rows`. This module generates [`ACTIONS`] from them; the cell uses the last two
 /// columns.
 ///
-/// - **on**: the kind of resource against which policies are evaluated for the action.
-/// - **executed by**: the cell function that handles the action, and any argument that it takes besides the request.
+/// - **resource**: the kind of resource against which policies are evaluated for the action.
+/// - **handler**: the cell function that handles the action, and any argument that it takes besides the request. The
+///   module `managed` handles managed policies, and `providers` handles OpenID Connect providers.
 ///
-/// The second part lists the actions that are not implemented, and permissions that have no corresponding action, such
-/// as `iam:PassRole`.
+/// The `unimplemented` section lists the actions that are not implemented, and permissions that have no corresponding
+/// action, such as `iam:PassRole`.
 #[macro_export]
 macro_rules! actions {
     ($use_rows:ident) => { $use_rows! {
         implemented {
-            // action                         on         executed by
+            // Columns: action, resource => handler
             sts GetCallerIdentity:            Caller  => roles::get_caller_identity;
             sts AssumeRole:                   RoleToAssume => roles::assume;
             sts GetSessionToken:              Caller  => roles::session;
@@ -193,13 +194,13 @@ impl Action {
         self.permission.split_once(':').map_or(self.permission, |(_, name)| name)
     }
 
-    /// Returns the account ID from the parameters of an unsigned request. It is shared by the router and the cell,
-    /// because both must read the ID from the same parameter.
-    pub fn account_from_parameters<'r>(&self, parameter: impl Fn(&str) -> Option<&'r str>) -> Option<&'r str> {
+    /// Returns the account ID from the parameters of an unsigned request. The router and the cell both call this
+    /// function, because they must read the ID from the same parameter.
+    pub fn account_id_from_parameters<'r>(&self, get_parameter: impl Fn(&str) -> Option<&'r str>) -> Option<&'r str> {
         match self.name() {
-            "ListRolesForWebIdentity" => parameter("AccountId"),
+            "ListRolesForWebIdentity" => get_parameter("AccountId"),
             // arn:aws:iam::ACCOUNT:role/NAME
-            _ => parameter("RoleArn")?.split(':').nth(4),
+            _ => get_parameter("RoleArn")?.split(':').nth(4),
         }
     }
 

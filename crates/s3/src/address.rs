@@ -2,7 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 
-const ACCOUNT_DIGITS: usize = 12;
+const ACCOUNT_ID_DIGITS: usize = 12;
 
 /// The bucket and key of a request. The bucket is in the host name (virtual-hosted style) or first in the path (path
 /// style).
@@ -52,16 +52,16 @@ pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> 
 /// The second form is recognised by the account ID alone. If it depended on a configured zone, a process without that
 /// setting would mistake the first part of the key for the bucket.
 pub fn bucket_in_cell_endpoint_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
-    let is_domain = || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
-    bucket_in_host(host, domains).or_else(|| labels_before_account_id(host).filter(|_| !is_domain()))
+    let is_configured_domain = || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
+    bucket_in_host(host, domains).or_else(|| labels_before_account_id(host).filter(|_| !is_configured_domain()))
 }
 
-/// Returns the DNS labels before the last one that looks like an account ID. The last one is used because a bucket name
-/// may contain such a label too, but a DNS zone may not.
+/// Returns the DNS labels that precede the account ID. If several labels look like an account ID, the last one is
+/// taken, because a bucket name may contain such a label but a DNS zone may not.
 fn labels_before_account_id(host: &str) -> Option<&str> {
     let mut rest = host;
     while let Some((before, label)) = rest.rsplit_once('.') {
-        if label.len() == ACCOUNT_DIGITS && label.bytes().all(|byte| byte.is_ascii_digit()) {
+        if label.len() == ACCOUNT_ID_DIGITS && label.bytes().all(|byte| byte.is_ascii_digit()) {
             return (!before.is_empty()).then_some(before);
         }
         rest = before;

@@ -1,5 +1,7 @@
-//! Determines which S3 API operation ([`Call`]) a request makes, and looks up its properties in the table of calls. A
-//! *selector* is a query parameter or header that distinguishes calls with the same method and path.
+//! Determines which S3 API operation ([`Call`]) a request makes, and looks up its properties in the table of calls.
+//!
+//! Calls with the same method and path are distinguished by a subresource (a query parameter such as `acl`) or by a
+//! header. The table calls both *selectors*. A selector that ends with `?` is optional.
 
 use crate::{BucketAndKey, Query, messaging::MessagingService};
 use http::Method;
@@ -62,18 +64,18 @@ pub enum WorkKind {
     /// One record is looked up.
     Lookup,
     /// One page of a listing is read. The value is the name of the query parameter that sets the page size.
-    Page(&'static str),
+    ListPage(&'static str),
     /// The index is changed once.
     Commit,
     /// The body is stored, and then committed to the index.
-    Store,
+    StoreBody,
     /// An object is assembled from the parts that the request body lists.
-    Assemble,
+    AssembleParts,
     /// Each object that the request body lists is deleted.
-    DeleteEach,
+    DeleteListedObjects,
 }
 
-/// The body of a request.
+/// What the body of a request contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyKind {
     Nothing,
@@ -83,7 +85,7 @@ pub enum BodyKind {
     Bytes,
 }
 
-/// A row of the table.
+/// A row of the table of calls, which is defined in `table.rs`.
 struct Row {
     name: &'static str,
     method: Method,
@@ -107,7 +109,7 @@ macro_rules! rows {
         }
 
         static ROWS: [Row; Call::ALL.len()] = {
-            use WorkKind::{Assemble, Commit, DeleteEach, Lookup, Page, Store};
+            use WorkKind::{AssembleParts, Commit, DeleteListedObjects, Lookup, ListPage, StoreBody};
             [$(Row {
                 name: stringify!($name),
                 method: Method::$method,
@@ -126,21 +128,22 @@ macro_rules! rows {
 
 crate::calls!(rows);
 
-/// Parameters that select calls that are not in the table, because they belong to other services or newer versions of
-/// S3. They must be rejected, because ignoring them would execute a different call.
-const UNSUPPORTED_SELECTORS: &[&str] = &["append"];
+/// Parameters that select calls that are not in the table, because those calls belong to other services or newer
+/// versions of S3. A request with such a parameter must be rejected, because ignoring the parameter would execute a
+/// different call.
+const UNSUPPORTED_SUBRESOURCES: &[&str] = &["append"];
 
 /// The reason why a request matches no S3 call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnknownCall {
     /// No call has this method on this path.
-    Method,
+    UnsupportedMethod,
     /// These parameters select different calls.
-    Conflict(Vec<String>),
+    ConflictingSubresources(Vec<String>),
     /// The call does not support this parameter, which selects a part or version in other calls.
-    Misplaced(Call, String),
+    InapplicableParameter(Call, String),
     /// The parameter selects a call that S3 does not have on this path.
-    Unknown(String),
+    UnknownSubresource(String),
 }
 
 impl Call {
@@ -162,33 +165,41 @@ impl Call {
                 .filter(|call| call.row().resource_kind == resource_kind && call.messaging_service().is_none())
         };
 
-        let is_match = |call: &Self| call.is_selected(query, &has_header);
+        let is_match = |call: &Self| call.has_required_selectors(query, &has_header);
         let best_match = candidates()
             .filter(|call| call.row().method == *method && is_match(call))
             .max_by_key(|call| call.required_selectors().count());
         let has_selector =
             |call: Self, name: &str| call.row().selectors.iter().any(|selector| selector_matches(selector, name));
-        let is_unexpected = |name: &str| is_selector(name) && !best_match.is_some_and(|call| has_selector(call, name));
+        let is_unexpected =
+            |name: &str| is_subresource(name) && !best_match.is_some_and(|call| has_selector(call, name));
         let unexpected = query.iter().map(|(name, _)| name).filter(|name| is_unexpected(name));
         let mut unexpected: Vec<String> = unexpected.map(str::to_owned).collect();
-        let Some(first_unexpected) = unexpected.first().cloned() else { return best_match.ok_or(UnknownCall::Method) };
+        let Some(first_unexpected) = unexpected.first().cloned() else {
+            return best_match.ok_or(UnknownCall::UnsupportedMethod);
+        };
 
         match best_match {
             Some(call) if ["partNumber", "versionId"].contains(&first_unexpected.as_str()) => {
-                return Err(UnknownCall::Misplaced(call, first_unexpected));
+                return Err(UnknownCall::InapplicableParameter(call, first_unexpected));
             }
             Some(call) if unexpected.len() + call.required_selectors().count() > 1 => {
                 unexpected
                     .extend(call.required_selectors().filter(|name| !name.starts_with("x-amz-")).map(str::to_owned));
                 unexpected.sort_unstable();
                 unexpected.dedup();
-                return Err(UnknownCall::Conflict(unexpected));
+                return Err(UnknownCall::ConflictingSubresources(unexpected));
             }
             Some(_) | None => {}
         }
 
-        let has_other_method = candidates().any(|call| call.required_selectors().next().is_some() && is_match(&call));
-        Err(if has_other_method { UnknownCall::Method } else { UnknownCall::Unknown(first_unexpected) })
+        let matches_with_other_method =
+            candidates().any(|call| call.required_selectors().next().is_some() && is_match(&call));
+        Err(if matches_with_other_method {
+            UnknownCall::UnsupportedMethod
+        } else {
+            UnknownCall::UnknownSubresource(first_unexpected)
+        })
     }
 
     /// The name in S3's documentation.
@@ -201,8 +212,9 @@ impl Call {
         self.row().resource_kind
     }
 
-    /// Returns the parameters and headers that distinguish the call from others with the same method and address.
-    pub fn selectors(self) -> &'static [&'static str] {
+    /// Returns the call's selectors: the parameters and headers that distinguish it from other calls with the same
+    /// method and path.
+    pub fn distinguishing_parameters(self) -> &'static [&'static str] {
         self.row().selectors
     }
 
@@ -247,7 +259,8 @@ impl Call {
         matches!(self, Self::IdentityQuery | Self::IdentityQueryInUrl)
     }
 
-    /// Returns the service of an SQS or SNS call. [`crate::messaging_service::find`] selects those calls.
+    /// Returns the service of an SQS or SNS call. Such calls are recognised by [`crate::messaging::find_call`], not by
+    /// [`Call::find`].
     pub fn messaging_service(self) -> Option<MessagingService> {
         match self {
             Self::Sqs | Self::SqsReceive => Some(MessagingService::Sqs),
@@ -265,7 +278,9 @@ impl Call {
     /// Returns whether the request belongs to the protocol of `bulkhead archive`, in which a short body can cause a lot
     /// of work.
     pub fn is_archive_request(self, query: &Query) -> bool {
-        self.selectors().iter().any(|name| name.starts_with("bulkhead-") && query.has(name.trim_end_matches('?')))
+        self.distinguishing_parameters()
+            .iter()
+            .any(|name| name.starts_with("bulkhead-") && query.has(name.trim_end_matches('?')))
     }
 
     /// Returns whether requests that are signed for `service` can make this call.
@@ -287,7 +302,7 @@ impl Call {
         self.row().selectors.iter().copied().filter(|selector| !selector.ends_with('?'))
     }
 
-    fn is_selected(self, query: &Query, has_header: impl Fn(&str) -> bool) -> bool {
+    fn has_required_selectors(self, query: &Query, has_header: impl Fn(&str) -> bool) -> bool {
         self.required_selectors().all(|selector| {
             let selector = selector.strip_prefix('&').unwrap_or(selector);
             match selector.split_once('=') {
@@ -304,15 +319,16 @@ fn selector_matches(selector: &str, parameter: &str) -> bool {
     selector.split_once('=').map_or(selector, |(name, _)| name) == parameter
 }
 
-/// Returns whether a parameter selects a call, a part or a version. That excludes `x-id`, which only repeats the call's
-/// name, and parameters that the table marks with `&`, such as `id`, which matter only together with another selector.
-pub fn is_selector(parameter: &str) -> bool {
+/// Returns whether a query parameter is a subresource, which selects a call, a part or a version. That excludes `x-id`,
+/// which only repeats the call's name, and parameters that the table marks with `&`, such as `id`, which matter only
+/// together with a subresource.
+pub fn is_subresource(parameter: &str) -> bool {
     let is_in_table = || {
         let mut selectors = ROWS.iter().flat_map(|row| row.selectors);
         selectors.any(|selector| !selector.starts_with('&') && selector_matches(selector, parameter))
     };
     let is_header = parameter.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("x-amz-"));
-    parameter != "x-id" && !is_header && (UNSUPPORTED_SELECTORS.contains(&parameter) || is_in_table())
+    parameter != "x-id" && !is_header && (UNSUPPORTED_SUBRESOURCES.contains(&parameter) || is_in_table())
 }
 
 #[cfg(test)]
@@ -361,36 +377,41 @@ mod tests {
     }
 
     #[test]
-    fn query_that_selects_another_call_is_rejected() {
+    fn unsupported_method_or_subresource_is_rejected() {
         for (method, resource_kind, query, expected) in [
-            ("PATCH", ResourceKind::Bucket, "", UnknownCall::Method),
-            ("POST", ResourceKind::Object, "", UnknownCall::Method),
-            ("HEAD", ResourceKind::Bucket, "policy", UnknownCall::Method),
-            ("GET", ResourceKind::Bucket, "delete", UnknownCall::Method),
-            ("PUT", ResourceKind::Object, "uploadId=x", UnknownCall::Method),
+            ("PATCH", ResourceKind::Bucket, "", UnknownCall::UnsupportedMethod),
+            ("POST", ResourceKind::Object, "", UnknownCall::UnsupportedMethod),
+            ("HEAD", ResourceKind::Bucket, "policy", UnknownCall::UnsupportedMethod),
+            ("GET", ResourceKind::Bucket, "delete", UnknownCall::UnsupportedMethod),
+            ("PUT", ResourceKind::Object, "uploadId=x", UnknownCall::UnsupportedMethod),
             (
                 "GET",
                 ResourceKind::Bucket,
                 "versioning&acl",
-                UnknownCall::Conflict(vec!["acl".into(), "versioning".into()]),
+                UnknownCall::ConflictingSubresources(vec!["acl".into(), "versioning".into()]),
             ),
-            ("PUT", ResourceKind::Object, "partNumber=1", UnknownCall::Misplaced(Call::PutObject, "partNumber".into())),
+            (
+                "PUT",
+                ResourceKind::Object,
+                "partNumber=1",
+                UnknownCall::InapplicableParameter(Call::PutObject, "partNumber".into()),
+            ),
             (
                 "PUT",
                 ResourceKind::Object,
                 "versionId=null",
-                UnknownCall::Misplaced(Call::PutObject, "versionId".into()),
+                UnknownCall::InapplicableParameter(Call::PutObject, "versionId".into()),
             ),
             (
                 "GET",
                 ResourceKind::Bucket,
                 "versionId=null",
-                UnknownCall::Misplaced(Call::ListObjects, "versionId".into()),
+                UnknownCall::InapplicableParameter(Call::ListObjects, "versionId".into()),
             ),
-            ("GET", ResourceKind::Bucket, "list-type=3", UnknownCall::Unknown("list-type".into())),
-            ("PUT", ResourceKind::Object, "append", UnknownCall::Unknown("append".into())),
-            ("PUT", ResourceKind::Bucket, "annotation", UnknownCall::Unknown("annotation".into())),
-            ("GET", ResourceKind::Bucket, "torrent", UnknownCall::Unknown("torrent".into())),
+            ("GET", ResourceKind::Bucket, "list-type=3", UnknownCall::UnknownSubresource("list-type".into())),
+            ("PUT", ResourceKind::Object, "append", UnknownCall::UnknownSubresource("append".into())),
+            ("PUT", ResourceKind::Bucket, "annotation", UnknownCall::UnknownSubresource("annotation".into())),
+            ("GET", ResourceKind::Bucket, "torrent", UnknownCall::UnknownSubresource("torrent".into())),
         ] {
             assert_eq!(find_call(method, resource_kind, query), Err(expected), "{method} {resource_kind:?} {query}");
         }
@@ -403,11 +424,11 @@ mod tests {
             let name = call.name();
             let is_mutating_work = matches!(
                 call.work_kind(),
-                WorkKind::Commit | WorkKind::Store | WorkKind::Assemble | WorkKind::DeleteEach
+                WorkKind::Commit | WorkKind::StoreBody | WorkKind::AssembleParts | WorkKind::DeleteListedObjects
             );
             assert_eq!(class.is_mutation(), is_mutating_work, "{name}");
-            assert_eq!(class == CallClass::List, matches!(call.work_kind(), WorkKind::Page(_)), "{name}");
-            assert_eq!(call.work_kind() == WorkKind::Store, call.body_kind() == BodyKind::Bytes, "{name}");
+            assert_eq!(class == CallClass::List, matches!(call.work_kind(), WorkKind::ListPage(_)), "{name}");
+            assert_eq!(call.work_kind() == WorkKind::StoreBody, call.body_kind() == BodyKind::Bytes, "{name}");
             assert!(call.permission().contains(':'), "{name}");
         }
 

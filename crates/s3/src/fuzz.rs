@@ -9,10 +9,10 @@ use bulkhead_fuzzing::Target;
 use http::{HeaderMap, Method, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-pub const TARGETS: [Target; 1] = [("addresses", addresses)];
+pub const TARGETS: [Target; 1] = [("addresses", fuzz_addresses)];
 
 /// The input has the method, host, path, query and authorization header, each on its own line.
-fn addresses(input: &[u8]) {
+fn fuzz_addresses(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let mut lines = text.split('\n');
     let mut next_line = || lines.next().unwrap_or_default();
@@ -51,6 +51,6 @@ fn addresses(input: &[u8]) {
 mod tests {
     #[test]
     fn fuzz_corpus_does_not_break_address_parser() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

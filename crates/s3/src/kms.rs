@@ -19,9 +19,9 @@ pub const REQUEST_ID_HEADER: &str = "x-amzn-requestid";
 /// - **parameters**: the parameters that the action supports. Any other is rejected.
 /// - **executed by**: the cell function that handles the action.
 ///
-/// The second part lists the actions that are not implemented, and permissions that have no corresponding action, such
-/// as `kms:ReEncryptTo`. S3 requires the permissions `kms:GenerateDataKey` and `kms:Decrypt`, although clients cannot
-/// call these actions.
+/// The `unimplemented` section lists the actions that are not implemented, and permissions that have no corresponding
+/// action, such as `kms:ReEncryptTo`. S3 requests that use a KMS key require the permissions `kms:GenerateDataKey` and
+/// `kms:Decrypt`, although clients cannot call these actions directly.
 #[macro_export]
 macro_rules! kms_actions {
     ($use_rows:ident) => { $use_rows! {

@@ -2,7 +2,8 @@
 //! because they must agree on both. It also defines the actions of IAM, STS, KMS, SQS and SNS, on which cells and
 //! policies must agree.
 //!
-//! The crate does no I/O, and contains nothing specific to Bulkhead.
+//! The crate does no I/O. It describes only the API, including Bulkhead's extensions, and not how requests are
+//! executed.
 
 pub mod actions;
 pub mod address;

@@ -8,7 +8,8 @@ use std::str::FromStr;
 /// The prefix of the [`TARGET_HEADER`] value in the JSON protocol of SQS.
 pub const TARGET_PREFIX: &str = "AmazonSQS.";
 pub const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
-/// The header of a JSON error that gives the error's code in the query protocol, as `CODE;Sender` or `CODE;Receiver`.
+/// The response header in which an error in the JSON protocol also gives the code that it has in the query protocol, as
+/// `CODE;Sender` or `CODE;Receiver`.
 pub const QUERY_ERROR_HEADER: &str = "x-amzn-query-error";
 /// The largest request body. JSON and form encoding can triple the size of a 256 KiB message, and Go's JSON encoder
 /// writes `<` in six bytes.
@@ -36,8 +37,8 @@ impl MessagingService {
         }
     }
 
-    /// Returns this service's name for an S3 or IAM error code. Callers must not change an HTTP status of 421 or 5xx
-    /// along with the name, because routers use the status to decide whether to retry.
+    /// Returns this service's name for an S3 or IAM error code. When callers translate an error, they must keep an HTTP
+    /// status of 421 or 5xx, because routers use the status to decide whether to retry.
     pub fn error_name(self, code: &str) -> &str {
         let (sqs, sns) = match code {
             "AccessDenied" => (code, "AuthorizationError"),
@@ -122,6 +123,6 @@ pub fn topic_to_confirm(query: &Query) -> Option<&str> {
     unique_value("TopicArn").filter(|_| unique_value("Action") == Some("ConfirmSubscription"))
 }
 
-pub fn account_in_arn<A: FromStr>(arn: &str) -> Option<A> {
+pub fn account_id_from_arn<A: FromStr>(arn: &str) -> Option<A> {
     arn.split(':').nth(4)?.parse().ok()
 }

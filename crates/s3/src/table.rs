@@ -5,15 +5,15 @@
 /// last column, which is the function that handles the call (`not_implemented::handle` if the call is not implemented).
 ///
 /// - **path**: the resource that the path addresses: the account, a bucket or an object.
-/// - **limit**: the rate limit of the account that the call counts against.
-/// - **work** and **body**: see [`crate::Work`] and [`crate::Body`].
-/// - **selected by**: the query parameters that select the call. `"a=b"` is a parameter with that value, `"&a"` a
-///   parameter that selects nothing by itself, `"x-amz-a"` a header, and `"a?"` an optional parameter of the call.
+/// - **class**: the [`crate::CallClass`], which determines the account's rate limit that the call counts against.
+/// - **work** and **body**: see [`crate::WorkKind`] and [`crate::BodyKind`].
+/// - **selectors**: the query parameters and headers that identify the call. `"a=b"` is a parameter with that value,
+///   `"&a"` a required parameter that is not a subresource, `"x-amz-a"` a header, and `"a?"` an optional parameter.
 /// - **permission**: the IAM action.
 #[macro_export]
 macro_rules! calls {
     ($use_rows:ident) => { $use_rows! {
-        // call                             method path     limit   work                 body      selected by, …
+        // Columns: call, method, path, class, work, body, selectors, permission => handler
         ListBuckets:                        GET    Account, List,   Page("max-buckets"), Nothing,  [], "s3:ListAllMyBuckets" => list_buckets::handle;
         CreateBucket:                       PUT    Bucket,  Write,  Commit,              Document, [], "s3:CreateBucket" => create_bucket::handle;
         HeadBucket:                         HEAD   Bucket,  Read,   Lookup,              Nothing,  [], "s3:ListBucket" => head_bucket::handle;
@@ -69,8 +69,9 @@ macro_rules! calls {
         GetObjects:                         POST   Bucket,  Read,   Lookup,              Document, ["bulkhead-get"], "s3:GetObject" => archive::get;
         PutObjects:                         POST   Bucket,  Write,  Commit,              Document, ["bulkhead-put"], "s3:PutObject" => archive::put;
         CopyObjects:                        POST   Bucket,  Write,  Commit,              Document, ["bulkhead-copy"], "s3:PutObject" => archive::copy;
-        // These rows stand for whole services, whose action name is in the body, the URL or a header. The actions of
-        // IAM and STS are listed in `actions.rs`.
+        // Each of these rows stands for many actions of another service. The action's name is in the body, the URL or a
+        // header. `IdentityQuery` and `IdentityQueryInUrl` cover the IAM and STS actions in `actions.rs`, and
+        // `KeyManagement` covers KMS.
         IdentityQuery:                      POST   Account, Write,  Commit,              Document, [], "iam:*" => query::handle;
         IdentityQueryInUrl:                 GET    Account, Write,  Commit,              Nothing,  ["&Action"], "iam:*" => query::handle;
         KeyManagement:                      POST   Account, Write,  Commit,              Document, ["x-amz-target"], "kms:*" => kms::handle;
@@ -110,7 +111,7 @@ macro_rules! calls {
         PutBucketAccelerateConfiguration:                PUT    Bucket,  Write,  Commit,                        Document, ["accelerate"], "s3:PutAccelerateConfiguration" => fixed_settings::put_acceleration;
         PutBucketLogging:                                PUT    Bucket,  Write,  Commit,                        Document, ["logging"], "s3:PutBucketLogging" => logging::put;
         PutBucketNotificationConfiguration:              PUT    Bucket,  Write,  Commit,                        Document, ["notification"], "s3:PutBucketNotification" => notifications::put;
-        GetBucketRequestPayment:                         GET    Bucket,  Read,   Lookup,                        Nothing,  ["requestPayment"], "s3:GetBucketRequestPayment" => fixed_settings::request_payment;
+        GetBucketRequestPayment:                         GET    Bucket,  Read,   Lookup,                        Nothing,  ["requestPayment"], "s3:GetBucketRequestPayment" => fixed_settings::get_request_payment;
         PutBucketRequestPayment:                         PUT    Bucket,  Write,  Commit,                        Document, ["requestPayment"], "s3:PutBucketRequestPayment" => fixed_settings::put_request_payment;
         GetBucketDefaultStorageClass:                    GET    Bucket,  Read,   Lookup,                        Nothing,  ["default-storage-class"], "s3:GetBucketDefaultStorageClass" => fixed_settings::storage_class;
         PutBucketDefaultStorageClass:                    PUT    Bucket,  Write,  Commit,                        Document, ["default-storage-class"], "s3:PutBucketDefaultStorageClass" => not_implemented::handle;

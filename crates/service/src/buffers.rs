@@ -13,13 +13,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 #[derive(Debug, Clone)]
 pub struct BufferSizePolicy {
     default_bytes: usize,
-    large_permits: Arc<Semaphore>,
+    large_buffer_permits: Arc<Semaphore>,
 }
 
 /// The buffer size that was assigned to one connection. Dropping this value allows another connection to get a large
 /// buffer.
 #[derive(Debug)]
-pub(crate) struct Buffer {
+pub(crate) struct AssignedBufferSize {
     /// The size of the buffer in each direction.
     pub bytes: usize,
     _large_permit: Option<OwnedSemaphorePermit>,
@@ -29,18 +29,21 @@ impl BufferSizePolicy {
     /// Gives large buffers to at most [`LARGE_BUFFERS_MAX`] connections at a time, and [`CONNECTION_BUFFER_BYTES`] to
     /// the others.
     pub fn with_limited_large_buffers() -> Self {
-        Self { default_bytes: CONNECTION_BUFFER_BYTES, large_permits: Arc::new(Semaphore::new(LARGE_BUFFERS_MAX)) }
+        Self {
+            default_bytes: CONNECTION_BUFFER_BYTES,
+            large_buffer_permits: Arc::new(Semaphore::new(LARGE_BUFFERS_MAX)),
+        }
     }
 
     /// The same size for all connections.
     pub fn uniform(bytes: usize) -> Self {
-        Self { default_bytes: bytes, large_permits: Arc::new(Semaphore::new(0)) }
+        Self { default_bytes: bytes, large_buffer_permits: Arc::new(Semaphore::new(0)) }
     }
 
     /// The buffer for a new connection.
-    pub(crate) fn acquire(&self) -> Buffer {
-        let large_permit = Arc::clone(&self.large_permits).try_acquire_owned().ok();
-        Buffer {
+    pub(crate) fn acquire(&self) -> AssignedBufferSize {
+        let large_permit = Arc::clone(&self.large_buffer_permits).try_acquire_owned().ok();
+        AssignedBufferSize {
             bytes: if large_permit.is_some() { LARGE_BUFFER_BYTES } else { self.default_bytes },
             _large_permit: large_permit,
         }
@@ -53,11 +56,12 @@ mod tests {
 
     #[test]
     fn number_of_large_buffers_is_limited() {
-        let buffers = BufferSizePolicy::with_limited_large_buffers();
-        let mut large_buffers: Vec<Buffer> = (0..LARGE_BUFFERS_MAX).map(|_| buffers.clone().acquire()).collect();
+        let policy = BufferSizePolicy::with_limited_large_buffers();
+        let mut large_buffers: Vec<AssignedBufferSize> =
+            (0..LARGE_BUFFERS_MAX).map(|_| policy.clone().acquire()).collect();
         assert!(large_buffers.iter().all(|buffer| buffer.bytes == LARGE_BUFFER_BYTES));
-        assert_eq!(buffers.acquire().bytes, CONNECTION_BUFFER_BYTES);
+        assert_eq!(policy.acquire().bytes, CONNECTION_BUFFER_BYTES);
         large_buffers.pop();
-        assert_eq!(buffers.acquire().bytes, LARGE_BUFFER_BYTES);
+        assert_eq!(policy.acquire().bytes, LARGE_BUFFER_BYTES);
     }
 }

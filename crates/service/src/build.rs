@@ -1,7 +1,7 @@
 //! Identifies the build of a program: its version, and the build id that the linker derived from its content.
 //!
-//! Identical programs have the same build, wherever they were built. The id is read from the program's ELF notes, which
-//! is fast for programs of any size. A program without an id is identified by its version alone.
+//! Identical programs have the same build id, wherever they were built. The id is read from the program's ELF notes,
+//! which is fast for programs of any size. A program without an id is identified by its version alone.
 
 use elf::{ElfStream, endian::AnyEndian, note::Note};
 use std::{fs::File, io, path::Path, sync::OnceLock};
@@ -64,11 +64,12 @@ mod tests {
 
         let id = hex::decode(id).expect("hex digits");
         let offset = program_bytes.windows(id.len()).position(|bytes| bytes == id).expect("the id is in the program");
-        let rebuilt = [&program_bytes[..offset], &[!program_bytes[offset]], &program_bytes[offset + 1..]].concat();
+        let program_with_other_id =
+            [&program_bytes[..offset], &[!program_bytes[offset]], &program_bytes[offset + 1..]].concat();
         let file = dir.path().join("program");
         std::fs::write(&file, &program_bytes).expect("writable");
         assert_eq!(build_of_program(&file).expect("a program"), super::current_build());
-        std::fs::write(&file, rebuilt).expect("writable");
+        std::fs::write(&file, program_with_other_id).expect("writable");
         assert_ne!(build_of_program(&file).expect("a program"), super::current_build());
     }
 

@@ -1,6 +1,7 @@
 //! Writes files so that a power failure leaves either the old content or the complete new content.
 //!
-//! Outside the chunk store, which has its own disk interface, only this module renames files. `tidy.rs` checks that.
+//! Outside the chunk store, which has its own disk interface, only this module renames files. A test in
+//! `tests/repository/src/tidy.rs` enforces this.
 
 use rustix::io::Errno;
 use std::{
@@ -42,7 +43,7 @@ pub fn replace_with(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io:
 ///
 /// # Errors
 /// Fails if the file exists, or cannot be written or synced.
-pub fn create(path: &Path, bytes: &[u8], writer_id: u64) -> io::Result<()> {
+pub fn create_new(path: &Path, bytes: &[u8], writer_id: u64) -> io::Result<()> {
     let temporary = with_added_extension(path, &format!("{writer_id:016x}.partial"));
     let mut file = File::create_new(&temporary)?;
     let write_result = file.write_all(bytes).and_then(|()| file.sync_all());
@@ -50,7 +51,7 @@ pub fn create(path: &Path, bytes: &[u8], writer_id: u64) -> io::Result<()> {
     // Some network file systems cannot rename an open file.
     drop(file);
     let write_result = write_result.and_then(|()| match fs::hard_link(&temporary, path) {
-        Err(error) if is_unsupported(&error) => rename_exclusively(&temporary, path),
+        Err(error) if is_unsupported(&error) => rename_without_replacing(&temporary, path),
         link_result => link_result,
     });
 
@@ -65,11 +66,11 @@ fn is_unsupported(error: &io::Error) -> bool {
 
 /// Renames without replacing an existing file. Used on file systems without hard links, such as exFAT and many SMB
 /// shares.
-fn rename_exclusively(temporary: &Path, path: &Path) -> io::Result<()> {
+fn rename_without_replacing(temporary: &Path, path: &Path) -> io::Result<()> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     match renameat_with(CWD, temporary, CWD, path, RenameFlags::NOREPLACE).map_err(io::Error::from) {
         Err(error) if is_unsupported(&error) => {
-            exclude_other_writers(temporary, path).and_then(|()| fs::rename(temporary, path))
+            abort_concurrent_writers(temporary, path).and_then(|()| fs::rename(temporary, path))
         }
         rename_result => rename_result,
     }
@@ -80,11 +81,11 @@ fn rename_exclusively(temporary: &Path, path: &Path) -> io::Result<()> {
 ///
 /// Of two writers, at least one lists the directory after both temporary files were created. That writer either deletes
 /// the other's file, so that the other's rename fails, or finds that the other has already created `path`.
-fn exclude_other_writers(temporary: &Path, path: &Path) -> io::Result<()> {
+fn abort_concurrent_writers(temporary: &Path, path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent(path))? {
         let other = path.with_file_name(entry?.file_name());
-        let is_partial = other.extension().is_some_and(|extension| extension == "partial");
-        if is_partial && other != temporary && other.with_extension("").file_stem() == path.file_name() {
+        let is_temporary = other.extension().is_some_and(|extension| extension == "partial");
+        if is_temporary && other != temporary && other.with_extension("").file_stem() == path.file_name() {
             remove_if_present(&other)?;
         }
     }
@@ -161,16 +162,16 @@ mod tests {
 
         let stalled_file = create_temporary("0.index.1.partial");
         let unrelated_file = create_temporary("0.pack.1.partial");
-        exclude_other_writers(&stalled_file, &path).expect("the name is free");
+        abort_concurrent_writers(&stalled_file, &path).expect("the name is free");
 
         let winning_file = create_temporary("0.index.2.partial");
-        exclude_other_writers(&winning_file, &path)
+        abort_concurrent_writers(&winning_file, &path)
             .and_then(|()| fs::rename(&winning_file, &path))
             .expect("the name is still free");
-        fs::rename(&stalled_file, &path).expect_err("the stalled writer was excluded");
+        fs::rename(&stalled_file, &path).expect_err("the stalled writer's temporary file was deleted");
 
         let late_file = create_temporary("0.index.3.partial");
-        for result in [exclude_other_writers(&late_file, &path), rename_exclusively(&late_file, &path)] {
+        for result in [abort_concurrent_writers(&late_file, &path), rename_without_replacing(&late_file, &path)] {
             assert_eq!(result.expect_err("the file exists").kind(), io::ErrorKind::AlreadyExists);
         }
         assert_eq!(fs::read_to_string(&path).expect("readable"), "0.index.2.partial");
@@ -178,11 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn create_never_replaces_a_file() {
+    fn create_new_never_replaces_a_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.index");
-        create(&path, b"first", 1).expect("written");
-        assert_eq!(create(&path, b"second", 2).expect_err("it exists").kind(), io::ErrorKind::AlreadyExists);
+        create_new(&path, b"first", 1).expect("written");
+        assert_eq!(create_new(&path, b"second", 2).expect_err("it exists").kind(), io::ErrorKind::AlreadyExists);
         assert_eq!((fs::read(&path).expect("readable"), file_count(dir.path())), (b"first".to_vec(), 1));
     }
 }

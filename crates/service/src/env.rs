@@ -4,7 +4,7 @@
 //! Code that needs the time takes a [`Clock`]; background work is started through [`Tasks`], which joins it at
 //! shutdown.
 
-use crate::limits::TIMER_GRID;
+use crate::limits::TIMER_GRANULARITY;
 use bulkhead_model::Timestamp;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ impl Env {
 
     /// Returns an environment for simulations. It uses no other threads, and blocking work takes simulated time.
     pub fn simulated(clock: Clock, rng: Rng, delay: SimulatedDiskDelay) -> Self {
-        Self { clock, rng, tasks: Tasks { blocking: Blocking::Simulated(delay), ..Tasks::default() } }
+        Self { clock, rng, tasks: Tasks { blocking_mode: BlockingMode::Simulated(delay), ..Tasks::default() } }
     }
 }
 
@@ -61,21 +61,27 @@ pub struct Clock {
     agreed_time: Arc<Mutex<Option<(Timestamp, Instant)>>>,
     /// Whether this node has peers but has not yet agreed on the time with them.
     is_unconfirmed: Arc<AtomicBool>,
-    /// The origin of the timer grid of [`Clock::sleep_coarse`], which is set at its first use.
-    grid_origin: Arc<OnceLock<Instant>>,
+    /// The instant from which [`Clock::sleep_coarse`] counts multiples of [`TIMER_GRANULARITY`]. It is set by the first
+    /// sleep that is rounded.
+    rounding_origin: Arc<OnceLock<Instant>>,
 }
 
 impl Clock {
     /// The machine's clock.
     pub fn system() -> Self {
-        crate::simulated::current().map_or_else(|| Self::new(None), |machine| machine.clock())
+        crate::simulated::current_machine().map_or_else(|| Self::new(None), |machine| machine.clock())
     }
 
     fn new(manual_time: Option<Arc<Mutex<Timestamp>>>) -> Self {
-        Self { manual_time, agreed_time: Arc::default(), is_unconfirmed: Arc::default(), grid_origin: Arc::default() }
+        Self {
+            manual_time,
+            agreed_time: Arc::default(),
+            is_unconfirmed: Arc::default(),
+            rounding_origin: Arc::default(),
+        }
     }
 
-    /// Returns a clock whose wall time stays at `start` until [`Clock::set_wall_time`] changes it.
+    /// Returns a clock whose wall time stays at `start` until [`Clock::set_manual_time`] changes it.
     pub fn manual(start: Timestamp) -> Self {
         Self::new(Some(Arc::new(Mutex::new(start))))
     }
@@ -83,21 +89,21 @@ impl Clock {
     /// Returns the monotonic time, for timeouts and durations.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the monotonic clock")]
     pub fn now(&self) -> Instant {
-        crate::stall::virtual_now().unwrap_or_else(Instant::now)
+        crate::simulated_wait::virtual_now().unwrap_or_else(Instant::now)
     }
 
     /// Sleeps between two rounds of periodic work. The end of the sleep is rounded to the nearest multiple of
-    /// [`TIMER_GRID`], so that periodic tasks wake up together: waking a thread costs more than most of their work. A
-    /// duration shorter than [`TIMER_GRID`] is not rounded.
+    /// [`TIMER_GRANULARITY`], so that periodic tasks wake up together: waking a thread costs more than most of their
+    /// work. A duration shorter than [`TIMER_GRANULARITY`] is not rounded.
     pub fn sleep_coarse(&self, duration: Duration) -> Sleep {
         let now = self.now();
-        if duration < TIMER_GRID {
+        if duration < TIMER_GRANULARITY {
             return sleep_until(now + duration);
         }
-        let origin = *self.grid_origin.get_or_init(|| now);
-        let target = now + duration + TIMER_GRID / 2;
-        let excess = target.saturating_duration_since(origin).as_nanos() % TIMER_GRID.as_nanos();
-        sleep_until(target - Duration::from_nanos_u128(excess))
+        let origin = *self.rounding_origin.get_or_init(|| now);
+        let target = now + duration + TIMER_GRANULARITY / 2;
+        let remainder_nanos = target.saturating_duration_since(origin).as_nanos() % TIMER_GRANULARITY.as_nanos();
+        sleep_until(target - Duration::from_nanos_u128(remainder_nanos))
     }
 
     /// Returns the wall time, for timestamps. This is the agreed time, advanced by the monotonic clock, or the
@@ -110,19 +116,21 @@ impl Clock {
         }
     }
 
-    /// Sets the wall time to `time`. The machine's clock is ignored from now on.
+    /// Sets the wall time to the `time` that this node has agreed on with its peers. The machine's clock is ignored
+    /// from now on.
     pub fn set_agreed_time(&self, time: Timestamp) {
         *self.agreed_time.lock() = Some((time, self.now()));
         self.is_unconfirmed.store(false, Ordering::Relaxed);
     }
 
-    /// Marks the machine's clock as unconfirmed, until a time is agreed on.
+    /// Records that this node has yet to agree on the time with its peers. Until it does, [`Clock::may_be_wrong`]
+    /// returns true.
     pub fn mark_unconfirmed(&self) {
         self.is_unconfirmed.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the time may be wrong, in which case no request should be rejected because of the time.
-    pub fn is_unconfirmed(&self) -> bool {
+    pub fn may_be_wrong(&self) -> bool {
         self.is_unconfirmed.load(Ordering::Relaxed)
     }
 
@@ -138,8 +146,8 @@ impl Clock {
         }
     }
 
-    /// Moves a manual wall clock, forwards or back. Does nothing to the machine's clock.
-    pub fn set_wall_time(&self, to: Timestamp) {
+    /// Sets the time of a [manual](Clock::manual) clock, forwards or back. Has no effect on any other clock.
+    pub fn set_manual_time(&self, to: Timestamp) {
         if let Some(manual_time) = &self.manual_time {
             *manual_time.lock() = to;
         }
@@ -185,7 +193,7 @@ impl Rng {
         self.inner.lock().fill_bytes(buffer);
     }
 
-    /// Full jitter: a duration between zero and `max`.
+    /// Returns a uniformly random duration between zero and `max`.
     pub fn jitter(&self, max: Duration) -> Duration {
         Duration::from_nanos(self.below(u64::try_from(max.as_nanos()).unwrap_or(u64::MAX)))
     }
@@ -218,7 +226,7 @@ impl SimulatedDiskDelay {
 
 /// Where blocking work runs.
 #[derive(Debug, Clone, Default)]
-enum Blocking {
+enum BlockingMode {
     /// On tokio's threads for blocking work.
     #[default]
     Threads,
@@ -226,10 +234,10 @@ enum Blocking {
     Simulated(SimulatedDiskDelay),
 }
 
-/// Blocking work with its type and that of its result erased.
+/// A boxed blocking closure that returns a boxed result, so that the code that runs it need not be generic.
 pub(crate) type BlockingWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
-/// Blocking work did not finish: it panicked, or the process is stopping.
+/// Blocking work or a task did not finish: it panicked, or the process is stopping.
 #[derive(Debug, thiserror::Error)]
 #[error("the task did not finish: {0}")]
 pub struct BlockingError(String);
@@ -240,7 +248,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
     drain: CancellationToken,
-    blocking: Blocking,
+    blocking_mode: BlockingMode,
 }
 
 impl Tasks {
@@ -249,13 +257,13 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.start(name, work.boxed());
+        self.spawn_boxed(name, work.boxed());
     }
 
-    /// Spawns a boxed task. Like [`Tasks::run_blocking`], it is not generic, so that tokio's task code is compiled only
-    /// once.
+    /// Spawns a boxed task. Like [`Tasks::run_boxed_blocking_work`], it is not generic, so that tokio's task code is
+    /// compiled only once.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
-    fn start(&self, name: &'static str, work: BoxFuture<'static, ()>) {
+    fn spawn_boxed(&self, name: &'static str, work: BoxFuture<'static, ()>) {
         let task = tokio::spawn(work);
         self.tracker.spawn(async move {
             if let Err(error) = task.await {
@@ -273,17 +281,17 @@ impl Tasks {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let result = self.run_blocking(Box::new(move || Box::new(work()))).await?;
+        let result = self.run_boxed_blocking_work(Box::new(move || Box::new(work()))).await?;
         Ok(*result.downcast().expect("the result has the work's return type"))
     }
 
-    fn run_blocking(&self, work: BlockingWork) -> BoxFuture<'_, Result<Box<dyn Any + Send>, BlockingError>> {
+    fn run_boxed_blocking_work(&self, work: BlockingWork) -> BoxFuture<'_, Result<Box<dyn Any + Send>, BlockingError>> {
         Box::pin(async move {
-            let result = match &self.blocking {
-                Blocking::Threads => tokio::task::spawn_blocking(work).await,
-                Blocking::Simulated(delay) => {
+            let result = match &self.blocking_mode {
+                BlockingMode::Threads => tokio::task::spawn_blocking(work).await,
+                BlockingMode::Simulated(delay) => {
                     delay.wait().await;
-                    crate::stall::run(work).await
+                    crate::simulated_wait::run_and_perform_waits(work).await
                 }
             };
             result.map_err(|error| BlockingError(error.to_string()))
@@ -306,9 +314,9 @@ impl Tasks {
     /// Returns the disk delay of a simulation, or `None` outside of one. In a simulation, components with a thread of
     /// their own run as tasks instead.
     pub fn simulated_disk_delay(&self) -> Option<&SimulatedDiskDelay> {
-        match &self.blocking {
-            Blocking::Threads => None,
-            Blocking::Simulated(delay) => Some(delay),
+        match &self.blocking_mode {
+            BlockingMode::Threads => None,
+            BlockingMode::Simulated(delay) => Some(delay),
         }
     }
 
@@ -346,7 +354,7 @@ mod tests {
     fn manual_clock_moves_only_when_set() {
         let clock = Clock::manual(Timestamp(5));
         assert_eq!(clock.wall_time(), Timestamp(5));
-        clock.set_wall_time(Timestamp(3));
+        clock.set_manual_time(Timestamp(3));
         assert_eq!(clock.wall_time(), Timestamp(3));
     }
 
@@ -354,7 +362,7 @@ mod tests {
     fn agreed_time_advances_regardless_of_machine_clock() {
         let clock = Clock::manual(Timestamp(5));
         clock.set_agreed_time(Timestamp(1_000_000));
-        clock.set_wall_time(Timestamp(7));
+        clock.set_manual_time(Timestamp(7));
         assert_eq!(clock.machine_time(), Timestamp(7));
         assert!((1_000_000..1_060_000).contains(&clock.wall_time().0), "{:?}", clock.wall_time());
     }
@@ -362,15 +370,15 @@ mod tests {
     #[test]
     fn clock_is_unconfirmed_until_a_time_is_agreed() {
         let clock = Clock::manual(Timestamp(5));
-        assert!(!clock.is_unconfirmed(), "a clock without peers is trusted");
+        assert!(!clock.may_be_wrong(), "a clock without peers is trusted");
         clock.mark_unconfirmed();
-        assert!(clock.clone().is_unconfirmed());
+        assert!(clock.clone().may_be_wrong());
         clock.set_agreed_time(Timestamp(6));
-        assert!(!clock.is_unconfirmed());
+        assert!(!clock.may_be_wrong());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_that_begin_at_different_moments_end_together() {
+    async fn coarse_sleeps_that_begin_at_different_times_end_together() {
         let clock = Clock::system();
         let ms = Duration::from_millis;
         let origin = clock.now();
@@ -425,8 +433,8 @@ mod tests {
     #[tokio::test]
     async fn shutdown_waits_for_work_that_observes_the_token() {
         let tasks = Tasks::default();
-        let stopping = tasks.stop_token();
-        tasks.spawn("heeds", async move { stopping.cancelled().await });
+        let stop_token = tasks.stop_token();
+        tasks.spawn("heeds", async move { stop_token.cancelled().await });
         assert!(tasks.shutdown(Duration::from_secs(5)).await);
     }
 

@@ -1,8 +1,8 @@
 //! Named points at which a process aborts, so that a crash test can target the critical moments.
 //!
-//! Fail points are always compiled in, and do nothing unless armed: reaching one costs an atomic read. An environment
-//! variable arms a point, in test processes only. Other processes refuse to start if the variable is set, because a
-//! forgotten variable would kill a node.
+//! Fail points are always compiled in, and do nothing unless armed (enabled): reaching one costs an atomic read. An
+//! environment variable arms a point, in test processes only. Other processes refuse to start if the variable is set,
+//! because a variable that was left set by mistake would crash a node.
 
 use std::sync::{
     OnceLock,
@@ -24,7 +24,7 @@ pub enum FailPoint {
     LogSynced,
     /// The log no longer has the entries that a checkpoint covers, but their files still exist.
     LogPurged,
-    /// A batch is applied to the state, but no outcome has been sent.
+    /// A batch of log entries is applied to the state, but no result has been sent to the callers.
     StateWritten,
     /// Chunks are written to their extent but not synced.
     ChunkWritten,
@@ -34,23 +34,23 @@ pub enum FailPoint {
     CheckpointCreated,
     /// A checkpoint from the leader is complete but does not have its final name yet.
     CheckpointReceived,
-    /// A received checkpoint is a complete database, but the old one is still in use.
+    /// A received checkpoint has become a complete new database (a *generation*), but the old one is still in use.
     GenerationLinked,
-    /// The new database is in use, but the old one still exists.
+    /// The new database generation is in use, but the old one still exists.
     GenerationSwitched,
-    /// A poison request, which a test has marked to crash the node, is about to be executed.
+    /// A request that a test has marked to crash the node, in order to test quarantine, is about to be executed.
     PoisonRequest,
-    /// A step of a cell's lifecycle was taken but not recorded.
-    CellStepTaken,
-    /// The step is recorded, but the next one was not taken.
+    /// The control plane has executed a step of a cell's lifecycle, but has not recorded it.
+    CellStepExecuted,
+    /// A step of a cell's lifecycle is recorded, but the next one has not been executed.
     CellStepRecorded,
-    /// A process runs, but its pid is not recorded.
+    /// A process has been started, but its pid is not recorded.
     ProcessStarted,
-    /// A cell or the directory has confirmed a step of a move, and the next one was not taken.
+    /// A cell or the directory has confirmed a step of a move, and the next one has not been executed.
     MoveStep,
     /// The source cell of an account move is fenced, but the directory has not yet recorded the switch to the target.
     MoveFenced,
-    /// A step of a backup or of a restore from one was taken, and the next one was not.
+    /// A step of a backup or restore has been executed, and the next one has not.
     BackupStep,
     /// A cell has responded to a transfer worker's call, other than a status call.
     WorkerCall,
@@ -89,7 +89,7 @@ impl FailPoint {
         Self::GenerationLinked,
         Self::GenerationSwitched,
         Self::PoisonRequest,
-        Self::CellStepTaken,
+        Self::CellStepExecuted,
         Self::CellStepRecorded,
         Self::ProcessStarted,
         Self::MoveStep,
@@ -113,7 +113,7 @@ impl FailPoint {
             Self::GenerationLinked => "generation-linked",
             Self::GenerationSwitched => "generation-switched",
             Self::PoisonRequest => "poison-request",
-            Self::CellStepTaken => "cell-step-taken",
+            Self::CellStepExecuted => "cell-step-taken",
             Self::CellStepRecorded => "cell-step-recorded",
             Self::ProcessStarted => "process-started",
             Self::MoveStep => "move-step",
@@ -127,7 +127,7 @@ impl FailPoint {
     /// Marks this point in the code. Aborts the process if the point is armed and its count is reached.
     pub fn hit(self) {
         if let Some(armed) = ARMED.get()
-            && armed.is_due(self)
+            && armed.count_hit_and_check_abort(self)
         {
             eprintln!("aborting at {}, as requested by {ENV_VARIABLE}", self.name());
             std::process::abort();
@@ -147,7 +147,7 @@ impl ArmedPoint {
         try_parse().ok_or_else(|| FailPointError::Malformed { found: text.to_owned(), valid_names })
     }
 
-    fn is_due(&self, hit_point: FailPoint) -> bool {
+    fn count_hit_and_check_abort(&self, hit_point: FailPoint) -> bool {
         self.point == hit_point && self.remaining_hits.fetch_sub(1, Ordering::Relaxed) == 1
     }
 }
@@ -156,7 +156,7 @@ impl ArmedPoint {
 ///
 /// # Errors
 /// Fails if the variable is set and `is_allowed` is false, or its value is malformed.
-pub fn arm(is_allowed: bool) -> Result<(), FailPointError> {
+pub fn enable_from_env(is_allowed: bool) -> Result<(), FailPointError> {
     let Some(text) = std::env::var_os(ENV_VARIABLE) else { return Ok(()) };
     if !is_allowed {
         return Err(FailPointError::NotAllowed);
@@ -174,7 +174,7 @@ mod tests {
     fn only_the_armed_point_triggers_at_the_requested_count() {
         let armed = ArmedPoint::parse("chunk-written:3").expect("a known point");
         let hits = [FailPoint::ChunkWritten, FailPoint::LogAppended, FailPoint::ChunkWritten, FailPoint::ChunkWritten];
-        assert_eq!(hits.map(|point| armed.is_due(point)), [false, false, false, true]);
+        assert_eq!(hits.map(|point| armed.count_hit_and_check_abort(point)), [false, false, false, true]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Injected faults of this process: slow flushes, unreachable peers, a wrong clock, a disk that loses chunks, and an
-//! unfair queue.
+//! Injected faults of this process: slow flushes, unreachable peers, a wrong clock, a disk that loses chunks, and
+//! unfair request scheduling.
 //!
 //! The checks are always compiled in, and do nothing until a fault is set: each costs one atomic read. Authorization to
 //! set faults is checked elsewhere.
@@ -15,10 +15,10 @@ use std::{
 #[derive(Debug, Default)]
 pub struct Faults {
     flush_delay_micros: AtomicU64,
-    clock_offset_millis: AtomicI64,
+    clock_offset_ms: AtomicI64,
     is_partitioned: AtomicBool,
     drops_chunks: AtomicBool,
-    is_unfair: AtomicBool,
+    is_scheduling_unfair: AtomicBool,
     unreachable_peers: RwLock<Vec<SocketAddr>>,
 }
 
@@ -33,17 +33,17 @@ impl Faults {
     const fn none() -> Self {
         Self {
             flush_delay_micros: AtomicU64::new(0),
-            clock_offset_millis: AtomicI64::new(0),
+            clock_offset_ms: AtomicI64::new(0),
             is_partitioned: AtomicBool::new(false),
             drops_chunks: AtomicBool::new(false),
-            is_unfair: AtomicBool::new(false),
+            is_scheduling_unfair: AtomicBool::new(false),
             unreachable_peers: RwLock::new(Vec::new()),
         }
     }
 
     /// Sleeps for the injected flush delay. Called once for each flush, on the thread that flushes.
     #[expect(clippy::disallowed_methods, reason = "a slow disk holds up the thread that waits for it")]
-    pub fn delay_flush(&self) {
+    pub fn sleep_for_flush_delay(&self) {
         let micros = self.flush_delay_micros.load(Ordering::Relaxed);
         if micros > 0 {
             std::thread::sleep(Duration::from_micros(micros));
@@ -84,23 +84,23 @@ impl Faults {
     }
 
     /// Sets whether request scheduling is deliberately unfair, so that the busiest account gets the largest share.
-    pub fn set_unfair(&self, is_unfair: bool) {
-        self.is_unfair.store(is_unfair, Ordering::Relaxed);
+    pub fn set_scheduling_unfair(&self, is_scheduling_unfair: bool) {
+        self.is_scheduling_unfair.store(is_scheduling_unfair, Ordering::Relaxed);
     }
 
     /// Returns whether request scheduling is deliberately unfair.
-    pub fn is_unfair(&self) -> bool {
-        self.is_unfair.load(Ordering::Relaxed)
+    pub fn is_scheduling_unfair(&self) -> bool {
+        self.is_scheduling_unfair.load(Ordering::Relaxed)
     }
 
     /// Sets the offset of the machine's clock as seen by this process, in milliseconds.
     pub fn set_clock_offset_ms(&self, millis: i64) {
-        self.clock_offset_millis.store(millis, Ordering::Relaxed);
+        self.clock_offset_ms.store(millis, Ordering::Relaxed);
     }
 
     /// Returns the offset of the machine's clock, in milliseconds.
     pub fn clock_offset_ms(&self) -> i64 {
-        self.clock_offset_millis.load(Ordering::Relaxed)
+        self.clock_offset_ms.load(Ordering::Relaxed)
     }
 
     /// Clears all faults.
@@ -108,7 +108,7 @@ impl Faults {
         self.set_flush_delay(Duration::ZERO);
         self.set_clock_offset_ms(0);
         self.set_drops_chunks(false);
-        self.set_unfair(false);
+        self.set_scheduling_unfair(false);
         self.set_unreachable_peers(Vec::new());
     }
 }
@@ -125,7 +125,7 @@ mod tests {
         faults.set_unreachable_peers(vec![peer]);
         faults.set_flush_delay(Duration::from_millis(3));
         faults.set_clock_offset_ms(-5_000);
-        faults.set_unfair(true);
+        faults.set_scheduling_unfair(true);
 
         assert!(
             faults.drops_calls_to("127.0.0.1:7")
@@ -136,6 +136,9 @@ mod tests {
         assert_eq!((faults.flush_delay(), faults.clock_offset_ms()), (Duration::from_millis(3), -5_000));
         faults.clear();
         assert!(!faults.drops_calls_to("127.0.0.1:7"));
-        assert_eq!((faults.flush_delay(), faults.clock_offset_ms(), faults.is_unfair()), (Duration::ZERO, 0, false));
+        assert_eq!(
+            (faults.flush_delay(), faults.clock_offset_ms(), faults.is_scheduling_unfair()),
+            (Duration::ZERO, 0, false)
+        );
     }
 }

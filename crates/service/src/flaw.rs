@@ -1,11 +1,11 @@
-//! Makes a build faulty on purpose, so that tests can show that a rollout detects it and stops.
+//! Gives a build a deliberate defect (a *flaw*), so that tests can show that a rollout detects it and stops.
 //!
 //! Like a fail point, a flaw is enabled by an environment variable, in test processes only. Release builds omit this
 //! module.
 
 use crate::{
     build,
-    limits::{FLAW_FAILS_ONE_IN, FLAW_LEAK_BYTES, FLAW_LEAKS_MAX},
+    limits::{FLAW_LEAK_BYTES, FLAW_LEAKING_REQUESTS_MAX, FLAW_REQUESTS_PER_FAILURE},
 };
 use std::{
     sync::{
@@ -28,8 +28,8 @@ enum Flaw {
     LeaksMemory,
     Crashes,
     LosesObjects,
-    Diverges,
-    Distant(Duration),
+    ReportsWrongDigests,
+    DelaysTransfers(Duration),
 }
 
 /// The error that a deliberately faulty build returns instead of the correct response.
@@ -46,11 +46,11 @@ pub enum InjectedError {
 )]
 pub struct FlawError(String);
 
-/// Arms the flaw that the environment variable specifies for this build. Called once, at startup.
+/// Enables the flaw that the environment variable specifies for this build. Called once, at startup.
 ///
 /// # Errors
 /// Fails if the variable is set and `is_allowed` is false, or its value is malformed.
-pub fn arm(is_allowed: bool) -> Result<(), FlawError> {
+pub fn enable_from_env(is_allowed: bool) -> Result<(), FlawError> {
     let Some(text) = std::env::var_os(VARIABLE) else { return Ok(()) };
     let text = text.to_string_lossy();
     for entry in text.split(',') {
@@ -60,12 +60,12 @@ pub fn arm(is_allowed: bool) -> Result<(), FlawError> {
                 (build, Flaw::Slow(Duration::from_millis(ms)))
             }
             Some((build, flaw)) if let Some(Ok(ms)) = flaw.strip_prefix("far:").map(str::parse) => {
-                (build, Flaw::Distant(Duration::from_millis(ms)))
+                (build, Flaw::DelaysTransfers(Duration::from_millis(ms)))
             }
             Some((build, "leaks")) => (build, Flaw::LeaksMemory),
             Some((build, "crashes")) => (build, Flaw::Crashes),
             Some((build, "forgets")) => (build, Flaw::LosesObjects),
-            Some((build, "diverges")) => (build, Flaw::Diverges),
+            Some((build, "diverges")) => (build, Flaw::ReportsWrongDigests),
             Some(_) | None => return Err(FlawError(text.to_string())),
         };
 
@@ -83,15 +83,19 @@ pub async fn inject(method: &http::Method) -> Option<InjectedError> {
     let request_number = REQUEST_COUNT.fetch_add(1, Ordering::Relaxed) + 1;
     match flaw {
         Flaw::FailsRequests => {
-            return request_number.is_multiple_of(FLAW_FAILS_ONE_IN).then_some(InjectedError::Failure);
+            return request_number.is_multiple_of(FLAW_REQUESTS_PER_FAILURE).then_some(InjectedError::Failure);
         }
         Flaw::Slow(delay) => Box::pin(tokio::time::sleep(*delay)).await,
-        Flaw::LeaksMemory if request_number <= FLAW_LEAKS_MAX => {
+        Flaw::LeaksMemory if request_number <= FLAW_LEAKING_REQUESTS_MAX => {
             _ = std::hint::black_box(vec![1_u8; FLAW_LEAK_BYTES].leak())
         }
         Flaw::Crashes if method == http::Method::DELETE => std::process::abort(),
         Flaw::LosesObjects if method == http::Method::GET => return Some(InjectedError::NotFound),
-        Flaw::LeaksMemory | Flaw::Crashes | Flaw::LosesObjects | Flaw::Diverges | Flaw::Distant(_) => {}
+        Flaw::LeaksMemory
+        | Flaw::Crashes
+        | Flaw::LosesObjects
+        | Flaw::ReportsWrongDigests
+        | Flaw::DelaysTransfers(_) => {}
     }
 
     None
@@ -99,12 +103,12 @@ pub async fn inject(method: &http::Method) -> Option<InjectedError> {
 
 /// Delays a data transfer call if this build's flaw simulates a slow node or a distant region.
 pub async fn delay_transfer() {
-    if let Some(Flaw::Distant(delay) | Flaw::Slow(delay)) = ACTIVE_FLAW.get() {
+    if let Some(Flaw::DelaysTransfers(delay) | Flaw::Slow(delay)) = ACTIVE_FLAW.get() {
         tokio::time::sleep(*delay).await;
     }
 }
 
 /// Returns whether this build must report log digests that differ from those of its peers.
-pub fn diverges() -> bool {
-    matches!(ACTIVE_FLAW.get(), Some(Flaw::Diverges))
+pub fn reports_wrong_digests() -> bool {
+    matches!(ACTIVE_FLAW.get(), Some(Flaw::ReportsWrongDigests))
 }

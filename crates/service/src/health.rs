@@ -1,4 +1,4 @@
-//! The `/livez`, `/readyz` and `/metrics` endpoints. They are unauthenticated, and never shed under load.
+//! The `/livez`, `/readyz` and `/metrics` endpoints. They are unauthenticated, and are exempt from load shedding.
 //!
 //! A process that is ready can be sent work. A process that is not ready lists the conditions that it is waiting for.
 
@@ -15,7 +15,8 @@ pub type ReadinessCheck = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 #[derive(Serialize)]
 struct Readiness {
     ready: bool,
-    waits_for: Vec<String>,
+    #[serde(rename = "waits_for")]
+    unmet_conditions: Vec<String>,
 }
 
 /// Reports the unmet conditions to systemd until the process is ready, and then reports readiness. Returns at once if
@@ -56,10 +57,10 @@ pub fn routes(metrics: Metrics, readiness_check: ReadinessCheck) -> Router {
         .route("/metrics", get(move || std::future::ready(metrics_response(&metrics))))
 }
 
-fn readiness_response(waits_for: Vec<String>) -> impl IntoResponse {
-    let ready = waits_for.is_empty();
+fn readiness_response(unmet_conditions: Vec<String>) -> impl IntoResponse {
+    let ready = unmet_conditions.is_empty();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, axum::Json(Readiness { ready, waits_for }))
+    (status, axum::Json(Readiness { ready, unmet_conditions }))
 }
 
 fn metrics_response(metrics: &Metrics) -> impl IntoResponse + use<> {
@@ -75,7 +76,8 @@ mod tests {
     async fn get_path(path: &str, unmet_conditions: &'static [&'static str]) -> (StatusCode, String) {
         let readiness_check: ReadinessCheck = Arc::new(|| unmet_conditions.iter().map(ToString::to_string).collect());
         let request = http::Request::get(path).body(axum::body::Body::empty()).expect("a request");
-        let response = routes(Metrics::detached(), readiness_check).oneshot(request).await.expect("infallible");
+        let response =
+            routes(Metrics::without_global_recorder(), readiness_check).oneshot(request).await.expect("infallible");
         let status = response.status();
         let body = response.into_body().collect().await.expect("a body").to_bytes();
         (status, String::from_utf8(body.to_vec()).expect("text"))

@@ -18,11 +18,11 @@ use tokio::sync::Notify;
 pub trait Job: Send + 'static {
     /// The name in the list of jobs, in logs and in metrics.
     const NAME: &'static str;
-    /// Whether the job yields to tenant traffic. If so, the pause after a step is at least as long as the step while
-    /// the node is busy.
+    /// Whether the job yields to tenant traffic. If so, then while the node is busy, each pause lasts at least as long
+    /// as the step before it took.
     const YIELDS_TO_TRAFFIC: bool = false;
     /// The longest pause after a failed step.
-    const RETRY_MAX: Duration = JOB_RETRY_DELAY_MAX;
+    const RETRY_DELAY_MAX: Duration = JOB_RETRY_DELAY_MAX;
     type Error: Display + Send;
 
     /// Runs one step, and returns the pause before the next one. After an error, the runner chooses the pause.
@@ -63,17 +63,17 @@ impl<const N: usize> From<[(&'static str, u64); N]> for JobProgress {
 pub struct JobRunner {
     is_busy: Arc<dyn Fn() -> bool + Send + Sync>,
     env: Env,
-    jobs: Arc<Mutex<BTreeMap<&'static str, JobStatus>>>,
+    statuses: Arc<Mutex<BTreeMap<&'static str, JobStatus>>>,
 }
 
 impl JobRunner {
     pub fn new(env: Env) -> Self {
-        Self { is_busy: Arc::new(|| false), env, jobs: Arc::default() }
+        Self { is_busy: Arc::new(|| false), env, statuses: Arc::default() }
     }
 
     /// Slows down the jobs that [yield to tenant traffic](Job::YIELDS_TO_TRAFFIC) while `is_busy` returns true.
     #[must_use]
-    pub fn yielding_while(self, is_busy: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    pub fn with_busy_check(self, is_busy: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { is_busy: Arc::new(is_busy), ..self }
     }
 
@@ -91,21 +91,21 @@ impl JobRunner {
             last_error: None,
         };
 
-        self.jobs.lock().insert(J::NAME, status);
+        self.statuses.lock().insert(J::NAME, status);
         let this = self.clone();
-        let stopping = self.env.tasks.stop_token();
+        let stop_token = self.env.tasks.stop_token();
         self.env.tasks.spawn(J::NAME, async move {
-            stopping.run_until_cancelled(this.run_job(job)).await;
+            stop_token.run_until_cancelled(this.run_job(job)).await;
         });
     }
 
     /// The status of all jobs, in the order of their names.
     pub fn list(&self) -> Vec<JobStatus> {
-        self.jobs.lock().values().cloned().collect()
+        self.statuses.lock().values().cloned().collect()
     }
 
     async fn run_job<J: Job>(&self, mut job: J) {
-        let _exit_guard = ExitGuard { runner: self, job: J::NAME };
+        let _exit_guard = ExitGuard { runner: self, job_name: J::NAME };
         let wake_signal = job.wake_signal();
         while !job.is_finished() {
             let notified = OptionFuture::from(wake_signal.as_deref().map(Notify::notified));
@@ -135,7 +135,7 @@ impl JobRunner {
                 self.update_status(J::NAME, |status| status.consecutive_failures = 0);
                 if J::YIELDS_TO_TRAFFIC && (self.is_busy)() { pause.max(elapsed) } else { pause }
             }
-            Err(error) => self.record_failure(J::NAME, &error).min(J::RETRY_MAX),
+            Err(error) => self.record_failure(J::NAME, &error).min(J::RETRY_DELAY_MAX),
         };
 
         let JobProgress { activity, counts } = job.progress();
@@ -172,7 +172,7 @@ impl JobRunner {
     }
 
     fn update_status<T>(&self, job: &'static str, change: impl FnOnce(&mut JobStatus) -> T) -> Option<T> {
-        self.jobs.lock().get_mut(job).map(change)
+        self.statuses.lock().get_mut(job).map(change)
     }
 }
 
@@ -186,13 +186,13 @@ fn backoff(failures: u32, env: &Env) -> Duration {
 /// Marks a job as ended when its task exits, whether at shutdown, on completion or because of a panic.
 struct ExitGuard<'r> {
     runner: &'r JobRunner,
-    job: &'static str,
+    job_name: &'static str,
 }
 
 impl Drop for ExitGuard<'_> {
     fn drop(&mut self) {
         let now = self.runner.env.clock.wall_time();
-        self.runner.update_status(self.job, |status| {
+        self.runner.update_status(self.job_name, |status| {
             status.state = JobState::Ended;
             status.next_step_at = None;
             if std::thread::panicking() {

@@ -8,8 +8,8 @@ pub mod buffers;
 pub mod build;
 pub mod client;
 pub mod config;
-pub mod directory;
 pub mod durable;
+pub mod durable_dir;
 pub mod env;
 pub mod fail_point;
 pub mod faults;
@@ -23,7 +23,7 @@ pub mod open_files;
 pub mod settings;
 pub mod shutdown;
 pub mod simulated;
-pub mod stall;
+pub mod simulated_wait;
 pub mod telemetry;
 pub mod tls;
 

@@ -19,7 +19,7 @@ pub const LARGE_BUFFER_BYTES: usize = 256 << 10;
 pub const LARGE_BUFFERS_MAX: usize = 128;
 /// The maximum number of response bytes that the kernel holds and has not sent yet. Bytes in flight to the client do
 /// not count. Linux only.
-pub const UNSENT_BYTES_MAX: u32 = 256 << 10;
+pub const SOCKET_UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// The maximum number of in-flight requests on one HTTP/2 connection. Browsers expect 100.
 pub const HTTP2_REQUESTS_PER_CONNECTION_MAX: u32 = 100;
@@ -39,44 +39,44 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum time without progress while waiting for a request body, or for the client to read a response.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaces [`STALL_TIMEOUT`] for a response that is [`AllowReadPauses`](crate::http::AllowReadPauses).
+/// Replaces [`STALL_TIMEOUT`] for a response with the [`AllowReadPauses`](crate::http::AllowReadPauses) extension.
 pub const READ_PAUSE_TIMEOUT: Duration = Duration::from_hours(1);
-/// The minimum transfer rate in each direction, measured over the time spent waiting for the client. Slower clients are
-/// disconnected after [`SLOW_CLIENT_GRACE`]. 1 KiB/s is a tenth of the rate of the slowest links, and bounds how long a
-/// client holds resources per byte.
+/// The minimum transfer rate in each direction, measured over the time spent waiting for the client. A client that
+/// falls behind by more than [`SLOW_CLIENT_LAG_MAX`] is disconnected. 1 KiB/s is a tenth of the rate of the slowest
+/// network links, and limits how long a transfer of a given size can occupy resources.
 pub const BYTES_PER_SECOND_MIN: u64 = 1 << 10;
 /// How far a client may fall behind the minimum rate. Longer than [`STALL_TIMEOUT`], so that a single pause does not
 /// exceed it.
-pub const SLOW_CLIENT_GRACE: Duration = Duration::from_secs(35);
-const _: () = assert!(SLOW_CLIENT_GRACE.as_secs() > STALL_TIMEOUT.as_secs());
+pub const SLOW_CLIENT_LAG_MAX: Duration = Duration::from_secs(35);
+const _: () = assert!(SLOW_CLIENT_LAG_MAX.as_secs() > STALL_TIMEOUT.as_secs());
 /// How long in-flight requests may continue after a server is asked to stop.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a version 2 PROXY protocol header after its first 16 bytes. The addresses take up to 216 bytes;
 /// some proxies add TLS details.
 pub const PROXY_HEADER_BYTES_MAX: usize = 4 << 10;
 /// The timeout of a TLS handshake.
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a process checks whether its certificate was renewed.
-pub const RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// How long before a certificate expires the warnings start, and how often a process logs them.
-pub const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
-pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(24);
-/// How often the same warning about a rejected certificate is logged, and the maximum number of different warnings in
-/// that interval.
-pub const REJECTION_WARNING_INTERVAL: Duration = Duration::from_hours(1);
-pub const REJECTION_WARNINGS_MAX: usize = 100;
-/// How often a process reports its certificates to the control plane.
+pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a process checks whether its TLS certificate was renewed.
+pub const TLS_RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How long before a TLS certificate expires the warnings start, and how often a process logs them.
+pub const TLS_EXPIRY_WARNING_LEAD_TIME: Duration = Duration::from_hours(30 * 24);
+pub const TLS_EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(24);
+/// How often the same warning about a rejected TLS certificate is logged, and the maximum number of different warnings
+/// in that interval.
+pub const TLS_REJECTION_WARNING_INTERVAL: Duration = Duration::from_hours(1);
+pub const TLS_REJECTION_WARNINGS_MAX: usize = 100;
+/// How often a process reports its TLS certificates to the control plane.
 pub const CERTIFICATE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// How often routers and control-plane nodes report that they are running, and how often a process checks whether it
 /// has new certificates to report. The next two constants are the initial retry delay and the timeout of a report.
-pub const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+pub const LIVENESS_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 pub const CERTIFICATE_REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub const CERTIFICATE_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after an accept fails for lack of file descriptors or memory.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// For how long, and for how many bytes, a connection that closes before the whole request was read continues to read,
-/// so that the client sees the response and not a reset.
+/// If a connection is closed before the whole request was read, the server first reads and discards input for up to
+/// this time and this many bytes, so that the client sees the response and not a reset.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 pub const LINGER_BYTES_MAX: usize = 4 << 20;
 
@@ -87,7 +87,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const _: () = assert!(POOL_IDLE_TIMEOUT.as_secs() * 2 <= IDLE_TIMEOUT.as_secs());
 /// The maximum number of idle connections kept for one peer.
-pub const POOL_IDLE_MAX: usize = 64;
+pub const POOL_IDLE_CONNECTIONS_MAX: usize = 64;
 /// How many times in a row a connection is polled before its task yields.
 pub const POOL_CONSECUTIVE_POLLS_MAX: usize = 4;
 /// The largest response to a call between Bulkhead processes that is buffered in memory. A routing table is streamed
@@ -97,7 +97,7 @@ pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 pub const ERROR_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// The maximum memory that is reserved up front for the declared length of a response. Growing the buffer instead would
 /// copy its bytes again.
-pub const RESPONSE_RESERVE_BYTES_MAX: u64 = 8 << 20;
+pub const RESPONSE_PREALLOCATION_BYTES_MAX: u64 = 8 << 20;
 
 /// The shortest bearer token: 128 bits in hex.
 pub const TOKEN_CHARACTERS_MIN: usize = 32;
@@ -107,28 +107,28 @@ pub const TOKEN_CHARACTERS_MIN: usize = 32;
 pub const OPEN_FILES_MIN: u64 = 4_096;
 
 /// The timers of periodic work are rounded to multiples of this interval, so that one wake-up serves all of them.
-pub const TIMER_GRID: Duration = Duration::from_millis(250);
+pub const TIMER_GRANULARITY: Duration = Duration::from_millis(250);
 
-/// How often observations are folded into histograms, even when nothing scrapes the metrics.
+/// How often recorded samples are aggregated into histograms, even when nothing scrapes the metrics.
 pub const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout of a span export, including the final one at shutdown.
-pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
+pub const SPAN_EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One in this many polls fetches the settings even if their version is unchanged.
 pub const SETTINGS_POLLS_PER_FULL_FETCH: u64 = 30;
 /// How often settings are polled, and how long one poll may take.
 pub const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
-pub const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
+pub const SETTINGS_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the control plane holds a long poll for settings.
 pub const SETTINGS_LONG_POLL_WAIT: Duration = Duration::from_secs(20);
 /// The interval between readiness checks for systemd notifications.
 pub const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Parameters of deliberately faulty builds in tests: one in how many requests fails, how much memory a request leaks,
-/// and how many requests leak.
-pub const FLAW_FAILS_ONE_IN: u64 = 50;
+/// Parameters of deliberately faulty builds in tests (see the `flaw` module): the number of requests per injected
+/// failure, the memory that each request leaks, and the number of requests that leak.
+pub const FLAW_REQUESTS_PER_FAILURE: u64 = 50;
 pub const FLAW_LEAK_BYTES: usize = 512 << 10;
-pub const FLAW_LEAKS_MAX: u64 = 4_096;
+pub const FLAW_LEAKING_REQUESTS_MAX: u64 = 4_096;
 
 /// The minimum and maximum backoff of a background job. The pause doubles with each consecutive failure.
 pub const JOB_RETRY_DELAY_MIN: Duration = Duration::from_millis(250);

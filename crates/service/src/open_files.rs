@@ -3,8 +3,8 @@
 use crate::limits::OPEN_FILES_MIN;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises this process's open file limit to the hard limit, because the soft limit is meant for programs that use
-/// `select`. Warns if the hard limit is less than [`OPEN_FILES_MIN`].
+/// Raises this process's soft limit on open files to the hard limit. The default soft limit is low only for the sake of
+/// programs that use `select`. Warns if the hard limit is less than [`OPEN_FILES_MIN`].
 ///
 /// # Errors
 /// Fails if the system rejects the new limit.

@@ -35,7 +35,7 @@ pub async fn wait_for_signal() -> std::io::Result<()> {
 }
 
 /// Drains the servers one after the other, then stops all tasks. Returns whether the tasks finished within `timeout`.
-pub async fn drain(env: &Env, servers: Vec<ServerHandle>, timeout: Duration) -> bool {
+pub async fn drain_servers_and_stop_tasks(env: &Env, servers: Vec<ServerHandle>, timeout: Duration) -> bool {
     env.tasks.drain_token().cancel();
     for server in servers {
         server.stop().await;

@@ -1,7 +1,7 @@
 //! Lets a simulation run whole programs in one thread.
 //!
-//! While a thread has [entered](enter) a [`Machine`], the listeners, connectors and system clocks that it creates
-//! belong to that simulated machine. Production code never enters one.
+//! The listeners, connectors and system clocks that are created inside [`run_on_machine`] belong to the given simulated
+//! [`Machine`]. Production code never calls that function.
 
 use crate::{
     client::{DialedStream, Dialer},
@@ -25,13 +25,13 @@ thread_local! {
 }
 
 /// Runs `work` on `machine`.
-pub fn enter<T>(machine: Arc<dyn Machine>, work: impl FnOnce() -> T) -> T {
+pub fn run_on_machine<T>(machine: Arc<dyn Machine>, work: impl FnOnce() -> T) -> T {
     let previous = CURRENT.replace(Some(machine));
     let result = work();
     CURRENT.set(previous);
     result
 }
 
-pub(crate) fn current() -> Option<Arc<dyn Machine>> {
+pub(crate) fn current_machine() -> Option<Arc<dyn Machine>> {
     CURRENT.with_borrow(Clone::clone)
 }

@@ -1,5 +1,6 @@
-//! The messages for exporting an account to a backup and for restoring objects. A backup page is an ordinary move page
-//! (an opaque batch of index rows), plus a catalogue of objects that can be read without knowing the index format.
+//! The messages for exporting an account to a backup and for restoring objects. A backup is exported in pages (opaque
+//! batches of index rows), as in a move. Each page comes with a catalogue of its objects, which can be read without
+//! knowing the index format.
 
 use crate::{
     call::{AccountDigests, Blob, ExportedPage, ImportReceipt, default_if_missing},
@@ -30,7 +31,7 @@ impl std::fmt::Debug for BackupKey {
     }
 }
 
-/// The next page of an account.
+/// The next page of an account's backup, as the cell exports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {
     /// The exported page, without its inline bodies.
@@ -45,7 +46,7 @@ pub struct BackupPage {
     pub blobs: Vec<Blob>,
     pub catalogue: Catalogue,
     /// The blobs that other pages may also reference. This must remain the last field, because older builds neither
-    /// send nor read it. If it is absent, the backup only takes more space.
+    /// send nor read it. If it is absent, the backup is still correct, but takes more space.
     #[serde(deserialize_with = "default_if_missing")]
     #[serde(rename = "shared")]
     pub shared_blobs: BTreeSet<u128>,
@@ -91,8 +92,8 @@ pub enum ObjectEncryptionKey {
     Wrapped(String),
     /// The key is held only by the client, or was destroyed.
     Unknown,
-    /// Like `Wrapped`, for an object that consists of `runs`. Each run has the index of a blob (`None` for zeros), an
-    /// offset in the blob's plaintext, and a length.
+    /// Like `Wrapped`, for an object that consists of `runs`. Each run has a position in the object's list of blobs
+    /// (`None` for zeros), an offset in that blob's plaintext, and a length.
     ///
     /// The runs are stored with the key so that a reader that does not support them cannot decrypt the blobs and
     /// wrongly return their concatenation.
@@ -103,7 +104,7 @@ pub enum ObjectEncryptionKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogueBlob {
     pub id: String,
-    /// The id under which it was encrypted.
+    /// The blob id under which the data was encrypted.
     #[serde(rename = "origin")]
     pub origin_id: String,
     pub len: u64,
@@ -118,14 +119,14 @@ pub struct RestoreObject {
     pub object: CatalogueObject,
     #[serde(rename = "body")]
     pub inline_body: Option<Bytes>,
-    /// The start of the restore. A key that was written or deleted since then is not changed.
+    /// The time at which the restore started. A key that was written or deleted since then is not changed.
     #[serde(rename = "began")]
     pub started_at: Timestamp,
     /// The `next` value of the previous [`RestoreObjectOutcome::Intact`] response, or 0. Only cells interpret it.
     #[serde(rename = "verified")]
     pub verify_cursor: u64,
-    /// Decrypts [`CatalogueObject::encryption_key`] if the account has lost its own key. This must remain the last
-    /// field, because older builds neither send nor read it.
+    /// Decrypts [`CatalogueObject::encryption_key`] if the account key has been lost. This must remain the last field,
+    /// because older builds neither send nor read it.
     #[serde(deserialize_with = "default_if_missing")]
     #[serde(rename = "secrets")]
     pub sealed_backup_key: Option<SealedBackupKey>,
@@ -136,9 +137,10 @@ pub struct RestoreObject {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectLockCall {
     /// Fails unless the cell can restore locks into this bucket.
-    Check { bucket: String },
-    /// Returns [`RestoreObjectOutcome`]. An existing object counts as intact only if its locks cover those in the
-    /// backup.
+    #[serde(rename = "Check")]
+    CheckSupported { bucket: String },
+    /// Returns [`RestoreObjectOutcome`]. An existing object counts as intact only if its locks are at least as strict
+    /// as those in the backup.
     Restore(Box<RestoreObject>),
 }
 
@@ -172,12 +174,12 @@ mod tests {
     #[test]
     fn pages_with_and_without_shared_blobs_are_compatible() {
         let exported = ExportedPage { page: None, position: Bytes::new(), is_last: true, is_busy: false };
-        let old =
+        let legacy_page =
             (exported, None::<AccountDigests>, vec![(1_u128, Bytes::new())], Vec::<Blob>::new(), Catalogue::default());
-        let page: BackupPage = decode(&encode(&old)).expect("a page without the last field");
+        let page: BackupPage = decode(&encode(&legacy_page)).expect("a page without the last field");
         assert!(page.shared_blobs.is_empty());
         let page = BackupPage { shared_blobs: [7].into(), ..page };
-        assert_eq!(decode(&encode(&page)), Ok(old));
+        assert_eq!(decode(&encode(&page)), Ok(legacy_page));
         assert_eq!(decode(&encode(&page)), Ok(page));
     }
 }

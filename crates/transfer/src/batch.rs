@@ -12,7 +12,8 @@ pub struct ExportPages {
     #[serde(rename = "follower")]
     pub feed_consumer: String,
     pub position: Bytes,
-    /// The position that the copy has committed. The source retains its change feed from this position onwards.
+    /// The position up to which the target cell has committed its imports. The source retains its change feed from this
+    /// position onwards.
     #[serde(rename = "stored")]
     pub committed_position: Bytes,
     pub pages_max: u32,
@@ -28,9 +29,8 @@ pub struct PageBatch {
     pub has_blobs: bool,
 }
 
-/// Requests the list of blobs that a node expects these pages to need, so that their chunks can be sent before the
-/// pages are imported. Returns [`StagedBlobs`], or `None` if there are no such blobs or the node has no space for them
-/// yet.
+/// Asks a node of the target cell which blobs these pages will need, so that their chunks can be sent in advance
+/// (*staged*). Returns [`StagedBlobs`], or `None` if there are no such blobs or the node has no space for them yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagePages {
     #[serde(rename = "began")]
@@ -49,8 +49,8 @@ pub struct StagedBlobs {
     pub blobs: Vec<Blob>,
 }
 
-/// Imports pages in order, if the copy is at exactly this step (its counter of imported pages) and position. Returns
-/// [`ImportedPages`].
+/// Imports pages in order, if the target's copy is at exactly this import step (its counter of imported pages) and
+/// position. Returns [`ImportedPages`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportPages {
     #[serde(rename = "began")]

@@ -14,7 +14,8 @@ use crate::{
     limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNKS},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::StoredAccount, error_text::UNDECODABLE,
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::StoredAccount,
+    error_text::UNDECODABLE_MESSAGE_PREFIX,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -40,17 +41,20 @@ pub enum Call {
     /// Returns [`AccountStatus`].
     Status,
     /// Changes the account's [`AccountPresence`], its state in this cell. Returns [`AccountStatus`].
-    Order(PresenceOrder, OrderParams),
+    #[serde(rename = "Order")]
+    ChangePresence(PresenceOrder, PresenceOrderParams),
     /// Starts retaining the account's change feed for a consumer, unless it is already retained.
-    Follow {
+    #[serde(rename = "Follow")]
+    AddFeedConsumer {
         #[serde(rename = "follower")]
         feed_consumer: String,
     },
-    Unfollow {
+    #[serde(rename = "Unfollow")]
+    RemoveFeedConsumer {
         #[serde(rename = "follower")]
         feed_consumer: String,
     },
-    /// Adds more rows to the digests of the account's buckets. Returns whether all are complete.
+    /// Continues computing the digests of the account's buckets. Returns whether all digests are complete.
     #[serde(rename = "Sum")]
     AdvanceDigests,
     /// Returns [`ExportedPage`]: the next page for a copy at this position.
@@ -72,22 +76,27 @@ pub enum Call {
         index: u32,
         len: u32,
     },
-    /// Stores a chunk of the blob at index `blob` in a [`ImportReceipt::NeedsChunks`] that this node returned.
+    /// Stores a chunk for a pending import. `blob_index` is a position in the list of blobs in the
+    /// [`ImportReceipt::NeedsChunks`] that this node returned.
     WriteChunk {
         #[serde(rename = "import")]
         import_id: u64,
-        blob: u32,
+        #[serde(rename = "blob")]
+        blob_index: u32,
         index: u32,
         chunk: Chunk,
     },
     /// Imports the page whose chunks were written to this node. Returns [`AccountStatus`].
-    Commit {
+    #[serde(rename = "Commit")]
+    CommitImport {
         #[serde(rename = "import")]
         import_id: u64,
     },
-    /// Returns a page with the account's record and keys, to check that the account could be moved back.
-    Sample,
-    /// Decrypts a page from `Sample` and compares it with the account, without storing anything.
+    /// Returns a sample page that contains only the account's record and keys. The target of a move exports it and the
+    /// source checks it with `VerifySample`, to confirm that the account could be moved back.
+    #[serde(rename = "Sample")]
+    ExportSample,
+    /// Decrypts a page from `ExportSample` and compares it with the account, without storing anything.
     #[serde(rename = "Try")]
     VerifySample {
         page: Bytes,
@@ -101,19 +110,22 @@ pub enum Call {
     GetDigests,
     /// Reads the data of the next batch of objects and parts, to check that it is readable. Returns the next position
     /// (`None` at the end) and the number of bytes read.
-    Inspect {
+    #[serde(rename = "Inspect")]
+    CheckReadable {
         from: Option<Bytes>,
     },
     // The following calls require index format 13.
-    /// Like `Follow`, but the consumer never expires. A consumer named by [`crate::backup::feed_consumer_name`]
-    /// replaces those of earlier backups.
-    Pin {
+    /// Like `AddFeedConsumer`, but the consumer never expires. A backup's consumer (see
+    /// [`crate::backup::feed_consumer_name`]) replaces the consumers of earlier backups.
+    #[serde(rename = "Pin")]
+    AddPermanentFeedConsumer {
         #[serde(rename = "follower")]
         feed_consumer: String,
     },
-    /// Deletes the copy if it is at this step. A new copy may start at the same epoch. Returns [`AccountStatus`].
+    /// Deletes the copy if it is at this import step. A new copy may start at the same epoch. Returns
+    /// [`AccountStatus`].
     #[serde(rename = "Forget")]
-    ResetCopy {
+    DeleteCopy {
         step: u64,
     },
     /// Like `Export`, but also returns the digests if the page is the last: `(ExportedPage, Option<AccountDigests>)`.
@@ -124,21 +136,26 @@ pub enum Call {
         position: Bytes,
     },
     /// Returns [`CopyLag`].
-    Lag {
+    #[serde(rename = "Lag")]
+    GetLag {
         position: Bytes,
     },
     /// Tests that the cell accepts writes: stores a chunk that nothing references, and reads it back. Returns
     /// [`Chunk`].
-    Canary(Chunk),
-    /// Returns [`CellInventory`].
-    Holdings,
+    #[serde(rename = "Canary")]
+    WriteAndReadCanary(Chunk),
+    /// Returns [`AccountInventory`].
+    #[serde(rename = "Holdings")]
+    GetInventory,
     /// Deletes buckets and access keys from a copy. Returns [`AccountStatus`].
-    Drop {
+    #[serde(rename = "Drop")]
+    DeleteFromCopy {
         buckets: Vec<String>,
         keys: Vec<AccessKeyId>,
     },
     /// Returns [`UnsentChanges`]: the changes that a copy at this position is missing.
-    Unsent {
+    #[serde(rename = "Unsent")]
+    ListUnsentChanges {
         position: Bytes,
     },
     /// Returns [`crate::backup::BackupPage`]. The feed retains the entries after `committed_position`.
@@ -173,61 +190,68 @@ pub enum Call {
         #[serde(rename = "began")]
         restore_started_at: Timestamp,
     },
-    /// Pins the region in the ARNs of the account's KMS keys, so that a move does not change them. `Pin` also does
-    /// this.
-    KeepRegion,
-    /// Returns the account's non-empty [`crate::replication::ReplicationQueue`]s. For [`AccountId::PROBE`], and in
-    /// older builds, returns those of all accounts.
-    Queues,
+    /// Stores the region that appears in the ARNs of the account's KMS keys, so that a move does not change the ARNs.
+    /// `AddPermanentFeedConsumer` also does this.
+    #[serde(rename = "KeepRegion")]
+    RecordKeyRegion,
+    /// Returns the account's non-empty [`crate::replication::ReplicationQueue`]s. If the call is made for
+    /// [`AccountId::PROBE`], or the cell runs an older build, returns the queues of all accounts.
+    #[serde(rename = "Queues")]
+    ListReplicationQueues,
     /// Returns the next versions in a queue, each as a [`crate::replication::QueuedVersion`].
     #[serde(rename = "Queued")]
     ReadQueue {
         queue: crate::replication::ReplicationQueue,
         after: Bytes,
     },
-    /// Stores a replica. Returns [`ImportReceipt`].
-    Deliver {
+    /// Stores a replicated version in its destination bucket. Returns [`ImportReceipt`].
+    #[serde(rename = "Deliver")]
+    StoreReplica {
         replica: Bytes,
     },
     /// Records the replication outcomes of versions.
-    Settle {
+    #[serde(rename = "Settle")]
+    RecordReplicationOutcomes {
         bucket: u64,
-        versions: Vec<crate::replication::VersionOutcome>,
+        versions: Vec<crate::replication::VersionReplicationOutcome>,
     },
     /// Transfers the account's undo log.
     Undo(crate::undo::UndoCall),
     Damage(crate::damage::DamageCall),
-    /// The `Activate` order for a copy that may be missing changes. See [`crate::CellClient::activate_outdated_copy`].
-    /// Returns [`AccountStatus`].
+    /// Like [`PresenceOrder::Activate`], for a copy that may be missing changes. See
+    /// [`crate::CellClient::activate_outdated_copy`]. Returns [`AccountStatus`].
     ActivateOutdated {
         #[serde(rename = "began")]
         start_epoch: Epoch,
         epoch: Epoch,
         #[serde(rename = "terms")]
-        params: OrderParams,
+        params: PresenceOrderParams,
     },
     /// Replaces `LegacyRestoreObject`. Returns [`crate::backup::RestoreObjectOutcome`].
     RestoreObject(Box<crate::backup::RestoreObject>),
-    /// Like `PresenceOrder`, with the proof that is required to delete a copy. From index format 14 on, `PresenceOrder`
-    /// and `ResetCopy` delete only copies that are incomplete or were restored from a backup.
+    /// Like `ChangePresence`, with the proof that is required to delete a copy. From index format 14 on,
+    /// `ChangePresence` and `DeleteCopy` delete only copies that are incomplete or were restored from a backup.
     #[serde(rename = "ProvenOrder")]
-    OrderWithProof {
+    ChangePresenceWithProof {
         order: PresenceOrder,
         #[serde(rename = "terms")]
-        params: OrderParams,
+        params: PresenceOrderParams,
         proof: DiscardProof,
     },
-    /// Like `ResetCopy`, with the proof required to delete a copy.
+    /// Like `DeleteCopy`, with the proof required to delete a copy.
     #[serde(rename = "ProvenForget")]
-    ResetCopyWithProof {
+    DeleteCopyWithProof {
         step: u64,
         proof: DiscardProof,
     },
-    /// Returns false if the cell has a copy that cannot be deleted with [`DiscardProof::Provisional`].
-    IsProvisional,
+    /// Returns whether the cell's copy, if any, is incomplete or was restored from a backup. Such a copy can be deleted
+    /// with [`DiscardProof::IncompleteOrRestored`].
+    #[serde(rename = "IsProvisional")]
+    IsDeletableWithoutProof,
     /// Stores, lists, merges or reads versions that were not sent to the standby before a failover.
-    Rescue(crate::unsent_writes::UnsentWriteCall),
-    /// Replaces `ReadChunk` for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a replica. Returns [`Chunk`].
+    #[serde(rename = "Rescue")]
+    UnsentWrite(crate::unsent_writes::UnsentWriteCall),
+    /// Like `ReadChunk`, for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a replica. Returns [`Chunk`].
     ReadFlattened {
         replica: Bytes,
         blob: u128,
@@ -237,8 +261,9 @@ pub enum Call {
     AwaitEndpointUploads {
         epoch: Epoch,
     },
-    /// Like `ExportBackup`, with a key that the caller cannot decrypt.
-    BackSealed {
+    /// Exports a page of a backup like `ExportBackup`, but with a sealed key, which the caller cannot decrypt.
+    #[serde(rename = "BackSealed")]
+    ExportBackupSealed {
         #[serde(rename = "follower")]
         feed_consumer: String,
         position: Bytes,
@@ -258,27 +283,31 @@ pub enum Call {
         key: crate::ticket::SealedBackupKey,
     },
     ExportPages(crate::batch::ExportPages),
-    Stage(crate::batch::StagePages),
+    #[serde(rename = "Stage")]
+    StageBlobs(crate::batch::StagePages),
     ImportPages(crate::batch::ImportPages),
-    /// Starts a new [series](crate::series) of steps if the cell has this copy, so that imports from earlier jobs are
-    /// rejected. Returns [`AccountStatus`].
-    BeginSeries {
+    /// If the cell has this copy, starts a new [series](crate::series) of import steps, so that imports from earlier
+    /// jobs are rejected. Returns [`AccountStatus`].
+    #[serde(rename = "BeginSeries")]
+    BeginImportSeries {
         #[serde(rename = "began")]
         start_epoch: Epoch,
     },
-    /// Returns the next [`crate::replication::ReplicationSources`] of the cell, or none at the end.
+    /// Returns the next page of the cell's [`crate::replication::ReplicationSources`], which is empty at the end.
     ReplicationSources {
         after: Option<AccountId>,
     },
     /// Revokes the tickets of the account's replication jobs. Returns the number for the next job, a `u64`.
     BeginReplication,
-    /// Makes a standby that is complete at this step follow the account's new cell. Returns the standby's `Status`.
+    /// Makes a standby follow the account's new cell, provided that the standby is complete at this import step.
+    /// Returns the standby's [`AccountStatus`].
     ChangeSource {
         step: u64,
         #[serde(rename = "terms")]
-        params: OrderParams,
+        params: PresenceOrderParams,
     },
-    Locks(crate::backup::ObjectLockCall),
+    #[serde(rename = "Locks")]
+    ObjectLock(crate::backup::ObjectLockCall),
 }
 
 impl Call {
@@ -286,58 +315,58 @@ impl Call {
     pub fn is_basic_move_call(&self) -> bool {
         match self {
             Self::Status
-            | Self::Order(..)
-            | Self::Follow { .. }
-            | Self::Unfollow { .. }
+            | Self::ChangePresence(..)
+            | Self::AddFeedConsumer { .. }
+            | Self::RemoveFeedConsumer { .. }
             | Self::AdvanceDigests
             | Self::Export { .. }
             | Self::Import { .. }
             | Self::ReadChunk { .. }
             | Self::WriteChunk { .. }
-            | Self::Commit { .. }
+            | Self::CommitImport { .. }
             | Self::ExportPages(_)
-            | Self::Stage(_)
+            | Self::StageBlobs(_)
             | Self::ImportPages(_)
-            | Self::Sample
+            | Self::ExportSample
             | Self::VerifySample { .. }
             | Self::AwaitUploads { .. }
             | Self::AwaitEndpointUploads { .. }
             | Self::GetDigests
             // `UndoCall::Status` reports whether the cell can transfer undo logs.
             | Self::Undo(_)
-            | Self::OrderWithProof { .. }
-            | Self::ResetCopyWithProof { .. }
-            | Self::IsProvisional
-            | Self::BeginSeries { .. }
-            | Self::Damage(crate::damage::DamageCall::Inspect { .. })
-            | Self::Inspect { .. } => true,
-            Self::Pin { .. }
-            | Self::ResetCopy { .. }
+            | Self::ChangePresenceWithProof { .. }
+            | Self::DeleteCopyWithProof { .. }
+            | Self::IsDeletableWithoutProof
+            | Self::BeginImportSeries { .. }
+            | Self::Damage(crate::damage::DamageCall::CheckReadable { .. })
+            | Self::CheckReadable { .. } => true,
+            Self::AddPermanentFeedConsumer { .. }
+            | Self::DeleteCopy { .. }
             | Self::ChangeSource { .. }
 | Self::ExportWithDigests { .. }
-            | Self::Lag { .. }
-            | Self::Canary(_)
+            | Self::GetLag { .. }
+            | Self::WriteAndReadCanary(_)
             | Self::Damage(_)
-            | Self::Holdings
-            | Self::Drop { .. }
-            | Self::Unsent { .. }
-            | Self::Rescue(_)
+            | Self::GetInventory
+            | Self::DeleteFromCopy { .. }
+            | Self::ListUnsentChanges { .. }
+            | Self::UnsentWrite(_)
             | Self::ExportBackup { .. }
             | Self::Restore { .. }
-            | Self::BackSealed { .. }
+            | Self::ExportBackupSealed { .. }
             | Self::RestoreSealed { .. }
             | Self::LegacyRestoreObject { .. }
             | Self::RestoreObject(_)
-            | Self::Locks(_)
-            | Self::KeepRegion
-            | Self::Queues
+            | Self::ObjectLock(_)
+            | Self::RecordKeyRegion
+            | Self::ListReplicationQueues
             | Self::BeginReplication
             | Self::ReplicationSources { .. }
             | Self::ReadQueue { .. }
-            | Self::Deliver { .. }
+            | Self::StoreReplica { .. }
             | Self::ReadFlattened { .. }
             | Self::ActivateOutdated { .. }
-            | Self::Settle { .. } => false,
+            | Self::RecordReplicationOutcomes { .. } => false,
         }
     }
 }
@@ -354,7 +383,7 @@ pub struct CopyLag {
 
 /// The records of an account or copy that the control plane's directory also stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CellInventory {
+pub struct AccountInventory {
     pub account: StoredAccount,
     pub buckets: Vec<(String, ClaimId)>,
 }
@@ -366,20 +395,21 @@ pub struct UnsentChanges {
     pub next: Option<Bytes>,
 }
 
-/// The parameters of an [`PresenceOrder`]. They are written to the Raft logs of cells, so the format is frozen.
+/// The parameters of a [`PresenceOrder`]. They are written to the Raft logs of cells, so the format is frozen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderParams {
+pub struct PresenceOrderParams {
     /// For `Prepare`: the name under which the source cell will consume the target's change feed, to keep its copy up
     /// to date after the move.
     #[serde(rename = "follower")]
     pub feed_consumer: String,
-    /// For `Activate`: claims (numbered reservations) of bucket names up to this id are invalid, because the source may
-    /// have released them.
+    /// For `Activate`: the account's claims of bucket names up to this id are invalid, because the source may have
+    /// released them.
     #[serde(rename = "claims")]
     pub last_claim_id: ClaimId,
-    /// For `Keep`: the first entry of the target's change feed that the copy left in the source cell needs.
+    /// For `KeepAsCopy`: the first entry that the target wrote to its change feed after it started serving the account.
+    /// The kept copy needs the entries from there on.
     #[serde(rename = "served_from")]
-    pub first_served_entry: u64,
+    pub first_feed_entry_as_owner: u64,
 }
 
 /// The state of an account in one cell.
@@ -389,16 +419,16 @@ pub struct AccountStatus {
     /// The copy's import step, which increases with each imported page.
     #[serde(rename = "step")]
     pub import_step: u64,
-    /// The copy's position. Opaque outside cells.
+    /// How far the copy has imported the source's rows and change feed. Opaque outside cells.
     pub position: Bytes,
     /// The next entry of the source's change feed that the copy needs. `None` before the copy's first page.
     #[serde(rename = "read_to")]
     pub next_feed_entry: Option<u64>,
     /// The number that the next entry of the account's change feed in this cell will get, or 0 if there is no feed.
     pub feed_end: u64,
-    /// The first entry of that feed that was written after this cell started serving the account.
+    /// The first entry of this cell's change feed that was written after this cell started serving the account.
     #[serde(rename = "served_from")]
-    pub first_served_entry: u64,
+    pub first_feed_entry_as_owner: u64,
     pub objects: u64,
     pub bytes: u64,
     /// Whether this node is under heavy tenant load, or tenant requests are slow.
@@ -420,7 +450,7 @@ pub struct ExportedPage {
 pub enum ImportReceipt {
     /// The page or object was stored, or another page was already imported for this step.
     Imported(AccountStatus),
-    /// The node waits for the chunks of these blobs, and then for [`Call::Commit`].
+    /// The node waits for the chunks of these blobs, and then for [`Call::CommitImport`].
     #[serde(rename = "Needs")]
     NeedsChunks {
         #[serde(rename = "import")]
@@ -490,7 +520,8 @@ pub struct AccountDigests {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     pub rows: u64,
-    pub sum: [u64; 4],
+    #[serde(rename = "sum")]
+    pub checksum: [u64; 4],
 }
 
 impl AccountDigests {
@@ -568,6 +599,7 @@ pub(crate) fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserializ
 /// # Errors
 /// Fails if the bytes are not a valid message of this type, for example because they come from a newer build.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransferFailure> {
-    postcard::from_bytes(bytes)
-        .map_err(|error| TransferFailure::Permanent(format!("{UNDECODABLE} because it is malformed: {error}")))
+    postcard::from_bytes(bytes).map_err(|error| {
+        TransferFailure::Permanent(format!("{UNDECODABLE_MESSAGE_PREFIX} because it is malformed: {error}"))
+    })
 }

@@ -2,9 +2,9 @@
 
 use crate::{
     PresenceOrder,
-    call::{self, AccountStatus, Call, Chunk, OrderParams, TransferFailure},
+    call::{self, AccountStatus, Call, Chunk, PresenceOrderParams, TransferFailure},
     damage::{LOST_CHUNKS_PATH, LostChunk},
-    limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
+    limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, SHORT_CALL_TIMEOUT},
     response::{self, CodedFailure},
     ticket::{EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket},
 };
@@ -33,24 +33,24 @@ pub struct CellClient {
     pub cell: CellId,
     pub account: AccountId,
     client: Client,
-    nodes: Arc<[SocketAddr]>,
-    current_node: Arc<AtomicUsize>,
+    node_addresses: Arc<[SocketAddr]>,
+    current_node_index: Arc<AtomicUsize>,
     ticket: Option<Arc<Mutex<Ticket>>>,
     peer_key: Option<PublicKey>,
     expelled_node: Option<NodeId>,
 }
 
 impl CellClient {
-    /// `nodes` are the addresses of the cell's admin APIs, and `client` has their token.
-    pub fn new(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr]) -> Self {
+    /// `node_addresses` are the addresses of the cell's admin APIs, and `client` holds the admin token.
+    pub fn new(cell: CellId, account: AccountId, client: Client, node_addresses: &[SocketAddr]) -> Self {
         // Derive the first node from the account id, so that accounts that move at the same time use different nodes.
-        let first_node = usize::try_from(account.value() % 1_000).unwrap_or_default();
+        let first_node_index = usize::try_from(account.value() % 1_000).unwrap_or_default();
         Self {
             cell,
             account,
             client,
-            nodes: nodes.into(),
-            current_node: Arc::new(first_node.into()),
+            node_addresses: node_addresses.into(),
+            current_node_index: Arc::new(first_node_index.into()),
             ticket: None,
             peer_key: None,
             expelled_node: None,
@@ -58,12 +58,17 @@ impl CellClient {
     }
 
     /// Creates a client for a transfer worker, which authenticates with a ticket. `client` must have no token.
-    pub fn with_ticket(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr], ticket: Ticket) -> Self {
-        Self { ticket: Some(Arc::new(Mutex::new(ticket))), ..Self::new(cell, account, client, nodes) }
+    pub fn with_ticket(
+        cell: CellId,
+        account: AccountId,
+        client: Client,
+        node_addresses: &[SocketAddr],
+        ticket: Ticket,
+    ) -> Self {
+        Self { ticket: Some(Arc::new(Mutex::new(ticket))), ..Self::new(cell, account, client, node_addresses) }
     }
 
-    /// Replaces the ticket of this client and of its clones and forks. Has no effect on a client that uses the admin
-    /// token.
+    /// Replaces the ticket of this client and of all its clones. Has no effect on a client that uses the admin token.
     pub fn renew_ticket(&self, ticket: Ticket) {
         if let Some(current) = &self.ticket {
             *current.lock() = ticket;
@@ -76,8 +81,8 @@ impl CellClient {
         Self { peer_key: Some(peer_key), ..self }
     }
 
-    /// Makes calls with the admin token read the index of a node that a recovery has expelled from the cell. That node
-    /// must be the client's only node.
+    /// Makes the client's calls read the index of an expelled node, which must be the client's only node. Applies only
+    /// to calls with the admin token.
     #[must_use]
     pub fn with_expelled_node(self, node: NodeId) -> Self {
         Self { expelled_node: Some(node), ..self }
@@ -87,14 +92,14 @@ impl CellClient {
         self.expelled_node
     }
 
-    /// Returns a copy that selects its node independently, for use in concurrent calls.
-    pub fn fork(&self) -> Self {
-        Self { current_node: Arc::new(self.current_node.load(Ordering::Relaxed).into()), ..self.clone() }
+    /// Returns a clone that does not share the current node with this client, for use in concurrent calls.
+    pub fn independent_clone(&self) -> Self {
+        Self { current_node_index: Arc::new(self.current_node_index.load(Ordering::Relaxed).into()), ..self.clone() }
     }
 
-    /// Returns a fork that starts with the node at this index in the results of [`Self::call_all_nodes`].
-    pub(crate) fn fork_at(&self, node: usize) -> Self {
-        Self { current_node: Arc::new(node.into()), ..self.clone() }
+    /// Returns an independent clone that starts with the node at this index in the results of [`Self::call_all_nodes`].
+    pub(crate) fn clone_for_node(&self, node_index: usize) -> Self {
+        Self { current_node_index: Arc::new(node_index.into()), ..self.clone() }
     }
 
     /// Returns the name under which the copy in this cell consumes the account's change feed.
@@ -107,15 +112,15 @@ impl CellClient {
     /// # Errors
     /// Returns the failure of the last node that was tried, as do the other calls.
     pub async fn status(&self) -> Result<AccountStatus, TransferFailure> {
-        Ok(self.call_any_node(&Call::Status, ORDER_TIMEOUT).await?)
+        Ok(self.call_any_node(&Call::Status, SHORT_CALL_TIMEOUT).await?)
     }
 
-    pub async fn send_order(
+    pub async fn change_presence(
         &self,
-        send_order: PresenceOrder,
-        params: OrderParams,
+        order: PresenceOrder,
+        params: PresenceOrderParams,
     ) -> Result<AccountStatus, TransferFailure> {
-        Ok(self.call_any_node(&Call::Order(send_order, params), ORDER_TIMEOUT).await?)
+        Ok(self.call_any_node(&Call::ChangePresence(order, params), SHORT_CALL_TIMEOUT).await?)
     }
 
     /// Activates a copy that may be missing changes, such as a restored backup or the standby of a lost cell. In the
@@ -125,18 +130,18 @@ impl CellClient {
         &self,
         start_epoch: Epoch,
         epoch: Epoch,
-        params: OrderParams,
+        params: PresenceOrderParams,
     ) -> Result<AccountStatus, TransferFailure> {
         let call = Call::ActivateOutdated { start_epoch, epoch, params: params.clone() };
-        match none_if_unsupported(self.call_any_node(&call, ORDER_TIMEOUT).await)? {
+        match none_if_unsupported(self.call_any_node(&call, SHORT_CALL_TIMEOUT).await)? {
             Some(status) => Ok(status),
-            None => self.send_order(PresenceOrder::Activate { start_epoch, epoch }, params).await,
+            None => self.change_presence(PresenceOrder::Activate { start_epoch, epoch }, params).await,
         }
     }
 
     /// Sends [`Call::BeginReplication`]. Returns `None` if the node does not know the call, and so has revoked nothing.
     pub async fn begin_replication(&self) -> Result<Option<u64>, TransferFailure> {
-        none_if_unsupported(self.call_any_node(&Call::BeginReplication, ORDER_TIMEOUT).await)
+        none_if_unsupported(self.call_any_node(&Call::BeginReplication, SHORT_CALL_TIMEOUT).await)
     }
 
     /// Reads the chunk of a blob that has this index and length.
@@ -147,9 +152,9 @@ impl CellClient {
     /// The account's undo log as reported by the admin API. `None` if the cell does not serve the account, or its build
     /// has no undo logs.
     pub(crate) async fn undo_log(&self) -> Result<Option<UndoLogStatus>, TransferFailure> {
-        let nodes = FailoverClient::new(self.client.clone(), &self.nodes);
+        let failover_client = FailoverClient::new(self.client.clone(), &self.node_addresses);
         let path = format!("/admin/v1/accounts/{}/undo-log", self.account);
-        match nodes.call_json(Method::GET, &path, None::<&()>, ORDER_TIMEOUT).await {
+        match failover_client.call_json(Method::GET, &path, None::<&()>, SHORT_CALL_TIMEOUT).await {
             Ok(log) => Ok(Some(log)),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
             Err(error) => Err(TransferFailure::Transient(error.to_string()).in_cell(&self.cell)),
@@ -157,9 +162,9 @@ impl CellClient {
     }
 
     /// Returns the account's lost chunks according to the node that responded last. Returns an empty list for builds
-    /// without this call, because they never skip chunks.
+    /// without this call, because their reads and exports never skip a lost chunk.
     pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, TransferFailure> {
-        let node = self.nodes[self.current_node.load(Ordering::Relaxed) % self.nodes.len()];
+        let node = self.node_addresses[self.current_node_index.load(Ordering::Relaxed) % self.node_addresses.len()];
         match self.client.call_json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await
         {
             Ok(chunks) => Ok(chunks.into_iter().filter(|chunk| chunk.object.account_id == self.account).collect()),
@@ -170,22 +175,22 @@ impl CellClient {
 
     /// Tries the nodes in turn, each at most once, until one responds.
     pub async fn call<A: DeserializeOwned>(&self, call: &Call) -> Result<A, TransferFailure> {
-        Ok(self.call_with_code(call).await?)
+        Ok(self.call_with_error_code(call).await?)
     }
 
     /// Like [`Self::call`], for callers that act on the cause of a failure.
-    pub async fn call_with_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
+    pub async fn call_with_error_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
         self.call_any_node(call, CALL_TIMEOUT).await
     }
 
     /// Like [`Self::call`], but returns `None` if the node's build does not have the call.
     pub async fn call_if_supported<A: DeserializeOwned>(&self, call: &Call) -> Result<Option<A>, TransferFailure> {
-        none_if_unsupported(self.call_with_code(call).await)
+        none_if_unsupported(self.call_with_error_code(call).await)
     }
 
     /// Calls only the node that responded last.
-    pub async fn call_same_node<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
-        self.send(self.current_node.load(Ordering::Relaxed), call, CALL_TIMEOUT).await
+    pub async fn call_current_node<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
+        self.send(self.current_node_index.load(Ordering::Relaxed), call, CALL_TIMEOUT).await
     }
 
     /// Calls all nodes concurrently.
@@ -194,30 +199,35 @@ impl CellClient {
         call: &Call,
         timeout: Duration,
     ) -> Vec<Result<A, TransferFailure>> {
-        join_all((0..self.nodes.len()).map(|node| self.send(node, call, timeout).err_into())).await
+        join_all((0..self.node_addresses.len()).map(|node_index| self.send(node_index, call, timeout).err_into())).await
     }
 
     async fn call_any_node<A: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Result<A, CodedFailure> {
-        let mut node = self.current_node.load(Ordering::Relaxed);
-        let mut remaining_nodes = self.nodes.len();
+        let mut node_index = self.current_node_index.load(Ordering::Relaxed);
+        let mut remaining_nodes = self.node_addresses.len();
         loop {
             // Advance first, so that a hung node is skipped next time even if the caller cancels this call.
-            self.current_node.store(node.wrapping_add(1), Ordering::Relaxed);
-            match self.send(node, call, timeout).await {
+            self.current_node_index.store(node_index.wrapping_add(1), Ordering::Relaxed);
+            match self.send(node_index, call, timeout).await {
                 Err(CodedFailure { failure: TransferFailure::Transient(_), .. }) if remaining_nodes > 1 => {
-                    (node, remaining_nodes) = (node.wrapping_add(1), remaining_nodes - 1)
+                    (node_index, remaining_nodes) = (node_index.wrapping_add(1), remaining_nodes - 1)
                 }
                 response => {
-                    self.current_node.store(node, Ordering::Relaxed);
+                    self.current_node_index.store(node_index, Ordering::Relaxed);
                     return response;
                 }
             }
         }
     }
 
-    async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, timeout: Duration) -> Result<A, CodedFailure> {
+    async fn send<A: DeserializeOwned>(
+        &self,
+        node_index: usize,
+        call: &Call,
+        timeout: Duration,
+    ) -> Result<A, CodedFailure> {
         let attempt = async {
-            let address = node.checked_rem(self.nodes.len()).map(|index| self.nodes[index]);
+            let address = node_index.checked_rem(self.node_addresses.len()).map(|index| self.node_addresses[index]);
             let address = address.ok_or_else(|| TransferFailure::Permanent("the cell has no nodes".into()))?;
             let request = self.client.build_request(
                 Method::POST,

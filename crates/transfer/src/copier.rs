@@ -8,8 +8,8 @@ use crate::{
     AccountPresence, CellClient, Throttle,
     call::{AccountStatus, Call, TransferFailure},
     limits::{
-        CUTOVER_THRESHOLD_INITIAL, CUTOVER_THRESHOLD_MAX, FENCE_POLL_INTERVAL, FENCE_WAIT_TIMEOUT,
-        READY_ROUND_INTERVAL_MIN, ROUND_RETRY_PAUSE,
+        CUTOVER_THRESHOLD_INITIAL, CUTOVER_THRESHOLD_MAX, FENCE_POLL_INTERVAL, FENCE_WAIT_ROUND_INTERVAL_MIN,
+        FENCE_WAIT_TIMEOUT, ROUND_RETRY_PAUSE,
     },
     series::{self, ImportSeries, RoundError},
     transfer::{self, CopyPagesOutcome},
@@ -21,7 +21,7 @@ use futures::future::try_join;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The job for one cutover attempt.
+/// A transfer worker's job that copies the account for one cutover attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyAccountJob {
     pub series: ImportSeries,
@@ -64,7 +64,7 @@ impl CopyAccountJob {
         self,
         (source, target): (&CellClient, &CellClient),
         throttle: &Throttle,
-        report: &(dyn Fn(CopyProgress) + Send + Sync),
+        report_progress: &(dyn Fn(CopyProgress) + Send + Sync),
     ) -> Result<CopyProgress, TransferFailure> {
         let mut copier = Copier {
             job: self,
@@ -72,9 +72,9 @@ impl CopyAccountJob {
             target,
             throttle,
             copy_status: None,
-            undo: UndoCopier::default(),
+            undo_copier: UndoCopier::default(),
             is_busy: false,
-            has_digests: false,
+            are_digests_complete: false,
             cutover_threshold: CUTOVER_THRESHOLD_INITIAL,
             round_duration: None,
         };
@@ -82,9 +82,9 @@ impl CopyAccountJob {
         loop {
             match copier.run_round().await {
                 Ok(true) => break,
-                Ok(false) => report(copier.progress(CopyStage::Copying)),
+                Ok(false) => report_progress(copier.progress(CopyStage::Copying)),
                 Err(RoundError::Retry(reason)) => {
-                    report(copier.progress(CopyStage::Stalled(reason)));
+                    report_progress(copier.progress(CopyStage::Stalled(reason)));
                     copier.copy_status = None;
                     tokio::time::sleep(ROUND_RETRY_PAUSE).await;
                 }
@@ -92,11 +92,13 @@ impl CopyAccountJob {
             }
         }
 
-        report(copier.progress(CopyStage::AwaitingFence));
+        report_progress(copier.progress(CopyStage::AwaitingFence));
         let timeout_error = |_| {
             TransferFailure::Transient(format!("the cutover did not happen within {} s", FENCE_WAIT_TIMEOUT.as_secs()))
         };
-        tokio::time::timeout(FENCE_WAIT_TIMEOUT, copier.cut_over()).await.map_err(timeout_error)??;
+        tokio::time::timeout(FENCE_WAIT_TIMEOUT, copier.copy_until_cutover_completes())
+            .await
+            .map_err(timeout_error)??;
         Ok(copier.progress(CopyStage::Complete))
     }
 }
@@ -108,10 +110,10 @@ struct Copier<'a> {
     throttle: &'a Throttle,
     /// The last known status of the copy. `None` initially and after a failure.
     copy_status: Option<AccountStatus>,
-    undo: UndoCopier,
+    undo_copier: UndoCopier,
     /// Whether either cell was busy with tenant requests during the last page.
     is_busy: bool,
-    has_digests: bool,
+    are_digests_complete: bool,
     /// The source can be fenced once a catch-up round takes no longer than this.
     cutover_threshold: Duration,
     round_duration: Option<Duration>,
@@ -124,12 +126,12 @@ impl Copier<'_> {
 
     async fn copy_rows(&mut self, throttle: &Throttle) -> Result<CopyPagesOutcome, RoundError> {
         let status = self.job.series.checked_status(self.target, self.copy_status.take()).await?;
-        let step = status.import_step;
-        let run_outcome =
+        let import_step = status.import_step;
+        let copy_outcome =
             transfer::copy_pages((self.source, self.target), self.job.series.start_epoch, status, throttle).await;
-        let run_outcome = series::downgrade_failure_if_stale(run_outcome, self.target, step).await?;
-        self.copy_status = Some(run_outcome.status.clone());
-        Ok(run_outcome)
+        let copy_outcome = series::make_transient_if_copy_advanced(copy_outcome, self.target, import_step).await?;
+        self.copy_status = Some(copy_outcome.status.clone());
+        Ok(copy_outcome)
     }
 
     /// Transfers some pages. Returns whether the source can be fenced.
@@ -142,7 +144,7 @@ impl Copier<'_> {
             // Find a responsive node first. Status calls have a short timeout, so they skip a hung node quickly.
             source.status().await?;
             self.copy_status = Some(series.checked_status(target, None).await?);
-            self.undo.prepare(source, target).await?;
+            self.undo_copier.prepare(source, target).await?;
         }
 
         // Pause for busy cells only during the initial copy. Afterwards, pauses could keep the copy from ever catching
@@ -150,53 +152,53 @@ impl Copier<'_> {
         let feed_end = if self.is_busy && !has_initial_copy { Some(source.status().await?.feed_end) } else { None };
         let started_at = throttle.clock.now();
 
-        // Send undo log records before the rows. They can share blobs with the copy's objects only until the next page
-        // replaces those objects.
-        let undo_caught_up = if has_initial_copy {
-            self.undo.copy_pages((source, target), series.start_epoch, throttle).await
+        // Send undo log records before the rows. An undo record can share its blobs with the copy's old version of the
+        // object, but only until the next page replaces that version.
+        let undo_result = if has_initial_copy {
+            self.undo_copier.copy_pages((source, target), series.start_epoch, throttle).await
         } else {
             Ok(false)
         };
 
-        let run_outcome = self.copy_rows(throttle).await?;
+        let copy_outcome = self.copy_rows(throttle).await?;
         let elapsed = throttle.clock.now() - started_at;
-        // Pause only if the copy has all recent changes. Otherwise it could fall permanently behind the account's
-        // writes.
-        let has_all_changes = feed_end.is_some() && run_outcome.status.next_feed_entry >= feed_end;
-        self.is_busy = run_outcome.is_busy;
-        self.job.has_initial_copy |= run_outcome.has_caught_up;
+        // Pause only if the copy has caught up with the change feed. Otherwise it could fall permanently behind the
+        // account's writes.
+        let has_caught_up_with_feed = feed_end.is_some() && copy_outcome.status.next_feed_entry >= feed_end;
+        self.is_busy = copy_outcome.is_busy;
+        self.job.has_initial_copy |= copy_outcome.has_caught_up;
 
-        // The rows are copied even if the undo log fails, because they include any change to the account's undo
-        // retention.
-        if !(undo_caught_up? && run_outcome.has_caught_up) {
-            if run_outcome.is_busy && has_all_changes {
+        // The rows were copied above even if copying the undo log failed, because they may include a change to the
+        // account's undo retention.
+        if !(undo_result? && copy_outcome.has_caught_up) {
+            if copy_outcome.is_busy && has_caught_up_with_feed {
                 throttle.yield_to_tenants(elapsed).await;
             }
             return Ok(false);
         }
 
         self.round_duration = Some(elapsed);
-        if !self.has_digests {
-            self.has_digests =
+        if !self.are_digests_complete {
+            self.are_digests_complete =
                 try_join(source.call(&Call::AdvanceDigests), target.call(&Call::AdvanceDigests)).await? == (true, true);
             return Ok(false);
         }
 
-        let is_ready = elapsed <= self.cutover_threshold;
-        if !is_ready {
+        let can_fence = elapsed <= self.cutover_threshold;
+        if !can_fence {
             self.cutover_threshold = (self.cutover_threshold * 2).min(CUTOVER_THRESHOLD_MAX);
         }
-        Ok(is_ready)
+        Ok(can_fence)
     }
 
     /// Keeps the copy up to date without a rate limit until the source is fenced, and then copies the remaining
     /// changes.
-    async fn cut_over(&mut self) -> Result<(), RoundError> {
+    async fn copy_until_cutover_completes(&mut self) -> Result<(), RoundError> {
         let throttle = self.throttle.for_cutover();
-        let fenced = AccountPresence::Fenced { epoch: self.job.epoch };
-        let interval = (self.cutover_threshold * 4).clamp(READY_ROUND_INTERVAL_MIN, CUTOVER_THRESHOLD_MAX);
+        let fenced_presence = AccountPresence::Fenced { epoch: self.job.epoch };
+        let interval = (self.cutover_threshold * 4).clamp(FENCE_WAIT_ROUND_INTERVAL_MIN, CUTOVER_THRESHOLD_MAX);
         let mut next_round_at = throttle.clock.now() + interval;
-        while self.source.status().await?.presence != fenced {
+        while self.source.status().await?.presence != fenced_presence {
             if throttle.clock.now() < next_round_at {
                 tokio::time::sleep(FENCE_POLL_INTERVAL).await;
             } else {
@@ -210,7 +212,7 @@ impl Copier<'_> {
     }
 
     async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), RoundError> {
-        while !self.undo.copy_page((self.source, self.target), self.job.series.start_epoch, throttle).await? {}
+        while !self.undo_copier.copy_page((self.source, self.target), self.job.series.start_epoch, throttle).await? {}
         while !self.copy_rows(throttle).await?.has_caught_up {}
         Ok(())
     }

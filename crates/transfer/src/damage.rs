@@ -58,34 +58,46 @@ pub enum DamageCall {
     /// Returns the chunk, or `None` if the cell certainly has no intact copy.
     Read(PortableChunkName),
     /// Returns, for each name, the id of its blob in this page (batch of metadata) of a backup, or `None`.
-    FindInPage { page: Bytes, names: Vec<PortableChunkName> },
+    #[serde(rename = "FindInPage")]
+    FindBlobsInPage { page: Bytes, names: Vec<PortableChunkName> },
     /// Stores a lost chunk again under its old id.
     Write { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
     /// Reports the result of a search for intact copies to one node, which keeps it in memory.
     #[serde(rename = "Searched")]
-    ReportSearch { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
-    /// Returns for each name the id to look up among the inline bodies that a backup stores beside this page.
-    FindBodies { page: Bytes, names: Vec<PortableChunkName> },
+    ReportRepairResults { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
+    /// For each name, returns the id under which the chunk can be looked up among the inline bodies that a backup
+    /// stores with this page.
+    #[serde(rename = "FindBodies")]
+    FindInlineBodies { page: Bytes, names: Vec<PortableChunkName> },
     /// Returns whether [`Self::Read`] would return the chunk.
-    Has(PortableChunkName),
-    /// Like [`Call::Inspect`](crate::call::Call::Inspect), but returns an [`Inspection`].
-    Inspect { from: Option<Bytes> },
-    /// Decrypts the next part of a copy and verifies its checksums. Returns the same as
-    /// [`Call::Inspect`](crate::call::Call::Inspect).
+    #[serde(rename = "Has")]
+    HasChunk(PortableChunkName),
+    /// Like [`Call::CheckReadable`](crate::call::Call::CheckReadable), but returns a [`ReadCheckResult`].
+    #[serde(rename = "Inspect")]
+    CheckReadable { from: Option<Bytes> },
+    /// Decrypts the next part of a copy and verifies its checksums. Returns the next position (`None` at the end) and
+    /// the number of bytes read.
     Verify { from: Option<Bytes> },
     /// A blob's ancestors are the earlier blobs from which it was rewritten. For each ancestor of the lost chunk's
     /// blob, returns the names of the chunks that contain the lost bytes.
-    Ancestors { id: (u128, u32) },
+    #[serde(rename = "Ancestors")]
+    ListAncestorChunks { id: (u128, u32) },
     /// Extracts the bytes of the lost chunk `id` from a chunk of an ancestor. Returns them encrypted with the cell's
     /// key.
-    Extract { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
-    /// Rebuilds and stores a lost chunk from the results of [`Self::Extract`] for all chunks of one ancestor.
-    Reassemble { id: (u128, u32), extracts: Vec<Chunk> },
+    #[serde(rename = "Extract")]
+    ExtractFromAncestor { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
+    /// Rebuilds and stores a lost chunk from the results of [`Self::ExtractFromAncestor`] for all chunks of one
+    /// ancestor.
+    Reassemble {
+        id: (u128, u32),
+        #[serde(rename = "extracts")]
+        extracted_parts: Vec<Chunk>,
+    },
 }
 
 /// The result of reading a part of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Inspection {
+pub struct ReadCheckResult {
     /// Where to continue; `None` at the end.
     pub next: Option<Bytes>,
     pub bytes: u64,

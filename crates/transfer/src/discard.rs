@@ -5,10 +5,10 @@
 
 use crate::{
     AccountPresence, CellClient, PresenceOrder, Throttle,
-    call::{AccountStatus, Call, OrderParams, TransferFailure},
+    call::{AccountStatus, Call, PresenceOrderParams, TransferFailure},
     damage::{DamageCall, PortableChunkName},
     kept_copy,
-    limits::ORDER_TIMEOUT,
+    limits::SHORT_CALL_TIMEOUT,
 };
 use bulkhead_model::{CellId, Epoch};
 use bytes::Bytes;
@@ -22,26 +22,28 @@ pub const RESTORE_FEED_CONSUMER: &str = "restore";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiscardProof {
     /// The copy never became complete, or was made from a backup. The cell checks this itself.
-    Provisional,
+    #[serde(rename = "Provisional")]
+    IncompleteOrRestored,
     /// The account was deleted permanently at this epoch. Does not allow deleting a copy that was started later.
     Tombstone { epoch: Epoch },
     /// This cell serves the account at this epoch, and has read all of its bytes. Does not allow deleting a copy that
     /// was started later.
     Verified { cell: CellId, epoch: Epoch },
     /// An administrator has explicitly released the copy.
-    Released,
+    #[serde(rename = "Released")]
+    ReleasedByAdmin,
 }
 
-/// The progress of verifying that the cell that serves an account can read all of its data.
+/// The progress of checking that the serving cell can read all of an account's data.
 #[derive(Debug, Default)]
-pub struct DataVerification {
+pub struct ReadabilityCheck {
     /// The cell and epoch in which `next_position` is valid.
-    serving_cell: Option<(CellId, Epoch)>,
+    serving_cell_and_epoch: Option<(CellId, Epoch)>,
     next_position: Option<Bytes>,
 }
 
-impl DataVerification {
-    /// Reads the next part of the account in the `serving` cell. Once all of it is verified, returns the proof for
+impl ReadabilityCheck {
+    /// Reads the next part of the account in `serving_cell`. Once all of it has been read, returns the proof for
     /// deleting `copy` and resets the progress.
     ///
     /// # Errors
@@ -49,62 +51,67 @@ impl DataVerification {
     /// account's key. The progress is kept.
     pub async fn advance(
         &mut self,
-        serving: &CellClient,
+        serving_cell: &CellClient,
         copy: &CellClient,
         throttle: &Throttle,
     ) -> Result<Option<DiscardProof>, TransferFailure> {
-        let result = self.verify_next(serving, copy, throttle).await;
+        let result = self.verify_next(serving_cell, copy, throttle).await;
         result.map_err(|reason| {
             let copy = &copy.cell;
-            let serving = &serving.cell;
+            let serving_cell = &serving_cell.cell;
             TransferFailure::Transient(format!(
-                "the copy in cell {copy} is kept until cell {serving} has verified all of the account's data: {reason}"
+                "the copy in cell {copy} is kept until cell {serving_cell} has verified all of the account's data: \
+                 {reason}"
             ))
         })
     }
 
     async fn verify_next(
         &mut self,
-        serving: &CellClient,
+        serving_cell: &CellClient,
         copy: &CellClient,
         throttle: &Throttle,
     ) -> Result<Option<DiscardProof>, TransferFailure> {
-        let epoch = served_epoch(serving).await?;
-        let serving_cell = Some((serving.cell.clone(), epoch));
-        if self.serving_cell != serving_cell {
+        let epoch = served_epoch(serving_cell).await?;
+        let serving_cell_and_epoch = Some((serving_cell.cell.clone(), epoch));
+        if self.serving_cell_and_epoch != serving_cell_and_epoch {
             // A cell that cannot respond to this call, such as one running an older build, is assumed to have a
             // complete copy.
-            if copy.call(&Call::IsProvisional).await == Ok(true) {
-                return Ok(Some(DiscardProof::Provisional));
+            if copy.call(&Call::IsDeletableWithoutProof).await == Ok(true) {
+                return Ok(Some(DiscardProof::IncompleteOrRestored));
             }
-            *self = Self { serving_cell, next_position: None };
+            *self = Self { serving_cell_and_epoch, next_position: None };
         }
 
-        let inspection = kept_copy::inspect_next_part(serving, self.next_position.clone(), throttle).await?;
-        for (id, name) in inspection.unrecoverable_chunks {
-            ensure_copy_cannot_repair(serving, copy, id, name).await?;
+        let read_check = kept_copy::verify_next_batch(serving_cell, self.next_position.clone(), throttle).await?;
+        for (id, name) in read_check.unrecoverable_chunks {
+            ensure_copy_cannot_repair(serving_cell, copy, id, name).await?;
         }
 
-        if let Some(next) = inspection.next {
+        if let Some(next) = read_check.next {
             self.next_position = Some(next);
             return Ok(None);
         }
 
         // Chunks are useless without the account's key, so check that it can be decrypted.
-        serving.clone().with_peer_key(crate::ticket::PublicKey::THROWAWAY).call::<Bytes>(&Call::Sample).await?;
-        if served_epoch(serving).await? != epoch {
+        serving_cell
+            .clone()
+            .with_peer_key(crate::ticket::PublicKey::NO_RECIPIENT)
+            .call::<Bytes>(&Call::ExportSample)
+            .await?;
+        if served_epoch(serving_cell).await? != epoch {
             return Ok(None);
         }
 
         *self = Self::default();
-        Ok(Some(DiscardProof::Verified { cell: serving.cell.clone(), epoch }))
+        Ok(Some(DiscardProof::Verified { cell: serving_cell.cell.clone(), epoch }))
     }
 }
 
-/// Fails if `copy` may have a chunk that `serving` considers unrecoverable. A disk may have come back since the chunk
-/// was declared unrecoverable.
+/// Fails if `copy` may have a chunk that `serving_cell` considers unrecoverable. A disk may have come back since the
+/// chunk was declared unrecoverable.
 async fn ensure_copy_cannot_repair(
-    serving: &CellClient,
+    serving_cell: &CellClient,
     copy: &CellClient,
     id: (u128, u32),
     name: Option<PortableChunkName>,
@@ -114,14 +121,14 @@ async fn ensure_copy_cannot_repair(
             "an unfinished upload is damaged, and the copy may have its data".into(),
         ));
     };
-    if !copy.call::<bool>(&Call::Damage(DamageCall::Has(name))).await? {
+    if !copy.call::<bool>(&Call::Damage(DamageCall::HasChunk(name))).await? {
         return Ok(());
     }
 
     // Clear the chunk's unrecoverable state, which starts a new search for it. Nodes that miss this call receive it in
     // the next attempt.
-    let reset_call = DamageCall::ReportSearch { repaired: vec![id], unrecoverable: Vec::new() };
-    serving.call_all_nodes::<()>(&Call::Damage(reset_call), ORDER_TIMEOUT).await;
+    let reset_call = DamageCall::ReportRepairResults { repaired: vec![id], unrecoverable: Vec::new() };
+    serving_cell.call_all_nodes::<()>(&Call::Damage(reset_call), SHORT_CALL_TIMEOUT).await;
     Err(TransferFailure::Transient("a damaged object is being repaired from the copy".into()))
 }
 
@@ -129,11 +136,11 @@ async fn ensure_copy_cannot_repair(
 ///
 /// # Errors
 /// If the cell does not serve the account, or does not respond.
-pub async fn served_epoch(serving: &CellClient) -> Result<Epoch, TransferFailure> {
-    match serving.status().await?.presence {
+pub async fn served_epoch(serving_cell: &CellClient) -> Result<Epoch, TransferFailure> {
+    match serving_cell.status().await?.presence {
         AccountPresence::Serving { epoch } => Ok(epoch),
         other @ (AccountPresence::Absent { .. } | AccountPresence::Fenced { .. } | AccountPresence::Copy { .. }) => {
-            Err(TransferFailure::Transient(other.to_string()).in_cell(&serving.cell))
+            Err(TransferFailure::Transient(other.to_string()).in_cell(&serving_cell.cell))
         }
     }
 }
@@ -148,14 +155,18 @@ pub async fn delete_copy_up_to_epoch(
     proof: DiscardProof,
 ) -> Result<(), TransferFailure> {
     let order = PresenceOrder::Discard { start_epoch };
-    let call_with_proof = Call::OrderWithProof { order, params: OrderParams::default(), proof };
-    send_with_fallback(copy, &call_with_proof, &Call::Order(order, OrderParams::default())).await.map(drop)
+    let call_with_proof = Call::ChangePresenceWithProof { order, params: PresenceOrderParams::default(), proof };
+    send_with_fallback(copy, &call_with_proof, &Call::ChangePresence(order, PresenceOrderParams::default()))
+        .await
+        .map(drop)
 }
 
 /// Deletes any copy that the cell has. A new copy can start at the same epoch.
-pub async fn reset_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), TransferFailure> {
+pub async fn delete_any_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), TransferFailure> {
     let step = copy.status().await?.import_step;
-    match send_with_fallback(copy, &Call::ResetCopyWithProof { step, proof }, &Call::ResetCopy { step }).await?.presence
+    match send_with_fallback(copy, &Call::DeleteCopyWithProof { step, proof }, &Call::DeleteCopy { step })
+        .await?
+        .presence
     {
         AccountPresence::Copy { .. } => {
             Err(TransferFailure::Transient("the copy is still being written".into()).in_cell(&copy.cell))
@@ -164,8 +175,9 @@ pub async fn reset_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), Tr
     }
 }
 
-/// Sends `call_with_proof`, and falls back to `legacy_call` for cells before index format 14, which support only that.
-/// Newer cells treat `legacy_call` as [`DiscardProof::Provisional`], so the fallback cannot override their rejection.
+/// Sends `call_with_proof`, and falls back to `legacy_call`, the only one that cells with an index format below 14
+/// support. Newer cells treat `legacy_call` as [`DiscardProof::IncompleteOrRestored`], so the fallback cannot override
+/// their rejection.
 async fn send_with_fallback(
     copy: &CellClient,
     call_with_proof: &Call,

@@ -4,7 +4,7 @@
 use crate::{
     CellClient, Throttle,
     call::{Call, TransferFailure},
-    damage::{DamageCall, Inspection},
+    damage::{DamageCall, ReadCheckResult},
     series::{self, ImportSeries, RoundError},
     transfer,
 };
@@ -15,44 +15,47 @@ use bytes::Bytes;
 /// # Errors
 /// Stops with [`TransferFailure::Permanent`] if the copy can no longer follow the change feed.
 pub async fn update_kept_copy(
-    serving: &CellClient,
+    serving_cell: &CellClient,
     copy: &CellClient,
     series: ImportSeries,
     throttle: &Throttle,
 ) -> Result<bool, RoundError> {
     let started_at = throttle.clock.now();
     let status = series.checked_status(copy, None).await?;
-    let step = status.import_step;
-    let run_outcome = transfer::copy_pages((serving, copy), series.start_epoch, status, throttle).await;
-    let run_outcome = series::downgrade_failure_if_stale(run_outcome, copy, step).await?;
-    if run_outcome.is_busy && !run_outcome.has_caught_up {
+    let import_step = status.import_step;
+    let copy_outcome = transfer::copy_pages((serving_cell, copy), series.start_epoch, status, throttle).await;
+    let copy_outcome = series::make_transient_if_copy_advanced(copy_outcome, copy, import_step).await?;
+    if copy_outcome.is_busy && !copy_outcome.has_caught_up {
         throttle.yield_to_tenants(throttle.clock.now() - started_at).await;
     }
-    Ok(run_outcome.has_caught_up)
+    Ok(copy_outcome.has_caught_up)
 }
 
-/// Asks the cell that serves the account to read the next part of its data.
+/// Asks the cell that serves the account to read the next batch of its data, to verify that it is readable.
 ///
 /// # Errors
 /// If any data cannot be read.
-pub async fn inspect_next_part(
-    serving: &CellClient,
+pub async fn verify_next_batch(
+    serving_cell: &CellClient,
     from: Option<Bytes>,
     throttle: &Throttle,
-) -> Result<Inspection, TransferFailure> {
+) -> Result<ReadCheckResult, TransferFailure> {
     let started_at = throttle.clock.now();
-    let inspection = match serving.call_if_supported(&Call::Damage(DamageCall::Inspect { from: from.clone() })).await? {
-        Some(inspection) => inspection,
+    let read_check = match serving_cell
+        .call_if_supported(&Call::Damage(DamageCall::CheckReadable { from: from.clone() }))
+        .await?
+    {
+        Some(read_check) => read_check,
         // Older builds do not report the chunks that they skip. Use the cell's list of lost chunks instead, which
         // includes all of them.
         None => {
-            let (next, bytes) = serving.call(&Call::Inspect { from }).await?;
-            let skipped =
-                serving.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.portable_name)).collect();
-            Inspection { next, bytes, unrecoverable_chunks: skipped }
+            let (next, bytes) = serving_cell.call(&Call::CheckReadable { from }).await?;
+            let lost_chunks =
+                serving_cell.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.portable_name)).collect();
+            ReadCheckResult { next, bytes, unrecoverable_chunks: lost_chunks }
         }
     };
 
-    tokio::time::sleep_until(started_at + throttle.transfer_time(inspection.bytes)).await;
-    Ok(inspection)
+    tokio::time::sleep_until(started_at + throttle.transfer_time(read_check.bytes)).await;
+    Ok(read_check)
 }

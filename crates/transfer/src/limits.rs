@@ -1,7 +1,7 @@
 //! Size limits and timeouts of the protocol that moves accounts between cells.
 //!
-//! A page is a batch of index rows. A window limits the bytes in flight. A run is one pipelined transfer of several
-//! batches of pages.
+//! A page is a batch of index rows. A window limits the bytes in flight. A pass is one pipelined transfer of several
+//! batches of pages. A catch-up round copies some pages of the undo log and then runs one pass.
 
 use std::time::Duration;
 
@@ -11,44 +11,45 @@ pub const MESSAGE_BYTES_MAX: usize = 20 << 20;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a call during which the account's requests may be blocked. It is short, because the call can be retried
 /// on another node.
-pub const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The range of the number of concurrent chunk transfers when no window is used. Small chunks get more concurrency, up
-/// to `CONCURRENT_CHUNK_BYTES`, to hide latency between regions.
+pub const SHORT_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum and maximum number of concurrent chunk transfers when no window is used. Within this range, as many
+/// chunks are sent as fit in `CONCURRENT_CHUNK_BYTES`, to hide latency between regions.
 pub const CONCURRENT_CHUNKS: std::ops::RangeInclusive<usize> = 4..=32;
 pub const CONCURRENT_CHUNK_BYTES: u64 = 2 << 20;
 /// The initial and maximum bytes of chunks that a job has in flight. One chunk is always allowed.
 pub const JOB_WINDOW_INITIAL_BYTES: u64 = 4 << 20;
-pub const JOB_WINDOW_BYTES: u64 = 64 << 20;
+pub const JOB_WINDOW_MAX_BYTES: u64 = 64 << 20;
 /// The maximum bytes of chunks that a worker has in flight between one pair of cells, from or to one cell, and in
 /// total.
-pub const PAIR_WINDOW_BYTES: u32 = 96 << 20;
+pub const CELL_PAIR_WINDOW_BYTES: u32 = 96 << 20;
 pub const CELL_WINDOW_BYTES: u32 = 128 << 20;
 pub const WORKER_WINDOW_BYTES: u32 = 320 << 20;
-const _: () = assert!(PAIR_WINDOW_BYTES < CELL_WINDOW_BYTES && CELL_WINDOW_BYTES * 2 < WORKER_WINDOW_BYTES);
-/// The minimum size that a chunk counts for in a job's window and in the shared windows. This limits the number of
-/// connections.
-pub const JOB_CHUNK_WEIGHT_MIN: u32 = 128 << 10;
-pub const SHARED_CHUNK_WEIGHT_MIN: u32 = 1 << 20;
+const _: () = assert!(CELL_PAIR_WINDOW_BYTES < CELL_WINDOW_BYTES && CELL_WINDOW_BYTES * 2 < WORKER_WINDOW_BYTES);
+/// The minimum number of bytes that a chunk is charged in a job's window and in the shared windows, respectively. This
+/// limits the number of connections.
+pub const JOB_CHUNK_CHARGE_BYTES_MIN: u32 = 128 << 10;
+pub const SHARED_CHUNK_CHARGE_BYTES_MIN: u32 = 1 << 20;
 /// Windows and batches grow only while their calls are faster than this.
 pub const CALL_TIME_TARGET: Duration = Duration::from_secs(1);
 const _: () = assert!(CALL_TIME_TARGET.as_millis() * 8 <= CALL_TIMEOUT.as_millis());
 /// How far a job may run ahead of its rate limit.
-pub const RATE_BURST: Duration = Duration::from_millis(50);
+pub const RATE_LIMIT_BURST: Duration = Duration::from_millis(50);
 /// The maximum number of pages in one call.
 pub const BATCH_PAGES_MAX: u32 = 16;
-/// The maximum number of batches in memory per run, and of multi-page batches per worker.
-pub const BATCHES_PER_RUN_MAX: usize = 4;
+/// The maximum number of batches in memory per pass, and of multi-page batches per worker.
+pub const BATCHES_PER_PASS_MAX: usize = 4;
 pub const BATCHES_PER_WORKER: u32 = 32;
-/// The number of backups that one worker writes concurrently. Each holds a pack file and an index file in memory.
+/// The number of backups that one worker writes concurrently. Each holds one of the backup's pack files and one of its
+/// index files in memory.
 pub const BACKUPS_PER_WORKER: u32 = 4;
-/// A run exports no further batch after this time, so that its caller can report progress.
-pub const RUN_TIME: Duration = Duration::from_secs(5);
-/// How often a run checks which nodes respond and whether they are busy. It is also the timeout of that check.
+/// A pass exports no further batch after this time, so that its caller can report progress.
+pub const PASS_TIME_LIMIT: Duration = Duration::from_secs(5);
+/// How often a pass checks which nodes respond and whether they are busy. It is also the timeout of that check.
 pub const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of unsent versions that are copied concurrently from a cell that lost the account in a failover.
 pub const CONCURRENT_UNSENT_COPIES: usize = 8;
-/// The number of undo log pages that are sent before each run of row pages. The log has priority, because if it falls
-/// behind, objects in the copy are replaced before their undo records can share their blobs.
+/// The number of undo log pages that are sent before each pass over the index rows. The log has priority, because if it
+/// falls behind, objects in the copy are replaced before their undo records can share their blobs.
 pub const UNDO_PAGES_PER_ROUND: usize = 16;
 
 /// The source is fenced (stops serving the account) once a catch-up round takes at most this long. The threshold
@@ -71,16 +72,16 @@ pub const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub const FENCE_WAIT_TIMEOUT: Duration = ENDPOINT_UPLOAD_DRAIN_TIMEOUT.saturating_mul(2);
 /// The shortest interval between two catch-up rounds while a worker waits for the fence. A round that overlaps the
 /// fence lengthens the time for which requests are paused.
-pub const READY_ROUND_INTERVAL_MIN: Duration = Duration::from_millis(250);
+pub const FENCE_WAIT_ROUND_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Pause before a worker retries a round.
 pub const ROUND_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The number of low bits in a copy's step number that count the pages imported by one job. The high bits identify the
-/// job's series. A job that exhausts the low bits is restarted. This value must never change.
+/// The number of low bits in a copy's import step that count the pages imported by one job. The high bits identify the
+/// job (see [`crate::series`]). A job that exhausts the low bits is restarted. This value must never change.
 pub const SERIES_STEP_BITS: u32 = 21;
 /// Cutover attempts before a move fails.
 pub const CUTOVER_ATTEMPTS_MAX: u64 = 10;
 
-/// While a cell is busy with tenant requests, a mover pauses for this multiple of its working time.
+/// While a cell is busy with tenant requests, a transfer pauses for this multiple of the time that it has just worked.
 pub const BUSY_PAUSE_FACTOR: u32 = 4;
 pub const BUSY_PAUSE_MAX: Duration = Duration::from_secs(5);
 

@@ -4,9 +4,9 @@
 
 use crate::{
     AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceOrder, Throttle,
-    call::{AccountDigests, Call, OrderParams, TransferFailure},
+    call::{AccountDigests, Call, PresenceOrderParams, TransferFailure},
     copier::{CopyAccountJob, CopyProgress, CopyStage},
-    discard::{self, DataVerification},
+    discard::{self, ReadabilityCheck},
     limits::{
         CUTOVER_ATTEMPTS_MAX, CUTOVER_THRESHOLD_MAX, CUTOVER_TIMEOUT_MIN, CUTOVER_TIMEOUT_ROUNDS,
         ENDPOINT_UPLOAD_DRAIN_TIMEOUT, UPLOAD_DRAIN_TIMEOUT,
@@ -45,14 +45,14 @@ pub trait TransferWorkers: Send + Sync {
     fn start(&self, state: &Move, job: CopyAccountJob) -> Result<ProgressStream, TransferFailure>;
 
     /// Returns clients for the source and the target. Each cell encrypts exported secrets for the other's key.
-    fn paired_clients<'a>(
+    fn clients_with_peer_keys<'a>(
         &'a self,
         state: &'a Move,
     ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>>;
 
     /// Hands the account's standbys over to the target. Called when the target already serves the account and the
     /// source still has its change feed.
-    fn transfer_standbys<'a>(&'a self, _source: &'a CellClient, _target: &'a CellClient) -> BoxFuture<'a, ()> {
+    fn hand_over_standbys<'a>(&'a self, _source: &'a CellClient, _target: &'a CellClient) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 }
@@ -68,15 +68,15 @@ pub struct Mover {
     job: Option<(Epoch, ProgressStream)>,
     /// The last report of a job.
     progress: CopyProgress,
-    undo: UndoCopier,
+    undo_copier: UndoCopier,
     /// Whether the check that the account could be moved back has passed.
     is_move_back_checked: bool,
     /// When this mover started to block the account's requests, beginning with uploads through cell endpoints.
     blocked_since: Option<Instant>,
     /// How long requests were paused. Set once the target serves the account.
     pause_duration: Option<Duration>,
-    /// The progress of verifying the source's data before an earlier copy in the target is deleted.
-    verification: DataVerification,
+    /// The progress of checking that the source's data is readable, before an earlier copy in the target is deleted.
+    readability_check: ReadabilityCheck,
 }
 
 impl Mover {
@@ -93,11 +93,11 @@ impl Mover {
             workers,
             job: None,
             progress: CopyProgress::default(),
-            undo: UndoCopier::default(),
+            undo_copier: UndoCopier::default(),
             is_move_back_checked: false,
             blocked_since: None,
             pause_duration: None,
-            verification: DataVerification::default(),
+            readability_check: ReadabilityCheck::default(),
         }
     }
 
@@ -118,7 +118,7 @@ impl Mover {
         self.job.take_if(|(epoch, _)| *epoch != state.epoch);
         let abort = |fatal_error| directory.record(state.epoch, MoveEvent::Abort { fatal_error });
         let next_state = match &state.step {
-            MoveStep::Copying => match self.copy(state).await {
+            MoveStep::Copying => match self.advance_copy(state).await {
                 Ok(false) => return Ok(state.clone()),
                 Ok(true) => directory.record(state.epoch, MoveEvent::Fence).await,
                 Err(TransferFailure::Permanent(reason)) => abort(Some(reason)).await,
@@ -129,7 +129,10 @@ impl Mover {
                 let timeout_error = || {
                     TransferFailure::Transient(format!("the copy did not catch up within {} ms", timeout.as_millis()))
                 };
-                match tokio::time::timeout(timeout, self.fence(state)).await.unwrap_or_else(|_| Err(timeout_error())) {
+                match tokio::time::timeout(timeout, self.fence_and_verify(state))
+                    .await
+                    .unwrap_or_else(|_| Err(timeout_error()))
+                {
                     Ok(()) => directory.record(state.epoch, MoveEvent::Switch).await,
                     Err(TransferFailure::Permanent(reason)) => abort(Some(reason)).await,
                     Err(TransferFailure::Transient(reason)) => {
@@ -144,14 +147,16 @@ impl Mover {
                 }
             }
             MoveStep::Switched { last_claim_id } => {
-                self.hand_over(state, *last_claim_id).await?;
+                self.activate_target(state, *last_claim_id).await?;
                 let pause_ms = self.pause_duration.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
                 directory.record(state.epoch, MoveEvent::Finish { pause_ms }).await
             }
             MoveStep::Resuming { .. } => {
                 self.blocked_since = None;
                 if let Some(source) = &self.source {
-                    source.send_order(PresenceOrder::Resume { epoch: state.epoch }, OrderParams::default()).await?;
+                    source
+                        .change_presence(PresenceOrder::Resume { epoch: state.epoch }, PresenceOrderParams::default())
+                        .await?;
                 }
                 FailPoint::MoveStep.hit();
                 directory.record(state.epoch, MoveEvent::Resumed).await
@@ -174,17 +179,19 @@ impl Mover {
 
     /// Performs one step of deleting an earlier copy in the target that this move cannot reuse. Returns true once no
     /// such copy exists.
-    async fn clear_target(
+    async fn delete_stale_target_copy(
         &mut self,
         source: &CellClient,
         target: &CellClient,
         state: &Move,
     ) -> Result<bool, TransferFailure> {
         let AccountPresence::Copy { start_epoch } = target.status().await?.presence else { return Ok(true) };
-        if start_epoch >= state.start_epoch || state.kept_copy == Some(start_epoch) {
+        if start_epoch >= state.start_epoch || state.kept_copy_epoch == Some(start_epoch) {
             return Ok(true);
         }
-        let Some(proof) = self.verification.advance(source, target, &self.throttle).await? else { return Ok(false) };
+        let Some(proof) = self.readability_check.advance(source, target, &self.throttle).await? else {
+            return Ok(false);
+        };
         discard::delete_copy_up_to_epoch(target, start_epoch, proof).await?;
         Ok(true)
     }
@@ -199,12 +206,12 @@ impl Mover {
 
     /// Whether the job is ready for the cutover. The copy may already be complete if the directory was restored to a
     /// state before the fence.
-    fn is_ready(&self) -> bool {
+    fn is_ready_for_cutover(&self) -> bool {
         matches!(self.progress.stage, CopyStage::AwaitingFence | CopyStage::Complete)
     }
 
     /// Waits for the job's next report. Cancel-safe.
-    async fn receive(&mut self, job: &mut ProgressStream) -> Result<(), TransferFailure> {
+    async fn receive_report(&mut self, job: &mut ProgressStream) -> Result<(), TransferFailure> {
         let ended_error = || Err(TransferFailure::Transient("the worker's job ended unexpectedly".into()));
         let report = job.next().await.unwrap_or_else(ended_error)?;
         self.progress =
@@ -216,45 +223,45 @@ impl Mover {
     }
 
     /// Starts the job if necessary, and handles one report. Returns whether the source can be fenced.
-    async fn copy(&mut self, state: &Move) -> Result<bool, TransferFailure> {
+    async fn advance_copy(&mut self, state: &Move) -> Result<bool, TransferFailure> {
         let (source, target) = self.clients(state)?;
         let mut job = match self.job.take() {
             Some((_, job)) => job,
             None => {
-                if !self.clear_target(&source, &target, state).await? {
+                if !self.delete_stale_target_copy(&source, &target, state).await? {
                     return Ok(false);
                 }
-                let series = prepare(&source, &target, state).await?;
+                let series = prepare_copy(&source, &target, state).await?;
                 self.start_job(state, series)?
             }
         };
 
         let mut can_fence = false;
-        if self.is_ready() {
+        if self.is_ready_for_cutover() {
             if !self.is_move_back_checked {
-                check_move_back(self.workers.paired_clients(state).await?).await?;
+                check_move_back(self.workers.clients_with_peer_keys(state).await?).await?;
                 self.is_move_back_checked = true;
             }
 
             // These clients were idle during the copy. Find responsive nodes now, because the cutover has no time to
             // skip a hung node.
             try_join(source.status(), target.status()).await?;
-            can_fence = self.drain_endpoints(&source, state.epoch).await;
+            can_fence = self.drain_endpoint_uploads(&source, state.epoch).await;
             if self.progress.stage == CopyStage::AwaitingFence {
-                self.receive(&mut job).now_or_never().transpose()?;
+                self.receive_report(&mut job).now_or_never().transpose()?;
             }
         } else {
-            self.receive(&mut job).await?;
+            self.receive_report(&mut job).await?;
         }
 
         self.job = Some((state.epoch, job));
-        Ok(can_fence && self.is_ready())
+        Ok(can_fence && self.is_ready_for_cutover())
     }
 
     /// Blocks new uploads through cell endpoints. Returns true once the uploads in progress have finished or the wait
     /// has timed out.
-    async fn drain_endpoints(&mut self, source: &CellClient, epoch: Epoch) -> bool {
-        let since = *self.blocked_since.get_or_insert(self.throttle.clock.now());
+    async fn drain_endpoint_uploads(&mut self, source: &CellClient, epoch: Epoch) -> bool {
+        let blocked_since = *self.blocked_since.get_or_insert(self.throttle.clock.now());
         let mut has_uploads = false;
         for reply in
             source.call_all_nodes::<bool>(&Call::AwaitEndpointUploads { epoch }, UPLOAD_DRAIN_TIMEOUT * 4).await
@@ -266,11 +273,11 @@ impl Mover {
             }
         }
 
-        !has_uploads || self.throttle.clock.now() >= since + ENDPOINT_UPLOAD_DRAIN_TIMEOUT
+        !has_uploads || self.throttle.clock.now() >= blocked_since + ENDPOINT_UPLOAD_DRAIN_TIMEOUT
     }
 
     /// Fences the source, waits for the last changes, and verifies that the copy matches the account.
-    async fn fence(&mut self, state: &Move) -> Result<(), TransferFailure> {
+    async fn fence_and_verify(&mut self, state: &Move) -> Result<(), TransferFailure> {
         let (source, target) = self.clients(state)?;
         let mut job = match self.job.take() {
             Some((_, job)) => job,
@@ -290,19 +297,19 @@ impl Mover {
             }
         }
 
-        source.send_order(PresenceOrder::Fence { epoch: state.epoch }, OrderParams::default()).await?;
+        source.change_presence(PresenceOrder::Fence { epoch: state.epoch }, PresenceOrderParams::default()).await?;
         FailPoint::MoveFenced.hit();
         while self.progress.stage != CopyStage::Complete {
-            self.receive(&mut job).await?;
+            self.receive_report(&mut job).await?;
         }
 
         // Use separate clients for the undo log check, because concurrent calls through one client would go to
         // different nodes.
-        let forks = (source.fork(), target.fork());
+        let undo_clients = (source.independent_clone(), target.independent_clone());
         let (source_digests, target_digests, ()): (AccountDigests, AccountDigests, ()) = try_join3(
             source.call(&Call::GetDigests),
             target.call(&Call::GetDigests),
-            self.undo.verify(&forks.0, &forks.1),
+            self.undo_copier.verify(&undo_clients.0, &undo_clients.1),
         )
         .await?;
 
@@ -325,34 +332,34 @@ impl Mover {
     }
 
     /// Activates the target, and only then turns the source's data into a kept copy, which allows a move back.
-    async fn hand_over(&mut self, state: &Move, last_claim_id: ClaimId) -> Result<(), TransferFailure> {
-        let mut first_served_entry = 0;
+    async fn activate_target(&mut self, state: &Move, last_claim_id: ClaimId) -> Result<(), TransferFailure> {
+        let mut first_feed_entry_as_owner = 0;
         if let Some(target) = &self.target {
             let activate = PresenceOrder::Activate { start_epoch: state.start_epoch, epoch: state.current_owner().1 };
-            first_served_entry = target
-                .send_order(activate, OrderParams { last_claim_id, ..OrderParams::default() })
+            first_feed_entry_as_owner = target
+                .change_presence(activate, PresenceOrderParams { last_claim_id, ..PresenceOrderParams::default() })
                 .await?
-                .first_served_entry;
+                .first_feed_entry_as_owner;
         }
 
         self.pause_duration = self.pause_duration.or(self.blocked_since.map(|since| self.throttle.clock.now() - since));
         FailPoint::MoveStep.hit();
         if let Some((source, target)) = self.source.as_ref().zip(self.target.as_ref()) {
-            self.workers.transfer_standbys(source, target).await;
+            self.workers.hand_over_standbys(source, target).await;
         }
 
         if let Some(source) = &self.source {
-            let keep = async {
-                self.undo.keep(source).await?;
+            let keep_source_copy = async {
+                self.undo_copier.keep_log_in_source(source).await?;
                 source
-                    .send_order(
-                        PresenceOrder::Keep { epoch: state.epoch },
-                        OrderParams { first_served_entry, ..OrderParams::default() },
+                    .change_presence(
+                        PresenceOrder::KeepAsCopy { epoch: state.epoch },
+                        PresenceOrderParams { first_feed_entry_as_owner, ..PresenceOrderParams::default() },
                     )
                     .await
             };
 
-            if let Err(failure) = keep.await {
+            if let Err(failure) = keep_source_copy.await {
                 if let AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } =
                     source.status().await?.presence
                 {
@@ -377,16 +384,19 @@ fn cutover_timeout(round_duration: Option<Duration>) -> Duration {
 }
 
 /// Creates the copy in the target, and enables the source's change feed before the first page is read.
-async fn prepare(source: &CellClient, target: &CellClient, state: &Move) -> Result<ImportSeries, TransferFailure> {
-    let order = PresenceOrder::Prepare { start_epoch: state.start_epoch, kept_copy: state.kept_copy };
+async fn prepare_copy(source: &CellClient, target: &CellClient, state: &Move) -> Result<ImportSeries, TransferFailure> {
+    let order = PresenceOrder::Prepare { start_epoch: state.start_epoch, kept_copy_epoch: state.kept_copy_epoch };
     let status = target
-        .send_order(order, OrderParams { feed_consumer: source.feed_consumer_name(), ..OrderParams::default() })
+        .change_presence(
+            order,
+            PresenceOrderParams { feed_consumer: source.feed_consumer_name(), ..PresenceOrderParams::default() },
+        )
         .await?;
 
     // Register the feed consumer only before its first read. If it has expired since, registering it again would hide
     // the missing entries.
     if status.next_feed_entry.is_none() {
-        source.call::<()>(&Call::Follow { feed_consumer: target.feed_consumer_name() }).await?;
+        source.call::<()>(&Call::AddFeedConsumer { feed_consumer: target.feed_consumer_name() }).await?;
     }
 
     FailPoint::MoveStep.hit();
@@ -395,7 +405,7 @@ async fn prepare(source: &CellClient, target: &CellClient, state: &Move) -> Resu
 
 /// Checks that the account could be moved back.
 async fn check_move_back((source, target): (CellClient, CellClient)) -> Result<(), TransferFailure> {
-    let page: Bytes = target.call(&Call::Sample).await?;
+    let page: Bytes = target.call(&Call::ExportSample).await?;
     source.call(&Call::VerifySample { page }).await
 }
 

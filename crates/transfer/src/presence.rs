@@ -1,11 +1,11 @@
-//! The state of an account in one cell (its *presence*), and the orders that change it during a move. The state machine
-//! is pure.
+//! The state of an account in one cell (its *presence*), and the orders (commands from the control plane) that change
+//! it during a move. The state machine is pure.
 //!
 //! ```text
 //!            Prepare          Activate             Fence
 //!  Absent ───────────► Copy ───────────► Serving ◄────────► Fenced
 //!     ▲                │  ▲                        Resume     │
-//!     └─── Discard ────┘  └────────────── Keep ───────────────┘
+//!     └─── Discard ────┘  └─────────── KeepAsCopy ────────────┘
 //! ```
 //!
 //! Each order specifies an epoch of the account, and every move increases the epoch. Duplicate or delayed orders
@@ -17,10 +17,13 @@ use serde::{Deserialize, Serialize};
 /// The state of an account in one cell. It is stored by cells, so the format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum AccountPresence {
-    /// The cell does not have the account. Moves that started at or before epoch `after` can no longer bring it to this
-    /// cell.
+    /// The cell does not have the account. Moves that started at or before epoch `last_epoch` can no longer bring it to
+    /// this cell.
     #[error("the cell does not have the account")]
-    Absent { after: Epoch },
+    Absent {
+        #[serde(rename = "after")]
+        last_epoch: Epoch,
+    },
     #[error("the cell serves the account at epoch {epoch}")]
     Serving { epoch: Epoch },
     /// The cell has all of the account's data, but serves neither reads nor writes.
@@ -38,13 +41,13 @@ pub enum AccountPresence {
 /// A command that changes an account's presence. It is written to the Raft logs of cells, so the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PresenceOrder {
-    /// The target starts a copy. It reuses the copy identified by `kept_copy` if that exists, and otherwise starts
-    /// empty.
+    /// The target starts a copy. It reuses the copy that was started at `kept_copy_epoch` if that exists, and otherwise
+    /// starts empty.
     Prepare {
         #[serde(rename = "began")]
         start_epoch: Epoch,
         #[serde(rename = "keeps")]
-        kept_copy: Option<Epoch>,
+        kept_copy_epoch: Option<Epoch>,
     },
     /// The source stops serving this epoch.
     Fence { epoch: Epoch },
@@ -57,7 +60,8 @@ pub enum PresenceOrder {
         epoch: Epoch,
     },
     /// The source, which is fenced at this epoch, no longer owns the account. Its data becomes a copy.
-    Keep { epoch: Epoch },
+    #[serde(rename = "Keep")]
+    KeepAsCopy { epoch: Epoch },
     /// Deletes this copy, or an earlier one.
     Discard {
         #[serde(rename = "began")]
@@ -77,10 +81,9 @@ impl AccountPresence {
             }
             // A cell that was never told the outcome of an earlier move is still fenced, and can be the target of a
             // later one.
-            (
-                PresenceOrder::Prepare { start_epoch, .. },
-                Absent { after: last_epoch } | Fenced { epoch: last_epoch },
-            ) => (last_epoch < start_epoch).then_some(Copy { start_epoch }),
+            (PresenceOrder::Prepare { start_epoch, .. }, Absent { last_epoch } | Fenced { epoch: last_epoch }) => {
+                (last_epoch < start_epoch).then_some(Copy { start_epoch })
+            }
             (PresenceOrder::Prepare { .. }, Serving { .. }) => None,
 
             (PresenceOrder::Fence { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
@@ -100,21 +103,24 @@ impl AccountPresence {
             }
             (
                 PresenceOrder::Activate { epoch, .. },
-                Serving { epoch: current_epoch } | Fenced { epoch: current_epoch } | Absent { after: current_epoch },
+                Serving { epoch: current_epoch }
+                | Fenced { epoch: current_epoch }
+                | Absent { last_epoch: current_epoch },
             ) => unchanged_if(current_epoch >= epoch),
 
-            (PresenceOrder::Keep { epoch }, Fenced { epoch: current_epoch }) => {
+            (PresenceOrder::KeepAsCopy { epoch }, Fenced { epoch: current_epoch }) => {
                 (current_epoch == epoch).then_some(Copy { start_epoch: epoch })
             }
-            (PresenceOrder::Keep { epoch }, Copy { start_epoch: current_epoch } | Absent { after: current_epoch }) => {
-                unchanged_if(current_epoch >= epoch)
-            }
-            (PresenceOrder::Keep { .. }, Serving { .. }) => None,
+            (
+                PresenceOrder::KeepAsCopy { epoch },
+                Copy { start_epoch: current_epoch } | Absent { last_epoch: current_epoch },
+            ) => unchanged_if(current_epoch >= epoch),
+            (PresenceOrder::KeepAsCopy { .. }, Serving { .. }) => None,
 
             (
                 PresenceOrder::Discard { start_epoch },
-                Copy { start_epoch: current_epoch } | Absent { after: current_epoch },
-            ) if current_epoch <= start_epoch => Some(Absent { after: start_epoch }),
+                Copy { start_epoch: current_epoch } | Absent { last_epoch: current_epoch },
+            ) if current_epoch <= start_epoch => Some(Absent { last_epoch: start_epoch }),
             (PresenceOrder::Discard { .. }, Absent { .. } | Serving { .. } | Fenced { .. } | Copy { .. }) => Some(self),
         }
     }

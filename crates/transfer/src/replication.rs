@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// rules.
 pub type ReplicationSources = BTreeMap<AccountId, BTreeSet<String>>;
 
-/// A digest with which the control plane detects whether its list of sources is current.
+/// A digest with which the control plane detects whether its copy of a cell's [`ReplicationSources`] is current.
 pub fn sources_digest(sources: &ReplicationSources) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&call::encode(sources))
 }
@@ -30,7 +30,7 @@ pub async fn list_sources(cell: &CellClient) -> Result<ReplicationSources, Trans
         let after = sources.keys().next_back().copied();
         match cell.call_if_supported::<ReplicationSources>(&Call::ReplicationSources { after }).await? {
             None => {
-                let queues: Vec<ReplicationQueue> = cell.call(&Call::Queues).await?;
+                let queues: Vec<ReplicationQueue> = cell.call(&Call::ListReplicationQueues).await?;
                 return Ok(queues.into_iter().map(|queue| (queue.account, BTreeSet::new())).collect());
             }
             Some(page) if page.keys().next_back().copied() <= after => return Ok(sources),
@@ -56,13 +56,14 @@ pub struct QueuedVersion {
     #[serde(rename = "place")]
     pub position: Bytes,
     /// Changes whenever the version's tags or locks change.
-    pub revision: u64,
+    #[serde(rename = "revision")]
+    pub attributes_hash: u64,
     /// Each destination bucket with the replica to deliver to it, or the reason why the version cannot be read.
     pub replicas: Result<Vec<(String, Bytes)>, TransferFailure>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionOutcome {
+pub struct VersionReplicationOutcome {
     #[serde(rename = "place")]
     pub position: Bytes,
     pub revision: u64,
@@ -81,16 +82,16 @@ pub enum ReplicationOutcome {
 ///
 /// # Errors
 /// [`TransferFailure::Permanent`] if the destination rejects it.
-pub async fn deliver(
+pub async fn deliver_replica(
     source: &CellClient,
     target: &CellClient,
     replica: Bytes,
     throttle: &Throttle,
 ) -> Result<(), TransferFailure> {
-    let source = &source.fork();
-    let target = target.fork();
+    let source = &source.independent_clone();
+    let target = target.independent_clone();
     let replica = &replica;
-    let receipt = target.call(&Call::Deliver { replica: replica.clone() }).await?;
+    let receipt = target.call(&Call::StoreReplica { replica: replica.clone() }).await?;
     let read = |blob: Blob, (index, len): (u32, u32)| async move {
         match blob.id {
             blob @ Blob::FIRST_FLATTENED_ID.. => {

@@ -1,14 +1,15 @@
 //! The responses to calls, and the error codes in them.
 //!
-//! A response is a `Result<_, Failure>` in postcard. A failure is followed by one byte with its [`TransferErrorCode`].
-//! Older builds neither send nor read that byte.
+//! A response is a `Result<_, TransferFailure>` in postcard. A failure is followed by one byte with its
+//! [`TransferErrorCode`]. Older builds neither send nor read that byte.
 
 use crate::call::{self, Call, TransferFailure};
-use bulkhead_model::error_text::{TransferErrorCode, UNKNOWN_CALL};
+use bulkhead_model::error_text::{TransferErrorCode, UNKNOWN_CALL_MESSAGE};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The leading bytes that identify a call: its variant, and the inner variant of calls such as [`Call::Damage`].
+/// The number of leading bytes that identify a call: its variant, and the inner variant of calls such as
+/// [`Call::Damage`].
 const CALL_TAG_BYTES: usize = 2;
 
 /// A failure with its cause. [`TransferFailure`] itself cannot hold the code, because its encoding is frozen.
@@ -21,7 +22,7 @@ pub struct CodedFailure {
 
 impl CodedFailure {
     pub fn unknown_call() -> Self {
-        Self { code: TransferErrorCode::UnknownCall, failure: TransferFailure::Permanent(UNKNOWN_CALL.into()) }
+        Self { code: TransferErrorCode::UnknownCall, failure: TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()) }
     }
 }
 
@@ -77,32 +78,32 @@ mod tests {
     /// A variant number that no enum has.
     const UNKNOWN_TAG: u8 = 127;
 
-    fn code_in(body: &[u8]) -> TransferErrorCode {
+    fn decode_error_code(body: &[u8]) -> TransferErrorCode {
         decode::<()>(body).expect("a response").expect_err("a failure").code
     }
 
     /// The response of an older build to a request that it cannot decode.
-    fn older_response(request: &[u8]) -> Bytes {
+    fn older_build_response(request: &[u8]) -> Bytes {
         let error = postcard::from_bytes::<Call>(request).expect_err("the request cannot be decoded");
         call::encode(&Err::<(), _>(TransferFailure::Permanent(format!(
             "a message of the move cannot be read: {error}"
         ))))
     }
 
-    fn current_response(request: &[u8]) -> Bytes {
+    fn current_build_response(request: &[u8]) -> Bytes {
         encode(decode_call(request).map(drop))
     }
 
     #[test]
     fn unknown_calls_are_recognised_by_older_and_current_builds() {
-        let damage_tag = call::encode(&Call::Damage(DamageCall::Inspect { from: None }))[0];
+        let damage_tag = call::encode(&Call::Damage(DamageCall::CheckReadable { from: None }))[0];
 
         for request in [&[UNKNOWN_TAG][..], &[UNKNOWN_TAG, 1, 2], &[0x80, 1], &[damage_tag, UNKNOWN_TAG, 1]] {
-            let older = older_response(request);
-            let current = current_response(request);
+            let older = older_build_response(request);
+            let current = current_build_response(request);
 
-            assert_eq!(code_in(&older), TransferErrorCode::UnknownCall, "{request:?}");
-            assert_eq!(code_in(&current), TransferErrorCode::UnknownCall, "{request:?}");
+            assert_eq!(decode_error_code(&older), TransferErrorCode::UnknownCall, "{request:?}");
+            assert_eq!(decode_error_code(&current), TransferErrorCode::UnknownCall, "{request:?}");
             // An older caller must decode the same failure from both responses.
             assert_eq!(call::decode::<Result<(), TransferFailure>>(&current), call::decode(&older));
         }
@@ -110,21 +111,29 @@ mod tests {
 
     #[test]
     fn truncated_call_is_not_an_unknown_call() {
-        let request = call::encode(&Call::Follow { feed_consumer: "copy in c1".into() });
+        let request = call::encode(&Call::AddFeedConsumer { feed_consumer: "copy in c1".into() });
 
         for len in 0..request.len() {
-            assert_eq!(code_in(&older_response(&request[..len])), TransferErrorCode::Other, "{len} bytes");
-            assert_eq!(code_in(&current_response(&request[..len])), TransferErrorCode::Other, "{len} bytes");
+            assert_eq!(
+                decode_error_code(&older_build_response(&request[..len])),
+                TransferErrorCode::Other,
+                "{len} bytes"
+            );
+            assert_eq!(
+                decode_error_code(&current_build_response(&request[..len])),
+                TransferErrorCode::Other,
+                "{len} bytes"
+            );
         }
     }
 
     #[test]
     fn invalid_field_of_a_known_call_is_not_an_unknown_call() {
-        let drop_tag = call::encode(&Call::Drop { buckets: Vec::new(), keys: Vec::new() })[0];
-        let with_invalid_key = call::encode(&(drop_tag, Vec::<String>::new(), vec!["?"]));
+        let delete_from_copy_tag = call::encode(&Call::DeleteFromCopy { buckets: Vec::new(), keys: Vec::new() })[0];
+        let with_invalid_key = call::encode(&(delete_from_copy_tag, Vec::<String>::new(), vec!["?"]));
 
         assert_eq!(postcard::from_bytes::<Call>(&with_invalid_key), Err(postcard::Error::SerdeDeCustom));
-        assert_eq!(code_in(&current_response(&with_invalid_key)), TransferErrorCode::Other);
+        assert_eq!(decode_error_code(&current_build_response(&with_invalid_key)), TransferErrorCode::Other);
     }
 
     #[test]
@@ -141,9 +150,9 @@ mod tests {
             code: TransferErrorCode::CopyChanged,
             failure: TransferFailure::Transient("new wording".into()),
         };
-        let lookalike = CodedFailure::from(TransferFailure::Permanent(UNKNOWN_CALL.into()));
+        let misleading_text = CodedFailure::from(TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()));
 
-        for failure in [reworded, lookalike] {
+        for failure in [reworded, misleading_text] {
             assert_eq!(decode::<()>(&encode::<()>(Err(failure.clone()))), Ok(Err(failure)));
         }
     }

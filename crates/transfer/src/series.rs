@@ -1,8 +1,8 @@
 //! Rejects imports from a worker that is still running a cancelled job.
 //!
-//! A copy of an account imports only the page that has the next step number. The high bits of that number are its
-//! *series*. The control plane starts a new series before it starts a job and before a failover, so that pages in
-//! transit are rejected. A worker stops as soon as it sees a series other than its own.
+//! Each imported page increments a copy's *import step*, and the copy accepts only the page for the next step. The high
+//! bits of the step are its *series*. The control plane starts a new series before it starts a job and before a
+//! failover, so that pages in transit are rejected. A worker stops as soon as it sees a series other than its own.
 
 use crate::{
     AccountPresence, CellClient,
@@ -26,13 +26,13 @@ impl ImportSeries {
         Self { start_epoch, number: status.import_step >> SERIES_STEP_BITS }
     }
 
-    /// Starts a new series for the copy that was started at `start_epoch`, which stops all earlier jobs. A cell before
-    /// index format 14 keeps its series. That is safe, because worker processes cannot call such a cell.
+    /// Starts a new series for the copy that was started at `start_epoch`, which stops all earlier jobs. A cell with an
+    /// index format below 14 keeps its series. That is safe, because worker processes cannot call such a cell.
     ///
     /// # Errors
     /// Fails if the cell does not confirm the call.
     pub async fn begin(copy: &CellClient, start_epoch: Epoch) -> Result<Self, TransferFailure> {
-        let status = match copy.call_if_supported(&Call::BeginSeries { start_epoch }).await? {
+        let status = match copy.call_if_supported(&Call::BeginImportSeries { start_epoch }).await? {
             Some(status) => status,
             None => copy.status().await?,
         };
@@ -41,8 +41,8 @@ impl ImportSeries {
 
     /// The first step of a new series. Using the cell's time prevents a rebuilt copy from reusing a series. Cells call
     /// this when they apply their Raft log, so its behaviour must never change.
-    pub fn first_step(step: u64, now: Timestamp) -> u64 {
-        ((step >> SERIES_STEP_BITS) + 1).max(now.0) << SERIES_STEP_BITS
+    pub fn first_step_of_next(current_step: u64, now: Timestamp) -> u64 {
+        ((current_step >> SERIES_STEP_BITS) + 1).max(now.0) << SERIES_STEP_BITS
     }
 
     /// Checks that the copy still exists and is still in this series.
@@ -94,23 +94,23 @@ impl From<TransferFailure> for RoundError {
 }
 
 impl From<RoundError> for TransferFailure {
-    fn from(interruption: RoundError) -> Self {
-        match interruption {
+    fn from(error: RoundError) -> Self {
+        match error {
             RoundError::Retry(reason) => Self::Transient(reason),
             RoundError::Stop(failure) => failure,
         }
     }
 }
 
-/// Downgrades a permanent failure to a transient one if the copy is no longer at `step`. In that case another worker
-/// has advanced the copy, which may have let the source trim the change feed entries that this worker requested.
-pub(crate) async fn downgrade_failure_if_stale<T>(
+/// Downgrades a permanent failure to a transient one if the copy is no longer at `import_step`. In that case another
+/// worker has advanced the copy, which may have let the source trim the change feed entries that this worker requested.
+pub(crate) async fn make_transient_if_copy_advanced<T>(
     outcome: Result<T, TransferFailure>,
     copy: &CellClient,
-    step: u64,
+    import_step: u64,
 ) -> Result<T, TransferFailure> {
     let Err(TransferFailure::Permanent(reason)) = outcome else { return outcome };
-    Err(if copy.status().await?.import_step == step {
+    Err(if copy.status().await?.import_step == import_step {
         TransferFailure::Permanent(reason)
     } else {
         TransferFailure::Transient(reason)

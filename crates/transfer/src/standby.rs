@@ -2,7 +2,7 @@
 
 use crate::{
     AccountPresence, CellClient, PresenceOrder, Throttle,
-    call::{self, AccountDigests, AccountStatus, Call, Chunk, ExportedPage, OrderParams, TransferFailure},
+    call::{self, AccountDigests, AccountStatus, Call, Chunk, ExportedPage, PresenceOrderParams, TransferFailure},
     discard::{self, DiscardProof},
     series, transfer,
 };
@@ -19,41 +19,42 @@ pub async fn prepare(
     copy: &CellClient,
     start_epoch: Epoch,
 ) -> Result<AccountStatus, TransferFailure> {
-    let kept_copy = match copy.status().await?.presence {
+    let kept_copy_epoch = match copy.status().await?.presence {
         AccountPresence::Copy { start_epoch: existing_epoch } => Some(existing_epoch),
         AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => None,
     };
 
-    let params = OrderParams { feed_consumer: primary.feed_consumer_name(), ..OrderParams::default() };
-    let status = copy.send_order(PresenceOrder::Prepare { start_epoch, kept_copy }, params).await?;
+    let params = PresenceOrderParams { feed_consumer: primary.feed_consumer_name(), ..PresenceOrderParams::default() };
+    let status = copy.change_presence(PresenceOrder::Prepare { start_epoch, kept_copy_epoch }, params).await?;
     // The copy needs its own change feed to maintain digests and to allow a failback.
-    copy.call::<()>(&Call::Pin { feed_consumer: primary.feed_consumer_name() }).await?;
+    copy.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: primary.feed_consumer_name() }).await?;
 
     // Register the feed consumer only before its first read. If it has expired since, registering it again would hide
     // the missing entries.
     if status.next_feed_entry.is_none() {
-        primary.call::<()>(&Call::Pin { feed_consumer: copy.feed_consumer_name() }).await?;
+        primary.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: copy.feed_consumer_name() }).await?;
     }
     Ok(status)
 }
 
 /// Deletes a copy that is incomplete or was restored from a backup. Any other copy is kept.
 pub async fn delete_provisional_copy(copy: &CellClient) -> Result<(), TransferFailure> {
-    if copy.call(&Call::IsProvisional).await == Ok(false) {
+    if copy.call(&Call::IsDeletableWithoutProof).await == Ok(false) {
         return Ok(());
     }
-    discard::reset_copy(copy, DiscardProof::Provisional).await
+    discard::delete_any_copy(copy, DiscardProof::IncompleteOrRestored).await
 }
 
-/// The digests of an account and its standby at the same position. Each is hashed, so that the size does not depend on
-/// the number of buckets.
+/// The digests of an account and its standby at the same position. Each cell's digests are combined into one hash, so
+/// that the size does not depend on the number of buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyDigests {
     #[serde(rename = "home")]
     primary: [u8; 16],
     copy: [u8; 16],
     /// Describes the first difference to the operator.
-    detail: Option<String>,
+    #[serde(rename = "detail")]
+    difference: Option<String>,
 }
 
 impl StandbyDigests {
@@ -62,11 +63,11 @@ impl StandbyDigests {
             xxhash_rust::xxh3::xxh3_128(&call::encode(&(account_digests.account, &account_digests.buckets)))
                 .to_be_bytes()
         };
-        Self { primary: hash(primary), copy: hash(copy), detail: primary.first_difference(copy) }
+        Self { primary: hash(primary), copy: hash(copy), difference: primary.first_difference(copy) }
     }
 
     pub fn first_difference(&self) -> Option<&str> {
-        (self.primary != self.copy).then(|| self.detail.as_deref().unwrap_or("the checksums differ"))
+        (self.primary != self.copy).then(|| self.difference.as_deref().unwrap_or("the checksums differ"))
     }
 }
 
@@ -100,24 +101,25 @@ pub async fn update(
             .map(|exported: ExportedPage| (exported, None))
     };
 
-    let (exported, account_digests): (ExportedPage, Option<AccountDigests>) =
-        series::downgrade_failure_if_stale(response, copy, status.import_step).await?;
+    let (exported, primary_digests): (ExportedPage, Option<AccountDigests>) =
+        series::make_transient_if_copy_advanced(response, copy, status.import_step).await?;
     // Treat import failures as transient, so that the standby is kept. A standby that accepts no more pages, for
     // example in a full cell, is still better than none.
-    let run_outcome = transfer::copy_from_exported((primary, copy), start_epoch, status, exported, throttle).await;
-    let run_outcome = run_outcome.map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
+    let copy_outcome =
+        transfer::copy_pages_starting_with((primary, copy), start_epoch, status, exported, throttle).await;
+    let copy_outcome = copy_outcome.map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
     let mut outcome =
-        UpdateOutcome { status: run_outcome.status, has_caught_up: run_outcome.has_caught_up, digests: None };
+        UpdateOutcome { status: copy_outcome.status, has_caught_up: copy_outcome.has_caught_up, digests: None };
 
-    if !run_outcome.has_caught_up {
-        if run_outcome.is_busy && primary.status().await?.feed_end <= outcome.status.next_feed_entry.unwrap_or(0) {
+    if !copy_outcome.has_caught_up {
+        if copy_outcome.is_busy && primary.status().await?.feed_end <= outcome.status.next_feed_entry.unwrap_or(0) {
             throttle.yield_to_tenants(throttle.clock.now() - started_at).await;
         }
     } else if should_verify
         && primary.call::<bool>(&Call::AdvanceDigests).await? & copy.call::<bool>(&Call::AdvanceDigests).await?
     {
-        let Some(account_digests) = account_digests else { return Ok(outcome) };
-        let digests = StandbyDigests::new(&account_digests, &copy.call(&Call::GetDigests).await?);
+        let Some(primary_digests) = primary_digests else { return Ok(outcome) };
+        let digests = StandbyDigests::new(&primary_digests, &copy.call(&Call::GetDigests).await?);
         // Discard the digests if another worker has imported a page in the meantime, because they would be from
         // different positions.
         let current_status = copy.status().await?;
@@ -132,7 +134,7 @@ pub async fn update(
 
 /// Writes a test chunk and reads it back, to check that even an idle standby can accept writes.
 pub async fn check_canary_write(copy: &CellClient, test_chunk: Chunk) -> Result<(), TransferFailure> {
-    if copy.call::<Chunk>(&Call::Canary(test_chunk.clone())).await? == test_chunk {
+    if copy.call::<Chunk>(&Call::WriteAndReadCanary(test_chunk.clone())).await? == test_chunk {
         return Ok(());
     }
     Err(TransferFailure::Transient("a test write to the standby was read back with different contents".into())

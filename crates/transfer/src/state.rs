@@ -25,7 +25,7 @@ pub struct Move {
     /// The start epoch of the copy that the target has kept from an earlier move, if this move continues from that
     /// copy.
     #[serde(rename = "keeps")]
-    pub kept_copy: Option<Epoch>,
+    pub kept_copy_epoch: Option<Epoch>,
     pub step: MoveStep,
 }
 
@@ -76,8 +76,8 @@ pub enum MoveEvent {
 
 impl Move {
     /// A move of an account that `from` serves at `epoch`.
-    pub fn new(from: CellId, to: CellId, epoch: Epoch, kept_copy: Option<Epoch>) -> Self {
-        Self { from, to, start_epoch: epoch, epoch, kept_copy, step: MoveStep::Copying }
+    pub fn new(from: CellId, to: CellId, epoch: Epoch, kept_copy_epoch: Option<Epoch>) -> Self {
+        Self { from, to, start_epoch: epoch, epoch, kept_copy_epoch, step: MoveStep::Copying }
     }
 
     /// Applies an event from a caller that last saw `observed_epoch`. Returns `None` if the event is stale or invalid.
@@ -128,8 +128,8 @@ impl Move {
         }
     }
 
-    /// The cell and epoch to publish to routers, or `None` to keep the current route. An unfenced source serves its old
-    /// epoch until it receives the new one, so the new epoch is published only after that.
+    /// The cell and epoch to publish to routers, or `None` to keep the current route. After an abort, a source that was
+    /// never fenced serves its old epoch until it is resumed, so the new epoch is published only after that.
     pub fn route_to_publish(&self) -> Option<(&CellId, Epoch)> {
         (!matches!(self.step, MoveStep::Resuming { .. })).then(|| self.current_owner())
     }

@@ -2,13 +2,13 @@
 //! called its *window*.
 //!
 //! A chunk needs capacity in the budgets of its job, its pair of cells, its source, its target and its worker, in this
-//! order. Each budget is smaller than the next kind, so a hung cell leaves capacity for all other pairs. A job queues
-//! one chunk at a time, so waiting jobs are served in turn.
+//! order. A pair's budget is smaller than a cell's, and a cell's is smaller than the worker's, so a hung cell leaves
+//! capacity for all other pairs. A job queues one chunk at a time, so waiting jobs are served in turn.
 
 use crate::limits::{
-    BACKUPS_PER_WORKER, BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET, CELL_WINDOW_BYTES,
-    CONCURRENT_CHUNKS, JOB_CHUNK_WEIGHT_MIN, JOB_WINDOW_BYTES, JOB_WINDOW_INITIAL_BYTES, PAIR_WINDOW_BYTES, RATE_BURST,
-    SHARED_CHUNK_WEIGHT_MIN, WORKER_WINDOW_BYTES,
+    BACKUPS_PER_WORKER, BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET,
+    CELL_PAIR_WINDOW_BYTES, CELL_WINDOW_BYTES, CONCURRENT_CHUNKS, JOB_CHUNK_CHARGE_BYTES_MIN, JOB_WINDOW_INITIAL_BYTES,
+    JOB_WINDOW_MAX_BYTES, RATE_LIMIT_BURST, SHARED_CHUNK_CHARGE_BYTES_MIN, WORKER_WINDOW_BYTES,
 };
 use bulkhead_model::CellId;
 use bulkhead_service::env::Clock;
@@ -31,17 +31,18 @@ pub struct Throttle {
     pub window: InFlightWindow,
 }
 
-/// The budgets of bytes in flight that the jobs of a worker share. [`Throttle::new`] derives a job's window from them.
+/// The window of one job, and the budgets of bytes in flight that it shares with the other jobs of its worker.
+/// [`Throttle::new`] creates a new job's window with the same budgets.
 #[derive(Debug, Clone, Default)]
 pub struct InFlightWindow {
-    budgets: Arc<Mutex<BTreeMap<Budget, Weak<Semaphore>>>>,
+    budgets: Arc<Mutex<BTreeMap<BudgetKey, Weak<Semaphore>>>>,
     job: Arc<JobState>,
 }
 
 /// Identifies a shared budget. The source is `None` if the data comes from a backup.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Budget {
-    Pair(Option<CellId>, CellId),
+enum BudgetKey {
+    CellPair(Option<CellId>, CellId),
     Source(Option<CellId>),
     Target(CellId),
     Worker,
@@ -50,7 +51,7 @@ enum Budget {
 }
 
 /// The shared budgets that chunks between two cells need.
-pub(crate) struct RouteBudgets([Arc<Semaphore>; 4]);
+pub(crate) struct ChunkBudgets([Arc<Semaphore>; 4]);
 
 #[derive(Debug, Default)]
 struct JobState {
@@ -58,52 +59,52 @@ struct JobState {
     /// Held while a chunk waits for admission, so that the job queues only one chunk at a time.
     admission_lock: tokio::sync::Mutex<()>,
     chunk_finished: Notify,
-    is_urgent: bool,
+    is_cutover: bool,
 }
 
 #[derive(Debug)]
 struct FlowControl {
     in_flight_bytes: u64,
-    /// The window size in bytes. It grows while chunks are fast, and shrinks long before they would time out.
-    limit: u64,
-    /// The limit while a cell is busy. Allows a few chunks of any size, so that the copy can still catch up.
-    busy_limit: u64,
+    /// The window size. It grows while chunks are transferred quickly, and shrinks long before they would time out.
+    window_bytes: u64,
+    /// The window size while a cell is busy. It allows a few chunks of any size, so that the copy can still catch up.
+    busy_window_bytes: u64,
     is_busy: bool,
     /// The time by which the rate limit will have allowed all bytes admitted so far.
-    due_at: Option<Instant>,
+    rate_limited_until: Option<Instant>,
 }
 
 impl Default for FlowControl {
     fn default() -> Self {
         Self {
             in_flight_bytes: 0,
-            limit: JOB_WINDOW_INITIAL_BYTES,
-            busy_limit: JOB_WINDOW_INITIAL_BYTES,
+            window_bytes: JOB_WINDOW_INITIAL_BYTES,
+            busy_window_bytes: JOB_WINDOW_INITIAL_BYTES,
             is_busy: false,
-            due_at: None,
+            rate_limited_until: None,
         }
     }
 }
 
 impl FlowControl {
-    fn has_capacity(&self, weight: u64) -> bool {
-        self.in_flight_bytes == 0 || self.in_flight_bytes + weight <= self.limit
+    fn has_capacity(&self, charged_bytes: u64) -> bool {
+        self.in_flight_bytes == 0 || self.in_flight_bytes + charged_bytes <= self.window_bytes
     }
 }
 
 impl InFlightWindow {
-    fn budget(&self, budget: Budget) -> Arc<Semaphore> {
+    fn budget(&self, budget: BudgetKey) -> Arc<Semaphore> {
         let mut budgets = self.budgets.lock();
         if let Some(existing) = budgets.get(&budget).and_then(Weak::upgrade) {
             return existing;
         }
 
         let size = match budget {
-            Budget::Pair(..) => PAIR_WINDOW_BYTES,
-            Budget::Source(_) | Budget::Target(_) => CELL_WINDOW_BYTES,
-            Budget::Worker => WORKER_WINDOW_BYTES,
-            Budget::Batches => BATCHES_PER_WORKER,
-            Budget::Backups => BACKUPS_PER_WORKER,
+            BudgetKey::CellPair(..) => CELL_PAIR_WINDOW_BYTES,
+            BudgetKey::Source(_) | BudgetKey::Target(_) => CELL_WINDOW_BYTES,
+            BudgetKey::Worker => WORKER_WINDOW_BYTES,
+            BudgetKey::Batches => BATCHES_PER_WORKER,
+            BudgetKey::Backups => BACKUPS_PER_WORKER,
         };
 
         let semaphore = Arc::new(Semaphore::new(size as usize));
@@ -112,34 +113,34 @@ impl InFlightWindow {
         semaphore
     }
 
-    pub(crate) fn route(&self, source: Option<&CellId>, target: &CellId) -> RouteBudgets {
-        let pair = Budget::Pair(source.cloned(), target.clone());
-        let budgets = [pair, Budget::Source(source.cloned()), Budget::Target(target.clone()), Budget::Worker];
-        RouteBudgets(budgets.map(|budget| self.budget(budget)))
+    pub(crate) fn chunk_budgets(&self, source: Option<&CellId>, target: &CellId) -> ChunkBudgets {
+        let pair = BudgetKey::CellPair(source.cloned(), target.clone());
+        let budgets = [pair, BudgetKey::Source(source.cloned()), BudgetKey::Target(target.clone()), BudgetKey::Worker];
+        ChunkBudgets(budgets.map(|budget| self.budget(budget)))
     }
 
     /// Reserves memory for a batch of several pages. If this fails, the job continues with single pages.
     pub(crate) fn try_reserve_batch(&self) -> Option<OwnedSemaphorePermit> {
-        self.budget(Budget::Batches).try_acquire_owned().ok()
+        self.budget(BudgetKey::Batches).try_acquire_owned().ok()
     }
 
-    /// Waits for the memory needed to write a backup. All backups of a fleet may be assigned to the only worker that
-    /// can reach their target.
+    /// Waits for the memory needed to write a backup. The limit matters because all backups of a fleet may be assigned
+    /// to the only worker that can reach their destination.
     pub async fn reserve_backup(&self) -> OwnedSemaphorePermit {
-        self.budget(Budget::Backups).acquire_owned().await.expect("budgets are never closed")
+        self.budget(BudgetKey::Backups).acquire_owned().await.expect("budgets are never closed")
     }
 
     /// The bytes that the job may currently have in flight.
-    pub(crate) fn limit(&self) -> u64 {
-        self.job.flow.lock().limit
+    pub(crate) fn window_bytes(&self) -> u64 {
+        self.job.flow.lock().window_bytes
     }
 
     /// Keeps the job's window small while one of its cells is busy. Returns whether the job must yield to tenants.
     pub(crate) fn set_busy(&self, is_busy: bool) -> bool {
         let mut flow = self.job.flow.lock();
-        flow.is_busy = is_busy && !self.job.is_urgent;
+        flow.is_busy = is_busy && !self.job.is_cutover;
         if flow.is_busy {
-            flow.limit = flow.limit.min(flow.busy_limit);
+            flow.window_bytes = flow.window_bytes.min(flow.busy_window_bytes);
         }
         flow.is_busy
     }
@@ -158,8 +159,8 @@ impl Throttle {
     /// Returns a throttle for a cutover, during which the account's requests wait. It is not slowed down by other jobs
     /// or busy cells.
     pub fn for_cutover(&self) -> Self {
-        let flow = FlowControl { limit: JOB_WINDOW_BYTES, ..FlowControl::default() };
-        let job = Arc::new(JobState { flow: flow.into(), is_urgent: true, ..JobState::default() });
+        let flow = FlowControl { window_bytes: JOB_WINDOW_MAX_BYTES, ..FlowControl::default() };
+        let job = Arc::new(JobState { flow: flow.into(), is_cutover: true, ..JobState::default() });
         Self {
             clock: self.clock.clone(),
             bytes_per_second: u64::MAX,
@@ -180,43 +181,47 @@ impl Throttle {
     /// Waits until the rate limit allows another `bytes`.
     pub(crate) async fn wait_for_rate_limit(&self, bytes: u64) {
         let now = self.clock.now();
-        let due_at = {
+        let rate_limited_until = {
             let mut flow = self.window.job.flow.lock();
-            let due_at = flow.due_at.map_or(now, |due_at| due_at.max(now)) + self.transfer_time(bytes);
-            *flow.due_at.insert(due_at)
+            let rate_limited_until =
+                flow.rate_limited_until.map_or(now, |rate_limited_until| rate_limited_until.max(now))
+                    + self.transfer_time(bytes);
+            *flow.rate_limited_until.insert(rate_limited_until)
         };
 
-        if due_at > now + RATE_BURST {
-            tokio::time::sleep_until(due_at - RATE_BURST).await;
+        if rate_limited_until > now + RATE_LIMIT_BURST {
+            tokio::time::sleep_until(rate_limited_until - RATE_LIMIT_BURST).await;
         }
     }
 
     /// Waits until a chunk of `len` bytes may be read. Cancel safe.
-    pub(crate) async fn admit(&self, route: &RouteBudgets, len: u32) -> ChunkPermit {
+    pub(crate) async fn admit(&self, budgets: &ChunkBudgets, len: u32) -> ChunkPermit {
         let job = &self.window.job;
-        let weight = u64::from(len.max(JOB_CHUNK_WEIGHT_MIN));
+        let charged_bytes = u64::from(len.max(JOB_CHUNK_CHARGE_BYTES_MIN));
         let _admission_guard = job.admission_lock.lock().await;
         self.wait_for_rate_limit(len.into()).await;
-        while !job.flow.lock().has_capacity(weight) {
+        while !job.flow.lock().has_capacity(charged_bytes) {
             job.chunk_finished.notified().await;
         }
 
         // Let other jobs run. Otherwise the first job to wake up would take all the capacity that has become free.
         tokio::task::yield_now().await;
         let mut permits = Vec::new();
-        for budget in &route.0 {
-            let permit = Arc::clone(budget).acquire_many_owned(len.clamp(SHARED_CHUNK_WEIGHT_MIN, PAIR_WINDOW_BYTES));
+        for budget in &budgets.0 {
+            let permit =
+                Arc::clone(budget).acquire_many_owned(len.clamp(SHARED_CHUNK_CHARGE_BYTES_MIN, CELL_PAIR_WINDOW_BYTES));
             permits.push(permit.await.expect("budgets are never closed"));
         }
 
         let mut flow = job.flow.lock();
-        flow.in_flight_bytes += weight;
-        flow.busy_limit = (weight * *CONCURRENT_CHUNKS.start() as u64).clamp(flow.busy_limit, JOB_WINDOW_BYTES);
+        flow.in_flight_bytes += charged_bytes;
+        flow.busy_window_bytes =
+            (charged_bytes * *CONCURRENT_CHUNKS.start() as u64).clamp(flow.busy_window_bytes, JOB_WINDOW_MAX_BYTES);
 
         let in_flight_at_admission = flow.in_flight_bytes;
         ChunkPermit {
             throttle: self.clone(),
-            weight,
+            charged_bytes,
             in_flight_at_admission,
             started_at: self.clock.now(),
             is_stored: false,
@@ -228,7 +233,7 @@ impl Throttle {
 /// The capacity reserved for one chunk. Dropping it adjusts the job's window according to how long the chunk took.
 pub(crate) struct ChunkPermit {
     throttle: Throttle,
-    weight: u64,
+    charged_bytes: u64,
     /// The job's bytes in flight when this chunk was admitted.
     in_flight_at_admission: u64,
     started_at: Instant,
@@ -250,13 +255,18 @@ impl Drop for ChunkPermit {
         let peak_in_flight = self.in_flight_at_admission.max(flow.in_flight_bytes);
         if elapsed > CALL_TIME_TARGET * 2 {
             // One slow chunk shrinks the window slightly, but a whole window of slow chunks shrinks it to the minimum.
-            flow.limit = flow.limit.min(peak_in_flight * 2).saturating_sub(self.weight * 2).max(self.weight);
-        } else if self.is_stored && elapsed < CALL_TIME_TARGET && flow.limit <= peak_in_flight * 2 {
+            flow.window_bytes = flow
+                .window_bytes
+                .min(peak_in_flight * 2)
+                .saturating_sub(self.charged_bytes * 2)
+                .max(self.charged_bytes);
+        } else if self.is_stored && elapsed < CALL_TIME_TARGET && flow.window_bytes <= peak_in_flight * 2 {
             let window_max = if flow.is_busy { 0 } else { self.throttle.bytes_per_second };
-            flow.limit = (flow.limit + self.weight).min(window_max.clamp(flow.busy_limit, JOB_WINDOW_BYTES));
+            flow.window_bytes = (flow.window_bytes + self.charged_bytes)
+                .min(window_max.clamp(flow.busy_window_bytes, JOB_WINDOW_MAX_BYTES));
         }
 
-        flow.in_flight_bytes -= self.weight;
+        flow.in_flight_bytes -= self.charged_bytes;
         job.chunk_finished.notify_one();
     }
 }

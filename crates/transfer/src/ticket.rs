@@ -24,13 +24,15 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A `POST` to this path returns the cell's [`PublicKey`] as JSON, or `404` if the cell's format is older than tickets.
+/// A `POST` to this path returns the cell's [`PublicKey`] as JSON, or `404` if the cell's index format does not support
+/// tickets yet.
 pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
 /// Carries the peer's [`PublicKey`], in hex, on a call with the admin token. Ignored on a call with a ticket.
 pub const PEER_KEY_HEADER: &str = "x-bulkhead-peer-key";
-/// Carries a node id on a call with the admin token, which then has only the rights of [`TicketGrant::SendExpelled`].
+/// Carries a node id on a call with the admin token, which then has only the rights of
+/// [`TicketGrant::SendFromExpelledNode`].
 pub const EXPELLED_NODE_HEADER: &str = "x-bulkhead-expelled-node";
-const SCHEME: &str = "Ticket ";
+const AUTHORIZATION_SCHEME: &str = "Ticket ";
 
 /// A cell's X25519 public key, with which other cells encrypt secrets for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -38,7 +40,7 @@ pub struct PublicKey(pub [u8; 32]);
 
 impl PublicKey {
     /// A special value that makes a cell encrypt secrets with a random key, which it then discards.
-    pub const THROWAWAY: Self = Self([0; 32]);
+    pub const NO_RECIPIENT: Self = Self([0; 32]);
 }
 
 /// The permissions that one kind of job has in either its source or its target cell. Add new variants only at the end,
@@ -54,7 +56,8 @@ pub enum TicketGrant {
         start_epoch: Epoch,
     },
     SendReplicas {
-        job: u64,
+        #[serde(rename = "job")]
+        job_number: u64,
     },
     ReceiveReplicas,
     Backup {
@@ -68,15 +71,20 @@ pub enum TicketGrant {
     RestoreObjects {
         bucket: String,
     },
-    SendUnsent,
-    ReceiveUnsent,
-    ReadDamaged,
-    RepairDamaged,
+    #[serde(rename = "SendUnsent")]
+    SendUnsentWrites,
+    #[serde(rename = "ReceiveUnsent")]
+    ReceiveUnsentWrites,
+    #[serde(rename = "ReadDamaged")]
+    ReadChunksForRepair,
+    #[serde(rename = "RepairDamaged")]
+    RepairLostChunks,
     RestoreLockedObjects {
         bucket: String,
     },
-    /// Like [`Self::SendUnsent`], but from the index of one node that a recovery has expelled.
-    SendExpelled {
+    /// Like [`Self::SendUnsentWrites`], but from the index of one node that a recovery has expelled.
+    #[serde(rename = "SendExpelled")]
+    SendFromExpelledNode {
         node: NodeId,
     },
 }
@@ -94,76 +102,79 @@ impl TicketGrant {
             Self::ReceiveReplicas
                 | Self::RestoreObjects { .. }
                 | Self::RestoreLockedObjects { .. }
-                | Self::ReceiveUnsent
+                | Self::ReceiveUnsentWrites
         );
 
-        let sends_unsent = matches!(self, Self::SendUnsent | Self::SendExpelled { .. });
+        let sends_unsent_writes = matches!(self, Self::SendUnsentWrites | Self::SendFromExpelledNode { .. });
         match call {
             Call::Status => true,
             Call::AdvanceDigests | Call::GetDigests => is_export || is_import || is_backup || is_restore,
             Call::ReadChunk { .. } => {
-                is_export || is_backup || sends_unsent || matches!(self, Self::SendReplicas { .. })
+                is_export || is_backup || sends_unsent_writes || matches!(self, Self::SendReplicas { .. })
             }
-            Call::WriteChunk { .. } | Call::Commit { .. } => is_import || is_restore || stores_objects,
+            Call::WriteChunk { .. } | Call::CommitImport { .. } => is_import || is_restore || stores_objects,
             Call::Export { feed_consumer, .. }
             | Call::ExportWithDigests { feed_consumer, .. }
             | Call::ExportPages(ExportPages { feed_consumer, .. }) => {
                 matches!(self, Self::Export { feed_consumer: granted } if granted == feed_consumer)
             }
             Call::Import { start_epoch, .. }
-            | Call::Stage(StagePages { start_epoch, .. })
+            | Call::StageBlobs(StagePages { start_epoch, .. })
             | Call::ImportPages(ImportPages { start_epoch, .. })
             | Call::Undo(UndoCall::Import { start_epoch, .. }) => *self == Self::Import { start_epoch: *start_epoch },
-            Call::Lag { .. } | Call::Undo(UndoCall::Export { .. }) => is_export,
+            Call::GetLag { .. } | Call::Undo(UndoCall::Export { .. }) => is_export,
             Call::Undo(UndoCall::Status) => is_export || is_import,
-            Call::Canary(_) => is_import,
-            Call::BackSealed { feed_consumer, .. } => {
+            Call::WriteAndReadCanary(_) => is_import,
+            Call::ExportBackupSealed { feed_consumer, .. } => {
                 matches!(self, Self::Backup { feed_consumer: granted } if granted == feed_consumer)
             }
             Call::RestoreSealed { start_epoch, .. } => *self == Self::Restore { start_epoch: *start_epoch },
             Call::RestoreObject(object) => matches!(self, Self::RestoreObjects { bucket } if *bucket == object.bucket),
-            Call::Locks(call) => self.allows_lock_call(call),
-            Call::Queues | Call::ReadQueue { .. } | Call::Settle { .. } | Call::ReadFlattened { .. } => {
+            Call::ObjectLock(call) => self.allows_lock_call(call),
+            Call::ListReplicationQueues
+            | Call::ReadQueue { .. }
+            | Call::RecordReplicationOutcomes { .. }
+            | Call::ReadFlattened { .. } => {
                 matches!(self, Self::SendReplicas { .. })
             }
-            Call::Deliver { .. } => *self == Self::ReceiveReplicas,
-            Call::Rescue(
-                unsent_writes::UnsentWriteCall::Candidates { .. }
+            Call::StoreReplica { .. } => *self == Self::ReceiveReplicas,
+            Call::UnsentWrite(
+                unsent_writes::UnsentWriteCall::ListCandidates { .. }
                 | unsent_writes::UnsentWriteCall::Read { .. }
                 | unsent_writes::UnsentWriteCall::ReadFlattened { .. },
-            ) => sends_unsent,
-            Call::Rescue(unsent_writes::UnsentWriteCall::Missing(_) | unsent_writes::UnsentWriteCall::Store { .. }) => {
-                *self == Self::ReceiveUnsent
-            }
+            ) => sends_unsent_writes,
+            Call::UnsentWrite(
+                unsent_writes::UnsentWriteCall::FilterMissing(_) | unsent_writes::UnsentWriteCall::Store { .. },
+            ) => *self == Self::ReceiveUnsentWrites,
             Call::Damage(call) => self.allows_damage_call(call),
             // These calls take an unsealed key. A worker could pass a key of its own choice and then decrypt the
             // account's secrets.
             Call::ExportBackup { .. } | Call::Restore { .. } => false,
-            Call::Order(..)
-            | Call::OrderWithProof { .. }
+            Call::ChangePresence(..)
+            | Call::ChangePresenceWithProof { .. }
             | Call::ActivateOutdated { .. }
-            | Call::BeginSeries { .. }
+            | Call::BeginImportSeries { .. }
             | Call::ChangeSource { .. }
             | Call::BeginReplication
-            | Call::Drop { .. }
-            | Call::ResetCopy { .. }
-            | Call::ResetCopyWithProof { .. }
-            | Call::Follow { .. }
-            | Call::Unfollow { .. }
-            | Call::Pin { .. }
-            | Call::KeepRegion
+            | Call::DeleteFromCopy { .. }
+            | Call::DeleteCopy { .. }
+            | Call::DeleteCopyWithProof { .. }
+            | Call::AddFeedConsumer { .. }
+            | Call::RemoveFeedConsumer { .. }
+            | Call::AddPermanentFeedConsumer { .. }
+            | Call::RecordKeyRegion
             | Call::AwaitUploads { .. }
             | Call::AwaitEndpointUploads { .. }
-            | Call::Sample
+            | Call::ExportSample
             | Call::VerifySample { .. }
-            | Call::Inspect { .. }
-            | Call::Holdings
+            | Call::CheckReadable { .. }
+            | Call::GetInventory
             | Call::ReplicationSources { .. }
-            | Call::Unsent { .. }
-            | Call::IsProvisional
+            | Call::ListUnsentChanges { .. }
+            | Call::IsDeletableWithoutProof
             | Call::LegacyRestoreObject { .. }
-            | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
-            | Call::Rescue(
+            | Call::Undo(UndoCall::KeepForMoveBack { .. } | UndoCall::IsComplete { .. })
+            | Call::UnsentWrite(
                 unsent_writes::UnsentWriteCall::List { .. }
                 | unsent_writes::UnsentWriteCall::Merge { .. }
                 | unsent_writes::UnsentWriteCall::Download { .. },
@@ -176,22 +187,22 @@ impl TicketGrant {
             ObjectLockCall::Restore(object) => {
                 matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)
             }
-            ObjectLockCall::Check { .. } => false,
+            ObjectLockCall::CheckSupported { .. } => false,
         }
     }
 
     fn allows_damage_call(&self, call: &DamageCall) -> bool {
         match call {
-            DamageCall::Read(_) => *self == Self::ReadDamaged,
-            DamageCall::FindInPage { .. }
-            | DamageCall::FindBodies { .. }
+            DamageCall::Read(_) => *self == Self::ReadChunksForRepair,
+            DamageCall::FindBlobsInPage { .. }
+            | DamageCall::FindInlineBodies { .. }
             | DamageCall::Write { .. }
-            | DamageCall::Ancestors { .. }
-            | DamageCall::Extract { .. }
-            | DamageCall::Reassemble { .. } => *self == Self::RepairDamaged,
-            DamageCall::ReportSearch { .. }
-            | DamageCall::Has(_)
-            | DamageCall::Inspect { .. }
+            | DamageCall::ListAncestorChunks { .. }
+            | DamageCall::ExtractFromAncestor { .. }
+            | DamageCall::Reassemble { .. } => *self == Self::RepairLostChunks,
+            DamageCall::ReportRepairResults { .. }
+            | DamageCall::HasChunk(_)
+            | DamageCall::CheckReadable { .. }
             | DamageCall::Verify { .. } => false,
         }
     }
@@ -202,7 +213,8 @@ impl TicketGrant {
 pub struct TicketClaims {
     pub account: AccountId,
     pub grant: TicketGrant,
-    /// The public key of the other cell in the transfer, for which secrets are encrypted or from which they come.
+    /// The public key of the other cell in the transfer. Exported secrets are encrypted for that cell, and imported
+    /// secrets come from it.
     #[serde(rename = "peer")]
     pub peer_key: Option<PublicKey>,
     #[serde(rename = "expires")]
@@ -216,7 +228,7 @@ pub struct Ticket(String);
 impl Ticket {
     /// Extracts the ticket from a request's headers.
     pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        Some(Self(headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix(SCHEME)?.into()))
+        Some(Self(headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix(AUTHORIZATION_SCHEME)?.into()))
     }
 
     /// The value of the `Authorization` header.
@@ -224,7 +236,8 @@ impl Ticket {
     /// # Errors
     /// If the ticket contains characters that are invalid in a header.
     pub fn authorization_header(&self) -> Result<HeaderValue, TicketError> {
-        let mut value = HeaderValue::try_from(format!("{SCHEME}{}", self.0)).map_err(|_| TicketError::Invalid)?;
+        let mut value =
+            HeaderValue::try_from(format!("{AUTHORIZATION_SCHEME}{}", self.0)).map_err(|_| TicketError::Invalid)?;
         value.set_sensitive(true);
         Ok(value)
     }
@@ -250,7 +263,7 @@ pub enum TicketError {
     Invalid,
     #[error("the ticket has expired; check that the worker can reach the control plane, and that all clocks are right")]
     Expired,
-    #[error("{}", bulkhead_model::error_text::TICKET_REVOKED)]
+    #[error("{}", bulkhead_model::error_text::TICKET_REVOKED_MESSAGE)]
     Revoked,
     #[error("the ticket is for another account")]
     OtherAccount,
@@ -278,8 +291,8 @@ pub struct TicketKey {
 
 impl TicketKey {
     pub fn new(cell: &CellId, admin_token: &Token) -> Self {
-        let root = hmac::Key::new(HMAC_SHA256, admin_token.as_bytes());
-        let derive = |purpose: &str| hmac::sign(&root, format!("bulkhead {purpose} of cell {cell}").as_bytes());
+        let base_key = hmac::Key::new(HMAC_SHA256, admin_token.as_bytes());
+        let derive = |purpose: &str| hmac::sign(&base_key, format!("bulkhead {purpose} of cell {cell}").as_bytes());
         let sealing_key = UnboundKey::new(&AES_256_GCM, derive("backup keys").as_ref()).expect("a key of 32 bytes");
         Self {
             signing_key: hmac::Key::new(HMAC_SHA256, derive("tickets").as_ref()),
@@ -327,7 +340,7 @@ impl TicketKey {
     ///
     /// # Errors
     /// Fails if the key was not sealed for this cell and account.
-    pub fn open(&self, account: AccountId, mut sealed: SealedBackupKey) -> Result<BackupKey, TicketError> {
+    pub fn unseal_backup_key(&self, account: AccountId, mut sealed: SealedBackupKey) -> Result<BackupKey, TicketError> {
         let nonce = Nonce::assume_unique_for_key(sealed.nonce);
         let plaintext = self.sealing_key.open_in_place(nonce, associated_data(account), &mut sealed.bytes).ok();
         plaintext.and_then(|key| <[u8; 32]>::try_from(&*key).ok()).map(BackupKey).ok_or(TicketError::NotAuthentic)

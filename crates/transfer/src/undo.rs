@@ -28,9 +28,10 @@ pub enum UndoCall {
         start_epoch: Epoch,
         page: Bytes,
     },
-    /// Tells the fenced source that the target now serves the account with its log at this position. The source then
-    /// keeps its records in case the account moves back.
-    Keep { position: Bytes },
+    /// Tells the fenced source that the target now serves the account, and has copied the undo log up to this position.
+    /// The source then keeps its records in case the account moves back.
+    #[serde(rename = "Keep")]
+    KeepForMoveBack { position: Bytes },
     /// Returns whether a copy at this position has all records of the fenced source.
     IsComplete { position: Bytes },
 }
@@ -88,7 +89,7 @@ impl UndoCopier {
             "some nodes of cell {} run a build that cannot move undo logs; upgrade them",
             unsupported_cell.cell
         );
-        Err(with_hint(source, TransferFailure::Permanent(reason)))
+        Err(with_log_deletion_hint(source, TransferFailure::Permanent(reason)))
     }
 
     /// Transfers up to [`UNDO_PAGES_PER_ROUND`] pages, so that the copying of rows is not starved. Returns whether the
@@ -134,7 +135,7 @@ impl UndoCopier {
             .await
         };
 
-        import.await.map_err(|failure| with_hint(source, failure.into()))?;
+        import.await.map_err(|failure| with_log_deletion_hint(source, failure.into()))?;
         let UndoStatus { position, .. } = target.call(&Call::Undo(UndoCall::Status)).await?;
         let has_caught_up = exported.is_last && position == exported.position;
         self.position = Some(position);
@@ -154,9 +155,9 @@ impl UndoCopier {
 
     /// Tells the source to keep its log for a move back. Does nothing if the position is unknown because the move was
     /// resumed after a crash; a move back then copies the whole log.
-    pub async fn keep(&self, source: &CellClient) -> Result<(), TransferFailure> {
+    pub async fn keep_log_in_source(&self, source: &CellClient) -> Result<(), TransferFailure> {
         let Some(position) = self.position.clone() else { return Ok(()) };
-        source.call(&Call::Undo(UndoCall::Keep { position })).await
+        source.call(&Call::Undo(UndoCall::KeepForMoveBack { position })).await
     }
 }
 
@@ -165,7 +166,7 @@ async fn fetch_status(cell: &CellClient) -> Result<Option<UndoStatus>, TransferF
     cell.call_if_supported(&Call::Undo(UndoCall::Status)).await
 }
 
-fn with_hint(source: &CellClient, failure: TransferFailure) -> TransferFailure {
+fn with_log_deletion_hint(source: &CellClient, failure: TransferFailure) -> TransferFailure {
     let text = format!(
         "the undo log cannot be copied: {failure}. To delete the log and move without it, run `bulkhead account \
          undo-log {} --days 0`",

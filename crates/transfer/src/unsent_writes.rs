@@ -1,6 +1,6 @@
 //! Preserves unsent writes after a failover: the writes that the previous (*deposed*) cell acknowledged but had not
 //! sent to the standby. They are copied to a hidden bucket in the account's new cell, where they are called *kept
-//! versions*. Queued messages use the same calls as versions, but go directly into their queues.
+//! versions*. Unsent messages of event queues use the same calls as versions, but go directly into their queues.
 //!
 //! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these
 //! types.
@@ -11,20 +11,20 @@ use crate::{
     limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_COPIES},
     transfer,
 };
-use bulkhead_model::{AccountId, Timestamp, error_text::CANNOT_BE_COPIED, text};
+use bulkhead_model::{AccountId, Timestamp, error_text::UNCOPYABLE_WRITES_TEXT, text};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A `GET` of this path on an expelled node returns [`ExpelledIndex`] as JSON.
+/// A `GET` of this path on an expelled node returns [`ExpelledIndexSummary`] as JSON.
 pub const EXPELLED_INDEX_PATH: &str = "/admin/v1/recovery/expelled";
 /// A `GET` of this path returns the [key](crate::ticket::PublicKey) that an expelled node uses until it restarts.
 pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
 
 /// A summary of the index of a node that a recovery has removed from its cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExpelledIndex {
+pub struct ExpelledIndexSummary {
     /// The accounts that the cell owned, including those that it had fenced for a move.
     pub accounts: Vec<AccountId>,
     /// The accounts of which the cell held a copy, such as a standby.
@@ -36,19 +36,24 @@ pub struct ExpelledIndex {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnsentWriteCall {
     /// Sent to the deposed cell, which lost the account in the failover. Returns [`CandidatePage`].
-    Candidates {
+    #[serde(rename = "Candidates")]
+    ListCandidates {
         from: SearchCursor,
         #[serde(rename = "failed_over")]
         failed_over_at: Option<Timestamp>,
     },
     /// Sent to the serving cell. Returns the [`UnsentCandidate`]s that it does not have, or has with weaker locks.
     #[serde(rename = "Lacking")]
-    Missing(Vec<UnsentCandidate>),
-    /// Sent to the deposed cell. Returns the input to [`UnsentWriteCall::Store`] for the candidate with this summary.
-    Read { summary: Bytes },
+    FilterMissing(Vec<UnsentCandidate>),
+    /// Sent to the deposed cell. Returns the input to [`UnsentWriteCall::Store`] for the candidate with this
+    /// descriptor.
+    Read {
+        #[serde(rename = "summary")]
+        descriptor: Bytes,
+    },
     /// Sent to the serving cell. Returns [`call::ImportReceipt`].
     Store { version: Bytes },
-    /// Returns the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
+    /// Returns the next kept versions as `(Vec<KeptUnsentVersion>, has_more)`, in the order of their ids.
     List { after: String },
     /// Moves a kept version into its bucket, and returns [`MergeResult`]. Fails permanently if that is not possible.
     Merge { id: String, allow_sse_s3: bool },
@@ -61,20 +66,28 @@ pub enum UnsentWriteCall {
     },
     /// Sent to the deposed cell. Returns a [`call::Chunk`] of a [flattened](Blob::FIRST_FLATTENED_ID) blob of the
     /// version that [`UnsentWriteCall::Read`] returned.
-    ReadFlattened { summary: Bytes, version: Bytes, blob: u128, index: u32 },
+    ReadFlattened {
+        #[serde(rename = "summary")]
+        descriptor: Bytes,
+        version: Bytes,
+        blob: u128,
+        index: u32,
+    },
 }
 
 impl From<UnsentWriteCall> for call::Call {
     fn from(call: UnsentWriteCall) -> Self {
-        Self::Rescue(call)
+        Self::UnsentWrite(call)
     }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergeResult {
-    /// The version's public grants were removed, because its bucket had blocked them before it was written.
+    /// Whether the version's public grants were removed, because its bucket had blocked public access before the
+    /// version was written.
     #[serde(deserialize_with = "default_if_missing")]
-    pub has_lost_grants: bool,
+    #[serde(rename = "has_lost_grants")]
+    pub public_grants_removed: bool,
 }
 
 /// A position in the search for unsent versions.
@@ -85,19 +98,21 @@ pub enum SearchCursor {
     Feed(Bytes),
     /// Searches all versions, starting at the first bucket whose name is not less than `bucket`. `after` is the column
     /// family and key of the last row that was read.
-    All { bucket: String, after: Option<(u8, Bytes)> },
+    #[serde(rename = "All")]
+    AllVersions { bucket: String, after: Option<(u8, Bytes)> },
     /// Continues [`Self::Feed`] after it has encountered changes to the queues with these ids.
     FeedWithQueues {
         position: Bytes,
         #[serde(rename = "changed")]
         changed_queues: BTreeSet<u64>,
     },
-    /// Searches all queued messages from this number on. This phase comes after [`Self::All`].
+    /// Searches all queued messages, starting at the message with this number. This phase comes after
+    /// [`Self::AllVersions`].
     Messages { from: u64 },
 }
 
 impl SearchCursor {
-    pub const FULL_SCAN: Self = Self::All { bucket: String::new(), after: None };
+    pub const FULL_SCAN: Self = Self::AllVersions { bucket: String::new(), after: None };
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +130,8 @@ pub struct UnsentCandidate {
     pub name: String,
     pub is_locked: bool,
     /// Identifies the candidate to the cells. It is opaque to other processes.
-    pub summary: Bytes,
+    #[serde(rename = "summary")]
+    pub descriptor: Bytes,
 }
 
 /// A summary of the unsent writes that could not be copied.
@@ -142,9 +158,10 @@ impl CopyFailures {
         Self { count, ..if self.is_permanent && !later.is_permanent { later } else { self } }
     }
 
-    /// Describes the failures to an operator, who may abandon the writes only if they [`CANNOT_BE_COPIED`].
+    /// Describes the failures to an operator. The operator may abandon the writes only if the description contains
+    /// [`UNCOPYABLE_WRITES_TEXT`].
     pub fn describe(&self, noun: &str) -> String {
-        let outcome = if self.is_permanent { CANNOT_BE_COPIED } else { "could not be copied yet" };
+        let outcome = if self.is_permanent { UNCOPYABLE_WRITES_TEXT } else { "could not be copied yet" };
         format!("{} {outcome}; the first is {}", text::format_count(self.count, noun), self.first_error)
     }
 }
@@ -164,14 +181,14 @@ impl UnsentWriteSearch<'_> {
     ///
     /// # Errors
     /// If a cell does not respond.
-    pub async fn next_missing(&mut self) -> Result<Option<Vec<UnsentCandidate>>, TransferFailure> {
+    pub async fn next_missing_candidates(&mut self) -> Result<Option<Vec<UnsentCandidate>>, TransferFailure> {
         let Some(from) = self.cursor.clone() else { return Ok(None) };
-        let request = UnsentWriteCall::Candidates { from, failed_over_at: self.failed_over_at };
+        let request = UnsentWriteCall::ListCandidates { from, failed_over_at: self.failed_over_at };
         let CandidatePage { candidates, next } = self.deposed_cell.call(&request.into()).await?;
         let missing = if candidates.is_empty() {
             candidates
         } else {
-            self.serving_cell.call(&UnsentWriteCall::Missing(candidates).into()).await?
+            self.serving_cell.call(&UnsentWriteCall::FilterMissing(candidates).into()).await?
         };
 
         self.cursor = next;
@@ -187,13 +204,13 @@ impl UnsentWriteSearch<'_> {
         candidates: Vec<UnsentCandidate>,
     ) -> Result<Vec<UnsentCandidate>, TransferFailure> {
         let mut missing: Vec<UnsentCandidate> =
-            self.serving_cell.call(&UnsentWriteCall::Missing(candidates).into()).await?;
+            self.serving_cell.call(&UnsentWriteCall::FilterMissing(candidates).into()).await?;
         if missing.is_empty() {
             return Ok(missing);
         }
 
         // Ask every node, because a message that has already been consumed is known only to the node that stored it.
-        let call = UnsentWriteCall::Missing(missing.clone()).into();
+        let call = UnsentWriteCall::FilterMissing(missing.clone()).into();
         for response in self.serving_cell.call_all_nodes::<Vec<UnsentCandidate>>(&call, CALL_TIMEOUT).await {
             match response {
                 Ok(missing_on_node) => missing.retain(|candidate| missing_on_node.contains(candidate)),
@@ -209,40 +226,44 @@ impl UnsentWriteSearch<'_> {
     /// # Errors
     /// If a cell does not respond.
     pub async fn copy_page(mut self, throttle: &Throttle) -> Result<Option<CopyFailures>, TransferFailure> {
-        let missing = self.next_missing().await?.unwrap_or_default();
+        let missing = self.next_missing_candidates().await?.unwrap_or_default();
         let clients = (self.deposed_cell, self.serving_cell);
-        let copies: Vec<_> = missing.into_iter().map(|candidate| copy(clients, candidate, throttle).boxed()).collect();
+        let copies: Vec<_> =
+            missing.into_iter().map(|candidate| copy_candidate(clients, candidate, throttle).boxed()).collect();
         let outcomes: Vec<_> = stream::iter(copies).buffered(CONCURRENT_UNSENT_COPIES).collect().await;
         Ok(outcomes.into_iter().filter_map(Result::err).reduce(CopyFailures::combine))
     }
 }
 
-async fn copy(
-    (deposed, serving): (&CellClient, &CellClient),
+async fn copy_candidate(
+    (deposed_cell, serving_cell): (&CellClient, &CellClient),
     candidate: UnsentCandidate,
     throttle: &Throttle,
 ) -> Result<(), CopyFailures> {
-    let deposed = deposed.fork();
-    let serving = serving.fork();
-    let UnsentCandidate { name, summary, .. } = candidate;
+    let deposed_cell = deposed_cell.independent_clone();
+    let serving_cell = serving_cell.independent_clone();
+    let UnsentCandidate { name, descriptor, .. } = candidate;
     let attempt = async {
-        let version: Bytes = deposed.call(&UnsentWriteCall::Read { summary: summary.clone() }.into()).await?;
-        let receipt = serving.call(&UnsentWriteCall::Store { version: version.clone() }.into()).await?;
+        let version: Bytes =
+            deposed_cell.call(&UnsentWriteCall::Read { descriptor: descriptor.clone() }.into()).await?;
+        let receipt = serving_cell.call(&UnsentWriteCall::Store { version: version.clone() }.into()).await?;
         let read = |blob: Blob, (index, len): (u32, u32)| {
-            let deposed = &deposed;
-            let summary = summary.clone();
+            let deposed_cell = &deposed_cell;
+            let descriptor = descriptor.clone();
             let version = version.clone();
             async move {
                 match blob.id {
                     blob @ Blob::FIRST_FLATTENED_ID.. => {
-                        deposed.call(&UnsentWriteCall::ReadFlattened { summary, version, blob, index }.into()).await
+                        deposed_cell
+                            .call(&UnsentWriteCall::ReadFlattened { descriptor, version, blob, index }.into())
+                            .await
                     }
-                    blob => deposed.read_chunk(blob, (index, len)).await,
+                    blob => deposed_cell.read_chunk(blob, (index, len)).await,
                 }
             }
         };
 
-        transfer::complete_import_from(receipt, (Some(&deposed.cell), &serving), throttle, read).await
+        transfer::complete_import_from(receipt, (Some(&deposed_cell.cell), &serving_cell), throttle, read).await
     };
 
     attempt.await.map(drop).map_err(|error| CopyFailures::for_write(&name, &error.failure))

@@ -20,7 +20,7 @@ const KEYS: usize = 2;
 enum Bug {
     EpochCheckedOnlyOnArrival,
     FenceStopsOnlyWrites,
-    ActivationBeforeCommit,
+    ActivationBeforeSwitchIsRecorded,
     TimerLiftsTheFence,
     CopyOverwritesNewerRecords,
     FeedStartsAfterCopy,
@@ -34,8 +34,8 @@ type Route = (usize, Epoch);
 /// The progress of a copy: the number of feed entries and of scanned keys that it has imported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Position {
-    feed: usize,
-    scan: usize,
+    feed_entries: usize,
+    scanned_keys: usize,
 }
 
 /// Rows of the source, for the copy at position `from`.
@@ -50,18 +50,18 @@ struct Page {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Call {
     Prepare(Epoch),
-    Follow(Epoch),
+    EnableFeed(Epoch),
     RecordFence(Epoch),
     Fence(Epoch),
-    DigestSource(Epoch),
-    DigestTarget(Epoch, Data),
-    Switch(Epoch),
+    GetSourceDigest(Epoch),
+    CompareTargetDigest(Epoch, Data),
+    RecordSwitch(Epoch),
     Activate(Epoch),
-    Keep(Epoch),
-    Finish(Epoch),
-    Abort(Epoch),
+    KeepAsCopy(Epoch),
+    RecordFinish(Epoch),
+    RecordAbort(Epoch),
     Resume(Epoch),
-    Resumed(Epoch),
+    RecordResumed(Epoch),
 }
 
 /// The state of a client's write. Client `n` writes key `n` once, through its router. It may read both keys at any
@@ -78,7 +78,7 @@ enum WriteState {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State {
-    directory: Move,
+    recorded_move: Move,
     /// Every route that was published. A router may hold any of them.
     routes: Vec<Route>,
     writes: [WriteState; 2],
@@ -89,7 +89,7 @@ struct State {
     position: Position,
     /// The next call of each mover. `None` if the mover has crashed, or will read the directory next.
     movers: [Option<Call>; 2],
-    sent_calls: BTreeSet<Call>,
+    replayable_calls: BTreeSet<Call>,
     /// A page in transit.
     page: Option<Page>,
     /// The expected values, given the writes that any cell has applied.
@@ -100,7 +100,7 @@ struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     /// A mover reads the directory, or receives the response to its call.
-    Work(usize),
+    StepMover(usize),
     Crash(usize),
     /// A delayed or duplicated call arrives, and its response is lost.
     LateCall(Call),
@@ -111,24 +111,24 @@ enum Action {
     Import {
         is_overtaken: bool,
     },
-    /// A client's router sends its write by this route.
+    /// A client's router sends the client's write to this cell and epoch.
     Send(usize, Route),
     Apply(usize),
-    Timer,
+    FenceTimerFires,
 }
 
 struct MoveModel(Option<Bug>);
 
 impl State {
-    fn order(&mut self, cell: usize, order: PresenceOrder) -> Option<()> {
-        self.presences[cell] = self.presences[cell].apply_order(order)?;
+    fn apply_order(&mut self, cell: usize, apply_order: PresenceOrder) -> Option<()> {
+        self.presences[cell] = self.presences[cell].apply_order(apply_order)?;
         Some(())
     }
 
-    fn record(&mut self, observed_epoch: Epoch, event: MoveEvent) -> Option<Call> {
-        self.directory = self.directory.apply_event(observed_epoch, event, ClaimId(0))?;
-        if let Some((cell, epoch)) = self.directory.route_to_publish() {
-            let route = (usize::from(*cell == self.directory.to), epoch);
+    fn record_event(&mut self, observed_epoch: Epoch, event: MoveEvent) -> Option<Call> {
+        self.recorded_move = self.recorded_move.apply_event(observed_epoch, event, ClaimId(0))?;
+        if let Some((cell, epoch)) = self.recorded_move.route_to_publish() {
+            let route = (usize::from(*cell == self.recorded_move.to), epoch);
             self.routes.extend(Some(route).filter(|route| self.routes.last() != Some(route)));
         }
         None
@@ -136,8 +136,8 @@ impl State {
 
     /// The first call of the step that is recorded in the directory.
     fn first_call(&self) -> Option<Call> {
-        let epoch = self.directory.epoch;
-        match self.directory.step {
+        let epoch = self.recorded_move.epoch;
+        match self.recorded_move.step {
             MoveStep::Copying => Some(Call::Prepare(epoch)),
             MoveStep::Fencing => Some(Call::Fence(epoch)),
             MoveStep::Switched { .. } => Some(Call::Activate(epoch)),
@@ -151,16 +151,16 @@ impl State {
     }
 
     fn end_position(&self) -> Position {
-        Position { feed: self.feed.as_ref().map_or(0, Vec::len), scan: KEYS }
+        Position { feed_entries: self.feed.as_ref().map_or(0, Vec::len), scanned_keys: KEYS }
     }
 
     /// Exports the current values of the keys in the feed and of the next key in the scan.
     fn export(&self) -> Option<Page> {
         let from = self.position;
         let mut rows = [None; KEYS];
-        let changed = self.feed.iter().flatten().skip(from.feed).copied();
-        changed.chain((from.scan..KEYS).take(1)).for_each(|key| rows[key] = Some(self.data[SOURCE][key]));
-        let to = Position { scan: KEYS.min(from.scan + 1), ..self.end_position() };
+        let changed = self.feed.iter().flatten().skip(from.feed_entries).copied();
+        changed.chain((from.scanned_keys..KEYS).take(1)).for_each(|key| rows[key] = Some(self.data[SOURCE][key]));
+        let to = Position { scanned_keys: KEYS.min(from.scanned_keys + 1), ..self.end_position() };
         (to != from && !matches!(self.presences[SOURCE], AccountPresence::Copy { .. })).then_some(Page {
             from,
             to,
@@ -179,45 +179,49 @@ impl MoveModel {
         let activate = |epoch: Epoch| PresenceOrder::Activate { start_epoch: START_EPOCH, epoch: Epoch(epoch.0 + 1) };
         match call {
             Call::Prepare(epoch) => state
-                .order(TARGET, PresenceOrder::Prepare { start_epoch: START_EPOCH, kept_copy: None })
-                .map(|()| Call::Follow(epoch)),
-            Call::Follow(epoch) => {
+                .apply_order(TARGET, PresenceOrder::Prepare { start_epoch: START_EPOCH, kept_copy_epoch: None })
+                .map(|()| Call::EnableFeed(epoch)),
+            Call::EnableFeed(epoch) => {
                 state.feed.get_or_insert_default();
                 Some(Call::RecordFence(epoch))
             }
-            Call::RecordFence(epoch) => state.record(epoch, MoveEvent::Fence),
+            Call::RecordFence(epoch) => state.record_event(epoch, MoveEvent::Fence),
             Call::Fence(epoch) => {
-                state.order(SOURCE, PresenceOrder::Fence { epoch }).map(|()| Call::DigestSource(epoch))
+                state.apply_order(SOURCE, PresenceOrder::Fence { epoch }).map(|()| Call::GetSourceDigest(epoch))
             }
-            Call::DigestSource(_) if state.position != state.end_position() => Some(call),
-            Call::DigestSource(epoch) => (state.presences[SOURCE] == AccountPresence::Fenced { epoch })
-                .then_some(Call::DigestTarget(epoch, state.data[SOURCE])),
-            Call::DigestTarget(epoch, source_data) => {
+            Call::GetSourceDigest(_) if state.position != state.end_position() => Some(call),
+            Call::GetSourceDigest(epoch) => (state.presences[SOURCE] == AccountPresence::Fenced { epoch })
+                .then_some(Call::CompareTargetDigest(epoch, state.data[SOURCE])),
+            Call::CompareTargetDigest(epoch, source_data) => {
                 if state.presences[TARGET] != (AccountPresence::Copy { start_epoch: START_EPOCH })
                     || state.data[TARGET] != source_data
                 {
                     // Record the mismatch only if this mover is current. A stale mover may see any difference, and the
                     // directory ignores it.
                     state.has_digest_mismatch |=
-                        (state.directory.epoch, &state.directory.step) == (epoch, &MoveStep::Fencing);
+                        (state.recorded_move.epoch, &state.recorded_move.step) == (epoch, &MoveStep::Fencing);
                     return None;
                 }
 
-                if self.has_bug(Bug::ActivationBeforeCommit) {
-                    state.order(TARGET, activate(epoch))?;
+                if self.has_bug(Bug::ActivationBeforeSwitchIsRecorded) {
+                    state.apply_order(TARGET, activate(epoch))?;
                 }
-                Some(Call::Switch(epoch))
+                Some(Call::RecordSwitch(epoch))
             }
-            Call::Switch(epoch) => state.record(epoch, MoveEvent::Switch),
-            Call::Activate(epoch) => state.order(TARGET, activate(epoch)).map(|()| Call::Keep(epoch)),
-            Call::Keep(epoch) => state.order(SOURCE, PresenceOrder::Keep { epoch }).map(|()| Call::Finish(epoch)),
-            Call::Finish(epoch) => state.record(epoch, MoveEvent::Finish { pause_ms: None }),
+            Call::RecordSwitch(epoch) => state.record_event(epoch, MoveEvent::Switch),
+            Call::Activate(epoch) => state.apply_order(TARGET, activate(epoch)).map(|()| Call::KeepAsCopy(epoch)),
+            Call::KeepAsCopy(epoch) => {
+                state.apply_order(SOURCE, PresenceOrder::KeepAsCopy { epoch }).map(|()| Call::RecordFinish(epoch))
+            }
+            Call::RecordFinish(epoch) => state.record_event(epoch, MoveEvent::Finish { pause_ms: None }),
             // The second abort fails the whole move.
-            Call::Abort(epoch) => {
-                state.record(epoch, MoveEvent::Abort { fatal_error: (epoch > START_EPOCH).then(String::new) })
+            Call::RecordAbort(epoch) => {
+                state.record_event(epoch, MoveEvent::Abort { fatal_error: (epoch > START_EPOCH).then(String::new) })
             }
-            Call::Resume(epoch) => state.order(SOURCE, PresenceOrder::Resume { epoch }).map(|()| Call::Resumed(epoch)),
-            Call::Resumed(epoch) => state.record(epoch, MoveEvent::Resumed),
+            Call::Resume(epoch) => {
+                state.apply_order(SOURCE, PresenceOrder::Resume { epoch }).map(|()| Call::RecordResumed(epoch))
+            }
+            Call::RecordResumed(epoch) => state.record_event(epoch, MoveEvent::Resumed),
         }
     }
 
@@ -231,7 +235,7 @@ impl MoveModel {
         }
     }
 
-    fn apply(&self, state: &mut State, client: usize) -> Option<()> {
+    fn apply_write(&self, state: &mut State, client: usize) -> Option<()> {
         let (WriteState::Admitted(route @ (cell, _)), key) = (state.writes[client], client) else { return None };
         state.writes[client] = WriteState::Unsent;
         if state.serves(route) || self.has_bug(Bug::EpochCheckedOnlyOnArrival) {
@@ -269,15 +273,18 @@ impl Model for MoveModel {
     fn init_states(&self) -> Vec<State> {
         let [from, to] = ["c1", "c2"].map(|name| name.parse().expect("a label"));
         vec![State {
-            directory: Move::new(from, to, START_EPOCH, None),
+            recorded_move: Move::new(from, to, START_EPOCH, None),
             routes: vec![(SOURCE, START_EPOCH)],
             writes: [WriteState::Unsent; 2],
-            presences: [AccountPresence::Serving { epoch: START_EPOCH }, AccountPresence::Absent { after: Epoch(0) }],
+            presences: [
+                AccountPresence::Serving { epoch: START_EPOCH },
+                AccountPresence::Absent { last_epoch: Epoch(0) },
+            ],
             data: [[0; KEYS]; 2],
             feed: None,
             position: Position::default(),
             movers: [None; 2],
-            sent_calls: BTreeSet::new(),
+            replayable_calls: BTreeSet::new(),
             page: None,
             expected: [0; KEYS],
             has_digest_mismatch: false,
@@ -286,54 +293,58 @@ impl Model for MoveModel {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for n in 0..2 {
-            actions.extend([Action::Work(n), Action::Crash(n), Action::Apply(n)]);
+            actions.extend([Action::StepMover(n), Action::Crash(n), Action::Apply(n)]);
             let usable_routes =
                 state.routes.iter().filter(|route| state.writes[n] == WriteState::Unsent && state.serves(**route));
             actions.extend(usable_routes.map(|route| Action::Send(n, *route)));
         }
 
-        actions.extend(state.sent_calls.iter().copied().map(Action::LateCall));
+        actions.extend(state.replayable_calls.iter().copied().map(Action::LateCall));
         actions.push(Action::Abort);
         actions.extend([true, false].map(|is_overtaken| Action::Import { is_overtaken }));
         actions.extend((state.feed.is_some() || self.has_bug(Bug::FeedStartsAfterCopy)).then_some(Action::Export));
-        actions.extend(self.has_bug(Bug::TimerLiftsTheFence).then_some(Action::Timer));
+        actions.extend(self.has_bug(Bug::TimerLiftsTheFence).then_some(Action::FenceTimerFires));
     }
 
-    fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        let mut state = before.clone();
+    fn next_state(&self, previous_state: &State, action: Action) -> Option<State> {
+        let mut state = previous_state.clone();
         match action {
-            Action::Work(mover) => {
+            Action::StepMover(mover) => {
                 let next = match state.movers[mover] {
                     Some(call) => self.execute(&mut state, call),
                     None => state.first_call(),
                 };
 
-                // Other calls can be delayed too, but only while a mover waits for them. This keeps the state space
-                // small.
-                let can_arrive_late = |call: &Call| {
+                // Only these calls can be replayed later. Other calls can be delayed too, but only while a mover waits
+                // for them. This keeps the state space small.
+                let is_replayable = |call: &Call| {
                     matches!(
                         call,
-                        Call::Fence(_) | Call::Switch(_) | Call::Activate(_) | Call::Keep(_) | Call::Resume(_)
+                        Call::Fence(_)
+                            | Call::RecordSwitch(_)
+                            | Call::Activate(_)
+                            | Call::KeepAsCopy(_)
+                            | Call::Resume(_)
                     )
                 };
 
-                state.sent_calls.extend(next.filter(can_arrive_late));
+                state.replayable_calls.extend(next.filter(is_replayable));
                 state.movers[mover] = next;
             }
             Action::Crash(mover) => state.movers[mover] = None,
             Action::LateCall(call) => drop(self.execute(&mut state, call)),
-            Action::Abort => drop(self.execute(&mut state, Call::Abort(before.directory.epoch))),
+            Action::Abort => drop(self.execute(&mut state, Call::RecordAbort(previous_state.recorded_move.epoch))),
             Action::Export => state.page = state.export(),
             Action::Import { is_overtaken } => {
                 if is_overtaken {
-                    self.import(&mut state, before.export()?);
+                    self.import(&mut state, previous_state.export()?);
                 }
-                self.import(&mut state, before.page?);
+                self.import(&mut state, previous_state.page?);
                 state.page = None;
             }
             Action::Send(client, route) => state.writes[client] = WriteState::Admitted(route),
-            Action::Apply(client) => self.apply(&mut state, client)?,
-            Action::Timer => {
+            Action::Apply(client) => self.apply_write(&mut state, client)?,
+            Action::FenceTimerFires => {
                 let AccountPresence::Fenced { epoch } = state.presences[SOURCE] else { return None };
                 state.presences[SOURCE] = AccountPresence::Serving { epoch };
             }
@@ -341,11 +352,11 @@ impl Model for MoveModel {
 
         // The movers are interchangeable, so sort them to merge symmetric states.
         state.movers.sort();
-        (state != *before).then_some(state)
+        (state != *previous_state).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let always = vec![
+        let invariants = vec![
             Property::<Self>::always("at most one cell takes writes", |_, state| {
                 !state.presences.iter().all(|presence| matches!(presence, AccountPresence::Serving { .. }))
             }),
@@ -365,21 +376,21 @@ impl Model for MoveModel {
                     let final_state = model.run_without_faults(state.clone());
                     let is_served =
                         |route: &Route| final_state.serves(*route) && final_state.data[route.0] == final_state.expected;
-                    final_state.directory.is_finished() && final_state.routes.last().is_some_and(is_served)
+                    final_state.recorded_move.is_finished() && final_state.routes.last().is_some_and(is_served)
                 }
             }),
         ];
 
-        let sometimes = [
+        let reachability_properties = [
             Property::<Self>::sometimes("the account moves after a retreat, with a write in each cell", |_, state| {
                 state.serves((TARGET, Epoch(4))) && state.writes == [SOURCE, TARGET].map(WriteState::Applied)
             }),
             Property::<Self>::sometimes("the move is given up", |_, state| {
-                matches!(state.directory.step, MoveStep::Failed { .. })
+                matches!(state.recorded_move.step, MoveStep::Failed { .. })
             }),
         ];
 
-        always.into_iter().chain(sometimes).collect()
+        invariants.into_iter().chain(reachability_properties).collect()
     }
 }
 
@@ -396,7 +407,7 @@ fn every_injected_bug_violates_a_property() {
     for (bug, property) in [
         (Bug::EpochCheckedOnlyOnArrival, "every read returns the last write"),
         (Bug::FenceStopsOnlyWrites, "every read returns the last write"),
-        (Bug::ActivationBeforeCommit, "at most one cell takes writes"),
+        (Bug::ActivationBeforeSwitchIsRecorded, "at most one cell takes writes"),
         (Bug::TimerLiftsTheFence, "at most one cell takes writes"),
         (Bug::CopyOverwritesNewerRecords, "a copy that has caught up equals the account"),
         (Bug::FeedStartsAfterCopy, "a copy that has caught up equals the account"),

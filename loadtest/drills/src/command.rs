@@ -132,7 +132,7 @@ enum Command {
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    program::block_on(Box::pin(run_until_signal(Arguments::parse().command)))
+    program::run_to_exit_code(Box::pin(run_until_signal(Arguments::parse().command)))
 }
 
 async fn run_until_signal(command: Command) -> anyhow::Result<()> {
@@ -152,7 +152,7 @@ async fn run_until_signal(command: Command) -> anyhow::Result<()> {
 
 async fn execute(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Bench(bench) => bench::run(&bench).await,
+        Command::Bench(options) => bench::run(&options).await,
         Command::Chaos(options) => chaos::run(&options).await,
         Command::Runbooks(options) => runbooks::run(&options).await,
         Command::Crash(options) => crash::run(&options).await,
@@ -169,21 +169,21 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Fill(options) => fill::run(&options).await,
         Command::Rewind(options) => rewind::run(&options).await,
         Command::Reclaim(options) => reclaim::run(&options).await,
-        Command::Racers(racers) => racers::run(&racers).await,
+        Command::Racers(options) => racers::run(&options).await,
         Command::Bigobject(options) => bigobject::run(&options).await,
-        Command::Load(load) => load::run(&load).await,
-        Command::Null(null) => null::run(&null).await,
-        Command::Neighbours(neighbours) => neighbours::run(&neighbours).await,
-        Command::Overload(overload) => overload::run(&overload).await,
-        Command::Refusal(rejection) => rejection::run(&rejection).await,
+        Command::Load(options) => load::run(&options).await,
+        Command::Null(options) => null::run(&options).await,
+        Command::Neighbours(options) => neighbours::run(&options).await,
+        Command::Overload(options) => overload::run(&options).await,
+        Command::Refusal(options) => rejection::run(&options).await,
         Command::Sickcell(options) => sickcell::run(&options).await,
         Command::Graynode(options) => graynode::run(&options).await,
         Command::Slowclients(options) => slowclients::run(&options).await,
-        Command::Compare(compare) => compare::run(&compare).await,
-        Command::Warp(warp) => warp::run(&warp).await,
+        Command::Compare(options) => compare::run(&options).await,
+        Command::Warp(options) => warp::run(&options).await,
         Command::Certification(command) => command.run().await,
-        Command::Listing(listing) => listing::run(&listing).await,
-        Command::Growth(growth) => growth::run(&growth).await,
+        Command::Listing(options) => listing::run(&options).await,
+        Command::Growth(options) => growth::run(&options).await,
     }
 }
 

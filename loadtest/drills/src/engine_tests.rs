@@ -1,6 +1,6 @@
 //! Tests of the load generator with fake servers.
 
-use crate::fake::{Defect, FakeStore};
+use crate::fake_store::{Defect, FakeStore};
 use bulkhead_loadtest::{
     client::{Credentials, S3Target},
     clock,
@@ -33,8 +33,8 @@ async fn run_workload(target: Arc<S3Target>, workload: Workload, duration_ms: u6
 
 #[tokio::test(flavor = "multi_thread")]
 async fn correct_store_has_no_violations_and_all_requests_are_counted() {
-    let fake = FakeStore::start(Defect::None).await;
-    let report = run_workload(fake.target.clone(), workload(400, READS_AND_WRITES), 2_000).await;
+    let store = FakeStore::start(Defect::None).await;
+    let report = run_workload(store.target.clone(), workload(400, READS_AND_WRITES), 2_000).await;
     assert_eq!(report.wrong_responses, Vec::<String>::new());
     for phase in &report.phases {
         let group = &phase.groups["all"];
@@ -64,9 +64,9 @@ async fn correct_store_has_no_violations_and_all_requests_are_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_writes_stale_reads_and_corruption_are_detected() {
-    for defect in [Defect::LoseWrite, Defect::Stale, Defect::Corrupt] {
-        let fake = FakeStore::start(defect).await;
-        let report = run_workload(fake.target.clone(), workload(600, READS_AND_WRITES), 2_000).await;
+    for defect in [Defect::LoseWrite, Defect::StaleRead, Defect::CorruptRead] {
+        let store = FakeStore::start(defect).await;
+        let report = run_workload(store.target.clone(), workload(600, READS_AND_WRITES), 2_000).await;
         assert!(!report.wrong_responses.is_empty(), "{defect:?} was not noticed");
     }
 }

@@ -4,11 +4,11 @@
 //! [`bulkhead_loadtest`]. Must not depend on any server crate.
 
 pub mod command;
-mod cpu_share;
+mod cpu_quota;
 #[cfg(test)]
 mod engine_tests;
 #[cfg(test)]
-mod fake;
+mod fake_store;
 mod faults;
 mod idle_priority;
 mod limits;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// The maximum resident memory of a router or node while a large object is transferred.
-pub const RESIDENT_BYTES_MAX: u64 = 300 << 20;
+pub const LARGE_OBJECT_RESIDENT_BYTES_MAX: u64 = 300 << 20;
 /// The part size of large uploads. With S3's limit of 10,000 parts, it allows objects of more than 300 GiB.
 pub const PART_BYTES: u64 = 32 << 20;
 /// The timeout of a request in fault tests. After it, the request's outcome is unknown.
@@ -17,22 +17,23 @@ pub const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(20);
 pub const FAULT_DELAY_MAX: Duration = Duration::from_millis(1500);
 /// The longest time that a round of a fault test waits before it restarts killed processes.
 pub const DOWNTIME_MAX: Duration = Duration::from_millis(1500);
-/// The number of log bytes after which a node of a small private cluster takes a checkpoint and purges its log.
+/// The number of log bytes after which a node of a small private cluster (one with `small_logs_and_extents`) takes a
+/// checkpoint and purges its log.
 pub const SMALL_CHECKPOINT_LOG_BYTES: u64 = 1 << 20;
 /// Extent size of a small private cluster.
 pub const SMALL_EXTENT_BYTES: u64 = 64 << 20;
 /// Free disk space that a small private cluster needs at its start.
-pub const SMALL_CLUSTER_FREE_BYTES: u64 = 3 << 30;
-/// The size of each node's disk in tests that fill a disk: the reserve of 1 GiB, plus space for extents.
+pub const SMALL_CLUSTER_FREE_BYTES_MIN: u64 = 3 << 30;
+/// The size of each node's disk in tests that fill a disk: the 1 GiB that a node keeps free, plus space for extents.
 pub const SCENARIO_DISK_BYTES: u64 = 2 << 30;
 /// The number of acknowledged writes after which a small private cluster has purged its log, so that a node that was
 /// down must catch up from a checkpoint.
-pub const WRITES_TO_FORCE_CHECKPOINT: u64 = 2500;
+pub const WRITES_TO_FORCE_LOG_PURGE: u64 = 2500;
 /// The duration of a partition. It is longer than an election plus the timeouts that detect the partition.
 pub const PARTITION_DURATION: Duration = Duration::from_secs(20);
 /// The longest pause of writes after a partition that leaves a majority connected. It allows for an election and hedged
 /// requests.
-pub const PARTITION_GAP_MAX: Duration = Duration::from_secs(15);
+pub const PARTITION_WRITE_PAUSE_MAX: Duration = Duration::from_secs(15);
 /// The number of fault test rounds that run on one private cluster before a new cluster is started.
 pub const ROUNDS_PER_CLUSTER: usize = 40;
 /// The garbage collection grace period, and the scrub and census intervals, of a private cluster with
@@ -44,13 +45,13 @@ pub const FAST_CENSUS_SECONDS: u64 = 10;
 pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time within which the move of a test account to another cell must finish.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The longest pause of an account's writes, at p99 over its moves.
+/// The limit on the 99th percentile of the write pauses that an account's moves cause.
 pub const MOVE_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The maximum p99 latency of other accounts during moves, as a multiple of their p99 between moves.
 pub const MOVE_NEIGHBOUR_P99_RATIO_MAX: f64 = 1.1;
 /// The GET capacity that a cell declares so that test load never makes it stop accepting new accounts.
 pub const HIGH_CAPACITY_GETS_PER_SECOND: u64 = 100_000;
-/// Time within which a cell must have all copies again, after a fault that requires a full scrub and repair.
+/// Time within which a cell must restore full redundancy, after a fault that requires a full scrub and repair.
 pub const FULL_REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time within which a rewind to an earlier time must finish.
 pub const REWIND_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -68,10 +69,10 @@ pub const DAMAGED_NODE_WATCH_DURATION: Duration = Duration::from_secs(20);
 pub const MACHINE_FREE_BYTES_MIN: u64 = 4 << 30;
 /// The pause between a client's operations when latency is measured. It limits the write rate, so that overwritten data
 /// that has not been collected yet does not fill the disk.
-pub const CLIENT_PAUSE: Duration = Duration::from_millis(150);
+pub const PAUSE_BETWEEN_OPERATIONS: Duration = Duration::from_millis(150);
 /// A cell or disk counts as full after this many consecutive rejections per client, and as recovered after this many
 /// consecutive successful writes.
-pub const REJECTIONS_UNTIL_FULL: u32 = 5;
+pub const CONSECUTIVE_RESULTS_REQUIRED: u32 = 5;
 /// Interval between progress messages of slow steps.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of requests that a continuous latency probe records.
@@ -82,14 +83,14 @@ pub const SLOW_CLIENTS_RESIDENT_BYTES_MAX: u64 = 512 << 20;
 /// declares the same objective for each kind of request.
 pub const OVERLOAD_P99_MS: f64 = 250.0;
 /// The maximum fraction of requests that may wait for a connection in an open-loop run.
-pub const OVERLOAD_WAITED_FRACTION_MAX: f64 = 0.01;
+pub const CONNECTION_WAIT_FRACTION_MAX: f64 = 0.01;
 /// The number of consumer processes per queue in the `events` test, and the number of connections per consumer.
-pub const CONSUMERS: usize = 3;
+pub const CONSUMERS_PER_QUEUE: usize = 3;
 pub const CONSUMER_CONNECTIONS: usize = 4;
 /// Time after which the messages of a killed consumer are delivered again.
-pub const CONSUMER_VISIBILITY_SECONDS: u32 = 5;
+pub const CONSUMER_VISIBILITY_TIMEOUT_SECONDS: u32 = 5;
 /// The visibility timeout in benchmarks, long enough that no message is counted twice.
-pub const BENCH_VISIBILITY_SECONDS: u32 = 600;
+pub const BENCH_VISIBILITY_TIMEOUT_SECONDS: u32 = 600;
 /// Time within which the account move in the `events` test must finish.
 pub const EVENTS_MOVE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The longest pause between the uploads of a client during the account move in the `events` test.

@@ -6,7 +6,7 @@ use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Credentials, S3Target},
     clock,
-    fleet::{Cluster, binaries_dir},
+    fleet::{LocalCluster, binaries_dir},
 };
 use bulkhead_model::{AccountId, CellId};
 use clap::Args;
@@ -42,8 +42,8 @@ pub struct ServiceUnderTest {
     /// The router, with the account's credentials.
     pub target: Arc<S3Target>,
     /// The local cluster. It has no processes if the service runs elsewhere.
-    pub cluster: Cluster,
-    /// Stopped when dropped.
+    pub cluster: LocalCluster,
+    /// The temporary local fleet, if this run started one. It is stopped when dropped.
     private_cluster: Option<PrivateCluster>,
 }
 
@@ -63,20 +63,21 @@ impl ServiceOptions {
     /// # Errors
     /// Reports a missing setting and where it was looked for.
     pub async fn connect_or_start(&self) -> anyhow::Result<ServiceUnderTest> {
-        self.open_with(ClusterOptions::default()).await
+        self.connect_or_start_with(ClusterOptions::default()).await
     }
 
     /// Like [`Self::connect_or_start`], but a private cluster is started with the given options.
     ///
     /// # Errors
     /// See [`Self::connect_or_start`].
-    pub async fn open_with(&self, cluster_options: ClusterOptions) -> anyhow::Result<ServiceUnderTest> {
+    pub async fn connect_or_start_with(&self, cluster_options: ClusterOptions) -> anyhow::Result<ServiceUnderTest> {
         let binaries = binaries_dir()?;
         if self.private_cluster {
             return ServiceUnderTest::from_private_cluster(PrivateCluster::start(&binaries, cluster_options).await?);
         }
-        let settings = Settings { explicit_settings: self.explicit_settings(), file: self.data.join("dev.env") };
-        let cluster = Cluster::new(binaries.join("bulkhead"), self.data.clone());
+        let settings =
+            ConnectionSettings { explicit_settings: self.explicit_settings(), file: self.data.join("dev.env") };
+        let cluster = LocalCluster::new(binaries.join("bulkhead"), self.data.clone());
         Ok(ServiceUnderTest { target: settings.target()?, cluster, private_cluster: None })
     }
 
@@ -107,8 +108,10 @@ impl ServiceUnderTest {
     /// # Errors
     /// Fails if the cluster's settings cannot be read.
     pub fn from_private_cluster(private_cluster: PrivateCluster) -> anyhow::Result<Self> {
-        let settings =
-            Settings { explicit_settings: BTreeMap::new(), file: private_cluster.fleet().data_dir().join("dev.env") };
+        let settings = ConnectionSettings {
+            explicit_settings: BTreeMap::new(),
+            file: private_cluster.fleet().data_dir().join("dev.env"),
+        };
         Ok(Self {
             target: settings.target()?,
             cluster: private_cluster.fleet().cluster().clone(),
@@ -140,7 +143,7 @@ impl ServiceUnderTest {
         Ok(NewAccount { id: account.account_id, target, cell: account.cell })
     }
 
-    /// The private cluster, if the site has one.
+    /// The private cluster, if the service runs on one.
     pub fn private_cluster(&mut self) -> Option<&mut PrivateCluster> {
         self.private_cluster.as_mut()
     }
@@ -156,16 +159,16 @@ impl ServiceUnderTest {
 /// # Errors
 /// Fails if a setting is missing.
 pub fn read_dev_env(file: &Path) -> anyhow::Result<Arc<S3Target>> {
-    Settings { explicit_settings: BTreeMap::new(), file: file.to_owned() }.target()
+    ConnectionSettings { explicit_settings: BTreeMap::new(), file: file.to_owned() }.target()
 }
 
 /// Settings from the command line, with a file for the missing ones.
-struct Settings {
+struct ConnectionSettings {
     explicit_settings: BTreeMap<String, String>,
     file: PathBuf,
 }
 
-impl Settings {
+impl ConnectionSettings {
     fn target(&self) -> anyhow::Result<Arc<S3Target>> {
         let file_settings = read_assignments(&self.file);
         let setting = |name: &str| {

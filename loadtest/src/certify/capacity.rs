@@ -1,6 +1,6 @@
 //! The certification phases that test the cell's capacity limits, and verify all data that the run has written.
 
-use super::{cell_under_test::TestAccount, filling, run::CertificationRun, trace::PhaseTrace};
+use super::{cell_under_test::TestAccount, real_object_fill, run::CertificationRun, trace::PhaseTrace};
 use crate::{
     client::{Outcome, PayloadSigning, PutRequest, Rejection, Session},
     load::VerifyReport,
@@ -9,7 +9,7 @@ use bulkhead_api::certificate::Threshold;
 use bulkhead_model::api::faults::SimulatedUsage;
 use std::time::Duration;
 
-/// The capacity that is left free in the cell while its limits are tested. Ballast (simulated usage) fills the rest.
+/// The capacity that is left free in the cell while its limits are tested. Simulated usage fills the rest.
 const FREE_OBJECTS: u64 = 20;
 const FREE_BYTES: u64 = 200 << 10;
 /// The size of each object; [`FREE_BYTES`] is a multiple of it.
@@ -31,27 +31,27 @@ struct FillResult {
     accepted_after_delete: u64,
 }
 
-/// Fills the cell with real objects, if enabled, and then with ballast until little capacity remains. The cell must
-/// accept exactly that remainder, then reject writes as full, and then accept as many new objects as are deleted.
+/// Fills the cell with real objects, if enabled, and then with simulated usage until little capacity remains. The cell
+/// must accept exactly that remainder, then reject writes as full, and then accept as many new objects as are deleted.
 pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     if run.fill_time_limit > Duration::ZERO {
-        filling::run(run, trace).await?;
+        real_object_fill::run(run, trace).await?;
     }
 
     let account = run.tested_cell.create_account("full").await?;
     let capacity = run.tested_cell.blueprint.capacity.clone();
-    for (limit_name, free_objects) in [("objects", FREE_OBJECTS), ("bytes", FREE_BYTES / OBJECT_BYTES)] {
+    for (limit_name, objects_that_fit) in [("objects", FREE_OBJECTS), ("bytes", FREE_BYTES / OBJECT_BYTES)] {
         // Queries the leader, because followers may not have applied the last acknowledged writes yet.
         let usage = run.tested_cell.leader().await?.admin_client.status().await?.usage;
-        let ballast = if limit_name == "objects" {
-            SimulatedUsage { objects: capacity.objects.saturating_sub(usage.objects + free_objects), bytes: 0 }
+        let simulated_usage = if limit_name == "objects" {
+            SimulatedUsage { objects: capacity.objects.saturating_sub(usage.objects + objects_that_fit), bytes: 0 }
         } else {
             SimulatedUsage { bytes: capacity.bytes.saturating_sub(usage.bytes + FREE_BYTES), objects: 0 }
         };
 
-        run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(ballast).await).await?;
-        run.record_event(trace, format!("{limit_name} limited to room for {free_objects} more objects"));
-        let fill_result = fill(&account, limit_name, free_objects).await;
+        run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(simulated_usage).await).await?;
+        run.record_event(trace, format!("{limit_name} limited to room for {objects_that_fit} more objects"));
+        let fill_result = write_past_limit(&account, limit_name, objects_that_fit).await;
         run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(SimulatedUsage::default()).await).await?;
         run.record_event(trace, "limit lifted");
 
@@ -61,8 +61,8 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
         }
 
         for (name, value, threshold) in [
-            ("taken", fill_result.accepted, Threshold::AtLeast(free_objects)),
-            ("taken_beyond", fill_result.accepted.saturating_sub(free_objects), Threshold::AtMost(0)),
+            ("taken", fill_result.accepted, Threshold::AtLeast(objects_that_fit)),
+            ("taken_beyond", fill_result.accepted.saturating_sub(objects_that_fit), Threshold::AtMost(0)),
             ("unclear_refusals", fill_result.unexpected_errors.len() as u64, Threshold::AtMost(0)),
             ("taken_after_deletion", fill_result.accepted_after_delete, Threshold::AtLeast(OBJECTS_TO_DELETE)),
         ] {
@@ -73,22 +73,26 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
     Ok(())
 }
 
-async fn fill(account: &TestAccount, limit_name: &str, free_objects: u64) -> anyhow::Result<FillResult> {
+async fn write_past_limit(
+    account: &TestAccount,
+    limit_name: &str,
+    objects_that_fit: u64,
+) -> anyhow::Result<FillResult> {
     let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
     let mut fill_result = FillResult::default();
-    let key_name = |number: u64| format!("{limit_name}/{number:04}");
-    for number in 0..free_objects + WRITES_OVER_LIMIT {
-        if fill_result.record(put(&mut session, account, &key_name(number)).await) {
+    let object_key = |number: u64| format!("{limit_name}/{number:04}");
+    for number in 0..objects_that_fit + WRITES_OVER_LIMIT {
+        if fill_result.record(put(&mut session, account, &object_key(number)).await) {
             fill_result.accepted += 1;
         }
     }
 
     for number in 0..OBJECTS_TO_DELETE.min(fill_result.accepted) {
-        session.delete(&account.bucket, &key_name(number)).await.require_ok("deleting from a full cell")?;
+        session.delete(&account.bucket, &object_key(number)).await.require_ok("deleting from a full cell")?;
     }
 
     for number in 0..OBJECTS_TO_DELETE {
-        if fill_result.record(put(&mut session, account, &format!("again-{}", key_name(number))).await) {
+        if fill_result.record(put(&mut session, account, &format!("again-{}", object_key(number))).await) {
             fill_result.accepted_after_delete += 1;
         }
     }
@@ -120,24 +124,24 @@ fn is_cell_full(rejection: &Rejection) -> bool {
 }
 
 /// Reads every key that was written, and checks that it has the acknowledged content.
-pub async fn verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+pub async fn verify_all_keys(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let mut total = VerifyReport::default();
     for engine in std::iter::once(&run.main).chain(&run.phase_engines) {
         let report = engine.verify().await?;
         total.keys += report.keys;
         total.bytes += report.bytes;
         total.absent += report.absent;
-        total.uncertain += report.uncertain;
+        total.with_unknown_writes += report.with_unknown_writes;
         total.unreadable += report.unreadable;
         total.wrong += report.wrong;
-        total.examples.extend(report.examples);
+        total.failure_examples.extend(report.failure_examples);
     }
 
     for (name, value) in [
         ("keys", total.keys),
         ("bytes", total.bytes),
         ("keys_absent", total.absent),
-        ("keys_with_unknown_writes", total.uncertain),
+        ("keys_with_unknown_writes", total.with_unknown_writes),
         ("keys_unreadable", total.unreadable),
         ("keys_wrong", total.wrong),
     ] {
@@ -149,7 +153,7 @@ pub async fn verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> a
         trace.add_criterion(name, value, Threshold::AtMost(0));
     }
 
-    trace.notes.extend(total.examples);
+    trace.notes.extend(total.failure_examples);
     Ok(())
 }
 

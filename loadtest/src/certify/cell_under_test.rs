@@ -5,13 +5,13 @@
 //! reserved ids that the control plane never assigns. Afterwards the cell is clean: it has no accounts, buckets, faults
 //! or fault injection permission.
 
-use super::key::secure_rng;
+use super::signing_key::secure_rng;
 use crate::{
     admin::{AdminClient, CallError},
     client::{Credentials, ListQuery, Outcome, PayloadSigning, S3Target, Session, create_first_bucket},
     clock,
-    fleet::{Cluster, ProcessRole},
-    limits::{ACCOUNT_PLACEMENT_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, POLL_INTERVAL, RESTART_TIMEOUT},
+    fleet::{LocalCluster, ProcessRole},
+    limits::{ACCOUNT_CREATION_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, POLL_INTERVAL, RESTART_TIMEOUT},
     load::LoadAccount,
     tls::{TlsClient, TlsFiles},
 };
@@ -19,7 +19,7 @@ use anyhow::Context as _;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, EffectiveLimits, Epoch, NodeId,
     api::{
-        cell::{NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
+        cell::{NodeStatus, NodeStorage, PlaintextSecretKey, PutAccount, PutLimits},
         faults::{Fault, FaultPermit, FaultPurpose, LeftoverBucket, SimulatedUsage},
     },
 };
@@ -36,7 +36,7 @@ use std::{
 /// The time by which the fault injection permission outlasts the run. The permission expires by itself if this program
 /// cannot revoke it.
 const FAULT_PERMISSION_SLACK_SECONDS: u64 = 600;
-/// The region in signatures.
+/// The AWS region with which S3 requests are signed.
 const REGION: &str = "us-east-1";
 
 /// A node of the cell.
@@ -48,7 +48,7 @@ pub struct Node {
     pub admin_client: AdminClient,
     /// The process name for `bulkhead node start`. `None` for a node on another machine, where the node is restarted
     /// automatically.
-    pub name: Option<String>,
+    pub process_name: Option<String>,
 }
 
 /// The cell under test.
@@ -58,10 +58,10 @@ pub struct CellUnderTest {
     pub blueprint: Blueprint,
     pub build: String,
     pub nodes: Vec<Node>,
-    /// The client's certificate, if the nodes use mutual TLS.
+    /// The TLS client configuration, if the nodes use mutual TLS.
     tls: Option<TlsClient>,
-    /// The local fleet that the cell belongs to, if it is on this machine.
-    cluster: Option<Cluster>,
+    /// Controls the processes of the cell's fleet, if they run on this machine.
+    local_cluster: Option<LocalCluster>,
     /// The accounts that the run has created.
     created_accounts: Mutex<Vec<TestAccount>>,
     /// Every account id that the run has tried to create. Ids are never reused: the cell would treat a second creation
@@ -76,7 +76,7 @@ pub struct CellUnderTest {
 #[derive(Debug, Clone)]
 pub struct TestAccount {
     pub id: AccountId,
-    key: AccessKeyId,
+    access_key_id: AccessKeyId,
     pub target: Arc<S3Target>,
     pub bucket: String,
 }
@@ -105,11 +105,11 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if the cell's processes or files cannot be found, or a node does not respond.
-    pub async fn connect_local(cluster: &Cluster, cell: &CellId) -> anyhow::Result<Self> {
-        let processes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
+    pub async fn connect_local(local_cluster: &LocalCluster, cell: &CellId) -> anyhow::Result<Self> {
+        let processes = local_cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
         let first_node = processes
             .first()
-            .with_context(|| format!("there is no cell {cell} in {}", cluster.data_dir().display()))?;
+            .with_context(|| format!("there is no cell {cell} in {}", local_cluster.data_dir().display()))?;
         let config = first_node.config()?;
         let token = std::fs::read_to_string(config_path(&config, "admin_token_file")?)?;
         let blueprint = Blueprint::parse(&std::fs::read_to_string(config_path(&config, "blueprint")?)?)?;
@@ -117,14 +117,14 @@ impl CellUnderTest {
             .iter()
             .map(|process| anyhow::Ok((process.address("s3")?, process.address("admin")?, Some(process.name.clone()))));
         let addresses = addresses.collect::<anyhow::Result<Vec<_>>>()?;
-        Self::connect(cell, blueprint, addresses, (&token, first_node.tls()?), Some(cluster.clone())).await
+        Self::connect(cell, blueprint, addresses, (&token, first_node.tls()?), Some(local_cluster.clone())).await
     }
 
     /// Connects to a cell by the addresses of its nodes.
     ///
     /// # Errors
     /// Fails if a file cannot be read, or a node does not respond.
-    pub async fn remote(remote_cell: &RemoteCell) -> anyhow::Result<Self> {
+    pub async fn connect_remote(remote_cell: &RemoteCell) -> anyhow::Result<Self> {
         let read =
             |file: &PathBuf| std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
         let token = read(&remote_cell.admin_token_file)?;
@@ -139,7 +139,7 @@ impl CellUnderTest {
         blueprint: Blueprint,
         addresses: Vec<(SocketAddr, SocketAddr, Option<String>)>,
         (token, tls): (&str, Option<TlsClient>),
-        cluster: Option<Cluster>,
+        local_cluster: Option<LocalCluster>,
     ) -> anyhow::Result<Self> {
         let mut nodes = Vec::new();
         let mut build = None;
@@ -158,7 +158,13 @@ impl CellUnderTest {
 
             let build = build.get_or_insert_with(|| status.build.clone());
             anyhow::ensure!(*build == status.build, "nodes run different builds, {build} and {}", status.build);
-            nodes.push(Node { id: status.node, az: status.az, s3_address: s3, admin_client: admin, name });
+            nodes.push(Node {
+                id: status.node,
+                az: status.az,
+                s3_address: s3,
+                admin_client: admin,
+                process_name: name,
+            });
         }
 
         let expected = blueprint.node_count() as usize;
@@ -170,7 +176,7 @@ impl CellUnderTest {
             build,
             nodes,
             tls,
-            cluster,
+            local_cluster,
             created_accounts: Mutex::default(),
             attempted_ids: Mutex::default(),
             baseline_chunks: Mutex::default(),
@@ -179,7 +185,7 @@ impl CellUnderTest {
 
     /// Whether the cell runs on this machine.
     pub fn is_local(&self) -> bool {
-        self.cluster.is_some()
+        self.local_cluster.is_some()
     }
 
     /// Allows fault injection on every node for `duration` plus some slack, and removes the leftovers of an earlier run
@@ -188,12 +194,12 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if a node rejects the permission, which it does if the cell holds a tenant's bucket.
     pub async fn allow_faults(&self, duration: Duration) -> anyhow::Result<()> {
-        let permission = FaultPermit {
+        let permit = FaultPermit {
             purpose: FaultPurpose::Certify,
             seconds: duration.as_secs() + FAULT_PERMISSION_SLACK_SECONDS,
         };
         for node in &self.nodes {
-            let result = node.admin_client.allow_faults(&permission).await;
+            let result = node.admin_client.allow_faults(&permit).await;
             result.with_context(|| format!("node {} must not be certified", node.id))?;
         }
 
@@ -210,7 +216,7 @@ impl CellUnderTest {
             .saturating_sub(self.baseline_chunks.lock().get(&node.node).copied().unwrap_or(0))
     }
 
-    /// Removes the faults, ballast (simulated usage) and accounts that an earlier run has left.
+    /// Removes the faults, simulated usage and accounts that an earlier run has left.
     async fn remove_leftovers(&self) -> anyhow::Result<()> {
         self.clear_faults().await;
         self.call_any_node(async |admin| admin.set_simulated_usage(SimulatedUsage::default()).await).await?;
@@ -220,20 +226,20 @@ impl CellUnderTest {
         }
 
         for LeftoverBucket { account, bucket } in leftovers {
-            let test_account = self.create_key(account, bucket).await?;
+            let test_account = self.set_up_test_account(account, bucket).await?;
             self.created_accounts.lock().push(test_account);
         }
 
         self.remove_test_accounts().await?;
         // Wait for copies that were still being made when the earlier run was killed, so that this run does not count
         // them as missing.
-        let is_repaired = clock::wait_until(AVAILABILITY_TIMEOUT, async || {
+        let copies_restored = clock::wait_until(AVAILABILITY_TIMEOUT, async || {
             let statuses = self.statuses().await;
             statuses.len() == self.nodes.len() && statuses.iter().all(|(_, status)| status.missing_copies == Some(0))
         });
 
         anyhow::ensure!(
-            is_repaired.await,
+            copies_restored.await,
             "copies are still missing {AVAILABILITY_TIMEOUT:?} after the leftovers of an earlier run were removed"
         );
         Ok(())
@@ -244,49 +250,50 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if the cell rejects the account or the bucket.
     pub async fn create_account(&self, name: &str) -> anyhow::Result<TestAccount> {
-        let id = self.put_account(name).await?;
+        let id = self.create_account_with_random_id(name).await?;
         let test_account =
-            self.create_key(id, format!("certify-{name}-{}", id.value() - AccountId::FIRST_RESERVED)).await?;
+            self.set_up_test_account(id, format!("certify-{name}-{}", id.value() - AccountId::FIRST_RESERVED)).await?;
         self.created_accounts.lock().push(test_account.clone());
         create_first_bucket(&test_account.target, &test_account.bucket).await?;
         Ok(test_account)
     }
 
-    /// Creates a key for an account, and removes its limits: the test measures the cell, not the limits of an account.
-    async fn create_key(&self, id: AccountId, bucket: String) -> anyhow::Result<TestAccount> {
+    /// Creates an access key for an existing account, and removes its limits: the test measures the cell, not the
+    /// limits of an account.
+    async fn set_up_test_account(&self, id: AccountId, bucket: String) -> anyhow::Result<TestAccount> {
         let credentials = Credentials {
-            access_key_id: random_key(),
+            access_key_id: random_access_key_id(),
             secret_access_key: hex::encode(secure_rng().random::<[u8; 20]>()),
             region: REGION.into(),
         };
 
         let key: AccessKeyId = credentials.access_key_id.parse().context("twenty characters")?;
         self.set_limits(id, EffectiveLimits::unlimited().into()).await?;
-        let secret = PutKey { secret_access_key: credentials.secret_access_key.clone() };
-        self.call_any_node(async |admin| admin.put_key(id, &key, &secret).await)
+        let secret_key = PlaintextSecretKey { secret_access_key: credentials.secret_access_key.clone() };
+        self.call_any_node(async |admin| admin.put_key(id, &key, &secret_key).await)
             .await
             .context("giving an account its key")?;
 
         let addresses: Vec<SocketAddr> = self.nodes.iter().map(|node| node.s3_address).collect();
         let target = Arc::new(S3Target::for_nodes(&addresses, credentials)?.with_tls(self.tls.clone()));
-        Ok(TestAccount { id, key, target, bucket })
+        Ok(TestAccount { id, access_key_id: key, target, bucket })
     }
 
-    async fn put_account(&self, name: &str) -> anyhow::Result<AccountId> {
+    async fn create_account_with_random_id(&self, name: &str) -> anyhow::Result<AccountId> {
         let mut last_error = None;
-        for _ in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
+        for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
             let id = AccountId::new(secure_rng().random_range(AccountId::FIRST_RESERVED..AccountId::PROBE.value()))?;
             if !self.attempted_ids.lock().insert(id) {
                 continue;
             }
 
-            let put = PutAccount {
+            let request = PutAccount {
                 display_name: format!("certify {name}"),
                 email: format!("certify-{id}@invalid"),
                 epoch: Epoch(1),
             };
 
-            match self.call_any_node(async |admin| admin.put_account(id, &put).await).await {
+            match self.call_any_node(async |admin| admin.put_account(id, &request).await).await {
                 Ok(()) => return Ok(id),
                 Err(error) => last_error = Some(error),
             }
@@ -300,8 +307,8 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if the cell rejects the limits.
     pub async fn set_limits(&self, account: AccountId, limits: AccountLimits) -> anyhow::Result<()> {
-        let put = PutLimits { limits, version: clock::unix_millis() };
-        self.call_any_node(async |admin| admin.put_limits(account, &put).await).await
+        let request = PutLimits { limits, version: clock::unix_millis() };
+        self.call_any_node(async |admin| admin.put_limits(account, &request).await).await
     }
 
     /// Retries a call on one node after another until it succeeds, for at most [`AVAILABILITY_TIMEOUT`].
@@ -373,15 +380,15 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if the node does not allow fault injection, or does not respond.
-    pub async fn inject_fault(&self, node: &Node, inject_fault: &Fault) -> anyhow::Result<()> {
-        let context = || format!("node {}: {inject_fault:?}", node.id);
-        match (&self.cluster, &node.name, inject_fault) {
-            (Some(cluster), Some(name), Fault::Kill) => {
+    pub async fn inject_fault(&self, node: &Node, fault: &Fault) -> anyhow::Result<()> {
+        let context = || format!("node {}: {fault:?}", node.id);
+        match (&self.local_cluster, &node.process_name, fault) {
+            (Some(local_cluster), Some(name), Fault::Kill) => {
                 let fault_status = node.admin_client.fault_status().await.with_context(context)?;
                 anyhow::ensure!(fault_status.purpose.is_some(), "node {} is not marked: refusing to kill it", node.id);
-                cluster.kill(&[name]).await.with_context(context)
+                local_cluster.kill(&[name]).await.with_context(context)
             }
-            _ => node.admin_client.inject_fault(inject_fault).await.with_context(context),
+            _ => node.admin_client.inject_fault(fault).await.with_context(context),
         }
     }
 
@@ -390,8 +397,8 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if the node is not ready within [`RESTART_TIMEOUT`].
     pub async fn restart(&self, node: &Node) -> anyhow::Result<()> {
-        if let (Some(cluster), Some(name)) = (&self.cluster, &node.name) {
-            cluster.start(name).await?;
+        if let (Some(local_cluster), Some(name)) = (&self.local_cluster, &node.process_name) {
+            local_cluster.start(name).await?;
         }
         node.admin_client.wait_until_ready(RESTART_TIMEOUT).await
     }
@@ -403,15 +410,15 @@ impl CellUnderTest {
     /// Fails if the node has not caught up within [`RESTART_TIMEOUT`].
     pub async fn restart_and_catch_up(&self, node: &Node) -> anyhow::Result<()> {
         let statuses = self.statuses().await;
-        let target_index =
+        let applied_index_to_reach =
             statuses.iter().filter(|(other, _)| other.id != node.id).map(|(_, status)| status.applied_index).max();
-        if let (Some(cluster), Some(name)) = (&self.cluster, &node.name) {
-            cluster.start(name).await?;
+        if let (Some(local_cluster), Some(name)) = (&self.local_cluster, &node.process_name) {
+            local_cluster.start(name).await?;
         }
 
         let caught_up = clock::wait_until(RESTART_TIMEOUT, async || {
             let status = node.admin_client.status().await;
-            status.is_ok_and(|status| status.leader.is_some() && Some(status.applied_index) >= target_index)
+            status.is_ok_and(|status| status.leader.is_some() && Some(status.applied_index) >= applied_index_to_reach)
         });
 
         anyhow::ensure!(caught_up.await, "node {} has not caught up after {RESTART_TIMEOUT:?}", node.id);
@@ -449,7 +456,8 @@ impl CellUnderTest {
         let test_accounts: Vec<TestAccount> = self.created_accounts.lock().clone();
         for test_account in &test_accounts {
             remove_bucket(test_account).await.with_context(|| format!("removing bucket {}", test_account.bucket))?;
-            self.call_any_node(async |admin| admin.delete_key(test_account.id, &test_account.key).await).await?;
+            self.call_any_node(async |admin| admin.delete_key(test_account.id, &test_account.access_key_id).await)
+                .await?;
             self.call_any_node(async |admin| admin.delete_account(test_account.id).await).await?;
         }
         self.created_accounts.lock().clear();
@@ -484,16 +492,16 @@ async fn delete_page_or_bucket(session: &mut Session, bucket: &str) -> anyhow::R
     }
 
     let keys: Vec<String> = page.objects.into_iter().map(|object| object.key).collect();
-    let remaining = session.delete_all(bucket, &keys).await.require_ok("deleting")?;
+    let remaining = session.delete_objects(bucket, &keys).await.require_ok("deleting")?;
     anyhow::ensure!(remaining == 0, "{remaining} objects cannot be deleted");
     Ok(false)
 }
 
-fn random_key() -> String {
+fn random_access_key_id() -> String {
     const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
     let mut rng = secure_rng();
-    let tail = (0..16).map(|_| char::from(LETTERS[rng.random_range(0..LETTERS.len())]));
-    format!("AKIA{}", tail.collect::<String>())
+    let suffix = (0..16).map(|_| char::from(LETTERS[rng.random_range(0..LETTERS.len())]));
+    format!("AKIA{}", suffix.collect::<String>())
 }
 
 fn config_path(config: &toml::Table, name: &str) -> anyhow::Result<PathBuf> {

@@ -5,31 +5,32 @@ use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{Blueprint, certification::Phase};
 use std::collections::BTreeMap;
 
-/// Measured values by name. The name ends in the unit.
+/// Measured values by name. A name ends in its unit, as in `put_p99_us`.
 pub type Stats = BTreeMap<String, u64>;
 
 /// The kinds of requests that have objectives in a blueprint.
-const KINDS: [(RequestKind, &str); 3] =
+const KINDS_WITH_OBJECTIVES: [(RequestKind, &str); 3] =
     [(RequestKind::Put, "put"), (RequestKind::Get, "get"), (RequestKind::List, "list")];
 
-/// Returns the stats of one group, for all kinds of requests.
+/// Returns the stats of one group of the workload's accounts: overall rates, and latencies for each kind of request.
 pub fn stats_of_group(result: &PhaseResult, group: &str) -> Stats {
     let Some(group_result) = result.groups.get(group) else { return Stats::new() };
     let per_second = |count: u64| (count as f64 / result.seconds.max(f64::MIN_POSITIVE)).round() as u64;
     let mut stats = Stats::from([
         // Exclude requests that were never sent because the load generator had no suitable key for them.
-        ("offered_per_second".to_owned(), per_second(group_result.offered - group_result.total.skipped_without_key)),
+        ("offered_per_second".to_owned(), per_second(group_result.offered - group_result.total.skipped_no_free_key)),
         ("done_per_second".to_owned(), per_second(group_result.total.succeeded)),
         ("bytes_per_second".to_owned(), per_second(group_result.total.bytes)),
         ("refused".to_owned(), group_result.total.shed),
         ("failed".to_owned(), group_result.total.failed()),
     ]);
 
-    for (kind, name) in KINDS {
-        let Some(kind_result) = group_result.kinds.get(&kind).filter(|kind_result| kind_result.succeeded > 0) else {
+    for (kind, name) in KINDS_WITH_OBJECTIVES {
+        let Some(request_stats) = group_result.kinds.get(&kind).filter(|request_stats| request_stats.succeeded > 0)
+        else {
             continue;
         };
-        let latency = kind_result.latency;
+        let latency = request_stats.latency;
         for (quantile, millis) in
             [("p50", latency.p50_ms), ("p99", latency.p99_ms), ("p999", latency.p999_ms), ("max", latency.max_ms)]
         {
@@ -40,23 +41,24 @@ pub fn stats_of_group(result: &PhaseResult, group: &str) -> Stats {
     stats
 }
 
-/// Returns the criteria that the p99 latencies are within `percent` of the blueprint's objectives.
-pub fn objectives(blueprint: &Blueprint, phase: Phase, stats: &Stats, percent: u64) -> Vec<Criterion> {
+/// Returns criteria that limit each p99 latency to `objective_percent` percent of the blueprint's objective for it.
+pub fn latency_criteria(blueprint: &Blueprint, phase: Phase, stats: &Stats, objective_percent: u64) -> Vec<Criterion> {
     let slo = &blueprint.slo;
     let limits_ms = [("put", slo.put_p99_ms), ("get", slo.get_p99_ms), ("list", slo.list_p99_ms)];
     let criteria = limits_ms.into_iter().filter_map(|(name, millis)| {
         let stat = format!("{name}_p99_us");
         let measured = *stats.get(&stat)?;
-        Some(Criterion::new(phase, stat, measured, Threshold::AtMost(millis * 1_000 * percent / 100)))
+        Some(Criterion::new(phase, stat, measured, Threshold::AtMost(millis * 1_000 * objective_percent / 100)))
     });
     criteria.collect()
 }
 
-/// Whether the latencies are within `percent` of the objectives, no request failed, and at least [`SERVED_PERCENT_MIN`]
-/// were served.
-pub fn keeps_up(blueprint: &Blueprint, stats: &Stats, percent: u64) -> bool {
+/// Whether no p99 latency exceeds `objective_percent` percent of its objective, no request failed, and at least
+/// [`SERVED_PERCENT_MIN`] percent of the requests were served.
+pub fn keeps_up(blueprint: &Blueprint, stats: &Stats, objective_percent: u64) -> bool {
     let stat = |name: &str| stats.get(name).copied().unwrap_or(0);
-    let objectives_met = objectives(blueprint, Phase::Ramp, stats, percent).iter().all(|criterion| criterion.passed);
+    let objectives_met =
+        latency_criteria(blueprint, Phase::Ramp, stats, objective_percent).iter().all(|criterion| criterion.passed);
     objectives_met
         && stat("failed") == 0
         && stat("done_per_second") * 100 >= stat("offered_per_second") * SERVED_PERCENT_MIN
@@ -78,14 +80,15 @@ pub fn no_wrong_responses_criterion(phase: Phase, count: usize) -> Criterion {
 /// Returns the milliseconds from the start of phase `phase_index` until the objectives were met for the rest of the
 /// phase, rounded up to whole ticks (sampling intervals). If they were never met, returns the phase's duration plus
 /// one.
-pub fn recovered_after_ms(blueprint: &Blueprint, report: &LoadReport, phase_index: usize) -> u64 {
+pub fn recovery_time_ms(blueprint: &Blueprint, report: &LoadReport, phase_index: usize) -> u64 {
     let slo = &blueprint.slo;
     let max_p99_ms = slo.put_p99_ms.max(slo.get_p99_ms).max(slo.list_p99_ms) as f64;
     let ticks: Vec<_> = report.ticks.iter().filter(|tick| tick.phase == phase_index).collect();
     let Some(first_tick) = ticks.iter().map(|tick| tick.tick_number).min() else { return 1 };
-    let is_bad = |tick: &&&crate::load::TickResult| tick.p99_ms > max_p99_ms || tick.failed > 0 || tick.shed > 0;
+    let misses_objectives =
+        |tick: &&&crate::load::TickResult| tick.p99_ms > max_p99_ms || tick.failed > 0 || tick.shed > 0;
     let ticks_until_recovery =
-        ticks.iter().filter(is_bad).map(|tick| tick.tick_number - first_tick + 1).max().unwrap_or(0);
+        ticks.iter().filter(misses_objectives).map(|tick| tick.tick_number - first_tick + 1).max().unwrap_or(0);
     let recovery_ms = (f64::from(ticks_until_recovery) * report.tick_seconds * 1_000.0) as u64;
     if ticks_until_recovery as usize >= ticks.len() && ticks_until_recovery > 0 { recovery_ms + 1 } else { recovery_ms }
 }
@@ -109,25 +112,25 @@ mod tests {
         Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid")
     }
 
-    fn kind_result(done: u64, p99_ms: f64) -> RequestStats {
+    fn request_stats(succeeded: u64, p99_ms: f64) -> RequestStats {
         RequestStats {
-            succeeded: done,
+            succeeded,
             per_second: 0.0,
-            bytes: done * 4_096,
+            bytes: succeeded * 4_096,
             shed: 3,
             unsent: 0,
-            skipped_without_key: 0,
+            skipped_no_free_key: 0,
             failures: BTreeMap::new(),
             latency: LatencyQuantiles { p99_ms, ..LatencyQuantiles::default() },
         }
     }
 
-    fn phase_result(put_p99_ms: f64, done: u64) -> PhaseResult {
+    fn phase_result(put_p99_ms: f64, succeeded: u64) -> PhaseResult {
         let kinds = BTreeMap::from([
-            (RequestKind::Put, kind_result(done / 2, put_p99_ms)),
-            (RequestKind::Get, kind_result(done / 2, 1.0)),
+            (RequestKind::Put, request_stats(succeeded / 2, put_p99_ms)),
+            (RequestKind::Get, request_stats(succeeded / 2, 1.0)),
         ]);
-        let group = GroupResult { offered: 200, total: kind_result(done, put_p99_ms), kinds };
+        let group = GroupResult { offered: 200, total: request_stats(succeeded, put_p99_ms), kinds };
         PhaseResult { name: "x".into(), seconds: 2.0, scale: 1.0, groups: BTreeMap::from([("g".into(), group)]) }
     }
 
@@ -144,31 +147,36 @@ mod tests {
 
     #[test]
     fn objectives_are_exact_and_scale_by_percent() {
-        let dev = dev_blueprint();
-        let max_p99_ms = dev.slo.put_p99_ms as f64;
-        let passes = |p99, percent| {
+        let blueprint = dev_blueprint();
+        let max_p99_ms = blueprint.slo.put_p99_ms as f64;
+        let passes = |p99, objective_percent| {
             let stats = stats_of_group(&phase_result(p99, 200), "g");
-            objectives(&dev, Phase::Hold, &stats, percent).iter().all(|criterion| criterion.passed)
+            latency_criteria(&blueprint, Phase::SteadyLoad, &stats, objective_percent)
+                .iter()
+                .all(|criterion| criterion.passed)
         };
 
         assert!(passes(max_p99_ms, 100) && !passes(max_p99_ms + 0.001, 100) && passes(max_p99_ms * 2.0, 200));
-        assert!(keeps_up(&dev, &stats_of_group(&phase_result(1.0, 190), "g"), 100));
-        assert!(!keeps_up(&dev, &stats_of_group(&phase_result(1.0, 188), "g"), 100), "too few requests were served");
+        assert!(keeps_up(&blueprint, &stats_of_group(&phase_result(1.0, 190), "g"), 100));
+        assert!(
+            !keeps_up(&blueprint, &stats_of_group(&phase_result(1.0, 188), "g"), 100),
+            "too few requests were served"
+        );
     }
 
     #[test]
-    fn recovery_time_ends_at_last_bad_tick_or_exceeds_phase() {
-        let dev = dev_blueprint();
-        let report = |bad_ticks: u32| LoadReport {
+    fn recovery_lasts_until_last_tick_that_misses_objectives() {
+        let blueprint = dev_blueprint();
+        let report = |slow_tick_count: u32| LoadReport {
             workload: String::new(),
             seed: 1,
             phases: Vec::new(),
             tick_seconds: 0.25,
             ticks: (0..8)
-                .map(|second| TickResult {
-                    tick_number: second,
-                    phase: usize::from(second >= 4),
-                    p99_ms: if second < 4 + bad_ticks { 9_000.0 } else { 1.0 },
+                .map(|tick_number| TickResult {
+                    tick_number,
+                    phase: usize::from(tick_number >= 4),
+                    p99_ms: if tick_number < 4 + slow_tick_count { 9_000.0 } else { 1.0 },
                     ..TickResult::default()
                 })
                 .collect(),
@@ -177,8 +185,8 @@ mod tests {
             uncertain_keys: 0,
         };
 
-        assert_eq!(recovered_after_ms(&dev, &report(0), 1), 0);
-        assert_eq!(recovered_after_ms(&dev, &report(2), 1), 500);
-        assert_eq!(recovered_after_ms(&dev, &report(4), 1), 1_001);
+        assert_eq!(recovery_time_ms(&blueprint, &report(0), 1), 0);
+        assert_eq!(recovery_time_ms(&blueprint, &report(2), 1), 500);
+        assert_eq!(recovery_time_ms(&blueprint, &report(4), 1), 1_001);
     }
 }

@@ -1,4 +1,5 @@
-//! Certification phases that inject faults under the declared load: loss of an AZ, loss of leaders, and a slow disk.
+//! Certification phases that inject faults while the cell runs at the load that its blueprint declares: loss of an AZ,
+//! loss of leaders, and a slow disk.
 
 use super::{
     cell_under_test::Node,
@@ -10,7 +11,7 @@ use super::{
 use crate::{
     client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
     clock,
-    limits::{PROBE_DEADLINE, PROBE_INTERVAL, PROBE_TIMEOUT},
+    limits::{WRITE_PROBE_DURATION_MAX, WRITE_PROBE_INTERVAL, WRITE_PROBE_TIMEOUT},
     load::LoadPhase,
 };
 use anyhow::Context as _;
@@ -29,16 +30,16 @@ use std::{
 const KILL_DELAY: Duration = Duration::from_millis(200);
 /// How long requests may be disturbed for each follower that is killed. The loss of the leader requires an election,
 /// and has its own limit in the blueprint.
-const FOLLOWER_TAKEOVER_TIME: Duration = Duration::from_millis(300);
+const DISRUPTION_PER_KILLED_FOLLOWER: Duration = Duration::from_millis(300);
 /// A slow leader hands over leadership within this time. Some requests are rejected during the handover.
 const LEADER_HANDOVER_TIME: Duration = Duration::from_secs(10);
 /// The delay added to every flush of the slow disk.
-const SLOW_FLUSH: Duration = Duration::from_millis(100);
+const FLUSH_DELAY: Duration = Duration::from_millis(100);
 /// The longest time for a lost AZ's nodes to rejoin, in milliseconds.
 const REJOIN_MS_MAX: u64 = 60_000;
 
-/// Kills all nodes of one AZ at once. The quick profile chooses an AZ without the leader, because [`failover`] tests
-/// leader loss. The full profile kills the leader's AZ.
+/// Kills all nodes of one AZ at once. The quick profile chooses an AZ without the leader, because [`leader_loss`] tests
+/// the loss of the leader. The full profile kills the leader's AZ.
 pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let leader = run.tested_cell.leader().await?;
     let kills_leader = run.profile == CertificationProfile::Full;
@@ -51,15 +52,15 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
 
     let lost_nodes: Vec<Node> =
         run.tested_cell.nodes.iter().filter(|node| node.az == node_in_lost_az.az).cloned().collect();
-    let takeover_time = if kills_leader {
+    let disruption_time = if kills_leader {
         Duration::from_millis(run.tested_cell.blueprint.certification.failover_gap_ms)
     } else {
-        FOLLOWER_TAKEOVER_TIME * run.tested_cell.blueprint.topology.nodes_per_az
+        DISRUPTION_PER_KILLED_FOLLOWER * run.tested_cell.blueprint.topology.nodes_per_az
     };
 
     let scale = run.scale_for_rate(run.declared_rate());
     let load_phases = [
-        LoadPhase::new("az_loss_takeover", KILL_DELAY + takeover_time, scale),
+        LoadPhase::new("az_loss_takeover", KILL_DELAY + disruption_time, scale),
         LoadPhase::new("az_loss", run.phase_duration(Phase::AzLoss), scale),
     ];
 
@@ -83,10 +84,12 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
     });
 
     trace.add_report(&report, started_ms, |_| true);
-    let [takeover, degraded] = report.phases.as_slice() else { anyhow::bail!("two stretches were asked for") };
-    trace.stats = criteria::stats_of_group(degraded, TENANTS_GROUP);
-    trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(takeover));
-    run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent);
+    let [disruption_result, degraded_result] = report.phases.as_slice() else {
+        anyhow::bail!("two stretches were asked for")
+    };
+    trace.stats = criteria::stats_of_group(degraded_result, TENANTS_GROUP);
+    trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(disruption_result));
+    run.require_latency_objectives(trace, run.tested_cell.blueprint.certification.degraded_latency_percent);
     require_no_wrong_responses(trace, &report);
 
     let rejoin_started_at = clock::now();
@@ -98,12 +101,12 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
 }
 
 /// Kills the leader, several times, and measures the longest gap between acknowledged writes.
-pub async fn failover(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+pub async fn leader_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let account = run.tested_cell.create_account("failover").await?;
-    let duration = Duration::from_millis(run.timetable.failover_ms);
+    let duration = Duration::from_millis(run.schedule.failover_ms);
     let mut longest_gap_ms = 0;
     let mut wrong_responses = 0;
-    for _ in 0..run.timetable.failovers {
+    for _ in 0..run.schedule.leader_kills {
         let leader = run.tested_cell.leader().await?;
         let load_phase = LoadPhase::new(trace.phase.name(), duration, run.scale_for_rate(run.declared_rate()));
         let started_ms = run.elapsed_ms();
@@ -141,19 +144,19 @@ pub async fn failover(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) ->
 
     let max_gap_ms = run.tested_cell.blueprint.certification.failover_gap_ms;
     trace.add_stat_and_criterion("write_gap_ms", longest_gap_ms, Threshold::AtMost(max_gap_ms));
-    trace.criteria.push(criteria::no_wrong_responses_criterion(Phase::Failover, wrong_responses));
+    trace.criteria.push(criteria::no_wrong_responses_criterion(Phase::LeaderFailover, wrong_responses));
     Ok(())
 }
 
 /// Returns the longest time between two acknowledged writes after `killed_at`. Measures for `duration`, and then until
-/// a write is acknowledged, but for no longer than [`PROBE_DEADLINE`].
+/// a write is acknowledged, but for no longer than [`WRITE_PROBE_DURATION_MAX`].
 async fn measure_write_gap(target: &Arc<S3Target>, bucket: &str, killed_at: Instant, duration: Duration) -> Duration {
     let end = killed_at + duration;
-    let deadline = killed_at + PROBE_DEADLINE;
+    let deadline = killed_at + WRITE_PROBE_DURATION_MAX;
     let mut last_ack_at = killed_at;
     let mut longest_gap = Duration::ZERO;
     let mut version = 0_u64;
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(PROBE_TIMEOUT);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(WRITE_PROBE_TIMEOUT);
 
     loop {
         version += 1;
@@ -169,26 +172,28 @@ async fn measure_write_gap(target: &Arc<S3Target>, bucket: &str, killed_at: Inst
         if (now >= end && is_acknowledged) || now >= deadline {
             return longest_gap.max(current_gap);
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        tokio::time::sleep(WRITE_PROBE_INTERVAL).await;
     }
 }
 
-/// Slows down the flushes of one voter: a follower in a quick run, the leader in a full one.
+/// Slows down the disk flushes of one voter: a follower in the quick profile, and the leader in the full profile.
 pub async fn slow_disk(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let leader = run.tested_cell.leader().await?;
-    let use_leader = run.profile == CertificationProfile::Full;
+    let slows_leader = run.profile == CertificationProfile::Full;
     let status = leader.admin_client.status().await?;
     let mut voters = run.tested_cell.nodes.iter().filter(|node| status.is_voter(node.id));
     let slow_node =
-        voters.find(|node| (node.id == leader.id) == use_leader).context("a cell has several voters")?.clone();
-    let ms = u64::try_from(SLOW_FLUSH.as_millis()).unwrap_or(u64::MAX);
-    run.tested_cell.inject_fault(&slow_node, &Fault::SlowDisk { ms }).await?;
-    run.record_event(trace, format!("every flush of node {} takes {ms} ms longer", slow_node.id));
+        voters.find(|node| (node.id == leader.id) == slows_leader).context("a cell has several voters")?.clone();
+    let delay_ms = u64::try_from(FLUSH_DELAY.as_millis()).unwrap_or(u64::MAX);
+    run.tested_cell.inject_fault(&slow_node, &Fault::SlowDisk { ms: delay_ms }).await?;
+    run.record_event(trace, format!("every flush of node {} takes {delay_ms} ms longer", slow_node.id));
 
     let scale = run.scale_for_rate(run.declared_rate());
-    let handover = use_leader.then(|| LoadPhase::new("slow_disk_takeover", LEADER_HANDOVER_TIME, scale));
-    let load_phases: Vec<LoadPhase> =
-        handover.into_iter().chain([LoadPhase::new("slow_disk", run.phase_duration(Phase::SlowDisk), scale)]).collect();
+    let handover_phase = slows_leader.then(|| LoadPhase::new("slow_disk_takeover", LEADER_HANDOVER_TIME, scale));
+    let load_phases: Vec<LoadPhase> = handover_phase
+        .into_iter()
+        .chain([LoadPhase::new("slow_disk", run.phase_duration(Phase::SlowDisk), scale)])
+        .collect();
     let started_ms = run.elapsed_ms();
     let progress_display = &mut run.progress_display;
     let result = run.main.run(&load_phases, |progress| progress_display.print_tick(progress)).await;
@@ -198,11 +203,11 @@ pub async fn slow_disk(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -
     let report = result?;
     trace.add_report(&report, started_ms, |_| true);
     trace.stats = criteria::stats_of_group(report.phases.last().context("a stretch was asked for")?, TENANTS_GROUP);
-    if let [takeover, _] = report.phases.as_slice() {
-        trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(takeover));
+    if let [handover_result, _] = report.phases.as_slice() {
+        trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(handover_result));
     }
 
-    run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent);
+    run.require_latency_objectives(trace, run.tested_cell.blueprint.certification.degraded_latency_percent);
     require_no_wrong_responses(trace, &report);
     Ok(())
 }

@@ -18,18 +18,18 @@ use bulkhead_model::{
 use std::time::Duration;
 
 /// A noisy account may exceed its rate by this many seconds' worth of requests. This allows for its burst allowance,
-/// and for the lending of unused shares of its limit between nodes.
+/// and for nodes that borrow the unused part of its limit from other nodes.
 const BURST_SECONDS: f64 = 2.0;
 /// The share of the quiet accounts' requests that may be rejected while another account overloads the cell.
-const QUIET_REJECTED_PERCENT: f64 = 1.0;
+const QUIET_REJECTED_PERCENT_MAX: f64 = 1.0;
 const QUIET_GROUP: &str = "quiet";
 const NOISY_GROUP: &str = "noisy";
 
 /// Loads the quiet accounts alone for half of the time, and then together with the noisy account. The full profile adds
 /// an account without a limit.
 pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let (workload, limit) = workloads::neighbours(&run.tested_cell.blueprint);
-    let (engine, accounts) = prepare_engine(run.tested_cell, workload, &run.timetable, 3).await?;
+    let (workload, limit) = workloads::noisy_neighbour(&run.tested_cell.blueprint);
+    let (engine, accounts) = prepare_engine(run.tested_cell, workload, &run.schedule, 3).await?;
     let noisy_account = accounts.last().context("the noisy one is the last")?;
     run.tested_cell
         .set_limits(noisy_account.id, AccountLimits { write_requests: Some(limit), ..AccountLimits::default() })
@@ -48,12 +48,12 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
         description: format!("an account with a limit of {limit} writes/s sends ten times as many"),
     });
 
-    let [baseline_result, with_noise_result] = report.phases.as_slice() else {
+    let [baseline_result, noisy_phase_result] = report.phases.as_slice() else {
         anyhow::bail!("two stretches were asked for")
     };
     let baseline = criteria::stats_of_group(baseline_result, QUIET_GROUP);
-    let with_noise = criteria::stats_of_group(with_noise_result, QUIET_GROUP);
-    let noisy_stats = criteria::stats_of_group(with_noise_result, NOISY_GROUP);
+    let with_noise = criteria::stats_of_group(noisy_phase_result, QUIET_GROUP);
+    let noisy_stats = criteria::stats_of_group(noisy_phase_result, NOISY_GROUP);
     let seconds = duration.as_secs_f64();
 
     trace.criteria.extend(isolation_criteria(
@@ -83,7 +83,7 @@ async fn overload_without_limit(
 ) -> anyhow::Result<usize> {
     let per_second = run.max_sustained_rate * run.tested_cell.blueprint.certification.overload_percent as f64 / 100.0;
     let workload = workloads::with_unlimited_neighbour(&run.tested_cell.blueprint, per_second);
-    let (engine, _) = prepare_engine(run.tested_cell, workload, &run.timetable, 5).await?;
+    let (engine, _) = prepare_engine(run.tested_cell, workload, &run.schedule, 5).await?;
     run.record_event(trace, format!("an account without a limit sends {per_second:.0} requests/s"));
 
     let started_ms = run.elapsed_ms();
@@ -92,27 +92,27 @@ async fn overload_without_limit(
         .await?;
     trace.add_report(&report, started_ms, |_| true);
 
-    let quiet = criteria::stats_of_group(report.phases.first().context("a run has its stretch")?, QUIET_GROUP);
-    trace.criteria.extend(quiet_account_criteria(&quiet, duration.as_secs_f64()));
-    let prefixed_stats = quiet.into_iter().map(|(name, value)| (format!("crowded_{name}"), value));
+    let quiet_stats = criteria::stats_of_group(report.phases.first().context("a run has its stretch")?, QUIET_GROUP);
+    trace.criteria.extend(quiet_account_criteria(&quiet_stats, duration.as_secs_f64()));
+    let prefixed_stats = quiet_stats.into_iter().map(|(name, value)| (format!("crowded_{name}"), value));
     trace.stats.extend(prefixed_stats);
     run.phase_engines.push(engine);
     Ok(criteria::count_wrong_responses(&report))
 }
 
-/// Returns the criteria that at most [`QUIET_REJECTED_PERCENT`] of the quiet accounts' requests were rejected, and that
-/// none failed.
-fn quiet_account_criteria(quiet: &Stats, seconds: f64) -> [Criterion; 2] {
-    let stat = |name: &str| quiet.get(name).copied().unwrap_or(0);
-    let maximum = stat("offered_per_second") as f64 * seconds * QUIET_REJECTED_PERCENT / 100.0;
+/// Returns the criteria that at most [`QUIET_REJECTED_PERCENT_MAX`] percent of the quiet accounts' requests were
+/// rejected, and that none failed.
+fn quiet_account_criteria(quiet_stats: &Stats, seconds: f64) -> [Criterion; 2] {
+    let stat = |name: &str| quiet_stats.get(name).copied().unwrap_or(0);
+    let maximum = stat("offered_per_second") as f64 * seconds * QUIET_REJECTED_PERCENT_MAX / 100.0;
     let at_most = |name: &str, maximum| {
         Criterion::new(Phase::Isolation, format!("crowded_quiet_{name}"), stat(name), Threshold::AtMost(maximum))
     };
     [at_most("refused", maximum as u64), at_most("failed", 0)]
 }
 
-/// Returns the criteria that the quiet accounts' p99 grows at most by the blueprint's factor or up to the objective,
-/// and that the noisy account gets at most its limit.
+/// Returns criteria for two conditions. The quiet accounts' p99 latency must either meet the objective or exceed its
+/// baseline by no more than the blueprint allows. The noisy account must not be served above its rate limit.
 fn isolation_criteria(
     blueprint: &Blueprint,
     [baseline, with_noise, noisy]: [&Stats; 3],
@@ -120,7 +120,7 @@ fn isolation_criteria(
     seconds: f64,
 ) -> Vec<Criterion> {
     let slo = &blueprint.slo;
-    let percent = blueprint.certification.neighbour_percent;
+    let percent = blueprint.certification.neighbour_latency_percent;
     let mut criteria = vec![criteria::no_failures_criterion(Phase::Isolation, with_noise)];
     for (name, objective) in [("put_p99_us", slo.put_p99_ms), ("get_p99_us", slo.get_p99_ms)] {
         let (Some(before), Some(after)) = (baseline.get(name), with_noise.get(name)) else { continue };
@@ -140,8 +140,8 @@ fn isolation_criteria(
     criteria
 }
 
-/// Merges the stats. Those of the quiet accounts under noise have no prefix, their baseline has the prefix `alone`, and
-/// those of the noisy account have the prefix `noisy`.
+/// Merges three sets of stats. Those of the quiet accounts while the noisy account runs have no prefix, those of the
+/// quiet accounts alone have the prefix `alone`, and those of the noisy account have the prefix `noisy`.
 fn merge_stats(baseline: &Stats, with_noise: Stats, noisy: &Stats) -> Stats {
     let mut stats = with_noise;
     let prefixed =
@@ -181,13 +181,13 @@ mod tests {
         assert_eq!(failed_criteria(blueprint.slo.put_p99_ms * 1_000 + 1, 30), ["quiet_put_p99_us"]);
         assert_eq!(failed_criteria(9_000, 31), ["noisy_done_per_second"]);
 
-        let overload_verdicts = |rejected, failed| {
-            let quiet = stats(&[("offered_per_second", 100), ("refused", rejected), ("failed", failed)]);
-            quiet_account_criteria(&quiet, 5.0).map(|criterion| criterion.passed)
+        let criteria_passed = |rejected, failed| {
+            let quiet_stats = stats(&[("offered_per_second", 100), ("refused", rejected), ("failed", failed)]);
+            quiet_account_criteria(&quiet_stats, 5.0).map(|criterion| criterion.passed)
         };
 
         assert_eq!(
-            (overload_verdicts(5, 0), overload_verdicts(6, 0), overload_verdicts(0, 1)),
+            (criteria_passed(5, 0), criteria_passed(6, 0), criteria_passed(0, 1)),
             ([true; 2], [false, true], [true, false])
         );
     }

@@ -5,7 +5,7 @@ use crate::{
     client::{PayloadSigning, RawRequest, Session},
     clock,
     driver::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
-    limits::{AVAILABILITY_TIMEOUT, FILL_CONNECTIONS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
+    limits::{ACCOUNT_FILL_CONNECTIONS, AVAILABILITY_TIMEOUT, POLL_INTERVAL, RESPONSE_BYTES_MAX},
     load::LoadAccount,
     workload::ObjectContent,
 };
@@ -37,7 +37,7 @@ pub struct LargeObjects {
     size: u64,
     /// The number of the next object to read. All readers share this counter and cycle through the objects together, so
     /// that a cache of recent reads does not inflate the rate.
-    next_number: Arc<AtomicU64>,
+    next_object_number: Arc<AtomicU64>,
 }
 
 impl LargeObjects {
@@ -46,10 +46,10 @@ impl LargeObjects {
             account: tested_cell.create_account("large").await?.to_load_account(),
             count,
             size,
-            next_number: Arc::default(),
+            next_object_number: Arc::default(),
         };
 
-        let writes = objects.for_each(&tested_cell.nodes, async |session, key| {
+        let writes = objects.for_each_object(&tested_cell.nodes, async |session, key| {
             session.ensure_object(&objects.account.bucket, key, 1, objects.content(key)).await.require_ok(key)
         });
         writes.await?;
@@ -60,12 +60,12 @@ impl LargeObjects {
         self.count * self.size
     }
 
-    /// Changes the storage class, so that the objects are coded immediately, and waits for their shards.
+    /// Changes the storage class, so that the objects are erasure-coded immediately, and waits for their shards.
     ///
-    /// `shard_bytes_before` is the result of [`CellUnderTest::erasure_coded_bytes`] before the objects were written.
-    pub async fn erasure_code(&self, tested_cell: &CellUnderTest, shard_bytes_before: u64) -> anyhow::Result<()> {
-        let class_changes = self.for_each(&tested_cell.nodes, async |session, key| {
-            clock::retry(AVAILABILITY_TIMEOUT, async || self.change_class(session, key).await).await
+    /// `coded_bytes_before` is the result of [`CellUnderTest::erasure_coded_bytes`] before the objects were written.
+    pub async fn erasure_code(&self, tested_cell: &CellUnderTest, coded_bytes_before: u64) -> anyhow::Result<()> {
+        let class_changes = self.for_each_object(&tested_cell.nodes, async |session, key| {
+            clock::retry(AVAILABILITY_TIMEOUT, async || self.change_storage_class(session, key).await).await
         });
         class_changes.await?;
 
@@ -73,10 +73,10 @@ impl LargeObjects {
         let mut max_coded_bytes = 0;
         let mut progressed_at = started_at;
         loop {
-            let coded_bytes = tested_cell.erasure_coded_bytes().await?.saturating_sub(shard_bytes_before);
+            let coded_bytes = tested_cell.erasure_coded_bytes().await?.saturating_sub(coded_bytes_before);
             let now = clock::now();
             // The coded total may include other objects, so also require that no object is still overdue for coding.
-            if coded_bytes >= self.total_bytes() && tested_cell.coding().await?.overdue_seconds == 0 {
+            if coded_bytes >= self.total_bytes() && tested_cell.erasure_coding_stats().await?.overdue_seconds == 0 {
                 return Ok(());
             }
 
@@ -97,40 +97,40 @@ impl LargeObjects {
         }
     }
 
-    async fn change_class(&self, session: &mut Session, key: &str) -> anyhow::Result<()> {
-        let call = RawRequest::new(Method::PUT, &self.account.bucket, key)
+    async fn change_storage_class(&self, session: &mut Session, key: &str) -> anyhow::Result<()> {
+        let request = RawRequest::new(Method::PUT, &self.account.bucket, key)
             .with_header("x-amz-copy-source", format!("{}/{key}", self.account.bucket))
             .with_header("x-amz-metadata-directive", "REPLACE")
             .with_header("x-amz-storage-class", "STANDARD_IA");
 
-        let body = session.send(call).await.require_ok(key)?.read_body(RESPONSE_BYTES_MAX).await.require_ok(key)?;
+        let body = session.send(request).await.require_ok(key)?.read_body(RESPONSE_BYTES_MAX).await.require_ok(key)?;
         // CopyObject can fail after it has sent status 200, so check the body too.
         let body = String::from_utf8_lossy(&body);
         anyhow::ensure!(body.contains("<CopyObjectResult"), "could not change the storage class of {key}: {body}");
         Ok(())
     }
 
-    /// Reads and compares objects through `nodes` as fast as `clients` can.
+    /// Reads and verifies objects through `nodes` as fast as possible, with `clients` concurrent clients.
     pub async fn read_at_full_speed(&self, nodes: &[Node], clients: usize, window: Duration) -> WindowStats {
         let reader = |node: &Node| Reader { objects: self.clone(), session: self.session(node) };
         let readers = nodes.iter().cycle().take(clients).map(reader).collect();
         run_closed_loop(readers, RunTiming { ramp_up: window / 4, measuring_window: window }, || ()).await
     }
 
-    /// Reads and compares every object through `nodes`.
+    /// Reads every object through `nodes`, and verifies its content.
     pub async fn verify(&self, nodes: &[Node]) -> anyhow::Result<()> {
-        self.for_each(nodes, async |session, key| self.verify_one(session, key).await).await
+        self.for_each_object(nodes, async |session, key| self.verify_one(session, key).await).await
     }
 
     /// Waits until each of `nodes` serves reads, for example after an election.
-    pub async fn wait_until_served(&self, nodes: &[Node]) -> anyhow::Result<()> {
+    pub async fn wait_until_readable(&self, nodes: &[Node]) -> anyhow::Result<()> {
         for node in nodes {
-            self.verify_one(&mut self.session(node), &key(0)).await?;
+            self.verify_one(&mut self.session(node), &object_key(0)).await?;
         }
         Ok(())
     }
 
-    /// Reads and compares one object. Retries after an error, but not after wrong bytes.
+    /// Reads one object and verifies its content. Retries after an error, but not after wrong bytes.
     async fn verify_one(&self, session: &mut Session, key: &str) -> anyhow::Result<()> {
         let read = clock::retry(AVAILABILITY_TIMEOUT, async || {
             session.get_verified(&self.account.bucket, key, self.content(key)).await.require_ok(key)
@@ -138,19 +138,20 @@ impl LargeObjects {
         read.await?.map(drop).map_err(|mismatch| anyhow::anyhow!("{key} has wrong bytes: {mismatch}"))
     }
 
-    async fn for_each(
+    async fn for_each_object(
         &self,
         nodes: &[Node],
         action: impl AsyncFn(&mut Session, &str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let action = &action;
-        let workers = (0..u64::from(FILL_CONNECTIONS)).zip(nodes.iter().cycle()).map(|(first, node)| async move {
-            let mut session = self.session(node);
-            for number in (first..self.count).step_by(FILL_CONNECTIONS as usize) {
-                action(&mut session, &key(number)).await?;
-            }
-            anyhow::Ok(())
-        });
+        let workers =
+            (0..u64::from(ACCOUNT_FILL_CONNECTIONS)).zip(nodes.iter().cycle()).map(|(first, node)| async move {
+                let mut session = self.session(node);
+                for number in (first..self.count).step_by(ACCOUNT_FILL_CONNECTIONS as usize) {
+                    action(&mut session, &object_key(number)).await?;
+                }
+                anyhow::Ok(())
+            });
 
         try_join_all(workers).await.map(drop)
     }
@@ -164,7 +165,7 @@ impl LargeObjects {
     }
 }
 
-fn key(number: u64) -> String {
+fn object_key(number: u64) -> String {
     format!("large/{number}")
 }
 
@@ -174,35 +175,35 @@ struct Reader {
 }
 
 impl LoadWorker for Reader {
-    async fn step(&mut self) -> OperationResult {
+    async fn run_operation(&mut self) -> OperationResult {
         let objects = &self.objects;
-        let key = key(objects.next_number.fetch_add(1, Ordering::Relaxed) % objects.count);
-        let step_result = OperationResult::from(
+        let key = object_key(objects.next_object_number.fetch_add(1, Ordering::Relaxed) % objects.count);
+        let result = OperationResult::from(
             self.session.get_verified(&objects.account.bucket, &key, objects.content(&key)).await,
         );
-        if step_result.error.as_deref() == Some(SLOW_DOWN_ERROR) {
+        if result.error.as_deref() == Some(SLOW_DOWN_ERROR) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        step_result
+        result
     }
 }
 
 impl CellUnderTest {
-    /// The progress of coding in the whole cell.
-    pub async fn coding(&self) -> anyhow::Result<CodingStats> {
+    /// Returns the progress of erasure coding in the whole cell.
+    pub async fn erasure_coding_stats(&self) -> anyhow::Result<CodingStats> {
         self.leader()
             .await?
             .admin_client
             .storage_report()
             .await?
-            .coding
+            .erasure_coding
             .context("the cell does not report erasure coding")
     }
 
     /// Returns the bytes of object data that have been erasure-coded, whether or not their replicated copies still
     /// exist.
     pub async fn erasure_coded_bytes(&self) -> anyhow::Result<u64> {
-        self.coding().await.map(|coding| coding.coded_bytes + coding.shards_only_bytes)
+        self.erasure_coding_stats().await.map(|coding| coding.copies_and_shards_bytes + coding.shards_only_bytes)
     }
 
     /// Splits the nodes into two groups: those of one AZ that does not contain the leader, and all others.

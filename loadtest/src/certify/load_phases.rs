@@ -1,4 +1,5 @@
-//! Certification phases without faults: warm-up, ramp, hold, overload and recovery, and load during background jobs.
+//! Certification phases without faults: warm-up, ramp, steady load, overload and recovery, and load during background
+//! jobs.
 
 use super::{
     criteria,
@@ -8,7 +9,7 @@ use super::{
 };
 use crate::{
     clock,
-    limits::{COPIES_TIMEOUT, OVERLOAD_CONNECTIONS_MAX},
+    limits::{ALL_COPIES_WRITTEN_TIMEOUT, OVERLOAD_CONNECTIONS_MAX},
     load::{LoadPhase, PhaseResult},
 };
 use anyhow::Context as _;
@@ -19,20 +20,20 @@ use std::{collections::BTreeMap, time::Duration};
 /// The load of the warm-up, as a share of the declared rate.
 const WARM_UP_SHARE: f64 = 0.5;
 /// The maximum number of steps in a ramp.
-const STEPS: u32 = 16;
-const STEPS_QUICK: u32 = 5;
-const STEP_FACTOR: f64 = 1.25;
-const STEP_FACTOR_QUICK: f64 = 2.0;
+const RAMP_STEPS_MAX: u32 = 16;
+const QUICK_RAMP_STEPS_MAX: u32 = 5;
+const RAMP_STEP_FACTOR: f64 = 1.25;
+const QUICK_RAMP_STEP_FACTOR: f64 = 2.0;
 /// The number of keys of the account that overwrites and deletes objects in the background phase.
 const CHURN_KEYS: u32 = 200;
 /// The highest allowed p99 of served requests during an overload, in microseconds. A node needs a second to detect that
 /// its queue does not drain, and keeps the queue short from then on.
 const OVERLOAD_P99_US_MAX: u64 = 2_000_000;
-/// The minimum number of connections for each account in an overload. Higher rates use 0.25 connections for each
-/// request per second, which is enough for requests that take a quarter of a second. With fewer, requests would wait in
-/// the load test and not in the cell.
+/// The minimum number of connections for each account in an overload. At higher rates, the number is the requests per
+/// second times [`ASSUMED_REQUEST_SECONDS`]. With fewer connections, requests would wait in the load generator and not
+/// in the cell.
 const OVERLOAD_CONNECTIONS_MIN: u16 = 128;
-const CONNECTIONS_PER_REQUEST_RATE: f64 = 0.25;
+const ASSUMED_REQUEST_SECONDS: f64 = 0.25;
 /// The name of the workload group whose stats are evaluated.
 pub const TENANTS_GROUP: &str = "tenants";
 
@@ -58,10 +59,11 @@ pub async fn warm_up(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
 }
 
 /// Raises the load step by step until the cell no longer keeps up. Records the highest load that the cell sustained as
-/// `knee_per_second`.
+/// the stat `knee_per_second`.
 pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let is_quick = run.profile == CertificationProfile::Quick;
-    let (steps, step_factor) = if is_quick { (STEPS_QUICK, STEP_FACTOR_QUICK) } else { (STEPS, STEP_FACTOR) };
+    let (steps, step_factor) =
+        if is_quick { (QUICK_RAMP_STEPS_MAX, QUICK_RAMP_STEP_FACTOR) } else { (RAMP_STEPS_MAX, RAMP_STEP_FACTOR) };
     let duration = run.phase_duration(Phase::Ramp) / steps;
     let mut offered_rate = run.declared_rate();
     let mut max_sustained_rate = 0.0_f64;
@@ -74,9 +76,9 @@ pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
         let stat = |name: &str| step_stats.get(name).copied().unwrap_or(0) as f64;
         let p99 = ["put_p99_us", "get_p99_us", "list_p99_us"].map(stat).into_iter().fold(0.0, f64::max);
 
-        trace.steps.push(RampStep {
+        trace.ramp_steps.push(RampStep {
             offered_per_second: offered_rate,
-            done_per_second: stat("done_per_second"),
+            succeeded_per_second: stat("done_per_second"),
             p99_ms: p99 / 1_000.0,
             kept_up,
         });
@@ -101,23 +103,23 @@ pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
     Ok(())
 }
 
-/// Holds the declared load, and checks the objectives.
-pub async fn hold(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let report = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::Hold)).await?;
+/// Runs at the load that the blueprint declares, and checks the latency objectives.
+pub async fn steady_load(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+    let report = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::SteadyLoad)).await?;
     trace.stats = criteria::stats_of_group(first_phase(&report.phases)?, TENANTS_GROUP);
-    let client = &report.client_stats;
-    trace.stats.insert("client_cpu_permille".into(), (client.cpu_share * 1_000.0) as u64);
-    trace.stats.insert("client_late_p99_us".into(), (client.scheduling_delay_p99_ms * 1_000.0) as u64);
-    run.require_objectives(trace, 100);
+    let client_stats = &report.client_stats;
+    trace.stats.insert("client_cpu_permille".into(), (client_stats.cpu_share * 1_000.0) as u64);
+    trace.stats.insert("client_late_p99_us".into(), (client_stats.scheduling_delay_p99_ms * 1_000.0) as u64);
+    run.require_latency_objectives(trace, 100);
 
     let rejected = trace.stats.get("refused").copied().unwrap_or(0);
     trace.add_criterion("refused", rejected, Threshold::AtMost(0));
     if run.profile == CertificationProfile::Full {
-        let was_client_bottleneck = u64::from(client.bottleneck_reason().is_some());
+        let was_client_bottleneck = u64::from(client_stats.bottleneck_reason().is_some());
         trace.add_criterion("load_test_was_the_bottleneck", was_client_bottleneck, Threshold::AtMost(0));
     }
 
-    let missing = copies_missing(run).await?;
+    let missing = count_missing_copies(run).await?;
     trace.add_stat_and_criterion("copies_missing", missing, Threshold::AtMost(0));
     require_no_wrong_responses(trace, &report);
     Ok(())
@@ -126,9 +128,9 @@ pub async fn hold(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
 /// Returns the number of missing and damaged chunk copies, after waiting for the last copy of recent writes to arrive.
 /// Each AZ holds every chunk once, so an AZ with fewer chunks than the others has lost some, even if its nodes do not
 /// report them.
-async fn copies_missing(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
+async fn count_missing_copies(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
     let mut missing = 0;
-    clock::wait_until(COPIES_TIMEOUT, async || {
+    clock::wait_until(ALL_COPIES_WRITTEN_TIMEOUT, async || {
         let Ok(nodes) = run.tested_cell.storage_reports().await else { return false };
         let mut chunks_by_az = BTreeMap::new();
         for node in &nodes {
@@ -136,9 +138,9 @@ async fn copies_missing(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
         }
 
         let max_chunks = chunks_by_az.values().copied().max().unwrap_or(0);
-        let az_deficit = chunks_by_az.values().map(|chunks| max_chunks - chunks).sum();
+        let missing_by_az_comparison = chunks_by_az.values().map(|chunks| max_chunks - chunks).sum();
         let reported_missing = nodes.iter().map(|node| node.missing_copies + node.corrupt_chunks).sum();
-        missing = u64::max(az_deficit, reported_missing);
+        missing = u64::max(missing_by_az_comparison, reported_missing);
         missing == 0
     })
     .await;
@@ -162,7 +164,7 @@ pub async fn overload(
         LoadPhase::new(phase.name(), duration, run.scale_for_rate(per_second))
     };
     let offered_rate = run.max_sustained_rate.max(declared_rate) * percent(certification.overload_percent);
-    let connections = (offered_rate * CONNECTIONS_PER_REQUEST_RATE / f64::from(workloads::ACCOUNTS)) as u16;
+    let connections = (offered_rate * ASSUMED_REQUEST_SECONDS / f64::from(workloads::ACCOUNT_COUNT)) as u16;
     let load_phases = [
         load_phase(Phase::Overload, overload_duration, offered_rate),
         load_phase(Phase::Recovery, recovery_duration, declared_rate * percent(certification.recovery_percent)),
@@ -179,8 +181,8 @@ pub async fn overload(
         .await?;
 
     let overload_ms = u64::try_from(overload_duration.as_millis()).unwrap_or(u64::MAX);
-    trace.add_report(&report, started_ms, |number| number == 0);
-    recovery_trace.add_report(&report, started_ms, |number| number == 1);
+    trace.add_report(&report, started_ms, |phase_index| phase_index == 0);
+    recovery_trace.add_report(&report, started_ms, |phase_index| phase_index == 1);
     recovery_trace.started_ms = started_ms + overload_ms;
     recovery_trace.duration_ms = u64::try_from(recovery_duration.as_millis()).unwrap_or(u64::MAX);
 
@@ -190,7 +192,8 @@ pub async fn overload(
 
     trace.stats = criteria::stats_of_group(overload_result, TENANTS_GROUP);
     // Counts only responses that arrived during the overload.
-    let served_count: u64 = report.ticks.iter().filter(|tick| tick.phase == 0).map(|tick| tick.completed).sum();
+    let served_count: u64 =
+        report.ticks.iter().filter(|tick| tick.phase == 0).map(|tick| tick.successes_completed_in_tick).sum();
     let goodput = (served_count as f64 / overload_duration.as_secs_f64()) as u64;
     let min_goodput = (declared_rate * percent(certification.goodput_percent)) as u64;
     trace.add_stat_and_criterion("answered_per_second", goodput, Threshold::AtLeast(min_goodput));
@@ -208,7 +211,7 @@ pub async fn overload(
     require_no_wrong_responses(trace, &report);
 
     recovery_trace.stats = criteria::stats_of_group(recovery_result, TENANTS_GROUP);
-    let measured = criteria::recovered_after_ms(&run.tested_cell.blueprint, &report, 1);
+    let measured = criteria::recovery_time_ms(&run.tested_cell.blueprint, &report, 1);
     let max_recovery_ms = (certification.recovery_seconds * 1_000).min(recovery_trace.duration_ms);
     recovery_trace.add_stat_and_criterion("recovered_after_ms", measured, Threshold::AtMost(max_recovery_ms));
     recovery_trace.criteria.push(criteria::no_failures_criterion(Phase::Recovery, &recovery_trace.stats));
@@ -216,24 +219,24 @@ pub async fn overload(
 }
 
 /// Overwrites and deletes at the declared rate, so that garbage collection, compaction and scrub run during the load.
-pub async fn background(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
+pub async fn background_jobs(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let blueprint = &run.tested_cell.blueprint;
-    let (churn, _) =
-        prepare_engine(run.tested_cell, workloads::churn(blueprint, CHURN_KEYS), &run.timetable, 5).await?;
+    let (churn_engine, _) =
+        prepare_engine(run.tested_cell, workloads::churn(blueprint, CHURN_KEYS), &run.schedule, 5).await?;
     let load_phase = LoadPhase::new(trace.phase.name(), run.phase_duration(Phase::Background), 1.0);
     let started_ms = run.elapsed_ms();
-    let report = churn.run(&[load_phase], |progress| run.progress_display.print_tick(progress)).await?;
+    let report = churn_engine.run(&[load_phase], |progress| run.progress_display.print_tick(progress)).await?;
     trace.add_report(&report, started_ms, |_| true);
     trace.stats = criteria::stats_of_group(first_phase(&report.phases)?, "churning");
 
     let storage = run.tested_cell.storage_reports().await?;
     let sum = |field: fn(&bulkhead_model::api::cell::NodeStorage) -> u64| storage.iter().map(field).sum::<u64>();
     let freed_chunks = sum(|node| node.freed_chunks);
-    let scrubbed_chunks = sum(|node| node.scrub.read);
+    let scrubbed_chunks = sum(|node| node.scrub.read_chunks);
     trace.stats.insert("freed_chunks".into(), freed_chunks);
     trace.stats.insert("scrubbed_chunks".into(), scrubbed_chunks);
     trace.stats.insert("compacted_extents".into(), sum(|node| node.trash.removed_extents + node.trash.extents));
-    run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent);
+    run.require_latency_objectives(trace, run.tested_cell.blueprint.certification.degraded_latency_percent);
 
     if run.profile == CertificationProfile::Full {
         // The quick profile skips this check, because its phase ends before the grace period for which deleted chunks
@@ -242,6 +245,6 @@ pub async fn background(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) 
     }
 
     require_no_wrong_responses(trace, &report);
-    run.phase_engines.push(churn);
+    run.phase_engines.push(churn_engine);
     Ok(())
 }

@@ -8,29 +8,29 @@
 
 mod capacity;
 mod cell_under_test;
-mod coded_reads;
 mod criteria;
 mod disk_loss;
+mod disk_repair;
+mod erasure_coded_reads;
 mod faults;
-mod filling;
 mod isolation;
-mod key;
 mod large_objects;
 mod load_phases;
 mod options;
-mod rebuild;
+mod real_object_fill;
 mod reference;
 mod run;
+mod signing_key;
 mod trace;
 mod workloads;
 
 pub use cell_under_test::{CellUnderTest, Node};
-pub use key::{read_or_create, read_public_key};
+pub use disk_repair::DiskRepairStats;
 pub use large_objects::{LargeObjects, SLOW_DOWN_ERROR};
 pub use options::{CertifyArgs, InjectedDefect};
-pub use rebuild::RebuildStats;
 pub use run::prepare_declared_load;
-pub use trace::{CertificationTrace, PhaseTrace, RampStep, Tick, TraceEvent};
+pub use signing_key::{read_or_create_signing_key, read_public_key};
+pub use trace::{CertificationTrace, PhaseTrace, RampStep, TraceEvent, TraceTick};
 
 use crate::{clock, html, load::ProgressDisplay, machine};
 use anyhow::Context as _;
@@ -44,7 +44,7 @@ use bulkhead_model::{
 use run::CertificationRun;
 use std::{path::Path, time::Duration};
 
-/// The seed for arrivals, keys and kinds of requests: always the same, so that every cell gets the same load.
+/// The seed for the arrival times, keys and kinds of requests. It is fixed, so that every cell gets the same load.
 const SEED: u64 = 1;
 
 /// Certifies a cell, and writes its certificate, report and trace.
@@ -52,7 +52,7 @@ const SEED: u64 = 1;
 /// # Errors
 /// Fails if the cell misses a criterion or could not be tested. In the first case the files are still written.
 pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
-    let test_environment = args.open().await?;
+    let test_environment = args.open_test_environment().await?;
     let tested_cell = &test_environment.tested_cell;
     anyhow::ensure!(
         tested_cell.blueprint.is_certifiable(),
@@ -60,12 +60,12 @@ pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
         tested_cell.blueprint.name
     );
 
-    let signing_key = read_or_create(&args.signing_key())?;
+    let signing_key = read_or_create_signing_key(&args.signing_key_path())?;
     let issued_at = Timestamp(clock::unix_millis());
-    let timetable = tested_cell.blueprint.certification.phase_schedule(args.profile());
-    let total_ms: u64 = Phase::ALL.into_iter().map(|phase| timetable.duration_ms(phase)).sum();
+    let schedule = tested_cell.blueprint.certification.phase_schedule(args.profile());
+    let total_ms: u64 = Phase::ALL.into_iter().map(|phase| schedule.duration_ms(phase)).sum();
     let repair_timeout =
-        if args.profile() == CertificationProfile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
+        if args.profile() == CertificationProfile::Full { disk_repair::REPAIR_TIMEOUT } else { Duration::ZERO };
     let coding_timeout = tested_cell.blueprint.erasure().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
 
     // The time limit of the fill counts three times, because its objects are written, listed and finally deleted.
@@ -83,9 +83,9 @@ pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
     let cleanup_result = tested_cell.clean_up().await.context("the cell could not be cleaned up");
     let phases = match (test_result, cleanup_result) {
         (Ok(phases), Ok(())) => phases,
-        (Err(error), Ok(())) | (Ok(_), Err(error)) => return Err(error.context(test_environment.logs())),
+        (Err(error), Ok(())) | (Ok(_), Err(error)) => return Err(error.context(test_environment.log_tails())),
         (Err(error), Err(cleanup_error)) => {
-            return Err(error.context(format!("{cleanup_error:#}\n{}", test_environment.logs())));
+            return Err(error.context(format!("{cleanup_error:#}\n{}", test_environment.log_tails())));
         }
     };
 
@@ -142,12 +142,12 @@ fn build_statement(
             cpus: machine::core_count() as u64,
             cpu_model: machine::cpu_model().unwrap_or_else(|| "unknown".into()),
             memory_bytes: machine::memory_bytes().unwrap_or(0),
-            kernel: machine::kernel().unwrap_or_else(|| "unknown".into()),
+            kernel: machine::kernel_release().unwrap_or_else(|| "unknown".into()),
             shared_with_load_test: tested_cell.is_local(),
         },
         profile,
-        issued: issued_at,
-        expires: issued_at.plus(Duration::from_secs(days * 24 * 60 * 60)),
+        issued_at,
+        expires_at: issued_at.plus(Duration::from_secs(days * 24 * 60 * 60)),
         phases: stats.collect(),
         criteria: phases.iter().flat_map(|trace| trace.criteria.clone()).collect(),
     }
@@ -158,7 +158,7 @@ fn write_results(directory: &Path, trace: &CertificationTrace) -> anyhow::Result
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     for (name, text) in [
         ("certificate.json", trace.certificate.to_json()),
-        ("report.html", html::render_trace(trace)),
+        ("report.html", html::render_certification_report(trace)),
         ("trace.json", serde_json::to_string(trace)?),
     ] {
         let file = directory.join(name);

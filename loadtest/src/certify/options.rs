@@ -6,8 +6,8 @@ use super::{
     reference,
 };
 use crate::{
-    fleet::{Cluster, TemporaryFleet, binaries_dir},
-    limits::{CLUSTER_FREE_BYTES_MIN, FILL_DURATION_MAX},
+    fleet::{LocalCluster, TemporaryFleet, binaries_dir},
+    limits::{FILL_DURATION_MAX, TEMPORARY_FLEET_FREE_BYTES_MIN},
     load::ProgressMode,
     tls::TlsOptions,
 };
@@ -98,7 +98,7 @@ pub struct TestEnvironment {
 
 impl TestEnvironment {
     /// Returns the last lines of each log of the temporary fleet, if there is one.
-    pub fn logs(&self) -> String {
+    pub fn log_tails(&self) -> String {
         self.temporary_fleet.as_ref().map(TemporaryFleet::log_tails).unwrap_or_default()
     }
 }
@@ -108,13 +108,13 @@ impl CertifyArgs {
     ///
     /// # Errors
     /// Fails if the cell does not exist or does not respond.
-    pub(super) async fn open(&self) -> anyhow::Result<TestEnvironment> {
+    pub(super) async fn open_test_environment(&self) -> anyhow::Result<TestEnvironment> {
         if self.private_cluster {
             let mut blueprint = TemporaryFleet::blueprint()?;
             blueprint.isolation.enabled = self.broken != Some(InjectedDefect::NoAdmission);
 
             let binaries = binaries_dir()?;
-            let directory = TemporaryFleet::create_directory(&binaries, CLUSTER_FREE_BYTES_MIN)?;
+            let directory = TemporaryFleet::create_directory(&binaries, TEMPORARY_FLEET_FREE_BYTES_MIN)?;
             let temporary_fleet = TemporaryFleet::start(&binaries, directory, &blueprint, &[]).await?;
             let tested_cell = CellUnderTest::connect_local(temporary_fleet.cluster(), &self.cell).await?;
             return Ok(TestEnvironment { tested_cell, temporary_fleet: Some(temporary_fleet) });
@@ -129,16 +129,16 @@ impl CertifyArgs {
                     blueprint: blueprint.clone(),
                     tls: self.tls.files(),
                 };
-                CellUnderTest::remote(&remote_cell).await?
+                CellUnderTest::connect_remote(&remote_cell).await?
             }
-            _ => CellUnderTest::connect_local(&self.fleet()?, &self.cell).await?,
+            _ => CellUnderTest::connect_local(&self.local_cluster()?, &self.cell).await?,
         };
 
         Ok(TestEnvironment { tested_cell, temporary_fleet: None })
     }
 
-    fn fleet(&self) -> anyhow::Result<Cluster> {
-        Ok(Cluster::new(binaries_dir()?.join("bulkhead"), self.data.clone()))
+    fn local_cluster(&self) -> anyhow::Result<LocalCluster> {
+        Ok(LocalCluster::new(binaries_dir()?.join("bulkhead"), self.data.clone()))
     }
 
     pub(super) fn profile(&self) -> CertificationProfile {
@@ -157,7 +157,7 @@ impl CertifyArgs {
         self.fill_seconds.map_or(default, Duration::from_secs)
     }
 
-    pub(super) fn signing_key(&self) -> PathBuf {
+    pub(super) fn signing_key_path(&self) -> PathBuf {
         match &self.signing_key {
             Some(file) => file.clone(),
             // Keep the key with the results, because the data directory of a temporary fleet is deleted.
@@ -172,7 +172,7 @@ impl CertifyArgs {
     /// Fails if a node rejects the fault.
     pub(super) async fn inject_defect(&self, tested_cell: &CellUnderTest) -> anyhow::Result<()> {
         match self.broken {
-            // `open` has started the cell without admission control.
+            // `open_test_environment` has started the cell without admission control.
             None | Some(InjectedDefect::NoAdmission) => Ok(()),
             Some(InjectedDefect::SlowFsync) => {
                 for node in &tested_cell.nodes {
@@ -206,7 +206,7 @@ impl CertifyArgs {
             reference::compare_with_certificate(file, tested_cell, phases)?;
         }
         if let Some(cell) = &self.reference_cell {
-            let reference_cell = CellUnderTest::connect_local(&self.fleet()?, cell).await?;
+            let reference_cell = CellUnderTest::connect_local(&self.local_cluster()?, cell).await?;
             reference::compare_with_cell(tested_cell, &reference_cell, self.profile(), phases).await?;
         }
         Ok(())

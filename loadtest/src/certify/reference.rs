@@ -1,8 +1,9 @@
 //! Compares a cell with a reference of the same blueprint: either the stats of a certificate, or another cell that is
 //! measured alternately.
 //!
-//! Measuring two cells alternately (A B B A) is more accurate, if the reference cell still exists. Two certificates
-//! come from different times, and the state of the machine may have changed in between.
+//! If the reference cell still exists, it is more accurate to measure the two cells alternately (tested, reference,
+//! reference, tested). Two certificates come from different times, and the state of the machine may have changed in
+//! between.
 
 use super::{PhaseTrace, cell_under_test::CellUnderTest};
 use crate::compare::{self, BenchmarkCase, ComparedService, WindowOptions};
@@ -11,7 +12,8 @@ use bulkhead_api::certificate::{Certificate, TOLERANCE_METRICS, Threshold};
 use bulkhead_model::certification::{CertificationProfile, Phase};
 use std::{path::Path, time::Duration};
 
-/// The loads that are measured alternately: small objects, with enough clients to saturate a cell.
+/// The loads that are measured on both cells, each with the prefix of its stats. They use small objects, and enough
+/// clients to saturate a cell.
 const CASES: [(BenchmarkCase, &str); 2] = [
     (BenchmarkCase::Put { bytes: 4 << 10, clients: 16 }, "reference_put"),
     (BenchmarkCase::Get { bytes: 4 << 10, clients: 16 }, "reference_get"),
@@ -31,38 +33,38 @@ pub fn compare_with_certificate(
     let hash = tested_cell.blueprint.hash();
     anyhow::ensure!(reference.blueprint_hash == hash, "the reference has blueprint {}", reference.blueprint_hash);
 
-    let band_percent = tested_cell.blueprint.certification.tolerance_percent;
+    let tolerance_percent = tested_cell.blueprint.certification.tolerance_percent;
     for (phase, stat_name) in TOLERANCE_METRICS {
         let Some(reference_value) = reference.measurement(phase, stat_name) else { continue };
-        require_within_band(
+        require_within_tolerance(
             phases,
             phase,
             &format!("{stat_name} beside the reference"),
             stat_name,
             reference_value,
-            band_percent,
+            tolerance_percent,
         );
     }
 
     Ok(())
 }
 
-fn require_within_band(
+fn require_within_tolerance(
     phases: &mut [PhaseTrace],
     phase: Phase,
     criterion_name: &str,
     stat_name: &str,
     reference_value: u64,
-    band_percent: u64,
+    tolerance_percent: u64,
 ) {
     let Some(trace) = phases.iter_mut().find(|trace| trace.phase == phase) else { return };
     let measured = trace.stats.get(stat_name).copied().unwrap_or(0);
-    let tolerance = reference_value * band_percent / 100;
+    let tolerance = reference_value * tolerance_percent / 100;
     trace.add_criterion(criterion_name, measured, Threshold::AtLeast(reference_value.saturating_sub(tolerance)));
     trace.add_criterion(criterion_name, measured, Threshold::AtMost(reference_value.saturating_add(tolerance)));
 }
 
-/// Measures both cells alternately. Their rates must not differ by more than the blueprint's `band_percent`.
+/// Measures both cells alternately. Their rates must not differ by more than the blueprint's tolerance.
 ///
 /// # Errors
 /// Fails if the other cell is not empty, has a different blueprint, or cannot be measured.
@@ -101,7 +103,7 @@ async fn measure_both(
 
     let [tested_account, reference_account] =
         [tested_cell.create_account("compared").await?, reference_cell.create_account("compared").await?];
-    let side = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| ComparedService {
+    let compared_service = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| ComparedService {
         name: cell.cell.to_string(),
         target: account.target.clone(),
         bucket: account.bucket.clone(),
@@ -109,24 +111,24 @@ async fn measure_both(
         data_dir: None,
     };
 
-    let a = side(tested_cell, &tested_account);
-    let b = side(reference_cell, &reference_account);
-    let band_percent = tested_cell.blueprint.certification.tolerance_percent;
-    for (case, name) in CASES {
-        let comparison = compare::compare(case, [&a, &b], window_options).await?;
+    let tested_service = compared_service(tested_cell, &tested_account);
+    let reference_service = compared_service(reference_cell, &reference_account);
+    let tolerance_percent = tested_cell.blueprint.certification.tolerance_percent;
+    for (case, stat_prefix) in CASES {
+        let comparison = compare::compare(case, [&tested_service, &reference_service], window_options).await?;
         let ratio = comparison.ratio.with_context(|| format!("{case}: one measurement served no request"))?;
         let permille = |value: f64| (value * 1_000.0).clamp(0.0, 1e9) as u64;
         let Some(trace) = phases.iter_mut().find(|trace| trace.phase == Phase::Ramp) else { continue };
         let stats =
             [("ratio", ratio.ratio), ("ratio_low", ratio.low), ("ratio_high", ratio.high), ("drift", ratio.drift)];
         for (label, value) in stats {
-            trace.stats.insert(format!("{name}_{label}_permille"), permille(value));
+            trace.stats.insert(format!("{stat_prefix}_{label}_permille"), permille(value));
         }
 
-        let label = format!("{name}_ratio_permille");
+        let criterion_name = format!("{stat_prefix}_ratio_permille");
         let measured = permille(ratio.ratio);
-        trace.add_criterion(&label, measured, Threshold::AtLeast(1_000 - band_percent * 10));
-        trace.add_criterion(&label, measured, Threshold::AtMost(1_000 + band_percent * 10));
+        trace.add_criterion(&criterion_name, measured, Threshold::AtLeast(1_000 - tolerance_percent * 10));
+        trace.add_criterion(&criterion_name, measured, Threshold::AtMost(1_000 + tolerance_percent * 10));
     }
 
     Ok(())

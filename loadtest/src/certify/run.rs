@@ -3,7 +3,7 @@
 use super::{
     capacity,
     cell_under_test::{CellUnderTest, TestAccount},
-    coded_reads, criteria, disk_loss, faults, isolation, load_phases,
+    criteria, disk_loss, erasure_coded_reads, faults, isolation, load_phases,
     trace::{PhaseTrace, TraceEvent},
     workloads,
 };
@@ -18,26 +18,27 @@ use std::time::{Duration, Instant};
 
 /// The name of a criterion that is added to every phase. It fails if the phase ended with an error, regardless of the
 /// measurements.
-const COMPLETED: &str = "completed";
-/// The sampling interval of the quick profile. The full profile uses `COARSE_TICK`.
-const FINE_TICK: Duration = Duration::from_millis(250);
-const COARSE_TICK: Duration = Duration::from_secs(1);
+const COMPLETED_CRITERION: &str = "completed";
+/// The sampling intervals. The short one is used if the steady load phase lasts less than 20 seconds, as in the quick
+/// profile.
+const SHORT_TICK_DURATION: Duration = Duration::from_millis(250);
+const LONG_TICK_DURATION: Duration = Duration::from_secs(1);
 
 /// The state that all phases share.
 pub struct CertificationRun<'a> {
     pub tested_cell: &'a CellUnderTest,
     pub profile: CertificationProfile,
-    pub timetable: PhaseSchedule,
+    pub schedule: PhaseSchedule,
     pub started_at: Instant,
     pub progress_display: ProgressDisplay,
     pub phases: Vec<PhaseTrace>,
-    /// The tenant load. At scale 1 it equals the declared load.
+    /// Generates the main load, which simulates tenants. At scale 1 it equals the load that the blueprint declares.
     pub main: LoadEngine,
     /// The highest rate that met the objectives, in requests per second. It is at least the declared rate.
     pub max_sustained_rate: f64,
     /// The time limit for filling the cell with real objects. Zero skips the fill.
     pub fill_time_limit: Duration,
-    /// The loads of individual phases. Their keys are also verified at the end.
+    /// The load generators that individual phases have created. Their keys are also verified at the end.
     pub phase_engines: Vec<LoadEngine>,
 }
 
@@ -52,33 +53,34 @@ impl<'a> CertificationRun<'a> {
         progress_display: ProgressDisplay,
         seed: u64,
     ) -> anyhow::Result<Self> {
-        let timetable = *tested_cell.blueprint.certification.phase_schedule(profile);
+        let schedule = *tested_cell.blueprint.certification.phase_schedule(profile);
         let started_at = clock::now();
-        let workload = workloads::declared(&tested_cell.blueprint, &timetable);
-        let (main_load, _) = prepare_engine(tested_cell, workload, &timetable, seed).await?;
+        let workload = workloads::at_declared_capacity(&tested_cell.blueprint, &schedule);
+        let (main_engine, _) = prepare_engine(tested_cell, workload, &schedule, seed).await?;
         let max_sustained_rate = tested_cell.blueprint.capacity.requests_per_second() as f64;
         let phases = Vec::new();
         let fill_time_limit = Duration::ZERO;
-        let other_loads = Vec::new();
+        let phase_engines = Vec::new();
 
         Ok(Self {
             tested_cell,
             profile,
-            timetable,
+            schedule,
             started_at,
             progress_display,
             phases,
-            main: main_load,
+            main: main_engine,
             max_sustained_rate,
             fill_time_limit,
-            phase_engines: other_loads,
+            phase_engines,
         })
     }
 
-    /// Runs all phases in order. An error fails only its own phase: the cell is repaired, and the next phase runs.
+    /// Runs all phases in order. An error fails only its own phase: stopped nodes are restarted, faults are cleared,
+    /// and the next phase runs.
     ///
     /// # Errors
-    /// Fails if the cell cannot be repaired.
+    /// Fails if a node cannot be restarted or its faults cannot be cleared.
     pub async fn run_phases(&mut self) -> anyhow::Result<()> {
         for phase in Phase::ALL {
             // The overload phase runs the recovery too.
@@ -93,7 +95,7 @@ impl<'a> CertificationRun<'a> {
             self.print_summary(&trace);
             self.add_phase_trace(trace);
             if result.is_err() {
-                self.restore_cell().await?;
+                self.restart_nodes_and_clear_faults().await?;
             }
         }
 
@@ -104,38 +106,38 @@ impl<'a> CertificationRun<'a> {
         match phase {
             Phase::WarmUp => load_phases::warm_up(self, trace).await,
             Phase::Ramp => load_phases::ramp(self, trace).await,
-            Phase::Hold => load_phases::hold(self, trace).await,
+            Phase::SteadyLoad => load_phases::steady_load(self, trace).await,
             Phase::Overload | Phase::Recovery => {
-                let mut recovery = PhaseTrace::new(Phase::Recovery, 0);
-                let result = load_phases::overload(self, trace, &mut recovery).await;
-                self.record_completion(&mut recovery, result.as_ref().err());
-                self.print_summary(&recovery);
-                self.add_phase_trace(recovery);
+                let mut recovery_trace = PhaseTrace::new(Phase::Recovery, 0);
+                let result = load_phases::overload(self, trace, &mut recovery_trace).await;
+                self.record_completion(&mut recovery_trace, result.as_ref().err());
+                self.print_summary(&recovery_trace);
+                self.add_phase_trace(recovery_trace);
                 result
             }
             Phase::AzLoss => faults::az_loss(self, trace).await,
-            Phase::Failover => faults::failover(self, trace).await,
+            Phase::LeaderFailover => faults::leader_loss(self, trace).await,
             Phase::SlowDisk => {
                 faults::slow_disk(self, trace).await?;
                 disk_loss::run(self, trace).await
             }
             Phase::Isolation => isolation::run(self, trace).await,
-            Phase::Background => load_phases::background(self, trace).await,
-            Phase::Full => capacity::test_full_cell(self, trace).await,
+            Phase::Background => load_phases::background_jobs(self, trace).await,
+            Phase::CellFull => capacity::test_full_cell(self, trace).await,
             Phase::Verify => {
-                capacity::verify(self, trace).await?;
-                coded_reads::run(self, trace).await
+                capacity::verify_all_keys(self, trace).await?;
+                erasure_coded_reads::run(self, trace).await
             }
         }
     }
 
-    /// Adds the criterion [`COMPLETED`], and the error if there was one.
+    /// Adds the criterion [`COMPLETED_CRITERION`], and the error if there was one.
     fn record_completion(&self, trace: &mut PhaseTrace, error: Option<&anyhow::Error>) {
         if let Some(error) = error {
             trace.notes.push(format!("{error:#}"));
         }
         let completed = u64::from(error.is_none());
-        trace.add_criterion(COMPLETED, completed, Threshold::AtLeast(1));
+        trace.add_criterion(COMPLETED_CRITERION, completed, Threshold::AtLeast(1));
     }
 
     fn add_phase_trace(&mut self, trace: PhaseTrace) {
@@ -185,15 +187,15 @@ impl<'a> CertificationRun<'a> {
 
     /// The planned duration of a phase.
     pub fn phase_duration(&self, phase: Phase) -> Duration {
-        Duration::from_millis(self.timetable.duration_ms(phase))
+        Duration::from_millis(self.schedule.duration_ms(phase))
     }
 
-    /// The scale of the main load for a rate in requests per second.
+    /// Returns the factor by which the main load must be scaled to send `per_second` requests per second.
     pub fn scale_for_rate(&self, per_second: f64) -> f64 {
         per_second / self.main.rate()
     }
 
-    /// The declared rate, in requests per second.
+    /// Returns the requests per second that the blueprint declares as the cell's capacity.
     pub fn declared_rate(&self) -> f64 {
         self.tested_cell.blueprint.capacity.requests_per_second() as f64
     }
@@ -215,9 +217,15 @@ impl<'a> CertificationRun<'a> {
         Ok(report)
     }
 
-    /// Adds the criteria that latencies are within `percent` of the objectives and that no request failed.
-    pub fn require_objectives(&self, trace: &mut PhaseTrace, percent: u64) {
-        trace.criteria.extend(criteria::objectives(&self.tested_cell.blueprint, trace.phase, &trace.stats, percent));
+    /// Adds the criteria that no p99 latency exceeds `objective_percent` percent of its objective, and that no request
+    /// failed.
+    pub fn require_latency_objectives(&self, trace: &mut PhaseTrace, objective_percent: u64) {
+        trace.criteria.extend(criteria::latency_criteria(
+            &self.tested_cell.blueprint,
+            trace.phase,
+            &trace.stats,
+            objective_percent,
+        ));
         trace.criteria.push(criteria::no_failures_criterion(trace.phase, &trace.stats));
     }
 
@@ -227,7 +235,7 @@ impl<'a> CertificationRun<'a> {
     }
 
     /// Restarts nodes that do not respond, and clears all faults.
-    async fn restore_cell(&self) -> anyhow::Result<()> {
+    async fn restart_nodes_and_clear_faults(&self) -> anyhow::Result<()> {
         for node in &self.tested_cell.nodes {
             if node.admin_client.status().await.is_err() {
                 self.tested_cell.restart(node).await?;
@@ -245,28 +253,36 @@ impl<'a> CertificationRun<'a> {
 pub async fn prepare_engine(
     tested_cell: &CellUnderTest,
     workload: Workload,
-    timetable: &PhaseSchedule,
+    schedule: &PhaseSchedule,
     seed: u64,
 ) -> anyhow::Result<(LoadEngine, Vec<TestAccount>)> {
     let mut test_accounts = Vec::new();
     for group in &workload.groups {
-        for _ in 0..group.accounts {
+        for _ in 0..group.account_count {
             test_accounts.push(tested_cell.create_account(&group.name).await?);
         }
     }
 
     let accounts = test_accounts.iter().map(TestAccount::to_load_account).collect();
     let engine = LoadEngine::prepare(workload, accounts, seed).await.context("filling the accounts")?;
-    let use_fine_ticks = timetable.hold_ms < 20_000;
-    Ok((engine.with_tick(if use_fine_ticks { FINE_TICK } else { COARSE_TICK }), test_accounts))
+    let use_short_ticks = schedule.steady_load_ms < 20_000;
+    Ok((
+        engine.with_tick_duration(if use_short_ticks { SHORT_TICK_DURATION } else { LONG_TICK_DURATION }),
+        test_accounts,
+    ))
 }
 
 /// Prepares the blueprint's declared load, for use outside a certification.
 pub async fn prepare_declared_load(tested_cell: &CellUnderTest) -> anyhow::Result<LoadEngine> {
-    let timetable = tested_cell.blueprint.certification.phase_schedule(CertificationProfile::Quick);
-    Ok(prepare_engine(tested_cell, workloads::declared(&tested_cell.blueprint, timetable), timetable, super::SEED)
-        .await?
-        .0)
+    let schedule = tested_cell.blueprint.certification.phase_schedule(CertificationProfile::Quick);
+    Ok(prepare_engine(
+        tested_cell,
+        workloads::at_declared_capacity(&tested_cell.blueprint, schedule),
+        schedule,
+        super::SEED,
+    )
+    .await?
+    .0)
 }
 
 /// Adds the criterion that no response was wrong.

@@ -26,20 +26,23 @@ pub struct PhaseTrace {
     pub stats: Stats,
     pub criteria: Vec<Criterion>,
     /// The stats of each sampling interval, in chronological order.
-    pub ticks: Vec<Tick>,
+    pub ticks: Vec<TraceTick>,
     /// Records of when faults were injected and cleared.
     pub events: Vec<TraceEvent>,
     /// The steps of the ramp phase, which raises the load until the cell no longer keeps up. Empty in other phases.
-    pub steps: Vec<RampStep>,
-    pub client: Option<ClientStats>,
+    #[serde(rename = "steps")]
+    pub ramp_steps: Vec<RampStep>,
+    #[serde(rename = "client")]
+    pub client_stats: Option<ClientStats>,
     pub notes: Vec<String>,
 }
 
-/// The stats of a short interval.
+/// The stats of one sampling interval. `shed_per_second` counts requests that were rejected with `503 SlowDown`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Tick {
+pub struct TraceTick {
     pub at_ms: u64,
-    pub done_per_second: f64,
+    #[serde(rename = "done_per_second")]
+    pub succeeded_per_second: f64,
     pub shed_per_second: f64,
     pub failed_per_second: f64,
     pub p50_ms: f64,
@@ -58,9 +61,10 @@ pub struct TraceEvent {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct RampStep {
     pub offered_per_second: f64,
-    pub done_per_second: f64,
+    #[serde(rename = "done_per_second")]
+    pub succeeded_per_second: f64,
     pub p99_ms: f64,
-    /// The cell kept up with the load.
+    /// Whether the cell met its latency objectives, failed no request and served nearly all of the offered load.
     pub kept_up: bool,
 }
 
@@ -74,8 +78,8 @@ impl PhaseTrace {
             criteria: Vec::new(),
             ticks: Vec::new(),
             events: Vec::new(),
-            steps: Vec::new(),
-            client: None,
+            ramp_steps: Vec::new(),
+            client_stats: None,
             notes: Vec::new(),
         }
     }
@@ -91,29 +95,31 @@ impl PhaseTrace {
         self.add_criterion(name, measured, threshold);
     }
 
-    /// Adds the ticks and notes of a load report that started at `started_ms`. Only load phases whose number satisfies
+    /// Adds the ticks and notes of a load report that started at `started_ms`. Only load phases whose index satisfies
     /// `includes_phase` are added.
     pub fn add_report(&mut self, report: &LoadReport, started_ms: u64, includes_phase: impl Fn(usize) -> bool) {
         let tick_ms = report.tick_seconds * 1_000.0;
         let per_second = |count: u64| count as f64 / report.tick_seconds.max(f64::MIN_POSITIVE);
         let ticks = report.ticks.iter().filter(|tick| includes_phase(tick.phase));
-        self.ticks.extend(ticks.map(|tick: &TickResult| Tick {
+        self.ticks.extend(ticks.map(|tick: &TickResult| TraceTick {
             at_ms: started_ms + (f64::from(tick.tick_number) * tick_ms) as u64,
-            done_per_second: per_second(tick.succeeded),
+            succeeded_per_second: per_second(tick.succeeded),
             shed_per_second: per_second(tick.shed),
             failed_per_second: per_second(tick.failed),
             p50_ms: tick.p50_ms,
             p99_ms: tick.p99_ms,
         }));
 
-        self.client = Some(report.client_stats);
-        for (number, phase) in report.phases.iter().enumerate().filter(|(number, _)| includes_phase(*number)) {
+        self.client_stats = Some(report.client_stats);
+        for (phase_index, phase) in
+            report.phases.iter().enumerate().filter(|(phase_index, _)| includes_phase(*phase_index))
+        {
             for (error, count) in phase.groups.values().flat_map(|group| &group.total.failures) {
-                self.notes.push(format!("{} ({number}): {count} times {error}", phase.name));
+                self.notes.push(format!("{} ({phase_index}): {count} times {error}", phase.name));
             }
             let unsent: u64 = phase.groups.values().map(|group| group.total.unsent).sum();
             if unsent > 0 {
-                self.notes.push(format!("{} ({number}): {unsent} requests were never sent", phase.name));
+                self.notes.push(format!("{} ({phase_index}): {unsent} requests were never sent", phase.name));
             }
         }
 

@@ -43,7 +43,7 @@ impl Payload {
     }
 
     /// Returns the next buffer of the body, which holds at most [`BODY_BUFFER_BYTES`] of generated content.
-    pub(super) fn next(&mut self) -> Option<Bytes> {
+    pub(super) fn next_buffer(&mut self) -> Option<Bytes> {
         if self.is_empty() {
             return None;
         }
@@ -66,7 +66,7 @@ impl Body for Payload {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.next().map(|buffer| Ok(Frame::data(buffer))))
+        Poll::Ready(self.next_buffer().map(|buffer| Ok(Frame::data(buffer))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,8 +1,8 @@
 //! S3 bucket operations of the load test's client: create, list and delete.
 
 use super::{
-    call::RawRequest,
     outcome::Outcome,
+    raw::RawRequest,
     session::{S3Target, Session},
     sign::PayloadSigning,
 };

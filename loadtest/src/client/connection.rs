@@ -25,7 +25,7 @@ pub enum SendResult {
     Responded(Response<Incoming>),
     /// The connection was closed before the request was written, so the request can be sent on another one.
     NotWritten(Request<Payload>),
-    Lost(ResponseError),
+    ConnectionLost(ResponseError),
 }
 
 impl Connection {
@@ -57,13 +57,13 @@ impl Connection {
             Ok(response) => SendResult::Responded(response),
             Err(mut error) => match error.take_message() {
                 Some(request) => SendResult::NotWritten(request),
-                None => SendResult::Lost(ResponseError::Disconnected(describe(&error.into_error()))),
+                None => SendResult::ConnectionLost(ResponseError::Disconnected(describe_error(&error.into_error()))),
             },
         }
     }
 }
 
-fn describe(error: &hyper::Error) -> String {
+fn describe_error(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

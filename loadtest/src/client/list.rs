@@ -1,8 +1,8 @@
 //! Sends ListObjectsV2 requests and parses their responses.
 
 use super::{
-    call::RawRequest,
     outcome::{Outcome, ResponseError},
+    raw::RawRequest,
     session::Session,
 };
 use crate::limits::RESPONSE_BYTES_MAX;
@@ -32,11 +32,11 @@ pub struct ListedObject {
 
 /// One page of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Page {
+pub struct ListPage {
     pub objects: Vec<ListedObject>,
     pub prefixes: Vec<String>,
     /// Token of the next page; `None` on the last one.
-    pub next_token: Option<String>,
+    pub next_continuation_token: Option<String>,
 }
 
 /// All pages of a listing.
@@ -48,55 +48,55 @@ pub struct FullListing {
 }
 
 impl Session {
-    /// Fetches one page: the first, or the one after the page that returned `token`.
-    pub async fn list_page(&mut self, query: &ListQuery<'_>, token: Option<&str>) -> Outcome<Page> {
-        let mut call = RawRequest::new(Method::GET, query.bucket, "");
-        if let Some(token) = token {
-            call = call.with_query("continuation-token", token);
+    /// Fetches one page: the first, or the one after the page that returned `continuation_token`.
+    pub async fn list_page(&mut self, query: &ListQuery<'_>, continuation_token: Option<&str>) -> Outcome<ListPage> {
+        let mut request = RawRequest::new(Method::GET, query.bucket, "");
+        if let Some(continuation_token) = continuation_token {
+            request = request.with_query("continuation-token", continuation_token);
         }
         if let Some(delimiter) = query.delimiter {
-            call = call.with_query("delimiter", delimiter);
+            request = request.with_query("delimiter", delimiter);
         }
 
-        call = call.with_query("encoding-type", "url").with_query("list-type", "2");
+        request = request.with_query("encoding-type", "url").with_query("list-type", "2");
         if let Some(max_keys) = query.max_keys {
-            call = call.with_query("max-keys", max_keys.to_string());
+            request = request.with_query("max-keys", max_keys.to_string());
         }
 
-        call = call.with_query("prefix", query.prefix);
-        self.send(call)
+        request = request.with_query("prefix", query.prefix);
+        self.send(request)
             .await
             .and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await)
             .await
-            .and_then(async |body| parse(&body))
+            .and_then(async |body| parse_list_response(&body))
             .await
     }
 
     /// Fetches all pages.
     pub async fn list_all(&mut self, query: &ListQuery<'_>) -> Outcome<FullListing> {
         let mut listing = FullListing::default();
-        let mut token = None;
+        let mut continuation_token = None;
         loop {
-            match self.list_page(query, token.as_deref()).await {
+            match self.list_page(query, continuation_token.as_deref()).await {
                 Outcome::Ok(page) => {
                     listing.objects.extend(page.objects);
                     listing.prefixes.extend(page.prefixes);
                     listing.pages += 1;
-                    token = page.next_token;
+                    continuation_token = page.next_continuation_token;
                 }
                 Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
                 Outcome::Unsent(error) => return Outcome::Unsent(error),
                 Outcome::Unknown(error) => return Outcome::Unknown(error),
             }
 
-            if token.is_none() {
+            if continuation_token.is_none() {
                 return Outcome::Ok(listing);
             }
         }
     }
 }
 
-fn parse(body: &[u8]) -> Outcome<Page> {
+fn parse_list_response(body: &[u8]) -> Outcome<ListPage> {
     match parse_page(body) {
         Ok(page) => Outcome::Ok(page),
         Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("a listing that cannot be read: {error}"))),
@@ -105,9 +105,9 @@ fn parse(body: &[u8]) -> Outcome<Page> {
 
 /// Parses the XML event by event for speed. A page has a thousand objects, and time spent in the load test counts as
 /// latency of the service.
-fn parse_page(body: &[u8]) -> anyhow::Result<Page> {
+fn parse_page(body: &[u8]) -> anyhow::Result<ListPage> {
     let mut reader = Reader::from_str(std::str::from_utf8(body)?);
-    let mut page = Page::default();
+    let mut page = ListPage::default();
     let mut is_truncated = None;
     let mut text = String::new();
     let mut key = None;
@@ -124,7 +124,7 @@ fn parse_page(body: &[u8]) -> anyhow::Result<Page> {
                 None => text.push_str(resolve_predefined_entity(&entity).context("an unknown entity")?),
             },
             Event::End(element) => match element.name().as_ref() {
-                "Key" => key = Some(decode(&text)),
+                "Key" => key = Some(url_decode(&text)),
                 "Size" => size = Some(text.parse()?),
                 "ETag" => etag = Some(mem::take(&mut text)),
                 "Contents" => {
@@ -133,10 +133,10 @@ fn parse_page(body: &[u8]) -> anyhow::Result<Page> {
                     };
                     page.objects.push(ListedObject { key, size, etag });
                 }
-                "Prefix" => prefix = Some(decode(&text)),
+                "Prefix" => prefix = Some(url_decode(&text)),
                 "CommonPrefixes" => page.prefixes.push(prefix.take().context("a common prefix without a prefix")?),
                 "IsTruncated" => is_truncated = Some(text == "true"),
-                "NextContinuationToken" => page.next_token = Some(mem::take(&mut text)),
+                "NextContinuationToken" => page.next_continuation_token = Some(mem::take(&mut text)),
                 "ListBucketResult" => break,
                 _ => {}
             },
@@ -146,16 +146,16 @@ fn parse_page(body: &[u8]) -> anyhow::Result<Page> {
     }
 
     if is_truncated.context("it does not say whether it is truncated")? {
-        anyhow::ensure!(page.next_token.is_some(), "it is truncated and has no continuation token");
+        anyhow::ensure!(page.next_continuation_token.is_some(), "it is truncated and has no continuation token");
     } else {
-        page.next_token = None;
+        page.next_continuation_token = None;
     }
 
     Ok(page)
 }
 
 /// Undoes `encoding-type=url`, which also writes a space as `+`.
-fn decode(text: &str) -> String {
+fn url_decode(text: &str) -> String {
     if !text.contains(['%', '+']) {
         return text.to_owned();
     }
@@ -173,24 +173,24 @@ mod tests {
             <IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>
             <Contents><Key>a%2Fb+c</Key><Size>3</Size><ETag>&quot;e&quot;</ETag></Contents>
             <CommonPrefixes><Prefix>p%2F</Prefix></CommonPrefixes></ListBucketResult>"#;
-        let page = parse(body).require_ok("parse").expect("well formed");
+        let page = parse_list_response(body).require_ok("parse").expect("well formed");
         assert_eq!(page.objects, [ListedObject { key: "a/b c".into(), size: 3, etag: "\"e\"".into() }]);
-        assert_eq!((page.prefixes, page.next_token), (vec!["p/".to_owned()], Some("t".to_owned())));
+        assert_eq!((page.prefixes, page.next_continuation_token), (vec!["p/".to_owned()], Some("t".to_owned())));
     }
 
     #[test]
     fn truncated_page_without_token_is_malformed() {
         let body = b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
-        assert!(matches!(parse(body), Outcome::Unknown(ResponseError::Malformed(_))));
+        assert!(matches!(parse_list_response(body), Outcome::Unknown(ResponseError::Malformed(_))));
     }
 
     #[test]
     fn page_cut_off_at_any_offset_is_malformed() {
         let body = "<ListBucketResult><IsTruncated>false</IsTruncated><Contents><Key>a</Key><Size>3</Size><ETag>e</ETag></Contents></ListBucketResult>";
-        assert!(matches!(parse(body.as_bytes()), Outcome::Ok(page) if page.objects.len() == 1));
+        assert!(matches!(parse_list_response(body.as_bytes()), Outcome::Ok(page) if page.objects.len() == 1));
         for end in 0..body.len() {
             assert!(
-                matches!(parse(&body.as_bytes()[..end]), Outcome::Unknown(ResponseError::Malformed(_))),
+                matches!(parse_list_response(&body.as_bytes()[..end]), Outcome::Unknown(ResponseError::Malformed(_))),
                 "cut at {end}"
             );
         }

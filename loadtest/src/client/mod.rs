@@ -6,13 +6,13 @@
 
 mod body;
 mod bucket;
-mod call;
 mod connection;
 mod list;
 mod multipart;
 mod object;
 mod outcome;
 mod queue;
+mod raw;
 mod session;
 mod sign;
 #[cfg(test)]
@@ -21,12 +21,12 @@ mod transport;
 
 pub use body::Payload;
 pub use bucket::create_first_bucket;
-pub use call::{RawRequest, RawResponse};
-pub use list::{FullListing, ListQuery, ListedObject, Page};
+pub use list::{FullListing, ListPage, ListQuery, ListedObject};
 pub use multipart::{MultipartUpload, Part};
 pub use object::{GetResponse, PutRequest, PutResponse, WriteCondition};
 pub use outcome::{Outcome, Rejection, ResponseError};
-pub use queue::Message;
+pub use queue::QueueMessage;
+pub use raw::{RawRequest, RawResponse};
 pub use session::{Credentials, S3Target, Session, TargetError};
 pub use sign::PayloadSigning;
 pub use transport::{ByteStream, CustomNetwork};

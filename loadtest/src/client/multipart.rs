@@ -2,9 +2,9 @@
 
 use super::{
     body::Payload,
-    call::RawRequest,
     object::{PutResponse, WriteCondition, parse_put_response},
     outcome::Outcome,
+    raw::RawRequest,
     session::Session,
 };
 use crate::{limits::ERROR_BODY_BYTES_MAX, workload::ObjectContent};
@@ -41,14 +41,15 @@ struct CompleteUploadResponse {
 }
 
 impl Session {
-    /// Starts a multipart upload. `version` is stored in the object's metadata, so that a reader knows which bytes to
-    /// expect.
+    /// Starts a multipart upload. `version` is the version of the generated content, not an S3 version id. It is stored
+    /// in the object's metadata, so that a reader knows which bytes to expect.
     pub async fn create_upload(&mut self, bucket: &str, key: &str, version: u64) -> Outcome<MultipartUpload> {
-        let call = RawRequest::new(Method::POST, bucket, key)
+        let request = RawRequest::new(Method::POST, bucket, key)
             .with_query("uploads", "")
             .with_header("x-amz-meta-version", version.to_string());
-        let outcome =
-            self.send_and_parse_xml::<CreateUploadResponse>("CreateMultipartUpload", call, ERROR_BODY_BYTES_MAX).await;
+        let outcome = self
+            .send_and_parse_xml::<CreateUploadResponse>("CreateMultipartUpload", request, ERROR_BODY_BYTES_MAX)
+            .await;
         outcome.map(|response| MultipartUpload { bucket: bucket.into(), key: key.into(), id: response.upload_id })
     }
 
@@ -60,11 +61,11 @@ impl Session {
         content: ObjectContent,
         range: Range<u64>,
     ) -> Outcome<Part> {
-        let call = RawRequest::new(Method::PUT, &upload.bucket, &upload.key)
+        let request = RawRequest::new(Method::PUT, &upload.bucket, &upload.key)
             .with_query("partNumber", number.to_string())
             .with_query("uploadId", upload.id.clone())
             .with_payload(Payload::Generated { content, from: range.start, to: range.end });
-        let response = self.send(call).await.and_then(async |response| parse_put_response(&response)).await;
+        let response = self.send(request).await.and_then(async |response| parse_put_response(&response)).await;
         response.map(|put_response| Part { number, etag: put_response.etag })
     }
 
@@ -82,22 +83,22 @@ impl Session {
         }
 
         body.push_str("</CompleteMultipartUpload>");
-        let call = RawRequest::new(Method::POST, &upload.bucket, &upload.key)
+        let request = RawRequest::new(Method::POST, &upload.bucket, &upload.key)
             .with_query("uploadId", upload.id.clone())
             .with_payload(Payload::Bytes(Bytes::from(body)));
-        let call = condition.apply(call);
+        let request = condition.add_header_to(request);
 
         // A completion may return status 200 and then report an error. Only a document with an ETag is a success.
         let outcome = self
-            .send_and_parse_xml::<CompleteUploadResponse>("CompleteMultipartUpload", call, ERROR_BODY_BYTES_MAX)
+            .send_and_parse_xml::<CompleteUploadResponse>("CompleteMultipartUpload", request, ERROR_BODY_BYTES_MAX)
             .await;
         outcome.map(|response| PutResponse { etag: response.etag })
     }
 
     /// Aborts the upload.
     pub async fn abort_upload(&mut self, upload: &MultipartUpload) -> Outcome<()> {
-        let call =
+        let request =
             RawRequest::new(Method::DELETE, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone());
-        self.send(call).await.map(|_| ())
+        self.send(request).await.map(|_| ())
     }
 }

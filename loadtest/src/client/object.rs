@@ -2,12 +2,12 @@
 
 use super::{
     body::Payload,
-    call::{RawRequest, RawResponse},
     outcome::{Outcome, Rejection, ResponseError},
+    raw::{RawRequest, RawResponse},
     session::Session,
 };
 use crate::{
-    limits::{FILL_ATTEMPTS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
+    limits::{FILL_WRITE_ATTEMPTS_MAX, POLL_INTERVAL, RESPONSE_BYTES_MAX},
     workload::{ObjectContent, content::ContentMismatch},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -23,11 +23,11 @@ const VERSION_HEADER: &str = "x-amz-meta-version";
 /// The precondition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteCondition {
-    Always,
+    Unconditional,
     /// `If-None-Match: *`
-    Absent,
+    IfAbsent,
     /// `If-Match`
-    Matches(String),
+    IfMatch(String),
 }
 
 /// A PUT of one object.
@@ -35,7 +35,7 @@ pub enum WriteCondition {
 pub struct PutRequest<'a> {
     pub bucket: &'a str,
     pub key: &'a str,
-    pub version: u64,
+    pub content_version: u64,
     pub content: ObjectContent,
     pub condition: WriteCondition,
 }
@@ -50,8 +50,8 @@ pub struct PutResponse {
 #[derive(Debug)]
 pub struct GetResponse {
     pub etag: String,
-    /// The version that the writer set, if any.
-    pub version: Option<u64>,
+    /// The version of the generated content, from [`VERSION_HEADER`], if the writer set it. It is not an S3 version id.
+    pub content_version: Option<u64>,
     /// Length of the body in bytes.
     pub length: u64,
     response: RawResponse,
@@ -59,23 +59,23 @@ pub struct GetResponse {
 
 impl<'a> PutRequest<'a> {
     /// An unconditional PUT of `length` bytes, generated from the key and the version.
-    pub fn with_generated_content(bucket: &'a str, key: &'a str, version: u64, length: u64) -> Self {
+    pub fn with_generated_content(bucket: &'a str, key: &'a str, content_version: u64, length: u64) -> Self {
         Self {
             bucket,
             key,
-            version,
-            content: ObjectContent::new(key, version, length),
-            condition: WriteCondition::Always,
+            content_version,
+            content: ObjectContent::new(key, content_version, length),
+            condition: WriteCondition::Unconditional,
         }
     }
 }
 
 impl WriteCondition {
-    pub(super) fn apply<'a>(&self, call: RawRequest<'a>) -> RawRequest<'a> {
+    pub(super) fn add_header_to<'a>(&self, request: RawRequest<'a>) -> RawRequest<'a> {
         match self {
-            Self::Always => call,
-            Self::Absent => call.with_header("if-none-match", "*"),
-            Self::Matches(etag) => call.with_header("if-match", etag.clone()),
+            Self::Unconditional => request,
+            Self::IfAbsent => request.with_header("if-none-match", "*"),
+            Self::IfMatch(etag) => request.with_header("if-match", etag.clone()),
         }
     }
 }
@@ -84,10 +84,13 @@ impl Session {
     /// Writes one object in one request.
     pub fn put<'a>(&'a mut self, put: &'a PutRequest<'_>) -> BoxFuture<'a, Outcome<PutResponse>> {
         Box::pin(async move {
-            let call = RawRequest::new(Method::PUT, put.bucket, put.key)
-                .with_header(VERSION_HEADER, put.version.to_string())
+            let request = RawRequest::new(Method::PUT, put.bucket, put.key)
+                .with_header(VERSION_HEADER, put.content_version.to_string())
                 .with_payload(Payload::from_content(put.content));
-            self.send(put.condition.apply(call)).await.and_then(async |response| parse_put_response(&response)).await
+            self.send(put.condition.add_header_to(request))
+                .await
+                .and_then(async |response| parse_put_response(&response))
+                .await
         })
     }
 
@@ -100,10 +103,10 @@ impl Session {
         &mut self,
         bucket: &str,
         key: &str,
-        version: u64,
+        content_version: u64,
         content: ObjectContent,
     ) -> Outcome<()> {
-        let put = PutRequest { bucket, key, version, content, condition: WriteCondition::Absent };
+        let put = PutRequest { bucket, key, content_version, content, condition: WriteCondition::IfAbsent };
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -114,7 +117,7 @@ impl Session {
                 {
                     return Outcome::Rejected(rejection);
                 }
-                outcome if attempts > FILL_ATTEMPTS => return outcome.map(drop),
+                outcome if attempts > FILL_WRITE_ATTEMPTS_MAX => return outcome.map(drop),
                 Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {
                     tokio::time::sleep(POLL_INTERVAL).await
                 }
@@ -127,7 +130,7 @@ impl Session {
         Box::pin(async move {
             self.send(RawRequest::new(Method::GET, bucket, key))
                 .await
-                .and_then(async |response| parse_download(response))
+                .and_then(async |response| parse_get_response(response))
                 .await
         })
     }
@@ -139,14 +142,14 @@ impl Session {
         key: &str,
         expected: ObjectContent,
     ) -> Outcome<Result<u64, ContentMismatch>> {
-        self.get(bucket, key).await.and_then(async |download| download.verify(expected, 0).await).await
+        self.get(bucket, key).await.and_then(async |get_response| get_response.verify(expected, 0).await).await
     }
 
     /// Starts reading the bytes of `range`.
     pub async fn get_range(&mut self, bucket: &str, key: &str, range: Range<u64>) -> Outcome<GetResponse> {
-        let bytes = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
-        let call = RawRequest::new(Method::GET, bucket, key).with_header("range", bytes);
-        self.send(call).await.and_then(async |response| parse_download(response)).await
+        let range_header = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
+        let request = RawRequest::new(Method::GET, bucket, key).with_header("range", range_header);
+        self.send(request).await.and_then(async |response| parse_get_response(response)).await
     }
 
     /// Reads an object's headers.
@@ -154,7 +157,7 @@ impl Session {
         Box::pin(async move {
             self.send(RawRequest::new(Method::HEAD, bucket, key))
                 .await
-                .and_then(async |response| parse_download(response))
+                .and_then(async |response| parse_get_response(response))
                 .await
         })
     }
@@ -165,16 +168,17 @@ impl Session {
     }
 
     /// Deletes up to 1,000 objects, as many as a page of a listing has. Returns how many could not be deleted.
-    pub async fn delete_all(&mut self, bucket: &str, keys: &[String]) -> Outcome<usize> {
+    pub async fn delete_objects(&mut self, bucket: &str, keys: &[String]) -> Outcome<usize> {
         let objects = keys.iter().map(|key| format!("<Object><Key>{}</Key></Object>", escape(key)));
         let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", objects.collect::<String>());
         // S3 requires a checksum for this call.
-        let call = RawRequest::new(Method::POST, bucket, "")
+        let request = RawRequest::new(Method::POST, bucket, "")
             .with_query("delete", "")
             .with_header("x-amz-checksum-sha256", STANDARD.encode(Sha256::digest(&body)))
             .with_payload(Payload::Bytes(body.into()));
 
-        let body = self.send(call).await.and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await).await;
+        let body =
+            self.send(request).await.and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await).await;
         // With `Quiet`, only failures are listed.
         body.map(|body| String::from_utf8_lossy(&body).matches("<Error>").count())
     }
@@ -194,7 +198,7 @@ impl GetResponse {
             let length = if self.response.header("content-range").is_some() { self.length } else { expected.len() };
             let mut received_bytes = 0;
             loop {
-                match self.response.next().await {
+                match self.response.next_bytes().await {
                     Outcome::Ok(Some(data)) => {
                         if let Err(mismatch) = expected.check(offset + received_bytes, &data) {
                             return Outcome::Ok(Err(mismatch));
@@ -224,10 +228,15 @@ pub(super) fn parse_put_response(response: &RawResponse) -> Outcome<PutResponse>
     }
 }
 
-fn parse_download(response: RawResponse) -> Outcome<GetResponse> {
+fn parse_get_response(response: RawResponse) -> Outcome<GetResponse> {
     let numeric_header = |name| response.header(name).and_then(|text| text.parse().ok());
     let (Some(etag), Some(length)) = (response.header("etag"), numeric_header("content-length")) else {
         return Outcome::Unknown(ResponseError::Malformed("a read was answered without ETag or Content-Length".into()));
     };
-    Outcome::Ok(GetResponse { etag: etag.to_owned(), version: numeric_header(VERSION_HEADER), length, response })
+    Outcome::Ok(GetResponse {
+        etag: etag.to_owned(),
+        content_version: numeric_header(VERSION_HEADER),
+        length,
+        response,
+    })
 }

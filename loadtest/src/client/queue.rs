@@ -2,8 +2,8 @@
 
 use super::{
     body::Payload,
-    call::RawRequest,
     outcome::{Outcome, ResponseError},
+    raw::RawRequest,
     session::Session,
 };
 use crate::limits::{MESSAGE_BATCH_SIZE, RESPONSE_BYTES_MAX};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Message {
+pub struct QueueMessage {
     pub body: String,
     receipt_handle: String,
 }
@@ -39,7 +39,7 @@ struct QueueAttributesResponse {
 #[serde(rename_all = "PascalCase")]
 struct ReceiveResponse {
     #[serde(default)]
-    messages: Vec<Message>,
+    messages: Vec<QueueMessage>,
 }
 
 #[derive(Deserialize)]
@@ -57,47 +57,48 @@ impl Session {
             .map(|response| response.queue_url)
     }
 
-    pub async fn queue_attributes(&mut self, queue: &str) -> Outcome<BTreeMap<String, String>> {
-        let fields = [("QueueUrl", queue.into()), ("AttributeNames", vec!["All"].into())];
+    pub async fn queue_attributes(&mut self, queue_url: &str) -> Outcome<BTreeMap<String, String>> {
+        let fields = [("QueueUrl", queue_url.into()), ("AttributeNames", vec!["All"].into())];
         self.call_sqs::<QueueAttributesResponse>("GetQueueAttributes", fields).await.map(|response| response.attributes)
     }
 
     /// Allows the account's buckets to send to the queue, whose ARN is `arn`.
-    pub async fn allow_events(&mut self, queue: &str, arn: &str) -> Outcome<()> {
+    pub async fn allow_bucket_notifications(&mut self, queue_url: &str, arn: &str) -> Outcome<()> {
         let allow = r#""Effect":"Allow","Principal":{"Service":"s3.amazonaws.com"},"Action":"sqs:SendMessage""#;
         let policy = format!(r#"{{"Version":"2012-10-17","Statement":[{{{allow},"Resource":"{arn}"}}]}}"#);
-        let fields = [("QueueUrl", queue.into()), ("Attributes", Value::from_iter([("Policy", policy)]))];
+        let fields = [("QueueUrl", queue_url.into()), ("Attributes", Value::from_iter([("Policy", policy)]))];
         self.send(sqs_request("SetQueueAttributes", fields)).await.map(drop)
     }
 
-    /// Configures a bucket to send notifications about new objects. Each route is a key prefix and the ARN of a queue.
-    pub async fn configure_notifications(&mut self, bucket: &str, routes: &[(&str, String)]) -> Outcome<()> {
-        let rules = routes.iter().map(|(prefix, arn)| {
+    /// Configures a bucket to send notifications about new objects. Each entry of `queues_by_prefix` is a key prefix
+    /// and the ARN of a queue.
+    pub async fn configure_notifications(&mut self, bucket: &str, queues_by_prefix: &[(&str, String)]) -> Outcome<()> {
+        let rules = queues_by_prefix.iter().map(|(prefix, arn)| {
             let filter = format!("<S3Key><FilterRule><Name>prefix</Name><Value>{prefix}</Value></FilterRule></S3Key>");
             let rule = format!("<Queue>{arn}</Queue><Event>s3:ObjectCreated:*</Event><Filter>{filter}</Filter>");
             format!("<QueueConfiguration>{rule}</QueueConfiguration>")
         });
         let body = format!("<NotificationConfiguration>{}</NotificationConfiguration>", rules.collect::<String>());
-        let call = RawRequest::new(Method::PUT, bucket, "")
+        let request = RawRequest::new(Method::PUT, bucket, "")
             .with_query("notification", "")
             .with_payload(Payload::Bytes(body.into()));
-        self.send(call).await.map(drop)
+        self.send(request).await.map(drop)
     }
 
     /// Sends a full batch of messages with the same body. Returns how many were accepted.
-    pub async fn send_messages(&mut self, queue: &str, body: &str) -> Outcome<usize> {
-        self.send_batch("SendMessageBatch", queue, "MessageBody", vec![body; MESSAGE_BATCH_SIZE]).await
+    pub async fn send_messages(&mut self, queue_url: &str, body: &str) -> Outcome<usize> {
+        self.send_batch("SendMessageBatch", queue_url, "MessageBody", vec![body; MESSAGE_BATCH_SIZE]).await
     }
 
     /// Waits up to `wait_seconds` for a batch of messages, and hides them for `visibility_seconds`.
     pub fn receive_messages(
         &mut self,
-        queue: &str,
+        queue_url: &str,
         wait_seconds: u32,
         visibility_seconds: u32,
-    ) -> BoxFuture<'_, Outcome<Vec<Message>>> {
+    ) -> BoxFuture<'_, Outcome<Vec<QueueMessage>>> {
         let fields = [
-            ("QueueUrl", queue.into()),
+            ("QueueUrl", queue_url.into()),
             ("MaxNumberOfMessages", MESSAGE_BATCH_SIZE.into()),
             ("WaitTimeSeconds", wait_seconds.into()),
             ("VisibilityTimeout", visibility_seconds.into()),
@@ -109,21 +110,21 @@ impl Session {
     }
 
     /// Deletes a batch of messages, which must not be empty. Returns how many were deleted.
-    pub async fn delete_messages(&mut self, queue: &str, messages: &[Message]) -> Outcome<usize> {
+    pub async fn delete_messages(&mut self, queue_url: &str, messages: &[QueueMessage]) -> Outcome<usize> {
         let handles = messages.iter().map(|message| message.receipt_handle.as_str()).collect();
-        self.send_batch("DeleteMessageBatch", queue, "ReceiptHandle", handles).await
+        self.send_batch("DeleteMessageBatch", queue_url, "ReceiptHandle", handles).await
     }
 
     fn send_batch(
         &mut self,
         action: &'static str,
-        queue: &str,
+        queue_url: &str,
         field: &str,
         values: Vec<&str>,
     ) -> BoxFuture<'_, Outcome<usize>> {
         let entries = values.into_iter().enumerate();
         let entries = entries.map(|(id, value)| Value::from_iter([("Id", id.to_string()), (field, value.to_owned())]));
-        let fields = [("QueueUrl", queue.into()), ("Entries", entries.collect())];
+        let fields = [("QueueUrl", queue_url.into()), ("Entries", entries.collect())];
         Box::pin(
             async move { self.call_sqs::<BatchResponse>(action, fields).await.map(|batch| batch.successful.len()) },
         )

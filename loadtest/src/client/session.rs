@@ -1,10 +1,10 @@
-//! A client session: one target, one connection, one request at a time.
+//! A client session, which sends one request at a time to one target over a single connection.
 
 use super::{
     body::Payload,
-    call::{RawRequest, RawResponse},
     connection::{Connection, SendResult},
     outcome::{Outcome, Rejection, ResponseError},
+    raw::{RawRequest, RawResponse},
     sign::{self, PayloadSigning, SigningCache},
     transport::{CustomNetwork, Transport},
 };
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// The address and account of requests.
+/// The address to which requests are sent, and the credentials with which they are signed.
 #[derive(Debug, Clone)]
 pub struct S3Target {
     address: SocketAddr,
@@ -50,9 +50,8 @@ pub struct S3Target {
     host: String,
     credentials: Credentials,
     /// The source address of connections; `None` lets the kernel choose.
-    source: Option<IpAddr>,
-    /// The TLS client for nodes that require mutual TLS from routers. The load test needs it to connect to them
-    /// directly.
+    source_ip: Option<IpAddr>,
+    /// The TLS client for connecting directly to nodes that require mutual TLS from routers.
     tls: Option<TlsClient>,
 }
 
@@ -80,12 +79,12 @@ impl S3Target {
             other_addresses: Arc::default(),
             host: host.to_owned(),
             credentials,
-            source: None,
+            source_ip: None,
             tls: None,
         })
     }
 
-    /// The same account at another address.
+    /// Returns a target with the same credentials whose only address is `address`.
     pub fn with_address(&self, address: SocketAddr) -> Self {
         let other_addresses = Arc::default();
         let host = address.to_string();
@@ -98,14 +97,14 @@ impl S3Target {
         Self { tls, ..self }
     }
 
-    /// The same address with another account.
+    /// Returns a target with the same addresses and other credentials.
     pub fn with_credentials(&self, credentials: Credentials) -> Self {
         Self { credentials, ..self.clone() }
     }
 
-    /// The same target with connections from `source`, an address of this machine.
-    pub fn with_source(&self, source: IpAddr) -> Self {
-        Self { source: Some(source), ..self.clone() }
+    /// The same target with connections from `source_ip`, an address of this machine.
+    pub fn with_source_ip(&self, source_ip: IpAddr) -> Self {
+        Self { source_ip: Some(source_ip), ..self.clone() }
     }
 
     /// Creates a target for the nodes of a cell, bypassing the routers. Sessions are spread over the nodes.
@@ -116,7 +115,7 @@ impl S3Target {
         let (address, other_addresses) = nodes.split_first().ok_or_else(|| TargetError::Endpoint("no node".into()))?;
         let host = address.to_string();
         let address = *address;
-        Ok(Self { address, other_addresses: other_addresses.into(), host, credentials, source: None, tls: None })
+        Ok(Self { address, other_addresses: other_addresses.into(), host, credentials, source_ip: None, tls: None })
     }
 
     /// Returns the address at `address_index`, wrapping around.
@@ -127,7 +126,7 @@ impl S3Target {
         }
     }
 
-    /// The account that signs requests.
+    /// Returns the credentials that sign requests.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
@@ -143,13 +142,13 @@ impl S3Target {
     }
 }
 
-/// A client session. Opens its connection when first needed, and again after a loss.
+/// A client session. It opens its connection when first needed, and again if the connection is lost.
 pub struct Session {
     target: Arc<S3Target>,
     transport: Transport,
     connection: Option<Connection>,
     signing_cache: SigningCache,
-    payload_hash: PayloadSigning,
+    payload_signing: PayloadSigning,
     timeout: Duration,
     /// Index of the target's address in use.
     address_index: usize,
@@ -169,9 +168,9 @@ struct ErrorDocument {
 }
 
 impl Session {
-    /// Creates a session that signs bodies according to `payload_hash`, with a timeout of [`REQUEST_TIMEOUT`].
-    pub fn new(target: Arc<S3Target>, payload_hash: PayloadSigning) -> Self {
-        let transport = Transport::Network;
+    /// Creates a session that signs bodies according to `payload_signing`, with a timeout of [`REQUEST_TIMEOUT`].
+    pub fn new(target: Arc<S3Target>, payload_signing: PayloadSigning) -> Self {
+        let transport = Transport::Real;
         let signing_cache = SigningCache::default();
         let address_index = SESSION_COUNT.fetch_add(1, Ordering::Relaxed);
         Self {
@@ -179,7 +178,7 @@ impl Session {
             transport,
             connection: None,
             signing_cache,
-            payload_hash,
+            payload_signing,
             timeout: REQUEST_TIMEOUT,
             address_index,
         }
@@ -187,7 +186,7 @@ impl Session {
 
     /// Uses connections and time from `network` instead of the real network and clock.
     pub fn with_network(mut self, network: Arc<dyn CustomNetwork>) -> Self {
-        self.transport = Transport::CustomNetwork(network);
+        self.transport = Transport::Custom(network);
         self
     }
 
@@ -204,8 +203,8 @@ impl Session {
 
     /// Returns the request line and headers of a signed request, including the final blank line. Tests of misbehaving
     /// clients write this text to a socket themselves. `declared_len` is the Content-Length, if any.
-    pub fn head_text(&mut self, call: RawRequest<'_>, declared_len: Option<u64>) -> String {
-        let request = self.build_request(call);
+    pub fn format_request_head(&mut self, raw_request: RawRequest<'_>, declared_len: Option<u64>) -> String {
+        let request = self.build_request(raw_request);
         let mut text = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri());
         for (name, value) in request.headers().iter().filter(|(name, _)| *name != "content-length") {
             text.push_str(&format!("{name}: {}\r\n", String::from_utf8_lossy(value.as_bytes())));
@@ -219,9 +218,9 @@ impl Session {
     }
 
     /// Sends one request. A status from 200 to 299 is a success; its body is still to be read.
-    pub fn send<'a>(&'a mut self, send: RawRequest<'a>) -> BoxFuture<'a, Outcome<RawResponse>> {
+    pub fn send<'a>(&'a mut self, raw_request: RawRequest<'a>) -> BoxFuture<'a, Outcome<RawResponse>> {
         Box::pin(async move {
-            let request = self.build_request(send);
+            let request = self.build_request(raw_request);
             // The connection is taken out and put back only after a successful exchange, so that the rest of an earlier
             // exchange is never read as the next response.
             let connection = self.connection.take();
@@ -243,14 +242,14 @@ impl Session {
     /// Sends one request and parses the XML response, which may have up to `limit` bytes.
     pub async fn send_and_parse_xml<T: DeserializeOwned>(
         &mut self,
-        name: &str,
-        call: RawRequest<'_>,
+        operation_name: &str,
+        raw_request: RawRequest<'_>,
         limit: usize,
     ) -> Outcome<T> {
-        let body = self.send(call).await.and_then(async |response| response.read_body(limit).await).await;
+        let body = self.send(raw_request).await.and_then(async |response| response.read_body(limit).await).await;
         body.and_then(async |body| match quick_xml::de::from_str(&String::from_utf8_lossy(&body)) {
             Ok(document) => Outcome::Ok(document),
-            Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{name}: {error}"))),
+            Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{operation_name}: {error}"))),
         })
         .await
     }
@@ -266,7 +265,7 @@ impl Session {
         if let Some(mut connection) = connection {
             match connection.send(request).await {
                 SendResult::Responded(response) => return Outcome::Ok((connection, response)),
-                SendResult::Lost(error) => return Outcome::Unknown(error),
+                SendResult::ConnectionLost(error) => return Outcome::Unknown(error),
                 SendResult::NotWritten(unsent) => request = unsent,
             }
         }
@@ -275,7 +274,7 @@ impl Session {
             .await
             .and_then(async |mut connection| match connection.send(request).await {
                 SendResult::Responded(response) => Outcome::Ok((connection, response)),
-                SendResult::Lost(error) => Outcome::Unknown(error),
+                SendResult::ConnectionLost(error) => Outcome::Unknown(error),
                 SendResult::NotWritten(_) => Outcome::Unsent("a new connection was closed at once".to_owned()),
             })
             .await
@@ -285,39 +284,49 @@ impl Session {
     async fn connect(&mut self) -> Outcome<Connection> {
         let target = &self.target;
         for _ in 0..target.other_addresses.len() {
-            match self.transport.open(target.address_at(self.address_index), target.source, target.tls.as_ref()).await {
+            match self
+                .transport
+                .open(target.address_at(self.address_index), target.source_ip, target.tls.as_ref())
+                .await
+            {
                 Outcome::Unsent(_) => self.address_index += 1,
                 other => return other,
             }
         }
-        self.transport.open(target.address_at(self.address_index), target.source, target.tls.as_ref()).await
+        self.transport.open(target.address_at(self.address_index), target.source_ip, target.tls.as_ref()).await
     }
 
-    fn build_request(&mut self, call: RawRequest<'_>) -> Request<Payload> {
+    fn build_request(&mut self, raw_request: RawRequest<'_>) -> Request<Payload> {
         let target = &self.target;
         let now = self.transport.wall_time();
-        let signature_headers =
-            sign::sign(&call, &target.host, &target.credentials, self.payload_hash, now, &mut self.signing_cache);
-        let query = call.query_string();
-        let uri = if query.is_empty() { call.path() } else { format!("{}?{query}", call.path()) };
+        let signature_headers = sign::sign(
+            &raw_request,
+            &target.host,
+            &target.credentials,
+            self.payload_signing,
+            now,
+            &mut self.signing_cache,
+        );
+        let query = raw_request.query_string();
+        let uri = if query.is_empty() { raw_request.path() } else { format!("{}?{query}", raw_request.path()) };
 
         let mut request = Request::builder()
-            .method(&call.method)
+            .method(&raw_request.method)
             .uri(uri)
             .header("host", &target.host)
             .header("x-amz-date", signature_headers.date)
             .header("x-amz-content-sha256", signature_headers.content_sha256)
             .header("authorization", signature_headers.authorization);
 
-        if call.payload.is_empty() && matches!(call.method, Method::PUT | Method::POST) {
+        if raw_request.payload.is_empty() && matches!(raw_request.method, Method::PUT | Method::POST) {
             request = request.header("content-length", "0");
         }
 
-        for (name, value) in &call.headers {
+        for (name, value) in &raw_request.headers {
             let value = HeaderValue::from_str(value).expect("header values are made of printable ASCII by this crate");
             request = request.header(HeaderName::from_static(name), value);
         }
-        request.body(call.payload).expect("path and header values are encoded by this crate")
+        request.body(raw_request.payload).expect("path and header values are encoded by this crate")
     }
 }
 

@@ -1,6 +1,6 @@
 //! AWS Signature Version 4 in the `Authorization` header.
 
-use super::{call::RawRequest, session::Credentials};
+use super::{raw::RawRequest, session::Credentials};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
@@ -10,11 +10,12 @@ use std::fmt::Write as _;
 pub enum PayloadSigning {
     /// The body is not part of the signature; nothing is hashed.
     Unsigned,
-    /// SHA-256 of the body. Generated bodies are therefore generated twice.
+    /// The signature includes the SHA-256 of the body. A generated body is therefore generated twice: once to hash it
+    /// and once to send it.
     Signed,
 }
 
-const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 const DATE_FORMAT: &[time::format_description::FormatItem<'_>] =
     time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
 
@@ -25,8 +26,8 @@ pub struct SigningCache {
     scope: String,
     /// An HMAC initialized with the day's key. Each signature uses a clone.
     keyed_hmac: Option<Hmac<Sha256>>,
-    /// The second since 1970 that `date` belongs to.
-    second: i64,
+    /// The Unix time, in seconds, from which `date` was formatted.
+    date_unix_seconds: i64,
     date: String,
 }
 
@@ -37,32 +38,32 @@ pub struct SignatureHeaders {
     pub authorization: String,
 }
 
-/// Signs `call` for `host` as of `now`.
+/// Signs `request` for `host` as of `now`.
 pub fn sign(
-    call: &RawRequest<'_>,
+    request: &RawRequest<'_>,
     host: &str,
     credentials: &Credentials,
-    hash: PayloadSigning,
+    payload_signing: PayloadSigning,
     now: time::OffsetDateTime,
     cache: &mut SigningCache,
 ) -> SignatureHeaders {
-    if cache.date.is_empty() || cache.second != now.unix_timestamp() {
-        cache.date = now.format(DATE_FORMAT).expect("the format has only components every date has");
-        cache.second = now.unix_timestamp();
+    if cache.date.is_empty() || cache.date_unix_seconds != now.unix_timestamp() {
+        cache.date = now.format(DATE_FORMAT).expect("every date has the components that this format uses");
+        cache.date_unix_seconds = now.unix_timestamp();
     }
 
     let date = cache.date.clone();
     let day = &date[..8];
-    let content_sha256 = match hash {
-        PayloadSigning::Unsigned => UNSIGNED.to_owned(),
-        PayloadSigning::Signed => hash_body(call),
+    let content_sha256 = match payload_signing {
+        PayloadSigning::Unsigned => UNSIGNED_PAYLOAD.to_owned(),
+        PayloadSigning::Signed => hash_body(request),
     };
 
-    let (canonical, signed_header_names) = canonical_request(call, host, &date, &content_sha256);
-    let scope = format!("{day}/{}/{}/aws4_request", credentials.region, call.service);
+    let (canonical, signed_header_names) = canonical_request(request, host, &date, &content_sha256);
+    let scope = format!("{day}/{}/{}/aws4_request", credentials.region, request.service);
     let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
     if cache.scope != scope {
-        cache.keyed_hmac = Some(keyed_hmac(&derive_key(credentials, day, call.service)));
+        cache.keyed_hmac = Some(keyed_hmac(&derive_key(credentials, day, request.service)));
         cache.scope.clone_from(&scope);
     }
 
@@ -76,13 +77,14 @@ pub fn sign(
     SignatureHeaders { date, content_sha256, authorization }
 }
 
-fn canonical_request(call: &RawRequest<'_>, host: &str, date: &str, content_sha256: &str) -> (String, String) {
+fn canonical_request(request: &RawRequest<'_>, host: &str, date: &str, content_sha256: &str) -> (String, String) {
     let mut headers = vec![("host", host), ("x-amz-content-sha256", content_sha256), ("x-amz-date", date)];
-    headers.extend(call.headers.iter().filter(|(name, _)| name.starts_with("x-amz-")).map(|(n, v)| (*n, v.as_str())));
+    headers
+        .extend(request.headers.iter().filter(|(name, _)| name.starts_with("x-amz-")).map(|(n, v)| (*n, v.as_str())));
     headers.sort_unstable();
 
     let signed_header_names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
-    let mut text = format!("{}\n{}\n{}\n", call.method, call.path(), call.query_string());
+    let mut text = format!("{}\n{}\n{}\n", request.method, request.path(), request.query_string());
     for (name, value) in &headers {
         writeln!(text, "{name}:{}", value.trim()).expect("writing to a String cannot fail");
     }
@@ -91,10 +93,10 @@ fn canonical_request(call: &RawRequest<'_>, host: &str, date: &str, content_sha2
     (text, signed_header_names)
 }
 
-fn hash_body(call: &RawRequest<'_>) -> String {
+fn hash_body(request: &RawRequest<'_>) -> String {
     let mut hasher = Sha256::new();
-    let mut body = call.payload.clone();
-    while let Some(data) = body.next() {
+    let mut body = request.payload.clone();
+    while let Some(data) = body.next_buffer() {
         hasher.update(&data);
     }
     hex::encode(hasher.finalize())
@@ -132,14 +134,14 @@ mod tests {
             region: "us-east-1".into(),
         };
 
-        let mut call = RawRequest::new(Method::GET, "", "");
-        call.query = vec![("max-keys", "2".into()), ("prefix", "J".into())];
-        call.payload = Payload::Empty;
+        let mut request = RawRequest::new(Method::GET, "", "");
+        request.query = vec![("max-keys", "2".into()), ("prefix", "J".into())];
+        request.payload = Payload::Empty;
 
         let now = time::macros::datetime!(2013-05-24 00:00:00 UTC);
         let host = "examplebucket.s3.amazonaws.com";
         let signature_headers =
-            sign(&call, host, &credentials, PayloadSigning::Signed, now, &mut SigningCache::default());
+            sign(&request, host, &credentials, PayloadSigning::Signed, now, &mut SigningCache::default());
         assert!(
             signature_headers
                 .authorization

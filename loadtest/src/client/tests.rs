@@ -24,25 +24,26 @@ fn http_response(status: &str, headers: &str, body: &str) -> String {
     format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n{headers}\r\n{body}", body.len())
 }
 
-/// A server that sends scripted replies in order over any number of connections, and collects the requests.
-struct Server {
+/// A server that sends scripted replies in order over any number of connections and collects the requests, together
+/// with a client session that targets it.
+struct ScriptedServer {
     session: Session,
     server_task: JoinSet<Vec<String>>,
 }
 
-async fn start_server(replies: Vec<Reply>) -> Server {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports");
-    let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
+async fn start_server(replies: Vec<Reply>) -> ScriptedServer {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port is free");
+    let endpoint = format!("http://{}", listener.local_addr().expect("the listener is bound"));
     let credentials = Credentials {
         access_key_id: "AKIAIOSFODNN7EXAMPLE".into(),
         secret_access_key: "secret".into(),
         region: "us-east-1".into(),
     };
 
-    let target = Arc::new(S3Target::new(&endpoint, credentials).expect("an address and a port"));
+    let target = Arc::new(S3Target::new(&endpoint, credentials).expect("the endpoint is valid"));
     let mut server_task = JoinSet::new();
     server_task.spawn(serve(listener, replies.into()));
-    Server {
+    ScriptedServer {
         session: Session::new(target, PayloadSigning::Signed).with_timeout(Duration::from_millis(500)),
         server_task,
     }
@@ -98,21 +99,32 @@ async fn read_request(stream: &mut TcpStream) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-impl Server {
+impl ScriptedServer {
     async fn received_requests(mut self) -> Vec<String> {
         drop(self.session);
         self.server_task.join_next().await.expect("it was spawned").expect("it does not panic")
     }
 }
 
-fn put(condition: WriteCondition) -> PutRequest<'static> {
-    PutRequest { bucket: "b", key: "a key", version: 7, content: ObjectContent::new("a key", 7, 1000), condition }
+fn put_request(condition: WriteCondition) -> PutRequest<'static> {
+    PutRequest {
+        bucket: "b",
+        key: "a key",
+        content_version: 7,
+        content: ObjectContent::new("a key", 7, 1000),
+        condition,
+    }
 }
 
 #[tokio::test]
 async fn put_sends_length_version_and_condition() {
     let mut server = start_server(vec![Reply::Respond(http_response("200 OK", "ETag: \"e\"\r\n", ""))]).await;
-    let response = server.session.put(&put(WriteCondition::Absent)).await.require_ok("put").expect("answered 200");
+    let response = server
+        .session
+        .put(&put_request(WriteCondition::IfAbsent))
+        .await
+        .require_ok("put")
+        .expect("the server responded with 200");
     assert_eq!(response.etag, "\"e\"");
 
     let request = server.received_requests().await.remove(0);
@@ -130,7 +142,7 @@ async fn error_document_becomes_rejection_with_code() {
     let body = "<?xml \
         version=\"1.0\"?><Error><Code>PreconditionFailed</Code><Message>no</Message><RequestId>x</RequestId></Error>";
     let mut server = start_server(vec![Reply::Respond(http_response("412 Precondition Failed", "", body))]).await;
-    match server.session.put(&put(WriteCondition::Absent)).await {
+    match server.session.put(&put_request(WriteCondition::IfAbsent)).await {
         Outcome::Rejected(rejection) => {
             assert_eq!(
                 (rejection.status, rejection.code.as_str(), rejection.had_no_effect()),
@@ -144,7 +156,7 @@ async fn error_document_becomes_rejection_with_code() {
 #[tokio::test]
 async fn lost_connection_leaves_outcome_unknown() {
     let mut server = start_server(vec![Reply::Hangup]).await;
-    let outcome = server.session.put(&put(WriteCondition::Always)).await;
+    let outcome = server.session.put(&put_request(WriteCondition::Unconditional)).await;
     assert!(matches!(outcome, Outcome::Unknown(ResponseError::Disconnected(_))), "{outcome:?}");
     assert_eq!(server.received_requests().await.len(), 1, "the request must not be repeated");
 }
@@ -173,7 +185,7 @@ async fn ensure_object_always_sends_if_none_match() {
 #[tokio::test]
 async fn timeout_leaves_outcome_unknown() {
     let mut server = start_server(vec![Reply::NoResponse]).await;
-    let outcome = server.session.put(&put(WriteCondition::Always)).await;
+    let outcome = server.session.put(&put_request(WriteCondition::Unconditional)).await;
     assert!(matches!(outcome, Outcome::Unknown(ResponseError::TimedOut)), "{outcome:?}");
 }
 
@@ -181,7 +193,7 @@ async fn timeout_leaves_outcome_unknown() {
 async fn failed_connect_is_reported_as_unsent() {
     let mut server = start_server(Vec::new()).await;
     server.server_task.join_next().await;
-    let outcome = server.session.put(&put(WriteCondition::Always)).await;
+    let outcome = server.session.put(&put_request(WriteCondition::Unconditional)).await;
     assert!(matches!(outcome, Outcome::Unsent(_)), "{outcome:?}");
 }
 
@@ -189,8 +201,13 @@ async fn failed_connect_is_reported_as_unsent() {
 async fn request_after_timeout_uses_new_connection() {
     let ok = http_response("200 OK", "ETag: \"second\"\r\n", "");
     let mut server = start_server(vec![Reply::NoResponse, Reply::Respond(ok)]).await;
-    assert!(matches!(server.session.put(&put(WriteCondition::Always)).await, Outcome::Unknown(_)));
-    let response = server.session.put(&put(WriteCondition::Always)).await.require_ok("put").expect("answered 200");
+    assert!(matches!(server.session.put(&put_request(WriteCondition::Unconditional)).await, Outcome::Unknown(_)));
+    let response = server
+        .session
+        .put(&put_request(WriteCondition::Unconditional))
+        .await
+        .require_ok("put")
+        .expect("the server responded with 200");
     assert_eq!(response.etag, "\"second\"");
 }
 
@@ -203,10 +220,11 @@ async fn download_with_wrong_content_fails_verification() {
     let text: String = bytes.iter().map(|byte| char::from(byte % 26 + b'a')).collect();
     let headers = "ETag: \"e\"\r\nx-amz-meta-version: 1\r\n";
     let mut server = start_server(vec![Reply::Respond(http_response("200 OK", headers, &text))]).await;
-    let download = server.session.get("b", "k").await.require_ok("get").expect("answered 200");
-    assert_eq!((download.version, download.length), (Some(1), 8));
+    let get_response = server.session.get("b", "k").await.require_ok("get").expect("the server responded with 200");
+    assert_eq!((get_response.content_version, get_response.length), (Some(1), 8));
 
-    let verification = download.verify(content, 0).await.require_ok("reading").expect("the body is whole");
+    let verification =
+        get_response.verify(content, 0).await.require_ok("reading").expect("the whole body was received");
     assert!(verification.is_err(), "the wrong bytes must be detected");
 }
 
@@ -214,8 +232,9 @@ async fn download_with_wrong_content_fails_verification() {
 async fn interrupted_body_is_unknown_outcome_not_mismatch() {
     let head = "HTTP/1.1 200 OK\r\nETag: \"e\"\r\nContent-Length: 100\r\n\r\n".to_owned();
     let mut server = start_server(vec![Reply::RespondAndHangup(head)]).await;
-    let download = server.session.get("b", "k").await.require_ok("get").expect("the head is whole");
-    let outcome = download.verify(ObjectContent::new("k", 1, 100), 0).await;
+    let get_response =
+        server.session.get("b", "k").await.require_ok("get").expect("the response headers were received");
+    let outcome = get_response.verify(ObjectContent::new("k", 1, 100), 0).await;
     assert!(matches!(outcome, Outcome::Unknown(ResponseError::Disconnected(_))), "{outcome:?}");
 }
 

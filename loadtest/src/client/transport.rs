@@ -34,22 +34,22 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// The real network and clock, or a replacement.
 #[derive(Clone)]
 pub(super) enum Transport {
-    Network,
-    CustomNetwork(Arc<dyn CustomNetwork>),
+    Real,
+    Custom(Arc<dyn CustomNetwork>),
 }
 
 impl Transport {
-    /// Opens a connection. On the real network it comes from `source` and uses `tls`, if given. Connecting and the TLS
-    /// handshake wait at most [`CONNECT_TIMEOUT`] each.
+    /// Opens a connection. On the real network it comes from `source_ip` and uses `tls`, if given. Connecting and the
+    /// TLS handshake wait at most [`CONNECT_TIMEOUT`] each.
     pub async fn open(
         &self,
         address: SocketAddr,
-        source: Option<IpAddr>,
+        source_ip: Option<IpAddr>,
         tls: Option<&TlsClient>,
     ) -> Outcome<Connection> {
         let unsent = |error: &dyn std::fmt::Display| Outcome::Unsent(format!("cannot connect to {address}: {error}"));
         match self {
-            Self::Network => match timeout(CONNECT_TIMEOUT, dial(address, source)).await {
+            Self::Real => match timeout(CONNECT_TIMEOUT, dial(address, source_ip)).await {
                 Err(_) => unsent(&"no answer"),
                 Ok(Err(error)) => unsent(&error),
                 Ok(Ok(stream)) => match (stream.set_nodelay(true), tls) {
@@ -61,7 +61,7 @@ impl Transport {
                     (Err(error), _) => Outcome::Unsent(format!("cannot set TCP_NODELAY: {error}")),
                 },
             },
-            Self::CustomNetwork(network) => match timeout(CONNECT_TIMEOUT, network.connect(address)).await {
+            Self::Custom(network) => match timeout(CONNECT_TIMEOUT, network.connect(address)).await {
                 Err(_) => unsent(&"no answer"),
                 Ok(Err(error)) => unsent(&error),
                 Ok(Ok(stream)) => Connection::handshake(stream, address).await,
@@ -72,15 +72,15 @@ impl Transport {
     /// The time for signatures.
     pub fn wall_time(&self) -> time::OffsetDateTime {
         match self {
-            Self::Network => clock::wall_time(),
-            Self::CustomNetwork(network) => network.wall_time(),
+            Self::Real => clock::wall_time(),
+            Self::Custom(network) => network.wall_time(),
         }
     }
 }
 
-async fn dial(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let Some(source) = source else { return TcpStream::connect(address).await };
-    let socket = if source.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.bind(SocketAddr::new(source, 0))?;
+async fn dial(address: SocketAddr, source_ip: Option<IpAddr>) -> io::Result<TcpStream> {
+    let Some(source_ip) = source_ip else { return TcpStream::connect(address).await };
+    let socket = if source_ip.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.bind(SocketAddr::new(source_ip, 0))?;
     socket.connect(address).await
 }

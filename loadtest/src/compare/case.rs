@@ -11,7 +11,7 @@ pub enum Operation {
     Put,
     Get,
     Head,
-    /// The same mix as warp: 45% GET, 30% HEAD, 15% PUT, 10% DELETE.
+    /// The same mix as MinIO's warp benchmark: 45% GET, 30% HEAD, 15% PUT, 10% DELETE.
     Mixed,
     /// Lists all pages repeatedly; measures keys per second.
     List,
@@ -27,7 +27,7 @@ pub enum BenchmarkCase {
     Get { bytes: u64, clients: usize },
     Head { bytes: u64, clients: usize },
     Mixed { bytes: u64, clients: usize },
-    List { keys: u64, delimiter: bool },
+    List { key_count: u64, uses_delimiter: bool },
     Delete { clients: usize },
 }
 
@@ -36,9 +36,9 @@ pub enum BenchmarkCase {
 pub struct CaseMatrix {
     pub operations: Vec<Operation>,
     pub sizes: Vec<u64>,
-    pub clients: Vec<usize>,
-    pub list_keys: Vec<u64>,
-    pub mixed_bytes: u64,
+    pub client_counts: Vec<usize>,
+    pub list_key_counts: Vec<u64>,
+    pub mixed_object_bytes: u64,
 }
 
 impl CaseMatrix {
@@ -56,19 +56,25 @@ impl CaseMatrix {
                 Operation::Head => {
                     let smallest = self.sizes.iter().min().copied();
                     let size_client_pairs =
-                        smallest.into_iter().flat_map(|bytes| self.clients.iter().map(move |c| (bytes, *c)));
+                        smallest.into_iter().flat_map(|bytes| self.client_counts.iter().map(move |c| (bytes, *c)));
                     cases.extend(size_client_pairs.map(|(bytes, clients)| BenchmarkCase::Head { bytes, clients }));
                 }
                 Operation::Mixed => {
-                    let bytes = self.mixed_bytes;
-                    cases.extend(self.clients.iter().map(|clients| BenchmarkCase::Mixed { bytes, clients: *clients }));
+                    let bytes = self.mixed_object_bytes;
+                    cases.extend(
+                        self.client_counts.iter().map(|clients| BenchmarkCase::Mixed { bytes, clients: *clients }),
+                    );
                 }
                 Operation::List | Operation::Prefixes => {
-                    let delimiter = *operation == Operation::Prefixes;
-                    cases.extend(self.list_keys.iter().map(|keys| BenchmarkCase::List { keys: *keys, delimiter }));
+                    let uses_delimiter = *operation == Operation::Prefixes;
+                    cases.extend(
+                        self.list_key_counts
+                            .iter()
+                            .map(|key_count| BenchmarkCase::List { key_count: *key_count, uses_delimiter }),
+                    );
                 }
                 Operation::Delete => {
-                    cases.extend(self.clients.iter().map(|clients| BenchmarkCase::Delete { clients: *clients }))
+                    cases.extend(self.client_counts.iter().map(|clients| BenchmarkCase::Delete { clients: *clients }))
                 }
             }
         }
@@ -77,7 +83,7 @@ impl CaseMatrix {
     }
 
     fn size_client_pairs(&self) -> impl Iterator<Item = (u64, usize)> {
-        self.sizes.iter().flat_map(|bytes| self.clients.iter().map(move |clients| (*bytes, *clients)))
+        self.sizes.iter().flat_map(|bytes| self.client_counts.iter().map(move |clients| (*bytes, *clients)))
     }
 }
 
@@ -97,8 +103,8 @@ impl BenchmarkCase {
     /// The unit that is counted per second.
     pub fn unit(self) -> &'static str {
         match self {
-            Self::List { delimiter: false, .. } => "keys",
-            Self::List { delimiter: true, .. } => "prefixes",
+            Self::List { uses_delimiter: false, .. } => "keys",
+            Self::List { uses_delimiter: true, .. } => "prefixes",
             Self::Put { .. } | Self::Get { .. } | Self::Head { .. } | Self::Mixed { .. } | Self::Delete { .. } => {
                 "requests"
             }
@@ -121,8 +127,8 @@ impl fmt::Display for BenchmarkCase {
             Self::Get { bytes, clients } => format!("GET {} x{clients}", format_size(*bytes)),
             Self::Head { clients, .. } => format!("HEAD x{clients}"),
             Self::Mixed { bytes, clients } => format!("mixed {} x{clients}", format_size(*bytes)),
-            Self::List { keys, delimiter: false } => format!("LIST of {keys}"),
-            Self::List { keys, delimiter: true } => format!("LIST / of {keys}"),
+            Self::List { key_count, uses_delimiter: false } => format!("LIST of {key_count}"),
+            Self::List { key_count, uses_delimiter: true } => format!("LIST / of {key_count}"),
             Self::Delete { clients } => format!("DELETE x{clients}"),
         };
 
@@ -141,14 +147,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cases_cross_sizes_with_clients_and_head_uses_one_size() {
+    fn cases_combine_all_sizes_and_client_counts_but_head_uses_one_size() {
         use Operation::{Delete, Get, Head, List, Mixed, Prefixes, Put};
         let matrix = CaseMatrix {
             operations: vec![Put, Get, Head, Mixed, List, Prefixes, Delete],
             sizes: vec![4096, 1 << 20],
-            clients: vec![1, 16],
-            list_keys: vec![10_000],
-            mixed_bytes: 65_536,
+            client_counts: vec![1, 16],
+            list_key_counts: vec![10_000],
+            mixed_object_bytes: 65_536,
         };
 
         let names: Vec<String> = matrix.cases().iter().map(ToString::to_string).collect();

@@ -1,17 +1,17 @@
-//! Measures one case of a comparison, such as PUTs of one size, in time windows that alternate between two S3 services
-//! (sides A and B).
+//! Measures one case of a comparison, such as PUTs of one size, in time windows that alternate between two S3 services,
+//! A and B.
 
 use super::{
     WindowOptions,
     case::BenchmarkCase,
-    side::ComparedService,
+    client::{self, Client},
+    service::ComparedService,
     stats::RateRatio,
-    work::{self, Client},
 };
 use crate::{
     clock,
     driver::{LoadWorker as _, WindowStats, join_tasks, spawn_for_each},
-    meter::CostMeter,
+    meter::ResourceMeter,
     report::ResourceCost,
 };
 use futures::future::LocalBoxFuture;
@@ -31,13 +31,13 @@ pub struct WindowResult {
     pub cost: ResourceCost,
 }
 
-/// The results of a case on both sides.
+/// The results of a case on both services.
 #[derive(Debug, Clone, Serialize)]
 pub struct Comparison {
     pub case: BenchmarkCase,
     pub unit: &'static str,
     pub object_bytes: Option<u64>,
-    /// The windows of each side, in the order in which they ran. Windows with the same index in `windows_a` and
+    /// The windows of each service, in the order in which they ran. Windows with the same index in `windows_a` and
     /// `windows_b` form a pair.
     #[serde(rename = "a")]
     pub windows_a: Vec<WindowResult>,
@@ -47,24 +47,24 @@ pub struct Comparison {
     pub ratio: Option<RateRatio>,
 }
 
-/// Prepares the objects of a case and measures both sides in the order A B B A, repeatedly.
+/// Prepares the objects of a case, and repeatedly measures the two services in the order A, B, B, A.
 ///
 /// # Errors
-/// Fails if a side cannot be prepared.
+/// Fails if a service cannot be prepared.
 pub async fn compare(
     case: BenchmarkCase,
-    sides: [&ComparedService; 2],
+    services: [&ComparedService; 2],
     window_options: WindowOptions,
 ) -> anyhow::Result<Comparison> {
-    for side in sides {
-        prepare(case, side).await?;
+    for service in services {
+        prepare(case, service).await?;
     }
 
     let mut results: [Vec<WindowResult>; 2] = [Vec::new(), Vec::new()];
     for _ in 0..window_options.rounds {
-        for side_index in [0, 1, 1, 0] {
+        for service_index in [0, 1, 1, 0] {
             tokio::time::sleep(window_options.pause).await;
-            results[side_index].push(measure_window(case, sides[side_index], window_options).await?);
+            results[service_index].push(measure_window(case, services[service_index], window_options).await?);
         }
     }
 
@@ -74,19 +74,19 @@ pub async fn compare(
     Ok(Comparison { case, unit: case.unit(), object_bytes: case.object_bytes(), windows_a: a, windows_b: b, ratio })
 }
 
-async fn prepare(case: BenchmarkCase, side: &ComparedService) -> anyhow::Result<()> {
+async fn prepare(case: BenchmarkCase, service: &ComparedService) -> anyhow::Result<()> {
     match case {
         BenchmarkCase::Get { bytes, .. } | BenchmarkCase::Head { bytes, .. } | BenchmarkCase::Mixed { bytes, .. } => {
-            let key_count = work::read_key_count(bytes);
-            let last_key = work::read_key(bytes, key_count - 1);
-            if !side.has_object(&last_key).await {
-                side.fill(key_count, move |number| work::read_key(bytes, number), bytes).await?;
+            let key_count = client::read_key_count(bytes);
+            let last_key = client::key_to_read(bytes, key_count - 1);
+            if !service.has_object(&last_key).await {
+                service.fill(key_count, move |number| client::key_to_read(bytes, number), bytes).await?;
             }
             Ok(())
         }
-        BenchmarkCase::List { keys, .. } => {
-            if !side.has_object(&work::listed_key(keys, keys - 1)).await {
-                side.fill(keys, move |number| work::listed_key(keys, number), 0).await?;
+        BenchmarkCase::List { key_count: keys, .. } => {
+            if !service.has_object(&client::listed_key(keys, keys - 1)).await {
+                service.fill(keys, move |number| client::listed_key(keys, number), 0).await?;
             }
             Ok(())
         }
@@ -94,63 +94,63 @@ async fn prepare(case: BenchmarkCase, side: &ComparedService) -> anyhow::Result<
     }
 }
 
-/// Measures one window on a side that is prepared for the case.
+/// Measures one window on a service that is prepared for the case.
 ///
 /// # Errors
 /// Fails if the objects to delete cannot be written.
 pub fn measure_window(
     case: BenchmarkCase,
-    side: &ComparedService,
+    service: &ComparedService,
     window_options: WindowOptions,
 ) -> LocalBoxFuture<'_, anyhow::Result<WindowResult>> {
     Box::pin(async move {
-        let meter = CostMeter::for_pids(side.server_pids.clone(), side.data_dir.as_deref());
-        let (sample, cost) = if let BenchmarkCase::Delete { clients } = case {
-            side.fill(window_options.deletes_per_window, work::delete_key, 64).await?;
+        let meter = ResourceMeter::for_pids(service.server_pids.clone(), service.data_dir.as_deref());
+        let (stats, cost) = if let BenchmarkCase::Delete { clients } = case {
+            service.fill(window_options.deletes_per_window, client::key_to_delete, 64).await?;
             let before = meter.read();
-            let sample = delete_all(side, case, clients, window_options.deletes_per_window).await?;
-            let cost = meter.read().cost_since(&before, &sample);
-            (sample, cost)
+            let stats = measure_deletes(service, case, clients, window_options.deletes_per_window).await?;
+            let cost = meter.read().cost_since(&before, &stats);
+            (stats, cost)
         } else {
-            let clients = (0..case.clients()).map(|index| Client::new(side, case, index)).collect();
+            let clients = (0..case.clients()).map(|index| Client::new(service, case, index)).collect();
             meter.measure(clients, window_options.duration).await
         };
 
-        let count = if case.unit() == "requests" { sample.operations } else { sample.bytes };
+        let count = if case.unit() == "requests" { stats.successful_operations } else { stats.bytes };
         Ok(WindowResult {
-            per_second: count as f64 / sample.seconds.max(f64::MIN_POSITIVE),
-            operations: sample.operations,
-            p50_ms: sample.latency.quantile_ms(0.5),
-            p99_ms: sample.latency.quantile_ms(0.99),
-            errors: sample.errors,
+            per_second: count as f64 / stats.seconds.max(f64::MIN_POSITIVE),
+            operations: stats.successful_operations,
+            p50_ms: stats.latency.quantile_ms(0.5),
+            p99_ms: stats.latency.quantile_ms(0.99),
+            errors: stats.errors,
             cost,
         })
     })
 }
 
-/// Deletes each key once. The sample covers the time until the last deletion finishes.
-async fn delete_all(
-    side: &ComparedService,
+/// Deletes each key once. The returned stats cover the time until the last deletion finishes.
+async fn measure_deletes(
+    service: &ComparedService,
     case: BenchmarkCase,
     clients: usize,
     key_count: u64,
 ) -> anyhow::Result<WindowStats> {
     let started_at = clock::now();
     let workers: Vec<(Client, WindowStats)> =
-        (0..clients).map(|_| (Client::new(side, case, 0), WindowStats::empty())).collect();
+        (0..clients).map(|_| (Client::new(service, case, 0), WindowStats::empty())).collect();
 
-    let tasks = spawn_for_each(workers, 0..key_count, |(client, sample), number| {
+    let tasks = spawn_for_each(workers, 0..key_count, |(client, stats), number| {
         Box::pin(async move {
             let sent_at = clock::now();
-            let result = client.with_key_number(number).step().await;
-            sample.record(result, clock::now() - sent_at);
+            let result = client.set_key_to_delete(number).run_operation().await;
+            stats.record(result, clock::now() - sent_at);
             anyhow::Ok(())
         })
     });
 
     let mut total = WindowStats::empty();
-    for (_, sample) in join_tasks(tasks).await? {
-        total.add(&sample);
+    for (_, stats) in join_tasks(tasks).await? {
+        total.add(&stats);
     }
 
     total.seconds = (clock::now() - started_at).max(Duration::from_micros(1)).as_secs_f64();

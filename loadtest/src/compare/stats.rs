@@ -1,9 +1,10 @@
 //! Pure functions that compare the rates of two services, A and B: their ratio, its confidence interval, and the drift
 //! in the machine's speed.
 //!
-//! Measurement windows run in the order A B B A. Each A is paired with the B next to it, once before and once after it,
-//! so that a machine that steadily gets faster or slower affects both sides equally. The ratio is the geometric mean of
-//! the pairs' ratios. Its confidence interval is computed from their logarithms with Student's t-distribution.
+//! Measurement windows run in the order A, B, B, A. Each window of A is paired with the adjacent window of B, which
+//! runs after it in one pair and before it in the next, so that a machine that steadily gets faster or slower affects
+//! both services equally. The ratio is the geometric mean of the pairs' ratios. Its confidence interval is computed
+//! from their logarithms with Student's t-distribution.
 
 use serde::Serialize;
 
@@ -13,20 +14,21 @@ const T95: [f64; 30] = [
     2.110, 2.101, 2.093, 2.086, 2.080, 2.074, 2.069, 2.064, 2.060, 2.056, 2.052, 2.048, 2.045, 2.042,
 ];
 /// The approximate quantile for more than 30 degrees of freedom.
-const T95_MANY: f64 = 1.96;
-/// Above this relative drift the machine changed too much during the measurement.
+const T95_LARGE_SAMPLE: f64 = 1.96;
+/// If the relative drift exceeds this value, the machine's speed changed too much during the measurement.
 const DRIFT_MAX: f64 = 0.15;
 
-/// The ratio of A to B.
+/// The ratio of the rates of services A and B, with its confidence interval.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct RateRatio {
     /// A divided by B.
     pub ratio: f64,
-    /// The 95% confidence interval; infinite with only one pair.
+    /// The bounds of the 95% confidence interval, which is unbounded if there is only one pair of windows.
     pub low: f64,
     pub high: f64,
     pub pairs: usize,
-    /// Relative difference between the later and the earlier half of a side's windows, for the side that changed more.
+    /// The relative difference between the later and the earlier half of a service's windows, for the service whose
+    /// rate changed more.
     pub drift: f64,
 }
 
@@ -40,9 +42,9 @@ impl RateRatio {
         let logs: Vec<f64> = pairs.iter().map(|(a, b)| (a / b).ln()).collect();
         let mean = mean(&logs);
         let margin = confidence_half_width(&logs, mean);
-        let sides: [Vec<f64>; 2] =
+        let rates_by_service: [Vec<f64>; 2] =
             [pairs.iter().map(|pair| pair.0).collect(), pairs.iter().map(|pair| pair.1).collect()];
-        let drift = sides.iter().map(|rates| drift(rates)).fold(0.0, f64::max);
+        let drift = rates_by_service.iter().map(|rates| drift(rates)).fold(0.0, f64::max);
 
         Some(Self {
             ratio: mean.exp(),
@@ -69,7 +71,7 @@ fn confidence_half_width(values: &[f64], mean: f64) -> f64 {
         return f64::INFINITY;
     }
     let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / degrees_of_freedom as f64;
-    let t = T95.get(degrees_of_freedom - 1).copied().unwrap_or(T95_MANY);
+    let t = T95.get(degrees_of_freedom - 1).copied().unwrap_or(T95_LARGE_SAMPLE);
     t * (variance / values.len() as f64).sqrt()
 }
 

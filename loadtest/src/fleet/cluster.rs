@@ -1,4 +1,5 @@
-//! Controls the processes of a local cluster through the `bulkhead` command line.
+//! Controls a local cluster, that is, all processes of a fleet that runs on this machine, through the `bulkhead`
+//! command line.
 
 use crate::{
     clock,
@@ -57,9 +58,9 @@ pub struct CellDetails {
     pub storage: CellStorage,
 }
 
-/// A local cluster.
+/// A handle that controls the processes of a fleet on this machine.
 #[derive(Debug, Clone)]
-pub struct Cluster {
+pub struct LocalCluster {
     program: PathBuf,
     data_dir: PathBuf,
 }
@@ -100,7 +101,7 @@ impl ProcessInfo {
         Ok(self.config()?.remove("tls").map(toml::Value::try_into).transpose()?)
     }
 
-    /// Returns a listener, with TLS if other processes of the fleet connect to it with TLS.
+    /// Returns the address of a listener, with a TLS client if the listener requires mutual TLS.
     ///
     /// # Errors
     /// Fails if the process has no such listener, or its configuration cannot be read.
@@ -119,7 +120,7 @@ impl ProcessInfo {
     }
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Creates a handle for the cluster in `data_dir`, controlled by the `bulkhead` binary `program`.
     pub fn new(program: PathBuf, data_dir: PathBuf) -> Self {
         Self { program, data_dir }
@@ -142,7 +143,7 @@ impl Cluster {
     /// Lists the nodes of a cell, or all processes of another role.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Cluster::all_processes`].
+    /// Fails in the same cases as [`LocalCluster::all_processes`].
     pub async fn processes_with_role(
         &self,
         role: ProcessRole,
@@ -191,7 +192,7 @@ impl Cluster {
     /// Fails if the command fails.
     pub async fn start_with_fail_point(&self, name: &str, point: &str, count: u64) -> anyhow::Result<()> {
         let environment = [(FAIL_POINT_VARIABLE, format!("{point}:{count}"))];
-        self.command_within(COMMAND_TIMEOUT, &["node", "start", "--wait=0", name], &environment).await.map(|_| ())
+        self.run_cli_with_timeout(COMMAND_TIMEOUT, &["node", "start", "--wait=0", name], &environment).await.map(|_| ())
     }
 
     /// Returns a cell, its nodes, and the state of their chunks.
@@ -211,7 +212,7 @@ impl Cluster {
         let node = node.to_string();
         let wait = timeout.as_secs().to_string();
         let arguments = ["node", "replace", "--cell", cell.as_str(), "--node", &node, "--wait", &wait, "--json"];
-        let text = self.command_within(timeout + COMMAND_TIMEOUT, &arguments, &[]).await?;
+        let text = self.run_cli_with_timeout(timeout + COMMAND_TIMEOUT, &arguments, &[]).await?;
         let cell: Cell =
             serde_json::from_str(&text).context("`bulkhead node replace --json` printed something else")?;
         anyhow::ensure!(cell.replacement.is_none(), "not replaced after {timeout:?}: {:?}", cell.replacement);
@@ -243,7 +244,7 @@ impl Cluster {
     /// Returns the leader of `cell`, if a node reports that it is the leader.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Cluster::all_processes`].
+    /// Fails in the same cases as [`LocalCluster::all_processes`].
     pub async fn leader(&self, cell: &CellId) -> anyhow::Result<Option<ProcessInfo>> {
         for process in
             self.processes_with_role(ProcessRole::Cell, Some(cell)).await?.into_iter().filter(|process| process.alive)
@@ -267,17 +268,17 @@ impl Cluster {
     /// Waits until every process is ready.
     ///
     /// # Errors
-    /// Fails with `message` and the names of the processes that are not ready after `timeout`.
-    pub async fn wait_until_ready(&self, timeout: Duration, message: &str) -> anyhow::Result<()> {
+    /// Fails with `error_prefix` and the names of the processes that are not ready after `timeout`.
+    pub async fn wait_until_ready(&self, timeout: Duration, error_prefix: &str) -> anyhow::Result<()> {
         let unready = self.wait_and_list_unready(timeout).await?;
-        anyhow::ensure!(unready.is_empty(), "{message}: {}", unready.join(", "));
+        anyhow::ensure!(unready.is_empty(), "{error_prefix}: {}", unready.join(", "));
         Ok(())
     }
 
     /// Waits at most `timeout` until every process is ready. Returns the names of those that are not.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Cluster::all_processes`].
+    /// Fails in the same cases as [`LocalCluster::all_processes`].
     pub async fn wait_and_list_unready(&self, timeout: Duration) -> anyhow::Result<Vec<String>> {
         let deadline = clock::now() + timeout;
         loop {
@@ -286,7 +287,7 @@ impl Cluster {
                 let health_listener = ["admin", "api"].into_iter().find(|name| process.addresses.contains_key(*name));
                 let is_ready = match health_listener {
                     Some(name) if process.alive => {
-                        process.listener(name)?.get("/readyz").await.is_some_and(|text| is_ok(&text))
+                        process.listener(name)?.get("/readyz").await.is_some_and(|text| has_status_200(&text))
                     }
                     Some(_) | None => process.alive,
                 };
@@ -309,7 +310,7 @@ impl Cluster {
     /// Fails if the control plane does not respond.
     pub async fn health(&self) -> anyhow::Result<HealthReport> {
         let arguments = ["health", "--json"];
-        let output = self.output_within(COMMAND_TIMEOUT, &arguments, &[]).await?;
+        let output = self.cli_output_with_timeout(COMMAND_TIMEOUT, &arguments, &[]).await?;
         // The exit status is ignored, because it only reflects the severity of the findings.
         let stderr = String::from_utf8_lossy(&output.stderr);
         serde_json::from_slice(&output.stdout).with_context(|| format!("`bulkhead health`: {}", stderr.trim()))
@@ -320,16 +321,16 @@ impl Cluster {
     /// # Errors
     /// Fails if the command fails. The error includes its standard error output.
     pub async fn run_cli(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        self.command_within(COMMAND_TIMEOUT, arguments, &[]).await
+        self.run_cli_with_timeout(COMMAND_TIMEOUT, arguments, &[]).await
     }
 
-    async fn command_within(
+    async fn run_cli_with_timeout(
         &self,
         time_limit: Duration,
         arguments: &[&str],
         environment: &[(&str, String)],
     ) -> anyhow::Result<String> {
-        let output = self.output_within(time_limit, arguments, environment).await?;
+        let output = self.cli_output_with_timeout(time_limit, arguments, environment).await?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         anyhow::ensure!(
             output.status.success(),
@@ -342,13 +343,13 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    async fn output_within(
+    async fn cli_output_with_timeout(
         &self,
         time_limit: Duration,
         arguments: &[&str],
         environment: &[(&str, String)],
     ) -> anyhow::Result<Output> {
-        let child = Command::new(&self.program)
+        let output_future = Command::new(&self.program)
             .args(arguments)
             .envs(environment.iter().map(|(name, value)| (*name, value)))
             .arg("--data")
@@ -357,7 +358,7 @@ impl Cluster {
             .kill_on_drop(true)
             .output();
 
-        let output = timeout(time_limit, child).await;
+        let output = timeout(time_limit, output_future).await;
         Ok(output.with_context(|| format!("`bulkhead {}` took too long", arguments.join(" ")))??)
     }
 }
@@ -372,7 +373,7 @@ async fn reports_leadership(node: &Listener) -> bool {
     })
 }
 
-fn is_ok(response: &str) -> bool {
+fn has_status_200(response: &str) -> bool {
     response.split_ascii_whitespace().nth(1) == Some("200")
 }
 

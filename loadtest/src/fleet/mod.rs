@@ -3,5 +3,5 @@
 mod cluster;
 mod temporary;
 
-pub use cluster::{CellDetails, Cluster, Listener, ProcessInfo, ProcessRole};
+pub use cluster::{CellDetails, Listener, LocalCluster, ProcessInfo, ProcessRole};
 pub use temporary::{TemporaryFleet, binaries_dir};

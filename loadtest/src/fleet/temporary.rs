@@ -1,8 +1,8 @@
 //! A fleet for one run, started on free ports, and stopped and deleted at the end.
 
-use super::cluster::Cluster;
+use super::cluster::LocalCluster;
 use crate::{
-    limits::{CLUSTER_PORTS, EXTENT_BYTES, PORT_ATTEMPTS, UP_TIMEOUT},
+    limits::{DEV_UP_TIMEOUT, PORT_RANGE_ATTEMPTS_MAX, TEMPORARY_FLEET_EXTENT_BYTES, TEMPORARY_FLEET_PORT_COUNT},
     machine,
 };
 use anyhow::Context;
@@ -15,8 +15,8 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The range of ports for clusters. It is below the kernel's range for outgoing connections, and below the ports of the
-/// test that stamps cells.
+/// The range of ports for temporary fleets. It is below the kernel's range for outgoing connections, and below the
+/// ports used by the integration test for stamping cells.
 const PORTS_FROM: u16 = 20_000;
 const PORTS_TO: u16 = 26_000;
 
@@ -24,7 +24,7 @@ const PORTS_TO: u16 = 26_000;
 /// dropped.
 #[derive(Debug)]
 pub struct TemporaryFleet {
-    cluster: Cluster,
+    cluster: LocalCluster,
     program: PathBuf,
     directory: Arc<TempDir>,
     ports: PortRange,
@@ -37,7 +37,7 @@ impl TemporaryFleet {
     /// Fails if the built-in blueprint is invalid.
     pub fn blueprint() -> anyhow::Result<Blueprint> {
         let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
-        blueprint.sizes.extent_bytes = EXTENT_BYTES;
+        blueprint.sizes.extent_bytes = TEMPORARY_FLEET_EXTENT_BYTES;
         Ok(blueprint)
     }
 
@@ -73,7 +73,7 @@ impl TemporaryFleet {
         std::fs::write(blueprints.join("dev.toml"), toml::to_string(blueprint)?)?;
 
         let program = binaries.join("bulkhead");
-        let cluster = Cluster::new(program.clone(), directory.path().to_owned());
+        let cluster = LocalCluster::new(program.clone(), directory.path().to_owned());
         // Construct the value before starting the fleet, so that its `Drop` also cleans up after a failed start.
         let fleet = Self { cluster, program, directory, ports: PortRange::reserve()? };
 
@@ -88,14 +88,14 @@ impl TemporaryFleet {
             .output();
 
         let output =
-            tokio::time::timeout(UP_TIMEOUT, up_command).await.context("`bulkhead dev up` took too long")??;
+            tokio::time::timeout(DEV_UP_TIMEOUT, up_command).await.context("`bulkhead dev up` took too long")??;
         let stderr = String::from_utf8_lossy(&output.stderr);
         anyhow::ensure!(output.status.success(), "`bulkhead dev up` failed: {}\n{}", stderr.trim(), fleet.log_tails());
         Ok(fleet)
     }
 
-    /// Controls the processes of the cluster.
-    pub fn cluster(&self) -> &Cluster {
+    /// Returns the handle that controls the fleet's processes.
+    pub fn cluster(&self) -> &LocalCluster {
         &self.cluster
     }
 
@@ -177,23 +177,23 @@ fn log_files(directory: &Path, depth: usize) -> Vec<PathBuf> {
     files
 }
 
-/// The reserved ports of a cluster. Other runs skip this range when they search for free ports.
+/// The reserved ports of a temporary fleet. Other runs skip this range when they search for free ports.
 #[derive(Debug)]
 struct PortRange {
     first: u16,
-    /// Reserves the range by listening on its last port, which the cluster does not use.
+    /// Reserves the range by listening on its last port, which the fleet does not use.
     _reservation: TcpListener,
 }
 
 impl PortRange {
     /// Reserves a free range. Concurrent runs start their search at different ports.
     fn reserve() -> anyhow::Result<Self> {
-        let ranges = (PORTS_TO - PORTS_FROM) / CLUSTER_PORTS;
-        let start_index = u16::try_from(std::process::id() % u32::from(ranges)).unwrap_or(0);
+        let range_count = (PORTS_TO - PORTS_FROM) / TEMPORARY_FLEET_PORT_COUNT;
+        let start_index = u16::try_from(std::process::id() % u32::from(range_count)).unwrap_or(0);
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
-        for attempt in 0..PORT_ATTEMPTS.min(ranges) {
-            let first = PORTS_FROM + (start_index + attempt) % ranges * CLUSTER_PORTS;
-            let last = first + CLUSTER_PORTS - 1;
+        for attempt in 0..PORT_RANGE_ATTEMPTS_MAX.min(range_count) {
+            let first = PORTS_FROM + (start_index + attempt) % range_count * TEMPORARY_FLEET_PORT_COUNT;
+            let last = first + TEMPORARY_FLEET_PORT_COUNT - 1;
             if let Some(reservation) = listen(last)
                 && (first..last).all(|port| listen(port).is_some())
             {
@@ -201,6 +201,6 @@ impl PortRange {
             }
         }
 
-        anyhow::bail!("no {CLUSTER_PORTS} free ports in a row between {PORTS_FROM} and {PORTS_TO}")
+        anyhow::bail!("no {TEMPORARY_FLEET_PORT_COUNT} free ports in a row between {PORTS_FROM} and {PORTS_TO}")
     }
 }

@@ -4,4 +4,4 @@ mod page;
 pub mod plot;
 mod sections;
 
-pub use sections::{render_report, render_trace};
+pub use sections::{render_certification_report, render_load_report};

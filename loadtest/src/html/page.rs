@@ -30,7 +30,7 @@ pub fn page(title: &str, body: &str) -> String {
 }
 
 /// A table. Columns whose name begins with `#` hold numbers.
-pub fn table(column_names: &[&str], rows: &[Vec<String>], class_of: impl Fn(&[String]) -> &'static str) -> String {
+pub fn table(column_names: &[&str], rows: &[Vec<String>], row_css_class: impl Fn(&[String]) -> &'static str) -> String {
     let mut text = String::from("<table><thead><tr>");
     for name in column_names {
         let class = if name.starts_with('#') { " class=\"n\"" } else { "" };
@@ -39,15 +39,15 @@ pub fn table(column_names: &[&str], rows: &[Vec<String>], class_of: impl Fn(&[St
 
     text.push_str("</tr></thead><tbody>\n");
     for row in rows {
-        text.push_str(&format!("<tr class=\"{}\">", class_of(row)));
-        for (name, cell) in column_names.iter().zip(row) {
-            let class = match (cell.as_str(), name.starts_with('#')) {
+        text.push_str(&format!("<tr class=\"{}\">", row_css_class(row)));
+        for (name, cell_text) in column_names.iter().zip(row) {
+            let class = match (cell_text.as_str(), name.starts_with('#')) {
                 ("met", _) => "good",
                 ("not met", _) => "bad",
                 (_, true) => "n",
                 (_, false) => "",
             };
-            text.push_str(&format!("<td class=\"{class}\">{}</td>", escape(cell)));
+            text.push_str(&format!("<td class=\"{class}\">{}</td>", escape(cell_text)));
         }
 
         text.push_str("</tr>\n");

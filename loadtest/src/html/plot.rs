@@ -9,7 +9,7 @@ const MARGIN_RIGHT: f64 = 16.0;
 const MARGIN_TOP: f64 = 26.0;
 const MARGIN_BOTTOM: f64 = 34.0;
 /// Approximate number of ticks on an axis.
-const TICKS: f64 = 6.0;
+const TICKS_PER_AXIS: f64 = 6.0;
 
 /// The CSS variables that plots and pages use.
 pub(super) const COLOURS: &str = "\
@@ -31,7 +31,7 @@ pub struct Series<'a> {
     /// Draws a dot at each point, for series with few points.
     pub has_dots: bool,
     /// Points farther apart than this are not connected, because nothing was measured in between.
-    pub max_gap: f64,
+    pub max_connected_x_distance: f64,
 }
 
 /// A shaded, named range of the horizontal axis.
@@ -61,24 +61,26 @@ pub struct Plot<'a> {
     pub is_logarithmic: bool,
 }
 
-struct Scale {
-    x: (f64, f64),
-    y: (f64, f64),
+struct AxisMapping {
+    x_range: (f64, f64),
+    y_range: (f64, f64),
     height: f64,
     logarithmic: bool,
 }
 
-impl Scale {
-    fn x(&self, value: f64) -> f64 {
+impl AxisMapping {
+    fn x_to_pixels(&self, value: f64) -> f64 {
         MARGIN_LEFT
-            + (value - self.x.0) / (self.x.1 - self.x.0).max(f64::MIN_POSITIVE) * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT)
+            + (value - self.x_range.0) / (self.x_range.1 - self.x_range.0).max(f64::MIN_POSITIVE)
+                * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT)
     }
 
-    fn y(&self, value: f64) -> f64 {
+    fn y_to_pixels(&self, value: f64) -> f64 {
         let share = if self.logarithmic {
-            (value.max(self.y.0).ln() - self.y.0.ln()) / (self.y.1.ln() - self.y.0.ln()).max(f64::MIN_POSITIVE)
+            (value.max(self.y_range.0).ln() - self.y_range.0.ln())
+                / (self.y_range.1.ln() - self.y_range.0.ln()).max(f64::MIN_POSITIVE)
         } else {
-            (value - self.y.0) / (self.y.1 - self.y.0).max(f64::MIN_POSITIVE)
+            (value - self.y_range.0) / (self.y_range.1 - self.y_range.0).max(f64::MIN_POSITIVE)
         };
         self.height - MARGIN_BOTTOM - share.clamp(0.0, 1.0) * (self.height - MARGIN_TOP - MARGIN_BOTTOM)
     }
@@ -86,13 +88,13 @@ impl Scale {
 
 impl Plot<'_> {
     /// The plot as SVG for an HTML page, or a sentence if there are no points.
-    pub fn svg(&self) -> String {
+    pub fn to_inline_svg(&self) -> String {
         self.render("", "")
             .unwrap_or_else(|| format!("<p class=\"none\">{}: nothing was measured.</p>", escape(self.title)))
     }
 
     /// The plot as a self-contained SVG file, or `None` if there are no points.
-    pub fn document(&self) -> Option<String> {
+    pub fn to_svg_document(&self) -> Option<String> {
         let prelude = format!(
             "<style>{COLOURS}{PLOT_STYLE}svg{{font-family:sans-serif}}</style>\n\
              <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n"
@@ -127,7 +129,7 @@ impl Plot<'_> {
         Some(svg)
     }
 
-    fn scale(&self) -> Scale {
+    fn scale(&self) -> AxisMapping {
         let points = || self.series.iter().flat_map(|series| series.points.iter());
         let min_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::INFINITY, f64::min);
         let max_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::NEG_INFINITY, f64::max);
@@ -147,13 +149,13 @@ impl Plot<'_> {
         };
 
         let x = if to > from { (from, to) } else { (from - 0.5, from + 0.5) };
-        Scale { x, y, height: self.height, logarithmic: self.is_logarithmic }
+        AxisMapping { x_range: x, y_range: y, height: self.height, logarithmic: self.is_logarithmic }
     }
 
-    fn draw_bands(&self, svg: &mut String, scale: &Scale) {
+    fn draw_bands(&self, svg: &mut String, scale: &AxisMapping) {
         for (number, band) in self.bands.iter().enumerate() {
-            let from = scale.x(band.from);
-            let to = scale.x(band.to);
+            let from = scale.x_to_pixels(band.from);
+            let to = scale.x_to_pixels(band.to);
             let class = if number % 2 == 0 { "band" } else { "band odd" };
             append(
                 svg,
@@ -169,8 +171,8 @@ impl Plot<'_> {
 
         // Names are drawn after all bands, so that no band covers them, and only where they fit.
         for band in &self.bands {
-            let from = scale.x(band.from);
-            let to = scale.x(band.to);
+            let from = scale.x_to_pixels(band.from);
+            let to = scale.x_to_pixels(band.to);
             if to - from > 6.2 * band.name.len() as f64 {
                 let x = (from + to) / 2.0;
                 let name = escape(&band.name);
@@ -182,9 +184,9 @@ impl Plot<'_> {
         }
     }
 
-    fn draw_axes(&self, svg: &mut String, scale: &Scale) {
-        for value in ticks(scale.y, self.is_logarithmic) {
-            let y = scale.y(value);
+    fn draw_axes(&self, svg: &mut String, scale: &AxisMapping) {
+        for value in ticks(scale.y_range, self.is_logarithmic) {
+            let y = scale.y_to_pixels(value);
             append(
                 svg,
                 format_args!(
@@ -199,8 +201,8 @@ impl Plot<'_> {
         }
 
         let bottom = self.height - MARGIN_BOTTOM;
-        for value in ticks(scale.x, false) {
-            let x = scale.x(value);
+        for value in ticks(scale.x_range, false) {
+            let x = scale.x_to_pixels(value);
             append(
                 svg,
                 format_args!(
@@ -226,9 +228,9 @@ impl Plot<'_> {
         );
     }
 
-    fn draw_limit(&self, svg: &mut String, scale: &Scale) {
+    fn draw_limit(&self, svg: &mut String, scale: &AxisMapping) {
         let Some((position, name)) = &self.limit_line else { return };
-        let y = scale.y(*position);
+        let y = scale.y_to_pixels(*position);
         append(
             svg,
             format_args!(
@@ -242,10 +244,10 @@ impl Plot<'_> {
         );
     }
 
-    fn draw_markers(&self, svg: &mut String, scale: &Scale) {
+    fn draw_markers(&self, svg: &mut String, scale: &AxisMapping) {
         let bottom = self.height - MARGIN_BOTTOM;
         for (number, marker) in self.markers.iter().enumerate() {
-            let x = scale.x(marker.position);
+            let x = scale.x_to_pixels(marker.position);
             append(
                 svg,
                 format_args!(
@@ -281,13 +283,14 @@ impl Plot<'_> {
     }
 }
 
-fn draw_series(svg: &mut String, scale: &Scale, series: &Series<'_>) {
+fn draw_series(svg: &mut String, scale: &AxisMapping, series: &Series<'_>) {
     let step = series.points.len().div_ceil(PLOT_POINTS_MAX).max(1);
     let sampled: Vec<(f64, f64)> = series.points.iter().step_by(step).copied().collect();
-    let points: Vec<(f64, f64)> = sampled.iter().map(|(x, y)| (scale.x(*x), scale.y(*y))).collect();
+    let points: Vec<(f64, f64)> = sampled.iter().map(|(x, y)| (scale.x_to_pixels(*x), scale.y_to_pixels(*y))).collect();
     let mut path = String::new();
     for (number, (x, y)) in points.iter().enumerate() {
-        let is_connected = number > 0 && sampled[number].0 - sampled[number - 1].0 <= series.max_gap * step as f64;
+        let is_connected =
+            number > 0 && sampled[number].0 - sampled[number - 1].0 <= series.max_connected_x_distance * step as f64;
         append(&mut path, format_args!("{}{x:.1} {y:.1}", if is_connected { " L" } else { " M" }));
     }
 
@@ -302,7 +305,7 @@ fn draw_series(svg: &mut String, scale: &Scale, series: &Series<'_>) {
     }
 }
 
-/// Round tick values for a range.
+/// Returns round numbers within a range at which to draw an axis's tick marks.
 fn ticks((from, to): (f64, f64), logarithmic: bool) -> Vec<f64> {
     if logarithmic {
         let low = from.log10().round() as i32;
@@ -310,7 +313,7 @@ fn ticks((from, to): (f64, f64), logarithmic: bool) -> Vec<f64> {
         return (low..=high).map(|power| 10_f64.powi(power)).collect();
     }
 
-    let approximate_step = ((to - from) / TICKS).max(f64::MIN_POSITIVE);
+    let approximate_step = ((to - from) / TICKS_PER_AXIS).max(f64::MIN_POSITIVE);
     let unit = 10_f64.powf(approximate_step.log10().floor());
     let step = [1.0, 2.0, 5.0, 10.0]
         .into_iter()
@@ -355,7 +358,13 @@ mod tests {
             title: "a < b",
             x_unit: "s",
             height: 200.0,
-            series: vec![Series { name: "x", css_class: "a", points, has_dots: true, max_gap: f64::INFINITY }],
+            series: vec![Series {
+                name: "x",
+                css_class: "a",
+                points,
+                has_dots: true,
+                max_connected_x_distance: f64::INFINITY,
+            }],
             bands: vec![Band { from: 0.0, to: 5.0, name: "hold".into() }],
             markers: vec![Marker { position: 2.0, label: "killed".into() }],
             limit_line: Some((50.0, "objective".into())),
@@ -365,21 +374,21 @@ mod tests {
 
     #[test]
     fn points_are_within_axes_and_text_is_escaped() {
-        let svg = plot(vec![(0.0, 0.0), (10.0, 100.0)]).svg();
+        let svg = plot(vec![(0.0, 0.0), (10.0, 100.0)]).to_inline_svg();
         assert!(svg.contains("a &lt; b") && svg.contains("killed") && svg.contains("objective"));
         assert!(svg.contains(&format!("M{MARGIN_LEFT:.1} {:.1}", 200.0 - MARGIN_BOTTOM)), "{svg}");
         assert!(!svg.contains("NaN") && !svg.contains("inf"));
-        assert!(plot(Vec::new()).svg().contains("nothing was measured"));
-        assert!(!plot(vec![(1.0, 0.0)]).svg().contains("NaN"), "a single point");
+        assert!(plot(Vec::new()).to_inline_svg().contains("nothing was measured"));
+        assert!(!plot(vec![(1.0, 0.0)]).to_inline_svg().contains("NaN"), "a single point");
     }
 
     #[test]
     fn document_includes_its_namespace_and_style() {
-        let document = plot(vec![(0.0, 1.0)]).document().expect("the plot has a point");
+        let document = plot(vec![(0.0, 1.0)]).to_svg_document().expect("the plot has a point");
 
         assert!(document.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\" "), "{document}");
         assert!(document.contains("--a:#") && document.contains(".line.a{stroke:var(--a)}"), "{document}");
-        assert_eq!(plot(Vec::new()).document(), None);
+        assert_eq!(plot(Vec::new()).to_svg_document(), None);
     }
 
     #[test]
@@ -395,8 +404,8 @@ mod tests {
     #[test]
     fn line_breaks_at_measurement_gaps() {
         let mut with_gap = plot(vec![(0.0, 1.0), (1.0, 1.0), (5.0, 1.0), (6.0, 1.0)]);
-        with_gap.series[0].max_gap = 1.5;
-        assert_eq!(with_gap.svg().matches(" M").count(), 2, "two lines");
+        with_gap.series[0].max_connected_x_distance = 1.5;
+        assert_eq!(with_gap.to_inline_svg().matches(" M").count(), 2, "two lines");
     }
 
     #[test]
@@ -404,6 +413,6 @@ mod tests {
         let points = (0..PLOT_POINTS_MAX * 3).map(|x| (x as f64, 1.0)).collect();
         let mut long_plot = plot(points);
         long_plot.series[0].has_dots = false;
-        assert!(long_plot.svg().matches(" L").count() <= PLOT_POINTS_MAX);
+        assert!(long_plot.to_inline_svg().matches(" L").count() <= PLOT_POINTS_MAX);
     }
 }

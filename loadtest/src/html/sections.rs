@@ -1,24 +1,24 @@
 //! Pure functions that render the content of an HTML report: the overall result and test setup, the criteria, the
-//! timeline, the knee (the highest load that meets the objectives), and each phase.
+//! timeline, the ramp, and each phase. The report calls the highest load that meets the objectives the "knee".
 
 use super::{
     page::{page, table},
     plot::{Band, Marker, Plot, Series, escape},
 };
 use crate::{
-    certify::{CertificationTrace, PhaseTrace, Tick, TraceEvent},
+    certify::{CertificationTrace, PhaseTrace, TraceEvent, TraceTick},
     load::LoadReport,
 };
 use bulkhead_api::certificate::{CertificateStatement, Criterion, MachineInfo, Threshold};
 use bulkhead_model::{Timestamp, certification::Phase};
 
 /// The report of a certification.
-pub fn render_trace(trace: &CertificationTrace) -> String {
+pub fn render_certification_report(trace: &CertificationTrace) -> String {
     let statement = &trace.certificate.statement;
     let mut body = header_section(statement);
     body.push_str(&overview(&trace.phases));
     body.push_str(&timeline(&trace.phases));
-    body.push_str(&knee_section(&trace.phases));
+    body.push_str(&ramp_section(&trace.phases));
     body.push_str(&criteria_section(statement));
     for phase in &trace.phases {
         body.push_str(&phase_section(phase));
@@ -30,8 +30,8 @@ pub fn render_trace(trace: &CertificationTrace) -> String {
 }
 
 /// The report of a `load` run.
-pub fn render_report(report: &LoadReport) -> String {
-    let mut phase = PhaseTrace::new(Phase::Hold, 0);
+pub fn render_load_report(report: &LoadReport) -> String {
+    let mut phase = PhaseTrace::new(Phase::SteadyLoad, 0);
     phase.add_report(report, 0, |_| true);
     let mut body = format!(
         "<h1>Load: {}</h1>\n<p class=\"soft\">Open loop, seed {}. Latency counts from when a request was due.</p>\n",
@@ -58,9 +58,9 @@ pub fn render_report(report: &LoadReport) -> String {
         }
     }
 
-    let head =
+    let column_names =
         ["phase", "group", "kind", "#done/s", "#refused", "#failed", "#p50 ms", "#p99", "#p99.9", "#p99.99", "#max"];
-    body.push_str(&table(&head, &rows, |_| ""));
+    body.push_str(&table(&column_names, &rows, |_| ""));
     if let Some(reason) = report.client_stats.bottleneck_reason() {
         body.push_str(&format!("<p><strong>Not a measure of the service:</strong> {}</p>\n", escape(&reason)));
     }
@@ -94,8 +94,8 @@ fn header_section(statement: &CertificateStatement) -> String {
         ("Build", statement.build.clone()),
         ("Profile", statement.profile.to_string()),
         ("Machine", machine),
-        ("Issued", format_timestamp(statement.issued)),
-        ("Expires", format_timestamp(statement.expires)),
+        ("Issued", format_timestamp(statement.issued_at)),
+        ("Expires", format_timestamp(statement.expires_at)),
     ];
 
     let details: String =
@@ -118,7 +118,7 @@ fn overview(phases: &[PhaseTrace]) -> String {
         let stat = |name: &str| phase.stats.get(name).copied();
         let rate = |name: &str| stat(name).map(|value| value.to_string()).unwrap_or_default();
         let millis = |name: &str| stat(name).map(|us| format!("{:.1}", us as f64 / 1_000.0)).unwrap_or_default();
-        let is_met = phase.criteria.iter().all(|criterion| criterion.passed);
+        let all_criteria_passed = phase.criteria.iter().all(|criterion| criterion.passed);
         vec![
             phase.phase.name().replace('_', " "),
             format!("{:.1}", phase.duration_ms as f64 / 1_000.0),
@@ -128,42 +128,45 @@ fn overview(phases: &[PhaseTrace]) -> String {
             millis("put_p99_us"),
             millis("get_p99_us"),
             millis("list_p99_us"),
-            highlight(phase),
-            if is_met { "met".to_owned() } else { "not met".to_owned() },
+            main_result(phase),
+            if all_criteria_passed { "met".to_owned() } else { "not met".to_owned() },
         ]
     };
 
     let rows: Vec<Vec<String>> = phases.iter().map(row).collect();
-    let head = ["phase", "#seconds", "#offered/s", "#done/s", "#refused", "#PUT p99 ms", "#GET", "#LIST", "", ""];
-    table(&head, &rows, |row| if row.last().is_some_and(|verdict| verdict == "not met") { "bad" } else { "" })
+    let column_names =
+        ["phase", "#seconds", "#offered/s", "#done/s", "#refused", "#PUT p99 ms", "#GET", "#LIST", "", ""];
+    table(&column_names, &rows, |row| if row.last().is_some_and(|verdict| verdict == "not met") { "bad" } else { "" })
 }
 
 /// The main result of a phase, besides rates and latencies.
-fn highlight(phase: &PhaseTrace) -> String {
+fn main_result(phase: &PhaseTrace) -> String {
     let stat = |name: &str| phase.stats.get(name).copied().unwrap_or(0);
     let seconds = |name: &str| stat(name) as f64 / 1_000.0;
     match phase.phase {
         Phase::WarmUp => format!("{} objects", stat("objects")),
         Phase::Ramp => format!("knee at {}/s", stat("knee_per_second")),
-        Phase::Hold => format!("load test: {:.0}% of the CPU", stat("client_cpu_permille") as f64 / 10.0),
+        Phase::SteadyLoad => format!("load test: {:.0}% of the CPU", stat("client_cpu_permille") as f64 / 10.0),
         Phase::Recovery => format!("recovered after {:.2} s", seconds("recovered_after_ms")),
         Phase::AzLoss => format!("back after {:.2} s", seconds("rejoin_ms")),
-        Phase::Failover => format!("no write for {:.2} s", seconds("write_gap_ms")),
+        Phase::LeaderFailover => format!("no write for {:.2} s", seconds("write_gap_ms")),
         Phase::Isolation => {
             format!("noisy: {} of {}/s", stat("noisy_done_per_second"), stat("noisy_offered_per_second"))
         }
         Phase::Background => format!("{} chunks freed", stat("freed_chunks")),
-        Phase::Full => {
-            let excess_text = format!("{} objects beyond", stat("objects_taken_beyond") + stat("bytes_taken_beyond"));
+        Phase::CellFull => {
+            let over_limit_text =
+                format!("{} objects beyond", stat("objects_taken_beyond") + stat("bytes_taken_beyond"));
             let real_objects = stat("real_objects");
             let fill_seconds = seconds("filling_ms");
-            let limit = seconds("filling_limit_ms");
+            let fill_limit_seconds = seconds("filling_limit_ms");
             if real_objects == 0 {
-                return excess_text;
+                return over_limit_text;
             }
 
             format!(
-                "{real_objects} real objects of {} in {fill_seconds:.0} s, limit {limit:.0} s; {excess_text}",
+                "{real_objects} real objects of {} in {fill_seconds:.0} s, limit {fill_limit_seconds:.0} s; \
+                 {over_limit_text}",
                 stat("real_objects_wanted")
             )
         }
@@ -209,7 +212,8 @@ fn criterion_row(criterion: &Criterion) -> Vec<String> {
     ]
 }
 
-/// Splits a stat's name into a readable label and a unit.
+/// Splits a stat's name into a readable label and the unit in which [`format_value`] displays it. For example,
+/// microseconds are displayed as milliseconds.
 fn split_unit(name: &str) -> (String, &'static str) {
     for (suffix, unit) in [("_per_second", "/s"), ("_us", "ms"), ("_ms", "s"), ("_permille", "%")] {
         if let Some(rest) = name.strip_suffix(suffix) {
@@ -252,7 +256,7 @@ fn timeline(phases: &[PhaseTrace]) -> String {
 
 /// Plots of rates and latencies over time.
 fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> String {
-    let line = |field: fn(&Tick) -> f64| -> Vec<(f64, f64)> {
+    let points_of = |field: fn(&TraceTick) -> f64| -> Vec<(f64, f64)> {
         let ticks = phases.iter().flat_map(|phase| &phase.ticks);
         let mut points: Vec<(f64, f64)> = ticks.map(|tick| (tick.at_ms as f64 / 1_000.0, field(tick))).collect();
         points.sort_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -264,13 +268,14 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
     };
     let latency_markers: Vec<Marker> =
         markers.iter().map(|marker| Marker { position: marker.position, label: marker.label.clone() }).collect();
-    let max_gap = max_gap(phases);
-    let series = |name, class, points| Series { name, css_class: class, points, has_dots: false, max_gap };
+    let max_connected_x_distance = max_connected_seconds(phases);
+    let series =
+        |name, class, points| Series { name, css_class: class, points, has_dots: false, max_connected_x_distance };
 
     let mut rates = vec![
-        series("done", "a", line(|tick| tick.done_per_second)),
-        series("refused", "b", line(|tick| tick.shed_per_second)),
-        series("failed", "d", line(|tick| tick.failed_per_second)),
+        series("done", "a", points_of(|tick| tick.succeeded_per_second)),
+        series("refused", "b", points_of(|tick| tick.shed_per_second)),
+        series("failed", "d", points_of(|tick| tick.failed_per_second)),
     ];
 
     rates.retain(|series| series.name == "done" || series.points.iter().any(|(_, y)| *y > 0.0));
@@ -289,19 +294,22 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
         title: "Latency, ms",
         x_unit: "seconds",
         height: 300.0,
-        series: vec![series("p50", "a", line(|tick| tick.p50_ms)), series("p99", "c", line(|tick| tick.p99_ms))],
+        series: vec![
+            series("p50", "a", points_of(|tick| tick.p50_ms)),
+            series("p99", "c", points_of(|tick| tick.p99_ms)),
+        ],
         bands,
         markers: latency_markers,
         limit_line: None,
         is_logarithmic: true,
     };
 
-    format!("<figure>{}</figure>\n<figure>{}</figure>\n", throughput.svg(), latency.svg())
+    format!("<figure>{}</figure>\n<figure>{}</figure>\n", throughput.to_inline_svg(), latency.to_inline_svg())
 }
 
 /// Returns the distance in seconds above which two points of a plot are not connected. It is 2.5 times the shortest
 /// sampling interval.
-fn max_gap(phases: &[&PhaseTrace]) -> f64 {
+fn max_connected_seconds(phases: &[&PhaseTrace]) -> f64 {
     let pairs = phases.iter().flat_map(|phase| phase.ticks.windows(2));
     let min_interval_ms = pairs
         .filter_map(|pair| pair[1].at_ms.checked_sub(pair[0].at_ms))
@@ -310,25 +318,31 @@ fn max_gap(phases: &[&PhaseTrace]) -> f64 {
     min_interval_ms.map_or(f64::INFINITY, |interval_ms| interval_ms as f64 / 1_000.0 * 2.5)
 }
 
-/// Plots of throughput and latency over the offered load.
-fn knee_section(phases: &[PhaseTrace]) -> String {
-    let Some(ramp) = phases.iter().find(|phase| phase.phase == Phase::Ramp && !phase.steps.is_empty()) else {
+/// Renders the ramp phase: plots of throughput and latency against the offered load.
+fn ramp_section(phases: &[PhaseTrace]) -> String {
+    let Some(ramp) = phases.iter().find(|phase| phase.phase == Phase::Ramp && !phase.ramp_steps.is_empty()) else {
         return String::new();
     };
     let points = |field: fn(&crate::certify::RampStep) -> f64| -> Vec<(f64, f64)> {
-        ramp.steps.iter().map(|step| (step.offered_per_second, field(step))).collect()
+        ramp.ramp_steps.iter().map(|step| (step.offered_per_second, field(step))).collect()
     };
-    let done = points(|step| step.done_per_second);
+    let succeeded = points(|step| step.succeeded_per_second);
     let p99 = points(|step| step.p99_ms);
     let offered = points(|step| step.offered_per_second);
-    let series =
-        |name, class, points, dots| Series { name, css_class: class, points, has_dots: dots, max_gap: f64::INFINITY };
+    let series = |name, class, points, dots| Series {
+        name,
+        css_class: class,
+        points,
+        has_dots: dots,
+        max_connected_x_distance: f64::INFINITY,
+    };
     let sustained_rates: Vec<f64> =
-        ramp.steps.iter().filter(|step| step.kept_up).map(|step| step.offered_per_second).collect();
-    let knee = sustained_rates
+        ramp.ramp_steps.iter().filter(|step| step.kept_up).map(|step| step.offered_per_second).collect();
+    let max_rate_marker = sustained_rates
         .last()
         .map(|rate| Marker { position: *rate, label: format!("the knee: {rate:.0} requests per second") });
-    let latency_marker = knee.as_ref().map(|marker| Marker { position: marker.position, label: marker.label.clone() });
+    let latency_marker =
+        max_rate_marker.as_ref().map(|marker| Marker { position: marker.position, label: marker.label.clone() });
 
     let plot = |title, series, markers: Option<Marker>, logarithmic| Plot {
         title,
@@ -343,8 +357,8 @@ fn knee_section(phases: &[PhaseTrace]) -> String {
 
     let rates = plot(
         "Done per second",
-        vec![series("offered", "b", offered, false), series("done", "a", done, true)],
-        knee,
+        vec![series("offered", "b", offered, false), series("done", "a", succeeded, true)],
+        max_rate_marker,
         false,
     );
 
@@ -352,8 +366,8 @@ fn knee_section(phases: &[PhaseTrace]) -> String {
     format!(
         "<h2>Knee</h2>\n<p class=\"soft\">The mark is the highest load within the \
          objectives.</p>\n<figure>{}</figure><figure>{}</figure>\n",
-        rates.svg(),
-        latency.svg()
+        rates.to_inline_svg(),
+        latency.to_inline_svg()
     )
 }
 
@@ -365,7 +379,7 @@ fn phase_section(trace: &PhaseTrace) -> String {
 
     let stats: String = stats.collect();
     let notes: String = trace.notes.iter().map(|note| format!("<p>{}</p>", escape(note))).collect();
-    let client = trace.client.map(|client| {
+    let client = trace.client_stats.map(|client| {
         format!(
             "<p class=\"soft\">The load test used {:.0}% of the machine's CPU and was {:.1} ms late at the 99th \
              percentile.</p>",

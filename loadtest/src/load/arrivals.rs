@@ -17,7 +17,7 @@ pub enum ArrivalPattern {
 
 impl ArrivalPattern {
     /// The time from one request to the next, at `rate` requests per second. `rate` must be above zero.
-    pub fn gap(self, rate: f64, rng: &mut impl Rng) -> Duration {
+    pub fn next_interval(self, rate: f64, rng: &mut impl Rng) -> Duration {
         let mean = 1.0 / rate;
         let gap = match self {
             // The random number is in [0, 1), so the argument of the logarithm is never zero and the result is finite.
@@ -33,19 +33,23 @@ mod tests {
     use super::*;
     use rand::{SeedableRng as _, rngs::StdRng};
 
-    fn gaps(arrivals: ArrivalPattern, rate: f64) -> Vec<f64> {
+    fn gaps(pattern: ArrivalPattern, rate: f64) -> Vec<f64> {
         let mut rng = StdRng::seed_from_u64(1);
-        (0..20_000).map(|_| arrivals.gap(rate, &mut rng).as_secs_f64()).collect()
+        (0..20_000).map(|_| pattern.next_interval(rate, &mut rng).as_secs_f64()).collect()
     }
 
     #[test]
     fn arrivals_match_rate_and_poisson_gaps_are_exponential() {
-        for (arrivals, deviation) in [(ArrivalPattern::Poisson, 1.0), (ArrivalPattern::Constant, 0.0)] {
-            let gaps = gaps(arrivals, 250.0);
+        for (pattern, coefficient_of_variation) in [(ArrivalPattern::Poisson, 1.0), (ArrivalPattern::Constant, 0.0)] {
+            let gaps = gaps(pattern, 250.0);
             let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
             let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
             assert!((mean * 250.0 - 1.0).abs() < 0.03, "{mean}");
-            assert!((variance.sqrt() / mean - deviation).abs() < 0.03, "{arrivals:?}: {}", variance.sqrt() / mean);
+            assert!(
+                (variance.sqrt() / mean - coefficient_of_variation).abs() < 0.03,
+                "{pattern:?}: {}",
+                variance.sqrt() / mean
+            );
         }
     }
 }

@@ -64,7 +64,7 @@ pub struct LoadAccount {
 }
 
 /// An account with its group and the state of its keys.
-pub(super) struct Tenant {
+pub(super) struct AccountState {
     pub group: Arc<AccountGroup>,
     group_index: usize,
     pub target: Arc<S3Target>,
@@ -76,8 +76,8 @@ pub(super) struct Tenant {
 pub struct LoadEngine {
     workload: Workload,
     seed: u64,
-    tenants: Vec<Arc<Tenant>>,
-    tick: Duration,
+    accounts: Vec<Arc<AccountState>>,
+    tick_duration: Duration,
     /// Connections for each source address, if [`LoadEngine::with_source_addresses`] was called.
     connections_per_source: Option<u32>,
 }
@@ -90,32 +90,40 @@ impl LoadEngine {
     /// Fails if the number of accounts is wrong, or a key cannot be written.
     pub async fn prepare(workload: Workload, accounts: Vec<LoadAccount>, seed: u64) -> anyhow::Result<Self> {
         let groups: Vec<Arc<AccountGroup>> = workload.groups.iter().cloned().map(Arc::new).collect();
-        let group_per_account =
-            groups.iter().enumerate().flat_map(|(number, group)| (0..group.accounts).map(move |_| (number, group)));
-        let expected_accounts: usize = groups.iter().map(|group| group.accounts as usize).sum();
+        let group_per_account = groups
+            .iter()
+            .enumerate()
+            .flat_map(|(number, group)| (0..group.account_count).map(move |_| (number, group)));
+        let expected_accounts: usize = groups.iter().map(|group| group.account_count as usize).sum();
         anyhow::ensure!(
             accounts.len() == expected_accounts,
             "the workload has {expected_accounts} accounts, and {} are given",
             accounts.len()
         );
 
-        let tenants: Vec<Arc<Tenant>> = group_per_account
+        let account_states: Vec<Arc<AccountState>> = group_per_account
             .zip(accounts)
             .map(|((number, group), LoadAccount { target, bucket })| {
-                Arc::new(Tenant {
+                Arc::new(AccountState {
                     group: group.clone(),
                     group_index: number,
                     target,
                     bucket,
-                    keys: KeyTracker::new(group.keys),
+                    keys: KeyTracker::new(group.keys_per_account),
                 })
             })
             .collect();
 
-        for tenant in &tenants {
-            fill::fill(tenant).await?;
+        for account in &account_states {
+            fill::fill(account).await?;
         }
-        Ok(Self { workload, seed, tenants, tick: Duration::from_secs(1), connections_per_source: None })
+        Ok(Self {
+            workload,
+            seed,
+            accounts: account_states,
+            tick_duration: Duration::from_secs(1),
+            connections_per_source: None,
+        })
     }
 
     /// Spreads the connections over source addresses from 127.0.0.2 upward, with `connections_per_source` on each,
@@ -125,33 +133,33 @@ impl LoadEngine {
     }
 
     /// The target of connection `number`, with its source address.
-    fn target(&self, tenant: &Tenant, number: u32) -> Arc<S3Target> {
+    fn connection_target(&self, account: &AccountState, number: u32) -> Arc<S3Target> {
         match self.connections_per_source {
             Some(connections_per_source) => {
-                Arc::new(tenant.target.with_source(source_address(number / connections_per_source.max(1))))
+                Arc::new(account.target.with_source_ip(source_address(number / connections_per_source.max(1))))
             }
-            None => tenant.target.clone(),
+            None => account.target.clone(),
         }
     }
 
     /// Counts results in intervals of `tick` instead of one second.
-    pub fn with_tick(self, tick: Duration) -> Self {
-        Self { tick, ..self }
+    pub fn with_tick_duration(self, tick: Duration) -> Self {
+        Self { tick_duration: tick, ..self }
     }
 
     /// Requests per second at scale 1, over all groups.
     pub fn rate(&self) -> f64 {
-        self.workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum()
+        self.workload.groups.iter().map(|group| group.rate * f64::from(group.account_count)).sum()
     }
 
     /// Returns the number of keys that exist before the run begins, over all accounts.
     pub fn key_count(&self) -> u64 {
-        self.tenants.iter().map(|tenant| u64::from(tenant.keys.count())).sum()
+        self.accounts.iter().map(|account| u64::from(account.keys.count())).sum()
     }
 
     /// The accounts with the state of their keys.
-    pub(super) fn tenants(&self) -> &[Arc<Tenant>] {
-        &self.tenants
+    pub(super) fn accounts(&self) -> &[Arc<AccountState>] {
+        &self.accounts
     }
 
     /// Runs the phases one after the other. `on_tick` is called once per tick (the sampling interval, by default one
@@ -163,43 +171,43 @@ impl LoadEngine {
         self.run_with_connections(0, phases, on_tick).await
     }
 
-    /// Like [`Self::run`], with at least `connections` for each account, so that the requests of an overload reach the
-    /// service instead of waiting here.
+    /// Like [`Self::run`], with at least `min_connections` for each account, so that the requests of an overload reach
+    /// the service instead of waiting here.
     ///
     /// # Errors
     /// Fails if a client panics.
     pub async fn run_with_connections(
         &self,
-        connections: u16,
+        min_connections: u16,
         phases: &[LoadPhase],
         mut on_tick: impl FnMut(&Progress<'_>),
     ) -> anyhow::Result<LoadReport> {
         let recorders: Vec<Arc<Recorder>> = self.workload.groups.iter().map(|_| Arc::default()).collect();
-        let queues: Vec<Arc<RequestQueue>> = self.tenants.iter().map(|_| Arc::default()).collect();
+        let queues: Vec<Arc<RequestQueue>> = self.accounts.iter().map(|_| Arc::default()).collect();
         let mut clients = JoinSet::new();
         let mut connection_numbers = 0_u32..;
-        for (tenant, queue) in self.tenants.iter().zip(&queues) {
-            let connections = tenant.group.connections.max(connections);
+        for (account, queue) in self.accounts.iter().zip(&queues) {
+            let connections = account.group.connections_per_account.max(min_connections);
             for number in connection_numbers.by_ref().take(connections.into()) {
-                let target = self.target(tenant, number);
-                let client = Client::new(tenant.clone(), target, recorders[tenant.group_index].clone());
+                let target = self.connection_target(account, number);
+                let client = Client::new(account.clone(), target, recorders[account.group_index].clone());
                 client.spawn(queue.clone(), &mut clients);
             }
         }
 
-        let stop = StopOnDrop(Arc::default());
+        let stop_guard = StopOnDrop(Arc::default());
         let started_at = clock::now();
         let cpu_millis_before = process_cpu_millis();
-        let mut scheduler = self.spawn_scheduler(phases, &queues, started_at, &stop);
-        let mut ticks = tokio::time::interval(self.tick);
+        let mut scheduler = self.spawn_scheduler(phases, &queues, started_at, &stop_guard);
+        let mut tick_timer = tokio::time::interval(self.tick_duration);
 
         let schedule_stats = loop {
             tokio::select! {
                 schedule_stats = &mut scheduler => break schedule_stats?,
-                _ = ticks.tick() => {
+                _ = tick_timer.tick() => {
                     let elapsed = started_at.elapsed();
-                    let tick = self.tick;
-                    on_tick(&Progress { phases, recorders: &recorders, elapsed, tick, stop: &stop.0 });
+                    let tick = self.tick_duration;
+                    on_tick(&Progress { phases, recorders: &recorders, elapsed, tick_duration: tick, stop: &stop_guard.0 });
                 }
             }
         };
@@ -214,10 +222,10 @@ impl LoadEngine {
         if let Ok(join_result) = join_result {
             join_result?;
         } else {
-            for (tenant, queue) in self.tenants.iter().zip(&queues) {
+            for (account, queue) in self.accounts.iter().zip(&queues) {
                 for request in queue.drain() {
-                    recorders[tenant.group_index].record(
-                        request.due_time,
+                    recorders[account.group_index].record(
+                        request.schedule_position,
                         request.kind,
                         RequestResult::Unsent,
                         Duration::ZERO,
@@ -228,11 +236,11 @@ impl LoadEngine {
             timeout(REQUEST_TIMEOUT * 2, join_clients(&mut clients)).await.context("requests do not end")??;
         }
 
-        for (due_time, group, kind) in &schedule_stats.overflowed {
+        for (due_time, group, kind) in &schedule_stats.dropped_by_full_queue {
             recorders[*group].record(*due_time, *kind, RequestResult::Unsent, Duration::ZERO);
         }
 
-        let phases = if stop.0.load(Ordering::Relaxed) { &truncate_phases(phases, elapsed) } else { phases };
+        let phases = if stop_guard.0.load(Ordering::Relaxed) { &truncate_phases(phases, elapsed) } else { phases };
         Ok(self.report(phases, &recorders, &schedule_stats, cpu_share))
     }
 
@@ -241,15 +249,15 @@ impl LoadEngine {
         phases: &[LoadPhase],
         queues: &[Arc<RequestQueue>],
         started_at: Instant,
-        stop: &StopOnDrop,
+        stop_guard: &StopOnDrop,
     ) -> tokio::task::JoinHandle<ScheduleStats> {
         let groups = self.workload.groups.clone();
         let phases = phases.to_vec();
-        let stop = stop.0.clone();
+        let stop = stop_guard.0.clone();
         let accounts: Vec<_> =
-            self.tenants.iter().zip(queues).map(|(tenant, queue)| (tenant.group_index, queue.clone())).collect();
+            self.accounts.iter().zip(queues).map(|(account, queue)| (account.group_index, queue.clone())).collect();
         let seed = self.seed;
-        let tick = self.tick;
+        let tick = self.tick_duration;
         tokio::task::spawn_blocking(move || {
             Scheduler::new(&groups, &phases, accounts.into_iter(), seed, tick).run(started_at, &stop)
         })
@@ -275,30 +283,30 @@ impl LoadEngine {
                     .zip(recorders)
                     .enumerate()
                     .map(|(group, (name, recorder))| {
-                        (name, recorder.phase(number, phase.duration, schedule_stats.offered[number][group]))
+                        (name, recorder.phase_result(number, phase.duration, schedule_stats.offered[number][group]))
                     })
                     .collect(),
             })
             .collect();
 
-        let without_key: u64 =
-            results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.skipped_without_key).sum();
+        let skipped_no_free_key: u64 =
+            results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.skipped_no_free_key).sum();
         let offered: u64 = schedule_stats.offered.iter().flatten().sum();
         LoadReport {
             workload: self.workload.name.clone(),
             seed: self.seed,
             phases: results,
-            tick_seconds: self.tick.as_secs_f64(),
+            tick_seconds: self.tick_duration.as_secs_f64(),
             ticks: tick_results(recorders, &(..)),
             client_stats: ClientStats {
                 cpu_share,
-                scheduling_delay_p99_ms: schedule_stats.lateness.quantile_ms(0.99),
-                late_max_ms: schedule_stats.lateness.max_ms(),
-                waited_share: schedule_stats.waited_requests as f64 / offered.max(1) as f64,
-                without_key_share: without_key as f64 / offered.max(1) as f64,
+                scheduling_delay_p99_ms: schedule_stats.scheduling_delay.quantile_ms(0.99),
+                scheduling_delay_max_ms: schedule_stats.scheduling_delay.max_ms(),
+                connection_wait_share: schedule_stats.requests_without_idle_connection as f64 / offered.max(1) as f64,
+                no_free_key_share: skipped_no_free_key as f64 / offered.max(1) as f64,
             },
             wrong_responses: recorders.iter().flat_map(|recorder| recorder.wrong_responses()).collect(),
-            uncertain_keys: self.tenants.iter().map(|tenant| tenant.keys.uncertain_count()).sum(),
+            uncertain_keys: self.accounts.iter().map(|account| account.keys.uncertain_count()).sum(),
         }
     }
 }
@@ -332,17 +340,17 @@ async fn join_clients(clients: &mut JoinSet<()>) -> anyhow::Result<()> {
 }
 
 fn tick_results(recorders: &[Arc<Recorder>], range: &impl RangeBounds<u32>) -> Vec<TickResult> {
-    let mut rows = BTreeMap::new();
+    let mut results_by_tick = BTreeMap::new();
     let mut latencies = BTreeMap::new();
-    recorders.iter().for_each(|recorder| recorder.merge_ticks(range, &mut rows, &mut latencies));
+    recorders.iter().for_each(|recorder| recorder.merge_ticks(range, &mut results_by_tick, &mut latencies));
     for (tick_number, latency) in latencies {
-        if let Some(row) = rows.get_mut(&tick_number) {
+        if let Some(row) = results_by_tick.get_mut(&tick_number) {
             row.p50_ms = latency.quantile_ms(0.5);
             row.p99_ms = latency.quantile_ms(0.99);
         }
     }
 
-    rows.into_values().collect()
+    results_by_tick.into_values().collect()
 }
 
 /// The progress of a run.
@@ -350,7 +358,7 @@ pub struct Progress<'a> {
     phases: &'a [LoadPhase],
     recorders: &'a [Arc<Recorder>],
     pub elapsed: Duration,
-    tick: Duration,
+    tick_duration: Duration,
     stop: &'a AtomicBool,
 }
 
@@ -362,17 +370,18 @@ impl Progress<'_> {
 
     /// Returns the last complete tick. Some of its requests may still be in flight.
     pub fn last_tick(&self) -> Option<TickResult> {
-        let tick_number = u32::try_from(self.elapsed.as_nanos() / self.tick.as_nanos().max(1)).ok()?.checked_sub(1)?;
+        let tick_number =
+            u32::try_from(self.elapsed.as_nanos() / self.tick_duration.as_nanos().max(1)).ok()?.checked_sub(1)?;
         tick_results(self.recorders, &(tick_number..=tick_number)).pop()
     }
 
     /// The length of a tick.
-    pub fn tick(&self) -> Duration {
-        self.tick
+    pub fn tick_duration(&self) -> Duration {
+        self.tick_duration
     }
 
     /// The name of the current phase, and the time until the run ends.
-    pub fn phase(&self) -> (&str, Duration) {
+    pub fn phase_and_remaining_time(&self) -> (&str, Duration) {
         let mut end = Duration::ZERO;
         let mut name = "";
         for phase in self.phases {

@@ -1,33 +1,38 @@
 //! Writes the objects that exist before a run begins.
 
 use super::{
-    engine::Tenant,
+    engine::AccountState,
     keys::{KeyStatus, KeyTracker, PendingWrite, WriteOutcome},
 };
 use crate::{
     client::{PayloadSigning, Session},
     driver::{join_tasks, spawn_for_each},
-    limits::FILL_CONNECTIONS,
+    limits::ACCOUNT_FILL_CONNECTIONS,
 };
 use std::sync::Arc;
 
 /// Writes all keys of one account. Failed writes are retried, since nothing is measured yet.
-pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
-    let key_count = tenant.keys.count();
-    let writers: Vec<(Arc<Tenant>, Session)> = (0..FILL_CONNECTIONS.min(key_count))
-        .map(|_| (tenant.clone(), Session::new(tenant.target.clone(), PayloadSigning::Unsigned)))
+pub async fn fill(account: &Arc<AccountState>) -> anyhow::Result<()> {
+    let key_count = account.keys.count();
+    let writers: Vec<(Arc<AccountState>, Session)> = (0..ACCOUNT_FILL_CONNECTIONS.min(key_count))
+        .map(|_| (account.clone(), Session::new(account.target.clone(), PayloadSigning::Unsigned)))
         .collect();
 
-    let tasks = spawn_for_each(writers, 0..key_count, |(tenant, session), key| Box::pin(write(tenant, session, key)));
+    let tasks = spawn_for_each(writers, 0..key_count, |(account, session), key_number| {
+        Box::pin(write(account, session, key_number))
+    });
     join_tasks(tasks).await.map(drop)
 }
 
-async fn write(tenant: &Tenant, session: &mut Session, preferred_key: u32) -> anyhow::Result<()> {
-    let PendingWrite { key, version, .. } =
-        tenant.keys.begin_write(preferred_key).ok_or_else(|| anyhow::anyhow!("a key has two writers"))?;
-    let name = KeyTracker::name(key);
-    let content = tenant.group.sizes.content_for(&name, version);
-    session.ensure_object(&tenant.bucket, &name, version, content).await.require_ok(&format!("filling {name}"))?;
-    tenant.keys.end_write(key, WriteOutcome::Applied(KeyStatus::Version(version)));
+async fn write(account: &AccountState, session: &mut Session, preferred_key_number: u32) -> anyhow::Result<()> {
+    let PendingWrite { key_number, version, .. } =
+        account.keys.begin_write(preferred_key_number).ok_or_else(|| anyhow::anyhow!("a key has two writers"))?;
+    let key_name = KeyTracker::key_name(key_number);
+    let content = account.group.sizes.content_for(&key_name, version);
+    session
+        .ensure_object(&account.bucket, &key_name, version, content)
+        .await
+        .require_ok(&format!("filling {key_name}"))?;
+    account.keys.end_write(key_number, WriteOutcome::Applied(KeyStatus::Version(version)));
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! The expected state of an account's keys, against which every read is checked. This module does no I/O.
 //!
 //! Each key has one write at a time, so a read that overlaps no write must return exactly the last version. A write
-//! with an unknown outcome may take effect at any later time. From then on a read may return either its version or the
-//! last one, and no other. The report includes the number of such keys.
+//! with an unknown outcome may take effect at any later time. After such a write, a read may return either the version
+//! of that write or the last acknowledged version, and no other. The report includes the number of keys with such
+//! writes.
 
 use crate::limits::UNKNOWN_WRITES_PER_KEY_MAX;
 use parking_lot::Mutex;
 
-/// The state of a key.
+/// Whether a key exists, and if so, the version of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyStatus {
     Absent,
@@ -35,10 +36,10 @@ impl KeyState {
 /// A write in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingWrite {
-    pub key: u32,
+    pub key_number: u32,
     pub version: u64,
     /// The state before the write, if it is known for certain.
-    pub previous: Option<KeyStatus>,
+    pub previous_status: Option<KeyStatus>,
 }
 
 /// The outcome of a write.
@@ -47,20 +48,20 @@ pub enum WriteOutcome {
     /// The write took effect and left this state.
     Applied(KeyStatus),
     /// The write certainly had no effect.
-    Rejected,
+    NotApplied,
     /// The write may take effect at any time, and then leaves this state.
     Unknown(KeyStatus),
 }
 
 /// The expected state of a key when a read started.
 #[derive(Debug, Clone, Copy)]
-pub struct ReadSnapshot {
+pub struct ExpectedKeyState {
     status: KeyStatus,
     writes_started: u64,
-    is_stable: bool,
+    is_checkable: bool,
 }
 
-impl ReadSnapshot {
+impl ExpectedKeyState {
     /// The expected version.
     pub fn version(&self) -> Option<u64> {
         match self.status {
@@ -97,16 +98,16 @@ impl KeyTracker {
     }
 
     /// The name of a key. It has one of 100 prefixes, for listings with a delimiter.
-    pub fn name(key: u32) -> String {
-        format!("{:02}/{key:08}", key % 100)
+    pub fn key_name(key_number: u32) -> String {
+        format!("{:02}/{key_number:08}", key_number % 100)
     }
 
-    /// Starts a write to `preferred_key`, or to the next key without a write in progress. Returns `None` if there is no
-    /// such key.
-    pub fn begin_write(&self, preferred_key: u32) -> Option<PendingWrite> {
+    /// Starts a write to the key `preferred_key_number`, or to the next key without a write in progress. Returns `None`
+    /// if there is no such key.
+    pub fn begin_write(&self, preferred_key_number: u32) -> Option<PendingWrite> {
         (0..self.count()).find_map(|step| {
-            let key = (preferred_key + step) % self.count();
-            let mut state = self.states[key as usize].lock();
+            let key_number = (preferred_key_number + step) % self.count();
+            let mut state = self.states[key_number as usize].lock();
             if state.is_writing {
                 return None;
             }
@@ -114,19 +115,19 @@ impl KeyTracker {
             state.is_writing = true;
             state.writes_started += 1;
             Some(PendingWrite {
-                key,
+                key_number,
                 version: state.writes_started,
-                previous: (!state.is_uncertain()).then_some(state.status),
+                previous_status: (!state.is_uncertain()).then_some(state.status),
             })
         })
     }
 
-    pub fn end_write(&self, key: u32, outcome: WriteOutcome) {
-        let mut state = self.states[key as usize].lock();
+    pub fn end_write(&self, key_number: u32, outcome: WriteOutcome) {
+        let mut state = self.states[key_number as usize].lock();
         state.is_writing = false;
         match outcome {
             WriteOutcome::Applied(status) => state.status = status,
-            WriteOutcome::Rejected => {}
+            WriteOutcome::NotApplied => {}
             WriteOutcome::Unknown(_) if state.unknown_writes.len() >= UNKNOWN_WRITES_PER_KEY_MAX => {
                 state.is_untracked = true
             }
@@ -134,12 +135,12 @@ impl KeyTracker {
         }
     }
 
-    pub fn begin_read(&self, key: u32) -> ReadSnapshot {
-        let state = self.states[key as usize].lock();
-        ReadSnapshot {
+    pub fn begin_read(&self, key_number: u32) -> ExpectedKeyState {
+        let state = self.states[key_number as usize].lock();
+        ExpectedKeyState {
             status: state.status,
             writes_started: state.writes_started,
-            is_stable: !state.is_writing && !state.is_untracked,
+            is_checkable: !state.is_writing && !state.is_untracked,
         }
     }
 
@@ -149,15 +150,15 @@ impl KeyTracker {
     }
 
     /// Whether the key may have had another state than the expected one since the read began.
-    pub fn may_have_changed(&self, key: u32, snapshot: &ReadSnapshot) -> bool {
-        let state = self.states[key as usize].lock();
-        !snapshot.is_stable || state.writes_started != snapshot.writes_started || state.is_uncertain()
+    pub fn may_have_changed(&self, key_number: u32, expected: &ExpectedKeyState) -> bool {
+        let state = self.states[key_number as usize].lock();
+        !expected.is_checkable || state.writes_started != expected.writes_started || state.is_uncertain()
     }
 
-    fn allows_other_value(&self, key: u32, snapshot: &ReadSnapshot, observed: KeyStatus) -> bool {
-        let state = self.states[key as usize].lock();
-        !snapshot.is_stable
-            || state.writes_started != snapshot.writes_started
+    fn is_explained_by_other_write(&self, key_number: u32, expected: &ExpectedKeyState, observed: KeyStatus) -> bool {
+        let state = self.states[key_number as usize].lock();
+        !expected.is_checkable
+            || state.writes_started != expected.writes_started
             || state.unknown_writes.contains(&observed)
     }
 
@@ -165,11 +166,11 @@ impl KeyTracker {
     ///
     /// # Errors
     /// Fails if a correct store could not have returned `observed`.
-    pub fn end_read(&self, key: u32, snapshot: &ReadSnapshot, observed: KeyStatus) -> Result<(), String> {
-        if observed == snapshot.status || self.allows_other_value(key, snapshot, observed) {
+    pub fn end_read(&self, key_number: u32, expected: &ExpectedKeyState, observed: KeyStatus) -> Result<(), String> {
+        if observed == expected.status || self.is_explained_by_other_write(key_number, expected, observed) {
             return Ok(());
         }
-        Err(format!("{}: read {observed:?} where {:?} is", Self::name(key), snapshot.status))
+        Err(format!("{}: read {observed:?} where {:?} is", Self::key_name(key_number), expected.status))
     }
 }
 
@@ -180,23 +181,24 @@ mod tests {
     #[test]
     fn read_without_concurrent_write_must_see_last_write() {
         let keys = KeyTracker::new(2);
-        let PendingWrite { key, version, previous } = keys.begin_write(0).expect("the key has no write in progress");
+        let PendingWrite { key_number, version, previous_status: previous } =
+            keys.begin_write(0).expect("the key has no write in progress");
         assert_eq!(previous, Some(KeyStatus::Absent));
 
-        let overlapped = keys.begin_read(key);
-        keys.end_write(key, WriteOutcome::Applied(KeyStatus::Version(version)));
-        let snapshot = keys.begin_read(key);
-        assert!(keys.end_read(key, &snapshot, KeyStatus::Version(version)).is_ok());
-        assert!(keys.end_read(key, &snapshot, KeyStatus::Absent).is_err());
-        assert!(keys.end_read(key, &snapshot, KeyStatus::Version(version + 1)).is_err());
+        let overlapping_read = keys.begin_read(key_number);
+        keys.end_write(key_number, WriteOutcome::Applied(KeyStatus::Version(version)));
+        let expected = keys.begin_read(key_number);
+        assert!(keys.end_read(key_number, &expected, KeyStatus::Version(version)).is_ok());
+        assert!(keys.end_read(key_number, &expected, KeyStatus::Absent).is_err());
+        assert!(keys.end_read(key_number, &expected, KeyStatus::Version(version + 1)).is_err());
         assert!(
-            keys.end_read(key, &overlapped, KeyStatus::Absent).is_ok(),
+            keys.end_read(key_number, &overlapping_read, KeyStatus::Absent).is_ok(),
             "the read may have been ordered before the overlapping write"
         );
 
-        keys.begin_write(key).expect("the key has no write in progress");
+        keys.begin_write(key_number).expect("the key has no write in progress");
         assert!(
-            keys.end_read(key, &snapshot, KeyStatus::Absent).is_ok(),
+            keys.end_read(key_number, &expected, KeyStatus::Absent).is_ok(),
             "the read may have been ordered after the new write"
         );
     }
@@ -204,32 +206,33 @@ mod tests {
     #[test]
     fn key_has_one_writer_and_unknown_write_allows_either_version() {
         let keys = KeyTracker::new(2);
-        let start_write = |preferred_key| {
-            keys.begin_write(preferred_key).map(|pending_write| (pending_write.key, pending_write.version))
+        let start_write = |preferred_key_number| {
+            keys.begin_write(preferred_key_number)
+                .map(|pending_write| (pending_write.key_number, pending_write.version))
         };
         assert_eq!(start_write(1), Some((1, 1)));
         assert_eq!(start_write(1), Some((0, 1)), "the next free key is used");
         assert_eq!(start_write(1), None);
         keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
-        keys.end_write(0, WriteOutcome::Rejected);
+        keys.end_write(0, WriteOutcome::NotApplied);
         assert_eq!(keys.uncertain_count(), 1);
-        assert_eq!(keys.begin_write(1), Some(PendingWrite { key: 1, version: 2, previous: None }));
+        assert_eq!(keys.begin_write(1), Some(PendingWrite { key_number: 1, version: 2, previous_status: None }));
         keys.end_write(1, WriteOutcome::Applied(KeyStatus::Version(2)));
 
-        let snapshot = keys.begin_read(1);
+        let expected = keys.begin_read(1);
         assert!(
-            keys.end_read(1, &snapshot, KeyStatus::Version(1)).is_ok(),
+            keys.end_read(1, &expected, KeyStatus::Version(1)).is_ok(),
             "the write with the unknown outcome may have taken effect late"
         );
 
-        assert!(keys.end_read(1, &snapshot, KeyStatus::Absent).is_err(), "the key was never deleted");
+        assert!(keys.end_read(1, &expected, KeyStatus::Absent).is_err(), "the key was never deleted");
         for _ in 0..UNKNOWN_WRITES_PER_KEY_MAX {
             keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
         }
 
-        let snapshot = keys.begin_read(1);
+        let expected = keys.begin_read(1);
         assert!(
-            keys.end_read(1, &snapshot, KeyStatus::Absent).is_ok(),
+            keys.end_read(1, &expected, KeyStatus::Absent).is_ok(),
             "after too many unknown writes, any value is accepted"
         );
     }

@@ -3,7 +3,7 @@
 
 use crate::{
     clock,
-    limits::{QUEUE_MAX, SCHEDULER_SLEEP_MAX},
+    limits::{QUEUED_REQUESTS_MAX, SCHEDULER_SLEEP_MAX},
     machine,
 };
 use parking_lot::Mutex;
@@ -19,7 +19,11 @@ use tokio::sync::Semaphore;
 
 /// Passes each request to `on_due` at its due time, until none is left or `stop` is set. `schedule` must be ordered by
 /// time. This function blocks its thread.
-pub fn pace<R>(schedule: impl Iterator<Item = (Instant, R)>, stop: &AtomicBool, mut on_due: impl FnMut(Instant, R)) {
+pub fn dispatch_when_due<R>(
+    schedule: impl Iterator<Item = (Instant, R)>,
+    stop: &AtomicBool,
+    mut on_due: impl FnMut(Instant, R),
+) {
     // Runs at a higher priority: this thread needs little CPU, and each delay here delays requests.
     let _priority = machine::HighPriorityGuard::raise();
     for (due_at, request) in schedule {
@@ -42,7 +46,7 @@ fn sleep_until(deadline: Instant, stop: &AtomicBool) {
     }
 }
 
-/// Holds the `stop` flag of [`pace`], and sets it when the run is cancelled.
+/// Holds the `stop` flag of [`dispatch_when_due`], and sets it when the run is cancelled.
 pub struct StopOnDrop(pub Arc<AtomicBool>);
 
 impl Drop for StopOnDrop {
@@ -54,14 +58,14 @@ impl Drop for StopOnDrop {
 /// The requests of one account that wait for a connection.
 pub struct Queue<R> {
     requests: Mutex<VecDeque<R>>,
-    ready: Semaphore,
+    queued_permits: Semaphore,
     /// Connections that wait for requests.
     idle_connections: AtomicU64,
 }
 
 impl<R> Default for Queue<R> {
     fn default() -> Self {
-        Self { requests: Mutex::default(), ready: Semaphore::new(0), idle_connections: AtomicU64::new(0) }
+        Self { requests: Mutex::default(), queued_permits: Semaphore::new(0), idle_connections: AtomicU64::new(0) }
     }
 }
 
@@ -69,7 +73,7 @@ impl<R> Queue<R> {
     /// The next request; `None` when the run is over and none is left.
     pub async fn next(&self) -> Option<R> {
         self.idle_connections.fetch_add(1, Ordering::Relaxed);
-        let permit = self.ready.acquire().await;
+        let permit = self.queued_permits.acquire().await;
         self.idle_connections.fetch_sub(1, Ordering::Relaxed);
         if let Ok(permit) = permit {
             permit.forget();
@@ -85,17 +89,17 @@ impl<R> Queue<R> {
     /// Adds a request. Returns `false` if the queue is full.
     pub fn push(&self, request: R) -> bool {
         let mut queue = self.requests.lock();
-        if queue.len() >= QUEUE_MAX {
+        if queue.len() >= QUEUED_REQUESTS_MAX {
             return false;
         }
         queue.push_back(request);
         drop(queue);
-        self.ready.add_permits(1);
+        self.queued_permits.add_permits(1);
         true
     }
 
     pub fn close(&self) {
-        self.ready.close();
+        self.queued_permits.close();
     }
 
     /// Removes and returns all waiting requests.

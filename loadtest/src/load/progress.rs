@@ -24,7 +24,7 @@ pub enum ProgressMode {
 /// Shows a run on standard error.
 pub struct ProgressDisplay {
     style: Style,
-    last_shown_at: Option<f64>,
+    last_shown_seconds: Option<f64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,25 +67,25 @@ impl ProgressDisplay {
             ProgressMode::Json => Style::Json,
             ProgressMode::Silent => Style::Silent,
         };
-        Self { style, last_shown_at: None }
+        Self { style, last_shown_seconds: None }
     }
 
     /// Prints the stats of the last complete tick (sampling interval), unless the style or the time since the last line
     /// suppresses it.
     pub fn print_tick(&mut self, progress: &Progress<'_>) {
         let elapsed_seconds = progress.elapsed.as_secs_f64();
-        // `elapsed_seconds < last_shown_at` means that a new run has started.
+        // `elapsed_seconds < last_shown_seconds` means that a new run has started.
         let is_due = match self.style {
             Style::Silent => false,
             Style::Terminal | Style::Json => true,
-            Style::Plain => self.last_shown_at.is_none_or(|last_shown_at| {
-                elapsed_seconds >= last_shown_at + PLAIN_INTERVAL_SECONDS || elapsed_seconds < last_shown_at
+            Style::Plain => self.last_shown_seconds.is_none_or(|last_shown_seconds| {
+                elapsed_seconds >= last_shown_seconds + PLAIN_INTERVAL_SECONDS || elapsed_seconds < last_shown_seconds
             }),
         };
 
         let Some(last_tick) = progress.last_tick().filter(|_| is_due) else { return };
-        self.last_shown_at = Some(elapsed_seconds);
-        let (phase, remaining) = progress.phase();
+        self.last_shown_seconds = Some(elapsed_seconds);
+        let (phase, remaining) = progress.phase_and_remaining_time();
         let line = match self.style {
             Style::Json => json(&ProgressLine {
                 at_seconds: elapsed_seconds,
@@ -98,7 +98,7 @@ impl ProgressDisplay {
                 remaining_seconds: remaining.as_secs_f64(),
             }),
             Style::Terminal | Style::Plain | Style::Silent => {
-                let rate = |count: u64| count as f64 / progress.tick().as_secs_f64();
+                let rate = |count: u64| count as f64 / progress.tick_duration().as_secs_f64();
                 format!(
                     "{elapsed_seconds:>6.1} s  {phase:<16} {:>8.0}/s done {:>6.0} shed {:>6.0} failed   p50 {:>8.2} \
                      ms  p99 {:>8.2} ms   {:.0} s left",

@@ -31,7 +31,7 @@ pub struct LoadReport {
 pub struct PhaseResult {
     pub name: String,
     pub seconds: f64,
-    /// Factor for the workload's rate.
+    /// The factor by which the workload's request rate was multiplied in this phase.
     pub scale: f64,
     pub groups: BTreeMap<String, GroupResult>,
 }
@@ -56,10 +56,10 @@ pub struct RequestStats {
     pub shed: u64,
     /// Never sent, since all connections were busy.
     pub unsent: u64,
-    /// Never sent, since the load test had no key to write to.
+    /// Writes that were never sent, because every key of the account already had a write in progress.
     #[serde(default)]
     #[serde(rename = "without_key")]
-    pub skipped_without_key: u64,
+    pub skipped_no_free_key: u64,
     /// All other errors, with their counts.
     pub failures: BTreeMap<String, u64>,
     /// Latency of successful requests, from when they were due.
@@ -90,7 +90,7 @@ pub struct TickResult {
     /// arrive after the last tick with a scheduled request are not counted.
     #[serde(default)]
     #[serde(rename = "answered")]
-    pub completed: u64,
+    pub successes_completed_in_tick: u64,
     pub bytes: u64,
     pub shed: u64,
     pub failed: u64,
@@ -106,23 +106,24 @@ pub struct ClientStats {
     /// How long after their scheduled time this program put requests into their queues.
     #[serde(rename = "late_p99_ms")]
     pub scheduling_delay_p99_ms: f64,
-    pub late_max_ms: f64,
+    #[serde(rename = "late_max_ms")]
+    pub scheduling_delay_max_ms: f64,
     /// Share of requests that found all connections of their account busy.
     #[serde(rename = "waited")]
-    pub waited_share: f64,
+    pub connection_wait_share: f64,
     /// Share of requests that were not sent because a write was under way to every key of their account.
     #[serde(default)]
     #[serde(rename = "without_key")]
-    pub without_key_share: f64,
+    pub no_free_key_share: f64,
 }
 
-/// Above this p99 lateness, in milliseconds, the load test was the bottleneck.
-const LATE_MS_MAX: f64 = 5.0;
+/// Above this p99 scheduling delay, in milliseconds, the load test was the bottleneck.
+const SCHEDULING_DELAY_MS_MAX: f64 = 5.0;
 /// Above this share of the machine's CPU, the load test was the bottleneck.
 const CPU_SHARE_MAX: f64 = 0.85;
 /// If a larger share of requests than this was not sent for lack of a free key, the load test was the bottleneck. A
 /// smaller share does not change the load noticeably.
-const WITHOUT_KEY_MAX: f64 = 0.01;
+const NO_FREE_KEY_SHARE_MAX: f64 = 0.01;
 
 impl LatencyQuantiles {
     pub fn from_histogram(latency: &LatencyHistogram) -> Self {
@@ -153,23 +154,24 @@ impl RequestStats {
 impl ClientStats {
     /// Why the load test was the bottleneck, so that the results do not describe the service. `None` if it was not.
     pub fn bottleneck_reason(&self) -> Option<String> {
-        self.bottleneck_with_limit(LATE_MS_MAX)
+        self.bottleneck_reason_with_delay_limit(SCHEDULING_DELAY_MS_MAX)
     }
 
-    /// As [`Self::bottleneck_reason`], with another bound for the lateness, for measurements of longer latencies.
-    pub fn bottleneck_with_limit(&self, late_ms_max: f64) -> Option<String> {
-        if self.scheduling_delay_p99_ms > late_ms_max {
+    /// Like [`Self::bottleneck_reason`], but allows a p99 scheduling delay of `delay_ms_max`. This is for measurements
+    /// of longer latencies.
+    pub fn bottleneck_reason_with_delay_limit(&self, delay_ms_max: f64) -> Option<String> {
+        if self.scheduling_delay_p99_ms > delay_ms_max {
             return Some(format!(
-                "this program was {:.1} ms late at the 99th percentile, {late_ms_max} ms are allowed",
+                "this program was {:.1} ms late at the 99th percentile, {delay_ms_max} ms are allowed",
                 self.scheduling_delay_p99_ms
             ));
         }
 
-        if self.without_key_share > WITHOUT_KEY_MAX {
+        if self.no_free_key_share > NO_FREE_KEY_SHARE_MAX {
             return Some(format!(
                 "{:.1}% of the requests were not sent, because every key had a write in progress: the workload needs \
                  more keys",
-                self.without_key_share * 100.0
+                self.no_free_key_share * 100.0
             ));
         }
 
@@ -200,7 +202,7 @@ impl LoadReport {
 
         for phase in &self.phases {
             for (name, group) in &phase.groups {
-                let mut line = |kind: &str, offered: Option<u64>, result: &RequestStats| {
+                let mut write_row = |kind: &str, offered: Option<u64>, result: &RequestStats| {
                     let offered = offered.map(|offered| offered.to_string()).unwrap_or_default();
                     let mib_per_second =
                         result.bytes as f64 / f64::from(1 << 20) / phase.seconds.max(f64::MIN_POSITIVE);
@@ -216,8 +218,8 @@ impl LoadReport {
                     );
                 };
 
-                line("all", Some(group.offered), &group.total);
-                group.kinds.iter().for_each(|(kind, result)| line(&kind.to_string(), None, result));
+                write_row("all", Some(group.offered), &group.total);
+                group.kinds.iter().for_each(|(kind, result)| write_row(&kind.to_string(), None, result));
                 for (error, count) in &group.total.failures {
                     let _infallible = writeln!(text, "{:<12} {name:<12} {count} times: {error}", phase.name);
                 }
@@ -231,8 +233,8 @@ impl LoadReport {
              requests found all connections busy",
             client.cpu_share * 100.0,
             client.scheduling_delay_p99_ms,
-            client.late_max_ms,
-            client.waited_share * 100.0
+            client.scheduling_delay_max_ms,
+            client.connection_wait_share * 100.0
         );
 
         if let Some(reason) = client.bottleneck_reason() {

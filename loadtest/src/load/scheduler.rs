@@ -2,8 +2,8 @@
 
 use super::{
     engine::LoadPhase,
-    open_loop::{Queue, pace},
-    recorder::DueTime,
+    open_loop::{Queue, dispatch_when_due},
+    recorder::SchedulePosition,
     workload::{AccountGroup, RequestKind},
 };
 use crate::{clock, latency::LatencyHistogram};
@@ -19,7 +19,7 @@ use std::{
 #[derive(Debug, Clone, Copy)]
 pub struct ScheduledRequest {
     pub due_at: Instant,
-    pub due_time: DueTime,
+    pub schedule_position: SchedulePosition,
     pub kind: RequestKind,
     /// Random bits that choose the key.
     pub random_bits: u64,
@@ -31,13 +31,13 @@ pub type RequestQueue = Queue<ScheduledRequest>;
 #[derive(Debug)]
 pub struct ScheduleStats {
     /// The time from when a request was due until it was put into its queue.
-    pub lateness: LatencyHistogram,
+    pub scheduling_delay: LatencyHistogram,
     /// Requests that found no connection idle.
-    pub waited_requests: u64,
+    pub requests_without_idle_connection: u64,
     /// Requests due, by phase and group.
     pub offered: Vec<Vec<u64>>,
-    /// Requests that found their queue full, by phase, group and kind.
-    pub overflowed: Vec<(DueTime, usize, RequestKind)>,
+    /// The schedule position, group index and kind of each request that found its queue full.
+    pub dropped_by_full_queue: Vec<(SchedulePosition, usize, RequestKind)>,
 }
 
 /// The group index and the queue of an account, and a request of that account.
@@ -57,7 +57,7 @@ pub struct Scheduler<'a> {
     streams: Vec<ArrivalStream>,
     /// The next arrival of each stream, earliest first: its offset in the run, and the stream's index.
     upcoming: BinaryHeap<(Reverse<Duration>, usize)>,
-    tick: Duration,
+    tick_duration: Duration,
 }
 
 impl<'a> Scheduler<'a> {
@@ -66,35 +66,35 @@ impl<'a> Scheduler<'a> {
         phases: &'a [LoadPhase],
         accounts: impl Iterator<Item = (usize, Arc<RequestQueue>)>,
         seed: u64,
-        tick: Duration,
+        tick_duration: Duration,
     ) -> Self {
         let mut streams = Vec::new();
         let mut upcoming = BinaryHeap::new();
-        for (number, (group, queue)) in accounts.enumerate() {
-            let mut rng = StdRng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
-            let next = next_arrival(&groups[group], phases, Duration::ZERO, &mut rng);
-            upcoming.extend(next.map(|offset| (Reverse(offset), number)));
-            streams.push(ArrivalStream { group_index: group, queue, rng });
+        for (stream_index, (group_index, queue)) in accounts.enumerate() {
+            let mut rng = StdRng::seed_from_u64(seed ^ (stream_index as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
+            let next = next_arrival(&groups[group_index], phases, Duration::ZERO, &mut rng);
+            upcoming.extend(next.map(|offset| (Reverse(offset), stream_index)));
+            streams.push(ArrivalStream { group_index, queue, rng });
         }
-        Self { groups, phases, streams, upcoming, tick }
+        Self { groups, phases, streams, upcoming, tick_duration }
     }
 
     /// Runs until the last phase is over, or `stop` is set.
     pub fn run(mut self, started_at: Instant, stop: &AtomicBool) -> ScheduleStats {
         let mut stats = ScheduleStats {
-            lateness: LatencyHistogram::coarse(),
-            waited_requests: 0,
+            scheduling_delay: LatencyHistogram::coarse(),
+            requests_without_idle_connection: 0,
             offered: vec![vec![0; self.groups.len()]; self.phases.len()],
-            overflowed: Vec::new(),
+            dropped_by_full_queue: Vec::new(),
         };
 
         let schedule = std::iter::from_fn(|| self.next_request(started_at));
-        pace(schedule, stop, |due_at, (group, queue, request): Arrival| {
-            stats.offered[request.due_time.phase][group] += 1;
-            stats.waited_requests += u64::from(!queue.has_idle_connection());
-            stats.lateness.record(clock::now().saturating_duration_since(due_at));
+        dispatch_when_due(schedule, stop, |due_at, (group_index, queue, request): Arrival| {
+            stats.offered[request.schedule_position.phase][group_index] += 1;
+            stats.requests_without_idle_connection += u64::from(!queue.has_idle_connection());
+            stats.scheduling_delay.record(clock::now().saturating_duration_since(due_at));
             if !queue.push(request) {
-                stats.overflowed.push((request.due_time, group, request.kind));
+                stats.dropped_by_full_queue.push((request.schedule_position, group_index, request.kind));
             }
         });
 
@@ -104,19 +104,19 @@ impl<'a> Scheduler<'a> {
 
     /// Generates the earliest request of all accounts.
     fn next_request(&mut self, started_at: Instant) -> Option<(Instant, Arrival)> {
-        let (Reverse(offset), number) = self.upcoming.pop()?;
-        let arrival_stream = &mut self.streams[number];
+        let (Reverse(offset), stream_index) = self.upcoming.pop()?;
+        let arrival_stream = &mut self.streams[stream_index];
         let group = &self.groups[arrival_stream.group_index];
         let phase = phase_at(self.phases, offset).map_or(0, |(phase, _)| phase);
         let request = ScheduledRequest {
             due_at: started_at + offset,
-            due_time: DueTime { phase, offset, tick: self.tick },
+            schedule_position: SchedulePosition { phase, offset, tick_duration: self.tick_duration },
             kind: random_kind(group, &mut arrival_stream.rng),
             random_bits: arrival_stream.rng.random(),
         };
 
         if let Some(next) = next_arrival(group, self.phases, offset, &mut arrival_stream.rng) {
-            self.upcoming.push((Reverse(next), number));
+            self.upcoming.push((Reverse(next), stream_index));
         }
         Some((request.due_at, (arrival_stream.group_index, arrival_stream.queue.clone(), request)))
     }
@@ -129,7 +129,7 @@ fn next_arrival(group: &AccountGroup, phases: &[LoadPhase], offset: Duration, rn
     while let Some((phase, end)) = phase_at(phases, from) {
         let rate = group.rate * phases[phase].scale_for(&group.name);
         if rate > 0.0 {
-            let next = from + group.arrivals.gap(rate, rng);
+            let next = from + group.arrivals.next_interval(rate, rng);
             if next < end {
                 return Some(next);
             }
@@ -140,7 +140,8 @@ fn next_arrival(group: &AccountGroup, phases: &[LoadPhase], offset: Duration, rn
     None
 }
 
-/// The number of the phase at a time, and when that phase ends.
+/// Returns the index of the phase that is running at `offset` from the start of the run, and the offset at which that
+/// phase ends.
 fn phase_at(phases: &[LoadPhase], offset: Duration) -> Option<(usize, Duration)> {
     let mut end = Duration::ZERO;
     phases.iter().enumerate().find_map(|(number, phase)| {
@@ -210,9 +211,9 @@ mod tests {
             received += 1;
         }
 
-        let stats = thread.join().expect("it does not panic");
+        let stats = thread.join().expect("the scheduler thread does not panic");
         assert_eq!(stats.offered, [[received]]);
         assert!((50..200).contains(&received), "{received}");
-        assert_eq!(stats.lateness.count(), received);
+        assert_eq!(stats.scheduling_delay.count(), received);
     }
 }

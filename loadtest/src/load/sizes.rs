@@ -45,8 +45,12 @@ impl SizeDistribution {
                 "log_uniform needs a lower bound of at least 1B and an upper bound not below it, not {from:?} and \
                  {to:?}"
             )),
-            Self::Histogram(parts) if parts.is_empty() => Some("a histogram needs at least one size".into()),
-            Self::Histogram(parts) if parts.iter().any(|(_, weight)| !weight.is_finite() || *weight <= 0.0) => {
+            Self::Histogram(weighted_sizes) if weighted_sizes.is_empty() => {
+                Some("a histogram needs at least one size".into())
+            }
+            Self::Histogram(weighted_sizes)
+                if weighted_sizes.iter().any(|(_, weight)| !weight.is_finite() || *weight <= 0.0) =>
+            {
                 Some("the weights of a histogram must be above zero".into())
             }
             Self::Histogram(_) => None,
@@ -71,15 +75,15 @@ impl SizeDistribution {
                 let high = (to.0 as f64).ln();
                 ((low + (high - low) * quantile).exp().round() as u64).clamp(from.0, to.0)
             }
-            Self::Histogram(parts) => {
-                let mut remaining = quantile * parts.iter().map(|(_, weight)| weight).sum::<f64>();
-                for (size, weight) in parts {
+            Self::Histogram(weighted_sizes) => {
+                let mut remaining = quantile * weighted_sizes.iter().map(|(_, weight)| weight).sum::<f64>();
+                for (size, weight) in weighted_sizes {
                     if remaining < *weight {
                         return size.0;
                     }
                     remaining -= weight;
                 }
-                parts.last().map_or(0, |(size, _)| size.0)
+                weighted_sizes.last().map_or(0, |(size, _)| size.0)
             }
         }
     }
@@ -102,8 +106,8 @@ mod tests {
         );
         assert_eq!(log_uniform.content_for("k", 7), log_uniform.content_for("k", 7));
 
-        let parts = SizeDistribution::Histogram(vec![(ByteSize(10), 3.0), (ByteSize(1_000), 1.0)]);
-        let small = (0..4_000).filter(|key| parts.content_for(&format!("k{key}"), 1).len() == 10).count();
+        let weighted_sizes = SizeDistribution::Histogram(vec![(ByteSize(10), 3.0), (ByteSize(1_000), 1.0)]);
+        let small = (0..4_000).filter(|key| weighted_sizes.content_for(&format!("k{key}"), 1).len() == 10).count();
         assert!((2_850..3_150).contains(&small), "{small}");
     }
 

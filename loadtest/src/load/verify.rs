@@ -1,13 +1,13 @@
 //! Reads every key after a run, and checks that it has the acknowledged content.
 
 use super::{
-    engine::{LoadEngine, Tenant},
+    engine::{AccountState, LoadEngine},
     keys::{KeyStatus, KeyTracker},
 };
 use crate::{
     client::{Outcome, PayloadSigning, Rejection, Session},
     clock,
-    limits::{AVAILABILITY_TIMEOUT, FILL_CONNECTIONS, POLL_INTERVAL, VIOLATIONS_MAX},
+    limits::{ACCOUNT_FILL_CONNECTIONS, AVAILABILITY_TIMEOUT, POLL_INTERVAL, REPORTED_VIOLATIONS_MAX},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,13 +26,14 @@ pub struct VerifyReport {
     pub absent: u64,
     /// Keys with a write of unknown outcome, for which several states are correct.
     #[serde(rename = "doubtful")]
-    pub uncertain: u64,
+    pub with_unknown_writes: u64,
     /// Keys that could not be read within [`AVAILABILITY_TIMEOUT`].
     pub unreadable: u64,
     /// Keys with a wrong object, or without one that must exist.
     pub wrong: u64,
     /// Descriptions of the first unreadable and wrong keys.
-    pub examples: Vec<String>,
+    #[serde(rename = "examples")]
+    pub failure_examples: Vec<String>,
 }
 
 impl LoadEngine {
@@ -42,11 +43,11 @@ impl LoadEngine {
     /// Fails if a reader panics.
     pub async fn verify(&self) -> anyhow::Result<VerifyReport> {
         let report = Arc::new(Mutex::new(VerifyReport::default()));
-        for tenant in self.tenants() {
-            let next_key = Arc::new(AtomicU32::new(0));
+        for account in self.accounts() {
+            let next_key_number = Arc::new(AtomicU32::new(0));
             let mut readers = JoinSet::new();
-            for _ in 0..FILL_CONNECTIONS {
-                readers.spawn(read_all(tenant.clone(), next_key.clone(), report.clone()));
+            for _ in 0..ACCOUNT_FILL_CONNECTIONS {
+                readers.spawn(read_all(account.clone(), next_key_number.clone(), report.clone()));
             }
             while let Some(join_result) = readers.join_next().await {
                 join_result?;
@@ -54,20 +55,20 @@ impl LoadEngine {
         }
 
         let mut report = report.lock().clone();
-        report.uncertain = self.tenants().iter().map(|tenant| tenant.keys.uncertain_count()).sum();
+        report.with_unknown_writes = self.accounts().iter().map(|account| account.keys.uncertain_count()).sum();
         Ok(report)
     }
 }
 
-async fn read_all(tenant: Arc<Tenant>, next_key: Arc<AtomicU32>, report: Arc<Mutex<VerifyReport>>) {
-    let mut session = Session::new(tenant.target.clone(), PayloadSigning::Unsigned);
+async fn read_all(account: Arc<AccountState>, next_key_number: Arc<AtomicU32>, report: Arc<Mutex<VerifyReport>>) {
+    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
     loop {
-        let key = next_key.fetch_add(1, Ordering::Relaxed);
-        if key >= tenant.keys.count() {
+        let key_number = next_key_number.fetch_add(1, Ordering::Relaxed);
+        if key_number >= account.keys.count() {
             return;
         }
 
-        let read = read(&tenant, &mut session, key).await;
+        let read = read(&account, &mut session, key_number).await;
         let mut report = report.lock();
         report.keys += 1;
 
@@ -86,12 +87,12 @@ async fn read_all(tenant: Arc<Tenant>, next_key: Arc<AtomicU32>, report: Arc<Mut
             }
             ReadResult::Unreadable(reason) => {
                 report.unreadable += 1;
-                Some(format!("{}: {reason}", KeyTracker::name(key)))
+                Some(format!("{}: {reason}", KeyTracker::key_name(key_number)))
             }
         };
 
-        if report.examples.len() < VIOLATIONS_MAX {
-            report.examples.extend(example);
+        if report.failure_examples.len() < REPORTED_VIOLATIONS_MAX {
+            report.failure_examples.extend(example);
         }
     }
 }
@@ -103,31 +104,31 @@ enum ReadResult {
     Unreadable(String),
 }
 
-async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> ReadResult {
-    let name = KeyTracker::name(key);
+async fn read(account: &AccountState, session: &mut Session, key_number: u32) -> ReadResult {
+    let key_name = KeyTracker::key_name(key_number);
     let deadline = clock::now() + AVAILABILITY_TIMEOUT;
     loop {
-        let snapshot = tenant.keys.begin_read(key);
-        let reason = match session.get(&tenant.bucket, &name).await {
-            Outcome::Ok(download) => {
-                let version = download.version.unwrap_or(0);
-                let content = tenant.group.sizes.content_for(&name, version);
-                match download.verify(content, 0).await {
+        let expected = account.keys.begin_read(key_number);
+        let reason = match session.get(&account.bucket, &key_name).await {
+            Outcome::Ok(get_response) => {
+                let version = get_response.content_version.unwrap_or(0);
+                let content = account.group.sizes.content_for(&key_name, version);
+                match get_response.verify(content, 0).await {
                     Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
-                        let check_result = tenant.keys.end_read(key, &snapshot, KeyStatus::Version(version));
+                        let check_result = account.keys.end_read(key_number, &expected, KeyStatus::Version(version));
                         return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Intact(bytes));
                     }
                     Outcome::Ok(Ok(bytes)) => {
-                        return ReadResult::Wrong(format!("{name} version {version} has {bytes} bytes"));
+                        return ReadResult::Wrong(format!("{key_name} version {version} has {bytes} bytes"));
                     }
                     Outcome::Ok(Err(mismatch)) => {
-                        return ReadResult::Wrong(format!("{name} version {version}: {mismatch}"));
+                        return ReadResult::Wrong(format!("{key_name} version {version}: {mismatch}"));
                     }
                     other => other.require_ok("reading").err().map(|error| error.to_string()),
                 }
             }
             Outcome::Rejected(Rejection { status: 404, .. }) => {
-                let check_result = tenant.keys.end_read(key, &snapshot, KeyStatus::Absent);
+                let check_result = account.keys.end_read(key_number, &expected, KeyStatus::Absent);
                 return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Absent);
             }
             other => other.require_ok("reading").err().map(|error| error.to_string()),

@@ -5,38 +5,42 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The largest useful Zipf exponent. With a larger one nearly all requests go to one key.
-const ZIPF_MAX: f64 = 5.0;
+const ZIPF_EXPONENT_MAX: f64 = 5.0;
 
 /// The load of a run, as in a file of `loadtest/workloads`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
     pub name: String,
-    /// The groups of accounts. Several groups make accounts that behave differently.
+    /// The groups of accounts. Use several groups for accounts that behave differently.
     #[serde(rename = "group")]
     pub groups: Vec<AccountGroup>,
 }
 
-/// Accounts that behave alike, each with its own bucket, keys and arrivals.
+/// Accounts that behave alike. Each has its own bucket and keys, and sends its requests independently of the others.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountGroup {
     pub name: String,
     #[serde(default = "default_accounts")]
-    pub accounts: u32,
+    #[serde(rename = "accounts")]
+    pub account_count: u32,
     /// Requests per second of each account.
     pub rate: f64,
     #[serde(default)]
     pub arrivals: ArrivalPattern,
     /// The number of connections for each account, which also limits its concurrent requests.
     #[serde(default = "default_connections")]
-    pub connections: u16,
+    #[serde(rename = "connections")]
+    pub connections_per_account: u16,
     /// The number of keys of each account. They are all written before the run begins. Multipart uploads use separate
     /// keys.
     #[serde(default = "default_keys")]
-    pub keys: u32,
+    #[serde(rename = "keys")]
+    pub keys_per_account: u32,
     #[serde(default)]
-    pub popularity: KeyPopularity,
+    #[serde(rename = "popularity")]
+    pub key_popularity: KeyPopularity,
     pub sizes: SizeDistribution,
     #[serde(rename = "operation")]
     pub operations: Vec<WeightedOperation>,
@@ -143,7 +147,7 @@ impl Workload {
 
 impl AccountGroup {
     fn validation_error(&self) -> Option<String> {
-        if self.accounts == 0 || self.connections == 0 || self.keys == 0 {
+        if self.account_count == 0 || self.connections_per_account == 0 || self.keys_per_account == 0 {
             return Some("accounts, connections and keys must be at least 1".into());
         }
         if !self.rate.is_finite() || self.rate <= 0.0 {
@@ -156,9 +160,9 @@ impl AccountGroup {
             return Some("there is no operation".into());
         }
 
-        match self.popularity {
-            KeyPopularity::Zipf(exponent) if !(0.0..=ZIPF_MAX).contains(&exponent) => {
-                Some(format!("the exponent of zipf must be from 0 to {ZIPF_MAX}, not {exponent}"))
+        match self.key_popularity {
+            KeyPopularity::Zipf(exponent) if !(0.0..=ZIPF_EXPONENT_MAX).contains(&exponent) => {
+                Some(format!("the exponent of zipf must be from 0 to {ZIPF_EXPONENT_MAX}, not {exponent}"))
             }
             KeyPopularity::Uniform | KeyPopularity::Zipf(_) => self.sizes.validation_error(),
         }

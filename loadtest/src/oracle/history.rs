@@ -13,7 +13,7 @@ pub type Value = Option<u64>;
 /// The condition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Precondition {
-    Always,
+    Unconditional,
     /// `If-None-Match: *`.
     Absent,
     /// `If-Match` with this version's ETag.
@@ -23,7 +23,7 @@ pub enum Precondition {
 impl Precondition {
     fn holds(self, value: Value) -> bool {
         match self {
-            Self::Always => true,
+            Self::Unconditional => true,
             Self::Absent => value.is_none(),
             Self::Matches(version) => value == Some(version),
         }
@@ -52,13 +52,15 @@ pub struct Operation {
 
 /// The history is not linearizable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not linearizable: holding {value:?} after {placed} operations, none of these comes next: {candidates:?}")]
+#[error(
+    "not linearizable: holding {value:?} after {ordered_count} operations, none of these comes next: {candidates:?}"
+)]
 pub struct NotLinearizable {
     /// Number of operations in the longest valid order.
-    pub placed: usize,
+    pub ordered_count: usize,
     /// The key's value after them.
     pub value: Value,
-    /// The operations that could come next, none of which fits.
+    /// The operations that could come next by their times, none of which is consistent with `value`.
     pub candidates: Vec<Operation>,
 }
 
@@ -74,10 +76,10 @@ pub fn check(history: &[Operation]) -> Result<(), NotLinearizable> {
         classes: equivalence_classes(&operations),
         operations,
         visited: HashSet::new(),
-        best_attempt: NotLinearizable { placed: 0, value: None, candidates: Vec::new() },
+        longest_valid_order: NotLinearizable { ordered_count: 0, value: None, candidates: Vec::new() },
     };
 
-    if search.can_complete(None, 0) { Ok(()) } else { Err(search.best_attempt) }
+    if search.can_linearize_remaining(None, 0) { Ok(()) } else { Err(search.longest_valid_order) }
 }
 
 struct Search {
@@ -87,12 +89,12 @@ struct Search {
     /// A bitmap of the operations that have been placed in the order so far.
     placed: Vec<u64>,
     visited: HashSet<(Vec<u64>, Value)>,
-    best_attempt: NotLinearizable,
+    longest_valid_order: NotLinearizable,
 }
 
 /// Assigns the same number to equivalent writes with unknown outcomes. Writes are equivalent if they have the same
 /// precondition, and write either the same value or values that no read or precondition refers to. Any of them can take
-/// the place of one that started later, since none has an end.
+/// the place of one that started later, since none has an end time.
 fn equivalence_classes(operations: &[Operation]) -> Vec<Option<usize>> {
     #[derive(PartialEq, Eq, Hash)]
     enum WrittenValue {
@@ -133,7 +135,7 @@ fn equivalence_classes(operations: &[Operation]) -> Vec<Option<usize>> {
 impl Search {
     /// Whether the remaining operations can be placed after the current ones when the key holds `value`. Restores
     /// `placed` if not.
-    fn can_complete(&mut self, value: Value, placed_count: usize) -> bool {
+    fn can_linearize_remaining(&mut self, value: Value, placed_count: usize) -> bool {
         let placed_before = self.placed.clone();
         let mut placed_count = placed_count;
         // Reads and rejections that match the current value are placed immediately. They do not change the value, so
@@ -152,9 +154,9 @@ impl Search {
             return false;
         }
 
-        if placed_count >= self.best_attempt.placed {
+        if placed_count >= self.longest_valid_order.ordered_count {
             let candidates = self.candidates().map(|index| self.operations[index]).collect();
-            self.best_attempt = NotLinearizable { placed: placed_count, value, candidates };
+            self.longest_valid_order = NotLinearizable { ordered_count: placed_count, value, candidates };
         }
 
         // Of equivalent writes, only the one that started first is tried, because it fits wherever a later one does.
@@ -170,7 +172,7 @@ impl Search {
         for index in writes {
             let Some(new_value) = self.value_after_write(index, value) else { continue };
             self.place(index);
-            if self.can_complete(new_value, placed_count + 1) {
+            if self.can_linearize_remaining(new_value, placed_count + 1) {
                 return true;
             }
             self.placed[index / 64] &= !(1 << (index % 64));
@@ -188,8 +190,8 @@ impl Search {
         self.placed[index / 64] |= 1 << (index % 64);
     }
 
-    /// Returns the earliest end among the operations that are not placed. Operations that started after it must come
-    /// later.
+    /// Returns the earliest end time among the operations that are not placed. An operation that started after that
+    /// time cannot be placed next.
     fn earliest_end(&self) -> Option<u64> {
         (0..self.operations.len())
             .filter(|index| !self.is_placed(*index))
@@ -204,7 +206,7 @@ impl Search {
         (0..self.operations.len()).take_while(is_eligible).filter(|index| !self.is_placed(*index))
     }
 
-    /// An operation that may come next, fits `value` and does not change it.
+    /// Returns a read or rejected write that may come next and is consistent with `value`.
     fn next_read_only(&self, value: Value) -> Option<usize> {
         self.candidates().find(|index| self.is_matching_read_only(*index, value))
     }
@@ -230,32 +232,41 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const fn completed(started_at: u64, finished_at: u64, action: Action) -> Operation {
+    const fn with_known_outcome(started_at: u64, finished_at: u64, action: Action) -> Operation {
         Operation { started_at, finished_at: Some(finished_at), action }
     }
 
-    const fn unknown(started_at: u64, action: Action) -> Operation {
+    const fn with_unknown_outcome(started_at: u64, action: Action) -> Operation {
         Operation { started_at, finished_at: None, action }
     }
 
     fn put(version: u64) -> Action {
-        Action::Wrote(Some(version), Precondition::Always)
+        Action::Wrote(Some(version), Precondition::Unconditional)
     }
 
     #[test]
     fn read_must_return_last_acknowledged_write() {
-        let history =
-            |observed| [completed(1, 2, put(1)), completed(3, 4, put(2)), completed(5, 6, Action::Read(observed))];
+        let history = |observed| {
+            [
+                with_known_outcome(1, 2, put(1)),
+                with_known_outcome(3, 4, put(2)),
+                with_known_outcome(5, 6, Action::Read(observed)),
+            ]
+        };
         assert_eq!(check(&history(Some(2))), Ok(()));
-        assert!(check(&history(Some(1))).is_err(), "stale");
-        assert!(check(&history(None)).is_err(), "lost");
+        assert!(check(&history(Some(1))).is_err(), "the read returned a stale value");
+        assert!(check(&history(None)).is_err(), "an acknowledged write was lost");
         assert!(check(&history(Some(3))).is_err(), "version 3 was never written");
     }
 
     #[test]
     fn reads_during_write_see_old_or_new_value_monotonically() {
         let history = |first, second| {
-            [completed(1, 8, put(1)), completed(2, 3, Action::Read(first)), completed(4, 5, Action::Read(second))]
+            [
+                with_known_outcome(1, 8, put(1)),
+                with_known_outcome(2, 3, Action::Read(first)),
+                with_known_outcome(4, 5, Action::Read(second)),
+            ]
         };
         assert_eq!(check(&history(None, None)), Ok(()));
         assert_eq!(check(&history(None, Some(1))), Ok(()));
@@ -269,8 +280,8 @@ mod tests {
             let reads = [4, 6, 10]
                 .into_iter()
                 .zip(observed)
-                .map(|(started_at, observed)| completed(started_at, started_at + 1, Action::Read(observed)));
-            [unknown(1, put(1)), completed(2, 3, put(2)), completed(8, 9, put(3))]
+                .map(|(started_at, observed)| with_known_outcome(started_at, started_at + 1, Action::Read(observed)));
+            [with_unknown_outcome(1, put(1)), with_known_outcome(2, 3, put(2)), with_known_outcome(8, 9, put(3))]
                 .into_iter()
                 .chain(reads)
                 .collect::<Vec<_>>()
@@ -290,37 +301,51 @@ mod tests {
     fn precondition_is_evaluated_at_linearization_point() {
         let create = |version| Action::Wrote(Some(version), Precondition::Absent);
         assert!(
-            check(&[completed(1, 4, create(1)), completed(2, 3, create(2))]).is_err(),
+            check(&[with_known_outcome(1, 4, create(1)), with_known_outcome(2, 3, create(2))]).is_err(),
             "two conditional creations must not both succeed"
         );
 
         assert_eq!(
-            check(&[completed(1, 4, create(1)), completed(2, 3, Action::Rejected(Precondition::Absent))]),
+            check(&[
+                with_known_outcome(1, 4, create(1)),
+                with_known_outcome(2, 3, Action::Rejected(Precondition::Absent))
+            ]),
             Ok(())
         );
 
         assert!(
-            check(&[completed(1, 2, Action::Rejected(Precondition::Absent))]).is_err(),
+            check(&[with_known_outcome(1, 2, Action::Rejected(Precondition::Absent))]).is_err(),
             "the key was absent, so the precondition held"
         );
 
-        let swap = [completed(1, 2, put(1)), completed(3, 4, Action::Wrote(Some(2), Precondition::Matches(1)))];
-        assert_eq!(check(&swap), Ok(()));
-        let lost_update = [swap[0], swap[1], completed(5, 6, Action::Wrote(Some(3), Precondition::Matches(1)))];
+        let compare_and_swap = [
+            with_known_outcome(1, 2, put(1)),
+            with_known_outcome(3, 4, Action::Wrote(Some(2), Precondition::Matches(1))),
+        ];
+        assert_eq!(check(&compare_and_swap), Ok(()));
+        let lost_update = [
+            compare_and_swap[0],
+            compare_and_swap[1],
+            with_known_outcome(5, 6, Action::Wrote(Some(3), Precondition::Matches(1))),
+        ];
         assert!(check(&lost_update).is_err(), "a lost update");
 
-        let deletions =
-            |version| [completed(1, 2, put(1)), completed(3, 4, Action::Wrote(None, Precondition::Matches(version)))];
+        let deletions = |version| {
+            [
+                with_known_outcome(1, 2, put(1)),
+                with_known_outcome(3, 4, Action::Wrote(None, Precondition::Matches(version))),
+            ]
+        };
         assert_eq!(check(&deletions(1)), Ok(()));
 
-        let double_delete = [&deletions(1)[..], &[completed(5, 6, deletions(1)[1].action)]].concat();
+        let double_delete = [&deletions(1)[..], &[with_known_outcome(5, 6, deletions(1)[1].action)]].concat();
         assert!(check(&double_delete).is_err(), "two conditional deletions must not both succeed");
         assert!(check(&deletions(2)).is_err(), "another version was deleted");
 
         let rejected_but_applied = [
-            completed(1, 2, create(1)),
-            completed(3, 4, Action::Rejected(Precondition::Absent)),
-            completed(5, 6, Action::Read(Some(2))),
+            with_known_outcome(1, 2, create(1)),
+            with_known_outcome(3, 4, Action::Rejected(Precondition::Absent)),
+            with_known_outcome(5, 6, Action::Read(Some(2))),
         ];
 
         assert!(check(&rejected_but_applied).is_err(), "a rejected write must not take effect");
@@ -328,11 +353,17 @@ mod tests {
 
     #[test]
     fn many_unobserved_unknown_writes_are_checked_quickly() {
-        let mut history: Vec<_> = (1..=60).map(|version| unknown(version, put(version))).collect();
-        history.extend((61..=90).map(|started_at| unknown(started_at, Action::Wrote(None, Precondition::Always))));
-        history.extend([completed(100, 101, put(100)), completed(102, 103, Action::Read(Some(100)))]);
+        let mut history: Vec<_> = (1..=60).map(|version| with_unknown_outcome(version, put(version))).collect();
+        history.extend(
+            (61..=90)
+                .map(|started_at| with_unknown_outcome(started_at, Action::Wrote(None, Precondition::Unconditional))),
+        );
+        history.extend([with_known_outcome(100, 101, put(100)), with_known_outcome(102, 103, Action::Read(Some(100)))]);
         assert_eq!(check(&history), Ok(()));
-        history.extend([completed(104, 105, Action::Read(Some(7))), completed(106, 107, Action::Read(Some(100)))]);
+        history.extend([
+            with_known_outcome(104, 105, Action::Read(Some(7))),
+            with_known_outcome(106, 107, Action::Read(Some(100))),
+        ]);
         assert!(check(&history).is_err(), "an overwritten value must not reappear");
     }
 
@@ -363,7 +394,7 @@ mod tests {
 
     fn operation() -> impl Strategy<Value = (Action, u64, u64, bool)> {
         let precondition = prop_oneof![
-            Just(Precondition::Always),
+            Just(Precondition::Unconditional),
             Just(Precondition::Absent),
             (1..4_u64).prop_map(Precondition::Matches)
         ];

@@ -45,8 +45,8 @@ impl ObjectContent {
     pub fn fill(&self, offset: u64, out: &mut [u8]) {
         let (head, body) = out.split_at_mut(bytes_to_alignment(offset).min(out.len()));
         if !head.is_empty() {
-            let inner_offset = (offset % 8) as usize;
-            head.copy_from_slice(&self.word(offset / 8)[inner_offset..inner_offset + head.len()]);
+            let relative_offset = (offset % 8) as usize;
+            head.copy_from_slice(&self.word(offset / 8)[relative_offset..relative_offset + head.len()]);
         }
 
         let mut index = (offset + head.len() as u64) / 8;
@@ -76,8 +76,8 @@ impl ObjectContent {
             let start = offset + (index * expected.len()) as u64;
             self.fill(start, &mut expected[..block.len()]);
             if block != &expected[..block.len()] {
-                let inner_offset = block.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-                return Err(ContentMismatch::Byte { offset: start + inner_offset as u64 });
+                let relative_offset = block.iter().zip(&expected).take_while(|(a, b)| a == b).count();
+                return Err(ContentMismatch::Byte { offset: start + relative_offset as u64 });
             }
         }
 
@@ -112,10 +112,10 @@ mod tests {
         #[test]
         fn any_range_matches_full_content(offset in 0_usize..5000, length in 0_usize..5000) {
             let content = ObjectContent::new("a/key", 3, 10_000);
-            let mut piece = vec![0; length];
-            content.fill(offset as u64, &mut piece);
-            prop_assert_eq!(&piece[..], &all_bytes(&content)[offset..offset + length]);
-            prop_assert_eq!(content.check(offset as u64, &piece), Ok(()));
+            let mut range_bytes = vec![0; length];
+            content.fill(offset as u64, &mut range_bytes);
+            prop_assert_eq!(&range_bytes[..], &all_bytes(&content)[offset..offset + length]);
+            prop_assert_eq!(content.check(offset as u64, &range_bytes), Ok(()));
         }
 
         #[test]

@@ -60,8 +60,8 @@ impl AcmeAccountKeys {
     pub fn challenge_routes(&self) -> axum::Router {
         let thumbprint = URL_SAFE_NO_PAD.encode(Sha256::digest(&self.jwk));
         let handler = async move |Path(token): Path<String>| {
-            let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-            if is_token { Ok(format!("{token}.{thumbprint}")) } else { Err(StatusCode::NOT_FOUND) }
+            let is_valid_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+            if is_valid_token { Ok(format!("{token}.{thumbprint}")) } else { Err(StatusCode::NOT_FOUND) }
         };
         axum::Router::new().route("/.well-known/acme-challenge/{token}", get(handler))
     }

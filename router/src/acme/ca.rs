@@ -4,10 +4,12 @@
 use super::{
     AcmeConfig,
     account::AcmeAccountKeys,
-    responses::{Directory, retry_at, suggested_renewal_time},
+    responses::{AcmeDirectory, parse_retry_after, suggested_renewal_time},
     state::IssuedCertificate,
 };
-use crate::limits::{ACME_ARI_PAUSE_MAX, ACME_ARI_PAUSE_MIN, ACME_RESPONSE_BYTES_MAX, ACME_TIMEOUT};
+use crate::limits::{
+    ACME_RENEWAL_INFO_INTERVAL_MAX, ACME_RENEWAL_INFO_INTERVAL_MIN, ACME_RESPONSE_BYTES_MAX, ACME_TIMEOUT,
+};
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
@@ -28,7 +30,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::Der;
 use std::sync::Arc;
 
-/// A client for one exchange with the CA. Clones share their connections.
+/// A client for one short sequence of requests to the CA, such as an order. Clones share their connections.
 #[derive(Clone)]
 pub struct CaClient {
     config: Arc<AcmeConfig>,
@@ -57,12 +59,12 @@ impl CaClient {
         *self.retry_at.lock()
     }
 
-    /// Finds or creates the account.
-    pub async fn account(&self, keys: &Arc<AcmeAccountKeys>) -> anyhow::Result<Account> {
+    /// Finds or creates the ACME account.
+    pub async fn find_or_create_account(&self, keys: &Arc<AcmeAccountKeys>) -> anyhow::Result<Account> {
         let adapter = HttpAdapter {
             ca: self.clone(),
             keys: Arc::clone(keys),
-            new_account_url: self.directory().await?.new_account,
+            new_account_url: self.fetch_directory().await?.new_account,
         };
 
         let key = (Key::from_pkcs8_der(keys.pkcs8.clone_key())?, keys.pkcs8.clone_key().into());
@@ -143,18 +145,18 @@ impl CaClient {
         certificate: &IssuedCertificate,
     ) -> anyhow::Result<(Option<Timestamp>, Timestamp)> {
         let now = self.env.clock.machine_time();
-        let soonest = now.plus(ACME_ARI_PAUSE_MIN);
-        let latest = now.plus(ACME_ARI_PAUSE_MAX);
-        let Some((url, id)) = self.directory().await?.renewal_info.zip(ari_identifier(certificate)) else {
+        let soonest = now.plus(ACME_RENEWAL_INFO_INTERVAL_MIN);
+        let latest = now.plus(ACME_RENEWAL_INFO_INTERVAL_MAX);
+        let Some((url, id)) = self.fetch_directory().await?.renewal_info.zip(ari_identifier(certificate)) else {
             return Ok((None, latest));
         };
         let response = self.get(&format!("{}/{id}", url.trim_end_matches('/'))).await?;
         let next_query_at =
-            retry_at(response.headers(), now).map_or(latest, |retry_time| retry_time.clamp(soonest, latest));
+            parse_retry_after(response.headers(), now).map_or(latest, |retry_time| retry_time.clamp(soonest, latest));
         Ok((Some(suggested_renewal_time(response.body(), &id.serial)?), next_query_at))
     }
 
-    async fn directory(&self) -> anyhow::Result<Directory> {
+    async fn fetch_directory(&self) -> anyhow::Result<AcmeDirectory> {
         let url = &self.config.directory;
         serde_json::from_slice(self.get(url).await?.body()).with_context(|| format!("{url} is not an ACME directory"))
     }
@@ -170,7 +172,7 @@ impl CaClient {
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("bulkhead"));
         let (head, body) = self.pool.request(request.map(client::full_body)).await?.into_parts();
         if matches!(head.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
-            *self.retry_at.lock() = retry_at(&head.headers, self.env.clock.machine_time());
+            *self.retry_at.lock() = parse_retry_after(&head.headers, self.env.clock.machine_time());
         }
         let body = client::collect_body(body.map_err(Into::into).boxed_unsync(), ACME_RESPONSE_BYTES_MAX).await?;
         Ok(Response::from_parts(head, body))
@@ -179,7 +181,7 @@ impl CaClient {
 
 /// Returns the identifier of a certificate in ARI. A certificate without an authority key identifier has none.
 fn ari_identifier(certificate: &IssuedCertificate) -> Option<CertificateIdentifier<'static>> {
-    let (authority, serial) = certificate.leaf().ok()?.authority_key_and_serial()?;
+    let (authority, serial) = certificate.leaf().ok()?.authority_key_id_and_serial()?;
     Some(CertificateIdentifier::new(Der::from(authority), Der::from(serial)))
 }
 

@@ -17,7 +17,8 @@ pub use config::{AcmeConfig, ExternalAccount};
 
 use crate::{
     limits::{
-        ACME_ERROR_CHARS_MAX, ACME_POLL_INTERVAL, ACME_RETRY_FIRST, ACME_RETRY_MAX, ACME_STOP_GRACE, ACME_TIMEOUT,
+        ACME_ERROR_CHARS_MAX, ACME_LOCAL_RETRY_DELAY_INITIAL, ACME_LOCAL_RETRY_DELAY_MAX, ACME_POLL_INTERVAL,
+        ACME_STOP_GRACE, ACME_TIMEOUT,
     },
     routing::FleetMembership,
 };
@@ -32,21 +33,21 @@ use state::{Backoff, CertificateState};
 use std::{path::Path, sync::Arc};
 
 /// Obtains the certificate for the configured names, and renews it before it expires.
-pub struct Acme {
+pub struct CertificateManager {
     env: Env,
     config: Arc<AcmeConfig>,
     keys: Arc<AcmeAccountKeys>,
     shared_store: SharedStore,
     local_store: LocalStore,
     state: CertificateState,
-    suggestion: RenewalSuggestion,
+    renewal_suggestion: RenewalSuggestion,
     /// The time since which calls to the control plane have been failing.
-    outage_since: Option<Timestamp>,
+    control_plane_down_since: Option<Timestamp>,
     /// The back-off that was last logged.
     logged_backoff: Backoff,
 }
 
-/// The CA's renewal information for the certificate obtained at `obtained_at`.
+/// The renewal time that the CA suggests for a certificate, which is identified by its `obtained_at`.
 #[derive(Default)]
 struct RenewalSuggestion {
     obtained_at: Timestamp,
@@ -62,7 +63,7 @@ impl RenewalSuggestion {
     }
 }
 
-impl Acme {
+impl CertificateManager {
     /// Reads the keys and the saved state. Needs neither the CA nor the control plane.
     ///
     /// # Errors
@@ -71,19 +72,29 @@ impl Acme {
         config: &AcmeConfig,
         data_dir: &Path,
         control_plane: FailoverClient,
-        fleet: Arc<FleetMembership>,
+        fleet_membership: Arc<FleetMembership>,
         env: Env,
     ) -> anyhow::Result<Self> {
         let keys = Arc::new(AcmeAccountKeys::read(config)?);
-        let shared_store = SharedStore::new(config, &keys, control_plane, fleet);
+        let shared_store = SharedStore::new(config, &keys, control_plane, fleet_membership);
         let (local_store, state) = LocalStore::open(config, &shared_store.id, data_dir, env.clock.machine_time())?;
         let config = Arc::new(config.clone());
-        let suggestion = RenewalSuggestion::default();
+        let renewal_suggestion = RenewalSuggestion::default();
         let logged_backoff = Backoff::default();
-        Ok(Self { env, config, keys, shared_store, local_store, state, suggestion, outage_since: None, logged_backoff })
+        Ok(Self {
+            env,
+            config,
+            keys,
+            shared_store,
+            local_store,
+            state,
+            renewal_suggestion,
+            control_plane_down_since: None,
+            logged_backoff,
+        })
     }
 
-    pub fn files(&self) -> TlsFiles {
+    pub fn tls_files(&self) -> TlsFiles {
         TlsFiles { certificate: self.local_store.pem_file.clone(), key: self.local_store.pem_file.clone() }
     }
 
@@ -95,49 +106,53 @@ impl Acme {
     /// Keeps the local certificate in sync with the one that all routers share, and renews it when it is due, until the
     /// process stops.
     pub async fn run(mut self) {
-        let stopping = self.env.tasks.stop_token();
+        let stop_token = self.env.tasks.stop_token();
         let renewal_loop = async {
-            let mut retry_delay = ACME_RETRY_FIRST;
+            let mut retry_delay = ACME_LOCAL_RETRY_DELAY_INITIAL;
             let mut retry_at = self.env.clock.now();
-            while !stopping.is_cancelled() {
-                let is_synced = self.sync().await;
-                self.refresh_suggestion().await;
-                if !self.state.is_due(self.suggestion.renew_at_for(&self.state), self.env.clock.machine_time()) {
-                    // No order is due, so a successful sync ends the outage. While an order is due, a sync does not end
-                    // it, because the control plane may serve reads but still fail the write that starts the order.
-                    self.outage_since.take_if(|_| is_synced);
-                    retry_delay = ACME_RETRY_FIRST;
+            while !stop_token.is_cancelled() {
+                let is_synced = self.sync_with_shared_state().await;
+                self.refresh_renewal_suggestion().await;
+                if !self
+                    .state
+                    .is_order_due(self.renewal_suggestion.renew_at_for(&self.state), self.env.clock.machine_time())
+                {
+                    // No order is due, so a successful sync shows that the control plane's outage is over. That does
+                    // not hold while an order is due, because the control plane may serve reads but still fail the
+                    // write that starts the order.
+                    self.control_plane_down_since.take_if(|_| is_synced);
+                    retry_delay = ACME_LOCAL_RETRY_DELAY_INITIAL;
                 } else if (is_synced || self.may_order_without_control_plane())
                     && retry_at <= self.env.clock.now()
                     && let Err(error) = self.renew().await
                 {
                     tracing::error!(error = format!("{error:#}"), retry = ?retry_delay, "this router cannot order a certificate");
                     retry_at = self.env.clock.now() + retry_delay;
-                    retry_delay = (retry_delay * 2).min(ACME_RETRY_MAX);
+                    retry_delay = (retry_delay * 2).min(ACME_LOCAL_RETRY_DELAY_MAX);
                 }
 
-                stopping.run_until_cancelled(self.env.clock.sleep_coarse(ACME_POLL_INTERVAL)).await;
+                stop_token.run_until_cancelled(self.env.clock.sleep_coarse(ACME_POLL_INTERVAL)).await;
             }
         };
 
-        let stop_grace = async {
-            stopping.cancelled().await;
+        let stop_grace_elapsed = async {
+            stop_token.cancelled().await;
             tokio::time::sleep(ACME_STOP_GRACE).await;
         };
 
         tokio::select! {
             biased;
             () = renewal_loop => {}
-            () = stop_grace => {}
+            () = stop_grace_elapsed => {}
         }
     }
 
     /// Merges this router's state with the shared state in the control plane, and saves the result locally. Returns
     /// whether the control plane responded.
-    async fn sync(&mut self) -> bool {
+    async fn sync_with_shared_state(&mut self) -> bool {
         let result = self.shared_store.update(&mut self.state, &self.env.rng, |_| true).await;
         if let Err(error) = &result {
-            self.record_outage(error);
+            self.record_control_plane_outage(error);
         }
         if let Err(error) = self.save().await {
             tracing::error!(error = format!("{error:#}"), "cannot save the ACME certificate");
@@ -159,24 +174,25 @@ impl Acme {
         self.env.tasks.run_blocking_work(move || local_store.save(&state)).await?
     }
 
-    fn record_outage(&mut self, error: &anyhow::Error) {
-        if self.outage_since.is_none() {
+    fn record_control_plane_outage(&mut self, error: &anyhow::Error) {
+        if self.control_plane_down_since.is_none() {
             tracing::warn!(%error, "cannot share the ACME certificate through the control plane");
-            self.outage_since = Some(self.env.clock.machine_time());
+            self.control_plane_down_since = Some(self.env.clock.machine_time());
         }
     }
 
     fn may_order_without_control_plane(&self) -> bool {
-        self.outage_since
+        self.control_plane_down_since
             .is_some_and(|since| self.state.may_order_without_control_plane(since, self.env.clock.machine_time()))
     }
 
-    async fn refresh_suggestion(&mut self) {
+    async fn refresh_renewal_suggestion(&mut self) {
         let now = self.env.clock.machine_time();
         let Some(certificate) = self.state.certificate.as_ref().filter(|certificate| now < certificate.renew_at) else {
             return;
         };
-        if self.suggestion.obtained_at == certificate.obtained_at && now < self.suggestion.next_query_at {
+        if self.renewal_suggestion.obtained_at == certificate.obtained_at && now < self.renewal_suggestion.next_query_at
+        {
             return;
         }
 
@@ -185,9 +201,9 @@ impl Acme {
                 .await;
         let (renew_at, next_query_at) = result.unwrap_or_else(|error| {
             tracing::warn!(error = format!("{error:#}"), "cannot get renewal information from the CA");
-            (self.suggestion.renew_at_for(&self.state), now.plus(ACME_RETRY_MAX))
+            (self.renewal_suggestion.renew_at_for(&self.state), now.plus(ACME_LOCAL_RETRY_DELAY_MAX))
         });
-        self.suggestion = RenewalSuggestion { obtained_at: certificate.obtained_at, renew_at, next_query_at };
+        self.renewal_suggestion = RenewalSuggestion { obtained_at: certificate.obtained_at, renew_at, next_query_at };
     }
 
     /// Places an order, unless another router has already started one. The order's success or failure is recorded in
@@ -196,7 +212,7 @@ impl Acme {
         // Look up the account before recording an attempt. If this router cannot reach the CA, it then fails without
         // increasing the back-off that all routers share.
         let ca = CaClient::new(&self.config, &self.env).await?;
-        let account = match with_timeout(ca.account(&self.keys)).await {
+        let account = match with_timeout(ca.find_or_create_account(&self.keys)).await {
             Err(error) if ca.retry_at().is_none() => return Err(error),
             account => account,
         };
@@ -220,7 +236,7 @@ impl Acme {
         }
 
         let save_result = self.save().await;
-        self.sync().await;
+        self.sync_with_shared_state().await;
         save_result
     }
 
@@ -228,7 +244,10 @@ impl Acme {
     async fn start_order(&mut self) -> anyhow::Result<bool> {
         let try_start = |state: &mut CertificateState| {
             let now = self.env.clock.machine_time();
-            state.is_due(self.suggestion.renew_at_for(state), now).then(|| state.start_order(now)).is_some()
+            state
+                .is_order_due(self.renewal_suggestion.renew_at_for(state), now)
+                .then(|| state.start_order(now))
+                .is_some()
         };
 
         match self.shared_store.update(&mut self.state, &self.env.rng, try_start).await {
@@ -241,7 +260,7 @@ impl Acme {
                 Ok(is_started)
             }
             Err(error) => {
-                self.record_outage(&error);
+                self.record_control_plane_outage(&error);
                 Err(error)
             }
         }

@@ -11,7 +11,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Directory {
+pub struct AcmeDirectory {
     pub new_account: String,
     pub renewal_info: Option<String>,
 }
@@ -41,7 +41,7 @@ pub fn suggested_renewal_time(body: &[u8], serial: &str) -> anyhow::Result<Times
 }
 
 /// The time in a valid `Retry-After` header, which holds either seconds or a date.
-pub fn retry_at(headers: &HeaderMap, now: Timestamp) -> Option<Timestamp> {
+pub fn parse_retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Timestamp> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
     let retry_time = match text.parse() {
         Ok(seconds) => now.plus(Duration::from_secs(seconds)),

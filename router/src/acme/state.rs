@@ -2,7 +2,9 @@
 //!
 //! Routers of different builds exchange the state as JSON, so a new field needs a default.
 
-use crate::limits::{ACME_BACKOFF, ACME_LEASE, ACME_ORDER_ALONE_AFTER, ACME_REORDER_PAUSE, ACME_RETRY_AFTER_MAX};
+use crate::limits::{
+    ACME_BACKOFF, ACME_INDEPENDENT_ORDER_DELAY, ACME_ORDER_LEASE, ACME_PAUSE_AFTER_SUCCESS, ACME_RETRY_AFTER_MAX,
+};
 use anyhow::Context as _;
 use bulkhead_model::Timestamp;
 use bulkhead_service::tls::x509;
@@ -30,7 +32,7 @@ pub struct IssuedCertificate {
     pub pem: String,
 }
 
-/// When the next order is allowed. A newer value compares as greater.
+/// The back-off that determines when the next order is allowed. A newer value compares as greater.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Backoff {
     changed_at: Timestamp,
@@ -72,7 +74,7 @@ impl CertificateState {
 
     /// Whether to order a certificate now. The time that the CA suggests can only make a renewal earlier, because a
     /// later renewal would trigger the warnings about an expiring certificate.
-    pub fn is_due(&self, suggested_renew_at: Option<Timestamp>, now: Timestamp) -> bool {
+    pub fn is_order_due(&self, suggested_renew_at: Option<Timestamp>, now: Timestamp) -> bool {
         // Ignore a back-off that ends implausibly far in the future. It can only come from a router with a wrong clock,
         // and obeying it could let the certificate expire.
         let is_backing_off = now < self.backoff.until && self.backoff.until <= now.plus(ACME_RETRY_AFTER_MAX * 2);
@@ -81,12 +83,14 @@ impl CertificateState {
                 || suggested_renew_at.is_some_and(|suggested_at| suggested_at <= now))
     }
 
-    /// Whether a router that has been unable to reach the control plane since `since` should order a certificate on its
-    /// own, at the risk of a duplicate order. This requires a long outage, and a certificate that is missing or in the
-    /// last quarter of its lifetime.
-    pub fn may_order_without_control_plane(&self, since: Timestamp, now: Timestamp) -> bool {
-        let Some(certificate) = &self.certificate else { return since.plus(ACME_ORDER_ALONE_AFTER) <= now };
-        since.plus(ACME_ORDER_ALONE_AFTER.min(certificate.lifetime() / 8)) <= now
+    /// Whether a router that has been unable to reach the control plane since `outage_since` should order a certificate
+    /// on its own, at the risk of a duplicate order. This requires a long outage, and a certificate that is missing or
+    /// in the last quarter of its lifetime.
+    pub fn may_order_without_control_plane(&self, outage_since: Timestamp, now: Timestamp) -> bool {
+        let Some(certificate) = &self.certificate else {
+            return outage_since.plus(ACME_INDEPENDENT_ORDER_DELAY) <= now;
+        };
+        outage_since.plus(ACME_INDEPENDENT_ORDER_DELAY.min(certificate.lifetime() / 8)) <= now
             && certificate.expires_at.minus(certificate.lifetime() / 4) <= now
     }
 
@@ -94,7 +98,7 @@ impl CertificateState {
     /// from ordering in the meantime.
     pub fn start_order(&mut self, now: Timestamp) {
         self.backoff.attempts = self.backoff.attempts.saturating_add(1);
-        self.set_backoff(now.plus(self.backoff_delay().max(ACME_LEASE)), None, now);
+        self.set_backoff(now.plus(self.backoff_delay().max(ACME_ORDER_LEASE)), None, now);
     }
 
     pub fn record_failure(&mut self, error: String, retry_at: Option<Timestamp>, now: Timestamp) {
@@ -103,7 +107,7 @@ impl CertificateState {
 
     pub fn record_success(&mut self, mut certificate: IssuedCertificate, now: Timestamp) {
         self.backoff.attempts = 0;
-        self.set_backoff(now.plus(ACME_REORDER_PAUSE.min(certificate.lifetime() / 4)), None, now);
+        self.set_backoff(now.plus(ACME_PAUSE_AFTER_SUCCESS.min(certificate.lifetime() / 4)), None, now);
         if let Some(old) = &self.certificate {
             certificate.obtained_at = later_than(old.obtained_at, certificate.obtained_at);
         }
@@ -119,8 +123,8 @@ impl CertificateState {
     }
 }
 
-/// Returns `now`, or a time just after `previous` if that is later, as it can be if it came from a router with a faster
-/// clock.
+/// Returns `now`, or a time just after `previous` if that is later. `previous` can be in the future if it came from a
+/// router whose clock is ahead.
 fn later_than(previous: Timestamp, now: Timestamp) -> Timestamp {
     now.max(previous.plus(Duration::from_millis(1)))
 }
@@ -148,7 +152,7 @@ mod tests {
             let mut state = CertificateState::default();
             let mut orders = Vec::new();
             for now in (0..day(2).0).step_by(1_000).map(Timestamp) {
-                if state.is_due(None, now) {
+                if state.is_order_due(None, now) {
                     orders.push(now.unix_seconds());
                     state.start_order(now);
                     if !router_crashes {
@@ -162,10 +166,10 @@ mod tests {
     }
 
     #[test]
-    fn fast_clock_neither_blocks_nor_undoes_later_order() {
+    fn state_from_fast_clock_neither_blocks_nor_replaces_new_order() {
         let mut old = CertificateState::default();
         old.record_success(certificate(400), day(400));
-        assert!(old.is_due(Some(day(1)), day(1)));
+        assert!(old.is_order_due(Some(day(1)), day(1)));
 
         let mut new = old.clone();
         new.record_success(certificate(1), day(1));

@@ -26,7 +26,7 @@ pub struct ConsoleConfig {
     #[schemars(with = "Option<String>")]
     pub s3_url: Option<Origin>,
     /// Addresses or CIDR ranges of the clients that may use the operator pages. Default: none.
-    #[serde(default, deserialize_with = "networks")]
+    #[serde(default, deserialize_with = "deserialize_networks")]
     #[schemars(with = "Vec<String>")]
     pub operator_networks: Vec<IpNetwork>,
     /// OpenID Connect providers to offer on the sign-in page. Each has a `name`, an `issuer` and a `client_id`, and
@@ -68,7 +68,7 @@ fn default_scopes() -> Vec<String> {
     ["openid", "profile", "email"].map(String::from).into()
 }
 
-fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNetwork>, D::Error> {
+fn deserialize_networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNetwork>, D::Error> {
     let parse = |entry: &String| {
         IpNetwork::parse(entry)
             .ok_or_else(|| D::Error::custom(format!("{entry:?} must be an IP address or a range such as 10.0.0.0/24")))

@@ -40,7 +40,7 @@ pub type EndpointLookup =
 pub struct Backends<'a> {
     pub s3: S3Handler,
     pub s3_ports: S3Ports,
-    pub endpoints: EndpointLookup,
+    pub endpoint_lookup: EndpointLookup,
     pub control_plane: &'a [SocketAddr],
     /// The TLS settings for connections to the control plane.
     pub transport: &'a TransportSecurity,
@@ -58,12 +58,12 @@ pub struct S3Ports {
 pub(crate) async fn start(
     router: Arc<Router>,
     config: &Config,
-    create_console: ConsoleFactory,
+    console_factory: ConsoleFactory,
     s3_ports: S3Ports,
     certificates: Option<&PublicTls>,
     transport: &TransportSecurity,
 ) -> Result<Option<ServerHandle>, StartError> {
-    let Some(settings) = &config.console else { return Ok(None) };
+    let Some(console_config) = &config.console else { return Ok(None) };
     let env = router.env.clone();
     let s3: S3Handler = Arc::new(move |request| {
         let router = Arc::clone(&router);
@@ -71,16 +71,18 @@ pub(crate) async fn start(
     });
 
     let endpoints = endpoint_lookup(config, transport)?;
-    let backends = Backends { s3, s3_ports, endpoints, control_plane: &config.control_plane, transport };
-    let console = create_console(&env, settings, backends).map_err(StartError::Console)?;
+    let backends =
+        Backends { s3, s3_ports, endpoint_lookup: endpoints, control_plane: &config.control_plane, transport };
+    let console = console_factory(&env, console_config, backends).map_err(StartError::Console)?;
     let proxies = config.trusted_proxies.clone();
     let handler = tower::service_fn(move |request| {
         let response = console(proxies.set_client_address(request));
         async move { Ok::<_, Infallible>(response.await) }
     });
 
-    let tls = settings.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server_config));
-    let address = settings.listen;
+    let tls =
+        console_config.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server_config));
+    let address = console_config.listen;
     let listener = serve(&env, address, ListenerOptions { tls, ..config.listener_options("console") }, handler).await;
     listener.map(Some).map_err(|error| StartError::Listen { address, error })
 }

@@ -24,10 +24,10 @@ impl Origin {
             None => (authority, default_port(is_https)),
         };
 
-        let is_name = |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        let is_host_name = |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         let host = match host.strip_prefix('[') {
             Some(rest) => format!("[{}]", rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?),
-            None if !host.is_empty() && is_name(host) => host.to_ascii_lowercase(),
+            None if !host.is_empty() && is_host_name(host) => host.to_ascii_lowercase(),
             None => return None,
         };
 
@@ -43,7 +43,7 @@ impl Origin {
 
     /// The same host with another scheme and port.
     #[must_use]
-    pub fn with_port(&self, is_https: bool, port: u16) -> Self {
+    pub fn with_scheme_and_port(&self, is_https: bool, port: u16) -> Self {
         Self { is_https, host: self.host.clone(), port }
     }
 

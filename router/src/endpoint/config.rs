@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    config::{check_connections_per_source, check_domains, connections_per_source_max},
+    config::{check_connections_per_source, check_domains, default_connections_per_source},
     limits::ENDPOINT_DRAIN_SECONDS_MAX,
     proxies::{TrustedProxies, TrustedProxiesConfig},
 };
@@ -25,7 +25,7 @@ pub struct EndpointConfig {
     #[serde(default)]
     pub website_domains: Vec<String>,
     /// Maximum number of connections from one IP address, up to the listener's total of 8,192.
-    #[serde(default = "connections_per_source_max")]
+    #[serde(default = "default_connections_per_source")]
     pub connections_per_source_max: usize,
     /// Admin addresses of the routers to relay to. If empty, the node gets them from the control plane.
     #[serde(default)]
@@ -66,7 +66,7 @@ impl EndpointConfig {
             listen,
             advertise: None,
             website_domains: Vec::new(),
-            connections_per_source_max: connections_per_source_max(),
+            connections_per_source_max: default_connections_per_source(),
             routers: Vec::new(),
             drain_seconds: 0,
             tls: None,

@@ -6,11 +6,11 @@
 //! node of the cell if this one cannot serve. All other requests are relayed to a router.
 
 mod config;
-mod locality;
+mod local_accounts;
 
 pub use config::{EndpointConfig, EndpointTls};
-pub use locality::LocalAccountLookup;
-pub(crate) use locality::LocalCell;
+pub use local_accounts::LocalAccountLookup;
+pub(crate) use local_accounts::LocalCell;
 
 use crate::{
     Domains, Router, StartError, admin,
@@ -53,8 +53,8 @@ pub struct HostingNode {
 pub struct Endpoint {
     router: Arc<Router>,
     local_cell: Arc<LocalCell>,
-    /// Opened once, because opening starts a task that watches the files.
-    certificates: Arc<OnceCell<PublicTls>>,
+    /// The TLS certificates. They are loaded only once, because loading starts a task that watches their files.
+    public_tls: Arc<OnceCell<PublicTls>>,
 }
 
 /// The running listeners of an endpoint.
@@ -62,49 +62,37 @@ pub struct Endpoint {
 pub struct EndpointListeners {
     pub http: ServerHandle,
     pub https: Option<ServerHandle>,
-    pub certificates: Option<PublicTls>,
+    pub public_tls: Option<PublicTls>,
 }
 
 impl Endpoint {
     /// Creates an endpoint in front of the node's `s3` service. It knows no routers and no other nodes yet.
-    pub fn new<S, B>(host: HostingNode, config: &EndpointConfig, s3: S) -> Self
+    pub fn new<S, B>(hosting_node: HostingNode, config: &EndpointConfig, s3: S) -> Self
     where
         S: Service<Request<AttemptBody>, Response = Response<B>, Error = Infallible, Future: Send>,
         S: Clone + Send + Sync + 'static,
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let HostingNode {
-            env,
-            cell,
-            node,
-            domains,
-            settings,
-            transport,
-            machine_token: token,
-            local_accounts: locality,
-        } = host;
+        let HostingNode { env, cell, node, domains, settings, transport, machine_token: token, local_accounts } =
+            hosting_node;
         let upstreams =
-            Upstreams::new(env.clone(), transport.client_config()).with_local(LocalNode::new(node.node, s3));
-        let local_cell = Arc::new(LocalCell {
-            cell,
-            node,
-            local_accounts: locality,
-            routers: RelayRouters::new(&env, &transport, &token),
-        });
+            Upstreams::new(env.clone(), transport.client_config()).with_local_node(LocalNode::new(node.node, s3));
+        let local_cell =
+            Arc::new(LocalCell { cell, node, local_accounts, routers: RelayRouters::new(&env, &transport, &token) });
 
         // The S3 service normalises its domains in the same way. Both must find the same bucket in a host name.
-        let s3 = domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
-        let domains = Domains { s3, websites: config.website_domains.clone() };
+        let s3_domains = domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
+        let domains = Domains { s3: s3_domains, websites: config.website_domains.clone() };
         let router = Router::build(env, domains, RoutingTable::default(), upstreams, settings);
         let router = Arc::new(Router { local_cell: Some(Arc::clone(&local_cell)), ..router });
-        let endpoint = Self { router, local_cell, certificates: Arc::default() };
+        let endpoint = Self { router, local_cell, public_tls: Arc::default() };
         endpoint.set_nodes(&[]);
         endpoint
     }
 
     /// Replaces the admin addresses of the routers.
     pub fn set_routers(&self, routers: &[SocketAddr]) {
-        self.local_cell.routers.replace(routers);
+        self.local_cell.routers.set_addresses(routers);
     }
 
     /// Replaces the nodes of the cell. This node is always included.
@@ -129,7 +117,7 @@ impl Endpoint {
         let mut https = None;
         if let Some(EndpointTls { listen, certificates, redirect, http2 }) = &config.tls {
             let open = || std::future::ready(tls::open_public_tls(certificates, *http2, &self.router.env));
-            let certificates = self.certificates.get_or_try_init(open).await?;
+            let certificates = self.public_tls.get_or_try_init(open).await?;
             https =
                 Some(HttpsConfig { name: "endpoint-tls", listen: *listen, certificates, redirects_http: *redirect });
         }
@@ -137,6 +125,6 @@ impl Endpoint {
         let proxies = &config.trusted_proxies;
         let options = listeners::options("endpoint", config.connections_per_source_max, proxies);
         let (http, https) = listeners::start(&self.router, config.listen, options, proxies, https).await?;
-        Ok(EndpointListeners { http, https, certificates: self.certificates.get().cloned() })
+        Ok(EndpointListeners { http, https, public_tls: self.public_tls.get().cloned() })
     }
 }

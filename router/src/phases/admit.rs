@@ -1,13 +1,12 @@
 //! Admission control: checks the method, the size of the body, the account's throttle and the cell's circuit breaker.
 //!
-//! A slot is a permit for one request in flight. A request takes one of the router's slots and one of the cell's, but
-//! only once its body is buffered, has started to arrive, or waits for `100 Continue`. A client that sends nothing
-//! therefore occupies no slot.
+//! A request in flight holds one of the router's permits and one of the cell's. It takes them only once its body is
+//! buffered, has started to arrive, or waits for `100 Continue`. A client that sends nothing therefore holds no permit.
 //!
-//! The router verifies no signatures. A connection has "proved" an account's key once a cell has accepted a signed
-//! request from it.
+//! The router verifies no signatures. A connection counts as verified for an account once a cell has accepted a request
+//! from it that the account signed.
 
-use super::{RequestContext, Role};
+use super::{HandlerRole, RequestContext};
 use crate::{
     Router,
     error::RouterError,
@@ -18,16 +17,16 @@ use crate::{
         quota::QuotaOwner,
     },
 };
-use bulkhead_model::{AccountId, headers, settings::THROTTLE};
+use bulkhead_model::{AccountId, headers, settings::ACCOUNT_THROTTLING};
 use bulkhead_service::http::{ClientAddress, RequestBody};
 use http::{HeaderMap, Method, Response, StatusCode, request::Parts};
 use http_body::Body as _;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The slots that a request holds until its response has finished.
+/// The concurrency permits that a request holds until its response has finished.
 #[derive(Debug)]
-pub struct Slots {
+pub struct RequestPermits {
     _router: OwnedSemaphorePermit,
     cell: CellPermit,
 }
@@ -45,46 +44,47 @@ pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCo
     }
 
     // A relayed request is throttled by the router that receives it.
-    if cx.role == Role::Relay {
+    if cx.role == HandlerRole::Relay {
         return Ok(());
     }
 
-    cx.quota_owner = payer(router, cx);
+    cx.quota_owner = choose_quota_owner(router, cx);
     throttle(router, cx)?;
     let is_available = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?.breaker_admits(router.env.clock.now());
     if is_available { Ok(()) } else { Err(RouterError::CellUnavailable) }
 }
 
-/// Returns the party that is charged for a request: the signing account if the client's connection has proved its key,
-/// otherwise the source address.
-fn payer(router: &Router, cx: &RequestContext) -> QuotaOwner {
-    let signer = cx.location.as_ref().and_then(|location| location.signer);
-    let is_proved =
-        |signer: &AccountId| router.proved_connections.has_proved(cx.connection(), *signer, router.env.clock.now());
-    signer.filter(is_proved).map_or(
-        QuotaOwner::Unverified { source: ClientAddress(cx.client_address).source_ip(), claimed_account: signer },
+/// Returns the party whose quota a request uses: the signing account if the client's connection is verified for that
+/// account, otherwise the source address.
+fn choose_quota_owner(router: &Router, cx: &RequestContext) -> QuotaOwner {
+    let signer = cx.destination.as_ref().and_then(|destination| destination.signer);
+    let is_connection_verified = |signer: &AccountId| {
+        router.verified_connections.is_verified_for(cx.connection(), *signer, router.env.clock.now())
+    };
+    signer.filter(is_connection_verified).map_or(
+        QuotaOwner::Unverified { source: ClientAddress(cx.client_address).source_network(), claimed_account: signer },
         QuotaOwner::Account,
     )
 }
 
-/// Rejects some of an account's requests in the router if its cell has recently rejected most of them. The `THROTTLE`
-/// setting can turn this off.
+/// Rejects some of an account's requests in the router if its cell has recently rejected most of them. The
+/// `ACCOUNT_THROTTLING` setting can turn this off.
 fn throttle(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
     const RANDOM_RANGE: u64 = 1 << 20;
     let cell = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?;
-    let location = cx.location.as_ref().ok_or(RouterError::UnknownCell)?;
+    let destination = cx.destination.as_ref().ok_or(RouterError::UnknownCell)?;
 
     // A key that is not in the routing table is invalid or new. There is no account to throttle, so the request is
     // forwarded.
-    let Some(signer) = location.signer else { return Ok(()) };
-    if !router.settings.is_on(&THROTTLE, Some(&cell.id), Some(signer)) {
+    let Some(signer) = destination.signer else { return Ok(()) };
+    if !router.settings.is_on(&ACCOUNT_THROTTLING, Some(&cell.id), Some(signer)) {
         return Ok(());
     }
 
     let class = cx.identity.class();
     let random = router.env.rng.below(RANDOM_RANGE) as f64 / RANDOM_RANGE as f64;
-    let is_proved = cx.quota_owner == QuotaOwner::Account(signer);
-    let count_status = cell.throttle().admit(signer, is_proved, class, random, router.env.clock.now());
+    let is_connection_verified = cx.quota_owner == QuotaOwner::Account(signer);
+    let count_status = cell.throttle().admit(signer, is_connection_verified, class, random, router.env.clock.now());
     let Some(count_status) = count_status else {
         metrics::counter!("bulkhead_router_throttled_requests_total", "cell" => cell.id.as_str().to_owned())
             .increment(1);
@@ -95,81 +95,86 @@ fn throttle(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError>
     Ok(())
 }
 
-/// Updates the account's throttle and the set of proved connections from the cell's response, which shows whether the
+/// Updates the account's throttle and the set of verified connections from the cell's response, which shows whether the
 /// cell accepted the request and whether it verified the signature.
 pub fn record_response(router: &Router, cx: &mut RequestContext, outcome: &Result<NodeResponse, RouterError>) {
     let connection = cx.connection();
-    // A request that holds no slots was not sent to the cell.
-    let Some(slots) = &mut cx.slots else { return };
-    let signer = cx.location.as_ref().and_then(|location| location.signer);
+    // A request that holds no permits was not sent to the cell.
+    let Some(permits) = &mut cx.permits else { return };
+    let signer = cx.destination.as_ref().and_then(|destination| destination.signer);
     let (Some(cell), Some(signer)) = (&cx.cell, signer) else { return };
     let now = router.env.clock.now();
     let response = outcome.as_ref().ok().map(|response| &response.response);
     let status = response.map(Response::status);
-    let rejected_weight = response
+    let rejected_count = response
         .filter(|_| status == Some(StatusCode::SERVICE_UNAVAILABLE))
-        .and_then(|response| rejection_weight(response.headers()));
-    let is_verified =
-        response.is_some_and(|response| proves_key(response.status(), response.headers(), rejected_weight));
-    let mut is_proved = cx.quota_owner == QuotaOwner::Account(signer);
+        .and_then(|response| represented_rejection_count(response.headers()));
+    let is_signature_verified = response
+        .is_some_and(|response| implies_verified_signature(response.status(), response.headers(), rejected_count));
+    let mut is_connection_verified = cx.quota_owner == QuotaOwner::Account(signer);
 
-    if is_verified {
-        router.proved_connections.record(connection, signer, now);
-        slots.cell.transfer_to(QuotaOwner::Account(signer));
+    if is_signature_verified {
+        router.verified_connections.record(connection, signer, now);
+        permits.cell.transfer_to(QuotaOwner::Account(signer));
     } else if status == Some(StatusCode::FORBIDDEN) {
-        router.proved_connections.forget(connection);
-        is_proved = false;
+        router.verified_connections.forget(connection);
+        is_connection_verified = false;
     }
 
     // A rejected long poll only means that a queue has too many consumers. Count it as accepted, so that it does not
     // throttle the account's uploads.
-    let rejected_weight =
-        if (is_verified || is_proved) && !cx.identity.is_long_poll() { rejected_weight } else { Some(0) };
-    cell.throttle().record_response(signer, cx.identity.class(), cx.throttle_count_status, rejected_weight, now);
+    let rejected_count = if (is_signature_verified || is_connection_verified) && !cx.identity.is_long_poll() {
+        rejected_count
+    } else {
+        Some(0)
+    };
+    cell.throttle().record_response(signer, cx.identity.class(), cx.throttle_count_status, rejected_count, now);
 }
 
-/// Whether a cell sends this response only if it has verified the signature. `rejected_weight` is the number of
-/// requests that a rejection counts for.
-fn proves_key(status: StatusCode, response_headers: &HeaderMap, rejected_weight: Option<u32>) -> bool {
-    let is_about_an_object =
+/// Whether a cell sends this response only if it has verified the signature. `rejected_count` is the result of
+/// [`represented_rejection_count`].
+fn implies_verified_signature(status: StatusCode, response_headers: &HeaderMap, rejected_count: Option<u32>) -> bool {
+    let is_object_lookup_result =
         [StatusCode::NOT_MODIFIED, StatusCode::NOT_FOUND, StatusCode::PRECONDITION_FAILED].contains(&status);
-    let requires_signature =
-        status.is_success() || is_about_an_object || rejected_weight.is_some_and(|requests| requests > 0);
+    let passed_authentication =
+        status.is_success() || is_object_lookup_result || rejected_count.is_some_and(|requests| requests > 0);
     // A public bucket also serves unauthenticated clients. The cell marks those responses as unverified.
-    requires_signature && !response_headers.contains_key(headers::SIGNATURE_UNVERIFIED)
+    passed_authentication && !response_headers.contains_key(headers::SIGNATURE_UNVERIFIED)
 }
 
-/// Returns how many requests a rejection for overload counts for, or `None` if the rejection has another cause.
-fn rejection_weight(response_headers: &HeaderMap) -> Option<u32> {
-    let declared_weight =
+/// Returns how many rejected requests a `503` for overload represents, or `None` if the rejection has another cause. A
+/// cell verifies the signatures of only a sample of the requests that it rejects. The response to a sampled request
+/// carries a count that includes the unsampled ones, whose own responses carry a count of 0.
+fn represented_rejection_count(response_headers: &HeaderMap) -> Option<u32> {
+    let count_in_header =
         response_headers.get(headers::REJECTED_COUNT).and_then(|value| value.to_str().ok()?.parse().ok());
-    (!response_headers.contains_key(headers::NOT_EXECUTED)).then(|| declared_weight.unwrap_or(1))
+    (!response_headers.contains_key(headers::NOT_EXECUTED)).then(|| count_in_header.unwrap_or(1))
 }
 
-/// Takes one of the router's slots and one of the cell's, after releasing any that the request already holds.
+/// Takes one of the router's permits and one of the cell's, after releasing any that the request already holds.
 ///
 /// # Errors
-/// Returns [`RouterError::Overloaded`], [`RouterError::CellFull`] or [`RouterError::CellUnavailable`] if no slot is
-/// available.
-pub fn acquire_request_slots(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
-    cx.slots = None;
+/// Returns [`RouterError::Overloaded`], [`RouterError::CellConcurrencyLimit`] or [`RouterError::CellUnavailable`] if no
+/// permit is available.
+pub fn acquire_request_permits(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
+    cx.permits = None;
     let cell = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?;
-    // Takes the cell's slot first, so that requests to a full cell use no router slots that other cells need.
-    let (cell_result, slots) = if cx.identity.is_long_poll() {
-        (cell.acquire_long_poll_slot(cx.quota_owner), &router.long_poll_slots)
-    } else if cx.role == Role::Relay {
-        (cell.acquire_slot_ignoring_breaker(cx.quota_owner), &router.slots)
+    // Take the cell's permit first, so that requests to a full cell use no router permits that other cells need.
+    let (cell_permit_result, router_permits) = if cx.identity.is_long_poll() {
+        (cell.acquire_long_poll_permit(cx.quota_owner), &router.long_poll_permits)
+    } else if cx.role == HandlerRole::Relay {
+        (cell.acquire_permit_ignoring_breaker(cx.quota_owner), &router.request_permits)
     } else {
-        (cell.acquire_slot(cx.quota_owner, router.env.clock.now()), &router.slots)
+        (cell.acquire_permit(cx.quota_owner, router.env.clock.now()), &router.request_permits)
     };
 
-    let cell_permit = cell_result.map_err(|rejection| match rejection {
-        CellRejection::Full => RouterError::CellFull,
+    let cell_permit = cell_permit_result.map_err(|rejection| match rejection {
+        CellRejection::ConcurrencyLimit => RouterError::CellConcurrencyLimit,
         CellRejection::Unavailable => RouterError::CellUnavailable,
     })?;
 
-    let slot = Arc::clone(slots).try_acquire_owned().map_err(|_| RouterError::Overloaded)?;
-    cx.slots = Some(Slots { _router: slot, cell: cell_permit });
+    let router_permit = Arc::clone(router_permits).try_acquire_owned().map_err(|_| RouterError::Overloaded)?;
+    cx.permits = Some(RequestPermits { _router: router_permit, cell: cell_permit });
     Ok(())
 }
 
@@ -183,20 +188,20 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn only_response_to_verified_request_proves_key() {
+    fn only_some_responses_imply_verified_signature() {
         let unverified_headers = HeaderMap::from_iter([(
             headers::SIGNATURE_UNVERIFIED.parse().expect("a name"),
             HeaderValue::from_static("1"),
         )]);
-        for (status, rejected_weight, expected) in [
+        for (status, rejected_count, expected) in [
             (StatusCode::OK, None, true),
             (StatusCode::NOT_FOUND, None, true),
             (StatusCode::SERVICE_UNAVAILABLE, Some(8), true),
             (StatusCode::SERVICE_UNAVAILABLE, Some(0), false),
             (StatusCode::FORBIDDEN, None, false),
         ] {
-            assert_eq!(proves_key(status, &HeaderMap::new(), rejected_weight), expected, "{status}");
-            assert!(!proves_key(status, &unverified_headers, rejected_weight), "{status}");
+            assert_eq!(implies_verified_signature(status, &HeaderMap::new(), rejected_count), expected, "{status}");
+            assert!(!implies_verified_signature(status, &unverified_headers, rejected_count), "{status}");
         }
     }
 }

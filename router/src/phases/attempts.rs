@@ -28,7 +28,7 @@ use crate::{
 };
 use bulkhead_model::{
     NodeId, headers,
-    settings::{COMPARE_NODES, HEDGED_REQUESTS, RETRY_PERCENT},
+    settings::{COMPARE_NODE_PERFORMANCE, HEDGED_REQUESTS, RETRY_PERCENT},
 };
 use futures::future::{Either, select};
 use http::{HeaderValue, Method, StatusCode};
@@ -38,14 +38,15 @@ use tokio::time::{Instant, timeout};
 /// The state of all attempts of one request.
 pub(super) struct RequestAttempts {
     prefers_leader: bool,
-    /// A copy or a call of the archive protocol may keep a node busy for a long time before it responds.
+    /// Set for a copy or a request of `bulkhead archive`, which may keep a node busy for a long time before it
+    /// responds.
     is_long_running: bool,
     /// Whether the node must read the body before it can execute the request. If so, an attempt whose body was never
     /// requested cannot have been executed.
-    needs_body: bool,
+    needs_body_to_execute: bool,
     is_read: bool,
-    /// Whether to choose nodes uniformly at random. This is done for long polls, and while the `COMPARE_NODES` setting
-    /// is on, so that every node gets a similar load.
+    /// Whether to choose nodes uniformly at random. This is done for long polls, and while the
+    /// `COMPARE_NODE_PERFORMANCE` setting is on, so that every node gets a similar load.
     picks_random_node: bool,
     /// No attempt starts after this time.
     deadline: Instant,
@@ -56,8 +57,8 @@ pub(super) struct RequestAttempts {
     lost_connections: u32,
     /// Set once a cell has reported that it does not serve the account.
     move_wait: Option<MoveWait>,
-    /// Whether the request has been retried in the old cell, to learn its outcome, since the routing table showed the
-    /// account in another cell.
+    /// Whether the request has been retried in the old cell after the routing table showed the account in another cell.
+    /// That retry finds out whether an earlier attempt was executed.
     has_rechecked_old_cell: bool,
 }
 
@@ -66,11 +67,11 @@ type AttemptResult = Result<NodeResponse, FailedAttempt>;
 impl RequestAttempts {
     pub(super) fn new(cx: &RequestContext, prefers_leader: bool, is_long_running: bool) -> Self {
         let deadline = cx.started_at + limits::REQUEST_TIMEOUT;
-        let needs_body = matches!(cx.method, Method::PUT | Method::POST) && !is_long_running;
+        let needs_body_to_execute = matches!(cx.method, Method::PUT | Method::POST) && !is_long_running;
         Self {
             prefers_leader: prefers_leader && !cx.identity.is_long_poll(),
             is_long_running,
-            needs_body,
+            needs_body_to_execute,
             is_read: cx.is_read(),
             picks_random_node: cx.identity.is_long_poll(),
             deadline,
@@ -110,9 +111,9 @@ impl RequestAttempts {
                 && self.must_relay(local_cell, &mut outcome, &template, cx).await
             {
                 drop(outcome);
-                let indeterminate_at =
-                    cx.location.take().filter(|_| self.may_have_written(cx)).map(|location| location.placement);
-                return Box::pin(relay::send(router, &local_cell.routers, template, indeterminate_at, cx)).await;
+                let maybe_executed_in =
+                    cx.destination.take().filter(|_| self.may_have_written(cx)).map(|destination| destination.route);
+                return Box::pin(relay::send(router, &local_cell.routers, template, maybe_executed_in, cx)).await;
             }
 
             let failed_attempt = match outcome {
@@ -141,25 +142,26 @@ impl RequestAttempts {
 
             if failure != AttemptFailure::AccountMoved {
                 tokio::time::sleep(router.env.rng.jitter(retry::backoff_max(cx.attempt_count))).await;
-            } else if let Err(fault) = self.follow_move(router, &mut template, cx).await {
-                return Err(if self.may_have_written(cx) { RouterError::OutcomeUnknown } else { fault });
+            } else if let Err(router_error) = self.follow_move(router, &mut template, cx).await {
+                return Err(if self.may_have_written(cx) { RouterError::OutcomeUnknown } else { router_error });
             }
         }
     }
 
-    /// Applies the router's settings to this request, and adds the request's share to the cell's retry budget.
+    /// Applies the router's settings to this request, and credits the cell's retry budget with the fraction of a retry
+    /// that each request earns.
     fn prepare(&mut self, router: &Router, template: &mut RequestTemplate, cx: &mut RequestContext) {
         let Some(cell) = &cx.cell else { return };
-        cell.retry_budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
-        let account = cx.location.as_ref().map(|location| location.account);
-        cx.hedging_variant = router.settings.choice(&HEDGED_REQUESTS, Some(&cell.id), account);
+        cell.retry_budget().credit_request(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
+        let account = cx.destination.as_ref().map(|destination| destination.account);
+        cx.hedging_mode = router.settings.selected_option(&HEDGED_REQUESTS, Some(&cell.id), account);
         if let Some(local_cell) = &router.local_cell {
             self.tried_nodes.extend((!local_cell.local_accounts.is_ready()).then_some(local_cell.node.node));
         }
 
         if !cx.identity.is_long_poll() {
-            self.picks_random_node = router.settings.is_on(&COMPARE_NODES, Some(&cell.id), None);
-            template.comparison_kind =
+            self.picks_random_node = router.settings.is_on(&COMPARE_NODE_PERFORMANCE, Some(&cell.id), None);
+            template.node_comparison_kind =
                 self.picks_random_node.then(|| comparison::request_kind(&template.method, cx.identity.operation));
         }
     }
@@ -175,8 +177,8 @@ impl RequestAttempts {
     ) -> bool {
         match outcome {
             Ok(response) => {
-                let is_moving =
-                    is_rejected_before_execution(response) && response.response.headers().contains_key(headers::MOVING);
+                let is_moving = is_rejected_before_execution(response)
+                    && response.response.headers().contains_key(headers::ACCOUNT_MOVING);
                 is_moving && response.guard.body_gate.take().is_none_or(BodyGate::abandon)
             }
             Err(failed_attempt) if !failed_attempt.body_state.can_resend() => false,
@@ -222,7 +224,7 @@ impl RequestAttempts {
         cx: &mut RequestContext,
     ) -> Result<AttemptResult, RouterError> {
         let mut in_flight = self.start_attempt(router, cell, false, cx).ok_or(RouterError::UnknownCell)?;
-        in_flight.park();
+        in_flight.exclude_from_load();
         let node = Arc::clone(in_flight.node());
         let attempt_timeout = limits::LONG_POLL_ATTEMPT_TIMEOUT;
         let waited = router.env.clock.now().saturating_duration_since(cx.started_at);
@@ -231,7 +233,7 @@ impl RequestAttempts {
         let outcome = tokio::select! {
             biased;
             outcome = template.attempt(&router.upstreams, cell, in_flight, attempt_timeout) => outcome,
-            _ = timeout(attempt_timeout, router.upstreams.until_unresponsive(cell, &node)) => Err(timed_out()),
+            _ = timeout(attempt_timeout, router.upstreams.until_unresponsive(cell, &node)) => Err(timeout_failure()),
             () = wait_for_shutdown(router) => return Err(RouterError::ShuttingDown),
         };
 
@@ -258,13 +260,13 @@ impl RequestAttempts {
 
         let hedge_timeout = attempt_timeout.saturating_sub(hedge_delay);
         if hedge_timeout.is_zero() {
-            return Ok(self.record_outcome(router, cell, &node, started_at, template, Err(timed_out())));
+            return Ok(self.record_outcome(router, cell, &node, started_at, template, Err(timeout_failure())));
         }
 
         router.upstreams.probe(cell, &node);
         cell.forget_leader(node.route.node);
         let Some(hedge) = self.start_hedge(router, cell, &node, cx) else {
-            let outcome = timeout(hedge_timeout, first_attempt).await.unwrap_or_else(|_| Err(timed_out()));
+            let outcome = timeout(hedge_timeout, first_attempt).await.unwrap_or_else(|_| Err(timeout_failure()));
             return Ok(self.record_outcome(router, cell, &node, started_at, template, outcome));
         };
 
@@ -272,22 +274,24 @@ impl RequestAttempts {
         let hedge_started_at = router.env.clock.now();
         let hedged_attempt = Box::pin(template.attempt(&router.upstreams, cell, hedge, hedge_timeout));
         let outcome = match timeout(hedge_timeout, select(first_attempt, hedged_attempt)).await {
-            Ok(Either::Left((outcome, hedged_attempt))) => match self
-                .record_outcome(router, cell, &node, started_at, template, outcome)
-            {
-                Ok(response) if !is_rejected_before_execution(&response) => {
-                    self.may_have_executed = true;
-                    Ok(response)
+            Ok(Either::Left((outcome, hedged_attempt))) => {
+                match self.record_outcome(router, cell, &node, started_at, template, outcome) {
+                    Ok(response) if !is_rejected_before_execution(&response) => {
+                        self.may_have_executed = true;
+                        Ok(response)
+                    }
+                    unusable_outcome => {
+                        // End the attempt now, so that it does not count as load on its node while the other attempt
+                        // continues.
+                        drop(unusable_outcome);
+                        let remaining = hedge_timeout
+                            .saturating_sub(router.env.clock.now().saturating_duration_since(hedge_started_at));
+                        let final_outcome =
+                            timeout(remaining, hedged_attempt).await.unwrap_or_else(|_| Err(timeout_failure()));
+                        self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, final_outcome)
+                    }
                 }
-                unusable_outcome => {
-                    // Releases this node's slot while the other attempt continues.
-                    drop(unusable_outcome);
-                    let remaining = hedge_timeout
-                        .saturating_sub(router.env.clock.now().saturating_duration_since(hedge_started_at));
-                    let final_outcome = timeout(remaining, hedged_attempt).await.unwrap_or_else(|_| Err(timed_out()));
-                    self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, final_outcome)
-                }
-            },
+            }
             Ok(Either::Right((outcome, first_attempt))) => {
                 match self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, outcome) {
                     Ok(response) if !is_rejected_before_execution(&response) => {
@@ -302,27 +306,27 @@ impl RequestAttempts {
                         // The first node has already been slow to respond. Wait for only one more hedge delay and then
                         // retry, instead of waiting for the full timeout.
                         let final_outcome =
-                            timeout(hedge_delay, first_attempt).await.unwrap_or_else(|_| Err(timed_out()));
+                            timeout(hedge_delay, first_attempt).await.unwrap_or_else(|_| Err(timeout_failure()));
                         self.record_outcome(router, cell, &node, started_at, template, final_outcome)
                     }
                 }
             }
             Err(_) => {
-                drop(self.record_outcome(router, cell, &node, started_at, template, Err(timed_out())));
-                self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, Err(timed_out()))
+                drop(self.record_outcome(router, cell, &node, started_at, template, Err(timeout_failure())));
+                self.record_outcome(router, cell, &hedge_node, hedge_started_at, template, Err(timeout_failure()))
             }
         };
 
         Ok(outcome)
     }
 
-    /// Chooses a node and counts an attempt on it. If `allows_trial` is set, a read may serve as a trial request for a
-    /// node whose circuit breaker is half-open.
+    /// Chooses a node and counts an attempt on it. If `allows_breaker_trial` is set, a read may serve as a trial
+    /// request for a node whose circuit breaker is half-open.
     fn start_attempt(
         &self,
         router: &Router,
         cell: &UpstreamCell,
-        allows_trial: bool,
+        allows_breaker_trial: bool,
         cx: &mut RequestContext,
     ) -> Option<InFlightAttempt> {
         let is_read = self.is_read;
@@ -331,11 +335,13 @@ impl RequestAttempts {
             prefers_leader: self.prefers_leader,
             prefers_affinity_node: is_read,
             // Only reads serve as trials, because a write does not show whether the node's reads are fast again.
-            allows_breaker_trial: allows_trial && is_read,
-            picks_at_random: self.picks_random_node || (is_read && router.env.rng.below(limits::EXPLORE_ONE_IN) == 0),
+            allows_breaker_trial: allows_breaker_trial && is_read,
+            picks_at_random: self.picks_random_node
+                || (is_read && router.env.rng.below(limits::RANDOM_NODE_READ_ONE_IN) == 0),
         };
 
-        let in_flight = router.upstreams.choose(cell, cx.location.as_ref()?.account, &self.tried_nodes, preference)?;
+        let in_flight =
+            router.upstreams.choose(cell, cx.destination.as_ref()?.account, &self.tried_nodes, preference)?;
         cx.attempt_count += 1;
         cx.node_id = Some(in_flight.route.node);
         Some(in_flight)
@@ -351,15 +357,15 @@ impl RequestAttempts {
     ) -> Option<InFlightAttempt> {
         let now = router.env.clock.now();
         // Hedge only if the limit on lost connections would hold even if both attempts lost theirs.
-        let can_afford_two_losses = self.lost_connections + 2 <= limits::LOST_CONNECTIONS_MAX;
-        let is_possible = cell.nodes.len() >= 2
+        let may_lose_two_connections = self.lost_connections + 2 <= limits::LOST_CONNECTIONS_MAX;
+        let can_hedge = cell.nodes.len() >= 2
             && cx.attempt_count < limits::ATTEMPTS_MAX
-            && can_afford_two_losses
+            && may_lose_two_connections
             && cell.breaker_admits(now);
-        let account = cx.location.as_ref()?.account;
+        let account = cx.destination.as_ref()?.account;
         let is_read = self.is_read;
-        let variant = cx.hedging_variant;
-        let should_hedge = is_possible && retry::should_hedge(variant, is_read);
+        let hedging_variant = cx.hedging_mode;
+        let should_hedge = can_hedge && retry::should_hedge(hedging_variant, is_read);
         if !should_hedge || !cell.retry_budget().try_spend_on_hedge(now) {
             return None;
         }
@@ -369,7 +375,7 @@ impl RequestAttempts {
         let preference = NodePreference { prefers_leader: self.prefers_leader, ..NodePreference::default() };
         let hedge = router.upstreams.choose(cell, account, &tried_nodes, preference)?;
         cx.attempt_count += 1;
-        metrics::counter!("bulkhead_router_hedged_requests_total", "cell" => cell.id.as_str().to_owned(), "variant" => variant).increment(1);
+        metrics::counter!("bulkhead_router_hedged_requests_total", "cell" => cell.id.as_str().to_owned(), "variant" => hedging_variant).increment(1);
         Some(hedge)
     }
 
@@ -424,8 +430,9 @@ impl RequestAttempts {
         self.tried_nodes.push(node.route.node);
         self.lost_connections += u32::from(failed_attempt.failure == AttemptFailure::ConnectionLost);
 
-        let is_body_untouched = failed_attempt.body_state == BodyState::Unread;
-        self.may_have_executed |= failed_attempt.failure.may_have_executed() && !(is_body_untouched && self.needs_body);
+        let is_body_unread = failed_attempt.body_state == BodyState::Unread;
+        self.may_have_executed |=
+            failed_attempt.failure.may_have_executed() && !(is_body_unread && self.needs_body_to_execute);
         match failed_attempt.failure {
             // A failure to connect proves that the node is down, so open its breaker. The cell's breaker is derived
             // from the state of all its nodes.
@@ -434,7 +441,7 @@ impl RequestAttempts {
                 cell.forget_leader(node.route.node);
             }
             // The node did not request the body, but it may only be busy. Probe it instead of counting a failure.
-            AttemptFailure::TimedOut if is_body_untouched => {
+            AttemptFailure::TimedOut if is_body_unread => {
                 router.upstreams.probe(cell, node);
                 cell.forget_leader(node.route.node);
             }
@@ -442,7 +449,7 @@ impl RequestAttempts {
                 cell.record_failure(node, now);
                 cell.forget_leader(node.route.node);
             }
-            AttemptFailure::Indeterminate | AttemptFailure::NotExecuted | AttemptFailure::NoQuorum => {
+            AttemptFailure::OutcomeUnknown | AttemptFailure::NotExecuted | AttemptFailure::NoQuorum => {
                 cell.forget_leader(node.route.node)
             }
             AttemptFailure::AccountMoved => {}
@@ -454,8 +461,8 @@ impl RequestAttempts {
         tracing::debug!(node = %node.route.node, reason, detail = failed_attempt.detail, "a try failed");
     }
 
-    /// Whether another attempt is allowed: the request can still be sent, time remains, few connections were lost, and
-    /// the budget has a retry.
+    /// Whether another attempt is allowed: the request can still be sent, time remains, the limit on lost connections
+    /// is not reached, and the retry budget is not exhausted.
     fn may_retry(
         &self,
         router: &Router,
@@ -463,7 +470,8 @@ impl RequestAttempts {
         cx: &RequestContext,
         failed_attempt: &FailedAttempt,
     ) -> bool {
-        if failed_attempt.failure == AttemptFailure::NoQuorum && !self.may_find_quorum(router, cell, cx) {
+        if failed_attempt.failure == AttemptFailure::NoQuorum && !self.may_reach_quorum_via_other_node(router, cell, cx)
+        {
             return false;
         }
 
@@ -473,20 +481,20 @@ impl RequestAttempts {
             && self.lost_connections < limits::LOST_CONNECTIONS_MAX;
 
         // A retry after a move is not charged here, because `MoveWait::wait` charges it.
-        let is_charged_elsewhere =
+        let is_retry_budget_charged_elsewhere =
             failed_attempt.is_retry_charged || failed_attempt.failure == AttemptFailure::AccountMoved;
         is_within_limits
             && failed_attempt.body_state.can_resend()
             && cell.breaker_admits(now)
-            && (is_charged_elsewhere || cx.try_spend_retry(cell, now))
+            && (is_retry_budget_charged_elsewhere || cx.try_spend_retry(cell, now))
     }
 
     /// Whether an untried node remains that may be able to reach a quorum. A loss of quorum can last much longer than
     /// an election, so each node is tried only once.
-    fn may_find_quorum(&self, router: &Router, cell: &UpstreamCell, cx: &RequestContext) -> bool {
-        cx.location
+    fn may_reach_quorum_via_other_node(&self, router: &Router, cell: &UpstreamCell, cx: &RequestContext) -> bool {
+        cx.destination
             .as_ref()
-            .is_some_and(|location| router.upstreams.has_untried_node(cell, location.account, &self.tried_nodes))
+            .is_some_and(|destination| router.upstreams.has_untried_node(cell, destination.account, &self.tried_nodes))
     }
 
     /// Waits until the account is served again, and directs the request there.
@@ -498,7 +506,7 @@ impl RequestAttempts {
     ) -> Result<(), RouterError> {
         let move_wait = self.move_wait.get_or_insert_with(|| MoveWait::new(router.env.clock.now()));
         self.tried_nodes.clear();
-        let Some(location) = move_wait.wait(router, cx).await? else { return Ok(()) };
+        let Some(destination) = move_wait.wait(router, cx).await? else { return Ok(()) };
 
         // If the old cell may have executed the request, retry there once more before following the move, because only
         // that cell knows the outcome. The account has left it by now, so another `AccountMoved` response means that it
@@ -508,9 +516,9 @@ impl RequestAttempts {
         }
 
         self.has_rechecked_old_cell = false;
-        moved::redirect_to_new_cell(router, &template.headers, cx, location)?;
-        let location = cx.location.as_ref().ok_or(RouterError::UnknownCell)?;
-        header_filter::add_cell_headers(&mut template.headers, cx.request_id, cx.client_info(), location);
+        moved::redirect_to_new_cell(router, &template.headers, cx, destination)?;
+        let destination = cx.destination.as_ref().ok_or(RouterError::UnknownCell)?;
+        header_filter::add_cell_headers(&mut template.headers, cx.request_id, cx.client_info(), destination);
         Ok(())
     }
 
@@ -519,8 +527,8 @@ impl RequestAttempts {
         self.may_have_executed && cx.is_write()
     }
 
-    /// Returns the final result when there is no further attempt. The cell's own response is used if it is valid for
-    /// the request as a whole.
+    /// Returns the final result when there is no further attempt. If the cell responded that it did not execute the
+    /// request, and no earlier attempt may have changed data, the client gets that response.
     fn give_up(&self, failed_attempt: FailedAttempt, cx: &RequestContext) -> Result<NodeResponse, RouterError> {
         if self.may_have_written(cx) {
             return Err(RouterError::OutcomeUnknown);
@@ -534,7 +542,7 @@ impl RequestAttempts {
                 AttemptFailure::Unreachable
                 | AttemptFailure::ConnectionLost
                 | AttemptFailure::TimedOut
-                | AttemptFailure::Indeterminate
+                | AttemptFailure::OutcomeUnknown
                 | AttemptFailure::NotExecuted
                 | AttemptFailure::NoQuorum,
                 _,
@@ -554,7 +562,7 @@ pub(crate) async fn wait_for_shutdown(router: &Router) {
     tokio::time::sleep(limits::LONG_POLL_STOP_GRACE).await;
 }
 
-fn timed_out() -> FailedAttempt {
+fn timeout_failure() -> FailedAttempt {
     FailedAttempt {
         failure: AttemptFailure::TimedOut,
         body_state: BodyState::Buffered,

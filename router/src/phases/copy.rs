@@ -54,13 +54,13 @@ async fn open_source(
     let mut source_cx =
         RequestContext::new(router, Method::GET, head.uri.clone(), (cx.client_address, cx.tls_version), None);
     let key = cx.identity.access_key.clone();
-    let call = Some(Call::GetObject);
-    let has_account_host = cx.identity.has_account_host;
+    let operation = Some(Call::GetObject);
+    let host_includes_account = cx.identity.host_includes_account;
     source_cx.identity = RequestIdentity {
         bucket: Some(bucket),
         access_key: key,
-        operation: call,
-        has_account_host,
+        operation,
+        host_includes_account,
         ..RequestIdentity::default()
     };
     source_cx.quota_owner = cx.quota_owner;
@@ -69,18 +69,18 @@ async fn open_source(
         return Ok(CopyBody::Rejected(Box::new(rejection)));
     }
 
-    admit::acquire_request_slots(router, &mut source_cx)?;
+    admit::acquire_request_permits(router, &mut source_cx)?;
     let mut headers = forward::prepare_headers(head.headers.clone(), &source_cx)?;
     headers.insert(CROSS_CELL_COPY, HeaderValue::from_static("source"));
 
-    let target = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    let path_and_query = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     // Keep the client's method, because the signature covers it.
     let template = RequestTemplate {
         method: head.method.clone(),
-        path_and_query: target,
+        path_and_query,
         headers,
         payload: Payload::Buffered(Bytes::new()),
-        comparison_kind: None,
+        node_comparison_kind: None,
     };
 
     let response = RequestAttempts::new(&source_cx, false, false).run(router, template, &mut source_cx).await?;
@@ -100,7 +100,7 @@ async fn open_source(
     }
 
     cx.copy_source = Some(CopySource { headers, _guards: (response.guard, Box::new(source_cx)) });
-    Ok(CopyBody::Ready(RequestBody::from_response(source_body, STREAM_STALL_TIMEOUT, router.env.clock.clone())))
+    Ok(CopyBody::Ready(RequestBody::from_http_body(source_body, STREAM_STALL_TIMEOUT, router.env.clock.clone())))
 }
 
 /// Returns the source bucket if it is in a different cell than the target.
@@ -109,7 +109,7 @@ pub(super) fn remote_source_bucket(router: &Router, headers: &HeaderMap, cx: &Re
     let table = router.routing_table.snapshot();
     // If the bucket is unknown, the target cell reports the error.
     let route = table.accounts.get(&table.buckets.get(bucket)?)?;
-    (route.cell != cx.location.as_ref()?.placement.cell).then(|| bucket.to_owned())
+    (route.cell != cx.destination.as_ref()?.route.cell).then(|| bucket.to_owned())
 }
 
 /// Returns the bucket that a request copies from, if it is a copy.

@@ -1,6 +1,6 @@
 //! Forwards the request to a node of its cell, retries if that is safe, and returns as soon as the response starts.
 
-use super::{RequestContext, Role, admit, attempts::RequestAttempts};
+use super::{HandlerRole, RequestContext, admit, attempts::RequestAttempts};
 use crate::{
     Router,
     error::RouterError,
@@ -38,47 +38,50 @@ pub async fn run(
 ) -> Result<NodeResponse, RouterError> {
     // If the source object comes from another cell, the target cell receives it like an upload.
     let is_copy = head.headers.contains_key("x-amz-copy-source") && cx.copy_source.is_none();
-    let prefers_leader = !is_copy && !cx.identity.is_archive_call && is_small_write(&head.method, &body);
+    let prefers_leader = !is_copy && !cx.identity.is_archive_request && is_small_write(&head.method, &body);
     let expects_continue = head.headers.contains_key(header::EXPECT);
     let (payload, _reservation) = read_body(router, body, expects_continue, cx).await?;
-    let form: &[u8] = if let Payload::Buffered(bytes) = &payload { bytes } else { &[] };
-    if cx.identity.operation == Some(Call::Sqs) && messaging::is_sqs_receive(&head.uri, &head.headers, form) {
+    let form_body: &[u8] = if let Payload::Buffered(bytes) = &payload { bytes } else { &[] };
+    if cx.identity.operation == Some(Call::Sqs) && messaging::is_sqs_receive(&head.uri, &head.headers, form_body) {
         cx.identity.operation = Some(Call::SqsReceive);
     }
 
-    let target = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
-    if let Some(local_cell) = router.local_cell.as_ref().filter(|_| cx.role == Role::Relay) {
+    let path_and_query = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
+    if let Some(local_cell) = router.local_cell.as_ref().filter(|_| cx.role == HandlerRole::Relay) {
         let template = RequestTemplate {
             method: head.method,
-            path_and_query: target,
+            path_and_query,
             headers: head.headers,
             payload,
-            comparison_kind: None,
+            node_comparison_kind: None,
         };
         return Box::pin(relay::send(router, &local_cell.routers, template, None, cx)).await;
     }
 
-    admit::acquire_request_slots(router, cx)?;
-    let is_long_running = is_copy || (cx.identity.is_archive_call && matches!(payload, Payload::Buffered(_)));
+    admit::acquire_request_permits(router, cx)?;
+    let is_long_running = is_copy || (cx.identity.is_archive_request && matches!(payload, Payload::Buffered(_)));
     let attempts = RequestAttempts::new(cx, prefers_leader, is_long_running);
     let mut headers = prepare_headers(head.headers, cx)?;
 
     // The body is already buffered, so `Expect: 100-continue` is of no use. Remove it, because it makes the cell close
     // the connection when it rejects the request.
-    if expects_continue && matches!(payload, Payload::Buffered(_)) && !is_signed(&header::EXPECT, &headers, &target) {
+    if expects_continue
+        && matches!(payload, Payload::Buffered(_))
+        && !may_be_signed(&header::EXPECT, &headers, &path_and_query)
+    {
         headers.remove(header::EXPECT);
     }
 
     let template =
-        RequestTemplate { method: head.method, path_and_query: target, headers, payload, comparison_kind: None };
+        RequestTemplate { method: head.method, path_and_query, headers, payload, node_comparison_kind: None };
     attempts.run(router, template, cx).await
 }
 
 /// Whether the signature may cover a header. Hardly any client signs `Expect`.
-fn is_signed(name: &HeaderName, headers: &HeaderMap, target: &PathAndQuery) -> bool {
+fn may_be_signed(name: &HeaderName, headers: &HeaderMap, path_and_query: &PathAndQuery) -> bool {
     let mentions_header = |text: &str| text.to_ascii_lowercase().contains(name.as_str());
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    authorization.is_some_and(mentions_header) || target.query().is_some_and(mentions_header)
+    authorization.is_some_and(mentions_header) || path_and_query.query().is_some_and(mentions_header)
 }
 
 fn is_small_write(method: &Method, body: &RequestBody) -> bool {
@@ -99,9 +102,9 @@ async fn read_body(
     }
 
     let max_bytes =
-        if cx.identity.is_messaging() { messaging::BODY_BYTES_MAX as u64 } else { limits::REPLAY_BODY_BYTES_MAX };
-    let small_len = body.size_hint().exact().filter(|bytes| *bytes <= max_bytes);
-    if let Some(reservation) = small_len.and_then(|bytes| reserve_buffer(router, cx, bytes)) {
+        if cx.identity.is_messaging() { messaging::BODY_BYTES_MAX as u64 } else { limits::RESENDABLE_BODY_BYTES_MAX };
+    let bufferable_len = body.size_hint().exact().filter(|bytes| *bytes <= max_bytes);
+    if let Some(reservation) = bufferable_len.and_then(|bytes| reserve_buffer(router, cx, bytes)) {
         let bytes = body.collect().await.map_err(|error| client_body_error(&error))?.to_bytes();
         cx.buffered_bytes = bytes.len() as u64;
         return Ok((Payload::Buffered(bytes), Some(reservation)));
@@ -118,9 +121,10 @@ async fn read_body(
 type BufferReservation = (BufferPermit, OwnedSemaphorePermit);
 
 fn reserve_buffer(router: &Router, cx: &RequestContext, bytes: u64) -> Option<BufferReservation> {
-    let cell_share = cx.cell.as_ref()?.reserve_buffer(cx.quota_owner, bytes)?;
-    let router_permit = Arc::clone(&router.buffered_bytes).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()?;
-    Some((cell_share, router_permit))
+    let cell_permit = cx.cell.as_ref()?.reserve_buffer(cx.quota_owner, bytes)?;
+    let router_permit =
+        Arc::clone(&router.buffer_byte_permits).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()?;
+    Some((cell_permit, router_permit))
 }
 
 /// Builds the headers of the request for the cell.
@@ -133,10 +137,10 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Re
         &mut headers,
         cx.request_id,
         cx.client_info(),
-        cx.location.as_ref().ok_or(RouterError::UnknownCell)?,
+        cx.destination.as_ref().ok_or(RouterError::UnknownCell)?,
     );
 
-    if cx.identity.has_account_host {
+    if cx.identity.host_includes_account {
         headers.insert(headers::ACCOUNT_HOST, HeaderValue::from_static("1"));
     }
 
@@ -153,7 +157,7 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Re
         headers.insert(headers::RETRY_OF_UNKNOWN_OUTCOME, HeaderValue::from_static("1"));
     }
     if let Some(voucher) = &cx.voucher {
-        headers.insert(headers::VOUCHER, voucher.clone());
+        headers.insert(headers::KEY_VOUCHER, voucher.clone());
     }
 
     if let Some(copy_source) = &cx.copy_source {
@@ -169,6 +173,6 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Re
 pub(crate) fn client_body_error(error: &BodyError) -> RouterError {
     match error {
         BodyError::Stalled(_) | BodyError::TooSlow => RouterError::BodyStalled,
-        BodyError::ReadFailed(_) => RouterError::BodyBroken,
+        BodyError::ReadFailed(_) => RouterError::BodyIncomplete,
     }
 }

@@ -12,24 +12,24 @@ use bulkhead_s3::{
 };
 use http::{HeaderMap, Method, Uri, Version, header, request::Parts};
 
-/// The bucket, access key and API operation (`operation`) that a request specifies.
+/// The bucket, access key and API operation that a request specifies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestIdentity {
     /// `None` for calls on the account, such as ListBuckets.
     pub bucket: Option<String>,
     pub access_key: ClaimedKey,
     /// The account that owns the role in an unsigned STS request, or the topic in a request to an SNS `SubscribeURL`.
-    pub resource_owner: Option<AccountId>,
+    pub role_or_topic_owner: Option<AccountId>,
     /// `None` if the request matches no S3 call. The cell will then reject it.
     pub operation: Option<Call>,
     /// The request is for a page of the bucket's website.
     pub is_for_website: bool,
-    /// The host is `BUCKET.ACCOUNT.zone`.
-    pub has_account_host: bool,
+    /// Whether the host name has the form `BUCKET.ACCOUNT.zone`, which only cell endpoints serve.
+    pub host_includes_account: bool,
     /// The request is in the JSON protocol of SQS.
     pub is_sqs_json: bool,
-    /// See [`Call::is_archive_request`].
-    pub is_archive_call: bool,
+    /// Whether the request comes from `bulkhead archive`. See [`Call::is_archive_request`].
+    pub is_archive_request: bool,
 }
 
 impl RequestIdentity {
@@ -54,7 +54,7 @@ impl RequestIdentity {
     }
 }
 
-/// The access key a request claims.
+/// The access key that a request names. The router does not verify that the client holds it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ClaimedKey {
     /// The headers and query contain no key. A form upload has its key in its body.
@@ -75,10 +75,10 @@ pub fn run(router: &Router, head: &Parts, cx: &mut RequestContext) -> Result<(),
     Ok(())
 }
 
-/// Reads bucket, key and call from a request's head.
+/// Reads the bucket, the access key and the API operation from a request's head.
 ///
-/// `BUCKET.ACCOUNT.zone` is recognised only if `via_endpoint` is set, because a router's own host name may have that
-/// form.
+/// A host name of the form `BUCKET.ACCOUNT.zone` is recognised only if `via_endpoint` is set, because a router's own
+/// host name may have that form.
 ///
 /// # Errors
 /// Fails if the host is missing, repeated or not text.
@@ -107,14 +107,14 @@ pub fn identify(
 
     let query = Query::parse(uri.query().unwrap_or_default());
     if let Some(call) = messaging::find_call(method, uri, headers, &query) {
-        let key = key_claim(headers, &query);
+        let key = access_key_from_request(headers, &query);
         let topic = messaging::topic_to_confirm(&query).filter(|_| key == ClaimedKey::Anonymous);
         let is_sqs_json = call == Call::Sqs && messaging::json_action(headers).is_some();
-        let account = topic.and_then(messaging::account_in_arn);
+        let account = topic.and_then(messaging::account_id_from_arn);
         return Ok(RequestIdentity {
             operation: Some(call),
             access_key: key,
-            resource_owner: account,
+            role_or_topic_owner: account,
             is_sqs_json,
             ..RequestIdentity::default()
         });
@@ -122,17 +122,19 @@ pub fn identify(
 
     let subdomain_bucket = bucket_in_host(host, &domains.s3);
     let host_bucket = if via_endpoint { bucket_in_cell_endpoint_host(host, &domains.s3) } else { subdomain_bucket };
-    let address = BucketAndKey::parse(host_bucket, uri.path())
+    let bucket_and_key = BucketAndKey::parse(host_bucket, uri.path())
         .map_err(|_| RouterError::Malformed("The decoded path is not valid UTF-8."))?;
-    let call =
-        Call::find(method, ResourceKind::from_bucket_and_key(&address), &query, |name| headers.contains_key(name)).ok();
+    let call = Call::find(method, ResourceKind::from_bucket_and_key(&bucket_and_key), &query, |name| {
+        headers.contains_key(name)
+    })
+    .ok();
 
     Ok(RequestIdentity {
         operation: call,
-        is_archive_call: call.is_some_and(|call| call.is_archive_request(&query)),
-        access_key: key_claim(headers, &query),
-        bucket: address.bucket,
-        has_account_host: host_bucket != subdomain_bucket,
+        is_archive_request: call.is_some_and(|call| call.is_archive_request(&query)),
+        access_key: access_key_from_request(headers, &query),
+        bucket: bucket_and_key.bucket,
+        host_includes_account: host_bucket != subdomain_bucket,
         ..RequestIdentity::default()
     })
 }
@@ -153,19 +155,19 @@ fn host(version: Version, headers: &HeaderMap) -> Result<&str, RouterError> {
     Ok(without_port(host))
 }
 
-fn key_claim(headers: &HeaderMap, query: &Query) -> ClaimedKey {
+fn access_key_from_request(headers: &HeaderMap, query: &Query) -> ClaimedKey {
     match headers.get(header::AUTHORIZATION) {
         Some(value) => {
             let text = value.to_str().unwrap_or_default();
             text.strip_prefix("AWS ")
-                .map_or_else(|| key_from_v4_header(text), |v2| claimed_key(v2.split(':').next().unwrap_or(v2)))
+                .map_or_else(|| access_key_from_v4_header(text), |v2| parse_key_id(v2.split(':').next().unwrap_or(v2)))
         }
-        None => key_from_query(query),
+        None => access_key_from_query(query),
     }
 }
 
-fn key_from_v4_header(authorization: &str) -> ClaimedKey {
-    claimed_key(credential_scope(authorization).split('/').next().unwrap_or_default())
+fn access_key_from_v4_header(authorization: &str) -> ClaimedKey {
+    parse_key_id(credential_scope(authorization).split('/').next().unwrap_or_default())
 }
 
 /// Returns the credential scope of a SigV4 header (`… Credential=<key>/<date>/<region>/s3/aws4_request, …`), or an
@@ -184,12 +186,12 @@ pub fn credential_scope_and_token(headers: &HeaderMap, query: &Query) -> Option<
     scope.filter(|scope| !scope.is_empty()).map(|scope| (scope.to_owned(), token.map(str::to_owned)))
 }
 
-fn key_from_query(query: &Query) -> ClaimedKey {
+fn access_key_from_query(query: &Query) -> ClaimedKey {
     let scope = query.get("X-Amz-Credential").map(|scope| scope.split('/').next().unwrap_or(scope));
-    scope.or(query.get("AWSAccessKeyId")).map_or(ClaimedKey::Anonymous, claimed_key)
+    scope.or(query.get("AWSAccessKeyId")).map_or(ClaimedKey::Anonymous, parse_key_id)
 }
 
-fn claimed_key(text: &str) -> ClaimedKey {
+fn parse_key_id(text: &str) -> ClaimedKey {
     text.trim().parse().map_or(ClaimedKey::Invalid, ClaimedKey::Id)
 }
 
@@ -197,7 +199,7 @@ fn claimed_key(text: &str) -> ClaimedKey {
 mod tests {
     use super::*;
 
-    const AKID: &str = "AKIAIOSFODNN7EXAMPLE";
+    const ACCESS_KEY_ID: &str = "AKIAIOSFODNN7EXAMPLE";
 
     fn identify_request(method: Method, host: &str, target: &str, authorization: Option<&str>) -> RequestIdentity {
         let mut headers = HeaderMap::new();
@@ -238,21 +240,22 @@ mod tests {
 
     #[test]
     fn access_key_is_parsed_from_header_or_query() {
-        let claimed_key = ClaimedKey::Id(AKID.parse().expect("a key id"));
+        let claimed_key = ClaimedKey::Id(ACCESS_KEY_ID.parse().expect("a key id"));
         let v4 = format!(
-            "AWS4-HMAC-SHA256 Credential={AKID}/20261120/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0"
+            "AWS4-HMAC-SHA256 Credential={ACCESS_KEY_ID}/20261120/us-east-1/s3/aws4_request, SignedHeaders=host, \
+             Signature=0"
         );
-        let v2 = format!("AWS {AKID}:frJIUN8DYpKDtOLCwo//yllqDzg=");
+        let v2 = format!("AWS {ACCESS_KEY_ID}:frJIUN8DYpKDtOLCwo//yllqDzg=");
 
         for (target, authorization, key) in [
             ("/b/k".to_owned(), Some(v4.as_str()), claimed_key.clone()),
             ("/b/k".to_owned(), Some(v2.as_str()), claimed_key.clone()),
             (
-                format!("/b/k?X-Amz-Credential={AKID}%2F20261120%2Fus-east-1%2Fs3%2Faws4_request"),
+                format!("/b/k?X-Amz-Credential={ACCESS_KEY_ID}%2F20261120%2Fus-east-1%2Fs3%2Faws4_request"),
                 None,
                 claimed_key.clone(),
             ),
-            (format!("/b/k?AWSAccessKeyId={AKID}&Signature=x&Expires=1"), None, claimed_key),
+            (format!("/b/k?AWSAccessKeyId={ACCESS_KEY_ID}&Signature=x&Expires=1"), None, claimed_key),
             ("/b/k?list-type=2".to_owned(), None, ClaimedKey::Anonymous),
             ("/b/k".to_owned(), None, ClaimedKey::Anonymous),
             ("/b/k".to_owned(), Some("AWS short:x"), ClaimedKey::Invalid),
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_put_on_bucket_creates_it() {
+    fn only_put_on_bucket_without_subresource_creates_it() {
         for (method, host, target, creates) in [
             (Method::PUT, "localhost", "/b", true),
             (Method::PUT, "localhost", "/b/", true),

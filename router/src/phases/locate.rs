@@ -1,5 +1,5 @@
-//! Finds the account that a request is for, its cell, and the epoch of that placement. The decision is a pure function
-//! of the routing table.
+//! Finds the account that a request is for, and that account's cell and epoch. The decision is a pure function of the
+//! routing table.
 
 use super::{
     RequestContext,
@@ -9,23 +9,28 @@ use crate::{Router, endpoint::LocalCell, error::RouterError, limits, routing::De
 use bulkhead_model::{AccountId, RoutingTable, probe, routing::AccountRoute};
 use http::HeaderMap;
 
-/// Locates the request. An unknown key, bucket or account may be new, so the request waits briefly for the change feed.
+/// Locates the request. An unknown key, bucket or account may be new, so the request waits briefly for an update of the
+/// routing table.
 ///
 /// # Errors
 /// Fails in the same cases as [`locate`]. Also returns [`RouterError::StaleTable`] if the table may be outdated, and
 /// [`RouterError::Overloaded`] if too many requests are waiting.
 pub async fn run(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
-    let mut location = match locate(&router.routing_table.snapshot(), &cx.identity) {
+    let mut destination = match locate(&router.routing_table.snapshot(), &cx.identity) {
         Err(
-            fault @ (RouterError::UnknownKey
+            router_error @ (RouterError::UnknownAccessKey
             | RouterError::UnknownBucket
             | RouterError::UnknownRole
             | RouterError::UnknownCell),
-        ) if may_be_new(&cx.identity) => {
-            let Ok(_permit) = router.unknown_lookup_slots.try_acquire() else { return Err(RouterError::Overloaded) };
+        ) if may_appear_in_newer_table(&cx.identity) => {
+            let Ok(_permit) = router.table_wait_permits.try_acquire() else { return Err(RouterError::Overloaded) };
             let try_locate = |table: &RoutingTable| locate(table, &cx.identity).ok();
-            let result = router.routing_table.wait_for(limits::UNKNOWN_LOOKUP_TIMEOUT, try_locate).await;
-            result.ok_or(if router.routing_table.is_authoritative() { fault } else { RouterError::StaleTable })?
+            let result = router.routing_table.wait_for(limits::ROUTING_ENTRY_WAIT_TIMEOUT, try_locate).await;
+            result.ok_or(if router.routing_table.is_authoritative() {
+                router_error
+            } else {
+                RouterError::StaleTable
+            })?
         }
         result => result?,
     };
@@ -33,16 +38,16 @@ pub async fn run(router: &Router, cx: &mut RequestContext) -> Result<(), RouterE
     // If the relaying node may already have executed the request in some cell, only that cell knows the outcome, so try
     // it first.
     if let Some(route) = cx.maybe_executed_in() {
-        location.placement = route.clone();
+        destination.route = route.clone();
     }
-    set_location(router, cx, location)
+    set_destination(router, cx, destination)
 }
 
 /// Locates a request to a cell endpoint, which goes either to the node's own cell or to a router.
 ///
 /// # Errors
-/// Returns [`RouterError::Anonymous`] if the request specifies no account at all, like the health check of a load
-/// balancer.
+/// Returns [`RouterError::MissingCredentials`] if the request specifies no account at all, like the health check of a
+/// load balancer.
 pub(super) async fn run_in_endpoint(
     router: &Router,
     local_cell: &LocalCell,
@@ -51,12 +56,12 @@ pub(super) async fn run_in_endpoint(
 ) -> Result<(), RouterError> {
     if matches!(
         cx.identity,
-        RequestIdentity { access_key: ClaimedKey::Anonymous, bucket: None, resource_owner: None, .. }
+        RequestIdentity { access_key: ClaimedKey::Anonymous, bucket: None, role_or_topic_owner: None, .. }
     ) {
-        return Err(RouterError::Anonymous);
+        return Err(RouterError::MissingCredentials);
     }
     match local_cell.locate(&cx.identity, headers).await {
-        Some(location) => set_location(router, cx, location)?,
+        Some(destination) => set_destination(router, cx, destination)?,
         None => cx.relay_to(&local_cell.routers),
     }
     Ok(())
@@ -66,13 +71,13 @@ pub(super) async fn run_in_endpoint(
 ///
 /// # Errors
 /// Returns [`RouterError::UnknownCell`] if the cell is not in the table.
-pub fn set_location(router: &Router, cx: &mut RequestContext, location: Destination) -> Result<(), RouterError> {
-    cx.cell = Some(router.upstreams.cell(&location.placement.cell).ok_or(RouterError::UnknownCell)?);
-    cx.location = Some(location);
+pub fn set_destination(router: &Router, cx: &mut RequestContext, destination: Destination) -> Result<(), RouterError> {
+    cx.cell = Some(router.upstreams.cell(&destination.route.cell).ok_or(RouterError::UnknownCell)?);
+    cx.destination = Some(destination);
     Ok(())
 }
 
-fn may_be_new(identity: &RequestIdentity) -> bool {
+fn may_appear_in_newer_table(identity: &RequestIdentity) -> bool {
     match identity.access_key {
         ClaimedKey::Anonymous | ClaimedKey::Id(_) => true,
         ClaimedKey::Invalid => false,
@@ -90,8 +95,8 @@ pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Destin
     if matches!(&identity.access_key, ClaimedKey::Id(key) if key.as_str() == probe::ACCESS_KEY_ID) {
         let cell =
             identity.bucket.as_deref().and_then(probe::cell_for_bucket).filter(|cell| table.cells.contains_key(cell));
-        let route = AccountRoute { cell: cell.ok_or(RouterError::UnknownKey)?, epoch: probe::EPOCH };
-        return Ok(Destination { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement: route });
+        let route = AccountRoute { cell: cell.ok_or(RouterError::UnknownAccessKey)?, epoch: probe::EPOCH };
+        return Ok(Destination { account: AccountId::PROBE, signer: Some(AccountId::PROBE), route });
     }
 
     let signer = match &identity.access_key {
@@ -102,24 +107,25 @@ pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Destin
         ClaimedKey::Anonymous | ClaimedKey::Invalid => None,
     };
 
-    let owner = match &identity.bucket {
+    let bucket_owner = match &identity.bucket {
         Some(bucket) if !identity.creates_bucket() => table.buckets.get(bucket.as_str()),
         Some(_) | None => None,
     };
 
-    let role_account = identity.resource_owner.filter(|account| table.accounts.get(account).is_some());
-    let account = owner.or(signer).or(role_account).ok_or(match (&identity.access_key, &identity.bucket) {
-        (ClaimedKey::Id(_) | ClaimedKey::Invalid, _) => RouterError::UnknownKey,
-        (ClaimedKey::Anonymous, Some(_)) if !identity.creates_bucket() => RouterError::UnknownBucket,
-        // A load balancer that lacks the client certificate for `/readyz` checks health with a request that has no
-        // bucket and no key. Fail that check until the first table is loaded.
-        (ClaimedKey::Anonymous, _) if table.version == 0 => RouterError::StaleTable,
-        (ClaimedKey::Anonymous, _) if identity.resource_owner.is_some() => RouterError::UnknownRole,
-        (ClaimedKey::Anonymous, _) => RouterError::Anonymous,
-    })?;
+    let role_or_topic_owner = identity.role_or_topic_owner.filter(|account| table.accounts.get(account).is_some());
+    let account =
+        bucket_owner.or(signer).or(role_or_topic_owner).ok_or(match (&identity.access_key, &identity.bucket) {
+            (ClaimedKey::Id(_) | ClaimedKey::Invalid, _) => RouterError::UnknownAccessKey,
+            (ClaimedKey::Anonymous, Some(_)) if !identity.creates_bucket() => RouterError::UnknownBucket,
+            // A load balancer that lacks the client certificate for `/readyz` checks health with a request that has no
+            // bucket and no key. Fail that check until the first table is loaded.
+            (ClaimedKey::Anonymous, _) if table.version == 0 => RouterError::StaleTable,
+            (ClaimedKey::Anonymous, _) if identity.role_or_topic_owner.is_some() => RouterError::UnknownRole,
+            (ClaimedKey::Anonymous, _) => RouterError::MissingCredentials,
+        })?;
 
     let route = table.accounts.get(&account).ok_or(RouterError::UnknownCell)?;
-    Ok(Destination { account, signer, placement: route })
+    Ok(Destination { account, signer, route })
 }
 
 #[cfg(test)]
@@ -157,52 +163,52 @@ mod tests {
 
     #[test]
     fn request_goes_to_bucket_owner_otherwise_to_signer() {
-        let claimed = |letter| ClaimedKey::Id(key(letter));
-        let unknown_key = || claimed("Z");
+        let claimed_key = |letter| ClaimedKey::Id(key(letter));
+        let unknown_key = || claimed_key("Z");
         let user_key = |id| ClaimedKey::Id(AccessKeyId::for_user(account(id), 7));
         for (bucket, key, creates_bucket, expected) in [
-            (Some("owned"), claimed("A"), false, Ok((OWNER, Some(OWNER)))),
-            (Some("owned"), claimed("B"), false, Ok((OWNER, Some(OTHER)))),
+            (Some("owned"), claimed_key("A"), false, Ok((OWNER, Some(OWNER)))),
+            (Some("owned"), claimed_key("B"), false, Ok((OWNER, Some(OTHER)))),
             (Some("owned"), unknown_key(), false, Ok((OWNER, None))),
             (Some("owned"), ClaimedKey::Anonymous, false, Ok((OWNER, None))),
-            (Some("owned"), claimed("B"), true, Ok((OTHER, Some(OTHER)))),
-            (Some("new"), claimed("B"), true, Ok((OTHER, Some(OTHER)))),
-            (Some("unknown"), claimed("B"), false, Ok((OTHER, Some(OTHER)))),
-            (Some("unknown"), unknown_key(), false, Err(RouterError::UnknownKey)),
-            (Some("unknown"), ClaimedKey::Invalid, false, Err(RouterError::UnknownKey)),
+            (Some("owned"), claimed_key("B"), true, Ok((OTHER, Some(OTHER)))),
+            (Some("new"), claimed_key("B"), true, Ok((OTHER, Some(OTHER)))),
+            (Some("unknown"), claimed_key("B"), false, Ok((OTHER, Some(OTHER)))),
+            (Some("unknown"), unknown_key(), false, Err(RouterError::UnknownAccessKey)),
+            (Some("unknown"), ClaimedKey::Invalid, false, Err(RouterError::UnknownAccessKey)),
             (Some("unknown"), ClaimedKey::Anonymous, false, Err(RouterError::UnknownBucket)),
-            (Some("new"), ClaimedKey::Anonymous, true, Err(RouterError::Anonymous)),
-            (None, claimed("B"), false, Ok((OTHER, Some(OTHER)))),
-            (None, unknown_key(), false, Err(RouterError::UnknownKey)),
-            (None, ClaimedKey::Anonymous, false, Err(RouterError::Anonymous)),
-            (None, claimed("C"), false, Err(RouterError::UnknownCell)),
+            (Some("new"), ClaimedKey::Anonymous, true, Err(RouterError::MissingCredentials)),
+            (None, claimed_key("B"), false, Ok((OTHER, Some(OTHER)))),
+            (None, unknown_key(), false, Err(RouterError::UnknownAccessKey)),
+            (None, ClaimedKey::Anonymous, false, Err(RouterError::MissingCredentials)),
+            (None, claimed_key("C"), false, Err(RouterError::UnknownCell)),
             (None, user_key(OTHER), false, Ok((OTHER, Some(OTHER)))),
-            (None, user_key(WITHOUT_CELL), false, Err(RouterError::UnknownKey)),
+            (None, user_key(WITHOUT_CELL), false, Err(RouterError::UnknownAccessKey)),
             (Some("owned"), user_key(WITHOUT_CELL), false, Ok((OWNER, None))),
         ] {
             let bucket = bucket.map(str::to_owned);
             let call = creates_bucket.then_some(Call::CreateBucket);
             let identity = RequestIdentity { bucket, access_key: key, operation: call, ..RequestIdentity::default() };
             let result = locate(&table(), &identity)
-                .map(|location| (location.account.value(), location.signer.map(AccountId::value)));
+                .map(|destination| (destination.account.value(), destination.signer.map(AccountId::value)));
             assert_eq!(result, expected, "{identity:?}");
         }
     }
 
     #[test]
-    fn empty_request_reveals_whether_table_is_loaded() {
+    fn request_without_bucket_or_key_reveals_whether_table_is_loaded() {
         let empty_identity = RequestIdentity::default();
         assert_eq!(locate(&RoutingTable::default(), &empty_identity).map(drop), Err(RouterError::StaleTable));
-        assert_eq!(locate(&table(), &empty_identity).map(drop), Err(RouterError::Anonymous));
+        assert_eq!(locate(&table(), &empty_identity).map(drop), Err(RouterError::MissingCredentials));
     }
 
     #[test]
     fn unsigned_sts_request_goes_to_account_of_role() {
         for (id, expected) in [(OTHER, Ok(OTHER)), (WITHOUT_CELL, Err(RouterError::UnknownRole))] {
-            let identity = RequestIdentity { resource_owner: Some(account(id)), ..RequestIdentity::default() };
+            let identity = RequestIdentity { role_or_topic_owner: Some(account(id)), ..RequestIdentity::default() };
             let result = locate(&table(), &identity);
-            assert!(result.as_ref().is_ok_and(|location| location.signer.is_none()) || result.is_err());
-            assert_eq!(result.map(|location| location.account.value()), expected);
+            assert!(result.as_ref().is_ok_and(|destination| destination.signer.is_none()) || result.is_err());
+            assert_eq!(result.map(|destination| destination.account.value()), expected);
         }
     }
 
@@ -218,16 +224,16 @@ mod tests {
             };
 
             assert_eq!(
-                locate(&table, &identity).ok().as_ref().map(|location| location.placement.cell.as_str()),
+                locate(&table, &identity).ok().as_ref().map(|destination| destination.route.cell.as_str()),
                 expected
             );
         }
     }
 
     #[test]
-    fn location_carries_account_epoch() {
+    fn destination_includes_account_epoch() {
         let identity = RequestIdentity { access_key: ClaimedKey::Id(key("B")), ..RequestIdentity::default() };
-        let route = locate(&table(), &identity).expect("the key is in the table").placement;
+        let route = locate(&table(), &identity).expect("the key is in the table").route;
         assert_eq!((route.cell.as_str(), route.epoch), ("c2", Epoch(3)));
     }
 }

@@ -7,10 +7,10 @@ pub mod forward;
 pub mod identify;
 pub mod locate;
 mod moved;
-pub mod proved_connections;
 pub mod record;
 pub mod response;
-mod unsigned;
+mod unsigned_sts;
+pub mod verified_connections;
 pub mod voucher;
 
 use crate::{
@@ -23,13 +23,12 @@ use crate::{
         throttle::CountStatus,
     },
 };
-use admit::Slots;
+use admit::RequestPermits;
 use bulkhead_model::{NodeId, RequestId, routing::AccountRoute};
 use bulkhead_service::http::{ClientAddress, RequestBody, TlsVersion};
 use copy::CopySource;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use identify::RequestIdentity;
-use proved_connections::Connection;
 use response::ResponseBody;
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -37,9 +36,10 @@ use std::{
 };
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
+use verified_connections::Connection;
 
-/// Serves one request in these phases: identify, locate, admit, fetch a voucher, fetch a copy source, forward, and
-/// record.
+/// Serves one request in these phases: identify, locate, admit, fetch a voucher (an attestation of the access key from
+/// the signer's cell), fetch a copy source, forward, and record.
 pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<ResponseBody> {
     let extensions = request.extensions();
     // Every listener sets the peer address.
@@ -69,7 +69,7 @@ async fn run_phases(
 ) -> Result<NodeResponse, RouterError> {
     let (head, body) = request.into_parts();
     identify::run(router, &head, cx)?; // Finds the bucket and the access key.
-    let body = unsigned::run(router, body, cx).await?; // Finds the account of an unsigned STS request.
+    let body = unsigned_sts::run(router, body, cx).await?; // Finds the account of an unsigned STS request.
     match &router.local_cell {
         None => locate::run(router, cx).await?, // Finds the account's cell and epoch.
         Some(local_cell) => locate::run_in_endpoint(router, local_cell, &head.headers, cx).await?, // Chooses this cell or a router.
@@ -86,13 +86,13 @@ async fn run_phases(
     };
 
     let outcome = forward::run(router, head, body, cx).await; // Sends the request, with retries.
-    admit::record_response(router, cx, &outcome); // Updates the throttle and records whether the cell verified this connection's key.
+    admit::record_response(router, cx, &outcome); // Updates the throttle and records whether the cell verified the signature.
     outcome
 }
 
 /// The role of this process in handling a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum HandlerRole {
     Router,
     /// The cell endpoint in this node.
     Endpoint(NodeId),
@@ -105,7 +105,7 @@ pub enum Role {
 #[derive(Debug)]
 pub struct RequestContext {
     pub request_id: RequestId,
-    pub role: Role,
+    pub role: HandlerRole,
     /// Set in a router if a node has relayed the request.
     relayed: Option<Arc<RelayedRequest>>,
     pub started_at: Instant,
@@ -113,9 +113,10 @@ pub struct RequestContext {
     pub uri: Uri,
     pub span: Span,
     pub identity: RequestIdentity,
-    pub location: Option<Destination>,
+    pub destination: Option<Destination>,
     pub cell: Option<Arc<UpstreamCell>>,
-    /// The client's address, and the port of its connection or its proxy's.
+    /// The client's IP address. The port is that of the connection on which the request arrived, which is a proxy's
+    /// connection if the client uses one.
     pub client_address: SocketAddr,
     /// Set if the client speaks TLS.
     pub tls_version: Option<TlsVersion>,
@@ -128,17 +129,17 @@ pub struct RequestContext {
     pub copy_source: Option<CopySource>,
     /// Whether the account's throttle has counted the request.
     pub throttle_count_status: CountStatus,
-    pub slots: Option<Slots>,
+    pub permits: Option<RequestPermits>,
     /// Bytes of the body that were buffered.
     pub buffered_bytes: u64,
     /// The body, if it is streamed.
     pub streamed_body: Option<Arc<StreamedBody>>,
     pub node_id: Option<NodeId>,
     pub attempt_count: u32,
-    /// The variant of the hedging setting (`router.second-tries`) that applies to this request, as a metric label. It
-    /// is `-` until the cell is known.
-    pub hedging_variant: &'static str,
-    pub outcome: record::Outcome,
+    /// The value of the setting `router.second-tries`, which selects the requests that are hedged. It is also a metric
+    /// label, and is `-` until the cell is known.
+    pub hedging_mode: &'static str,
+    pub outcome: record::RequestOutcome,
     clock: bulkhead_service::env::Clock,
 }
 
@@ -152,9 +153,9 @@ impl RequestContext {
     ) -> Self {
         let id = relayed.as_ref().map_or_else(|| RequestId(router.env.rng.u128()), |relayed| relayed.request_id);
         let (role, span) = match &router.local_cell {
-            None => (Role::Router, tracing::info_span!("request", request = %id, %method)),
+            None => (HandlerRole::Router, tracing::info_span!("request", request = %id, %method)),
             // The node's S3 service has a span for the same request.
-            Some(local_cell) => (Role::Endpoint(local_cell.node.node), Span::none()),
+            Some(local_cell) => (HandlerRole::Endpoint(local_cell.node.node), Span::none()),
         };
 
         Self {
@@ -166,21 +167,24 @@ impl RequestContext {
             method,
             span,
             identity: RequestIdentity::default(),
-            location: None,
+            destination: None,
             cell: None,
             client_address: client,
             tls_version: tls,
-            quota_owner: QuotaOwner::Unverified { source: ClientAddress(client).source_ip(), claimed_account: None },
+            quota_owner: QuotaOwner::Unverified {
+                source: ClientAddress(client).source_network(),
+                claimed_account: None,
+            },
             voucher: None,
             copy_source: None,
             throttle_count_status: CountStatus::Untracked,
-            slots: None,
+            permits: None,
             buffered_bytes: 0,
             streamed_body: None,
             node_id: None,
             attempt_count: 0,
-            hedging_variant: "-",
-            outcome: record::Outcome::default(),
+            hedging_mode: "-",
+            outcome: record::RequestOutcome::default(),
             clock: router.env.clock.clone(),
         }
     }
@@ -192,24 +196,27 @@ impl RequestContext {
 
     /// Directs a cell endpoint's request to the routers.
     pub(crate) fn relay_to(&mut self, routers: &RelayRouters) {
-        self.role = Role::Relay;
-        self.cell = Some(routers.as_upstream_cell());
+        self.role = HandlerRole::Relay;
+        self.cell = Some(routers.as_pseudo_cell());
         self.node_id = None;
     }
 
     /// Whether the client sent the request to a cell endpoint.
     fn is_via_endpoint(&self) -> bool {
-        self.role != Role::Router || self.relayed.is_some()
+        self.role != HandlerRole::Router || self.relayed.is_some()
     }
 
     fn connection(&self) -> Connection {
-        Connection { client: self.client_address, relay: self.relayed.as_ref().map(|relayed| relayed.node) }
+        Connection {
+            client: self.client_address,
+            relaying_node: self.relayed.as_ref().map(|relayed| relayed.node_address),
+        }
     }
 
     /// Returns the cell and epoch in which the request may already have been executed, according to the node that
     /// relayed it.
     fn maybe_executed_in(&self) -> Option<&AccountRoute> {
-        self.relayed.as_ref()?.indeterminate_at.as_ref()
+        self.relayed.as_ref()?.maybe_executed_in.as_ref()
     }
 
     /// Whether the request must not be executed twice. An SQS receive may be retried, because if its response is lost,
@@ -230,7 +237,7 @@ impl RequestContext {
         if self.identity.is_long_poll() {
             cell.retry_budget().try_spend_on_hedge(now)
         } else {
-            cell.retry_budget().spend(now)
+            cell.retry_budget().try_spend_on_retry(now)
         }
     }
 

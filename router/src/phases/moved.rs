@@ -15,48 +15,53 @@ use tokio::time::Instant;
 pub(super) struct MoveWait {
     started_at: Instant,
     attempts: u32,
-    has_requested_refetch: bool,
+    has_requested_digest_check: bool,
 }
 
 impl MoveWait {
     pub(super) fn new(started_at: Instant) -> Self {
-        Self { started_at, attempts: 0, has_requested_refetch: false }
+        Self { started_at, attempts: 0, has_requested_digest_check: false }
     }
 
     /// Waits until the next attempt is due. Returns the account's new location, or `None` if the same cell should be
     /// retried.
     ///
     /// # Errors
-    /// Returns [`RouterError::AccountMoving`] after [`limits::MOVED_TIMEOUT`], and the error of [`locate::locate`] if
-    /// the account no longer exists.
+    /// Returns [`RouterError::AccountMoving`] after [`limits::MOVE_WAIT_TIMEOUT`], and the error of [`locate::locate`]
+    /// if the account no longer exists.
     pub(super) async fn wait(
         &mut self,
         router: &Router,
         cx: &RequestContext,
     ) -> Result<Option<Destination>, RouterError> {
-        let (cell, old) = cx.cell.as_ref().zip(cx.location.as_ref()).ok_or(RouterError::UnknownCell)?;
-        let new_location = |table: &RoutingTable| match locate::locate(table, &cx.identity) {
-            Ok(location) if location.placement == old.placement && location.account == old.account => None,
+        let (cell, old_destination) = cx.cell.as_ref().zip(cx.destination.as_ref()).ok_or(RouterError::UnknownCell)?;
+        let new_destination = |table: &RoutingTable| match locate::locate(table, &cx.identity) {
+            Ok(destination)
+                if destination.route == old_destination.route && destination.account == old_destination.account =>
+            {
+                None
+            }
             result => Some(result),
         };
 
         loop {
             let waited = router.env.clock.now().saturating_duration_since(self.started_at);
-            let remaining = limits::MOVED_TIMEOUT
+            let remaining = limits::MOVE_WAIT_TIMEOUT
                 .checked_sub(waited)
                 .filter(|remaining| !remaining.is_zero())
                 .ok_or(RouterError::AccountMoving)?;
 
-            // The new location usually arrives through the change feed. If it is late, ask for the routing table to be
-            // checked against the control plane's, in case the feed missed the change.
-            if waited >= limits::MOVED_TABLE_REFETCH_DELAY && !std::mem::replace(&mut self.has_requested_refetch, true)
+            // The new location usually arrives through the control plane's feed of routing changes. If it is late, ask
+            // for the routing table to be checked against the control plane's, in case the router missed the change.
+            if waited >= limits::MOVE_DIGEST_CHECK_DELAY
+                && !std::mem::replace(&mut self.has_requested_digest_check, true)
             {
-                router.routing_table.request_refetch();
+                router.routing_table.request_digest_check();
             }
 
             self.attempts += 1;
-            let pause = retry::backoff_max(self.attempts).min(limits::MOVED_TABLE_REFETCH_DELAY).min(remaining);
-            if let Some(result) = router.routing_table.wait_for(pause, new_location).await {
+            let pause = retry::backoff_max(self.attempts).min(limits::MOVE_DIGEST_CHECK_DELAY).min(remaining);
+            if let Some(result) = router.routing_table.wait_for(pause, new_destination).await {
                 return result.map(Some);
             }
             if cx.try_spend_retry(cell, router.env.clock.now()) {
@@ -76,12 +81,12 @@ pub(super) fn redirect_to_new_cell(
     router: &Router,
     headers: &HeaderMap,
     cx: &mut RequestContext,
-    location: Destination,
+    destination: Destination,
 ) -> Result<(), RouterError> {
-    locate::set_location(router, cx, location)?;
+    locate::set_destination(router, cx, destination)?;
     let needs_voucher = cx.voucher.is_none() && voucher::is_signer_in_other_cell(router, cx);
     if needs_voucher || cx.copy_source.is_none() && copy::remote_source_bucket(router, headers, cx).is_some() {
         return Err(RouterError::AccountMoving);
     }
-    admit::acquire_request_slots(router, cx)
+    admit::acquire_request_permits(router, cx)
 }

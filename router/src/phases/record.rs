@@ -3,7 +3,7 @@
 //!
 //! Logs contain only ids, durations and sizes: no secrets, no object data, no keys.
 
-use super::{RequestContext, Role, response::ResponseBody};
+use super::{HandlerRole, RequestContext, response::ResponseBody};
 use crate::{
     error::RouterError,
     limits,
@@ -16,27 +16,27 @@ use std::time::Duration;
 
 /// How a request ended.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct RequestOutcome {
     /// `None` until there is a response.
     pub status: Option<StatusCode>,
     /// The error, if the router generated the response itself.
-    pub fault: Option<RouterError>,
+    pub router_error: Option<RouterError>,
     /// The time from the request headers to the response headers.
     pub time_to_headers: Duration,
     /// Bytes of the response body that were sent.
-    pub bytes: u64,
+    pub response_bytes: u64,
     /// Whether the whole response body was sent.
     pub is_complete: bool,
-    pub broken_by_cell: bool,
+    pub is_truncated_by_cell: bool,
 }
 
-impl Outcome {
+impl RequestOutcome {
     /// Returns the outcome's label for logs and metrics.
     fn name(&self) -> &'static str {
-        match (self.fault, self.status) {
-            (Some(fault), _) => fault.responsible_party().name(),
+        match (self.router_error, self.status) {
+            (Some(router_error), _) => router_error.responsible_party().name(),
             (None, None) => "client_gone",
-            (None, Some(_)) if self.broken_by_cell => "cell_broke",
+            (None, Some(_)) if self.is_truncated_by_cell => "cell_broke",
             (None, Some(_)) if !self.is_complete => "client_left",
             (None, Some(_)) => "answered",
         }
@@ -44,24 +44,25 @@ impl Outcome {
 
     /// Whether the request succeeded or was rejected with `503`. Logging each of these would cost as much as forwarding
     /// it.
-    fn is_routine(&self) -> bool {
+    fn is_complete_success_or_503(&self) -> bool {
         let is_expected = |status: StatusCode| status.as_u16() < 400 || status == StatusCode::SERVICE_UNAVAILABLE;
         self.is_complete && self.status.is_some_and(is_expected)
     }
 }
 
-/// Turns the outcome into the response, whose body keeps the context alive.
+/// Turns the outcome into the response. The response body owns `cx`, so the request is recorded when the body is
+/// dropped.
 pub fn run(cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -> Response<ResponseBody> {
     // The node that relayed the request retries it if the response reports that the account is moving.
     let reports_move = cx.relayed.is_some()
         && match &outcome {
-            Ok(response) => response.response.headers().contains_key(headers::MOVING),
-            Err(fault) => *fault == RouterError::AccountMoving,
+            Ok(response) => response.response.headers().contains_key(headers::ACCOUNT_MOVING),
+            Err(router_error) => *router_error == RouterError::AccountMoving,
         };
 
     let mut response = respond(cx, outcome);
     if reports_move {
-        response.headers_mut().insert(headers::MOVING, HeaderValue::from_static("1"));
+        response.headers_mut().insert(headers::ACCOUNT_MOVING, HeaderValue::from_static("1"));
     }
     response
 }
@@ -78,25 +79,25 @@ fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -
             }
             Response::from_parts(parts, ResponseBody::forwarded(incoming, guard, cx))
         }
-        Err(fault) => {
-            if let Some(reason) = fault.reason() {
+        Err(router_error) => {
+            if let Some(reason) = router_error.rejection_reason() {
                 metrics::counter!("bulkhead_s3_refusals_total", "reason" => reason.name()).increment(1);
             }
 
             let response = match cx.identity.operation {
-                Some(call) if call.is_iam_or_sts() => fault.query_response(cx.request_id),
-                Some(Call::KeyManagement) => fault.kms_response(cx.request_id),
+                Some(call) if call.is_iam_or_sts() => router_error.iam_or_sts_response(cx.request_id),
+                Some(Call::KeyManagement) => router_error.kms_response(cx.request_id),
                 Some(Call::Sqs | Call::SqsReceive) => {
-                    fault.messaging_response(MessagingService::Sqs, cx.identity.is_sqs_json, cx.request_id)
+                    router_error.messaging_response(MessagingService::Sqs, cx.identity.is_sqs_json, cx.request_id)
                 }
-                Some(Call::Sns) => fault.messaging_response(MessagingService::Sns, false, cx.request_id),
-                _ => fault.response(&cx.method, cx.uri.path(), cx.request_id),
+                Some(Call::Sns) => router_error.messaging_response(MessagingService::Sns, false, cx.request_id),
+                _ => router_error.s3_response(&cx.method, cx.uri.path(), cx.request_id),
             };
 
             let (parts, bytes) = response.into_parts();
             cx.outcome.status = Some(parts.status);
-            cx.outcome.fault = Some(fault);
-            Response::from_parts(parts, ResponseBody::local(bytes, cx))
+            cx.outcome.router_error = Some(router_error);
+            Response::from_parts(parts, ResponseBody::generated(bytes, cx))
         }
     }
 }
@@ -104,19 +105,19 @@ fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -
 impl Drop for RequestContext {
     fn drop(&mut self) {
         let elapsed = self.clock.now().saturating_duration_since(self.started_at);
-        let cell = self.location.as_ref().map_or("-", |location| location.placement.cell.as_str());
+        let cell = self.destination.as_ref().map_or("-", |destination| destination.route.cell.as_str());
         let status = self.outcome.status.map_or(0, |status| status.as_u16());
         let outcome = self.outcome.name();
         let latency = (!self.identity.is_long_poll()).then_some(self.outcome.time_to_headers);
 
         match (self.role, self.node_id) {
-            (Role::Router, _) => count_at_router(cell, self.hedging_variant, status, outcome, latency),
-            (Role::Endpoint(local_node_id), Some(node)) if node == local_node_id => {
+            (HandlerRole::Router, _) => count_at_router(cell, self.hedging_mode, status, outcome, latency),
+            (HandlerRole::Endpoint(local_node_id), Some(node)) if node == local_node_id => {
                 count_at_endpoint("local", status, outcome, latency)
             }
-            (Role::Endpoint(_), Some(_)) => count_at_endpoint("peer", status, outcome, latency),
-            (Role::Endpoint(_), None) => count_at_endpoint("none", status, outcome, None),
-            (Role::Relay, _) => count_at_endpoint("relay", status, outcome, None),
+            (HandlerRole::Endpoint(_), Some(_)) => count_at_endpoint("peer", status, outcome, latency),
+            (HandlerRole::Endpoint(_), None) => count_at_endpoint("none", status, outcome, None),
+            (HandlerRole::Relay, _) => count_at_endpoint("relay", status, outcome, None),
         }
 
         let _entered = self.span.enter();
@@ -127,17 +128,17 @@ impl Drop for RequestContext {
                     request = %self.request_id,
                     method = %self.method,
                     bucket = self.identity.bucket.as_deref(),
-                    account = self.location.as_ref().map(|location| location.account.value()),
+                    account = self.destination.as_ref().map(|location| location.account.value()),
                     cell,
-                    epoch = self.location.as_ref().map(|location| location.placement.epoch.0),
+                    epoch = self.destination.as_ref().map(|location| location.route.epoch.0),
                     node = self.node_id.map(|node| node.0),
                     status,
                     outcome,
-                    fault = self.outcome.fault.map(|fault| fault.s3_status_and_code().1),
-                    reason = self.outcome.fault.and_then(RouterError::reason).map(Reason::name),
+                    fault = self.outcome.router_error.map(|fault| fault.s3_status_and_code().1),
+                    reason = self.outcome.router_error.and_then(RouterError::rejection_reason).map(Reason::name),
                     tries = self.attempt_count,
                     bytes_in = self.buffered_bytes + self.streamed_body.as_ref().map_or(0, |source| source.bytes_sent()),
-                    bytes_out = self.outcome.bytes,
+                    bytes_out = self.outcome.response_bytes,
                     answered_us = self.outcome.time_to_headers.as_micros() as u64,
                     took_us = elapsed.as_micros() as u64,
                     "request"
@@ -146,9 +147,9 @@ impl Drop for RequestContext {
         }
 
         // A cell endpoint leaves the log line to the node or the router that produced the response.
-        let is_logged_elsewhere = self.role != Role::Router && self.outcome.fault.is_none();
-        let is_sampled = self.request_id.0.is_multiple_of(limits::REQUEST_EVENT_SAMPLE);
-        match is_logged_elsewhere || (self.outcome.is_routine() && !is_sampled) {
+        let is_logged_elsewhere = self.role != HandlerRole::Router && self.outcome.router_error.is_none();
+        let is_sampled = self.request_id.0.is_multiple_of(limits::REQUESTS_PER_LOG_SAMPLE);
+        match is_logged_elsewhere || (self.outcome.is_complete_success_or_503() && !is_sampled) {
             true => log_request!(debug),
             false => log_request!(info),
         }
@@ -165,9 +166,9 @@ fn status_class(status: u16) -> &'static str {
     }
 }
 
-fn count_at_endpoint(path: &'static str, status: u16, outcome: &'static str, latency: Option<Duration>) {
+fn count_at_endpoint(served_by: &'static str, status: u16, outcome: &'static str, latency: Option<Duration>) {
     let status_class = status_class(status);
-    metrics::counter!("bulkhead_endpoint_requests_total", "path" => path, "status" => status_class, "outcome" => outcome)
+    metrics::counter!("bulkhead_endpoint_requests_total", "path" => served_by, "status" => status_class, "outcome" => outcome)
         .increment(1);
     if let Some(latency) = latency {
         metrics::histogram!("bulkhead_endpoint_answer_seconds").record(latency.as_secs_f64());

@@ -32,13 +32,13 @@ pub struct ResponseBody {
 
 #[derive(Debug)]
 enum Content {
-    Local(Option<Bytes>),
+    Generated(Option<Bytes>),
     Forwarded {
-        incoming: NodeBody,
+        node_body: NodeBody,
         guard: AttemptGuard,
         /// Whether the router is waiting for the cell, and not for the client.
-        awaits_cell: bool,
-        stall: StallTimer,
+        is_waiting_for_cell: bool,
+        stall_timer: StallTimer,
     },
 }
 
@@ -70,21 +70,27 @@ impl StallTimer {
 
 impl ResponseBody {
     /// Creates a body that the router generated itself.
-    pub fn local(bytes: Bytes, cx: RequestContext) -> Self {
-        let content = Content::Local((!bytes.is_empty()).then_some(bytes));
+    pub fn generated(bytes: Bytes, cx: RequestContext) -> Self {
+        let content = Content::Generated((!bytes.is_empty()).then_some(bytes));
         Self::new(content, cx)
     }
 
     /// Creates a body that streams the cell's response.
-    pub fn forwarded(incoming: NodeBody, guard: AttemptGuard, cx: RequestContext) -> Self {
-        Self::new(Content::Forwarded { incoming, guard, awaits_cell: false, stall: StallTimer::default() }, cx)
+    pub fn forwarded(node_body: NodeBody, guard: AttemptGuard, cx: RequestContext) -> Self {
+        Self::new(
+            Content::Forwarded { node_body, guard, is_waiting_for_cell: false, stall_timer: StallTimer::default() },
+            cx,
+        )
     }
 
     /// Makes the body end when the router shuts down, if it is an event stream.
     #[must_use]
     pub fn until_shutdown(self, router: &Router) -> Self {
-        let is_endless = self.cx.identity.operation == Some(Call::ListenBucketNotification);
-        Self { shutdown: is_endless.then(|| router.env.tasks.drain_token().cancelled_owned().boxed().shared()), ..self }
+        let is_event_stream = self.cx.identity.operation == Some(Call::ListenBucketNotification);
+        Self {
+            shutdown: is_event_stream.then(|| router.env.tasks.drain_token().cancelled_owned().boxed().shared()),
+            ..self
+        }
     }
 
     fn new(content: Content, cx: RequestContext) -> Self {
@@ -100,18 +106,18 @@ impl Body for ResponseBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
-        let (frame, was_awaiting_cell) = match &mut this.content {
-            Content::Local(bytes) => (bytes.take().map(|bytes| Ok(Frame::data(bytes))), false),
-            Content::Forwarded { incoming, awaits_cell, stall, .. } => {
-                let poll_result = Pin::new(incoming).poll_frame(cx);
-                let was_awaiting_cell = std::mem::replace(awaits_cell, poll_result.is_pending());
+        let (frame, was_waiting_for_cell) = match &mut this.content {
+            Content::Generated(bytes) => (bytes.take().map(|bytes| Ok(Frame::data(bytes))), false),
+            Content::Forwarded { node_body, is_waiting_for_cell, stall_timer, .. } => {
+                let poll_result = Pin::new(node_body).poll_frame(cx);
+                let was_waiting_for_cell = std::mem::replace(is_waiting_for_cell, poll_result.is_pending());
                 if poll_result.is_ready() {
-                    stall.waiting_since = None;
-                    (ready!(poll_result), was_awaiting_cell)
+                    stall_timer.waiting_since = None;
+                    (ready!(poll_result), was_waiting_for_cell)
                 } else if this.shutdown.take_if(|shutdown| shutdown.poll_unpin(cx).is_ready()).is_some() {
-                    this.content = Content::Local(None);
+                    this.content = Content::Generated(None);
                     (Some(Ok(Frame::data(Bytes::from_static(SHUTDOWN_LINE)))), false)
-                } else if stall.has_expired(cx, this.cx.clock.now()) {
+                } else if stall_timer.has_expired(cx, this.cx.clock.now()) {
                     (Some(Err("the node stopped sending".into())), true)
                 } else {
                     return Poll::Pending;
@@ -120,17 +126,17 @@ impl Body for ResponseBody {
         };
 
         let is_finished = frame.is_none() || this.is_end_stream();
-        let result = &mut this.cx.outcome;
-        result.is_complete |= is_finished;
+        let outcome = &mut this.cx.outcome;
+        outcome.is_complete |= is_finished;
         match &frame {
-            Some(Ok(frame)) => result.bytes += frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Ok(frame)) => outcome.response_bytes += frame.data_ref().map_or(0, |data| data.len() as u64),
             Some(Err(_)) => {
-                result.broken_by_cell = true;
-                result.is_complete = false;
+                outcome.is_truncated_by_cell = true;
+                outcome.is_complete = false;
                 // A cell may disconnect a client that does not read. The error therefore counts as a node failure only
                 // if the router was waiting for the cell.
                 if let (true, Content::Forwarded { guard, .. }, Some(cell)) =
-                    (was_awaiting_cell, &this.content, &this.cx.cell)
+                    (was_waiting_for_cell, &this.content, &this.cx.cell)
                 {
                     cell.record_failure(&guard.in_flight, this.cx.clock.now());
                 }
@@ -143,15 +149,15 @@ impl Body for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.content {
-            Content::Local(bytes) => bytes.is_none(),
-            Content::Forwarded { incoming, .. } => incoming.is_end_stream(),
+            Content::Generated(bytes) => bytes.is_none(),
+            Content::Forwarded { node_body, .. } => node_body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Local(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
-            Content::Forwarded { incoming, .. } => incoming.size_hint(),
+            Content::Generated(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
+            Content::Forwarded { node_body, .. } => node_body.size_hint(),
         }
     }
 }
@@ -167,18 +173,18 @@ mod tests {
     async fn stall_timer_expires_only_after_continuous_silence() {
         const SECOND: Duration = Duration::from_secs(1);
         let clock = Clock::system();
-        let mut stall = StallTimer::default();
+        let mut stall_timer = StallTimer::default();
         for _ in 0..3 {
             assert!(
-                !poll_fn(|cx| Poll::Ready(stall.has_expired(cx, clock.now()))).await,
+                !poll_fn(|cx| Poll::Ready(stall_timer.has_expired(cx, clock.now()))).await,
                 "the wait has only just started"
             );
             advance(STREAM_STALL_TIMEOUT - SECOND).await;
-            stall.waiting_since = None;
+            stall_timer.waiting_since = None;
         }
 
         let started_at = clock.now();
-        poll_fn(|cx| if stall.has_expired(cx, clock.now()) { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|cx| if stall_timer.has_expired(cx, clock.now()) { Poll::Ready(()) } else { Poll::Pending }).await;
         let elapsed = clock.now() - started_at;
         assert!((STREAM_STALL_TIMEOUT..STREAM_STALL_TIMEOUT + SECOND).contains(&elapsed), "{elapsed:?}");
     }

@@ -19,7 +19,7 @@ use crate::{
         header_filter,
     },
 };
-use bulkhead_model::headers::{VOUCHER_CHARACTERS_MAX, VOUCHER_REQUEST};
+use bulkhead_model::headers::{KEY_VOUCHER_REQUEST, VOUCHER_CHARACTERS_MAX};
 use bulkhead_s3::Query;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, request::Parts, uri::PathAndQuery};
@@ -89,7 +89,7 @@ pub async fn run(router: &Router, head: &Parts, cx: &mut RequestContext) -> Resu
     // cell reject it.
     let Some(credentials) = identify::credential_scope_and_token(&head.headers, &query) else { return Ok(None) };
     let now = router.env.clock.now();
-    let cached = router.vouchers.get(&credentials, now);
+    let cached = router.key_voucher_cache.get(&credentials, now);
     if let Some((voucher, true)) = cached {
         cx.voucher = Some(voucher);
         return Ok(None);
@@ -97,27 +97,27 @@ pub async fn run(router: &Router, head: &Parts, cx: &mut RequestContext) -> Resu
 
     match (Box::pin(fetch_voucher(router, &credentials, cx)).await, cached) {
         (Ok(VoucherResponse::Granted(voucher)), _) => {
-            router.vouchers.insert(credentials, voucher.clone(), now);
+            router.key_voucher_cache.insert(credentials, voucher.clone(), now);
             cx.voucher = Some(voucher);
             Ok(None)
         }
         (Ok(VoucherResponse::Denied(response)), _) => {
-            router.vouchers.forget(&credentials);
+            router.key_voucher_cache.forget(&credentials);
             Ok(Some(*response))
         }
         (Err(_), Some((voucher, _))) => {
             cx.voucher = Some(voucher);
             Ok(None)
         }
-        (Err(fault), None) => Err(fault),
+        (Err(router_error), None) => Err(router_error),
     }
 }
 
 /// Whether another cell serves the signer's account.
 pub(super) fn is_signer_in_other_cell(router: &Router, cx: &RequestContext) -> bool {
-    let Some(location) = &cx.location else { return false };
-    let Some(signer) = location.signer.filter(|signer| *signer != location.account) else { return false };
-    router.routing_table.snapshot().accounts.get(&signer).is_some_and(|route| route.cell != location.placement.cell)
+    let Some(destination) = &cx.destination else { return false };
+    let Some(signer) = destination.signer.filter(|signer| *signer != destination.account) else { return false };
+    router.routing_table.snapshot().accounts.get(&signer).is_some_and(|route| route.cell != destination.route.cell)
 }
 
 /// Requests a voucher from the signer's cell. This is a separate request, with its own line in the log.
@@ -145,25 +145,25 @@ async fn fetch_voucher(
     cx.identity = RequestIdentity { access_key: original_cx.identity.access_key.clone(), ..RequestIdentity::default() };
     cx.quota_owner = original_cx.quota_owner;
     locate::run(router, &mut cx).await?;
-    admit::acquire_request_slots(router, &mut cx)?;
+    admit::acquire_request_permits(router, &mut cx)?;
 
     let mut headers = HeaderMap::new();
     header_filter::add_cell_headers(
         &mut headers,
         cx.request_id,
         cx.client_info(),
-        cx.location.as_ref().ok_or(RouterError::UnknownCell)?,
+        cx.destination.as_ref().ok_or(RouterError::UnknownCell)?,
     );
 
-    headers.insert(VOUCHER_REQUEST, sensitive_header(scope)?);
+    headers.insert(KEY_VOUCHER_REQUEST, sensitive_header(scope)?);
     if let Some(token) = token {
         headers.insert("x-amz-security-token", sensitive_header(token)?);
     }
 
-    let target = PathAndQuery::from_static("/");
+    let path_and_query = PathAndQuery::from_static("/");
     let payload = Payload::Buffered(Bytes::new());
     let template =
-        RequestTemplate { method: Method::GET, path_and_query: target, headers, payload, comparison_kind: None };
+        RequestTemplate { method: Method::GET, path_and_query, headers, payload, node_comparison_kind: None };
     let response = RequestAttempts::new(&cx, false, false).run(router, template, &mut cx).await?;
     let status = response.response.status();
     cx.outcome.status = Some(status);

@@ -1,9 +1,9 @@
 //! The relay: a cell endpoint (a node's own S3 listener) passes a request that it cannot serve to a router's admin
 //! listener.
 //!
-//! The request keeps its method, headers and body, but always goes to [`PATH`], so a client cannot reach another admin
-//! route. The original target and the client's address are in an [`RelayEnvelope`]. Routers forward only to the
-//! internal listeners of nodes, so a request is never relayed in a loop.
+//! The request keeps its method, headers and body, but always goes to [`RELAY_PATH`], so a client cannot reach another
+//! admin route. The original path and query and the client's address are in a [`RelayEnvelope`]. Routers forward only
+//! to the internal listeners of nodes, so a request is never relayed in a loop.
 //!
 //! A write is sent with `Expect: 100-continue`. Until the router asks for the body, nothing has been executed and the
 //! node can try another router. A write without a body gets one byte of padding for this purpose.
@@ -21,13 +21,13 @@ use bulkhead_service::http::TlsVersion;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use std::{net::SocketAddr, str::FromStr};
 
-const PATH: &str = "/relay";
+const RELAY_PATH: &str = "/relay";
 
 /// The header that carries the machine token, because `Authorization` already holds the client's signature.
 const TOKEN_HEADER: &str = "x-bulkhead-relay-token";
-const TARGET_HEADER: &str = "x-bulkhead-relay-target";
+const PATH_AND_QUERY_HEADER: &str = "x-bulkhead-relay-target";
 const CLIENT_HEADER: &str = "x-bulkhead-relay-client";
-const INDETERMINATE_AT_HEADER: &str = "x-bulkhead-relay-unsettled-at";
+const MAYBE_EXECUTED_IN_HEADER: &str = "x-bulkhead-relay-unsettled-at";
 /// Tells the router to serve the request even if its routing table may be outdated. A node sends it when it has no
 /// better router. Without this header, a router that has lost contact with the control plane rejects the request with
 /// [`STALE_TABLE_STATUS`], because it may have missed a failover.
@@ -37,7 +37,7 @@ const STALE_TABLE_STATUS: StatusCode = StatusCode::CONFLICT;
 const PADDED_HEADER: &str = "x-bulkhead-relay-padded";
 /// The headers that are overwritten when a request is padded, each paired with the header that preserves the client's
 /// value. The router restores them, because the client may have signed them.
-static PADDING_HEADERS: [(HeaderName, &str); 2] =
+static HEADERS_SAVED_WHEN_PADDED: [(HeaderName, &str); 2] =
     [(header::CONTENT_LENGTH, "x-bulkhead-relay-content-length"), (header::EXPECT, "x-bulkhead-relay-expect")];
 /// Marks a response as the result of the client's request. Without this header, the router has executed nothing.
 const RELAYED_HEADER: &str = "x-bulkhead-relayed";
@@ -56,11 +56,13 @@ struct RelayEnvelope {
 impl RelayEnvelope {
     fn write(&self, header_map: &mut HeaderMap) {
         let mut set = |name: &'static str, text: &str| {
-            header_map
-                .insert(name, HeaderValue::from_str(text).expect("targets and ids contain no control characters"));
+            header_map.insert(
+                name,
+                HeaderValue::from_str(text).expect("paths, queries and ids contain no control characters"),
+            );
         };
 
-        set(TARGET_HEADER, self.path_and_query.as_str());
+        set(PATH_AND_QUERY_HEADER, self.path_and_query.as_str());
         set(headers::REQUEST_ID, &self.request_id.to_string());
         set(CLIENT_HEADER, &self.client_address.to_string());
         if let Some(TlsVersion(version)) = self.tls_version {
@@ -68,15 +70,15 @@ impl RelayEnvelope {
         }
 
         if let Some(AccountRoute { cell, epoch }) = &self.maybe_executed_in {
-            set(INDETERMINATE_AT_HEADER, cell.as_str());
+            set(MAYBE_EXECUTED_IN_HEADER, cell.as_str());
             set(headers::EPOCH, &epoch.0.to_string());
         }
     }
 
     fn read(header_map: &HeaderMap) -> Option<Self> {
-        let indeterminate_at = match header_map.get(INDETERMINATE_AT_HEADER) {
+        let maybe_executed_in = match header_map.get(MAYBE_EXECUTED_IN_HEADER) {
             Some(_) => Some(AccountRoute {
-                cell: parse(header_map, INDETERMINATE_AT_HEADER)?,
+                cell: parse(header_map, MAYBE_EXECUTED_IN_HEADER)?,
                 epoch: parse(header_map, headers::EPOCH)?,
             }),
             None => None,
@@ -88,13 +90,13 @@ impl RelayEnvelope {
             _ => TlsVersion::UNKNOWN,
         });
 
-        let target = PathAndQuery::try_from(header_map.get(TARGET_HEADER)?.as_bytes()).ok()?;
+        let path_and_query = PathAndQuery::try_from(header_map.get(PATH_AND_QUERY_HEADER)?.as_bytes()).ok()?;
         Some(Self {
-            path_and_query: target,
+            path_and_query,
             request_id: parse(header_map, headers::REQUEST_ID)?,
             client_address: parse(header_map, CLIENT_HEADER)?,
             tls_version: tls,
-            maybe_executed_in: indeterminate_at,
+            maybe_executed_in,
         })
     }
 }
@@ -104,19 +106,19 @@ fn parse<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
 }
 
 /// Prepares the headers of a request whose empty body is replaced by padding.
-fn pad(headers: &mut HeaderMap) {
+fn save_headers_for_padding(headers: &mut HeaderMap) {
     headers.insert(PADDED_HEADER, HeaderValue::from_static("1"));
-    for (name, saved_name) in &PADDING_HEADERS {
+    for (name, saved_header_name) in &HEADERS_SAVED_WHEN_PADDED {
         if let Some(value) = headers.remove(name) {
-            headers.insert(*saved_name, value);
+            headers.insert(*saved_header_name, value);
         }
     }
 }
 
-/// Reverses [`pad`].
-fn unpad(headers: &mut HeaderMap) {
-    for (name, saved_name) in &PADDING_HEADERS {
-        match headers.remove(*saved_name) {
+/// Reverses [`save_headers_for_padding`].
+fn restore_saved_headers(headers: &mut HeaderMap) {
+    for (name, saved_header_name) in &HEADERS_SAVED_WHEN_PADDED {
+        match headers.remove(*saved_header_name) {
             Some(value) => headers.insert(name, value),
             None => headers.remove(name),
         };

@@ -5,7 +5,8 @@
 //! would execute the write again.
 
 use super::{
-    ACCEPTS_STALE_HEADER, PATH, RELAYED_HEADER, RelayEnvelope, RelayRouters, STALE_TABLE_STATUS, TOKEN_HEADER, pad,
+    ACCEPTS_STALE_HEADER, RELAY_PATH, RELAYED_HEADER, RelayEnvelope, RelayRouters, STALE_TABLE_STATUS, TOKEN_HEADER,
+    save_headers_for_padding,
 };
 use crate::{
     Router,
@@ -30,100 +31,118 @@ use http_body_util::Full;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Relays a request. `indeterminate_at` is the cell and epoch at which a local attempt may have executed it.
+/// Relays a request. `maybe_executed_in` is the cell and epoch at which a local attempt may have executed it.
 ///
 /// # Errors
 /// Fails if no router responds. Returns [`RouterError::OutcomeUnknown`] if the request may have been executed.
 pub(crate) async fn send(
-    router: &Router,
+    local_router: &Router,
     routers: &RelayRouters,
     mut template: RequestTemplate,
-    indeterminate_at: Option<AccountRoute>,
+    maybe_executed_in: Option<AccountRoute>,
     cx: &mut RequestContext,
 ) -> Result<NodeResponse, RouterError> {
-    let is_indeterminate = indeterminate_at.is_some();
-    let target = std::mem::replace(&mut template.path_and_query, PathAndQuery::from_static(PATH));
+    let may_have_executed_locally = maybe_executed_in.is_some();
+    let path_and_query = std::mem::replace(&mut template.path_and_query, PathAndQuery::from_static(RELAY_PATH));
     header_filter::strip_forbidden_client_headers(&mut template.headers);
     RelayEnvelope {
-        path_and_query: target,
+        path_and_query,
         request_id: cx.request_id,
         client_address: cx.client_address,
         tls_version: cx.tls_version,
-        maybe_executed_in: indeterminate_at,
+        maybe_executed_in,
     }
     .write(&mut template.headers);
     template.headers.insert(TOKEN_HEADER, routers.token.clone());
     cx.relay_to(routers);
 
-    match Relay::new(router, routers, template, cx).run(is_indeterminate, cx).await {
-        Ok(response) if is_indeterminate && attempts::is_rejected_before_execution(&response) => {
+    match RelayAttempts::new(local_router, routers, template, cx).run(may_have_executed_locally, cx).await {
+        Ok(response) if may_have_executed_locally && attempts::is_rejected_before_execution(&response) => {
             Err(RouterError::OutcomeUnknown)
         }
-        Err(_) if is_indeterminate => Err(RouterError::OutcomeUnknown),
+        Err(_) if may_have_executed_locally => Err(RouterError::OutcomeUnknown),
         outcome => outcome,
     }
 }
 
 /// The state that the attempts of one relayed request share.
-struct Relay<'a> {
-    router: &'a Router,
+struct RelayAttempts<'a> {
+    local_router: &'a Router,
     routers: &'a RelayRouters,
-    cell: Arc<UpstreamCell>,
+    pseudo_cell: Arc<UpstreamCell>,
     template: RequestTemplate,
-    /// The buffered body or the padding of a write. Each attempt streams it, so that it waits for `100 Continue`.
+    /// The buffered body of a write, or the one byte of padding that replaces an empty body. Each attempt streams it,
+    /// so that the attempt waits for `100 Continue`.
     buffered_body: Option<Bytes>,
     is_write: bool,
     /// Whether a router must ask for the body before it can execute the request.
-    needs_body: bool,
+    needs_body_to_execute: bool,
 }
 
-impl<'a> Relay<'a> {
-    fn new(router: &'a Router, routers: &'a RelayRouters, mut template: RequestTemplate, cx: &RequestContext) -> Self {
+impl<'a> RelayAttempts<'a> {
+    fn new(
+        local_router: &'a Router,
+        routers: &'a RelayRouters,
+        mut template: RequestTemplate,
+        cx: &RequestContext,
+    ) -> Self {
         let is_write = cx.is_write();
-        let mut needs_body =
+        let mut needs_body_to_execute =
             matches!(cx.method, Method::PUT | Method::POST) && !template.headers.contains_key("x-amz-copy-source");
         let buffered_body = match &template.payload {
             Payload::Buffered(bytes) if is_write && bytes.is_empty() => {
-                pad(&mut template.headers);
-                needs_body = true;
+                save_headers_for_padding(&mut template.headers);
+                needs_body_to_execute = true;
                 Some(Bytes::from_static(b"-"))
             }
             Payload::Buffered(bytes) if is_write => Some(bytes.clone()),
             Payload::Buffered(_) | Payload::Streamed(_) => None,
         };
 
-        Self { router, routers, cell: routers.as_upstream_cell(), template, buffered_body, is_write, needs_body }
+        Self {
+            local_router,
+            routers,
+            pseudo_cell: routers.as_pseudo_cell(),
+            template,
+            buffered_body,
+            is_write,
+            needs_body_to_execute,
+        }
     }
 
-    async fn run(mut self, is_indeterminate: bool, cx: &mut RequestContext) -> Result<NodeResponse, RouterError> {
-        admit::acquire_request_slots(self.router, cx)?;
-        let env = &self.router.env;
+    async fn run(
+        mut self,
+        may_have_executed_locally: bool,
+        cx: &mut RequestContext,
+    ) -> Result<NodeResponse, RouterError> {
+        admit::acquire_request_permits(self.local_router, cx)?;
+        let env = &self.local_router.env;
         let started_at = env.clock.now();
         let mut failed_routers = Vec::new();
         let mut disconnected_routers = Vec::new();
 
         for attempt_number in 1..=limits::ATTEMPTS_MAX {
-            let Some(in_flight) = self.routers.choose(&self.cell, &failed_routers, &disconnected_routers) else {
+            let Some(in_flight) = self.routers.choose(&self.pseudo_cell, &failed_routers, &disconnected_routers) else {
                 break;
             };
             let router_id = in_flight.route.node;
-            let is_last_router = failed_routers.len() + 1 == self.cell.nodes.len();
+            let is_last_router = failed_routers.len() + 1 == self.pseudo_cell.nodes.len();
             self.reset_body();
             cx.attempt_count += 1;
 
             let outcome = tokio::select! {
                 biased;
                 outcome = self.attempt(in_flight, is_last_router) => outcome,
-                () = attempts::wait_for_shutdown(self.router), if cx.identity.is_long_poll() => return Err(RouterError::ShuttingDown),
+                () = attempts::wait_for_shutdown(self.local_router), if cx.identity.is_long_poll() => return Err(RouterError::ShuttingDown),
             };
 
             let elapsed = env.clock.now().saturating_duration_since(started_at);
             match outcome {
                 Ok(mut response) => {
-                    let is_moving = response.response.headers().contains_key(headers::MOVING);
+                    let is_moving = response.response.headers().contains_key(headers::ACCOUNT_MOVING);
                     let is_final_attempt =
-                        attempt_number == limits::ATTEMPTS_MAX || elapsed >= limits::RELAY_MOVING_TIMEOUT;
-                    if !is_moving || is_indeterminate || is_final_attempt {
+                        attempt_number == limits::ATTEMPTS_MAX || elapsed >= limits::RELAY_MOVE_RETRY_TIMEOUT;
+                    if !is_moving || may_have_executed_locally || is_final_attempt {
                         return Ok(response);
                     }
 
@@ -133,10 +152,10 @@ impl<'a> Relay<'a> {
                     }
 
                     drop(response);
-                    sleep(retry::backoff_max(attempt_number).min(limits::MOVED_TABLE_REFETCH_DELAY)).await;
+                    sleep(retry::backoff_max(attempt_number).min(limits::MOVE_DIGEST_CHECK_DELAY)).await;
                 }
                 Err(failure) => {
-                    self.check_retry(failure)?;
+                    self.check_may_retry(failure)?;
                     if failure == AttemptFailure::ConnectionLost {
                         disconnected_routers.push(router_id);
                     } else if failure != AttemptFailure::AccountMoved {
@@ -158,19 +177,19 @@ impl<'a> Relay<'a> {
     /// Gives the next attempt an unread copy of the buffered body.
     fn reset_body(&mut self) {
         if let Some(bytes) = self.buffered_body.clone() {
-            let clock = self.router.env.clock.clone();
-            let body = RequestBody::from_response(Full::new(bytes), limits::STREAM_STALL_TIMEOUT, clock);
+            let clock = self.local_router.env.clock.clone();
+            let body = RequestBody::from_http_body(Full::new(bytes), limits::STREAM_STALL_TIMEOUT, clock);
             self.template.payload = Payload::Streamed(StreamedBody::new(PrefetchedBody::unread(body)));
         }
     }
 
     /// Makes one attempt. After a failure, the attempt can no longer read the body, so the caller can safely check
-    /// whether the body is untouched. Here [`AttemptFailure::AccountMoved`] means that the router's table may be
+    /// whether the body is still unread. Here [`AttemptFailure::AccountMoved`] means that the router's table may be
     /// outdated.
     async fn attempt(&self, in_flight: InFlightAttempt, is_last_router: bool) -> Result<NodeResponse, AttemptFailure> {
         let upstreams = &self.routers.upstreams;
         let (mut request, gate) = self.template.build_request(upstreams, &in_flight, limits::ATTEMPT_TIMEOUT);
-        if is_last_router || self.routers.is_stale(&in_flight) {
+        if is_last_router || self.routers.has_stale_table(&in_flight) {
             request.headers_mut().insert(ACCEPTS_STALE_HEADER, HeaderValue::from_static("1"));
         }
 
@@ -182,11 +201,11 @@ impl<'a> Relay<'a> {
 
         let (failure, detail) = match send_result {
             Ok(response) if response.headers().contains_key(RELAYED_HEADER) => {
-                upstreams.record_response(&self.cell, &in_flight);
+                upstreams.record_response(&self.pseudo_cell, &in_flight);
                 return Ok(NodeResponse { response, guard: AttemptGuard { in_flight, body_gate: gate } });
             }
             Ok(response) if response.status() == STALE_TABLE_STATUS => {
-                self.routers.mark_stale(&in_flight);
+                self.routers.record_stale_table(&in_flight);
                 return Err(AttemptFailure::AccountMoved);
             }
             // The router is at capacity, has no table, has a different token, or runs a build without the relay.
@@ -198,11 +217,11 @@ impl<'a> Relay<'a> {
             return Err(failure);
         }
 
-        let now = self.router.env.clock.now();
+        let now = self.local_router.env.clock.now();
         if failure == AttemptFailure::Unreachable {
-            self.cell.trip_node_breaker(&in_flight, TripReason::Unreachable, now);
+            self.pseudo_cell.trip_node_breaker(&in_flight, TripReason::Unreachable, now);
         } else {
-            self.cell.record_failure(&in_flight, now);
+            self.pseudo_cell.record_failure(&in_flight, now);
         }
 
         metrics::counter!("bulkhead_endpoint_relay_failures_total", "reason" => failure.name()).increment(1);
@@ -212,7 +231,7 @@ impl<'a> Relay<'a> {
 
     /// Resolves once the router has stopped reading the body and responds to neither requests nor probes. The timeout
     /// is short if another router could take the request.
-    async fn until_unresponsive(&self, router: &Arc<UpstreamNode>, is_last_router: bool) {
+    async fn until_unresponsive(&self, remote_router: &Arc<UpstreamNode>, is_last_router: bool) {
         let upstreams = &self.routers.upstreams;
         let bytes_sent = || self.streamed_body().map_or(0, StreamedBody::bytes_sent);
         let mut unresponsive_for = Duration::ZERO;
@@ -223,7 +242,7 @@ impl<'a> Relay<'a> {
             sleep(limits::PROBE_TIMEOUT).await;
             stalled_for =
                 if bytes_sent() == sent_before { stalled_for + limits::PROBE_TIMEOUT } else { Duration::ZERO };
-            if stalled_for.is_zero() || router.has_responded_since(interval_start) {
+            if stalled_for.is_zero() || remote_router.has_responded_since(interval_start) {
                 unresponsive_for = Duration::ZERO;
                 continue;
             }
@@ -236,12 +255,12 @@ impl<'a> Relay<'a> {
                 return;
             }
 
-            upstreams.probe(&self.cell, router);
+            upstreams.probe(&self.pseudo_cell, remote_router);
         }
     }
 
     /// Returns the error for the client if a failed attempt must not be retried.
-    fn check_retry(&self, failure: AttemptFailure) -> Result<(), RouterError> {
+    fn check_may_retry(&self, failure: AttemptFailure) -> Result<(), RouterError> {
         if let Some(error) = self.streamed_body().and_then(StreamedBody::take_failure) {
             return Err(client_body_error(&error));
         }
@@ -252,7 +271,7 @@ impl<'a> Relay<'a> {
     }
 
     fn may_have_executed(&self) -> bool {
-        self.is_write && !(self.needs_body && self.streamed_body().is_some_and(StreamedBody::is_unread))
+        self.is_write && !(self.needs_body_to_execute && self.streamed_body().is_some_and(StreamedBody::is_unread))
     }
 
     fn can_resend(&self) -> bool {

@@ -4,7 +4,8 @@
 //! checks and metrics stay reachable.
 
 use super::{
-    ACCEPTS_STALE_HEADER, PADDED_HEADER, PATH, RELAYED_HEADER, RelayEnvelope, STALE_TABLE_STATUS, TOKEN_HEADER, unpad,
+    ACCEPTS_STALE_HEADER, PADDED_HEADER, RELAY_PATH, RELAYED_HEADER, RelayEnvelope, STALE_TABLE_STATUS, TOKEN_HEADER,
+    restore_saved_headers,
 };
 use crate::{Router, limits, phases};
 use axum::{body::Body, response::IntoResponse as _};
@@ -34,10 +35,10 @@ use tower::ServiceExt as _;
 pub(crate) struct RelayedRequest {
     pub request_id: RequestId,
     /// The address of the node.
-    pub node: IpAddr,
+    pub node_address: IpAddr,
     /// The cell and epoch at which the node's own attempts may have executed the request.
-    pub indeterminate_at: Option<AccountRoute>,
-    _slot: OwnedSemaphorePermit,
+    pub maybe_executed_in: Option<AccountRoute>,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The options of the admin listener.
@@ -46,22 +47,22 @@ pub(crate) fn listener_options() -> ListenerOptions {
         connections_max: limits::ADMIN_CONNECTIONS_MAX,
         connections_per_source_max: limits::ADMIN_CONNECTIONS_MAX,
         stall_timeout: limits::RELAY_STALL_TIMEOUT,
-        slow_client_grace: limits::RELAY_STALL_TIMEOUT,
+        slow_client_lag_max: limits::RELAY_STALL_TIMEOUT,
         ..ListenerOptions::new("admin")
     }
 }
 
 /// Serves relayed requests, and passes all others to the `admin` routes.
 pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -> impl Handler<Body> + use<> {
-    let slots = Arc::new(Semaphore::new(limits::RELAYED_MAX));
+    let relay_permits = Arc::new(Semaphore::new(limits::RELAYED_IN_FLIGHT_MAX));
     let server = Arc::new(Server {
         router,
         token: token.authorization_header(),
-        slots,
+        relay_permits,
         idle_connections: IdleConnections::default(),
     });
     tower::service_fn(move |request: Request<RequestBody>| {
-        if request.uri().path() == PATH {
+        if request.uri().path() == RELAY_PATH {
             Arc::clone(&server).serve(request).map(Ok).boxed()
         } else {
             admin.clone().oneshot(request).boxed()
@@ -72,14 +73,14 @@ pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -
 struct Server {
     router: Arc<Router>,
     token: HeaderValue,
-    slots: Arc<Semaphore>,
+    relay_permits: Arc<Semaphore>,
     idle_connections: IdleConnections,
 }
 
 impl Server {
     async fn serve(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let close_header = [(header::CONNECTION, HeaderValue::from_static("close"))];
-        let (node, request) = match self.unwrap_request(request).await {
+        let (node_address, request) = match self.extract_client_request(request).await {
             Ok(unwrapped) => unwrapped,
             Err(status) => return (status, close_header).into_response(),
         };
@@ -87,14 +88,14 @@ impl Server {
         metrics::counter!("bulkhead_router_relayed_requests_total").increment(1);
         let mut response = phases::serve(&self.router, request).await.map(Body::new);
         response.headers_mut().insert(RELAYED_HEADER, HeaderValue::from_static("1"));
-        if !self.idle_connections.try_keep_open(node, self.router.env.clock.now()) {
+        if !self.idle_connections.try_keep_open(node_address, self.router.env.clock.now()) {
             response.headers_mut().extend(close_header);
         }
         response
     }
 
     /// Authenticates the node. Returns its address, and the request as the client sent it.
-    async fn unwrap_request(
+    async fn extract_client_request(
         &self,
         request: Request<RequestBody>,
     ) -> Result<(SocketAddr, Request<RequestBody>), StatusCode> {
@@ -108,18 +109,18 @@ impl Server {
         }
 
         let RelayEnvelope {
-            path_and_query: target,
+            path_and_query: original_path_and_query,
             request_id,
             client_address: client,
             tls_version: tls,
-            maybe_executed_in: indeterminate_at,
+            maybe_executed_in,
         } = RelayEnvelope::read(&head.headers).ok_or(StatusCode::BAD_REQUEST)?;
-        let slot = Arc::clone(&self.slots)
+        let permit = Arc::clone(&self.relay_permits)
             .try_acquire_owned()
             .ok()
             .filter(|_| self.router.routing_table.snapshot().version > 0);
-        let slot = slot.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-        if !self.router.routing_table.is_current() && !head.headers.contains_key(ACCEPTS_STALE_HEADER) {
+        let permit = permit.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        if !self.router.routing_table.is_up_to_date() && !head.headers.contains_key(ACCEPTS_STALE_HEADER) {
             return Err(STALE_TABLE_STATUS);
         }
 
@@ -127,19 +128,25 @@ impl Server {
             let Ok(Ok(_)) = timeout(limits::ATTEMPT_TIMEOUT, Limited::new(body, 1).collect()).await else {
                 return Err(StatusCode::BAD_REQUEST);
             };
-            body = RequestBody::from_response(Empty::new(), limits::ATTEMPT_TIMEOUT, self.router.env.clock.clone());
-            unpad(&mut head.headers);
+            body = RequestBody::from_http_body(Empty::new(), limits::ATTEMPT_TIMEOUT, self.router.env.clock.clone());
+            restore_saved_headers(&mut head.headers);
         }
 
-        head.uri = target.into();
+        head.uri = original_path_and_query.into();
         // The connection's address and TLS version belong to the node, so they are replaced with the client's.
-        let ClientAddress(node) = head.extensions.insert(ClientAddress(client)).expect("every listener sets the peer");
+        let ClientAddress(node_address) =
+            head.extensions.insert(ClientAddress(client)).expect("every listener sets the peer");
         match tls {
             Some(tls) => head.extensions.insert(tls),
             None => head.extensions.remove::<TlsVersion>(),
         };
-        head.extensions.insert(Arc::new(RelayedRequest { request_id, node: node.ip(), indeterminate_at, _slot: slot }));
-        Ok((node, Request::from_parts(head, body)))
+        head.extensions.insert(Arc::new(RelayedRequest {
+            request_id,
+            node_address: node_address.ip(),
+            maybe_executed_in,
+            _permit: permit,
+        }));
+        Ok((node_address, Request::from_parts(head, body)))
     }
 }
 

@@ -1,8 +1,8 @@
-//! The id of the fleet that the router belongs to, as reported by the first control plane that it followed (took its
-//! routing table from). The id is stored in a file next to the saved table.
+//! The id of the fleet that the router belongs to, as reported by the first control plane from which it fetched a
+//! routing table. The id is stored in a file next to the saved table.
 //!
 //! A missing file means that the router is new. An empty file means that the router has a fleet, but has lost its id:
-//! the router then serves from its saved table and follows no control plane until an operator repairs the file.
+//! the router then serves from its saved table and calls no control plane until an operator repairs the file.
 
 use super::durable;
 use crate::limits::SYNC_BACKOFF_MAX;
@@ -18,7 +18,7 @@ use std::{
 
 const FILE_NAME: &str = "fleet";
 
-/// The reason why the router does not follow a control plane.
+/// The reason why the router ignores a control plane.
 #[derive(Debug, thiserror::Error)]
 pub enum FleetMembershipError {
     #[error(
@@ -39,7 +39,7 @@ pub enum FleetMembershipError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FleetIdentity {
-    /// The router has never followed a control plane that reports its fleet.
+    /// The router has never had a response from a control plane that reports its fleet.
     New,
     Known(FleetId),
     IdLost,
@@ -61,7 +61,7 @@ impl FleetMembership {
     /// Fails if the file exists and cannot be read.
     pub fn load(dir: &Path, client: Client) -> Result<Self, FleetMembershipError> {
         let membership = Self { dir: dir.to_owned(), identity: Mutex::new(FleetIdentity::IdLost), client };
-        match membership.check_can_fetch_routes() {
+        match membership.check_may_call_control_plane() {
             Ok(()) => {}
             Err(error @ FleetMembershipError::IdLost { .. }) => tracing::error!(%error, "ignoring the control plane"),
             Err(error @ (FleetMembershipError::Mismatch { .. } | FleetMembershipError::File { .. })) => {
@@ -75,7 +75,7 @@ impl FleetMembership {
     ///
     /// # Errors
     /// Fails while the id is lost.
-    pub fn check_can_fetch_routes(&self) -> Result<(), FleetMembershipError> {
+    pub fn check_may_call_control_plane(&self) -> Result<(), FleetMembershipError> {
         let mut identity = self.identity.lock();
         let file = self.dir.join(FILE_NAME);
         if *identity == FleetIdentity::IdLost {
@@ -91,11 +91,11 @@ impl FleetMembership {
         Ok(())
     }
 
-    /// Runs `work`, which calls the control plane, as soon as [`Self::check_can_fetch_routes`] succeeds.
-    pub async fn run_when_allowed(self: Arc<Self>, env: Env, work: impl Future<Output = ()>) {
-        let stopping = env.tasks.stop_token();
-        while self.check_can_fetch_routes().is_err() {
-            if stopping.run_until_cancelled(env.clock.sleep_coarse(SYNC_BACKOFF_MAX)).await.is_none() {
+    /// Runs `work`, which calls the control plane, as soon as [`Self::check_may_call_control_plane`] succeeds.
+    pub async fn run_when_control_plane_allowed(self: Arc<Self>, env: Env, work: impl Future<Output = ()>) {
+        let stop_token = env.tasks.stop_token();
+        while self.check_may_call_control_plane().is_err() {
+            if stop_token.run_until_cancelled(env.clock.sleep_coarse(SYNC_BACKOFF_MAX)).await.is_none() {
                 return;
             }
         }
@@ -184,14 +184,14 @@ mod tests {
         for len in [0, 33] {
             fs::write(&file, vec![0; len]).expect("writable");
             let membership = load(dir.path()).expect("an empty file does not prevent startup");
-            assert!(matches!(membership.check_can_fetch_routes(), Err(FleetMembershipError::IdLost { .. })));
+            assert!(matches!(membership.check_may_call_control_plane(), Err(FleetMembershipError::IdLost { .. })));
             assert!(
                 membership.check_response(&response_headers(Some(2))).is_err()
                     && membership.check_response(&response_headers(None)).is_err()
             );
 
             fs::write(&file, format!("{}\n", FleetId(1))).expect("writable");
-            membership.check_can_fetch_routes().expect("the restored id is read");
+            membership.check_may_call_control_plane().expect("the restored id is read");
             assert!(
                 membership.check_response(&response_headers(Some(2))).is_err()
                     && membership.check_response(&response_headers(Some(1))).is_ok()
@@ -205,7 +205,7 @@ mod tests {
         fs::write(dir.path().join(FILE_NAME), "").expect("writable");
         let membership = load(dir.path()).expect("an empty file does not prevent startup");
         fs::remove_file(dir.path().join(FILE_NAME)).expect("the file exists");
-        membership.check_can_fetch_routes().expect("without the file, the router counts as new");
+        membership.check_may_call_control_plane().expect("without the file, the router counts as new");
         membership.check_response(&response_headers(Some(2))).expect("a new router joins the first fleet");
     }
 }

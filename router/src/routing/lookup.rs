@@ -12,8 +12,8 @@ pub fn routes(table: Arc<SharedRoutingTable>, token: Token) -> axum::Router {
     let look_up = async move |Json(lookup): Json<RouteLookup>| {
         // Read the flag before the table. The flag is set only after the up-to-date table is published, so this order
         // never reports an outdated table as current.
-        let is_current = table.is_current();
-        Json(lookup.look_up_in(&table.snapshot(), is_current))
+        let is_up_to_date = table.is_up_to_date();
+        Json(lookup.look_up_in(&table.snapshot(), is_up_to_date))
     };
     let tokens: Arc<[Token]> = Arc::new([token]);
     axum::Router::new().route(LOOKUP_PATH, post(look_up)).route_layer(from_fn_with_state(tokens, auth::require_token))

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_table_file_is_reported_by_name() {
+    fn error_names_invalid_table_file() {
         for (name, content) in [
             (FILE_NAME, "BHRT"),
             (FILE_NAME, ""),

@@ -1,5 +1,5 @@
-//! Keeps the routing table up to date: follows the change feed, compares digests regularly, and fetches the whole table
-//! if they differ.
+//! Keeps the routing table up to date: follows the control plane's feed of routing changes, compares digests regularly,
+//! and fetches the whole table if they differ.
 //!
 //! While the control plane is down, the table in memory stays in use.
 
@@ -58,16 +58,18 @@ impl TableSync {
     }
 
     async fn follow_feed(self) {
-        let stopping = self.env.tasks.stop_token();
-        let mut refetch_at = self.env.clock.now();
+        let stop_token = self.env.tasks.stop_token();
+        let mut digest_check_at = self.env.clock.now();
         let mut failures = 0;
-        while !stopping.is_cancelled() {
-            let Some(step_result) = stopping.run_until_cancelled(self.step(&mut refetch_at)).await else { return };
-            if !matches!(step_result, Ok(false)) {
-                self.table.set_current(step_result.is_ok());
+        while !stop_token.is_cancelled() {
+            let Some(sync_result) = stop_token.run_until_cancelled(self.sync_once(&mut digest_check_at)).await else {
+                return;
+            };
+            if !matches!(sync_result, Ok(false)) {
+                self.table.set_up_to_date(sync_result.is_ok());
             }
 
-            match step_result {
+            match sync_result {
                 Ok(_) => failures = 0,
                 Err(error) => {
                     // Clear the flag so that the next call omits the `partial` parameter. That call may reach a
@@ -78,7 +80,7 @@ impl TableSync {
                     tracing::warn!(%error, failures, version = self.table.snapshot().version, "could not update the routing table");
 
                     let pause = self.env.rng.jitter(backoff(failures));
-                    if stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
+                    if stop_token.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                         return;
                     }
                 }
@@ -86,46 +88,48 @@ impl TableSync {
         }
     }
 
-    /// Checks the whole table if that is due, else waits for the next changes. Returns whether the table is now
-    /// current.
-    async fn step(&self, refetch_at: &mut Instant) -> Result<bool, SyncError> {
-        self.fleet_membership.check_can_fetch_routes()?;
+    /// Compares the table's digest with the control plane's if that is due, and otherwise waits for the next changes.
+    /// Returns whether this call brought the table up to date.
+    async fn sync_once(&self, digest_check_at: &mut Instant) -> Result<bool, SyncError> {
+        self.fleet_membership.check_may_call_control_plane()?;
         let now = self.env.clock.now();
-        if now >= *refetch_at {
-            let table = tokio::time::timeout(limits::TABLE_TIMEOUT, self.latest_table()).await;
-            let table = table.map_err(|_| ClientError::TimedOut(limits::TABLE_TIMEOUT))??;
-            // Schedule the next check even if the table is rejected as older, so that the next step calls the feed.
-            // Only a call to the feed tells a restored control plane which version to continue from.
-            *refetch_at = now + limits::DIGEST_CHECK_INTERVAL;
+        if now >= *digest_check_at {
+            let table = tokio::time::timeout(limits::TABLE_FETCH_TIMEOUT, self.latest_table()).await;
+            let table = table.map_err(|_| ClientError::TimedOut(limits::TABLE_FETCH_TIMEOUT))??;
+            // Schedule the next check even if the table is rejected as older, so that the next call polls for changes.
+            // Only that poll tells a recovered control plane which version this router has, and thus which version to
+            // continue from.
+            *digest_check_at = now + limits::DIGEST_CHECK_INTERVAL;
             self.table.replace(table)?;
             return Ok(true);
         }
 
-        let partial = if self.table.is_partial() { "&partial=true" } else { "" };
-        let path = format!("/v1/routing/changes?after={}{partial}", self.table.snapshot().version);
-        let feed = self.control_plane.call_json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
+        let partial_parameter = if self.table.is_partial() { "&partial=true" } else { "" };
+        let path = format!("/v1/routing/changes?after={}{partial_parameter}", self.table.snapshot().version);
+        let changes_poll = self.control_plane.call_json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
 
         // Leave a minimum interval since the last check, so that all the requests that are waiting for a move trigger
         // only one check.
-        let earliest_refetch_at = *refetch_at - (limits::DIGEST_CHECK_INTERVAL - limits::MOVED_TABLE_REFETCH_DELAY);
-        let refetch_request = async {
-            tokio::time::sleep_until(earliest_refetch_at).await;
-            self.table.refetch_requested().await;
+        let earliest_digest_check_at =
+            *digest_check_at - (limits::DIGEST_CHECK_INTERVAL - limits::MOVE_DIGEST_CHECK_DELAY);
+        let digest_check_requested = async {
+            tokio::time::sleep_until(earliest_digest_check_at).await;
+            self.table.digest_check_requested().await;
         };
 
         tokio::select! {
-            changes = feed => {
+            changes = changes_poll => {
                 let changes: RoutingChanges = changes?;
                 if changes.needs_full_table {
-                    *refetch_at = now;
-                    self.table.set_current(false);
+                    *digest_check_at = now;
+                    self.table.set_up_to_date(false);
                 }
                 self.table.apply_changes(changes.changes);
                 self.table.set_partial(changes.is_partial);
                 return Ok(!changes.needs_full_table);
             }
-            () = refetch_request => *refetch_at = now,
-            () = tokio::time::sleep_until(*refetch_at) => {}
+            () = digest_check_requested => *digest_check_at = now,
+            () = tokio::time::sleep_until(*digest_check_at) => {}
         }
 
         Ok(false)
@@ -141,18 +145,18 @@ impl TableSync {
         {
             return Ok(table);
         }
-        self.fetch().await
+        self.fetch_table().await
     }
 
     /// Fetches the digest of the control plane's table. Returns `None` if the control plane runs a build without
     /// digests.
     async fn fetch_digest(&self, local_version: u64) -> Result<Option<TableDigest>, SyncError> {
         let path = format!("/v1/routing/digest?after={local_version}");
-        let (head, body) = match self.control_plane.open(&path, "application/json", limits::CONTROL_PLANE_TIMEOUT).await
-        {
-            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
-            response => response?.into_parts(),
-        };
+        let (head, body) =
+            match self.control_plane.get_streaming(&path, "application/json", limits::CONTROL_PLANE_TIMEOUT).await {
+                Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+                response => response?.into_parts(),
+            };
 
         self.fleet_membership.check_response(&head.headers)?;
         let text = client::collect_body(body, RESPONSE_BYTES_MAX).await?;
@@ -163,9 +167,11 @@ impl TableSync {
 
     /// Fetches the whole table and decodes it as it arrives. Unchanged parts are shared with the current table. A
     /// control plane of an older build responds with JSON.
-    async fn fetch(&self) -> Result<RoutingTable, SyncError> {
-        let response =
-            self.control_plane.open("/v1/routing", binary::CONTENT_TYPE, limits::CONTROL_PLANE_TIMEOUT).await?;
+    async fn fetch_table(&self) -> Result<RoutingTable, SyncError> {
+        let response = self
+            .control_plane
+            .get_streaming("/v1/routing", binary::CONTENT_TYPE, limits::CONTROL_PLANE_TIMEOUT)
+            .await?;
         let (head, mut body) = response.into_parts();
         self.fleet_membership.check_response(&head.headers)?;
         if head
@@ -190,18 +196,19 @@ impl TableSync {
     }
 
     async fn save_on_change(self) {
-        let stopping = self.env.tasks.stop_token();
-        let mut publications = self.table.watch();
+        let stop_token = self.env.tasks.stop_token();
+        let mut table_updates = self.table.watch();
         let save_loop = async {
-            while publications.changed().await.is_ok() {
+            while table_updates.changed().await.is_ok() {
                 let started_at = self.env.clock.now();
                 self.save_now().await;
                 let elapsed = self.env.clock.now().saturating_duration_since(started_at);
-                tokio::time::sleep(limits::SAVE_INTERVAL.max(elapsed * limits::SAVE_ONE_IN)).await;
+                tokio::time::sleep(limits::TABLE_SAVE_INTERVAL_MIN.max(elapsed * limits::TABLE_SAVE_PAUSE_FACTOR))
+                    .await;
             }
         };
 
-        stopping.run_until_cancelled(save_loop).await;
+        stop_token.run_until_cancelled(save_loop).await;
         self.save_now().await;
     }
 
@@ -217,7 +224,7 @@ impl TableSync {
 }
 
 fn backoff(failures: u32) -> Duration {
-    let doubled = limits::SYNC_BACKOFF_FIRST.saturating_mul(1 << failures.clamp(1, 16).saturating_sub(1));
+    let doubled = limits::SYNC_BACKOFF_INITIAL.saturating_mul(1 << failures.clamp(1, 16).saturating_sub(1));
     doubled.min(limits::SYNC_BACKOFF_MAX)
 }
 
@@ -227,8 +234,8 @@ mod tests {
 
     #[test]
     fn backoff_grows_and_is_bounded() {
-        assert_eq!(backoff(1), limits::SYNC_BACKOFF_FIRST);
-        assert_eq!(backoff(2), limits::SYNC_BACKOFF_FIRST * 2);
+        assert_eq!(backoff(1), limits::SYNC_BACKOFF_INITIAL);
+        assert_eq!(backoff(2), limits::SYNC_BACKOFF_INITIAL * 2);
         assert_eq!(backoff(u32::MAX), limits::SYNC_BACKOFF_MAX);
     }
 }

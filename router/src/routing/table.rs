@@ -22,7 +22,7 @@ pub struct Destination {
     pub account: AccountId,
     /// The account of the access key, if the table knows the key.
     pub signer: Option<AccountId>,
-    pub placement: AccountRoute,
+    pub route: AccountRoute,
 }
 
 /// The error for a table that is older than the router's current table.
@@ -43,13 +43,13 @@ pub type OnPublish = Box<dyn Fn(&RoutingTable) + Send + Sync>;
 pub struct SharedRoutingTable {
     current: ArcSwap<RoutingTable>,
     /// Counts the tables published so far. Waiters subscribe to it to be notified of each new table.
-    publications: watch::Sender<u64>,
+    publish_count: watch::Sender<u64>,
     /// Whether the last call to the control plane succeeded.
-    is_current: AtomicBool,
+    is_up_to_date: AtomicBool,
     /// Whether the control plane reported that its own table may be missing some accounts.
     is_partial: AtomicBool,
-    /// Requests a check of the whole table before it is due.
-    refetch: Notify,
+    /// Requests a comparison of the table's digest with the control plane's before the next one is due.
+    digest_check_request: Notify,
     on_publish: OnPublish,
 }
 
@@ -60,10 +60,10 @@ impl SharedRoutingTable {
         Self {
             on_publish,
             current: ArcSwap::from_pointee(saved),
-            publications: watch::Sender::new(0),
-            is_current: AtomicBool::new(false),
+            publish_count: watch::Sender::new(0),
+            is_up_to_date: AtomicBool::new(false),
             is_partial: AtomicBool::new(false),
-            refetch: Notify::new(),
+            digest_check_request: Notify::new(),
         }
     }
 
@@ -87,7 +87,7 @@ impl SharedRoutingTable {
         Ok(())
     }
 
-    /// Applies changes from the control plane's change feed.
+    /// Applies changes from the control plane's feed of routing changes.
     pub fn apply_changes(&self, changes: Vec<VersionedChange>) {
         if changes.is_empty() {
             return;
@@ -98,8 +98,8 @@ impl SharedRoutingTable {
     }
 
     /// Records whether the control plane responded. Until it has, a saved table may be outdated.
-    pub fn set_current(&self, is_current: bool) {
-        self.is_current.store(is_current, Ordering::Release);
+    pub fn set_up_to_date(&self, is_up_to_date: bool) {
+        self.is_up_to_date.store(is_up_to_date, Ordering::Release);
     }
 
     pub fn set_partial(&self, is_partial: bool) {
@@ -110,13 +110,13 @@ impl SharedRoutingTable {
         self.is_partial.load(Ordering::Acquire)
     }
 
-    pub fn is_current(&self) -> bool {
-        self.is_current.load(Ordering::Acquire)
+    pub fn is_up_to_date(&self) -> bool {
+        self.is_up_to_date.load(Ordering::Acquire)
     }
 
     /// Whether absence from the table proves that a key or bucket does not exist.
     pub fn is_authoritative(&self) -> bool {
-        self.is_current() && !self.is_partial()
+        self.is_up_to_date() && !self.is_partial()
     }
 
     fn publish(&self, table: RoutingTable) {
@@ -124,12 +124,12 @@ impl SharedRoutingTable {
         metrics::gauge!("bulkhead_router_table_entries").set(table.len() as f64);
         (self.on_publish)(&table);
         self.current.store(Arc::new(table));
-        self.publications.send_modify(|count| *count += 1);
+        self.publish_count.send_modify(|count| *count += 1);
     }
 
     /// Returns a receiver that is notified of each new table.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.publications.subscribe()
+        self.publish_count.subscribe()
     }
 
     /// Calls `lookup` on the table and on every newer one until it returns a value, for at most `timeout`.
@@ -138,13 +138,13 @@ impl SharedRoutingTable {
         timeout: Duration,
         mut lookup: impl FnMut(&RoutingTable) -> Option<T>,
     ) -> Option<T> {
-        let mut publications = self.watch();
+        let mut publish_count = self.watch();
         let wait = async {
             loop {
                 if let Some(value) = lookup(&self.snapshot()) {
                     return Some(value);
                 }
-                publications.changed().await.ok()?;
+                publish_count.changed().await.ok()?;
             }
         };
 
@@ -152,12 +152,12 @@ impl SharedRoutingTable {
     }
 
     /// Requests a comparison with the control plane's table, which is fetched if it differs.
-    pub fn request_refetch(&self) {
-        self.refetch.notify_one();
+    pub fn request_digest_check(&self) {
+        self.digest_check_request.notify_one();
     }
 
-    pub(super) async fn refetch_requested(&self) {
-        self.refetch.notified().await;
+    pub(super) async fn digest_check_requested(&self) {
+        self.digest_check_request.notified().await;
     }
 }
 

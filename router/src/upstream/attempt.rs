@@ -3,14 +3,14 @@
 use super::{
     body::{AttemptBody, BodyGate, StreamedBody},
     cell::UpstreamCell,
-    comparison::ComparedAttempt,
+    comparison::AttemptMeasurement,
     local::NodeBody,
     node::InFlightAttempt,
     pool::Upstreams,
     retry::{AttemptFailure, BodyState},
 };
 use crate::limits;
-use bulkhead_model::{comparison::RequestKind, headers};
+use bulkhead_model::{headers, request_stats::RequestKind};
 use bulkhead_service::client;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, uri::PathAndQuery};
@@ -27,7 +27,7 @@ pub struct RequestTemplate {
     pub payload: Payload,
     /// The request category under which the attempts are counted when nodes are compared with each other. Set only
     /// while `router.compare-nodes` is on for the cell.
-    pub comparison_kind: Option<RequestKind>,
+    pub node_comparison_kind: Option<RequestKind>,
 }
 
 /// The body of a request.
@@ -66,8 +66,8 @@ pub struct FailedAttempt {
     pub is_retry_charged: bool,
 }
 
-/// The result of one exchange with a node.
-type Exchange = Result<Response<NodeBody>, (AttemptFailure, Option<String>)>;
+/// The response to one attempt, or its failure with details for the log.
+type SendResult = Result<Response<NodeBody>, (AttemptFailure, Option<String>)>;
 
 impl RequestTemplate {
     /// Whether the request only reads.
@@ -91,13 +91,15 @@ impl RequestTemplate {
     ) -> Result<NodeResponse, FailedAttempt> {
         let (request, gate) = self.build_request(upstreams, &in_flight, timeout);
         let response_future = upstreams.send(&in_flight, request);
-        let comparison =
-            self.comparison_kind.map(|kind| ComparedAttempt::start(in_flight.node(), kind, &upstreams.env.clock));
+        let measurement = self
+            .node_comparison_kind
+            .map(|kind| AttemptMeasurement::start(in_flight.node(), kind, &upstreams.env.clock));
         let mut is_retry_charged = false;
 
-        let exchange = match &self.payload {
+        let send_result = match &self.payload {
             Payload::Buffered(_) => {
-                let _pending = (!in_flight.is_parked()).then(|| in_flight.track_pending_response(upstreams.uptime()));
+                let _pending =
+                    (!in_flight.is_excluded_from_load()).then(|| in_flight.track_pending_response(upstreams.uptime()));
                 response_future.await.map_err(|error| classify_transport_error(&error))
             }
             Payload::Streamed(streamed_body) => {
@@ -114,15 +116,15 @@ impl RequestTemplate {
             }
         };
 
-        if let Some(comparison) = comparison {
-            comparison.finish(match &exchange {
+        if let Some(measurement) = measurement {
+            measurement.finish(match &send_result {
                 Ok(response) => classify_rejection(response).map_or(Ok(response.status()), Err),
                 Err((failure, _)) => Err(*failure),
             });
         }
 
         let mut guard = AttemptGuard { in_flight, body_gate: gate };
-        match exchange {
+        match send_result {
             Ok(response) => {
                 guard.in_flight.record_response_size(response.body().size_hint().lower());
                 upstreams.record_response(cell, &guard.in_flight);
@@ -153,17 +155,17 @@ impl RequestTemplate {
     pub(crate) fn build_request(
         &self,
         upstreams: &Upstreams,
-        node: &InFlightAttempt,
+        in_flight: &InFlightAttempt,
         timeout: Duration,
     ) -> (Request<AttemptBody>, Option<BodyGate>) {
-        let is_local = upstreams.local_service(node).is_some();
+        let is_local = upstreams.as_local_node(in_flight).is_some();
         let uri = if is_local {
-            Uri::from(self.node_target())
+            Uri::from(self.node_path_and_query())
         } else {
             Uri::builder()
                 .scheme(upstreams.scheme.clone())
-                .authority(node.authority.clone())
-                .path_and_query(self.node_target())
+                .authority(in_flight.authority.clone())
+                .path_and_query(self.node_path_and_query())
                 .build()
                 .expect("the scheme, authority and path are set and valid")
         };
@@ -182,8 +184,8 @@ impl RequestTemplate {
         *request.version_mut() = Version::HTTP_11;
         *request.headers_mut() = self.headers.clone();
 
-        // A streamed body may take any amount of time. Only time without progress is limited, starting with the
-        // request's head.
+        // A streamed body may take any amount of time, so the node's deadline limits only the time without progress.
+        // That time is first counted from the arrival of the request's head.
         let timeout = if gate.is_some() { limits::STREAM_STALL_TIMEOUT } else { timeout };
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         request.headers_mut().insert(headers::DEADLINE_MS, HeaderValue::from(milliseconds));
@@ -193,10 +195,10 @@ impl RequestTemplate {
             // can still go to another node.
             request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
 
-            let open_gate = gate.opener();
+            let open_gate = gate.open_callback();
             if is_local {
-                // An in-process node sends no `100 Continue`, so open the gate now. The body still stays untouched
-                // until the node polls it.
+                // An in-process node sends no `100 Continue`, so open the gate now. The body still stays unread until
+                // the node polls it.
                 open_gate();
             }
 
@@ -212,14 +214,14 @@ impl RequestTemplate {
 
     /// Returns the path and query to send to the node. They get a prefix if the client used a host name of the form
     /// `BUCKET.ACCOUNT.zone`.
-    fn node_target(&self) -> PathAndQuery {
+    fn node_path_and_query(&self) -> PathAndQuery {
         if !self.headers.contains_key(headers::ACCOUNT_HOST) {
             return self.path_and_query.clone();
         }
         // Parsing can only fail if the result is too long. The prefix alone is then sent, which a node rejects as an
         // invalid URI.
-        let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PREFIX, self.path_and_query));
-        prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_HOST_PREFIX))
+        let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PATH_PREFIX, self.path_and_query));
+        prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_HOST_PATH_PREFIX))
     }
 
     /// Stops the attempt's body and reports whether the body is still available for another attempt.
@@ -241,7 +243,7 @@ async fn await_with_progress(
     streamed_body: &StreamedBody,
     response_future: impl Future<Output = Result<Response<NodeBody>, client::PoolError>>,
     mut may_abandon: impl FnMut() -> bool,
-) -> Exchange {
+) -> SendResult {
     let mut response_future = pin!(response_future);
     match timeout(limits::CONTINUE_TIMEOUT, &mut response_future).await {
         Ok(result) => return result.map_err(|error| classify_transport_error(&error)),
@@ -281,7 +283,7 @@ fn classify_rejection(response: &Response<NodeBody>) -> Option<AttemptFailure> {
             Some(AttemptFailure::NotExecuted)
         }
         status if status.is_server_error() && response.headers().contains_key(headers::OUTCOME_UNKNOWN) => {
-            Some(AttemptFailure::Indeterminate)
+            Some(AttemptFailure::OutcomeUnknown)
         }
         _ => None,
     }

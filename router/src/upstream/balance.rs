@@ -1,5 +1,6 @@
-//! Load balancing: a pure function chooses the node for the next attempt. It uses the power of two choices, except that
-//! small writes go to the leader, and an account's reads go to the same node while that node is not busy.
+//! Load balancing: a pure function chooses the node for the next attempt. It picks the less loaded of two random nodes
+//! ("power of two choices"), except that small writes go to the leader, and an account's reads go to the same node
+//! while that node is not busy.
 
 /// The properties of a node that affect the choice.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -7,16 +8,16 @@ pub struct Candidate {
     /// The node is healthy enough to receive requests.
     pub is_usable: bool,
     /// The node's breaker is not open. The node may respond even if it is not usable.
-    pub is_alive: bool,
+    pub is_breaker_not_open: bool,
     /// The node is in the account's shuffle shard, the subset of nodes that serves the account.
-    pub is_in_shard: bool,
+    pub is_in_shuffle_shard: bool,
     /// This request has already been tried on the node.
     pub was_tried: bool,
     pub is_leader: bool,
     /// The node is the preferred one for the account's reads, and is not busy.
-    pub has_affinity: bool,
+    pub is_affinity_node: bool,
     /// The node's breaker is half-open and admits another trial request.
-    pub admits_trial: bool,
+    pub admits_breaker_trial: bool,
     /// Recent latency in seconds.
     pub latency_seconds: f64,
     pub in_flight: usize,
@@ -50,24 +51,25 @@ impl Candidate {
     /// considered.
     fn rank(&self) -> [bool; 5] {
         [
-            self.is_usable && self.is_in_shard,
+            self.is_usable && self.is_in_shuffle_shard,
             self.is_usable,
-            self.is_usable || self.is_alive,
+            self.is_usable || self.is_breaker_not_open,
             !self.was_tried,
-            !self.admits_trial,
+            !self.admits_breaker_trial,
         ]
     }
 }
 
 /// Returns the index of the node to try, or `None` if there are no nodes. `random` returns a number below its argument.
 ///
-/// Prefers the nodes of the account's shard, then other nodes, then unhealthy nodes, and last those with an open
-/// breaker. Among equals it prefers those that have not been tried.
+/// Prefers the nodes of the account's shuffle shard, then other nodes, then unhealthy nodes, and last those with an
+/// open breaker. Among equals it prefers those that have not been tried.
 pub fn choose(candidates: &[Candidate], preference: NodePreference, random: impl Fn(u64) -> u64) -> Option<usize> {
     // Check half-open nodes first. If the choice were based only on cost, a node that was once slow would never be
     // tried again.
-    let find_half_open =
-        || candidates.iter().position(|c| c.admits_trial && c.is_usable && !c.was_tried && c.is_in_shard);
+    let find_half_open = || {
+        candidates.iter().position(|c| c.admits_breaker_trial && c.is_usable && !c.was_tried && c.is_in_shuffle_shard)
+    };
     if preference.allows_breaker_trial
         && let Some(index) = find_half_open()
     {
@@ -75,24 +77,29 @@ pub fn choose(candidates: &[Candidate], preference: NodePreference, random: impl
     }
 
     let best_rank = candidates.iter().map(Candidate::rank).max()?;
-    let pool: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].rank() == best_rank).collect();
+    let best_ranked: Vec<usize> =
+        (0..candidates.len()).filter(|&index| candidates[index].rank() == best_rank).collect();
     let random_index = |size: usize| usize::try_from(random(size as u64)).ok();
     if preference.picks_at_random {
-        return pool.get(random_index(pool.len())?).copied();
+        return best_ranked.get(random_index(best_ranked.len())?).copied();
     }
 
     let is_preferred = |node: &Candidate| {
-        (preference.prefers_leader && node.is_leader) || (preference.prefers_affinity_node && node.has_affinity)
+        (preference.prefers_leader && node.is_leader) || (preference.prefers_affinity_node && node.is_affinity_node)
     };
-    if let Some(preferred) = pool.iter().find(|&&index| is_preferred(&candidates[index])) {
+    if let Some(preferred) = best_ranked.iter().find(|&&index| is_preferred(&candidates[index])) {
         return Some(*preferred);
     }
 
-    let first = random_index(pool.len())?;
-    // The second node is drawn from the remaining ones, so that the two differ if the pool has more than one.
-    let second = if pool.len() > 1 { (first + 1 + random_index(pool.len() - 1)?) % pool.len() } else { first };
-    let first = *pool.get(first)?;
-    let second = *pool.get(second)?;
+    let first = random_index(best_ranked.len())?;
+    // The second node is drawn from the remaining ones, so that the two differ if more than one node has the best rank.
+    let second = if best_ranked.len() > 1 {
+        (first + 1 + random_index(best_ranked.len() - 1)?) % best_ranked.len()
+    } else {
+        first
+    };
+    let first = *best_ranked.get(first)?;
+    let second = *best_ranked.get(second)?;
     Some(if candidates[second].cost() < candidates[first].cost() { second } else { first })
 }
 
@@ -104,18 +111,18 @@ mod tests {
 
     const IDLE: Candidate = Candidate {
         is_usable: true,
-        is_alive: true,
-        is_in_shard: true,
+        is_breaker_not_open: true,
+        is_in_shuffle_shard: true,
         was_tried: false,
         is_leader: false,
-        has_affinity: false,
-        admits_trial: false,
+        is_affinity_node: false,
+        admits_breaker_trial: false,
         latency_seconds: 0.001,
         in_flight: 0,
     };
 
-    fn chosen_indices(candidates: &[Candidate], leader: bool) -> Vec<usize> {
-        let preference = NodePreference { prefers_leader: leader, ..NodePreference::default() };
+    fn chosen_indices(candidates: &[Candidate], prefers_leader: bool) -> Vec<usize> {
+        let preference = NodePreference { prefers_leader, ..NodePreference::default() };
         let rng = Rng::from_seed(1);
         let mut indices: Vec<usize> =
             (0..200).filter_map(|_| choose(candidates, preference, |bound| rng.below(bound))).collect();
@@ -132,9 +139,9 @@ mod tests {
         let busy = Candidate { in_flight: 50, ..IDLE };
         let slow = Candidate { latency_seconds: 1.0, ..IDLE };
         let unresponsive = Candidate { is_usable: false, in_flight: 9, ..IDLE };
-        let dead = Candidate { is_usable: false, is_alive: false, ..IDLE };
-        let outside_shard = Candidate { is_in_shard: false, ..IDLE };
-        let half_open = Candidate { admits_trial: true, ..IDLE };
+        let dead = Candidate { is_usable: false, is_breaker_not_open: false, ..IDLE };
+        let outside_shuffle_shard = Candidate { is_in_shuffle_shard: false, ..IDLE };
+        let half_open = Candidate { admits_breaker_trial: true, ..IDLE };
 
         for (candidates, prefer_leader, expected) in [
             (vec![], false, vec![]),
@@ -154,9 +161,9 @@ mod tests {
             (vec![dead, dead], false, vec![0, 1]),
             (vec![half_open, IDLE], false, vec![1]),
             (vec![half_open, tried], false, vec![0]),
-            (vec![outside_shard, IDLE, outside_shard], false, vec![1]),
-            (vec![outside_shard, tried, outside_shard], false, vec![1]),
-            (vec![outside_shard, unresponsive, outside_shard], false, vec![0, 2]),
+            (vec![outside_shuffle_shard, IDLE, outside_shuffle_shard], false, vec![1]),
+            (vec![outside_shuffle_shard, tried, outside_shuffle_shard], false, vec![1]),
+            (vec![outside_shuffle_shard, unresponsive, outside_shuffle_shard], false, vec![0, 2]),
         ] {
             assert_eq!(chosen_indices(&candidates, prefer_leader), expected, "{candidates:?}");
         }
@@ -164,26 +171,26 @@ mod tests {
 
     #[test]
     fn reads_prefer_affinity_node_when_usable() {
-        let affinity_node = Candidate { has_affinity: true, in_flight: 9, ..IDLE };
-        let read = NodePreference { prefers_affinity_node: true, ..NodePreference::default() };
+        let affinity_node = Candidate { is_affinity_node: true, in_flight: 9, ..IDLE };
+        let read_preference = NodePreference { prefers_affinity_node: true, ..NodePreference::default() };
         let pick = |candidates: &[Candidate], preference| choose(candidates, preference, |_| 0);
-        assert_eq!(pick(&[IDLE, IDLE, affinity_node], read), Some(2));
+        assert_eq!(pick(&[IDLE, IDLE, affinity_node], read_preference), Some(2));
         assert_eq!(pick(&[IDLE, IDLE, affinity_node], NodePreference::default()), Some(0));
-        assert_eq!(pick(&[IDLE, IDLE, Candidate { was_tried: true, ..affinity_node }], read), Some(0));
-        assert_eq!(pick(&[IDLE, IDLE, Candidate { is_usable: false, ..affinity_node }], read), Some(0));
+        assert_eq!(pick(&[IDLE, IDLE, Candidate { was_tried: true, ..affinity_node }], read_preference), Some(0));
+        assert_eq!(pick(&[IDLE, IDLE, Candidate { is_usable: false, ..affinity_node }], read_preference), Some(0));
 
         assert_eq!(
-            pick(&[IDLE, IDLE, affinity_node], NodePreference { picks_at_random: true, ..read }),
+            pick(&[IDLE, IDLE, affinity_node], NodePreference { picks_at_random: true, ..read_preference }),
             Some(0),
-            "exploring ignores affinity, so that other nodes are sampled"
+            "a random pick ignores affinity, so that other nodes are sampled"
         );
     }
 
     #[test]
-    fn half_open_node_gets_only_replayable_requests() {
-        let half_open = Candidate { admits_trial: true, latency_seconds: 9.0, ..IDLE };
-        let pick = |trial, candidates: &[Candidate]| {
-            choose(candidates, NodePreference { allows_breaker_trial: trial, ..NodePreference::default() }, |_| 0)
+    fn half_open_node_gets_only_requests_allowed_as_trials() {
+        let half_open = Candidate { admits_breaker_trial: true, latency_seconds: 9.0, ..IDLE };
+        let pick = |allows_breaker_trial, candidates: &[Candidate]| {
+            choose(candidates, NodePreference { allows_breaker_trial, ..NodePreference::default() }, |_| 0)
         };
         assert_eq!(pick(true, &[IDLE, IDLE, half_open]), Some(2));
         assert_eq!(pick(false, &[IDLE, IDLE, half_open]), Some(0));
@@ -192,11 +199,11 @@ mod tests {
     }
 
     #[test]
-    fn worst_of_three_is_chosen_only_when_exploring() {
+    fn slowest_of_three_is_chosen_only_by_random_pick() {
         let worst = Candidate { latency_seconds: 9.0, ..IDLE };
         assert_eq!(chosen_indices(&[IDLE, worst, IDLE], false), [0, 2]);
-        let explore = NodePreference { picks_at_random: true, ..NodePreference::default() };
-        assert_eq!(choose(&[IDLE, worst, IDLE], explore, |_| 1), Some(1));
+        let random_preference = NodePreference { picks_at_random: true, ..NodePreference::default() };
+        assert_eq!(choose(&[IDLE, worst, IDLE], random_preference, |_| 1), Some(1));
     }
 
     proptest! {
@@ -213,12 +220,12 @@ mod tests {
                 .into_iter()
                 .map(|(is_usable, was_tried, is_leader, in_flight)| Candidate {
                     is_usable,
-                    is_alive: is_usable || in_flight % 2 == 0,
-                    is_in_shard: in_flight % 4 < 2,
+                    is_breaker_not_open: is_usable || in_flight % 2 == 0,
+                    is_in_shuffle_shard: in_flight % 4 < 2,
                     was_tried,
                     is_leader,
-                    has_affinity: in_flight % 5 == 0,
-                    admits_trial: in_flight % 3 == 0,
+                    is_affinity_node: in_flight % 5 == 0,
+                    admits_breaker_trial: in_flight % 3 == 0,
                     in_flight,
                     latency_seconds: 0.01,
                 })
@@ -227,8 +234,8 @@ mod tests {
             let preference = NodePreference { prefers_local: false, prefers_leader: leader, prefers_affinity_node: affinity, allows_breaker_trial: trial, picks_at_random: explore };
             let index = choose(&candidates, preference, |bound| rng.below(bound)).expect("a node");
             let best_rank = candidates.iter().map(Candidate::rank).max().expect("a node");
-            let half_open = candidates[index].admits_trial && candidates[index].is_usable && !candidates[index].was_tried;
-            prop_assert!(candidates[index].rank() == best_rank || (trial && half_open && candidates[index].is_in_shard));
+            let half_open = candidates[index].admits_breaker_trial && candidates[index].is_usable && !candidates[index].was_tried;
+            prop_assert!(candidates[index].rank() == best_rank || (trial && half_open && candidates[index].is_in_shuffle_shard));
         }
     }
 }

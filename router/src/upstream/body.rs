@@ -123,9 +123,9 @@ impl StreamedBody {
     }
 }
 
-/// The state of one attempt's body.
+/// Whether one attempt may read the streamed body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum GateStatus {
     /// Waiting for the cell to ask for the body.
     Closed,
     /// The attempt may read the body.
@@ -138,20 +138,20 @@ enum Stage {
 #[derive(Debug)]
 pub struct BodyGate {
     streamed_body: Arc<StreamedBody>,
-    gate_state: Arc<GateState>,
+    shared_gate: Arc<SharedGate>,
 }
 
 #[derive(Debug)]
-struct GateState {
-    stage: Mutex<Stage>,
+struct SharedGate {
+    status: Mutex<GateStatus>,
     reader_waker: AtomicWaker,
 }
 
-impl GateState {
-    fn set_stage(&self, stage: Stage) {
-        let mut current = self.stage.lock();
-        if *current != Stage::Abandoned {
-            *current = stage;
+impl SharedGate {
+    fn set_status(&self, status: GateStatus) {
+        let mut current = self.status.lock();
+        if *current != GateStatus::Abandoned {
+            *current = status;
         }
         drop(current);
         self.reader_waker.wake();
@@ -161,27 +161,28 @@ impl GateState {
 impl BodyGate {
     /// Creates a closed gate for a new attempt, and the body that the attempt sends.
     pub fn new(streamed_body: &Arc<StreamedBody>) -> (Self, AttemptBody) {
-        let gate_state = Arc::new(GateState { stage: Mutex::new(Stage::Closed), reader_waker: AtomicWaker::new() });
-        let gate = Self { streamed_body: Arc::clone(streamed_body), gate_state: Arc::clone(&gate_state) };
-        (gate, AttemptBody::Streamed(GatedBody { streamed_body: Arc::clone(streamed_body), gate_state, body: None }))
+        let shared_gate =
+            Arc::new(SharedGate { status: Mutex::new(GateStatus::Closed), reader_waker: AtomicWaker::new() });
+        let gate = Self { streamed_body: Arc::clone(streamed_body), shared_gate: Arc::clone(&shared_gate) };
+        (gate, AttemptBody::Streamed(GatedBody { streamed_body: Arc::clone(streamed_body), shared_gate, body: None }))
     }
 
     /// Returns the callback that the HTTP client calls when the cell has sent `100 Continue`.
-    pub fn opener(&self) -> impl Fn() + Send + Sync + 'static {
-        let gate_state = Arc::clone(&self.gate_state);
-        move || gate_state.set_stage(Stage::Open)
+    pub fn open_callback(&self) -> impl Fn() + Send + Sync + 'static {
+        let shared_gate = Arc::clone(&self.shared_gate);
+        move || shared_gate.set_status(GateStatus::Open)
     }
 
-    /// Abandons the attempt. Returns whether the body is untouched, so that another attempt can send it.
+    /// Abandons the attempt. Returns whether the body is still unread, so that another attempt can send it.
     pub fn abandon(self) -> bool {
-        self.gate_state.set_stage(Stage::Abandoned);
+        self.shared_gate.set_status(GateStatus::Abandoned);
         self.streamed_body.is_unread()
     }
 }
 
 impl Drop for BodyGate {
     fn drop(&mut self) {
-        self.gate_state.set_stage(Stage::Abandoned);
+        self.shared_gate.set_status(GateStatus::Abandoned);
     }
 }
 
@@ -196,7 +197,7 @@ pub enum AttemptBody {
 #[derive(Debug)]
 pub struct GatedBody {
     streamed_body: Arc<StreamedBody>,
-    gate_state: Arc<GateState>,
+    shared_gate: Arc<SharedGate>,
     body: Option<PrefetchedBody>,
 }
 
@@ -208,10 +209,10 @@ struct AbandonedError;
 
 impl GatedBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        self.gate_state.reader_waker.register(cx.waker());
+        self.shared_gate.reader_waker.register(cx.waker());
         if self.body.is_none() {
-            ready!(self.poll_take())?;
-        } else if *self.gate_state.stage.lock() == Stage::Abandoned {
+            ready!(self.poll_take_body())?;
+        } else if *self.shared_gate.status.lock() == GateStatus::Abandoned {
             return Poll::Ready(Some(Err(AbandonedError.into())));
         }
 
@@ -232,14 +233,14 @@ impl GatedBody {
         }
     }
 
-    fn poll_take(&mut self) -> Poll<Result<(), BoxError>> {
-        // Hold the stage lock while taking the body. `BodyGate::abandon` sets the stage under this lock and then checks
-        // whether the body was taken, so the two cannot race.
-        let stage = self.gate_state.stage.lock();
-        match *stage {
-            Stage::Closed => return Poll::Pending,
-            Stage::Open => {}
-            Stage::Abandoned => return Poll::Ready(Err(AbandonedError.into())),
+    fn poll_take_body(&mut self) -> Poll<Result<(), BoxError>> {
+        // Hold the status lock while taking the body. `BodyGate::abandon` sets the status under this lock and then
+        // checks whether the body was taken, so the two cannot race.
+        let status = self.shared_gate.status.lock();
+        match *status {
+            GateStatus::Closed => return Poll::Pending,
+            GateStatus::Open => {}
+            GateStatus::Abandoned => return Poll::Ready(Err(AbandonedError.into())),
         }
 
         self.body = self.streamed_body.body.lock().take();

@@ -5,13 +5,12 @@
 //! lets nothing through, and each failed probe lengthens its pause. Open becomes HalfOpen when a probe succeeds after
 //! the pause, or when an earlier request gets a response.
 //!
-//! HalfOpen lets a limited number of concurrent trial requests through (the window). The window grows with every
-//! response and with time, so that a recovering node or cell is not flooded. A failed trial returns to Open with a
-//! longer pause. After enough successful trials, the breaker becomes Closed. Open can become Closed only through
-//! HalfOpen.
+//! HalfOpen lets a limited number of concurrent trial requests through. This trial limit rises with every response and
+//! with time, so that a recovering node or cell is not flooded. A failed trial returns to Open with a longer pause.
+//! After enough successful trials, the breaker becomes Closed. Open can become Closed only through HalfOpen.
 //!
-//! A successful probe doubles the window, so that the breaker also closes if trial requests are long-running or there
-//! are none. This does not apply if the breaker opened because of slowness, which a probe cannot measure.
+//! A successful probe doubles the trial limit, so that the breaker also closes if trial requests are long-running or
+//! there are none. This does not apply if the breaker opened because of slowness, which a probe cannot measure.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,10 +50,10 @@ pub struct BreakerConfig {
     /// How long the breaker stays open at first. The pause doubles with each failed probe or trial, up to `pause_max`.
     pub pause_initial: Duration,
     pub pause_max: Duration,
-    /// The initial number of concurrent trials. It grows up to `trials_max`.
-    pub trials_initial: u32,
-    pub trials_max: u32,
-    /// The minimum time until the window reaches its maximum.
+    /// The initial limit on concurrent trial requests. It grows up to `trial_limit_max`.
+    pub trial_limit_initial: u32,
+    pub trial_limit_max: u32,
+    /// The minimum time until the limit on concurrent trials reaches `trial_limit_max`.
     pub ramp_duration: Duration,
 }
 
@@ -79,7 +78,7 @@ pub enum CircuitState {
         since: Instant,
         pause: Duration,
         /// Trials allowed at a time.
-        window: u32,
+        trial_limit: u32,
         in_flight: u32,
     },
 }
@@ -127,8 +126,8 @@ impl CircuitState {
                 }
             }
             (Self::Closed { .. }, Event::Tripped(reason)) => Self::open(reason, now, now, config.pause_initial),
-            // A successful probe of a suspected node changes nothing. Nor do trial events, because a closed breaker
-            // tracks no trials.
+            // While the breaker is closed, a successful probe changes nothing. Nor do trial events, because a closed
+            // breaker tracks no trials.
             (
                 Self::Closed { .. },
                 Event::Probed { responded: true } | Event::TrialStarted | Event::TrialFinished { .. },
@@ -139,7 +138,7 @@ impl CircuitState {
             // A response from a slow node is expected, and does not show that it has recovered.
             (Self::Open { reason: TripReason::Slow, .. }, Event::Responded) => self,
             (Self::Open { reason, pause, .. }, Event::Responded | Event::Probed { responded: true }) => {
-                Self::HalfOpen { reason, since: now, pause, window: config.trials_initial, in_flight: 0 }
+                Self::HalfOpen { reason, since: now, pause, trial_limit: config.trial_limit_initial, in_flight: 0 }
             }
             (Self::Open { reason, since, pause, .. }, Event::Probed { responded: false }) => {
                 Self::open(reason, since, now, double_pause(pause, config))
@@ -149,7 +148,9 @@ impl CircuitState {
                 Self::Open { .. },
                 Event::Failed | Event::Tripped(_) | Event::TrialStarted | Event::TrialFinished { .. },
             ) => self,
-            (Self::HalfOpen { window, .. }, Event::Responded) => self.widen(window.saturating_add(1), config, now),
+            (Self::HalfOpen { trial_limit, .. }, Event::Responded) => {
+                self.raise_trial_limit(trial_limit.saturating_add(1), config, now)
+            }
             (Self::HalfOpen { reason, pause, .. }, Event::Failed | Event::Probed { responded: false }) => {
                 Self::open(reason, now, now, double_pause(pause, config))
             }
@@ -157,28 +158,38 @@ impl CircuitState {
                 Self::open(reason, now, now, double_pause(pause, config))
             }
             (Self::HalfOpen { reason: TripReason::Slow, .. }, Event::Probed { responded: true }) => self,
-            (Self::HalfOpen { window, .. }, Event::Probed { responded: true }) => {
-                self.widen(window.saturating_mul(2), config, now)
+            (Self::HalfOpen { trial_limit, .. }, Event::Probed { responded: true }) => {
+                self.raise_trial_limit(trial_limit.saturating_mul(2), config, now)
             }
-            (Self::HalfOpen { reason, since, pause, window, in_flight }, Event::TrialStarted) => {
-                Self::HalfOpen { reason, since, pause, window, in_flight: in_flight.saturating_add(1) }
+            (Self::HalfOpen { reason, since, pause, trial_limit, in_flight }, Event::TrialStarted) => {
+                Self::HalfOpen { reason, since, pause, trial_limit, in_flight: in_flight.saturating_add(1) }
             }
-            (Self::HalfOpen { reason, since, pause, window, in_flight }, Event::TrialFinished { half_open_since }) => {
+            (
+                Self::HalfOpen { reason, since, pause, trial_limit, in_flight },
+                Event::TrialFinished { half_open_since },
+            ) => {
                 let in_flight = if half_open_since == since { in_flight.saturating_sub(1) } else { in_flight };
-                Self::HalfOpen { reason, since, pause, window, in_flight }
+                Self::HalfOpen { reason, since, pause, trial_limit, in_flight }
             }
         }
     }
 
-    /// Widens the window. Closes the breaker if the window has reached its maximum and the ramp duration has passed.
-    fn widen(self, new_window: u32, config: &BreakerConfig, now: Instant) -> Self {
+    /// Raises the trial limit. Closes the breaker if the limit has reached its maximum and the ramp duration has
+    /// passed.
+    fn raise_trial_limit(self, new_trial_limit: u32, config: &BreakerConfig, now: Instant) -> Self {
         match self {
             Self::HalfOpen { reason, since, pause, in_flight, .. } => {
                 let is_ramp_over = now.saturating_duration_since(since) >= config.ramp_duration;
-                if new_window >= config.trials_max && is_ramp_over {
+                if new_trial_limit >= config.trial_limit_max && is_ramp_over {
                     Self::HEALTHY
                 } else {
-                    Self::HalfOpen { reason, since, pause, window: new_window.min(config.trials_max), in_flight }
+                    Self::HalfOpen {
+                        reason,
+                        since,
+                        pause,
+                        trial_limit: new_trial_limit.min(config.trial_limit_max),
+                        in_flight,
+                    }
                 }
             }
             Self::Closed { .. } | Self::Open { .. } => self,
@@ -190,7 +201,9 @@ impl CircuitState {
         match self {
             Self::Closed { .. } => true,
             Self::Open { .. } => false,
-            Self::HalfOpen { since, window, in_flight, .. } => in_flight < window.min(ramp_window(config, since, now)),
+            Self::HalfOpen { since, trial_limit, in_flight, .. } => {
+                in_flight < trial_limit.min(trial_limit_at(config, since, now))
+            }
         }
     }
 
@@ -235,12 +248,12 @@ fn double_pause(pause: Duration, config: &BreakerConfig) -> Duration {
     (pause * 2).min(config.pause_max)
 }
 
-/// The widest window that is allowed at `now` in a half-open period that started at `since`.
-fn ramp_window(config: &BreakerConfig, since: Instant, now: Instant) -> u32 {
+/// The highest trial limit that is allowed at `now` in a half-open period that started at `since`.
+fn trial_limit_at(config: &BreakerConfig, since: Instant, now: Instant) -> u32 {
     let ramp_seconds = config.ramp_duration.as_secs_f64();
     let elapsed_seconds = now.saturating_duration_since(since).as_secs_f64();
     let fraction = if ramp_seconds > 0.0 { (elapsed_seconds / ramp_seconds).min(1.0) } else { 1.0 };
-    config.trials_initial + (f64::from(config.trials_max - config.trials_initial) * fraction) as u32
+    config.trial_limit_initial + (f64::from(config.trial_limit_max - config.trial_limit_initial) * fraction) as u32
 }
 
 #[cfg(test)]
@@ -301,32 +314,35 @@ mod tests {
     }
 
     #[test]
-    fn half_open_window_widens_gradually() {
+    fn half_open_trial_limit_rises_gradually() {
         let config = &CELL_BREAKER;
         let started_at = start_time();
         let mut circuit = tripped(config, started_at).apply(Event::Probed { responded: true }, config, started_at);
-        let free_trials = |mut circuit: CircuitState, now| {
-            let mut free_trials = 0;
-            while circuit.admits(config, now) && free_trials < 10_000 {
+        let admitted_trials = |mut circuit: CircuitState, now| {
+            let mut admitted_trials = 0;
+            while circuit.admits(config, now) && admitted_trials < 10_000 {
                 circuit = circuit.apply(Event::TrialStarted, config, now);
-                free_trials += 1;
+                admitted_trials += 1;
             }
-            free_trials
+            admitted_trials
         };
 
-        assert_eq!(free_trials(circuit, started_at), config.trials_initial);
+        assert_eq!(admitted_trials(circuit, started_at), config.trial_limit_initial);
         for _ in 0..10_000 {
             circuit = circuit.apply(Event::Responded, config, started_at);
         }
 
         assert_eq!(
-            free_trials(circuit, started_at),
-            config.trials_initial,
-            "the window must not widen before time has passed, however many responses arrive"
+            admitted_trials(circuit, started_at),
+            config.trial_limit_initial,
+            "the trial limit must not rise before time has passed, however many responses arrive"
         );
 
-        let midway_trials = free_trials(circuit, started_at + config.ramp_duration / 2);
-        assert!(midway_trials > config.trials_initial && midway_trials < config.trials_max, "{midway_trials}");
+        let midway_trials = admitted_trials(circuit, started_at + config.ramp_duration / 2);
+        assert!(
+            midway_trials > config.trial_limit_initial && midway_trials < config.trial_limit_max,
+            "{midway_trials}"
+        );
         assert_eq!(circuit.apply(Event::Responded, config, started_at + config.ramp_duration), CircuitState::HEALTHY);
     }
 
@@ -366,12 +382,12 @@ mod tests {
     }
 
     #[test]
-    fn trial_from_earlier_half_open_period_frees_no_slot() {
+    fn trial_from_earlier_half_open_period_is_not_counted() {
         let config = &NODE_BREAKER;
         let now = start_time();
         let later = now + Duration::from_secs(9);
         let half_open = tripped(config, now).apply(Event::Probed { responded: true }, config, later);
-        let full = (0..config.trials_initial)
+        let full = (0..config.trial_limit_initial)
             .fold(half_open, |half_open, _| half_open.apply(Event::TrialStarted, config, later));
         assert!(!full.apply(Event::TrialFinished { half_open_since: now }, config, later).admits(config, later));
         assert!(full.apply(Event::TrialFinished { half_open_since: later }, config, later).admits(config, later));
@@ -406,8 +422,8 @@ mod tests {
                 let next = circuit.apply(event, config, now);
                 prop_assert!(is_legal_transition(&circuit, &next), "{circuit:?} to {next:?} by {event:?}");
                 match next {
-                    CircuitState::HalfOpen { window, in_flight, .. } => {
-                        prop_assert!(window <= config.trials_max && in_flight <= config.trials_max);
+                    CircuitState::HalfOpen { trial_limit, in_flight, .. } => {
+                        prop_assert!(trial_limit <= config.trial_limit_max && in_flight <= config.trial_limit_max);
                     }
                     CircuitState::Open { until, pause, .. } => {
                         prop_assert!(pause <= config.pause_max && !next.admits(config, now) && until <= now + pause);

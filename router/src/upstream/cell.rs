@@ -1,17 +1,17 @@
 //! The router's state for one cell: its nodes, retry budget, circuit breaker, and share of the router's buffer memory
-//! and slots (permits for requests in flight). Each cell has its own, so one cell cannot use the resources of another.
+//! and of its permits for requests in flight. Each cell has its own, so one cell cannot use the resources of another.
 //! An account can use only a part of its cell's share.
 
 use super::{
     breaker::{CircuitState, TripReason},
     node::UpstreamNode,
-    quota::{PayerQuotas, QuotaOwner, QuotaPermit},
+    quota::{OwnerQuotas, QuotaOwner, QuotaPermit},
     retry::RetryBudget,
     shared_breaker::{Breaker, BreakerPermit},
     throttle::Throttle,
 };
 use crate::limits;
-use bulkhead_model::{AccountId, Az, CellId, NodeId, headers, node_shards};
+use bulkhead_model::{AccountId, Az, CellId, NodeId, headers, shuffle_sharding};
 use bulkhead_service::Env;
 use http::HeaderMap;
 use std::{
@@ -36,8 +36,8 @@ pub struct UpstreamCell {
     pub nodes: Vec<Arc<UpstreamNode>>,
     /// The nodes and their AZs, from which each account's shuffle shard (the subset of nodes that serves it) is chosen.
     /// Empty if each AZ has one node, so that all nodes serve every account.
-    shard_candidates: Vec<(Az, NodeId)>,
-    shared: Arc<SharedState>,
+    shuffle_shard_candidates: Vec<(Az, NodeId)>,
+    shared: Arc<SharedCellState>,
     /// Whether the breakers' metrics are exported. False in a cell endpoint, where their `cell` and `node` labels would
     /// override those of the node that it runs in.
     pub(super) exports_breaker_metrics: bool,
@@ -45,27 +45,28 @@ pub struct UpstreamCell {
 
 /// The state of a cell that is kept when its list of nodes changes.
 #[derive(Debug)]
-pub(super) struct SharedState {
+pub(super) struct SharedCellState {
     /// The last node that reported being the leader.
     leader_id: AtomicU64,
-    budget: RetryBudget,
+    retry_budget: RetryBudget,
     throttle: Throttle,
-    slots: Arc<Semaphore>,
-    long_poll_slots: Arc<Semaphore>,
-    buffered_bytes: Arc<Semaphore>,
-    /// Each account's usage of these slots and buffers.
-    slot_quotas: PayerQuotas,
-    long_poll_quotas: PayerQuotas,
-    buffer_quotas: PayerQuotas,
+    request_permits: Arc<Semaphore>,
+    long_poll_permits: Arc<Semaphore>,
+    buffer_byte_permits: Arc<Semaphore>,
+    /// Each quota owner's usage of these permits and buffers. An owner is an account, or the source address of
+    /// unverified requests.
+    request_quotas: OwnerQuotas,
+    long_poll_quotas: OwnerQuotas,
+    buffer_quotas: OwnerQuotas,
     breaker: Breaker,
 }
 
-/// The cell's slot that a request holds until its response has finished.
+/// The permit for one request in flight to the cell. The request holds it until its response has finished.
 #[derive(Debug)]
 pub struct CellPermit {
-    _slot: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     quota: QuotaPermit,
-    trial: Option<(Arc<SharedState>, BreakerPermit)>,
+    breaker_trial: Option<(Arc<SharedCellState>, BreakerPermit)>,
 }
 
 /// A reservation of memory for buffering a request body. It is released on drop.
@@ -78,67 +79,68 @@ pub struct BufferPermit {
 /// The reason why a cell does not accept a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CellRejection {
-    /// All slots of the cell, or the account's share of them, are in use.
-    Full,
-    /// The cell's breaker is open, or half-open with no trial slot free.
+    /// All permits of the cell, or the account's share of them, are in use.
+    ConcurrencyLimit,
+    /// The cell's breaker is open, or it is half-open and already has its maximum number of trial requests.
     Unavailable,
 }
 
 impl CellPermit {
-    /// Transfers the charge for this slot to `payer`.
-    pub fn transfer_to(&mut self, payer: QuotaOwner) {
-        self.quota.transfer_to(payer);
+    /// Makes this permit count towards the quota of `quota_owner` instead.
+    pub fn transfer_to(&mut self, quota_owner: QuotaOwner) {
+        self.quota.transfer_to(quota_owner);
     }
 }
 
 impl Drop for CellPermit {
     fn drop(&mut self) {
-        if let Some((shared, breaker_permit)) = &self.trial {
+        if let Some((shared, breaker_permit)) = &self.breaker_trial {
             shared.breaker.release(*breaker_permit);
         }
     }
 }
 
-impl SharedState {
+impl SharedCellState {
     pub(super) fn new(env: &Env) -> Self {
         Self {
             leader_id: AtomicU64::new(NO_LEADER),
-            budget: RetryBudget::new(env.clock.now()),
+            retry_budget: RetryBudget::new(env.clock.now()),
             throttle: Throttle::default(),
-            slots: Arc::new(Semaphore::new(limits::IN_FLIGHT_PER_CELL_MAX)),
-            long_poll_slots: Arc::new(Semaphore::new(limits::LONG_POLLS_PER_CELL_MAX)),
-            buffered_bytes: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_PER_CELL_MAX)),
-            slot_quotas: PayerQuotas::new(limits::IN_FLIGHT_PER_ACCOUNT_MAX),
-            long_poll_quotas: PayerQuotas::new(limits::LONG_POLLS_PER_ACCOUNT_MAX),
-            buffer_quotas: PayerQuotas::new(limits::BUFFERED_BYTES_PER_ACCOUNT_MAX),
+            request_permits: Arc::new(Semaphore::new(limits::IN_FLIGHT_PER_CELL_MAX)),
+            long_poll_permits: Arc::new(Semaphore::new(limits::LONG_POLLS_PER_CELL_MAX)),
+            buffer_byte_permits: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_PER_CELL_MAX)),
+            request_quotas: OwnerQuotas::new(limits::IN_FLIGHT_PER_ACCOUNT_MAX),
+            long_poll_quotas: OwnerQuotas::new(limits::LONG_POLLS_PER_ACCOUNT_MAX),
+            buffer_quotas: OwnerQuotas::new(limits::BUFFERED_BYTES_PER_ACCOUNT_MAX),
             breaker: Breaker::new(&limits::CELL_BREAKER),
         }
     }
 }
 
 impl UpstreamCell {
-    pub(super) fn new(id: CellId, nodes: Vec<Arc<UpstreamNode>>, shared: Arc<SharedState>) -> Self {
+    pub(super) fn new(id: CellId, nodes: Vec<Arc<UpstreamNode>>, shared: Arc<SharedCellState>) -> Self {
         let mut azs: Vec<&Az> = nodes.iter().map(|node| &node.route.az).collect();
         azs.sort_unstable();
         azs.dedup();
         let uses_shuffle_shards = azs.len() < nodes.len();
-        let shard_candidates =
+        let shuffle_shard_candidates =
             nodes.iter().filter(|_| uses_shuffle_shards).map(|node| (node.route.az.clone(), node.route.node)).collect();
-        Self { id, nodes, shard_candidates, shared, exports_breaker_metrics: true }
+        Self { id, nodes, shuffle_shard_candidates, shared, exports_breaker_metrics: true }
     }
 
     /// The account's shuffle shard: one node in each AZ. `None` if all nodes serve it.
     pub(super) fn shuffle_shard(&self, account: AccountId) -> Option<BTreeMap<Az, NodeId>> {
-        (!self.shard_candidates.is_empty()).then(|| node_shards::nodes_for_account(account, &self.shard_candidates))
+        (!self.shuffle_shard_candidates.is_empty())
+            .then(|| shuffle_sharding::nodes_for_account(account, &self.shuffle_shard_candidates))
     }
 
-    pub(super) fn shared(&self) -> Arc<SharedState> {
+    pub(super) fn shared(&self) -> Arc<SharedCellState> {
         Arc::clone(&self.shared)
     }
 
     /// The cell's retry budget.
     pub fn retry_budget(&self) -> &RetryBudget {
-        &self.shared.budget
+        &self.shared.retry_budget
     }
 
     /// The throttle for accounts whose requests the cell rejects.
@@ -146,45 +148,49 @@ impl UpstreamCell {
         &self.shared.throttle
     }
 
-    /// Takes a slot of the cell for one request.
+    /// Takes a permit of the cell for one request.
     ///
     /// # Errors
-    /// Fails if no slot is free or the breaker rejects the request. The request is never queued.
-    pub fn acquire_slot(&self, payer: QuotaOwner, now: Instant) -> Result<CellPermit, CellRejection> {
-        let mut permit = self.acquire_slot_ignoring_breaker(payer)?;
-        permit.trial = match self.shared.breaker.try_acquire(now).ok_or(CellRejection::Unavailable)? {
+    /// Fails if no permit is free or the breaker rejects the request. The request is never queued.
+    pub fn acquire_permit(&self, quota_owner: QuotaOwner, now: Instant) -> Result<CellPermit, CellRejection> {
+        let mut permit = self.acquire_permit_ignoring_breaker(quota_owner)?;
+        permit.breaker_trial = match self.shared.breaker.try_acquire(now).ok_or(CellRejection::Unavailable)? {
             BreakerPermit::Unrestricted => None,
             breaker_permit @ BreakerPermit::Trial(_) => Some((self.shared(), breaker_permit)),
         };
         Ok(permit)
     }
 
-    /// Takes a slot regardless of the breaker.
+    /// Takes a permit regardless of the breaker.
     ///
     /// # Errors
-    /// Returns [`CellRejection::Full`] if no slot is free.
-    pub fn acquire_slot_ignoring_breaker(&self, payer: QuotaOwner) -> Result<CellPermit, CellRejection> {
-        let quota = self.shared.slot_quotas.try_acquire(payer, 1).ok_or(CellRejection::Full)?;
-        let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRejection::Full)?;
-        Ok(CellPermit { _slot: slot, quota, trial: None })
+    /// Returns [`CellRejection::ConcurrencyLimit`] if no permit is free.
+    pub fn acquire_permit_ignoring_breaker(&self, quota_owner: QuotaOwner) -> Result<CellPermit, CellRejection> {
+        let quota = self.shared.request_quotas.try_acquire(quota_owner, 1).ok_or(CellRejection::ConcurrencyLimit)?;
+        let semaphore_permit = Arc::clone(&self.shared.request_permits)
+            .try_acquire_owned()
+            .map_err(|_| CellRejection::ConcurrencyLimit)?;
+        Ok(CellPermit { _permit: semaphore_permit, quota, breaker_trial: None })
     }
 
-    /// Takes one of the separate slots for long polls. This bypasses the breaker, because long polls take too long to
+    /// Takes one of the separate permits for long polls. This bypasses the breaker, because long polls take too long to
     /// serve as its trial requests.
     ///
     /// # Errors
-    /// Returns [`CellRejection::Full`] if no slot is free.
-    pub fn acquire_long_poll_slot(&self, payer: QuotaOwner) -> Result<CellPermit, CellRejection> {
-        let quota = self.shared.long_poll_quotas.try_acquire(payer, 1).ok_or(CellRejection::Full)?;
-        let slot = Arc::clone(&self.shared.long_poll_slots).try_acquire_owned().map_err(|_| CellRejection::Full)?;
-        Ok(CellPermit { _slot: slot, quota, trial: None })
+    /// Returns [`CellRejection::ConcurrencyLimit`] if no permit is free.
+    pub fn acquire_long_poll_permit(&self, quota_owner: QuotaOwner) -> Result<CellPermit, CellRejection> {
+        let quota = self.shared.long_poll_quotas.try_acquire(quota_owner, 1).ok_or(CellRejection::ConcurrencyLimit)?;
+        let semaphore_permit = Arc::clone(&self.shared.long_poll_permits)
+            .try_acquire_owned()
+            .map_err(|_| CellRejection::ConcurrencyLimit)?;
+        Ok(CellPermit { _permit: semaphore_permit, quota, breaker_trial: None })
     }
 
-    /// Reserves memory for a body, if it fits in both the cell's share and the payer's quota.
-    pub fn reserve_buffer(&self, payer: QuotaOwner, bytes: u64) -> Option<BufferPermit> {
-        let quota = self.shared.buffer_quotas.try_acquire(payer, bytes)?;
+    /// Reserves memory for a body, if it fits in both the cell's share and the quota of `quota_owner`.
+    pub fn reserve_buffer(&self, quota_owner: QuotaOwner, bytes: u64) -> Option<BufferPermit> {
+        let quota = self.shared.buffer_quotas.try_acquire(quota_owner, bytes)?;
         let permits = u32::try_from(bytes).ok()?;
-        let memory_permit = Arc::clone(&self.shared.buffered_bytes).try_acquire_many_owned(permits).ok()?;
+        let memory_permit = Arc::clone(&self.shared.buffer_byte_permits).try_acquire_many_owned(permits).ok()?;
         Some(BufferPermit { _bytes: memory_permit, _quota: quota })
     }
 
@@ -309,13 +315,13 @@ impl UpstreamCell {
 mod tests {
     use super::*;
 
-    const BODY_BYTES: u64 = limits::REPLAY_BODY_BYTES_MAX;
+    const BODY_BYTES: u64 = limits::RESENDABLE_BODY_BYTES_MAX;
 
     fn cell(env: &Env, name: &str) -> UpstreamCell {
-        UpstreamCell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedState::new(env)))
+        UpstreamCell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedCellState::new(env)))
     }
 
-    fn account(n: u64) -> QuotaOwner {
+    fn account_quota_owner(n: u64) -> QuotaOwner {
         QuotaOwner::Account(AccountId::new(AccountId::FIRST + n).expect("in range"))
     }
 
@@ -323,21 +329,28 @@ mod tests {
     async fn saturated_cell_leaves_capacity_for_other_cells() {
         let env = Env::for_tests(1);
         let now = env.clock.now();
-        let router_slots = Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX));
+        let router_permits = Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX));
         let overloaded = cell(&env, "c1");
         let healthy = cell(&env, "c2");
-        let acquire_slot = |cell: &UpstreamCell, n: u64| {
-            Some((cell.acquire_slot(account(n % 3), now).ok()?, Arc::clone(&router_slots).try_acquire_owned().ok()?))
+        let acquire_permit = |cell: &UpstreamCell, n: u64| {
+            Some((
+                cell.acquire_permit(account_quota_owner(n % 3), now).ok()?,
+                Arc::clone(&router_permits).try_acquire_owned().ok()?,
+            ))
         };
-        let hanging_permits: Vec<_> = (0..5000).filter_map(|n| acquire_slot(&overloaded, n)).collect();
-        assert_eq!(hanging_permits.len(), limits::IN_FLIGHT_PER_CELL_MAX);
-        assert_eq!(overloaded.acquire_slot(account(9), now).map(drop), Err(CellRejection::Full));
+        let overloaded_permits: Vec<_> = (0..5000).filter_map(|n| acquire_permit(&overloaded, n)).collect();
+        assert_eq!(overloaded_permits.len(), limits::IN_FLIGHT_PER_CELL_MAX);
+        assert_eq!(
+            overloaded.acquire_permit(account_quota_owner(9), now).map(drop),
+            Err(CellRejection::ConcurrencyLimit)
+        );
 
-        let healthy_permits: Vec<_> = (0..5000).filter_map(|n| acquire_slot(&healthy, n)).collect();
+        let healthy_permits: Vec<_> = (0..5000).filter_map(|n| acquire_permit(&healthy, n)).collect();
         assert_eq!(healthy_permits.len(), limits::IN_FLIGHT_PER_CELL_MAX);
-        let bodies: Vec<_> = (0..5000).filter_map(|n| overloaded.reserve_buffer(account(n % 3), BODY_BYTES)).collect();
+        let bodies: Vec<_> =
+            (0..5000).filter_map(|n| overloaded.reserve_buffer(account_quota_owner(n % 3), BODY_BYTES)).collect();
         assert_eq!(bodies.len() * BODY_BYTES as usize, limits::BUFFERED_BYTES_PER_CELL_MAX);
-        assert!(healthy.reserve_buffer(account(0), BODY_BYTES).is_some());
+        assert!(healthy.reserve_buffer(account_quota_owner(0), BODY_BYTES).is_some());
     }
 
     #[tokio::test]
@@ -346,45 +359,52 @@ mod tests {
         let now = env.clock.now();
         let cell = cell(&env, "c1");
         let greedy_permits: Vec<CellPermit> =
-            (0..5000).filter_map(|_| cell.acquire_slot(account(0), now).ok()).collect();
+            (0..5000).filter_map(|_| cell.acquire_permit(account_quota_owner(0), now).ok()).collect();
         assert_eq!(greedy_permits.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
 
-        let bodies: Vec<BufferPermit> = (0..5000).filter_map(|_| cell.reserve_buffer(account(0), BODY_BYTES)).collect();
+        let bodies: Vec<BufferPermit> =
+            (0..5000).filter_map(|_| cell.reserve_buffer(account_quota_owner(0), BODY_BYTES)).collect();
         assert_eq!(bodies.len() as u64 * BODY_BYTES, limits::BUFFERED_BYTES_PER_ACCOUNT_MAX);
-        assert!(cell.acquire_slot(account(1), now).is_ok() && cell.reserve_buffer(account(1), BODY_BYTES).is_some());
+        assert!(
+            cell.acquire_permit(account_quota_owner(1), now).is_ok()
+                && cell.reserve_buffer(account_quota_owner(1), BODY_BYTES).is_some()
+        );
         drop((greedy_permits, bodies));
-        assert!(cell.acquire_slot(account(0), now).is_ok() && cell.reserve_buffer(account(0), BODY_BYTES).is_some());
+        assert!(
+            cell.acquire_permit(account_quota_owner(0), now).is_ok()
+                && cell.reserve_buffer(account_quota_owner(0), BODY_BYTES).is_some()
+        );
     }
 
     #[tokio::test]
-    async fn long_polls_are_bounded_and_use_no_regular_slots() {
+    async fn long_polls_are_bounded_and_use_no_regular_permits() {
         let env = Env::for_tests(1);
         let cell = cell(&env, "c1");
         let first_account_permits: Vec<CellPermit> =
-            (0..5000).filter_map(|_| cell.acquire_long_poll_slot(account(0)).ok()).collect();
+            (0..5000).filter_map(|_| cell.acquire_long_poll_permit(account_quota_owner(0)).ok()).collect();
         let other_permits: Vec<CellPermit> =
-            (1..5000).filter_map(|n| cell.acquire_long_poll_slot(account(n)).ok()).collect();
+            (1..5000).filter_map(|n| cell.acquire_long_poll_permit(account_quota_owner(n)).ok()).collect();
         let uploads: Vec<CellPermit> =
-            (0..5000).filter_map(|_| cell.acquire_slot(account(0), env.clock.now()).ok()).collect();
+            (0..5000).filter_map(|_| cell.acquire_permit(account_quota_owner(0), env.clock.now()).ok()).collect();
         assert_eq!(first_account_permits.len() as u64, limits::LONG_POLLS_PER_ACCOUNT_MAX);
         assert_eq!(first_account_permits.len() + other_permits.len(), limits::LONG_POLLS_PER_CELL_MAX);
         assert_eq!(uploads.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
     }
 
     #[tokio::test]
-    async fn finished_trial_frees_slot_of_half_open_cell() {
+    async fn half_open_cell_admits_new_trial_when_one_finishes() {
         let env = Env::for_tests(1);
         let now = env.clock.now();
         let cell = cell(&env, "c1");
         cell.shared.breaker.trip(TripReason::Unresponsive, now);
-        assert_eq!(cell.acquire_slot(account(0), now).map(drop), Err(CellRejection::Unavailable));
+        assert_eq!(cell.acquire_permit(account_quota_owner(0), now).map(drop), Err(CellRejection::Unavailable));
         cell.shared.breaker.record_probe(true, now);
 
         let trials: Vec<CellPermit> =
-            std::iter::from_fn(|| cell.acquire_slot(account(0), now).ok()).take(5000).collect();
-        assert_eq!(trials.len(), limits::CELL_BREAKER.trials_initial as usize);
+            std::iter::from_fn(|| cell.acquire_permit(account_quota_owner(0), now).ok()).take(5000).collect();
+        assert_eq!(trials.len(), limits::CELL_BREAKER.trial_limit_initial as usize);
         drop(trials);
-        assert!(cell.acquire_slot(account(0), now).is_ok());
+        assert!(cell.acquire_permit(account_quota_owner(0), now).is_ok());
     }
 
     #[tokio::test]
@@ -396,7 +416,7 @@ mod tests {
         cell.shared.breaker.record_probe(true, started_at);
 
         let uploads: Vec<CellPermit> =
-            std::iter::from_fn(|| cell.acquire_slot(account(0), started_at).ok()).take(5000).collect();
+            std::iter::from_fn(|| cell.acquire_permit(account_quota_owner(0), started_at).ok()).take(5000).collect();
         let closed_at = (1..=12).map(|n| started_at + limits::NODE_CHECK_INTERVAL * n).find(|now| {
             cell.update_breaker(*now);
             cell.shared.breaker.state() == CircuitState::HEALTHY

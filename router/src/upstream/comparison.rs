@@ -2,7 +2,7 @@
 //! other. This is active only while `router.compare-nodes` is on for the cell.
 
 use super::{UpstreamNode, retry::AttemptFailure};
-use bulkhead_model::comparison::RequestKind;
+use bulkhead_model::request_stats::RequestKind;
 use bulkhead_s3::Call;
 use bulkhead_service::env::Clock;
 use http::{Method, StatusCode};
@@ -20,7 +20,7 @@ pub fn request_kind(method: &Method, call: Option<Call>) -> RequestKind {
 
 /// Measures one attempt. An abandoned attempt is recorded with its duration so far, because otherwise the slowest
 /// attempts would be missing.
-pub struct ComparedAttempt<'a> {
+pub struct AttemptMeasurement<'a> {
     node: Arc<UpstreamNode>,
     /// `None` once the attempt has ended in a way that makes its duration meaningless.
     kind: Option<RequestKind>,
@@ -28,7 +28,7 @@ pub struct ComparedAttempt<'a> {
     clock: &'a Clock,
 }
 
-impl<'a> ComparedAttempt<'a> {
+impl<'a> AttemptMeasurement<'a> {
     pub fn start(node: &Arc<UpstreamNode>, kind: RequestKind, clock: &'a Clock) -> Self {
         Self { node: Arc::clone(node), kind: Some(kind), started_at: clock.now(), clock }
     }
@@ -45,7 +45,7 @@ impl<'a> ComparedAttempt<'a> {
                 | AttemptFailure::ConnectionLost
                 | AttemptFailure::TimedOut
                 | AttemptFailure::InvalidResponse
-                | AttemptFailure::Indeterminate
+                | AttemptFailure::OutcomeUnknown
                 | AttemptFailure::NoQuorum,
             ) => true,
         };
@@ -55,7 +55,7 @@ impl<'a> ComparedAttempt<'a> {
     }
 }
 
-impl Drop for ComparedAttempt<'_> {
+impl Drop for AttemptMeasurement<'_> {
     fn drop(&mut self) {
         if let Some(kind) = self.kind {
             self.node.comparison_stats.lock().record(kind, self.clock.now().saturating_duration_since(self.started_at));

@@ -24,7 +24,7 @@ const INTERNAL_PREFIX: &str = "x-bulkhead-";
 
 // Stored as `HeaderName` values, so that they need not be parsed for each request.
 static ACCOUNT: HeaderName = HeaderName::from_static(headers::ACCOUNT);
-static CLIENT: HeaderName = HeaderName::from_static(headers::CLIENT_IP);
+static CLIENT_IP: HeaderName = HeaderName::from_static(headers::CLIENT_IP);
 static EPOCH: HeaderName = HeaderName::from_static(headers::EPOCH);
 static REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 static SIGNER: HeaderName = HeaderName::from_static(headers::SIGNER);
@@ -43,16 +43,21 @@ pub fn strip_forbidden_client_headers(header_map: &mut HeaderMap) {
 }
 
 /// Adds the headers that describe the request to the cell.
-pub fn add_cell_headers(header_map: &mut HeaderMap, request_id: RequestId, client: ClientInfo, location: &Destination) {
-    header_map.insert(&CLIENT, header_value(client.address.to_canonical()));
+pub fn add_cell_headers(
+    header_map: &mut HeaderMap,
+    request_id: RequestId,
+    client: ClientInfo,
+    destination: &Destination,
+) {
+    header_map.insert(&CLIENT_IP, header_value(client.address.to_canonical()));
     if let Some(TlsVersion(version)) = client.tls {
         header_map.insert(headers::TLS_VERSION, HeaderValue::from_static(version));
     }
 
     header_map.insert(&REQUEST_ID, header_value(request_id));
-    header_map.insert(&ACCOUNT, header_value(location.account));
-    header_map.insert(&EPOCH, HeaderValue::from(location.placement.epoch.0));
-    match location.signer {
+    header_map.insert(&ACCOUNT, header_value(destination.account));
+    header_map.insert(&EPOCH, HeaderValue::from(destination.route.epoch.0));
+    match destination.signer {
         Some(signer) => drop(header_map.insert(&SIGNER, header_value(signer))),
         None => drop(header_map.remove(&SIGNER)),
     }
@@ -61,7 +66,7 @@ pub fn add_cell_headers(header_map: &mut HeaderMap, request_id: RequestId, clien
 /// Removes the headers that must not reach a client, and adds the request id if the cell did not.
 pub fn prepare_response_headers(response_headers: &mut HeaderMap, request_id: RequestId) {
     drop_hop_by_hop(response_headers);
-    drop_internal(response_headers, headers::FOR_CLIENTS);
+    drop_internal(response_headers, headers::FORWARDED_TO_CLIENTS);
     response_headers.entry("x-amz-request-id").or_insert_with(|| header_value(request_id));
 }
 
@@ -138,10 +143,10 @@ mod tests {
     #[test]
     fn cell_headers_carry_routing_decision() {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let placement = AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(4) };
+        let route = AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(4) };
         let mut headers = header_map_from(&[("x-request-id", "chosen by the client")]);
         let client = ClientInfo { address: Ipv4Addr::LOCALHOST.into(), tls: Some(TlsVersion("1.3")) };
-        add_cell_headers(&mut headers, RequestId(1), client, &Destination { account, signer: None, placement });
+        add_cell_headers(&mut headers, RequestId(1), client, &Destination { account, signer: None, route });
 
         let expected = header_map_from(&[
             ("x-request-id", "00000000000000000000000000000001"),

@@ -10,16 +10,16 @@ use tokio::time::Instant;
 
 /// The health of a node.
 #[derive(Debug, Clone, Copy)]
-pub struct NodeCondition<'a> {
+pub struct NodeHealth<'a> {
     pub az: &'a Az,
     pub circuit: CircuitState,
     /// The node's breaker lets another request through.
     pub admits_request: bool,
 }
 
-impl NodeCondition<'_> {
+impl NodeHealth<'_> {
     /// Whether the node's breaker is half-open and admits another trial request.
-    pub fn admits_trial(&self) -> bool {
+    pub fn admits_breaker_trial(&self) -> bool {
         match self.circuit {
             CircuitState::HalfOpen { .. } => self.admits_request,
             CircuitState::Closed { .. } | CircuitState::Open { .. } => false,
@@ -27,7 +27,7 @@ impl NodeCondition<'_> {
     }
 
     /// Whether the node's breaker is not open.
-    pub fn is_alive(&self) -> bool {
+    pub fn is_breaker_not_open(&self) -> bool {
         self.open_since().is_none()
     }
 
@@ -43,7 +43,7 @@ impl NodeCondition<'_> {
 /// opened earlier.
 ///
 /// If no node is usable, the caller chooses among all.
-pub fn is_usable(nodes: &[NodeCondition<'_>], index: usize) -> bool {
+pub fn is_usable(nodes: &[NodeHealth<'_>], index: usize) -> bool {
     let node = &nodes[index];
     let Some(since) = node.open_since() else { return node.admits_request };
     nodes.iter().enumerate().any(|(peer_index, peer)| {
@@ -61,8 +61,9 @@ pub struct ReadLatency {
     pub samples: u64,
 }
 
-/// Returns the index of the slowest node if its latency is more than [`limits::SLOW_FACTOR`] times the median of its
-/// peers, and exceeds that median by more than [`limits::SLOW_MARGIN_MIN`]. Nodes with too few reads are ignored.
+/// Returns the index of the slowest node if its latency is more than [`limits::SLOW_NODE_LATENCY_FACTOR`] times the
+/// median of its peers, and exceeds that median by more than [`limits::SLOW_NODE_LATENCY_MARGIN`]. Nodes with too few
+/// reads are ignored.
 pub fn find_slow_outlier(nodes: &[ReadLatency]) -> Option<usize> {
     let has_enough_samples = |latency: &ReadLatency| latency.samples >= limits::SLOW_NODE_SAMPLES_MIN;
     let slowest = (0..nodes.len())
@@ -90,7 +91,8 @@ pub fn median(mut values: Vec<f64>) -> Option<f64> {
 
 /// Whether a latency is slow compared with a median, both in seconds.
 pub fn is_slow(latency: f64, median: f64) -> bool {
-    latency > median * limits::SLOW_FACTOR && latency - median > limits::SLOW_MARGIN_MIN.as_secs_f64()
+    latency > median * limits::SLOW_NODE_LATENCY_FACTOR
+        && latency - median > limits::SLOW_NODE_LATENCY_MARGIN.as_secs_f64()
 }
 
 #[cfg(test)]
@@ -123,9 +125,9 @@ mod tests {
             (vec![(&a, later), (&a, earlier), (&b, healthy)], vec![true, false, true]),
             (vec![(&a, earlier), (&a, earlier), (&b, later)], vec![false, true, false]),
         ] {
-            let nodes: Vec<NodeCondition<'_>> = nodes
+            let nodes: Vec<NodeHealth<'_>> = nodes
                 .into_iter()
-                .map(|(az, circuit)| NodeCondition { az, circuit, admits_request: circuit == healthy })
+                .map(|(az, circuit)| NodeHealth { az, circuit, admits_request: circuit == healthy })
                 .collect();
             let usable: Vec<bool> = (0..nodes.len()).map(|index| is_usable(&nodes, index)).collect();
             assert_eq!(usable, expected, "{nodes:?}");

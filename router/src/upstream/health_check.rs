@@ -18,9 +18,12 @@ use std::sync::Arc;
 impl Upstreams {
     /// Starts the health checks.
     pub fn start_health_checks(self: Arc<Self>) {
-        let stopping = self.env.tasks.stop_token();
+        let stop_token = self.env.tasks.stop_token();
         self.env.clone().tasks.spawn("judge nodes", async move {
-            while stopping.run_until_cancelled(self.env.clock.sleep_coarse(limits::NODE_CHECK_INTERVAL)).await.is_some()
+            while stop_token
+                .run_until_cancelled(self.env.clock.sleep_coarse(limits::NODE_CHECK_INTERVAL))
+                .await
+                .is_some()
             {
                 for cell in self.cells.load_full().values() {
                     self.check_cell(cell);
@@ -46,12 +49,12 @@ impl Upstreams {
     fn check_latency(&self, cell: &UpstreamCell) {
         let now = self.env.clock.now();
         let uptime = self.uptime();
-        let latencies: Vec<_> = cell.nodes.iter().map(|node| node.recent_reads(uptime)).collect();
+        let latencies: Vec<_> = cell.nodes.iter().map(|node| node.recent_read_latency(uptime)).collect();
         let outlier = health::find_slow_outlier(&latencies);
         for (index, (node, latency)) in cell.nodes.iter().zip(&latencies).enumerate() {
             let is_slow = outlier == Some(index);
             if latency.samples >= limits::SLOW_NODE_SAMPLES_MIN
-                && node.record_latency_check(is_slow) >= limits::SLOW_CHECKS_MIN
+                && node.record_latency_check(is_slow) >= limits::CONSECUTIVE_SLOW_CHECKS_MIN
                 && is_slow
             {
                 cell.trip_node_breaker(node, TripReason::Slow, now);
@@ -62,7 +65,7 @@ impl Upstreams {
 
     /// Whether the node's breaker is half-open after opening for slowness, and a read that took `seconds` is still
     /// slow.
-    pub(super) fn is_slow_again(cell: &UpstreamCell, node: &UpstreamNode, seconds: f64) -> bool {
+    pub(super) fn is_still_slow(cell: &UpstreamCell, node: &UpstreamNode, seconds: f64) -> bool {
         let CircuitState::HalfOpen { reason: TripReason::Slow, .. } = node.breaker.state() else { return false };
         is_slower_than_peers(cell, node, seconds)
     }
@@ -158,7 +161,7 @@ mod tests {
 
         let mut table = RoutingTable::default();
         table.cells.insert("c1".parse().expect("a label"), nodes.collect());
-        upstreams.reconcile(&table);
+        upstreams.update_from_table(&table);
 
         let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
         let [node, peer, _] = cell.nodes.as_slice() else { panic!("three nodes") };

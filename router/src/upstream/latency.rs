@@ -8,13 +8,13 @@ use std::{
 };
 
 /// The weight of one observation.
-const WEIGHT: f64 = 0.2;
+const OBSERVATION_WEIGHT: f64 = 0.2;
 /// The hedge delay is this many mean deviations above the mean.
 const HEDGE_DEVIATIONS: f64 = 8.0;
 
 /// A lock-free latency estimate. One of two concurrent observations may be lost, which hardly changes the mean.
 #[derive(Debug, Default)]
-pub struct Latency {
+pub struct LatencyEstimate {
     /// The mean in seconds, as the bits of an `f64`.
     mean: AtomicU64,
     /// The mean deviation in seconds, as the bits of an `f64`.
@@ -23,15 +23,16 @@ pub struct Latency {
     observed_at_nanos: AtomicU64,
 }
 
-impl Latency {
+impl LatencyEstimate {
     /// Records an observation. `now` is the time since the caller's origin.
     pub fn observe(&self, seconds: f64, now: Duration) {
         let mean = self.mean();
         let deviation = f64::from_bits(self.deviation.load(Ordering::Relaxed));
         let sample_deviation = if mean == 0.0 { seconds } else { (seconds - mean).abs() };
-        let mean = if mean == 0.0 { seconds } else { mean + WEIGHT * (seconds - mean) };
+        let mean = if mean == 0.0 { seconds } else { mean + OBSERVATION_WEIGHT * (seconds - mean) };
         self.mean.store(mean.to_bits(), Ordering::Relaxed);
-        self.deviation.store((deviation + WEIGHT * (sample_deviation - deviation)).to_bits(), Ordering::Relaxed);
+        self.deviation
+            .store((deviation + OBSERVATION_WEIGHT * (sample_deviation - deviation)).to_bits(), Ordering::Relaxed);
         self.observed_at_nanos.store(nanoseconds(now), Ordering::Relaxed);
     }
 
@@ -69,7 +70,7 @@ mod tests {
 
     #[test]
     fn mean_tracks_observations_and_decays() {
-        let latency = Latency::default();
+        let latency = LatencyEstimate::default();
         let start = Duration::from_secs(100);
         assert_eq!(latency.decayed_mean(start), 0.0);
         latency.observe(1.0, start);
@@ -82,7 +83,7 @@ mod tests {
 
     #[test]
     fn hedge_delay_tracks_latency_and_is_bounded() {
-        let latency = Latency::default();
+        let latency = LatencyEstimate::default();
         let now = Duration::ZERO;
         assert_eq!(latency.hedge_delay(), limits::HEDGE_DELAY_MIN);
         (0..100).for_each(|n| latency.observe(if n % 2 == 0 { 0.2 } else { 0.6 }, now));

@@ -2,12 +2,12 @@
 
 use super::{
     breaker::CircuitState,
-    health::{NodeCondition, ReadLatency},
-    latency::Latency,
+    health::{NodeHealth, ReadLatency},
+    latency::LatencyEstimate,
     shared_breaker::{Breaker, BreakerPermit},
 };
 use crate::limits;
-use bulkhead_model::{comparison::RequestStats, routing::NodeRoute};
+use bulkhead_model::{request_stats::RequestStats, routing::NodeRoute};
 use http::uri::Authority;
 use parking_lot::Mutex;
 use std::{
@@ -20,28 +20,28 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// One node of a cell. Points in time are given as durations since the start of the router.
+/// One node of a cell. A point in time that is passed as a `Duration` is the time since the router started.
 #[derive(Debug)]
 pub struct UpstreamNode {
     pub route: NodeRoute,
     pub authority: Authority,
-    pub latency: Latency,
+    pub latency: LatencyEstimate,
     pub breaker: Breaker,
     /// The statistics of the attempts that were made while `router.compare-nodes` was on.
     pub comparison_stats: Mutex<RequestStats>,
     in_flight: AtomicUsize,
     /// The total size of the responses in progress, in units of [`limits::LOAD_UNIT_BYTES`].
-    load_units: AtomicUsize,
+    response_load_units: AtomicUsize,
     /// The number of attempts that have been sent completely and whose response has not started.
     pending_responses: AtomicUsize,
     /// When the node last started a response, or when `pending_responses` last rose from zero.
     waiting_since_nanos: AtomicU64,
     /// When the node last started a response to a request or a probe.
     last_response_nanos: AtomicU64,
-    read_latency: Latency,
+    read_latency: LatencyEstimate,
     reads_since_check: AtomicU64,
     /// The number of consecutive health checks that found the node slow.
-    slow_checks: AtomicU32,
+    consecutive_slow_checks: AtomicU32,
     is_probing: AtomicBool,
     /// The shortest time that a probe has taken, as an estimate of the network distance to the node.
     pub probe_latency_min: Mutex<Option<Duration>>,
@@ -52,26 +52,26 @@ impl UpstreamNode {
         Self {
             authority: Authority::try_from(route.s3_address.to_string()).expect("a socket address is an authority"),
             route: route.clone(),
-            latency: Latency::default(),
+            latency: LatencyEstimate::default(),
             breaker: Breaker::new(&limits::NODE_BREAKER),
             comparison_stats: Mutex::default(),
             in_flight: AtomicUsize::new(0),
-            load_units: AtomicUsize::new(0),
+            response_load_units: AtomicUsize::new(0),
             pending_responses: AtomicUsize::new(0),
             waiting_since_nanos: AtomicU64::new(0),
             last_response_nanos: AtomicU64::new(0),
-            read_latency: Latency::default(),
+            read_latency: LatencyEstimate::default(),
             reads_since_check: AtomicU64::new(0),
-            slow_checks: AtomicU32::new(0),
+            consecutive_slow_checks: AtomicU32::new(0),
             is_probing: AtomicBool::new(false),
             probe_latency_min: Mutex::default(),
         }
     }
 
     /// The state of the node's breaker, for comparison with its peers.
-    pub fn condition(&self, now: Instant) -> NodeCondition<'_> {
+    pub fn health(&self, now: Instant) -> NodeHealth<'_> {
         let circuit = self.breaker.state();
-        NodeCondition {
+        NodeHealth {
             az: &self.route.az,
             circuit,
             admits_request: circuit == CircuitState::HEALTHY || self.breaker.admits(now),
@@ -85,7 +85,7 @@ impl UpstreamNode {
 
     /// The number of attempts in progress, where one with a large response counts as several.
     pub fn load(&self) -> usize {
-        self.in_flight() + self.load_units.load(Ordering::Relaxed)
+        self.in_flight() + self.response_load_units.load(Ordering::Relaxed)
     }
 
     /// Whether the node has pending requests and has started no response for [`limits::UNRESPONSIVE_AFTER`].
@@ -97,7 +97,7 @@ impl UpstreamNode {
     /// Counts an attempt as in flight until the returned guard is dropped.
     pub(crate) fn begin_attempt(self: &Arc<Self>, breaker_permit: BreakerPermit) -> InFlightAttempt {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlightAttempt { node: Arc::clone(self), breaker_permit: Some(breaker_permit), load_units: 0 }
+        InFlightAttempt { node: Arc::clone(self), breaker_permit: Some(breaker_permit), response_load_units: 0 }
     }
 
     /// Counts a response as pending until the returned guard is dropped.
@@ -126,7 +126,7 @@ impl UpstreamNode {
     }
 
     /// The latency of the node's recent reads.
-    pub(super) fn recent_reads(&self, now: Duration) -> ReadLatency {
+    pub(super) fn recent_read_latency(&self, now: Duration) -> ReadLatency {
         ReadLatency {
             mean_seconds: self.read_latency.decayed_mean(now),
             samples: self.reads_since_check.load(Ordering::Relaxed),
@@ -142,9 +142,9 @@ impl UpstreamNode {
     pub(super) fn record_latency_check(&self, is_slow: bool) -> u32 {
         self.reads_since_check.store(0, Ordering::Relaxed);
         if is_slow {
-            self.slow_checks.fetch_add(1, Ordering::Relaxed) + 1
+            self.consecutive_slow_checks.fetch_add(1, Ordering::Relaxed) + 1
         } else {
-            self.slow_checks.store(0, Ordering::Relaxed);
+            self.consecutive_slow_checks.store(0, Ordering::Relaxed);
             0
         }
     }
@@ -168,9 +168,9 @@ fn nanoseconds(duration: Duration) -> u64 {
 #[derive(Debug)]
 pub struct InFlightAttempt {
     node: Arc<UpstreamNode>,
-    /// `None` once the attempt is parked (see [`Self::park`]).
+    /// `None` once [`Self::exclude_from_load`] has been called.
     breaker_permit: Option<BreakerPermit>,
-    load_units: usize,
+    response_load_units: usize,
 }
 
 impl InFlightAttempt {
@@ -180,23 +180,24 @@ impl InFlightAttempt {
 
     /// Stops counting the attempt as load on the node or as a trial of its breaker. Used for long polls, which mostly
     /// wait idle.
-    pub fn park(&mut self) {
+    pub fn exclude_from_load(&mut self) {
         if let Some(breaker_permit) = self.breaker_permit.take() {
             self.node.in_flight.fetch_sub(1, Ordering::Relaxed);
             self.node.breaker.release(breaker_permit);
         }
     }
 
-    pub(super) fn is_parked(&self) -> bool {
+    pub(super) fn is_excluded_from_load(&self) -> bool {
         self.breaker_permit.is_none()
     }
 
     /// Adds the size of the response to the node's load.
     pub(super) fn record_response_size(&mut self, bytes: u64) {
-        let load_units =
-            usize::try_from(bytes / limits::LOAD_UNIT_BYTES).unwrap_or(usize::MAX).min(limits::LOAD_UNITS_MAX);
-        self.node.load_units.fetch_add(load_units, Ordering::Relaxed);
-        self.load_units += load_units;
+        let response_load_units = usize::try_from(bytes / limits::LOAD_UNIT_BYTES)
+            .unwrap_or(usize::MAX)
+            .min(limits::LOAD_UNITS_PER_RESPONSE_MAX);
+        self.node.response_load_units.fetch_add(response_load_units, Ordering::Relaxed);
+        self.response_load_units += response_load_units;
     }
 }
 
@@ -210,8 +211,8 @@ impl Deref for InFlightAttempt {
 
 impl Drop for InFlightAttempt {
     fn drop(&mut self) {
-        self.park();
-        self.node.load_units.fetch_sub(self.load_units, Ordering::Relaxed);
+        self.exclude_from_load();
+        self.node.response_load_units.fetch_sub(self.response_load_units, Ordering::Relaxed);
     }
 }
 

@@ -6,7 +6,7 @@
 use super::{
     balance::{self, Candidate, NodePreference},
     body::AttemptBody,
-    cell::{SharedState, UpstreamCell},
+    cell::{SharedCellState, UpstreamCell},
     health,
     local::{LocalNode, NodeBody},
     node::{InFlightAttempt, UpstreamNode},
@@ -30,7 +30,7 @@ pub struct Upstreams {
     pub(super) cells: ArcSwap<HashMap<CellId, Arc<UpstreamCell>>>,
     connections: client::Pool<AttemptBody>,
     /// The node in this process. Set only in a cell endpoint, which runs inside a node.
-    local: Option<LocalNode>,
+    local_node: Option<LocalNode>,
     pub scheme: http::uri::Scheme,
     pub(super) env: Env,
     started_at: Instant,
@@ -40,30 +40,30 @@ impl Upstreams {
     /// Creates a pool without cells. It uses TLS to all nodes if `tls` is given.
     pub fn new(env: Env, tls: Option<rustls::ClientConfig>) -> Self {
         let scheme = if tls.is_some() { http::uri::Scheme::HTTPS } else { http::uri::Scheme::HTTP };
-        Self::with_connector(env, scheme, client::Connector::network(tls, Some(limits::UPSTREAM_RECEIVE_BUFFER_BYTES)))
+        Self::with_connector(env, scheme, client::Connector::internal(tls, Some(limits::UPSTREAM_RECEIVE_BUFFER_BYTES)))
     }
 
-    /// Creates a pool without cells that opens its connections with `dial` instead of over the network.
-    pub fn with_dialer(env: Env, dial: Arc<dyn client::Dialer>) -> Self {
-        Self::with_connector(env, http::uri::Scheme::HTTP, client::Connector::Custom(dial))
+    /// Creates a pool without cells that opens its connections with `dialer` instead of over the network.
+    pub fn with_dialer(env: Env, dialer: Arc<dyn client::Dialer>) -> Self {
+        Self::with_connector(env, http::uri::Scheme::HTTP, client::Connector::Custom(dialer))
     }
 
     fn with_connector(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
         let connections = client::Pool::new(connector, Some(BufferSizePolicy::with_limited_large_buffers()));
         let started_at = env.clock.now();
-        Self { cells: ArcSwap::default(), connections, local: None, scheme, env, started_at }
+        Self { cells: ArcSwap::default(), connections, local_node: None, scheme, env, started_at }
     }
 
     /// Sets a node that is called in-process instead of over the network. Node ids are unique only within a cell, so
     /// the pool must hold a single cell (see [`Self::set_only_cell`]).
     #[must_use]
-    pub(crate) fn with_local(self, local: LocalNode) -> Self {
-        Self { local: Some(local), ..self }
+    pub(crate) fn with_local_node(self, local: LocalNode) -> Self {
+        Self { local_node: Some(local), ..self }
     }
 
-    /// The in-process service, if `node` is this process.
-    pub(super) fn local_service(&self, node: &UpstreamNode) -> Option<&LocalNode> {
-        self.local.as_ref().filter(|local| local.id == node.route.node)
+    /// Returns the node in this process if it is the same node as `node`.
+    pub(super) fn as_local_node(&self, node: &UpstreamNode) -> Option<&LocalNode> {
+        self.local_node.as_ref().filter(|local| local.id == node.route.node)
     }
 
     /// Replaces all cells with a single one. Used in a cell endpoint.
@@ -72,7 +72,7 @@ impl Upstreams {
     }
 
     /// Updates the cells and nodes to match the routing table.
-    pub fn reconcile(&self, table: &RoutingTable) {
+    pub fn update_from_table(&self, table: &RoutingTable) {
         self.replace_cells(&table.cells, true);
     }
 
@@ -86,8 +86,8 @@ impl Upstreams {
             });
 
             let nodes = nodes.collect();
-            let shared = old_cell.map_or_else(|| Arc::new(SharedState::new(&self.env)), |cell| cell.shared());
-            let mut cell = UpstreamCell::new(id.clone(), nodes, shared);
+            let shared_state = old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env)), |cell| cell.shared());
+            let mut cell = UpstreamCell::new(id.clone(), nodes, shared_state);
             cell.exports_breaker_metrics = exports_breaker_metrics;
             (id.clone(), Arc::new(cell))
         });
@@ -121,7 +121,7 @@ impl Upstreams {
         node: &UpstreamNode,
         request: Request<AttemptBody>,
     ) -> Result<Response<NodeBody>, client::PoolError> {
-        match self.local_service(node) {
+        match self.as_local_node(node) {
             Some(local) => Ok(local.call(request).await),
             None => Ok(self.connections.request(request).await?.map(NodeBody::Remote)),
         }
@@ -129,12 +129,13 @@ impl Upstreams {
 
     /// Chooses the node in this process, if it is healthy, has not been tried, and is in the account's shuffle shard
     /// (the subset of nodes that serves the account).
-    fn choose_local(&self, cell: &UpstreamCell, account: AccountId, tried: &[NodeId]) -> Option<InFlightAttempt> {
-        let id = self.local.as_ref().map(|local| local.id).filter(|id| !tried.contains(id))?;
+    fn choose_local_node(&self, cell: &UpstreamCell, account: AccountId, tried: &[NodeId]) -> Option<InFlightAttempt> {
+        let id = self.local_node.as_ref().map(|local| local.id).filter(|id| !tried.contains(id))?;
         let node = cell.nodes.iter().find(|node| node.route.node == id)?;
-        let is_in_shard = cell.shuffle_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
+        let is_in_shuffle_shard =
+            cell.shuffle_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
         let now = self.env.clock.now();
-        if !is_in_shard || node.is_unresponsive(now.saturating_duration_since(self.started_at)) {
+        if !is_in_shuffle_shard || node.is_unresponsive(now.saturating_duration_since(self.started_at)) {
             return None;
         }
         Some(node.begin_attempt(node.breaker.try_acquire(now)?))
@@ -150,14 +151,14 @@ impl Upstreams {
         preference: NodePreference,
     ) -> Option<InFlightAttempt> {
         if preference.prefers_local
-            && let Some(local) = self.choose_local(cell, account, tried)
+            && let Some(local) = self.choose_local_node(cell, account, tried)
         {
             return Some(local);
         }
 
         let now = self.env.clock.now();
         let uptime = self.uptime();
-        let conditions: Vec<_> = cell.nodes.iter().map(|node| node.condition(now)).collect();
+        let node_healths: Vec<_> = cell.nodes.iter().map(|node| node.health(now)).collect();
         let leader = cell.leader();
         let shuffle_shard = cell.shuffle_shard(account);
 
@@ -167,25 +168,25 @@ impl Upstreams {
             .enumerate()
             .map(|(index, node)| {
                 let id = node.route.node;
-                let is_in_shard = shuffle_shard
+                let is_in_shuffle_shard = shuffle_shard
                     .as_ref()
                     .is_none_or(|shuffle_shard| shuffle_shard.values().any(|member| *member == id));
                 Candidate {
-                    is_usable: health::is_usable(&conditions, index) && !node.is_unresponsive(uptime),
-                    is_alive: conditions[index].is_alive(),
-                    is_in_shard,
+                    is_usable: health::is_usable(&node_healths, index) && !node.is_unresponsive(uptime),
+                    is_breaker_not_open: node_healths[index].is_breaker_not_open(),
+                    is_in_shuffle_shard,
                     was_tried: tried.contains(&id),
-                    is_leader: is_in_shard && id.0 == leader,
-                    has_affinity: false,
-                    admits_trial: conditions[index].admits_trial(),
+                    is_leader: is_in_shuffle_shard && id.0 == leader,
+                    is_affinity_node: false,
+                    admits_breaker_trial: node_healths[index].admits_breaker_trial(),
                     latency_seconds: node.latency.decayed_mean(uptime),
                     in_flight: node.in_flight(),
                 }
             })
             .collect();
 
-        if let Some(index) = Self::affinity_node(cell, account, &candidates) {
-            candidates[index].has_affinity = true;
+        if let Some(index) = Self::affinity_node_index(cell, account, &candidates) {
+            candidates[index].is_affinity_node = true;
         }
 
         let index = balance::choose(&candidates, preference, |bound| self.env.rng.below(bound))?;
@@ -196,20 +197,21 @@ impl Upstreams {
         Some(node.begin_attempt(breaker_permit))
     }
 
-    /// The preferred node for the account's reads, or `None` while that node is busy or slow. Accounts are spread
-    /// evenly over the nodes that serve them.
-    fn affinity_node(cell: &UpstreamCell, account: AccountId, candidates: &[Candidate]) -> Option<usize> {
-        let shard_indices: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].is_in_shard).collect();
-        let position = usize::try_from(account.value() % shard_indices.len().max(1) as u64).ok()?;
-        let index = *shard_indices.get(position)?;
+    /// Returns the index of the account's affinity node, which is the preferred node for its reads, or `None` while
+    /// that node is busy or slow. Accounts are spread evenly over the nodes that serve them.
+    fn affinity_node_index(cell: &UpstreamCell, account: AccountId, candidates: &[Candidate]) -> Option<usize> {
+        let shuffle_shard_indices: Vec<usize> =
+            (0..candidates.len()).filter(|&index| candidates[index].is_in_shuffle_shard).collect();
+        let position = usize::try_from(account.value() % shuffle_shard_indices.len().max(1) as u64).ok()?;
+        let index = *shuffle_shard_indices.get(position)?;
 
         // Compare only with usable peers that have served reads, because the others have no meaningful latency.
-        let others = shard_indices.into_iter().filter(|&other| other != index && candidates[other].is_usable);
+        let others = shuffle_shard_indices.into_iter().filter(|&other| other != index && candidates[other].is_usable);
         let peer_latencies = others.map(|other| cell.nodes[other].mean_read_seconds()).filter(|seconds| *seconds > 0.0);
         let max_read_seconds =
-            peer_latencies.fold(f64::INFINITY, f64::min) * 2.0 + limits::AFFINITY_SLOWER_MAX.as_secs_f64();
+            peer_latencies.fold(f64::INFINITY, f64::min) * 2.0 + limits::AFFINITY_NODE_EXTRA_LATENCY_MAX.as_secs_f64();
         let node = &cell.nodes[index];
-        (node.load() < limits::AFFINITY_LOAD_MAX && node.mean_read_seconds() <= max_read_seconds).then_some(index)
+        (node.load() < limits::AFFINITY_NODE_LOAD_MAX && node.mean_read_seconds() <= max_read_seconds).then_some(index)
     }
 
     /// Whether any node that serves the account has not been tried yet and is not known to be down.
@@ -219,9 +221,12 @@ impl Upstreams {
         let shuffle_shard = cell.shuffle_shard(account);
         cell.nodes.iter().any(|node| {
             let id = node.route.node;
-            let is_in_shard =
+            let is_in_shuffle_shard =
                 shuffle_shard.as_ref().is_none_or(|shuffle_shard| shuffle_shard.values().any(|member| *member == id));
-            is_in_shard && !tried.contains(&id) && node.condition(now).is_alive() && !node.is_unresponsive(uptime)
+            is_in_shuffle_shard
+                && !tried.contains(&id)
+                && node.health(now).is_breaker_not_open()
+                && !node.is_unresponsive(uptime)
         })
     }
 
@@ -231,7 +236,7 @@ impl Upstreams {
         node.latency.observe(elapsed.as_secs_f64(), uptime);
         if is_read {
             node.record_read_latency(elapsed, uptime);
-            if Self::is_slow_again(cell, node, elapsed.as_secs_f64()) {
+            if Self::is_still_slow(cell, node, elapsed.as_secs_f64()) {
                 cell.trip_node_breaker(node, super::breaker::TripReason::Slow, self.env.clock.now());
             }
         }
@@ -284,7 +289,7 @@ mod tests {
 
     fn upstreams(addresses: &[&str]) -> (Upstreams, Arc<UpstreamCell>) {
         let upstreams = Upstreams::new(Env::for_tests(1), None);
-        upstreams.reconcile(&table(addresses));
+        upstreams.update_from_table(&table(addresses));
         let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
         (upstreams, cell)
     }
@@ -301,7 +306,7 @@ mod tests {
         let nodes: BTreeSet<NodeId> = (0..3).map(|n| read(n).route.node).collect();
         assert_eq!(nodes.len(), 3, "three accounts have a node each");
 
-        let mut reads: Vec<InFlightAttempt> = (0..limits::AFFINITY_LOAD_MAX).map(|_| read(0)).collect();
+        let mut reads: Vec<InFlightAttempt> = (0..limits::AFFINITY_NODE_LOAD_MAX).map(|_| read(0)).collect();
         let preferred_node = reads[0].route.node;
         assert!(reads.iter().all(|attempt| attempt.route.node == preferred_node));
         assert_ne!(read(0).route.node, preferred_node, "the preferred node has too many reads in flight");
@@ -325,7 +330,7 @@ mod tests {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2"]);
         mark_unreachable(&upstreams, &cell, 0);
         mark_unreachable(&upstreams, &cell, 1);
-        upstreams.reconcile(&table(&["127.0.0.1:1", "127.0.0.1:3"]));
+        upstreams.update_from_table(&table(&["127.0.0.1:1", "127.0.0.1:3"]));
         let cell = upstreams.cell(&cell.id).expect("in the table");
         let now = upstreams.env.clock.now();
         assert!(!cell.nodes[0].breaker.admits(now));
@@ -333,12 +338,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_writes_follow_the_leader() {
+    async fn leader_preference_selects_the_current_leader() {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         let upstreams = &upstreams;
         let cell = &cell;
-        let choose_nodes = |leader| {
-            let preference = NodePreference { prefers_leader: leader, ..NO_PREFERENCE };
+        let choose_nodes = |prefers_leader| {
+            let preference = NodePreference { prefers_leader, ..NO_PREFERENCE };
             (0..50).map(move |_| upstreams.choose(cell, account(0), &[], preference).expect("a node").route.node.0)
         };
 
@@ -360,7 +365,7 @@ mod tests {
 
         table.cells.insert("c1".parse().expect("a label"), nodes.collect());
         let upstreams = Upstreams::new(Env::for_tests(1), None);
-        upstreams.reconcile(&table);
+        upstreams.update_from_table(&table);
 
         let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
         let shuffle_shard: BTreeSet<u64> =

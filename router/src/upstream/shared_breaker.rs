@@ -14,8 +14,8 @@ pub struct Breaker {
     circuit: Mutex<CircuitState>,
 }
 
-/// How a request was admitted: without restriction, or as a trial of the half-open period that started at the given
-/// time.
+/// How a request was admitted: without restriction, or as a trial request of a half-open breaker. `Trial` contains the
+/// time at which the breaker became half-open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BreakerPermit {
     Unrestricted,
@@ -69,7 +69,8 @@ impl Breaker {
         }
     }
 
-    /// Records that a response started.
+    /// Records that a response started. Like the other recording methods, returns the old and the new state if the
+    /// breaker changed between closed, open and half-open.
     pub fn record_response(&self, now: Instant) -> Option<(CircuitState, CircuitState)> {
         if self.is_healthy.load(Ordering::Relaxed) { None } else { self.apply(Event::Responded, now) }
     }
@@ -113,7 +114,7 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     #[test]
-    fn trials_are_limited_to_window_and_release_frees_one() {
+    fn concurrent_trials_are_limited_and_release_admits_another() {
         let breaker = Breaker::new(&NODE_BREAKER);
         let now = Clock::system().now();
         assert_eq!(breaker.try_acquire(now), Some(BreakerPermit::Unrestricted));
@@ -122,7 +123,7 @@ mod tests {
         breaker.record_probe(true, now).expect("the breaker half-opens");
 
         let permits: Vec<BreakerPermit> = std::iter::from_fn(|| breaker.try_acquire(now)).take(100).collect();
-        assert_eq!(permits.len(), NODE_BREAKER.trials_initial as usize);
+        assert_eq!(permits.len(), NODE_BREAKER.trial_limit_initial as usize);
         breaker.release(permits[0]);
         assert_eq!(breaker.try_acquire(now), Some(BreakerPermit::Trial(now)));
         assert_eq!(breaker.try_acquire(now), None);

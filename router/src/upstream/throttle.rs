@@ -8,7 +8,7 @@
 //!
 //! As in the cell, requests are charged to their signer and not to the owner of the bucket, so no account is throttled
 //! for the requests of others. A request is counted on arrival if its connection has already authenticated with the
-//! signer's key ([`crate::phases::proved_connections`]), and otherwise once the cell has verified it. (Counting all
+//! signer's key ([`crate::phases::verified_connections`]), and otherwise once the cell has verified it. (Counting all
 //! requests only on response would increase the latency of the other accounts in a busy account's cell.)
 //!
 //! The cell verifies the signatures of only a sample of the requests that it rejects. Each rejection therefore reports
@@ -47,19 +47,20 @@ impl RecentCounts {
 
     /// The fraction of requests to reject.
     fn reject_fraction(&self) -> f64 {
-        let allowed = self.accepted * limits::THROTTLE_FACTOR + limits::THROTTLE_FLOOR;
+        let allowed = self.accepted * limits::THROTTLE_FACTOR + limits::THROTTLE_EXTRA_REQUESTS;
         ((self.requested - allowed) / self.requested.max(1.0)).max(0.0)
     }
 }
 
-/// Whether a forwarded request has been counted.
+/// Whether a forwarded request has already been added to its account's recent request count.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum CountStatus {
     Counted,
     /// The account had no recent rejections, so it was not tracked.
     Untracked,
-    /// The request will be counted once the cell has verified its signature. The value is its weight, which is scaled
-    /// up to include similar requests that the router rejected without counting them.
+    /// The request will be counted once the cell has verified its signature. The value is the number of requests that
+    /// it will count as. This exceeds 1 if the router also rejects unauthenticated requests, because those are never
+    /// counted themselves.
     Deferred(f64),
 }
 
@@ -148,39 +149,39 @@ mod tests {
     }
 
     /// The cell verifies one in this many of the requests that it rejects, and reports that rejection with this weight.
-    const VERIFIES_ONE_IN: u32 = 8;
+    const REJECTIONS_PER_VERIFICATION: u32 = 8;
 
-    /// Simulates, in virtual time, an account whose cell accepts `limit` writes per second.
+    /// Simulates, in virtual time, an account whose cell accepts `accepted_per_second_max` writes per second.
     struct Simulation {
         throttle: Throttle,
         rng: Rng,
         now: Instant,
-        limit: f64,
+        accepted_per_second_max: f64,
         /// The number of writes that the cell would accept now.
         tokens: f64,
     }
 
     impl Simulation {
-        fn new(limit: f64) -> Self {
+        fn new(accepted_per_second_max: f64) -> Self {
             let now = Clock::system().now();
-            Self { throttle: Throttle::default(), rng: Rng::from_seed(1), now, limit, tokens: 0.0 }
+            Self { throttle: Throttle::default(), rng: Rng::from_seed(1), now, accepted_per_second_max, tokens: 0.0 }
         }
 
-        /// Sends `per_millisecond` requests each millisecond. Returns how many per second were forwarded, and how many
-        /// accepted.
-        fn send(&mut self, per_millisecond: u32, seconds: u32) -> (f64, f64) {
-            self.send_as(true, per_millisecond, seconds)
+        /// Sends `requests_per_ms` requests each millisecond. Returns how many per second were forwarded, and how many
+        /// were accepted.
+        fn send(&mut self, requests_per_ms: u32, seconds: u32) -> (f64, f64) {
+            self.send_with_auth_state(true, requests_per_ms, seconds)
         }
 
         /// Like `send`. `is_authenticated` states whether the clients' connections have authenticated with the
         /// account's key.
-        fn send_as(&mut self, is_authenticated: bool, per_millisecond: u32, seconds: u32) -> (f64, f64) {
+        fn send_with_auth_state(&mut self, is_authenticated: bool, requests_per_ms: u32, seconds: u32) -> (f64, f64) {
             let mut forwarded = 0;
             let mut accepted = 0;
             for _ in 0..seconds * 1_000 {
                 self.now += MILLISECOND;
-                self.tokens = (self.tokens + self.limit / 1_000.0).min(10.0);
-                for _ in 0..per_millisecond {
+                self.tokens = (self.tokens + self.accepted_per_second_max / 1_000.0).min(10.0);
+                for _ in 0..requests_per_ms {
                     let random = self.rng.below(1 << 20) as f64 / f64::from(1 << 20);
                     let Some(count_status) =
                         self.throttle.admit(account(0), is_authenticated, CallClass::Write, random, self.now)
@@ -194,8 +195,8 @@ mod tests {
                         accepted += 1;
                         None
                     } else {
-                        let is_verified = self.rng.below(VERIFIES_ONE_IN.into()) == 0;
-                        Some(if is_verified { VERIFIES_ONE_IN } else { 0 })
+                        let is_verified = self.rng.below(REJECTIONS_PER_VERIFICATION.into()) == 0;
+                        Some(if is_verified { REJECTIONS_PER_VERIFICATION } else { 0 })
                     };
 
                     self.throttle.record_response(account(0), CallClass::Write, count_status, rejected_count, self.now);
@@ -208,18 +209,20 @@ mod tests {
 
     #[test]
     fn throttle_forwards_slightly_more_than_cell_can_accept() {
-        for (limit, is_authenticated) in
-            [50.0, 200.0, 900.0].into_iter().flat_map(|limit| [(limit, true), (limit, false)])
+        for (accepted_per_second_max, is_authenticated) in [50.0, 200.0, 900.0]
+            .into_iter()
+            .flat_map(|accepted_per_second_max| [(accepted_per_second_max, true), (accepted_per_second_max, false)])
         {
-            let mut simulation = Simulation::new(limit);
-            simulation.send_as(is_authenticated, 10, 5);
-            let (forwarded, accepted) = simulation.send_as(is_authenticated, 10, 20);
-            assert!(accepted >= limit * 0.97, "{accepted} of {limit} a second");
+            let mut simulation = Simulation::new(accepted_per_second_max);
+            simulation.send_with_auth_state(is_authenticated, 10, 5);
+            let (forwarded, accepted) = simulation.send_with_auth_state(is_authenticated, 10, 20);
+            assert!(accepted >= accepted_per_second_max * 0.97, "{accepted} of {accepted_per_second_max} a second");
 
-            let floor_per_second = limits::THROTTLE_FLOOR / limits::THROTTLE_HALF_LIFE.as_secs_f64();
+            let base_allowance_per_second = limits::THROTTLE_EXTRA_REQUESTS / limits::THROTTLE_HALF_LIFE.as_secs_f64();
             assert!(
-                forwarded <= limit * limits::THROTTLE_FACTOR * 1.1 + floor_per_second,
-                "{forwarded} of 10,000 requests per second were forwarded, but the cell accepts only {limit}"
+                forwarded <= accepted_per_second_max * limits::THROTTLE_FACTOR * 1.1 + base_allowance_per_second,
+                "{forwarded} of 10,000 requests per second were forwarded, but the cell accepts only \
+                 {accepted_per_second_max}"
             );
         }
     }
@@ -231,10 +234,10 @@ mod tests {
         simulation.send(1, 5);
         assert_eq!(simulation.send(1, 5).0, 1_000.0, "a load within the limit is forwarded in full");
         assert!(simulation.throttle.recent_counts.lock().is_empty(), "the account's counts are removed");
-        simulation.limit = 0.0;
+        simulation.accepted_per_second_max = 0.0;
         simulation.send(1, 10);
         assert!(simulation.send(1, 5).0 < 100.0, "few requests are forwarded while the cell accepts none");
-        simulation.limit = 2_000.0;
+        simulation.accepted_per_second_max = 2_000.0;
         simulation.send(1, 6);
         assert_eq!(simulation.send(1, 5).0, 1_000.0, "the cell accepts requests again");
     }
@@ -255,7 +258,7 @@ mod tests {
     fn few_rejections_do_not_trigger_throttling() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
-        for _ in 0..limits::THROTTLE_FLOOR as u32 - 1 {
+        for _ in 0..limits::THROTTLE_EXTRA_REQUESTS as u32 - 1 {
             let count_status =
                 throttle.admit(account(0), true, CallClass::Read, 0.0, now).expect("the request is admitted");
             throttle.record_response(account(0), CallClass::Read, count_status, Some(1), now);

@@ -16,15 +16,16 @@ use tokio::{io::AsyncWriteExt as _, sync::Semaphore};
 
 #[tokio::test]
 async fn request_is_forwarded_unchanged_with_routing_headers() {
-    let fleet = RouterFixture::start(3).await;
-    let mut stream = connect(fleet.router.s3_address()).await;
-    let forged = "x-bulkhead-account: 999999999999\r\nx-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.3\r\n";
+    let fixture = RouterFixture::start(3).await;
+    let mut stream = connect(fixture.router.s3_address()).await;
+    let forged_headers = "x-bulkhead-account: 999999999999\r\nx-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.3\r\n";
     let header_lines = "x-request-id: mine\r\nX-Amz-Meta-A: b\r\nKeep-Alive: 5\r\nContent-Length: 5\r\n";
-    let head = raw_request_head("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=", &[forged, header_lines].concat());
+    let head =
+        raw_request_head("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=", &[forged_headers, header_lines].concat());
     let response = send_raw(&mut stream, format!("{head}hello").as_bytes(), "hello").await;
     assert!(response.starts_with("HTTP/1.1 200") && !response.contains("x-bulkhead"), "{response}");
 
-    let received = fleet.received_requests().pop().expect("one request");
+    let received = fixture.received_requests().pop().expect("one request");
     assert_eq!(
         (received.method.as_str(), received.target.as_str()),
         ("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=")
@@ -43,10 +44,10 @@ async fn request_is_forwarded_unchanged_with_routing_headers() {
 }
 
 #[tokio::test]
-async fn signer_cell_attests_key_unknown_to_bucket_cell() {
-    let owner_node = FakeNode::start().await;
+async fn signer_cell_issues_voucher_for_key_unknown_to_bucket_cell() {
+    let bucket_owner_node = FakeNode::start().await;
     let signer_node = FakeNode::start().await;
-    let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&owner_node])]);
+    let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&bucket_owner_node])]);
     add_cell_with_other_account(&mut table, "c2", &[signer_node.address]);
     let control_plane = FakeControlPlane::start(table).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -57,7 +58,7 @@ async fn signer_cell_attests_key_unknown_to_bucket_cell() {
     signer_node.enqueue_action(NodeAction::Reject(StatusCode::FORBIDDEN));
     let rejection = get("/bucket/a").await;
     assert_eq!(
-        (rejection.status(), owner_node.received_requests().len()),
+        (rejection.status(), bucket_owner_node.received_requests().len()),
         (StatusCode::FORBIDDEN, 0),
         "{}",
         body_text(&rejection)
@@ -67,29 +68,32 @@ async fn signer_cell_attests_key_unknown_to_bucket_cell() {
         assert_eq!(get(target).await.status(), StatusCode::OK);
     }
 
-    let scope = format!("{OTHER_ACCESS_KEY_ID}/20261120/us-east-1/s3/aws4_request");
-    let attestation_requests: Vec<_> = signer_node
+    let credential_scope = format!("{OTHER_ACCESS_KEY_ID}/20261120/us-east-1/s3/aws4_request");
+    let voucher_requests: Vec<_> = signer_node
         .received_requests()
         .iter()
-        .map(|received| received.header(headers::VOUCHER_REQUEST).map(str::to_owned))
+        .map(|received| received.header(headers::KEY_VOUCHER_REQUEST).map(str::to_owned))
         .collect();
 
     assert_eq!(
-        attestation_requests,
-        [Some(scope.clone()), Some(scope.clone())],
+        voucher_requests,
+        [Some(credential_scope.clone()), Some(credential_scope.clone())],
         "a rejection must not be cached, but a voucher must be"
     );
 
-    let attestations: Vec<_> = owner_node
+    let vouchers: Vec<_> = bucket_owner_node
         .received_requests()
         .iter()
-        .map(|received| received.header(headers::VOUCHER).map(str::to_owned))
+        .map(|received| received.header(headers::KEY_VOUCHER).map(str::to_owned))
         .collect();
-    assert_eq!(attestations, [Some(scope.clone()), Some(scope)]);
+    assert_eq!(vouchers, [Some(credential_scope.clone()), Some(credential_scope)]);
 
     assert_eq!(send(router.s3_address(), Method::GET, "/bucket/d", full_body("")).await.status(), StatusCode::OK);
     assert_eq!(
-        owner_node.received_requests().pop().and_then(|received| received.header(headers::VOUCHER).map(str::to_owned)),
+        bucket_owner_node
+            .received_requests()
+            .pop()
+            .and_then(|received| received.header(headers::KEY_VOUCHER).map(str::to_owned)),
         None
     );
 }
@@ -103,20 +107,21 @@ fn large_body(frame_count: usize) -> Body {
 
 #[tokio::test]
 async fn large_bodies_stream_both_ways() {
-    let fleet = RouterFixture::start(3).await;
-    let fixed_length = send(fleet.router.s3_address(), Method::PUT, "/bucket/k", full_body(vec![b'y'; 16 << 20])).await;
+    let fixture = RouterFixture::start(3).await;
+    let fixed_length =
+        send(fixture.router.s3_address(), Method::PUT, "/bucket/k", full_body(vec![b'y'; 16 << 20])).await;
     assert_eq!((fixed_length.status(), fixed_length.body().len()), (StatusCode::OK, 16 << 20));
-    let chunked = send(fleet.router.s3_address(), Method::PUT, "/bucket/k", large_body(256)).await;
+    let chunked = send(fixture.router.s3_address(), Method::PUT, "/bucket/k", large_body(256)).await;
     assert_eq!((chunked.status(), chunked.body().len()), (StatusCode::OK, 16 << 20));
 }
 
 #[tokio::test]
 async fn client_gets_backpressure_while_cell_does_not_read() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
+    fixture.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
-    let mut stream = connect(fleet.router.s3_address()).await;
+    let mut stream = connect(fixture.router.s3_address()).await;
     stream
         .write_all(raw_request_head("PUT", "/bucket/k", "Content-Length: 67108864\r\n").as_bytes())
         .await
@@ -139,32 +144,32 @@ async fn client_gets_backpressure_while_cell_does_not_read() {
 
 #[tokio::test]
 async fn request_is_not_forwarded_until_its_body_starts() {
-    let fleet = RouterFixture::start(1).await;
-    let mut slow_stream = connect(fleet.router.s3_address()).await;
+    let fixture = RouterFixture::start(1).await;
+    let mut slow_stream = connect(fixture.router.s3_address()).await;
     let body = vec![b'x'; 100_000];
     let head = raw_request_head("PUT", "/bucket/slow", "Content-Length: 100000\r\n");
     slow_stream.write_all(head.as_bytes()).await.expect("connected");
     for byte in body[..100].chunks(1) {
         slow_stream.write_all(byte).await.expect("connected");
-        assert_eq!(fleet.send(Method::GET, "/bucket/other", "").await.status(), StatusCode::OK);
+        assert_eq!(fixture.send(Method::GET, "/bucket/other", "").await.status(), StatusCode::OK);
     }
 
     assert!(
-        fleet.received_requests().iter().all(|received| received.method == Method::GET),
+        fixture.received_requests().iter().all(|received| received.method == Method::GET),
         "the slow upload was forwarded before enough of its body had arrived"
     );
 
     let response = send_raw(&mut slow_stream, &body[100..], "\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    let put_request = fleet.received_requests().pop().expect("the PUT");
+    let put_request = fixture.received_requests().pop().expect("the PUT");
     assert_eq!((put_request.method, put_request.body_bytes), (Method::PUT, 100_000));
 }
 
 #[tokio::test]
 async fn early_rejection_reaches_client_waiting_for_100_continue() {
-    let fleet = RouterFixture::start(3).await;
-    fleet.enqueue_on_all(&NodeAction::Reject(StatusCode::FORBIDDEN));
-    let mut stream = connect(fleet.router.s3_address()).await;
+    let fixture = RouterFixture::start(3).await;
+    fixture.enqueue_on_all(&NodeAction::Reject(StatusCode::FORBIDDEN));
+    let mut stream = connect(fixture.router.s3_address()).await;
     let head = raw_request_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 1000000\r\n");
     let response = send_raw(&mut stream, head.as_bytes(), "refused by the cell").await;
     assert!(response.starts_with("HTTP/1.1 403") && response.contains("Connection: close"), "{response}");
@@ -173,8 +178,8 @@ async fn early_rejection_reaches_client_waiting_for_100_continue() {
 #[tokio::test]
 async fn client_gets_100_continue_when_body_is_needed() {
     for length in [5, 100_000] {
-        let fleet = RouterFixture::start(1).await;
-        let mut stream = connect(fleet.router.s3_address()).await;
+        let fixture = RouterFixture::start(1).await;
+        let mut stream = connect(fixture.router.s3_address()).await;
         let head =
             raw_request_head("PUT", "/bucket/k", &format!("Expect: 100-continue\r\nContent-Length: {length}\r\n"));
         let interim_response = send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await;
@@ -182,7 +187,7 @@ async fn client_gets_100_continue_when_body_is_needed() {
 
         let response = send_raw(&mut stream, &vec![b'x'; length], "\r\n\r\n").await;
         assert!(response.starts_with("HTTP/1.1 200") && !response.contains("Connection: close"), "{response}");
-        let received = fleet.received_requests().pop().expect("one request");
+        let received = fixture.received_requests().pop().expect("one request");
         let has_expect_header = received.header("expect").is_some();
         assert_eq!(has_expect_header, length > 5, "a buffered body is sent without an Expect header");
     }
@@ -190,8 +195,8 @@ async fn client_gets_100_continue_when_body_is_needed() {
 
 #[tokio::test]
 async fn empty_put_with_expect_100_closes_connection() {
-    let fleet = RouterFixture::start(3).await;
-    let mut stream = connect(fleet.router.s3_address()).await;
+    let fixture = RouterFixture::start(3).await;
+    let mut stream = connect(fixture.router.s3_address()).await;
     let head = raw_request_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 0\r\n");
     let response = send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("Connection: close"), "{response}");
@@ -199,7 +204,7 @@ async fn empty_put_with_expect_100_closes_connection() {
 
 #[tokio::test]
 async fn unroutable_requests_get_s3_errors() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let unknown_key_header = "Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n";
     for (request, status, code) in [
         (format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{unknown_key_header}\r\n"), 403, "InvalidAccessKeyId"),
@@ -209,7 +214,7 @@ async fn unroutable_requests_get_s3_errors() {
         ("PATCH /bucket/k HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), 405, "MethodNotAllowed"),
         (raw_request_head("PUT", "/bucket/k", "Content-Length: 9000000000\r\n"), 400, "EntityTooLarge"),
     ] {
-        let response = send_raw(&mut connect(fleet.router.s3_address()).await, request.as_bytes(), "</Error>").await;
+        let response = send_raw(&mut connect(fixture.router.s3_address()).await, request.as_bytes(), "</Error>").await;
         let expected = format!("<Code>{code}</Code>");
         assert!(
             response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(&expected),
@@ -218,21 +223,21 @@ async fn unroutable_requests_get_s3_errors() {
         assert!(response.contains("x-amz-request-id: ") && response.contains("<RequestId>"), "{response}");
     }
 
-    assert!(fleet.received_requests().is_empty(), "a cell got a request");
+    assert!(fixture.received_requests().is_empty(), "a cell got a request");
 }
 
 #[tokio::test]
 async fn known_bucket_routes_to_owner_and_unknown_bucket_to_signer() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     for target in ["/bucket/k", "/unheard-of/k", "/"] {
-        assert_eq!(fleet.send(Method::GET, target, "").await.status(), StatusCode::OK, "{target}");
+        assert_eq!(fixture.send(Method::GET, target, "").await.status(), StatusCode::OK, "{target}");
     }
-    assert_eq!(fleet.received_requests().len(), 3);
+    assert_eq!(fixture.received_requests().len(), 3);
 }
 
 #[tokio::test]
 async fn ambiguously_framed_requests_never_reach_a_cell() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     for header_lines in [
         "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
         "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n",
@@ -245,33 +250,33 @@ async fn ambiguously_framed_requests_never_reach_a_cell() {
             "{}0\r\n\r\nGET /bucket/smuggled HTTP/1.1\r\nHost: h\r\n\r\n",
             raw_request_head("PUT", "/bucket/k", header_lines)
         );
-        let response = send_raw(&mut connect(fleet.router.s3_address()).await, request.as_bytes(), "never").await;
+        let response = send_raw(&mut connect(fixture.router.s3_address()).await, request.as_bytes(), "never").await;
         assert!(response.starts_with("HTTP/1.1 400"), "{header_lines:?}: {response}");
     }
 
     assert!(
-        fleet.received_requests().iter().all(|received| received.target != "/bucket/k"),
+        fixture.received_requests().iter().all(|received| received.target != "/bucket/k"),
         "{:?}",
-        fleet.received_requests()
+        fixture.received_requests()
     );
 }
 
 #[tokio::test]
 async fn bad_chunk_size_is_client_error() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let request = format!("{}zz\r\nabc\r\n", raw_request_head("PUT", "/bucket/k", "Transfer-Encoding: chunked\r\n"));
-    let response = send_raw(&mut connect(fleet.router.s3_address()).await, request.as_bytes(), "</Error>").await;
+    let response = send_raw(&mut connect(fixture.router.s3_address()).await, request.as_bytes(), "</Error>").await;
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("IncompleteBody"), "{response}");
 }
 
 #[tokio::test]
 async fn request_waits_for_new_key_to_reach_routing_table() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let key = "AKIANEWNEWNEWNEWNEWN";
     let request = format!("GET / HTTP/1.1\r\nHost: h\r\nAuthorization: AWS {key}:0\r\n\r\n");
-    let mut stream = connect(fleet.router.s3_address()).await;
+    let mut stream = connect(fixture.router.s3_address()).await;
     stream.write_all(request.as_bytes()).await.expect("connected");
-    fleet
+    fixture
         .control_plane
         .publish_change(RoutingChange::Key { key: key.parse().expect("a key id"), account: test_account_id() });
     let response = send_raw(&mut stream, b"", "\r\n\r\n").await;
@@ -310,8 +315,8 @@ async fn stale_table_returns_503_for_unknown_key_or_bucket() {
     control_plane.stop().await;
 
     let second_router = start_router(dir.path(), address).await;
-    for credential in ["Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n", ""] {
-        let request = format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{credential}\r\n");
+    for authorization_header in ["Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n", ""] {
+        let request = format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{authorization_header}\r\n");
         let response = send_raw(&mut connect(second_router.s3_address()).await, request.as_bytes(), "</Error>").await;
         assert!(
             response.starts_with("HTTP/1.1 503") && response.contains("<Code>ServiceUnavailable</Code>"),
@@ -323,7 +328,7 @@ async fn stale_table_returns_503_for_unknown_key_or_bucket() {
 }
 
 #[tokio::test]
-async fn stopping_router_lets_in_flight_upload_finish() {
+async fn router_shutdown_lets_in_flight_upload_finish() {
     let RouterFixture { nodes, router, .. } = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
     nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
@@ -343,31 +348,31 @@ async fn stopping_router_lets_in_flight_upload_finish() {
 
 #[tokio::test]
 async fn unknown_key_gets_503_while_table_is_being_replaced() {
-    let fleet = RouterFixture::start(1).await;
-    fleet.control_plane.reset_feed().await;
-    let response = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3_address(), Method::GET, "/", full_body("")).await;
+    let fixture = RouterFixture::start(1).await;
+    fixture.control_plane.force_hanging_full_fetch().await;
+    let response = send_as("BKNEWKEYNEWKEYNEWKEY", fixture.router.s3_address(), Method::GET, "/", full_body("")).await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE, "{}", body_text(&response));
 }
 
 #[tokio::test]
-async fn table_is_fetched_only_if_digest_differs_or_is_unsupported() {
-    let fleet = RouterFixture::start(1).await;
+async fn full_table_is_fetched_only_if_digest_differs_or_is_unavailable() {
+    let fixture = RouterFixture::start(1).await;
     let count_fetches_after_update = async |version, epoch| {
-        let fetches_before = fleet.control_plane.fetches();
-        let table = build_routing_table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]);
-        fleet.control_plane.replace_table(table.clone());
-        fleet.router.routing_table.request_refetch();
-        let table_update = fleet
+        let fetches_before = fixture.control_plane.full_fetch_count();
+        let table = build_routing_table(version, ("c1", epoch), &[("c1", &[&fixture.nodes[0]])]);
+        fixture.control_plane.replace_table(table.clone());
+        fixture.router.routing_table.request_digest_check();
+        let table_update = fixture
             .router
             .routing_table
             .wait_for(crate::support::TIMEOUT, |router_table| (*router_table == table).then_some(()));
         table_update.await.expect("the router has the new table");
-        fleet.control_plane.fetches() - fetches_before
+        fixture.control_plane.full_fetch_count() - fetches_before
     };
 
     assert_eq!(count_fetches_after_update(2, 2).await, 1);
     assert_eq!(count_fetches_after_update(3, 2).await, 0, "only the version has changed");
     assert_eq!(count_fetches_after_update(3, 3).await, 1, "the version is unchanged, but the entries differ");
-    fleet.control_plane.simulate_old_build();
+    fixture.control_plane.simulate_old_build();
     assert_eq!(count_fetches_after_update(4, 3).await, 1);
 }

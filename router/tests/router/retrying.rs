@@ -18,8 +18,8 @@ fn large_body() -> Vec<u8> {
 }
 
 /// Asserts that all attempts had the same request id, and returns it.
-fn assert_single_request_id(fleet: &RouterFixture) -> String {
-    let mut ids: Vec<_> = fleet
+fn assert_single_request_id(fixture: &RouterFixture) -> String {
+    let mut ids: Vec<_> = fixture
         .received_requests()
         .iter()
         .map(|request| request.header(headers::REQUEST_ID).map(str::to_owned))
@@ -32,42 +32,43 @@ fn assert_single_request_id(fleet: &RouterFixture) -> String {
 #[tokio::test]
 async fn unexecuted_write_is_retried_on_another_node_with_same_id() {
     for body in [SMALL_BODY.as_bytes().to_vec(), large_body()] {
-        let fleet = RouterFixture::start(2).await;
-        fleet.enqueue_on_all(&NodeAction::NotExecuted);
-        let response = fleet.send(Method::PUT, "/bucket/k", body.clone()).await;
+        let fixture = RouterFixture::start(2).await;
+        fixture.enqueue_on_all(&NodeAction::NotExecuted);
+        let response = fixture.send(Method::PUT, "/bucket/k", body.clone()).await;
         assert_eq!((response.status(), response.body().len()), (StatusCode::OK, body.len()));
-        assert_eq!(fleet.received_requests().len(), 3, "each node rejected the write once");
-        assert_single_request_id(&fleet);
+        assert_eq!(fixture.received_requests().len(), 3, "each node rejected the write once");
+        assert_single_request_id(&fixture);
     }
 }
 
 #[tokio::test]
 async fn small_write_is_retried_with_same_id_after_lost_connection() {
-    let fleet = RouterFixture::start(1).await;
-    fleet.enqueue_on_all(&NodeAction::HangUpMidway);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    let fixture = RouterFixture::start(1).await;
+    fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
+    let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
-    assert_single_request_id(&fleet);
+    assert_single_request_id(&fixture);
 }
 
 #[tokio::test]
 async fn sqs_message_is_retried_as_write_even_if_large_or_in_url() {
     for (method, body) in [("POST", large_body()), ("GET", Vec::new())] {
-        let fleet = RouterFixture::start(1).await;
-        fleet.enqueue_on_all(&NodeAction::Indeterminate);
-        let signature =
+        let fixture = RouterFixture::start(1).await;
+        fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+        let authorization_header =
             format!("Authorization: AWS4-HMAC-SHA256 Credential={ACCESS_KEY_ID}/20260101/us-east-1/sqs/aws4_request");
         let head = format!(
-            "{method} /?Action=SendMessage HTTP/1.1\r\nHost: localhost\r\n{signature}\r\nContent-Length: {}\r\n\r\n",
+            "{method} /?Action=SendMessage HTTP/1.1\r\nHost: localhost\r\n{authorization_header}\r\nContent-Length: \
+             {}\r\n\r\n",
             body.len()
         );
 
         let response =
-            send_raw(&mut connect(fleet.router.s3_address()).await, &[head.into_bytes(), body].concat(), "\r\n\r\n")
+            send_raw(&mut connect(fixture.router.s3_address()).await, &[head.into_bytes(), body].concat(), "\r\n\r\n")
                 .await;
         assert!(response.starts_with("HTTP/1.1 200"), "{method}");
-        assert_eq!(fleet.received_requests()[1].header(headers::RETRY_OF_UNKNOWN_OUTCOME), Some("1"), "{method}");
-        assert_single_request_id(&fleet);
+        assert_eq!(fixture.received_requests()[1].header(headers::RETRY_OF_UNKNOWN_OUTCOME), Some("1"), "{method}");
+        assert_single_request_id(&fixture);
     }
 }
 
@@ -79,17 +80,17 @@ async fn rejected_retry_of_possibly_executed_write_reports_unknown_outcome() {
         (Method::PUT, StatusCode::PRECONDITION_FAILED, StatusCode::PRECONDITION_FAILED),
         (Method::GET, StatusCode::SERVICE_UNAVAILABLE, StatusCode::SERVICE_UNAVAILABLE),
     ] {
-        let fleet = RouterFixture::start(1).await;
-        fleet.nodes[0].set_default_action(NodeAction::Reject(rejection));
+        let fixture = RouterFixture::start(1).await;
+        fixture.nodes[0].set_default_action(NodeAction::Reject(rejection));
         assert_eq!(
-            fleet.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(),
+            fixture.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(),
             rejection,
             "a rejection of the first attempt is passed through"
         );
 
-        fleet.enqueue_on_all(&NodeAction::HangUpMidway);
+        fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
         assert_eq!(
-            fleet.send(method, "/bucket/k", SMALL_BODY).await.status(),
+            fixture.send(method, "/bucket/k", SMALL_BODY).await.status(),
             expected,
             "the first attempt loses its connection and the retry is rejected"
         );
@@ -97,22 +98,22 @@ async fn rejected_retry_of_possibly_executed_write_reports_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn retry_is_flagged_if_earlier_attempt_may_have_executed() {
+async fn retry_has_unknown_outcome_header_if_earlier_attempt_may_have_executed() {
     for (method, action, expected) in [
-        (Method::PUT, NodeAction::HangUpMidway, true),
-        (Method::PUT, NodeAction::Indeterminate, true),
+        (Method::PUT, NodeAction::CloseDuringBody, true),
+        (Method::PUT, NodeAction::OutcomeUnknown, true),
         (Method::PUT, NodeAction::NotExecuted, false),
-        (Method::GET, NodeAction::HangUpMidway, false),
+        (Method::GET, NodeAction::CloseDuringBody, false),
     ] {
-        let fleet = RouterFixture::start(1).await;
-        fleet.enqueue_on_all(&action);
-        assert_eq!(fleet.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
-        let indeterminate_flags: Vec<bool> = fleet
+        let fixture = RouterFixture::start(1).await;
+        fixture.enqueue_on_all(&action);
+        assert_eq!(fixture.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
+        let unknown_outcome_flags: Vec<bool> = fixture
             .received_requests()
             .iter()
             .map(|request| request.header(headers::RETRY_OF_UNKNOWN_OUTCOME).is_some())
             .collect();
-        assert_eq!(indeterminate_flags, [false, expected], "{method} {action:?}");
+        assert_eq!(unknown_outcome_flags, [false, expected], "{method} {action:?}");
     }
 }
 
@@ -121,10 +122,10 @@ async fn request_is_not_retried_after_two_lost_connections() {
     for (method, expected) in
         [(Method::PUT, StatusCode::INTERNAL_SERVER_ERROR), (Method::GET, StatusCode::SERVICE_UNAVAILABLE)]
     {
-        let fleet = RouterFixture::start(3).await;
-        fleet.enqueue_on_all(&NodeAction::HangUpMidway);
-        assert_eq!(fleet.send(method, "/bucket/k", SMALL_BODY).await.status(), expected);
-        let attempts_per_node: Vec<usize> = fleet.nodes.iter().map(|node| node.received_requests().len()).collect();
+        let fixture = RouterFixture::start(3).await;
+        fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
+        assert_eq!(fixture.send(method, "/bucket/k", SMALL_BODY).await.status(), expected);
+        let attempts_per_node: Vec<usize> = fixture.nodes.iter().map(|node| node.received_requests().len()).collect();
         assert_eq!(attempts_per_node.iter().sum::<usize>(), 2, "{attempts_per_node:?}");
         assert!(attempts_per_node.iter().all(|attempts| *attempts <= 1), "{attempts_per_node:?}");
     }
@@ -132,124 +133,124 @@ async fn request_is_not_retried_after_two_lost_connections() {
 
 #[tokio::test]
 async fn partly_sent_large_write_is_not_retried_and_has_unknown_outcome() {
-    let fleet = RouterFixture::start(2).await;
-    fleet.enqueue_on_all(&NodeAction::HangUpMidway);
-    let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
+    let fixture = RouterFixture::start(2).await;
+    fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
+    let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(body_text(&response).contains("<Code>InternalError</Code>"));
-    assert_eq!(fleet.received_requests().len(), 1);
+    assert_eq!(fixture.received_requests().len(), 1);
 }
 
 #[tokio::test]
 async fn small_write_with_unknown_outcome_is_retried_with_same_id() {
-    let fleet = RouterFixture::start(2).await;
-    fleet.enqueue_on_all(&NodeAction::Indeterminate);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    let fixture = RouterFixture::start(2).await;
+    fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+    let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
-    assert_eq!(fleet.received_requests().len(), 3, "each node reported an unknown outcome once");
-    assert_single_request_id(&fleet);
+    assert_eq!(fixture.received_requests().len(), 3, "each node reported an unknown outcome once");
+    assert_single_request_id(&fixture);
 }
 
 #[tokio::test]
 async fn large_write_with_unknown_outcome_is_not_retried_and_returns_500() {
-    let fleet = RouterFixture::start(2).await;
-    fleet.enqueue_on_all(&NodeAction::Indeterminate);
-    let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
+    let fixture = RouterFixture::start(2).await;
+    fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+    let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(!response.headers().contains_key(headers::OUTCOME_UNKNOWN));
-    assert_eq!(fleet.received_requests().len(), 1);
+    assert_eq!(fixture.received_requests().len(), 1);
 }
 
 #[tokio::test]
 async fn large_write_is_retried_if_connection_is_lost_before_body() {
-    let fleet = RouterFixture::start(1).await;
-    fleet.enqueue_on_all(&NodeAction::HangUp);
-    let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
+    let fixture = RouterFixture::start(1).await;
+    fixture.enqueue_on_all(&NodeAction::CloseBeforeBody);
+    let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!((response.status(), response.body().len()), (StatusCode::OK, 1 << 20));
 }
 
 #[tokio::test]
 async fn upload_with_unread_body_returns_503_not_unknown_outcome() {
-    let fleet = RouterFixture::start(2).await;
-    fleet.nodes[0].set_default_action(NodeAction::HangUp);
-    fleet.nodes[1].set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE));
+    let fixture = RouterFixture::start(2).await;
+    fixture.nodes[0].set_default_action(NodeAction::CloseBeforeBody);
+    fixture.nodes[1].set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE));
 
-    let first_node_reached = async {
+    let send_until_node_0_is_reached = async {
         loop {
-            let status = fleet.send(Method::PUT, "/bucket/k", large_body()).await.status();
+            let status = fixture.send(Method::PUT, "/bucket/k", large_body()).await.status();
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "no node has read any of the body");
-            if !fleet.nodes[0].received_requests().is_empty() {
+            if !fixture.nodes[0].received_requests().is_empty() {
                 return;
             }
         }
     };
 
-    tokio::time::timeout(TIMEOUT, first_node_reached)
+    tokio::time::timeout(TIMEOUT, send_until_node_0_is_reached)
         .await
         .expect("a request soon reaches the node that closes connections");
 }
 
 #[tokio::test]
 async fn unreachable_node_fails_no_requests() {
-    let mut fleet = RouterFixture::start(3).await;
-    fleet.nodes.pop().expect("three nodes").stop().await;
+    let mut fixture = RouterFixture::start(3).await;
+    fixture.nodes.pop().expect("three nodes").stop().await;
     for n in 0..20 {
         let body = if n % 2 == 0 { large_body() } else { SMALL_BODY.into() };
-        assert_eq!(fleet.send(Method::PUT, "/bucket/k", body).await.status(), StatusCode::OK);
+        assert_eq!(fixture.send(Method::PUT, "/bucket/k", body).await.status(), StatusCode::OK);
     }
 }
 
 #[tokio::test]
 async fn restarted_node_is_used_again() {
-    let mut fleet = RouterFixture::start(2).await;
-    let stopped_node = fleet.nodes.pop().expect("two nodes");
+    let mut fixture = RouterFixture::start(2).await;
+    let stopped_node = fixture.nodes.pop().expect("two nodes");
     let address = stopped_node.address;
     stopped_node.stop().await;
     for _ in 0..10 {
-        assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
+        assert_eq!(fixture.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
     }
 
     let restarted_node = FakeNode::start_at(address).await;
-    let node_reached = async {
+    let send_until_node_is_reached = async {
         while restarted_node.received_requests().is_empty() {
-            fleet.send(Method::GET, "/bucket/k", "").await;
+            fixture.send(Method::GET, "/bucket/k", "").await;
         }
     };
 
-    tokio::time::timeout(TIMEOUT, node_reached).await.expect("the node is used again");
+    tokio::time::timeout(TIMEOUT, send_until_node_is_reached).await.expect("the node is used again");
 }
 
 #[tokio::test]
 async fn small_writes_succeed_across_an_election() {
-    let fleet = RouterFixture::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
-    let put = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY);
+    let fixture = RouterFixture::start(3).await;
+    fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
+    let put = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY);
     let election = async {
-        wait_until(|| fleet.received_requests().len() >= 8).await;
-        fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::Echo));
+        wait_until(|| fixture.received_requests().len() >= 8).await;
+        fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::Echo));
     };
 
     let (response, ()) = tokio::join!(put, election);
     assert_eq!(response.status(), StatusCode::OK);
-    assert_single_request_id(&fleet);
+    assert_single_request_id(&fixture);
 }
 
 #[tokio::test]
 async fn without_quorum_each_node_is_tried_once_and_error_is_forwarded() {
-    let fleet = RouterFixture::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
+    let fixture = RouterFixture::start(3).await;
+    fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
     for (method, body) in
         [(Method::PUT, SMALL_BODY.as_bytes().to_vec()), (Method::PUT, large_body()), (Method::GET, vec![])]
     {
-        let attempts_before = fleet.received_requests().len();
-        let response = fleet.send(method, "/bucket/k", body).await;
+        let attempts_before = fixture.received_requests().len();
+        let response = fixture.send(method, "/bucket/k", body).await;
         assert_eq!(
             (response.status(), body_text(&response).as_str()),
             (StatusCode::SERVICE_UNAVAILABLE, "the others are gone")
         );
 
         assert_eq!(
-            fleet.received_requests().len() - attempts_before,
+            fixture.received_requests().len() - attempts_before,
             3,
             "every node is tried, because only one of them might be partitioned"
         );
@@ -258,19 +259,19 @@ async fn without_quorum_each_node_is_tried_once_and_error_is_forwarded() {
 
 #[tokio::test]
 async fn request_reaches_the_node_that_has_quorum() {
-    let fleet = RouterFixture::start(3).await;
-    fleet.nodes[1..].iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
+    let fixture = RouterFixture::start(3).await;
+    fixture.nodes[1..].iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
     for _ in 0..10 {
-        assert_eq!(fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
+        assert_eq!(fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
     }
 }
 
 #[tokio::test]
 async fn write_started_before_quorum_loss_reports_unknown_outcome() {
-    let fleet = RouterFixture::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
-    fleet.enqueue_on_all(&NodeAction::Indeterminate);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    let fixture = RouterFixture::start(3).await;
+    fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
+    fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+    let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(body_text(&response).contains("may have succeeded"), "{}", body_text(&response));
     assert!(response.headers().contains_key(header::RETRY_AFTER));
@@ -279,11 +280,11 @@ async fn write_started_before_quorum_loss_reports_unknown_outcome() {
 #[tokio::test]
 async fn exhausted_retry_budget_returns_the_cell_error() {
     const CLIENTS: usize = 400;
-    let fleet = RouterFixture::start(3).await;
-    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
+    let fixture = RouterFixture::start(3).await;
+    fixture.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
 
     let started_at = bulkhead_service::env::Clock::system().now();
-    let puts = stream::iter((0..CLIENTS).map(|_| fleet.send(Method::PUT, "/bucket/k", SMALL_BODY)));
+    let puts = stream::iter((0..CLIENTS).map(|_| fixture.send(Method::PUT, "/bucket/k", SMALL_BODY)));
     // Some requests keep retrying for as long as the budget's minimum refill allows, so only half are awaited.
     let failed_responses = puts.buffer_unordered(CLIENTS).take(CLIENTS / 2).collect::<Vec<_>>();
     for response in
@@ -296,13 +297,13 @@ async fn exhausted_retry_budget_returns_the_cell_error() {
         assert!(!response.headers().contains_key(headers::NOT_EXECUTED));
     }
 
-    let earned_retries = limits::RETRY_BUDGET_MAX
-        + limits::RETRIES_PER_REQUEST * CLIENTS as f64
+    let allowed_retries = limits::RETRY_BUDGET_MAX
+        + limits::RETRY_CREDIT_PER_REQUEST_MAX * CLIENTS as f64
         + limits::RETRIES_PER_SECOND_MIN * started_at.elapsed().as_secs_f64();
-    let attempts = fleet.received_requests().len();
+    let attempts = fixture.received_requests().len();
     assert!(
-        attempts as f64 <= CLIENTS as f64 + earned_retries + 1.0,
-        "{attempts} attempts, but only {earned_retries} retries were earned"
+        attempts as f64 <= CLIENTS as f64 + allowed_retries + 1.0,
+        "{attempts} attempts, but only {allowed_retries} retries were earned"
     );
 }
 
@@ -310,38 +311,38 @@ async fn exhausted_retry_budget_returns_the_cell_error() {
 async fn ordinary_error_response_is_never_retried() {
     for status in [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::SERVICE_UNAVAILABLE, StatusCode::PRECONDITION_FAILED]
     {
-        let fleet = RouterFixture::start(3).await;
-        fleet.enqueue_on_all(&NodeAction::Reject(status));
-        let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+        let fixture = RouterFixture::start(3).await;
+        fixture.enqueue_on_all(&NodeAction::Reject(status));
+        let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
         assert_eq!((response.status(), body_text(&response).as_str()), (status, "refused by the cell"));
-        assert_eq!(fleet.received_requests().len(), 1);
+        assert_eq!(fixture.received_requests().len(), 1);
     }
 }
 
 #[tokio::test]
 async fn request_follows_moved_account() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let new_cell_node = FakeNode::start().await;
-    fleet.nodes[0].set_default_action(NodeAction::AccountMoved);
-    fleet.control_plane.replace_table(build_routing_table(
+    fixture.nodes[0].set_default_action(NodeAction::AccountMoved);
+    fixture.control_plane.replace_table(build_routing_table(
         2,
         ("c2", 2),
-        &[("c1", &[&fleet.nodes[0]]), ("c2", &[&new_cell_node])],
+        &[("c1", &[&fixture.nodes[0]]), ("c2", &[&new_cell_node])],
     ));
 
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
     let request = new_cell_node.received_requests().pop().expect("one request");
     assert_eq!(request.header(headers::EPOCH), Some("2"));
     assert_eq!(request.header(headers::ACCOUNT), Some(test_account_id().to_string().as_str()));
-    assert_eq!(request.header(headers::REQUEST_ID), fleet.received_requests()[0].header(headers::REQUEST_ID));
+    assert_eq!(request.header(headers::REQUEST_ID), fixture.received_requests()[0].header(headers::REQUEST_ID));
 }
 
 #[tokio::test]
 async fn account_that_no_cell_serves_gets_slow_down() {
-    let fleet = RouterFixture::start(1).await;
-    fleet.nodes[0].set_default_action(NodeAction::AccountMoved);
-    let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
+    let fixture = RouterFixture::start(1).await;
+    fixture.nodes[0].set_default_action(NodeAction::AccountMoved);
+    let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     let body = body_text(&response);
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(body.contains("<Code>SlowDown</Code>") && body.contains("account_moves"), "{body}");
@@ -349,29 +350,29 @@ async fn account_that_no_cell_serves_gets_slow_down() {
 
 #[tokio::test]
 async fn possibly_executed_write_is_resolved_at_old_cell_before_new_cell() {
-    let fleet = RouterFixture::start(1).await;
-    let old_cell_node = &fleet.nodes[0];
+    let fixture = RouterFixture::start(1).await;
+    let old_cell_node = &fixture.nodes[0];
     let new_cell_node = FakeNode::start().await;
     let permits = Arc::new(Semaphore::new(0));
-    old_cell_node.enqueue_action(NodeAction::Indeterminate);
-    old_cell_node.enqueue_action(NodeAction::MovedAfter(Arc::clone(&permits)));
+    old_cell_node.enqueue_action(NodeAction::OutcomeUnknown);
+    old_cell_node.enqueue_action(NodeAction::AccountMovedAfterPermit(Arc::clone(&permits)));
     old_cell_node.set_default_action(NodeAction::AccountMoved);
 
     let move_account = async {
         wait_until(|| old_cell_node.received_requests().len() >= 2).await;
-        fleet.control_plane.replace_table(build_routing_table(
+        fixture.control_plane.replace_table(build_routing_table(
             2,
             ("c2", 2),
             &[("c1", &[old_cell_node]), ("c2", &[&new_cell_node])],
         ));
-        // This read succeeds only once the router has the new table, so it serves to wait for that.
-        assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
+        // Wait until the router has the new table, by sending a read that cannot succeed before then.
+        assert_eq!(fixture.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
         // Simulate that the first attempt was executed after all: the old cell now returns its recorded outcome.
         old_cell_node.set_default_action(NodeAction::Echo);
         permits.add_permits(1);
     };
 
-    let put_and_move = futures::future::join(fleet.send(Method::PUT, "/bucket/k", SMALL_BODY), move_account);
+    let put_and_move = futures::future::join(fixture.send(Method::PUT, "/bucket/k", SMALL_BODY), move_account);
     let (put_response, ()) =
         tokio::time::timeout(TIMEOUT, put_and_move).await.expect("the PUT and the move both finish");
     let new_cell_methods: Vec<_> =
@@ -380,17 +381,17 @@ async fn possibly_executed_write_is_resolved_at_old_cell_before_new_cell() {
 }
 
 #[tokio::test]
-async fn disconnected_client_frees_its_cell_slot() {
-    let fleet = RouterFixture::start(1).await;
+async fn disconnected_client_frees_its_concurrency_slot() {
+    let fixture = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
+    fixture.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
     // The client disconnects once its request has reached the node.
     tokio::select! {
-        response = fleet.send(Method::GET, "/bucket/k", "") => panic!("the node did not wait: {}", response.status()),
-        () = wait_until(|| !fleet.received_requests().is_empty()) => {}
+        response = fixture.send(Method::GET, "/bucket/k", "") => panic!("the node did not wait: {}", response.status()),
+        () = wait_until(|| !fixture.received_requests().is_empty()) => {}
     }
 
-    assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
-    assert_eq!(fleet.received_requests().len(), 2, "the disconnected client's request was not retried");
+    assert_eq!(fixture.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
+    assert_eq!(fixture.received_requests().len(), 2, "the disconnected client's request was not retried");
 }

@@ -4,8 +4,10 @@
 
 use crate::support::{NodeAction, RouterFixture, body_text, send, start_router};
 use bulkhead_model::{
-    comparison::{RequestKind, RequestStats},
-    settings::{COMPARE_NODES, HEDGED_REQUESTS, Setting, SettingRule, SettingValue, Settings, Value},
+    request_stats::{RequestKind, RequestStats},
+    settings::{
+        COMPARE_NODE_PERFORMANCE, HEDGED_REQUESTS, ScopedSettingValues, Setting, SettingValue, Settings, Value,
+    },
 };
 use bulkhead_router::{RunningRouter, limits};
 use bulkhead_service::client::full_body;
@@ -15,21 +17,22 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 
 /// Starts a router that has the given setting saved on its disk.
-async fn start_router_with_setting(fleet: &RouterFixture, setting: &Setting, value: Value) -> RunningRouter {
-    let rule = SettingRule { fleet: Some(SettingValue::for_all_accounts(value)), cells: BTreeMap::new() };
-    let settings = Settings { version: 1, rules: BTreeMap::from([(setting.name.to_owned(), rule)]) };
+async fn start_router_with_setting(fixture: &RouterFixture, setting: &Setting, value: Value) -> RunningRouter {
+    let scoped_values =
+        ScopedSettingValues { fleet: Some(SettingValue::for_all_accounts(value)), cells: BTreeMap::new() };
+    let settings = Settings { version: 1, scoped_values: BTreeMap::from([(setting.name.to_owned(), scoped_values)]) };
     let settings_json = json!({ "format": 1, "settings": settings }).to_string();
-    let data_dir = fleet.dir.path().join("data");
+    let data_dir = fixture.dir.path().join("data");
     std::fs::create_dir_all(&data_dir)
         .and_then(|()| std::fs::write(data_dir.join("settings.json"), settings_json))
         .expect("writable");
-    start_router(fleet.dir.path(), fleet.control_plane.address()).await
+    start_router(fixture.dir.path(), fixture.control_plane.address()).await
 }
 
 #[tokio::test]
-async fn node_comparison_spreads_reads_over_all_nodes_and_counts_them() {
-    let fleet = RouterFixture::start(3).await;
-    let router = start_router_with_setting(&fleet, &COMPARE_NODES, Value::Switch(true)).await;
+async fn compare_nodes_setting_spreads_reads_over_all_nodes_and_counts_them() {
+    let fixture = RouterFixture::start(3).await;
+    let router = start_router_with_setting(&fixture, &COMPARE_NODE_PERFORMANCE, Value::Switch(true)).await;
     for _ in 0..300 {
         send(router.s3_address(), Method::GET, "/bucket/k", full_body("")).await;
     }
@@ -42,19 +45,22 @@ async fn node_comparison_spreads_reads_over_all_nodes_and_counts_them() {
 }
 
 /// Returns how many nodes receive a write that gets no response, with this value of the hedging setting.
-async fn count_attempts(variant: &str) -> usize {
-    let fleet = RouterFixture::start(2).await;
-    let router = start_router_with_setting(&fleet, &HEDGED_REQUESTS, variant.into()).await;
-    fleet.enqueue_on_all(&NodeAction::WaitForPermit(Arc::new(Semaphore::new(0))));
+async fn count_attempts_for_hanging_write(hedging_mode: &str) -> usize {
+    let fixture = RouterFixture::start(2).await;
+    let router = start_router_with_setting(&fixture, &HEDGED_REQUESTS, hedging_mode.into()).await;
+    fixture.enqueue_on_all(&NodeAction::WaitForPermit(Arc::new(Semaphore::new(0))));
     let write = send(router.s3_address(), Method::PUT, "/bucket/k", full_body("hello"));
     let wait_time = limits::HEDGE_DELAY_MAX + Duration::from_secs(1);
     assert!(timeout(wait_time, write).await.is_err(), "no node responds");
-    fleet.received_requests().len()
+    fixture.received_requests().len()
 }
 
 #[tokio::test]
 async fn router_hedges_according_to_saved_settings() {
-    let (attempts_with_all, attempts_with_reads, attempts_with_off) =
-        tokio::join!(count_attempts("all"), count_attempts("reads"), count_attempts("off"));
+    let (attempts_with_all, attempts_with_reads, attempts_with_off) = tokio::join!(
+        count_attempts_for_hanging_write("all"),
+        count_attempts_for_hanging_write("reads"),
+        count_attempts_for_hanging_write("off")
+    );
     assert_eq!((attempts_with_all, attempts_with_reads, attempts_with_off), (2, 1, 1));
 }

@@ -45,12 +45,12 @@ pub async fn tls_handshake(stream: TcpStream, tls_files: &TlsFiles) -> io::Resul
 
 #[tokio::test]
 async fn cell_gets_tls_version_from_router_and_not_from_client() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let files = write_certificate(dir.path());
     let tls = S3Tls { listen: any_port(), certificates: vec![files.clone()], acme: None, redirect: true, http2: false };
     let router =
-        start_router_with(dir.path(), fleet.control_plane.address(), Some(tls), TrustedProxies::default()).await;
+        start_router_with(dir.path(), fixture.control_plane.address(), Some(tls), TrustedProxies::default()).await;
     let address = router.s3_tls_address().expect("the TLS listener is configured");
 
     let mut stream = tls_handshake(connect(address).await, &files).await.expect("the certificate is trusted");
@@ -60,34 +60,37 @@ async fn cell_gets_tls_version_from_router_and_not_from_client() {
         "HTTP/1.1 is negotiated although the client prefers HTTP/2"
     );
 
-    let forged = "x-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.0\r\nContent-Length: 5\r\n";
-    let response =
-        send_raw(&mut stream, format!("{}hello", raw_request_head("PUT", "/bucket/k", forged)).as_bytes(), "hello")
-            .await;
+    let forged_headers = "x-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.0\r\nContent-Length: 5\r\n";
+    let response = send_raw(
+        &mut stream,
+        format!("{}hello", raw_request_head("PUT", "/bucket/k", forged_headers)).as_bytes(),
+        "hello",
+    )
+    .await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 
-    let received = fleet.received_requests().pop().expect("one request");
+    let received = fixture.received_requests().pop().expect("one request");
     assert_eq!(
         (received.header(headers::CLIENT_IP), received.header(headers::TLS_VERSION)),
         (Some("127.0.0.1"), Some("1.3"))
     );
 
-    let mut plain = connect(router.s3_address()).await;
+    let mut plain_stream = connect(router.s3_address()).await;
     let response =
-        send_raw(&mut plain, raw_request_head("GET", "/bucket/k?versionId=1", "").as_bytes(), "\r\n\r\n").await;
+        send_raw(&mut plain_stream, raw_request_head("GET", "/bucket/k?versionId=1", "").as_bytes(), "\r\n\r\n").await;
     let location = format!("location: https://localhost:{}/bucket/k?versionId=1", address.port());
     assert!(response.starts_with("HTTP/1.1 308") && response.contains(&location), "{response}");
-    assert_eq!(fleet.received_requests().len(), 1);
+    assert_eq!(fixture.received_requests().len(), 1);
 }
 
 #[tokio::test]
 async fn http2_is_negotiated_if_enabled_and_request_is_forwarded() {
-    let fleet = RouterFixture::start(1).await;
+    let fixture = RouterFixture::start(1).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let files = write_certificate(dir.path());
     let tls = S3Tls { listen: any_port(), certificates: vec![files.clone()], acme: None, redirect: false, http2: true };
     let router =
-        start_router_with(dir.path(), fleet.control_plane.address(), Some(tls), TrustedProxies::default()).await;
+        start_router_with(dir.path(), fixture.control_plane.address(), Some(tls), TrustedProxies::default()).await;
     let stream = tls_handshake(connect(router.s3_tls_address().expect("it listens")).await, &files)
         .await
         .expect("it is trusted");
@@ -99,10 +102,10 @@ async fn http2_is_negotiated_if_enabled_and_request_is_forwarded() {
     let request =
         http::Request::put("https://bucket.localhost:8443/k").header("authorization", format!("AWS {ACCESS_KEY_ID}:0"));
     let request = request.header("x-bulkhead-tls", "1.0").header("content-length", 5).body(()).expect("valid");
-    let (response, mut upload) = sender.send_request(request, false).expect("sent");
-    upload.send_data("hello".into(), true).expect("sent");
+    let (response, mut body_sender) = sender.send_request(request, false).expect("sent");
+    body_sender.send_data("hello".into(), true).expect("sent");
     assert_eq!(response.await.expect("a response").status(), 200);
-    let received = fleet.received_requests().pop().expect("one request");
+    let received = fixture.received_requests().pop().expect("one request");
     assert_eq!(
         (received.header("host"), received.header(headers::TLS_VERSION)),
         (Some("bucket.localhost:8443"), Some("1.3"))

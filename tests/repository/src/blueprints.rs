@@ -7,12 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-fn root() -> PathBuf {
+fn workspace_root() -> PathBuf {
     Path::new("../..").canonicalize().expect("the workspace root exists")
 }
 
 fn blueprints() -> Vec<(String, Blueprint)> {
-    let entries = fs::read_dir(root().join("blueprints")).expect("the blueprints directory exists");
+    let entries = fs::read_dir(workspace_root().join("blueprints")).expect("the blueprints directory exists");
     let files = entries.map(|entry| entry.expect("readable").path());
     let parse = |file: PathBuf| {
         let stem = file.file_stem().expect("a name").to_string_lossy().into_owned();
@@ -38,7 +38,7 @@ fn every_blueprint_is_valid_and_named_after_its_file() {
 fn terraform_copies_match_blueprints_exactly() {
     let mut checked_count = 0;
     for (file_stem, blueprint) in blueprints().into_iter().filter(|(_, blueprint)| blueprint.machine.is_some()) {
-        let copy = root().join(format!("terraform/environments/example/blueprints/{file_stem}.json"));
+        let copy = workspace_root().join(format!("terraform/environments/example/blueprints/{file_stem}.json"));
         let text = fs::read_to_string(&copy).unwrap_or_else(|error| panic!("{}: {error}", copy.display()));
         let regenerate_command =
             format!("bulkhead blueprint canonical blueprints/{file_stem}.toml >{}", copy.display());
@@ -49,7 +49,7 @@ fn terraform_copies_match_blueprints_exactly() {
         );
 
         for test in ["cell", "fleet"] {
-            let test = root().join(format!("terraform/tests/{test}.tftest.hcl"));
+            let test = workspace_root().join(format!("terraform/tests/{test}.tftest.hcl"));
             let text = fs::read_to_string(&test).expect("UTF-8");
             assert!(text.contains(&blueprint.hash()), "{} does not contain hash {}", test.display(), blueprint.hash());
         }

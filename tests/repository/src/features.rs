@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeSet, process::Command};
 
-fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
+fn crates_with_features(cargo_tree_args: &[&str]) -> BTreeSet<String> {
     let mut command = Command::new("cargo");
-    command.args(["tree", "--frozen", "--prefix", "none", "--format", "{p} {f}"]).args(selection);
+    command.args(["tree", "--frozen", "--prefix", "none", "--format", "{p} {f}"]).args(cargo_tree_args);
     let output = command.output().expect("cargo can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 

@@ -7,18 +7,18 @@ use std::{
 
 const ROOT: &str = "../..";
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn files_below(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("a readable entry"));
     let source_entries =
         entries.filter(|entry| entry.file_name() != "target" && !entry.file_name().to_string_lossy().starts_with('.'));
     source_entries
         .map(|entry| entry.path())
-        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
+        .flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] })
         .collect()
 }
 
 fn read_files(extensions: &[&str]) -> Vec<(PathBuf, String)> {
-    let mut paths = files(Path::new(ROOT));
+    let mut paths = files_below(Path::new(ROOT));
     paths.retain(|path| extensions.iter().any(|extension| path.extension().is_some_and(|actual| actual == *extension)));
     paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("UTF-8"))).collect()
 }
@@ -36,7 +36,7 @@ fn anchor(heading: &str) -> String {
     title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
 
-fn resolves(source_page: &Path, link: &str) -> bool {
+fn link_target_exists(source_page: &Path, link: &str) -> bool {
     let (path, section) = link.split_once('#').unwrap_or((link, ""));
     let file = if path.is_empty() { source_page.to_owned() } else { source_page.with_file_name(path) };
     let has_section =
@@ -51,7 +51,7 @@ fn links_point_to_existing_files_and_sections() {
     for (path, page) in read_files(&["md"]) {
         for link in links(&page).iter().filter(|link| !link.contains("://")) {
             link_count += 1;
-            broken.extend((!resolves(&path, link)).then(|| format!("{}: {link}", path.display())));
+            broken.extend((!link_target_exists(&path, link)).then(|| format!("{}: {link}", path.display())));
         }
     }
 
@@ -67,7 +67,8 @@ fn every_page_that_code_refers_to_exists() {
             .map(|word| word.trim_matches(['.', '/']));
         for link in words.filter(|word| word.starts_with("docs/") && word.contains(".md")) {
             broken.extend(
-                (!resolves(&Path::new(ROOT).join("README.md"), link)).then(|| format!("{}: {link}", path.display())),
+                (!link_target_exists(&Path::new(ROOT).join("README.md"), link))
+                    .then(|| format!("{}: {link}", path.display())),
             );
         }
     }
@@ -76,13 +77,13 @@ fn every_page_that_code_refers_to_exists() {
 }
 
 #[test]
-fn docs_index_lists_every_page() {
+fn docs_readme_lists_every_page() {
     let docs = Path::new(ROOT).join("docs");
-    let indexed_pages = links(&fs::read_to_string(docs.join("README.md")).expect("the index"));
+    let listed_pages = links(&fs::read_to_string(docs.join("README.md")).expect("the index"));
     let mut pages: Vec<_> = read_files(&["md"])
         .into_iter()
         .filter_map(|(path, _)| Some(path.strip_prefix(&docs).ok()?.to_str()?.to_owned()))
         .collect();
-    pages.retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !indexed_pages.contains(page));
+    pages.retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !listed_pages.contains(page));
     assert!(pages.is_empty(), "the index lacks {pages:?}");
 }

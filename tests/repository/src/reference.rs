@@ -1,7 +1,7 @@
 //! Checks the tables in the reference documentation that are generated from the code. Run these tests with
 //! `UPDATE_EXPECT=1` to update them.
 
-use bulkhead_model::rejection::{Reason, ReasonDescription};
+use bulkhead_model::rejection::{Reason, ReasonDocumentation};
 use bulkhead_policy::{Key, ValueType};
 use bulkhead_s3::{Call, CallClass};
 use std::{collections::BTreeMap, fs, path::Path};
@@ -30,8 +30,8 @@ fn row(label: &str, names: impl IntoIterator<Item = impl AsRef<str>>) -> String 
     format!("| {label} | {} |", names.join(", "))
 }
 
-fn type_name(kind: ValueType) -> &'static str {
-    match kind {
+fn type_name(value_type: ValueType) -> &'static str {
+    match value_type {
         ValueType::Text => "String",
         ValueType::TextList => "List",
         ValueType::Number => "Number",
@@ -43,7 +43,7 @@ fn type_name(kind: ValueType) -> &'static str {
 }
 
 #[test]
-fn s3_reference_lists_every_call() {
+fn s3_reference_lists_every_operation() {
     let mut lines = vec!["| Support | Operations |".to_owned(), "|---|---|".to_owned()];
 
     for class in CallClass::ALL {
@@ -62,7 +62,7 @@ fn reference_lists_exactly_the_supported_condition_keys() {
     let mut keys_by_type: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for name in Key::names() {
         let key = Key::parse(&name).expect("a listed key can be parsed");
-        keys_by_type.entry(type_name(key.kind())).or_default().push(name);
+        keys_by_type.entry(type_name(key.value_type())).or_default().push(name);
     }
 
     let mut lines = vec!["| Type | Keys |".to_owned(), "|---|---|".to_owned()];
@@ -77,7 +77,7 @@ fn reference_lists_every_refusal_reason() {
     let mut lines = vec![header.to_owned(), "|---|---|---|---|---|".to_owned()];
 
     for reason in Reason::ALL {
-        let ReasonDescription { refused_by, cause, tenant_action, operator_action } = reason.description();
+        let ReasonDocumentation { refused_by, cause, tenant_action, operator_action } = reason.description();
         lines.push(format!("| `{reason}` | {refused_by} | {cause} | {tenant_action} | {operator_action} |"));
     }
 

@@ -19,10 +19,10 @@ fn every_problem_and_alert_has_a_four_part_runbook() {
     let alert_runbooks =
         alerts.split("runbook: \"docs/operators/runbooks.md#").skip(1).filter_map(|rest| rest.split('"').next());
     let alert_runbooks = alert_runbooks.filter(|name| !name.contains("$labels.kind")).map(str::to_owned);
-    let expected: BTreeSet<String> =
+    let expected_sections: BTreeSet<String> =
         ProblemKind::ALL.iter().map(|(_, name)| (*name).to_owned()).chain(alert_runbooks).collect();
     let sections: Vec<_> = runbooks.split("\n## ").skip(1).filter_map(|section| section.split_once('\n')).collect();
-    assert_eq!(sections.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), expected);
+    assert_eq!(sections.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), expected_sections);
 
     for (name, text) in sections {
         let parts: Vec<_> = text.lines().filter(|line| line.starts_with("**") || line.starts_with("1. ")).collect();

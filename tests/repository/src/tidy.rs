@@ -15,7 +15,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
 /// The directory of each crate, and the workspace crates that it and its tests may depend on.
-const CRATES: [(&str, &[&str]); 34] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 34] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -64,16 +64,17 @@ const CRATES: [(&str, &[&str]); 34] = [
 ];
 const CELL_CRATES: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
 
-/// The dependencies in [`CRATES`] that are allowed only as dev-dependencies.
+/// The dependencies in [`ALLOWED_DEPENDENCIES`] that are allowed only as dev-dependencies.
 const TEST_ONLY_DEPENDENCIES: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];
 
-/// The roles of the files in each module of the control plane, from the lowest layer up. A file may import its own role
-/// and lower layers.
+/// The conventional file names within each module of the control plane, called roles, grouped into layers from the
+/// lowest up. A file may import files that have its own role or a role in its own or a lower layer, except that the two
+/// roles of the top layer may not import each other.
 const ROLE_LAYERS: [&[&str]; 5] =
     [&["endpoints", "record", "command"], &["read", "rules"], &["apply"], &["plan"], &["api", "controller"]];
 
 /// The external crates that only `crates/raft-store` may use.
-const REPLICA_ONLY_CRATES: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
+const RAFT_STORE_ONLY_CRATES: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
 
 /// Path fragments of the files that only the executable may embed with `include_str!` or `include_bytes!`.
 const EMBEDDED_PATHS: [&str; 2] = ["/web/", "runbooks.md"];
@@ -81,13 +82,13 @@ const EMBEDDED_PATHS: [&str; 2] = ["/web/", "runbooks.md"];
 /// The usual names of variables and fields that hold an error or its text.
 const ERROR_TEXT_NAMES: [&str; 7] = ["why", "reason", "cause", "trouble", "error", "failure", "message"];
 
-struct Source {
+struct SourceFile {
     /// Relative to the workspace root, with `/`.
     path: String,
     text: String,
 }
 
-impl Source {
+impl SourceFile {
     /// The lines of code that satisfy `is_violation`, as `path:line`. Comments are skipped.
     fn violating_lines(&self, is_violation: impl Fn(&str) -> bool) -> Vec<String> {
         let is_code = |line: &str| !line.trim_start().starts_with("//");
@@ -101,53 +102,53 @@ impl Source {
 
 /// Returns the workspace root, found from the package's directory, in which cargo runs tests. A path fixed at compile
 /// time could be wrong, because another checkout may have built the test binary.
-fn root() -> PathBuf {
-    let root = Path::new("../..").canonicalize().expect("the workspace root exists");
-    assert!(root.join("Cargo.lock").exists(), "{} is not the workspace", root.display());
-    root
+fn workspace_root() -> PathBuf {
+    let workspace_root = Path::new("../..").canonicalize().expect("the workspace root exists");
+    assert!(workspace_root.join("Cargo.lock").exists(), "{} is not the workspace", workspace_root.display());
+    workspace_root
 }
 
-fn sources() -> Vec<Source> {
-    let root = root();
+fn sources() -> Vec<SourceFile> {
+    let workspace_root = workspace_root();
     let mut sources = Vec::new();
     for dir in
         ["crates", "router", "dns", "console", "cell", "control-plane", "loadtest", "bulkhead", "benchmarks", "tests"]
     {
-        collect_sources(&root, &root.join(dir), "rs", &mut sources);
+        collect_sources(&workspace_root, &workspace_root.join(dir), "rs", &mut sources);
     }
 
     assert!(sources.len() > 20, "only {} source files were found; the directory traversal is broken", sources.len());
     sources
 }
 
-fn collect_sources(root: &Path, dir: &Path, extension: &str, sources: &mut Vec<Source>) {
+fn collect_sources(workspace_root: &Path, dir: &Path, extension: &str, sources: &mut Vec<SourceFile>) {
     for entry in fs::read_dir(dir).expect("a directory of the workspace is readable") {
         let path = entry.expect("a directory entry is readable").path();
         if path.is_dir() {
             if path.file_name().is_some_and(|name| name != "target") {
-                collect_sources(root, &path, extension, sources);
+                collect_sources(workspace_root, &path, extension, sources);
             }
         } else if path.extension().is_some_and(|actual| actual == extension) {
-            let relative = path.strip_prefix(root).expect("below the root").to_string_lossy().into_owned();
+            let relative = path.strip_prefix(workspace_root).expect("below the root").to_string_lossy().into_owned();
             let text = fs::read_to_string(&path).expect("a source is UTF-8");
-            sources.push(Source { path: relative, text });
+            sources.push(SourceFile { path: relative, text });
         }
     }
 }
 
 /// Whether a line of code refers to the crate `name`, as `name::…` or `use name…`. The name must be a whole word.
 fn references_crate(line: &str, name: &str) -> bool {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(name).any(|(index, _)| {
         let before = &line[..index];
         let after = &line[index + name.len()..];
-        let is_whole_word = !before.ends_with(is_word) && !after.starts_with(is_word);
+        let is_whole_word = !before.ends_with(is_word_char) && !after.starts_with(is_word_char);
         is_whole_word && (after.starts_with("::") || before.trim_start() == "use ")
     })
 }
 
 #[track_caller]
-fn assert_none(rule: &str, violations: &[String]) {
+fn assert_no_violations(rule: &str, violations: &[String]) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
@@ -156,14 +157,17 @@ fn no_file_exceeds_600_lines() {
     let lines = sources().into_iter().map(|source| (source.text.lines().filter(is_code).count(), source.path));
     let violations: Vec<_> =
         lines.filter(|(n, _)| *n > FILE_LINES_MAX).map(|(n, path)| format!("{path}: {n} lines")).collect();
-    assert_none("a file stays within 600 lines, tests included, not counting blank lines and comments", &violations);
+    assert_no_violations(
+        "a file stays within 600 lines, tests included, not counting blank lines and comments",
+        &violations,
+    );
 }
 
 fn is_code(line: &&str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with("//")
 }
 
-/// Whether a line has the form `let (a, b) = (x, y);`.
+/// Whether a line declares several variables from a tuple literal, as in `let (a, b) = (x, y);`.
 fn declares_tuple_of_variables(line: &str) -> bool {
     let values = line.trim().strip_prefix("let (").and_then(|rest| rest.split_once(") = (")?.1.strip_suffix(");"));
 
@@ -183,7 +187,7 @@ fn each_statement_declares_one_variable() {
 
     let violations: Vec<_> =
         sources().iter().flat_map(|source| source.violating_lines(declares_tuple_of_variables)).collect();
-    assert_none("declare unrelated variables in separate statements", &violations);
+    assert_no_violations("declare unrelated variables in separate statements", &violations);
 }
 
 #[test]
@@ -197,13 +201,16 @@ fn comments_fit_in_120_columns() {
             }
         }
     }
-    assert_none("wrap comments at 120 columns", &violations);
+    assert_no_violations("wrap comments at 120 columns", &violations);
 }
 
 #[test]
 fn every_module_has_a_header_comment() {
     let undocumented = sources().into_iter().filter(|source| !source.text.starts_with("//!"));
-    assert_none("a module opens with //! and its purpose", &undocumented.map(|source| source.path).collect::<Vec<_>>());
+    assert_no_violations(
+        "a module opens with //! and its purpose",
+        &undocumented.map(|source| source.path).collect::<Vec<_>>(),
+    );
 }
 
 #[test]
@@ -211,22 +218,24 @@ fn crates_depend_only_in_the_allowed_direction() {
     let crate_dirs =
         sources().into_iter().filter_map(|source| Some(source.path.strip_suffix("/src/lib.rs")?.to_owned()));
     let mut violations: Vec<_> =
-        crate_dirs.filter(|dir| CRATES.iter().all(|(listed_dir, _)| listed_dir != dir)).collect();
-    for (dir, allowed) in CRATES {
-        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
+        crate_dirs.filter(|dir| ALLOWED_DEPENDENCIES.iter().all(|(listed_dir, _)| listed_dir != dir)).collect();
+    for (dir, allowed) in ALLOWED_DEPENDENCIES {
+        let manifest =
+            fs::read_to_string(workspace_root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
         let dependencies = manifest.lines().filter_map(|line| line.strip_prefix("bulkhead-")?.split(['.', ' ']).next());
         let is_allowed =
             |name: &&str| allowed.iter().flat_map(|names| names.split(' ')).any(|allowed_name| allowed_name == *name);
         violations.extend(dependencies.filter(|name| !is_allowed(name)).map(|name| format!("{dir} depends on {name}")));
     }
 
-    assert_none("a crate is listed in CRATES, with all that it depends on", &violations);
+    assert_no_violations("a crate is listed in CRATES, with all that it depends on", &violations);
 }
 
 #[test]
 fn test_only_dependencies_are_dev_dependencies() {
     for (dir, name) in TEST_ONLY_DEPENDENCIES {
-        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
+        let manifest =
+            fs::read_to_string(workspace_root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
         let mut sections = manifest.split("\n[").filter(|section| !section.starts_with("dev-dependencies]"));
         let dependency = format!("\nbulkhead-{name}");
 
@@ -236,29 +245,29 @@ fn test_only_dependencies_are_dev_dependencies() {
 
 #[test]
 fn simulation_crate_has_no_library() {
-    let library = root().join("tests/simulation/src/lib.rs");
+    let library = workspace_root().join("tests/simulation/src/lib.rs");
     assert!(!library.exists(), "a server crate could reach another one through {}", library.display());
 }
 
 /// Returns every Rust path (`a::b::c`) in `code`, with the braces of `use` declarations expanded.
-fn paths(code: &str) -> Vec<Vec<&str>> {
+fn parse_rust_paths(code: &str) -> Vec<Vec<&str>> {
     let mut all_paths = Vec::new();
     let mut prefixes = Vec::<Vec<&str>>::new();
     let mut path = Vec::new();
     let mut rest = code;
-    while let Some(first) = rest.chars().next() {
+    while let Some(first_char) = rest.chars().next() {
         let word_len = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-        let (token, after) = rest.split_at(word_len.max(first.len_utf8()));
+        let (token, after) = rest.split_at(word_len.max(first_char.len_utf8()));
         rest = after.strip_prefix("::").unwrap_or(after);
         if word_len > 0 {
             path.extend(Some(token).filter(|token| *token != "self"));
             if rest.len() == after.len() {
                 all_paths.push(std::mem::replace(&mut path, prefixes.last().cloned().unwrap_or_default()));
             }
-        } else if first == '{' {
+        } else if first_char == '{' {
             prefixes.push(path.clone());
-        } else if !first.is_whitespace() {
-            prefixes.truncate(prefixes.len().saturating_sub(usize::from(first == '}')));
+        } else if !first_char.is_whitespace() {
+            prefixes.truncate(prefixes.len().saturating_sub(usize::from(first_char == '}')));
             path = prefixes.last().cloned().unwrap_or_default();
         }
     }
@@ -267,15 +276,15 @@ fn paths(code: &str) -> Vec<Vec<&str>> {
 }
 
 /// A file of the control plane, without its tests.
-struct Module {
+struct ControlPlaneModule {
     file: String,
     path: Vec<String>,
     code: String,
 }
 
-impl Module {
+impl ControlPlaneModule {
     fn load_all() -> Vec<Self> {
-        let module = |Source { path: file, text }| {
+        let module = |SourceFile { path: file, text }| {
             let name = file.strip_prefix("control-plane/src/")?.strip_suffix(".rs")?.trim_end_matches("/mod");
             let is_test =
                 |part: &str| part.ends_with("tests") || ["testing", "golden", "fuzz", "model"].contains(&part);
@@ -294,7 +303,7 @@ impl Module {
     fn used_paths(&self) -> Vec<Vec<String>> {
         let mut imported = BTreeMap::<&str, Vec<String>>::new();
         let mut used_paths = Vec::new();
-        for path in paths(&self.code) {
+        for path in parse_rust_paths(&self.code) {
             let super_count = path.iter().take_while(|part| **part == "super").count();
             let (base, rest) = match path.split_first() {
                 Some((&"crate", rest)) => (&[][..], rest),
@@ -328,7 +337,7 @@ fn split_folder(path: &[String]) -> (String, &[String]) {
 #[test]
 fn control_plane_folders_have_no_import_cycles() {
     let mut imports = BTreeMap::<(String, String), String>::new();
-    for module in Module::load_all() {
+    for module in ControlPlaneModule::load_all() {
         for path in module.used_paths() {
             for (from, to) in [
                 (split_folder(&module.path).0, split_folder(&path).0),
@@ -349,8 +358,8 @@ fn control_plane_folders_have_no_import_cycles() {
     // Repeatedly discard imports that cannot be part of a cycle: those whose source no folder imports, or whose target
     // imports no folder.
     for _ in 0..imports.len() {
-        let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = imports.keys().cloned().unzip();
-        imports.retain(|(from, to), _| targets.contains(from) && sources.contains(to));
+        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = imports.keys().cloned().unzip();
+        imports.retain(|(from, to), _| imported.contains(from) && importers.contains(to));
     }
 
     let mut violations: Vec<_> = imports
@@ -359,7 +368,7 @@ fn control_plane_folders_have_no_import_cycles() {
         .collect();
 
     violations.sort();
-    assert_none(
+    assert_no_violations(
         "no cycle; the mutual imports are listed first",
         &violations.into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
     );
@@ -370,25 +379,25 @@ fn control_plane_files_import_only_lower_layers() {
     let role = |path: &[String]| {
         let (folder, rest) = split_folder(path);
         let name = rest.first().filter(|_| !["directory", "context"].contains(&folder.as_str()))?.clone();
-        Some((ROLE_LAYERS.iter().position(|level| level.contains(&name.as_str()))?, name))
+        Some((ROLE_LAYERS.iter().position(|layer| layer.contains(&name.as_str()))?, name))
     };
 
     let mut violations = Vec::new();
-    for module in Module::load_all() {
-        let Some((level, own_role)) = role(&module.path) else { continue };
-        for (used_level, used_role) in module.used_paths().iter().filter_map(|path| role(path)) {
-            if used_level > level || used_level == ROLE_LAYERS.len() - 1 && used_role != own_role {
+    for module in ControlPlaneModule::load_all() {
+        let Some((layer, own_role)) = role(&module.path) else { continue };
+        for (used_layer, used_role) in module.used_paths().iter().filter_map(|path| role(path)) {
+            if used_layer > layer || used_layer == ROLE_LAYERS.len() - 1 && used_role != own_role {
                 violations.push(format!("{} imports {used_role}", module.file));
             }
         }
 
-        let is_impure = |path: &Vec<&str>| path.contains(&"Context") || path.starts_with(&["tokio"]);
-        if ["apply", "rules"].contains(&own_role.as_str()) && paths(&module.code).iter().any(is_impure) {
+        let does_io = |path: &Vec<&str>| path.contains(&"Context") || path.starts_with(&["tokio"]);
+        if ["apply", "rules"].contains(&own_role.as_str()) && parse_rust_paths(&module.code).iter().any(does_io) {
             violations.push(format!("{} uses Context or tokio", module.file));
         }
     }
 
-    assert_none("api | controller -> plan -> apply -> read, rules -> record, command, endpoints", &violations);
+    assert_no_violations("api | controller -> plan -> apply -> read, rules -> record, command, endpoints", &violations);
 }
 
 #[test]
@@ -396,36 +405,40 @@ fn only_the_executable_embeds_the_console_and_the_runbooks() {
     let embeds = |line: &str| line.contains("include_") && EMBEDDED_PATHS.iter().any(|path| line.contains(path));
     let mut violations: Vec<_> = sources().iter().flat_map(|source| source.violating_lines(embeds)).collect();
 
-    let build_scripts = CRATES.iter().map(|(dir, _)| format!("{dir}/build.rs"));
-    violations.extend(build_scripts.filter(|script| script != "bulkhead/build.rs" && root().join(script).exists()));
+    let build_scripts = ALLOWED_DEPENDENCIES.iter().map(|(dir, _)| format!("{dir}/build.rs"));
+    violations
+        .extend(build_scripts.filter(|script| script != "bulkhead/build.rs" && workspace_root().join(script).exists()));
 
-    assert_none("embed these files in bulkhead/build.rs, so that editing them recompiles no library", &violations);
+    assert_no_violations(
+        "embed these files in bulkhead/build.rs, so that editing them recompiles no library",
+        &violations,
+    );
 }
 
 #[test]
-fn only_replica_crate_uses_raft_and_rocksdb() {
+fn only_raft_store_crate_uses_raft_and_rocksdb() {
     let other_sources = sources().into_iter().filter(|source| !source.path.starts_with("crates/raft-store/"));
-    let uses_restricted_crate = |line: &str| REPLICA_ONLY_CRATES.iter().any(|name| references_crate(line, name));
+    let uses_restricted_crate = |line: &str| RAFT_STORE_ONLY_CRATES.iter().any(|name| references_crate(line, name));
     let violations: Vec<_> = other_sources.flat_map(|source| source.violating_lines(uses_restricted_crate)).collect();
-    assert_none("openraft, raft-log and rocksdb are named in crates/raft-store alone", &violations);
+    assert_no_violations("openraft, raft-log and rocksdb are named in crates/raft-store alone", &violations);
 }
 
 #[test]
-fn files_are_renamed_by_one_helper() {
-    // The chunk store has its own disk interface, and the load test and the manual pages write nothing that must be
-    // durable.
+fn files_are_renamed_only_by_the_durable_module() {
+    // The chunk store is exempt because it has its own disk interface. The load test and the manual pages are exempt
+    // because they write nothing that must be durable.
     let exempt_paths = ["crates/service/src/durable.rs", "cell/chunks/src/", "loadtest/", "bulkhead/src/pages.rs"];
     let rename_call = ["fs::", "rename("].concat();
     let checked_sources =
         sources().into_iter().filter(|source| !exempt_paths.iter().any(|prefix| source.path.starts_with(prefix)));
     let violations: Vec<_> =
         checked_sources.flat_map(|source| source.violating_lines(|line| line.contains(&rename_call))).collect();
-    assert_none("use the module `durable` of crates/service, which also syncs the directory", &violations);
+    assert_no_violations("use the module `durable` of crates/service, which also syncs the directory", &violations);
 }
 
 /// Whether a line searches an error text, or compares it with a literal or a constant. An error text is recognised by
 /// the name of its variable.
-fn matches_wording(line: &str) -> bool {
+fn inspects_error_text(line: &str) -> bool {
     ERROR_TEXT_NAMES.iter().flat_map(|name| line.match_indices(name)).any(|(offset, name)| {
         let conversions = [".to_string()", ".as_ref()", ".as_str()", ".as_deref()"];
         let rest = conversions.iter().fold(&line[offset + name.len()..], |rest, call| rest.trim_start_matches(call));
@@ -442,50 +455,53 @@ fn matches_wording(line: &str) -> bool {
 }
 
 #[test]
-fn only_one_module_matches_the_wording_of_errors() {
+fn only_one_module_inspects_error_text() {
     for line in [r#"if why.contains("stale")"#, "error.to_string().starts_with(X)", "one.why.as_deref() != Some(DONE)"]
     {
-        assert!(matches_wording(line), "{line}");
+        assert!(inspects_error_text(line), "{line}");
     }
     for line in ["error.code == UNAVAILABLE", "failure == Failure::Moved", "errors.contains(&id)"] {
-        assert!(!matches_wording(line), "{line}");
+        assert!(!inspects_error_text(line), "{line}");
     }
 
     // The load test is exempt too, because it checks the product from outside.
     let is_test = |part: &str| part.contains("test") || ["benchmarks", "examples"].contains(&part);
     let mut violations = Vec::new();
-    for Source { path, text } in sources() {
+    for SourceFile { path, text } in sources() {
         if !path.split('/').any(is_test) && path != "crates/model/src/error_text.rs" {
             let non_test_code = text.split("\nmod tests {").next().unwrap_or_default().to_owned();
-            violations.extend(Source { path, text: non_test_code }.violating_lines(matches_wording));
+            violations.extend(SourceFile { path, text: non_test_code }.violating_lines(inspects_error_text));
         }
     }
 
-    assert_none("branch on a type or code, or translate the text in crates/model/src/error_text.rs", &violations);
+    assert_no_violations(
+        "branch on a type or code, or translate the text in crates/model/src/error_text.rs",
+        &violations,
+    );
 }
 
 #[test]
-fn unfinished_work_has_a_reference() {
+fn unfinished_work_has_an_issue_number() {
     // The words are assembled at run time, so that this file does not break its own rule.
-    let words = [["TO", "DO"].concat(), ["FIX", "ME"].concat()];
+    let forbidden_words = [["TO", "DO"].concat(), ["FIX", "ME"].concat()];
     let mut violations = Vec::new();
     for source in sources() {
         for (index, line) in source.text.lines().enumerate() {
-            if words.iter().any(|word| line.contains(word.as_str()) && !line.contains(&format!("{word}(#"))) {
+            if forbidden_words.iter().any(|word| line.contains(word.as_str()) && !line.contains(&format!("{word}(#"))) {
                 violations.push(format!("{}:{}", source.path, index + 1));
             }
         }
     }
 
-    assert_none("unfinished work is written with a reference, as in WORD(#12)", &violations);
+    assert_no_violations("unfinished work is written with a reference, as in WORD(#12)", &violations);
 }
 
 #[test]
 fn nothing_is_stubbed_or_ignored() {
-    let words = [["to", "do!("].concat(), ["unimple", "mented!("].concat(), ["#[ig", "nore"].concat()];
-    let is_stub = |line: &str| words.iter().any(|word| line.contains(word.as_str()));
+    let forbidden_words = [["to", "do!("].concat(), ["unimple", "mented!("].concat(), ["#[ig", "nore"].concat()];
+    let is_stub = |line: &str| forbidden_words.iter().any(|word| line.contains(word.as_str()));
     let violations: Vec<_> = sources().into_iter().flat_map(|source| source.violating_lines(is_stub)).collect();
-    assert_none("no stubs, no ignored tests", &violations);
+    assert_no_violations("no stubs, no ignored tests", &violations);
 }
 
 #[test]
@@ -495,12 +511,16 @@ fn no_code_uses_the_compile_time_manifest_path() {
         .into_iter()
         .flat_map(|source| source.violating_lines(|line| line.contains(&manifest_dir_variable)))
         .collect();
-    assert_none("a test finds files from its package's directory: another clone may have compiled it", &violations);
+    assert_no_violations(
+        "a test finds files from its package's directory: another clone may have compiled it",
+        &violations,
+    );
 }
 
 #[test]
 fn introductory_documents_exist_and_are_short() {
-    let read = |file: &str| fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let read =
+        |file: &str| fs::read_to_string(workspace_root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     for (file, lines_max) in [
         ("README.md", 100),
         ("ARCHITECTURE.md", 300),
@@ -514,43 +534,46 @@ fn introductory_documents_exist_and_are_short() {
     }
 }
 
-/// The names of the tests for each guarantee in the list of invariants.
-fn tests_per_guarantee(invariants: &str) -> Vec<Vec<&str>> {
+/// Returns the names of the tests that the document cites for each invariant.
+fn tests_per_invariant(invariants: &str) -> Vec<Vec<&str>> {
     let rows = invariants.lines().filter(|line| line.starts_with("| P"));
-    let cells = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
-    let tests_per_guarantee: Vec<_> = cells.map(|cell| cell.split('`').skip(1).step_by(2).collect()).collect();
-    assert!(tests_per_guarantee.len() > 20, "only {} guarantees were found in the tables", tests_per_guarantee.len());
-    tests_per_guarantee
+    let test_columns = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
+    let tests_per_invariant: Vec<_> =
+        test_columns.map(|column| column.split('`').skip(1).step_by(2).collect()).collect();
+    assert!(tests_per_invariant.len() > 20, "only {} invariants were found in the tables", tests_per_invariant.len());
+    tests_per_invariant
 }
 
 #[test]
 fn every_test_cited_in_invariants_exists() {
-    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document exists");
+    let invariants =
+        fs::read_to_string(workspace_root().join("docs/internals/invariants.md")).expect("the document exists");
     let mut sources = sources();
-    collect_sources(&root(), &root().join("tests/e2e"), "py", &mut sources);
+    collect_sources(&workspace_root(), &workspace_root().join("tests/e2e"), "py", &mut sources);
 
     // A test is a function, or a string in a table of cases.
     let mut defined_tests = BTreeSet::new();
-    for Source { text, .. } in &sources {
+    for SourceFile { text, .. } in &sources {
         for keyword in ["fn ", "def ", "def test_"] {
             defined_tests.extend(text.split(keyword).skip(1).filter_map(|rest| rest.split('(').next()));
         }
         defined_tests.extend(text.split('"'));
     }
 
-    let names = tests_per_guarantee(&invariants).into_iter().flatten();
+    let names = tests_per_invariant(&invariants).into_iter().flatten();
     let missing: Vec<String> = names.filter(|name| !defined_tests.contains(name)).map(str::to_owned).collect();
-    assert_none("a test named in docs/internals/invariants.md exists", &missing);
+    assert_no_violations("a test named in docs/internals/invariants.md exists", &missing);
 }
 
 #[test]
-fn ci_runs_a_test_for_every_guarantee() {
-    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document exists");
+fn ci_runs_a_test_for_every_invariant() {
+    let invariants =
+        fs::read_to_string(workspace_root().join("docs/internals/invariants.md")).expect("the document exists");
     let mut sources = Vec::new();
-    collect_sources(&root(), &root().join("tests/e2e"), "py", &mut sources);
+    collect_sources(&workspace_root(), &workspace_root().join("tests/e2e"), "py", &mut sources);
 
     let mut release_tests = BTreeSet::new();
-    for Source { text, .. } in &sources {
+    for SourceFile { text, .. } in &sources {
         let is_release_file = text.lines().any(|line| line.starts_with("pytestmark") && line.contains("mark.release"));
         for item in text.split("\n\n\n") {
             if let Some((decorators, function)) = item.split_once("def test_")
@@ -562,7 +585,11 @@ fn ci_runs_a_test_for_every_guarantee() {
     }
 
     let is_release_test = |name: &&str| release_tests.contains(name.strip_prefix("test_").unwrap_or(name));
-    let guarantees = tests_per_guarantee(&invariants).into_iter().filter(|tests| tests.iter().all(is_release_test));
-    let uncovered: Vec<String> = guarantees.map(|tests| tests.join(", ")).collect();
-    assert_none("each guarantee in docs/internals/invariants.md has a test without the marker `release`", &uncovered);
+    let release_only_invariants =
+        tests_per_invariant(&invariants).into_iter().filter(|tests| tests.iter().all(is_release_test));
+    let uncovered: Vec<String> = release_only_invariants.map(|tests| tests.join(", ")).collect();
+    assert_no_violations(
+        "each guarantee in docs/internals/invariants.md has a test without the marker `release`",
+        &uncovered,
+    );
 }

@@ -8,13 +8,13 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-/// The last index format from before node slots, which now determine the chunks that each node stores.
+/// The last index format that predates node slots. In later formats, a node's slot determines which chunks it stores.
 pub const FORMAT_BEFORE_SLOTS: u8 = 13;
 
 pub struct SimulatedBuild {
     pub index: IndexStateMachine,
     pub newest_format: u8,
-    /// Set while a rollout may still be rolled back.
+    /// Set while this build's rollout can still be rolled back, so that the build must not write new formats.
     pub is_on_trial: Arc<AtomicBool>,
 }
 

@@ -21,12 +21,16 @@ const CELL_CASES: &[Case] = &[
     ("coding_keeps_the_copies_until_all_shards_are_durable", || {
         run_seed_range(CodingScenario::MissingDisk.first_seed(), 2)
     }),
-    ("coding_survives_an_az_and_a_disk_or_four_disks", || run_seed_range(CodingScenario::Losses.first_seed(), 1)),
+    ("coding_survives_an_az_and_a_disk_or_four_disks", || {
+        run_seed_range(CodingScenario::DiskAndAzLosses.first_seed(), 1)
+    }),
     ("coding_accepts_no_wrong_shard", || run_seed_range(CodingScenario::WrongShard.first_seed(), 1)),
-    ("coding_that_is_behind_never_overfills_a_cell", || run_seed_range(CodingScenario::CoderBehind.first_seed(), 1)),
-    ("coding_follows_a_lifecycle_transition", || run_seed_range(CodingScenario::Transition.first_seed(), 1)),
+    ("coding_that_is_behind_never_overfills_a_cell", || {
+        run_seed_range(CodingScenario::CodingFallsBehind.first_seed(), 1)
+    }),
+    ("coding_follows_a_lifecycle_transition", || run_seed_range(CodingScenario::LifecycleTransition.first_seed(), 1)),
     ("coding_survives_replacements_in_cells_of_three_and_nine", || {
-        run_seed_range(CodingScenario::ReplacementsOfThree.first_seed(), 2)
+        run_seed_range(CodingScenario::ReplacementsInThreeNodeCell.first_seed(), 2)
     }),
 ];
 
@@ -48,7 +52,7 @@ const FLEET_CASES: &[Case] = &[
         replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
     }),
     ("nine_nodes_survive_an_az_replacements_and_an_upgrade", || {
-        replay(for_run_length(
+        replay(with_long_run_extras(
             &["1 0:new-large-cell:0:0 0:several-disks:0:0"],
             &["2 0:new-large-cell:0:0 0:five-voters:0:0"],
         ))
@@ -70,7 +74,7 @@ const FLEET_CASES: &[Case] = &[
     }),
     ("cell_endpoints_work_without_routers_and_control_plane", || run_scenarios(&["endpoint-alone"])),
     ("workers_continue_without_the_control_plane", || {
-        replay(for_run_length(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
+        replay(with_long_run_extras(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
     }),
     ("workers_may_die_at_any_step", || {
         replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
@@ -89,23 +93,24 @@ const FLEET_CASES: &[Case] = &[
 
 const LONG_CASES: &[Case] = &[("fleet_runs_that_once_failed_pass", runner::regression_runs_pass)];
 
-pub fn all_trials() -> Vec<Trial> {
-    let cases = for_run_length(&[CELL_CASES, FLEET_CASES].concat(), LONG_CASES);
+pub fn all_test_cases() -> Vec<Trial> {
+    let cases = with_long_run_extras(&[CELL_CASES, FLEET_CASES].concat(), LONG_CASES);
     cases.into_iter().map(|(name, case)| Trial::test(name, move || Ok(case()?))).collect()
 }
 
-/// Whether this is a long run, as in `make release-check`, which uses more seeds for each set of faults than CI does.
+/// Whether the extended tests are enabled, as in `make release-check`. They use more seeds for each set of faults than
+/// CI does.
 pub fn is_long_run() -> bool {
     std::env::var_os("SIM_LONG").is_some()
 }
 
-/// Returns `always`, followed by `long_run_only` in a long run.
-pub fn for_run_length<T: Clone>(always: &[T], long_run_only: &[T]) -> Vec<T> {
+/// Returns `always`, followed by `long_run_only` if the extended tests are enabled.
+pub fn with_long_run_extras<T: Clone>(always: &[T], long_run_only: &[T]) -> Vec<T> {
     if is_long_run() { [always, long_run_only].concat() } else { always.to_vec() }
 }
 
 fn same_seed_gives_same_run() -> Result<(), String> {
-    let seeds = for_run_length(
+    let seeds = with_long_run_extras(
         &[hardware::FIRST_SEED_WITH_CODING, faults::FIRST_SEED_WITH_MOVES],
         &[2, 3, 4, 6, 8, 9, hardware::FIRST_SEED_WITH_DISKS],
     );
@@ -143,7 +148,7 @@ fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
 
 /// The four seeds used in CI cover all erasure-coding schemes.
 fn erasure_coding_loses_no_data_under_faults() -> Result<(), String> {
-    let offsets: Vec<u64> = for_run_length(&[0, 2, 4, 5], &[1, 3]);
+    let offsets: Vec<u64> = with_long_run_extras(&[0, 2, 4, 5], &[1, 3]);
     let coding_seeds: Vec<u64> = offsets.into_iter().map(|offset| hardware::FIRST_SEED_WITH_CODING + offset).collect();
     if !matches!(run_seeds(&coding_seeds)?.get("blobs_coded"), Some(1..)) {
         return Err("no blob was coded while the faults lasted".into());

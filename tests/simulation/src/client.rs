@@ -16,18 +16,18 @@ use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
 
 pub const BUCKET: &str = "bucket";
-pub const SECRET: &str = "a-secret-that-only-the-simulation-knows";
+pub const SECRET_ACCESS_KEY: &str = "a-secret-that-only-the-simulation-knows";
 /// The largest response that a client reads. It exceeds the largest object.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// The timeout of a request. It is longer than the time for which a router keeps retrying.
-const TIMEOUT: Duration = Duration::from_secs(40);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// One in this many requests uses the client's short timeout. There must be few, because a timeout leaves an unknown
 /// outcome, and the linearizability check tries such operations in all orders.
 const SHORT_TIMEOUT_ONE_IN: u64 = 6;
-/// The longest pause before the final reader retries.
+/// The longest pause before a retry by the final reader, the client that reads everything at the end of a run.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 /// The number of attempts that the final reader makes.
-const ATTEMPTS_MAX: usize = 40;
+const FINAL_READER_ATTEMPTS_MAX: usize = 40;
 
 /// The outcome of a request.
 #[derive(Debug)]
@@ -65,25 +65,25 @@ impl Client {
         env: Env,
         network: Network,
         (recorder, bucket_kind): (Arc<HistoryRecorder>, BucketKind),
-        think_time: Duration,
+        think_time_max: Duration,
         routers: &[HostId],
     ) -> Self {
-        let hash = if id.is_multiple_of(2) { PayloadSigning::Unsigned } else { PayloadSigning::Signed };
+        let payload_signing = if id.is_multiple_of(2) { PayloadSigning::Unsigned } else { PayloadSigning::Signed };
         let short_timeout = match id {
             4 => Duration::from_millis(2_500),
             5 => Duration::from_millis(700),
-            _ => TIMEOUT,
+            _ => REQUEST_TIMEOUT,
         };
 
         let session = |router: &HostId, timeout| {
             let dialer = Dialer { host: CLIENT_HOST, network: network.clone(), clock: env.clock.clone() };
-            Session::new(target(*router), hash).with_network(Arc::new(dialer)).with_timeout(timeout)
+            Session::new(s3_target(*router), payload_signing).with_network(Arc::new(dialer)).with_timeout(timeout)
         };
 
-        let sessions =
-            [TIMEOUT, short_timeout].map(|timeout| routers.iter().map(|router| session(router, timeout)).collect());
+        let sessions = [REQUEST_TIMEOUT, short_timeout]
+            .map(|timeout| routers.iter().map(|router| session(router, timeout)).collect());
         let preferred_router = id % routers.len();
-        Self { id, env, network, recorder, bucket_kind, think_time_max: think_time, sessions, preferred_router }
+        Self { id, env, network, recorder, bucket_kind, think_time_max, sessions, preferred_router }
     }
 
     /// Picks the session for the next request, usually to the preferred router. That router may be down.
@@ -106,8 +106,8 @@ impl Client {
     }
 
     /// Sends one request and reads the complete response.
-    pub async fn send(&mut self, operation: &str, call: RawRequest<'_>) -> RequestOutcome<Reply> {
-        let response = self.pick_session().send(call).await;
+    pub async fn send(&mut self, operation: &str, request: RawRequest<'_>) -> RequestOutcome<Reply> {
+        let response = self.pick_session().send(request).await;
         let reply = match response {
             Outcome::Ok(response) => read_reply(response).await,
             Outcome::Rejected(rejection) => Outcome::Rejected(rejection),
@@ -150,11 +150,11 @@ impl Client {
 
     /// The number of attempts that the client makes for a read.
     pub fn read_attempts_max(&self) -> usize {
-        if self.is_final_reader() { ATTEMPTS_MAX } else { 1 }
+        if self.is_final_reader() { FINAL_READER_ATTEMPTS_MAX } else { 1 }
     }
 
     /// Pauses before the next attempt.
-    pub async fn pause(&self) {
+    pub async fn pause_before_retry(&self) {
         if self.is_final_reader() {
             tokio::time::sleep(self.env.rng.jitter(RETRY_PAUSE_MAX)).await;
         }
@@ -168,19 +168,19 @@ pub struct Reply {
     /// The object's `Last-Modified`, seconds since 1970.
     pub last_modified: Option<i64>,
     /// The id of the version that was read, written or deleted.
-    pub version: Option<String>,
-    /// Whether `version` is a delete marker.
+    pub version_id: Option<String>,
+    /// Whether the version is a delete marker.
     pub is_delete_marker: bool,
 }
 
 async fn read_reply(response: RawResponse) -> Outcome<Reply> {
     let modified = response.header("last-modified").and_then(parse_http_date);
-    let version = response.header("x-amz-version-id").map(str::to_owned);
+    let version_id = response.header("x-amz-version-id").map(str::to_owned);
     let is_delete_marker = response.header("x-amz-delete-marker") == Some("true");
     response.read_body(RESPONSE_BYTES_MAX).await.map(|body| Reply {
         body,
         last_modified: modified,
-        version,
+        version_id,
         is_delete_marker,
     })
 }
@@ -198,10 +198,10 @@ fn parse_http_date(text: &str) -> Option<i64> {
     Some(time::PrimitiveDateTime::parse(text, format).ok()?.assume_utc().unix_timestamp())
 }
 
-fn target(router: HostId) -> Arc<S3Target> {
+fn s3_target(router: HostId) -> Arc<S3Target> {
     let credentials = Credentials {
         access_key_id: access_key().to_string(),
-        secret_access_key: SECRET.to_owned(),
+        secret_access_key: SECRET_ACCESS_KEY.to_owned(),
         region: REGION.to_owned(),
     };
     let endpoint = format!("http://{}", host_address(S3_PORT, router));

@@ -7,7 +7,7 @@
 
 use crate::{
     host::RunningMachine,
-    net::{CONNECT_TIMEOUT_MS, HostId, Message, MessageAction, Network, S3_PORT, digest},
+    net::{CONNECT_TIMEOUT_MS, HostId, Message, MessageAction, Network, S3_PORT, describe_for_trace},
 };
 use bulkhead_loadtest::client as loadtest;
 use bulkhead_service::{client as service, env::Clock};
@@ -42,24 +42,24 @@ const CAPTURED_BYTES: usize = 2 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
     /// The side that opened the connection.
-    Caller,
-    Callee,
+    Initiator,
+    Acceptor,
 }
 
 impl Side {
-    pub const BOTH: [Self; 2] = [Self::Caller, Self::Callee];
+    pub const BOTH: [Self; 2] = [Self::Initiator, Self::Acceptor];
 
     pub fn other(self) -> Self {
         match self {
-            Self::Caller => Self::Callee,
-            Self::Callee => Self::Caller,
+            Self::Initiator => Self::Acceptor,
+            Self::Acceptor => Self::Initiator,
         }
     }
 
     fn index(self) -> usize {
         match self {
-            Self::Caller => 0,
-            Self::Callee => 1,
+            Self::Initiator => 0,
+            Self::Acceptor => 1,
         }
     }
 }
@@ -69,7 +69,7 @@ pub struct Connection {
     pub number: u64,
     hosts: [HostId; 2],
     port: u16,
-    /// Some of the connection's bytes were lost, so nothing more arrives.
+    /// Set if some of the connection's bytes were lost. Nothing more arrives after that.
     has_lost_data: AtomicBool,
     /// The state of each side.
     sides: Mutex<[SideState; 2]>,
@@ -87,8 +87,8 @@ struct SideState {
     is_peer_dropped: bool,
     /// The connection is broken.
     is_broken: bool,
-    reader: Option<Waker>,
-    writer: Option<Waker>,
+    read_waker: Option<Waker>,
+    write_waker: Option<Waker>,
 }
 
 impl Connection {
@@ -107,15 +107,15 @@ impl Connection {
 
     /// Notifies a side that the connection is broken.
     pub fn reset(&self, side: Side) {
-        self.change(side, |state| state.is_broken = true);
+        self.update_side(side, |state| state.is_broken = true);
     }
 
     /// Changes the state of a side, and wakes its reader and writer.
-    fn change(&self, side: Side, change: impl FnOnce(&mut SideState)) {
+    fn update_side(&self, side: Side, change: impl FnOnce(&mut SideState)) {
         let wakers = {
             let state = &mut self.sides.lock()[side.index()];
             change(state);
-            [state.reader.take(), state.writer.take()]
+            [state.read_waker.take(), state.write_waker.take()]
         };
         wakers.into_iter().flatten().for_each(Waker::wake);
     }
@@ -131,32 +131,32 @@ pub struct SimStream {
 
 impl SimStream {
     /// The host that opened the connection.
-    pub fn caller(&self) -> HostId {
-        self.connection.host(Side::Caller)
+    pub fn initiator_host(&self) -> HostId {
+        self.connection.host(Side::Initiator)
     }
 
-    /// The port that was called.
+    /// The port to which the connection was opened.
     pub fn port(&self) -> u16 {
         self.connection.port
     }
 
-    fn send(&self, label: &str, change: impl FnOnce(&mut SideState) + Send + 'static) {
+    fn send_to_peer(&self, label: &str, update: impl FnOnce(&mut SideState) + Send + 'static) {
         let connection = Arc::clone(&self.connection);
-        let to = self.side.other();
+        let peer_side = self.side.other();
         let label = format!("#{} {label}", connection.number);
         let from = connection.host(self.side);
-        let target = connection.host(to);
+        let peer_host = connection.host(peer_side);
         let origin = Some((Arc::clone(&connection), self.side));
-        let action = MessageAction::Callback(Box::new(move || connection.change(to, change)));
-        self.network.send(Message { from, to: target, label, action, origin });
+        let action = MessageAction::Callback(Box::new(move || connection.update_side(peer_side, update)));
+        self.network.send(Message { from, to: peer_host, label, action, connection_and_side: origin });
     }
 }
 
 impl Drop for SimStream {
     fn drop(&mut self) {
-        let other = self.side.other();
-        if !self.network.defer_close(self.connection.host(self.side), &self.connection, other) {
-            self.send("closes", |state| (state.is_eof, state.is_peer_dropped) = (true, true));
+        let peer_side = self.side.other();
+        if !self.network.defer_close(self.connection.host(self.side), &self.connection, peer_side) {
+            self.send_to_peer("closes", |state| (state.is_eof, state.is_peer_dropped) = (true, true));
         }
     }
 }
@@ -169,25 +169,25 @@ impl AsyncRead for SimStream {
                 return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
             }
 
-            let Some(first) = state.received.front_mut() else {
+            let Some(first_segment) = state.received.front_mut() else {
                 if state.is_eof {
                     return Poll::Ready(Ok(()));
                 }
-                state.reader = Some(cx.waker().clone());
+                state.read_waker = Some(cx.waker().clone());
                 return Poll::Pending;
             };
 
-            let len = first.len().min(buffer.remaining());
-            buffer.put_slice(&first[..len]);
-            first.advance(len);
-            if first.is_empty() {
+            let len = first_segment.len().min(buffer.remaining());
+            buffer.put_slice(&first_segment[..len]);
+            first_segment.advance(len);
+            if first_segment.is_empty() {
                 state.received.pop_front();
             }
             state.unread_bytes -= len;
         }
 
         // Wakes the writer on the other side, because the window has space again.
-        self.connection.change(self.side.other(), |_| {});
+        self.connection.update_side(self.side.other(), |_| {});
         Poll::Ready(Ok(()))
     }
 }
@@ -196,33 +196,33 @@ impl AsyncWrite for SimStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let len = {
             let sides = &mut *self.connection.sides.lock();
-            let [local, remote] = [self.side, self.side.other()].map(Side::index);
-            if self.is_shut_down || sides[local].is_broken || sides[local].is_peer_dropped {
+            let [local_index, remote_index] = [self.side, self.side.other()].map(Side::index);
+            if self.is_shut_down || sides[local_index].is_broken || sides[local_index].is_peer_dropped {
                 return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
             }
 
-            let len = bytes.len().min(WINDOW_BYTES - sides[remote].unread_bytes);
+            let len = bytes.len().min(WINDOW_BYTES - sides[remote_index].unread_bytes);
             if len == 0 && !bytes.is_empty() {
-                sides[local].writer = Some(cx.waker().clone());
+                sides[local_index].write_waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }
 
-            sides[remote].unread_bytes += len;
+            sides[remote_index].unread_bytes += len;
             len
         };
 
         let data = Bytes::copy_from_slice(&bytes[..len]);
-        if self.side == Side::Caller {
+        if self.side == Side::Initiator {
             let mut network_state = self.network.0.lock();
             if let Some(captured) = network_state.captured_by_port.get_mut(&self.connection.port) {
                 captured.push(data.slice(..len.min(CAPTURED_BYTES)));
             }
-            if let Some(tap) = &network_state.tap {
-                tap(self.caller(), &data);
+            if let Some(write_observer) = &network_state.write_observer {
+                write_observer(self.initiator_host(), &data);
             }
         }
 
-        self.send(&digest(&without_date(&data)), move |state| state.received.push_back(data));
+        self.send_to_peer(&describe_for_trace(&without_date(&data)), move |state| state.received.push_back(data));
         Poll::Ready(Ok(len))
     }
 
@@ -233,7 +233,7 @@ impl AsyncWrite for SimStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_shut_down {
             self.is_shut_down = true;
-            self.send("ends", |state| state.is_eof = true);
+            self.send_to_peer("ends", |state| state.is_eof = true);
         }
         Poll::Ready(Ok(()))
     }
@@ -268,12 +268,12 @@ pub async fn connect(network: Network, from: HostId, to: HostId, port: u16) -> i
     let (sender, receiver) = oneshot::channel();
     let number = network.next_connection_number();
     let label = format!("#{number} connects");
-    let shared_sender = Arc::new(Mutex::new(Some(sender)));
+    let result_sender = Arc::new(Mutex::new(Some(sender)));
     let reply_network = network.clone();
-    let start_sender = Arc::clone(&shared_sender);
+    let accept_result_sender = Arc::clone(&result_sender);
 
     let start = Box::new(move |machine: &RunningMachine| {
-        let Some(sender) = start_sender.lock().take() else { return };
+        let Some(sender) = accept_result_sender.lock().take() else { return };
         let Some(handler) = machine.connection_handler.get() else {
             return drop(sender.send(Err(ErrorKind::ConnectionRefused)));
         };
@@ -285,31 +285,37 @@ pub async fn connect(network: Network, from: HostId, to: HostId, port: u16) -> i
             sides: Mutex::default(),
         });
 
-        let [local, remote] = Side::BOTH.map(|side| SimStream {
+        let [initiator_stream, acceptor_stream] = Side::BOTH.map(|side| SimStream {
             network: reply_network.clone(),
             connection: Arc::clone(&connection),
             side,
             is_shut_down: false,
         });
 
-        machine.runtime.spawn(handler(remote));
-        let action = MessageAction::Callback(Box::new(move || drop(sender.send(Ok(local)))));
+        machine.runtime.spawn(handler(acceptor_stream));
+        let action = MessageAction::Callback(Box::new(move || drop(sender.send(Ok(initiator_stream)))));
         reply_network.send(Message {
             from: to,
             to: from,
             label: format!("#{number} is connected"),
             action,
-            origin: None,
+            connection_and_side: None,
         });
     });
 
     let on_host_down = Box::new(move || {
-        if let Some(sender) = shared_sender.lock().take() {
+        if let Some(sender) = result_sender.lock().take() {
             drop(sender.send(Err(ErrorKind::ConnectionRefused)));
         }
     });
 
-    network.send(Message { from, to, label, action: MessageAction::Begin { start, on_host_down }, origin: None });
+    network.send(Message {
+        from,
+        to,
+        label,
+        action: MessageAction::StartWork { start, on_host_down },
+        connection_and_side: None,
+    });
     match timeout(Duration::from_millis(CONNECT_TIMEOUT_MS), receiver).await {
         Ok(Ok(result)) => result.map_err(io::Error::from),
         Ok(Err(_)) => Err(ErrorKind::ConnectionReset.into()),

@@ -1,5 +1,5 @@
-//! The data disks of a simulated machine and the slots that hold them. The disks' contents and faults outlive the
-//! node's process.
+//! The data disks of a simulated machine and the disk slots (drive bays) that hold them. The disks' contents and faults
+//! outlive the node's process.
 
 use crate::{entropy::splitmix64, host::CrashKind};
 use bulkhead_cell_chunks::{
@@ -64,11 +64,11 @@ pub fn disk_slot_of(directory: &Path) -> Option<usize> {
 impl DiskSlots {
     pub fn new(seed: u64, count: usize) -> Self {
         let disk_slots = Self { seed, disk_slots: Arc::default() };
-        disk_slots.disk_slots.lock().extend((0..count).map(|disk_slot| disk_slots.new_disk(disk_slot)));
+        disk_slots.disk_slots.lock().extend((0..count).map(|disk_slot| disk_slots.new_disk_slot(disk_slot)));
         disk_slots
     }
 
-    fn new_disk(&self, disk_slot: usize) -> DiskSlot {
+    fn new_disk_slot(&self, disk_slot: usize) -> DiskSlot {
         DiskSlot {
             disk: FaultyDisk::new(splitmix64(self.seed) ^ disk_slot as u64, DISK_BYTES),
             defect: None,
@@ -92,7 +92,7 @@ impl DiskSlots {
         self.disk_slots.lock()[disk_slot].defect
     }
 
-    /// Whether the disk lacks the node's directory.
+    /// Whether the disk is blank, that is, the node's chunk directory does not exist on it.
     pub fn is_blank(&self, disk_slot: usize) -> bool {
         self.disk_slots.lock()[disk_slot].disk.check_present().is_err()
     }
@@ -110,14 +110,14 @@ impl DiskSlots {
     /// Puts a new disk into a free slot and returns the slot, or `None` if all are in use.
     pub fn add_disk(&self) -> Option<usize> {
         let disk_slot = Some(self.count()).filter(|disk_slot| *disk_slot < DISK_SLOT_COUNT)?;
-        self.disk_slots.lock().push(self.new_disk(disk_slot));
+        self.disk_slots.lock().push(self.new_disk_slot(disk_slot));
         Some(disk_slot)
     }
 
     /// Exchanges a defective disk for a blank one. The old disk then fails every call, even if it was hung.
     pub fn replace_disk(&self, disk_slot: usize) {
         self.set_defect(disk_slot, Some(DiskDefect::Failed));
-        let blank_slot = self.new_disk(disk_slot);
+        let blank_slot = self.new_disk_slot(disk_slot);
         blank_slot.disk.delete_directory();
         self.disk_slots.lock()[disk_slot] = blank_slot;
     }
@@ -134,8 +134,8 @@ impl DiskSlots {
         }
     }
 
-    /// Returns the function with which one process opens its directories, or `None` if the machine has only the index
-    /// disk.
+    /// Returns the function that a node process uses to open the simulated disk for each chunk directory, or `None` if
+    /// the machine has only the index disk.
     pub fn directory_opener(&self, index_disk: FaultyDisk, env: Env) -> Option<DiskFactory> {
         let disk_slots = Arc::clone(&self.disk_slots);
         let opener: DiskFactory = Arc::new(move |directory| {

@@ -11,21 +11,22 @@ use crate::{
 };
 
 /// The average time between two disk events.
-const CHANGE_INTERVAL_MS: u64 = 1_200;
+const DISK_EVENT_INTERVAL_MS: u64 = 1_200;
 
 impl CellSimulation {
-    /// Occasionally fails, restores, replaces or adds a disk. A power cut may follow while the node reacts.
-    pub fn change_disks(&mut self) {
-        if let Some((_, id)) = self.power_cut.take_if(|(due_ms, _)| *due_ms <= self.now_ms) {
+    /// Occasionally makes a disk fail or recover, or replaces or adds a disk. A power cut may follow while the node
+    /// reacts.
+    pub fn inject_disk_events(&mut self) {
+        if let Some((_, id)) = self.scheduled_power_cut.take_if(|(due_ms, _)| *due_ms <= self.now_ms) {
             self.crash_host(id, CrashKind::Power);
             self.schedule_restart(id);
         }
 
-        if self.hardware.data_disk_count == 0 || self.rng.below(CHANGE_INTERVAL_MS) > 0 {
+        if self.hardware.data_disk_count == 0 || self.rng.below(DISK_EVENT_INTERVAL_MS) > 0 {
             return;
         }
 
-        let nodes = self.pick(&[self.node_ids(), self.nodes_in_az(self.lossy_az)]);
+        let nodes = self.pick(&[self.node_ids(), self.nodes_in_az(self.data_loss_az)]);
         let defective = self.defective_disks();
         let id = self.pick(&nodes);
         let (id, disk_slot) = match self.rng.below(4) < defective.len() as u64 {
@@ -33,19 +34,19 @@ impl CellSimulation {
             false => (id, self.pick(&Vec::from_iter(0..self.hosts[id - 1].disk_slots.count()))),
         };
 
-        self.change_disk(id, disk_slot);
-        if self.fault_profile != FaultProfile::Calm && self.rng.below(4) == 0 {
-            self.power_cut = Some((self.now_ms + self.rng.below(self.pick(&[20, 2_000])), id));
+        self.inject_disk_event(id, disk_slot);
+        if self.fault_profile != FaultProfile::NoFaults && self.rng.below(4) == 0 {
+            self.scheduled_power_cut = Some((self.now_ms + self.rng.below(self.pick(&[20, 2_000])), id));
         }
     }
 
-    fn change_disk(&mut self, id: HostId, disk_slot: usize) {
+    fn inject_disk_event(&mut self, id: HostId, disk_slot: usize) {
         let disk_slots = self.hosts[id - 1].disk_slots.clone();
         let destroys_data = self.may_lose_data(id, disk_slot) && self.rng.below(3) > 0;
         match disk_slots.defect(disk_slot) {
             Some(_) if destroys_data => {
                 self.network.record_event(format_args!("disk {disk_slot} of node {id} is exchanged"));
-                self.event_counts.disks_exchanged += 1;
+                self.event_counts.disks_replaced += 1;
                 disk_slots.replace_disk(disk_slot);
                 self.reopen_disks(id);
             }
@@ -64,7 +65,9 @@ impl CellSimulation {
     /// Whether the simulation may destroy this disk's data. A write is acknowledged with two copies, so only one AZ may
     /// lose data. Each node's first disk is never destroyed.
     fn may_lose_data(&self, id: HostId, disk_slot: usize) -> bool {
-        self.fault_profile != FaultProfile::Members && self.hosts[id - 1].az == self.lossy_az && disk_slot > 0
+        self.fault_profile != FaultProfile::MembershipChanges
+            && self.hosts[id - 1].az == self.data_loss_az
+            && disk_slot > 0
     }
 
     pub fn set_defect(&mut self, id: HostId, disk_slot: usize, defect: Option<DiskDefect>) {
@@ -104,10 +107,10 @@ impl CellSimulation {
         });
 
         for path in disks.iter().map(|disk| disk.path().to_owned()) {
-            let chunks = handles.context.chunks.clone();
+            let chunk_store = handles.context.chunks.clone();
             let network = self.network.clone();
             machine.runtime.spawn(async move {
-                let result = chunks.local_store().replace_disk(&path, &path).await;
+                let result = chunk_store.local_store().replace_disk(&path, &path).await;
                 network.record_event(format_args!("{} of node {id} is reopened: {result:?}", path.display()));
             });
         }
@@ -115,9 +118,9 @@ impl CellSimulation {
         !disks.is_empty()
     }
 
-    /// Checks that the running processes restore every copy while the defective disks of one AZ stay out of service.
-    /// Those disks are then restored.
-    pub fn recover_without_restart(&mut self) -> Result<(), String> {
+    /// Checks that the nodes, without being restarted, repair every missing copy while the defective disks of one AZ
+    /// stay out of service. Then clears the defects of those disks.
+    pub fn check_repair_without_restart(&mut self) -> Result<(), String> {
         if self.hardware.data_disk_count == 0 {
             return Ok(());
         }
@@ -130,16 +133,16 @@ impl CellSimulation {
             }
         }
 
-        self.finish_repair("redundancy does not return without a restart")?;
+        self.run_until_repaired("redundancy does not return without a restart")?;
         self.event_counts.disks_rebuilt += self.defective_disks().len() as u64;
         self.defective_disks().into_iter().for_each(|(id, disk_slot)| self.set_defect(id, disk_slot, None));
-        self.finish_repair("the disks do not return to service")
+        self.run_until_repaired("the disks do not return to service")
     }
 
-    fn finish_repair(&mut self, failure_message: &str) -> Result<(), String> {
-        self.run_until(failure_message, |world| {
-            let is_repaired = |id: &HostId| !world.reopen_disks(*id) && world.has_all_copies(*id);
-            world.node_ids().into_iter().filter(is_repaired).count() == world.node_ids().len()
+    fn run_until_repaired(&mut self, failure_message: &str) -> Result<(), String> {
+        self.run_until(failure_message, |simulation| {
+            let is_repaired = |id: &HostId| !simulation.reopen_disks(*id) && simulation.has_all_copies(*id);
+            simulation.node_ids().into_iter().filter(is_repaired).count() == simulation.node_ids().len()
         })
     }
 

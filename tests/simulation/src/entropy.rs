@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 static STATE: AtomicU64 = AtomicU64::new(0);
 
 /// Sets the seed from which all randomness in this process is derived.
-pub fn set_seed(set_seed: u64) {
-    STATE.store(set_seed, Ordering::Relaxed);
+pub fn seed(seed: u64) {
+    STATE.store(seed, Ordering::Relaxed);
 }
 
 /// A deterministic version of libc's `getrandom`.

@@ -2,7 +2,7 @@
 
 use crate::{
     faults::{AZ_COUNT, AzNumber, BlockedDirection, Fault, PowerCutTarget, RouterIndex},
-    host::{CrashKind, DISK_LATENCY_MAX, Host},
+    host::{CrashKind, Host, NORMAL_DISK_LATENCY_MAX},
     net::{AckKind, AckTrigger, CLIENT_HOST, HostId, is_node},
     replace::NodeReplacement,
     world::CellSimulation,
@@ -13,9 +13,10 @@ use bulkhead_service::env::Rng;
 use std::time::Duration;
 
 const CONCURRENT_FAULTS_MAX: usize = 3;
-/// The maximum disk latency during a [`Fault::Coup`] (a forced election), so that a vote takes long to become durable.
+/// The maximum disk latency during a [`Fault::ForcedElection`]. It is high, so that a vote takes a long time to become
+/// durable.
 const ELECTION_DISK_LATENCY_MS: u64 = 200;
-/// The minimum time for which the new leader is isolated after that election.
+/// The minimum time for which the winner of a forced election is isolated.
 const NEW_LEADER_ISOLATION_MS: u64 = 2_500;
 /// The longest time until a crashed machine starts again.
 const RESTART_DELAY_MAX_MS: u64 = 1_500;
@@ -51,64 +52,70 @@ impl CellSimulation {
     fn begin_fault(&mut self, fault: Fault) -> bool {
         match fault {
             Fault::Crash(az, crash_kind) => {
-                self.some_nodes_in(az).into_iter().for_each(|id| self.crash_host(id, crash_kind))
+                self.one_or_all_nodes_in_az(az).into_iter().for_each(|id| self.crash_host(id, crash_kind))
             }
             Fault::CrashAll(crash_kind) => self.node_ids().into_iter().for_each(|id| self.crash_host(id, crash_kind)),
-            Fault::CutAt(ack_kind, _, skip) => return self.set_trigger(ack_kind, skip),
-            Fault::CutInDisk(steps) => {
+            Fault::PowerCutAfterAck(ack_kind, _, acks_to_skip) => return self.arm_ack_trigger(ack_kind, acks_to_skip),
+            Fault::PowerCutDuringIo(operations_max) => {
                 for id in self.node_ids() {
-                    let step = self.rng.below(steps);
-                    self.pick(&self.hosts[id - 1].disks()).schedule_fault(disk::DiskFault::Power(step));
+                    let operations_before_power_cut = self.rng.below(operations_max);
+                    self.pick(&self.hosts[id - 1].disks())
+                        .schedule_fault(disk::DiskFault::PowerLoss(operations_before_power_cut));
                 }
             }
-            Fault::Isolate(az) => self.isolate(&self.nodes_in_az(az)),
-            Fault::CutOff(az) => {
+            Fault::IsolateFromNodes(az) => self.isolate(&self.nodes_in_az(az)),
+            Fault::IsolateFromAll(az) => {
                 self.isolate(&self.nodes_in_az(az));
-                self.block(self.router_links(az).into_iter().flat_map(|(router, id)| [(id, router), (router, id)]));
+                self.block_links(
+                    self.router_links(az).into_iter().flat_map(|(router, id)| [(id, router), (router, id)]),
+                );
             }
-            Fault::OneWay(from, to) => self.block(self.links(from, to)),
+            Fault::OneWayPartition(from, to) => self.block_links(self.links_between_azs(from, to)),
             Fault::SlowLink(from, to, max_delay_ms) => {
-                let links = self.links(from, to).into_iter().map(|link| (link, max_delay_ms));
+                let links = self.links_between_azs(from, to).into_iter().map(|link| (link, max_delay_ms));
                 self.network.0.lock().slow_links.extend(links);
             }
-            Fault::Loss(permille) => self.network.0.lock().loss_permille = permille,
+            Fault::MessageLoss(permille) => self.network.0.lock().loss_permille = permille,
             Fault::SlowDisk(az, max_delay_ms) => {
                 self.set_disk_latency(&self.nodes_in_az(az), Duration::from_millis(max_delay_ms))
             }
             Fault::SlowDisks(max_delay_ms) => {
                 self.set_disk_latency(&self.node_ids(), Duration::from_millis(max_delay_ms))
             }
-            Fault::Coup => return self.force_election(),
-            Fault::Clock(az, skew_ms) => {
+            Fault::ForcedElection => return self.force_election(),
+            Fault::ClockSkew(az, skew_ms) => {
                 self.recorder.ledger().record_clock_skew(skew_ms);
                 self.hosts.iter_mut().for_each(|host| host.clock_skew_ms = if host.az == az { skew_ms } else { 0 })
             }
-            Fault::Disk(az, fault) => {
-                let az = if matches!(fault, disk::DiskFault::Read(_)) { self.lossy_az } else { az };
+            Fault::DiskError(az, fault) => {
+                let az = if matches!(fault, disk::DiskFault::ReadError(_)) { self.data_loss_az } else { az };
                 self.nodes_in_az(az)
                     .into_iter()
                     .for_each(|id| self.pick(&self.hosts[id - 1].disks()).schedule_fault(fault));
             }
-            Fault::LogSync(az) => self.nodes_in_az(az).into_iter().for_each(|id| self.hosts[id - 1].fail_log_sync()),
-            Fault::Rot(bits) => {
+            Fault::LogSyncFailure(az) => {
+                self.nodes_in_az(az).into_iter().for_each(|id| self.hosts[id - 1].fail_log_sync())
+            }
+            Fault::BitRot(bits) => {
                 let rng = Rng::from_seed(self.rng.u64());
-                self.nodes_in_az(self.lossy_az).into_iter().for_each(|id| self.hosts[id - 1].flip_bits(bits, &rng));
+                self.nodes_in_az(self.data_loss_az).into_iter().for_each(|id| self.hosts[id - 1].flip_bits(bits, &rng));
                 self.event_counts.bits_flipped += bits;
             }
             Fault::Wipe(az) => return self.start_replacement(az, true),
             Fault::Replace(az) => return self.start_replacement(az, false),
-            Fault::HandOver(az) => return self.transfer_leadership(az),
+            Fault::TransferLeadership(az) => return self.transfer_leadership(az),
             Fault::RouterDown(router_index, crash_kind) => return self.stop_router(router_index, crash_kind),
-            Fault::RouterCut(router_index, az, direction) => {
+            Fault::RouterNodePartition(router_index, az, direction) => {
                 let router = self.routers[router_index].id;
-                self.block(self.nodes_in_az(az).into_iter().flat_map(|id| direction.links(router, id)));
+                self.block_links(self.nodes_in_az(az).into_iter().flat_map(|id| direction.blocked_links(router, id)));
             }
-            Fault::RouterAway(router_index, direction) => {
-                self.block(direction.links(CLIENT_HOST, self.routers[router_index].id))
+            Fault::RouterClientPartition(router_index, direction) => {
+                self.block_links(direction.blocked_links(CLIENT_HOST, self.routers[router_index].id))
             }
-            Fault::RouterSlow(router_index, az, max_delay_ms) => {
+            Fault::RouterSlowLink(router_index, az, max_delay_ms) => {
                 let router = self.routers[router_index].id;
-                let links = self.nodes_in_az(az).into_iter().flat_map(|id| BlockedDirection::Both.links(router, id));
+                let links =
+                    self.nodes_in_az(az).into_iter().flat_map(|id| BlockedDirection::Both.blocked_links(router, id));
                 self.network.0.lock().slow_links.extend(links.map(|link| (link, max_delay_ms)));
             }
         }
@@ -117,7 +124,7 @@ impl CellSimulation {
     }
 
     /// Returns all nodes of an AZ or, half of the time if the AZ has several, a single random one.
-    fn some_nodes_in(&self, az: AzNumber) -> Vec<HostId> {
+    fn one_or_all_nodes_in_az(&self, az: AzNumber) -> Vec<HostId> {
         let nodes = self.nodes_in_az(az);
         if self.hardware.nodes_per_az > 1 && self.rng.below(2) == 0 { vec![self.pick(&nodes)] } else { nodes }
     }
@@ -126,39 +133,39 @@ impl CellSimulation {
         match fault {
             Fault::Crash(az, _) => self.nodes_in_az(az).into_iter().for_each(|id| self.start_host(id)),
             Fault::CrashAll(_) => self.node_ids().into_iter().for_each(|id| self.start_host(id)),
-            Fault::CutAt(..) => self.network.0.lock().trigger = None,
-            Fault::Coup => {
-                self.network.0.lock().trigger = None;
+            Fault::PowerCutAfterAck(..) => self.network.0.lock().ack_trigger = None,
+            Fault::ForcedElection => {
+                self.network.0.lock().ack_trigger = None;
                 self.isolated_leader = None;
-                self.set_disk_latency(&self.node_ids(), DISK_LATENCY_MAX);
-                self.heal();
+                self.set_disk_latency(&self.node_ids(), NORMAL_DISK_LATENCY_MAX);
+                self.heal_network();
             }
-            Fault::Isolate(_)
-            | Fault::CutOff(_)
-            | Fault::OneWay(..)
+            Fault::IsolateFromNodes(_)
+            | Fault::IsolateFromAll(_)
+            | Fault::OneWayPartition(..)
             | Fault::SlowLink(..)
-            | Fault::Loss(_)
-            | Fault::RouterCut(..)
-            | Fault::RouterAway(..)
-            | Fault::RouterSlow(..) => self.heal(),
+            | Fault::MessageLoss(_)
+            | Fault::RouterNodePartition(..)
+            | Fault::RouterClientPartition(..)
+            | Fault::RouterSlowLink(..) => self.heal_network(),
             Fault::RouterDown(router_index, _) => self.start_router(router_index),
-            Fault::SlowDisk(az, _) => self.set_disk_latency(&self.nodes_in_az(az), DISK_LATENCY_MAX),
-            Fault::SlowDisks(_) => self.set_disk_latency(&self.node_ids(), DISK_LATENCY_MAX),
+            Fault::SlowDisk(az, _) => self.set_disk_latency(&self.nodes_in_az(az), NORMAL_DISK_LATENCY_MAX),
+            Fault::SlowDisks(_) => self.set_disk_latency(&self.node_ids(), NORMAL_DISK_LATENCY_MAX),
             // These faults have no end: clocks stay wrong, a scheduled disk fault may still occur, and replacements
             // continue.
-            Fault::Clock(..)
-            | Fault::Disk(..)
-            | Fault::LogSync(_)
-            | Fault::CutInDisk(_)
-            | Fault::Rot(_)
+            Fault::ClockSkew(..)
+            | Fault::DiskError(..)
+            | Fault::LogSyncFailure(_)
+            | Fault::PowerCutDuringIo(_)
+            | Fault::BitRot(_)
             | Fault::Wipe(_)
             | Fault::Replace(_)
-            | Fault::HandOver(_) => {}
+            | Fault::TransferLeadership(_) => {}
         }
     }
 
     /// Heals the network, except for the faults that are still in effect.
-    fn heal(&mut self) {
+    fn heal_network(&mut self) {
         self.network.heal();
         let active_faults: Vec<_> =
             self.active_faults.iter().map(|(_, fault)| *fault).filter(|fault| fault.is_network_fault()).collect();
@@ -168,16 +175,16 @@ impl CellSimulation {
     }
 
     /// Restarts machines whose power failed or whose process ended.
-    pub fn supervise(&mut self) {
-        let triggered_by = self.network.0.lock().triggered_by.take();
-        if let Some((from, to)) = triggered_by {
-            self.on_trigger(from, to);
+    pub fn restart_stopped_hosts(&mut self) {
+        let triggering_ack_link = self.network.0.lock().triggering_ack_link.take();
+        if let Some((from, to)) = triggering_ack_link {
+            self.on_ack_trigger(from, to);
         }
 
         for id in self.node_ids() {
             let host = &self.hosts[id - 1];
             let Some(machine) = &host.machine else { continue };
-            let crash_kind = match (host.disks().iter().any(FaultyDisk::is_invalidated), machine.exit_reason.get()) {
+            let crash_kind = match (host.disks().iter().any(FaultyDisk::has_crashed), machine.exit_reason.get()) {
                 (true, _) => CrashKind::Power,
                 (false, Some(_)) => CrashKind::Kill,
                 (false, None) => continue,
@@ -187,32 +194,34 @@ impl CellSimulation {
             self.schedule_restart(id);
         }
 
-        while let Some(position) = self.restarts.iter().position(|(position, _)| *position <= self.now_ms) {
-            let (_, id) = self.restarts.remove(position);
+        while let Some(restart_index) = self.scheduled_restarts.iter().position(|(due_ms, _)| *due_ms <= self.now_ms) {
+            let (_, id) = self.scheduled_restarts.remove(restart_index);
             self.start_host(id);
         }
     }
 
-    /// Cuts the power as the fault specifies, after the awaited acknowledgement has been sent.
-    fn on_trigger(&mut self, from: HostId, to: HostId) {
+    /// Cuts the power as the active fault specifies. Called after host `from` has sent the acknowledgement that
+    /// triggers the fault to host `to`.
+    fn on_ack_trigger(&mut self, from: HostId, to: HostId) {
         if self.isolated_leader.is_some() {
-            return self.crash_voter_and_isolate_winner(from, to);
+            return self.crash_voter_and_isolate_new_leader(from, to);
         }
 
-        let trigger_position = self.active_faults.iter().position(|(_, fault)| matches!(fault, Fault::CutAt(..)));
-        let Some((_, Fault::CutAt(_, target, _))) =
+        let trigger_position =
+            self.active_faults.iter().position(|(_, fault)| matches!(fault, Fault::PowerCutAfterAck(..)));
+        let Some((_, Fault::PowerCutAfterAck(_, target, _))) =
             trigger_position.map(|position| self.active_faults.remove(position))
         else {
             return;
         };
 
-        let victims = match target {
-            PowerCutTarget::Him => vec![from],
+        let hosts_to_crash = match target {
+            PowerCutTarget::Sender => vec![from],
             PowerCutTarget::Both => vec![from, to],
             PowerCutTarget::All => self.node_ids(),
         };
 
-        for id in victims.into_iter().filter(|id| is_node(*id)) {
+        for id in hosts_to_crash.into_iter().filter(|id| is_node(*id)) {
             self.crash_host(id, CrashKind::Power);
             self.schedule_restart(id);
         }
@@ -220,14 +229,14 @@ impl CellSimulation {
 
     /// Handles a vote for a new leader. The voter loses power, and after its restart it reaches only the old leader,
     /// not the new one.
-    fn crash_voter_and_isolate_winner(&mut self, voter: HostId, elected: HostId) {
-        self.active_faults.retain(|(_, fault)| *fault != Fault::Coup);
+    fn crash_voter_and_isolate_new_leader(&mut self, voter: HostId, new_leader: HostId) {
+        self.active_faults.retain(|(_, fault)| *fault != Fault::ForcedElection);
         self.crash_host(voter, CrashKind::Power);
-        self.restarts.push((self.now_ms + 20 + self.rng.below(200), voter));
-        self.end_fault(Fault::Coup);
+        self.scheduled_restarts.push((self.now_ms + 20 + self.rng.below(200), voter));
+        self.end_fault(Fault::ForcedElection);
 
-        let isolation = Fault::Isolate(self.hosts[elected - 1].az);
-        self.network.record_event(format_args!("node {voter} voted for {elected}: {isolation:?}"));
+        let isolation = Fault::IsolateFromNodes(self.hosts[new_leader - 1].az);
+        self.network.record_event(format_args!("node {voter} voted for {new_leader}: {isolation:?}"));
         self.begin_fault(isolation);
         self.active_faults
             .push((self.now_ms + NEW_LEADER_ISOLATION_MS + self.rng.below(NEW_LEADER_ISOLATION_MS), isolation));
@@ -256,24 +265,24 @@ impl CellSimulation {
     }
 
     pub fn schedule_restart(&mut self, id: HostId) {
-        self.restarts.push((self.now_ms + 50 + self.rng.below(RESTART_DELAY_MAX_MS), id));
+        self.scheduled_restarts.push((self.now_ms + 50 + self.rng.below(RESTART_DELAY_MAX_MS), id));
     }
 
-    fn set_trigger(&self, ack_kind: AckKind, skip: u64) -> bool {
+    fn arm_ack_trigger(&self, ack_kind: AckKind, acks_to_skip: u64) -> bool {
         let network_state = &mut *self.network.0.lock();
-        if network_state.trigger.is_some() || network_state.triggered_by.is_some() {
+        if network_state.ack_trigger.is_some() || network_state.triggering_ack_link.is_some() {
             return false;
         }
-        network_state.trigger = Some(AckTrigger { ack_kind, skip });
+        network_state.ack_trigger = Some(AckTrigger { ack_kind, acks_to_skip });
         true
     }
 
-    /// Starts a [`Fault::Coup`] (a forced election) by isolating the leader. If one is already in progress, only blocks
-    /// that leader's links again.
+    /// Starts a [`Fault::ForcedElection`] by isolating the leader. If one is already in progress, only blocks that
+    /// leader's links again.
     fn force_election(&mut self) -> bool {
         if self.isolated_leader.is_none() {
             let Some(leader) = self.leader() else { return false };
-            if !self.set_trigger(AckKind::Vote, 0) {
+            if !self.arm_ack_trigger(AckKind::Vote, 0) {
                 return false;
             }
             self.isolated_leader = Some(leader);
@@ -293,7 +302,7 @@ impl CellSimulation {
     }
 
     fn transfer_leadership(&mut self, target_az: AzNumber) -> bool {
-        let to = self.some_nodes_in(target_az).first().copied();
+        let to = self.one_or_all_nodes_in_az(target_az).first().copied();
         let (Some(leader), Some(to)) = (self.leader(), to) else { return false };
         let host = &self.hosts[leader - 1];
         let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { return false };
@@ -314,22 +323,22 @@ impl CellSimulation {
             return false;
         }
 
-        let old = self.pick(&self.nodes_in_az(az));
+        let old_node = self.pick(&self.nodes_in_az(az));
         if is_wiped {
-            self.crash_host(old, CrashKind::Power);
-            self.hosts[old - 1].wipe();
+            self.crash_host(old_node, CrashKind::Power);
+            self.hosts[old_node - 1].wipe();
             // The old node either restarts with empty disks or never restarts.
             if self.rng.below(2) == 0 {
-                self.schedule_restart(old);
+                self.schedule_restart(old_node);
             } else {
-                self.hosts[old - 1].is_retired = true;
+                self.hosts[old_node - 1].is_retired = true;
             }
         }
 
-        let new = self.add_host(az);
+        let new_node = self.add_host(az);
         self.publish_routing_table();
-        self.start_host(new);
-        self.replacement = Some(NodeReplacement::new(old, new));
+        self.start_host(new_node);
+        self.replacement = Some(NodeReplacement::new(old_node, new_node));
         true
     }
 
@@ -339,10 +348,10 @@ impl CellSimulation {
 
     fn isolate(&self, ids: &[HostId]) {
         let others = self.node_ids().into_iter().filter(|id| !ids.contains(id));
-        self.block(others.flat_map(|other| ids.iter().flat_map(move |id| [(*id, other), (other, *id)])));
+        self.block_links(others.flat_map(|other| ids.iter().flat_map(move |id| [(*id, other), (other, *id)])));
     }
 
-    fn links(&self, from: AzNumber, to: AzNumber) -> Vec<(HostId, HostId)> {
+    fn links_between_azs(&self, from: AzNumber, to: AzNumber) -> Vec<(HostId, HostId)> {
         let to = self.nodes_in_az(to);
         self.nodes_in_az(from).into_iter().flat_map(|from| to.iter().map(move |to| (from, *to))).collect()
     }
@@ -353,18 +362,18 @@ impl CellSimulation {
         self.routers.iter().flat_map(|router| nodes.iter().map(|id| (router.id, *id))).collect()
     }
 
-    fn block(&self, links: impl IntoIterator<Item = (HostId, HostId)>) {
+    fn block_links(&self, links: impl IntoIterator<Item = (HostId, HostId)>) {
         self.network.0.lock().blocked_links.extend(links);
     }
 
     /// Heals the network, and cancels the faults that have not happened yet.
     pub fn end_faults(&mut self) {
         self.active_faults.clear();
-        self.restarts.clear();
+        self.scheduled_restarts.clear();
         self.isolated_leader = None;
-        self.network.0.lock().trigger = None;
+        self.network.0.lock().ack_trigger = None;
         self.network.heal();
-        self.set_disk_latency(&self.node_ids(), DISK_LATENCY_MAX);
+        self.set_disk_latency(&self.node_ids(), NORMAL_DISK_LATENCY_MAX);
         self.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.cancel_faults());
     }
 
@@ -382,12 +391,12 @@ impl CellSimulation {
 }
 
 impl BlockedDirection {
-    /// The blocked directions between a caller and a callee.
-    fn links(self, caller: HostId, callee: HostId) -> Vec<(HostId, HostId)> {
+    /// Returns the directed links between a caller and a callee that this direction blocks.
+    fn blocked_links(self, caller: HostId, callee: HostId) -> Vec<(HostId, HostId)> {
         match self {
             Self::Both => vec![(caller, callee), (callee, caller)],
-            Self::There => vec![(caller, callee)],
-            Self::Back => vec![(callee, caller)],
+            Self::Requests => vec![(caller, callee)],
+            Self::Responses => vec![(callee, caller)],
         }
     }
 }

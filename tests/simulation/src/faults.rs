@@ -16,9 +16,9 @@ const ROUTER_COUNT: usize = 2;
 pub enum BlockedDirection {
     Both,
     /// Only the direction from the caller to the callee is blocked, so requests are lost.
-    There,
+    Requests,
     /// Only the direction from the callee to the caller is blocked, so responses are lost.
-    Back,
+    Responses,
 }
 
 /// A fault that the simulation injects.
@@ -27,60 +27,61 @@ pub enum Fault {
     Crash(AzNumber, CrashKind),
     /// All nodes crash at the same time.
     CrashAll(CrashKind),
-    /// The power fails right after an acknowledgement of this kind. The number of such acknowledgements to skip first
-    /// is given by the last field.
-    CutAt(AckKind, PowerCutTarget, u64),
-    /// All nodes lose power in the middle of a disk operation of the chunk store, each within this many operations.
-    CutInDisk(u64),
+    /// The power fails right after an acknowledgement of this kind is sent. The last field is the number of such
+    /// acknowledgements to skip first.
+    PowerCutAfterAck(AckKind, PowerCutTarget, u64),
+    /// Every node loses power in the middle of a disk operation of its chunk store. The operation is chosen at random
+    /// from the node's next N operations, where N is the field.
+    PowerCutDuringIo(u64),
     /// Cuts an AZ off from the other nodes.
-    Isolate(AzNumber),
+    IsolateFromNodes(AzNumber),
     /// Cuts an AZ off from the other nodes and the routers.
-    CutOff(AzNumber),
+    IsolateFromAll(AzNumber),
     /// Blocks messages from the first AZ to the second.
-    OneWay(AzNumber, AzNumber),
+    OneWayPartition(AzNumber, AzNumber),
     /// Messages from the first AZ to the second take up to this many milliseconds longer.
     SlowLink(AzNumber, AzNumber, u64),
     /// Loses this many messages per thousand. Each loss breaks its connection.
-    Loss(u64),
+    MessageLoss(u64),
     /// Each disk operation takes up to this many milliseconds.
     SlowDisk(AzNumber, u64),
     /// Like `SlowDisk`, on all nodes.
     SlowDisks(u64),
-    /// Forces an election by isolating the leader. The node that then votes for another one loses power right after its
-    /// vote. When it restarts, it reaches the old leader, but not the new one.
-    Coup,
+    /// Forces an election by isolating the leader. The first node that then votes for a new leader loses power right
+    /// after its vote. When it restarts, it can reach the old leader, but not the new one.
+    ForcedElection,
     /// From now on, the wall clocks of one AZ are off by this many milliseconds, and all other clocks are correct. Only
     /// one AZ is skewed at a time, because the cell would accept a wrong time on which two AZs agree.
-    Clock(AzNumber, i64),
-    /// The chunk store's disk fails once. Read errors are injected only in the AZ that has bit rot, because a copy in
-    /// another AZ may be the last intact one.
-    Disk(AzNumber, disk::DiskFault),
+    ClockSkew(AzNumber, i64),
+    /// The chunk store's disk fails once. Read errors are injected only in the AZ that is allowed to lose data, because
+    /// a copy in another AZ may be the last intact one.
+    DiskError(AzNumber, disk::DiskFault),
     /// The next sync of the Raft log fails.
-    LogSync(AzNumber),
+    LogSyncFailure(AzNumber),
     /// Flips this many bits in the chunk store. This always happens in the same AZ, because a cell cannot survive bit
     /// rot in two.
-    Rot(u64),
+    BitRot(u64),
     /// A node loses its data and is replaced. Runs with bit rot do not use this fault.
     Wipe(AzNumber),
     /// A healthy node is replaced.
     Replace(AzNumber),
     /// The leader transfers leadership to a node in this AZ.
-    HandOver(AzNumber),
+    TransferLeadership(AzNumber),
     /// A router's process or machine stops.
     RouterDown(RouterIndex, CrashKind),
     /// Blocks messages between a router and an AZ.
-    RouterCut(RouterIndex, AzNumber, BlockedDirection),
+    RouterNodePartition(RouterIndex, AzNumber, BlockedDirection),
     /// Blocks messages between a router and the clients.
-    RouterAway(RouterIndex, BlockedDirection),
+    RouterClientPartition(RouterIndex, BlockedDirection),
     /// Messages between a router and an AZ take up to this many milliseconds longer.
-    RouterSlow(RouterIndex, AzNumber, u64),
+    RouterSlowLink(RouterIndex, AzNumber, u64),
 }
 
-/// The nodes that lose power when an acknowledgement is sent.
+/// The nodes that lose power when an acknowledgement is sent. The variant names appear in the simulation's trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PowerCutTarget {
-    /// The node that sent the acknowledgement.
-    Him,
+    /// Only the node that sent the acknowledgement.
+    Sender,
     /// The sender and the receiver of the acknowledgement.
     Both,
     All,
@@ -89,54 +90,54 @@ pub enum PowerCutTarget {
 impl Fault {
     pub fn is_network_fault(self) -> bool {
         match self {
-            Self::Isolate(_)
-            | Self::CutOff(_)
-            | Self::OneWay(..)
+            Self::IsolateFromNodes(_)
+            | Self::IsolateFromAll(_)
+            | Self::OneWayPartition(..)
             | Self::SlowLink(..)
-            | Self::Loss(_)
-            | Self::Coup
-            | Self::RouterCut(..)
-            | Self::RouterAway(..)
-            | Self::RouterSlow(..) => true,
+            | Self::MessageLoss(_)
+            | Self::ForcedElection
+            | Self::RouterNodePartition(..)
+            | Self::RouterClientPartition(..)
+            | Self::RouterSlowLink(..) => true,
             Self::Crash(..)
             | Self::CrashAll(_)
-            | Self::CutAt(..)
-            | Self::CutInDisk(_)
+            | Self::PowerCutAfterAck(..)
+            | Self::PowerCutDuringIo(_)
             | Self::SlowDisk(..)
             | Self::SlowDisks(_)
-            | Self::Clock(..)
-            | Self::Disk(..)
-            | Self::LogSync(_)
-            | Self::Rot(_)
+            | Self::ClockSkew(..)
+            | Self::DiskError(..)
+            | Self::LogSyncFailure(_)
+            | Self::BitRot(_)
             | Self::Wipe(_)
             | Self::Replace(_)
-            | Self::HandOver(_)
+            | Self::TransferLeadership(_)
             | Self::RouterDown(..) => false,
         }
     }
 }
 
-/// The mix of faults in a run. Some runs have only one kind, and others have all.
+/// The mix of faults in a run. Some profiles have only one kind of fault, and others have all kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultProfile {
-    Calm,
+    NoFaults,
     Crashes,
     Network,
     /// Disk errors, slow disks and bit rot.
     Disks,
-    /// Power cuts at the worst moments, on disks that are slower than the network.
-    Cuts,
+    /// Power cuts right after acknowledgements or during disk operations, on disks that are slower than the network.
+    PowerCuts,
     /// Changes of the leader, and power cuts right after votes.
-    Votes,
+    Elections,
     /// Nodes are wiped and replaced, and leadership is handed over.
-    Members,
+    MembershipChanges,
     /// Routers stop, and their messages to and from nodes and clients are lost, delayed or blocked in one direction.
     Routers,
     All,
     /// Like `All`, but four times as long and with more writes, so the log is purged and nodes that were down catch up
     /// from a checkpoint.
     Long,
-    /// Two cells with crashes, power cuts and faults of the network, between which the account moves.
+    /// The account moves between two cells, which suffer crashes, power cuts and network faults.
     Moves,
 }
 
@@ -146,21 +147,21 @@ pub const FIRST_SEED_WITH_MOVES: u64 = 1_000_000;
 /// The profiles that are assigned to seeds round-robin, so that 16 consecutive seeds cover all of them.
 pub const PROFILE_CYCLE: [FaultProfile; 16] = [
     FaultProfile::All,
-    FaultProfile::Cuts,
-    FaultProfile::Members,
+    FaultProfile::PowerCuts,
+    FaultProfile::MembershipChanges,
     FaultProfile::Disks,
-    FaultProfile::Votes,
+    FaultProfile::Elections,
     FaultProfile::Network,
     FaultProfile::Long,
     FaultProfile::Crashes,
     FaultProfile::Routers,
-    FaultProfile::Cuts,
-    FaultProfile::Members,
+    FaultProfile::PowerCuts,
+    FaultProfile::MembershipChanges,
     FaultProfile::Disks,
-    FaultProfile::Votes,
+    FaultProfile::Elections,
     FaultProfile::All,
-    FaultProfile::Cuts,
-    FaultProfile::Calm,
+    FaultProfile::PowerCuts,
+    FaultProfile::NoFaults,
 ];
 
 impl FaultProfile {
@@ -182,11 +183,11 @@ impl FaultProfile {
     }
 
     /// The longest pause of a client between two operations.
-    pub fn think_time_ms(self) -> u64 {
+    pub fn think_time_max_ms(self) -> u64 {
         match self {
-            Self::Long | Self::Members => 120,
-            Self::Cuts | Self::Votes => 80,
-            Self::Calm | Self::Crashes | Self::Network | Self::Disks | Self::All => 250,
+            Self::Long | Self::MembershipChanges => 120,
+            Self::PowerCuts | Self::Elections => 80,
+            Self::NoFaults | Self::Crashes | Self::Network | Self::Disks | Self::All => 250,
             Self::Routers | Self::Moves => 120,
         }
     }
@@ -194,13 +195,13 @@ impl FaultProfile {
     /// Returns the number of Raft log bytes between two checkpoints.
     pub fn checkpoint_log_bytes(self) -> u64 {
         match self {
-            Self::Long | Self::Members => 16 << 10,
-            Self::Calm
+            Self::Long | Self::MembershipChanges => 16 << 10,
+            Self::NoFaults
             | Self::Crashes
             | Self::Network
             | Self::Disks
-            | Self::Cuts
-            | Self::Votes
+            | Self::PowerCuts
+            | Self::Elections
             | Self::Routers
             | Self::Moves
             | Self::All => 64 << 10,
@@ -212,20 +213,32 @@ impl FaultProfile {
     pub fn next_fault(self, rng: &Rng) -> Option<(u64, u64, Fault)> {
         let pick = |faults: &[fn(&Rng) -> Fault]| faults[random_index(rng, faults.len())](rng);
         let (fault, max_delay_ms, max_duration_ms) = match self {
-            Self::Calm => return None,
-            Self::Crashes => (pick(&[crash, crash, crash, router_down]), 3_000, 6_000),
+            Self::NoFaults => return None,
+            Self::Crashes => (pick(&[random_crash, random_crash, random_crash, random_router_crash]), 3_000, 6_000),
             Self::Network => (pick(&[network_fault, network_fault, router_link_fault]), 3_000, 6_000),
-            Self::Disks => {
-                (pick(&[disk_fault, disk_fault, disk_fault, bit_rot, bit_rot, crash, network_fault]), 2_000, 5_000)
-            }
-            Self::Cuts => {
-                (pick(&[power_cut, power_cut, power_cut, slow_disks, slow_disks, crash, network_fault]), 1_500, 4_000)
-            }
-            Self::Votes => (
+            Self::Disks => (
+                pick(&[disk_fault, disk_fault, disk_fault, bit_rot, bit_rot, random_crash, network_fault]),
+                2_000,
+                5_000,
+            ),
+            Self::PowerCuts => (
                 pick(&[
-                    |_| Fault::Coup,
-                    |_| Fault::Coup,
-                    |_| Fault::Coup,
+                    random_power_cut,
+                    random_power_cut,
+                    random_power_cut,
+                    slow_disks,
+                    slow_disks,
+                    random_crash,
+                    network_fault,
+                ]),
+                1_500,
+                4_000,
+            ),
+            Self::Elections => (
+                pick(&[
+                    |_| Fault::ForcedElection,
+                    |_| Fault::ForcedElection,
+                    |_| Fault::ForcedElection,
                     power_cut_after_vote,
                     slow_disks,
                     leadership_transfer,
@@ -235,28 +248,30 @@ impl FaultProfile {
             ),
             Self::Routers => (
                 pick(&[
-                    router_down,
+                    random_router_crash,
                     router_link_fault,
                     router_link_fault,
                     router_link_fault,
-                    crash,
+                    random_crash,
                     network_fault,
                     leadership_transfer,
                 ]),
                 1_500,
                 5_000,
             ),
-            Self::Members => {
-                (pick(&[membership_change, membership_change, crash, network_fault, power_cut]), 3_000, 5_000)
-            }
+            Self::MembershipChanges => (
+                pick(&[membership_change, membership_change, random_crash, network_fault, random_power_cut]),
+                3_000,
+                5_000,
+            ),
             Self::All => (
                 pick(&[
-                    crash,
-                    crash,
+                    random_crash,
+                    random_crash,
                     network_fault,
                     router_link_fault,
                     disk_fault,
-                    power_cut,
+                    random_power_cut,
                     clock_skew,
                     bit_rot,
                     leadership_transfer,
@@ -267,17 +282,20 @@ impl FaultProfile {
                 6_000,
             ),
             Self::Moves => (
-                in_random_cell(pick(&[crash, crash, network_fault, network_fault, power_cut, router_fault]), rng),
+                in_random_cell(
+                    pick(&[random_crash, random_crash, network_fault, network_fault, random_power_cut, router_fault]),
+                    rng,
+                ),
                 4_000,
                 3_000,
             ),
             Self::Long => (
                 pick(&[
-                    crash,
-                    crash,
+                    random_crash,
+                    random_crash,
                     network_fault,
                     disk_fault,
-                    power_cut,
+                    random_power_cut,
                     clock_skew,
                     bit_rot,
                     leadership_transfer,
@@ -297,12 +315,14 @@ fn in_random_cell(fault: Fault, rng: &Rng) -> Fault {
     let az_offset = random_index(rng, 2) * AZ_COUNT;
     match fault {
         Fault::Crash(az, crash_kind) => Fault::Crash(az + az_offset, crash_kind),
-        Fault::Isolate(az) => Fault::Isolate(az + az_offset),
-        Fault::CutOff(az) => Fault::CutOff(az + az_offset),
-        Fault::OneWay(from, to) => Fault::OneWay(from + az_offset, to + az_offset),
+        Fault::IsolateFromNodes(az) => Fault::IsolateFromNodes(az + az_offset),
+        Fault::IsolateFromAll(az) => Fault::IsolateFromAll(az + az_offset),
+        Fault::OneWayPartition(from, to) => Fault::OneWayPartition(from + az_offset, to + az_offset),
         Fault::SlowLink(from, to, max_delay_ms) => Fault::SlowLink(from + az_offset, to + az_offset, max_delay_ms),
-        Fault::RouterCut(router, az, direction) => Fault::RouterCut(router, az + az_offset, direction),
-        Fault::RouterSlow(router, az, max_delay_ms) => Fault::RouterSlow(router, az + az_offset, max_delay_ms),
+        Fault::RouterNodePartition(router, az, direction) => {
+            Fault::RouterNodePartition(router, az + az_offset, direction)
+        }
+        Fault::RouterSlowLink(router, az, max_delay_ms) => Fault::RouterSlowLink(router, az + az_offset, max_delay_ms),
         other => other,
     }
 }
@@ -325,58 +345,59 @@ fn random_crash_kind(rng: &Rng) -> CrashKind {
     if rng.below(3) == 0 { CrashKind::Kill } else { CrashKind::Power }
 }
 
-fn crash(rng: &Rng) -> Fault {
+fn random_crash(rng: &Rng) -> Fault {
     let crash_kind = random_crash_kind(rng);
     if rng.below(6) == 0 { Fault::CrashAll(crash_kind) } else { Fault::Crash(random_az(rng), crash_kind) }
 }
 
 fn router_fault(rng: &Rng) -> Fault {
-    if rng.below(3) == 0 { router_down(rng) } else { router_link_fault(rng) }
+    if rng.below(3) == 0 { random_router_crash(rng) } else { router_link_fault(rng) }
 }
 
-fn router_down(rng: &Rng) -> Fault {
+fn random_router_crash(rng: &Rng) -> Fault {
     Fault::RouterDown(random_index(rng, ROUTER_COUNT), random_crash_kind(rng))
 }
 
 fn router_link_fault(rng: &Rng) -> Fault {
     let router = random_index(rng, ROUTER_COUNT);
     let az = random_az(rng);
-    let direction = [BlockedDirection::Both, BlockedDirection::There, BlockedDirection::Back, BlockedDirection::Back]
-        [random_index(rng, 4)];
+    let direction =
+        [BlockedDirection::Both, BlockedDirection::Requests, BlockedDirection::Responses, BlockedDirection::Responses]
+            [random_index(rng, 4)];
     match rng.below(6) {
-        0 => Fault::RouterAway(router, direction),
-        1 => Fault::RouterSlow(router, az, 20 + rng.below(2_000)),
-        2 => Fault::Loss(10 + rng.below(200)),
-        _ => Fault::RouterCut(router, az, direction),
+        0 => Fault::RouterClientPartition(router, direction),
+        1 => Fault::RouterSlowLink(router, az, 20 + rng.below(2_000)),
+        2 => Fault::MessageLoss(10 + rng.below(200)),
+        _ => Fault::RouterNodePartition(router, az, direction),
     }
 }
 
 fn network_fault(rng: &Rng) -> Fault {
     let (from, to) = random_az_pair(rng);
     match rng.below(6) {
-        0 => Fault::Isolate(from),
-        1 => Fault::CutOff(from),
-        2 | 3 => Fault::OneWay(from, to),
+        0 => Fault::IsolateFromNodes(from),
+        1 => Fault::IsolateFromAll(from),
+        2 | 3 => Fault::OneWayPartition(from, to),
         4 => Fault::SlowLink(from, to, 20 + rng.below(800)),
-        _ => Fault::Loss(10 + rng.below(200)),
+        _ => Fault::MessageLoss(10 + rng.below(200)),
     }
 }
 
 fn disk_fault(rng: &Rng) -> Fault {
     let az = random_az(rng);
     match rng.below(8) {
-        0 => Fault::Disk(az, disk::DiskFault::Write(rng.below(8))),
-        1 => Fault::Disk(az, disk::DiskFault::Sync(rng.below(8))),
-        2 => Fault::Disk(az, disk::DiskFault::Directory(rng.below(3))),
-        3 => Fault::Disk(az, disk::DiskFault::Read(rng.below(8))),
-        4 => Fault::Disk(az, disk::DiskFault::WriteNoSpace(rng.below(8))),
-        5 => Fault::LogSync(az),
+        0 => Fault::DiskError(az, disk::DiskFault::WriteError(rng.below(8))),
+        1 => Fault::DiskError(az, disk::DiskFault::SyncError(rng.below(8))),
+        2 => Fault::DiskError(az, disk::DiskFault::DirectoryError(rng.below(3))),
+        3 => Fault::DiskError(az, disk::DiskFault::ReadError(rng.below(8))),
+        4 => Fault::DiskError(az, disk::DiskFault::WriteNoSpace(rng.below(8))),
+        5 => Fault::LogSyncFailure(az),
         _ => Fault::SlowDisk(az, 10 + rng.below(900)),
     }
 }
 
 fn bit_rot(rng: &Rng) -> Fault {
-    Fault::Rot(1 + rng.below(200))
+    Fault::BitRot(1 + rng.below(200))
 }
 
 /// Makes all disks slower than the network, by a little or by a lot.
@@ -384,34 +405,34 @@ fn slow_disks(rng: &Rng) -> Fault {
     Fault::SlowDisks(10 + rng.below(10 + rng.below(400)))
 }
 
-fn power_cut(rng: &Rng) -> Fault {
+fn random_power_cut(rng: &Rng) -> Fault {
     let ack_kind = match rng.below(6) {
-        0 => return Fault::CutInDisk(1 + rng.below(8)),
+        0 => return Fault::PowerCutDuringIo(1 + rng.below(8)),
         1 => AckKind::Append,
         2 | 3 => AckKind::Chunk,
         _ => AckKind::Outcome,
     };
 
     let target = match rng.below(4) {
-        0 => PowerCutTarget::Him,
+        0 => PowerCutTarget::Sender,
         1 => PowerCutTarget::Both,
         _ => PowerCutTarget::All,
     };
 
-    Fault::CutAt(ack_kind, target, rng.below(6))
+    Fault::PowerCutAfterAck(ack_kind, target, rng.below(6))
 }
 
 fn power_cut_after_vote(rng: &Rng) -> Fault {
-    Fault::CutAt(AckKind::Vote, PowerCutTarget::Him, rng.below(2))
+    Fault::PowerCutAfterAck(AckKind::Vote, PowerCutTarget::Sender, rng.below(2))
 }
 
 fn leadership_transfer(rng: &Rng) -> Fault {
-    Fault::HandOver(random_az(rng))
+    Fault::TransferLeadership(random_az(rng))
 }
 
 fn membership_change(rng: &Rng) -> Fault {
     match rng.below(4) {
-        0 => Fault::HandOver(random_az(rng)),
+        0 => Fault::TransferLeadership(random_az(rng)),
         1 => Fault::Wipe(random_az(rng)),
         _ => Fault::Replace(random_az(rng)),
     }
@@ -420,5 +441,5 @@ fn membership_change(rng: &Rng) -> Fault {
 /// Skews a clock by up to an hour, in either direction.
 fn clock_skew(rng: &Rng) -> Fault {
     const HOUR_MS: i64 = 3_600_000;
-    Fault::Clock(random_az(rng), HOUR_MS - i64::try_from(rng.below(2 * 3_600_000)).expect("two hours"))
+    Fault::ClockSkew(random_az(rng), HOUR_MS - i64::try_from(rng.below(2 * 3_600_000)).expect("two hours"))
 }

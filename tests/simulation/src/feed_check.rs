@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
     digest::{BucketDigest, HashSum},
     feed::{self, FeedCommand, FeedPage, RowChange},
     index::RequestMetadata,
-    keys::{FAMILIES, tags::RowCategory},
+    keys::{FAMILIES, row_types::RowCategory},
     view::IndexView,
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
@@ -32,7 +32,7 @@ type Rows = BTreeMap<(u8, Bytes), Bytes>;
 #[derive(Clone)]
 pub struct FeedBaseline {
     subscribed_at: Timestamp,
-    next_entry: u64,
+    next_entry_number: u64,
     rows: Rows,
 }
 
@@ -47,7 +47,7 @@ impl CellSimulation {
     /// Compares the account with its feed and its digest.
     pub fn check_feed(&mut self, baseline: FeedBaseline) -> Result<(), String> {
         let violations = self.retry_on_any_node("the check of the feed", |handles, deadline| {
-            check(handles, baseline.clone(), deadline).boxed()
+            check_feed_against_rows(handles, baseline.clone(), deadline).boxed()
         })?;
         violations.into_iter().for_each(|message| self.recorder.record_violation(message));
         Ok(())
@@ -63,41 +63,46 @@ async fn subscribe_to_feed(handles: NodeHandles, deadline: Instant) -> Result<Fe
 
     execute(FeedCommand::AddConsumer { account: test_account_id(), consumer: "simulation".into() }).await?;
     let bucket = index.linearizable_view(deadline).await?.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
-    while execute(FeedCommand::ExtendDigest { bucket }).await?
-        != (CommandResponse::DigestProgress { is_complete: true })
-    {}
+    while execute(FeedCommand::ExtendDigest { bucket }).await? != (CommandResponse::ScanProgress { is_complete: true })
+    {
+    }
 
     let view = index.linearizable_view(deadline).await?;
-    let next_entry = feed::next_entry_number(view.reader(), test_account_id())?.ok_or_else(missing_bucket_error)?;
-    Ok(FeedBaseline { subscribed_at: view.last_command_time()?, next_entry, rows: rows(&view)? })
+    let next_entry_number =
+        feed::next_entry_number(view.reader(), test_account_id())?.ok_or_else(missing_bucket_error)?;
+    Ok(FeedBaseline { subscribed_at: view.last_command_time()?, next_entry_number, rows: all_account_rows(&view)? })
 }
 
 /// Replays the feed on the baseline, and returns the differences from the account's current rows and digest.
-async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) -> Result<Vec<String>, OpError> {
+async fn check_feed_against_rows(
+    handles: NodeHandles,
+    baseline: FeedBaseline,
+    deadline: Instant,
+) -> Result<Vec<String>, OpError> {
     let view = handles.context.index.linearizable_view(deadline).await?;
-    let FeedBaseline { subscribed_at, mut next_entry, mut rows } = baseline;
+    let FeedBaseline { subscribed_at, mut next_entry_number, mut rows } = baseline;
     let mut violations = Vec::new();
     loop {
-        let entries = match feed::read(view.reader(), test_account_id(), next_entry, 1 << 20)? {
+        let entries = match feed::read_page(view.reader(), test_account_id(), next_entry_number, 1 << 20)? {
             FeedPage::Entries(entries) if entries.is_empty() => break,
             FeedPage::Entries(entries) => entries,
             // In some runs the clocks jump by days, so the idle subscription legitimately expires.
             FeedPage::EntriesLost if view.last_command_time()? >= subscribed_at.plus(FEED_CONSUMER_IDLE_TIMEOUT) => {
                 return Ok(violations);
             }
-            FeedPage::EntriesLost => return Ok(vec![format!("entry {next_entry} of the feed is gone")]),
+            FeedPage::EntriesLost => return Ok(vec![format!("entry {next_entry_number} of the feed is gone")]),
         };
 
         for (number, entry) in entries {
-            if number != next_entry {
-                violations.push(format!("entry {number} of the feed comes after {}", next_entry - 1));
+            if number != next_entry_number {
+                violations.push(format!("entry {number} of the feed comes after {}", next_entry_number - 1));
             }
 
-            next_entry = number + 1;
-            for RowChange { family_index: family, key, value } in entry.rows {
+            next_entry_number = number + 1;
+            for RowChange { family_index, key, value } in entry.rows {
                 let previous = match &value {
-                    Some(value) => rows.insert((family, key.clone()), value.clone()),
-                    None => rows.remove(&(family, key.clone())),
+                    Some(value) => rows.insert((family_index, key.clone()), value.clone()),
+                    None => rows.remove(&(family_index, key.clone())),
                 };
                 if previous == value {
                     violations.push(format!("entry {number} of the feed changes nothing in {}", key.escape_ascii()));
@@ -106,7 +111,7 @@ async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) 
         }
     }
 
-    let actual_rows = self::rows(&view)?;
+    let actual_rows = self::all_account_rows(&view)?;
     if actual_rows != rows {
         let differing_key = actual_rows.iter().find(|(key, value)| rows.get(*key) != Some(value)).map(|(key, _)| key);
         let differing_key = differing_key.or_else(|| rows.keys().find(|key| !actual_rows.contains_key(*key)));
@@ -116,9 +121,9 @@ async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) 
     let bucket = view.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
     let stored_digest = feed::bucket_digest(view.reader(), bucket)?;
     let mut computed_digest = BucketDigest { sum: HashSum::default(), row_count: 0, hashed_up_to: None };
-    let settings = copy::bucket_setting_rows(view.reader(), bucket, BUCKET)?;
-    for RowChange { family_index: family, key, value } in settings.into_iter().chain(contents(&view, bucket)?) {
-        computed_digest.apply_row_change(FAMILIES[usize::from(family)], &key, None, value.as_deref())?;
+    let setting_rows = copy::bucket_setting_rows(view.reader(), bucket, BUCKET)?;
+    for RowChange { family_index, key, value } in setting_rows.into_iter().chain(bucket_content_rows(&view, bucket)?) {
+        computed_digest.apply_row_change(FAMILIES[usize::from(family_index)], &key, None, value.as_deref())?;
     }
     if stored_digest.as_ref() != Some(&computed_digest) {
         violations.push(format!("the digest is {stored_digest:?}, and that of the rows is {computed_digest:?}"));
@@ -127,7 +132,7 @@ async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) 
 }
 
 /// All index rows of the account.
-fn rows(view: &IndexView) -> Result<Rows, OpError> {
+fn all_account_rows(view: &IndexView) -> Result<Rows, OpError> {
     let mut changes = copy::account_rows(
         view.reader(),
         test_account_id(),
@@ -138,13 +143,16 @@ fn rows(view: &IndexView) -> Result<Rows, OpError> {
     changes.extend(copy::credential_rows(view.reader(), test_account_id())?);
     for (name, bucket) in copy::buckets(view.reader(), test_account_id())? {
         changes.extend(copy::bucket_setting_rows(view.reader(), bucket.id, &name)?);
-        changes.extend(contents(view, bucket.id)?);
+        changes.extend(bucket_content_rows(view, bucket.id)?);
     }
-    let row = |RowChange { family_index: family, key, value }| value.map(|value| ((family, key), value));
+    let row = |RowChange { family_index, key, value }| value.map(|value| ((family_index, key), value));
     Ok(changes.into_iter().filter_map(row).collect())
 }
 
-fn contents(view: &IndexView, bucket: bulkhead_cell_index::record::BucketId) -> Result<Vec<RowChange>, OpError> {
+fn bucket_content_rows(
+    view: &IndexView,
+    bucket: bulkhead_cell_index::record::BucketId,
+) -> Result<Vec<RowChange>, OpError> {
     Ok(copy::bucket_content_rows(view.reader(), bucket, None, PAGE_SIZE)?)
 }
 

@@ -24,24 +24,24 @@ use std::{collections::BTreeMap, time::Duration};
 /// A page size that exceeds anything that a run creates, so that one page contains everything.
 const PAGE_SIZE: usize = 1_000_000;
 /// Timeout for reading one chunk.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CHUNK_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The censuses (comparisons of a node's chunks with the index) that a node has completed since the check started.
 #[derive(Default)]
 struct CensusProgress {
     last_ended_at: Option<Timestamp>,
-    censuses: u32,
+    completed_count: u32,
 }
 
 impl CellSimulation {
     /// Waits until the jobs have repaired everything, and then verifies every copy.
     pub fn await_repair_and_verify(&mut self) -> Result<(), String> {
         let mut progress: BTreeMap<HostId, CensusProgress> = BTreeMap::new();
-        self.run_until("repair does not end", |world| {
-            let ids = world.node_ids();
-            let node_count = world.node_count();
+        self.run_until("repair does not end", |simulation| {
+            let ids = simulation.node_ids();
+            let node_count = simulation.node_count();
             ids.len() == node_count
-                && ids.into_iter().filter(|id| world.is_repaired(*id, &mut progress)).count() == node_count
+                && ids.into_iter().filter(|id| simulation.is_repaired(*id, &mut progress)).count() == node_count
         })?;
 
         for id in self.node_ids() {
@@ -66,20 +66,22 @@ impl CellSimulation {
         let progress = progress.entry(id).or_default();
         let has_bit_rot = matches!(self.fault_profile, FaultProfile::Disks | FaultProfile::All | FaultProfile::Long);
         if stats.census.ended_at != progress.last_ended_at {
-            *progress = CensusProgress { last_ended_at: stats.census.ended_at, censuses: progress.censuses + 1 };
+            *progress =
+                CensusProgress { last_ended_at: stats.census.ended_at, completed_count: progress.completed_count + 1 };
         }
 
         let is_scrubbed = !has_bit_rot || stats.scrub.verified_since.is_some();
-        progress.censuses >= 2 && is_scrubbed && handles.missing_copies() == Some(0)
+        progress.completed_count >= 2 && is_scrubbed && handles.missing_copy_count() == Some(0)
     }
 
     /// Waits until all nodes of each cell have the same index.
     pub fn await_identical_indexes(&mut self) -> Result<(), String> {
-        self.run_until("the nodes' indexes differ", |world| {
+        self.run_until("the nodes' indexes differ", |simulation| {
             CELL_NAMES.iter().all(|cell| {
-                let rows = |id: HostId| Some(recount::rows(&world.hosts[id - 1].node_handles()?.replica));
-                let states: Vec<_> = world.nodes_in_cell(cell).into_iter().map(rows).collect();
-                states.iter().all(|state| state.is_some() && *state == states[0])
+                let rows =
+                    |id: HostId| Some(recount::all_index_rows(&simulation.hosts[id - 1].node_handles()?.replica));
+                let index_contents: Vec<_> = simulation.nodes_in_cell(cell).into_iter().map(rows).collect();
+                index_contents.iter().all(|state| state.is_some() && *state == index_contents[0])
             })
         })
     }
@@ -91,7 +93,7 @@ async fn find_bad_copies(handles: NodeHandles) -> Vec<String> {
     for chunk in
         required_chunks(&handles.replica).into_iter().filter(|chunk| handles.context.chunks.is_placed_here(*chunk))
     {
-        let deadline = handles.context.env.clock.now() + TIMEOUT;
+        let deadline = handles.context.env.clock.now() + CHUNK_READ_TIMEOUT;
         match handles.context.chunks.local_store().verify(chunk, deadline).await {
             Ok(CopyHealth::Intact { .. }) => {}
             Ok(CopyHealth::Missing) => violations.push(format!("a copy of {chunk} is missing after repair")),
@@ -107,9 +109,11 @@ async fn find_bad_copies(handles: NodeHandles) -> Vec<String> {
 
 /// Returns the copies and shards that belong on a node but are on none of its disks in service. Shards for which the
 /// node has no eligible disk are excluded, because they must wait for a new disk.
-pub fn absent_chunks(replica: &Replica, chunks: &ChunkStore) -> Vec<ChunkId> {
+pub fn absent_chunks(replica: &Replica, chunk_store: &ChunkStore) -> Vec<ChunkId> {
     let is_absent = |id: &ChunkId| {
-        chunks.is_placed_here(*id) && !chunks.local_store().has_chunk(*id) && !has_no_eligible_disk(chunks, *id)
+        chunk_store.is_placed_here(*id)
+            && !chunk_store.local_store().has_chunk(*id)
+            && !has_no_eligible_disk(chunk_store, *id)
     };
     required_chunks(replica).into_iter().filter(is_absent).collect()
 }
@@ -120,11 +124,11 @@ pub fn required_chunks(replica: &Replica) -> Vec<ChunkId> {
         BlobLiveness::new(IndexView::new(replica.local_view()), GRACE_PERIOD).expect("an in-memory index cannot fail");
     let mut ids = Vec::new();
     for (blob, len, chunk_bytes) in referenced_blobs(replica) {
-        let coding = blob_liveness.coded_blob(blob).expect("an in-memory index cannot fail");
-        if coding.as_ref().is_none_or(|row| row.phase == CodingPhase::CopiesAndShards) {
+        let coded_blob = blob_liveness.coded_blob(blob).expect("an in-memory index cannot fail");
+        if coded_blob.as_ref().is_none_or(|row| row.phase == CodingPhase::CopiesAndShards) {
             ids.extend(chunks_of(blob, len, chunk_bytes));
         }
-        if let Some(row) = coding {
+        if let Some(row) = coded_blob {
             ids.extend(chunks_of(blob, len, chunk_bytes).flat_map(|chunk| chunk.shard_ids(row.scheme)));
         }
     }

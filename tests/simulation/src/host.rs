@@ -16,22 +16,22 @@ use crate::{
 use bulkhead_cell::{clock, node};
 use bulkhead_cell_admin::moves::TransferService;
 use bulkhead_cell_admission::{
-    poison::Quarantine,
+    quarantine::Quarantine,
     rates::{RateLimiter, exchange::RateShareExchange},
 };
 use bulkhead_cell_chunks::{ChunkDirectories, ChunkStore, LocalStore, disk::FaultyDisk, peer};
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
+    cell_key::CellKey,
     day::DayLengthSource,
     format,
     index::IndexHandle,
     liveness::{BlobLiveness, GcVerdict},
-    seal::CellKey,
 };
 use bulkhead_cell_jobs::{
     JobContext, MaintenanceJobs, pace::TenantLoad, packs::PackRewriteJob, purge::PurgeRequests, stats::JobStats,
 };
-use bulkhead_cell_ops::{NodeContext, encryption::Keyring, names::ControlPlaneClient};
+use bulkhead_cell_ops::{NodeContext, control_plane_client::ControlPlaneClient, encryption::Keyring};
 use bulkhead_cell_s3::RequestGuards;
 use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, blueprint::Redundancy, routing::NodeRoute};
 use bulkhead_raft_store::{MemoryDisk, Replica, ReplicaConfig, memory::DiskCounters};
@@ -62,9 +62,9 @@ pub const CELL_NAMES: [&str; 2] = ["c1", "c2"];
 pub const REGION: &str = "us-east-1";
 pub const TOKEN: &str = "a-token-that-only-the-simulation-knows";
 /// The wall clock at the start of a run.
-pub const EPOCH_MS: u64 = 1_750_000_000_000;
+pub const START_WALL_TIME_MS: u64 = 1_750_000_000_000;
 /// The maximum latency of a disk operation, unless a fault slows it.
-pub const DISK_LATENCY_MAX: Duration = Duration::from_millis(3);
+pub const NORMAL_DISK_LATENCY_MAX: Duration = Duration::from_millis(3);
 /// Size of the chunk store's disk, of which 1 GiB is the reserve.
 const DISK_BYTES: u64 = 3 << 30;
 /// How long data is kept after the last reference to it has been deleted.
@@ -79,7 +79,7 @@ const SCRUB_PERIOD: Duration = Duration::from_secs(16);
 /// A running machine.
 pub struct RunningMachine {
     pub runtime: Runtime,
-    started_at: (u64, Instant),
+    start_ms_and_instant: (u64, Instant),
     pub clock: Clock,
     pub disk_latency: SimulatedDiskDelay,
     /// Set once the node has opened its data.
@@ -96,7 +96,7 @@ pub struct RunningMachine {
 pub struct NodeHandles {
     pub context: NodeContext,
     pub replica: Replica,
-    pub router: axum::Router,
+    pub internal_api: axum::Router,
     pub stats: Arc<JobStats>,
     s3: bulkhead_cell_s3::S3Service,
 }
@@ -111,7 +111,7 @@ impl NodeHandles {
             let env = env.clone();
             let s3 = s3.clone();
             let network = network.clone();
-            let caller = stream.caller();
+            let caller = stream.initiator_host();
             Box::pin(async move {
                 let options = node::s3_options();
                 let handler = tower::service_fn(move |request: ::http::Request<http::RequestBody>| {
@@ -120,7 +120,7 @@ impl NodeHandles {
                     async move {
                         let response = s3.oneshot(request).await?;
                         if response.status().is_success() {
-                            network.ack_kind(AckKind::Outcome, id, caller);
+                            network.record_ack(AckKind::Outcome, id, caller);
                         }
                         Ok::<_, Infallible>(response)
                     }
@@ -134,14 +134,14 @@ impl NodeHandles {
     /// Returns the number of referenced chunks whose copy on this node is known to be missing, or `None` until the node
     /// has compared all its chunks with the index. Chunks that were never referenced are not counted, because they are
     /// not repaired, and are freed once their upload epoch closes.
-    pub fn missing_copies(&self) -> Option<usize> {
+    pub fn missing_copy_count(&self) -> Option<usize> {
         self.stats.missing_copies(&self.context.chunks)?;
         let blob_liveness = BlobLiveness::new(self.context.index.local_view(), GRACE_PERIOD).ok()?;
         let missing = self.context.chunks.repair_queue().list();
         let verdicts = missing.iter().map(|copy| {
             blob_liveness
                 .verdicts(copy.chunk_id.blob.into())
-                .map(|verdicts| verdicts.for_record(copy.chunk_id.as_shard().is_some()))
+                .map(|verdicts| verdicts.for_copy_or_shard(copy.chunk_id.as_shard().is_some()))
         });
 
         Some(
@@ -158,15 +158,15 @@ impl RunningMachine {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads");
         let rng = Rng::from_seed(seed);
-        let clock = Clock::manual(Timestamp(EPOCH_MS + now));
-        let disk_latency = SimulatedDiskDelay::new(rng.clone(), DISK_LATENCY_MAX);
+        let clock = Clock::manual(Timestamp(START_WALL_TIME_MS + now));
+        let disk_latency = SimulatedDiskDelay::new(rng.clone(), NORMAL_DISK_LATENCY_MAX);
         let env = Env::simulated(clock.clone(), rng, disk_latency.clone());
         let started_at = runtime.block_on(async { env.clock.now() });
         let (handles, connection_handler, exit_reason) = Default::default();
 
         Self {
             runtime,
-            started_at: (now, started_at),
+            start_ms_and_instant: (now, started_at),
             clock,
             disk_latency,
             handles,
@@ -178,15 +178,15 @@ impl RunningMachine {
 
     /// Runs all tasks until simulated millisecond `until_ms`.
     pub fn run_until(&self, until_ms: u64, wall_skew_ms: i64) {
-        self.clock.set_wall_time(Timestamp((EPOCH_MS + until_ms).saturating_add_signed(wall_skew_ms)));
-        let deadline = self.started_at.1 + Duration::from_millis(until_ms - self.started_at.0);
+        self.clock.set_manual_time(Timestamp((START_WALL_TIME_MS + until_ms).saturating_add_signed(wall_skew_ms)));
+        let deadline = self.start_ms_and_instant.1 + Duration::from_millis(until_ms - self.start_ms_and_instant.0);
         self.runtime.block_on(async move { sleep_until(deadline).await });
     }
 
     /// Like [`RunningMachine::run_until`], but also polls `work`. Returns whether `work` has finished.
-    pub fn drive(&self, until_ms: u64, work: impl Future<Output = ()>) -> bool {
-        self.clock.set_wall_time(Timestamp(EPOCH_MS + until_ms));
-        let deadline = self.started_at.1 + Duration::from_millis(until_ms - self.started_at.0);
+    pub fn poll_until(&self, until_ms: u64, work: impl Future<Output = ()>) -> bool {
+        self.clock.set_manual_time(Timestamp(START_WALL_TIME_MS + until_ms));
+        let deadline = self.start_ms_and_instant.1 + Duration::from_millis(until_ms - self.start_ms_and_instant.0);
         self.runtime.block_on(async move { timeout_at(deadline, work).await.is_ok() })
     }
 }
@@ -208,8 +208,8 @@ pub struct Host {
     /// The offset of the machine's wall clock.
     pub clock_skew_ms: i64,
     disk_latency: Duration,
-    incarnation: u64,
-    /// The number of copies that earlier processes have repaired.
+    start_count: u64,
+    /// The number of chunk copies that this machine's earlier processes have repaired.
     repaired_copies: u64,
 }
 
@@ -246,13 +246,13 @@ impl Host {
             hardware,
             machine: None,
             clock_skew_ms: 0,
-            disk_latency: DISK_LATENCY_MAX,
-            incarnation: 0,
+            disk_latency: NORMAL_DISK_LATENCY_MAX,
+            start_count: 0,
             repaired_copies: 0,
         }
     }
 
-    /// The node, if it is up and open.
+    /// Returns the node's components, if the machine is up and the node has opened its data.
     pub fn node_handles(&self) -> Option<&NodeHandles> {
         self.machine.as_ref()?.handles.get()
     }
@@ -279,8 +279,8 @@ impl Host {
 
     /// The disks that may hold chunks.
     pub fn disks(&self) -> Vec<FaultyDisk> {
-        let index_disk_store = self.hardware.has_chunks_on_index_disk.then(|| self.chunk_disk.clone());
-        index_disk_store.into_iter().chain(self.disk_slots.disks()).collect()
+        let chunk_dir_on_index_disk = self.hardware.has_chunks_on_index_disk.then(|| self.chunk_disk.clone());
+        chunk_dir_on_index_disk.into_iter().chain(self.disk_slots.disks()).collect()
     }
 
     /// Sets the maximum latency of a disk operation.
@@ -293,8 +293,8 @@ impl Host {
 
     /// Starts the machine, which begins to open the node.
     pub fn start(&mut self, now: u64, network: &Network) {
-        self.incarnation += 1;
-        let machine = RunningMachine::new(now, splitmix64(self.seed ^ self.incarnation));
+        self.start_count += 1;
+        let machine = RunningMachine::new(now, splitmix64(self.seed ^ self.start_count));
         machine.disk_latency.set_max_delay(self.disk_latency);
 
         let handles = Arc::clone(&machine.handles);
@@ -304,9 +304,9 @@ impl Host {
         let network = network.clone();
         fs::create_dir_all(&self.dir).expect("a temporary directory is writable");
 
-        let has_old_format = self.hardware.has_old_format && now == 0;
+        let has_old_index_format = self.hardware.has_old_index_format && now == 0;
         let boot_config = BootConfig {
-            cell: self.cell_index(),
+            cell_index: self.cell_index(),
             member: self.raft_member(),
             dir: self.dir.clone(),
             checkpoint_log_bytes: self.checkpoint_log_bytes,
@@ -314,7 +314,7 @@ impl Host {
             chunk_disk: self.chunk_disk.clone(),
             disk_slots: self.disk_slots.clone(),
             hardware: self.hardware,
-            newest_format: if has_old_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST },
+            newest_format: if has_old_index_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST_FORMAT },
             client: Client::with_transport(
                 Arc::new(SimTransport { host: self.id, network: network.clone() }),
                 Some(&token()),
@@ -323,7 +323,7 @@ impl Host {
 
         let id = self.id;
         machine.runtime.spawn(async move {
-            let reason = match boot_config.run(env).await {
+            let reason = match boot_config.boot(env).await {
                 Ok(node) => {
                     drop(connection_handler.set(node.connection_handler(id, &network)));
                     let replica = node.replica.clone();
@@ -349,7 +349,7 @@ impl Host {
         match crash_kind {
             CrashKind::Kill => self.chunk_disk = self.chunk_disk.simulate_process_kill(),
             CrashKind::Power => {
-                self.index_disk.crash(&Rng::from_seed(splitmix64(self.seed ^ self.incarnation ^ (1 << 32))));
+                self.index_disk.crash(&Rng::from_seed(splitmix64(self.seed ^ self.start_count ^ (1 << 32))));
                 self.chunk_disk = self.chunk_disk.simulate_power_loss();
             }
         }
@@ -358,12 +358,12 @@ impl Host {
     /// Deletes all data. The machine must be down.
     pub fn wipe(&mut self) {
         self.index_disk = MemoryDisk::default();
-        self.chunk_disk = FaultyDisk::new(splitmix64(self.seed ^ self.incarnation ^ (1 << 33)), DISK_BYTES);
-        self.disk_slots = DiskSlots::new(self.seed ^ self.incarnation, self.hardware.data_disk_count);
+        self.chunk_disk = FaultyDisk::new(splitmix64(self.seed ^ self.start_count ^ (1 << 33)), DISK_BYTES);
+        self.disk_slots = DiskSlots::new(self.seed ^ self.start_count, self.hardware.data_disk_count);
         fs::remove_dir_all(&self.dir).expect("a temporary directory is writable");
     }
 
-    /// Flips bits in the chunk store, on the medium and in memory.
+    /// Flips bits in the chunk store's files, both on disk and in memory.
     pub fn flip_bits(&self, bits: u64, rng: &Rng) {
         let disks = self.disks();
         let names: Vec<_> =
@@ -379,11 +379,11 @@ impl Host {
 
     /// Makes the next sync of the Raft log fail.
     pub fn fail_log_sync(&self) {
-        self.index_disk.fail_next_sync(Rng::from_seed(splitmix64(self.seed ^ self.incarnation ^ (1 << 34))));
+        self.index_disk.fail_next_sync(Rng::from_seed(splitmix64(self.seed ^ self.start_count ^ (1 << 34))));
     }
 
     /// The event counts of the machine's Raft log.
-    pub fn log_counts(&self) -> DiskCounters {
+    pub fn raft_log_counters(&self) -> DiskCounters {
         self.index_disk.counters()
     }
 
@@ -410,8 +410,8 @@ fn copies_repaired_by(machine: &RunningMachine) -> u64 {
 /// The secret key that all nodes of a cell share.
 const CELL_KEYS: [[u8; 32]; 2] = [[7; 32], [8; 32]];
 
-pub fn cell_key(cell: usize) -> CellKey {
-    CellKey::new(CELL_KEYS[cell])
+pub fn cell_key(cell_index: usize) -> CellKey {
+    CellKey::new(CELL_KEYS[cell_index])
 }
 
 pub fn token() -> Token {
@@ -430,7 +430,7 @@ pub fn blueprint() -> Blueprint {
 
 /// Everything that is needed to open a node.
 struct BootConfig {
-    cell: usize,
+    cell_index: usize,
     member: Member,
     dir: PathBuf,
     checkpoint_log_bytes: u64,
@@ -459,43 +459,51 @@ impl BootConfig {
         };
 
         let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
-        let machine =
+        let state_machine =
             Arc::new(SimulatedBuild { index, newest_format: self.newest_format, is_on_trial: Arc::default() });
-        let replica = Replica::open_simulated(config, machine, env.clone(), &self.index_disk, self.client.clone());
+        let replica =
+            Replica::open_simulated(config, state_machine, env.clone(), &self.index_disk, self.client.clone());
         let replica = replica.await.map_err(|error| error.to_string())?;
         let store_config = node::chunk_store_config(node, sizes);
-        let remote = Arc::new(peer::PeerClient::new(self.client.clone(), env.clock.clone()));
+        let peer_client = Arc::new(peer::PeerClient::new(self.client.clone(), env.clock.clone()));
 
         let local_store = match self.disk_slots.directory_opener(self.chunk_disk.clone(), env.clone()) {
             Some(opener) => {
-                let additional = self.disk_slots.mount_points();
-                let chunks_on_first = self.hardware.has_chunks_on_index_disk;
-                let directories =
-                    ChunkDirectories { first: "chunks".into(), additional, writes_to_first: chunks_on_first };
+                let data_disk_dirs = self.disk_slots.mount_points();
+                let has_chunks_on_index_disk = self.hardware.has_chunks_on_index_disk;
+                let directories = ChunkDirectories {
+                    first_dir: "chunks".into(),
+                    additional_dirs: data_disk_dirs,
+                    first_accepts_writes: has_chunks_on_index_disk,
+                };
                 LocalStore::open_disks(store_config, directories, opener, env).await
             }
             None => LocalStore::open(store_config, Arc::new(self.chunk_disk.clone()), env).await,
         };
 
-        Ok((replica, ChunkStore::new(local_store.map_err(|error| error.to_string())?, remote, env.clone())))
+        Ok((replica, ChunkStore::new(local_store.map_err(|error| error.to_string())?, peer_client, env.clone())))
     }
 
-    async fn run(self, env: Env) -> Result<NodeHandles, String> {
+    async fn boot(self, env: Env) -> Result<NodeHandles, String> {
         let mut blueprint = blueprint();
-        blueprint.capacity.inline_bytes = self.hardware.inline_cap;
+        blueprint.capacity.inline_bytes = self.hardware.inline_bytes_cap;
         if let Some(erasure) = self.hardware.erasure {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
 
-        let raw_budget =
-            if self.hardware.is_tiny { space::shrink(&mut blueprint) } else { blueprint.raw_space_budget() };
+        let raw_budget = if self.hardware.has_tiny_capacity {
+            space::shrink_capacity(&mut blueprint)
+        } else {
+            blueprint.raw_space_budget()
+        };
         let sizes = &blueprint.sizes;
         let node = self.member.node;
-        let (replica, chunks) = self.open_stores(&blueprint, &env).await?;
-        chunks.configure(&blueprint);
+        let (replica, chunk_store) = self.open_stores(&blueprint, &env).await?;
+        chunk_store.configure(&blueprint);
 
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
-        let name_client = ControlPlaneClient::new(FailoverClient::new(self.client.clone(), &[]), env.clock.clone());
+        let control_plane_client =
+            ControlPlaneClient::new(FailoverClient::new(self.client.clone(), &[]), env.clock.clone());
         let limits = blueprint.account_limits;
         let limits_index = index.clone();
         let limits_for_account = move |account| {
@@ -507,49 +515,52 @@ impl BootConfig {
         let limiter = RateLimiter::new(Arc::new(limits_for_account), env.clock.clone());
         let tokens: Arc<[Token]> = Arc::new([token()]);
         replica.add_peer_status_exchange(Arc::new(RateShareExchange { limiter: limiter.clone(), node }));
-        replica.add_peer_status_exchange(Arc::new(chunks.clone()));
+        replica.add_peer_status_exchange(Arc::new(chunk_store.clone()));
 
-        let router = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
+        let internal_api = replica.peer_api().merge(peer::routes(chunk_store.clone(), env.clock.clone(), tokens));
         let stats = Arc::<JobStats>::default();
-        env.tasks.spawn("membership", node::follow_membership(env.clone(), replica.clone(), chunks.clone()));
+        env.tasks.spawn("membership", node::sync_chunk_topology(env.clone(), replica.clone(), chunk_store.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
 
-        let key = CELL_KEYS[self.cell];
-        let cell = NodeContext::new(
+        let key = CELL_KEYS[self.cell_index];
+        let node_context = NodeContext::new(
             index.clone(),
-            chunks.clone(),
-            name_client,
+            chunk_store.clone(),
+            control_plane_client,
             Keyring::from_cell_key(key),
             env.clone(),
             sizes,
         );
 
-        let cell = cell.with_cell_key(&key).with_capacity(blueprint.capacity.clone()).with_raw_budget(raw_budget);
-        let router = router.merge(TransferService::new(cell.clone(), &token()).routes());
-        let protection =
+        let node_context = node_context
+            .with_cell_key(&key)
+            .with_capacity(blueprint.capacity.clone())
+            .with_raw_space_budget(raw_budget);
+        let internal_api = internal_api.merge(TransferService::new(node_context.clone(), &token()).routes());
+        let request_guards =
             RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, env.clock.clone()) };
         let identity = bulkhead_cell_s3::NodeIdentity {
-            cell: CELL_NAMES[self.cell].parse().expect("a label"),
+            cell: CELL_NAMES[self.cell_index].parse().expect("a label"),
             node,
             region: REGION.to_owned(),
             domains: Vec::new(),
         };
 
         let s3 = bulkhead_cell_s3::build_service(
-            cell.clone(),
-            cell_key(self.cell),
+            node_context.clone(),
+            cell_key(self.cell_index),
             bulkhead_cell_s3::VoucherKey::new(&token()),
-            protection,
+            request_guards,
             &identity,
         );
 
-        let admission = cell.admission.clone();
-        let settings = cell.settings.clone();
-        let tenant_load = TenantLoad::new(admission.clone(), chunks.clone(), env.clock.clone());
+        let admission = node_context.admission.clone();
+        let settings = node_context.settings.clone();
+        let tenant_load = TenantLoad::new(admission.clone(), chunk_store.clone(), env.clock.clone());
         let runner = bulkhead_cell_jobs::create_runner(admission, env.clone());
         let cx = JobContext {
             index,
-            chunks,
+            chunks: chunk_store,
             stats: Arc::clone(&stats),
             tenant_load,
             settings,
@@ -570,11 +581,11 @@ impl BootConfig {
             census_interval: CENSUS_INTERVAL,
             purge_requests,
             capacity,
-            raw_budget,
+            raw_space_budget: raw_budget,
         }
         .start(&runner);
 
-        runner.start(PackRewriteJob::new(cell.clone(), PACK_REWRITE_INTERVAL));
-        Ok(NodeHandles { context: cell, replica, router, stats, s3 })
+        runner.start(PackRewriteJob::new(node_context.clone(), PACK_REWRITE_INTERVAL));
+        Ok(NodeHandles { context: node_context, replica, internal_api, stats, s3 })
     }
 }

@@ -15,19 +15,19 @@ use std::{
 pub type VersionRef = (String, Reverse<String>);
 
 /// The difference that is allowed between the cell's time and that of the clients while all clocks are correct.
-const SLACK_MS: u64 = 1_000;
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 /// The content of a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionContent {
     DeleteMarker,
     /// An object, identified by the unique number that the recorder assigned to its content.
-    Content(u64),
+    Object(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeletionState {
-    Kept,
+    NotDeleted,
     /// The version's deletion is in progress, or its outcome is unknown.
     MaybeDeleted,
     /// The version's deletion was acknowledged at this logical time.
@@ -49,32 +49,32 @@ struct Version {
 
 /// All known versions.
 #[derive(Default)]
-pub struct Ledger {
+pub struct VersionLedger {
     versions: BTreeMap<VersionRef, Version>,
     /// The contents of writes that were rejected or not executed.
-    never_stored: BTreeSet<u64>,
+    never_stored_content_ids: BTreeSet<u64>,
     /// The largest error that the cell's time may have. The cell ignores a clock that is far off, but may adopt the
     /// time of one that is only slightly off.
     clock_error_ms: u64,
 }
 
-impl Ledger {
+impl VersionLedger {
     /// Records that a node's clock is off by this much from now on.
     pub fn record_clock_skew(&mut self, skew_ms: i64) {
         let accepted_skew_ms =
-            SLACK_MS + self.clock_error_ms + u64::try_from(CLOCK_SKEW_MAX.as_millis()).unwrap_or(u64::MAX);
+            CLOCK_TOLERANCE_MS + self.clock_error_ms + u64::try_from(CLOCK_SKEW_MAX.as_millis()).unwrap_or(u64::MAX);
         if skew_ms.unsigned_abs() <= accepted_skew_ms {
             self.clock_error_ms = self.clock_error_ms.max(skew_ms.unsigned_abs());
         }
     }
 
     /// Whether the cell's time may be `date` or later.
-    pub fn may_be_past(&self, date: u64, now: u64) -> bool {
-        now + SLACK_MS + self.clock_error_ms >= date
+    pub fn may_have_reached(&self, date: u64, now: u64) -> bool {
+        now + CLOCK_TOLERANCE_MS + self.clock_error_ms >= date
     }
 
     /// Records an acknowledged write, with the logical times at which it started and ended.
-    pub fn add(
+    pub fn record_write(
         &mut self,
         version_ref: &VersionRef,
         content: VersionContent,
@@ -83,7 +83,7 @@ impl Ledger {
         let version = Version {
             content,
             write_interval,
-            deletion_state: DeletionState::Kept,
+            deletion_state: DeletionState::NotDeleted,
             locked_until: 0,
             may_be_locked: false,
         };
@@ -96,7 +96,7 @@ impl Ledger {
 
     /// Records that this content was never stored.
     pub fn record_never_stored(&mut self, content_id: u64) {
-        self.never_stored.insert(content_id);
+        self.never_stored_content_ids.insert(content_id);
     }
 
     /// A random version, of one of these keys if any are given.
@@ -116,23 +116,23 @@ impl Ledger {
         let locked_versions = self
             .versions
             .iter()
-            .filter(|(_, version)| version.deletion_state == DeletionState::Kept && version.locked_until > 0);
+            .filter(|(_, version)| version.deletion_state == DeletionState::NotDeleted && version.locked_until > 0);
         locked_versions.map(|(version_ref, _)| version_ref.clone()).collect()
     }
 
     /// Whether a version still exists although its retention has certainly expired.
-    pub fn is_overdue(&self, version_ref: &VersionRef, now: u64) -> bool {
-        let has_expired = |version: &Version| version.locked_until + SLACK_MS + self.clock_error_ms < now;
+    pub fn exists_after_retention(&self, version_ref: &VersionRef, now: u64) -> bool {
+        let has_expired = |version: &Version| version.locked_until + CLOCK_TOLERANCE_MS + self.clock_error_ms < now;
         self.versions
             .get(version_ref)
-            .is_some_and(|version| version.deletion_state == DeletionState::Kept && has_expired(version))
+            .is_some_and(|version| version.deletion_state == DeletionState::NotDeleted && has_expired(version))
     }
 
     /// Records that a client starts to delete a version. Returns false if another client is deleting or has deleted it,
     /// because concurrent deletions would make the outcome ambiguous.
     pub fn begin_deletion(&mut self, version_ref: &VersionRef) -> bool {
         let Some(version) =
-            self.versions.get_mut(version_ref).filter(|version| version.deletion_state == DeletionState::Kept)
+            self.versions.get_mut(version_ref).filter(|version| version.deletion_state == DeletionState::NotDeleted)
         else {
             return false;
         };
@@ -154,9 +154,9 @@ impl Ledger {
     }
 
     /// Records that a deletion was rejected because of an object lock.
-    pub fn reject_deletion(&mut self, version_ref: &VersionRef) -> Result<(), String> {
+    pub fn record_deletion_rejected(&mut self, version_ref: &VersionRef) -> Result<(), String> {
         let Some(version) = self.versions.get_mut(version_ref) else { return Ok(()) };
-        version.deletion_state = DeletionState::Kept;
+        version.deletion_state = DeletionState::NotDeleted;
         if version.may_be_locked { Ok(()) } else { Err(format!("{version_ref:?} is locked, which nobody asked for")) }
     }
 
@@ -179,29 +179,31 @@ impl Ledger {
     /// Fails if the version was deleted before its retention date.
     fn check_lock(&self, version_ref: &VersionRef, now: u64) -> Result<(), String> {
         let Some(version) = self.versions.get(version_ref) else { return Ok(()) };
-        if matches!(version.deletion_state, DeletionState::Deleted(_)) && !self.may_be_past(version.locked_until, now) {
+        if matches!(version.deletion_state, DeletionState::Deleted(_))
+            && !self.may_have_reached(version.locked_until, now)
+        {
             return Err(format!("{version_ref:?} was deleted at {now}, before its date: {version:?}"));
         }
         Ok(())
     }
 
     /// Checks the result of reading a version. The read started at logical time `started_at` and has just ended.
-    pub fn check(
+    pub fn check_read(
         &self,
         version_ref: &VersionRef,
         started_at: u64,
         observed: Option<VersionContent>,
         now: u64,
     ) -> Result<(), String> {
-        if let Some(VersionContent::Content(content_id)) = observed
-            && self.never_stored.contains(&content_id)
+        if let Some(VersionContent::Object(content_id)) = observed
+            && self.never_stored_content_ids.contains(&content_id)
         {
             return Err(format!("{version_ref:?} has content {content_id}, whose write was refused"));
         }
 
         let Some(version) = self.versions.get(version_ref) else { return Ok(()) };
         let may_be_deleted =
-            version.deletion_state != DeletionState::Kept && self.may_be_past(version.locked_until, now);
+            version.deletion_state != DeletionState::NotDeleted && self.may_have_reached(version.locked_until, now);
         match observed {
             None if version.write_interval.1 < started_at && !may_be_deleted => {
                 Err(format!("{version_ref:?} is gone at {now}: {version:?}"))
@@ -231,8 +233,9 @@ impl Ledger {
         };
         let version_refs: BTreeSet<&VersionRef> =
             self.versions.keys().filter(is_in_page).chain(listed.keys()).collect();
-        let find_violation =
-            |version_ref: &VersionRef| self.check(version_ref, started_at, listed.get(version_ref).copied(), now).err();
+        let find_violation = |version_ref: &VersionRef| {
+            self.check_read(version_ref, started_at, listed.get(version_ref).copied(), now).err()
+        };
         version_refs
             .into_iter()
             .filter_map(|version_ref| find_violation(version_ref).map(|reason| format!("in a listing, {reason}")))
@@ -243,9 +246,9 @@ impl Ledger {
     pub fn find_order_violations(&self) -> Vec<String> {
         let mut violations = Vec::new();
         // The version whose write ended first, among the newer versions of the same key.
-        let mut earliest_newer: Option<(&VersionRef, &Version)> = None;
+        let mut earliest_ended_newer_version: Option<(&VersionRef, &Version)> = None;
         for (version_ref, version) in &self.versions {
-            let newer = earliest_newer.filter(|(newer, _)| newer.0 == version_ref.0);
+            let newer = earliest_ended_newer_version.filter(|(newer, _)| newer.0 == version_ref.0);
             if let Some((newer, newer_version)) =
                 newer.filter(|(_, newer)| newer.write_interval.1 < version.write_interval.0)
             {
@@ -254,7 +257,7 @@ impl Ledger {
                 ));
             }
 
-            earliest_newer = newer
+            earliest_ended_newer_version = newer
                 .filter(|(_, newer)| newer.write_interval.1 < version.write_interval.1)
                 .or(Some((version_ref, version)));
         }

@@ -71,7 +71,7 @@ fn main() -> ExitCode {
             run_seed_range(numeric_option(rest, "--first", 1), numeric_option(rest, "--count", 100))
         }
         ["fleet", rest @ ..] if !rest.is_empty() => fleet::runner::main(rest),
-        _ => return libtest_mimic::run(&libtest_mimic::Arguments::from_args(), cases::all_trials()).exit_code(),
+        _ => return libtest_mimic::run(&libtest_mimic::Arguments::from_args(), cases::all_test_cases()).exit_code(),
     };
 
     match outcome {
@@ -90,7 +90,7 @@ fn numeric_option(args: &[&str], name: &str, default: u64) -> u64 {
 
 /// Runs one seed in this process.
 fn run(seed: u64, print_trace: bool) -> Result<(), String> {
-    entropy::set_seed(seed);
+    entropy::seed(seed);
     let report = world::run(seed, print_trace);
     let operation_counts = report.operation_counts;
     let profile = report.profile;
@@ -144,33 +144,33 @@ fn run_seed_range(first: u64, count: u64) -> Result<(), String> {
 /// thread takes the next seed when it has finished one.
 fn run_seeds(seeds: &[u64]) -> Result<BTreeMap<String, u64>, String> {
     let next_seed_index = AtomicUsize::new(0);
-    let sums = Mutex::new(BTreeMap::new());
-    let work = || -> Result<(), String> {
+    let totals = Mutex::new(BTreeMap::new());
+    let run_remaining_seeds = || -> Result<(), String> {
         loop {
             let Some(&seed) = seeds.get(next_seed_index.fetch_add(1, Ordering::Relaxed)) else { return Ok(()) };
             let output = spawn_seed(seed).and_then(|child| wait_for_seed(seed, child));
             let output = output.inspect_err(|_| next_seed_index.store(seeds.len(), Ordering::Relaxed))?;
             print!("{output}");
-            add_stats(&output, &mut *sums.lock().map_err(|error| error.to_string())?);
+            add_stats(&output, &mut *totals.lock().map_err(|error| error.to_string())?);
         }
     };
 
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..CONCURRENT_SEEDS).map(|_| scope.spawn(work)).collect();
+        let threads: Vec<_> = (0..CONCURRENT_SEEDS).map(|_| scope.spawn(run_remaining_seeds)).collect();
         threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a thread panicked".to_owned())?)
     })?;
 
-    let sums = sums.into_inner().map_err(|error| error.to_string())?;
-    println!("{} seeds: nothing wrong; {sums:?}", seeds.len());
-    Ok(sums)
+    let totals = totals.into_inner().map_err(|error| error.to_string())?;
+    println!("{} seeds: nothing wrong; {totals:?}", seeds.len());
+    Ok(totals)
 }
 
 /// Adds up the statistics that a seed printed as `name: value`.
-fn add_stats(output: &str, sums: &mut BTreeMap<String, u64>) {
+fn add_stats(output: &str, totals: &mut BTreeMap<String, u64>) {
     let words: Vec<&str> = output.split_whitespace().collect();
     for pair in words.windows(2) {
         if let (Some(name), Ok(value)) = (pair[0].strip_suffix(':'), pair[1].trim_end_matches(',').parse::<u64>()) {
-            *sums.entry(name.to_owned()).or_default() += value;
+            *totals.entry(name.to_owned()).or_default() += value;
         }
     }
 }

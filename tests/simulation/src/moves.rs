@@ -19,7 +19,7 @@ use bulkhead_transfer::{
     TransferWorkers,
     call::TransferFailure,
     copier::CopyAccountJob,
-    discard::{self, DataVerification},
+    discard::{self, ReadabilityCheck},
     kept_copy,
     limits::CUTOVER_ATTEMPTS_MAX,
     series::ImportSeries,
@@ -29,11 +29,11 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
-/// The maximum lifetime of a mover while there are faults. A replaced mover may keep running for up to `OVERLAP_MAX_MS`
-/// longer.
-const LIFETIME_MAX_MS: u64 = 6_000;
-const OVERLAP_MAX_MS: u64 = 2_000;
-/// The longest pause between two moves, and before a call is retried.
+/// The maximum lifetime of a mover while there are faults. A replaced mover may keep running for up to
+/// `MOVER_OVERLAP_MAX_MS` longer.
+const MOVER_LIFETIME_MAX_MS: u64 = 6_000;
+const MOVER_OVERLAP_MAX_MS: u64 = 2_000;
+/// The longest pause between two moves. `RETRY_PAUSE_MAX` is the longest pause before a call is retried.
 const MOVE_PAUSE_MAX: Duration = Duration::from_millis(600);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// One in this many commands to the directory gets no response, whether it was applied or not.
@@ -50,7 +50,7 @@ struct FakeDirectory {
 
 struct DirectoryState {
     last_move: Option<Move>,
-    placement: AccountRoute,
+    account_route: AccountRoute,
     /// True while faults are injected. Afterwards, a new move starts only if none has completed yet.
     are_faults_active: bool,
     completed_moves: u64,
@@ -68,32 +68,33 @@ impl MoveDirectory for FakeDirectory {
                 sleep(self.rng.jitter(Duration::from_secs(2))).await;
             }
 
-            let last = self.state.lock().last_move.clone().filter(|_| !is_unavailable);
-            last.ok_or_else(|| TransferFailure::Transient("the directory is away".into()))
+            let last_move = self.state.lock().last_move.clone().filter(|_| !is_unavailable);
+            last_move.ok_or_else(|| TransferFailure::Transient("the directory is away".into()))
         }
         .boxed()
     }
 }
 
 /// Runs each job in a task of its own, which may outlive its mover.
-struct DetachedWorkers {
+struct DetachedTransferWorkers {
     directory: FakeDirectory,
     throttle: Throttle,
 }
 
-impl TransferWorkers for DetachedWorkers {
+impl TransferWorkers for DetachedTransferWorkers {
     fn start(&self, current_move: &Move, job: CopyAccountJob) -> Result<ProgressStream, TransferFailure> {
         let source = self.directory.cell_client(&current_move.from);
         let target = self.directory.cell_client(&current_move.to);
         let throttle = self.throttle.clone();
-        let stale_for = Duration::from_millis(self.directory.rng.below(2) * self.directory.rng.below(OVERLAP_MAX_MS));
+        let keep_running_for =
+            Duration::from_millis(self.directory.rng.below(2) * self.directory.rng.below(MOVER_OVERLAP_MAX_MS));
         let (sender, reports) = watch::channel(None);
 
         tokio::runtime::Handle::current().spawn(async move {
             let report = |progress| drop(sender.send_replace(Some(Ok(progress))));
             tokio::select! {
                 biased;
-                () = sender.closed().then(|()| sleep(stale_for)) => {}
+                () = sender.closed().then(|()| sleep(keep_running_for)) => {}
                 result = job.run((&source, &target), &throttle, &report).boxed() => drop(sender.send_replace(Some(result))),
             }
         });
@@ -107,7 +108,7 @@ impl TransferWorkers for DetachedWorkers {
         Ok(reports.fuse().boxed())
     }
 
-    fn paired_clients<'a>(
+    fn clients_with_peer_keys<'a>(
         &'a self,
         current_move: &'a Move,
     ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>> {
@@ -120,33 +121,34 @@ impl TransferWorkers for DetachedWorkers {
 impl FakeDirectory {
     fn apply(&self, observed_epoch: Epoch, event: MoveEvent) {
         let state = &mut *self.state.lock();
-        let Some(next) = state.last_move.as_ref().and_then(|last| last.apply_event(observed_epoch, event, ClaimId(1)))
+        let Some(updated_move) =
+            state.last_move.as_ref().and_then(|last_move| last_move.apply_event(observed_epoch, event, ClaimId(1)))
         else {
             return;
         };
-        self.network.record_event(format_args!("the directory has {next:?}"));
-        if let Some((cell, epoch)) = next.route_to_publish() {
-            state.placement = AccountRoute { cell: cell.clone(), epoch };
+        self.network.record_event(format_args!("the directory has {updated_move:?}"));
+        if let Some((cell, epoch)) = updated_move.route_to_publish() {
+            state.account_route = AccountRoute { cell: cell.clone(), epoch };
         }
 
-        match &next.step {
+        match &updated_move.step {
             MoveStep::Done { .. } => state.completed_moves += 1,
-            MoveStep::Failed { reason } if next.aborted_cutovers() < CUTOVER_ATTEMPTS_MAX => {
+            MoveStep::Failed { reason } if updated_move.aborted_cutovers() < CUTOVER_ATTEMPTS_MAX => {
                 self.recorder.record_violation(format!("a move failed: {reason}"))
             }
             _ => {}
         }
 
-        state.last_move = Some(next);
+        state.last_move = Some(updated_move);
     }
 
     /// Starts the move that follows `finished_move`, unless another mover has already started it.
-    fn begin(&self, finished_move: Option<&Move>, kept_epoch: Option<Epoch>) {
+    fn begin_next_move(&self, finished_move: Option<&Move>, kept_copy_epoch: Option<Epoch>) {
         let state = &mut *self.state.lock();
         if state.last_move.as_ref() == finished_move && (state.are_faults_active || state.completed_moves == 0) {
-            let AccountRoute { cell, epoch } = state.placement.clone();
+            let AccountRoute { cell, epoch } = state.account_route.clone();
             let to = CELL_NAMES.into_iter().find(|name| *name != cell.as_str()).and_then(|name| name.parse().ok());
-            state.last_move = Some(Move::new(cell, to.expect("there are two cells"), epoch, kept_epoch));
+            state.last_move = Some(Move::new(cell, to.expect("there are two cells"), epoch, kept_copy_epoch));
         }
     }
 
@@ -164,14 +166,14 @@ impl FakeDirectory {
     async fn run_mover(self, env: Env) {
         let throttle = Throttle::new(env.clock.clone(), 64 << 20, &bulkhead_transfer::InFlightWindow::default());
         loop {
-            let last = self.state.lock().last_move.clone();
-            let Some(mut current_move) = last.clone().filter(|last| !last.is_finished()) else {
+            let last_move = self.state.lock().last_move.clone();
+            let Some(mut current_move) = last_move.clone().filter(|last_move| !last_move.is_finished()) else {
                 sleep(self.rng.jitter(MOVE_PAUSE_MAX)).await;
-                self.begin(last.as_ref(), self.maintain_kept_copy(last.as_ref(), &throttle).await);
+                self.begin_next_move(last_move.as_ref(), self.maintain_kept_copy(last_move.as_ref(), &throttle).await);
                 continue;
             };
 
-            let workers = Box::new(DetachedWorkers { directory: self.clone(), throttle: throttle.clone() });
+            let workers = Box::new(DetachedTransferWorkers { directory: self.clone(), throttle: throttle.clone() });
             let mut mover = Mover::new(
                 Some(self.cell_client(&current_move.from)),
                 Some(self.cell_client(&current_move.to)),
@@ -192,43 +194,52 @@ impl FakeDirectory {
 
     /// Updates or deletes the copy that a move has left in the source cell. Returns the copy's epoch if the next move
     /// should build on it.
-    async fn maintain_kept_copy(&self, last: Option<&Move>, throttle: &Throttle) -> Option<Epoch> {
-        let last = last.filter(|last| matches!(last.step, MoveStep::Done { .. }))?;
-        let current_cell = self.cell_client(&last.to);
-        let copy = self.cell_client(&last.from);
+    async fn maintain_kept_copy(&self, last_move: Option<&Move>, throttle: &Throttle) -> Option<Epoch> {
+        let last_move = last_move.filter(|last_move| matches!(last_move.step, MoveStep::Done { .. }))?;
+        let current_cell = self.cell_client(&last_move.to);
+        let kept_copy_cell = self.cell_client(&last_move.from);
 
         // Base the choice only on the move, so that concurrent movers agree. In production they agree through the
         // directory.
-        let (result, kept_epoch) = match last.epoch.0 % 3 {
-            0 => (verify_and_discard_copy(&current_cell, &copy, last.epoch, throttle).await, None),
-            _ => (update_kept_copy(&current_cell, &copy, last.epoch, throttle).await, Some(last.epoch)),
+        let (result, kept_copy_epoch) = match last_move.epoch.0 % 3 {
+            0 => (verify_and_discard_copy(&current_cell, &kept_copy_cell, last_move.epoch, throttle).await, None),
+            _ => (
+                update_kept_copy(&current_cell, &kept_copy_cell, last_move.epoch, throttle).await,
+                Some(last_move.epoch),
+            ),
         };
 
         self.network.record_event(format_args!("the kept copy: {result:?}"));
-        kept_epoch
+        kept_copy_epoch
     }
 }
 
 async fn update_kept_copy(
     current_cell: &CellClient,
-    copy: &CellClient,
+    kept_copy_cell: &CellClient,
     epoch: Epoch,
     throttle: &Throttle,
 ) -> Result<(), TransferFailure> {
-    kept_copy::update_kept_copy(current_cell, copy, ImportSeries::begin(copy, epoch).await?, throttle).await?;
+    kept_copy::update_kept_copy(
+        current_cell,
+        kept_copy_cell,
+        ImportSeries::begin(kept_copy_cell, epoch).await?,
+        throttle,
+    )
+    .await?;
     Ok(())
 }
 
 async fn verify_and_discard_copy(
     current_cell: &CellClient,
-    copy: &CellClient,
+    kept_copy_cell: &CellClient,
     epoch: Epoch,
     throttle: &Throttle,
 ) -> Result<(), TransferFailure> {
-    let mut verification = DataVerification::default();
+    let mut verification = ReadabilityCheck::default();
     loop {
-        if let Some(proof) = verification.advance(current_cell, copy, throttle).await? {
-            return discard::delete_copy_up_to_epoch(copy, epoch, proof).await;
+        if let Some(proof) = verification.advance(current_cell, kept_copy_cell, throttle).await? {
+            return discard::delete_copy_up_to_epoch(kept_copy_cell, epoch, proof).await;
         }
     }
 }
@@ -237,14 +248,14 @@ async fn verify_and_discard_copy(
 pub struct Movers {
     directory: FakeDirectory,
     /// The mover tasks, each with the time at which it is killed. The last one belongs to the current leader.
-    running: Vec<(u64, JoinHandle<()>)>,
+    mover_tasks: Vec<(u64, JoinHandle<()>)>,
 }
 
 impl CellSimulation {
     pub fn begin_moves(&mut self) {
         let state = Arc::new(Mutex::new(DirectoryState {
             last_move: None,
-            placement: self.placement.clone(),
+            account_route: self.account_route.clone(),
             are_faults_active: true,
             completed_moves: 0,
         }));
@@ -252,34 +263,35 @@ impl CellSimulation {
         let rng = Rng::from_seed(self.rng.u64());
         let network = self.network.clone();
         let recorder = Arc::clone(&self.recorder);
-        self.movers = Some(Movers { directory: FakeDirectory { state, rng, network, recorder }, running: Vec::new() });
+        self.movers =
+            Some(Movers { directory: FakeDirectory { state, rng, network, recorder }, mover_tasks: Vec::new() });
     }
 
     /// Publishes the account's current cell, and replaces movers whose lifetime has expired.
     pub fn advance_moves(&mut self) {
-        let Some(Movers { directory, running }) = &mut self.movers else { return };
-        let (placement, are_faults_active) = {
+        let Some(Movers { directory, mover_tasks }) = &mut self.movers else { return };
+        let (account_route, are_faults_active) = {
             let state = directory.state.lock();
             self.event_counts.moves = state.completed_moves;
-            (state.placement.clone(), state.are_faults_active)
+            (state.account_route.clone(), state.are_faults_active)
         };
 
-        if running.last().is_none_or(|(expires_at, _)| *expires_at <= self.now_ms && are_faults_active) {
-            if let Some((expires_at, _)) = running.last_mut() {
-                *expires_at += self.rng.below(2) * self.rng.below(OVERLAP_MAX_MS);
+        if mover_tasks.last().is_none_or(|(expires_at, _)| *expires_at <= self.now_ms && are_faults_active) {
+            if let Some((expires_at, _)) = mover_tasks.last_mut() {
+                *expires_at += self.rng.below(2) * self.rng.below(MOVER_OVERLAP_MAX_MS);
             }
             let mover = self.client_machine.runtime.spawn(directory.clone().run_mover(self.client_machine.env.clone()));
-            running.push((self.now_ms + 1 + self.rng.below(LIFETIME_MAX_MS), mover));
+            mover_tasks.push((self.now_ms + 1 + self.rng.below(MOVER_LIFETIME_MAX_MS), mover));
         }
 
         while let Some(position) =
-            running[..running.len() - 1].iter().position(|(expires_at, _)| *expires_at <= self.now_ms)
+            mover_tasks[..mover_tasks.len() - 1].iter().position(|(expires_at, _)| *expires_at <= self.now_ms)
         {
-            running.remove(position).1.abort();
+            mover_tasks.remove(position).1.abort();
         }
 
-        if placement != self.placement {
-            self.placement = placement;
+        if account_route != self.account_route {
+            self.account_route = account_route;
             self.publish_routing_table();
         }
     }
@@ -293,7 +305,7 @@ impl CellSimulation {
             state.completed_moves > 0 && state.last_move.as_ref().is_some_and(Move::is_finished)
         })?;
 
-        self.movers.take().into_iter().flat_map(|movers| movers.running).for_each(|(_, mover)| mover.abort());
+        self.movers.take().into_iter().flat_map(|movers| movers.mover_tasks).for_each(|(_, mover)| mover.abort());
         for cell in CELL_NAMES {
             let cell_client = directory.cell_client(&cell.parse().expect("a label"));
             let status_task = self.client_machine.runtime.spawn(async move {
@@ -308,15 +320,19 @@ impl CellSimulation {
             let presence = self.run_until_finished(status_task, "the question for the account's standing")?;
             let is_correct = match presence {
                 AccountPresence::Serving { epoch } => {
-                    (cell, epoch) == (self.placement.cell.as_str(), self.placement.epoch)
+                    (cell, epoch) == (self.account_route.cell.as_str(), self.account_route.epoch)
                 }
-                AccountPresence::Absent { .. } | AccountPresence::Copy { .. } => cell != self.placement.cell.as_str(),
+                AccountPresence::Absent { .. } | AccountPresence::Copy { .. } => {
+                    cell != self.account_route.cell.as_str()
+                }
                 AccountPresence::Fenced { .. } => false,
             };
 
             if !is_correct {
-                self.recorder
-                    .record_violation(format!("in cell {cell} {presence}, and the directory has {:?}", self.placement));
+                self.recorder.record_violation(format!(
+                    "in cell {cell} {presence}, and the directory has {:?}",
+                    self.account_route
+                ));
             }
         }
 

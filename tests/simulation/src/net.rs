@@ -32,7 +32,8 @@ pub const ROUTER_ID_BASE: HostId = 1_000;
 
 /// The timeout for connecting.
 pub const CONNECT_TIMEOUT_MS: u64 = 2_000;
-/// The first port of the nodes' peer API, and that of S3 on nodes and routers. The host's number is added.
+/// The base port of the nodes' peer API. `S3_PORT` is that of S3 on nodes and routers. A host listens on the base port
+/// plus its number.
 pub const PEER_PORT: u16 = 6_000;
 pub const S3_PORT: u16 = 7_000;
 
@@ -79,14 +80,14 @@ impl AckKind {
 pub struct AckTrigger {
     pub ack_kind: AckKind,
     /// How many such acknowledgements to skip first.
-    pub skip: u64,
+    pub acks_to_skip: u64,
 }
 
 /// What a message does when it arrives.
 pub enum MessageAction {
     /// Starts work on a host, or calls `on_host_down` if the host is down.
-    Begin { start: Box<dyn FnOnce(&RunningMachine) + Send>, on_host_down: Box<dyn FnOnce() + Send> },
-    /// Runs a callback, which completes a wait at the receiver.
+    StartWork { start: Box<dyn FnOnce(&RunningMachine) + Send>, on_host_down: Box<dyn FnOnce() + Send> },
+    /// Runs a callback, which wakes the task that is waiting at the receiver.
     Callback(Box<dyn FnOnce() + Send>),
 }
 
@@ -97,16 +98,16 @@ pub struct Message {
     pub action: MessageAction,
     /// The connection that the message belongs to, and the side that sends it. A connection's messages arrive in order,
     /// or not at all.
-    pub origin: Option<(Arc<Connection>, Side)>,
+    pub connection_and_side: Option<(Arc<Connection>, Side)>,
 }
 
 /// A callback that observes every write that a host makes to a connection that it has opened.
-pub type Tap = Box<dyn Fn(HostId, &[u8]) + Send>;
+pub type WriteObserver = Box<dyn Fn(HostId, &[u8]) + Send>;
 
 /// The state of the network.
 pub struct NetworkState {
     pub now_ms: u64,
-    sequence: u64,
+    message_count: u64,
     rng: Rng,
     queue: BTreeMap<(u64, u64), Message>,
     /// Directions in which nothing passes.
@@ -116,22 +117,23 @@ pub struct NetworkState {
     /// How many of a thousand messages are lost and break their connection.
     pub loss_permille: u64,
     /// The acknowledgement that a fault waits for.
-    pub trigger: Option<AckTrigger>,
-    /// The sender and receiver of that acknowledgement, once it has been sent.
-    pub triggered_by: Option<(HostId, HostId)>,
+    pub ack_trigger: Option<AckTrigger>,
+    /// The sender and the receiver of the acknowledgement that `ack_trigger` waited for, once it has been sent.
+    pub triggering_ack_link: Option<(HostId, HostId)>,
     /// The number of connections that have been opened.
     connection_count: u64,
     /// When the last bytes of each direction of a connection arrive.
     last_arrival_ms: BTreeMap<(u64, Side), u64>,
-    /// The machines without power, each with its connections whose other sides have not been notified.
-    powered_off: BTreeMap<HostId, Vec<(Arc<Connection>, Side)>>,
+    /// The machines without power. Each has the connection ends at other hosts that will be reset when its power
+    /// returns.
+    deferred_resets_by_host: BTreeMap<HostId, Vec<(Arc<Connection>, Side)>>,
     /// The number of checkpoints that were sent completely.
     pub checkpoints_sent: u64,
     /// Messages sent into a partition. They are held until it ends.
     held_messages: Vec<Message>,
     /// For each port that is being captured, the first bytes of every write that a caller has sent to it.
     pub captured_by_port: BTreeMap<u16, Vec<Bytes>>,
-    pub tap: Option<Tap>,
+    pub write_observer: Option<WriteObserver>,
     pub trace: Trace,
 }
 
@@ -143,21 +145,21 @@ impl Network {
     pub fn new(rng: Rng, trace: Trace) -> Self {
         Self(Arc::new(Mutex::new(NetworkState {
             now_ms: 0,
-            sequence: 0,
+            message_count: 0,
             rng,
             queue: BTreeMap::new(),
             blocked_links: BTreeSet::new(),
             slow_links: BTreeMap::new(),
             loss_permille: 0,
-            trigger: None,
-            triggered_by: None,
+            ack_trigger: None,
+            triggering_ack_link: None,
             connection_count: 0,
             last_arrival_ms: BTreeMap::new(),
-            powered_off: BTreeMap::new(),
+            deferred_resets_by_host: BTreeMap::new(),
             checkpoints_sent: 0,
             held_messages: Vec::new(),
             captured_by_port: BTreeMap::new(),
-            tap: None,
+            write_observer: None,
             trace,
         })))
     }
@@ -188,35 +190,35 @@ impl Network {
 
     /// Records that a machine loses power. The other sides of its connections are not notified.
     pub fn power_off(&self, host: HostId) {
-        self.0.lock().powered_off.entry(host).or_default();
+        self.0.lock().deferred_resets_by_host.entry(host).or_default();
     }
 
     /// Records that a machine has power again. Its old connections are reset at their other sides.
     pub fn power_on(&self, host: HostId) {
-        let orphans = self.0.lock().powered_off.remove(&host).unwrap_or_default();
-        for (connection, side) in orphans {
+        let deferred_resets = self.0.lock().deferred_resets_by_host.remove(&host).unwrap_or_default();
+        for (connection, side) in deferred_resets {
             connection.reset(side);
         }
     }
 
     /// Called when a side of a connection at `host` is dropped. If the host has no power, defers notifying the other
     /// side and returns true.
-    pub fn defer_close(&self, host: HostId, connection: &Arc<Connection>, other: Side) -> bool {
+    pub fn defer_close(&self, host: HostId, connection: &Arc<Connection>, peer_side: Side) -> bool {
         let state = &mut *self.0.lock();
-        let Some(orphans) = state.powered_off.get_mut(&host) else { return false };
-        orphans.push((Arc::clone(connection), other));
+        let Some(deferred_resets) = state.deferred_resets_by_host.get_mut(&host) else { return false };
+        deferred_resets.push((Arc::clone(connection), peer_side));
         true
     }
 
     /// Records that an acknowledgement of this kind was sent.
-    pub fn ack_kind(&self, ack_kind: AckKind, from: HostId, to: HostId) {
+    pub fn record_ack(&self, ack_kind: AckKind, from: HostId, to: HostId) {
         let state = &mut *self.0.lock();
-        let Some(trigger) = state.trigger.as_mut().filter(|trigger| trigger.ack_kind == ack_kind) else { return };
-        if trigger.skip > 0 {
-            trigger.skip -= 1;
+        let Some(trigger) = state.ack_trigger.as_mut().filter(|trigger| trigger.ack_kind == ack_kind) else { return };
+        if trigger.acks_to_skip > 0 {
+            trigger.acks_to_skip -= 1;
         } else {
-            state.trigger = None;
-            state.triggered_by = Some((from, to));
+            state.ack_trigger = None;
+            state.triggering_ack_link = Some((from, to));
         }
     }
 
@@ -242,11 +244,11 @@ impl Network {
             let mut survives_by_connection: BTreeMap<u64, bool> = BTreeMap::new();
             let mut lost = Vec::new();
             for message in held_messages {
-                let number = message.origin.as_ref().map(|(connection, _)| connection.number);
+                let number = message.connection_and_side.as_ref().map(|(connection, _)| connection.number);
                 let survives = number.is_some_and(|number| {
                     *survives_by_connection.entry(number).or_insert_with(|| state.rng.below(2) == 0)
                 });
-                lost.extend(if survives { state.send(message) } else { state.lose(message) });
+                lost.extend(if survives { state.send(message) } else { state.drop_message(message) });
             }
 
             lost
@@ -262,7 +264,7 @@ impl NetworkState {
     /// Sends a message. Returns it if it is lost: the caller must release the lock before dropping it.
     fn send(&mut self, message: Message) -> Option<Message> {
         let link = (message.from, message.to);
-        if message.origin.as_ref().is_some_and(|(connection, _)| connection.has_lost_data()) {
+        if message.connection_and_side.as_ref().is_some_and(|(connection, _)| connection.has_lost_data()) {
             return Some(message);
         }
 
@@ -270,12 +272,17 @@ impl NetworkState {
             self.trace.record(self.now_ms, format_args!("into a partition: {}", message.label));
             // On a blocked link, a connection attempt may time out. Any other message is held until the partition ends.
             match message.action {
-                MessageAction::Begin { on_host_down, .. } if self.rng.below(2) == 0 => {
+                MessageAction::StartWork { on_host_down, .. } if self.rng.below(2) == 0 => {
                     let label = format!("not connected: {}", message.label);
                     let from = message.to;
                     let to = message.from;
-                    let message =
-                        Message { from, to, label, action: MessageAction::Callback(on_host_down), origin: None };
+                    let message = Message {
+                        from,
+                        to,
+                        label,
+                        action: MessageAction::Callback(on_host_down),
+                        connection_and_side: None,
+                    };
                     self.enqueue(message, CONNECT_TIMEOUT_MS);
                 }
                 action => self.held_messages.push(Message { action, ..message }),
@@ -285,7 +292,7 @@ impl NetworkState {
         }
 
         if self.rng.below(1_000) < self.loss_permille {
-            return self.lose(message);
+            return self.drop_message(message);
         }
 
         let extra_delay_ms = self.slow_links.get(&link).map_or(0, |max_delay_ms| self.rng.below(*max_delay_ms));
@@ -295,9 +302,9 @@ impl NetworkState {
     }
 
     /// Loses a message, and with it the connection that it belongs to.
-    fn lose(&mut self, message: Message) -> Option<Message> {
+    fn drop_message(&mut self, message: Message) -> Option<Message> {
         self.trace.record(self.now_ms, format_args!("lost: {}", message.label));
-        if let Some((connection, _)) = &message.origin
+        if let Some((connection, _)) = &message.connection_and_side
             && connection.mark_data_lost()
         {
             for side in Side::BOTH {
@@ -306,7 +313,7 @@ impl NetworkState {
                 let label = format!("#{} breaks", connection.number);
                 let broken_connection = Arc::clone(connection);
                 let action = MessageAction::Callback(Box::new(move || broken_connection.reset(side)));
-                self.enqueue(Message { from, to, label, action, origin: None }, 1);
+                self.enqueue(Message { from, to, label, action, connection_and_side: None }, 1);
             }
         }
 
@@ -314,14 +321,14 @@ impl NetworkState {
     }
 
     fn enqueue(&mut self, message: Message, delay_ms: u64) {
-        self.sequence += 1;
+        self.message_count += 1;
         let mut due_ms = self.now_ms + delay_ms;
-        if let Some((connection, side)) = &message.origin {
+        if let Some((connection, side)) = &message.connection_and_side {
             let last_arrival_ms = self.last_arrival_ms.entry((connection.number, *side)).or_default();
             due_ms = due_ms.max(*last_arrival_ms);
             *last_arrival_ms = due_ms;
         }
-        self.queue.insert((due_ms, self.sequence), message);
+        self.queue.insert((due_ms, self.message_count), message);
     }
 }
 
@@ -345,7 +352,7 @@ impl Transport for SimTransport {
             head.headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
 
             let (sender, receiver) = oneshot::channel();
-            network.call(from, Request::from_parts(head, body), sender);
+            network.send_request(from, Request::from_parts(head, body), sender);
             let result =
                 receiver.await.unwrap_or_else(|_| Err(ClientError::ConnectionLost("the connection broke".into())));
             Ok(result?.map(full_body))
@@ -354,9 +361,9 @@ impl Transport for SimTransport {
 }
 
 impl Network {
-    fn call(&self, from: HostId, request: Request<Bytes>, sender: ResponseSender) {
+    fn send_request(&self, from: HostId, request: Request<Bytes>, sender: ResponseSender) {
         let to = HostId::from(request.uri().port_u16().unwrap_or(PEER_PORT) - PEER_PORT);
-        let label = format!("{} {}", request.uri().path(), digest(request.body()));
+        let label = format!("{} {}", request.uri().path(), describe_for_trace(request.body()));
         let shared_sender = Arc::new(Mutex::new(Some(sender)));
         let network = self.clone();
         let start_sender = Arc::clone(&shared_sender);
@@ -365,8 +372,8 @@ impl Network {
             let Some(sender) = start_sender.lock().take() else { return };
             match machine.handles.get() {
                 Some(handles) => {
-                    let router = handles.router.clone();
-                    machine.runtime.spawn(network.serve(router, request, (to, from), sender));
+                    let internal_api = handles.internal_api.clone();
+                    machine.runtime.spawn(network.serve(internal_api, request, (to, from), sender));
                 }
                 None => {
                     network.send_response((to, from), sender, Err(ClientError::Unreachable("it is starting".into())))
@@ -375,25 +382,31 @@ impl Network {
         });
 
         let on_host_down = Box::new(move || {
-            // The caller may have been dropped.
+            // The result is ignored, because the caller may have stopped waiting.
             if let Some(sender) = shared_sender.lock().take() {
                 drop(sender.send(Err(ClientError::Unreachable("refused".into()))));
             }
         });
 
-        self.send(Message { from, to, label, action: MessageAction::Begin { start, on_host_down }, origin: None });
+        self.send(Message {
+            from,
+            to,
+            label,
+            action: MessageAction::StartWork { start, on_host_down },
+            connection_and_side: None,
+        });
     }
 
     async fn serve(
         self,
-        router: axum::Router,
+        internal_api: axum::Router,
         request: Request<Bytes>,
         link: (HostId, HostId),
         sender: ResponseSender,
     ) {
         let ack_kind = AckKind::for_request(&request);
         let is_checkpoint = request.uri().path() == "/raft/snapshot";
-        let result = router.oneshot(request.map(axum::body::Body::from)).await;
+        let result = internal_api.oneshot(request.map(axum::body::Body::from)).await;
         let response = match result {
             Ok(response) => response,
             Err(never) => match never {},
@@ -407,7 +420,7 @@ impl Network {
 
         if result.as_ref().is_ok_and(|response| response.status().is_success()) {
             if let Some(ack_kind) = ack_kind {
-                self.ack_kind(ack_kind, link.0, link.1);
+                self.record_ack(ack_kind, link.0, link.1);
             }
             self.0.lock().checkpoints_sent += u64::from(is_checkpoint);
         }
@@ -422,15 +435,15 @@ impl Network {
         result: Result<Response<Bytes>, ClientError>,
     ) {
         let label = match &result {
-            Ok(response) => format!("{} {}", response.status(), digest(response.body())),
+            Ok(response) => format!("{} {}", response.status(), describe_for_trace(response.body())),
             Err(error) => error.to_string(),
         };
         let callback = Box::new(move || drop(sender.send(result)));
-        self.send(Message { from, to, label, action: MessageAction::Callback(callback), origin: None });
+        self.send(Message { from, to, label, action: MessageAction::Callback(callback), connection_and_side: None });
     }
 }
 
 /// Describes bytes in the trace.
-pub fn digest(bytes: &[u8]) -> String {
+pub fn describe_for_trace(bytes: &[u8]) -> String {
     format!("{} bytes {}", bytes.len(), hex::encode(&blake3::hash(bytes).as_bytes()[..6]))
 }

@@ -1,8 +1,7 @@
-//! Records the operations of the simulated clients with their results, and checks the history for consistency.
-//!
-//! Here a "version" is the unique number of the content that one write stored, and not an S3 version id.
+//! Records the operations of the simulated clients with their results, and checks the history for consistency. A
+//! content id is the unique number of the content that one write stored.
 
-use crate::{ledger::Ledger, versions};
+use crate::{ledger::VersionLedger, versions};
 use bulkhead_cell_index::record::Etag;
 use bulkhead_loadtest::oracle::{Action, Operation, history};
 use bytes::Bytes;
@@ -20,15 +19,15 @@ pub struct HistoryRecorder(Mutex<RecorderState>);
 #[derive(Default)]
 struct RecorderState {
     logical_time: u64,
-    histories: BTreeMap<String, Vec<Operation>>,
-    /// The content of each version.
+    operations_by_key: BTreeMap<String, Vec<Operation>>,
+    /// The content for each content id.
     contents: BTreeMap<u64, Bytes>,
-    versions_by_etag: BTreeMap<([u8; 16], Option<u32>), u64>,
+    content_ids_by_etag: BTreeMap<([u8; 16], Option<u32>), u64>,
     /// The acknowledged writes of each key, with their logical start and end times.
     acknowledged_writes: BTreeMap<String, Vec<AcknowledgedWrite>>,
-    /// The `Last-Modified` that readers got for each version, in seconds.
+    /// The `Last-Modified` that readers got for each content id, in seconds.
     last_modified: BTreeMap<u64, i64>,
-    ledger: Ledger,
+    ledger: VersionLedger,
     violations: Vec<String>,
     counts: OperationCounts,
 }
@@ -37,7 +36,7 @@ struct RecorderState {
 struct AcknowledgedWrite {
     started_at: u64,
     ended_at: u64,
-    version: u64,
+    content_id: u64,
 }
 
 /// Counts operations by kind and outcome.
@@ -64,38 +63,37 @@ impl HistoryRecorder {
         state.logical_time
     }
 
-    /// Registers new content and returns its version. `make_content` gets the version, with which the content must
-    /// begin.
+    /// Registers new content and returns its id. `make_content` gets the id, with which the content must begin.
     pub fn register_content(&self, make_content: impl FnOnce(u64) -> (Bytes, Etag)) -> u64 {
         let mut state = self.0.lock();
-        let version = state.contents.len() as u64 + 1;
-        let (content, etag) = make_content(version);
-        state.contents.insert(version, content);
-        state.versions_by_etag.insert((etag.md5, etag.parts), version);
-        version
+        let content_id = state.contents.len() as u64 + 1;
+        let (content, etag) = make_content(content_id);
+        state.contents.insert(content_id, content);
+        state.content_ids_by_etag.insert((etag.md5, etag.part_count), content_id);
+        content_id
     }
 
-    /// The content of a version.
-    pub fn content_of(&self, version: u64) -> Bytes {
-        self.0.lock().contents[&version].clone()
+    /// Returns the content with this id.
+    pub fn content_of(&self, content_id: u64) -> Bytes {
+        self.0.lock().contents[&content_id].clone()
     }
 
-    /// The version whose content is exactly this body.
-    pub fn version_of_body(&self, body: &[u8]) -> Option<u64> {
-        let version = u64::from_be_bytes(*body.first_chunk()?);
-        self.0.lock().contents.get(&version).filter(|content| *content == body).map(|_| version)
+    /// Returns the id of the content that equals this body.
+    pub fn content_id_of_body(&self, body: &[u8]) -> Option<u64> {
+        let content_id = u64::from_be_bytes(*body.first_chunk()?);
+        self.0.lock().contents.get(&content_id).filter(|content| *content == body).map(|_| content_id)
     }
 
-    /// The version that has this ETag.
-    pub fn version_of_etag(&self, etag: Etag) -> Option<u64> {
-        self.0.lock().versions_by_etag.get(&(etag.md5, etag.parts)).copied()
+    /// Returns the id of the content that has this ETag.
+    pub fn content_id_of_etag(&self, etag: Etag) -> Option<u64> {
+        self.0.lock().content_ids_by_etag.get(&(etag.md5, etag.part_count)).copied()
     }
 
-    /// The ETag of a version.
-    pub fn etag_of(&self, version: u64) -> Option<Etag> {
+    /// Returns the ETag of the content with this id.
+    pub fn etag_of(&self, content_id: u64) -> Option<Etag> {
         let state = self.0.lock();
-        let entry = state.versions_by_etag.iter().find(|(_, entry_version)| **entry_version == version);
-        entry.map(|((md5, parts), _)| Etag { md5: *md5, parts: *parts })
+        let entry = state.content_ids_by_etag.iter().find(|(_, entry_content_id)| **entry_content_id == content_id);
+        entry.map(|((md5, parts), _)| Etag { md5: *md5, part_count: *parts })
     }
 
     /// Records an operation.
@@ -107,27 +105,27 @@ impl HistoryRecorder {
             Operation { action: Action::Wrote(..), finished_at: Some(_), .. } => state.counts.writes += 1,
             Operation { action: Action::Wrote(..), finished_at: None, .. } => state.counts.unknown += 1,
         }
-        state.histories.entry(key.to_owned()).or_default().push(operation);
+        state.operations_by_key.entry(key.to_owned()).or_default().push(operation);
     }
 
-    /// Records that a write of `version`, which started at `started_at`, has just been acknowledged.
-    pub fn record_acknowledged_write(&self, key: &str, started_at: u64, version: u64) {
+    /// Records that a write of `content_id`, which started at `started_at`, has just been acknowledged.
+    pub fn record_acknowledged_write(&self, key: &str, started_at: u64, content_id: u64) {
         let ended_at = self.next_logical_time();
         self.0.lock().acknowledged_writes.entry(key.to_owned()).or_default().push(AcknowledgedWrite {
             started_at,
             ended_at,
-            version,
+            content_id,
         });
     }
 
     /// Records the `Last-Modified` that a reader got. It must be the same for every reader.
-    pub fn record_last_modified(&self, version: u64, modified: Option<i64>) {
+    pub fn record_last_modified(&self, content_id: u64, modified: Option<i64>) {
         let Some(modified) = modified else {
-            return self.record_violation(format!("version {version} was read without a date"));
+            return self.record_violation(format!("version {content_id} was read without a date"));
         };
-        let previous = self.0.lock().last_modified.insert(version, modified);
+        let previous = self.0.lock().last_modified.insert(content_id, modified);
         if previous.is_some_and(|previous| previous != modified) {
-            self.record_violation(format!("version {version} was written at {previous:?} and at {modified}"));
+            self.record_violation(format!("version {content_id} was written at {previous:?} and at {modified}"));
         }
     }
 
@@ -146,19 +144,19 @@ impl HistoryRecorder {
         for (key, etag) in listed_objects {
             if !is_in_page(key) {
                 self.record_violation(format!("a page of a listing from {after:?} to {last:?} shows {key}"));
-            } else if !OBJECT_KEYS.iter().chain(&versions::KEYS).any(|valid_key| valid_key == key) {
+            } else if !OBJECT_KEYS.iter().chain(&versions::VERSION_TEST_KEYS).any(|valid_key| valid_key == key) {
                 self.record_violation(format!("a listing shows {key}, which nobody ever wrote"));
-            } else if self.version_of_etag(*etag).is_none() {
+            } else if self.content_id_of_etag(*etag).is_none() {
                 self.record_violation(format!("a listing shows {key} with {etag:?}, which nobody ever wrote"));
             }
         }
 
         for key in OBJECT_KEYS.into_iter().filter(|key| is_in_page(key)) {
-            let listed_version = listed_objects.get(key).and_then(|etag| self.version_of_etag(*etag));
-            self.0.lock().histories.entry(key.to_owned()).or_default().push(Operation {
+            let listed_content_id = listed_objects.get(key).and_then(|etag| self.content_id_of_etag(*etag));
+            self.0.lock().operations_by_key.entry(key.to_owned()).or_default().push(Operation {
                 started_at,
                 finished_at: ended_at,
-                action: Action::Read(listed_version),
+                action: Action::Read(listed_content_id),
             });
         }
     }
@@ -168,18 +166,18 @@ impl HistoryRecorder {
         self.0.lock().counts.not_executed += 1;
     }
 
-    /// Adds to the counts.
+    /// Updates the operation counts.
     pub fn update_counts(&self, update: impl FnOnce(&mut OperationCounts)) {
         update(&mut self.0.lock().counts);
     }
 
     /// Locks the ledger of object versions. The guard must be dropped before any other call to the recorder.
-    pub fn ledger(&self) -> MappedMutexGuard<'_, Ledger> {
+    pub fn ledger(&self) -> MappedMutexGuard<'_, VersionLedger> {
         MutexGuard::map(self.0.lock(), |state| &mut state.ledger)
     }
 
     /// Records a failed check as a violation.
-    pub fn record_check(&self, result: Result<(), String>) {
+    pub fn record_if_violation(&self, result: Result<(), String>) {
         if let Err(message) = result {
             self.record_violation(message);
         }
@@ -199,13 +197,13 @@ impl HistoryRecorder {
         let state = self.0.lock();
         let mut violations = state.violations.clone();
         violations.extend(state.ledger.find_order_violations());
-        for (key, history) in &state.histories {
+        for (key, history) in &state.operations_by_key {
             if let Err(reason) = history::check(history) {
                 violations.push(format!("{key}: {reason}"));
             }
         }
 
-        let modified_of = |write: &AcknowledgedWrite| state.last_modified.get(&write.version);
+        let modified_of = |write: &AcknowledgedWrite| state.last_modified.get(&write.content_id);
         for (key, acknowledged_writes) in &state.acknowledged_writes {
             let dated_writes: Vec<_> =
                 acknowledged_writes.iter().filter_map(|write| Some((write, modified_of(write)?))).collect();
@@ -226,11 +224,11 @@ impl HistoryRecorder {
     }
 }
 
-/// Generates `len` bytes (at least 8) that begin with the version number and are unique to that version.
-pub fn generate_content(version: u64, len: usize) -> Bytes {
+/// Generates `len` bytes (at least 8) that begin with `content_id` and are unique to it.
+pub fn generate_content(content_id: u64, len: usize) -> Bytes {
     let mut bytes = Vec::with_capacity(len + 8);
-    bytes.extend(version.to_be_bytes());
-    let mut state = version;
+    bytes.extend(content_id.to_be_bytes());
+    let mut state = content_id;
     while bytes.len() < len {
         state = crate::entropy::splitmix64(state.wrapping_add(0x9e37_79b9_7f4a_7c15));
         bytes.extend(state.to_le_bytes());
@@ -242,11 +240,11 @@ pub fn generate_content(version: u64, len: usize) -> Bytes {
 
 /// The ETag of an object that was stored with a single PUT.
 pub fn single_part_etag(bytes: &[u8]) -> Etag {
-    Etag { md5: md5::Md5::digest(bytes).into(), parts: None }
+    Etag { md5: md5::Md5::digest(bytes).into(), part_count: None }
 }
 
 /// The ETag of an object completed from these parts.
 pub fn etag_of_parts(parts: &[Bytes]) -> Etag {
     let digests: Vec<u8> = parts.iter().flat_map(|part| single_part_etag(part).md5).collect();
-    Etag { parts: u32::try_from(parts.len()).ok(), ..single_part_etag(&digests) }
+    Etag { part_count: u32::try_from(parts.len()).ok(), ..single_part_etag(&digests) }
 }

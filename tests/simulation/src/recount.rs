@@ -17,14 +17,14 @@ const PAGE_SIZE: usize = 100_000;
 
 /// Compares the bucket's and the cell's usage with a recount, and the objects with the newest versions. All objects
 /// must be encrypted. Returns the violations.
-pub async fn recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<String>, OpError> {
+pub async fn check_usage_against_recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<String>, OpError> {
     let view = handles.context.index.linearizable_view(deadline).await?;
     let bucket = view.bucket(BUCKET)?.ok_or_else(|| OpError::Internal("the bucket is gone".into()))?.id;
     let versions =
         view.list_versions(bucket, &VersionsQuery { max_versions: PAGE_SIZE, ..Default::default() })?.versions;
 
     // Every version counts as an object, including delete markers.
-    let bytes = versions.iter().filter_map(|entry| Some(entry.head.as_ref()?.len)).sum();
+    let bytes = versions.iter().filter_map(|entry| Some(entry.object_head.as_ref()?.len)).sum();
     let mut counted_usage = Usage { bytes, objects: versions.len() as u64 };
     let uploads = view.list_uploads(bucket, &UploadsQuery { max_uploads: PAGE_SIZE, ..Default::default() })?.uploads;
     for entry in uploads {
@@ -50,7 +50,7 @@ pub async fn recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<Stri
     let query = ListQuery { prefix: "", delimiter: None, after: None, max_keys: PAGE_SIZE };
     let objects = view.list_objects(bucket, &query)?.objects;
     let newest = versions.iter().filter(|entry| entry.is_latest);
-    let newest = newest.filter_map(|entry| Some((&entry.key, entry.head.as_ref()?)));
+    let newest = newest.filter_map(|entry| Some((&entry.key, entry.object_head.as_ref()?)));
     if !newest.eq(objects.iter().map(|object| (&object.key, &object.head))) {
         violations.push("the objects are not the newest versions of their keys".into());
     }
@@ -65,7 +65,7 @@ pub async fn recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<Stri
 }
 
 /// Every row of a node's index, as applied on that node.
-pub fn rows(replica: &Replica) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
+pub fn all_index_rows(replica: &Replica) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
     let blueprint: Blueprint = crate::host::blueprint();
     let view = replica.local_view();
     let mut rows = Vec::new();

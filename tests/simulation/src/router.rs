@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 pub struct RouterHost {
     pub id: HostId,
     seed: u64,
-    incarnation: u64,
+    start_count: u64,
     pub machine: Option<RunningMachine>,
     /// The router of the running process. The machine's connection handler keeps it alive.
     running_router: Weak<Router>,
@@ -37,7 +37,7 @@ impl RouterHost {
         Self {
             id,
             seed,
-            incarnation: 0,
+            start_count: 0,
             machine: None,
             running_router: Weak::new(),
             saved_table: Arc::new(Mutex::new(table)),
@@ -46,8 +46,8 @@ impl RouterHost {
 
     /// Starts the machine and the router.
     pub fn start(&mut self, now: u64, network: &Network) {
-        self.incarnation += 1;
-        let machine = RunningMachine::new(now, splitmix64(self.seed ^ self.incarnation));
+        self.start_count += 1;
+        let machine = RunningMachine::new(now, splitmix64(self.seed ^ self.start_count));
         let dialer = Dialer { host: self.id, network: network.clone(), clock: machine.clock.clone() };
         let env = machine.env.clone();
         let saved_table = self.saved_table.lock().clone();
@@ -75,12 +75,13 @@ impl RouterHost {
             // Discard the table if the router's process has stopped. The next process is sent a table when it starts.
             let Some(router) = running_router.upgrade() else { return };
             if router.routing_table.replace(table.clone()).is_ok() {
-                router.routing_table.set_current(true);
+                router.routing_table.set_up_to_date(true);
                 *saved_table.lock() = table;
             }
         }));
 
-        network.send_after(Message { from: CLIENT_HOST, to: self.id, label, action, origin: None }, delay_ms);
+        network
+            .send_after(Message { from: CLIENT_HOST, to: self.id, label, action, connection_and_side: None }, delay_ms);
     }
 }
 
@@ -91,7 +92,7 @@ fn connection_handler(router: &Arc<Router>) -> ConnectionHandler {
     Arc::new(move |stream| {
         let env = env.clone();
         let handler = handler.clone();
-        let caller = stream.caller();
+        let caller = stream.initiator_host();
         Box::pin(async move {
             serve_connection(&env, stream, host_address(S3_PORT, caller), &ListenerOptions::new("s3"), handler).await;
         })

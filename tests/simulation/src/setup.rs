@@ -2,7 +2,7 @@
 //! routing table.
 
 use crate::{
-    client::{BUCKET, SECRET, access_key, test_account_id},
+    client::{BUCKET, SECRET_ACCESS_KEY, access_key, test_account_id},
     faults::{AZ_COUNT, PROFILE_CYCLE},
     host::{CELL_NAMES, NodeHandles, cell_key},
     sharing::{DEDUPLICATING_BUCKET, DataSharingMode},
@@ -31,49 +31,52 @@ const TABLE_DELAY_MAX_MS: u64 = 3_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BucketKind {
     /// The bucket keeps only the last object of each key.
-    Plain,
+    Unversioned,
     /// The bucket keeps all versions.
     Versioned,
     /// The bucket keeps all versions, and has object lock enabled.
-    Locked,
+    ObjectLockEnabled,
 }
 
 impl BucketKind {
-    /// Half of the seeds have a plain bucket. Within 64 consecutive seeds, each entry of [`PROFILE_CYCLE`] is combined
-    /// with every kind.
+    /// Half of the seeds have an unversioned bucket. Within 64 consecutive seeds, each entry of [`PROFILE_CYCLE`] is
+    /// combined with every kind.
     pub fn for_seed(seed: u64) -> Self {
         match (seed + seed / PROFILE_CYCLE.len() as u64) % 4 {
             1 => Self::Versioned,
-            3 => Self::Locked,
-            _ => Self::Plain,
+            3 => Self::ObjectLockEnabled,
+            _ => Self::Unversioned,
         }
     }
 
     /// The changes that make a new bucket one of this kind.
-    fn changes(self) -> &'static [BucketChange] {
+    fn initial_changes(self) -> &'static [BucketChange] {
         static CHANGES: [BucketChange; 2] =
             [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }];
         match self {
-            Self::Plain => &[],
+            Self::Unversioned => &[],
             Self::Versioned => &CHANGES[..1],
-            Self::Locked => &CHANGES,
+            Self::ObjectLockEnabled => &CHANGES,
         }
     }
 }
 
 impl CellSimulation {
     /// Forms the Raft group of each cell.
-    pub fn form_groups(&mut self) -> Result<(), String> {
-        self.run_until("the nodes do not open", |world| {
-            world.hosts.iter().all(|host| host.machine.as_ref().is_some_and(|machine| machine.handles.get().is_some()))
+    pub fn form_raft_groups(&mut self) -> Result<(), String> {
+        self.run_until("the nodes do not open", |simulation| {
+            simulation
+                .hosts
+                .iter()
+                .all(|host| host.machine.as_ref().is_some_and(|machine| machine.handles.get().is_some()))
         })?;
 
-        for (cell, name) in CELL_NAMES.iter().enumerate().take(self.fault_profile.total_azs() / AZ_COUNT) {
-            let machine = self.hosts[cell * AZ_COUNT].machine.as_ref().ok_or("a first node is down")?;
+        for (cell_index, name) in CELL_NAMES.iter().enumerate().take(self.fault_profile.total_azs() / AZ_COUNT) {
+            let machine = self.hosts[cell_index * AZ_COUNT].machine.as_ref().ok_or("a first node is down")?;
             let handles = machine.handles.get().cloned().ok_or("a first node is not open")?;
             let members: Vec<_> =
                 self.nodes_in_cell(name).into_iter().map(|id| self.hosts[id - 1].raft_member()).collect();
-            let voters = self.hardware.voters;
+            let voters = self.hardware.voter_count;
             let task = machine.runtime.spawn(async move {
                 match voters {
                     Some(voters) => handles.replica.form_group_with_voters(&members, voters).await,
@@ -92,7 +95,7 @@ impl CellSimulation {
         let account = test_account_id();
         let key = access_key();
         let record = Account { display_name: "sim".into(), email: "sim@example.org".into(), epoch: Epoch(1) };
-        let credential = cell_key(0).encrypt_secret(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
+        let credential = cell_key(0).encrypt_secret(&Rng::from_seed(self.rng.u64()), account, &key, SECRET_ACCESS_KEY);
         let create = |name: &&str| Command::CreateBucket {
             name: (*name).into(),
             owner: account,
@@ -102,31 +105,35 @@ impl CellSimulation {
         };
 
         let mut commands = vec![Command::PutAccount { account, record }, Command::PutCredential { key, credential }];
-        commands.extend([BUCKET].iter().chain(self.sharing.buckets()).map(create));
-        if self.sharing == DataSharingMode::WithUndoLog {
+        commands.extend([BUCKET].iter().chain(self.sharing_mode.buckets()).map(create));
+        if self.sharing_mode == DataSharingMode::WithUndoLog {
             commands.push(Command::Undo(UndoCommand::SetDays { account, days: Some(1) }));
         }
 
         for command in commands {
-            let origin = RequestMetadata { request_id: Some(RequestId(self.rng.u64().into())), routed_epoch: None };
+            let request_metadata =
+                RequestMetadata { request_id: Some(RequestId(self.rng.u64().into())), routed_account_and_epoch: None };
             let is_accepted = self.retry_on_any_node("an account, its key or a bucket", |handles, deadline| {
                 let command = command.clone();
-                async move { Ok(handles.context.index.execute(origin, command, deadline).await?.is_ok()) }.boxed()
+                async move { Ok(handles.context.index.execute(request_metadata, command, deadline).await?.is_ok()) }
+                    .boxed()
             })?;
             if !is_accepted {
                 return Err("an account, its key or a bucket is refused".into());
             }
         }
 
-        // Wait until the cell encrypts objects: this change has no effect, but is accepted only from then on.
+        // Wait until the cell encrypts objects. This bucket change has no effect, but the cell accepts it only once
+        // encryption is available.
         self.change_bucket(BUCKET, &BucketChange::Encryption { default: None, allows_customer_keys: None })?;
-        if self.sharing != DataSharingMode::Off {
+        if self.sharing_mode != DataSharingMode::Off {
             self.change_bucket(DEDUPLICATING_BUCKET, &BucketChange::Deduplication { enabled: true })?;
         }
-        self.bucket_kind.changes().iter().try_for_each(|change| self.change_bucket(BUCKET, change))
+        self.bucket_kind.initial_changes().iter().try_for_each(|change| self.change_bucket(BUCKET, change))
     }
 
-    /// Changes a bucket. Nodes reject the change until all of them are known to read its format.
+    /// Changes a bucket, with retries, because the change is rejected until every node is known to support the index
+    /// format that it needs.
     fn change_bucket(&mut self, name: &'static str, change: &'static BucketChange) -> Result<(), String> {
         let result = self.retry_on_any_node("a change of the bucket", |handles, deadline| {
             async move {
@@ -148,7 +155,7 @@ impl CellSimulation {
         work: impl Fn(NodeHandles, Instant) -> BoxFuture<'static, Result<T, OpError>>,
     ) -> Result<T, String> {
         for attempt in 0..ATTEMPTS_MAX {
-            let ids = self.nodes_in_cell(self.placement.cell.as_str());
+            let ids = self.nodes_in_cell(self.account_route.cell.as_str());
             let host = &self.hosts[ids[attempt % ids.len()] - 1];
             if let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) {
                 let deadline = machine.runtime.block_on(async { machine.env.clock.now() }) + ATTEMPT_TIMEOUT;
@@ -170,8 +177,8 @@ impl CellSimulation {
     /// The current routing table.
     pub fn routing_table(&self) -> RoutingTable {
         let mut table = RoutingTable { version: self.table_version, ..RoutingTable::default() };
-        table.accounts.insert(test_account_id(), self.placement.clone());
-        for name in [BUCKET].iter().chain(self.sharing.buckets()) {
+        table.accounts.insert(test_account_id(), self.account_route.clone());
+        for name in [BUCKET].iter().chain(self.sharing_mode.buckets()) {
             table.buckets.insert((*name).into(), test_account_id());
         }
 
@@ -182,7 +189,7 @@ impl CellSimulation {
         table
     }
 
-    /// Sends the current nodes to all routers, each after its own delay.
+    /// Sends a new version of the routing table to all routers, each after its own delay.
     pub fn publish_routing_table(&mut self) {
         self.table_version += 1;
         for router_index in 0..self.routers.len() {

@@ -1,8 +1,8 @@
 //! Simulated clients that upload overlapping bodies, and copy and delete each other's objects, in two buckets of their
 //! own.
 //!
-//! A key only ever has one content. An acknowledged object must therefore be readable until a client starts to delete
-//! it, regardless of what happens to its source.
+//! Each key is only ever written with one content. An acknowledged object must therefore be readable until a client
+//! starts to delete it, regardless of what happens to the object from which it was copied.
 
 use crate::{
     client::{Client, Reply, RequestOutcome, test_account_id},
@@ -14,7 +14,7 @@ use crate::{
 use bulkhead_cell_index::{
     keys::inline,
     record::BlobId,
-    testing::{audit, sharing},
+    testing::{consistency, sharing},
 };
 use bulkhead_cell_ops::etag;
 use bulkhead_loadtest::client::{MultipartUpload, Part, Payload, RawRequest, WriteCondition};
@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 pub const DEDUPLICATING_BUCKET: &str = "deduplicating";
 pub const BUCKETS: [&str; 2] = [DEDUPLICATING_BUCKET, "copies"];
-/// The number of live objects above which clients delete. It is small, so that a copy often races with the deletion of
-/// its source.
+/// Clients delete an object whenever more than this many exist. The limit is small, so that a copy often races with the
+/// deletion of its source.
 const LIVE_OBJECTS_MAX: usize = 8;
 
 /// Whether a run has the clients that share data between objects, and whether their account keeps an undo log.
@@ -61,7 +61,7 @@ struct Object {
 }
 
 impl Object {
-    fn call(&self, method: Method) -> RawRequest<'_> {
+    fn request(&self, method: Method) -> RawRequest<'_> {
         RawRequest::new(method, self.bucket, &self.key)
     }
 
@@ -95,7 +95,7 @@ impl SharedObjects {
             match (random_index(client, 10), live_objects.get(random_index(client, live_objects.len().max(1)))) {
                 (choice, Some(object)) if choice == 0 || live_objects.len() > LIVE_OBJECTS_MAX => {
                     self.0.lock().live_objects.retain(|other| other.key != object.key);
-                    client.send("delete", object.call(Method::DELETE)).await;
+                    client.send("delete", object.request(Method::DELETE)).await;
                 }
                 (1..3, Some(object)) => drop(self.read(client, object).await),
                 (3..6, Some(source)) => self.copy(client, source).await,
@@ -106,8 +106,8 @@ impl SharedObjects {
                         client,
                         pieces::generate_body(client.env.rng.u64(), 1 + random_index(client, max_len)),
                     );
-                    let call = object.call(Method::PUT).with_payload(Payload::Bytes(object.body.clone()));
-                    match client.send("put", call).await {
+                    let request = object.request(Method::PUT).with_payload(Payload::Bytes(object.body.clone()));
+                    match client.send("put", request).await {
                         RequestOutcome::Succeeded(_) => self.0.lock().live_objects.push(object),
                         RequestOutcome::Rejected(reason) => {
                             client.recorder.record_violation(format!("{} was refused: {reason}", object.path()))
@@ -130,8 +130,13 @@ impl SharedObjects {
     }
 
     /// Sends a request that reads `source`, and that may be rejected only if the source has been deleted.
-    async fn send_read(&self, client: &mut Client, source: &Object, call: RawRequest<'_>) -> RequestOutcome<Reply> {
-        let outcome = client.send("read of a shared object", call).await;
+    async fn send_reading_request(
+        &self,
+        client: &mut Client,
+        source: &Object,
+        request: RawRequest<'_>,
+    ) -> RequestOutcome<Reply> {
+        let outcome = client.send("read of a shared object", request).await;
         if let RequestOutcome::Rejected(reason) = &outcome
             && (reason.code != "NoSuchKey" || self.0.lock().live_objects.iter().any(|object| object.key == source.key))
         {
@@ -142,7 +147,7 @@ impl SharedObjects {
 
     /// Reads an object and checks its content. Returns whether the cell gave a definite response.
     async fn read(&self, client: &mut Client, object: &Object) -> bool {
-        let outcome = self.send_read(client, object, object.call(Method::GET)).await;
+        let outcome = self.send_reading_request(client, object, object.request(Method::GET)).await;
         if matches!(&outcome, RequestOutcome::Succeeded(reply) if reply.body != object.body) {
             client.recorder.record_violation(format!("{} has wrong bytes", object.path()));
         }
@@ -151,18 +156,19 @@ impl SharedObjects {
 
     /// Sends a copy request, and returns whether the copy was acknowledged. The body must be checked, because S3 may
     /// report an error after status 200.
-    async fn send_copy(&self, client: &mut Client, source: &Object, call: RawRequest<'_>) -> bool {
-        let outcome = self.send_read(client, source, call.with_header("x-amz-copy-source", source.path())).await;
-        let is_done = matches!(outcome, RequestOutcome::Succeeded(reply) if reply.body.windows(6).any(|window| window == b"<ETag>"));
-        client.recorder.update_counts(|counts| counts.copies += u64::from(is_done));
-        is_done
+    async fn send_copy(&self, client: &mut Client, source: &Object, request: RawRequest<'_>) -> bool {
+        let outcome =
+            self.send_reading_request(client, source, request.with_header("x-amz-copy-source", source.path())).await;
+        let is_acknowledged = matches!(outcome, RequestOutcome::Succeeded(reply) if reply.body.windows(6).any(|window| window == b"<ETag>"));
+        client.recorder.update_counts(|counts| counts.copies += u64::from(is_acknowledged));
+        is_acknowledged
     }
 
     async fn copy(&self, client: &mut Client, source: &Object) {
         let object =
             if random_index(client, 5) == 0 { source.clone() } else { self.new_object(client, source.body.clone()) };
-        let call = object.call(Method::PUT).with_header("x-amz-metadata-directive", "REPLACE");
-        if self.send_copy(client, source, call).await && object.key != source.key {
+        let request = object.request(Method::PUT).with_header("x-amz-metadata-directive", "REPLACE");
+        if self.send_copy(client, source, request).await && object.key != source.key {
             self.0.lock().live_objects.push(object);
         }
     }
@@ -175,13 +181,14 @@ impl SharedObjects {
         let object = self.new_object(client, source.body.slice(first_byte..=last_byte));
         let create_outcome = client.pick_session().create_upload(object.bucket, &object.key, 0).await;
         let RequestOutcome::Succeeded(upload) = client.classify("create upload", create_outcome) else { return };
-        let call = object.call(Method::PUT).with_query("partNumber", "1").with_query("uploadId", upload.id.clone());
-        let call = call.with_header("x-amz-copy-source-range", format!("bytes={first_byte}-{last_byte}"));
+        let request =
+            object.request(Method::PUT).with_query("partNumber", "1").with_query("uploadId", upload.id.clone());
+        let request = request.with_header("x-amz-copy-source-range", format!("bytes={first_byte}-{last_byte}"));
 
-        if self.send_copy(client, source, call).await && random_index(client, 4) > 0 {
+        if self.send_copy(client, source, request).await && random_index(client, 4) > 0 {
             let parts =
                 [Part { number: 1, etag: format!("\"{}\"", etag::format(&recorder::single_part_etag(&object.body))) }];
-            match workload::complete(client, &upload, &parts, &WriteCondition::Always).await {
+            match workload::complete_upload(client, &upload, &parts, &WriteCondition::Unconditional).await {
                 RequestOutcome::Succeeded(_) => return self.0.lock().live_objects.push(object),
                 RequestOutcome::Rejected(reason) => {
                     client.recorder.record_violation(format!("{} was not completed: {reason}", object.path()))
@@ -203,7 +210,7 @@ impl SharedObjects {
                 RawRequest::new(Method::DELETE, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone())
             };
             while let RequestOutcome::NotExecuted | RequestOutcome::Unknown = client.send("abort", abort()).await {
-                client.pause().await;
+                client.pause_before_retry().await;
             }
         }
 
@@ -211,13 +218,13 @@ impl SharedObjects {
         for object in &attempted_objects {
             // This loop needs no limit, because the simulation's own timeout ends it.
             while !self.read(client, object).await {
-                client.pause().await;
+                client.pause_before_retry().await;
             }
 
             while let RequestOutcome::NotExecuted | RequestOutcome::Unknown =
-                client.send("delete", object.call(Method::DELETE)).await
+                client.send("delete", object.request(Method::DELETE)).await
             {
-                client.pause().await;
+                client.pause_before_retry().await;
             }
         }
     }
@@ -225,7 +232,7 @@ impl SharedObjects {
 
 /// Returns the origin ids of the blobs that transfers between cells have stored more than once in an account. A blob's
 /// origin id is its id in the cell that first wrote it.
-pub fn duplicated_blobs(view: &dyn StateReader, account: AccountId) -> Vec<BlobId> {
+pub fn unexpected_duplicate_blobs(view: &dyn StateReader, account: AccountId) -> Vec<BlobId> {
     let mut duplicates = sharing::duplicate_blobs(view, account);
     let is_inline =
         |blob| view.get(inline::FAMILY, &inline::key(blob)).expect("an in-memory index cannot fail").is_some();
@@ -238,8 +245,8 @@ impl CellSimulation {
     pub fn check_reference_counts(&self) {
         for handles in self.hosts.iter().filter_map(|host| host.node_handles()) {
             let view = handles.replica.local_view();
-            audit::check_references(&view);
-            let duplicates = duplicated_blobs(&view, test_account_id());
+            consistency::check_references(&view);
+            let duplicates = unexpected_duplicate_blobs(&view, test_account_id());
             if !duplicates.is_empty() {
                 self.recorder
                     .record_violation(format!("the account has grown by copies of these blobs: {duplicates:?}"));

@@ -5,14 +5,14 @@ use std::fmt::Display;
 /// The events so far.
 pub struct Trace {
     hash: u64,
-    events: u64,
+    event_count: u64,
     print_events: bool,
 }
 
 impl Trace {
     /// Creates an empty trace. If `print_events` is set, each event is printed.
     pub fn new(print_events: bool) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, events: 0, print_events }
+        Self { hash: 0xcbf2_9ce4_8422_2325, event_count: 0, print_events }
     }
 
     /// Adds an event at simulated millisecond `time_ms`.
@@ -21,7 +21,7 @@ impl Trace {
         for byte in line.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
-        self.events += 1;
+        self.event_count += 1;
         if self.print_events {
             println!("{line}");
         }
@@ -29,6 +29,6 @@ impl Trace {
 
     /// The number of events and their hash.
     pub fn event_count_and_hash(&self) -> (u64, u64) {
-        (self.events, self.hash)
+        (self.event_count, self.hash)
     }
 }

@@ -1,7 +1,6 @@
-//! Simulated clients that write, read, delete, lock and list object versions.
-//!
-//! Only versions of [`KEYS`] are deleted, and no other operation uses those keys. Deleting a version changes what a
-//! plain GET returns, and the check in [`crate::recorder`] does not model that.
+//! Simulated clients that write, read, delete, lock and list object versions. Only versions of [`VERSION_TEST_KEYS`]
+//! are deleted, and no other operation uses those keys. Deleting a version changes what a plain GET returns, and the
+//! check in [`crate::recorder`] does not model that.
 
 use crate::{
     client::{BUCKET, Client, Reply, RequestOutcome},
@@ -15,7 +14,7 @@ use http::Method;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The keys whose versions are deleted and locked.
-pub const KEYS: [&str; 3] = ["a/v", "v", "v/1"];
+pub const VERSION_TEST_KEYS: [&str; 3] = ["a/v", "v", "v/1"];
 /// The maximum number of versions that a client requests in one page.
 const PAGE_SIZE_MAX: u64 = 200;
 /// The number of different retention periods: 2, 4, 8 seconds and so on. Some expire during the run and some do not.
@@ -33,7 +32,7 @@ pub async fn run_random_operation(client: &mut Client) {
         7..10 => drop(put(client, None).await),
         10 => delete(client).await,
         11..14 => {
-            let version_ref = client.recorder.ledger().random_version(&client.env.rng, &KEYS);
+            let version_ref = client.recorder.ledger().random_version(&client.env.rng, &VERSION_TEST_KEYS);
             if let Some(version_ref) = version_ref {
                 delete_version(client, &version_ref).await;
             }
@@ -42,77 +41,77 @@ pub async fn run_random_operation(client: &mut Client) {
             let after = client.recorder.ledger().random_version(&client.env.rng, &[]);
             list(client, after, 2).await;
         }
-        _ if client.bucket_kind == BucketKind::Locked => lock(client).await,
+        _ if client.bucket_kind == BucketKind::ObjectLockEnabled => lock_and_try_delete(client).await,
         _ => drop(put(client, None).await),
     }
 }
 
-/// Records the version that a write created, and returns it. `content` is `None` for a deletion.
+/// Records the version that a write created, and returns it. `content_id` is `None` for a deletion.
 pub fn record_version(
     client: &Client,
     key: &str,
     started_at: u64,
-    content: Option<u64>,
+    content_id: Option<u64>,
     outcome: &RequestOutcome<Reply>,
 ) -> Option<VersionRef> {
-    let reply = match (outcome, content) {
+    let reply = match (outcome, content_id) {
         (RequestOutcome::Succeeded(reply), _) => reply,
-        (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted, Some(content)) => {
-            client.recorder.ledger().record_never_stored(content);
+        (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted, Some(content_id)) => {
+            client.recorder.ledger().record_never_stored(content_id);
             return None;
         }
         (RequestOutcome::Rejected(_) | RequestOutcome::NotExecuted | RequestOutcome::Unknown, _) => return None,
     };
 
-    let is_versioned = client.bucket_kind != BucketKind::Plain;
-    if reply.version.is_some() != is_versioned || reply.is_delete_marker != (is_versioned && content.is_none()) {
+    let is_versioned = client.bucket_kind != BucketKind::Unversioned;
+    if reply.version_id.is_some() != is_versioned || reply.is_delete_marker != (is_versioned && content_id.is_none()) {
         client.recorder.record_violation(format!(
             "a write of {key} to a {:?} bucket was answered with {reply:?}",
             client.bucket_kind
         ));
     }
 
-    let version_ref = (key.to_owned(), Reverse(reply.version.clone()?));
-    let version_content = content.map_or(VersionContent::DeleteMarker, VersionContent::Content);
+    let version_ref = (key.to_owned(), Reverse(reply.version_id.clone()?));
+    let version_content = content_id.map_or(VersionContent::DeleteMarker, VersionContent::Object);
     let write_interval = (started_at, client.recorder.next_logical_time());
-    let result = client.recorder.ledger().add(&version_ref, version_content, write_interval);
-    client.recorder.record_check(result);
+    let result = client.recorder.ledger().record_write(&version_ref, version_content, write_interval);
+    client.recorder.record_if_violation(result);
     Some(version_ref)
 }
 
 fn random_key(client: &Client) -> &'static str {
-    KEYS[usize::try_from(client.env.rng.below(KEYS.len() as u64)).expect("few keys")]
+    VERSION_TEST_KEYS[usize::try_from(client.env.rng.below(VERSION_TEST_KEYS.len() as u64)).expect("few keys")]
 }
 
-/// Puts an object, with COMPLIANCE retention if there is a date.
+/// Puts an object, with `COMPLIANCE` retention if `retain_until` is given.
 async fn put(client: &mut Client, retain_until: Option<u64>) -> Option<VersionRef> {
     let key = random_key(client);
-    let content = new_content(client);
-    let mut call =
-        RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(content)));
+    let content_id = new_content(client);
+    let mut request =
+        RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(content_id)));
     if let Some(retain_until) = retain_until {
-        call = call.with_header("x-amz-object-lock-mode", "COMPLIANCE");
-        call = call.with_header("x-amz-object-lock-retain-until-date", format_date(retain_until));
+        request = request.with_header("x-amz-object-lock-mode", "COMPLIANCE");
+        request = request.with_header("x-amz-object-lock-retain-until-date", format_date(retain_until));
     }
 
     let started_at = client.recorder.next_logical_time();
-    let outcome = client.send("put version", call).await;
+    let outcome = client.send("put version", request).await;
     if let RequestOutcome::Rejected(reason) = &outcome {
-        expect_date_passed(client, retain_until, reason);
+        check_retention_date_has_passed(client, retain_until, reason);
     }
 
-    let version_ref = record_version(client, key, started_at, Some(content), &outcome)?;
+    let version_ref = record_version(client, key, started_at, Some(content_id), &outcome)?;
     if let Some(retain_until) = retain_until {
         let result = client.recorder.ledger().record_lock(&version_ref, retain_until, client.wall_time_ms());
-        client.recorder.record_check(result);
+        client.recorder.record_if_violation(result);
     }
     Some(version_ref)
 }
 
 /// Checks a rejected lock request. The rejection is correct only if the retention date has passed.
-fn expect_date_passed(client: &Client, retain_until: Option<u64>, reason: &Rejection) {
+fn check_retention_date_has_passed(client: &Client, retain_until: Option<u64>, reason: &Rejection) {
     let now = client.wall_time_ms();
-    if !retain_until.is_some_and(|retain_until| client.recorder.ledger().may_be_past(retain_until, now)) {
+    if !retain_until.is_some_and(|retain_until| client.recorder.ledger().may_have_reached(retain_until, now)) {
         client
             .recorder
             .record_violation(format!("at {now}, a write with retention until {retain_until:?} was refused: {reason}"));
@@ -130,13 +129,13 @@ async fn delete(client: &mut Client) {
     record_version(client, key, started_at, None, &outcome);
 }
 
-/// Puts an object under retention, and tries to delete it before the date.
-async fn lock(client: &mut Client) {
+/// Puts an object under retention, and tries to delete it before the retention ends.
+async fn lock_and_try_delete(client: &mut Client) {
     let retain_until = (client.wall_time_ms() / 1_000 + (2 << client.env.rng.below(RETENTION_PERIOD_COUNT))) * 1_000;
     let locks_on_put = client.env.rng.below(2) == 0;
     let Some(version_ref) = put(client, locks_on_put.then_some(retain_until)).await else { return };
     if !locks_on_put {
-        retain(client, &version_ref, retain_until).await;
+        put_retention(client, &version_ref, retain_until).await;
     }
 
     for _ in 0..2 {
@@ -146,26 +145,28 @@ async fn lock(client: &mut Client) {
 }
 
 /// Puts an existing version under retention.
-async fn retain(client: &mut Client, version_ref: &VersionRef, retain_until: u64) {
+async fn put_retention(client: &mut Client, version_ref: &VersionRef, retain_until: u64) {
     let (key, Reverse(id)) = version_ref;
     let date = format_date(retain_until);
     let document = format!("<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>");
-    let call = RawRequest::new(Method::PUT, BUCKET, key).with_query("retention", "").with_query("versionId", id);
+    let request = RawRequest::new(Method::PUT, BUCKET, key).with_query("retention", "").with_query("versionId", id);
     client.recorder.ledger().record_lock_request(version_ref);
 
     let started_at = client.recorder.next_logical_time();
-    let outcome = client.send("lock version", call.with_payload(Payload::Bytes(document.into()))).await;
+    let outcome = client.send("lock version", request.with_payload(Payload::Bytes(document.into()))).await;
     let now = client.wall_time_ms();
     let result = match outcome {
         RequestOutcome::Succeeded(_) => client.recorder.ledger().record_lock(version_ref, retain_until, now),
         RequestOutcome::Rejected(reason) if reason.code == "NoSuchVersion" => {
-            client.recorder.ledger().check(version_ref, started_at, None, now)
+            client.recorder.ledger().check_read(version_ref, started_at, None, now)
         }
-        RequestOutcome::Rejected(reason) => return expect_date_passed(client, Some(retain_until), &reason),
+        RequestOutcome::Rejected(reason) => {
+            return check_retention_date_has_passed(client, Some(retain_until), &reason);
+        }
         RequestOutcome::NotExecuted | RequestOutcome::Unknown => return,
     };
 
-    client.recorder.record_check(result);
+    client.recorder.record_if_violation(result);
 }
 
 /// Deletes a version by its id, unless another client is deleting it.
@@ -186,14 +187,16 @@ async fn delete_version(client: &mut Client, version_ref: &VersionRef) {
         }
         RequestOutcome::Rejected(reason) if reason.status == 403 => {
             client.recorder.update_counts(|counts| counts.deletions_blocked_by_lock += 1);
-            client.recorder.ledger().reject_deletion(version_ref)
+            client.recorder.ledger().record_deletion_rejected(version_ref)
         }
         RequestOutcome::Rejected(reason) => Err(format!("a deletion of {version_ref:?} was refused: {reason}")),
-        RequestOutcome::NotExecuted => client.recorder.ledger().end_deletion(version_ref, DeletionState::Kept, now),
+        RequestOutcome::NotExecuted => {
+            client.recorder.ledger().end_deletion(version_ref, DeletionState::NotDeleted, now)
+        }
         RequestOutcome::Unknown => return,
     };
 
-    client.recorder.record_check(result);
+    client.recorder.record_if_violation(result);
 }
 
 /// Reads a version by its id. Returns whether there was a definite response.
@@ -206,8 +209,8 @@ async fn read(client: &mut Client, version_ref: &VersionRef) -> bool {
             .await
         {
             RequestOutcome::Succeeded(reply) => {
-                let Some(content) =
-                    client.recorder.version_of_body(&reply.body).filter(|_| reply.version.as_ref() == Some(id))
+                let Some(content_id) =
+                    client.recorder.content_id_of_body(&reply.body).filter(|_| reply.version_id.as_ref() == Some(id))
                 else {
                     client
                         .recorder
@@ -215,8 +218,8 @@ async fn read(client: &mut Client, version_ref: &VersionRef) -> bool {
                     return true;
                 };
 
-                client.recorder.record_last_modified(content, reply.last_modified);
-                Some(VersionContent::Content(content))
+                client.recorder.record_last_modified(content_id, reply.last_modified);
+                Some(VersionContent::Object(content_id))
             }
             RequestOutcome::Rejected(reason) if reason.code == "MethodNotAllowed" => Some(VersionContent::DeleteMarker),
             RequestOutcome::Rejected(reason) if reason.code == "NoSuchVersion" => None,
@@ -225,14 +228,14 @@ async fn read(client: &mut Client, version_ref: &VersionRef) -> bool {
                 return true;
             }
             RequestOutcome::NotExecuted | RequestOutcome::Unknown => {
-                client.pause().await;
+                client.pause_before_retry().await;
                 continue;
             }
         };
 
         client.recorder.update_counts(|counts| counts.versions_read += 1);
-        let result = client.recorder.ledger().check(version_ref, started_at, observed, client.wall_time_ms());
-        client.recorder.record_check(result);
+        let result = client.recorder.ledger().check_read(version_ref, started_at, observed, client.wall_time_ms());
+        client.recorder.record_if_violation(result);
         return true;
     }
 
@@ -257,22 +260,22 @@ async fn list(client: &mut Client, after: Option<VersionRef>, max_pages: usize) 
 /// was no response.
 async fn list_page(client: &mut Client, after: Option<&VersionRef>) -> Option<Option<VersionRef>> {
     for _ in 0..client.read_attempts_max() {
-        let mut call = RawRequest::new(Method::GET, BUCKET, "");
+        let mut request = RawRequest::new(Method::GET, BUCKET, "");
         if let Some((key, _)) = after {
-            call = call.with_query("key-marker", key);
+            request = request.with_query("key-marker", key);
         }
 
-        call = call.with_query("max-keys", (1 + client.env.rng.below(PAGE_SIZE_MAX)).to_string());
+        request = request.with_query("max-keys", (1 + client.env.rng.below(PAGE_SIZE_MAX)).to_string());
         if let Some((_, Reverse(id))) = after {
-            call = call.with_query("version-id-marker", id);
+            request = request.with_query("version-id-marker", id);
         }
 
         let started_at = client.recorder.next_logical_time();
-        match client.send("list versions", call.with_query("versions", "")).await {
+        match client.send("list versions", request.with_query("versions", "")).await {
             RequestOutcome::Succeeded(reply) => {
                 client.recorder.update_counts(|counts| counts.version_pages += 1);
                 let page = Page::parse(client, &String::from_utf8_lossy(&reply.body));
-                let result = page.and_then(|page| page.check(client, started_at, after).map(|()| page.next));
+                let result = page.and_then(|page| page.check(client, started_at, after).map(|()| page.next_marker));
                 return result
                     .inspect_err(|reason| client.recorder.record_violation(format!("a listing of versions: {reason}")))
                     .ok();
@@ -281,7 +284,7 @@ async fn list_page(client: &mut Client, after: Option<&VersionRef>) -> Option<Op
                 client.recorder.record_violation(format!("a listing of versions was refused: {reason}"));
                 return None;
             }
-            RequestOutcome::NotExecuted | RequestOutcome::Unknown => client.pause().await,
+            RequestOutcome::NotExecuted | RequestOutcome::Unknown => client.pause_before_retry().await,
         }
     }
 
@@ -293,33 +296,38 @@ struct Page {
     /// The versions, each with whether it is reported as the latest of its key.
     versions: Vec<(VersionRef, VersionContent, bool)>,
     /// The last version of the page, if more follow.
-    next: Option<VersionRef>,
+    next_marker: Option<VersionRef>,
 }
 
 impl Page {
     fn parse(client: &Client, document: &str) -> Result<Self, String> {
-        let parse_ref = |part: &str, key: &str, id: &str| {
-            Some((element_text(part, key)?.to_owned(), Reverse(element_text(part, id)?.to_owned())))
+        let parse_ref = |xml_fragment: &str, key: &str, id: &str| {
+            Some((element_text(xml_fragment, key)?.to_owned(), Reverse(element_text(xml_fragment, id)?.to_owned())))
         };
 
         // Delete markers are versions without an ETag.
         let document = document.replace("DeleteMarker>", "Version>");
-        let (head, versions) = document.split_once("<Version>").unwrap_or((document.as_str(), ""));
-        let version = |part: &str| {
-            let version_content = match element_text(part, "ETag") {
+        let (page_header, versions) = document.split_once("<Version>").unwrap_or((document.as_str(), ""));
+        let parse_version = |xml_fragment: &str| {
+            let version_content = match element_text(xml_fragment, "ETag") {
                 None => VersionContent::DeleteMarker,
-                Some(tag) => VersionContent::Content(
-                    client.recorder.version_of_etag(etag::parse(&tag.replace("&quot;", "\""))?)?,
+                Some(tag) => VersionContent::Object(
+                    client.recorder.content_id_of_etag(etag::parse(&tag.replace("&quot;", "\""))?)?,
                 ),
             };
-            Some((parse_ref(part, "Key", "VersionId")?, version_content, element_text(part, "IsLatest")? == "true"))
+            Some((
+                parse_ref(xml_fragment, "Key", "VersionId")?,
+                version_content,
+                element_text(xml_fragment, "IsLatest")? == "true",
+            ))
         };
 
-        let parts = versions.split("<Version>").filter(|part| !part.is_empty());
-        let versions = parts.map(|part| version(part).ok_or_else(|| format!("nobody wrote {part}")));
+        let parts = versions.split("<Version>").filter(|xml_fragment| !xml_fragment.is_empty());
+        let versions =
+            parts.map(|xml_fragment| parse_version(xml_fragment).ok_or_else(|| format!("nobody wrote {xml_fragment}")));
         Ok(Self {
             versions: versions.collect::<Result<_, _>>()?,
-            next: parse_ref(head, "NextKeyMarker", "NextVersionIdMarker"),
+            next_marker: parse_ref(page_header, "NextKeyMarker", "NextVersionIdMarker"),
         })
     }
 
@@ -339,8 +347,8 @@ impl Page {
             previous = Some(version_ref);
         }
 
-        if self.next.is_some() && self.next.as_ref() != previous {
-            return Err(format!("it ends with {previous:?}, and the next page begins after {:?}", self.next));
+        if self.next_marker.is_some() && self.next_marker.as_ref() != previous {
+            return Err(format!("it ends with {previous:?}, and the next page begins after {:?}", self.next_marker));
         }
 
         let listed: BTreeMap<VersionRef, VersionContent> = self
@@ -349,7 +357,7 @@ impl Page {
             .map(|(version_ref, version_content, _)| (version_ref.clone(), *version_content))
             .collect();
 
-        let bounds = (after, self.next.as_ref());
+        let bounds = (after, self.next_marker.as_ref());
         let violations = client.recorder.ledger().check_page(started_at, bounds, &listed, client.wall_time_ms());
         violations.into_iter().for_each(|message| client.recorder.record_violation(message));
         Ok(())
@@ -386,13 +394,13 @@ pub async fn read_everything(client: &mut Client) {
     for version_ref in locked_versions {
         for _ in 0..client.read_attempts_max() {
             delete_version(client, &version_ref).await;
-            if !client.recorder.ledger().is_overdue(&version_ref, client.wall_time_ms()) {
+            if !client.recorder.ledger().exists_after_retention(&version_ref, client.wall_time_ms()) {
                 break;
             }
-            client.pause().await;
+            client.pause_before_retry().await;
         }
 
-        if client.recorder.ledger().is_overdue(&version_ref, client.wall_time_ms()) {
+        if client.recorder.ledger().exists_after_retention(&version_ref, client.wall_time_ms()) {
             client.recorder.record_violation(format!("{version_ref:?} cannot be deleted although its date has passed"));
         }
     }

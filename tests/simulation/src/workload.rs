@@ -18,9 +18,9 @@ use http::Method;
 use std::collections::BTreeMap;
 
 /// Objects up to this size are stored in the index.
-const SMALL_BYTES_MAX: u64 = 2 << 10;
+const INLINE_OBJECT_BYTES_MAX: u64 = 2 << 10;
 /// The largest object of a single PUT: three chunks. Routers stream bodies above 64 KiB.
-const LARGE_BYTES_MAX: u64 = 180 << 10;
+const LARGE_OBJECT_BYTES_MAX: u64 = 180 << 10;
 /// The smallest size that S3 allows for a part that is not the last.
 const PART_BYTES_MIN: usize = 5 << 20;
 
@@ -28,59 +28,59 @@ const PART_BYTES_MIN: usize = 5 << 20;
 /// versions.
 pub async fn run_client(mut client: Client, until_ms: u64) {
     let client = &mut client;
-    let mut last_read_versions: BTreeMap<&'static str, u64> = BTreeMap::new();
+    let mut last_read_content_ids: BTreeMap<&'static str, u64> = BTreeMap::new();
     while client.network.0.lock().now_ms < until_ms {
-        if client.bucket_kind != BucketKind::Plain && client.env.rng.below(3) == 0 {
+        if client.bucket_kind != BucketKind::Unversioned && client.env.rng.below(3) == 0 {
             versions::run_random_operation(client).await;
         } else {
-            run_object_operation(client, &mut last_read_versions).await;
+            run_object_operation(client, &mut last_read_content_ids).await;
         }
         tokio::time::sleep(client.env.rng.jitter(client.think_time_max)).await;
     }
 }
 
 /// Runs a random operation that behaves the same in every kind of bucket.
-async fn run_object_operation(client: &mut Client, last_read_versions: &mut BTreeMap<&'static str, u64>) {
+async fn run_object_operation(client: &mut Client, last_read_content_ids: &mut BTreeMap<&'static str, u64>) {
     let key = client.random_key();
     match client.env.rng.below(100) {
         0..34 => {
-            if let Some(Some(version)) = read(client, key).await {
-                last_read_versions.insert(key, version);
+            if let Some(Some(content_id)) = read(client, key).await {
+                last_read_content_ids.insert(key, content_id);
             }
         }
-        34..58 => put(client, key, Precondition::Always).await,
+        34..58 => put(client, key, Precondition::Unconditional).await,
         58..65 => put(client, key, Precondition::Absent).await,
-        65..74 => match last_read_versions.get(key) {
-            Some(version) => put(client, key, Precondition::Matches(*version)).await,
+        65..74 => match last_read_content_ids.get(key) {
+            Some(content_id) => put(client, key, Precondition::Matches(*content_id)).await,
             None => put(client, key, Precondition::Absent).await,
         },
-        74..82 => delete(client, key, Precondition::Always).await,
+        74..82 => delete(client, key, Precondition::Unconditional).await,
         82..85 => {
-            if let Some(version) = last_read_versions.get(key) {
-                delete(client, key, Precondition::Matches(*version)).await;
+            if let Some(content_id) = last_read_content_ids.get(key) {
+                delete(client, key, Precondition::Matches(*content_id)).await;
             }
         }
         85..93 => list(client).await,
-        _ => upload(client, key).await,
+        _ => multipart_upload(client, key).await,
     }
 }
 
-fn condition(client: &Client, precondition: Precondition) -> WriteCondition {
+fn to_write_condition(client: &Client, precondition: Precondition) -> WriteCondition {
     match precondition {
-        Precondition::Always => WriteCondition::Always,
-        Precondition::Absent => WriteCondition::Absent,
-        Precondition::Matches(version) => {
-            let etag = client.recorder.etag_of(version).expect("a version that was read was written");
-            WriteCondition::Matches(format!("\"{}\"", etag::format(&etag)))
+        Precondition::Unconditional => WriteCondition::Unconditional,
+        Precondition::Absent => WriteCondition::IfAbsent,
+        Precondition::Matches(content_id) => {
+            let etag = client.recorder.etag_of(content_id).expect("a version that was read was written");
+            WriteCondition::IfMatch(format!("\"{}\"", etag::format(&etag)))
         }
     }
 }
 
-fn with_condition<'a>(condition: &WriteCondition, call: RawRequest<'a>) -> RawRequest<'a> {
+fn with_condition<'a>(condition: &WriteCondition, request: RawRequest<'a>) -> RawRequest<'a> {
     match condition {
-        WriteCondition::Always => call,
-        WriteCondition::Absent => call.with_header("if-none-match", "*"),
-        WriteCondition::Matches(etag) => call.with_header("if-match", etag.clone()),
+        WriteCondition::Unconditional => request,
+        WriteCondition::IfAbsent => request.with_header("if-none-match", "*"),
+        WriteCondition::IfMatch(etag) => request.with_header("if-match", etag.clone()),
     }
 }
 
@@ -92,18 +92,18 @@ fn record_write(
     write: (Option<u64>, Precondition),
     outcome: &RequestOutcome<Reply>,
 ) {
-    let (new_version, precondition) = write;
-    record_version(client, key, started_at, new_version, outcome);
+    let (new_content_id, precondition) = write;
+    record_version(client, key, started_at, new_content_id, outcome);
     let ended_at = Some(client.recorder.next_logical_time());
     let operation = match outcome {
         RequestOutcome::Succeeded(_) => {
-            if let Some(version) = new_version {
-                client.recorder.record_acknowledged_write(key, started_at, version);
+            if let Some(content_id) = new_content_id {
+                client.recorder.record_acknowledged_write(key, started_at, content_id);
             }
-            Operation { started_at, finished_at: ended_at, action: Action::Wrote(new_version, precondition) }
+            Operation { started_at, finished_at: ended_at, action: Action::Wrote(new_content_id, precondition) }
         }
         RequestOutcome::Unknown => {
-            Operation { started_at, finished_at: None, action: Action::Wrote(new_version, precondition) }
+            Operation { started_at, finished_at: None, action: Action::Wrote(new_content_id, precondition) }
         }
         RequestOutcome::Rejected(rejection) if rejection.status == 412 || rejection.code == "NoSuchKey" => {
             Operation { started_at, finished_at: ended_at, action: Action::Rejected(precondition) }
@@ -119,20 +119,21 @@ fn record_write(
     client.recorder.record_operation(key, operation);
 }
 
-/// Reads a key and returns its version. The outer `None` means that there was no response.
+/// Reads a key and returns its content id, or `Some(None)` if the key does not exist. The outer `None` means that there
+/// was no valid response.
 pub async fn read(client: &mut Client, key: &'static str) -> Option<Option<u64>> {
     for _ in 0..client.read_attempts_max() {
         let started_at = client.recorder.next_logical_time();
         let observed = match client.send("get", RawRequest::new(Method::GET, BUCKET, key)).await {
             RequestOutcome::Succeeded(reply) => {
-                let Some(version) = client.recorder.version_of_body(&reply.body) else {
+                let Some(content_id) = client.recorder.content_id_of_body(&reply.body) else {
                     client
                         .recorder
                         .record_violation(format!("{key}: {} bytes that nobody wrote were read", reply.body.len()));
                     return None;
                 };
-                client.recorder.record_last_modified(version, reply.last_modified);
-                Some(version)
+                client.recorder.record_last_modified(content_id, reply.last_modified);
+                Some(content_id)
             }
             RequestOutcome::Rejected(rejection) if rejection.code == "NoSuchKey" => None,
             RequestOutcome::Rejected(rejection) => {
@@ -140,7 +141,7 @@ pub async fn read(client: &mut Client, key: &'static str) -> Option<Option<u64>>
                 return None;
             }
             RequestOutcome::NotExecuted | RequestOutcome::Unknown => {
-                client.pause().await;
+                client.pause_before_retry().await;
                 continue;
             }
         };
@@ -155,31 +156,32 @@ pub async fn read(client: &mut Client, key: &'static str) -> Option<Option<u64>>
     None
 }
 
-/// Registers content for an object, and returns its version.
+/// Registers content for an object, and returns its content id.
 pub fn new_content(client: &Client) -> u64 {
-    let max_len = if client.env.rng.below(3) == 0 { LARGE_BYTES_MAX } else { SMALL_BYTES_MAX };
+    let max_len = if client.env.rng.below(3) == 0 { LARGE_OBJECT_BYTES_MAX } else { INLINE_OBJECT_BYTES_MAX };
     let len = 8 + usize::try_from(client.env.rng.below(max_len)).expect("small");
-    client.recorder.register_content(|version| {
-        let bytes = generate_content(version, len);
+    client.recorder.register_content(|content_id| {
+        let bytes = generate_content(content_id, len);
         let etag = recorder::single_part_etag(&bytes);
         (bytes, etag)
     })
 }
 
 async fn put(client: &mut Client, key: &'static str, precondition: Precondition) {
-    let version = new_content(client);
-    let call =
-        RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(version)));
-    let call = with_condition(&condition(client, precondition), call);
+    let content_id = new_content(client);
+    let request =
+        RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(content_id)));
+    let request = with_condition(&to_write_condition(client, precondition), request);
     let started_at = client.recorder.next_logical_time();
-    let outcome = client.send("put", call).await;
-    record_write(client, key, started_at, (Some(version), precondition), &outcome);
+    let outcome = client.send("put", request).await;
+    record_write(client, key, started_at, (Some(content_id), precondition), &outcome);
 }
 
 async fn delete(client: &mut Client, key: &'static str, precondition: Precondition) {
-    let call = with_condition(&condition(client, precondition), RawRequest::new(Method::DELETE, BUCKET, key));
+    let request =
+        with_condition(&to_write_condition(client, precondition), RawRequest::new(Method::DELETE, BUCKET, key));
     let started_at = client.recorder.next_logical_time();
-    let outcome = client.send("delete", call).await;
+    let outcome = client.send("delete", request).await;
     record_write(client, key, started_at, (None, precondition), &outcome);
 }
 
@@ -202,7 +204,7 @@ pub async fn list(client: &mut Client) {
             RequestOutcome::NotExecuted | RequestOutcome::Unknown => return,
         };
 
-        let last = page.next_token.as_ref().and(page.objects.last()).map(|object| object.key.clone());
+        let last = page.next_continuation_token.as_ref().and(page.objects.last()).map(|object| object.key.clone());
         let mut listed_objects: BTreeMap<String, Etag> = BTreeMap::new();
         for object in page.objects {
             match etag::parse(&object.etag) {
@@ -214,16 +216,16 @@ pub async fn list(client: &mut Client) {
         }
 
         client.recorder.record_list_page(started_at, (after.as_deref(), last.as_deref()), &listed_objects);
-        if page.next_token.is_none() {
+        if page.next_continuation_token.is_none() {
             return;
         }
 
-        token = page.next_token;
+        token = page.next_continuation_token;
         after = last;
     }
 }
 
-async fn upload(client: &mut Client, key: &'static str) {
+async fn multipart_upload(client: &mut Client, key: &'static str) {
     let create_outcome = client.pick_session().create_upload(BUCKET, key, 0).await;
     let upload = match client.classify("create upload", create_outcome) {
         RequestOutcome::Succeeded(upload) => upload,
@@ -234,27 +236,27 @@ async fn upload(client: &mut Client, key: &'static str) {
     };
 
     let parts = random_parts(client);
-    let version = client.recorder.register_content(|version| {
-        // An object's content starts with its version number, so its first part must too.
+    let content_id = client.recorder.register_content(|content_id| {
+        // An object's content starts with its content id, so its first part must too.
         let mut parts = parts.clone();
-        let first = [&version.to_be_bytes()[..], &parts[0][8..]].concat();
+        let first = [&content_id.to_be_bytes()[..], &parts[0][8..]].concat();
         parts[0] = first.into();
         (parts.concat().into(), recorder::etag_of_parts(&parts))
     });
 
-    let body = client.recorder.content_of(version);
+    let body = client.recorder.content_of(content_id);
     let mut uploaded_parts = Vec::new();
     let mut offset = 0;
     for (number, part) in (1_u32..).zip(&parts) {
         let bytes = body.slice(offset..offset + part.len());
         offset += part.len();
         let etag = format!("\"{}\"", etag::format(&recorder::single_part_etag(&bytes)));
-        let call = RawRequest::new(Method::PUT, BUCKET, key)
+        let request = RawRequest::new(Method::PUT, BUCKET, key)
             .with_query("partNumber", number.to_string())
             .with_query("uploadId", upload.id.clone())
             .with_payload(Payload::Bytes(bytes));
 
-        match client.send("part", call).await {
+        match client.send("part", request).await {
             RequestOutcome::Succeeded(_) => uploaded_parts.push(Part { number, etag }),
             RequestOutcome::Rejected(reason) => {
                 return client.recorder.record_violation(format!("part {number} of {key} was refused: {reason}"));
@@ -263,11 +265,11 @@ async fn upload(client: &mut Client, key: &'static str) {
         }
     }
 
-    let precondition = if client.env.rng.below(3) == 0 { Precondition::Absent } else { Precondition::Always };
-    let condition = condition(client, precondition);
+    let precondition = if client.env.rng.below(3) == 0 { Precondition::Absent } else { Precondition::Unconditional };
+    let condition = to_write_condition(client, precondition);
     let started_at = client.recorder.next_logical_time();
-    let outcome = complete(client, &upload, &uploaded_parts, &condition).await;
-    record_write(client, key, started_at, (Some(version), precondition), &outcome);
+    let outcome = complete_upload(client, &upload, &uploaded_parts, &condition).await;
+    record_write(client, key, started_at, (Some(content_id), precondition), &outcome);
     if matches!(outcome, RequestOutcome::Rejected(_)) {
         abort(client, &upload).await;
     }
@@ -275,7 +277,7 @@ async fn upload(client: &mut Client, key: &'static str) {
 
 /// Completes an upload with these parts. The load test's client does the same, but does not return the object's version
 /// id.
-pub async fn complete(
+pub async fn complete_upload(
     client: &mut Client,
     upload: &MultipartUpload,
     parts: &[Part],
@@ -285,10 +287,10 @@ pub async fn complete(
         |Part { number, etag }: &Part| format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
     let parts = parts.iter().map(part).collect::<Vec<_>>().concat();
     let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-    let call = RawRequest::new(Method::POST, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone());
-    let call = with_condition(condition, call.with_payload(Payload::Bytes(document.into())));
+    let request = RawRequest::new(Method::POST, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone());
+    let request = with_condition(condition, request.with_payload(Payload::Bytes(document.into())));
 
-    match client.send("complete", call).await {
+    match client.send("complete", request).await {
         // S3 may report an error in the body after status 200. The outcome is then unknown.
         RequestOutcome::Succeeded(reply) if !reply.body.windows(6).any(|window| window == b"<ETag>") => {
             RequestOutcome::Unknown
@@ -311,13 +313,13 @@ fn random_parts(client: &Client) -> Vec<Bytes> {
     };
 
     if client.env.rng.below(24) == 0 {
-        vec![generate_content(client.env.rng.u64(), PART_BYTES_MIN), random_part(1, SMALL_BYTES_MAX)]
+        vec![generate_content(client.env.rng.u64(), PART_BYTES_MIN), random_part(1, INLINE_OBJECT_BYTES_MAX)]
     } else {
-        vec![random_part(2, LARGE_BYTES_MAX)]
+        vec![random_part(2, LARGE_OBJECT_BYTES_MAX)]
     }
 }
 
-/// Reads every key twice, and lists, after all faults have ended. Then does the same for all versions.
+/// Reads every key twice and lists the bucket, after all faults have ended. Then reads and lists all versions.
 pub async fn read_everything(mut client: Client) {
     let client = &mut client;
     for key in OBJECT_KEYS {
@@ -329,7 +331,7 @@ pub async fn read_everything(mut client: Client) {
     }
 
     list(client).await;
-    if client.bucket_kind != BucketKind::Plain {
+    if client.bucket_kind != BucketKind::Unversioned {
         versions::read_everything(client).await;
     }
 }

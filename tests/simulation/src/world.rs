@@ -15,7 +15,7 @@ use crate::{
     moves::Movers,
     net::{CLIENT_HOST, HostId, Message, MessageAction, Network, ROUTER_ID_BASE, is_node},
     recorder::{HistoryRecorder, OperationCounts},
-    recount::recount,
+    recount::check_usage_against_recount,
     replace::NodeReplacement,
     router::RouterHost,
     setup::BucketKind,
@@ -32,8 +32,8 @@ use tokio::task::JoinHandle;
 /// The timeout for every wait in the simulation.
 pub const TIMEOUT_MS: u64 = 240_000;
 const CLIENT_COUNT: usize = 5;
-/// The number of additional clients in a run with [`DataSharingMode`]. Such a run also recounts the blob references
-/// every `RECOUNT_INTERVAL_MS`.
+/// The number of additional clients in a run whose [`DataSharingMode`] is not `Off`. Such a run also recounts the blob
+/// references every `RECOUNT_INTERVAL_MS`.
 const SHARING_CLIENT_COUNT: usize = 3;
 const RECOUNT_INTERVAL_MS: u64 = 2_000;
 const ROUTER_COUNT: usize = 2;
@@ -57,20 +57,20 @@ pub struct EventCounts {
     pub faults: u64,
     /// The number of times that a machine lost power.
     pub power_cuts: u64,
-    pub starts: u64,
+    pub node_starts: u64,
     pub router_starts: u64,
-    pub replaced: u64,
+    pub nodes_replaced: u64,
     pub moves: u64,
-    pub terms: u64,
-    pub purges: u64,
+    pub highest_raft_term: u64,
+    pub raft_log_purges: u64,
     pub checkpoints_sent: u64,
     pub log_records_lost: u64,
     pub bits_flipped: u64,
     pub copies_repaired: u64,
     pub disk_defects: u64,
     pub disks_added: u64,
-    pub disks_exchanged: u64,
-    /// Disks that stayed out of service until their chunks were restored elsewhere.
+    pub disks_replaced: u64,
+    /// Disks that stayed out of service until their chunks were rebuilt on other disks.
     pub disks_rebuilt: u64,
     /// Referenced blobs that had been coded by the time the faults ended.
     pub blobs_coded: u64,
@@ -89,7 +89,7 @@ pub struct CellSimulation {
     pub rng: Rng,
     pub fault_profile: FaultProfile,
     pub bucket_kind: BucketKind,
-    pub sharing: DataSharingMode,
+    pub sharing_mode: DataSharingMode,
     pub hardware: Hardware,
     pub now_ms: u64,
     /// The next fault: its start time, its duration, and the fault itself.
@@ -97,39 +97,39 @@ pub struct CellSimulation {
     /// The faults in effect, and when each ends.
     pub active_faults: Vec<(u64, Fault)>,
     /// The machines that will start again, and when.
-    pub restarts: Vec<(u64, HostId)>,
+    pub scheduled_restarts: Vec<(u64, HostId)>,
     /// A scheduled power cut that follows a disk failure or replacement, as its time and its machine.
-    pub power_cut: Option<(u64, HostId)>,
-    /// The leader that a [`Fault::Coup`] has isolated to force an election.
+    pub scheduled_power_cut: Option<(u64, HostId)>,
+    /// The leader that a [`Fault::ForcedElection`] has isolated to force an election.
     pub isolated_leader: Option<HostId>,
     pub replacement: Option<NodeReplacement>,
     /// The account's cell and epoch, as published to the routers.
-    pub placement: AccountRoute,
+    pub account_route: AccountRoute,
     pub movers: Option<Movers>,
-    /// The AZ whose disks have bit rot and may lose data.
-    pub lossy_az: AzNumber,
+    /// The only AZ whose disks may get bit rot or lose data.
+    pub data_loss_az: AzNumber,
     pub event_counts: EventCounts,
     dir: tempfile::TempDir,
 }
 
 /// Runs one seed. If `print_trace` is set, prints every event.
 pub fn run(seed: u64, print_trace: bool) -> Report {
-    let mut world = CellSimulation::new(seed, print_trace);
-    if let Err(message) = world.simulate(CodingScenario::for_seed(seed)) {
-        world.recorder.record_violation(message);
+    let mut simulation = CellSimulation::new(seed, print_trace);
+    if let Err(message) = simulation.simulate(CodingScenario::for_seed(seed)) {
+        simulation.recorder.record_violation(message);
     }
 
-    let (trace_events, trace_hash) = world.network.0.lock().trace.event_count_and_hash();
+    let (trace_events, trace_hash) = simulation.network.0.lock().trace.event_count_and_hash();
     Report {
         seed,
-        profile: world.fault_profile,
-        bucket_kind: world.bucket_kind,
+        profile: simulation.fault_profile,
+        bucket_kind: simulation.bucket_kind,
         trace_events,
         trace_hash,
-        simulated_ms: world.now_ms,
-        operation_counts: world.recorder.counts(),
-        event_counts: world.event_counts(),
-        violations: world.recorder.find_violations(),
+        simulated_ms: simulation.now_ms,
+        operation_counts: simulation.recorder.counts(),
+        event_counts: simulation.event_counts(),
+        violations: simulation.recorder.find_violations(),
     }
 }
 
@@ -142,13 +142,13 @@ impl CellSimulation {
         let network = Network::new(Rng::from_seed(rng.u64()), Trace::new(print_trace));
         let host_seed = rng.u64();
         let client_seed = rng.u64();
-        let lossy_az = rng.below(AZ_COUNT as u64);
-        let (profile, bucket_kind, sharing) = match CodingScenario::for_seed(seed) {
-            Some(_) => (FaultProfile::Calm, BucketKind::Plain, DataSharingMode::Off),
+        let data_loss_az = rng.below(AZ_COUNT as u64);
+        let (profile, bucket_kind, sharing_mode) = match CodingScenario::for_seed(seed) {
+            Some(_) => (FaultProfile::NoFaults, BucketKind::Unversioned, DataSharingMode::Off),
             None => (FaultProfile::for_seed(seed), BucketKind::for_seed(seed), DataSharingMode::for_seed(seed)),
         };
 
-        let mut world = Self {
+        let mut simulation = Self {
             network,
             hosts: Vec::new(),
             host_seed,
@@ -159,29 +159,30 @@ impl CellSimulation {
             rng,
             fault_profile: profile,
             bucket_kind,
-            sharing,
+            sharing_mode,
             hardware: Hardware::for_seed(seed),
             now_ms: 0,
             next_fault: None,
             active_faults: Vec::new(),
-            restarts: Vec::new(),
-            power_cut: None,
+            scheduled_restarts: Vec::new(),
+            scheduled_power_cut: None,
             isolated_leader: None,
             replacement: None,
-            placement: AccountRoute { cell: CELL_NAMES[0].parse().expect("a label"), epoch: Epoch(1) },
+            account_route: AccountRoute { cell: CELL_NAMES[0].parse().expect("a label"), epoch: Epoch(1) },
             movers: None,
-            lossy_az: 1 + usize::try_from(lossy_az).expect("the AZ number fits in usize"),
+            data_loss_az: 1 + usize::try_from(data_loss_az).expect("the AZ number fits in usize"),
             event_counts: EventCounts::default(),
             dir: dir.expect("a temporary directory"),
         };
 
-        for az in (1..=world.fault_profile.total_azs()).cycle().take(world.node_count()) {
-            world.add_host(az);
+        for az in (1..=simulation.fault_profile.total_azs()).cycle().take(simulation.node_count()) {
+            simulation.add_host(az);
         }
 
-        let router = |router_index| RouterHost::new(ROUTER_ID_BASE + router_index, host_seed, world.routing_table());
-        world.routers = (1..=ROUTER_COUNT).map(router).collect();
-        world
+        let router =
+            |router_index| RouterHost::new(ROUTER_ID_BASE + router_index, host_seed, simulation.routing_table());
+        simulation.routers = (1..=ROUTER_COUNT).map(router).collect();
+        simulation
     }
 
     fn simulate(&mut self, scenario: Option<CodingScenario>) -> Result<(), String> {
@@ -189,13 +190,13 @@ impl CellSimulation {
             self.start_host(id);
         }
 
-        self.form_groups()?;
+        self.form_raft_groups()?;
         self.create_account()?;
         if let Some(scenario) = scenario {
             return scenario.run(self).map_err(|reason| format!("{scenario:?}: {reason}"));
         }
 
-        // The feed is not checked in runs with moves, because a feed ends when the account leaves its cell.
+        // The change feed is not checked in runs with moves, because it ends when the account leaves its cell.
         let feed_baseline =
             (self.fault_profile != FaultProfile::Moves).then(|| self.subscribe_to_feed()).transpose()?;
         if self.fault_profile == FaultProfile::Moves {
@@ -207,30 +208,31 @@ impl CellSimulation {
         let mut client_tasks: Vec<_> = (1..=CLIENT_COUNT)
             .map(|id| self.client_machine.runtime.spawn(workload::run_client(self.new_client(id), deadline_ms)))
             .collect();
-        let shared = (self.sharing != DataSharingMode::Off).then(SharedObjects::default);
+        let shared_objects = (self.sharing_mode != DataSharingMode::Off).then(SharedObjects::default);
 
-        if let Some(shared) = &shared {
-            let work = |id| {
+        if let Some(shared_objects) = &shared_objects {
+            let spawn_sharing_client = |id| {
                 self.client_machine
                     .runtime
-                    .spawn(shared.clone().run_client(self.new_client(CLIENT_COUNT + id), deadline_ms))
+                    .spawn(shared_objects.clone().run_client(self.new_client(CLIENT_COUNT + id), deadline_ms))
             };
-            client_tasks.extend((1..=SHARING_CLIENT_COUNT).map(work));
+            client_tasks.extend((1..=SHARING_CLIENT_COUNT).map(spawn_sharing_client));
         }
 
         self.plan_next_fault();
         while self.now_ms < deadline_ms {
             self.update_faults();
-            self.change_disks();
+            self.inject_disk_events();
             self.step();
-            if (shared.is_some() || self.hardware.erasure.is_some()) && self.now_ms.is_multiple_of(RECOUNT_INTERVAL_MS)
+            if (shared_objects.is_some() || self.hardware.erasure.is_some())
+                && self.now_ms.is_multiple_of(RECOUNT_INTERVAL_MS)
             {
                 self.check_reference_counts();
             }
         }
 
-        self.event_counts.blobs_coded = self.coded_blobs();
-        self.recover_without_restart()?;
+        self.event_counts.blobs_coded = self.coded_blob_count();
+        self.check_repair_without_restart()?;
         self.end_faults_and_restart();
         for client_task in client_tasks {
             self.run_until_finished(client_task, "a client")?;
@@ -244,23 +246,24 @@ impl CellSimulation {
         let reader = self.client_machine.runtime.spawn(workload::read_everything(self.new_client(0)));
         self.run_until_finished(reader, "the last reader")?;
         self.check_reference_counts();
-        if let Some(shared) = shared {
-            let reader = self.client_machine.runtime.spawn(shared.read_and_delete(self.new_client(0)));
+        if let Some(shared_objects) = shared_objects {
+            let reader = self.client_machine.runtime.spawn(shared_objects.read_and_delete(self.new_client(0)));
             self.run_until_finished(reader, "the reading and deletion of the shared objects")?;
             self.check_reference_counts();
         }
 
-        let violations =
-            self.retry_on_any_node("the recount", |handles, deadline| recount(handles, deadline).boxed())?;
+        let violations = self.retry_on_any_node("the recount", |handles, deadline| {
+            check_usage_against_recount(handles, deadline).boxed()
+        })?;
         violations.into_iter().for_each(|message| self.recorder.record_violation(message));
         feed_baseline.map_or(Ok(()), |feed_baseline| self.check_feed(feed_baseline))?;
         self.await_identical_indexes()?;
-        self.read_degraded()
+        self.read_everything_with_az_down()
     }
 
     pub fn new_client(&self, id: usize) -> Client {
         let env = bulkhead_service::Env { rng: Rng::from_seed(self.rng.u64()), ..self.client_machine.env.clone() };
-        let think_time = Duration::from_millis(self.fault_profile.think_time_ms());
+        let think_time = Duration::from_millis(self.fault_profile.think_time_max_ms());
         let routers: Vec<HostId> = self.routers.iter().map(|router| router.id).collect();
         Client::new(id, env, self.network.clone(), (Arc::clone(&self.recorder), self.bucket_kind), think_time, &routers)
     }
@@ -312,7 +315,7 @@ impl CellSimulation {
             return;
         }
         self.network.record_event(format_args!("node {id} starts"));
-        self.event_counts.starts += 1;
+        self.event_counts.node_starts += 1;
         self.network.power_on(id);
         host.start(self.now_ms, &self.network);
     }
@@ -345,8 +348,8 @@ impl CellSimulation {
         self.network.0.lock().now_ms = self.now_ms;
         while let Some(message) = self.network.pop_due() {
             match (message.action, self.machine(message.to)) {
-                (MessageAction::Begin { start, .. }, Some(machine)) => start(machine),
-                (MessageAction::Begin { on_host_down, .. }, None) => {
+                (MessageAction::StartWork { start, .. }, Some(machine)) => start(machine),
+                (MessageAction::StartWork { on_host_down, .. }, None) => {
                     let from = message.to;
                     let to = message.from;
                     let label = format!("refused: {}", message.label);
@@ -355,7 +358,7 @@ impl CellSimulation {
                         to,
                         label,
                         action: MessageAction::Callback(on_host_down),
-                        origin: None,
+                        connection_and_side: None,
                     });
                 }
                 (MessageAction::Callback(callback), _) => callback(),
@@ -373,7 +376,7 @@ impl CellSimulation {
             .filter_map(|router| router.machine.as_ref())
             .for_each(|machine| machine.run_until(self.now_ms, 0));
         self.client_machine.run_until(self.now_ms, 0);
-        self.supervise();
+        self.restart_stopped_hosts();
         self.advance_replacement();
         self.advance_moves();
     }
@@ -391,11 +394,15 @@ impl CellSimulation {
     }
 
     /// Simulates until `is_done` returns true.
-    pub fn run_until(&mut self, description: &str, mut is_done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
+    pub fn run_until(
+        &mut self,
+        failure_message: &str,
+        mut is_done: impl FnMut(&mut Self) -> bool,
+    ) -> Result<(), String> {
         let deadline_ms = self.now_ms + TIMEOUT_MS;
         while !is_done(self) {
             if self.now_ms >= deadline_ms {
-                return Err(format!("{description} within {TIMEOUT_MS} ms"));
+                return Err(format!("{failure_message} within {TIMEOUT_MS} ms"));
             }
             for _ in 0..50 {
                 self.step();
@@ -406,17 +413,17 @@ impl CellSimulation {
     }
 
     fn event_counts(&self) -> EventCounts {
-        let mut events = self.event_counts;
-        events.checkpoints_sent = self.network.0.lock().checkpoints_sent;
+        let mut event_counts = self.event_counts;
+        event_counts.checkpoints_sent = self.network.0.lock().checkpoints_sent;
         for host in &self.hosts {
-            let counts = host.log_counts();
-            events.purges += counts.purges;
-            events.log_records_lost += counts.lost_records;
-            events.copies_repaired += host.repaired_copies();
+            let counts = host.raft_log_counters();
+            event_counts.raft_log_purges += counts.purges;
+            event_counts.log_records_lost += counts.lost_records;
+            event_counts.copies_repaired += host.repaired_copies();
             let term = host.node_handles().map_or(0, |handles| handles.replica.status().term);
-            events.terms = events.terms.max(term);
+            event_counts.highest_raft_term = event_counts.highest_raft_term.max(term);
         }
 
-        events
+        event_counts
     }
 }

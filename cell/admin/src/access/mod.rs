@@ -1,7 +1,7 @@
 //! `POST /admin/v1/accounts/{account}/access`: explains whether a request would be allowed, and which policy decides.
 //!
-//! [`bulkhead_cell_ops::authorise`] makes the decision, as it does for real requests. [`query`] converts the query into
-//! such a request.
+//! [`query`] converts the access query into the request that it describes. [`bulkhead_cell_ops::authorise`] then makes
+//! the decision, as it does for real requests.
 
 mod query;
 
@@ -26,16 +26,16 @@ use bulkhead_cell_ops::{
     authorise::{AccessVerdict, Resource, evaluate, evaluate_in_account},
     caller::CallerPolicies,
     denial::{self, PolicySource},
-    identities::{UserPolicy, attributes::CallerAttributes, effective_policies},
+    identities::{EffectivePolicy, attributes::CallerAttributes, effective_policies},
     policies::PolicyCache,
 };
 use bulkhead_model::{
     AccountId, RequestId, Timestamp,
-    api::cell::{self, AccessBlock, AccessExplanation, AccessReason, ExplainAccess, PolicyHolder},
+    api::cell::{self, AccessExplanation, AccessReason, BlockingSetting, ExplainAccess, PolicyHolder},
 };
 use bulkhead_policy::{Decision, DecisionReason, Identity};
 use bulkhead_raft_store::StateReader;
-use query::{ConditionValues, QueriedResource, resolve_action};
+use query::{QueriedConditionValues, QueriedResource, resolve_action};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -58,9 +58,9 @@ fn evaluate_access<R: StateReader>(
     query: &ExplainAccess,
     (now, deadline): (Timestamp, Instant),
 ) -> Result<AccessExplanation, AdminError> {
-    let (context_values, version) = ConditionValues::parse(&query.condition_values, now)?;
+    let (condition_values, version) = QueriedConditionValues::parse(&query.condition_values, now)?;
     let (action, target) = resolve_action(&query.action, version)?;
-    let context_values = context_values.with_action_defaults(action);
+    let condition_values = condition_values.with_action_defaults(action);
     let resource = QueriedResource::find(view, action, target, query.resource.as_deref())?;
     let (identity, policies, tags) = resolve_requester(view, account, &query.requester)?;
 
@@ -70,9 +70,9 @@ fn evaluate_access<R: StateReader>(
         (_, _) => account,
     };
 
-    let parsed_policies = PolicyCache::default();
+    let policy_cache = PolicyCache::default();
     let identity_policies =
-        policies.iter().map(|policy| parsed_policies.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
+        policies.iter().map(|policy| policy_cache.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
     let caller_policies = CallerPolicies {
         identity_policies,
         policy_sources: policies.into_iter().map(|policy| policy.source).collect(),
@@ -80,13 +80,9 @@ fn evaluate_access<R: StateReader>(
         ..CallerPolicies::default()
     };
 
-    let missing_keys = Arc::clone(&context_values.missing_keys);
-    let requester = Arc::new(Requester {
-        identity,
-        caller_policies,
-        condition_values: Box::new(context_values),
-        policy_cache: parsed_policies,
-    });
+    let missing_keys = Arc::clone(&condition_values.missing_keys);
+    let requester =
+        Arc::new(Requester { identity, caller_policies, condition_values: Box::new(condition_values), policy_cache });
 
     let caller = Caller {
         account: charged_account,
@@ -103,8 +99,11 @@ fn evaluate_access<R: StateReader>(
         QueriedResource::Account(arn) => evaluate_in_account(&caller, action, arn),
         QueriedResource::Bucket { record, name, key } => {
             let resource = Resource { bucket: name, key: *key, version, upload_id: None, is_own_upload: false };
-            let (verdict, is_restricted) = evaluate_in_bucket(view, &caller, action, record, resource)?;
-            blocked_by.extend(is_restricted.then(|| AccessBlock::RestrictPublicBuckets((*name).to_owned())));
+            let (verdict, is_blocked_by_public_access_block) =
+                evaluate_in_bucket(view, &caller, action, record, resource)?;
+            blocked_by.extend(
+                is_blocked_by_public_access_block.then(|| BlockingSetting::RestrictPublicBuckets((*name).to_owned())),
+            );
             verdict
         }
     };
@@ -116,7 +115,7 @@ fn evaluate_access<R: StateReader>(
 
     for account in [Some(charged_account), owner.filter(|owner| *owner != charged_account)].into_iter().flatten() {
         if view.account_settings(account)?.is_suspended {
-            blocked_by.push(AccessBlock::SuspendedAccount(account));
+            blocked_by.push(BlockingSetting::SuspendedAccount(account));
         }
     }
 
@@ -137,11 +136,11 @@ fn evaluate_in_bucket<R: StateReader>(
 ) -> Result<(AccessVerdict, bool), AdminError> {
     let access = view.bucket_access(bucket.id)?;
     let verdict = evaluate(view, &access, caller, action, bucket, resource)?;
-    if verdict != AccessVerdict::DeniedToOutsiders || access.policy.is_none() {
+    if verdict != AccessVerdict::DeniedAsPrivateBucket || access.policy.is_none() {
         return Ok((verdict, false));
     }
-    let unblocked_access = BucketAccess { public_access_block: None, ..access };
-    Ok((evaluate(view, &unblocked_access, caller, action, bucket, resource)?, true))
+    let access_without_public_block = BucketAccess { public_access_block: None, ..access };
+    Ok((evaluate(view, &access_without_public_block, caller, action, bucket, resource)?, true))
 }
 
 /// Returns the caller of the request, with its policies and tags if it is a user.
@@ -149,7 +148,7 @@ fn resolve_requester<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     queried_requester: &cell::Requester,
-) -> Result<(bulkhead_policy::Caller, Vec<UserPolicy>, Tags), AdminError> {
+) -> Result<(bulkhead_policy::Caller, Vec<EffectivePolicy>, Tags), AdminError> {
     let name = match queried_requester {
         cell::Requester::Root => {
             return Ok((bulkhead_policy::Caller::Authenticated(Identity::Root(account)), Vec::new(), Tags::new()));
@@ -177,10 +176,10 @@ fn access_reason(
     resource: &QueriedResource<'_>,
     sources: &[PolicySource],
 ) -> AccessReason {
-    let bucket_holder = |name: &str| PolicyHolder::Bucket(name.to_owned());
+    let bucket_policy_holder = |name: &str| PolicyHolder::Bucket(name.to_owned());
     let (bucket, resource_name) = match resource {
         QueriedResource::Account(arn) => (None, arn.as_str()),
-        QueriedResource::Bucket { name, .. } => (Some(bucket_holder(name)), *name),
+        QueriedResource::Bucket { name, .. } => (Some(bucket_policy_holder(name)), *name),
     };
 
     let user = match requester {
@@ -189,10 +188,10 @@ fn access_reason(
     };
 
     let Decision { allowed, reason } = match verdict {
-        AccessVerdict::AllowedAsRoot => return AccessReason::RootUser,
+        AccessVerdict::AllowedByDefault => return AccessReason::RootUser,
         AccessVerdict::DeniedOwnerOnly => return AccessReason::OwnerOnlyAction,
         AccessVerdict::AllowedByAcl => return AccessReason::Acl,
-        AccessVerdict::DeniedToOutsiders => return AccessReason::NoStatement { missing_in: bucket },
+        AccessVerdict::DeniedAsPrivateBucket => return AccessReason::NoStatement { holder_lacking_statement: bucket },
         AccessVerdict::DecidedByPolicies(decision) => decision,
     };
 
@@ -201,10 +200,10 @@ fn access_reason(
         // The session reasons cannot occur, because an access query never uses session credentials.
         DecisionReason::NotAllowedByIdentity
         | DecisionReason::NotAllowedBySession
-        | DecisionReason::DeniedBySession => AccessReason::NoStatement { missing_in: user },
-        DecisionReason::NotAllowedByResource => AccessReason::NoStatement { missing_in: bucket },
+        | DecisionReason::DeniedBySession => AccessReason::NoStatement { holder_lacking_statement: user },
+        DecisionReason::NotAllowedByResource => AccessReason::NoStatement { holder_lacking_statement: bucket },
         DecisionReason::Statement(location) => {
-            denial::describe_statement(allowed, &location, sources, bucket_holder(resource_name))
+            denial::describe_statement(allowed, &location, sources, bucket_policy_holder(resource_name))
         }
     }
 }

@@ -6,7 +6,7 @@ use bulkhead_cell_index::{date::xml_date, record::Bucket, version::ClientVersion
 use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_cell_ops::version_id;
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{ActionTarget, Key, TagOwner, ValueType, Values, action_names, find_action};
+use bulkhead_policy::{ActionTarget, ConditionValueSource, Key, TagOwner, ValueType, action_names, find_action};
 use bulkhead_raft_store::StateReader;
 use bulkhead_s3::Call;
 use parking_lot::Mutex;
@@ -107,22 +107,23 @@ impl<'q> QueriedResource<'q> {
 }
 
 /// The condition values of the request that the query describes. The time defaults to the current time.
-pub struct ConditionValues {
+pub struct QueriedConditionValues {
     values: HashMap<Key, Vec<String>>,
     /// The condition keys that policies looked up but the query did not supply.
     pub missing_keys: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl ConditionValues {
+impl QueriedConditionValues {
     /// Parses the condition values. Also returns the version that the request specifies.
     pub fn parse(
         condition_values: &BTreeMap<String, Vec<String>>,
         now: Timestamp,
     ) -> Result<(Self, Option<ClientVersionId>), AdminError> {
         let mut values = HashMap::new();
-        for (name, texts) in condition_values {
-            let Some(key) = Key::parse(name).filter(is_request_key) else {
-                let keys = Key::names().filter(|name| Key::parse(name).is_some_and(|key| is_request_key(&key)));
+        for (name, raw_values) in condition_values {
+            let Some(key) = Key::parse(name).filter(is_request_condition_key) else {
+                let keys =
+                    Key::names().filter(|name| Key::parse(name).is_some_and(|key| is_request_condition_key(&key)));
                 let keys = keys.collect::<Vec<_>>().join(", ");
                 let message = match Key::parse(name) {
                     Some(_) => {
@@ -136,14 +137,14 @@ impl ConditionValues {
                 return Err(AdminError::InvalidRequest(message));
             };
 
-            texts.iter().try_for_each(|text| key.check(text)).map_err(AdminError::InvalidRequest)?;
-            let is_multivalued = key.kind() == ValueType::TextList;
-            if values.insert(key, texts.clone()).is_some() || (texts.len() != 1 && !is_multivalued) {
+            raw_values.iter().try_for_each(|text| key.validate_value(text)).map_err(AdminError::InvalidRequest)?;
+            let is_multivalued = key.value_type() == ValueType::TextList;
+            if values.insert(key, raw_values.clone()).is_some() || (raw_values.len() != 1 && !is_multivalued) {
                 return Err(AdminError::InvalidRequest(format!("{name} requires exactly one value")));
             }
         }
 
-        let version = match values.remove(&Key::VersionId).and_then(|texts| texts.into_iter().next()) {
+        let version = match values.remove(&Key::VersionId).and_then(|raw_values| raw_values.into_iter().next()) {
             None => None,
             Some(text) => Some(version_id::parse(&text).ok_or_else(|| {
                 AdminError::InvalidRequest(format!("s3:VersionId is {text:?} and must be null or 32 hex digits"))
@@ -156,7 +157,7 @@ impl ConditionValues {
     }
 }
 
-impl ConditionValues {
+impl QueriedConditionValues {
     /// Adds the defaults of this action: a listing returns up to 1,000 keys unless the request sets a limit.
     pub fn with_action_defaults(mut self, action: &str) -> Self {
         if [Call::ListObjectsV2, Call::ListObjectVersions].iter().any(|call| call.permission() == action) {
@@ -166,12 +167,12 @@ impl ConditionValues {
     }
 }
 
-impl Values for ConditionValues {
+impl ConditionValueSource for QueriedConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         if let Some(values) = self.values.get(key) {
             return values.iter().map(|value| value.as_str().into()).collect();
         }
-        if is_request_key(key) {
+        if is_request_condition_key(key) {
             let tag = if let Key::RequestObjectTag(tag) | Key::Tag(_, tag) = key { tag.as_str() } else { "" };
             self.missing_keys.lock().insert(format!("{}{tag}", key.name()));
         }
@@ -179,8 +180,9 @@ impl Values for ConditionValues {
     }
 }
 
-/// Whether the value comes from the request itself, and not from the user, the bucket or the object.
-pub fn is_request_key(key: &Key) -> bool {
+/// Whether the value of this condition key comes from the request itself, and not from the user, the bucket or the
+/// object. The "extended" keys are those that were added in storage format 14.
+pub fn is_request_condition_key(key: &Key) -> bool {
     if key.is_extended() {
         return matches!(
             key,

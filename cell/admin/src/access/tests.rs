@@ -1,6 +1,6 @@
 //! Tests of access queries against an in-memory index.
 
-use super::{query::is_request_key, *};
+use super::{query::is_request_condition_key, *};
 use bulkhead_cell_index::{
     access::PublicAccessBlock,
     command::{BucketChange, Command},
@@ -11,13 +11,13 @@ use bulkhead_cell_index::{
 use bulkhead_policy::{Key, Policy, ValueType};
 use cell::Requester::{Anonymous, Root, User};
 
-/// A cell in which account 1 has bucket `b`, and user `bob` of group `dev`.
-struct Tenant {
+/// A cell in which account 1 has the bucket `b` and the user `bob`, who is in the group `dev`.
+struct Fixture {
     test_index: TestIndex,
     bucket: BucketId,
 }
 
-impl Tenant {
+impl Fixture {
     fn new() -> Self {
         let mut test_index = TestIndex::new();
         let bucket = test_index.create_bucket("b", 1);
@@ -38,10 +38,10 @@ impl Tenant {
             updated_at: Timestamp(1),
             versions: vec![PolicyVersion { number: 1, document, created_at: Timestamp(1) }],
             default_version: 1,
-            last_version: 1,
+            last_version_number: 1,
         };
 
-        let identity = |kind, name: &str, policies, attached, groups| IdentityChange::Identity {
+        let identity = |kind, name: &str, inline_policies, attached_policies, groups| IdentityChange::Identity {
             kind,
             name: name.into(),
             identity: Some(identity::Identity {
@@ -50,8 +50,8 @@ impl Tenant {
                 path: "/".into(),
                 created_at: Timestamp(1),
                 tags: Vec::new(),
-                inline_policies: policies,
-                attached_policies: attached,
+                inline_policies,
+                attached_policies,
                 groups,
                 role: None,
             }),
@@ -67,7 +67,7 @@ impl Tenant {
         Self { test_index, bucket }
     }
 
-    fn change(&mut self, change: BucketChange) {
+    fn change_bucket(&mut self, change: BucketChange) {
         self.test_index.run_ok(Command::ChangeBucket { bucket: self.bucket, change });
     }
 
@@ -91,7 +91,7 @@ fn now() -> Instant {
     bulkhead_service::env::Clock::system().now()
 }
 
-fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
+fn statement_reason(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
     let is_managed = policy == Some("read");
     let sid = policy.is_none().then(|| format!("s{number}"));
     let policy = policy.map(str::to_owned);
@@ -100,101 +100,106 @@ fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: u
 
 #[test]
 fn deciding_statement_is_reported_with_its_policy() {
-    let mut tenant = Tenant::new();
+    let mut fixture = Fixture::new();
     let bob = || PolicyHolder::User("bob".into());
     let bucket = || PolicyHolder::Bucket("b".into());
-    let missing_in = |holder| AccessReason::NoStatement { missing_in: holder };
-    let group_statement = || statement(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
+    let no_allow_statement_in = |holder| AccessReason::NoStatement { holder_lacking_statement: holder };
+    let group_statement = || statement_reason(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
     let user = || User("bob".into());
 
     for (requester, action, resource, allowed, expected) in [
-        (user(), "s3:PutObject", Some("b/k"), true, statement(true, bob(), Some("own"), 1)),
+        (user(), "s3:PutObject", Some("b/k"), true, statement_reason(true, bob(), Some("own"), 1)),
         (user(), "s3:GetObject", Some("arn:aws:s3:::b/k"), true, group_statement()),
-        (user(), "s3:DeleteObject", Some("b/k"), false, missing_in(Some(bob()))),
-        (user(), "s3:ListAllMyBuckets", None, false, missing_in(Some(bob()))),
-        (user(), "s3:CreateBucket", Some("new"), false, missing_in(Some(bob()))),
-        (Anonymous, "s3:GetObject", Some("b/k"), false, missing_in(Some(bucket()))),
+        (user(), "s3:DeleteObject", Some("b/k"), false, no_allow_statement_in(Some(bob()))),
+        (user(), "s3:ListAllMyBuckets", None, false, no_allow_statement_in(Some(bob()))),
+        (user(), "s3:CreateBucket", Some("new"), false, no_allow_statement_in(Some(bob()))),
+        (Anonymous, "s3:GetObject", Some("b/k"), false, no_allow_statement_in(Some(bucket()))),
         (Anonymous, "s3:GetBucketPolicy", Some("b"), false, AccessReason::OwnerOnlyAction),
-        (Anonymous, "s3:ListAllMyBuckets", None, false, missing_in(None)),
+        (Anonymous, "s3:ListAllMyBuckets", None, false, no_allow_statement_in(None)),
         (Root, "s3:DeleteBucket", Some("b"), true, AccessReason::RootUser),
     ] {
         let case_name = format!("{requester:?} {action}");
-        let explanation = tenant.explain(1, requester, (action, resource), &[]).expect(&case_name);
+        let explanation = fixture.explain(1, requester, (action, resource), &[]).expect(&case_name);
         assert_eq!((explanation.allowed, explanation.decided_by), (allowed, expected), "{case_name}");
     }
 
-    let other_account_result = |tenant: &Tenant| {
-        let explanation = tenant.explain(2, Root, ("s3:GetObject", Some("b/k")), &[]).expect("the query is valid");
+    let other_account_result = |fixture: &Fixture| {
+        let explanation = fixture.explain(2, Root, ("s3:GetObject", Some("b/k")), &[]).expect("the query is valid");
         (explanation.allowed, explanation.decided_by)
     };
 
-    assert_eq!(other_account_result(&tenant), (false, missing_in(Some(bucket()))));
+    assert_eq!(other_account_result(&fixture), (false, no_allow_statement_in(Some(bucket()))));
     let principal = format!(r#"{{"AWS": "{}"}}"#, account(2));
     let policy = format!(
         r#"{{"Statement": {{"Sid": "s1", "Effect": "Allow", "Principal": {principal}, "Action": "s3:*", "Resource": "arn:aws:s3:::b/*"}}}}"#
     );
-    tenant.change(BucketChange::Policy(Some(policy)));
-    assert_eq!(other_account_result(&tenant), (true, statement(true, bucket(), None, 1)));
+    fixture.change_bucket(BucketChange::Policy(Some(policy)));
+    assert_eq!(other_account_result(&fixture), (true, statement_reason(true, bucket(), None, 1)));
 }
 
 #[test]
 fn conditions_public_access_block_and_suspension_are_reported() {
-    let mut tenant = Tenant::new();
+    let mut fixture = Fixture::new();
     let policy = r#"{"Statement": [
         {"Sid": "s1", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*"},
         {"Sid": "s2", "Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::b/*",
          "Condition": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}]}"#;
 
-    tenant.change(BucketChange::Policy(Some(policy.into())));
-    let get = |tenant: &Tenant, address: &str| {
+    fixture.change_bucket(BucketChange::Policy(Some(policy.into())));
+    let explain_get_from_ip = |fixture: &Fixture, address: &str| {
         let condition_values = [("aws:SourceIp", address)];
-        let explanation =
-            tenant.explain(1, Anonymous, ("s3:GetObject", Some("b/k")), &condition_values).expect("the query is valid");
+        let explanation = fixture
+            .explain(1, Anonymous, ("s3:GetObject", Some("b/k")), &condition_values)
+            .expect("the query is valid");
         (explanation.allowed, explanation.decided_by, explanation.blocked_by)
     };
 
     let deciding_statement = |allows: bool| {
         let number = if allows { 1 } else { 2 };
-        statement(allows, PolicyHolder::Bucket("b".into()), None, number)
+        statement_reason(allows, PolicyHolder::Bucket("b".into()), None, number)
     };
 
-    let restricted = || AccessBlock::RestrictPublicBuckets("b".into());
+    let public_access_block = || BlockingSetting::RestrictPublicBuckets("b".into());
     assert_eq!(
-        get(&tenant, "192.0.2.1"),
-        (false, deciding_statement(true), vec![restricted()]),
+        explain_get_from_ip(&fixture, "192.0.2.1"),
+        (false, deciding_statement(true), vec![public_access_block()]),
         "new buckets are private"
     );
 
-    tenant.change(BucketChange::PublicAccessBlock(None));
-    assert_eq!(get(&tenant, "192.0.2.1"), (true, deciding_statement(true), Vec::new()));
-    assert_eq!(get(&tenant, "198.51.100.1"), (false, deciding_statement(false), Vec::new()));
+    fixture.change_bucket(BucketChange::PublicAccessBlock(None));
+    assert_eq!(explain_get_from_ip(&fixture, "192.0.2.1"), (true, deciding_statement(true), Vec::new()));
+    assert_eq!(explain_get_from_ip(&fixture, "198.51.100.1"), (false, deciding_statement(false), Vec::new()));
 
-    let without_address = tenant.explain(1, Root, ("s3:GetObject", Some("b/k")), &[]).expect("the query is valid");
+    let without_address = fixture.explain(1, Root, ("s3:GetObject", Some("b/k")), &[]).expect("the query is valid");
     assert_eq!(
         (without_address.allowed, without_address.missing_condition_keys),
         (false, vec!["aws:SourceIp".to_owned()])
     );
 
     let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
-    tenant.test_index.run_ok(Command::PutSettings { account: account(1), settings });
-    let suspended = || AccessBlock::SuspendedAccount(account(1));
-    let other_account_result = tenant.explain(2, Root, ("s3:GetObject", Some("b/k")), &[("aws:SourceIp", "192.0.2.1")]);
+    fixture.test_index.run_ok(Command::PutSettings { account: account(1), settings });
+    let suspended = || BlockingSetting::SuspendedAccount(account(1));
+    let other_account_result =
+        fixture.explain(2, Root, ("s3:GetObject", Some("b/k")), &[("aws:SourceIp", "192.0.2.1")]);
     assert_eq!(other_account_result.expect("the query is valid").blocked_by, [suspended()]);
-    assert_eq!(get(&tenant, "192.0.2.1"), (false, deciding_statement(true), vec![suspended()]));
-    tenant.change(BucketChange::PublicAccessBlock(Some(PublicAccessBlock::ALL)));
-    assert_eq!(get(&tenant, "192.0.2.1"), (false, deciding_statement(true), vec![restricted(), suspended()]));
+    assert_eq!(explain_get_from_ip(&fixture, "192.0.2.1"), (false, deciding_statement(true), vec![suspended()]));
+    fixture.change_bucket(BucketChange::PublicAccessBlock(Some(PublicAccessBlock::BLOCK_ALL)));
+    assert_eq!(
+        explain_get_from_ip(&fixture, "192.0.2.1"),
+        (false, deciding_statement(true), vec![public_access_block(), suspended()])
+    );
 }
 
 #[test]
 fn listing_defaults_to_max_keys_of_1000() {
-    let mut tenant = Tenant::new();
+    let mut fixture = Fixture::new();
     let policy = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::b",
         "Condition": {"NumericGreaterThan": {"s3:max-keys": "10"}}}}"#;
-    tenant.change(BucketChange::Policy(Some(policy.into())));
+    fixture.change_bucket(BucketChange::Policy(Some(policy.into())));
     for (condition_values, allowed) in
         [(None, false), (Some(("s3:max-keys", "11")), false), (Some(("s3:max-keys", "10")), true)]
     {
-        let explanation = tenant
+        let explanation = fixture
             .explain(1, Root, ("s3:ListBucket", Some("b")), condition_values.as_slice())
             .expect("the query is valid");
         assert_eq!(
@@ -207,7 +212,7 @@ fn listing_defaults_to_max_keys_of_1000() {
 
 #[test]
 fn invalid_query_is_rejected_with_allowed_values() {
-    let tenant = Tenant::new();
+    let fixture = Fixture::new();
     let get_action = "s3:GetObject";
     let object = Some("b/k");
     for (action, resource, condition_values, expected_text) in [
@@ -224,13 +229,13 @@ fn invalid_query_is_rejected_with_allowed_values() {
         (get_action, object, Some(("s3:VersionId", "null")), [get_action, "s3:GetObjectVersion"]),
     ] {
         let error =
-            tenant.explain(1, User("bob".into()), (action, resource), condition_values.as_slice()).expect_err(action);
+            fixture.explain(1, User("bob".into()), (action, resource), condition_values.as_slice()).expect_err(action);
         let AdminError::InvalidRequest(message) = error else { panic!("{error}") };
         assert!(expected_text.iter().all(|part| message.contains(part)), "{message}");
     }
 
     for (user, resource, expected_text) in [("bob", "c/k", "no bucket c"), ("eve", "b/k", "user eve not found")] {
-        let error = tenant.explain(1, User(user.into()), (get_action, Some(resource)), &[]).expect_err(expected_text);
+        let error = fixture.explain(1, User(user.into()), (get_action, Some(resource)), &[]).expect_err(expected_text);
         assert!(matches!(&error, AdminError::NoSuchResource(message) if message.contains(expected_text)), "{error}");
     }
 }
@@ -239,7 +244,7 @@ fn invalid_query_is_rejected_with_allowed_values() {
 fn every_request_condition_key_reaches_policies() {
     for name in Key::names() {
         let key = Key::parse(&name).expect("every listed condition key parses");
-        let value = match key.kind() {
+        let value = match key.value_type() {
             ValueType::Text | ValueType::TextList => "a",
             ValueType::Number => "1",
             ValueType::Date => "2026-01-31T00:00:00Z",
@@ -248,14 +253,15 @@ fn every_request_condition_key_reaches_policies() {
             ValueType::Arn => "arn:aws:iam::100000000001:user/a",
         };
 
-        // Skip the keys that a query cannot set. `s3:VersionId` is skipped too, because it reaches policies through the
-        // resource.
-        if !is_request_key(&key) || key == Key::VersionId {
+        // Skip the condition keys that a query cannot set. `s3:VersionId` is skipped too, because its value is passed
+        // to the policies as part of the resource.
+        if !is_request_condition_key(&key) || key == Key::VersionId {
             continue;
         }
 
-        let (context_values, _) = ConditionValues::parse(&[(name.clone(), vec![value.into()])].into(), Timestamp(1))
-            .expect("the value is valid for its condition key");
+        let (condition_values, _) =
+            QueriedConditionValues::parse(&[(name.clone(), vec![value.into()])].into(), Timestamp(1))
+                .expect("the value is valid for its condition key");
         let policy = format!(
             r#"{{"Statement": {{"Effect": "Allow", "Action": "s3:ListAllMyBuckets", "Resource": "*",
                 "Condition": {{"ForAnyValue:StringEquals": {{"{name}": "{value}"}}}}}}}}"#
@@ -268,7 +274,7 @@ fn every_request_condition_key_reaches_policies() {
         let requester = Requester {
             identity,
             caller_policies,
-            condition_values: Box::new(context_values),
+            condition_values: Box::new(condition_values),
             policy_cache: PolicyCache::default(),
         };
 

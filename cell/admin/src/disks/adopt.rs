@@ -3,7 +3,7 @@
 //! The extent files are moved into this node's own directory on the disk, because the host agent deletes the
 //! directories of removed nodes.
 
-use super::{DiskOutage, candidate::CandidateDisk, label::Label};
+use super::{DiskOutage, candidate::CandidateDisk, label::DiskLabel};
 use crate::{AdminState, error::AdminError};
 use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
 use bulkhead_model::{NodeId, api::cell::NodeDisk, text};
@@ -21,7 +21,7 @@ pub struct DiskAdoptionJob(AdminState);
 
 impl DiskAdoptionJob {
     pub fn new(admin: AdminState) -> Self {
-        admin.disk_changes.is_adopting.store(!admin.shared_mounts().is_empty(), Ordering::SeqCst);
+        admin.disk_changes.is_adopting.store(!admin.mounts_with_node_dir().is_empty(), Ordering::SeqCst);
         Self(admin)
     }
 }
@@ -34,11 +34,11 @@ impl Job for DiskAdoptionJob {
         let admin = &self.0;
         if admin.disk_changes.is_adopting() {
             let _change_guard = admin.disk_changes.change_lock.lock().await;
-            let mut is_waiting = false;
-            for mount in admin.shared_mounts() {
-                is_waiting |= !admin.adopt_all(mount).await.map_err(io::Error::other)?;
+            let mut must_retry = false;
+            for mount in admin.mounts_with_node_dir() {
+                must_retry |= !admin.try_adopt_directories(mount).await.map_err(io::Error::other)?;
             }
-            admin.disk_changes.is_adopting.store(is_waiting, Ordering::SeqCst);
+            admin.disk_changes.is_adopting.store(must_retry, Ordering::SeqCst);
         }
 
         Ok(DISK_LABEL_INTERVAL)
@@ -48,14 +48,14 @@ impl Job for DiskAdoptionJob {
 impl AdminState {
     /// Returns the mount points on which this node uses a subdirectory named after itself. Other nodes may have
     /// subdirectories there too.
-    fn shared_mounts(&self) -> Vec<PathBuf> {
+    fn mounts_with_node_dir(&self) -> Vec<PathBuf> {
         let disks = self.chunk_store.local_store().disks().into_iter().skip(1);
         let node_directories = disks.filter(|disk| disk.is_in_service() && disk.path().ends_with(self.node_name()));
         node_directories.filter_map(|disk| disk.path().parent().map(Path::to_owned)).collect()
     }
 
     /// Adopts the predecessor's directories on `mount`. Returns false if a membership change must finish first.
-    async fn adopt_all(&self, mount: PathBuf) -> Result<bool, AdminError> {
+    async fn try_adopt_directories(&self, mount: PathBuf) -> Result<bool, AdminError> {
         let path = mount.to_string_lossy().into_owned();
         let to_disk_error = |error: io::Error| AdminError::DiskChangeFailed(format!("cannot use {path}: {error}"));
         for (old_dir, label) in self.run_file_io(move || find_labels(&mount)).await.map_err(to_disk_error)? {
@@ -70,7 +70,7 @@ impl AdminState {
 
             if self.check_predecessor(&label).is_ok() {
                 self.adopt_directory(&path, old_dir.clone(), &label, false).await?;
-                self.run_file_io(move || Label::remove(&old_dir)).await.map_err(to_disk_error)?;
+                self.run_file_io(move || DiskLabel::remove(&old_dir)).await.map_err(to_disk_error)?;
             }
         }
 
@@ -79,46 +79,53 @@ impl AdminState {
 
     /// Adopts the data of the node that last used the disk at `path`. Returns `None` if the disk has no label of
     /// another node.
-    pub(super) async fn adopt_disk(&self, path: &str, shared_device: bool) -> Result<Option<NodeDisk>, AdminError> {
+    pub(super) async fn adopt_disk(
+        &self,
+        path: &str,
+        allow_shared_device: bool,
+    ) -> Result<Option<NodeDisk>, AdminError> {
         let to_disk_error = |error: io::Error| AdminError::DiskChangeFailed(format!("cannot use {path}: {error}"));
         let mount = PathBuf::from(path);
         let labels = self.run_file_io(move || find_labels(&mount)).await.map_err(to_disk_error)?;
-        let identity = &self.properties;
-        let is_other_node = |label: &Label| label.cell == identity.cell && label.node != identity.node;
+        let properties = &self.properties;
+        let is_other_node = |label: &DiskLabel| label.cell == properties.cell && label.node != properties.node;
 
         // Node ids only increase, so the label with the highest id belongs to the disk's most recent owner.
         let latest_label =
             labels.into_iter().filter(|(_, label)| is_other_node(label)).max_by_key(|(_, label)| label.node);
         let Some((old_dir, label)) = latest_label else { return Ok(None) };
-        self.adopt_directory(path, old_dir, &label, shared_device).await.map(Some)
+        self.adopt_directory(path, old_dir, &label, allow_shared_device).await.map(Some)
     }
 
     async fn adopt_directory(
         &self,
         path: &str,
         old_dir: PathBuf,
-        label: &Label,
-        shared_device: bool,
+        label: &DiskLabel,
+        allow_shared_device: bool,
     ) -> Result<NodeDisk, AdminError> {
         let to_disk_error = |error: io::Error| AdminError::DiskChangeFailed(format!("cannot use {path}: {error}"));
         // A linearizable read ensures that the membership checked below is current.
         self.index.linearizable_view(self.deadline()).await?;
         self.check_predecessor(label).map_err(to_disk_error)?;
-        let old_name = format!("{}-{}", label.cell, label.node);
-        let mount = old_dir.parent().filter(|_| old_dir.ends_with(old_name)).unwrap_or(Path::new(path));
+        let old_node_name = format!("{}-{}", label.cell, label.node);
+        let mount = old_dir.parent().filter(|_| old_dir.ends_with(old_node_name)).unwrap_or(Path::new(path));
 
         let existing_disk = self.find_disk(mount);
         let dir = match &existing_disk {
             Some(disk) => disk.path().to_owned(),
             None => {
-                self.check_disk(CandidateDisk { is_adopted: true, ..self.candidate_disk(mount.into(), shared_device) })
-                    .await?
+                self.check_disk(CandidateDisk {
+                    is_from_predecessor: true,
+                    ..self.candidate_disk(mount.into(), allow_shared_device)
+                })
+                .await?
             }
         };
 
         let local_store = self.chunk_store.local_store();
         let unmoved_file_count =
-            local_store.inherit_extents(old_dir.clone(), dir.clone()).await.map_err(to_disk_error)?;
+            local_store.take_over_extents(old_dir.clone(), dir.clone()).await.map_err(to_disk_error)?;
         if existing_disk.is_some() {
             local_store.take_out_of_service(&dir, DiskOutage::Offline)?;
         }
@@ -135,16 +142,16 @@ impl AdminState {
         Ok(disk)
     }
 
-    fn check_predecessor(&self, label: &Label) -> io::Result<()> {
-        let reject =
+    fn check_predecessor(&self, label: &DiskLabel) -> io::Result<()> {
+        let ownership_error =
             |reason: &str| Err(io::Error::other(format!("it belongs to node {}-{}{reason}", label.cell, label.node)));
         if !label.is_authenticated_by(&self.cell_key) {
-            return reject(" of another cell with the same name");
+            return ownership_error(" of another cell with the same name");
         }
 
         let replica_status = self.index.replica().status();
         if replica_status.slots.contains_key(&label.node) {
-            return reject(", which is still a member; replace that node first");
+            return ownership_error(", which is still a member; replace that node first");
         }
 
         // Find the successor of the node in the label. Normally this is the node that inherited its slot. If the AZ has
@@ -157,14 +164,14 @@ impl AdminState {
 
         match nodes_in_az.iter().find(is_successor) {
             Some(successor) if *successor == self.properties.node => Ok(()),
-            Some(successor) => reject(&format!("; add it to its successor {}-{successor}", label.cell)),
-            None => reject(", which has no successor"),
+            Some(successor) => ownership_error(&format!("; add it to its successor {}-{successor}", label.cell)),
+            None => ownership_error(", which has no successor"),
         }
     }
 }
 
 /// Returns the disk labels found in `mount` and its subdirectories.
-fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, Label)>> {
+fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, DiskLabel)>> {
     let mut dirs = vec![mount.to_owned()];
     for entry in fs::read_dir(mount)? {
         let entry = entry?;
@@ -175,7 +182,7 @@ fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, Label)>> {
 
     let mut labels = Vec::new();
     for dir in dirs {
-        match Label::read(&dir) {
+        match DiskLabel::read(&dir) {
             Ok(label) => labels.extend(label.map(|label| (dir, label))),
             // Skipping an unreadable label is safe. The node does not need a label to recognise its own disks, and it
             // rejects any other non-empty disk that has none.

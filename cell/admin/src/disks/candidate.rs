@@ -12,11 +12,11 @@ pub(super) struct CandidateDisk {
     /// The node's directory on the disk: `mount` or a subdirectory.
     pub dir: PathBuf,
     /// If set, the disk need not be a separate file system.
-    pub shared_device: bool,
+    pub allow_shared_device: bool,
     /// If set, `dir` need not be empty.
     pub may_reuse_dir: bool,
     /// The disk has the label of this node's predecessor, so `mount` need not be empty either.
-    pub is_adopted: bool,
+    pub is_from_predecessor: bool,
 }
 
 impl CandidateDisk {
@@ -30,7 +30,7 @@ impl CandidateDisk {
             return reject("the path must be absolute, without `..`");
         }
 
-        if !self.is_adopted
+        if !self.is_from_predecessor
             && let Some(file) = self.find_unexpected_file()?
         {
             let file = file.display();
@@ -38,7 +38,7 @@ impl CandidateDisk {
         }
 
         let device = self.mount.metadata()?.dev();
-        if !self.shared_device && device == self.mount.join("..").metadata()?.dev() {
+        if !self.allow_shared_device && device == self.mount.join("..").metadata()?.dev() {
             return reject(
                 "no file system is mounted there. Mount the disk, or add --shared-device to use a directory",
             );
@@ -47,7 +47,7 @@ impl CandidateDisk {
         let mount = self.mount.canonicalize()?;
         for used_dir in used_dirs {
             if mount.starts_with(used_dir.canonicalize()?)
-                || (!self.shared_device && used_dir.metadata()?.dev() == device)
+                || (!self.allow_shared_device && used_dir.metadata()?.dev() == device)
             {
                 return reject(&format!("the node already uses this disk for {}", used_dir.display()));
             }

@@ -5,7 +5,7 @@
 
 use crate::AdminState;
 use bulkhead_cell_chunks::DiskStore;
-use bulkhead_cell_index::seal::CellKey;
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
 use bulkhead_model::{Az, CellId, FleetId, NodeId};
 use bulkhead_service::{durable, jobs::Job};
@@ -20,32 +20,34 @@ use std::{
 const FILE_NAME: &str = "label.json";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Label {
+pub(super) struct DiskLabel {
     pub fleet: Option<FleetId>,
     pub cell: CellId,
     pub az: Az,
     pub slot: u64,
     pub node: NodeId,
     /// The label's authentication tag in hex. It is produced by encrypting an empty message with the cell's key and
-    /// [`Label::associated_data`].
-    seal: String,
+    /// [`DiskLabel::associated_data`].
+    #[serde(rename = "seal")]
+    auth_tag: String,
 }
 
-impl Label {
+impl DiskLabel {
     /// The label of this node's disks, or `None` while it has no slot.
     pub fn for_this_node(admin: &AdminState) -> io::Result<Option<Self>> {
-        let identity = &admin.properties;
-        let Some(slot) = admin.index.replica().status().slots.remove(&identity.node) else { return Ok(None) };
+        let properties = &admin.properties;
+        let Some(slot) = admin.index.replica().status().slots.remove(&properties.node) else { return Ok(None) };
         let mut label = Self {
             fleet: admin.index.local_view().fleet_id().map_err(io::Error::other)?,
-            cell: identity.cell.clone(),
-            az: identity.az.clone(),
+            cell: properties.cell.clone(),
+            az: properties.az.clone(),
             slot: slot.number(),
-            node: identity.node,
-            seal: String::new(),
+            node: properties.node,
+            auth_tag: String::new(),
         };
 
-        label.seal = hex::encode(admin.cell_key.encrypt_bytes(&admin.env.rng, &[], label.associated_data().as_bytes()));
+        label.auth_tag =
+            hex::encode(admin.cell_key.encrypt_bytes(&admin.env.rng, &[], label.associated_data().as_bytes()));
         Ok(Some(label))
     }
 
@@ -62,10 +64,11 @@ impl Label {
     }
 
     pub fn is_authenticated_by(&self, key: &CellKey) -> bool {
-        hex::decode(&self.seal).is_ok_and(|seal| key.decrypt_bytes(&seal, self.associated_data().as_bytes()).is_ok())
+        hex::decode(&self.auth_tag)
+            .is_ok_and(|auth_tag| key.decrypt_bytes(&auth_tag, self.associated_data().as_bytes()).is_ok())
     }
 
-    /// Returns the text that `seal` authenticates. It omits the fleet id, which a new cell may not know yet.
+    /// Returns the text that `auth_tag` authenticates. It omits the fleet id, which a new cell may not know yet.
     fn associated_data(&self) -> String {
         format!("disk label {} {} {} {}", self.cell, self.az, self.slot, self.node)
     }
@@ -91,19 +94,19 @@ impl Job for DiskLabelJob {
         self.labelled_disks.retain(|disk| disk.strong_count() > 0);
         let mut result = Ok(DISK_LABEL_INTERVAL);
         for disk in self.admin.chunk_store.local_store().disks().into_iter().skip(1) {
-            let handle = Arc::downgrade(&disk);
+            let weak_disk = Arc::downgrade(&disk);
             if !disk.is_in_service()
                 || disk.is_stalled()
-                || self.labelled_disks.iter().any(|other| other.ptr_eq(&handle))
+                || self.labelled_disks.iter().any(|other| other.ptr_eq(&weak_disk))
             {
                 continue;
             }
-            let Some(label) = Label::for_this_node(&self.admin)? else { break };
+            let Some(label) = DiskLabel::for_this_node(&self.admin)? else { break };
 
             let path = disk.path().join(FILE_NAME);
             let write = move || durable::replace(&path, durable::DEFAULT_MODE, &serde_json::to_vec_pretty(&label)?);
             match self.admin.run_file_io(write).await {
-                Ok(()) => self.labelled_disks.push(handle),
+                Ok(()) => self.labelled_disks.push(weak_disk),
                 Err(error) => {
                     result = Err(io::Error::other(format!("cannot label {}: {error}", disk.path().display())))
                 }

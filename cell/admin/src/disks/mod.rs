@@ -30,13 +30,13 @@ use tokio::sync::{Mutex, oneshot};
 
 /// State that is shared by all disk changes on this node.
 #[derive(Clone)]
-pub struct DiskChanges {
+pub struct DiskChangeState {
     data_dir: PathBuf,
     change_lock: Arc<Mutex<()>>,
     is_adopting: Arc<AtomicBool>,
 }
 
-impl DiskChanges {
+impl DiskChangeState {
     /// `data_dir` is the node's data directory.
     pub fn new(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.to_owned(), change_lock: Arc::default(), is_adopting: Arc::default() }
@@ -72,29 +72,35 @@ impl AdminState {
             |_| AdminError::DiskChangeFailed("the node is already adding or replacing a disk; retry later".into());
         let guard = Arc::clone(&self.disk_changes.change_lock).try_lock_owned().map_err(busy_error)?;
         let (result_sender, result_receiver) = oneshot::channel();
-        let stopping = self.env.tasks.stop_token();
+        let stop_token = self.env.tasks.stop_token();
         self.env.tasks.spawn("change disks", async move {
-            let outcome = stopping.run_until_cancelled(change).await;
+            let outcome = stop_token.run_until_cancelled(change).await;
             drop(guard);
             if let Err(Some(Err(error))) = result_sender.send(outcome) {
                 tracing::error!(%error, "a disk was not added or replaced");
             }
         });
 
-        result_receiver.await.ok().flatten().ok_or(AdminError::ChangeUnconfirmed)?.map(Json)
+        result_receiver.await.ok().flatten().ok_or(AdminError::ChangeOutcomeUnknown)?.map(Json)
     }
 
-    async fn add_disk(self, AddDisk { path, shared_device, reuse }: AddDisk) -> Result<NodeDisk, AdminError> {
-        if reuse
+    async fn add_disk(
+        self,
+        AddDisk { path, allow_shared_device, allow_reuse }: AddDisk,
+    ) -> Result<NodeDisk, AdminError> {
+        if allow_reuse
             && self.env.tasks.simulated_disk_delay().is_none()
-            && let Some(disk) = self.adopt_disk(&path, shared_device).await?
+            && let Some(disk) = self.adopt_disk(&path, allow_shared_device).await?
         {
             return Ok(disk);
         }
 
         let Some(existing_disk) = self.find_disk(&path) else {
             let dir = self
-                .check_disk(CandidateDisk { may_reuse_dir: reuse, ..self.candidate_disk(path.into(), shared_device) })
+                .check_disk(CandidateDisk {
+                    may_reuse_dir: allow_reuse,
+                    ..self.candidate_disk(path.into(), allow_shared_device)
+                })
                 .await?;
             return self.open_disk(None, dir).await;
         };
@@ -110,7 +116,7 @@ impl AdminState {
             None if rejects_writes && !self.holds_index(&existing_disk) => {}
             None | Some(_) => {
                 let node = self.node_name();
-                let state = self.describe(&existing_disk).state.name();
+                let state = self.describe_disk(&existing_disk).state.name();
                 return Err(AdminError::DiskChangeFailed(format!(
                     "{path} is already a disk of node {node} ({state}). To replace it, use `bulkhead disk replace`"
                 )));
@@ -133,14 +139,14 @@ impl AdminState {
     }
 
     async fn replace_disk(self, request: ReplaceDisk) -> Result<NodeDisk, AdminError> {
-        let ReplaceDisk { disk, new_mount_point: new_path, shared_device } = request;
+        let ReplaceDisk { disk, new_mount_point: new_path, allow_shared_device } = request;
         let node = self.node_name();
-        let old_disk = self.find_data_disk(&disk)?;
+        let old_disk = self.find_non_index_disk(&disk)?;
         let reject = |reason| Err(AdminError::DiskChangeFailed(reason));
         let new_path = new_path.unwrap_or_else(|| disk.clone());
 
         let candidate = match self.find_disk(&new_path) {
-            None => self.candidate_disk(new_path.into(), shared_device),
+            None => self.candidate_disk(new_path.into(), allow_shared_device),
             Some(other) if other.path() != old_disk.path() => {
                 return reject(format!("{new_path} is already a disk of {node}"));
             }
@@ -155,9 +161,9 @@ impl AdminState {
                 CandidateDisk {
                     mount: mount.into(),
                     dir: dir.into(),
-                    shared_device,
+                    allow_shared_device,
                     may_reuse_dir: false,
-                    is_adopted: false,
+                    is_from_predecessor: false,
                 }
             }
         };
@@ -165,19 +171,19 @@ impl AdminState {
         let dir = self.check_disk(candidate).await?;
         if old_disk.is_in_service() {
             self.chunk_store.local_store().take_out_of_service(old_disk.path(), DiskOutage::Offline)?;
-            return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old_disk) });
+            return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe_disk(&old_disk) });
         }
         self.open_disk(Some(old_disk.path().to_owned()), dir).await
     }
 
     async fn remove_disk(self, RemoveDisk { disk }: RemoveDisk) -> Result<NodeDisk, AdminError> {
-        let old_disk = self.find_data_disk(&disk)?;
+        let old_disk = self.find_non_index_disk(&disk)?;
         let local_store = self.chunk_store.local_store();
         let min_disks = self.properties.min_data_disks;
-        let is_last =
+        let is_last_writable_disk =
             !local_store.disks().iter().any(|other| other.writes_enabled() && other.path() != old_disk.path());
 
-        if is_last
+        if is_last_writable_disk
             || old_disk.is_in_service()
                 && old_disk.writes_enabled()
                 && local_store.count_shard_disks(min_disks).writable <= min_disks
@@ -190,16 +196,16 @@ impl AdminState {
 
         if old_disk.is_in_service() {
             local_store.take_out_of_service(old_disk.path(), DiskOutage::Offline)?;
-            return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old_disk) });
+            return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe_disk(&old_disk) });
         }
 
-        self.save_disks(self.load_disks().await?.without_disk(old_disk.path().to_owned())).await?;
+        self.save_disk_changes(self.load_disk_changes().await?.without_disk(old_disk.path().to_owned())).await?;
         local_store.remove_disk(old_disk.path()).await?;
         tracing::info!(disk, "a disk was removed");
         Ok(NodeDisk {
             state: NodeDiskState::Missing,
             reason: Some("it was removed".into()),
-            ..self.describe(&old_disk)
+            ..self.describe_disk(&old_disk)
         })
     }
 
@@ -207,8 +213,8 @@ impl AdminState {
     /// would forget after a restart.
     async fn open_disk(&self, old_dir: Option<PathBuf>, new_dir: PathBuf) -> Result<NodeDisk, AdminError> {
         let local_store = self.chunk_store.local_store();
-        let previous_disks = self.load_disks().await?;
-        self.save_disks(previous_disks.clone().with_disk(old_dir.clone(), new_dir.clone())).await?;
+        let previous_changes = self.load_disk_changes().await?;
+        self.save_disk_changes(previous_changes.clone().with_disk(old_dir.clone(), new_dir.clone())).await?;
 
         let open_result = match &old_dir {
             Some(old_dir) => local_store.replace_disk(old_dir, &new_dir).await,
@@ -219,13 +225,13 @@ impl AdminState {
             // Undo the saved change, unless the disk is only slow to open. In that case the store still lists the disk
             // and puts it into service later.
             if self.find_disk(&new_dir).is_none() {
-                self.save_disks(previous_disks).await?;
+                self.save_disk_changes(previous_changes).await?;
             }
             return Err(error.into());
         }
 
         tracing::info!(old = ?old_dir, new = ?new_dir, "the node's disks were changed");
-        let disk = self.find_disk(&new_dir).ok_or(AdminError::ChangeUnconfirmed)?;
+        let disk = self.find_disk(&new_dir).ok_or(AdminError::ChangeOutcomeUnknown)?;
         if disk.is_read_only() {
             let path = new_dir.display();
             return Err(AdminError::DiskChangeFailed(format!(
@@ -233,17 +239,17 @@ impl AdminState {
             )));
         }
 
-        disk.is_in_service().then(|| self.describe(&disk)).ok_or(AdminError::ChangeUnconfirmed)
+        disk.is_in_service().then(|| self.describe_disk(&disk)).ok_or(AdminError::ChangeOutcomeUnknown)
     }
 
-    async fn load_disks(&self) -> Result<SavedDiskChanges, AdminError> {
+    async fn load_disk_changes(&self) -> Result<SavedDiskChanges, AdminError> {
         let data_dir = self.disk_changes.data_dir.clone();
-        self.run_file_io(move || SavedDiskChanges::load(&data_dir)).await.map_err(AdminError::SavedDisks)
+        self.run_file_io(move || SavedDiskChanges::load(&data_dir)).await.map_err(AdminError::DiskListUpdateFailed)
     }
 
-    async fn save_disks(&self, disks: SavedDiskChanges) -> Result<(), AdminError> {
+    async fn save_disk_changes(&self, changes: SavedDiskChanges) -> Result<(), AdminError> {
         let data_dir = self.disk_changes.data_dir.clone();
-        self.run_file_io(move || disks.save(&data_dir)).await.map_err(AdminError::SavedDisks)
+        self.run_file_io(move || changes.save(&data_dir)).await.map_err(AdminError::DiskListUpdateFailed)
     }
 
     /// Checks a candidate disk, and returns the node's directory on it.
@@ -273,13 +279,13 @@ impl AdminState {
             .map_err(io::Error::other)?
     }
 
-    fn candidate_disk(&self, mount: PathBuf, shared_device: bool) -> CandidateDisk {
+    fn candidate_disk(&self, mount: PathBuf, allow_shared_device: bool) -> CandidateDisk {
         CandidateDisk {
             dir: mount.join(self.node_name()).components().collect(),
             mount,
-            shared_device,
+            allow_shared_device,
             may_reuse_dir: false,
-            is_adopted: false,
+            is_from_predecessor: false,
         }
     }
 
@@ -293,8 +299,8 @@ impl AdminState {
             .find(|disk| [path.as_ref(), node_dir.as_path()].contains(&disk.path()))
     }
 
-    /// Finds a disk that can be removed without replacing the node.
-    fn find_data_disk(&self, path: &str) -> Result<Arc<DiskStore>, AdminError> {
+    /// Finds a disk that does not hold the index, and can therefore be removed without replacing the node.
+    fn find_non_index_disk(&self, path: &str) -> Result<Arc<DiskStore>, AdminError> {
         let node = self.node_name();
         match self.find_disk(path) {
             None => Err(AdminError::NoSuchResource(format!(
@@ -311,7 +317,7 @@ impl AdminState {
         self.chunk_store.local_store().disks().first().is_some_and(|first| first.path() == disk.path())
     }
 
-    fn describe(&self, disk: &DiskStore) -> NodeDisk {
+    fn describe_disk(&self, disk: &DiskStore) -> NodeDisk {
         storage::node_disk(disk, self.holds_index(disk))
     }
 

@@ -2,7 +2,7 @@
 //! removed, relative to the list in the node's configuration file.
 //!
 //! The node never writes its configuration file, because the provisioner owns that file. Older builds ignore
-//! `disks.json`, but can still read the extents on added disks through links to them.
+//! `disks.json`, but can still read the extents on added disks through file system links to those extents.
 
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,8 @@ const FILE_NAME: &str = "disks.json";
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SavedDiskChanges {
     added: BTreeSet<PathBuf>,
-    replaced: BTreeSet<PathBuf>,
+    #[serde(rename = "replaced")]
+    removed: BTreeSet<PathBuf>,
 }
 
 impl SavedDiskChanges {
@@ -38,15 +39,15 @@ impl SavedDiskChanges {
     }
 
     /// Returns the directories that result from applying the saved changes to those in the configuration file.
-    pub fn applied_to(&self, configured_dirs: &[PathBuf]) -> Vec<PathBuf> {
+    pub fn apply_to(&self, configured_dirs: &[PathBuf]) -> Vec<PathBuf> {
         let unchanged_dirs =
-            configured_dirs.iter().filter(|dir| !self.replaced.contains(*dir) && !self.added.contains(*dir));
+            configured_dirs.iter().filter(|dir| !self.removed.contains(*dir) && !self.added.contains(*dir));
         unchanged_dirs.chain(&self.added).cloned().collect()
     }
 
     pub(super) fn without_disk(mut self, old_dir: PathBuf) -> Self {
         self.added.remove(&old_dir);
-        self.replaced.insert(old_dir);
+        self.removed.insert(old_dir);
         self
     }
 
@@ -54,7 +55,7 @@ impl SavedDiskChanges {
         if let Some(old_dir) = old_dir {
             self = self.without_disk(old_dir);
         }
-        self.replaced.remove(&new_dir);
+        self.removed.remove(&new_dir);
         self.added.insert(new_dir);
         self
     }

@@ -5,33 +5,33 @@ use bulkhead_cell_index::{command::Command, format, move_state::MoveCommand, rew
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     PresenceOrder,
-    call::{AccountStatus, OrderParams},
+    call::{AccountStatus, PresenceOrderParams},
 };
 
 impl TransferService {
-    pub(super) async fn activate_outdated(
+    pub(super) async fn activate_outdated_copy(
         &self,
         account: AccountId,
-        (copy_epoch, epoch): (Epoch, Epoch),
-        parameters: OrderParams,
+        (start_epoch, epoch): (Epoch, Epoch),
+        presence_params: PresenceOrderParams,
     ) -> Result<AccountStatus, TransferError> {
         // Do a linearizable read first, so that the storage format checked below is current.
         self.node.index.linearizable_view(self.deadline()).await?;
         let command = if self.node.index.replica().format_version() >= format::V14 {
             Command::Rewind(RewindCommand::ActivateCopy {
                 account,
-                first_epoch: copy_epoch,
+                copy_epoch: start_epoch,
                 epoch,
-                parameters,
-                day_ms: self.node.day_length.day_length().millis(),
+                presence_params,
+                day_length_ms: self.node.day_length.day_length().millis(),
             })
         } else {
             tracing::warn!(%account, "cannot pause lifecycle rules and key deletions, because a node of the cell runs \
                 an older build");
             Command::Move(MoveCommand::ChangePresence {
                 account,
-                order: PresenceOrder::Activate { start_epoch: copy_epoch, epoch },
-                parameters,
+                order: PresenceOrder::Activate { start_epoch, epoch },
+                parameters: presence_params,
             })
         };
 

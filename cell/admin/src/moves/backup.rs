@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
     record::{BlobId, Layout, Object},
     view::IndexView,
 };
-use bulkhead_cell_ops::{data_keys::secret_for_backup, encryption::UnwrappedAccountKey, etag};
+use bulkhead_cell_ops::{data_keys::secret_bypassing_policies, encryption::UnwrappedAccountKey, etag};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     backup::{
@@ -21,7 +21,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl TransferService {
-    fn with_key(&self, key: BackupKey) -> Self {
+    fn with_backup_key(&self, key: BackupKey) -> Self {
         Self { transfer_key: TransferKey::from_bytes(key.0), ..self.clone() }
     }
 
@@ -32,30 +32,37 @@ impl TransferService {
         (position, committed_position): (&[u8], &[u8]),
         key: BackupKey,
     ) -> Result<BackupPage, TransferError> {
-        let backup_context = self.with_key(key);
+        let backup_service = self.with_backup_key(key);
         let mut next_page =
-            backup_context.export_next_page(account, feed_consumer, (position, committed_position), true).await?;
+            backup_service.export_next_page(account, feed_consumer, (position, committed_position), true).await?;
         let account_key = match next_page.view.account_key(account)? {
             Some(wrapped_key) => Some(self.node.keyring.unwrap_account_key(account, &wrapped_key).await?),
             None => None,
         };
 
-        let catalogue = backup_context.build_catalogue(
+        let catalogue = backup_service.build_catalogue(
             &next_page.view,
             account_key.as_ref(),
             &next_page.exported_page.transfer_page,
         )?;
 
-        let bodies = std::mem::take(&mut next_page.exported_page.transfer_page.page.inline_bodies);
-        let bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
-        let exported = backup_context.to_signed_page(&next_page);
+        let inline_bodies = std::mem::take(&mut next_page.exported_page.transfer_page.page.inline_bodies);
+        let inline_bodies = inline_bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
+        let signed_page = backup_service.to_signed_page(&next_page);
         let blobs = next_page.exported_page.blobs;
         let mut shared_blobs = BTreeSet::new();
         for blob in &blobs {
             shared_blobs
                 .extend(keys::sharing::shared_blob(blob.id.into()).get(next_page.view.reader())?.map(|_| blob.id));
         }
-        Ok(BackupPage { exported, digests: next_page.digests, inline_bodies: bodies, blobs, catalogue, shared_blobs })
+        Ok(BackupPage {
+            exported: signed_page,
+            digests: next_page.digests,
+            inline_bodies,
+            blobs,
+            catalogue,
+            shared_blobs,
+        })
     }
 
     fn build_catalogue(
@@ -71,19 +78,19 @@ impl TransferService {
                 let catalogue_object = row
                     .value
                     .as_ref()
-                    .map(|record| self.describe_object(view, account_key, transfer_page, record))
+                    .map(|record| self.to_catalogue_object(view, account_key, transfer_page, record))
                     .transpose()?;
                 objects.push((keys::parse_version_row(objects::FAMILY, &row.key)?.1, catalogue_object));
             }
 
-            let claim = bucket.bucket_metadata.as_ref().map(|head| head.bucket.claim_id);
+            let claim = bucket.bucket_metadata.as_ref().map(|metadata| metadata.bucket.claim_id);
             buckets.push(CatalogueBucket { name: bucket.name.clone(), claim, objects });
         }
 
         Ok(Catalogue { buckets })
     }
 
-    fn describe_object(
+    fn to_catalogue_object(
         &self,
         view: &IndexView,
         account_key: Option<&UnwrappedAccountKey>,
@@ -91,10 +98,10 @@ impl TransferService {
         record: &[u8],
     ) -> Result<CatalogueObject, TransferError> {
         let object: Object = format::decode(record)?;
-        let key = match &object.encryption {
+        let encryption_key = match &object.encryption {
             None => ObjectEncryptionKey::None,
             Some(encryption) => {
-                match secret_for_backup(
+                match secret_bypassing_policies(
                     view,
                     account_key.ok_or(TransferError::UndecryptableSecrets)?,
                     &encryption.key_kind,
@@ -107,15 +114,15 @@ impl TransferService {
             }
         };
 
-        let key = match (key, &object.manifest) {
+        let encryption_key = match (encryption_key, &object.manifest) {
             (ObjectEncryptionKey::Wrapped(wrapped), Some(manifest)) => {
                 let runs = manifest.runs.iter().map(|run| (run.source, run.offset, run.len)).collect();
                 ObjectEncryptionKey::Manifest { wrapped, runs }
             }
-            (key, _) => key,
+            (encryption_key, _) => encryption_key,
         };
 
-        let (body, segments) = match &object.layout {
+        let (inline_blob_id, segments) = match &object.layout {
             Layout::Inline(blob) => (Some(format_blob_id((*blob).into())), &[][..]),
             Layout::Segments(segments) => (None, &segments[..]),
         };
@@ -140,14 +147,14 @@ impl TransferService {
             size,
             modified,
             etag,
-            encryption_key: key,
-            inline_blob_id: body,
+            encryption_key,
+            inline_blob_id,
             blobs: blobs.collect(),
             record: hex::encode(record),
         })
     }
 
-    pub(super) async fn restore(
+    pub(super) async fn restore_page(
         &self,
         account: AccountId,
         epoch_and_step: (Epoch, u64),
@@ -175,7 +182,7 @@ impl TransferService {
             }
         }
 
-        self.check_restored(&transfer_page).await?;
-        self.with_key(key).import_page_by_step(account, epoch_and_step, transfer_page).await
+        self.validate_backup_page(&transfer_page).await?;
+        self.with_backup_key(key).import_page_by_step(account, epoch_and_step, transfer_page).await
     }
 }

@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     record::{Layout, Object},
     testing::{account, create_bucket, put_account},
 };
-use bulkhead_cell_limits::moves::INSPECTED_BYTES_MAX;
+use bulkhead_cell_limits::moves::VERIFY_BYTES_PER_CALL;
 use bulkhead_cell_ops::{
     body::Body,
     data_keys::{EncryptionMethod, RequestedEncryption},
@@ -34,13 +34,13 @@ use bytes::Bytes;
 use std::{collections::BTreeMap, sync::Arc};
 use tempfile::TempDir;
 
-/// A cell with the bucket `bucket`, and a backup of its account in memory.
+/// A cell with one bucket, named `bucket`, and an in-memory backup of its account.
 struct Fixture {
-    moves: TransferService,
-    stores: Vec<ChunkStore>,
-    objects: BTreeMap<String, CatalogueObject>,
-    bodies: BTreeMap<u128, Bytes>,
-    chunks: BTreeMap<(u128, u32), Chunk>,
+    service: TransferService,
+    chunk_stores: Vec<ChunkStore>,
+    backup_objects: BTreeMap<String, CatalogueObject>,
+    backup_inline_bodies: BTreeMap<u128, Bytes>,
+    backup_chunks: BTreeMap<(u128, u32), Chunk>,
     _dir: TempDir,
 }
 
@@ -55,27 +55,35 @@ impl Fixture {
         node.index.replica().add_peer_status_exchange(Arc::new(node.keyring.clone()));
         form_raft_group(&node).await;
 
-        let moves = TransferService::new(node, &Token::new("a-token-that-only-these-tests-know").expect("long enough"));
-        moves.execute(put_account(1, 1)).await.expect("a new account");
-        moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
-        Self { moves, stores, objects: BTreeMap::new(), bodies: BTreeMap::new(), chunks: BTreeMap::new(), _dir: dir }
+        let service =
+            TransferService::new(node, &Token::new("a-token-that-only-these-tests-know").expect("long enough"));
+        service.execute(put_account(1, 1)).await.expect("a new account");
+        service.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
+        Self {
+            service,
+            chunk_stores: stores,
+            backup_objects: BTreeMap::new(),
+            backup_inline_bodies: BTreeMap::new(),
+            backup_chunks: BTreeMap::new(),
+            _dir: dir,
+        }
     }
 
     /// Writes the object `k`, which all tests use.
     async fn put(&self, body: impl Into<Bytes>, method: Option<EncryptionMethod>) {
         let request = put_object::Request {
-            encryption: RequestedEncryption { method, bucket_key: None },
+            encryption: RequestedEncryption { method, uses_bucket_key: None },
             ..put_object::Request::new(BUCKET.into(), "k".into(), Body::from_bytes(body.into()))
         };
-        put_object::run(&self.moves.node, &root_caller(&self.moves.node), request).await.expect("stored");
+        put_object::run(&self.service.node, &root_caller(&self.service.node), request).await.expect("stored");
     }
 
     async fn get(&self) -> Vec<u8> {
-        get_object(&self.moves.node, "k").await.expect("readable")
+        get_object(&self.service.node, "k").await.expect("readable")
     }
 
     async fn current_object(&self) -> Object {
-        let view = self.moves.serving_view(account(1)).await.expect("a view");
+        let view = self.service.serving_view(account(1)).await.expect("a view");
         let bucket = view.bucket(BUCKET).expect("readable").expect("it was made");
         view.object(bucket.id, "k").expect("readable").expect("it was put")
     }
@@ -83,21 +91,24 @@ impl Fixture {
     async fn back_up(&mut self) {
         let feed_consumer = backup::feed_consumer_name("chain");
         let mut position = Bytes::new();
-        self.moves.add_permanent_feed_consumer(account(1), feed_consumer.clone()).await.expect("pinned");
+        self.service
+            .add_permanent_feed_consumer(account(1), feed_consumer.clone())
+            .await
+            .expect("the feed consumer is added");
         loop {
             let page = self
-                .moves
+                .service
                 .export_backup_page(account(1), feed_consumer.clone(), (&position[..], &[][..]), BackupKey([1; 32]))
                 .await;
 
             let BackupPage { exported, inline_bodies: bodies, blobs, catalogue, .. } = page.expect("a page");
             let objects = catalogue.buckets.into_iter().flat_map(|bucket| bucket.objects);
-            self.objects.extend(objects.filter_map(|(key, object)| Some((key, object?))));
-            self.bodies.extend(bodies);
+            self.backup_objects.extend(objects.filter_map(|(key, object)| Some((key, object?))));
+            self.backup_inline_bodies.extend(bodies);
             for blob in blobs {
                 for (index, len) in blob.chunks() {
-                    let chunk = self.moves.read_chunk(blob.id, index, len).await.expect("readable");
-                    self.chunks.insert((blob.id, index), chunk);
+                    let chunk = self.service.read_chunk(blob.id, index, len).await.expect("readable");
+                    self.backup_chunks.insert((blob.id, index), chunk);
                 }
             }
 
@@ -108,18 +119,23 @@ impl Fixture {
         }
     }
 
-    /// Restores the object in a restore that starts after the object's last write. Returns the last response.
+    /// Restores the object, using a restore start time that is later than the object's last write. Returns the last
+    /// response.
     async fn restore(&self) -> RestoreObjectOutcome {
-        self.restore_since(Timestamp(self.current_object().await.modified_at.0 + 1)).await
+        self.restore_started_at(Timestamp(self.current_object().await.modified_at.0 + 1)).await
     }
 
-    async fn restore_since(&self, started_at: Timestamp) -> RestoreObjectOutcome {
+    async fn restore_started_at(&self, started_at: Timestamp) -> RestoreObjectOutcome {
         self.try_restore(started_at).await.expect("the restore call succeeds")
     }
 
     async fn try_restore(&self, started_at: Timestamp) -> Result<RestoreObjectOutcome, TransferError> {
-        let object = self.objects["k"].clone();
-        let body = object.inline_blob_id.as_deref().and_then(parse_blob_id).map(|origin| self.bodies[&origin].clone());
+        let object = self.backup_objects["k"].clone();
+        let body = object
+            .inline_blob_id
+            .as_deref()
+            .and_then(parse_blob_id)
+            .map(|origin| self.backup_inline_bodies[&origin].clone());
         let mut request = RestoreObject {
             bucket: BUCKET.into(),
             key: "k".into(),
@@ -131,13 +147,13 @@ impl Fixture {
         };
 
         loop {
-            let response = self.moves.restore_object(account(1), request.clone()).await?;
-            if let RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks { import_id: import, blobs }) = &response {
+            let response = self.service.restore_object(account(1), request.clone()).await?;
+            if let RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks { import_id, blobs }) = &response {
                 for (index, _) in blobs[0].chunks() {
-                    let chunk = self.chunks[&(blobs[0].id, index)].clone();
-                    self.moves.write_chunk(account(1), *import, (0, index), chunk).await?;
+                    let chunk = self.backup_chunks[&(blobs[0].id, index)].clone();
+                    self.service.write_chunk(account(1), *import_id, (0, index), chunk).await?;
                 }
-                self.moves.commit_import(account(1), *import).await.expect("committed");
+                self.service.commit_import(account(1), *import_id).await.expect("committed");
             }
 
             let RestoreObjectOutcome::Intact { next: Some(next), .. } = response else { return Ok(response) };
@@ -145,13 +161,13 @@ impl Fixture {
         }
     }
 
-    /// Changes the state of a KMS key, or destroys the key.
-    async fn change_key_state(&self, old_key: &NamedKey, state: Option<KeyState>) {
-        let view = self.moves.serving_view(account(1)).await.expect("a view");
+    /// Changes the state of a KMS key, or destroys the key if `state` is `None`.
+    async fn set_key_state_or_destroy(&self, old_key: &NamedKey, state: Option<KeyState>) {
+        let view = self.service.serving_view(account(1)).await.expect("a view");
         let revision = view.identities_revision(account(1)).expect("readable");
         let key = state.map(|state| NamedKey { state, ..old_key.clone() });
         let changes = vec![IdentityChange::NamedKey { id: old_key.id, key }];
-        self.moves
+        self.service
             .execute(Command::ChangeIdentities { account: account(1), revision, changes })
             .await
             .expect("changed");
@@ -165,16 +181,16 @@ fn is_skipped(response: &RestoreObjectOutcome, reason: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn identical_object_is_verified_and_replaced_only_if_damaged() {
     let mut fixture = Fixture::start().await;
-    let chunk_bytes = u64::from(fixture.moves.node.chunking.chunk_bytes);
-    let body = vec![7; usize::try_from(INSPECTED_BYTES_MAX + chunk_bytes + 1).expect("the size fits in usize")];
+    let chunk_bytes = u64::from(fixture.service.node.chunking.chunk_bytes);
+    let body = vec![7; usize::try_from(VERIFY_BYTES_PER_CALL + chunk_bytes + 1).expect("the size fits in usize")];
     fixture.put(body.clone(), None).await;
     fixture.back_up().await;
     let original_object = fixture.current_object().await;
     assert!(matches!(fixture.restore().await, RestoreObjectOutcome::Intact { next: None, .. }));
     assert_eq!(fixture.current_object().await, original_object);
 
-    // Damage and restore the object twice. The second time, the damaged blob comes from the first restore, so the
-    // restore must decide against reusing it.
+    // Damage and restore the object twice. The second time, the damaged blob is the one that the first restore
+    // imported, and the restore must not reuse it.
     for _ in 0..2 {
         let Layout::Segments(segments) = fixture.current_object().await.layout else {
             panic!("a large object has chunks")
@@ -184,12 +200,12 @@ async fn identical_object_is_verified_and_replaced_only_if_damaged() {
             u32::try_from(original_object.len / chunk_bytes).expect("the chunk index fits in u32"),
         );
 
-        wait_until(&fixture.moves.node.env, "all copies", || {
-            fixture.stores.iter().all(|store| store.local_store().has_chunk(last_chunk))
+        wait_until(&fixture.service.node.env, "all copies", || {
+            fixture.chunk_stores.iter().all(|store| store.local_store().has_chunk(last_chunk))
         })
         .await;
 
-        for store in &fixture.stores {
+        for store in &fixture.chunk_stores {
             store.local_store().free_chunks(&[last_chunk]);
         }
 
@@ -201,10 +217,10 @@ async fn identical_object_is_verified_and_replaced_only_if_damaged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_skips_object_with_unusable_key_or_newer_write() {
     let mut fixture = Fixture::start().await;
-    let new_key =
+    let key_options =
         || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
-    let node = &fixture.moves.node;
-    let key = edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(new_key()))
+    let node = &fixture.service.node;
+    let key = edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(key_options()))
         .await
         .expect("the KMS key is created");
     fixture
@@ -212,11 +228,11 @@ async fn restore_skips_object_with_unusable_key_or_newer_write() {
         .await;
 
     fixture.back_up().await;
-    assert!(matches!(fixture.objects["k"].encryption_key, ObjectEncryptionKey::Wrapped(_)));
+    assert!(matches!(fixture.backup_objects["k"].encryption_key, ObjectEncryptionKey::Wrapped(_)));
 
     fixture.put("new", None).await;
     assert!(is_skipped(
-        &fixture.restore_since(fixture.current_object().await.modified_at).await,
+        &fixture.restore_started_at(fixture.current_object().await.modified_at).await,
         "after the restore began"
     ));
     assert!(matches!(fixture.restore().await, RestoreObjectOutcome::Storing(_)));
@@ -224,7 +240,7 @@ async fn restore_skips_object_with_unusable_key_or_newer_write() {
 
     fixture.put("new", None).await;
     for (state, reason) in [(Some(KeyState::Disabled), "is disabled"), (None, "has been destroyed")] {
-        fixture.change_key_state(&key, state).await;
+        fixture.set_key_state_or_destroy(&key, state).await;
         assert!(is_skipped(&fixture.restore().await, reason), "{reason}");
         assert_eq!(fixture.get().await, b"new");
     }
@@ -233,28 +249,28 @@ async fn restore_skips_object_with_unusable_key_or_newer_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn object_is_not_restored_if_its_key_version_has_another_secret() {
     let mut fixture = Fixture::start().await;
-    let moves = fixture.moves.clone();
-    let node = &moves.node;
-    let new_key =
+    let service = fixture.service.clone();
+    let node = &service.node;
+    let key_options =
         || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
     let key =
-        edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(new_key())).await.expect("created");
-    let view = moves.serving_view(account(1)).await.expect("a view");
-    let account_key = moves.unwrap_account_key(&view, account(1)).await.expect("readable").expect("created");
+        edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(key_options())).await.expect("created");
+    let view = service.serving_view(account(1)).await.expect("a view");
+    let account_key = service.unwrap_account_key(&view, account(1)).await.expect("readable").expect("created");
 
-    let with_new_secrets = || {
+    let key_with_new_secrets = || {
         let mut key = NamedKey { wrapped_versions: Vec::new(), ..key.clone() };
         (0..2).for_each(|_| account_key.add_named_key_version(&node.env.rng, &mut key));
         key
     };
 
     for size in [3, 100_000] {
-        fixture.change_key_state(&with_new_secrets(), Some(KeyState::Enabled)).await;
+        fixture.set_key_state_or_destroy(&key_with_new_secrets(), Some(KeyState::Enabled)).await;
         let method = EncryptionMethod::SseKms { key: Some(key.id.to_string()), context: Default::default() };
         fixture.put(vec![7; size], Some(method)).await;
         fixture.back_up().await;
         fixture.put("new", None).await;
-        fixture.change_key_state(&with_new_secrets(), Some(KeyState::Enabled)).await;
+        fixture.set_key_state_or_destroy(&key_with_new_secrets(), Some(KeyState::Enabled)).await;
 
         let result = fixture.try_restore(Timestamp(u64::MAX)).await;
 

@@ -5,11 +5,11 @@
 //! imported, and any blob that is still missing is then requested.
 
 use super::{
-    TransferService, error::TransferError, export::TransferPage, pending_imports::PendingImport, receive::ImportBase,
-    secrets::MessageKind, translate,
+    TransferService, error::TransferError, export::TransferPage, pending_imports::PendingImport,
+    receive::PageImportContext, secrets::MessageKind, translate,
 };
 use bulkhead_cell_index::{command::Rejection, format, move_state, record::BlobId, view::IndexView};
-use bulkhead_cell_limits::moves::{BATCH_BYTES, BATCH_TIME, STAGED_BLOBS_MAX};
+use bulkhead_cell_limits::moves::{BATCH_BYTES_MAX, BATCH_DURATION_MAX, STAGED_BLOBS_MAX};
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bulkhead_transfer::{
     AccountPresence,
@@ -27,7 +27,7 @@ impl TransferService {
         request: ExportPages,
     ) -> Result<PageBatch, TransferError> {
         let ExportPages { feed_consumer, mut position, committed_position, pages_max, blob_bytes_max } = request;
-        let deadline = self.node.env.clock.now() + BATCH_TIME;
+        let deadline = self.node.env.clock.now() + BATCH_DURATION_MAX;
         let mut pages = Vec::new();
         let mut page_bytes = 0;
         let mut blob_bytes = 0;
@@ -35,13 +35,13 @@ impl TransferService {
         for _ in 0..pages_max.clamp(1, BATCH_PAGES_MAX) {
             let next_page =
                 self.export_next_page(account, feed_consumer.clone(), (&position, &committed_position), false).await?;
-            let exported = self.to_signed_page(&next_page);
-            page_bytes += exported.page.as_ref().map_or(0, Bytes::len);
+            let signed_page = self.to_signed_page(&next_page);
+            page_bytes += signed_page.page.as_ref().map_or(0, Bytes::len);
             blob_bytes += next_page.exported_page.blobs.iter().map(|blob| blob.len).sum::<u64>();
-            position = exported.position.clone();
-            pages.push(exported);
+            position = signed_page.position.clone();
+            pages.push(signed_page);
 
-            let is_full = page_bytes >= BATCH_BYTES || blob_bytes >= blob_bytes_max;
+            let is_full = page_bytes >= BATCH_BYTES_MAX || blob_bytes >= blob_bytes_max;
             if is_full
                 || next_page.exported_page.is_last
                 || !next_page.has_changes
@@ -59,31 +59,33 @@ impl TransferService {
         account: AccountId,
         request: StagePages,
     ) -> Result<Option<StagedBlobs>, TransferError> {
-        let StagePages { start_epoch: copy_epoch, pages, already_staged } = request;
+        let StagePages { start_epoch, pages, already_staged } = request;
         if self.node.chunks.is_space_scarce() {
             return Err(TransferError::DiskFull);
         }
 
-        let moves = self.clone();
+        let service = self.clone();
         let mut seen_blobs = already_staged.iter().map(|blob| blob.id).collect::<BTreeSet<_>>();
-        let predict_blobs = move |view: &IndexView| {
+        let predict_needed_blobs = move |view: &IndexView| {
             let presence = move_state::load(view.reader(), account)?.presence;
             let mut blobs = Vec::new();
-            if presence != (AccountPresence::Copy { start_epoch: copy_epoch }) {
-                return Err(TransferError::from(Rejection::UnexpectedPresence(presence)));
+            if presence != (AccountPresence::Copy { start_epoch }) {
+                return Err(TransferError::from(Rejection::UnexpectedAccountState(presence)));
             }
 
-            let format_version = moves.node.index.replica().format_version();
+            let format_version = service.node.index.replica().format_version();
             for page in pages.iter().take(BATCH_PAGES_MAX as usize) {
-                let transfer_page: TransferPage = format::decode(moves.transfer_key.verify(MessageKind::Page, page)?)?;
+                let transfer_page: TransferPage =
+                    format::decode(service.transfer_key.verify(MessageKind::Page, page)?)?;
                 if transfer_page.page.required_formats().max() > Some(format_version) {
                     break;
                 }
 
-                let placeholders = vec![BlobId::from(0_u128); translate::new_blob_ids_max(&transfer_page)?];
-                let reusable_blobs = (format_version >= format::V14).then(|| moves.reusable_blobs(account));
+                let placeholder_blob_ids = vec![BlobId::from(0_u128); translate::new_blob_ids_max(&transfer_page)?];
+                let reusable_blobs = (format_version >= format::V14).then(|| service.reusable_blobs(account));
                 let needed_blobs =
-                    translate::translate_page(view.reader(), transfer_page, placeholders, reusable_blobs)?.needed_blobs;
+                    translate::translate_page(view.reader(), transfer_page, placeholder_blob_ids, reusable_blobs)?
+                        .needed_blobs;
                 blobs.extend(needed_blobs.into_iter().map(|(blob, _)| blob).filter(|blob| seen_blobs.insert(blob.id)));
             }
 
@@ -91,7 +93,7 @@ impl TransferService {
             Ok(blobs)
         };
 
-        let (blobs, _) = self.query(predict_blobs).await?;
+        let (blobs, _) = self.query(predict_needed_blobs).await?;
         if blobs.is_empty() {
             return Ok(None);
         }
@@ -129,26 +131,20 @@ impl TransferService {
         account: AccountId,
         request: ImportPages,
     ) -> Result<ImportedPages, TransferError> {
-        let ImportPages {
-            start_epoch: copy_epoch,
-            expected_import_step: step,
-            position,
-            pages,
-            staged_import_id: staged_import,
-        } = request;
-        let deadline = self.node.env.clock.now() + BATCH_TIME;
-        let mut base_position = call::decode::<move_state::CopyPosition>(&position)?;
+        let ImportPages { start_epoch, expected_import_step: step, position, pages, staged_import_id } = request;
+        let deadline = self.node.env.clock.now() + BATCH_DURATION_MAX;
+        let mut expected_position = call::decode::<move_state::CopyPosition>(&position)?;
         let mut progress = None;
-        for (count, page) in (1_usize..).zip(pages) {
+        for (page_count, page) in (1_usize..).zip(pages) {
             let transfer_page: TransferPage = format::decode(self.transfer_key.verify(MessageKind::Page, &page)?)?;
-            let import_base = ImportBase {
-                from: std::mem::replace(&mut base_position, transfer_page.page.position.clone()),
-                staged_import,
+            let import_context = PageImportContext {
+                expected_position: std::mem::replace(&mut expected_position, transfer_page.page.position.clone()),
+                staged_import_id,
             };
 
-            let step = step.saturating_add(count as u64);
+            let step = step.saturating_add(page_count as u64);
             let receipt =
-                match self.receive_with_base(account, (copy_epoch, step), transfer_page, Some(import_base)).await {
+                match self.import_page(account, (start_epoch, step), transfer_page, Some(import_context)).await {
                     Err(TransferError::CopyPositionChanged) => break,
                     // Report the pages that were imported, and drop the error. The caller resends the remaining pages
                     // and receives the error then.
@@ -157,7 +153,7 @@ impl TransferService {
                 };
 
             let needs_chunks = matches!(receipt, ImportReceipt::NeedsChunks { .. });
-            progress = Some(ImportedPages { count, receipt });
+            progress = Some(ImportedPages { count: page_count, receipt });
             if needs_chunks || self.node.env.clock.now() >= deadline {
                 break;
             }

@@ -6,6 +6,7 @@
 
 use super::error::TransferError;
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     copy,
     digest::{self, HashSum},
     encryption::AccountKey,
@@ -13,12 +14,11 @@ use bulkhead_cell_index::{
     format,
     keys::{
         accounts, credentials, queues,
-        tags::{AccountTag, CredentialTag, RowCategory},
+        row_types::{AccountTag, CredentialTag, RowCategory},
         undo,
     },
     move_state::{self, UNSERVED_EPOCH},
     record::{Account, BucketId},
-    seal::CellKey,
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -33,8 +33,8 @@ pub fn compute(
     account: AccountId,
     cell_key: &CellKey,
 ) -> Result<AccountDigests, TransferError> {
-    // Fail during a rewind, which prevents the account from moving. A rewind's progress is not transferred, so another
-    // cell could not finish it.
+    // Fail during a rewind, so that the account cannot move. A rewind's progress is not transferred, so another cell
+    // could not finish it.
     if undo::running_rewind_marker(account).get(view)?.is_some() {
         return Err(TransferError::RewindInProgress);
     }
@@ -50,27 +50,29 @@ pub fn compute_ignoring_rewind(
     account: AccountId,
     cell_key: &CellKey,
 ) -> Result<AccountDigests, TransferError> {
-    let mut sum = HashSum::default();
+    let mut hash_sum = HashSum::default();
     let mut row_count = 0;
-    let mut add = |family, key: &[u8], value: &[u8]| {
-        sum.add(digest::hash_raw_row(family, key, value));
+    let mut add_row = |family, key: &[u8], value: &[u8]| {
+        hash_sum.add(digest::hash_unnormalized_row(family, key, value));
         row_count += 1;
     };
 
-    add(accounts::FAMILY, &accounts::secret(account).key, &cell_key.account_secret(view, account)?);
+    add_row(accounts::FAMILY, &accounts::secret(account).key, &cell_key.account_secret(view, account)?);
     for RowChange { key, value, .. } in copy::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)? {
         let value = value.unwrap_or_default();
         match AccountTag::of(&key) {
             Some(AccountTag::Secret) => {}
-            Some(AccountTag::AccountKey) => add(accounts::FAMILY, &key, &format::decode::<AccountKey>(&value)?.id.0),
+            Some(AccountTag::AccountKey) => {
+                add_row(accounts::FAMILY, &key, &format::decode::<AccountKey>(&value)?.id.0)
+            }
             Some(AccountTag::Record) => {
-                add(
+                add_row(
                     accounts::FAMILY,
                     &key,
                     &format::encode(&Account { epoch: UNSERVED_EPOCH, ..format::decode(&value)? }),
                 );
             }
-            Some(_) | None => add(accounts::FAMILY, &key, &value),
+            Some(_) | None => add_row(accounts::FAMILY, &key, &value),
         }
     }
 
@@ -79,14 +81,14 @@ pub fn compute_ignoring_rewind(
         if CredentialTag::of(&row_key) == Some(CredentialTag::Credential) {
             let secret =
                 cell_key.decrypt_secret(&credentials::parse_access_key(&row_key[1..])?, &format::decode(&value)?);
-            add(credentials::FAMILY, &row_key, secret.map_err(|_| TransferError::UndecryptableSecrets)?.as_bytes());
+            add_row(credentials::FAMILY, &row_key, secret.map_err(|_| TransferError::UndecryptableSecrets)?.as_bytes());
         } else {
-            add(credentials::FAMILY, &row_key, &value);
+            add_row(credentials::FAMILY, &row_key, &value);
         }
     }
 
     let queue_totals = queues::totals(account).get(view)?.unwrap_or_default();
-    sum.add(queue_totals.checksum);
+    hash_sum.add(queue_totals.checksum);
     row_count += queue_totals.messages;
 
     let bucket_digest =
@@ -97,7 +99,7 @@ pub fn compute_ignoring_rewind(
 
     Ok(AccountDigests {
         presence: move_state::load(view, account)?.presence,
-        account: Digest { rows: row_count, sum: sum.0 },
+        account: Digest { rows: row_count, checksum: hash_sum.0 },
         buckets: copy::buckets(view, account)?.into_iter().map(bucket_digest).collect::<Result<_, _>>()?,
     })
 }
@@ -115,5 +117,5 @@ pub fn buckets_without_digest(view: &dyn StateReader, account: AccountId) -> Res
 
 fn complete_digest(view: &dyn StateReader, bucket: BucketId) -> Result<Option<Digest>, StoreError> {
     let digest = feed::bucket_digest(view, bucket)?.filter(|digest| digest.hashed_up_to.is_none());
-    Ok(digest.map(|digest| Digest { rows: digest.row_count, sum: digest.sum.0 }))
+    Ok(digest.map(|digest| Digest { rows: digest.row_count, checksum: digest.sum.0 }))
 }

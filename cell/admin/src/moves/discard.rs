@@ -13,18 +13,18 @@ use bulkhead_cell_index::{
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     AccountPresence, PresenceOrder,
-    call::{AccountStatus, OrderParams},
+    call::{AccountStatus, PresenceOrderParams},
     discard::DiscardProof,
 };
 
 impl TransferService {
-    pub(super) async fn execute_order(
+    pub(super) async fn change_presence(
         &self,
         account: AccountId,
-        (order, parameters): (PresenceOrder, OrderParams),
+        (order, parameters): (PresenceOrder, PresenceOrderParams),
         proof: Option<DiscardProof>,
     ) -> Result<AccountStatus, TransferError> {
-        if let PresenceOrder::Keep { epoch } = order {
+        if let PresenceOrder::KeepAsCopy { epoch } = order {
             self.cancel_rewind(account, epoch).await?;
         }
 
@@ -65,19 +65,20 @@ impl TransferService {
 
     /// Whether this cell's copy can be deleted without a proof from another cell or the control plane. That is the case
     /// if the copy is incomplete or was restored from a backup, or if there is no copy.
-    pub(super) async fn is_provisional(&self, account: AccountId) -> Result<bool, TransferError> {
+    pub(super) async fn is_deletable_without_proof(&self, account: AccountId) -> Result<bool, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let move_state = move_state::load(view.reader(), account)?;
         let feed = keys::feeds::feed(account).get(view.reader())?;
-        Ok(!matches!(move_state.presence, AccountPresence::Copy { .. }) || move_state.is_provisional(feed.as_ref()))
+        Ok(!matches!(move_state.presence, AccountPresence::Copy { .. })
+            || move_state.is_incomplete_or_restored(feed.as_ref()))
     }
 
-    /// Returns the proof to attach to a command. If the caller supplied none, uses [`DiscardProof::Provisional`], which
-    /// the cell checks by itself. While some nodes do not support proofs, returns `None`, or fails if a proof was
-    /// supplied.
+    /// Returns the proof to attach to a command. If the caller supplied none, uses
+    /// [`DiscardProof::IncompleteOrRestored`], which the cell checks by itself. While some nodes do not support proofs,
+    /// returns `None`, or fails if a proof was supplied.
     fn resolve_proof(&self, supplied_proof: Option<DiscardProof>) -> Result<Option<DiscardProof>, TransferError> {
         if self.node.index.replica().format_version() >= V14 {
-            return Ok(Some(supplied_proof.unwrap_or(DiscardProof::Provisional)));
+            return Ok(Some(supplied_proof.unwrap_or(DiscardProof::IncompleteOrRestored)));
         }
         supplied_proof.map_or(Ok(None), |_| Err(TransferError::UnsupportedByOlderNodes))
     }

@@ -16,7 +16,7 @@ pub enum TransferError {
         "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and check \
          `bulkhead rollout status`"
     )]
-    OlderFormat(u8),
+    StorageFormatTooOld(u8),
     #[error(
         "the copy is too far behind the change feed: the account changes faster than it can be copied, copying stopped \
          for a day, or a cell was recovered from an older index"
@@ -33,7 +33,7 @@ pub enum TransferError {
     #[error("{}", error_text::COPY_CHANGED_MESSAGE)]
     CopyPositionChanged,
     #[error("{0}")]
-    BadChunk(&'static str),
+    InvalidChunk(&'static str),
     #[error("this node has too many imports in progress")]
     TooManyImports,
     #[error("the account has not been checked since its cell was recovered")]
@@ -46,7 +46,7 @@ pub enum TransferError {
         "this cell's {local_days}-day undo log retention is shorter than the source's {source_days}-day retention; \
          raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
     )]
-    FewerUndoDays { account: bulkhead_model::AccountId, local_days: u16, source_days: u16 },
+    UndoRetentionTooShort { account: bulkhead_model::AccountId, local_days: u16, source_days: u16 },
     #[error("the disks are nearly full")]
     DiskFull,
     #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::format_bytes(*len))]
@@ -58,7 +58,7 @@ pub enum TransferError {
     )]
     InsufficientRawSpace { len: u64 },
     #[error("an index read was aborted: {0}")]
-    Aborted(#[from] BlockingError),
+    ReadAborted(#[from] BlockingError),
     #[error("cannot decrypt the object's chunks")]
     UndecryptableChunks,
     #[error(transparent)]
@@ -66,7 +66,7 @@ pub enum TransferError {
     #[error(transparent)]
     Ticket(#[from] TicketError),
     #[error(transparent)]
-    Message(#[from] TransferFailure),
+    Failure(#[from] TransferFailure),
     #[error("cannot decode a page: {0}")]
     Format(#[from] FormatError),
     #[error(transparent)]
@@ -78,11 +78,11 @@ pub enum TransferError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Key(#[from] RootKeyError),
+    RootKey(#[from] RootKeyError),
     #[error("cannot read a chunk: {0}")]
-    Get(#[from] GetError),
+    GetChunk(#[from] GetError),
     #[error("cannot store a chunk: {0}")]
-    Put(#[from] PutError),
+    PutChunk(#[from] PutError),
 }
 
 impl From<TransferError> for CodedFailure {
@@ -101,7 +101,7 @@ impl From<TransferError> for CodedFailure {
 impl From<TransferError> for TransferFailure {
     fn from(error: TransferError) -> Self {
         let is_permanent = match &error {
-            TransferError::Message(failure) => return failure.clone(),
+            TransferError::Failure(failure) => return failure.clone(),
             TransferError::TooFarBehindFeed
             | TransferError::UndecryptableSecrets
             | TransferError::Format(_)
@@ -113,29 +113,29 @@ impl From<TransferError> for TransferFailure {
             }
             TransferError::Rejected(rejection) => rejection.is_final(),
             TransferError::Submit(error) => matches!(error, SubmitError::TooLarge { .. }),
-            TransferError::Put(error) => matches!(error, PutError::InvalidSize { .. }),
+            TransferError::PutChunk(error) => matches!(error, PutError::InvalidSize { .. }),
             // A failed chunk read is transient, because the chunk may belong to an object that was deleted after it was
             // exported.
-            TransferError::Get(_)
+            TransferError::GetChunk(_)
             | TransferError::Ticket(_)
             | TransferError::UnsupportedByOlderNodes
             | TransferError::OutdatedIndex
-            | TransferError::OlderFormat(_)
+            | TransferError::StorageFormatTooOld(_)
             | TransferError::ClockBehind(_)
             | TransferError::DigestNotReady(_)
             | TransferError::NoPendingImport
             | TransferError::CopyPositionChanged
-            | TransferError::BadChunk(_)
+            | TransferError::InvalidChunk(_)
             | TransferError::TooManyImports
             | TransferError::UncheckedAfterRecovery
             | TransferError::RewindInProgress
-            | TransferError::FewerUndoDays { .. }
+            | TransferError::UndoRetentionTooShort { .. }
             | TransferError::DiskFull
             | TransferError::ErasureCodingBacklog { .. }
-            | TransferError::Aborted(_)
+            | TransferError::ReadAborted(_)
             | TransferError::Read(_)
             | TransferError::Store(_)
-            | TransferError::Key(_) => false,
+            | TransferError::RootKey(_) => false,
         };
 
         if is_permanent { Self::Permanent(error.to_string()) } else { Self::Transient(error.to_string()) }

@@ -17,9 +17,10 @@ use bulkhead_cell_index::{
     feed::{self, FeedConsumer, FeedPage, RowChange},
     format::{self, Record},
     keys::{
-        self, accounts, buckets, credentials, entry_with_prefix, inline, objects, parts, queues,
-        subject::{RowSubject, row_subject},
-        tags::RowCategory,
+        self, accounts, buckets, credentials, entry_with_prefix, inline, objects,
+        owner::{RowOwner, owner_from_key},
+        parts, queues,
+        row_types::RowCategory,
         uploads, versions,
     },
     metering::StorageMeter,
@@ -29,8 +30,8 @@ use bulkhead_cell_index::{
     version::Versioning,
 };
 use bulkhead_cell_limits::moves::{
-    LARGE_PAGE_BYTES_MAX, PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_PACK_FRACTION, PAGE_ROWS_MAX,
-    ROW_GROWTH_MAX,
+    LARGE_PAGE_BYTES_MAX, PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_PACK_SIZE_DIVISOR, PAGE_ROWS_MAX,
+    ROW_GROWTH_BYTES_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
@@ -84,13 +85,13 @@ pub fn export_page(
     feed_consumer: &str,
     from: CopyPosition,
 ) -> Result<ExportedPage, TransferError> {
-    if keys::meta::unchecked_account(account).get(view)?.is_some() {
+    if keys::meta::unchecked_after_recovery(account).get(view)?.is_some() {
         return Err(TransferError::UncheckedAfterRecovery);
     }
 
     let move_state = move_state::load(view, account)?;
     if let AccountPresence::Absent { .. } | AccountPresence::Copy { .. } = move_state.presence {
-        return Err(Rejection::UnexpectedPresence(move_state.presence).into());
+        return Err(Rejection::UnexpectedAccountState(move_state.presence).into());
     }
 
     let feed_state = keys::feeds::feed(account).get(view)?.ok_or(TransferError::TooFarBehindFeed)?;
@@ -101,11 +102,11 @@ pub fn export_page(
         .cloned()
         .ok_or(TransferError::TooFarBehindFeed)?;
 
-    let cell_record = keys::meta::cell_state().get(view)?.unwrap_or_default();
+    let cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
     // If metering has not started in this cell, treat it as starting now.
-    let metering_start = Some(cell_record.metering_started_at)
+    let metering_start = Some(cell_state.metering_started_at)
         .filter(|started_at| *started_at != Timestamp::default())
-        .unwrap_or(cell_record.last_applied_at);
+        .unwrap_or(cell_state.last_applied_at);
 
     let mut builder = PageBuilder {
         view,
@@ -114,8 +115,8 @@ pub fn export_page(
         size: PageSize::default(),
         rows: Rows::new(),
         buckets: BTreeMap::new(),
-        bodies: BTreeMap::new(),
-        sources: BTreeMap::new(),
+        inline_bodies: BTreeMap::new(),
+        source_ids_by_origin: BTreeMap::new(),
         blobs: BTreeMap::new(),
     };
 
@@ -123,21 +124,22 @@ pub fn export_page(
     let feed_position = builder.add_changes(from.feed_position.unwrap_or((feed_state.next_entry, 0)))?;
     let scan = builder.scan(from.scan)?;
     let is_last = feed_position == (feed_state.next_entry, 0) && scan == ScanProgress::Done;
-    let PageBuilder { rows, buckets, bodies, sources, blobs, .. } = builder;
-    let to_bucket_page = |(name, (head, rows))| BucketPage { name, bucket_metadata: head, rows: to_row_changes(rows) };
+    let PageBuilder { rows, buckets, inline_bodies, source_ids_by_origin, blobs, .. } = builder;
+    let to_bucket_page =
+        |(name, (metadata, rows))| BucketPage { name, bucket_metadata: metadata, rows: to_row_changes(rows) };
 
     let page = ImportPage {
         position: CopyPosition { feed_position: Some(feed_position), scan },
-        source_time: cell_record.last_applied_at,
+        source_time: cell_state.last_applied_at,
         metered_since: move_state.metered_since.unwrap_or(metering_start),
-        last_bucket_id: cell_record.last_bucket_id,
+        last_bucket_id: cell_state.last_bucket_id,
         rows: to_row_changes(rows),
         buckets: buckets.into_iter().map(to_bucket_page).collect(),
-        inline_bodies: bodies.into_iter().collect(),
+        inline_bodies: inline_bodies.into_iter().collect(),
     };
 
     Ok(ExportedPage {
-        transfer_page: TransferPage { page, source_ids_by_origin: sources },
+        transfer_page: TransferPage { page, source_ids_by_origin },
         is_last,
         feed_consumer,
         blobs: blobs.into_values().collect(),
@@ -156,7 +158,8 @@ struct PageSize {
     rows: usize,
     bytes: usize,
     blob_bytes: u64,
-    /// Whether a [large](is_large) row was offered to this page, which raises the page's size limit.
+    /// Whether the builder has tried to add a [large](is_large_row) row to this page, which raises the page's size
+    /// limit.
     has_large_row: bool,
 }
 
@@ -168,17 +171,17 @@ impl PageSize {
 
 /// Whether a row is large and encoded in storage format 14 or later. Such a row may use a larger page, because that
 /// format allows larger commands.
-fn is_large(value: Option<&Bytes>) -> bool {
-    value.is_some_and(|value| value.len() > ROW_GROWTH_MAX && value[0] >= format::V14)
+fn is_large_row(value: Option<&Bytes>) -> bool {
+    value.is_some_and(|value| value.len() > ROW_GROWTH_BYTES_MAX && value[0] >= format::V14)
 }
 
 /// Returns how many bytes an object or part of `len` bytes counts towards the page limit [`PAGE_BLOB_BYTES`], given
 /// that it adds `added_bytes` of blobs to the page.
 ///
 /// A record with a manifest refers to shared blobs, most of which the target usually has already. It therefore counts
-/// with its own length, but with at least a fixed fraction of `added_bytes`.
-pub(super) fn blob_weight(has_manifest: bool, len: u64, added_bytes: u64) -> u64 {
-    if has_manifest { len.clamp(added_bytes / PAGE_PACK_FRACTION, added_bytes) } else { added_bytes }
+/// as `len` bytes, clamped to between `added_bytes / PAGE_PACK_SIZE_DIVISOR` and `added_bytes`.
+pub(super) fn counted_blob_bytes(has_manifest: bool, len: u64, added_bytes: u64) -> u64 {
+    if has_manifest { len.clamp(added_bytes / PAGE_PACK_SIZE_DIVISOR, added_bytes) } else { added_bytes }
 }
 
 struct PageBuilder<'v> {
@@ -189,16 +192,19 @@ struct PageBuilder<'v> {
     size: PageSize,
     rows: Rows,
     buckets: BTreeMap<String, (Option<BucketMetadata>, Rows)>,
-    bodies: BTreeMap<BlobId, Bytes>,
-    sources: BTreeMap<BlobId, BlobId>,
+    inline_bodies: BTreeMap<BlobId, Bytes>,
+    source_ids_by_origin: BTreeMap<BlobId, BlobId>,
     blobs: BTreeMap<BlobId, Blob>,
 }
 
 impl PageBuilder<'_> {
     /// Adds the changed rows from the feed, starting at the given entry number and row offset. Returns the position at
     /// which the next page continues.
-    fn add_changes(&mut self, (mut next_entry, mut rows_done): (u64, u32)) -> Result<(u64, u32), TransferError> {
-        let FeedPage::Entries(entries) = feed::read(self.view, self.account, next_entry, PAGE_FEED_BYTES)? else {
+    fn add_changes(
+        &mut self,
+        (mut next_entry, mut exported_row_count): (u64, u32),
+    ) -> Result<(u64, u32), TransferError> {
+        let FeedPage::Entries(entries) = feed::read_page(self.view, self.account, next_entry, PAGE_FEED_BYTES)? else {
             return Err(TransferError::TooFarBehindFeed);
         };
         for (entry_number, entry) in entries {
@@ -208,28 +214,29 @@ impl PageBuilder<'_> {
                 break;
             }
 
-            for row in entry.rows.iter().skip(rows_done as usize) {
+            for row in entry.rows.iter().skip(exported_row_count as usize) {
                 if !self.add_change(&entry.rows, row)? {
-                    return Ok((next_entry, rows_done));
+                    return Ok((next_entry, exported_row_count));
                 }
-                rows_done += 1;
+                exported_row_count += 1;
             }
 
             next_entry = entry_number + 1;
-            rows_done = 0;
+            exported_row_count = 0;
         }
 
-        Ok((next_entry, rows_done))
+        Ok((next_entry, exported_row_count))
     }
 
     /// Adds a changed row. If it is an object's current version, the related rows of the version history are added to
     /// the same page if they fit. Returns false if the page is full.
-    fn add_change(&mut self, entry: &[RowChange], row: &RowChange) -> Result<bool, StoreError> {
-        let related_rows = version_rows::related_rows(entry, row)?;
+    fn add_change(&mut self, feed_entry_rows: &[RowChange], row: &RowChange) -> Result<bool, StoreError> {
+        let related_rows = version_rows::related_rows(feed_entry_rows, row)?;
         let row_group = related_rows.iter().copied().chain([row]);
-        let max_row_bytes = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_GROWTH_MAX;
+        let max_row_bytes =
+            |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_GROWTH_BYTES_MAX;
         self.size.has_large_row |=
-            !related_rows.is_empty() && row_group.clone().any(|row| is_large(row.value.as_ref()));
+            !related_rows.is_empty() && row_group.clone().any(|row| is_large_row(row.value.as_ref()));
 
         let fits = self.size.rows + related_rows.len() + 2 <= PAGE_ROWS_MAX
             && self.size.bytes + row_group.clone().map(max_row_bytes).sum::<usize>() <= self.size.bytes_max();
@@ -238,7 +245,7 @@ impl PageBuilder<'_> {
         }
 
         for row in row_group.skip(if fits { 0 } else { related_rows.len() }) {
-            if !self.add_row_at_change(keys::family_by_index(row.family_index)?, &row.key, Some(row))? {
+            if !self.add_row_as_of_change(keys::family_by_index(row.family_index)?, &row.key, Some(row))? {
                 return Ok(false);
             }
         }
@@ -279,11 +286,11 @@ impl PageBuilder<'_> {
         Ok(match scan {
             ScanProgress::NotStarted => (Vec::new(), Some(ScanProgress::Account { after: Bytes::new() })),
             ScanProgress::Account { after } => {
-                let row_owners = [RowCategory::Tenant, RowCategory::Usage, RowCategory::Messages];
-                let rows = copy::account_page(view, account, &row_owners, after, (max_rows, PAGE_BYTES_MAX))?;
+                let row_categories = [RowCategory::Tenant, RowCategory::Usage, RowCategory::Messages];
+                let rows = copy::account_page(view, account, &row_categories, after, (max_rows, PAGE_BYTES_MAX))?;
                 let next_section = rows.is_empty().then(|| ScanProgress::AccessKeys { after: Bytes::new() });
-                let to_scan_row = |to_scan_row: RowChange| {
-                    (accounts::FAMILY, to_scan_row.key.clone(), Some(ScanProgress::Account { after: to_scan_row.key }))
+                let to_scan_row = |row: RowChange| {
+                    (accounts::FAMILY, row.key.clone(), Some(ScanProgress::Account { after: row.key }))
                 };
                 (rows.into_iter().map(to_scan_row).collect(), next_section)
             }
@@ -334,27 +341,27 @@ impl PageBuilder<'_> {
 
     /// Adds a row with its current value. Returns false if the page is full.
     fn add_row(&mut self, family: StateColumnFamily, key: &Bytes) -> Result<bool, StoreError> {
-        self.add_row_at_change(family, key, None)
+        self.add_row_as_of_change(family, key, None)
     }
 
     /// Like `add_row`, but in a versioned bucket it exports the version that the row held just after `change`, instead
     /// of the row's current value.
-    fn add_row_at_change(
+    fn add_row_as_of_change(
         &mut self,
         family: StateColumnFamily,
         key: &Bytes,
         change: Option<&RowChange>,
     ) -> Result<bool, StoreError> {
-        let mut has_versions = false;
-        let bucket = match row_subject(family, key)? {
-            RowSubject::Cell => return Ok(true),
-            RowSubject::Account(_) | RowSubject::AccessKey(_) => None,
-            RowSubject::BucketByName(name) => return self.add_bucket(&name),
+        let mut is_versioned = false;
+        let bucket = match owner_from_key(family, key)? {
+            RowOwner::Cell => return Ok(true),
+            RowOwner::Account(_) | RowOwner::AccessKey(_) => None,
+            RowOwner::BucketByName(name) => return self.add_bucket(&name),
             // Skip the rows of a deleted bucket. The target removes them when it imports the bucket's deletion from the
             // feed.
-            RowSubject::Bucket(id) => match buckets::state(id).get(self.view)? {
+            RowOwner::Bucket(id) => match buckets::state(id).get(self.view)? {
                 Some(state) => {
-                    has_versions = state.mode.versioning != Versioning::Never;
+                    is_versioned = state.mode.versioning != Versioning::Never;
                     Some((id, state.name))
                 }
                 None => return Ok(true),
@@ -367,7 +374,7 @@ impl PageBuilder<'_> {
             None => Some(&self.rows),
         };
 
-        let value = match change.filter(|_| has_versions && [objects::FAMILY, versions::FAMILY].contains(&family)) {
+        let value = match change.filter(|_| is_versioned && [objects::FAMILY, versions::FAMILY].contains(&family)) {
             Some(change) => version_rows::export_value(self.view, change)?,
             None if rows.is_some_and(|rows| rows.contains_key(&row_key)) => return Ok(true),
             None => self.view.get(family, key)?,
@@ -375,7 +382,9 @@ impl PageBuilder<'_> {
 
         let Some((id, name)) = bucket else {
             let fits = match &value {
-                Some(message) if copy::is_message_row(family, key) => self.reserve_space_for_message(key, message)?,
+                Some(message) if copy::is_queue_message_row(family, key) => {
+                    self.reserve_space_for_message(key, message)?
+                }
                 _ => self.reserve_space(key.len() + value.as_ref().map_or(0, Bytes::len)),
             };
             self.rows.extend(fits.then_some((row_key, value)));
@@ -388,7 +397,7 @@ impl PageBuilder<'_> {
             return Ok(false);
         }
 
-        self.size.has_large_row |= family != buckets::FAMILY && is_large(value.as_ref());
+        self.size.has_large_row |= family != buckets::FAMILY && is_large_row(value.as_ref());
         // Add a bucket's settings even if the page is full. They are small, and the scan cannot resume in the middle of
         // them.
         if !self.reserve_space(key.len() + value.as_ref().map_or(0, Bytes::len)) && family != buckets::FAMILY {
@@ -403,8 +412,8 @@ impl PageBuilder<'_> {
     /// Reserves space for a row, and returns false if the page is full. The first three rows may exceed the byte limit,
     /// so that a page can always hold a row together with its bucket and upload.
     ///
-    /// A [large](is_large) row may also exceed the limit. Otherwise, a steady trickle of changes would leave too little
-    /// space in every page, and the scan would never get past that row.
+    /// A [large](is_large_row) row may also exceed the limit. Otherwise, a continuous flow of small changes would leave
+    /// too little space in every page, and the scan would never get past that row.
     fn reserve_space(&mut self, bytes: usize) -> bool {
         let PageSize { rows, bytes: used_bytes, has_large_row, .. } = self.size;
         let fits = rows < PAGE_ROWS_MAX
@@ -418,10 +427,10 @@ impl PageBuilder<'_> {
     }
 
     /// Reserves space for a queue message, and adds the message's queue to the page. A standby may not have the queue
-    /// yet, and would delete a message without a queue after a failover.
+    /// yet, and after a failover it would delete any message whose queue is missing.
     ///
-    /// The last message may exceed the page's size limit. Otherwise, a steady trickle of changes would leave too little
-    /// space in every page, and the scan would never get past a large message.
+    /// The last message may exceed the page's size limit. Otherwise, a continuous flow of small changes would leave too
+    /// little space in every page, and the scan would never get past a large message.
     fn reserve_space_for_message(&mut self, key: &[u8], message: &[u8]) -> Result<bool, StoreError> {
         let MessagePlacement { queue, .. } = format::decode(message)?;
         if let Some(name) = queues::backlog(self.account, queue).get(self.view)?.and_then(|backlog| backlog.queue_name)
@@ -446,8 +455,8 @@ impl PageBuilder<'_> {
 
         let bucket = buckets::by_name(name).get(self.view)?.filter(|bucket| bucket.owner == self.account);
         let state = bucket.as_ref().map(|bucket| buckets::state(bucket.id).get(self.view)).transpose()?.flatten();
-        let head = bucket.zip(state).map(|(bucket, state)| bucket_head(bucket, state, self.metering_start));
-        self.buckets.insert(name.to_owned(), (head, Rows::new()));
+        let metadata = bucket.zip(state).map(|(bucket, state)| bucket_metadata(bucket, state, self.metering_start));
+        self.buckets.insert(name.to_owned(), (metadata, Rows::new()));
         Ok(true)
     }
 
@@ -472,7 +481,7 @@ impl PageBuilder<'_> {
 
             let added_bytes =
                 part.segments.iter_mut().map(|segment| self.replace_id_with_origin(segment, encryption.as_ref())).sum();
-            self.size.blob_bytes += blob_weight(part.manifest.is_some(), part.len, added_bytes);
+            self.size.blob_bytes += counted_blob_bytes(part.manifest.is_some(), part.len, added_bytes);
             format::encode(&part)
         } else if copy::is_object_row(family, key)? {
             let mut object: Object = format::decode(&value)?;
@@ -484,17 +493,17 @@ impl PageBuilder<'_> {
                         reason: format!("{blob:?} is referenced but missing"),
                     };
 
-                    let body = format::decode_body(
+                    let body = format::decode_inline_body(
                         &self.view.get(inline::FAMILY, &inline::key(*blob))?.ok_or_else(missing_body)?,
                     )?;
                     *blob = origin(*blob, encryption);
                     self.size.bytes += body.len();
-                    self.bodies.insert(*blob, body);
+                    self.inline_bodies.insert(*blob, body);
                 }
                 Layout::Segments(segments) => {
                     let added_bytes =
                         segments.iter_mut().map(|segment| self.replace_id_with_origin(segment, encryption)).sum();
-                    self.size.blob_bytes += blob_weight(object.manifest.is_some(), object.len, added_bytes);
+                    self.size.blob_bytes += counted_blob_bytes(object.manifest.is_some(), object.len, added_bytes);
                 }
             }
 
@@ -513,9 +522,12 @@ impl PageBuilder<'_> {
         let Segment { blob: local_id, len, chunk_bytes } =
             if encryption.is_some() { segment.with_encrypted_sizes() } else { *segment };
         segment.blob = origin(local_id, encryption);
-        // If two local blobs have the same origin, send the newer one. It may have been restored to replace the older
-        // one because that is damaged.
-        self.sources.entry(segment.blob).and_modify(|existing| *existing = local_id.max(*existing)).or_insert(local_id);
+        // If two local blobs have the same origin, send the newer one, which may have been restored from a backup to
+        // replace a damaged older one.
+        self.source_ids_by_origin
+            .entry(segment.blob)
+            .and_modify(|existing| *existing = local_id.max(*existing))
+            .or_insert(local_id);
         self.blobs.insert(local_id, Blob { id: local_id.into(), len, chunk_bytes }).map_or(len, |_| 0)
     }
 }
@@ -537,7 +549,7 @@ pub(super) fn first_bucket_from(
     Ok(buckets::by_name(&name).get(view)?.map(|bucket| (name, bucket)))
 }
 
-fn bucket_head(bucket: Bucket, state: BucketState, metering_start: Timestamp) -> BucketMetadata {
+fn bucket_metadata(bucket: Bucket, state: BucketState, metering_start: Timestamp) -> BucketMetadata {
     // No `..` here, so that adding a field forces a decision on whether to export it. Ignored fields are derived from
     // the bucket's rows.
     let BucketState {
@@ -547,19 +559,19 @@ fn bucket_head(bucket: Bucket, state: BucketState, metering_start: Timestamp) ->
         upload_count: _,
         mode: _,
         has_default_kms_key: _,
-        version_counter: last_version,
-        last_lifecycle_revision: last_lifecycle,
-        storage_meter: metered,
-        metering_bucket_id: metered_as,
+        version_counter,
+        last_lifecycle_revision,
+        storage_meter,
+        metering_bucket_id,
     } = state;
 
-    let StorageMeter { byte_ms, last_changed_at: metered_until, noncurrent_versions: _ } = metered;
-    let metered_until = if metered_as.is_some() { metered_until } else { metered_until.max(metering_start) };
+    let StorageMeter { byte_ms, last_changed_at: metered_until, noncurrent_versions: _ } = storage_meter;
+    let metered_until = if metering_bucket_id.is_some() { metered_until } else { metered_until.max(metering_start) };
     BucketMetadata {
-        last_version_number: last_version,
-        last_lifecycle_revision: last_lifecycle,
-        metering_bucket_id: metered_as.unwrap_or(bucket.id),
-        metered_usage: (byte_ms, metered_until),
+        version_counter,
+        last_lifecycle_revision,
+        metering_bucket_id: metering_bucket_id.unwrap_or(bucket.id),
+        metered_byte_ms: (byte_ms, metered_until),
         bucket,
     }
 }

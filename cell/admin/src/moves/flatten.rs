@@ -27,7 +27,7 @@ use std::ops::Range;
 
 /// The key id of flattened objects. No account has a key with this id, which forces the receiver to re-encrypt the
 /// object with its own key.
-const TRANSFER_KEY_ID: AccountKeyId = AccountKeyId([0; 8]);
+const FLATTENED_OBJECT_KEY_ID: AccountKeyId = AccountKeyId([0; 8]);
 
 impl TransferService {
     /// Converts an object with a manifest into one with its own blobs. Objects with a manifest always use SSE-S3.
@@ -39,16 +39,16 @@ impl TransferService {
         };
 
         let segments: Vec<_> = (0..object.len.div_ceil(PART_BYTES_MAX)).map(segment).collect();
-        let sources = segments.iter().map(|segment| segment.blob).collect();
-        let encryption = Some(Encryption::new(TRANSFER_KEY_ID, KeyKind::Account));
+        let source_blob_ids = segments.iter().map(|segment| segment.blob).collect();
+        let encryption = Some(Encryption::new(FLATTENED_OBJECT_KEY_ID, KeyKind::Account));
         let rng = &self.node.env.rng;
         let flattened = Object { layout: Layout::Segments(segments), manifest: None, encryption, ..object };
-        let secret = Some(self.transfer_key.wrap_secret(rng, &Secret::random(rng)));
+        let wrapped_secret = Some(self.transfer_key.wrap_secret(rng, &Secret::random(rng)));
         OutgoingObject {
             encoded_record: format::encode(&flattened).into(),
-            source_blob_ids: sources,
+            source_blob_ids,
             inline_body: None,
-            wrapped_secret: secret,
+            wrapped_secret,
         }
     }
 
@@ -67,11 +67,11 @@ impl TransferService {
         let stored_object = stored_object
             .ok_or_else(|| TransferFailure::Transient("the version was deleted during its transfer".into()))?;
         let (start, ChunkSlice { blob, chunk, .. }) =
-            locate(&flattened.layout, blob.into(), index).ok_or(Rejection::InvalidImport)?;
-        let key = self.unwrap_account_key(view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+            locate_chunk(&flattened.layout, blob.into(), index).ok_or(Rejection::InvalidImport)?;
+        let account_key = self.unwrap_account_key(view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
 
         let Some(plaintext) = self
-            .read_plaintext(account, &stored_object, Some(&key.secret), start..start + u64::from(chunk.len))
+            .read_plaintext(account, &stored_object, Some(&account_key.secret), start..start + u64::from(chunk.len))
             .await?
         else {
             return Ok(Chunk::unrecoverable_placeholder());
@@ -136,7 +136,7 @@ impl TransferService {
 }
 
 /// Returns a chunk's offset in a flattened object, and the slice that covers the whole chunk.
-fn locate(layout: &Layout, blob: BlobId, index: u32) -> Option<(u64, ChunkSlice)> {
+fn locate_chunk(layout: &Layout, blob: BlobId, index: u32) -> Option<(u64, ChunkSlice)> {
     let Layout::Segments(segments) = layout else { return None };
     let segment_index = segments.iter().position(|segment| segment.blob == blob)?;
     let (segment, blob_start) =
@@ -153,8 +153,9 @@ mod tests {
     fn later_blob_starts_after_short_last_chunk_of_previous_blob() {
         let segment = |blob: u128, len| Segment { blob: blob.into(), len, chunk_bytes: 4 };
         let layout = Layout::Segments(vec![segment(1, 6), segment(2, 5)]);
-        let locations = [(1_u128, 1), (1, 2), (2, 0), (2, 1), (3, 0)]
-            .map(|(blob, index)| locate(&layout, blob.into(), index).map(|(offset, slice)| (offset, slice.chunk.len)));
+        let locations = [(1_u128, 1), (1, 2), (2, 0), (2, 1), (3, 0)].map(|(blob, index)| {
+            locate_chunk(&layout, blob.into(), index).map(|(offset, slice)| (offset, slice.chunk.len))
+        });
         assert_eq!(locations, [Some((4, 2)), None, Some((6, 4)), Some((10, 1)), None]);
     }
 }

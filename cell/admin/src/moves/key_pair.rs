@@ -44,18 +44,19 @@ impl TransferService {
     /// Returns the cell's public key, and creates the key pair if it does not exist yet.
     pub(super) async fn public_key(&self) -> Result<PublicKey, TransferError> {
         if self.private_key().await?.is_none() {
-            let sealed = self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA);
-            self.execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(sealed)))).await?;
+            let encrypted_key =
+                self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA);
+            self.execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(encrypted_key)))).await?;
         }
         // Read the key back instead of using the one generated above, because another node may have stored its key
         // first.
-        let private_key = self.private_key().await?.ok_or_else(|| corrupt("the key was not stored"))?;
+        let private_key = self.private_key().await?.ok_or_else(|| corrupt_key_error("the key was not stored"))?;
         Ok(PublicKey(x25519_dalek::PublicKey::from(&private_key).to_bytes()))
     }
 
     /// Returns the secret that only this cell and `peer` can compute.
     pub(super) async fn shared_secret(&self, peer: PublicKey) -> Result<[u8; 32], TransferError> {
-        if peer == PublicKey::THROWAWAY {
+        if peer == PublicKey::NO_RECIPIENT {
             return Ok(self.random_secret());
         }
         if let Some(cached_secret) = self.shared_secrets.lock().get(&peer) {
@@ -76,32 +77,32 @@ impl TransferService {
 
     /// Returns the public key that this node uses after a recovery has expelled it from its cell. The node generates
     /// its own key pair, because its index may not contain the cell's key pair and can no longer be written.
-    pub(crate) fn expelled_public_key(&self) -> PublicKey {
-        PublicKey(x25519_dalek::PublicKey::from(&self.expelled_private_key()).to_bytes())
+    pub(crate) fn expelled_node_public_key(&self) -> PublicKey {
+        PublicKey(x25519_dalek::PublicKey::from(&self.expelled_node_private_key()).to_bytes())
     }
 
     /// The secret that only this expelled node and `peer` can compute.
-    pub(super) fn expelled_secret(&self, peer: PublicKey) -> Result<[u8; 32], TicketError> {
-        let shared_secret = self.expelled_private_key().diffie_hellman(&peer.0.into());
+    pub(super) fn expelled_node_shared_secret(&self, peer: PublicKey) -> Result<[u8; 32], TicketError> {
+        let shared_secret = self.expelled_node_private_key().diffie_hellman(&peer.0.into());
         shared_secret.was_contributory().then(|| shared_secret.to_bytes()).ok_or(TicketError::Invalid)
     }
 
-    fn expelled_private_key(&self) -> StaticSecret {
-        (*self.expelled_key.get_or_init(|| self.random_secret())).into()
+    fn expelled_node_private_key(&self) -> StaticSecret {
+        (*self.expelled_node_key.get_or_init(|| self.random_secret())).into()
     }
 
     async fn private_key(&self) -> Result<Option<StaticSecret>, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
-        let Some(TransferPrivateKey(sealed)) = keys::meta::transfer_private_key().get(view.reader())? else {
+        let Some(TransferPrivateKey(encrypted_key)) = keys::meta::transfer_private_key().get(view.reader())? else {
             return Ok(None);
         };
         let key_bytes = self
             .node
             .cell_key
-            .decrypt_bytes(&sealed, ASSOCIATED_DATA)
+            .decrypt_bytes(&encrypted_key, ASSOCIATED_DATA)
             .ok()
             .and_then(|key| <[u8; 32]>::try_from(key).ok());
-        Ok(Some(key_bytes.ok_or_else(|| corrupt("this node's cell key does not decrypt it"))?.into()))
+        Ok(Some(key_bytes.ok_or_else(|| corrupt_key_error("this node's cell key does not decrypt it"))?.into()))
     }
 
     fn random_secret(&self) -> [u8; 32] {
@@ -111,6 +112,6 @@ impl TransferService {
     }
 }
 
-fn corrupt(reason: &str) -> StoreError {
+fn corrupt_key_error(reason: &str) -> StoreError {
     StoreError::Corrupt { subject: "the cell's private key", reason: reason.into() }
 }

@@ -21,16 +21,16 @@ mod discard;
 mod error;
 pub mod export;
 mod flatten;
-mod inspect;
 pub(crate) mod key_pair;
 mod objects;
 pub mod origins;
 mod pending_imports;
+mod read_check;
 mod receive;
 pub mod replicas;
+pub mod replication_sources;
 mod restore_object;
 mod secrets;
-pub mod sources;
 mod spill;
 pub mod standby;
 #[cfg(test)]
@@ -50,7 +50,7 @@ use axum::{
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     feed::FeedCommand,
-    format::{self, MOVES_MIN_FORMAT, REPLICAS_MIN_FORMAT},
+    format::{self, MOVES_MIN_FORMAT, REPLICATION_MIN_FORMAT},
     index::RequestMetadata,
     keys,
     move_state::{self, CopyPosition, MoveCommand},
@@ -60,10 +60,10 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     moves::{
-        BUSY_PERCENT, DIGEST_COMMANDS_PER_CALL, FEED_CONSUMER_CHECKPOINT_ENTRIES, FEED_CONSUMER_CHECKPOINT_INTERVAL,
+        BUSY_UTILISATION_PERCENT, DIGEST_COMMANDS_PER_CALL, FEED_POSITION_SAVE_ENTRIES, FEED_POSITION_SAVE_INTERVAL,
     },
 };
-use bulkhead_cell_ops::{NodeContext, streamed::EntryPoint};
+use bulkhead_cell_ops::{NodeContext, streamed_uploads::EntryPoint};
 use bulkhead_model::AccountId;
 use bulkhead_service::auth::Token;
 use bulkhead_transfer::{
@@ -98,10 +98,10 @@ pub struct TransferService {
     shared_secrets: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     pending_imports: Arc<PendingImports>,
-    pub(crate) referrer_search: Arc<damage::holders::BlobReferrerSearch>,
+    pub(crate) referencing_object_search: Arc<damage::referencing_objects::ReferencingObjectSearch>,
     received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites,
     /// The private key for transfers out of an expelled node. Created on first use.
-    expelled_key: Arc<OnceLock<[u8; 32]>>,
+    expelled_node_key: Arc<OnceLock<[u8; 32]>>,
 }
 
 /// The next page for a consumer of the change feed, and the view of the index that it was read from.
@@ -126,19 +126,19 @@ impl TransferService {
             shared_secrets: Arc::default(),
             exported_blobs: Arc::default(),
             pending_imports: Arc::default(),
-            referrer_search: Arc::default(),
-            expelled_key: Arc::default(),
+            referencing_object_search: Arc::default(),
+            expelled_node_key: Arc::default(),
         }
     }
 
     /// Returns the route for transfer calls. The caller must add authentication.
     pub fn routes<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
-        let route = post(Self::serve).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
+        let route = post(Self::handle_request).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
         Router::new().route("/admin/v1/accounts/{account}/move", route).with_state(self)
     }
 
-    async fn serve(
-        State(mut moves): State<Self>,
+    async fn handle_request(
+        State(mut service): State<Self>,
         Path(account): Path<AccountId>,
         caller: Option<Extension<tickets::Caller>>,
         body: Bytes,
@@ -148,17 +148,17 @@ impl TransferService {
             Err(failure) => return response::encode::<()>(Err(failure)),
         };
 
-        if let Some(Extension(expelled_caller)) = caller.as_ref().filter(|caller| caller.reads_expelled_node()) {
-            let response = Box::pin(moves.handle_as_expelled(expelled_caller.clone(), account, call)).await;
+        if let Some(Extension(expelled_caller)) = caller.as_ref().filter(|caller| caller.is_for_expelled_node()) {
+            let response = Box::pin(service.handle_call_on_expelled_node(expelled_caller.clone(), account, call)).await;
             return response.unwrap_or_else(|error| encode_response::<()>(Err(error)));
         }
 
         let authorised_call = match caller {
-            Some(Extension(caller)) => moves.authorise_call(caller, account, call).await,
+            Some(Extension(caller)) => service.authorise_call(caller, account, call).await,
             None => Ok(call),
         };
         match authorised_call {
-            Ok(call) => Box::pin(moves.handle_call(account, call)).await,
+            Ok(call) => Box::pin(service.handle_call(account, call)).await,
             Err(error) => encode_response::<()>(Err(error)),
         }
     }
@@ -166,7 +166,7 @@ impl TransferService {
     async fn handle_call(&self, account: AccountId, call: Call) -> Bytes {
         #[cfg(debug_assertions)]
         bulkhead_service::flaw::delay_transfer().await;
-        let min_format = if call.is_basic_move_call() { MOVES_MIN_FORMAT } else { REPLICAS_MIN_FORMAT };
+        let min_format = if call.is_basic_move_call() { MOVES_MIN_FORMAT } else { REPLICATION_MIN_FORMAT };
         if self.node.index.replica().format_version() < min_format {
             return encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes));
         }
@@ -177,78 +177,85 @@ impl TransferService {
     }
 
     async fn dispatch(&self, account: AccountId, call: Call) -> Bytes {
-        let drain_uploads = |epoch, entry_points| {
-            self.node.streamed_uploads.block_and_drain((account, epoch), entry_points, &self.node.env.clock)
+        let block_and_drain_uploads = |epoch, entry_points| {
+            self.node.streamed_uploads.block_and_wait_for_running((account, epoch), entry_points, &self.node.env.clock)
         };
         match call {
             Call::Status => encode_response(self.status(account).await),
-            Call::Order(order, parameters) => {
-                encode_response(self.execute_order(account, (order, parameters), None).await)
+            Call::ChangePresence(order, parameters) => {
+                encode_response(self.change_presence(account, (order, parameters), None).await)
             }
-            Call::Follow { feed_consumer } => encode_response(self.add_feed_consumer(account, feed_consumer).await),
-            Call::Unfollow { feed_consumer } => {
+            Call::AddFeedConsumer { feed_consumer } => {
+                encode_response(self.add_feed_consumer(account, feed_consumer).await)
+            }
+            Call::RemoveFeedConsumer { feed_consumer } => {
                 encode_response(self.remove_feed_consumer(account, feed_consumer).await)
             }
             Call::AdvanceDigests => encode_response(self.advance_digests(account).await),
             Call::Export { feed_consumer, position } => encode_response(
                 self.export(account, feed_consumer, &position, false).await.map(|(exported, _)| exported),
             ),
-            Call::Import { start_epoch: copy_epoch, step, page } => {
-                encode_response(self.import(account, (copy_epoch, step), &page).await)
+            Call::Import { start_epoch, step, page } => {
+                encode_response(self.import(account, (start_epoch, step), &page).await)
             }
             Call::ReadChunk { blob, index, len } => encode_response(self.read_chunk(blob, index, len).await),
-            Call::WriteChunk { import_id: import, blob, index, chunk } => {
-                encode_response(self.write_chunk(account, import, (blob, index), chunk).await)
+            Call::WriteChunk { import_id, blob_index: blob, index, chunk } => {
+                encode_response(self.write_chunk(account, import_id, (blob, index), chunk).await)
             }
-            Call::Commit { import_id: import } => encode_response(self.commit_import(account, import).await),
+            Call::CommitImport { import_id } => encode_response(self.commit_import(account, import_id).await),
             Call::ExportPages(request) => encode_response(self.export_pages(account, request).await),
-            Call::Stage(stage) => encode_response(self.stage_blobs(account, stage).await),
+            Call::StageBlobs(stage) => encode_response(self.stage_blobs(account, stage).await),
             Call::ImportPages(request) => encode_response(self.import_pages(account, request).await),
-            Call::Sample => encode_response(self.export_sample(account).await),
-            Call::VerifySample { page } => encode_response(self.check_sample(account, &page).await),
-            Call::AwaitUploads { epoch } => {
-                encode_response(drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::Endpoint]).map(|_| Ok(())).await)
-            }
-            Call::AwaitEndpointUploads { epoch } => {
-                encode_response(Ok(join(drain_uploads(epoch, &[EntryPoint::Endpoint]), self.report_traffic()).await.0))
-            }
-            Call::GetDigests => encode_response(self.compute_digests(account).await),
-            Call::Inspect { from } => encode_response(
-                self.verify_readable(account, from).await.map(|inspection| (inspection.next, inspection.bytes)),
+            Call::ExportSample => encode_response(self.export_sample_page(account).await),
+            Call::VerifySample { page } => encode_response(self.verify_sample_page(account, &page).await),
+            Call::AwaitUploads { epoch } => encode_response(
+                block_and_drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::Endpoint]).map(|_| Ok(())).await,
             ),
-            Call::Pin { feed_consumer } => {
+            Call::AwaitEndpointUploads { epoch } => encode_response(Ok(join(
+                block_and_drain_uploads(epoch, &[EntryPoint::Endpoint]),
+                self.report_traffic(),
+            )
+            .await
+            .0)),
+            Call::GetDigests => encode_response(self.compute_digests(account).await),
+            Call::CheckReadable { from } => encode_response(
+                self.check_readable(account, from).await.map(|check_result| (check_result.next, check_result.bytes)),
+            ),
+            Call::AddPermanentFeedConsumer { feed_consumer } => {
                 encode_response(self.add_permanent_feed_consumer(account, feed_consumer).await)
             }
-            Call::ResetCopy { step } => encode_response(self.delete_copy(account, step, None).await),
-            Call::OrderWithProof { order, params: parameters, proof } => {
-                encode_response(self.execute_order(account, (order, parameters), Some(proof)).await)
+            Call::DeleteCopy { step } => encode_response(self.delete_copy(account, step, None).await),
+            Call::ChangePresenceWithProof { order, params: parameters, proof } => {
+                encode_response(self.change_presence(account, (order, parameters), Some(proof)).await)
             }
-            Call::ResetCopyWithProof { step, proof } => {
+            Call::DeleteCopyWithProof { step, proof } => {
                 encode_response(self.delete_copy(account, step, Some(proof)).await)
             }
-            Call::BeginSeries { start_epoch: copy_epoch } => {
-                encode_response(self.start_series(account, copy_epoch).await)
+            Call::BeginImportSeries { start_epoch } => {
+                encode_response(self.start_import_series(account, start_epoch).await)
             }
             Call::ChangeSource { step, params: parameters } => {
-                encode_response(self.change_source(account, step, parameters).await)
+                encode_response(self.change_standby_source(account, step, parameters).await)
             }
-            Call::IsProvisional => encode_response(self.is_provisional(account).await),
+            Call::IsDeletableWithoutProof => encode_response(self.is_deletable_without_proof(account).await),
             Call::ExportWithDigests { feed_consumer, position } => {
                 encode_response(self.export(account, feed_consumer, &position, true).await)
             }
-            Call::Lag { position } => encode_response(self.lag(account, &position).await),
-            Call::Canary(chunk) => encode_response(self.write_and_read_canary(account, chunk).await),
-            Call::Holdings => encode_response(self.holdings(account).await),
-            Call::Drop { buckets, keys } => encode_response(self.drop_from_copy(account, buckets, &keys).await),
-            Call::Unsent { position } => encode_response(self.list_unsent_changes(account, &position).await),
-            Call::Rescue(call) => Box::pin(self.handle_unsent_writes_call(account, call)).await,
+            Call::GetLag { position } => encode_response(self.copy_lag(account, &position).await),
+            Call::WriteAndReadCanary(chunk) => encode_response(self.write_and_read_canary(account, chunk).await),
+            Call::GetInventory => encode_response(self.account_inventory(account).await),
+            Call::DeleteFromCopy { buckets, keys } => {
+                encode_response(self.delete_from_copy(account, buckets, &keys).await)
+            }
+            Call::ListUnsentChanges { position } => encode_response(self.list_unsent_changes(account, &position).await),
+            Call::UnsentWrite(call) => Box::pin(self.handle_unsent_writes_call(account, call)).await,
             Call::ExportBackup { feed_consumer, position, committed_position, key } => encode_response(
                 self.export_backup_page(account, feed_consumer, (&position, &committed_position), key).await,
             ),
-            Call::Restore { start_epoch: copy_epoch, step, page, bodies, lost_blobs, key } => {
-                encode_response(self.restore(account, (copy_epoch, step), (&page, bodies), &lost_blobs, key).await)
-            }
-            Call::BackSealed { .. } | Call::RestoreSealed { .. } => {
+            Call::Restore { start_epoch, step, page, bodies, lost_blobs, key } => encode_response(
+                self.restore_page(account, (start_epoch, step), (&page, bodies), &lost_blobs, key).await,
+            ),
+            Call::ExportBackupSealed { .. } | Call::RestoreSealed { .. } => {
                 encode_response::<()>(Err(TicketError::Invalid.into()))
             }
             Call::LegacyRestoreObject { bucket, key, object, body, restore_started_at: started_at } => {
@@ -264,22 +271,22 @@ impl TransferService {
                 encode_response(self.restore_object_legacy(account, request).await)
             }
             Call::Damage(call) => self.handle_damage_call(account, call).await,
-            Call::ActivateOutdated { start_epoch: copy_epoch, epoch, params: parameters } => {
-                encode_response(self.activate_outdated(account, (copy_epoch, epoch), parameters).await)
+            Call::ActivateOutdated { start_epoch, epoch, params: parameters } => {
+                encode_response(self.activate_outdated_copy(account, (start_epoch, epoch), parameters).await)
             }
             Call::RestoreObject(request) => encode_response(self.restore_object(account, *request).await),
-            Call::Locks(call) => Box::pin(self.handle_lock_call(account, call)).await,
-            Call::KeepRegion => encode_response(self.record_key_region(account).await),
-            Call::BeginReplication => encode_response(self.start_replication(account).await),
-            Call::Queues => encode_response(self.list_replication_queues(account).await),
+            Call::ObjectLock(call) => Box::pin(self.handle_object_lock_call(account, call)).await,
+            Call::RecordKeyRegion => encode_response(self.record_key_region(account).await),
+            Call::BeginReplication => encode_response(self.start_replication_job(account).await),
+            Call::ListReplicationQueues => encode_response(self.list_replication_queues(account).await),
             Call::ReplicationSources { after } => encode_response(self.replication_sources(after).await),
-            Call::ReadQueue { queue, after } => encode_response(self.list_queued(queue, after).await),
-            Call::Deliver { replica } => encode_response(self.deliver(account, &replica).await),
+            Call::ReadQueue { queue, after } => encode_response(self.list_queued_versions(queue, after).await),
+            Call::StoreReplica { replica } => encode_response(self.store_replica(account, &replica).await),
             Call::ReadFlattened { replica, blob, index } => {
-                encode_response(self.read_replica(&replica, (blob, index)).await)
+                encode_response(self.read_flattened_replica_chunk(&replica, (blob, index)).await)
             }
-            Call::Settle { bucket, versions } => {
-                encode_response(self.update_statuses(BucketId(bucket), versions).await)
+            Call::RecordReplicationOutcomes { bucket, versions } => {
+                encode_response(self.update_replication_statuses(BucketId(bucket), versions).await)
             }
             Call::Undo(call) => self.handle_undo_call(account, call).await,
         }
@@ -316,12 +323,12 @@ impl TransferService {
         self.node.env.clock.now() + COMMIT_TIMEOUT
     }
 
-    async fn run_command(&self, command: Command) -> Result<CommandResponse, TransferError> {
+    async fn execute_with_response(&self, command: Command) -> Result<CommandResponse, TransferError> {
         Ok(self.node.index.execute(RequestMetadata::default(), command, self.deadline()).await??)
     }
 
     async fn execute(&self, command: Command) -> Result<(), TransferError> {
-        self.run_command(command).await.map(drop)
+        self.execute_with_response(command).await.map(drop)
     }
 
     async fn add_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), TransferError> {
@@ -343,7 +350,7 @@ impl TransferService {
         self.status(account).await
     }
 
-    /// Runs `query` on a linearizable view, on a blocking thread so that it does not delay requests. Also returns the
+    /// Runs `read` on a linearizable view, on a blocking thread so that it does not delay requests. Also returns the
     /// view.
     async fn query<T: Send + 'static>(
         &self,
@@ -354,7 +361,8 @@ impl TransferService {
     }
 
     fn is_busy(&self) -> bool {
-        self.node.admission.utilisation_percent() > BUSY_PERCENT || self.node.admission.is_slow()
+        self.node.admission.utilisation_percent() > BUSY_UTILISATION_PERCENT
+            || self.node.admission.has_high_tail_latency()
     }
 
     async fn status(&self, account: AccountId) -> Result<AccountStatus, TransferError> {
@@ -367,7 +375,7 @@ impl TransferService {
             position: call::encode(&move_state.position),
             next_feed_entry: move_state.position.feed_position.map(|(entry, _)| entry),
             feed_end: keys::feeds::feed(account).get(view.reader())?.map_or(0, |feed| feed.next_entry),
-            first_served_entry: move_state.first_served_feed_entry,
+            first_feed_entry_as_owner: move_state.first_served_feed_entry,
             objects: usage.objects,
             bytes: usage.bytes,
             is_busy: self.is_busy(),
@@ -380,8 +388,8 @@ impl TransferService {
             self.query(move |view| Ok(digests::buckets_without_digest(view.reader(), account)?)).await?;
         for _ in 0..DIGEST_COMMANDS_PER_CALL {
             let Some(&bucket) = incomplete_buckets.last() else { break };
-            match self.run_command(Command::Feed(FeedCommand::ExtendDigest { bucket })).await {
-                Ok(CommandResponse::DigestProgress { is_complete: false }) => {}
+            match self.execute_with_response(Command::Feed(FeedCommand::ExtendDigest { bucket })).await {
+                Ok(CommandResponse::ScanProgress { is_complete: false }) => {}
                 Ok(_) | Err(TransferError::Rejected(Rejection::NoSuchBucket)) => drop(incomplete_buckets.pop()),
                 Err(error) => return Err(error),
             }
@@ -431,11 +439,11 @@ impl TransferService {
         };
 
         let ((mut exported_page, digests), view) = self.query(read_page).await?;
-        let is_checkpoint_due = next_entry.is_some_and(|next_entry| {
-            next_entry >= exported_page.feed_consumer.next_entry + FEED_CONSUMER_CHECKPOINT_ENTRIES
+        let is_acknowledgement_due = next_entry.is_some_and(|next_entry| {
+            next_entry >= exported_page.feed_consumer.next_entry + FEED_POSITION_SAVE_ENTRIES
         });
-        if is_checkpoint_due
-            || exported_page.feed_consumer.last_reported_at.plus(FEED_CONSUMER_CHECKPOINT_INTERVAL)
+        if is_acknowledgement_due
+            || exported_page.feed_consumer.last_reported_at.plus(FEED_POSITION_SAVE_INTERVAL)
                 <= view.last_command_time()?
         {
             self.execute(Command::Feed(FeedCommand::Acknowledge {

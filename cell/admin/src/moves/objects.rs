@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, secret_for_backup},
+    data_keys::{DataKey, secret_bypassing_policies},
     encryption::{
         Secret,
         blocks::{BlobCipher, ChunkPosition},
@@ -81,7 +81,7 @@ impl TransferService {
     pub(super) async fn serving_view(&self, account: AccountId) -> Result<IndexView, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         if view.account_epoch(account)?.is_none_or(|epoch| epoch == UNSERVED_EPOCH) {
-            return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
+            return Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into());
         }
         Ok(view)
     }
@@ -92,7 +92,7 @@ impl TransferService {
     /// Earlier builds generate a random secret for each rotation. If a recovery has lost a rotation, the next rotation
     /// reuses its version number with a different secret. An object that needs the lost secret would be unreadable, and
     /// must not replace a readable object.
-    async fn key_verifier(
+    async fn verifier_for_rotated_key(
         &self,
         account: AccountId,
         kind: &KeyKind,
@@ -104,7 +104,7 @@ impl TransferService {
 
         let view = self.serving_view(account).await?;
         let account_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
-        Ok(secret_for_backup(&view, &account_key, kind)?
+        Ok(secret_bypassing_policies(&view, &account_key, kind)?
             .map(|old_secret| Arc::new(Reencryptor { old_secret, new_secret: None, blobs })))
     }
 
@@ -121,13 +121,13 @@ impl TransferService {
             return Err(TransferError::DiskFull);
         }
 
-        let IncomingObject { bucket, key, mut object, source_blob_ids: source_ids, inline_body: mut body } = incoming;
+        let IncomingObject { bucket, key, mut object, source_blob_ids, inline_body: mut body } = incoming;
         let len = u32::try_from(object.len).unwrap_or(u32::MAX);
         let mut leases = Vec::new();
         let mut blobs = Vec::new();
         let mut segments = match &object.layout {
             Layout::Inline(blob) => vec![Segment { blob: *blob, len: object.len, chunk_bytes: len }],
-            Layout::Segments(segments) if segments.len() == source_ids.len() => segments.clone(),
+            Layout::Segments(segments) if segments.len() == source_blob_ids.len() => segments.clone(),
             Layout::Segments(_) => return Err(Rejection::InvalidImport.into()),
         };
 
@@ -138,7 +138,7 @@ impl TransferService {
             leases.push(lease);
         }
 
-        let needed_blobs = segments.iter().zip(source_ids).map(|(segment, source)| {
+        let needed_blobs = segments.iter().zip(source_blob_ids).map(|(segment, source)| {
             let Segment { blob, len, chunk_bytes } =
                 if object.encryption.is_some() { segment.with_encrypted_sizes() } else { *segment };
             (Blob { id: source.into(), len, chunk_bytes }, blob)
@@ -157,7 +157,7 @@ impl TransferService {
             object.encryption = Some(new_key.encryption);
             reencryptor = Some(Arc::new(new_reencryptor));
         } else if let Some(encryption) = &mut object.encryption {
-            reencryptor = self.key_verifier(account, &encryption.key_kind, blobs.clone()).await?;
+            reencryptor = self.verifier_for_rotated_key(account, &encryption.key_kind, blobs.clone()).await?;
             if let Some((verifier, body)) = reencryptor.as_ref().zip(body.clone()) {
                 verifier.process_chunk((0, 0), body)?;
             }
@@ -182,7 +182,7 @@ impl TransferService {
     pub(super) async fn import_shared_object(
         &self,
         account: AccountId,
-        IncomingObject { bucket, key, mut object, source_blob_ids: source_ids, .. }: IncomingObject,
+        IncomingObject { bucket, key, mut object, source_blob_ids, .. }: IncomingObject,
         mut local_blobs: BTreeMap<BlobId, BlobId>,
         rekey: Option<(Secret, DataKey)>,
         make_version: impl FnOnce(Bytes, BlobReferences) -> IncomingVersion,
@@ -192,7 +192,7 @@ impl TransferService {
         }
 
         let (segments, encryption) = match (&mut object.layout, &mut object.encryption) {
-            (Layout::Segments(segments), Some(encryption)) if segments.len() == source_ids.len() => {
+            (Layout::Segments(segments), Some(encryption)) if segments.len() == source_blob_ids.len() => {
                 (segments, encryption)
             }
             _ => return Err(Rejection::InvalidImport.into()),
@@ -201,7 +201,7 @@ impl TransferService {
         let mut leases = Vec::new();
         let mut needed_blobs = Vec::new();
         let mut imported_blobs = Vec::new();
-        for (segment, source) in segments.iter_mut().zip(source_ids) {
+        for (segment, source) in segments.iter_mut().zip(source_blob_ids) {
             if let Entry::Vacant(entry) = local_blobs.entry(segment.blob) {
                 let lease = self.node.index.lease_blob_id(self.deadline()).await?;
                 let Segment { len, chunk_bytes, .. } = segment.with_encrypted_sizes();
@@ -223,7 +223,7 @@ impl TransferService {
                 .filter(|(origin, local_id)| origin != local_id)
                 .map(|(origin, local_id)| (local_id, origin))
                 .collect();
-            self.key_verifier(account, &encryption.key_kind, imported_blobs).await?
+            self.verifier_for_rotated_key(account, &encryption.key_kind, imported_blobs).await?
         };
 
         let references = BlobReferences {

@@ -67,7 +67,7 @@ impl ReusableBlobs {
             }
         }
         let is_in_undo_log = keys::undo::ref_counts(blob).get(view)?.is_some_and(|ref_counts| ref_counts.undo_refs > 0);
-        Ok(is_in_undo_log && keys::undo::copy_position(self.account).get(view)?.is_some())
+        Ok(is_in_undo_log && keys::undo::log_position(self.account).get(view)?.is_some())
     }
 }
 
@@ -85,8 +85,8 @@ pub(super) fn find_blobs_by_origin(
     let mut blobs = Vec::new();
     for blob in keys::sharing::blob_by_origin(account, origin).get(view)?.into_iter().chain([origin]) {
         if let Some(shared_blob) = sharing::live_shared_blob(view, account, blob)? {
-            let is_same = shared_blob.to_source_blob(shared_blob.origin_blob_id).segment == origin_segment;
-            blobs.extend(is_same.then(|| (blob, shared_blob.ref_counts_by_bucket.into_keys().collect())));
+            let is_matching_segment = shared_blob.to_source_blob(shared_blob.origin_blob_id).segment == origin_segment;
+            blobs.extend(is_matching_segment.then(|| (blob, shared_blob.ref_counts_by_bucket.into_keys().collect())));
         } else if let Some(BlobState::Referenced { bucket, len, chunk_bytes, .. }) = keys::blobs::row(blob).get(view)?
             && origin_segment.with_encrypted_sizes() == (Segment { blob, len, chunk_bytes })
         {

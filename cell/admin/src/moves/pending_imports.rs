@@ -6,7 +6,7 @@
 use super::{error::TransferError, objects::Reencryptor};
 use bulkhead_cell_index::{command::Command, epochs::BlobLease, liveness::chunk_count, record::BlobId};
 use bulkhead_cell_limits::moves::{
-    ARRIVAL_IDLE_TIMEOUT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX, PAGE_ARRIVALS_PER_ACCOUNT_MAX,
+    PENDING_IMPORT_IDLE_TIMEOUT, PENDING_IMPORTS_MAX, PENDING_IMPORTS_PER_ACCOUNT_MAX, PENDING_PAGES_PER_ACCOUNT_MAX,
 };
 use bulkhead_model::AccountId;
 use bulkhead_transfer::call::{Blob, TransferFailure};
@@ -17,13 +17,13 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Pending imports, keyed by account and a random import number.
+/// Pending imports, keyed by account and a random import id.
 #[derive(Default)]
 pub struct PendingImports(Mutex<BTreeMap<(AccountId, u64), PendingImport>>);
 
 pub struct PendingImport {
     /// The command to execute once all chunks are stored. `None` if the import only stages blobs, which means storing
-    /// them before the pages that later [claim](PendingImports::claim) them.
+    /// them before the pages that later [take](PendingImports::take_staged_blobs) them.
     pub command: Option<Command>,
     /// These leases keep the chunks from being freed until the command has finished.
     pub leases: Vec<BlobLease>,
@@ -40,7 +40,7 @@ struct ExpectedBlob {
     /// All chunks with a lower index than this are stored.
     contiguous_chunks: u32,
     /// Chunks that were stored out of order, beyond `contiguous_chunks`. There are usually few.
-    out_of_order: BTreeSet<u32>,
+    out_of_order_chunks: BTreeSet<u32>,
 }
 
 impl ExpectedBlob {
@@ -50,7 +50,7 @@ impl ExpectedBlob {
 }
 
 impl PendingImport {
-    fn is_page(&self) -> bool {
+    fn is_page_import(&self) -> bool {
         matches!(self.command, None | Some(Command::Move(_) | Command::Undo(_)))
     }
 
@@ -64,7 +64,7 @@ impl PendingImport {
             source,
             local_id,
             contiguous_chunks: 0,
-            out_of_order: BTreeSet::new(),
+            out_of_order_chunks: BTreeSet::new(),
         };
 
         let command = command.into();
@@ -87,19 +87,21 @@ impl PendingImports {
     /// Fails if too many imports are already pending.
     pub fn register(&self, account: AccountId, import_id: u64, import: PendingImport) -> Result<(), TransferError> {
         let mut imports = self.0.lock();
-        imports.retain(|_, pending| import.last_activity_at < pending.last_activity_at + ARRIVAL_IDLE_TIMEOUT);
-        // Failed transfers leave pending pages behind. At the limit, evict the account's page that has been idle
-        // longest to make space for the new one.
-        let pages = imports.range((account, 0)..=(account, u64::MAX)).filter(|(_, pending)| pending.is_page());
-        let pages: BTreeSet<_> = pages.map(|(key, pending)| (pending.last_activity_at, *key)).collect();
-        if let Some((_, oldest_key)) =
-            pages.first().filter(|_| import.is_page() && pages.len() >= PAGE_ARRIVALS_PER_ACCOUNT_MAX)
+        imports.retain(|_, pending| import.last_activity_at < pending.last_activity_at + PENDING_IMPORT_IDLE_TIMEOUT);
+        // Failed transfers leave pending page imports behind. At the limit, evict the account's page import that has
+        // been idle longest, to make space for the new one.
+        let page_imports =
+            imports.range((account, 0)..=(account, u64::MAX)).filter(|(_, pending)| pending.is_page_import());
+        let page_imports: BTreeSet<_> = page_imports.map(|(key, pending)| (pending.last_activity_at, *key)).collect();
+        if let Some((_, oldest_key)) = page_imports
+            .first()
+            .filter(|_| import.is_page_import() && page_imports.len() >= PENDING_PAGES_PER_ACCOUNT_MAX)
         {
             imports.remove(oldest_key);
         }
 
-        if imports.len() >= ARRIVALS_MAX
-            || imports.range((account, 0)..=(account, u64::MAX)).count() >= ARRIVALS_PER_ACCOUNT_MAX
+        if imports.len() >= PENDING_IMPORTS_MAX
+            || imports.range((account, 0)..=(account, u64::MAX)).count() >= PENDING_IMPORTS_PER_ACCOUNT_MAX
         {
             return Err(TransferError::TooManyImports);
         }
@@ -108,7 +110,7 @@ impl PendingImports {
         Ok(())
     }
 
-    /// Returns the blob that a chunk of `len` bytes belongs to, and its re-encryption keys if any.
+    /// Returns the blob that a chunk of `len` bytes belongs to, and the import's re-encryptor if it has one.
     ///
     /// # Errors
     /// Fails if no such chunk is expected.
@@ -127,7 +129,7 @@ impl PendingImports {
             if has_expected_len {
                 Ok((*local_id, import.reencryptor.clone()))
             } else {
-                Err(TransferError::BadChunk("the length of a chunk does not match its blob"))
+                Err(TransferError::InvalidChunk("the length of a chunk does not match its blob"))
             }
         })
     }
@@ -148,8 +150,8 @@ impl PendingImports {
         self.with_import(account, import_id, |import| {
             import.last_activity_at = now;
             let blob = import.blobs.get_mut(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
-            blob.out_of_order.extend(Some(chunk_index).filter(|index| *index >= blob.contiguous_chunks));
-            while blob.out_of_order.remove(&blob.contiguous_chunks) {
+            blob.out_of_order_chunks.extend(Some(chunk_index).filter(|index| *index >= blob.contiguous_chunks));
+            while blob.out_of_order_chunks.remove(&blob.contiguous_chunks) {
                 blob.contiguous_chunks += 1;
             }
             Ok(())
@@ -159,7 +161,7 @@ impl PendingImports {
     /// Stops waiting for a chunk that is unrecoverable in the source cell, and returns its blob. This is allowed only
     /// when a whole account is being copied. Importing a single damaged object, as a replica or from a backup, could
     /// replace an intact one.
-    pub fn skip(
+    pub fn skip_unrecoverable_chunk(
         &self,
         account: AccountId,
         import_id: u64,
@@ -167,7 +169,7 @@ impl PendingImports {
         now: Instant,
     ) -> Result<BlobId, TransferError> {
         let blob = self.with_import(account, import_id, |import| {
-            if !import.is_page() {
+            if !import.is_page_import() {
                 return Err(TransferFailure::Permanent("the object is damaged at its source".into()).into());
             }
             Ok(import.blobs.get(chunk_position.0 as usize).ok_or(TransferError::NoPendingImport)?.local_id)
@@ -180,14 +182,19 @@ impl PendingImports {
         let mut imports = self.0.lock();
         let import = imports.get(&(account, import_id)).ok_or(TransferError::NoPendingImport)?;
         if !import.blobs.iter().all(ExpectedBlob::is_complete) {
-            return Err(TransferError::BadChunk("some chunks of the page have not been received"));
+            return Err(TransferError::InvalidChunk("some chunks of the page have not been received"));
         }
         imports.remove(&(account, import_id)).ok_or(TransferError::NoPendingImport)
     }
 
     /// Removes and returns the staged blobs that are fully stored and whose ids in the source cell are in `source_ids`.
-    /// Each blob can be claimed only once.
-    pub fn claim(&self, account: AccountId, import_id: u64, source_ids: &BTreeSet<BlobId>) -> Vec<(Blob, BlobLease)> {
+    /// Each blob can be taken only once.
+    pub fn take_staged_blobs(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        source_ids: &BTreeSet<BlobId>,
+    ) -> Vec<(Blob, BlobLease)> {
         let mut imports = self.0.lock();
         let Some(staged_import) = imports.get_mut(&(account, import_id)).filter(|import| import.command.is_none())
         else {
@@ -201,11 +208,11 @@ impl PendingImports {
 
         let ready_blobs: BTreeMap<BlobId, Blob> = ready_blobs.map(|blob| (blob.local_id, blob.source)).collect();
         let leases = staged_import.leases.extract_if(.., |lease| ready_blobs.contains_key(&lease.blob()));
-        let claimed_blobs = leases.map(|lease| (ready_blobs[&lease.blob()], lease)).collect();
+        let taken_blobs = leases.map(|lease| (ready_blobs[&lease.blob()], lease)).collect();
         if staged_import.leases.is_empty() {
             imports.remove(&(account, import_id));
         }
-        claimed_blobs
+        taken_blobs
     }
 
     fn with_import<T>(

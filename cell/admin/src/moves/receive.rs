@@ -25,10 +25,11 @@ use bulkhead_transfer::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The position that a page was exported from, and the pending import that has staged its blobs.
-pub(super) struct ImportBase {
-    pub from: CopyPosition,
-    pub staged_import: Option<u64>,
+/// The position from which a page was exported, and the id of the pending import that stored the page's blobs in
+/// advance.
+pub(super) struct PageImportContext {
+    pub expected_position: CopyPosition,
+    pub staged_import_id: Option<u64>,
 }
 
 impl TransferService {
@@ -40,20 +41,20 @@ impl TransferService {
         epoch_and_step: (Epoch, u64),
         transfer_page: TransferPage,
     ) -> Result<ImportReceipt, TransferError> {
-        match self.receive_with_base(account, epoch_and_step, transfer_page, None).await {
+        match self.import_page(account, epoch_and_step, transfer_page, None).await {
             Err(TransferError::CopyPositionChanged) => Ok(ImportReceipt::Imported(self.status(account).await?)),
             receipt => receipt,
         }
     }
 
-    pub(super) async fn receive_with_base(
+    pub(super) async fn import_page(
         &self,
         account: AccountId,
-        (copy_epoch, step): (Epoch, u64),
+        (start_epoch, step): (Epoch, u64),
         transfer_page: TransferPage,
-        import_base: Option<ImportBase>,
+        import_context: Option<PageImportContext>,
     ) -> Result<ImportReceipt, TransferError> {
-        // Reject the import, because the remaining disk space is reserved for the index, the log and the cell's
+        // Reject the import, because the remaining disk space is reserved for the index, the Raft log and the cell's
         // existing tenants.
         if self.node.chunks.is_space_scarce() {
             return Err(TransferError::DiskFull);
@@ -68,8 +69,8 @@ impl TransferService {
         let replica = self.node.index.replica().clone();
         let reusable_blobs = self.reusable_blobs(account);
         let mut staged_blobs = BTreeMap::new();
-        if let Some(import_id) = import_base.as_ref().and_then(|import_base| import_base.staged_import) {
-            for (source, lease) in self.pending_imports.claim(
+        if let Some(import_id) = import_context.as_ref().and_then(|import_context| import_context.staged_import_id) {
+            for (source, lease) in self.pending_imports.take_staged_blobs(
                 account,
                 import_id,
                 &transfer_page.source_ids_by_origin.values().copied().collect(),
@@ -79,59 +80,63 @@ impl TransferService {
             }
         }
 
-        let base_position = import_base.as_ref().map(|import_base| import_base.from.clone());
-        let ((TranslatedPage { mut page, needed_blobs }, may_share), view) = self
+        let base_position = import_context.as_ref().map(|import_context| import_context.expected_position.clone());
+        let ((TranslatedPage { mut page, needed_blobs }, can_share_blobs), view) = self
             .query(move |view| {
                 let move_state = move_state::load(view.reader(), account)?;
-                if move_state.presence != (AccountPresence::Copy { start_epoch: copy_epoch }) {
-                    return Err(Rejection::UnexpectedPresence(move_state.presence).into());
+                if move_state.presence != (AccountPresence::Copy { start_epoch }) {
+                    return Err(Rejection::UnexpectedAccountState(move_state.presence).into());
                 }
 
                 // Translating the page to local blob ids depends on the copy's current rows, so the copy must be
                 // exactly at the preceding step and position.
-                if move_state.import_step + 1 != step || base_position.is_some_and(|from| from != move_state.position) {
+                if move_state.import_step + 1 != step
+                    || base_position.is_some_and(|expected_position| expected_position != move_state.position)
+                {
                     return Err(TransferError::CopyPositionChanged);
                 }
 
                 // Read the storage format after taking the view, so that it is at least as new as the format of the
                 // view's rows.
-                let format = replica.format_version();
-                if transfer_page.page.required_formats().max() > Some(format) {
-                    return Err(TransferError::OlderFormat(format));
+                let format_version = replica.format_version();
+                if transfer_page.page.required_formats().max() > Some(format_version) {
+                    return Err(TransferError::StorageFormatTooOld(format_version));
                 }
 
-                let may_share = format >= V14;
-                let reusable_blobs = may_share.then_some(reusable_blobs);
+                let can_share_blobs = format_version >= V14;
+                let reusable_blobs = can_share_blobs.then_some(reusable_blobs);
                 Ok((
-                    translate::page_with_staged_blobs(
+                    translate::translate_with_staged_blobs(
                         view.reader(),
                         transfer_page,
                         new_blob_ids,
                         reusable_blobs,
                         staged_blobs,
                     )?,
-                    may_share,
+                    can_share_blobs,
                 ))
             })
             .await?;
 
         super::unsent_writes::check_bucket_conflicts(&view, account, &page)?;
         self.reencrypt_for_cell(&view, account, &mut page).await?;
-        self.await_source_time(page.source_time, view.last_command_time()?).await?;
+        self.wait_for_clock_to_reach(page.source_time, view.last_command_time()?).await?;
         self.check_space_for_blobs(&needed_blobs)?;
         self.spill_page(account, &mut page).await?;
 
         let page = Box::new(page);
-        let command = Command::Move(match (may_share, import_base) {
-            (true, Some(ImportBase { from, .. })) => MoveCommand::ImportAtPosition {
+        let command = Command::Move(match (can_share_blobs, import_context) {
+            (true, Some(PageImportContext { expected_position, .. })) => MoveCommand::ImportAtPosition {
                 account,
-                first_epoch: copy_epoch,
+                copy_start_epoch: start_epoch,
                 import_step: step,
-                expected_position: Box::new(from),
+                expected_position: Box::new(expected_position),
                 page,
             },
-            (true, None) => MoveCommand::ImportShared { account, first_epoch: copy_epoch, import_step: step, page },
-            (false, _) => MoveCommand::Import { account, first_epoch: copy_epoch, import_step: step, page },
+            (true, None) => {
+                MoveCommand::ImportWithSharedBlobs { account, copy_start_epoch: start_epoch, import_step: step, page }
+            }
+            (false, _) => MoveCommand::Import { account, copy_start_epoch: start_epoch, import_step: step, page },
         });
 
         self.start_import(
@@ -146,13 +151,15 @@ impl TransferService {
         self.check_space(WriteKind::Transfer, needed_blobs.iter().map(|(blob, _)| blob.len).sum())
     }
 
-    /// Checks that the cell has space for `len` bytes. In an erasure-coded cell, transfers have to wait for the coding
-    /// job to free space sooner than tenants' writes do, so that they do not cause those writes to be throttled.
+    /// Checks that the cell has space for `len` bytes. In an erasure-coded cell, transfers are throttled at a lower
+    /// usage than tenants' writes, and wait for the coding job to free space. This keeps transfers from causing those
+    /// writes to be throttled.
     pub(super) fn check_space(&self, kind: WriteKind, len: u64) -> Result<(), TransferError> {
-        match (self.node.check_raw_space(kind, len), self.node.raw_budget) {
+        match (self.node.check_raw_space(kind, len), self.node.raw_space_budget) {
             (Err(OpError::Overloaded(_) | OpError::Rejected(_)), Some(budget)) => {
-                let will_fit = budget.has_room_for(self.node.index.local_view().raw_usage()?.after_coding(), kind, len);
-                Err(if will_fit {
+                let fits_after_coding =
+                    budget.has_room_for(self.node.index.local_view().raw_usage()?.after_erasure_coding(), kind, len);
+                Err(if fits_after_coding {
                     TransferError::ErasureCodingBacklog { len }
                 } else {
                     TransferError::InsufficientRawSpace { len }
@@ -185,12 +192,12 @@ impl TransferService {
 
     /// Waits until this cell's clock has reached `source_time`, so that later commands get timestamps after those of
     /// the imported rows. Fails if the clock is too far behind.
-    pub(super) async fn await_source_time(
+    pub(super) async fn wait_for_clock_to_reach(
         &self,
         source_time: Timestamp,
-        index_time: Timestamp,
+        last_command_time: Timestamp,
     ) -> Result<(), TransferError> {
-        let behind_ms = source_time.0.saturating_sub(self.node.env.clock.wall_time().max(index_time).0);
+        let behind_ms = source_time.0.saturating_sub(self.node.env.clock.wall_time().max(last_command_time).0);
         if Duration::from_millis(behind_ms) > CLOCK_WAIT_MAX {
             return Err(TransferError::ClockBehind(behind_ms));
         }
@@ -208,7 +215,12 @@ impl TransferService {
         chunk: Chunk,
     ) -> Result<(), TransferError> {
         if chunk.is_unrecoverable_placeholder() {
-            let blob = self.pending_imports.skip(account, import_id, chunk_position, self.node.env.clock.now())?;
+            let blob = self.pending_imports.skip_unrecoverable_chunk(
+                account,
+                import_id,
+                chunk_position,
+                self.node.env.clock.now(),
+            )?;
             self.node.chunks.record_lost(chunk_id(blob, chunk_position.1), false);
             return Ok(());
         }
@@ -216,7 +228,7 @@ impl TransferService {
         let (blob, reencryptor) =
             self.pending_imports.blob_for_chunk(account, import_id, chunk_position, chunk.bytes.len())?;
         if !chunk.is_intact() {
-            return Err(TransferError::BadChunk("a chunk was corrupted in transit"));
+            return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
         }
 
         // Check the space again, because other writes may have used it up since the import started.

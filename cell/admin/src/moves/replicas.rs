@@ -1,13 +1,14 @@
 //! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks
 //! permissions.
 
-use super::{TransferService, error::TransferError, objects::IncomingObject, secrets::MessageKind, sources};
+use super::{
+    TransferService, error::TransferError, objects::IncomingObject, replication_sources, secrets::MessageKind,
+};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     format::{self, Record},
-    gate::OwnershipGate,
-    history::{self, StoredVersion},
     keys::{self, entry_with_prefix, replication as queues},
+    ownership_gate::OwnershipGate,
     record::{BlobId, Bucket, BucketId, Layout, Object},
     replication::{
         self, IncomingVersion, ReplicationCandidate, ReplicationCommand, ReplicationDestination, ReplicationStatus,
@@ -15,6 +16,7 @@ use bulkhead_cell_index::{
     },
     restrictions::{self, ConfigItemKind, replication_history::ReplicationHistory},
     version::{ClientVersionId, VersionId},
+    version_lookup::{self, StoredVersion},
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{LISTED_QUEUES_MAX, QUEUED_BYTES_PER_CALL, QUEUED_VERSIONS_PER_CALL};
@@ -23,7 +25,7 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     call::{Chunk, ImportReceipt, TransferFailure},
-    replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, ReplicationSources, VersionOutcome},
+    replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, ReplicationSources, VersionReplicationOutcome},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,7 +34,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ReplicatedVersion {
     role: ReplicationRole,
-    to: ReplicationDestination,
+    #[serde(rename = "to")]
+    destination: ReplicationDestination,
     key: String,
     version: VersionId,
     /// `None` for a delete marker.
@@ -58,7 +61,7 @@ impl Record for ReplicatedVersion {
     const NEWEST_FORMAT: u8 = format::V14;
 
     fn version(&self) -> u8 {
-        self.to.min_format()
+        self.destination.min_format()
     }
 }
 
@@ -67,35 +70,35 @@ struct SourceBucket {
     view: IndexView,
     name: String,
     bucket: Bucket,
-    rules: Option<ReplicationHistory>,
+    rule_history: Option<ReplicationHistory>,
 }
 
 /// Returns the non-empty replication queues of all accounts that the cell serves.
 pub fn all_replication_queues(view: &IndexView) -> Result<Vec<ReplicationQueue>, StoreError> {
-    let mut cursor = view.reader().cursor(keys::replays::FAMILY);
+    let mut cursor = view.reader().cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let mut replication_queues = Vec::new();
     cursor.seek(&queues::PREFIX)?;
     while let Some((rest, _)) =
         entry_with_prefix(&*cursor, &queues::PREFIX).filter(|_| replication_queues.len() < LISTED_QUEUES_MAX)
     {
-        let (bucket, has_failed) = queues::parse_queue(rest)?;
+        let (bucket, is_failed_queue) = queues::parse_queue(rest)?;
         if let Some(state) = view.bucket_state(bucket)?
             && !view.is_fenced_or_copy(state.owner)?
         {
-            replication_queues.push(ReplicationQueue {
-                account: state.owner,
-                bucket_id: bucket.0,
-                is_failed_queue: has_failed,
-            });
+            replication_queues.push(ReplicationQueue { account: state.owner, bucket_id: bucket.0, is_failed_queue });
         }
-        let Some(next) = keys::prefix_end(&queues::queue_prefix(bucket, has_failed)) else { break };
+        let Some(next) = keys::prefix_end(&queues::queue_prefix(bucket, is_failed_queue)) else { break };
         cursor.seek(&next)?;
     }
 
     Ok(replication_queues)
 }
 
-fn may_send(gate: &OwnershipGate, view: &IndexView, queue: ReplicationQueue) -> Result<bool, StoreError> {
+fn may_replicate_queue(
+    ownership_gate: &OwnershipGate,
+    view: &IndexView,
+    queue: ReplicationQueue,
+) -> Result<bool, StoreError> {
     let Some(bucket) = view.bucket_state(BucketId(queue.bucket_id))? else { return Ok(false) };
     // Pause replication while the bucket's replication rules, object tags or object ACLs may be outdated. Replicating
     // outdated tags or ACLs could grant access in the destination.
@@ -105,12 +108,12 @@ fn may_send(gate: &OwnershipGate, view: &IndexView, queue: ReplicationQueue) -> 
         }
     }
 
-    gate.may_act_on_account(view.reader(), queue.account)
+    ownership_gate.may_act_on_account(view.reader(), queue.account)
 }
 
 fn queue_positions(view: &dyn StateReader, queue: ReplicationQueue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
     let prefix = queues::queue_prefix(BucketId(queue.bucket_id), queue.is_failed_queue);
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let mut positions = Vec::new();
     cursor.seek(&[&prefix, after, &[0]].concat())?;
     while let Some((position, _)) =
@@ -123,8 +126,9 @@ fn queue_positions(view: &dyn StateReader, queue: ReplicationQueue, after: &[u8]
 }
 
 impl TransferService {
-    /// Lists the replication queues whose versions may be sent now. Uses a local, possibly stale view: a worker polls
-    /// continuously, so the next poll finds any queue that was missed.
+    /// Lists the replication queues whose versions may be sent now. The special id [`AccountId::PROBE`] selects the
+    /// queues of all accounts. Uses a local, possibly stale view: a worker polls continuously, so the next poll finds
+    /// any queue that was missed.
     pub(super) async fn list_replication_queues(
         &self,
         account: AccountId,
@@ -134,16 +138,16 @@ impl TransferService {
             return Ok(Vec::new());
         }
 
-        let gate = self.node.index.ownership_gate().clone();
+        let ownership_gate = self.node.index.ownership_gate().clone();
         let list = move || {
             let candidate_queues = if account == AccountId::PROBE {
                 all_replication_queues(&view)
             } else {
-                sources::account_queues(&view, account)
+                replication_sources::account_queues(&view, account)
             };
             let mut sendable_queues = Vec::new();
             for queue in candidate_queues? {
-                sendable_queues.extend(may_send(&gate, &view, queue)?.then_some(queue));
+                sendable_queues.extend(may_replicate_queue(&ownership_gate, &view, queue)?.then_some(queue));
             }
             Ok::<_, StoreError>(sendable_queues)
         };
@@ -151,7 +155,7 @@ impl TransferService {
         Ok(self.node.env.tasks.run_blocking_work(list).await??)
     }
 
-    pub(super) async fn start_replication(&self, account: AccountId) -> Result<u64, TransferError> {
+    pub(super) async fn start_replication_job(&self, account: AccountId) -> Result<u64, TransferError> {
         // Do a linearizable read first, so that the storage format checked below is current.
         self.node.index.linearizable_view(self.deadline()).await?;
         if self.node.index.replica().format_version() < format::V14 {
@@ -166,10 +170,10 @@ impl TransferService {
         &self,
         after: Option<AccountId>,
     ) -> Result<ReplicationSources, TransferError> {
-        Ok(self.query(move |view| Ok(sources::page(view, after)?)).await?.0)
+        Ok(self.query(move |view| Ok(replication_sources::list_page(view, after)?)).await?.0)
     }
 
-    pub(super) async fn list_queued(
+    pub(super) async fn list_queued_versions(
         &self,
         queue: ReplicationQueue,
         after: Bytes,
@@ -180,7 +184,7 @@ impl TransferService {
         let state = view.bucket_state(bucket_id)?.filter(|state| state.owner == queue.account);
         let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
         let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
-        if !may_send(self.node.index.ownership_gate(), &view, queue)? {
+        if !may_replicate_queue(self.node.index.ownership_gate(), &view, queue)? {
             return Ok(Vec::new());
         }
 
@@ -188,18 +192,19 @@ impl TransferService {
         let rules = keys::buckets::replication(bucket_id).get(view.reader())?;
         let rules =
             rules.map(|current_rules| ReplicationHistory::new(&account_restrictions, &state.name, current_rules));
-        let source = SourceBucket { view, name: state.name, bucket, rules };
+        let source = SourceBucket { view, name: state.name, bucket, rule_history: rules };
         let mut queued_versions = Vec::new();
         let mut bytes = 0;
 
         for position in queue_positions {
             let (key, version) = queues::parse_version(&position)?;
-            let object = history::find_version(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?
-                .and_then(StoredVersion::into_object);
-            let revision = object.as_ref().map_or(0, |object| replication::attributes_hash(&object.attributes));
+            let object =
+                version_lookup::find_version(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?
+                    .and_then(StoredVersion::into_object);
+            let attributes_hash = object.as_ref().map_or(0, |object| replication::attributes_hash(&object.attributes));
             let replicas = self.build_replicas(&source, (key, version), object).await.map_err(TransferFailure::from);
             bytes += replicas.iter().flatten().map(|(_, replica)| replica.len()).sum::<usize>();
-            queued_versions.push(QueuedVersion { position, revision, replicas });
+            queued_versions.push(QueuedVersion { position, attributes_hash, replicas });
             if bytes >= QUEUED_BYTES_PER_CALL {
                 break;
             }
@@ -211,13 +216,13 @@ impl TransferService {
     /// Builds the signed replica of a version for each of its destinations.
     async fn build_replicas(
         &self,
-        SourceBucket { view, name, bucket, rules }: &SourceBucket,
+        SourceBucket { view, name, bucket, rule_history: rules }: &SourceBucket,
         (key, version): (String, VersionId),
         object: Option<Object>,
     ) -> Result<Vec<(String, Bytes)>, TransferError> {
         let replication_candidate =
             object.as_ref().map_or(ReplicationCandidate::DeleteMarker { key: &key }, |object| {
-                ReplicationCandidate::for_object(&key, object)
+                ReplicationCandidate::object(&key, object)
             });
         let destinations = rules
             .as_ref()
@@ -231,16 +236,16 @@ impl TransferService {
             let caller = role.to_caller(&self.node, bucket.owner)?;
             let data_key =
                 permissions::authorise_source_read(&self.node, &caller, (view, bucket), (name, &key), &object).await?;
-            let secret = data_key.map(|key| self.transfer_key.wrap_secret(&self.node.env.rng, key.secret()));
+            let wrapped_secret = data_key.map(|key| self.transfer_key.wrap_secret(&self.node.env.rng, key.secret()));
             // Do not replicate the object's ACL, which applies only in the source bucket.
             object.attributes.acl = Default::default();
-            outgoing_object = Some(self.prepare_outgoing(view, object, secret)?);
+            outgoing_object = Some(self.prepare_outgoing(view, object, wrapped_secret)?);
         }
 
         let build_replica = |destination: &ReplicationDestination| {
             let replica = ReplicatedVersion {
                 role: role.clone(),
-                to: destination.clone(),
+                destination: destination.clone(),
                 key: key.clone(),
                 version,
                 object: outgoing_object.clone(),
@@ -252,28 +257,34 @@ impl TransferService {
     }
 
     /// Prepares an object for transfer. An object with a manifest shares blobs with other objects, so it is flattened
-    /// and encrypted with a new key, and `secret` is not sent.
+    /// (given blobs of its own) and encrypted with a new key, and `wrapped_secret` is not sent.
     pub(super) fn prepare_outgoing(
         &self,
         view: &IndexView,
         object: Object,
-        secret: Option<Vec<u8>>,
+        wrapped_secret: Option<Vec<u8>>,
     ) -> Result<OutgoingObject, StoreError> {
         if object.manifest.is_some() {
             return Ok(self.flatten(object));
         }
-        replace_ids_with_origins(view, object, secret)
+        replace_ids_with_origins(view, object, wrapped_secret)
             .inspect(|outgoing| self.record_exported_blobs(outgoing.source_blob_ids.iter().copied()))
     }
 
-    pub(super) async fn read_replica(&self, replica: &[u8], chunk: (u128, u32)) -> Result<Chunk, TransferError> {
-        let ReplicatedVersion { role: ReplicationRole { account, source, .. }, key, version, object, .. } =
+    pub(super) async fn read_flattened_replica_chunk(
+        &self,
+        replica: &[u8],
+        chunk: (u128, u32),
+    ) -> Result<Chunk, TransferError> {
+        let ReplicatedVersion { role: ReplicationRole { account, source_bucket, .. }, key, version, object, .. } =
             format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
         self.check_ticket_account(Some(account))?;
 
         let find_version = move |view: &IndexView| {
-            let Some(bucket) = view.bucket(&source)?.filter(|bucket| bucket.owner == account) else { return Ok(None) };
-            Ok(history::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?
+            let Some(bucket) = view.bucket(&source_bucket)?.filter(|bucket| bucket.owner == account) else {
+                return Ok(None);
+            };
+            Ok(version_lookup::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?
                 .and_then(StoredVersion::into_object))
         };
 
@@ -281,8 +292,12 @@ impl TransferService {
         self.read_flattened_chunk((&view, account), stored_object, object.ok_or(Rejection::InvalidImport)?, chunk).await
     }
 
-    pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<ImportReceipt, TransferError> {
-        let ReplicatedVersion { role, to: destination, key, version, object: outgoing } =
+    pub(super) async fn store_replica(
+        &self,
+        account: AccountId,
+        replica: &[u8],
+    ) -> Result<ImportReceipt, TransferError> {
+        let ReplicatedVersion { role, destination, key, version, object: outgoing } =
             format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
         let view = self.serving_view(account).await?;
         let role_caller = role.to_caller(&self.node, account)?;
@@ -290,9 +305,10 @@ impl TransferService {
             outgoing.as_ref().map(|outgoing| format::decode::<Object>(&outgoing.encoded_record)).transpose()?;
         let bucket =
             permissions::authorise_destination_write((&view, &role_caller), (&destination, &key), object.as_ref())?;
-        self.await_source_time(version.written_at(), view.last_command_time()?).await?;
+        self.wait_for_clock_to_reach(version.written_at(), view.last_command_time()?).await?;
 
-        let existing_version = history::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?;
+        let existing_version =
+            version_lookup::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?;
         let tracks_legal_hold_owner = self.node.index.replica().format_version() >= format::V14;
         let make_version = move |object, body| {
             if tracks_legal_hold_owner {
@@ -314,11 +330,8 @@ impl TransferService {
                 let object = Object { layout: Layout::Segments(Vec::new()), encryption: None, ..object };
                 make_version(format::encode(&object).into(), None)
             }
-            Some((
-                object,
-                OutgoingObject { source_blob_ids: source_ids, inline_body: body, wrapped_secret: secret, .. },
-            )) => {
-                let rekey = match permissions::replica_key(
+            Some((object, OutgoingObject { source_blob_ids, inline_body: body, wrapped_secret: secret, .. })) => {
+                let rekey = match permissions::data_key_for_replica(
                     &self.node,
                     (&view, &role_caller),
                     (&bucket, &destination, &key),
@@ -334,8 +347,7 @@ impl TransferService {
 
                 let class = destination.storage_class.unwrap_or(object.headers.storage_class());
                 let object = Object { headers: object.headers.with_storage_class(class), ..object };
-                let incoming =
-                    IncomingObject { bucket: bucket.id, key, object, source_blob_ids: source_ids, inline_body: body };
+                let incoming = IncomingObject { bucket: bucket.id, key, object, source_blob_ids, inline_body: body };
                 return self.import_object(account, incoming, rekey, make_version).await;
             }
         };
@@ -350,12 +362,12 @@ impl TransferService {
         Ok(ImportReceipt::Imported(self.status(account).await?))
     }
 
-    pub(super) async fn update_statuses(
+    pub(super) async fn update_replication_statuses(
         &self,
         bucket: BucketId,
-        versions: Vec<VersionOutcome>,
+        versions: Vec<VersionReplicationOutcome>,
     ) -> Result<(), TransferError> {
-        let to_status_update = |VersionOutcome { position, revision, outcome }| {
+        let to_status_update = |VersionReplicationOutcome { position, revision: attributes_hash, outcome }| {
             let status = match outcome {
                 ReplicationOutcome::Completed => Some(ReplicationStatus::Completed),
                 ReplicationOutcome::Failed => Some(ReplicationStatus::Failed),
@@ -364,7 +376,7 @@ impl TransferService {
             queues::parse_version(&position).map(|(key, version)| ReplicationStatusUpdate {
                 key,
                 version,
-                attributes_hash: revision,
+                attributes_hash,
                 status,
             })
         };
@@ -377,7 +389,7 @@ impl TransferService {
 fn replace_ids_with_origins(
     view: &IndexView,
     mut object: Object,
-    secret: Option<Vec<u8>>,
+    wrapped_secret: Option<Vec<u8>>,
 ) -> Result<OutgoingObject, StoreError> {
     let origins = object
         .encryption
@@ -385,7 +397,7 @@ fn replace_ids_with_origins(
         .map(|encryption| std::mem::take(&mut encryption.origin_blob_ids))
         .unwrap_or_default();
     let replace_id = |blob: &mut BlobId| std::mem::replace(blob, origins.get(blob).copied().unwrap_or(*blob));
-    let (source_ids, body) = match &mut object.layout {
+    let (source_blob_ids, body) = match &mut object.layout {
         Layout::Inline(blob) => (Vec::new(), Some(view.inline_body(replace_id(blob))?)),
         Layout::Segments(segments) => {
             (segments.iter_mut().map(|segment| replace_id(&mut segment.blob)).collect(), None)
@@ -394,8 +406,8 @@ fn replace_ids_with_origins(
 
     Ok(OutgoingObject {
         encoded_record: format::encode(&object).into(),
-        source_blob_ids: source_ids,
+        source_blob_ids,
         inline_body: body,
-        wrapped_secret: secret,
+        wrapped_secret,
     })
 }

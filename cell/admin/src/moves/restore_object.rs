@@ -10,18 +10,18 @@ use bulkhead_cell_index::{
     command::Rejection,
     encryption::KeyKind,
     format::{self, V14, V15},
-    history::StoredVersion,
     manifest::Run,
     named_key::KeyState,
     record::{BlobId, Layout, Object, Segment},
     replication::IncomingVersion,
     sharing::BlobReferences,
     unsent::VersionLocks,
+    version_lookup::StoredVersion,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::INSPECTED_BYTES_MAX;
+use bulkhead_cell_limits::moves::VERIFY_BYTES_PER_CALL;
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, reencryption_key, secret_for_backup},
+    data_keys::{DataKey, reencryption_key, secret_bypassing_policies},
     encryption::{Secret, UnwrappedAccountKey, roots::account_key_id},
     range::{ChunkSlice, ChunkSlices, chunk_id},
 };
@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 /// A restore verifies data in two phases, and [`RestoreObject::verify_cursor`] records the progress of both. A value
 /// below this base is an offset in the bucket's current object. A larger or equal value is the base plus an offset in
 /// the backup's object, whose existing local blobs are being checked for reuse.
-const SHARED_OFFSET_BASE: u64 = 1 << 63;
+const REUSE_CHECK_CURSOR_BASE: u64 = 1 << 63;
 
 /// Whether a restore keeps the retention and legal hold that an object has in the backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,28 +46,34 @@ enum LockHandling {
 }
 
 impl LockHandling {
-    /// Whether `current` already has the ETag, tags, headers and, if they are preserved, the locks of the backup's
-    /// `object`.
-    fn matches_backup(self, current: &Object, object: &Object, now: Timestamp) -> bool {
-        let has_locks = self == Self::Discard
+    /// Whether `current` already has the ETag, tags and headers of `backup_object`, and also its locks if they are to
+    /// be preserved.
+    fn matches_backup(self, current: &Object, backup_object: &Object, now: Timestamp) -> bool {
+        let locks_match = self == Self::Discard
             || VersionLocks::from_attributes(&current.attributes, now)
-                .covers(VersionLocks::from_attributes(&object.attributes, now));
-        has_locks
-            && current.etag == object.etag
-            && current.attributes.tags == object.attributes.tags
-            && current.has_same_headers_as(object)
+                .covers(VersionLocks::from_attributes(&backup_object.attributes, now));
+        locks_match
+            && current.etag == backup_object.etag
+            && current.attributes.tags == backup_object.attributes.tags
+            && current.has_same_headers_as(backup_object)
     }
 
-    fn with_own_blobs(self, started_at: Timestamp) -> impl FnOnce(Bytes, Option<Bytes>) -> IncomingVersion {
+    fn version_builder_for_new_blobs(
+        self,
+        started_at: Timestamp,
+    ) -> impl FnOnce(Bytes, Option<Bytes>) -> IncomingVersion {
         move |object, body| match self {
             Self::Discard => IncomingVersion::Restored { object, body, started_at },
             Self::Preserve => IncomingVersion::RestoredWithLocks { object, body, references: None, started_at },
         }
     }
 
-    fn with_shared_blobs(self, started_at: Timestamp) -> impl FnOnce(Bytes, BlobReferences) -> IncomingVersion {
+    fn version_builder_for_shared_blobs(
+        self,
+        started_at: Timestamp,
+    ) -> impl FnOnce(Bytes, BlobReferences) -> IncomingVersion {
         move |object, references| match self {
-            Self::Discard => IncomingVersion::RestoredShared { object, references, started_at },
+            Self::Discard => IncomingVersion::RestoredWithSharedBlobs { object, references, started_at },
             Self::Preserve => {
                 IncomingVersion::RestoredWithLocks { object, body: None, references: Some(references), started_at }
             }
@@ -90,9 +96,11 @@ impl TransferService {
         .await
     }
 
-    pub(super) async fn handle_lock_call(&self, account: AccountId, call: ObjectLockCall) -> Bytes {
+    pub(super) async fn handle_object_lock_call(&self, account: AccountId, call: ObjectLockCall) -> Bytes {
         match call {
-            ObjectLockCall::Check { bucket } => encode_response(self.check_lock_support(account, &bucket).await),
+            ObjectLockCall::CheckSupported { bucket } => {
+                encode_response(self.check_lock_support(account, &bucket).await)
+            }
             ObjectLockCall::Restore(request) => encode_response(self.restore_with_locks(account, *request).await),
         }
     }
@@ -127,7 +135,7 @@ impl TransferService {
         account: AccountId,
         request: RestoreObject,
         lock_handling: LockHandling,
-        may_share: bool,
+        can_share_blobs: bool,
     ) -> Result<RestoreObjectOutcome, TransferError> {
         let RestoreObject {
             bucket,
@@ -136,19 +144,19 @@ impl TransferService {
             inline_body: body,
             started_at,
             verify_cursor,
-            sealed_backup_key: secrets,
+            sealed_backup_key,
         } = request;
         let decode_error = || TransferFailure::Permanent("cannot decode an object's metadata in the backup".into());
         let object: Object = format::decode(&hex::decode(&catalogue_object.record).map_err(|_| decode_error())?)?;
-        let source_ids = catalogue_object
+        let source_blob_ids = catalogue_object
             .blobs
             .iter()
             .map(|blob| parse_blob_id(&blob.id).map(BlobId::from).ok_or_else(decode_error));
-        let source_ids = source_ids.collect::<Result<_, _>>()?;
+        let source_blob_ids = source_blob_ids.collect::<Result<_, _>>()?;
 
         let mut view = self.serving_view(account).await?;
         let mut rekey = None;
-        if secrets.is_some()
+        if sealed_backup_key.is_some()
             && let Some(lost_key) = self.lost_account_key(&view, account, &object, &catalogue_object.encryption_key)?
         {
             (view, rekey) = self.reinstate_key_or_prepare_rekey(lost_key).await?;
@@ -180,18 +188,17 @@ impl TransferService {
             });
         }
 
-        if let Some(identical_object) = identical_object.filter(|_| verify_cursor < SHARED_OFFSET_BASE)
+        if let Some(identical_object) = identical_object.filter(|_| verify_cursor < REUSE_CHECK_CURSOR_BASE)
             && let Some((next, bytes)) = self.verify_object(&view, identical_object, verify_cursor, Some).await?
         {
             return Ok(RestoreObjectOutcome::Intact { next, bytes });
         }
 
-        let incoming =
-            IncomingObject { bucket: bucket.id, key, object, source_blob_ids: source_ids, inline_body: body };
+        let incoming = IncomingObject { bucket: bucket.id, key, object, source_blob_ids, inline_body: body };
         if let Object { layout: Layout::Segments(segments), encryption: Some(_), .. } = &incoming.object
-            && may_share
+            && can_share_blobs
         {
-            let make_version = lock_handling.with_shared_blobs(started_at);
+            let make_version = lock_handling.version_builder_for_shared_blobs(started_at);
             if rekey.is_some() {
                 let receipt =
                     self.import_shared_object(account, incoming, BTreeMap::new(), rekey, make_version).await?;
@@ -199,14 +206,15 @@ impl TransferService {
             }
 
             let segments = segments.clone();
-            let (mut blobs_by_origin, view) = self.query(move |view| local_blobs(view, account, &segments)).await?;
+            let (mut blobs_by_origin, view) =
+                self.query(move |view| local_blobs_by_origin(view, account, &segments)).await?;
             let local_id = |origin: BlobId| blobs_by_origin.get(&origin).copied();
             match self
-                .verify_object(&view, &incoming.object, verify_cursor.saturating_sub(SHARED_OFFSET_BASE), local_id)
+                .verify_object(&view, &incoming.object, verify_cursor.saturating_sub(REUSE_CHECK_CURSOR_BASE), local_id)
                 .await?
             {
                 Some((Some(next), bytes)) => {
-                    return Ok(RestoreObjectOutcome::Intact { next: Some(SHARED_OFFSET_BASE + next), bytes });
+                    return Ok(RestoreObjectOutcome::Intact { next: Some(REUSE_CHECK_CURSOR_BASE + next), bytes });
                 }
                 Some((None, _)) => {}
                 None => blobs_by_origin.clear(),
@@ -218,7 +226,7 @@ impl TransferService {
                 .map(RestoreObjectOutcome::Storing);
         }
 
-        self.import_object(account, incoming, rekey, lock_handling.with_own_blobs(started_at))
+        self.import_object(account, incoming, rekey, lock_handling.version_builder_for_new_blobs(started_at))
             .await
             .map(RestoreObjectOutcome::Storing)
     }
@@ -256,7 +264,7 @@ impl TransferService {
         &self,
         lost_key: UnwrappedAccountKey,
     ) -> Result<(IndexView, Option<(Secret, DataKey)>), TransferError> {
-        let (view, local_key) = self.get_or_adopt_account_key(lost_key.account, &lost_key.secret).await?;
+        let (view, local_key) = self.get_or_init_account_key(lost_key.account, &lost_key.secret).await?;
         if local_key.id == lost_key.id {
             return Ok((view, None));
         }
@@ -308,7 +316,7 @@ impl TransferService {
             )));
         }
 
-        if secret_for_backup(view, &account_key, &encryption.key_kind)?.is_none() {
+        if secret_bypassing_policies(view, &account_key, &encryption.key_kind)?.is_none() {
             return Ok(Some(format!(
                 "its KMS key {id} has been destroyed, or was lost in a recovery; if it was lost, restore the whole \
                  account in another fleet"
@@ -345,7 +353,7 @@ impl TransferService {
             };
 
             for ChunkSlice { blob, chunk, range } in ChunkSlices::new(vec![segment], offset..offset + len, u32::MAX) {
-                if bytes >= INSPECTED_BYTES_MAX {
+                if bytes >= VERIFY_BYTES_PER_CALL {
                     return Ok(Some((Some(position), bytes)));
                 }
 
@@ -365,7 +373,7 @@ impl TransferService {
 
 /// Returns the account's blobs that contain the bytes of these segments of a backup, keyed by origin (the id under
 /// which a blob was encrypted).
-fn local_blobs(
+fn local_blobs_by_origin(
     view: &IndexView,
     account: AccountId,
     segments: &[Segment],

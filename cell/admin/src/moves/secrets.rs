@@ -6,13 +6,13 @@
 
 use super::{TransferService, error::TransferError, export::TransferPage};
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     encryption::AccountKey,
     feed::RowChange,
     format::{self, Record},
-    keys::{self, accounts, credentials, tags::CredentialTag},
+    keys::{self, accounts, credentials, row_types::CredentialTag},
     move_state::{AccountSecret, ImportPage},
     record::Credential,
-    seal::CellKey,
     view::IndexView,
 };
 use bulkhead_cell_ops::encryption::Secret;
@@ -27,7 +27,7 @@ const OBJECT_ASSOCIATED_DATA: &[u8] = b"object";
 #[derive(Clone)]
 pub struct TransferKey {
     wrapping_key: Secret,
-    sealing_key: CellKey,
+    encryption_key: CellKey,
     /// The key for message authentication codes (MACs). `None` for backups and older cells, whose messages have no MAC.
     signing_key: Option<[u8; 32]>,
 }
@@ -49,7 +49,7 @@ impl TransferKey {
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         let wrapping_key = Secret::new(bytes);
         Self {
-            sealing_key: CellKey::new(wrapping_key.derive_bytes("seals secrets", &[])),
+            encryption_key: CellKey::new(wrapping_key.derive_bytes("seals secrets", &[])),
             wrapping_key,
             signing_key: None,
         }
@@ -58,10 +58,13 @@ impl TransferKey {
     /// Derives the transfer key from the secret that two cells share. The key is specific to `account`, which is `None`
     /// for bucket replication because its source and destination can be in different accounts.
     pub fn for_cell_pair(shared_secret: &[u8; 32], account: Option<AccountId>) -> Self {
-        let material: Vec<u8> =
+        let key_material: Vec<u8> =
             shared_secret.iter().copied().chain(account.into_iter().flat_map(associated_data)).collect();
-        let signing_key = Some(blake3::derive_key("Bulkhead: messages between two cells", &material));
-        Self { signing_key, ..Self::from_bytes(blake3::derive_key("Bulkhead: secrets between two cells", &material)) }
+        let signing_key = Some(blake3::derive_key("Bulkhead: messages between two cells", &key_material));
+        Self {
+            signing_key,
+            ..Self::from_bytes(blake3::derive_key("Bulkhead: secrets between two cells", &key_material))
+        }
     }
 
     /// Appends a MAC, so that a worker cannot alter the message.
@@ -99,12 +102,12 @@ impl TransferService {
     ) -> Result<(), TransferError> {
         let cell_key = &self.node.cell_key;
         let rng = &self.node.env.rng;
-        // An account that has never moved has no row for its secret, so the secret is sent together with the account's
-        // record.
+        // An account that has never moved has no row for its secret. Add that row to any page that contains the
+        // account's record.
         let secret_row = accounts::secret(account);
 
         if has_account_row(page, &accounts::record(account).key) && !has_account_row(page, &secret_row.key) {
-            let value = format::encode(&cell_key.seal_account_secret(
+            let value = format::encode(&cell_key.encrypt_account_secret(
                 rng,
                 account,
                 &cell_key.account_secret(view.reader(), account)?,
@@ -117,7 +120,7 @@ impl TransferService {
             });
         }
 
-        self.reencrypt_secrets(account, page, cell_key, &self.transfer_key.sealing_key)?;
+        self.reencrypt_secrets(account, page, cell_key, &self.transfer_key.encryption_key)?;
         if let Some((encoded_key, wrapped_key)) = find_account_key(page, account)? {
             let unwrapped_key = self.node.keyring.unwrap_account_key(account, &wrapped_key).await?;
             let wrapped =
@@ -135,14 +138,14 @@ impl TransferService {
         account: AccountId,
         page: &mut ImportPage,
     ) -> Result<(), TransferError> {
-        self.reencrypt_secrets(account, page, &self.transfer_key.sealing_key, &self.node.cell_key)?;
+        self.reencrypt_secrets(account, page, &self.transfer_key.encryption_key, &self.node.cell_key)?;
         if let Some((encoded_key, transit_key)) = find_account_key(page, account)? {
             let secret = self
                 .transfer_key
                 .wrapping_key
                 .unwrap_key(&transit_key.wrapped_key, &associated_data(account))
                 .map_err(|_| TransferError::UndecryptableSecrets)?;
-            let root_key = self.node.keyring.root_for_new_key(view.root_keys()?);
+            let root_key = self.node.keyring.root_key_for_new_account_key(view.root_keys()?);
             *encoded_key = encode_record(
                 &self.node.keyring.wrap_account_key(&self.node.env.rng, &root_key, account, &secret).await?,
             );
@@ -170,9 +173,9 @@ impl TransferService {
                 *value = encode_record(&to_key.encrypt_secret(rng, credential.account, &id, &secret));
             } else if *family == secret_row.family.index && *key == secret_row.key {
                 let secret = from_key
-                    .open_account_secret(account, &format::decode(value)?)
+                    .decrypt_account_secret(account, &format::decode(value)?)
                     .map_err(|_| TransferError::UndecryptableSecrets)?;
-                *value = encode_record(&to_key.seal_account_secret(rng, account, &secret));
+                *value = encode_record(&to_key.encrypt_account_secret(rng, account, &secret));
             }
         }
 
@@ -181,7 +184,7 @@ impl TransferService {
 
     /// Returns a sample page with only the account's record and keys. Another cell test-imports it to check that the
     /// account could be moved there.
-    pub(super) async fn export_sample(&self, account: AccountId) -> Result<Bytes, TransferError> {
+    pub(super) async fn export_sample_page(&self, account: AccountId) -> Result<Bytes, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let mut transfer_page = TransferPage::default();
         for key in [accounts::record(account).key, keys::encryption::account_key(account).key] {
@@ -193,18 +196,20 @@ impl TransferService {
     }
 
     /// Performs a dry-run import of a sample page, and checks that its account secret matches the local one.
-    pub(super) async fn check_sample(&self, account: AccountId, page: &[u8]) -> Result<(), TransferError> {
+    pub(super) async fn verify_sample_page(&self, account: AccountId, page: &[u8]) -> Result<(), TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let mut transfer_page: TransferPage = format::decode(page)?;
         self.reencrypt_for_cell(&view, account, &mut transfer_page.page).await?;
 
         let cell_key = &self.node.cell_key;
         let key = accounts::secret(account).key;
-        let sealed = transfer_page.page.rows.iter().find(|row| row.key == key).and_then(|row| row.value.as_ref());
-        let sealed: AccountSecret = format::decode(sealed.ok_or(TransferError::UndecryptableSecrets)?)?;
-        let is_same =
-            cell_key.open_account_secret(account, &sealed) == Ok(cell_key.account_secret(view.reader(), account)?);
-        if is_same { Ok(()) } else { Err(TransferError::UndecryptableSecrets) }
+        let encrypted_secret =
+            transfer_page.page.rows.iter().find(|row| row.key == key).and_then(|row| row.value.as_ref());
+        let encrypted_secret: AccountSecret =
+            format::decode(encrypted_secret.ok_or(TransferError::UndecryptableSecrets)?)?;
+        let secrets_match = cell_key.decrypt_account_secret(account, &encrypted_secret)
+            == Ok(cell_key.account_secret(view.reader(), account)?);
+        if secrets_match { Ok(()) } else { Err(TransferError::UndecryptableSecrets) }
     }
 }
 

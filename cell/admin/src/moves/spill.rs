@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     record::{BlobId, Layout, Object, Segment},
     undo::transfer::UndoLogPage,
 };
-use bulkhead_cell_limits::{INLINE_BYTES_MAX, moves::CONCURRENT_SPILLS_MAX};
+use bulkhead_cell_limits::{INLINE_BYTES_MAX, moves::CONCURRENT_INLINE_CONVERSIONS_MAX};
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bytes::Bytes;
@@ -24,12 +24,12 @@ use std::collections::BTreeMap;
 /// sizes.
 const CHUNK_BYTES: u32 = INLINE_BYTES_MAX as u32;
 
-/// The segment that an inline body of `len` plain bytes becomes.
-pub(super) fn segment(blob: BlobId, len: u64) -> Segment {
+/// Returns the segment that replaces an inline body of `len` plaintext bytes.
+pub(super) fn single_chunk_segment(blob: BlobId, len: u64) -> Segment {
     Segment { blob, len, chunk_bytes: CHUNK_BYTES }
 }
 
-/// The bodies that become chunks.
+/// The inline bodies that are to be stored as chunks.
 #[derive(Default)]
 struct SpilledBodies(BTreeMap<BlobId, Bytes>);
 
@@ -45,7 +45,7 @@ impl SpilledBodies {
         let (&Layout::Inline(blob), len @ 1..) = (&object.layout, object.len) else { return Ok(false) };
         self.0.extend(take_body(blob).map(|body| (blob, body)));
         let Some(body) = self.0.get(&blob) else { return Ok(false) };
-        let segment = segment(blob, len);
+        let segment = single_chunk_segment(blob, len);
         let stored_segment = if object.encryption.is_some() { segment.with_encrypted_sizes() } else { segment };
         if len > CHUNK_BYTES.into() || stored_segment.len != body.len() as u64 {
             return Err(Rejection::InvalidImport);
@@ -55,7 +55,7 @@ impl SpilledBodies {
         Ok(true)
     }
 
-    fn add_record(
+    fn add_encoded_object(
         &mut self,
         record: &mut Bytes,
         take_body: impl FnOnce(BlobId) -> Option<Bytes>,
@@ -80,7 +80,7 @@ impl TransferService {
             if let Some(value) = &mut row.value
                 && copy::is_object_row(keys::family_by_index(row.family_index)?, &row.key)?
             {
-                spilled_bodies.add_record(value, |blob| bodies.remove(&blob))?;
+                spilled_bodies.add_encoded_object(value, |blob| bodies.remove(&blob))?;
             }
         }
 
@@ -100,7 +100,7 @@ impl TransferService {
         let mut spilled_bodies = SpilledBodies::default();
         for record in page.records.iter_mut().filter(|record| record.object().is_some()) {
             if let Some(object) = &mut record.previous_value {
-                spilled_bodies.add_record(object, |_| record.inline_body.take())?;
+                spilled_bodies.add_encoded_object(object, |_| record.inline_body.take())?;
             }
         }
 
@@ -124,6 +124,9 @@ impl TransferService {
     async fn store_spilled(&self, account: AccountId, spilled_bodies: SpilledBodies) -> Result<(), TransferError> {
         self.check_space(WriteKind::Transfer, spilled_bodies.0.values().map(|body| body.len() as u64).sum())?;
         let put = |(blob, body)| self.node.chunks.put(chunk_id(blob, 0), account, body, self.node.chunk_deadline());
-        Ok(stream::iter(spilled_bodies.0).map(Ok).try_for_each_concurrent(CONCURRENT_SPILLS_MAX, put).await?)
+        Ok(stream::iter(spilled_bodies.0)
+            .map(Ok)
+            .try_for_each_concurrent(CONCURRENT_INLINE_CONVERSIONS_MAX, put)
+            .await?)
     }
 }

@@ -8,9 +8,10 @@ use bulkhead_cell_index::{
     feed::{self, FeedCommand, FeedEntry, FeedPage, RowChange},
     format, inventory,
     keys::{
-        self, accounts, buckets, credentials, objects, parts, queues,
-        subject::{RowSubject, row_subject},
-        tags::{AccountTag, BucketTag, CredentialTag, RowCategory},
+        self, accounts, buckets, credentials, objects,
+        owner::{RowOwner, owner_from_key},
+        parts, queues,
+        row_types::{AccountTag, BucketTag, CredentialTag, RowCategory},
         uploads,
         versions::{self, VersionRowKind},
     },
@@ -20,7 +21,7 @@ use bulkhead_cell_index::{
     unsent::is_hidden_bucket,
     version::ClientVersionId,
 };
-use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_CHANGES_PER_CALL};
+use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_WRITES_PER_CALL};
 use bulkhead_cell_ops::{encryption::Secret, range::chunk_id, version_id};
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
@@ -29,7 +30,7 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, backup,
-    call::{self, AccountStatus, CellInventory, Chunk, CopyLag, OrderParams, UnsentChanges},
+    call::{self, AccountInventory, AccountStatus, Chunk, CopyLag, PresenceOrderParams, UnsentChanges},
 };
 
 impl TransferService {
@@ -53,14 +54,14 @@ impl TransferService {
 
             // Add the new feed consumer before removing the earlier ones. Bucket digests are maintained only while the
             // feed has a consumer.
-            self.execute(Command::Move(MoveCommand::AddPinnedFeedConsumer { account, feed_consumer })).await?;
+            self.execute(Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer })).await?;
             for feed_consumer in earlier_consumers {
                 self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await?;
             }
             return Ok(());
         }
 
-        self.execute(Command::Move(MoveCommand::AddPinnedFeedConsumer { account, feed_consumer })).await
+        self.execute(Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer })).await
     }
 
     /// Creates the account key, if there is none yet, before the account is copied. Otherwise the two cells could
@@ -68,53 +69,53 @@ impl TransferService {
     pub(super) async fn ensure_account_key(&self, account: AccountId) -> Result<(), TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         if view.account_epoch(account)?.is_some() && view.account_key(account)?.is_none() {
-            self.get_or_adopt_account_key(account, &Secret::random(&self.node.env.rng)).await?;
+            self.get_or_init_account_key(account, &Secret::random(&self.node.env.rng)).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn change_source(
+    pub(super) async fn change_standby_source(
         &self,
         account: AccountId,
         step: u64,
-        parameters: OrderParams,
+        parameters: PresenceOrderParams,
     ) -> Result<AccountStatus, TransferError> {
         if self.node.index.replica().format_version() < format::V15 {
             return Err(TransferError::UnsupportedByOlderNodes);
         }
 
-        let OrderParams { feed_consumer, first_served_entry: served_from, .. } = parameters;
+        let PresenceOrderParams { feed_consumer, first_feed_entry_as_owner: first_served_feed_entry, .. } = parameters;
         self.execute_and_get_status(
             account,
             MoveCommand::ChangeStandbySource {
                 account,
                 expected_import_step: step,
                 feed_consumer,
-                first_served_feed_entry: served_from,
+                first_served_feed_entry,
             },
         )
         .await
     }
 
-    pub(super) async fn start_series(
+    pub(super) async fn start_import_series(
         &self,
         account: AccountId,
-        copy_epoch: Epoch,
+        copy_start_epoch: Epoch,
     ) -> Result<AccountStatus, TransferError> {
         // `status` does a linearizable read, so the storage format checked below is current.
         let status = self.status(account).await?;
         if self.node.index.replica().format_version() < format::V14 {
             return Ok(status);
         }
-        self.execute_and_get_status(account, MoveCommand::StartImportSeries { account, first_epoch: copy_epoch }).await
+        self.execute_and_get_status(account, MoveCommand::StartImportSeries { account, copy_start_epoch }).await
     }
 
-    pub(super) async fn lag(&self, account: AccountId, position: &[u8]) -> Result<CopyLag, TransferError> {
+    pub(super) async fn copy_lag(&self, account: AccountId, position: &[u8]) -> Result<CopyLag, TransferError> {
         let next_entry = call::decode::<CopyPosition>(position)?.feed_position.map(|(entry, _)| entry);
         let compute_lag = move |view: &dyn StateReader| {
             let feed_end = feed::next_entry_number(view, account)?.ok_or(TransferError::TooFarBehindFeed)?;
             let next_entry = next_entry.unwrap_or(feed_end);
-            let FeedPage::Entries(entries) = feed::read(view, account, next_entry, 0)? else {
+            let FeedPage::Entries(entries) = feed::read_page(view, account, next_entry, 0)? else {
                 return Err(TransferError::TooFarBehindFeed);
             };
             Ok(CopyLag {
@@ -133,28 +134,28 @@ impl TransferService {
         self.read_chunk(lease.blob().into(), 0, len).await
     }
 
-    pub(super) async fn holdings(&self, account: AccountId) -> Result<CellInventory, TransferError> {
-        let read_holdings = move |view: &dyn StateReader| {
+    pub(super) async fn account_inventory(&self, account: AccountId) -> Result<AccountInventory, TransferError> {
+        let read_inventory = move |view: &dyn StateReader| {
             let record = accounts::record(account).get(view)?.ok_or(Rejection::NoSuchAccount)?;
             let buckets = copy::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden_bucket(name));
             let buckets = buckets.map(|(name, bucket)| (name, bucket.claim_id)).collect();
-            Ok(CellInventory {
+            Ok(AccountInventory {
                 account: inventory::describe_account(view, &Quota::default(), account, record)?,
                 buckets,
             })
         };
-        Ok(self.query(move |view| read_holdings(view.reader())).await?.0)
+        Ok(self.query(move |view| read_inventory(view.reader())).await?.0)
     }
 
     /// Imports a page that deletes the given buckets and access keys, and leaves the copy's position unchanged.
-    pub(super) async fn drop_from_copy(
+    pub(super) async fn delete_from_copy(
         &self,
         account: AccountId,
         buckets: Vec<String>,
         keys: &[AccessKeyId],
     ) -> Result<AccountStatus, TransferError> {
         let (move_state, _) = self.query(move |view| Ok(move_state::load(view.reader(), account)?)).await?;
-        let AccountPresence::Copy { start_epoch: copy_epoch } = move_state.presence else {
+        let AccountPresence::Copy { start_epoch: copy_start_epoch } = move_state.presence else {
             return self.status(account).await;
         };
         let deletion_row =
@@ -174,7 +175,7 @@ impl TransferService {
             account,
             MoveCommand::Import {
                 account,
-                first_epoch: copy_epoch,
+                copy_start_epoch,
                 import_step: move_state.import_step + 1,
                 page: Box::new(page),
             },
@@ -199,18 +200,18 @@ pub fn unsent_changes(
     from: CopyPosition,
 ) -> Result<UnsentChanges, TransferError> {
     let (mut next_entry, mut rows_done) = from.feed_position.ok_or(TransferError::TooFarBehindFeed)?;
-    let FeedPage::Entries(entries) = feed::read(view, account, next_entry, PAGE_FEED_BYTES)? else {
+    let FeedPage::Entries(entries) = feed::read_page(view, account, next_entry, PAGE_FEED_BYTES)? else {
         return Err(TransferError::TooFarBehindFeed);
     };
     let mut changes = Vec::new();
 
     'entries: for (entry_number, entry) in &entries {
         for row in entry.rows.iter().skip(rows_done as usize) {
-            if changes.len() >= UNSENT_CHANGES_PER_CALL {
+            if changes.len() >= UNSENT_WRITES_PER_CALL {
                 break 'entries;
             }
-            if !entry.is_relocation || copy::is_message_row(keys::family_by_index(row.family_index)?, &row.key) {
-                changes.extend(describe(view, entry, row)?);
+            if !entry.is_relocation || copy::is_queue_message_row(keys::family_by_index(row.family_index)?, &row.key) {
+                changes.extend(describe_change(view, entry, row)?);
             }
             rows_done += 1;
         }
@@ -226,17 +227,21 @@ pub fn unsent_changes(
 
 /// Describes a changed row in terms that a tenant understands. Returns `None` for internal rows, and for rows that
 /// another entry already describes.
-fn describe(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) -> Result<Option<UnsentChange>, StoreError> {
+fn describe_change(
+    view: &dyn StateReader,
+    entry: &FeedEntry,
+    row: &RowChange,
+) -> Result<Option<UnsentChange>, StoreError> {
     let family = keys::family_by_index(row.family_index)?;
     let action = if row.value.is_some() { "written" } else { "deleted" };
     let mut bucket = None;
     let mut version = None;
-    let (description, name) = match row_subject(family, &row.key)? {
-        RowSubject::Cell => return Ok(None),
-        RowSubject::Account(_) if copy::is_message_row(family, &row.key) => {
+    let (description, name) = match owner_from_key(family, &row.key)? {
+        RowOwner::Cell => return Ok(None),
+        RowOwner::Account(_) if copy::is_queue_message_row(family, &row.key) => {
             return describe_message(view, entry, row).map(Some);
         }
-        RowSubject::Account(_) => match AccountTag::of(&row.key)
+        RowOwner::Account(_) => match AccountTag::of(&row.key)
             .filter(|row_type| row_type.belongs() == RowCategory::Tenant)
         {
             None | Some(AccountTag::Record | AccountTag::Revision) => return Ok(None),
@@ -255,13 +260,13 @@ fn describe(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) -> Resul
             }
             Some(_) => ("account setting".into(), None),
         },
-        RowSubject::AccessKey(_) if CredentialTag::of(&row.key) == Some(CredentialTag::KeyUse) => return Ok(None),
-        RowSubject::AccessKey(key) => ("access key".into(), Some(key.to_string())),
-        RowSubject::BucketByName(name) => {
+        RowOwner::AccessKey(_) if CredentialTag::of(&row.key) == Some(CredentialTag::KeyUse) => return Ok(None),
+        RowOwner::AccessKey(key) => ("access key".into(), Some(key.to_string())),
+        RowOwner::BucketByName(name) => {
             bucket = Some(name);
             ("bucket".into(), None)
         }
-        RowSubject::Bucket(id) => {
+        RowOwner::Bucket(id) => {
             bucket = buckets::state(id).get(view)?.map(|state| state.name);
             let Some((description, name, client_version_id)) = describe_bucket_row(entry, row)? else {
                 return Ok(None);
@@ -280,7 +285,7 @@ fn describe(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) -> Resul
 /// Receiving and deleting a message are reported too, because an empty list of unsent changes is taken to mean that the
 /// cell and its standby are identical.
 fn describe_message(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) -> Result<UnsentChange, StoreError> {
-    let (account, number) = queues::parse_numbered_key(&row.key)?;
+    let (account, message_number) = queues::parse_numbered_key(&row.key)?;
     let (description, backlog) = match row.value.as_deref().map(format::decode).transpose()? {
         None => ("message deleted", None),
         Some(MessagePlacement { queue, is_received, .. }) => (
@@ -290,8 +295,8 @@ fn describe_message(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) 
     };
 
     let name = backlog.and_then(|backlog| backlog.queue_name);
-    let version = queues::message(account, number).get(view)?.map(|message| message.id.to_string());
-    Ok(UnsentChange { at: entry.time, description: description.into(), bucket: None, name, version })
+    let message_id = queues::message(account, message_number).get(view)?.map(|message| message.id.to_string());
+    Ok(UnsentChange { at: entry.time, description: description.into(), bucket: None, name, version: message_id })
 }
 
 /// The kind of a bucket's row, with its object key and version.
@@ -313,7 +318,7 @@ fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<Buck
         },
         uploads::FAMILY | parts::FAMILY => {
             let upload = if family == parts::FAMILY { parts::upload_key(&row.key) } else { &row.key };
-            let RowSubject::Bucket(bucket) = row_subject(family, &row.key)? else { return Ok(None) };
+            let RowOwner::Bucket(bucket) = owner_from_key(family, &row.key)? else { return Ok(None) };
             (if family == parts::FAMILY { "part" } else { "upload" }, bucket, uploads::parse_key(upload)?.0, None)
         }
         _ => {

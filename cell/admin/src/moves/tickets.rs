@@ -57,8 +57,8 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    pub(super) fn reads_expelled_node(&self) -> bool {
-        matches!(self.grant, Some(TicketGrant::SendExpelled { .. }))
+    pub(super) fn is_for_expelled_node(&self) -> bool {
+        matches!(self.grant, Some(TicketGrant::SendFromExpelledNode { .. }))
     }
 }
 
@@ -70,30 +70,30 @@ pub async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (grant, peer) = if admin_token.is_presented_in(request.headers()) {
+    let (grant, peer_key) = if admin_token.is_presented_in(request.headers()) {
         match request.headers().get(PEER_KEY_HEADER).map(<[u8; 32] as hex::FromHex>::from_hex).transpose() {
-            Ok(peer) => (expelled_grant(request.headers()), peer.map(PublicKey)),
+            Ok(peer_key) => (grant_for_expelled_node(request.headers()), peer_key.map(PublicKey)),
             Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_KEY_HEADER}: {error}")).into_response(),
         }
     } else {
         match Ticket::from_headers(request.headers())
             .map(|ticket| ticket_key.verify(&ticket, account, clock.wall_time()))
         {
-            Some(Ok(TicketClaims { grant, peer_key: peer, .. })) => {
-                (Some(grant), Some(peer.unwrap_or(PublicKey::THROWAWAY)))
+            Some(Ok(TicketClaims { grant, peer_key, .. })) => {
+                (Some(grant), Some(peer_key.unwrap_or(PublicKey::NO_RECIPIENT)))
             }
             Some(Err(error)) => return (StatusCode::UNAUTHORIZED, error.to_string()).into_response(),
             None => return auth::unauthorized(),
         }
     };
 
-    request.extensions_mut().insert(Caller { ticket_key, grant, peer_key: peer });
+    request.extensions_mut().insert(Caller { ticket_key, grant, peer_key });
     next.run(request).await
 }
 
-fn expelled_grant(headers: &HeaderMap) -> Option<TicketGrant> {
+fn grant_for_expelled_node(headers: &HeaderMap) -> Option<TicketGrant> {
     let node = headers.get(EXPELLED_NODE_HEADER)?.to_str().ok()?.parse().ok()?;
-    Some(TicketGrant::SendExpelled { node: NodeId(node) })
+    Some(TicketGrant::SendFromExpelledNode { node: NodeId(node) })
 }
 
 /// The blobs that this node has recently exported to transfer workers, with their accounts.
@@ -142,52 +142,51 @@ impl TransferService {
             self.ticket_account = Some(account);
         }
 
-        if let Some(peer) = caller.peer_key {
+        if let Some(peer_key) = caller.peer_key {
             // Replication calls use a key that is not tied to an account, because the destination bucket may belong to
             // another account.
             let is_replication_call =
-                matches!(call, Call::ReadQueue { .. } | Call::ReadFlattened { .. } | Call::Deliver { .. });
-            let secret = if caller.reads_expelled_node() {
-                self.expelled_secret(peer)?
+                matches!(call, Call::ReadQueue { .. } | Call::ReadFlattened { .. } | Call::StoreReplica { .. });
+            let secret = if caller.is_for_expelled_node() {
+                self.expelled_node_shared_secret(peer_key)?
             } else {
-                self.shared_secret(peer).await?
+                self.shared_secret(peer_key).await?
             };
 
             self.transfer_key = TransferKey::for_cell_pair(&secret, (!is_replication_call).then_some(account));
         }
 
-        if let Call::RestoreObject(request) | Call::Locks(ObjectLockCall::Restore(request)) = &call
-            && let Some(secrets) = request.sealed_backup_key.clone()
+        if let Call::RestoreObject(request) | Call::ObjectLock(ObjectLockCall::Restore(request)) = &call
+            && let Some(sealed_backup_key) = request.sealed_backup_key.clone()
         {
-            self.transfer_key = TransferKey::from_bytes(caller.ticket_key.open(account, secrets)?.0);
+            self.transfer_key =
+                TransferKey::from_bytes(caller.ticket_key.unseal_backup_key(account, sealed_backup_key)?.0);
         }
 
         Ok(match call {
-            Call::BackSealed { feed_consumer, position, committed_position, key } => Call::ExportBackup {
+            Call::ExportBackupSealed { feed_consumer, position, committed_position, key } => Call::ExportBackup {
                 feed_consumer,
                 position,
                 committed_position,
-                key: caller.ticket_key.open(account, key)?,
+                key: caller.ticket_key.unseal_backup_key(account, key)?,
             },
-            Call::RestoreSealed { start_epoch: copy_epoch, step, page, bodies, lost_blobs: lost, key } => {
-                Call::Restore {
-                    start_epoch: copy_epoch,
-                    step,
-                    page,
-                    bodies,
-                    lost_blobs: lost,
-                    key: caller.ticket_key.open(account, key)?,
-                }
-            }
+            Call::RestoreSealed { start_epoch, step, page, bodies, lost_blobs, key } => Call::Restore {
+                start_epoch,
+                step,
+                page,
+                bodies,
+                lost_blobs,
+                key: caller.ticket_key.unseal_backup_key(account, key)?,
+            },
             call => call,
         })
     }
 
     async fn is_revoked(&self, account: AccountId, grant: &TicketGrant, call: &Call) -> Result<bool, TransferError> {
-        let TicketGrant::SendReplicas { job } = grant else { return Ok(false) };
+        let TicketGrant::SendReplicas { job_number } = grant else { return Ok(false) };
         // A stale view is good enough for polls and chunk reads. Listing queued versions and updating their status need
         // a linearizable read, so that a revoked worker cannot do either through a lagging node.
-        let view = if matches!(call, Call::ReadQueue { .. } | Call::Settle { .. }) {
+        let view = if matches!(call, Call::ReadQueue { .. } | Call::RecordReplicationOutcomes { .. }) {
             self.node.index.linearizable_view(self.deadline()).await?
         } else {
             self.node.index.local_view()
@@ -195,7 +194,7 @@ impl TransferService {
 
         Ok(keys::meta::latest_replication_job(account)
             .get(view.reader())?
-            .is_some_and(|latest_job| latest_job.0 > *job))
+            .is_some_and(|latest_job| latest_job.0 > *job_number))
     }
 
     async fn is_confined_to_account(&self, account: AccountId, call: &Call) -> Result<bool, TransferError> {
@@ -207,13 +206,14 @@ impl TransferService {
             // because a blob never changes accounts.
             let is_owned = is_exported || blob_owner(&index.local_view(), blob)? == Some(account);
             is_owned || blob_owner(&index.linearizable_view(self.deadline()).await?, blob)? == Some(account)
-        } else if let Call::Settle { bucket, .. } = call {
+        } else if let Call::RecordReplicationOutcomes { bucket, .. } = call {
             bucket_owner(&index.linearizable_view(self.deadline()).await?, BucketId(*bucket))? == Some(account)
         } else if let Call::ReadQueue { queue, .. } = call {
             queue.account == account
         } else {
-            // Reject `Call::Queues` for the probe account, because that special id lists the queues of all accounts.
-            *call != Call::Queues || account != AccountId::PROBE
+            // Reject `Call::ListReplicationQueues` for the probe account, because that special id lists the queues of
+            // all accounts.
+            *call != Call::ListReplicationQueues || account != AccountId::PROBE
         })
     }
 
@@ -235,7 +235,7 @@ impl TransferService {
     /// Validates a page (a batch of index rows) from a backup, because a transfer worker could have altered it. The
     /// index confines the page's rows to the account, but does not check its bucket name claims or its bucket id
     /// counter.
-    pub(super) async fn check_restored(&self, transfer_page: &TransferPage) -> Result<(), TransferError> {
+    pub(super) async fn validate_backup_page(&self, transfer_page: &TransferPage) -> Result<(), TransferError> {
         let Some(account) = self.ticket_account else { return Ok(()) };
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         // Check that a restore is in progress. The epoch in the ticket does not prove this, because a later move or
@@ -253,10 +253,10 @@ impl TransferService {
         }
 
         for bucket in &transfer_page.page.buckets {
-            if let Some(head) = &bucket.bucket_metadata
+            if let Some(bucket_metadata) = &bucket.bucket_metadata
                 && let Some(other_bucket) = keys::buckets::by_name(&bucket.name).get(view.reader())?
                 && other_bucket.owner != account
-                && other_bucket.claim_id < head.bucket.claim_id
+                && other_bucket.claim_id < bucket_metadata.bucket.claim_id
                 && view.is_fenced_or_copy(other_bucket.owner)?
             {
                 let message =

@@ -1,6 +1,6 @@
-//! Assigns local ids to the blobs of an incoming page (a batch of index rows), and finds the blobs that this cell
-//! already stores. Translation has no side effects. The page is imported into the *copy*, this cell's replica of an
-//! account that another cell serves. A page identifies each blob by its *origin*, the id under which it was encrypted.
+//! Translates an incoming page (a batch of index rows): assigns local ids to its blobs, and finds the blobs that this
+//! cell already stores. Translation has no side effects. The page is imported into this cell's copy of an account that
+//! another cell serves. A page identifies each blob by its *origin*, the id under which it was encrypted.
 //!
 //! Since storage format 14, a row can share any [reusable](ReusableBlobs) blob. In earlier formats, an import never
 //! increases the reference count of a blob. A row can then reuse a blob only if the same page replaces or deletes the
@@ -45,7 +45,7 @@ pub fn new_blob_ids_max(transfer_page: &TransferPage) -> Result<usize, StoreErro
 }
 
 /// Translates a page for the copy in `view`, taking new ids from `new_ids`. If `reusable_blobs` is given, the page must
-/// be imported with the command `ImportShared`.
+/// be imported with the command `ImportWithSharedBlobs` or `ImportAtPosition`.
 ///
 /// # Errors
 /// Fails if the store or the page cannot be read.
@@ -55,26 +55,26 @@ pub fn translate_page(
     new_ids: Vec<BlobId>,
     reusable_blobs: Option<ReusableBlobs>,
 ) -> Result<TranslatedPage, StoreError> {
-    page_with_staged_blobs(view, transfer_page, new_ids, reusable_blobs, BTreeMap::new())
+    translate_with_staged_blobs(view, transfer_page, new_ids, reusable_blobs, BTreeMap::new())
 }
 
 /// Like [`translate_page`], but the blobs in `staged_blobs` were transferred in advance and are already stored under
 /// the given local ids.
-pub(super) fn page_with_staged_blobs(
+pub(super) fn translate_with_staged_blobs(
     view: &dyn StateReader,
     transfer_page: TransferPage,
     new_ids: Vec<BlobId>,
     reusable_blobs: Option<ReusableBlobs>,
     staged_blobs: BTreeMap<Blob, BlobId>,
 ) -> Result<TranslatedPage, StoreError> {
-    let TransferPage { mut page, source_ids_by_origin: sources } = transfer_page;
+    let TransferPage { mut page, source_ids_by_origin } = transfer_page;
     let bodies = std::mem::take(&mut page.inline_bodies).into_iter().collect();
     let mut translator = Translator {
         view,
         new_ids,
         reusable_blobs,
         staged_blobs,
-        source_ids_by_origin: sources,
+        source_ids_by_origin,
         bodies,
         translated_bodies: Vec::new(),
         needed_blobs: Vec::new(),
@@ -113,16 +113,17 @@ struct ReplacedBlobs {
 impl Translator<'_> {
     fn translate_bucket(
         &mut self,
-        BucketPage { name, bucket_metadata: head, rows }: &mut BucketPage,
+        BucketPage { name, bucket_metadata, rows }: &mut BucketPage,
     ) -> Result<(), StoreError> {
-        let Some(head) = head else { return Ok(()) };
+        let Some(bucket_metadata) = bucket_metadata else { return Ok(()) };
         let local_bucket = buckets::by_name(name).get(self.view)?;
         let local_bucket = local_bucket.filter(|local_bucket| {
-            (local_bucket.owner, local_bucket.claim_id) == (head.bucket.owner, head.bucket.claim_id)
+            (local_bucket.owner, local_bucket.claim_id)
+                == (bucket_metadata.bucket.owner, bucket_metadata.bucket.claim_id)
         });
-        let may_share = self.reusable_blobs.is_some();
+        let can_share_blobs = self.reusable_blobs.is_some();
         let mut replaced_blobs = local_bucket
-            .map(|local_bucket| find_replaced_blobs(self.view, local_bucket.id, rows, may_share))
+            .map(|local_bucket| find_replaced_blobs(self.view, local_bucket.id, rows, can_share_blobs))
             .transpose()?
             .unwrap_or_default();
 
@@ -146,9 +147,9 @@ impl Translator<'_> {
                 let mut part: Part = format::decode(value)?;
                 let upload = page_uploads
                     .get_mut(parts::upload_key(key))
-                    .ok_or_else(|| malformed("a part was sent without its upload"))?;
+                    .ok_or_else(|| malformed_page_error("a part was sent without its upload"))?;
                 let origins = upload.encryption.as_mut().map(|encryption| {
-                    if may_share { &mut part.origin_blob_ids } else { &mut encryption.origin_blob_ids }
+                    if can_share_blobs { &mut part.origin_blob_ids } else { &mut encryption.origin_blob_ids }
                 });
 
                 self.translate_segments(&mut part.segments, origins, &mut replaced_blobs)?;
@@ -187,7 +188,7 @@ impl Translator<'_> {
 
         *blob = reused_id.map_or_else(|| self.next_new_id(), Ok)?;
         if reused_id.is_none() {
-            let body = self.bodies.get(&origin).ok_or_else(|| malformed("an inline body is missing"))?;
+            let body = self.bodies.get(&origin).ok_or_else(|| malformed_page_error("an inline body is missing"))?;
             self.translated_bodies.push((*blob, body.clone()));
         }
 
@@ -211,8 +212,10 @@ impl Translator<'_> {
 
             segment.blob = reused_id.map_or_else(|| self.next_new_id(), Ok)?;
             if reused_id.is_none() {
-                let source_id =
-                    *self.source_ids_by_origin.get(&origin).ok_or_else(|| malformed("a blob has no source"))?;
+                let source_id = *self
+                    .source_ids_by_origin
+                    .get(&origin)
+                    .ok_or_else(|| malformed_page_error("a blob has no source"))?;
                 let Segment { blob, len, chunk_bytes } =
                     if origins.is_some() { segment.with_encrypted_sizes() } else { *segment };
                 let source_blob = Blob { id: source_id.into(), len, chunk_bytes };
@@ -245,7 +248,7 @@ impl Translator<'_> {
     }
 
     fn next_new_id(&mut self) -> Result<BlobId, StoreError> {
-        self.new_ids.pop().ok_or_else(|| malformed("the page contains more blobs than it lists"))
+        self.new_ids.pop().ok_or_else(|| malformed_page_error("the page contains more blobs than it lists"))
     }
 }
 
@@ -255,7 +258,7 @@ fn find_replaced_blobs(
     view: &dyn StateReader,
     bucket: BucketId,
     rows: &[RowChange],
-    may_share: bool,
+    can_share_blobs: bool,
 ) -> Result<ReplacedBlobs, StoreError> {
     let mut replaced_blobs = ReplacedBlobs::default();
     for row in rows {
@@ -272,7 +275,7 @@ fn find_replaced_blobs(
             for Segment { blob, .. } in part.segments {
                 // If blobs can be shared, keep the entry, because another part of the upload may reference the same
                 // blob.
-                let upload_origin = if may_share { origins.get(&blob).copied() } else { origins.remove(&blob) };
+                let upload_origin = if can_share_blobs { origins.get(&blob).copied() } else { origins.remove(&blob) };
                 replaced_blobs
                     .local_ids_by_origin
                     .insert(part.origin_blob_ids.get(&blob).copied().or(upload_origin).unwrap_or(blob), blob);
@@ -290,6 +293,6 @@ fn find_replaced_blobs(
     Ok(replaced_blobs)
 }
 
-fn malformed(reason: &str) -> StoreError {
+fn malformed_page_error(reason: &str) -> StoreError {
     StoreError::Corrupt { subject: "a page of an account", reason: reason.into() }
 }

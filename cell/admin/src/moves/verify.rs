@@ -12,9 +12,9 @@ use bulkhead_cell_index::{
     record::{ChecksumKind, Layout, Object},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{INSPECTED_BYTES_MAX, INSPECTED_ROWS_MAX, PAGE_BYTES_MAX};
+use bulkhead_cell_limits::moves::{PAGE_BYTES_MAX, VERIFY_BYTES_PER_CALL, VERIFY_ROWS_PER_CALL};
 use bulkhead_cell_ops::{
-    data_keys::secret_for_backup,
+    data_keys::secret_bypassing_policies,
     encryption::{
         Secret,
         blocks::{BlobCipher, ChunkPosition},
@@ -26,12 +26,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The progress of a verification. The copy does not change while it is verified.
+/// The progress of a verification. The restored copy of the account does not change while it is verified.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct VerifyPosition {
     /// The name of the bucket to verify. If it does not exist, the verification continues with the next bucket.
     bucket: String,
-    /// The family and key of the last row that was verified.
+    /// The column family and key of the last row that was verified.
     after: Option<(u8, Bytes)>,
     /// The number of verified bytes of the next row. `checksum` covers the verified bytes of the current part, or of
     /// the object if it has no parts.
@@ -56,7 +56,7 @@ impl TransferService {
             let after = start.after.as_ref().map(|(family, key)| (*family, &key[..]));
             Ok(Some((
                 name,
-                copy::bucket_content_page(view.reader(), bucket.id, after, (INSPECTED_ROWS_MAX, PAGE_BYTES_MAX))?,
+                copy::bucket_content_page(view.reader(), bucket.id, after, (VERIFY_ROWS_PER_CALL, PAGE_BYTES_MAX))?,
             )))
         };
 
@@ -69,11 +69,11 @@ impl TransferService {
                 let object: Object = format::decode(&row.value.unwrap_or_default())?;
                 let object_path = format!("{bucket}/{}", keys::parse_version_row(family, &row.key)?.1);
                 while position.offset < object.len {
-                    if verified_bytes >= INSPECTED_BYTES_MAX {
+                    if verified_bytes >= VERIFY_BYTES_PER_CALL {
                         return Ok((Some(call::encode(&position)), verified_bytes));
                     }
-                    let step_result = self.verify_step(&view, account, &object, &mut position).await;
-                    verified_bytes += step_result.map_err(|error| match TransferFailure::from(error) {
+                    let range_result = self.verify_next_range(&view, account, &object, &mut position).await;
+                    verified_bytes += range_result.map_err(|error| match TransferFailure::from(error) {
                         TransferFailure::Permanent(reason) => {
                             TransferFailure::Permanent(format!("{object_path}: {reason}"))
                         }
@@ -99,7 +99,7 @@ impl TransferService {
     }
 
     /// Verifies the next byte range of an object, and returns its length.
-    async fn verify_step(
+    async fn verify_next_range(
         &self,
         view: &IndexView,
         account: AccountId,
@@ -109,7 +109,7 @@ impl TransferService {
         let mut secret = None;
         if let Some(encryption) = &object.encryption {
             let wrapped_key = view.account_key(account)?.ok_or(TransferError::UndecryptableChunks)?;
-            secret = secret_for_backup(
+            secret = secret_bypassing_policies(
                 view,
                 &self.node.keyring.unwrap_account_key(account, &wrapped_key).await?,
                 &encryption.key_kind,
@@ -123,7 +123,7 @@ impl TransferService {
         }
 
         let (span, expected) = checksum_span_at(object, position.offset);
-        let range = position.offset..span.end.min(position.offset + INSPECTED_BYTES_MAX);
+        let range = position.offset..span.end.min(position.offset + VERIFY_BYTES_PER_CALL);
         let len = range.end - range.start;
         let plaintext = self.decrypt_range(view, account, object, secret.as_ref(), range.clone()).await?;
         position.offset = range.end;
@@ -142,7 +142,7 @@ impl TransferService {
             // Combine this checksum with that of the earlier ranges. Only CRCs can be combined; other algorithms yield
             // `None`, which skips the comparison.
             prefix_len => position.checksum.take().and_then(|prefix_checksum| {
-                checksum::full_object(algorithm, &[(&prefix_checksum, prefix_len), (&range_checksum, len)])
+                checksum::full_object_checksum(algorithm, &[(&prefix_checksum, prefix_len), (&range_checksum, len)])
             }),
         };
 

@@ -19,7 +19,8 @@ use bulkhead_cell_index::{
 use bulkhead_raft_store::{StateReader, StoreError};
 use bytes::Bytes;
 
-/// Returns the value to export for a changed row of `objects` or `versions`.
+/// Returns the value to export for a changed row of the column family `objects` (current versions) or `versions`
+/// (noncurrent versions and delete markers).
 pub fn export_value(view: &dyn StateReader, change: &RowChange) -> Result<Option<Bytes>, StoreError> {
     let (bucket, key, kind) = keys::parse_version_row(keys::family_by_index(change.family_index)?, &change.key)?;
     let Some(changed_value) = change.value.as_ref().filter(|_| !matches!(kind, Some(VersionRowKind::DeleteMarker(_))))
@@ -43,8 +44,8 @@ pub fn export_value(view: &dyn StateReader, change: &RowChange) -> Result<Option
 /// Returns the rows of the feed entry that must be exported together with a change to an object's current version.
 /// These are the row that now holds the replaced version, the row that the new current version was moved out of, and a
 /// changed delete marker.
-pub fn related_rows<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowChange>, StoreError> {
-    if row.family_index != objects::FAMILY.index || entry.len() == 1 {
+pub fn related_rows<'e>(feed_entry_rows: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowChange>, StoreError> {
+    if row.family_index != objects::FAMILY.index || feed_entry_rows.len() == 1 {
         return Ok(Vec::new());
     }
 
@@ -52,20 +53,22 @@ pub fn related_rows<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&
     let family = versions::FAMILY.index;
     let prefix = versions::versions_prefix(bucket, &key);
     let current_id = row.value.as_deref().map(format::decode::<Object>).transpose()?.map(|object| object.version().id);
-    let first_index = entry.partition_point(|other| (other.family_index, &other.key[..]) < (family, &prefix[..]));
-    let [mut replaced_row, mut vacated_row, mut marker_row] = [None; 3];
+    let first_index =
+        feed_entry_rows.partition_point(|other| (other.family_index, &other.key[..]) < (family, &prefix[..]));
+    let [mut replaced_version_row, mut promoted_version_row, mut delete_marker_row] = [None; 3];
 
-    for other in
-        entry[first_index..].iter().take_while(|other| other.family_index == family && other.key.starts_with(&prefix))
+    for other in feed_entry_rows[first_index..]
+        .iter()
+        .take_while(|other| other.family_index == family && other.key.starts_with(&prefix))
     {
         let matching_row = match (versions::parse_key(&other.key)?.1, &other.value) {
-            (VersionRowKind::Object(_), Some(_)) => &mut replaced_row,
-            (VersionRowKind::Object(id), None) if Some(id) == current_id => &mut vacated_row,
-            (VersionRowKind::DeleteMarker(_), _) => &mut marker_row,
+            (VersionRowKind::Object(_), Some(_)) => &mut replaced_version_row,
+            (VersionRowKind::Object(id), None) if Some(id) == current_id => &mut promoted_version_row,
+            (VersionRowKind::DeleteMarker(_), _) => &mut delete_marker_row,
             (VersionRowKind::Object(_) | VersionRowKind::NullVersion, _) => continue,
         };
         matching_row.get_or_insert(other);
     }
 
-    Ok([replaced_row, vacated_row, marker_row].into_iter().flatten().collect())
+    Ok([replaced_version_row, promoted_version_row, delete_marker_row].into_iter().flatten().collect())
 }

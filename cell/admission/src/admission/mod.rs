@@ -10,15 +10,15 @@
 //!   shortly before their deadline, because rejecting them would help no other account.
 
 use super::{
-    adaptive::{ConcurrencyLimit, StageKind},
     codel::CoDel,
+    concurrency_limit::{ConcurrencyLimit, StageKind},
     cost::Cost,
     queue::{CapacityStatus, EnqueueResult, FairQueue, Priority, QueuePosition, QueuedWork, shuffle_shard},
-    top::{AccountAdmissionStats, TopAccounts},
+    top_accounts::{AccountAdmissionStats, TopAccounts},
 };
 use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, QUEUES_PER_ACCOUNT, SHUFFLE_SHARDS_CACHED_MAX, SOLE_WAITER_DEADLINE_MARGIN,
-    STAGE_WAIT_MAX,
+    ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, QUEUES_PER_ACCOUNT, SHUFFLE_SHARDS_CACHED_MAX,
+    SINGLE_ACCOUNT_DEADLINE_MARGIN, STAGE_WAIT_MAX,
 };
 use bulkhead_model::AccountId;
 use bulkhead_s3::CallClass;
@@ -76,8 +76,8 @@ pub struct AdmissionRequest {
     pub weight: u32,
     pub class: CallClass,
     pub cost: Cost,
-    /// Higher than `NewRequest` if an earlier stage of the request was executed, or if an earlier attempt may have
-    /// been.
+    /// The priority in the queue. It is higher than `NewRequest` if an earlier stage of the request was executed, or if
+    /// an earlier attempt of the request may have been executed.
     pub priority: Priority,
     /// The caller stops waiting for the response at this time.
     pub deadline: Instant,
@@ -104,7 +104,7 @@ type DecisionReceiver = oneshot::Receiver<Result<AdmissionPermit, AdmissionError
 struct Waiter {
     queued_at: Instant,
     /// Sends the decision to the waiting request.
-    decision: oneshot::Sender<Result<AdmissionPermit, AdmissionError>>,
+    decision_sender: oneshot::Sender<Result<AdmissionPermit, AdmissionError>>,
 }
 
 struct State {
@@ -115,8 +115,8 @@ struct State {
     held_units: u64,
     held_by_account: HashMap<AccountId, u64>,
     top_accounts: TopAccounts,
-    /// A cache of the shuffle shards (the assigned queues) of recently active accounts. Computing a shard accounts for
-    /// a third of the time that an admission takes.
+    /// A cache of the shuffle shards (the assigned queues) of recently active accounts. Computing a shuffle shard takes
+    /// a third of the time of an admission.
     shuffle_shard_cache: HashMap<AccountId, [usize; QUEUES_PER_ACCOUNT]>,
     rejection_counts: [u64; 3],
     /// The number of requests rejected before they reached the gate, by the account limit that they exceeded.
@@ -148,7 +148,7 @@ impl State {
 /// Returns the account whose queues a request uses. This is the request's own account, unless an injected fault makes
 /// all accounts share the same queues.
 fn queueing_account(account: AccountId) -> AccountId {
-    if injected_faults().is_unfair() {
+    if injected_faults().is_scheduling_unfair() {
         AccountId::new(AccountId::FIRST).expect("AccountId::FIRST is a valid id")
     } else {
         account
@@ -181,13 +181,13 @@ pub struct AdmissionPermit {
     shared: Weak<Shared>,
     account: AccountId,
     units: u64,
-    /// The kind under which the duration is sampled, and the time at which the work started.
+    /// The kind of stage under which the duration is sampled, and the time at which the work started.
     timing: Option<(StageKind, Instant)>,
 }
 
 impl AdmissionPermit {
-    /// Whether the units cover work of this cost.
-    pub fn is_enough(&self, cost: Cost) -> bool {
+    /// Whether the permit holds enough units for work of this cost.
+    pub fn covers(&self, cost: Cost) -> bool {
         self.units >= cost.held_units()
     }
 }
@@ -199,9 +199,10 @@ impl std::fmt::Debug for Shared {
 }
 
 impl AdmissionPermit {
-    /// Disables latency sampling, for work whose duration is not comparable with that of a chunk of the same cost.
+    /// Disables latency sampling, for work whose duration is not comparable with that of reading or writing a chunk of
+    /// the same cost.
     #[must_use]
-    pub fn untimed(mut self) -> Self {
+    pub fn without_latency_sample(mut self) -> Self {
         self.timing = None;
         self
     }
@@ -213,7 +214,7 @@ impl Drop for AdmissionPermit {
         let now = shared.clock.now();
         let mut state = shared.state.lock();
         if let Some((kind, started_at)) = self.timing {
-            state.concurrency_limit.sample(now, kind, now - started_at);
+            state.concurrency_limit.record_sample(now, kind, now - started_at);
         }
 
         state.codel.record_completion(now);
@@ -279,7 +280,7 @@ impl AdmissionGate {
     ///
     /// # Errors
     /// Fails if the deadline has passed, or if the account's queues are full.
-    pub fn reject_early(&self, account: AccountId, deadline: Instant) -> Result<(), AdmissionError> {
+    pub fn check_before_authentication(&self, account: AccountId, deadline: Instant) -> Result<(), AdmissionError> {
         let shared = &self.0;
         if !shared.enabled {
             return Ok(());
@@ -296,9 +297,16 @@ impl AdmissionGate {
         Err(reason)
     }
 
-    /// Counts requests that [`AdmissionGate::reject_early`] rejected. Their signatures were not verified, so the caller
-    /// counts them only after an authenticated request of the same account has been rejected too.
-    pub fn count_early_rejections(&self, account: AccountId, class: CallClass, reason: AdmissionError, requests: u64) {
+    /// Counts requests that [`AdmissionGate::check_before_authentication`] rejected. Their signatures were not
+    /// verified, so the caller counts them only after an authenticated request of the same account has been rejected
+    /// too.
+    pub fn count_unauthenticated_rejections(
+        &self,
+        account: AccountId,
+        class: CallClass,
+        reason: AdmissionError,
+        requests: u64,
+    ) {
         self.0.count_rejections(account, class, reason, requests, Duration::ZERO);
     }
 
@@ -306,20 +314,20 @@ impl AdmissionGate {
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
-    pub async fn stage(&self, request: AdmissionRequest) -> Result<AdmissionPermit, AdmissionError> {
-        let held_units = self.wait_for_admission(request).await?;
-        Ok(self.start_stage(held_units, request.class, request.cost))
+    pub async fn admit_stage(&self, request: AdmissionRequest) -> Result<AdmissionPermit, AdmissionError> {
+        let permit = self.wait_for_admission(request).await?;
+        Ok(self.start_stage(permit, request.class, request.cost))
     }
 
-    /// Assigns held units to a stage that starts now, and starts timing that stage.
-    pub fn start_stage(&self, mut held_units: AdmissionPermit, class: CallClass, cost: Cost) -> AdmissionPermit {
-        held_units.timing = StageKind::for_stage(class, cost).map(|kind| (kind, self.now()));
-        held_units
+    /// Assigns a permit to a stage that starts now, and starts timing that stage.
+    pub fn start_stage(&self, mut permit: AdmissionPermit, class: CallClass, cost: Cost) -> AdmissionPermit {
+        permit.timing = StageKind::for_stage(class, cost).map(|kind| (kind, self.now()));
+        permit
     }
 
     async fn wait_for_admission(&self, request: AdmissionRequest) -> Result<AdmissionPermit, AdmissionError> {
         let shared = &self.0;
-        let max_age = match request.priority {
+        let max_wait = match request.priority {
             Priority::NewRequest => QUEUE_WAIT_MAX,
             Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => STAGE_WAIT_MAX,
         };
@@ -337,48 +345,49 @@ impl AdmissionGate {
             ));
         }
 
-        let (decision, receiver) = oneshot::channel();
+        let (decision_sender, receiver) = oneshot::channel();
         let AdmissionRequest { weight, cost, priority, .. } = request;
         let queued_work =
             QueuedWork { account: queueing_account(request.account), weight, cost: cost.units(), priority };
-        let Some(position) = Shared::enqueue(shared, queued_work, Waiter { queued_at: started_at, decision }) else {
+        let Some(position) = Shared::enqueue(shared, queued_work, Waiter { queued_at: started_at, decision_sender })
+        else {
             return Err(shared.reject(request.account, request.class, AdmissionError::QueueFull, Duration::ZERO));
         };
 
         // The guard removes the request from the queue, even if the wait is cancelled.
         let queue_guard = QueueGuard { shared, position };
-        let outcome = shared.await_decision(receiver, started_at + max_age, request.deadline).await;
+        let outcome = shared.await_decision(receiver, started_at + max_wait, request.deadline).await;
         drop(queue_guard);
 
         let wait_time = shared.clock.now() - started_at;
         metrics::histogram!("bulkhead_admission_queue_seconds", "class" => request.class.name())
             .record(wait_time.as_secs_f64());
         match outcome {
-            Ok(held_units) => {
+            Ok(permit) => {
                 shared.state.lock().top_accounts.record_charge(
                     started_at + wait_time,
                     request.account,
-                    priority.unpaid_cost(request.cost.units()),
+                    priority.uncharged_cost(request.cost.units()),
                     wait_time,
                 );
-                Ok(held_units)
+                Ok(permit)
             }
             Err(reason) => Err(shared.reject(request.account, request.class, reason, wait_time)),
         }
     }
 
     /// Records how long a whole request took, excluding time spent waiting for the client.
-    pub fn sample(&self, class: CallClass, cost: Cost, latency: Duration) {
+    pub fn record_latency(&self, class: CallClass, cost: Cost, latency: Duration) {
         if let Some(kind) = StageKind::for_request(class, cost) {
             let now = self.0.clock.now();
             let mut state = self.0.state.lock();
-            state.concurrency_limit.sample(now, kind, latency);
+            state.concurrency_limit.record_sample(now, kind, latency);
             Shared::dispatch(&self.0, state, now);
         }
     }
 
     /// Counts requests that were rejected before they reached the gate because their account was over `limit`.
-    pub fn record_over_limit(&self, account: AccountId, limit: &'static str, requests: u64) {
+    pub fn record_account_limit_rejections(&self, account: AccountId, limit: &'static str, requests: u64) {
         let now = self.0.clock.now();
         let mut state = self.0.state.lock();
         *state.over_limit_counts.entry(limit).or_default() += requests;
@@ -403,8 +412,8 @@ impl AdmissionGate {
     }
 
     /// Whether tenants' tail latency has recently been high.
-    pub fn is_slow(&self) -> bool {
-        self.0.state.lock().concurrency_limit.is_slow(self.now())
+    pub fn has_high_tail_latency(&self) -> bool {
+        self.0.state.lock().concurrency_limit.has_high_tail_latency(self.now())
     }
 
     pub fn load(&self) -> AdmissionLoad {
@@ -430,28 +439,28 @@ impl AdmissionGate {
 }
 
 impl Shared {
-    /// Returns a guard that holds no units, for use when admission control is disabled.
+    /// Returns a permit that holds no units, for use when admission control is disabled.
     fn empty_permit(&self, account: AccountId) -> AdmissionPermit {
         AdmissionPermit { shared: Weak::new(), account, units: 0, timing: None }
     }
 
-    /// Waits for the decision until `max_age_at` or the deadline, whichever is first. If no other account is waiting at
-    /// `max_age_at`, keeps waiting until 2 s before the deadline.
+    /// Waits for the decision until `max_wait_ends_at` or the deadline, whichever is first. If no other account is
+    /// waiting at `max_wait_ends_at`, keeps waiting until 2 s before the deadline.
     async fn await_decision(
         &self,
         mut receiver: DecisionReceiver,
-        max_age_at: Instant,
+        max_wait_ends_at: Instant,
         deadline: Instant,
     ) -> Result<AdmissionPermit, AdmissionError> {
         let mut reason =
-            if deadline <= max_age_at { AdmissionError::DeadlineExceeded } else { AdmissionError::QueuedTooLong };
-        let mut result = timeout_at(deadline.min(max_age_at), &mut receiver).await;
+            if deadline <= max_wait_ends_at { AdmissionError::DeadlineExceeded } else { AdmissionError::QueuedTooLong };
+        let mut result = timeout_at(deadline.min(max_wait_ends_at), &mut receiver).await;
         if result.is_err()
-            && deadline > max_age_at + SOLE_WAITER_DEADLINE_MARGIN
+            && deadline > max_wait_ends_at + SINGLE_ACCOUNT_DEADLINE_MARGIN
             && !self.state.lock().queue.has_multiple_accounts()
         {
             reason = AdmissionError::DeadlineExceeded;
-            result = timeout_at(deadline - SOLE_WAITER_DEADLINE_MARGIN, receiver).await;
+            result = timeout_at(deadline - SINGLE_ACCOUNT_DEADLINE_MARGIN, receiver).await;
         }
 
         match result {
@@ -477,7 +486,7 @@ impl Shared {
         if let Some(evicted) = evicted {
             // The evicted request's task counts the rejection when it receives this. A failed send is harmless: it
             // means that the request was already cancelled.
-            drop(evicted.decision.send(Err(AdmissionError::QueueFull)));
+            drop(evicted.decision_sender.send(Err(AdmissionError::QueueFull)));
         }
 
         position
@@ -489,16 +498,16 @@ impl Shared {
     /// long. If they were rejected only on reaching the front of the queue, they would wait even longer while their
     /// clients retry elsewhere.
     ///
-    /// The decisions are sent after the lock is released, because a [`AdmissionPermit`] that is sent to a cancelled
+    /// The decisions are sent after the lock is released, because an [`AdmissionPermit`] that is sent to a cancelled
     /// request is dropped immediately, and dropping it takes the lock.
     fn dispatch(shared: &Arc<Self>, mut state: parking_lot::MutexGuard<'_, State>, now: Instant) {
-        let mut outcomes = Vec::new();
+        let mut decisions = Vec::new();
         let max_wait = state.codel.max_wait(now);
         let limit = state.concurrency_limit.limit(now);
-        let is_late = |waiter: &Waiter| now.saturating_duration_since(waiter.queued_at) > max_wait;
+        let is_overdue = |waiter: &Waiter| now.saturating_duration_since(waiter.queued_at) > max_wait;
         if state.queue.has_multiple_accounts() {
-            while let Some(late_waiter) = state.queue.pop_overdue(is_late) {
-                outcomes.push((late_waiter.decision, Err(AdmissionError::QueuedTooLong)));
+            while let Some(overdue_waiter) = state.queue.pop_overdue(is_overdue) {
+                decisions.push((overdue_waiter.decision_sender, Err(AdmissionError::QueuedTooLong)));
             }
         }
 
@@ -509,17 +518,17 @@ impl Shared {
                 check_capacity(limit, *held_units, held_by(queued_work.account), queued_work.cost)
             })
         } {
-            outcomes.push((waiter.decision, Ok(state.acquire_units(shared, &queued_work))));
+            decisions.push((waiter.decision_sender, Ok(state.acquire_units(shared, &queued_work))));
         }
 
         let has_multiple_accounts = state.queue.has_multiple_accounts();
-        state.codel.record_waiting(now, has_multiple_accounts);
+        state.codel.record_contention(now, has_multiple_accounts);
         if !state.queue.is_empty() {
-            state.concurrency_limit.record_limited();
+            state.concurrency_limit.record_queued_work();
         }
 
         drop(state);
-        for (sender, decision) in outcomes {
+        for (sender, decision) in decisions {
             drop(sender.send(decision));
         }
     }

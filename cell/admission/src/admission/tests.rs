@@ -4,16 +4,16 @@
 use super::*;
 use crate::AdmittedRequest;
 use bulkhead_cell_limits::{
-    CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MIN, DEFAULT_SCHEDULING_WEIGHT, QUEUE_LENGTH_MAX,
-    QUEUE_STANDING_AFTER, QUEUE_WAIT_MAX, QUEUED_REQUESTS_MAX, QUEUES_PER_ACCOUNT, RELEASE_UNITS_AFTER,
-    STAGE_UNITS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS, STANDING_QUEUE_WAIT_MAX,
+    CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MIN, DEFAULT_SCHEDULING_WEIGHT, QUEUE_LENGTH_MAX, QUEUE_WAIT_MAX,
+    QUEUED_REQUESTS_MAX, QUEUES_PER_ACCOUNT, RELEASE_UNITS_AFTER, STAGE_UNITS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS,
+    STANDING_QUEUE_STARTS_AFTER, STANDING_QUEUE_WAIT_MAX,
 };
 use bulkhead_service::Env;
 use futures::{FutureExt as _, future::join_all, poll};
 use std::{pin::pin, task::Poll};
 use tokio::{task::JoinSet, time::sleep};
 
-const LONG_TIME: Duration = Duration::from_secs(60);
+const LONG_DURATION: Duration = Duration::from_secs(60);
 
 fn new_gate() -> AdmissionGate {
     AdmissionGate::new(Env::for_tests(1).clock, true)
@@ -26,17 +26,17 @@ fn new_request(gate: &AdmissionGate, account: u64, cost: u64) -> AdmissionReques
         class: CallClass::Write,
         cost: Cost::from_units(cost),
         priority: Priority::NewRequest,
-        deadline: gate.now() + LONG_TIME,
+        deadline: gate.now() + LONG_DURATION,
     }
 }
 
-/// Admits requests of one account until it may hold no more units, and returns the held units.
+/// Admits requests of one account until it may hold no more units, and returns their permits.
 async fn exhaust_account_share(gate: &AdmissionGate, account: u64) -> Vec<AdmissionPermit> {
-    let mut held_units = Vec::new();
-    while let Some(Ok(units)) = gate.admit(new_request(gate, account, 4)).now_or_never() {
-        held_units.push(units);
+    let mut permits = Vec::new();
+    while let Some(Ok(permit)) = gate.admit(new_request(gate, account, 4)).now_or_never() {
+        permits.push(permit);
     }
-    held_units
+    permits
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,26 +66,26 @@ async fn probe_requests_do_not_count_as_tenant_load() {
 #[tokio::test(start_paused = true)]
 async fn busy_account_leaves_capacity_for_other_accounts() {
     let gate = new_gate();
-    let held_units = exhaust_account_share(&gate, 1).await;
+    let permits = exhaust_account_share(&gate, 1).await;
     assert_eq!(gate.load().units_in_use, CONCURRENCY_LIMIT_INITIAL * ACCOUNT_SHARE_PERCENT / 100);
 
-    // Together, these requests fit within the account's share.
+    // Once the permits are released, all of these requests fit within the account's share at the same time.
     let backlog: Vec<_> =
         (0..CONCURRENCY_LIMIT_MIN / 4).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut backlog = join_all(backlog);
     assert!(poll!(&mut backlog).is_pending());
     assert!(gate.admit(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()));
     assert_eq!(gate.utilisation_percent(), 100);
-    drop(held_units);
+    drop(permits);
 
     let results = backlog.await;
     assert!(results.iter().all(Result::is_ok));
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_past_max_age_or_deadline_is_rejected_and_counted() {
+async fn request_past_max_wait_or_deadline_is_rejected_and_counted() {
     let gate = new_gate();
-    let _held_units = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
+    let _permits = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
     let mut old_request = pin!(gate.admit(new_request(&gate, 1, 4)));
     assert!(poll!(old_request.as_mut()).is_pending());
     sleep(QUEUE_WAIT_MAX / 2).await;
@@ -117,7 +117,7 @@ async fn request_past_max_age_or_deadline_is_rejected_and_counted() {
 #[tokio::test(start_paused = true)]
 async fn full_queue_rejects_immediately() {
     let gate = new_gate();
-    let held_units = exhaust_account_share(&gate, 1).await;
+    let permits = exhaust_account_share(&gate, 1).await;
     let queued_requests: Vec<_> =
         (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut queued_requests = join_all(queued_requests);
@@ -132,24 +132,31 @@ async fn full_queue_rejects_immediately() {
         "another account's queues are not full"
     );
 
-    let early_rejection = |account, time_to_deadline| {
+    let rejection_before_authentication = |account, time_to_deadline| {
         let account = AccountId::new(AccountId::FIRST + account).expect("in range");
-        gate.reject_early(account, gate.now() + time_to_deadline).err()
+        gate.check_before_authentication(account, gate.now() + time_to_deadline).err()
     };
 
-    assert_eq!((early_rejection(1, LONG_TIME), early_rejection(2, LONG_TIME)), (Some(AdmissionError::QueueFull), None));
-    assert_eq!(early_rejection(2, Duration::ZERO), Some(AdmissionError::DeadlineExceeded), "its deadline has passed");
+    assert_eq!(
+        (rejection_before_authentication(1, LONG_DURATION), rejection_before_authentication(2, LONG_DURATION)),
+        (Some(AdmissionError::QueueFull), None)
+    );
+    assert_eq!(
+        rejection_before_authentication(2, Duration::ZERO),
+        Some(AdmissionError::DeadlineExceeded),
+        "its deadline has passed"
+    );
     assert!(gate.load().queued_count <= QUEUED_REQUESTS_MAX);
     drop(queued_requests);
     assert_eq!(gate.load().queued_count, 0, "requests that no longer wait are removed");
-    drop(held_units);
+    drop(permits);
     assert_eq!(gate.load().units_in_use, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn retry_with_unknown_outcome_bypasses_full_queue() {
     let gate = new_gate();
-    let mut held_units = exhaust_account_share(&gate, 1).await;
+    let mut permits = exhaust_account_share(&gate, 1).await;
     let queued_requests: Vec<_> =
         (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut queued_requests = join_all(queued_requests);
@@ -162,7 +169,7 @@ async fn retry_with_unknown_outcome_bypasses_full_queue() {
     let mut retry =
         Box::pin(gate.admit(AdmissionRequest { priority: Priority::EarlyStage, ..new_request(&gate, 1, 4) }));
     assert!(poll!(&mut retry).is_pending(), "there is no capacity yet");
-    assert!(held_units.pop().is_some());
+    assert!(permits.pop().is_some());
     assert!(poll!(&mut retry).is_ready(), "the retry gets the first free units");
     assert!(poll!(&mut queued_requests).is_pending());
 }
@@ -170,12 +177,12 @@ async fn retry_with_unknown_outcome_bypasses_full_queue() {
 #[tokio::test(start_paused = true)]
 async fn units_granted_to_cancelled_request_pass_to_next_waiter() {
     let gate = new_gate();
-    let mut held_units = exhaust_account_share(&gate, 1).await;
+    let mut permits = exhaust_account_share(&gate, 1).await;
     let mut first = Box::pin(gate.admit(new_request(&gate, 1, 4)));
     assert!(poll!(&mut first).is_pending());
 
     // The only waiting request is admitted, but is cancelled before it observes the decision.
-    held_units.pop();
+    permits.pop();
     assert_eq!(gate.load().queued_count, 0);
 
     let mut second = Box::pin(gate.admit(new_request(&gate, 1, 4)));
@@ -192,7 +199,7 @@ async fn slow_client_holds_no_units() {
     assert_eq!(gate.load().units_in_use, 10);
 
     let slow_body = async {
-        sleep(LONG_TIME).await;
+        sleep(LONG_DURATION).await;
         Ok::<_, AdmissionError>(())
     };
 
@@ -212,28 +219,28 @@ async fn fast_client_runs_first_stage_without_queueing_again() {
     let gate = new_gate();
     let admit =
         async |cost| AdmittedRequest::admit(&gate, new_request(&gate, 1, cost)).await.expect("the gate has capacity");
-    let sufficient_request = admit(16).await;
-    let undersized_request = admit(4).await;
-    let parked_request = admit(16).await;
-    parked_request.release_permit();
+    let request_with_enough_units = admit(16).await;
+    let request_with_too_few_units = admit(4).await;
+    let request_without_permit = admit(16).await;
+    request_without_permit.release_permit();
 
-    let _other_units = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
+    let _other_permits = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
     let held_before = gate.load().units_in_use;
-    let stage_units = sufficient_request
+    let stage_permit = request_with_enough_units
         .admit_stage(Cost::from_units(16))
         .now_or_never()
         .and_then(Result::ok)
         .expect("the first stage reuses the request's units");
 
     assert_eq!(gate.load().units_in_use, held_before);
-    for admitted_request in [undersized_request, parked_request] {
+    for admitted_request in [request_with_too_few_units, request_without_permit] {
         assert!(
             admitted_request.admit_stage(Cost::from_units(16)).now_or_never().is_none(),
             "a request that holds too few units must queue again"
         );
     }
 
-    drop(stage_units);
+    drop(stage_permit);
     assert_eq!(
         gate.load().units_in_use,
         held_before - STAGE_UNITS_MAX - 4,
@@ -246,11 +253,11 @@ async fn fast_client_does_not_lose_its_units_to_queued_stage() {
     let gate = new_gate();
     let admit = async || AdmittedRequest::admit(&gate, new_request(&gate, 1, 16)).await.expect("the gate has capacity");
     let fast_request = admit().await;
-    let parked_request = admit().await;
-    parked_request.release_permit();
+    let request_without_permit = admit().await;
+    request_without_permit.release_permit();
 
-    let _other_units = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
-    let mut queued_stage = pin!(parked_request.admit_stage(Cost::from_units(16)));
+    let _other_permits = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
+    let mut queued_stage = pin!(request_without_permit.admit_stage(Cost::from_units(16)));
     assert!(poll!(queued_stage.as_mut()).is_pending());
     assert!(fast_request.admit_stage(Cost::from_units(16)).now_or_never().is_some());
 }
@@ -260,10 +267,10 @@ async fn request_holds_only_the_cost_of_its_current_stage() {
     let gate = new_gate();
     let admitted_request =
         AdmittedRequest::admit(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
-    let stage_units =
+    let stage_permit =
         admitted_request.admit_stage(Cost::from_units(STAGE_UNITS_MAX - 1)).await.expect("the gate has capacity");
     assert_eq!(gate.load().units_in_use, STAGE_UNITS_MAX - 1);
-    drop(stage_units);
+    drop(stage_permit);
     assert_eq!(gate.load().units_in_use, 0);
 }
 
@@ -280,7 +287,7 @@ async fn failed_request_is_not_sampled() {
 }
 
 #[test]
-fn account_full_takes_precedence_over_limit_full() {
+fn exhausted_account_share_takes_precedence_over_exhausted_limit() {
     assert_eq!(check_capacity(100, 50, 10, 15), CapacityStatus::Available);
     assert_eq!(check_capacity(100, 90, 10, 15), CapacityStatus::Exhausted);
     assert_eq!(check_capacity(100, 65, 65, 15), CapacityStatus::AccountShareExhausted);
@@ -297,7 +304,7 @@ fn run_request(
     let gate = gate.clone();
     async move {
         let arrived_at = gate.now();
-        let _held_units = gate.admit(request).await?;
+        let _permit = gate.admit(request).await?;
         let wait_time = gate.now() - arrived_at;
         sleep(work_time).await;
         Ok(wait_time)
@@ -307,7 +314,7 @@ fn run_request(
 #[tokio::test(start_paused = true)]
 async fn stall_without_completions_rejects_no_requests() {
     let gate = new_gate();
-    let held_units = exhaust_account_share(&gate, 1).await;
+    let permits = exhaust_account_share(&gate, 1).await;
     let mut queued_requests = JoinSet::new();
     for _ in 0..300 {
         queued_requests.spawn(run_request(&gate, 1, Duration::from_millis(5)));
@@ -315,7 +322,7 @@ async fn stall_without_completions_rejects_no_requests() {
 
     // Simulate a leader election, during which no admitted request finishes.
     sleep(Duration::from_millis(2_500)).await;
-    drop(held_units);
+    drop(permits);
 
     let results = queued_requests.join_all().await;
     assert!(results.iter().all(Result::is_ok), "{results:?}");
@@ -335,7 +342,7 @@ async fn sustained_overload_keeps_waits_short_and_spares_quiet_account() {
     for millisecond in 0..5_000_u64 {
         for account in [1, 3] {
             let request = run_request(&gate, account, work_time);
-            let is_after_warmup = gate.now() >= started_at + QUEUE_STANDING_AFTER * 2;
+            let is_after_warmup = gate.now() >= started_at + STANDING_QUEUE_STARTS_AFTER * 2;
             busy_requests.spawn(async move { (is_after_warmup, request.await) });
         }
 
@@ -361,7 +368,7 @@ async fn sustained_overload_keeps_waits_short_and_spares_quiet_account() {
     let median_wait = waits[waits.len() / 2];
     let max_wait = waits[waits.len() - 1];
 
-    // Allow 50% over the maximum age, because the gate does not reject late requests while only a few are waiting.
+    // Allow 50% over the maximum wait, because the gate does not reject overdue requests while only a few are waiting.
     assert!(
         max_wait <= STANDING_QUEUE_WAIT_MAX * 3 / 2 && median_wait >= STANDING_QUEUE_WAIT_MAX / 5,
         "{median_wait:?}, {max_wait:?}"
@@ -381,7 +388,7 @@ async fn run_clients(
         let mut results = Vec::new();
         while gate.now() < until {
             let arrived_at = gate.now();
-            // The deadline that a router sets.
+            // Use the same deadline as a router would.
             let request =
                 AdmissionRequest { deadline: arrived_at + Duration::from_secs(10), ..new_request(gate, account, 4) };
             let admitted_request = match AdmittedRequest::admit(gate, request).await {
@@ -407,20 +414,20 @@ async fn run_clients(
 type WaitResult = Result<Duration, AdmissionError>;
 
 #[tokio::test(start_paused = true)]
-async fn lone_account_on_slow_disk_is_not_rejected_and_blocks_no_others() {
+async fn single_account_on_slow_disk_is_not_rejected_and_blocks_no_others() {
     let gate = new_gate();
     let fast_work_time = Duration::from_millis(30);
     let slow_work_time = Duration::from_millis(300);
     run_clients(&gate, 1, 64, fast_work_time, gate.now() + Duration::from_secs(5)).await;
 
     // The work is now ten times slower. The limit shrinks to its minimum, three requests execute at a time, and the
-    // last of 64 waits for 6 s.
-    let solo_results = run_clients(&gate, 1, 64, slow_work_time, gate.now() + Duration::from_secs(30)).await;
-    let rejected_count = solo_results.iter().filter(|result| result.is_err()).count();
-    assert_eq!(rejected_count, 0, "of {}", solo_results.len());
+    // last of the 64 clients waits for 6 s.
+    let single_account_results = run_clients(&gate, 1, 64, slow_work_time, gate.now() + Duration::from_secs(30)).await;
+    let rejected_count = single_account_results.iter().filter(|result| result.is_err()).count();
+    assert_eq!(rejected_count, 0, "of {}", single_account_results.len());
     assert!(
-        solo_results.iter().flatten().max() > Some(&QUEUE_WAIT_MAX),
-        "the test is meaningless unless a request waited longer than the maximum age"
+        single_account_results.iter().flatten().max() > Some(&QUEUE_WAIT_MAX),
+        "the test is meaningless unless a request waited longer than `QUEUE_WAIT_MAX`"
     );
 
     let until = gate.now() + Duration::from_secs(10);
@@ -438,7 +445,7 @@ async fn few_closed_loop_clients_are_never_rejected_despite_slow_work() {
     let gate = new_gate();
     let clients = (0..48 + STANDING_QUEUE_EXEMPT_REQUESTS).map(|_| async {
         for _ in 0..20 {
-            run_request(&gate, 1, QUEUE_STANDING_AFTER / 2).await?;
+            run_request(&gate, 1, STANDING_QUEUE_STARTS_AFTER / 2).await?;
         }
         Ok::<_, AdmissionError>(())
     });
@@ -455,7 +462,7 @@ async fn multi_stage_requests_do_not_deadlock() {
         async move {
             let admitted_request = AdmittedRequest::admit(&gate, new_request(&gate, n % 20, 1)).await?;
             for _ in 0..3 {
-                let _stage_units = admitted_request.admit_stage(Cost::from_units(64)).await?;
+                let _stage_permit = admitted_request.admit_stage(Cost::from_units(64)).await?;
                 sleep(Duration::from_micros(100)).await;
             }
             Ok::<_, AdmissionError>(())
@@ -470,7 +477,7 @@ async fn multi_stage_requests_do_not_deadlock() {
 #[tokio::test(start_paused = true)]
 async fn disabled_gate_admits_everything() {
     let gate = AdmissionGate::new(Env::for_tests(1).clock, false);
-    let held_units: Vec<_> = join_all((0..10_000).map(|_| gate.admit(new_request(&gate, 1, 100)))).await;
-    assert!(held_units.iter().all(Result::is_ok));
+    let permits: Vec<_> = join_all((0..10_000).map(|_| gate.admit(new_request(&gate, 1, 100)))).await;
+    assert!(permits.iter().all(Result::is_ok));
     assert_eq!(gate.load().units_in_use, 0);
 }

@@ -29,9 +29,9 @@ use bulkhead_model::AccountId;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, VecDeque};
 
-const NORMAL_WEIGHT: u64 = DEFAULT_SCHEDULING_WEIGHT as u64;
+const DEFAULT_WEIGHT: u64 = DEFAULT_SCHEDULING_WEIGHT as u64;
 /// Credit that a queue gets per round.
-const QUANTUM: i64 = (QUEUE_QUANTUM * NORMAL_WEIGHT) as i64;
+const CREDIT_PER_ROUND: i64 = (QUEUE_QUANTUM * DEFAULT_WEIGHT) as i64;
 
 /// The properties of a request or stage that determine its position in the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub enum Priority {
     /// as there is capacity, and its queue is charged the cost.
     EarlyStage,
     LaterStage,
-    /// A new request.
+    /// A request that has not been admitted yet.
     NewRequest,
 }
 
@@ -67,7 +67,7 @@ impl Priority {
     }
 
     /// Returns the part of `cost` that is still to be charged.
-    pub fn unpaid_cost(self, cost: u64) -> u64 {
+    pub fn uncharged_cost(self, cost: u64) -> u64 {
         if self == Self::PrepaidStage { 0 } else { cost }
     }
 }
@@ -112,12 +112,12 @@ struct Queue<T> {
     /// [`DEFAULT_SCHEDULING_WEIGHT`] credits.
     credit: i64,
     /// The last round for which this queue has received its credit.
-    round: u64,
-    /// The account whose request used up the credit.
-    debtor: Option<AccountId>,
+    last_credited_round: u64,
+    /// The account whose request used up the credit and put the queue into debt.
+    debt_caused_by: Option<AccountId>,
     /// The number of entries that are stages of started requests. They are at the front.
     stage_count: usize,
-    /// Set if a `LaterStage` stage was served last, so that a new request is served next.
+    /// Set if the entry served last had priority `LaterStage`, so that a new request is served next.
     new_request_is_next: bool,
 }
 
@@ -152,10 +152,10 @@ impl<T> Queue<T> {
     /// Returns the credit that the queue will have in `round`. Each round adds one quantum, even while the queue is
     /// empty, so debts are paid off over time. Credit is capped at one quantum.
     fn credit_in_round(&self, round: u64) -> i64 {
-        let rounds = i64::try_from(round - self.round).unwrap_or(i64::MAX);
+        let rounds = i64::try_from(round - self.last_credited_round).unwrap_or(i64::MAX);
         match rounds {
             0 => self.credit,
-            _ => self.credit.saturating_add(rounds.saturating_mul(QUANTUM)).min(QUANTUM),
+            _ => self.credit.saturating_add(rounds.saturating_mul(CREDIT_PER_ROUND)).min(CREDIT_PER_ROUND),
         }
     }
 }
@@ -173,7 +173,7 @@ pub struct FairQueue<T> {
     /// The number of entries that are stages of started requests, and the number of those with priority `PrepaidStage`
     /// or `EarlyStage`.
     stage_count: usize,
-    early_count: usize,
+    early_stage_count: usize,
     next_sequence: u64,
 }
 
@@ -182,13 +182,13 @@ pub struct FairQueue<T> {
 pub fn shuffle_shard(account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
     let digest =
         Sha256::new().chain_update(b"bulkhead queues 1").chain_update(account.value().to_le_bytes()).finalize();
-    let mut entropy = u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes"));
+    let mut hash_bits = u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes"));
     let mut queue_indexes: [usize; ADMISSION_QUEUE_COUNT] = std::array::from_fn(|queue| queue);
     std::array::from_fn(|index| {
         let remaining = (ADMISSION_QUEUE_COUNT - index) as u128;
         let chosen_index =
-            index + usize::try_from(entropy % remaining).expect("the index is below the number of queues");
-        entropy /= remaining;
+            index + usize::try_from(hash_bits % remaining).expect("the index is below the number of queues");
+        hash_bits /= remaining;
         queue_indexes.swap(index, chosen_index);
         queue_indexes[index]
     })
@@ -199,8 +199,8 @@ impl<T> Default for FairQueue<T> {
         let new_queue = |_| Queue {
             entries: VecDeque::new(),
             credit: 0,
-            round: 0,
-            debtor: None,
+            last_credited_round: 0,
+            debt_caused_by: None,
             stage_count: 0,
             new_request_is_next: false,
         };
@@ -212,7 +212,7 @@ impl<T> Default for FairQueue<T> {
             round: 1,
             len: 0,
             stage_count: 0,
-            early_count: 0,
+            early_stage_count: 0,
             next_sequence: 0,
         }
     }
@@ -255,8 +255,9 @@ impl<T> FairQueue<T> {
             let queue = &self.queues[**queue];
             let entries_ahead =
                 if work.priority == Priority::NewRequest { queue.entries.len() } else { queue.stage_count };
-            let has_foreign_debt = queue.debtor != Some(work.account) && queue.credit_in_round(self.round) <= 0;
-            (queue.is_full(work.priority), entries_ahead, has_foreign_debt)
+            let in_debt_from_other_account =
+                queue.debt_caused_by != Some(work.account) && queue.credit_in_round(self.round) <= 0;
+            (queue.is_full(work.priority), entries_ahead, in_debt_from_other_account)
         };
 
         let queue_index = *shuffle_shard.iter().min_by_key(sort_key).expect("a shuffle shard is not empty");
@@ -303,10 +304,10 @@ impl<T> FairQueue<T> {
 
         let stage_increment = usize::from(work.priority != Priority::NewRequest);
         self.stage_count += stage_increment;
-        self.early_count += usize::from(work.priority.is_early());
+        self.early_stage_count += usize::from(work.priority.is_early());
 
         let account_queues = self.queues_by_account.entry(work.account).or_default();
-        let is_first_of_account = account_queues.is_empty();
+        let is_accounts_only_request = account_queues.is_empty();
         match account_queues.iter_mut().find(|(queue_index, _)| *queue_index == queue) {
             Some((_, count)) => *count += 1,
             None => account_queues.push((queue, 1)),
@@ -315,9 +316,13 @@ impl<T> FairQueue<T> {
         let target_queue = &mut self.queues[queue];
         if target_queue.entries.is_empty() {
             target_queue.credit = target_queue.credit_in_round(self.round);
-            target_queue.round = self.round;
+            target_queue.last_credited_round = self.round;
             // Only an account with no other waiting request goes to the front of the round robin.
-            if is_first_of_account { self.round_robin.push_front(queue) } else { self.round_robin.push_back(queue) }
+            if is_accounts_only_request {
+                self.round_robin.push_front(queue)
+            } else {
+                self.round_robin.push_back(queue)
+            }
         }
 
         let index = target_queue.entries.partition_point(|entry| entry.work.priority <= work.priority);
@@ -338,7 +343,7 @@ impl<T> FairQueue<T> {
         let stage_decrement = usize::from(entry.work.priority != Priority::NewRequest);
         self.queues[queue].stage_count -= stage_decrement;
         self.stage_count -= stage_decrement;
-        self.early_count -= usize::from(entry.work.priority.is_early());
+        self.early_stage_count -= usize::from(entry.work.priority.is_early());
         self.len -= 1;
         if self.queues[queue].entries.is_empty() {
             self.round_robin.retain(|queue_index| *queue_index != queue);
@@ -361,17 +366,17 @@ impl<T> FairQueue<T> {
     /// Removes one new request that has waited too long, from any queue, without charging that queue. Returns `None`
     /// while no more than [`STANDING_QUEUE_EXEMPT_REQUESTS`] new requests are waiting, because they will be served
     /// soon.
-    pub fn pop_overdue(&mut self, is_late: impl Fn(&T) -> bool) -> Option<T> {
+    pub fn pop_overdue(&mut self, is_overdue: impl Fn(&T) -> bool) -> Option<T> {
         if self.len - self.stage_count <= STANDING_QUEUE_EXEMPT_REQUESTS {
             return None;
         }
 
-        let has_late_request = |queue: &usize| {
+        let has_overdue_request = |queue: &usize| {
             let queue = &self.queues[*queue];
-            queue.entries.get(queue.stage_count).is_some_and(|entry| is_late(&entry.waiter))
+            queue.entries.get(queue.stage_count).is_some_and(|entry| is_overdue(&entry.waiter))
         };
 
-        let queue = self.round_robin.iter().copied().find(has_late_request)?;
+        let queue = self.round_robin.iter().copied().find(has_overdue_request)?;
         let index = self.queues[queue].stage_count;
         self.take(queue, index).map(|entry| entry.waiter)
     }
@@ -385,8 +390,8 @@ impl<T> FairQueue<T> {
     /// round counter is advanced until one of them has credit. In the second pass, that queue's next request is either
     /// served or blocks the others.
     pub fn pop_next(&mut self, check_capacity: impl Fn(&QueuedWork) -> CapacityStatus) -> Option<(QueuedWork, T)> {
-        if let Some((queue, availability)) = self.next_early(&check_capacity) {
-            return (availability == CapacityStatus::Available).then(|| self.serve(queue)).flatten();
+        if let Some((queue, capacity_status)) = self.next_early_stage(&check_capacity) {
+            return (capacity_status == CapacityStatus::Available).then(|| self.serve(queue)).flatten();
         }
 
         loop {
@@ -399,7 +404,7 @@ impl<T> FairQueue<T> {
                 match check_capacity(&work) {
                     CapacityStatus::AccountShareExhausted => {}
                     CapacityStatus::Available | CapacityStatus::Exhausted if credit <= 0 => {
-                        rounds_needed = rounds_needed.min(1 - credit / QUANTUM)
+                        rounds_needed = rounds_needed.min(1 - credit / CREDIT_PER_ROUND)
                     }
                     CapacityStatus::Exhausted => return None,
                     CapacityStatus::Available => return self.serve(queue),
@@ -415,28 +420,35 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Returns the queue whose `PrepaidStage` or `EarlyStage` stage has waited longest, and whether that stage fits.
-    /// Accounts that have used their share are skipped.
-    fn next_early(&self, check_capacity: impl Fn(&QueuedWork) -> CapacityStatus) -> Option<(usize, CapacityStatus)> {
-        if self.early_count == 0 {
+    /// Returns the queue with the longest-waiting entry of priority `PrepaidStage` or `EarlyStage`, and whether there
+    /// is capacity for that entry. Accounts that have used their share are skipped.
+    fn next_early_stage(
+        &self,
+        check_capacity: impl Fn(&QueuedWork) -> CapacityStatus,
+    ) -> Option<(usize, CapacityStatus)> {
+        if self.early_stage_count == 0 {
             return None;
         }
 
-        let early_head = |queue: &usize| {
+        let early_stage_at_front = |queue: &usize| {
             let head = self.queues[*queue].entries.front().filter(|head| head.work.priority.is_early())?;
-            let availability = check_capacity(&head.work);
-            (availability != CapacityStatus::AccountShareExhausted).then_some((head.sequence, *queue, availability))
+            let capacity_status = check_capacity(&head.work);
+            (capacity_status != CapacityStatus::AccountShareExhausted).then_some((
+                head.sequence,
+                *queue,
+                capacity_status,
+            ))
         };
 
-        let (_, queue, availability) =
-            self.round_robin.iter().filter_map(early_head).min_by_key(|(sequence, ..)| *sequence)?;
-        Some((queue, availability))
+        let (_, queue, capacity_status) =
+            self.round_robin.iter().filter_map(early_stage_at_front).min_by_key(|(sequence, ..)| *sequence)?;
+        Some((queue, capacity_status))
     }
 
-    /// Takes the next request of a queue and charges the queue for it.
+    /// Removes and returns the next request of a queue, and charges the queue for it.
     fn serve(&mut self, queue_index: usize) -> Option<(QueuedWork, T)> {
-        let head = self.queues[queue_index].next_index()?;
-        let work = self.queues[queue_index].entries.get(head)?.work;
+        let entry_index = self.queues[queue_index].next_index()?;
+        let work = self.queues[queue_index].entries.get(entry_index)?.work;
         let charge = self.charge_for(&work);
         let charged_queue = &mut self.queues[queue_index];
 
@@ -447,9 +459,9 @@ impl<T> FairQueue<T> {
 
         charged_queue.credit = charged_queue.credit.saturating_sub(charge);
         if charged_queue.credit <= 0 {
-            charged_queue.debtor = Some(work.account);
+            charged_queue.debt_caused_by = Some(work.account);
         }
-        self.take(queue_index, head).map(|entry| (entry.work, entry.waiter))
+        self.take(queue_index, entry_index).map(|entry| (entry.work, entry.waiter))
     }
 
     /// Advances the round counter, and gives each non-empty queue one quantum of credit per round. Credit never exceeds
@@ -459,14 +471,14 @@ impl<T> FairQueue<T> {
         for queue in &self.round_robin {
             let queue = &mut self.queues[*queue];
             queue.credit = queue.credit_in_round(self.round);
-            queue.round = self.round;
+            queue.last_credited_round = self.round;
         }
     }
 
     /// Returns the amount that a request deducts from its queue's credit.
     fn charge_for(&self, work: &QueuedWork) -> i64 {
         let queue_count = self.queues_by_account.get(&work.account).map_or(1, Vec::len) as u64;
-        let charge = (work.priority.unpaid_cost(work.cost) * queue_count * NORMAL_WEIGHT * NORMAL_WEIGHT)
+        let charge = (work.priority.uncharged_cost(work.cost) * queue_count * DEFAULT_WEIGHT * DEFAULT_WEIGHT)
             .div_ceil(u64::from(work.weight.max(1)));
         i64::try_from(charge).unwrap_or(i64::MAX)
     }

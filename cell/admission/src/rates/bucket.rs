@@ -1,7 +1,7 @@
 //! A token bucket that may go into debt. It reads no clock; the caller passes the time. Integers keep the sums exact.
 
 use super::share::{FULL_SHARE, Share};
-use bulkhead_cell_limits::LIMIT_BURST;
+use bulkhead_cell_limits::RATE_LIMIT_BURST;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ const NANOTOKENS_PER_TOKEN: i128 = 1_000_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// The rate for the whole cell.
-    pub per_second: u64,
+    pub cell_per_second: u64,
     /// The share of the rate that belongs to this node.
     pub share: Share,
     /// The minimum capacity in tokens. A bucket that held less than one request would never admit any.
@@ -22,19 +22,19 @@ pub struct Rate {
 impl Rate {
     /// Returns the number of whole tokens that this node adds per second.
     pub fn node_per_second(self) -> u64 {
-        let tokens = u128::from(self.per_second) * u128::from(self.share) / u128::from(FULL_SHARE);
+        let tokens = u128::from(self.cell_per_second) * u128::from(self.share) / u128::from(FULL_SHARE);
         u64::try_from(tokens).unwrap_or(u64::MAX)
     }
 
     fn capacity(self) -> i128 {
-        let burst = self.nanotokens_gained(LIMIT_BURST);
+        let burst = self.nanotokens_gained(RATE_LIMIT_BURST);
         burst.max(i128::from(self.min_capacity) * NANOTOKENS_PER_TOKEN)
     }
 
     /// Returns the billionths of a token gained in `elapsed`. One token per second is one billionth per nanosecond.
     fn nanotokens_gained(self, elapsed: Duration) -> i128 {
         let nanoseconds = i128::try_from(elapsed.as_nanos()).unwrap_or(i128::MAX >> 64);
-        (i128::from(self.per_second) * i128::from(self.share) * nanoseconds) / i128::from(FULL_SHARE)
+        (i128::from(self.cell_per_second) * i128::from(self.share) * nanoseconds) / i128::from(FULL_SHARE)
     }
 }
 
@@ -64,7 +64,7 @@ impl TokenBucket {
     }
 
     /// Takes `tokens` tokens if there are enough. Returns whether they were taken.
-    pub fn take(&mut self, tokens: u64) -> bool {
+    pub fn try_take(&mut self, tokens: u64) -> bool {
         let requested = i128::from(tokens) * NANOTOKENS_PER_TOKEN;
         let has_enough = self.nanotokens >= requested;
         if has_enough {
@@ -91,10 +91,11 @@ impl TokenBucket {
 
     /// Returns how long it takes until the bucket holds `tokens` tokens.
     pub fn time_until_available(&self, rate: Rate, tokens: u64) -> Duration {
-        let missing = (i128::from(tokens) * NANOTOKENS_PER_TOKEN - self.nanotokens).max(0);
-        let scaled_rate = (i128::from(rate.per_second) * i128::from(rate.share)).max(1);
+        let missing_nanotokens = (i128::from(tokens) * NANOTOKENS_PER_TOKEN - self.nanotokens).max(0);
+        let node_microtokens_per_second = (i128::from(rate.cell_per_second) * i128::from(rate.share)).max(1);
         // Rounded up, so that a client that waits this long is not too early.
-        let nanoseconds = (missing.saturating_mul(i128::from(FULL_SHARE)) + scaled_rate - 1) / scaled_rate;
+        let nanoseconds = (missing_nanotokens.saturating_mul(i128::from(FULL_SHARE)) + node_microtokens_per_second - 1)
+            / node_microtokens_per_second;
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
     }
 }
@@ -106,7 +107,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn rate(per_second: u64, share: Share) -> Rate {
-        Rate { per_second, share, min_capacity: 1 }
+        Rate { cell_per_second: per_second, share, min_capacity: 1 }
     }
 
     #[test]
@@ -115,7 +116,7 @@ mod tests {
         let mut now = Clock::system().now();
         let mut bucket = TokenBucket::full(rate, now);
         let mut admitted_count = 0;
-        while bucket.take(1) {
+        while bucket.try_take(1) {
             admitted_count += 1;
         }
 
@@ -123,10 +124,10 @@ mod tests {
         assert_eq!(bucket.time_until_available(rate, 1), Duration::from_millis(20));
         now += Duration::from_millis(19);
         bucket.refill(rate, now);
-        assert!(!bucket.take(1));
+        assert!(!bucket.try_take(1));
         now += Duration::from_millis(1);
         bucket.refill(rate, now);
-        assert!(bucket.take(1) && !bucket.take(1));
+        assert!(bucket.try_take(1) && !bucket.try_take(1));
     }
 
     #[test]
@@ -148,9 +149,9 @@ mod tests {
         let rate = rate(1, FULL_SHARE / 30);
         let now = Clock::system().now();
         let mut bucket = TokenBucket::full(rate, now);
-        assert!(bucket.take(1));
+        assert!(bucket.try_take(1));
         bucket.refill(rate, now + Duration::from_secs(31));
-        assert!(bucket.take(1));
+        assert!(bucket.try_take(1));
     }
 
     proptest! {
@@ -167,10 +168,10 @@ mod tests {
             for (pause, share, requests) in steps {
                 now += Duration::from_millis(pause);
                 bucket.refill(rate(per_second, share), now);
-                admitted += (0..requests).filter(|_| bucket.take(1)).count() as u64;
+                admitted += (0..requests).filter(|_| bucket.try_take(1)).count() as u64;
             }
             let elapsed = (now - started_at).as_millis();
-            let max_admitted = u128::from(per_second) * (elapsed + LIMIT_BURST.as_millis()) / 1_000 + 1;
+            let max_admitted = u128::from(per_second) * (elapsed + RATE_LIMIT_BURST.as_millis()) / 1_000 + 1;
             prop_assert!(u128::from(admitted) <= max_admitted, "{admitted} passed, at most {max_admitted}");
         }
     }

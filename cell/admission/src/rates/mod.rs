@@ -18,7 +18,8 @@ pub use share::LimitDimension;
 
 use account::AccountRates;
 use bulkhead_cell_limits::{
-    ACCOUNTS_ACTIVE_MAX, BYTES_PER_DEMAND_UNIT, DEMANDS_PER_REPORT, LIMITS_POLL_INTERVAL, LOAN_LENDER_DURATION,
+    ACCOUNTS_ACTIVE_MAX, ACCOUNTS_PER_DEMAND_REPORT_MAX, BYTES_PER_DEMAND_UNIT, LENT_RATE_RECLAIM_DELAY,
+    RATE_LIMITS_POLL_INTERVAL,
 };
 use bulkhead_model::{AccountId, EffectiveLimits, NodeId};
 use bulkhead_service::env::Clock;
@@ -48,9 +49,9 @@ pub enum LimitError {
 
 /// Enforces the limits of all active accounts on this node. Cheap to clone.
 #[derive(Clone)]
-pub struct RateLimiter(Arc<Shared>);
+pub struct RateLimiter(Arc<LimiterInner>);
 
-struct Shared {
+struct LimiterInner {
     clock: Clock,
     limits_source: LimitsSource,
     started_at: Instant,
@@ -69,10 +70,10 @@ struct AccountTable {
 
 impl RateLimiter {
     /// Creates a limiter that tracks no accounts yet. The limits of an active account are reread from `limits_source`
-    /// every [`LIMITS_POLL_INTERVAL`].
+    /// every [`RATE_LIMITS_POLL_INTERVAL`].
     pub fn new(limits_source: LimitsSource, clock: Clock) -> Self {
         let started_at = clock.now();
-        Self(Arc::new(Shared {
+        Self(Arc::new(LimiterInner {
             clock,
             limits_source,
             started_at,
@@ -91,47 +92,57 @@ impl RateLimiter {
     ///
     /// # Errors
     /// Fails if the account is over a limit.
-    pub fn admit(&self, account: AccountId, class: LimitDimension, body_len: u64) -> Result<Permit, LimitError> {
-        self.enter_with(account, class, body_len, AccountRates::enter)
+    pub fn admit(
+        &self,
+        account: AccountId,
+        request_dimension: LimitDimension,
+        body_len: u64,
+    ) -> Result<Permit, LimitError> {
+        self.admit_with(account, request_dimension, body_len, AccountRates::start_request)
     }
 
-    /// Rejects a request that [`RateLimiter::admit`] would reject, without charging anything. Used for requests whose
-    /// signature has not been verified yet.
+    /// Checks whether [`RateLimiter::admit`] would reject a request, without charging anything. It is used for requests
+    /// whose signature has not been verified yet. A rejection here is called an *early rejection*.
     ///
     /// # Errors
     /// Fails if the account is over a limit.
-    pub fn reject_early(&self, account: AccountId, class: LimitDimension) -> Result<(), LimitError> {
+    pub fn check_before_authentication(
+        &self,
+        account: AccountId,
+        request_dimension: LimitDimension,
+    ) -> Result<(), LimitError> {
         // An account that is not in the table has sent no requests recently, so it cannot be over a limit.
         if !self.0.table.lock().accounts.contains_key(&account) {
             return Ok(());
         }
 
         // Refresh the limits before rejecting, because they may have been raised.
-        self.ensure_loaded(account)?;
+        self.ensure_account_loaded(account)?;
         let now = self.0.clock.now();
         let node_count = self.node_count();
         let mut table = self.0.table.lock();
         let Some(account_rates) = table.accounts.get_mut(&account) else { return Ok(()) };
-        account_rates.reject_early(class, node_count, now).map_err(LimitError::LimitExceeded)
+        account_rates.check_before_authentication(request_dimension, node_count, now).map_err(LimitError::LimitExceeded)
     }
 
-    /// Adds requests that [`RateLimiter::reject_early`] rejected to the account's demand, which determines how the
-    /// nodes lend each other shares. Their signatures were not verified, so the caller counts them only after an
-    /// authenticated request has been rejected too.
-    pub fn count_early_rejections(&self, account: AccountId, class: LimitDimension, requests: u64) {
+    /// Adds requests that [`RateLimiter::check_before_authentication`] rejected to the account's demand, which
+    /// determines how the nodes lend each other shares. Their signatures were not verified, so the caller counts them
+    /// only after an authenticated request has been rejected too.
+    pub fn count_early_rejections(&self, account: AccountId, request_dimension: LimitDimension, requests: u64) {
         if let Some(account_rates) = self.0.table.lock().accounts.get_mut(&account) {
-            account_rates.count_early_rejections(class, requests);
+            account_rates.count_early_rejections(request_dimension, requests);
         }
     }
 
-    /// Charges the additional items of an admitted batch as requests.
+    /// Charges the additional items of an admitted batch request, such as the keys of a multi-object delete, as
+    /// separate requests.
     ///
     /// # Errors
     /// Fails if the account is still in debt for an earlier batch.
     pub fn charge_batch_items(
         &self,
         account: AccountId,
-        class: LimitDimension,
+        request_dimension: LimitDimension,
         items: u64,
         is_retry: bool,
     ) -> Result<(), LimitError> {
@@ -139,7 +150,9 @@ impl RateLimiter {
         let node_count = self.node_count();
         let mut table = self.0.table.lock();
         let account_rates = table.accounts.get_mut(&account).ok_or(LimitError::TooManyAccounts)?;
-        account_rates.charge_batch_items(class, items, is_retry, node_count, now).map_err(LimitError::LimitExceeded)
+        account_rates
+            .charge_batch_items(request_dimension, items, is_retry, node_count, now)
+            .map_err(LimitError::LimitExceeded)
     }
 
     /// Admits a retry of a request that may have been executed, even over the limit, so that the client learns the
@@ -147,38 +160,49 @@ impl RateLimiter {
     ///
     /// # Errors
     /// Fails if the node already tracks the maximum number of active accounts.
-    pub fn admit_retry(&self, account: AccountId, class: LimitDimension, body_len: u64) -> Result<Permit, LimitError> {
-        self.enter_with(account, class, body_len, |account_rates, class, node_count, now| {
-            account_rates.admit_retry(class, node_count, now);
+    pub fn admit_retry(
+        &self,
+        account: AccountId,
+        request_dimension: LimitDimension,
+        body_len: u64,
+    ) -> Result<Permit, LimitError> {
+        self.admit_with(account, request_dimension, body_len, |account_rates, request_dimension, node_count, now| {
+            account_rates.admit_retry(request_dimension, node_count, now);
             Ok(())
         })
     }
 
-    fn enter_with(
+    fn admit_with(
         &self,
         account: AccountId,
-        class: LimitDimension,
+        request_dimension: LimitDimension,
         body_len: u64,
         admit: impl Fn(&mut AccountRates, LimitDimension, u32, Instant) -> Result<(), LimitExceeded>,
     ) -> Result<Permit, LimitError> {
         for _ in 0..2 {
-            self.ensure_loaded(account)?;
+            self.ensure_account_loaded(account)?;
             let now = self.0.clock.now();
             let node_count = self.node_count();
             let mut table = self.0.table.lock();
 
             // Try again if `finish_demand_round` removed the account as idle after it was loaded.
             let Some(account_rates) = table.accounts.get_mut(&account) else { continue };
-            admit(account_rates, class, node_count, now).map_err(LimitError::LimitExceeded)?;
+            admit(account_rates, request_dimension, node_count, now).map_err(LimitError::LimitExceeded)?;
 
-            let prepaid_bytes = if class == LimitDimension::Writes { body_len } else { 0 };
+            let prepaid_bytes = if request_dimension == LimitDimension::Writes { body_len } else { 0 };
             if prepaid_bytes > 0 {
-                account_rates.prepay(prepaid_bytes, node_count, now);
+                account_rates.prepay_upload_bytes(prepaid_bytes, node_count, now);
             }
 
             let weight = account_rates.limits.weight;
             let upload = Mutex::new(UploadState { prepaid_bytes, pacer: UploadPacer::new(now) });
-            return Ok(Permit { limiter: self.clone(), account, weight, upload, is_parked: AtomicBool::new(false) });
+            return Ok(Permit {
+                limiter: self.clone(),
+                account,
+                weight,
+                upload,
+                is_concurrency_slot_released: AtomicBool::new(false),
+            });
         }
 
         Err(LimitError::TooManyAccounts)
@@ -186,7 +210,7 @@ impl RateLimiter {
 
     /// Returns whether every loan that this node may have made before its restart has expired.
     pub fn pre_restart_loans_expired(&self) -> bool {
-        self.0.clock.now() >= self.0.started_at + LOAN_LENDER_DURATION
+        self.0.clock.now() >= self.0.started_at + LENT_RATE_RECLAIM_DELAY
     }
 
     /// Returns the number of accounts that are tracked.
@@ -199,13 +223,13 @@ impl RateLimiter {
     }
 
     /// Ensures that the account is in the table with recent limits.
-    fn ensure_loaded(&self, account: AccountId) -> Result<(), LimitError> {
+    fn ensure_account_loaded(&self, account: AccountId) -> Result<(), LimitError> {
         let now = self.0.clock.now();
         let mut is_new = false;
         {
             let mut table = self.0.table.lock();
             match table.accounts.get_mut(&account) {
-                Some(existing) if now < existing.limits_read_at + LIMITS_POLL_INTERVAL => return Ok(()),
+                Some(existing) if now < existing.limits_read_at + RATE_LIMITS_POLL_INTERVAL => return Ok(()),
                 // Update the timestamp now, so that concurrent requests keep using the cached limits while this request
                 // reloads them.
                 Some(existing) => existing.limits_read_at = now,
@@ -219,11 +243,11 @@ impl RateLimiter {
 
         let limits = (self.0.limits_source)(account);
         let mut table = self.0.table.lock();
-        self.insert(&mut table, account, limits, now);
+        self.insert_or_update_account(&mut table, account, limits, now);
         Ok(())
     }
 
-    fn insert<'t>(
+    fn insert_or_update_account<'t>(
         &self,
         table: &'t mut AccountTable,
         account: AccountId,
@@ -239,15 +263,15 @@ impl RateLimiter {
             }
             Entry::Vacant(vacant) => {
                 let node_count = self.node_count();
-                let new_account = vacant.insert(AccountRates::new(limits, node_count, now));
+                let account_rates = vacant.insert(AccountRates::new(limits, node_count, now));
                 // After a restart, this node does not know which of its earlier loans are still active. Record a loan
                 // of everything that it can lend to a dummy peer, so that it uses only its minimum share until those
                 // loans have expired.
-                if node_count > 1 && now < self.0.started_at + LOAN_LENDER_DURATION {
+                if node_count > 1 && now < self.0.started_at + LENT_RATE_RECLAIM_DELAY {
                     let full_shares = [FULL_SHARE; DIMENSION_COUNT];
-                    new_account.loan_ledger.lend(NodeId(0), full_shares, node_count, self.0.started_at);
+                    account_rates.loan_ledger.lend(NodeId(0), full_shares, node_count, self.0.started_at);
                 }
-                new_account
+                account_rates
             }
         }
     }
@@ -261,19 +285,23 @@ impl RateLimiter {
             .last_round_at
             .map_or(Duration::from_secs(1), |last_round_at| now.saturating_duration_since(last_round_at));
         table.last_round_at = Some(now);
-        table.peer_demands.retain(|_, (reported_at, _)| now < *reported_at + LOAN_LENDER_DURATION);
+        table.peer_demands.retain(|_, (reported_at, _)| now < *reported_at + LENT_RATE_RECLAIM_DELAY);
 
         let mut demands = Vec::new();
         table.accounts.retain(|account, account_rates| {
-            account_rates.close_round(elapsed);
+            account_rates.finish_round(elapsed);
             if *account_rates.demand() != [0; DIMENSION_COUNT] {
-                demands.push((std::cmp::Reverse(demand_ratio(account_rates)), *account, *account_rates.demand()));
+                demands.push((
+                    std::cmp::Reverse(max_demand_to_limit_ratio(account_rates)),
+                    *account,
+                    *account_rates.demand(),
+                ));
             }
             !account_rates.is_idle(node_count, now)
         });
 
         demands.sort_unstable();
-        demands.truncate(DEMANDS_PER_REPORT);
+        demands.truncate(ACCOUNTS_PER_DEMAND_REPORT_MAX);
         demands.into_iter().map(|(_, account, demand)| (account, demand)).collect()
     }
 
@@ -285,7 +313,7 @@ impl RateLimiter {
         let mut loans = Vec::new();
         for (account, demand) in &demands {
             // Track the account even if it has no requests on this node, because the loan must be recorded.
-            if self.ensure_loaded(*account).is_err() {
+            if self.ensure_account_loaded(*account).is_err() {
                 continue;
             }
 
@@ -326,7 +354,7 @@ fn compute_desired_loan(
     let recent_reports = table
         .peer_demands
         .iter()
-        .filter(|(other, (reported_at, _))| **other != peer && now < *reported_at + LOAN_LENDER_DURATION);
+        .filter(|(other, (reported_at, _))| **other != peer && now < *reported_at + LENT_RATE_RECLAIM_DELAY);
 
     let other_demands: Vec<PerDimension> =
         recent_reports.filter_map(|(_, (_, demands))| demands.get(&account).copied()).collect();
@@ -335,7 +363,7 @@ fn compute_desired_loan(
         let index = dimension.index();
         let demands: Vec<u32> =
             std::iter::once(demand[index]).chain(other_demands.iter().map(|other| other[index])).collect();
-        let limit = account_rates.limits.get(dimension.limit()) / demand_unit(dimension);
+        let limit = account_rates.limits.get(dimension.limit_kind()) / demand_unit(dimension);
         amounts[index] =
             share::compute_loans(node_count, own_demand[index], &demands, limit).first().copied().unwrap_or(0);
     }
@@ -345,9 +373,9 @@ fn compute_desired_loan(
 
 /// Returns the account's highest ratio of demand to limit, in millionths. Accounts with the highest ratios are reported
 /// first, because they need loans most.
-fn demand_ratio(account_rates: &AccountRates) -> u64 {
+fn max_demand_to_limit_ratio(account_rates: &AccountRates) -> u64 {
     let ratio = |dimension: LimitDimension| {
-        let limit = account_rates.limits.get(dimension.limit()) / demand_unit(dimension);
+        let limit = account_rates.limits.get(dimension.limit_kind()) / demand_unit(dimension);
         u64::from(account_rates.demand()[dimension.index()]) * u64::from(FULL_SHARE) / limit.max(1)
     };
     LimitDimension::ALL.map(ratio).into_iter().max().unwrap_or_default()
@@ -371,7 +399,7 @@ pub struct Permit {
     account: AccountId,
     weight: u64,
     upload: Mutex<UploadState>,
-    is_parked: AtomicBool,
+    is_concurrency_slot_released: AtomicBool,
 }
 
 /// The accounting state of the request body that is being received.
@@ -402,11 +430,11 @@ impl Permit {
 
     /// Stops counting the request against the concurrency limit while it long-polls a message queue. Long polls have a
     /// separate limit.
-    pub fn park(&self) {
-        if !self.is_parked.swap(true, Ordering::Relaxed)
+    pub fn exclude_from_concurrency_limit(&self) {
+        if !self.is_concurrency_slot_released.swap(true, Ordering::Relaxed)
             && let Some(account_rates) = self.limiter.0.table.lock().accounts.get_mut(&self.account)
         {
-            account_rates.leave();
+            account_rates.release_concurrency_slot();
         }
     }
 
@@ -421,21 +449,21 @@ impl Permit {
         let node_count = self.limiter.node_count();
         let mut table = self.limiter.0.table.lock();
         let account_rates = table.accounts.get_mut(&self.account)?;
-        Some(account_rates.charge(dimension, bytes, prepaid_bytes, node_count, now))
+        Some(account_rates.charge_bytes(dimension, bytes, prepaid_bytes, node_count, now))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let unused_prepaid = std::mem::take(&mut self.upload.get_mut().prepaid_bytes);
+        let unused_prepaid_bytes = std::mem::take(&mut self.upload.get_mut().prepaid_bytes);
         let now = self.limiter.0.clock.now();
         let node_count = self.limiter.node_count();
         if let Some(account_rates) = self.limiter.0.table.lock().accounts.get_mut(&self.account) {
-            if !*self.is_parked.get_mut() {
-                account_rates.leave();
+            if !*self.is_concurrency_slot_released.get_mut() {
+                account_rates.release_concurrency_slot();
             }
-            if unused_prepaid > 0 {
-                account_rates.refund(unused_prepaid, node_count, now);
+            if unused_prepaid_bytes > 0 {
+                account_rates.refund_upload_bytes(unused_prepaid_bytes, node_count, now);
             }
         }
     }

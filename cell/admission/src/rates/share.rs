@@ -5,11 +5,13 @@
 //! less from the moment it lends, and a loan ends at the borrower before it ends at the lender. A node that receives no
 //! responses keeps its equal share. This module reads no clock; the caller passes the time.
 //!
-//! - The lender's share is reduced from the time of the loan until `LOAN_LENDER_DURATION` has passed.
-//! - The borrower's share is increased until `LOAN_BORROWER_DURATION` after it sent its request, which was before the
+//! - The lender's share is reduced from the time of the loan until `LENT_RATE_RECLAIM_DELAY` has passed.
+//! - The borrower's share is increased until `BORROWED_RATE_TTL` after it sent its request, which was before the
 //!   loan.
 
-use bulkhead_cell_limits::{LIMIT_FLOOR_DIVISOR, LOAN_BORROWER_DURATION, LOAN_LENDER_DURATION, LOANS_PER_PEER_MAX};
+use bulkhead_cell_limits::{
+    BORROWED_RATE_TTL, LENT_RATE_RECLAIM_DELAY, LOANS_PER_PEER_MAX, RETAINED_RATE_SHARE_DIVISOR,
+};
 use bulkhead_model::{LimitKind, NodeId};
 use bulkhead_s3::CallClass;
 use tokio::time::Instant;
@@ -75,7 +77,7 @@ impl LimitDimension {
     }
 
     /// Returns the account limit that this dimension counts against.
-    pub fn limit(self) -> LimitKind {
+    pub fn limit_kind(self) -> LimitKind {
         match self {
             Self::Reads => LimitKind::ReadRequests,
             Self::Writes => LimitKind::WriteRequests,
@@ -96,7 +98,7 @@ pub fn equal_share(node_count: u32) -> Share {
 /// Returns the share that a node never lends, so that it can admit an account's first requests before it has borrowed
 /// anything.
 pub fn min_share(node_count: u32) -> Share {
-    equal_share(node_count) / LIMIT_FLOOR_DIVISOR
+    equal_share(node_count) / RETAINED_RATE_SHARE_DIVISOR
 }
 
 /// Returns the share that serves 1.5 times `demand`. The margin is needed because demand is reported one round late.
@@ -108,8 +110,8 @@ fn needed_share(demand: u32, limit: u64) -> u64 {
 /// shares fit within the limit, each node gets its needed share plus an equal part of the remainder, so that traffic
 /// can move to any node. Otherwise each node gets the minimum share, and the remainder is divided by demand.
 pub fn compute_loans(node_count: u32, own_demand: u32, peer_demands: &[u32], limit: u64) -> Vec<Share> {
-    let base_share = u64::from(equal_share(node_count));
-    let floor_share = u64::from(min_share(node_count));
+    let equal_node_share = u64::from(equal_share(node_count));
+    let minimum_share = u64::from(min_share(node_count));
     let total_demand = u64::from(own_demand) + peer_demands.iter().map(|demand| u64::from(*demand)).sum::<u64>();
     if total_demand == 0 {
         return vec![0; peer_demands.len()];
@@ -120,17 +122,18 @@ pub fn compute_loans(node_count: u32, own_demand: u32, peer_demands: &[u32], lim
         .map(|demand| needed_share(*demand, limit))
         .fold(needed_share(own_demand, limit), u64::saturating_add);
 
-    let spare_share =
-        u64::from(FULL_SHARE).checked_sub(total_needed).map(|spare_share| spare_share / u64::from(node_count.max(1)));
-    let distributable = (base_share - floor_share) * u64::from(node_count.max(1));
-    let target_share = |demand: u32| match spare_share {
-        Some(spare_share) => (needed_share(demand, limit) + spare_share).max(floor_share),
-        None => floor_share + distributable * u64::from(demand) / total_demand,
+    let spare_share_per_node = u64::from(FULL_SHARE)
+        .checked_sub(total_needed)
+        .map(|total_spare_share| total_spare_share / u64::from(node_count.max(1)));
+    let distributable_share = (equal_node_share - minimum_share) * u64::from(node_count.max(1));
+    let target_share = |demand: u32| match spare_share_per_node {
+        Some(spare_share_per_node) => (needed_share(demand, limit) + spare_share_per_node).max(minimum_share),
+        None => minimum_share + distributable_share * u64::from(demand) / total_demand,
     };
 
-    let surplus = base_share.saturating_sub(target_share(own_demand));
+    let surplus = equal_node_share.saturating_sub(target_share(own_demand));
     let shortfalls: Vec<u64> =
-        peer_demands.iter().map(|demand| target_share(*demand).saturating_sub(base_share)).collect();
+        peer_demands.iter().map(|demand| target_share(*demand).saturating_sub(equal_node_share)).collect();
     let total_shortfall = shortfalls.iter().sum::<u64>().max(1);
     let loan_for =
         |shortfall: u64| Share::try_from((surplus * shortfall / total_shortfall).min(shortfall)).unwrap_or(0);
@@ -180,7 +183,7 @@ impl LoanLedger {
         }
 
         if amounts != [0; DIMENSION_COUNT] {
-            self.lent.push(Loan { peer, amounts, expires_at: now + LOAN_LENDER_DURATION });
+            self.lent.push(Loan { peer, amounts, expires_at: now + LENT_RATE_RECLAIM_DELAY });
         }
         amounts
     }
@@ -190,7 +193,7 @@ impl LoanLedger {
     pub fn record_borrowed(&mut self, peer: NodeId, amounts: PerDimension, requested_at: Instant) {
         self.borrowed.retain(|loan| loan.peer != peer && loan.expires_at > requested_at);
         if amounts != [0; DIMENSION_COUNT] {
-            self.borrowed.push(Loan { peer, amounts, expires_at: requested_at + LOAN_BORROWER_DURATION });
+            self.borrowed.push(Loan { peer, amounts, expires_at: requested_at + BORROWED_RATE_TTL });
         }
     }
 
@@ -221,7 +224,7 @@ mod tests {
     use std::time::Duration;
 
     /// Returns the share of each node after every node has made its loans.
-    fn steady_state_shares(demands: &[u32], limit: u64) -> Vec<u32> {
+    fn shares_after_lending(demands: &[u32], limit: u64) -> Vec<u32> {
         let node_count = demands.len() as u32;
         let mut shares = vec![equal_share(node_count); demands.len()];
         for lender in 0..demands.len() {
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_follow_demand_above_a_floor() {
+    fn shares_follow_demand_but_stay_at_or_above_minimum() {
         assert_eq!(shares_in_thousandths(&[0, 0, 0], 100), [333, 333, 333]);
         assert_eq!(shares_in_thousandths(&[50, 50, 50], 100), [333, 333, 333]);
         assert_eq!(shares_in_thousandths(&[100, 0, 0], 100), [933, 33, 33]);
@@ -247,7 +250,7 @@ mod tests {
     }
 
     fn shares_in_thousandths(demands: &[u32], limit: u64) -> Vec<u32> {
-        steady_state_shares(demands, limit).into_iter().map(|share| (share + 500) / 1_000).collect()
+        shares_after_lending(demands, limit).into_iter().map(|share| (share + 500) / 1_000).collect()
     }
 
     #[test]
@@ -255,7 +258,8 @@ mod tests {
         assert_eq!(shares_in_thousandths(&[5, 0, 0], 100), [383, 308, 308]);
         assert_eq!(shares_in_thousandths(&[40, 0, 0], 100), [733, 133, 133]);
         assert_eq!(shares_in_thousandths(&[20, 20, 20], 100), [333, 333, 333]);
-        // The needed share leaves so little for the other nodes that they keep their minimum share instead.
+        // The first node needs so much that the others would be left with less than the minimum share, so they keep the
+        // minimum share.
         assert_eq!(shares_in_thousandths(&[66, 0, 0], 100), [933, 33, 33]);
     }
 
@@ -273,23 +277,23 @@ mod tests {
         };
 
         assert_eq!(shares(now), (133_333, 533_333));
-        assert_eq!(shares(now + LOAN_BORROWER_DURATION), (133_333, 333_333));
-        assert_eq!(shares(now + LOAN_LENDER_DURATION), (333_333, 333_333));
+        assert_eq!(shares(now + BORROWED_RATE_TTL), (133_333, 333_333));
+        assert_eq!(shares(now + LENT_RATE_RECLAIM_DELAY), (333_333, 333_333));
         assert!(
-            lender.has_no_active_loans(now + LOAN_LENDER_DURATION)
-                && borrower.has_no_active_loans(now + LOAN_LENDER_DURATION)
+            lender.has_no_active_loans(now + LENT_RATE_RECLAIM_DELAY)
+                && borrower.has_no_active_loans(now + LENT_RATE_RECLAIM_DELAY)
         );
     }
 
     #[test]
-    fn loan_renewed_for_less_counts_in_full_until_first_loan_ends() {
+    fn smaller_renewal_frees_share_only_after_original_loan_expires() {
         let now = Clock::system().now();
         let mut lender = LoanLedger::default();
         lender.lend(NodeId(2), [200_000; DIMENSION_COUNT], 3, now);
         let renewed_at = now + Duration::from_secs(1);
         lender.lend(NodeId(2), [1_000; DIMENSION_COUNT], 3, renewed_at);
         assert_eq!(lender.share(LimitDimension::Writes, 3, renewed_at), 133_333);
-        assert_eq!(lender.share(LimitDimension::Writes, 3, now + LOAN_LENDER_DURATION), 332_333);
+        assert_eq!(lender.share(LimitDimension::Writes, 3, now + LENT_RATE_RECLAIM_DELAY), 332_333);
     }
 
     /// An event in a simulated cell of three nodes.
@@ -343,7 +347,7 @@ mod tests {
                         }
                     }
                 }
-                // A node sends a peer another request only after a response or a timeout.
+                // Deliver the responses that are due, in the order of their arrival.
                 responses.sort_by_key(|response| response.0);
                 while responses.first().is_some_and(|response| response.0 <= now) {
                     let (_, from, to, lent, requested_at) = responses.remove(0);
@@ -359,7 +363,7 @@ mod tests {
             demands in prop::collection::vec(0u32..1_000_000, 1..12),
             limit in 1u64..20_000_000,
         ) {
-            let shares = steady_state_shares(&demands, limit);
+            let shares = shares_after_lending(&demands, limit);
             prop_assert!(shares.iter().map(|share| u64::from(*share)).sum::<u64>() <= u64::from(FULL_SHARE));
             prop_assert!(shares.iter().all(|share| *share >= min_share(demands.len() as u32)));
         }

@@ -29,8 +29,9 @@ impl TestCell {
         };
 
         let cell = Self { nodes: (0..node_count).map(new_limiter).collect(), limits: Arc::clone(&limits) };
-        // After starting, a node uses only its minimum share until all loans from its previous run have ended.
-        tokio::time::advance(LOAN_LENDER_DURATION).await;
+        // After it starts, a node uses only its minimum share until any loans that it made before a restart have
+        // expired.
+        tokio::time::advance(LENT_RATE_RECLAIM_DELAY).await;
         cell
     }
 
@@ -46,8 +47,8 @@ impl TestCell {
         }
     }
 
-    /// Sends each node its `per_second` writes per second, evenly spread, for `seconds`. Returns how many writes each
-    /// node admitted.
+    /// Sends `per_second[node]` evenly spaced writes per second to each node, for `seconds` seconds. Returns how many
+    /// writes each node admitted.
     async fn send_writes(&self, per_second: &[u64], seconds: u64) -> Vec<u64> {
         const STEPS_PER_SECOND: u64 = 50;
         let mut admitted = vec![0; self.nodes.len()];
@@ -55,16 +56,18 @@ impl TestCell {
             for (node, limiter) in self.nodes.iter().enumerate() {
                 let request_count =
                     per_second[node] * (step + 1) / STEPS_PER_SECOND - per_second[node] * step / STEPS_PER_SECOND;
-                // Like the S3 front end, process one in `EARLY_REJECTIONS_PER_SAMPLE` early rejections in full. If that
-                // request is rejected too, count the skipped ones as well.
+                // Some requests are rejected early, before their signature is verified. Like the S3 front end, pass one
+                // in `EARLY_REJECTIONS_PER_SAMPLE` of them on to `admit` as a sample. If the sample is rejected there
+                // too, add the other early rejections to the demand.
                 let is_admitted = |request_index: &u64| {
-                    let is_rejected = limiter.reject_early(account(1), LimitDimension::Writes).is_err();
-                    if is_rejected && !(step + request_index).is_multiple_of(EARLY_REJECTIONS_PER_SAMPLE) {
+                    let is_rejected_early =
+                        limiter.check_before_authentication(account(1), LimitDimension::Writes).is_err();
+                    if is_rejected_early && !(step + request_index).is_multiple_of(EARLY_REJECTIONS_PER_SAMPLE) {
                         return false;
                     }
 
                     let is_admitted = limiter.admit(account(1), LimitDimension::Writes, 0).is_ok();
-                    if is_rejected && !is_admitted {
+                    if is_rejected_early && !is_admitted {
                         limiter.count_early_rejections(
                             account(1),
                             LimitDimension::Writes,
@@ -112,7 +115,7 @@ async fn share_follows_traffic_and_resets_when_peers_stop_responding() {
     };
 
     assert!(share(&cell) > FULL_SHARE * 9 / 10, "{}", share(&cell));
-    tokio::time::advance(LOAN_LENDER_DURATION).await;
+    tokio::time::advance(LENT_RATE_RECLAIM_DELAY).await;
     assert_eq!(share(&cell), share::equal_share(3));
 
     let admitted_after_shift = cell.send_writes(&[0, 500, 0], 10).await;
@@ -124,13 +127,13 @@ async fn account_gets_its_limit_despite_busier_accounts_with_higher_limits() {
     let cell = TestCell::new(3, fifty_writes_per_second()).await;
     let mut admitted = 0;
     for _ in 0..10 {
-        for account_number in 2..2 + 2 * DEMANDS_PER_REPORT as u64 {
+        for account_number in 2..2 + 2 * ACCOUNTS_PER_DEMAND_REPORT_MAX as u64 {
             assert!((0..100).all(|_| cell.nodes[0].admit(account(account_number), LimitDimension::Writes, 0).is_ok()));
         }
         admitted = cell.send_writes(&[60, 0, 0], 1).await[0];
     }
 
-    assert!(admitted >= 40, "{admitted} of 50 passed at the node that gets all the requests");
+    assert!(admitted >= 40, "{admitted} of 50 were admitted by the node that gets all the requests");
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,7 +141,7 @@ async fn changed_limit_applies_within_one_refresh_interval() {
     let cell = TestCell::new(1, fifty_writes_per_second()).await;
     cell.send_writes(&[500], 2).await;
     cell.limits.lock().write_requests = 200;
-    tokio::time::advance(LIMITS_POLL_INTERVAL).await;
+    tokio::time::advance(RATE_LIMITS_POLL_INTERVAL).await;
     let admitted = cell.send_writes(&[500], 4).await[0];
     assert!((780..=1_000).contains(&admitted), "{admitted}");
 }
@@ -147,8 +150,9 @@ async fn changed_limit_applies_within_one_refresh_interval() {
 async fn early_rejection_applies_only_over_limit_and_takes_no_tokens() {
     let cell = TestCell::new(1, fifty_writes_per_second()).await;
     let node = &cell.nodes[0];
-    let early_rejections =
-        |count: usize| (0..count).filter(|_| node.reject_early(account(1), LimitDimension::Writes).is_err()).count();
+    let early_rejections = |count: usize| {
+        (0..count).filter(|_| node.check_before_authentication(account(1), LimitDimension::Writes).is_err()).count()
+    };
     assert_eq!(early_rejections(1_000), 0, "an account without requests is not rejected");
 
     let admitted = (0..1_000).take_while(|_| node.admit(account(1), LimitDimension::Writes, 0).is_ok()).count();
@@ -157,7 +161,7 @@ async fn early_rejection_applies_only_over_limit_and_takes_no_tokens() {
     assert_eq!(early_rejections(1_000), 0, "early checks do not consume the available token");
     assert!(node.admit(account(1), LimitDimension::Writes, 0).is_ok());
     cell.limits.lock().write_requests = 50_000;
-    tokio::time::advance(LIMITS_POLL_INTERVAL).await;
+    tokio::time::advance(RATE_LIMITS_POLL_INTERVAL).await;
     assert_eq!(early_rejections(1), 0, "the limit was raised");
 }
 
@@ -167,13 +171,13 @@ async fn unverified_requests_do_not_move_shares_between_nodes() {
     let mut admitted = 0;
     for _ in 0..10 {
         while cell.nodes[0].admit(account(1), LimitDimension::Writes, 0).is_ok() {}
-        let unverified_rejections =
-            (0..10_000).filter(|_| cell.nodes[0].reject_early(account(1), LimitDimension::Writes).is_err());
+        let unverified_rejections = (0..10_000)
+            .filter(|_| cell.nodes[0].check_before_authentication(account(1), LimitDimension::Writes).is_err());
         assert_eq!(unverified_rejections.count(), 10_000, "the account is over its limit on this node");
         admitted += cell.send_writes(&[0, 12, 12], 1).await.into_iter().sum::<u64>();
     }
 
-    assert!(admitted >= 220, "{admitted} of 240 passed on the other nodes");
+    assert!(admitted >= 220, "{admitted} of 240 were admitted by the other nodes");
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,13 +208,13 @@ async fn retry_is_admitted_over_the_limit_and_adds_debt() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_uploads_are_charged_in_advance() {
     let cell = TestCell::new(1, EffectiveLimits { bytes_in: 1 << 20, ..EffectiveLimits::default() }).await;
-    let enter = || cell.nodes[0].admit(account(1), LimitDimension::Writes, 4 << 20);
-    let first_upload = enter().expect("the account has no debt");
-    assert!(enter().is_err(), "the first upload was charged four seconds of bytes in advance");
+    let admit_upload = || cell.nodes[0].admit(account(1), LimitDimension::Writes, 4 << 20);
+    let first_upload = admit_upload().expect("the account has no debt");
+    assert!(admit_upload().is_err(), "the first upload was charged four seconds of bytes in advance");
     assert!(first_upload.record_received(1 << 20) > Duration::from_millis(300), "a large body is slowed");
     drop(first_upload);
     tokio::time::advance(Duration::from_millis(1)).await;
-    assert!(enter().is_ok(), "the charge for missing bytes is returned");
+    assert!(admit_upload().is_ok(), "the charge for bytes that never arrived is refunded");
 }
 
 #[tokio::test(start_paused = true)]
@@ -239,6 +243,6 @@ async fn newly_started_node_uses_only_its_minimum_share() {
         (0..100).filter(|_| limiter.admit(account(1), LimitDimension::Writes, 0).is_ok()).count()
     };
     assert!(count_admitted(&limiter) <= 2, "the minimum share is about 3% of 50");
-    tokio::time::advance(LOAN_LENDER_DURATION + Duration::from_secs(1)).await;
+    tokio::time::advance(LENT_RATE_RECLAIM_DELAY + Duration::from_secs(1)).await;
     assert!((16..=17).contains(&count_admitted(&limiter)), "the equal share is a third of 50");
 }

@@ -31,7 +31,7 @@ const _: () = assert!(DIRECT_WRITE_BYTES <= HUGE_PAGE_BYTES);
 /// transfers contiguous memory faster than scattered pages.
 pub struct StagingBuffer {
     bytes: MmapMut,
-    start: usize,
+    aligned_offset: usize,
 }
 
 impl StagingBuffer {
@@ -47,11 +47,11 @@ impl StagingBuffer {
         if let Err(error) = bytes.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE_BYTES) {
             tracing::debug!(%error, "the kernel has no huge pages: chunks are written from ordinary ones");
         }
-        Ok(Arc::new(Mutex::new(Self { bytes, start })))
+        Ok(Arc::new(Mutex::new(Self { bytes, aligned_offset: start })))
     }
 
     fn aligned_bytes(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.start..][..DIRECT_WRITE_BYTES]
+        &mut self.bytes[self.aligned_offset..][..DIRECT_WRITE_BYTES]
     }
 }
 
@@ -69,7 +69,7 @@ impl DirectFile {
     /// # Errors
     /// Fails if the file cannot be opened.
     pub fn open(path: &Path, staging: &Arc<Mutex<StagingBuffer>>) -> io::Result<Option<Self>> {
-        let flags = i32::try_from(OFlags::DIRECT.bits()).expect("a flag of open(2) fits its argument");
+        let flags = i32::try_from(OFlags::DIRECT.bits()).expect("the O_DIRECT flag fits in an i32");
         match OpenOptions::new().read(true).write(true).custom_flags(flags).open(path) {
             Ok(file) => Ok(Some(Self { file, staging: Arc::clone(staging), is_unsupported: AtomicBool::new(false) })),
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(None),
@@ -96,9 +96,9 @@ impl DirectFile {
         for buffer in buffers {
             let mut rest: &[u8] = buffer;
             while !rest.is_empty() {
-                let (piece, remainder) = rest.split_at(rest.len().min(staging_bytes.len() - filled_len));
-                staging_bytes[filled_len..][..piece.len()].copy_from_slice(piece);
-                filled_len += piece.len();
+                let (fitting_part, remainder) = rest.split_at(rest.len().min(staging_bytes.len() - filled_len));
+                staging_bytes[filled_len..][..fitting_part.len()].copy_from_slice(fitting_part);
+                filled_len += fitting_part.len();
                 rest = remainder;
                 if filled_len == staging_bytes.len() {
                     if !self.write(staging_bytes, position, position == offset)? {
@@ -127,9 +127,9 @@ impl DirectFile {
         }
     }
 
-    /// Writes all of `bytes` at `position`. Returns `false`, with nothing written, if `is_first` is set and the file
-    /// system turns out not to support direct I/O.
-    fn write(&self, bytes: &[u8], position: u64, is_first: bool) -> io::Result<bool> {
+    /// Writes all of `bytes` at `position`. Returns `false`, with nothing written, if `is_first_write` is set and the
+    /// file system turns out not to support direct I/O.
+    fn write(&self, bytes: &[u8], position: u64, is_first_write: bool) -> io::Result<bool> {
         let mut written_len = 0;
         while written_len < bytes.len() {
             match rustix::io::pwrite(&self.file, &bytes[written_len..], position + written_len as u64) {
@@ -139,7 +139,7 @@ impl DirectFile {
                 }
                 Ok(count) => written_len += count,
                 Err(Errno::INTR) => {}
-                Err(Errno::INVAL) if is_first && written_len == 0 => {
+                Err(Errno::INVAL) if is_first_write && written_len == 0 => {
                     tracing::warn!("the file system has no direct I/O: chunks are written through the page cache");
                     self.is_unsupported.store(true, Ordering::Relaxed);
                     return Ok(false);

@@ -24,21 +24,21 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
     /// The `n`th write from now (0 is the next) writes part of its data and fails with EIO.
-    Write(u64),
+    WriteError(u64),
     /// The `n`th write from now writes part of its data and fails with ENOSPC.
     WriteNoSpace(u64),
     /// The `n`th sync from now fails with EIO. A random part of the unsynced data becomes durable, and the rest is
     /// lost.
-    Sync(u64),
+    SyncError(u64),
     /// The `n`th creation, renaming or removal from now fails with EIO.
-    Directory(u64),
+    DirectoryError(u64),
     /// The `n`th write from now reports success but writes one wrong bit.
     SilentCorruption(u64),
-    /// The power fails at the `n`th operation of any kind from now: it and all later ones fail, until
-    /// [`FaultyDisk::simulate_power_loss`].
-    Power(u64),
+    /// The power fails at the `n`th operation of any kind from now. That operation and all later ones fail, until
+    /// [`FaultyDisk::simulate_power_loss`] returns a new handle.
+    PowerLoss(u64),
     /// The `n`th read from now fails with EIO.
-    Read(u64),
+    ReadError(u64),
     /// The `n`th read from now fails with ENOMEM.
     ReadNoMemory(u64),
 }
@@ -48,28 +48,29 @@ pub enum DiskFault {
 #[derive(Clone)]
 pub struct FaultyDisk {
     state: Arc<Mutex<State>>,
-    /// The number of crashes and kills before this handle was created. Handles of an earlier generation fail.
+    /// The number of power failures and process kills before this handle was created. Handles of an earlier generation
+    /// fail.
     generation: u64,
 }
 
 struct State {
-    fails_probes: bool,
+    probe_writes_fail: bool,
     rng: Rng,
     generation: u64,
     files: Files,
-    /// The state of the directory before each change since it was last synced.
-    directory_history: Vec<Files>,
+    /// The directory's list of files as it was before each change that has not been synced yet, oldest first.
+    files_before_unsynced_changes: Vec<Files>,
     faults: Vec<DiskFault>,
     capacity: u64,
     sync_count: u64,
     is_mounted: bool,
-    is_emptied: bool,
+    is_directory_deleted: bool,
 }
 
-type Files = BTreeMap<String, Arc<Mutex<Content>>>;
+type Files = BTreeMap<String, Arc<Mutex<FileContent>>>;
 
 #[derive(Default)]
-struct Content {
+struct FileContent {
     cache: Vec<u8>,
     medium: Vec<u8>,
     /// The sectors in which `cache` and `medium` differ and which the next sync has to write.
@@ -80,16 +81,16 @@ impl FaultyDisk {
     /// Creates an empty disk with a capacity of `capacity` bytes.
     pub fn new(seed: u64, capacity: u64) -> Self {
         let state = State {
-            fails_probes: false,
+            probe_writes_fail: false,
             rng: Rng::from_seed(seed),
             generation: 0,
             files: BTreeMap::new(),
-            directory_history: Vec::new(),
+            files_before_unsynced_changes: Vec::new(),
             faults: Vec::new(),
             capacity,
             sync_count: 0,
             is_mounted: true,
-            is_emptied: false,
+            is_directory_deleted: false,
         };
 
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
@@ -104,8 +105,8 @@ impl FaultyDisk {
     pub fn delete_directory(&self) {
         let mut state = self.state.lock();
         state.files.clear();
-        state.directory_history.clear();
-        state.is_emptied = true;
+        state.files_before_unsynced_changes.clear();
+        state.is_directory_deleted = true;
     }
 
     /// Mounts or unmounts the disk. The directory of an unmounted disk cannot be listed or changed, but its files are
@@ -115,8 +116,8 @@ impl FaultyDisk {
     }
 
     /// Makes [`Disk::probe_write`] fail from now on.
-    pub fn fail_probes(&self) {
-        self.state.lock().fails_probes = true;
+    pub fn fail_probe_writes(&self) {
+        self.state.lock().probe_writes_fail = true;
     }
 
     /// Schedules a fault. The fault stays scheduled across a restart.
@@ -130,10 +131,10 @@ impl FaultyDisk {
         let mut state = self.state.lock();
         state.generation += 1;
         let rng = state.rng.clone();
-        let directory_history = std::mem::take(&mut state.directory_history);
-        let surviving_changes =
-            usize::try_from(rng.below(directory_history.len() as u64 + 1)).expect("the number of changes fits a usize");
-        if let Some(surviving_files) = directory_history.into_iter().nth(surviving_changes) {
+        let files_before_unsynced_changes = std::mem::take(&mut state.files_before_unsynced_changes);
+        let surviving_changes = usize::try_from(rng.below(files_before_unsynced_changes.len() as u64 + 1))
+            .expect("the number of changes fits a usize");
+        if let Some(surviving_files) = files_before_unsynced_changes.into_iter().nth(surviving_changes) {
             state.files = surviving_files;
         }
 
@@ -166,17 +167,15 @@ impl FaultyDisk {
 
     /// Returns whether a read failure or a power failure is still scheduled.
     pub fn will_fail_a_read(&self) -> bool {
-        self.state
-            .lock()
-            .faults
-            .iter()
-            .any(|fault| matches!(fault, DiskFault::Read(_) | DiskFault::ReadNoMemory(_) | DiskFault::Power(_)))
+        self.state.lock().faults.iter().any(|fault| {
+            matches!(fault, DiskFault::ReadError(_) | DiskFault::ReadNoMemory(_) | DiskFault::PowerLoss(_))
+        })
     }
 
     /// Flips a bit of a file, in the cache and on the medium. Does nothing when the file is shorter.
     pub fn flip_bit(&self, name: &str, bit: usize) {
         if let Some(content) = self.state.lock().files.get(name) {
-            let Content { cache, medium, .. } = &mut *content.lock();
+            let FileContent { cache, medium, .. } = &mut *content.lock();
             for bytes in [cache, medium] {
                 if let Some(byte) = bytes.get_mut(bit / 8) {
                     *byte ^= 1 << (bit % 8);
@@ -186,7 +185,7 @@ impl FaultyDisk {
     }
 
     /// Flips a bit on the medium only. Reads do not see it while the page is cached.
-    pub fn flip_bit_on_medium(&self, name: &str, bit: usize) {
+    pub fn flip_bit_on_medium_only(&self, name: &str, bit: usize) {
         if let Some(content) = self.state.lock().files.get(name)
             && let Some(byte) = content.lock().medium.get_mut(bit / 8)
         {
@@ -199,9 +198,13 @@ impl FaultyDisk {
         self.state.lock().sync_count
     }
 
-    /// Fails if this handle predates a crash, or if a fault that `select` matches is due. Decrements the countdown of
-    /// the other matching faults.
-    fn check_faults(&self, select: impl Fn(&mut DiskFault) -> Option<(&mut u64, io::ErrorKind)>) -> io::Result<()> {
+    /// Fails if this handle predates a crash, or if a fault that applies to the current operation is due. For such a
+    /// fault, `countdown_and_error` returns the number of operations until it is due and the error that it causes.
+    /// Decrements that number for the applicable faults that are not due yet.
+    fn check_faults(
+        &self,
+        countdown_and_error: impl Fn(&mut DiskFault) -> Option<(&mut u64, io::ErrorKind)>,
+    ) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
             return Err(io::Error::other("the disk is gone"));
@@ -210,11 +213,11 @@ impl FaultyDisk {
         let power_countdown = state
             .faults
             .iter_mut()
-            .find_map(|fault| if let DiskFault::Power(countdown) = fault { Some(countdown) } else { None });
+            .find_map(|fault| if let DiskFault::PowerLoss(countdown) = fault { Some(countdown) } else { None });
 
         if let Some(countdown) = power_countdown {
             if *countdown == 0 {
-                state.faults.retain(|fault| !matches!(fault, DiskFault::Power(_)));
+                state.faults.retain(|fault| !matches!(fault, DiskFault::PowerLoss(_)));
                 state.generation += 1;
                 return Err(io::Error::other("the power failed"));
             }
@@ -222,7 +225,7 @@ impl FaultyDisk {
         }
 
         let mut due_error = None;
-        state.faults.retain_mut(|fault| match select(fault) {
+        state.faults.retain_mut(|fault| match countdown_and_error(fault) {
             Some((0, kind)) if due_error.is_none() => {
                 due_error = Some(kind);
                 false
@@ -242,21 +245,25 @@ impl FaultyDisk {
     /// Checks for faults at the start of a write or an allocation.
     fn check_write_faults(&self) -> io::Result<()> {
         self.check_faults(|fault| match fault {
-            DiskFault::Write(countdown) => Some((countdown, io::ErrorKind::Other)),
+            DiskFault::WriteError(countdown) => Some((countdown, io::ErrorKind::Other)),
             DiskFault::WriteNoSpace(countdown) => Some((countdown, io::ErrorKind::StorageFull)),
-            DiskFault::Sync(_)
-            | DiskFault::Directory(_)
-            | DiskFault::Read(_)
+            DiskFault::SyncError(_)
+            | DiskFault::DirectoryError(_)
+            | DiskFault::ReadError(_)
             | DiskFault::ReadNoMemory(_)
             | DiskFault::SilentCorruption(_)
-            | DiskFault::Power(_) => None,
+            | DiskFault::PowerLoss(_) => None,
         })
     }
 
     fn check_directory_faults(&self) -> io::Result<()> {
         self.check_present()?;
         self.check_faults(|fault| {
-            if let DiskFault::Directory(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+            if let DiskFault::DirectoryError(countdown) = fault {
+                Some((countdown, io::ErrorKind::Other))
+            } else {
+                None
+            }
         })
     }
 
@@ -273,20 +280,21 @@ impl FaultyDisk {
                 *countdown = countdown.saturating_sub(1);
                 true
             }
-            DiskFault::Write(_)
+            DiskFault::WriteError(_)
             | DiskFault::WriteNoSpace(_)
-            | DiskFault::Sync(_)
-            | DiskFault::Directory(_)
-            | DiskFault::Read(_)
+            | DiskFault::SyncError(_)
+            | DiskFault::DirectoryError(_)
+            | DiskFault::ReadError(_)
             | DiskFault::ReadNoMemory(_)
-            | DiskFault::Power(_) => true,
+            | DiskFault::PowerLoss(_) => true,
         });
 
         is_due
     }
 
-    /// Returns whether this handle has been invalidated by a power failure, a crash or a kill.
-    pub fn is_invalidated(&self) -> bool {
+    /// Returns whether the power has failed or the process was killed since this handle was created. All disk
+    /// operations on the handle then fail.
+    pub fn has_crashed(&self) -> bool {
         self.state.lock().generation != self.generation
     }
 
@@ -301,12 +309,13 @@ impl FaultyDisk {
 }
 
 impl State {
-    /// Applies a change to the directory. If anything changed, saves the previous state in the history.
+    /// Applies a change to the directory. If anything changed, saves the previous list of files, which a crash may
+    /// bring back.
     fn change_directory(&mut self, change_directory: impl FnOnce(&mut Files) -> bool) -> bool {
         let old_files = self.files.clone();
         let has_changed = change_directory(&mut self.files);
         if has_changed {
-            self.directory_history.push(old_files);
+            self.files_before_unsynced_changes.push(old_files);
         }
         has_changed
     }
@@ -320,7 +329,7 @@ fn resize(bytes: &mut Vec<u8>, len: usize) {
     bytes.extend_from_slice(&zeros);
 }
 
-impl Content {
+impl FileContent {
     /// Writes the dirty sectors that `should_keep` selects to the medium and drops the others. The length always
     /// becomes durable.
     fn write_back(&mut self, mut should_keep: impl FnMut() -> bool) {
@@ -356,17 +365,17 @@ fn to_usize(offset: u64) -> io::Result<usize> {
 
 impl Disk for FaultyDisk {
     fn probe_write(&self) -> io::Result<()> {
-        if self.state.lock().fails_probes { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
+        if self.state.lock().probe_writes_fail { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
     }
 
-    fn attach(&self, create: bool) -> io::Result<()> {
-        self.state.lock().is_emptied &= !create;
+    fn attach(&self, create_if_missing: bool) -> io::Result<()> {
+        self.state.lock().is_directory_deleted &= !create_if_missing;
         self.check_present()
     }
 
     fn check_present(&self) -> io::Result<()> {
         let state = self.state.lock();
-        if state.is_mounted && !state.is_emptied { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+        if state.is_mounted && !state.is_directory_deleted { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -387,7 +396,7 @@ impl Disk for FaultyDisk {
 
         let zeros = vec![0; to_usize(len)?];
         let content =
-            Arc::new(Mutex::new(Content { cache: zeros.clone(), medium: zeros, dirty_sectors: BTreeSet::new() }));
+            Arc::new(Mutex::new(FileContent { cache: zeros.clone(), medium: zeros, dirty_sectors: BTreeSet::new() }));
         state.change_directory(|files| files.insert(name.to_owned(), Arc::clone(&content)).is_none());
         Ok(Arc::new(FaultyFile { disk: self.clone(), content }))
     }
@@ -428,7 +437,7 @@ impl Disk for FaultyDisk {
 
         if fault_result.is_ok() {
             // A rename syncs the directory, which makes all earlier changes durable as well.
-            state.directory_history.clear();
+            state.files_before_unsynced_changes.clear();
         }
         fault_result
     }
@@ -453,7 +462,7 @@ impl Disk for FaultyDisk {
 
 struct FaultyFile {
     disk: FaultyDisk,
-    content: Arc<Mutex<Content>>,
+    content: Arc<Mutex<FileContent>>,
 }
 
 impl DiskFile for FaultyFile {
@@ -491,14 +500,14 @@ impl DiskFile for FaultyFile {
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
         self.disk.check_faults(|fault| match fault {
-            DiskFault::Read(countdown) => Some((countdown, io::ErrorKind::Other)),
+            DiskFault::ReadError(countdown) => Some((countdown, io::ErrorKind::Other)),
             DiskFault::ReadNoMemory(countdown) => Some((countdown, io::ErrorKind::OutOfMemory)),
-            DiskFault::Write(_)
+            DiskFault::WriteError(_)
             | DiskFault::WriteNoSpace(_)
-            | DiskFault::Sync(_)
-            | DiskFault::Directory(_)
+            | DiskFault::SyncError(_)
+            | DiskFault::DirectoryError(_)
             | DiskFault::SilentCorruption(_)
-            | DiskFault::Power(_) => None,
+            | DiskFault::PowerLoss(_) => None,
         })?;
         let from = to_usize(offset)?;
         let content = self.content.lock();
@@ -520,7 +529,7 @@ impl DiskFile for FaultyFile {
 
     fn sync(&self) -> io::Result<()> {
         let fault_result = self.disk.check_faults(|fault| {
-            if let DiskFault::Sync(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+            if let DiskFault::SyncError(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
         });
         let mut state = self.disk.state.lock();
         if state.generation != self.disk.generation {
@@ -536,7 +545,7 @@ impl DiskFile for FaultyFile {
 
     fn evict_cached(&self, range: Range<u64>) -> io::Result<()> {
         self.disk.check_faults(|_| None)?;
-        let Content { cache, medium, dirty_sectors } = &mut *self.content.lock();
+        let FileContent { cache, medium, dirty_sectors } = &mut *self.content.lock();
         let end = to_usize(range.end)?.min(cache.len());
         let Some(affected_sectors) = sector_range(to_usize(range.start)?, end) else { return Ok(()) };
 

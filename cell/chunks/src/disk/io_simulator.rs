@@ -1,9 +1,10 @@
 //! Simulates the timing and faults of a spinning disk with a known speed, for tests and fault injection.
 //!
 //! A single disk head serves accesses in the order of their arrival. An access costs a seek unless it starts where the
-//! previous one ended. Waits block the calling thread, or take simulated time through [`stall`].
+//! previous one ended. A wait blocks the calling thread. In a simulation, it is instead recorded with the
+//! [`simulated_wait`] module and takes simulated time.
 
-use bulkhead_service::{Env, env::Clock, stall};
+use bulkhead_service::{Env, env::Clock, simulated_wait};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -15,7 +16,7 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 
 /// The simulators in this process that accept injected faults, by disk directory.
-static INJECTABLE_SIMULATORS: Mutex<BTreeMap<PathBuf, IoSimulator>> = Mutex::new(BTreeMap::new());
+static REGISTERED_SIMULATORS: Mutex<BTreeMap<PathBuf, IoSimulator>> = Mutex::new(BTreeMap::new());
 
 /// The speed of a simulated disk, for both reads and writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,17 +41,17 @@ pub(super) enum Access {
 
 /// Determines the speed and faults of a [`SlowDisk`](super::SlowDisk). Clones share their state.
 #[derive(Clone)]
-pub struct IoSimulator(Arc<Shared>);
+pub struct IoSimulator(Arc<SimulatorInner>);
 
-struct Shared {
+struct SimulatorInner {
     clock: Clock,
     uses_simulated_time: bool,
-    condition: watch::Sender<DiskCondition>,
+    faults: watch::Sender<InjectedFaults>,
     head: Mutex<DiskHead>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct DiskCondition {
+struct InjectedFaults {
     speed: Option<DiskSpeed>,
     is_hung: bool,
     has_failed: bool,
@@ -67,10 +68,10 @@ struct DiskHead {
 impl IoSimulator {
     /// Creates a simulator that adds no delay until a speed is set.
     pub fn new(env: &Env) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(SimulatorInner {
             clock: env.clock.clone(),
             uses_simulated_time: env.tasks.simulated_disk_delay().is_some(),
-            condition: watch::Sender::default(),
+            faults: watch::Sender::default(),
             head: Mutex::default(),
         }))
     }
@@ -83,37 +84,37 @@ impl IoSimulator {
             // other.
             return Self::new(env);
         }
-        INJECTABLE_SIMULATORS.lock().entry(dir.to_owned()).or_insert_with(|| Self::new(env)).clone()
+        REGISTERED_SIMULATORS.lock().entry(dir.to_owned()).or_insert_with(|| Self::new(env)).clone()
     }
 
     /// Returns the simulators in this process that accept injected faults, by disk directory.
-    pub fn injectable() -> BTreeMap<PathBuf, Self> {
-        INJECTABLE_SIMULATORS.lock().clone()
+    pub fn registered_simulators() -> BTreeMap<PathBuf, Self> {
+        REGISTERED_SIMULATORS.lock().clone()
     }
 
     /// Slows the disk down to `speed`. `None` restores its full speed.
     pub fn set_speed(&self, speed: Option<DiskSpeed>) {
-        self.0.condition.send_modify(|condition| condition.speed = speed);
+        self.0.faults.send_modify(|faults| faults.speed = speed);
     }
 
     /// Sets whether the disk is hung, so that every call blocks.
     pub fn set_hung(&self, is_hung: bool) {
-        self.0.condition.send_modify(|condition| condition.is_hung = is_hung);
+        self.0.faults.send_modify(|faults| faults.is_hung = is_hung);
     }
 
     /// Sets whether every call fails with EIO.
     pub fn set_failed(&self, has_failed: bool) {
-        self.0.condition.send_modify(|condition| condition.has_failed = has_failed);
+        self.0.faults.send_modify(|faults| faults.has_failed = has_failed);
     }
 
     /// Clears all faults.
     pub fn reset(&self) {
-        self.0.condition.send_replace(DiskCondition::default());
+        self.0.faults.send_replace(InjectedFaults::default());
     }
 
     /// Whether the disk is slowed, hung or failed.
     pub fn has_fault(&self) -> bool {
-        *self.0.condition.borrow() != DiskCondition::default()
+        *self.0.faults.borrow() != InjectedFaults::default()
     }
 
     /// Returns the I/O totals since the simulator was created.
@@ -122,33 +123,29 @@ impl IoSimulator {
     }
 
     /// Waits while the disk is hung, and returns an error if it has failed.
-    pub(super) fn check_available(&self) -> io::Result<()> {
-        if self.0.condition.borrow().is_hung {
+    pub(super) fn wait_if_hung_and_check_failure(&self) -> io::Result<()> {
+        if self.0.faults.borrow().is_hung {
             let simulator = self.clone();
             let wait_until_resumed = async move {
-                let mut changes = simulator.0.condition.subscribe();
-                changes
-                    .wait_for(|condition| !condition.is_hung)
-                    .await
-                    .map(drop)
-                    .expect("the simulator holds the sender");
+                let mut changes = simulator.0.faults.subscribe();
+                changes.wait_for(|faults| !faults.is_hung).await.map(drop).expect("the simulator holds the sender");
             };
 
             if self.0.uses_simulated_time {
-                stall::record_wait_for(wait_until_resumed)
+                simulated_wait::record_wait_for(wait_until_resumed)
             } else {
                 futures::executor::block_on(wait_until_resumed)
             }
         }
 
-        if self.0.condition.borrow().has_failed { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
+        if self.0.faults.borrow().has_failed { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
     }
 
     /// Waits for as long as the simulated disk takes to access `len` bytes of `file`, including queueing and seek time.
     #[expect(clippy::disallowed_methods, reason = "a slow disk blocks the thread that waits for it")]
-    pub(super) fn transfer(&self, access: Access, file: &Arc<str>, offset: u64, len: u64) -> io::Result<()> {
-        self.check_available()?;
-        let Some(speed) = self.0.condition.borrow().speed else { return Ok(()) };
+    pub(super) fn simulate_access(&self, access: Access, file: &Arc<str>, offset: u64, len: u64) -> io::Result<()> {
+        self.wait_if_hung_and_check_failure()?;
+        let Some(speed) = self.0.faults.borrow().speed else { return Ok(()) };
         let now = self.0.clock.now();
         let mut head = self.0.head.lock();
         let previous_position = head.position.replace((Arc::clone(file), offset + len));
@@ -166,7 +163,7 @@ impl IoSimulator {
 
         drop(head);
         if self.0.uses_simulated_time {
-            stall::record_wait_until(ends_at);
+            simulated_wait::record_wait_until(ends_at);
         } else {
             std::thread::sleep(ends_at - now);
         }

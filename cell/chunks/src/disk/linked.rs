@@ -10,13 +10,13 @@
 
 use super::{Disk, DiskFile, RealDisk, lock::LOCK_FILE};
 use crate::{
-    contents,
     extent::{ExtentIdAllocator, FileKind},
+    extent_contents,
     format::{ExtentHeader, FormatError, PAGE_BYTES},
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_model::NodeId;
-use bulkhead_service::{directory, env::Rng};
+use bulkhead_service::{durable_dir, env::Rng};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,8 +29,8 @@ use std::{
 
 /// The suffix of a link that points to a disk's lock file. It records that the disk exists, even if it has no extents
 /// yet.
-const MARKER_SUFFIX: &str = ".disk";
-const OWNER_PREFIX: &str = "owner-";
+const LOCK_LINK_SUFFIX: &str = ".disk";
+const OWNER_MARKER_PREFIX: &str = "owner-";
 
 /// Maps the name of each link into one directory to the name of the file that it points to.
 type LinkTargets = BTreeMap<String, String>;
@@ -41,8 +41,8 @@ pub(crate) struct ExtentSymlinks {
     node: NodeId,
     rng: Rng,
     pub extent_id_allocator: Arc<ExtentIdAllocator>,
-    /// The links found at startup, by target directory. Each disk takes its entry when it is first attached, so that
-    /// the directory is scanned only once at startup.
+    /// The links found at startup, by target directory. Each disk removes its entry from this map when it is first
+    /// attached, so that the directory is scanned only once at startup.
     startup_links: Mutex<BTreeMap<PathBuf, LinkTargets>>,
     /// The name of the subdirectory that marks this node's disks, once it has been read or created.
     owner_marker_name: Mutex<Option<String>>,
@@ -71,16 +71,16 @@ impl ExtentSymlinks {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             match FileKind::parse(&name) {
-                FileKind::Extent(id) | FileKind::Trash(id) | FileKind::Unfinished(id) => {
+                FileKind::Extent(id) | FileKind::Trash(id) | FileKind::Temporary(id) => {
                     self.extent_id_allocator.advance_past(id)
                 }
-                FileKind::Unrecognised if name.ends_with(MARKER_SUFFIX) => {}
+                FileKind::Unrecognised if name.ends_with(LOCK_LINK_SUFFIX) => {}
                 FileKind::Unrecognised => continue,
             }
 
             // Skip a link that has disappeared, because other disks may rename and remove their links during the scan.
             if entry.file_type()?.is_symlink()
-                && let Some(target) = if_found(fs::read_link(entry.path()))?
+                && let Some(target) = none_if_not_found(fs::read_link(entry.path()))?
                 && let (Some(dir), Some(file)) = (target.parent(), target.file_name())
             {
                 links_by_dir.entry(self.dir.join(dir)).or_default().insert(name, file.to_string_lossy().into_owned());
@@ -98,14 +98,14 @@ impl ExtentSymlinks {
 
         let names = fs::read_dir(&self.dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let existing_name =
-            names.collect::<io::Result<Vec<_>>>()?.into_iter().find(|name| name.starts_with(OWNER_PREFIX));
-        let name = existing_name.unwrap_or_else(|| format!("{OWNER_PREFIX}{:032x}", self.rng.u128()));
+            names.collect::<io::Result<Vec<_>>>()?.into_iter().find(|name| name.starts_with(OWNER_MARKER_PREFIX));
+        let name = existing_name.unwrap_or_else(|| format!("{OWNER_MARKER_PREFIX}{:032x}", self.rng.u128()));
         fs::create_dir_all(self.dir.join(&name))?;
         self.sync()?;
         Ok(cached_name.insert(name).clone())
     }
 
-    fn links_to(&self, dir: &Path) -> io::Result<LinkTargets> {
+    fn take_or_scan_links_to(&self, dir: &Path) -> io::Result<LinkTargets> {
         let startup_links = self.startup_links.lock().remove(dir);
         startup_links.map_or_else(|| Ok(self.scan()?.remove(dir).unwrap_or_default()), Ok)
     }
@@ -117,15 +117,15 @@ impl ExtentSymlinks {
         let source = RealDisk::open(from)?;
         let owner_marker = to.join(self.owner_marker_name()?);
         if !owner_marker.try_exists()?
-            && if_found(fs::read_dir(to))?.is_some_and(|mut entries| entries.next().is_some())
+            && none_if_not_found(fs::read_dir(to))?.is_some_and(|mut entries| entries.next().is_some())
         {
             return Err(io::Error::other(format!("{} has files that this node did not write", to.display())));
         }
-        directory::create_durably(&owner_marker)?;
+        durable_dir::create_durably(&owner_marker)?;
 
         let mut failed_count = 0;
-        for name in source.list()?.into_iter().filter(|name| is_extent_file_name(name)) {
-            let rewrite_result = source.open(&name).and_then(|file| self.rewrite_header(&*file));
+        for name in source.list()?.into_iter().filter(|name| is_random_extent_file_name(name)) {
+            let rewrite_result = source.open(&name).and_then(|file| self.set_owner_in_header(&*file));
             if let Err(error) = rewrite_result.and_then(|()| fs::rename(from.join(&name), to.join(&name))) {
                 tracing::error!(dir = %from.display(), name, %error, "cannot take over an extent");
                 failed_count += 1;
@@ -138,13 +138,13 @@ impl ExtentSymlinks {
 
     /// Rewrites an extent's header to make this node its owner. A file with neither a valid header nor a footer is left
     /// unchanged, because it has no readable chunks.
-    fn rewrite_header(&self, file: &dyn DiskFile) -> io::Result<()> {
+    fn set_owner_in_header(&self, file: &dyn DiskFile) -> io::Result<()> {
         let len = file.len()?;
-        let header = match ExtentHeader::decode(&contents::read(file, 0, PAGE_BYTES.min(len))?) {
+        let header = match ExtentHeader::decode(&extent_contents::read(file, 0, PAGE_BYTES.min(len))?) {
             Ok(header) => ExtentHeader { node: self.node, ..header },
             Err(error @ FormatError::UnsupportedVersion(_)) => return Err(io::Error::other(error)),
             Err(_) => {
-                let Some((trailer, _)) = contents::read_footer(file, len) else { return Ok(()) };
+                let Some((trailer, _)) = extent_contents::read_footer(file, len) else { return Ok(()) };
                 ExtentHeader { node: self.node, extent_id: 0, nonce: trailer.nonce }
             }
         };
@@ -156,12 +156,12 @@ impl ExtentSymlinks {
 
     /// Removes the links to `dir` without changing its files.
     pub fn remove_links_to(&self, dir: &Path) -> io::Result<()> {
-        self.links_to(dir)?.keys().try_for_each(|name| self.remove(name))?;
+        self.take_or_scan_links_to(dir)?.keys().try_for_each(|name| self.remove(name))?;
         self.sync()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        if_found(fs::remove_file(self.dir.join(name))).map(drop)
+        none_if_not_found(fs::remove_file(self.dir.join(name))).map(drop)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -186,7 +186,7 @@ impl LinkedDisk {
         self.disk.load_full().ok_or_else(|| io::Error::other("the disk is not attached"))
     }
 
-    fn target_file(&self, name: &str) -> io::Result<String> {
+    fn target_file_name(&self, name: &str) -> io::Result<String> {
         self.link_targets.lock().get(name).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -197,7 +197,7 @@ impl LinkedDisk {
     }
 
     /// Returns whether the directory has a lock file or any of the linked files. An empty mount point has neither.
-    fn has_any_file(&self, link_targets: &LinkTargets) -> io::Result<bool> {
+    fn has_lock_or_linked_file(&self, link_targets: &LinkTargets) -> io::Result<bool> {
         for file in [LOCK_FILE].into_iter().chain(link_targets.values().map(String::as_str)) {
             if self.dir.join(file).try_exists()? {
                 return Ok(true);
@@ -206,9 +206,9 @@ impl LinkedDisk {
         Ok(false)
     }
 
-    /// Creates the owner marker on the disk if it is missing. Fails if an unmarked disk has extent `files` and none of
-    /// them has a link, because they then belong to another node.
-    fn claim(&self, disk: &RealDisk, files: &BTreeSet<String>) -> io::Result<()> {
+    /// Creates the owner marker on the disk if it is missing. `files` names the disk's extent files. Fails if the disk
+    /// has such files but neither the marker nor a link to any of them, because they then belong to another node.
+    fn ensure_owner_marker(&self, disk: &RealDisk, files: &BTreeSet<String>) -> io::Result<()> {
         let owner_marker = self.dir.join(self.links.owner_marker_name()?);
         if owner_marker.try_exists()? {
             return Ok(());
@@ -237,14 +237,14 @@ impl LinkedDisk {
         // The directory may have been linked under another path before. Remove those links, because a file with two
         // links would be counted as two copies of its chunks.
         for (dir, link_targets) in self.links.scan()? {
-            let shares_files = link_targets.values().any(|file| files.contains(file));
-            if dir != self.dir && shares_files && disk.is_at(&dir)? {
+            let links_to_same_files = link_targets.values().any(|file| files.contains(file));
+            if dir != self.dir && links_to_same_files && disk.is_located_at(&dir)? {
                 self.links.remove_links_to(&dir)?;
             }
         }
 
         for file in files {
-            let page = disk.open(&file).and_then(|extent_file| contents::read(&*extent_file, 0, PAGE_BYTES));
+            let page = disk.open(&file).and_then(|extent_file| extent_contents::read(&*extent_file, 0, PAGE_BYTES));
             match page.map(|page| ExtentHeader::decode(&page).map(|header| header.node)) {
                 Ok(Ok(node)) if node == self.links.node => {
                     self.link(&self.links.extent_id_allocator.next().to_string(), &file)?
@@ -260,26 +260,26 @@ impl LinkedDisk {
 }
 
 impl Disk for LinkedDisk {
-    fn attach(&self, create: bool) -> io::Result<()> {
-        let link_targets = self.links.links_to(&self.dir)?;
+    fn attach(&self, create_if_missing: bool) -> io::Result<()> {
+        let link_targets = self.links.take_or_scan_links_to(&self.dir)?;
         // The disk has links but none of its files, so it is probably unmounted. Fail, because new files would be
         // created on the file system below the mount point.
-        if !create && !link_targets.is_empty() && !self.has_any_file(&link_targets)? {
+        if !create_if_missing && !link_targets.is_empty() && !self.has_lock_or_linked_file(&link_targets)? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "its files are missing: it was emptied or unmounted"));
         }
 
         let disk = RealDisk::open(&self.dir)?;
         let mut files: BTreeSet<_> = disk.list()?.into_iter().collect();
-        files.retain(|file| is_extent_file_name(file));
+        files.retain(|file| is_random_extent_file_name(file));
         disk.check_present()?;
-        self.claim(&disk, &files)?;
+        self.ensure_owner_marker(&disk, &files)?;
 
-        let (marker_links, extent_links): (LinkTargets, LinkTargets) =
+        let (lock_file_links, extent_links): (LinkTargets, LinkTargets) =
             link_targets.into_iter().partition(|(_, file)| file == LOCK_FILE);
-        if marker_links.is_empty() {
+        if lock_file_links.is_empty() {
             symlink(
                 self.dir.join(LOCK_FILE),
-                self.links.dir.join(format!("{:016x}{MARKER_SUFFIX}", self.links.rng.u64())),
+                self.links.dir.join(format!("{:016x}{LOCK_LINK_SUFFIX}", self.links.rng.u64())),
             )?;
             self.links.sync()?;
         }
@@ -316,16 +316,16 @@ impl Disk for LinkedDisk {
     }
 
     fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk()?.open_for_reuse(&self.target_file(name)?, len)
+        self.disk()?.open_for_reuse(&self.target_file_name(name)?, len)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk()?.open(&self.target_file(name)?)
+        self.disk()?.open(&self.target_file_name(name)?)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let file = self.target_file(from)?;
-        if if_found(fs::rename(self.links.dir.join(from), self.links.dir.join(to)))?.is_none() {
+        let file = self.target_file_name(from)?;
+        if none_if_not_found(fs::rename(self.links.dir.join(from), self.links.dir.join(to)))?.is_none() {
             self.link(to, &file)?;
         }
 
@@ -339,7 +339,7 @@ impl Disk for LinkedDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         let disk = self.disk()?;
         disk.check_present()?;
-        if_found(disk.remove(&self.target_file(name)?))?;
+        none_if_not_found(disk.remove(&self.target_file_name(name)?))?;
         disk.sync_directory()?;
         self.link_targets.lock().remove(name);
         self.links.remove(name)
@@ -362,11 +362,11 @@ impl Disk for LinkedDisk {
     }
 }
 
-fn is_extent_file_name(file: &str) -> bool {
+fn is_random_extent_file_name(file: &str) -> bool {
     file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),

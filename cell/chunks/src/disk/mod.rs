@@ -42,12 +42,12 @@ pub(crate) fn is_resource_exhausted(error: &io::Error) -> bool {
 
 /// A directory of files on one disk.
 pub trait Disk: Send + Sync {
-    /// Opens and locks the directory. If `create` is set, a disk whose files are missing is treated as a new, empty
-    /// disk.
+    /// Opens and locks the directory. If `create_if_missing` is set, a disk whose files are missing is treated as a
+    /// new, empty disk.
     ///
     /// # Errors
     /// Returns [`io::ErrorKind::NotFound`] if the disk is not mounted.
-    fn attach(&self, _create: bool) -> io::Result<()> {
+    fn attach(&self, _create_if_missing: bool) -> io::Result<()> {
         Ok(())
     }
 

@@ -28,7 +28,7 @@ const BUFFERS_PER_WRITE_MAX: usize = 1024;
 /// A directory, locked against other processes.
 pub struct RealDisk {
     dir: PathBuf,
-    staging: Arc<Mutex<StagingBuffer>>,
+    staging_buffer: Arc<Mutex<StagingBuffer>>,
     lock: ArcSwap<DirectoryLock>,
 }
 
@@ -39,12 +39,12 @@ impl RealDisk {
     /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let lock = ArcSwap::from_pointee(DirectoryLock::acquire(dir)?);
-        Ok(Self { dir: dir.to_owned(), staging: StagingBuffer::new_shared()?, lock })
+        Ok(Self { dir: dir.to_owned(), staging_buffer: StagingBuffer::new_shared()?, lock })
     }
 
     /// Whether the path `dir` still refers to the directory that was opened.
-    pub(super) fn is_at(&self, dir: &Path) -> io::Result<bool> {
-        self.lock.load().is_in(dir)
+    pub(super) fn is_located_at(&self, dir: &Path) -> io::Result<bool> {
+        self.lock.load().is_lock_file_of(dir)
     }
 
     /// Makes the creation, renaming and removal of files durable.
@@ -54,8 +54,8 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
-    fn attach(&self, create: bool) -> io::Result<()> {
-        if create && !self.is_at(&self.dir)? {
+    fn attach(&self, create_if_missing: bool) -> io::Result<()> {
+        if create_if_missing && !self.is_located_at(&self.dir)? {
             self.lock.store(Arc::new(DirectoryLock::acquire(&self.dir)?));
         }
         self.check_present()
@@ -83,7 +83,7 @@ impl Disk for RealDisk {
         let file = OpenOptions::new().create_new(true).read(true).write(true).open(&path)?;
         let setup_result = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)
             .map_err(io::Error::from)
-            .and_then(|()| DirectFile::open(&path, &self.staging));
+            .and_then(|()| DirectFile::open(&path, &self.staging_buffer));
 
         match setup_result {
             Ok(direct_file) => Ok(Arc::new(RealFile { file, direct_file: direct_file.into() })),
@@ -101,7 +101,7 @@ impl Disk for RealDisk {
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
         file.set_len(file.metadata()?.len().min(len - PAGE_BYTES))?;
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)?;
-        let direct_file = DirectFile::open(&path, &self.staging)?;
+        let direct_file = DirectFile::open(&path, &self.staging_buffer)?;
         Ok(Arc::new(RealFile { file, direct_file: direct_file.into() }))
     }
 
@@ -133,11 +133,11 @@ impl Disk for RealDisk {
     fn check_present(&self) -> io::Result<()> {
         let missing_error =
             || io::Error::new(io::ErrorKind::NotFound, "its files are missing: it was emptied or unmounted");
-        self.is_at(&self.dir)?.then_some(()).ok_or_else(missing_error)
+        self.is_located_at(&self.dir)?.then_some(()).ok_or_else(missing_error)
     }
 
     fn probe_write(&self) -> io::Result<()> {
-        self.lock.load().touch()
+        self.lock.load().probe_write()
     }
 }
 
@@ -227,7 +227,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        bulkhead_service::faults::injected_faults().delay_flush();
+        bulkhead_service::faults::injected_faults().sleep_for_flush_delay();
         Ok(rustix::fs::fdatasync(&self.file)?)
     }
 
@@ -264,12 +264,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(dir.path()).expect("the directory is not locked");
         let file = disk.create("a", 1 << 20).expect("created");
-        let pieces: Vec<Vec<u8>> =
+        let segments: Vec<Vec<u8>> =
             (0..3_000_usize).map(|i| vec![u8::try_from(i % 251).expect("below 251"); i % 7]).collect();
-        let mut buffers: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
+        let mut buffers: Vec<_> = segments.iter().map(|segment| IoSlice::new(segment)).collect();
         file.write_at(&mut buffers, 17).expect("written");
 
-        let expected = pieces.concat();
+        let expected = segments.concat();
         let mut buffer = b"before".to_vec();
         disk.open("a").expect("there").read_at(&mut buffer, expected.len(), 17).expect("read");
         assert_eq!(&buffer[6..], expected);
@@ -288,7 +288,7 @@ mod tests {
         let data = crate::tests::chunk_data(1, 16_384);
         file.write_at(&mut [IoSlice::new(&data)], 0).expect("written");
 
-        for file in [file, disk.open("a").expect("there")] {
+        for file in [file, disk.open("a").expect("the file exists")] {
             for (len, offset) in [(16_384, 0_usize), (5_000, 4_096), (9, 17)] {
                 assert!(file.read_uncached(len, offset as u64).expect("read") == data.slice(offset..offset + len));
             }
@@ -356,8 +356,9 @@ mod tests {
             (0..bulkhead_cell_limits::DIRECT_WRITE_BYTES + 3 * PAGE).map(|i| (i / 7 % 251) as u8).collect();
         assert_eq!(read(PAGE, PAGE as u64), [0; PAGE], "the unwritten page is zero, and is now in the page cache");
 
-        let (head, rest) = large_payload.split_at(17);
-        file.write_at(&mut [IoSlice::new(head), IoSlice::new(rest)], PAGE as u64).expect("the direct write succeeds");
+        let (first_bytes, rest) = large_payload.split_at(17);
+        file.write_at(&mut [IoSlice::new(first_bytes), IoSlice::new(rest)], PAGE as u64)
+            .expect("the direct write succeeds");
         let end = (PAGE + large_payload.len()) as u64;
         file.write_at(&mut [IoSlice::new(b"a footer")], end).expect("the buffered write succeeds");
         file.write_at(&mut [IoSlice::new(&[9; PAGE])], 0).expect("the first page is written");

@@ -27,12 +27,12 @@ impl SlowDisk {
     }
 
     /// Creates a disk that is registered for fault injection under `dir`.
-    pub fn injectable(disk: Arc<dyn Disk>, dir: &Path, env: &Env) -> Self {
+    pub fn with_registered_simulator(disk: Arc<dyn Disk>, dir: &Path, env: &Env) -> Self {
         Self::new(disk, IoSimulator::register(dir, env))
     }
 
-    fn available_disk(&self) -> io::Result<&dyn Disk> {
-        self.io_simulator.check_available().map(|()| &*self.disk)
+    fn disk_after_fault_check(&self) -> io::Result<&dyn Disk> {
+        self.io_simulator.wait_if_hung_and_check_failure().map(|()| &*self.disk)
     }
 
     fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
@@ -41,8 +41,8 @@ impl SlowDisk {
 }
 
 impl Disk for SlowDisk {
-    fn attach(&self, create: bool) -> io::Result<()> {
-        self.available_disk()?.attach(create)
+    fn attach(&self, create_if_missing: bool) -> io::Result<()> {
+        self.disk_after_fault_check()?.attach(create_if_missing)
     }
 
     fn detach(&self) {
@@ -54,31 +54,31 @@ impl Disk for SlowDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.available_disk()?.list()
+        self.disk_after_fault_check()?.list()
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.available_disk()?.create(name, len)?))
+        Ok(self.wrap(name, self.disk_after_fault_check()?.create(name, len)?))
     }
 
     fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.available_disk()?.open_for_reuse(name, len)?))
+        Ok(self.wrap(name, self.disk_after_fault_check()?.open_for_reuse(name, len)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.available_disk()?.open(name)?))
+        Ok(self.wrap(name, self.disk_after_fault_check()?.open(name)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.available_disk()?.rename(from, to)
+        self.disk_after_fault_check()?.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.available_disk()?.remove(name)
+        self.disk_after_fault_check()?.remove(name)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        self.available_disk()?.free_bytes()
+        self.disk_after_fault_check()?.free_bytes()
     }
 
     fn total_bytes(&self) -> Option<u64> {
@@ -86,11 +86,11 @@ impl Disk for SlowDisk {
     }
 
     fn probe_write(&self) -> io::Result<()> {
-        self.available_disk()?.probe_write()
+        self.disk_after_fault_check()?.probe_write()
     }
 
     fn check_present(&self) -> io::Result<()> {
-        self.available_disk()?.check_present()
+        self.disk_after_fault_check()?.check_present()
     }
 }
 
@@ -101,28 +101,28 @@ struct SlowFile {
 }
 
 impl SlowFile {
-    fn available_file(&self) -> io::Result<&dyn DiskFile> {
-        self.io_simulator.check_available().map(|()| &*self.file)
+    fn file_after_fault_check(&self) -> io::Result<&dyn DiskFile> {
+        self.io_simulator.wait_if_hung_and_check_failure().map(|()| &*self.file)
     }
 }
 
 impl DiskFile for SlowFile {
     fn len(&self) -> io::Result<u64> {
-        self.available_file()?.len()
+        self.file_after_fault_check()?.len()
     }
 
     fn is_deleted(&self) -> io::Result<bool> {
-        self.available_file()?.is_deleted()
+        self.file_after_fault_check()?.is_deleted()
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let len = buffers.iter().map(|buffer| buffer.len() as u64).sum();
-        self.io_simulator.transfer(Access::Write, &self.name, offset, len)?;
+        self.io_simulator.simulate_access(Access::Write, &self.name, offset, len)?;
         self.file.write_at(buffers, offset)
     }
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
-        self.io_simulator.transfer(Access::Read, &self.name, offset, len as u64)?;
+        self.io_simulator.simulate_access(Access::Read, &self.name, offset, len as u64)?;
         self.file.read_at(buffer, len, offset)
     }
 
@@ -135,27 +135,27 @@ impl DiskFile for SlowFile {
     }
 
     fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
-        self.io_simulator.transfer(Access::Read, &self.name, offset, len as u64)?;
+        self.io_simulator.simulate_access(Access::Read, &self.name, offset, len as u64)?;
         self.file.read_uncached(len, offset)
     }
 
     fn written_end_offset(&self) -> io::Result<u64> {
-        self.available_file()?.written_end_offset()
+        self.file_after_fault_check()?.written_end_offset()
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.available_file()?.sync()
+        self.file_after_fault_check()?.sync()
     }
 
     fn evict_cached(&self, range: Range<u64>) -> io::Result<()> {
-        self.available_file()?.evict_cached(range)
+        self.file_after_fault_check()?.evict_cached(range)
     }
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {
-        self.available_file()?.allocate(range)
+        self.file_after_fault_check()?.allocate(range)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.available_file()?.set_len(len)
+        self.file_after_fault_check()?.set_len(len)
     }
 }

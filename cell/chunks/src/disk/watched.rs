@@ -1,11 +1,12 @@
-//! Tracks the calls that are running on a disk, so that a hang is detected without accessing the disk.
+//! Tracks the calls that are running on a disk, so that a hang is detected without accessing the disk. A disk whose
+//! calls make no progress counts as *stalled* after a short time, and as *hung* after a longer time.
 //!
 //! Time is counted in ticks (iterations) of the disk's monitor, so that pausing the process does not make its disks
 //! appear hung.
 
 use super::{Disk, DiskFile};
-use bulkhead_cell_limits::{DISK_CALL_TICKS_MAX, DISK_HUNG_TICKS, DISK_STALLED_TICKS};
-use bulkhead_service::stall;
+use bulkhead_cell_limits::{DISK_HUNG_TICKS, DISK_IO_CALL_TICKS_MAX, DISK_STALLED_TICKS};
+use bulkhead_service::simulated_wait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
@@ -41,7 +42,7 @@ impl State {
             .map_or(0, |oldest_start_tick| self.tick - self.last_progress_tick.max(*oldest_start_tick))
     }
 
-    fn finish(&mut self, start_tick: u64) {
+    fn record_call_finished(&mut self, start_tick: u64) {
         if let Ok(position) = self.call_start_ticks.binary_search(&start_tick) {
             self.call_start_ticks.remove(position);
         }
@@ -78,7 +79,7 @@ impl WatchedDisk {
             || state
                 .call_start_ticks
                 .first()
-                .is_some_and(|oldest_start_tick| state.tick - oldest_start_tick >= DISK_CALL_TICKS_MAX)
+                .is_some_and(|oldest_start_tick| state.tick - oldest_start_tick >= DISK_IO_CALL_TICKS_MAX)
     }
 
     /// Rejects all later calls, including those on open files. Once the disk is idle, another store may open it.
@@ -95,7 +96,7 @@ impl WatchedDisk {
         self.state.lock().free_bytes
     }
 
-    fn call<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    fn track_call<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state.lock();
         if state.is_closed {
             return Err(io::Error::other("the disk is out of service"));
@@ -107,18 +108,19 @@ impl WatchedDisk {
 
         let outcome = call();
         let state = Arc::clone(&self.state);
-        stall::defer(move || state.lock().finish(start_tick));
+        simulated_wait::run_after_waits(move || state.lock().record_call_finished(start_tick));
         outcome
     }
 
     fn open_watched(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(WatchedFile { file: self.call(open)?, disk: self.clone() }))
+        Ok(Arc::new(WatchedFile { file: self.track_call(open)?, disk: self.clone() }))
     }
 }
 
 impl Disk for WatchedDisk {
-    fn attach(&self, create: bool) -> io::Result<()> {
-        let total_bytes = self.call(|| self.inner.attach(create).map(|()| self.inner.total_bytes()))?;
+    fn attach(&self, create_if_missing: bool) -> io::Result<()> {
+        let total_bytes =
+            self.track_call(|| self.inner.attach(create_if_missing).map(|()| self.inner.total_bytes()))?;
         self.state.lock().total_bytes = total_bytes;
         Ok(())
     }
@@ -132,7 +134,7 @@ impl Disk for WatchedDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.call(|| self.inner.list())
+        self.track_call(|| self.inner.list())
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
@@ -148,15 +150,15 @@ impl Disk for WatchedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.call(|| self.inner.rename(from, to))
+        self.track_call(|| self.inner.rename(from, to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.call(|| self.inner.remove(name))
+        self.track_call(|| self.inner.remove(name))
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let result = self.call(|| self.inner.free_bytes());
+        let result = self.track_call(|| self.inner.free_bytes());
         self.state.lock().free_bytes = result.as_ref().ok().copied();
         result
     }
@@ -166,11 +168,11 @@ impl Disk for WatchedDisk {
     }
 
     fn check_present(&self) -> io::Result<()> {
-        self.call(|| self.inner.check_present())
+        self.track_call(|| self.inner.check_present())
     }
 
     fn probe_write(&self) -> io::Result<()> {
-        let total_bytes = self.call(|| self.inner.probe_write().map(|()| self.inner.total_bytes()))?;
+        let total_bytes = self.track_call(|| self.inner.probe_write().map(|()| self.inner.total_bytes()))?;
         self.state.lock().total_bytes = total_bytes;
         Ok(())
     }
@@ -183,19 +185,19 @@ struct WatchedFile {
 
 impl DiskFile for WatchedFile {
     fn len(&self) -> io::Result<u64> {
-        self.disk.call(|| self.file.len())
+        self.disk.track_call(|| self.file.len())
     }
 
     fn is_deleted(&self) -> io::Result<bool> {
-        self.disk.call(|| self.file.is_deleted())
+        self.disk.track_call(|| self.file.is_deleted())
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        self.disk.call(|| self.file.write_at(buffers, offset))
+        self.disk.track_call(|| self.file.write_at(buffers, offset))
     }
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
-        self.disk.call(|| self.file.read_at(buffer, len, offset))
+        self.disk.track_call(|| self.file.read_at(buffer, len, offset))
     }
 
     fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
@@ -203,26 +205,26 @@ impl DiskFile for WatchedFile {
     }
 
     fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
-        self.disk.call(|| self.file.read_uncached(len, offset))
+        self.disk.track_call(|| self.file.read_uncached(len, offset))
     }
 
     fn written_end_offset(&self) -> io::Result<u64> {
-        self.disk.call(|| self.file.written_end_offset())
+        self.disk.track_call(|| self.file.written_end_offset())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.disk.call(|| self.file.sync())
+        self.disk.track_call(|| self.file.sync())
     }
 
     fn evict_cached(&self, range: Range<u64>) -> io::Result<()> {
-        self.disk.call(|| self.file.evict_cached(range))
+        self.disk.track_call(|| self.file.evict_cached(range))
     }
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {
-        self.disk.call(|| self.file.allocate(range))
+        self.disk.track_call(|| self.file.allocate(range))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.call(|| self.file.set_len(len))
+        self.disk.track_call(|| self.file.set_len(len))
     }
 }

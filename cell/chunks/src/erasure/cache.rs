@@ -6,7 +6,8 @@
 use super::Stripe;
 use crate::ChunkId;
 use bulkhead_cell_limits::{
-    RECONSTRUCTED_BYTES_MAX, RECONSTRUCTED_CHUNKS_MAX, RECONSTRUCTED_TTL, RECONSTRUCTING_BYTES_MAX,
+    RECONSTRUCTED_CACHE_BYTES_MAX, RECONSTRUCTED_CACHE_CHUNKS_MAX, RECONSTRUCTED_CACHE_TTL,
+    RECONSTRUCTION_MEMORY_BYTES_MAX,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ struct Entry {
 
 impl Default for ReconstructionCache {
     fn default() -> Self {
-        Self { memory_permits: Semaphore::new(RECONSTRUCTING_BYTES_MAX), recent: Mutex::default() }
+        Self { memory_permits: Semaphore::new(RECONSTRUCTION_MEMORY_BYTES_MAX), recent: Mutex::default() }
     }
 }
 
@@ -44,14 +45,14 @@ impl ReconstructionCache {
         self.memory_permits.acquire_many(stripe.chunk_len).await.expect("the semaphore is never closed")
     }
 
-    /// Returns the result slot of a running or recent reconstruction, if there is one.
+    /// Returns the shared result of a running or recent reconstruction, if there is one.
     pub(super) fn find(&self, id: ChunkId, now: Instant) -> Option<Arc<OnceCell<Vec<Bytes>>>> {
         let mut recent = self.recent.lock();
         recent.retain(|entry| entry.expires_at > now);
         recent.iter().find(|entry| entry.stripe.chunk_id == id).map(|entry| Arc::clone(&entry.chunk))
     }
 
-    /// Returns the result slot that all readers of this chunk share, and creates it if necessary.
+    /// Returns the `OnceCell` in which all readers of this chunk share the result, and creates it if necessary.
     pub(super) fn get_or_insert(&self, stripe: Stripe, now: Instant) -> Arc<OnceCell<Vec<Bytes>>> {
         let mut recent = self.recent.lock();
         if let Some(entry) = recent.iter().find(|entry| entry.stripe.chunk_id == stripe.chunk_id) {
@@ -59,7 +60,7 @@ impl ReconstructionCache {
         }
 
         let chunk = Arc::new(OnceCell::new());
-        let expires_at = now + RECONSTRUCTED_TTL;
+        let expires_at = now + RECONSTRUCTED_CACHE_TTL;
         recent.push_back(Entry {
             stripe,
             expires_at,
@@ -68,8 +69,8 @@ impl ReconstructionCache {
             chunk: Arc::clone(&chunk),
         });
 
-        while recent.len() > RECONSTRUCTED_CHUNKS_MAX
-            || recent.iter().map(|entry| entry.stripe.chunk_len as usize).sum::<usize>() > RECONSTRUCTED_BYTES_MAX
+        while recent.len() > RECONSTRUCTED_CACHE_CHUNKS_MAX
+            || recent.iter().map(|entry| entry.stripe.chunk_len as usize).sum::<usize>() > RECONSTRUCTED_CACHE_BYTES_MAX
         {
             recent.pop_front();
         }
@@ -102,7 +103,7 @@ mod tests {
     fn reconstructions_are_bounded_in_bytes_and_in_time() {
         let cache = ReconstructionCache::default();
         let now = deadline();
-        let half_limit_stripe = |number, limit_bytes: usize| Stripe {
+        let stripe_of_half_the_limit = |number, limit_bytes: usize| Stripe {
             chunk_id: chunk_id(number),
             scheme: ErasureScheme::default(),
             chunk_len: limit_bytes as u32 / 2,
@@ -110,15 +111,16 @@ mod tests {
 
         for number in 1..=3 {
             cache
-                .get_or_insert(half_limit_stripe(number, RECONSTRUCTED_BYTES_MAX), now)
+                .get_or_insert(stripe_of_half_the_limit(number, RECONSTRUCTED_CACHE_BYTES_MAX), now)
                 .set(Vec::new())
                 .expect("a new entry");
         }
 
         assert_eq!([1, 2, 3].map(|number| cache.find(chunk_id(number), now).is_some()), [false, true, true]);
-        assert_eq!(cache.find(chunk_id(3), now + RECONSTRUCTED_TTL), None);
-        let permits = [1, 2, 3]
-            .map(|number| cache.reserve_memory(half_limit_stripe(number, RECONSTRUCTING_BYTES_MAX)).now_or_never());
+        assert_eq!(cache.find(chunk_id(3), now + RECONSTRUCTED_CACHE_TTL), None);
+        let permits = [1, 2, 3].map(|number| {
+            cache.reserve_memory(stripe_of_half_the_limit(number, RECONSTRUCTION_MEMORY_BYTES_MAX)).now_or_never()
+        });
         assert_eq!(permits.map(|permit| permit.is_some()), [true, true, false]);
     }
 }

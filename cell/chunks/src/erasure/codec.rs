@@ -1,17 +1,18 @@
 //! Encodes a chunk into shards and decodes it again. The code does no I/O, and the layout is part of the on-disk
-//! format. In this module, a *piece* is the body of a shard, without its 12-byte trailer.
+//! format. The *body* of a shard is the shard without its 12-byte trailer.
 //!
 //! ```text
-//! shard = piece │ chunk length │ CRC32C of the chunk │ check          (4 bytes each, little-endian)
-//! check = CRC32C of: blob (16 bytes) │ index of the shard │ chunk length │ CRC32C of the chunk │ CRC32C of the piece
+//! shard = body │ chunk length │ CRC32C of the chunk │ trailer CRC     (4 bytes each, little-endian)
+//! trailer CRC = CRC32C of: blob id (16 bytes) │ `index` of the shard's id │ chunk length │ CRC32C of the chunk │ CRC32C of body
 //! ```
-//! The chunk is padded with zeros and cut into `k` consecutive pieces of equal length. Parity pieces are a Reed-Solomon
-//! code over GF(2^8) with the polynomial 0x11d. The matrix is `V[r][c] = r^c` times the inverse of its first `k` rows.
+//! The chunk is padded with zeros and cut into `k` consecutive bodies of equal length, where `k` is the number of data
+//! shards. Parity bodies are a Reed-Solomon code over GF(2^8) with the polynomial 0x11d. The encoding matrix is the
+//! Vandermonde matrix `V[r][c] = r^c` times the inverse of its first `k` rows.
 
 use crate::{
     ChunkId,
     id::ShardIdParts,
-    payload::{Payload, append_crc},
+    payload::{Payload, combine_crcs},
 };
 use bulkhead_model::erasure::ErasureScheme;
 use bytes::Bytes;
@@ -35,9 +36,9 @@ static CODERS: LazyLock<BTreeMap<ErasureScheme, Coder>> = LazyLock::new(|| {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("too few shards are valid")]
-    TooFew,
+    TooFewShards,
     #[error("the decoded bytes do not match the chunk's checksum")]
-    Checksum,
+    ChecksumMismatch,
 }
 
 /// Identifies an erasure-coded chunk, and has the parameters needed to encode and decode its shards.
@@ -65,46 +66,49 @@ impl Stripe {
         shard_len(self.scheme, self.chunk_len) - TRAILER_BYTES
     }
 
-    pub(super) fn trailer(self, number: usize, chunk_crc: u32, piece_crc: u32) -> Vec<u8> {
-        let fields = [self.shard_id(number).index, self.chunk_len, chunk_crc, piece_crc].map(u32::to_le_bytes);
-        let check = crc32_iscsi(&[self.chunk_id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
-        [self.chunk_len, chunk_crc, check].map(u32::to_le_bytes).concat()
+    pub(super) fn trailer(self, number: usize, chunk_crc: u32, body_crc: u32) -> Vec<u8> {
+        let fields = [self.shard_id(number).index, self.chunk_len, chunk_crc, body_crc].map(u32::to_le_bytes);
+        let trailer_crc = crc32_iscsi(&[self.chunk_id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
+        [self.chunk_len, chunk_crc, trailer_crc].map(u32::to_le_bytes).concat()
     }
 
     /// Returns `None` unless `shard` is the intact shard `number` of this chunk.
     pub(super) fn validate_shard(self, number: usize, shard: &Payload) -> Option<ShardBody> {
-        let (piece, trailer) = shard.data().split_at_checked(self.shard_body_len() as usize)?;
+        let (body, trailer) = shard.data().split_at_checked(self.shard_body_len() as usize)?;
         let chunk_crc = u32::from_le_bytes(trailer.get(4..8)?.try_into().ok()?);
-        let is_valid = self.trailer(number, chunk_crc, shard.prefix_crc(piece.len())) == trailer;
-        is_valid.then(|| ShardBody { shard_number: number, chunk_crc, bytes: shard.data().slice(..piece.len()) })
+        let is_valid = self.trailer(number, chunk_crc, shard.prefix_crc(body.len())) == trailer;
+        is_valid.then(|| ShardBody { shard_number: number, chunk_crc, bytes: shard.data().slice(..body.len()) })
     }
 
     /// Decodes the chunk and verifies it against its checksum. Returns its consecutive parts, without padding.
-    pub(super) fn assemble(self, pieces: &[ShardBody]) -> Result<Vec<Bytes>, DecodeError> {
-        let (chunk_crc, _) = majority_crc(pieces).ok_or(DecodeError::TooFew)?;
-        let mut present_pieces: Vec<Option<&[u8]>> = vec![None; self.scheme.total_shards()];
+    pub(super) fn decode_parts(self, bodies: &[ShardBody]) -> Result<Vec<Bytes>, DecodeError> {
+        let (chunk_crc, _) = most_common_chunk_crc(bodies).ok_or(DecodeError::TooFewShards)?;
+        let mut present_bodies: Vec<Option<&[u8]>> = vec![None; self.scheme.total_shards()];
         let mut parts = vec![Bytes::new(); self.scheme.total_shards()];
-        for piece in pieces.iter().filter(|piece| piece.chunk_crc == chunk_crc) {
-            present_pieces[piece.shard_number] = Some(&piece.bytes[..]);
-            parts[piece.shard_number] = piece.bytes.clone();
+        for body in bodies.iter().filter(|body| body.chunk_crc == chunk_crc) {
+            present_bodies[body.shard_number] = Some(&body.bytes[..]);
+            parts[body.shard_number] = body.bytes.clone();
         }
 
         let len = self.chunk_len as usize;
-        let piece_len = self.shard_body_len() as usize;
-        let missing_numbers: Vec<_> =
-            (0..self.scheme.data_shards()).filter(|number| present_pieces[*number].is_none()).collect();
-        for (number, piece) in
-            missing_numbers.iter().zip(recover(self.scheme, &present_pieces, &missing_numbers, piece_len)?)
-        {
-            parts[*number] = piece.into();
+        let body_len = self.shard_body_len() as usize;
+        let missing_shard_numbers: Vec<_> =
+            (0..self.scheme.data_shards()).filter(|number| present_bodies[*number].is_none()).collect();
+        for (number, body) in missing_shard_numbers.iter().zip(decode_missing_bodies(
+            self.scheme,
+            &present_bodies,
+            &missing_shard_numbers,
+            body_len,
+        )?) {
+            parts[*number] = body.into();
         }
 
         for (number, part) in parts.iter_mut().enumerate() {
-            part.truncate(len.saturating_sub(number * piece_len));
+            part.truncate(len.saturating_sub(number * body_len));
         }
 
         parts.retain(|part| !part.is_empty());
-        if crc_of_parts(&parts) == chunk_crc { Ok(parts) } else { Err(DecodeError::Checksum) }
+        if crc_of_parts(&parts) == chunk_crc { Ok(parts) } else { Err(DecodeError::ChecksumMismatch) }
     }
 
     fn for_chunk(id: ChunkId, scheme: ErasureScheme, chunk: &[u8]) -> Self {
@@ -112,77 +116,79 @@ impl Stripe {
     }
 
     fn encode(self, chunk: &[u8]) -> Vec<Payload> {
-        let piece_len = self.shard_body_len() as usize;
-        let mut pieces = chunk.chunks(piece_len);
-        let padded_piece = |_| {
-            let mut shard = Vec::with_capacity(piece_len + TRAILER_BYTES as usize);
-            shard.extend_from_slice(pieces.next().unwrap_or_default());
-            shard.resize(piece_len, 0);
+        let body_len = self.shard_body_len() as usize;
+        let mut bodies = chunk.chunks(body_len);
+        let padded_body = |_| {
+            let mut shard = Vec::with_capacity(body_len + TRAILER_BYTES as usize);
+            shard.extend_from_slice(bodies.next().unwrap_or_default());
+            shard.resize(body_len, 0);
             shard
         };
 
-        let mut shards: Vec<Vec<u8>> = (0..self.scheme.total_shards()).map(padded_piece).collect();
+        let mut shards: Vec<Vec<u8>> = (0..self.scheme.total_shards()).map(padded_body).collect();
         let (data, parity) = shards.split_at_mut(self.scheme.data_shards());
         let data: Vec<_> = data.iter().map(Vec::as_slice).collect();
         let mut parity: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
-        CODERS[&self.scheme].encode(&data, &mut parity).expect("the pieces fit the scheme and have equal lengths");
+        CODERS[&self.scheme].encode(&data, &mut parity).expect("the bodies fit the scheme and have equal lengths");
 
         let chunk_crc = crc32_iscsi(chunk);
-        let seal = |(number, piece)| Payload::with_trailer_and_crcs(piece, |crc| self.trailer(number, chunk_crc, crc));
-        shards.into_iter().enumerate().map(seal).collect()
+        let add_trailer =
+            |(number, body)| Payload::with_trailer_and_crcs(body, |crc| self.trailer(number, chunk_crc, crc));
+        shards.into_iter().enumerate().map(add_trailer).collect()
     }
 
     /// Whether the data shards hold `chunk`, and every trailer is valid and has the chunk's checksum.
     fn verify_data_shards(self, shards: &[Payload], chunk: &[u8]) -> bool {
         let mut crc = 0;
-        for (shard, piece) in shards.iter().zip(chunk.chunks(self.shard_body_len() as usize)) {
-            if !shard.data().starts_with(piece) {
+        for (shard, body) in shards.iter().zip(chunk.chunks(self.shard_body_len() as usize)) {
+            if !shard.data().starts_with(body) {
                 return false;
             }
-            crc = append_crc(crc, shard.prefix_crc(piece.len()), piece.len());
+            crc = combine_crcs(crc, shard.prefix_crc(body.len()), body.len());
         }
 
         (0..shards.len())
-            .all(|number| self.validate_shard(number, &shards[number]).is_some_and(|piece| piece.chunk_crc == crc))
+            .all(|number| self.validate_shard(number, &shards[number]).is_some_and(|body| body.chunk_crc == crc))
     }
 
-    /// Whether decoding with every parity shard yields the data shards that were left out.
+    /// Checks the parity shards: omits as many data shards as there are parity shards, and returns whether decoding
+    /// reproduces them.
     fn verify_parity_shards(self, shards: &[Payload]) -> bool {
-        let piece_len = self.shard_body_len() as usize;
+        let body_len = self.shard_body_len() as usize;
         let omitted_shards = Vec::from_iter(0..self.scheme.parity_shards());
-        (0..piece_len).step_by(VERIFY_STEP_BYTES).all(|start| {
-            let end = piece_len.min(start + VERIFY_STEP_BYTES);
+        (0..body_len).step_by(VERIFY_STEP_BYTES).all(|start| {
+            let end = body_len.min(start + VERIFY_STEP_BYTES);
             let slices: Vec<&[u8]> = shards.iter().map(|shard| &shard.data()[start..end]).collect();
-            let mut present_pieces: Vec<_> = slices.iter().copied().map(Some).collect();
-            present_pieces[..omitted_shards.len()].fill(None);
-            recover(self.scheme, &present_pieces, &omitted_shards, end - start)
+            let mut present_bodies: Vec<_> = slices.iter().copied().map(Some).collect();
+            present_bodies[..omitted_shards.len()].fill(None);
+            decode_missing_bodies(self.scheme, &present_bodies, &omitted_shards, end - start)
                 .is_ok_and(|recovered| recovered == slices[..omitted_shards.len()])
         })
     }
 }
 
-/// Decodes the pieces with the numbers `missing_numbers` from `present_pieces`, which all have `len` bytes.
-fn recover(
+/// Decodes the bodies of the shards in `missing_shard_numbers` from `present_bodies`, which all have `len` bytes.
+fn decode_missing_bodies(
     scheme: ErasureScheme,
-    present_pieces: &[Option<&[u8]>],
-    missing_numbers: &[usize],
+    present_bodies: &[Option<&[u8]>],
+    missing_shard_numbers: &[usize],
     len: usize,
 ) -> Result<Vec<Vec<u8>>, DecodeError> {
-    let mut pieces: Vec<_> = missing_numbers.iter().map(|_| vec![0_u8; len]).collect();
-    if !missing_numbers.is_empty() {
-        let mut output_buffers: Vec<_> = pieces.iter_mut().map(Vec::as_mut_slice).collect();
+    let mut bodies: Vec<_> = missing_shard_numbers.iter().map(|_| vec![0_u8; len]).collect();
+    if !missing_shard_numbers.is_empty() {
+        let mut output_buffers: Vec<_> = bodies.iter_mut().map(Vec::as_mut_slice).collect();
         // All lengths are equal, so a shortage of shards is the only possible error.
         CODERS[&scheme]
-            .recover(present_pieces, missing_numbers, &mut output_buffers)
-            .map_err(|_| DecodeError::TooFew)?;
+            .recover(present_bodies, missing_shard_numbers, &mut output_buffers)
+            .map_err(|_| DecodeError::TooFewShards)?;
     }
 
-    Ok(pieces)
+    Ok(bodies)
 }
 
 /// Returns the CRC32C of the concatenation of `parts`.
 pub(super) fn crc_of_parts(parts: &[Bytes]) -> u32 {
-    parts.iter().fold(0, |crc_so_far, part| append_crc(crc_so_far, crc32_iscsi(part), part.len()))
+    parts.iter().fold(0, |crc_so_far, part| combine_crcs(crc_so_far, crc32_iscsi(part), part.len()))
 }
 
 /// Concatenates parts. A single part is not copied.
@@ -190,10 +196,10 @@ pub(crate) fn concat_parts(parts: &[Bytes]) -> Bytes {
     if let [part] = parts { part.clone() } else { Bytes::from(parts.concat()) }
 }
 
-/// Returns the chunk checksum that occurs in the most pieces, and the number of those pieces.
-pub(super) fn majority_crc(pieces: &[ShardBody]) -> Option<(u32, usize)> {
-    let votes = |crc: u32| pieces.iter().filter(|piece| piece.chunk_crc == crc).count();
-    pieces.iter().map(|piece| (piece.chunk_crc, votes(piece.chunk_crc))).max_by_key(|(_, votes)| *votes)
+/// Returns the chunk checksum that the most shards report, and the number of those shards.
+pub(super) fn most_common_chunk_crc(bodies: &[ShardBody]) -> Option<(u32, usize)> {
+    let occurrences = |crc: u32| bodies.iter().filter(|body| body.chunk_crc == crc).count();
+    bodies.iter().map(|body| (body.chunk_crc, occurrences(body.chunk_crc))).max_by_key(|(_, occurrences)| *occurrences)
 }
 
 /// Returns whether `id` is a shard id and the trailer of `payload` does not match that id and the payload's content.
@@ -228,7 +234,7 @@ pub fn encode_verified(id: ChunkId, scheme: ErasureScheme, chunk: &[u8]) -> Resu
     if stripe.verify_data_shards(&shards, chunk) && stripe.verify_parity_shards(&shards) {
         Ok(shards)
     } else {
-        Err(DecodeError::Checksum)
+        Err(DecodeError::ChecksumMismatch)
     }
 }
 
@@ -243,10 +249,10 @@ pub fn decode<'a>(
     shards: impl Iterator<Item = (usize, &'a Bytes)>,
 ) -> Result<Bytes, DecodeError> {
     let stripe = Stripe { chunk_id: id, scheme, chunk_len: len };
-    let pieces: Vec<_> = shards
+    let bodies: Vec<_> = shards
         .filter_map(|(number, shard)| stripe.validate_shard(number, &Payload::with_crcs(shard.clone())))
         .collect();
-    stripe.assemble(&pieces).map(|parts| concat_parts(&parts))
+    stripe.decode_parts(&bodies).map(|parts| concat_parts(&parts))
 }
 
 #[cfg(test)]
@@ -264,7 +270,7 @@ mod tests {
         let mut lines = Vec::new();
         for scheme in ErasureScheme::ALL {
             // Also encode a long chunk, which is large enough to use the vector instructions. Only its trailers are
-            // compared, because they contain checksums of its pieces.
+            // compared, because they contain checksums of the shard bodies.
             for (short_shard, long_shard) in
                 encode(chunk_id(1), scheme, &chunk[..83]).iter().zip(encode(chunk_id(1), scheme, &chunk))
             {
@@ -294,7 +300,7 @@ mod tests {
                     Ok(chunk.clone()),
                     "{scheme}: {shard_mask:b}"
                 );
-                assert_eq!(decode(chunk_id(1), scheme, len, selected_shards.skip(1)), Err(DecodeError::TooFew));
+                assert_eq!(decode(chunk_id(1), scheme, len, selected_shards.skip(1)), Err(DecodeError::TooFewShards));
             }
         }
     }
@@ -314,20 +320,20 @@ mod tests {
         let flipped_shard_with_valid_trailer =
             [flipped_shard[..100].to_vec(), stripe.trailer(8, crc32_iscsi(&chunk), crc32_iscsi(&flipped_shard[..100]))]
                 .concat();
-        assert_eq!(decode_with(&Bytes::from(flipped_shard_with_valid_trailer), 4), Err(DecodeError::Checksum));
+        assert_eq!(decode_with(&Bytes::from(flipped_shard_with_valid_trailer), 4), Err(DecodeError::ChecksumMismatch));
 
         let other_blob_shard = encode(chunk_id(2), scheme, &chunk).remove(8);
-        let other_data_shard = encode(chunk_id(1), scheme, &chunk_data(2, 500)).remove(8);
+        let shard_of_other_content = encode(chunk_id(1), scheme, &chunk_data(2, 500)).remove(8);
         for bad_shard in [
             Bytes::from(flipped_shard),
             valid_shards[7].clone(),
             valid_shards[8].slice(..105),
             other_blob_shard,
-            other_data_shard,
+            shard_of_other_content,
         ] {
             assert_eq!(
                 (decode_with(&bad_shard, 4), decode_with(&bad_shard, 5)),
-                (Err(DecodeError::TooFew), Ok(chunk.clone()))
+                (Err(DecodeError::TooFewShards), Ok(chunk.clone()))
             );
         }
     }
@@ -339,12 +345,12 @@ mod tests {
         let valid_shards = encode_verified(stripe.chunk_id, stripe.scheme, &chunk).expect("verified");
         for (number, offset) in (0..9_usize).flat_map(|number| [(number, 0_usize), (number, 69_999)]) {
             let mut shards = valid_shards.clone();
-            let mut piece = valid_shards[number].data()[..70_000].to_vec();
-            shards[number] = Payload::with_trailer_and_crcs(piece.clone(), |crc| stripe.trailer(number, 0, crc));
+            let mut body = valid_shards[number].data()[..70_000].to_vec();
+            shards[number] = Payload::with_trailer_and_crcs(body.clone(), |crc| stripe.trailer(number, 0, crc));
             assert!(!stripe.verify_data_shards(&shards, &chunk), "the trailer has a wrong checksum of the chunk");
-            piece[offset] ^= 1;
+            body[offset] ^= 1;
             shards[number] =
-                Payload::with_trailer_and_crcs(piece, |crc| stripe.trailer(number, crc32_iscsi(&chunk), crc));
+                Payload::with_trailer_and_crcs(body, |crc| stripe.trailer(number, crc32_iscsi(&chunk), crc));
             assert_eq!(
                 (stripe.verify_data_shards(&shards, &chunk), stripe.verify_parity_shards(&shards)),
                 (number >= 5, false)

@@ -1,7 +1,7 @@
 //! Erasure coding of chunks, which must preserve their durability (invariant P1). It works on the stored bytes and
 //! needs no encryption key.
 //!
-//! Shards are stored like chunks, under [their own ids](crate::chunk_id). The cell's index decides which chunks are
+//! Shards are stored like chunks, under [their own ids](crate::id). The cell's index decides which chunks are
 //! erasure-coded and when their full copies are freed. This module gets that information through
 //! [`ErasureLayoutSource`].
 

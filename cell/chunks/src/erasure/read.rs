@@ -26,27 +26,27 @@ use tracing::Instrument as _;
 
 /// The maximum number of layouts that one read tries. A chunk has at most four during its life: copies only, copies and
 /// shards, shards only, and deleted.
-const LAYOUTS_MAX: usize = 4;
+const LAYOUT_ATTEMPTS_MAX: usize = 4;
 
 /// Reads bytes `range` of a chunk. If the read fails, checks the layout with a linearizable read and retries if it has
 /// changed, so that a stale local index never makes a chunk appear missing.
 pub(crate) async fn get(
-    shared: &Arc<ChunkStoreInner>,
-    layouts: &dyn ErasureLayoutSource,
+    store: &Arc<ChunkStoreInner>,
+    layout_source: &dyn ErasureLayoutSource,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, GetError> {
-    let mut layout = shared.local_layout(id);
-    for _ in 0..LAYOUTS_MAX {
-        let error = match get_with_layout(shared, layout, id, range.clone(), deadline).await {
+    let mut layout = store.local_layout(id);
+    for _ in 0..LAYOUT_ATTEMPTS_MAX {
+        let error = match get_with_layout(store, layout, id, range.clone(), deadline).await {
             Err(error @ (GetError::Missing { .. } | GetError::Unavailable { .. })) => error,
             outcome => return outcome,
         };
 
-        match layouts.linearizable_layout(id, deadline).await {
-            Ok(confirmed) if confirmed == layout => return Err(error),
-            Ok(confirmed) => layout = confirmed,
+        match layout_source.linearizable_layout(id, deadline).await {
+            Ok(current_layout) if current_layout == layout => return Err(error),
+            Ok(current_layout) => layout = current_layout,
             Err(reason) => {
                 return Err(GetError::Unavailable { reason: format!("the layout is unknown: {reason} ({error})") });
             }
@@ -59,22 +59,22 @@ pub(crate) async fn get(
 /// Reads a range of a chunk that is stored as `layout` describes. Tries the shards first, because the full copies may
 /// have been freed since the layout was looked up.
 async fn get_with_layout(
-    shared: &Arc<ChunkStoreInner>,
+    store: &Arc<ChunkStoreInner>,
     layout: Option<ErasureLayout>,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, GetError> {
     let Some(layout) = layout else {
-        return crate::get::get(shared, id, range, deadline).await.map(|bytes| vec![bytes]);
+        return crate::get::get(store, id, range, deadline).await.map(|bytes| vec![bytes]);
     };
     if range.is_empty() || range.end > layout.chunk_len {
         return Err(GetError::InvalidRange { range, len: layout.chunk_len });
     }
 
-    let read = ShardRead { shared, stripe: layout.stripe(id), range: range.clone(), deadline };
+    let read = ShardRead { store, stripe: layout.stripe(id), range: range.clone(), deadline };
     match read.run().await {
-        Err(shard_error) if layout.has_full_copies => match crate::get::get(shared, id, range, deadline).await {
+        Err(shard_error) if layout.has_full_copies => match crate::get::get(store, id, range, deadline).await {
             Err(GetError::Missing { .. }) => Err(shard_error),
             outcome => outcome.map(|bytes| vec![bytes]),
         },
@@ -84,7 +84,7 @@ async fn get_with_layout(
 
 /// One read of a byte range from the shards of a chunk.
 struct ShardRead<'a> {
-    shared: &'a ChunkStoreInner,
+    store: &'a ChunkStoreInner,
     stripe: Stripe,
     range: Range<u32>,
     deadline: Instant,
@@ -96,7 +96,7 @@ struct ShardPart {
     member: Member,
     /// The byte range within the shard.
     range: Range<u32>,
-    is_read: AtomicBool,
+    has_been_read: AtomicBool,
 }
 
 impl ShardRead<'_> {
@@ -105,9 +105,9 @@ impl ShardRead<'_> {
             return Ok(vec![bytes]);
         }
 
-        let Some(parts) = self.plan_parts(self.shared.env.clock.now()) else { return self.reconstruct(&[]).await };
-        let mut direct_read = pin!(self.read_parts(&parts));
-        match timeout(self.shared.hedge_delay.get(), &mut direct_read).await {
+        let Some(parts) = self.plan_parts(self.store.env.clock.now()) else { return self.reconstruct(&[]).await };
+        let mut data_shard_read = pin!(self.read_parts(&parts));
+        match timeout(self.store.hedge_delay.get(), &mut data_shard_read).await {
             Ok(Ok(bytes)) => return Ok(bytes),
             Ok(Err(failed_shard)) => return self.reconstruct(&[failed_shard]).await,
             Err(_) => metrics::counter!("bulkhead_chunk_reads_hedged_total").increment(1),
@@ -117,13 +117,13 @@ impl ShardRead<'_> {
         let mut hedged_read = pin!(self.reconstruct(&slow_shards));
         tokio::select! {
             biased;
-            outcome = &mut direct_read => match outcome {
+            outcome = &mut data_shard_read => match outcome {
                 Ok(bytes) => Ok(bytes),
                 Err(_) => hedged_read.await,
             },
             outcome = &mut hedged_read => match outcome {
                 Ok(bytes) => Ok(bytes),
-                Err(error) => direct_read.await.or(Err(error)),
+                Err(error) => data_shard_read.await.or(Err(error)),
             },
         }
     }
@@ -131,11 +131,11 @@ impl ShardRead<'_> {
     /// Serves the range from a reconstruction that another read started. Returns `None` if there is none, or if it
     /// fails or is slow.
     async fn read_cached_reconstruction(&self) -> Option<Bytes> {
-        let cached = self.shared.reconstruction_cache.find(self.stripe.chunk_id, self.shared.env.clock.now());
-        let result_slot = cached.filter(|_| !self.covers_entire_chunk())?;
+        let cached = self.store.reconstruction_cache.find(self.stripe.chunk_id, self.store.env.clock.now());
+        let shared_reconstruction = cached.filter(|_| !self.covers_entire_chunk())?;
         // Wait for a running reconstruction. The initializer fails immediately, so this never starts a new one.
-        let completion = result_slot.get_or_try_init(|| ready(Err(())));
-        let chunk = timeout(self.shared.hedge_delay.get(), completion).await.ok()?.ok()?;
+        let completion = shared_reconstruction.get_or_try_init(|| ready(Err(())));
+        let chunk = timeout(self.store.hedge_delay.get(), completion).await.ok()?.ok()?;
         Some(self.copy_range(chunk))
     }
 
@@ -148,58 +148,63 @@ impl ShardRead<'_> {
     /// Returns the data shards that cover the range. Returns `None` if the node of any of them is unknown or has
     /// stopped responding.
     fn plan_parts(&self, now: Instant) -> Option<Vec<ShardPart>> {
-        let piece_len = self.stripe.shard_body_len();
-        let part_for_shard = |position: u32| {
-            let number = position as usize;
-            let start = position * piece_len;
-            let member = self.shared.replica_nodes(self.stripe.shard_id(number)).pop()?;
-            let range = self.range.start.saturating_sub(start)..piece_len.min(self.range.end - start);
-            let is_suspect = self.shared.peer_breakers.is_suspect(member.node, now);
-            (!is_suspect).then(|| ShardPart { shard_number: number, member, range, is_read: AtomicBool::new(false) })
+        let body_len = self.stripe.shard_body_len();
+        let part_for_shard = |shard_index: u32| {
+            let number = shard_index as usize;
+            let start = shard_index * body_len;
+            let member = self.store.replica_nodes(self.stripe.shard_id(number)).pop()?;
+            let range = self.range.start.saturating_sub(start)..body_len.min(self.range.end - start);
+            let is_suspect = self.store.peer_breakers.is_suspect(member.node, now);
+            (!is_suspect).then(|| ShardPart {
+                shard_number: number,
+                member,
+                range,
+                has_been_read: AtomicBool::new(false),
+            })
         };
 
-        (self.range.start / piece_len..self.range.end.div_ceil(piece_len)).map(part_for_shard).collect()
+        (self.range.start / body_len..self.range.end.div_ceil(body_len)).map(part_for_shard).collect()
     }
 
     /// Returns the numbers of the shards that are still being read, and records a timeout in the circuit breakers of
     /// their nodes. These reads are cancelled if the hedged read wins, so they would never time out, and every later
     /// read would wait for a hung node again.
     fn record_slow_shards(&self, parts: &[ShardPart]) -> Vec<usize> {
-        let slow_parts = parts.iter().filter(|part| !part.is_read.load(Relaxed));
-        for part in slow_parts.clone().filter(|part| part.member.node != self.shared.node) {
-            self.shared.peer_breakers.record_timeout(part.member.node, self.shared.env.clock.now());
+        let slow_parts = parts.iter().filter(|part| !part.has_been_read.load(Relaxed));
+        for part in slow_parts.clone().filter(|part| part.member.node != self.store.node) {
+            self.store.peer_breakers.record_timeout(part.member.node, self.store.env.clock.now());
         }
         slow_parts.map(|part| part.shard_number).collect()
     }
 
     /// Reads the parts. The error value is the number of a shard that could not be read or may be wrong.
     async fn read_parts(&self, parts: &[ShardPart]) -> Result<Vec<Bytes>, usize> {
-        let started_at = self.shared.env.clock.now();
+        let started_at = self.store.env.clock.now();
         let reads: Vec<_> = parts.iter().map(|part| self.read_part(part)).collect();
-        let (pieces, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
-        self.shared.hedge_delay.record(self.shared.env.clock.now().saturating_duration_since(started_at));
+        let (part_bytes, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
+        self.store.hedge_delay.record(self.store.env.clock.now().saturating_duration_since(started_at));
 
         // Verify a complete chunk against its checksum. Account moves and backups copy whole chunks without decrypting
         // them, so nothing else would detect wrong bytes.
-        if self.covers_entire_chunk() && crcs[0] != Some(crc_of_parts(&pieces)) {
+        if self.covers_entire_chunk() && crcs[0] != Some(crc_of_parts(&part_bytes)) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
             tracing::error!(chunk = %self.stripe.chunk_id, "the data shards do not match the chunk's checksum");
             return Err(0);
         }
 
-        Ok(pieces)
+        Ok(part_bytes)
     }
 
     async fn read_part(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), usize> {
         let id = self.stripe.shard_id(part.shard_number);
         let node = part.member.node;
         let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
-        let outcome = self.fetch(part).instrument(span).await;
-        part.is_read.store(outcome.is_ok(), Relaxed);
+        let outcome = self.fetch_part(part).instrument(span).await;
+        part.has_been_read.store(outcome.is_ok(), Relaxed);
 
         outcome.map_err(|error| {
             if matches!(error, ReplicaReadError::Missing | ReplicaReadError::Damaged(_)) {
-                self.shared.report_missing(id, node);
+                self.store.report_missing(id, node);
             }
             tracing::debug!(chunk = %id, %node, %error, "a shard could not serve a read");
             part.shard_number
@@ -208,18 +213,18 @@ impl ShardRead<'_> {
 
     /// Fetches one part from its node. Every read is verified by its record's id and block CRCs. If the whole shard is
     /// read, it is also checked against its trailer, and the chunk's CRC from the trailer is returned too.
-    async fn fetch(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), ReplicaReadError> {
-        let shared = self.shared;
+    async fn fetch_part(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), ReplicaReadError> {
+        let store = self.store;
         let stripe = self.stripe;
         let deadline = self.deadline;
         if self.covers_entire_chunk() || part.range == (0..stripe.shard_body_len()) {
-            let piece =
-                read_shard_body(shared, stripe, part.shard_number, &part.member, IoClass::Foreground, deadline).await?;
-            return Ok((piece.bytes.slice(..part.range.end as usize), Some(piece.chunk_crc)));
+            let body =
+                read_shard_body(store, stripe, part.shard_number, &part.member, IoClass::Foreground, deadline).await?;
+            return Ok((body.bytes.slice(..part.range.end as usize), Some(body.chunk_crc)));
         }
 
         let id = stripe.shard_id(part.shard_number);
-        let blocks = shared.read_from(&part.member, id, part.range.clone(), IoClass::Foreground, deadline).await?;
+        let blocks = store.read_from(&part.member, id, part.range.clone(), IoClass::Foreground, deadline).await?;
         let requested_bytes = blocks.slice_range(&part.range).map(|bytes| (bytes, None));
         requested_bytes.ok_or_else(|| ReplicaReadError::Protocol("bytes that were not requested".to_owned()))
     }
@@ -228,15 +233,16 @@ impl ShardRead<'_> {
         if self.covers_entire_chunk() {
             return self.reconstruct_whole(shards_to_avoid).await;
         }
-        let result_slot = self.shared.reconstruction_cache.get_or_insert(self.stripe, self.shared.env.clock.now());
-        let chunk = result_slot.get_or_try_init(|| self.reconstruct_whole(shards_to_avoid)).await?;
+        let shared_reconstruction =
+            self.store.reconstruction_cache.get_or_insert(self.stripe, self.store.env.clock.now());
+        let chunk = shared_reconstruction.get_or_try_init(|| self.reconstruct_whole(shards_to_avoid)).await?;
         Ok(vec![self.copy_range(chunk)])
     }
 
     async fn reconstruct_whole(&self, shards_to_avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
-        let _memory_permit = self.shared.reconstruction_cache.reserve_memory(self.stripe).await;
+        let _memory_permit = self.store.reconstruction_cache.reserve_memory(self.stripe).await;
         let outcome =
-            reconstruct_parts(self.shared, self.stripe, shards_to_avoid, IoClass::Foreground, self.deadline).await;
+            reconstruct_parts(self.store, self.stripe, shards_to_avoid, IoClass::Foreground, self.deadline).await;
         if let Err(ChunkRepairError::SourceUnavailable(_)) = &outcome {
             // Report all shards that are not on this node. The repair job finds out which of them are really missing,
             // and reports the chunk for as long as it is unreadable.
@@ -244,12 +250,9 @@ impl ShardRead<'_> {
                 .stripe
                 .chunk_id
                 .shard_ids(self.stripe.scheme)
-                .filter(|shard| !self.shared.local_store.has_chunk(*shard))
+                .filter(|shard| !self.store.local_store.has_chunk(*shard))
             {
-                self.shared
-                    .replica_nodes(shard)
-                    .iter()
-                    .for_each(|member| self.shared.report_missing(shard, member.node));
+                self.store.replica_nodes(shard).iter().for_each(|member| self.store.report_missing(shard, member.node));
             }
         }
 
@@ -263,7 +266,7 @@ impl ShardRead<'_> {
     /// Copies the requested range out of a reconstructed chunk, so that a slow client does not keep the whole chunk in
     /// memory.
     fn copy_range(&self, chunk: &[Bytes]) -> Bytes {
-        self.shared.reconstruction_cache.record_read(self.stripe.chunk_id, &self.range);
+        self.store.reconstruction_cache.record_read(self.stripe.chunk_id, &self.range);
         let mut bytes = Vec::with_capacity(self.range.len());
         let mut offset = 0;
         for part in chunk {

@@ -1,6 +1,6 @@
 //! Reconstructs a whole chunk from any sufficient set of its shards.
 
-use super::codec::{ShardBody, Stripe, concat_parts, majority_crc, shard_len};
+use super::codec::{ShardBody, Stripe, concat_parts, most_common_chunk_crc, shard_len};
 use crate::{ChunkRepairError, ReplicaReadError, pace::IoClass, replicate::ChunkStoreInner};
 use bulkhead_cell_limits::REBUILD_HEDGE_DELAY;
 use bulkhead_model::api::cell::Member;
@@ -23,36 +23,36 @@ struct ShardSource {
 /// # Errors
 /// Returns [`ChunkRepairError::NoIntactCopy`] only if it is certain that too few shards exist.
 pub(crate) async fn reconstruct(
-    shared: &ChunkStoreInner,
+    store: &ChunkStoreInner,
     stripe: Stripe,
     shards_to_avoid: &[usize],
     class: IoClass,
     deadline: Instant,
 ) -> Result<Bytes, ChunkRepairError> {
-    reconstruct_parts(shared, stripe, shards_to_avoid, class, deadline).await.map(|parts| concat_parts(&parts))
+    reconstruct_parts(store, stripe, shards_to_avoid, class, deadline).await.map(|parts| concat_parts(&parts))
 }
 
 /// Like [`reconstruct`], but does not copy the parts of the chunk into one buffer.
 pub(super) async fn reconstruct_parts(
-    shared: &ChunkStoreInner,
+    store: &ChunkStoreInner,
     stripe: Stripe,
     shards_to_avoid: &[usize],
     class: IoClass,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, ChunkRepairError> {
-    // After a checksum mismatch, retry without each shard of the first attempt in turn, to get past a single wrong
-    // shard.
-    let mut suspect_shards: Option<Vec<usize>> = None;
+    // If the decoded chunk fails its checksum, one shard may be wrong. Retry, each time leaving out a different one of
+    // the shards that the first attempt used.
+    let mut possibly_wrong_shards: Option<Vec<usize>> = None;
     let mut excluded_shard: Option<usize> = None;
     loop {
-        let mut untried_sources = ranked_sources(shared, stripe, shards_to_avoid);
+        let mut untried_sources = ranked_sources(store, stripe, shards_to_avoid);
         untried_sources.retain(|source| Some(source.shard_number) != excluded_shard);
-        let pieces = ShardSearch::new(shared, stripe, untried_sources, class, deadline).run().await?;
-        let remaining_suspects =
-            suspect_shards.get_or_insert_with(|| pieces.iter().map(|piece| piece.shard_number).collect());
+        let bodies = ShardCollector::new(store, stripe, untried_sources, class, deadline).run().await?;
+        let shards_left_to_exclude =
+            possibly_wrong_shards.get_or_insert_with(|| bodies.iter().map(|body| body.shard_number).collect());
         metrics::counter!("bulkhead_chunk_reconstructions_total").increment(1);
 
-        let decode_result = shared.env.tasks.run_blocking_work(move || stripe.assemble(&pieces)).await;
+        let decode_result = store.env.tasks.run_blocking_work(move || stripe.decode_parts(&bodies)).await;
         let error = match decode_result.map_err(|error| ChunkRepairError::SourceUnavailable(error.to_string()))? {
             Ok(chunk) => return Ok(chunk),
             Err(error) => error,
@@ -61,28 +61,28 @@ pub(super) async fn reconstruct_parts(
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
         tracing::error!(chunk = %stripe.chunk_id, left_out = ?excluded_shard, %error, "a chunk could not be decoded from its shards");
         excluded_shard =
-            Some(remaining_suspects.pop().ok_or_else(|| ChunkRepairError::SourceUnavailable(error.to_string()))?);
+            Some(shards_left_to_exclude.pop().ok_or_else(|| ChunkRepairError::SourceUnavailable(error.to_string()))?);
     }
 }
 
 /// Decodes a chunk without using `excluded_shard`. Returns `None` if the other shards are too few or inconsistent.
 pub(crate) async fn reconstruct_without(
-    shared: &ChunkStoreInner,
+    store: &ChunkStoreInner,
     stripe: Stripe,
     excluded_shard: usize,
     deadline: Instant,
 ) -> Option<Bytes> {
-    let _memory_permit = shared.reconstruction_cache.reserve_memory(stripe).await;
-    let mut untried_sources = ranked_sources(shared, stripe, &[]);
+    let _memory_permit = store.reconstruction_cache.reserve_memory(stripe).await;
+    let mut untried_sources = ranked_sources(store, stripe, &[]);
     untried_sources.retain(|source| source.shard_number != excluded_shard);
-    let pieces = ShardSearch::new(shared, stripe, untried_sources, IoClass::Foreground, deadline).run().await.ok()?;
-    Some(concat_parts(&shared.env.tasks.run_blocking_work(move || stripe.assemble(&pieces)).await.ok()?.ok()?))
+    let bodies = ShardCollector::new(store, stripe, untried_sources, IoClass::Foreground, deadline).run().await.ok()?;
+    Some(concat_parts(&store.env.tasks.run_blocking_work(move || stripe.decode_parts(&bodies)).await.ok()?.ok()?))
 }
 
 /// Returns the nodes that may have each shard, in the order in which to try them. A local shard is preferred even if it
 /// is a parity shard, because decoding is cheaper than fetching a data shard over the network.
-fn ranked_sources(shared: &ChunkStoreInner, stripe: Stripe, shards_to_avoid: &[usize]) -> VecDeque<ShardSource> {
-    let Some(topology) = shared.topology.load_full() else { return VecDeque::new() };
+fn ranked_sources(store: &ChunkStoreInner, stripe: Stripe, shards_to_avoid: &[usize]) -> VecDeque<ShardSource> {
+    let Some(topology) = store.topology.load_full() else { return VecDeque::new() };
     let mut sources = Vec::new();
     for (number, assigned_member) in topology.shard_nodes(stripe.chunk_id, stripe.scheme).into_iter().enumerate() {
         for member in topology.members().filter(|member| member.az == assigned_member.az) {
@@ -94,18 +94,18 @@ fn ranked_sources(shared: &ChunkStoreInner, stripe: Stripe, shards_to_avoid: &[u
         }
     }
 
-    let now = shared.env.clock.now();
-    let is_suspect = |member: &Member| shared.peer_breakers.is_suspect(member.node, now);
+    let now = store.env.clock.now();
+    let is_suspect = |member: &Member| store.peer_breakers.is_suspect(member.node, now);
     // Avoid the AZ of any node that has stopped responding, because the whole AZ may be down.
     let unresponsive_members: Vec<_> = topology.members().filter(|member| is_suspect(member)).collect();
     sources.sort_by_cached_key(|ShardSource { shard_number: number, member, is_assigned }| {
-        let shares_az_with_suspect = unresponsive_members.iter().any(|suspect| suspect.az == member.az);
+        let is_in_az_of_unresponsive_node = unresponsive_members.iter().any(|suspect| suspect.az == member.az);
         (
             !*is_assigned,
             is_suspect(member),
             shards_to_avoid.contains(number),
-            shares_az_with_suspect,
-            member.node != shared.node,
+            is_in_az_of_unresponsive_node,
+            member.node != store.node,
         )
     });
 
@@ -114,7 +114,7 @@ fn ranked_sources(shared: &ChunkStoreInner, stripe: Stripe, shards_to_avoid: &[u
 
 /// Reads a whole shard and checks it against its trailer.
 pub(super) async fn read_shard_body(
-    shared: &ChunkStoreInner,
+    store: &ChunkStoreInner,
     stripe: Stripe,
     number: usize,
     member: &Member,
@@ -123,7 +123,7 @@ pub(super) async fn read_shard_body(
 ) -> Result<ShardBody, ReplicaReadError> {
     let id = stripe.shard_id(number);
     let len = shard_len(stripe.scheme, stripe.chunk_len);
-    let blocks = shared.read_from(member, id, 0..len, class, deadline).await?;
+    let blocks = store.read_from(member, id, 0..len, class, deadline).await?;
     stripe.validate_shard(number, &blocks.payload).ok_or_else(|| {
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
         tracing::error!(chunk = %stripe.chunk_id, number, node = %member.node, "a shard does not match its trailer");
@@ -131,79 +131,89 @@ pub(super) async fn read_shard_body(
     })
 }
 
-struct ShardSearch<'a> {
-    shared: &'a ChunkStoreInner,
+struct ShardCollector<'a> {
+    store: &'a ChunkStoreInner,
     stripe: Stripe,
     class: IoClass,
     deadline: Instant,
     untried_sources: VecDeque<ShardSource>,
     running_reads: FuturesUnordered<BoxFuture<'a, (ShardSource, Result<ShardBody, ReplicaReadError>)>>,
-    pieces: Vec<ShardBody>,
-    /// The numbers of the shards that may exist: those that were read, and those that are not confirmed to be missing
-    /// or damaged.
-    possibly_present: BTreeSet<usize>,
+    bodies: Vec<ShardBody>,
+    /// The numbers of the shards that may exist: those that were read, those whose read failed without showing them to
+    /// be missing or damaged, and those for which there is no node to ask.
+    possibly_present_shards: BTreeSet<usize>,
     failures: Vec<String>,
 }
 
-impl<'a> ShardSearch<'a> {
+impl<'a> ShardCollector<'a> {
     fn new(
-        shared: &'a ChunkStoreInner,
+        store: &'a ChunkStoreInner,
         stripe: Stripe,
         untried_sources: VecDeque<ShardSource>,
         class: IoClass,
         deadline: Instant,
     ) -> Self {
         let has_no_source = |number: &usize| untried_sources.iter().all(|source| source.shard_number != *number);
-        let possibly_present = (0..stripe.scheme.total_shards()).filter(has_no_source).collect();
-        let (running_reads, pieces, failures) = Default::default();
-        Self { shared, stripe, class, deadline, untried_sources, running_reads, pieces, possibly_present, failures }
+        let possibly_present_shards = (0..stripe.scheme.total_shards()).filter(has_no_source).collect();
+        let (running_reads, bodies, failures) = Default::default();
+        Self {
+            store,
+            stripe,
+            class,
+            deadline,
+            untried_sources,
+            running_reads,
+            bodies,
+            possibly_present_shards,
+            failures,
+        }
     }
 
     async fn run(mut self) -> Result<Vec<ShardBody>, ChunkRepairError> {
         let hedge_delay =
-            if self.class == IoClass::Foreground { self.shared.hedge_delay.get() } else { REBUILD_HEDGE_DELAY };
+            if self.class == IoClass::Foreground { self.store.hedge_delay.get() } else { REBUILD_HEDGE_DELAY };
         loop {
-            let usable_count = majority_crc(&self.pieces).map_or(0, |(_, count)| count);
+            let usable_count = most_common_chunk_crc(&self.bodies).map_or(0, |(_, count)| count);
             if usable_count >= self.stripe.scheme.data_shards() {
-                return Ok(self.pieces);
+                return Ok(self.bodies);
             }
 
             while usable_count + self.running_reads.len() < self.stripe.scheme.data_shards()
                 && !self.untried_sources.is_empty()
             {
-                self.request_next();
+                self.start_next_read();
             }
 
             if self.running_reads.is_empty() {
                 return Err(self.final_error(usable_count));
             }
 
-            let can_hedge = self.is_next_source_assigned();
+            let can_hedge = self.is_next_source_assigned_node();
             tokio::select! {
                 biased;
                 Some((source, outcome)) = self.running_reads.next() => self.record_result(&source, outcome),
                 () = sleep(hedge_delay), if can_hedge => {
                     // Request all remaining shards at once, because the next ones may be on the same slow node.
-                    while self.is_next_source_assigned() {
-                        self.request_next();
+                    while self.is_next_source_assigned_node() {
+                        self.start_next_read();
                     }
                 }
             }
         }
     }
 
-    fn is_next_source_assigned(&self) -> bool {
+    fn is_next_source_assigned_node(&self) -> bool {
         self.untried_sources.front().is_some_and(|source| source.is_assigned)
     }
 
-    fn request_next(&mut self) {
+    fn start_next_read(&mut self) {
         let Some(source) = self.untried_sources.pop_front() else { return };
-        let shared = self.shared;
+        let store = self.store;
         let stripe = self.stripe;
         let class = self.class;
         let deadline = self.deadline;
         let read = async move {
-            let outcome = read_shard_body(shared, stripe, source.shard_number, &source.member, class, deadline).await;
+            let outcome = read_shard_body(store, stripe, source.shard_number, &source.member, class, deadline).await;
             (source, outcome)
         };
         self.running_reads.push(read.boxed());
@@ -213,16 +223,16 @@ impl<'a> ShardSearch<'a> {
         let number = source.shard_number;
         let node = source.member.node;
         if !matches!(outcome, Err(ReplicaReadError::Missing | ReplicaReadError::Damaged(_))) {
-            self.possibly_present.insert(number);
+            self.possibly_present_shards.insert(number);
         } else if source.is_assigned {
-            self.shared.report_missing(self.stripe.shard_id(number), node);
+            self.store.report_missing(self.stripe.shard_id(number), node);
         }
 
         match outcome {
-            Ok(piece) => {
+            Ok(body) => {
                 self.untried_sources.retain(|other| other.shard_number != number);
-                self.pieces.retain(|other| other.shard_number != number);
-                self.pieces.push(piece);
+                self.bodies.retain(|other| other.shard_number != number);
+                self.bodies.push(body);
             }
             Err(ReplicaReadError::Missing) if !source.is_assigned => {}
             Err(error) => self.failures.push(format!("; shard {number} on node {node}: {error}")),
@@ -232,7 +242,7 @@ impl<'a> ShardSearch<'a> {
     fn final_error(&self, usable_count: usize) -> ChunkRepairError {
         let required_count = self.stripe.scheme.data_shards();
         let reason = format!("{usable_count} of {required_count} required shards were read{}", self.failures.concat());
-        if self.possibly_present.len() < required_count {
+        if self.possibly_present_shards.len() < required_count {
             ChunkRepairError::NoIntactCopy(reason)
         } else {
             ChunkRepairError::SourceUnavailable(reason)

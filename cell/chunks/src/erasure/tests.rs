@@ -23,31 +23,31 @@ use std::{collections::BTreeMap, future::pending, mem::take, ops::Range, sync::A
 use tokio::time::{Instant, advance, timeout};
 
 const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
-const PIECE_LEN: u32 = 14_000;
-const LEN: u32 = 5 * PIECE_LEN - 2;
-const SHARDS_AND_COPIES: ErasureLayout = ErasureLayout { scheme: SCHEME, chunk_len: LEN, has_full_copies: true };
+const SHARD_BODY_LEN: u32 = 14_000;
+const CHUNK_LEN: u32 = 5 * SHARD_BODY_LEN - 2;
+const SHARDS_AND_COPIES: ErasureLayout = ErasureLayout { scheme: SCHEME, chunk_len: CHUNK_LEN, has_full_copies: true };
 const SHARDS_ONLY: ErasureLayout = ErasureLayout { has_full_copies: false, ..SHARDS_AND_COPIES };
 
 /// A fake network and a fake index.
 #[derive(Default)]
-struct FakeEnvironment {
-    nodes: LoopbackTransport,
+struct FakeNetworkAndIndex {
+    transport: LoopbackTransport,
     hung_nodes: Mutex<Vec<NodeId>>,
     reads: Mutex<Vec<ChunkId>>,
     local_layout: Mutex<Option<ErasureLayout>>,
     /// The layout that a linearizable read returns. `None` while there is no quorum.
-    confirmed_layout: Mutex<Option<ErasureLayout>>,
+    up_to_date_layout: Mutex<Option<ErasureLayout>>,
 }
 
 #[async_trait]
-impl PeerTransport for FakeEnvironment {
+impl PeerTransport for FakeNetworkAndIndex {
     async fn replace_wrong_copies(
         &self,
         peer: &Member,
         chunk: &Chunk,
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError> {
-        self.nodes.replace_wrong_copies(peer, chunk, deadline).await
+        self.transport.replace_wrong_copies(peer, chunk, deadline).await
     }
 
     async fn put(
@@ -57,7 +57,7 @@ impl PeerTransport for FakeEnvironment {
         class: IoClass,
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError> {
-        self.nodes.put(peer, chunk, class, deadline).await
+        self.transport.put(peer, chunk, class, deadline).await
     }
 
     async fn get(
@@ -70,7 +70,7 @@ impl PeerTransport for FakeEnvironment {
     ) -> Result<VerifiedBlocks, ReplicaReadError> {
         self.reads.lock().push(id);
         let is_hung = self.hung_nodes.lock().contains(&peer.node);
-        if is_hung { pending().await } else { self.nodes.get(peer, id, range, class, deadline).await }
+        if is_hung { pending().await } else { self.transport.get(peer, id, range, class, deadline).await }
     }
 
     async fn verify(
@@ -80,7 +80,7 @@ impl PeerTransport for FakeEnvironment {
         class: IoClass,
         deadline: Instant,
     ) -> Result<(), ReplicaReadError> {
-        self.nodes.verify(peer, id, class, deadline).await
+        self.transport.verify(peer, id, class, deadline).await
     }
 
     async fn chunk_presence(
@@ -89,29 +89,29 @@ impl PeerTransport for FakeEnvironment {
         ids: &[ChunkId],
         deadline: Instant,
     ) -> Result<Vec<bool>, ReplicaReadError> {
-        self.nodes.chunk_presence(peer, ids, deadline).await
+        self.transport.chunk_presence(peer, ids, deadline).await
     }
 }
 
 #[async_trait]
-impl ErasureLayoutSource for FakeEnvironment {
+impl ErasureLayoutSource for FakeNetworkAndIndex {
     fn local_layout(&self, _id: ChunkId) -> Result<Option<ErasureLayout>, String> {
         Ok(*self.local_layout.lock())
     }
 
     async fn linearizable_layout(&self, _id: ChunkId, _deadline: Instant) -> Result<Option<ErasureLayout>, String> {
-        self.confirmed_layout.lock().map(Some).ok_or_else(|| "no quorum".to_owned())
+        self.up_to_date_layout.lock().map(Some).ok_or_else(|| "no quorum".to_owned())
     }
 }
 
 struct TestCell {
-    fake_environment: Arc<FakeEnvironment>,
+    network_and_index: Arc<FakeNetworkAndIndex>,
     nodes: BTreeMap<NodeId, (Arc<LocalStore>, FaultyDisk)>,
     store: ChunkStore,
 }
 
 fn repair_request() -> RepairRequest {
-    RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: LEN }
+    RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: CHUNK_LEN }
 }
 
 fn shard(number: usize) -> ChunkId {
@@ -124,15 +124,16 @@ impl TestCell {
         let rng = Rng::from_seed(1);
         let env =
             Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO));
-        let fake_environment = Arc::new(FakeEnvironment::default());
+        let network_and_index = Arc::new(FakeNetworkAndIndex::default());
         let mut nodes = BTreeMap::new();
         let mut members = Vec::new();
 
         for (node, az) in (1..=9).zip(["az-a", "az-b", "az-c"].repeat(3)) {
             let disk = new_disk(node);
-            let local = Arc::new(LocalStore::open(config(node), Arc::new(disk.clone()), &env).await.expect("opens"));
-            fake_environment.nodes.add(NodeId(node), Arc::clone(&local));
-            nodes.insert(NodeId(node), (local, disk));
+            let local_store =
+                Arc::new(LocalStore::open(config(node), Arc::new(disk.clone()), &env).await.expect("opens"));
+            network_and_index.transport.add(NodeId(node), Arc::clone(&local_store));
+            nodes.insert(NodeId(node), (local_store, disk));
             members.push(Member {
                 node: NodeId(node),
                 az: az.parse().expect("a label"),
@@ -141,20 +142,20 @@ impl TestCell {
         }
 
         let store =
-            ChunkStore::open(config(10), Arc::new(new_disk(10)), fake_environment.clone(), env).await.expect("opens");
+            ChunkStore::open(config(10), Arc::new(new_disk(10)), network_and_index.clone(), env).await.expect("opens");
         store.set_topology(Topology::new(members));
-        store.set_layout_source(fake_environment.clone());
+        store.set_layout_source(network_and_index.clone());
 
-        let cell = Self { fake_environment, nodes, store };
+        let cell = Self { network_and_index, nodes, store };
         for member in cell.store.replica_nodes(chunk_id(1)) {
-            cell.nodes[&member.node].0.put(chunk(1, LEN), deadline()).await.expect("stored");
+            cell.nodes[&member.node].0.put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
         }
 
-        cell.erasure_code(LEN).await.expect("coded");
-        *cell.fake_environment.local_layout.lock() = Some(layout);
-        *cell.fake_environment.confirmed_layout.lock() = Some(layout);
+        cell.erasure_code(CHUNK_LEN).await.expect("coded");
+        *cell.network_and_index.local_layout.lock() = Some(layout);
+        *cell.network_and_index.up_to_date_layout.lock() = Some(layout);
         if !layout.has_full_copies {
-            cell.free([chunk_id(1)]);
+            cell.free_on_all_nodes([chunk_id(1)]);
         }
 
         cell.take_reads();
@@ -169,22 +170,22 @@ impl TestCell {
         &self.nodes[&self.node_for_shard(number)].0
     }
 
-    fn free(&self, ids: impl IntoIterator<Item = ChunkId>) {
+    fn free_on_all_nodes(&self, ids: impl IntoIterator<Item = ChunkId>) {
         let ids = Vec::from_iter(ids);
-        for (local, _) in self.nodes.values() {
-            local.free_chunks(&ids);
+        for (local_store, _) in self.nodes.values() {
+            local_store.free_chunks(&ids);
         }
     }
 
-    /// Stores shard `number` on the node that should hold shard `holder_number`.
-    async fn store_shard_on(&self, number: usize, holder_number: usize) {
-        let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(1, LEN)).remove(number));
+    /// Stores shard `number` on the node to which shard `host_shard_number` is assigned.
+    async fn store_shard_on_node_of(&self, number: usize, host_shard_number: usize) {
+        let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(1, CHUNK_LEN)).remove(number));
         let record = Chunk { id: shard(number), account: account(), payload };
-        self.store_for_shard(holder_number).put(record, deadline()).await.expect("stored");
+        self.store_for_shard(host_shard_number).put(record, deadline()).await.expect("stored");
     }
 
     fn take_reads(&self) -> Vec<ChunkId> {
-        take(&mut *self.fake_environment.reads.lock())
+        take(&mut *self.network_and_index.reads.lock())
     }
 
     async fn erasure_code(&self, len: u32) -> Result<(), ErasureCodeError> {
@@ -204,7 +205,7 @@ impl TestCell {
     async fn read(&self, range: Range<u32>) -> Result<(), GetError> {
         let actual = self.store.get(chunk_id(1), range.clone(), deadline()).await?;
         assert!(
-            actual == chunk_data(1, LEN).slice(range.start as usize..range.end as usize),
+            actual == chunk_data(1, CHUNK_LEN).slice(range.start as usize..range.end as usize),
             "wrong bytes in {range:?}"
         );
         Ok(())
@@ -214,14 +215,17 @@ impl TestCell {
 #[tokio::test(start_paused = true)]
 async fn healthy_read_fetches_only_shards_in_its_range() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    for (range, numbers) in
-        [(0..LEN, 0..5), (PIECE_LEN..PIECE_LEN * 2, 1..2), (PIECE_LEN - 1..PIECE_LEN + 1, 0..2), (LEN - 1..LEN, 4..5)]
-    {
+    for (range, numbers) in [
+        (0..CHUNK_LEN, 0..5),
+        (SHARD_BODY_LEN..SHARD_BODY_LEN * 2, 1..2),
+        (SHARD_BODY_LEN - 1..SHARD_BODY_LEN + 1, 0..2),
+        (CHUNK_LEN - 1..CHUNK_LEN, 4..5),
+    ] {
         cell.read(range).await.expect("read");
         assert_eq!(cell.take_reads(), numbers.map(shard).collect::<Vec<_>>());
     }
     assert!(
-        matches!(cell.read(1..LEN + 1).await, Err(GetError::InvalidRange { len: LEN, .. })),
+        matches!(cell.read(1..CHUNK_LEN + 1).await, Err(GetError::InvalidRange { len: CHUNK_LEN, .. })),
         "the padding cannot be read"
     );
 }
@@ -231,22 +235,22 @@ async fn any_four_lost_shards_are_reconstructed_and_rebuilt() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     for shard_mask in (0..512_u32).filter(|shard_mask| shard_mask.count_ones() == 4) {
         let lost_shards: Vec<_> = (0..9_usize).filter(|number| shard_mask & (1_u32 << *number) != 0).collect();
-        cell.free(lost_shards.iter().copied().map(shard));
-        assert_eq!(cell.read(0..LEN).await, Ok(()), "{lost_shards:?}");
+        cell.free_on_all_nodes(lost_shards.iter().copied().map(shard));
+        assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()), "{lost_shards:?}");
         assert_eq!(cell.rebuild(&lost_shards).await, Ok(vec![true; 4]));
     }
 
-    cell.free([0, 1].map(shard));
-    cell.fake_environment.nodes.remove(cell.node_for_shard(0));
+    cell.free_on_all_nodes([0, 1].map(shard));
+    cell.network_and_index.transport.remove(cell.node_for_shard(0));
     assert_eq!(cell.rebuild(&[0, 1]).await, Ok(vec![false, true]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn slices_of_a_download_share_one_reconstruction() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    cell.free([shard(0)]);
+    cell.free_on_all_nodes([shard(0)]);
     assert_eq!(tokio::join!(cell.read(0..10), cell.read(10..20)), (Ok(()), Ok(())));
-    cell.read(20..LEN).await.expect("read");
+    cell.read(20..CHUNK_LEN).await.expect("read");
     assert_eq!(cell.take_reads().into_iter().filter(|read| *read != shard(0)).count(), SCHEME.data_shards());
     assert_eq!(cell.store.repair_queue().list()[0].chunk_id, shard(0));
 }
@@ -254,10 +258,12 @@ async fn slices_of_a_download_share_one_reconstruction() {
 #[tokio::test(start_paused = true)]
 async fn reconstruction_is_cached_until_all_slices_are_read_in_any_order() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    cell.free([shard(0)]);
+    cell.free_on_all_nodes([shard(0)]);
     cell.read(0..10).await.expect("read");
     cell.take_reads();
-    for (range, expected_reads) in [(PIECE_LEN + 1..LEN, 0), (10..PIECE_LEN + 1, 0), (LEN - 1..LEN, 1)] {
+    for (range, expected_reads) in
+        [(SHARD_BODY_LEN + 1..CHUNK_LEN, 0), (10..SHARD_BODY_LEN + 1, 0), (CHUNK_LEN - 1..CHUNK_LEN, 1)]
+    {
         cell.read(range).await.expect("read");
         assert_eq!(cell.take_reads().len(), expected_reads);
     }
@@ -269,11 +275,11 @@ async fn slice_waits_for_running_reconstruction_unless_it_fails_or_is_slow() {
         [(READ_HEDGE_DELAY / 2, true, 0), (READ_HEDGE_DELAY / 2, false, 1), (READ_HEDGE_DELAY * 2, true, 1)]
     {
         let cell = TestCell::new(SHARDS_ONLY).await;
-        let result_slot =
+        let shared_reconstruction =
             cell.store.inner.reconstruction_cache.get_or_insert(SHARDS_AND_COPIES.stripe(chunk_id(1)), deadline());
-        let reconstruction = result_slot.get_or_try_init(|| async move {
+        let reconstruction = shared_reconstruction.get_or_try_init(|| async move {
             tokio::time::sleep(delay).await;
-            succeeds.then(|| vec![chunk_data(1, LEN)]).ok_or(())
+            succeeds.then(|| vec![chunk_data(1, CHUNK_LEN)]).ok_or(())
         });
         assert_eq!(tokio::join!(reconstruction, cell.read(0..10)).1, Ok(()));
         assert_eq!(cell.take_reads().len(), expected_reads);
@@ -286,8 +292,8 @@ async fn encoding_reads_local_copy_even_while_other_reads_use_it() {
     let mut members = cell.store.replica_nodes(chunk_id(1));
     members[0].node = cell.store.node();
     cell.store.set_topology(Topology::new(members));
-    cell.store.local_store().put(chunk(1, LEN), deadline()).await.expect("stored");
-    let _other_read = cell.store.inner.repair_source_loads.start_read(cell.store.node());
+    cell.store.local_store().put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
+    let _other_read = cell.store.inner.repair_read_counts.start_read(cell.store.node());
     let (source, _) =
         cell.store.find_copy(repair_request(), None, IoClass::Background, deadline()).await.expect("found");
     assert_eq!(source.node, cell.store.node());
@@ -296,140 +302,140 @@ async fn encoding_reads_local_copy_even_while_other_reads_use_it() {
 #[tokio::test(start_paused = true)]
 async fn reads_of_shards_stop_waiting_for_an_az_that_hangs() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    *cell.fake_environment.hung_nodes.lock() = [0, 3, 6].map(|number| cell.node_for_shard(number)).to_vec();
+    *cell.network_and_index.hung_nodes.lock() = [0, 3, 6].map(|number| cell.node_for_shard(number)).to_vec();
     advance(PEER_BREAKER_OPEN_DURATION).await;
     for _ in 0..PEER_FAILURES_MAX {
-        assert_eq!(timeout(READ_HEDGE_DELAY * 3, cell.read(0..LEN)).await, Ok(Ok(())));
+        assert_eq!(timeout(READ_HEDGE_DELAY * 3, cell.read(0..CHUNK_LEN)).await, Ok(Ok(())));
     }
-    assert_eq!(timeout(READ_HEDGE_DELAY / 2, cell.read(0..LEN)).await, Ok(Ok(())));
+    assert_eq!(timeout(READ_HEDGE_DELAY / 2, cell.read(0..CHUNK_LEN)).await, Ok(Ok(())));
 }
 
 #[tokio::test(start_paused = true)]
 async fn wrong_shard_is_rejected_and_counts_as_damaged_if_stored() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    let holder = cell.store_for_shard(0);
-    let valid_shards = encode(chunk_id(1), SCHEME, &chunk_data(1, LEN));
+    let local_store = cell.store_for_shard(0);
+    let valid_shards = encode(chunk_id(1), SCHEME, &chunk_data(1, CHUNK_LEN));
     let mut flipped_shard = valid_shards[0].to_vec();
     flipped_shard[3] ^= 1;
 
-    for (bad_shard, is_scrubbed) in
+    for (bad_shard, is_found_by_scrub) in
         [(valid_shards[1].clone(), false), (flipped_shard.into(), true), (valid_shards[0].slice(..5), true)]
     {
         let bad_shard = Chunk { id: shard(0), account: account(), payload: Payload::with_crcs(bad_shard) };
-        cell.free([shard(0)]);
-        assert!(matches!(holder.put(bad_shard.clone(), deadline()).await, Err(ReplicaWriteError::Protocol(_))));
-        holder.first_disk().append_record(bad_shard, None, deadline()).await.expect("stored");
-        if is_scrubbed {
-            assert!(matches!(holder.verify(shard(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
+        cell.free_on_all_nodes([shard(0)]);
+        assert!(matches!(local_store.put(bad_shard.clone(), deadline()).await, Err(ReplicaWriteError::Protocol(_))));
+        local_store.first_disk().append_record(bad_shard, None, deadline()).await.expect("stored");
+        if is_found_by_scrub {
+            assert!(matches!(local_store.verify(shard(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
         } else {
-            assert_eq!(cell.read(0..LEN).await, Ok(()));
+            assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
             assert_eq!(cell.store.repair_queue().list()[0].chunk_id, shard(0));
         }
 
-        assert!(!holder.has_chunk(shard(0)));
+        assert!(!local_store.has_chunk(shard(0)));
         assert_eq!(cell.rebuild(&[0]).await, Ok(vec![true]));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn whole_read_skips_data_shard_encoded_from_other_bytes() {
+async fn whole_chunk_read_skips_data_shard_encoded_from_other_bytes() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    cell.free([shard(2)]);
-    let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(2, LEN)).remove(2));
+    cell.free_on_all_nodes([shard(2)]);
+    let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(2, CHUNK_LEN)).remove(2));
     cell.store_for_shard(2).put(Chunk { id: shard(2), account: account(), payload }, deadline()).await.expect("stored");
-    assert_eq!(cell.read(0..LEN).await, Ok(()));
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn read_with_too_few_reachable_shards_queues_a_repair() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    (0..5).for_each(|number| cell.fake_environment.nodes.remove(cell.node_for_shard(number)));
-    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
+    (0..5).for_each(|number| cell.network_and_index.transport.remove(cell.node_for_shard(number)));
+    assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
     assert!(!cell.store.repair_queue().is_empty() && !cell.store.repair_queue().is_lost(chunk_id(1)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn reconstruction_leaves_out_wrong_parity_with_a_valid_trailer() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    cell.free([0, 5].map(shard));
-    let piece = chunk_data(2, PIECE_LEN).to_vec();
+    cell.free_on_all_nodes([0, 5].map(shard));
+    let body = chunk_data(2, SHARD_BODY_LEN).to_vec();
     let trailer = SHARDS_AND_COPIES.stripe(chunk_id(1)).trailer(
         5,
-        crc_fast::crc32_iscsi(&chunk_data(1, LEN)),
-        crc_fast::crc32_iscsi(&piece),
+        crc_fast::crc32_iscsi(&chunk_data(1, CHUNK_LEN)),
+        crc_fast::crc32_iscsi(&body),
     );
 
     let bad_shard =
-        Chunk { id: shard(5), account: account(), payload: Payload::with_crcs([piece, trailer].concat().into()) };
+        Chunk { id: shard(5), account: account(), payload: Payload::with_crcs([body, trailer].concat().into()) };
     cell.store_for_shard(5).put(bad_shard, deadline()).await.expect("stored");
-    assert_eq!(cell.read(0..LEN).await, Ok(()));
-    cell.free([6, 7, 8].map(shard));
-    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
+    cell.free_on_all_nodes([6, 7, 8].map(shard));
+    assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_with_stale_index_still_reads_a_coded_chunk() {
+async fn node_with_stale_index_still_reads_an_erasure_coded_chunk() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    *cell.fake_environment.local_layout.lock() = None;
-    assert_eq!(cell.read(0..LEN).await, Ok(()));
+    *cell.network_and_index.local_layout.lock() = None;
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
     let target = cell.store.replica_nodes(chunk_id(1)).remove(0);
     assert_eq!(cell.store.repair(repair_request(), &target, IoClass::Background, deadline()).await, Ok(()));
     assert!(!cell.store.repair_queue().is_lost(chunk_id(1)) && !cell.nodes[&target.node].0.has_chunk(chunk_id(1)));
-    *cell.fake_environment.confirmed_layout.lock() = None;
-    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
+    *cell.network_and_index.up_to_date_layout.lock() = None;
+    assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn coded_chunk_is_lost_only_if_shards_are_confirmed_missing() {
+async fn erasure_coded_chunk_is_lost_only_if_shards_are_confirmed_missing() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    cell.free((0..5).map(shard));
-    cell.store_shard_on(0, 3).await;
-    assert_eq!(cell.read(0..LEN).await, Ok(()), "a shard is found on another node of its AZ");
-    cell.free([shard(0)]);
-    cell.fake_environment.nodes.remove(cell.node_for_shard(0));
-    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
+    cell.free_on_all_nodes((0..5).map(shard));
+    cell.store_shard_on_node_of(0, 3).await;
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()), "a shard is found on another node of its AZ");
+    cell.free_on_all_nodes([shard(0)]);
+    cell.network_and_index.transport.remove(cell.node_for_shard(0));
+    assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
     assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::SourceUnavailable(_))));
     assert!(!cell.store.repair_queue().is_lost(chunk_id(1)));
 
-    cell.fake_environment.nodes.add(cell.node_for_shard(0), Arc::clone(cell.store_for_shard(0)));
-    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Missing { .. })));
+    cell.network_and_index.transport.add(cell.node_for_shard(0), Arc::clone(cell.store_for_shard(0)));
+    assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Missing { .. })));
     assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::NoIntactCopy(_))));
     assert!(cell.store.repair_queue().is_lost(chunk_id(1)));
 
-    let restore = |seed| cell.store.restore_lost_chunk(chunk_id(1), account(), chunk_data(seed, LEN), deadline());
+    let restore = |seed| cell.store.restore_lost_chunk(chunk_id(1), account(), chunk_data(seed, CHUNK_LEN), deadline());
     assert_eq!((restore(2).await, restore(1).await), (Err(PutError::ContentConflict), Ok(())));
-    assert_eq!(cell.read(0..LEN).await, Ok(()));
-    (0..4).for_each(|number| cell.fake_environment.nodes.remove(cell.node_for_shard(number)));
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
+    (0..4).for_each(|number| cell.network_and_index.transport.remove(cell.node_for_shard(number)));
     assert!(matches!(restore(1).await, Err(PutError::NotEnoughReplicas { durable: 5, needed: 6, .. })));
 }
 
 #[tokio::test(start_paused = true)]
 async fn copies_and_shards_can_be_rebuilt_from_each_other() {
     let cell = TestCell::new(SHARDS_AND_COPIES).await;
-    cell.free((0..9).map(shard));
-    assert_eq!(cell.read(0..LEN).await, Ok(()));
+    cell.free_on_all_nodes((0..9).map(shard));
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
     assert_eq!(cell.rebuild(&[4, 5, 6, 7, 8]).await, Ok(vec![true; 5]));
-    cell.free([chunk_id(1)]);
+    cell.free_on_all_nodes([chunk_id(1)]);
 
     let target = cell.store.replica_nodes(chunk_id(1)).remove(0);
     assert_eq!(cell.store.repair(repair_request(), &target, IoClass::Background, deadline()).await, Ok(()));
-    cell.free((0..9).map(shard));
-    assert_eq!(cell.read(0..LEN).await, Ok(()));
+    cell.free_on_all_nodes((0..9).map(shard));
+    assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn encoding_succeeds_only_if_every_shard_is_intact_on_disk() {
     let cell = TestCell::new(SHARDS_AND_COPIES).await;
-    assert_eq!(cell.erasure_code(64 << 10).await, Err(ErasureCodeError::Length { len: 64 << 10 }));
-    let (local, disk) = &cell.nodes[&cell.node_for_shard(8)];
-    let location = local.first_disk().components.index.get(shard(8)).expect("stored");
-    disk.flip_bit_on_medium(&location.extent_id.to_string(), (location.offset() as usize + 1_000) * 8);
+    assert_eq!(cell.erasure_code(64 << 10).await, Err(ErasureCodeError::ChunkLongerThanDeclared { len: 64 << 10 }));
+    let (local_store, disk) = &cell.nodes[&cell.node_for_shard(8)];
+    let location = local_store.first_disk().components.index.get(shard(8)).expect("stored");
+    disk.flip_bit_on_medium_only(&location.extent_id.to_string(), (location.offset() as usize + 1_000) * 8);
     assert!(matches!(
-        cell.erasure_code(LEN).await,
+        cell.erasure_code(CHUNK_LEN).await,
         Err(ErasureCodeError::ReadBackFailed { error: ReplicaReadError::Damaged(_), .. })
     ));
 
-    assert_eq!(cell.erasure_code(LEN).await, Ok(()));
-    cell.fake_environment.nodes.remove(cell.node_for_shard(8));
-    assert!(matches!(cell.erasure_code(LEN).await, Err(ErasureCodeError::WriteFailed { .. })));
+    assert_eq!(cell.erasure_code(CHUNK_LEN).await, Ok(()));
+    cell.network_and_index.transport.remove(cell.node_for_shard(8));
+    assert!(matches!(cell.erasure_code(CHUNK_LEN).await, Err(ErasureCodeError::WriteFailed { .. })));
 }

@@ -19,12 +19,12 @@ use tokio::time::{Instant, timeout_at};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ErasureCodeError {
     #[error(transparent)]
-    Source(#[from] ChunkRepairError),
+    SourceReadFailed(#[from] ChunkRepairError),
     /// The caller passed a length that is too short. The shards would lack the end of the chunk.
     #[error("the stored chunk is longer than {len} bytes")]
-    Length { len: u32 },
+    ChunkLongerThanDeclared { len: u32 },
     #[error("the chunk could not be encoded: {0}")]
-    Encode(String),
+    EncodeFailed(String),
     #[error("shard {shard} was not stored: {error}")]
     WriteFailed { shard: ChunkId, error: ReplicaWriteError },
     #[error("shard {shard} could not be read back: {error}")]
@@ -45,27 +45,29 @@ impl ChunkStore {
         deadline: Instant,
     ) -> Result<(), ErasureCodeError> {
         let (source, copy) = self.find_copy(request, None, class, deadline).await?;
-        // Check that the chunk is no longer than `request.len`, by trying to read one more byte. The first read cannot
-        // show this if it ends on a block boundary.
+        // Check that the chunk is no longer than `request.chunk_len`, by trying to read one more byte. The first read
+        // cannot show this if it ends on a block boundary.
         match self
             .inner
             .read_from(&source, request.chunk_id, request.chunk_len..request.chunk_len + 1, IoClass::Urgent, deadline)
             .await
         {
             Err(ReplicaReadError::InvalidRange { .. }) => {}
-            Ok(_) => return Err(ErasureCodeError::Length { len: request.chunk_len }),
+            Ok(_) => return Err(ErasureCodeError::ChunkLongerThanDeclared { len: request.chunk_len }),
             Err(error) => return Err(ChunkRepairError::SourceUnavailable(error.to_string()).into()),
         }
 
-        let shards =
-            self.encode(request, scheme, copy.payload.data().clone()).await.map_err(ErasureCodeError::Encode)?;
+        let shards = self
+            .encode_shards(request, scheme, copy.payload.data().clone())
+            .await
+            .map_err(ErasureCodeError::EncodeFailed)?;
         drop(copy);
 
         let writes: Vec<_> = shards.iter().map(|shard| self.store_and_read_back(shard, class, deadline)).collect();
         join_all(writes).await.into_iter().collect()
     }
 
-    /// Rebuilds the shards `numbers` of a chunk in one pass, and returns the result of storing each. `request.len` is
+    /// Rebuilds the given shards of a chunk in one pass, and returns the result of storing each. `request.chunk_len` is
     /// the length of the whole chunk. Records the chunk as lost if neither enough shards nor a copy exist.
     ///
     /// # Errors
@@ -74,15 +76,16 @@ impl ChunkStore {
         &self,
         request: RepairRequest,
         scheme: ErasureScheme,
-        numbers: &[usize],
+        shard_numbers: &[usize],
         class: IoClass,
         deadline: Instant,
     ) -> Result<Vec<Result<(), ReplicaWriteError>>, ChunkRepairError> {
         let request = RepairRequest { chunk_id: request.chunk_id.whole_chunk_id(), ..request };
-        let read_result = self.read_for_rebuild(request, scheme, numbers, class, deadline).await;
-        let chunk = self.record_search_result(request, read_result)?;
-        let shards = self.encode(request, scheme, chunk).await.map_err(ChunkRepairError::SourceUnavailable)?;
-        let writes: Vec<_> = numbers.iter().map(|number| self.store_shard(&shards[*number], class, deadline)).collect();
+        let read_result = self.read_for_rebuild(request, scheme, shard_numbers, class, deadline).await;
+        let chunk = self.record_found_or_lost(request, read_result)?;
+        let shards = self.encode_shards(request, scheme, chunk).await.map_err(ChunkRepairError::SourceUnavailable)?;
+        let writes: Vec<_> =
+            shard_numbers.iter().map(|number| self.store_shard(&shards[*number], class, deadline)).collect();
         Ok(join_all(writes).await.into_iter().map(|result| result.map(drop)).collect())
     }
 
@@ -103,13 +106,14 @@ impl ChunkStore {
         let Some(layout) = self.inner.linearizable_layout(id, deadline).await.map_err(not_stored_error)? else {
             return self.put(id, account, data, deadline).await;
         };
-        if data.len() != layout.chunk_len as usize || self.contradicts_shards(layout.stripe(id), &data, deadline).await
+        if data.len() != layout.chunk_len as usize
+            || self.differs_from_stored_shards(layout.stripe(id), &data, deadline).await
         {
             return Err(PutError::ContentConflict);
         }
 
         let request = RepairRequest { chunk_id: id, account, chunk_len: layout.chunk_len };
-        let shards = self.encode(request, layout.scheme, data).await.map_err(not_stored_error)?;
+        let shards = self.encode_shards(request, layout.scheme, data).await.map_err(not_stored_error)?;
         let writes: Vec<_> = shards.iter().map(|shard| self.store_shard(shard, IoClass::Urgent, deadline)).collect();
         let outcomes = join_all(writes).await;
         let mut failures = Vec::new();
@@ -140,17 +144,17 @@ impl ChunkStore {
 
     /// Returns whether any readable shard was encoded from bytes other than `data`. Uses at most half of the time until
     /// `deadline`.
-    async fn contradicts_shards(&self, stripe: Stripe, data: &[u8], deadline: Instant) -> bool {
+    async fn differs_from_stored_shards(&self, stripe: Stripe, data: &[u8], deadline: Instant) -> bool {
         let now = self.inner.env.clock.now();
         let crc = crc_fast::crc32_iscsi(data);
         let deadline = now + deadline.saturating_duration_since(now) / 2;
-        let has_other_crc = |number: usize| async move {
+        let has_different_chunk_crc = |number: usize| async move {
             let Some(member) = self.replica_nodes(stripe.shard_id(number)).pop() else { return false };
-            let piece = read_shard_body(&self.inner, stripe, number, &member, IoClass::Urgent, deadline).await;
-            piece.is_ok_and(|piece| piece.chunk_crc != crc)
+            let body = read_shard_body(&self.inner, stripe, number, &member, IoClass::Urgent, deadline).await;
+            body.is_ok_and(|body| body.chunk_crc != crc)
         };
 
-        join_all((0..stripe.scheme.total_shards()).map(has_other_crc)).await.contains(&true)
+        join_all((0..stripe.scheme.total_shards()).map(has_different_chunk_crc)).await.contains(&true)
     }
 
     async fn read_for_rebuild(
@@ -173,18 +177,18 @@ impl ChunkStore {
         }
     }
 
-    pub(crate) async fn encode(
+    pub(crate) async fn encode_shards(
         &self,
         request: RepairRequest,
         scheme: ErasureScheme,
         chunk: Bytes,
     ) -> Result<Vec<Chunk>, String> {
-        let encode = move || -> Result<Vec<Chunk>, String> {
+        let encode_shards = move || -> Result<Vec<Chunk>, String> {
             let shards = encode_verified(request.chunk_id, scheme, &chunk).map_err(|error| error.to_string())?;
-            let to_record = |(id, payload)| Chunk { id, account: request.account, payload };
-            Ok(request.chunk_id.shard_ids(scheme).zip(shards).map(to_record).collect())
+            let to_shard_chunk = |(id, payload)| Chunk { id, account: request.account, payload };
+            Ok(request.chunk_id.shard_ids(scheme).zip(shards).map(to_shard_chunk).collect())
         };
-        self.inner.env.tasks.run_blocking_work(encode).await.map_err(|error| error.to_string())?
+        self.inner.env.tasks.run_blocking_work(encode_shards).await.map_err(|error| error.to_string())?
     }
 
     /// Stores a shard on its assigned node, and returns that node.
@@ -192,7 +196,7 @@ impl ChunkStore {
         let member = self.replica_nodes(shard.id).pop();
         let member =
             member.ok_or_else(|| ReplicaWriteError::Unreachable("the shard's node is not known yet".to_owned()))?;
-        self.inner.copy_to(&member, shard, class, deadline).await?;
+        self.inner.write_copy_to(&member, shard, class, deadline).await?;
         Ok(member)
     }
 

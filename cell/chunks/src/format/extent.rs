@@ -32,13 +32,13 @@ pub struct ExtentHeader {
 impl ExtentHeader {
     /// Encodes the header, padded to a full page.
     pub fn encode(&self) -> Vec<u8> {
-        let mut head = [0; HEADER_BYTES];
-        head[..8].copy_from_slice(HEADER_MAGIC);
-        head[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        head[16..24].copy_from_slice(&self.node.0.to_le_bytes());
-        head[24..32].copy_from_slice(&u64::from(self.extent_id).to_le_bytes());
-        head[32..40].copy_from_slice(&self.nonce.to_le_bytes());
-        pad_to_page(with_header_checksum(head))
+        let mut header = [0; HEADER_BYTES];
+        header[..8].copy_from_slice(HEADER_MAGIC);
+        header[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        header[16..24].copy_from_slice(&self.node.0.to_le_bytes());
+        header[24..32].copy_from_slice(&u64::from(self.extent_id).to_le_bytes());
+        header[32..40].copy_from_slice(&self.nonce.to_le_bytes());
+        pad_to_page(with_header_checksum(header))
     }
 
     /// Reads the header at the start of `bytes`.
@@ -46,19 +46,19 @@ impl ExtentHeader {
     /// # Errors
     /// Returns a [`FormatError`] if the header is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let head = validate_header(bytes, HEADER_MAGIC, VERSION_OFFSET)?;
+        let header = validate_header(bytes, HEADER_MAGIC, VERSION_OFFSET)?;
         Ok(Self {
-            node: NodeId(u64_at(head, 16)?),
-            extent_id: u64_at(head, 24)?
+            node: NodeId(u64_at(header, 16)?),
+            extent_id: u64_at(header, 24)?
                 .try_into()
                 .map_err(|_| FormatError::FieldOutOfBounds("the number of the extent"))?,
-            nonce: u64_at(head, 32)?,
+            nonce: u64_at(header, 32)?,
         })
     }
 }
 
-/// The footer's entry for one record of a sealed extent. Its 44 bytes hold the blob id, chunk index, payload length,
-/// account, record offset, and the CRC of the record's table of block CRCs.
+/// The footer's entry for one record of a sealed extent. Its 44 bytes hold the blob id, the chunk's position in the
+/// blob, the payload length, the account, the record's offset, and the CRC of the record's table of block CRCs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterEntry {
     pub header: RecordHeader,
@@ -85,14 +85,14 @@ pub struct Trailer {
 
 impl Trailer {
     fn encode(&self) -> Vec<u8> {
-        let mut head = [0; HEADER_BYTES];
-        head[..8].copy_from_slice(TRAILER_MAGIC);
-        head[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        head[12..16].copy_from_slice(&self.entry_count.to_le_bytes());
-        head[16..24].copy_from_slice(&self.nonce.to_le_bytes());
-        head[24..32].copy_from_slice(&self.entries_offset.to_le_bytes());
-        head[32..36].copy_from_slice(&self.entries_crc.to_le_bytes());
-        pad_to_page(with_header_checksum(head))
+        let mut header = [0; HEADER_BYTES];
+        header[..8].copy_from_slice(TRAILER_MAGIC);
+        header[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        header[12..16].copy_from_slice(&self.entry_count.to_le_bytes());
+        header[16..24].copy_from_slice(&self.nonce.to_le_bytes());
+        header[24..32].copy_from_slice(&self.entries_offset.to_le_bytes());
+        header[32..36].copy_from_slice(&self.entries_crc.to_le_bytes());
+        pad_to_page(with_header_checksum(header))
     }
 
     /// Decodes the trailer at the start of `page`, which was read at `offset`.
@@ -100,12 +100,12 @@ impl Trailer {
     /// # Errors
     /// Returns [`FormatError::WrongLocation`] if the entries do not lie directly before the trailer.
     pub fn decode(page: &[u8], offset: u64) -> Result<Self, FormatError> {
-        let head = validate_header(page, TRAILER_MAGIC, VERSION_OFFSET)?;
+        let header = validate_header(page, TRAILER_MAGIC, VERSION_OFFSET)?;
         let trailer = Self {
-            nonce: u64_at(head, 16)?,
-            entry_count: u32_at(head, 12)?,
-            entries_offset: u64_at(head, 24)?,
-            entries_crc: u32_at(head, 32)?,
+            nonce: u64_at(header, 16)?,
+            entry_count: u32_at(header, 12)?,
+            entries_offset: u64_at(header, 24)?,
+            entries_crc: u32_at(header, 32)?,
         };
 
         if trailer.entries_offset.checked_add(round_up_to_page(trailer.entries_bytes())) != Some(offset) {
@@ -129,13 +129,13 @@ pub fn footer_bytes(entry_count: usize) -> u64 {
 pub fn encode_footer(entries: &[FooterEntry], nonce: u64, offset: u64) -> Vec<u8> {
     let mut bytes =
         Vec::with_capacity(usize::try_from(footer_bytes(entries.len())).expect("the entries are in memory already"));
-    for FooterEntry { header: head, offset } in entries {
-        bytes.extend_from_slice(&head.id.blob.to_le_bytes());
-        bytes.extend_from_slice(&head.id.index.to_le_bytes());
-        bytes.extend_from_slice(&head.len.to_le_bytes());
-        bytes.extend_from_slice(&head.account.value().to_le_bytes());
+    for FooterEntry { header, offset } in entries {
+        bytes.extend_from_slice(&header.id.blob.to_le_bytes());
+        bytes.extend_from_slice(&header.id.index.to_le_bytes());
+        bytes.extend_from_slice(&header.len.to_le_bytes());
+        bytes.extend_from_slice(&header.account.value().to_le_bytes());
         bytes.extend_from_slice(&offset.to_le_bytes());
-        bytes.extend_from_slice(&head.crc_table_checksum.to_le_bytes());
+        bytes.extend_from_slice(&header.crc_table_checksum.to_le_bytes());
     }
 
     let trailer = Trailer {
@@ -176,18 +176,18 @@ fn decode_entry(bytes: &[u8], records_end: u64) -> Result<FooterEntry, FormatErr
         return Err(FormatError::FieldOutOfBounds("the offset"));
     }
 
-    let head = RecordHeader {
+    let header = RecordHeader {
         id: ChunkId { blob: u128_at(bytes, 0)?, index: u32_at(bytes, 16)? },
         account: AccountId::new(u64_at(bytes, 24)?).map_err(|_| FormatError::FieldOutOfBounds("the account"))?,
         len,
         crc_table_checksum: u32_at(bytes, 40)?,
     };
 
-    Ok(FooterEntry { header: head, offset })
+    Ok(FooterEntry { header, offset })
 }
 
-fn pad_to_page(head: [u8; HEADER_BYTES]) -> Vec<u8> {
-    let mut page = head.to_vec();
+fn pad_to_page(header: [u8; HEADER_BYTES]) -> Vec<u8> {
+    let mut page = header.to_vec();
     page.resize(PAGE_BYTES as usize, 0);
     page
 }

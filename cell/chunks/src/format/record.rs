@@ -1,5 +1,5 @@
 //! The on-disk format of a record, which stores one chunk in an extent (an append-only file). A record consists of a
-//! fixed-size header (the *head*), a table with the CRC of each block, and the payload.
+//! fixed-size header, a table with the CRC of each block, and the payload.
 
 use super::{
     FORMAT_VERSION, FormatError, HEADER_BYTES, round_up_to_page, u32_at, u64_at, u128_at, validate_header,
@@ -11,16 +11,16 @@ use bulkhead_model::AccountId;
 
 const MAGIC: &[u8; 4] = b"BHRC";
 const VERSION_OFFSET: usize = 4;
-/// The length of the head in bytes. The CRC table starts at this offset.
+/// The length of the header in bytes. The CRC table starts at this offset.
 pub const RECORD_HEADER_BYTES: usize = HEADER_BYTES;
 
-/// The head of a record. The CRC table and the payload follow.
+/// The header of a record. The CRC table and the payload follow.
 ///
 /// | offset | bytes | field | | offset | bytes | field |
 /// |---|---|---|---|---|---|---|
 /// | 0 | 4 | `BHRC` | | 32 | 8 | account |
 /// | 4 | 2 | version | | 40 | 8 | nonce of the extent |
-/// | 6 | 2 | zero | | 48 | 8 | offset of this head |
+/// | 6 | 2 | zero | | 48 | 8 | offset of this header |
 /// | 8 | 16 | blob | | 56 | 4 | CRC32C of the CRC table |
 /// | 24 | 4 | index | | 60 | 4 | CRC32C of bytes 0 to 60 |
 /// | 28 | 4 | payload length | | 64 | 4 per block | CRC table |
@@ -35,46 +35,46 @@ pub struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// The 64 bytes of the head, for a record at `offset` of the extent with this `nonce`.
+    /// Encodes the 64-byte header for a record at `offset` of the extent with this `nonce`.
     pub fn encode(&self, nonce: u64, offset: u64) -> [u8; HEADER_BYTES] {
-        let mut head = [0; HEADER_BYTES];
-        head[..4].copy_from_slice(MAGIC);
-        head[VERSION_OFFSET..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        head[8..24].copy_from_slice(&self.id.blob.to_le_bytes());
-        head[24..28].copy_from_slice(&self.id.index.to_le_bytes());
-        head[28..32].copy_from_slice(&self.len.to_le_bytes());
-        head[32..40].copy_from_slice(&self.account.value().to_le_bytes());
-        head[40..48].copy_from_slice(&nonce.to_le_bytes());
-        head[48..56].copy_from_slice(&offset.to_le_bytes());
-        head[56..60].copy_from_slice(&self.crc_table_checksum.to_le_bytes());
-        with_header_checksum(head)
+        let mut header = [0; HEADER_BYTES];
+        header[..4].copy_from_slice(MAGIC);
+        header[VERSION_OFFSET..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        header[8..24].copy_from_slice(&self.id.blob.to_le_bytes());
+        header[24..28].copy_from_slice(&self.id.index.to_le_bytes());
+        header[28..32].copy_from_slice(&self.len.to_le_bytes());
+        header[32..40].copy_from_slice(&self.account.value().to_le_bytes());
+        header[40..48].copy_from_slice(&nonce.to_le_bytes());
+        header[48..56].copy_from_slice(&offset.to_le_bytes());
+        header[56..60].copy_from_slice(&self.crc_table_checksum.to_le_bytes());
+        with_header_checksum(header)
     }
 
-    /// Reads the head at the start of `bytes`, which were read at `offset` of the extent with this `nonce`.
+    /// Decodes the header at the start of `bytes`, which were read at `offset` of the extent with this `nonce`.
     ///
     /// # Errors
-    /// Returns [`FormatError::WrongLocation`] if the head was written for another extent or offset.
+    /// Returns [`FormatError::WrongLocation`] if the header was written for another extent or offset.
     pub fn decode(bytes: &[u8], nonce: u64, offset: u64) -> Result<Self, FormatError> {
-        let head = validate_header(bytes, MAGIC, VERSION_OFFSET)?;
-        if u64_at(head, 40)? != nonce || u64_at(head, 48)? != offset {
+        let header = validate_header(bytes, MAGIC, VERSION_OFFSET)?;
+        if u64_at(header, 40)? != nonce || u64_at(header, 48)? != offset {
             return Err(FormatError::WrongLocation);
         }
 
-        let len = u32_at(head, 28)?;
+        let len = u32_at(header, 28)?;
         if len == 0 || len > CHUNK_BYTES_MAX {
             return Err(FormatError::FieldOutOfBounds("the payload length"));
         }
 
         Ok(Self {
-            id: ChunkId { blob: u128_at(head, 8)?, index: u32_at(head, 24)? },
-            account: AccountId::new(u64_at(head, 32)?).map_err(|_| FormatError::FieldOutOfBounds("the account"))?,
+            id: ChunkId { blob: u128_at(header, 8)?, index: u32_at(header, 24)? },
+            account: AccountId::new(u64_at(header, 32)?).map_err(|_| FormatError::FieldOutOfBounds("the account"))?,
             len,
-            crc_table_checksum: u32_at(head, 56)?,
+            crc_table_checksum: u32_at(header, 56)?,
         })
     }
 }
 
-/// Length of the head and the CRC table for a payload of `len` bytes.
+/// Returns the length of the header and the CRC table for a payload of `len` bytes.
 pub fn header_and_crc_table_bytes(len: u32) -> usize {
     RECORD_HEADER_BYTES + (len as usize).div_ceil(BLOCK_BYTES) * 4
 }
@@ -84,17 +84,17 @@ pub fn record_bytes(len: u32) -> u64 {
     round_up_to_page(header_and_crc_table_bytes(len) as u64 + u64::from(len))
 }
 
-/// The CRC table as it is stored after the head.
+/// Encodes the CRC table as it is stored after the header.
 pub fn encode_crc_table(crcs: &[u32]) -> Vec<u8> {
     crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect()
 }
 
-/// Decodes a CRC table and checks it against `table_crc`.
+/// Decodes a CRC table and checks it against `crc_table_checksum`.
 ///
 /// # Errors
 /// Returns [`FormatError::ChecksumMismatch`] if they do not match.
-pub fn decode_crc_table(table: &[u8], table_crc: u32) -> Result<Vec<u32>, FormatError> {
-    if crc_fast::crc32_iscsi(table) != table_crc {
+pub fn decode_crc_table(table: &[u8], crc_table_checksum: u32) -> Result<Vec<u32>, FormatError> {
+    if crc_fast::crc32_iscsi(table) != crc_table_checksum {
         return Err(FormatError::ChecksumMismatch);
     }
     (0..table.len() / 4).map(|block| u32_at(table, block * 4)).collect()

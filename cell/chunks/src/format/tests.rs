@@ -5,7 +5,7 @@ use crate::ChunkId;
 use bulkhead_model::{AccountId, NodeId};
 use proptest::prelude::*;
 
-fn head(len: u32) -> RecordHeader {
+fn record_header(len: u32) -> RecordHeader {
     let account = AccountId::new(123_456_789_012).expect("12 digits");
     RecordHeader {
         id: ChunkId { blob: 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10, index: 0x1122_3344 },
@@ -16,8 +16,8 @@ fn head(len: u32) -> RecordHeader {
 }
 
 #[test]
-fn record_head_v1_matches_golden_bytes() {
-    let bytes = head(0x0010_0000).encode(0x0102_0304_0506_0708, 0x2000);
+fn record_header_v1_matches_golden_bytes() {
+    let bytes = record_header(0x0010_0000).encode(0x0102_0304_0506_0708, 0x2000);
     assert_eq!(
         hex::encode(bytes),
         "4248524301000000100f0e0d0c0b0a09080706050403020144332211000010001\
@@ -37,7 +37,7 @@ fn extent_header_v1_matches_golden_bytes() {
 
 #[test]
 fn footer_v1_matches_golden_bytes() {
-    let footer = encode_footer(&[FooterEntry { header: head(5), offset: 4096 }], 0x0102_0304_0506_0708, 8192);
+    let footer = encode_footer(&[FooterEntry { header: record_header(5), offset: 4096 }], 0x0102_0304_0506_0708, 8192);
     assert_eq!(footer.len() as u64, footer_bytes(1));
     assert_eq!(
         hex::encode(&footer[..44]),
@@ -51,23 +51,23 @@ fn footer_v1_matches_golden_bytes() {
 }
 
 #[test]
-fn head_is_valid_only_in_its_own_extent_and_offset() {
-    let bytes = head(5).encode(1, 4096);
-    assert_eq!(RecordHeader::decode(&bytes, 1, 4096), Ok(head(5)));
+fn record_header_is_valid_only_in_its_own_extent_and_offset() {
+    let bytes = record_header(5).encode(1, 4096);
+    assert_eq!(RecordHeader::decode(&bytes, 1, 4096), Ok(record_header(5)));
     assert_eq!(RecordHeader::decode(&bytes, 2, 4096), Err(FormatError::WrongLocation));
     assert_eq!(RecordHeader::decode(&bytes, 1, 8192), Err(FormatError::WrongLocation));
 }
 
 #[test]
 fn newer_format_version_is_reported() {
-    let mut bytes: [u8; HEADER_BYTES] = head(5).encode(1, 4096);
+    let mut bytes: [u8; HEADER_BYTES] = record_header(5).encode(1, 4096);
     bytes[4] = 2;
     assert_eq!(RecordHeader::decode(&with_header_checksum(bytes), 1, 4096), Err(FormatError::UnsupportedVersion(2)));
 }
 
 #[test]
 fn entry_that_overlaps_the_footer_is_rejected() {
-    let footer = encode_footer(&[FooterEntry { header: head(5), offset: 8192 }], 1, 8192);
+    let footer = encode_footer(&[FooterEntry { header: record_header(5), offset: 8192 }], 1, 8192);
     let trailer = Trailer::decode(&footer[4096..], 12_288).expect("the trailer is intact");
     assert_eq!(decode_entries(&footer[..44], &trailer), Err(FormatError::FieldOutOfBounds("the offset")));
 }
@@ -80,7 +80,7 @@ proptest! {
     ) {
         let mut offset = PAGE_BYTES;
         let entries: Vec<_> = records.into_iter().map(|(blob, index, len, table_crc)| {
-            let entry = FooterEntry { header: RecordHeader { id: ChunkId { blob, index }, len, crc_table_checksum: table_crc, ..head(1) }, offset };
+            let entry = FooterEntry { header: RecordHeader { id: ChunkId { blob, index }, len, crc_table_checksum: table_crc, ..record_header(1) }, offset };
             offset += record_bytes(len);
             entry
         }).collect();
@@ -118,8 +118,8 @@ proptest! {
     }
 
     #[test]
-    fn any_flipped_bit_in_a_head_is_detected(bit in 0..512_usize) {
-        let mut bytes = head(5).encode(1, 4096);
+    fn any_flipped_bit_in_a_record_header_is_detected(bit in 0..512_usize) {
+        let mut bytes = record_header(5).encode(1, 4096);
         bytes[bit / 8] ^= 1 << (bit % 8);
         prop_assert!(RecordHeader::decode(&bytes, 1, 4096).is_err());
     }

@@ -6,7 +6,7 @@
 
 use super::DiskSet;
 use crate::{ChunkId, DiskStore, ReplicaReadError, index::RecordLocation};
-use bulkhead_cell_limits::FREE_BATCH_CHUNKS_MAX;
+use bulkhead_cell_limits::CHUNK_INDEX_BATCH_SIZE;
 use std::sync::{Arc, atomic::Ordering::SeqCst};
 
 impl DiskSet {
@@ -29,8 +29,9 @@ impl DiskSet {
         }
 
         if disks.is_empty() {
-            disks
-                .extend(self.retired_disks.lock().iter().find(|disk| disk.components.index.get(id).is_some()).cloned());
+            disks.extend(
+                self.readable_removed_disks.lock().iter().find(|disk| disk.components.index.get(id).is_some()).cloned(),
+            );
         }
 
         disks.sort_by_cached_key(|disk| (!disk.is_in_service(), disk.is_stalled()));
@@ -40,14 +41,14 @@ impl DiskSet {
     /// Clears the damaged records on `disk` whose chunks now have an intact copy on this node. Compaction cannot remove
     /// an extent while the chunk index lists damaged records in it.
     pub(super) fn clear_repaired_records(&self, disk: &DiskStore) {
-        for id in disk.components.index.next_corrupt(FREE_BATCH_CHUNKS_MAX) {
+        for id in disk.components.index.next_corrupt_chunks(CHUNK_INDEX_BATCH_SIZE) {
             if disk.is_stored_on_node(id) {
                 disk.components.index.clear_corrupt(id);
-                // The node counts only one shard of a chunk per disk. If the intact copy shares its disk with another
-                // shard of the chunk, that other shard may no longer count, and nothing has queued it for repair. Make
-                // the node search for missing chunks.
-                if id.as_shard().is_some_and(|shard| self.has_shared_disk(shard)) {
-                    self.loss_event_count.fetch_add(1, SeqCst);
+                // Only one shard of a chunk per disk counts as present. If the intact copy shares its disk with another
+                // shard of the chunk, that other shard may now count as missing without having been queued for repair.
+                // Request a census, which finds such shards.
+                if id.as_shard().is_some_and(|shard| self.any_disk_has_multiple_shards(shard)) {
+                    self.census_request_count.fetch_add(1, SeqCst);
                 }
             }
         }
@@ -67,8 +68,8 @@ impl DiskStore {
         // Without the lock, two disks could each free the copy of the other.
         let _guard = disk_set.placement_lock.lock();
 
-        // The node counts only one shard of a chunk per disk. If this disk also has another shard of the chunk, the
-        // duplicate on the other disk may be the copy that counts, so keep it.
+        // Only one shard of a chunk per disk counts as present. If this disk also has another shard of the chunk, the
+        // duplicate on the other disk may be the one that counts as present, so keep it.
         if id.as_shard().is_some_and(|shard| self.stored_or_pending_shards(shard).iter().any(|other| *other != id)) {
             return;
         }

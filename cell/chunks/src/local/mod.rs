@@ -5,13 +5,13 @@
 //! - If a disk has several erasure-coded shards of the same chunk, only one of them counts as present. See [`shards`].
 //! - None of the [`DiskSet`]'s locks is held during disk I/O.
 
-mod changes;
+mod disk_changes;
+mod disk_selection;
 mod duplicates;
 mod monitor;
 mod open;
 mod shard_reserve;
 mod shards;
-mod spread;
 mod totals;
 
 pub use open::{ChunkDirectories, DiskFactory};
@@ -87,13 +87,13 @@ pub(crate) struct DiskSet {
     disks: ArcSwap<Vec<Arc<DiskStore>>>,
     /// Disks that were replaced or removed while they still worked. They stay readable until the node has rebuilt their
     /// chunks on other disks.
-    retired_disks: Mutex<Vec<Arc<DiskStore>>>,
+    readable_removed_disks: Mutex<Vec<Arc<DiskStore>>>,
     /// Chunks whose copy or shard was found damaged earlier and has not been verified since. A shard is listed under
     /// the id of its chunk.
     suspect_chunks: Mutex<BTreeSet<ChunkId>>,
     /// Held while `disks` is changed, and while deciding which disk gets or keeps a chunk.
     placement_lock: Mutex<()>,
-    loss_event_count: AtomicU64,
+    census_request_count: AtomicU64,
     /// The bytes that writes of full copies must leave free for shards, summed over all disks. 0 in a cell without
     /// erasure coding.
     shard_reserve_bytes: AtomicU64,
@@ -101,7 +101,7 @@ pub(crate) struct DiskSet {
 }
 
 impl LocalStore {
-    /// All disks, including those that are out of service. The first one also holds the node's index.
+    /// Returns all disks, including those that are out of service. The first one also holds the node's metadata index.
     pub fn disks(&self) -> Vec<Arc<DiskStore>> {
         self.disk_set.disks.load().to_vec()
     }
@@ -129,8 +129,8 @@ impl LocalStore {
         self.disk_set.disks.load().iter().flat_map(|disk| disk.components.index.list_corrupt(max)).take(max).collect()
     }
 
-    /// Returns whether the copy or a shard of a chunk is [damaged](Self::damaged_chunks), or was listed in
-    /// [`Self::set_suspects`].
+    /// Returns whether the copy or a shard of a chunk is [damaged](Self::damaged_chunks), or was passed to
+    /// [`Self::set_suspect_chunks`].
     pub fn is_damaged(&self, chunk: ChunkId) -> bool {
         self.disk_set.disks.load().iter().any(|disk| disk.components.index.is_corrupt(chunk))
             || self.disk_set.suspect_chunks.lock().contains(&chunk)
@@ -138,14 +138,14 @@ impl LocalStore {
 
     /// Sets the copies and shards that count as damaged even if their disks list them as intact. This is needed after a
     /// restart, because a reopened disk does not remember which records were damaged.
-    pub fn set_suspects(&self, ids: &BTreeSet<ChunkId>) {
+    pub fn set_suspect_chunks(&self, ids: &BTreeSet<ChunkId>) {
         *self.disk_set.suspect_chunks.lock() = ids.iter().map(|id| id.whole_chunk_id()).collect();
     }
 
-    /// Returns a counter that increases whenever the node has to look for missing chunks, usually because a disk left
-    /// or entered service.
-    pub fn loss_event_count(&self) -> u64 {
-        self.disk_set.loss_event_count.load(SeqCst)
+    /// Returns a counter that increases whenever the node needs a census to find missing chunks, usually because a disk
+    /// left or entered service.
+    pub fn census_request_count(&self) -> u64 {
+        self.disk_set.census_request_count.load(SeqCst)
     }
 
     /// Returns the verified blocks that cover bytes `range` of a chunk. A failed disk is read if no other disk has the
@@ -267,7 +267,7 @@ impl LocalStore {
     /// Writes the queued chunks, seals the open extents, and stops the writers. Does not wait for a hung disk.
     pub async fn shutdown(&self) {
         self.disk_set.is_stopping.store(true, SeqCst);
-        self.close_retired_disks(|_| true).await;
+        self.close_removed_disks(|_| true).await;
         futures::future::join_all(self.disks().iter().map(|disk| monitor::stop(disk))).await;
     }
 }

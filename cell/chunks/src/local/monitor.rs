@@ -26,13 +26,13 @@ use tracing::Instrument as _;
 
 /// Spawns the task that opens and monitors a disk, and returns a channel for the result of opening it. If the disk
 /// hangs, the channel closes without a result, and opening continues in the background.
-pub(super) fn start(disk: &Arc<DiskStore>, should_create: bool) -> oneshot::Receiver<Result<(), OpenError>> {
+pub(super) fn start(disk: &Arc<DiskStore>, create_if_missing: bool) -> oneshot::Receiver<Result<(), OpenError>> {
     let (result_sender, result_receiver) = oneshot::channel();
     let span = tracing::error_span!(parent: None, "disk", dir = %disk.path().display());
-    let monitor_task = run(Arc::clone(disk), should_create, result_sender).instrument(span);
-    let stopping = disk.tasks.stop_token();
+    let monitor_task = run(Arc::clone(disk), create_if_missing, result_sender).instrument(span);
+    let stop_token = disk.tasks.stop_token();
     disk.tasks.spawn("disk-monitor", async move {
-        stopping.run_until_cancelled(monitor_task).await;
+        stop_token.run_until_cancelled(monitor_task).await;
     });
     result_receiver
 }
@@ -50,27 +50,28 @@ pub(super) async fn stop(disk: &DiskStore) {
     tracing::warn!(dir = %disk.path().display(), "stopping without waiting for a disk that hangs");
 }
 
-async fn run(disk: Arc<DiskStore>, should_create: bool, result_sender: oneshot::Sender<Result<(), OpenError>>) {
-    open(&disk, should_create, result_sender).await;
+async fn run(disk: Arc<DiskStore>, create_if_missing: bool, result_sender: oneshot::Sender<Result<(), OpenError>>) {
+    open(&disk, create_if_missing, result_sender).await;
     // Hold only a weak reference while sleeping, so that dropping the store closes the disk's files.
     let weak_disk = Arc::downgrade(&disk);
-    let mut cursor = None;
+    let mut extent_cursor = None;
     drop(disk);
 
-    for round in 1_u64.. {
+    for tick in 1_u64.. {
         sleep(DISK_TICK_INTERVAL).await;
         let Some(disk) = weak_disk.upgrade() else { return };
         let Some(disk_set) = disk.disk_set.upgrade().filter(|disk_set| disk_set.should_monitor(&disk)) else { return };
-        disk_set.tick(&disk);
-        let mut io_checks = pin!(disk_set.run_io_checks(&disk, &mut cursor, round.is_multiple_of(DISK_PROBE_TICKS)));
+        disk_set.run_non_io_checks(&disk);
+        let mut io_checks =
+            pin!(disk_set.run_io_checks(&disk, &mut extent_cursor, tick.is_multiple_of(DISK_PROBE_TICKS)));
         while timeout(DISK_TICK_INTERVAL, &mut io_checks).await.is_err() {
-            disk_set.tick(&disk);
+            disk_set.run_non_io_checks(&disk);
         }
     }
 }
 
-async fn open(disk: &DiskStore, should_create: bool, result_sender: oneshot::Sender<Result<(), OpenError>>) {
-    let mut opening = pin!(disk.open(should_create));
+async fn open(disk: &DiskStore, create_if_missing: bool, result_sender: oneshot::Sender<Result<(), OpenError>>) {
+    let mut opening = pin!(disk.open(create_if_missing));
     let mut result_sender = Some(result_sender);
     let outcome = loop {
         if let Ok(outcome) = timeout(DISK_TICK_INTERVAL, &mut opening).await {
@@ -92,7 +93,7 @@ async fn open(disk: &DiskStore, should_create: bool, result_sender: oneshot::Sen
     let outage =
         outage.or_else(|| disk.is_read_only().then(|| DiskOutage::Failed("its file system is read-only".into())));
     if let Some(disk_set) = disk.disk_set.upgrade() {
-        disk_set.update_outage(disk, |current| current == Some(&DiskOutage::Opening), outage);
+        disk_set.set_outage_if(disk, |current| current == Some(&DiskOutage::Opening), outage);
     }
     if outcome.is_err() {
         disk.close_or_log().await;
@@ -108,16 +109,16 @@ impl DiskSet {
     }
 
     /// Sets the disk's outage if `should_replace` returns true for the current one.
-    pub(super) fn update_outage(
+    pub(super) fn set_outage_if(
         &self,
         disk: &DiskStore,
         should_replace: impl FnOnce(Option<&DiskOutage>) -> bool,
         new_outage: Option<DiskOutage>,
     ) {
-        if !disk.components.health.set_outage(should_replace, new_outage.clone()) {
+        if !disk.components.health.set_outage_if(should_replace, new_outage.clone()) {
             return;
         }
-        self.loss_event_count.fetch_add(1, SeqCst);
+        self.census_request_count.fetch_add(1, SeqCst);
         match new_outage {
             Some(reason) => tracing::error!(dir = %disk.path().display(), why = %reason, "a disk is out of service"),
             None => tracing::info!(dir = %disk.path().display(), "a disk is in service"),
@@ -132,7 +133,7 @@ impl DiskSet {
     }
 
     /// Runs the checks that need no I/O.
-    fn tick(&self, disk: &DiskStore) {
+    fn run_non_io_checks(&self, disk: &DiskStore) {
         disk.components.disk.tick();
         let outage = match disk.components.health.state() {
             DiskState::Failed { last_error } => Some(DiskOutage::Failed(last_error)),
@@ -142,7 +143,7 @@ impl DiskSet {
         };
 
         if outage.is_some() && self.has_other_usable_disk(disk) {
-            self.update_outage(disk, |current| matches!(current, None | Some(DiskOutage::Hung)), outage);
+            self.set_outage_if(disk, |current| matches!(current, None | Some(DiskOutage::Hung)), outage);
         }
 
         self.clear_repaired_records(disk);
@@ -150,7 +151,12 @@ impl DiskSet {
     }
 
     /// Runs the checks that access the disk and so may hang.
-    async fn run_io_checks(self: &Arc<Self>, disk: &Arc<DiskStore>, cursor: &mut Option<ExtentId>, is_probe_due: bool) {
+    async fn run_io_checks(
+        self: &Arc<Self>,
+        disk: &Arc<DiskStore>,
+        extent_cursor: &mut Option<ExtentId>,
+        is_probe_due: bool,
+    ) {
         if disk.components.disk.is_closed() {
             return self.reopen_if_remounted(disk).await;
         }
@@ -160,7 +166,7 @@ impl DiskSet {
             !matches!(outage, Some(DiskOutage::Failed(_) | DiskOutage::Offline)) && self.has_other_usable_disk(disk);
         let should_probe = outage == Some(DiskOutage::Hung) || (should_count_errors && is_probe_due);
         let disk_components = disk.components.clone();
-        let after = *cursor;
+        let after = *extent_cursor;
         let Ok(check_result) =
             disk.tasks.run_blocking_work(move || check_disk(&disk_components, after, should_probe)).await
         else {
@@ -169,17 +175,17 @@ impl DiskSet {
 
         match check_result {
             Ok(next_cursor) => {
-                *cursor = next_cursor;
+                *extent_cursor = next_cursor;
                 if outage == Some(DiskOutage::Hung) && !disk.is_stalled() {
-                    self.update_outage(disk, |current| current == Some(&DiskOutage::Hung), None);
+                    self.set_outage_if(disk, |current| current == Some(&DiskOutage::Hung), None);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.update_outage(disk, |_| true, Some(DiskOutage::Missing(error.to_string())));
+                self.set_outage_if(disk, |_| true, Some(DiskOutage::Missing(error.to_string())));
                 disk.close_or_log().await;
             }
             Err(error) if should_count_errors => disk.components.health.record_error("checking the disk", &error),
-            Err(error) => disk.components.health.record_damage(&format!("checking the disk: {error}")),
+            Err(error) => disk.components.health.mark_suspect(&format!("checking the disk: {error}")),
         }
     }
 
@@ -188,10 +194,10 @@ impl DiskSet {
             return;
         }
 
-        let inner = Arc::clone(&disk.components.disk.inner);
-        if matches!(disk.tasks.run_blocking_work(move || inner.check_present()).await, Ok(Ok(()))) {
-            // An additional disk that was not mounted when the node started is missing from the configuration, so it
-            // was registered without writes. Enable them now that the disk is mounted.
+        let unwatched_disk = Arc::clone(&disk.components.disk.inner);
+        if matches!(disk.tasks.run_blocking_work(move || unwatched_disk.check_present()).await, Ok(Ok(()))) {
+            // An additional disk that was not mounted when the node started was not among the configured directories,
+            // so it was registered with writes disabled. Enable them now that the disk is mounted.
             let is_mounted_late = disk.recovery_report.get().is_none() && !disk.has_metadata_index();
             match self.register_disk(disk.path(), disk.writes_enabled() || is_mounted_late, Some(disk)) {
                 Ok(reopened_disk) => drop(start(&reopened_disk, false)),
@@ -210,7 +216,7 @@ fn check_disk(
 ) -> io::Result<Option<ExtentId>> {
     disk_components.disk.check_present()?;
     disk_components.disk.free_bytes()?;
-    let files = disk_components.index.files(after, EXTENTS_CHECKED_PER_TICK);
+    let files = disk_components.index.extent_files(after, EXTENTS_CHECKED_PER_TICK);
     for (id, file) in &files {
         // A deleted file is an error only if the extent is still in the chunk index, because compaction may have just
         // removed it.

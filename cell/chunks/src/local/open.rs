@@ -23,10 +23,10 @@ pub type DiskFactory = Arc<dyn Fn(&Path) -> Arc<dyn Disk> + Send + Sync>;
 #[derive(Debug, Clone)]
 pub struct ChunkDirectories {
     /// The directory on the first disk, which also holds the node's metadata index.
-    pub first: PathBuf,
-    pub additional: Vec<PathBuf>,
+    pub first_dir: PathBuf,
+    pub additional_dirs: Vec<PathBuf>,
     /// Whether the first directory gets new chunks. Its existing chunks are served in any case.
-    pub writes_to_first: bool,
+    pub first_accepts_writes: bool,
 }
 
 impl LocalStore {
@@ -39,13 +39,13 @@ impl LocalStore {
             let disk_set = DiskSet::new(config, None, None, env)?;
             let disk = DiskStore::new(&disk_set, Path::new("chunks"), disk, true);
             disk.open(false).await?;
-            disk.components.health.set_outage(|_| true, None);
+            disk.components.health.set_outage_if(|_| true, None);
             disk_set.disks.store(Arc::new(vec![disk]));
             Ok(Self { disk_set })
         })
     }
 
-    /// Opens the disks that `opener` returns. An additional disk that fails or hangs starts out of service.
+    /// Opens the disks that `disk_factory` returns. An additional disk that fails or hangs is initially out of service.
     ///
     /// # Errors
     /// Fails if the first disk cannot be opened, if any disk has extents of another node or a newer build, or if the
@@ -53,11 +53,11 @@ impl LocalStore {
     pub async fn open_disks(
         config: LocalStoreConfig,
         directories: ChunkDirectories,
-        opener: DiskFactory,
+        disk_factory: DiskFactory,
         env: &Env,
     ) -> Result<Self, OpenError> {
-        let disk_set = DiskSet::new(config, Some(Arc::clone(&opener)), None, env)?;
-        Self { disk_set }.start(directories, Vec::new(), &opener).await
+        let disk_set = DiskSet::new(config, Some(Arc::clone(&disk_factory)), None, env)?;
+        Self { disk_set }.open_and_monitor_disks(directories, Vec::new(), &disk_factory).await
     }
 
     /// Opens directories on the real file system. A directory that is no longer in `directories` but still has extents
@@ -71,9 +71,10 @@ impl LocalStore {
         env: &Env,
     ) -> Result<Self, OpenError> {
         let open_error = |source| OpenError::Io { operation: "opening", source };
-        let additional = directories.additional.iter().map(absolute).collect::<io::Result<_>>().map_err(open_error)?;
-        let first = absolute(&directories.first).map_err(open_error)?;
-        let dir = first.clone();
+        let additional_dirs =
+            directories.additional_dirs.iter().map(absolute).collect::<io::Result<_>>().map_err(open_error)?;
+        let first_dir = absolute(&directories.first_dir).map_err(open_error)?;
+        let dir = first_dir.clone();
         let rng = env.rng.clone();
         let open_task = env
             .tasks
@@ -81,23 +82,35 @@ impl LocalStore {
         let (first_disk, (links, linked_dirs)) =
             open_task.await.map_err(io::Error::other).flatten().map_err(open_error)?;
         let links = Arc::new(links);
-        let opener = real_opener(first.clone(), Arc::new(first_disk), Arc::clone(&links), env.clone());
-        let disk_set = DiskSet::new(config, Some(Arc::clone(&opener)), Some(links), env)?;
-        Self { disk_set }.start(ChunkDirectories { first, additional, ..directories }, linked_dirs, &opener).await
+        let disk_factory = real_disk_factory(first_dir.clone(), Arc::new(first_disk), Arc::clone(&links), env.clone());
+        let disk_set = DiskSet::new(config, Some(Arc::clone(&disk_factory)), Some(links), env)?;
+        Self { disk_set }
+            .open_and_monitor_disks(
+                ChunkDirectories { first_dir, additional_dirs, ..directories },
+                linked_dirs,
+                &disk_factory,
+            )
+            .await
     }
 
-    fn start(
+    fn open_and_monitor_disks(
         self,
         directories: ChunkDirectories,
         linked_dirs: Vec<PathBuf>,
-        opener: &DiskFactory,
+        disk_factory: &DiskFactory,
     ) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
-            let ChunkDirectories { first, additional, writes_to_first } = directories;
-            let mut disks = vec![DiskStore::new(&self.disk_set, &first, opener(&first), writes_to_first)];
-            for path in additional.iter().chain(&linked_dirs) {
+            let ChunkDirectories { first_dir, additional_dirs, first_accepts_writes } = directories;
+            let mut disks =
+                vec![DiskStore::new(&self.disk_set, &first_dir, disk_factory(&first_dir), first_accepts_writes)];
+            for path in additional_dirs.iter().chain(&linked_dirs) {
                 if disks.iter().all(|disk| disk.path() != path) {
-                    disks.push(DiskStore::new(&self.disk_set, path, opener(path), additional.contains(path)));
+                    disks.push(DiskStore::new(
+                        &self.disk_set,
+                        path,
+                        disk_factory(path),
+                        additional_dirs.contains(path),
+                    ));
                 }
             }
 
@@ -116,24 +129,29 @@ impl LocalStore {
                 }
             }
 
-            self.disk_set.loss_event_count.store(0, SeqCst);
+            self.disk_set.census_request_count.store(0, SeqCst);
             Ok(self)
         })
     }
 }
 
-fn real_opener(first: PathBuf, first_disk: Arc<dyn Disk>, links: Arc<ExtentSymlinks>, env: Env) -> DiskFactory {
+fn real_disk_factory(
+    first_dir: PathBuf,
+    first_disk: Arc<dyn Disk>,
+    links: Arc<ExtentSymlinks>,
+    env: Env,
+) -> DiskFactory {
     Arc::new(move |dir| {
         let disk =
-            if dir == first { Arc::clone(&first_disk) } else { Arc::new(LinkedDisk::new(dir, Arc::clone(&links))) };
-        Arc::new(SlowDisk::injectable(disk, dir, &env))
+            if dir == first_dir { Arc::clone(&first_disk) } else { Arc::new(LinkedDisk::new(dir, Arc::clone(&links))) };
+        Arc::new(SlowDisk::with_registered_simulator(disk, dir, &env))
     })
 }
 
 impl DiskSet {
     fn new(
         config: LocalStoreConfig,
-        opener: Option<DiskFactory>,
+        disk_factory: Option<DiskFactory>,
         links: Option<Arc<ExtentSymlinks>>,
         env: &Env,
     ) -> Result<Arc<Self>, OpenError> {
@@ -151,14 +169,14 @@ impl DiskSet {
             config,
             env: env.clone(),
             extent_id_allocator: links.as_ref().map(|links| Arc::clone(&links.extent_id_allocator)).unwrap_or_default(),
-            disk_factory: opener,
+            disk_factory,
             latency_objective: DEFAULT_LATENCY_OBJECTIVE.into(),
             extent_symlinks: links,
             disks: Default::default(),
-            retired_disks: Default::default(),
+            readable_removed_disks: Default::default(),
             suspect_chunks: Default::default(),
             placement_lock: Default::default(),
-            loss_event_count: 0.into(),
+            census_request_count: 0.into(),
             shard_reserve_bytes: 0.into(),
             is_stopping: false.into(),
         }))

@@ -19,24 +19,25 @@ impl LocalStore {
 impl DiskSet {
     /// Returns the disks on which writing this chunk would use the space that is reserved for shards. An urgent repair,
     /// which protects a chunk that has only one copy left, may use that space. Other repairs may not, because restoring
-    /// third copies would exhaust it.
+    /// the third copy of every chunk that has two would exhaust it.
     pub(super) fn disks_too_full_for(&self, id: ChunkId, class: IoClass) -> Vec<Arc<DiskStore>> {
         if id.as_shard().is_some() || class == IoClass::Urgent {
             return Vec::new();
         }
-        let full_disks = self.shortfalls().into_iter().filter_map(|(disk, shortfall)| (shortfall > 0).then_some(disk));
+        let full_disks =
+            self.bytes_to_free_by_disk().into_iter().filter_map(|(disk, shortfall)| (shortfall > 0).then_some(disk));
         full_disks.filter(|disk| !disk.pending_writes.contains(id) && !disk.has_chunk(id)).collect()
     }
 
     /// Returns the bytes that must be freed before at least one disk accepts full copies again. Returns 0 in a cell
     /// without erasure coding.
-    pub(super) fn shortfall_for_copies(&self) -> u64 {
-        self.shortfalls().into_iter().map(|(_, shortfall)| shortfall).min().unwrap_or(0)
+    pub(super) fn bytes_to_free_for_full_copies(&self) -> u64 {
+        self.bytes_to_free_by_disk().into_iter().map(|(_, shortfall)| shortfall).min().unwrap_or(0)
     }
 
     /// Returns the disks that accept writes, each with the bytes that must be freed before it accepts full copies. The
     /// list is empty in a cell without erasure coding.
-    fn shortfalls(&self) -> Vec<(Arc<DiskStore>, u64)> {
+    fn bytes_to_free_by_disk(&self) -> Vec<(Arc<DiskStore>, u64)> {
         let reserve_bytes = self.shard_reserve_bytes.load(Relaxed);
         if reserve_bytes == 0 {
             return Vec::new();

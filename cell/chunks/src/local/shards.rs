@@ -18,8 +18,8 @@ impl ShardMatching {
         self.0.iter().find(|(_, shard)| *shard == Some(id)).map(|(disk, _)| disk)
     }
 
-    /// The disks that can be given another shard of the chunk.
-    pub fn unused_disks(&self) -> impl Iterator<Item = &Arc<DiskStore>> {
+    /// Returns the writable disks that have no matched shard, and so can store another shard of the chunk.
+    pub fn unmatched_disks(&self) -> impl Iterator<Item = &Arc<DiskStore>> {
         self.0.iter().filter(|(disk, shard)| shard.is_none() && disk.writes_enabled()).map(|(disk, _)| disk)
     }
 }
@@ -30,32 +30,32 @@ impl LocalStore {
     pub fn has_disk_for(&self, id: ChunkId) -> bool {
         id.as_shard().is_none_or(|shard| {
             let matching = self.disk_set.match_shards_to_disks(|disk| disk.stored_or_pending_shards(shard));
-            matching.disk_of(id).is_some() || matching.unused_disks().any(|disk| disk.accepts_writes())
+            matching.disk_of(id).is_some() || matching.unmatched_disks().any(|disk| disk.accepts_writes())
         })
     }
 }
 
 impl DiskSet {
-    pub(super) fn match_shards_to_disks(&self, shards_on: impl Fn(&DiskStore) -> Vec<ChunkId>) -> ShardMatching {
+    pub(super) fn match_shards_to_disks(&self, shards_on_disk: impl Fn(&DiskStore) -> Vec<ChunkId>) -> ShardMatching {
         let disks: Vec<_> = self.disks.load().iter().filter(|disk| disk.is_in_service()).cloned().collect();
-        let shards_by_disk: Vec<_> = disks.iter().map(|disk| shards_on(disk)).collect();
+        let shards_by_disk: Vec<_> = disks.iter().map(|disk| shards_on_disk(disk)).collect();
         ShardMatching(disks.into_iter().zip(maximum_matching(&shards_by_disk)).collect())
     }
 
     /// Whether a disk has several shards of the chunk.
-    pub(super) fn has_shared_disk(&self, shard: ShardIdParts) -> bool {
+    pub(super) fn any_disk_has_multiple_shards(&self, shard: ShardIdParts) -> bool {
         self.disks.load().iter().any(|disk| disk.stored_shards(shard).len() > 1)
     }
 }
 
 impl DiskStore {
-    /// The shards of the same chunk that are durable on this disk.
+    /// Returns the shards that are durable on this disk and belong to the same chunk as the given shard.
     pub(super) fn stored_shards(&self, ShardIdParts { chunk_id: chunk, scheme, .. }: ShardIdParts) -> Vec<ChunkId> {
         self.components.index.list_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
     }
 
-    /// Returns the shards of the same chunk that are durable on this disk or are being written to it. A shard may be
-    /// listed twice.
+    /// Returns the shards that belong to the same chunk as `shard` and are durable on this disk or are being written to
+    /// it. A shard may be listed twice.
     pub(super) fn stored_or_pending_shards(&self, shard: ShardIdParts) -> Vec<ChunkId> {
         // Check pending writes first and the index second, because a write stays pending until its shard is in the
         // index.
@@ -67,33 +67,35 @@ impl DiskStore {
 }
 
 /// Given the shards on each disk, gives as many shards as possible a disk of their own. Lower ids take precedence, so
-/// writing an unmatched shard to an unused disk never displaces another shard.
+/// writing an unmatched shard to an unmatched disk never displaces another shard.
 fn maximum_matching(shards_by_disk: &[Vec<ChunkId>]) -> Vec<Option<ChunkId>> {
     let mut shards = shards_by_disk.concat();
-    let mut shard_by_disk = vec![None; shards_by_disk.len()];
+    let mut matched_shard_by_disk = vec![None; shards_by_disk.len()];
     shards.sort_unstable();
     shards.dedup();
     for shard in shards {
-        augment(shard, shards_by_disk, &mut shard_by_disk, &mut vec![false; shards_by_disk.len()]);
+        find_augmenting_path(shard, shards_by_disk, &mut matched_shard_by_disk, &mut vec![false; shards_by_disk.len()]);
     }
-    shard_by_disk
+    matched_shard_by_disk
 }
 
 /// Searches for an augmenting path that gives `shard` a disk. A shard that already occupies the disk is reassigned to
 /// another disk that also stores it. Returns whether a disk was found.
-fn augment(
+fn find_augmenting_path(
     shard: ChunkId,
     shards_by_disk: &[Vec<ChunkId>],
-    shard_by_disk: &mut [Option<ChunkId>],
+    matched_shard_by_disk: &mut [Option<ChunkId>],
     visited_disks: &mut [bool],
 ) -> bool {
     for (disk_index, shards) in shards_by_disk.iter().enumerate() {
         if !shards.contains(&shard) || std::mem::replace(&mut visited_disks[disk_index], true) {
             continue;
         }
-        let occupant = shard_by_disk[disk_index];
-        if occupant.is_none_or(|other| augment(other, shards_by_disk, shard_by_disk, visited_disks)) {
-            shard_by_disk[disk_index] = Some(shard);
+        let occupant = matched_shard_by_disk[disk_index];
+        if occupant
+            .is_none_or(|other| find_augmenting_path(other, shards_by_disk, matched_shard_by_disk, visited_disks))
+        {
+            matched_shard_by_disk[disk_index] = Some(shard);
             return true;
         }
     }

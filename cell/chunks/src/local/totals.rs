@@ -16,7 +16,7 @@ impl LocalStore {
     /// for shards. A disk whose free space is unknown is assumed to have space until a write fails.
     pub fn reserve_shortfall(&self) -> u64 {
         let disks = self.disk_set.disks.load();
-        let shortfall = disks[0].reserve_shortfall().max(self.disk_set.shortfall_for_copies());
+        let shortfall = disks[0].reserve_shortfall().max(self.disk_set.bytes_to_free_for_full_copies());
         if disks[0].accepts_writes() {
             return shortfall;
         }
@@ -25,10 +25,15 @@ impl LocalStore {
         shortfall.max(chunk_disk_shortfall.unwrap_or(0))
     }
 
-    /// Counts the disks that can receive shards, for a node that holds up to `required_disks` shards of a chunk.
+    /// Counts the disks that can receive shards. `required_disks` is the largest number of shards of one chunk that
+    /// this node holds, each of which needs its own disk.
     pub fn count_shard_disks(&self, required_disks: u32) -> ShardDiskCounts {
-        let mut counts =
-            ShardDiskCounts { needed: required_disks, writable: 0, with_free_space: 0, is_repair_settled: false };
+        let mut counts = ShardDiskCounts {
+            needed: required_disks,
+            writable: 0,
+            with_free_space: 0,
+            is_all_possible_repair_done: false,
+        };
         for disk in self.disk_set.disks.load().iter().filter(|disk| disk.accepts_writes()) {
             counts.writable += 1;
             counts.with_free_space += u32::from(!disk.is_full() && disk.reserve_shortfall() == 0);
@@ -56,7 +61,7 @@ impl LocalStore {
         let disks = self.disks();
         if let [only_disk] = &disks[..]
             && only_disk.is_in_service()
-            && self.disk_set.shortfall_for_copies() == 0
+            && self.disk_set.bytes_to_free_for_full_copies() == 0
         {
             return only_disk.stats();
         }
@@ -99,14 +104,14 @@ impl DiskSet {
             return only_disk.state();
         }
 
-        let problems = disks.iter().filter_map(|disk| match disk.state() {
+        let disk_errors = disks.iter().filter_map(|disk| match disk.state() {
             DiskState::Healthy => None,
             DiskState::Suspect { last_error, .. } | DiskState::Failed { last_error } => {
                 Some(format!("the disk of {}: {last_error}", disk.path().display()))
             }
         });
 
-        match problems.collect::<Vec<_>>().join("; ") {
+        match disk_errors.collect::<Vec<_>>().join("; ") {
             last_error if last_error.is_empty() => DiskState::Healthy,
             last_error if disks.iter().any(|disk| disk.accepts_writes()) => {
                 DiskState::Suspect { failures: 0, last_error }

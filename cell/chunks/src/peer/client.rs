@@ -20,7 +20,7 @@ use std::ops::Range;
 use tokio::time::Instant;
 
 /// The maximum number of bytes that are kept from the text of an error response.
-const REASON_BYTES_MAX: usize = 200;
+const ERROR_TEXT_BYTES_MAX: usize = 200;
 
 /// Calls the peers' `/chunks/` routes.
 pub struct PeerClient {
@@ -51,7 +51,7 @@ impl PeerClient {
         class: IoClass,
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError> {
-        let to_node_error = |error: ClientError| match error {
+        let to_write_error = |error: ClientError| match error {
             ClientError::TimedOut(_) => ReplicaWriteError::DeadlineExceeded,
             ClientError::Unreachable(reason)
             | ClientError::CertificateRejected(reason)
@@ -66,14 +66,14 @@ impl PeerClient {
         let mut request = self
             .client
             .build_request(method, peer.peer_address, &messages::chunk_path(chunk.id), full_body(data))
-            .map_err(to_node_error)?;
+            .map_err(to_write_error)?;
 
         let account = HeaderValue::try_from(chunk.account.to_string()).expect("an account id is digits");
         request.headers_mut().insert(headers::ACCOUNT, account);
         request.headers_mut().insert(messages::CRCS_HEADER, messages::crcs_header(chunk.payload.crcs()));
-        messages::set_class(request.headers_mut(), class);
+        messages::set_io_class(request.headers_mut(), class);
 
-        let response = self.call(request, deadline).await.map_err(to_node_error)?;
+        let response = self.call(request, deadline).await.map_err(to_write_error)?;
         messages::parse_put_response(response.status(), response.headers(), sent_bytes, &error_text(response.body()))
     }
 }
@@ -112,7 +112,7 @@ impl PeerTransport for PeerClient {
             .client
             .build_request(Method::GET, peer.peer_address, &path, full_body(Bytes::new()))
             .map_err(to_read_error)?;
-        messages::set_class(request.headers_mut(), class);
+        messages::set_io_class(request.headers_mut(), class);
 
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
         if response.status() != StatusCode::OK {
@@ -140,7 +140,7 @@ impl PeerTransport for PeerClient {
             .client
             .build_request(Method::POST, peer.peer_address, &path, full_body(Bytes::new()))
             .map_err(to_read_error)?;
-        messages::set_class(request.headers_mut(), class);
+        messages::set_io_class(request.headers_mut(), class);
 
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
         match response.status() {
@@ -191,5 +191,5 @@ fn parse_blocks(response: Response<Bytes>) -> Option<VerifiedBlocks> {
 }
 
 fn error_text(body: &Bytes) -> String {
-    String::from_utf8_lossy(&body[..body.len().min(REASON_BYTES_MAX)]).into_owned()
+    String::from_utf8_lossy(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]).into_owned()
 }

@@ -8,30 +8,32 @@ use std::{ops::Range, str::FromStr};
 
 /// The path of the request that queries which chunks a peer has.
 pub const CHUNK_PRESENCE_PATH: &str = "/chunks/held";
-/// Header with one CRC32C per 64 KiB block, 4 bytes each, little-endian, together in base64.
+/// The header with one CRC32C per 64 KiB block. The CRCs are concatenated as 4-byte little-endian numbers and encoded
+/// in base64.
 pub const CRCS_HEADER: &str = "x-bulkhead-crc32c";
 /// The header with the byte offset in the chunk at which the blocks of a response begin.
 pub const START_OFFSET_HEADER: &str = "x-bulkhead-start";
-/// The header with the chunk's length in bytes. Sent when a range is rejected.
+/// The header that gives a length in bytes: the chunk's length if a range is rejected, or the maximum chunk length if a
+/// PUT is rejected for its size.
 pub const CHUNK_LEN_HEADER: &str = "x-bulkhead-chunk-len";
 /// The header with the number of the block that did not match its CRC. Sent when a body is rejected.
 pub const BAD_BLOCK_HEADER: &str = "x-bulkhead-bad-block";
-/// The header that marks maintenance requests. Older builds neither send nor read it.
-const CLASS_HEADER: &str = "x-bulkhead-io-class";
+/// The header with the I/O priority class of a maintenance request. Older builds neither send nor read it.
+const IO_CLASS_HEADER: &str = "x-bulkhead-io-class";
 
 /// Sets the header with a request's I/O priority class. Foreground requests have no such header.
-pub fn set_class(headers: &mut HeaderMap, class: IoClass) {
+pub fn set_io_class(headers: &mut HeaderMap, class: IoClass) {
     let name = match class {
         IoClass::Foreground => return,
         IoClass::Background => "background",
         IoClass::Urgent => "urgent",
     };
-    headers.insert(CLASS_HEADER, HeaderValue::from_static(name));
+    headers.insert(IO_CLASS_HEADER, HeaderValue::from_static(name));
 }
 
 /// Returns the class of a request. A request without a known class counts as a foreground request.
-pub fn parse_class(headers: &HeaderMap) -> IoClass {
-    match headers.get(CLASS_HEADER).map(HeaderValue::as_bytes) {
+pub fn parse_io_class(headers: &HeaderMap) -> IoClass {
+    match headers.get(IO_CLASS_HEADER).map(HeaderValue::as_bytes) {
         Some(b"background") => IoClass::Background,
         Some(b"urgent") => IoClass::Urgent,
         Some(_) | None => IoClass::Foreground,
@@ -266,7 +268,7 @@ mod tests {
         headers.insert(CRCS_HEADER, crcs_header(&[1, u32::MAX]));
         assert_eq!(parse_crcs(&headers), Some(vec![1, u32::MAX]));
 
-        // The largest chunk has 256 blocks, and one more for its encryption tags.
+        // The largest chunk has 257 blocks: 256 for its data and one for its encryption tags.
         let too_many_crcs = crcs_header(&[0; 258]);
         for bad_value in [HeaderValue::from_static("AAA="), HeaderValue::from_static("?"), too_many_crcs] {
             headers.insert(CRCS_HEADER, bad_value);

@@ -36,20 +36,24 @@ use tokio::{
 use tracing::Instrument as _;
 
 #[derive(Clone)]
-struct PeerState {
+struct ChunkServerState {
     store: ChunkStore,
     clock: Clock,
     /// Limits the bytes of request bodies in memory.
     body_budget: Arc<Semaphore>,
-    /// A separate limit for repairs, whose bodies may wait for a disk and must not delay tenants.
+    /// A separate limit for repair requests, whose bodies may wait for a disk and must not delay tenants' requests.
     repair_body_budget: Arc<Semaphore>,
 }
 
 /// All routes below `/chunks/`, for callers that present one of `tokens`.
 pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
-    let body_budget = Arc::new(Semaphore::new(store.buffer_bytes()));
-    let state =
-        PeerState { store, clock, body_budget, repair_body_budget: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
+    let body_budget = Arc::new(Semaphore::new(store.peer_buffer_bytes()));
+    let state = ChunkServerState {
+        store,
+        clock,
+        body_budget,
+        repair_body_budget: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)),
+    };
     Router::new()
         .route("/chunks/{blob}/{index}", put(put_chunk).patch(put_chunk).get(get_chunk))
         .route("/chunks/{blob}/{index}/verify", post(verify_chunk))
@@ -60,7 +64,7 @@ pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
 }
 
 async fn put_chunk(
-    State(state): State<PeerState>,
+    State(state): State<ChunkServerState>,
     Path((blob, index)): Path<(String, String)>,
     request: Request,
 ) -> Response {
@@ -79,7 +83,12 @@ async fn put_chunk(
     }
 }
 
-async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Request) -> Result<(), ReplicaWriteError> {
+async fn receive_chunk(
+    state: &ChunkServerState,
+    blob: &str,
+    index: &str,
+    request: Request,
+) -> Result<(), ReplicaWriteError> {
     let malformed = |field: &str| ReplicaWriteError::Protocol(format!("{field} is missing or malformed"));
     let (head, body) = request.into_parts();
     let deadline = state.deadline(&head.headers);
@@ -88,13 +97,13 @@ async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Requ
     let crcs = messages::parse_crcs(&head.headers).ok_or_else(|| malformed(messages::CRCS_HEADER))?;
     let len: usize = messages::parse_header(&head.headers, http::header::CONTENT_LENGTH.as_str())
         .ok_or_else(|| malformed("content-length"))?;
-    let class = state.classify(&head.headers);
+    let class = state.classify_and_count_foreground(&head.headers);
     let body_budget = if class == IoClass::Foreground { &state.body_budget } else { &state.repair_body_budget };
-    let max = state.store.local_store().chunk_bytes_max();
+    let max_bytes = state.store.local_store().chunk_bytes_max();
     let permits = u32::try_from(len)
         .ok()
-        .filter(|len| (1..=max).contains(len))
-        .ok_or(ReplicaWriteError::InvalidSize { bytes: len, max })?;
+        .filter(|len| (1..=max_bytes).contains(len))
+        .ok_or(ReplicaWriteError::InvalidSize { bytes: len, max: max_bytes })?;
 
     let store_chunk = async {
         let _permit = body_budget.acquire_many(permits).await.map_err(|_| ReplicaWriteError::Stopping)?;
@@ -111,7 +120,7 @@ async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Requ
 }
 
 /// Reports which of the chunks in the request this node has.
-async fn chunk_presence(State(state): State<PeerState>, body: Bytes) -> Response {
+async fn chunk_presence(State(state): State<ChunkServerState>, body: Bytes) -> Response {
     let Some(ids) = messages::parse_ids(&body) else { return StatusCode::BAD_REQUEST.into_response() };
     let presence: Vec<_> = ids.iter().map(|id| state.store.local_store().has_chunk(*id)).collect();
     messages::encode_presence(&presence).into_response()
@@ -119,7 +128,7 @@ async fn chunk_presence(State(state): State<PeerState>, body: Bytes) -> Response
 
 /// Reports whether this node has free space. Only peers that run older builds call this route. Newer builds get the
 /// information from the status reports that nodes exchange periodically.
-async fn has_space(State(state): State<PeerState>) -> StatusCode {
+async fn has_space(State(state): State<ChunkServerState>) -> StatusCode {
     if state.store.local_store().has_space() { StatusCode::NO_CONTENT } else { StatusCode::INSUFFICIENT_STORAGE }
 }
 
@@ -148,7 +157,7 @@ struct RangeQuery {
 }
 
 async fn get_chunk(
-    State(state): State<PeerState>,
+    State(state): State<ChunkServerState>,
     Path((blob, index)): Path<(String, String)>,
     Query(RangeQuery { from, to }): Query<RangeQuery>,
     request_headers: HeaderMap,
@@ -159,11 +168,22 @@ async fn get_chunk(
     read_chunk_range(&state, id, from, to, &request_headers).instrument(span).await
 }
 
-async fn read_chunk_range(state: &PeerState, id: ChunkId, from: u32, to: u32, request_headers: &HeaderMap) -> Response {
+async fn read_chunk_range(
+    state: &ChunkServerState,
+    id: ChunkId,
+    from: u32,
+    to: u32,
+    request_headers: &HeaderMap,
+) -> Response {
     match state
         .store
         .local_store()
-        .read_with_class(state.classify(request_headers), id, from..to, state.deadline(request_headers))
+        .read_with_class(
+            state.classify_and_count_foreground(request_headers),
+            id,
+            from..to,
+            state.deadline(request_headers),
+        )
         .await
     {
         Ok(blocks) => {
@@ -183,7 +203,7 @@ async fn read_chunk_range(state: &PeerState, id: ChunkId, from: u32, to: u32, re
 }
 
 async fn verify_chunk(
-    State(state): State<PeerState>,
+    State(state): State<ChunkServerState>,
     Path((blob, index)): Path<(String, String)>,
     request_headers: HeaderMap,
 ) -> Response {
@@ -191,7 +211,7 @@ async fn verify_chunk(
     match state
         .store
         .local_store()
-        .verify_on_disk(state.classify(&request_headers), id, state.deadline(&request_headers))
+        .verify_on_disk(state.classify_and_count_foreground(&request_headers), id, state.deadline(&request_headers))
         .await
     {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
@@ -202,11 +222,11 @@ async fn verify_chunk(
     }
 }
 
-impl PeerState {
-    /// Returns the I/O priority class of a request. A foreground request is also added to the node's count of tenant
-    /// operations.
-    fn classify(&self, request_headers: &HeaderMap) -> IoClass {
-        let class = messages::parse_class(request_headers);
+impl ChunkServerState {
+    /// Returns the I/O priority class of a request. A foreground request is also added to the node's count of
+    /// foreground operations.
+    fn classify_and_count_foreground(&self, request_headers: &HeaderMap) -> IoClass {
+        let class = messages::parse_io_class(request_headers);
         if class == IoClass::Foreground {
             self.store.record_foreground_operation();
         }

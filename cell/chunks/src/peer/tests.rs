@@ -20,19 +20,19 @@ use http::{HeaderMap, Method, StatusCode};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, time::Instant};
 
-const LEN: u32 = 300_000;
-const ID: ChunkId = ChunkId { blob: (9 << 64) | 0xfeed, index: 3 };
+const CHUNK_LEN: u32 = 300_000;
+const CHUNK_ID: ChunkId = ChunkId { blob: (9 << 64) | 0xfeed, index: 3 };
 
-fn token(token_char: &str) -> Token {
-    Token::new(&token_char.repeat(32)).expect("long enough")
+fn token(token_fill_char: &str) -> Token {
+    Token::new(&token_fill_char.repeat(32)).expect("the token is long enough")
 }
 
-fn client(token_char: &str) -> Client {
-    Client::new(Some(&token(token_char)), None)
+fn client(token_fill_char: &str) -> Client {
+    Client::new(Some(&token(token_fill_char)), None)
 }
 
-fn peer_client(token_char: &str) -> PeerClient {
-    PeerClient::new(client(token_char), Env::system().clock)
+fn peer_client(token_fill_char: &str) -> PeerClient {
+    PeerClient::new(client(token_fill_char), Env::system().clock)
 }
 
 fn deadline() -> Instant {
@@ -40,7 +40,7 @@ fn deadline() -> Instant {
 }
 
 fn data() -> Bytes {
-    (0..LEN).map(|i| u8::try_from(i % 251).expect("below 251")).collect::<Vec<_>>().into()
+    (0..CHUNK_LEN).map(|i| u8::try_from(i % 251).expect("below 251")).collect::<Vec<_>>().into()
 }
 
 fn account() -> AccountId {
@@ -48,18 +48,18 @@ fn account() -> AccountId {
 }
 
 fn chunk() -> Chunk {
-    Chunk { id: ID, account: account(), payload: Payload::with_crcs(data()) }
+    Chunk { id: CHUNK_ID, account: account(), payload: Payload::with_crcs(data()) }
 }
 
-fn member(node: u64, peer: SocketAddr) -> Member {
-    let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("a label");
-    Member { node: NodeId(node), az, peer_address: peer }
+fn member(node: u64, peer_address: SocketAddr) -> Member {
+    let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("the AZ name is valid");
+    Member { node: NodeId(node), az, peer_address }
 }
 
-async fn store(node: u64) -> ChunkStore {
-    let config = LocalStoreConfig { node: NodeId(node), extent_bytes: 2 << 20, chunk_bytes: LEN };
+async fn open_store(node: u64) -> ChunkStore {
+    let config = LocalStoreConfig { node: NodeId(node), extent_bytes: 2 << 20, chunk_bytes: CHUNK_LEN };
     let disk = Arc::new(FaultyDisk::new(node, 1 << 40));
-    ChunkStore::open(config, disk, Arc::new(peer_client("p")), Env::system()).await.expect("opens")
+    ChunkStore::open(config, disk, Arc::new(peer_client("p")), Env::system()).await.expect("the store opens")
 }
 
 async fn listen(env: &Env, router: Router) -> SocketAddr {
@@ -79,7 +79,7 @@ async fn three_node_cell_stores_and_serves_chunks_over_sockets() {
     let mut stores = Vec::new();
     let mut members = Vec::new();
     for node in 1..=3 {
-        stores.push(store(node).await);
+        stores.push(open_store(node).await);
         members.push(member(node, serve(&env, stores[stores.len() - 1].clone()).await));
     }
 
@@ -87,14 +87,14 @@ async fn three_node_cell_stores_and_serves_chunks_over_sockets() {
         store.set_topology(Topology::new(members.clone()));
     }
 
-    stores[0].put(ID, account(), data(), deadline()).await.expect("stored");
-    assert!(stores.iter().filter(|store| store.local_store().has_chunk(ID)).count() >= 2);
+    stores[0].put(CHUNK_ID, account(), data(), deadline()).await.expect("stored");
+    assert!(stores.iter().filter(|store| store.local_store().has_chunk(CHUNK_ID)).count() >= 2);
 
-    let store_without_chunk = store(1).await;
+    let store_without_chunk = open_store(1).await;
     store_without_chunk.set_topology(Topology::new(members));
-    for range in [0..LEN, 1..2, 65_535..65_537, LEN - 1..LEN] {
+    for range in [0..CHUNK_LEN, 1..2, 65_535..65_537, CHUNK_LEN - 1..CHUNK_LEN] {
         let expected = data().slice(range.start as usize..range.end as usize);
-        assert_eq!(store_without_chunk.get(ID, range, deadline()).await, Ok(expected));
+        assert_eq!(store_without_chunk.get(CHUNK_ID, range, deadline()).await, Ok(expected));
     }
 }
 
@@ -102,59 +102,60 @@ async fn three_node_cell_stores_and_serves_chunks_over_sockets() {
 async fn peer_verifies_only_chunks_that_it_has() {
     let env = Env::system();
     let client = peer_client("p");
-    let peer = member(1, serve(&env, store(1).await).await);
-    assert_eq!(client.verify(&peer, ID, IoClass::Background, deadline()).await, Err(ReplicaReadError::Missing));
+    let peer = member(1, serve(&env, open_store(1).await).await);
+    assert_eq!(client.verify(&peer, CHUNK_ID, IoClass::Background, deadline()).await, Err(ReplicaReadError::Missing));
     client.put(&peer, &chunk(), IoClass::Background, deadline()).await.expect("stored");
-    assert_eq!(client.verify(&peer, ID, IoClass::Background, deadline()).await, Ok(()));
-    let result = peer_client("x").verify(&peer, ID, IoClass::Background, deadline()).await;
+    assert_eq!(client.verify(&peer, CHUNK_ID, IoClass::Background, deadline()).await, Ok(()));
+    let result = peer_client("x").verify(&peer, CHUNK_ID, IoClass::Background, deadline()).await;
     assert!(matches!(result, Err(ReplicaReadError::Protocol(_))), "{result:?}");
 }
 
 #[tokio::test]
 async fn only_background_calls_wait_for_the_peer_disk_pacer() {
     let env = Env::system();
-    let store = store(1).await;
+    let store = open_store(1).await;
     let client = peer_client("p");
     let peer = member(1, serve(&env, store.clone()).await);
     store.local_store().put(chunk(), deadline()).await.expect("stored");
 
     let disks = store.local_store().disks();
-    let _only_permit = disks[0].pacer().acquire(IoClass::Background, 0).await;
+    let _held_pacer_permit = disks[0].pacer().acquire(IoClass::Background, 0).await;
     let short_deadline = env.clock.now() + Duration::from_millis(100);
     assert_eq!(
-        client.get(&peer, ID, 0..LEN, IoClass::Background, short_deadline).await.err(),
+        client.get(&peer, CHUNK_ID, 0..CHUNK_LEN, IoClass::Background, short_deadline).await.err(),
         Some(ReplicaReadError::DeadlineExceeded)
     );
-    for (class, tenant_operations) in [(IoClass::Urgent, 0), (IoClass::Foreground, 2)] {
-        client.get(&peer, ID, 0..LEN, class, deadline()).await.expect("read");
+    for (class, expected_foreground_count) in [(IoClass::Urgent, 0), (IoClass::Foreground, 2)] {
+        client.get(&peer, CHUNK_ID, 0..CHUNK_LEN, class, deadline()).await.expect("read");
         client.put(&peer, &chunk(), class, deadline()).await.expect("stored");
-        assert_eq!(store.foreground_operation_count(), tenant_operations);
+        assert_eq!(store.foreground_operation_count(), expected_foreground_count);
     }
 }
 
 #[tokio::test]
 async fn caller_without_the_token_is_rejected() {
     let env = Env::system();
-    let store = store(1).await;
+    let store = open_store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
     let put_result = peer_client("x").put(&peer, &chunk(), IoClass::Foreground, deadline()).await;
     assert!(
         matches!(&put_result, Err(ReplicaWriteError::Protocol(reason)) if reason.starts_with("401")),
         "{put_result:?}"
     );
-    let get_result = peer_client("x").get(&peer, ID, 0..1, IoClass::Foreground, deadline()).await;
+    let get_result = peer_client("x").get(&peer, CHUNK_ID, 0..1, IoClass::Foreground, deadline()).await;
     assert!(
         matches!(&get_result, Err(ReplicaReadError::Protocol(reason)) if reason.starts_with("401")),
         "{get_result:?}"
     );
-    assert!(!store.local_store().has_chunk(ID));
+    assert!(!store.local_store().has_chunk(CHUNK_ID));
 }
 
 /// A PUT as [`PeerClient`] sends it, but with these headers and this body.
-async fn raw_put(peer: SocketAddr, headers: HeaderMap, body: Bytes) -> StatusCode {
+async fn raw_put(peer_address: SocketAddr, headers: HeaderMap, body: Bytes) -> StatusCode {
     let client = client("p");
-    let mut request =
-        client.build_request(Method::PUT, peer, &messages::chunk_path(ID), full_body(body)).expect("a request");
+    let mut request = client
+        .build_request(Method::PUT, peer_address, &messages::chunk_path(CHUNK_ID), full_body(body))
+        .expect("a request");
     request.headers_mut().extend(headers);
     client.call(request, Duration::from_secs(30), 1 << 20).await.expect("the peer responds").status()
 }
@@ -162,50 +163,50 @@ async fn raw_put(peer: SocketAddr, headers: HeaderMap, body: Bytes) -> StatusCod
 #[tokio::test]
 async fn bytes_corrupted_in_transit_are_rejected_and_not_stored() {
     let env = Env::system();
-    let store = store(1).await;
-    let peer = serve(&env, store.clone()).await;
+    let store = open_store(1).await;
+    let peer_address = serve(&env, store.clone()).await;
     let mut headers = HeaderMap::new();
     headers.insert(headers::ACCOUNT, account().to_string().parse().expect("digits"));
     headers.insert(messages::CRCS_HEADER, messages::crcs_header(chunk().payload.crcs()));
 
     let mut corrupted = data().to_vec();
     corrupted[BLOCK_BYTES + 1] ^= 1;
-    assert_eq!(raw_put(peer, headers.clone(), corrupted.into()).await, StatusCode::UNPROCESSABLE_ENTITY);
-    assert_eq!(raw_put(peer, headers.clone(), data().slice(1..)).await, StatusCode::UNPROCESSABLE_ENTITY);
-    assert!(!store.local_store().has_chunk(ID));
-    assert_eq!(raw_put(peer, headers, data()).await, StatusCode::NO_CONTENT);
-    assert!(store.local_store().has_chunk(ID));
+    assert_eq!(raw_put(peer_address, headers.clone(), corrupted.into()).await, StatusCode::UNPROCESSABLE_ENTITY);
+    assert_eq!(raw_put(peer_address, headers.clone(), data().slice(1..)).await, StatusCode::UNPROCESSABLE_ENTITY);
+    assert!(!store.local_store().has_chunk(CHUNK_ID));
+    assert_eq!(raw_put(peer_address, headers, data()).await, StatusCode::NO_CONTENT);
+    assert!(store.local_store().has_chunk(CHUNK_ID));
 }
 
 #[tokio::test]
 async fn put_with_missing_headers_or_oversized_body_is_rejected() {
     let env = Env::system();
-    let store = store(1).await;
-    let peer = serve(&env, store.clone()).await;
-    assert_eq!(raw_put(peer, HeaderMap::new(), data()).await, StatusCode::BAD_REQUEST);
+    let store = open_store(1).await;
+    let peer_address = serve(&env, store.clone()).await;
+    assert_eq!(raw_put(peer_address, HeaderMap::new(), data()).await, StatusCode::BAD_REQUEST);
 
     let oversized_payload = Payload::with_crcs(vec![0; store.local_store().chunk_bytes_max() as usize + 1].into());
     let mut headers = HeaderMap::new();
     headers.insert(headers::ACCOUNT, account().to_string().parse().expect("digits"));
     headers.insert(messages::CRCS_HEADER, messages::crcs_header(oversized_payload.crcs()));
-    assert_eq!(raw_put(peer, headers, oversized_payload.data().clone()).await, StatusCode::PAYLOAD_TOO_LARGE);
-    assert!(!store.local_store().has_chunk(ID));
+    assert_eq!(raw_put(peer_address, headers, oversized_payload.data().clone()).await, StatusCode::PAYLOAD_TOO_LARGE);
+    assert!(!store.local_store().has_chunk(CHUNK_ID));
 }
 
 #[tokio::test]
 async fn peer_errors_reach_the_client_unchanged() {
     let env = Env::system();
-    let store = store(1).await;
+    let store = open_store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
     assert_eq!(
-        peer_client("p").get(&peer, ID, 0..1, IoClass::Foreground, deadline()).await,
+        peer_client("p").get(&peer, CHUNK_ID, 0..1, IoClass::Foreground, deadline()).await,
         Err(ReplicaReadError::Missing)
     );
     peer_client("p").put(&peer, &chunk(), IoClass::Foreground, deadline()).await.expect("stored");
 
-    let range = 0..LEN + 1;
-    let past_end_result = peer_client("p").get(&peer, ID, range.clone(), IoClass::Foreground, deadline()).await;
-    assert_eq!(past_end_result, Err(ReplicaReadError::InvalidRange { range, len: LEN }));
+    let range = 0..CHUNK_LEN + 1;
+    let past_end_result = peer_client("p").get(&peer, CHUNK_ID, range.clone(), IoClass::Foreground, deadline()).await;
+    assert_eq!(past_end_result, Err(ReplicaReadError::InvalidRange { range, len: CHUNK_LEN }));
 
     let conflicting_chunk = Chunk { payload: Payload::with_crcs(data().slice(1..)), ..chunk() };
     assert_eq!(
@@ -224,9 +225,11 @@ async fn blocks_with_wrong_crcs_are_not_returned() {
     };
 
     let env = Env::system();
-    let peer =
-        member(1, listen(&env, Router::new().route(&messages::chunk_path(ID), axum::routing::get(handler))).await);
-    let read_result = peer_client("p").get(&peer, ID, 0..5, IoClass::Foreground, deadline()).await;
+    let peer = member(
+        1,
+        listen(&env, Router::new().route(&messages::chunk_path(CHUNK_ID), axum::routing::get(handler))).await,
+    );
+    let read_result = peer_client("p").get(&peer, CHUNK_ID, 0..5, IoClass::Foreground, deadline()).await;
     assert!(matches!(read_result, Err(ReplicaReadError::Protocol(_))), "{read_result:?}");
 }
 

@@ -33,8 +33,8 @@ impl FakeReferenceChecker {
 #[async_trait]
 impl ReferenceChecker for FakeReferenceChecker {
     async fn needed_chunks(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
-        let references = self.0.clone()?;
-        Ok(ids.iter().copied().filter(|id| references.contains(id)).collect())
+        let needed_ids = self.0.clone()?;
+        Ok(ids.iter().copied().filter(|id| needed_ids.contains(id)).collect())
     }
 }
 
@@ -50,14 +50,15 @@ pub fn free_chunks(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
     store.free_chunks(&numbers.into_iter().map(chunk_id).collect::<Vec<_>>());
 }
 
-/// Compacts and empties the trash until nothing is left to do.
-pub async fn compact_all(store: &LocalStore, references: &FakeReferenceChecker) -> (u64, TrashReport) {
+/// Compacts and empties the trash until nothing is left to do. Returns the bytes that were copied and the sum of the
+/// trash reports.
+pub async fn compact_all(store: &LocalStore, reference_checker: &FakeReferenceChecker) -> (u64, TrashReport) {
     let mut copied_bytes = 0;
     let mut total = TrashReport::default();
     for _ in 0..100 {
         let CompactionReport { outcome, moved_bytes: bytes, .. } = store.compact_once(UNLIMITED_BUDGET).await;
         copied_bytes += bytes;
-        let trash_report = store.empty_trash(references).await;
+        let trash_report = store.empty_trash(reference_checker).await;
         assert_eq!(trash_report.blocked_reason, None);
         total.removed_extents += trash_report.removed_extents;
         total.reclaimed_bytes += trash_report.reclaimed_bytes;
@@ -124,30 +125,35 @@ async fn compaction_reclaims_freed_space_and_keeps_live_chunks() {
 #[tokio::test]
 async fn power_failure_at_any_compaction_step_loses_no_live_chunk() {
     let live_chunks = || (0..20).step_by(4);
-    for step in 0.. {
-        let disk = new_disk(step);
+    for failing_operation_index in 0.. {
+        let disk = new_disk(failing_operation_index);
         let store = store_with_chunks(&disk, 0..20).await;
         free_chunks(&store, (0..20).filter(|number| number % 4 != 0));
-        disk.schedule_fault(DiskFault::Power(step));
+        disk.schedule_fault(DiskFault::PowerLoss(failing_operation_index));
         for _ in 0..8 {
             store.compact_once(UNLIMITED_BUDGET).await;
             store.empty_trash(&FakeReferenceChecker::new(live_chunks())).await;
         }
 
-        let is_finished = !disk.is_invalidated();
+        let finished_before_power_loss = !disk.has_crashed();
         drop(store);
         let disk = disk.simulate_power_loss();
         disk.cancel_faults();
 
         let store = open_store(&disk).await;
-        assert_readable(&store, live_chunks(), &format!("after the power failed at operation {step}")).await;
+        assert_readable(
+            &store,
+            live_chunks(),
+            &format!("after the power failed at operation {failing_operation_index}"),
+        )
+        .await;
         free_chunks(&store, (0..20).filter(|number| number % 4 != 0));
         compact_all(&store, &FakeReferenceChecker::new(live_chunks())).await;
 
         let store = open_store(&disk.simulate_power_loss()).await;
         assert_readable(&store, live_chunks(), "after a second crash").await;
-        if is_finished {
-            assert!(step > 50, "compaction was done after {step} operations");
+        if finished_before_power_loss {
+            assert!(failing_operation_index > 50, "compaction was done after {failing_operation_index} operations");
             return;
         }
     }
@@ -208,8 +214,9 @@ async fn extent_with_damaged_chunk_is_kept_until_it_is_replaced_or_freed() {
         }
 
         assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Trashed(ExtentId(0)));
-        let references = if is_replaced { FakeReferenceChecker::new([0, 5]) } else { FakeReferenceChecker::new([5]) };
-        assert_eq!(store.empty_trash(&references).await.removed_extents, 1);
+        let reference_checker =
+            if is_replaced { FakeReferenceChecker::new([0, 5]) } else { FakeReferenceChecker::new([5]) };
+        assert_eq!(store.empty_trash(&reference_checker).await.removed_extents, 1);
         assert_eq!(read_chunk(&store, 0, CHUNK_LEN).await.is_ok(), is_replaced);
     }
 }
@@ -237,10 +244,10 @@ async fn trash_is_not_emptied_while_references_cannot_be_checked() {
     let store = store_with_chunks(&disk, 0..5 * extent_count + 1).await;
     free_chunks(&store, 0..5 * extent_count);
 
-    let failing_references = FakeReferenceChecker(Err("no leader".to_owned()));
+    let failing_checker = FakeReferenceChecker(Err("no leader".to_owned()));
     for _ in 0..TRASH_EXTENTS_MAX {
         assert!(matches!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Trashed(_)));
-        assert_eq!(store.empty_trash(&failing_references).await.blocked_reason, Some("no leader".to_owned()));
+        assert_eq!(store.empty_trash(&failing_checker).await.blocked_reason, Some("no leader".to_owned()));
     }
 
     assert_eq!(
@@ -290,7 +297,7 @@ async fn restart_finishes_the_removal_of_an_extent() {
         drop(store);
 
         let disk = disk.simulate_power_loss();
-        reappeared_count += usize::from(disk.file_names().contains(&ExtentId(0).unfinished_file_name()));
+        reappeared_count += usize::from(disk.file_names().contains(&ExtentId(0).temporary_file_name()));
         let store = open_store(&disk).await;
         assert_readable(&store, [5], "beside the one that was removed").await;
         assert_eq!(store.stats().chunk_count, 1, "no chunk of the removed extent is indexed again");
@@ -316,7 +323,7 @@ async fn full_disk_rejects_writes_and_compaction_uses_the_reserve() {
     free_chunks(&store, (0..stored_count).filter(|number| number % 5 > 1));
 
     let live_chunks: Vec<_> = (0..stored_count).filter(|number| number % 5 <= 1).collect();
-    let references = FakeReferenceChecker::new(live_chunks.clone());
+    let reference_checker = FakeReferenceChecker::new(live_chunks.clone());
     // The disk is full, so compaction has to write its first copies into the reserved space.
     assert!(matches!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Trashed(_)));
     assert_eq!(
@@ -325,14 +332,14 @@ async fn full_disk_rejects_writes_and_compaction_uses_the_reserve() {
         "ordinary writes may not use the reserve"
     );
 
-    compact_all(&store, &references).await;
+    compact_all(&store, &reference_checker).await;
     store.put(chunk(99, CHUNK_LEN), deadline()).await.expect("compaction freed enough space");
     assert!(!store.stats().is_full);
     assert_readable(&store, live_chunks, "on a disk that was full").await;
 }
 
 #[tokio::test]
-async fn compaction_starts_when_index_and_log_use_half_the_reserve() {
+async fn compaction_runs_when_other_files_use_half_the_reserve() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
     let store = store_with_chunks(&disk, 0..10).await;
     disk.set_capacity(DISK_RESERVE_BYTES / 2 + 3 * EXTENT_BYTES);
@@ -342,7 +349,7 @@ async fn compaction_starts_when_index_and_log_use_half_the_reserve() {
 }
 
 #[tokio::test]
-async fn exhausted_reserve_reports_full_but_dead_extents_are_trashed() {
+async fn exhausted_reserve_blocks_copying_but_not_trashing_dead_extents() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
     let store = store_with_chunks(&disk, 0..10).await;
     disk.set_capacity(COMPACTION_RESERVE_BYTES + 5 * EXTENT_BYTES / 2);
@@ -367,7 +374,7 @@ async fn mostly_dead_open_extent_is_reclaimed() {
 async fn preallocated_space_of_failed_extent_is_reclaimed() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..2).await;
-    disk.schedule_fault(DiskFault::Sync(0));
+    disk.schedule_fault(DiskFault::SyncError(0));
     store.put(chunk(2, CHUNK_LEN), deadline()).await.expect_err("the sync failed");
 
     let [failed_extent] = store.stats().extents[..] else { panic!("one extent") };
@@ -380,11 +387,11 @@ async fn preallocated_space_of_failed_extent_is_reclaimed() {
 
 #[tokio::test]
 async fn failed_directory_operation_loses_no_chunk() {
-    for failing_operation in 0..3 {
+    for failing_operation_index in 0..3 {
         let disk = new_disk(0);
         let store = store_with_chunks(&disk, 0..6).await;
         free_chunks(&store, 1..5);
-        disk.schedule_fault(DiskFault::Directory(failing_operation));
+        disk.schedule_fault(DiskFault::DirectoryError(failing_operation_index));
         for _ in 0..3 {
             store.compact_once(UNLIMITED_BUDGET).await;
             store.empty_trash(&FakeReferenceChecker::new([0, 5])).await;
@@ -426,8 +433,8 @@ async fn extent_stats_match_a_recount() {
 
     store.compact_once(UNLIMITED_BUDGET).await;
     store.put(chunk(40, 1), deadline()).await.expect("stored");
-    let counts = store.first_disk().components.index.recompute_usage();
+    let recomputed_usage = store.first_disk().components.index.recompute_usage();
     for extent in store.stats().extents {
-        assert_eq!(counts.get(&extent.id), Some(&(extent.live_bytes, extent.corrupt_records)), "{extent:?}");
+        assert_eq!(recomputed_usage.get(&extent.id), Some(&(extent.live_bytes, extent.corrupt_records)), "{extent:?}");
     }
 }

@@ -71,28 +71,28 @@ async fn unsealed_extent_is_scanned_once_and_sealed() {
 }
 
 #[tokio::test]
-async fn cached_record_lost_by_a_failed_sync_is_not_trusted() {
+async fn cached_record_lost_by_a_failed_sync_is_not_indexed() {
     for seed in 0..50 {
         let disk = new_disk(seed);
         let store = open_store(&disk).await;
         store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-        disk.schedule_fault(DiskFault::Sync(0));
+        disk.schedule_fault(DiskFault::SyncError(0));
         store.put(chunk(2, 150_000), deadline()).await.expect_err("the sync failed");
 
         // Kill only the process. The page cache survives and still has the second record.
         let disk = disk.simulate_process_kill();
-        let had_chunk = open_store(&disk).await.has_chunk(chunk_id(2));
+        let had_chunk_before_power_loss = open_store(&disk).await.has_chunk(chunk_id(2));
         let store = open_store(&disk.simulate_power_loss()).await;
         assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
         assert!(
-            !had_chunk || store.has_chunk(chunk_id(2)),
+            !had_chunk_before_power_loss || store.has_chunk(chunk_id(2)),
             "seed {seed}: the store listed a chunk that was not durable"
         );
     }
 }
 
 #[tokio::test]
-async fn unsynced_record_is_made_durable_or_not_trusted() {
+async fn unsynced_record_is_made_durable_or_not_indexed() {
     for seed in 0..50 {
         let disk = new_disk(seed);
         open_store(&disk).await.put(chunk(1, 50_000), deadline()).await.expect("stored");
@@ -106,12 +106,12 @@ async fn unsynced_record_is_made_durable_or_not_trusted() {
         file.set_len(PAGE_BYTES).expect("the file is truncated");
         file.sync().expect("synced");
         file.write_at(&mut [IoSlice::new(&record)], PAGE_BYTES).expect("written");
-        disk.schedule_fault(DiskFault::Sync(0));
+        disk.schedule_fault(DiskFault::SyncError(0));
 
-        let had_chunk = open_store(&disk).await.has_chunk(chunk_id(1));
+        let had_chunk_before_power_loss = open_store(&disk).await.has_chunk(chunk_id(1));
         let store = open_store(&disk.simulate_power_loss()).await;
         assert!(
-            !had_chunk || store.has_chunk(chunk_id(1)),
+            !had_chunk_before_power_loss || store.has_chunk(chunk_id(1)),
             "seed {seed}: the store listed a chunk that was not durable"
         );
     }
@@ -119,7 +119,7 @@ async fn unsynced_record_is_made_durable_or_not_trusted() {
 
 #[tokio::test]
 async fn read_error_at_open_loses_no_chunk_permanently() {
-    for read_number in 0..12 {
+    for failing_read_index in 0..12 {
         let disk = new_disk(0);
         let store = open_store(&disk).await;
         for number in 0..3 {
@@ -127,15 +127,15 @@ async fn read_error_at_open_loses_no_chunk_permanently() {
         }
 
         let disk = disk.simulate_process_kill();
-        disk.schedule_fault(DiskFault::Read(read_number));
-        disk.schedule_fault(DiskFault::Read(read_number + 1));
+        disk.schedule_fault(DiskFault::ReadError(failing_read_index));
+        disk.schedule_fault(DiskFault::ReadError(failing_read_index + 1));
         drop(open_store(&disk).await);
         disk.cancel_faults();
 
         let store = open_store(&disk.simulate_process_kill()).await;
         for number in 0..3 {
             let result = read_chunk(&store, number, 150_000).await;
-            assert!(result == Ok(chunk_data(number, 150_000)), "read {read_number}, chunk {number}");
+            assert!(result == Ok(chunk_data(number, 150_000)), "read {failing_read_index}, chunk {number}");
         }
     }
 }
@@ -160,7 +160,7 @@ async fn open_syncs_records_before_recovering_them() {
 
         let syncs_before = disk.sync_count();
         // Make the first write of the footer fail, so that only the sync before the scan can make the record durable.
-        disk.schedule_fault(DiskFault::Write(0));
+        disk.schedule_fault(DiskFault::WriteError(0));
         assert!(open_store(&disk).await.has_chunk(chunk_id(1)));
         assert_eq!(disk.sync_count(), syncs_before + 1, "only the sync before the scan has run");
 
@@ -181,15 +181,15 @@ async fn partly_unreadable_extent_is_not_sealed() {
     let len = disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known");
     // Reads 0 and 1 fetch the header and look for a footer. Fail reads 2 and 3, which are the scan's first read and its
     // retry with a smaller range.
-    disk.schedule_fault(DiskFault::Read(2));
-    disk.schedule_fault(DiskFault::Read(3));
+    disk.schedule_fault(DiskFault::ReadError(2));
+    disk.schedule_fault(DiskFault::ReadError(3));
 
     let store = open_store(&disk).await;
     assert_eq!(
         (store.has_chunk(chunk_id(0)), store.has_chunk(chunk_id(1)), store.has_chunk(chunk_id(2))),
         (false, true, true)
     );
-    assert_eq!(store.stats().extents[0].state, ExtentState::Kept);
+    assert_eq!(store.stats().extents[0].state, ExtentState::Frozen);
     assert_eq!(disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known"), len, "it was not cut");
     drop(store);
 

@@ -17,21 +17,21 @@ fn flip_bit(disk: &FaultyDisk, offset: u64, bit: usize) {
 
 #[tokio::test]
 async fn no_flipped_bit_of_a_record_reaches_a_reader() {
-    const LEN: u32 = 70_000;
-    let record_len = record_bytes(LEN);
+    const CHUNK_LEN: u32 = 70_000;
+    let record_len = record_bytes(CHUNK_LEN);
     let rng = Rng::from_seed(1);
     let random_positions = (0..150).map(|_| (rng.below(record_len), 7));
     for (offset, bit) in (0..72).map(|offset| (offset, 3)).chain(random_positions) {
         let disk = new_disk(0);
         let store = open_store(&disk).await;
-        store.put(chunk(1, LEN), deadline()).await.expect("stored");
+        store.put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
         flip_bit(&disk, PAGE_BYTES + offset, bit);
-        match read_chunk(&store, 1, LEN).await {
-            Ok(actual) => assert_eq!(actual, chunk_data(1, LEN), "byte {offset}"),
+        match read_chunk(&store, 1, CHUNK_LEN).await {
+            Ok(actual) => assert_eq!(actual, chunk_data(1, CHUNK_LEN), "byte {offset}"),
             Err(error) => {
                 assert!(matches!(error, ReplicaReadError::Damaged(_)), "byte {offset}: {error}");
                 assert_eq!(
-                    read_chunk(&store, 1, LEN).await,
+                    read_chunk(&store, 1, CHUNK_LEN).await,
                     Err(ReplicaReadError::Missing),
                     "a damaged copy is dropped from the chunk index"
                 );
@@ -102,7 +102,7 @@ async fn damaged_footer_or_header_loses_no_chunk() {
 }
 
 #[tokio::test]
-async fn extent_without_header_or_footer_is_left_unchanged() {
+async fn extent_with_damaged_header_and_no_footer_is_left_unchanged() {
     let disk = new_disk(0);
     let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
@@ -121,16 +121,16 @@ async fn extent_without_header_or_footer_is_left_unchanged() {
 #[tokio::test]
 async fn record_forged_inside_a_payload_is_ignored() {
     let forged_payload = chunk_data(99, 100);
-    let table = encode_crc_table(Payload::with_crcs(forged_payload.clone()).crcs());
-    let head = RecordHeader {
+    let crc_table = encode_crc_table(Payload::with_crcs(forged_payload.clone()).crcs());
+    let header = RecordHeader {
         id: chunk_id(66),
         account: account(),
         len: 100,
-        crc_table_checksum: crc_fast::crc32_iscsi(&table),
+        crc_table_checksum: crc_fast::crc32_iscsi(&crc_table),
     };
     let mut body = vec![0; 12_000];
     let forged_offset = (PAGE_BYTES - 64 - 4) as usize;
-    let forged_record = [&head.encode(0x0123_4567, 2 * PAGE_BYTES)[..], &table, &forged_payload].concat();
+    let forged_record = [&header.encode(0x0123_4567, 2 * PAGE_BYTES)[..], &crc_table, &forged_payload].concat();
     body[forged_offset..forged_offset + forged_record.len()].copy_from_slice(&forged_record);
 
     let disk = new_disk(0);
@@ -145,17 +145,17 @@ async fn record_forged_inside_a_payload_is_ignored() {
 /// A forged record is detected because it lacks the extent's nonce, which tenants do not know.
 #[test]
 fn record_with_wrong_nonce_is_rejected() {
-    let head = RecordHeader { id: chunk_id(66), account: account(), len: 100, crc_table_checksum: 0 };
-    assert!(RecordHeader::decode(&head.encode(1, 8192), 2, 8192).is_err());
+    let header = RecordHeader { id: chunk_id(66), account: account(), len: 100, crc_table_checksum: 0 };
+    assert!(RecordHeader::decode(&header.encode(1, 8192), 2, 8192).is_err());
 }
 
 #[tokio::test]
 async fn torn_record_is_discarded() {
-    const LEN: u32 = 100_000;
+    const CHUNK_LEN: u32 = 100_000;
     let disk = new_disk(0);
     let store = open_store(&disk).await;
     for number in 0..3 {
-        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
     }
 
     drop(store);
@@ -163,13 +163,13 @@ async fn torn_record_is_discarded() {
     let disk = disk.simulate_process_kill();
     let file = crate::disk::Disk::open(&disk, &FIRST_EXTENT.to_string()).expect("the extent exists");
     let zeros = vec![0; 60_000];
-    file.write_at(&mut [IoSlice::new(&zeros)], PAGE_BYTES + 2 * record_bytes(LEN) + 50_000).expect("written");
+    file.write_at(&mut [IoSlice::new(&zeros)], PAGE_BYTES + 2 * record_bytes(CHUNK_LEN) + 50_000).expect("written");
 
     // Removes the footer that the writer wrote when it stopped.
-    file.set_len(PAGE_BYTES + 3 * record_bytes(LEN)).expect("the file is truncated");
+    file.set_len(PAGE_BYTES + 3 * record_bytes(CHUNK_LEN)).expect("the file is truncated");
     let store = open_store(&disk).await;
     assert_eq!((store.recovery_report().damaged_records, store.recovery_report().chunk_count), (1, 2));
-    assert_eq!(read_chunk(&store, 2, LEN).await, Err(ReplicaReadError::Missing));
-    store.put(chunk(2, LEN), deadline()).await.expect("stored again");
-    assert_eq!(read_chunk(&store, 2, LEN).await, Ok(chunk_data(2, LEN)));
+    assert_eq!(read_chunk(&store, 2, CHUNK_LEN).await, Err(ReplicaReadError::Missing));
+    store.put(chunk(2, CHUNK_LEN), deadline()).await.expect("stored again");
+    assert_eq!(read_chunk(&store, 2, CHUNK_LEN).await, Ok(chunk_data(2, CHUNK_LEN)));
 }

@@ -4,7 +4,7 @@ use super::{
     chunk_id,
     compaction::{FakeReferenceChecker, compact_all, free_chunks},
     config,
-    disks::{assert_has_exactly, chunks_on, put, simulated_env, wait_until},
+    disks::{assert_has_exactly_chunks, chunks_on, put_chunks, simulated_env, wait_until},
     read_chunk,
 };
 use crate::{ChunkDirectories, DiskChangeError, DiskOutage, LocalStore, ReplicaReadError, health::DiskState};
@@ -34,29 +34,32 @@ impl Machine {
     }
 
     /// Opens the store. The first directory gets chunks only if there is no other directory.
-    async fn open(&self, additional: &[&str]) -> LocalStore {
-        let chunks_on_first = additional.is_empty();
-        let additional = additional.iter().map(|name| self.dir(name)).collect();
-        let directories = ChunkDirectories { first: self.dir("first"), additional, writes_to_first: chunks_on_first };
+    async fn open(&self, additional_dirs: &[&str]) -> LocalStore {
+        let first_accepts_writes = additional_dirs.is_empty();
+        let additional_dirs = additional_dirs.iter().map(|name| self.dir(name)).collect();
+        let directories = ChunkDirectories { first_dir: self.dir("first"), additional_dirs, first_accepts_writes };
         LocalStore::open_directories(config(1), directories, &self.env).await.expect("the store opens")
     }
 
-    async fn restart(&self, store: LocalStore, additional: &[&str]) -> LocalStore {
+    async fn restart(&self, store: LocalStore, additional_dirs: &[&str]) -> LocalStore {
         store.shutdown().await;
         drop(store);
         let is_unlocked =
             |dir: &PathBuf| fs::File::open(dir.join("lock")).ok().is_none_or(|lock| lock.try_lock().is_ok());
-        wait_until("the directories are unlocked", || files(self.root.path()).iter().all(is_unlocked)).await;
-        self.open(additional).await
+        wait_until("the directories are unlocked", || {
+            list_without_lock_and_owner_marker(self.root.path()).iter().all(is_unlocked)
+        })
+        .await;
+        self.open(additional_dirs).await
     }
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+fn list_without_lock_and_owner_marker(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("listed").path());
     paths.filter(|path| !path.ends_with("lock") && !path.to_string_lossy().contains("/owner-")).collect()
 }
 
-fn is_missing(store: &LocalStore, disk_index: usize) -> bool {
+fn is_disk_missing(store: &LocalStore, disk_index: usize) -> bool {
     matches!(store.disks()[disk_index].outage(), Some(DiskOutage::Missing(_)))
 }
 
@@ -65,59 +68,66 @@ async fn idle_disk_unmount_is_detected_and_chunks_return_on_remount() {
     for should_restart in [false, true] {
         let machine = Machine::new();
         let mut store = machine.open(&["a", "b"]).await;
-        put(&store, 0..20).await;
+        put_chunks(&store, 0..20).await;
 
-        let lost_chunk = chunks_on(&store, 1)[0];
+        let unmounted_chunk = chunks_on(&store, 1)[0];
         machine.rename("a", "away");
-        wait_until("it is missing", || is_missing(&store, 1)).await;
+        wait_until("it is missing", || is_disk_missing(&store, 1)).await;
         if should_restart {
             store = machine.restart(store, &["a", "b"]).await;
         }
 
-        put(&store, 20..40).await;
-        assert!(is_missing(&store, 1) && !store.has_chunk(chunk_id(lost_chunk)) && !machine.dir("a").exists());
+        put_chunks(&store, 20..40).await;
         assert!(
-            matches!(read_chunk(&store, lost_chunk, 1).await, Err(ReplicaReadError::Unreachable(_))),
-            "it is not reported as absent"
+            is_disk_missing(&store, 1) && !store.has_chunk(chunk_id(unmounted_chunk)) && !machine.dir("a").exists()
+        );
+        assert!(
+            matches!(read_chunk(&store, unmounted_chunk, 1).await, Err(ReplicaReadError::Unreachable(_))),
+            "a chunk on an unmounted disk must be reported as unreachable, not as missing"
         );
 
         machine.rename("away", "a");
         wait_until("it is back", || store.disk_state() == DiskState::Healthy).await;
-        assert_has_exactly(&store, 0..40).await;
+        assert_has_exactly_chunks(&store, 0..40).await;
         assert!(chunks_on(&store, 0).is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn write_to_a_deleted_or_unmounted_file_is_not_acknowledged() {
-    let failure_modes: [fn(&Machine); 3] = [
+    let ways_to_lose_disk: [fn(&Machine); 3] = [
         |machine| fs::remove_dir_all(machine.dir("a")).expect("emptied"),
-        |machine| files(&machine.dir("a")).iter().try_for_each(fs::remove_file).expect("only the lock is left"),
+        |machine| {
+            list_without_lock_and_owner_marker(&machine.dir("a"))
+                .iter()
+                .try_for_each(fs::remove_file)
+                .expect("only the lock is left")
+        },
         |machine| machine.rename("a", "away"),
     ];
 
-    for lose_disk in failure_modes {
+    for lose_disk in ways_to_lose_disk {
         let machine = Machine::new();
         let store = machine.open(&["a", "b"]).await;
-        put(&store, 0..10).await;
+        put_chunks(&store, 0..10).await;
         lose_disk(&machine);
-        put(&store, 0..20).await;
-        wait_until("the loss is reported", || store.loss_event_count() > 0).await;
-        assert_has_exactly(&machine.restart(store, &["a", "b"]).await, 0..20).await;
+        put_chunks(&store, 0..20).await;
+        wait_until("the loss is reported", || store.census_request_count() > 0).await;
+        assert_has_exactly_chunks(&machine.restart(store, &["a", "b"]).await, 0..20).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_disk_is_used_again_after_it_is_emptied_and_replaced() {
+async fn single_disk_is_used_again_after_it_is_emptied_and_replaced() {
     let machine = Machine::new();
     let store = machine.open(&[]).await;
     let first = machine.dir("first");
-    put(&store, 0..5).await;
+    put_chunks(&store, 0..5).await;
     fs::remove_dir_all(&first).expect("emptied");
-    wait_until("it is missing", || is_missing(&store, 0)).await;
+    wait_until("it is missing", || is_disk_missing(&store, 0)).await;
     store.replace_disk(&first, &first).await.expect("replaced");
-    put(&store, 5..10).await;
-    assert_has_exactly(&machine.restart(store, &[]).await, 5..10).await;
+    put_chunks(&store, 5..10).await;
+    assert_has_exactly_chunks(&machine.restart(store, &[]).await, 5..10).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,24 +135,24 @@ async fn replaced_disk_keeps_its_files_and_can_be_added_again() {
     for new_dir in ["a", "b"] {
         let machine = Machine::new();
         let store = machine.open(&["a"]).await;
-        put(&store, 0..10).await;
+        put_chunks(&store, 0..10).await;
         assert!(matches!(store.add_disk(&machine.dir("a")).await, Err(DiskChangeError::AlreadyExists)));
         assert!(matches!(store.add_disk(&machine.dir("a/lock")).await, Err(DiskChangeError::Open(_))));
         machine.rename("a", "old");
-        wait_until("it is missing", || is_missing(&store, 1)).await;
+        wait_until("it is missing", || is_disk_missing(&store, 1)).await;
         store.replace_disk(&machine.dir("a"), &machine.dir(new_dir)).await.expect("replaced");
-        put(&store, 10..20).await;
+        put_chunks(&store, 10..20).await;
 
         let store = machine.restart(store, &[new_dir]).await;
         assert_eq!((store.disks().len(), store.disk_state()), (2, DiskState::Healthy));
-        assert_has_exactly(&store, 10..20).await;
+        assert_has_exactly_chunks(&store, 10..20).await;
         store.add_disk(&machine.dir("old")).await.expect("added");
-        assert_has_exactly(&store, 0..20).await;
+        assert_has_exactly_chunks(&store, 0..20).await;
 
         store.add_disk(&machine.dir("unused")).await.expect("added");
         machine.rename("unused", "away");
         assert!(
-            is_missing(&machine.restart(store, &["unused"]).await, 1),
+            is_disk_missing(&machine.restart(store, &["unused"]).await, 1),
             "a missing directory is not recreated on the parent file system"
         );
     }
@@ -152,17 +162,17 @@ async fn replaced_disk_keeps_its_files_and_can_be_added_again() {
 async fn disk_of_same_node_id_in_another_cell_is_rejected_unchanged() {
     let machine = Machine::new();
     let store = machine.open(&["a"]).await;
-    put(&store, 0..10).await;
+    put_chunks(&store, 0..10).await;
     machine.rename("first", "owner");
 
-    let other_node = machine.restart(store, &["a"]).await;
+    let other_cell_store = machine.restart(store, &["a"]).await;
     assert!(
-        matches!(other_node.disks()[1].outage(), Some(DiskOutage::Failed(reason)) if reason.contains("another node"))
+        matches!(other_cell_store.disks()[1].outage(), Some(DiskOutage::Failed(reason)) if reason.contains("another node"))
     );
-    assert!(other_node.list_page(None, 1).is_empty());
+    assert!(other_cell_store.list_page(None, 1).is_empty());
     machine.rename("first", "stranger");
     machine.rename("owner", "first");
-    assert_has_exactly(&machine.restart(other_node, &["a"]).await, 0..10).await;
+    assert_has_exactly_chunks(&machine.restart(other_cell_store, &["a"]).await, 0..10).await;
 }
 
 /// Every extent has a file or a symbolic link in the first directory. Older builds, which have one writer for all
@@ -171,7 +181,7 @@ async fn disk_of_same_node_id_in_another_cell_is_rejected_unchanged() {
 async fn every_extent_has_a_file_or_link_in_the_first_directory() {
     let machine = Machine::new();
     let store = machine.open(&[]).await;
-    put(&store, 0..100).await;
+    put_chunks(&store, 0..100).await;
     for (extent, suffix, dir) in [(1, "", "a"), (2, ".trash", "unlisted")] {
         let name = format!("first/{extent:08x}.extent");
         let file = format!("{dir}/{extent:032x}");
@@ -180,36 +190,42 @@ async fn every_extent_has_a_file_or_link_in_the_first_directory() {
         symlink(machine.dir(&file), machine.dir(&(name + suffix))).expect("linked");
     }
 
-    symlink(machine.dir("a/never-created"), machine.dir("first/00000009.extent.new")).expect("left by a crash");
+    symlink(machine.dir("a/never-created"), machine.dir("first/00000009.extent.new"))
+        .expect("a dangling link, as a crash leaves it, is created");
     let store = machine.restart(store, &["a", "b"]).await;
-    assert_has_exactly(&store, 0..100).await;
-    put(&store, 100..140).await;
-    assert_eq!(chunks_on(&store, 3), (62..93).collect::<Vec<_>>(), "an unlisted disk gets no new chunks");
+    assert_has_exactly_chunks(&store, 0..100).await;
+    put_chunks(&store, 100..140).await;
+    assert_eq!(chunks_on(&store, 3), (62..93).collect::<Vec<_>>(), "a disk that is not configured gets no new chunks");
     free_chunks(&store, 0..50);
     assert_eq!(compact_all(&store, &FakeReferenceChecker::new(50..140)).await.1.removed_extents, 2);
 
-    let mut link_targets: Vec<_> =
-        files(&machine.dir("first")).iter().filter_map(|name| fs::read_link(name).ok()).collect();
-    let mut stored_files = ["a", "b", "unlisted"].map(|dir| files(&machine.dir(dir))).concat();
+    let mut link_targets: Vec<_> = list_without_lock_and_owner_marker(&machine.dir("first"))
+        .iter()
+        .filter_map(|name| fs::read_link(name).ok())
+        .collect();
+    let mut stored_files =
+        ["a", "b", "unlisted"].map(|dir| list_without_lock_and_owner_marker(&machine.dir(dir))).concat();
     link_targets.retain(|target| !target.ends_with("lock"));
     link_targets.sort();
     stored_files.sort();
     assert_eq!(link_targets, stored_files);
-    assert_has_exactly(&machine.restart(store, &["a", "b"]).await, 50..140).await;
+    assert_has_exactly_chunks(&machine.restart(store, &["a", "b"]).await, 50..140).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_extent_uses_one_descriptor_until_its_disk_goes_missing() {
     let machine = Machine::new();
     let open_files_in = |dir| {
-        let targets = files(Path::new("/proc/self/fd")).into_iter().filter_map(|fd| fs::read_link(fd).ok());
+        let targets = list_without_lock_and_owner_marker(Path::new("/proc/self/fd"))
+            .into_iter()
+            .filter_map(|fd| fs::read_link(fd).ok());
         targets.filter(|target| target.starts_with(machine.dir(dir))).count()
     };
 
     let store = machine.open(&["a"]).await;
-    put(&store, 0..1).await;
+    put_chunks(&store, 0..1).await;
     let open_count_before = open_files_in("a");
-    put(&store, 1..70).await;
+    put_chunks(&store, 1..70).await;
     assert_eq!(open_files_in("a"), open_count_before + 2);
     machine.rename("a", "away");
     wait_until("its files are closed", || open_files_in("away") == 0).await;

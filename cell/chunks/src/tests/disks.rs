@@ -1,7 +1,7 @@
 //! Tests of a node with several disks that fill up, fail and hang, in simulated time.
 
 use super::{
-    AMPLE_SPACE, EXTENT_BYTES, chunk, chunk_data, chunk_id,
+    EXTENT_BYTES, LARGE_DISK_BYTES, chunk, chunk_data, chunk_id,
     compaction::{FakeReferenceChecker, compact_all, free_chunks},
     config, deadline, read_chunk,
 };
@@ -22,7 +22,7 @@ use bulkhead_service::{
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
-pub const LEN: u32 = 30_000;
+pub const SMALL_CHUNK_LEN: u32 = 30_000;
 
 pub fn simulated_env() -> Env {
     let rng = Rng::from_seed(1);
@@ -40,16 +40,19 @@ pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     panic!("timed out waiting until {description}");
 }
 
-pub async fn put(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
+pub async fn put_chunks(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
     for number in numbers {
-        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+        store.put(chunk(number, SMALL_CHUNK_LEN), deadline()).await.expect("stored");
     }
 }
 
-pub async fn assert_has_exactly(store: &LocalStore, numbers: Range<u64>) {
+pub async fn assert_has_exactly_chunks(store: &LocalStore, numbers: Range<u64>) {
     assert_eq!(store.list_page(None, usize::MAX), numbers.clone().map(chunk_id).collect::<Vec<_>>());
     for number in numbers {
-        assert!(read_chunk(store, number, LEN).await == Ok(chunk_data(number, LEN)), "chunk {number}");
+        assert!(
+            read_chunk(store, number, SMALL_CHUNK_LEN).await == Ok(chunk_data(number, SMALL_CHUNK_LEN)),
+            "chunk {number}"
+        );
     }
 }
 
@@ -76,61 +79,65 @@ impl Machine {
     pub async fn open(&self) -> LocalStore {
         let disks = self.disks.clone();
         let io_simulators = self.io_simulators.clone();
-        let additional = (1..disks.len()).map(|number| number.to_string().into()).collect();
-        let opener: DiskFactory = Arc::new(move |dir| {
+        let additional_dirs = (1..disks.len()).map(|number| number.to_string().into()).collect();
+        let disk_factory: DiskFactory = Arc::new(move |dir| {
             let number: usize = dir.to_string_lossy().parse().expect("a number");
             Arc::new(SlowDisk::new(Arc::new(disks[number].clone()), io_simulators[number].clone()))
         });
 
-        let directories = ChunkDirectories { first: "0".into(), additional, writes_to_first: true };
-        let opening = LocalStore::open_disks(config(1), directories, opener, &self.env);
+        let directories = ChunkDirectories { first_dir: "0".into(), additional_dirs, first_accepts_writes: true };
+        let opening = LocalStore::open_disks(config(1), directories, disk_factory, &self.env);
         timeout(DISK_TICK_INTERVAL * 60, opening).await.expect("in time").expect("the store opens")
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn empty_disk_gets_most_writes_and_index_disk_keeps_its_space() {
-    let store = Machine::new(&[10 << 30, AMPLE_SPACE / 50, AMPLE_SPACE / 50, AMPLE_SPACE]).open().await;
-    put(&store, 0..300).await;
+async fn emptiest_disk_gets_most_writes_and_metadata_index_disk_gets_none() {
+    let store = Machine::new(&[10 << 30, LARGE_DISK_BYTES / 50, LARGE_DISK_BYTES / 50, LARGE_DISK_BYTES]).open().await;
+    put_chunks(&store, 0..300).await;
     let counts = [0, 1, 2, 3].map(|disk| chunks_on(&store, disk).len());
     assert!(matches!(counts, [0, 30..70, 30..70, 170..230]), "{counts:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn data_disk_with_less_than_an_extent_free_can_be_compacted() {
-    let machine = Machine::new(&[0, AMPLE_SPACE]);
+    let machine = Machine::new(&[0, LARGE_DISK_BYTES]);
     let store = machine.open().await;
-    put(&store, 0..62).await;
+    put_chunks(&store, 0..62).await;
     machine.disks[1].set_capacity(EXTENT_BYTES * 11 / 4);
     free_chunks(&store, 0..15);
 
     let disk = &store.disks()[1];
     let budget = CompactionBudget { bytes_max: EXTENT_BYTES, bytes_per_second_max: u64::MAX };
     assert!(matches!(disk.compact_once(budget).await.outcome, CompactionOutcome::Trashed(_)));
-    assert_has_exactly(&store, 15..62).await;
+    assert_has_exactly_chunks(&store, 15..62).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn corrupt_copy_is_dropped_even_on_a_disk_that_fails_writes() {
-    let machine = Machine::new(&[AMPLE_SPACE]);
+    let machine = Machine::new(&[LARGE_DISK_BYTES]);
     let store = machine.open().await;
-    put(&store, 0..1).await;
+    put_chunks(&store, 0..1).await;
     machine.disks[0].flip_bit("00000000.extent", 8 * 10_000);
-    machine.disks[0].fail_probes();
+    machine.disks[0].fail_probe_writes();
     assert!(
-        matches!(read_chunk(&store, 0, LEN).await, Err(ReplicaReadError::Damaged(_))) && !store.has_chunk(chunk_id(0))
+        matches!(read_chunk(&store, 0, SMALL_CHUNK_LEN).await, Err(ReplicaReadError::Damaged(_)))
+            && !store.has_chunk(chunk_id(0))
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_urgent_repair_stores_copies_in_the_shard_reserve() {
-    let store = Machine::new(&[AMPLE_SPACE; 2]).open().await;
-    store.reserve_for_shards(2 * AMPLE_SPACE);
+async fn only_urgent_copies_may_use_the_space_reserved_for_shards() {
+    let store = Machine::new(&[LARGE_DISK_BYTES; 2]).open().await;
+    store.reserve_for_shards(2 * LARGE_DISK_BYTES);
     for class in [IoClass::Foreground, IoClass::Background] {
-        assert_eq!(store.put_with_class(class, chunk(0, LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
+        assert_eq!(
+            store.put_with_class(class, chunk(0, SMALL_CHUNK_LEN), deadline()).await,
+            Err(ReplicaWriteError::DiskFull)
+        );
     }
-    assert_eq!(store.put_with_class(IoClass::Urgent, chunk(0, LEN), deadline()).await, Ok(()));
-    assert_has_exactly(&store, 0..1).await;
+    assert_eq!(store.put_with_class(IoClass::Urgent, chunk(0, SMALL_CHUNK_LEN), deadline()).await, Ok(()));
+    assert_has_exactly_chunks(&store, 0..1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,77 +145,84 @@ async fn node_is_full_only_when_all_its_disks_are() {
     let sizes = [2, 0, 1, 3].map(|extents| config(1).reserve_bytes() + extents * EXTENT_BYTES);
     let store = Machine::new(&sizes).open().await;
     // An extent holds 31 chunks.
-    put(&store, 0..5 * 31).await;
+    put_chunks(&store, 0..5 * 31).await;
     assert!(store.has_space() && !store.stats().is_full);
-    put(&store, 5 * 31..6 * 31).await;
-    assert_eq!(store.put(chunk(999, LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
+    put_chunks(&store, 5 * 31..6 * 31).await;
+    assert_eq!(store.put(chunk(999, SMALL_CHUNK_LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
     assert_eq!((store.stats().is_full, store.disk_state()), (true, DiskState::Healthy));
     free_chunks(&store, chunks_on(&store, 2));
     compact_all(&store, &FakeReferenceChecker::new([])).await;
-    put(&store, [999]).await;
+    put_chunks(&store, [999]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn failing_disk_is_taken_out_of_service_without_failing_puts() {
     for write_count in [0, 60] {
-        let machine = Machine::new(&[AMPLE_SPACE; 3]);
+        let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
         let path = Path::new("1");
         let store = machine.open().await;
-        put(&store, 0..30).await;
+        put_chunks(&store, 0..30).await;
         assert!(matches!(store.replace_disk(path, path).await, Err(DiskChangeError::StillInService)));
         machine.io_simulators[1].set_failed(true);
-        put(&store, 30..30 + write_count).await;
+        put_chunks(&store, 30..30 + write_count).await;
         wait_until("it is out", || matches!(store.disks()[1].outage(), Some(DiskOutage::Failed(_)))).await;
 
-        let lost_chunk = chunks_on(&store, 1)[0];
-        assert_eq!((store.has_chunk(chunk_id(lost_chunk)), store.loss_event_count()), (false, 1));
+        let failed_disk_chunk = chunks_on(&store, 1)[0];
+        assert_eq!((store.has_chunk(chunk_id(failed_disk_chunk)), store.census_request_count()), (false, 1));
         assert!(matches!(store.disk_state(), DiskState::Suspect { .. }));
-        assert!(matches!(read_chunk(&store, lost_chunk, LEN).await, Err(ReplicaReadError::Unreachable(_))));
+        assert!(matches!(
+            read_chunk(&store, failed_disk_chunk, SMALL_CHUNK_LEN).await,
+            Err(ReplicaReadError::Unreachable(_))
+        ));
 
         machine.io_simulators[1].set_failed(false);
-        assert!(read_chunk(&store, lost_chunk, LEN).await.is_ok(), "the last copy is read from the failed disk");
+        assert!(
+            read_chunk(&store, failed_disk_chunk, SMALL_CHUNK_LEN).await.is_ok(),
+            "the last copy is read from the failed disk"
+        );
         store.replace_disk(path, path).await.expect("reopened");
-        assert_has_exactly(&store, 0..30 + write_count).await;
+        assert_has_exactly_chunks(&store, 0..30 + write_count).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn hung_disk_delays_only_its_own_requests_and_recovers() {
-    let machine = Machine::new(&[AMPLE_SPACE; 3]);
+    let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
     let store = machine.open().await;
-    put(&store, 0..60).await;
+    put_chunks(&store, 0..60).await;
 
     let hung_disk_chunks = chunks_on(&store, 1);
     let healthy_disk_chunk = chunks_on(&store, 2)[0];
     machine.io_simulators[1].set_hung(true);
 
-    let blocked_reads = futures::future::join_all((0..100).map(|_| read_chunk(&store, hung_disk_chunks[0], LEN)));
+    let blocked_reads =
+        futures::future::join_all((0..100).map(|_| read_chunk(&store, hung_disk_chunks[0], SMALL_CHUNK_LEN)));
     let other_requests = async {
         wait_until("it stalls", || store.disks()[1].is_stalled()).await;
         let started_at = machine.env.clock.now();
-        put(&store, 60..90).await;
+        put_chunks(&store, 60..90).await;
         assert!(
-            read_chunk(&store, healthy_disk_chunk, LEN).await.is_ok()
+            read_chunk(&store, healthy_disk_chunk, SMALL_CHUNK_LEN).await.is_ok()
                 && machine.env.clock.now() < started_at + DISK_TICK_INTERVAL
         );
     };
 
-    let (read_results, (), ()) = tokio::join!(blocked_reads, other_requests, put(&store, [hung_disk_chunks[1]]));
+    let (read_results, (), ()) = tokio::join!(blocked_reads, other_requests, put_chunks(&store, [hung_disk_chunks[1]]));
     assert!(read_results.iter().all(|outcome| matches!(outcome, Err(ReplicaReadError::Unreachable(_)))));
     assert_eq!(
         (store.disks()[1].outage(), store.has_chunk(chunk_id(hung_disk_chunks[0]))),
         (Some(DiskOutage::Hung), false)
     );
     assert_eq!(
-        store.put(chunk(hung_disk_chunks[0], LEN + 1), deadline()).await,
+        store.put(chunk(hung_disk_chunks[0], SMALL_CHUNK_LEN + 1), deadline()).await,
         Err(ReplicaWriteError::ContentConflict)
     );
 
-    put(&store, hung_disk_chunks.clone()).await;
+    put_chunks(&store, hung_disk_chunks.clone()).await;
     free_chunks(&store, 0..10);
     machine.io_simulators[1].set_hung(false);
     wait_until("it is back", || store.disks()[1].is_in_service()).await;
-    assert_has_exactly(&store, 10..90).await;
+    assert_has_exactly_chunks(&store, 10..90).await;
     assert!(store.stats().chunk_count > 80, "the repaired chunks are on two disks");
 
     let disks = store.disks();
@@ -219,16 +233,17 @@ async fn hung_disk_delays_only_its_own_requests_and_recovers() {
     assert_eq!(store.stats().chunk_count, 80);
     assert!(compact_all(&store, &FakeReferenceChecker::new(10..90)).await.1.removed_extents > 0);
     assert_eq!(store.stats().chunk_count, 80);
-    assert_has_exactly(&store, 10..90).await;
+    assert_has_exactly_chunks(&store, 10..90).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn repeated_puts_store_one_copy_and_replace_a_damaged_copy() {
-    let machine = Machine::new(&[AMPLE_SPACE; 3]);
+    let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
     let store = machine.open().await;
-    let (first, second) = tokio::join!(store.put(chunk(0, LEN), deadline()), store.put(chunk(0, 9), deadline()));
+    let (first, second) =
+        tokio::join!(store.put(chunk(0, SMALL_CHUNK_LEN), deadline()), store.put(chunk(0, 9), deadline()));
     assert_eq!((first, second), (Ok(()), Err(ReplicaWriteError::ContentConflict)));
-    tokio::join!(put(&store, 0..30), put(&store, 0..30));
+    tokio::join!(put_chunks(&store, 0..30), put_chunks(&store, 0..30));
     assert_eq!(store.stats().chunk_count, 30);
 
     for number in chunks_on(&store, 1) {
@@ -242,35 +257,35 @@ async fn repeated_puts_store_one_copy_and_replace_a_damaged_copy() {
         assert!(matches!(store.verify(chunk_id(number), deadline()).await, Ok(CopyHealth::Damaged { .. })));
     }
 
-    put(&store, 0..30).await;
+    put_chunks(&store, 0..30).await;
     wait_until("no damage is left", || store.stats().corrupt_chunks == 0).await;
     store.shutdown().await;
 
     // A restart puts the damaged records back into the chunk index, but reads must still find the intact copies.
-    assert_has_exactly(&machine.open().await, 0..30).await;
+    assert_has_exactly_chunks(&machine.open().await, 0..30).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stall_of_all_disks_takes_none_out_of_service() {
     for disk_count in [1, 3] {
-        let machine = Machine::new(&vec![AMPLE_SPACE; disk_count]);
+        let machine = Machine::new(&vec![LARGE_DISK_BYTES; disk_count]);
         let store = machine.open().await;
         machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(true));
         assert_eq!(
-            store.put(chunk(0, LEN), deadline() + DISK_TICK_INTERVAL / 2).await,
+            store.put(chunk(0, SMALL_CHUNK_LEN), deadline() + DISK_TICK_INTERVAL / 2).await,
             Err(ReplicaWriteError::DeadlineExceeded)
         );
         machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(false));
-        put(&store, 0..10).await;
-        assert_eq!((store.loss_event_count(), store.disk_state()), (0, DiskState::Healthy));
+        put_chunks(&store, 0..10).await;
+        assert_eq!((store.census_request_count(), store.disk_state()), (0, DiskState::Healthy));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn disks_start_in_parallel_and_a_hung_one_joins_later() {
-    let machine = Machine::new(&[AMPLE_SPACE; 4]);
+async fn disks_open_in_parallel_and_a_hung_one_enters_service_later() {
+    let machine = Machine::new(&[LARGE_DISK_BYTES; 4]);
     let store = machine.open().await;
-    put(&store, 0..40).await;
+    put_chunks(&store, 0..40).await;
     store.shutdown().await;
     wait_until("the extents are sealed", || store.stats().extents.iter().all(|extent| extent.state == Sealed)).await;
 
@@ -288,9 +303,12 @@ async fn disks_start_in_parallel_and_a_hung_one_joins_later() {
 
     machine.io_simulators[2].set_hung(true);
     let store = machine.open().await;
-    assert!(matches!(read_chunk(&store, hung_disk_chunk, LEN).await, Err(ReplicaReadError::Unreachable(_))));
-    put(&store, 40..50).await;
+    assert!(matches!(
+        read_chunk(&store, hung_disk_chunk, SMALL_CHUNK_LEN).await,
+        Err(ReplicaReadError::Unreachable(_))
+    ));
+    put_chunks(&store, 40..50).await;
     machine.io_simulators[2].set_hung(false);
-    wait_until("it has been read", || store.loss_event_count() == 1).await;
-    assert_has_exactly(&store, 0..50).await;
+    wait_until("it has been read", || store.census_request_count() == 1).await;
+    assert_has_exactly_chunks(&store, 0..50).await;
 }

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::{ReplicaWriteError, disk::DiskFault, health::DiskState};
-use bulkhead_cell_limits::{DISK_RESERVE_BYTES, EXTENT_FAILURES_MAX};
+use bulkhead_cell_limits::{DISK_RESERVE_BYTES, IO_ERRORS_PER_DISK_MAX};
 
 #[tokio::test]
 async fn failed_write_or_sync_fails_the_put_and_switches_extent() {
-    for fault in [DiskFault::Write(0), DiskFault::Sync(0)] {
+    for fault in [DiskFault::WriteError(0), DiskFault::SyncError(0)] {
         let disk = new_disk(3);
         let store = open_store(&disk).await;
         store.put(chunk(1, 5_000), deadline()).await.expect("stored");
@@ -31,7 +31,7 @@ async fn failed_sync_is_not_retried() {
     let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
     let syncs_before = disk.sync_count();
-    disk.schedule_fault(DiskFault::Sync(0));
+    disk.schedule_fault(DiskFault::SyncError(0));
     store.put(chunk(2, 5_000), deadline()).await.expect_err("the sync failed");
     assert_eq!(disk.sync_count(), syncs_before + 1);
 }
@@ -40,7 +40,7 @@ async fn failed_sync_is_not_retried() {
 async fn failed_put_can_be_retried() {
     let disk = new_disk(3);
     let store = open_store(&disk).await;
-    disk.schedule_fault(DiskFault::Sync(1));
+    disk.schedule_fault(DiskFault::SyncError(1));
     store
         .put(chunk(1, 5_000), deadline())
         .await
@@ -56,8 +56,8 @@ async fn repeatedly_failing_disk_rejects_writes_but_serves_reads() {
     let disk = new_disk(3);
     let store = open_store(&disk).await;
     store.put(chunk(0, 5_000), deadline()).await.expect("stored");
-    for number in 1..=u64::from(EXTENT_FAILURES_MAX) {
-        disk.schedule_fault(DiskFault::Write(0));
+    for number in 1..=u64::from(IO_ERRORS_PER_DISK_MAX) {
+        disk.schedule_fault(DiskFault::WriteError(0));
         store.put(chunk(number, 5_000), deadline()).await.expect_err("the write failed");
     }
 
@@ -67,7 +67,7 @@ async fn repeatedly_failing_disk_rejects_writes_but_serves_reads() {
 }
 
 #[tokio::test]
-async fn writes_are_rejected_before_the_reserve_is_touched() {
+async fn writes_are_rejected_before_they_use_the_reserved_space() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
     let store = open_store(&disk).await;
     let mut stored_count = 0;
@@ -104,7 +104,7 @@ async fn repeated_put_is_idempotent_and_different_bytes_conflict() {
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
 
     let syncs_before = disk.sync_count();
-    store.put(chunk(1, 5_000), deadline()).await.expect("already there");
+    store.put(chunk(1, 5_000), deadline()).await.expect("repeating the put succeeds");
     assert_eq!(disk.sync_count(), syncs_before);
 
     let conflicting_chunk = Chunk { payload: Payload::with_crcs(chunk_data(2, 5_000)), ..chunk(1, 5_000) };

@@ -18,10 +18,10 @@ type OutcomeReceiver = oneshot::Receiver<Result<WriteOutcome, ReplicaWriteError>
 fn run_writer(
     disk: &FaultyDisk,
     chunks: Vec<Chunk>,
-    prepare: impl FnOnce(&mut Vec<OutcomeReceiver>),
+    before_run: impl FnOnce(&mut Vec<OutcomeReceiver>),
 ) -> Vec<OutcomeReceiver> {
     let (queue, mut outcome_receivers) = build_queue(chunks.into_iter().map(|chunk| (chunk, None)).collect());
-    prepare(&mut outcome_receivers);
+    before_run(&mut outcome_receivers);
     writer(disk, Arc::default(), queue, &Env::for_tests(0)).run();
     outcome_receivers
 }
@@ -30,22 +30,16 @@ fn run_writer(
 /// a compaction write that moves it from there.
 fn build_queue(chunks: Vec<(Chunk, Option<RecordLocation>)>) -> (mpsc::Receiver<WriterMessage>, Vec<OutcomeReceiver>) {
     let (sender, queue) = mpsc::channel(chunks.len() + 1);
-    let budget = Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX));
+    let memory_budget = Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX));
     let mut outcome_receivers = Vec::new();
     for (chunk, moved_from) in chunks {
-        let (reply, outcome) = oneshot::channel();
-        let budget = Arc::clone(&budget).try_acquire_many_owned(1).expect("the budget has enough permits");
-        let pending = Arc::<PendingWrites>::default().add(&chunk);
-        let request = WriteRequest {
-            chunk,
-            deadline: deadline(),
-            moved_from,
-            reply,
-            memory_permit: budget,
-            pending_guard: pending,
-        };
+        let (reply, outcome_receiver) = oneshot::channel();
+        let memory_permit =
+            Arc::clone(&memory_budget).try_acquire_many_owned(1).expect("the budget has enough permits");
+        let pending_write = Arc::<PendingWrites>::default().add(&chunk);
+        let request = WriteRequest { chunk, deadline: deadline(), moved_from, reply, memory_permit, pending_write };
         sender.try_send(WriterMessage::Write(request)).expect("the queue has capacity for all messages");
-        outcome_receivers.push(outcome);
+        outcome_receivers.push(outcome_receiver);
     }
 
     sender.try_send(WriterMessage::Stop).expect("the queue has capacity for all messages");
@@ -83,8 +77,8 @@ const SYNCS_PER_EXTENT: u64 = 3;
 fn queued_writes_share_one_sync() {
     let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, (0..40).map(|number| chunk(number, 5_000)).collect(), |_| {});
-    for mut outcome in outcome_receivers {
-        assert!(matches!(outcome.try_recv(), Ok(Ok(_))));
+    for mut outcome_receiver in outcome_receivers {
+        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
     }
     assert_eq!(disk.sync_count(), SYNCS_PER_EXTENT + 1);
 }
@@ -93,8 +87,8 @@ fn queued_writes_share_one_sync() {
 fn batch_that_spans_extents_syncs_each_once() {
     let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, (0..8).map(|number| chunk(number, CHUNK_BYTES)).collect(), |_| {});
-    for mut outcome in outcome_receivers {
-        assert!(matches!(outcome.try_recv(), Ok(Ok(_))));
+    for mut outcome_receiver in outcome_receivers {
+        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
     }
     assert_eq!(disk.sync_count(), 2 * (SYNCS_PER_EXTENT + 1));
 }
@@ -103,8 +97,8 @@ fn batch_that_spans_extents_syncs_each_once() {
 fn duplicate_id_in_one_batch_is_written_once() {
     let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, vec![chunk(1, 5_000), chunk(1, 5_000)], |_| {});
-    for mut outcome in outcome_receivers {
-        assert!(matches!(outcome.try_recv(), Ok(Ok(_))));
+    for mut outcome_receiver in outcome_receivers {
+        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
     }
     assert_eq!(disk.sync_count(), SYNCS_PER_EXTENT + 1);
 }
@@ -122,18 +116,19 @@ fn compaction_writes_follow_tenant_writes_with_their_own_sync() {
     let disk = new_disk(0);
     let index = Arc::<ChunkIndex>::default();
     let env = Env::for_tests(0);
-    let written_location = |mut outcome: OutcomeReceiver| match outcome.try_recv() {
+    let written_location = |mut outcome_receiver: OutcomeReceiver| match outcome_receiver.try_recv() {
         Ok(Ok(WriteOutcome::WrittenAt(location))) => location,
         other => panic!("not stored: {other:?}"),
     };
 
     let (queue, mut outcome_receivers) = build_queue(vec![(chunk(1, 5_000), None)]);
     writer(&disk, Arc::clone(&index), queue, &env).run();
-    let from = written_location(outcome_receivers.remove(0));
+    let original_location = written_location(outcome_receivers.remove(0));
     let syncs_before = disk.sync_count();
-    let (queue, mut outcome_receivers) = build_queue(vec![(chunk(1, 5_000), Some(from)), (chunk(2, 5_000), None)]);
+    let (queue, mut outcome_receivers) =
+        build_queue(vec![(chunk(1, 5_000), Some(original_location)), (chunk(2, 5_000), None)]);
     let second_writer = writer(&disk, index, queue, &env);
-    second_writer.extent_id_allocator.advance_past(from.extent_id);
+    second_writer.extent_id_allocator.advance_past(original_location.extent_id);
     second_writer.run();
 
     let moved_location = written_location(outcome_receivers.remove(0));

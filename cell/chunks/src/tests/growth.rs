@@ -15,9 +15,9 @@ use std::ops::Range;
 const LARGE_EXTENT_CONFIG: LocalStoreConfig =
     LocalStoreConfig { node: NodeId(1), extent_bytes: 64 << 20, chunk_bytes: CHUNK_BYTES };
 /// The number of chunks that fit into a new extent before it has to grow.
-const INITIAL_CHUNKS: u64 = 6;
+const CHUNKS_BEFORE_GROWTH: u64 = 6;
 
-async fn open_with(config: LocalStoreConfig, disk: &FaultyDisk, chunk_count: u64) -> LocalStore {
+async fn open_with_chunks(config: LocalStoreConfig, disk: &FaultyDisk, chunk_count: u64) -> LocalStore {
     let store = LocalStore::open(config, Arc::new(disk.clone()), &Env::for_tests(7)).await.expect("the store opens");
     for number in 0..chunk_count {
         store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
@@ -26,7 +26,7 @@ async fn open_with(config: LocalStoreConfig, disk: &FaultyDisk, chunk_count: u64
 }
 
 fn used_bytes(disk: &FaultyDisk) -> u64 {
-    AMPLE_SPACE - disk.free_bytes().expect("known")
+    LARGE_DISK_BYTES - disk.free_bytes().expect("known")
 }
 
 async fn assert_intact(store: &LocalStore, numbers: Range<u64>) {
@@ -38,7 +38,7 @@ async fn assert_intact(store: &LocalStore, numbers: Range<u64>) {
 #[tokio::test]
 async fn preallocation_is_proportional_to_the_data() {
     let disk = new_disk(0);
-    let store = open_with(LARGE_EXTENT_CONFIG, &disk, 0).await;
+    let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk, 0).await;
 
     for number in 0..60 {
         store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
@@ -53,7 +53,7 @@ async fn preallocation_is_proportional_to_the_data() {
 async fn disk_with_much_data_allocates_whole_extents() {
     let config = LocalStoreConfig { extent_bytes: 2 << 20, ..LARGE_EXTENT_CONFIG };
     let disk = new_disk(0);
-    let _store = open_with(config, &disk, 51).await;
+    let _store = open_with_chunks(config, &disk, 51).await;
 
     let names = disk.file_names();
     assert_eq!(names.len(), 6, "ten chunks fill an extent");
@@ -64,27 +64,30 @@ async fn disk_with_much_data_allocates_whole_extents() {
 async fn extent_that_cannot_grow_is_sealed_and_writes_resume_with_space() {
     for free_bytes in [0, LARGE_EXTENT_CONFIG.reserve_bytes()] {
         let disk = new_disk(0);
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk, INITIAL_CHUNKS).await;
+        let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk, CHUNKS_BEFORE_GROWTH).await;
         disk.set_capacity(used_bytes(&disk) + free_bytes);
 
-        assert_eq!(store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
+        assert_eq!(
+            store.put(chunk(CHUNKS_BEFORE_GROWTH, CHUNK_LEN), deadline()).await,
+            Err(ReplicaWriteError::DiskFull)
+        );
         assert!(store.stats().is_full);
         assert_eq!(store.first_disk().state(), DiskState::Healthy);
 
-        disk.set_capacity(AMPLE_SPACE);
-        store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await.expect("stored");
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await;
+        disk.set_capacity(LARGE_DISK_BYTES);
+        store.put(chunk(CHUNKS_BEFORE_GROWTH, CHUNK_LEN), deadline()).await.expect("stored");
+        let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await;
         assert_eq!(store.recovery_report().scanned_extents, 1, "only the second extent lacks a footer");
-        assert_intact(&store, 0..INITIAL_CHUNKS + 1).await;
+        assert_intact(&store, 0..CHUNKS_BEFORE_GROWTH + 1).await;
     }
 }
 
 #[tokio::test]
 async fn compaction_uses_the_reserve_when_the_open_extent_cannot_grow() {
     let disk = new_disk(0);
-    open_with(LARGE_EXTENT_CONFIG, &disk, 20).await.shutdown().await;
+    open_with_chunks(LARGE_EXTENT_CONFIG, &disk, 20).await.shutdown().await;
     let disk = disk.simulate_process_kill();
-    let store = open_with(LARGE_EXTENT_CONFIG, &disk, 21).await;
+    let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk, 21).await;
     disk.set_capacity(used_bytes(&disk) + LARGE_EXTENT_CONFIG.reserve_bytes());
 
     free_chunks(&store, 0..10);
@@ -95,40 +98,43 @@ async fn compaction_uses_the_reserve_when_the_open_extent_cannot_grow() {
 
 #[tokio::test]
 async fn failed_growth_continues_in_another_extent() {
-    for fault in [DiskFault::WriteNoSpace(0), DiskFault::Write(0), DiskFault::Sync(0)] {
+    for fault in [DiskFault::WriteNoSpace(0), DiskFault::WriteError(0), DiskFault::SyncError(0)] {
         let disk = new_disk(0);
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk, INITIAL_CHUNKS).await;
+        let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk, CHUNKS_BEFORE_GROWTH).await;
 
         disk.schedule_fault(fault);
-        store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await.expect("stored");
+        store.put(chunk(CHUNKS_BEFORE_GROWTH, CHUNK_LEN), deadline()).await.expect("stored");
         assert_eq!(disk.file_names().len(), 2, "{fault:?}");
         assert_eq!(store.first_disk().state() == DiskState::Healthy, fault == DiskFault::WriteNoSpace(0));
-        assert_intact(&open_with(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await, 0..INITIAL_CHUNKS + 1)
-            .await;
+        assert_intact(
+            &open_with_chunks(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await,
+            0..CHUNKS_BEFORE_GROWTH + 1,
+        )
+        .await;
     }
 }
 
 #[tokio::test]
 async fn power_failure_during_growth_loses_no_acknowledged_chunk() {
-    for failing_operation in 0..10 {
-        let disk = new_disk(failing_operation);
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk, INITIAL_CHUNKS).await;
+    for failing_operation_index in 0..10 {
+        let disk = new_disk(failing_operation_index);
+        let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk, CHUNKS_BEFORE_GROWTH).await;
 
-        disk.schedule_fault(DiskFault::Power(failing_operation));
-        let is_stored = store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await.is_ok();
+        disk.schedule_fault(DiskFault::PowerLoss(failing_operation_index));
+        let is_stored = store.put(chunk(CHUNKS_BEFORE_GROWTH, CHUNK_LEN), deadline()).await.is_ok();
         disk.cancel_faults();
         disk.set_capacity(0);
 
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await;
+        let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await;
         assert!(!store.recovery_report().is_disk_suspect);
-        assert_intact(&store, 0..INITIAL_CHUNKS + u64::from(is_stored)).await;
+        assert_intact(&store, 0..CHUNKS_BEFORE_GROWTH + u64::from(is_stored)).await;
     }
 }
 
 #[tokio::test]
 async fn nearly_empty_disk_compacts_its_open_extent() {
     let disk = new_disk(0);
-    let store = open_with(LARGE_EXTENT_CONFIG, &disk, 20).await;
+    let store = open_with_chunks(LARGE_EXTENT_CONFIG, &disk, 20).await;
 
     free_chunks(&store, 1..20);
     compact_all(&store, &FakeReferenceChecker::new([0])).await;

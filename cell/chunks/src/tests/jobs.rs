@@ -9,17 +9,17 @@ use crate::{
     index::ExtentState,
 };
 
-const LEN: u32 = 50_000;
+const CHUNK_LEN: u32 = 50_000;
 const RECORD_BYTES: u64 = test_record_bytes();
 
 const fn test_record_bytes() -> u64 {
-    (LEN as u64 + 64 + 4).next_multiple_of(PAGE_BYTES)
+    (CHUNK_LEN as u64 + 64 + 4).next_multiple_of(PAGE_BYTES)
 }
 
 async fn store_with_chunks(disk: &FaultyDisk, numbers: std::ops::Range<u64>) -> LocalStore {
     let store = open_store(disk).await;
     for number in numbers {
-        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
     }
     store
 }
@@ -69,8 +69,8 @@ async fn freed_chunk_is_missing_and_its_bytes_are_dead_until_restart() {
         FreedStats { chunk_count: 2, bytes: 2 * RECORD_BYTES }
     );
     assert_eq!(store.free_chunks(&[chunk_id(3)]), FreedStats::default(), "freeing a chunk again has no effect");
-    assert_eq!(read_chunk(&store, 3, LEN).await, Err(ReplicaReadError::Missing));
-    assert_eq!(read_chunk(&store, 5, LEN).await, Ok(chunk_data(5, LEN)));
+    assert_eq!(read_chunk(&store, 3, CHUNK_LEN).await, Err(ReplicaReadError::Missing));
+    assert_eq!(read_chunk(&store, 5, CHUNK_LEN).await, Ok(chunk_data(5, CHUNK_LEN)));
 
     let stats = store.stats();
     let [extent] = stats.extents[..] else { panic!("one extent: {stats:?}") };
@@ -89,10 +89,10 @@ async fn freed_chunk_is_missing_and_its_bytes_are_dead_until_restart() {
 async fn verify_distinguishes_intact_missing_and_damaged() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..2).await;
-    assert_eq!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Intact { bytes: LEN }));
+    assert_eq!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Intact { bytes: CHUNK_LEN }));
     assert_eq!(store.verify(chunk_id(9), deadline()).await, Ok(CopyHealth::Missing));
 
-    let last_byte = PAGE_BYTES + 64 + 4 + u64::from(LEN) - 1;
+    let last_byte = PAGE_BYTES + 64 + 4 + u64::from(CHUNK_LEN) - 1;
     disk.flip_bit(&ExtentId(0).to_string(), usize::try_from(last_byte * 8).expect("small"));
     assert!(matches!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
     assert_eq!(
@@ -101,7 +101,7 @@ async fn verify_distinguishes_intact_missing_and_damaged() {
         "a damaged copy is dropped from the chunk index"
     );
 
-    assert_eq!(store.verify(chunk_id(1), deadline()).await, Ok(CopyHealth::Intact { bytes: LEN }));
+    assert_eq!(store.verify(chunk_id(1), deadline()).await, Ok(CopyHealth::Intact { bytes: CHUNK_LEN }));
     assert!(matches!(store.stats().state, DiskState::Suspect { .. }));
 }
 
@@ -109,8 +109,12 @@ async fn verify_distinguishes_intact_missing_and_damaged() {
 async fn verify_bypasses_the_page_cache() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..1).await;
-    disk.flip_bit_on_medium(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
-    assert_eq!(read_chunk(&store, 0, LEN).await, Ok(chunk_data(0, LEN)), "the page cache still has the intact bytes");
+    disk.flip_bit_on_medium_only(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
+    assert_eq!(
+        read_chunk(&store, 0, CHUNK_LEN).await,
+        Ok(chunk_data(0, CHUNK_LEN)),
+        "the page cache still has the intact bytes"
+    );
     assert!(matches!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
 }
 
@@ -120,11 +124,11 @@ async fn damaged_chunk_counts_as_corrupt_until_replaced_or_freed() {
         let disk = new_disk(0);
         let store = store_with_chunks(&disk, 0..2).await;
         disk.flip_bit(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
-        read_chunk(&store, 0, LEN).await.expect_err("damaged");
+        read_chunk(&store, 0, CHUNK_LEN).await.expect_err("damaged");
         assert_eq!((store.stats().corrupt_chunks, store.stats().extents[0].corrupt_records), (1, 1));
 
         if is_replaced {
-            store.put(chunk(0, LEN), deadline()).await.expect("the replacement copy is stored");
+            store.put(chunk(0, CHUNK_LEN), deadline()).await.expect("the replacement copy is stored");
         } else {
             store.free_chunks(&[chunk_id(0)]);
         }
@@ -138,9 +142,9 @@ async fn damaged_chunk_counts_as_corrupt_until_replaced_or_freed() {
 async fn stats_include_sync_and_read_latencies() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..3).await;
-    read_chunk(&store, 0, LEN).await.expect("the chunk is readable");
+    read_chunk(&store, 0, CHUNK_LEN).await.expect("the chunk is readable");
     let stats = store.stats();
     assert_eq!((stats.sync_latency.sample_count, stats.read_latency.sample_count), (3, 1));
     assert!(!stats.sync_latency.p99.is_zero());
-    assert_eq!(record_bytes(LEN), RECORD_BYTES);
+    assert_eq!(record_bytes(CHUNK_LEN), RECORD_BYTES);
 }

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 /// The extent size in tests. It is small, so that a few chunks fill an extent.
 pub const EXTENT_BYTES: u64 = 1 << 20;
 pub const CHUNK_BYTES: u32 = 200 << 10;
-const AMPLE_SPACE: u64 = 1 << 40;
+const LARGE_DISK_BYTES: u64 = 1 << 40;
 
 pub fn config(node: u64) -> LocalStoreConfig {
     LocalStoreConfig { node: NodeId(node), extent_bytes: EXTENT_BYTES, chunk_bytes: CHUNK_BYTES }
@@ -85,16 +85,16 @@ impl LocalStore {
     }
 
     /// Runs `DiskStore::empty_trash` on every disk.
-    pub(crate) async fn empty_trash(&self, references: &dyn ReferenceChecker) -> TrashReport {
+    pub(crate) async fn empty_trash(&self, reference_checker: &dyn ReferenceChecker) -> TrashReport {
         let mut trash_report = TrashReport::default();
         for disk in self.disks_in_service() {
-            disk.empty_trash_into(references, &mut trash_report).await;
+            disk.empty_trash_into(reference_checker, &mut trash_report).await;
         }
         trash_report
     }
 
     /// Runs `DiskStore::prefill_spare_extent` on every disk.
-    pub(crate) async fn prefill(&self) -> bool {
+    pub(crate) async fn prefill_spare_extents(&self) -> bool {
         futures::future::join_all(self.disks_in_service().iter().map(|disk| disk.prefill_spare_extent()))
             .await
             .contains(&true)
@@ -107,7 +107,7 @@ impl LocalStore {
 }
 
 pub fn new_disk(seed: u64) -> FaultyDisk {
-    FaultyDisk::new(seed, AMPLE_SPACE)
+    FaultyDisk::new(seed, LARGE_DISK_BYTES)
 }
 
 /// Reads a whole chunk from the store.

@@ -34,29 +34,29 @@ enum Step {
     Compact {
         put_count: u64,
     },
-    /// Compacts, while the write with the given number reports success but flips a bit.
+    /// Compacts with a silent corruption scheduled: the `n`th write from now reports success but flips a bit.
     CompactWithSilentCorruption(u64),
     EmptyTrash,
     Verify(u64),
-    /// Flips a bit of a chunk's record.
+    /// Flips a bit in the record of one of the referenced chunks.
     FlipBit {
-        number: u64,
+        selector: u64,
         bit: u64,
     },
     ScheduleFault(DiskFault),
-    Crash,
-    Kill,
-    Restart,
+    PowerLoss,
+    ProcessKill,
+    CleanRestart,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let fault = (0..5_u64, 0..6).prop_map(|(countdown, kind)| match kind {
-        0 => DiskFault::Write(countdown),
+        0 => DiskFault::WriteError(countdown),
         1 => DiskFault::WriteNoSpace(countdown),
-        2 => DiskFault::Directory(countdown),
-        3 => DiskFault::Read(countdown * 3),
-        4 => DiskFault::Power(countdown * 11),
-        _ => DiskFault::Sync(countdown),
+        2 => DiskFault::DirectoryError(countdown),
+        3 => DiskFault::ReadError(countdown * 3),
+        4 => DiskFault::PowerLoss(countdown * 11),
+        _ => DiskFault::SyncError(countdown),
     });
 
     let len = prop_oneof![1..=CHUNK_BYTES, 1..10_000_u32, 180_000..=CHUNK_BYTES];
@@ -64,20 +64,20 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (1..6_u64, len).prop_map(|(count, len)| Step::Put { count, len }),
         1 => any::<u64>().prop_map(Step::PutAgain),
         3 => (2..5_u64, 0..5_u64).prop_map(|(divisor, remainder)| Step::Free { divisor, remainder }),
-        5 => (0..4_u64).prop_map(|puts| Step::Compact { put_count: puts }),
+        5 => (0..4_u64).prop_map(|put_count| Step::Compact { put_count  }),
         1 => (0..4_u64).prop_map(Step::CompactWithSilentCorruption),
         3 => Just(Step::EmptyTrash),
         1 => any::<u64>().prop_map(Step::Verify),
-        1 => any::<(u64, u64)>().prop_map(|(number, bit)| Step::FlipBit { number, bit }),
+        1 => any::<(u64, u64)>().prop_map(|(number, bit)| Step::FlipBit { selector: number, bit }),
         4 => fault.prop_map(Step::ScheduleFault),
-        2 => Just(Step::Crash),
-        1 => Just(Step::Kill),
-        1 => Just(Step::Restart),
+        2 => Just(Step::PowerLoss),
+        1 => Just(Step::ProcessKill),
+        1 => Just(Step::CleanRestart),
     ]
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum ChunkState {
     /// The chunk was acknowledged, or was found when the store was reopened.
     Durable,
     /// The chunk may or may not exist: its put failed, its record was damaged, or it was freed before a restart.
@@ -87,19 +87,19 @@ enum State {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct ExpectedChunk {
     len: u32,
-    state: State,
+    state: ChunkState,
     /// Whether the chunk is still referenced.
     is_referenced: bool,
 }
 
-/// The expected contents.
+/// The state that each chunk of the store is expected to be in.
 #[derive(Default)]
 struct Model {
-    chunks: BTreeMap<u64, Entry>,
+    chunks: BTreeMap<u64, ExpectedChunk>,
     /// Whether a read may have failed since the last restart. If so, the store may have dropped durable chunks from its
-    /// index.
+    /// chunk index.
     may_have_read_errors: bool,
     /// Whether a bit was flipped. If that damaged a chunk's newer record, an older record in the trash may be needed
     /// again.
@@ -112,25 +112,26 @@ impl Model {
         let puts = (first..first + count)
             .map(|number| async move { (number, store.put(chunk(number, len), deadline()).await) });
         for (number, outcome) in futures::future::join_all(puts).await {
-            let state = if outcome.is_ok() { State::Durable } else { State::Unknown };
-            self.chunks.insert(number, Entry { len, state, is_referenced: true });
+            let state = if outcome.is_ok() { ChunkState::Durable } else { ChunkState::Unknown };
+            self.chunks.insert(number, ExpectedChunk { len, state, is_referenced: true });
         }
     }
 
-    /// Selects one of the referenced chunks.
-    fn pick_referenced(&mut self, number: u64) -> Option<(u64, &mut Entry)> {
+    /// Selects one of the referenced chunks, using the arbitrary value `selector` as a position. Returns the chunk's
+    /// number and its entry.
+    fn pick_referenced(&mut self, selector: u64) -> Option<(u64, &mut ExpectedChunk)> {
         let mut referenced_chunks: Vec<_> = self.chunks.iter_mut().filter(|(_, entry)| entry.is_referenced).collect();
-        let position = usize::try_from(number % (referenced_chunks.len() as u64).max(1)).expect("few");
+        let position = usize::try_from(selector % (referenced_chunks.len() as u64).max(1)).expect("few");
         (position < referenced_chunks.len())
             .then(|| referenced_chunks.swap_remove(position))
             .map(|(number, entry)| (*number, entry))
     }
 
-    async fn put_again(&mut self, store: &LocalStore, number: u64) {
-        if let Some((number, entry)) = self.pick_referenced(number)
+    async fn put_again(&mut self, store: &LocalStore, selector: u64) {
+        if let Some((number, entry)) = self.pick_referenced(selector)
             && store.put(chunk(number, entry.len), deadline()).await.is_ok()
         {
-            entry.state = State::Durable;
+            entry.state = ChunkState::Durable;
         }
     }
 
@@ -138,7 +139,7 @@ impl Model {
         let selected_chunks = self.chunks.iter_mut().filter(|(number, _)| *number % divisor == remainder);
         let ids: Vec<_> = selected_chunks
             .map(|(number, entry)| {
-                entry.state = State::Freed;
+                entry.state = ChunkState::Freed;
                 entry.is_referenced = false;
                 chunk_id(*number)
             })
@@ -147,13 +148,13 @@ impl Model {
         store.free_chunks(&ids);
     }
 
-    fn references(&self) -> FakeReferenceChecker {
+    fn reference_checker(&self) -> FakeReferenceChecker {
         let referenced_chunks = self.chunks.iter().filter(|(_, entry)| entry.is_referenced);
         FakeReferenceChecker(Ok(referenced_chunks.map(|(number, _)| chunk_id(*number)).collect()))
     }
 
     async fn empty_trash(&self, store: &LocalStore) -> Result<(), TestCaseError> {
-        let trash_report = store.empty_trash(&self.references()).await;
+        let trash_report = store.empty_trash(&self.reference_checker()).await;
         let may_restore_from_trash = self.may_have_read_errors || self.has_flipped_bit;
         prop_assert!(
             may_restore_from_trash || trash_report.restored_records == 0,
@@ -162,8 +163,8 @@ impl Model {
         Ok(())
     }
 
-    async fn verify(&mut self, store: &LocalStore, number: u64) -> Result<(), TestCaseError> {
-        let Some((number, Entry { len, .. })) = self.pick_referenced(number) else { return Ok(()) };
+    async fn verify(&mut self, store: &LocalStore, selector: u64) -> Result<(), TestCaseError> {
+        let Some((number, ExpectedChunk { len, .. })) = self.pick_referenced(selector) else { return Ok(()) };
         let len = *len;
         let was_present = store.has_chunk(chunk_id(number));
         let health = store.verify(chunk_id(number), deadline()).await.expect("in time");
@@ -177,34 +178,34 @@ impl Model {
 
     /// Flips a bit of the chunk's header, CRC table or payload. From now on, a read must either return the correct
     /// bytes or fail.
-    fn flip_bit(&mut self, store: &LocalStore, disk: &FaultyDisk, number: u64, bit: u64) {
-        if let Some((number, entry)) = self.pick_referenced(number)
+    fn flip_bit(&mut self, store: &LocalStore, disk: &FaultyDisk, selector: u64, bit: u64) {
+        if let Some((number, entry)) = self.pick_referenced(selector)
             && let Some(location) = store.first_disk().components.index.get(chunk_id(number))
         {
             let bit_offset = location.offset() * 8 + bit % ((u64::from(entry.len) + 64) * 8);
             disk.flip_bit(&location.extent_id.to_string(), usize::try_from(bit_offset).expect("small"));
-            entry.state = State::Unknown;
+            entry.state = ChunkState::Unknown;
             self.has_flipped_bit = true;
         }
     }
 
     fn on_reopen(&mut self, may_have_read_errors: bool) {
         self.may_have_read_errors = may_have_read_errors;
-        for entry in self.chunks.values_mut().filter(|entry| entry.state == State::Freed) {
-            entry.state = State::Unknown;
+        for entry in self.chunks.values_mut().filter(|entry| entry.state == ChunkState::Freed) {
+            entry.state = ChunkState::Unknown;
         }
     }
 
     async fn check(&mut self, store: &LocalStore) -> Result<(), TestCaseError> {
-        for (number, Entry { len, state, .. }) in &mut self.chunks {
+        for (number, ExpectedChunk { len, state, .. }) in &mut self.chunks {
             match (read_chunk(store, *number, *len).await, *state) {
-                (Ok(_), State::Freed) => return Err(TestCaseError::fail(format!("chunk {number} was freed"))),
-                (Ok(actual), State::Durable | State::Unknown) => {
+                (Ok(_), ChunkState::Freed) => return Err(TestCaseError::fail(format!("chunk {number} was freed"))),
+                (Ok(actual), ChunkState::Durable | ChunkState::Unknown) => {
                     prop_assert_eq!(actual, chunk_data(*number, *len), "chunk {} has the wrong bytes", number);
-                    *state = State::Durable;
+                    *state = ChunkState::Durable;
                 }
-                (Err(ReplicaReadError::Missing), State::Unknown | State::Freed) => {}
-                (Err(ReplicaReadError::Damaged(_)), State::Unknown) => {}
+                (Err(ReplicaReadError::Missing), ChunkState::Unknown | ChunkState::Freed) => {}
+                (Err(ReplicaReadError::Damaged(_)), ChunkState::Unknown) => {}
                 (Err(ReplicaReadError::Missing | ReplicaReadError::Damaged(_)), _) if self.may_have_read_errors => {}
                 (Err(error), _) => return Err(TestCaseError::fail(format!("chunk {number} is lost: {error}"))),
             }
@@ -212,9 +213,14 @@ impl Model {
 
         let present_ids: Vec<_> = self.chunks.keys().copied().map(chunk_id).filter(|id| store.has_chunk(*id)).collect();
         prop_assert_eq!(store.list_page(None, usize::MAX), present_ids);
-        let counts = store.first_disk().components.index.recompute_usage();
+        let recomputed_usage = store.first_disk().components.index.recompute_usage();
         for extent in store.stats().extents {
-            prop_assert_eq!(counts.get(&extent.id), Some(&(extent.live_bytes, extent.corrupt_records)), "{:?}", extent);
+            prop_assert_eq!(
+                recomputed_usage.get(&extent.id),
+                Some(&(extent.live_bytes, extent.corrupt_records)),
+                "{:?}",
+                extent
+            );
         }
         Ok(())
     }
@@ -225,7 +231,7 @@ async fn reopen(disk: &mut FaultyDisk, model: &mut Model) -> LocalStore {
     loop {
         let will_fail_read = disk.will_fail_a_read();
         let result = LocalStore::open(config(1), Arc::new(disk.clone()), &Env::for_tests(7)).await;
-        if !disk.is_invalidated() {
+        if !disk.has_crashed() {
             model.on_reopen(will_fail_read);
             return result.expect("the store opens");
         }
@@ -243,36 +249,39 @@ async fn run(seed: u64, capacity_extents: u64, steps: Vec<Step>) -> Result<(), T
     let mut disk = FaultyDisk::new(seed, DISK_RESERVE_BYTES + capacity_extents * EXTENT_BYTES);
     let mut store = open_store(&disk).await;
     let mut model = Model::default();
-    for step in steps.into_iter().chain([Step::Crash, Step::Compact { put_count: 0 }, Step::EmptyTrash, Step::Crash]) {
+    for step in
+        steps.into_iter().chain([Step::PowerLoss, Step::Compact { put_count: 0 }, Step::EmptyTrash, Step::PowerLoss])
+    {
         match step {
             Step::Put { count, len } => model.put(&store, count, len).await,
-            Step::PutAgain(number) => model.put_again(&store, number).await,
+            Step::PutAgain(selector) => model.put_again(&store, selector).await,
             Step::Free { divisor, remainder } => model.free(&store, divisor, remainder),
-            Step::Compact { put_count: puts } => {
-                futures::future::join(store.compact_once(UNLIMITED_BUDGET), model.put(&store, puts, 50_000)).await;
+            Step::Compact { put_count } => {
+                futures::future::join(store.compact_once(UNLIMITED_BUDGET), model.put(&store, put_count, 50_000)).await;
             }
             Step::CompactWithSilentCorruption(write_number) => {
                 compact_with_silent_corruption(&store, &disk, write_number).await
             }
             Step::EmptyTrash => model.empty_trash(&store).await?,
-            Step::Verify(number) => model.verify(&store, number).await?,
-            Step::FlipBit { number, bit } => model.flip_bit(&store, &disk, number, bit),
+            Step::Verify(selector) => model.verify(&store, selector).await?,
+            Step::FlipBit { selector, bit } => model.flip_bit(&store, &disk, selector, bit),
             Step::ScheduleFault(fault) => {
-                model.may_have_read_errors |= matches!(fault, DiskFault::Read(_) | DiskFault::Power(_));
+                model.may_have_read_errors |= matches!(fault, DiskFault::ReadError(_) | DiskFault::PowerLoss(_));
                 disk.schedule_fault(fault);
                 continue;
             }
-            Step::Crash | Step::Kill | Step::Restart => {
-                if let Step::Restart = step {
+            Step::PowerLoss | Step::ProcessKill | Step::CleanRestart => {
+                if let Step::CleanRestart = step {
                     store.shutdown().await;
                 }
-                disk = if let Step::Crash = step { disk.simulate_power_loss() } else { disk.simulate_process_kill() };
+                disk =
+                    if let Step::PowerLoss = step { disk.simulate_power_loss() } else { disk.simulate_process_kill() };
                 store = reopen(&mut disk, &mut model).await;
             }
         }
 
         model.check(&store).await?;
-        if disk.is_invalidated() {
+        if disk.has_crashed() {
             disk = disk.simulate_power_loss();
             store = reopen(&mut disk, &mut model).await;
             model.check(&store).await?;

@@ -15,56 +15,57 @@ use bulkhead_model::api::cell::Member;
 use parking_lot::Mutex;
 use std::{future::pending, ops::Range};
 
-const LEN: u32 = 100_000;
+const CHUNK_LEN: u32 = 100_000;
 
 fn members() -> Vec<Member> {
     let member = |(node, az): (u64, &str)| Member {
         node: NodeId(node),
-        az: az.parse().expect("a label"),
+        az: az.parse().expect("the AZ name is valid"),
         peer_address: ([127, 0, 0, 1], 1).into(),
     };
     [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member).to_vec()
 }
 
-struct Cell {
+struct TestCell {
     loopback: Arc<LoopbackTransport>,
     /// The disks, in the order of the node ids.
     disks: Vec<FaultyDisk>,
     stores: Vec<ChunkStore>,
 }
 
-async fn cell() -> Cell {
+async fn cell() -> TestCell {
     cell_with_members(members()).await
 }
 
-async fn cell_with_members(members: Vec<Member>) -> Cell {
+async fn cell_with_members(members: Vec<Member>) -> TestCell {
     let loopback = Arc::new(LoopbackTransport::default());
     let disks: Vec<_> = members.iter().map(|member| new_disk(member.node.0)).collect();
     let mut stores = Vec::new();
     for (node, disk) in (1..).zip(&disks) {
-        let remote = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
-        let store =
-            ChunkStore::open(config(node), Arc::new(disk.clone()), remote, Env::for_tests(node)).await.expect("opens");
+        let transport = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
+        let store = ChunkStore::open(config(node), Arc::new(disk.clone()), transport, Env::for_tests(node))
+            .await
+            .expect("opens");
         store.set_topology(Topology::new(members.clone()));
         loopback.add(NodeId(node), Arc::clone(store.local_store()));
         stores.push(store);
     }
 
-    Cell { loopback, disks, stores }
+    TestCell { loopback, disks, stores }
 }
 
-impl Cell {
-    fn holder_count(&self, number: u64) -> usize {
+impl TestCell {
+    fn stored_copy_count(&self, number: u64) -> usize {
         self.stores.iter().filter(|store| store.local_store().has_chunk(chunk_id(number))).count()
     }
 }
 
 async fn put(store: &ChunkStore, number: u64) -> Result<(), PutError> {
-    store.put(chunk_id(number), account(), chunk_data(number, LEN), deadline()).await
+    store.put(chunk_id(number), account(), chunk_data(number, CHUNK_LEN), deadline()).await
 }
 
 async fn get(store: &ChunkStore, number: u64) -> Result<Bytes, GetError> {
-    store.get(chunk_id(number), 0..LEN, deadline()).await
+    store.get(chunk_id(number), 0..CHUNK_LEN, deadline()).await
 }
 
 /// Waits until `condition` holds; fails the test when it does not within a minute.
@@ -81,10 +82,10 @@ async fn wait_until(mut condition: impl FnMut() -> bool) {
 async fn put_returns_with_two_copies_and_third_follows() {
     let cell = cell().await;
     put(&cell.stores[0], 1).await.expect("stored");
-    assert!(cell.holder_count(1) >= 2);
-    wait_until(|| cell.holder_count(1) == 3).await;
+    assert!(cell.stored_copy_count(1) >= 2);
+    wait_until(|| cell.stored_copy_count(1) == 3).await;
     for store in &cell.stores {
-        assert_eq!(get(store, 1).await, Ok(chunk_data(1, LEN)));
+        assert_eq!(get(store, 1).await, Ok(chunk_data(1, CHUNK_LEN)));
         assert!(store.repair_queue().is_empty());
     }
 }
@@ -95,8 +96,8 @@ async fn put_succeeds_with_one_dead_node_and_queues_its_copy() {
         let cell = cell().await;
         cell.loopback.remove(NodeId(dead_node));
         for number in 0..10 {
-            put(&cell.stores[0], number).await.expect("stored on two");
-            assert_eq!(cell.holder_count(number), 2);
+            put(&cell.stores[0], number).await.expect("the chunk is stored on two nodes");
+            assert_eq!(cell.stored_copy_count(number), 2);
         }
 
         wait_until(|| cell.stores[0].repair_queue().len() == 10).await;
@@ -126,8 +127,8 @@ async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
     kill(&[4, 5, 6, 7, 8, 9]);
     for number in 0..20 {
         put(&cell.stores[0], number).await.expect("each AZ has a node");
-        assert!(cell.holder_count(number) >= 2);
-        assert_eq!(get(&cell.stores[1], number).await, Ok(chunk_data(number, LEN)));
+        assert!(cell.stored_copy_count(number) >= 2);
+        assert_eq!(get(&cell.stores[1], number).await, Ok(chunk_data(number, CHUNK_LEN)));
     }
 
     kill(&[2, 3]);
@@ -153,10 +154,10 @@ async fn only_the_replicas_of_a_chunk_count_it_as_missing() {
 #[tokio::test]
 async fn put_succeeds_on_other_nodes_when_local_disk_fails() {
     let cell = cell().await;
-    cell.disks[0].schedule_fault(crate::disk::DiskFault::Sync(0));
-    put(&cell.stores[0], 1).await.expect("stored on the other two");
+    cell.disks[0].schedule_fault(crate::disk::DiskFault::SyncError(0));
+    put(&cell.stores[0], 1).await.expect("the chunk is stored on the other two nodes");
     assert!(!cell.stores[0].local_store().has_chunk(chunk_id(1)));
-    assert_eq!(get(&cell.stores[0], 1).await, Ok(chunk_data(1, LEN)));
+    assert_eq!(get(&cell.stores[0], 1).await, Ok(chunk_data(1, CHUNK_LEN)));
     assert!(cell.stores[0].repair_queue().list().contains(&MissingCopy { chunk_id: chunk_id(1), node: NodeId(1) }));
 }
 
@@ -165,7 +166,7 @@ async fn put_requires_two_azs() {
     let cell = cell().await;
     let mut same_az_members = members();
     for member in &mut same_az_members {
-        member.az = "az-a".parse().expect("a label");
+        member.az = "az-a".parse().expect("the AZ name is valid");
     }
     cell.stores[0].set_topology(Topology::new(same_az_members));
     assert!(matches!(put(&cell.stores[0], 1).await, Err(PutError::NotEnoughReplicas { .. })));
@@ -175,9 +176,9 @@ async fn put_requires_two_azs() {
 async fn damaged_local_copy_is_read_from_a_peer_and_queued_for_repair() {
     let cell = cell().await;
     put(&cell.stores[0], 1).await.expect("stored");
-    wait_until(|| cell.holder_count(1) == 3).await;
+    wait_until(|| cell.stored_copy_count(1) == 3).await;
     cell.disks[0].flip_bit(&ExtentId(0).to_string(), (4096 + 70_000) * 8);
-    assert_eq!(get(&cell.stores[0], 1).await, Ok(chunk_data(1, LEN)));
+    assert_eq!(get(&cell.stores[0], 1).await, Ok(chunk_data(1, CHUNK_LEN)));
     assert_eq!(cell.stores[0].repair_queue().list(), [MissingCopy { chunk_id: chunk_id(1), node: NodeId(1) }]);
 }
 
@@ -195,8 +196,9 @@ async fn put_on_full_disks_reports_disk_full() {
     let mut stores = Vec::new();
     for node in 1..=3 {
         let disk = FaultyDisk::new(node, EXTENT_BYTES);
-        let remote = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
-        let store = ChunkStore::open(config(node), Arc::new(disk), remote, Env::for_tests(node)).await.expect("opens");
+        let transport = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
+        let store =
+            ChunkStore::open(config(node), Arc::new(disk), transport, Env::for_tests(node)).await.expect("opens");
         store.set_topology(Topology::new(members()));
         loopback.add(NodeId(node), Arc::clone(store.local_store()));
         stores.push(store);
@@ -207,21 +209,21 @@ async fn put_on_full_disks_reports_disk_full() {
 
 /// A network in which node 3 accepts calls and never responds.
 #[derive(Default)]
-struct HangingRemote {
+struct HangingTransport {
     healthy_nodes: LoopbackTransport,
     /// One `Arc` for each copy that was sent to node 3. The hanging put holds a clone until it is cancelled, so the
     /// reference count shows whether the copy is still in flight.
     copy_guards: Mutex<Vec<Arc<()>>>,
 }
 
-impl HangingRemote {
+impl HangingTransport {
     fn copies_in_flight(&self) -> usize {
         self.copy_guards.lock().iter().filter(|copy| Arc::strong_count(copy) > 1).count()
     }
 }
 
 #[async_trait]
-impl PeerTransport for HangingRemote {
+impl PeerTransport for HangingTransport {
     async fn replace_wrong_copies(
         &self,
         peer: &Member,
@@ -290,29 +292,29 @@ impl PeerTransport for HangingRemote {
 }
 
 #[tokio::test]
-async fn hung_node_barely_delays_puts_and_memory_is_bounded() {
-    let hanging_remote = Arc::new(HangingRemote::default());
-    let second_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
-    hanging_remote.healthy_nodes.add(NodeId(2), Arc::new(second_store));
+async fn puts_do_not_wait_for_a_hung_node_and_memory_is_bounded() {
+    let hanging_transport = Arc::new(HangingTransport::default());
+    let node_2_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
+    hanging_transport.healthy_nodes.add(NodeId(2), Arc::new(node_2_store));
 
-    let remote = Arc::clone(&hanging_remote) as Arc<dyn PeerTransport>;
-    let store = ChunkStore::open(config(1), Arc::new(new_disk(1)), remote, Env::for_tests(1)).await.expect("opens");
+    let transport = Arc::clone(&hanging_transport) as Arc<dyn PeerTransport>;
+    let store = ChunkStore::open(config(1), Arc::new(new_disk(1)), transport, Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
 
-    let max_in_flight = THIRD_COPY_BYTES_MAX / LEN as usize;
+    let max_in_flight = THIRD_COPY_BYTES_MAX / CHUNK_LEN as usize;
     let put_count = max_in_flight + 50;
     let mut peak_in_flight = 0;
     for number in 0..put_count {
-        put(&store, number as u64).await.expect("stored on two");
-        peak_in_flight = peak_in_flight.max(hanging_remote.copies_in_flight());
+        put(&store, number as u64).await.expect("the chunk is stored on two nodes");
+        peak_in_flight = peak_in_flight.max(hanging_transport.copies_in_flight());
     }
 
-    assert!(peak_in_flight > 0, "each put waited for its third copy");
+    assert!(peak_in_flight > 0, "puts must not wait for their third copy");
     assert!(peak_in_flight <= max_in_flight, "{peak_in_flight} third copies were in memory");
     let abandoned_count = store.repair_queue().len();
     assert!(abandoned_count >= 50, "copies beyond the memory limit must be queued for repair: {abandoned_count}");
     assert!(
-        hanging_remote.copy_guards.lock().len() < put_count,
+        hanging_transport.copy_guards.lock().len() < put_count,
         "every put was sent to the hung node, although it should have become suspect"
     );
 }
@@ -326,22 +328,23 @@ async fn read_does_not_wait_for_hung_replica_if_another_has_the_chunk() {
     };
 
     let number = (0..).find(tries_node_3_first).expect("about half of all chunks rank node 3 before node 2");
-    let remote = HangingRemote::default();
-    let second_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
-    second_store.put(chunk(number, LEN), deadline()).await.expect("stored");
-    remote.healthy_nodes.add(NodeId(2), Arc::new(second_store));
+    let transport = HangingTransport::default();
+    let node_2_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
+    node_2_store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
+    transport.healthy_nodes.add(NodeId(2), Arc::new(node_2_store));
 
-    let store =
-        ChunkStore::open(config(1), Arc::new(new_disk(1)), Arc::new(remote), Env::for_tests(1)).await.expect("opens");
+    let store = ChunkStore::open(config(1), Arc::new(new_disk(1)), Arc::new(transport), Env::for_tests(1))
+        .await
+        .expect("opens");
     store.set_topology(Topology::new(members()));
-    assert_eq!(get(&store, number).await, Ok(chunk_data(number, LEN)));
+    assert_eq!(get(&store, number).await, Ok(chunk_data(number, CHUNK_LEN)));
 }
 
 #[tokio::test]
 async fn chunk_is_lost_only_when_every_node_reports_no_copy() {
     let cell = cell().await;
     let store = &cell.stores[0];
-    let request = crate::RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: LEN };
+    let request = crate::RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: CHUNK_LEN };
     let repair = async || store.repair(request, &members()[0], IoClass::Background, deadline()).await;
     store.report_missing_locally(chunk_id(1));
     cell.loopback.remove(NodeId(3));
@@ -350,6 +353,6 @@ async fn chunk_is_lost_only_when_every_node_reports_no_copy() {
     cell.loopback.add(NodeId(3), Arc::clone(cell.stores[2].local_store()));
     assert!(repair().await.is_err());
     assert_eq!((store.repair_queue().is_lost(chunk_id(1)), store.repair_queue().missing_local_count()), (true, 0));
-    cell.stores[2].local_store().put(chunk(1, LEN), deadline()).await.expect("stored");
+    cell.stores[2].local_store().put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
     assert_eq!((repair().await, store.repair_queue().is_lost(chunk_id(1))), (Ok(()), false));
 }

@@ -1,10 +1,10 @@
 //! Tests that a node keeps the shards of a chunk on different disks. Time is simulated.
 
 use super::{
-    AMPLE_SPACE, chunk, chunk_data, chunk_id,
+    LARGE_DISK_BYTES, chunk, chunk_data, chunk_id,
     compaction::{FakeReferenceChecker, compact_all},
     deadline,
-    disks::{LEN, Machine, wait_until},
+    disks::{Machine, SMALL_CHUNK_LEN, wait_until},
 };
 use crate::{
     ChunkId, CopyHealth, LocalStore, ReplicaWriteError,
@@ -19,11 +19,12 @@ fn shard(blob: u64, number: usize) -> ChunkId {
     chunk_id(blob).shard_id(ErasureScheme::FivePlusFour, number)
 }
 
-/// Returns a valid full copy or shard of at least [`LEN`] bytes.
+/// Returns a valid full copy or shard of at least [`SMALL_CHUNK_LEN`] bytes.
 fn valid_chunk(id: ChunkId) -> Chunk {
-    let copy = Chunk { id, ..chunk(0, LEN) };
+    let copy = Chunk { id, ..chunk(0, SMALL_CHUNK_LEN) };
     let Some(shard) = id.as_shard() else { return copy };
-    let mut shards = encode(shard.chunk_id, shard.scheme, &chunk_data(0, LEN * shard.scheme.data_shards() as u32));
+    let mut shards =
+        encode(shard.chunk_id, shard.scheme, &chunk_data(0, SMALL_CHUNK_LEN * shard.scheme.data_shards() as u32));
     Chunk { payload: Payload::with_crcs(shards.swap_remove(shard.number)), ..copy }
 }
 
@@ -38,7 +39,7 @@ fn shards_per_disk(store: &LocalStore, blob: u64) -> Vec<usize> {
 
 #[tokio::test(start_paused = true)]
 async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
-    let machine = Machine::new(&[AMPLE_SPACE; 3]);
+    let machine = Machine::new(&[LARGE_DISK_BYTES; 3]);
     let store = machine.open().await;
     let all_shards = || (0..10).flat_map(|blob| [0, 3, 0, 6].map(|number| shard(blob, number)));
     try_join_all(all_shards().map(|id| put(&store, id))).await.expect("stored");
@@ -49,13 +50,13 @@ async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
     wait_until("the disk is out", || !store.disks()[1].is_in_service()).await;
     assert_eq!(
         store.count_shard_disks(3),
-        ShardDiskCounts { needed: 3, writable: 2, with_free_space: 2, is_repair_settled: false }
+        ShardDiskCounts { needed: 3, writable: 2, with_free_space: 2, is_all_possible_repair_done: false }
     );
     for id in lost_shards {
         assert!(matches!(put(&store, id).await, Err(ReplicaWriteError::DiskFailed(_))));
         assert!(!store.has_chunk(id) && !store.has_disk_for(id));
     }
-    put(&store, chunk_id(0)).await.expect("a whole copy may share a disk with a shard");
+    put(&store, chunk_id(0)).await.expect("a full copy may share a disk with a shard");
 
     store.replace_disk(Path::new("1"), Path::new("1")).await.expect("replaced");
     assert!(all_shards().all(|id| store.has_disk_for(id)));
@@ -67,19 +68,19 @@ async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
 
 #[tokio::test(start_paused = true)]
 async fn shard_does_not_overflow_onto_the_disk_of_another_shard() {
-    let store = Machine::new(&[AMPLE_SPACE, 0]).open().await;
+    let store = Machine::new(&[LARGE_DISK_BYTES, 0]).open().await;
     put(&store, shard(0, 0)).await.expect("stored");
     assert_eq!(put(&store, shard(0, 3)).await, Err(ReplicaWriteError::DiskFull));
     assert_eq!(
         store.count_shard_disks(2),
-        ShardDiskCounts { needed: 2, writable: 2, with_free_space: 1, is_repair_settled: false }
+        ShardDiskCounts { needed: 2, writable: 2, with_free_space: 1, is_all_possible_repair_done: false }
     );
 }
 
 /// Returns a store whose first disk has both shards, because a restart has put the freed shard back into the chunk
 /// index. Its second disk is empty.
 async fn store_with_two_shards_on_one_disk(freed_shard: ChunkId, other_shard: ChunkId) -> LocalStore {
-    let machine = Machine::new(&[AMPLE_SPACE; 2]);
+    let machine = Machine::new(&[LARGE_DISK_BYTES; 2]);
     let store = machine.open().await;
     store.take_out_of_service(Path::new("1"), crate::DiskOutage::Failed("a test".into())).expect("a disk");
     put(&store, freed_shard).await.expect("stored");
@@ -96,7 +97,10 @@ async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
     let store = store_with_two_shards_on_one_disk(first, second).await;
     assert_eq!((store.has_chunk(first), store.has_chunk(second)), (true, false));
     assert!(matches!(store.verify(second, deadline()).await, Ok(CopyHealth::Missing)));
-    assert!(store.read(second, 0..LEN, deadline()).await.is_ok(), "it can still be used for decoding");
+    assert!(
+        store.read(second, 0..SMALL_CHUNK_LEN, deadline()).await.is_ok(),
+        "the second shard can still be read for decoding"
+    );
 
     put(&store, second).await.expect("stored");
     for (disk, expected) in store.disks().iter().zip([[2, 1], [1, 1]]) {
@@ -108,7 +112,7 @@ async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn duplicate_displaces_a_shard_only_if_needed_and_triggers_census() {
+async fn losing_the_duplicate_that_separated_two_shards_requests_a_census() {
     let first = shard(0, 0);
     let second = shard(0, 3);
     let store = store_with_two_shards_on_one_disk(first, second).await;
@@ -117,8 +121,8 @@ async fn duplicate_displaces_a_shard_only_if_needed_and_triggers_census() {
     assert!(store.has_chunk(first) && store.has_chunk(second));
 
     let index = &disks[1].components.index;
-    let loss_events_before = store.loss_event_count();
+    let census_requests_before = store.census_request_count();
     index.mark_corrupt(first, index.get(first).expect("stored"));
     assert_eq!((store.has_chunk(first), store.has_chunk(second)), (true, false));
-    wait_until("the loss is reported", || store.loss_event_count() > loss_events_before).await;
+    wait_until("the loss is reported", || store.census_request_count() > census_requests_before).await;
 }

@@ -33,8 +33,8 @@ async fn put(store: &LocalStore, number: u64) -> Result<(), ReplicaWriteError> {
     store.put(record, deadline()).await
 }
 
-/// Frees all records except `numbers`.
-fn keep_only(store: &LocalStore, numbers: &[u64]) -> FakeReferenceChecker {
+/// Frees all records except `numbers`, and returns a checker that reports only those as referenced.
+fn free_all_except(store: &LocalStore, numbers: &[u64]) -> FakeReferenceChecker {
     let kept_records: BTreeSet<_> = numbers.iter().copied().map(record_id).collect();
     let mut other_ids = store.list_page(None, usize::MAX);
     other_ids.retain(|id| !kept_records.contains(id));
@@ -53,19 +53,19 @@ async fn assert_intact(store: &LocalStore, numbers: &[u64]) {
 async fn freed_copies_are_reclaimed_without_rewriting_shards() {
     let store = open_store(&new_disk(0)).await;
     try_join_all((0..24).map(|number| put(&store, number))).await.expect("stored");
-    let (moved_bytes, _) = compact_all(&store, &keep_only(&store, &[0, 1, 10, 11, 20, 21])).await;
+    let (moved_bytes, _) = compact_all(&store, &free_all_except(&store, &[0, 1, 10, 11, 20, 21])).await;
     assert!(moved_bytes > 0, "some records must be moved, to test that compaction also separates shards from copies");
     try_join_all((24..28).map(|number| put(&store, number))).await.expect("stored");
 
     let shards = [1, 11, 21, 25, 27];
-    assert_eq!(compact_all(&store, &keep_only(&store, &shards)).await.0, 0);
+    assert_eq!(compact_all(&store, &free_all_except(&store, &shards)).await.0, 0);
     let extents = || store.stats().extents.iter().map(|extent| extent.id).collect::<BTreeSet<_>>();
     let shard_extents =
         shards.map(|number| store.first_disk().components.index.get(record_id(number)).expect("stored").extent_id);
     assert_eq!(extents(), BTreeSet::from(shard_extents));
 
     store.put(chunk(100, 1), deadline()).await.expect("stored");
-    compact_all(&store, &keep_only(&store, &shards)).await;
+    compact_all(&store, &free_all_except(&store, &shards)).await;
     assert_eq!(extents(), BTreeSet::from(shard_extents), "even one small dead copy is reclaimed");
     assert_intact(&store, &shards).await;
 }
@@ -97,7 +97,7 @@ async fn nearly_full_disk_shares_one_open_extent() {
     // Compaction has space for one extent, and must move both copies and shards out of the shared extent.
     disk.set_capacity(COMPACTION_RESERVE_BYTES + 4 * EXTENT_BYTES);
     let kept_records: Vec<_> = (0..12).collect();
-    assert_eq!(compact_all(&store, &keep_only(&store, &kept_records)).await.0, 2 * u64::from(CHUNK_LEN));
+    assert_eq!(compact_all(&store, &free_all_except(&store, &kept_records)).await.0, 2 * u64::from(CHUNK_LEN));
     assert_eq!(put(&store, 15).await, Err(ReplicaWriteError::DiskFull), "new shards may not use the reserve");
     assert_intact(&open_store(&disk.simulate_power_loss()).await, &kept_records).await;
 }
@@ -107,10 +107,10 @@ async fn power_cut_with_two_open_extents_loses_nothing() {
     // On the smaller disk there is no space for a new extent, so compaction moves shards into the older extent that
     // holds the full copy.
     for capacity_extents in [3, 100] {
-        for step in 0.. {
-            let disk = FaultyDisk::new(step, DISK_RESERVE_BYTES + capacity_extents * EXTENT_BYTES);
+        for failing_operation_index in 0.. {
+            let disk = FaultyDisk::new(failing_operation_index, DISK_RESERVE_BYTES + capacity_extents * EXTENT_BYTES);
             let store = open_store(&disk).await;
-            disk.schedule_fault(DiskFault::Power(step));
+            disk.schedule_fault(DiskFault::PowerLoss(failing_operation_index));
 
             let mut kept_records = Vec::new();
             for number in [0, 1, 3, 5, 7, 9, 11] {
@@ -119,18 +119,18 @@ async fn power_cut_with_two_open_extents_loses_nothing() {
                 }
             }
 
-            let references = keep_only(&store, &kept_records);
+            let reference_checker = free_all_except(&store, &kept_records);
             store.compact_once(UNLIMITED_BUDGET).await;
-            let removed_extents = store.empty_trash(&references).await.removed_extents;
-            let is_finished = !disk.is_invalidated();
+            let removed_extents = store.empty_trash(&reference_checker).await.removed_extents;
+            let finished_before_power_loss = !disk.has_crashed();
             drop(store);
 
             let disk = disk.simulate_power_loss();
             disk.cancel_faults();
             let store = open_store(&disk).await;
-            compact_all(&store, &keep_only(&store, &kept_records)).await;
+            compact_all(&store, &free_all_except(&store, &kept_records)).await;
             assert_intact(&open_store(&disk.simulate_power_loss()).await, &kept_records).await;
-            if is_finished {
+            if finished_before_power_loss {
                 assert_eq!((kept_records.len(), removed_extents), (4, 1));
                 break;
             }

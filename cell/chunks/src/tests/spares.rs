@@ -15,8 +15,8 @@ fn spare_count(disk: &FaultyDisk) -> usize {
     disk.file_names().iter().filter(|name| name.ends_with(".new")).count()
 }
 
-/// The old extent is filled to its last byte, so that its stale footer is exactly where recovery looks for the footer
-/// of the new extent that reuses the file.
+/// The old extent is filled to its last byte, so that its stale footer is exactly where the reopened store looks for
+/// the footer of the new extent that reuses the file.
 #[tokio::test]
 async fn reused_file_has_only_its_new_records_after_a_crash() {
     let remaining_bytes = EXTENT_BYTES - PAGE_BYTES - 5 * record_bytes(CHUNK_LEN) - footer_bytes(6);
@@ -95,10 +95,10 @@ async fn spares_use_little_free_space_and_are_removed_when_it_is_low() {
 async fn file_that_is_still_being_read_is_not_reused() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
-    let open_read = store.first_disk().components.index.get_with_extent(chunk_id(0)).expect("the chunk is indexed");
+    let running_read = store.first_disk().components.index.get_with_extent(chunk_id(0)).expect("the chunk is indexed");
     free_chunks(&store, 1..5);
     compact_all(&store, &FakeReferenceChecker::new([0, 5])).await;
-    assert_ne!(store.first_disk().components.index.get(chunk_id(0)), Some(open_read.0), "the chunk was moved");
+    assert_ne!(store.first_disk().components.index.get(chunk_id(0)), Some(running_read.0), "the chunk was moved");
     assert_eq!(spare_count(&disk), 0);
 }
 
@@ -107,17 +107,17 @@ async fn one_spare_is_prefilled_after_a_burst_if_space_allows() {
     let steps_per_spare = EXTENT_BYTES / PREFILL_STEP_BYTES;
     let small_capacity_bytes = DISK_RESERVE_BYTES + SPARE_EXTENT_SPACE_DIVISOR * EXTENT_BYTES;
     for (chunk_count, capacity_bytes, prefill_steps) in [
-        (5, AMPLE_SPACE, 0),
-        (6, AMPLE_SPACE, steps_per_spare),
-        (16, AMPLE_SPACE, steps_per_spare),
+        (5, LARGE_DISK_BYTES, 0),
+        (6, LARGE_DISK_BYTES, steps_per_spare),
+        (16, LARGE_DISK_BYTES, steps_per_spare),
         (6, small_capacity_bytes, 0),
     ] {
         let disk = FaultyDisk::new(0, capacity_bytes);
         let store = store_with_chunks(&disk, 0..chunk_count).await;
         for _ in 0..prefill_steps {
-            assert!(store.prefill().await, "after {chunk_count} chunks");
+            assert!(store.prefill_spare_extents().await, "after {chunk_count} chunks");
         }
-        assert!(!store.prefill().await, "after {chunk_count} chunks");
+        assert!(!store.prefill_spare_extents().await, "after {chunk_count} chunks");
         assert_eq!(spare_count(&disk), usize::from(prefill_steps > 0));
     }
 }
@@ -126,13 +126,13 @@ async fn one_spare_is_prefilled_after_a_burst_if_space_allows() {
 async fn prefill_stops_when_the_spare_becomes_an_extent() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
-    assert!(store.prefill().await);
+    assert!(store.prefill_spare_extents().await);
     for number in 6..15 {
         store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
     }
 
     assert_eq!(spare_count(&disk), 0, "the third extent reused the spare");
-    assert!(store.prefill().await && store.prefill().await, "another spare is made");
+    assert!(store.prefill_spare_extents().await && store.prefill_spare_extents().await, "another spare is made");
     let store = open_store(&disk.simulate_power_loss()).await;
     for number in 0..15 {
         assert!(read_chunk(&store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)), "chunk {number}");

@@ -20,7 +20,7 @@ const SPEED: DiskSpeed = DiskSpeed { bytes_per_second: 1_000_000, seek_time: Dur
 const CHUNK_BYTES: u32 = 16_000;
 const CHUNKS_PER_DISK: u64 = 200;
 const READS_PER_DISK: u64 = 1_000;
-const CLIENTS: usize = 64;
+const CONCURRENT_REQUESTS: usize = 64;
 
 fn simulated_env() -> Env {
     let rng = Rng::from_seed(1);
@@ -34,42 +34,51 @@ fn slow_disk(env: &Env) -> (Arc<dyn Disk>, IoSimulator) {
 }
 
 /// The rates of writes and of random reads, as multiples of one disk's sequential rate.
-async fn throughput(disk_count: u64) -> [f64; 2] {
+async fn relative_throughput(disk_count: u64) -> [f64; 2] {
     let env = simulated_env();
-    let additional = (1..disk_count).map(|number| format!("disk{number}").into()).collect();
-    let directories = ChunkDirectories { first: "disk0".into(), additional, writes_to_first: true };
-    let opener = {
+    let additional_dirs = (1..disk_count).map(|number| format!("disk{number}").into()).collect();
+    let directories = ChunkDirectories { first_dir: "disk0".into(), additional_dirs, first_accepts_writes: true };
+    let disk_factory = {
         let env = env.clone();
         Arc::new(move |_: &Path| slow_disk(&env).0)
     };
 
-    let store = &LocalStore::open_disks(config(1), directories, opener, &env).await.expect("the store opens");
+    let store = &LocalStore::open_disks(config(1), directories, disk_factory, &env).await.expect("the store opens");
     let chunk_count = CHUNKS_PER_DISK * disk_count;
     let read_count = READS_PER_DISK * disk_count;
-    let content = &chunk(0, CHUNK_BYTES);
+    let template_chunk = &chunk(0, CHUNK_BYTES);
     let started_at = env.clock.now();
     let deadline = started_at + Duration::from_secs(3_600);
 
     let write = |number| async move {
-        store.put(Chunk { id: chunk_id(number), ..content.clone() }, deadline).await.expect("the chunk is stored");
+        store
+            .put(Chunk { id: chunk_id(number), ..template_chunk.clone() }, deadline)
+            .await
+            .expect("the chunk is stored");
     };
-    stream::iter(0..chunk_count).for_each_concurrent(CLIENTS, write).await;
+    stream::iter(0..chunk_count).for_each_concurrent(CONCURRENT_REQUESTS, write).await;
 
-    let written_at = env.clock.now();
+    let writes_finished_at = env.clock.now();
     let read = |number| async move {
         store.read(chunk_id(number), 0..CHUNK_BYTES, deadline).await.expect("the chunk is read");
     };
-    stream::iter(0..read_count).map(|_| env.rng.below(chunk_count)).for_each_concurrent(CLIENTS, read).await;
+    stream::iter(0..read_count)
+        .map(|_| env.rng.below(chunk_count))
+        .for_each_concurrent(CONCURRENT_REQUESTS, read)
+        .await;
 
-    [(chunk_count, written_at - started_at), (read_count, env.clock.now() - written_at)].map(|(count, elapsed)| {
-        Duration::from_millis(count * u64::from(CHUNK_BYTES) * 1_000 / SPEED.bytes_per_second).div_duration_f64(elapsed)
-    })
+    [(chunk_count, writes_finished_at - started_at), (read_count, env.clock.now() - writes_finished_at)].map(
+        |(count, elapsed)| {
+            Duration::from_millis(count * u64::from(CHUNK_BYTES) * 1_000 / SPEED.bytes_per_second)
+                .div_duration_f64(elapsed)
+        },
+    )
 }
 
 #[tokio::test(start_paused = true)]
 async fn six_disks_write_and_read_five_times_as_fast_as_one() {
-    let [one_disk_write_rate, one_disk_read_rate] = throughput(1).await;
-    let [six_disk_write_rate, six_disk_read_rate] = throughput(6).await;
+    let [one_disk_write_rate, one_disk_read_rate] = relative_throughput(1).await;
+    let [six_disk_write_rate, six_disk_read_rate] = relative_throughput(6).await;
     let rates = format!(
         "writes {one_disk_write_rate:.2} and {six_disk_write_rate:.2}, reads {one_disk_read_rate:.2} and \
          {six_disk_read_rate:.2}"

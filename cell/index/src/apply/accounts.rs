@@ -13,13 +13,13 @@ use bulkhead_cell_limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, tombstone::DeletedResource};
 
 /// Sets an account's record, limits, settings and access keys in one command.
-pub(super) fn set(transaction: &mut Transaction<'_>, command: &SetAccount) -> ApplyResult {
+pub(super) fn set_account(transaction: &mut Transaction<'_>, command: &SetAccount) -> ApplyResult {
     let SetAccount { account, may_create, record, limits, settings, new_key, deleted_keys } = command;
     if !may_create {
         transaction.get(&keys::accounts::record(*account))?.ok_or(Rejection::NoSuchAccount)?;
     }
 
-    put(transaction, *account, record)?;
+    put_record(transaction, *account, record)?;
     put_limits(transaction, *account, limits)?;
     put_settings(transaction, *account, settings)?;
     for key in deleted_keys {
@@ -30,10 +30,10 @@ pub(super) fn set(transaction: &mut Transaction<'_>, command: &SetAccount) -> Ap
 
 /// Creates or updates an account. The command is rejected if it would decrease the account's epoch, the counter that
 /// increases when the account changes cells.
-pub(super) fn put(transaction: &mut Transaction<'_>, account: AccountId, record: &Account) -> ApplyResult {
+pub(super) fn put_record(transaction: &mut Transaction<'_>, account: AccountId, record: &Account) -> ApplyResult {
     match transaction.get(&keys::accounts::record(account))? {
         Some(Account { epoch: current, .. }) if current > record.epoch => {
-            return Err(Rejection::AccountMoved { current }.into());
+            return Err(Rejection::AccountMoved { current_epoch: current }.into());
         }
         Some(_) => {}
         None if account == AccountId::PROBE => {
@@ -62,8 +62,8 @@ pub(super) fn put_limits(
 ) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = keys::accounts::rate_limits(account);
-    let stored_limits = transaction.get(&row)?.map_or(0, |stored_limits| stored_limits.version);
-    if limits.version > stored_limits {
+    let stored_version = transaction.get(&row)?.map_or(0, |stored_limits| stored_limits.version);
+    if limits.version > stored_version {
         transaction.put(row, limits);
     }
     Ok(CommandResponse::Ok)
@@ -78,10 +78,10 @@ pub(super) fn put_settings(
 ) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = keys::accounts::settings(account);
-    let stored_version = transaction.get(&row)?.map_or(0, |stored_version| stored_version.version);
+    let stored_version = transaction.get(&row)?.map_or(0, |stored_settings| stored_settings.version);
 
-    // Apply the stored version again if it suspends the account. A delayed command that removed an earlier suspension
-    // may have reactivated the account since this version was first applied.
+    // If the command has the same version as the stored settings and suspends the account, store it again. A delayed
+    // command that removed an earlier suspension may have reactivated the account since this version was first applied.
     let should_suspend_again =
         settings.version == stored_version && settings.is_suspended && transaction.cell_format >= V15;
     if settings.version > stored_version || should_suspend_again {
@@ -96,19 +96,19 @@ pub(super) fn store_settings(
     settings: &AccountSettingsRecord,
 ) -> ApplyResult<()> {
     let row = keys::accounts::settings(account);
-    let is_resumed =
+    let is_suspension_lifted =
         !settings.is_suspended && transaction.get(&row)?.is_some_and(|old_settings| old_settings.is_suspended);
     // The account could not receive its queued messages while it was suspended, so restart their retention period.
-    if is_resumed && transaction.cell_format >= V15 {
+    if is_suspension_lifted && transaction.cell_format >= V15 {
         queues::restart_retention(transaction, account)?;
     }
     transaction.put(row, settings);
     Ok(())
 }
 
-/// Deletes an account that has no buckets, together with its users, groups, policies, access keys and the key that
-/// encrypted its objects. A version under object lock keeps its bucket from being deleted, so its encryption key cannot
-/// be deleted either. Succeeds if the account does not exist.
+/// Deletes an account that has no buckets, together with its users, groups, policies, access keys and the account key
+/// that encrypted its objects. A version under object lock prevents the deletion of its bucket, and therefore also of
+/// the account key. Succeeds if the account does not exist.
 pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult {
     let Some(totals) = transaction.get(&keys::accounts::totals(account))? else { return Ok(CommandResponse::Ok) };
     if totals.bucket_count > 0 {
@@ -118,8 +118,8 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
     let mut cursor = transaction.cursor(keys::credentials::FAMILY);
     let account_prefix = keys::credentials::account_prefix(account);
     cursor.seek(&account_prefix)?;
-    while let Some((rest, _)) = entry_with_prefix(&*cursor, &account_prefix) {
-        let key = keys::credentials::parse_access_key(rest)?;
+    while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &account_prefix) {
+        let key = keys::credentials::parse_access_key(key_suffix)?;
         identities::delete_access_key(transaction, account, &key);
         cursor.advance()?;
     }
@@ -140,11 +140,11 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
     transaction.delete(keys::accounts::settings(account));
     transaction.delete(keys::encryption::account_key(account));
     transaction.delete(keys::accounts::secret(account));
-    if transaction.get(&keys::accounts::key_region(account))?.is_some() {
-        transaction.delete(keys::accounts::key_region(account));
+    if transaction.get(&keys::accounts::kms_key_region(account))?.is_some() {
+        transaction.delete(keys::accounts::kms_key_region(account));
     }
-    if transaction.get(&keys::undo::copy_position(account))?.is_some() {
-        transaction.delete(keys::undo::copy_position(account));
+    if transaction.get(&keys::undo::log_position(account))?.is_some() {
+        transaction.delete(keys::undo::log_position(account));
     }
 
     // Delete only the undo settings and rewind state here. A background job deletes the records of the account's undo
@@ -204,7 +204,7 @@ pub(super) fn delete_credential(
         return Err(Rejection::KeyOfAnotherAccount.into());
     }
 
-    tombstones::add(transaction, account, DeletedResource::Key(key.clone()))?;
+    tombstones::add(transaction, account, DeletedResource::AccessKey(key.clone()))?;
     transaction.delete(row);
     transaction.delete(keys::credentials::by_account(account, key));
     transaction.delete(keys::identities::access_key_last_use(key));

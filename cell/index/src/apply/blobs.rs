@@ -13,10 +13,10 @@ use crate::{
 use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
 
-/// Records that the object or part at `key` references these segments. The command is rejected if the upload epoch of a
-/// blob is closed, since garbage collection may free its bytes at any time. It is also rejected if a blob is already
-/// referenced or was released, because two objects would then share its bytes untracked, or the new object would lose
-/// them to garbage collection.
+/// Records that the object or part at `key` references the blobs in `segments`. The command is rejected if the upload
+/// epoch of a blob is closed, since garbage collection may free its bytes at any time. It is also rejected if a blob is
+/// already referenced, because two objects would then share it without a reference count, or if it was released,
+/// because garbage collection would then free the new object's bytes.
 pub(super) fn add_references(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
@@ -37,8 +37,8 @@ pub(super) fn add_references(
     Ok(())
 }
 
-/// Stores the inline body of a new object, or references its segments. The command is rejected unless they have the
-/// object's length.
+/// Stores the inline body of a new object, or references its blobs. The command is rejected with `BadDigest` if their
+/// length does not match the object's.
 pub(super) fn store_content(
     transaction: &mut Transaction<'_>,
     target: ObjectRef<'_>,
@@ -63,25 +63,28 @@ pub(super) fn store_content(
     }
 }
 
-/// Drops an object's references to its blobs. Blobs that no other row [shares] are released.
-pub(super) fn release(transaction: &mut Transaction<'_>, layout: &Layout) -> Result<(), StoreError> {
+/// Drops an object's references to its blobs. Blobs that no other row references are released.
+pub(super) fn drop_references(transaction: &mut Transaction<'_>, layout: &Layout) -> Result<(), StoreError> {
     ref_counts::blob_refs(layout).into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))
 }
 
 /// Releases a blob that has lost its last reference. An inline body, which has no segment, is deleted immediately. Any
 /// other blob is queued for garbage collection.
-pub(super) fn free(transaction: &mut Transaction<'_>, (blob, segment): ref_counts::BlobRef) {
+pub(super) fn release_unreferenced(transaction: &mut Transaction<'_>, (blob, segment): ref_counts::BlobRef) {
     match segment {
         Some(segment) => {
             let released_at = transaction.time();
             transaction.put(keys::blobs::row(blob), &BlobState::Released { at: released_at });
             transaction.put(keys::garbage::row(released_at, blob), &segment);
         }
-        None => transaction.delete_body(blob),
+        None => transaction.delete_inline_body(blob),
     }
 }
 
-/// Drops a part's references to its bytes.
-pub(super) fn release_segments(transaction: &mut Transaction<'_>, segments: &[Segment]) -> Result<(), StoreError> {
+/// Drops a multipart upload part's references to its blobs.
+pub(super) fn drop_segment_references(
+    transaction: &mut Transaction<'_>,
+    segments: &[Segment],
+) -> Result<(), StoreError> {
     segments.iter().try_for_each(|segment| ref_counts::drop_row_reference(transaction, (segment.blob, Some(*segment))))
 }

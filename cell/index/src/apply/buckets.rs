@@ -8,11 +8,11 @@ use crate::{
     bookkeeping::{BucketState, ClaimFence, DeletedBucket, OutboxMessage},
     command::{BucketChange, BucketModeConflict, CommandResponse, Rejection},
     encryption::BucketEncryption,
-    keys::{self, tags::BucketTag},
+    keys::{self, row_types::BucketTag},
     lifecycle::Lifecycle,
     metering::StorageMeter,
     record::{Bucket, BucketId, Usage},
-    sharing::Deduplication,
+    sharing::DeduplicationEnabled,
     version::{BucketMode, BucketTags, ObjectLockConfig, Tags, Versioning},
 };
 use bulkhead_cell_limits::{BUCKET_TAGS_MAX, BUCKETS_PER_ACCOUNT_MAX};
@@ -31,14 +31,14 @@ pub(super) fn create(
     let totals = transaction.get(&keys::accounts::totals(owner))?.ok_or(Rejection::NoSuchAccount)?;
     match transaction.get(&keys::buckets::by_name(&name))? {
         Some(bucket) if bucket.owner == owner => return Err(Rejection::BucketAlreadyOwnedByYou.into()),
-        Some(bucket) => evict(transaction, &bucket, claim)?,
+        Some(bucket) => discard_to_free_name(transaction, &bucket, claim)?,
         None => {}
     }
 
-    let fenced_claim = transaction.get(&keys::buckets::claim_fence(&name))?.map(|fenced_claim| fenced_claim.claim);
-    let claims_fenced_by_move =
+    let fenced_claim = transaction.get(&keys::buckets::claim_fence(&name))?.map(|claim_fence| claim_fence.claim);
+    let last_claim_fenced_by_move =
         transaction.get(&keys::meta::move_state(owner))?.map(|move_state| move_state.last_fenced_claim);
-    if !fence::allows_claim(fenced_claim.max(claims_fenced_by_move), claim) {
+    if !fence::allows_claim(fenced_claim.max(last_claim_fenced_by_move), claim) {
         return Err(Rejection::ClaimFenced.into());
     }
 
@@ -51,7 +51,7 @@ pub(super) fn create(
     let id = BucketId(0);
     let mode = BucketMode::default();
     let encryption = BucketEncryption::default();
-    let id = add(
+    let id = insert_with_new_id(
         transaction,
         name,
         Bucket { id, owner, created_at: transaction.time(), claim_id: claim, location, mode, encryption },
@@ -65,7 +65,11 @@ pub(super) fn create(
 /// Discards another account's bucket so that a new bucket can take its name. This is allowed only if the cell does not
 /// serve that account but merely holds a copy of it, and `claim` is newer than the old bucket's claim. The newer claim
 /// proves that the original bucket was deleted.
-pub(super) fn evict(transaction: &mut Transaction<'_>, bucket: &Bucket, claim: ClaimId) -> ApplyResult<()> {
+pub(super) fn discard_to_free_name(
+    transaction: &mut Transaction<'_>,
+    bucket: &Bucket,
+    claim: ClaimId,
+) -> ApplyResult<()> {
     if bucket.claim_id >= claim || !moves::is_fenced_or_copy(transaction, bucket.owner)? {
         return Err(Rejection::BucketAlreadyExists.into());
     }
@@ -73,10 +77,14 @@ pub(super) fn evict(transaction: &mut Transaction<'_>, bucket: &Bucket, claim: C
 }
 
 /// Adds a bucket under a newly assigned id, ignoring `bucket.id`, and returns the new id.
-pub(super) fn add(transaction: &mut Transaction<'_>, name: String, bucket: Bucket) -> ApplyResult<BucketId> {
+pub(super) fn insert_with_new_id(
+    transaction: &mut Transaction<'_>,
+    name: String,
+    bucket: Bucket,
+) -> ApplyResult<BucketId> {
     let owner = bucket.owner;
     let mode = bucket.mode;
-    let has_default_key = bucket.encryption.has_default_key();
+    let has_default_kms_key = bucket.encryption.has_default_kms_key();
     let mut totals = transaction.get(&keys::accounts::totals(owner))?.ok_or(Rejection::NoSuchAccount)?;
     transaction.cell_state.last_bucket_id += 1;
 
@@ -94,7 +102,7 @@ pub(super) fn add(transaction: &mut Transaction<'_>, name: String, bucket: Bucke
             version_counter: 0,
             last_lifecycle_revision: 0,
             storage_meter: StorageMeter::default(),
-            has_default_kms_key: has_default_key,
+            has_default_kms_key,
             metering_bucket_id: None,
         },
     );
@@ -115,18 +123,18 @@ pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
     match change {
         BucketChange::Versioning { enabled: true } => mode.versioning = Versioning::Enabled,
         BucketChange::Versioning { enabled: false } if mode.object_lock.is_some() => {
-            return Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendedUnderLock).into());
+            return Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendVersioningWithObjectLock).into());
         }
         BucketChange::Versioning { enabled: false } => mode.versioning = Versioning::Suspended,
         BucketChange::ObjectLock { .. } if mode.versioning != Versioning::Enabled => {
             return Err(Rejection::BucketModeConflict(BucketModeConflict::LockWithoutVersioning).into());
         }
-        BucketChange::ObjectLock { default_retention: default } => {
-            mode.object_lock = Some(ObjectLockConfig { default_retention: default })
+        BucketChange::ObjectLock { default_retention } => {
+            mode.object_lock = Some(ObjectLockConfig { default_retention })
         }
         BucketChange::Tags(tags) => set_tags(transaction, id, tags),
         BucketChange::MergeTags { put, remove } => merge_tags(transaction, id, put, &remove)?,
-        BucketChange::Lifecycle { rules, transition_minimum: minimum } => {
+        BucketChange::Lifecycle { rules, transition_min_size } => {
             mode.has_lifecycle = !rules.is_empty();
             state.last_lifecycle_revision += 1;
             transaction.delete(keys::buckets::lifecycle_report(id));
@@ -136,7 +144,7 @@ pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
                 let lifecycle = Lifecycle {
                     revision: state.last_lifecycle_revision,
                     rules,
-                    transition_min_size: minimum,
+                    transition_min_size,
                     paused_rule_ids: BTreeSet::new(),
                 };
                 transaction.put(keys::buckets::lifecycle(id), &lifecycle);
@@ -164,22 +172,22 @@ pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
         BucketChange::Logging(Some(logging)) => transaction.put(keys::buckets::logging(id), &logging),
         BucketChange::Replication(None) => transaction.delete(keys::buckets::replication(id)),
         BucketChange::Replication(Some(rules)) => transaction.put(keys::buckets::replication(id), &rules),
-        BucketChange::Notifications { rules, sends_test_event: sends_test } => {
-            events::set_rules(transaction, (id, &state), &rules, sends_test)?
+        BucketChange::Notifications { rules, sends_test_event } => {
+            events::set_rules(transaction, (id, &state), &rules, sends_test_event)?
         }
         BucketChange::Deduplication { enabled: false } => transaction.delete(keys::buckets::deduplication(id)),
         BucketChange::Deduplication { enabled: true } => {
-            transaction.put(keys::buckets::deduplication(id), &Deduplication)
+            transaction.put(keys::buckets::deduplication(id), &DeduplicationEnabled)
         }
         BucketChange::Website(None) => transaction.delete(keys::buckets::website(id)),
         BucketChange::Website(Some(website)) => transaction.put(keys::buckets::website(id), &website),
         BucketChange::Encryption { default, allows_customer_keys } => {
             let old_encryption = bucket.encryption;
             bucket.encryption = BucketEncryption {
-                default: default.unwrap_or(old_encryption.default),
+                default_encryption: default.unwrap_or(old_encryption.default_encryption),
                 allows_customer_keys: allows_customer_keys.unwrap_or(old_encryption.allows_customer_keys),
             };
-            state.has_default_kms_key = bucket.encryption.has_default_key();
+            state.has_default_kms_key = bucket.encryption.has_default_kms_key();
         }
     }
 
@@ -200,7 +208,7 @@ fn merge_tags(
     if transaction.cell_format >= crate::format::V15 {
         let changed_keys = || removed_keys.iter().chain(new_tags.iter().map(|(key, _)| key));
         tags.retain(|(stored_key, _)| {
-            !changed_keys().any(|key| bulkhead_policy::earlier_tags::replaces_tag(key, stored_key))
+            !changed_keys().any(|key| bulkhead_policy::restore_point_tags::replaces_tag(key, stored_key))
         });
     }
 
@@ -208,8 +216,8 @@ fn merge_tags(
     let count = tags.len() as u64;
     let max = BUCKET_TAGS_MAX as u64;
 
-    // Reject only changes that add tags, because a recovery may already have left the bucket with more tags than the
-    // limit.
+    // Reject only changes that increase the number of tags, because a recovery may already have left the bucket with
+    // more tags than the limit.
     if count > max && tags.len() > previous_count {
         return Err(Rejection::TooManyTags { tags: count, max }.into());
     }
@@ -241,7 +249,7 @@ fn set_access(
 }
 
 /// Deletes a bucket that has no objects. Uploads in progress do not prevent this. Their bytes are removed from the
-/// account's usage now, and later commands each delete a few of their rows ([`super::deleted_bucket_count`]).
+/// account's usage now, and later commands each delete a few of their rows ([`super::deleted_buckets`]).
 ///
 /// Fences (invalidates) the claim, so that a retry of the old `CreateBucket` cannot create the bucket again after its
 /// name has been given to another bucket.
@@ -253,16 +261,16 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, id: BucketId, name: &str
         return Err(Rejection::BucketNotEmpty.into());
     }
 
-    metering::finish(transaction, bucket.id, &state)?;
-    remove(transaction, bucket.id, &state)?;
+    metering::record_final_usage(transaction, bucket.id, &state)?;
+    delete_metadata_rows(transaction, bucket.id, &state)?;
     tombstones::add(
         transaction,
         bucket.owner,
         DeletedResource::Bucket { name: name.to_owned(), claim: bucket.claim_id },
     )?;
 
-    // The fence is the highest invalidated claim for this name. Overwriting it never lowers it, because the bucket's
-    // claim was above the fence at creation and is not fenced while the bucket exists.
+    // The fence is the highest invalidated claim for this name. This write cannot lower it: the bucket's claim was
+    // above the fence when the bucket was created, and the fence does not pass that claim while the bucket exists.
     transaction.put(keys::buckets::claim_fence(name), &ClaimFence { claim: bucket.claim_id });
     transaction.cell_state.last_outbox_sequence += 1;
 
@@ -275,14 +283,14 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, id: BucketId, name: &str
 /// cell may still serve the bucket.
 pub(super) fn discard(transaction: &mut Transaction<'_>, id: BucketId) -> ApplyResult<()> {
     let state = usage::load_bucket_state(transaction, id)?;
-    remove(transaction, id, &state)
+    delete_metadata_rows(transaction, id, &state)
 }
 
-/// Deletes a bucket's own rows. Later commands delete the rows of its contents.
-fn remove(transaction: &mut Transaction<'_>, id: BucketId, state: &BucketState) -> ApplyResult<()> {
+/// Deletes the rows that describe a bucket and its settings. Later commands delete the rows of its objects and uploads.
+fn delete_metadata_rows(transaction: &mut Transaction<'_>, id: BucketId, state: &BucketState) -> ApplyResult<()> {
     let has_objects = state.usage.objects > 0;
-    // Always schedule the cleanup for a bucket that was imported from another cell (`metered_as` is set). It may have
-    // parts whose upload has already been deleted, which the counters do not show.
+    // Always schedule the cleanup for a bucket that was imported from another cell (`metering_bucket_id` is set). It
+    // may have parts whose upload has already been deleted, which the counters do not show.
     if has_objects || state.upload_count > 0 || state.metering_bucket_id.is_some() {
         transaction.put(keys::meta::deleted_bucket(id), &DeletedBucket { has_objects, ..DeletedBucket::default() });
         transaction.cell_state.deleted_bucket_count += 1;
@@ -291,8 +299,8 @@ fn remove(transaction: &mut Transaction<'_>, id: BucketId, state: &BucketState) 
     usage::subtract_bucket(transaction, state)?;
     for kind in keys::buckets::setting_kinds() {
         let key = keys::buckets::setting_key(kind, id, &state.name);
-        // Delete the newer kinds of settings only if they exist. Builds before format 13 do not know these kinds, and
-        // all builds must produce the same mutations for a command.
+        // Delete the newer kinds of settings (`BucketTag::Replication` and later) only if they exist. Builds before
+        // data format 13 do not know these kinds, and all builds must produce the same mutations for a command.
         if (kind as u8) < BucketTag::Replication as u8 || transaction.get_raw(keys::buckets::FAMILY, &key)?.is_some() {
             transaction.delete_raw(keys::buckets::FAMILY, key);
         }

@@ -1,9 +1,11 @@
 //! Applies the commands of a [cell's recovery](crate::cell_recovery), which is needed when the index may have lost
 //! recent changes. Each account is marked as unchecked and fenced until the control plane has checked it.
 
-use super::{ApplyResult, accounts, feeds, moves, timers, transaction::Transaction};
+use super::{ApplyResult, accounts, feeds, moves, scheduled_deletions, transaction::Transaction};
 use crate::{
-    cell_recovery::{self, GcProtectedEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord},
+    cell_recovery::{
+        self, GcProtectedEpochs, LastFreshnessMarker, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord,
+    },
     command::{CommandResponse, Rejection, SetAccount},
     keys::{self, entry_with_prefix},
     move_state::UNSERVED_EPOCH,
@@ -11,30 +13,32 @@ use crate::{
 use bulkhead_cell_limits::{RECOVERY_CHUNK_RETENTION, RECOVERY_EPOCHS_SKIPPED};
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::cell::{IndexRecovery, RollbackCheckpoint, UncheckedAccount},
+    api::cell::{FreshnessMarker, IndexRecovery, UncheckedAccount},
 };
-use bulkhead_transfer::{AccountPresence, PresenceOrder, backup, call::OrderParams};
+use bulkhead_transfer::{AccountPresence, PresenceOrder, backup, call::PresenceOrderParams};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: RecoveryCommand) -> ApplyResult {
     let active_recovery =
-        cell_recovery::latest_recovery(transaction.base_view())?.filter(|recovery| !recovery.is_finished);
+        cell_recovery::latest_recovery(transaction.view_before_command())?.filter(|recovery| !recovery.is_finished);
     match (command, active_recovery) {
         (RecoveryCommand::Begin { at: started_at, expelled_nodes: expelled }, active_recovery) => {
-            let last_change = active_recovery.map_or(transaction.time(), |recovery| recovery.last_change_at);
+            let last_change_at = active_recovery.map_or(transaction.time(), |recovery| recovery.last_change_at);
             start_recovery(
                 transaction,
-                IndexRecovery { at: started_at, last_change_at: last_change, expelled, is_finished: false },
+                IndexRecovery { at: started_at, last_change_at, expelled, is_finished: false },
             )?;
-            transaction.put(keys::meta::last_checkpoint(), &LastCheckpoint::Recovered);
+            transaction.put(keys::meta::last_freshness_marker(), &LastFreshnessMarker::RecoveryStarted);
         }
-        (RecoveryCommand::Checkpoint(checkpoint), _) => write_checkpoint(transaction, checkpoint)?,
+        (RecoveryCommand::StoreFreshnessMarker(marker), _) => write_freshness_marker(transaction, marker)?,
         (_, None) => {}
-        (RecoveryCommand::ResumeAccount { account, day_ms }, Some(_)) => resume(transaction, *account, day_ms)?,
+        (RecoveryCommand::ResumeAccount { account, day_length_ms }, Some(_)) => {
+            resume_account(transaction, *account, day_length_ms)?
+        }
         (RecoveryCommand::MarkChecked { account }, Some(_)) => {
-            transaction.delete(keys::meta::unchecked_account(account))
+            transaction.delete(keys::meta::unchecked_after_recovery(account))
         }
         (RecoveryCommand::Finish, Some(recovery)) => {
-            let is_finished = cell_recovery::unchecked_accounts(transaction.base_view(), None, 1)?.is_empty();
+            let is_finished = cell_recovery::unchecked_accounts(transaction.view_before_command(), None, 1)?.is_empty();
             transaction.put(keys::meta::recovery(), &RecoveryRecord(IndexRecovery { is_finished, ..recovery }));
         }
     }
@@ -42,22 +46,23 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RecoveryCommand) -
     Ok(CommandResponse::Ok)
 }
 
-/// Rejects an order (a step of an account move) while the account is unchecked. The exception is `Keep`, the last step
-/// of a move out of this cell.
-pub(super) fn check_move_order(
+/// Rejects a [`PresenceOrder`] (a step of an account move) while the control plane has not yet checked the account
+/// after a recovery. The exception is `KeepAsCopy`, the last step of a move out of this cell, which turns the account's
+/// data into a kept copy.
+pub(super) fn check_presence_change_allowed(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     order: PresenceOrder,
 ) -> ApplyResult<()> {
-    if transaction.get(&keys::meta::unchecked_account(account))?.is_none() {
+    if transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_none() {
         return Ok(());
     }
-    let PresenceOrder::Keep { epoch } = order else {
-        return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
+    let PresenceOrder::KeepAsCopy { epoch } = order else {
+        return Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into());
     };
 
-    // Raise the fenced epoch to that of the order. The recovered index may have missed failed cutovers of the move,
-    // each of which increased the epoch.
+    // Raise the epoch at which the account is fenced to the epoch in `order`. The recovered index may have missed
+    // failed cutovers of the move, each of which increased the epoch.
     let move_state = moves::move_state(transaction, account)?;
     if matches!(move_state.presence, AccountPresence::Fenced { epoch: fenced_epoch } if fenced_epoch < epoch) {
         moves::set_presence(transaction, account, move_state, AccountPresence::Fenced { epoch });
@@ -65,19 +70,20 @@ pub(super) fn check_move_order(
     Ok(())
 }
 
-fn write_checkpoint(
+fn write_freshness_marker(
     transaction: &mut Transaction<'_>,
-    RollbackCheckpoint { previous, at: checkpoint_at }: RollbackCheckpoint,
+    FreshnessMarker { previous, at: marker_time }: FreshnessMarker,
 ) -> ApplyResult<()> {
-    if let Some(last_change) = cell_recovery::outdated_checkpoint(transaction.base_view(), previous)? {
-        start_recovery_after_rollback(transaction, checkpoint_at, last_change)?;
+    if let Some(last_change_at) = cell_recovery::outdated_freshness_marker(transaction.view_before_command(), previous)?
+    {
+        start_recovery_after_rollback(transaction, marker_time, last_change_at)?;
     }
 
-    // Never move the checkpoint backwards, because a request from an earlier leader of the control plane may arrive
-    // late.
-    if !matches!(transaction.get(&keys::meta::last_checkpoint())?, Some(LastCheckpoint::At(stored_at)) if stored_at > checkpoint_at)
+    // Never move the freshness marker backwards, because a request from an earlier leader of the control plane may
+    // arrive late.
+    if !matches!(transaction.get(&keys::meta::last_freshness_marker())?, Some(LastFreshnessMarker::At(stored_at)) if stored_at > marker_time)
     {
-        transaction.put(keys::meta::last_checkpoint(), &LastCheckpoint::At(checkpoint_at));
+        transaction.put(keys::meta::last_freshness_marker(), &LastFreshnessMarker::At(marker_time));
     }
     Ok(())
 }
@@ -85,16 +91,16 @@ fn write_checkpoint(
 fn start_recovery_after_rollback(
     transaction: &mut Transaction<'_>,
     started_at: Timestamp,
-    last_change: Timestamp,
+    last_change_at: Timestamp,
 ) -> ApplyResult<()> {
     for account in start_recovery(
         transaction,
-        IndexRecovery { at: started_at, last_change_at: last_change, expelled: Vec::new(), is_finished: false },
+        IndexRecovery { at: started_at, last_change_at, expelled: Vec::new(), is_finished: false },
     )? {
         // Forget the position of the account's change feed, so that every copy of the account is treated as possibly
-        // newer. After the rollback, the feed may have reused the positions of the lost changes, so positions cannot be
-        // compared.
-        let row = keys::meta::unchecked_account(account);
+        // newer. After the index was rolled back, the feed may have reused the positions of the lost changes, so
+        // positions cannot be compared.
+        let row = keys::meta::unchecked_after_recovery(account);
         if let Some(UncheckedAccountRecord(unchecked)) = transaction.get(&row)? {
             transaction.put(
                 row,
@@ -108,19 +114,27 @@ fn start_recovery_after_rollback(
 
 /// Starts a recovery and returns the cell's accounts.
 fn start_recovery(transaction: &mut Transaction<'_>, recovery: IndexRecovery) -> ApplyResult<Vec<AccountId>> {
-    retain_unreferenced_chunks(transaction, recovery.at)?;
+    protect_recent_epochs_from_gc(transaction, recovery.at)?;
     transaction.put(keys::meta::recovery(), &RecoveryRecord(recovery));
 
     let mut accounts = Vec::new();
     let mut cursor = transaction.cursor(keys::accounts::FAMILY);
-    cursor.seek(&keys::accounts::first_record_key(AccountId::FIRST))?;
-    while let Some((account, _)) = keys::accounts::record_at(&*cursor)?.filter(|(account, _)| !account.is_reserved()) {
+    cursor.seek(&keys::accounts::record_seek_key(AccountId::FIRST))?;
+    while let Some((account, _)) =
+        keys::accounts::record_at(&*cursor)?.filter(|(account, _)| !account.is_reserved_for_testing())
+    {
         mark_unchecked(transaction, account)?;
         // Remove the backup's consumer from the change feed, because the newest backup may have changes that the
         // recovered index has lost. The next backup is then a full one, which leaves the existing backups intact.
         feeds::remove_consumers(transaction, account, |name| name.starts_with(backup::FEED_CONSUMER_PREFIX))?;
         if let AccountPresence::Serving { epoch } = moves::move_state(transaction, account)?.presence {
-            moves::execute_order(transaction, account, PresenceOrder::Fence { epoch }, OrderParams::default(), None)?;
+            moves::execute_order(
+                transaction,
+                account,
+                PresenceOrder::Fence { epoch },
+                PresenceOrderParams::default(),
+                None,
+            )?;
         }
 
         accounts.push(account);
@@ -130,56 +144,56 @@ fn start_recovery(transaction: &mut Transaction<'_>, recovery: IndexRecovery) ->
     Ok(accounts)
 }
 
-fn retain_unreferenced_chunks(transaction: &mut Transaction<'_>, started_at: Timestamp) -> ApplyResult<()> {
+fn protect_recent_epochs_from_gc(transaction: &mut Transaction<'_>, started_at: Timestamp) -> ApplyResult<()> {
     let mut cursor = transaction.cursor(keys::meta::FAMILY);
-    cursor.seek(&keys::meta::EPOCH_PREFIX)?;
-    let oldest_open_epoch = entry_with_prefix(&*cursor, &keys::meta::EPOCH_PREFIX)
-        .map(|(rest, _)| keys::meta::parse_number(rest))
+    cursor.seek(&keys::meta::OPEN_EPOCH_PREFIX)?;
+    let oldest_open_epoch = entry_with_prefix(&*cursor, &keys::meta::OPEN_EPOCH_PREFIX)
+        .map(|(key_suffix, _)| keys::meta::parse_number(key_suffix))
         .transpose()?;
-    let previous_kept_epochs =
-        transaction.get(&keys::meta::kept_epochs())?.filter(|kept_epochs| kept_epochs.expires_at > transaction.time());
-    let first_epoch = previous_kept_epochs
-        .map(|kept_epochs| kept_epochs.epochs.start)
+    let previous_protected_epochs = transaction
+        .get(&keys::meta::gc_protected_epochs())?
+        .filter(|protected_epochs| protected_epochs.expires_at > transaction.time());
+    let first_epoch = previous_protected_epochs
+        .map(|protected_epochs| protected_epochs.epochs.start)
         .or(oldest_open_epoch)
         .unwrap_or(transaction.cell_state.last_upload_epoch);
 
     transaction.cell_state.last_upload_epoch += RECOVERY_EPOCHS_SKIPPED;
-    let kept_epochs = GcProtectedEpochs {
+    let protected_epochs = GcProtectedEpochs {
         epochs: first_epoch..transaction.cell_state.last_upload_epoch,
         expires_at: started_at.plus(RECOVERY_CHUNK_RETENTION),
     };
-    transaction.put(keys::meta::kept_epochs(), &kept_epochs);
+    transaction.put(keys::meta::gc_protected_epochs(), &protected_epochs);
     Ok(())
 }
 
 /// Marks an account as unchecked. An existing mark is kept, because it records the position of the account's change
 /// feed from before an earlier recovery attempt.
 fn mark_unchecked(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    if transaction.get(&keys::meta::unchecked_account(account))?.is_none() {
+    if transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_none() {
         let feed = transaction.get(&keys::feeds::feed(account))?;
         let feed_end = feed.as_ref().map_or(0, |feed| feed.next_entry);
         let consumer_names = feed.into_iter().flat_map(|feed| feed.consumers).map(|consumer| consumer.name).collect();
         let presence = moves::move_state(transaction, account)?.presence;
-        let was_resident = matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Fenced { .. });
-        let unchecked =
-            UncheckedAccount { account, feed_end, feed_consumers: consumer_names, was_served_here: was_resident };
-        transaction.put(keys::meta::unchecked_account(account), &UncheckedAccountRecord(unchecked));
+        let was_served_here = matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Fenced { .. });
+        let unchecked = UncheckedAccount { account, feed_end, feed_consumers: consumer_names, was_served_here };
+        transaction.put(keys::meta::unchecked_after_recovery(account), &UncheckedAccountRecord(unchecked));
     }
 
     Ok(())
 }
 
-fn resume(transaction: &mut Transaction<'_>, desired_state: SetAccount, day_ms: u64) -> ApplyResult<()> {
+fn resume_account(transaction: &mut Transaction<'_>, desired_state: SetAccount, day_length_ms: u64) -> ApplyResult<()> {
     // Require an up-to-date time. Otherwise the account's timers, such as lifecycle expiry, would restart from a time
     // before the outage.
-    if transaction.is_time_stale {
+    if transaction.may_have_stale_time {
         return Err(Rejection::ClockBehind.into());
     }
 
     let account = desired_state.account;
     let epoch = desired_state.record.epoch;
     let move_state = moves::move_state(transaction, account)?;
-    let is_unchecked = transaction.get(&keys::meta::unchecked_account(account))?.is_some();
+    let is_unchecked = transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_some();
     match move_state.presence {
         AccountPresence::Absent { .. } => mark_unchecked(transaction, account)?,
         AccountPresence::Fenced { epoch: fenced_epoch } if is_unchecked && fenced_epoch <= epoch => {
@@ -190,16 +204,16 @@ fn resume(transaction: &mut Transaction<'_>, desired_state: SetAccount, day_ms: 
                 transaction,
                 account,
                 PresenceOrder::Activate { start_epoch, epoch },
-                OrderParams::default(),
+                PresenceOrderParams::default(),
                 None,
             )?;
         }
         AccountPresence::Serving { .. } => return Ok(()),
         presence @ (AccountPresence::Fenced { .. } | AccountPresence::Copy { .. }) => {
-            return Err(Rejection::UnexpectedPresence(presence).into());
+            return Err(Rejection::UnexpectedAccountState(presence).into());
         }
     }
 
-    accounts::set(transaction, &SetAccount { may_create: true, ..desired_state })?;
-    timers::pause_and_restart_all(transaction, account, day_ms)
+    accounts::set_account(transaction, &SetAccount { may_create: true, ..desired_state })?;
+    scheduled_deletions::pause_deletions_and_reset_timers(transaction, account, day_length_ms)
 }

@@ -23,14 +23,14 @@ pub(super) fn from_parts(
     }
 
     let value = match kind {
-        ChecksumKind::Composite => Some(composite(algorithm, &values)),
-        ChecksumKind::FullObject => full_object(algorithm, &values),
+        ChecksumKind::Composite => Some(composite_checksum(algorithm, &values)),
+        ChecksumKind::FullObject => full_object_checksum(algorithm, &values),
     };
     Ok(value.map(|value| Checksum { algorithm, kind, value }))
 }
 
 /// Computes the composite checksum, which is the hash of the concatenated checksums of the parts.
-fn composite(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Vec<u8> {
+fn composite_checksum(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Vec<u8> {
     let mut hasher = ChecksumHasher::new(algorithm);
     parts.iter().for_each(|(value, _)| hasher.update(value));
     hasher.finish()
@@ -38,15 +38,15 @@ fn composite(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Vec<u8> {
 
 /// Combines the CRCs of the parts into the CRC of the whole object. Returns `None` for algorithms other than CRCs,
 /// whose values cannot be combined.
-pub fn full_object(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Option<Vec<u8>> {
-    let (crc, width) = crc_parameters(algorithm)?;
+pub fn full_object_checksum(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Option<Vec<u8>> {
+    let (crc_algorithm, width) = crc_parameters(algorithm)?;
     let mut combined_crc: Option<u64> = None;
     for (value, len) in parts {
         let part_crc = value.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
         combined_crc = Some(match combined_crc {
             None => part_crc,
             Some(prefix_crc) if *len == 0 => prefix_crc,
-            Some(prefix_crc) => crc_fast::checksum_combine(crc, prefix_crc, part_crc, *len),
+            Some(prefix_crc) => crc_fast::checksum_combine(crc_algorithm, prefix_crc, part_crc, *len),
         });
     }
 

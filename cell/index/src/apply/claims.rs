@@ -1,5 +1,5 @@
-//! Resolves pending claims (numbered reservations of bucket names) for the control plane, and deletes the messages to
-//! the control plane that it has acknowledged.
+//! Resolves pending claims (numbered reservations of bucket names) for the control plane, and deletes the outbox
+//! messages that the control plane has acknowledged.
 
 use super::{ApplyResult, transaction::Transaction};
 use crate::{bookkeeping::ClaimFence, command::CommandResponse, keys};
@@ -7,14 +7,14 @@ use bulkhead_model::{ClaimId, fence};
 
 /// Reports whether a bucket was created with this claim. If not, fences (invalidates) the claim so that no bucket can
 /// be created with it later.
-pub(super) fn settle(transaction: &mut Transaction<'_>, name: &str, claim: ClaimId) -> ApplyResult {
+pub(super) fn resolve(transaction: &mut Transaction<'_>, name: &str, claim: ClaimId) -> ApplyResult {
     if transaction.get(&keys::buckets::by_name(name))?.is_some_and(|bucket| bucket.claim_id == claim) {
-        return Ok(CommandResponse::ClaimSettled { bucket_exists: true });
+        return Ok(CommandResponse::ClaimResolved { bucket_exists: true });
     }
     let row = keys::buckets::claim_fence(name);
-    let fenced_claim = transaction.get(&row)?.map(|fenced_claim| fenced_claim.claim);
+    let fenced_claim = transaction.get(&row)?.map(|claim_fence| claim_fence.claim);
     transaction.put(row, &ClaimFence { claim: fence::raise(fenced_claim, claim) });
-    Ok(CommandResponse::ClaimSettled { bucket_exists: false })
+    Ok(CommandResponse::ClaimResolved { bucket_exists: false })
 }
 
 /// Deletes an outbox entry that the control plane has acknowledged. Succeeds if the entry was already deleted.

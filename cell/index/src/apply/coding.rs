@@ -1,7 +1,7 @@
 //! Moves blobs through the phases of [erasure coding](crate::coding), and maintains its queues and totals.
 //!
 //! This code needs no check of the format version. Older builds cannot load a blueprint that enables erasure coding, so
-//! all replicas of such a cell run it from the first command on.
+//! every Raft replica of such a cell has had this code since the cell's first command.
 
 use super::{ApplyResult, transaction::Transaction};
 use crate::{
@@ -24,10 +24,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: CodingCommand) -> 
         CodingCommand::MarkCoded(blobs) => {
             blobs.into_iter().try_for_each(|blob| mark_coded(transaction, scheme, blob))?
         }
-        CodingCommand::DropCopies(blobs) => blobs.into_iter().try_for_each(|blob| drop_copies(transaction, blob))?,
-        CodingCommand::Dequeue(entries) => entries
+        CodingCommand::MarkCopiesFreeable(blobs) => {
+            blobs.into_iter().try_for_each(|blob| mark_copies_freeable(transaction, blob))?
+        }
+        CodingCommand::Dequeue(positions) => positions
             .into_iter()
-            .for_each(|position| transaction.delete(queue_entry(CodingQueue::CopiesDropped, position))),
+            .for_each(|position| transaction.delete(queue_entry(CodingQueue::CopiesToFree, position))),
     }
 
     Ok(CommandResponse::Ok)
@@ -36,7 +38,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: CodingCommand) -> 
 fn mark_coded(transaction: &mut Transaction<'_>, scheme: ErasureScheme, blob: BlobId) -> Result<(), StoreError> {
     // Skip a blob that is no longer waiting, because it was released while it was being coded. Its shards are then
     // garbage.
-    let Some(segment) = take_waiting(transaction, blob)? else { return Ok(()) };
+    let Some(segment) = take_from_waiting_queue(transaction, blob)? else { return Ok(()) };
     let Segment { len, chunk_bytes, .. } = segment;
     let phase_started_at = transaction.time();
     transaction.put(
@@ -50,7 +52,7 @@ fn mark_coded(transaction: &mut Transaction<'_>, scheme: ErasureScheme, blob: Bl
     })
 }
 
-fn drop_copies(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
+fn mark_copies_freeable(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
     let Some(coded_blob) = transaction.get(&keys::coding::coded_blob(blob))? else { return Ok(()) };
     let queue_row = queue_entry(CodingQueue::CopiesAndShards, (coded_blob.phase_started_at, blob));
     let phase_started_at = transaction.time();
@@ -60,7 +62,7 @@ fn drop_copies(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), St
         keys::coding::coded_blob(blob),
         &CodedBlob { phase: CodingPhase::ShardsOnly, phase_started_at, ..coded_blob },
     );
-    transaction.put(queue_entry(CodingQueue::CopiesDropped, (phase_started_at, blob)), &segment);
+    transaction.put(queue_entry(CodingQueue::CopiesToFree, (phase_started_at, blob)), &segment);
     update_usage(transaction, |usage| {
         subtract_blob(&mut usage.copies_and_shards, coded_blob.len);
         add_blob(&mut usage.shards_only, coded_blob.len);
@@ -78,7 +80,7 @@ pub(super) fn track_changes(
         let blob = keys::blobs::parse_id(&key)?;
         let row = keys::blobs::row(blob);
         match (
-            referenced_segment(blob, row.get(transaction.base_view())?),
+            referenced_segment(blob, row.get(transaction.view_before_command())?),
             referenced_segment(blob, transaction.get(&row)?),
         ) {
             (None, Some(segment)) => track_new_blob(transaction, erasure, segment)?,
@@ -91,7 +93,7 @@ pub(super) fn track_changes(
         let (released_at, blob) = keys::garbage::parse_key(&key)?;
         track_garbage(transaction, released_at, blob)?;
     }
-    blobs_to_code_immediately(transaction)?.into_iter().try_for_each(|blob| make_due_now(transaction, blob))
+    blobs_to_code_immediately(transaction)?.into_iter().try_for_each(|blob| schedule_coding_now(transaction, blob))
 }
 
 fn changed_keys(transaction: &Transaction<'_>, family: StateColumnFamily) -> Vec<Vec<u8>> {
@@ -117,8 +119,8 @@ fn track_new_blob(
     if segment.len < erasure.blob_bytes_min {
         return update_usage(transaction, |usage| add_blob(&mut usage.replicated_only, segment.len));
     }
-    let due_at = Timestamp(transaction.time().0.saturating_add(erasure.after_seconds.saturating_mul(1_000)));
-    put_waiting(transaction, segment, due_at);
+    let due_at = Timestamp(transaction.time().0.saturating_add(erasure.coding_delay_seconds.saturating_mul(1_000)));
+    add_to_waiting_queue(transaction, segment, due_at);
     update_usage(transaction, |usage| add_blob(&mut usage.waiting, segment.len))
 }
 
@@ -126,7 +128,7 @@ fn track_released_blob(
     transaction: &mut Transaction<'_>,
     Segment { blob, len, .. }: Segment,
 ) -> Result<(), StoreError> {
-    if take_waiting(transaction, blob)?.is_some() {
+    if take_from_waiting_queue(transaction, blob)?.is_some() {
         return update_usage(transaction, |usage| subtract_blob(&mut usage.waiting, len));
     }
 
@@ -142,12 +144,12 @@ fn track_released_blob(
     }
 }
 
-/// Updates the garbage total for a garbage row that this command has added or deleted. Both use the same size, because
-/// a blob's coding phase cannot change after it is released.
+/// Updates the garbage total for a garbage row that this command has added or deleted. Adding and deleting the row
+/// count the same size, because a blob's coding phase cannot change after it is released.
 fn track_garbage(transaction: &mut Transaction<'_>, released_at: Timestamp, blob: BlobId) -> Result<(), StoreError> {
     let row = keys::garbage::row(released_at, blob);
     let coded_blob = transaction.get(&keys::coding::coded_blob(blob))?;
-    let old_segment = row.get(transaction.base_view())?;
+    let old_segment = row.get(transaction.view_before_command())?;
     let new_segment = transaction.get(&row)?;
     if coded_blob.is_some() && transaction.get(&keys::blobs::row(blob))?.is_none() {
         transaction.delete(keys::coding::coded_blob(blob));
@@ -168,7 +170,7 @@ fn blobs_to_code_immediately(transaction: &Transaction<'_>) -> Result<Vec<BlobId
     for ((family, key), value) in transaction.pending_writes() {
         if let Some(value) = value
             && copy::is_object_row(*family, key)?
-            && format::decode_class(value)?.is_coded_immediately()
+            && format::decode_storage_class(value)?.is_erasure_coded_immediately()
             && let Layout::Segments(segments) = format::decode::<Object>(value)?.layout
         {
             blobs.extend(segments.iter().map(|segment| segment.blob));
@@ -178,23 +180,23 @@ fn blobs_to_code_immediately(transaction: &Transaction<'_>) -> Result<Vec<BlobId
     Ok(blobs)
 }
 
-fn make_due_now(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
+fn schedule_coding_now(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
     let now = transaction.time();
     if transaction.get(&keys::coding::due_time(blob))?.is_some_and(|CodingDueTime(due_at)| due_at > now)
-        && let Some(segment) = take_waiting(transaction, blob)?
+        && let Some(segment) = take_from_waiting_queue(transaction, blob)?
     {
-        put_waiting(transaction, segment, now);
+        add_to_waiting_queue(transaction, segment, now);
     }
     Ok(())
 }
 
-fn put_waiting(transaction: &mut Transaction<'_>, segment: Segment, due_at: Timestamp) {
+fn add_to_waiting_queue(transaction: &mut Transaction<'_>, segment: Segment, due_at: Timestamp) {
     transaction.put(keys::coding::due_time(segment.blob), &CodingDueTime(due_at));
     transaction.put(queue_entry(CodingQueue::Waiting, (due_at, segment.blob)), &segment);
 }
 
 /// Removes a blob from [`CodingQueue::Waiting`], if it is in that queue.
-fn take_waiting(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<Option<Segment>, StoreError> {
+fn take_from_waiting_queue(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<Option<Segment>, StoreError> {
     let Some(CodingDueTime(due_at)) = transaction.get(&keys::coding::due_time(blob))? else { return Ok(None) };
     let row = queue_entry(CodingQueue::Waiting, (due_at, blob));
     let segment = transaction.get(&row)?;

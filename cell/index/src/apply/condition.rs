@@ -6,19 +6,20 @@ use crate::{
 };
 use bulkhead_model::Timestamp;
 
-/// Checks `condition` against the current object. `If-Match` on a key without an object is `NoSuchKey`.
+/// Checks `condition` against the ETag of the current object. `If-Match` on a key without an object fails with
+/// `NoSuchKey`.
 ///
 /// # Errors
 /// Returns `NoSuchKey` or `PreconditionFailed` if the condition is not met.
-pub fn check(condition: &WriteCondition, current: Option<Etag>) -> Result<(), Rejection> {
+pub fn check(condition: &WriteCondition, current_etag: Option<Etag>) -> Result<(), Rejection> {
     if let Some(expected_etags) = &condition.if_match {
-        let Some(current) = current else { return Err(Rejection::NoSuchKey) };
+        let Some(current) = current_etag else { return Err(Rejection::NoSuchKey) };
         if !matches(expected_etags, current) {
             return Err(Rejection::PreconditionFailed);
         }
     }
 
-    if let (Some(excluded_etags), Some(current)) = (&condition.if_none_match, current)
+    if let (Some(excluded_etags), Some(current)) = (&condition.if_none_match, current_etag)
         && matches(excluded_etags, current)
     {
         return Err(Rejection::PreconditionFailed);
@@ -34,15 +35,15 @@ pub fn check(condition: &WriteCondition, current: Option<Etag>) -> Result<(), Re
 /// Returns `NoSuchKey` or `PreconditionFailed` if the condition is not met.
 pub fn check_size_and_time(
     len: Option<u64>,
-    modified: Option<Timestamp>,
+    modified_at: Option<Timestamp>,
     current: Option<(u64, Timestamp)>,
 ) -> Result<(), Rejection> {
-    if len.is_none() && modified.is_none() {
+    if len.is_none() && modified_at.is_none() {
         return Ok(());
     }
-    let (current_len, current_modified) = current.ok_or(Rejection::NoSuchKey)?;
+    let (current_len, current_modified_at) = current.ok_or(Rejection::NoSuchKey)?;
     let is_met = len.is_none_or(|len| len == current_len)
-        && modified.is_none_or(|modified| modified.unix_seconds() == current_modified.unix_seconds());
+        && modified_at.is_none_or(|modified_at| modified_at.unix_seconds() == current_modified_at.unix_seconds());
     if is_met { Ok(()) } else { Err(Rejection::PreconditionFailed) }
 }
 
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     fn etag(n: u8) -> Etag {
-        Etag { md5: [n; 16], parts: None }
+        Etag { md5: [n; 16], part_count: None }
     }
 
     #[test]
@@ -88,21 +89,25 @@ mod tests {
     #[test]
     fn size_and_time_are_compared_with_the_object() {
         let object = Some((5, Timestamp(2_900)));
-        for (len, modified, current, expected) in [
+        for (len, modified_at, current, expected) in [
             (None, None, None, Ok(())),
             (Some(5), Some(Timestamp(2_000)), object, Ok(())),
             (Some(6), None, object, Err(Rejection::PreconditionFailed)),
             (None, Some(Timestamp(3_000)), object, Err(Rejection::PreconditionFailed)),
             (Some(5), None, None, Err(Rejection::NoSuchKey)),
         ] {
-            assert_eq!(check_size_and_time(len, modified, current), expected, "{len:?} {modified:?} of {current:?}");
+            assert_eq!(
+                check_size_and_time(len, modified_at, current),
+                expected,
+                "{len:?} {modified_at:?} of {current:?}"
+            );
         }
     }
 
     #[test]
     fn multipart_etag_differs_from_plain_etag() {
         let condition = WriteCondition { if_match: Some(EtagMatch::OneOf(vec![etag(1)])), if_none_match: None };
-        let multipart_etag = Etag { parts: Some(1), ..etag(1) };
+        let multipart_etag = Etag { part_count: Some(1), ..etag(1) };
         assert_eq!(check(&condition, Some(multipart_etag)), Err(Rejection::PreconditionFailed));
     }
 }

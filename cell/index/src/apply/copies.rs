@@ -26,12 +26,12 @@ pub(super) fn run(
     copies: &[ObjectCopy],
 ) -> ApplyResult {
     let state = usage::load_bucket_state(transaction, bucket)?;
-    let view_before = transaction.base_view();
+    let view_before_command = transaction.view_before_command();
     let references = BlobReferences { source_bucket: Some(bucket), ..BlobReferences::default() };
     write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
-        for ObjectCopy { from, to, etag, modified_at: modified } in copies {
-            let source = keys::objects::row(bucket, from).get(view_before)?;
-            let source = source.filter(|source| (source.etag, source.modified_at) == (*etag, *modified));
+        for ObjectCopy { from, to, etag, modified_at } in copies {
+            let source = keys::objects::row(bucket, from).get(view_before_command)?;
+            let source = source.filter(|source| (source.etag, source.modified_at) == (*etag, *modified_at));
             writer.put(
                 to,
                 condition,

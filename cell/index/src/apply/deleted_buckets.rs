@@ -11,11 +11,11 @@ use crate::{
     keys::{self, entry_with_prefix},
     record::BucketId,
 };
-use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
+use bulkhead_cell_limits::DELETED_BUCKET_ROWS_PER_COMMAND;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// Deletes some rows of the oldest deleted bucket that has any left.
-pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+pub(super) fn delete_next_row_batch(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     if transaction.cell_state.deleted_bucket_count == 0 {
         return Ok(());
     }
@@ -23,18 +23,20 @@ pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), Store
     let mut cursor = transaction.cursor(keys::meta::FAMILY);
     cursor.seek(&keys::meta::DELETED_BUCKET_PREFIX)?;
     // A bucket that this command deletes is not visible to the cursor yet. The next command finds it.
-    let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::DELETED_BUCKET_PREFIX) else { return Ok(()) };
-    let bucket = BucketId(keys::meta::parse_number(rest)?);
+    let Some((key_suffix, value)) = entry_with_prefix(&*cursor, &keys::meta::DELETED_BUCKET_PREFIX) else {
+        return Ok(());
+    };
+    let bucket = BucketId(keys::meta::parse_number(key_suffix)?);
     let mut deleted_bucket: DeletedBucket = format::decode(value)?;
-    let mut remaining_rows = DROPPED_ROWS_PER_COMMAND;
+    let mut row_budget = DELETED_BUCKET_ROWS_PER_COMMAND;
     let mut clear =
-        |family, last_deleted_key| clear_family(transaction, family, bucket, last_deleted_key, &mut remaining_rows);
+        |family, last_deleted_key| clear_family(transaction, family, bucket, last_deleted_key, &mut row_budget);
 
-    let is_cleared = clear(keys::parts::FAMILY, &mut deleted_bucket.last_deleted_part)?
-        && clear(keys::uploads::FAMILY, &mut deleted_bucket.last_deleted_upload)?
+    let is_cleared = clear(keys::parts::FAMILY, &mut deleted_bucket.last_deleted_part_key)?
+        && clear(keys::uploads::FAMILY, &mut deleted_bucket.last_deleted_upload_key)?
         && (!deleted_bucket.has_objects
-            || clear(keys::objects::FAMILY, &mut deleted_bucket.last_deleted_object)?
-                && clear(keys::versions::FAMILY, &mut deleted_bucket.last_deleted_version)?);
+            || clear(keys::objects::FAMILY, &mut deleted_bucket.last_deleted_object_key)?
+                && clear(keys::versions::FAMILY, &mut deleted_bucket.last_deleted_version_key)?);
 
     if is_cleared {
         transaction.delete(keys::meta::deleted_bucket(bucket));
@@ -46,25 +48,26 @@ pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), Store
     Ok(())
 }
 
-/// Deletes up to `remaining_rows` rows of one family, starting after `last_deleted_key`. Returns whether none are left.
+/// Deletes up to `row_budget` of the bucket's rows in one column family, starting after `last_deleted_key`. Returns
+/// whether none are left.
 fn clear_family(
     transaction: &mut Transaction<'_>,
     family: StateColumnFamily,
     bucket: BucketId,
     last_deleted_key: &mut Option<Vec<u8>>,
-    remaining_rows: &mut usize,
+    row_budget: &mut usize,
 ) -> Result<bool, StoreError> {
     let bucket_prefix = bucket.0.to_be_bytes();
     let mut cursor = transaction.cursor(family);
     cursor.seek(last_deleted_key.as_deref().unwrap_or(&bucket_prefix))?;
     while let Some((key, value)) = cursor.entry().filter(|(key, _)| key.starts_with(&bucket_prefix)) {
-        if *remaining_rows == 0 {
+        if *row_budget == 0 {
             return Ok(false);
         }
 
-        *remaining_rows -= 1;
+        *row_budget -= 1;
         if let Some(layout) = copy::row_layout(family, key, value)? {
-            blobs::release(transaction, &layout)?;
+            blobs::drop_references(transaction, &layout)?;
         }
 
         transaction.delete_raw(family, key.to_vec());

@@ -1,5 +1,6 @@
 //! Discards this cell's copy of an account, including its buckets and any versions under object lock. No other code may
-//! delete locked versions, so the caller must provide a proof that the copy is not needed.
+//! delete locked versions, so the caller must provide a [`DiscardProof`] that the copy is not needed, for example
+//! because it is provisional (incomplete or made from a backup) or because an administrator has released it.
 //!
 //! An account that the cell serves, or has fenced (stopped serving during a move), is never discarded. When such an
 //! account is purged, its versions are deleted one by one as a tenant would delete them, which respects object locks.
@@ -13,7 +14,7 @@ use bulkhead_model::AccountId;
 use bulkhead_transfer::{AccountPresence, discard::DiscardProof};
 
 /// Deletes the cell's copy of an account, without releasing its bucket names. `proof` is `None` only for commands from
-/// before format 14, which had no proof and must still be applied as they were then.
+/// before data format 14, which had no proof and must still be applied as they were then.
 pub(super) fn discard_account(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -44,15 +45,17 @@ fn check_proof(transaction: &Transaction<'_>, account: AccountId, proof: &Discar
         AccountPresence::Copy { start_epoch: copy_start_epoch } => copy_start_epoch,
         // A fenced account may have writes that no other cell has.
         AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => {
-            return Err(Rejection::UnexpectedPresence(move_state.presence).into());
+            return Err(Rejection::UnexpectedAccountState(move_state.presence).into());
         }
     };
 
-    let is_proven = match proof {
-        DiscardProof::Provisional => move_state.is_provisional(transaction.get(&keys::feeds::feed(account))?.as_ref()),
+    let is_proof_valid = match proof {
+        DiscardProof::IncompleteOrRestored => {
+            move_state.is_incomplete_or_restored(transaction.get(&keys::feeds::feed(account))?.as_ref())
+        }
         DiscardProof::Tombstone { epoch } | DiscardProof::Verified { epoch, .. } => copy_start_epoch <= *epoch,
-        DiscardProof::Released => true,
+        DiscardProof::ReleasedByAdmin => true,
     };
 
-    if is_proven { Ok(()) } else { Err(Rejection::MayBeLastCopy.into()) }
+    if is_proof_valid { Ok(()) } else { Err(Rejection::MayBeLastCopy.into()) }
 }

@@ -7,9 +7,9 @@ use super::{ApplyResult, blobs, transaction::Transaction, usage, write};
 use crate::{
     command::{CommandResponse, Rejection},
     encryption::{AccountKey, AccountKeyCommand, EncryptObject, Encryption, RootKeyName, RootKeys},
-    history::{self, StoredVersion},
     keys,
     record::Object,
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_model::AccountId;
 
@@ -18,7 +18,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: AccountKeyCommand)
         AccountKeyCommand::Create { account, key } => {
             transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
             if transaction.get(&keys::encryption::account_key(account))?.is_none() {
-                put_key(transaction, account, &key)?;
+                put_account_key(transaction, account, &key)?;
             }
         }
         AccountKeyCommand::SetRootKey(name) => set_current_root_key(transaction, name)?,
@@ -26,7 +26,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: AccountKeyCommand)
             for (account, key) in rewrapped_keys {
                 // The account may have been deleted meanwhile. Its key must not be recreated.
                 if transaction.get(&keys::encryption::account_key(account))?.is_some_and(|old| old.id == key.id) {
-                    put_key(transaction, account, &key)?;
+                    put_account_key(transaction, account, &key)?;
                 }
             }
         }
@@ -41,9 +41,13 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: AccountKeyCommand)
     Ok(CommandResponse::Ok)
 }
 
-/// Stores a key that is wrapped by the current root key. The first key that the cell stores determines the current root
-/// key.
-pub(super) fn put_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccountKey) -> ApplyResult<()> {
+/// Stores an account key, which must be wrapped by the current root key. The first account key that the cell stores
+/// determines the current root key.
+pub(super) fn put_account_key(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    key: &AccountKey,
+) -> ApplyResult<()> {
     match transaction.get(&keys::meta::root_keys())? {
         Some(root_keys) if root_keys.current != key.root_key_name => {
             return Err(Rejection::EncryptionKeysChanged.into());
@@ -59,7 +63,7 @@ fn set_current_root_key(transaction: &mut Transaction<'_>, name: RootKeyName) ->
     let root_keys = match transaction.get(&keys::meta::root_keys())? {
         Some(root_keys) if root_keys.current == name => return Ok(()),
         Some(root_keys) => {
-            let retiring = root_keys.required_keys().filter(|root_name| **root_name != name).cloned().collect();
+            let retiring = root_keys.required_keys().filter(|root_key_name| **root_key_name != name).cloned().collect();
             RootKeys { current: name, retiring, revision: root_keys.revision + 1 }
         }
         None => RootKeys { current: name, retiring: Vec::new(), revision: 1 },
@@ -86,19 +90,19 @@ pub(super) fn check_account_key(
 /// Replaces the bytes of an unencrypted version with their encrypted form. Object locks do not prevent this, since
 /// clients read the same data as before.
 pub(super) fn encrypt(transaction: &mut Transaction<'_>, command: EncryptObject) -> ApplyResult {
-    let EncryptObject { bucket, key, version, expected_first_blob: replaced_blob, layout, body, encryption } = command;
+    let EncryptObject { bucket, key, version, expected_first_blob, layout, body, encryption } = command;
     check_account_key(transaction, usage::load_bucket_state(transaction, bucket)?.owner, Some(&encryption))?;
-    let (row, old_object) = match history::find_version(transaction, bucket, &key, version)? {
+    let (row, old_object) = match version_lookup::find_version(transaction, bucket, &key, version)? {
         Some(StoredVersion::Current(object)) => (keys::objects::row(bucket, &key), object),
         Some(StoredVersion::Noncurrent(object)) => (keys::versions::object(bucket, &key, object.version().id), object),
         Some(StoredVersion::DeleteMarker(_)) | None => return Err(Rejection::NoSuchVersion.into()),
     };
 
-    if old_object.encryption.is_some() || old_object.layout.first_blob() != replaced_blob {
+    if old_object.encryption.is_some() || old_object.layout.first_blob() != expected_first_blob {
         return Err(Rejection::NoSuchVersion.into());
     }
 
-    blobs::release(transaction, &old_object.layout)?;
+    blobs::drop_references(transaction, &old_object.layout)?;
     let object = Object { layout, encryption: Some(encryption), ..old_object };
     blobs::store_content(transaction, write::ObjectRef { bucket, key: &key }, &object, body)?;
     transaction.put(row, &object);

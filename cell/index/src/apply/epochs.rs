@@ -20,18 +20,18 @@ pub(super) fn open(transaction: &mut Transaction<'_>, node: NodeId) -> ApplyResu
     Ok(open_next(transaction, node))
 }
 
-/// Opens another epoch for a node, and closes its epochs up to `last_known` that are not in `keep`. Later epochs stay
-/// open, because the node did not know of them when it proposed the command. If more than
+/// Opens another epoch for a node, and closes its epochs up to `last_known_epoch` that are not in `epochs_to_keep`.
+/// Later epochs stay open, because the node did not know of them when it proposed the command. If more than
 /// [`UPLOAD_EPOCHS_PER_NODE_MAX`] would remain, the oldest are closed too, so that the table stays bounded.
 pub(super) fn rotate(
     transaction: &mut Transaction<'_>,
     node: NodeId,
-    last_known: UploadEpoch,
-    keep: &[UploadEpoch],
+    last_known_epoch: UploadEpoch,
+    epochs_to_keep: &[UploadEpoch],
 ) -> ApplyResult {
     let (to_keep, mut to_close): (Vec<_>, Vec<_>) = open_epochs_of_node(transaction, node)?
         .into_iter()
-        .partition(|epoch| *epoch > last_known || keep.contains(epoch));
+        .partition(|epoch| *epoch > last_known_epoch || epochs_to_keep.contains(epoch));
     let excess_count = (to_keep.len() + 1).saturating_sub(UPLOAD_EPOCHS_PER_NODE_MAX);
     to_close.extend(&to_keep[..excess_count]);
     close_all(transaction, &to_close);
@@ -48,7 +48,7 @@ fn open_next(transaction: &mut Transaction<'_>, node: NodeId) -> CommandResponse
     transaction.cell_state.last_upload_epoch += 1;
     let epoch = UploadEpoch(transaction.cell_state.last_upload_epoch);
     transaction.put(keys::meta::open_epoch(epoch), &OpenUploadEpoch { node, opened_at: transaction.time() });
-    CommandResponse::EpochOpened { epoch }
+    CommandResponse::UploadEpochOpened { epoch }
 }
 
 fn close_all(transaction: &mut Transaction<'_>, epochs: &[UploadEpoch]) {
@@ -60,11 +60,11 @@ fn close_all(transaction: &mut Transaction<'_>, epochs: &[UploadEpoch]) {
 /// The open epochs of a node, oldest first.
 fn open_epochs_of_node(transaction: &Transaction<'_>, node: NodeId) -> Result<Vec<UploadEpoch>, StoreError> {
     let mut cursor = transaction.cursor(keys::meta::FAMILY);
-    cursor.seek(&keys::meta::EPOCH_PREFIX)?;
+    cursor.seek(&keys::meta::OPEN_EPOCH_PREFIX)?;
     let mut epochs = Vec::new();
-    while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::EPOCH_PREFIX) {
+    while let Some((key_suffix, value)) = entry_with_prefix(&*cursor, &keys::meta::OPEN_EPOCH_PREFIX) {
         if format::decode::<OpenUploadEpoch>(value)?.node == node {
-            epochs.push(UploadEpoch(keys::meta::parse_number(rest)?));
+            epochs.push(UploadEpoch(keys::meta::parse_number(key_suffix)?));
         }
         cursor.advance()?;
     }

@@ -15,8 +15,8 @@ use crate::{
 };
 use bulkhead_raft_store::StoreError;
 
-pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle: bool) -> Result<(), StoreError> {
-    let verb = transaction.request_details.as_ref().map_or(RequestVerb::Plain, |cause| cause.verb);
+pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle_expiration: bool) -> Result<(), StoreError> {
+    let verb = transaction.request_details.as_ref().map_or(RequestVerb::Other, |details| details.verb);
     for (bucket, changes) in transaction.take_events() {
         let state = transaction.get(&keys::buckets::state(bucket))?;
         let Some(state) = state.filter(|state| !unsent::is_hidden_bucket(&state.name)) else { continue };
@@ -30,7 +30,7 @@ pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle: bool) -> 
         let targets: Vec<_> = rule_targets.chain(listener_targets).collect();
 
         for mut change in changes {
-            change.kind = refine_kind(change.kind, verb, is_lifecycle);
+            change.kind = specific_event_kind(change.kind, verb, is_lifecycle_expiration);
             let mut cached_event = None;
             for (_, rule_id, destination) in targets.iter().filter(|(filter, ..)| filter.selects(&change)) {
                 let event = cached_event.get_or_insert_with(|| new_event(transaction, &state, Some(change.clone())));
@@ -78,20 +78,20 @@ fn new_event(transaction: &mut Transaction<'_>, state: &BucketState, object: Opt
         sequencer,
         bucket: state.name.clone(),
         rule_id: String::new(),
-        cause: transaction.request_details.clone(),
+        request_details: transaction.request_details.clone(),
         object,
     }
 }
 
 /// Returns the specific event type. The write path does not know which operation called it, so it records the type that
 /// a plain PUT or DELETE would have.
-fn refine_kind(kind: Kind, verb: RequestVerb, is_lifecycle: bool) -> Kind {
+fn specific_event_kind(kind: Kind, verb: RequestVerb, is_lifecycle_expiration: bool) -> Kind {
     match (kind, verb) {
         (Kind::Put, RequestVerb::Post) => Kind::Post,
         (Kind::Put, RequestVerb::Copy) => Kind::Copy,
         (Kind::PartUploaded, RequestVerb::Copy) => Kind::PartCopied,
-        (Kind::Deleted, _) if is_lifecycle => Kind::Expired,
-        (Kind::MarkerCreated, _) if is_lifecycle => Kind::ExpiredByMarker,
+        (Kind::Deleted, _) if is_lifecycle_expiration => Kind::Expired,
+        (Kind::MarkerCreated, _) if is_lifecycle_expiration => Kind::ExpiredByMarker,
         (kind, _) => kind,
     }
 }

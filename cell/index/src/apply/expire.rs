@@ -2,23 +2,23 @@
 //! progress of lifecycle passes (the scans that find them).
 //!
 //! A pass may read a stale state. Each item therefore specifies the version that was evaluated, and the command
-//! specifies the revision of the rules. Items are kept if either has changed since.
+//! specifies the revision of the rules. An item is not deleted if its version or the rules have changed since.
 
 use super::{
     ApplyError, ApplyResult,
     transaction::Transaction,
     uploads, usage,
-    write::{self, MarkerReplication, ObjectRef, UsageLimit},
+    write::{self, DeleteMarkerReplication, ObjectRef, UsageLimit},
 };
 use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport},
     command::{CommandResponse, ExpirationOutcome, ExpirationTarget, Rejection},
-    history::{self, StoredVersion},
     keys,
     lifecycle::{FilterInput, Lifecycle},
     record::{BucketId, Object},
     restrictions::{ConfigItemKind, is_paused_for_bucket},
     version::{ClientVersionId, VersionId},
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_limits::DELETE_COMMAND_KEYS_MAX;
 use std::collections::BTreeSet;
@@ -41,20 +41,23 @@ pub(super) fn run(
         return Err(Rejection::TooManyDeletes { keys: upload_count, max: 1 }.into());
     }
 
-    let rules = transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
-    let Some(rules) = rules else {
+    let lifecycle =
+        transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|lifecycle| lifecycle.revision == revision);
+    let Some(lifecycle) = lifecycle else {
         return Ok(CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently; count]));
     };
 
-    // Rules that filter by tags do not apply while object tags are paused after a recovery. The recovery may have
-    // brought back a tag that the tenant had removed in order to keep the object.
-    let are_tags_paused = is_paused_for_bucket(transaction.base_view(), bucket, ConfigItemKind::ObjectTags)?;
-    let tag_rules = rules.rules.iter().filter(|rule| are_tags_paused && !rule.filter.tags.is_empty());
-    let paused_rules = Lifecycle { rules: tag_rules.cloned().collect(), paused_rule_ids: BTreeSet::new(), ..rules };
+    // Rules that filter by object tags are paused after a recovery, because the recovery may have brought back a tag
+    // that the tenant had removed in order to keep the object.
+    let are_tag_rules_paused =
+        is_paused_for_bucket(transaction.view_before_command(), bucket, ConfigItemKind::ObjectTags)?;
+    let paused_tag_rules = lifecycle.rules.iter().filter(|rule| are_tag_rules_paused && !rule.filter.tags.is_empty());
+    let paused_rules =
+        Lifecycle { rules: paused_tag_rules.cloned().collect(), paused_rule_ids: BTreeSet::new(), ..lifecycle };
 
     let mut outcomes = Vec::with_capacity(count);
     for item in items {
-        outcomes.push(match expire(transaction, bucket, &rules, &paused_rules, &item) {
+        outcomes.push(match expire(transaction, bucket, &lifecycle, &paused_rules, &item) {
             Ok(Some(freed_bytes)) => ExpirationOutcome::Applied { freed_bytes },
             Ok(None) | Err(ApplyError::Rejected(Rejection::NoSuchUpload)) => ExpirationOutcome::ChangedConcurrently,
             Err(ApplyError::Rejected(Rejection::ObjectLocked { .. })) => ExpirationOutcome::Locked,
@@ -70,14 +73,14 @@ pub(super) fn run(
 fn expire(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
-    rules: &Lifecycle,
+    lifecycle: &Lifecycle,
     paused_rules: &Lifecycle,
     item: &ExpirationTarget,
 ) -> ApplyResult<Option<u64>> {
-    let is_selected = |key: &str, object: &Object, is_current| {
+    let may_expire = |key: &str, object: &Object, is_current| {
         let filter_input = FilterInput { key, len: object.len, tags: &object.attributes.tags };
         // As in S3, a version that still awaits replication does not expire.
-        rules.has_matching_expiration(&filter_input, is_current)
+        lifecycle.has_matching_expiration(&filter_input, is_current)
             && !paused_rules.has_matching_expiration(&filter_input, is_current)
             && !object.replication_status.is_some_and(|status| status.awaits_replication())
     };
@@ -86,21 +89,21 @@ fn expire(
     match item {
         ExpirationTarget::Current { key, version } => {
             let current = transaction.get(&keys::objects::row(bucket, key))?;
-            let is_due = |object: &Object| object.version().id == *version && is_selected(key, object, true);
-            if !current.as_ref().is_some_and(is_due) {
+            let should_expire = |object: &Object| object.version().id == *version && may_expire(key, object, true);
+            if !current.as_ref().is_some_and(should_expire) {
                 return Ok(None);
             }
 
             write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
                 // As in S3, lifecycle deletions are not replicated.
-                writer.delete_current(key, MarkerReplication::Never, |_| Ok(()))?;
+                writer.delete_current(key, DeleteMarkerReplication::Never, |_| Ok(()))?;
                 Ok(Some(writer.freed_bytes()))
             })
         }
         ExpirationTarget::Noncurrent { key, version } => {
             let target = ObjectRef { bucket, key };
-            match history::find_noncurrent(transaction, bucket, key, *version)? {
-                Some(StoredVersion::Noncurrent(object)) if is_selected(key, &object, false) => {
+            match version_lookup::find_noncurrent(transaction, bucket, key, *version)? {
+                Some(StoredVersion::Noncurrent(object)) if may_expire(key, &object, false) => {
                     remove_version(transaction, state, target, object.version().client_version_id())
                 }
                 Some(StoredVersion::DeleteMarker(marker)) if !is_newest(transaction, target, *version)? => {
@@ -111,7 +114,7 @@ fn expire(
         }
         ExpirationTarget::DeleteMarker { key, version } => {
             let Some(StoredVersion::DeleteMarker(marker)) =
-                history::find_noncurrent(transaction, bucket, key, *version)?
+                version_lookup::find_noncurrent(transaction, bucket, key, *version)?
             else {
                 return Ok(None);
             };
@@ -122,8 +125,8 @@ fn expire(
             }
             remove_version(transaction, state, target, marker.client_version_id())
         }
-        ExpirationTarget::Upload { key, upload_id: upload } => {
-            let target = uploads::UploadRef { bucket, key, upload_id: *upload };
+        ExpirationTarget::Upload { key, upload_id } => {
+            let target = uploads::UploadRef { bucket, key, upload_id: *upload_id };
             let freed_bytes = uploads::load_parts(transaction, target)?.values().map(|part| part.len).sum();
             uploads::abort(transaction, target)?;
             Ok(Some(freed_bytes))
@@ -155,12 +158,12 @@ fn is_newest(transaction: &Transaction<'_>, target: ObjectRef<'_>, marker: Versi
 
 fn has_older_version(transaction: &Transaction<'_>, target: ObjectRef<'_>, version: VersionId) -> ApplyResult<bool> {
     let key_prefix = keys::versions::versions_prefix(target.bucket, target.key);
-    let older_start_key = keys::versions::seek_key_older_than(target.bucket, target.key, version);
-    Ok(transaction.first_key(keys::versions::FAMILY, &older_start_key, &key_prefix)?.is_some())
+    let older_versions_start_key = keys::versions::seek_key_older_than(target.bucket, target.key, version);
+    Ok(transaction.first_key(keys::versions::FAMILY, &older_versions_start_key, &key_prefix)?.is_some())
 }
 
-/// Saves the progress of a lifecycle pass. Also saves the report for a bucket that the pass has finished, unless the
-/// bucket's rules have changed since. Does nothing while another node holds the lease on the pass.
+/// Saves the progress of a lifecycle pass. If the pass has finished a bucket, also saves that bucket's report, unless
+/// its rules have changed since. Does nothing while another node holds the lease that allows it to run the pass.
 pub(super) fn record_progress(
     transaction: &mut Transaction<'_>,
     pass: &LifecyclePass,
@@ -173,7 +176,9 @@ pub(super) fn record_progress(
 
     transaction.put(keys::meta::lifecycle_pass(), &LifecyclePass { reported_at: transaction.time(), ..pass.clone() });
     if let Some((bucket, report)) = finished_bucket
-        && transaction.get(&keys::buckets::lifecycle(bucket))?.is_some_and(|rules| rules.revision == report.revision)
+        && transaction
+            .get(&keys::buckets::lifecycle(bucket))?
+            .is_some_and(|lifecycle| lifecycle.revision == report.revision)
     {
         transaction.put(keys::buckets::lifecycle_report(bucket), &report);
     }

@@ -9,15 +9,15 @@ use crate::{
     feed::{CONSUMER_NEVER_EXPIRES, Feed, FeedCommand, FeedConsumer, FeedEntry, RowChange},
     format,
     keys::{
-        self, buckets, entry_with_prefix, feeds, objects, parts,
-        subject::{RowSubject, row_subject},
-        uploads, versions,
+        self, buckets, entry_with_prefix, feeds, objects,
+        owner::{RowOwner, owner_from_key},
+        parts, uploads, versions,
     },
     record::{Bucket, BucketId},
 };
 use bulkhead_cell_limits::feeds::{
-    DIGEST_ROWS_PER_COMMAND, FEED_BYTES_MAX, FEED_CONSUMER_IDLE_TIMEOUT, FEED_CONSUMERS_MAX, FEED_ENTRIES_DELETED_MAX,
-    FEED_MESSAGE_BYTES, FEEDS_MAX,
+    DIGEST_ROWS_PER_COMMAND, FEED_BYTES_MAX, FEED_CONSUMER_IDLE_TIMEOUT, FEED_CONSUMERS_MAX,
+    FEED_ENTRY_DELETES_PER_COMMAND, FEED_MESSAGE_PREFIX_BYTES, FEEDS_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
@@ -28,12 +28,12 @@ use std::collections::{BTreeMap, btree_map::Entry};
 pub(super) fn run(transaction: &mut Transaction<'_>, command: FeedCommand) -> ApplyResult {
     match command {
         FeedCommand::AddConsumer { account, consumer } => add_consumer(transaction, account, consumer),
-        FeedCommand::Acknowledge { account, consumer, next_entry: next } => {
+        FeedCommand::Acknowledge { account, consumer, next_entry: acknowledged_position } => {
             let now = transaction.time();
             update_feed(transaction, account, |feed| {
                 let feed_end = feed.next_entry;
                 if let Some(existing) = feed.consumers.iter_mut().find(|existing| existing.name == consumer) {
-                    existing.next_entry = existing.next_entry.max(next).min(feed_end);
+                    existing.next_entry = existing.next_entry.max(acknowledged_position).min(feed_end);
                     existing.last_reported_at = existing.last_reported_at.max(now);
                 }
             })
@@ -47,7 +47,8 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: FeedCommand) -> Ap
 }
 
 /// Adds a consumer at the end of the account's feed, and starts the feed if necessary. Returns the position from which
-/// the consumer reads.
+/// the consumer reads. Once the cell has had a pinned consumer (one that never expires), every account may have a feed,
+/// and [`FEEDS_MAX`] no longer applies.
 fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = feeds::feed(account);
@@ -73,8 +74,8 @@ fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: Str
     Ok(CommandResponse::ConsumerAdded { next_entry: feed.next_entry })
 }
 
-/// Returns the first position of a new feed. It is the time in microseconds, so that a position in an earlier feed is
-/// never mistaken for one in the new feed.
+/// Returns the first position of a new feed. Since data format 15 it is the time in microseconds, so that a position in
+/// an earlier feed is never mistaken for one in the new feed.
 fn first_position(transaction: &Transaction<'_>) -> u64 {
     if transaction.cell_format < format::V15 { 1 } else { transaction.time().0.saturating_mul(1000).max(1) }
 }
@@ -91,14 +92,14 @@ pub(super) fn ensure_consumer(transaction: &mut Transaction<'_>, account: Accoun
 pub(super) fn pin_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult<()> {
     transaction.cell_state.has_had_pinned_consumer = true;
     ensure_consumer(transaction, account, name.clone())?;
-    let mark_pinned = |feed: &mut Feed| {
+    let disable_expiry = |feed: &mut Feed| {
         feed.consumers
             .iter_mut()
             .filter(|consumer| consumer.name == name)
             .for_each(|consumer| consumer.last_reported_at = CONSUMER_NEVER_EXPIRES)
     };
 
-    update_feed(transaction, account, mark_pinned).map(drop)
+    update_feed(transaction, account, disable_expiry).map(drop)
 }
 
 pub(super) fn remove_consumers(
@@ -109,9 +110,9 @@ pub(super) fn remove_consumers(
     update_feed(transaction, account, |feed| feed.consumers.retain(|existing| !should_remove(&existing.name))).map(drop)
 }
 
-/// Keeps the feed consumers of an account copy from expiring as idle. They have nothing to read until this cell serves
-/// the account.
-pub(super) fn refresh_consumers(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
+/// Prevents the feed consumers of this cell's copy of an account from expiring as idle. They have nothing to read until
+/// this cell serves the account.
+pub(super) fn reset_consumer_idle_times(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
     let now = transaction.time();
     update_feed(transaction, account, |feed| {
         feed.consumers.iter_mut().for_each(|consumer| consumer.last_reported_at = consumer.last_reported_at.max(now))
@@ -139,7 +140,7 @@ pub(super) fn start_digest(
 fn update_feed(transaction: &mut Transaction<'_>, account: AccountId, update: impl FnOnce(&mut Feed)) -> ApplyResult {
     if let Some(mut feed) = transaction.get(&feeds::feed(account))? {
         update(&mut feed);
-        trim(transaction, account, feed)?;
+        trim_and_store(transaction, account, feed)?;
     }
     Ok(CommandResponse::Ok)
 }
@@ -154,22 +155,24 @@ pub(super) fn expire_consumers_and_entries(transaction: &mut Transaction<'_>) ->
     let idle_cutoff = Timestamp(
         transaction.time().0.saturating_sub(FEED_CONSUMER_IDLE_TIMEOUT.as_millis().try_into().unwrap_or(u64::MAX)),
     );
-    let mut cursor = transaction.cursor(keys::replays::FAMILY);
+    let mut cursor = transaction.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     cursor.seek(&feeds::FEED_PREFIX)?;
 
     while let Some((account, mut feed)) = feeds::feed_at(&*cursor)? {
         feed.consumers.retain(|consumer| consumer.last_reported_at >= idle_cutoff);
-        trim(transaction, account, feed)?;
+        trim_and_store(transaction, account, feed)?;
         cursor.advance()?;
     }
 
     Ok(())
 }
 
-/// Deletes a batch of the entries that all consumers have read. A feed without consumers and entries is deleted.
-fn trim(transaction: &mut Transaction<'_>, account: AccountId, mut feed: Feed) -> Result<(), StoreError> {
+/// Deletes a batch of the entries that all consumers have read, and stores the feed. A feed without consumers and
+/// entries is deleted. Once the cell has had a pinned consumer, an unchanged feed that has consumers is not written
+/// again.
+fn trim_and_store(transaction: &mut Transaction<'_>, account: AccountId, mut feed: Feed) -> Result<(), StoreError> {
     let first_unread = feed.consumers.iter().map(|consumer| consumer.next_entry).min().unwrap_or(feed.next_entry);
-    for _ in 0..FEED_ENTRIES_DELETED_MAX {
+    for _ in 0..FEED_ENTRY_DELETES_PER_COMMAND {
         if feed.first_entry >= first_unread {
             break;
         }
@@ -214,7 +217,7 @@ fn delete_oldest_entry(
     feed: &mut Feed,
 ) -> Result<(), StoreError> {
     let row = feeds::entry(account, feed.first_entry);
-    let bytes = transaction.get_raw_before(row.family, &row.key)?.map_or(0, |value| value.len());
+    let bytes = transaction.get_raw_before_transaction(row.family, &row.key)?.map_or(0, |value| value.len());
     feed.bytes = feed.bytes.saturating_sub(bytes as u64);
     feed.first_entry += 1;
     transaction.delete(row);
@@ -223,15 +226,17 @@ fn delete_oldest_entry(
 
 /// Adds the command's changes to the feeds and digests of accounts that have feed consumers. Must run after the last
 /// step that changes an account's rows.
-pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+pub(super) fn record_changes(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     if transaction.cell_state.feed_count == 0 {
         return Ok(());
     }
 
     let mut changes = FeedChanges::default();
     for ((family, key), value) in transaction.pending_writes() {
-        let read_old_value = || transaction.get_raw_before(*family, key);
-        let Some((account, bucket)) = row_owner(transaction, *family, key, value.as_deref())? else { continue };
+        let read_old_value = || transaction.get_raw_before_transaction(*family, key);
+        let Some((account, bucket)) = owning_account_and_bucket(transaction, *family, key, value.as_deref())? else {
+            continue;
+        };
         if !changes.has_consumers(transaction, account)? {
             continue;
         }
@@ -245,13 +250,14 @@ pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError
             && let Some(digest) = changes.digest(transaction, bucket)?
             && digest.covers(*family, key)
         {
-            // Ignore the old value if the bucket is new. A command may give the name of one bucket to another, and the
-            // old value of the name's row then belongs to the previous bucket.
-            let is_new_bucket = transaction.get_raw_before(buckets::FAMILY, &buckets::state(bucket).key)?.is_none();
+            // Ignore the old value if the bucket is new. A command may replace a bucket with a new one of the same
+            // name, and the old value of the row for that name then belongs to the replaced bucket.
+            let is_new_bucket =
+                transaction.get_raw_before_transaction(buckets::FAMILY, &buckets::state(bucket).key)?.is_none();
             digest.apply_row_change(*family, key, old_value.as_deref().filter(|_| !is_new_bucket), value.as_deref())?;
         }
 
-        let max_bytes = if copy::is_message_row(*family, key) { FEED_MESSAGE_BYTES } else { usize::MAX };
+        let max_bytes = if copy::is_queue_message_row(*family, key) { FEED_MESSAGE_PREFIX_BYTES } else { usize::MAX };
         let value = value.as_ref().map(|value| Bytes::copy_from_slice(&value[..value.len().min(max_bytes)]));
         let row = RowChange { family_index: family.index, key: Bytes::copy_from_slice(key), value };
         changes.rows.entry(account).or_default().push(row);
@@ -313,26 +319,26 @@ impl FeedChanges {
 
 /// Returns the account that a changed row belongs to, and its bucket if any. Returns `None` for rows that belong to the
 /// cell.
-pub(super) fn row_owner(
+pub(super) fn owning_account_and_bucket(
     transaction: &Transaction<'_>,
     family: StateColumnFamily,
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<Option<(AccountId, Option<BucketId>)>, StoreError> {
-    match row_subject(family, key)? {
-        RowSubject::Cell => Ok(None),
-        RowSubject::Account(account) => Ok(Some((account, None))),
-        RowSubject::AccessKey(key) => {
+    match owner_from_key(family, key)? {
+        RowOwner::Cell => Ok(None),
+        RowOwner::Account(account) => Ok(Some((account, None))),
+        RowOwner::AccessKey(key) => {
             let credential = transaction.get_or_previous(&keys::credentials::by_key(&key))?;
             Ok(credential.map(|credential| (credential.account, None)))
         }
-        RowSubject::BucketByName(_) => {
-            let old_value = transaction.get_raw_before(family, key)?;
+        RowOwner::BucketByName(_) => {
+            let old_value = transaction.get_raw_before_transaction(family, key)?;
             let bucket: Option<Bucket> = value.or(old_value.as_deref()).map(format::decode).transpose()?;
             Ok(bucket.map(|bucket| (bucket.owner, Some(bucket.id))))
         }
         // If the bucket was deleted by an earlier command, its leftover upload rows belong to no account.
-        RowSubject::Bucket(bucket) => {
+        RowOwner::Bucket(bucket) => {
             Ok(transaction.get_or_previous(&buckets::state(bucket))?.map(|state| (state.owner, Some(bucket))))
         }
     }
@@ -348,7 +354,7 @@ fn append(transaction: &mut Transaction<'_>, account: AccountId, rows: Vec<RowCh
     let row = feeds::entry(account, feed.next_entry);
     transaction.put_or_delete(row.family, &row.key, Some(entry.into()));
     feed.next_entry += 1;
-    for _ in 0..FEED_ENTRIES_DELETED_MAX {
+    for _ in 0..FEED_ENTRY_DELETES_PER_COMMAND {
         if feed.bytes <= FEED_BYTES_MAX || feed.first_entry + 1 >= feed.next_entry {
             break;
         }
@@ -359,8 +365,8 @@ fn append(transaction: &mut Transaction<'_>, account: AccountId, rows: Vec<RowCh
     Ok(())
 }
 
-/// Adds the next rows of a bucket to its digest, in the order of families and keys. The first call adds the bucket's
-/// settings.
+/// Adds the next batch of a bucket's rows to its digest, ordered by column family and key. The first call adds the
+/// bucket's settings.
 fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyResult {
     let state = transaction.get(&buckets::state(bucket))?.ok_or(Rejection::NoSuchBucket)?;
     transaction
@@ -379,15 +385,15 @@ fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyRe
                 buckets::FAMILY,
                 &key,
                 None,
-                transaction.get_raw_before(buckets::FAMILY, &key)?.as_deref(),
+                transaction.get_raw_before_transaction(buckets::FAMILY, &key)?.as_deref(),
             )?;
         }
 
         transaction.put(buckets::digest(bucket), &digest);
-        return Ok(CommandResponse::DigestProgress { is_complete: false });
+        return Ok(CommandResponse::ScanProgress { is_complete: false });
     };
 
-    let mut remaining_rows = DIGEST_ROWS_PER_COMMAND;
+    let mut row_budget = DIGEST_ROWS_PER_COMMAND;
     for family in [objects::FAMILY, versions::FAMILY, uploads::FAMILY, parts::FAMILY] {
         let Some((last_family, last_key)) =
             digest.hashed_up_to.clone().filter(|(last_family, _)| *last_family <= family.index)
@@ -405,13 +411,13 @@ fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyRe
                 continue;
             }
 
-            if remaining_rows == 0 {
+            if row_budget == 0 {
                 transaction.put(buckets::digest(bucket), &digest);
-                return Ok(CommandResponse::DigestProgress { is_complete: false });
+                return Ok(CommandResponse::ScanProgress { is_complete: false });
             }
 
-            remaining_rows -= 1;
-            if row_subject(family, key)? != RowSubject::Cell {
+            row_budget -= 1;
+            if owner_from_key(family, key)? != RowOwner::Cell {
                 digest.apply_row_change(family, key, None, Some(value))?;
             }
 
@@ -422,5 +428,5 @@ fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyRe
 
     digest.hashed_up_to = None;
     transaction.put(buckets::digest(bucket), &digest);
-    Ok(CommandResponse::DigestProgress { is_complete: true })
+    Ok(CommandResponse::ScanProgress { is_complete: true })
 }

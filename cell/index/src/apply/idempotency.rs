@@ -19,32 +19,36 @@ use bulkhead_raft_store::{StateReader, StoreError};
 /// Returns the recorded outcome of the request, if it was applied before.
 pub(super) fn recorded_outcome(
     view: &dyn StateReader,
-    request: Option<RequestId>,
+    request_id: Option<RequestId>,
 ) -> Result<Option<Outcome>, StoreError> {
-    let Some(request) = request else { return Ok(None) };
-    Ok(keys::replays::by_request(request).get(view)?.map(|record| record.outcome))
+    let Some(request_id) = request_id else { return Ok(None) };
+    Ok(keys::recorded_outcomes::by_request(request_id).get(view)?.map(|record| record.outcome))
 }
 
 /// Rejects a request if the table of recorded outcomes is full.
-pub(super) fn check_capacity(transaction: &Transaction<'_>, request: Option<&RequestId>) -> ApplyResult<()> {
-    // Before format 14, use the fixed limit that older builds use, because all replicas must make the same decision.
+pub(super) fn check_capacity(transaction: &Transaction<'_>, request_id: Option<&RequestId>) -> ApplyResult<()> {
+    // Before data format 14, use the fixed limit that older builds use, because all replicas must make the same
+    // decision.
     let max =
         if transaction.cell_format >= V14 { transaction.capacity.recorded_outcomes_max() } else { LEGACY_OUTCOMES_MAX };
-    if request.is_some() && transaction.cell_state.recorded_outcome_count >= max {
+    if request_id.is_some() && transaction.cell_state.recorded_outcome_count >= max {
         return Err(Rejection::TooManyRecentRequests { max }.into());
     }
     Ok(())
 }
 
 /// Records the outcome of a request, unless it is a temporary rejection, after which a retry may succeed.
-pub(super) fn record(transaction: &mut Transaction<'_>, request: Option<RequestId>, outcome: &Outcome) {
-    let Some(request) = request else { return };
+pub(super) fn record(transaction: &mut Transaction<'_>, request_id: Option<RequestId>, outcome: &Outcome) {
+    let Some(request_id) = request_id else { return };
     if outcome.as_ref().is_err_and(|rejection| !rejection.is_final()) {
         return;
     }
     let applied_tick = transaction.cell_state.tick_count;
-    transaction.put(keys::replays::by_request(request), &RecordedOutcome { applied_tick, outcome: outcome.clone() });
-    transaction.put(keys::replays::by_age(applied_tick, request), &());
+    transaction.put(
+        keys::recorded_outcomes::by_request(request_id),
+        &RecordedOutcome { applied_tick, outcome: outcome.clone() },
+    );
+    transaction.put(keys::recorded_outcomes::by_age(applied_tick, request_id), &());
     transaction.cell_state.recorded_outcome_count += 1;
 }
 
@@ -60,27 +64,29 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, max_count: usize) -> Res
         return Ok(());
     }
 
-    let mut cursor = transaction.cursor(keys::replays::FAMILY);
+    let mut cursor = transaction.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     match transaction.cell_state.last_expired_outcome {
-        Some((applied_tick, request)) => cursor.seek(&keys::replays::by_age(applied_tick, request).key)?,
-        None => cursor.seek(&keys::replays::AGE_PREFIX)?,
+        Some((applied_tick, request_id)) => {
+            cursor.seek(&keys::recorded_outcomes::by_age(applied_tick, request_id).key)?
+        }
+        None => cursor.seek(&keys::recorded_outcomes::AGE_PREFIX)?,
     }
 
     for _ in 0..max_count {
-        let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::replays::AGE_PREFIX) else {
+        let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &keys::recorded_outcomes::AGE_PREFIX) else {
             transaction.cell_state.next_outcome_expiry_tick = expiry_tick(current_tick);
             return Ok(());
         };
 
-        let (applied_tick, request) = keys::replays::parse_age_key(rest)?;
+        let (applied_tick, request_id) = keys::recorded_outcomes::parse_age_key(key_suffix)?;
         if expiry_tick(applied_tick) > current_tick {
             transaction.cell_state.next_outcome_expiry_tick = expiry_tick(applied_tick);
             return Ok(());
         }
 
-        transaction.delete(keys::replays::by_request(request));
-        transaction.delete(keys::replays::by_age(applied_tick, request));
-        transaction.cell_state.last_expired_outcome = Some((applied_tick, request));
+        transaction.delete(keys::recorded_outcomes::by_request(request_id));
+        transaction.delete(keys::recorded_outcomes::by_age(applied_tick, request_id));
+        transaction.cell_state.last_expired_outcome = Some((applied_tick, request_id));
         transaction.cell_state.recorded_outcome_count = transaction.cell_state.recorded_outcome_count.saturating_sub(1);
         cursor.advance()?;
     }

@@ -1,9 +1,9 @@
 //! Applies changes to an account's IAM resources: users, groups, managed policies, users' access keys, named (KMS) keys
-//! with their aliases, queues and topics.
+//! with their aliases, queues and topics. All of these are called the account's identities here.
 //!
-//! The node that proposes a command computes the changes from a snapshot of the account's identities. The changes are
-//! applied together, and only if nothing else has changed since that snapshot. This ensures, for example, that no user
-//! is left in a deleted group.
+//! The node that proposes a command computes the changes from a view of the account's identities. The changes are
+//! applied together, and only if nothing else has changed since that view. This ensures, for example, that no user is
+//! left in a deleted group.
 
 use super::{ApplyResult, moves, queues, restrictions, transaction::Transaction};
 use crate::{
@@ -49,13 +49,13 @@ pub(super) fn change(
                 put_or_delete(transaction, keys::queues::topic(account, &name), topic)
             }
             IdentityChange::RevokeSession(key) => {
-                restrictions::impose(transaction, account, [Restriction::Session(key)])?
+                restrictions::impose(transaction, account, [Restriction::RevokedSession(key)])?
             }
-            IdentityChange::RevokeSessionAndLinks(key) => {
+            IdentityChange::RevokeSessionAndShareLinks(key) => {
                 restrictions::impose(
                     transaction,
                     account,
-                    [Restriction::Links(key.clone()), Restriction::Session(key)],
+                    [Restriction::RevokedShareLinks(key.clone()), Restriction::RevokedSession(key)],
                 )?;
             }
             IdentityChange::AddRestrictions(new_restrictions) => {
@@ -144,8 +144,8 @@ pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) 
     {
         let mut cursor = transaction.cursor(keys::accounts::FAMILY);
         cursor.seek(&prefix)?;
-        while let Some((rest, _)) = entry_with_prefix(&*cursor, &prefix) {
-            transaction.delete_raw(keys::accounts::FAMILY, [&prefix, rest].concat());
+        while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &prefix) {
+            transaction.delete_raw(keys::accounts::FAMILY, [&prefix, key_suffix].concat());
             cursor.advance()?;
         }
     }

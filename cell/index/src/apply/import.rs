@@ -1,11 +1,12 @@
 //! Imports a page (one batch of a transfer from another cell) into this cell's copy of an account. A page can contain
-//! versions with their ids, times, locks and positions in the history, unfinished uploads with their parts, buckets
-//! with their name reservations, users, access keys and usage.
+//! object versions with their ids, times, locks and positions in the version history, unfinished uploads with their
+//! parts, buckets with their claims, users, access keys and usage.
 //!
 //! The rows are those of the other cell, but with this cell's blob ids, with secrets encrypted by this cell's key, and
 //! with the account's key wrapped by this cell's root key. Totals, blob references and indexes are derived from them.
-//! Pages are numbered in the order in which they were read from the source, and are applied only in that order. An
-//! import can therefore be retried, and never overwrites newer data with older data.
+//! Pages are numbered in the order in which they were read from the source, and are applied only in that order. The
+//! account's [`MoveState`] records the number of the last imported page. An import can therefore be retried, and never
+//! overwrites newer data with older data.
 
 use super::{
     ApplyResult, accounts, blobs, buckets as bucket_commands, encryption, feeds, moves, ref_counts, sharing,
@@ -21,7 +22,7 @@ use crate::{
     format::{self, Record},
     keys::{
         self, buckets, credentials,
-        subject::{RowSubject, row_subject},
+        owner::{RowOwner, owner_from_key},
     },
     manifest::{self, Manifest, OriginBlobIds, SourceBlob},
     metering::StorageMeter,
@@ -36,105 +37,105 @@ use std::collections::BTreeMap;
 
 /// The blob state that is shared by all buckets of one page.
 pub(super) struct PageBlobs {
-    /// Whether rows may share blobs. False for commands from before format 14, which must still be applied as they were
-    /// then.
-    pub may_share: bool,
+    /// Whether rows may share blobs. False for commands from before data format 14, which must still be applied as they
+    /// were then.
+    pub may_share_blobs: bool,
     /// The inline bodies that have not been assigned to a row yet.
-    pub bodies: BTreeMap<BlobId, Bytes>,
-    /// The references of replaced rows. They are dropped last, because a later bucket of the page may share their
-    /// blobs.
+    pub inline_bodies: BTreeMap<BlobId, Bytes>,
+    /// The blob references of the rows that the page has replaced. They are dropped only after all buckets are
+    /// imported, because a later bucket of the page may share the same blobs.
     pub replaced_blobs: Vec<ref_counts::BlobRef>,
 }
 
 pub(super) fn run(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    (copy_start_epoch, step): (Epoch, u64),
+    (copy_start_epoch, page_number): (Epoch, u64),
     page: ImportPage,
-    may_share: bool,
+    may_share_blobs: bool,
 ) -> ApplyResult<()> {
     let move_state = moves::move_state(transaction, account)?;
     if move_state.presence != (AccountPresence::Copy { start_epoch: copy_start_epoch }) {
-        return Err(Rejection::UnexpectedPresence(move_state.presence).into());
+        return Err(Rejection::UnexpectedAccountState(move_state.presence).into());
     }
-    if step <= move_state.import_step {
+    if page_number <= move_state.import_step {
         return Ok(());
     }
-    if step > move_state.import_step + 1 {
+    if page_number > move_state.import_step + 1 {
         return Err(Rejection::ImportOutOfOrder { expected_step: move_state.import_step + 1 }.into());
     }
 
-    let ImportPage {
-        position,
-        source_time: time,
-        metered_since,
-        last_bucket_id: last_bucket,
-        rows,
-        buckets,
-        inline_bodies: bodies,
-    } = page;
+    let ImportPage { position, source_time, metered_since, last_bucket_id, rows, buckets, inline_bodies } = page;
     // Reject the page until this cell's time has reached the source's, so that later versions get later timestamps.
     // Advancing this cell's time instead would let another cell's clock end the object locks of all tenants early.
-    if transaction.time() < time {
+    if transaction.time() < source_time {
         return Err(Rejection::ClockBehind.into());
     }
 
     for RowChange { family_index: family, key, value } in rows {
         let family = keys::family_by_index(family).map_err(decode_error_to_rejection)?;
-        match row_subject(family, &key).map_err(decode_error_to_rejection)? {
-            RowSubject::Account(owner) if owner == account => {
-                put_account_row(transaction, account, family, &key, value)?
-            }
-            RowSubject::AccessKey(id) => put_access_key_row(transaction, account, &id, &key, value)?,
-            RowSubject::Account(_) | RowSubject::BucketByName(_) | RowSubject::Bucket(_) | RowSubject::Cell => {
+        match owner_from_key(family, &key).map_err(decode_error_to_rejection)? {
+            RowOwner::Account(owner) if owner == account => put_account_row(transaction, account, family, &key, value)?,
+            RowOwner::AccessKey(id) => put_access_key_row(transaction, account, &id, &key, value)?,
+            RowOwner::Account(_) | RowOwner::BucketByName(_) | RowOwner::Bucket(_) | RowOwner::Cell => {
                 return Err(Rejection::InvalidImport.into());
             }
         }
     }
 
-    let mut blobs = PageBlobs { may_share, bodies: bodies.into_iter().collect(), replaced_blobs: Vec::new() };
-    for BucketPage { name, bucket_metadata: head, rows } in buckets {
-        if let Some(bucket) = put_bucket(transaction, account, name, head)? {
+    let mut page_blobs =
+        PageBlobs { may_share_blobs, inline_bodies: inline_bodies.into_iter().collect(), replaced_blobs: Vec::new() };
+    for BucketPage { name, bucket_metadata, rows } in buckets {
+        if let Some(bucket) = put_bucket(transaction, account, name, bucket_metadata)? {
             // Check only the cell's capacity and not the account's quota, because an account may exceed a quota that
             // was lowered.
-            write::run_batch(transaction, bucket, UsageLimit::CapacityOnly, |writer| writer.mirror(rows, &mut blobs))?;
+            write::run_batch(transaction, bucket, UsageLimit::CapacityOnly, |writer| {
+                writer.import_rows(rows, &mut page_blobs)
+            })?;
         }
     }
 
-    blobs.replaced_blobs.into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))?;
-    transaction.cell_state.last_bucket_id = transaction.cell_state.last_bucket_id.max(last_bucket);
-    feeds::refresh_consumers(transaction, account)?;
+    page_blobs.replaced_blobs.into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))?;
+    transaction.cell_state.last_bucket_id = transaction.cell_state.last_bucket_id.max(last_bucket_id);
+    feeds::reset_consumer_idle_times(transaction, account)?;
 
     let metered_since = Some(metered_since);
-    transaction
-        .put(keys::meta::move_state(account), &MoveState { import_step: step, position, metered_since, ..move_state });
+    transaction.put(
+        keys::meta::move_state(account),
+        &MoveState { import_step: page_number, position, metered_since, ..move_state },
+    );
     Ok(())
 }
 
 /// Returns the blobs that an imported object or part references, in the order of its layout. The command is rejected if
-/// its manifest is invalid. `origins` maps each blob to the id under which it was encrypted, and is `None` for
+/// its manifest is invalid. `origin_blob_ids` maps each blob to the id under which it was encrypted, and is `None` for
 /// unencrypted data.
 pub(super) fn source_blobs(
     (layout, len): (&Layout, u64),
     manifest: Option<&Manifest>,
-    origins: Option<&OriginBlobIds>,
+    origin_blob_ids: Option<&OriginBlobIds>,
 ) -> Result<Vec<SourceBlob>, Rejection> {
     let segments = match (layout, manifest) {
         (&Layout::Inline(blob), None) => vec![Segment { blob, len, chunk_bytes: 0 }],
         (Layout::Segments(segments), None) => segments.clone(),
-        (Layout::Segments(segments), Some(_)) if origins.is_some() && manifest::is_valid(segments, manifest, len) => {
+        (Layout::Segments(segments), Some(_))
+            if origin_blob_ids.is_some() && manifest::is_valid(segments, manifest, len) =>
+        {
             segments.clone()
         }
         (Layout::Inline(_) | Layout::Segments(_), Some(_)) => return Err(Rejection::InvalidImport),
     };
 
-    let source = |(index, segment): (usize, Segment)| SourceBlob {
+    let to_source_blob = |(index, segment): (usize, Segment)| SourceBlob {
         segment,
-        origin_blob_id: origins.and_then(|origins| origins.get(&segment.blob)).copied().unwrap_or(segment.blob),
+        origin_blob_id: origin_blob_ids
+            .and_then(|origin_blob_ids| origin_blob_ids.get(&segment.blob))
+            .copied()
+            .unwrap_or(segment.blob),
         piece_count: manifest.map_or(0, |manifest| manifest.piece_counts[index]),
     };
 
-    Ok(segments.into_iter().enumerate().map(source).collect())
+    Ok(segments.into_iter().enumerate().map(to_source_blob).collect())
 }
 
 /// Adds a row's reference to an encrypted blob, which is either new or already referenced by another row. `body` holds
@@ -170,25 +171,25 @@ fn put_account_row(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     family: StateColumnFamily,
-    key: &[u8],
+    row_key: &[u8],
     value: Option<Bytes>,
 ) -> ApplyResult<()> {
-    let account_key = keys::encryption::account_key(account);
-    if account_key.key == key
+    let account_key_row = keys::encryption::account_key(account);
+    if account_key_row.key == row_key
         && let Some(new) = decode::<AccountKey>(value.as_ref())?
     {
-        if transaction.get(&account_key)?.is_some_and(|old| old.id != new.id) {
+        if transaction.get(&account_key_row)?.is_some_and(|old| old.id != new.id) {
             return Err(Rejection::InvalidImport.into());
         }
-        return encryption::put_key(transaction, account, &new);
+        return encryption::put_account_key(transaction, account, &new);
     }
 
-    let record = keys::accounts::record(account);
-    if record.key == key {
+    let record_row = keys::accounts::record(account);
+    if record_row.key == row_key {
         let new: Account = decode(value.as_ref())?.ok_or(Rejection::InvalidImport)?;
-        transaction.put(record, &Account { epoch: UNSERVED_EPOCH, ..new });
+        transaction.put(record_row, &Account { epoch: UNSERVED_EPOCH, ..new });
     } else {
-        transaction.put_or_delete(family, key, value);
+        transaction.put_or_delete(family, row_key, value);
     }
 
     Ok(())
@@ -198,22 +199,22 @@ fn put_access_key_row(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     id: &AccessKeyId,
-    key: &[u8],
+    row_key: &[u8],
     value: Option<Bytes>,
 ) -> ApplyResult<()> {
     if transaction.get(&credentials::by_key(id))?.is_some_and(|existing| existing.account != account) {
         return Err(Rejection::KeyOfAnotherAccount.into());
     }
 
-    if credentials::by_key(id).key != key {
-        transaction.put_or_delete(credentials::FAMILY, key, value);
+    if credentials::by_key(id).key != row_key {
+        transaction.put_or_delete(credentials::FAMILY, row_key, value);
         return Ok(());
     }
 
     match decode::<Credential>(value.as_ref())? {
         Some(credential) if credential.account != account => return Err(Rejection::KeyOfAnotherAccount.into()),
-        // Keys of the root user go through `put_credential`, because only they count towards the account's limit on
-        // keys.
+        // Only the root user's keys count towards the account's limit on keys, so only they go through
+        // `put_credential`. They are recognised by an access key id that does not contain an account id.
         Some(credential) if id.account().is_none() => {
             accounts::put_credential(transaction, id, &credential)?;
         }
@@ -233,22 +234,22 @@ fn put_access_key_row(
     Ok(())
 }
 
-/// Updates the copy's bucket of this name to match the source. Returns its id and state if the page's rows should be
-/// imported into it.
+/// Creates, updates or discards the bucket of this name in this cell's copy of the account, so that it matches the
+/// source. Returns its id and state if the page's rows should be imported into it.
 fn put_bucket(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     name: String,
-    head: Option<BucketMetadata>,
+    bucket_metadata: Option<BucketMetadata>,
 ) -> ApplyResult<Option<(BucketId, BucketState)>> {
     let existing = transaction.get(&buckets::by_name(&name))?;
     let Some(BucketMetadata {
         bucket,
-        last_version_number: last_version,
-        last_lifecycle_revision: last_lifecycle,
-        metering_bucket_id: metered_as,
-        metered_usage: (byte_ms, metered_until),
-    }) = head
+        version_counter,
+        last_lifecycle_revision,
+        metering_bucket_id,
+        metered_byte_ms: (byte_ms, metered_until),
+    }) = bucket_metadata
     else {
         if let Some(existing) = existing.filter(|existing| existing.owner == account) {
             bucket_commands::discard(transaction, existing.id)?;
@@ -264,20 +265,20 @@ fn put_bucket(
         Some(existing) if existing.claim_id > bucket.claim_id => return Ok(None),
         existing => {
             if let Some(existing) = existing {
-                bucket_commands::evict(transaction, &existing, bucket.claim_id)?;
+                bucket_commands::discard_to_free_name(transaction, &existing, bucket.claim_id)?;
             }
-            bucket_commands::add(transaction, name.clone(), bucket.clone())?
+            bucket_commands::insert_with_new_id(transaction, name.clone(), bucket.clone())?
         }
     };
 
     let state = usage::load_bucket_state(transaction, id)?;
     let state = BucketState {
         mode: bucket.mode,
-        has_default_kms_key: bucket.encryption.has_default_key(),
-        version_counter: last_version,
-        last_lifecycle_revision: last_lifecycle,
+        has_default_kms_key: bucket.encryption.has_default_kms_key(),
+        version_counter,
+        last_lifecycle_revision,
         storage_meter: StorageMeter { byte_ms, last_changed_at: metered_until, ..state.storage_meter },
-        metering_bucket_id: Some(metered_as),
+        metering_bucket_id: Some(metering_bucket_id),
         ..state
     };
 

@@ -1,8 +1,9 @@
 //! Counts the inline bodies (the data of small objects that is stored in the index), if the cell's blueprint limits
 //! them.
 //!
-//! Older builds cannot load a blueprint with such a limit, so all replicas count from the cell's first command on.
-//! Nothing is rejected here. Writers read the count, and store further bodies as chunks once the limit is reached.
+//! All replicas keep the same count from the cell's first command on, because builds that do not count cannot load a
+//! blueprint with such a limit. This module rejects nothing. Writers read the count, and store further bodies as chunks
+//! once the limit is reached.
 
 use super::transaction::Transaction;
 use crate::keys::{inline, meta};
@@ -21,7 +22,7 @@ pub(super) fn update_usage(transaction: &mut Transaction<'_>) -> Result<(), Stor
             usage.bytes += new_body.len() as u64;
             usage.objects += 1;
         }
-        if let Some(old_body) = transaction.get_raw_before(inline::FAMILY, key)? {
+        if let Some(old_body) = transaction.get_raw_before_transaction(inline::FAMILY, key)? {
             usage.bytes = usage.bytes.saturating_sub(old_body.len() as u64);
             usage.objects = usage.objects.saturating_sub(1);
         }

@@ -4,12 +4,12 @@
 use super::{ApplyResult, moves, queues, transaction::Transaction, usage};
 use crate::{
     command::{CommandResponse, Rejection},
-    keys::{self, accounts, tags::AccountTag},
-    notification::{ListenCommand, Listener, Listeners, listener_queue_name},
+    keys::{self, accounts, row_types::AccountTag},
+    notification::{Listener, ListenerCommand, Listeners, listener_queue_name},
     queue::{Queue, QueueId, command::QueueRejection, read},
 };
 use bulkhead_cell_limits::notifications::{
-    LISTENER_LEASE, LISTENER_QUOTA_DIVISOR, LISTENERS_MAX, LISTENERS_PER_ACCOUNT_MAX,
+    LISTENER_LEASE_DURATION, LISTENER_QUOTA_DIVISOR, LISTENERS_PER_ACCOUNT_MAX, LISTENERS_PER_CELL_MAX,
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
@@ -18,28 +18,28 @@ pub(super) fn run(
     transaction: &mut Transaction<'_>,
     (account, bucket): (AccountId, &str),
     id: QueueId,
-    command: ListenCommand,
+    command: ListenerCommand,
 ) -> ApplyResult {
     let Listeners(mut listeners) = transaction.get(&keys::queues::listeners(account, bucket))?.unwrap_or_default();
     let name = listener_queue_name(id);
     let now = transaction.time();
     match (command, listeners.iter().position(|listener| listener.id == id)) {
-        (ListenCommand::Open(bucket, filter), None) => {
+        (ListenerCommand::Open(bucket, filter), None) => {
             usage::load_bucket_state(transaction, bucket)?;
             check_listener_limits(transaction, account)?;
-            listeners.push(Listener { id, filter, expires_at: now.plus(LISTENER_LEASE) });
+            listeners.push(Listener { id, filter, expires_at: now.plus(LISTENER_LEASE_DURATION) });
             queues::put_or_delete(transaction, account, &name, Some(Queue::new(name.clone(), id, now)));
         }
-        (ListenCommand::Renew, Some(index)) => {
+        (ListenerCommand::Renew, Some(index)) => {
             check_backlog(transaction, account, id)?;
-            listeners[index].expires_at = now.plus(LISTENER_LEASE);
+            listeners[index].expires_at = now.plus(LISTENER_LEASE_DURATION);
         }
-        (ListenCommand::Renew, None) => return Err(QueueRejection::NoSuchQueue.into()),
-        (ListenCommand::Close, Some(index)) => {
+        (ListenerCommand::Renew, None) => return Err(QueueRejection::NoSuchQueue.into()),
+        (ListenerCommand::Close, Some(index)) => {
             listeners.remove(index);
             queues::put_or_delete(transaction, account, &name, None);
         }
-        (ListenCommand::Open(..), Some(_)) | (ListenCommand::Close, None) => return Ok(CommandResponse::Ok),
+        (ListenerCommand::Open(..), Some(_)) | (ListenerCommand::Close, None) => return Ok(CommandResponse::Ok),
     }
 
     store_listeners(transaction, account, bucket, listeners);
@@ -48,11 +48,11 @@ pub(super) fn run(
 
 /// Removes the listeners whose leases have expired, including those that were imported by a move or a restore.
 pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if !transaction.cell_state.queues.is_used {
+    if !transaction.cell_state.queues.has_ever_been_used {
         return Ok(());
     }
 
-    for (account, bucket, listeners) in served_listeners(transaction)? {
+    for (account, bucket, listeners) in listeners_of_served_accounts(transaction)? {
         let (expired_listeners, live_listeners): (Vec<_>, _) =
             listeners.into_iter().partition(|listener| listener.expires_at <= transaction.time());
         if !expired_listeners.is_empty() {
@@ -67,31 +67,34 @@ pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError
 }
 
 /// The listeners of all accounts that the cell serves, by account and bucket.
-fn served_listeners(transaction: &Transaction<'_>) -> Result<Vec<(AccountId, String, Vec<Listener>)>, StoreError> {
-    let mut served_listeners = Vec::new();
+fn listeners_of_served_accounts(
+    transaction: &Transaction<'_>,
+) -> Result<Vec<(AccountId, String, Vec<Listener>)>, StoreError> {
+    let mut bucket_listeners = Vec::new();
     for (key, Listeners(listeners)) in
-        read::rows(transaction.base_view(), &[AccountTag::Listeners as u8], &[], usize::MAX)?
+        read::rows(transaction.view_before_command(), &[AccountTag::Listeners as u8], &[], usize::MAX)?
     {
         let (account, bucket) = accounts::parse_key_with_name(&key)?;
         if !moves::is_fenced_or_copy(transaction, account)? {
-            served_listeners.push((account, bucket, listeners));
+            bucket_listeners.push((account, bucket, listeners));
         }
     }
 
-    Ok(served_listeners)
+    Ok(bucket_listeners)
 }
 
 fn check_listener_limits(transaction: &Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    let mut account_count = 0;
-    let mut cell_count = 0;
-    for (owner, _, listeners) in served_listeners(transaction)? {
-        cell_count += listeners.len() as u64;
-        account_count += if owner == account { listeners.len() as u64 } else { 0 };
+    let mut account_listener_count = 0;
+    let mut cell_listener_count = 0;
+    for (owner, _, listeners) in listeners_of_served_accounts(transaction)? {
+        cell_listener_count += listeners.len() as u64;
+        account_listener_count += if owner == account { listeners.len() as u64 } else { 0 };
     }
 
-    let reached_limit = [(account_count, LISTENERS_PER_ACCOUNT_MAX), (cell_count, LISTENERS_MAX)]
-        .into_iter()
-        .find(|(used, max)| used >= max);
+    let reached_limit =
+        [(account_listener_count, LISTENERS_PER_ACCOUNT_MAX), (cell_listener_count, LISTENERS_PER_CELL_MAX)]
+            .into_iter()
+            .find(|(used, max)| used >= max);
     reached_limit.map_or(Ok(()), |(_, max)| Err(Rejection::TooManyFeedConsumers { max }.into()))
 }
 
@@ -99,7 +102,7 @@ fn check_listener_limits(transaction: &Transaction<'_>, account: AccountId) -> A
 /// the account's other queues need.
 fn check_backlog(transaction: &Transaction<'_>, account: AccountId, id: QueueId) -> ApplyResult<()> {
     let max_bytes =
-        read::account_quota(transaction.base_view(), transaction.capacity, account)? / LISTENER_QUOTA_DIVISOR;
+        read::account_quota(transaction.view_before_command(), transaction.capacity, account)? / LISTENER_QUOTA_DIVISOR;
     let used_bytes = transaction.get(&keys::queues::totals(account))?.map_or(0, |totals| totals.bytes);
     let backlog_bytes = transaction.get(&keys::queues::backlog(account, id))?.map_or(0, |backlog| backlog.bytes);
     if used_bytes > max_bytes && backlog_bytes > max_bytes / LISTENERS_PER_ACCOUNT_MAX {

@@ -33,8 +33,8 @@ pub(super) fn check_retention_change(
     bypass_governance: bool,
 ) -> Result<(), Rejection> {
     let Some(old) = active_retention(old, now) else { return Ok(()) };
-    let is_longer = new.is_some_and(|new| new.mode == old.mode && new.until >= old.until);
-    if is_longer || (old.mode == RetentionMode::Governance && bypass_governance) {
+    let is_at_least_as_long = new.is_some_and(|new| new.mode == old.mode && new.until >= old.until);
+    if is_at_least_as_long || (old.mode == RetentionMode::Governance && bypass_governance) {
         return Ok(());
     }
     Err(Rejection::ObjectLocked { until: Some(old.until) })
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn version_is_locked_until_its_date_and_during_legal_hold() {
-        for (retention, legal_hold, bypass_governance, is_allowed) in [
+        for (retention, has_legal_hold, bypass_governance, is_allowed) in [
             (None, false, false, true),
             (None, true, true, false),
             (retained_until(Compliance, 1_001), false, true, false),
@@ -66,8 +66,7 @@ mod tests {
             (retained_until(Governance, 1_001), false, true, true),
             (retained_until(Governance, 1_001), true, true, false),
         ] {
-            let attributes =
-                VersionAttributes { retention, has_legal_hold: legal_hold, ..VersionAttributes::default() };
+            let attributes = VersionAttributes { retention, has_legal_hold, ..VersionAttributes::default() };
             assert_eq!(
                 check_deletion(&attributes, NOW, bypass_governance).is_ok(),
                 is_allowed,

@@ -8,7 +8,7 @@ use crate::{
     metering::{Hour, MeterCommand, MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
     record::{BucketId, Usage},
 };
-use bulkhead_cell_limits::usage::METERED_ROWS_PER_COMMAND;
+use bulkhead_cell_limits::usage::SCANNED_ROWS_PER_COMMAND;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
@@ -28,12 +28,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MeterCommand) -> A
             Ok(CommandResponse::Ok)
         }
         MeterCommand::Expire { before: cutoff, from } => expire(transaction, cutoff, &from),
-        MeterCommand::CountVersions => count_stored_versions(transaction),
+        MeterCommand::CountVersions => count_next_version_batch(transaction),
     }
 }
 
 /// Adds a bucket's storage use up to now to its meter. Must be called before the bucket's usage changes.
-pub(super) fn advance(
+pub(super) fn accrue_storage_usage(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     state: &mut BucketState,
@@ -73,13 +73,13 @@ pub(super) fn advance(
 }
 
 /// Records a bucket's storage use up to its deletion. Its metering rows are kept, since they are needed for billing.
-pub(super) fn finish(
+pub(super) fn record_final_usage(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     state: &BucketState,
 ) -> Result<(), StoreError> {
     let mut state = state.clone();
-    advance(transaction, bucket, &mut state)?;
+    accrue_storage_usage(transaction, bucket, &mut state)?;
     if transaction.cell_state.metering_started_at != Timestamp::default() {
         let next_hour = Hour(Hour::containing(transaction.time()).0 + 1);
         let row = MeteredHour {
@@ -94,19 +94,19 @@ pub(super) fn finish(
 }
 
 /// Updates each bucket's count of noncurrent versions and delete markers with those that a command adds and removes.
-pub(super) fn count_versions(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+pub(super) fn update_version_counts(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     let mut count_deltas = BTreeMap::new();
     for ((family, key), value) in transaction.pending_writes().filter(|((family, _), _)| *family == versions::FAMILY) {
-        let is_counted = match transaction.get(&meta::version_count_progress())? {
+        let is_in_counted_range = match transaction.get(&meta::version_count_progress())? {
             Some(VersionCountProgress::CountedBefore(next_key)) => *key < next_key,
             progress => progress.is_some(),
         };
 
-        if is_counted {
+        if is_in_counted_range {
             add_delta(
                 &mut count_deltas,
                 key,
-                i64::from(value.is_some()) - i64::from(transaction.get_raw_before(*family, key)?.is_some()),
+                i64::from(value.is_some()) - i64::from(transaction.get_raw_before_transaction(*family, key)?.is_some()),
             )?;
         }
     }
@@ -114,17 +114,17 @@ pub(super) fn count_versions(transaction: &mut Transaction<'_>) -> Result<(), St
     apply_count_deltas(transaction, count_deltas)
 }
 
-fn count_stored_versions(transaction: &mut Transaction<'_>) -> ApplyResult {
+fn count_next_version_batch(transaction: &mut Transaction<'_>) -> ApplyResult {
     let progress =
         transaction.get(&meta::version_count_progress())?.unwrap_or(VersionCountProgress::CountedBefore(Vec::new()));
     let VersionCountProgress::CountedBefore(next_key) = progress else {
-        return Ok(CommandResponse::DigestProgress { is_complete: true });
+        return Ok(CommandResponse::ScanProgress { is_complete: true });
     };
     let mut cursor = transaction.cursor(versions::FAMILY);
     let mut count_deltas = BTreeMap::new();
     cursor.seek(&next_key)?;
 
-    for _ in 0..METERED_ROWS_PER_COMMAND {
+    for _ in 0..SCANNED_ROWS_PER_COMMAND {
         let Some((key, _)) = cursor.entry() else { break };
         add_delta(&mut count_deltas, key, 1)?;
         cursor.advance()?;
@@ -135,7 +135,7 @@ fn count_stored_versions(transaction: &mut Transaction<'_>) -> ApplyResult {
         .entry()
         .map_or(VersionCountProgress::Complete, |(key, _)| VersionCountProgress::CountedBefore(key.to_vec()));
     transaction.put(meta::version_count_progress(), &progress);
-    Ok(CommandResponse::DigestProgress { is_complete: progress == VersionCountProgress::Complete })
+    Ok(CommandResponse::ScanProgress { is_complete: progress == VersionCountProgress::Complete })
 }
 
 /// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores rows of kind `NullVersion`, which are
@@ -153,7 +153,7 @@ fn apply_count_deltas(
 ) -> Result<(), StoreError> {
     for (bucket, delta) in count_deltas {
         let Some(mut state) = transaction.get(&buckets::state(bucket))? else { continue };
-        advance(transaction, bucket, &mut state)?;
+        accrue_storage_usage(transaction, bucket, &mut state)?;
         state.storage_meter.noncurrent_versions = state.storage_meter.noncurrent_versions.saturating_add_signed(delta);
         transaction.put(buckets::state(bucket), &state);
     }
@@ -200,12 +200,12 @@ fn add_traffic(
 /// Scans a batch of metering rows and deletes those for hours before `cutoff`. Returns the key from which to continue.
 fn expire(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> ApplyResult {
     let mut cursor = transaction.cursor(accounts::FAMILY);
-    cursor.seek(from.max(&[metering::HOUR]))?;
-    for _ in 0..METERED_ROWS_PER_COMMAND {
-        let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() <= Some(&metering::TRAFFIC)) else {
+    cursor.seek(from.max(&[metering::METERED_HOUR_TAG]))?;
+    for _ in 0..SCANNED_ROWS_PER_COMMAND {
+        let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() <= Some(&metering::TRAFFIC_TAG)) else {
             return Ok(CommandResponse::ExpiryProgress { resume_key: None });
         };
-        if key.first() != Some(&metering::BUCKET_NAME) && metering::parse_hour(key)? < cutoff {
+        if key.first() != Some(&metering::BUCKET_NAME_TAG) && metering::parse_hour(key)? < cutoff {
             transaction.delete_raw(accounts::FAMILY, key.to_vec());
         }
         cursor.advance()?;

@@ -15,6 +15,7 @@ mod coding;
 mod complete;
 pub mod condition;
 mod copies;
+mod dedup_savings;
 mod deleted_buckets;
 mod discard;
 mod encryption;
@@ -32,17 +33,16 @@ mod locks;
 mod metering;
 mod moves;
 mod objects;
-mod pending;
+mod pending_work;
 mod queues;
 pub mod ref_counts;
 mod relocation;
 mod replicas;
 mod restrictions;
 mod rewind;
-mod savings;
+mod scheduled_deletions;
 mod sharing;
 mod ticks;
-mod timers;
 mod tombstones;
 mod transaction;
 mod undo;
@@ -126,33 +126,37 @@ impl IndexStateMachine {
             return Ok(ApplyOutput { mutations: Vec::new(), outcome: format::encode(&outcome).into() });
         }
 
-        let mut cell = keys::meta::cell_state().get(view)?.unwrap_or_default();
-        cell.last_applied_at = cell.last_applied_at.max(envelope.proposed_at);
-        let expiry_limit = idempotency::expiry_batch_size(&envelope.command);
-        let mut transaction = Transaction::new(view, cell.clone(), &self.capacity);
+        let mut cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
+        cell_state.last_applied_at = cell_state.last_applied_at.max(envelope.proposed_at);
+        let outcome_expiry_limit = idempotency::expiry_batch_size(&envelope.command);
+        let mut transaction = Transaction::new(view, cell_state.clone(), &self.capacity);
         transaction.cell_format = format_version;
         transaction.request_details = envelope.request_details;
         transaction.erasure = self.erasure;
-        transaction.is_time_stale = envelope.proposed_at.0 == 0;
+        transaction.may_have_stale_time = envelope.proposed_at.0 == 0;
 
-        let outcome: Outcome =
-            match apply_command(&mut transaction, &envelope.request_id, envelope.routed_epoch, envelope.command) {
-                Ok(output) => Ok(output),
-                Err(ApplyError::Rejected(rejection)) => {
-                    transaction = Transaction::new(view, cell, &self.capacity);
-                    Err(rejection)
-                }
-                Err(ApplyError::Store(error)) => return Err(error),
-            };
+        let outcome: Outcome = match apply_command(
+            &mut transaction,
+            &envelope.request_id,
+            envelope.routed_account_and_epoch,
+            envelope.command,
+        ) {
+            Ok(response) => Ok(response),
+            Err(ApplyError::Rejected(rejection)) => {
+                transaction = Transaction::new(view, cell_state, &self.capacity);
+                Err(rejection)
+            }
+            Err(ApplyError::Store(error)) => return Err(error),
+        };
 
         idempotency::record(&mut transaction, envelope.request_id, &outcome);
-        idempotency::expire(&mut transaction, expiry_limit)?;
-        deleted_buckets::clear_batch(&mut transaction)?;
-        savings::update(&mut transaction)?;
+        idempotency::expire(&mut transaction, outcome_expiry_limit)?;
+        deleted_buckets::delete_next_row_batch(&mut transaction)?;
+        dedup_savings::update(&mut transaction)?;
         sharing::remove_deleted_blob_rows(&mut transaction)?;
-        pending::update_index(&mut transaction)?;
-        metering::count_versions(&mut transaction)?;
-        feeds::record(&mut transaction)?;
+        pending_work::update_pending_work_index(&mut transaction)?;
+        metering::update_version_counts(&mut transaction)?;
+        feeds::record_changes(&mut transaction)?;
         inline::update_usage(&mut transaction)?;
         coding::track_changes(&mut transaction, self.erasure)?;
         Ok(ApplyOutput { mutations: transaction.into_mutations(), outcome: format::encode(&outcome).into() })
@@ -165,7 +169,7 @@ impl StateMachine for IndexStateMachine {
     }
 
     fn newest_format(&self) -> u8 {
-        format::NEWEST
+        format::NEWEST_FORMAT
     }
 
     fn allows_large_commands(&self, format: u8) -> bool {
@@ -181,7 +185,7 @@ impl StateMachine for IndexStateMachine {
     }
 
     fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
-        self.apply_at_version(format::NEWEST, view, command)
+        self.apply_at_version(format::NEWEST_FORMAT, view, command)
     }
 
     fn apply_at_version(
@@ -196,12 +200,12 @@ impl StateMachine for IndexStateMachine {
 
 fn apply_command(
     transaction: &mut Transaction<'_>,
-    request: &Option<RequestId>,
-    route: Option<(AccountId, Epoch)>,
+    request_id: &Option<RequestId>,
+    routed_account_and_epoch: Option<(AccountId, Epoch)>,
     command: Command,
 ) -> ApplyResult {
-    check_route(transaction, route)?;
-    idempotency::check_capacity(transaction, request.as_ref())?;
+    check_routed_epoch(transaction, routed_account_and_epoch)?;
+    idempotency::check_capacity(transaction, request_id.as_ref())?;
     // Only these commands may change an account that this cell does not serve. Besides moves and recoveries, they
     // include rewrapping keys and deleting old usage records, which each cell does independently for all accounts that
     // it stores.
@@ -210,7 +214,7 @@ fn apply_command(
         Command::Move(_)
             | Command::Recovery(_)
             | Command::EncryptionKey(AccountKeyCommand::Rewrap(_))
-            | Command::Meter(MeterCommand::Expire { .. })
+            | Command::Metering(MeterCommand::Expire { .. })
     );
 
     // These commands write no undo records, because they change no data that a rewind restores. In addition, an undo
@@ -221,30 +225,30 @@ fn apply_command(
             | Command::Recovery(_)
             | Command::TransitionStorageClass { .. }
             | Command::EncryptObject(_)
-            | Command::Pack(_)
-            | Command::Resend(..)
+            | Command::MaintainPacks(_)
+            | Command::ResendReplicas(..)
             | Command::Replication(ReplicationCommand::UpdateStatus { .. })
     );
 
-    let is_lifecycle = matches!(command, Command::ExpireByLifecycle { .. });
-    let source = ChangeSource::from_command(&command);
-    let output = execute(transaction, command)?;
-    restrictions::track::run(transaction, source)?;
-    if !may_change_unserved_accounts && source != ChangeSource::Directory {
-        moves::check_writes(transaction)?;
+    let is_lifecycle_expiry = matches!(command, Command::ExpireByLifecycle { .. });
+    let change_source = ChangeSource::from_command(&command);
+    let response = execute(transaction, command)?;
+    restrictions::track::derive_restrictions(transaction, change_source)?;
+    if !may_change_unserved_accounts && change_source != ChangeSource::Directory {
+        moves::reject_writes_to_unserved_accounts(transaction)?;
     }
-    if !skips_undo_log && source != ChangeSource::Directory {
-        undo::record(transaction)?;
+    if !skips_undo_log && change_source != ChangeSource::Directory {
+        undo::write_records(transaction)?;
     }
 
-    events::publish(transaction, is_lifecycle)?;
-    Ok(output)
+    events::publish(transaction, is_lifecycle_expiry)?;
+    Ok(response)
 }
 
 fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
     match command {
-        Command::SetAccount(command) => accounts::set(transaction, &command),
-        Command::PutAccount { account, record } => accounts::put(transaction, account, &record),
+        Command::SetAccount(command) => accounts::set_account(transaction, &command),
+        Command::PutAccount { account, record } => accounts::put_record(transaction, account, &record),
         Command::DeleteAccount { account } => tombstones::delete_account(transaction, account),
         Command::PutLimits { account, limits } => accounts::put_limits(transaction, account, &limits),
         Command::PutSettings { account, settings } => accounts::put_settings(transaction, account, &settings),
@@ -252,27 +256,27 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::DeleteCredential { key, account } => accounts::delete_credential(transaction, &key, account),
         Command::OpenUploadEpoch { node } => epochs::open(transaction, node),
         Command::CreateBucket { name, owner, claim, location, changes } => {
-            let output = buckets::create(transaction, name.clone(), owner, claim, location, changes)?;
-            restrictions::protections::track_creation(transaction, &name).map(|()| output)
+            let response = buckets::create(transaction, name.clone(), owner, claim, location, changes)?;
+            restrictions::protections::track_bucket_creation(transaction, &name).map(|()| response)
         }
         Command::ChangeBucket { bucket, change } => {
             restrictions::protections::change_bucket(transaction, bucket, change)
         }
         Command::DeleteBucket { bucket, name } => buckets::delete(transaction, bucket, &name),
-        Command::SettleClaim { name, claim } => claims::settle(transaction, &name, claim),
+        Command::ResolveClaim { name, claim } => claims::resolve(transaction, &name, claim),
         Command::AcknowledgeOutbox { sequence } => Ok(claims::acknowledge_message(transaction, sequence)),
         Command::PutObject(put) => objects::put(transaction, put, None, None),
-        Command::ShareBlobs(command) => sharing::run(transaction, command),
+        Command::WriteWithSharedBlobs(command) => sharing::run(transaction, command),
         Command::ErasureCoding(command) => coding::run(transaction, command),
-        Command::Pack(command) => relocation::run(transaction, command),
+        Command::MaintainPacks(command) => relocation::run(transaction, command),
         Command::DeleteObjects { bucket, objects, bypass_governance } => {
             objects::delete(transaction, bucket, objects, bypass_governance)
         }
         Command::ChangeObject { bucket, key, version, change } => {
             write::change_attributes(transaction, write::ObjectRef { bucket, key: &key }, version, change)
         }
-        Command::CreateUpload { bucket, key, upload_id: upload, headers, checksum, attributes, encryption } => {
-            let record = Upload {
+        Command::CreateUpload { bucket, key, upload_id, headers, checksum, attributes, encryption } => {
+            let upload = Upload {
                 initiated_at: transaction.time(),
                 headers,
                 checksum,
@@ -280,30 +284,26 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
                 encryption,
                 shared_parts_metadata_size: 0,
             };
-            uploads::create(transaction, uploads::UploadRef { bucket, key: &key, upload_id: upload }, &record)
+            uploads::create(transaction, uploads::UploadRef { bucket, key: &key, upload_id }, &upload)
         }
-        Command::PutPart { bucket, key, upload_id: upload, part_number: number, part } => uploads::put_part(
-            transaction,
-            uploads::UploadRef { bucket, key: &key, upload_id: upload },
-            number,
-            part,
-            None,
-        ),
+        Command::PutPart { bucket, key, upload_id, part_number, part } => {
+            uploads::put_part(transaction, uploads::UploadRef { bucket, key: &key, upload_id }, part_number, part, None)
+        }
         Command::CompleteUpload(complete) => complete::run(transaction, &complete),
-        Command::AbortUpload { bucket, key, upload_id: upload } => {
-            uploads::abort(transaction, uploads::UploadRef { bucket, key: &key, upload_id: upload })
+        Command::AbortUpload { bucket, key, upload_id } => {
+            uploads::abort(transaction, uploads::UploadRef { bucket, key: &key, upload_id })
         }
-        Command::Tick { previous_tick: after } => {
+        Command::Tick { previous_tick } => {
             feeds::expire_consumers_and_entries(transaction)?;
             listeners::expire(transaction)?;
-            Ok(ticks::tick(transaction, after))
+            Ok(ticks::tick(transaction, previous_tick))
         }
-        Command::RotateUploadEpoch { node, close_up_to: to, keep_open: keep } => {
-            epochs::rotate(transaction, node, to, &keep)
+        Command::RotateUploadEpoch { node, close_up_to, keep_open } => {
+            epochs::rotate(transaction, node, close_up_to, &keep_open)
         }
         Command::ExpireGarbage { rows } => garbage::expire(transaction, &rows),
         Command::CloseUploadEpochs { epochs } => Ok(epochs::close(transaction, &epochs)),
-        Command::SetBallast { ballast } => usage::set_ballast(transaction, ballast),
+        Command::SetSimulatedUsage { simulated_usage: ballast } => usage::set_simulated_usage(transaction, ballast),
         Command::TransitionStorageClass { bucket, revision, items } => {
             write::transitions::run(transaction, bucket, revision, &items)
         }
@@ -313,21 +313,21 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         }
         Command::RecordAccessKeyUses { uses } => identities::record_key_uses(transaction, uses),
         Command::JoinFleet { fleet } => join_fleet(transaction, fleet),
-        Command::PutFleetNotes(text) => Ok(tombstones::put_notes(transaction, text)),
+        Command::PutFleetRecoveryNotes(text) => Ok(tombstones::put_fleet_recovery_notes(transaction, text)),
         Command::ReportLifecycle { pass, bucket_report } => expire::record_progress(transaction, &pass, bucket_report),
         Command::Feed(command) => feeds::run(transaction, command),
         Command::Move(command) => moves::run(transaction, command),
         Command::Recovery(command) => cell_recovery::run(transaction, command),
-        Command::Restrict(account, command) => restrictions::run(transaction, account, command),
+        Command::Restriction(account, command) => restrictions::run(transaction, account, command),
         Command::Undo(command) => undo::run(transaction, command),
         Command::Replication(command) => replicas::run(transaction, command),
-        Command::Resend(account, command) => replicas::resend(transaction, account, command),
+        Command::ResendReplicas(account, command) => replicas::mark_for_resending(transaction, account, command),
         Command::Rewind(command) => rewind::run(transaction, command),
         Command::Queue(account, command) => queues::run(transaction, account, command),
-        Command::Listen { account, bucket, id, command } => {
+        Command::ChangeListener { account, bucket, id, command } => {
             listeners::run(transaction, (account, &bucket), id, command)
         }
-        Command::Meter(command) => metering::run(transaction, command),
+        Command::Metering(command) => metering::run(transaction, command),
         Command::EncryptionKey(command) => encryption::run(transaction, command),
         Command::EncryptObject(command) => encryption::encrypt(transaction, *command),
     }
@@ -335,10 +335,14 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
 
 /// Rejects a command that was routed with a stale routing table, before anything is written. The router's epoch for the
 /// account must equal this cell's, which is 0 if the cell does not serve the account.
-fn check_route(transaction: &Transaction<'_>, route: Option<(AccountId, Epoch)>) -> ApplyResult<()> {
-    let Some((account, routed_epoch)) = route else { return Ok(()) };
-    let current = transaction.get(&keys::accounts::record(account))?.map_or(UNSERVED_EPOCH, |record| record.epoch);
-    if current == routed_epoch { Ok(()) } else { Err(Rejection::AccountMoved { current }.into()) }
+fn check_routed_epoch(
+    transaction: &Transaction<'_>,
+    routed_account_and_epoch: Option<(AccountId, Epoch)>,
+) -> ApplyResult<()> {
+    let Some((account, routed_epoch)) = routed_account_and_epoch else { return Ok(()) };
+    let current_epoch =
+        transaction.get(&keys::accounts::record(account))?.map_or(UNSERVED_EPOCH, |record| record.epoch);
+    if current_epoch == routed_epoch { Ok(()) } else { Err(Rejection::AccountMoved { current_epoch }.into()) }
 }
 
 /// Makes the cell a member of `fleet`. The command is rejected if the cell already belongs to another fleet, because

@@ -15,14 +15,14 @@ use crate::{
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_raft_store::StoreError;
 use bulkhead_transfer::{
-    AccountPresence, PresenceOrder, call::OrderParams, discard::DiscardProof, series::ImportSeries,
+    AccountPresence, PresenceOrder, call::PresenceOrderParams, discard::DiscardProof, series::ImportSeries,
 };
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> ApplyResult {
     if let MoveCommand::ChangePresence { account, order, .. }
     | MoveCommand::ChangePresenceWithProof { account, order, .. } = &command
     {
-        cell_recovery::check_move_order(transaction, *account, *order)?;
+        cell_recovery::check_presence_change_allowed(transaction, *account, *order)?;
     }
 
     match command {
@@ -35,52 +35,53 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
         MoveCommand::AddFeedConsumer { account, feed_consumer: consumer } => {
             feeds::ensure_consumer(transaction, account, consumer)?
         }
-        MoveCommand::Import { account, first_epoch, import_step: step, page } => {
-            import::run(transaction, account, (first_epoch, step), *page, false)?
+        MoveCommand::Import { account, copy_start_epoch, import_step, page } => {
+            import::run(transaction, account, (copy_start_epoch, import_step), *page, false)?
         }
-        MoveCommand::ImportShared { account, first_epoch, import_step: step, page } => {
-            import::run(transaction, account, (first_epoch, step), *page, true)?
+        MoveCommand::ImportWithSharedBlobs { account, copy_start_epoch, import_step, page } => {
+            import::run(transaction, account, (copy_start_epoch, import_step), *page, true)?
         }
-        MoveCommand::ImportAtPosition { account, first_epoch, import_step: step, expected_position: from, page } => {
+        MoveCommand::ImportAtPosition { account, copy_start_epoch, import_step, expected_position, page } => {
             let state = move_state(transaction, account)?;
-            if state.import_step + 1 != step || state.position != *from {
+            if state.import_step + 1 != import_step || state.position != *expected_position {
                 return Err(Rejection::ImportOutOfOrder { expected_step: state.import_step + 1 }.into());
             }
-            import::run(transaction, account, (first_epoch, step), *page, true)?
+            import::run(transaction, account, (copy_start_epoch, import_step), *page, true)?
         }
-        MoveCommand::StartImportSeries { account, first_epoch } => {
+        MoveCommand::StartImportSeries { account, copy_start_epoch } => {
             let state = move_state(transaction, account)?;
-            if state.presence == (AccountPresence::Copy { start_epoch: first_epoch }) {
-                let step = ImportSeries::first_step(state.import_step, transaction.time());
-                transaction.put(keys::meta::move_state(account), &MoveState { import_step: step, ..state });
+            if state.presence == (AccountPresence::Copy { start_epoch: copy_start_epoch }) {
+                let series_start = ImportSeries::first_step_of_next(state.import_step, transaction.time());
+                transaction.put(keys::meta::move_state(account), &MoveState { import_step: series_start, ..state });
             }
         }
         MoveCommand::ChangeStandbySource {
             account,
-            expected_import_step: step,
+            expected_import_step,
             feed_consumer: consumer,
-            first_served_feed_entry: served_from,
+            first_served_feed_entry,
         } => {
             let state = move_state(transaction, account)?;
-            if !matches!(state.presence, AccountPresence::Copy { .. }) || state.import_step != step {
-                return Err(Rejection::UnexpectedPresence(state.presence).into());
+            if !matches!(state.presence, AccountPresence::Copy { .. }) || state.import_step != expected_import_step {
+                return Err(Rejection::UnexpectedAccountState(state.presence).into());
             }
 
-            let position = CopyPosition { feed_position: Some((served_from, 0)), ..state.position };
-            let step = ImportSeries::first_step(step, transaction.time());
-            transaction.put(keys::meta::move_state(account), &MoveState { import_step: step, position, ..state });
+            let position = CopyPosition { feed_position: Some((first_served_feed_entry, 0)), ..state.position };
+            let series_start = ImportSeries::first_step_of_next(expected_import_step, transaction.time());
+            transaction
+                .put(keys::meta::move_state(account), &MoveState { import_step: series_start, position, ..state });
             feeds::pin_consumer(transaction, account, consumer.clone())?;
             feeds::remove_consumers(transaction, account, |name| name != consumer)?;
         }
-        MoveCommand::Sweep => feeds::expire_consumers_and_entries(transaction)?,
-        MoveCommand::AddPinnedFeedConsumer { account, feed_consumer: consumer } => {
+        MoveCommand::CleanUp => feeds::expire_consumers_and_entries(transaction)?,
+        MoveCommand::AddPermanentFeedConsumer { account, feed_consumer: consumer } => {
             feeds::pin_consumer(transaction, account, consumer)?
         }
-        MoveCommand::DeleteCopy { account, expected_import_step: step } => {
-            delete_copy(transaction, account, step, None)?
+        MoveCommand::DeleteCopy { account, expected_import_step } => {
+            delete_copy(transaction, account, expected_import_step, None)?
         }
-        MoveCommand::DeleteCopyWithProof { account, expected_import_step: step, proof } => {
-            delete_copy(transaction, account, step, Some(&proof))?
+        MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof } => {
+            delete_copy(transaction, account, expected_import_step, Some(&proof))?
         }
         MoveCommand::CreatePrivateKey(key) => {
             if transaction.get(&keys::meta::transfer_private_key())?.is_none() {
@@ -88,7 +89,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
             }
         }
         MoveCommand::RecordKeyRegion { account, region } => {
-            let row = keys::accounts::key_region(account);
+            let row = keys::accounts::kms_key_region(account);
             let presence = move_state(transaction, account)?.presence;
             if matches!(presence, AccountPresence::Serving { .. }) && transaction.get(&row)?.is_none() {
                 transaction.put(row, &KmsKeyRegion(region));
@@ -104,8 +105,8 @@ pub(super) fn move_state(transaction: &Transaction<'_>, account: AccountId) -> R
     Ok(MoveState::resolve(transaction.get(&keys::meta::move_state(account))?, epoch))
 }
 
-/// Returns whether the account is *withheld*: the cell stores its rows but must not change them, because the account is
-/// fenced or is a copy. Skips the lookup if the cell has no such accounts.
+/// Returns whether the account is fenced or is a copy. The cell then stores its rows but must not change them. Skips
+/// the lookup if the cell has no such accounts.
 pub(super) fn is_fenced_or_copy(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
     if transaction.cell_state.fenced_or_copy_account_count == 0 {
         return Ok(false);
@@ -117,14 +118,17 @@ pub(super) fn is_fenced_or_copy(transaction: &Transaction<'_>, account: AccountI
 
 /// Rejects the command if it has written a row of an account that is fenced or is a copy. This applies to all commands,
 /// whether they come from a request, a job or the control plane.
-pub(super) fn check_writes(transaction: &Transaction<'_>) -> ApplyResult<()> {
+pub(super) fn reject_writes_to_unserved_accounts(transaction: &Transaction<'_>) -> ApplyResult<()> {
     if transaction.cell_state.fenced_or_copy_account_count == 0 {
         return Ok(());
     }
 
     let mut last_served_account = None;
     for ((family, key), value) in transaction.pending_writes() {
-        let Some((account, bucket)) = feeds::row_owner(transaction, *family, key, value.as_deref())? else { continue };
+        let Some((account, bucket)) = feeds::owning_account_and_bucket(transaction, *family, key, value.as_deref())?
+        else {
+            continue;
+        };
         if last_served_account == Some(account) {
             continue;
         }
@@ -137,13 +141,13 @@ pub(super) fn check_writes(transaction: &Transaction<'_>) -> ApplyResult<()> {
         // Deleting a whole bucket of a copy is allowed, because another account may need to create a bucket with the
         // same name.
         let is_bucket_deleted =
-            match bucket.filter(|_| *family != keys::buckets::FAMILY || !keys::buckets::is_by_name(key)) {
+            match bucket.filter(|_| *family != keys::buckets::FAMILY || !keys::buckets::is_by_name_key(key)) {
                 Some(bucket) => transaction.get(&keys::buckets::state(bucket))?.is_none(),
                 None => false,
             };
 
         if !is_bucket_deleted {
-            return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
+            return Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into());
         }
     }
 
@@ -157,7 +161,7 @@ pub(super) fn on_account_deleted(transaction: &mut Transaction<'_>, account: Acc
         if let AccountPresence::Serving { epoch } = state.presence {
             transaction.put(
                 keys::meta::move_state(account),
-                &MoveState { presence: AccountPresence::Absent { after: epoch }, ..state },
+                &MoveState { presence: AccountPresence::Absent { last_epoch: epoch }, ..state },
             );
         }
     }
@@ -169,24 +173,26 @@ pub(super) fn execute_order(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     order: PresenceOrder,
-    parameters: OrderParams,
+    parameters: PresenceOrderParams,
     proof: Option<&DiscardProof>,
 ) -> ApplyResult<()> {
     let mut move_state = move_state(transaction, account)?;
     let old_presence = move_state.presence;
-    let new_presence = old_presence.apply_order(order).ok_or(Rejection::UnexpectedPresence(old_presence))?;
+    let new_presence = old_presence.apply_order(order).ok_or(Rejection::UnexpectedAccountState(old_presence))?;
     if new_presence == old_presence {
         return Ok(());
     }
 
-    let OrderParams { feed_consumer: consumer, last_claim_id, first_served_entry: served_from } = parameters;
+    let PresenceOrderParams { feed_consumer: consumer, last_claim_id, first_feed_entry_as_owner } = parameters;
     match order {
-        PresenceOrder::Prepare { kept_copy, .. } => {
-            if kept_copy.map(|first_epoch| AccountPresence::Copy { start_epoch: first_epoch }) != Some(old_presence) {
+        PresenceOrder::Prepare { kept_copy_epoch, .. } => {
+            if kept_copy_epoch.map(|copy_start_epoch| AccountPresence::Copy { start_epoch: copy_start_epoch })
+                != Some(old_presence)
+            {
                 discard::discard_account(transaction, account, proof)?;
                 move_state = MoveState::resolve(None, None);
                 let record = Account { display_name: String::new(), email: String::new(), epoch: UNSERVED_EPOCH };
-                accounts::put(transaction, account, &record)?;
+                accounts::put_record(transaction, account, &record)?;
             }
             feeds::ensure_consumer(transaction, account, consumer)?;
         }
@@ -199,9 +205,10 @@ pub(super) fn execute_order(
                 transaction.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next_entry);
             set_epoch(transaction, account, epoch)?;
         }
-        PresenceOrder::Keep { .. } => {
+        PresenceOrder::KeepAsCopy { .. } => {
             move_state.import_step = 0;
-            move_state.position = CopyPosition { feed_position: Some((served_from, 0)), scan: ScanProgress::Done };
+            move_state.position =
+                CopyPosition { feed_position: Some((first_feed_entry_as_owner, 0)), scan: ScanProgress::Done };
             // This cell no longer serves the account, so remove all consumers of its change feed.
             feeds::remove_consumers(transaction, account, |_| true)?;
         }
@@ -226,16 +233,16 @@ pub(super) fn set_presence(
 fn delete_copy(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    step: u64,
+    expected_import_step: u64,
     proof: Option<&DiscardProof>,
 ) -> ApplyResult<()> {
     let state = move_state(transaction, account)?;
-    if let AccountPresence::Copy { start_epoch: first_epoch } = state.presence
-        && state.import_step == step
+    if let AccountPresence::Copy { start_epoch: copy_start_epoch } = state.presence
+        && state.import_step == expected_import_step
     {
         discard::discard_account(transaction, account, proof)?;
         transaction.cell_state.fenced_or_copy_account_count -= 1;
-        let presence = AccountPresence::Absent { after: Epoch(first_epoch.0.saturating_sub(1)) };
+        let presence = AccountPresence::Absent { last_epoch: Epoch(copy_start_epoch.0.saturating_sub(1)) };
         transaction.put(keys::meta::move_state(account), &MoveState { presence, ..MoveState::resolve(None, None) });
     }
 

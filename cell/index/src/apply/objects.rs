@@ -5,7 +5,7 @@ use super::{
     ApplyError, ApplyResult, condition,
     transaction::Transaction,
     usage,
-    write::{self, BucketWriter, ContentSource, MarkerReplication, UsageLimit, with_version_id},
+    write::{self, BucketWriter, ContentSource, DeleteMarkerReplication, UsageLimit, with_version_id},
 };
 use crate::{
     command::{CommandResponse, DeleteObject, DeleteResult, PutObject, Rejection},
@@ -36,15 +36,15 @@ pub(super) fn put(
         bucket, key, condition, len, etag, checksum, headers, layout, body, attributes, encryption, ..
     } = command;
     let versioning = state.mode.versioning;
-    let modified = transaction.time();
+    let modified_at = transaction.time();
     let parts = Vec::new();
     let version = None;
-    let replication = None;
+    let replication_status = None;
 
     let object = Object {
         len,
         etag,
-        modified_at: modified,
+        modified_at,
         checksum,
         headers,
         layout,
@@ -52,14 +52,14 @@ pub(super) fn put(
         version,
         attributes,
         encryption,
-        replication_status: replication,
+        replication_status,
         manifest,
     };
 
     let object = write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
         writer.put(&key, &condition, object, references.map_or(ContentSource::New(body), ContentSource::Shared))
     })?;
-    Ok(with_version_id(versioning, &object, CommandResponse::ObjectPut { etag, modified_at: modified }))
+    Ok(with_version_id(versioning, &object, CommandResponse::ObjectPut { etag, modified_at }))
 }
 
 /// Deletes each object independently, so one rejected deletion does not stop the others. Deleting a key that has no
@@ -101,7 +101,7 @@ fn delete_one(
     object: &DeleteObject,
     bypass_governance: bool,
 ) -> ApplyResult<DeleteResult> {
-    let check = |existing: Option<&Object>| {
+    let check_preconditions = |existing: Option<&Object>| {
         condition::check(&object.condition, existing.map(|existing| existing.etag))?;
         condition::check_size_and_time(
             object.if_match_size,
@@ -111,7 +111,7 @@ fn delete_one(
     };
 
     match object.version {
-        Some(version_id) => writer.delete_version(&object.key, version_id, bypass_governance, check),
-        None => writer.delete_current(&object.key, MarkerReplication::ByRules, check),
+        Some(version_id) => writer.delete_version(&object.key, version_id, bypass_governance, check_preconditions),
+        None => writer.delete_current(&object.key, DeleteMarkerReplication::FollowBucketRules, check_preconditions),
     }
 }

@@ -1,7 +1,7 @@
 //! Counts the references to blobs that are shared by undo records or by several rows. A blob without [`BlobRefCounts`]
 //! has exactly one reference, from the row that first referenced it.
 
-use super::{blobs::free, transaction::Transaction, undo};
+use super::{blobs::release_unreferenced, transaction::Transaction, undo};
 use crate::{
     bookkeeping::BlobState,
     keys,
@@ -11,7 +11,8 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
 
-/// The id and segment of one of an object's blobs. The segment is `None` for a body that is stored inline in the index.
+/// The id and segment (length and chunk size) of one of an object's blobs. The segment is `None` for a body that is
+/// stored inline in the index.
 pub(super) type BlobRef = (BlobId, Option<Segment>);
 
 pub fn blob_refs(layout: &Layout) -> Vec<BlobRef> {
@@ -37,14 +38,14 @@ pub(super) fn drop_row_reference(transaction: &mut Transaction<'_>, blob: BlobRe
             BlobRefCounts { live_refs: old.live_refs.saturating_sub(1), ..old },
         ),
         None => {
-            free(transaction, blob);
+            release_unreferenced(transaction, blob);
             Ok(())
         }
     }
 }
 
 /// Adds a reference from another row to an existing blob of size `bytes`.
-pub(super) fn add_copy_reference(
+pub(super) fn add_shared_row_reference(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     blob: BlobRef,
@@ -83,18 +84,19 @@ pub(super) fn add_undo_references(
     Ok(())
 }
 
-/// Adds the references of an undo record that is imported from another cell. `is_shared` is true if a row or another
-/// undo record already references its blobs.
+/// Adds the references of an undo record that is imported from another cell. `is_already_referenced` is true if a row
+/// or another undo record references its blobs.
 pub(super) fn add_imported_undo_references(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     object: &Object,
-    is_shared: bool,
+    is_already_referenced: bool,
 ) -> Result<(), StoreError> {
     for blob @ (id, segment) in blob_refs(&object.layout) {
         let old = transaction.get(&keys::undo::ref_counts(id))?;
         let bytes = segment.map_or(object.len, |segment| segment.len);
-        let counts = old.unwrap_or(BlobRefCounts { account, bytes, live_refs: is_shared.into(), undo_refs: 0 });
+        let counts =
+            old.unwrap_or(BlobRefCounts { account, bytes, live_refs: is_already_referenced.into(), undo_refs: 0 });
         update_ref_counts(transaction, blob, old, BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts })?;
     }
     Ok(())
@@ -115,7 +117,7 @@ pub(super) fn drop_undo_references(transaction: &mut Transaction<'_>, object: &O
 }
 
 /// Adds the references of a row that is restored from an undo record.
-pub(super) fn add_row_references(
+pub(super) fn add_restored_row_references(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     object: &Object,
@@ -172,7 +174,7 @@ fn update_ref_counts(
 
     transaction.delete(keys::undo::ref_counts(blob.0));
     if new.live_refs == 0 {
-        free(transaction, blob);
+        release_unreferenced(transaction, blob);
     }
     Ok(())
 }

@@ -12,11 +12,11 @@ use super::{
 use crate::{
     command::{CommandResponse, Rejection},
     format::V15,
-    history::{self, StoredVersion},
     keys,
     record::BlobId,
     relocation::{self, BlobReplacement, PackCommand, ReferencingVersion},
     sharing::SharedBlob,
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
@@ -36,13 +36,13 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: PackCommand) -> Ap
                 .into_iter()
                 .try_for_each(|version_ref| relocate(transaction, version_ref, &replacements))?;
         }
-        PackCommand::IndexFingerprints(packs) => {
+        PackCommand::AddToFingerprintIndex(packs) => {
             for (blob, fingerprints) in packs {
                 if transaction
                     .get(&keys::sharing::shared_blob(blob))?
                     .is_some_and(|shared_blob| !shared_blob.ref_counts_by_bucket.is_empty())
                 {
-                    sharing::index_pack(transaction, blob, &fingerprints)?;
+                    sharing::add_to_fingerprint_index(transaction, blob, &fingerprints)?;
                 }
             }
         }
@@ -59,7 +59,7 @@ fn relocate(
     let Some(state) = transaction.get(&keys::buckets::state(bucket))? else { return Ok(()) };
     let stored_version = match transaction.get(&keys::objects::row(bucket, &key))? {
         Some(current) if current.version().id == id => Some(StoredVersion::Current(current)),
-        Some(_) | None => history::find_noncurrent(&*transaction, bucket, &key, id)?,
+        Some(_) | None => version_lookup::find_noncurrent(&*transaction, bucket, &key, id)?,
     };
 
     let Some((row, mut object)) =
@@ -76,20 +76,20 @@ fn relocate(
         } else {
             blobs::add_references(transaction, bucket, &key, &[new_blob.segment], true)?;
             sharing::create_shared_blob_row(transaction, state.owner, *new_blob, BTreeMap::new())?;
-            record_ancestry(transaction, old_segment.blob, &replacements[&old_segment.blob])?;
+            record_blob_ancestry(transaction, old_segment.blob, &replacements[&old_segment.blob])?;
             remove_from_fingerprint_index(transaction, old_segment.blob)?;
-            sharing::index_pack(transaction, new_blob.segment.blob, fingerprints)?;
+            sharing::add_to_fingerprint_index(transaction, new_blob.segment.blob, fingerprints)?;
         }
     }
 
     if !replaced_segments.is_empty() {
-        blobs::release_segments(transaction, &replaced_segments)?;
+        blobs::drop_segment_references(transaction, &replaced_segments)?;
         transaction.put(row, &object);
     }
     Ok(())
 }
 
-fn record_ancestry(
+fn record_blob_ancestry(
     transaction: &mut Transaction<'_>,
     old_blob: BlobId,
     replacement: &BlobReplacement,

@@ -10,8 +10,7 @@ use super::{
 use crate::{
     bookkeeping::BucketState,
     command::{CommandResponse, Rejection, WriteCondition},
-    format::{self, REPLICAS_MIN_FORMAT, V15},
-    history,
+    format::{self, REPLICATION_MIN_FORMAT, V15},
     keys::{self, Row, objects, versions::VersionRowKind},
     notification::{Kind::ReplicationFailed, ObjectEvent},
     record::{BucketId, Object},
@@ -23,6 +22,7 @@ use crate::{
     restrictions::ConfigItemKind,
     unsent::VersionLocks,
     version::{ClientVersionId, DeleteMarker, Version, VersionAttributes, VersionId},
+    version_lookup,
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
@@ -36,16 +36,20 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
         ReplicationCommand::StoreVersion { bucket, key, version } => {
             let target = (ObjectRef { bucket, key: &key }, usage::load_bucket_state(transaction, bucket)?);
             match version {
-                IncomingVersion::ReplicaKeepingLegalHold { object, body } => {
-                    store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::ByOrigin)?
-                }
+                IncomingVersion::ReplicaKeepingLegalHold { object, body } => store_replica(
+                    transaction,
+                    target,
+                    decode_object(object)?,
+                    body,
+                    LegalHoldPolicy::KeepReplicaOwnerHold,
+                )?,
                 IncomingVersion::Replica { object, body } => {
-                    store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::Overwritten)?
+                    store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::Overwrite)?
                 }
                 IncomingVersion::Unsent { object, body } => {
                     write::unsent::store_unsent(transaction, target, decode_object(object)?, body)?
                 }
-                IncomingVersion::DeleteMarker(id) => store_marker(transaction, target, id)?,
+                IncomingVersion::DeleteMarker(id) => store_delete_marker(transaction, target, id)?,
                 IncomingVersion::Restored { object, body, started_at } => {
                     store_restored(
                         transaction,
@@ -56,7 +60,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                         started_at,
                     )?;
                 }
-                IncomingVersion::RestoredShared { object, references, started_at } => {
+                IncomingVersion::RestoredWithSharedBlobs { object, references, started_at } => {
                     store_restored(
                         transaction,
                         target,
@@ -77,10 +81,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
         ReplicationCommand::UpdateStatus { bucket, versions } => {
             versions.iter().try_for_each(|update| update_status(transaction, bucket, update))?;
         }
-        ReplicationCommand::CreateUnsentBucket { account } => {
+        ReplicationCommand::CreateUnsentWritesBucket { account } => {
             write::unsent::create_hidden_bucket(transaction, account)?
         }
-        ReplicationCommand::MergeUnsent { bucket, unsent_key: id } => write::unsent::merge(transaction, bucket, &id)?,
+        ReplicationCommand::MergeUnsentWrite { bucket, unsent_key } => {
+            write::unsent::merge(transaction, bucket, &unsent_key)?
+        }
         ReplicationCommand::StartJob { account } => {
             let row = keys::meta::latest_replication_job(account);
             let LatestReplicationJob(latest_job) = transaction.get(&row)?.unwrap_or_default();
@@ -96,29 +102,30 @@ fn store_replica(
     (object_ref, state): (ObjectRef<'_>, BucketState),
     object: Object,
     body: Option<Bytes>,
-    hold_policy: LegalHoldPolicy,
+    legal_hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
     let Some(Version { id, is_null: false }) = object.version else { return Err(Rejection::InvalidImport.into()) };
-    match history::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))? {
+    match version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))? {
         Some(stored_version) => {
-            write::update_replica(transaction, (object_ref, &state), stored_version, object, hold_policy)
+            write::update_replica(transaction, (object_ref, &state), stored_version, object, legal_hold_policy)
         }
         None => write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
-            writer.put_replica(object_ref.key, object, body, hold_policy)
+            writer.put_replica(object_ref.key, object, body, legal_hold_policy)
         }),
     }
 }
 
-fn store_marker(
+fn store_delete_marker(
     transaction: &mut Transaction<'_>,
     (object_ref, state): (ObjectRef<'_>, BucketState),
     id: VersionId,
 ) -> ApplyResult<()> {
-    if history::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))?.is_some() {
+    if version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))?.is_some()
+    {
         return Ok(());
     }
     write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
-        writer.put_replica_marker(object_ref.key, id)
+        writer.put_replica_delete_marker(object_ref.key, id)
     })
 }
 
@@ -127,8 +134,8 @@ fn store_restored(
     (object_ref, state): (ObjectRef<'_>, BucketState),
     object: Object,
     content: ContentSource<'_>,
-    VersionLocks { retention, has_legal_hold: legal_hold }: VersionLocks,
-    started_at: Timestamp,
+    VersionLocks { retention, has_legal_hold }: VersionLocks,
+    restore_started_at: Timestamp,
 ) -> ApplyResult<()> {
     let current = transaction.get(&objects::row(object_ref.bucket, object_ref.key))?;
     let last_written_at = match &current {
@@ -136,14 +143,14 @@ fn store_restored(
         None => write::newest_delete_marker(transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
 
-    if last_written_at >= Some(started_at) {
+    if last_written_at >= Some(restore_started_at) {
         return Ok(());
     }
 
-    restrictions::objects::inherit_from_earlier_bucket(transaction, &state.name, object.modified_at)?;
-    super::timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
-    let kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection];
-    restrictions::objects::restrict_restored_objects(
+    restrictions::objects::inherit_earlier_bucket_denials(transaction, &state.name, object.modified_at)?;
+    super::scheduled_deletions::pause_key_deletion_for_object(transaction, state.owner, &object)?;
+    let kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection];
+    restrictions::objects::pause_restored_object_access(
         transaction,
         state.owner,
         &state.name,
@@ -155,7 +162,7 @@ fn store_restored(
         attributes: VersionAttributes {
             tags: object.attributes.tags,
             retention,
-            has_legal_hold: legal_hold,
+            has_legal_hold,
             ..VersionAttributes::default()
         },
         ..object
@@ -169,7 +176,7 @@ fn store_restored(
             .map(drop)
     })?;
 
-    super::timers::pause_noncurrent_expiry(transaction, object_ref.bucket)
+    super::scheduled_deletions::pause_noncurrent_expiry(transaction, object_ref.bucket)
 }
 
 fn update_status(
@@ -177,11 +184,12 @@ fn update_status(
     bucket: BucketId,
     update: &ReplicationStatusUpdate,
 ) -> ApplyResult<()> {
-    let ReplicationStatusUpdate { key, version, attributes_hash: revision, status } = update;
-    let Some(stored_version) = history::find_version(transaction, bucket, key, ClientVersionId::Id(*version))? else {
+    let ReplicationStatusUpdate { key, version, attributes_hash, status } = update;
+    let Some(stored_version) = version_lookup::find_version(transaction, bucket, key, ClientVersionId::Id(*version))?
+    else {
         return Ok(());
     };
-    let should_record_delivery = *status == Some(ReplicationStatus::Completed) && transaction.cell_format >= V15;
+    let should_update_summary = *status == Some(ReplicationStatus::Completed) && transaction.cell_format >= V15;
 
     // Failed replication is retried. Emit an event only for the first failure.
     let is_new_failure = |old_status| *status == Some(ReplicationStatus::Failed) && old_status != *status;
@@ -198,15 +206,20 @@ fn update_status(
                 });
             }
 
-            if should_record_delivery {
-                record_delivery(transaction, bucket, ReplicationCandidate::DeleteMarker { key }, *version)?;
+            if should_update_summary {
+                update_replication_summaries(
+                    transaction,
+                    bucket,
+                    ReplicationCandidate::DeleteMarker { key },
+                    *version,
+                )?;
             }
 
             transaction.put(
                 row,
                 &DeleteMarker {
                     is_null: false,
-                    replication_status: status.filter(|status| status.awaits_replication() || should_record_delivery),
+                    replication_status: status.filter(|status| status.awaits_replication() || should_update_summary),
                 },
             );
         }
@@ -215,13 +228,13 @@ fn update_status(
     };
 
     if object.replication_status.is_some_and(ReplicationStatus::awaits_replication)
-        && replication::attributes_hash(&object.attributes) == *revision
+        && replication::attributes_hash(&object.attributes) == *attributes_hash
     {
         if is_new_failure(object.replication_status) {
             transaction.record_event(bucket, || ObjectEvent::for_object(ReplicationFailed, key, &object));
         }
-        if should_record_delivery {
-            record_delivery(transaction, bucket, ReplicationCandidate::for_object(key, &object), *version)?;
+        if should_update_summary {
+            update_replication_summaries(transaction, bucket, ReplicationCandidate::object(key, &object), *version)?;
         }
         transaction.put(row, &Object { replication_status: *status, ..object });
     }
@@ -229,7 +242,7 @@ fn update_status(
     Ok(())
 }
 
-fn record_delivery(
+fn update_replication_summaries(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     candidate: ReplicationCandidate<'_>,
@@ -239,19 +252,23 @@ fn record_delivery(
     let owner = usage::load_bucket_state(transaction, bucket)?.owner;
     for destination in rules.destinations(candidate) {
         let row = keys::restrictions::replication_summary(owner, &destination.bucket);
-        let mut deliveries = transaction.get(&row)?.unwrap_or_default();
-        deliveries.add(id.written_at(), transaction.time());
-        transaction.put(row, &deliveries);
+        let mut replication_summary = transaction.get(&row)?.unwrap_or_default();
+        replication_summary.add(id.written_at(), transaction.time());
+        transaction.put(row, &replication_summary);
     }
 
     Ok(())
 }
 
-pub(super) fn resend(transaction: &mut Transaction<'_>, account: AccountId, command: ResendVersions) -> ApplyResult {
+pub(super) fn mark_for_resending(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    command: ResendVersions,
+) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     for (bucket, key, version) in command.versions {
         usage::load_bucket_state(transaction, bucket)?;
-        let stored_version = history::find_version(transaction, bucket, &key, ClientVersionId::Id(version))?;
+        let stored_version = version_lookup::find_version(transaction, bucket, &key, ClientVersionId::Id(version))?;
         if let Some((row, object)) =
             stored_version.and_then(|stored_version| row_and_object(ObjectRef { bucket, key: &key }, stored_version))
             && object.replication_status == Some(ReplicationStatus::Completed)
@@ -267,23 +284,23 @@ pub(super) fn resend(transaction: &mut Transaction<'_>, account: AccountId, comm
         }
     }
 
-    if let Some(until) = command.resent_until {
+    if let Some(handled_loss_at) = command.last_handled_loss_at {
         let row = keys::restrictions::replication_summary(account, &command.destination);
-        let mut deliveries = transaction.get(&row)?.unwrap_or_default();
-        deliveries.resent_until = deliveries.resent_until.max(until);
-        transaction.put(row, &deliveries);
+        let mut replication_summary = transaction.get(&row)?.unwrap_or_default();
+        replication_summary.last_handled_loss_at = replication_summary.last_handled_loss_at.max(handled_loss_at);
+        transaction.put(row, &replication_summary);
     }
     Ok(CommandResponse::Ok)
 }
 
 /// Returns the replication queue entry for a version row with this value, or `None` if the version does not await
 /// replication.
-pub(super) fn queue_entry(
+pub(super) fn replication_queue_entry(
     family: StateColumnFamily,
     row_key: &[u8],
     value: &[u8],
 ) -> Result<Option<Row<()>>, StoreError> {
-    if value.first() < Some(&REPLICAS_MIN_FORMAT) {
+    if value.first() < Some(&REPLICATION_MIN_FORMAT) {
         return Ok(None);
     }
 

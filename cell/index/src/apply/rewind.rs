@@ -2,10 +2,10 @@
 //! Its writes are ordinary writes: they create versions, preserve locked versions, and produce undo records.
 
 use super::{
-    ApplyError, ApplyResult, buckets as bucket_commands, moves, restrictions, timers,
+    ApplyError, ApplyResult, buckets as bucket_commands, moves, restrictions, scheduled_deletions,
     transaction::Transaction,
     undo, usage,
-    write::{self, ContentSource, MarkerReplication, UsageLimit},
+    write::{self, ContentSource, DeleteMarkerReplication, UsageLimit},
 };
 use crate::{
     apply::restrictions::protections,
@@ -16,17 +16,19 @@ use crate::{
     identity::{Identity, UserAccessKey},
     keys::{
         self, accounts, buckets, objects,
-        tags::{AccountTag, BucketTag},
+        row_types::{AccountTag, BucketTag},
     },
     lifecycle::{Lifecycle, TransitionMinSize},
     move_state::MoveCommand,
-    past::{PointInTimeBucket, PointInTimeView},
+    point_in_time::{PointInTimeBucket, PointInTimeView},
     record::{Bucket, BucketId, Object},
     restrictions::ConfigItemKind,
-    rewind::{self, Rewind, RewindCommand, RewindItemCounts, RewindPage, RewindPosition, RewindScope, RewindWork},
+    rewind::{
+        self, Rewind, RewindCommand, RewindItemCounts, RewindPage, RewindPageAction, RewindPosition, RewindScope,
+    },
     version::{VersionAttributes, Versioning},
 };
-use bulkhead_cell_limits::undo::REWIND_FAILURES_KEPT;
+use bulkhead_cell_limits::undo::REWIND_FAILURE_REASONS_MAX;
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
 use bulkhead_raft_store::StateReader as _;
 use bulkhead_transfer::{AccountPresence, PresenceOrder};
@@ -35,29 +37,29 @@ use std::collections::BTreeSet;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> ApplyResult {
     match command {
-        RewindCommand::Begin { account, id, scope: target, day_ms, managed_key_id: managed_key } => {
-            start(transaction, account, id, target, Some((day_ms, managed_key)))?
+        RewindCommand::Begin { account, id, scope, day_length_ms, managed_key_id } => {
+            start(transaction, account, id, scope, Some((day_length_ms, managed_key_id)))?
         }
         RewindCommand::Cancel { account, id } => cancel(transaction, account, id)?,
-        RewindCommand::ActivateCopy { account, first_epoch, epoch, parameters, day_ms } => {
+        RewindCommand::ActivateCopy { account, copy_epoch, epoch, presence_params: parameters, day_length_ms } => {
             let was_copy = matches!(moves::move_state(transaction, account)?.presence, AccountPresence::Copy { .. });
             moves::run(
                 transaction,
                 MoveCommand::ChangePresence {
                     account,
-                    order: PresenceOrder::Activate { start_epoch: first_epoch, epoch },
+                    order: PresenceOrder::Activate { start_epoch: copy_epoch, epoch },
                     parameters,
                 },
             )?;
 
-            // Skip this if the command is a retry and the account is already active. Otherwise it would pause rules
-            // that an operator has since confirmed.
+            // If the account was already active, the command is a retry. Pausing again would pause rules that an
+            // operator has since confirmed.
             if was_copy {
-                timers::pause_and_restart_all(transaction, account, day_ms)?;
+                scheduled_deletions::pause_deletions_and_reset_timers(transaction, account, day_length_ms)?;
             }
         }
         RewindCommand::ConfirmLifecycleRules { account, bucket } => {
-            timers::resume_lifecycle_rules(transaction, account, bucket.as_deref())?
+            scheduled_deletions::resume_lifecycle_rules(transaction, account, bucket.as_deref())?
         }
     }
 
@@ -65,18 +67,18 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> 
 }
 
 /// Starts a rewind. `safeguard_params` contains the length of a day in milliseconds and the account's managed KMS key.
-/// It is `None` for commands of format 12, whose rewinds lack the [safeguards against data
+/// It is `None` for commands of cell format version 12, whose rewinds lack the [safeguards against data
 /// loss](Rewind::has_data_loss_safeguards).
 pub(super) fn start(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     id: u32,
-    target: RewindScope,
+    scope: RewindScope,
     safeguard_params: Option<(u64, Option<NamedKeyId>)>,
 ) -> ApplyResult<()> {
     match moves::move_state(transaction, account)?.presence {
         AccountPresence::Serving { .. } => {}
-        presence => return Err(Rejection::UnexpectedPresence(presence).into()),
+        presence => return Err(Rejection::UnexpectedAccountState(presence).into()),
     }
 
     match transaction.get(&keys::undo::latest_rewind(account))? {
@@ -86,46 +88,46 @@ pub(super) fn start(
     }
 
     let started_at = transaction.time();
-    let window = if transaction.cell_format >= crate::format::V15 {
-        crate::undo::retention_window(transaction.base_view(), account)
+    let covered_period = if transaction.cell_format >= crate::format::V15 {
+        crate::undo::retention_window(transaction.view_before_command(), account)
     } else {
         undo::window(transaction, account)
     };
 
-    let earliest = window?.map(|window| window.earliest_time(started_at));
-    if earliest.is_none_or(|earliest| !(earliest..=started_at).contains(&target.target_time)) {
+    let earliest = covered_period?.map(|covered_period| covered_period.earliest_time(started_at));
+    if earliest.is_none_or(|earliest| !(earliest..=started_at).contains(&scope.target_time)) {
         return Err(Rejection::OutsideUndoLog.into());
     }
 
     // Advance the time, so that `started_at` precedes every change that the rewind makes.
     transaction.cell_state.last_applied_at = Timestamp(started_at.0 + 1);
-    let position = target.start_position();
+    let position = scope.start_position();
     let counts = RewindItemCounts::default();
     let failures = Vec::new();
-    let is_guarded = safeguard_params.is_some();
+    let has_data_loss_safeguards = safeguard_params.is_some();
     let is_cancelled = false;
-    let managed_key = safeguard_params.and_then(|(_, managed_key)| managed_key);
+    let managed_key_id = safeguard_params.and_then(|(_, managed_key_id)| managed_key_id);
 
     let rewind = Rewind {
         id,
-        scope: target,
+        scope,
         started_at,
         ended_at: None,
         applied_page_count: 0,
         position,
         counts,
         failures,
-        has_data_loss_safeguards: is_guarded,
+        has_data_loss_safeguards,
         is_cancelled,
-        managed_key_id: managed_key,
+        managed_key_id,
     };
 
     transaction.put(keys::undo::latest_rewind(account), &rewind);
     transaction.put(keys::undo::running_rewind_marker(account), &());
     // Pause scheduled KMS key deletions, because the restored objects may need those keys.
-    if let Some((day_ms, _)) = safeguard_params {
-        timers::pause_key_deletions(transaction, account)?;
-        timers::restart_key_deletions(transaction, account, day_ms)?;
+    if let Some((day_length_ms, _)) = safeguard_params {
+        scheduled_deletions::pause_key_deletions(transaction, account)?;
+        scheduled_deletions::restart_key_deletions(transaction, account, day_length_ms)?;
     }
     Ok(())
 }
@@ -158,16 +160,16 @@ fn cancel(transaction: &mut Transaction<'_>, account: AccountId, id: u32) -> App
     Ok(())
 }
 
-pub(super) fn step(
+pub(super) fn apply_page(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    (id, step): (u32, u64),
+    (id, expected_page_count): (u32, u64),
     page: RewindPage,
 ) -> ApplyResult<()> {
     let existing = transaction.get(&keys::undo::latest_rewind(account))?;
-    let Some(rewind) =
-        existing.filter(|existing| (existing.id, existing.applied_page_count, existing.ended_at) == (id, step, None))
-    else {
+    let Some(rewind) = existing.filter(|existing| {
+        (existing.id, existing.applied_page_count, existing.ended_at) == (id, expected_page_count, None)
+    }) else {
         return Ok(());
     };
 
@@ -180,11 +182,11 @@ pub(super) fn step(
         rewinder.rewind.position = RewindPosition::Done;
         rewinder.record_failure("the rest: the undo log was switched off".into());
     } else {
-        rewinder.execute_work(page.work)?;
+        rewinder.execute_action(page.action)?;
     }
 
     let Rewinder { transaction, mut rewind, .. } = rewinder;
-    rewind.applied_page_count = step + 1;
+    rewind.applied_page_count = expected_page_count + 1;
     rewind.counts.compared += page.compared_count;
     if rewind.position == RewindPosition::Done {
         rewind.ended_at = Some(transaction.time());
@@ -202,15 +204,15 @@ struct Rewinder<'r, 'd> {
 }
 
 impl Rewinder<'_, '_> {
-    fn execute_work(&mut self, work: RewindWork) -> ApplyResult<()> {
-        match work {
-            RewindWork::Identities(items) => {
-                items.iter().try_for_each(|(kind, name)| self.rewind_identity(*kind, name, &items))?
+    fn execute_action(&mut self, action: RewindPageAction) -> ApplyResult<()> {
+        match action {
+            RewindPageAction::Identities(items) => {
+                items.iter().try_for_each(|(row_type, name)| self.rewind_identity(*row_type, name, &items))?
             }
-            RewindWork::Bucket { name, claim } => self.rewind_bucket(&name, claim)?,
-            RewindWork::Objects { bucket, keys } => self.rewind_objects(&bucket, &keys)?,
-            RewindWork::RecordFailure(reason) => self.record_failure(reason),
-            RewindWork::Nothing => {}
+            RewindPageAction::Bucket { name, claim } => self.rewind_bucket(&name, claim)?,
+            RewindPageAction::Objects { bucket, keys } => self.rewind_objects(&bucket, &keys)?,
+            RewindPageAction::RecordFailure(reason) => self.record_failure(reason),
+            RewindPageAction::Nothing => {}
         }
 
         Ok(())
@@ -218,45 +220,50 @@ impl Rewinder<'_, '_> {
 
     fn record_failure(&mut self, reason: String) {
         self.rewind.counts.failed += 1;
-        if self.rewind.failures.len() < REWIND_FAILURES_KEPT {
+        if self.rewind.failures.len() < REWIND_FAILURE_REASONS_MAX {
             self.rewind.failures.push(reason);
         }
     }
 
-    fn rewind_identity(&mut self, kind: u8, name: &str, page: &[(u8, String)]) -> ApplyResult<()> {
-        let view = self.transaction.base_view();
+    fn rewind_identity(&mut self, row_type: u8, name: &str, page_identities: &[(u8, String)]) -> ApplyResult<()> {
+        let view = self.transaction.view_before_command();
         let account = self.account;
-        let Rewind { scope: target, started_at, .. } = &self.rewind;
+        let Rewind { scope, started_at, .. } = &self.rewind;
         let [past_value, current_value] =
-            rewind::past_and_current_identity(view, account, (kind, name), target.target_time)?;
+            rewind::past_and_current_identity(view, account, (row_type, name), scope.target_time)?;
         if past_value == current_value
-            || rewind::past_and_current_identity(view, account, (kind, name), *started_at)?[0] != current_value
+            || rewind::past_and_current_identity(view, account, (row_type, name), *started_at)?[0] != current_value
         {
             return Ok(());
         }
 
-        if kind == AccountTag::User as u8 {
+        if row_type == AccountTag::User as u8 {
             let decode_user = |value: &Option<Bytes>| value.as_deref().map(format::decode::<Identity>).transpose();
             let past_user_id = decode_user(&past_value)?.map(|user| user.id);
             if let Some(user) = decode_user(&current_value)?.filter(|user| Some(&user.id) != past_user_id.as_ref()) {
-                self.detach_keys(name, self.former_name(&user.id, page)?)?;
+                self.reassign_or_delete_access_keys(name, self.former_name(&user.id, page_identities)?)?;
             }
         }
 
-        self.transaction.put_or_delete(accounts::FAMILY, &accounts::key_with_name(kind, account, name), past_value);
+        self.transaction.put_or_delete(accounts::FAMILY, &accounts::key_with_name(row_type, account, name), past_value);
         super::identities::increment_revision(self.transaction, account)?;
-        self.rewind.counts.identities += 1;
+        self.rewind.counts.restored_identities += 1;
         Ok(())
     }
 
     /// Returns the name that a renamed user had at the target time.
-    fn former_name(&self, id: &str, page: &[(u8, String)]) -> ApplyResult<Option<String>> {
-        for (kind, name) in page
+    fn former_name(&self, id: &str, page_identities: &[(u8, String)]) -> ApplyResult<Option<String>> {
+        for (row_type, name) in page_identities
             .iter()
-            .filter(|(kind, _)| *kind == AccountTag::User as u8 && self.transaction.cell_format >= format::V15)
+            .filter(|(row_type, _)| *row_type == AccountTag::User as u8 && self.transaction.cell_format >= format::V15)
         {
             let identity_at = |time| {
-                rewind::past_and_current_identity(self.transaction.base_view(), self.account, (*kind, name), time)
+                rewind::past_and_current_identity(
+                    self.transaction.view_before_command(),
+                    self.account,
+                    (*row_type, name),
+                    time,
+                )
             };
             let [past_value, current_value] = identity_at(self.rewind.scope.target_time)?;
             let user = past_value.as_deref().map(format::decode::<Identity>).transpose()?;
@@ -272,11 +279,12 @@ impl Rewinder<'_, '_> {
 
     /// Assigns a user's access keys to `former_name`, or deletes them if there is none. This prevents a restored
     /// earlier user with the same name from getting the keys.
-    fn detach_keys(&mut self, user: &str, former_name: Option<String>) -> ApplyResult<()> {
-        for key in copy::access_key_ids(self.transaction.base_view(), self.account, &[], usize::MAX)? {
+    fn reassign_or_delete_access_keys(&mut self, user: &str, former_name: Option<String>) -> ApplyResult<()> {
+        for key in copy::access_key_ids(self.transaction.view_before_command(), self.account, &[], usize::MAX)? {
             let row = keys::identities::user_access_key(&key);
-            let Some(stored_key) =
-                row.get(self.transaction.base_view())?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user))
+            let Some(stored_key) = row
+                .get(self.transaction.view_before_command())?
+                .filter(|user_key| user_key.user.eq_ignore_ascii_case(user))
             else {
                 continue;
             };
@@ -291,7 +299,7 @@ impl Rewinder<'_, '_> {
     }
 
     fn rewind_bucket(&mut self, name: &str, claim: Option<ClaimId>) -> ApplyResult<()> {
-        let view = self.transaction.base_view();
+        let view = self.transaction.view_before_command();
         let account = self.account;
         let target_time = self.rewind.scope.target_time;
         let [Some(past_bucket), current_bucket] = rewind::past_and_current_bucket(view, account, name, target_time)?
@@ -306,7 +314,7 @@ impl Rewinder<'_, '_> {
             as_of: time,
         };
 
-        let (id, changed_settings) = match (&current_bucket, claim) {
+        let (id, settings_changed_since_start) = match (&current_bucket, claim) {
             (Some(current_bucket), _) => {
                 (current_bucket.id, rewind::changed_settings(view, &bucket_at(self.rewind.started_at))?)
             }
@@ -324,18 +332,20 @@ impl Rewinder<'_, '_> {
             (None, None) => return Err(Rejection::NoSuchBucket.into()),
         };
 
-        for (kind, value) in rewind::changed_settings(view, &bucket_at(target_time))? {
+        for (row_type, value) in rewind::changed_settings(view, &bucket_at(target_time))? {
             // Do not rewind the replication and notification rules of an existing bucket, because their destinations
             // rely on them.
             let is_preserved = current_bucket.is_some()
-                && (kind == BucketTag::Notifications
-                    || (kind == BucketTag::Replication && self.rewind.has_data_loss_safeguards));
-            if !is_preserved && changed_settings.iter().all(|(changed_kind, _)| *changed_kind != kind) {
-                self.restore_setting(id, name, kind, value)?;
+                && (row_type == BucketTag::Notifications
+                    || (row_type == BucketTag::Replication && self.rewind.has_data_loss_safeguards));
+            if !is_preserved
+                && settings_changed_since_start.iter().all(|(changed_row_type, _)| *changed_row_type != row_type)
+            {
+                self.restore_setting(id, name, row_type, value)?;
             }
         }
 
-        self.rewind.counts.buckets += 1;
+        self.rewind.counts.restored_buckets += 1;
         Ok(())
     }
 
@@ -355,21 +365,27 @@ impl Rewinder<'_, '_> {
         // Write the access and tag rows even if the bucket had neither. Recorded withdrawals of access are applied only
         // to the rows that a rewind writes.
         if self.transaction.cell_format >= format::V15 {
-            for kind in [BucketTag::Access, BucketTag::Tags] {
-                self.restore_setting(id, name, kind, None)?;
+            for row_type in [BucketTag::Access, BucketTag::Tags] {
+                self.restore_setting(id, name, row_type, None)?;
             }
         }
         Ok(id)
     }
 
-    fn restore_setting(&mut self, id: BucketId, name: &str, kind: BucketTag, value: Option<Bytes>) -> ApplyResult<()> {
+    fn restore_setting(
+        &mut self,
+        id: BucketId,
+        name: &str,
+        row_type: BucketTag,
+        value: Option<Bytes>,
+    ) -> ApplyResult<()> {
         // Restore encryption and lifecycle settings through a `BucketChange`, because they must also be reflected in
         // the bucket's other rows.
-        let change = match (kind, value) {
+        let change = match (row_type, value) {
             (BucketTag::ByName, None) => return Ok(()),
             (BucketTag::ByName, Some(bucket)) => {
-                let kinds = [ConfigItemKind::ObjectProtection];
-                restrictions::objects::restrict_restored_objects(
+                let kinds = [ConfigItemKind::LostObjectProtection];
+                restrictions::objects::pause_restored_object_access(
                     self.transaction,
                     self.account,
                     name,
@@ -378,7 +394,7 @@ impl Rewinder<'_, '_> {
                 )?;
 
                 let past_bucket: Bucket = format::decode(&bucket)?;
-                let is_blocked = protections::has_blocked_customer_keys(
+                let blocks_customer_keys = protections::has_blocked_customer_keys(
                     self.transaction,
                     name,
                     &past_bucket,
@@ -386,29 +402,29 @@ impl Rewinder<'_, '_> {
                 )?;
 
                 BucketChange::Encryption {
-                    default: Some(past_bucket.encryption.default),
-                    allows_customer_keys: Some(past_bucket.encryption.allows_customer_keys && !is_blocked),
+                    default: Some(past_bucket.encryption.default_encryption),
+                    allows_customer_keys: Some(past_bucket.encryption.allows_customer_keys && !blocks_customer_keys),
                 }
             }
             (BucketTag::Lifecycle, None) => {
-                BucketChange::Lifecycle { rules: Vec::new(), transition_minimum: TransitionMinSize::default() }
+                BucketChange::Lifecycle { rules: Vec::new(), transition_min_size: TransitionMinSize::default() }
             }
             (BucketTag::Lifecycle, Some(lifecycle)) => {
                 let past_lifecycle: Lifecycle = format::decode(&lifecycle)?;
                 let current_lifecycle = self.transaction.get(&buckets::lifecycle(id))?;
-                let paused = if self.rewind.has_data_loss_safeguards {
+                let paused_rule_ids = if self.rewind.has_data_loss_safeguards {
                     past_lifecycle.newly_active_rules(current_lifecycle.as_ref())
                 } else {
                     BTreeSet::new()
                 };
-                return timers::set_rules(
+                return scheduled_deletions::set_lifecycle_rules(
                     self.transaction,
                     id,
-                    Lifecycle { paused_rule_ids: paused, ..past_lifecycle },
+                    Lifecycle { paused_rule_ids, ..past_lifecycle },
                 );
             }
-            (kind, value) => {
-                self.transaction.put_or_delete(buckets::FAMILY, &buckets::setting_key(kind, id, name), value);
+            (row_type, value) => {
+                self.transaction.put_or_delete(buckets::FAMILY, &buckets::setting_key(row_type, id, name), value);
                 return Ok(());
             }
         };
@@ -417,7 +433,7 @@ impl Rewinder<'_, '_> {
     }
 
     fn rewind_objects(&mut self, name: &str, keys: &[String]) -> ApplyResult<()> {
-        let view = self.transaction.base_view();
+        let view = self.transaction.view_before_command();
         let account = self.account;
         let Some(bucket) = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account) else {
             self.rewind.position = RewindPosition::after_bucket(name);
@@ -429,7 +445,7 @@ impl Rewinder<'_, '_> {
         let bucket_at_target = bucket_at(self.rewind.scope.target_time);
         let bucket_at_start = bucket_at(self.rewind.started_at);
         let mut changes = Vec::new();
-        let mut restored_kinds = Vec::new();
+        let mut restored_access_kinds = Vec::new();
 
         for key in keys {
             let row = objects::row(bucket.id, key);
@@ -440,42 +456,47 @@ impl Rewinder<'_, '_> {
 
             let past_value = row.get(&PointInTimeView { view, bucket: &bucket_at_target })?;
             let current_value = current_value.as_deref().map(format::decode).transpose()?;
-            if rewind::object_effect(past_value.as_ref(), current_value.as_ref()).is_none() {
+            if rewind::object_rewind_effect(past_value.as_ref(), current_value.as_ref()).is_none() {
                 continue;
             }
 
-            if self.needs_destroyed_key(past_value.as_ref())? {
+            if self.uses_destroyed_kms_key(past_value.as_ref())? {
                 self.record_failure(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
             } else {
-                restored_kinds.extend(
-                    past_value
-                        .iter()
-                        .flat_map(|past_value| restrictions::objects::possibly_withdrawn_kinds(&past_value.attributes)),
-                );
+                restored_access_kinds.extend(past_value.iter().flat_map(|past_value| {
+                    restrictions::objects::possibly_withdrawn_access_kinds(&past_value.attributes)
+                }));
                 changes.push((key, past_value));
             }
         }
 
         // Apply the `Deny` statements of earlier buckets with this name. Skip this for a bucket that this rewind has
         // recreated, because it already has them.
-        if !restored_kinds.is_empty() && bucket.created_at < self.rewind.started_at {
-            restrictions::objects::inherit_from_earlier_bucket(self.transaction, name, self.rewind.scope.target_time)?;
+        if !restored_access_kinds.is_empty() && bucket.created_at < self.rewind.started_at {
+            restrictions::objects::inherit_earlier_bucket_denials(
+                self.transaction,
+                name,
+                self.rewind.scope.target_time,
+            )?;
         }
 
-        restrictions::objects::restrict_restored_objects(
+        restrictions::objects::pause_restored_object_access(
             self.transaction,
             account,
             name,
-            &restored_kinds,
+            &restored_access_kinds,
             self.rewind.scope.target_time,
         )?;
 
         if !changes.is_empty() {
-            timers::pause_noncurrent_expiry(self.transaction, bucket.id)?;
+            scheduled_deletions::pause_noncurrent_expiry(self.transaction, bucket.id)?;
         }
 
-        let replicate =
-            if self.rewind.has_data_loss_safeguards { MarkerReplication::ByRules } else { MarkerReplication::Never };
+        let marker_replication = if self.rewind.has_data_loss_safeguards {
+            DeleteMarkerReplication::FollowBucketRules
+        } else {
+            DeleteMarkerReplication::Never
+        };
         let state = usage::load_bucket_state(self.transaction, bucket.id)?;
         let counts = &mut self.rewind.counts;
         write::run_batch(self.transaction, (bucket.id, state), UsageLimit::CapacityOnly, |writer| {
@@ -494,7 +515,9 @@ impl Rewinder<'_, '_> {
                     })?;
                     counts.restored += 1;
                 } else {
-                    writer.write_preserving_history(key, |writer| writer.delete_current(key, replicate, |_| Ok(())))?;
+                    writer.write_preserving_history(key, |writer| {
+                        writer.delete_current(key, marker_replication, |_| Ok(()))
+                    })?;
                     counts.deleted += 1;
                 }
             }
@@ -503,10 +526,11 @@ impl Rewinder<'_, '_> {
         })
     }
 
-    fn needs_destroyed_key(&self, object: Option<&Object>) -> ApplyResult<bool> {
-        let Some((key, managed_key)) = object.and_then(Object::named_key_id).zip(self.rewind.managed_key_id) else {
+    fn uses_destroyed_kms_key(&self, object: Option<&Object>) -> ApplyResult<bool> {
+        let Some((key_id, managed_key_id)) = object.and_then(Object::named_key_id).zip(self.rewind.managed_key_id)
+        else {
             return Ok(false);
         };
-        Ok(key != managed_key && self.transaction.get(&keys::named_keys::key(self.account, key))?.is_none())
+        Ok(key_id != managed_key_id && self.transaction.get(&keys::named_keys::key(self.account, key_id))?.is_none())
     }
 }

@@ -6,7 +6,7 @@
 //! blob is never referenced again: the command is rejected, and the node stores the bytes anew.
 
 use super::{
-    ApplyResult, blobs, copies, objects, ref_counts, savings, transaction::Transaction, uploads, write::ObjectRef,
+    ApplyResult, blobs, copies, dedup_savings, objects, ref_counts, transaction::Transaction, uploads, write::ObjectRef,
 };
 use crate::{
     bookkeeping::BlobState,
@@ -40,14 +40,14 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: SharedWriteCommand
 
 /// Adds the references of a new version. Call this before releasing the version that it replaces, which may have the
 /// same blobs.
-pub(super) fn reference_object(
+pub(super) fn add_object_references(
     transaction: &mut Transaction<'_>,
     (account, object_ref): (AccountId, ObjectRef<'_>),
     object: &Object,
     references: &BlobReferences,
 ) -> ApplyResult<()> {
-    // Only encrypted blobs can be shared, because only they have an id (their origin) that stays the same when the
-    // account moves to another cell.
+    // Only encrypted blobs can be shared, because only they have an id (the origin blob id) that stays the same when
+    // the account moves to another cell.
     let encryption = object.encryption.as_ref().ok_or(Rejection::BlobNotShareable)?;
     match (&object.layout, object.manifest.as_deref()) {
         (&Layout::Inline(blob), None) => {
@@ -60,7 +60,7 @@ pub(super) fn reference_object(
             )
         }
         (Layout::Segments(segments), manifest) if manifest::is_valid(segments, manifest, object.len) => {
-            reference_segments(
+            add_segment_references(
                 transaction,
                 (account, object_ref),
                 (segments, manifest, &encryption.origin_blob_ids),
@@ -72,25 +72,25 @@ pub(super) fn reference_object(
 }
 
 /// Adds one reference to each segment of an encrypted object or part. Its manifest must be [valid](manifest::is_valid).
-pub(super) fn reference_segments(
+pub(super) fn add_segment_references(
     transaction: &mut Transaction<'_>,
     (account, object_ref): (AccountId, ObjectRef<'_>),
-    (segments, manifest, origins): (&[Segment], Option<&Manifest>, &OriginBlobIds),
+    (segments, manifest, origin_blob_ids): (&[Segment], Option<&Manifest>, &OriginBlobIds),
     references: &BlobReferences,
 ) -> ApplyResult<()> {
     let mut new_blobs: BTreeMap<_, _> = references.new_blobs.iter().collect();
     for (position, &segment) in segments.iter().enumerate() {
-        let origin = origins.get(&segment.blob).copied().unwrap_or(segment.blob);
+        let origin_blob_id = origin_blob_ids.get(&segment.blob).copied().unwrap_or(segment.blob);
         let source = SourceBlob {
             segment,
-            origin_blob_id: origin,
+            origin_blob_id,
             piece_count: manifest.map_or(0, |manifest| manifest.piece_counts[position]),
         };
         match new_blobs.remove(&segment.blob) {
             Some(fingerprints) => {
                 blobs::add_references(transaction, object_ref.bucket, object_ref.key, &[segment], true)?;
                 create_shared_blob_row(transaction, account, source, BTreeMap::new())?;
-                index_pack(transaction, segment.blob, fingerprints)?;
+                add_to_fingerprint_index(transaction, segment.blob, fingerprints)?;
             }
             None => add_shared_reference(transaction, account, source, references.source_bucket)?,
         }
@@ -128,7 +128,12 @@ pub(super) fn add_shared_reference(
         None => start_sharing(transaction, account, source, referencing_bucket.ok_or(Rejection::BlobNotShareable)?)?,
     }
 
-    Ok(ref_counts::add_copy_reference(transaction, account, (blob, (chunk_bytes > 0).then_some(source.segment)), len)?)
+    Ok(ref_counts::add_shared_row_reference(
+        transaction,
+        account,
+        (blob, (chunk_bytes > 0).then_some(source.segment)),
+        len,
+    )?)
 }
 
 /// Creates the [`SharedBlob`] of a blob when it is first shared. Until then, all rows that reference the blob are in
@@ -140,10 +145,10 @@ fn start_sharing(
     referencing_bucket: BucketId,
 ) -> ApplyResult<()> {
     // Use the reference counts from before this command. The command's own changes are counted when it finishes.
-    let old_ref_counts = keys::undo::ref_counts(source.segment.blob).get(transaction.base_view())?;
-    let row_count = old_ref_counts.map_or(1, |blob_ref_counts| blob_ref_counts.live_refs);
+    let old_ref_counts = keys::undo::ref_counts(source.segment.blob).get(transaction.view_before_command())?;
+    let live_ref_count = old_ref_counts.map_or(1, |blob_ref_counts| blob_ref_counts.live_refs);
     let owner = match old_ref_counts {
-        Some(blob_ref_counts) if row_count == 0 => Some(blob_ref_counts.account),
+        Some(blob_ref_counts) if live_ref_count == 0 => Some(blob_ref_counts.account),
         Some(_) | None => {
             transaction.get_or_previous(&keys::buckets::state(referencing_bucket))?.map(|state| state.owner)
         }
@@ -157,7 +162,7 @@ fn start_sharing(
         transaction,
         account,
         source,
-        (row_count > 0).then_some((referencing_bucket, row_count)).into_iter().collect(),
+        (live_ref_count > 0).then_some((referencing_bucket, live_ref_count)).into_iter().collect(),
     )?)
 }
 
@@ -166,34 +171,34 @@ fn start_sharing(
 pub(super) fn create_shared_blob_row(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: origin, piece_count: pieces }: SourceBlob,
+    SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id, piece_count }: SourceBlob,
     references_by_bucket: BTreeMap<BucketId, u64>,
 ) -> Result<(), StoreError> {
     let mut shared_blob = SharedBlob {
         account,
-        origin_blob_id: origin,
+        origin_blob_id,
         len,
         chunk_bytes,
-        piece_count: pieces,
+        piece_count,
         fingerprint_prefixes: Vec::new(),
         ref_counts_by_bucket: BTreeMap::new(),
     };
 
-    for (bucket, rows) in references_by_bucket {
-        savings::change_reference_count(transaction, &mut shared_blob, bucket, rows.cast_signed())?;
+    for (bucket, ref_count) in references_by_bucket {
+        dedup_savings::change_reference_count(transaction, &mut shared_blob, bucket, ref_count.cast_signed())?;
     }
 
-    transaction.cell_state.blob_sharing.is_used = true;
+    transaction.cell_state.blob_sharing.has_ever_shared_blobs = true;
     transaction.put(keys::sharing::shared_blob(blob), &shared_blob);
-    if origin != blob {
-        transaction.put(keys::sharing::blob_by_origin(account, origin), &blob);
+    if origin_blob_id != blob {
+        transaction.put(keys::sharing::blob_by_origin(account, origin_blob_id), &blob);
     }
     Ok(())
 }
 
 /// Adds a pack to the fingerprint index, unless it is already indexed. Its entries replace those of older packs, which
 /// may be fragmented or damaged.
-pub(super) fn index_pack(
+pub(super) fn add_to_fingerprint_index(
     transaction: &mut Transaction<'_>,
     blob: BlobId,
     fingerprints: &[u64],
@@ -217,7 +222,7 @@ pub(super) fn index_pack(
 /// Deletes the sharing rows and fingerprint index entries of the blobs that this command removes from the index. The
 /// work is bounded, because the garbage collector removes packs in batches of limited size.
 pub(super) fn remove_deleted_blob_rows(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if !transaction.cell_state.blob_sharing.is_used {
+    if !transaction.cell_state.blob_sharing.has_ever_shared_blobs {
         return Ok(());
     }
 
@@ -227,15 +232,15 @@ pub(super) fn remove_deleted_blob_rows(transaction: &mut Transaction<'_>) -> Res
         .map(|((_, key), _)| keys::blobs::parse_id(key));
 
     for blob in deleted_blobs.collect::<Result<Vec<_>, _>>()? {
-        let Some(SharedBlob { account, origin_blob_id: origin, fingerprint_prefixes: fingerprints, .. }) =
+        let Some(SharedBlob { account, origin_blob_id, fingerprint_prefixes: fingerprints, .. }) =
             transaction.get(&keys::sharing::shared_blob(blob))?
         else {
             continue;
         };
 
-        let fingerprints =
+        let fingerprint_rows =
             fingerprints.into_iter().map(|fingerprint| keys::sharing::pack_by_fingerprint(account, fingerprint));
-        for row in fingerprints.chain([keys::sharing::blob_by_origin(account, origin)]) {
+        for row in fingerprint_rows.chain([keys::sharing::blob_by_origin(account, origin_blob_id)]) {
             if transaction.get(&row)? == Some(blob) {
                 transaction.delete(row);
             }

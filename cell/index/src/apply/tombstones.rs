@@ -4,9 +4,9 @@
 use super::{ApplyResult, accounts, transaction::Transaction};
 use crate::{
     command::CommandResponse,
+    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
     keys,
     queue::{command::QueueRejection, usage},
-    recovery::{FleetRecoveryNotes, StoredTombstone},
 };
 use bulkhead_model::{
     AccountId,
@@ -14,14 +14,14 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 
-pub(super) fn put_notes(transaction: &mut Transaction<'_>, text: String) -> CommandResponse {
+pub(super) fn put_fleet_recovery_notes(transaction: &mut Transaction<'_>, text: String) -> CommandResponse {
     transaction.put(keys::meta::fleet_recovery_notes(), &FleetRecoveryNotes(text));
     CommandResponse::Ok
 }
 
 /// Deletes an account permanently, unless it has buckets or queued messages.
 pub(super) fn delete_account(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult {
-    if usage::queued_messages(transaction.base_view(), account)?.is_some_and(|messages| messages > 0) {
+    if usage::queued_messages(transaction.view_before_command(), account)?.is_some_and(|messages| messages > 0) {
         return Err(QueueRejection::AccountHasMessages.into());
     }
     add(transaction, account, DeletedResource::Account)?;
@@ -35,9 +35,9 @@ pub(super) fn add(
     account: AccountId,
     resource: DeletedResource,
 ) -> Result<(), StoreError> {
-    // The fleet notes row exists only from format 14 on. Write no tombstone before that, because replicas on older
-    // builds would not write one.
-    if account.is_reserved() || transaction.get(&keys::meta::fleet_recovery_notes())?.is_none() {
+    // The row with the fleet's recovery notes exists only from cell format version 14 on. Write no tombstone until it
+    // exists, because replicas on older builds would not write one.
+    if account.is_reserved_for_testing() || transaction.get(&keys::meta::fleet_recovery_notes())?.is_none() {
         return Ok(());
     }
 
@@ -45,7 +45,7 @@ pub(super) fn add(
     let is_needed = match &resource {
         DeletedResource::Account => true,
         // Only root keys need a tombstone. The control plane's directory does not store the keys of IAM users.
-        DeletedResource::Key(key) => key.account().is_none(),
+        DeletedResource::AccessKey(key) => key.account().is_none(),
         // A bucket needs a tombstone only if the account has a copy in another cell, which implies a change feed. A
         // copy that is started later cannot contain the bucket.
         DeletedResource::Bucket { .. } => transaction.get(&keys::feeds::feed(account))?.is_some(),
@@ -53,7 +53,7 @@ pub(super) fn add(
 
     if is_needed {
         let tombstone = Tombstone { account, resource, epoch: record.epoch };
-        transaction.put(keys::meta::tombstone(&tombstone.path()), &StoredTombstone(tombstone));
+        transaction.put(keys::meta::tombstone(&tombstone.storage_key()), &StoredTombstone(tombstone));
     }
     Ok(())
 }

@@ -4,10 +4,10 @@
 use crate::{
     bookkeeping::CellState,
     format::{self, Record},
-    history::RowReader,
     keys::{self, Row},
-    notification::{EventCause, ObjectEvent},
+    notification::{ObjectEvent, RequestDetails},
     record::{BlobId, BucketId},
+    version_lookup::RowReader,
 };
 use bulkhead_model::{Timestamp, blueprint::Capacity, erasure::ErasureConfig};
 use bulkhead_raft_store::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError};
@@ -24,11 +24,12 @@ pub(super) struct Transaction<'a> {
     pending_events: BTreeMap<BucketId, Vec<ObjectEvent>>,
     /// The cell's format version when this command is applied.
     pub cell_format: u8,
-    pub request_details: Option<EventCause>,
+    pub request_details: Option<RequestDetails>,
     /// Whether the node that proposed the command did not know the time, in which case [`Self::time`] may be that of a
     /// much earlier command.
-    pub is_time_stale: bool,
-    /// See [`FeedEntry::is_relocation`](crate::feed::FeedEntry::is_relocation).
+    pub may_have_stale_time: bool,
+    /// Whether the command has only moved bytes to other blobs or changed storage classes, so that losing it in a
+    /// failover loses no tenant write. See [`FeedEntry::is_relocation`](crate::feed::FeedEntry::is_relocation).
     pub is_relocation: bool,
     pub cell_state: CellState,
     pub capacity: &'a Capacity,
@@ -36,13 +37,13 @@ pub(super) struct Transaction<'a> {
 }
 
 impl RowReader for Transaction<'_> {
-    fn row<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError> {
+    fn get_row<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError> {
         self.get(row)
     }
 }
 
 impl<'a> Transaction<'a> {
-    pub fn new(view: &'a dyn StateReader, cell: CellState, capacity: &'a Capacity) -> Self {
+    pub fn new(view: &'a dyn StateReader, cell_state: CellState, capacity: &'a Capacity) -> Self {
         Self {
             view,
             writes: BTreeMap::new(),
@@ -50,9 +51,9 @@ impl<'a> Transaction<'a> {
             pending_events: BTreeMap::new(),
             cell_format: 0,
             request_details: None,
-            is_time_stale: false,
+            may_have_stale_time: false,
             is_relocation: false,
-            cell_state: cell,
+            cell_state,
             capacity,
             erasure: None,
         }
@@ -82,7 +83,7 @@ impl<'a> Transaction<'a> {
     /// Records an object event, which [`super::events`] later turns into notifications. A batch command that skips
     /// rejected items must call this only after the item has passed all checks, so that skipped items produce no event.
     pub fn record_event(&mut self, bucket: BucketId, make_event: impl FnOnce() -> ObjectEvent) {
-        if self.cell_state.queues.is_used {
+        if self.cell_state.queues.has_ever_been_used {
             self.pending_events.entry(bucket).or_default().push(make_event());
         }
     }
@@ -109,10 +110,10 @@ impl<'a> Transaction<'a> {
     }
 
     pub fn put_inline_body(&mut self, blob: BlobId, body: &[u8]) {
-        self.writes.insert((keys::inline::FAMILY, keys::inline::key(blob)), Some(format::encode_body(body)));
+        self.writes.insert((keys::inline::FAMILY, keys::inline::key(blob)), Some(format::encode_inline_body(body)));
     }
 
-    pub fn delete_body(&mut self, blob: BlobId) {
+    pub fn delete_inline_body(&mut self, blob: BlobId) {
         self.delete_raw(keys::inline::FAMILY, keys::inline::key(blob));
     }
 
@@ -123,7 +124,7 @@ impl<'a> Transaction<'a> {
 
     /// Returns the state before this command. The result does not borrow the transaction, so it can be used while the
     /// transaction is modified.
-    pub fn base_view(&self) -> &'a dyn StateReader {
+    pub fn view_before_command(&self) -> &'a dyn StateReader {
         self.view
     }
 
@@ -133,7 +134,11 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns a row's encoded value as it was before this command.
-    pub fn get_raw_before(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub fn get_raw_before_transaction(
+        &self,
+        family: StateColumnFamily,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, StoreError> {
         self.view.get(family, key)
     }
 
@@ -141,7 +146,7 @@ impl<'a> Transaction<'a> {
     pub fn get_raw(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.writes.get(&(family, key.to_vec())) {
             Some(pending_value) => Ok(pending_value.as_deref().map(Bytes::copy_from_slice)),
-            None => self.get_raw_before(family, key),
+            None => self.get_raw_before_transaction(family, key),
         }
     }
 
@@ -191,8 +196,8 @@ impl<'a> Transaction<'a> {
     }
 
     pub fn into_mutations(mut self) -> Vec<Mutation> {
-        let cell = std::mem::take(&mut self.cell_state);
-        self.put(keys::meta::cell_state(), &cell);
+        let cell_state = std::mem::take(&mut self.cell_state);
+        self.put(keys::meta::cell_state(), &cell_state);
         let to_mutation = |((family, key), value)| match value {
             Some(value) => Mutation::Put { family, key, value },
             None => Mutation::Delete { family, key },

@@ -6,7 +6,7 @@ use crate::{
     apply::restrictions::protections,
     command::{CommandResponse, Rejection},
     format,
-    keys::{self, accounts, buckets, entry_with_prefix, objects, tags::AccountTag},
+    keys::{self, accounts, buckets, entry_with_prefix, objects, row_types::AccountTag},
     record::{Bucket, BucketId, Object},
     undo::{
         IDENTITY_KINDS, OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow,
@@ -23,22 +23,20 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> Ap
     match command {
         UndoCommand::SetDefaultDays { days, settings_version } => {
             let now = transaction.time();
-            let undo = &mut transaction.cell_state.undo_logs;
-            if settings_version > undo.settings_version {
-                undo.enabled_at = if undo.default_days == 0 { now } else { undo.enabled_at };
-                undo.default_days = days;
-                undo.settings_version = settings_version;
+            let undo_logs = &mut transaction.cell_state.undo_logs;
+            if settings_version > undo_logs.settings_version {
+                undo_logs.enabled_at = if undo_logs.default_days == 0 { now } else { undo_logs.enabled_at };
+                undo_logs.default_days = days;
+                undo_logs.settings_version = settings_version;
             }
         }
         UndoCommand::SetDays { account, days } => protections::change_undo_days(transaction, account, days)?,
-        UndoCommand::ExpireRecords { account, up_to: to, is_early } => {
-            expire_records(transaction, account, to, is_early)?
+        UndoCommand::ExpireRecords { account, up_to, is_before_retention_ends } => {
+            expire_records(transaction, account, up_to, is_before_retention_ends)?
         }
-        UndoCommand::BeginRewind { account, id, scope: target } => {
-            rewind::start(transaction, account, id, target, None)?
-        }
-        UndoCommand::ApplyRewindPage { account, id, expected_page_count: step, page } => {
-            rewind::step(transaction, account, (id, step), page)?
+        UndoCommand::BeginRewind { account, id, scope } => rewind::start(transaction, account, id, scope, None)?,
+        UndoCommand::ApplyRewindPage { account, id, expected_page_count, page } => {
+            rewind::apply_page(transaction, account, (id, expected_page_count), page)?
         }
         UndoCommand::TransferLog { account, transfer } => undo_transfer::run(transaction, account, transfer)?,
     }
@@ -53,28 +51,33 @@ pub(super) fn window(transaction: &Transaction<'_>, account: AccountId) -> Resul
         .window(transaction.get(&accounts::undo_days(account))?, transaction.get(&keys::undo::log(account))?))
 }
 
-pub(super) fn set_days(transaction: &mut Transaction<'_>, account: AccountId, days: Option<u16>) -> ApplyResult<()> {
+pub(super) fn set_retention_days(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    days: Option<u16>,
+) -> ApplyResult<()> {
     transaction.get(&accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
-    let since = window(transaction, account)?.map_or(transaction.time(), |window| window.complete_since);
-    update_log(transaction, account, |log| log.complete_since = since)?;
+    let complete_since = window(transaction, account)?.map_or(transaction.time(), |window| window.complete_since);
+    update_log(transaction, account, |log| log.complete_since = complete_since)?;
     match days {
         Some(days) => transaction.put(accounts::undo_days(account), &UndoDays(days)),
         None => transaction.delete(accounts::undo_days(account)),
     }
 
-    transaction.cell_state.undo_logs.has_overrides |= days.is_some();
+    transaction.cell_state.undo_logs.has_per_account_retention |= days.is_some();
     Ok(())
 }
 
 /// Starts the undo log of an account that is activated in this cell at `epoch`. A completely imported log is continued.
 /// Otherwise the log covers only the time from now on.
 pub(super) fn start_log(transaction: &mut Transaction<'_>, account: AccountId, epoch: Epoch) -> Result<(), StoreError> {
-    transaction.cell_state.undo_logs.has_overrides |= transaction.get(&accounts::undo_days(account))?.is_some();
+    transaction.cell_state.undo_logs.has_per_account_retention |=
+        transaction.get(&accounts::undo_days(account))?.is_some();
     let now = transaction.time();
-    if undo_transfer::finish(transaction, account, epoch)? {
+    if undo_transfer::finish_import(transaction, account, epoch)? {
         return update_log(transaction, account, |log| log.imported_at = Some(now));
     }
-    if transaction.cell_state.undo_logs.is_used() {
+    if transaction.cell_state.undo_logs.may_have_logs() {
         update_log(transaction, account, |log| log.complete_since = now)
     } else {
         Ok(())
@@ -113,8 +116,8 @@ struct ChangedItem {
 
 /// Writes an undo record for each value that the command has replaced. If a row changes several times in one
 /// millisecond, only the first change gets a record, because a rewind cannot target a time between them.
-pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if !transaction.cell_state.undo_logs.is_used() {
+pub(super) fn write_records(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if !transaction.cell_state.undo_logs.may_have_logs() {
         return Ok(());
     }
 
@@ -150,7 +153,7 @@ pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError
 }
 
 fn has_log(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
-    Ok(!account.is_reserved()
+    Ok(!account.is_reserved_for_testing()
         && window(transaction, account)?.is_some()
         && !moves::is_fenced_or_copy(transaction, account)?)
 }
@@ -171,7 +174,8 @@ fn changed_item(
         StateColumnFamily { .. } => false,
     };
 
-    let mut old_value = if is_covered { transaction.get_raw_before(family, row_key)? } else { return Ok(None) };
+    let mut old_value =
+        if is_covered { transaction.get_raw_before_transaction(family, row_key)? } else { return Ok(None) };
     let is_new_object = match (&old_value, value) {
         (None, Some(object)) if family == objects::FAMILY => {
             !existed_at(object, Timestamp(transaction.time().0.saturating_sub(1)))?
@@ -196,10 +200,10 @@ fn changed_item(
             OBJECT_KIND,
             objects::parse_key(row_key.get(8..).unwrap_or_default())?,
         ),
-        buckets::FAMILY if buckets::is_by_name(row_key) => {
-            let owner = feeds::row_owner(transaction, family, row_key, value)?.map(|(owner, _)| owner);
-            // Ignore the old value if it belonged to another account. A new bucket can take over the name of a bucket
-            // in the copy of another account.
+        buckets::FAMILY if buckets::is_by_name_key(row_key) => {
+            let owner = feeds::owning_account_and_bucket(transaction, family, row_key, value)?.map(|(owner, _)| owner);
+            // Ignore the old value if it belonged to another account. This happens when a new bucket takes over a name
+            // from another account of which this cell has only a copy.
             let old_bucket: Option<Bucket> = old_value.as_deref().map(format::decode).transpose()?;
             old_value = old_value.filter(|_| old_bucket.map(|bucket| bucket.owner) == owner);
             (owner.zip(Some(buckets::parse_name(&row_key[1..])?)), kind, String::new())
@@ -218,17 +222,17 @@ pub(super) fn expire_records(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     until: Timestamp,
-    is_early: bool,
+    is_before_retention_ends: bool,
 ) -> Result<(), StoreError> {
     let Some(log) = transaction.get(&keys::undo::log(account))? else { return Ok(()) };
     let running_rewind =
         transaction.get(&keys::undo::latest_rewind(account))?.filter(|rewind| rewind.ended_at.is_none());
     let until = running_rewind.map_or(until, |rewind| until.min(rewind.scope.target_time));
-    let mut cursor = transaction.cursor(keys::replays::FAMILY);
+    let mut cursor = transaction.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let time_prefix = keys::undo::time_prefix(account);
 
-    // Start at the last expired time, to avoid scanning the storage engine's tombstones of the records that were
-    // deleted earlier.
+    // Undo records are in the same column family as recorded outcomes. Start at the last expired time, to avoid
+    // scanning the storage engine's tombstones of the records that were deleted earlier.
     cursor.seek(&[&time_prefix[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
 
     let mut work_done = 0;
@@ -249,7 +253,7 @@ pub(super) fn expire_records(
         }
 
         transaction.delete(row);
-        transaction.delete_raw(keys::replays::FAMILY, [&time_prefix, rest].concat());
+        transaction.delete_raw(keys::recorded_outcomes::SHARED_FAMILY, [&time_prefix, rest].concat());
         work_done += 1;
         expired_count += 1;
         last_time = Some(time);
@@ -257,7 +261,7 @@ pub(super) fn expire_records(
     }
 
     if let Some(last_time) = last_time {
-        let shortened_at = is_early.then_some(transaction.time());
+        let shortened_at = is_before_retention_ends.then_some(transaction.time());
         update_size(transaction, account, |size| size.records = size.records.saturating_sub(expired_count))?;
         update_log(transaction, account, |log| {
             log.expired_up_to = last_time;

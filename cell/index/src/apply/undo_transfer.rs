@@ -10,7 +10,7 @@ use crate::{
     record::{BucketId, Object},
     undo::{
         PreviousValue, UndoSize,
-        transfer::{MovedUndoRecord, UndoLogPage, UndoLogPosition, UndoLogTransfer},
+        transfer::{TransferredUndoRecord, UndoLogPage, UndoLogPosition, UndoLogTransfer},
     },
 };
 use bulkhead_model::{AccountId, Epoch, Timestamp};
@@ -20,24 +20,26 @@ use std::collections::BTreeSet;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: UndoLogTransfer) -> ApplyResult<()> {
     let presence = moves::move_state(transaction, account)?.presence;
-    let row = keys::undo::copy_position(account);
+    let row = keys::undo::log_position(account);
     match command {
         UndoLogTransfer::AdvanceTime => transaction.cell_state.last_applied_at = Timestamp(transaction.time().0 + 1),
-        UndoLogTransfer::Import { first_epoch, page }
-            if presence == (AccountPresence::Copy { start_epoch: first_epoch }) =>
+        UndoLogTransfer::Import { copy_epoch, page }
+            if presence == (AccountPresence::Copy { start_epoch: copy_epoch }) =>
         {
             import(transaction, account, *page)?
         }
-        UndoLogTransfer::Import { .. } => return Err(Rejection::UnexpectedPresence(presence).into()),
+        UndoLogTransfer::Import { .. } => return Err(Rejection::UnexpectedAccountState(presence).into()),
         UndoLogTransfer::Clear { expected_position } => {
             if matches!(presence, AccountPresence::Copy { .. }) && transaction.get(&row)? == expected_position {
                 transaction.delete(row);
                 undo::expire_records(transaction, account, Timestamp(u64::MAX), false)?;
             }
         }
-        UndoLogTransfer::StorePosition(UndoLogPosition { last_record_key: after, end }) => {
-            if end.is_some_and(|end| presence == AccountPresence::Fenced { epoch: end.epoch }) {
-                transaction.put(row, &UndoLogPosition { last_record_key: after, end: None });
+        UndoLogTransfer::StorePosition(UndoLogPosition { last_record_key, fenced_source }) => {
+            if fenced_source
+                .is_some_and(|fenced_source| presence == AccountPresence::Fenced { epoch: fenced_source.epoch })
+            {
+                transaction.put(row, &UndoLogPosition { last_record_key, fenced_source: None });
             }
         }
     }
@@ -50,43 +52,51 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
 ///
 /// The log is complete only if both the log and the rows were copied up to the point at which the source cell stopped
 /// serving the account. After a forced failover or a restore from a backup, some changes have no undo records.
-pub(super) fn finish(transaction: &mut Transaction<'_>, account: AccountId, epoch: Epoch) -> Result<bool, StoreError> {
-    let Some(UndoLogPosition { end, .. }) = transaction.get(&keys::undo::copy_position(account))? else {
+pub(super) fn finish_import(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    epoch: Epoch,
+) -> Result<bool, StoreError> {
+    let Some(UndoLogPosition { fenced_source, .. }) = transaction.get(&keys::undo::log_position(account))? else {
         return Ok(false);
     };
-    transaction.delete(keys::undo::copy_position(account));
-    let CopyPosition { feed_position: feed, scan } = moves::move_state(transaction, account)?.position;
-    Ok(end
-        .is_some_and(|end| end.epoch.0 + 1 == epoch.0 && scan == ScanProgress::Done && feed >= Some((end.feed_end, 0))))
+    transaction.delete(keys::undo::log_position(account));
+    let CopyPosition { feed_position, scan } = moves::move_state(transaction, account)?.position;
+    Ok(fenced_source.is_some_and(|fenced_source| {
+        fenced_source.epoch.0 + 1 == epoch.0
+            && scan == ScanProgress::Done
+            && feed_position >= Some((fenced_source.feed_end, 0))
+    }))
 }
 
 fn import(transaction: &mut Transaction<'_>, account: AccountId, page: UndoLogPage) -> ApplyResult<()> {
-    let UndoLogPage { from, to, source_time: time, complete_since: since, shortened_at, records } = page;
-    let decode = |record: MovedUndoRecord| {
+    let UndoLogPage { from, to, source_time, complete_since, shortened_at, records } = page;
+    let decode = |record: TransferredUndoRecord| {
         let object = record.object().map(|object| format::decode(object)).transpose();
         object.map(|object| (record, object)).map_err(|_| Rejection::InvalidImport)
     };
 
-    let records: Vec<(MovedUndoRecord, Option<Object>)> = records.into_iter().map(decode).collect::<Result<_, _>>()?;
+    let records: Vec<(TransferredUndoRecord, Option<Object>)> =
+        records.into_iter().map(decode).collect::<Result<_, _>>()?;
     let has_stale_records =
         from.is_none() && transaction.get(&keys::undo::log(account))?.is_some_and(|log| log.size.records > 0);
-    if transaction.get(&keys::undo::copy_position(account))? != from
+    if transaction.get(&keys::undo::log_position(account))? != from
         || has_stale_records
-        || is_stale(transaction, account, &records)?
+        || is_page_stale(transaction, account, &records)?
     {
         return Ok(());
     }
 
     // Wait until this cell's clock has caught up with the source's, so that new undo records sort after the imported
     // ones.
-    if transaction.time() < time {
+    if transaction.time() < source_time {
         return Err(Rejection::ClockBehind.into());
     }
 
     let size_before = transaction.cell_state.undo_logs.size;
     let oldest_time = records.first().map(|(record, _)| record.time);
     undo::update_log(transaction, account, |log| {
-        log.complete_since = if from.is_some() { log.complete_since.max(since) } else { since };
+        log.complete_since = if from.is_some() { log.complete_since.max(complete_since) } else { complete_since };
         // Move `expired_up_to` back if necessary, because the scan for expired records starts there and would miss the
         // imported ones.
         log.expired_up_to = oldest_time.map_or(log.expired_up_to, |oldest_time| oldest_time.min(log.expired_up_to));
@@ -106,16 +116,16 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: UndoLogPa
         undo::update_size(transaction, account, |size| size.records += 1)?;
     }
 
-    transaction.put(keys::undo::copy_position(account), &to);
+    transaction.put(keys::undo::log_position(account), &to);
     check_capacity(transaction, size_before)
 }
 
 /// Returns whether the copy has changed since the page was prepared: it already has one of the records, or has released
 /// a blob that a record references.
-fn is_stale(
+fn is_page_stale(
     transaction: &Transaction<'_>,
     account: AccountId,
-    records: &[(MovedUndoRecord, Option<Object>)],
+    records: &[(TransferredUndoRecord, Option<Object>)],
 ) -> ApplyResult<bool> {
     let mut new_blobs = BTreeSet::new();
     for (record, object) in records {
@@ -131,7 +141,9 @@ fn is_stale(
             let is_referenced = match segment {
                 _ if new_blobs.contains(&blob) => true,
                 Some(_) => matches!(transaction.get(&keys::blobs::row(blob))?, Some(BlobState::Referenced { .. })),
-                None => transaction.get_raw_before(keys::inline::FAMILY, &keys::inline::key(blob))?.is_some(),
+                None => {
+                    transaction.get_raw_before_transaction(keys::inline::FAMILY, &keys::inline::key(blob))?.is_some()
+                }
             };
 
             if !is_referenced {
@@ -146,11 +158,11 @@ fn is_stale(
 fn add_references(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    record: &MovedUndoRecord,
+    record: &TransferredUndoRecord,
     object: &Object,
 ) -> ApplyResult<()> {
-    let origins = object.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
-    let sources = import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origins)?;
+    let origin_blob_ids = object.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
+    let sources = import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origin_blob_ids)?;
     if record.reuses_existing_blobs {
         return Ok(ref_counts::add_imported_undo_references(transaction, account, object, true)?);
     }
@@ -159,19 +171,19 @@ fn add_references(
     // reference counts.
     let bucket = transaction.get(&keys::buckets::by_name(&record.bucket))?.filter(|bucket| bucket.owner == account);
     let object_ref = ObjectRef { bucket: bucket.map_or(BucketId(0), |bucket| bucket.id), key: &record.key };
-    if origins.is_none() {
+    if origin_blob_ids.is_none() {
         blobs::store_content(transaction, object_ref, object, record.inline_body.clone())?;
         return Ok(ref_counts::add_imported_undo_references(transaction, account, object, false)?);
     }
 
-    // Reuse the import code for rows: add a row's references to the blobs, add the undo record's references, and then
-    // release the row's.
+    // Reuse the code that imports rows. It adds a row's references to the blobs, so release those again after adding
+    // the undo record's references.
     for source in sources {
         import::add_reference(transaction, (account, object_ref), source, record.inline_body.clone())?;
     }
 
     ref_counts::add_imported_undo_references(transaction, account, object, true)?;
-    Ok(blobs::release(transaction, &object.layout)?)
+    Ok(blobs::drop_references(transaction, &object.layout)?)
 }
 
 /// Rejects the page if it makes the undo logs exceed the cell's capacity, which would force the cell to shorten its

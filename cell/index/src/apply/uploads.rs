@@ -15,7 +15,9 @@ use crate::{
     record::{BucketId, Part, Upload, UploadId, Usage},
     sharing::BlobReferences,
 };
-use bulkhead_cell_limits::{PART_BYTES_MAX, PART_NUMBER_MAX, UPLOADS_PER_ACCOUNT_MAX, dedup::UPLOAD_WEIGHT_MAX};
+use bulkhead_cell_limits::{
+    PART_BYTES_MAX, PART_NUMBER_MAX, UPLOADS_PER_ACCOUNT_MAX, dedup::UPLOAD_MANIFEST_BYTES_MAX,
+};
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
@@ -47,7 +49,12 @@ pub(super) fn create(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_
         return Err(Rejection::TooManyUploads { used: upload_count, max: UPLOADS_PER_ACCOUNT_MAX }.into());
     }
 
-    usage::charge(transaction, upload_ref.bucket, &state, UsageChange { uploads_added: 1, ..UsageChange::default() })?;
+    usage::check_and_apply(
+        transaction,
+        upload_ref.bucket,
+        &state,
+        UsageChange { uploads_added: 1, ..UsageChange::default() },
+    )?;
     transaction.put(row, upload);
     Ok(CommandResponse::UploadCreated { upload_id: upload_ref.upload_id })
 }
@@ -56,25 +63,25 @@ pub(super) fn create(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_
 pub(super) fn put_part(
     transaction: &mut Transaction<'_>,
     upload_ref: UploadRef<'_>,
-    number: u16,
+    part_number: u16,
     part: Part,
     references: Option<&BlobReferences>,
 ) -> ApplyResult {
-    if !(1..=PART_NUMBER_MAX).contains(&number) {
-        return Err(Rejection::InvalidPart { number }.into());
+    if !(1..=PART_NUMBER_MAX).contains(&part_number) {
+        return Err(Rejection::InvalidPart { number: part_number }.into());
     }
     if part.len > PART_BYTES_MAX {
         return Err(Rejection::EntityTooLarge { len: part.len, max: PART_BYTES_MAX }.into());
     }
 
     let state = usage::load_bucket_state(transaction, upload_ref.bucket)?;
-    let upload = find(transaction, upload_ref)?;
+    let upload = load_upload(transaction, upload_ref)?;
     let is_encrypted = upload.encryption.is_some();
     if !manifest::is_valid(&part.segments, part.manifest.as_deref(), part.len) {
         return Err(Rejection::BadDigest.into());
     }
 
-    let row = keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id, number);
+    let row = keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id, part_number);
     let old_part = transaction.get(&row)?;
     let change = UsageChange {
         added: Usage { bytes: part.len, objects: 0 },
@@ -82,22 +89,22 @@ pub(super) fn put_part(
         ..UsageChange::default()
     };
 
-    usage::charge(transaction, upload_ref.bucket, &state, change)?;
+    usage::check_and_apply(transaction, upload_ref.bucket, &state, change)?;
     if let Some(references) = references {
-        let weight = upload.shared_parts_metadata_size.saturating_add(part.weight());
-        if !is_encrypted || weight > UPLOAD_WEIGHT_MAX {
+        let metadata_size = upload.shared_parts_metadata_size.saturating_add(part.estimated_metadata_size());
+        if !is_encrypted || metadata_size > UPLOAD_MANIFEST_BYTES_MAX {
             return Err(Rejection::BlobNotShareable.into());
         }
 
         transaction.put(
             keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id),
-            &Upload { shared_parts_metadata_size: weight, ..upload },
+            &Upload { shared_parts_metadata_size: metadata_size, ..upload },
         );
 
-        let owner = (state.owner, write::ObjectRef { bucket: upload_ref.bucket, key: upload_ref.key });
-        sharing::reference_segments(
+        let account_and_object = (state.owner, write::ObjectRef { bucket: upload_ref.bucket, key: upload_ref.key });
+        sharing::add_segment_references(
             transaction,
-            owner,
+            account_and_object,
             (&part.segments, part.manifest.as_deref(), &part.origin_blob_ids),
             references,
         )?;
@@ -107,32 +114,32 @@ pub(super) fn put_part(
 
     // The old part is released after the new references are added, because both parts may have the same blobs.
     if let Some(old_part) = old_part {
-        blobs::release_segments(transaction, &old_part.segments)?;
+        blobs::drop_segment_references(transaction, &old_part.segments)?;
     }
 
     transaction.record_event(upload_ref.bucket, || ObjectEvent {
         size_and_etag: Some((part.len, part.etag)),
-        part_number: Some(number),
+        part_number: Some(part_number),
         ..ObjectEvent::for_upload(Kind::PartUploaded, upload_ref.key, upload_ref.upload_id)
     });
 
-    let modified = transaction.time();
-    transaction.put(row, &Part { modified_at: modified, ..part });
-    Ok(CommandResponse::PartPut { modified_at: modified })
+    let modified_at = transaction.time();
+    transaction.put(row, &Part { modified_at, ..part });
+    Ok(CommandResponse::PartPut { modified_at })
 }
 
 /// Aborts an upload and releases its parts.
 pub(super) fn abort(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult {
     let state = usage::load_bucket_state(transaction, upload_ref.bucket)?;
-    find(transaction, upload_ref)?;
+    load_upload(transaction, upload_ref)?;
     let parts = load_parts(transaction, upload_ref)?;
     let removed = Usage { bytes: parts.values().map(|part| part.len).sum(), objects: 0 };
     for part in parts.values() {
-        blobs::release_segments(transaction, &part.segments)?;
+        blobs::drop_segment_references(transaction, &part.segments)?;
     }
 
     delete_rows(transaction, upload_ref, parts.into_keys());
-    usage::charge(
+    usage::check_and_apply(
         transaction,
         upload_ref.bucket,
         &state,
@@ -146,7 +153,7 @@ pub(super) fn abort(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>
 }
 
 /// Loads an upload. Rejects the command if the upload is not in progress.
-pub(super) fn find(transaction: &Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult<Upload> {
+pub(super) fn load_upload(transaction: &Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult<Upload> {
     Ok(transaction
         .get(&keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id))?
         .ok_or(Rejection::NoSuchUpload)?)
@@ -173,9 +180,9 @@ pub(super) fn load_parts(
 pub(super) fn delete_rows(
     transaction: &mut Transaction<'_>,
     upload_ref: UploadRef<'_>,
-    numbers: impl Iterator<Item = u16>,
+    part_numbers: impl Iterator<Item = u16>,
 ) {
-    for number in numbers {
+    for number in part_numbers {
         transaction.delete(keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id, number));
     }
     transaction.delete(keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id));

@@ -55,45 +55,45 @@ impl UsageChange {
 
     /// Returns an upper bound on the growth of the stored size. It is zero for the completion of an upload, which only
     /// reuses the stored parts.
-    fn new_bytes(&self) -> u64 {
+    fn stored_growth_max(&self) -> u64 {
         if self.uploads_removed > 0 { 0 } else { self.added.bytes }
     }
 
-    fn apply_to_uploads(&self, uploads: u64) -> u64 {
+    fn apply_to_upload_count(&self, uploads: u64) -> u64 {
         (uploads + self.uploads_added).saturating_sub(self.uploads_removed)
     }
 }
 
 /// Loads the state of a bucket. Rejects the command if the bucket does not exist.
-pub(super) fn load_bucket_state(
-    transaction: &Transaction<'_>,
-    load_bucket_state: BucketId,
-) -> ApplyResult<BucketState> {
-    Ok(transaction.get(&keys::buckets::state(load_bucket_state))?.ok_or(Rejection::NoSuchBucket)?)
+pub(super) fn load_bucket_state(transaction: &Transaction<'_>, bucket: BucketId) -> ApplyResult<BucketState> {
+    Ok(transaction.get(&keys::buckets::state(bucket))?.ok_or(Rejection::NoSuchBucket)?)
 }
 
 /// Checks that a change fits the cell's capacity and the account's quota. A change with no net growth always fits.
-pub(super) fn check(transaction: &Transaction<'_>, state: &BucketState, change: UsageChange) -> ApplyResult<()> {
+pub(super) fn check_limits(transaction: &Transaction<'_>, state: &BucketState, change: UsageChange) -> ApplyResult<()> {
     check_capacity(transaction, state, change)?;
     let totals = transaction.get(&keys::accounts::totals(state.owner))?.ok_or(Rejection::NoSuchAccount)?;
     let used = Usage { objects: totals.usage.objects + change.exempt_delete_markers, ..totals.usage };
     check_quota(transaction, state.owner, used, change.apply_to(totals.usage))?;
-    check_stored_quota(transaction, state.owner, used.bytes, change)
+    check_stored_size_quota(transaction, state.owner, used.bytes, change)
 }
 
-/// Checks the account's stored size, which includes the unused bytes of its blobs, against its quota. This can exceed
-/// the size of its objects, because a small copied range keeps a large blob alive.
-fn check_stored_quota(
+/// Checks the account's stored size, which includes the unused bytes of its blobs, against its quota. The stored size
+/// can exceed the size of the account's objects, because a small copied range keeps a large blob alive.
+fn check_stored_size_quota(
     transaction: &Transaction<'_>,
     account: AccountId,
     logical_bytes: u64,
     change: UsageChange,
 ) -> ApplyResult<()> {
-    if transaction.cell_format < V15 || !transaction.cell_state.blob_sharing.is_used || change.new_bytes() == 0 {
+    if transaction.cell_format < V15
+        || !transaction.cell_state.blob_sharing.has_ever_shared_blobs
+        || change.stored_growth_max() == 0
+    {
         return Ok(());
     }
 
-    let Some(max) = transaction.get(&keys::accounts::settings(account))?.and_then(|quota| quota.bytes_max) else {
+    let Some(max) = transaction.get(&keys::accounts::settings(account))?.and_then(|settings| settings.bytes_max) else {
         return Ok(());
     };
     let used = stored_size(logical_bytes, transaction.get(&keys::sharing::account_savings(account))?);
@@ -121,7 +121,7 @@ pub(super) fn check_capacity(
         if transaction.cell_format >= V15 && saved_bytes > 0 && usage_after.bytes > transaction.capacity.bytes {
             // The removed bytes may be shared, so they do not count as freed.
             let stored_bytes = transaction.cell_state.stored_bytes();
-            (stored_bytes, stored_bytes + change.for_cell(state.owner).new_bytes())
+            (stored_bytes, stored_bytes + change.for_cell(state.owner).stored_growth_max())
         } else {
             (used.bytes + unused_blob_bytes, usage_after.bytes + unused_blob_bytes)
         };
@@ -144,56 +144,55 @@ pub(super) fn check_capacity(
 }
 
 /// Checks a change of a bucket's usage against the quota and capacity, and applies it.
-pub(super) fn charge(
+pub(super) fn check_and_apply(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     state: &BucketState,
     change: UsageChange,
 ) -> ApplyResult<()> {
-    check(transaction, state, change)?;
-    count(transaction, bucket, state, change)
+    check_limits(transaction, state, change)?;
+    apply_unchecked(transaction, bucket, state, change)
 }
 
 /// Applies a change to the usage of a bucket, its account and the cell, without checking any limit.
-pub(super) fn count(
+pub(super) fn apply_unchecked(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
     state: &BucketState,
     change: UsageChange,
 ) -> ApplyResult<()> {
     let mut state = state.clone();
-    metering::advance(transaction, bucket, &mut state)?;
+    metering::accrue_storage_usage(transaction, bucket, &mut state)?;
     transaction.cell_state.usage = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
 
-    let uploads = change.apply_to_uploads(state.upload_count);
-    let new_state = BucketState { usage: change.apply_to(state.usage), upload_count: uploads, ..state };
+    let upload_count = change.apply_to_upload_count(state.upload_count);
+    let new_state = BucketState { usage: change.apply_to(state.usage), upload_count, ..state };
     transaction.put(keys::buckets::state(bucket), &new_state);
 
     let row = keys::accounts::totals(new_state.owner);
     let mut totals = transaction.get(&row)?.ok_or(Rejection::NoSuchAccount)?;
     totals.usage = change.apply_to(totals.usage);
-    totals.upload_count = change.apply_to_uploads(totals.upload_count);
+    totals.upload_count = change.apply_to_upload_count(totals.upload_count);
     transaction.put(row, &totals);
     Ok(())
 }
 
-/// Replaces the cell's ballast, the artificial usage with which a full cell is tested. Ballast is not counted for any
-/// bucket or account.
-pub(super) fn set_ballast(transaction: &mut Transaction<'_>, ballast: Usage) -> ApplyResult {
-    let row = keys::meta::ballast();
-    let old_ballast = transaction.get(&row)?.unwrap_or_default();
-    // Limit the ballast to the capacity, at which the cell is already full.
-    let ballast = Usage {
-        bytes: ballast.bytes.min(transaction.capacity.bytes),
-        objects: ballast.objects.min(transaction.capacity.objects),
+/// Replaces the cell's simulated usage, with which a full cell is tested. It is not counted for any bucket or account.
+pub(super) fn set_simulated_usage(transaction: &mut Transaction<'_>, simulated_usage: Usage) -> ApplyResult {
+    let row = keys::meta::simulated_usage();
+    let old_simulated_usage = transaction.get(&row)?.unwrap_or_default();
+    // Limit the simulated usage to the capacity, at which the cell is already full.
+    let simulated_usage = Usage {
+        bytes: simulated_usage.bytes.min(transaction.capacity.bytes),
+        objects: simulated_usage.objects.min(transaction.capacity.objects),
     };
 
-    let change = UsageChange { added: ballast, removed: old_ballast, ..UsageChange::default() };
+    let change = UsageChange { added: simulated_usage, removed: old_simulated_usage, ..UsageChange::default() };
     transaction.cell_state.usage = change.apply_to(transaction.cell_state.usage);
-    if ballast == Usage::default() {
+    if simulated_usage == Usage::default() {
         transaction.delete(row);
     } else {
-        transaction.put(row, &ballast);
+        transaction.put(row, &simulated_usage);
     }
 
     Ok(CommandResponse::Ok)
@@ -205,10 +204,10 @@ fn check_quota(transaction: &Transaction<'_>, account: AccountId, used: Usage, u
         return Ok(());
     }
 
-    let Some(quota) = transaction.get(&keys::accounts::settings(account))? else { return Ok(()) };
+    let Some(settings) = transaction.get(&keys::accounts::settings(account))? else { return Ok(()) };
     for (dimension, used, usage_after, max) in [
-        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, quota.bytes_max),
-        (CapacityDimension::Objects, used.objects, usage_after.objects, quota.objects_max),
+        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, settings.bytes_max),
+        (CapacityDimension::Objects, used.objects, usage_after.objects, settings.objects_max),
     ] {
         if let Some(max) = max.filter(|max| usage_after > used && usage_after > *max) {
             return Err(Rejection::AccountQuotaExceeded { dimension, used, max }.into());
@@ -228,7 +227,7 @@ pub(super) fn subtract_bucket(transaction: &mut Transaction<'_>, state: &BucketS
     let row = keys::accounts::totals(state.owner);
     let mut totals = transaction.get(&row)?.ok_or(Rejection::NoSuchAccount)?;
     totals.usage = change.apply_to(totals.usage);
-    totals.upload_count = change.apply_to_uploads(totals.upload_count);
+    totals.upload_count = change.apply_to_upload_count(totals.upload_count);
     totals.bucket_count = totals.bucket_count.saturating_sub(1);
     transaction.put(row, &totals);
     Ok(())

@@ -17,7 +17,7 @@ use super::{
     logging::LoggingConfig,
     metering::MeterCommand,
     move_state::MoveCommand,
-    notification::{EventCause, ListenCommand, NotificationRules},
+    notification::{ListenerCommand, NotificationRules, RequestDetails},
     queue::{QueueId, command::QueueCommand},
     record::{
         Account, AccountSettingsRecord, BlobId, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders,
@@ -47,16 +47,16 @@ pub use outcome::{
 /// A command with the fields that all commands have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandEnvelope {
-    /// The proposer's wall clock. `apply` makes it monotonic.
+    /// The time on the proposer's wall clock. `apply` uses the time of the previous command instead if that is later.
     pub proposed_at: Timestamp,
     /// The id of the client's request. A retried request returns the recorded outcome and is not applied again.
     pub request_id: Option<RequestId>,
     /// The account's epoch as known to the router. If it is not the current epoch, the command is rejected with
     /// [`Rejection::AccountMoved`].
-    pub routed_epoch: Option<(AccountId, Epoch)>,
-    /// Details of the client's request, which are included in the event notifications that the command produces. Needs
-    /// format 14.
-    pub request_details: Option<EventCause>,
+    pub routed_account_and_epoch: Option<(AccountId, Epoch)>,
+    /// Details of the client's request, which are included in the event notifications that the command produces.
+    /// Requires cell format version 14.
+    pub request_details: Option<RequestDetails>,
     pub command: Command,
 }
 
@@ -83,13 +83,13 @@ pub enum Command {
     },
     /// A placeholder that reserves the variant index which `CreateBucket` had in format 1. The other `V1` variants do
     /// the same for their commands. See `format/commands.rs`.
-    CreateBucketV1(Retired),
+    CreateBucketV1(RetiredCommand),
     /// Deletes the bucket of this name only if it has this id: the name may belong to a newer bucket by now.
     DeleteBucket {
         bucket: BucketId,
         name: String,
     },
-    SettleClaim {
+    ResolveClaim {
         name: String,
         claim: ClaimId,
     },
@@ -97,9 +97,9 @@ pub enum Command {
     AcknowledgeOutbox {
         sequence: u64,
     },
-    PutObjectV1(Retired),
-    DeleteObjectsV1(Retired),
-    CreateUploadV1(Retired),
+    PutObjectV1(RetiredCommand),
+    DeleteObjectsV1(RetiredCommand),
+    CreateUploadV1(RetiredCommand),
     PutPart {
         bucket: BucketId,
         key: String,
@@ -140,9 +140,10 @@ pub enum Command {
         account: AccountId,
         limits: RateLimitsRecord,
     },
-    /// Sets the ballast: usage without data, which simulates a full cell during the certification load test.
-    SetBallast {
-        ballast: Usage,
+    /// Sets the simulated usage: usage without data, which makes the cell appear full during the certification load
+    /// test.
+    SetSimulatedUsage {
+        simulated_usage: Usage,
     },
     /// Sets an account's quota, reservation, suspension and disabled keys. Changes nothing unless the version is newer
     /// than the stored one.
@@ -217,8 +218,8 @@ pub enum Command {
     // The following commands require format 9 or later.
     Feed(FeedCommand),
     /// A placeholder that reserves the variant index of a command that no build has ever proposed.
-    UnusedImport(Retired),
-    Meter(MeterCommand),
+    UnusedImport(RetiredCommand),
+    Metering(MeterCommand),
     SetAccount(Box<SetAccount>),
     // The following commands require format 10 or later.
     EncryptionKey(AccountKeyCommand),
@@ -230,21 +231,22 @@ pub enum Command {
     // The following commands require format 13 or later.
     Replication(ReplicationCommand),
     // The following commands require format 14 or later.
-    /// Replaces the opaque text that the control plane stores in the cell. Once the cell has applied this command, it
-    /// also writes tombstones for deleted accounts, keys and buckets.
-    PutFleetNotes(String),
+    /// Replaces the opaque text that the control plane stores in the cell to rebuild its directory if that is lost.
+    /// Once the cell has applied this command, it also writes tombstones for deleted accounts, keys and buckets.
+    PutFleetRecoveryNotes(String),
     Rewind(RewindCommand),
     Queue(AccountId, QueueCommand),
-    Listen {
+    ChangeListener {
         account: AccountId,
         bucket: String,
         id: QueueId,
-        command: ListenCommand,
+        command: ListenerCommand,
     },
-    ShareBlobs(SharedWriteCommand),
-    Pack(PackCommand),
+    WriteWithSharedBlobs(SharedWriteCommand),
+    MaintainPacks(PackCommand),
     ErasureCoding(CodingCommand),
-    /// Changes storage classes. The revision and the outcome are as for [`Command::ExpireByLifecycle`].
+    /// Changes storage classes. As with [`Command::ExpireByLifecycle`], does nothing unless the bucket still has the
+    /// rules of this revision, and returns one result per item.
     TransitionStorageClass {
         bucket: BucketId,
         revision: u64,
@@ -252,8 +254,8 @@ pub enum Command {
     },
     // The following commands require format 15 or later.
     Recovery(RecoveryCommand),
-    Restrict(AccountId, crate::restrictions::RestrictionCommand),
-    Resend(AccountId, crate::resend::ResendVersions),
+    Restriction(AccountId, crate::restrictions::RestrictionCommand),
+    ResendReplicas(AccountId, crate::resend::ResendVersions),
 }
 
 impl Command {
@@ -265,7 +267,7 @@ impl Command {
                 | Self::DeleteObjects { .. }
                 | Self::ChangeObject { .. }
                 | Self::PutPart { .. }
-                | Self::ShareBlobs(_)
+                | Self::WriteWithSharedBlobs(_)
                 | Self::CompleteUpload(_)
                 | Self::AbortUpload { .. }
                 | Self::ChangeBucket { change: BucketChange::Notifications { .. }, .. }
@@ -289,7 +291,7 @@ pub struct SetAccount {
 /// A type without values, for the placeholders that reserve the variant indexes of commands that occur only in old
 /// logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Retired {}
+pub enum RetiredCommand {}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BucketChange {
@@ -302,7 +304,7 @@ pub enum BucketChange {
     /// Adds the tags in `put`, replacing tags with the same keys, and removes the tags whose keys are in `remove`.
     MergeTags { put: Tags, remove: Vec<String> },
     /// Replaces all lifecycle rules. An empty list removes the configuration.
-    Lifecycle { rules: Vec<LifecycleRule>, transition_minimum: TransitionMinSize },
+    Lifecycle { rules: Vec<LifecycleRule>, transition_min_size: TransitionMinSize },
     // The following changes require format 5 or later.
     /// Replaces the policy. `None` removes it.
     Policy(Option<String>),
@@ -360,7 +362,7 @@ impl BucketChange {
     pub fn required_format(&self) -> u8 {
         match self {
             Self::Versioning { .. } | Self::ObjectLock { .. } | Self::Tags(_) | Self::MergeTags { .. } => 4,
-            Self::Lifecycle { rules, .. } => crate::format::format_for_rules(rules),
+            Self::Lifecycle { rules, .. } => crate::format::format_for_lifecycle_rules(rules),
             Self::Policy(_)
             | Self::PublicAccessBlock(_)
             | Self::Cors(_)
@@ -386,8 +388,9 @@ pub enum ObjectChange {
     LegalHold(bool),
     /// Replaces the grants of the ACL. Needs format 6.
     Acl(Grants),
-    /// RestoreObject only produces events, because every object is online. Needs format 14.
-    Restore,
+    /// A RestoreObject request. It only produces events, because objects are never archived and can always be read.
+    /// Needs format 14.
+    RestoreObject,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -17,14 +17,14 @@ pub type Outcome = Result<CommandResponse, Rejection>;
 pub enum CommandResponse {
     /// The command succeeded and has no result.
     Ok,
-    EpochOpened {
+    UploadEpochOpened {
         epoch: UploadEpoch,
     },
     BucketCreated {
         bucket: BucketId,
     },
     BucketDeleted,
-    ClaimSettled {
+    ClaimResolved {
         bucket_exists: bool,
     },
     ObjectPut {
@@ -46,7 +46,7 @@ pub enum CommandResponse {
         len: u64,
         parts: Vec<PartSummary>,
     },
-    /// The outcome of a write to a bucket with versioning enabled.
+    /// The response to a write in a bucket with versioning enabled, together with the version's id.
     Versioned {
         version: VersionId,
         response: Box<CommandResponse>,
@@ -59,11 +59,12 @@ pub enum CommandResponse {
     ConsumerAdded {
         next_entry: u64,
     },
-    /// Whether the bucket's digest now covers all of its rows.
-    DigestProgress {
+    /// Whether a scan that takes several commands, such as computing a bucket's digest or counting versions, has now
+    /// covered all rows.
+    ScanProgress {
         is_complete: bool,
     },
-    /// The key at which to continue, if there are more rows.
+    /// The progress of deleting expired metering rows: the key at which to continue, if there are more rows.
     ExpiryProgress {
         resume_key: Option<Vec<u8>>,
     },
@@ -104,8 +105,8 @@ pub enum ExpirationOutcome {
 /// The reason why a command was rejected. `s3/error.rs` maps each variant to exactly one S3 error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
-    #[error("the account is served under epoch {current}")]
-    AccountMoved { current: Epoch },
+    #[error("the account is served under epoch {current_epoch}")]
+    AccountMoved { current_epoch: Epoch },
     #[error("no such account")]
     NoSuchAccount,
     #[error("the account still has {buckets} buckets")]
@@ -193,7 +194,7 @@ pub enum Rejection {
     /// A step of an account move or an import is not valid in the account's current state in this cell. The variant
     /// contains that state.
     #[error("{0}")]
-    UnexpectedPresence(AccountPresence),
+    UnexpectedAccountState(AccountPresence),
     #[error("the cell's time is before that of the page")]
     ClockBehind,
     #[error("another restore of the account is running")]
@@ -219,7 +220,7 @@ pub enum BucketModeConflict {
     #[error("object lock needs versioning to be enabled")]
     LockWithoutVersioning,
     #[error("versioning cannot be suspended in a bucket with object lock")]
-    SuspendedUnderLock,
+    SuspendVersioningWithObjectLock,
 }
 
 impl Rejection {
@@ -268,7 +269,7 @@ impl Rejection {
             | Self::TooManyFeedConsumers { .. }
             | Self::NoChangeFeed
             | Self::ImportOutOfOrder { .. }
-            | Self::UnexpectedPresence(_)
+            | Self::UnexpectedAccountState(_)
             | Self::RewindInProgress
             | Self::OutsideUndoLog
             | Self::Queue(_)

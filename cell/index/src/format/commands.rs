@@ -4,7 +4,7 @@
 //! fields to them. Without these fields they are still written under their legacy numbers, so that nodes that read only
 //! older formats can apply them.
 //!
-//! Since format 14, any bytes after the command are its *cause*: the details of the client's request for event
+//! Since format 14, any bytes after the command are its `RequestDetails`: the details of the client's request for event
 //! notifications.
 
 use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, format_for_algorithm, format_for_checksum};
@@ -37,18 +37,18 @@ fn added_field_formats(number: u8) -> &'static [u8] {
         CREATE_BUCKET => &[V4],
         // Tags, retention, legal hold, ACL, encryption.
         CREATE_UPLOAD => &[V4, V4, V4, V6, V10],
-        // The same fields as for an upload, and `assumes_no_default_key`.
+        // The same fields as for an upload, and `assumes_no_default_kms_key`.
         PUT_OBJECT => &[V4, V4, V4, V6, V10, V10],
-        // The part's manifest and origins.
+        // The part's `manifest` and `origin_blob_ids`.
         PUT_PART => &[V14, V14],
-        // The reservation.
+        // The account's `reserved_capacity`.
         PUT_SETTINGS => &[V7],
         _ => &[],
     }
 }
 
 /// Returns the number of trailing bytes that `format` omits from a command.
-fn omitted_bytes(number: u8, format: u8) -> usize {
+fn omitted_byte_count(number: u8, format: u8) -> usize {
     added_field_formats(number).iter().filter(|added_in| **added_in > format).count()
 }
 
@@ -74,7 +74,7 @@ fn format_for_identity_change(change: &IdentityChange) -> u8 {
         IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
         IdentityChange::Queue { .. } | IdentityChange::Topic { .. } => V14,
         IdentityChange::RevokeSession(_)
-        | IdentityChange::RevokeSessionAndLinks(_)
+        | IdentityChange::RevokeSessionAndShareLinks(_)
         | IdentityChange::AddRestrictions(_) => V15,
     }
 }
@@ -89,7 +89,7 @@ fn has_object_of_format_14(command: &Command) -> bool {
     matches!(version, IncomingVersion::Replica { object, .. } | IncomingVersion::Restored { object, .. } if object.first() == Some(&V14))
 }
 
-fn restores_locks(command: &Command) -> bool {
+fn restores_object_locks(command: &Command) -> bool {
     matches!(
         command,
         Command::Replication(ReplicationCommand::StoreVersion {
@@ -101,13 +101,13 @@ fn restores_locks(command: &Command) -> bool {
 
 fn format_for_move(command: &MoveCommand) -> u8 {
     match command {
-        // The rows of a page are in the formats of the cell that they come from.
+        // The rows of a page are encoded in the formats that the source cell wrote.
         MoveCommand::Import { page, .. } => page.required_formats().fold(V11, u8::max),
-        MoveCommand::ImportShared { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
+        MoveCommand::ImportWithSharedBlobs { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
             page.required_formats().fold(V14, u8::max)
         }
-        MoveCommand::ChangePresence { .. } | MoveCommand::AddFeedConsumer { .. } | MoveCommand::Sweep => V11,
-        MoveCommand::AddPinnedFeedConsumer { .. }
+        MoveCommand::ChangePresence { .. } | MoveCommand::AddFeedConsumer { .. } | MoveCommand::CleanUp => V11,
+        MoveCommand::AddPermanentFeedConsumer { .. }
         | MoveCommand::DeleteCopy { .. }
         | MoveCommand::RecordKeyRegion { .. } => V13,
         MoveCommand::ChangePresenceWithProof { .. }
@@ -118,7 +118,7 @@ fn format_for_move(command: &MoveCommand) -> u8 {
     }
 }
 
-/// The fields of an [`CommandEnvelope`] that precede the command.
+/// The fields of a [`CommandEnvelope`] that precede the command.
 type EnvelopeHeader = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for CommandEnvelope {
@@ -127,8 +127,8 @@ impl Record for CommandEnvelope {
 
     fn version(&self) -> u8 {
         match &self.command {
-            Command::Recovery(_) | Command::Restrict(..) | Command::Resend(..) => V15,
-            command if restores_locks(command) => V15,
+            Command::Recovery(_) | Command::Restriction(..) | Command::ResendReplicas(..) => V15,
+            command if restores_object_locks(command) => V15,
             command if self.request_details.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_kms_key => V10,
@@ -155,14 +155,15 @@ impl Record for CommandEnvelope {
                 V1
             }
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::RecordAccessKeyUses { .. } => V6,
-            Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::TransitionStorageClass { .. } => V14,
+            Command::ChangeObject { change: ObjectChange::RestoreObject, .. }
+            | Command::TransitionStorageClass { .. } => V14,
             Command::JoinFleet { .. } => V7,
-            Command::PutFleetNotes(_)
+            Command::PutFleetRecoveryNotes(_)
             | Command::Queue(..)
-            | Command::Listen { .. }
-            | Command::ShareBlobs(_)
+            | Command::ChangeListener { .. }
+            | Command::WriteWithSharedBlobs(_)
             | Command::ErasureCoding(_)
-            | Command::Pack(_) => V14,
+            | Command::MaintainPacks(_) => V14,
             Command::Rewind(_)
             | Command::Replication(ReplicationCommand::StoreVersion {
                 version: IncomingVersion::ReplicaKeepingLegalHold { .. },
@@ -170,37 +171,37 @@ impl Record for CommandEnvelope {
             }) => V14,
             Command::Replication(
                 ReplicationCommand::StoreVersion {
-                    version: IncomingVersion::Unsent { .. } | IncomingVersion::RestoredShared { .. },
+                    version: IncomingVersion::Unsent { .. } | IncomingVersion::RestoredWithSharedBlobs { .. },
                     ..
                 }
                 | ReplicationCommand::StartJob { .. }
-                | ReplicationCommand::CreateUnsentBucket { .. }
-                | ReplicationCommand::MergeUnsent { .. },
+                | ReplicationCommand::CreateUnsentWritesBucket { .. }
+                | ReplicationCommand::MergeUnsentWrite { .. },
             ) => V14,
             Command::Replication(_) => V13,
             Command::Move(command) => format_for_move(command),
             Command::Undo(UndoCommand::TransferLog { transfer: UndoLogTransfer::Import { page, .. }, .. }) => {
-                page.formats().fold(V14, u8::max)
+                page.required_formats().fold(V14, u8::max)
             }
             Command::Undo(UndoCommand::TransferLog { .. }) => V14,
             Command::Undo(_) => V12,
-            Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
+            Command::Feed(_) | Command::Metering(_) | Command::SetAccount(_) => V9,
             Command::DeleteObjects { .. }
             | Command::ChangeObject { .. }
             | Command::ExpireByLifecycle { .. }
             | Command::ReportLifecycle { .. } => V4,
-            Command::CreateBucketV1(retired)
-            | Command::UnusedImport(retired)
-            | Command::PutObjectV1(retired)
-            | Command::DeleteObjectsV1(retired)
-            | Command::CreateUploadV1(retired) => match *retired {},
+            Command::CreateBucketV1(placeholder)
+            | Command::UnusedImport(placeholder)
+            | Command::PutObjectV1(placeholder)
+            | Command::DeleteObjectsV1(placeholder)
+            | Command::CreateUploadV1(placeholder) => match *placeholder {},
             Command::PutAccount { .. }
             | Command::DeleteAccount { .. }
             | Command::PutCredential { .. }
             | Command::DeleteCredential { .. }
             | Command::OpenUploadEpoch { .. }
             | Command::DeleteBucket { .. }
-            | Command::SettleClaim { .. }
+            | Command::ResolveClaim { .. }
             | Command::AcknowledgeOutbox { .. }
             | Command::CompleteUpload(_)
             | Command::AbortUpload { .. }
@@ -209,12 +210,12 @@ impl Record for CommandEnvelope {
             | Command::CloseUploadEpochs { .. }
             | Command::ExpireGarbage { .. }
             | Command::PutLimits { .. }
-            | Command::SetBallast { .. } => V1,
+            | Command::SetSimulatedUsage { .. } => V1,
         }
     }
 
     fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
-        let bytes = append_unversioned(&(self.proposed_at, self.request_id, self.routed_epoch), bytes);
+        let bytes = append_unversioned(&(self.proposed_at, self.request_id, self.routed_account_and_epoch), bytes);
         let command_offset = bytes.len();
         let mut bytes = match &self.command {
             Command::DeleteObjects { bucket, objects, .. } if format < V4 => {
@@ -232,15 +233,16 @@ impl Record for CommandEnvelope {
             bytes[command_offset] = *legacy_number;
         }
 
-        bytes.truncate(bytes.len() - omitted_bytes(number, format));
+        bytes.truncate(bytes.len() - omitted_byte_count(number, format));
         match &self.request_details {
-            Some(cause) => append_unversioned(cause, bytes),
+            Some(request_details) => append_unversioned(request_details, bytes),
             None => bytes,
         }
     }
 
     fn read(format: u8, body: &[u8]) -> postcard::Result<(Self, usize)> {
-        let ((time, request, routed_epoch), rest): (EnvelopeHeader, _) = postcard::take_from_bytes(body)?;
+        let ((proposed_at, request_id, routed_account_and_epoch), rest): (EnvelopeHeader, _) =
+            postcard::take_from_bytes(body)?;
         let (&number, fields) = rest.split_first().ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
         let current_number = LEGACY_NUMBERS.iter().find(|(_, legacy_number)| *legacy_number == number && format < V4);
         let number = current_number.map_or(number, |(current_number, _)| *current_number);
@@ -256,19 +258,16 @@ impl Record for CommandEnvelope {
             let objects = objects.into_iter().map(to_delete_object).collect();
             (Command::DeleteObjects { bucket, objects, bypass_governance: false }, rest.len())
         } else {
-            read_padded(Some(number), fields, omitted_bytes(number, format))?
+            read_padded(Some(number), fields, omitted_byte_count(number, format))?
         };
 
-        let (cause, trailing_bytes) = if format >= V14 && trailing_bytes > 0 {
+        let (request_details, trailing_bytes) = if format >= V14 && trailing_bytes > 0 {
             postcard::take_from_bytes(&body[body.len() - trailing_bytes..])
-                .map(|(cause, rest)| (Some(cause), rest.len()))?
+                .map(|(details, rest)| (Some(details), rest.len()))?
         } else {
             (None, trailing_bytes)
         };
 
-        Ok((
-            Self { proposed_at: time, request_id: request, routed_epoch, request_details: cause, command },
-            trailing_bytes,
-        ))
+        Ok((Self { proposed_at, request_id, routed_account_and_epoch, request_details, command }, trailing_bytes))
     }
 }

@@ -10,10 +10,11 @@ use super::{
         AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
-    cell_recovery::{GcProtectedEpochs, LastCheckpoint, RecoveryRecord, UncheckedAccountRecord},
+    cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryRecord, UncheckedAccountRecord},
     coding::{CodedBlob, CodingDueTime, CodingUsage},
     command::{CommandResponse, Rejection},
     digest::BucketDigest,
+    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     identity::{AccessKeyLastUse, IdentitiesRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
@@ -28,12 +29,11 @@ use super::{
         Account, AccountSettingsRecord, BlobId, Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Credential,
         Object, ObjectHead, OpenUploadEpoch, Part, RateLimitsRecord, Segment, Upload, Usage,
     },
-    recovery::{FleetRecoveryNotes, StoredTombstone},
     relocation::BlobAncestry,
     replication::{LatestReplicationJob, ReplicationConfig, ReplicationStatus},
     resend::ReplicationSummary,
-    restrictions::{PausedItem, StoredRestriction, WithdrawnItem},
-    sharing::{DedupSavings, Deduplication, SharedBlob},
+    restrictions::{OriginalConfigItem, PausedItem, StoredRestriction},
+    sharing::{DedupSavings, DeduplicationEnabled, SharedBlob},
     storage_class::StorageClass,
     undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::UndoLogPosition},
     version::{BucketTags, DeleteMarker, Version, VersionId},
@@ -42,7 +42,7 @@ use super::{
 use crate::rewind::Rewind;
 pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
 use bulkhead_raft_store::{fields_added_later, records};
-pub(crate) use rules::{StoredRule, format_for_rules};
+pub(crate) use rules::{StoredLifecycleRule, format_for_lifecycle_rules};
 
 /// The first format.
 const V1: u8 = 1;
@@ -50,13 +50,13 @@ const V1: u8 = 1;
 const V2: u8 = 2;
 /// Adds the checksum algorithms beyond S3's first five.
 const V3: u8 = 3;
-/// Adds versions, tags, locks and lifecycle rules.
+/// Adds versions, tags, object locks and lifecycle rules.
 const V4: u8 = 4;
 /// Adds bucket policies, public access blocks, CORS rules, websites, users, groups and managed policies.
 const V5: u8 = 5;
 /// Adds ACLs, and the last uses of access keys.
 const V6: u8 = 6;
-/// Adds the fleet that the cell belongs to, and reservations of accounts.
+/// Adds the fleet that the cell belongs to, and the capacity reservations of accounts.
 const V7: u8 = 7;
 /// Adds identity providers.
 const V8: u8 = 8;
@@ -77,17 +77,17 @@ pub const V14: u8 = 14;
 /// deduplication packs. From this format on, quotas and capacity count the bytes actually stored.
 pub const V15: u8 = 15;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V15;
+pub const NEWEST_FORMAT: u8 = V15;
 /// The first format in which buckets can have versions.
 pub const VERSIONING_MIN_FORMAT: u8 = V4;
-/// The first format in which accounts can have reservations that differ from their quotas.
+/// The first format in which an account's capacity reservation can differ from its quota.
 pub const RESERVATIONS_MIN_FORMAT: u8 = V7;
 /// The first format in which one command sets all properties of an account.
 pub const SET_ACCOUNT_MIN_FORMAT: u8 = V9;
 /// The first format in which buckets can have access logs.
-pub const LOGGING_MIN_FORMAT: u8 = V9;
+pub const ACCESS_LOGGING_MIN_FORMAT: u8 = V9;
 /// The first format in which usage is counted by the hour.
-pub const USAGE_MIN_FORMAT: u8 = V9;
+pub const METERING_MIN_FORMAT: u8 = V9;
 /// The first format in which new objects are encrypted.
 pub const ENCRYPTION_MIN_FORMAT: u8 = V10;
 /// The first format in which accounts can move between cells, together with their sessions and upload ids.
@@ -95,7 +95,7 @@ pub const MOVES_MIN_FORMAT: u8 = V11;
 /// The first format in which accounts can be rewound.
 pub const UNDO_MIN_FORMAT: u8 = V12;
 /// The first format in which accounts can have standbys and backups, and buckets can be replicated.
-pub const REPLICAS_MIN_FORMAT: u8 = V13;
+pub const REPLICATION_MIN_FORMAT: u8 = V13;
 
 records! {
     V1;
@@ -154,7 +154,7 @@ records! {
     StoredTombstone => "a tombstone",
     NotificationRules => "a bucket's notification rules",
     Listeners => "a bucket's listeners",
-    Deduplication => "a bucket's deduplication setting",
+    DeduplicationEnabled => "a bucket's deduplication setting",
     SharedBlob => "a shared blob",
     BlobId => "the id of a shared blob",
     DedupSavings => "the bytes saved by sharing",
@@ -168,7 +168,7 @@ records! {
     QueueBacklog => "a queue's totals",
     MessageTotals => "the totals of an account's messages";
     V15;
-    LastCheckpoint => "the last checkpoint",
+    LastFreshnessMarker => "the last checkpoint",
     RecoveryRecord => "the cell's recovery",
     UncheckedAccountRecord => "an unchecked account",
     GcProtectedEpochs => "the epochs that a recovery keeps",
@@ -176,12 +176,12 @@ records! {
     StoredRestriction => "a restriction",
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",
-    WithdrawnItem => "withdrawn access";
+    OriginalConfigItem => "withdrawn access";
 }
 
 impl Record for MessagePlacement {
     const TYPE_NAME: &'static str = "the place of a message";
-    const IS_PREFIX: bool = true;
+    const ALLOWS_TRAILING_BYTES: bool = true;
     const NEWEST_FORMAT: u8 = V14;
 }
 
@@ -198,7 +198,7 @@ impl Record for Lifecycle {
     const TYPE_NAME: &'static str = "lifecycle rules";
     const NEWEST_FORMAT: u8 = V14;
 
-    fields_added_later! { |lifecycle| format_for_rules(&lifecycle.rules); paused_rule_ids: V14 }
+    fields_added_later! { |lifecycle| format_for_lifecycle_rules(&lifecycle.rules); paused_rule_ids: V14 }
 }
 
 impl Record for Rewind {
@@ -256,7 +256,7 @@ impl Record for DeletedBucket {
     const TYPE_NAME: &'static str = "a dropped bucket";
     const NEWEST_FORMAT: u8 = V11;
 
-    fields_added_later! { |_| V1; has_objects: V11, last_deleted_object: V11, last_deleted_version: V11 }
+    fields_added_later! { |_| V1; has_objects: V11, last_deleted_object_key: V11, last_deleted_version_key: V11 }
 }
 
 /// The oldest format that can express the checksum, storage class and replication status of an object.
@@ -342,7 +342,7 @@ impl Record for AccountSettingsRecord {
 
 impl Record for ObjectHead {
     const TYPE_NAME: &'static str = "an object's head";
-    const IS_PREFIX: bool = true;
+    const ALLOWS_TRAILING_BYTES: bool = true;
     const NEWEST_FORMAT: u8 = V15;
 }
 
@@ -354,13 +354,13 @@ impl Record for CommandResponse {
         match self {
             Self::Versioned { .. } | Self::VersionsDeleted(_) | Self::Expired(_) => V4,
             Self::UploadCompleted { checksum, .. } => format_for_checksum(checksum.as_ref()),
-            Self::ConsumerAdded { .. } | Self::DigestProgress { .. } | Self::ExpiryProgress { .. } => V9,
+            Self::ConsumerAdded { .. } | Self::ScanProgress { .. } | Self::ExpiryProgress { .. } => V9,
             Self::Queue(_) => V14,
             Self::Ok
-            | Self::EpochOpened { .. }
+            | Self::UploadEpochOpened { .. }
             | Self::BucketCreated { .. }
             | Self::BucketDeleted
-            | Self::ClaimSettled { .. }
+            | Self::ClaimResolved { .. }
             | Self::ObjectPut { .. }
             | Self::ObjectsDeleted(_)
             | Self::UploadCreated { .. }
@@ -390,7 +390,7 @@ impl Record for Rejection {
             | Self::ImportOutOfOrder { .. }
             | Self::InvalidImport => V9,
             Self::EncryptionKeysChanged => V10,
-            Self::UnexpectedPresence(_) | Self::ClockBehind => V11,
+            Self::UnexpectedAccountState(_) | Self::ClockBehind => V11,
             Self::RewindInProgress | Self::OutsideUndoLog => V12,
             Self::MayBeLastCopy | Self::BlobNotShareable | Self::Queue(_) => V14,
             Self::AccountMoved { .. }
@@ -430,23 +430,23 @@ impl Record for RecordedOutcome {
     }
 }
 
-/// Returns the version of an encoded object. Decodes the whole object only if it was written with versioning.
+/// Returns the S3 version of an encoded object. Decodes the whole object only if its format supports versioning.
 ///
 /// # Errors
 /// Fails in the same cases as [`decode`].
-pub fn decode_version(object: &[u8], head: &ObjectHead) -> Result<Version, FormatError> {
+pub fn decode_object_version(object: &[u8], head: &ObjectHead) -> Result<Version, FormatError> {
     if object.first().is_some_and(|format| *format < V4) {
         return Ok(Version::before_versioning(head.modified_at));
     }
     Ok(decode::<Object>(object)?.version())
 }
 
-/// Returns the storage class of an encoded object. Decodes nothing if the format has no classes, and never decodes the
-/// list of parts.
+/// Returns the storage class of an encoded object. Decodes nothing if the object's format predates storage classes, and
+/// never decodes the list of parts.
 ///
 /// # Errors
 /// Fails in the same cases as [`decode`].
-pub fn decode_class(object: &[u8]) -> Result<StorageClass, FormatError> {
+pub fn decode_storage_class(object: &[u8]) -> Result<StorageClass, FormatError> {
     let Some((V14.., body)) = object.split_first() else { return Ok(StorageClass::Standard) };
     let (_, headers): (ObjectHead, ContentHeaders) = postcard::from_bytes(body)
         .map_err(|error| FormatError::MalformedBody { type_name: Object::TYPE_NAME, error })?;
@@ -454,7 +454,7 @@ pub fn decode_class(object: &[u8]) -> Result<StorageClass, FormatError> {
 }
 
 /// Encodes an inline body as the format version followed by the unmodified bytes.
-pub fn encode_body(body: &[u8]) -> Vec<u8> {
+pub fn encode_inline_body(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + body.len());
     bytes.push(V1);
     bytes.extend_from_slice(body);
@@ -465,7 +465,7 @@ pub fn encode_body(body: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// Returns a [`FormatError`] if the format version is missing or unknown.
-pub fn decode_body(encoded: &bytes::Bytes) -> Result<bytes::Bytes, FormatError> {
+pub fn decode_inline_body(encoded: &bytes::Bytes) -> Result<bytes::Bytes, FormatError> {
     const TYPE_NAME: &str = "an inline body";
     match encoded.first() {
         None => Err(FormatError::Empty { type_name: TYPE_NAME }),

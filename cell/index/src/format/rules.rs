@@ -8,57 +8,60 @@ use crate::{
 use serde::{Deserialize, Serialize};
 
 /// The oldest format that can express these rules.
-pub(crate) fn format_for_rules(rules: &[LifecycleRule]) -> u8 {
+pub(crate) fn format_for_lifecycle_rules(rules: &[LifecycleRule]) -> u8 {
     if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct StoredRule {
+pub(crate) struct StoredLifecycleRule {
     id: String,
     is_enabled: bool,
     filter: ObjectFilter,
     expiration: Option<Expiration>,
-    noncurrent: Option<NoncurrentExpiration>,
-    other_actions: OtherActions,
+    noncurrent_expiration: Option<NoncurrentExpiration>,
+    abort_and_transitions: AbortAndTransitionActions,
 }
 
 /// Rules are stored in a list, so no field can be appended to them. In format 4, the last field of a rule is an
 /// `Option<u32>`. This enum encodes its first two variants in the same way, and adds a third for transitions.
 #[derive(Serialize, Deserialize)]
-enum OtherActions {
+enum AbortAndTransitionActions {
     None,
     AbortUploads(u32),
-    Transitions { abort_uploads_days: Option<u32>, transitions: Vec<Transition> },
+    Transitions { abort_uploads_after_days: Option<u32>, transitions: Vec<Transition> },
 }
 
-impl From<LifecycleRule> for StoredRule {
+impl From<LifecycleRule> for StoredLifecycleRule {
     fn from(rule: LifecycleRule) -> Self {
         let LifecycleRule {
             id,
             is_enabled,
             filter,
             expiration,
-            noncurrent_expiration: noncurrent,
-            abort_uploads_days,
+            noncurrent_expiration,
+            abort_uploads_after_days,
             transitions,
         } = rule;
-        let other_actions = if transitions.is_empty() {
-            abort_uploads_days.map_or(OtherActions::None, OtherActions::AbortUploads)
+        let abort_and_transitions = if transitions.is_empty() {
+            abort_uploads_after_days.map_or(AbortAndTransitionActions::None, AbortAndTransitionActions::AbortUploads)
         } else {
-            OtherActions::Transitions { abort_uploads_days, transitions }
+            AbortAndTransitionActions::Transitions { abort_uploads_after_days, transitions }
         };
-        Self { id, is_enabled, filter, expiration, noncurrent, other_actions }
+        Self { id, is_enabled, filter, expiration, noncurrent_expiration, abort_and_transitions }
     }
 }
 
-impl From<StoredRule> for LifecycleRule {
-    fn from(stored: StoredRule) -> Self {
-        let StoredRule { id, is_enabled, filter, expiration, noncurrent, other_actions } = stored;
-        let (abort_uploads_days, transitions) = match other_actions {
-            OtherActions::None => (None, Vec::new()),
-            OtherActions::AbortUploads(days) => (Some(days), Vec::new()),
-            OtherActions::Transitions { abort_uploads_days, transitions } => (abort_uploads_days, transitions),
+impl From<StoredLifecycleRule> for LifecycleRule {
+    fn from(stored: StoredLifecycleRule) -> Self {
+        let StoredLifecycleRule { id, is_enabled, filter, expiration, noncurrent_expiration, abort_and_transitions } =
+            stored;
+        let (abort_uploads_after_days, transitions) = match abort_and_transitions {
+            AbortAndTransitionActions::None => (None, Vec::new()),
+            AbortAndTransitionActions::AbortUploads(days) => (Some(days), Vec::new()),
+            AbortAndTransitionActions::Transitions { abort_uploads_after_days, transitions } => {
+                (abort_uploads_after_days, transitions)
+            }
         };
-        Self { id, is_enabled, filter, expiration, noncurrent_expiration: noncurrent, abort_uploads_days, transitions }
+        Self { id, is_enabled, filter, expiration, noncurrent_expiration, abort_uploads_after_days, transitions }
     }
 }

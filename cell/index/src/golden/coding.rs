@@ -1,4 +1,5 @@
-//! Golden tests for the rows, keys and commands of erasure coding, which format 14 added.
+//! Golden tests for the rows, keys and commands of erasure coding, which format 14 added. The labels must match the
+//! golden file, so some differ from the names of the types.
 
 use super::{GoldenLines, blob};
 use crate::{
@@ -21,14 +22,14 @@ fn coding_records_match_golden_bytes() {
     }
 
     lines.add("Due", &CodingDueTime(time));
-    let [small, waiting, coded, shards_only] = [1, 3, 5, 7].map(|bytes| usage(bytes, bytes + 1));
+    let [replicated_only, waiting, copies_and_shards, shards_only] = [1, 3, 5, 7].map(|bytes| usage(bytes, bytes + 1));
     lines.add(
         "CodingUsage",
-        &CodingUsage { replicated_only: small, waiting, copies_and_shards: coded, shards_only, garbage_raw_bytes: 9 },
+        &CodingUsage { replicated_only, waiting, copies_and_shards, shards_only, garbage_raw_bytes: 9 },
     );
     for (name, command) in [
         ("MarkCoded", CodingCommand::MarkCoded(vec![blob()])),
-        ("DropCopies", CodingCommand::DropCopies(vec![blob()])),
+        ("DropCopies", CodingCommand::MarkCopiesFreeable(vec![blob()])),
         ("Dequeue", CodingCommand::Dequeue(vec![(Timestamp(2), blob())])),
     ] {
         let command = Command::ErasureCoding(command);
@@ -37,16 +38,17 @@ fn coding_records_match_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
         );
     }
 
-    let rows = [keys::coding::usage().key, keys::coding::coded_blob(blob()).key, keys::coding::due_time(blob()).key];
-    let queue_keys = [CodingQueue::Waiting, CodingQueue::CopiesAndShards, CodingQueue::CopiesDropped]
+    let row_keys =
+        [keys::coding::usage().key, keys::coding::coded_blob(blob()).key, keys::coding::due_time(blob()).key];
+    let queue_keys = [CodingQueue::Waiting, CodingQueue::CopiesAndShards, CodingQueue::CopiesToFree]
         .map(|queue| keys::coding::queue_entry(queue, (time, blob())).key);
-    lines.0.extend(rows.into_iter().chain(queue_keys).map(|key| format!("Key {}", hex::encode(key))));
+    lines.0.extend(row_keys.into_iter().chain(queue_keys).map(|key| format!("Key {}", hex::encode(key))));
     assert_eq!(lines.0, include_str!("v14_coding.txt").lines().collect::<Vec<_>>());
 }

@@ -1,4 +1,5 @@
-//! Golden-test samples of the records and commands for encryption, which format 10 added.
+//! Golden-test samples of the records and commands for encryption, which format 10 added. The labels must match the
+//! golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account, blob, object, put_object};
 use crate::{
@@ -25,10 +26,10 @@ fn account_key() -> AccountKey {
     AccountKey { id: AccountKeyId([1; 8]), root_key_name: RootKeyName("r".into()), wrapped_key: b"w".to_vec().into() }
 }
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let context = [("a".to_owned(), "b".to_owned())].into();
-    let key_use = NamedKeyRef { key_id: NamedKeyId([2; 16]), version: 300, context, uses_bucket_key: true };
-    let moved_encryption = Encryption {
+    let key_ref = NamedKeyRef { key_id: NamedKeyId([2; 16]), version: 300, context, uses_bucket_key: true };
+    let moved_object_encryption = Encryption {
         request_headers: UploadEncryptionHeaders::AlgorithmOnly,
         origin_blob_ids: [(blob(), 1.into())].into(),
         ..encryption(KeyKind::Account)
@@ -36,23 +37,23 @@ pub(super) fn add(lines: &mut GoldenLines) {
 
     let kms_encryption = Encryption {
         request_headers: UploadEncryptionHeaders::AlgorithmAndKey("k".into()),
-        ..encryption(KeyKind::Named(Box::new(key_use)))
+        ..encryption(KeyKind::Named(Box::new(key_ref)))
     };
 
     let customer_encryption = encryption(KeyKind::Customer { key_check_value: [3; 16] });
     for (name, encryption) in
-        [("moved", moved_encryption), ("named", kms_encryption), ("customer", customer_encryption.clone())]
+        [("moved", moved_object_encryption), ("named", kms_encryption), ("customer", customer_encryption.clone())]
     {
         lines.add(&format!("Object.encryption.{name}"), &Object { encryption: Some(encryption), ..object() });
     }
 
-    let initiated = Timestamp(1);
+    let initiated_at = Timestamp(1);
     let headers = ContentHeaders::default();
     let attributes = VersionAttributes::default();
     lines.add(
         "Upload.encryption",
         &Upload {
-            initiated_at: initiated,
+            initiated_at,
             headers,
             checksum: None,
             attributes,
@@ -64,18 +65,15 @@ pub(super) fn add(lines: &mut GoldenLines) {
     let owner = account();
     let mode = Default::default();
     let usage = Usage::default();
-    let encryption = BucketEncryption { default: default_encryption(), allows_customer_keys: true };
+    let encryption = BucketEncryption { default_encryption: default_encryption(), allows_customer_keys: true };
     let id = BucketId(1);
-    let created = Timestamp(1);
-    let claim = ClaimId(2);
-    lines.add(
-        "Bucket.encryption",
-        &Bucket { id, owner, created_at: created, claim_id: claim, location: None, mode, encryption },
-    );
+    let created_at = Timestamp(1);
+    let claim_id = ClaimId(2);
+    lines.add("Bucket.encryption", &Bucket { id, owner, created_at, claim_id, location: None, mode, encryption });
 
     let name = "b".into();
-    let metered = Default::default();
-    let has_default_key = true;
+    let storage_meter = Default::default();
+    let has_default_kms_key = true;
     let state = BucketState {
         owner,
         name,
@@ -84,8 +82,8 @@ pub(super) fn add(lines: &mut GoldenLines) {
         mode,
         version_counter: 0,
         last_lifecycle_revision: 0,
-        storage_meter: metered,
-        has_default_kms_key: has_default_key,
+        storage_meter,
+        has_default_kms_key,
         metering_bucket_id: None,
     };
 
@@ -103,7 +101,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

@@ -1,4 +1,5 @@
-//! Golden-test samples of the records and commands for account moves, which format 11 added.
+//! Golden-test samples of the records and commands for account moves, which format 11 added. The labels must match the
+//! golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account, blob};
 use crate::{
@@ -11,18 +12,23 @@ use crate::{
     record::{Bucket, BucketId, Usage},
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
-use bulkhead_transfer::{AccountPresence, PresenceOrder, call::OrderParams};
+use bulkhead_transfer::{AccountPresence, PresenceOrder, call::PresenceOrderParams};
 use bytes::Bytes;
 
 const KEY: Bytes = Bytes::from_static(b"k");
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("CellState.withheld", &CellState { fenced_or_copy_account_count: 3, ..CellState::default() });
     let last_deleted_object = Some(vec![1]);
     let last_deleted_version = Some(vec![2]);
     lines.add(
         "Dropped.objects",
-        &DeletedBucket { has_objects: true, last_deleted_object, last_deleted_version, ..Default::default() },
+        &DeletedBucket {
+            has_objects: true,
+            last_deleted_object_key: last_deleted_object,
+            last_deleted_version_key: last_deleted_version,
+            ..Default::default()
+        },
     );
 
     let state = BucketState {
@@ -42,7 +48,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
     lines.add("AccountSecret", &AccountSecret(vec![1, 2]));
     let epoch = Epoch(3);
     for (name, presence, scan) in [
-        ("Absent", AccountPresence::Absent { after: epoch }, ScanProgress::NotStarted),
+        ("Absent", AccountPresence::Absent { last_epoch: epoch }, ScanProgress::NotStarted),
         ("Serving", AccountPresence::Serving { epoch }, ScanProgress::Done),
         ("Fenced", AccountPresence::Fenced { epoch }, ScanProgress::Account { after: KEY }),
         ("Copy", AccountPresence::Copy { start_epoch: epoch }, ScanProgress::AccessKeys { after: KEY }),
@@ -60,7 +66,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
         lines.add(&format!("Residence.{name}"), &move_state);
     }
 
-    lines.add("Outcome.Standing", &Outcome::Err(Rejection::UnexpectedPresence(AccountPresence::Fenced { epoch })));
+    lines.add("Outcome.Standing", &Outcome::Err(Rejection::UnexpectedAccountState(AccountPresence::Fenced { epoch })));
     lines.add("Outcome.ClockBehind", &Outcome::Err(Rejection::ClockBehind));
     for (name, command) in commands() {
         let command = Command::Move(command);
@@ -69,7 +75,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
@@ -79,21 +85,25 @@ pub(super) fn add(lines: &mut GoldenLines) {
 
 fn commands() -> Vec<(&'static str, MoveCommand)> {
     let account = account();
-    let first_epoch = Epoch(3);
+    let start_epoch = Epoch(3);
     let epoch = Epoch(4);
-    let parameters = || OrderParams { feed_consumer: "f".into(), last_claim_id: ClaimId(5), first_served_entry: 6 };
-    let order = |order| MoveCommand::ChangePresence { account, order, parameters: parameters() };
+    let parameters =
+        || PresenceOrderParams { feed_consumer: "f".into(), last_claim_id: ClaimId(5), first_feed_entry_as_owner: 6 };
+    let change_presence = |order| MoveCommand::ChangePresence { account, order, parameters: parameters() };
 
     vec![
-        ("Prepare", order(PresenceOrder::Prepare { start_epoch: first_epoch, kept_copy: Some(Epoch(2)) })),
-        ("Fence", order(PresenceOrder::Fence { epoch })),
-        ("Resume", order(PresenceOrder::Resume { epoch })),
-        ("Activate", order(PresenceOrder::Activate { start_epoch: first_epoch, epoch })),
-        ("Keep", order(PresenceOrder::Keep { epoch })),
-        ("Discard", order(PresenceOrder::Discard { start_epoch: first_epoch })),
+        ("Prepare", change_presence(PresenceOrder::Prepare { start_epoch, kept_copy_epoch: Some(Epoch(2)) })),
+        ("Fence", change_presence(PresenceOrder::Fence { epoch })),
+        ("Resume", change_presence(PresenceOrder::Resume { epoch })),
+        ("Activate", change_presence(PresenceOrder::Activate { start_epoch, epoch })),
+        ("Keep", change_presence(PresenceOrder::KeepAsCopy { epoch })),
+        ("Discard", change_presence(PresenceOrder::Discard { start_epoch })),
         ("Follow", MoveCommand::AddFeedConsumer { account, feed_consumer: "f".into() }),
-        ("Import", MoveCommand::Import { account, first_epoch, import_step: 300, page: Box::new(page()) }),
-        ("Sweep", MoveCommand::Sweep),
+        (
+            "Import",
+            MoveCommand::Import { account, copy_start_epoch: start_epoch, import_step: 300, page: Box::new(page()) },
+        ),
+        ("Sweep", MoveCommand::CleanUp),
     ]
 }
 
@@ -109,14 +119,14 @@ fn page() -> ImportPage {
         encryption: Default::default(),
     };
 
-    let metered_as = BucketId(6);
-    let metered_usage = (1 << 70, Timestamp(7));
-    let head = Some(BucketMetadata {
+    let metering_bucket_id = BucketId(6);
+    let metered_byte_ms = (1 << 70, Timestamp(7));
+    let bucket_metadata = Some(BucketMetadata {
         bucket,
-        last_version_number: 4,
+        version_counter: 4,
         last_lifecycle_revision: 5,
-        metering_bucket_id: metered_as,
-        metered_usage,
+        metering_bucket_id,
+        metered_byte_ms,
     });
     ImportPage {
         position: CopyPosition {
@@ -127,7 +137,7 @@ fn page() -> ImportPage {
         metered_since: Timestamp(2),
         last_bucket_id: 3,
         rows: rows(),
-        buckets: vec![BucketPage { name: "b".into(), bucket_metadata: head, rows: rows() }],
+        buckets: vec![BucketPage { name: "b".into(), bucket_metadata, rows: rows() }],
         inline_bodies: vec![(blob(), KEY)],
     }
 }

@@ -1,27 +1,28 @@
-//! Golden-test samples of the records and commands for undo logs and rewinds, which format 12 added.
+//! Golden-test samples of the records and commands for undo logs and rewinds, which format 12 added. The labels must
+//! match the golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account};
 use crate::{
     bookkeeping::CellState,
     command::{Command, CommandEnvelope, Outcome, Rejection},
-    rewind::{Rewind, RewindItemCounts, RewindPage, RewindPosition, RewindScope, RewindWork},
+    rewind::{Rewind, RewindItemCounts, RewindPage, RewindPageAction, RewindPosition, RewindScope},
     undo::{BlobRefCounts, CellUndoState, PreviousValue, UndoCommand, UndoDays, UndoLog, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let account = account();
     let size = UndoSize { bytes: 1, records: 2 };
     let time = Timestamp(3);
-    let undo = CellUndoState {
+    let undo_logs = CellUndoState {
         default_days: 7,
         settings_version: 4,
         enabled_at: time,
-        has_overrides: true,
+        has_per_account_retention: true,
         size,
         ref_count_rows: 5,
     };
-    lines.add("CellState.undo", &CellState { undo_logs: undo, ..CellState::default() });
+    lines.add("CellState.undo", &CellState { undo_logs, ..CellState::default() });
     lines.add(
         "UndoLog",
         &UndoLog {
@@ -39,8 +40,15 @@ pub(super) fn add(lines: &mut GoldenLines) {
     lines.add("Outcome.RestoreRuns", &Outcome::Err(Rejection::RewindInProgress));
     lines.add("Outcome.OutsideUndoLog", &Outcome::Err(Rejection::OutsideUndoLog));
 
-    let target = || RewindScope { target_time: time, bucket: Some("b".into()), prefix: Some("p".into()) };
-    let counts = RewindItemCounts { compared: 1, restored: 2, deleted: 3, buckets: 4, identities: 5, failed: 6 };
+    let scope = || RewindScope { target_time: time, bucket: Some("b".into()), prefix: Some("p".into()) };
+    let counts = RewindItemCounts {
+        compared: 1,
+        restored: 2,
+        deleted: 3,
+        restored_buckets: 4,
+        restored_identities: 5,
+        failed: 6,
+    };
     let started_at = Timestamp(4);
     let ended_at = Some(Timestamp(5));
     let failures = vec!["f".into()];
@@ -49,7 +57,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
         "Restore",
         &Rewind {
             id: 1,
-            scope: target(),
+            scope: scope(),
             started_at,
             ended_at,
             applied_page_count: 2,
@@ -62,36 +70,42 @@ pub(super) fn add(lines: &mut GoldenLines) {
         },
     );
 
-    let step = |work, next| UndoCommand::ApplyRewindPage {
+    let apply_page = |action, next_position| UndoCommand::ApplyRewindPage {
         account,
         id: 1,
         expected_page_count: 2,
-        page: RewindPage { work, compared_count: 3, next_position: next },
+        page: RewindPage { action, compared_count: 3, next_position },
     };
     let name = || "b".to_owned();
     let from = || "k".to_owned();
     for (name, command) in [
         ("SetDefault", UndoCommand::SetDefaultDays { days: 7, settings_version: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),
-        ("Forget", UndoCommand::ExpireRecords { account, up_to: time, is_early: true }),
-        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, scope: target() }),
+        ("Forget", UndoCommand::ExpireRecords { account, up_to: time, is_before_retention_ends: true }),
+        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, scope: scope() }),
         (
             "Identities",
-            step(RewindWork::Identities(vec![(6, name())]), RewindPosition::Identities { kind: 7, from: from() }),
+            apply_page(
+                RewindPageAction::Identities(vec![(6, name())]),
+                RewindPosition::Identities { kind: 7, from: from() },
+            ),
         ),
         (
             "Bucket",
-            step(RewindWork::Bucket { name: name(), claim: Some(ClaimId(4)) }, RewindPosition::Bucket { from: from() }),
+            apply_page(
+                RewindPageAction::Bucket { name: name(), claim: Some(ClaimId(4)) },
+                RewindPosition::Bucket { from: from() },
+            ),
         ),
         (
             "Objects",
-            step(
-                RewindWork::Objects { bucket: name(), keys: vec![from()] },
+            apply_page(
+                RewindPageAction::Objects { bucket: name(), keys: vec![from()] },
                 RewindPosition::Objects { bucket: name(), from: from() },
             ),
         ),
-        ("Fail", step(RewindWork::RecordFailure(name()), RewindPosition::Done)),
-        ("Nothing", step(RewindWork::Nothing, RewindPosition::Done)),
+        ("Fail", apply_page(RewindPageAction::RecordFailure(name()), RewindPosition::Done)),
+        ("Nothing", apply_page(RewindPageAction::Nothing, RewindPosition::Done)),
     ] {
         let command = Command::Undo(command);
         lines.add(
@@ -99,7 +113,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

@@ -1,4 +1,5 @@
-//! Golden-test samples of the records and commands for standbys, backups and replication, which format 13 added.
+//! Golden-test samples of the records and commands for standbys, backups and replication, which format 13 added. The
+//! labels must match the golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account, object};
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let account = account();
     let bucket = BucketId(1);
     let version = VersionId(2);
@@ -27,8 +28,9 @@ pub(super) fn add(lines: &mut GoldenLines) {
         lines.add(&format!("Marker.{status:?}"), &DeleteMarker { is_null: false, replication_status: Some(status) });
     }
 
-    let receive = |version| Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version });
-    let record = || Bytes::from_static(&[1]);
+    let store_version =
+        |version| Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version });
+    let encoded_object = || Bytes::from_static(&[1]);
     let body = || Some(Bytes::from_static(&[2]));
     let versions = vec![ReplicationStatusUpdate {
         key: "k".into(),
@@ -37,16 +39,19 @@ pub(super) fn add(lines: &mut GoldenLines) {
         status: Some(ReplicationStatus::Failed),
     }];
     for (name, command) in [
-        ("Pin", Command::Move(MoveCommand::AddPinnedFeedConsumer { account, feed_consumer: "f".into() })),
+        ("Pin", Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer: "f".into() })),
         ("KeepRegion", Command::Move(MoveCommand::RecordKeyRegion { account, region: "r".into() })),
         ("Forget", Command::Move(MoveCommand::DeleteCopy { account, expected_import_step: 1 })),
         (
             "Replication",
             Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(replication_config())) },
         ),
-        ("Replica", receive(IncomingVersion::Replica { object: record(), body: body() })),
-        ("Marker", receive(IncomingVersion::DeleteMarker(version))),
-        ("Restored", receive(IncomingVersion::Restored { object: record(), body: body(), started_at: time })),
+        ("Replica", store_version(IncomingVersion::Replica { object: encoded_object(), body: body() })),
+        ("Marker", store_version(IncomingVersion::DeleteMarker(version))),
+        (
+            "Restored",
+            store_version(IncomingVersion::Restored { object: encoded_object(), body: body(), started_at: time }),
+        ),
         ("Settle", Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions })),
     ] {
         lines.add(
@@ -54,7 +59,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

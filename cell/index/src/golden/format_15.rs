@@ -1,8 +1,9 @@
-//! Golden tests for the records and commands of format 15.
+//! Golden tests for the records and commands of format 15. The labels must match the golden file, so some are former
+//! names of the types and commands.
 
 use super::{GoldenLines, blob, object};
 use crate::{
-    cell_recovery::{GcProtectedEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord},
+    cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord},
     command::{Command, CommandEnvelope},
     keys,
     manifest::SourceBlob,
@@ -10,11 +11,11 @@ use crate::{
     relocation::{BlobAncestry, ByteRanges},
     replication::{IncomingVersion, ReplicationCommand, ReplicationStatus},
     resend::ReplicationSummary,
-    restrictions::{ConfigItem, ConfigItemKind, PausedItem, RestrictionCommand, StoredRestriction, WithdrawnItem},
+    restrictions::{ConfigItem, ConfigItemKind, OriginalConfigItem, PausedItem, RestrictionCommand, StoredRestriction},
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, NodeId, Timestamp,
-    api::cell::{ActivateCopy, IndexRecovery, RollbackCheckpoint, UncheckedAccount},
+    api::cell::{ActivateCopy, FreshnessMarker, IndexRecovery, UncheckedAccount},
     restrictions::{Restriction, RestrictionState, Restrictions},
 };
 
@@ -29,7 +30,7 @@ fn format_15_matches_golden_bytes() {
         "RetaggedReplica",
         &Object { replication_status: Some(ReplicationStatus::for_replica(true, Some(7))), ..object() },
     );
-    lines.add("Checkpoint", &LastCheckpoint::At(Timestamp(3)));
+    lines.add("Checkpoint", &LastFreshnessMarker::At(Timestamp(3)));
     lines.add("Recovery", &RecoveryRecord(recovery));
 
     let unchecked_account =
@@ -50,7 +51,7 @@ fn format_15_matches_golden_bytes() {
         ("Begin", RecoveryCommand::Begin { at: time, expelled_nodes: vec![NodeId(4)] }),
         ("Checked", RecoveryCommand::MarkChecked { account }),
         ("Finish", RecoveryCommand::Finish),
-        ("Checkpoint", RecoveryCommand::Checkpoint(RollbackCheckpoint { previous: Timestamp(2), at: time })),
+        ("Checkpoint", RecoveryCommand::StoreFreshnessMarker(FreshnessMarker { previous: Timestamp(2), at: time })),
     ] {
         let command = Command::Recovery(command);
         lines.add(
@@ -58,7 +59,7 @@ fn format_15_matches_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
@@ -68,11 +69,11 @@ fn format_15_matches_golden_bytes() {
     add_restrictions(&mut lines, account);
     let keys = [
         keys::meta::recovery().key,
-        keys::meta::kept_epochs().key,
-        keys::meta::unchecked_account(account).key,
+        keys::meta::gc_protected_epochs().key,
+        keys::meta::unchecked_after_recovery(account).key,
         keys::sharing::ancestry(blob()).key,
         keys::restrictions::entry(account, &Restriction::Suspension).key,
-        keys::restrictions::unreported_marker(account).key,
+        keys::restrictions::unreported_changes_marker(account).key,
     ];
 
     lines.0.extend(keys.map(|key| format!("Key {}", hex::encode(key))));
@@ -80,39 +81,39 @@ fn format_15_matches_golden_bytes() {
 }
 
 fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
-    let entry = RestrictionState { imposed_at: Timestamp(3), is_lifted: true };
+    let restriction_state = RestrictionState { imposed_at: Timestamp(3), is_lifted: true };
     let item = ConfigItem::new(ConfigItemKind::Lifecycle, "a");
-    let subject = Restriction::Grant { scope: "a".into(), description: "b".into() };
-    lines.add("Restriction", &StoredRestriction { restriction: subject, state: entry, applied_at: Timestamp(4) });
+    let restriction = Restriction::RevokedGrant { scope: "a".into(), description: "b".into() };
+    lines.add("Restriction", &StoredRestriction { restriction, state: restriction_state, applied_at: Timestamp(4) });
     lines.add("Paused", &PausedItem(item.clone()));
-    lines.add("Withdrawn", &WithdrawnItem { item, original_value: Some("b".into()) });
+    lines.add("Withdrawn", &OriginalConfigItem { item, original_value: Some("b".into()) });
 
-    let mut deliveries = ReplicationSummary::default();
-    deliveries.add(Timestamp(1), Timestamp(2));
-    lines.add("Deliveries", &deliveries);
+    let mut replication_summary = ReplicationSummary::default();
+    replication_summary.add(Timestamp(1), Timestamp(2));
+    lines.add("Deliveries", &replication_summary);
 
-    let restrictions = Restrictions::from(vec![(Restriction::Forgotten, entry)]);
+    let restrictions = Restrictions::from(vec![(Restriction::EvictionMarker, restriction_state)]);
     let merge = RestrictionCommand::Merge(restrictions.clone());
     let activation = ActivateCopy {
-        copy_epoch: Epoch(4),
+        copy_start_epoch: Epoch(4),
         epoch: Epoch(5),
         last_claim: ClaimId(6),
         restrictions,
-        pauses_deliveries: true,
+        pauses_replication_and_webhooks: true,
     };
 
     for (name, command) in [
         ("Command.Merge", merge),
-        ("Command.Activate", RestrictionCommand::Activate { activation, day_ms: 7 }),
-        ("Command.Confirm", RestrictionCommand::ConfirmPausedItems { bucket: None, restores_access: true }),
+        ("Command.Activate", RestrictionCommand::Activate { activation, day_length_ms: 7 }),
+        ("Command.Confirm", RestrictionCommand::ConfirmPausedItems { bucket: None, restores_withdrawn_access: true }),
     ] {
-        let command = Command::Restrict(account, command);
+        let command = Command::Restriction(account, command);
         lines.add(
             name,
             &CommandEnvelope {
                 proposed_at: Timestamp(3),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
@@ -121,7 +122,7 @@ fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
 }
 
 #[test]
-fn restore_with_locks_needs_format_15() {
+fn restore_with_object_locks_needs_format_15() {
     let time = Timestamp(3);
     let version =
         IncomingVersion::RestoredWithLocks { object: vec![1].into(), body: None, references: None, started_at: time };
@@ -131,7 +132,13 @@ fn restore_with_locks_needs_format_15() {
     let mut lines = GoldenLines(Vec::new());
     lines.add(
         "Command.RestoredWithLocks",
-        &CommandEnvelope { proposed_at: time, request_id: None, routed_epoch: None, request_details: None, command },
+        &CommandEnvelope {
+            proposed_at: time,
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command,
+        },
     );
 
     assert_eq!(lines.0, ["Command.RestoredWithLocks 0f030000290001016b060101000003"]);

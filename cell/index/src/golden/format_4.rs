@@ -1,4 +1,5 @@
-//! Golden-test samples of the records and commands that format 4 added: versions, tags, locks and lifecycle rules.
+//! Golden-test samples of the records and commands that format 4 added: versions, tags, object locks and lifecycle
+//! rules. The labels must match the golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account, condition, etag, headers, object, put_object};
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
-const ID: VersionId = VersionId((300 << 64) | 7);
+const VERSION_ID: VersionId = VersionId((300 << 64) | 7);
 
 fn tags() -> Tags {
     vec![("a".into(), "b".into())]
@@ -39,15 +40,16 @@ fn attributes() -> VersionAttributes {
 }
 
 fn mode() -> BucketMode {
-    let default = Some(DefaultRetention { mode: RetentionMode::Governance, period: RetentionPeriod::Years(2) });
+    let default_retention =
+        Some(DefaultRetention { mode: RetentionMode::Governance, period: RetentionPeriod::Years(2) });
     BucketMode {
         versioning: Versioning::Enabled,
-        object_lock: Some(ObjectLockConfig { default_retention: default }),
+        object_lock: Some(ObjectLockConfig { default_retention }),
         has_lifecycle: true,
     }
 }
 
-fn rule() -> LifecycleRule {
+fn lifecycle_rule() -> LifecycleRule {
     LifecycleRule {
         id: "r".into(),
         is_enabled: true,
@@ -60,7 +62,7 @@ fn rule() -> LifecycleRule {
         },
         expiration: Some(Expiration::Days(3)),
         noncurrent_expiration: Some(NoncurrentExpiration { days: 4, versions_to_keep: Some(5) }),
-        abort_uploads_days: Some(6),
+        abort_uploads_after_days: Some(6),
         transitions: Vec::new(),
     }
 }
@@ -69,7 +71,7 @@ fn lifecycle_pass() -> LifecyclePass {
     LifecyclePass { started_at: Timestamp(300), node: 2, reported_at: Timestamp(3), next_bucket: Some(BucketId(4)) }
 }
 
-fn report() -> LifecycleReport {
+fn lifecycle_report() -> LifecycleReport {
     let rules = vec![LifecycleRuleReport {
         rule_id: "r".into(),
         examined_count: 1,
@@ -81,30 +83,34 @@ fn report() -> LifecycleReport {
     LifecycleReport { revision: 3, started_at: Timestamp(1), finished_at: Timestamp(2), rules }
 }
 
-fn changes() -> Vec<BucketChange> {
+fn bucket_changes() -> Vec<BucketChange> {
     vec![
         BucketChange::Versioning { enabled: true },
         BucketChange::ObjectLock { default_retention: mode().object_lock.and_then(|lock| lock.default_retention) },
         BucketChange::Tags(tags()),
         BucketChange::MergeTags { put: tags(), remove: vec!["c".into()] },
-        BucketChange::Lifecycle { rules: vec![rule()], transition_minimum: TransitionMinSize::VariesByClass },
+        BucketChange::Lifecycle {
+            rules: vec![lifecycle_rule()],
+            transition_min_size: TransitionMinSize::VariesByClass,
+        },
     ]
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
     let bucket = BucketId(1);
     let key = || "k".to_owned();
-    let upload = UploadId(7);
+    let upload_id = UploadId(7);
     let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let deletion = DeleteObject {
         key: key(),
-        version: Some(ClientVersionId::Id(ID)),
+        version: Some(ClientVersionId::Id(VERSION_ID)),
         condition: condition(),
         if_match_modified_at: Some(Timestamp(1)),
         if_match_size: Some(2),
     };
 
-    let change = |change| Command::ChangeObject { bucket, key: key(), version: Some(ClientVersionId::Null), change };
+    let change_object =
+        |change| Command::ChangeObject { bucket, key: key(), version: Some(ClientVersionId::Null), change };
     vec![
         (
             "CreateBucketAs",
@@ -113,7 +119,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 owner: account(),
                 claim: ClaimId(5),
                 location: None,
-                changes: changes(),
+                changes: bucket_changes(),
             },
         ),
         ("ChangeBucket", Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: false } }),
@@ -123,7 +129,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::CreateUpload {
                 bucket,
                 key: key(),
-                upload_id: upload,
+                upload_id,
                 headers: headers(),
                 checksum,
                 attributes: attributes(),
@@ -131,28 +137,28 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("DeleteVersions", Command::DeleteObjects { bucket, objects: vec![deletion], bypass_governance: true }),
-        ("ChangeObject.Tags", change(ObjectChange::Tags(tags()))),
+        ("ChangeObject.Tags", change_object(ObjectChange::Tags(tags()))),
         (
             "ChangeObject.Retention",
-            change(ObjectChange::Retention { retention: Some(retention()), bypass_governance: false }),
+            change_object(ObjectChange::Retention { retention: Some(retention()), bypass_governance: false }),
         ),
-        ("ChangeObject.LegalHold", change(ObjectChange::LegalHold(true))),
+        ("ChangeObject.LegalHold", change_object(ObjectChange::LegalHold(true))),
         (
             "Expire",
             Command::ExpireByLifecycle {
                 bucket,
                 revision: 2,
                 items: vec![
-                    ExpirationTarget::Current { key: key(), version: ID },
-                    ExpirationTarget::Noncurrent { key: key(), version: ID },
-                    ExpirationTarget::DeleteMarker { key: key(), version: ID },
-                    ExpirationTarget::Upload { key: key(), upload_id: upload },
+                    ExpirationTarget::Current { key: key(), version: VERSION_ID },
+                    ExpirationTarget::Noncurrent { key: key(), version: VERSION_ID },
+                    ExpirationTarget::DeleteMarker { key: key(), version: VERSION_ID },
+                    ExpirationTarget::Upload { key: key(), upload_id },
                 ],
             },
         ),
         (
             "ReportLifecycle",
-            Command::ReportLifecycle { pass: lifecycle_pass(), bucket_report: Some((bucket, report())) },
+            Command::ReportLifecycle { pass: lifecycle_pass(), bucket_report: Some((bucket, lifecycle_report())) },
         ),
     ]
 }
@@ -160,12 +166,12 @@ fn commands() -> Vec<(&'static str, Command)> {
 fn outcomes() -> Vec<(&'static str, Outcome)> {
     let put = Box::new(CommandResponse::ObjectPut { etag: etag(), modified_at: Timestamp(9) });
     let delete_results = vec![
-        Ok(DeleteResult { version: Some(ClientVersionId::Id(ID)), is_delete_marker: true }),
+        Ok(DeleteResult { version: Some(ClientVersionId::Id(VERSION_ID)), is_delete_marker: true }),
         Err(Rejection::ObjectLocked { until: Some(Timestamp(300)) }),
     ];
 
     vec![
-        ("Versioned", Ok(CommandResponse::Versioned { version: ID, response: put })),
+        ("Versioned", Ok(CommandResponse::Versioned { version: VERSION_ID, response: put })),
         ("VersionsDeleted", Ok(CommandResponse::VersionsDeleted(delete_results))),
         (
             "Expired",
@@ -180,16 +186,19 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("TooManyTags", Err(Rejection::TooManyTags { tags: 51, max: 50 })),
         ("NoObjectLock", Err(Rejection::ObjectLockNotEnabled)),
         ("LockWithoutVersioning", Err(Rejection::BucketModeConflict(BucketModeConflict::LockWithoutVersioning))),
-        ("SuspendedUnderLock", Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendedUnderLock))),
-        ("IsMarker", Err(Rejection::IsDeleteMarker { version: Version { id: ID, is_null: true }, is_current: true })),
+        ("SuspendedUnderLock", Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendVersioningWithObjectLock))),
+        (
+            "IsMarker",
+            Err(Rejection::IsDeleteMarker { version: Version { id: VERSION_ID, is_null: true }, is_current: true }),
+        ),
     ]
 }
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let owner = account();
     let claim = ClaimId(5);
     let usage = Usage { bytes: 300, objects: 2 };
-    let version = Some(Version { id: ID, is_null: true });
+    let version = Some(Version { id: VERSION_ID, is_null: true });
     lines.add("Object.version", &Object { version, attributes: attributes(), ..object() });
 
     lines.add(
@@ -231,26 +240,26 @@ pub(super) fn add(lines: &mut GoldenLines) {
     };
 
     lines.add("BucketState.mode", &state);
-    lines.add("VersionId", &ID);
+    lines.add("VersionId", &VERSION_ID);
     lines.add("Marker", &DeleteMarker { is_null: true, replication_status: None });
     lines.add("Tags", &BucketTags(tags()));
     lines.add(
         "Lifecycle",
         &Lifecycle {
             revision: 3,
-            rules: vec![rule()],
+            rules: vec![lifecycle_rule()],
             transition_min_size: TransitionMinSize::AllClasses128K,
             paused_rule_ids: [].into(),
         },
     );
 
     lines.add("LifecyclePass", &lifecycle_pass());
-    lines.add("LifecycleReport", &report());
+    lines.add("LifecycleReport", &lifecycle_report());
     for (name, command) in commands() {
         let envelope = CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         };

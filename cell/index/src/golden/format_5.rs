@@ -1,6 +1,7 @@
-//! Golden-test samples of the records and commands that format 5 added: identities and bucket access settings.
+//! Golden-test samples of the records and commands that format 5 added: identities and bucket access settings. The
+//! labels must match the golden file, so some are former names of the types and commands.
 
-use super::{GoldenLines, account, credential, key};
+use super::{GoldenLines, access_key_id, account, credential};
 use crate::{
     access::{BucketAccess, CorsConfig, CorsRule, PublicAccessBlock},
     command::{BucketChange, Command, CommandEnvelope, Outcome, Rejection},
@@ -13,14 +14,14 @@ use crate::{
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
-const BLOCK: PublicAccessBlock = PublicAccessBlock {
+const PUBLIC_ACCESS_BLOCK: PublicAccessBlock = PublicAccessBlock {
     block_public_acls: true,
     ignore_public_acls: false,
     block_public_policy: false,
     restrict_public_buckets: true,
 };
 
-fn rule() -> CorsRule {
+fn cors_rule() -> CorsRule {
     let text = |text: &str| vec![text.to_owned()];
     CorsRule {
         id: Some("r".into()),
@@ -39,11 +40,11 @@ fn website() -> WebsiteConfig {
         status: Some(302),
         key_replacement: Some(KeyReplacement::Prefix("q".into())),
     };
-    let rule = RoutingRule { if_key_prefix: Some("p".into()), if_status: Some(404), redirect };
+    let routing_rule = RoutingRule { if_key_prefix: Some("p".into()), if_status: Some(404), redirect };
     WebsiteConfig::Pages(WebsitePages {
         index_document: "i".into(),
         error_document: Some("e".into()),
-        routing_rules: vec![rule],
+        routing_rules: vec![routing_rule],
     })
 }
 
@@ -72,7 +73,7 @@ fn policy() -> ManagedPolicy {
         updated_at: Timestamp(300),
         versions: vec![PolicyVersion { number: 3, document: "{}".into(), created_at: Timestamp(2) }],
         default_version: 3,
-        last_version: 4,
+        last_version_number: 4,
     }
 }
 
@@ -94,7 +95,7 @@ fn add_identities(lines: &mut GoldenLines) {
             IdentityChange::Identity { kind: IdentityKind::User, name: "n".into(), identity: Some(user()) },
             IdentityChange::Identity { kind: IdentityKind::Group, name: "g".into(), identity: None },
             IdentityChange::Policy { name: "m".into(), policy: Some(policy()) },
-            IdentityChange::AccessKey { key_id: key(), value: Some((credential(), user_key)) },
+            IdentityChange::AccessKey { key_id: access_key_id(), value: Some((credential(), user_key)) },
         ],
     };
 
@@ -103,7 +104,7 @@ fn add_identities(lines: &mut GoldenLines) {
         &CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         },
@@ -111,21 +112,25 @@ fn add_identities(lines: &mut GoldenLines) {
     lines.add("Outcome.IdentitiesChanged", &Outcome::Err(Rejection::IdentitiesChanged));
 }
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     add_identities(lines);
     lines.add(
         "BucketAccess",
-        &BucketAccess { policy: Some("{}".into()), public_access_block: Some(BLOCK), ..BucketAccess::default() },
+        &BucketAccess {
+            policy: Some("{}".into()),
+            public_access_block: Some(PUBLIC_ACCESS_BLOCK),
+            ..BucketAccess::default()
+        },
     );
 
-    lines.add("CorsRules", &CorsConfig(vec![rule()]));
+    lines.add("CorsRules", &CorsConfig(vec![cors_rule()]));
     lines.add("Website", &website());
     lines.add("Website.Elsewhere", &WebsiteConfig::RedirectAll { host: "h".into(), protocol: Some(Protocol::Http) });
 
     let changes = [
         ("Policy", BucketChange::Policy(Some("{}".into()))),
-        ("PublicAccessBlock", BucketChange::PublicAccessBlock(Some(BLOCK))),
-        ("Cors", BucketChange::Cors(vec![rule()])),
+        ("PublicAccessBlock", BucketChange::PublicAccessBlock(Some(PUBLIC_ACCESS_BLOCK))),
+        ("Cors", BucketChange::Cors(vec![cors_rule()])),
         ("Website", BucketChange::Website(Some(website()))),
         ("OwnershipControls", BucketChange::OwnershipControls(true)),
     ];
@@ -145,7 +150,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             let envelope = CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             };

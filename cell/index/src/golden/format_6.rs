@@ -1,6 +1,7 @@
-//! Golden-test samples of the records and commands that format 6 added: ACLs and the last uses of access keys.
+//! Golden-test samples of the records and commands that format 6 added: ACLs and the last uses of access keys. The
+//! labels must match the golden file, so some are former names of the types and commands.
 
-use super::{GoldenLines, account, headers, key, object, put_object};
+use super::{GoldenLines, access_key_id, account, headers, object, put_object};
 use crate::{
     access::{BucketAccess, Grant, Grantee, Grants, ObjectOwnership, Permission},
     command::{BucketChange, Command, CommandEnvelope, ObjectChange, PutObject},
@@ -19,7 +20,7 @@ fn grants() -> Grants {
     ]
 }
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let attributes =
         VersionAttributes { tags: vec![("a".into(), "b".into())], acl: grants(), ..VersionAttributes::default() };
     let last_use = AccessKeyLastUse { used_at: Timestamp(300), region: "r".into(), service: "s3".into() };
@@ -74,14 +75,14 @@ pub(super) fn add(lines: &mut GoldenLines) {
                 changes: vec![BucketChange::Versioning { enabled: true }, BucketChange::Acl(grants())],
             },
         ),
-        ("NoteKeyUses", Command::RecordAccessKeyUses { uses: vec![(key(), last_use)] }),
+        ("NoteKeyUses", Command::RecordAccessKeyUses { uses: vec![(access_key_id(), last_use)] }),
     ] {
         lines.add(
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

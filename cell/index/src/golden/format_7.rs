@@ -1,4 +1,5 @@
-//! Golden-test samples of the records and commands that format 7 added: the cell's fleet and account reservations.
+//! Golden-test samples of the records and commands that format 7 added: the cell's fleet and the capacity reservations
+//! of accounts.
 
 use super::{GoldenLines, account, settings};
 use crate::{
@@ -8,21 +9,21 @@ use crate::{
 };
 use bulkhead_model::{FleetId, Timestamp, api::control_plane::ResourceAmounts};
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let fleet = FleetId(0xAB);
     lines.add("Fleet", &StoredFleetId(fleet));
-    let reserved = Some(ResourceAmounts { accounts: 0, bytes: 300, objects: 2, requests: 5 });
-    let settings = AccountSettingsRecord { reserved_capacity: reserved, ..settings() };
+    let reserved_capacity = Some(ResourceAmounts { accounts: 0, bytes: 300, objects: 2, requests: 5 });
+    let settings = AccountSettingsRecord { reserved_capacity, ..settings() };
     lines.add("Settings.reserved", &settings);
 
-    let put = Command::PutSettings { account: account(), settings };
-    for (name, command) in [("JoinFleet", Command::JoinFleet { fleet }), ("PutSettings.reserved", put)] {
+    let put_settings = Command::PutSettings { account: account(), settings };
+    for (name, command) in [("JoinFleet", Command::JoinFleet { fleet }), ("PutSettings.reserved", put_settings)] {
         lines.add(
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

@@ -7,7 +7,7 @@ use crate::{
 };
 use bulkhead_model::Timestamp;
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let provider = IdentityProvider {
         issuer: "https://i/a".into(),
         client_ids: vec!["c".into()],
@@ -29,7 +29,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
         &CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         },

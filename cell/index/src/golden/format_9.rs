@@ -1,7 +1,7 @@
 //! Golden-test samples of the records and commands that format 9 added: change feeds, digests, access logs and
-//! metering.
+//! metering. The labels must match the golden file, so some are former names of the types and commands.
 
-use super::{GoldenLines, account, account_record, credential, key, limits, settings};
+use super::{GoldenLines, access_key_id, account, account_record, credential, rate_limits, settings};
 use crate::{
     bookkeeping::{BucketState, CellState},
     command::{BucketChange, Command, CommandEnvelope, CommandResponse, Outcome, Rejection, SetAccount},
@@ -16,7 +16,7 @@ use crate::{
 };
 use bulkhead_model::Timestamp;
 
-pub(super) fn add(lines: &mut GoldenLines) {
+pub(super) fn add_samples(lines: &mut GoldenLines) {
     let consumer = || "f".to_owned();
     let consumers = vec![FeedConsumer { name: consumer(), next_entry: 300, last_reported_at: Timestamp(4) }];
     lines.add("CellState.feeds", &CellState { feed_count: 3, ..CellState::default() });
@@ -32,7 +32,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
 
     lines.add("CellState.metering", &CellState { metering_started_at: Timestamp(3), ..CellState::default() });
     let usage = Usage { bytes: 300, objects: 2 };
-    let metered = StorageMeter { byte_ms: 1 << 70, last_changed_at: Timestamp(3), noncurrent_versions: 7 };
+    let storage_meter = StorageMeter { byte_ms: 1 << 70, last_changed_at: Timestamp(3), noncurrent_versions: 7 };
     let owner = account();
     let name = "b".to_owned();
     let mode = BucketMode::default();
@@ -47,7 +47,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             mode,
             version_counter: 0,
             last_lifecycle_revision: 0,
-            storage_meter: metered,
+            storage_meter,
             has_default_kms_key: false,
             metering_bucket_id: None,
         },
@@ -65,11 +65,11 @@ pub(super) fn add(lines: &mut GoldenLines) {
     lines.add("Logging", &logging);
 
     let account = account();
-    let traffic = MeterCommand::AddTraffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
-    let new_key = Some((key(), credential()));
-    let deleted_keys = vec![key()];
+    let add_traffic_command = MeterCommand::AddTraffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
+    let new_key = Some((access_key_id(), credential()));
+    let deleted_keys = vec![access_key_id()];
     let record = account_record();
-    let limits = limits();
+    let limits = rate_limits();
     let settings = settings();
     let set_account = SetAccount { account, may_create: true, record, limits, settings, new_key, deleted_keys };
 
@@ -83,17 +83,17 @@ pub(super) fn add(lines: &mut GoldenLines) {
         ("Feed.Read", Command::Feed(FeedCommand::Acknowledge { account, consumer: consumer(), next_entry: 300 })),
         ("Feed.Unfollow", Command::Feed(FeedCommand::RemoveConsumer { account, consumer: consumer() })),
         ("Feed.Sum", Command::Feed(FeedCommand::ExtendDigest { bucket: BucketId(1) })),
-        ("Meter.CountVersions", Command::Meter(MeterCommand::CountVersions)),
-        ("Meter.Start", Command::Meter(MeterCommand::Start)),
-        ("Meter.Traffic", Command::Meter(traffic)),
-        ("Meter.Expire", Command::Meter(MeterCommand::Expire { before: Hour(300), from: b"k".to_vec() })),
+        ("Meter.CountVersions", Command::Metering(MeterCommand::CountVersions)),
+        ("Meter.Start", Command::Metering(MeterCommand::Start)),
+        ("Meter.Traffic", Command::Metering(add_traffic_command)),
+        ("Meter.Expire", Command::Metering(MeterCommand::Expire { before: Hour(300), from: b"k".to_vec() })),
     ] {
         lines.add(
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
@@ -106,7 +106,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
 fn add_outcomes(lines: &mut GoldenLines) {
     for (name, outcome) in [
         ("Following", Ok(CommandResponse::ConsumerAdded { next_entry: 300 })),
-        ("Summed", Ok(CommandResponse::DigestProgress { is_complete: true })),
+        ("Summed", Ok(CommandResponse::ScanProgress { is_complete: true })),
         ("Expiring", Ok(CommandResponse::ExpiryProgress { resume_key: Some(b"k".to_vec()) })),
         ("TooManyFeeds", Err(Rejection::TooManyFeeds { max: 2 })),
         ("TooManyFollowers", Err(Rejection::TooManyFeedConsumers { max: 2 })),

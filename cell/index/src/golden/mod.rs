@@ -1,7 +1,7 @@
 //! Golden tests for the bytes of every persisted format. They fail if a format changes without a new version number.
 //!
-//! Each line of `golden/v1.txt` and its successors contains a name and hex bytes. Never change a line, and add lines
-//! only to a format that has not been released.
+//! Each line of `golden/v1.txt` and its successors contains a label and hex bytes. Never change a line, and add lines
+//! only to a format that has not been released. Some labels are therefore former names of the types and commands.
 
 use super::{
     bookkeeping::{
@@ -11,7 +11,7 @@ use super::{
         CapacityDimension, Command, CommandEnvelope, CommandResponse, CompleteUpload, DeleteObject, EtagMatch,
         ListedPart, Outcome, PutObject, Rejection, WriteCondition,
     },
-    format::{FormatError, Record, decode, decode_body, encode, encode_body},
+    format::{FormatError, Record, decode, decode_inline_body, encode, encode_inline_body},
     metering::StorageMeter,
     record::{
         Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind,
@@ -24,7 +24,7 @@ use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, Node
 use std::fmt::Debug;
 
 mod coding;
-mod discards;
+mod discard_proofs;
 mod format_10;
 mod format_11;
 mod format_12;
@@ -68,7 +68,7 @@ fn account() -> AccountId {
     AccountId::new(123_456_789_012).expect("in range")
 }
 
-fn key() -> AccessKeyId {
+fn access_key_id() -> AccessKeyId {
     "AKIAIOSFODNN7EXAMPLE".parse().expect("a valid access key id")
 }
 
@@ -81,7 +81,7 @@ fn segment() -> Segment {
 }
 
 fn etag() -> Etag {
-    Etag { md5: [0xAB; 16], parts: Some(2) }
+    Etag { md5: [0xAB; 16], part_count: Some(2) }
 }
 
 fn checksum() -> Checksum {
@@ -107,7 +107,7 @@ fn credential() -> Credential {
 }
 
 fn part() -> Part {
-    let etag = Etag { md5: [2; 16], parts: None };
+    let etag = Etag { md5: [2; 16], part_count: None };
     let checksum = Some(checksum());
     Part {
         len: 5 << 20,
@@ -120,7 +120,7 @@ fn part() -> Part {
     }
 }
 
-fn summary() -> PartSummary {
+fn part_summary() -> PartSummary {
     PartSummary { number: 1, len: 5 << 20, checksum: Some(vec![1]) }
 }
 
@@ -132,7 +132,7 @@ fn object() -> Object {
         checksum: Some(checksum()),
         headers: headers(),
         layout: Layout::Segments(vec![segment()]),
-        parts: vec![summary()],
+        parts: vec![part_summary()],
         version: None,
         attributes: VersionAttributes::default(),
         encryption: None,
@@ -168,12 +168,12 @@ fn put_object() -> PutObject {
 
 fn create_upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Command {
     let key = "k".into();
-    let upload = UploadId(7);
+    let upload_id = UploadId(7);
     let attributes = VersionAttributes::default();
     Command::CreateUpload {
         bucket: BucketId(1),
         key,
-        upload_id: upload,
+        upload_id,
         headers: headers(),
         checksum,
         attributes,
@@ -193,16 +193,16 @@ fn complete_upload() -> CompleteUpload {
     }
 }
 
-fn limits() -> RateLimitsRecord {
-    let limits = AccountLimits { write_requests: Some(50), bytes_in: Some(1 << 20), ..AccountLimits::default() };
-    RateLimitsRecord { limits, version: 3 }
+fn rate_limits() -> RateLimitsRecord {
+    let rate_limits = AccountLimits { write_requests: Some(50), bytes_in: Some(1 << 20), ..AccountLimits::default() };
+    RateLimitsRecord { limits: rate_limits, version: 3 }
 }
 
 fn settings() -> AccountSettingsRecord {
-    let bytes = Some(300);
-    let disabled_keys = vec![key()];
+    let bytes_max = Some(300);
+    let disabled_keys = vec![access_key_id()];
     AccountSettingsRecord {
-        bytes_max: bytes,
+        bytes_max,
         objects_max: None,
         buckets_max: Some(2),
         is_suspended: true,
@@ -214,7 +214,7 @@ fn settings() -> AccountSettingsRecord {
 
 fn commands() -> Vec<(&'static str, Command)> {
     let bucket = BucketId(1);
-    let upload = UploadId(7);
+    let upload_id = UploadId(7);
     let object_key = || "k".to_owned();
     let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let name = || "bucket".to_owned();
@@ -222,8 +222,8 @@ fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("PutAccount", Command::PutAccount { account: account(), record: account_record() }),
         ("DeleteAccount", Command::DeleteAccount { account: account() }),
-        ("PutCredential", Command::PutCredential { key: key(), credential: credential() }),
-        ("DeleteCredential", Command::DeleteCredential { key: key(), account: account() }),
+        ("PutCredential", Command::PutCredential { key: access_key_id(), credential: credential() }),
+        ("DeleteCredential", Command::DeleteCredential { key: access_key_id(), account: account() }),
         ("OpenEpoch", Command::OpenUploadEpoch { node: NodeId(3) }),
         (
             "CreateBucket",
@@ -236,7 +236,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("DeleteBucket", Command::DeleteBucket { bucket, name: name() }),
-        ("SettleClaim", Command::SettleClaim { name: name(), claim: ClaimId(5) }),
+        ("SettleClaim", Command::ResolveClaim { name: name(), claim: ClaimId(5) }),
         ("OutboxDone", Command::AcknowledgeOutbox { sequence: 300 }),
         ("PutObject", Command::PutObject(put_object())),
         (
@@ -248,9 +248,9 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("CreateUpload", create_upload(checksum)),
-        ("PutPart", Command::PutPart { bucket, key: object_key(), upload_id: upload, part_number: 1, part: part() }),
+        ("PutPart", Command::PutPart { bucket, key: object_key(), upload_id, part_number: 1, part: part() }),
         ("CompleteUpload", Command::CompleteUpload(complete_upload())),
-        ("AbortUpload", Command::AbortUpload { bucket, key: object_key(), upload_id: upload }),
+        ("AbortUpload", Command::AbortUpload { bucket, key: object_key(), upload_id }),
         ("Tick", Command::Tick { previous_tick: 300 }),
         (
             "RotateEpoch",
@@ -262,28 +262,32 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("CloseEpochs", Command::CloseUploadEpochs { epochs: vec![UploadEpoch(3), UploadEpoch(300)] }),
         ("ExpireGarbage", Command::ExpireGarbage { rows: vec![(Timestamp(300), blob())] }),
-        ("PutLimits", Command::PutLimits { account: account(), limits: limits() }),
-        ("SetBallast", Command::SetBallast { ballast: Usage { bytes: 300, objects: 7 } }),
+        ("PutLimits", Command::PutLimits { account: account(), limits: rate_limits() }),
+        ("SetBallast", Command::SetSimulatedUsage { simulated_usage: Usage { bytes: 300, objects: 7 } }),
         ("PutSettings", Command::PutSettings { account: account(), settings: settings() }),
     ]
 }
 
 fn outcomes() -> Vec<(&'static str, Outcome)> {
-    let modified = Timestamp(9);
-    let completed =
-        CommandResponse::UploadCompleted { etag: etag(), checksum: Some(checksum()), len: 5, parts: vec![summary()] };
+    let modified_at = Timestamp(9);
+    let completed = CommandResponse::UploadCompleted {
+        etag: etag(),
+        checksum: Some(checksum()),
+        len: 5,
+        parts: vec![part_summary()],
+    };
     vec![
         ("Ok", Ok(CommandResponse::Ok)),
-        ("EpochOpened", Ok(CommandResponse::EpochOpened { epoch: UploadEpoch(3) })),
+        ("EpochOpened", Ok(CommandResponse::UploadEpochOpened { epoch: UploadEpoch(3) })),
         ("BucketCreated", Ok(CommandResponse::BucketCreated { bucket: BucketId(1) })),
         ("BucketDeleted", Ok(CommandResponse::BucketDeleted)),
-        ("ClaimSettled", Ok(CommandResponse::ClaimSettled { bucket_exists: true })),
-        ("ObjectPut", Ok(CommandResponse::ObjectPut { etag: etag(), modified_at: modified })),
+        ("ClaimSettled", Ok(CommandResponse::ClaimResolved { bucket_exists: true })),
+        ("ObjectPut", Ok(CommandResponse::ObjectPut { etag: etag(), modified_at })),
         ("ObjectsDeleted", Ok(CommandResponse::ObjectsDeleted(vec![Ok(()), Err(Rejection::NoSuchKey)]))),
         ("UploadCreated", Ok(CommandResponse::UploadCreated { upload_id: UploadId(7) })),
-        ("PartPut", Ok(CommandResponse::PartPut { modified_at: modified })),
+        ("PartPut", Ok(CommandResponse::PartPut { modified_at })),
         ("UploadCompleted", Ok(completed)),
-        ("Moved", Err(Rejection::AccountMoved { current: Epoch(4) })),
+        ("Moved", Err(Rejection::AccountMoved { current_epoch: Epoch(4) })),
         ("NoSuchAccount", Err(Rejection::NoSuchAccount)),
         ("AccountNotEmpty", Err(Rejection::AccountNotEmpty { buckets: 1 })),
         ("KeyOfAnotherAccount", Err(Rejection::KeyOfAnotherAccount)),
@@ -327,7 +331,7 @@ impl GoldenLines {
 }
 
 /// Adds a sample of every record that has a checksum, using algorithms that need format 3.
-fn add_format_3(lines: &mut GoldenLines) {
+fn add_format_3_samples(lines: &mut GoldenLines) {
     let checksum = Some(format_3_checksum());
     let algorithm = ChecksumAlgorithm::Sha512;
     lines.add("Object.XxHash3", &Object { checksum: checksum.clone(), ..object() });
@@ -348,7 +352,7 @@ fn add_format_3(lines: &mut GoldenLines) {
 
     let bucket = BucketId(1);
     let key = "k".to_owned();
-    let upload = UploadId(7);
+    let upload_id = UploadId(7);
     for (name, command) in [
         ("PutObject.XxHash3", Command::PutObject(PutObject { checksum: checksum.clone(), ..put_object() })),
         (
@@ -356,7 +360,7 @@ fn add_format_3(lines: &mut GoldenLines) {
             Command::PutPart {
                 bucket,
                 key: key.clone(),
-                upload_id: upload,
+                upload_id,
                 part_number: 1,
                 part: Part { checksum: checksum.clone(), ..part() },
             },
@@ -368,14 +372,14 @@ fn add_format_3(lines: &mut GoldenLines) {
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
         );
     }
 
-    let outcome = Ok(CommandResponse::UploadCompleted { etag: etag(), checksum, len: 5, parts: vec![summary()] });
+    let outcome = Ok(CommandResponse::UploadCompleted { etag: etag(), checksum, len: 5, parts: vec![part_summary()] });
     lines.add("Outcome.UploadCompleted.XxHash3", &outcome);
     lines.add("Replay.UploadCompleted.XxHash3", &RecordedOutcome { applied_tick: 3, outcome });
 }
@@ -412,7 +416,7 @@ fn add_records(lines: &mut GoldenLines) {
     let location = Some("eu".to_owned());
     lines.add("Account", &account_record());
     lines.add("AccountTotals", &AccountTotals { usage, bucket_count: 3, access_key_count: 4, upload_count: 5 });
-    lines.add("LimitsRecord", &limits());
+    lines.add("LimitsRecord", &rate_limits());
     lines.add("Settings", &settings());
     lines.add("Credential", &credential());
 
@@ -468,23 +472,23 @@ fn add_records(lines: &mut GoldenLines) {
     lines.add("Errand", &OutboxMessage::ReleaseName { name: "bucket".into(), claim });
     lines.add("OpenEpoch", &OpenUploadEpoch { node: NodeId(3), opened_at: Timestamp(4) });
     lines.add("CellState", &cell_state(usage));
-    lines.add("Dropped", &DeletedBucket { last_deleted_part: Some(vec![1]), ..DeletedBucket::default() });
+    lines.add("Dropped", &DeletedBucket { last_deleted_part_key: Some(vec![1]), ..DeletedBucket::default() });
     lines.add("Ballast", &usage);
     lines.add("index entry", &());
 }
 
-fn lines() -> Vec<String> {
+fn all_sample_lines() -> Vec<String> {
     let mut lines = GoldenLines::default();
     add_records(&mut lines);
     for (name, command) in commands() {
-        let request = Some(RequestId(0xFF));
-        let routed_epoch = Some((account(), Epoch(4)));
+        let request_id = Some(RequestId(0xFF));
+        let routed_account_and_epoch = Some((account(), Epoch(4)));
         lines.add(
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
-                request_id: request,
-                routed_epoch,
+                request_id,
+                routed_account_and_epoch,
                 request_details: None,
                 command,
             },
@@ -497,31 +501,31 @@ fn lines() -> Vec<String> {
 
     let outcome = Err(Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Objects, used: 1, max: 2 });
     lines.add("Replay.AccountFull", &RecordedOutcome { applied_tick: 3, outcome });
-    add_format_3(&mut lines);
-    for add in [
-        format_4::add,
-        format_5::add,
-        format_6::add,
-        format_7::add,
-        format_8::add,
-        format_9::add,
-        format_10::add,
-        format_11::add,
-        format_12::add,
-        format_13::add,
+    add_format_3_samples(&mut lines);
+    for add_samples in [
+        format_4::add_samples,
+        format_5::add_samples,
+        format_6::add_samples,
+        format_7::add_samples,
+        format_8::add_samples,
+        format_9::add_samples,
+        format_10::add_samples,
+        format_11::add_samples,
+        format_12::add_samples,
+        format_13::add_samples,
     ] {
-        add(&mut lines);
+        add_samples(&mut lines);
     }
 
-    lines.0.push(format!("inline body {}", hex::encode(encode_body(&[1, 2, 3]))));
+    lines.0.push(format!("inline body {}", hex::encode(encode_inline_body(&[1, 2, 3]))));
     lines.0
 }
 
 #[test]
 fn every_format_matches_golden_bytes() {
-    let lines = lines();
+    let lines = all_sample_lines();
     for (version, expected) in (1..).zip(GOLDEN_FILES) {
-        // Matches the space after the name, followed by the version byte.
+        // Matches the space after the label, followed by the version byte.
         let has_version = |line: &&String| line.contains(&format!(" {version:02x}"));
         let actual: Vec<_> = lines.iter().filter(has_version).collect();
         let expected: Vec<_> = expected.lines().collect();
@@ -543,8 +547,8 @@ fn invalid_records_are_rejected_with_a_reason() {
     }
 
     assert!(matches!(decode::<Account>(&bytes[..3]), Err(FormatError::MalformedBody { .. })));
-    assert!(matches!(decode_body(&vec![2, 1].into()), Err(FormatError::UnsupportedVersion { found: 2, .. })));
-    assert_eq!(decode_body(&encode_body(b"x").into()), Ok(b"x"[..].into()));
+    assert!(matches!(decode_inline_body(&vec![2, 1].into()), Err(FormatError::UnsupportedVersion { found: 2, .. })));
+    assert_eq!(decode_inline_body(&encode_inline_body(b"x").into()), Ok(b"x"[..].into()));
 }
 
 proptest::proptest! {

@@ -25,8 +25,11 @@ fn named_keys_match_golden_bytes() {
         wrapped_versions: vec![vec![1, 2].into(), vec![3].into()],
     };
 
-    let deletion =
-        KeyDeletionSchedule { waiting_ends_at: Timestamp(3), waiting_days: 7, locked_until: Some(Timestamp(4)) };
+    let deletion = KeyDeletionSchedule {
+        waiting_period_ends_at: Timestamp(3),
+        waiting_period_days: 7,
+        locked_until: Some(Timestamp(4)),
+    };
     lines.add("NamedKey", &key);
     lines.add("NamedKey.Disabled", &NamedKey { state: KeyState::Disabled, rotation: None, ..key.clone() });
     lines.add("NamedKey.PendingDeletion", &NamedKey { state: KeyState::PendingDeletion(deletion), ..key.clone() });
@@ -44,7 +47,7 @@ fn named_keys_match_golden_bytes() {
         let envelope = CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         };

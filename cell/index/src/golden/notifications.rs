@@ -4,8 +4,8 @@ use super::{GoldenLines, account, etag};
 use crate::{
     command::{BucketChange, Command, CommandEnvelope},
     notification::{
-        BucketEvent, EventCause, EventFilter, Kind, ListenCommand, Listener, Listeners, NotificationRule,
-        NotificationRules, ObjectEvent, OriginalRule, RequestVerb,
+        BucketEvent, EventFilter, Kind, Listener, ListenerCommand, Listeners, NotificationRule, NotificationRules,
+        ObjectEvent, OriginalRule, RequestDetails, RequestVerb,
     },
     queue::{MessageBody, MessageDestination, QueueId},
     record::{BucketId, UploadId},
@@ -21,34 +21,40 @@ fn notifications_match_golden_bytes() {
     let id = QueueId(2);
     let time = Timestamp(3);
     let filter = EventFilter { kinds: vec![Kind::Copy], prefix: "p".into(), suffix: "s".into() };
-    let original = OriginalRule { arn: "a".into(), events: vec!["e".into()], filter: vec![("n".into(), "v".into())] };
+    let original_rule =
+        OriginalRule { arn: "a".into(), events: vec!["e".into()], filter: vec![("n".into(), "v".into())] };
 
     let rules = NotificationRules(vec![NotificationRule {
         id: "r".into(),
         destination: MessageDestination::Queue("q".into()),
         filter: filter.clone(),
-        original,
+        original_rule,
     }]);
 
     lines.add("Notifications", &rules);
     lines.add("Listeners", &Listeners(vec![Listener { id, filter: filter.clone(), expires_at: time }]));
-    let cause = |verb| {
-        Some(EventCause { verb, principal: "u".into(), source_ip: Some([127, 0, 0, 1].into()), request_id: [4; 16] })
+    let request_details = |verb| {
+        Some(RequestDetails {
+            verb,
+            principal: "u".into(),
+            source_ip: Some([127, 0, 0, 1].into()),
+            request_id: [4; 16],
+        })
     };
-    let listen = |command| Command::Listen { account: account(), bucket: "b".into(), id, command };
+    let listener_command = |command| Command::ChangeListener { account: account(), bucket: "b".into(), id, command };
 
-    for (name, cause, command) in [
+    for (name, request_details, command) in [
         (
             "Notifications",
             None,
             Command::ChangeBucket { bucket, change: BucketChange::Notifications { rules, sends_test_event: true } },
         ),
-        ("Open", None, listen(ListenCommand::Open(bucket, filter))),
-        ("Renew", None, listen(ListenCommand::Renew)),
-        ("Close", None, listen(ListenCommand::Close)),
+        ("Open", None, listener_command(ListenerCommand::Open(bucket, filter))),
+        ("Renew", None, listener_command(ListenerCommand::Renew)),
+        ("Close", None, listener_command(ListenerCommand::Close)),
         (
             "WithCause",
-            cause(RequestVerb::Plain),
+            request_details(RequestVerb::Other),
             Command::DeleteObjects { bucket, objects: Vec::new(), bypass_governance: false },
         ),
     ] {
@@ -57,18 +63,18 @@ fn notifications_match_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
-                request_details: cause,
+                routed_account_and_epoch: None,
+                request_details,
                 command,
             },
         );
     }
 
     let version = Some(ClientVersionId::Null);
-    let content = Some((6, etag()));
+    let size_and_etag = Some((6, etag()));
     let object = Some(ObjectEvent {
         version,
-        size_and_etag: content,
+        size_and_etag,
         part_number: Some(8),
         ..ObjectEvent::for_upload(Kind::PartCopied, "k", UploadId(7))
     });
@@ -78,7 +84,7 @@ fn notifications_match_golden_bytes() {
         sequencer: 5,
         bucket: "b".into(),
         rule_id: "r".into(),
-        cause: cause(RequestVerb::Copy),
+        request_details: request_details(RequestVerb::Copy),
         object,
     };
     lines

@@ -18,7 +18,7 @@ fn private_key_matches_golden_bytes() {
         &CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         },

@@ -1,4 +1,5 @@
-//! Golden tests for the records, commands and keys of message queues, which format 14 added.
+//! Golden tests for the records, commands and keys of message queues, which format 14 added. The labels must match the
+//! golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account};
 use crate::{
@@ -17,26 +18,36 @@ use crate::{
 };
 use bulkhead_model::Timestamp;
 
-const ID: MessageId = MessageId([9; 16]);
+const MESSAGE_ID: MessageId = MessageId([9; 16]);
 const TIME: Timestamp = Timestamp(3);
 
 fn add_command(lines: &mut GoldenLines, name: &str, command: Command) {
     lines.add(
         &format!("Command.{name}"),
-        &CommandEnvelope { proposed_at: TIME, request_id: None, routed_epoch: None, request_details: None, command },
+        &CommandEnvelope {
+            proposed_at: TIME,
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command,
+        },
     );
 }
 
-fn add_settings(lines: &mut GoldenLines) {
-    let pairs = |name: &str| vec![(name.to_owned(), "v".to_owned())];
+fn add_queue_and_topic(lines: &mut GoldenLines) {
+    let single_entry_list = |name: &str| vec![(name.to_owned(), "v".to_owned())];
     let redrive_policy = Some(RedrivePolicy { dead_letter_queue: "d".into(), receives_max: 5 });
-    let queue =
-        Queue { redrive_policy, attributes: pairs("a"), tags: pairs("t"), ..Queue::new("q".into(), QueueId(1), TIME) };
+    let queue = Queue {
+        redrive_policy,
+        attributes: single_entry_list("a"),
+        tags: single_entry_list("t"),
+        ..Queue::new("q".into(), QueueId(1), TIME)
+    };
     let dead_letter_queue = Some("d".into());
-    let attributes = pairs("s");
+    let attributes = single_entry_list("s");
 
     let subscriptions = vec![Subscription {
-        id: ID,
+        id: MESSAGE_ID,
         queue: "q".into(),
         is_confirmed: true,
         is_raw_delivery: false,
@@ -44,7 +55,13 @@ fn add_settings(lines: &mut GoldenLines) {
         attributes,
     }];
 
-    let topic = Topic { name: "t".into(), created_at: TIME, subscriptions, attributes: pairs("a"), tags: pairs("t") };
+    let topic = Topic {
+        name: "t".into(),
+        created_at: TIME,
+        subscriptions,
+        attributes: single_entry_list("a"),
+        tags: single_entry_list("t"),
+    };
     let changes = vec![
         IdentityChange::Queue { name: "q".into(), queue: Some(queue) },
         IdentityChange::Topic { name: "t".into(), topic: Some(topic) },
@@ -59,10 +76,10 @@ fn add_settings(lines: &mut GoldenLines) {
 
 fn add_commands(lines: &mut GoldenLines) {
     let queue = || QueueRef { name: "q".into(), created_at: TIME };
-    let receipt = Receipt { message_number: 1, message_id: ID, receive_count: 2 };
-    let messages = vec![NewMessage { id: ID, delay_seconds: Some(4), encrypted_body: vec![5].into() }];
+    let receipt = Receipt { message_number: 1, message_id: MESSAGE_ID, receive_count: 2 };
+    let messages = vec![NewMessage { id: MESSAGE_ID, delay_seconds: Some(4), encrypted_body: vec![5].into() }];
     let destination = Some("d".into());
-    let allowed = vec!["a".into()];
+    let allowed_queues = vec!["a".into()];
 
     for (name, command) in [
         (
@@ -77,15 +94,10 @@ fn add_commands(lines: &mut GoldenLines) {
         ("Receive", QueueCommand::Receive { queue: queue(), messages_max: 1, visibility_seconds: Some(2) }),
         ("Delete", QueueCommand::Delete { queue: queue(), receipts: vec![receipt] }),
         ("ChangeVisibility", QueueCommand::ChangeVisibility { queue: queue(), changes: vec![(receipt, 4)] }),
-        ("Sweep", QueueCommand::Sweep { queue_id: QueueId(1) }),
+        ("Sweep", QueueCommand::CleanUpMessages { queue_id: QueueId(1) }),
         (
             "StartRedrive",
-            QueueCommand::StartRedrive {
-                queue: queue(),
-                destination,
-                allowed_queues: allowed,
-                messages_per_second: Some(1),
-            },
+            QueueCommand::StartRedrive { queue: queue(), destination, allowed_queues, messages_per_second: Some(1) },
         ),
         ("ContinueRedrive", QueueCommand::ContinueRedrive { queue: queue() }),
         ("CancelRedrive", QueueCommand::CancelRedrive { queue: queue(), started_at: Timestamp(4) }),
@@ -108,12 +120,12 @@ fn add_commands(lines: &mut GoldenLines) {
 #[test]
 fn queues_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
-    add_settings(&mut lines);
+    add_queue_and_topic(&mut lines);
     add_commands(&mut lines);
 
     let message = Message {
         placement: MessagePlacement { queue: QueueId(1), visible_at: Timestamp(2), is_received: true },
-        id: ID,
+        id: MESSAGE_ID,
         sent_at: TIME,
         enqueued_at: Timestamp(4),
         receive_count: 5,
@@ -122,25 +134,29 @@ fn queues_match_golden_bytes() {
         topic_origin: Some(TopicOrigin {
             topic: "t".into(),
             subscription_id: MessageId([7; 16]),
-            sns_message_id: ID,
+            sns_message_id: MESSAGE_ID,
             is_raw_delivery: true,
         }),
-        body: MessageBody::Sealed(vec![8].into()),
+        body: MessageBody::Encrypted(vec![8].into()),
     };
 
     lines.add("Message", &message);
     let queue = QueueRef { name: "q".into(), created_at: TIME };
-    let key = Some(AccountKeyId([1; 8]));
-    let recover_command =
-        QueueCommand::SaveUnsent { queue, account_key_id: key, number: 7, message: Box::new(message.clone()) };
-    add_command(&mut lines, "Rescue", Command::Queue(account(), recover_command));
+    let account_key_id = Some(AccountKeyId([1; 8]));
+    let save_unsent = QueueCommand::SaveUnsentMessage {
+        queue,
+        account_key_id,
+        message_number: 7,
+        message: Box::new(message.clone()),
+    };
+    add_command(&mut lines, "Rescue", Command::Queue(account(), save_unsent));
 
-    let allowed = vec!["a".into()];
+    let allowed_queues = vec!["a".into()];
     let state = RedriveState::Failed { destination: Some("d".into()) };
     let redrive = Some(Redrive {
         started_at: TIME,
         destination: None,
-        allowed_queues: allowed,
+        allowed_queues,
         messages_per_second: Some(4),
         total_count: 5,
         moved_count: 6,
@@ -166,7 +182,7 @@ fn queues_match_golden_bytes() {
     lines.add(
         "CellState",
         &CellState {
-            queues: CellQueueState { is_used: true, bytes: 2, last_message_number: 3 },
+            queues: CellQueueState { has_ever_been_used: true, bytes: 2, last_message_number: 3 },
             ..CellState::default()
         },
     );

@@ -1,9 +1,10 @@
-//! Golden tests for tombstones and for the text that the control plane stores in a cell. Format 14 added both.
+//! Golden tests for tombstones and for the fleet's recovery notes, which the control plane stores in a cell. Format 14
+//! added both.
 
 use super::GoldenLines;
 use crate::{
     command::{Command, CommandEnvelope},
-    recovery::{FleetRecoveryNotes, StoredTombstone},
+    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, Timestamp,
@@ -11,20 +12,20 @@ use bulkhead_model::{
 };
 
 #[test]
-fn tombstones_and_notes_match_golden_bytes() {
+fn tombstones_and_recovery_notes_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let account = AccountId::new(123_456_789_012).expect("a valid account id");
     let resource = DeletedResource::Bucket { name: "abc".into(), claim: ClaimId(7) };
     lines.add("Tombstone", &StoredTombstone(Tombstone { account, resource, epoch: Epoch(2) }));
     lines.add("FleetNotes", &FleetRecoveryNotes("n".into()));
 
-    let command = Command::PutFleetNotes("n".into());
+    let command = Command::PutFleetRecoveryNotes("n".into());
     lines.add(
         "Command.PutFleetNotes",
         &CommandEnvelope {
             proposed_at: Timestamp(1),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         },

@@ -31,15 +31,15 @@ fn relocations_match_golden_bytes() {
             "Relocate",
             PackCommand::Relocate { replacements, referencing_versions: vec![(BucketId(1), "k".into(), VersionId(2))] },
         ),
-        ("Index", PackCommand::IndexFingerprints([(blob(), vec![7])].into())),
+        ("Index", PackCommand::AddToFingerprintIndex([(blob(), vec![7])].into())),
     ] {
-        let command = Command::Pack(command);
+        let command = Command::MaintainPacks(command);
         lines.add(
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

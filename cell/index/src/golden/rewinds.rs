@@ -1,4 +1,5 @@
-//! Golden tests for the records and commands of format 14 that prevent data loss during rewinds and replication.
+//! Golden tests for the records and commands of format 14 that prevent data loss during rewinds and replication. The
+//! labels must match the golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account, object};
 use crate::{
@@ -9,21 +10,18 @@ use crate::{
     rewind::{Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope},
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::call::OrderParams;
+use bulkhead_transfer::call::PresenceOrderParams;
 use bytes::Bytes;
 
 #[test]
-fn guarded_rewinds_match_golden_bytes() {
+fn rewind_safeguards_match_golden_bytes() {
     let mut lines = GoldenLines::default();
     let account = account();
     let time = Timestamp(3);
-    let target = || RewindScope { target_time: Timestamp(1), bucket: None, prefix: None };
-    let minimum = TransitionMinSize::AllClasses128K;
-    let paused = ["r".to_owned()].into();
-    lines.add(
-        "Lifecycle.paused",
-        &Lifecycle { revision: 1, rules: Vec::new(), transition_min_size: minimum, paused_rule_ids: paused },
-    );
+    let scope = || RewindScope { target_time: Timestamp(1), bucket: None, prefix: None };
+    let transition_min_size = TransitionMinSize::AllClasses128K;
+    let paused_rule_ids = ["r".to_owned()].into();
+    lines.add("Lifecycle.paused", &Lifecycle { revision: 1, rules: Vec::new(), transition_min_size, paused_rule_ids });
     lines.add(
         "Object.HeldReplica",
         &Object { replication_status: Some(ReplicationStatus::ReplicaWithSourceLegalHold), ..object() },
@@ -31,7 +29,7 @@ fn guarded_rewinds_match_golden_bytes() {
 
     let rewind = Rewind {
         id: 1,
-        scope: target(),
+        scope: scope(),
         started_at: time,
         ended_at: None,
         applied_page_count: 2,
@@ -45,9 +43,9 @@ fn guarded_rewinds_match_golden_bytes() {
 
     lines.add("Restore.is_guarded", &rewind);
     let version = IncomingVersion::ReplicaKeepingLegalHold { object: Bytes::from_static(&[1]), body: None };
-    let first_epoch = Epoch(1);
+    let copy_start_epoch = Epoch(1);
     let epoch = Epoch(2);
-    let parameters = OrderParams::default();
+    let parameters = PresenceOrderParams::default();
 
     for (name, command) in [
         (
@@ -56,12 +54,24 @@ fn guarded_rewinds_match_golden_bytes() {
         ),
         (
             "Begin",
-            Command::Rewind(RewindCommand::Begin { account, id: 1, scope: target(), day_ms: 4, managed_key_id: None }),
+            Command::Rewind(RewindCommand::Begin {
+                account,
+                id: 1,
+                scope: scope(),
+                day_length_ms: 4,
+                managed_key_id: None,
+            }),
         ),
         ("Cancel", Command::Rewind(RewindCommand::Cancel { account, id: 1 })),
         (
             "Activate",
-            Command::Rewind(RewindCommand::ActivateCopy { account, first_epoch, epoch, parameters, day_ms: 4 }),
+            Command::Rewind(RewindCommand::ActivateCopy {
+                account,
+                copy_epoch: copy_start_epoch,
+                epoch,
+                presence_params: parameters,
+                day_length_ms: 4,
+            }),
         ),
         ("ConfirmRules", Command::Rewind(RewindCommand::ConfirmLifecycleRules { account, bucket: Some("b".into()) })),
     ] {
@@ -70,7 +80,7 @@ fn guarded_rewinds_match_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

@@ -21,7 +21,7 @@ fn storage_classes_match_golden_bytes() {
     let mut lines = GoldenLines::default();
     let bucket = BucketId(1);
     let time = Timestamp(3);
-    let mut rules = replication_config();
+    let mut replication = replication_config();
     let headers = || headers().with_storage_class(StorageClass::Glacier);
     let attributes = VersionAttributes::default;
     lines.add("Object", &Object { headers: headers(), ..object() });
@@ -40,20 +40,21 @@ fn storage_classes_match_golden_bytes() {
 
     lines.add("BucketAccess", &BucketAccess { is_acceleration_suspended: true, ..BucketAccess::default() });
     for class in StorageClass::ALL.into_iter().skip(1) {
-        rules.rules[0].destination.storage_class = Some(class);
-        lines.add(&format!("Replication.{}", class.name()), &rules);
+        replication.rules[0].destination.storage_class = Some(class);
+        lines.add(&format!("Replication.{}", class.name()), &replication);
     }
 
-    let receive = |version| Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version });
+    let store_version =
+        |version| Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version });
     let key = "k".into();
-    let upload = UploadId(2);
-    let record = || Bytes::from_static(&[V14]);
+    let upload_id = UploadId(2);
+    let encoded_object = || Bytes::from_static(&[V14]);
     let put = PutObject { headers: headers(), ..build_put(bucket, "k", 1, 0, Layout::Inline(blob()), None) };
 
     let create = Command::CreateUpload {
         bucket,
         key,
-        upload_id: upload,
+        upload_id,
         headers: headers(),
         checksum: None,
         attributes: attributes(),
@@ -63,9 +64,12 @@ fn storage_classes_match_golden_bytes() {
     for (name, command) in [
         ("PutObject", Command::PutObject(put)),
         ("CreateUpload", create),
-        ("Replica", receive(IncomingVersion::Replica { object: record(), body: None })),
-        ("Restored", receive(IncomingVersion::Restored { object: record(), body: None, started_at: time })),
-        ("Replication", Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(rules)) }),
+        ("Replica", store_version(IncomingVersion::Replica { object: encoded_object(), body: None })),
+        (
+            "Restored",
+            store_version(IncomingVersion::Restored { object: encoded_object(), body: None, started_at: time }),
+        ),
+        ("Replication", Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(replication)) }),
         ("SuspendAcceleration", Command::ChangeBucket { bucket, change: BucketChange::SuspendAcceleration }),
     ] {
         lines.add(
@@ -73,7 +77,7 @@ fn storage_classes_match_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
@@ -102,15 +106,15 @@ fn transitions_match_golden_bytes() {
         filter: ObjectFilter::default(),
         expiration: None,
         noncurrent_expiration: None,
-        abort_uploads_days: Some(5),
+        abort_uploads_after_days: Some(5),
         transitions: schedules.map(|schedule| Transition { schedule, storage_class: class }).into(),
     };
 
     let rules = vec![rule];
-    let minimum = TransitionMinSize::AllClasses128K;
+    let transition_min_size = TransitionMinSize::AllClasses128K;
     lines.add(
         "Lifecycle",
-        &Lifecycle { revision: 1, rules: rules.clone(), transition_min_size: minimum, paused_rule_ids: [].into() },
+        &Lifecycle { revision: 1, rules: rules.clone(), transition_min_size, paused_rule_ids: [].into() },
     );
 
     let due_transition = |class| DueTransition {
@@ -121,10 +125,7 @@ fn transitions_match_golden_bytes() {
         rule_index: 4,
     };
     for (name, command) in [
-        (
-            "Lifecycle",
-            Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, transition_minimum: minimum } },
-        ),
+        ("Lifecycle", Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, transition_min_size } }),
         (
             "Transition",
             Command::TransitionStorageClass {
@@ -133,14 +134,17 @@ fn transitions_match_golden_bytes() {
                 items: StorageClass::ALL.map(due_transition).into(),
             },
         ),
-        ("Restore", Command::ChangeObject { bucket, key: "k".into(), version: None, change: ObjectChange::Restore }),
+        (
+            "Restore",
+            Command::ChangeObject { bucket, key: "k".into(), version: None, change: ObjectChange::RestoreObject },
+        ),
     ] {
         lines.add(
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },

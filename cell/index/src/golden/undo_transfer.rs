@@ -1,4 +1,5 @@
-//! Golden tests for the records and commands of format 14 that move undo logs and shared blobs between cells.
+//! Golden tests for the records and commands of format 14 that move undo logs and shared blobs between cells. The
+//! labels must match the golden file, so some are former names of the types and commands.
 
 use super::{GoldenLines, account};
 use crate::{
@@ -6,7 +7,7 @@ use crate::{
     move_state::MoveCommand,
     undo::{
         UndoCommand, UndoLog,
-        transfer::{MovedUndoRecord, UndoLogEnd, UndoLogPage, UndoLogPosition, UndoLogTransfer},
+        transfer::{FencedSourceState, TransferredUndoRecord, UndoLogPage, UndoLogPosition, UndoLogTransfer},
     },
 };
 use bulkhead_model::{Epoch, Timestamp};
@@ -15,20 +16,22 @@ use bulkhead_model::{Epoch, Timestamp};
 fn undo_log_transfer_matches_golden_bytes() {
     let mut lines = GoldenLines::default();
     let time = Timestamp(3);
-    let position =
-        || UndoLogPosition { last_record_key: vec![1].into(), end: Some(UndoLogEnd { epoch: Epoch(2), feed_end: 4 }) };
+    let position = || UndoLogPosition {
+        last_record_key: vec![1].into(),
+        fenced_source: Some(FencedSourceState { epoch: Epoch(2), feed_end: 4 }),
+    };
     lines.add("UndoLog.arrived", &UndoLog { imported_at: Some(time), ..UndoLog::default() });
     lines.add("LogPosition", &position());
 
-    let before = Some(vec![5].into());
-    let body = Some(vec![6].into());
-    let records = vec![MovedUndoRecord {
+    let previous_value = Some(vec![5].into());
+    let inline_body = Some(vec![6].into());
+    let records = vec![TransferredUndoRecord {
         time,
         bucket: "b".into(),
         kind: 0,
         key: "k".into(),
-        previous_value: before,
-        inline_body: body,
+        previous_value,
+        inline_body,
         reuses_existing_blobs: true,
     }];
     let page = UndoLogPage {
@@ -42,7 +45,7 @@ fn undo_log_transfer_matches_golden_bytes() {
 
     for (name, transfer) in [
         ("Advance", UndoLogTransfer::AdvanceTime),
-        ("Import", UndoLogTransfer::Import { first_epoch: Epoch(9), page: Box::new(page) }),
+        ("Import", UndoLogTransfer::Import { copy_epoch: Epoch(9), page: Box::new(page) }),
         ("Clear", UndoLogTransfer::Clear { expected_position: Some(position()) }),
         ("Keep", UndoLogTransfer::StorePosition(position())),
     ] {
@@ -52,35 +55,47 @@ fn undo_log_transfer_matches_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
         );
     }
 
-    let command = Command::Move(MoveCommand::ImportShared {
+    let command = Command::Move(MoveCommand::ImportWithSharedBlobs {
         account: account(),
-        first_epoch: Epoch(1),
+        copy_start_epoch: Epoch(1),
         import_step: 2,
         page: Box::default(),
     });
 
     lines.add(
         "Command.Move.ImportShared",
-        &CommandEnvelope { proposed_at: time, request_id: None, routed_epoch: None, request_details: None, command },
+        &CommandEnvelope {
+            proposed_at: time,
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command,
+        },
     );
-    let (from, page) = Default::default();
+    let (expected_position, page) = Default::default();
     let command = Command::Move(MoveCommand::ImportAtPosition {
         account: account(),
-        first_epoch: Epoch(1),
+        copy_start_epoch: Epoch(1),
         import_step: 2,
-        expected_position: from,
+        expected_position,
         page,
     });
     lines.add(
         "Command.Move.ImportOnto",
-        &CommandEnvelope { proposed_at: time, request_id: None, routed_epoch: None, request_details: None, command },
+        &CommandEnvelope {
+            proposed_at: time,
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command,
+        },
     );
     assert_eq!(lines.0, include_str!("v14_undo_transfer.txt").lines().collect::<Vec<_>>());
 }

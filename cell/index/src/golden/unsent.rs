@@ -1,5 +1,6 @@
 //! Golden tests for the records and commands of unsent writes (which had not reached the standby before a failover) and
-//! of replication jobs. Format 14 added both.
+//! of replication jobs. Format 14 added both. The labels must match the golden file, so some are former names of the
+//! types and commands.
 
 use super::{GoldenLines, account};
 use crate::{
@@ -19,24 +20,24 @@ fn unsent_versions_match_golden_bytes() {
     let time = Timestamp(3);
     let version = Version { id: VersionId(2), is_null: true };
     let failed_over_at = Some(Timestamp(4));
-    let origin = UnsentMetadata {
+    let metadata = UnsentMetadata {
         version,
         modified_at: time,
         failed_over_at,
         has_lost_kms_key: true,
         replica_status: Some(ReplicationStatus::Replica),
     };
-    lines.add("Origin", &origin);
+    lines.add("Origin", &metadata);
 
-    let unsent_version = UnsentVersion { bucket: "b".into(), key: "k/l".into(), metadata: origin };
+    let unsent_version = UnsentVersion { bucket: "b".into(), key: "k/l".into(), metadata };
     lines.0.push(format!("id {}", unsent_version.hidden_bucket_key()));
     assert_eq!(UnsentVersion::parse(&unsent_version.hidden_bucket_key()), Some(unsent_version));
 
     let version = IncomingVersion::Unsent { object: Bytes::from_static(&[1]), body: Some(Bytes::from_static(&[2])) };
     for (name, command) in [
-        ("OpenUnsent", ReplicationCommand::CreateUnsentBucket { account: account() }),
+        ("OpenUnsent", ReplicationCommand::CreateUnsentWritesBucket { account: account() }),
         ("Unsent", ReplicationCommand::StoreVersion { bucket, key: "k".into(), version }),
-        ("MergeUnsent", ReplicationCommand::MergeUnsent { bucket, unsent_key: "k".into() }),
+        ("MergeUnsent", ReplicationCommand::MergeUnsentWrite { bucket, unsent_key: "k".into() }),
     ] {
         let command = Command::Replication(command);
         lines.add(
@@ -44,7 +45,7 @@ fn unsent_versions_match_golden_bytes() {
             &CommandEnvelope {
                 proposed_at: time,
                 request_id: None,
-                routed_epoch: None,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command,
             },
@@ -61,7 +62,13 @@ fn replication_jobs_match_golden_bytes() {
     let command = Command::Replication(ReplicationCommand::StartJob { account: account() });
     lines.add(
         "BeginJob",
-        &CommandEnvelope { proposed_at: time, request_id: None, routed_epoch: None, request_details: None, command },
+        &CommandEnvelope {
+            proposed_at: time,
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command,
+        },
     );
     lines.add("LatestJob", &LatestReplicationJob(2));
     assert_eq!(lines.0, ["BeginJob 0e03000029040c313233343536373839303132", "LatestJob 0e02"]);

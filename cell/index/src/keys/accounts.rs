@@ -12,7 +12,7 @@
 //! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in
 //! this family.
 
-use super::{Row, entry_with_prefix, tags::AccountTag};
+use super::{Row, entry_with_prefix, row_types::AccountTag};
 use crate::{
     bookkeeping::AccountTotals,
     format,
@@ -60,7 +60,7 @@ pub fn secret(account: AccountId) -> Row<AccountSecret> {
     Row::new(FAMILY, kind_prefix(AccountTag::Secret, account))
 }
 
-pub fn key_region(account: AccountId) -> Row<crate::move_state::KmsKeyRegion> {
+pub fn kms_key_region(account: AccountId) -> Row<crate::move_state::KmsKeyRegion> {
     Row::new(FAMILY, kind_prefix(AccountTag::KeyRegion, account))
 }
 
@@ -95,7 +95,7 @@ pub fn totals_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, AccountTotals
 }
 
 /// Returns the key to seek to in order to read the account records, in id order, from `id` onwards.
-pub fn first_record_key(id: u64) -> Vec<u8> {
+pub fn record_seek_key(id: u64) -> Vec<u8> {
     [&[RECORD], id.to_be_bytes().as_slice()].concat()
 }
 
@@ -122,9 +122,9 @@ pub fn settings_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, AccountSett
     Ok(Some((parse_account("an account's settings", id)?, format::decode(value)?)))
 }
 
-pub(crate) fn parse_account(description: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
+pub(crate) fn parse_account(row_description: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
     let id = <[u8; 8]>::try_from(id).ok().and_then(|id| AccountId::new(u64::from_be_bytes(id)).ok());
-    id.ok_or_else(|| StoreError::Corrupt { subject: description, reason: "its key is no id".into() })
+    id.ok_or_else(|| StoreError::Corrupt { subject: row_description, reason: "its key is no id".into() })
 }
 
 fn tagged_key(tag: u8, account: AccountId) -> Vec<u8> {

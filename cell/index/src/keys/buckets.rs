@@ -17,11 +17,11 @@
 //! | `0c`, bucket id | [`LoggingConfig`], if requests are logged |
 //! | `0d`, bucket id | [`ReplicationConfig`], if there are rules |
 //! | `0e`, bucket id | [`NotificationRules`], if there are rules |
-//! | `0f`, bucket id | [`Deduplication`], while it is enabled |
+//! | `0f`, bucket id | [`DeduplicationEnabled`], while it is enabled |
 
 use super::{
     Row, parse_utf8,
-    tags::{BucketTag, RowCategory},
+    row_types::{BucketTag, RowCategory},
     take_u64,
 };
 use crate::{
@@ -33,7 +33,7 @@ use crate::{
     notification::NotificationRules,
     record::{Bucket, BucketId},
     replication::ReplicationConfig,
-    sharing::Deduplication,
+    sharing::DeduplicationEnabled,
     version::BucketTags,
     website::WebsiteConfig,
 };
@@ -45,8 +45,8 @@ pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 2, name: "bucke
 
 const BY_NAME: u8 = BucketTag::ByName as u8;
 const BY_OWNER: u8 = BucketTag::ByOwner as u8;
-const BY_ID: u8 = BucketTag::State as u8;
-const FENCE: u8 = BucketTag::Fence as u8;
+const STATE: u8 = BucketTag::State as u8;
+const CLAIM_FENCE: u8 = BucketTag::Fence as u8;
 const TAGS: u8 = BucketTag::Tags as u8;
 const LIFECYCLE: u8 = BucketTag::Lifecycle as u8;
 const LIFECYCLE_REPORT: u8 = BucketTag::Report as u8;
@@ -59,7 +59,7 @@ const LOGGING: u8 = BucketTag::Logging as u8;
 /// Prefix of the keys of [`by_name`].
 pub const NAME_PREFIX: [u8; 1] = [BY_NAME];
 /// Prefix of the keys of [`claim_fence`].
-pub const FENCE_PREFIX: [u8; 1] = [FENCE];
+pub const CLAIM_FENCE_PREFIX: [u8; 1] = [CLAIM_FENCE];
 /// Prefix of the keys of [`lifecycle`].
 pub const LIFECYCLE_PREFIX: [u8; 1] = [LIFECYCLE];
 /// Prefix of the keys of [`logging`].
@@ -111,13 +111,13 @@ pub fn parse_name(rest: &[u8]) -> Result<String, StoreError> {
 
 /// The row that stores the owner, name and totals of the bucket with this id.
 pub fn state(bucket: BucketId) -> Row<BucketState> {
-    Row::new(FAMILY, tagged_key(BY_ID, &bucket.0.to_be_bytes()))
+    Row::new(FAMILY, tagged_key(STATE, &bucket.0.to_be_bytes()))
 }
 
 /// The row that stores the name's fence. Claims up to and including the stored one can no longer create a bucket with
 /// this name.
 pub fn claim_fence(name: &str) -> Row<ClaimFence> {
-    Row::new(FAMILY, tagged_key(FENCE, name.as_bytes()))
+    Row::new(FAMILY, tagged_key(CLAIM_FENCE, name.as_bytes()))
 }
 
 pub fn tags(bucket: BucketId) -> Row<BucketTags> {
@@ -158,7 +158,7 @@ pub fn notifications(bucket: BucketId) -> Row<NotificationRules> {
     Row::new(FAMILY, tagged_key(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
 }
 
-pub fn deduplication(bucket: BucketId) -> Row<Deduplication> {
+pub fn deduplication(bucket: BucketId) -> Row<DeduplicationEnabled> {
     Row::new(FAMILY, tagged_key(BucketTag::Deduplication as u8, &bucket.0.to_be_bytes()))
 }
 
@@ -166,7 +166,8 @@ pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
     Row::new(FAMILY, tagged_key(DIGEST, &bucket.0.to_be_bytes()))
 }
 
-/// Returns the types of a bucket's rows in this family that are copied when its account moves to another cell.
+/// Returns the types of a bucket's rows in this family that are copied when its account moves to another cell: those
+/// whose category, as returned by `belongs`, is [`RowCategory::Tenant`].
 pub fn setting_kinds() -> impl Iterator<Item = BucketTag> {
     BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == RowCategory::Tenant)
 }
@@ -185,11 +186,12 @@ pub fn setting_keys(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
 }
 
 /// Whether `key` is the key of a [`by_name`] row.
-pub fn is_by_name(key: &[u8]) -> bool {
+pub fn is_by_name_key(key: &[u8]) -> bool {
     key.starts_with(&NAME_PREFIX)
 }
 
-/// Returns the bucket id that follows [`LIFECYCLE_PREFIX`] or [`LOGGING_PREFIX`].
+/// Returns the bucket id at the start of `rest`, such as the bytes that follow [`LIFECYCLE_PREFIX`] or
+/// [`LOGGING_PREFIX`].
 ///
 /// # Errors
 /// Fails if the key is too short.

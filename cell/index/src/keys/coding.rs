@@ -1,5 +1,5 @@
-//! Row keys for the state of erasure coding, in the family `replays`. These rows are local to the cell and do not move
-//! with an account.
+//! Row keys for the state of erasure coding, in the shared column family (stored under the name `replays`). These rows
+//! are local to the cell and do not move with an account.
 //!
 //! | key | value |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | `32`, blob | [`CodedBlob`] |
 //! | `33`, blob | [`CodingDueTime`], while the blob waits to be coded |
 
-use super::{Row, blobs, replays::FAMILY, take_u64};
+use super::{Row, blobs, recorded_outcomes::SHARED_FAMILY, take_u64};
 use crate::{
     coding::{CodedBlob, CodingDueTime, CodingQueue, CodingQueuePosition, CodingUsage},
     record::{BlobId, Segment},
@@ -22,19 +22,19 @@ pub const BLOB_PREFIX: [u8; 1] = [0x32];
 pub const DUE_TIME_PREFIX: [u8; 1] = [0x33];
 
 pub fn usage() -> Row<CodingUsage> {
-    Row::new(FAMILY, vec![USAGE])
+    Row::new(SHARED_FAMILY, vec![USAGE])
 }
 
-pub fn coded_blob(coded_blob: BlobId) -> Row<CodedBlob> {
-    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(coded_blob)].concat())
+pub fn coded_blob(blob: BlobId) -> Row<CodedBlob> {
+    Row::new(SHARED_FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn due_time(blob: BlobId) -> Row<CodingDueTime> {
-    Row::new(FAMILY, [&DUE_TIME_PREFIX[..], &blobs::encode_id(blob)].concat())
+    Row::new(SHARED_FAMILY, [&DUE_TIME_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn queue_entry(queue: CodingQueue, (time, blob): CodingQueuePosition) -> Row<Segment> {
-    Row::new(FAMILY, [&entry_prefix(queue)[..], &time.0.to_be_bytes(), &blobs::encode_id(blob)].concat())
+    Row::new(SHARED_FAMILY, [&entry_prefix(queue)[..], &time.0.to_be_bytes(), &blobs::encode_id(blob)].concat())
 }
 
 /// Prefix of the keys of [`queue_entry`].

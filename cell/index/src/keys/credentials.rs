@@ -9,7 +9,7 @@
 
 use super::{
     Row, key_too_short, parse_utf8,
-    tags::{CredentialTag, RowCategory},
+    row_types::{CredentialTag, RowCategory},
 };
 use crate::record::Credential;
 use bulkhead_model::{AccessKeyId, AccountId};
@@ -31,7 +31,8 @@ pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
     Row::new(FAMILY, bytes)
 }
 
-/// The keys of all rows that an access key can have, except for its [`by_account`] row.
+/// The keys of all rows that an access key can have, except for its [`by_account`] row. `belongs` returns the category
+/// of a row type.
 pub fn row_keys(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
     let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == RowCategory::Tenant);
     kinds.map(|kind| [&[*kind as u8], key.as_str().as_bytes()].concat())

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `0e`, account | [`AccountKey`], created at the account's first write |
 
-use super::{Row, accounts, entry_with_prefix, tags::AccountTag};
+use super::{Row, accounts, entry_with_prefix, row_types::AccountTag};
 use crate::{encryption::AccountKey, format};
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};

@@ -1,12 +1,12 @@
-//! Row keys for change feeds, in the family `replays`. A change feed is the ordered list of an account's changes, which
-//! moves, standbys and backups read.
+//! Row keys for change feeds, in the shared column family (stored under the name `replays`). A change feed is the
+//! ordered list of an account's changes, which moves, standbys and backups read.
 //!
 //! | key | value |
 //! |---|---|
 //! | `03`, account | [`Feed`], if the account has a feed |
 //! | `04`, account, entry number | [`FeedEntry`] |
 
-use super::{Row, accounts, entry_with_prefix, replays, take_u64};
+use super::{Row, accounts, entry_with_prefix, recorded_outcomes, take_u64};
 use crate::{
     feed::{Feed, FeedEntry},
     format,
@@ -21,11 +21,11 @@ const ENTRY: u8 = 4;
 pub const FEED_PREFIX: [u8; 1] = [FEED];
 
 pub fn feed(account: AccountId) -> Row<Feed> {
-    Row::new(replays::FAMILY, [&[FEED][..], &account.value().to_be_bytes()].concat())
+    Row::new(recorded_outcomes::SHARED_FAMILY, [&[FEED][..], &account.value().to_be_bytes()].concat())
 }
 
 pub fn entry(account: AccountId, number: u64) -> Row<FeedEntry> {
-    Row::new(replays::FAMILY, [&entry_prefix(account)[..], &number.to_be_bytes()].concat())
+    Row::new(recorded_outcomes::SHARED_FAMILY, [&entry_prefix(account)[..], &number.to_be_bytes()].concat())
 }
 
 /// Prefix of the keys of all entries of an account's feed.

@@ -14,7 +14,7 @@
 
 use super::{
     Row, accounts, credentials,
-    tags::{AccountTag, CredentialTag},
+    row_types::{AccountTag, CredentialTag},
 };
 use crate::identity::{
     AccessKeyLastUse, IdentitiesRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,

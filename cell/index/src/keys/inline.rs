@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | upload epoch, blob number | the format version followed by the body: see [`crate::format::encode_body`] |
+//! | upload epoch, blob number | the format version followed by the body: see [`crate::format::encode_inline_body`] |
 
 use super::blobs;
 use crate::record::BlobId;

@@ -5,7 +5,7 @@
 //! | `01` | [`CellState`] |
 //! | `02`, upload epoch | [`OpenUploadEpoch`] |
 //! | `03`, bucket id | [`DeletedBucket`] |
-//! | `04` | [`Usage`] of the ballast (artificial usage for load tests), if there is any |
+//! | `04` | simulated [`Usage`] for load tests, if there is any |
 //! | `05` | [`LifecyclePass`], once a pass has started |
 //! | `06` | [`StoredFleetId`], once the cell has joined its fleet |
 //! | `07`, account | [`MoveState`], if the account has taken part in a move |
@@ -13,24 +13,24 @@
 //! | `09` | [`RootKeys`], once the cell has a root key |
 //! | `0a` | [`Usage`] of inline bodies, if the blueprint limits them |
 //! | `20` | [`FleetRecoveryNotes`], once the control plane has stored them |
-//! | `21`, path | [`StoredTombstone`] |
+//! | `21`, the tombstone's storage key | [`StoredTombstone`] |
 //! | `22` | [`TransferPrivateKey`], since the first transfer |
 //! | `23`, account | [`LatestReplicationJob`], if the account has replicated buckets from this cell |
 //! | `24` | [`RecoveryRecord`], if the cell was ever recovered |
 //! | `25` | [`GcProtectedEpochs`], if the cell was ever recovered |
 //! | `26`, account | [`UncheckedAccountRecord`], during a recovery |
 //! | `27`, account | see `super::restrictions` |
-//! | `28` | [`LastCheckpoint`], once the control plane has written one |
+//! | `28` | [`LastFreshnessMarker`], once the control plane has written one |
 
 use super::{Row, take_u64};
 use crate::{
     bookkeeping::{CellState, DeletedBucket, LifecyclePass, StoredFleetId},
-    cell_recovery::{GcProtectedEpochs, LastCheckpoint, RecoveryRecord, UncheckedAccountRecord},
+    cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryRecord, UncheckedAccountRecord},
+    directory_recovery::{FleetRecoveryNotes, StoredTombstone},
     encryption::RootKeys,
     metering::VersionCountProgress,
     move_state::{MoveState, TransferPrivateKey},
     record::{BucketId, OpenUploadEpoch, UploadEpoch, Usage},
-    recovery::{FleetRecoveryNotes, StoredTombstone},
     replication::LatestReplicationJob,
 };
 use bulkhead_model::AccountId;
@@ -39,49 +39,49 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 /// The column family for the state of the cell as a whole.
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 12, name: "meta", has_large_values: false };
 
-const CELL: u8 = 1;
-const EPOCH: u8 = 2;
+const CELL_STATE: u8 = 1;
+const OPEN_EPOCH: u8 = 2;
 const DELETED_BUCKET: u8 = 3;
-const BALLAST: u8 = 4;
+const SIMULATED_USAGE: u8 = 4;
 const LIFECYCLE_PASS: u8 = 5;
-const FLEET: u8 = 6;
+const FLEET_ID: u8 = 6;
 const MOVE_STATE: u8 = 7;
-const VERSIONS_COUNTED: u8 = 8;
+const VERSION_COUNT_PROGRESS: u8 = 8;
 const ROOT_KEYS: u8 = 9;
 const INLINE_USAGE: u8 = 0x0a;
-const FLEET_NOTES: u8 = 0x20;
+const FLEET_RECOVERY_NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
 const PRIVATE_KEY: u8 = 0x22;
 const REPLICATION_JOB: u8 = 0x23;
 const RECOVERY: u8 = 0x24;
-const KEPT_EPOCHS: u8 = 0x25;
-const CHECKPOINT: u8 = 0x28;
+const GC_PROTECTED_EPOCHS: u8 = 0x25;
+const FRESHNESS_MARKER: u8 = 0x28;
 
 /// Prefix of the keys of [`open_epoch`].
-pub const EPOCH_PREFIX: [u8; 1] = [EPOCH];
+pub const OPEN_EPOCH_PREFIX: [u8; 1] = [OPEN_EPOCH];
 /// Prefix of the keys of [`deleted_bucket`].
 pub const DELETED_BUCKET_PREFIX: [u8; 1] = [DELETED_BUCKET];
 /// Prefix of the keys of [`move_state`].
 pub const MOVE_STATE_PREFIX: [u8; 1] = [MOVE_STATE];
 /// Prefix of the keys of [`tombstone`].
 pub const TOMBSTONE_PREFIX: [u8; 1] = [TOMBSTONE];
-/// Prefix of the keys of [`unchecked_account`], which lists the accounts that the control plane has not checked since
-/// the cell was recovered.
+/// Prefix of the keys of [`unchecked_after_recovery`], which lists the accounts that the control plane has not checked
+/// since the cell was recovered.
 pub const UNCHECKED_ACCOUNT_PREFIX: [u8; 1] = [0x26];
 
 /// The cell's state.
 pub fn cell_state() -> Row<CellState> {
-    Row::new(FAMILY, vec![CELL])
+    Row::new(FAMILY, vec![CELL_STATE])
 }
 
 /// The row that identifies the node that writes blobs in this upload epoch. It exists only while the epoch is open.
-pub fn open_epoch(open_epoch: UploadEpoch) -> Row<OpenUploadEpoch> {
-    Row::new(FAMILY, tagged_key(EPOCH, open_epoch.0))
+pub fn open_epoch(epoch: UploadEpoch) -> Row<OpenUploadEpoch> {
+    Row::new(FAMILY, tagged_key(OPEN_EPOCH, epoch.0))
 }
 
-/// The row that stores the ballast: artificial usage that makes the cell appear fuller in load tests.
-pub fn ballast() -> Row<Usage> {
-    Row::new(FAMILY, vec![BALLAST])
+/// The row that stores the simulated usage, which makes the cell appear fuller in load tests.
+pub fn simulated_usage() -> Row<Usage> {
+    Row::new(FAMILY, vec![SIMULATED_USAGE])
 }
 
 /// The number and the stored size of the inline bodies.
@@ -95,7 +95,7 @@ pub fn lifecycle_pass() -> Row<LifecyclePass> {
 }
 
 pub fn version_count_progress() -> Row<VersionCountProgress> {
-    Row::new(FAMILY, vec![VERSIONS_COUNTED])
+    Row::new(FAMILY, vec![VERSION_COUNT_PROGRESS])
 }
 
 pub fn root_keys() -> Row<RootKeys> {
@@ -104,7 +104,7 @@ pub fn root_keys() -> Row<RootKeys> {
 
 /// The fleet that the cell belongs to.
 pub fn fleet_id() -> Row<StoredFleetId> {
-    Row::new(FAMILY, vec![FLEET])
+    Row::new(FAMILY, vec![FLEET_ID])
 }
 
 pub fn transfer_private_key() -> Row<TransferPrivateKey> {
@@ -112,12 +112,12 @@ pub fn transfer_private_key() -> Row<TransferPrivateKey> {
 }
 
 pub fn fleet_recovery_notes() -> Row<FleetRecoveryNotes> {
-    Row::new(FAMILY, vec![FLEET_NOTES])
+    Row::new(FAMILY, vec![FLEET_RECOVERY_NOTES])
 }
 
-/// The tombstone with this [path](bulkhead_model::tombstone::Deleted::path).
-pub fn tombstone(path: &str) -> Row<StoredTombstone> {
-    Row::new(FAMILY, [&TOMBSTONE_PREFIX[..], path.as_bytes()].concat())
+/// The tombstone with this [storage key](bulkhead_model::tombstone::Tombstone::storage_key).
+pub fn tombstone(storage_key: &str) -> Row<StoredTombstone> {
+    Row::new(FAMILY, [&TOMBSTONE_PREFIX[..], storage_key.as_bytes()].concat())
 }
 
 pub fn move_state(account: AccountId) -> Row<MoveState> {
@@ -134,15 +134,15 @@ pub fn recovery() -> Row<RecoveryRecord> {
     Row::new(FAMILY, vec![RECOVERY])
 }
 
-pub fn last_checkpoint() -> Row<LastCheckpoint> {
-    Row::new(FAMILY, vec![CHECKPOINT])
+pub fn last_freshness_marker() -> Row<LastFreshnessMarker> {
+    Row::new(FAMILY, vec![FRESHNESS_MARKER])
 }
 
-pub fn kept_epochs() -> Row<GcProtectedEpochs> {
-    Row::new(FAMILY, vec![KEPT_EPOCHS])
+pub fn gc_protected_epochs() -> Row<GcProtectedEpochs> {
+    Row::new(FAMILY, vec![GC_PROTECTED_EPOCHS])
 }
 
-pub fn unchecked_account(account: AccountId) -> Row<UncheckedAccountRecord> {
+pub fn unchecked_after_recovery(account: AccountId) -> Row<UncheckedAccountRecord> {
     Row::new(FAMILY, tagged_key(UNCHECKED_ACCOUNT_PREFIX[0], account.value()))
 }
 
@@ -151,7 +151,7 @@ pub fn deleted_bucket(bucket: BucketId) -> Row<DeletedBucket> {
     Row::new(FAMILY, tagged_key(DELETED_BUCKET, bucket.0))
 }
 
-/// Returns the number that follows [`EPOCH_PREFIX`], [`DELETED_BUCKET_PREFIX`] or [`MOVE_STATE_PREFIX`].
+/// Returns the number that follows [`OPEN_EPOCH_PREFIX`], [`DELETED_BUCKET_PREFIX`] or [`MOVE_STATE_PREFIX`].
 ///
 /// # Errors
 /// Fails if the key is too short.

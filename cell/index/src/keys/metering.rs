@@ -6,7 +6,7 @@
 //! | `0c`, account, bucket id | [`MeteredBucketName`], the name of a bucket that has hourly rows |
 //! | `0d`, account, bucket id, hour | [`MeteredTraffic`], if there were requests |
 
-use super::{Row, accounts, key_too_short, tags::AccountTag, take_u64};
+use super::{Row, accounts, key_too_short, row_types::AccountTag, take_u64};
 use crate::{
     metering::{Hour, MeteredBucketName, MeteredHour, MeteredTraffic},
     record::BucketId,
@@ -14,20 +14,23 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
 
-pub const HOUR: u8 = AccountTag::MeteredHour as u8;
-pub const BUCKET_NAME: u8 = AccountTag::MeteredBucket as u8;
-pub const TRAFFIC: u8 = AccountTag::MeteredTraffic as u8;
+pub const METERED_HOUR_TAG: u8 = AccountTag::MeteredHour as u8;
+pub const BUCKET_NAME_TAG: u8 = AccountTag::MeteredBucket as u8;
+pub const TRAFFIC_TAG: u8 = AccountTag::MeteredTraffic as u8;
 
 pub fn hour(account: AccountId, bucket: BucketId, hour: Hour) -> Row<MeteredHour> {
-    Row::new(accounts::FAMILY, [bucket_prefix(HOUR, account, bucket), hour.0.to_be_bytes().to_vec()].concat())
+    Row::new(
+        accounts::FAMILY,
+        [bucket_prefix(METERED_HOUR_TAG, account, bucket), hour.0.to_be_bytes().to_vec()].concat(),
+    )
 }
 
 pub fn bucket_name(account: AccountId, bucket: BucketId) -> Row<MeteredBucketName> {
-    Row::new(accounts::FAMILY, bucket_prefix(BUCKET_NAME, account, bucket))
+    Row::new(accounts::FAMILY, bucket_prefix(BUCKET_NAME_TAG, account, bucket))
 }
 
 pub fn traffic(account: AccountId, bucket: BucketId, hour: Hour) -> Row<MeteredTraffic> {
-    Row::new(accounts::FAMILY, [bucket_prefix(TRAFFIC, account, bucket), hour.0.to_be_bytes().to_vec()].concat())
+    Row::new(accounts::FAMILY, [bucket_prefix(TRAFFIC_TAG, account, bucket), hour.0.to_be_bytes().to_vec()].concat())
 }
 
 /// Prefix of the keys of an account's rows of type `kind`.

@@ -19,14 +19,14 @@ pub mod metering;
 pub mod named_keys;
 pub mod objects;
 pub mod outbox;
+pub mod owner;
 pub mod parts;
 pub mod queues;
-pub mod replays;
+pub mod recorded_outcomes;
 pub mod replication;
 pub mod restrictions;
+pub mod row_types;
 pub mod sharing;
-pub mod subject;
-pub mod tags;
 pub mod undo;
 pub mod uploads;
 pub mod versions;
@@ -38,8 +38,8 @@ use super::{
 use bulkhead_raft_store::{Cursor, StateColumnFamily, StateReader, StoreError};
 use std::marker::PhantomData;
 
-/// All column families. A family's position in this array equals its `index`. An index that a released build has used
-/// must never be reused.
+/// All column families. A family's position in this array equals its `index` field. A position that a released build
+/// has used must never be given to another family.
 pub static FAMILIES: [StateColumnFamily; 13] = [
     accounts::FAMILY,
     credentials::FAMILY,
@@ -50,7 +50,7 @@ pub static FAMILIES: [StateColumnFamily; 13] = [
     parts::FAMILY,
     blobs::FAMILY,
     garbage::FAMILY,
-    replays::FAMILY,
+    recorded_outcomes::SHARED_FAMILY,
     outbox::FAMILY,
     inline::FAMILY,
     meta::FAMILY,
@@ -80,7 +80,7 @@ impl<T: Record> Row<T> {
 
     /// Advances `cursor`, which must not be past this row, to the row, and returns its value. This is faster than
     /// [`Row::get`] for reading many adjacent rows in key order.
-    pub(crate) fn find(&self, cursor: &mut dyn Cursor) -> Result<Option<T>, StoreError> {
+    pub(crate) fn read_with_cursor(&self, cursor: &mut dyn Cursor) -> Result<Option<T>, StoreError> {
         while cursor.entry().is_some_and(|(key, _)| key < self.key.as_slice()) {
             cursor.advance()?;
         }
@@ -132,7 +132,7 @@ pub fn escaped_key_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
 }
 
 /// Prefix of the rows of all object keys that start with `prefix`, in a family whose object keys are escaped.
-pub fn escaped_partial_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
+pub fn escaped_partial_key_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
     let mut bytes = bucket.0.to_be_bytes().to_vec();
     escaped::push_unterminated(&mut bytes, prefix);
     bytes
@@ -155,19 +155,19 @@ pub fn parse_version_row(
     Ok((BucketId(bucket), key, Some(kind)))
 }
 
-fn take_u64<'k>(description: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
-    let (number, rest) = key.split_first_chunk().ok_or_else(|| key_too_short(description))?;
+fn take_u64<'k>(row_description: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
+    let (number, rest) = key.split_first_chunk().ok_or_else(|| key_too_short(row_description))?;
     Ok((u64::from_be_bytes(*number), rest))
 }
 
-fn key_too_short(description: &'static str) -> StoreError {
-    StoreError::Corrupt { subject: description, reason: "its key is too short".into() }
+fn key_too_short(row_description: &'static str) -> StoreError {
+    StoreError::Corrupt { subject: row_description, reason: "its key is too short".into() }
 }
 
-fn parse_utf8(description: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
+fn parse_utf8(row_description: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
-        Err(error) => Err(StoreError::Corrupt { subject: description, reason: error.to_string() }),
+        Err(error) => Err(StoreError::Corrupt { subject: row_description, reason: error.to_string() }),
     }
 }
 
@@ -176,29 +176,29 @@ fn parse_utf8(description: &'static str, bytes: &[u8]) -> Result<String, StoreEr
 mod escaped {
     use bulkhead_raft_store::StoreError;
 
-    const ZERO: [u8; 2] = [0, 0xFF];
-    const END: [u8; 2] = [0, 1];
+    const ESCAPED_ZERO: [u8; 2] = [0, 0xFF];
+    const TERMINATOR: [u8; 2] = [0, 1];
 
     /// Appends `key` without a terminator. The result is a prefix of every escaped key that starts with `key`.
     pub fn push_unterminated(output: &mut Vec<u8>, key: impl AsRef<[u8]>) {
         for &byte in key.as_ref() {
-            if byte == 0 { output.extend_from_slice(&ZERO) } else { output.push(byte) }
+            if byte == 0 { output.extend_from_slice(&ESCAPED_ZERO) } else { output.push(byte) }
         }
     }
 
     /// Appends `key` and its terminator.
     pub fn push(output: &mut Vec<u8>, key: &str) {
         push_unterminated(output, key);
-        output.extend_from_slice(&END);
+        output.extend_from_slice(&TERMINATOR);
     }
 
     /// Reads an escaped key. Returns the key and the bytes after its terminator.
-    pub fn take<'k>(description: &'static str, input: &'k [u8]) -> Result<(String, &'k [u8]), StoreError> {
+    pub fn take<'k>(row_description: &'static str, input: &'k [u8]) -> Result<(String, &'k [u8]), StoreError> {
         let mut key = Vec::with_capacity(input.len());
         let mut rest = input;
         loop {
             match rest {
-                [0, 1, tail @ ..] => return Ok((super::parse_utf8(description, &key)?, tail)),
+                [0, 1, tail @ ..] => return Ok((super::parse_utf8(row_description, &key)?, tail)),
                 [0, 0xFF, tail @ ..] => {
                     key.push(0);
                     rest = tail;
@@ -207,7 +207,7 @@ mod escaped {
                     key.push(*byte);
                     rest = tail;
                 }
-                [] | [_, ..] => return Err(super::key_too_short(description)),
+                [] | [_, ..] => return Err(super::key_too_short(row_description)),
             }
         }
     }

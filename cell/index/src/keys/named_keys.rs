@@ -5,7 +5,7 @@
 //! | `0f`, account, id | [`NamedKey`] |
 //! | `10`, account, name | [`KeyAlias`] |
 
-use super::{Row, accounts, entry_with_prefix, key_too_short, tags::AccountTag};
+use super::{Row, accounts, entry_with_prefix, key_too_short, row_types::AccountTag};
 use crate::{
     encryption::NamedKeyId,
     format,

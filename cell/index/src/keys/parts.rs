@@ -12,15 +12,15 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 6, name: "parts", has_large_values: false };
 
 /// A part of an upload.
-pub fn row(bucket: BucketId, key: &str, upload: UploadId, number: u16) -> Row<Part> {
-    let mut bytes = upload_prefix(bucket, key, upload);
+pub fn row(bucket: BucketId, key: &str, upload_id: UploadId, number: u16) -> Row<Part> {
+    let mut bytes = upload_prefix(bucket, key, upload_id);
     bytes.extend_from_slice(&number.to_be_bytes());
     Row::new(FAMILY, bytes)
 }
 
 /// Prefix of the keys of all parts of an upload.
-pub fn upload_prefix(bucket: BucketId, key: &str, upload: UploadId) -> Vec<u8> {
-    uploads::row(bucket, key, upload).key
+pub fn upload_prefix(bucket: BucketId, key: &str, upload_id: UploadId) -> Vec<u8> {
+    uploads::row(bucket, key, upload_id).key
 }
 
 /// Returns the part number that follows [`upload_prefix`] in a key.

@@ -15,7 +15,7 @@
 use super::{
     Row,
     accounts::{FAMILY, key_with_name, kind_prefix, parse_account},
-    tags::AccountTag,
+    row_types::AccountTag,
     take_u64,
 };
 use crate::{
@@ -67,7 +67,8 @@ pub fn schedule_key(account: AccountId, queue: QueueId, (time, number): (Timesta
     numbered_key(AccountTag::Schedule, account, &[queue.0, time.0, number])
 }
 
-/// Returns the placement and the message number in a key of the schedule.
+/// Returns the placement (queue, visibility time and whether it was received) and the number of the message in a key of
+/// the schedule.
 ///
 /// # Errors
 /// Fails if the bytes are not such a key.

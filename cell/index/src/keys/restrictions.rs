@@ -1,18 +1,18 @@
 //! Row keys for restrictions (records of removed access, which must survive a return to an earlier state), and for
-//! configuration that is paused or withdrawn until it is confirmed.
+//! configuration that is paused or withdrawn until an operator confirms it.
 //!
 //! | family | key | value |
 //! |---|---|---|
-//! | `accounts` | `1c`, account, hash of the subject | `StoredRestriction` |
+//! | `accounts` | `1c`, account, hash of the restriction | `StoredRestriction` |
 //! | `accounts` | `1d`, account, hash of the item | `PausedItem` |
-//! | `accounts` | `1e`, account, hash of the item | `WithdrawnItem` |
-//! | `accounts` | `1f`, account, hash of a destination bucket | `ReplicationSummary` |
+//! | `accounts` | `1e`, account, hash of the item | `OriginalConfigItem` |
+//! | `accounts` | `1f` (`AccountTag::Deliveries`), account, hash of a destination bucket | `ReplicationSummary` |
 //! | `meta` | `27`, account | empty; marks an account whose restrictions may not all have been reported to the control plane |
 
-use super::{Row, accounts, meta, tags::AccountTag};
+use super::{Row, accounts, meta, row_types::AccountTag};
 use crate::{
     resend::ReplicationSummary,
-    restrictions::{ConfigItem, PausedItem, StoredRestriction, WithdrawnItem},
+    restrictions::{ConfigItem, OriginalConfigItem, PausedItem, StoredRestriction},
 };
 use bulkhead_model::{AccountId, restrictions::Restriction};
 use bulkhead_raft_store::record::{Record, append_unversioned};
@@ -21,12 +21,12 @@ use sha2::{Digest as _, Sha256};
 
 pub const ROW_TYPES: [AccountTag; 4] =
     [AccountTag::Restriction, AccountTag::Paused, AccountTag::Withdrawn, AccountTag::Deliveries];
-/// Prefix of the keys of `unreported_marker`.
-pub const UNREPORTED_PREFIX: [u8; 1] = [0x27];
+/// Prefix of the keys of `unreported_changes_marker`.
+pub const UNREPORTED_CHANGES_PREFIX: [u8; 1] = [0x27];
 
-pub fn entry(account: AccountId, subject: &Restriction) -> Row<StoredRestriction> {
-    let mut row = hashed_row(AccountTag::Restriction, account, subject);
-    if let Restriction::LostChanges { .. } = subject {
+pub fn entry(account: AccountId, restriction: &Restriction) -> Row<StoredRestriction> {
+    let mut row = hashed_row(AccountTag::Restriction, account, restriction);
+    if let Restriction::LostChanges { .. } = restriction {
         let prefix = lost_changes_prefix(account);
         row.key[..prefix.len()].copy_from_slice(&prefix);
     }
@@ -43,7 +43,7 @@ pub fn paused_item(account: AccountId, item: &ConfigItem) -> Row<PausedItem> {
     hashed_row(AccountTag::Paused, account, item)
 }
 
-pub fn withdrawn_item(account: AccountId, item: &ConfigItem) -> Row<WithdrawnItem> {
+pub fn saved_original(account: AccountId, item: &ConfigItem) -> Row<OriginalConfigItem> {
     hashed_row(AccountTag::Withdrawn, account, item)
 }
 
@@ -51,8 +51,8 @@ pub fn replication_summary(account: AccountId, destination: &str) -> Row<Replica
     hashed_row(AccountTag::Deliveries, account, &destination)
 }
 
-pub fn unreported_marker(account: AccountId) -> Row<()> {
-    Row::new(meta::FAMILY, [&UNREPORTED_PREFIX[..], &account.value().to_be_bytes()].concat())
+pub fn unreported_changes_marker(account: AccountId) -> Row<()> {
+    Row::new(meta::FAMILY, [&UNREPORTED_CHANGES_PREFIX[..], &account.value().to_be_bytes()].concat())
 }
 
 fn hashed_row<T: Record>(tag: AccountTag, account: AccountId, identifier: &impl Serialize) -> Row<T> {

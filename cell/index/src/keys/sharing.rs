@@ -1,5 +1,5 @@
-//! Row keys for deduplication, in the family `replays`: shared blobs, and the index from content fingerprints to packs
-//! (blobs of deduplicated data). These rows are local to the cell.
+//! Row keys for deduplication, in the shared column family (stored under the name `replays`): shared blobs, and the
+//! index from content fingerprints to packs (blobs of deduplicated data). These rows are local to the cell.
 //!
 //! | key | value |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `24`, bucket id | the bucket's [`DedupSavings`], if there are any |
 //! | `25`, blob | [`BlobAncestry`], if the blob has replaced another |
 
-use super::{Row, blobs, replays::FAMILY};
+use super::{Row, blobs, recorded_outcomes::SHARED_FAMILY};
 use crate::{
     record::{BlobId, BucketId},
     relocation::BlobAncestry,
@@ -25,20 +25,23 @@ pub const ACCOUNT_SAVINGS_PREFIX: [u8; 1] = [0x23];
 pub const BUCKET_SAVINGS_PREFIX: [u8; 1] = [0x24];
 const ANCESTRY_PREFIX: [u8; 1] = [0x25];
 
-pub fn shared_blob(shared_blob: BlobId) -> Row<SharedBlob> {
-    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(shared_blob)].concat())
+pub fn shared_blob(blob: BlobId) -> Row<SharedBlob> {
+    Row::new(SHARED_FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn ancestry(blob: BlobId) -> Row<BlobAncestry> {
-    Row::new(FAMILY, [&ANCESTRY_PREFIX[..], &blobs::encode_id(blob)].concat())
+    Row::new(SHARED_FAMILY, [&ANCESTRY_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
-pub fn blob_by_origin(account: AccountId, blob_by_origin: BlobId) -> Row<BlobId> {
-    Row::new(FAMILY, [&tagged_key(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(blob_by_origin)].concat())
+pub fn blob_by_origin(account: AccountId, origin_blob_id: BlobId) -> Row<BlobId> {
+    Row::new(
+        SHARED_FAMILY,
+        [&tagged_key(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(origin_blob_id)].concat(),
+    )
 }
 
 pub fn pack_by_fingerprint(account: AccountId, fingerprint_prefix: u64) -> Row<BlobId> {
-    Row::new(FAMILY, [&fingerprint_index_prefix(account)[..], &fingerprint_prefix.to_be_bytes()].concat())
+    Row::new(SHARED_FAMILY, [&fingerprint_index_prefix(account)[..], &fingerprint_prefix.to_be_bytes()].concat())
 }
 
 /// Prefix of the keys of an account's [`pack_by_fingerprint`] rows.
@@ -47,11 +50,11 @@ pub fn fingerprint_index_prefix(account: AccountId) -> Vec<u8> {
 }
 
 pub fn account_savings(account: AccountId) -> Row<DedupSavings> {
-    Row::new(FAMILY, tagged_key(ACCOUNT_SAVINGS_PREFIX, account.value()))
+    Row::new(SHARED_FAMILY, tagged_key(ACCOUNT_SAVINGS_PREFIX, account.value()))
 }
 
 pub fn bucket_savings(bucket: BucketId) -> Row<DedupSavings> {
-    Row::new(FAMILY, tagged_key(BUCKET_SAVINGS_PREFIX, bucket.0))
+    Row::new(SHARED_FAMILY, tagged_key(BUCKET_SAVINGS_PREFIX, bucket.0))
 }
 
 fn tagged_key(tag: [u8; 1], number: u64) -> Vec<u8> {

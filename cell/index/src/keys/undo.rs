@@ -1,5 +1,5 @@
 //! Row keys for undo logs (the previous values of changed items), rewinds to an earlier time, and blob reference
-//! counts, in the family `replays`.
+//! counts, in the shared column family (stored under the name `replays`).
 //!
 //! | key | value |
 //! |---|---|
@@ -9,12 +9,12 @@
 //! | `08`, blob | [`BlobRefCounts`], unless exactly one row references the blob |
 //! | `09`, account | the latest [`Rewind`] |
 //! | `0a`, account | empty; exists while a rewind is running |
-//! | `0f`, account | [`UndoLogPosition`], in a copy whose log is valid |
+//! | `0f`, account | [`UndoLogPosition`], in a copy of the account that has imported a valid undo log |
 //!
 //! An item consists of its bucket's escaped name, its kind, and its escaped key. The records of a bucket's objects are
 //! therefore sorted by object key.
 
-use super::{Row, accounts, blobs, escaped, key_too_short, replays::FAMILY, take_u64};
+use super::{Row, accounts, blobs, escaped, key_too_short, recorded_outcomes::SHARED_FAMILY, take_u64};
 use crate::{
     record::BlobId,
     rewind::Rewind,
@@ -28,31 +28,31 @@ const LOG: u8 = 5;
 const BY_ITEM: u8 = 6;
 const BY_TIME: u8 = 7;
 const REF_COUNTS: u8 = 8;
-const REWIND: u8 = 9;
-const REWINDING: u8 = 10;
+const LATEST_REWIND: u8 = 9;
+const RUNNING_REWIND: u8 = 10;
 const LOG_POSITION: u8 = 15;
 
 /// Prefixes of the keys of [`log`] and of [`running_rewind_marker`].
 pub const LOG_PREFIX: [u8; 1] = [LOG];
-pub const REWINDING_PREFIX: [u8; 1] = [REWINDING];
+pub const RUNNING_REWIND_PREFIX: [u8; 1] = [RUNNING_REWIND];
 
 pub fn log(account: AccountId) -> Row<UndoLog> {
-    Row::new(FAMILY, tagged_key(LOG, account))
+    Row::new(SHARED_FAMILY, tagged_key(LOG, account))
 }
 
 pub fn latest_rewind(account: AccountId) -> Row<Rewind> {
-    Row::new(FAMILY, tagged_key(REWIND, account))
+    Row::new(SHARED_FAMILY, tagged_key(LATEST_REWIND, account))
 }
 
 pub fn running_rewind_marker(account: AccountId) -> Row<()> {
-    Row::new(FAMILY, tagged_key(REWINDING, account))
+    Row::new(SHARED_FAMILY, tagged_key(RUNNING_REWIND, account))
 }
 
-pub fn copy_position(account: AccountId) -> Row<UndoLogPosition> {
-    Row::new(FAMILY, tagged_key(LOG_POSITION, account))
+pub fn log_position(account: AccountId) -> Row<UndoLogPosition> {
+    Row::new(SHARED_FAMILY, tagged_key(LOG_POSITION, account))
 }
 
-/// Returns the account that follows [`LOG_PREFIX`] or [`REWINDING_PREFIX`].
+/// Returns the account that follows [`LOG_PREFIX`] or [`RUNNING_REWIND_PREFIX`].
 ///
 /// # Errors
 /// Fails if the key is malformed, as do the other parsers in this module.
@@ -61,15 +61,15 @@ pub fn parse_account(rest: &[u8]) -> Result<AccountId, StoreError> {
 }
 
 pub fn ref_counts(blob: BlobId) -> Row<BlobRefCounts> {
-    Row::new(FAMILY, [&[REF_COUNTS][..], &blobs::encode_id(blob)].concat())
+    Row::new(SHARED_FAMILY, [&[REF_COUNTS][..], &blobs::encode_id(blob)].concat())
 }
 
 pub fn previous_value(account: AccountId, item: UndoItem<'_>, time: Timestamp) -> Row<PreviousValue> {
-    Row::new(FAMILY, [&item_prefix(account, item)[..], &time.0.to_be_bytes()].concat())
+    Row::new(SHARED_FAMILY, [&item_prefix(account, item)[..], &time.0.to_be_bytes()].concat())
 }
 
 pub fn by_time(account: AccountId, item: UndoItem<'_>, time: Timestamp) -> Row<()> {
-    Row::new(FAMILY, with_item([&time_prefix(account)[..], &time.0.to_be_bytes()].concat(), item))
+    Row::new(SHARED_FAMILY, append_item([&time_prefix(account)[..], &time.0.to_be_bytes()].concat(), item))
 }
 
 /// Prefix of the keys of [`by_time`].
@@ -82,7 +82,7 @@ pub fn time_prefix(account: AccountId) -> Vec<u8> {
 pub fn record_for_time_key(account: AccountId, rest: &[u8]) -> Result<(Timestamp, u8, Row<PreviousValue>), StoreError> {
     let (time, item) = take_u64(DESCRIPTION, rest)?;
     let kind = *escaped::take(DESCRIPTION, item)?.1.first().ok_or_else(|| key_too_short(DESCRIPTION))?;
-    Ok((Timestamp(time), kind, Row::new(FAMILY, [&account_prefix(account), item, &time.to_be_bytes()].concat())))
+    Ok((Timestamp(time), kind, Row::new(SHARED_FAMILY, [&account_prefix(account), item, &time.to_be_bytes()].concat())))
 }
 
 /// Given the bytes after [`time_prefix`] in a key of [`by_time`], returns the time, bucket, kind and key.
@@ -110,7 +110,7 @@ pub fn kind_prefix(account: AccountId, bucket: &str, kind: u8) -> Vec<u8> {
 }
 
 pub fn item_prefix(account: AccountId, item: UndoItem<'_>) -> Vec<u8> {
-    with_item(account_prefix(account), item)
+    append_item(account_prefix(account), item)
 }
 
 /// Returns the key to seek to in order to read the records under `prefix`, beginning at the bucket name or object key
@@ -131,7 +131,7 @@ pub fn parse_record_time(rest: &[u8]) -> Result<Timestamp, StoreError> {
     Ok(Timestamp(take_u64(DESCRIPTION, rest)?.0))
 }
 
-fn with_item(mut bytes: Vec<u8>, UndoItem { bucket, kind, key }: UndoItem<'_>) -> Vec<u8> {
+fn append_item(mut bytes: Vec<u8>, UndoItem { bucket, kind, key }: UndoItem<'_>) -> Vec<u8> {
     escaped::push(&mut bytes, bucket);
     bytes.push(kind);
     escaped::push(&mut bytes, key);

@@ -15,9 +15,9 @@ pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 5, name: "uploa
 const DESCRIPTION: &str = "an upload's key";
 
 /// The row of the upload with this object key and upload id.
-pub fn row(bucket: BucketId, key: &str, upload: UploadId) -> Row<Upload> {
+pub fn row(bucket: BucketId, key: &str, upload_id: UploadId) -> Row<Upload> {
     let mut bytes = escaped_key_prefix(bucket, key);
-    bytes.extend_from_slice(&upload.0.to_be_bytes());
+    bytes.extend_from_slice(&upload_id.0.to_be_bytes());
     Row::new(FAMILY, bytes)
 }
 
@@ -28,6 +28,6 @@ pub fn row(bucket: BucketId, key: &str, upload: UploadId) -> Row<Upload> {
 pub fn parse_key(bytes: &[u8]) -> Result<(String, UploadId), StoreError> {
     let (_, rest) = take_u64(DESCRIPTION, bytes)?;
     let (key, rest) = escaped::take(DESCRIPTION, rest)?;
-    let upload: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;
-    Ok((key, UploadId(u128::from_be_bytes(upload))))
+    let upload_id: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;
+    Ok((key, UploadId(u128::from_be_bytes(upload_id))))
 }

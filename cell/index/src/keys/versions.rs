@@ -3,7 +3,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | bucket id, escaped object key, `00` | [`VersionId`] of the key's `null_version` version, if that is in this family |
+//! | bucket id, escaped object key, `00` | [`VersionId`] of the key's null version, if that is in this family |
 //! | bucket id, escaped object key, `01`, inverted version id, `00` | [`Object`] |
 //! | bucket id, escaped object key, `01`, inverted version id, `01` | [`DeleteMarker`] |
 
@@ -18,10 +18,10 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 4, name: "versions", has_large_values: false };
 
 const DESCRIPTION: &str = "a version's key";
-const NULL: u8 = 0;
+const NULL_VERSION: u8 = 0;
 const VERSION: u8 = 1;
 const OBJECT: u8 = 0;
-const MARKER: u8 = 1;
+const DELETE_MARKER: u8 = 1;
 
 /// The kind of a row in this family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,10 +41,10 @@ impl VersionRowKind {
     }
 }
 
-/// The row that identifies the key's `null_version` version.
+/// The row that stores the internal id of the key's null version, which clients address with the version id "null".
 pub fn null_version(bucket: BucketId, key: &str) -> Row<VersionId> {
     let mut bytes = escaped_key_prefix(bucket, key);
-    bytes.push(NULL);
+    bytes.push(NULL_VERSION);
     Row::new(FAMILY, bytes)
 }
 
@@ -55,7 +55,7 @@ pub fn object(bucket: BucketId, key: &str, version: VersionId) -> Row<Object> {
 
 /// The row of a delete marker.
 pub fn delete_marker(bucket: BucketId, key: &str, version: VersionId) -> Row<DeleteMarker> {
-    Row::new(FAMILY, version_key(bucket, key, version, MARKER))
+    Row::new(FAMILY, version_key(bucket, key, version, DELETE_MARKER))
 }
 
 fn version_key(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec<u8> {
@@ -65,7 +65,7 @@ fn version_key(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec
     bytes
 }
 
-/// Prefix of the keys of all versions of an object key, without its `null_version` row.
+/// Prefix of the keys of all versions of an object key. It does not match the [`null_version`] row.
 pub fn versions_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(VERSION);
@@ -79,7 +79,7 @@ pub fn seek_key_older_than(bucket: BucketId, key: &str, version: VersionId) -> V
 
 /// Whether a row key, or a suffix of one, belongs to a delete marker.
 pub fn is_delete_marker(key: &[u8]) -> bool {
-    key.ends_with(&[MARKER])
+    key.ends_with(&[DELETE_MARKER])
 }
 
 /// Returns the object key and the kind of a row.
@@ -97,7 +97,7 @@ pub fn parse_key(bytes: &[u8]) -> Result<(String, VersionRowKind), StoreError> {
 /// # Errors
 /// Fails if the bytes are not such a key.
 fn parse_kind(rest: &[u8]) -> Result<VersionRowKind, StoreError> {
-    if rest == [NULL] {
+    if rest == [NULL_VERSION] {
         return Ok(VersionRowKind::NullVersion);
     }
 
@@ -109,7 +109,7 @@ fn parse_kind(rest: &[u8]) -> Result<VersionRowKind, StoreError> {
     let id = VersionId(!u128::from_be_bytes(*id));
     match kind {
         [OBJECT] => Ok(VersionRowKind::Object(id)),
-        [MARKER] => Ok(VersionRowKind::DeleteMarker(id)),
+        [DELETE_MARKER] => Ok(VersionRowKind::DeleteMarker(id)),
         _ => Err(key_too_short(DESCRIPTION)),
     }
 }

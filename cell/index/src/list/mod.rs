@@ -4,20 +4,20 @@
 
 mod buckets;
 pub mod deleted;
-pub mod lockable;
 mod objects;
 mod parts;
 mod prefix_grouper;
 mod uploads;
 mod version_cursor;
+pub mod version_scan;
 mod versions;
 
 pub use buckets::{BucketsPage, BucketsQuery, list_buckets};
 pub use objects::{ListPage, ListQuery, ListedObject, list_objects};
 pub use parts::{PartsPage, PartsQuery, list_parts};
-pub use uploads::{ListedUpload, UploadMarker, UploadsPage, UploadsQuery, list_uploads};
+pub use uploads::{ListedUpload, UploadPageMarker, UploadsPage, UploadsQuery, list_uploads};
 pub use version_cursor::{EncodedVersion, StartPosition, VersionCursor};
-pub use versions::{ListedVersion, VersionMarker, VersionsPage, VersionsQuery, list_versions};
+pub use versions::{ListedVersion, VersionPageMarker, VersionsPage, VersionsQuery, list_versions};
 
 #[cfg(test)]
 mod tests;

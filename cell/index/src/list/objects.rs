@@ -15,8 +15,8 @@ pub struct ListQuery<'q> {
     pub prefix: &'q str,
     /// Groups keys into common prefixes. An empty delimiter is ignored.
     pub delimiter: Option<&'q str>,
-    /// Lists only the entries after this key: V1's `marker`, V2's `start-after`, or [`ListPage::next_marker`] of the
-    /// previous page. If it is a common prefix, all keys below it are skipped.
+    /// Lists only the entries after this key: the `marker` of ListObjects, the `start-after` of ListObjectsV2, or
+    /// [`ListPage::next_marker`] of the previous page. If it is a common prefix, all keys below it are skipped.
     pub after: Option<&'q str>,
     /// The maximum total number of objects and common prefixes.
     pub max_keys: usize,
@@ -84,7 +84,7 @@ pub fn list_objects<R: StateReader + ?Sized>(
             page.objects.push(ListedObject {
                 key,
                 head: format::decode(value)?,
-                storage_class: format::decode_class(value)?,
+                storage_class: format::decode_storage_class(value)?,
             });
             cursor.advance()?;
         }

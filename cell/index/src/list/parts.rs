@@ -22,7 +22,7 @@ pub struct PartsQuery<'q> {
 pub struct PartsPage {
     pub parts: Vec<(u16, Part)>,
     /// The last part of the page, when more follow.
-    pub next: Option<u16>,
+    pub next_marker: Option<u16>,
 }
 
 /// Returns one page of the parts of an upload. The page is empty if the upload does not exist.
@@ -39,7 +39,7 @@ pub fn list_parts<R: StateReader + ?Sized>(
 
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &upload_prefix) {
         if page.parts.len() == query.max_parts {
-            page.next = page.parts.last().map(|(number, _)| *number);
+            page.next_marker = page.parts.last().map(|(number, _)| *number);
             break;
         }
         page.parts.push((keys::parts::parse_number(rest)?, format::decode(value)?));

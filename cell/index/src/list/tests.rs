@@ -18,7 +18,7 @@ const BUCKET: BucketId = BucketId(7);
 fn object(len: u64) -> Object {
     Object {
         len,
-        etag: Etag { md5: [1; 16], parts: None },
+        etag: Etag { md5: [1; 16], part_count: None },
         modified_at: Timestamp(len),
         checksum: None,
         headers: ContentHeaders {
@@ -142,7 +142,7 @@ proptest! {
         }
         let mut uploads = Vec::new();
         let mut prefixes = Vec::new();
-        let mut marker = None::<UploadMarker>;
+        let mut marker = None::<UploadPageMarker>;
         loop {
             let query = UploadsQuery {
                 prefix: &prefix,
@@ -200,8 +200,8 @@ fn object_head_decodes_from_encoded_object() {
     let object = object(5);
     let head: ObjectHead =
         format::decode(&format::encode(&object)).expect("an encoded object starts with the fields of its head");
-    let Object { len, etag, modified_at: modified, checksum, .. } = object;
-    assert_eq!(head, ObjectHead { len, etag, modified_at: modified, checksum });
+    let Object { len, etag, modified_at, checksum, .. } = object;
+    assert_eq!(head, ObjectHead { len, etag, modified_at, checksum });
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub struct ListedUpload {
 
 /// Where the next page begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UploadMarker {
+pub struct UploadPageMarker {
     pub key: String,
     /// `None` if `key` is a common prefix.
     pub upload_id: Option<UploadId>,
@@ -45,7 +45,7 @@ pub struct UploadsPage {
     pub uploads: Vec<ListedUpload>,
     pub common_prefixes: Vec<String>,
     /// The last upload or common prefix of the page, when more follow.
-    pub next_marker: Option<UploadMarker>,
+    pub next_marker: Option<UploadPageMarker>,
     /// The number of index entries that were visited to produce the page.
     pub visited_entries: u64,
 }
@@ -63,7 +63,7 @@ pub fn list_uploads<R: StateReader + ?Sized>(
         return Ok(page);
     }
 
-    let row_prefix = keys::escaped_partial_prefix(bucket, query.prefix);
+    let row_prefix = keys::escaped_partial_key_prefix(bucket, query.prefix);
     let mut cursor = reader.cursor(keys::uploads::FAMILY);
     cursor.seek(&start)?;
     page.visited_entries += 1;
@@ -79,16 +79,16 @@ pub fn list_uploads<R: StateReader + ?Sized>(
             break;
         }
 
-        let (key, upload) = keys::uploads::parse_key(bytes)?;
+        let (key, upload_id) = keys::uploads::parse_key(bytes)?;
         if let Some(common_prefix) = grouper.common_prefix_len(key.as_bytes()).and_then(|len| key.get(..len)) {
-            let next_key = prefix_end(&keys::escaped_partial_prefix(bucket, common_prefix));
-            last_marker = Some(UploadMarker { key: common_prefix.to_owned(), upload_id: None });
+            let next_key = prefix_end(&keys::escaped_partial_key_prefix(bucket, common_prefix));
+            last_marker = Some(UploadPageMarker { key: common_prefix.to_owned(), upload_id: None });
             page.common_prefixes.push(common_prefix.to_owned());
             let Some(next_key) = next_key else { break };
             cursor.seek(&next_key)?;
         } else {
-            last_marker = Some(UploadMarker { key: key.clone(), upload_id: Some(upload) });
-            page.uploads.push(ListedUpload { key, upload_id: upload, record: format::decode(value)? });
+            last_marker = Some(UploadPageMarker { key: key.clone(), upload_id: Some(upload_id) });
+            page.uploads.push(ListedUpload { key, upload_id, record: format::decode(value)? });
             cursor.advance()?;
         }
 
@@ -100,14 +100,14 @@ pub fn list_uploads<R: StateReader + ?Sized>(
 
 /// Returns the row key at which the page starts, or `None` if no key can match.
 fn start_key(bucket: BucketId, query: &UploadsQuery<'_>, grouper: &PrefixGrouper<'_>) -> Option<Vec<u8>> {
-    let prefix_start = keys::escaped_partial_prefix(bucket, query.prefix);
+    let prefix_start = keys::escaped_partial_key_prefix(bucket, query.prefix);
     let next_key = match (query.key_marker, query.upload_id_marker) {
         (None, _) => return Some(prefix_start),
         (Some(marker), None) if grouper.is_common_prefix(marker) => {
-            prefix_end(&keys::escaped_partial_prefix(bucket, marker))?
+            prefix_end(&keys::escaped_partial_key_prefix(bucket, marker))?
         }
         (Some(marker), None) => prefix_end(&keys::escaped_key_prefix(bucket, marker))?,
-        (Some(marker), Some(upload)) => prefix_end(&keys::uploads::row(bucket, marker, upload).key)?,
+        (Some(marker), Some(upload_id)) => prefix_end(&keys::uploads::row(bucket, marker, upload_id).key)?,
     };
 
     Some(next_key.max(prefix_start))

@@ -15,16 +15,16 @@ use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 pub struct VersionCursor<'r> {
     bucket: BucketId,
     bucket_prefix: Vec<u8>,
-    object_cursor: Box<dyn Cursor + 'r>,
-    version_cursor: Box<dyn Cursor + 'r>,
-    /// The key of the current object at which the `object_cursor` is positioned.
-    next_object: Option<String>,
-    /// The key and version at which the `version_cursor` is positioned, and whether that version is a delete marker.
-    next_version: Option<(String, Version, bool)>,
+    current_cursor: Box<dyn Cursor + 'r>,
+    noncurrent_cursor: Box<dyn Cursor + 'r>,
+    /// The key of the current object at which `current_cursor` is positioned.
+    next_current_key: Option<String>,
+    /// The key and version at which `noncurrent_cursor` is positioned, and whether that version is a delete marker.
+    next_noncurrent: Option<(String, Version, bool)>,
     /// The last key whose newest version the cursor has passed.
     last_passed_key: Option<String>,
-    /// The id of the most recently seen `null_version` version among the noncurrent versions.
-    null_version: Option<VersionId>,
+    /// The internal id of the noncurrent null version that the cursor has seen most recently.
+    null_version_id: Option<VersionId>,
 }
 
 /// A version in its stored encoding.
@@ -60,28 +60,28 @@ impl<'r> VersionCursor<'r> {
         let mut version_cursor = Self {
             bucket,
             bucket_prefix: keys::objects::key_prefix(bucket, &[]),
-            object_cursor: reader.cursor(keys::objects::FAMILY),
-            version_cursor: reader.cursor(versions::FAMILY),
-            next_object: None,
-            next_version: None,
+            current_cursor: reader.cursor(keys::objects::FAMILY),
+            noncurrent_cursor: reader.cursor(versions::FAMILY),
+            next_current_key: None,
+            next_noncurrent: None,
             last_passed_key: None,
-            null_version: None,
+            null_version_id: None,
         };
 
         if let StartPosition::AfterVersion(key, _) = start {
-            version_cursor.null_version = versions::null_version(bucket, key).get(reader)?;
+            version_cursor.null_version_id = versions::null_version(bucket, key).get(reader)?;
         }
 
         version_cursor.seek(start)?;
         if let StartPosition::AfterVersion(key, version) = start {
-            version_cursor.skip_newer(reader, key, version)?;
+            version_cursor.skip_current_unless_older(reader, key, version)?;
         }
         Ok(version_cursor)
     }
 
     /// When a listing resumes after `version`, skips the key's current object unless that object is older than
     /// `version`. An older object can have become current since the previous page, and must then still be listed.
-    fn skip_newer<R: StateReader + ?Sized>(
+    fn skip_current_unless_older<R: StateReader + ?Sized>(
         &mut self,
         reader: &R,
         key: &str,
@@ -102,9 +102,9 @@ impl<'r> VersionCursor<'r> {
         if newest_version.is_none_or(|newest| newest >= version) {
             self.last_passed_key = Some(key.to_owned());
             if current.is_some() {
-                self.next_object = None;
-                self.object_cursor.advance()?;
-                self.read_object()?;
+                self.next_current_key = None;
+                self.current_cursor.advance()?;
+                self.read_current_key()?;
             }
         }
 
@@ -122,11 +122,11 @@ impl<'r> VersionCursor<'r> {
         let (object_start, version_start) = match start {
             StartPosition::Prefix(prefix) => (
                 Some(keys::objects::key_prefix(bucket, prefix.as_bytes())),
-                Some(keys::escaped_partial_prefix(bucket, prefix)),
+                Some(keys::escaped_partial_key_prefix(bucket, prefix)),
             ),
             StartPosition::AfterPrefix(prefix) => (
                 prefix_end(&keys::objects::key_prefix(bucket, prefix.as_bytes())),
-                prefix_end(&keys::escaped_partial_prefix(bucket, prefix)),
+                prefix_end(&keys::escaped_partial_key_prefix(bucket, prefix)),
             ),
             StartPosition::AfterKey(key) => (after_key(key), prefix_end(&keys::escaped_key_prefix(bucket, key))),
             StartPosition::AfterVersion(key, version) => (
@@ -137,23 +137,27 @@ impl<'r> VersionCursor<'r> {
 
         // No bucket has the maximum id, so some key always follows any prefix within a bucket.
         let overflow_error = || StoreError::Corrupt { subject: "a bucket's id", reason: "no key can follow it".into() };
-        self.object_cursor.seek(&object_start.ok_or_else(overflow_error)?)?;
-        self.version_cursor.seek(&version_start.ok_or_else(overflow_error)?)?;
-        self.read_object()?;
-        self.read_version()
+        self.current_cursor.seek(&object_start.ok_or_else(overflow_error)?)?;
+        self.noncurrent_cursor.seek(&version_start.ok_or_else(overflow_error)?)?;
+        self.read_current_key()?;
+        self.read_noncurrent()
     }
 
     /// Returns the next version's key, whether it is the newest version of that key, and its stored value.
     pub fn entry(&self) -> Option<(&str, bool, EncodedVersion<'_>)> {
-        if self.is_at_object() {
-            return Some((self.next_object.as_deref()?, true, EncodedVersion::Current(self.object_cursor.entry()?.1)));
+        if self.is_at_current_object() {
+            return Some((
+                self.next_current_key.as_deref()?,
+                true,
+                EncodedVersion::Current(self.current_cursor.entry()?.1),
+            ));
         }
 
-        let (key, version, is_marker) = self.next_version.as_ref()?;
-        let encoded_version = if *is_marker {
+        let (key, version, is_delete_marker) = self.next_noncurrent.as_ref()?;
+        let encoded_version = if *is_delete_marker {
             EncodedVersion::DeleteMarker(*version)
         } else {
-            EncodedVersion::Noncurrent(*version, self.version_cursor.entry()?.1)
+            EncodedVersion::Noncurrent(*version, self.noncurrent_cursor.entry()?.1)
         };
 
         Some((key, self.last_passed_key.as_ref() != Some(key), encoded_version))
@@ -161,49 +165,50 @@ impl<'r> VersionCursor<'r> {
 
     /// Moves to the following version.
     pub fn advance(&mut self) -> Result<(), StoreError> {
-        if self.is_at_object() {
-            self.last_passed_key = self.next_object.take();
-            self.object_cursor.advance()?;
-            self.read_object()
+        if self.is_at_current_object() {
+            self.last_passed_key = self.next_current_key.take();
+            self.current_cursor.advance()?;
+            self.read_current_key()
         } else {
-            self.last_passed_key = self.next_version.take().map(|(key, _, _)| key);
-            self.version_cursor.advance()?;
-            self.read_version()
+            self.last_passed_key = self.next_noncurrent.take().map(|(key, _, _)| key);
+            self.noncurrent_cursor.advance()?;
+            self.read_noncurrent()
         }
     }
 
     /// Whether the next entry is a current object. A current object is listed before the older versions of its key.
-    fn is_at_object(&self) -> bool {
-        match (&self.next_object, &self.next_version) {
+    fn is_at_current_object(&self) -> bool {
+        match (&self.next_current_key, &self.next_noncurrent) {
             (Some(key), Some((version_key, _, _))) => key <= version_key,
             (Some(_), None) => true,
             (None, _) => false,
         }
     }
 
-    fn read_object(&mut self) -> Result<(), StoreError> {
-        let entry = entry_with_prefix(&*self.object_cursor, &self.bucket_prefix);
-        self.next_object = entry.map(|(key, _)| keys::objects::parse_key(key)).transpose()?;
+    fn read_current_key(&mut self) -> Result<(), StoreError> {
+        let entry = entry_with_prefix(&*self.current_cursor, &self.bucket_prefix);
+        self.next_current_key = entry.map(|(key, _)| keys::objects::parse_key(key)).transpose()?;
         Ok(())
     }
 
-    fn read_version(&mut self) -> Result<(), StoreError> {
-        self.next_version = None;
+    fn read_noncurrent(&mut self) -> Result<(), StoreError> {
+        self.next_noncurrent = None;
         while let Some((bytes, value)) =
-            self.version_cursor.entry().filter(|(bytes, _)| bytes.starts_with(&self.bucket_prefix))
+            self.noncurrent_cursor.entry().filter(|(bytes, _)| bytes.starts_with(&self.bucket_prefix))
         {
             let (key, kind) = versions::parse_key(bytes)?;
-            let (id, is_marker) = match kind {
+            let (id, is_delete_marker) = match kind {
                 VersionRowKind::NullVersion => {
-                    self.null_version = Some(format::decode(value)?);
-                    self.version_cursor.advance()?;
+                    self.null_version_id = Some(format::decode(value)?);
+                    self.noncurrent_cursor.advance()?;
                     continue;
                 }
                 VersionRowKind::Object(id) => (id, false),
                 VersionRowKind::DeleteMarker(id) => (id, true),
             };
 
-            self.next_version = Some((key, Version { id, is_null: self.null_version == Some(id) }, is_marker));
+            self.next_noncurrent =
+                Some((key, Version { id, is_null: self.null_version_id == Some(id) }, is_delete_marker));
             break;
         }
 

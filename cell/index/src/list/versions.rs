@@ -5,10 +5,11 @@ use super::{
     version_cursor::{EncodedVersion, StartPosition, VersionCursor},
 };
 use crate::{
-    format, history,
+    format,
     record::{BucketId, ObjectHead},
     storage_class::StorageClass,
     version::{ClientVersionId, Version, VersionId},
+    version_lookup,
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 
@@ -33,13 +34,13 @@ pub struct ListedVersion {
     pub version: Version,
     pub is_latest: bool,
     /// `None` for a delete marker.
-    pub head: Option<ObjectHead>,
-    pub class: StorageClass,
+    pub object_head: Option<ObjectHead>,
+    pub storage_class: StorageClass,
 }
 
 /// Where the next page begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VersionMarker {
+pub struct VersionPageMarker {
     pub key: String,
     /// `None` if `key` is a common prefix.
     pub version: Option<VersionId>,
@@ -51,7 +52,7 @@ pub struct VersionsPage {
     pub versions: Vec<ListedVersion>,
     pub common_prefixes: Vec<String>,
     /// The last version or common prefix of the page, when more follow.
-    pub next_marker: Option<VersionMarker>,
+    pub next_marker: Option<VersionPageMarker>,
     /// The number of index entries that were visited to produce the page.
     pub visited_entries: u64,
 }
@@ -83,23 +84,24 @@ pub fn list_versions<R: StateReader>(
 
         if let Some(common_prefix) = grouper.common_prefix_len(key.as_bytes()).and_then(|len| key.get(..len)) {
             let common_prefix = common_prefix.to_owned();
-            last_marker = Some(VersionMarker { key: common_prefix.clone(), version: None });
+            last_marker = Some(VersionPageMarker { key: common_prefix.clone(), version: None });
             version_cursor.skip_prefix(&common_prefix)?;
             page.common_prefixes.push(common_prefix);
         } else {
-            let (version, head, class) = match encoded_version {
+            let (version, head, storage_class) = match encoded_version {
                 EncodedVersion::Current(value) => {
                     let head = format::decode(value)?;
-                    (format::decode_version(value, &head)?, Some(head), format::decode_class(value)?)
+                    (format::decode_object_version(value, &head)?, Some(head), format::decode_storage_class(value)?)
                 }
                 EncodedVersion::Noncurrent(version, value) => {
-                    (version, Some(format::decode(value)?), format::decode_class(value)?)
+                    (version, Some(format::decode(value)?), format::decode_storage_class(value)?)
                 }
                 EncodedVersion::DeleteMarker(version) => (version, None, StorageClass::Standard),
             };
 
-            let listed_version = ListedVersion { key: key.to_owned(), version, is_latest, head, class };
-            last_marker = Some(VersionMarker { key: listed_version.key.clone(), version: Some(version.id) });
+            let listed_version =
+                ListedVersion { key: key.to_owned(), version, is_latest, object_head: head, storage_class };
+            last_marker = Some(VersionPageMarker { key: listed_version.key.clone(), version: Some(version.id) });
             page.versions.push(listed_version);
             version_cursor.advance()?;
         }
@@ -131,7 +133,7 @@ fn start_position<'q, R: StateReader>(
         ClientVersionId::Id(version) => StartPosition::AfterVersion(marker, version),
         // A listing returns `null` as its marker only if the key has no older version. If the `null` version has been
         // deleted since, it is therefore safe to continue with the next key.
-        ClientVersionId::Null => match history::find_version(reader, bucket, marker, version)? {
+        ClientVersionId::Null => match version_lookup::find_version(reader, bucket, marker, version)? {
             Some(stored_version) => StartPosition::AfterVersion(marker, stored_version.version().id),
             None => StartPosition::AfterKey(marker),
         },

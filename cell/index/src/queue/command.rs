@@ -18,7 +18,7 @@ pub enum QueueCommand {
         messages: Vec<NewMessage>,
     },
     /// Receives up to `messages_max` messages, and returns [`QueueResponse::Received`]. Submit it without a request id.
-    /// Otherwise the received messages would be stored as the outcome for retries.
+    /// Otherwise the received messages would be stored in the index as the request's recorded outcome.
     Receive {
         queue: QueueRef,
         messages_max: u32,
@@ -37,7 +37,7 @@ pub enum QueueCommand {
         changes: Vec<(Receipt, u32)>,
     },
     /// Deletes a batch of expired messages, or of the messages of a queue that was deleted or purged.
-    Sweep {
+    CleanUpMessages {
         queue_id: QueueId,
     },
     StartRedrive {
@@ -56,10 +56,10 @@ pub enum QueueCommand {
     },
     /// Stores a message that had not reached the standby before a failover, unless this cell already has it. An
     /// encrypted message uses `account_key_id`.
-    SaveUnsent {
+    SaveUnsentMessage {
         queue: QueueRef,
         account_key_id: Option<AccountKeyId>,
-        number: u64,
+        message_number: u64,
         message: Box<Message>,
     },
 }

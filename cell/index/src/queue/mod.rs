@@ -9,7 +9,7 @@
 //! Queues and topics are created and changed like IAM users, through
 //! [`IdentityChange`](crate::identity::IdentityChange).
 
-pub mod blocked;
+pub mod blocked_sources;
 pub mod command;
 pub mod read;
 pub mod topic;
@@ -38,7 +38,7 @@ pub struct Queue {
     pub delay_seconds: u32,
     pub visibility_seconds: u32,
     pub retention_seconds: u32,
-    pub wait_seconds: u32,
+    pub receive_wait_seconds: u32,
     pub message_bytes_max: u32,
     pub redrive_policy: Option<RedrivePolicy>,
     /// The retention period of messages that entered the queue before this time is counted from this time. A restore
@@ -50,10 +50,11 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// The prefix of the name of a webhook's hidden queue.
+    /// The prefix of the name of a webhook's internal queue.
     pub const WEBHOOK_PREFIX: &str = "webhook/";
-    /// A special value of `retention_started_at`, which is set if a message is added while the cell's time is out of
-    /// date. No message expires until the next `Sweep` command replaces it with the actual time.
+    /// A special value of `retention_started_at`, which is set if a message is added while the index's time is out of
+    /// date, for example after an outage. No message expires until the next `CleanUpMessages` command replaces it with
+    /// the actual time.
     pub const RETENTION_SUSPENDED: Timestamp = Timestamp(u64::MAX);
 
     /// A queue with the defaults of SQS.
@@ -66,7 +67,7 @@ impl Queue {
             delay_seconds: 0,
             visibility_seconds: 30,
             retention_seconds: 4 * 24 * 3600,
-            wait_seconds: 0,
+            receive_wait_seconds: 0,
             message_bytes_max: u32::try_from(bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
             redrive_policy: None,
             retention_started_at: Timestamp::default(),
@@ -77,14 +78,14 @@ impl Queue {
 
     /// Whether this is the internal queue of a webhook or of a ListenBucketNotification request. SQS clients cannot see
     /// such queues.
-    pub fn is_hidden(&self) -> bool {
+    pub fn is_internal(&self) -> bool {
         self.name.contains('/')
     }
 
-    /// Whether the retention of a message that entered the queue at `entered_at` is over.
-    pub fn has_expired(&self, entered_at: Timestamp, now: Timestamp) -> bool {
+    /// Whether the retention period of a message that entered the queue at `enqueued_at` is over.
+    pub fn has_expired(&self, enqueued_at: Timestamp, now: Timestamp) -> bool {
         self.retention_started_at != Self::RETENTION_SUSPENDED
-            && add_seconds(entered_at.max(self.retention_started_at), self.retention_seconds) <= now
+            && add_seconds(enqueued_at.max(self.retention_started_at), self.retention_seconds) <= now
     }
 }
 
@@ -127,8 +128,8 @@ impl Message {
     /// Whether `self` and `other` are the same message, possibly in different states. For bucket events the bodies are
     /// compared too, because an event's id is derived from its number, and two cells can assign the same number to
     /// different events.
-    pub fn is_same(&self, other: &Self) -> bool {
-        self.id == other.id && (matches!(self.body, MessageBody::Sealed(_)) || self.body == other.body)
+    pub fn is_same_message(&self, other: &Self) -> bool {
+        self.id == other.id && (matches!(self.body, MessageBody::Encrypted(_)) || self.body == other.body)
     }
 }
 
@@ -154,7 +155,7 @@ impl std::fmt::Display for MessageId {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageBody {
     /// A body that was encrypted with the account's key by the node that proposed the command.
-    Sealed(Bytes),
+    Encrypted(Bytes),
     /// A bucket event. It is stored unencrypted, like all other metadata in the index, because the state machine that
     /// generates it has no encryption keys.
     Event(Box<BucketEvent>),
@@ -178,7 +179,7 @@ pub struct QueueActivity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redrive {
     pub started_at: Timestamp,
-    /// `None` returns each message to its source.
+    /// `None` returns each message to its source queue.
     pub destination: Option<String>,
     /// The queues that the caller may send to.
     pub allowed_queues: Vec<String>,
@@ -190,7 +191,7 @@ pub struct Redrive {
 
 impl Redrive {
     /// Returns the total number of messages that the rate limit allows the redrive to have moved by `now`.
-    pub fn allowed_count(&self, now: Timestamp) -> u64 {
+    pub fn moved_count_limit(&self, now: Timestamp) -> u64 {
         let seconds = now.0.saturating_sub(self.started_at.0) / 1000 + 1;
         self.messages_per_second.map_or(u64::MAX, |rate| seconds.saturating_mul(rate.into())).min(self.total_count)
     }
@@ -201,7 +202,8 @@ pub enum RedriveState {
     Running,
     Completed,
     Cancelled,
-    /// The next message has no source, or its destination does not exist or is not allowed. It stays in the queue.
+    /// The next message has no source queue, or its destination does not exist or is not allowed. It stays in the
+    /// queue.
     Failed {
         destination: Option<String>,
     },
@@ -235,7 +237,7 @@ pub struct MessageTotals {
 pub struct CellQueueState {
     /// Whether any account has ever had a queue, a topic or a notification rule. While this is false, the state machine
     /// skips the lookups for them.
-    pub is_used: bool,
+    pub has_ever_been_used: bool,
     pub bytes: u64,
     /// The last number that was assigned to a message, or to an event as its sequencer.
     pub last_message_number: u64,

@@ -6,9 +6,11 @@
 use super::{MessagePlacement, Queue, QueueBacklog, QueueId, topic::Topic};
 use crate::{
     format::{self, Record},
-    keys::{self, accounts, queues, tags::AccountTag},
+    keys::{self, accounts, queues, row_types::AccountTag},
 };
-use bulkhead_cell_limits::queues::{ACCOUNT_SHARE_DIVISOR, CELL_BYTES_MAX, HIDDEN_COUNTED_MAX, QUOTA_DIVISOR};
+use bulkhead_cell_limits::queues::{
+    ACCOUNT_SHARE_DIVISOR, CELL_MESSAGE_BYTES_MAX, INVISIBLE_MESSAGES_COUNTED_MAX, MESSAGE_QUOTA_DIVISOR,
+};
 use bulkhead_model::{AccountId, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{StateReader, StoreError};
 
@@ -57,7 +59,7 @@ pub fn backlogs(
 
 /// Calls `visit` with the placement and number of each message that becomes visible between `from` and `until`,
 /// inclusive. Stops early if `visit` returns false.
-pub fn for_each_scheduled(
+pub fn for_each_message_visible_between(
     view: &dyn StateReader,
     (account, id): (AccountId, QueueId),
     from: (Timestamp, u64),
@@ -74,22 +76,30 @@ pub fn for_each_scheduled(
 /// an earlier check that found no visible message.
 pub fn has_visible_message(
     view: &dyn StateReader,
-    queue: (AccountId, QueueId),
+    account_and_queue: (AccountId, QueueId),
     last_checked_at: Timestamp,
     now: Timestamp,
 ) -> Result<bool, StoreError> {
     let mut is_found = false;
-    if let Some(backlog) = queues::backlog(queue.0, queue.1).get(view)?.filter(|backlog| backlog.messages > 0) {
-        for_each_scheduled(view, queue, backlog.schedule_start.max((last_checked_at, 0)), now, |_, _| {
-            is_found = true;
-            Ok(false)
-        })?;
+    if let Some(backlog) =
+        queues::backlog(account_and_queue.0, account_and_queue.1).get(view)?.filter(|backlog| backlog.messages > 0)
+    {
+        for_each_message_visible_between(
+            view,
+            account_and_queue,
+            backlog.schedule_start.max((last_checked_at, 0)),
+            now,
+            |_, _| {
+                is_found = true;
+                Ok(false)
+            },
+        )?;
     }
     Ok(is_found)
 }
 
-/// Whether [`Sweep`](super::command::QueueCommand::Sweep) has work to do.
-pub fn needs_sweep(
+/// Whether [`CleanUpMessages`](super::command::QueueCommand::CleanUpMessages) has work to do.
+pub fn needs_message_cleanup(
     view: &dyn StateReader,
     account: AccountId,
     backlog: &QueueBacklog,
@@ -110,21 +120,28 @@ pub struct MessageCounts {
     pub delayed: u64,
 }
 
-/// Counts the messages of a queue. At most [`HIDDEN_COUNTED_MAX`] messages are counted as in flight or delayed, and any
-/// further ones are counted as visible. This may take tens of milliseconds.
+/// Counts the messages of a queue. At most [`INVISIBLE_MESSAGES_COUNTED_MAX`] messages are counted as in flight or
+/// delayed, and any further ones are counted as visible. This may take tens of milliseconds.
 pub fn message_counts(
     view: &dyn StateReader,
-    queue: (AccountId, QueueId),
+    account_and_queue: (AccountId, QueueId),
     now: Timestamp,
 ) -> Result<MessageCounts, StoreError> {
-    let visible = queues::backlog(queue.0, queue.1).get(view)?.map_or(0, |backlog| backlog.messages);
+    let visible =
+        queues::backlog(account_and_queue.0, account_and_queue.1).get(view)?.map_or(0, |backlog| backlog.messages);
     let mut counts = MessageCounts { visible, ..MessageCounts::default() };
     if visible > 0 {
-        for_each_scheduled(view, queue, (now, u64::MAX), Timestamp(u64::MAX), |message_placement, _| {
-            counts.visible -= 1;
-            *if message_placement.is_received { &mut counts.in_flight } else { &mut counts.delayed } += 1;
-            Ok(counts.visible > 0 && counts.in_flight + counts.delayed < HIDDEN_COUNTED_MAX)
-        })?;
+        for_each_message_visible_between(
+            view,
+            account_and_queue,
+            (now, u64::MAX),
+            Timestamp(u64::MAX),
+            |message_placement, _| {
+                counts.visible -= 1;
+                *if message_placement.is_received { &mut counts.in_flight } else { &mut counts.delayed } += 1;
+                Ok(counts.visible > 0 && counts.in_flight + counts.delayed < INVISIBLE_MESSAGES_COUNTED_MAX)
+            },
+        )?;
     }
 
     Ok(counts)
@@ -133,13 +150,13 @@ pub fn message_counts(
 /// Returns the limit, in bytes, on the queued messages of all accounts in the cell. It applies when clients send
 /// messages.
 pub fn cell_quota(capacity: &Capacity) -> u64 {
-    (capacity.bytes / QUOTA_DIVISOR).min(CELL_BYTES_MAX)
+    (capacity.bytes / MESSAGE_QUOTA_DIVISOR).min(CELL_MESSAGE_BYTES_MAX)
 }
 
 /// Returns the limit, in bytes, on the queued messages of one account. It applies when clients send messages.
 pub fn account_quota(view: &dyn StateReader, capacity: &Capacity, account: AccountId) -> Result<u64, StoreError> {
     let bytes = accounts::settings(account).get(view)?.and_then(|settings| settings.bytes_max).unwrap_or(u64::MAX);
-    Ok((bytes / QUOTA_DIVISOR).min(cell_quota(capacity) / ACCOUNT_SHARE_DIVISOR))
+    Ok((bytes / MESSAGE_QUOTA_DIVISOR).min(cell_quota(capacity) / ACCOUNT_SHARE_DIVISOR))
 }
 
 fn scan(

@@ -1,7 +1,7 @@
 //! Reads the queue usage of an account.
 
 use super::{MessageTotals, read};
-use crate::keys::{accounts, queues, tags::AccountTag};
+use crate::keys::{accounts, queues, row_types::AccountTag};
 use bulkhead_model::{AccountId, api::usage::QueueUsage, blueprint::Capacity};
 use bulkhead_raft_store::{StateReader, StoreError};
 

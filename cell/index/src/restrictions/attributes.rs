@@ -1,5 +1,5 @@
 //! Encodes tags and names as restrictions: entries that record a removal of access, so that a restore or failover
-//! cannot undo it. A tag or name counts as a restriction only if a policy may test it.
+//! cannot undo it. A tag or name counts as a restriction only if a policy condition may refer to it.
 //!
 //! Each entry has a scope, which identifies the resource, and the text `KEY=VALUE`, where `KEY` is the suffix of the
 //! condition key.
@@ -12,14 +12,15 @@ use bulkhead_model::{
 };
 use std::collections::BTreeMap;
 
-/// The constants from here to `OBJECT_LOCK_SUFFIX` are appended to a scope to identify the kind of attribute.
-pub const PRINCIPAL_SUFFIX: &str = ":attributes";
+/// The constants from here to `OBJECT_LOCK_SUFFIX` are appended to a scope to identify the kind of attribute. An
+/// attribute whose scope ends with `LATEST_VALUE_SUFFIX` has a single value, so only its latest entry applies.
+pub const PRINCIPAL_ATTRIBUTES_SUFFIX: &str = ":attributes";
 pub const RESOURCE_TAGS_SUFFIX: &str = ":tags";
 pub const LATEST_VALUE_SUFFIX: &str = ":latest";
 pub const SESSION_DURATION_SUFFIX: &str = ":duration";
 pub const VERSIONING_SUFFIX: &str = " versioning:latest";
 pub const MESSAGE_RETENTION_SUFFIX: &str = " retention:latest";
-pub const DEAD_LETTERS_SUFFIX: &str = " dead letters:latest";
+pub const DEAD_LETTER_QUEUE_SUFFIX: &str = " dead letters:latest";
 pub const LIFECYCLE_SUFFIX: &str = " lifecycle:latest";
 pub const CUSTOMER_KEYS_SUFFIX: &str = " SSE-C:latest";
 pub const UNDO_DAYS_SUFFIX: &str = "undo days:latest";
@@ -27,7 +28,7 @@ pub const OBJECT_LOCK_SUFFIX: &str = " lock:latest";
 
 /// A placeholder key, which no real tag can have. A request that replaces all tags of a resource records the removal of
 /// this key, which overrides all earlier entries for the resource's tags.
-pub const OTHER_TAGS: &str = "";
+pub const ALL_TAGS_PLACEHOLDER: &str = "";
 
 pub const USERNAME_PREFIX: &str = "aws:username=";
 
@@ -51,40 +52,43 @@ fn unescape(key: &str) -> String {
 
 /// Returns the entries of `selected` that no later change in `all_restrictions` has replaced. Two cells can each have
 /// changed the same tag or attribute, and their entries arrive in any order.
-pub fn without_replaced(selected: &Restrictions, all_restrictions: &Restrictions) -> Restrictions {
+pub fn without_superseded_entries(selected: &Restrictions, all_restrictions: &Restrictions) -> Restrictions {
     let mut last_changed = BTreeMap::<_, Timestamp>::new();
     let mut last_set = BTreeMap::<_, Timestamp>::new();
-    for (subject, entry) in all_restrictions.entries() {
-        let Some(attribute) = single_valued_attribute(subject) else { continue };
+    for (restriction, entry) in all_restrictions.entries() {
+        let Some(attribute) = single_valued_attribute(restriction) else { continue };
         let update_latest = |latest_time: &mut Timestamp| *latest_time = entry.imposed_at.max(*latest_time);
         update_latest(last_changed.entry(attribute).or_default());
-        if matches!(subject, Restriction::Denial { .. }) && !entry.is_lifted {
+        if matches!(restriction, Restriction::Denial { .. }) && !entry.is_lifted {
             update_latest(last_set.entry(attribute).or_default());
         }
     }
 
-    selected.clone().filter(|subject, entry| {
-        if let Restriction::Denial { scope, .. } = subject
-            && last_changed.get(&(scope.as_str(), OTHER_TAGS)).is_some_and(|changed_at| *changed_at > entry.imposed_at)
+    selected.clone().filter(|restriction, entry| {
+        if let Restriction::Denial { scope, .. } = restriction
+            && last_changed
+                .get(&(scope.as_str(), ALL_TAGS_PLACEHOLDER))
+                .is_some_and(|changed_at| *changed_at > entry.imposed_at)
         {
             return false;
         }
 
         // An entry that sets a value is replaced by any later change. An entry that removes a value is replaced only if
         // a value is set later, and not by another removal.
-        let replacing_changes = if matches!(subject, Restriction::Denial { .. }) { &last_changed } else { &last_set };
-        single_valued_attribute(subject)
+        let replacing_changes =
+            if matches!(restriction, Restriction::Denial { .. }) { &last_changed } else { &last_set };
+        single_valued_attribute(restriction)
             .and_then(|attribute| replacing_changes.get(&attribute))
             .is_none_or(|changed_at| *changed_at <= entry.imposed_at)
     })
 }
 
 /// Returns, for each of the `values`, the time at which its attribute was last changed, if that is recorded.
-pub fn last_changes(restrictions: &Restrictions, values: &[Restriction]) -> Vec<Option<Timestamp>> {
+pub fn last_change_times(restrictions: &Restrictions, values: &[Restriction]) -> Vec<Option<Timestamp>> {
     let all_restrictions = restrictions.with_indirect_denials_as_direct();
     let mut last_changed = BTreeMap::<_, Timestamp>::new();
-    for (subject, entry) in all_restrictions.entries() {
-        if let Some(attribute) = single_valued_attribute(subject) {
+    for (restriction, entry) in all_restrictions.entries() {
+        if let Some(attribute) = single_valued_attribute(restriction) {
             let latest_time = last_changed.entry(attribute).or_default();
             *latest_time = entry.imposed_at.max(*latest_time);
         }
@@ -92,16 +96,15 @@ pub fn last_changes(restrictions: &Restrictions, values: &[Restriction]) -> Vec<
 
     let last_change = |value| {
         let (scope, name) = single_valued_attribute(value)?;
-        last_changed.get(&(scope, name)).max(last_changed.get(&(scope, OTHER_TAGS))).copied()
+        last_changed.get(&(scope, name)).max(last_changed.get(&(scope, ALL_TAGS_PLACEHOLDER))).copied()
     };
     values.iter().map(last_change).collect()
 }
 
-/// If the subject refers to an attribute that has only one value at a time, such as a tag, returns the attribute's
+/// If the restriction refers to an attribute that has only one value at a time, such as a tag, returns the attribute's
 /// scope and name.
-fn single_valued_attribute(subject: &Restriction) -> Option<(&str, &str)> {
-    let (Restriction::Grant { scope, description: detail } | Restriction::Denial { scope, description: detail }) =
-        subject
+fn single_valued_attribute(restriction: &Restriction) -> Option<(&str, &str)> {
+    let (Restriction::RevokedGrant { scope, description } | Restriction::Denial { scope, description }) = restriction
     else {
         return None;
     };
@@ -113,7 +116,7 @@ fn single_valued_attribute(subject: &Restriction) -> Option<(&str, &str)> {
         return Some((scope, ""));
     }
 
-    let (key, _) = detail
+    let (key, _) = description
         .trim_start_matches(WILDCARD_PREFIX)
         .strip_prefix("Tag/")
         .filter(|_| scope.ends_with(RESOURCE_TAGS_SUFFIX))?
@@ -122,14 +125,13 @@ fn single_valued_attribute(subject: &Restriction) -> Option<(&str, &str)> {
     Some((scope, key))
 }
 
-/// Returns the condition key in lower case, if the subject's scope ends with `scope_suffix`.
-pub fn condition_key(subject: &Restriction, scope_suffix: &str) -> Option<String> {
-    let (Restriction::Grant { scope, description: detail } | Restriction::Denial { scope, description: detail }) =
-        subject
+/// Returns the condition key in lower case, if the restriction's scope ends with `scope_suffix`.
+pub fn condition_key(restriction: &Restriction, scope_suffix: &str) -> Option<String> {
+    let (Restriction::RevokedGrant { scope, description } | Restriction::Denial { scope, description }) = restriction
     else {
         return None;
     };
-    scope.ends_with(scope_suffix).then(|| attribute_key(detail))
+    scope.ends_with(scope_suffix).then(|| attribute_key(description))
 }
 
 pub fn attribute_key(attribute: &str) -> String {
@@ -138,17 +140,19 @@ pub fn attribute_key(attribute: &str) -> String {
 
 /// Whether a policy, given in lower case, may depend on the attribute with this key. Any policy with IAM actions may
 /// depend on a user's name, because the name is part of the resource ARN in those requests.
-pub fn is_tested(key: &str, policy: &str) -> bool {
+pub fn policy_may_depend_on(key: &str, policy: &str) -> bool {
     policy.contains(key) || key == "aws:username" && policy.contains("\"iam:")
 }
 
-pub fn is_tag(subject: &Restriction) -> bool {
-    condition_key(subject, RESOURCE_TAGS_SUFFIX).is_some()
+pub fn is_tag_entry(restriction: &Restriction) -> bool {
+    condition_key(restriction, RESOURCE_TAGS_SUFFIX).is_some()
 }
 
-/// Whether the subject is a tag of a user or role, which the policies of any account can test. The scope of an identity
-/// is its id. The scopes of all other resources contain a space, as in `bucket NAME`.
-pub fn is_identity_tag(subject: &Restriction) -> bool {
-    let (Restriction::Grant { scope, .. } | Restriction::Denial { scope, .. }) = subject else { return false };
-    is_tag(subject) && !scope.contains(' ')
+/// Whether the restriction concerns a tag of a user or role. The policies of any account can refer to such a tag. The
+/// scope of an identity is its id, whereas the scopes of all other resources contain a space, as in `bucket NAME`.
+pub fn is_identity_tag(restriction: &Restriction) -> bool {
+    let (Restriction::RevokedGrant { scope, .. } | Restriction::Denial { scope, .. }) = restriction else {
+        return false;
+    };
+    is_tag_entry(restriction) && !scope.contains(' ')
 }

@@ -1,9 +1,10 @@
-//! Compares the conditions of policy statements. All replicas must compute the same results.
+//! Compares the conditions of policy statements. All replicas of the index must compute the same results.
 //!
-//! A condition is met if all of its tests pass. A test passes if the request matches one of its values or, with a
-//! negated operator, none of them. A missing condition is `null`.
+//! A condition is met if all of its tests pass. A test consists of an operator, a key and values. It passes if the
+//! request matches one of the values or, with a negated operator, none of them. A missing condition is represented by
+//! JSON `null`.
 
-use super::values::{add_overlaps, as_list, has_extra_variable, includes_pattern, union_values};
+use super::values::{add_overlap_patterns, as_list, has_extra_variable, pattern_covers, union_values};
 use bulkhead_policy::{Comparison, ConditionTest, Operator, Quantifier, parse_date};
 use serde_json::Value;
 use std::net::IpAddr;
@@ -12,8 +13,8 @@ use std::net::IpAddr;
 const NULL_OPERATOR: &str = "Null";
 
 /// Whether every request that meets `narrow` provably meets `wide`.
-pub fn includes(wide: &Value, narrow: &Value) -> bool {
-    tests(wide).all(|(operator, key, wide_values)| {
+pub fn condition_covers(wide: &Value, narrow: &Value) -> bool {
+    condition_tests(wide).all(|(operator, key, wide_values)| {
         if passes_without_key(operator) && narrow[NULL_OPERATOR][key] == "true" {
             return true;
         }
@@ -33,9 +34,9 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
 pub fn intersection(condition: &Value, other: &Value) -> Option<Value> {
     let mut combined = condition.clone();
     let mut absent_keys = Vec::new();
-    for (operator, key, other_values) in tests(other) {
+    for (operator, key, other_values) in condition_tests(other) {
         // A policy must not contain the same key with different capitalization.
-        if tests(condition).any(|(existing_operator, existing_key, _)| {
+        if condition_tests(condition).any(|(existing_operator, existing_key, _)| {
             existing_operator == operator && existing_key != key && existing_key.eq_ignore_ascii_case(key)
         }) {
             return None;
@@ -81,11 +82,12 @@ pub fn intersection(condition: &Value, other: &Value) -> Option<Value> {
 
 /// Returns a condition that is equivalent to `condition`, but also lists the overlaps between its wildcard patterns and
 /// those of `other`, so that [`intersection`] can find them.
-pub fn with_overlaps(condition: &Value, other: &Value) -> Value {
+pub fn with_overlap_patterns(condition: &Value, other: &Value) -> Value {
     let mut extended = condition.clone();
-    for (operator, key, _) in tests(condition).filter(|(operator, ..)| has_patterns(operator) && !is_negated(operator))
+    for (operator, key, _) in
+        condition_tests(condition).filter(|(operator, ..)| supports_wildcards(operator) && !is_negated(operator))
     {
-        add_overlaps(&mut extended[operator][key], &other[operator][key]);
+        add_overlap_patterns(&mut extended[operator][key], &other[operator][key]);
     }
     extended
 }
@@ -93,28 +95,30 @@ pub fn with_overlaps(condition: &Value, other: &Value) -> Value {
 /// Returns one variant of `condition` for each test that it shares with `other`. In each variant, that test keeps only
 /// the values that do not overlap those of `other`.
 pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Value> {
-    tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(move |(operator, key, values)| {
-        let other_values = other[operator].get(key)?;
-        let is_shared = |value| {
-            is_covered_by(operator, value, other_values)
-                || as_list(other_values).iter().any(|candidate| is_covered_by(operator, candidate, value))
-        };
-        let remaining_values: Vec<_> = as_list(values).iter().filter(|value| !is_shared(*value)).cloned().collect();
+    condition_tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(
+        move |(operator, key, values)| {
+            let other_values = other[operator].get(key)?;
+            let is_shared = |value| {
+                is_covered_by(operator, value, other_values)
+                    || as_list(other_values).iter().any(|candidate| is_covered_by(operator, candidate, value))
+            };
+            let remaining_values: Vec<_> = as_list(values).iter().filter(|value| !is_shared(*value)).cloned().collect();
 
-        let mut narrowed_condition = condition.clone();
-        narrowed_condition[operator][key] = (!remaining_values.is_empty()).then_some(remaining_values)?.into();
-        Some(narrowed_condition)
-    })
+            let mut narrowed_condition = condition.clone();
+            narrowed_condition[operator][key] = (!remaining_values.is_empty()).then_some(remaining_values)?.into();
+            Some(narrowed_condition)
+        },
+    )
 }
 
 /// The operator, key and values of each test.
-fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> {
+fn condition_tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> {
     condition.as_object().into_iter().flatten().flat_map(|(operator, keys)| {
         keys.as_object().into_iter().flatten().map(move |(key, values)| (operator, key, values))
     })
 }
 
-fn has_patterns(operator: &str) -> bool {
+fn supports_wildcards(operator: &str) -> bool {
     Operator::parse(operator).is_some_and(|operator| matches!(operator.test, ConditionTest::Like | ConditionTest::Arn))
 }
 
@@ -122,7 +126,8 @@ fn is_negated(operator: &str) -> bool {
     Operator::parse(operator).is_some_and(|operator| operator.negated)
 }
 
-/// Whether the operator has a prefix or suffix that lets a request without the key pass.
+/// Whether the operator has a prefix or suffix, such as `IfExists`, that makes the test pass if the request does not
+/// have the key.
 fn passes_without_key(operator: &str) -> bool {
     Operator::parse(operator).is_some_and(|operator| operator.if_exists || operator.quantifier == Some(Quantifier::All))
 }
@@ -133,29 +138,29 @@ fn is_covered_by(operator: &str, value: &Value, values: &Value) -> bool {
     let narrow = text(value);
     let test = Operator::parse(operator).map_or(ConditionTest::Equals, |operator| operator.test);
 
-    as_list(values).iter().map(text).any(|wide| wide == narrow || includes_value(test, &wide, &narrow))
+    as_list(values).iter().map(text).any(|wide| wide == narrow || value_covers(test, &wide, &narrow))
 }
 
-fn includes_value(test: ConditionTest, wide: &str, narrow: &str) -> bool {
+fn value_covers(test: ConditionTest, wide: &str, narrow: &str) -> bool {
     let number = |text: &str| text.parse::<f64>().ok();
     match test {
         ConditionTest::Equals => false,
         ConditionTest::EqualsIgnoreCase | ConditionTest::Bool | ConditionTest::Null => {
             wide.to_lowercase() == narrow.to_lowercase()
         }
-        ConditionTest::Like | ConditionTest::Arn => includes_pattern(wide, narrow),
-        ConditionTest::IpAddress => includes_network(wide, narrow),
-        ConditionTest::Number(order) => includes_bound(order, number(wide), number(narrow)),
-        ConditionTest::Date(order) => includes_bound(order, parse_date(wide), parse_date(narrow)),
+        ConditionTest::Like | ConditionTest::Arn => pattern_covers(wide, narrow),
+        ConditionTest::IpAddress => network_covers(wide, narrow),
+        ConditionTest::Number(comparison) => bound_covers(comparison, number(wide), number(narrow)),
+        ConditionTest::Date(comparison) => bound_covers(comparison, parse_date(wide), parse_date(narrow)),
     }
 }
 
-fn includes_bound<T: PartialOrd>(order: Comparison, wide: Option<T>, narrow: Option<T>) -> bool {
+fn bound_covers<T: PartialOrd>(comparison: Comparison, wide: Option<T>, narrow: Option<T>) -> bool {
     let ordering = narrow.zip(wide).and_then(|(narrow, wide)| narrow.partial_cmp(&wide));
-    ordering.is_some_and(|ordering| ordering.is_eq() || order.holds(ordering))
+    ordering.is_some_and(|ordering| ordering.is_eq() || comparison.holds(ordering))
 }
 
-fn includes_network(wide: &str, narrow: &str) -> bool {
+fn network_covers(wide: &str, narrow: &str) -> bool {
     network_bits(wide).zip(network_bits(narrow)).is_some_and(|(wide, narrow)| narrow.starts_with(&wide))
 }
 

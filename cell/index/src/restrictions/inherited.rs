@@ -5,9 +5,9 @@ use super::{
     withdrawals::ANY_STATEMENT,
 };
 use crate::{
-    history::RowReader,
     identity::{Identity, IdentityKind, ManagedPolicy},
     keys::identities,
+    version_lookup::RowReader,
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
@@ -20,12 +20,12 @@ pub enum StatementSource {
 }
 
 impl StatementSource {
-    /// Returns the scope of the restriction entries that list the identity's managed policies or groups that contain
-    /// `Deny` statements. A scope is the string that identifies a resource in an entry.
-    pub fn scope(self, identity: &str) -> String {
+    /// Returns the scope of the restriction entries that list which of the identity's managed policies or groups
+    /// contain `Deny` statements. A scope is the string that identifies a resource in an entry.
+    pub fn scope(self, identity_id: &str) -> String {
         match self {
-            Self::Policy => format!("{identity}:policies"),
-            Self::Group => format!("{identity}:groups"),
+            Self::Policy => format!("{identity_id}:policies"),
+            Self::Group => format!("{identity_id}:groups"),
         }
     }
 
@@ -42,16 +42,23 @@ impl StatementSource {
         name: &str,
     ) -> Result<Option<(String, Timestamp)>, StoreError> {
         Ok(match self {
-            Self::Policy => rows.row(&identities::policy(account, name))?.map(|policy| (policy.id, policy.created_at)),
+            Self::Policy => {
+                rows.get_row(&identities::policy(account, name))?.map(|policy| (policy.id, policy.created_at))
+            }
             Self::Group => rows
-                .row(&identities::identity(account, IdentityKind::Group, name))?
+                .get_row(&identities::identity(account, IdentityKind::Group, name))?
                 .map(|group| (group.id, group.created_at)),
         })
     }
 
     /// Returns the text that refers to the policy or group in a restriction entry. This is its name, followed by the id
     /// for a group, because groups can be renamed.
-    pub fn reference(self, rows: &impl RowReader, account: AccountId, name: &str) -> Result<String, StoreError> {
+    pub fn name_in_restrictions(
+        self,
+        rows: &impl RowReader,
+        account: AccountId,
+        name: &str,
+    ) -> Result<String, StoreError> {
         Ok(match (self, self.id_and_creation_time(rows, account, name)?) {
             (Self::Group, Some((id, _))) => format!("{name} {id}"),
             (Self::Group | Self::Policy, _) => name.into(),
@@ -68,10 +75,10 @@ impl StatementSource {
             // A policy without a row is a predefined one. Those contain no `Deny` statements, so represent it with a
             // generic `Allow`.
             Self::Policy => Ok(rows
-                .row(&identities::policy(account, name))?
+                .get_row(&identities::policy(account, name))?
                 .and_then(policy_statements)
                 .unwrap_or_else(|| vec![parse_grant(ANY_STATEMENT)])),
-            Self::Group => match rows.row(&identities::identity(account, IdentityKind::Group, name))? {
+            Self::Group => match rows.get_row(&identities::identity(account, IdentityKind::Group, name))? {
                 Some(group) => identity_statements(rows, account, &group),
                 None => Ok(Vec::new()),
             },
@@ -110,7 +117,7 @@ fn identity_statements(
 }
 
 /// Returns the restriction scopes of an identity's groups and managed policies.
-pub fn source_scopes(
+pub fn policy_and_group_scopes(
     rows: &impl RowReader,
     account: AccountId,
     identity: &Identity,

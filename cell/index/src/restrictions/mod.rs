@@ -8,21 +8,21 @@
 pub(crate) mod attributes;
 mod conditions;
 pub(crate) mod grants;
-pub mod guards;
 mod inherited;
 pub(crate) mod predecessors;
 pub mod replication_history;
 pub mod requests;
 pub(crate) mod revocations;
 mod rules;
+pub mod safeguards;
+pub mod session_revocation;
+pub(crate) mod statement_texts;
 pub(crate) mod statements;
-pub mod suspect_sessions;
-pub(crate) mod texts;
 mod values;
 pub(crate) mod withdrawals;
 
 use crate::{
-    keys::{self, accounts, entry_with_prefix, tags::AccountTag},
+    keys::{self, accounts, entry_with_prefix, row_types::AccountTag},
     named_key::NamedKey,
     queue::{Queue, read::rows},
     record::BucketId,
@@ -38,22 +38,22 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// A value for `Restriction::RoleSessions` that selects all sessions that were obtained with the token of an identity
-/// provider.
+/// A value for `Restriction::RevokedRoleSessions` that selects all sessions that were obtained with the token of an
+/// identity provider.
 pub const WEB_IDENTITY_SESSIONS: &str = "identity providers";
-/// A value for `Restriction::RoleSessions` that selects all sessions that were obtained with the session of another
-/// role.
+/// A value for `Restriction::RevokedRoleSessions` that selects all sessions that were obtained with the session of
+/// another role.
 pub const CHAINED_ROLE_SESSIONS: &str = "roles";
-/// The prefix that precedes a resource in the name of a `ConfigItemKind::LateRevocation`.
+/// In the name of a `ConfigItemKind::LateRevocation` item, this text precedes the resource to which access was revoked.
 pub const LOST_ACCESS_PREFIX: &str = "principals that lost access to ";
 /// The name of the inline policy to which an identity's missing `Deny` statements are added.
-pub const DENIALS_POLICY: &str = "BulkheadRestrictions";
-/// If the renaming of a user or group was lost, this tag holds the newer name. Managing the identity then requires
-/// permission for that name too.
-pub const LOST_RENAME_TAG: &str = "bulkhead:later-name";
+pub const RESTRICTIONS_POLICY_NAME: &str = "BulkheadRestrictions";
+/// If a restore or failover undid the renaming of a user or group, this tag holds the newer name. Managing the identity
+/// then requires permission for that name too.
+pub const LOST_NEW_NAME_TAG: &str = "bulkhead:later-name";
 /// The attribute in which a webhook's queue saves its topic and subscription, after a restriction has removed the
 /// subscription.
-pub(crate) const REMOVED_SUBSCRIPTION: &str = "BulkheadRemovedSubscription";
+pub(crate) const REMOVED_SUBSCRIPTION_ATTRIBUTE: &str = "BulkheadRemovedSubscription";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestrictionCommand {
@@ -61,24 +61,24 @@ pub enum RestrictionCommand {
     Merge(Restrictions),
     Activate {
         activation: ActivateCopy,
-        day_ms: u64,
+        day_length_ms: u64,
     },
     /// Resumes the paused items of the account, or of one bucket.
     ConfirmPausedItems {
         bucket: Option<String>,
-        restores_access: bool,
+        restores_withdrawn_access: bool,
     },
-    ResumeObjectAccess {
+    ResumeObjectAclsAndTags {
         bucket: Option<String>,
     },
-    /// Records that objects are about to be copied between two buckets. Sent if the tags in the source bucket may be
-    /// outdated.
-    RecordCopy {
+    /// Records that objects are about to be copied between two buckets. It is proposed if the object tags in the source
+    /// bucket may be outdated.
+    RecordObjectCopy {
         source: String,
         destination: String,
     },
-    /// Records that an object is about to be copied onto itself with new tags. Sent if the object may have changes that
-    /// were lost in a failover.
+    /// Records that an object is about to be copied onto itself with new tags. It is proposed if the object may have
+    /// changes that were lost in a failover.
     RecordRetagging {
         bucket: String,
     },
@@ -99,24 +99,25 @@ pub struct StoredRestriction {
 impl StoredRestriction {
     /// Whether a cell without this entry may delete versions or messages that it should have kept, either automatically
     /// or at the request of a principal that has lost access.
-    pub fn affects_retention(&self) -> bool {
-        let settings = [
+    pub fn may_prevent_deletions(&self) -> bool {
+        let setting_suffixes = [
             attributes::VERSIONING_SUFFIX,
             attributes::LIFECYCLE_SUFFIX,
             attributes::OBJECT_LOCK_SUFFIX,
             attributes::CUSTOMER_KEYS_SUFFIX,
             attributes::MESSAGE_RETENTION_SUFFIX,
-            attributes::DEAD_LETTERS_SUFFIX,
+            attributes::DEAD_LETTER_QUEUE_SUFFIX,
         ];
 
-        revocations::Revocation::from_restriction(&self.restriction).is_some() && !self.state.is_lifted
-            || matches!(&self.restriction, Restriction::Grant { description: detail, .. } if detail.starts_with("dead letters "))
+        revocations::RevocationKind::from_restriction(&self.restriction).is_some() && !self.state.is_lifted
+            || matches!(&self.restriction, Restriction::RevokedGrant { description , .. } if description.starts_with("dead letters "))
             || matches!(&self.restriction, Restriction::Denial { scope, .. } if scope.starts_with("key ") && !self.state.is_lifted)
-            || settings.iter().any(|setting| attributes::condition_key(&self.restriction, setting).is_some())
+            || setting_suffixes.iter().any(|suffix| attributes::condition_key(&self.restriction, suffix).is_some())
     }
 }
 
-/// A row of an account's configuration, identified in the same way in every cell.
+/// A row of an account's configuration, or a pause or warning that has no row. It is identified in the same way in
+/// every cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigItem {
     pub kind: ConfigItemKind,
@@ -149,17 +150,17 @@ pub enum ConfigItemKind {
     KeyAlias,
     /// A change of the KMS key or object lock of a bucket or some of its objects may have been lost. This kind has no
     /// row, and is only reported to the operator.
-    ObjectProtection,
+    LostObjectProtection,
     Logging,
-    /// An access key that worked for a while after it was revoked or restricted. This kind is only reported to the
-    /// operator.
+    /// A key or principal kept its access for a while after that access was revoked or restricted. This kind is only
+    /// reported to the operator.
     LateRevocation,
     /// Any version in a bucket may have lost its lock, so none can be deleted. This kind is always paused together with
-    /// `ObjectProtection`.
-    ObjectLocks,
+    /// `LostObjectProtection`.
+    LostObjectLocks,
     /// Some of the account's restrictions were dropped for lack of space, so any policy may be missing a `Deny`
     /// statement. This kind is only reported to the operator.
-    DroppedDenials,
+    DroppedDenyStatements,
     /// A backup may contain changes that the account has lost: see `Restriction::NewerBackup`. The item's name is the
     /// time of the backup.
     NewerBackup,
@@ -176,11 +177,11 @@ impl ConfigItem {
 
     /// Whether the item is the lifecycle rule that expires unsent writes, which had not reached the standby before a
     /// failover.
-    pub fn is_unsent_expiry_rule(&self) -> bool {
+    pub fn is_unsent_writes_expiry_rule(&self) -> bool {
         self.kind == ConfigItemKind::Lifecycle && crate::unsent::is_hidden_bucket(&String::from_utf8_lossy(&self.name))
     }
 
-    pub fn is_object_access(&self) -> bool {
+    pub fn is_object_acls_or_tags(&self) -> bool {
         matches!(self.kind, ConfigItemKind::ObjectAcls | ConfigItemKind::ObjectTags)
     }
 
@@ -197,7 +198,7 @@ pub struct PausedItem(pub ConfigItem);
 
 /// The value that a row had before restrictions were applied to it. Kept until the row changes again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WithdrawnItem {
+pub struct OriginalConfigItem {
     pub item: ConfigItem,
     pub original_value: Option<Bytes>,
 }
@@ -206,7 +207,8 @@ pub fn load(view: &dyn StateReader, account: AccountId) -> Result<Restrictions, 
     load_since(view, account, Timestamp::default())
 }
 
-/// Loads the entries that the account's state at `past_time` may not reflect.
+/// Loads the entries that were imposed or applied at or after `past_time`, and that the account's state from that time
+/// may therefore not reflect.
 pub fn load_since(
     view: &dyn StateReader,
     account: AccountId,
@@ -214,13 +216,16 @@ pub fn load_since(
 ) -> Result<Restrictions, StoreError> {
     let mut entries = Vec::new();
     for (_, stored) in rows(view, &accounts::kind_prefix(AccountTag::Restriction, account), &[], usize::MAX)? {
-        let StoredRestriction { restriction: subject, state: entry, applied_at } = stored;
-        // The `Forgotten` entry is rewritten whenever the restrictions exceed their size limit, so ignore when it was
-        // applied. Its `imposed` time is that of the last entry that was dropped.
-        let effective_at =
-            if subject == Restriction::Forgotten { entry.imposed_at } else { entry.imposed_at.max(applied_at) };
+        let StoredRestriction { restriction, state, applied_at } = stored;
+        // The `EvictionMarker` entry is rewritten whenever the restrictions exceed their size limit, so ignore when it
+        // was applied. Its `imposed_at` is that of the last entry that was dropped.
+        let effective_at = if restriction == Restriction::EvictionMarker {
+            state.imposed_at
+        } else {
+            state.imposed_at.max(applied_at)
+        };
         if effective_at >= past_time {
-            entries.push((subject, entry));
+            entries.push((restriction, state));
         }
     }
 
@@ -235,7 +240,7 @@ pub fn has_missing_changes(view: &dyn StateReader, account: AccountId) -> Result
 
 /// Returns the time of the earliest failover or recovery whose lost changes are still missing.
 pub fn missing_changes_since(view: &dyn StateReader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
-    let unresolved_losses = losses(view, account)?.filter(|loss| !loss.state.is_lifted);
+    let unresolved_losses = lost_changes_entries(view, account)?.filter(|loss| !loss.state.is_lifted);
     Ok(unresolved_losses.map(|loss| loss.state.imposed_at.min(loss.applied_at)).min())
 }
 
@@ -246,9 +251,10 @@ pub(crate) fn lost_periods_before(
     account: AccountId,
     time: Timestamp,
 ) -> Result<Vec<RangeInclusive<Timestamp>>, StoreError> {
-    let unsaved_losses =
-        losses(view, account)?.map(|loss| loss.state).filter(|entry| !entry.is_lifted && entry.imposed_at < time);
-    let Some(first_loss_at) = unsaved_losses.map(|entry| entry.imposed_at).min() else { return Ok(Vec::new()) };
+    let unrecovered_losses = lost_changes_entries(view, account)?
+        .map(|loss| loss.state)
+        .filter(|entry| !entry.is_lifted && entry.imposed_at < time);
+    let Some(first_loss_at) = unrecovered_losses.map(|entry| entry.imposed_at).min() else { return Ok(Vec::new()) };
 
     let mut periods = lost_periods(&load(view, account)?);
     periods.retain(|period| *period.end() >= first_loss_at && *period.end() < time);
@@ -260,8 +266,8 @@ pub(crate) fn lost_periods_before(
 /// Returns the periods whose changes may have been lost in a failover or recovery, ordered by their end.
 pub(crate) fn lost_periods(restrictions: &Restrictions) -> Vec<RangeInclusive<Timestamp>> {
     let mut periods = Vec::new();
-    for (subject, entry) in restrictions.entries() {
-        if let Restriction::LostReplicas(since) = subject {
+    for (restriction, entry) in restrictions.entries() {
+        if let Restriction::LostReplicas(since) = restriction {
             periods.push(*since..=entry.imposed_at);
         }
     }
@@ -271,20 +277,24 @@ pub(crate) fn lost_periods(restrictions: &Restrictions) -> Vec<RangeInclusive<Ti
 
 /// Whether the account has ever lost changes in a failover or recovery. If so, its rows may still contain denials that
 /// were removed in the lost changes.
-pub fn was_recovered(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(losses(view, account)?.next().is_some())
+pub fn has_ever_lost_changes(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(lost_changes_entries(view, account)?.next().is_some())
 }
 
 /// Returns the epoch number to store in new restriction entries, or `None` if the cell does not serve the account.
 /// Entries with different epochs do not replace each other. Recovering a cell does not change the account's epoch, so
-/// the time of the last data loss is added to keep new entries distinct from the lost ones.
-pub(crate) fn recording_epoch(view: &dyn StateReader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+/// the timestamp of the last data loss is added to the epoch number. This keeps new entries distinct from the lost
+/// ones.
+pub(crate) fn epoch_for_new_restrictions(
+    view: &dyn StateReader,
+    account: AccountId,
+) -> Result<Option<Epoch>, StoreError> {
     let AccountPresence::Serving { epoch } = crate::move_state::load(view, account)?.presence else { return Ok(None) };
-    let last_loss_at = losses(view, account)?.map(|loss| loss.state.imposed_at).max().unwrap_or_default();
+    let last_loss_at = lost_changes_entries(view, account)?.map(|loss| loss.state.imposed_at).max().unwrap_or_default();
     Ok(Some(Epoch(epoch.0 + last_loss_at.0)))
 }
 
-pub(crate) fn losses(
+pub(crate) fn lost_changes_entries(
     view: &dyn StateReader,
     account: AccountId,
 ) -> Result<impl Iterator<Item = StoredRestriction>, StoreError> {
@@ -305,12 +315,12 @@ pub fn may_have_unsent_writes(view: &dyn StateReader, account: AccountId) -> Res
 pub fn load_state(
     view: &dyn StateReader,
     account: AccountId,
-    subject: &Restriction,
+    restriction: &Restriction,
 ) -> Result<Option<RestrictionState>, StoreError> {
-    Ok(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.state))
+    Ok(keys::restrictions::entry(account, restriction).get(view)?.map(|stored| stored.state))
 }
 
-pub fn paused_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
+pub fn paused_config_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
     let paused_rows = rows(view, &accounts::kind_prefix(AccountTag::Paused, account), &[], usize::MAX)?;
     Ok(paused_rows.into_iter().map(|(_, PausedItem(item))| item).collect())
 }
@@ -334,8 +344,8 @@ pub fn is_paused_for_bucket(
     is_paused(view, state.owner, kind, state.name)
 }
 
-/// Returns the subject that records when an operator ended the pause of a bucket's object tags.
-pub(crate) fn tags_confirmation_subject(bucket: &str) -> Restriction {
+/// Returns the restriction that records when an operator ended the pause of a bucket's object tags.
+pub(crate) fn tags_confirmation_entry(bucket: &str) -> Restriction {
     Restriction::Denial { scope: format!("confirmed tags of {bucket}"), description: "before".into() }
 }
 
@@ -346,19 +356,19 @@ pub(crate) fn had_outdated_tags(
     bucket: &str,
     time: Timestamp,
 ) -> Result<bool, StoreError> {
-    let confirmation = load_state(view, account, &tags_confirmation_subject(bucket))?;
-    let forgotten_entry = load_state(view, account, &Restriction::Forgotten)?;
-    Ok(confirmation.or(forgotten_entry).is_some_and(|entry| time <= entry.imposed_at))
+    let confirmation = load_state(view, account, &tags_confirmation_entry(bucket))?;
+    let eviction_marker = load_state(view, account, &Restriction::EvictionMarker)?;
+    Ok(confirmation.or(eviction_marker).is_some_and(|entry| time <= entry.imposed_at))
 }
 
 /// Whether the item is a webhook whose subscription was withdrawn.
 pub fn is_removed_webhook(view: &dyn StateReader, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
     let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;
-    Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION)))
+    Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION_ATTRIBUTE)))
 }
 
-/// Whether a copy between two buckets of the account needs a [`RestrictionCommand::RecordCopy`] first.
-pub fn must_record_copy(
+/// Whether copying an object between two buckets of the account needs a [`RestrictionCommand::RecordObjectCopy`] first.
+pub fn must_record_object_copy(
     view: &dyn StateReader,
     account: AccountId,
     source: &str,
@@ -367,17 +377,20 @@ pub fn must_record_copy(
     if is_paused(view, account, ConfigItemKind::ObjectTags, source)? {
         return Ok(!is_paused(view, account, ConfigItemKind::ObjectTags, destination)?);
     }
-    let Some(epoch) = recording_epoch(view, account)? else { return Ok(false) };
+    let Some(epoch) = epoch_for_new_restrictions(view, account)? else { return Ok(false) };
     Ok(has_missing_changes(view, account)?
-        && load_state(view, account, &Restriction::for_object_copy(source, destination, epoch))?.is_none())
+        && load_state(view, account, &Restriction::for_copy_between_buckets(source, destination, epoch))?.is_none())
 }
 
-pub fn withdrawn_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<WithdrawnItem>, StoreError> {
-    let withdrawn_rows = rows(view, &accounts::kind_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
-    Ok(withdrawn_rows.into_iter().map(|(_, withdrawn)| withdrawn).collect())
+pub fn original_config_items(
+    view: &dyn StateReader,
+    account: AccountId,
+) -> Result<Vec<OriginalConfigItem>, StoreError> {
+    let original_rows = rows(view, &accounts::kind_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
+    Ok(original_rows.into_iter().map(|(_, original)| original).collect())
 }
 
-/// Returns up to `max` accounts above `after` that have a row of type `tag` in `family`.
+/// Returns up to `max` accounts whose ids are greater than `after` and that have a row of type `tag` in `family`.
 pub fn accounts_with_row_type(
     view: &dyn StateReader,
     family: StateColumnFamily,

@@ -2,21 +2,22 @@
 //!
 //! A revocation is recorded as a restriction entry, whose scope contains the resource's name. Granting access to the
 //! new resource would therefore cancel the entries of the old one. To prevent that, the old entries are copied to a
-//! separate predecessor scope. The copies apply whenever a state is restored that is older than the original entry.
+//! separate predecessor scope. If the account is restored to a time before the revocation, the copied entry revokes the
+//! access again.
 
 use super::{attributes::LATEST_VALUE_SUFFIX, withdrawals};
 use bulkhead_model::restrictions::{Restriction, Restrictions};
 
-const PREFIX: &str = "earlier ";
+const PREDECESSOR_SCOPE_PREFIX: &str = "earlier ";
 
 pub fn predecessor_scope(original: &str) -> String {
-    format!("{PREFIX}{original}")
+    format!("{PREDECESSOR_SCOPE_PREFIX}{original}")
 }
 
-/// Returns a copy of `subject` in the predecessor scope, or `None` if the subject does not restrict `resource`. The
-/// resource is given by kind and name, such as `queue jobs`.
-pub fn to_predecessor(subject: &Restriction, resource: &str) -> Option<Restriction> {
-    with_scope(subject, |original| {
+/// Returns a copy of `restriction` in the predecessor scope, or `None` if it does not apply to `resource`. The resource
+/// is given by kind and name, such as `queue jobs`.
+pub fn copy_to_predecessor_scope(restriction: &Restriction, resource: &str) -> Option<Restriction> {
+    with_scope(restriction, |original| {
         let rest = original.strip_prefix(resource)?;
         let is_same_resource = rest.is_empty() || rest.starts_with([' ', ':']);
         (is_same_resource && !rest.ends_with(LATEST_VALUE_SUFFIX)).then(|| predecessor_scope(original))
@@ -25,29 +26,31 @@ pub fn to_predecessor(subject: &Restriction, resource: &str) -> Option<Restricti
 
 /// Whether this is a predecessor scope. Its entries may come from several earlier resources with the same name.
 pub fn is_predecessor_scope(scope: &str) -> bool {
-    scope.starts_with(PREFIX)
+    scope.starts_with(PREDECESSOR_SCOPE_PREFIX)
 }
 
-/// Whether `copy` is an exception to a withdrawal (it keeps part of the access), although an earlier resource with the
-/// same name has the same withdrawal without that exception.
-pub fn is_new_exception(restrictions: &Restrictions, copy: &Restriction) -> bool {
-    let Restriction::Remainder { scope, withdrawn, description: detail } = copy else { return false };
-    let grant = Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() };
-    let is_recorded = restrictions.get(copy).is_some() && !withdrawals::is_outdated_exception(restrictions, copy);
-    !detail.starts_with('[') && restrictions.get(&grant).is_some() && !is_recorded
+/// Whether `copied_entry` exempts part of a grant from a withdrawal, although an earlier resource with the same name
+/// has the same withdrawal without that exemption.
+pub fn is_new_exception(restrictions: &Restrictions, copied_entry: &Restriction) -> bool {
+    let Restriction::StillAllowedPart { scope, revoked_grant, description } = copied_entry else { return false };
+    let withdrawal = Restriction::RevokedGrant { scope: scope.clone(), description: revoked_grant.clone() };
+    let is_recorded =
+        restrictions.get(copied_entry).is_some() && !withdrawals::is_outdated_exception(restrictions, copied_entry);
+    !description.starts_with('[') && restrictions.get(&withdrawal).is_some() && !is_recorded
 }
 
-pub fn from_predecessor(copy: &Restriction) -> Option<Restriction> {
-    with_scope(copy, |scope| scope.strip_prefix(PREFIX).map(String::from))
+pub fn with_original_scope(copied_entry: &Restriction) -> Option<Restriction> {
+    with_scope(copied_entry, |scope| scope.strip_prefix(PREDECESSOR_SCOPE_PREFIX).map(String::from))
 }
 
-fn with_scope(subject: &Restriction, change: impl Fn(&str) -> Option<String>) -> Option<Restriction> {
-    let mut new_subject = subject.clone();
-    let (Restriction::Grant { scope, .. } | Restriction::Denial { scope, .. } | Restriction::Remainder { scope, .. }) =
-        &mut new_subject
+fn with_scope(restriction: &Restriction, change: impl Fn(&str) -> Option<String>) -> Option<Restriction> {
+    let mut new_restriction = restriction.clone();
+    let (Restriction::RevokedGrant { scope, .. }
+    | Restriction::Denial { scope, .. }
+    | Restriction::StillAllowedPart { scope, .. }) = &mut new_restriction
     else {
         return None;
     };
     *scope = change(scope)?;
-    Some(new_subject)
+    Some(new_restriction)
 }

@@ -1,7 +1,7 @@
 //! Records when a bucket's replication rules were added and removed. After a recovery, a version may be replicated late
 //! or a second time. It must then go only to the destinations that were configured when it was written.
 
-use super::grants::rule_digest;
+use super::grants::value_digest;
 use crate::{
     lifecycle::ObjectFilter,
     replication::{ReplicationCandidate, ReplicationConfig, ReplicationDestination, ReplicationRule},
@@ -18,8 +18,10 @@ use std::collections::BTreeMap;
 struct RuleSelector {
     destination: String,
     filter: ObjectFilter,
-    has_markers: bool,
-    has_named_keys: bool,
+    #[serde(rename = "has_markers")]
+    replicates_delete_markers: bool,
+    #[serde(rename = "has_named_keys")]
+    replicates_kms_objects: bool,
 }
 
 impl RuleSelector {
@@ -27,18 +29,20 @@ impl RuleSelector {
         Self {
             destination: rule.destination.bucket.clone(),
             filter: rule.filter.clone(),
-            has_markers: rule.replicates_delete_markers != Some(false),
-            has_named_keys: rule.replicates_kms_objects == Some(true),
+            replicates_delete_markers: rule.replicates_delete_markers != Some(false),
+            replicates_kms_objects: rule.replicates_kms_objects == Some(true),
         }
     }
 
     fn selects(&self, candidate: ReplicationCandidate<'_>) -> bool {
         match candidate {
-            ReplicationCandidate::Object { filter_input, has_named_key } => {
-                self.filter.matches(&filter_input) && (self.has_named_keys || !has_named_key)
+            ReplicationCandidate::Object { filter_input, uses_kms_key: has_named_key } => {
+                self.filter.matches(&filter_input) && (self.replicates_kms_objects || !has_named_key)
             }
             ReplicationCandidate::DeleteMarker { key } => {
-                self.has_markers && !self.filter.tests_size_or_tags() && self.filter.matches_key(key)
+                self.replicates_delete_markers
+                    && !self.filter.has_size_or_tag_condition()
+                    && self.filter.matches_key(key)
             }
         }
     }
@@ -56,13 +60,13 @@ fn selectors_by_digest(replication: Option<&ReplicationConfig>) -> BTreeMap<Stri
     let enabled_rules = replication.into_iter().flat_map(|config| &config.rules).filter(|rule| rule.is_enabled);
     enabled_rules
         .map(RuleSelector::from_rule)
-        .map(|rule_selector| (rule_digest(&rule_selector), rule_selector))
+        .map(|rule_selector| (value_digest(&rule_selector), rule_selector))
         .collect()
 }
 
 /// Returns the history entry for a change of a bucket's replication configuration, or `None` if the new rules select
 /// the same versions as the old ones.
-pub(crate) fn entry(
+pub(crate) fn history_entry(
     bucket: &str,
     before: Option<&ReplicationConfig>,
     after: Option<&ReplicationConfig>,
@@ -85,7 +89,7 @@ pub(crate) fn entry(
 /// A rule that a bucket has or once had.
 struct RuleHistory {
     rule_selector: RuleSelector,
-    is_present: bool,
+    is_in_current_config: bool,
     /// The times at which the rule was added (true) or removed (false), in ascending order.
     changes: Vec<(Timestamp, bool)>,
 }
@@ -98,7 +102,7 @@ impl RuleHistory {
 
         // A recovery can restore a rule without recording the addition. The rule therefore also counts as active if its
         // next change is a removal, or if it has no later change and still exists.
-        was_added || later.first().map_or(self.is_present, |(_, is_added)| !is_added)
+        was_added || later.first().map_or(self.is_in_current_config, |(_, is_added)| !is_added)
     }
 }
 
@@ -117,20 +121,20 @@ impl ReplicationHistory {
         let mut changes = BTreeMap::<_, Vec<_>>::new();
         let mut unknown_until = None;
 
-        for (subject, entry) in restrictions.entries().filter(|(_, entry)| !entry.is_lifted) {
-            let Restriction::Denial { scope, description: detail } = subject else { continue };
+        for (restriction, entry) in restrictions.entries().filter(|(_, entry)| !entry.is_lifted) {
+            let Restriction::Denial { scope, description } = restriction else { continue };
             if *scope != bucket_scope {
                 continue;
             }
-            let Ok(Change(changed_at, added, removed)) = serde_json::from_str(detail) else {
+            let Ok(Change(changed_at, added, removed)) = serde_json::from_str(description) else {
                 unknown_until = unknown_until.max(Some(entry.imposed_at));
                 continue;
             };
 
             added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((changed_at, true)));
             for rule_selector in removed {
-                changes.entry(rule_digest(&rule_selector)).or_default().push((changed_at, false));
-                selectors.insert(rule_digest(&rule_selector), (rule_selector, false));
+                changes.entry(value_digest(&rule_selector)).or_default().push((changed_at, false));
+                selectors.insert(value_digest(&rule_selector), (rule_selector, false));
             }
         }
 
@@ -140,10 +144,10 @@ impl ReplicationHistory {
                 .map(|(digest, rule_selector)| (digest, (rule_selector, true))),
         );
 
-        let to_rule_history = |(digest, (rule_selector, is_present))| {
+        let to_rule_history = |(digest, (rule_selector, is_in_current_config))| {
             let mut changes = changes.remove(&digest).unwrap_or_default();
             changes.sort_unstable();
-            RuleHistory { rule_selector, is_present, changes }
+            RuleHistory { rule_selector, is_in_current_config, changes }
         };
         Self { current, rules: selectors.into_iter().map(to_rule_history).collect(), unknown_until }
     }
@@ -183,7 +187,7 @@ impl ReplicationHistory {
 mod tests {
     use super::*;
 
-    fn rules(prefixes: impl IntoIterator<Item = impl ToString>) -> ReplicationConfig {
+    fn config_with_prefixes(prefixes: impl IntoIterator<Item = impl ToString>) -> ReplicationConfig {
         let rule = |prefix: String| ReplicationRule {
             id: prefix.clone(),
             priority: None,
@@ -191,7 +195,7 @@ mod tests {
             filter: ObjectFilter { prefix: Some(prefix), ..ObjectFilter::default() },
             replicates_delete_markers: None,
             replicates_kms_objects: None,
-            disabled_options: (false, false),
+            explicitly_disabled_options: (false, false),
             destination: ReplicationDestination {
                 bucket: "to".into(),
                 expected_owner: None,
@@ -209,54 +213,57 @@ mod tests {
 
     #[test]
     fn rule_restored_by_recovery_applies_from_its_addition() {
-        let [narrow, wide, other_rules] = ["a/b", "a", "a/"].map(|prefix| rules([prefix]));
-        let changes = [(10, None, &narrow), (20, Some(&narrow), &wide), (40, Some(&narrow), &other_rules)];
+        let [narrow, wide, intermediate] = ["a/b", "a", "a/"].map(|prefix| config_with_prefixes([prefix]));
+        let changes = [(10, None, &narrow), (20, Some(&narrow), &wide), (40, Some(&narrow), &intermediate)];
 
-        for (count, current) in [(2, &narrow), (3, &other_rules)] {
+        for (change_count, current) in [(2, &narrow), (3, &intermediate)] {
             let mut restrictions = Restrictions::default();
-            for (time_ms, before, after) in &changes[..count] {
+            for (time_ms, before, after) in &changes[..change_count] {
                 restrictions.impose(
-                    entry("from", *before, Some(after), Timestamp(*time_ms)).expect("the rules differ"),
+                    history_entry("from", *before, Some(after), Timestamp(*time_ms)).expect("the rules differ"),
                     Timestamp(*time_ms),
                 );
             }
             let history = ReplicationHistory::new(&restrictions, "from", current.clone());
 
-            let count_at = |time_ms| {
+            let destination_count_at = |time_ms| {
                 history
                     .original_destinations(ReplicationCandidate::DeleteMarker { key: "a/b" }, Timestamp(time_ms))
                     .len()
             };
-            assert_eq!([5, 15, 30, 50].map(count_at), [0, 1, 1, 1], "after {count} changes");
+            assert_eq!([5, 15, 30, 50].map(destination_count_at), [0, 1, 1, 1], "after {change_count} changes");
         }
     }
 
     #[test]
     fn rule_added_to_large_configuration_skips_earlier_versions() {
-        let before = rules(100..999);
-        let after = rules(100..1_000);
-        let subject = entry("from", Some(&before), Some(&after), Timestamp(10)).expect("the rules differ");
-        assert!(matches!(&subject, Restriction::Denial { description: what, .. } if what.len() < 100), "{subject:?}");
+        let before = config_with_prefixes(100..999);
+        let after = config_with_prefixes(100..1_000);
+        let restriction = history_entry("from", Some(&before), Some(&after), Timestamp(10)).expect("the rules differ");
+        assert!(
+            matches!(&restriction, Restriction::Denial { description , .. } if description.len() < 100),
+            "{restriction:?}"
+        );
 
         let mut restrictions = Restrictions::default();
-        restrictions.impose(subject, Timestamp(10));
+        restrictions.impose(restriction, Timestamp(10));
         let history = ReplicationHistory::new(&restrictions, "from", after);
 
-        let count = |key, time_ms| {
+        let destination_count = |key, time_ms| {
             history.original_destinations(ReplicationCandidate::DeleteMarker { key }, Timestamp(time_ms)).len()
         };
-        assert_eq!([count("998", 5), count("999", 5), count("999", 15)], [1, 0, 1]);
+        assert_eq!([destination_count("998", 5), destination_count("999", 5), destination_count("999", 15)], [1, 0, 1]);
     }
 
     #[test]
     fn version_before_unreadable_entry_has_no_original_destination() {
         let mut restrictions = Restrictions::default();
         restrictions.impose(Restriction::Denial { scope: scope("from"), description: "{".into() }, Timestamp(10));
-        let history = ReplicationHistory::new(&restrictions, "from", rules(["a"]));
+        let history = ReplicationHistory::new(&restrictions, "from", config_with_prefixes(["a"]));
 
-        let count_at = |time_ms| {
+        let destination_count_at = |time_ms| {
             history.original_destinations(ReplicationCandidate::DeleteMarker { key: "a" }, Timestamp(time_ms)).len()
         };
-        assert_eq!([5, 15].map(count_at), [0, 1]);
+        assert_eq!([5, 15].map(destination_count_at), [0, 1]);
     }
 }

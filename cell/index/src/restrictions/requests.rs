@@ -10,38 +10,37 @@
 use super::{
     ConfigItem, ConfigItemKind,
     attributes::{self, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
-    grants,
+    grants, statement_texts,
     statements::{self, PolicyDocument, WILDCARD_PREFIX},
-    texts,
-    withdrawals::{ANY_STATEMENT, remainder},
+    withdrawals::{ANY_STATEMENT, still_allowed_part},
 };
 use crate::{identity::Identity, queue::Queue};
 use bulkhead_model::restrictions::{Restriction, Restrictions};
 use std::collections::BTreeSet;
 
-/// The scope of the entries that record which attributes are tested by session policies. The policies themselves are
-/// not stored.
+/// The scope of the entries that record which attributes are tested by the conditions in session policies. The policies
+/// themselves are not stored.
 const SESSION_POLICIES_SCOPE: &str = "session policies";
 /// Substrings of condition keys, each with the prefix of the attributes that such a condition tests.
-const CONDITION_KEYS: [(&str, &str); 3] =
+const ATTRIBUTE_PREFIX_BY_CONDITION_KEY: [(&str, &str); 3] =
     [("resourcetag/", "tag/"), ("buckettag/", "tag/"), ("kms:resourcealiases", "kms:resourcealiases")];
 
 /// Returns the restrictions for a request that sets tags. `resource` is the kind and the name, such as `queue jobs`, or
 /// the id of a user or role.
 pub fn for_tags_set(resource: &str, tags: &[(String, String)]) -> Vec<Restriction> {
-    let subject = |tag| Restriction::Denial {
+    let to_restriction = |tag| Restriction::Denial {
         scope: format!("{resource}{RESOURCE_TAGS_SUFFIX}"),
         description: attributes::encode_tag(tag),
     };
-    tags.iter().map(subject).collect()
+    tags.iter().map(to_restriction).collect()
 }
 
 pub fn for_tags_removed(resource: &str, keys: &[String]) -> Vec<Restriction> {
-    let subject = |key: &String| Restriction::Grant {
+    let to_restriction = |key: &String| Restriction::RevokedGrant {
         scope: format!("{resource}{RESOURCE_TAGS_SUFFIX}"),
         description: format!("{WILDCARD_PREFIX}{}", attributes::encode_tag(&(key.clone(), String::new()))),
     };
-    keys.iter().map(subject).collect()
+    keys.iter().map(to_restriction).collect()
 }
 
 /// Returns the restrictions for a request that sets a single value: the target key of an alias, the path of an
@@ -51,33 +50,37 @@ pub fn for_value_set(resource: &str, value: &str) -> Vec<Restriction> {
 }
 
 pub fn for_alias_deleted(name: &str) -> Vec<Restriction> {
-    vec![Restriction::Grant { scope: format!("{name}{LATEST_VALUE_SUFFIX}"), description: WILDCARD_PREFIX.into() }]
+    vec![Restriction::RevokedGrant {
+        scope: format!("{name}{LATEST_VALUE_SUFFIX}"),
+        description: WILDCARD_PREFIX.into(),
+    }]
 }
 
-/// Returns restrictions that withdraw all dead-letter queues except `kept_queue`. `scope` identifies a queue or a
-/// topic. For a topic, `subscriber` is the queue whose subscription is changed.
+/// Returns restrictions that withdraw the permission to send to any dead-letter queue except `allowed_queue`. `scope`
+/// identifies a queue or a topic. For a topic, `subscriber` is the queue whose subscription is changed.
 pub fn for_dead_letter_queue_set(
     scope: String,
     subscriber: Option<&str>,
-    kept_queue: Option<&str>,
+    allowed_queue: Option<&str>,
 ) -> Vec<Restriction> {
     let prefix = format!("dead letters {}", subscriber.map(|queue| format!("{queue} ")).unwrap_or_default());
-    let detail = format!("{WILDCARD_PREFIX}{prefix}");
-    let remainder_subject = kept_queue.map(|queue| remainder(&scope, &detail, &format!("{prefix}{queue}")));
-    let cleared_subjects = subscriber
-        .filter(|_| remainder_subject.is_none())
+    let description = format!("{WILDCARD_PREFIX}{prefix}");
+    let allowed_queue_entry =
+        allowed_queue.map(|queue| still_allowed_part(&scope, &description, &format!("{prefix}{queue}")));
+    let cleared_redrive_entries = subscriber
+        .filter(|_| allowed_queue_entry.is_none())
         .map(|queue| for_value_set(&format!("{scope} {queue} redrive"), ""));
 
-    remainder_subject
+    allowed_queue_entry
         .into_iter()
-        .chain(cleared_subjects.unwrap_or_default())
-        .chain([Restriction::Grant { scope, description: detail }])
+        .chain(cleared_redrive_entries.unwrap_or_default())
+        .chain([Restriction::RevokedGrant { scope, description }])
         .collect()
 }
 
 /// Withdraws a group membership. `user` and `group` are ids.
 pub fn for_member_removed(user: String, group: &str) -> Vec<Restriction> {
-    vec![Restriction::Grant { scope: user, description: format!("group id {group}") }]
+    vec![Restriction::RevokedGrant { scope: user, description: format!("group id {group}") }]
 }
 
 /// Returns restrictions that withdraw any statements that another cell has added to this inline policy. `identity` is
@@ -85,14 +88,14 @@ pub fn for_member_removed(user: String, group: &str) -> Vec<Restriction> {
 pub fn for_inline_policy_changed(identity: &Identity, name: &str, document: &str) -> Vec<Restriction> {
     let earlier_documents =
         identity.inline_policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
-    for_policy_set(inline_scope(&identity.id, name), earlier_documents.chain([document]))
+    for_policy_set(inline_policy_scope(&identity.id, name), earlier_documents.chain([document]))
 }
 
 pub fn for_queue_policy_set(scope: &str, document: &str) -> Vec<Restriction> {
     let denials = PolicyDocument::parse(document).denials().into_iter();
     let mut denials =
-        Vec::from_iter(denials.map(|detail| (Restriction::Denial { scope: scope.into(), description: detail }, true)));
-    texts::replace_texts_with_digests(&mut denials);
+        Vec::from_iter(denials.map(|description| (Restriction::Denial { scope: scope.into(), description }, true)));
+    statement_texts::replace_texts_with_digests(&mut denials);
     denials.into_iter().map(|(denial, _)| denial).chain(for_policy_set(scope.into(), [document].into_iter())).collect()
 }
 
@@ -100,15 +103,15 @@ pub fn for_queue_policy_set(scope: &str, document: &str) -> Vec<Restriction> {
 fn for_policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Restriction> {
     let all_statements = documents.flat_map(|text| PolicyDocument::parse(text).statements);
     let kept_statements = all_statements.filter(|statement| !statements::is_denial(statement));
-    let remainders =
-        kept_statements.map(|statement| remainder(&scope, ANY_STATEMENT, &statements::canonical_text(&statement)));
-    BTreeSet::from_iter(remainders)
+    let still_allowed_parts = kept_statements
+        .map(|statement| still_allowed_part(&scope, ANY_STATEMENT, &statements::canonical_text(&statement)));
+    BTreeSet::from_iter(still_allowed_parts)
         .into_iter()
-        .chain([Restriction::Grant { scope: scope.clone(), description: ANY_STATEMENT.into() }])
+        .chain([Restriction::RevokedGrant { scope: scope.clone(), description: ANY_STATEMENT.into() }])
         .collect()
 }
 
-pub(super) fn inline_scope(id: &str, name: &str) -> String {
+pub(super) fn inline_policy_scope(id: &str, name: &str) -> String {
     format!("{id} inline/{name}")
 }
 
@@ -119,28 +122,31 @@ pub fn for_session_duration_set(role_id: &str, seconds: u32) -> Vec<Restriction>
 /// Withdraws all grants of a group, a topic or an identity provider, including those that only another cell has.
 pub fn for_resource_deleted(resource: &str) -> Vec<Restriction> {
     [WILDCARD_PREFIX, ANY_STATEMENT]
-        .map(|detail| Restriction::Grant { scope: resource.into(), description: detail.into() })
+        .map(|description| Restriction::RevokedGrant { scope: resource.into(), description: description.into() })
         .into()
 }
 
 pub fn for_unsubscribe(topic: &str, id: &str) -> Vec<Restriction> {
     let webhook = ConfigItem::new(ConfigItemKind::Queue, format!("{}{id}", Queue::WEBHOOK_PREFIX));
     vec![
-        Restriction::Grant { scope: format!("topic {topic}"), description: format!("subscription id {id}") },
+        Restriction::RevokedGrant { scope: format!("topic {topic}"), description: format!("subscription id {id}") },
         grants::webhook_restriction(&webhook),
     ]
 }
 
 pub fn for_session_issued(policy: &str) -> Vec<Restriction> {
     let text = statements::parse_grant(policy).to_string().to_ascii_lowercase();
-    let tested_keys = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));
-    tested_keys
+    let referenced_keys = ATTRIBUTE_PREFIX_BY_CONDITION_KEY.into_iter().filter(|(key, _)| text.contains(key));
+    referenced_keys
         .map(|(_, prefix)| Restriction::Denial { scope: SESSION_POLICIES_SCOPE.into(), description: prefix.into() })
         .collect()
 }
 
 pub(crate) fn is_used_by_session_policies(restrictions: &Restrictions, key: &str) -> bool {
-    let mut prefixes = CONDITION_KEYS.into_iter().map(|(_, prefix)| prefix).filter(|prefix| key.starts_with(prefix));
+    let mut prefixes = ATTRIBUTE_PREFIX_BY_CONDITION_KEY
+        .into_iter()
+        .map(|(_, prefix)| prefix)
+        .filter(|prefix| key.starts_with(prefix));
     prefixes.any(|prefix| {
         restrictions
             .get(&Restriction::Denial { scope: SESSION_POLICIES_SCOPE.into(), description: prefix.into() })

@@ -1,16 +1,18 @@
-//! Recognises the restrictions that revoke access, and records a marker for each epoch (a period in which one cell
-//! serves the account) in which one is imposed. A restriction is imposed when access is removed, and lifted when it is
-//! granted again.
+//! Recognises the restrictions that revoke access, and records in which epochs they were imposed. An epoch is a period
+//! in which one cell serves the account.
 //!
 //! A revocation may not reach the standby before a failover. If the tenant repeats it in the new cell, the newer entry
-//! replaces the first one. The marker of the earlier epoch still arrives, and shows that the access remained valid for
+//! replaces the first one. The record of the earlier epoch still arrives, and shows that the access remained valid for
 //! too long.
+//!
+//! An *epoch marker* records the epoch for a whole kind of revocation. An *epoch hint* records it for a single
+//! restriction.
 
 use super::{
-    attributes::{LATEST_VALUE_SUFFIX, PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
-    grants::{is_key_deletion, rule_digest},
+    attributes::{LATEST_VALUE_SUFFIX, PRINCIPAL_ATTRIBUTES_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
+    grants::{is_key_deletion, value_digest},
+    statement_texts::STATEMENT_DIGEST_PREFIX,
     statements,
-    texts::REFERENCE_PREFIX,
     withdrawals::{ANY_STATEMENT, withdrawn_grant},
 };
 use bulkhead_model::{
@@ -21,166 +23,188 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The suffix of the scope of a role's trust policy.
 pub const TRUST_SUFFIX: &str = " trust";
-/// The suffix of the scope of epoch hints: `Restriction::Hint` entries that record in which epochs a restriction was
-/// imposed.
-const EPOCHS_SUFFIX: &str = ":epochs";
-const LONG_SESSIONS_GRANT: &str = "long sessions";
+/// The suffix of the scope of epoch hints: `Restriction::IndirectDenial` entries that record in which epochs a
+/// restriction was imposed.
+const EPOCH_HINT_SUFFIX: &str = ":epochs";
+const LONGER_SESSION_DURATION_GRANT: &str = "long sessions";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Revocation {
-    Key,
-    Trust,
+pub enum RevocationKind {
+    AccessKey,
+    TrustPolicy,
     Other,
 }
 
-impl Revocation {
+impl RevocationKind {
     /// Returns the kind of revocation, and the key, role or scope that it affects.
-    pub fn from_restriction(subject: &Restriction) -> Option<(Self, &str)> {
-        if let Restriction::DeletedKey(key) | Restriction::DisabledKey(key) = subject {
-            return Some((Self::Key, key.as_str()));
+    pub fn from_restriction(restriction: &Restriction) -> Option<(Self, &str)> {
+        if let Restriction::DeletedKey(key) | Restriction::DisabledKey(key) = restriction {
+            return Some((Self::AccessKey, key.as_str()));
         }
-        if let Restriction::Session(_) | Restriction::Links(_) | Restriction::RoleSessions(_) = subject {
+        if let Restriction::RevokedSession(_)
+        | Restriction::RevokedShareLinks(_)
+        | Restriction::RevokedRoleSessions(_) = restriction
+        {
             return Some((Self::Other, ""));
         }
 
-        let (Restriction::Grant { scope, description: detail } | Restriction::Denial { scope, description: detail }) =
-            subject
+        let (Restriction::RevokedGrant { scope, description } | Restriction::Denial { scope, description }) =
+            restriction
         else {
             return None;
         };
 
-        let is_permission = ["policy ", "group ", "acl ", "client ", LONG_SESSIONS_GRANT, REFERENCE_PREFIX]
-            .iter()
-            .any(|kind| detail.starts_with(kind))
-            || [PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, " acls", " public policies"]
+        let affects_permissions =
+            ["policy ", "group ", "acl ", "client ", LONGER_SESSION_DURATION_GRANT, STATEMENT_DIGEST_PREFIX]
                 .iter()
-                .any(|kind| scope.ends_with(kind))
-            || detail != ANY_STATEMENT && statements::parse_grant(detail)["Effect"].is_string();
+                .any(|kind| description.starts_with(kind))
+                || [PRINCIPAL_ATTRIBUTES_SUFFIX, RESOURCE_TAGS_SUFFIX, " acls", " public policies"]
+                    .iter()
+                    .any(|kind| scope.ends_with(kind))
+                || description != ANY_STATEMENT && statements::parse_grant(description)["Effect"].is_string();
 
-        is_permission.then(|| {
+        affects_permissions.then(|| {
             scope.strip_suffix(TRUST_SUFFIX).map_or(
-                (Self::Other, scope.trim_end_matches(RESOURCE_TAGS_SUFFIX).trim_end_matches(PRINCIPAL_SUFFIX)),
-                |role| (Self::Trust, role),
+                (
+                    Self::Other,
+                    scope.trim_end_matches(RESOURCE_TAGS_SUFFIX).trim_end_matches(PRINCIPAL_ATTRIBUTES_SUFFIX),
+                ),
+                |role| (Self::TrustPolicy, role),
             )
         })
     }
 
-    fn marker(self, epoch: Epoch) -> Restriction {
+    fn epoch_marker(self, epoch: Epoch) -> Restriction {
         Restriction::Denial { scope: self.scope().into(), description: epoch.0.to_string() }
     }
 
-    pub fn from_marker(subject: &Restriction) -> Option<Self> {
-        let Restriction::Denial { scope, .. } = subject else { return None };
-        [Self::Key, Self::Trust, Self::Other].into_iter().find(|kind| kind.scope() == scope)
+    pub fn from_epoch_marker(restriction: &Restriction) -> Option<Self> {
+        let Restriction::Denial { scope, .. } = restriction else { return None };
+        [Self::AccessKey, Self::TrustPolicy, Self::Other].into_iter().find(|kind| kind.scope() == scope)
     }
 
     fn scope(self) -> &'static str {
         match self {
-            Self::Key => "revoked keys",
-            Self::Trust => "revoked trust policies",
+            Self::AccessKey => "revoked keys",
+            Self::TrustPolicy => "revoked trust policies",
             Self::Other => "revoked permissions",
         }
     }
 }
 
-/// If the changes lower the maximum session duration of a role, returns a subject that counts as a revocation.
+/// If the changes lower the maximum session duration of a role, returns a restriction that counts as a revocation.
 pub fn session_duration_revocation(changes: &[(Restriction, bool)]) -> Option<(Restriction, bool)> {
     let duration = |is_new: bool| {
-        changes.iter().filter(|(_, is_imposed)| *is_imposed == is_new).find_map(|(subject, _)| {
-            let Restriction::Denial { scope, description: detail } = subject else { return None };
-            scope.strip_suffix(SESSION_DURATION_SUFFIX).zip(detail.parse::<u32>().ok())
+        changes.iter().filter(|(_, is_imposed)| *is_imposed == is_new).find_map(|(restriction, _)| {
+            let Restriction::Denial { scope, description } = restriction else { return None };
+            scope.strip_suffix(SESSION_DURATION_SUFFIX).zip(description.parse::<u32>().ok())
         })
     };
 
-    let (role, new) = duration(true)?;
-    let (_, old) = duration(false)?;
-    (new < old).then(|| {
-        (Restriction::Grant { scope: format!("{role}{TRUST_SUFFIX}"), description: LONG_SESSIONS_GRANT.into() }, true)
+    let (role, new_seconds) = duration(true)?;
+    let (_, old_seconds) = duration(false)?;
+    (new_seconds < old_seconds).then(|| {
+        (
+            Restriction::RevokedGrant {
+                scope: format!("{role}{TRUST_SUFFIX}"),
+                description: LONGER_SESSION_DURATION_GRANT.into(),
+            },
+            true,
+        )
     })
 }
 
-/// Records the markers and epoch hints for a command's changes. Each change is a restriction that the command adds
-/// (true) or removes (false).
-pub fn record_markers(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], epoch: Epoch, now: Timestamp) {
+/// Records in which epoch a command's changes were made: one marker for each kind of revocation, and one
+/// `Restriction::IndirectDenial` for each restriction that has an [`epoch_hint_scope`]. Each change is a restriction
+/// that the command adds (true) or removes (false).
+pub fn record_epoch_markers(
+    restrictions: &mut Restrictions,
+    changes: &[(Restriction, bool)],
+    epoch: Epoch,
+    now: Timestamp,
+) {
     let added_restrictions = changes.iter().filter(|(_, is_imposed)| *is_imposed);
-    let kinds: BTreeSet<_> =
-        added_restrictions.filter_map(|(subject, _)| Some(Revocation::from_restriction(subject)?.0)).collect();
-    kinds.into_iter().for_each(|kind| restrictions.impose(kind.marker(epoch), now));
+    let kinds: BTreeSet<_> = added_restrictions
+        .filter_map(|(restriction, _)| Some(RevocationKind::from_restriction(restriction)?.0))
+        .collect();
+    kinds.into_iter().for_each(|kind| restrictions.impose(kind.epoch_marker(epoch), now));
 
     let mut lifted_scopes = BTreeSet::new();
-    for (subject, is_imposed) in changes {
-        let Some(scope) = epoch_hint_scope(subject) else { continue };
-        if restrictions.is_imposed(subject) == Some(false) {
+    for (restriction, is_imposed) in changes {
+        let Some(scope) = epoch_hint_scope(restriction) else { continue };
+        if restrictions.is_imposed(restriction) == Some(false) {
             lifted_scopes.insert(scope);
         } else if *is_imposed {
-            restrictions.impose(Restriction::Hint { scope, description: epoch.0.to_string() }, now);
+            restrictions.impose(Restriction::IndirectDenial { scope, description: epoch.0.to_string() }, now);
         }
     }
 
-    let is_obsolete =
-        |hint: &&Restriction| matches!(hint, Restriction::Hint { scope, .. } if lifted_scopes.contains(scope));
-    let obsolete_hints: Vec<_> = restrictions.imposed().filter(is_obsolete).cloned().collect();
+    let is_obsolete_hint = |hint: &&Restriction| matches!(hint, Restriction::IndirectDenial { scope, .. } if lifted_scopes.contains(scope));
+    let obsolete_hints: Vec<_> = restrictions.imposed().filter(is_obsolete_hint).cloned().collect();
     obsolete_hints.into_iter().for_each(|hint| restrictions.lift(hint));
 }
 
 /// Returns the restrictions that one cell imposed while another cell independently imposed and then lifted them.
 pub fn lifted_concurrently(restrictions: &Restrictions) -> Vec<Restriction> {
     let mut imposed_at_by_scope = BTreeMap::new();
-    for (subject, entry) in restrictions.entries() {
-        if let (Restriction::Hint { scope, .. }, false) = (subject, entry.is_lifted) {
+    for (restriction, entry) in restrictions.entries() {
+        if let (Restriction::IndirectDenial { scope, .. }, false) = (restriction, entry.is_lifted) {
             imposed_at_by_scope.insert(scope, entry.imposed_at);
         }
     }
 
-    let mut subjects = Vec::new();
-    for (subject, _) in restrictions.entries().filter(|(_, entry)| entry.is_lifted) {
-        if let Some(imposed_at) = epoch_hint_scope(subject).and_then(|scope| imposed_at_by_scope.get(&scope)) {
-            subjects.push(subject.clone());
-            subjects.extend(withdrawals_since(restrictions, subject, *imposed_at));
+    let mut concurrently_lifted = Vec::new();
+    for (restriction, _) in restrictions.entries().filter(|(_, entry)| entry.is_lifted) {
+        if let Some(imposed_at) = epoch_hint_scope(restriction).and_then(|scope| imposed_at_by_scope.get(&scope)) {
+            concurrently_lifted.push(restriction.clone());
+            concurrently_lifted.extend(withdrawals_since(restrictions, restriction, *imposed_at));
         }
     }
-    subjects
+    concurrently_lifted
 }
 
 /// Returns the `local` entries that repeat a revocation which another cell made earlier, but did not send in time. The
-/// local entry has replaced the other cell's, so `new` contains only the epoch hint of that revocation.
-pub fn repeated_revocations(local: &Restrictions, new: &Restrictions) -> Restrictions {
-    let hints = BTreeSet::from_iter(
-        new.imposed()
-            .filter_map(|subject| if let Restriction::Hint { scope, .. } = subject { Some(scope) } else { None }),
-    );
-    local.clone().filter(|subject, _| epoch_hint_scope(subject).is_some_and(|scope| hints.contains(&scope)))
+/// local entry has replaced the other cell's, so `received` contains only the epoch hint of that revocation.
+pub fn repeated_revocations(local: &Restrictions, received: &Restrictions) -> Restrictions {
+    let hint_scopes = BTreeSet::from_iter(received.imposed().filter_map(|restriction| {
+        if let Restriction::IndirectDenial { scope, .. } = restriction { Some(scope) } else { None }
+    }));
+    local
+        .clone()
+        .filter(|restriction, _| epoch_hint_scope(restriction).is_some_and(|scope| hint_scopes.contains(&scope)))
 }
 
 /// Returns the withdrawals of a statement since the given time that are still in force. If none is, returns the lifted
 /// ones, because one of those has replaced the withdrawal that the other cell had not sent.
 fn withdrawals_since(restrictions: &Restrictions, grant: &Restriction, since: Timestamp) -> Vec<Restriction> {
-    let matching_entries = restrictions
-        .entries()
-        .filter(|(subject, entry)| entry.imposed_at >= since && withdrawn_grant(subject).as_ref() == Some(grant));
+    let matching_entries = restrictions.entries().filter(|(restriction, entry)| {
+        entry.imposed_at >= since && withdrawn_grant(restriction).as_ref() == Some(grant)
+    });
     let (lifted_entries, active_entries): (Vec<_>, Vec<_>) = matching_entries.partition(|(_, entry)| entry.is_lifted);
     let selected_entries = if active_entries.is_empty() { lifted_entries } else { active_entries };
-    selected_entries.into_iter().map(|(subject, _)| subject.clone()).collect()
+    selected_entries.into_iter().map(|(restriction, _)| restriction.clone()).collect()
 }
 
-/// Returns the scope of the hints that record the epochs in which a subject was imposed. Returns `None` unless the
-/// subject is a disabled key, a withdrawn permission, a `Deny` statement or a setting that blocks access. Such a
+/// Returns the scope of the hints that record the epochs in which a restriction was imposed. Returns `None` unless the
+/// restriction is a disabled key, a withdrawn permission, a `Deny` statement or a setting that blocks access. Such a
 /// setting is a denial with an empty description.
-fn epoch_hint_scope(subject: &Restriction) -> Option<String> {
-    let is_denial = |detail: &str| detail.is_empty() || detail.starts_with('{') || detail.starts_with(REFERENCE_PREFIX);
-    match subject {
+fn epoch_hint_scope(restriction: &Restriction) -> Option<String> {
+    let is_denial = |description: &str| {
+        description.is_empty() || description.starts_with('{') || description.starts_with(STATEMENT_DIGEST_PREFIX)
+    };
+    match restriction {
         // Only the latest hints of each kind are kept. Disabled keys use their own suffix, so that hints for denials
         // cannot evict theirs.
-        Restriction::DisabledKey(key) => Some(format!("{key}{EPOCHS_SUFFIX} of key")),
-        Restriction::Denial { scope, description: detail }
-            if is_denial(detail) && !scope.ends_with(LATEST_VALUE_SUFFIX) =>
+        Restriction::DisabledKey(key) => Some(format!("{key}{EPOCH_HINT_SUFFIX} of key")),
+        Restriction::Denial { scope, description }
+            if is_denial(description) && !scope.ends_with(LATEST_VALUE_SUFFIX) =>
         {
-            (!is_key_deletion(subject)).then(|| rule_digest(subject) + EPOCHS_SUFFIX)
+            (!is_key_deletion(restriction)).then(|| value_digest(restriction) + EPOCH_HINT_SUFFIX)
         }
-        Restriction::Grant { scope, .. }
-            if Revocation::from_restriction(subject).is_some() && !scope.ends_with(RESOURCE_TAGS_SUFFIX) =>
+        Restriction::RevokedGrant { scope, .. }
+            if RevocationKind::from_restriction(restriction).is_some() && !scope.ends_with(RESOURCE_TAGS_SUFFIX) =>
         {
-            Some(format!("{}{EPOCHS_SUFFIX} of grant", rule_digest(subject)))
+            Some(format!("{}{EPOCH_HINT_SUFFIX} of grant", value_digest(restriction)))
         }
         _ => None,
     }

@@ -3,7 +3,7 @@
 //!
 //! Prefixes and suffixes are in hex, because object keys can contain wildcard characters.
 
-use super::{grants::rule_digest, values::as_list};
+use super::{grants::value_digest, values::as_list};
 use crate::{
     lifecycle::FilterXmlForm,
     notification::{self, OriginalRule},
@@ -13,13 +13,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 /// Wildcard statements that cover all notification rules and all replication rules, respectively.
-pub const ANY_NOTIFICATION: &str = r#"{"Rule":"events"}"#;
-pub const ANY_REPLICATION: &str = r#"{"Rule":"replica"}"#;
+pub const ANY_NOTIFICATION_RULE: &str = r#"{"Rule":"events"}"#;
+pub const ANY_REPLICATION_RULE: &str = r#"{"Rule":"replica"}"#;
 
 const OBJECTS_ACTION: &str = "objects";
 const KMS_OBJECTS_ACTION: &str = "SSE-KMS";
 const DELETE_MARKERS_ACTION: &str = "delete markers";
-/// The characters that are encoded in the filter of a notification rule.
+/// The characters that are percent-encoded in the filter of a notification rule.
 const ENCODED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
@@ -27,38 +27,38 @@ pub fn notification_statement(rule: &notification::NotificationRule) -> Value {
     let notification::EventFilter { kinds, prefix, suffix } = &rule.filter;
     json!({
         "Rule": "events",
-        "To": rule_digest(&rule.destination),
+        "To": value_digest(&rule.destination),
         "Action": Vec::from_iter(kinds.iter().map(|kind| kind.name())),
         "Resource": format!("{}*", hex::encode(prefix)),
         "Condition": { "StringLike": { "suffix": format!("*{}", hex::encode(suffix)) } },
     })
 }
 
-/// Converts `parts`, the pieces of a rule's statement that are still allowed, back into notification rules.
+/// Converts `parts`, the parts of a rule's statement that are still allowed, back into notification rules.
 pub fn narrow_notification(
     rule: &notification::NotificationRule,
     parts: &[Value],
 ) -> Vec<notification::NotificationRule> {
     let narrow = |(number, part): (usize, &Value)| {
         let kinds: Vec<_> = rule.filter.kinds.iter().copied().filter(|kind| allows(part, kind.name())).collect();
-        let prefix = decode_affix(&part["Resource"])?;
-        let suffix = decode_affix(&part["Condition"]["StringLike"]["suffix"])?;
+        let prefix = decode_prefix_or_suffix(&part["Resource"])?;
+        let suffix = decode_prefix_or_suffix(&part["Condition"]["StringLike"]["suffix"])?;
 
-        let affixes = [("Prefix", &prefix), ("Suffix", &suffix)].into_iter().filter(|(_, text)| !text.is_empty());
+        let filter_rules = [("Prefix", &prefix), ("Suffix", &suffix)].into_iter().filter(|(_, text)| !text.is_empty());
         let original_rule = OriginalRule {
-            arn: rule.original.arn.clone(),
+            arn: rule.original_rule.arn.clone(),
             events: kinds.iter().map(|kind| kind.name().into()).collect(),
-            filter: affixes
+            filter: filter_rules
                 .map(|(name, text)| (name.into(), utf8_percent_encode(text, ENCODED_CHARACTERS).to_string()))
                 .collect(),
         };
 
         let filter = notification::EventFilter { kinds, prefix, suffix };
         Some(notification::NotificationRule {
-            id: part_id(&rule.id, number),
+            id: split_rule_id(&rule.id, number),
             destination: rule.destination.clone(),
             filter,
-            original: original_rule,
+            original_rule,
         })
     };
 
@@ -73,18 +73,18 @@ pub fn replication_statement(role: &str, rule: &replication::ReplicationRule) ->
 
     json!({
         "Rule": "replica",
-        "To": rule_digest(&(&rule.destination.bucket, role, rule.destination.expected_owner)),
+        "To": value_digest(&(&rule.destination.bucket, role, rule.destination.expected_owner)),
         "Action": actions,
         "Resource": format!("{}*", hex::encode(rule.filter.prefix.as_deref().unwrap_or_default())),
         "Condition": { "StringEquals": Value::from_iter(rule.filter.tags.iter().cloned()) },
     })
 }
 
-/// Converts `parts`, the pieces of a rule's statement that are still allowed, back into replication rules. If they
-/// allow no objects to be replicated, returns a disabled copy of the rule.
+/// Converts `parts`, the parts of a rule's statement that are still allowed, back into replication rules. If they allow
+/// no objects to be replicated, returns a disabled copy of the rule.
 pub fn narrow_replication(rule: &replication::ReplicationRule, parts: &[Value]) -> Vec<replication::ReplicationRule> {
     let narrow = |(number, part): (usize, &Value)| {
-        let mut narrowed_rule = replication::ReplicationRule { id: part_id(&rule.id, number), ..rule.clone() };
+        let mut narrowed_rule = replication::ReplicationRule { id: split_rule_id(&rule.id, number), ..rule.clone() };
         if !allows(part, DELETE_MARKERS_ACTION) {
             narrowed_rule.replicates_delete_markers = Some(false);
         }
@@ -96,8 +96,8 @@ pub fn narrow_replication(rule: &replication::ReplicationRule, parts: &[Value]) 
         let filter = &mut narrowed_rule.filter;
         let tag = |(key, values): (&String, &Value)| Some((key.clone(), as_list(values).first()?.as_str()?.to_owned()));
         filter.tags = part["Condition"]["StringEquals"].as_object()?.iter().map(tag).collect::<Option<_>>()?;
-        filter.prefix =
-            Some(decode_affix(&part["Resource"])?).filter(|prefix| !prefix.is_empty() || filter.prefix.is_some());
+        filter.prefix = Some(decode_prefix_or_suffix(&part["Resource"])?)
+            .filter(|prefix| !prefix.is_empty() || filter.prefix.is_some());
         if !filter.tags.is_empty() {
             filter.xml_form = FilterXmlForm::And;
         }
@@ -120,21 +120,23 @@ pub fn make_priorities_unique(rules: &mut [replication::ReplicationRule]) {
 
 /// Returns a description of each exception: a rule that overrides a lower-priority rule, and thereby prevents delete
 /// markers or SSE-KMS objects from being replicated.
-pub fn exceptions(rules: &[replication::ReplicationRule]) -> Vec<String> {
-    let replicated_kinds = |rule: &replication::ReplicationRule| {
+pub fn replication_exceptions(rules: &[replication::ReplicationRule]) -> Vec<String> {
+    let replicates_by_action = |rule: &replication::ReplicationRule| {
         [rule.replicates_delete_markers != Some(false), rule.replicates_kms_objects == Some(true)]
     };
     let enabled_rules = || rules.iter().filter(|rule| rule.is_enabled);
 
     let mut exceptions = Vec::new();
-    for (index, kind) in [DELETE_MARKERS_ACTION, KMS_OBJECTS_ACTION].into_iter().enumerate() {
+    for (index, action) in [DELETE_MARKERS_ACTION, KMS_OBJECTS_ACTION].into_iter().enumerate() {
         for rule in enabled_rules() {
             let differs = |other: &replication::ReplicationRule| {
-                !replicated_kinds(rule)[index]
-                    || kind == KMS_OBJECTS_ACTION && rule.destination.kms_key != other.destination.kms_key
+                !replicates_by_action(rule)[index]
+                    || action == KMS_OBJECTS_ACTION && rule.destination.kms_key != other.destination.kms_key
             };
-            if enabled_rules().any(|other| replicated_kinds(other)[index] && differs(other) && overrides(rule, other)) {
-                exceptions.push(format!("{kind} {} {}", rule.destination.bucket, rule_digest(&rule.filter)));
+            if enabled_rules()
+                .any(|other| replicates_by_action(other)[index] && differs(other) && overrides(rule, other))
+            {
+                exceptions.push(format!("{action} {} {}", rule.destination.bucket, value_digest(&rule.filter)));
             }
         }
     }
@@ -150,9 +152,10 @@ fn overrides(rule: &replication::ReplicationRule, other: &replication::Replicati
         && (rule_prefix.starts_with(other_prefix) || other_prefix.starts_with(rule_prefix))
 }
 
-/// Applies an exception that the rules have lost. The original rule cannot be reconstructed, so the replication of
-/// delete markers or SSE-KMS objects is disabled in all rules for that destination.
-pub fn apply_exception(exception: &str, rules: &mut [replication::ReplicationRule]) {
+/// Applies an exception (see [`replication_exceptions`]) that is recorded in the restrictions but missing from `rules`.
+/// The original rule cannot be reconstructed, so the replication of delete markers or SSE-KMS objects is disabled in
+/// all rules for that destination.
+pub fn apply_replication_exception(exception: &str, rules: &mut [replication::ReplicationRule]) {
     for rule in rules {
         if exception.starts_with(&format!("{DELETE_MARKERS_ACTION} {} ", rule.destination.bucket)) {
             rule.replicates_delete_markers = Some(false);
@@ -164,17 +167,17 @@ pub fn apply_exception(exception: &str, rules: &mut [replication::ReplicationRul
 }
 
 fn kms_action(rule: &replication::ReplicationRule) -> String {
-    format!("{KMS_OBJECTS_ACTION} {}", rule_digest(&rule.destination.kms_key))
+    format!("{KMS_OBJECTS_ACTION} {}", value_digest(&rule.destination.kms_key))
 }
 
 fn allows(statement: &Value, action: &str) -> bool {
     as_list(&statement["Action"]).iter().any(|allowed_action| allowed_action == action)
 }
 
-fn decode_affix(pattern: &Value) -> Option<String> {
+fn decode_prefix_or_suffix(pattern: &Value) -> Option<String> {
     String::from_utf8(hex::decode(as_list(pattern).first()?.as_str()?.trim_matches('*')).ok()?).ok()
 }
 
-fn part_id(id: &str, number: usize) -> String {
+fn split_rule_id(id: &str, number: usize) -> String {
     if number == 0 { id.into() } else { format!("{id}-part{}", number + 1) }
 }

@@ -4,8 +4,8 @@
 use super::{
     conditions,
     values::{
-        VARIABLE_PREFIX, add_overlaps, as_list, common_values, has_extra_variable, includes_values, is_outside, items,
-        union_values, values_not_in,
+        VARIABLE_PREFIX, add_overlap_patterns, as_list, common_values, has_extra_variable, is_disjoint_from,
+        list_elements, union_values, values_cover, values_not_in,
     },
 };
 use bulkhead_model::AccountId;
@@ -13,15 +13,15 @@ use bulkhead_policy::Policy;
 use serde_json::{Map, Value, json};
 
 /// The version of the policy language that has variables.
-const VERSION: &str = "2012-10-17";
-const ESCAPED_VARIABLE: &str = "${$}{";
+const POLICY_LANGUAGE_VERSION: &str = "2012-10-17";
+const ESCAPED_VARIABLE_PREFIX: &str = "${$}{";
 /// A condition that is never met.
 const NEVER_TRUE_CONDITION: &str = r#"{"DateLessThan":{"aws:CurrentTime":"1971-01-01T00:00:00Z"}}"#;
 /// The prefix of a wildcard grant. It is used for grants that are plain text instead of policy statements: for example,
 /// `any acl` matches all grants that start with `acl`.
 pub const WILDCARD_PREFIX: &str = "any ";
 const LIST_FIELDS: [&str; 3] = ["Action", "Resource", PRINCIPAL];
-const OPPOSITE_FIELDS: [[&str; 2]; 2] = [["Action", "NotAction"], ["Resource", "NotResource"]];
+const FIELDS_AND_NEGATIONS: [[&str; 2]; 2] = [["Action", "NotAction"], ["Resource", "NotResource"]];
 const CONDITION: &str = "Condition";
 const PRINCIPAL: &str = "Principal";
 const PRINCIPAL_ARN: &str = "aws:PrincipalArn";
@@ -35,15 +35,15 @@ impl PolicyDocument {
     /// Parses a policy. Stored policies are always valid, so parsing fails only for an empty text, which gives a
     /// document without statements.
     pub fn parse(text: &str) -> Self {
-        let empty = || Map::from_iter([("Version".to_owned(), VERSION.into())]);
+        let empty = || Map::from_iter([("Version".to_owned(), POLICY_LANGUAGE_VERSION.into())]);
         let mut fields: Map<_, _> = serde_json::from_str(text).unwrap_or_else(|_| empty());
         let mut statements = fields.remove("Statement").map(|value| as_list(&value).to_vec()).unwrap_or_default();
 
         // Older versions of the policy language have no variables. Escape `${` in such documents, so that their
         // statements keep their meaning when they are combined with those of other documents.
-        if fields.get("Version").is_none_or(|version| version != VERSION) {
+        if fields.get("Version").is_none_or(|version| version != POLICY_LANGUAGE_VERSION) {
             for statement in &mut statements {
-                *statement = parse_grant(&statement.to_string().replace(VARIABLE_PREFIX, ESCAPED_VARIABLE));
+                *statement = parse_grant(&statement.to_string().replace(VARIABLE_PREFIX, ESCAPED_VARIABLE_PREFIX));
             }
         }
         Self { fields, statements }
@@ -67,7 +67,7 @@ impl PolicyDocument {
             return String::new();
         }
         if self.statements.iter().any(|statement| statement.to_string().contains(VARIABLE_PREFIX)) {
-            self.fields.insert("Version".into(), VERSION.into());
+            self.fields.insert("Version".into(), POLICY_LANGUAGE_VERSION.into());
         }
         self.fields.insert("Statement".into(), self.statements.into());
         Value::Object(self.fields).to_string()
@@ -97,65 +97,69 @@ pub fn grant_covers(wide: &Value, narrow: &Value) -> bool {
     }
 
     match wide {
-        Value::Object(fields) => fields.iter().all(|(name, value)| includes_field(name, value, narrow)),
+        Value::Object(fields) => fields.iter().all(|(name, value)| field_covers(name, value, narrow)),
         _ => wide == narrow,
     }
 }
 
-fn includes_field(name: &str, wide: &Value, narrow: &Value) -> bool {
+fn field_covers(name: &str, wide: &Value, narrow: &Value) -> bool {
     match (name, narrow.get(name), opposite_field(name).and_then(|name| narrow.get(name))) {
-        (CONDITION, ..) => conditions::includes(wide, &narrow[CONDITION]),
-        (PRINCIPAL, Some(values), _) => includes_values(wide, values) || is_limited_to_principals(wide, narrow),
-        ("Action" | "Resource", Some(values), _) => includes_values(wide, values),
-        ("Action" | "Resource", _, Some(_)) => includes_values(wide, &"*".into()),
+        (CONDITION, ..) => conditions::condition_covers(wide, &narrow[CONDITION]),
+        (PRINCIPAL, Some(values), _) => values_cover(wide, values) || is_limited_to_principals(wide, narrow),
+        ("Action" | "Resource", Some(values), _) => values_cover(wide, values),
+        ("Action" | "Resource", _, Some(_)) => values_cover(wide, &"*".into()),
         ("NotResource", same_field, opposite_values)
             if same_field.or(opposite_values).is_some_and(|other| has_extra_variable(wide, other)) =>
         {
             false
         }
-        ("NotAction" | "NotResource", Some(excluded), _) => includes_values(excluded, wide),
-        (_, None, Some(values)) => items(values).iter().all(|value| is_outside(value, wide)),
+        ("NotAction" | "NotResource", Some(excluded), _) => values_cover(excluded, wide),
+        (_, None, Some(values)) => list_elements(values).iter().all(|value| is_disjoint_from(value, wide)),
         (_, value, _) => value == Some(wide),
     }
 }
 
 fn opposite_field(name: &str) -> Option<&'static str> {
-    OPPOSITE_FIELDS
+    FIELDS_AND_NEGATIONS
         .into_iter()
         .flat_map(|[field, other]| [(field, other), (other, field)])
         .find(|pair| pair.0 == name)
         .map(|pair| pair.1)
 }
 
-/// Whether `statement` provably allows some of `withdrawn`.
+/// Whether `statement` provably allows some of the requests that the statement `withdrawn` allowed.
 pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
-    common_fields(statement, withdrawn).is_some()
+    intersect_fields(statement, withdrawn).is_some()
 }
 
 /// Returns statements that allow the requests that both arguments provably allow.
 pub fn intersection(first: &Value, second: &Value) -> Vec<Value> {
-    let via_account = |account_grant: &Value, user_grant: &Value| {
-        common_fields(account_grant, &delegated_statement(user_grant, account_grant)?)
+    let intersect_as_account_grants = |account_grant: &Value, user_grant: &Value| {
+        intersect_fields(account_grant, &as_account_grant(user_grant, account_grant)?)
     };
-    [common_fields(first, second), via_account(first, second), via_account(second, first)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        intersect_fields(first, second),
+        intersect_as_account_grants(first, second),
+        intersect_as_account_grants(second, first),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
-fn common_fields(first: &Value, other: &Value) -> Option<Value> {
+fn intersect_fields(first: &Value, other: &Value) -> Option<Value> {
     let mut extended = first.clone();
-    if let Some(resources) = extended.get_mut("Resource").filter(|value| !includes_values(&other["Resource"], value)) {
-        add_overlaps(resources, &other["Resource"]);
+    if let Some(resources) = extended.get_mut("Resource").filter(|value| !values_cover(&other["Resource"], value)) {
+        add_overlap_patterns(resources, &other["Resource"]);
     }
     if let Some(condition) = extended.get_mut(CONDITION).filter(|value| **value != other[CONDITION]) {
-        *condition = conditions::with_overlaps(condition, &other[CONDITION]);
+        *condition = conditions::with_overlap_patterns(condition, &other[CONDITION]);
     }
 
-    let mut shared_fields = Map::new();
+    let mut common_fields = Map::new();
     for (statement, other) in [(&extended, other), (other, &extended)] {
         for (name, values) in statement.as_object()? {
-            if shared_fields.contains_key(name) {
+            if common_fields.contains_key(name) {
                 continue;
             }
 
@@ -164,23 +168,23 @@ fn common_fields(first: &Value, other: &Value) -> Option<Value> {
                 ("Action" | "Resource" | PRINCIPAL, Some(other_value), _) => common_values(values, other_value)?,
                 ("NotAction" | "NotResource", Some(other_value), _) => union_values(values, other_value),
                 // A statement cannot have both `Action` and `NotAction`, or both `Resource` and `NotResource`.
-                ("NotAction" | "NotResource", _, Some(other_value)) if includes_values(other_value, &"*".into()) => {
+                ("NotAction" | "NotResource", _, Some(other_value)) if values_cover(other_value, &"*".into()) => {
                     values.clone()
                 }
-                ("Action" | "Resource", _, Some(excluded)) if !includes_values(values, &"*".into()) => {
+                ("Action" | "Resource", _, Some(excluded)) if !values_cover(values, &"*".into()) => {
                     let remaining_values: Vec<_> =
-                        items(values).iter().filter(|item| is_outside(item, excluded)).cloned().collect();
+                        list_elements(values).iter().filter(|item| is_disjoint_from(item, excluded)).cloned().collect();
                     (!remaining_values.is_empty()).then_some(remaining_values)?.into()
                 }
                 (_, None, Some(_)) => continue,
                 (_, other_value, _) => other_value.filter(|other_value| *other_value == values)?.clone(),
             };
 
-            shared_fields.insert(name.clone(), value);
+            common_fields.insert(name.clone(), value);
         }
     }
 
-    Some(shared_fields.into())
+    Some(common_fields.into())
 }
 
 /// Rewrites `user_grant` as a grant to the accounts in `account_grant`, with a condition on the principal's ARN.
@@ -189,27 +193,31 @@ fn common_fields(first: &Value, other: &Value) -> Option<Value> {
 /// This form is the common part of the two grants, because a grant to an account also requires an identity policy,
 /// whereas a grant to one of its users or roles does not.
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-fn delegated_statement(user_grant: &Value, account_grant: &Value) -> Option<Value> {
+fn as_account_grant(user_grant: &Value, account_grant: &Value) -> Option<Value> {
     let account_id = |arn: &str| arn.split(':').nth(4).unwrap_or(arn).to_owned();
     let is_account = |name: &&str| name.ends_with(":root") || name.bytes().all(|byte| byte.is_ascii_digit());
-    let roots: Vec<_> = principals(&account_grant[PRINCIPAL]).filter(is_account).collect();
-    let is_member = |arn: &&str| !is_account(arn) && roots.iter().any(|root| account_id(root) == account_id(arn));
-    let members: Vec<_> = principals(&user_grant[PRINCIPAL]).filter(is_member).collect();
-    if members.is_empty() {
+    let account_principals: Vec<_> = principals(&account_grant[PRINCIPAL]).filter(is_account).collect();
+    let is_identity_in_accounts = |arn: &&str| {
+        !is_account(arn)
+            && account_principals.iter().any(|account_principal| account_id(account_principal) == account_id(arn))
+    };
+    let identity_arns: Vec<_> = principals(&user_grant[PRINCIPAL]).filter(is_identity_in_accounts).collect();
+    if identity_arns.is_empty() {
         return None;
     }
 
     let mut statement = user_grant.clone();
-    statement[PRINCIPAL] = json!({ "AWS": roots });
+    statement[PRINCIPAL] = json!({ "AWS": account_principals });
     statement[CONDITION] =
-        conditions::intersection(&json!({ "ArnEquals": { PRINCIPAL_ARN: members } }), &user_grant[CONDITION])?;
+        conditions::intersection(&json!({ "ArnEquals": { PRINCIPAL_ARN: identity_arns } }), &user_grant[CONDITION])?;
     Some(statement)
 }
 
 /// Whether `statement` has a condition on the principal's ARN that admits only users and roles in `allowed_principals`.
 fn is_limited_to_principals(allowed_principals: &Value, statement: &Value) -> bool {
-    let delegates = as_list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
-    !delegates.is_empty() && delegates.iter().all(|delegate| principals(allowed_principals).any(|arn| delegate == arn))
+    let condition_arns = as_list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
+    !condition_arns.is_empty()
+        && condition_arns.iter().all(|condition_arn| principals(allowed_principals).any(|arn| condition_arn == arn))
 }
 
 /// Whether a statement may apply to an account other than `owner`.
@@ -221,7 +229,7 @@ pub fn may_apply_to_other_accounts(grant: &str, owner: AccountId) -> bool {
 }
 
 fn principals(principal: &Value) -> impl Iterator<Item = &str> {
-    items(&principal["AWS"]).iter().filter_map(|name| name.as_str().or(name[0].as_str()))
+    list_elements(&principal["AWS"]).iter().filter_map(|name| name.as_str().or(name[0].as_str()))
 }
 
 /// The parts of `statement` whose actions, resources, principals or condition values do not occur in `other`.
@@ -248,8 +256,11 @@ pub fn remove_inapplicable_actions(mut statement: Value, bucket: &str) -> Option
     let is_applicable = |action: &&Value| {
         let single_action_statement =
             json!({ "Effect": "Deny", "Principal": "*", "Action": action, "Resource": resources });
-        Policy::for_bucket(&json!({ "Version": VERSION, "Statement": [single_action_statement] }).to_string(), bucket)
-            .is_ok()
+        Policy::for_bucket(
+            &json!({ "Version": POLICY_LANGUAGE_VERSION, "Statement": [single_action_statement] }).to_string(),
+            bucket,
+        )
+        .is_ok()
     };
 
     let applicable_actions: Vec<_> = as_list(actions).iter().filter(is_applicable).cloned().collect();

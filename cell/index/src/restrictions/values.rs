@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 
 pub const VARIABLE_PREFIX: &str = "${";
-const OVERLAPS_MAX: usize = 16;
+const OVERLAP_PATTERNS_MAX: usize = 16;
 
 pub fn values_not_in(value_list: &Value, other: &Value) -> Option<Value> {
     if let Value::Object(principals) = value_list {
@@ -19,15 +19,15 @@ pub fn values_not_in(value_list: &Value, other: &Value) -> Option<Value> {
     }
 
     let remaining_values: Vec<_> =
-        items(value_list).iter().filter(|value| !have_common_value(value, other)).cloned().collect();
+        list_elements(value_list).iter().filter(|value| !have_common_value(value, other)).cloned().collect();
     (!remaining_values.is_empty()).then_some(Value::Array(remaining_values))
 }
 
 pub fn common_values(value_list: &Value, other: &Value) -> Option<Value> {
-    if includes_values(value_list, other) {
+    if values_cover(value_list, other) {
         return Some(other.clone());
     }
-    if includes_values(other, value_list) {
+    if values_cover(other, value_list) {
         return Some(value_list.clone());
     }
 
@@ -39,9 +39,9 @@ pub fn common_values(value_list: &Value, other: &Value) -> Option<Value> {
     }
 
     let mut common_items: Vec<_> =
-        items(value_list).iter().filter(|value| includes_values(other, value)).cloned().collect();
-    for value in items(other) {
-        if includes_values(value_list, value) && !common_items.contains(value) {
+        list_elements(value_list).iter().filter(|value| values_cover(other, value)).cloned().collect();
+    for value in list_elements(other) {
+        if values_cover(value_list, value) && !common_items.contains(value) {
             common_items.push(value.clone());
         }
     }
@@ -54,21 +54,21 @@ fn have_common_value(first: &Value, other: &Value) -> bool {
             .iter()
             .any(|(kind, values)| other.get(kind).is_some_and(|other| have_common_value(values, other)));
     }
-    items(first).iter().any(|value| includes_values(other, value))
-        || items(other).iter().any(|value| includes_values(first, value))
+    list_elements(first).iter().any(|value| values_cover(other, value))
+        || list_elements(other).iter().any(|value| values_cover(first, value))
 }
 
-pub fn includes_values(wide: &Value, narrow: &Value) -> bool {
+pub fn values_cover(wide: &Value, narrow: &Value) -> bool {
     if let Value::Object(principals) = narrow {
-        let includes_kind = |(kind, values)| wide.get(kind).is_some_and(|wide| includes_values(wide, values));
-        return wide == "*" || principals.iter().all(includes_kind);
+        let covers_principal_type = |(kind, values)| wide.get(kind).is_some_and(|wide| values_cover(wide, values));
+        return wide == "*" || principals.iter().all(covers_principal_type);
     }
 
     let matches = |pattern: &Value, value: &Value| match pattern.as_str().zip(value.as_str().or(value[0].as_str())) {
-        Some((pattern, name)) => includes_pattern(&normalize(pattern), &normalize(name)),
+        Some((pattern, name)) => pattern_covers(&normalize(pattern), &normalize(name)),
         None => pattern == value || identity_id(pattern).is_some_and(|id| identity_id(value) == Some(id)),
     };
-    items(narrow).iter().all(|value| items(wide).iter().any(|pattern| matches(pattern, value)))
+    list_elements(narrow).iter().all(|value| list_elements(wide).iter().any(|pattern| matches(pattern, value)))
 }
 
 /// Normalizes a value for comparison. Actions are converted to lower case, and account ids to ARNs.
@@ -88,7 +88,7 @@ fn identity_id(pair: &Value) -> Option<&str> {
 }
 
 /// The elements of a list. A user or role is stored as the pair `["ARN", "ARN ID"]`, which counts as one element.
-pub fn items(value: &Value) -> &[Value] {
+pub fn list_elements(value: &Value) -> &[Value] {
     let is_pair =
         |arn: &str, arn_and_id: &str| !arn.starts_with("arn:aws:s3:") && arn_and_id.starts_with(&format!("{arn} "));
     match as_list(value) {
@@ -103,13 +103,13 @@ pub fn as_list(value: &Value) -> &[Value] {
 
 /// Returns the union of the two lists.
 pub fn union_values(first: &Value, other: &Value) -> Value {
-    let new_items = items(other).iter().filter(|value| !items(first).contains(value));
-    items(first).iter().chain(new_items).cloned().collect()
+    let new_items = list_elements(other).iter().filter(|value| !list_elements(first).contains(value));
+    list_elements(first).iter().chain(new_items).cloned().collect()
 }
 
 /// Whether the pattern `wide` provably matches everything that `narrow` does. This relation must be transitive, because
 /// an edit that only widens a statement is not recorded, and several such edits must still add up to a widening.
-pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
+pub fn pattern_covers(wide: &str, narrow: &str) -> bool {
     if wide == narrow || !wide.contains(['*', '?']) {
         return wide == narrow;
     }
@@ -137,10 +137,12 @@ pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
 
 /// Adds to `patterns` their overlaps with `others`, such as `a*b` for `a*` and `*b`. The list matches the same values
 /// as before.
-pub fn add_overlaps(patterns: &mut Value, others: &Value) {
-    let wildcards = |values| as_list(values).iter().filter_map(Value::as_str).filter(|text| text.contains('*'));
-    let pairs = wildcards(patterns).flat_map(|pattern| wildcards(others).map(move |other| (pattern, other)));
-    let new_patterns: Vec<_> = pairs.flat_map(|(pattern, other)| overlaps(pattern, other)).take(OVERLAPS_MAX).collect();
+pub fn add_overlap_patterns(patterns: &mut Value, others: &Value) {
+    let wildcard_patterns = |values| as_list(values).iter().filter_map(Value::as_str).filter(|text| text.contains('*'));
+    let pairs =
+        wildcard_patterns(patterns).flat_map(|pattern| wildcard_patterns(others).map(move |other| (pattern, other)));
+    let new_patterns: Vec<_> =
+        pairs.flat_map(|(pattern, other)| overlap_patterns(pattern, other)).take(OVERLAP_PATTERNS_MAX).collect();
     if !new_patterns.is_empty() {
         *patterns = union_values(patterns, &new_patterns.into());
     }
@@ -148,14 +150,14 @@ pub fn add_overlaps(patterns: &mut Value, others: &Value) {
 
 /// Returns patterns that match only values which both arguments match, or none if one argument includes the other. The
 /// result may not cover all common values.
-fn overlaps(pattern: &str, other: &str) -> Vec<String> {
+fn overlap_patterns(pattern: &str, other: &str) -> Vec<String> {
     let separators = [':', '/'];
     let segments = pattern.split_inclusive(separators).zip(other.split_inclusive(separators));
     let mut candidates = vec![
         segments
             .map(
                 |(segment, other_segment)| {
-                    if includes_pattern(segment, other_segment) { other_segment } else { segment }
+                    if pattern_covers(segment, other_segment) { other_segment } else { segment }
                 },
             )
             .collect::<String>(),
@@ -166,8 +168,8 @@ fn overlaps(pattern: &str, other: &str) -> Vec<String> {
         candidates.extend(parts.map(|((start, _), (_, end))| format!("{start}*{end}")));
     }
 
-    let is_nested = includes_pattern(pattern, other) || includes_pattern(other, pattern);
-    candidates.retain(|part| !is_nested && includes_pattern(pattern, part) && includes_pattern(other, part));
+    let is_nested = pattern_covers(pattern, other) || pattern_covers(other, pattern);
+    candidates.retain(|part| !is_nested && pattern_covers(pattern, part) && pattern_covers(other, part));
     candidates
 }
 
@@ -186,16 +188,16 @@ fn tokens(mut pattern: &str) -> Vec<&str> {
 }
 
 /// Whether no pattern in `excluded` can match anything that `value` matches.
-pub fn is_outside(value: &Value, excluded: &Value) -> bool {
+pub fn is_disjoint_from(value: &Value, excluded: &Value) -> bool {
     let may_match = |pattern: &Value, other: &Value| {
         let [pattern, other] = [pattern, other].map(|text| text.as_str().unwrap_or("*").to_ascii_lowercase());
         pattern.split_once(['*', '?', '$']).map_or(pattern == other, |(prefix, _)| other.starts_with(prefix))
     };
-    !items(excluded).iter().any(|pattern| may_match(pattern, value) || may_match(value, pattern))
+    !list_elements(excluded).iter().any(|pattern| may_match(pattern, value) || may_match(value, pattern))
 }
 
-/// Whether `values` has a policy variable that `other` does not have. A negated test with such a variable fails
-/// whenever the variable has no value.
+/// Whether `values` has a policy variable that `other` does not have. A negated condition operator with such a variable
+/// never matches if the variable has no value.
 pub fn has_extra_variable(values: &Value, other: &Value) -> bool {
     let variables = |values| {
         as_list(values)

@@ -1,6 +1,6 @@
 //! Verifies the erasure coding queues and totals in tests by recounting the rows.
 
-use super::audit::rows;
+use super::consistency::rows;
 use crate::{
     bookkeeping::BlobState,
     coding::{self, CodedBlob, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
@@ -14,11 +14,13 @@ use std::collections::BTreeMap;
 /// Panics unless the queues and totals agree with the states of the blobs.
 pub(super) fn check_consistency(store: &dyn StateReader) {
     let Some(stored_usage) = keys::coding::usage().get(store).expect("in-memory read") else { return };
-    let mut coded_blobs = rows_by_blob::<CodedBlob>(store, keys::replays::FAMILY, &keys::coding::BLOB_PREFIX);
-    let mut due_times = rows_by_blob::<CodingDueTime>(store, keys::replays::FAMILY, &keys::coding::DUE_TIME_PREFIX);
+    let mut coded_blobs =
+        rows_by_blob::<CodedBlob>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::coding::BLOB_PREFIX);
+    let mut due_times =
+        rows_by_blob::<CodingDueTime>(store, keys::recorded_outcomes::SHARED_FAMILY, &keys::coding::DUE_TIME_PREFIX);
     let entries =
         |queue: CodingQueue| queue.list_page(store, CodingQueue::start_position(), usize::MAX).expect("in-memory read");
-    for (_, Segment { blob, .. }) in entries(CodingQueue::CopiesDropped) {
+    for (_, Segment { blob, .. }) in entries(CodingQueue::CopiesToFree) {
         assert!(
             coded_blobs.get(&blob).is_none_or(|row| row.phase == CodingPhase::ShardsOnly),
             "{blob:?} is queued to have its copies freed, but still needs them"

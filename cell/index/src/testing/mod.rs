@@ -1,7 +1,7 @@
 //! An in-memory index and command builders, for the tests of this crate and of the crates that depend on it.
 
-pub mod audit;
 mod coding;
+pub mod consistency;
 pub mod named_keys;
 pub mod replication;
 pub mod sharing;
@@ -33,7 +33,7 @@ pub fn account(n: u64) -> AccountId {
 }
 
 pub fn etag(fill_byte: u8) -> Etag {
-    Etag { md5: [fill_byte; 16], parts: None }
+    Etag { md5: [fill_byte; 16], part_count: None }
 }
 
 pub fn upload_id(n: u64) -> UploadId {
@@ -42,10 +42,10 @@ pub fn upload_id(n: u64) -> UploadId {
 
 /// An index with its state, driven one command at a time.
 pub struct TestIndex {
-    pub index: IndexStateMachine,
+    pub state_machine: IndexStateMachine,
     pub store: MemoryStore,
     pub time: Timestamp,
-    pub epoch: UploadEpoch,
+    pub upload_epoch: UploadEpoch,
     last_blob_number: u64,
 }
 
@@ -64,28 +64,28 @@ impl TestIndex {
     /// Like [`Self::new`], but with erasure coding.
     pub fn with_erasure(erasure: ErasureConfig) -> Self {
         let test_index = Self::new();
-        Self { index: test_index.index.with_erasure(Some(erasure)), ..test_index }
+        Self { state_machine: test_index.state_machine.with_erasure(Some(erasure)), ..test_index }
     }
 
     pub fn with_capacity(capacity: Capacity) -> Self {
         let store = MemoryStore::default();
         let mut test_index = Self {
-            index: IndexStateMachine::new(capacity),
+            state_machine: IndexStateMachine::new(capacity),
             store,
             time: START_TIME,
-            epoch: UploadEpoch(0),
+            upload_epoch: UploadEpoch(0),
             last_blob_number: 0,
         };
         for n in [1, 2] {
             test_index.run_ok(put_account(n, 1));
         }
-        test_index.open_new_epoch();
+        test_index.open_new_upload_epoch();
         test_index
     }
 
     pub fn apply(&mut self, envelope: &CommandEnvelope) -> Outcome {
         let apply_output =
-            self.index.apply(&self.store, &format::encode(envelope)).expect("the in-memory store cannot fail");
+            self.state_machine.apply(&self.store, &format::encode(envelope)).expect("the in-memory store cannot fail");
         self.store.write(apply_output.mutations);
         format::decode(&apply_output.outcome).expect("the outcome can be decoded")
     }
@@ -94,17 +94,17 @@ impl TestIndex {
         self.apply(&CommandEnvelope {
             proposed_at: self.time,
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         })
     }
 
-    pub fn run_with_request_id(&mut self, request: u128, command: Command) -> Outcome {
+    pub fn run_with_request_id(&mut self, request_id: u128, command: Command) -> Outcome {
         self.apply(&CommandEnvelope {
             proposed_at: self.time,
-            request_id: Some(RequestId(request)),
-            routed_epoch: None,
+            request_id: Some(RequestId(request_id)),
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         })
@@ -130,11 +130,12 @@ impl TestIndex {
     }
 
     /// Opens a new upload epoch, in which the following blobs are written.
-    pub fn open_new_epoch(&mut self) {
-        let CommandResponse::EpochOpened { epoch } = self.run_ok(Command::OpenUploadEpoch { node: NodeId(1) }) else {
-            panic!("expected an EpochOpened response")
+    pub fn open_new_upload_epoch(&mut self) {
+        let CommandResponse::UploadEpochOpened { epoch } = self.run_ok(Command::OpenUploadEpoch { node: NodeId(1) })
+        else {
+            panic!("expected an UploadEpochOpened response")
         };
-        self.epoch = epoch;
+        self.upload_epoch = epoch;
     }
 
     pub fn create_bucket(&mut self, name: &str, owner: u64) -> BucketId {
@@ -146,14 +147,14 @@ impl TestIndex {
 
     pub fn new_blob_id(&mut self) -> BlobId {
         self.last_blob_number += 1;
-        BlobId { epoch: self.epoch, number: self.last_blob_number }
+        BlobId { epoch: self.upload_epoch, number: self.last_blob_number }
     }
 
     pub fn new_segments(&mut self, len: u64) -> Vec<Segment> {
         vec![Segment { blob: self.new_blob_id(), len, chunk_bytes: 4 << 20 }]
     }
 
-    pub fn build_large_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
+    pub fn build_chunked_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
         let layout = Layout::Segments(self.new_segments(len));
         build_put(bucket, key, fill_byte, len, layout, None)
     }

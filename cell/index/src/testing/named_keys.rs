@@ -10,7 +10,7 @@ use crate::{
 use bulkhead_model::Timestamp;
 
 /// Returns an enabled key with one dummy version that cannot be unwrapped.
-pub fn key(n: u8) -> NamedKey {
+pub fn test_named_key(n: u8) -> NamedKey {
     NamedKey {
         id: NamedKeyId([n; 16]),
         created_at: Timestamp(1),

@@ -17,7 +17,7 @@ pub fn replication_config() -> ReplicationConfig {
     };
 
     let filter = ObjectFilter { prefix: Some("a".into()), ..ObjectFilter::default() };
-    let replicates_markers = Some(true);
+    let replicates_delete_markers = Some(true);
     let replicates_kms_objects = Some(false);
     let disabled_options = (false, true);
     let rule = ReplicationRule {
@@ -25,9 +25,9 @@ pub fn replication_config() -> ReplicationConfig {
         priority: Some(1),
         is_enabled: true,
         filter,
-        replicates_delete_markers: replicates_markers,
+        replicates_delete_markers,
         replicates_kms_objects,
-        disabled_options,
+        explicitly_disabled_options: disabled_options,
         destination,
     };
 

@@ -1,11 +1,11 @@
 //! Verifies the deduplication rows in tests, by recounting the references to shared blobs and the space that buckets
 //! and accounts save.
 
-use super::audit::{parse_bucket_id, rows};
+use super::consistency::{parse_bucket_id, rows};
 use crate::{
     apply::ref_counts,
     copy, format,
-    keys::{self, inline, objects, parts, replays, versions},
+    keys::{self, inline, objects, parts, recorded_outcomes, versions},
     manifest::{self, Manifest},
     record::{BlobId, BucketId, Layout, Object, Part},
     sharing::{DedupSavings, SharedBlob},
@@ -15,7 +15,7 @@ use bulkhead_raft_store::StateReader;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A version or part that references blobs.
-pub(super) struct BlobUser {
+pub(super) struct BlobReferrer {
     bucket: BucketId,
     len: u64,
     pub layout: Layout,
@@ -28,7 +28,7 @@ fn all_versions(view: &dyn StateReader) -> Vec<(BucketId, Object)> {
         let mut cursor = view.cursor(family);
         cursor.seek(&[]).expect("in-memory read");
         while let Some((key, value)) = cursor.entry() {
-            if copy::is_object_row(family, key).expect("a key of the family") {
+            if copy::is_object_row(family, key).expect("the row key can be parsed") {
                 all_objects.push((parse_bucket_id(key), format::decode(value).expect("stored values can be decoded")));
             }
             cursor.advance().expect("in-memory read");
@@ -38,19 +38,24 @@ fn all_versions(view: &dyn StateReader) -> Vec<(BucketId, Object)> {
     all_objects
 }
 
-pub(super) fn blob_users(view: &dyn StateReader) -> Vec<BlobUser> {
-    let mut blob_users = Vec::new();
+pub(super) fn referrers(view: &dyn StateReader) -> Vec<BlobReferrer> {
+    let mut referrers = Vec::new();
     for (bucket, Object { len, layout, manifest, .. }) in all_versions(view) {
-        blob_users.push(BlobUser { bucket, len, layout, manifest });
+        referrers.push(BlobReferrer { bucket, len, layout, manifest });
     }
     for (key, Part { len, segments, manifest, .. }) in rows::<Part>(view, parts::FAMILY, &[]) {
-        blob_users.push(BlobUser { bucket: parse_bucket_id(&key), len, layout: Layout::Segments(segments), manifest });
+        referrers.push(BlobReferrer {
+            bucket: parse_bucket_id(&key),
+            len,
+            layout: Layout::Segments(segments),
+            manifest,
+        });
     }
-    blob_users
+    referrers
 }
 
 pub fn shared_blobs(view: &dyn StateReader) -> BTreeMap<BlobId, SharedBlob> {
-    let entries = rows::<SharedBlob>(view, replays::FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
+    let entries = rows::<SharedBlob>(view, recorded_outcomes::SHARED_FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
     entries.map(|(key, shared)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), shared)).collect()
 }
 
@@ -59,7 +64,7 @@ fn owner(view: &dyn StateReader, bucket: BucketId) -> Option<AccountId> {
 }
 
 /// Returns the blobs that an account stores more than once, grouped by origin (the id under which a blob was
-/// encrypted). A transfer that loses the sharing produces such duplicates.
+/// encrypted). Such duplicates appear if a transfer copies a shared blob once for each object that references it.
 pub fn duplicate_blobs(view: &dyn StateReader, account: AccountId) -> BTreeMap<BlobId, BTreeSet<BlobId>> {
     let mut blobs_by_origin = BTreeMap::<BlobId, BTreeSet<BlobId>>::new();
     for (bucket, Object { layout, encryption, .. }) in all_versions(view) {
@@ -80,11 +85,11 @@ pub fn duplicate_blobs(view: &dyn StateReader, account: AccountId) -> BTreeMap<B
 }
 
 /// Panics unless the rows of [`keys::sharing`] agree with the versions and parts.
-pub(super) fn check_consistency(view: &dyn StateReader, blob_users: &[BlobUser]) {
+pub(super) fn check_consistency(view: &dyn StateReader, referrers: &[BlobReferrer]) {
     let shared = shared_blobs(view);
     let mut owners = BTreeMap::new();
     let mut recounted_refs = BTreeMap::<BlobId, BTreeMap<BucketId, u64>>::new();
-    for BlobUser { bucket, len, layout, manifest } in blob_users {
+    for BlobReferrer { bucket, len, layout, manifest } in referrers {
         if let (Layout::Segments(segments), Some(manifest)) = (layout, manifest.as_deref()) {
             assert!(manifest::is_valid(segments, Some(manifest), *len), "{manifest:?} of {segments:?}");
         }
@@ -114,7 +119,7 @@ pub(super) fn check_consistency(view: &dyn StateReader, blob_users: &[BlobUser])
     }
 
     for prefix in [keys::sharing::ORIGIN_PREFIX, keys::sharing::FINGERPRINT_PREFIX] {
-        for (key, blob) in rows::<BlobId>(view, replays::FAMILY, &prefix) {
+        for (key, blob) in rows::<BlobId>(view, recorded_outcomes::SHARED_FAMILY, &prefix) {
             let is_same_account = shared
                 .get(&blob)
                 .is_some_and(|shared_blob| key.starts_with(&shared_blob.account.value().to_be_bytes()));
@@ -125,54 +130,50 @@ pub(super) fn check_consistency(view: &dyn StateReader, blob_users: &[BlobUser])
         }
     }
 
-    let blob_users_with_owner: Vec<_> =
-        blob_users.iter().filter_map(|blob_user| Some((*owners.get(&blob_user.bucket)?, blob_user))).collect();
-    compare_savings(view, (&blob_users_with_owner, &shared), keys::sharing::BUCKET_SAVINGS_PREFIX, |_, bucket| {
-        bucket.0
-    });
+    let referrers_with_owner: Vec<_> =
+        referrers.iter().filter_map(|referrer| Some((*owners.get(&referrer.bucket)?, referrer))).collect();
+    compare_savings(view, (&referrers_with_owner, &shared), keys::sharing::BUCKET_SAVINGS_PREFIX, |_, bucket| bucket.0);
 
-    let saved_bytes = compare_savings(
-        view,
-        (&blob_users_with_owner, &shared),
-        keys::sharing::ACCOUNT_SAVINGS_PREFIX,
-        |account, _| account.value(),
-    );
+    let saved_bytes =
+        compare_savings(view, (&referrers_with_owner, &shared), keys::sharing::ACCOUNT_SAVINGS_PREFIX, |account, _| {
+            account.value()
+        });
 
     let cell = keys::meta::cell_state().get(view).expect("in-memory read").unwrap_or_default();
     assert_eq!(cell.blob_sharing.saved_bytes, saved_bytes, "the savings of the cell");
 }
 
 /// Compares the savings rows under `prefix` with a recount, and returns the total bytes saved. `row_id` returns the
-/// bucket or account id that keys these rows.
+/// bucket id or account id that is the key of such a row.
 fn compare_savings(
     view: &dyn StateReader,
-    (blob_users, shared_blobs): (&[(AccountId, &BlobUser)], &BTreeMap<BlobId, SharedBlob>),
+    (referrers, shared_blobs): (&[(AccountId, &BlobReferrer)], &BTreeMap<BlobId, SharedBlob>),
     prefix: [u8; 1],
     row_id: fn(AccountId, BucketId) -> u64,
 ) -> i64 {
     let mut recounted_savings = BTreeMap::new();
     let mut seen_blobs = BTreeSet::new();
-    for &(account, blob_user) in blob_users {
-        let id = row_id(account, blob_user.bucket);
+    for &(account, referrer) in referrers {
+        let id = row_id(account, referrer.bucket);
         let savings = recounted_savings.entry(id.to_be_bytes().to_vec()).or_insert(DedupSavings {
             account,
             bytes: 0,
             manifest_count: 0,
         });
-        savings.bytes += blob_user.len.cast_signed();
-        savings.manifest_count += u64::from(blob_user.manifest.is_some());
+        savings.bytes += referrer.len.cast_signed();
+        savings.manifest_count += u64::from(referrer.manifest.is_some());
 
-        for (blob, segment) in ref_counts::blob_refs(&blob_user.layout) {
+        for (blob, segment) in ref_counts::blob_refs(&referrer.layout) {
             // A rewind can make versions share a blob without a shared-blob row. Count its size for each version.
             if seen_blobs.insert((id, blob)) || !shared_blobs.contains_key(&blob) {
-                savings.bytes -= segment.map_or(blob_user.len, |segment| segment.len).cast_signed();
+                savings.bytes -= segment.map_or(referrer.len, |segment| segment.len).cast_signed();
             }
         }
     }
 
     recounted_savings.retain(|_, savings| (savings.bytes, savings.manifest_count) != (0, 0));
     assert_eq!(
-        BTreeMap::from_iter(rows::<DedupSavings>(view, replays::FAMILY, &prefix)),
+        BTreeMap::from_iter(rows::<DedupSavings>(view, recorded_outcomes::SHARED_FAMILY, &prefix)),
         recounted_savings,
         "savings {prefix:x?}"
     );

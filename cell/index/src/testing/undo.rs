@@ -1,16 +1,16 @@
-//! Helpers that run undo log expiry and rewinds (returns to an earlier time) in a [`TestIndex`].
+//! Helpers that expire undo log records and run rewinds in a [`TestIndex`].
 
 use super::{TestIndex, account};
 use crate::{
     command::{Command, Outcome},
     keys,
-    rewind::{self, Rewind, RewindCommand, RewindPosition, RewindScope, RewindWork},
+    rewind::{self, Rewind, RewindCommand, RewindPageAction, RewindPosition, RewindScope},
     undo::{self, UndoCommand, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp, api::cell::RewindEffect};
 use std::time::Duration;
 
-pub fn log_size(test_index: &TestIndex, account_number: u64) -> UndoSize {
+pub fn undo_log_size(test_index: &TestIndex, account_number: u64) -> UndoSize {
     keys::undo::log(account(account_number)).get(&test_index.store).expect("in-memory read").unwrap_or_default().size
 }
 
@@ -24,7 +24,7 @@ pub fn advance_time(test_index: &mut TestIndex) -> Timestamp {
 pub const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs the commands of the undo expiry job until none is due.
-pub fn expire_due_records(test_index: &mut TestIndex, limit: Option<UndoSize>) {
+pub fn expire_due_undo_records(test_index: &mut TestIndex, limit: Option<UndoSize>) {
     for _ in 0..100 {
         let commands = undo::due_commands(&test_index.store, test_index.time, limit, 1).expect("in-memory read");
         if commands.is_empty() {
@@ -41,8 +41,8 @@ pub fn whole_account_scope(time: Timestamp) -> RewindScope {
     RewindScope { target_time: time, bucket: None, prefix: None }
 }
 
-pub fn run_rewind(test_index: &mut TestIndex, target: RewindScope) -> Rewind {
-    start_rewind(test_index, target).expect("the target time is covered by the undo log");
+pub fn run_rewind(test_index: &mut TestIndex, scope: RewindScope) -> Rewind {
+    start_rewind(test_index, scope).expect("the target time is covered by the undo log");
     finish_rewind(test_index)
 }
 
@@ -51,23 +51,22 @@ pub fn finish_rewind(test_index: &mut TestIndex) -> Rewind {
     finish_rewind_with_taken_names(test_index, |_| false)
 }
 
-/// Like [`finish_rewind`], but simulates that the control plane rejects the bucket names for which `is_taken` returns
-/// true.
+/// Like [`finish_rewind`], but behaves as if the control plane had rejected the bucket names for which `is_taken`
+/// returns true.
 pub fn finish_rewind_with_taken_names(test_index: &mut TestIndex, is_taken: impl Fn(&str) -> bool) -> Rewind {
     for claim in 1_000..2_000 {
-        let stored_rewind = last_rewind(test_index).expect("a rewind has been started");
-        let Rewind { id, applied_page_count: step, scope: target, position, ended_at: None, .. } = &stored_rewind
-        else {
+        let stored_rewind = latest_rewind(test_index).expect("a rewind has been started");
+        let Rewind { id, applied_page_count, scope, position, ended_at: None, .. } = &stored_rewind else {
             return stored_rewind;
         };
         let rewind::PlannedRewindPage { mut page, effects } =
-            rewind::plan_page(&test_index.store, account(1), target, position).expect("in-memory read");
-        if let (RewindWork::Bucket { claim: page_claim, name }, [RewindEffect::BringBack]) =
-            (&mut page.work, &effects[..])
+            rewind::plan_page(&test_index.store, account(1), scope, position).expect("in-memory read");
+        if let (RewindPageAction::Bucket { claim: page_claim, name }, [RewindEffect::Recreate]) =
+            (&mut page.action, &effects[..])
         {
             if is_taken(name) {
                 page.next_position = RewindPosition::after_bucket(name);
-                page.work = RewindWork::RecordFailure(format!("bucket {name}: the name is taken"));
+                page.action = RewindPageAction::RecordFailure(format!("bucket {name}: the name is taken"));
             } else {
                 *page_claim = Some(ClaimId(claim + 1_000 * u64::from(*id)));
             }
@@ -76,7 +75,7 @@ pub fn finish_rewind_with_taken_names(test_index: &mut TestIndex, is_taken: impl
         let command = Command::Undo(UndoCommand::ApplyRewindPage {
             account: account(1),
             id: *id,
-            expected_page_count: *step,
+            expected_page_count: *applied_page_count,
             page,
         });
         test_index.run_ok(command.clone());
@@ -86,20 +85,20 @@ pub fn finish_rewind_with_taken_names(test_index: &mut TestIndex, is_taken: impl
     panic!("the rewind did not finish")
 }
 
-pub fn last_rewind(test_index: &TestIndex) -> Option<Rewind> {
+pub fn latest_rewind(test_index: &TestIndex) -> Option<Rewind> {
     keys::undo::latest_rewind(account(1)).get(&test_index.store).expect("in-memory read")
 }
 
-pub fn start_rewind(test_index: &mut TestIndex, target: RewindScope) -> Outcome {
-    let id = last_rewind(test_index).map_or(0, |last_rewind| last_rewind.id + 1);
-    let day_ms = 86_400_000;
-    let managed_key = Some(super::named_keys::key(1).id);
+pub fn start_rewind(test_index: &mut TestIndex, scope: RewindScope) -> Outcome {
+    let id = latest_rewind(test_index).map_or(0, |latest_rewind| latest_rewind.id + 1);
+    let day_length_ms = 86_400_000;
+    let managed_key_id = Some(super::named_keys::test_named_key(1).id);
     test_index.run(Command::Rewind(RewindCommand::Begin {
         account: account(1),
         id,
-        scope: target,
-        day_ms,
-        managed_key_id: managed_key,
+        scope,
+        day_length_ms,
+        managed_key_id,
     }))
 }
 

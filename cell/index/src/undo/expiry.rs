@@ -8,13 +8,14 @@ use crate::{
     move_state,
     record::{Layout, Object},
 };
-use bulkhead_cell_limits::undo::{EXPIRY_ACCOUNTS_MAX, RECORDS_EXPIRED_PER_COMMAND, UNDO_EXPIRY_SLACK};
+use bulkhead_cell_limits::undo::{EXPIRY_ACCOUNTS_MAX, RECORDS_EXPIRED_PER_COMMAND, UNDO_DELETION_DELAY};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
 use std::{collections::BTreeMap, time::Duration};
 
-/// Returns the expiry commands that are due. The caller submits each command `repeats` times.
+/// Returns the expiry commands that are due. The caller submits each command `submission_count` times, because one
+/// command deletes only a limited number of records.
 ///
 /// If all logs together exceed `limit`, the oldest records of the largest log are deleted early, so that a busy account
 /// does not shorten the logs of others. The logs of account copies are shortened before all others, because the cell
@@ -23,12 +24,12 @@ pub fn due_commands(
     view: &dyn StateReader,
     now: Timestamp,
     limit: Option<UndoSize>,
-    repeats: u64,
+    submission_count: u64,
 ) -> Result<Vec<UndoCommand>, StoreError> {
     let size = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.excess_over(limit));
-    let measure = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
-    let mut log_cursor = view.cursor(keys::replays::FAMILY);
+    let amount_of_exceeded_resource = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
+    let mut log_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let mut commands = Vec::new();
     let mut largest_log = None;
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
@@ -50,41 +51,44 @@ pub fn due_commands(
             Some(window) if is_served => Some(window),
             // A copy's records were written in another cell, possibly before undo logs were enabled in this one. Use
             // the start time of the log itself.
-            Some(window) => keys::undo::copy_position(account)
+            Some(window) => keys::undo::log_position(account)
                 .get(view)?
                 .map(|_| UndoWindow { complete_since: log.complete_since, ..window }),
             None => None,
         };
 
-        let (expire_until, slack) = match window {
-            Some(window) => (window.earliest_time(now), UNDO_EXPIRY_SLACK),
+        let (expire_until, deletion_delay) = match window {
+            Some(window) => (window.earliest_time(now), UNDO_DELETION_DELAY),
             None => (now, Duration::ZERO),
         };
 
         let is_absent = matches!(presence, AccountPresence::Absent { .. });
         if is_absent
-            || oldest_time(view, account, &log)?.is_some_and(|oldest_time| oldest_time.plus(slack) <= expire_until)
+            || oldest_time(view, account, &log)?
+                .is_some_and(|oldest_time| oldest_time.plus(deletion_delay) <= expire_until)
         {
-            commands.push(UndoCommand::ExpireRecords { account, up_to: expire_until, is_early: false });
+            commands.push(UndoCommand::ExpireRecords { account, up_to: expire_until, is_before_retention_ends: false });
         }
 
-        if measure(log.size) > 0 {
-            largest_log = largest_log.max(Some((!is_served, measure(log.size), account)));
+        if amount_of_exceeded_resource(log.size) > 0 {
+            largest_log = largest_log.max(Some((!is_served, amount_of_exceeded_resource(log.size), account)));
         }
     }
 
     if let Some((_, _, account)) = largest_log.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
-        commands.extend(find_cutoff_time(view, account, excess, repeats)?.map(|to| UndoCommand::ExpireRecords {
-            account,
-            up_to: to,
-            is_early: true,
-        }));
+        commands.extend(
+            find_cutoff_time(view, account, excess, submission_count)?.map(|to| UndoCommand::ExpireRecords {
+                account,
+                up_to: to,
+                is_before_retention_ends: true,
+            }),
+        );
     }
 
     Ok(commands)
 }
 
-/// Describes a shortage of space on disks that are below their reserve.
+/// Describes how much space is needed on disks whose free space is below the reserved minimum.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskShortage {
     /// The bytes of objects that must be deleted to end the shortage.
@@ -109,7 +113,7 @@ pub fn bytes_max_during_shortage(
         return Ok(current_limit);
     }
 
-    let mut log_cursor = view.cursor(keys::replays::FAMILY);
+    let mut log_cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     log_cursor.seek(&keys::undo::LOG_PREFIX)?;
     while let Some((_, value)) = entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX) {
         if format::decode::<UndoLog>(value)?
@@ -124,13 +128,13 @@ pub fn bytes_max_during_shortage(
     Ok(bytes.checked_sub(shortage.bytes_to_free))
 }
 
-/// Returns the time up to which records must be deleted to free `to_free`, or as much of it as `repeats` commands can
-/// free.
+/// Returns the time up to which records must be deleted to free `to_free`, or as much of it as `submission_count`
+/// commands can free.
 fn find_cutoff_time(
     view: &dyn StateReader,
     account: AccountId,
     to_free: UndoSize,
-    repeats: u64,
+    submission_count: u64,
 ) -> Result<Option<Timestamp>, StoreError> {
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
     let mut cursor = cursor_at_oldest(view, account, &log)?;
@@ -141,7 +145,7 @@ fn find_cutoff_time(
 
     while let Some((rest, _)) = entry_with_prefix(&*cursor, &time_prefix)
         && to_free.excess_over(freed_size) != UndoSize::default()
-        && freed_size.records.max(dropped_refs.len() as u64) < repeats * RECORDS_EXPIRED_PER_COMMAND as u64
+        && freed_size.records.max(dropped_refs.len() as u64) < submission_count * RECORDS_EXPIRED_PER_COMMAND as u64
     {
         let (time, kind, row) = keys::undo::record_for_time_key(account, rest)?;
         if let Some(PreviousValue(Some(object))) = row.get(view)?.filter(|_| kind == OBJECT_KIND) {
@@ -187,7 +191,7 @@ fn cursor_at_oldest<'v>(
     account: AccountId,
     log: &UndoLog,
 ) -> Result<Box<dyn Cursor + 'v>, StoreError> {
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     cursor.seek(&[&keys::undo::time_prefix(account)[..], &log.expired_up_to.0.to_be_bytes()].concat())?;
     Ok(cursor)
 }
@@ -211,24 +215,24 @@ mod tests {
         let mut restrictions = Restrictions::default();
         test_index.create_bucket("b", 1);
 
-        let mut expires_after = |is_suspended, hours| {
+        let mut is_expiry_due_after = |is_suspended, hours| {
             restrictions.set(Restriction::Suspension, is_suspended, test_index.time);
             test_index.time = test_index.time.plus(Duration::from_hours(hours));
-            test_index.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(restrictions.clone())));
+            test_index.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(restrictions.clone())));
             !due_commands(&test_index.store, test_index.time, None, 1).expect("in-memory read").is_empty()
         };
 
-        assert!(!expires_after(true, 100 * 24));
-        assert!(!expires_after(false, 0));
-        assert!(!expires_after(false, 23));
-        assert!(expires_after(false, 2));
+        assert!(!is_expiry_due_after(true, 100 * 24));
+        assert!(!is_expiry_due_after(false, 0));
+        assert!(!is_expiry_due_after(false, 23));
+        assert!(is_expiry_due_after(false, 2));
     }
 
     #[test]
     fn shared_blob_counts_as_freed_only_with_its_last_record() {
         let mut test_index = with_undo_log(TestIndex::new());
         let bucket = test_index.create_bucket("b", 1);
-        let put = Command::PutObject(test_index.build_large_put(bucket, "k", 1, MIB));
+        let put = Command::PutObject(test_index.build_chunked_put(bucket, "k", 1, MIB));
         let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
         let set_tags = Command::ChangeObject { bucket, key: "k".into(), version: None, change };
         for command in [put, set_tags, delete_objects(bucket, &["k"])] {

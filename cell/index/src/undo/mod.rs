@@ -3,7 +3,7 @@
 //!
 //! An item's value at a past time is the value in its first record after that time, or else its current value. A new
 //! object needs no record, since its date shows that it did not exist before. The log is ordered by item, so a past
-//! state of a bucket is read in one pass ([`super::past`]). The log moves with its account ([`transfer`]).
+//! state of a bucket is read in one pass ([`super::point_in_time`]). The log moves with its account ([`transfer`]).
 
 mod expiry;
 pub mod transfer;
@@ -12,7 +12,7 @@ pub use expiry::{DiskShortage, bytes_max_during_shortage, due_commands};
 
 use super::{
     format,
-    keys::{self, entry_with_prefix, tags::AccountTag},
+    keys::{self, entry_with_prefix, row_types::AccountTag},
     record::ObjectHead,
     rewind::{RewindPage, RewindScope},
 };
@@ -87,7 +87,7 @@ pub struct CellUndoState {
     /// The time since which `default_days` has been nonzero.
     pub enabled_at: Timestamp,
     /// Whether any account has ever overridden the default number of days.
-    pub has_overrides: bool,
+    pub has_per_account_retention: bool,
     pub size: UndoSize,
     /// The number of [`BlobRefCounts`] rows.
     pub ref_count_rows: u64,
@@ -95,8 +95,8 @@ pub struct CellUndoState {
 
 impl CellUndoState {
     /// Whether any account may have an undo log.
-    pub fn is_used(&self) -> bool {
-        self.default_days > 0 || self.has_overrides
+    pub fn may_have_logs(&self) -> bool {
+        self.default_days > 0 || self.has_per_account_retention
     }
 
     /// Returns the period that an account's undo log covers, or `None` if the log is disabled. `account_days` is the
@@ -106,10 +106,10 @@ impl CellUndoState {
             account_days.map_or((self.default_days, self.enabled_at), |UndoDays(days)| (days, Timestamp::default()));
         let log = log.unwrap_or_default();
         // A log that was moved here from another cell can reach back to before this cell enabled undo logs.
-        let has_arrived = log.imported_at.is_some_and(|arrived_at| arrived_at >= enabled_at);
+        let was_imported = log.imported_at.is_some_and(|imported_at| imported_at >= enabled_at);
         (days > 0).then(|| UndoWindow {
             days,
-            complete_since: if has_arrived { log.complete_since } else { enabled_at.max(log.complete_since) },
+            complete_since: if was_imported { log.complete_since } else { enabled_at.max(log.complete_since) },
         })
     }
 }
@@ -156,7 +156,7 @@ pub enum UndoCommand {
     ExpireRecords {
         account: AccountId,
         up_to: Timestamp,
-        is_early: bool,
+        is_before_retention_ends: bool,
     },
     /// Starts a rewind. Does nothing if the last rewind has this id.
     BeginRewind {
@@ -164,14 +164,14 @@ pub enum UndoCommand {
         id: u32,
         scope: RewindScope,
     },
-    /// Applies one page of a rewind. Does nothing unless the rewind has made exactly `expected_page_count` steps.
+    /// Applies one page of a rewind. Does nothing unless exactly `expected_page_count` pages have been applied so far.
     ApplyRewindPage {
         account: AccountId,
         id: u32,
         expected_page_count: u64,
         page: RewindPage,
     },
-    // The variants below need format 14.
+    // The variants below require data format 14.
     TransferLog {
         account: AccountId,
         transfer: transfer::UndoLogTransfer,
@@ -189,8 +189,8 @@ pub fn retention_window(view: &dyn StateReader, account: AccountId) -> Result<Op
     let mut is_expiry_paused =
         keys::accounts::settings(account).get(view)?.is_some_and(|account_settings| account_settings.is_suspended);
     let now = keys::meta::cell_state().get(view)?.unwrap_or_default().last_applied_at;
-    for subject in [Restriction::Suspension, Restriction::Deletion] {
-        let stored_restriction = keys::restrictions::entry(account, &subject).get(view)?;
+    for restriction in [Restriction::Suspension, Restriction::AccountDeletion] {
+        let stored_restriction = keys::restrictions::entry(account, &restriction).get(view)?;
         is_expiry_paused |= stored_restriction.is_some_and(|stored_restriction| {
             !stored_restriction.state.is_lifted || now < stored_restriction.applied_at.plus(RETENTION_AFTER_SUSPENSION)
         });
@@ -201,7 +201,7 @@ pub fn retention_window(view: &dyn StateReader, account: AccountId) -> Result<Op
 }
 
 /// Returns the reason why an account cannot be read as it was at `time`, or `None` if it can.
-pub fn rejection_reason(
+pub fn past_read_rejection_reason(
     view: &dyn StateReader,
     account: AccountId,
     time: Timestamp,
@@ -216,16 +216,16 @@ pub fn rejection_reason(
         .then(|| format!("{requested_date} is outside the undo log of account {account}, which covers {from} to {to}")))
 }
 
-/// Returns the value that an item had at `time`, given its current value. `records` must be a cursor over the column
-/// family that stores the undo log.
+/// Returns the value that an item had at `time`, given its current value. `undo_cursor` must be a cursor over the
+/// column family that stores the undo log.
 pub fn value_at(
-    records: &mut dyn Cursor,
+    undo_cursor: &mut dyn Cursor,
     (account, item): (AccountId, UndoItem<'_>),
     time: Timestamp,
     current: Option<&[u8]>,
 ) -> Result<Option<Bytes>, StoreError> {
-    records.seek(&keys::undo::previous_value(account, item, Timestamp(time.0.saturating_add(1))).key)?;
-    let value = match entry_with_prefix(records, &keys::undo::item_prefix(account, item)) {
+    undo_cursor.seek(&keys::undo::previous_value(account, item, Timestamp(time.0.saturating_add(1))).key)?;
+    let value = match entry_with_prefix(undo_cursor, &keys::undo::item_prefix(account, item)) {
         Some((_, record)) => format::decode::<PreviousValue>(record)?.0,
         None => current.map(Bytes::copy_from_slice),
     };

@@ -10,18 +10,18 @@ use bulkhead_model::{Epoch, Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// How far a copy has read the account's log.
+/// How much of the account's undo log has been imported into the account's copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoLogPosition {
-    /// The time and item of the last record, as they are in its key. Empty before the first record.
+    /// The time and item of the last imported record, encoded as in its row key. Empty before the first record.
     pub last_record_key: Bytes,
     /// Set if the source cell had stopped serving the account (was fenced) and had no further records.
-    pub end: Option<UndoLogEnd>,
+    pub fenced_source: Option<FencedSourceState>,
 }
 
 /// The state of a source cell that is fenced, so that the account no longer changes there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UndoLogEnd {
+pub struct FencedSourceState {
     pub epoch: Epoch,
     /// The end of the account's change feed. The log is only valid for a copy that has read the feed this far.
     pub feed_end: u64,
@@ -33,16 +33,16 @@ pub struct UndoLogPage {
     /// The position of the copy before this page; `None` for the first page.
     pub from: Option<UndoLogPosition>,
     pub to: UndoLogPosition,
-    /// The time of the source's index, which is later than that of every record.
+    /// The current time of the source cell's index, which is later than that of every record.
     pub source_time: Timestamp,
     /// The earliest time that the source's log covers.
     pub complete_since: Timestamp,
     pub shortened_at: Option<Timestamp>,
-    pub records: Vec<MovedUndoRecord>,
+    pub records: Vec<TransferredUndoRecord>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MovedUndoRecord {
+pub struct TransferredUndoRecord {
     pub time: Timestamp,
     pub bucket: String,
     pub kind: u8,
@@ -56,7 +56,7 @@ pub struct MovedUndoRecord {
     pub reuses_existing_blobs: bool,
 }
 
-impl MovedUndoRecord {
+impl TransferredUndoRecord {
     pub fn item(&self) -> UndoItem<'_> {
         UndoItem { bucket: &self.bucket, kind: self.kind, key: &self.key }
     }
@@ -69,7 +69,7 @@ impl MovedUndoRecord {
 
 impl UndoLogPage {
     /// Returns the data format version of each stored value in the page.
-    pub fn formats(&self) -> impl Iterator<Item = u8> {
+    pub fn required_formats(&self) -> impl Iterator<Item = u8> {
         self.records.iter().filter_map(|record| record.previous_value.as_ref()?.first().copied())
     }
 }
@@ -81,7 +81,7 @@ pub enum UndoLogTransfer {
     AdvanceTime,
     /// Imports a page. Does nothing unless the page starts at the copy's position, and the existing blobs that it
     /// refers to are still referenced.
-    Import { first_epoch: Epoch, page: Box<UndoLogPage> },
+    Import { copy_epoch: Epoch, page: Box<UndoLogPage> },
     /// Deletes a copy's position and some of its records, so that its log can start again. Does nothing if the position
     /// is no longer `expected_position`.
     Clear { expected_position: Option<UndoLogPosition> },

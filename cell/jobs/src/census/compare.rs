@@ -5,7 +5,7 @@ use bulkhead_cell_chunks::{ChunkId, erasure::shard_len};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     coding::CodedBlob,
-    liveness::{BlobLiveness, GcVerdict, Verdicts, chunk_count},
+    liveness::{BlobGcVerdicts, BlobLiveness, GcVerdict, chunk_count},
     record::BlobId,
 };
 use bulkhead_cell_limits::{CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS};
@@ -43,10 +43,10 @@ pub fn compare_page<R: StateReader>(
     local_page: &ChunkPage,
     is_placed_here: impl Fn(ChunkId) -> bool,
 ) -> Result<PageComparison, StoreError> {
-    let Some(from) = first_blob(after) else { return Ok(PageComparison::default()) };
+    let Some(from) = first_blob_after(after) else { return Ok(PageComparison::default()) };
     let (rows, is_last) = blob_liveness.blobs(from, CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS)?;
     let last_local_chunk = if local_page.is_last { None } else { local_page.chunks.last().copied() };
-    let last_indexed_chunk = if is_last { None } else { rows.last().map(|(blob, _)| last_chunk(*blob)) };
+    let last_indexed_chunk = if is_last { None } else { rows.last().map(|(blob, _)| max_chunk_id(*blob)) };
     let last_covered = last_local_chunk.into_iter().chain(last_indexed_chunk).min();
     let is_in_range =
         |chunk: &ChunkId| after.is_none_or(|after| *chunk > after) && last_covered.is_none_or(|to| *chunk <= to);
@@ -57,20 +57,20 @@ pub fn compare_page<R: StateReader>(
         row.is_ok_and(|position| matches!(rows[position].1, BlobState::Referenced { .. }))
     };
 
-    let mut last_verdicts: Option<(u128, Verdicts)> = None;
+    let mut cached_verdicts: Option<(u128, BlobGcVerdicts)> = None;
     for chunk in local_page.chunks.iter().filter(|chunk| is_in_range(chunk)) {
-        let verdicts = match last_verdicts {
+        let verdicts = match cached_verdicts {
             Some((blob, verdicts)) if blob == chunk.blob => verdicts,
             // Most blobs are referenced, and their rows were already read above. Use those rows to avoid a separate
             // lookup.
             Some(_) | None if is_referenced(chunk.blob) => {
-                Verdicts::new(GcVerdict::Referenced, blob_liveness.coded_blob(chunk.blob.into())?)
+                BlobGcVerdicts::new(GcVerdict::Referenced, blob_liveness.coded_blob(chunk.blob.into())?)
             }
             Some(_) | None => blob_liveness.verdicts(chunk.blob.into())?,
         };
 
-        last_verdicts = Some((chunk.blob, verdicts));
-        match verdicts.for_record(chunk.as_shard().is_some()) {
+        cached_verdicts = Some((chunk.blob, verdicts));
+        match verdicts.for_copy_or_shard(chunk.as_shard().is_some()) {
             GcVerdict::Collectable => comparison.to_free.push(*chunk),
             GcVerdict::Referenced if !is_placed_here(*chunk) => comparison.misplaced.push(*chunk),
             GcVerdict::Referenced | GcVerdict::NotYetCollectable => {}
@@ -93,12 +93,12 @@ pub fn compare_page<R: StateReader>(
 }
 
 /// The first blob that may have chunks after `after`; `None` when there is none.
-fn first_blob(after: Option<ChunkId>) -> Option<BlobId> {
+fn first_blob_after(after: Option<ChunkId>) -> Option<BlobId> {
     let Some(after) = after else { return Some(0.into()) };
     if after.index < u32::MAX { Some(after.blob.into()) } else { Some(after.blob.checked_add(1)?.into()) }
 }
 
-fn last_chunk(blob: BlobId) -> ChunkId {
+fn max_chunk_id(blob: BlobId) -> ChunkId {
     ChunkId { blob: blob.into(), index: u32::MAX }
 }
 
@@ -115,7 +115,8 @@ fn required_copies_and_shards(
         (ChunkId { blob: blob.into(), index }, u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(chunk_bytes))
     });
 
-    let copies = (Verdicts::new(GcVerdict::Referenced, coding).copies == GcVerdict::Referenced).then(|| chunks.clone());
+    let copies =
+        (BlobGcVerdicts::new(GcVerdict::Referenced, coding).copies == GcVerdict::Referenced).then(|| chunks.clone());
     let shards = coding.map(|CodedBlob { scheme, .. }| {
         chunks.flat_map(move |(chunk, len)| chunk.shard_ids(scheme).map(move |shard| (shard, shard_len(scheme, len))))
     });

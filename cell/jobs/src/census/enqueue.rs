@@ -11,47 +11,50 @@ use bulkhead_service::env::Clock;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// The longest pause after a census that could not determine whether the chunk of every blocked shard is still
-/// readable. A shard is blocked if this node has no disk for it.
-const UNCERTAIN_RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// The longest pause before the next census if this node has no disk for some shards, and could not determine whether
+/// their chunks are still readable.
+const UNVERIFIED_SHARDS_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(crate) struct RepairEnqueuer {
     chunks: ChunkStore,
     stats: Arc<JobStats>,
     clock: Clock,
-    /// Other nodes are not queried about blocked shards before this time, so that a hung node does not delay every page
-    /// of the census.
-    next_survey_at: Instant,
-    /// Whether this census has found a blocked shard whose chunk may be lost, but could not confirm that and so has not
-    /// queued it.
+    /// Other nodes are not queried about shards without a disk before this time, so that a hung node does not delay
+    /// every page of the census.
+    next_query_at: Instant,
+    /// Whether this census has found a shard without a disk whose chunk may be lost, but could not confirm that and so
+    /// has not queued it.
     has_unverified_shards: bool,
 }
 
 impl RepairEnqueuer {
     pub fn new(chunks: ChunkStore, stats: Arc<JobStats>, clock: Clock) -> Self {
-        Self { next_survey_at: clock.now(), has_unverified_shards: false, chunks, stats, clock }
+        Self { next_query_at: clock.now(), has_unverified_shards: false, chunks, stats, clock }
     }
 
     /// Queues missing copies and shards. A shard for which this node has no disk is only counted, unless its chunk is
     /// unreadable: repair must then determine whether the chunk is lost.
     pub async fn enqueue_all(&mut self, missing: &[ChunkId], mean_bytes: u64) {
-        let (storable_ids, blocked_shards): (Vec<_>, Vec<_>) =
+        let (storable_ids, shards_without_disk): (Vec<_>, Vec<_>) =
             missing.iter().copied().partition(|id| self.chunks.local_store().has_disk_for(*id));
         storable_ids.into_iter().for_each(|id| self.chunks.report_missing_locally(id));
 
-        let margins =
-            if self.clock.now() < self.next_survey_at { Vec::new() } else { self.margins(&blocked_shards).await };
+        let margins = if self.clock.now() < self.next_query_at {
+            Vec::new()
+        } else {
+            self.query_redundancy_margins(&shards_without_disk).await
+        };
         if margins.iter().any(|margin| !margin.is_certain) {
-            self.next_survey_at = self.clock.now() + REPAIR_ROUND_DURATION;
+            self.next_query_at = self.clock.now() + REPAIR_ROUND_DURATION;
         }
 
-        for (position, shard) in blocked_shards.into_iter().enumerate() {
+        for (position, shard) in shards_without_disk.into_iter().enumerate() {
             self.has_unverified_shards |=
                 margins.get(position).is_none_or(|margin| margin.tolerable_losses.is_none() && !margin.is_certain);
             if margins.get(position) == Some(&RedundancyMargin::UNREADABLE) {
                 self.chunks.report_missing_locally(shard);
             } else {
-                self.stats.redundancy.lock().count_blocked(shard, mean_bytes);
+                self.stats.redundancy.lock().count_unplaceable(shard, mean_bytes);
             }
         }
     }
@@ -59,12 +62,12 @@ impl RepairEnqueuer {
     /// Queues only the copies and shards of chunks that have no redundancy left. Returns how many of the others are
     /// still missing.
     pub async fn enqueue_urgent(&self, missing: &[ChunkId]) -> u64 {
-        let margins = self.margins(missing).await;
+        let margins = self.query_redundancy_margins(missing).await;
         let local_store = self.chunks.local_store();
         let mut unqueued_count = 0;
         for (position, id) in missing.iter().copied().enumerate().filter(|(_, id)| !local_store.has_chunk(*id)) {
             // Do not queue unreadable chunks yet. They cannot be repaired now, and would only fill the queue.
-            if margins.get(position) == Some(&RedundancyMargin::ZERO) && local_store.has_disk_for(id) {
+            if margins.get(position) == Some(&RedundancyMargin::NO_REDUNDANCY) && local_store.has_disk_for(id) {
                 self.chunks.report_missing_locally(id);
             } else {
                 unqueued_count += 1;
@@ -75,13 +78,17 @@ impl RepairEnqueuer {
     }
 
     /// Finishes a census, and returns the pause before the next one.
-    pub fn finish(&mut self, interval: Duration) -> Duration {
-        if std::mem::take(&mut self.has_unverified_shards) { interval.min(UNCERTAIN_RETRY_INTERVAL) } else { interval }
+    pub fn finish_census(&mut self, interval: Duration) -> Duration {
+        if std::mem::take(&mut self.has_unverified_shards) {
+            interval.min(UNVERIFIED_SHARDS_RETRY_INTERVAL)
+        } else {
+            interval
+        }
     }
 
     /// Queries the nodes for each chunk's redundancy margin: how many more copies or shards it can lose. Returns an
     /// empty list if the cell's topology is not known.
-    async fn margins(&self, ids: &[ChunkId]) -> Vec<RedundancyMargin> {
+    async fn query_redundancy_margins(&self, ids: &[ChunkId]) -> Vec<RedundancyMargin> {
         let Some(topology) = self.chunks.topology() else { return Vec::new() };
         let survey = ChunkSurvey::query_with_siblings(&self.chunks, &topology, ids, &self.clock).await;
         ids.iter().map(|id| survey.redundancy_margin(*id, &topology)).collect()

@@ -22,7 +22,7 @@ pub use compare::{ChunkPage, PageComparison, compare_page};
 
 use super::{
     IndexError, Job, JobContext, JobProgress, read_blocking,
-    redundancy::LossCounters,
+    redundancy::CensusTriggerCounters,
     stats::CensusStats as CensusCounts,
     survey::{ChunkSurvey, CopyStatus},
 };
@@ -30,7 +30,7 @@ use bulkhead_cell_chunks::{ChunkId, Topology};
 use bulkhead_cell_index::liveness::BlobLiveness;
 use bulkhead_cell_limits::{
     CENSUS_PAGE_LOCAL_CHUNKS, CENSUS_PAUSE, CENSUS_POLL_INTERVAL, CENSUS_QUEUED_REPAIRS_MAX, CENSUS_TIMEOUT,
-    REPAIRS_URGENT_MAX,
+    URGENT_REPAIRS_QUEUED_MAX,
 };
 use enqueue::RepairEnqueuer;
 use std::{sync::Arc, time::Duration};
@@ -46,7 +46,7 @@ pub struct Census {
     due_at: Instant,
     census_run: Option<CensusRun>,
     /// The census pauses while the repair queue has at least this many entries.
-    queue_max: usize,
+    queued_repairs_max: usize,
 }
 
 /// The state of a running census.
@@ -54,12 +54,12 @@ pub struct Census {
 struct CensusRun {
     /// The topology when the census began.
     topology: Option<Arc<Topology>>,
-    loss_counters: LossCounters,
-    after: Option<ChunkId>,
+    trigger_counters: CensusTriggerCounters,
+    last_processed: Option<ChunkId>,
     lookahead: Option<Lookahead>,
 }
 
-/// The chunks after [`CensusRun::after`] that were examined while the repair queue was full.
+/// The chunks after [`CensusRun::last_processed`] that were examined while the repair queue was full.
 #[derive(Clone, Copy)]
 struct Lookahead {
     /// The last chunk examined, or `None` once all chunks have been examined.
@@ -74,15 +74,15 @@ impl Job for Census {
 
     /// Processes one page.
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let disk_changes = LossCounters::from_store(&self.cx.chunks).disk_changes;
+        let disk_changes = CensusTriggerCounters::from_store(&self.cx.chunks).disk_changes;
         // Restart the census if the disks have changed, because a lost disk also held chunks that were already checked.
-        self.census_run.take_if(|census_run| census_run.loss_counters.disk_changes != disk_changes);
+        self.census_run.take_if(|census_run| census_run.trigger_counters.disk_changes != disk_changes);
 
         let Some(mut census_run) = self.census_run.clone() else { return Ok(self.start_if_due()) };
         let queued_count = self.cx.chunks.repair_queue().queued_local_count();
-        if queued_count >= self.queue_max {
+        if queued_count >= self.queued_repairs_max {
             self.cx.stats.redundancy.lock().counters_when_fully_queued = None;
-            if queued_count >= REPAIRS_URGENT_MAX
+            if queued_count >= URGENT_REPAIRS_QUEUED_MAX
                 || census_run.lookahead.is_some_and(|lookahead| lookahead.last_examined.is_none())
             {
                 return Ok(CENSUS_POLL_INTERVAL);
@@ -93,26 +93,26 @@ impl Job for Census {
             return Ok(Duration::ZERO);
         }
 
-        let comparison = self.process_page(census_run.after).await?;
+        let comparison = self.process_page(census_run.last_processed).await?;
         if let Some(to) = comparison.last_covered {
             let lookahead = census_run.lookahead.filter(|lookahead| lookahead.last_examined.is_none_or(|end| end > to));
             let lookahead = lookahead.map(|lookahead| Lookahead {
                 unqueued_bytes: lookahead.unqueued_bytes.saturating_sub(comparison.missing_bytes),
                 ..lookahead
             });
-            self.save_progress(CensusRun { after: Some(to), lookahead, ..census_run });
-            let is_routine = self.cx.stats.missing_copies(&self.cx.chunks).is_some();
-            return Ok(if is_routine { CENSUS_PAUSE } else { Duration::ZERO });
+            self.save_progress(CensusRun { last_processed: Some(to), lookahead, ..census_run });
+            let is_periodic_census = self.cx.stats.missing_copies(&self.cx.chunks).is_some();
+            return Ok(if is_periodic_census { CENSUS_PAUSE } else { Duration::ZERO });
         }
 
         self.census_run = None;
         self.cx.stats.record_census_end(self.cx.env.clock.wall_time(), census_run.topology);
         let mut redundancy = self.cx.stats.redundancy.lock();
-        redundancy.counters_when_fully_queued = Some(census_run.loss_counters);
-        redundancy.unqueued = None;
-        redundancy.blocked_shards = redundancy.blocked_shards_so_far;
+        redundancy.counters_when_fully_queued = Some(census_run.trigger_counters);
+        redundancy.unqueued_missing_bytes = None;
+        redundancy.unplaceable_shards = redundancy.unplaceable_shards_so_far;
 
-        let interval = self.enqueuer.finish(self.interval);
+        let interval = self.enqueuer.finish_census(self.interval);
         self.due_at = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
         Ok(CENSUS_POLL_INTERVAL)
     }
@@ -137,21 +137,21 @@ impl Census {
             interval,
             due_at: cx.env.clock.now(),
             census_run: None,
-            queue_max: CENSUS_QUEUED_REPAIRS_MAX,
+            queued_repairs_max: CENSUS_QUEUED_REPAIRS_MAX,
             cx,
         }
     }
 
-    /// Lowers the number of queued copies at which the census waits for repair.
+    /// Lowers the length of the repair queue at which the census pauses.
     #[must_use]
-    pub fn with_queue_max(self, queue_max: usize) -> Self {
-        Self { queue_max, ..self }
+    pub fn with_queued_repairs_max(self, queued_repairs_max: usize) -> Self {
+        Self { queued_repairs_max, ..self }
     }
 
     fn save_progress(&mut self, census_run: CensusRun) {
         let complete_lookahead = census_run.lookahead.filter(|lookahead| lookahead.last_examined.is_none());
-        self.cx.stats.redundancy.lock().unqueued =
-            complete_lookahead.map(|lookahead| (census_run.loss_counters, lookahead.unqueued_bytes));
+        self.cx.stats.redundancy.lock().unqueued_missing_bytes =
+            complete_lookahead.map(|lookahead| (census_run.trigger_counters, lookahead.unqueued_bytes));
         self.census_run = Some(census_run);
     }
 
@@ -159,7 +159,7 @@ impl Census {
     async fn look_ahead(&self, census_run: &CensusRun) -> Result<Lookahead, IndexError> {
         let (after, counted_bytes) = census_run
             .lookahead
-            .map_or((census_run.after, 0), |lookahead| (lookahead.last_examined, lookahead.unqueued_bytes));
+            .map_or((census_run.last_processed, 0), |lookahead| (lookahead.last_examined, lookahead.unqueued_bytes));
         let (comparison, _) = self.compare(after).await?;
         let unqueued_count = self.enqueuer.enqueue_urgent(&comparison.missing).await;
         let bytes = comparison.missing_bytes * unqueued_count / comparison.missing.len().max(1) as u64;
@@ -172,20 +172,21 @@ impl Census {
     fn start_if_due(&mut self) -> Duration {
         let JobContext { index, chunks, stats, env, .. } = &self.cx;
         let topology = chunks.topology();
-        let blocked_shards = stats.redundancy.lock().blocked_shards;
-        let is_unblocked =
-            blocked_shards.is_some_and(|blocked_shards| chunks.local_store().has_disk_for(blocked_shards.example));
-        let is_due = env.clock.now() >= self.due_at || is_unblocked || stats.missing_copies(chunks).is_none();
+        let unplaceable_shards = stats.redundancy.lock().unplaceable_shards;
+        let has_disk_for_shards_now = unplaceable_shards
+            .is_some_and(|unplaceable_shards| chunks.local_store().has_disk_for(unplaceable_shards.example));
+        let is_due =
+            env.clock.now() >= self.due_at || has_disk_for_shards_now || stats.missing_copies(chunks).is_none();
         if !is_due || topology.is_none() || !index.replica().status().is_ready {
             return CENSUS_POLL_INTERVAL;
         }
 
-        stats.redundancy.lock().blocked_shards_so_far = None;
+        stats.redundancy.lock().unplaceable_shards_so_far = None;
         stats.record_census_start(env.clock.wall_time());
         self.save_progress(CensusRun {
             topology,
-            loss_counters: LossCounters::from_store(chunks),
-            after: None,
+            trigger_counters: CensusTriggerCounters::from_store(chunks),
+            last_processed: None,
             lookahead: None,
         });
 
@@ -206,11 +207,11 @@ impl Census {
         // Read the index after listing the chunks. An older view could miss a reference that a listed chunk already
         // had.
         let view = self.cx.index.linearizable_view(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
-        let grace = self.cx.grace_period;
+        let grace_period = self.cx.grace_period;
         let store = self.cx.chunks.clone();
         let is_placed_here = move |chunk| store.is_placed_here(chunk);
         let mut comparison = read_blocking(&self.cx.env.tasks, move || {
-            compare_page(&BlobLiveness::new(view, grace)?, after, &local_page, is_placed_here)
+            compare_page(&BlobLiveness::new(view, grace_period)?, after, &local_page, is_placed_here)
         })
         .await?;
 

@@ -30,13 +30,14 @@ fn put(family: StateColumnFamily, key: Vec<u8>, value: Vec<u8>) -> Mutation {
     Mutation::Put { family, key, value }
 }
 
-/// Builds an index that references these blobs, each given by its number and chunk count. All epochs are closed.
-fn index(referenced_blobs: impl IntoIterator<Item = (u64, u32)>) -> BlobLiveness<MemoryStore> {
-    index_with_phases(referenced_blobs.into_iter().map(|(number, chunk_count)| (number, (chunk_count, None))))
+/// Returns the blob liveness of an index that references these blobs, each given by its number and chunk count. All
+/// upload epochs are closed.
+fn liveness_of_blobs(referenced_blobs: impl IntoIterator<Item = (u64, u32)>) -> BlobLiveness<MemoryStore> {
+    liveness_with_phases(referenced_blobs.into_iter().map(|(number, chunk_count)| (number, (chunk_count, None))))
 }
 
-/// Like [`index`], but with the coding phase of each blob.
-fn index_with_phases(
+/// Like [`liveness_of_blobs`], but with the erasure coding phase of each blob.
+fn liveness_with_phases(
     referenced_blobs: impl IntoIterator<Item = (u64, (u32, Option<CodingPhase>))>,
 ) -> BlobLiveness<MemoryStore> {
     let mut store = MemoryStore::default();
@@ -98,7 +99,7 @@ proptest! {
     #[test]
     fn blob_phase_decides_which_copies_and_shards_are_freed_or_missing(
         referenced_blobs in prop::collection::btree_map(0..6u64, 0..3usize, 0..6),
-        is_here in prop::collection::vec(any::<bool>(), 6 * 3 * 10),
+        is_stored_locally in prop::collection::vec(any::<bool>(), 6 * 3 * 10),
         page_size in 1..40usize,
     ) {
         let phases = [None, Some(CodingPhase::CopiesAndShards), Some(CodingPhase::ShardsOnly)];
@@ -107,16 +108,16 @@ proptest! {
         let mut local_chunks = BTreeSet::new();
         let mut free = Vec::new();
         let mut missing = Vec::new();
-        for (id, is_here) in all_ids.into_iter().zip(is_here) {
+        for (id, is_stored_locally) in all_ids.into_iter().zip(is_stored_locally) {
             let phase = referenced_blobs.get(&BlobId::from(id.blob).number).map(|position| phases[*position]);
             match (phase, id.as_shard()) {
-                (None, _) | (Some(Some(CodingPhase::ShardsOnly)), None) => free.extend(is_here.then_some(id)),
+                (None, _) | (Some(Some(CodingPhase::ShardsOnly)), None) => free.extend(is_stored_locally.then_some(id)),
                 (Some(None), Some(_)) => {}
-                (Some(_), _) => missing.extend((!is_here && id.index != 1).then_some(id)),
+                (Some(_), _) => missing.extend((!is_stored_locally && id.index != 1).then_some(id)),
             }
-            local_chunks.extend(is_here.then_some(id));
+            local_chunks.extend(is_stored_locally.then_some(id));
         }
-        let index = index_with_phases(referenced_blobs.iter().map(|(number, position)| (*number, (3, phases[*position]))));
+        let index = liveness_with_phases(referenced_blobs.iter().map(|(number, position)| (*number, (3, phases[*position]))));
         let result = run_census(&index, &local_chunks, page_size);
         prop_assert_eq!((result.to_free, result.missing), (free, missing));
     }
@@ -128,7 +129,7 @@ proptest! {
         page_size in 1..9usize,
     ) {
         let local_chunks: BTreeSet<_> = local_chunks.into_iter().map(|(number, index)| chunk_id(number, index)).collect();
-        let PageComparison { to_free: free, missing, misplaced, .. } = run_census(&index(referenced_blobs.clone()), &local_chunks, page_size);
+        let PageComparison { to_free: free, missing, misplaced, .. } = run_census(&liveness_of_blobs(referenced_blobs.clone()), &local_chunks, page_size);
         let referenced_chunks: BTreeSet<_> =
             referenced_blobs.iter().flat_map(|(number, chunks)| (0..*chunks).map(|index| chunk_id(*number, index))).collect();
         let is_referenced = |id: &&ChunkId| referenced_blobs.keys().any(|number| u128::from(blob_id(*number)) == id.blob);
@@ -146,15 +147,15 @@ proptest! {
 #[test]
 fn empty_node_reports_all_placed_chunks_missing() {
     let blob_count = CENSUS_PAGE_BLOBS as u64 * 2 + 7;
-    let PageComparison { to_free: free, missing, .. } =
-        run_census(&index((0..blob_count).map(|number| (number, 1))), &BTreeSet::new(), 4);
-    assert_eq!((free.len(), missing.len() as u64), (0, blob_count));
+    let PageComparison { to_free, missing, .. } =
+        run_census(&liveness_of_blobs((0..blob_count).map(|number| (number, 1))), &BTreeSet::new(), 4);
+    assert_eq!((to_free.len(), missing.len() as u64), (0, blob_count));
 }
 
 #[test]
 fn only_unreferenced_chunks_of_closed_epochs_are_freed() {
     let local_chunks =
         [chunk_id(1, 0), ChunkId { blob: BlobId { epoch: UploadEpoch(EPOCH + 1), number: 1 }.into(), index: 0 }];
-    let PageComparison { to_free: free, missing, .. } = run_census(&index([]), &local_chunks.into(), 10);
-    assert_eq!((free, missing), (vec![chunk_id(1, 0)], vec![]));
+    let PageComparison { to_free, missing, .. } = run_census(&liveness_of_blobs([]), &local_chunks.into(), 10);
+    assert_eq!((to_free, missing), (vec![chunk_id(1, 0)], vec![]));
 }

@@ -19,8 +19,10 @@ use bulkhead_cell_index::{
     liveness::BlobLiveness,
     record::{BlobId, Segment},
 };
-use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, MEMORY_BYTES, RETRY_PAUSE, SCAN_INTERVAL};
-use bulkhead_model::{NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::CODING};
+use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, CODING_MEMORY_BYTES_MAX, RETRY_PAUSE, SCAN_INTERVAL};
+use bulkhead_model::{
+    NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::ERASURE_CODING_PACE,
+};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
@@ -46,9 +48,9 @@ pub struct ErasureCodingJob {
     node: NodeId,
     scheme: ErasureScheme,
     budget: RawSpaceBudget,
-    /// The cell's declared throughput, in bytes per second.
+    /// The throughput that the cell's blueprint declares, in bytes per second.
     cell_bytes_per_second: u64,
-    waiting_scan: QueueScan,
+    waiting_queue_scan: QueueScan,
     failures: CodingFailures,
     throttle: Mutex<Throttle>,
     activity: &'static str,
@@ -58,7 +60,7 @@ pub struct ErasureCodingJob {
 impl Job for ErasureCodingJob {
     const NAME: &'static str = "coding";
     const YIELDS_TO_TRAFFIC: bool = true;
-    const RETRY_MAX: Duration = RETRY_PAUSE;
+    const RETRY_DELAY_MAX: Duration = RETRY_PAUSE;
     type Error = CodingError;
 
     /// Codes one batch of blobs that have failed before, and one batch of new blobs.
@@ -86,7 +88,7 @@ impl Job for ErasureCodingJob {
             return Ok(Duration::ZERO);
         }
 
-        outcome.map(|()| if self.waiting_scan.next_position.is_some() { Duration::ZERO } else { SCAN_INTERVAL })
+        outcome.map(|()| if self.waiting_queue_scan.next_position.is_some() { Duration::ZERO } else { SCAN_INTERVAL })
     }
 
     fn progress(&self) -> JobProgress {
@@ -105,7 +107,7 @@ impl ErasureCodingJob {
             scheme: budget.scheme(),
             budget,
             cell_bytes_per_second,
-            waiting_scan: QueueScan::new(CodingQueue::Waiting),
+            waiting_queue_scan: QueueScan::new(CodingQueue::Waiting),
             failures,
             throttle,
             activity: "",
@@ -117,42 +119,42 @@ impl ErasureCodingJob {
         let due = self.failures.due_for_retry(self.cx.env.clock.now());
         let entries: Vec<_> = due.into_iter().map(|segment| (Timestamp(0), segment)).collect();
         let mut usage = self.cx.index.local_view().raw_usage()?;
-        // The budget admits a blob of any length while `usage.coded` is 0. That is safe for only one node, so all nodes
-        // except the leader report at least one coded byte.
+        // The space budget admits a blob of any length while `usage.copies_and_shards` is 0. Only one node may safely
+        // rely on that, so all nodes except the leader assume at least one byte.
         usage.copies_and_shards += u64::from(!self.cx.index.replica().is_leader());
         Ok(plan::select_batch(&entries, Timestamp(0), &self.budget, usage, |_| true).blobs)
     }
 
     async fn next_batch(&mut self, topology: &Topology) -> Result<Vec<Segment>, IndexError> {
-        let usage = self.failures.add_shards_to(self.cx.index.local_view().raw_usage()?, self.scheme);
+        let usage = self.failures.with_leftover_shards(self.cx.index.local_view().raw_usage()?, self.scheme);
         let mut nodes: Vec<_> = topology.members().map(|member| member.node).collect();
         nodes.sort_unstable();
 
-        let can_all_nodes_code = plan::has_space_for_all(&self.budget, usage, nodes.len());
-        let blockers = [
+        let can_all_nodes_code = plan::has_space_for_all_nodes_to_code(&self.budget, usage, nodes.len());
+        let reasons_to_wait = [
             (usage.awaiting_coding == 0, "no blobs are waiting"),
-            (self.failures.is_stalled(), "waiting for a node or disk that cannot store shards"),
+            (self.failures.should_pause_new_blobs(), "waiting for a node or disk that cannot store shards"),
             (
                 !can_all_nodes_code && !self.cx.index.replica().is_leader(),
                 "only the leader codes while raw space is short",
             ),
         ];
 
-        if let Some((_, reason)) = blockers.into_iter().find(|(applies, _)| *applies) {
+        if let Some((_, reason)) = reasons_to_wait.into_iter().find(|(applies, _)| *applies) {
             self.activity = reason;
-            self.waiting_scan.next_position = None;
+            self.waiting_queue_scan.next_position = None;
             return Ok(Vec::new());
         }
 
-        let entries = self.waiting_scan.read_next_page(&self.cx).await?;
-        // The clock of an idle index advances only once per tick, so use the wall clock if it is later.
+        let entries = self.waiting_queue_scan.read_next_page(&self.cx).await?;
+        // The time of an idle index advances only with the periodic tick command, so use the wall clock if it is later.
         let now = self.cx.index.local_view().last_command_time()?.max(self.cx.env.clock.wall_time());
         let batch = plan::select_batch(&entries, now, &self.budget, usage, |blob| {
             self.failures.get(blob).is_none()
                 && (!can_all_nodes_code || plan::assignee(blob, &nodes) == Some(self.node))
         });
 
-        self.waiting_scan.next_position = batch.next;
+        self.waiting_queue_scan.next_position = batch.next;
         self.activity =
             if batch.is_out_of_space { "waiting for copies to be freed" } else { "coding blobs as they become due" };
         Ok(batch.blobs)
@@ -183,9 +185,9 @@ impl ErasureCodingJob {
         if !coded_blobs.is_empty() {
             // Clear the scan position during the commit, so that a failed commit makes the scan restart with these
             // blobs. Otherwise shards that the index does not count would accumulate.
-            let next = self.waiting_scan.next_position.take();
+            let next = self.waiting_queue_scan.next_position.take();
             commit(&self.cx, CodingCommand::MarkCoded(coded_blobs)).await?;
-            self.waiting_scan.next_position = next;
+            self.waiting_queue_scan.next_position = next;
             self.coded_bytes += bytes;
             metrics::counter!("bulkhead_coding_coded_bytes_total").increment(bytes);
 
@@ -200,10 +202,10 @@ impl ErasureCodingJob {
     fn record_failure(&mut self, segment: Segment, error: &CodingError) {
         metrics::counter!("bulkhead_coding_failures_total").increment(1);
         if let CodingError::Chunk { chunk, error } = error {
-            let is_store_failure =
+            let is_shard_write_failure =
                 matches!(**error, ErasureCodeError::WriteFailed { .. } | ErasureCodeError::ReadBackFailed { .. });
             let retry_at = self.cx.env.clock.now() + RETRY_PAUSE;
-            self.failures.record(CodingFailure { segment, chunk_index: chunk.index, is_store_failure, retry_at });
+            self.failures.record(CodingFailure { segment, chunk_index: chunk.index, is_shard_write_failure, retry_at });
         }
     }
 
@@ -218,7 +220,7 @@ impl ErasureCodingJob {
 
         let max_chunk_bytes =
             blobs.iter().map(|blob| blob.chunk_bytes).fold(self.cx.chunks.local_store().chunk_bytes(), u32::max);
-        let max_chunks_in_memory = MEMORY_BYTES / (3 * max_chunk_bytes as usize);
+        let max_chunks_in_memory = CODING_MEMORY_BYTES_MAX / (3 * max_chunk_bytes as usize);
         let concurrency = (writable_disk_count(&self.cx.chunks) + 1).min(max_chunks_in_memory).max(1);
         let stop_reasons = Mutex::new(BTreeMap::new());
 
@@ -241,16 +243,17 @@ impl ErasureCodingJob {
     fn rate_limit(&self, pace: &str) -> Result<Option<u64>, IndexError> {
         let JobContext { index, chunks, tenant_load, .. } = &self.cx;
         let node_count = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
-        let can_all_nodes_code = plan::has_space_for_all(&self.budget, index.local_view().raw_usage()?, node_count);
+        let can_all_nodes_code =
+            plan::has_space_for_all_nodes_to_code(&self.budget, index.local_view().raw_usage()?, node_count);
         let throughput_share = self.cell_bytes_per_second / if can_all_nodes_code { node_count as u64 } else { 1 };
-        let is_gentle = pace == "gentle" || tenant_load.is_node_saturated();
-        Ok(plan::rate_limit(is_gentle, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))
+        let is_at_min_rate = pace == "gentle" || tenant_load.is_node_saturated();
+        Ok(plan::rate_limit(is_at_min_rate, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))
     }
 
     async fn code_chunk(&self, chunk: ChunkId) -> Result<(), StopReason> {
-        let JobContext { index, chunks, settings, env, grace_period: grace, .. } = &self.cx;
-        let pace = settings.choice(&CODING, None, None);
-        let state = BlobLiveness::new(index.local_view(), *grace).and_then(|blob_liveness| {
+        let JobContext { index, chunks, settings, env, grace_period, .. } = &self.cx;
+        let pace = settings.selected_option(&ERASURE_CODING_PACE, None, None);
+        let state = BlobLiveness::new(index.local_view(), *grace_period).and_then(|blob_liveness| {
             Ok((repair_need(&blob_liveness, chunk)?, blob_liveness.coded_blob(chunk.blob.into())?))
         });
 
@@ -262,7 +265,7 @@ impl ErasureCodingJob {
 
         if let Some(rate) = self.rate_limit(pace).map_err(|error| StopReason::Failed(error.into()))? {
             let pause = duration_at_rate(chunk_spec.chunk_len.into(), rate);
-            let start_at = self.throttle.lock().reserve_slot(env.clock.now(), pause);
+            let start_at = self.throttle.lock().reserve_start_time(env.clock.now(), pause);
             sleep_until(start_at).await;
         }
 

@@ -1,8 +1,8 @@
 //! Frees the full copies of erasure-coded blobs. The leader decides when, and each node frees its own copies.
 //!
-//! Invariant: the leader drops the copies of a blob only after the grace period, and only if every node then reports
-//! that it has its shards. A node that misses the decision frees its copies in its next [census](crate::census), which
-//! compares the node's chunks with the index.
+//! Invariant: the leader marks the copies of a blob as freeable only after the grace period, and only if every node
+//! then reports that it has its shards. A node that misses the decision frees its copies in its next
+//! [census](crate::census), which compares the node's chunks with the index.
 
 use super::{QueueScan, commit, next_page_start, read_page, topology_if_ready};
 use crate::{IndexError, Job, JobContext, JobProgress, garbage::chunks_of, survey::ChunkSurvey};
@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     GARBAGE_ROW_RETENTION,
-    coding::{PAGE_ENTRIES, SCAN_INTERVAL, SURVEY_CHUNKS},
+    coding::{PAGE_ENTRIES, SCAN_INTERVAL, SURVEY_CHUNKS_MAX},
 };
 use bulkhead_model::erasure::ErasureScheme;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -22,13 +22,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 pub struct CopyReclaimer {
     cx: JobContext,
     scheme: ErasureScheme,
-    coded_scan: QueueScan,
-    dropped_scan: QueueScan,
-    /// The position in the `CopiesDropped` queue up to which this node has freed its copies.
-    free_cursor: CodingQueuePosition,
+    coded_queue_scan: QueueScan,
+    copies_to_free_scan: QueueScan,
+    /// The position in the `CopiesToFree` queue up to which this node has freed its copies.
+    freed_up_to: CodingQueuePosition,
     freed_chunks: u64,
     /// The number of blobs in the latest pass that keep their copies because a shard was not found.
-    incomplete_blobs: u64,
+    blobs_missing_shards: u64,
 }
 
 impl Job for CopyReclaimer {
@@ -40,32 +40,33 @@ impl Job for CopyReclaimer {
         if self.cx.index.replica().is_leader()
             && let Ok(topology) = topology_if_ready(&self.cx, self.scheme)
         {
-            has_more |= self.drop_copies(&topology).await?;
-            has_more |= self.dequeue().await?;
+            has_more |= self.mark_copies_freeable(&topology).await?;
+            has_more |= self.delete_processed_entries().await?;
         } else {
-            self.coded_scan.next_position = None;
-            self.incomplete_blobs = 0;
+            self.coded_queue_scan.next_position = None;
+            self.blobs_missing_shards = 0;
         }
 
         Ok(if has_more { Duration::ZERO } else { SCAN_INTERVAL })
     }
 
     fn progress(&self) -> JobProgress {
-        [("freed chunks", self.freed_chunks), ("blobs with missing shards", self.incomplete_blobs)].into()
+        [("freed chunks", self.freed_chunks), ("blobs with missing shards", self.blobs_missing_shards)].into()
     }
 }
 
 impl CopyReclaimer {
     pub fn new(cx: JobContext, scheme: ErasureScheme) -> Self {
-        let [coded_scan, dropped_scan] = [CodingQueue::CopiesAndShards, CodingQueue::CopiesDropped].map(QueueScan::new);
+        let [coded_queue_scan, copies_to_free_scan] =
+            [CodingQueue::CopiesAndShards, CodingQueue::CopiesToFree].map(QueueScan::new);
         Self {
             cx,
             scheme,
-            coded_scan,
-            dropped_scan,
-            free_cursor: CodingQueue::start_position(),
+            coded_queue_scan,
+            copies_to_free_scan,
+            freed_up_to: CodingQueue::start_position(),
             freed_chunks: 0,
-            incomplete_blobs: 0,
+            blobs_missing_shards: 0,
         }
     }
 
@@ -73,7 +74,7 @@ impl CopyReclaimer {
     async fn free_local_copies(&mut self) -> Result<bool, IndexError> {
         // Read the time before the page. Later commands can add entries at this time, but not before it.
         let now = self.cx.index.local_view().last_command_time()?;
-        let entries = read_page(&self.cx, CodingQueue::CopiesDropped, self.free_cursor).await?;
+        let entries = read_page(&self.cx, CodingQueue::CopiesToFree, self.freed_up_to).await?;
         let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
         for (_, segment) in &entries {
             if blob_liveness.verdicts(segment.blob)?.copies == GcVerdict::Collectable {
@@ -84,13 +85,13 @@ impl CopyReclaimer {
         }
 
         let next = next_page_start(&entries);
-        self.free_cursor = next.unwrap_or((now, 0.into()));
+        self.freed_up_to = next.unwrap_or((now, 0.into()));
         Ok(next.is_some())
     }
 
-    /// Queries the nodes for the shards of one batch of blobs, and drops the copies of the blobs that have all shards.
-    /// Returns whether to continue immediately.
-    async fn drop_copies(&mut self, topology: &Arc<Topology>) -> Result<bool, IndexError> {
+    /// Queries the nodes for the shards of one batch of blobs, and marks the copies as freeable if a blob has all its
+    /// shards. Returns whether to continue immediately.
+    async fn mark_copies_freeable(&mut self, topology: &Arc<Topology>) -> Result<bool, IndexError> {
         let blobs = self.next_batch().await?;
         let shards: BTreeSet<_> = blobs.iter().flat_map(|segment| self.shard_ids(segment)).collect();
         let survey = ChunkSurvey::query(&self.cx.chunks, shards, &self.cx.env.clock).await;
@@ -100,42 +101,42 @@ impl CopyReclaimer {
             .map(|segment| segment.blob)
             .collect();
 
-        self.incomplete_blobs += (blobs.len() - complete_blobs.len()) as u64;
+        self.blobs_missing_shards += (blobs.len() - complete_blobs.len()) as u64;
         // Act on the responses only if the topology is unchanged, because a node that responded may have left the cell
         // since.
-        let is_current = self.cx.chunks.topology().is_some_and(|current| Arc::ptr_eq(&current, topology));
-        if complete_blobs.is_empty() || !is_current {
+        let is_topology_unchanged = self.cx.chunks.topology().is_some_and(|current| Arc::ptr_eq(&current, topology));
+        if complete_blobs.is_empty() || !is_topology_unchanged {
             return Ok(false);
         }
 
-        commit(&self.cx, CodingCommand::DropCopies(complete_blobs)).await?;
+        commit(&self.cx, CodingCommand::MarkCopiesFreeable(complete_blobs)).await?;
         Ok(true)
     }
 
     /// The next coded blobs whose grace period has passed.
     async fn next_batch(&mut self) -> Result<Vec<Segment>, IndexError> {
-        if self.coded_scan.next_position.is_none() {
-            self.incomplete_blobs = 0;
+        if self.coded_queue_scan.next_position.is_none() {
+            self.blobs_missing_shards = 0;
         }
 
-        let entries = self.coded_scan.read_next_page(&self.cx).await?;
+        let entries = self.coded_queue_scan.read_next_page(&self.cx).await?;
         let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
         let mut blobs = Vec::new();
         let mut total_chunks = 0;
         for &(coded_at, segment) in &entries {
-            if !blob_liveness.is_past_grace(coded_at, Duration::ZERO) {
+            if !blob_liveness.is_past_grace_period(coded_at, Duration::ZERO) {
                 return Ok(blobs);
             }
 
             total_chunks += chunk_count(segment.len, segment.chunk_bytes);
-            if total_chunks > SURVEY_CHUNKS && !blobs.is_empty() {
-                self.coded_scan.next_position = Some((coded_at, segment.blob));
+            if total_chunks > SURVEY_CHUNKS_MAX && !blobs.is_empty() {
+                self.coded_queue_scan.next_position = Some((coded_at, segment.blob));
                 return Ok(blobs);
             }
             blobs.push(segment);
         }
 
-        self.coded_scan.next_position = next_page_start(&entries);
+        self.coded_queue_scan.next_position = next_page_start(&entries);
         Ok(blobs)
     }
 
@@ -159,14 +160,14 @@ impl CopyReclaimer {
         has_all
     }
 
-    /// Deletes one page of entries from the `CopiesDropped` queue, once every running node has had time to process
-    /// them. Returns whether more follow.
-    async fn dequeue(&mut self) -> Result<bool, IndexError> {
+    /// Deletes one page of entries from the `CopiesToFree` queue, once every running node has had time to process them.
+    /// Returns whether more follow.
+    async fn delete_processed_entries(&mut self) -> Result<bool, IndexError> {
         let now = self.cx.index.local_view().last_command_time()?;
-        let entries = self.dropped_scan.read_next_page(&self.cx).await?;
+        let entries = self.copies_to_free_scan.read_next_page(&self.cx).await?;
         let mut expired_entries: Vec<_> =
-            entries.into_iter().map(|(dropped_at, segment)| (dropped_at, segment.blob)).collect();
-        expired_entries.retain(|(dropped_at, _)| dropped_at.plus(GARBAGE_ROW_RETENTION) <= now);
+            entries.into_iter().map(|(marked_at, segment)| (marked_at, segment.blob)).collect();
+        expired_entries.retain(|(marked_at, _)| marked_at.plus(GARBAGE_ROW_RETENTION) <= now);
 
         let has_more = expired_entries.len() == PAGE_ENTRIES;
         if !expired_entries.is_empty() {

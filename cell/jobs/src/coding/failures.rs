@@ -2,7 +2,7 @@
 //! delay other blobs.
 
 use bulkhead_cell_index::record::{BlobId, Segment};
-use bulkhead_cell_limits::coding::{FAILURES_MAX, UNSTORED_BLOBS_MAX};
+use bulkhead_cell_limits::coding::{REMEMBERED_FAILURES_MAX, SHARD_WRITE_FAILED_BLOBS_MAX};
 use bulkhead_model::{erasure::ErasureScheme, raw_space::RawSpaceUsage};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -13,7 +13,7 @@ pub struct CodingFailure {
     /// The chunk that failed. A retry starts with this chunk, so that a persistent failure costs little.
     pub chunk_index: u32,
     /// The chunk was readable, but a shard could not be stored. Other blobs are likely to fail too.
-    pub is_store_failure: bool,
+    pub is_shard_write_failure: bool,
     pub retry_at: Instant,
 }
 
@@ -22,7 +22,7 @@ pub struct CodingFailures(BTreeMap<BlobId, CodingFailure>);
 
 impl CodingFailures {
     pub fn record(&mut self, failure: CodingFailure) {
-        if failure.is_store_failure || self.0.len() < FAILURES_MAX {
+        if failure.is_shard_write_failure || self.0.len() < REMEMBERED_FAILURES_MAX {
             self.0.insert(failure.segment.blob, failure);
         }
     }
@@ -41,15 +41,15 @@ impl CodingFailures {
 
     /// Returns whether so many blobs failed to store their shards that no new blobs should be started. Each further
     /// failure would leave an incomplete set of shards, and these could fill the disks.
-    pub fn is_stalled(&self) -> bool {
-        self.0.values().filter(|failure| failure.is_store_failure).count() >= UNSTORED_BLOBS_MAX
+    pub fn should_pause_new_blobs(&self) -> bool {
+        self.0.values().filter(|failure| failure.is_shard_write_failure).count() >= SHARD_WRITE_FAILED_BLOBS_MAX
     }
 
     /// Adds an estimate of the shards that the failed blobs have left behind, which the index does not count.
-    pub fn add_shards_to(&self, mut usage: RawSpaceUsage, scheme: ErasureScheme) -> RawSpaceUsage {
-        for CodingFailure { segment, chunk_index: chunk, is_store_failure, .. } in self.0.values() {
-            let len = segment.len.min(u64::from(chunk + 1) * u64::from(segment.chunk_bytes));
-            if *is_store_failure {
+    pub fn with_leftover_shards(&self, mut usage: RawSpaceUsage, scheme: ErasureScheme) -> RawSpaceUsage {
+        for CodingFailure { segment, chunk_index, is_shard_write_failure, .. } in self.0.values() {
+            let len = segment.len.min(u64::from(chunk_index + 1) * u64::from(segment.chunk_bytes));
+            if *is_shard_write_failure {
                 usage.awaiting_coding = usage.awaiting_coding.saturating_sub(len);
                 usage.copies_and_shards += len;
             } else {
@@ -76,23 +76,23 @@ mod tests {
     use bulkhead_service::env::Clock;
 
     #[test]
-    fn store_failures_stall_coding_but_unreadable_blobs_do_not() {
+    fn shard_write_failures_pause_coding_but_unreadable_blobs_do_not() {
         let mut failures = CodingFailures::default();
         let retry_at = Clock::system().now();
-        for number in 0..FAILURES_MAX * 2 + UNSTORED_BLOBS_MAX {
-            let is_store_failure = number >= FAILURES_MAX * 2;
-            assert!(!is_store_failure || !failures.is_stalled());
+        for number in 0..REMEMBERED_FAILURES_MAX * 2 + SHARD_WRITE_FAILED_BLOBS_MAX {
+            let is_shard_write_failure = number >= REMEMBERED_FAILURES_MAX * 2;
+            assert!(!is_shard_write_failure || !failures.should_pause_new_blobs());
             let segment = Segment { blob: (number as u128).into(), len: 1, chunk_bytes: 1 };
-            failures.record(CodingFailure { segment, chunk_index: 0, is_store_failure, retry_at });
+            failures.record(CodingFailure { segment, chunk_index: 0, is_shard_write_failure, retry_at });
         }
 
-        assert!(failures.is_stalled());
+        assert!(failures.should_pause_new_blobs());
         assert_eq!(
-            failures.add_shards_to(RawSpaceUsage::default(), ErasureScheme::default()).copies_and_shards,
-            UNSTORED_BLOBS_MAX as u64
+            failures.with_leftover_shards(RawSpaceUsage::default(), ErasureScheme::default()).copies_and_shards,
+            SHARD_WRITE_FAILED_BLOBS_MAX as u64
         );
-        assert_eq!(failures.due_for_retry(retry_at).len(), FAILURES_MAX + UNSTORED_BLOBS_MAX);
-        failures.remove((FAILURES_MAX as u128 * 2).into());
-        assert!(!failures.is_stalled());
+        assert_eq!(failures.due_for_retry(retry_at).len(), REMEMBERED_FAILURES_MAX + SHARD_WRITE_FAILED_BLOBS_MAX);
+        failures.remove((REMEMBERED_FAILURES_MAX as u128 * 2).into());
+        assert!(!failures.should_pause_new_blobs());
     }
 }

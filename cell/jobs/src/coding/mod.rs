@@ -23,25 +23,34 @@ use bulkhead_cell_index::{
     record::Segment,
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::PAGE_ENTRIES};
-use bulkhead_model::{NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::CODING};
+use bulkhead_model::{
+    NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::ERASURE_CODING_PACE,
+};
 use std::{collections::BTreeSet, sync::Arc};
 
-type Entry = (Timestamp, Segment);
+type QueueEntry = (Timestamp, Segment);
 
-/// Lets the chunk store read coded chunks, and starts both jobs. Does nothing in a replicated cell.
-/// Call this before anything reads or repairs a chunk. `throughput` is the blueprint's `capacity.bytes_per_second`.
-pub fn start(cx: &JobContext, node: NodeId, budget: Option<RawSpaceBudget>, throughput: u64, runner: &JobRunner) {
+/// Lets the chunk store read erasure-coded chunks, and starts both jobs. Does nothing in a cell without erasure coding.
+/// Call this before anything reads or repairs a chunk. `cell_bytes_per_second` is the blueprint's
+/// `capacity.bytes_per_second`.
+pub fn start(
+    cx: &JobContext,
+    node: NodeId,
+    budget: Option<RawSpaceBudget>,
+    cell_bytes_per_second: u64,
+    runner: &JobRunner,
+) {
     let Some(budget) = budget else { return };
     let scheme = budget.scheme();
     cx.stats.coding_scheme.get_or_init(|| scheme);
     cx.chunks.set_layout_source(Arc::new(IndexLayoutLookup(cx.index.clone())));
-    runner.start(ErasureCodingJob::new(cx.clone(), node, budget, throughput));
+    runner.start(ErasureCodingJob::new(cx.clone(), node, budget, cell_bytes_per_second));
     runner.start(CopyReclaimer::new(cx.clone(), scheme));
 }
 
 /// Returns the cell's topology if blobs may advance to their next phase, or else the reason why they may not.
 fn topology_if_ready(cx: &JobContext, scheme: ErasureScheme) -> Result<Arc<Topology>, &'static str> {
-    if cx.settings.choice(&CODING, None, None) == "paused" {
+    if cx.settings.selected_option(&ERASURE_CODING_PACE, None, None) == "paused" {
         return Err("paused by the setting cell.coding");
     }
     if !cx.index.replica().status().is_ready {
@@ -58,7 +67,11 @@ fn topology_if_ready(cx: &JobContext, scheme: ErasureScheme) -> Result<Arc<Topol
 }
 
 /// Reads a page of a queue from this node's copy of the index, which may lag behind the leader.
-async fn read_page(cx: &JobContext, queue: CodingQueue, from: CodingQueuePosition) -> Result<Vec<Entry>, IndexError> {
+async fn read_page(
+    cx: &JobContext,
+    queue: CodingQueue,
+    from: CodingQueuePosition,
+) -> Result<Vec<QueueEntry>, IndexError> {
     let view = cx.index.local_view();
     Ok(read_blocking(&cx.env.tasks, move || queue.list_page(view.reader(), from, PAGE_ENTRIES)).await?)
 }
@@ -66,31 +79,31 @@ async fn read_page(cx: &JobContext, queue: CodingQueue, from: CodingQueuePositio
 /// Reads a queue in repeated passes.
 struct QueueScan {
     queue: CodingQueue,
-    /// No current or future entry is earlier than this time. Passes start here, to skip the tombstones of deleted
-    /// entries.
-    head: Timestamp,
+    /// No current or future entry is earlier than this time. Passes start here, to skip the RocksDB tombstones of
+    /// deleted entries.
+    pass_start_time: Timestamp,
     /// Where the current pass continues. The caller sets this after each page.
     next_position: Option<CodingQueuePosition>,
 }
 
 impl QueueScan {
     fn new(queue: CodingQueue) -> Self {
-        Self { queue, head: Timestamp(0), next_position: None }
+        Self { queue, pass_start_time: Timestamp(0), next_position: None }
     }
 
-    async fn read_next_page(&mut self, cx: &JobContext) -> Result<Vec<Entry>, IndexError> {
+    async fn read_next_page(&mut self, cx: &JobContext) -> Result<Vec<QueueEntry>, IndexError> {
         if let Some(next) = self.next_position.take() {
             return read_page(cx, self.queue, next).await;
         }
         let now = cx.index.local_view().last_command_time()?;
-        let entries = read_page(cx, self.queue, (self.head, 0.into())).await?;
-        self.head = entries.first().map_or(now, |(time, _)| now.min(*time));
+        let entries = read_page(cx, self.queue, (self.pass_start_time, 0.into())).await?;
+        self.pass_start_time = entries.first().map_or(now, |(time, _)| now.min(*time));
         Ok(entries)
     }
 }
 
 /// Where the next page begins, or `None` if this one is the last.
-fn next_page_start(entries: &[Entry]) -> Option<CodingQueuePosition> {
+fn next_page_start(entries: &[QueueEntry]) -> Option<CodingQueuePosition> {
     let (time, last) = entries.get(PAGE_ENTRIES - 1)?;
     Some((*time, u128::from(last.blob).saturating_add(1).into()))
 }

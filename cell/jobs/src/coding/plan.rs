@@ -1,13 +1,13 @@
 //! Pure functions that choose the blobs that a node erasure-codes next.
 
-use super::{Entry, next_page_start};
+use super::{QueueEntry, next_page_start};
 use bulkhead_cell_index::{
     coding::CodingQueuePosition,
     record::{BlobId, Segment},
 };
 use bulkhead_cell_limits::{
     PART_BYTES_MAX,
-    coding::{BATCH_BLOBS, BATCH_BYTES, BYTES_PER_SECOND_BUSY},
+    coding::{BATCH_BLOBS, BATCH_BYTES, THROTTLED_BYTES_PER_SECOND},
 };
 use bulkhead_model::{
     NodeId, Timestamp,
@@ -25,7 +25,7 @@ pub struct Batch {
 
 /// Selects the blobs that are due from a page of the queue. All blobs are due while raw space is short.
 pub fn select_batch(
-    entries: &[Entry],
+    entries: &[QueueEntry],
     now: Timestamp,
     budget: &RawSpaceBudget,
     mut usage: RawSpaceUsage,
@@ -45,7 +45,7 @@ pub fn select_batch(
             return Batch { next: Some((due_at, segment.blob)), ..batch };
         }
 
-        if budget.may_code(usage, segment.len) {
+        if budget.has_room_to_erasure_code(usage, segment.len) {
             usage.awaiting_coding = usage.awaiting_coding.saturating_sub(segment.len);
             usage.copies_and_shards += segment.len;
             bytes += segment.len;
@@ -60,11 +60,11 @@ pub fn select_batch(
 
 /// Returns whether there is enough space for all nodes to code blobs concurrently. This needs a margin, because the
 /// index does not count a batch until it is complete.
-pub fn has_space_for_all(budget: &RawSpaceBudget, usage: RawSpaceUsage, node_count: usize) -> bool {
-    // The budget admits a blob of any length while `coded` is 0. That is safe for only one node, so assume at least one
-    // coded byte.
+pub fn has_space_for_all_nodes_to_code(budget: &RawSpaceBudget, usage: RawSpaceUsage, node_count: usize) -> bool {
+    // The space budget admits a blob of any length while `copies_and_shards` is 0. Only one node may safely rely on
+    // that, so assume at least one byte.
     let usage = RawSpaceUsage { copies_and_shards: usage.copies_and_shards.max(1), ..usage };
-    budget.may_code(usage, usage.awaiting_coding.min(node_count as u64 * PART_BYTES_MAX))
+    budget.has_room_to_erasure_code(usage, usage.awaiting_coding.min(node_count as u64 * PART_BYTES_MAX))
 }
 
 /// The node that codes a blob. Nodes that disagree about `nodes` may both code it, which is harmless.
@@ -78,9 +78,14 @@ pub fn assignee(blob: BlobId, nodes: &[NodeId]) -> Option<NodeId> {
 ///
 /// Coding needs CPU time and network bandwidth, which disk pacing does not account for. While tenants use the node,
 /// coding therefore runs only fast enough to keep up with their writes.
-pub fn rate_limit(is_gentle: bool, has_tenant_traffic: bool, disk_count: usize, throughput_share: u64) -> Option<u64> {
-    let min_rate = BYTES_PER_SECOND_BUSY * disk_count as u64;
-    if is_gentle { Some(min_rate) } else { has_tenant_traffic.then(|| min_rate.max(throughput_share)) }
+pub fn rate_limit(
+    is_at_min_rate: bool,
+    has_tenant_traffic: bool,
+    disk_count: usize,
+    throughput_share: u64,
+) -> Option<u64> {
+    let min_rate = THROTTLED_BYTES_PER_SECOND * disk_count as u64;
+    if is_at_min_rate { Some(min_rate) } else { has_tenant_traffic.then(|| min_rate.max(throughput_share)) }
 }
 
 #[cfg(test)]
@@ -90,14 +95,14 @@ mod tests {
     use bulkhead_model::erasure::ErasureScheme;
 
     /// Blobs of 100 bytes that are due one millisecond apart.
-    fn queue(count: usize) -> Vec<Entry> {
+    fn queue(count: usize) -> Vec<QueueEntry> {
         let segment = |number: u64| Segment { blob: u128::from(number).into(), len: 100, chunk_bytes: 100 };
         (1..).map(|number| (Timestamp(number), segment(number))).take(count).collect()
     }
 
     #[test]
     fn coding_rate_under_tenant_load_keeps_up_with_declared_throughput() {
-        let min_rate = 3 * BYTES_PER_SECOND_BUSY;
+        let min_rate = 3 * THROTTLED_BYTES_PER_SECOND;
         assert_eq!(rate_limit(false, false, 3, 1 << 30), None);
         assert_eq!([1, 1 << 30].map(|share| rate_limit(false, true, 3, share)), [Some(min_rate), Some(1 << 30)]);
         assert_eq!(rate_limit(true, true, 3, 1 << 30), Some(min_rate));
@@ -105,11 +110,15 @@ mod tests {
 
     #[test]
     fn young_blobs_are_coded_only_when_space_is_short_and_they_fit() {
-        let budget = RawSpaceBudget::new(ErasureScheme::FivePlusFour, 10_000).with_largest_blob(100);
+        let budget = RawSpaceBudget::new(ErasureScheme::FivePlusFour, 10_000).with_blob_bytes_max(100);
         for (shards_only, expected) in [(0, (2, false, true)), (8_900, (5, false, true)), (9_500, (1, true, false))] {
             let usage = RawSpaceUsage { awaiting_coding: 500, shards_only, ..RawSpaceUsage::default() };
             let Batch { blobs, is_out_of_space, .. } = select_batch(&queue(5), Timestamp(2), &budget, usage, |_| true);
-            assert_eq!((blobs.len(), is_out_of_space, has_space_for_all(&budget, usage, 3)), expected, "{shards_only}");
+            assert_eq!(
+                (blobs.len(), is_out_of_space, has_space_for_all_nodes_to_code(&budget, usage, 3)),
+                expected,
+                "{shards_only}"
+            );
         }
     }
 

@@ -1,9 +1,10 @@
 //! Frees garbage whose grace period has passed. Each node frees its own chunks; the leader deletes the garbage rows and
 //! closes abandoned upload epochs (the periods in which a node writes new blobs).
 //!
-//! This is the fast path, which reads the `garbage` rows of the index. [`super::census`] finds the remaining cases:
-//! data that was never referenced, and data that was deleted while the node was down. Data is freed only if
-//! [`BlobLiveness`] reports it as free. That verdict stays true in every later state of the index.
+//! This is the fast path, which reads the garbage rows of the index: one for each released blob. [`super::census`]
+//! finds the remaining cases: data that was never referenced, and data that was deleted while the node was down. Data
+//! is freed only if [`BlobLiveness`] reports it as collectable. That verdict stays true in every later state of the
+//! index.
 
 #[cfg(test)]
 mod tests;
@@ -12,11 +13,11 @@ use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     command::Command,
-    liveness::{BlobLiveness, GarbageKey, chunk_count},
+    liveness::{BlobLiveness, GarbagePosition, chunk_count},
     record::{BlobId, OpenUploadEpoch, Segment, UploadEpoch},
 };
 use bulkhead_cell_limits::{
-    EPOCH_ABSENT_MAX, GARBAGE_INTERVAL, GARBAGE_PAGE_ROWS, GARBAGE_ROW_RETENTION, GARBAGE_ROWS_PER_COMMAND,
+    ABANDONED_EPOCH_CLOSE_DELAY, GARBAGE_INTERVAL, GARBAGE_PAGE_ROWS, GARBAGE_ROW_RETENTION, GARBAGE_ROWS_PER_COMMAND,
     GARBAGE_TIMEOUT, UPLOAD_EPOCH_LIFETIME,
 };
 use bulkhead_model::{NodeId, Timestamp};
@@ -30,37 +31,37 @@ pub struct GarbagePage {
     /// Rows whose epoch is closed, in the order of their release.
     pub freeable_rows: Vec<(Timestamp, Segment)>,
     /// The first row whose epoch is still open, so that it cannot be freed yet.
-    pub first_blocked: Option<GarbageKey>,
+    pub first_in_open_epoch: Option<GarbagePosition>,
     /// Where the next page starts; `None` if there are no more rows, or the remaining rows are within their grace
     /// period.
-    pub next: Option<GarbageKey>,
+    pub next: Option<GarbagePosition>,
     /// Position after the last row that was past its grace period.
-    pub end: GarbageKey,
+    pub end: GarbagePosition,
 }
 
 /// Reads a page of garbage rows, starting at `from`, and determines which can be freed. Considers only rows that were
 /// released longer ago than the grace period plus `extra_delay`. Has no side effects.
-pub fn plan<R: StateReader>(
+pub fn read_garbage_page<R: StateReader>(
     blob_liveness: &BlobLiveness<R>,
-    from: GarbageKey,
+    from: GarbagePosition,
     extra_delay: Duration,
 ) -> Result<GarbagePage, StoreError> {
-    let rows = blob_liveness.garbage(from, GARBAGE_PAGE_ROWS)?;
+    let rows = blob_liveness.released_blobs(from, GARBAGE_PAGE_ROWS)?;
     let is_full = rows.len() == GARBAGE_PAGE_ROWS;
-    let mut page = GarbagePage { freeable_rows: Vec::new(), first_blocked: None, next: None, end: from };
+    let mut page = GarbagePage { freeable_rows: Vec::new(), first_in_open_epoch: None, next: None, end: from };
     for (released_at, segment) in rows {
-        if !blob_liveness.is_past_grace(released_at, extra_delay) {
+        if !blob_liveness.is_past_grace_period(released_at, extra_delay) {
             return Ok(page);
         }
 
-        let key = |blob| GarbageKey { released_at, blob: Some(blob) };
-        if blob_liveness.is_closed(segment.blob.epoch) {
+        let position_of = |blob| GarbagePosition { released_at, blob: Some(blob) };
+        if blob_liveness.is_epoch_closed(segment.blob.epoch) {
             page.freeable_rows.push((released_at, segment));
         } else {
-            page.first_blocked = page.first_blocked.or(Some(key(segment.blob)));
+            page.first_in_open_epoch = page.first_in_open_epoch.or(Some(position_of(segment.blob)));
         }
 
-        page.end = key(next_blob_id(segment.blob));
+        page.end = position_of(next_blob_id(segment.blob));
     }
 
     page.next = is_full.then_some(page.end);
@@ -86,8 +87,11 @@ pub fn abandoned_epochs(
     now: Timestamp,
 ) -> Vec<UploadEpoch> {
     let is_too_old = |(_, epoch): &&(UploadEpoch, OpenUploadEpoch)| {
-        let max_age =
-            if members.contains(&epoch.node) { UPLOAD_EPOCH_LIFETIME + EPOCH_ABSENT_MAX } else { EPOCH_ABSENT_MAX };
+        let max_age = if members.contains(&epoch.node) {
+            UPLOAD_EPOCH_LIFETIME + ABANDONED_EPOCH_CLOSE_DELAY
+        } else {
+            ABANDONED_EPOCH_CLOSE_DELAY
+        };
         Duration::from_millis(now.0.saturating_sub(epoch.opened_at.0)) > max_age
     };
     open_epochs.iter().filter(is_too_old).map(|(epoch, _)| *epoch).collect()
@@ -98,8 +102,8 @@ pub struct GarbageCollector {
     cx: JobContext,
     /// Where this node's next pass of freeing chunks starts, and where the leader's next pass of deleting rows starts.
     /// Earlier rows have been processed.
-    free_cursor: GarbageKey,
-    delete_cursor: GarbageKey,
+    free_cursor: GarbagePosition,
+    delete_cursor: GarbagePosition,
     freed_chunks: u64,
 }
 
@@ -115,7 +119,7 @@ impl Job for GarbageCollector {
         } else {
             // Another node is the leader and deletes the rows. If this node becomes the leader, it starts over and
             // finds only the remaining rows.
-            self.delete_cursor = GarbageKey::default();
+            self.delete_cursor = GarbagePosition::default();
         }
 
         Ok(GARBAGE_INTERVAL + self.cx.env.rng.jitter(GARBAGE_INTERVAL / 4))
@@ -128,14 +132,14 @@ impl Job for GarbageCollector {
 
 impl GarbageCollector {
     pub fn new(cx: JobContext) -> Self {
-        Self { cx, free_cursor: GarbageKey::default(), delete_cursor: GarbageKey::default(), freed_chunks: 0 }
+        Self { cx, free_cursor: GarbagePosition::default(), delete_cursor: GarbagePosition::default(), freed_chunks: 0 }
     }
 
     /// Frees the local chunks that are garbage according to this node's copy of the index, which may lag behind the
     /// leader.
     async fn free_chunks(&mut self) -> Result<(), IndexError> {
         let mut position = self.free_cursor;
-        let mut first_blocked = None;
+        let mut first_in_open_epoch = None;
         loop {
             let page = self.read_page(position, Duration::ZERO).await?;
             for (_, segment) in &page.freeable_rows {
@@ -151,8 +155,8 @@ impl GarbageCollector {
                 self.cx.stats.record_freed(freed);
             }
 
-            first_blocked = first_blocked.or(page.first_blocked);
-            self.free_cursor = first_blocked.unwrap_or(page.end);
+            first_in_open_epoch = first_in_open_epoch.or(page.first_in_open_epoch);
+            self.free_cursor = first_in_open_epoch.unwrap_or(page.end);
             match page.next {
                 Some(next) => position = next,
                 None => return Ok(()),
@@ -163,7 +167,7 @@ impl GarbageCollector {
     /// Deletes garbage rows that every running node has had the time to see.
     async fn delete_rows(&mut self) -> Result<(), IndexError> {
         let mut position = self.delete_cursor;
-        let mut first_blocked = None;
+        let mut first_in_open_epoch = None;
         loop {
             let page = self.read_page(position, GARBAGE_ROW_RETENTION).await?;
             let rows: Vec<_> =
@@ -172,8 +176,8 @@ impl GarbageCollector {
                 rows.chunks(GARBAGE_ROWS_PER_COMMAND).map(|rows| Command::ExpireGarbage { rows: rows.to_vec() });
             let commits: Vec<_> = commands.map(|command| self.execute(command)).collect();
             try_join_all(commits).await?;
-            first_blocked = first_blocked.or(page.first_blocked);
-            self.delete_cursor = first_blocked.unwrap_or(page.end);
+            first_in_open_epoch = first_in_open_epoch.or(page.first_in_open_epoch);
+            self.delete_cursor = first_in_open_epoch.unwrap_or(page.end);
             match page.next {
                 Some(next) => position = next,
                 None => return Ok(()),
@@ -192,10 +196,13 @@ impl GarbageCollector {
         self.execute(Command::CloseUploadEpochs { epochs }).await
     }
 
-    async fn read_page(&self, from: GarbageKey, extra_delay: Duration) -> Result<GarbagePage, IndexError> {
+    async fn read_page(&self, from: GarbagePosition, extra_delay: Duration) -> Result<GarbagePage, IndexError> {
         let view = self.cx.index.local_view();
-        let grace = self.cx.grace_period;
-        Ok(read_blocking(&self.cx.env.tasks, move || plan(&BlobLiveness::new(view, grace)?, from, extra_delay)).await?)
+        let grace_period = self.cx.grace_period;
+        Ok(read_blocking(&self.cx.env.tasks, move || {
+            read_garbage_page(&BlobLiveness::new(view, grace_period)?, from, extra_delay)
+        })
+        .await?)
     }
 
     async fn execute(&self, command: Command) -> Result<(), IndexError> {

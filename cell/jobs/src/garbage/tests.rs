@@ -16,14 +16,14 @@ use bulkhead_model::blueprint::Capacity;
 use bulkhead_raft_store::{MemoryStore, StateMachine as _};
 use proptest::prelude::*;
 
-const GRACE: Duration = Duration::from_secs(60);
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: u32 = 100;
 const START_MS: u64 = 1_750_000_000_000;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// An upload that has a blob id and is writing.
+/// An upload that has a blob id and is writing its chunks.
 #[derive(Debug, Clone, Copy)]
-struct Writer {
+struct UploadInProgress {
     blob: BlobId,
     len: u64,
     written_chunks: u64,
@@ -31,34 +31,34 @@ struct Writer {
 
 /// A model of a cell: its index, one node that stores every chunk, and the uploads in progress.
 struct TestCell {
-    index: IndexStateMachine,
+    state_machine: IndexStateMachine,
     store: MemoryStore,
     time_ms: u64,
     bucket: BucketId,
     /// All epochs that each of two nodes has opened, the newest last.
     epochs: [Vec<UploadEpoch>; 2],
     stored_chunks: BTreeSet<ChunkId>,
-    writers: Vec<Writer>,
+    uploads: Vec<UploadInProgress>,
     last_blob_number: u64,
 }
 
 impl TestCell {
     fn new() -> Self {
-        let index = IndexStateMachine::new(Capacity::storage_only(1 << 40, 1 << 40, 10));
+        let state_machine = IndexStateMachine::new(Capacity::storage_only(1 << 40, 1 << 40, 10));
         let mut test_cell = Self {
-            index,
+            state_machine,
             store: MemoryStore::default(),
             time_ms: START_MS,
             bucket: BucketId(0),
             epochs: [vec![], vec![]],
             stored_chunks: BTreeSet::new(),
-            writers: vec![],
+            uploads: vec![],
             last_blob_number: 0,
         };
 
         test_cell.run_ok(put_account(0, 1));
         let CommandResponse::BucketCreated { bucket } = test_cell.run_ok(create_bucket("b", 0, 1)) else {
-            panic!("a bucket")
+            panic!("expected a BucketCreated response")
         };
         test_cell.bucket = bucket;
         test_cell.open_epoch(0);
@@ -70,11 +70,11 @@ impl TestCell {
         let envelope = CommandEnvelope {
             proposed_at: Timestamp(self.time_ms),
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         };
-        let applied = self.index.apply(&self.store, &format::encode(&envelope)).expect("in-memory read");
+        let applied = self.state_machine.apply(&self.store, &format::encode(&envelope)).expect("in-memory read");
         self.store.write(applied.mutations);
         format::decode(&applied.outcome).expect("the outcome decodes")
     }
@@ -84,7 +84,9 @@ impl TestCell {
     }
 
     fn run_open_epoch(&mut self, node: usize, command: Command) {
-        let CommandResponse::EpochOpened { epoch } = self.run_ok(command) else { panic!("an epoch") };
+        let CommandResponse::UploadEpochOpened { epoch } = self.run_ok(command) else {
+            panic!("expected an UploadEpochOpened response")
+        };
         self.epochs[node].push(epoch);
     }
 
@@ -93,15 +95,15 @@ impl TestCell {
         self.run_open_epoch(node, Command::OpenUploadEpoch { node: NodeId(node as u64 + 1) });
     }
 
-    /// Rotates the node's epoch and keeps the epochs that `keep_flags` selects, newest first. The selection ignores
-    /// which epochs have writers, to simulate a node that chooses incorrectly.
-    fn rotate(&mut self, node: usize, keep_flags: &[bool]) {
-        let to = *self.epochs[node].last().expect("the node has opened an epoch");
+    /// Rotates the node's epoch and keeps open the epochs that `keep_flags` selects, newest first. The selection
+    /// ignores which epochs have uploads in progress, to simulate a node that chooses incorrectly.
+    fn rotate_epoch(&mut self, node: usize, keep_flags: &[bool]) {
+        let newest_epoch = *self.epochs[node].last().expect("the node has opened an epoch");
         let flagged_epochs = self.epochs[node].iter().rev().zip(keep_flags);
         let keep = flagged_epochs.filter(|(_, keep)| **keep).map(|(epoch, _)| *epoch).collect();
         self.run_open_epoch(
             node,
-            Command::RotateUploadEpoch { node: NodeId(node as u64 + 1), close_up_to: to, keep_open: keep },
+            Command::RotateUploadEpoch { node: NodeId(node as u64 + 1), close_up_to: newest_epoch, keep_open: keep },
         );
     }
 
@@ -109,29 +111,29 @@ impl TestCell {
         let epoch = *self.epochs[node].last().expect("the node has opened an epoch");
         self.last_blob_number += 1;
         let blob = BlobId { epoch, number: self.last_blob_number };
-        self.writers.push(Writer { blob, len: chunk_total * u64::from(CHUNK_BYTES), written_chunks: 0 });
+        self.uploads.push(UploadInProgress { blob, len: chunk_total * u64::from(CHUNK_BYTES), written_chunks: 0 });
     }
 
-    fn write_chunk(&mut self, writer_index: usize) {
-        let count = self.writers.len();
-        if let Some(writer) = self.writers.get_mut(writer_index % count.max(1))
-            && writer.written_chunks < chunk_count(writer.len, CHUNK_BYTES)
+    fn write_chunk(&mut self, upload_index: usize) {
+        let count = self.uploads.len();
+        if let Some(upload) = self.uploads.get_mut(upload_index % count.max(1))
+            && upload.written_chunks < chunk_count(upload.len, CHUNK_BYTES)
         {
-            let index = u32::try_from(writer.written_chunks).expect("small");
-            self.stored_chunks.insert(ChunkId { blob: writer.blob.into(), index });
-            writer.written_chunks += 1;
+            let index = u32::try_from(upload.written_chunks).expect("the chunk index fits in u32");
+            self.stored_chunks.insert(ChunkId { blob: upload.blob.into(), index });
+            upload.written_chunks += 1;
         }
     }
 
-    /// Puts an object with a writer's blob, if the blob is completely written. The writer keeps its blob, and may retry
-    /// later.
-    fn commit_object(&mut self, writer_index: usize, key: usize) {
-        let Some(writer) = self.writers.get(writer_index % self.writers.len().max(1)).copied() else { return };
-        if writer.written_chunks < chunk_count(writer.len, CHUNK_BYTES) {
+    /// Puts an object with an upload's blob, if the blob is completely written. The upload keeps its blob, and may
+    /// retry later.
+    fn commit_object(&mut self, upload_index: usize, key: usize) {
+        let Some(upload) = self.uploads.get(upload_index % self.uploads.len().max(1)).copied() else { return };
+        if upload.written_chunks < chunk_count(upload.len, CHUNK_BYTES) {
             return;
         }
-        let segment = Segment { blob: writer.blob, len: writer.len, chunk_bytes: CHUNK_BYTES };
-        let put = build_put(self.bucket, KEYS[key], 0, writer.len, Layout::Segments(vec![segment]), None);
+        let segment = Segment { blob: upload.blob, len: upload.len, chunk_bytes: CHUNK_BYTES };
+        let put = build_put(self.bucket, KEYS[key], 0, upload.len, Layout::Segments(vec![segment]), None);
         // The command may be rejected.
         let _ = self.run(Command::PutObject(put));
     }
@@ -170,7 +172,8 @@ impl TestCell {
 
     /// Frees the chunks of garbage rows as the garbage collector does, based on the given state of the index.
     fn free_garbage(&mut self, state: MemoryStore) {
-        let page = plan(&liveness(state), GarbageKey::default(), Duration::ZERO).expect("in-memory read");
+        let page =
+            read_garbage_page(&liveness(state), GarbagePosition::default(), Duration::ZERO).expect("in-memory read");
         let chunks: Vec<_> = page.freeable_rows.iter().flat_map(|(_, segment)| chunks_of(segment)).collect();
         self.free(chunks);
     }
@@ -188,14 +191,15 @@ impl TestCell {
 
     /// Deletes garbage rows as the leader does, based on the given state of the index.
     fn delete_rows(&mut self, state: MemoryStore) {
-        let page = plan(&liveness(state), GarbageKey::default(), GARBAGE_ROW_RETENTION).expect("in-memory read");
+        let page = read_garbage_page(&liveness(state), GarbagePosition::default(), GARBAGE_ROW_RETENTION)
+            .expect("in-memory read");
         let rows = page.freeable_rows.iter().map(|(released_at, segment)| (*released_at, segment.blob)).collect();
         self.run_ok(Command::ExpireGarbage { rows });
     }
 }
 
 fn liveness(state: MemoryStore) -> BlobLiveness<MemoryStore> {
-    BlobLiveness::new(IndexView::new(state), GRACE).expect("in-memory read")
+    BlobLiveness::new(IndexView::new(state), GRACE_PERIOD).expect("in-memory read")
 }
 
 #[derive(Debug, Clone)]
@@ -205,30 +209,30 @@ enum Step {
         chunks: u64,
     },
     Write {
-        writer_index: usize,
+        upload_index: usize,
     },
     CommitObject {
-        writer_index: usize,
+        upload_index: usize,
         key: usize,
     },
     Delete {
         key: usize,
     },
-    Rotate {
+    RotateEpoch {
         node: usize,
         keep_flags: Vec<bool>,
     },
     Restart {
         node: usize,
     },
-    CloseAll,
+    CloseAllEpochs,
     Wait {
         seconds: u64,
     },
-    /// `TakeView` saves the state of the index and `TakePage` the list of chunks, so that a later step can use stale
-    /// data.
-    TakeView,
-    TakePage,
+    /// `SaveIndexView` saves the state of the index and `SaveChunkPage` the list of chunks, so that a later step can
+    /// use stale data.
+    SaveIndexView,
+    SaveChunkPage,
     FreeGarbage {
         is_stale: bool,
     },
@@ -245,15 +249,15 @@ fn step() -> impl Strategy<Value = Step> {
     let flag = any::<bool>;
     prop_oneof![
         4 => (0..2usize, 1..4u64).prop_map(|(node, chunks)| Step::StartUpload { node, chunks }),
-        8 => (0..8usize).prop_map(|writer_index| Step::Write { writer_index }),
-        6 => (0..8usize, 0..KEYS.len()).prop_map(|(writer_index, key)| Step::CommitObject { writer_index, key }),
+        8 => (0..8usize).prop_map(|upload_index| Step::Write { upload_index }),
+        6 => (0..8usize, 0..KEYS.len()).prop_map(|(upload_index, key)| Step::CommitObject { upload_index, key }),
         2 => (0..KEYS.len()).prop_map(|key| Step::Delete { key }),
-        3 => (0..2usize, prop::collection::vec(flag(), 0..6)).prop_map(|(node, keep_flags)| Step::Rotate { node, keep_flags }),
+        3 => (0..2usize, prop::collection::vec(flag(), 0..6)).prop_map(|(node, keep_flags)| Step::RotateEpoch { node, keep_flags }),
         1 => (0..2usize).prop_map(|node| Step::Restart { node }),
-        1 => Just(Step::CloseAll),
+        1 => Just(Step::CloseAllEpochs),
         3 => prop_oneof![Just(1u64), Just(61), Just(3_600)].prop_map(|seconds| Step::Wait { seconds }),
-        2 => Just(Step::TakeView),
-        2 => Just(Step::TakePage),
+        2 => Just(Step::SaveIndexView),
+        2 => Just(Step::SaveChunkPage),
         3 => flag().prop_map(|is_stale| Step::FreeGarbage { is_stale }),
         4 => (flag(), flag()).prop_map(|(is_view_stale, is_page_stale)| Step::Census { is_view_stale, is_page_stale }),
         2 => flag().prop_map(|is_stale| Step::DeleteRows { is_stale }),
@@ -276,20 +280,20 @@ proptest! {
         for step in steps {
             match step {
                 Step::StartUpload { node, chunks } => test_cell.start_upload(node, chunks),
-                Step::Write { writer_index } => test_cell.write_chunk(writer_index),
-                Step::CommitObject { writer_index, key } => test_cell.commit_object(writer_index, key),
+                Step::Write { upload_index } => test_cell.write_chunk(upload_index),
+                Step::CommitObject { upload_index, key } => test_cell.commit_object(upload_index, key),
                 Step::Delete { key } => test_cell.delete(key),
-                Step::Rotate { node, keep_flags } => test_cell.rotate(node, &keep_flags),
+                Step::RotateEpoch { node, keep_flags } => test_cell.rotate_epoch(node, &keep_flags),
                 Step::Restart { node } => test_cell.open_epoch(node),
-                Step::CloseAll => {
+                Step::CloseAllEpochs => {
                     let epochs = test_cell.epochs.concat();
                     test_cell.run_ok(Command::CloseUploadEpochs { epochs });
                     test_cell.open_epoch(0);
                     test_cell.open_epoch(1);
                 }
                 Step::Wait { seconds } => test_cell.time_ms += seconds * 1_000,
-                Step::TakeView => old_view = Some(test_cell.view()),
-                Step::TakePage => old_page = Some(test_cell.chunk_page()),
+                Step::SaveIndexView => old_view = Some(test_cell.view()),
+                Step::SaveChunkPage => old_page = Some(test_cell.chunk_page()),
                 Step::FreeGarbage { is_stale } => test_cell.free_garbage(stale_or_current(is_stale, old_view.clone(), test_cell.view())),
                 Step::Census { is_view_stale, is_page_stale } => {
                     let page = stale_or_current(is_page_stale, old_page.clone(), test_cell.chunk_page());
@@ -335,11 +339,11 @@ fn stalled_writer_keeps_bytes_until_epoch_closes_then_is_rejected() {
     test_cell.start_upload(0, 2);
     test_cell.write_chunk(0);
     test_cell.write_chunk(0);
-    test_cell.rotate(0, &[true]);
+    test_cell.rotate_epoch(0, &[true]);
     test_cell.time_ms += 23 * 3_600 * 1_000;
     test_cell.run_census(test_cell.view(), &test_cell.chunk_page());
-    assert_eq!(test_cell.stored_chunks.len(), 2, "its epoch is open");
-    test_cell.rotate(0, &[true, false]);
+    assert_eq!(test_cell.stored_chunks.len(), 2, "the chunks are kept while their epoch is open");
+    test_cell.rotate_epoch(0, &[true, false]);
     test_cell.run_census(test_cell.view(), &test_cell.chunk_page());
     assert_eq!(test_cell.stored_chunks.len(), 0, "the epoch is closed and the blob was never referenced");
     test_cell.commit_object(0, 0);
@@ -356,12 +360,12 @@ fn deleted_bytes_are_kept_until_grace_ends_and_epoch_closes() {
     test_cell.commit_object(0, 0);
     test_cell.delete(0);
     test_cell.time_ms += 61_000;
-    test_cell.rotate(0, &[true]);
+    test_cell.rotate_epoch(0, &[true]);
     test_cell.free_garbage(test_cell.view());
-    assert_eq!(test_cell.stored_chunks.len(), 1, "its epoch is open");
+    assert_eq!(test_cell.stored_chunks.len(), 1, "the chunk is kept while its epoch is open");
     test_cell.delete_rows(test_cell.view());
     assert_eq!(test_cell.store.len(bulkhead_cell_index::keys::garbage::FAMILY), 1);
-    test_cell.rotate(0, &[true]);
+    test_cell.rotate_epoch(0, &[true]);
     test_cell.free_garbage(test_cell.view());
     assert_eq!(test_cell.stored_chunks.len(), 0);
     test_cell.delete_rows(test_cell.view());
@@ -372,8 +376,9 @@ fn deleted_bytes_are_kept_until_grace_ends_and_epoch_closes() {
         "the row is kept until the other nodes have had time to see it"
     );
 
-    test_cell.time_ms += u64::try_from(GARBAGE_ROW_RETENTION.as_millis()).expect("minutes");
-    test_cell.rotate(0, &[true]);
+    test_cell.time_ms +=
+        u64::try_from(GARBAGE_ROW_RETENTION.as_millis()).expect("the retention in milliseconds fits in u64");
+    test_cell.rotate_epoch(0, &[true]);
     test_cell.delete_rows(test_cell.view());
     assert!(test_cell.store.is_empty(bulkhead_cell_index::keys::garbage::FAMILY));
     assert!(test_cell.store.is_empty(bulkhead_cell_index::keys::blobs::FAMILY));
@@ -383,7 +388,7 @@ fn deleted_bytes_are_kept_until_grace_ends_and_epoch_closes() {
 fn epoch_unknown_to_stale_view_is_not_treated_as_closed() {
     let mut test_cell = TestCell::new();
     let stale_view = test_cell.view();
-    test_cell.rotate(0, &[true]);
+    test_cell.rotate_epoch(0, &[true]);
     test_cell.start_upload(0, 1);
     test_cell.write_chunk(0);
     test_cell.run_census(stale_view, &test_cell.chunk_page());

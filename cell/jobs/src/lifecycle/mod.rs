@@ -32,17 +32,17 @@ pub struct LifecycleJob {
     cx: JobContext,
     day_length: DayLengthSource,
     node: NodeId,
-    pass: Option<Pass>,
+    pass: Option<RunningPass>,
 }
 
 /// A pass that this node is running.
-struct Pass {
+struct RunningPass {
     progress: LifecyclePass,
-    day: DayLength,
-    reported_at: Instant,
-    bucket: Option<BucketProgress>,
+    day_length: DayLength,
+    progress_saved_at: Instant,
+    current_bucket: Option<BucketProgress>,
     /// The buckets that follow the current one.
-    buckets: VecDeque<BucketId>,
+    remaining_buckets: VecDeque<BucketId>,
 }
 
 /// The progress of a pass in its current bucket.
@@ -50,7 +50,7 @@ struct BucketProgress {
     id: BucketId,
     lifecycle: Arc<Lifecycle>,
     started_at: Timestamp,
-    rules: Vec<LifecycleRuleReport>,
+    rule_reports: Vec<LifecycleRuleReport>,
     next: PagePosition,
 }
 
@@ -78,10 +78,10 @@ impl Job for LifecycleJob {
 
     fn progress(&self) -> JobProgress {
         let Some(pass) = &self.pass else { return JobProgress::default() };
-        let rules = || pass.bucket.iter().flat_map(|bucket| &bucket.rules);
+        let rules = || pass.current_bucket.iter().flat_map(|bucket| &bucket.rule_reports);
         let examined = rules().map(|rule| rule.examined_count).sum();
         let expired = rules().map(|rule| rule.expired_count).sum();
-        let remaining_buckets = pass.buckets.len() as u64;
+        let remaining_buckets = pass.remaining_buckets.len() as u64;
         let counts = vec![("examined", examined), ("expired", expired), ("buckets left", remaining_buckets)];
         JobProgress { activity: "applying lifecycle rules".to_owned(), counts }
     }
@@ -93,14 +93,14 @@ impl LifecycleJob {
     }
 
     /// Starts or continues a pass, if one is due and this node should run it.
-    async fn start_if_due(&self) -> Result<Option<Pass>, IndexError> {
+    async fn start_if_due(&self) -> Result<Option<RunningPass>, IndexError> {
         let view = self.cx.index.local_view();
-        let day = self.day_length.day_length();
+        let day_length = self.day_length.day_length();
         let clock = &self.cx.env.clock;
 
-        // The index's clock does not advance while nothing is written, so also use the wall clock if it has been
-        // confirmed.
-        let now = if clock.is_unconfirmed() {
+        // The time of the index does not advance while nothing is written, so also use the wall clock, provided that
+        // this node's clock is known to agree with its peers.
+        let now = if clock.may_be_wrong() {
             view.last_command_time()?
         } else {
             clock.wall_time().max(view.last_command_time()?)
@@ -110,8 +110,8 @@ impl LifecycleJob {
         let defers_to_followers = self.cx.index.replica().is_leader() && status.members.len() > 1;
 
         if !status.is_ready
-            || !self.cx.index.ownership_gate().is_confirmed()
-            || !is_due(&last_pass, self.node, now, day, defers_to_followers)
+            || !self.cx.index.ownership_gate().has_checked_routes()
+            || !is_due(&last_pass, self.node, now, day_length, defers_to_followers)
             || view.buckets_with_lifecycle(BucketId(0))?.is_empty()
         {
             return Ok(None);
@@ -123,37 +123,43 @@ impl LifecycleJob {
         // Take ownership of the pass first, and record the next bucket.
         let progress =
             LifecyclePass { started_at, node: self.node.0, reported_at: now, next_bucket: buckets.pop_front() };
-        let mut pass = Pass { progress, day, reported_at: clock.now(), bucket: None, buckets };
+        let mut pass = RunningPass {
+            progress,
+            day_length,
+            progress_saved_at: clock.now(),
+            current_bucket: None,
+            remaining_buckets: buckets,
+        };
         let still_owns_pass = self.save_progress(&mut pass, None).await?;
         Ok((still_owns_pass && pass.progress.next_bucket.is_some()).then_some(pass))
     }
 
     /// Applies the rules to one more page. Returns the pass, unless it is complete or another node has taken it over.
-    async fn advance(&self, mut pass: Pass) -> Result<Option<Pass>, IndexError> {
+    async fn advance(&self, mut pass: RunningPass) -> Result<Option<RunningPass>, IndexError> {
         let Some(id) = pass.progress.next_bucket else { return Ok(None) };
         let finished_bucket = self.process_page(&mut pass, id).await?.map(|report| (id, report));
         if finished_bucket.is_some() {
-            pass.progress.next_bucket = pass.buckets.pop_front();
+            pass.progress.next_bucket = pass.remaining_buckets.pop_front();
         }
 
-        let is_report_due =
-            finished_bucket.is_some() || self.cx.env.clock.now() >= pass.reported_at + LIFECYCLE_LEASE / 3;
-        let still_owns_pass = !is_report_due || self.save_progress(&mut pass, finished_bucket).await?;
+        let is_save_due =
+            finished_bucket.is_some() || self.cx.env.clock.now() >= pass.progress_saved_at + LIFECYCLE_LEASE / 3;
+        let still_owns_pass = !is_save_due || self.save_progress(&mut pass, finished_bucket).await?;
         Ok((still_owns_pass && pass.progress.next_bucket.is_some()).then_some(pass))
     }
 
     /// Applies the rules to one more page of a bucket. Returns the bucket's report if that was the last page.
-    async fn process_page(&self, pass: &mut Pass, id: BucketId) -> Result<Option<LifecycleReport>, IndexError> {
+    async fn process_page(&self, pass: &mut RunningPass, id: BucketId) -> Result<Option<LifecycleReport>, IndexError> {
         let view = self.cx.index.local_view();
         let may_process_account = view
             .bucket_state(id)?
             .map(|state| self.cx.index.ownership_gate().may_act_on_account(view.reader(), state.owner));
         if may_process_account.transpose()? == Some(false) {
-            pass.bucket = None;
+            pass.current_bucket = None;
             return Ok(Some(LifecycleReport::default()));
         }
 
-        let mut bucket = match pass.bucket.take() {
+        let mut bucket = match pass.current_bucket.take() {
             Some(bucket) => bucket,
             None => match view.lifecycle(id)? {
                 Some(lifecycle) => BucketProgress::new(id, lifecycle, view.last_command_time()?),
@@ -166,26 +172,26 @@ impl LifecycleJob {
                 let read_page = move |view: &IndexView, rule_context: &RuleContext<'_>| {
                     plan::plan_versions(view.reader(), id, rule_context, after.as_ref())
                 };
-                let next = self.apply_rules_to_page(&mut bucket, pass.day, read_page).await?;
+                let next = self.apply_rules_to_page(&mut bucket, pass.day_length, read_page).await?;
                 Some(next.map_or(PagePosition::Uploads(None), |next| PagePosition::Versions(Some(next))))
             }
             PagePosition::Uploads(after) => {
                 let read_page = move |view: &IndexView, rule_context: &RuleContext<'_>| {
                     plan::plan_uploads(view.reader(), id, rule_context, after.as_ref())
                 };
-                self.apply_rules_to_page(&mut bucket, pass.day, read_page)
+                self.apply_rules_to_page(&mut bucket, pass.day_length, read_page)
                     .await?
                     .map(|next| PagePosition::Uploads(Some(next)))
             }
         };
 
         if let Some(next) = next {
-            pass.bucket = Some(BucketProgress { next, ..bucket });
+            pass.current_bucket = Some(BucketProgress { next, ..bucket });
             return Ok(None);
         }
 
         self.remove_if_empty_hidden_bucket(id).await?;
-        let BucketProgress { lifecycle, started_at, rules, .. } = bucket;
+        let BucketProgress { lifecycle, started_at, rule_reports: rules, .. } = bucket;
         let finished_at = self.cx.index.local_view().last_command_time()?;
         Ok(Some(LifecycleReport { revision: lifecycle.revision, started_at, finished_at, rules }))
     }
@@ -194,9 +200,9 @@ impl LifecycleJob {
     /// Otherwise it would keep counting towards the account's number of buckets.
     async fn remove_if_empty_hidden_bucket(&self, bucket: BucketId) -> Result<(), IndexError> {
         let state = self.cx.index.local_view().bucket_state(bucket)?;
-        let empty_hidden = state
+        let empty_hidden_bucket = state
             .filter(|state| bulkhead_cell_index::unsent::is_hidden_bucket(&state.name) && state.usage.objects == 0);
-        let Some(state) = empty_hidden else { return Ok(()) };
+        let Some(state) = empty_hidden_bucket else { return Ok(()) };
         match self.execute(Command::DeleteBucket { bucket, name: state.name }).await {
             // The bucket has received another version, or has already been deleted.
             Ok(_) | Err(IndexError::Rejected(_)) => Ok(()),
@@ -209,17 +215,17 @@ impl LifecycleJob {
     async fn apply_rules_to_page<P: Send + 'static>(
         &self,
         bucket: &mut BucketProgress,
-        day: DayLength,
+        day_length: DayLength,
         read_page: impl FnOnce(&IndexView, &RuleContext<'_>) -> Result<LifecyclePage<P>, StoreError> + Send + 'static,
     ) -> Result<Option<P>, IndexError> {
         let view = self.cx.index.local_view();
         let lifecycle = Arc::clone(&bucket.lifecycle);
         let work = move || {
-            read_page(&view, &RuleContext { lifecycle: &lifecycle, now: view.last_command_time()?, day_length: day })
+            read_page(&view, &RuleContext { lifecycle: &lifecycle, now: view.last_command_time()?, day_length })
         };
         let page = read_blocking(&self.cx.env.tasks, work).await?;
-        let rules = &mut bucket.rules;
-        for (rule, examined_count) in rules.iter_mut().zip(&page.examined_per_rule) {
+        let rule_reports = &mut bucket.rule_reports;
+        for (rule, examined_count) in rule_reports.iter_mut().zip(&page.examined_per_rule) {
             rule.examined_count += examined_count;
         }
 
@@ -227,9 +233,9 @@ impl LifecycleJob {
         for batch in split_into_batches(page.expirations) {
             let (items, rule_indexes): (Vec<ExpirationTarget>, Vec<usize>) = batch.into_iter().unzip();
             let command = Command::ExpireByLifecycle { bucket: bucket.id, revision: bucket.lifecycle.revision, items };
-            let outcomes = self.submit(command, &rule_indexes, rules).await?;
+            let outcomes = self.submit(command, &rule_indexes, rule_reports).await?;
             for (outcome, rule_index) in outcomes.into_iter().zip(rule_indexes) {
-                record_outcome(&mut rules[rule_index], outcome);
+                record_outcome(&mut rule_reports[rule_index], outcome);
             }
         }
 
@@ -242,7 +248,7 @@ impl LifecycleJob {
                 revision: bucket.lifecycle.revision,
                 items: page.transitions,
             };
-            let outcomes = self.submit(command, &rule_indexes, rules).await?;
+            let outcomes = self.submit(command, &rule_indexes, rule_reports).await?;
             let transitioned_count =
                 outcomes.iter().filter(|outcome| matches!(outcome, ExpirationOutcome::Applied { .. })).count();
             metrics::counter!("bulkhead_lifecycle_transitioned_total").increment(transitioned_count as u64);
@@ -257,7 +263,7 @@ impl LifecycleJob {
         &self,
         command: Command,
         rule_indexes: &[usize],
-        rules: &mut [LifecycleRuleReport],
+        rule_reports: &mut [LifecycleRuleReport],
     ) -> Result<Vec<ExpirationOutcome>, IndexError> {
         match self.execute(command).await {
             Ok(CommandResponse::Expired(outcomes)) => Ok(outcomes),
@@ -265,7 +271,7 @@ impl LifecycleJob {
             Ok(_) | Err(IndexError::Rejected(_)) => Ok(Vec::new()),
             Err(IndexError::Submit(error)) => {
                 tracing::warn!(%error, "could not apply lifecycle rules; the next pass will retry");
-                rule_indexes.iter().for_each(|rule_index| rules[*rule_index].remaining_count += 1);
+                rule_indexes.iter().for_each(|rule_index| rule_reports[*rule_index].remaining_count += 1);
                 Ok(Vec::new())
             }
             Err(error) => Err(error),
@@ -275,16 +281,16 @@ impl LifecycleJob {
     /// Saves the progress. Returns whether this node still owns the pass.
     async fn save_progress(
         &self,
-        pass: &mut Pass,
+        pass: &mut RunningPass,
         finished_bucket: Option<(BucketId, LifecycleReport)>,
     ) -> Result<bool, IndexError> {
         let remaining_count: u64 =
             finished_bucket.iter().flat_map(|(_, report)| &report.rules).map(|rule| rule.remaining_count).sum();
         metrics::counter!("bulkhead_lifecycle_left_total").increment(remaining_count);
         self.execute(Command::ReportLifecycle { pass: pass.progress.clone(), bucket_report: finished_bucket }).await?;
-        pass.reported_at = self.cx.env.clock.now();
+        pass.progress_saved_at = self.cx.env.clock.now();
 
-        let view = self.cx.index.linearizable_view(pass.reported_at + LIFECYCLE_TIMEOUT).await?;
+        let view = self.cx.index.linearizable_view(pass.progress_saved_at + LIFECYCLE_TIMEOUT).await?;
         let still_owns_pass = view.lifecycle_pass()?.node == pass.progress.node;
         if !still_owns_pass {
             tracing::info!("another node makes the lifecycle pass");
@@ -309,23 +315,29 @@ impl LifecycleJob {
 
 impl BucketProgress {
     fn new(id: BucketId, lifecycle: Lifecycle, started_at: Timestamp) -> Self {
-        let names = lifecycle.rules.iter().map(|rule| rule.id.clone());
-        let rules = names.map(|rule| LifecycleRuleReport { rule_id: rule, ..LifecycleRuleReport::default() }).collect();
-        Self { id, lifecycle: Arc::new(lifecycle), started_at, rules, next: PagePosition::Versions(None) }
+        let rule_ids = lifecycle.rules.iter().map(|rule| rule.id.clone());
+        let rules = rule_ids.map(|rule_id| LifecycleRuleReport { rule_id, ..LifecycleRuleReport::default() }).collect();
+        Self { id, lifecycle: Arc::new(lifecycle), started_at, rule_reports: rules, next: PagePosition::Versions(None) }
     }
 }
 
 /// Returns whether `node` should start a pass or continue the last one. A pass is continued until it is complete, and
 /// the next one starts on a later day. If `defers_to_followers` is set, the node waits a while so that another node can
 /// start the pass.
-fn is_due(last_pass: &LifecyclePass, node: NodeId, now: Timestamp, day: DayLength, defers_to_followers: bool) -> bool {
+fn is_due(
+    last_pass: &LifecyclePass,
+    node: NodeId,
+    now: Timestamp,
+    day_length: DayLength,
+    defers_to_followers: bool,
+) -> bool {
     if last_pass.next_bucket.is_some() {
         return !last_pass.is_leased_to_other_node(node.0, now);
     }
-    let today = day.start(now);
-    let time_since_day_start = Duration::from_millis(now.0 - today.0);
-    last_pass.started_at < today
-        && (!defers_to_followers || time_since_day_start >= LIFECYCLE_LEADER_WAIT.min(day.duration() / 2))
+    let day_start = day_length.start_of_day(now);
+    let time_since_day_start = Duration::from_millis(now.0 - day_start.0);
+    last_pass.started_at < day_start
+        && (!defers_to_followers || time_since_day_start >= LIFECYCLE_LEADER_WAIT.min(day_length.duration() / 2))
 }
 
 /// Splits a page into commands. Each upload gets its own command, since it may have ten thousand parts.
@@ -336,16 +348,16 @@ fn split_into_batches(due_items: Vec<(ExpirationTarget, usize)>) -> Vec<Vec<(Exp
     Some(objects).filter(|objects| !objects.is_empty()).into_iter().chain(uploads).collect()
 }
 
-fn record_outcome(rule: &mut LifecycleRuleReport, outcome: ExpirationOutcome) {
+fn record_outcome(rule_report: &mut LifecycleRuleReport, outcome: ExpirationOutcome) {
     match outcome {
         ExpirationOutcome::Applied { freed_bytes } => {
-            rule.expired_count += 1;
-            rule.freed_bytes += freed_bytes;
+            rule_report.expired_count += 1;
+            rule_report.freed_bytes += freed_bytes;
             metrics::counter!("bulkhead_lifecycle_expired_total").increment(1);
             metrics::counter!("bulkhead_lifecycle_freed_bytes_total").increment(freed_bytes);
         }
         ExpirationOutcome::Locked => {
-            rule.locked_count += 1;
+            rule_report.locked_count += 1;
             metrics::counter!("bulkhead_lifecycle_locked_total").increment(1);
         }
         ExpirationOutcome::ChangedConcurrently => {}

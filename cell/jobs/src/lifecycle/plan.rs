@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
     list::{EncodedVersion, StartPosition, UploadsPage, UploadsQuery, VersionCursor, list_uploads},
     record::{BucketId, Object, ObjectHead, UploadId},
     storage_class::StorageClass,
-    transition::{Age, DueTransition},
+    transition::{AgeBasis, DueTransition},
     version::VersionId,
 };
 use bulkhead_cell_limits::{EXPIRATIONS_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
@@ -31,9 +31,9 @@ pub struct LifecyclePage<P> {
     pub transitions: Vec<DueTransition>,
     /// The size of the records that the transitions rewrite.
     record_bytes: usize,
-    /// How many versions, markers or uploads each rule selects, due or not.
+    /// For each rule, the number of versions, delete markers or uploads that it selects, whether or not they are due.
     pub examined_per_rule: Vec<u64>,
-    /// `None` at the end of the bucket.
+    /// Where the next page starts. `None` at the end of the bucket.
     pub next_position: Option<P>,
 }
 
@@ -50,7 +50,7 @@ struct TransitionCandidate<'c> {
     filter_input: FilterInput<'c>,
     version: VersionId,
     class: StorageClass,
-    age: Age,
+    age: AgeBasis,
     record_bytes: usize,
 }
 
@@ -71,7 +71,7 @@ impl<P> LifecyclePage<P> {
     }
 
     /// Counts an item whose earliest expiry is `expiry`, and adds it to the page if that time has passed.
-    fn add(
+    fn add_expiration(
         &mut self,
         rule_context: &RuleContext<'_>,
         expiry: Option<(Timestamp, &LifecycleRule)>,
@@ -88,8 +88,8 @@ impl<P> LifecyclePage<P> {
     }
 
     /// Adds a version to the page if a transition is due for it. If several are due, chooses the coldest storage class.
-    /// Counts the version as examined, unless [`Self::add`] has already counted it for the same rule (the one in
-    /// `expiry`).
+    /// Counts the version as examined, unless [`Self::add_expiration`] has already counted it for the same rule (the
+    /// one in `expiry`).
     fn add_transition(
         &mut self,
         rule_context: &RuleContext<'_>,
@@ -97,30 +97,32 @@ impl<P> LifecyclePage<P> {
         expiry: Option<(Timestamp, &LifecycleRule)>,
     ) {
         let TransitionCandidate { filter_input, version, class, age, record_bytes } = *candidate;
-        let scheduled_transitions =
-            rule_context.lifecycle.transitions(&filter_input, class).into_iter().filter_map(|(rule, transition)| {
+        let scheduled_transitions = rule_context.lifecycle.transitions(&filter_input, class).into_iter().filter_map(
+            |(rule_index, transition)| {
                 Some((
                     transition.schedule.due_at(age, rule_context.day_length)? <= rule_context.now,
                     transition.storage_class,
-                    rule,
+                    rule_index,
                 ))
-            });
+            },
+        );
 
-        let coldest = scheduled_transitions.max_by_key(|(is_due, class, _)| (*is_due, class.coldness()));
-        let Some((is_due, class, rule)) = coldest else { return };
-        if expiry.is_none_or(|(_, expiry_rule)| expiry_rule.id != rule_context.lifecycle.rules[rule].id) {
-            self.examined_per_rule[rule] += 1;
+        let coldest_transition =
+            scheduled_transitions.max_by_key(|(is_due, class, _)| (*is_due, class.transition_rank()));
+        let Some((is_due, class, rule_index)) = coldest_transition else { return };
+        if expiry.is_none_or(|(_, expiry_rule)| expiry_rule.id != rule_context.lifecycle.rules[rule_index].id) {
+            self.examined_per_rule[rule_index] += 1;
         }
 
         if is_due {
             self.record_bytes += record_bytes;
-            let is_current = matches!(age, Age::Current { .. });
+            let is_current = matches!(age, AgeBasis::Current { .. });
             self.transitions.push(DueTransition {
                 key: filter_input.key.to_owned(),
                 version,
                 is_current,
                 storage_class: class,
-                rule_index: rule,
+                rule_index,
             });
         }
     }
@@ -159,7 +161,7 @@ pub fn plan_versions<R: StateReader>(
                         version.id.written_at(),
                         rule_context.day_length,
                     );
-                    page.add(rule_context, expiry, || ExpirationTarget::DeleteMarker {
+                    page.add_expiration(rule_context, expiry, || ExpirationTarget::DeleteMarker {
                         key: key.clone(),
                         version: version.id,
                     });
@@ -191,17 +193,17 @@ fn evaluate_current(
     key: &str,
     value: &[u8],
 ) -> Result<VersionId, StoreError> {
-    // The head of the record is sufficient, unless a rule filters by tags.
+    // Decode only the first fields of the record, unless a rule filters by tags.
     let head: ObjectHead = format::decode(value)?;
     let object: Option<Object> = if rule_context.lifecycle.needs_tags() { Some(format::decode(value)?) } else { None };
     let tags = object.as_ref().map_or(&[][..], |object| &object.attributes.tags);
     let filter_input = FilterInput { key, len: head.len, tags };
     let expiry = rule_context.lifecycle.expiry(&filter_input, head.modified_at, rule_context.day_length);
-    let version = format::decode_version(value, &head)?.id;
-    page.add(rule_context, expiry, || ExpirationTarget::Current { key: key.to_owned(), version });
+    let version = format::decode_object_version(value, &head)?.id;
+    page.add_expiration(rule_context, expiry, || ExpirationTarget::Current { key: key.to_owned(), version });
 
-    let class = format::decode_class(value)?;
-    let age = Age::Current { written_at: head.modified_at };
+    let class = format::decode_storage_class(value)?;
+    let age = AgeBasis::Current { written_at: head.modified_at };
     page.add_transition(
         rule_context,
         &TransitionCandidate { filter_input, version, class, age, record_bytes: value.len() },
@@ -228,19 +230,19 @@ fn evaluate_noncurrent(
 
     let tags = object.as_ref().map_or(&[][..], |object| &object.attributes.tags);
     let filter_input = FilterInput { key, len: object.as_ref().map_or(0, |object| object.len), tags };
-    let newer_objects = object.as_ref().map(|_| newer_version.noncurrent_count);
+    let newer_noncurrent_count = object.as_ref().map(|_| newer_version.noncurrent_count);
     let expiry = rule_context.lifecycle.noncurrent_expiry(
         &filter_input,
-        newer_objects,
+        newer_noncurrent_count,
         newer_version.version.written_at(),
         rule_context.day_length,
     );
 
-    page.add(rule_context, expiry, || ExpirationTarget::Noncurrent { key: key.to_owned(), version });
+    page.add_expiration(rule_context, expiry, || ExpirationTarget::Noncurrent { key: key.to_owned(), version });
     if let (Some(object), EncodedVersion::Noncurrent(_, value)) = (&object, encoded_version) {
         let class = object.headers.storage_class();
         let record_bytes = value.len();
-        let age = Age::Noncurrent {
+        let age = AgeBasis::Noncurrent {
             replaced_at: newer_version.version.written_at(),
             newer_count: newer_version.noncurrent_count,
         };
@@ -263,7 +265,7 @@ pub fn plan_uploads<R: StateReader>(
     after: Option<&(String, UploadId)>,
 ) -> Result<LifecyclePage<(String, UploadId)>, StoreError> {
     let mut page = LifecyclePage::new(rule_context);
-    if rule_context.lifecycle.rules.iter().all(|rule| rule.abort_uploads_days.is_none()) {
+    if rule_context.lifecycle.rules.iter().all(|rule| rule.abort_uploads_after_days.is_none()) {
         return Ok(page);
     }
 
@@ -278,7 +280,7 @@ pub fn plan_uploads<R: StateReader>(
     for upload in &uploads {
         let expiry =
             rule_context.lifecycle.upload_expiry(&upload.key, upload.record.initiated_at, rule_context.day_length);
-        page.add(rule_context, expiry, || ExpirationTarget::Upload {
+        page.add_expiration(rule_context, expiry, || ExpirationTarget::Upload {
             key: upload.key.clone(),
             upload_id: upload.upload_id,
         });

@@ -15,25 +15,25 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 
 #[test]
 fn follower_starts_the_pass_and_another_node_can_continue_it() {
-    let pass = |started_at, node, reported_at, next: Option<u64>| LifecyclePass {
+    let pass = |started_at, node, reported_at, next_bucket: Option<u64>| LifecyclePass {
         started_at: Timestamp(started_at),
         node,
         reported_at: Timestamp(reported_at),
-        next_bucket: next.map(BucketId),
+        next_bucket: next_bucket.map(BucketId),
     };
 
     let yesterday = 100 * DAY_MS - HOUR_MS;
     let today = 100 * DAY_MS;
-    let early = today + 1;
-    let late = today + 2 * HOUR_MS;
+    let just_after_midnight = today + 1;
+    let later_today = today + 2 * HOUR_MS;
     for (last_pass, now, defers_to_followers, expected, reason) in [
-        (pass(yesterday, 1, yesterday, None), early, false, true, "a follower begins at once"),
-        (pass(yesterday, 1, yesterday, None), early, true, false, "the leader waits"),
-        (pass(yesterday, 1, yesterday, None), late, true, true, "no follower has begun"),
-        (pass(early, 1, early, None), late, false, false, "today's is complete"),
-        (pass(yesterday, 2, late, Some(7)), late, false, false, "another node makes it, since yesterday"),
-        (pass(today, 2, early, Some(7)), late, true, true, "that node is silent"),
-        (pass(today, 1, late, Some(7)), late, true, true, "this node makes it"),
+        (pass(yesterday, 1, yesterday, None), just_after_midnight, false, true, "a follower begins at once"),
+        (pass(yesterday, 1, yesterday, None), just_after_midnight, true, false, "the leader waits"),
+        (pass(yesterday, 1, yesterday, None), later_today, true, true, "no follower has begun"),
+        (pass(just_after_midnight, 1, just_after_midnight, None), later_today, false, false, "today's is complete"),
+        (pass(yesterday, 2, later_today, Some(7)), later_today, false, false, "another node makes it, since yesterday"),
+        (pass(today, 2, just_after_midnight, Some(7)), later_today, true, true, "that node is silent"),
+        (pass(today, 1, later_today, Some(7)), later_today, true, true, "this node makes it"),
     ] {
         assert_eq!(
             is_due(&last_pass, NodeId(1), Timestamp(now), DayLength::default(), defers_to_followers),
@@ -51,7 +51,7 @@ fn rule(id: &str, prefix: &str) -> LifecycleRule {
         filter,
         expiration: None,
         noncurrent_expiration: None,
-        abort_uploads_days: None,
+        abort_uploads_after_days: None,
         transitions: Vec::new(),
     }
 }
@@ -114,20 +114,20 @@ fn each_rule_expires_its_selected_items_after_its_days() {
     test_index.run_ok(delete_objects(bucket, &["lone"]));
     test_index.run_ok(create_upload(bucket, "up", upload_id(1)));
 
-    let current = LifecycleRule { expiration: Some(Expiration::Days(2)), ..rule("current", "a/") };
-    let tagged = ObjectFilter { tags: vec![("tag".into(), "y".into())], ..ObjectFilter::default() };
-    let tagged = LifecycleRule { filter: tagged, expiration: Some(Expiration::Days(1)), ..rule("tagged", "") };
-    let noncurrent = NoncurrentExpiration { days: 1, versions_to_keep: Some(1) };
-    let noncurrent = LifecycleRule {
-        noncurrent_expiration: Some(noncurrent),
-        abort_uploads_days: Some(2),
+    let current_rule = LifecycleRule { expiration: Some(Expiration::Days(2)), ..rule("current", "a/") };
+    let tag_filter = ObjectFilter { tags: vec![("tag".into(), "y".into())], ..ObjectFilter::default() };
+    let tagged_rule = LifecycleRule { filter: tag_filter, expiration: Some(Expiration::Days(1)), ..rule("tagged", "") };
+    let noncurrent_expiration = NoncurrentExpiration { days: 1, versions_to_keep: Some(1) };
+    let noncurrent_rule = LifecycleRule {
+        noncurrent_expiration: Some(noncurrent_expiration),
+        abort_uploads_after_days: Some(2),
         ..rule("noncurrent", "")
     };
-    let markers = LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("markers", "lone") };
-    let rules = [current, tagged, noncurrent, markers];
+    let marker_rule = LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("markers", "lone") };
+    let rules = [current_rule, tagged_rule, noncurrent_rule, marker_rule];
     assert_eq!(find_due_items(&test_index, bucket, &rules), owned_pairs(&[("marker lone", "markers")]));
     test_index.time = Timestamp(test_index.time.0 + 2 * DAY_MS);
-    test_index.open_new_epoch();
+    test_index.open_new_upload_epoch();
 
     let due_after_one_day =
         [("noncurrent a/old", "noncurrent"), ("current a/tagged", "tagged"), ("marker lone", "markers")];
@@ -138,7 +138,7 @@ fn each_rule_expires_its_selected_items_after_its_days() {
     );
 
     test_index.time = Timestamp(test_index.time.0 + DAY_MS);
-    test_index.open_new_epoch();
+    test_index.open_new_upload_epoch();
     let due_after_two_days = [
         ("current a/old", "current"),
         due_after_one_day[0],
@@ -157,18 +157,20 @@ fn delete_markers_do_not_count_as_retained_versions() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-    for object in 0..2 {
-        put(&mut test_index, bucket, "k", &format!("{object}"));
+    for object_number in 0..2 {
+        put(&mut test_index, bucket, "k", &format!("{object_number}"));
         for _ in 0..2 {
             test_index.run_ok(delete_objects(bucket, &["k"]));
         }
     }
 
     test_index.time = Timestamp(test_index.time.0 + 3 * DAY_MS);
-    test_index.open_new_epoch();
-    let noncurrent = |keep| Some(NoncurrentExpiration { days: 1, versions_to_keep: Some(keep) });
-    let count_due = |keep, larger_than| {
-        let base_rule = LifecycleRule { noncurrent_expiration: noncurrent(keep), ..rule("r", "") };
+    test_index.open_new_upload_epoch();
+    let noncurrent_expiration =
+        |versions_to_keep| Some(NoncurrentExpiration { days: 1, versions_to_keep: Some(versions_to_keep) });
+    let count_due = |versions_to_keep, larger_than| {
+        let base_rule =
+            LifecycleRule { noncurrent_expiration: noncurrent_expiration(versions_to_keep), ..rule("r", "") };
         find_due_items(
             &test_index,
             bucket,
@@ -194,11 +196,15 @@ fn key_with_many_versions_continues_on_the_next_page() {
     }
 
     test_index.time = Timestamp(test_index.time.0 + 3 * DAY_MS);
-    test_index.open_new_epoch();
+    test_index.open_new_upload_epoch();
     let noncurrent = Some(NoncurrentExpiration { days: 1, versions_to_keep: Some(3) });
     let due_items =
         find_due_items(&test_index, bucket, &[LifecycleRule { noncurrent_expiration: noncurrent, ..rule("r", "") }]);
-    assert_eq!(due_items.len(), version_count - 1 - 3, "all but the current one and the three that are kept");
+    assert_eq!(
+        due_items.len(),
+        version_count - 1 - 3,
+        "every version is due except the current one and the three that are kept"
+    );
 }
 
 /// Applies the stored rules `day` days after the next midnight. Returns each changed key with its class.
@@ -227,25 +233,25 @@ fn apply_transitions(test_index: &mut TestIndex, bucket: BucketId, day: u64) -> 
 
 #[test]
 fn coldest_due_transition_wins_and_small_objects_are_skipped() {
-    for (minimum, expected) in [
+    for (min_size, expected) in [
         (TransitionMinSize::AllClasses128K, vec!["large DEEP_ARCHIVE"]),
         (TransitionMinSize::VariesByClass, vec!["large DEEP_ARCHIVE", "small DEEP_ARCHIVE"]),
     ] {
         let mut test_index = TestIndex::new();
         let bucket = test_index.create_bucket("b", 1);
         for (key, len) in [("large", 128 << 10), ("small", (128 << 10) - 1)] {
-            let put = test_index.build_large_put(bucket, key, 1, len);
+            let put = test_index.build_chunked_put(bucket, key, 1, len);
             test_index.run_ok(Command::PutObject(put));
         }
 
-        let steps = [(2, StandardIa), (6, DeepArchive), (4, Glacier)];
-        let transitions = steps
+        let days_and_classes = [(2, StandardIa), (6, DeepArchive), (4, Glacier)];
+        let transitions = days_and_classes
             .map(|(days, class)| Transition { schedule: TransitionSchedule::Days(days), storage_class: class })
             .into();
         let rules = vec![LifecycleRule { transitions, ..rule("r", "") }];
         test_index.run_ok(Command::ChangeBucket {
             bucket,
-            change: BucketChange::Lifecycle { rules, transition_minimum: minimum },
+            change: BucketChange::Lifecycle { rules, transition_min_size: min_size },
         });
         assert!(apply_transitions(&mut test_index, bucket, 1).is_empty());
         assert_eq!(apply_transitions(&mut test_index, bucket, 2), ["large STANDARD_IA"]);
@@ -271,7 +277,7 @@ fn noncurrent_transitions_span_pages_and_spare_the_newest_versions() {
         filter: ObjectFilter { larger_than: Some(0), ..ObjectFilter::default() },
         ..rule("r", "")
     }];
-    let change = BucketChange::Lifecycle { rules, transition_minimum: TransitionMinSize::AllClasses128K };
+    let change = BucketChange::Lifecycle { rules, transition_min_size: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
     assert!(apply_transitions(&mut test_index, bucket, 0).is_empty());
     assert_eq!(apply_transitions(&mut test_index, bucket, 1).len(), version_count - 1 - 3);

@@ -51,7 +51,7 @@ pub struct NamedKeyMaintenance {
     keyring: Keyring,
     day_length: DayLengthSource,
     env: Env,
-    /// The last key of the running pass; `None` between two passes.
+    /// The last key that the running pass has processed; `None` between two passes.
     last_key: Option<(AccountId, NamedKeyId)>,
     /// When the last pass ended.
     last_pass_ended_at: Option<Instant>,
@@ -64,11 +64,12 @@ pub struct NamedKeyMaintenance {
 
 #[derive(Default)]
 struct UnfinishedWork {
-    /// The number of keys that locked versions still need, and one such key with the time until which it is needed.
-    kept_for_locks: u64,
+    /// The number of keys that cannot be destroyed because object versions under retention need them.
+    /// `example_kept_key` is one of them, with the time until which it is needed.
+    keys_kept_for_locks: u64,
     example_kept_key: Option<(AccountId, NamedKeyId, Timestamp)>,
     /// The number of keys that have reached the maximum number of versions.
-    out_of_versions: u64,
+    keys_at_version_limit: u64,
 }
 
 impl NamedKeyMaintenance {
@@ -96,8 +97,8 @@ impl NamedKeyMaintenance {
         if !self.index.ownership_gate().may_act_on_account(self.index.local_view().reader(), account)? {
             return Ok(());
         }
-        let paused_items = restrictions::paused_items(self.index.local_view().reader(), account)?;
-        let are_locks_paused = paused_items.iter().any(|item| item.kind == ConfigItemKind::ObjectLocks);
+        let paused_items = restrictions::paused_config_items(self.index.local_view().reader(), account)?;
+        let may_have_lost_object_locks = paused_items.iter().any(|item| item.kind == ConfigItemKind::LostObjectLocks);
 
         let mut to_rotate = Vec::new();
         let mut to_destroy = Vec::new();
@@ -109,8 +110,8 @@ impl NamedKeyMaintenance {
             match plan::due_action(key, now, self.day_length.day_length()) {
                 DueAction::Nothing => {}
                 DueAction::Rotation => to_rotate.push(key.id),
-                DueAction::VersionLimitReached => self.unfinished.out_of_versions += 1,
-                DueAction::Destruction(_) if are_locks_paused => {}
+                DueAction::VersionLimitReached => self.unfinished.keys_at_version_limit += 1,
+                DueAction::Destruction(_) if may_have_lost_object_locks => {}
                 DueAction::Destruction(deletion) => to_destroy.push((key.id, deletion)),
                 DueAction::KeptUntil(until) => self.record_kept_key(account, key.id, until),
             }
@@ -153,7 +154,7 @@ impl NamedKeyMaintenance {
         }
 
         for &(id, _) in keys {
-            let was_executed = self.execute_with_retry(|view| search.final_command(view, id)).await?;
+            let was_executed = self.execute_with_retry(|view| search.destroy_or_postpone_command(view, id)).await?;
             let view = self.view().await?;
             match view.named_key(account, id)? {
                 None if was_executed => {
@@ -195,7 +196,7 @@ impl NamedKeyMaintenance {
     }
 
     fn record_kept_key(&mut self, account: AccountId, id: NamedKeyId, until: Timestamp) {
-        self.unfinished.kept_for_locks += 1;
+        self.unfinished.keys_kept_for_locks += 1;
         self.unfinished.example_kept_key.get_or_insert((account, id, until));
     }
 }
@@ -244,7 +245,7 @@ impl Job for NamedKeyMaintenance {
     }
 
     fn progress(&self) -> JobProgress {
-        let UnfinishedWork { kept_for_locks, example_kept_key: example, out_of_versions } = self.unfinished;
+        let UnfinishedWork { keys_kept_for_locks, example_kept_key: example, keys_at_version_limit } = self.unfinished;
         let activity = example.map(|(account, id, until)| {
             let until = xml_date(until);
             format!(
@@ -255,8 +256,8 @@ impl Job for NamedKeyMaintenance {
         let counts = [
             ("rotated", self.rotated_count),
             ("destroyed", self.destroyed_count),
-            ("kept_for_locks", kept_for_locks),
-            ("out_of_versions", out_of_versions),
+            ("kept_for_locks", keys_kept_for_locks),
+            ("out_of_versions", keys_at_version_limit),
         ];
 
         JobProgress { activity: activity.unwrap_or_default(), counts: counts.into() }

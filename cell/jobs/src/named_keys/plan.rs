@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     encryption::NamedKeyId,
     identity::IdentityChange,
     lifecycle::DayLength,
-    list::lockable::{self, ScanPosition},
+    list::version_scan::{self, ScanPosition},
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     view::IndexView,
 };
@@ -26,26 +26,29 @@ pub enum DueAction {
     Rotation,
     /// The key should be rotated, but already has the maximum number of versions.
     VersionLimitReached,
-    /// The waiting period has ended. The key is destroyed unless a locked version needs it.
+    /// The waiting period for the key's deletion has ended. The key is destroyed unless an object version under
+    /// retention needs it.
     Destruction(KeyDeletionSchedule),
-    /// The waiting period has ended, but a locked version is known to need the key until this time.
+    /// The waiting period has ended, but an object version under retention is known to need the key until this time.
     KeptUntil(Timestamp),
 }
 
 /// Returns the action that is due for a key. A key that is not enabled is not rotated. If its rotation date passes
 /// meanwhile, it is rotated once it is enabled again.
-pub fn due_action(key: &NamedKey, now: Timestamp, day: DayLength) -> DueAction {
+pub fn due_action(key: &NamedKey, now: Timestamp, day_length: DayLength) -> DueAction {
     match key.state {
-        KeyState::Enabled if key.rotation.is_some_and(|rotation| rotation.next_due_at(day) <= now) => {
+        KeyState::Enabled if key.rotation.is_some_and(|rotation| rotation.next_due_at(day_length) <= now) => {
             if key.wrapped_versions.len() < KEY_VERSIONS_MAX {
                 DueAction::Rotation
             } else {
                 DueAction::VersionLimitReached
             }
         }
-        KeyState::PendingDeletion(deletion) if deletion.due_at() <= now => DueAction::Destruction(deletion),
-        KeyState::PendingDeletion(deletion) if deletion.waiting_ends_at <= now => {
-            DueAction::KeptUntil(deletion.due_at())
+        KeyState::PendingDeletion(deletion) if deletion.earliest_deletion_time() <= now => {
+            DueAction::Destruction(deletion)
+        }
+        KeyState::PendingDeletion(deletion) if deletion.waiting_period_ends_at <= now => {
+            DueAction::KeptUntil(deletion.earliest_deletion_time())
         }
         KeyState::Enabled | KeyState::Disabled | KeyState::PendingDeletion(_) => DueAction::Nothing,
     }
@@ -56,24 +59,24 @@ pub fn rotation_command<R: StateReader>(
     view: &IndexView<R>,
     account_key: &UnwrappedAccountKey,
     id: NamedKeyId,
-    day: DayLength,
+    day_length: DayLength,
     rng: &Rng,
 ) -> Result<Option<Command>, StoreError> {
     let account = account_key.account;
     let now = view.last_command_time()?;
-    let key = view.named_key(account, id)?.filter(|key| due_action(key, now, day) == DueAction::Rotation);
+    let key = view.named_key(account, id)?.filter(|key| due_action(key, now, day_length) == DueAction::Rotation);
     let Some(mut key) = key else { return Ok(None) };
     account_key.add_named_key_version(rng, &mut key);
     key.rotation = key.rotation.map(|rotation| KeyRotation { period_started_at: now, ..rotation });
-    change_command(view, account, vec![IdentityChange::NamedKey { id, key: Some(key) }])
+    change_identities_command(view, account, vec![IdentityChange::NamedKey { id, key: Some(key) }])
 }
 
 /// Searches an account for versions under `COMPLIANCE` retention that still need a key whose waiting period has ended.
 #[derive(Debug, Clone)]
 pub struct RetentionSearch {
     account: AccountId,
-    /// Each key's deletion as it was before the search started, and the end of the latest retention that was found for
-    /// the key.
+    /// Each key's deletion schedule as it was before the search started, and the end of the latest retention that was
+    /// found for the key.
     keys: BTreeMap<NamedKeyId, (KeyDeletionSchedule, Option<Timestamp>)>,
     position: Option<ScanPosition>,
 }
@@ -85,22 +88,28 @@ impl RetentionSearch {
         Self { account, keys: keys.into_iter().map(|(id, deletion)| (id, (deletion, None))).collect(), position: None }
     }
 
-    /// Reads the next `max` versions. Returns whether the search is complete.
-    pub fn advance<R: StateReader>(&mut self, view: &IndexView<R>, max: usize) -> Result<bool, StoreError> {
-        self.position = lockable::scan(view, self.account, self.position.as_ref(), max, |object| {
-            if let Some((id, until)) = object.compliance_locked_key()
-                && let Some((_, latest_retention)) = self.keys.get_mut(&id)
-            {
-                *latest_retention = (*latest_retention).max(Some(until));
-            }
-        })?;
+    /// Reads up to `max_versions` further versions. Returns whether the search is complete.
+    pub fn advance<R: StateReader>(&mut self, view: &IndexView<R>, max_versions: usize) -> Result<bool, StoreError> {
+        self.position = version_scan::scan_object_lock_buckets(
+            view,
+            self.account,
+            self.position.as_ref(),
+            max_versions,
+            |object| {
+                if let Some((id, until)) = object.compliance_locked_key()
+                    && let Some((_, latest_retention)) = self.keys.get_mut(&id)
+                {
+                    *latest_retention = (*latest_retention).max(Some(until));
+                }
+            },
+        )?;
         Ok(self.position.is_none())
     }
 
     /// Returns the command for a key once the search is complete. The command destroys the key with its aliases, or
-    /// records until when the key is needed. Returns `None` if the deletion has changed since the search started,
-    /// because it was cancelled or a version was locked meanwhile.
-    pub fn final_command<R: StateReader>(
+    /// records the time until which the key is needed. Returns `None` if the key's deletion schedule has changed since
+    /// the search started, because the deletion was cancelled or a version was locked meanwhile.
+    pub fn destroy_or_postpone_command<R: StateReader>(
         &self,
         view: &IndexView<R>,
         id: NamedKeyId,
@@ -112,7 +121,7 @@ impl RetentionSearch {
         let Some(key) = key else { return Ok(None) };
         if latest_retention.is_some_and(|until| until > now) {
             let state = KeyState::PendingDeletion(KeyDeletionSchedule { locked_until: latest_retention, ..deletion });
-            return change_command(
+            return change_identities_command(
                 view,
                 self.account,
                 vec![IdentityChange::NamedKey { id, key: Some(NamedKey { state, ..key }) }],
@@ -121,12 +130,16 @@ impl RetentionSearch {
 
         let aliases = view.key_aliases(self.account)?.into_iter().filter(|alias| alias.key_id == id);
         let aliases = aliases.map(|alias| IdentityChange::Alias { name: alias.name, alias: None });
-        change_command(view, self.account, aliases.chain([IdentityChange::NamedKey { id, key: None }]).collect())
+        change_identities_command(
+            view,
+            self.account,
+            aliases.chain([IdentityChange::NamedKey { id, key: None }]).collect(),
+        )
     }
 }
 
 /// Builds a command that is rejected if the account's keys have changed since `view`.
-fn change_command<R: StateReader>(
+fn change_identities_command<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     changes: Vec<IdentityChange>,

@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     lifecycle::DayLength,
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     record::BucketId,
-    testing::{TestIndex, account, complete_upload, create_upload, named_keys::key, upload_id},
+    testing::{TestIndex, account, complete_upload, create_upload, named_keys::test_named_key, upload_id},
     version::{Retention, RetentionMode, VersionAttributes},
 };
 use bulkhead_cell_limits::named_keys::KEY_VERSIONS_MAX;
@@ -18,7 +18,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::env::Rng;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-const ACCOUNT_KEY: AccountKeyId = AccountKeyId([1; 8]);
+const ACCOUNT_KEY_ID: AccountKeyId = AccountKeyId([1; 8]);
 
 /// An account that has named key 1 and a bucket with object lock.
 struct Fixture {
@@ -29,8 +29,11 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut test_index = TestIndex::new();
-        let account_key =
-            AccountKey { id: ACCOUNT_KEY, root_key_name: RootKeyName("root".into()), wrapped_key: Default::default() };
+        let account_key = AccountKey {
+            id: ACCOUNT_KEY_ID,
+            root_key_name: RootKeyName("root".into()),
+            wrapped_key: Default::default(),
+        };
         test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Create { account: account(1), key: account_key }));
 
         let bucket = test_index.create_bucket("locked", 1);
@@ -39,37 +42,37 @@ impl Fixture {
             test_index.run_ok(Command::ChangeBucket { bucket, change });
         }
 
-        test_index.put_named_key(1, key(1));
+        test_index.put_named_key(1, test_named_key(1));
         Self { test_index, bucket }
     }
 
     fn end_waiting_period(&mut self) {
         let state = KeyState::PendingDeletion(KeyDeletionSchedule {
-            waiting_ends_at: self.test_index.time,
-            waiting_days: 7,
+            waiting_period_ends_at: self.test_index.time,
+            waiting_period_days: 7,
             locked_until: None,
         });
-        self.test_index.put_named_key(1, NamedKey { state, ..key(1) });
+        self.test_index.put_named_key(1, NamedKey { state, ..test_named_key(1) });
     }
 
     fn retention(&self, mode: RetentionMode, days: u64) -> Option<Retention> {
         Some(Retention { mode, until: Timestamp(self.test_index.time.0 + days * DAY_MS) })
     }
 
-    fn put(&mut self, name: &str, named_key: u8, retention: Option<Retention>) {
+    fn put(&mut self, name: &str, key_number: u8, retention: Option<Retention>) {
         let put = self.test_index.build_inline_put(self.bucket, name, 1, 5);
         let body = Some(vec![0; encrypted_size(5) as usize].into());
         let attributes = VersionAttributes { retention, ..VersionAttributes::default() };
         self.test_index.run_ok(Command::PutObject(PutObject {
             body,
             attributes,
-            encryption: encryption(named_key),
+            encryption: encryption(key_number),
             ..put
         }));
     }
 
     fn key(&self) -> Option<NamedKey> {
-        self.test_index.view().named_key(account(1), key(1).id).expect("in-memory read")
+        self.test_index.view().named_key(account(1), test_named_key(1).id).expect("in-memory read")
     }
 
     fn due_action(&self) -> DueAction {
@@ -85,31 +88,40 @@ impl Fixture {
         let DueAction::Destruction(deletion) = self.due_action() else {
             panic!("the key is not due: {:?}", self.due_action())
         };
-        let mut search = RetentionSearch::new(account(1), [(key(1).id, deletion)]);
+        let mut search = RetentionSearch::new(account(1), [(test_named_key(1).id, deletion)]);
         while !search.advance(&self.test_index.view(), 1).expect("in-memory read") {}
         search
     }
 
-    fn final_command(&self, search: &RetentionSearch) -> Option<Command> {
-        search.final_command(&self.test_index.view(), key(1).id).expect("in-memory read")
+    fn destroy_or_postpone_command(&self, search: &RetentionSearch) -> Option<Command> {
+        search.destroy_or_postpone_command(&self.test_index.view(), test_named_key(1).id).expect("in-memory read")
     }
 
     fn run_pass(&mut self) {
-        let command = self.final_command(&self.search()).expect("the deletion is unchanged since the search");
+        let command =
+            self.destroy_or_postpone_command(&self.search()).expect("the deletion is unchanged since the search");
         self.test_index.run_ok(command);
     }
 }
 
-fn encryption(named_key: u8) -> Option<Encryption> {
-    let key_use =
-        NamedKeyRef { key_id: key(named_key).id, version: 0, context: Default::default(), uses_bucket_key: false };
-    Some(Encryption::new(ACCOUNT_KEY, KeyKind::Named(Box::new(key_use))))
+fn encryption(key_number: u8) -> Option<Encryption> {
+    let key_ref = NamedKeyRef {
+        key_id: test_named_key(key_number).id,
+        version: 0,
+        context: Default::default(),
+        uses_bucket_key: false,
+    };
+    Some(Encryption::new(ACCOUNT_KEY_ID, KeyKind::Named(Box::new(key_ref))))
 }
 
 #[test]
 fn rotation_and_destruction_are_due_only_at_their_time() {
     let rotation = Some(KeyRotation { period_days: 90, period_started_at: Timestamp(0) });
-    let deletion = KeyDeletionSchedule { waiting_ends_at: Timestamp(7 * DAY_MS), waiting_days: 7, locked_until: None };
+    let deletion = KeyDeletionSchedule {
+        waiting_period_ends_at: Timestamp(7 * DAY_MS),
+        waiting_period_days: 7,
+        locked_until: None,
+    };
     let locked_deletion = KeyDeletionSchedule { locked_until: Some(Timestamp(9 * DAY_MS)), ..deletion };
     for (state, now, expected) in [
         (KeyState::Enabled, 90 * DAY_MS - 1, DueAction::Nothing),
@@ -121,14 +133,14 @@ fn rotation_and_destruction_are_due_only_at_their_time() {
         (KeyState::PendingDeletion(locked_deletion), 9 * DAY_MS, DueAction::Destruction(locked_deletion)),
     ] {
         assert_eq!(
-            due_action(&NamedKey { state, rotation, ..key(1) }, Timestamp(now), DayLength::default()),
+            due_action(&NamedKey { state, rotation, ..test_named_key(1) }, Timestamp(now), DayLength::default()),
             expected,
             "{state:?} {now}"
         );
     }
 
     let key_with_max_versions =
-        NamedKey { rotation, wrapped_versions: vec![Default::default(); KEY_VERSIONS_MAX], ..key(1) };
+        NamedKey { rotation, wrapped_versions: vec![Default::default(); KEY_VERSIONS_MAX], ..test_named_key(1) };
     assert_eq!(
         due_action(&key_with_max_versions, Timestamp(90 * DAY_MS), DayLength::default()),
         DueAction::VersionLimitReached
@@ -141,12 +153,15 @@ fn rotation_adds_one_version_and_keeps_the_earlier_ones() {
     let rng = Rng::from_seed(1);
     fixture.test_index.put_named_key(
         1,
-        NamedKey { rotation: Some(KeyRotation { period_days: 90, period_started_at: Timestamp(0) }), ..key(1) },
+        NamedKey {
+            rotation: Some(KeyRotation { period_days: 90, period_started_at: Timestamp(0) }),
+            ..test_named_key(1)
+        },
     );
 
-    let account_key = UnwrappedAccountKey { account: account(1), id: ACCOUNT_KEY, secret: Secret::new([1; 32]) };
+    let account_key = UnwrappedAccountKey { account: account(1), id: ACCOUNT_KEY_ID, secret: Secret::new([1; 32]) };
     let next_rotation = |fixture: &Fixture| {
-        rotation_command(&fixture.test_index.view(), &account_key, key(1).id, DayLength::default(), &rng)
+        rotation_command(&fixture.test_index.view(), &account_key, test_named_key(1).id, DayLength::default(), &rng)
             .expect("in-memory read")
     };
     let first = next_rotation(&fixture).expect("due");
@@ -162,7 +177,7 @@ fn rotation_adds_one_version_and_keeps_the_earlier_ones() {
     let rotated_key = fixture.key().expect("the key exists");
     assert_eq!(
         (rotated_key.wrapped_versions.len(), &rotated_key.wrapped_versions[0]),
-        (2, &key(1).wrapped_versions[0])
+        (2, &test_named_key(1).wrapped_versions[0])
     );
     assert!(account_key.unwrap_named_key_version(&rotated_key, 1).is_ok() && next_rotation(&fixture).is_none());
 }
@@ -170,7 +185,7 @@ fn rotation_adds_one_version_and_keeps_the_earlier_ones() {
 #[test]
 fn key_and_aliases_are_destroyed_unless_compliance_retention_needs_key() {
     let mut fixture = Fixture::new();
-    fixture.test_index.put_named_key(1, key(2));
+    fixture.test_index.put_named_key(1, test_named_key(2));
     let long_retention = fixture.retention(RetentionMode::Compliance, 9);
     fixture.put("a", 1, fixture.retention(RetentionMode::Governance, 30));
     fixture.put("b", 1, long_retention);
@@ -183,10 +198,10 @@ fn key_and_aliases_are_destroyed_unless_compliance_retention_needs_key() {
     assert_eq!(fixture.due_action(), DueAction::KeptUntil(until));
 
     fixture.test_index.time = until;
-    fixture.test_index.open_new_epoch();
+    fixture.test_index.open_new_upload_epoch();
     fixture.run_pass();
     let aliases = fixture.test_index.view().key_aliases(account(1)).expect("in-memory read");
-    assert_eq!((fixture.key(), aliases.iter().map(|alias| alias.key_id).collect()), (None, vec![key(2).id]));
+    assert_eq!((fixture.key(), aliases.iter().map(|alias| alias.key_id).collect()), (None, vec![test_named_key(2).id]));
 }
 
 #[test]
@@ -223,12 +238,12 @@ fn version_locked_after_the_search_keeps_its_key() {
         fixture.end_waiting_period();
 
         let search = fixture.search();
-        let destroy_command = fixture.final_command(&search).expect("nothing is locked");
+        let destroy_command = fixture.destroy_or_postpone_command(&search).expect("nothing is locked");
         let retention = fixture.retention(RetentionMode::Compliance, 9);
         lock(&mut fixture, retention);
         assert_eq!(fixture.test_index.run_rejected(destroy_command), Rejection::IdentitiesChanged);
         assert_eq!(
-            (fixture.final_command(&search), fixture.due_action()),
+            (fixture.destroy_or_postpone_command(&search), fixture.due_action()),
             (None, DueAction::KeptUntil(retention.expect("the retention is set").until))
         );
     }
@@ -239,6 +254,6 @@ fn deletion_cancelled_during_the_search_destroys_nothing() {
     let mut fixture = Fixture::new();
     fixture.end_waiting_period();
     let search = fixture.search();
-    fixture.test_index.put_named_key(1, NamedKey { state: KeyState::Disabled, ..key(1) });
-    assert_eq!(fixture.final_command(&search), None);
+    fixture.test_index.put_named_key(1, NamedKey { state: KeyState::Disabled, ..test_named_key(1) });
+    assert_eq!(fixture.destroy_or_postpone_command(&search), None);
 }

@@ -13,43 +13,43 @@ mod tests;
 
 use crate::{Job, JobProgress, read_blocking};
 use bulkhead_cell_index::{manifest::SourceBlob, move_state, record::BlobId, relocation::PackCommand};
-use bulkhead_cell_limits::packs::{BATCH_BLOBS_MAX, STEP_PAUSE, SURVEY_BYTES_MAX};
+use bulkhead_cell_limits::packs::{BATCH_BLOBS_MAX, SCAN_MEMORY_BYTES_MAX, STEP_PAUSE};
 use bulkhead_cell_ops::{
     NodeContext, OpError,
-    dedup::{pack, rewrite::Rewriter},
+    dedup::{pack, rewrite::PackRewriter},
 };
 use bulkhead_model::AccountId;
 use futures::FutureExt as _;
-use plan::{PackSurvey, RewriteCandidate};
+use plan::{PackScan, RewriteCandidate};
 use std::{collections::BTreeMap, time::Duration};
 
 pub struct PackRewriteJob {
-    cell: NodeContext,
+    node: NodeContext,
     /// Pause between two passes.
     interval: Duration,
     /// The last account that this pass has reached.
     account: Option<AccountId>,
-    survey: Option<PackSurvey>,
+    scan: Option<PackScan>,
     passes: u64,
     indexed_packs: u64,
     rewritten_blobs: u64,
 }
 
 impl PackRewriteJob {
-    pub fn new(cell: NodeContext, interval: Duration) -> Self {
-        Self { cell, interval, account: None, survey: None, passes: 0, indexed_packs: 0, rewritten_blobs: 0 }
+    pub fn new(node: NodeContext, interval: Duration) -> Self {
+        Self { node, interval, account: None, scan: None, passes: 0, indexed_packs: 0, rewritten_blobs: 0 }
     }
 
     async fn start_next_account(&mut self) -> Result<Duration, OpError> {
-        let view = self.cell.index.local_view();
+        let view = self.node.index.local_view();
         let after = self.account;
-        let new_survey = read_blocking(&self.cell.env.tasks, move || {
+        let new_scan = read_blocking(&self.node.env.tasks, move || {
             let account = plan::next_account_with_manifests(view.reader(), after)?;
-            account.map(|account| PackSurvey::new(view.reader(), account, SURVEY_BYTES_MAX)).transpose()
+            account.map(|account| PackScan::new(view.reader(), account, SCAN_MEMORY_BYTES_MAX)).transpose()
         });
 
-        self.survey = new_survey.await?;
-        self.account = self.survey.as_ref().map(|survey| survey.account);
+        self.scan = new_scan.await?;
+        self.account = self.scan.as_ref().map(|scan| scan.account);
         self.passes += u64::from(self.account.is_none());
         Ok(if self.account.is_some() { STEP_PAUSE } else { self.interval })
     }
@@ -57,19 +57,21 @@ impl PackRewriteJob {
     /// Adds the packs to the deduplication index. An unreadable pack does not block the others, and its error is
     /// returned at the end. [`Self::rewrite_blobs`] handles errors in the same way.
     async fn index_packs(&mut self, account: AccountId, packs: Vec<(BlobId, SourceBlob)>) -> Result<(), OpError> {
-        let rewriter = Rewriter::new(&self.cell, account).await?;
-        let mut hints = BTreeMap::new();
+        let rewriter = PackRewriter::new(&self.node, account).await?;
+        let mut fingerprints_by_pack = BTreeMap::new();
         let mut outcome = Ok(());
         for (blob, source) in packs {
             match rewriter.read_table(source).await {
-                Ok(table) => hints.extend([(blob, pack::fingerprint_hints(&table))]),
+                Ok(piece_table) => {
+                    fingerprints_by_pack.extend([(blob, pack::indexed_fingerprint_prefixes(&piece_table))])
+                }
                 Err(error) => outcome = Err(error),
             }
         }
 
-        let count = hints.len() as u64;
+        let count = fingerprints_by_pack.len() as u64;
         if count > 0 {
-            rewriter.commit(PackCommand::IndexFingerprints(hints)).await?;
+            rewriter.commit(PackCommand::AddToFingerprintIndex(fingerprints_by_pack)).await?;
             metrics::counter!("bulkhead_packs_indexed_total").increment(count);
             self.indexed_packs += count;
         }
@@ -78,22 +80,22 @@ impl PackRewriteJob {
     }
 
     async fn rewrite_blobs(&mut self, account: AccountId, batch: Vec<RewriteCandidate>) -> Result<(), OpError> {
-        let rewriter = Rewriter::new(&self.cell, account).await?;
+        let rewriter = PackRewriter::new(&self.node, account).await?;
         let mut replacements = BTreeMap::new();
-        let mut holders = BTreeMap::new();
+        let mut versions = BTreeMap::new();
         let mut leases = Vec::new();
-        let mut dropped_bytes = 0;
+        let mut reclaimed_bytes = 0;
         let mut outcome = Ok(());
 
-        for RewriteCandidate { source, used_ranges, referencing_versions: candidate_holders, .. } in batch {
-            match rewriter.copy(source, &used_ranges).await {
+        for RewriteCandidate { source, used_ranges, referencing_versions: candidate_versions, .. } in batch {
+            match rewriter.copy_used_ranges(source, &used_ranges).await {
                 Ok(Some((replacement, lease))) => {
                     let copied_bytes = replacement.new_blob.segment.len;
                     metrics::counter!("bulkhead_pack_rewrite_bytes_total", "outcome" => "copied")
                         .increment(copied_bytes);
-                    dropped_bytes += source.segment.len - copied_bytes;
+                    reclaimed_bytes += source.segment.len - copied_bytes;
                     replacements.insert(source.segment.blob, replacement);
-                    holders.extend(candidate_holders);
+                    versions.extend(candidate_versions);
                     leases.push(lease);
                 }
                 Ok(None) => {}
@@ -101,14 +103,14 @@ impl PackRewriteJob {
             }
         }
 
-        while !holders.is_empty() {
+        while !versions.is_empty() {
             let replacements = replacements.clone();
-            let holders = plan::take_version_batch(&mut holders);
-            rewriter.commit(PackCommand::Relocate { replacements, referencing_versions: holders }).await?;
-            self.cell.env.clock.sleep_coarse(STEP_PAUSE).await;
+            let versions = plan::take_version_batch(&mut versions);
+            rewriter.commit(PackCommand::Relocate { replacements, referencing_versions: versions }).await?;
+            self.node.env.clock.sleep_coarse(STEP_PAUSE).await;
         }
 
-        metrics::counter!("bulkhead_pack_rewrite_bytes_total", "outcome" => "dropped").increment(dropped_bytes);
+        metrics::counter!("bulkhead_pack_rewrite_bytes_total", "outcome" => "dropped").increment(reclaimed_bytes);
         self.rewritten_blobs += leases.len() as u64;
         outcome
     }
@@ -120,34 +122,33 @@ impl Job for PackRewriteJob {
     type Error = OpError;
 
     async fn step(&mut self) -> Result<Duration, OpError> {
-        if !self.cell.index.replica().is_leader() {
+        if !self.node.index.replica().is_leader() {
             self.account = None;
-            self.survey = None;
+            self.scan = None;
             return Ok(self.interval);
         }
 
-        let Some(mut survey) = self.survey.take() else { return self.start_next_account().await };
-        let view = self.cell.index.local_view();
-        let account = survey.account;
-        let plan_task = read_blocking(&self.cell.env.tasks, move || {
+        let Some(mut scan) = self.scan.take() else { return self.start_next_account().await };
+        let view = self.node.index.local_view();
+        let account = scan.account;
+        let plan_task = read_blocking(&self.node.env.tasks, move || {
             // Skip an account that this cell does not serve. Its copy here receives the rewritten blobs from the cell
             // that serves it.
             if move_state::is_fenced_or_copy(view.reader(), account)? {
                 return Ok((None, Vec::new()));
             }
 
-            let batch =
-                if survey.unindexed_packs.is_empty() { survey.advance(view.reader())? } else { Some(Vec::new()) };
+            let batch = if scan.unindexed_packs.is_empty() { scan.advance(view.reader())? } else { Some(Vec::new()) };
             Ok(match batch {
-                Some(batch) => (Some(survey), batch),
-                None => (survey.next_round(view.reader())?, Vec::new()),
+                Some(batch) => (Some(scan), batch),
+                None => (scan.next_round(view.reader())?, Vec::new()),
             })
         });
 
-        let (mut survey, batch) = plan_task.await?;
+        let (mut scan, batch) = plan_task.await?;
         let packs: Vec<_> =
-            std::iter::from_fn(|| survey.as_mut()?.unindexed_packs.pop_first()).take(BATCH_BLOBS_MAX).collect();
-        self.survey = survey;
+            std::iter::from_fn(|| scan.as_mut()?.unindexed_packs.pop_first()).take(BATCH_BLOBS_MAX).collect();
+        self.scan = scan;
         if !packs.is_empty() {
             self.index_packs(account, packs).boxed().await?;
         }

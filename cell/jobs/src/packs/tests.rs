@@ -1,6 +1,6 @@
 //! Tests the search for mostly unused blobs, and the relocation of their data, against an in-memory index.
 
-use super::plan::{self, PackSurvey, RewriteCandidate};
+use super::plan::{self, PackScan, RewriteCandidate};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, PutObject, Rejection},
     encryption::{AccountKey, AccountKeyCommand, AccountKeyId, Encryption, KeyKind, RootKeyName},
@@ -10,15 +10,15 @@ use bulkhead_cell_index::{
     record::{BucketId, Layout},
     relocation::{BlobReplacement, ByteRanges, PackCommand},
     sharing::{self, BlobReferences, SharedWriteCommand},
-    testing::{MIB, TestIndex, account, audit::assert_consistent, build_put, delete_objects, undo},
+    testing::{MIB, TestIndex, account, build_put, consistency::assert_consistent, delete_objects, undo},
 };
-use bulkhead_cell_limits::packs::{RELOCATED_VERSIONS_PER_COMMAND, SURVEY_BYTES_MAX, SURVEY_CANDIDATE_BYTES};
+use bulkhead_cell_limits::packs::{RELOCATED_VERSIONS_PER_COMMAND, SCAN_FIRST_VERSION_BYTES, SCAN_MEMORY_BYTES_MAX};
 use std::{collections::BTreeSet, ops::Range};
 
-const KEY: AccountKeyId = AccountKeyId([1; 8]);
+const ACCOUNT_KEY_ID: AccountKeyId = AccountKeyId([1; 8]);
 
-/// An index with one bucket, which belongs to account 1. Sizes and offsets are in MiB. Each pack uses its blob number
-/// as its hint, that is, its entry in the deduplication index.
+/// An index with one bucket, which belongs to account 1. Sizes and offsets are in MiB. The deduplication index lists
+/// each pack under its blob number, which stands in for a fingerprint.
 struct Fixture {
     test_index: TestIndex,
     bucket: BucketId,
@@ -26,7 +26,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(mut test_index: TestIndex) -> Self {
-        let key = AccountKey { id: KEY, root_key_name: RootKeyName("a".into()), wrapped_key: vec![1].into() };
+        let key =
+            AccountKey { id: ACCOUNT_KEY_ID, root_key_name: RootKeyName("a".into()), wrapped_key: vec![1].into() };
         test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Create { account: account(1), key }));
         Self { bucket: test_index.create_bucket("one", 1), test_index }
     }
@@ -42,10 +43,15 @@ impl Fixture {
         let AssembledLayout { segments, manifest, .. } =
             [Run { source: Some(pack), offset: range.start * MIB, len }].into_iter().collect();
         let base_put = build_put(self.bucket, key, 1, len, Layout::Segments(segments), None);
-        let put = Box::new(PutObject { encryption: Some(Encryption::new(KEY, KeyKind::Account)), ..base_put });
+        let put =
+            Box::new(PutObject { encryption: Some(Encryption::new(ACCOUNT_KEY_ID, KeyKind::Account)), ..base_put });
         let new_blobs = (!self.is_live(pack)).then(|| (blob, vec![blob.number])).into_iter().collect();
         let references = BlobReferences { new_blobs, source_bucket: None };
-        self.test_index.run_ok(Command::ShareBlobs(SharedWriteCommand::PutObject { put, manifest, references }));
+        self.test_index.run_ok(Command::WriteWithSharedBlobs(SharedWriteCommand::PutObject {
+            put,
+            manifest,
+            references,
+        }));
     }
 
     fn is_live(&self, pack: SourceBlob) -> bool {
@@ -68,16 +74,16 @@ impl Fixture {
     }
 
     /// Returns the candidates and the number of rounds.
-    fn survey(&self, memory_bytes_max: usize) -> (Vec<RewriteCandidate>, usize) {
+    fn scan(&self, memory_bytes_max: usize) -> (Vec<RewriteCandidate>, usize) {
         let store = &self.test_index.store;
         let mut candidates = Vec::new();
         let mut rounds = 0;
-        let mut next = Some(PackSurvey::new(store, account(1), memory_bytes_max).expect("in-memory read"));
-        while let Some(mut survey) = next {
-            while let Some(batch) = survey.advance(store).expect("in-memory read") {
+        let mut next = Some(PackScan::new(store, account(1), memory_bytes_max).expect("in-memory read"));
+        while let Some(mut scan) = next {
+            while let Some(batch) = scan.advance(store).expect("in-memory read") {
                 candidates.extend(batch);
             }
-            next = survey.next_round(store).expect("in-memory read");
+            next = scan.next_round(store).expect("in-memory read");
             rounds += 1;
         }
 
@@ -86,23 +92,24 @@ impl Fixture {
 
     /// The replacement of the first candidate, and the commands that relocate its versions.
     fn plan_relocation(&mut self) -> (SourceBlob, Vec<Command>) {
-        let RewriteCandidate { source, used_ranges, referencing_versions: mut holders, .. } =
-            self.survey(SURVEY_BYTES_MAX).0.remove(0);
-        let new = self.new_pack(used_ranges.total_bytes() / MIB);
+        let RewriteCandidate { source, used_ranges, referencing_versions: mut versions, .. } =
+            self.scan(SCAN_MEMORY_BYTES_MAX).0.remove(0);
+        let new_pack = self.new_pack(used_ranges.total_bytes() / MIB);
         let mut commands = Vec::new();
         let replacement = BlobReplacement {
             kept_ranges: used_ranges,
-            new_blob: new,
-            fingerprint_prefixes: vec![new.segment.blob.number],
+            new_blob: new_pack,
+            fingerprint_prefixes: vec![new_pack.segment.blob.number],
         };
 
-        while !holders.is_empty() {
+        while !versions.is_empty() {
             let replacements = [(source.segment.blob, replacement.clone())].into();
-            let holders = plan::take_version_batch(&mut holders);
-            commands.push(Command::Pack(PackCommand::Relocate { replacements, referencing_versions: holders }));
+            let versions = plan::take_version_batch(&mut versions);
+            commands
+                .push(Command::MaintainPacks(PackCommand::Relocate { replacements, referencing_versions: versions }));
         }
 
-        (new, commands)
+        (new_pack, commands)
     }
 
     fn run_twice(&mut self, commands: &[Command]) {
@@ -133,7 +140,7 @@ fn only_blobs_that_are_less_than_half_used_are_rewritten() {
         fixture.put(key, pack, range);
     }
 
-    let candidates = fixture.survey(SURVEY_BYTES_MAX).0;
+    let candidates = fixture.scan(SCAN_MEMORY_BYTES_MAX).0;
     assert_eq!(
         candidates.iter().map(|candidate| (candidate.source, candidate.used_ranges.total_bytes())).collect::<Vec<_>>(),
         [(mostly_unused, 7 * MIB)]
@@ -141,7 +148,7 @@ fn only_blobs_that_are_less_than_half_used_are_rewritten() {
 }
 
 #[test]
-fn survey_that_runs_out_of_memory_continues_in_further_rounds() {
+fn scan_that_runs_out_of_memory_continues_in_further_rounds() {
     let mut fixture = Fixture::new(TestIndex::new());
     let packs: Vec<_> = (0..100).map(|_| fixture.new_pack(16)).collect();
     // The long keys fill more than one page.
@@ -149,10 +156,10 @@ fn survey_that_runs_out_of_memory_continues_in_further_rounds() {
         fixture.put(&format!("{n:01000}"), packs[n * 37 % 100], 1..2);
     }
 
-    let (candidates, rounds) = fixture.survey(50 * SURVEY_CANDIDATE_BYTES);
+    let (candidates, rounds) = fixture.scan(50 * SCAN_FIRST_VERSION_BYTES);
     assert_eq!(candidates.iter().map(|candidate| candidate.source).collect::<Vec<_>>(), packs);
     assert!(rounds > 5, "{rounds}");
-    assert!(fixture.survey(SURVEY_CANDIDATE_BYTES).0.is_empty());
+    assert!(fixture.scan(SCAN_FIRST_VERSION_BYTES).0.is_empty());
 }
 
 #[test]
@@ -161,71 +168,75 @@ fn all_versions_share_the_replacement() {
     let change = BucketChange::Versioning { enabled: true };
     fixture.test_index.run_ok(Command::ChangeBucket { bucket: fixture.bucket, change });
 
-    let old = fixture.new_pack(16);
-    (0..RELOCATED_VERSIONS_PER_COMMAND).for_each(|_| fixture.put("a", old, 3..5));
-    fixture.put("b", old, 9..11);
-    fixture.put("c", old, 10..12);
+    let old_pack = fixture.new_pack(16);
+    (0..RELOCATED_VERSIONS_PER_COMMAND).for_each(|_| fixture.put("a", old_pack, 3..5));
+    fixture.put("b", old_pack, 9..11);
+    fixture.put("c", old_pack, 10..12);
 
-    let (new, commands) = fixture.plan_relocation();
+    let (new_pack, commands) = fixture.plan_relocation();
     fixture.test_index.run_ok(delete_objects(fixture.bucket, &["b"]));
     fixture.run_twice(&commands);
-    assert_eq!([fixture.location("a"), fixture.location("c")], [(new, 0), (new, 3)]);
-    assert!(!fixture.is_live(old) && fixture.is_indexed(new));
-    assert!(fixture.survey(SURVEY_BYTES_MAX).0.is_empty());
+    assert_eq!([fixture.location("a"), fixture.location("c")], [(new_pack, 0), (new_pack, 3)]);
+    assert!(!fixture.is_live(old_pack) && fixture.is_indexed(new_pack));
+    assert!(fixture.scan(SCAN_MEMORY_BYTES_MAX).0.is_empty());
 }
 
 #[test]
-fn outdated_plan_loses_no_bytes_and_revives_no_blob() {
+fn outdated_plan_loses_no_bytes_and_cannot_reuse_a_released_blob() {
     let mut fixture = Fixture::new(TestIndex::new());
-    let old = fixture.new_pack(16);
+    let old_pack = fixture.new_pack(16);
     for key in ["before", "behind", "deleted", "same"] {
-        fixture.put(key, old, 3..5);
+        fixture.put(key, old_pack, 3..5);
     }
 
-    let (new, commands) = fixture.plan_relocation();
+    let (new_pack, commands) = fixture.plan_relocation();
     // The clock does not advance, so the new objects have the version ids of the old ones.
-    fixture.put("before", old, 2..4);
-    fixture.put("behind", old, 4..6);
+    fixture.put("before", old_pack, 2..4);
+    fixture.put("behind", old_pack, 4..6);
     fixture.test_index.run_ok(delete_objects(fixture.bucket, &["deleted"]));
     fixture.run_twice(&commands);
-    assert_eq!(["before", "behind", "same"].map(|key| fixture.location(key)), [(old, 2), (old, 4), (new, 0)]);
-    fixture.put("same", old, 3..5);
+    assert_eq!(
+        ["before", "behind", "same"].map(|key| fixture.location(key)),
+        [(old_pack, 2), (old_pack, 4), (new_pack, 0)]
+    );
+    fixture.put("same", old_pack, 3..5);
     assert_eq!(fixture.test_index.run_rejected(commands[0].clone()), Rejection::BlobNotShareable);
 }
 
 #[test]
-fn relocation_is_not_a_change_for_rewinds_and_failovers() {
+fn relocation_adds_no_undo_record_and_is_marked_in_the_change_feed() {
     let mut fixture = Fixture::new(undo::with_undo_log(TestIndex::new()));
-    let old = fixture.new_pack(16);
-    fixture.put("deleted", old, 0..15);
-    fixture.put("kept", old, 3..5);
+    let old_pack = fixture.new_pack(16);
+    fixture.put("deleted", old_pack, 0..15);
+    fixture.put("kept", old_pack, 3..5);
 
     let rewind_time = undo::advance_time(&mut fixture.test_index);
     fixture.test_index.run_ok(Command::Feed(FeedCommand::AddConsumer { account: account(1), consumer: "f".into() }));
     let first_sequence = feed::next_entry_number(&fixture.test_index.store, account(1))
         .expect("in-memory read")
-        .expect("it is followed");
+        .expect("the account has a change feed");
     fixture.test_index.run_ok(delete_objects(fixture.bucket, &["deleted"]));
 
-    let records = undo::log_size(&fixture.test_index, 1).records;
-    let (new, commands) = fixture.plan_relocation();
+    let records = undo::undo_log_size(&fixture.test_index, 1).records;
+    let (new_pack, commands) = fixture.plan_relocation();
     fixture.run_twice(&commands);
-    assert_eq!(undo::log_size(&fixture.test_index, 1).records, records);
-    assert!(fixture.is_live(old) && !fixture.is_indexed(old));
+    assert_eq!(undo::undo_log_size(&fixture.test_index, 1).records, records);
+    assert!(fixture.is_live(old_pack) && !fixture.is_indexed(old_pack));
 
-    let Ok(FeedPage::Entries(entries)) = feed::read(&fixture.test_index.store, account(1), first_sequence, 1 << 20)
+    let Ok(FeedPage::Entries(entries)) =
+        feed::read_page(&fixture.test_index.store, account(1), first_sequence, 1 << 20)
     else {
         panic!("the account has a feed consumer")
     };
 
     assert_eq!(entries.iter().map(|(_, entry)| entry.is_relocation).collect::<Vec<_>>(), [false, true]);
     assert_eq!(undo::run_rewind(&mut fixture.test_index, undo::whole_account_scope(rewind_time)).counts.restored, 1);
-    assert_eq!([fixture.location("deleted"), fixture.location("kept")], [(old, 0), (new, 0)]);
+    assert_eq!([fixture.location("deleted"), fixture.location("kept")], [(old_pack, 0), (new_pack, 0)]);
 }
 
 proptest::proptest! {
     #[test]
-    fn ranges_are_a_set_of_bytes(added in proptest::collection::vec((0..60u64, 1..9u64), 0..20)) {
+    fn byte_ranges_behave_like_a_set_of_offsets(added in proptest::collection::vec((0..60u64, 1..9u64), 0..20)) {
         let mut ranges = ByteRanges::default();
         let mut bytes = BTreeSet::new();
         for (start, len) in added {

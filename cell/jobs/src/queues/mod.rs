@@ -14,10 +14,10 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    queue_maintenance::{COMMAND_PAUSE, DUE_PER_ACCOUNT_MAX, SURVEY_INTERVAL},
+    queue_maintenance::{COMMAND_PAUSE, DUE_QUEUES_PER_ACCOUNT_MAX, QUEUE_SCAN_INTERVAL},
 };
 use bulkhead_model::{AccountId, Timestamp, blueprint::Capacity};
-use plan::SurveyPass;
+use plan::QueueScanPass;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Bound,
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 pub struct QueueMaintenance {
     cx: JobContext,
     capacity: Capacity,
-    pass: SurveyPass,
+    pass: QueueScanPass,
     next_page_at: Instant,
     round_robin: RoundRobin,
 }
@@ -39,26 +39,26 @@ impl QueueMaintenance {
             next_page_at: cx.env.clock.now(),
             cx,
             capacity,
-            pass: SurveyPass::default(),
+            pass: QueueScanPass::default(),
             round_robin: RoundRobin::default(),
         }
     }
 
-    async fn survey_next_page(&mut self, now: Timestamp) -> Result<(), IndexError> {
+    async fn scan_next_page(&mut self, now: Timestamp) -> Result<(), IndexError> {
         let view = self.cx.index.local_view();
         let capacity = self.capacity.clone();
         let mut pass = self.pass.clone();
         let read_page = move || Ok((pass.read_page(view.reader(), &capacity, now)?, pass));
         let (due_queues, pass) = read_blocking(&self.cx.env.tasks, read_page).await?;
         self.pass = pass;
-        self.next_page_at = self.cx.env.clock.now() + SURVEY_INTERVAL;
+        self.next_page_at = self.cx.env.clock.now() + QUEUE_SCAN_INTERVAL;
         due_queues.into_iter().for_each(|queue| self.round_robin.push(queue));
 
-        if let Some(survey) = self.pass.finish() {
-            metrics::gauge!("bulkhead_cell_queue_messages").set(survey.usage.messages as f64);
-            metrics::gauge!("bulkhead_cell_queue_bytes").set(survey.usage.bytes as f64);
-            metrics::gauge!("bulkhead_cell_queue_quota_bytes").set(survey.usage.quota_bytes as f64);
-            self.cx.stats.record_queue_survey(survey);
+        if let Some(scan_result) = self.pass.take_result_if_complete() {
+            metrics::gauge!("bulkhead_cell_queue_messages").set(scan_result.usage.messages as f64);
+            metrics::gauge!("bulkhead_cell_queue_bytes").set(scan_result.usage.bytes as f64);
+            metrics::gauge!("bulkhead_cell_queue_quota_bytes").set(scan_result.usage.quota_bytes as f64);
+            self.cx.stats.record_queue_scan(scan_result);
         }
 
         Ok(())
@@ -73,22 +73,25 @@ impl Job for QueueMaintenance {
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let index = self.cx.index.clone();
         let clock = self.cx.env.clock.clone();
-        let cell = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
-        if !cell.queues.is_used {
-            return Ok(SURVEY_INTERVAL);
+        let cell_state = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
+        if !cell_state.queues.has_ever_been_used {
+            return Ok(QUEUE_SCAN_INTERVAL);
         }
 
         // Use the time that a command would get. With a later time, the job would keep proposing commands that do
         // nothing.
-        let now =
-            if clock.is_unconfirmed() { cell.last_applied_at } else { cell.last_applied_at.max(clock.wall_time()) };
+        let now = if clock.may_be_wrong() {
+            cell_state.last_applied_at
+        } else {
+            cell_state.last_applied_at.max(clock.wall_time())
+        };
         if clock.now() >= self.next_page_at {
-            self.survey_next_page(now).await?;
+            self.scan_next_page(now).await?;
         }
 
-        // Propose nothing unless this node is the leader and its clock is confirmed. Without a trusted time, a `Sweep`
-        // command cannot resume suspended message expiry, so it would be proposed again and again.
-        if !index.replica().is_leader() || clock.is_unconfirmed() {
+        // Propose nothing unless this node is the leader and its clock is known to be correct. Without a trusted time,
+        // a `Sweep` command cannot resume message expiry that was suspended, so it would be proposed again and again.
+        if !index.replica().is_leader() || clock.may_be_wrong() {
             self.round_robin = RoundRobin::default();
         }
 
@@ -130,7 +133,7 @@ impl RoundRobin {
     /// Adds a queue. If the account's list is full, the queue is skipped, and the next pass finds it again.
     fn push(&mut self, (account, id): (AccountId, QueueId)) {
         let ids = self.due_queues.entry(account).or_default();
-        if ids.len() < DUE_PER_ACCOUNT_MAX && !ids.contains(&id) {
+        if ids.len() < DUE_QUEUES_PER_ACCOUNT_MAX && !ids.contains(&id) {
             ids.push_back(id);
         }
     }

@@ -1,29 +1,29 @@
 //! Finds the message queues that need a maintenance command or have a problem. Only reads the index.
 
 use bulkhead_cell_index::{
-    keys::{accounts, queues, tags::AccountTag},
+    keys::{accounts, queues, row_types::AccountTag},
     move_state,
     queue::{QueueActivity, QueueBacklog, QueueId, Redrive, RedriveState, command::QueueCommand, read, usage},
 };
 use bulkhead_cell_limits::queue_maintenance::{
-    LOSS_REPORT_DURATION, PROBLEMS_MAX, PROBLEMS_PER_ACCOUNT_MAX, SURVEY_ROWS, SWEEP_DELAY,
+    LOSS_REPORT_DURATION, PROBLEMS_MAX, PROBLEMS_PER_ACCOUNT_MAX, QUEUE_SCAN_ROWS_PER_PAGE, SWEEP_DELAY,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::cell::{QueueFault, QueueProblem, QueueSurvey},
+    api::cell::{QueueProblem, QueueProblemKind, QueueScanResult},
     blueprint::Capacity,
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// One pass over all accounts that use queues.
 #[derive(Clone, Default)]
-pub struct SurveyPass {
+pub struct QueueScanPass {
     /// The last account that was read. `None` at the start and at the end.
     last_account: Option<AccountId>,
-    survey: QueueSurvey,
+    scan_result: QueueScanResult,
 }
 
-impl SurveyPass {
+impl QueueScanPass {
     /// Reads the next accounts, and returns their queues that need a command.
     pub fn read_page(
         &mut self,
@@ -33,13 +33,13 @@ impl SurveyPass {
     ) -> Result<Vec<(AccountId, QueueId)>, StoreError> {
         let mut due_queues = Vec::new();
         let mut rows = 0;
-        self.survey.usage.quota_bytes = read::cell_quota(capacity);
-        while rows < SURVEY_ROWS {
+        self.scan_result.usage.quota_bytes = read::cell_quota(capacity);
+        while rows < QUEUE_SCAN_ROWS_PER_PAGE {
             self.last_account = usage::next_account(view, self.last_account)?;
             let Some(account) = self.last_account else { break };
             let account_usage = usage::for_account(view, capacity, account)?.unwrap_or_default();
-            self.survey.usage.messages += account_usage.messages;
-            self.survey.usage.bytes += account_usage.bytes;
+            self.scan_result.usage.messages += account_usage.messages;
+            self.scan_result.usage.bytes += account_usage.bytes;
             rows += 1;
             if move_state::is_fenced_or_copy(view, account)? {
                 continue;
@@ -49,7 +49,7 @@ impl SurveyPass {
                 view,
                 &accounts::kind_prefix(AccountTag::Backlog, account),
                 &[],
-                SURVEY_ROWS,
+                QUEUE_SCAN_ROWS_PER_PAGE,
             )?;
             for (key, _) in &backlogs {
                 let queue = (account, QueueId(queues::parse_numbered_key(key)?.1));
@@ -62,7 +62,7 @@ impl SurveyPass {
                 self.report(
                     account,
                     &largest.and_then(|(_, name)| name).unwrap_or_default(),
-                    QueueFault::Full(account_usage),
+                    QueueProblemKind::Full(account_usage),
                 );
             }
 
@@ -73,8 +73,8 @@ impl SurveyPass {
     }
 
     /// After the last page, returns the result and starts the next pass.
-    pub fn finish(&mut self) -> Option<QueueSurvey> {
-        self.last_account.is_none().then(|| std::mem::take(&mut self.survey))
+    pub fn take_result_if_complete(&mut self) -> Option<QueueScanResult> {
+        self.last_account.is_none().then(|| std::mem::take(&mut self.scan_result))
     }
 
     /// Reports dropped and expired messages. The expiry of a message in an ordinary queue is not a loss, because the
@@ -82,32 +82,40 @@ impl SurveyPass {
     fn report_losses(&mut self, view: &dyn StateReader, account: AccountId, now: Timestamp) -> Result<(), StoreError> {
         let is_recent = |timestamp: &Timestamp| now < timestamp.plus(LOSS_REPORT_DURATION);
         let prefix = accounts::kind_prefix(AccountTag::QueueActivity, account);
-        for (key, activity) in read::rows::<QueueActivity>(view, &prefix, &[], SURVEY_ROWS)? {
+        for (key, activity) in read::rows::<QueueActivity>(view, &prefix, &[], QUEUE_SCAN_ROWS_PER_PAGE)? {
             let (_, queue) = accounts::parse_key_with_name(&key)?;
             if let Some(last) = activity.last_dropped_at.filter(is_recent) {
-                self.report(account, &queue, QueueFault::Dropped { total: activity.dropped_count, last });
+                self.report(
+                    account,
+                    &queue,
+                    QueueProblemKind::Dropped { total: activity.dropped_count, last_at: last },
+                );
             }
 
             if let Some(last) = activity.last_expired_at.filter(is_recent)
                 && queue.starts_with("webhook/")
             {
-                self.report(account, &queue, QueueFault::Expired { total: activity.expired_count, last });
+                self.report(
+                    account,
+                    &queue,
+                    QueueProblemKind::Expired { total: activity.expired_count, last_at: last },
+                );
             }
         }
 
         Ok(())
     }
 
-    fn report(&mut self, account: AccountId, queue: &str, fault: QueueFault) {
-        let QueueSurvey { problems, omitted_full_accounts: more_full, omitted_losses: more_losses, .. } =
-            &mut self.survey;
+    fn report(&mut self, account: AccountId, queue: &str, kind: QueueProblemKind) {
+        let QueueScanResult { problems, omitted_full_accounts, omitted_loss_reports: omitted_losses, .. } =
+            &mut self.scan_result;
         let reported_count = problems.iter().filter(|problem| problem.account == account).count();
         if problems.len() < PROBLEMS_MAX && reported_count < PROBLEMS_PER_ACCOUNT_MAX {
-            problems.push(QueueProblem { account, queue: queue.to_owned(), fault });
-        } else if matches!(fault, QueueFault::Full(_)) {
-            *more_full += 1;
+            problems.push(QueueProblem { account, queue: queue.to_owned(), kind });
+        } else if matches!(kind, QueueProblemKind::Full(_)) {
+            *omitted_full_accounts += 1;
         } else {
-            *more_losses += 1;
+            *omitted_losses += 1;
         }
     }
 }
@@ -122,7 +130,7 @@ pub fn due_command(
     let Some(backlog) = queues::backlog(account, id).get(view)? else { return Ok(None) };
     // Allow at least one message, because even the redrive of an empty queue needs one command to complete.
     let is_due = |redrive: Redrive| {
-        redrive.state == RedriveState::Running && redrive.moved_count < redrive.allowed_count(now).max(1)
+        redrive.state == RedriveState::Running && redrive.moved_count < redrive.moved_count_limit(now).max(1)
     };
     if let Some(name) = &backlog.queue_name
         && queues::activity(account, name).get(view)?.and_then(|activity| activity.redrive).is_some_and(is_due)
@@ -131,6 +139,6 @@ pub fn due_command(
         return Ok(Some(QueueCommand::ContinueRedrive { queue: (&queue).into() }));
     }
 
-    Ok(read::needs_sweep(view, account, &backlog, now.minus(SWEEP_DELAY))?
-        .then_some(QueueCommand::Sweep { queue_id: id }))
+    Ok(read::needs_message_cleanup(view, account, &backlog, now.minus(SWEEP_DELAY))?
+        .then_some(QueueCommand::CleanUpMessages { queue_id: id }))
 }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::{
     pace::duration_at_rate,
-    redundancy::LossCounters,
-    slow_cell::{CHUNK_LEN, DISK_SPEED, DISKS, SlowDiskCell, account, chunk_id},
+    redundancy::CensusTriggerCounters,
+    slow_disk_cell::{CHUNK_LEN, DISK_SPEED, DISKS_PER_NODE, SlowDiskCell, account, chunk_id},
     stats::JobStats,
 };
 use bulkhead_cell_chunks::ChunkId;
@@ -27,10 +27,10 @@ async fn latencies_under_load(
     let clock = &cell.env.clock;
     let rng = &cell.env.rng;
     // A request makes 1.5 accesses on average, on the disks of three nodes.
-    let mean_gap = access_time() / u32::try_from(DISKS).expect("few");
+    let mean_arrival_interval = access_time() / u32::try_from(DISKS_PER_NODE).expect("the disk count fits in u32");
     let arrivals = stream::unfold(clock.now(), async |arrives_at| {
         sleep_until(arrives_at).await;
-        let gap = rng.below(u64::try_from(2 * mean_gap.as_micros()).expect("short"));
+        let gap = rng.below(u64::try_from(2 * mean_arrival_interval.as_micros()).expect("the interval fits in u64"));
         Some((arrives_at, arrives_at + Duration::from_micros(gap)))
     });
 
@@ -58,10 +58,10 @@ fn p99(latencies: &[Duration]) -> Duration {
 }
 
 /// Hangs the last disk of the first node until it is taken out of service. Returns its chunks.
-async fn lose_disk(cell: &SlowDiskCell) -> Vec<ChunkId> {
-    let disk = &cell.stores[0].local_store().disks()[DISKS - 1];
+async fn fail_last_disk(cell: &SlowDiskCell) -> Vec<ChunkId> {
+    let disk = &cell.stores[0].local_store().disks()[DISKS_PER_NODE - 1];
     let lost_chunks = disk.list_page(None, usize::MAX);
-    cell.io_simulators[0][DISKS - 1].set_hung(true);
+    cell.io_simulators[0][DISKS_PER_NODE - 1].set_hung(true);
     cell.stores[0].get(lost_chunks[0], 0..CHUNK_LEN, cell.deadline()).await.expect("read from another node");
     cell.wait_until(|| !disk.is_in_service()).await;
     lost_chunks
@@ -92,26 +92,28 @@ async fn repair(
 async fn repair_uses_spare_disk_time_and_tenants_keep_their_latency_objective() {
     let cell = SlowDiskCell::start(9_000).await;
     let all_chunks = (0..9_000).map(chunk_id).collect::<Vec<_>>();
-    let lost_chunks = lose_disk(&cell).await;
-    let surviving_disks = &cell.io_simulators[0][..DISKS - 1];
-    let busy_time = || surviving_disks.iter().map(|drive| drive.usage().busy_time).sum::<Duration>();
+    let lost_chunks = fail_last_disk(&cell).await;
+    let surviving_disks = &cell.io_simulators[0][..DISKS_PER_NODE - 1];
+    let busy_time = || surviving_disks.iter().map(|simulator| simulator.usage().busy_time).sum::<Duration>();
     let busy_time_before = busy_time();
     let baseline_duration = Duration::from_secs(5);
     let baseline_p99 = p99(&latencies_under_load(&cell, &all_chunks, sleep(baseline_duration)).await);
-    let spare_time =
-        baseline_duration * u32::try_from(surviving_disks.len()).expect("few") - (busy_time() - busy_time_before);
-    let spare_rate = spare_time.div_duration_f64(access_time()) / baseline_duration.as_secs_f64();
+    let idle_disk_time = baseline_duration * u32::try_from(surviving_disks.len()).expect("the disk count fits in u32")
+        - (busy_time() - busy_time_before);
+    let spare_chunks_per_second = idle_disk_time.div_duration_f64(access_time()) / baseline_duration.as_secs_f64();
 
-    let rate_limit = bulkhead_service::settings::LiveSettings::default().number(&REPAIR_RATE, None);
+    let rate_limit = bulkhead_service::settings::LiveSettings::default().number(&REPAIR_BYTES_PER_SECOND_MAX, None);
     let mut elapsed = Duration::ZERO;
     let work = async { elapsed = repair(&cell, &JobStats::default(), &lost_chunks, |_| rate_limit / 256).await };
     let repair_p99 = p99(&latencies_under_load(&cell, &all_chunks, work).await);
-    let rate = f64::from(u32::try_from(lost_chunks.len()).expect("few")) / elapsed.as_secs_f64();
+    let rate =
+        f64::from(u32::try_from(lost_chunks.len()).expect("the chunk count fits in u32")) / elapsed.as_secs_f64();
     println!(
-        "repaired {rate:.0} of {spare_rate:.0} spare chunks/s; p99 {repair_p99:?}, and {baseline_p99:?} without repair"
+        "repaired {rate:.0} of {spare_chunks_per_second:.0} spare chunks/s; p99 {repair_p99:?}, and {baseline_p99:?} \
+         without repair"
     );
 
-    assert!(rate >= 0.7 * spare_rate && repair_p99 <= LATENCY_OBJECTIVE);
+    assert!(rate >= 0.7 * spare_chunks_per_second && repair_p99 <= LATENCY_OBJECTIVE);
     assert!(repair_p99 < baseline_p99 + access_time() * 5 / 2, "repair delays tenant requests too much");
 }
 
@@ -143,12 +145,12 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
     let estimate = || stats.repair_estimate(store, cell.env.clock.now());
     let finish_census = || {
         stats.record_census_end(cell.env.clock.wall_time(), store.topology());
-        stats.redundancy.lock().counters_when_fully_queued = Some(LossCounters::from_store(store));
+        stats.redundancy.lock().counters_when_fully_queued = Some(CensusTriggerCounters::from_store(store));
     };
 
     finish_census();
     assert_eq!((stats.missing_copies(store), estimate().seconds_left), (Some(0), Some(0)));
-    let lost_chunks = lose_disk(&cell).await;
+    let lost_chunks = fail_last_disk(&cell).await;
     assert_eq!((stats.missing_copies(store), estimate().bytes_left), (None, None));
     lost_chunks.iter().for_each(|chunk| store.report_missing_locally(*chunk));
     finish_census();
@@ -157,7 +159,8 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
         (Some(lost_chunks.len() as u64 * u64::from(CHUNK_LEN)), None)
     );
 
-    let bytes_read = |node: usize| cell.io_simulators[node].iter().map(|drive| drive.usage().read_bytes).sum::<u64>();
+    let bytes_read =
+        |node: usize| cell.io_simulators[node].iter().map(|simulator| simulator.usage().read_bytes).sum::<u64>();
     let (first, rest) = lost_chunks.split_at(100);
     assert_eq!(repair(&cell, &stats, first, |_| 10 * u64::from(CHUNK_LEN)).await.as_secs(), 9);
     assert!(
@@ -178,7 +181,7 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunks_without_a_copy_free_queue_space_and_trigger_another_census() {
+async fn excess_chunks_without_a_source_are_dequeued_for_another_census() {
     let cell = SlowDiskCell::start(0).await;
     let store = &cell.stores[0];
     (0..CENSUS_QUEUED_REPAIRS_MAX as u64).for_each(|number| store.report_missing_locally(chunk_id(number)));
@@ -186,17 +189,17 @@ async fn chunks_without_a_copy_free_queue_space_and_trigger_another_census() {
     let request =
         |copy: MissingCopy| (copy, RepairRequest { chunk_id: copy.chunk_id, account: account(), chunk_len: CHUNK_LEN });
     let missing: Vec<_> = store.repair_queue().list().into_iter().map(request).collect();
-    let counters_before = LossCounters::from_store(store);
+    let counters_before = CensusTriggerCounters::from_store(store);
     RepairRound::new(store, &JobStats::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
     assert!((1..CENSUS_QUEUED_REPAIRS_MAX).contains(&store.repair_queue().queued_local_count()));
-    assert_ne!(LossCounters::from_store(store), counters_before, "another census must find them again");
+    assert_ne!(CensusTriggerCounters::from_store(store), counters_before, "another census must find them again");
 }
 
 #[tokio::test(start_paused = true)]
 async fn chunk_with_only_copy_on_offline_disk_is_unavailable_not_lost() {
     let cell = SlowDiskCell::start(60).await;
     let store = &cell.stores[0];
-    let chunk = lose_disk(&cell).await[0];
+    let chunk = fail_last_disk(&cell).await[0];
     for other in &cell.stores[1..] {
         other.local_store().free_chunks(&[chunk]);
     }
@@ -211,7 +214,7 @@ async fn chunk_with_only_copy_on_offline_disk_is_unavailable_not_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_copy_is_repaired_without_waiting_for_the_disk_pacer() {
+async fn chunk_with_one_copy_left_is_repaired_without_waiting_for_the_pacer() {
     let cell = SlowDiskCell::start(1).await;
     for store in &cell.stores[..2] {
         store.local_store().free_chunks(&[chunk_id(0)]);

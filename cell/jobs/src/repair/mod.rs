@@ -7,7 +7,7 @@
 
 mod plan;
 mod round;
-mod saved;
+mod saved_damage;
 
 #[cfg(test)]
 mod load_tests;
@@ -19,13 +19,15 @@ mod tests;
 use super::{IndexError, Job, JobContext, JobProgress, read_blocking};
 use bulkhead_cell_chunks::{RepairRequest, pace::IoClass, repair_queue::MissingCopy};
 use bulkhead_cell_index::liveness::BlobLiveness;
-use bulkhead_cell_limits::{REPAIR_BUSY_ROUND_COPIES, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, SURVEY_TIMEOUT};
-use bulkhead_model::settings::REPAIR_RATE;
+use bulkhead_cell_limits::{
+    CHUNK_QUERY_TIMEOUT, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_COPIES_TO_SKIP_PAUSE, REPAIR_INTERVAL,
+};
+use bulkhead_model::settings::REPAIR_BYTES_PER_SECOND_MAX;
 use bulkhead_service::limits::JOB_RETRY_DELAY_MAX;
 pub(crate) use plan::{RepairNeed, repair_need};
 pub(crate) use round::writable_disk_count;
 use round::{RepairRound, RoundSummary};
-use saved::SavedDamage;
+use saved_damage::SavedDamage;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
@@ -35,7 +37,7 @@ pub enum RepairError {
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("could not repair {failed} of the missing copies, although their nodes are reachable")]
-    Stuck { failed: usize },
+    NoProgress { failed: usize },
 }
 
 pub struct Repair {
@@ -56,26 +58,26 @@ impl Job for Repair {
         }
 
         let has_all_copies = self.cx.stats.missing_copies(&self.cx.chunks) == Some(0);
-        self.cx.chunks.local_store().close_retired_disks(|_| has_all_copies).await;
+        self.cx.chunks.local_store().close_removed_disks(|_| has_all_copies).await;
 
-        let backlog = self.cx.chunks.repair_queue().list();
-        if backlog.is_empty() || self.cx.chunks.topology().is_none() {
+        let queued_copies = self.cx.chunks.repair_queue().list();
+        if queued_copies.is_empty() || self.cx.chunks.topology().is_none() {
             self.cx.stats.set_chunks_without_source(0);
             self.cx.chunks.repair_queue().set_unavailable([]);
             return Ok(REPAIR_INTERVAL);
         }
 
-        let missing = self.filter_needed(backlog).await?;
+        let missing = self.filter_needed(queued_copies).await?;
         let JobContext { chunks, stats, env, .. } = &self.cx;
         let rate_limit = |class| self.rate_limit(class);
         let RoundSummary { repaired, failed, lost, unavailable, waiting } =
             RepairRound::new(chunks, stats, &env.clock, &rate_limit).run(&missing).await;
         stats.set_chunks_without_source((chunks.repair_queue().lost_chunks().len() + unavailable.len()) as u64);
-        if repaired >= REPAIR_BUSY_ROUND_COPIES {
+        if repaired >= REPAIR_COPIES_TO_SKIP_PAUSE {
             return Ok(Duration::ZERO);
         }
         if repaired == 0 && failed > 0 {
-            return Err(RepairError::Stuck { failed });
+            return Err(RepairError::NoProgress { failed });
         }
 
         // Wait longer if only unrepairable copies remain. These are not errors of this job: copies for a node that is
@@ -89,9 +91,13 @@ impl Job for Repair {
 
     fn progress(&self) -> JobProgress {
         let repair = self.cx.stats.snapshot().repair;
-        let backlog = self.cx.chunks.repair_queue().len() as u64;
-        [("backlog", backlog), ("copies", repair.copies_repaired), ("without source", repair.chunks_without_source)]
-            .into()
+        let queued_copies = self.cx.chunks.repair_queue().len() as u64;
+        [
+            ("backlog", queued_copies),
+            ("copies", repair.copies_repaired),
+            ("without source", repair.chunks_without_source),
+        ]
+        .into()
     }
 }
 
@@ -102,12 +108,15 @@ impl Repair {
     }
 
     /// Returns the missing copies whose chunks are referenced. Removes unneeded copies from the queue.
-    async fn filter_needed(&self, backlog: Vec<MissingCopy>) -> Result<Vec<(MissingCopy, RepairRequest)>, IndexError> {
-        let view = self.cx.index.linearizable_view(self.cx.env.clock.now() + SURVEY_TIMEOUT).await?;
-        let grace = self.cx.grace_period;
+    async fn filter_needed(
+        &self,
+        queued_copies: Vec<MissingCopy>,
+    ) -> Result<Vec<(MissingCopy, RepairRequest)>, IndexError> {
+        let view = self.cx.index.linearizable_view(self.cx.env.clock.now() + CHUNK_QUERY_TIMEOUT).await?;
+        let grace_period = self.cx.grace_period;
         let needs = read_blocking(&self.cx.env.tasks, move || {
-            let blob_liveness = BlobLiveness::new(view, grace)?;
-            backlog
+            let blob_liveness = BlobLiveness::new(view, grace_period)?;
+            queued_copies
                 .into_iter()
                 .map(|copy| Ok((copy, repair_need(&blob_liveness, copy.chunk_id)?)))
                 .collect::<Result<Vec<_>, _>>()
@@ -121,7 +130,7 @@ impl Repair {
                     missing.push((copy, request));
                 }
                 RepairNeed::Undecided => self.cx.chunks.repair_queue().set_referenced(&copy, false),
-                RepairNeed::Unneeded => self.cx.chunks.repair_queue().resolve(&copy),
+                RepairNeed::Unneeded => self.cx.chunks.repair_queue().remove(&copy),
             }
         }
 
@@ -131,10 +140,10 @@ impl Repair {
     /// The highest rate for the whole node, in bytes per second.
     fn rate_limit(&self, class: IoClass) -> u64 {
         let JobContext { chunks, tenant_load, settings, .. } = &self.cx;
-        let setting = settings.number(&REPAIR_RATE, None);
+        let configured_rate = settings.number(&REPAIR_BYTES_PER_SECOND_MAX, None);
         if class == IoClass::Background && tenant_load.is_node_saturated() {
-            return setting.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disk_count(chunks) as u64);
+            return configured_rate.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disk_count(chunks) as u64);
         }
-        setting
+        configured_rate
     }
 }

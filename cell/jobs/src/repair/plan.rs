@@ -1,6 +1,6 @@
 //! Decides which missing copies and shards are repaired, and in which order. Has no side effects.
 
-use crate::survey::{ChunkSurvey, first_sibling};
+use crate::survey::{ChunkSurvey, first_shard_or_chunk};
 use bulkhead_cell_chunks::{ChunkId, RepairRequest, Topology, erasure::shard_len, repair_queue::MissingCopy};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
@@ -32,7 +32,7 @@ pub fn repair_need<R: StateReader>(blob_liveness: &BlobLiveness<R>, chunk: Chunk
         return Ok(RepairNeed::Unneeded);
     }
 
-    match blob_liveness.verdicts(blob)?.for_record(chunk.as_shard().is_some()) {
+    match blob_liveness.verdicts(blob)?.for_copy_or_shard(chunk.as_shard().is_some()) {
         GcVerdict::Collectable => return Ok(RepairNeed::Unneeded),
         GcVerdict::NotYetCollectable => return Ok(RepairNeed::Undecided),
         GcVerdict::Referenced => {}
@@ -78,7 +78,7 @@ impl RepairTask {
     }
 
     /// The length of the copy, or of each shard.
-    pub fn record_len(&self) -> u32 {
+    pub fn copy_or_shard_len(&self) -> u32 {
         self.request
             .chunk_id
             .as_shard()
@@ -120,17 +120,12 @@ pub fn plan_repairs(missing: &[(MissingCopy, RepairRequest)], survey: &ChunkSurv
             Some(false) => {}
         }
 
-        let chunk = first_sibling(copy.chunk_id);
+        let chunk = first_shard_or_chunk(copy.chunk_id);
         let task_index = *task_indexes.entry((chunk, target.node)).or_insert(plan.tasks.len());
         if task_index == plan.tasks.len() {
             let request = RepairRequest { chunk_id: chunk, ..*request };
-            let spare = survey.redundancy_margin(chunk, topology).tolerable_losses;
-            plan.tasks.push(RepairTask {
-                request,
-                missing_ids: Vec::new(),
-                target: target.clone(),
-                tolerable_losses: spare,
-            });
+            let tolerable_losses = survey.redundancy_margin(chunk, topology).tolerable_losses;
+            plan.tasks.push(RepairTask { request, missing_ids: Vec::new(), target: target.clone(), tolerable_losses });
         }
 
         plan.tasks[task_index].missing_ids.push(copy.chunk_id);

@@ -11,7 +11,7 @@ use bulkhead_cell_chunks::{
     ChunkId, ChunkRepairError, ChunkStore, RepairRequest, ReplicaWriteError, pace::IoClass, repair_queue::MissingCopy,
 };
 use bulkhead_cell_limits::{
-    REPAIR_BYTES_MAX, REPAIR_ROUND_DURATION, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
+    REPAIR_MEMORY_BYTES_MAX, REPAIR_ROUND_DURATION, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
@@ -83,7 +83,7 @@ impl<'a> RepairRound<'a> {
         let survey = ChunkSurvey::query_with_siblings(self.chunks, &topology, &ids, self.clock).await;
         let RepairPlan { mut tasks, resolved, waiting_count: waiting } = plan_repairs(missing, &survey, &topology);
         let repair_queue = self.chunks.repair_queue();
-        resolved.iter().for_each(|copy| self.chunks.resolve_repair(copy));
+        resolved.iter().for_each(|copy| self.chunks.dequeue_repair(copy));
 
         let unavailable = self.still_unavailable(&tasks);
         // Unreadable chunks are retried, since a disk may return to service, but only after the chunks that can be
@@ -98,14 +98,14 @@ impl<'a> RepairRound<'a> {
             |task: &&RepairTask| task.tolerable_losses.is_none() && task.target.node == self.chunks.node();
         let without_source = tasks.iter().filter(has_no_source).flat_map(|task| task.missing_ids.iter().copied());
 
-        // Keep at most `REPAIRS_WITHOUT_SOURCE_MAX` chunks without a source in the queue, and postpone the others after
-        // this round. Take these from the front of the task list, so that they are attempted first: a failed disk may
-        // still be readable.
+        // Keep at most `REPAIRS_WITHOUT_SOURCE_MAX` chunks that have no known source copy in the queue, and leave the
+        // others to the next census after this round. Choose the others from the front of the task list, so that this
+        // round attempts them before they are removed: a failed disk may still be readable.
         let chunks_to_postpone: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
         let memory_factor = if tasks.iter().any(RepairTask::is_coded) { REBUILD_MEMORY_FACTOR } else { 1 };
         let largest_chunk_bytes =
             tasks.iter().map(|task| task.request.chunk_len).fold(self.chunks.local_store().chunk_bytes(), u32::max);
-        let concurrency_by_memory = REPAIR_BYTES_MAX / memory_factor / largest_chunk_bytes as usize;
+        let concurrency_by_memory = REPAIR_MEMORY_BYTES_MAX / memory_factor / largest_chunk_bytes as usize;
         let concurrency = (REPAIRS_PER_DISK * writable_disk_count(self.chunks)).min(concurrency_by_memory);
         let deadline = self.clock.now() + REPAIR_ROUND_DURATION;
         futures::stream::iter(tasks)
@@ -116,15 +116,18 @@ impl<'a> RepairRound<'a> {
         chunks_to_postpone
             .into_iter()
             .filter(|chunk| !self.chunks.local_store().has_chunk(*chunk))
-            .for_each(|chunk| repair_queue.postpone(chunk));
+            .for_each(|chunk| repair_queue.leave_to_next_census(chunk));
 
         let mut summary = RoundSummary { waiting, ..self.summary.into_inner() };
         summary.unavailable.retain(|chunk| {
-            let RedundancyMargin { tolerable_losses: spare, is_certain } = survey.redundancy_margin(*chunk, &topology);
+            let RedundancyMargin { tolerable_losses, is_certain: all_nodes_responded } =
+                survey.redundancy_margin(*chunk, &topology);
             // Report a replicated chunk as unavailable only if all its nodes responded, because a node that is down is
-            // reported separately. Always report a coded chunk, because the report of the node does not show whether
-            // enough shards remain.
-            spare.is_none() && (is_certain || chunk.as_shard().is_some()) && !repair_queue.is_lost(*chunk)
+            // reported separately. Always report a coded chunk, because knowing that a node is down does not show
+            // whether enough shards remain.
+            tolerable_losses.is_none()
+                && (all_nodes_responded || chunk.as_shard().is_some())
+                && !repair_queue.is_lost(*chunk)
         });
 
         repair_queue.set_unavailable(summary.unavailable.iter().copied());
@@ -143,10 +146,12 @@ impl<'a> RepairRound<'a> {
 
     fn publish_stats(&self, tasks: &[RepairTask]) {
         let local_tasks = || tasks.iter().filter(|task| task.target.node == self.chunks.node());
-        let bytes: u64 = local_tasks().map(|task| u64::from(task.record_len()) * task.missing_ids.len() as u64).sum();
+        let bytes: u64 =
+            local_tasks().map(|task| u64::from(task.copy_or_shard_len()) * task.missing_ids.len() as u64).sum();
         let mut redundancy = self.stats.redundancy.lock();
         redundancy.mean_chunk_bytes = bytes.checked_div(local_tasks().map(|task| task.missing_ids.len() as u64).sum());
-        redundancy.single_copy_chunks = local_tasks().filter(|task| task.tolerable_losses == Some(0)).count() as u64;
+        redundancy.chunks_without_redundancy =
+            local_tasks().filter(|task| task.tolerable_losses == Some(0)).count() as u64;
     }
 
     /// Removes the task's shards from the repair queue if their node has no disk for them, and returns whether it did.
@@ -165,14 +170,14 @@ impl<'a> RepairRound<'a> {
             if task.missing_ids.iter().any(|id| self.chunks.local_store().has_disk_for(*id)) {
                 return false;
             }
-            self.stats.redundancy.lock().mark_blocked(task.missing_ids[0], task.record_len().into());
+            self.stats.redundancy.lock().mark_unplaceable(task.missing_ids[0], task.copy_or_shard_len().into());
         } else if !self.nodes_without_disk.lock().contains(&node) {
             return false;
         }
 
         task.missing_ids
             .iter()
-            .for_each(|&chunk| self.chunks.repair_queue().resolve(&MissingCopy { chunk_id: chunk, node }));
+            .for_each(|&chunk| self.chunks.repair_queue().remove(&MissingCopy { chunk_id: chunk, node }));
         true
     }
 
@@ -190,19 +195,19 @@ impl<'a> RepairRound<'a> {
         let is_lost = self.chunks.repair_queue().is_lost(request.chunk_id);
         // Retrying a lost replicated chunk reads no data, but retrying a lost coded chunk reads its remaining shards.
         // The latter is therefore done only once per round, in the background and at a limited rate.
-        let is_costly_retry = is_lost && task.is_coded();
-        if is_costly_retry && !self.retried_chunks.lock().insert(request.chunk_id) {
+        let is_lost_coded_chunk = is_lost && task.is_coded();
+        if is_lost_coded_chunk && !self.retried_chunks.lock().insert(request.chunk_id) {
             self.summary.lock().lost += task.missing_ids.len();
             return;
         }
 
         let class =
-            if task.tolerable_losses > Some(0) || is_costly_retry { IoClass::Background } else { IoClass::Urgent };
-        if !is_lost || is_costly_retry {
+            if task.tolerable_losses > Some(0) || is_lost_coded_chunk { IoClass::Background } else { IoClass::Urgent };
+        if !is_lost || is_lost_coded_chunk {
             // The rate limit applies to the bytes read, which for any number of shards is the length of their chunk.
             let now = self.clock.now();
             let pause = duration_at_rate(request.chunk_len.into(), (self.rate_limit)(class));
-            let start_at = self.throttle.lock().reserve_slot(now, pause);
+            let start_at = self.throttle.lock().reserve_start_time(now, pause);
             if start_at > now {
                 sleep_until(start_at).await;
             }
@@ -236,7 +241,7 @@ impl<'a> RepairRound<'a> {
             {
                 tracing::debug!(shard = %id, %node, %error, "a shard is left for its own node to rebuild");
                 self.nodes_without_disk.lock().insert(node);
-                self.chunks.resolve_repair(&MissingCopy { chunk_id: id, node });
+                self.chunks.dequeue_repair(&MissingCopy { chunk_id: id, node });
             }
             // Count a failure, but do not mark the node as unreachable, because its other disks can still accept shards
             // and copies.
@@ -255,11 +260,11 @@ impl<'a> RepairRound<'a> {
                 self.summary.lock().failed += 1;
             }
             Ok(()) => {
-                self.stats.record_repair(task.record_len());
+                self.stats.record_repair(task.copy_or_shard_len());
                 if target.node == self.chunks.node() {
-                    self.stats.redundancy.lock().record_repair(task.record_len(), self.clock.now());
+                    self.stats.redundancy.lock().record_repair(task.copy_or_shard_len(), self.clock.now());
                 }
-                self.chunks.resolve_repair(&MissingCopy { chunk_id: id, node: target.node });
+                self.chunks.dequeue_repair(&MissingCopy { chunk_id: id, node: target.node });
                 self.summary.lock().repaired += 1;
             }
             Err(_) if self.chunks.repair_queue().is_lost(id) => self.summary.lock().lost += 1,

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     census::enqueue::RepairEnqueuer,
-    redundancy::LossCounters,
-    slow_cell::{CHUNK_LEN, SlowDiskCell, account, chunk_id},
+    redundancy::CensusTriggerCounters,
+    slow_disk_cell::{CHUNK_LEN, SlowDiskCell, account, chunk_id},
     stats::JobStats,
     survey::{ChunkSurvey, CopyStatus},
 };
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
-/// The number of the only replicated chunk. The chunks before it have only shards.
+/// The number of the only replicated chunk. The chunks with lower numbers are erasure-coded and have no full copies.
 const REPLICATED_CHUNK: u64 = 3;
 
 struct FixedLayouts;
@@ -67,10 +67,10 @@ async fn start() -> (SlowDiskCell, Arc<JobStats>, RepairEnqueuer) {
 
 /// Removes `count` shards of a chunk from a node, and returns them.
 fn lose_shards(cell: &SlowDiskCell, node: usize, chunk: u64, count: usize) -> Vec<ChunkId> {
-    let local = cell.stores[node].local_store();
+    let local_store = cell.stores[node].local_store();
     let shards: Vec<_> =
-        chunk_id(chunk).shard_ids(SCHEME).filter(|shard| local.has_chunk(*shard)).take(count).collect();
-    assert_eq!(local.free_chunks(&shards).chunk_count, count as u64);
+        chunk_id(chunk).shard_ids(SCHEME).filter(|shard| local_store.has_chunk(*shard)).take(count).collect();
+    assert_eq!(local_store.free_chunks(&shards).chunk_count, count as u64);
     shards
 }
 
@@ -110,7 +110,10 @@ async fn chunks_with_the_least_redundancy_are_repaired_first() {
         tasks.iter().map(|task| (task.request.chunk_id.blob, task.tolerable_losses, task.missing_ids.len())).collect();
     assert_eq!(order, [(2, Some(0), 1), (3, Some(1), 1), (1, Some(2), 2), (0, Some(3), 1)]);
     let copy_status = |survey: &ChunkSurvey| survey.copy_status(missing[0], &store.replica_nodes(missing[0]));
-    assert_eq!((copy_status(&survey), copy_status(&ChunkSurvey::default())), (CopyStatus::TooFew, CopyStatus::Unknown));
+    assert_eq!(
+        (copy_status(&survey), copy_status(&ChunkSurvey::default())),
+        (CopyStatus::BelowQuorum, CopyStatus::Unknown)
+    );
 
     assert_eq!((run_round(&cell, 0, &stats).await.repaired, store.repair_queue().missing_local_count()), (5, 0));
     assert_eq!(stats.snapshot().repair.bytes_repaired, u64::from(CHUNK_LEN + 4 * shard_len(SCHEME, CHUNK_LEN)));
@@ -152,17 +155,19 @@ async fn chunk_with_too_few_shards_is_reported_as_lost_until_restored() {
 async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
     let (cell, stats, mut enqueuer) = start().await;
     let store = &cell.stores[0];
-    let local = cell.stores[0].local_store();
+    let local_store = cell.stores[0].local_store();
     let shard = lose_shards(&cell, 0, 0, 1)[0];
-    for disk in local.disks().iter().filter(|disk| !shard.shard_ids(SCHEME).any(|sibling| disk.has_chunk(sibling))) {
-        local
+    for disk in
+        local_store.disks().iter().filter(|disk| !shard.shard_ids(SCHEME).any(|sibling| disk.has_chunk(sibling)))
+    {
+        local_store
             .take_out_of_service(disk.path(), bulkhead_cell_chunks::DiskOutage::Failed("removed".into()))
             .expect("a known disk");
     }
 
     enqueuer.enqueue_all(&[shard], 10).await;
     assert_eq!(
-        stats.redundancy.lock().blocked_shards_so_far.map(|blocked| (blocked.shards, blocked.bytes)),
+        stats.redundancy.lock().unplaceable_shards_so_far.map(|unplaceable| (unplaceable.shards, unplaceable.bytes)),
         Some((1, 10))
     );
     assert!(store.repair_queue().is_empty());
@@ -170,7 +175,7 @@ async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
     // Simulate a census that found nothing missing, after which readers report the shard as missing.
     let later_stats = JobStats::default();
     later_stats.record_census_end(cell.env.clock.wall_time(), store.topology());
-    later_stats.redundancy.lock().counters_when_fully_queued = Some(LossCounters::from_store(store));
+    later_stats.redundancy.lock().counters_when_fully_queued = Some(CensusTriggerCounters::from_store(store));
     for node in [0, 1] {
         cell.stores[node].repair_queue().add(MissingCopy { chunk_id: shard, node: store.node() });
         let RoundSummary { repaired, failed, .. } = run_round(&cell, node, &later_stats).await;
@@ -191,14 +196,14 @@ async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
 async fn chunk_that_needs_an_offline_disk_is_unavailable_but_not_lost() {
     let (cell, stats, mut enqueuer) = start().await;
     let store = &cell.stores[0];
-    let local = cell.stores[0].local_store();
-    let disks = local.disks();
+    let local_store = cell.stores[0].local_store();
+    let disks = local_store.disks();
     let shard_on_disk = |disk_index: usize| {
         Some((chunk_id(0).shard_ids(SCHEME).find(|shard| disks[disk_index].has_chunk(*shard))?, disk_index))
     };
     let (shard, disk_index) = (1..disks.len()).find_map(shard_on_disk).expect("a disk with a shard");
     cell.io_simulators[0][disk_index].set_hung(true);
-    assert!(local.read(shard, 0..1, cell.deadline()).await.is_err());
+    assert!(local_store.read(shard, 0..1, cell.deadline()).await.is_err());
     cell.wait_until(|| !disks[disk_index].is_in_service()).await;
     lose_shards(&cell, 1, 0, 3);
     lose_shards(&cell, 2, 0, 1);

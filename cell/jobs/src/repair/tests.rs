@@ -12,7 +12,9 @@ use bulkhead_cell_index::{
     record::{BlobId, BucketId, UploadEpoch, Usage},
     testing::{
         MIB, TestIndex, delete_bucket, delete_objects,
-        undo::{DAY, advance_time, expire_due_records, log_size, run_rewind, whole_account_scope, with_undo_log},
+        undo::{
+            DAY, advance_time, expire_due_undo_records, run_rewind, undo_log_size, whole_account_scope, with_undo_log,
+        },
     },
     version::BucketMode,
     view::IndexView,
@@ -66,12 +68,12 @@ fn coding_phase_determines_whether_copies_or_shards_are_repaired() {
     let copy = ChunkId { blob: blob(1).into(), index: 2 };
     let shard = copy.shard_id(scheme, 8);
     let beyond_end = ChunkId { index: 3, ..copy }.shard_id(scheme, 0);
-    let copy_needed = |chunk| RepairNeed::Needed(RepairRequest { chunk_id: chunk, account, chunk_len: 5 });
+    let repair_needed = |chunk| RepairNeed::Needed(RepairRequest { chunk_id: chunk, account, chunk_len: 5 });
 
     for (phase, expected) in [
-        (None, [copy_needed(copy), RepairNeed::Undecided, RepairNeed::Undecided]),
-        (Some(CodingPhase::CopiesAndShards), [copy_needed(copy), copy_needed(shard), RepairNeed::Unneeded]),
-        (Some(CodingPhase::ShardsOnly), [RepairNeed::Unneeded, copy_needed(shard), RepairNeed::Unneeded]),
+        (None, [repair_needed(copy), RepairNeed::Undecided, RepairNeed::Undecided]),
+        (Some(CodingPhase::CopiesAndShards), [repair_needed(copy), repair_needed(shard), RepairNeed::Unneeded]),
+        (Some(CodingPhase::ShardsOnly), [RepairNeed::Unneeded, repair_needed(shard), RepairNeed::Unneeded]),
     ] {
         let mut store = index_with_three_blobs(account);
         put(&mut store, keys::coding::usage(), &CodingUsage::default());
@@ -97,7 +99,7 @@ fn only_referenced_chunks_are_copied_each_with_its_own_length() {
     let need_for_chunk = |number, index| {
         repair_need(&blob_liveness, ChunkId { blob: blob(number).into(), index }).expect("in-memory read")
     };
-    let copy_needed = |index, len| {
+    let repair_needed = |index, len| {
         RepairNeed::Needed(RepairRequest {
             chunk_id: ChunkId { blob: blob(1).into(), index },
             account: owner,
@@ -106,7 +108,7 @@ fn only_referenced_chunks_are_copied_each_with_its_own_length() {
     };
     assert_eq!(
         [need_for_chunk(1, 0), need_for_chunk(1, 2), need_for_chunk(1, 3)],
-        [copy_needed(0, 10), copy_needed(2, 5), RepairNeed::Unneeded]
+        [repair_needed(0, 10), repair_needed(2, 5), RepairNeed::Unneeded]
     );
 
     assert_eq!(
@@ -118,7 +120,7 @@ fn only_referenced_chunks_are_copied_each_with_its_own_length() {
     assert_eq!(
         repair_need(&blob_liveness, future_epoch_chunk).expect("in-memory read"),
         RepairNeed::Undecided,
-        "it may be named yet"
+        "the blob may still become referenced"
     );
 }
 
@@ -126,7 +128,7 @@ fn only_referenced_chunks_are_copied_each_with_its_own_length() {
 fn deleted_bucket_chunks_are_repaired_in_undo_log_and_after_rewind() {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = test_index.create_bucket("b", 1);
-    let put = test_index.build_large_put(bucket, "k", 1, MIB);
+    let put = test_index.build_chunked_put(bucket, "k", 1, MIB);
     let chunk = ChunkId { blob: put.layout.first_blob().expect("the object has a blob").into(), index: 0 };
     test_index.run_ok(Command::PutObject(put));
 
@@ -134,16 +136,16 @@ fn deleted_bucket_chunks_are_repaired_in_undo_log_and_after_rewind() {
     test_index.run_ok(delete_objects(bucket, &["k"]));
     test_index.run_ok(delete_bucket(bucket, "b"));
 
-    let is_repaired = |test_index: &TestIndex| {
+    let needs_repair = |test_index: &TestIndex| {
         matches!(
             repair_need(&BlobLiveness::new(test_index.view(), Duration::ZERO).expect("in-memory read"), chunk),
             Ok(RepairNeed::Needed(_))
         )
     };
 
-    assert!(is_repaired(&test_index));
+    assert!(needs_repair(&test_index));
     run_rewind(&mut test_index, whole_account_scope(before_deletion));
     test_index.time = test_index.time.plus(8 * DAY);
-    expire_due_records(&mut test_index, None);
-    assert_eq!((log_size(&test_index, 1), is_repaired(&test_index)), (Default::default(), true));
+    expire_due_undo_records(&mut test_index, None);
+    assert_eq!((undo_log_size(&test_index, 1), needs_repair(&test_index)), (Default::default(), true));
 }

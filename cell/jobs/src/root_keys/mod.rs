@@ -28,7 +28,7 @@ use bulkhead_cell_ops::encryption::{
     Keyring, RootKeyError,
     roots::{RootKey, RootKeyList},
 };
-use bulkhead_model::{AccountId, api::cell::ROOT_KEY_UNUSABLE};
+use bulkhead_model::{AccountId, api::cell::ROOT_KEY_UNUSABLE_COUNTER};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, config::ConfigError};
 use std::{path::PathBuf, time::Duration};
@@ -38,12 +38,13 @@ use versions::VersionTracker;
 pub struct RootKeyMaintenance {
     keyring: Keyring,
     /// The path of the root key file, and the cell key.
-    key_source: (PathBuf, [u8; 32]),
+    key_file_and_cell_key: (PathBuf, [u8; 32]),
     index: IndexHandle,
     env: Env,
     /// The list of keys that the keyring was last given.
     key_list: Option<RootKeyList>,
-    /// The revision of the root keys that this node rotates to, and the id of the next account.
+    /// The progress of a rotation: the revision of the root keys that it applies to, and the id of the next account to
+    /// rewrap.
     rotation_position: Option<(u64, u64)>,
     /// The last account that was checked for deletion.
     last_checked_account: Option<AccountId>,
@@ -51,7 +52,7 @@ pub struct RootKeyMaintenance {
     version_tracker: VersionTracker,
     /// Whether the last step found that the root keys cannot unwrap all account keys, so that a restarted node could
     /// not serve all accounts.
-    is_unusable: bool,
+    is_root_key_unusable: bool,
     activity: String,
     rewrapped_keys: u64,
 }
@@ -62,7 +63,7 @@ pub enum RootKeysError {
     File(#[from] ConfigError),
     #[error("{} is missing a key that the cell needs: {reason}. The node keeps using the keys it has loaded, but \
         cannot restart until this is fixed", file.display())]
-    Removed { file: PathBuf, reason: RootKeyError },
+    KeyMissingFromFile { file: PathBuf, reason: RootKeyError },
     #[error(transparent)]
     Key(#[from] RootKeyError),
     /// The current root key has failed its probe, or an earlier one cannot unwrap a key that still depends on it.
@@ -73,21 +74,21 @@ pub enum RootKeysError {
          and cannot be rewrapped: {reason}. If min_decryption_version was raised in Vault, lower it until this job \
          reports that the newest version wraps all keys"
     )]
-    Outdated { keys: u64, account: AccountId, reason: RootKeyError },
+    RewrapFailed { keys: u64, account: AccountId, reason: RootKeyError },
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("the index cannot be read: {0}")]
     Store(#[from] StoreError),
     #[error("cannot read the root keys file: {0}")]
-    Aborted(String),
+    ReadTaskFailed(String),
 }
 
 impl RootKeyMaintenance {
-    pub fn new(keyring: Keyring, key_source: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
+    pub fn new(keyring: Keyring, key_file_and_cell_key: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
         let version_tracker = VersionTracker::new(keyring.clone(), index.clone(), env.clone());
         Self {
             keyring,
-            key_source,
+            key_file_and_cell_key,
             index,
             env,
             key_list: None,
@@ -95,14 +96,14 @@ impl RootKeyMaintenance {
             last_checked_account: None,
             token_renewals: TokenRenewals::default(),
             version_tracker,
-            is_unusable: false,
+            is_root_key_unusable: false,
             activity: String::new(),
             rewrapped_keys: 0,
         }
     }
 
     async fn read_file(&mut self) -> Result<(), RootKeysError> {
-        let (file, cell_key) = self.key_source.clone();
+        let (file, cell_key) = self.key_file_and_cell_key.clone();
         let previous_list = self.key_list.clone();
         let tasks = self.env.tasks.clone();
         let reload_task = self.env.tasks.run_blocking_work(move || -> Result<_, RootKeysError> {
@@ -114,11 +115,14 @@ impl RootKeyMaintenance {
             })
         });
 
-        if let Some((roots, key_list)) =
-            reload_task.await.map_err(|error| RootKeysError::Aborted(error.to_string()))??
+        if let Some((root_keys, key_list)) =
+            reload_task.await.map_err(|error| RootKeysError::ReadTaskFailed(error.to_string()))??
         {
-            let result = self.keyring.set_root_keys(roots, self.index.local_view().root_keys()?.as_ref());
-            result.map_err(|reason| RootKeysError::Removed { file: self.key_source.0.clone(), reason })?;
+            let result = self.keyring.set_root_keys(root_keys, self.index.local_view().root_keys()?.as_ref());
+            result.map_err(|reason| RootKeysError::KeyMissingFromFile {
+                file: self.key_file_and_cell_key.0.clone(),
+                reason,
+            })?;
             self.key_list = Some(key_list);
         }
 
@@ -127,7 +131,7 @@ impl RootKeyMaintenance {
 
     /// Drops the keys of deleted accounts from memory, some at each step.
     fn evict_deleted_accounts(&mut self) -> Result<(), StoreError> {
-        let accounts = self.keyring.accounts_after(self.last_checked_account, ACCOUNT_KEYS_PER_STEP_MAX);
+        let accounts = self.keyring.cached_accounts_after(self.last_checked_account, ACCOUNT_KEYS_PER_STEP_MAX);
         let view = self.index.local_view();
         self.last_checked_account = accounts.last().copied().filter(|_| accounts.len() == ACCOUNT_KEYS_PER_STEP_MAX);
         for account in accounts {
@@ -140,46 +144,48 @@ impl RootKeyMaintenance {
     }
 
     /// Advances the switch to the first root key in the file. Returns whether there is more to do immediately.
-    async fn change_root(&mut self, roots: Option<RootKeys>) -> Result<bool, RootKeysError> {
-        self.keyring.offer_preferred(&self.env.rng).await?;
+    async fn switch_to_preferred_key(&mut self, root_keys: Option<RootKeys>) -> Result<bool, RootKeysError> {
+        self.keyring.verify_preferred_root_key(&self.env.rng).await?;
         let replica = self.index.replica();
-        Ok(replica.is_leader() && replica.format_version() >= ENCRYPTION_MIN_FORMAT && self.rotate(roots).await?)
+        Ok(replica.is_leader() && replica.format_version() >= ENCRYPTION_MIN_FORMAT && self.rotate(root_keys).await?)
     }
 
     /// Runs the leader's part of the rotation. Returns whether there is more to do immediately.
-    async fn rotate(&mut self, roots: Option<RootKeys>) -> Result<bool, RootKeysError> {
-        let is_new = |name: &_| {
-            roots.as_ref().is_none_or(|roots| roots.current != *name && roots.retiring.len() < ROOT_KEYS_MAX)
+    async fn rotate(&mut self, root_keys: Option<RootKeys>) -> Result<bool, RootKeysError> {
+        let can_become_current = |name: &_| {
+            root_keys
+                .as_ref()
+                .is_none_or(|root_keys| root_keys.current != *name && root_keys.retiring.len() < ROOT_KEYS_MAX)
         };
-        if let Some(name) = self.keyring.agreed_root().ok().filter(is_new) {
+        if let Some(name) = self.keyring.agreed_root_key().ok().filter(can_become_current) {
             self.execute(AccountKeyCommand::SetRootKey(name.clone())).await?;
             tracing::info!(root_key = %name, "all nodes prefer this root key, so it wraps the keys of accounts from \
                 now on");
             return Ok(true);
         }
 
-        let Some(roots) = roots.filter(|roots| !roots.retiring.is_empty()) else { return Ok(false) };
+        let Some(root_keys) = root_keys.filter(|root_keys| !root_keys.retiring.is_empty()) else { return Ok(false) };
         let first_account =
-            self.rotation_position.filter(|(revision, _)| *revision == roots.revision).map_or(0, |(_, next)| next);
+            self.rotation_position.filter(|(revision, _)| *revision == root_keys.revision).map_or(0, |(_, next)| next);
 
         // Reading the local index is safe because it includes this revision of the root keys. Any account key that it
         // does not contain yet was created later, and so is wrapped by the current root key.
         let keys = account_keys(self.index.local_view().reader(), first_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
         let Some(next_account) = keys.last().map(|(account, _)| account.value() + 1) else {
-            self.execute(AccountKeyCommand::RetireOldRootKeys { revision: roots.revision }).await?;
-            tracing::info!(root_key = %roots.current, "this root key wraps all keys of accounts; the earlier ones are \
-                not needed any more");
+            self.execute(AccountKeyCommand::RetireOldRootKeys { revision: root_keys.revision }).await?;
+            tracing::info!(root_key = %root_keys.current, "this root key wraps all keys of accounts; the earlier ones \
+                are not needed any more");
             return Ok(true);
         };
 
         let mut rewrapped_keys = Vec::new();
         for (account, stored_key) in
-            keys.into_iter().filter(|(_, stored_key)| stored_key.root_key_name != roots.current)
+            keys.into_iter().filter(|(_, stored_key)| stored_key.root_key_name != root_keys.current)
         {
             let key = self.keyring.unwrap_account_key(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
             rewrapped_keys.push((
                 account,
-                self.keyring.wrap_account_key(&self.env.rng, &roots.current, account, &key.secret).await?,
+                self.keyring.wrap_account_key(&self.env.rng, &root_keys.current, account, &key.secret).await?,
             ));
         }
 
@@ -189,7 +195,7 @@ impl RootKeyMaintenance {
             self.rewrapped_keys += count;
         }
 
-        self.rotation_position = Some((roots.revision, next_account));
+        self.rotation_position = Some((root_keys.revision, next_account));
         Ok(true)
     }
 
@@ -198,16 +204,16 @@ impl RootKeyMaintenance {
     }
 
     /// The state of the root keys, for `bulkhead cell jobs`.
-    fn describe(&self, roots: Option<&RootKeys>) -> String {
-        let Some(RootKeys { current, retiring, .. }) = roots else { return "the cell has no root key yet".into() };
+    fn describe(&self, root_keys: Option<&RootKeys>) -> String {
+        let Some(RootKeys { current, retiring, .. }) = root_keys else { return "the cell has no root key yet".into() };
         let preferred = self.keyring.root_key_names().into_iter().next().filter(|preferred| preferred != current);
-        let display_name = |name| self.keyring.describe_root(name);
+        let display_name = |name| self.keyring.describe_root_key(name);
         let current = display_name(current);
-        if self.is_unusable {
+        if self.is_root_key_unusable {
             return format!("{current} cannot unwrap all keys");
         }
 
-        match (preferred.as_ref().map(display_name), self.keyring.agreed_root()) {
+        match (preferred.as_ref().map(display_name), self.keyring.agreed_root_key()) {
             (Some(preferred), Err(nodes)) if !nodes.is_empty() => {
                 let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 format!("{current} is in use; to switch to {preferred}, list it first on nodes {nodes}")
@@ -233,20 +239,21 @@ impl Job for RootKeyMaintenance {
     async fn step(&mut self) -> Result<Duration, RootKeysError> {
         self.evict_deleted_accounts()?;
         let read_result = self.read_file().await;
-        let roots = self.index.local_view().root_keys()?;
+        let root_keys = self.index.local_view().root_keys()?;
         self.token_renewals.renew(&self.keyring, &self.env.clock).await;
 
-        let probe_result = self.version_tracker.step(roots.as_ref().map(|roots| &roots.current)).await;
-        self.is_unusable = matches!(probe_result, Err(RootKeysError::Unusable(_) | RootKeysError::Outdated { .. }));
-        self.activity = self.describe(roots.as_ref());
+        let probe_result = self.version_tracker.step(root_keys.as_ref().map(|root_keys| &root_keys.current)).await;
+        self.is_root_key_unusable =
+            matches!(probe_result, Err(RootKeysError::Unusable(_) | RootKeysError::RewrapFailed { .. }));
+        self.activity = self.describe(root_keys.as_ref());
 
         // Try to change the root key even if the probe failed, so that an unusable key can be replaced.
         let change_result = match read_result {
-            Ok(()) => self.change_root(roots).await,
+            Ok(()) => self.switch_to_preferred_key(root_keys).await,
             Err(error) => Err(error),
         };
 
-        self.is_unusable |= matches!(change_result, Err(RootKeysError::Unusable(_)));
+        self.is_root_key_unusable |= matches!(change_result, Err(RootKeysError::Unusable(_)));
         probe_result?;
         let has_more = change_result?;
         if let Some(failure) = self.keyring.take_failure().filter(|_| !has_more) {
@@ -257,7 +264,7 @@ impl Job for RootKeyMaintenance {
 
     fn progress(&self) -> JobProgress {
         let mut counts = vec![("keys_wrapped_anew", self.rewrapped_keys + self.version_tracker.rewrapped_keys)];
-        counts.extend(self.is_unusable.then_some((ROOT_KEY_UNUSABLE, 1)));
+        counts.extend(self.is_root_key_unusable.then_some((ROOT_KEY_UNUSABLE_COUNTER, 1)));
         JobProgress { activity: self.activity.clone(), counts }
     }
 }

@@ -22,24 +22,24 @@ struct Renewal {
 impl TokenRenewals {
     /// Renews the tokens that are due.
     pub async fn renew(&mut self, keyring: &Keyring, clock: &Clock) {
-        let roots = keyring.root_keys();
-        self.0.retain(|name, _| roots.iter().any(|root| root.name.0 == *name));
-        for root in roots.iter() {
+        let root_keys = keyring.root_keys();
+        self.0.retain(|name, _| root_keys.iter().any(|root_key| root_key.name.0 == *name));
+        for root_key in root_keys.iter() {
             let now = clock.now();
-            let renewal = self.0.entry(root.name.0.clone()).or_insert(Renewal { due_at: now, failures: 0 });
+            let renewal = self.0.entry(root_key.name.0.clone()).or_insert(Renewal { due_at: now, failures: 0 });
             if now < renewal.due_at {
                 continue;
             }
 
-            let renewal_delay = match root.renew_token().await {
+            let renewal_delay = match root_key.renew_token().await {
                 None => VAULT_RENEWAL_INTERVAL_MAX,
-                Some(Ok(lease)) => {
+                Some(Ok(lease_duration)) => {
                     renewal.failures = 0;
-                    lease / 3
+                    lease_duration / 3
                 }
                 Some(Err(reason)) => {
                     if renewal.failures == 0 {
-                        tracing::warn!(root_key = %root.name, why = reason, "the token for Vault was not renewed");
+                        tracing::warn!(root_key = %root_key.name, why = reason, "the token for Vault was not renewed");
                     }
                     renewal.failures = renewal.failures.saturating_add(1);
                     VAULT_PROBE_INTERVAL.saturating_mul(renewal.failures)

@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    encryption::{ACCOUNT_KEYS_PER_STEP_MAX, REWRAP_STEP, VAULT_PROBE_INTERVAL},
+    encryption::{ACCOUNT_KEYS_PER_STEP_MAX, REWRAP_STEP_DURATION, VAULT_PROBE_INTERVAL},
 };
 use bulkhead_cell_ops::encryption::{Keyring, RootKeyError, Secret, roots::RootKey};
 use bulkhead_model::AccountId;
@@ -36,7 +36,7 @@ pub(super) struct VersionTracker {
 /// Repeated passes over all account keys. They continue after a rotation is complete, since a key may be stored some
 /// time after it was wrapped.
 struct KeyScan {
-    root: RootKeyName,
+    root_key_name: RootKeyName,
     /// The version that wraps new keys.
     version: Option<u32>,
     /// The id of the next account.
@@ -48,7 +48,7 @@ struct KeyScan {
 
 #[derive(Default)]
 struct ScanPass {
-    /// Keys that an older version had wrapped when the pass read them.
+    /// The number of account keys that were still wrapped by an older version of the root key when the pass read them.
     outdated_keys: u64,
     /// How many of those could not be rewrapped, and the first of them.
     failed_keys: u64,
@@ -56,11 +56,14 @@ struct ScanPass {
 }
 
 impl KeyScan {
-    fn is_outdated(&self, root: &RootKey, stored_key: &AccountKey) -> bool {
-        root.vault_key_version(stored_key).zip(self.version).is_some_and(|(key_version, newest)| key_version < newest)
+    fn is_outdated(&self, root_key: &RootKey, stored_key: &AccountKey) -> bool {
+        root_key
+            .vault_key_version(stored_key)
+            .zip(self.version)
+            .is_some_and(|(key_version, newest)| key_version < newest)
     }
 
-    fn is_complete(&self) -> bool {
+    fn is_rotation_complete(&self) -> bool {
         self.current_pass.outdated_keys == 0 && self.last_pass.as_ref().is_some_and(|last| last.outdated_keys == 0)
     }
 }
@@ -72,34 +75,36 @@ impl VersionTracker {
 
     /// The version of the root key in Vault at the last probe, and whether that version wraps all keys.
     pub fn newest_version(&self) -> Option<(u32, bool)> {
-        self.scan.as_ref().and_then(|scan| Some((scan.version?, scan.is_complete())))
+        self.scan.as_ref().and_then(|scan| Some((scan.version?, scan.is_rotation_complete())))
     }
 
-    /// Probes the root key and continues the scan. Does nothing unless `current_root`, the cell's root key, is in
+    /// Probes the root key and continues the scan. Does nothing unless `current_root_key`, the cell's root key, is in
     /// Vault.
-    pub async fn step(&mut self, current_root: Option<&RootKeyName>) -> Result<(), RootKeysError> {
-        let roots = self.keyring.root_keys();
-        let Some(root) = roots.iter().find(|root| Some(&root.name) == current_root && root.is_in_vault()) else {
+    pub async fn step(&mut self, current_root_key: Option<&RootKeyName>) -> Result<(), RootKeysError> {
+        let root_keys = self.keyring.root_keys();
+        let Some(root_key) =
+            root_keys.iter().find(|root_key| Some(&root_key.name) == current_root_key && root_key.is_in_vault())
+        else {
             self.scan = None;
             return Ok(());
         };
 
-        let existing_scan = self.scan.take().filter(|scan| scan.root == root.name);
-        let mut scan = self.probe(root, existing_scan).await?;
-        let advance_result = self.advance(root, &mut scan).await;
+        let existing_scan = self.scan.take().filter(|scan| scan.root_key_name == root_key.name);
+        let mut scan = self.probe(root_key, existing_scan).await?;
+        let advance_result = self.advance(root_key, &mut scan).await;
         let scan = self.scan.insert(scan);
         advance_result?;
 
         match &scan.last_pass {
             Some(ScanPass { failed_keys: failed, first_failure: Some((account, error)), .. }) => {
-                Err(RootKeysError::Outdated { keys: *failed, account: *account, reason: error.clone() })
+                Err(RootKeysError::RewrapFailed { keys: *failed, account: *account, reason: error.clone() })
             }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Checks the root key if that is due. Returns the scan for the version that Vault uses now.
-    async fn probe(&mut self, root: &RootKey, existing_scan: Option<KeyScan>) -> Result<KeyScan, RootKeysError> {
+    async fn probe(&mut self, root_key: &RootKey, existing_scan: Option<KeyScan>) -> Result<KeyScan, RootKeysError> {
         let rng = &self.env.rng;
         let now = self.env.clock.now();
         let existing_scan = match existing_scan {
@@ -107,10 +112,10 @@ impl VersionTracker {
             existing_scan => existing_scan,
         };
 
-        let probe = root.wrap_and_verify(rng, AccountId::PROBE, &Secret::random(rng)).await;
-        let version = root.vault_key_version(&probe.map_err(RootKeysError::Unusable)?);
+        let probe = root_key.wrap_and_verify(rng, AccountId::PROBE, &Secret::random(rng)).await;
+        let version = root_key.vault_key_version(&probe.map_err(RootKeysError::Unusable)?);
         let new_scan = || KeyScan {
-            root: root.name.clone(),
+            root_key_name: root_key.name.clone(),
             version,
             next_account: 0,
             current_pass: ScanPass::default(),
@@ -122,9 +127,9 @@ impl VersionTracker {
         // cannot unwrap existing keys.
         let sample = account_keys(self.index.local_view().reader(), 0, 1)?.pop();
         if let Some((account, stored_key)) =
-            sample.filter(|(_, key)| key.root_key_name == root.name && !scan.is_outdated(root, key))
+            sample.filter(|(_, key)| key.root_key_name == root_key.name && !scan.is_outdated(root_key, key))
         {
-            root.unwrap_key(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
+            root_key.unwrap_key(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
         }
 
         self.next_probe_at = Some(now + VAULT_PROBE_INTERVAL);
@@ -132,21 +137,21 @@ impl VersionTracker {
     }
 
     /// Continues the pass. Reads one page if no outdated keys are known, and otherwise continues for up to
-    /// [`REWRAP_STEP`].
-    async fn advance(&mut self, root: &RootKey, scan: &mut KeyScan) -> Result<(), RootKeysError> {
-        let deadline = self.env.clock.now() + REWRAP_STEP;
+    /// [`REWRAP_STEP_DURATION`].
+    async fn advance(&mut self, root_key: &RootKey, scan: &mut KeyScan) -> Result<(), RootKeysError> {
+        let deadline = self.env.clock.now() + REWRAP_STEP_DURATION;
         loop {
             let page = account_keys(self.index.local_view().reader(), scan.next_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
             let mut is_pass_finished = page.len() < ACCOUNT_KEYS_PER_STEP_MAX;
             let mut rewrapped_keys = Vec::new();
             for (account, stored_key) in page {
                 scan.next_account = account.value() + 1;
-                if !scan.is_outdated(root, &stored_key) {
+                if !scan.is_outdated(root_key, &stored_key) {
                     continue;
                 }
 
                 scan.current_pass.outdated_keys += 1;
-                match self.rewrap(root, account, &stored_key).await {
+                match self.rewrap(root_key, account, &stored_key).await {
                     Ok(key) => rewrapped_keys.extend(key.map(|key| (account, key))),
                     Err(error) => {
                         scan.current_pass.failed_keys += 1;
@@ -172,7 +177,7 @@ impl VersionTracker {
                 scan.last_pass = Some(std::mem::take(&mut scan.current_pass));
             }
 
-            if is_pass_finished || scan.is_complete() || self.env.clock.now() >= deadline {
+            if is_pass_finished || scan.is_rotation_complete() || self.env.clock.now() >= deadline {
                 return Ok(());
             }
         }
@@ -182,7 +187,7 @@ impl VersionTracker {
     /// memory; the leader then rewraps it.
     async fn rewrap(
         &self,
-        root: &RootKey,
+        root_key: &RootKey,
         account: AccountId,
         stored_key: &AccountKey,
     ) -> Result<Option<AccountKey>, RootKeyError> {
@@ -190,6 +195,6 @@ impl VersionTracker {
             return Ok(None);
         }
         let key = self.keyring.unwrap_account_key(account, stored_key).await?;
-        root.wrap_and_verify(&self.env.rng, account, &key.secret).await.map(Some)
+        root_key.wrap_and_verify(&self.env.rng, account, &key.secret).await.map(Some)
     }
 }

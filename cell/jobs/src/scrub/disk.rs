@@ -3,7 +3,7 @@
 //! A pass covers the extents (append-only files of chunks) that exist when it starts. Chunks that compaction moves to
 //! later extents are verified by compaction.
 
-use super::saved::SavedProgress;
+use super::saved_progress::SavedProgress;
 use crate::{
     pace::{Throttle, duration_at_rate},
     per_disk::DiskJob,
@@ -40,13 +40,13 @@ pub struct SharedScrubState {
 
 impl SharedScrubState {
     /// Publishes the totals of the disks in service. The slowest disk determines the node's progress.
-    pub fn publish(&self) {
+    pub fn publish_stats(&self) {
         let disks = self.chunks.local_store().disks().into_iter().filter(|disk| disk.is_in_service());
         let per_disk: Vec<_> =
             disks.map(|disk| self.disk_stats.lock().get(disk.path()).cloned().unwrap_or_default()).collect();
         self.stats.update_scrub(|total| {
             total.verified_since = per_disk.iter().map(|disk| disk.verified_since).min().flatten();
-            total.finished_request = per_disk.iter().map(|disk| disk.finished_request).min().flatten();
+            total.scrub_finished_for_node = per_disk.iter().map(|disk| disk.scrub_finished_for_node).min().flatten();
             total.started_at = per_disk.iter().filter_map(|disk| disk.started_at).min();
             total.chunks_read = per_disk.iter().map(|disk| disk.chunks_read).sum();
             total.chunks_total = per_disk.iter().map(|disk| disk.chunks_total).sum();
@@ -77,8 +77,9 @@ pub struct DiskScrub {
     /// The saved progress, or `None` until its file has been read.
     saved_progress: Option<SavedProgress>,
     pass: Option<Pass>,
-    /// The last [request](JobStats::request_scrub) for which a pass has started.
-    last_request: Option<NodeId>,
+    /// The last [scrub request](JobStats::request_scrub) for which a pass has started. A request is identified by the
+    /// id of the replacement node for which it was made.
+    scrub_started_for_node: Option<NodeId>,
 }
 
 impl DiskJob for DiskScrub {
@@ -103,22 +104,22 @@ impl DiskJob for DiskScrub {
     }
 
     fn should_wake(&self) -> bool {
-        *self.shared.stats.scrub_request.lock() != self.last_request
+        *self.shared.stats.scrub_requested_for_node.lock() != self.scrub_started_for_node
     }
 }
 
 impl DiskScrub {
     pub fn new(shared: Arc<SharedScrubState>, disk: Arc<DiskStore>) -> Self {
-        Self { shared, disk, saved_progress: None, pass: None, last_request: None }
+        Self { shared, disk, saved_progress: None, pass: None, scrub_started_for_node: None }
     }
 
     /// Starts or resumes a pass if one is due. Returns the pause before the next step.
     async fn start_if_due(&mut self) -> Duration {
-        let SharedScrubState { env, period, legacy_progress_path: legacy_path, .. } = &*self.shared;
+        let SharedScrubState { env, period, legacy_progress_path, .. } = &*self.shared;
         if self.saved_progress.is_none() {
             let disk_progress = SavedProgress::load(&self.progress_path(), &env.tasks).await;
             self.saved_progress = Some(if disk_progress == SavedProgress::default() {
-                SavedProgress::load(legacy_path, &env.tasks).await
+                SavedProgress::load(legacy_progress_path, &env.tasks).await
             } else {
                 disk_progress
             });
@@ -128,8 +129,9 @@ impl DiskScrub {
         self.update_stats(|disk_stats| disk_stats.verified_since = saved_progress.verified_since);
         let now = env.clock.now();
         let wall_time = env.clock.wall_time();
-        let request = *self.shared.stats.scrub_request.lock();
-        let is_requested = std::mem::replace(&mut self.last_request, request) != request;
+        let requested_for_node = *self.shared.stats.scrub_requested_for_node.lock();
+        let is_requested =
+            std::mem::replace(&mut self.scrub_started_for_node, requested_for_node) != requested_for_node;
 
         // A requested pass starts now, from the first extent, and is not spread over the period.
         let (saved_progress, period) =
@@ -194,7 +196,7 @@ impl DiskScrub {
             (self.shared.is_node_busy)(),
         );
 
-        Ok(pass.throttle.reserve_slot(now, time_per_chunk).saturating_duration_since(now))
+        Ok(pass.throttle.reserve_start_time(now, time_per_chunk).saturating_duration_since(now))
     }
 
     /// Finishes a pass. Returns the pause before the next one.
@@ -203,7 +205,7 @@ impl DiskScrub {
         let pause = pause_until_next_pass(&saved_progress, self.shared.period, self.shared.env.clock.wall_time());
         self.save(saved_progress).await;
         self.update_stats(|disk_stats| (disk_stats.started_at, disk_stats.verified_since) = (None, Some(started_at)));
-        self.update_stats(|disk_stats| disk_stats.finished_request = self.last_request);
+        self.update_stats(|disk_stats| disk_stats.scrub_finished_for_node = self.scrub_started_for_node);
         pause
     }
 

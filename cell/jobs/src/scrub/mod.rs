@@ -1,5 +1,5 @@
-//! Scrub: reads every chunk of this node from the medium and verifies it, once per period. Damaged chunks are queued
-//! for repair.
+//! Scrub: reads every chunk of this node from its disk and verifies it, once per period. Damaged chunks are queued for
+//! repair.
 //!
 //! A pass over all chunks takes at most half the period, and passes start half a period apart, so that no chunk waits
 //! longer than the period. Reads are spread evenly over that time. They are faster while tenants do not use the disk,
@@ -7,7 +7,7 @@
 //! to protect tenants' latency.
 
 mod disk;
-mod saved;
+mod saved_progress;
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub struct Scrub {
     shared: Arc<SharedScrubState>,
-    disks: PerDiskWorkers<DiskScrub>,
+    disk_workers: PerDiskWorkers<DiskScrub>,
 }
 
 impl Scrub {
@@ -41,7 +41,7 @@ impl Scrub {
 
     fn from_shared(shared: SharedScrubState) -> Self {
         Self {
-            disks: PerDiskWorkers::new(Arc::clone(shared.chunks.local_store()), shared.env.clock.clone()),
+            disk_workers: PerDiskWorkers::new(Arc::clone(shared.chunks.local_store()), shared.env.clock.clone()),
             shared: Arc::new(shared),
         }
     }
@@ -49,12 +49,12 @@ impl Scrub {
 
 impl Job for Scrub {
     const NAME: &'static str = "scrub";
-    const RETRY_MAX: Duration = Duration::ZERO;
+    const RETRY_DELAY_MAX: Duration = Duration::ZERO;
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, String> {
-        let outcome = self.disks.step(|disk| DiskScrub::new(Arc::clone(&self.shared), disk)).await;
-        self.shared.publish();
+        let outcome = self.disk_workers.step(|disk| DiskScrub::new(Arc::clone(&self.shared), disk)).await;
+        self.shared.publish_stats();
         outcome
     }
 

@@ -4,7 +4,7 @@ use super::{ArchiveError, BatchResults, CallerBucket, admit_stage, require_disti
 use crate::{
     Caller, NodeContext, OpError,
     body::{Body, DeclaredChecksum},
-    budget::BudgetShare,
+    budget::MemoryReservation,
     data_keys::RequestedEncryption,
     etag, put_object,
     store::{self, ObjectData},
@@ -34,7 +34,7 @@ pub struct WriteOptions {
 /// # Errors
 /// Fails if the whole batch is rejected.
 pub async fn put(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     options: &WriteOptions,
     objects: Vec<(String, Bytes)>,
@@ -44,11 +44,11 @@ pub async fn put(
         return Err(ArchiveError::BatchTooLarge);
     }
 
-    CallerBucket::open(cell, caller, &options.bucket).await?;
-    let batch_deadline = cell.env.clock.now() + BATCH_TIME_MAX;
-    let cell = &with_unlimited_budgets(cell);
+    CallerBucket::open(node, caller, &options.bucket).await?;
+    let batch_deadline = node.env.clock.now() + BATCH_TIME_MAX;
+    let node = &with_unlimited_budgets(node);
     let put_one = |n, key, bytes| async move {
-        if cell.env.clock.now() > batch_deadline {
+        if node.env.clock.now() > batch_deadline {
             return Err(OpError::Overloaded(Reason::Deadline).into());
         }
 
@@ -56,16 +56,16 @@ pub async fn put(
         body.declared_digests.checksum = Some(DeclaredChecksum::without_expected_value(ChecksumAlgorithm::Crc64Nvme));
         let _permit = admit_stage(
             caller,
-            Cost::for_request(WorkKind::Store, &DeclaredSize { body_bytes: body.len, max_keys: None }),
+            Cost::for_request(WorkKind::StoreBody, &DeclaredSize { body_bytes: body.len, max_keys: None }),
         )
         .await?;
         let request_id = caller.nth_request_id(n);
-        let deadline = cell.commit_deadline();
+        let deadline = node.commit_deadline();
         let caller = Caller { request_id, deadline, admission: None, ..caller.clone() };
         let WriteOptions { bucket, condition, encryption } = options.clone();
         let request = put_object::Request { condition, encryption, ..put_object::Request::new(bucket, key, body) };
 
-        match put_object::run(cell, &caller, request).boxed().await {
+        match put_object::run(node, &caller, request).boxed().await {
             // Report a retryable error for this object instead of `AccountMoved`, because the router cannot resend only
             // a part of a batch to the new cell.
             Err(OpError::Rejected(Rejection::AccountMoved { .. })) => {
@@ -84,32 +84,32 @@ pub async fn put(
 /// # Errors
 /// Fails if the whole batch is rejected.
 pub async fn get(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     bucket: &str,
     keys: Vec<String>,
-) -> Result<(BatchResults<FetchedObject>, BudgetShare), OpError> {
-    let bucket = &CallerBucket::open(cell, caller, bucket).await?;
+) -> Result<(BatchResults<FetchedObject>, MemoryReservation), OpError> {
+    let bucket = &CallerBucket::open(node, caller, bucket).await?;
     let permit = admit_stage(caller, Cost::from_units(keys.len() as u64)).await?;
     let lookups =
-        bucket.run_blocking_lookups(cell, caller, |bucket, caller| Ok(look_up_objects(bucket, caller, keys))).await?;
+        bucket.run_blocking_lookups(node, caller, |bucket, caller| Ok(look_up_objects(bucket, caller, keys))).await?;
     drop(permit);
 
     let bytes: u64 = lookups.iter().flatten().map(|(_, object)| object.len).sum();
-    let share = cell.budgets.outgoing.for_account(caller.account).acquire_up_to(2 * bytes).await?;
-    let cell = &with_unlimited_budgets(cell);
+    let memory_reservation = node.memory_budgets.outgoing.for_account(caller.account).acquire_up_to(2 * bytes).await?;
+    let node = &with_unlimited_budgets(node);
     let fetch = |lookup: Result<(String, Object), ArchiveError>| async move {
         let (key, object) = lookup?;
-        let data_key = bucket.data_key(cell, caller, &key, &object).boxed().await?;
+        let data_key = bucket.data_key(node, caller, &key, &object).boxed().await?;
         let etag = etag::format(&object.etag);
         let range = 0..object.len;
-        let slices = store::read(cell, caller, &bucket.view, ObjectData::from_object(object, data_key), range).await?;
+        let slices = store::read(node, caller, &bucket.view, ObjectData::from_object(object, data_key), range).await?;
         let slices: Vec<Bytes> = slices.try_collect().await.map_err(|error| error.0)?;
         Ok::<_, ArchiveError>(FetchedObject { etag, bytes: slices.concat().into() })
     };
 
     let fetches = lookups.into_iter().map(|lookup| fetch(lookup).boxed()).collect();
-    Ok((run_all(fetches).await, share))
+    Ok((run_all(fetches).await, memory_reservation))
 }
 
 /// Looks up each key. Returns an error for an object that the caller may not read or that does not fit in the response.

@@ -23,7 +23,7 @@ use bulkhead_cell_index::{
     record::{Layout, Object},
     sharing::{ObjectCopy, SharedWriteCommand},
 };
-use bulkhead_cell_limits::{COST_COMMIT, dedup::WRITE_WEIGHT_MAX};
+use bulkhead_cell_limits::{COST_COMMIT, dedup::WRITE_MANIFEST_BYTES_MAX};
 use bulkhead_pieces::messages::{CopyObjects, etags_digest};
 use bulkhead_policy::{ConditionValueList, Key};
 use bulkhead_s3::Call;
@@ -41,11 +41,11 @@ pub enum Response {
 /// # Errors
 /// Fails if a key is invalid or repeated.
 pub fn key_pairs(
-    CopyObjects { source_prefix: from, target_prefix: to, names, .. }: &CopyObjects,
+    CopyObjects { source_prefix, target_prefix, names, .. }: &CopyObjects,
 ) -> Result<Vec<[String; 2]>, OpError> {
     let mut pairs = Vec::new();
     for name in names {
-        let pair = [from, to].map(|prefix| format!("{prefix}{name}"));
+        let pair = [source_prefix, target_prefix].map(|prefix| format!("{prefix}{name}"));
         pair.iter().try_for_each(|key| validate::check_key(key))?;
         pairs.push(pair);
     }
@@ -56,17 +56,17 @@ pub fn key_pairs(
 /// # Errors
 /// After any error other than [`OpError::OutcomeUnknown`], nothing was copied.
 pub async fn run(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     options: &WriteOptions,
     keys: Vec<[String; 2]>,
-    digest: [u8; 32],
+    expected_etags_digest: [u8; 32],
 ) -> Result<Response, OpError> {
-    upgrade::require_format(cell, caller, V14, "CopyObjects").await?;
+    upgrade::require_format(node, caller, V14, "CopyObjects").await?;
     let to_response = |result| {
         if result == CommandResponse::Ok { Ok(Response::Copied) } else { Err(unexpected_response_error(&result)) }
     };
-    let bucket = &CallerBucket::open(cell, caller, &options.bucket).await?;
+    let bucket = &CallerBucket::open(node, caller, &options.bucket).await?;
     if let Some(outcome) = recorded_outcome(&bucket.view, caller)? {
         return to_response(outcome?);
     }
@@ -77,30 +77,31 @@ pub async fn run(
         return Ok(Response::Copied);
     }
 
-    store::check_disk_space(cell)?;
-    let sse_s3 =
-        &Encryption::new(cell.get_or_create_account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
+    store::check_disk_space(node)?;
+    let sse_s3_encryption =
+        &Encryption::new(node.get_or_create_account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
     let _permit = admit_stage(caller, Cost::from_units(COST_COMMIT + keys.len() as u64)).await?;
     let caller = &Caller { call: Some(Call::CopyObject), admission: None, ..caller.clone() };
-    let node = cell.clone();
+    let node_context = node.clone();
     let condition = options.condition.clone();
-    let lookup = bucket.run_blocking_lookups(cell, caller, move |bucket, caller| {
-        Ok(authorise_copies(&node, bucket, caller, &condition, keys))
+    let authorisation_task = bucket.run_blocking_lookups(node, caller, move |bucket, caller| {
+        Ok(authorise_copies(&node_context, bucket, caller, &condition, keys))
     });
-    let check = |lookup: Result<AuthorisedCopy, ArchiveError>| async move {
-        lookup?.into_object_copy(cell, bucket, options, sse_s3).await
+    let build_copy = |lookup: Result<AuthorisedCopy, ArchiveError>| async move {
+        lookup?.into_object_copy(node, bucket, options, sse_s3_encryption).await
     };
-    let checks = lookup.await?.into_iter().map(|lookup| check(lookup).boxed()).collect();
-    let copies: BatchResults<ObjectCopy> = run_all(checks).await;
+    let copy_futures = authorisation_task.await?.into_iter().map(|lookup| build_copy(lookup).boxed()).collect();
+    let copies: BatchResults<ObjectCopy> = run_all(copy_futures).await;
     let etags = copies.iter().flatten().map(|copy| etag::format(&copy.etag)).collect::<Vec<_>>();
-    if etags.len() < copies.len() || etags_digest(etags) != digest {
+    if etags.len() < copies.len() || etags_digest(etags) != expected_etags_digest {
         return Ok(Response::Rejected(copies.into_iter().map(|copy| Ok(etag::format(&copy?.etag))).collect()));
     }
 
     let condition = options.condition.clone();
     let copies = copies.into_iter().flatten().collect();
-    let command = Command::ShareBlobs(SharedWriteCommand::CopyObjects { bucket: bucket.record.id, condition, copies });
-    to_response(cell.execute(caller, caller.request_id, command, cell.commit_deadline()).await?)
+    let command =
+        Command::WriteWithSharedBlobs(SharedWriteCommand::CopyObjects { bucket: bucket.record.id, condition, copies });
+    to_response(node.execute(caller, caller.request_id, command, node.commit_deadline()).await?)
 }
 
 /// An authorised copy.
@@ -111,7 +112,7 @@ struct AuthorisedCopy {
 }
 
 fn authorise_copies(
-    cell: &NodeContext,
+    node: &NodeContext,
     bucket: &CallerBucket,
     caller: &Caller,
     condition: &WriteCondition,
@@ -121,7 +122,7 @@ fn authorise_copies(
     let mut manifest_bytes = 0u32;
     let authorise_copy = |[from, to]: [String; 2]| {
         // Check the limit before adding this object, so that a single object of any size can be copied.
-        if manifest_bytes >= WRITE_WEIGHT_MAX {
+        if manifest_bytes >= WRITE_MANIFEST_BYTES_MAX {
             return Err(ArchiveError::BatchTooLarge);
         }
 
@@ -140,7 +141,7 @@ fn authorise_copies(
                 .saturating_add(manifest::estimated_metadata_size(segments.len(), runs.len() + source.parts.len()));
         }
 
-        if runs.iter().any(|run| staged_data::may_be_lost(cell, run)) {
+        if runs.iter().any(|run| staged_data::may_be_lost(node, run)) {
             return Err(ArchiveError::NotShareable("its data is damaged"));
         }
         Ok(AuthorisedCopy { caller, keys: [from, to], source })
@@ -154,27 +155,30 @@ impl AuthorisedCopy {
     /// of the destination would choose the same encryption.
     async fn into_object_copy(
         self,
-        cell: &NodeContext,
+        node: &NodeContext,
         bucket: &CallerBucket,
         options: &WriteOptions,
-        sse_s3: &Encryption,
+        sse_s3_encryption: &Encryption,
     ) -> Result<ObjectCopy, ArchiveError> {
         let Self { caller, keys: [from, to], source } = self;
         let new_encryption = match options.encryption.method {
-            Some(EncryptionMethod::SseS3) => Some(sse_s3.clone()),
-            None if !bucket.record.encryption.has_default_key() => Some(sse_s3.clone()),
+            Some(EncryptionMethod::SseS3) => Some(sse_s3_encryption.clone()),
+            None if !bucket.record.encryption.has_default_kms_key() => Some(sse_s3_encryption.clone()),
             Some(EncryptionMethod::SseKms { .. } | EncryptionMethod::SseC(_)) | None => {
-                bucket.data_key(cell, &caller, &from, &source).boxed().await?;
+                bucket.data_key(node, &caller, &from, &source).boxed().await?;
                 let target =
-                    bucket::authorise_write(cell, &caller, Call::CopyObject, (&bucket.name, &to)).boxed().await?;
+                    bucket::authorise_write(node, &caller, Call::CopyObject, (&bucket.name, &to)).boxed().await?;
                 let new_encryption =
-                    data_keys::select_for_write(cell, &caller, &target, &options.encryption, true).boxed().await?;
+                    data_keys::select_key_for_write(node, &caller, &target, &options.encryption, true).boxed().await?;
                 new_encryption.key.map(|key| key.encryption)
             }
         };
 
         match source.encryption.zip(new_encryption) {
-            Some((old, new)) if old.account_key_id == new.account_key_id && old.key_kind == new.key_kind => {
+            Some((source_encryption, target_encryption))
+                if source_encryption.account_key_id == target_encryption.account_key_id
+                    && source_encryption.key_kind == target_encryption.key_kind =>
+            {
                 Ok(ObjectCopy { from, to, etag: source.etag, modified_at: source.modified_at })
             }
             Some(_) | None => Err(ArchiveError::NotShareable("the copy would have another encryption key")),

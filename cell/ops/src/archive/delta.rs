@@ -13,10 +13,10 @@ use crate::{
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::command::Rejection;
-use bulkhead_cell_limits::{COST_VIEW, READ_SLICE_BYTES};
+use bulkhead_cell_limits::{COST_INDEX_READ, READ_SLICE_BYTES};
 use bulkhead_pieces::{
     Fingerprint, FingerprintKey, PIECE_BYTES_MAX,
-    delta::{DeltaStep, Reference},
+    delta::{DeltaStep, PieceReference},
     messages::ObjectName,
 };
 use bytes::{Bytes, BytesMut};
@@ -30,8 +30,8 @@ use std::collections::VecDeque;
 ///
 /// # Errors
 /// Fails if the caller may not read the source of a reference, or the source lacks the bytes.
-pub async fn expand(
-    cell: &NodeContext,
+pub async fn expand_step(
+    node: &NodeContext,
     caller: &Caller,
     step: DeltaStep,
 ) -> Result<BoxStream<'static, Result<Bytes, ArchiveError>>, ArchiveError> {
@@ -43,16 +43,16 @@ pub async fn expand(
         }
         DeltaStep::Reference(reference) => {
             // The client decides when a step arrives, so each reference gets a new deadline.
-            let caller = Caller { deadline: cell.commit_deadline(), ..caller.clone() };
-            stream::try_unfold(PieceReader::open(cell, &caller, reference).await?, PieceReader::next).boxed()
+            let caller = Caller { deadline: node.commit_deadline(), ..caller.clone() };
+            stream::try_unfold(PieceReader::open(node, &caller, reference).await?, PieceReader::next).boxed()
         }
     })
 }
 
 /// Reads the pieces of a reference from the source object, and verifies their fingerprints.
 struct PieceReader {
-    cell: NodeContext,
-    key: FingerprintKey,
+    node: NodeContext,
+    fingerprint_key: FingerprintKey,
     /// The name of the source object and the offset of the next piece, for error messages.
     object_name: String,
     offset: u64,
@@ -63,9 +63,9 @@ struct PieceReader {
 }
 
 impl PieceReader {
-    async fn open(cell: &NodeContext, caller: &Caller, reference: Reference) -> Result<Self, ArchiveError> {
+    async fn open(node: &NodeContext, caller: &Caller, reference: PieceReference) -> Result<Self, ArchiveError> {
         let end = reference.end();
-        let Reference { source: ObjectName { bucket, key }, offset, pieces } = reference;
+        let PieceReference { source: ObjectName { bucket, key }, offset, pieces } = reference;
         validate::check_key(&key)?;
 
         let object_name = format!("{bucket}/{key}");
@@ -74,8 +74,8 @@ impl PieceReader {
             return Err(invalid("a piece is larger than 256 KiB"));
         }
 
-        let permit = admit_stage(caller, Cost::from_units(COST_VIEW)).await?;
-        let bucket = match CallerBucket::open(cell, caller, &bucket).await {
+        let permit = admit_stage(caller, Cost::from_units(COST_INDEX_READ)).await?;
+        let bucket = match CallerBucket::open(node, caller, &bucket).await {
             Err(OpError::Rejected(Rejection::NoSuchBucket)) => Err(foreign_bucket_error(&bucket)),
             result => result,
         }?;
@@ -89,13 +89,21 @@ impl PieceReader {
         };
 
         drop(permit);
-        let data_key = bucket.data_key(cell, caller, &key, &source).await?;
-        let key = fingerprint_key(&cell.get_or_create_account_key(caller, bucket.record.owner).await?.secret);
-        let cell = with_unlimited_budgets(cell);
+        let data_key = bucket.data_key(node, caller, &key, &source).await?;
+        let key = fingerprint_key(&node.get_or_create_account_key(caller, bucket.record.owner).await?.secret);
+        let node = with_unlimited_budgets(node);
         let slices =
-            store::read(&cell, caller, &bucket.view, ObjectData::from_object(source, data_key), offset..end).await;
+            store::read(&node, caller, &bucket.view, ObjectData::from_object(source, data_key), offset..end).await;
         let slices = slices.map_err(|error| read_error(&object_name, offset, error))?;
-        Ok(Self { cell, key, object_name, offset, pieces: pieces.into(), slices, unread_bytes: Bytes::new() })
+        Ok(Self {
+            node,
+            fingerprint_key: key,
+            object_name,
+            offset,
+            pieces: pieces.into(),
+            slices,
+            unread_bytes: Bytes::new(),
+        })
     }
 
     /// Reads and verifies the next pieces, about [`READ_SLICE_BYTES`] in total. Returns `None` after the last piece.
@@ -114,15 +122,15 @@ impl PieceReader {
         }
 
         let bytes = self.read(len).await.map_err(|error| read_error(&self.object_name, self.offset, error))?;
-        let key = self.key.clone();
+        let fingerprint_key = self.fingerprint_key.clone();
         let bytes_to_verify = bytes.clone();
         let find_mismatch = move || {
             Ok(expected_pieces.into_iter().find(|(range, expected_fingerprint)| {
-                key.fingerprint(&bytes_to_verify[range.clone()]) != *expected_fingerprint
+                fingerprint_key.fingerprint(&bytes_to_verify[range.clone()]) != *expected_fingerprint
             }))
         };
 
-        if let Some((range, _)) = run_blocking(&self.cell, find_mismatch).await? {
+        if let Some((range, _)) = run_blocking(&self.node, find_mismatch).await? {
             let object_name = self.object_name;
             let offset = self.offset + range.start as u64;
             return Err(ArchiveError::InvalidPiece {

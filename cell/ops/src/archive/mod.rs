@@ -52,8 +52,8 @@ struct CallerBucket {
 }
 
 impl CallerBucket {
-    async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<Self, OpError> {
-        Self::in_view(Arc::new(cell.linearizable_view(caller).await?), caller, name)
+    async fn open(node: &NodeContext, caller: &Caller, name: &str) -> Result<Self, OpError> {
+        Self::in_view(Arc::new(node.linearizable_view(caller).await?), caller, name)
     }
 
     fn in_view(view: Arc<IndexView>, caller: &Caller, name: &str) -> Result<Self, OpError> {
@@ -76,25 +76,25 @@ impl CallerBucket {
     /// Returns the encryption key of an object, if the caller may use it.
     async fn data_key(
         &self,
-        cell: &NodeContext,
+        node: &NodeContext,
         caller: &Caller,
         key: &str,
         object: &Object,
     ) -> Result<Option<DataKey>, OpError> {
         let location = ObjectLocation { owner: self.record.owner, bucket: &self.name, key };
-        data_keys::load_for_object(cell, caller, &self.view, (location, object.encryption.as_ref()), None).await
+        data_keys::load_object_key(node, caller, &self.view, (location, object.encryption.as_ref()), None).await
     }
 
     /// Runs many lookups on the blocking pool.
     async fn run_blocking_lookups<T: Send + 'static>(
         &self,
-        cell: &NodeContext,
+        node: &NodeContext,
         caller: &Caller,
         work: impl FnOnce(&Self, &Caller) -> Result<T, OpError> + Send + 'static,
     ) -> Result<T, OpError> {
         let bucket = self.clone();
         let caller = caller.clone();
-        run_blocking(cell, move || work(&bucket, &caller)).await
+        run_blocking(node, move || work(&bucket, &caller)).await
     }
 }
 
@@ -106,13 +106,13 @@ pub fn foreign_bucket_error(bucket: &str) -> OpError {
 /// Waits until admission control admits work of this cost. The work is not used as a latency sample, so its duration
 /// does not affect the node's concurrency limit.
 async fn admit_stage(caller: &Caller, cost: Cost) -> Result<Option<AdmissionPermit>, OpError> {
-    Ok(caller.admit_stage(cost).await?.map(AdmissionPermit::untimed))
+    Ok(caller.admit_stage(cost).await?.map(AdmissionPermit::without_latency_sample))
 }
 
 /// Returns a context with unlimited memory budgets, for work whose memory is already reserved. Reserving it again could
 /// deadlock, because requests would hold some memory while waiting for more.
-fn with_unlimited_budgets(cell: &NodeContext) -> NodeContext {
-    NodeContext { budgets: MemoryBudgets::new(u64::MAX), ..cell.clone() }
+fn with_unlimited_budgets(node: &NodeContext) -> NodeContext {
+    NodeContext { memory_budgets: MemoryBudgets::new(u64::MAX), ..node.clone() }
 }
 
 /// Rejects empty or repeated keys, because the order of two writes to one key would be undefined.

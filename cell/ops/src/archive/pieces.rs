@@ -1,7 +1,7 @@
 //! ListPieces, GetPieceFilter and FindPieces: tell a client which pieces (units of deduplication) it need not send. If
 //! a response omits a piece, the only cost is bandwidth.
 //!
-//! Pieces are stored in blobs called packs, each with a table of its pieces. A hint is an index entry that maps a
+//! Pieces are stored in blobs called packs, each with a table of its pieces. The fingerprint index maps a prefix of a
 //! fingerprint to the pack that probably has the piece.
 
 use super::{CallerBucket, admit_stage};
@@ -29,12 +29,12 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     KEYS_LISTED_PER_UNIT,
-    archive::{HINTS_PER_PAGE, HINTS_PER_UNIT, TABLES_READ_MAX},
+    archive::{FINGERPRINTS_PER_ADMISSION_UNIT, FINGERPRINTS_PER_PAGE, PACK_TABLES_READ_MAX},
 };
 use bulkhead_pieces::{
     Fingerprint,
     filter::BloomFilter,
-    limits::{FILTER_HINTS_MAX, PAGE_PIECES_MAX},
+    limits::{FILTER_FINGERPRINTS_MAX, PIECES_PER_PAGE_MAX},
     messages::{FoundPieces, ObjectName, Piece, PieceFilter, PieceList},
 };
 use bulkhead_policy::{ConditionValueList, Key};
@@ -50,76 +50,91 @@ use std::{
 /// # Errors
 /// Fails in the same cases as GetObject.
 pub async fn list(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     name: &ObjectName,
     mut offset: u64,
 ) -> Result<PieceList, OpError> {
-    let (bucket, blobs) = open(cell, caller, &name.bucket).await?;
+    let (bucket, blob_store) = open_bucket_and_blob_store(node, caller, &name.bucket).await?;
     let object = bucket.readable_object(caller, &name.key)?;
     let mut pieces = Vec::new();
-    let mut tables = BTreeMap::new();
+    let mut pack_tables = BTreeMap::new();
     for run in object.runs(offset..object.len) {
         if let Some(pack) = run.source.filter(|source| source.piece_count > 0) {
-            let is_full = tables.len() == TABLES_READ_MAX;
-            let table = match tables.entry(pack.segment.blob) {
+            let is_full = pack_tables.len() == PACK_TABLES_READ_MAX;
+            let table = match pack_tables.entry(pack.segment.blob) {
                 btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
                 btree_map::Entry::Vacant(_) if is_full => break,
-                btree_map::Entry::Vacant(vacant) => vacant.insert(read_table(&blobs, pack).await?),
+                btree_map::Entry::Vacant(vacant) => vacant.insert(read_pack_table_or_empty(&blob_store, pack).await?),
             };
             pieces.extend(pieces_in_run(table, run, offset));
         }
 
-        if let Some(first_excess_piece) = pieces.get(PAGE_PIECES_MAX) {
+        if let Some(first_excess_piece) = pieces.get(PIECES_PER_PAGE_MAX) {
             offset = first_excess_piece.offset;
             break;
         }
         offset += run.len;
     }
 
-    pieces.truncate(PAGE_PIECES_MAX);
-    let next = (!tables.is_empty() && offset < object.len).then_some(offset);
-    Ok(PieceList { key: fingerprint_key(&blobs.secret).0, etag: etag::format(&object.etag), pieces, next })
+    pieces.truncate(PIECES_PER_PAGE_MAX);
+    let next = (!pack_tables.is_empty() && offset < object.len).then_some(offset);
+    Ok(PieceList {
+        fingerprint_key: fingerprint_key(&blob_store.secret).0,
+        etag: etag::format(&object.etag),
+        pieces,
+        next_offset: next,
+    })
 }
 
-/// Handles GetPieceFilter: returns a filter of the account's hints, with which a client can guess which pieces are
-/// stored.
+/// Handles GetPieceFilter: returns a Bloom filter of the account's fingerprint index, with which a client can guess
+/// which pieces are stored.
 ///
 /// # Errors
 /// Returns [`OpError::AccessDenied`] if the caller lacks the permission for the whole account.
-pub async fn filter(cell: &NodeContext, caller: &Caller, bucket: &str) -> Result<PieceFilter, OpError> {
+pub async fn build_filter(node: &NodeContext, caller: &Caller, bucket: &str) -> Result<PieceFilter, OpError> {
     authorise_in_account(caller, Call::GetPieceFilter.permission(), "arn:aws:s3:::*")?;
-    let (bucket, blobs) = open(cell, caller, bucket).await?;
-    let key = fingerprint_key(&blobs.secret).0;
-    caller.release_units();
+    let (bucket, blob_store) = open_bucket_and_blob_store(node, caller, bucket).await?;
+    let key = fingerprint_key(&blob_store.secret).0;
+    caller.release_admission_permit();
 
-    let memory_bytes = (FILTER_HINTS_MAX * size_of::<u64>()) as u64;
-    let _share = cell.budgets.outgoing.for_account(caller.account).acquire_up_to(memory_bytes).await?;
-    let mut hints = Vec::new();
+    let memory_bytes = (FILTER_FINGERPRINTS_MAX * size_of::<u64>()) as u64;
+    let _memory_reservation =
+        node.memory_budgets.outgoing.for_account(caller.account).acquire_up_to(memory_bytes).await?;
+    let mut fingerprint_prefixes = Vec::new();
     let mut next = Some(0);
     while let Some(from) = next {
-        if hints.len() >= FILTER_HINTS_MAX {
-            return Ok(PieceFilter { key, filter: BloomFilter::default() });
+        if fingerprint_prefixes.len() >= FILTER_FINGERPRINTS_MAX {
+            return Ok(PieceFilter { fingerprint_key: key, filter: BloomFilter::default() });
         }
-        let _permit = admit_stage(caller, Cost::from_units(HINTS_PER_PAGE as u64 / HINTS_PER_UNIT)).await?;
-        let page = bucket.run_blocking_lookups(cell, caller, move |bucket, _| page_of_hints(bucket, from)).await?;
-        next = page.get(HINTS_PER_PAGE - 1).and_then(|last| last.checked_add(1));
-        hints.extend(page);
+        let _permit =
+            admit_stage(caller, Cost::from_units(FINGERPRINTS_PER_PAGE as u64 / FINGERPRINTS_PER_ADMISSION_UNIT))
+                .await?;
+        let page =
+            bucket.run_blocking_lookups(node, caller, move |bucket, _| read_fingerprint_page(bucket, from)).await?;
+        next = page.get(FINGERPRINTS_PER_PAGE - 1).and_then(|last| last.checked_add(1));
+        fingerprint_prefixes.extend(page);
     }
 
-    run_blocking(cell, move || Ok(PieceFilter { key, filter: BloomFilter::from_hints(&hints) })).await
+    run_blocking(node, move || {
+        Ok(PieceFilter { fingerprint_key: key, filter: BloomFilter::from_prefixes(&fingerprint_prefixes) })
+    })
+    .await
 }
 
-fn page_of_hints(bucket: &CallerBucket, from: u64) -> Result<Vec<u64>, OpError> {
+fn read_fingerprint_page(bucket: &CallerBucket, from: u64) -> Result<Vec<u64>, OpError> {
     let first_row = keys::sharing::pack_by_fingerprint(bucket.record.owner, from);
     let prefix = keys::sharing::fingerprint_index_prefix(bucket.record.owner);
     let mut cursor = bucket.view.reader().cursor(first_row.family);
     let mut page = Vec::new();
     cursor.seek(&first_row.key)?;
 
-    while let Some((hint, _)) = keys::entry_with_prefix(&*cursor, &prefix).filter(|_| page.len() < HINTS_PER_PAGE) {
-        let hint = hint.try_into().map_err(|_| OpError::Internal("the key of a hint is malformed".into()))?;
-        page.push(u64::from_be_bytes(hint));
+    while let Some((fingerprint_prefix, _)) =
+        keys::entry_with_prefix(&*cursor, &prefix).filter(|_| page.len() < FINGERPRINTS_PER_PAGE)
+    {
+        let fingerprint_prefix =
+            fingerprint_prefix.try_into().map_err(|_| OpError::Internal("the key of a hint is malformed".into()))?;
+        page.push(u64::from_be_bytes(fingerprint_prefix));
         cursor.advance()?;
     }
 
@@ -131,21 +146,23 @@ fn page_of_hints(bucket: &CallerBucket, from: u64) -> Result<Vec<u64>, OpError> 
 /// # Errors
 /// Fails if the bucket does not belong to the account, or the index or a node cannot be read.
 pub async fn find(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     bucket: &str,
     fingerprints: Vec<Fingerprint>,
 ) -> Result<FoundPieces, OpError> {
-    let (bucket, blobs) = open(cell, caller, bucket).await?;
+    let (bucket, blob_store) = open_bucket_and_blob_store(node, caller, bucket).await?;
     let mut unmatched_fingerprints: BTreeSet<Fingerprint> = fingerprints.iter().copied().collect();
     let permit = admit_stage(caller, Cost::from_units(fingerprints.len() as u64 / KEYS_LISTED_PER_UNIT)).await?;
-    let packs = bucket.run_blocking_lookups(cell, caller, move |bucket, _| hinted_packs(bucket, &fingerprints)).await?;
+    let packs = bucket
+        .run_blocking_lookups(node, caller, move |bucket, _| find_packs_by_fingerprints(bucket, &fingerprints))
+        .await?;
     drop(permit);
 
     let mut pieces_by_object = BTreeMap::<ObjectName, Vec<Piece>>::new();
     for pack in packs {
         let (name, object) = match bucket
-            .run_blocking_lookups(cell, caller, move |caller_bucket, caller| {
+            .run_blocking_lookups(node, caller, move |caller_bucket, caller| {
                 find_referencing_object(caller_bucket, caller, pack)
             })
             .await
@@ -154,7 +171,7 @@ pub async fn find(
             result => result?,
         };
 
-        let table = read_table(&blobs, pack).await?;
+        let table = read_pack_table_or_empty(&blob_store, pack).await?;
         let mut offset = 0;
         for run in object.runs(0..object.len) {
             if run.source == Some(pack) {
@@ -171,17 +188,17 @@ pub async fn find(
     Ok(FoundPieces { objects: pieces_by_object.into_iter().collect() })
 }
 
-fn hinted_packs(bucket: &CallerBucket, fingerprints: &[Fingerprint]) -> Result<Vec<SourceBlob>, OpError> {
+fn find_packs_by_fingerprints(bucket: &CallerBucket, fingerprints: &[Fingerprint]) -> Result<Vec<SourceBlob>, OpError> {
     let mut packs = Vec::new();
     for fingerprint in fingerprints {
         let pack = sharing::find_pack_by_fingerprint(bucket.view.reader(), bucket.record.owner, fingerprint.prefix())?;
-        packs.extend(pack.filter(|pack| packs.len() < TABLES_READ_MAX && !packs.contains(pack)));
+        packs.extend(pack.filter(|pack| packs.len() < PACK_TABLES_READ_MAX && !packs.contains(pack)));
     }
     Ok(packs)
 }
 
-/// The current object at the key that first stored a pack. The response reveals that key, so the caller must also be
-/// allowed to list it.
+/// Returns the current object at the key whose upload first stored a pack. The response reveals that key, so the caller
+/// must also be allowed to list it.
 fn find_referencing_object(
     caller_bucket: &CallerBucket,
     caller: &Caller,
@@ -202,16 +219,20 @@ fn find_referencing_object(
     Ok((ObjectName { bucket: name, key }, object))
 }
 
-async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(CallerBucket, AccountBlobStore), OpError> {
-    upgrade::require_format(cell, caller, V14, "Deduplication").await?;
-    let bucket = CallerBucket::open(cell, caller, name).await?;
-    let key = cell.get_or_create_account_key(caller, bucket.record.owner).await?;
-    Ok((bucket, AccountBlobStore::new(cell, caller, key.account, &key.secret)))
+async fn open_bucket_and_blob_store(
+    node: &NodeContext,
+    caller: &Caller,
+    name: &str,
+) -> Result<(CallerBucket, AccountBlobStore), OpError> {
+    upgrade::require_format(node, caller, V14, "Deduplication").await?;
+    let bucket = CallerBucket::open(node, caller, name).await?;
+    let key = node.get_or_create_account_key(caller, bucket.record.owner).await?;
+    Ok((bucket, AccountBlobStore::new(node, caller, key.account, &key.secret)))
 }
 
 /// Reads a pack's table of pieces. A damaged table is treated as empty, so that the client sends those pieces again.
-async fn read_table(blobs: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
-    match pack::read_table(blobs, pack).await {
+async fn read_pack_table_or_empty(blob_store: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
+    match pack::read_table(blob_store, pack).await {
         Err(OpError::Internal(reason)) => {
             tracing::warn!(pack = ?pack.segment.blob, why = %reason, "cannot read the table of a pack, so its pieces \
                 are not offered");
@@ -221,8 +242,8 @@ async fn read_table(blobs: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<Ta
     }
 }
 
-/// Returns the pieces that lie entirely within a run, a byte range of the pack that starts at `offset` of its object.
-/// The pack's other pieces are excluded, because they may belong to objects that the caller cannot read.
+/// Returns the pieces that lie entirely within `run`, a byte range of the pack. `offset` is the position of the run in
+/// its object. The pack's other pieces are excluded, because they may belong to objects that the caller cannot read.
 fn pieces_in_run(table: &[TableEntry], run: Run, offset: u64) -> impl Iterator<Item = Piece> {
     table[table.partition_point(|entry| entry.offset < run.offset)..]
         .iter()

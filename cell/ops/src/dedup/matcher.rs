@@ -12,7 +12,8 @@ use bulkhead_cell_index::{
     sharing,
 };
 use bulkhead_cell_limits::dedup::{
-    BATCH_PACKS_KEPT, BATCH_PACKS_MAX, BATCH_TABLES_MAX, READ_AHEAD_SHORT_SLICES, TABLES_CACHED_MAX,
+    PACKS_KEPT_IF_FRAGMENTED, PACKS_PER_BATCH_MAX, SHORT_READS_IN_FLIGHT_MAX, TABLE_READS_PER_BATCH_MAX,
+    TABLES_CACHED_MAX,
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
@@ -25,8 +26,8 @@ use std::{
 /// The pack that contains a piece and the piece's offset in it, or `None` if the piece was not found.
 type PieceMatch = Option<(SourceBlob, u64)>;
 
-pub(super) struct Matcher<'b> {
-    blobs: &'b AccountBlobStore,
+pub(super) struct PieceMatcher<'b> {
+    blob_store: &'b AccountBlobStore,
     /// The runs (byte ranges of blobs) that form the object's previous version, starting at the current position in the
     /// body.
     previous_runs: VecDeque<Run>,
@@ -40,29 +41,29 @@ struct PackTable {
     offsets: BTreeMap<Fingerprint, u64>,
 }
 
-impl<'b> Matcher<'b> {
-    pub fn new(blobs: &'b AccountBlobStore, previous_runs: Vec<Run>) -> Self {
-        Self { blobs, previous_runs: previous_runs.into(), tables: VecDeque::new() }
+impl<'b> PieceMatcher<'b> {
+    pub fn new(blob_store: &'b AccountBlobStore, previous_runs: Vec<Run>) -> Self {
+        Self { blob_store, previous_runs: previous_runs.into(), tables: VecDeque::new() }
     }
 
     /// Returns a verified location for each piece that does not need to be stored.
     pub async fn find(&mut self, pieces: &[Piece]) -> Result<Vec<PieceMatch>, OpError> {
         for pack in self.candidate_packs(pieces)? {
-            let entries = skip_if_unreadable(pack, pack::read_table(self.blobs, pack).await)?;
+            let entries = skip_if_unreadable(pack, pack::read_table(self.blob_store, pack).await)?;
             let offsets = entries.into_iter().flatten().map(|entry| (entry.fingerprint, entry.offset)).collect();
             self.tables.push_back(PackTable { pack, offsets });
         }
 
         let mut matches = assign_to_packs(&self.tables, pieces);
-        let checks: Vec<_> = contiguous_groups(pieces, &matches)
+        let comparisons: Vec<_> = contiguous_groups(pieces, &matches)
             .into_iter()
             .map(|(pack, byte_range, piece_indexes)| {
-                find_mismatch(self.blobs, pack, byte_range, &pieces[piece_indexes]).boxed()
+                pack_if_mismatched(self.blob_store, pack, byte_range, &pieces[piece_indexes]).boxed()
             })
             .collect();
 
         let failed_packs: Vec<Option<SourceBlob>> =
-            stream::iter(checks).buffered(READ_AHEAD_SHORT_SLICES).try_collect().await?;
+            stream::iter(comparisons).buffered(SHORT_READS_IN_FLIGHT_MAX).try_collect().await?;
         for pack in failed_packs.into_iter().flatten() {
             self.tables.iter_mut().filter(|table| table.pack == pack).for_each(|table| table.offsets.clear());
             matches
@@ -76,7 +77,7 @@ impl<'b> Matcher<'b> {
 
     /// Returns the packs that may contain these pieces and whose tables are not cached yet.
     fn candidate_packs(&mut self, pieces: &[Piece]) -> Result<Vec<SourceBlob>, OpError> {
-        let view = self.blobs.cell.index.local_view();
+        let view = self.blob_store.node.index.local_view();
         let mut suggested_packs = Vec::new();
         let mut remaining_bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
         while let Some(run) = self.previous_runs.front_mut().filter(|_| remaining_bytes > 0) {
@@ -92,33 +93,33 @@ impl<'b> Matcher<'b> {
         for piece in pieces {
             suggested_packs.extend(sharing::find_pack_by_fingerprint(
                 view.reader(),
-                self.blobs.account,
+                self.blob_store.account,
                 piece.fingerprint().prefix(),
             )?);
         }
 
-        let mut new_packs = Vec::new();
+        let mut uncached_packs = Vec::new();
         for pack in suggested_packs {
-            if new_packs.len() < BATCH_TABLES_MAX
-                && !new_packs.contains(&pack)
+            if uncached_packs.len() < TABLE_READS_PER_BATCH_MAX
+                && !uncached_packs.contains(&pack)
                 && self.tables.iter().all(|table| table.pack != pack)
             {
-                new_packs.push(pack);
+                uncached_packs.push(pack);
             }
         }
 
-        Ok(new_packs)
+        Ok(uncached_packs)
     }
 }
 
 /// Assigns pieces to as few packs as possible, by repeatedly choosing the pack that contains the most unmatched bytes.
-/// To limit fragmentation, if more than `BATCH_PACKS_MAX` packs are needed, only the matches in the first
-/// `BATCH_PACKS_KEPT` are kept.
+/// To limit fragmentation, if more than `PACKS_PER_BATCH_MAX` packs are needed, only the matches in the first
+/// `PACKS_KEPT_IF_FRAGMENTED` packs are kept.
 fn assign_to_packs(tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceMatch> {
     let mut matches: Vec<PieceMatch> = vec![None; pieces.len()];
     let mut used_packs = Vec::new();
     let offset_in_pack = |table: &PackTable, piece: &Piece| table.offsets.get(&piece.fingerprint()).copied();
-    while used_packs.len() <= BATCH_PACKS_MAX {
+    while used_packs.len() <= PACKS_PER_BATCH_MAX {
         let matchable_bytes = |table: &PackTable| -> usize {
             let unmatched = pieces.iter().zip(&matches).filter(|(_, piece_match)| piece_match.is_none());
             unmatched.filter_map(|(piece, _)| offset_in_pack(table, piece).map(|_| piece.bytes.len())).sum()
@@ -138,7 +139,7 @@ fn assign_to_packs(tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceM
 
     matches
         .into_iter()
-        .map(|piece_match| piece_match.filter(|(pack, _)| used_packs[..BATCH_PACKS_KEPT].contains(pack)))
+        .map(|piece_match| piece_match.filter(|(pack, _)| used_packs[..PACKS_KEPT_IF_FRAGMENTED].contains(pack)))
         .collect()
 }
 
@@ -165,37 +166,37 @@ fn contiguous_groups(pieces: &[Piece], matches: &[PieceMatch]) -> Vec<(SourceBlo
 
 /// Compares `byte_range` of the pack with the pieces. Returns the pack if the bytes differ or cannot be read, and
 /// `None` if they match.
-async fn find_mismatch(
-    blobs: &AccountBlobStore,
+async fn pack_if_mismatched(
+    blob_store: &AccountBlobStore,
     pack: SourceBlob,
     byte_range: Range<u64>,
     pieces: &[Piece],
 ) -> Result<Option<SourceBlob>, OpError> {
-    let comparison = blobs.read(pack, byte_range).await.and_then(|stored| {
+    let comparison = blob_store.read(pack, byte_range).await.and_then(|stored| {
         let mismatch_error =
             || OpError::Internal("a piece differs from the stored one with the same fingerprint".into());
-        is_equal(&stored, pieces).then_some(()).ok_or_else(mismatch_error)
+        stored_bytes_match_pieces(&stored, pieces).then_some(()).ok_or_else(mismatch_error)
     });
     Ok(skip_if_unreadable(pack, comparison)?.is_none().then_some(pack))
 }
 
-fn is_equal(stored: &[Bytes], pieces: &[Piece]) -> bool {
+fn stored_bytes_match_pieces(stored: &[Bytes], pieces: &[Piece]) -> bool {
     let mut stored = stored.iter();
-    let mut slice = &[][..];
+    let mut stored_slice = &[][..];
     for mut piece in pieces.iter().map(|piece| &piece.bytes[..]) {
         while !piece.is_empty() {
-            if slice.is_empty() {
+            if stored_slice.is_empty() {
                 let Some(next) = stored.next() else { return false };
-                slice = next;
+                stored_slice = next;
             }
 
-            let common_len = piece.len().min(slice.len());
-            if piece[..common_len] != slice[..common_len] {
+            let common_len = piece.len().min(stored_slice.len());
+            if piece[..common_len] != stored_slice[..common_len] {
                 return false;
             }
 
             piece = &piece[common_len..];
-            slice = &slice[common_len..];
+            stored_slice = &stored_slice[common_len..];
         }
     }
 

@@ -30,7 +30,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX,
-    dedup::{LOOKUP_BATCH_BYTES, PACK_TARGET_BYTES, UPLOAD_PIECES_REMEMBERED_MAX},
+    dedup::{LOOKUP_BATCH_BYTES, PACK_TARGET_BYTES, RECENT_PIECES_MAX},
 };
 use bulkhead_pieces::{Fingerprint, FingerprintKey};
 use bytes::Bytes;
@@ -39,7 +39,7 @@ use futures::{
     future::{BoxFuture, try_join},
     stream::FuturesUnordered,
 };
-use matcher::Matcher;
+use matcher::PieceMatcher;
 use pack::PackWriter;
 use std::{collections::BTreeMap, pin::pin};
 
@@ -48,59 +48,59 @@ pub fn fingerprint_key(account_key: &Secret) -> FingerprintKey {
     FingerprintKey(account_key.derive_bytes("fingerprints", &[]))
 }
 
-/// Whether a body with this key and length is deduplicated in the bucket. The node's view of the setting may be stale,
-/// which is harmless.
+/// Whether a body with this encryption key and length is deduplicated in the bucket. The node's view of the setting may
+/// be stale, which is harmless.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
 pub fn should_deduplicate(
-    cell: &NodeContext,
+    node: &NodeContext,
     bucket: &Bucket,
-    key: Option<&DataKey>,
+    data_key: Option<&DataKey>,
     len: Option<u64>,
 ) -> Result<bool, OpError> {
-    Ok(len.is_none_or(|len| len > cell.chunking.inline_bytes_max.unwrap_or(0).into())
-        && key.is_some_and(|key| key.encryption.key_kind == KeyKind::Account)
-        && keys::buckets::deduplication(bucket.id).get(cell.index.local_view().reader())?.is_some())
+    Ok(len.is_none_or(|len| len > node.chunking.inline_bytes_max.unwrap_or(0).into())
+        && data_key.is_some_and(|data_key| data_key.encryption.key_kind == KeyKind::Account)
+        && keys::buckets::deduplication(bucket.id).get(node.index.local_view().reader())?.is_some())
 }
 
-/// Returns the [estimated size](manifest::estimated_metadata_size) in bytes of the manifest (the list of pack ranges
-/// that form an object) for a body of `len` bytes that shares no data.
+/// Returns the [estimated size](manifest::estimated_metadata_size) in bytes of the manifest for a body of `len` bytes
+/// that has no duplicate pieces.
 pub(super) fn min_manifest_bytes(len: Option<u64>) -> u32 {
     let pack_count =
         usize::try_from(len.unwrap_or(PART_BYTES_MAX).min(PART_BYTES_MAX) / PACK_TARGET_BYTES).unwrap_or(0) + 1;
     manifest::estimated_metadata_size(pack_count, pack_count)
 }
 
-/// Stores the new pieces of `body`. `previous_runs` is the data that the body probably replaces. No more pieces are
-/// shared once the estimated size of the manifest reaches `manifest_bytes_max`.
+/// Stores the new pieces of `body`. `previous_runs` is the data that the body probably replaces. Once the estimated
+/// size of the manifest reaches `manifest_bytes_max`, the remaining pieces are stored without deduplication.
 pub(super) fn store(
-    blobs: &AccountBlobStore,
+    blob_store: &AccountBlobStore,
     body: Body,
     previous_runs: Vec<Run>,
     manifest_bytes_max: u32,
 ) -> BoxFuture<'_, Result<StagedData, OpError>> {
     Box::pin(async move {
-        let AccountBlobStore { cell, caller, .. } = blobs;
+        let AccountBlobStore { node, caller, .. } = blob_store;
         let Body { stream, len, declared_digests } = body;
         check_size_limit(len.unwrap_or(0))?;
 
         // Allow about as many chunks in flight as an ordinary upload has. One flush writes either one large chunk or
         // several small ones, so fewer flushes are allowed if chunks are small.
-        let flushes_max = if cell.chunking.chunk_bytes < LOOKUP_BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
+        let flushes_max = if node.chunking.chunk_bytes < LOOKUP_BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
 
         // Reserve the memory for the whole request at once. Requests that held some memory while waiting for more could
         // deadlock.
-        let budget = cell.budgets.incoming.for_account(caller.account);
+        let budget = node.memory_budgets.incoming.for_account(caller.account);
         let needed_bytes = u64::from(LOOKUP_BATCH_BYTES)
-            + flushes_max as u64 * u64::from(cell.chunking.chunk_bytes.max(LOOKUP_BATCH_BYTES));
-        let _memory_share = budget.acquire_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
+            + flushes_max as u64 * u64::from(node.chunking.chunk_bytes.max(LOOKUP_BATCH_BYTES));
+        let _memory_reservation = budget.acquire_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
         let unlimited_budget = MemoryBudget::without_reserve(u64::MAX);
         let mut chunk_reader = ChunkReader::new(stream, len, LOOKUP_BATCH_BYTES, None, &unlimited_budget);
         let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
-        let mut body_hasher = BodyHasher::new(&cell.md5_pool, algorithm, declared_digests.sha256.is_some());
+        let mut body_hasher = BodyHasher::new(&node.md5_pool, algorithm, declared_digests.sha256.is_some());
         let mut builder =
-            RunBuilder::new(blobs, previous_runs, manifest_bytes_max.saturating_sub(min_manifest_bytes(len)));
+            RunBuilder::new(blob_store, previous_runs, manifest_bytes_max.saturating_sub(min_manifest_bytes(len)));
         let mut batch = None;
         let mut flushes = FuturesUnordered::new();
 
@@ -109,7 +109,7 @@ pub(super) fn store(
                 let next = tokio::select! {
                     biased;
                     next = chunk_reader.next_plaintext() => next?,
-                    () = budget.wait_until_share_must_yield() => return Err(BodyError::TooSlow.into()),
+                    () = budget.wait_until_must_release() => return Err(BodyError::TooSlow.into()),
                 };
 
                 let bytes = next.as_ref().map(|(bytes, _)| bytes.clone());
@@ -133,14 +133,17 @@ pub(super) fn store(
         let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.pack_writer.finish()).await?;
         let body_digests = body_hasher.finish().await?;
         digests::verify_declared(declared_digests, &body_digests)?;
-        builder.sources.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
+        builder.referenced_packs.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
 
-        let resolve_source =
-            |Run { source, offset, len }| Run { source: source.map(|blob| builder.sources[&blob]), offset, len };
-        let AssembledLayout { segments, manifest, origin_blob_ids: origins } =
+        let resolve_source = |Run { source, offset, len }| Run {
+            source: source.map(|blob| builder.referenced_packs[&blob]),
+            offset,
+            len,
+        };
+        let AssembledLayout { segments, manifest, origin_blob_ids } =
             builder.runs.into_iter().map(resolve_source).collect();
         let (new_blobs, leases) =
-            packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.hints), pack.lease)).unzip();
+            packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.fingerprint_prefixes), pack.lease)).unzip();
 
         Ok(StagedData {
             body: VerifiedBody {
@@ -150,9 +153,9 @@ pub(super) fn store(
                 inline_data: None,
             },
             layout: Layout::Segments(segments),
-            shared: Some(SharedData {
+            shared_data: Some(SharedData {
                 manifest,
-                origins,
+                origin_blob_ids,
                 references: BlobReferences { new_blobs, source_bucket: None },
             }),
             leases,
@@ -160,16 +163,16 @@ pub(super) fn store(
     })
 }
 
-/// Runs `step` once fewer than `max` flushes are in progress, and keeps polling the flushes meanwhile. The caller must
-/// await any flushes that are still in progress afterwards.
+/// Runs `step` once fewer than `flushes_max` flushes are in progress, and keeps polling the flushes meanwhile. The
+/// caller must await any flushes that are still in progress afterwards.
 async fn run_while_flushing<T>(
     flushes: &mut FuturesUnordered<BoxFuture<'_, Result<(), OpError>>>,
-    max: usize,
+    flushes_max: usize,
     step: impl Future<Output = Result<T, OpError>>,
 ) -> Result<T, OpError> {
     let mut step = pin!(step);
     loop {
-        let is_below_max = flushes.len() < max;
+        let is_below_max = flushes.len() < flushes_max;
         tokio::select! {
             biased;
             Some(flushed) = flushes.next() => flushed?,
@@ -192,8 +195,8 @@ impl Piece {
 
 /// Collects the runs (byte ranges of packs) that form a body.
 struct RunBuilder<'b> {
-    blobs: &'b AccountBlobStore,
-    matcher: Matcher<'b>,
+    blob_store: &'b AccountBlobStore,
+    matcher: PieceMatcher<'b>,
     pack_writer: PackWriter<'b>,
     /// The start of a piece that continues in the next batch.
     partial_piece: Vec<u8>,
@@ -202,37 +205,46 @@ struct RunBuilder<'b> {
     recent_pieces: BTreeMap<[u8; 32], Run<BlobId>>,
     runs: Vec<Run<BlobId>>,
     /// The existing packs that the runs reference.
-    sources: BTreeMap<BlobId, SourceBlob>,
+    referenced_packs: BTreeMap<BlobId, SourceBlob>,
     manifest_bytes_max: u32,
 }
 
 impl<'b> RunBuilder<'b> {
-    fn new(blobs: &'b AccountBlobStore, previous_runs: Vec<Run>, manifest_bytes_max: u32) -> Self {
-        let matcher = Matcher::new(blobs, previous_runs);
-        let pack_writer = PackWriter::new(blobs);
-        let (partial_piece, recent_pieces, runs, sources) = Default::default();
-        Self { blobs, matcher, pack_writer, partial_piece, recent_pieces, runs, sources, manifest_bytes_max }
+    fn new(blob_store: &'b AccountBlobStore, previous_runs: Vec<Run>, manifest_bytes_max: u32) -> Self {
+        let matcher = PieceMatcher::new(blob_store, previous_runs);
+        let pack_writer = PackWriter::new(blob_store);
+        let (partial_piece, recent_pieces, runs, referenced_packs) = Default::default();
+        Self {
+            blob_store,
+            matcher,
+            pack_writer,
+            partial_piece,
+            recent_pieces,
+            runs,
+            referenced_packs,
+            manifest_bytes_max,
+        }
     }
 
     /// Adds the next batch of bytes. The boolean in `batch` is true for the last batch.
     async fn add(&mut self, batch: Option<(Bytes, bool)>) -> Result<(), OpError> {
         let Some((bytes, is_last_batch)) = batch else { return Ok(()) };
-        let pieces = self.cut_into_pieces(bytes, is_last_batch).await?;
-        let may_share =
-            manifest::estimated_metadata_size(self.sources.len(), self.runs.len()) < self.manifest_bytes_max;
-        let matches = if may_share { self.matcher.find(&pieces).await? } else { vec![None; pieces.len()] };
+        let pieces = self.split_into_pieces(bytes, is_last_batch).await?;
+        let may_deduplicate =
+            manifest::estimated_metadata_size(self.referenced_packs.len(), self.runs.len()) < self.manifest_bytes_max;
+        let matches = if may_deduplicate { self.matcher.find(&pieces).await? } else { vec![None; pieces.len()] };
         for (piece, piece_match) in pieces.into_iter().zip(matches) {
             let len = piece.bytes.len() as u64;
             let run = match (piece_match, self.recent_pieces.get(&piece.hash)) {
-                _ if piece.is_zeros && may_share => Run { source: None, offset: 0, len },
+                _ if piece.is_zeros && may_deduplicate => Run { source: None, offset: 0, len },
                 (Some((source, offset)), _) => {
-                    self.sources.insert(source.segment.blob, source);
+                    self.referenced_packs.insert(source.segment.blob, source);
                     Run { source: Some(source.segment.blob), offset, len }
                 }
-                (None, Some(run)) if may_share => *run,
+                (None, Some(run)) if may_deduplicate => *run,
                 (None, _) => {
                     let run = self.pack_writer.add(piece.fingerprint(), &piece.bytes).await?;
-                    if self.recent_pieces.len() >= UPLOAD_PIECES_REMEMBERED_MAX {
+                    if self.recent_pieces.len() >= RECENT_PIECES_MAX {
                         self.recent_pieces.clear();
                     }
                     self.recent_pieces.insert(piece.hash, run);
@@ -246,17 +258,17 @@ impl<'b> RunBuilder<'b> {
         Ok(())
     }
 
-    async fn cut_into_pieces(&mut self, bytes: Bytes, is_last_batch: bool) -> Result<Vec<Piece>, OpError> {
-        let AccountBlobStore { cell, caller, secret, .. } = self.blobs;
+    async fn split_into_pieces(&mut self, bytes: Bytes, is_last_batch: bool) -> Result<Vec<Piece>, OpError> {
+        let AccountBlobStore { node, caller, secret, .. } = self.blob_store;
         let _permit = caller.admit_stage(Cost::for_read(bytes.len() as u64)).await?;
         let key = fingerprint_key(secret);
         let partial_piece = std::mem::take(&mut self.partial_piece);
-        let cut_task = cell.env.tasks.run_blocking_work(move || {
+        let split_task = node.env.tasks.run_blocking_work(move || {
             let data = if partial_piece.is_empty() { bytes } else { [&partial_piece[..], &bytes].concat().into() };
             let piece = |piece| Piece {
                 bytes: data.slice_ref(piece),
                 hash: key.hash(piece),
-                is_zeros: bulkhead_pieces::is_zeros(piece),
+                is_zeros: bulkhead_pieces::is_all_zeros(piece),
             };
 
             let pieces: Vec<Piece> = bulkhead_pieces::split_into_pieces(&data, is_last_batch).map(piece).collect();
@@ -265,7 +277,7 @@ impl<'b> RunBuilder<'b> {
         });
 
         let (pieces, partial_piece) =
-            cut_task.await.map_err(|error| OpError::NotExecuted(format!("the body was not hashed: {error}")))?;
+            split_task.await.map_err(|error| OpError::NotExecuted(format!("the body was not hashed: {error}")))?;
         self.partial_piece = partial_piece;
         Ok(pieces)
     }

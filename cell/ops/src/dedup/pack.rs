@@ -23,7 +23,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX,
-    dedup::{HINT_INTERVAL_BYTES, PACK_TARGET_BYTES},
+    dedup::{FINGERPRINT_SAMPLE_INTERVAL_BYTES, PACK_TARGET_BYTES},
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
@@ -43,11 +43,15 @@ pub struct TableEntry {
 ///
 /// # Errors
 /// Fails if the pack cannot be read or its table is inconsistent with its length.
-pub async fn read_table(blobs: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
-    let invalid = || OpError::Internal(format!("the table of pack {:x} is damaged", u128::from(pack.segment.blob)));
-    let table_start =
-        pack.segment.len.checked_sub(u64::from(pack.piece_count) * TABLE_ENTRY_BYTES as u64).ok_or_else(invalid)?;
-    let bytes = blobs.read(pack, table_start..pack.segment.len).await?.concat();
+pub async fn read_table(blob_store: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
+    let damaged_table_error =
+        || OpError::Internal(format!("the table of pack {:x} is damaged", u128::from(pack.segment.blob)));
+    let table_start = pack
+        .segment
+        .len
+        .checked_sub(u64::from(pack.piece_count) * TABLE_ENTRY_BYTES as u64)
+        .ok_or_else(damaged_table_error)?;
+    let bytes = blob_store.read(pack, table_start..pack.segment.len).await?.concat();
     let mut entries = Vec::new();
     let mut offset = 0;
 
@@ -57,34 +61,36 @@ pub async fn read_table(blobs: &AccountBlobStore, pack: SourceBlob) -> Result<Ve
         offset += u64::from(len);
     }
 
-    if offset == table_start || entries.is_empty() { Ok(entries) } else { Err(invalid()) }
+    if offset == table_start || entries.is_empty() { Ok(entries) } else { Err(damaged_table_error()) }
 }
 
-/// Returns the pack's hints: the fingerprint prefixes under which the index lists the pack, so that later uploads can
-/// find it. The first piece in every `HINT_INTERVAL_BYTES` provides one.
-pub fn fingerprint_hints(table: &[TableEntry]) -> Vec<u64> {
-    let groups = table.chunk_by(|entry, next| entry.offset / HINT_INTERVAL_BYTES == next.offset / HINT_INTERVAL_BYTES);
-    let mut hints: Vec<u64> = groups.map(|group| group[0].fingerprint.prefix()).collect();
+/// Returns the fingerprint prefixes under which the index lists the pack, so that later uploads can find it. Only a
+/// sample is indexed: the first piece in each span of `FINGERPRINT_SAMPLE_INTERVAL_BYTES`.
+pub fn indexed_fingerprint_prefixes(table: &[TableEntry]) -> Vec<u64> {
+    let groups = table.chunk_by(|entry, next| {
+        entry.offset / FINGERPRINT_SAMPLE_INTERVAL_BYTES == next.offset / FINGERPRINT_SAMPLE_INTERVAL_BYTES
+    });
+    let mut fingerprint_prefixes: Vec<u64> = groups.map(|group| group[0].fingerprint.prefix()).collect();
     // Also index the second-to-last piece. If bytes are inserted into a file and it is uploaded again, its content
     // shifts, so an upload part can begin with the last pieces of an old pack. The very last piece is of no use for
     // this: it was cut short by the end of its part, so it will not occur again.
     let penultimate_prefix = table.iter().nth_back(1).map(|entry| entry.fingerprint.prefix());
-    let penultimate_prefix = penultimate_prefix.filter(|prefix| !hints.contains(prefix));
-    hints.extend(penultimate_prefix);
-    hints
+    let penultimate_prefix = penultimate_prefix.filter(|prefix| !fingerprint_prefixes.contains(prefix));
+    fingerprint_prefixes.extend(penultimate_prefix);
+    fingerprint_prefixes
 }
 
 /// A newly written pack. It can be garbage-collected unless a committed command references it.
 pub struct NewPack {
     pub source: SourceBlob,
-    pub hints: Vec<u64>,
+    pub fingerprint_prefixes: Vec<u64>,
     /// Protects the pack from garbage collection. Must be held until the outcome of the command is known.
     pub lease: BlobLease,
 }
 
 /// Appends pieces to new packs. Full chunks stay in memory until the caller flushes them.
 pub struct PackWriter<'b> {
-    blobs: &'b AccountBlobStore,
+    blob_store: &'b AccountBlobStore,
     open_pack: Option<OpenPack>,
     closed_packs: Vec<NewPack>,
     full_chunks: Vec<(ChunkId, Bytes)>,
@@ -102,8 +108,8 @@ struct OpenPack {
 }
 
 impl<'b> PackWriter<'b> {
-    pub fn new(blobs: &'b AccountBlobStore) -> Self {
-        Self { blobs, open_pack: None, closed_packs: Vec::new(), full_chunks: Vec::new() }
+    pub fn new(blob_store: &'b AccountBlobStore) -> Self {
+        Self { blob_store, open_pack: None, closed_packs: Vec::new(), full_chunks: Vec::new() }
     }
 
     /// Appends a piece and returns its location.
@@ -111,13 +117,13 @@ impl<'b> PackWriter<'b> {
     /// # Errors
     /// Fails if no blob id can be obtained.
     pub async fn add(&mut self, fingerprint: Fingerprint, piece: &[u8]) -> Result<Run<BlobId>, OpError> {
-        let AccountBlobStore { cell, secret, .. } = self.blobs;
+        let AccountBlobStore { node, secret, .. } = self.blob_store;
         let pack = match &mut self.open_pack {
             Some(pack) => pack,
             None => {
-                let lease = cell.index.lease_blob_id(cell.commit_deadline()).await?;
+                let lease = node.index.lease_blob_id(node.commit_deadline()).await?;
                 let cipher = Box::new(BlobCipher::new(secret, lease.blob()));
-                let chunk_bytes = cell.chunking.chunk_bytes;
+                let chunk_bytes = node.chunking.chunk_bytes;
                 let (table, chunk) = Default::default();
                 self.open_pack.insert(OpenPack { lease, cipher, table, len: 0, chunk_bytes, chunk_index: 0, chunk })
             }
@@ -128,7 +134,7 @@ impl<'b> PackWriter<'b> {
         pack.table.push(TableEntry { fingerprint, offset: pack.len, len });
         pack.append(piece, &mut self.full_chunks);
         if pack.len >= PACK_TARGET_BYTES {
-            self.close();
+            self.close_pack();
         }
         Ok(run)
     }
@@ -136,8 +142,8 @@ impl<'b> PackWriter<'b> {
     /// Returns a future that stores the chunks that are currently full. More pieces can be added while it runs. After
     /// an error, the writer must be dropped.
     pub fn flush(&mut self) -> BoxFuture<'b, Result<(), OpError>> {
-        let AccountBlobStore { cell, caller, account, .. } = self.blobs;
-        let put = move |(id, bytes)| store::put_chunk(cell, caller, *account, id, bytes);
+        let AccountBlobStore { node, caller, account, .. } = self.blob_store;
+        let put = move |(id, bytes)| store::put_chunk(node, caller, *account, id, bytes);
         let chunks = stream::iter(std::mem::take(&mut self.full_chunks).into_iter().map(Ok));
         chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT_MAX, put).boxed()
     }
@@ -147,12 +153,12 @@ impl<'b> PackWriter<'b> {
     /// # Errors
     /// Fails if a chunk cannot be stored.
     pub async fn finish(mut self) -> Result<Vec<NewPack>, OpError> {
-        self.close();
+        self.close_pack();
         self.flush().await?;
         Ok(self.closed_packs)
     }
 
-    fn close(&mut self) {
+    fn close_pack(&mut self) {
         let Some(mut pack) = self.open_pack.take() else { return };
         let table = std::mem::take(&mut pack.table);
         for entry in &table {
@@ -163,10 +169,9 @@ impl<'b> PackWriter<'b> {
         self.full_chunks.push(pack.encrypt_chunk(true));
         let OpenPack { lease, len, chunk_bytes, .. } = pack;
         let blob = lease.blob();
-        let pieces = u32::try_from(table.len()).expect("a pack's piece count fits in a u32");
-        let source =
-            SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: blob, piece_count: pieces };
-        self.closed_packs.push(NewPack { source, hints: fingerprint_hints(&table), lease });
+        let piece_count = u32::try_from(table.len()).expect("a pack's piece count fits in a u32");
+        let source = SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: blob, piece_count };
+        self.closed_packs.push(NewPack { source, fingerprint_prefixes: indexed_fingerprint_prefixes(&table), lease });
     }
 }
 
@@ -188,9 +193,9 @@ impl OpenPack {
     fn encrypt_chunk(&mut self, is_last: bool) -> (ChunkId, Bytes) {
         let index = self.chunk_index;
         let len = u32::try_from(self.chunk.len()).expect("a chunk's length fits in a u32");
-        let stored = self.cipher.encrypt(ChunkPosition { index, len, is_last }, &self.chunk);
+        let ciphertext = self.cipher.encrypt(ChunkPosition { index, len, is_last }, &self.chunk);
         self.chunk.clear();
         self.chunk_index += 1;
-        (chunk_id(self.lease.blob(), index), stored.into())
+        (chunk_id(self.lease.blob(), index), ciphertext.into())
     }
 }

@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
     record::Layout,
     relocation::{BlobReplacement, ByteRanges, PackCommand},
 };
-use bulkhead_cell_limits::packs::{COMMIT_ATTEMPTS, COMMIT_RETRY_PAUSE, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
+use bulkhead_cell_limits::packs::{COMMIT_ATTEMPTS_MAX, COMMIT_RETRY_PAUSE, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
 use bulkhead_model::{AccountId, RequestId};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::time::Duration;
@@ -30,61 +30,62 @@ pub fn is_mostly_unused(len: u64, used_bytes: u64) -> bool {
 }
 
 /// Reads and rewrites the SSE-S3 blobs of one account.
-pub struct Rewriter<'c> {
-    cell: &'c NodeContext,
+pub struct PackRewriter<'c> {
+    node: &'c NodeContext,
     account: AccountId,
     key: DataKey,
 }
 
-impl<'c> Rewriter<'c> {
+impl<'c> PackRewriter<'c> {
     /// # Errors
     /// Fails if the account's key is unavailable.
-    pub async fn new(cell: &'c NodeContext, account: AccountId) -> Result<Self, OpError> {
-        let view = cell.index.local_view();
+    pub async fn new(node: &'c NodeContext, account: AccountId) -> Result<Self, OpError> {
+        let view = node.index.local_view();
         let id = view.account_key(account)?.ok_or(Rejection::NoSuchAccount)?.id;
-        let key = cell.account_key_by_id(&internal_caller(cell, account), &view, account, id).await?;
-        Ok(Self { cell, account, key: DataKey::from_account_key(key) })
+        let key = node.account_key_by_id(&internal_caller(node, account), &view, account, id).await?;
+        Ok(Self { node, account, key: DataKey::from_account_key(key) })
     }
 
     /// # Errors
     /// Fails like [`pack::read_table`].
     pub async fn read_table(&self, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
-        let blobs = AccountBlobStore::new(
-            self.cell,
-            &internal_caller(self.cell, self.account),
+        let blob_store = AccountBlobStore::new(
+            self.node,
+            &internal_caller(self.node, self.account),
             self.account,
             self.key.secret(),
         );
-        pack::read_table(&blobs, pack).await
+        pack::read_table(&blob_store, pack).await
     }
 
-    /// Writes a new blob with the used bytes of `old`. Returns `None` if too little space would be saved. The caller
-    /// must hold the returned lease until it knows the outcome of the commands that switch objects to the new blob.
+    /// Writes a new blob with the used bytes of `old_blob`. Returns `None` if too little space would be saved. The
+    /// caller must hold the returned lease until it knows the outcome of the commands that switch objects to the new
+    /// blob.
     ///
     /// # Errors
-    /// Fails if `old` cannot be read or the copy cannot be stored.
-    pub async fn copy(
+    /// Fails if `old_blob` cannot be read or the copy cannot be stored.
+    pub async fn copy_used_ranges(
         &self,
-        old: SourceBlob,
+        old_blob: SourceBlob,
         used_ranges: &ByteRanges,
     ) -> Result<Option<(BlobReplacement, BlobLease)>, OpError> {
-        let entries = if old.piece_count > 0 { self.read_table(old).await? } else { Vec::new() };
+        let entries = if old_blob.piece_count > 0 { self.read_table(old_blob).await? } else { Vec::new() };
         let (kept_ranges, table) = extend_to_whole_pieces(used_ranges, &entries);
         let len = kept_ranges.total_bytes();
-        if !is_mostly_unused(old.segment.len, len) {
+        if !is_mostly_unused(old_blob.segment.len, len) {
             return Ok(None);
         }
 
-        let cell = self.cell;
-        let clock = self.cell.env.clock.clone();
+        let node = self.node;
+        let clock = self.node.env.clock.clone();
         let runs = kept_ranges.as_slice().iter().map(|range| Run {
-            source: Some(old),
+            source: Some(old_blob),
             offset: range.start,
             len: range.end - range.start,
         });
 
-        let assembly: AssembledLayout = runs.collect();
-        let paced_stream = self.read(assembly, len).await?.and_then(move |bytes| {
+        let layout: AssembledLayout = runs.collect();
+        let throttled_stream = self.read(layout, len).await?.and_then(move |bytes| {
             let pause =
                 clock.sleep_coarse(Duration::from_micros(bytes.len() as u64 * 1_000_000 / COPIED_BYTES_PER_SECOND));
             async move {
@@ -93,11 +94,12 @@ impl<'c> Rewriter<'c> {
             }
         });
 
-        let body = Body { stream: paced_stream.boxed(), len: Some(len), declared_digests: DeclaredDigests::default() };
-        let chunking = ChunkingPolicy { inline_bytes_max: None, ..cell.chunking };
+        let body =
+            Body { stream: throttled_stream.boxed(), len: Some(len), declared_digests: DeclaredDigests::default() };
+        let chunking = ChunkingPolicy { inline_bytes_max: None, ..node.chunking };
         let stored_body = store::store_body(
-            cell,
-            &internal_caller(cell, self.account),
+            node,
+            &internal_caller(node, self.account),
             self.account,
             chunking,
             Some(&self.key),
@@ -108,7 +110,7 @@ impl<'c> Rewriter<'c> {
         let segment = stored_body.segment();
         let mut read_back =
             self.read(AssembledLayout { segments: vec![segment], ..AssembledLayout::default() }, len).await?;
-        let mut body_hasher = BodyHasher::new(&cell.md5_pool, None, false);
+        let mut body_hasher = BodyHasher::new(&node.md5_pool, None, false);
         while let Some(bytes) = read_back.try_next().await? {
             body_hasher = body_hasher.update(bytes).await?;
         }
@@ -116,10 +118,10 @@ impl<'c> Rewriter<'c> {
             return Err(OpError::Internal("the rewritten pack does not match the original, which is kept".into()));
         }
 
-        let pieces = u32::try_from(table.len()).expect("the new pack has no more pieces than the old one");
-        let new = SourceBlob { segment, origin_blob_id: segment.blob, piece_count: pieces };
+        let piece_count = u32::try_from(table.len()).expect("the new pack has no more pieces than the old one");
+        let new_blob = SourceBlob { segment, origin_blob_id: segment.blob, piece_count };
         Ok(Some((
-            BlobReplacement { kept_ranges, new_blob: new, fingerprint_prefixes: pack::fingerprint_hints(&table) },
+            BlobReplacement { kept_ranges, new_blob, fingerprint_prefixes: pack::indexed_fingerprint_prefixes(&table) },
             stored_body.lease,
         )))
     }
@@ -130,32 +132,34 @@ impl<'c> Rewriter<'c> {
     /// # Errors
     /// Fails if the command is rejected or the last attempt fails.
     pub async fn commit(&self, command: PackCommand) -> Result<(), OpError> {
-        let cell = self.cell;
-        let caller = internal_caller(self.cell, self.account);
+        let node = self.node;
+        let caller = internal_caller(self.node, self.account);
         let mut attempts = 1;
         loop {
-            match cell.execute(&caller, caller.request_id, Command::Pack(command.clone()), cell.commit_deadline()).await
+            match node
+                .execute(&caller, caller.request_id, Command::MaintainPacks(command.clone()), node.commit_deadline())
+                .await
             {
-                Err(error) if attempts < COMMIT_ATTEMPTS && !matches!(error, OpError::Rejected(_)) => attempts += 1,
+                Err(error) if attempts < COMMIT_ATTEMPTS_MAX && !matches!(error, OpError::Rejected(_)) => attempts += 1,
                 outcome => return outcome.map(drop),
             }
-            cell.env.clock.sleep_coarse(COMMIT_RETRY_PAUSE).await;
+            node.env.clock.sleep_coarse(COMMIT_RETRY_PAUSE).await;
         }
     }
 
     async fn read(
         &self,
-        AssembledLayout { segments, manifest, origin_blob_ids: origins }: AssembledLayout,
+        AssembledLayout { segments, manifest, origin_blob_ids }: AssembledLayout,
         len: u64,
     ) -> Result<BodyStream, OpError> {
         let mut key = self.key.clone();
-        key.encryption.origin_blob_ids = origins;
-        let content = ObjectData { layout: Layout::Segments(segments), manifest, len, data_key: Some(key) };
+        key.encryption.origin_blob_ids = origin_blob_ids;
+        let object_data = ObjectData { layout: Layout::Segments(segments), manifest, len, data_key: Some(key) };
         store::read_for_copy(
-            self.cell,
-            &internal_caller(self.cell, self.account),
-            self.cell.index.local_view(),
-            content,
+            self.node,
+            &internal_caller(self.node, self.account),
+            self.node.index.local_view(),
+            object_data,
             0..len,
         )
         .await
@@ -183,6 +187,6 @@ fn extend_to_whole_pieces(used_ranges: &ByteRanges, table: &[TableEntry]) -> (By
     (kept_ranges, entries)
 }
 
-fn internal_caller(cell: &NodeContext, account: AccountId) -> Caller {
-    Caller::internal(account, Requester::root(account), RequestId(cell.env.rng.u128()), cell.commit_deadline())
+fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {
+    Caller::internal(account, Requester::root(account), RequestId(node.env.rng.u128()), node.commit_deadline())
 }

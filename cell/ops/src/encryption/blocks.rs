@@ -1,4 +1,4 @@
-//! Encrypts chunks and inline bodies in blocks of 64 KiB, with AES-256-GCM. Pure.
+//! Encrypts chunks and inline bodies in blocks of 64 KiB, with AES-256-GCM. This module performs no I/O.
 //!
 //! ```text
 //! stored = block │ tag │ block │ tag │ … │ last block, perhaps shorter │ tag
@@ -41,12 +41,12 @@ impl ChunkPosition {
 
     /// Returns the range of stored bytes needed to decrypt the range `plaintext`: complete blocks with their tags.
     pub fn stored_range(&self, plaintext: &Range<u32>) -> Range<u32> {
-        let blocks = self.blocks_around(plaintext);
+        let blocks = self.block_aligned_range(plaintext);
         encrypted_size(blocks.start)..encrypted_size(blocks.end)
     }
 
     /// Returns the plaintext range of the blocks that overlap `plaintext`.
-    fn blocks_around(&self, plaintext: &Range<u32>) -> Range<u32> {
+    fn block_aligned_range(&self, plaintext: &Range<u32>) -> Range<u32> {
         plaintext.start / BLOCK_BYTES * BLOCK_BYTES..plaintext.end.next_multiple_of(BLOCK_BYTES).min(self.len)
     }
 }
@@ -54,14 +54,14 @@ impl ChunkPosition {
 /// Encrypts and decrypts one blob.
 pub struct BlobCipher {
     key: LessSafeKey,
-    blob: [u8; 16],
+    blob_id: [u8; 16],
 }
 
 impl BlobCipher {
     pub fn new(secret: &Secret, blob: BlobId) -> Self {
         let blob = u128::from(blob).to_be_bytes();
         let key = UnboundKey::new(&AES_256_GCM, &secret.derive_bytes::<32>("blob", &blob)).expect("a key of 32 bytes");
-        Self { key: LessSafeKey::new(key), blob }
+        Self { key: LessSafeKey::new(key), blob_id: blob }
     }
 
     /// Returns the stored form of a chunk. `plaintext` must have `chunk.len` bytes.
@@ -91,7 +91,7 @@ impl BlobCipher {
             return Err(DecryptionError);
         }
 
-        let blocks = chunk.blocks_around(range);
+        let blocks = chunk.block_aligned_range(range);
         let mut buffer = BytesMut::from(stored);
         for (blocks_done, block_number) in (blocks.start / BLOCK_BYTES..blocks.end.div_ceil(BLOCK_BYTES)).enumerate() {
             let (nonce, aad) = self.nonce_and_aad(chunk, block_number);
@@ -106,11 +106,11 @@ impl BlobCipher {
         Ok(buffer.freeze().slice(start..start + range.len()))
     }
 
-    /// Like [`Self::decrypt`], for stored bytes in consecutive parts of any length.
+    /// Like [`Self::decrypt`], for stored bytes that are split across consecutive buffers of any length.
     ///
     /// # Errors
     /// Fails like [`Self::decrypt`].
-    pub fn decrypt_parts(
+    pub fn decrypt_buffers(
         &self,
         chunk: ChunkPosition,
         range: &Range<u32>,
@@ -122,11 +122,11 @@ impl BlobCipher {
         }
 
         let mut start = range.start;
-        let decrypt = |aligned_part: Bytes| {
-            let block_count = aligned_part.len().div_ceil(STORED_BLOCK_LEN) as u32;
-            let plaintext = start..range.end.min((start / BLOCK_BYTES + block_count) * BLOCK_BYTES);
-            start = plaintext.end;
-            self.decrypt(chunk, &plaintext, aligned_part)
+        let decrypt = |aligned_buffer: Bytes| {
+            let block_count = aligned_buffer.len().div_ceil(STORED_BLOCK_LEN) as u32;
+            let plaintext_range = start..range.end.min((start / BLOCK_BYTES + block_count) * BLOCK_BYTES);
+            start = plaintext_range.end;
+            self.decrypt(chunk, &plaintext_range, aligned_buffer)
         };
 
         regroup_by_block(stored, len).into_iter().map(decrypt).collect()
@@ -137,48 +137,48 @@ impl BlobCipher {
         nonce[4..8].copy_from_slice(&chunk.index.to_be_bytes());
         nonce[8..].copy_from_slice(&block_number.to_be_bytes());
         let mut aad = [0; 29];
-        aad[..16].copy_from_slice(&self.blob);
+        aad[..16].copy_from_slice(&self.blob_id);
         aad[16..28].copy_from_slice(&nonce);
         aad[28] = u8::from(chunk.is_last && block_number + 1 == chunk.len.div_ceil(BLOCK_BYTES));
         (Nonce::assume_unique_for_key(nonce), Aad::from(aad))
     }
 }
 
-/// Regroups `parts`, which total `len` bytes, so that no encrypted block is split across two of them.
-fn regroup_by_block(parts: Vec<Bytes>, len: usize) -> Vec<Bytes> {
-    if parts.len() <= 1 {
-        return parts;
+/// Regroups `buffers`, which total `len` bytes, so that no encrypted block is split across two of them.
+fn regroup_by_block(buffers: Vec<Bytes>, len: usize) -> Vec<Bytes> {
+    if buffers.len() <= 1 {
+        return buffers;
     }
 
-    // A block that straddles two parts must be copied, and then occupies memory twice. If more than one block in eight
-    // could be affected, copy everything into a single buffer instead.
-    if parts.len() - 1 > len / (8 * STORED_BLOCK_LEN) {
-        return vec![Bytes::from(parts.concat())];
+    // A block that straddles two buffers must be copied, and then occupies memory twice. If more than one block in
+    // eight could be affected, copy everything into a single buffer instead.
+    if buffers.len() - 1 > len / (8 * STORED_BLOCK_LEN) {
+        return vec![Bytes::from(buffers.concat())];
     }
 
-    let mut aligned_parts = Vec::new();
+    let mut aligned_buffers = Vec::new();
     let mut straddling_block = Vec::<u8>::new();
-    for mut part in parts {
+    for mut buffer in buffers {
         if !straddling_block.is_empty() {
-            let copy_len = part.len().min(STORED_BLOCK_LEN - straddling_block.len());
+            let copy_len = buffer.len().min(STORED_BLOCK_LEN - straddling_block.len());
             straddling_block.reserve_exact(copy_len);
-            straddling_block.extend_from_slice(&part[..copy_len]);
-            part.advance(copy_len);
+            straddling_block.extend_from_slice(&buffer[..copy_len]);
+            buffer.advance(copy_len);
         }
 
         if straddling_block.len() == STORED_BLOCK_LEN {
-            aligned_parts.push(Bytes::from(std::mem::take(&mut straddling_block)));
+            aligned_buffers.push(Bytes::from(std::mem::take(&mut straddling_block)));
         }
 
-        let aligned_len = part.len() / STORED_BLOCK_LEN * STORED_BLOCK_LEN;
-        straddling_block.extend_from_slice(&part[aligned_len..]);
-        part.truncate(aligned_len);
-        aligned_parts.push(part);
+        let aligned_len = buffer.len() / STORED_BLOCK_LEN * STORED_BLOCK_LEN;
+        straddling_block.extend_from_slice(&buffer[aligned_len..]);
+        buffer.truncate(aligned_len);
+        aligned_buffers.push(buffer);
     }
 
-    aligned_parts.push(Bytes::from(straddling_block));
-    aligned_parts.retain(|part| !part.is_empty());
-    aligned_parts
+    aligned_buffers.push(Bytes::from(straddling_block));
+    aligned_buffers.retain(|part| !part.is_empty());
+    aligned_buffers
 }
 
 #[cfg(test)]
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_decrypt_in_place_for_any_split() {
+    fn buffers_decrypt_in_place_for_any_split() {
         let chunk = ChunkPosition::single(18 * BLOCK_BYTES + 9);
         let plaintext = content(chunk.len);
         let range = BLOCK_BYTES + 3..chunk.len - 2;
@@ -229,24 +229,28 @@ mod tests {
         let block_boundary = 2 * STORED_BLOCK_LEN;
         let len = stored.len();
 
-        for (first, second) in [
+        for (first_cut, second_cut) in [
             (block_boundary, 2 * block_boundary),
             (block_boundary - 1, block_boundary + 1),
             (block_boundary + 1, block_boundary + 2),
             (block_boundary + 5, len - 1),
         ] {
-            let parts = [0..first, first..second, second..len].map(|part| Bytes::copy_from_slice(&stored[part]));
-            assert!(cipher(1).decrypt_parts(chunk, &range, parts[..2].to_vec()).is_err(), "a part is missing");
-            let address = parts[0][3..].as_ptr();
-            let decrypted = cipher(1).decrypt_parts(chunk, &range, parts.into()).expect("authentic");
-            assert!(decrypted.concat() == plaintext[BLOCK_LEN + 3..plaintext.len() - 2], "cut at {first} and {second}");
-            assert_eq!(decrypted[0].as_ptr(), address);
+            let buffers = [0..first_cut, first_cut..second_cut, second_cut..len]
+                .map(|part| Bytes::copy_from_slice(&stored[part]));
+            assert!(cipher(1).decrypt_buffers(chunk, &range, buffers[..2].to_vec()).is_err(), "a buffer is missing");
+            let first_byte_address = buffers[0][3..].as_ptr();
+            let decrypted = cipher(1).decrypt_buffers(chunk, &range, buffers.into()).expect("the ciphertext is intact");
+            assert!(
+                decrypted.concat() == plaintext[BLOCK_LEN + 3..plaintext.len() - 2],
+                "cut at {first_cut} and {second_cut}"
+            );
+            assert_eq!(decrypted[0].as_ptr(), first_byte_address);
         }
 
         assert_eq!(
             regroup_by_block(vec![Bytes::from(vec![0_u8; block_boundary + 1]); 2], 2 * block_boundary + 2).len(),
             1,
-            "short parts are merged into one buffer"
+            "short buffers are merged into one"
         );
     }
 
@@ -300,9 +304,9 @@ mod tests {
             Err(DecryptionError)
         );
 
-        let not_last =
+        let stored_as_non_last_chunk =
             Bytes::from(cipher(1).encrypt(ChunkPosition { is_last: false, ..full_chunk }, &content(full_chunk.len)));
-        assert_eq!(cipher(1).decrypt(full_chunk, &(0..full_chunk.len), not_last), Err(DecryptionError));
+        assert_eq!(cipher(1).decrypt(full_chunk, &(0..full_chunk.len), stored_as_non_last_chunk), Err(DecryptionError));
     }
 
     /// The expected bytes were computed with an independent implementation of HKDF and AES-GCM, from the description at

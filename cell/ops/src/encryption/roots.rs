@@ -24,27 +24,27 @@ use std::{
 /// The contents of the root keys file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct RootKeysFile {
     #[serde(default)]
-    key: Vec<Entry>,
+    key: Vec<RootKeyEntry>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
-enum Entry {
+enum RootKeyEntry {
     /// A file with 32 bytes in hex.
     File(PathBuf),
     Vault(VaultKeyConfig),
 }
 
-impl Validate for File {
+impl Validate for RootKeysFile {
     fn validate(&self) -> Result<(), String> {
         if self.key.len() > ROOT_KEYS_MAX {
             return Err(format!("the file lists {} keys, but at most {ROOT_KEYS_MAX} are allowed", self.key.len()));
         }
         self.key.iter().try_for_each(|entry| match entry {
-            Entry::File(_) => Ok(()),
-            Entry::Vault(key) => key.check(),
+            RootKeyEntry::File(_) => Ok(()),
+            RootKeyEntry::Vault(key) => key.check(),
         })
     }
 }
@@ -77,19 +77,19 @@ impl RootKeyList {
     /// # Errors
     /// Fails on the first file that is unreadable or invalid.
     pub fn read(path: &Path, cell_key: [u8; 32]) -> Result<Self, ConfigError> {
-        let file = match config::load::<File>(path) {
+        let file = match config::load::<RootKeysFile>(path) {
             Err(ConfigError::Unreadable { reason, .. }) if reason.kind() == std::io::ErrorKind::NotFound => {
-                File::default()
+                RootKeysFile::default()
             }
             file => file?,
         };
 
         let directory = path.parent().unwrap_or(path).to_owned();
         let read = |entry| match entry {
-            Entry::File(file) => {
+            RootKeyEntry::File(file) => {
                 config::read_key(&directory.join(&file)).map(|bytes| KeySource::Bytes(bytes, Some(file)))
             }
-            Entry::Vault(key) => Ok(KeySource::Vault(key)),
+            RootKeyEntry::Vault(key) => Ok(KeySource::Vault(key)),
         };
 
         let keys =
@@ -105,7 +105,7 @@ pub struct RootKey {
 }
 
 enum Backend {
-    Local(Secret, Option<PathBuf>),
+    InMemory(Secret, Option<PathBuf>),
     Vault(Box<VaultClient>),
 }
 
@@ -133,7 +133,7 @@ impl RootKey {
     pub fn from_bytes(bytes: [u8; 32], file: Option<PathBuf>) -> Self {
         let secret = Secret::new(bytes);
         let name = RootKeyName(format!("key {}", hex::encode(secret.derive_bytes::<8>("name of a root key", &[]))));
-        Self { name, backend: Backend::Local(secret, file) }
+        Self { name, backend: Backend::InMemory(secret, file) }
     }
 
     /// # Errors
@@ -141,7 +141,7 @@ impl RootKey {
     pub async fn wrap(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, RootKeyError> {
         let associated_data = account.value().to_be_bytes();
         let wrapped = match &self.backend {
-            Backend::Local(root, _) => root.wrap_key(rng, key, &associated_data),
+            Backend::InMemory(root_secret, _) => root_secret.wrap_key(rng, key, &associated_data),
             Backend::Vault(vault) => vault
                 .encrypt(&[&key.bytes()[..], &associated_data].concat())
                 .await
@@ -156,7 +156,9 @@ impl RootKey {
     pub async fn unwrap_key(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<Secret, RootKeyError> {
         let associated_data = account.value().to_be_bytes();
         let key = match &self.backend {
-            Backend::Local(root, _) => root.unwrap_key(&wrapped_key.wrapped_key, &associated_data).ok(),
+            Backend::InMemory(root_secret, _) => {
+                root_secret.unwrap_key(&wrapped_key.wrapped_key, &associated_data).ok()
+            }
             Backend::Vault(vault) => {
                 let plaintext =
                     vault.decrypt(&wrapped_key.wrapped_key).await.map_err(|reason| self.unusable_error(reason))?;
@@ -195,10 +197,10 @@ impl RootKey {
             .filter(|_| self.is_in_vault() && wrapped_key.root_key_name == self.name)
     }
 
-    /// Renews the token for Vault, and returns its new lease. `None` if the key is not in Vault.
+    /// Renews the Vault token, and returns the duration of its new lease. Returns `None` if the key is not in Vault.
     pub async fn renew_token(&self) -> Option<Result<Duration, String>> {
         match &self.backend {
-            Backend::Local(..) => None,
+            Backend::InMemory(..) => None,
             Backend::Vault(vault) => Some(vault.renew_token().await),
         }
     }
@@ -212,8 +214,8 @@ impl std::fmt::Display for RootKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "\"{}\"", self.name)?;
         match &self.backend {
-            Backend::Local(_, Some(file)) => write!(f, " ({})", file.display()),
-            Backend::Local(_, None) => f.write_str(" (the cell's key)"),
+            Backend::InMemory(_, Some(file)) => write!(f, " ({})", file.display()),
+            Backend::InMemory(_, None) => f.write_str(" (the cell's key)"),
             Backend::Vault(_) => Ok(()),
         }
     }
@@ -251,7 +253,7 @@ mod tests {
 
     #[test]
     fn invalid_key_list_is_rejected_with_file_and_reason() {
-        let vault_entry = |rest: &str| format!("[[key]]\nvault = {{ token_file = 't', {rest} }}");
+        let vault_entry = |other_fields: &str| format!("[[key]]\nvault = {{ token_file = 't', {other_fields} }}");
         for (list, reason) in [
             ("[[key]]\nfile = 'lost.key'".to_owned(), "lost.key cannot be read"),
             ("[[key]]\nfile = 'short.key'".to_owned(), "a key must be 64 hex digits"),

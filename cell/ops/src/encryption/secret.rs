@@ -1,7 +1,7 @@
 //! Secret keys of 256 bits, and the keys and values that are derived from them (HKDF with SHA-256).
 
 use super::DecryptionError;
-use bulkhead_cell_index::seal::CellKey;
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_service::env::Rng;
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk};
 use std::{fmt, sync::Arc};

@@ -1,10 +1,10 @@
 //! Fault injection: decides whether faults may be injected into this node, and injects them.
 //!
-//! A node must first be given a mark, which is a time-limited permission to inject faults. There are two purposes:
-//! certification (a load test of a new cell) requires that the cell has no tenants, and testing requires that the
-//! node's configuration permits it. The check is made here, on the node that would execute the fault. The mark is
-//! stored in a file, so a killed node is still marked after it restarts, whereas in-memory faults end with the process.
-//! This module must not depend on the index, so the caller passes in the number of buckets.
+//! A node must first be given a time-limited permit. Messages to operators call the permit a "mark". A permit for
+//! certification (a load test of a new cell) requires that the cell has no tenants, and a permit for testing requires
+//! that the node's configuration allows it. The check is made here, on the node that would execute the fault. The
+//! permit is stored in a file, so a killed node still has it after a restart, whereas in-memory faults end with the
+//! process. This module must not depend on the index, so the caller passes in the number of buckets.
 
 mod disks;
 mod os;
@@ -24,10 +24,10 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How often [`FaultInjector::faults_cleared`] checks whether the mark has expired.
+/// How often [`FaultInjector::wait_until_faults_cleared`] checks whether the permit has expired.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a node was not marked, or a fault was not injected.
+/// Why a permit was refused, or a fault was not injected.
 #[derive(Debug, thiserror::Error)]
 pub enum FaultError {
     #[error("this node is not marked for fault injection; mark it with PUT /admin/v1/drill")]
@@ -40,7 +40,7 @@ pub enum FaultError {
     )]
     HasBuckets { buckets: u64 },
     #[error("fault injection requires `drills = true` in the node's configuration, or the `dev` blueprint")]
-    DrillsNotAllowed,
+    TestFaultsNotAllowed,
     #[error("the duration of a mark must be 1 to {PERMIT_SECONDS_MAX} seconds, not {0}")]
     InvalidDuration(u64),
     #[error("node {0} is not a member of this cell")]
@@ -51,14 +51,14 @@ pub enum FaultError {
     Disk(#[from] std::io::Error),
 }
 
-/// The mark as it is stored in its file.
+/// The permit as it is stored in its file.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct StoredMark {
+struct StoredPermit {
     purpose: FaultPurpose,
     until: Timestamp,
 }
 
-/// Holds the mark of one node and injects faults into the node. Cheap to clone.
+/// Holds the permit of one node and injects faults into the node. Cheap to clone.
 #[derive(Clone)]
 pub struct FaultInjector(Arc<Shared>);
 
@@ -66,91 +66,91 @@ struct Shared {
     clock: Clock,
     /// The node's data directory.
     data_dir: PathBuf,
-    drills_allowed: bool,
-    mark: Mutex<Option<StoredMark>>,
+    allows_test_faults: bool,
+    permit: Mutex<Option<StoredPermit>>,
     partitioned_from: Mutex<Vec<NodeId>>,
     /// Signalled whenever all faults are cleared.
     cleared_signal: watch::Sender<()>,
 }
 
 impl FaultInjector {
-    /// Loads any mark that an earlier process left. `drills_allowed` permits marking the node for tests as well as for
-    /// certification.
-    pub fn open(data_dir: &Path, drills_allowed: bool, clock: Clock) -> Self {
-        let contents = std::fs::read(mark_path(data_dir)).ok();
-        // An unreadable file is treated as no mark.
-        let mark = contents.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    /// Loads any permit that an earlier process left. `allows_test_faults` is the node's `drills` option, which allows
+    /// permits for tests as well as for certification.
+    pub fn open(data_dir: &Path, allows_test_faults: bool, clock: Clock) -> Self {
+        let contents = std::fs::read(permit_path(data_dir)).ok();
+        // An unreadable file is treated as no permit.
+        let permit = contents.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let shared = Shared {
             clock,
             data_dir: data_dir.to_owned(),
-            drills_allowed,
-            mark: Mutex::new(mark),
+            allows_test_faults,
+            permit: Mutex::new(permit),
             partitioned_from: Mutex::default(),
             cleared_signal: watch::Sender::default(),
         };
 
         let injector = Self(Arc::new(shared));
-        if injector.purpose().is_none() {
+        if injector.permitted_purpose().is_none() {
             injector.remove_filler_file();
         }
         injector
     }
 
-    /// Returns the purpose for which faults may be injected now. Removes an expired mark and clears its faults.
-    pub fn purpose(&self) -> Option<FaultPurpose> {
-        let stored_mark = (*self.0.mark.lock())?;
-        if stored_mark.until > self.now() {
-            return Some(stored_mark.purpose);
+    /// Returns the purpose for which faults may be injected now. Removes an expired permit and clears its faults.
+    pub fn permitted_purpose(&self) -> Option<FaultPurpose> {
+        let stored_permit = (*self.0.permit.lock())?;
+        if stored_permit.until > self.now() {
+            return Some(stored_permit.purpose);
         }
         self.disable();
         None
     }
 
-    /// Whether the cell is being certified. Only the certification may create buckets then.
+    /// Whether the cell is being certified. During that time, only the certification's load test may create buckets.
     pub fn is_certifying(&self) -> bool {
-        self.purpose() == Some(FaultPurpose::Certify)
+        self.permitted_purpose() == Some(FaultPurpose::Certify)
     }
 
-    /// The wall time without any injected clock offset, so that a clock fault cannot make a mark expire early or late.
+    /// The wall time without any injected clock offset, so that a clock fault cannot make a permit expire early or
+    /// late.
     fn now(&self) -> Timestamp {
         Timestamp(self.0.clock.machine_time().0.saturating_sub_signed(injected_faults().clock_offset_ms()))
     }
 
-    /// Marks the node, which enables fault injection for the mark's duration. `bucket_count` is the number of buckets
-    /// in the node's cell.
+    /// Enables fault injection for the permit's duration. `bucket_count` is the number of buckets in the node's cell.
     ///
     /// # Errors
-    /// Fails if the node must not be marked for this purpose.
-    pub fn enable(&self, enable: FaultPermit, bucket_count: u64) -> Result<(), FaultError> {
-        if !(1..=PERMIT_SECONDS_MAX).contains(&enable.seconds) {
-            return Err(FaultError::InvalidDuration(enable.seconds));
+    /// Fails if faults must not be injected into this node for the permit's purpose.
+    pub fn enable(&self, permit: FaultPermit, bucket_count: u64) -> Result<(), FaultError> {
+        if !(1..=PERMIT_SECONDS_MAX).contains(&permit.seconds) {
+            return Err(FaultError::InvalidDuration(permit.seconds));
         }
 
-        match enable.purpose {
-            // Certification creates buckets of its own, so a node that is already marked for it may renew the mark
+        match permit.purpose {
+            // Certification creates buckets of its own, so a node that already has a certification permit may renew it
             // although the cell is no longer empty.
             FaultPurpose::Certify if bucket_count > 0 && !self.is_certifying() => {
                 return Err(FaultError::HasBuckets { buckets: bucket_count });
             }
-            FaultPurpose::Test if !self.0.drills_allowed => return Err(FaultError::DrillsNotAllowed),
+            FaultPurpose::Test if !self.0.allows_test_faults => return Err(FaultError::TestFaultsNotAllowed),
             FaultPurpose::Certify | FaultPurpose::Test => {}
         }
 
-        let until = self.now().plus(Duration::from_secs(enable.seconds));
-        let stored_mark = StoredMark { purpose: enable.purpose, until };
-        let bytes = serde_json::to_vec(&stored_mark).expect("a mark is serializable");
-        os::write_synced(&mark_path(&self.0.data_dir), &bytes)?;
-        *self.0.mark.lock() = Some(stored_mark);
-        tracing::warn!(purpose = ?enable.purpose, seconds = enable.seconds, "this node is marked: faults may be \
+        let expires_at = self.now().plus(Duration::from_secs(permit.seconds));
+        let stored_permit = StoredPermit { purpose: permit.purpose, until: expires_at };
+        let bytes = serde_json::to_vec(&stored_permit).expect("a permit is serializable");
+        os::write_synced(&permit_path(&self.0.data_dir), &bytes)?;
+        *self.0.permit.lock() = Some(stored_permit);
+        tracing::warn!(purpose = ?permit.purpose, seconds = permit.seconds, "this node is marked: faults may be \
             injected into it");
         Ok(())
     }
 
-    /// Removes the mark and clears all faults.
+    /// Removes the permit and clears all faults.
     pub fn disable(&self) {
-        *self.0.mark.lock() = None;
+        *self.0.permit.lock() = None;
         self.clear_faults();
-        if let Err(error) = std::fs::remove_file(mark_path(&self.0.data_dir))
+        if let Err(error) = std::fs::remove_file(permit_path(&self.0.data_dir))
             && error.kind() != std::io::ErrorKind::NotFound
         {
             tracing::error!(%error, "the mark cannot be removed; it expires by itself");
@@ -160,10 +160,10 @@ impl FaultInjector {
     /// Injects a fault. `members` has the addresses of the cell's nodes.
     ///
     /// # Errors
-    /// Returns [`FaultError::InjectionNotEnabled`] if the node is not marked, and another error if the fault cannot be
+    /// Returns [`FaultError::InjectionNotEnabled`] if the node has no permit, and another error if the fault cannot be
     /// injected.
     pub fn inject(&self, fault: &Fault, members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
-        if self.purpose().is_none() {
+        if self.permitted_purpose().is_none() {
             return Err(FaultError::InjectionNotEnabled);
         }
 
@@ -173,29 +173,29 @@ impl FaultInjector {
             Fault::Pause { ms } => os::pause(Duration::from_millis(*ms))?,
             Fault::SlowDisk { ms } => injected_faults().set_flush_delay(Duration::from_millis(*ms)),
             Fault::ThrottleDisks { bytes_per_second, seek_ms } => disks::throttle(*bytes_per_second, *seek_ms),
-            Fault::HangDisk { path } => disks::find(path)?.set_hung(true),
-            Fault::FailDisk { path } => disks::find(path)?.set_failed(true),
+            Fault::HangDisk { path } => disks::find_io_simulator(path)?.set_hung(true),
+            Fault::FailDisk { path } => disks::find_io_simulator(path)?.set_failed(true),
             // This fault is only authorised here. The caller owns the chunk store, so the caller removes the disk.
             Fault::LoseDisk { .. } if self.is_certifying() => {}
             Fault::LoseDisk { .. } => return Err(FaultError::NotCertifying),
             Fault::Partition { from } => self.partition(from, members)?,
             Fault::Corrupt { bits, seed } => os::flip_random_bits(&self.0.data_dir.join("chunks"), *bits, *seed)?,
-            Fault::FillDisk { leave_bytes } => os::fill(&filler_path(&self.0.data_dir), *leave_bytes)?,
+            Fault::FillDisk { leave_bytes } => os::fill_disk(&filler_path(&self.0.data_dir), *leave_bytes)?,
             Fault::ClockJump { ms } => injected_faults().set_clock_offset_ms(*ms),
             Fault::DropChunks { drop } => injected_faults().set_drops_chunks(*drop),
-            Fault::UnfairQueue { unfair } => injected_faults().set_unfair(*unfair),
+            Fault::UnfairQueue { unfair } => injected_faults().set_scheduling_unfair(*unfair),
             Fault::ClearAll => self.clear_faults(),
         }
 
         Ok(())
     }
 
-    /// Completes the next time that the faults are cleared, or when the mark expires.
-    pub fn faults_cleared(&self) -> impl Future<Output = ()> + use<> {
+    /// Completes the next time that the faults are cleared, or when the permit expires.
+    pub fn wait_until_faults_cleared(&self) -> impl Future<Output = ()> + use<> {
         let injector = self.clone();
         let mut cleared_signal = self.0.cleared_signal.subscribe();
         async move {
-            while injector.purpose().is_some() {
+            while injector.permitted_purpose().is_some() {
                 if tokio::time::timeout(EXPIRY_CHECK_INTERVAL, cleared_signal.changed()).await.is_ok() {
                     return;
                 }
@@ -203,29 +203,29 @@ impl FaultInjector {
         }
     }
 
-    /// The current mark and faults.
+    /// Returns the current permit and faults.
     pub fn status(&self) -> FaultStatus {
-        let purpose = self.purpose();
-        let until = (*self.0.mark.lock()).map(|stored_mark| stored_mark.until);
+        let purpose = self.permitted_purpose();
+        let expires_at = (*self.0.permit.lock()).map(|stored_permit| stored_permit.until);
         FaultStatus {
             purpose,
-            until: until.filter(|_| purpose.is_some()),
+            permit_expires_at: expires_at.filter(|_| purpose.is_some()),
             flush_delay_ms: u64::try_from(injected_faults().flush_delay().as_millis()).unwrap_or(u64::MAX),
             partitioned_from: self.0.partitioned_from.lock().clone(),
             clock_offset_ms: injected_faults().clock_offset_ms(),
             filled_bytes: std::fs::metadata(filler_path(&self.0.data_dir)).map_or(0, |metadata| metadata.len()),
-            drives: disks::status(),
+            faulty_disks: disks::status(),
         }
     }
 
-    fn partition(&self, from: &[NodeId], members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
+    fn partition(&self, peers: &[NodeId], members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
         let find_address = |node: &NodeId| {
             let entry = members.iter().find(|(member, _)| member == node);
             entry.map(|(_, address)| *address).ok_or(FaultError::NoSuchNode(*node))
         };
-        let addresses = from.iter().map(find_address).collect::<Result<Vec<_>, _>>()?;
+        let addresses = peers.iter().map(find_address).collect::<Result<Vec<_>, _>>()?;
         injected_faults().set_unreachable_peers(addresses);
-        *self.0.partitioned_from.lock() = from.to_vec();
+        *self.0.partitioned_from.lock() = peers.to_vec();
         Ok(())
     }
 
@@ -246,7 +246,7 @@ impl FaultInjector {
     }
 }
 
-fn mark_path(data_dir: &Path) -> PathBuf {
+fn permit_path(data_dir: &Path) -> PathBuf {
     data_dir.join("drill.json")
 }
 

@@ -15,7 +15,7 @@ use std::{
 /// The longest time that a process is paused.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of bits that one call flips.
-const BITS_MAX: u64 = 100_000;
+const FLIPPED_BITS_MAX: u64 = 100_000;
 
 /// Kills this process as `kill -9` does.
 pub(super) fn kill() -> io::Result<()> {
@@ -35,7 +35,7 @@ pub(super) fn pause(duration: Duration) -> io::Result<()> {
 }
 
 /// Flips random bits in the files of `directory`.
-pub(super) fn flip_random_bits(directory: &Path, bits: u64, seed: u64) -> io::Result<()> {
+pub(super) fn flip_random_bits(directory: &Path, bit_count: u64, seed: u64) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -47,7 +47,7 @@ pub(super) fn flip_random_bits(directory: &Path, bits: u64, seed: u64) -> io::Re
 
     files.sort();
     let mut rng = StdRng::seed_from_u64(seed);
-    for _ in 0..bits.min(BITS_MAX) {
+    for _ in 0..bit_count.min(FLIPPED_BITS_MAX) {
         if files.is_empty() {
             return Err(io::Error::other("there is no chunk to damage"));
         }
@@ -65,8 +65,8 @@ pub(super) fn flip_random_bits(directory: &Path, bits: u64, seed: u64) -> io::Re
 }
 
 /// Fills the disk with one file until no more than `leave_bytes` bytes are free.
-pub(super) fn fill(file: &Path, leave_bytes: u64) -> io::Result<()> {
-    let filler_file = OpenOptions::new().create(true).truncate(false).write(true).open(file)?;
+pub(super) fn fill_disk(path: &Path, leave_bytes: u64) -> io::Result<()> {
+    let filler_file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
     let current_len = filler_file.metadata()?.len();
     let stat = rustix::fs::fstatvfs(&filler_file)?;
     let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize).saturating_add(current_len);

@@ -1,5 +1,5 @@
-//! Tests that faults are injected only into a node that is marked for fault injection, and that a node can be marked
-//! only where that is allowed.
+//! Tests that faults are injected only into a node that has a permit, and that a permit is granted only where that is
+//! allowed.
 
 use super::*;
 use tempfile::TempDir;
@@ -14,12 +14,12 @@ impl Fixture {
         Self { dir: TempDir::new().expect("a directory"), clock: Clock::manual(Timestamp(1_000_000)) }
     }
 
-    fn injector(&self, drills_allowed: bool) -> FaultInjector {
-        FaultInjector::open(self.dir.path(), drills_allowed, self.clock.clone())
+    fn injector(&self, allows_test_faults: bool) -> FaultInjector {
+        FaultInjector::open(self.dir.path(), allows_test_faults, self.clock.clone())
     }
 }
 
-fn mark(purpose: FaultPurpose, seconds: u64) -> FaultPermit {
+fn permit(purpose: FaultPurpose, seconds: u64) -> FaultPermit {
     FaultPermit { purpose, seconds }
 }
 
@@ -28,7 +28,7 @@ fn harmless_fault() -> Fault {
 }
 
 #[test]
-fn unmarked_node_rejects_every_fault() {
+fn node_without_permit_rejects_every_fault() {
     let injector = Fixture::new().injector(true);
     for fault in [
         Fault::Kill,
@@ -47,42 +47,45 @@ fn unmarked_node_rejects_every_fault() {
 }
 
 #[test]
-fn certify_mark_requires_empty_cell_unless_already_certifying() {
+fn certification_permit_requires_empty_cell_unless_renewed() {
     let fixture = Fixture::new();
     let injector = fixture.injector(false);
-    assert!(matches!(injector.enable(mark(FaultPurpose::Certify, 60), 1), Err(FaultError::HasBuckets { buckets: 1 })));
-    assert!(matches!(injector.enable(mark(FaultPurpose::Test, 60), 0), Err(FaultError::DrillsNotAllowed)));
-    injector.enable(mark(FaultPurpose::Certify, 60), 0).expect("an empty cell can be marked for certification");
+    assert!(matches!(
+        injector.enable(permit(FaultPurpose::Certify, 60), 1),
+        Err(FaultError::HasBuckets { buckets: 1 })
+    ));
+    assert!(matches!(injector.enable(permit(FaultPurpose::Test, 60), 0), Err(FaultError::TestFaultsNotAllowed)));
+    injector.enable(permit(FaultPurpose::Certify, 60), 0).expect("an empty cell accepts a certification permit");
     assert!(injector.is_certifying());
     injector
-        .enable(mark(FaultPurpose::Certify, 90), 3)
-        .expect("the mark can be renewed after certification has created buckets");
-    injector.inject(&harmless_fault(), &[]).expect("the node is marked");
+        .enable(permit(FaultPurpose::Certify, 90), 3)
+        .expect("the permit can be renewed after certification has created buckets");
+    injector.inject(&harmless_fault(), &[]).expect("the node has a permit");
 }
 
 #[test]
-fn mark_survives_restart_and_expires_on_time() {
+fn permit_survives_restart_and_expires_on_time() {
     let fixture = Fixture::new();
     let injector = fixture.injector(true);
-    injector.enable(mark(FaultPurpose::Test, 60), 7).expect("allowed");
+    injector.enable(permit(FaultPurpose::Test, 60), 7).expect("allowed");
     assert!(!injector.is_certifying());
 
     let reopened = fixture.injector(true);
-    assert_eq!(reopened.purpose(), Some(FaultPurpose::Test));
-    fixture.clock.set_wall_time(Timestamp(1_000_000 + 60_000));
-    assert_eq!(reopened.purpose(), None);
+    assert_eq!(reopened.permitted_purpose(), Some(FaultPurpose::Test));
+    fixture.clock.set_manual_time(Timestamp(1_000_000 + 60_000));
+    assert_eq!(reopened.permitted_purpose(), None);
     assert!(matches!(reopened.inject(&harmless_fault(), &[]), Err(FaultError::InjectionNotEnabled)));
-    assert_eq!(fixture.injector(true).purpose(), None);
+    assert_eq!(fixture.injector(true).permitted_purpose(), None);
     for seconds in [0, PERMIT_SECONDS_MAX + 1] {
-        assert!(matches!(injector.enable(mark(FaultPurpose::Test, seconds), 0), Err(FaultError::InvalidDuration(_))));
+        assert!(matches!(injector.enable(permit(FaultPurpose::Test, seconds), 0), Err(FaultError::InvalidDuration(_))));
     }
 }
 
 #[test]
-fn unmarking_removes_disk_filler() {
+fn disabling_injection_removes_disk_filler_file() {
     let fixture = Fixture::new();
     let injector = fixture.injector(true);
-    injector.enable(mark(FaultPurpose::Test, 60), 0).expect("allowed");
+    injector.enable(permit(FaultPurpose::Test, 60), 0).expect("allowed");
     std::fs::write(filler_path(fixture.dir.path()), b"ballast").expect("written");
     assert_eq!(injector.status().filled_bytes, 7);
     injector.disable();
@@ -92,11 +95,11 @@ fn unmarking_removes_disk_filler() {
 #[test]
 fn corrupt_flips_at_most_the_requested_bits() {
     let fixture = Fixture::new();
-    let chunks = fixture.dir.path().join("chunks");
-    std::fs::create_dir(&chunks).expect("the directory is created");
-    std::fs::write(chunks.join("a"), [0; 4096]).expect("written");
-    os::flip_random_bits(&chunks, 8, 3).expect("the directory contains a file to corrupt");
-    let contents = std::fs::read(chunks.join("a")).expect("the file exists");
+    let chunks_dir = fixture.dir.path().join("chunks");
+    std::fs::create_dir(&chunks_dir).expect("the directory is created");
+    std::fs::write(chunks_dir.join("a"), [0; 4096]).expect("written");
+    os::flip_random_bits(&chunks_dir, 8, 3).expect("the directory contains a file to corrupt");
+    let contents = std::fs::read(chunks_dir.join("a")).expect("the file exists");
     let flipped_bits: u32 = contents.iter().map(|byte| byte.count_ones()).sum();
     assert!((1..=8).contains(&flipped_bits), "{flipped_bits}");
 }

@@ -4,7 +4,7 @@ use super::{IdentityError, check_name, check_tags};
 use crate::OpError;
 use bulkhead_cell_index::{date::xml_date, version::Tags};
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, TagOwner, Values, earlier_tags};
+use bulkhead_policy::{ConditionValueSource, Key, TagOwner, restore_point_tags};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{borrow::Cow, collections::HashSet};
@@ -14,8 +14,8 @@ const FLAT_TAG_CLAIM: &str = "https://aws.amazon.com/tags/principal_tags/";
 const FLAT_TRANSITIVE_CLAIM: &str = "https://aws.amazon.com/tags/transitive_tag_keys";
 const SOURCE_IDENTITY_CLAIM: &str = "https://aws.amazon.com/source_identity";
 
-/// The attributes of a caller. This type is sent to other cells in vouchers, which attest to a caller's identity, so
-/// its encoding is fixed.
+/// The attributes of a caller. This type is sent to other cells as part of the attestation of a caller's identity, so
+/// its encoding must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallerAttributes {
     /// The current tags of the user or role.
@@ -26,29 +26,29 @@ pub struct CallerAttributes {
     #[serde(rename = "issued")]
     pub issued_at: Option<Timestamp>,
     #[serde(skip)]
-    pub unknown: UnknownAttributes,
+    pub unknown_attributes: UnknownAttributes,
 }
 
 /// Which attributes of a caller from another cell are unknown here, because that cell did not send them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum UnknownAttributes {
     #[default]
-    Nothing,
+    AllKnown,
     Tags,
     /// The tags are unknown, and so is whether the credentials are temporary.
     TagsAndIssueTime,
     /// The tags and the issue time are unknown, and so are the source identity, the identity provider and its claims.
-    Everything,
+    All,
 }
 
-impl Values for CallerAttributes {
+impl ConditionValueSource for CallerAttributes {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
             Key::Tag(TagOwner::Principal, tag_key) => {
-                let is_requested = |(key, _): &&(String, String)| key.to_lowercase() == *tag_key;
+                let has_requested_key = |(key, _): &&(String, String)| key.to_lowercase() == *tag_key;
                 // After a recovery, a role can have an extra tag that holds the earlier value of another tag. A session
                 // tag overrides the role's tag of the same key, so it must hide that earlier value too.
-                let original_key = earlier_tags::original_tag_key(tag_key);
+                let original_key = restore_point_tags::original_tag_key(tag_key);
                 match self
                     .session_tags
                     .tags
@@ -57,7 +57,7 @@ impl Values for CallerAttributes {
                 {
                     Some(_) if original_key.is_some() => Vec::new(),
                     Some((_, value)) => vec![value.into()],
-                    None => self.tags.iter().filter(is_requested).map(|(_, value)| value.into()).collect(),
+                    None => self.tags.iter().filter(has_requested_key).map(|(_, value)| value.into()).collect(),
                 }
             }
             Key::SourceIdentity => self.session_tags.source_identity.iter().map(Cow::from).collect(),
@@ -69,19 +69,20 @@ impl Values for CallerAttributes {
 
     fn is_unknown(&self, key: &Key) -> bool {
         match key {
-            Key::Tag(TagOwner::Principal, _) => self.unknown != UnknownAttributes::Nothing,
+            Key::Tag(TagOwner::Principal, _) => self.unknown_attributes != UnknownAttributes::AllKnown,
             Key::TokenIssueTime | Key::MultiFactorAuthPresent => {
-                matches!(self.unknown, UnknownAttributes::TagsAndIssueTime | UnknownAttributes::Everything)
+                matches!(self.unknown_attributes, UnknownAttributes::TagsAndIssueTime | UnknownAttributes::All)
             }
             Key::SourceIdentity | Key::FederatedProvider | Key::Claim { .. } => {
-                self.unknown == UnknownAttributes::Everything
+                self.unknown_attributes == UnknownAttributes::All
             }
             _ => false,
         }
     }
 }
 
-/// The tags and the source identity of a session. Tokens and vouchers contain this type, so its encoding is fixed.
+/// The tags and the source identity of a session. This type is stored in session tokens and sent to other cells, so its
+/// encoding must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionTags {
     pub tags: Tags,
@@ -98,14 +99,14 @@ impl SessionTags {
     pub fn from_claims(claims: &Map<String, Value>) -> Option<Self> {
         let mut tags: Vec<_> =
             claims.iter().filter_map(|(name, value)| Some((name.strip_prefix(FLAT_TAG_CLAIM)?, value))).collect();
-        let mut transitive = claims.get(FLAT_TRANSITIVE_CLAIM).map_or(Some(Vec::new()), parse_strings)?;
+        let mut transitive_keys = claims.get(FLAT_TRANSITIVE_CLAIM).map_or(Some(Vec::new()), parse_strings)?;
         if let Some(nested) = claims.get(TAGS_CLAIM) {
             for (name, value) in nested.as_object()? {
                 match name.as_str() {
                     "principal_tags" => {
                         tags.extend(value.as_object()?.iter().map(|(key, value)| (key.as_str(), value)))
                     }
-                    "transitive_tag_keys" => transitive.extend(parse_strings(value)?),
+                    "transitive_tag_keys" => transitive_keys.extend(parse_strings(value)?),
                     _ => return None,
                 }
             }
@@ -121,10 +122,11 @@ impl SessionTags {
             Some(value) => Some(single_string(value)?),
             None => None,
         };
-        Some(Self { tags, transitive_keys: transitive, source_identity })
+        Some(Self { tags, transitive_keys, source_identity })
     }
 
-    /// Adds the transitive tags and the source identity of the caller's session, and validates the result.
+    /// Adds the transitive tags and the source identity of `parent`, the caller's current session, and validates the
+    /// result.
     ///
     /// # Errors
     /// Fails with `Invalid` or `LimitExceeded`.

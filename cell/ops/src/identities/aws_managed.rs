@@ -12,7 +12,7 @@ use bulkhead_raft_store::StateReader;
 
 const ARN_PREFIX: &str = "arn:aws:iam::aws:policy/";
 /// February 6, 2015, when AWS created these policies.
-const CREATED: Timestamp = Timestamp(1_423_180_800_000);
+const CREATED_AT: Timestamp = Timestamp(1_423_180_800_000);
 
 /// The name and description of each policy, and the actions that it allows on all resources.
 static POLICIES: [(&str, &str, &str); 9] = [
@@ -54,11 +54,11 @@ pub fn all() -> impl Iterator<Item = ManagedPolicy> {
             path: "/".into(),
             description: Some((*description).into()),
             tags: Vec::new(),
-            created_at: CREATED,
-            updated_at: CREATED,
-            versions: vec![PolicyVersion { number: 1, document, created_at: CREATED }],
+            created_at: CREATED_AT,
+            updated_at: CREATED_AT,
+            versions: vec![PolicyVersion { number: 1, document, created_at: CREATED_AT }],
             default_version: 1,
-            last_version: 1,
+            last_version_number: 1,
         }
     })
 }
@@ -67,7 +67,7 @@ pub fn all() -> impl Iterator<Item = ManagedPolicy> {
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn managed_policy<R: StateReader>(
+pub fn find_managed_policy<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     name: &str,

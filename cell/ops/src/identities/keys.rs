@@ -3,15 +3,15 @@
 use super::{IdentityEdit, IdentityError};
 use crate::OpError;
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     identity::{AccessKeyLastUse, IdentityChange, IdentityKind, UserAccessKey},
-    seal::CellKey,
 };
 use bulkhead_cell_limits::KEYS_PER_USER_MAX;
 use bulkhead_model::AccessKeyId;
 use std::time::Duration;
 
-/// A new access key. The secret is shown once.
-pub struct NewKey {
+/// A new access key. Its secret is returned to the client only in the response that creates the key.
+pub struct NewAccessKey {
     pub access_key_id: AccessKeyId,
     pub secret: String,
     pub record: UserAccessKey,
@@ -37,7 +37,7 @@ impl IdentityEdit<'_> {
         user: &str,
         lifetime: Option<Duration>,
         cell_key: &CellKey,
-    ) -> Result<NewKey, OpError> {
+    ) -> Result<NewAccessKey, OpError> {
         let user = self.identity(IdentityKind::User, user)?.name;
         // Derive the key id from the request id, so that every retry of the request creates the same key.
         let id = AccessKeyId::for_user(self.account, u64::try_from(self.request_id >> 64).unwrap_or_default());
@@ -56,21 +56,21 @@ impl IdentityEdit<'_> {
         };
 
         self.changes.push(IdentityChange::AccessKey { key_id: id.clone(), value: Some((credential, key.clone())) });
-        Ok(NewKey { access_key_id: id, secret, record: key })
+        Ok(NewAccessKey { access_key_id: id, secret, record: key })
     }
 
     /// Returns the user of an access key (`None` for the root user), and the key's last recorded use.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` if the account has no such key.
-    pub fn last_used(&self, id: &str) -> Result<(Option<String>, Option<AccessKeyLastUse>), OpError> {
+    pub fn key_owner_and_last_use(&self, id: &str) -> Result<(Option<String>, Option<AccessKeyLastUse>), OpError> {
         let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
-        let key: AccessKeyId = id.parse().map_err(|_| not_found())?;
-        let is_in_account = self.view.credential(&key)?.is_some_and(|credential| credential.account == self.account);
+        let key_id: AccessKeyId = id.parse().map_err(|_| not_found())?;
+        let is_in_account = self.view.credential(&key_id)?.is_some_and(|credential| credential.account == self.account);
         if !is_in_account {
             return Err(not_found().into());
         }
-        Ok((self.view.user_access_key(&key)?.map(|key| key.user), self.view.access_key_last_use(&key)?))
+        Ok((self.view.user_access_key(&key_id)?.map(|key| key.user), self.view.access_key_last_use(&key_id)?))
     }
 
     /// Activates or deactivates an access key, or deletes it if `is_active` is `None`.
@@ -79,14 +79,14 @@ impl IdentityEdit<'_> {
     /// Fails with `NoSuchEntity` if the user has no such key.
     pub fn set_active_or_delete_key(&mut self, user: &str, id: &str, is_active: Option<bool>) -> Result<(), OpError> {
         let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
-        let key: AccessKeyId = id.parse().map_err(|_| not_found())?;
-        let user_key = self.view.user_access_key(&key)?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user));
-        let credential = self.view.credential(&key)?.filter(|credential| credential.account == self.account);
+        let key_id: AccessKeyId = id.parse().map_err(|_| not_found())?;
+        let user_key = self.view.user_access_key(&key_id)?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user));
+        let credential = self.view.credential(&key_id)?.filter(|credential| credential.account == self.account);
         let Some((user_key, credential)) = user_key.zip(credential) else {
-            return if self.is_replay && is_active.is_none() { Ok(()) } else { Err(not_found().into()) };
+            return if self.was_already_executed && is_active.is_none() { Ok(()) } else { Err(not_found().into()) };
         };
         let value = is_active.map(|is_active| (credential, UserAccessKey { is_active, ..user_key }));
-        self.changes.push(IdentityChange::AccessKey { key_id: key, value });
+        self.changes.push(IdentityChange::AccessKey { key_id, value });
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Creates, changes and deletes IAM users, groups and roles, and group memberships.
 
 use super::{
-    IdentityEdit, IdentityError, check_name, check_path, check_tags, describe_identity, policies::fit_to_quota,
+    IdentityEdit, IdentityError, check_name, check_path, check_tags, describe_identity, policies::minify_and_check_size,
 };
 use crate::{
     OpError,
@@ -38,7 +38,7 @@ impl IdentityEdit<'_> {
         path: &str,
         tags: Tags,
     ) -> Result<Identity, OpError> {
-        self.create_with(kind, name, path, tags, None)
+        self.create_identity_or_role(kind, name, path, tags, None)
     }
 
     /// Creates a role without any permissions.
@@ -48,10 +48,10 @@ impl IdentityEdit<'_> {
     pub fn create_role(&mut self, name: &str, path: &str, tags: Tags, role: Role) -> Result<Identity, OpError> {
         check_session_duration(&role)?;
         let role = Role { trust_policy: self.prepare_trust_policy(&role.trust_policy, "")?, ..role };
-        self.create_with(IdentityKind::Role, name, path, tags, Some(role))
+        self.create_identity_or_role(IdentityKind::Role, name, path, tags, Some(role))
     }
 
-    fn create_with(
+    fn create_identity_or_role(
         &mut self,
         kind: IdentityKind,
         name: &str,
@@ -59,7 +59,7 @@ impl IdentityEdit<'_> {
         tags: Tags,
         role: Option<Role>,
     ) -> Result<Identity, OpError> {
-        let (prefix, max, quota) = match kind {
+        let (id_prefix, max, quota_name) = match kind {
             IdentityKind::User => ("AIDA", USERS_MAX, "UsersPerAccount"),
             IdentityKind::Group => ("AGPA", GROUPS_MAX, "GroupsPerAccount"),
             IdentityKind::Role => ("AROA", ROLES_MAX, "RolesPerAccount"),
@@ -75,12 +75,12 @@ impl IdentityEdit<'_> {
             return Ok(identity);
         }
         if self.view.identities(self.account, kind)?.len() >= max {
-            return Err(IdentityError::LimitExceeded { quota, max }.into());
+            return Err(IdentityError::LimitExceeded { quota: quota_name, max }.into());
         }
 
         let identity = Identity {
             name: name.to_owned(),
-            id: self.new_id(prefix),
+            id: self.new_id(id_prefix),
             path: path.to_owned(),
             created_at: self.now,
             tags,
@@ -90,14 +90,14 @@ impl IdentityEdit<'_> {
             role,
         };
 
-        self.put(kind, identity.clone());
+        self.put_identity(kind, identity.clone());
         Ok(identity)
     }
 
     /// Changes a user, a group or a role, and returns it.
     ///
     /// # Errors
-    /// Fails with `NoSuchEntity` or with the error of `update_identity`.
+    /// Fails with `NoSuchEntity` or with the error of `change`.
     pub fn update_identity(
         &mut self,
         kind: IdentityKind,
@@ -108,8 +108,8 @@ impl IdentityEdit<'_> {
         let mut identity = previous.clone();
         change(&mut identity)?;
         check_tags(&previous.tags, &identity.tags)?;
-        if identity != previous || restrictions::was_recovered(self.view.reader(), self.account)? {
-            self.put(kind, identity.clone());
+        if identity != previous || restrictions::has_ever_lost_changes(self.view.reader(), self.account)? {
+            self.put_identity(kind, identity.clone());
         }
         Ok(identity)
     }
@@ -132,22 +132,23 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
-    pub fn change_trust(&mut self, role: &str, document: &str) -> Result<(), OpError> {
-        let previous = self.view.identity(self.account, IdentityKind::Role, role)?.and_then(|role| role.role);
-        let trust = self.prepare_trust_policy(document, &previous.map(|role| role.trust_policy).unwrap_or_default())?;
-        self.change_role(role, |role| role.trust_policy = trust).map(drop)
+    pub fn set_trust_policy(&mut self, role: &str, document: &str) -> Result<(), OpError> {
+        let previous_role = self.view.identity(self.account, IdentityKind::Role, role)?.and_then(|role| role.role);
+        let trust_policy =
+            self.prepare_trust_policy(document, &previous_role.map(|role| role.trust_policy).unwrap_or_default())?;
+        self.change_role(role, |role| role.trust_policy = trust_policy).map(drop)
     }
 
     /// Validates a trust policy and returns the text to store.
-    fn prepare_trust_policy(&self, document: &str, previous: &str) -> Result<String, OpError> {
+    fn prepare_trust_policy(&self, document: &str, previous_document: &str) -> Result<String, OpError> {
         let mut document = document.to_owned();
-        fit_to_quota([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
+        minify_and_check_size([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
         let mut policy = Policy::for_role_trust(&document).map_err(malformed_policy_error)?;
         if !policy.uses_replication() {
-            policy = super::policies::reject_log_delivery_keys(policy)?;
+            policy = super::policies::reject_source_condition_keys(policy)?;
         }
         check_supported_by_format(&policy, self.data_format)?;
-        principals::to_stored_form(self.view, &policy, previous, self.remote_principal_ids)
+        principals::to_stored_form(self.view, &policy, previous_document, self.remote_principal_ids)
     }
 
     /// Converts the trust policies of these roles from their stored form to the form that clients see.
@@ -177,7 +178,10 @@ impl IdentityEdit<'_> {
         new_path: Option<&str>,
     ) -> Result<(), OpError> {
         let changed_name = new_name.filter(|new| !new.eq_ignore_ascii_case(name));
-        if self.is_replay && changed_name.is_some() && self.view.identity(self.account, kind, name)?.is_none() {
+        if self.was_already_executed
+            && changed_name.is_some()
+            && self.view.identity(self.account, kind, name)?.is_none()
+        {
             return Ok(());
         }
 
@@ -191,7 +195,7 @@ impl IdentityEdit<'_> {
         if let Some(new_name) = new_name {
             check_identity_name(kind, new_name)?;
             identity.name = new_name.to_owned();
-            identity.tags.retain(|(key, _)| key != restrictions::LOST_RENAME_TAG);
+            identity.tags.retain(|(key, _)| key != restrictions::LOST_NEW_NAME_TAG);
         }
 
         if let Some(new_name) = changed_name {
@@ -207,16 +211,16 @@ impl IdentityEdit<'_> {
             }
         }
 
-        self.put(kind, identity);
+        self.put_identity(kind, identity);
         Ok(())
     }
 
     fn rename_user_in_keys(&mut self, name: &str, new_name: &str) -> Result<(), OpError> {
-        for (key, user_key) in self.user_keys(name)? {
-            let credential = self.view.credential(&key)?;
+        for (key_id, user_key) in self.user_keys(name)? {
+            let credential = self.view.credential(&key_id)?;
             let value =
                 credential.map(|credential| (credential, UserAccessKey { user: new_name.to_owned(), ..user_key }));
-            self.changes.push(IdentityChange::AccessKey { key_id: key, value });
+            self.changes.push(IdentityChange::AccessKey { key_id, value });
         }
         Ok(())
     }
@@ -227,17 +231,17 @@ impl IdentityEdit<'_> {
                 .iter_mut()
                 .filter(|group| group.eq_ignore_ascii_case(name))
                 .for_each(|group| *group = new_name.into());
-            self.put(IdentityKind::User, user);
+            self.put_identity(IdentityKind::User, user);
         }
         Ok(())
     }
 
-    /// Deletes a user or a group that has no remaining policies, memberships or keys.
+    /// Deletes a user, a group or a role that has no remaining policies, memberships or keys.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` or `DeleteConflict`.
     pub fn delete_identity(&mut self, kind: IdentityKind, name: &str) -> Result<(), OpError> {
-        if self.is_replay && self.view.identity(self.account, kind, name)?.is_none() {
+        if self.was_already_executed && self.view.identity(self.account, kind, name)?.is_none() {
             return Ok(());
         }
 
@@ -272,7 +276,7 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` or `LimitExceeded`.
-    pub fn set_member(&mut self, group: &str, user: &str, is_member: bool) -> Result<(), OpError> {
+    pub fn set_group_membership(&mut self, group: &str, user: &str, is_member: bool) -> Result<(), OpError> {
         let Identity { name: group, id: group_id, .. } = self.identity(IdentityKind::Group, group)?;
         let member = self.identity(IdentityKind::User, user)?;
         if !is_member && !member.groups.iter().any(|group_name| group_name.eq_ignore_ascii_case(&group)) {

@@ -12,14 +12,14 @@ pub mod providers;
 pub mod purpose;
 pub mod sessions;
 
-pub use keys::NewKey;
+pub use keys::NewAccessKey;
 
 use super::{
     Caller, NodeContext, OpError,
     context::{recorded_outcome, unexpected_response_error},
     denial::PolicySource,
     principals::RemotePrincipalIds,
-    queues::blocked,
+    queues::blocked_sources,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
@@ -35,9 +35,9 @@ use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::PolicyHolder,
     restrictions::Restriction,
-    settings::{HostAllowlist, IDENTITY_PROVIDERS},
+    settings::{HostAllowlist, IDENTITY_PROVIDER_HOSTS},
 };
-use bulkhead_policy::earlier_tags;
+use bulkhead_policy::restore_point_tags;
 use bulkhead_raft_store::StateReader;
 use bulkhead_service::env::Rng;
 
@@ -71,13 +71,13 @@ pub struct IdentityEdit<'v> {
     pub account: AccountId,
     pub now: Timestamp,
     pub(super) rng: &'v Rng,
-    /// Whether this is a retry of a request that was already executed. Its creations and deletions have then already
+    /// Whether this is a retry of a request that was already executed. If so, its creations and deletions have already
     /// taken effect, and no changes are applied again.
-    pub(super) is_replay: bool,
+    pub(super) was_already_executed: bool,
     /// The request id: random bits that are the same in every retry.
     pub(super) request_id: u128,
     /// The hosts of identity providers that the operator allows.
-    provider_hosts: HostAllowlist,
+    allowed_provider_hosts: HostAllowlist,
     /// The newest data format version that all nodes of the cell can read.
     pub(super) data_format: u8,
     /// Whether all nodes of the cell support account moves, and can therefore decrypt session tokens that are encrypted
@@ -93,39 +93,39 @@ pub struct IdentityEdit<'v> {
 /// Fails with the error of `compute_changes`, or with [`OpError::NotExecuted`] if every attempt conflicted with a
 /// concurrent change.
 pub async fn commit_edit<T>(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     compute_changes: impl Fn(&mut IdentityEdit<'_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
-    let remote_ids = RemotePrincipalIds::default();
+    let remote_principal_ids = RemotePrincipalIds::default();
     for _ in 0..IDENTITY_CHANGE_ATTEMPTS {
-        remote_ids.fetch_pending(cell, caller).await;
+        remote_principal_ids.fetch_pending(node, caller).await;
         let (output, command) = {
-            let view = cell.linearizable_view(caller).await?;
-            let is_replay = matches!(recorded_outcome(&view, caller)?, Some(Ok(_)));
+            let view = node.linearizable_view(caller).await?;
+            let was_already_executed = matches!(recorded_outcome(&view, caller)?, Some(Ok(_)));
             let mut edit = IdentityEdit {
                 view: &view,
                 account: caller.account,
-                now: cell.env.clock.wall_time(),
-                rng: &cell.env.rng,
-                is_replay,
+                now: node.env.clock.wall_time(),
+                rng: &node.env.rng,
+                was_already_executed,
                 request_id: caller.request_id.0,
-                provider_hosts: cell.settings.allowed_hosts(&IDENTITY_PROVIDERS),
-                data_format: cell.index.replica().format_version(),
-                supports_account_moves: cell.supports_moves(),
-                remote_principal_ids: &remote_ids,
+                allowed_provider_hosts: node.settings.allowed_hosts(&IDENTITY_PROVIDER_HOSTS),
+                data_format: node.index.replica().format_version(),
+                supports_account_moves: node.supports_account_moves(),
+                remote_principal_ids: &remote_principal_ids,
                 changes: Vec::new(),
             };
 
             let output = compute_changes(&mut edit)?;
-            if !remote_ids.is_complete() {
+            if !remote_principal_ids.has_no_pending_lookups() {
                 continue;
             }
 
-            blocked::update_blocked_sources(cell, caller, &mut edit)?;
+            blocked_sources::update_blocked_sources(node, caller, &mut edit)?;
             let account = edit.account;
             let changes = edit.changes;
-            if changes.is_empty() || is_replay {
+            if changes.is_empty() || was_already_executed {
                 return Ok(output);
             }
 
@@ -133,7 +133,7 @@ pub async fn commit_edit<T>(
             (output, Command::ChangeIdentities { account, revision, changes })
         };
 
-        match cell.execute(caller, caller.request_id, command, caller.deadline).await {
+        match node.execute(caller, caller.request_id, command, caller.deadline).await {
             Ok(CommandResponse::Ok) => return Ok(output),
             Ok(other) => return Err(unexpected_response_error(&other)),
             Err(OpError::Rejected(Rejection::IdentitiesChanged)) => {}
@@ -144,9 +144,9 @@ pub async fn commit_edit<T>(
     Err(OpError::NotExecuted("the account's users, groups or policies were modified concurrently".into()))
 }
 
-/// A policy that applies to a user.
+/// A policy that applies to a user or a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UserPolicy {
+pub struct EffectivePolicy {
     pub source: PolicySource,
     pub document: String,
 }
@@ -159,11 +159,11 @@ pub struct UserPolicy {
 pub fn effective_policies<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    user: &Identity,
-) -> Result<Vec<UserPolicy>, OpError> {
-    let make_holder = if user.role.is_some() { PolicyHolder::Role } else { PolicyHolder::User };
-    let mut holders = vec![(make_holder(user.name.clone()), user.clone())];
-    for group in &user.groups {
+    user_or_role: &Identity,
+) -> Result<Vec<EffectivePolicy>, OpError> {
+    let make_holder = if user_or_role.role.is_some() { PolicyHolder::Role } else { PolicyHolder::User };
+    let mut holders = vec![(make_holder(user_or_role.name.clone()), user_or_role.clone())];
+    for group in &user_or_role.groups {
         let existing = view.identity(account, IdentityKind::Group, group)?;
         holders.extend(existing.map(|existing| (PolicyHolder::Group(existing.name.clone()), existing)));
     }
@@ -175,17 +175,17 @@ pub fn effective_policies<R: StateReader>(
             identity
                 .inline_policies
                 .into_iter()
-                .map(|InlinePolicy { name, document }| UserPolicy { source: source(name, false), document }),
+                .map(|InlinePolicy { name, document }| EffectivePolicy { source: source(name, false), document }),
         );
 
         for name in identity.attached_policies {
-            let policy = aws_managed::managed_policy(view, account, &name)?;
+            let policy = aws_managed::find_managed_policy(view, account, &name)?;
             let default_policy_version = policy.and_then(|ManagedPolicy { versions, default_version, .. }| {
                 versions.into_iter().find(|version| version.number == default_version)
             });
             policies.extend(
                 default_policy_version
-                    .map(|version| UserPolicy { source: source(name, true), document: version.document }),
+                    .map(|version| EffectivePolicy { source: source(name, true), document: version.document }),
             );
         }
     }
@@ -194,7 +194,7 @@ pub fn effective_policies<R: StateReader>(
 }
 
 impl IdentityEdit<'_> {
-    fn put(&mut self, kind: IdentityKind, identity: Identity) {
+    fn put_identity(&mut self, kind: IdentityKind, identity: Identity) {
         let name = identity.name.clone();
         self.changes.push(IdentityChange::Identity { kind, name, identity: Some(identity) });
     }
@@ -217,9 +217,10 @@ impl IdentityEdit<'_> {
         prefix.chars().chain((0..17).map(character_at)).collect()
     }
 
-    /// Rejects the creation of an entity that already exists, unless the request is a replay.
+    /// Rejects the creation of an entity that already exists, unless an earlier attempt of this request was already
+    /// executed.
     fn check_absent<T>(&self, existing: Option<&T>, describe: impl FnOnce() -> String) -> Result<(), OpError> {
-        if existing.is_some() && !self.is_replay {
+        if existing.is_some() && !self.was_already_executed {
             Err(IdentityError::AlreadyExists(describe()).into())
         } else {
             Ok(())
@@ -237,6 +238,8 @@ fn describe_identity(kind: IdentityKind, name: &str) -> String {
     format!("{kind} with name {name}")
 }
 
+/// Checks the name of an IAM entity, which may have up to `max` characters.
+///
 /// # Errors
 /// Fails with `Invalid` and a message that lists the allowed characters.
 pub fn check_name(parameter: &str, name: &str, max: usize) -> Result<(), OpError> {
@@ -279,9 +282,10 @@ pub fn check_tags(previous_tags: &Tags, tags: &Tags) -> Result<(), OpError> {
     match tags.iter().filter(|tag| !previous_tags.contains(tag)).find(has_invalid_length) {
         Some((key, _)) => {
             let key_max = TAG_KEY_CHARACTERS_MAX;
-            let max = TAG_VALUE_CHARACTERS_MAX;
+            let value_max = TAG_VALUE_CHARACTERS_MAX;
             let message = format!(
-                "The tag {key:?} is invalid. Tag keys must be 1 to {key_max} characters long, and values at most {max}."
+                "The tag {key:?} is invalid. Tag keys must be 1 to {key_max} characters long, and values at most \
+                 {value_max}."
             );
             Err(IdentityError::Invalid(message).into())
         }
@@ -291,10 +295,10 @@ pub fn check_tags(previous_tags: &Tags, tags: &Tags) -> Result<(), OpError> {
 
 /// Adds tags, replacing existing tags that have the same key.
 pub fn merge_tags(tags: &mut Tags, new_tags: Tags) {
-    tags.retain(|(key, _)| !new_tags.iter().any(|(other, _)| earlier_tags::replaces_tag(other, key)));
+    tags.retain(|(key, _)| !new_tags.iter().any(|(other, _)| restore_point_tags::replaces_tag(other, key)));
     tags.extend(new_tags);
 }
 
 pub fn remove_tags(tags: &mut Tags, keys: &[String]) {
-    tags.retain(|(stored_key, _)| !keys.iter().any(|key| earlier_tags::replaces_tag(key, stored_key)));
+    tags.retain(|(stored_key, _)| !keys.iter().any(|key| restore_point_tags::replaces_tag(key, stored_key)));
 }

@@ -20,19 +20,19 @@ use std::collections::HashMap;
 
 /// # Errors
 /// Fails with `MalformedPolicy`, or like [`check_supported_by_format`].
-pub(super) fn check_document(document: &str, format: u8) -> Result<(), OpError> {
+pub(super) fn check_identity_policy(document: &str, data_format: u8) -> Result<(), OpError> {
     let malformed_error = |error: bulkhead_policy::InvalidPolicy| {
         IdentityError::MalformedPolicy(format!("The policy is not valid: {error}."))
     };
     check_supported_by_format(
-        &reject_log_delivery_keys(Policy::for_identity(document).map_err(malformed_error)?)?,
-        format,
+        &reject_source_condition_keys(Policy::for_identity(document).map_err(malformed_error)?)?,
+        data_format,
     )
 }
 
 /// Rejects `aws:SourceArn` and `aws:SourceAccount`, which have a value only in resource policies, for example during
 /// log delivery. Nodes of older builds also cannot parse an identity policy that uses them.
-pub(super) fn reject_log_delivery_keys(policy: Policy) -> Result<Policy, OpError> {
+pub(super) fn reject_source_condition_keys(policy: Policy) -> Result<Policy, OpError> {
     if policy.uses_log_delivery() {
         let reason = "The policy is not valid: aws:SourceArn and aws:SourceAccount can be used only in bucket \
             policies, queue policies and topic policies.";
@@ -45,10 +45,10 @@ pub(super) fn reject_log_delivery_keys(policy: Policy) -> Result<Policy, OpError
 /// would otherwise be too large.
 ///
 /// # Errors
-/// Fails with `LimitExceeded` for `quota`.
-pub(super) fn fit_to_quota<'d>(
+/// Fails with `LimitExceeded`, which reports `quota_name`.
+pub(super) fn minify_and_check_size<'d>(
     documents: impl IntoIterator<Item = &'d mut String>,
-    quota: &'static str,
+    quota_name: &'static str,
     max: usize,
 ) -> Result<(), OpError> {
     let mut documents: Vec<&mut String> = documents.into_iter().collect();
@@ -57,7 +57,7 @@ pub(super) fn fit_to_quota<'d>(
     if is_too_large(&documents) {
         documents.iter_mut().for_each(|text| **text = strip_whitespace(text));
     }
-    if is_too_large(&documents) { Err(IdentityError::LimitExceeded { quota, max }.into()) } else { Ok(()) }
+    if is_too_large(&documents) { Err(IdentityError::LimitExceeded { quota: quota_name, max }.into()) } else { Ok(()) }
 }
 
 /// Removes the whitespace between the tokens of a JSON document.
@@ -76,11 +76,11 @@ fn strip_whitespace(document: &str) -> String {
 }
 
 impl IdentityEdit<'_> {
-    /// Adds or replaces an inline policy of a user or a group.
+    /// Adds or replaces an inline policy of a user, a group or a role.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
-    pub fn put_policy(
+    pub fn put_inline_policy(
         &mut self,
         kind: IdentityKind,
         identity_name: &str,
@@ -88,14 +88,14 @@ impl IdentityEdit<'_> {
         document: &str,
     ) -> Result<(), OpError> {
         check_name("policyName", name, 128)?;
-        check_document(document, self.data_format)?;
+        check_identity_policy(document, self.data_format)?;
         self.update_identity(kind, identity_name, |identity| {
             identity.inline_policies.retain(|existing| existing.name != name);
             identity.inline_policies.push(InlinePolicy { name: name.to_owned(), document: document.to_owned() });
             identity.inline_policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
 
             let documents = identity.inline_policies.iter_mut().map(|policy| &mut policy.document);
-            fit_to_quota(
+            minify_and_check_size(
                 documents,
                 "total characters in the inline policies of a user, group or role",
                 INLINE_POLICIES_CHARACTERS_MAX,
@@ -111,12 +111,12 @@ impl IdentityEdit<'_> {
 
     /// # Errors
     /// Fails with `NoSuchEntity` if the identity or the policy does not exist.
-    pub fn delete_policy(&mut self, kind: IdentityKind, identity_name: &str, name: &str) -> Result<(), OpError> {
-        let is_replay = self.is_replay;
+    pub fn delete_inline_policy(&mut self, kind: IdentityKind, identity_name: &str, name: &str) -> Result<(), OpError> {
+        let was_already_executed = self.was_already_executed;
         self.update_identity(kind, identity_name, |identity| {
             let previous_count = identity.inline_policies.len();
             identity.inline_policies.retain(|existing| existing.name != name);
-            if identity.inline_policies.len() == previous_count && !is_replay {
+            if identity.inline_policies.len() == previous_count && !was_already_executed {
                 Err(no_such_policy(name))
             } else {
                 Ok(())
@@ -128,7 +128,7 @@ impl IdentityEdit<'_> {
     /// # Errors
     /// Fails with `NoSuchEntity` if the policy does not exist.
     pub fn managed_policy(&self, name: &str) -> Result<ManagedPolicy, OpError> {
-        aws_managed::managed_policy(self.view, self.account, name)?.ok_or_else(|| no_such_policy(name))
+        aws_managed::find_managed_policy(self.view, self.account, name)?.ok_or_else(|| no_such_policy(name))
     }
 
     /// Like [`Self::managed_policy`], but rejects AWS managed policies, which cannot be changed.
@@ -153,7 +153,7 @@ impl IdentityEdit<'_> {
         check_name("policyName", name, 128)?;
         check_path(path)?;
         check_tags(&Tags::new(), &tags)?;
-        check_managed_document(&mut document, self.data_format)?;
+        minify_and_check_managed_policy(&mut document, self.data_format)?;
 
         let existing = self.view.managed_policy(self.account, name)?;
         self.check_absent(existing.as_ref(), || format!("policy with name {name}"))?;
@@ -176,7 +176,7 @@ impl IdentityEdit<'_> {
             updated_at: self.now,
             versions: vec![PolicyVersion { number: 1, document, created_at: self.now }],
             default_version: 1,
-            last_version: 1,
+            last_version_number: 1,
         };
 
         self.put_managed_policy(policy.clone());
@@ -206,10 +206,10 @@ impl IdentityEdit<'_> {
         mut document: String,
         is_default: bool,
     ) -> Result<(ManagedPolicy, u32), OpError> {
-        check_managed_document(&mut document, self.data_format)?;
+        minify_and_check_managed_policy(&mut document, self.data_format)?;
         let mut policy = self.changeable_managed_policy(name)?;
-        if self.is_replay {
-            let last_version = policy.last_version;
+        if self.was_already_executed {
+            let last_version = policy.last_version_number;
             return Ok((policy, last_version));
         }
 
@@ -217,15 +217,15 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::LimitExceeded { quota: "VersionsPerPolicy", max: POLICY_VERSIONS_MAX }.into());
         }
 
-        policy.last_version += 1;
+        policy.last_version_number += 1;
         policy.updated_at = self.now;
-        policy.versions.push(PolicyVersion { number: policy.last_version, document, created_at: self.now });
+        policy.versions.push(PolicyVersion { number: policy.last_version_number, document, created_at: self.now });
         if is_default {
-            policy.default_version = policy.last_version;
+            policy.default_version = policy.last_version_number;
         }
 
         self.put_managed_policy(policy.clone());
-        let last_version = policy.last_version;
+        let last_version = policy.last_version_number;
         Ok((policy, last_version))
     }
 
@@ -252,7 +252,7 @@ impl IdentityEdit<'_> {
 
         let previous_count = policy.versions.len();
         policy.versions.retain(|version| version.number != number);
-        if policy.versions.len() == previous_count && !self.is_replay {
+        if policy.versions.len() == previous_count && !self.was_already_executed {
             return Err(no_such_version(number));
         }
 
@@ -266,7 +266,7 @@ impl IdentityEdit<'_> {
     /// Fails with `NoSuchEntity` or `DeleteConflict`.
     pub fn delete_managed_policy(&mut self, name: &str) -> Result<(), OpError> {
         let policy = match self.changeable_managed_policy(name) {
-            Err(_) if self.is_replay => return Ok(()),
+            Err(_) if self.was_already_executed => return Ok(()),
             policy => policy?,
         };
 
@@ -285,12 +285,13 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails if the index cannot be read.
-    pub fn attached_identities(&self, policy: &str) -> Result<Vec<(IdentityKind, Identity)>, OpError> {
+    pub fn attached_identities(&self, policy_name: &str) -> Result<Vec<(IdentityKind, Identity)>, OpError> {
         let mut holders = Vec::new();
         for kind in [IdentityKind::User, IdentityKind::Group, IdentityKind::Role] {
             let identities = self.view.identities(self.account, kind)?.into_iter();
-            let has_policy =
-                |identity: &Identity| identity.attached_policies.iter().any(|name| name.eq_ignore_ascii_case(policy));
+            let has_policy = |identity: &Identity| {
+                identity.attached_policies.iter().any(|name| name.eq_ignore_ascii_case(policy_name))
+            };
             holders.extend(identities.filter(has_policy).map(|identity| (kind, identity)));
         }
         Ok(holders)
@@ -320,24 +321,24 @@ impl IdentityEdit<'_> {
         &mut self,
         kind: IdentityKind,
         identity_name: &str,
-        policy: &str,
+        policy_name: &str,
         is_attached: bool,
     ) -> Result<(), OpError> {
-        let ManagedPolicy { name, versions, .. } = self.managed_policy(policy)?;
+        let ManagedPolicy { name, versions, .. } = self.managed_policy(policy_name)?;
         // Check that all nodes can read an AWS managed policy before attaching it. These policies are built into the
         // program, and a node of an older build would ignore one that it does not have.
         if is_attached && super::aws_managed::is_aws_managed(&name) {
-            versions.iter().try_for_each(|version| check_document(&version.document, self.data_format))?;
+            versions.iter().try_for_each(|version| check_identity_policy(&version.document, self.data_format))?;
         }
 
-        let is_replay = self.is_replay;
+        let was_already_executed = self.was_already_executed;
         let result = self.update_identity(kind, identity_name, |identity| {
             let previous_count = identity.attached_policies.len();
             identity.attached_policies.retain(|existing| !existing.eq_ignore_ascii_case(&name));
             if is_attached {
                 identity.attached_policies.push(name);
-            } else if identity.attached_policies.len() == previous_count && !is_replay {
-                return Err(no_such_policy(policy));
+            } else if identity.attached_policies.len() == previous_count && !was_already_executed {
+                return Err(no_such_policy(policy_name));
             }
 
             if identity.attached_policies.len() > ATTACHED_POLICIES_MAX {
@@ -351,9 +352,9 @@ impl IdentityEdit<'_> {
     }
 }
 
-fn check_managed_document(document: &mut String, format: u8) -> Result<(), OpError> {
-    fit_to_quota([&mut *document], "PolicySize", MANAGED_POLICY_CHARACTERS_MAX)?;
-    check_document(document, format)
+fn minify_and_check_managed_policy(document: &mut String, data_format: u8) -> Result<(), OpError> {
+    minify_and_check_size([&mut *document], "PolicySize", MANAGED_POLICY_CHARACTERS_MAX)?;
+    check_identity_policy(document, data_format)
 }
 
 fn no_such_version(number: u32) -> OpError {
@@ -374,7 +375,7 @@ mod tests {
             (without_whitespace.len() - 1, None),
         ] {
             let mut document = with_whitespace.to_owned();
-            let fits = fit_to_quota([&mut document], "PolicySize", max).is_ok();
+            let fits = minify_and_check_size([&mut document], "PolicySize", max).is_ok();
             assert_eq!(fits.then_some(document.as_str()), expected, "{max}");
         }
     }
@@ -387,21 +388,24 @@ mod tests {
             let policy = format!(
                 r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Action":"*","Resource":{statement_tail}}}}}"#
             );
-            assert!(matches!(check_document(&policy, 13), Err(OpError::UpgradeRequired(_))));
-            assert!(check_document(&policy, 14).is_ok());
+            assert!(matches!(check_identity_policy(&policy, 13), Err(OpError::UpgradeRequired(_))));
+            assert!(check_identity_policy(&policy, 14).is_ok());
         }
     }
 
     #[test]
-    fn policy_with_kms_action_requires_upgrade() {
+    fn policy_with_kms_or_replication_action_requires_upgrade() {
         let policy_allowing =
             |action| format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-        assert!(matches!(check_document(&policy_allowing("s3:ReplicateDelete"), 12), Err(OpError::UpgradeRequired(_))));
-        assert!(check_document(&policy_allowing("s3:Replicate*"), 12).is_ok());
-        assert!(matches!(check_document(&policy_allowing("kms:Decrypt"), 9), Err(OpError::UpgradeRequired(_))));
+        assert!(matches!(
+            check_identity_policy(&policy_allowing("s3:ReplicateDelete"), 12),
+            Err(OpError::UpgradeRequired(_))
+        ));
+        assert!(check_identity_policy(&policy_allowing("s3:Replicate*"), 12).is_ok());
+        assert!(matches!(check_identity_policy(&policy_allowing("kms:Decrypt"), 9), Err(OpError::UpgradeRequired(_))));
         assert!(
-            check_document(&policy_allowing("kms:Decrypt"), 10).is_ok()
-                && check_document(&policy_allowing("*"), 9).is_ok()
+            check_identity_policy(&policy_allowing("kms:Decrypt"), 10).is_ok()
+                && check_identity_policy(&policy_allowing("*"), 9).is_ok()
         );
     }
 }

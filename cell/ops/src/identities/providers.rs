@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{
     IDENTITY_TAGS_MAX,
     identity_providers::{
-        IDENTITY_PROVIDERS_MAX, PROVIDER_CLIENTS_MAX, PROVIDER_TEXT_CHARACTERS_MAX, PROVIDER_THUMBPRINTS_MAX,
+        IDENTITY_PROVIDERS_MAX, PROVIDER_CLIENT_IDS_MAX, PROVIDER_TEXT_CHARACTERS_MAX, PROVIDER_THUMBPRINTS_MAX,
     },
 };
 use bulkhead_model::AccountId;
@@ -40,12 +40,13 @@ impl IdentityEdit<'_> {
     pub fn create_provider(
         &mut self,
         issuer: &str,
-        clients: Vec<String>,
+        client_ids: Vec<String>,
         thumbprints: Vec<String>,
         tags: Tags,
     ) -> Result<IdentityProvider, OpError> {
         check_url(issuer)?;
-        check_host_allowed(&self.provider_hosts, issuer).map_err(|error| IdentityError::Invalid(error.to_string()))?;
+        check_host_allowed(&self.allowed_provider_hosts, issuer)
+            .map_err(|error| IdentityError::Invalid(error.to_string()))?;
         let name = provider_name(issuer);
         let existing = self.view.identity_provider(self.account, name)?;
         self.check_absent(existing.as_ref(), || format!("provider with url {issuer}"))?;
@@ -58,13 +59,8 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::LimitExceeded { quota, max: IDENTITY_PROVIDERS_MAX }.into());
         }
 
-        let provider = IdentityProvider {
-            issuer: issuer.to_owned(),
-            client_ids: clients,
-            thumbprints,
-            tags,
-            created_at: self.now,
-        };
+        let provider =
+            IdentityProvider { issuer: issuer.to_owned(), client_ids, thumbprints, tags, created_at: self.now };
         validate_provider(&provider, IDENTITY_TAGS_MAX)?;
         self.put_provider(provider.clone());
         Ok(provider)
@@ -85,7 +81,7 @@ impl IdentityEdit<'_> {
         Ok(())
     }
 
-    /// Deletes the provider with this ARN. As in IAM, it is no error if there is none.
+    /// Deletes the provider with this ARN. As in IAM, the call succeeds even if the provider does not exist.
     pub fn delete_provider(&mut self, arn: &str) -> Result<(), OpError> {
         let Some(name) = arn.strip_prefix(&provider_arn(self.account, "")) else { return Ok(()) };
         let Some(provider) = self.view.identity_provider(self.account, name)? else {
@@ -122,9 +118,9 @@ fn check_url(issuer: &str) -> Result<(), OpError> {
 /// # Errors
 /// Fails with `LimitExceeded` or `Invalid`.
 fn validate_provider(provider: &IdentityProvider, tags_max: usize) -> Result<(), OpError> {
-    let IdentityProvider { client_ids: clients, thumbprints, tags, .. } = provider;
+    let IdentityProvider { client_ids, thumbprints, tags, .. } = provider;
     for (quota, count, max) in [
-        ("ClientIdsPerOpenIdConnectProvider", clients.len(), PROVIDER_CLIENTS_MAX),
+        ("ClientIdsPerOpenIdConnectProvider", client_ids.len(), PROVIDER_CLIENT_IDS_MAX),
         ("ThumbprintsPerOpenIdConnectProvider", thumbprints.len(), PROVIDER_THUMBPRINTS_MAX),
         ("TagsPerOpenIdConnectProvider", tags.len(), tags_max),
     ] {
@@ -133,17 +129,20 @@ fn validate_provider(provider: &IdentityProvider, tags_max: usize) -> Result<(),
         }
     }
 
-    if let Some(client) = clients.iter().find(|client| !(1..=PROVIDER_TEXT_CHARACTERS_MAX).contains(&client.len())) {
-        let len = client.len();
+    if let Some(client_id) =
+        client_ids.iter().find(|client_id| !(1..=PROVIDER_TEXT_CHARACTERS_MAX).contains(&client_id.len()))
+    {
+        let len = client_id.len();
         let max = PROVIDER_TEXT_CHARACTERS_MAX;
         return Err(IdentityError::Invalid(format!("A client ID must be 1 to {max} bytes long, not {len}.")).into());
     }
 
     let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match thumbprints.iter().find(|text| !is_thumbprint(text)) {
-        Some(other) => {
-            Err(IdentityError::Invalid(format!("The thumbprint {other} is invalid. It must be 40 hex digits.")).into())
-        }
+        Some(invalid_thumbprint) => Err(IdentityError::Invalid(format!(
+            "The thumbprint {invalid_thumbprint} is invalid. It must be 40 hex digits."
+        ))
+        .into()),
         None => Ok(()),
     }
 }

@@ -8,20 +8,20 @@ use super::{
     sessions::{Session, SessionHolder},
 };
 use crate::{OpError, point_in_time, version_id};
-use bulkhead_cell_limits::{SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SHARE_SECONDS_MAX, SHARE_SECONDS_MIN};
+use bulkhead_cell_limits::{SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SHARE_LINK_SECONDS_MAX, SHARE_LINK_SECONDS_MIN};
 use bulkhead_model::{
     AccessKeyId,
     names::{BucketNameError, KEY_BYTES_MAX, check_bucket_name},
 };
 use serde::{Deserialize, Serialize};
 
-/// The use that a session was issued for. Tokens contain this type, so its encoding is fixed.
+/// The purpose for which a session was issued. Session tokens contain this type, so its encoding must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionPurpose {
-    /// The session comes from one of AWS's STS actions.
+    /// The session was created by a standard STS action, such as AssumeRole.
     #[default]
     General,
-    /// The session stands in for an access key, including for calls to IAM.
+    /// The session has the same permissions as the access key that created it, including for calls to IAM.
     #[serde(rename = "SignIn")]
     ConsoleSignIn,
     /// The session can only read this object.
@@ -46,7 +46,7 @@ impl SharedObject {
     pub fn new(bucket: &str, key: &str, version: Option<&str>) -> Result<Self, OpError> {
         let invalid = |message: String| Err(IdentityError::Invalid(message).into());
         let object = Self { bucket: bucket.to_owned(), key: key.to_owned(), version: version.map(str::to_owned) };
-        match check_bucket_name(object.real_bucket()) {
+        match check_bucket_name(object.base_bucket_name()) {
             // Accept a reserved name. It cannot be used for a new bucket, but an existing bucket may have it.
             Ok(()) | Err(BucketNameError::Reserved) => {}
             Err(error) => return invalid(format!("Bucket is invalid: {error}.")),
@@ -62,18 +62,18 @@ impl SharedObject {
     }
 
     /// Returns the bucket name without any point-in-time suffix. Policies and the audit trail use this name.
-    pub fn real_bucket(&self) -> &str {
+    pub fn base_bucket_name(&self) -> &str {
         point_in_time::parse_alias(&self.bucket).map_or(&self.bucket, |(bucket, _)| bucket)
     }
 
     pub fn arn(&self) -> String {
-        format!("arn:aws:s3:::{}/{}", self.real_bucket(), self.key)
+        format!("arn:aws:s3:::{}/{}", self.base_bucket_name(), self.key)
     }
 }
 
 /// The credentials that request a share link.
 #[derive(Debug, Clone, Copy)]
-pub enum Sharer<'s> {
+pub enum ShareLinkCreator<'s> {
     Key(&'s AccessKeyId),
     Session(&'s Session),
 }
@@ -83,31 +83,36 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `Invalid` if `seconds` is out of range.
-    pub fn sign_in_session(&self, key: &AccessKeyId, seconds: u32) -> Result<Session, OpError> {
+    pub fn new_console_session(&self, key: &AccessKeyId, seconds: u32) -> Result<Session, OpError> {
         let session =
             self.new_session(SessionHolder::Key(key.clone()), seconds, SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX)?;
         self.limit_to_key_expiry(Session { purpose: SessionPurpose::ConsoleSignIn, ..session })
     }
 
-    /// Creates a session that reads one object with the sharer's permissions. The caller must have authorised the
+    /// Creates a session that reads one object with the permissions of `creator`. The caller must have authorised the
     /// request.
     ///
     /// # Errors
     /// Fails with `Invalid` if `seconds` is out of range.
-    pub fn share_session(&self, sharer: Sharer<'_>, object: SharedObject, seconds: u32) -> Result<Session, OpError> {
-        let start_session = |holder| self.new_session(holder, seconds, SHARE_SECONDS_MIN..=SHARE_SECONDS_MAX);
-        let session = match sharer {
-            Sharer::Key(key) => start_session(SessionHolder::Key(key.clone()))?,
-            Sharer::Session(parent) => {
-                let Session { access_key_id: key, expires_at: expires, .. } = start_session(parent.holder.clone())?;
+    pub fn new_share_link_session(
+        &self,
+        creator: ShareLinkCreator<'_>,
+        object: SharedObject,
+        seconds: u32,
+    ) -> Result<Session, OpError> {
+        let start_session = |holder| self.new_session(holder, seconds, SHARE_LINK_SECONDS_MIN..=SHARE_LINK_SECONDS_MAX);
+        let session = match creator {
+            ShareLinkCreator::Key(key) => start_session(SessionHolder::Key(key.clone()))?,
+            ShareLinkCreator::Session(parent) => {
+                let Session { access_key_id, expires_at, .. } = start_session(parent.holder.clone())?;
                 // The issue time is inherited, so that a policy that revokes a session also revokes its links.
                 Session {
-                    access_key_id: key,
-                    expires_at: expires,
+                    access_key_id,
+                    expires_at,
                     issued_at: Some(parent.issued_at()),
                     audit_subject: None,
-                    shared_at: Some(self.now),
-                    parent: Some(parent.access_key_id.clone()),
+                    link_created_at: Some(self.now),
+                    parent_session: Some(parent.access_key_id.clone()),
                     ..parent.clone()
                 }
             }
@@ -120,9 +125,9 @@ impl IdentityEdit<'_> {
     /// response must not report a later time.
     fn limit_to_key_expiry(&self, mut session: Session) -> Result<Session, OpError> {
         if let SessionHolder::Key(key) = &session.holder
-            && let Some(expires) = self.view.user_access_key(key)?.and_then(|key| key.expires_at)
+            && let Some(expires_at) = self.view.user_access_key(key)?.and_then(|key| key.expires_at)
         {
-            session.expires_at = session.expires_at.min(expires);
+            session.expires_at = session.expires_at.min(expires_at);
         }
         Ok(session)
     }

@@ -1,14 +1,16 @@
 //! Temporary credentials. The session token contains their holder and expiry time in encrypted form, so any node of the
 //! cell can verify it and no node has to store it.
 
-use super::{IdentityEdit, IdentityError, attributes::SessionTags, policies::check_document, purpose::SessionPurpose};
+use super::{
+    IdentityEdit, IdentityError, attributes::SessionTags, policies::check_identity_policy, purpose::SessionPurpose,
+};
 use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     format::{V14, V15},
     identity::{IdentityChange, IdentityKind},
-    restrictions::{self, suspect_sessions},
-    seal::CellKey,
+    restrictions::{self, session_revocation},
     view::IndexView,
 };
 use bulkhead_cell_limits::{
@@ -43,7 +45,7 @@ const ASSOCIATED_DATA: &[u8] = b"session token";
 const NO_PERMISSIONS_POLICY: &str =
     r#"{"Statement":{"Effect":"Allow","Action":"sts:GetCallerIdentity","Resource":"*"}}"#;
 
-/// The content of a token.
+/// The contents of a session token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     pub account: AccountId,
@@ -70,24 +72,24 @@ pub struct Session {
     /// ignore it.
     #[serde(skip)]
     pub audit_subject: Option<String>,
-    /// The access key id of the session that created this share link or assumed this role. Encoded after
+    /// The access key id of the session that created this share link or assumed this role. It is encoded after
     /// `audit_subject`.
     #[serde(skip)]
-    pub(super) parent: Option<AccessKeyId>,
-    /// The permanent access key that assumed the role. Encoded after `parent`.
+    pub(super) parent_session: Option<AccessKeyId>,
+    /// The permanent access key that assumed the role. Encoded after `parent_session`.
     #[serde(skip)]
     pub(super) source_key: Option<AccessKeyId>,
     /// When this share link was created, if a session created it. Such a link inherits `issued_at` from that session.
     /// Encoded last.
     #[serde(skip)]
-    pub(super) shared_at: Option<Timestamp>,
+    pub(super) link_created_at: Option<Timestamp>,
 }
 
-/// The permanent access key with which a role is assumed.
+/// The credentials with which a role is assumed.
 #[derive(Clone, Copy)]
-pub struct RoleSource<'s> {
+pub struct AssumeRoleCredentials<'s> {
     pub key: &'s AccessKeyId,
-    /// The session that makes the request on behalf of the key, if the key is not used directly.
+    /// The session that makes the request, if it is made with temporary credentials that were obtained with `key`.
     pub session: Option<&'s Session>,
 }
 
@@ -99,13 +101,11 @@ pub enum SessionHolder {
     Role {
         name: String,
         id: String,
-        session: String,
+        #[serde(rename = "session")]
+        session_name: String,
     },
     /// The owner of this access key, acting under another name.
-    Federated {
-        key: AccessKeyId,
-        name: String,
-    },
+    Federated { key: AccessKeyId, name: String },
 }
 
 /// New temporary credentials.
@@ -122,13 +122,13 @@ fn decode_if_present<T: Default + DeserializeOwned>(is_present: bool, bytes: &[u
 
 impl Session {
     /// A session with all of its holder's permissions and no attributes.
-    fn new(account: AccountId, key: AccessKeyId, expires: Timestamp, holder: SessionHolder) -> Self {
+    fn new(account: AccountId, key: AccessKeyId, expires_at: Timestamp, holder: SessionHolder) -> Self {
         let tags = SessionTags::default();
         let purpose = SessionPurpose::General;
         Self {
             account,
             access_key_id: key,
-            expires_at: expires,
+            expires_at,
             holder,
             policy: None,
             web_identity: None,
@@ -136,16 +136,16 @@ impl Session {
             tags,
             purpose,
             audit_subject: None,
-            parent: None,
+            parent_session: None,
             source_key: None,
-            shared_at: None,
+            link_created_at: None,
         }
     }
 
     /// Decrypts a token. Returns `None` if it is malformed or was not encrypted with this key.
-    pub fn open(token: &str, cell_key: &CellKey) -> Option<Self> {
-        let sealed = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
-        let bytes = cell_key.decrypt_bytes(&BASE64.decode(sealed).ok()?, ASSOCIATED_DATA).ok()?;
+    pub fn from_token(token: &str, cell_key: &CellKey) -> Option<Self> {
+        let encoded_token = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
+        let bytes = cell_key.decrypt_bytes(&BASE64.decode(encoded_token).ok()?, ASSOCIATED_DATA).ok()?;
         let (format, bytes) = bytes.split_first()?;
         let (session, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
         let ((policy, web_identity), rest) = match *format {
@@ -160,20 +160,20 @@ impl Session {
         let (issued_at, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (tags, rest) = decode_if_present(*format >= FORMAT_WITH_TAGS, rest)?;
         let (purpose, rest) = decode_if_present(*format >= FORMAT_WITH_PURPOSE, rest)?;
-        let (person, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (parent, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (audit_subject, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (parent_session, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (source_key, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (shared_at, _) = decode_if_present(!rest.is_empty(), rest)?;
+        let (link_created_at, _) = decode_if_present(!rest.is_empty(), rest)?;
         Some(Self {
             policy,
             web_identity,
             issued_at,
             tags,
             purpose,
-            audit_subject: person,
-            parent,
+            audit_subject,
+            parent_session,
             source_key,
-            shared_at,
+            link_created_at,
             ..session
         })
     }
@@ -191,60 +191,66 @@ impl Session {
     /// Whether the session was revoked, or its role was deleted after it was issued, even if the role has been restored
     /// since.
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
-        let find_restriction = |subject| restrictions::load_state(view.reader(), self.account, &subject);
+        let load_restriction_state = |restriction| restrictions::load_state(view.reader(), self.account, &restriction);
         for (issuer, issued_at) in self.issuers() {
-            if suspect_sessions::is_revoked(view.reader(), self.account, issuer, issued_at)? {
+            if session_revocation::is_revoked(view.reader(), self.account, issuer, issued_at)? {
                 return Ok(true);
             }
         }
 
         if let SessionHolder::Role { id, .. } = &self.holder
-            && find_restriction(Restriction::RoleSessions(id.clone()))?
+            && load_restriction_state(Restriction::RevokedRoleSessions(id.clone()))?
                 .is_some_and(|revocation| self.issued_at() <= revocation.imposed_at)
         {
             return Ok(true);
         }
 
-        if let Some(parent) = &self.parent
+        if let Some(parent) = &self.parent_session
             && matches!(self.purpose, SessionPurpose::ShareLink { .. })
-            && find_restriction(Restriction::Links(parent.clone()))?.is_some()
+            && load_restriction_state(Restriction::RevokedShareLinks(parent.clone()))?.is_some()
         {
             return Ok(true);
         }
 
         // A share link normally stays valid after the session that created it signs out. It is revoked only if it was
         // created after the sign-out, which is possible in a cell that had not received the sign-out before a failover.
-        if let Some((parent, shared_at)) = self.parent.as_ref().zip(self.shared_at)
-            && find_restriction(Restriction::Session(parent.clone()))?
-                .is_some_and(|sign_out| sign_out.imposed_at < shared_at)
+        if let Some((parent, link_created_at)) = self.parent_session.as_ref().zip(self.link_created_at)
+            && load_restriction_state(Restriction::RevokedSession(parent.clone()))?
+                .is_some_and(|sign_out| sign_out.imposed_at < link_created_at)
         {
             return Ok(true);
         }
 
-        Ok(find_restriction(Restriction::Session(self.access_key_id.clone()))?.is_some())
+        Ok(load_restriction_state(Restriction::RevokedSession(self.access_key_id.clone()))?.is_some())
     }
 
-    /// Returns each principal whose permissions were used to issue these credentials, with the time of that use. The
-    /// session is invalid if one of the principals turns out to have lost its access by that time.
+    /// Returns each principal whose permissions were used to issue these credentials, with the time of that use. A
+    /// recovery can reveal that a principal had already lost its access at that time, in which case the session is
+    /// invalid.
     fn issuers(&self) -> Vec<(&str, Timestamp)> {
         let issued_at = self.issued_at();
         match &self.holder {
             SessionHolder::Role { id, .. } => {
-                let mut issuers = vec![(id.as_str(), issued_at), (self.source_credentials(), issued_at)];
-                issuers.extend(self.parent.as_ref().map(|_| (suspect_sessions::USER_SESSIONS_ISSUER, issued_at)));
-                issuers.extend(self.shared_at.map(|shared_at| (suspect_sessions::ROLE_LINKS_ISSUER, shared_at)));
+                let mut issuers = vec![(id.as_str(), issued_at), (self.source_credentials_id(), issued_at)];
+                issuers.extend(
+                    self.parent_session.as_ref().map(|_| (session_revocation::USER_SESSIONS_ISSUER, issued_at)),
+                );
+                issuers.extend(
+                    self.link_created_at
+                        .map(|link_created_at| (session_revocation::ROLE_SHARE_LINKS_ISSUER, link_created_at)),
+                );
                 issuers
             }
             SessionHolder::Key(_) if !matches!(self.purpose, SessionPurpose::ShareLink { .. }) => Vec::new(),
             SessionHolder::Key(key) | SessionHolder::Federated { key, .. } => {
-                [issued_at].into_iter().chain(self.shared_at).map(|timestamp| (key.as_str(), timestamp)).collect()
+                [issued_at].into_iter().chain(self.link_created_at).map(|timestamp| (key.as_str(), timestamp)).collect()
             }
         }
     }
 
     /// Identifies the credentials that assumed the session's role: an access key id, or a placeholder for all web
     /// identities or all chained role sessions.
-    fn source_credentials(&self) -> &str {
+    fn source_credentials_id(&self) -> &str {
         match (&self.source_key, &self.web_identity) {
             (Some(key), _) => key.as_str(),
             (None, Some(_)) => restrictions::WEB_IDENTITY_SESSIONS,
@@ -252,42 +258,44 @@ impl Session {
         }
     }
 
-    fn seal(&self, cell_key: &CellKey, rng: &Rng) -> String {
+    fn to_token(&self, cell_key: &CellKey, rng: &Rng) -> String {
         let expect_message = "plain data, and a vector takes all of it";
         let encode_base = |format| postcard::to_extend(self, vec![format]).expect(expect_message);
         let mut bytes = match (&self.policy, &self.web_identity) {
-            policy_and_web if self.purpose != SessionPurpose::General => {
-                let fields = (policy_and_web, self.issued_at, &self.tags, &self.purpose);
+            policy_and_web_identity if self.purpose != SessionPurpose::General => {
+                let fields = (policy_and_web_identity, self.issued_at, &self.tags, &self.purpose);
                 postcard::to_extend(&fields, encode_base(FORMAT_WITH_PURPOSE)).expect(expect_message)
             }
-            policy_and_web if self.tags != SessionTags::default() => {
-                postcard::to_extend(&(policy_and_web, self.issued_at, &self.tags), encode_base(FORMAT_WITH_TAGS))
-                    .expect(expect_message)
-            }
-            policy_and_web
+            policy_and_web_identity if self.tags != SessionTags::default() => postcard::to_extend(
+                &(policy_and_web_identity, self.issued_at, &self.tags),
+                encode_base(FORMAT_WITH_TAGS),
+            )
+            .expect(expect_message),
+            policy_and_web_identity
                 if self.issued_at.is_some()
                     || self.audit_subject.is_some()
-                    || self.parent.is_some()
+                    || self.parent_session.is_some()
                     || self.source_key.is_some() =>
             {
-                postcard::to_extend(&(policy_and_web, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
+                postcard::to_extend(&(policy_and_web_identity, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
                     .expect(expect_message)
             }
             (None, None) => encode_base(FORMAT_BASIC),
             (Some(policy), None) => [encode_base(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
-            policy_and_web => {
-                postcard::to_extend(&policy_and_web, encode_base(FORMAT_WITH_WEB_IDENTITY)).expect(expect_message)
+            policy_and_web_identity => {
+                postcard::to_extend(&policy_and_web_identity, encode_base(FORMAT_WITH_WEB_IDENTITY))
+                    .expect(expect_message)
             }
         };
 
-        if self.shared_at.is_some() {
-            let fields = (&self.audit_subject, &self.parent, &self.source_key, self.shared_at);
+        if self.link_created_at.is_some() {
+            let fields = (&self.audit_subject, &self.parent_session, &self.source_key, self.link_created_at);
             bytes = postcard::to_extend(&fields, bytes).expect(expect_message);
         } else if self.source_key.is_some() {
-            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent, &self.source_key), bytes)
+            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent_session, &self.source_key), bytes)
                 .expect(expect_message);
-        } else if self.parent.is_some() {
-            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent), bytes).expect(expect_message);
+        } else if self.parent_session.is_some() {
+            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent_session), bytes).expect(expect_message);
         } else if self.audit_subject.is_some() {
             bytes = postcard::to_extend(&self.audit_subject, bytes).expect(expect_message);
         }
@@ -302,9 +310,12 @@ impl Session {
 pub fn fuzz(input: &[u8]) {
     let key = CellKey::new([1; 32]);
     let rng = Rng::from_seed(1);
-    assert!(std::str::from_utf8(input).ok().and_then(|token| Session::open(token, &key)).is_none(), "a forged token");
-    if let Some(session) = Session::open(&BASE64.encode(key.encrypt_bytes(&rng, input, ASSOCIATED_DATA)), &key) {
-        assert_eq!(Session::open(&session.seal(&key, &rng), &key), Some(session));
+    assert!(
+        std::str::from_utf8(input).ok().and_then(|token| Session::from_token(token, &key)).is_none(),
+        "a forged token"
+    );
+    if let Some(session) = Session::from_token(&BASE64.encode(key.encrypt_bytes(&rng, input, ASSOCIATED_DATA)), &key) {
+        assert_eq!(Session::from_token(&session.to_token(&key, &rng), &key), Some(session));
     }
 }
 
@@ -331,7 +342,7 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::LimitExceeded { quota: "RevokedSessions", max }.into());
         }
         let make_change =
-            if is_sign_out { IdentityChange::RevokeSession } else { IdentityChange::RevokeSessionAndLinks };
+            if is_sign_out { IdentityChange::RevokeSession } else { IdentityChange::RevokeSessionAndShareLinks };
         self.changes.push(make_change(key));
         Ok(())
     }
@@ -356,8 +367,8 @@ impl IdentityEdit<'_> {
         // to read the token format that includes it.
         let issued_at = self.supports_account_moves.then_some(self.now);
         let key = AccessKeyId::for_user(self.account, self.rng.u64());
-        let expires = self.now.plus(Duration::from_secs(seconds.into()));
-        Ok(Session { issued_at, ..Session::new(self.account, key, expires, holder) })
+        let expires_at = self.now.plus(Duration::from_secs(seconds.into()));
+        Ok(Session { issued_at, ..Session::new(self.account, key, expires_at, holder) })
     }
 
     /// Issues temporary credentials. Nothing is stored.
@@ -375,9 +386,9 @@ impl IdentityEdit<'_> {
 
         // Encrypt with the account's secret instead of the cell key if possible, so that the session stays valid when
         // the account moves to another cell.
-        let account_sealing_key = CellKey::new(cell_key.account_secret(self.view.reader(), self.account)?);
-        let cell_key = if self.supports_account_moves { &account_sealing_key } else { cell_key };
-        let token = session.seal(cell_key, self.rng);
+        let account_token_key = CellKey::new(cell_key.account_secret(self.view.reader(), self.account)?);
+        let cell_key = if self.supports_account_moves { &account_token_key } else { cell_key };
+        let token = session.to_token(cell_key, self.rng);
 
         if token.len() > SESSION_TOKEN_CHARACTERS_MAX {
             let message = "The combined size of the session policy, the session tags and the identity token's claims \
@@ -391,7 +402,7 @@ impl IdentityEdit<'_> {
     /// Validates a session policy. If the policy has conditions on tags or key aliases, also records that the account
     /// uses such policies. Changing a tag or alias can then take access away from a session, so from then on such
     /// changes are recorded as restrictions, which a restore cannot undo.
-    fn accept_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
+    fn check_and_record_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
         check_session_policy(policy, self.data_format)?;
 
         for restriction in restrictions::requests::for_session_issued(policy) {
@@ -417,7 +428,7 @@ impl IdentityEdit<'_> {
         seconds: u32,
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
-        policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
+        policy.map_or(Ok(()), |policy| self.check_and_record_session_policy(policy))?;
         let holder = SessionHolder::Federated { key: key.clone(), name: name.to_owned() };
         let policy = policy.unwrap_or(NO_PERMISSIONS_POLICY).to_owned();
         let session = self.new_session(holder, seconds, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
@@ -432,9 +443,9 @@ impl IdentityEdit<'_> {
     pub fn assume_role(
         &mut self,
         role: &str,
-        (session_name, person): (&str, Option<&str>),
+        (session_name, audit_subject): (&str, Option<&str>),
         (policy, web_identity, tags): (Option<&str>, Option<&WebIdentity>, &SessionTags),
-        source: Option<RoleSource<'_>>,
+        source_credentials: Option<AssumeRoleCredentials<'_>>,
         seconds: u32,
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
@@ -443,19 +454,19 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::Invalid("RoleSessionName must have at least 2 characters.".into()).into());
         }
 
-        policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
+        policy.map_or(Ok(()), |policy| self.check_and_record_session_policy(policy))?;
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
-        let source = source.filter(|_| self.data_format >= V15);
-        let holder = SessionHolder::Role { name: role.name, id: role.id, session: session_name.to_owned() };
+        let source_credentials = source_credentials.filter(|_| self.data_format >= V15);
+        let holder = SessionHolder::Role { name: role.name, id: role.id, session_name: session_name.to_owned() };
 
         let session = Session {
             policy: policy.map(str::to_owned),
-            web_identity: web_identity.map(WebIdentity::for_session),
+            web_identity: web_identity.map(WebIdentity::with_only_session_claims),
             tags: tags.clone(),
-            audit_subject: person.filter(|_| self.data_format >= V14).map(str::to_owned),
-            parent: source.and_then(|source| Some(source.session?.access_key_id.clone())),
-            source_key: source.map(|source| source.key.clone()),
+            audit_subject: audit_subject.filter(|_| self.data_format >= V14).map(str::to_owned),
+            parent_session: source_credentials.and_then(|source| Some(source.session?.access_key_id.clone())),
+            source_key: source_credentials.map(|source| source.key.clone()),
             ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?
         };
 
@@ -465,8 +476,8 @@ impl IdentityEdit<'_> {
 
 /// # Errors
 /// Fails with `Invalid` or `MalformedPolicy`.
-fn check_session_policy(policy: &str, format: u8) -> Result<(), OpError> {
-    check_document(policy, format)?;
+fn check_session_policy(policy: &str, data_format: u8) -> Result<(), OpError> {
+    check_identity_policy(policy, data_format)?;
     if policy.len() > SESSION_POLICY_BYTES_MAX {
         let len = policy.len();
         let max = SESSION_POLICY_BYTES_MAX;
@@ -485,11 +496,11 @@ mod tests {
         let cell_key = CellKey::new([7; 32]);
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let holder = SessionHolder::Role { name: "r".into(), id: "i".into(), session: "s".into() };
+        let holder = SessionHolder::Role { name: "r".into(), id: "i".into(), session_name: "s".into() };
         let key = AccessKeyId::for_user(account, 5);
-        let expires = Timestamp(43_200_002);
-        let old = Session::new(account, key, expires, holder);
-        let with_issue_time = Session { issued_at: Some(Timestamp(9)), ..old.clone() };
+        let expires_at = Timestamp(43_200_002);
+        let legacy_session = Session::new(account, key, expires_at, holder);
+        let with_issue_time = Session { issued_at: Some(Timestamp(9)), ..legacy_session.clone() };
 
         let tags = SessionTags {
             tags: vec![("k".into(), "v".into())],
@@ -498,9 +509,9 @@ mod tests {
         };
 
         let tagged = Session { tags, ..with_issue_time.clone() };
-        let share = SessionPurpose::ShareLink(SharedObject::new("bkt", "k", Some("null")).expect("valid"));
+        let share_link_purpose = SessionPurpose::ShareLink(SharedObject::new("bkt", "k", Some("null")).expect("valid"));
         for (session, issued_at_ms, format, suffix) in [
-            (old, 2, 1, &b""[..]),
+            (legacy_session, 2, 1, &b""[..]),
             (Session { audit_subject: Some("p".into()), ..with_issue_time.clone() }, 9, 3, b"\0\0\x01\x09\x01\x01p"),
             (
                 Session { purpose: SessionPurpose::ConsoleSignIn, ..with_issue_time.clone() },
@@ -509,7 +520,7 @@ mod tests {
                 b"\0\0\x01\x09\0\0\0\x01",
             ),
             (
-                Session { purpose: share, ..with_issue_time.clone() },
+                Session { purpose: share_link_purpose, ..with_issue_time.clone() },
                 9,
                 5,
                 b"\0\0\x01\x09\0\0\0\x02\x03bkt\x01k\x01\x04null",
@@ -517,38 +528,41 @@ mod tests {
             (with_issue_time, 9, 3, b"\0\0\x01\x09"),
             (tagged, 9, 4, b"\0\0\x01\x09\x01\x01k\x01v\x01\x01k\x01\x01s"),
         ] {
-            let token = session.seal(&cell_key, &rng);
+            let token = session.to_token(&cell_key, &rng);
             let bytes =
                 cell_key.decrypt_bytes(&BASE64.decode(&token).expect("base64"), ASSOCIATED_DATA).expect("of this cell");
             let prefix = postcard::to_extend(&session, vec![format]).expect("a session is serializable");
             assert_eq!(bytes[..], [&prefix[..], suffix].concat());
             assert_eq!(session.issued_at(), Timestamp(issued_at_ms));
-            assert_eq!(Session::open(&token, &cell_key), Some(session));
+            assert_eq!(Session::from_token(&token, &cell_key), Some(session));
         }
     }
 
     #[test]
-    fn only_tokens_sealed_by_the_cell_are_accepted() {
+    fn only_tokens_encrypted_by_the_cell_are_accepted() {
         let cell_key = CellKey::new([7; 32]);
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let key = AccessKeyId::for_user(account, 5);
         let holder = SessionHolder::Key(key.clone());
-        let expires = Timestamp(9);
-        let session = Session::new(account, key, expires, holder);
+        let expires_at = Timestamp(9);
+        let session = Session::new(account, key, expires_at, holder);
         let bytes = postcard::to_extend(&session, vec![FORMAT_BASIC]).expect("a session is serializable");
         let token = |cell_key: &CellKey, bytes: &[u8], associated_data: &[u8]| {
             BASE64.encode(cell_key.encrypt_bytes(&rng, bytes, associated_data))
         };
-        assert_eq!(Session::open(&token(&cell_key, &bytes, ASSOCIATED_DATA), &cell_key), Some(session.clone()));
+        assert_eq!(Session::from_token(&token(&cell_key, &bytes, ASSOCIATED_DATA), &cell_key), Some(session.clone()));
 
         let web_identity =
             Some(WebIdentity { provider_arn: "p".into(), claims: vec![("sub".into(), vec!["s".into()])] });
         for (policy, web_identity) in
             [(Some("{}".to_owned()), None), (None, web_identity.clone()), (Some("{}".to_owned()), web_identity)]
         {
-            let limited = Session { policy, web_identity, ..session.clone() };
-            assert_eq!(Session::open(&limited.seal(&cell_key, &rng), &cell_key), Some(limited));
+            let extended_session = Session { policy, web_identity, ..session.clone() };
+            assert_eq!(
+                Session::from_token(&extended_session.to_token(&cell_key, &rng), &cell_key),
+                Some(extended_session)
+            );
         }
 
         let future_format = [&[FORMAT_WITH_PURPOSE + 1], &bytes[1..]].concat();
@@ -559,7 +573,7 @@ mod tests {
             "A".repeat(SESSION_TOKEN_CHARACTERS_MAX + 4),
             "not base64".into(),
         ] {
-            assert_eq!(Session::open(&invalid_token, &cell_key), None, "{invalid_token}");
+            assert_eq!(Session::from_token(&invalid_token, &cell_key), None, "{invalid_token}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::files::Journal;
 use arc_swap::ArcSwap;
 use bulkhead_cell_index::{
-    logging::{LoggingConfig, logged_buckets},
+    logging::{LoggingConfig, buckets_with_access_logging},
     view::IndexView,
 };
 use bulkhead_cell_limits::journals::ACCOUNT_LOG_BYTES_MAX;
@@ -22,7 +22,7 @@ pub struct AccessLogs {
     /// The buckets that had logging enabled at the last refresh. Requests to other buckets need no index lookup.
     logged_bucket_names: ArcSwap<HashSet<String>>,
     /// The bytes that each account has logged since the last log delivery began, for enforcing its quota.
-    added_bytes: Mutex<HashMap<AccountId, u64>>,
+    logged_bytes_by_account: Mutex<HashMap<AccountId, u64>>,
 }
 
 /// A line of an access log, and its destination. Stored as JSON, so new fields need defaults.
@@ -40,36 +40,37 @@ impl AccessLogs {
         Self {
             journal: Journal::new("access", dir),
             logged_bucket_names: ArcSwap::default(),
-            added_bytes: Mutex::default(),
+            logged_bytes_by_account: Mutex::default(),
         }
     }
 
     /// Reloads the set of buckets that have logging enabled.
     pub fn refresh_logged_buckets(&self, view: &IndexView) -> Result<(), StoreError> {
-        self.logged_bucket_names.store(Arc::new(logged_buckets(view.reader())?));
+        self.logged_bucket_names.store(Arc::new(buckets_with_access_logging(view.reader())?));
         Ok(())
     }
 
     /// Appends an entry, unless its account has used up its quota.
     pub fn append(&self, entry: &AccessLogEntry) {
         let bytes = (entry.line.len() + entry.logging.prefix.len()) as u64;
-        if self.charge_quota(entry.owner, bytes) {
+        if self.try_charge_quota(entry.owner, bytes) {
             self.journal.append(entry.at, entry)
         } else {
             self.journal.record_lost_bytes(bytes)
         }
     }
 
-    fn charge_quota(&self, owner: AccountId, bytes: u64) -> bool {
-        *self.added_bytes.lock().entry(owner).and_modify(|sum| *sum += bytes).or_insert(bytes) <= ACCOUNT_LOG_BYTES_MAX
+    fn try_charge_quota(&self, owner: AccountId, bytes: u64) -> bool {
+        *self.logged_bytes_by_account.lock().entry(owner).and_modify(|sum| *sum += bytes).or_insert(bytes)
+            <= ACCOUNT_LOG_BYTES_MAX
     }
 
     /// Resets the quota of every account.
     pub fn reset_quotas(&self) {
-        self.added_bytes.lock().clear();
+        self.logged_bytes_by_account.lock().clear();
     }
 
-    pub fn is_logged(&self, bucket: &str) -> bool {
+    pub fn has_logging_enabled(&self, bucket: &str) -> bool {
         self.logged_bucket_names.load().contains(bucket)
     }
 }
@@ -81,10 +82,10 @@ mod tests {
     #[test]
     fn account_that_floods_its_access_log_loses_only_its_own_lines() {
         let logs = AccessLogs::new(PathBuf::new());
-        let [noisy, quiet] = [0, 1].map(|n| AccountId::new(AccountId::FIRST + n).expect("in range"));
-        assert!(logs.charge_quota(noisy, ACCOUNT_LOG_BYTES_MAX));
-        assert_eq!([noisy, quiet].map(|account| logs.charge_quota(account, 1)), [false, true]);
+        let [busy_account, quiet_account] = [0, 1].map(|n| AccountId::new(AccountId::FIRST + n).expect("in range"));
+        assert!(logs.try_charge_quota(busy_account, ACCOUNT_LOG_BYTES_MAX));
+        assert_eq!([busy_account, quiet_account].map(|account| logs.try_charge_quota(account, 1)), [false, true]);
         logs.reset_quotas();
-        assert!(logs.charge_quota(noisy, 1));
+        assert!(logs.try_charge_quota(busy_account, 1));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A file is never appended to after an error or a restart, so a torn line cannot corrupt another line.
 
-use bulkhead_cell_limits::journals::JOURNAL_FILE_BYTES;
+use bulkhead_cell_limits::journals::JOURNAL_FILE_TARGET_BYTES;
 use bulkhead_model::Timestamp;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -34,7 +34,7 @@ struct State {
     /// Whether a file was created since the last sync.
     needs_dir_sync: bool,
     /// The last write error. Entries are dropped until the next sync has reported it.
-    error: Option<io::Error>,
+    write_error: Option<io::Error>,
 }
 
 /// A file of a journal. All of its entries were written at or before the start time of the next file.
@@ -68,16 +68,16 @@ impl Journal {
         }
 
         let mut state = self.state.lock();
-        if state.error.is_none() {
-            state.error = self.write(&mut state, now, &lines).err();
+        if state.write_error.is_none() {
+            state.write_error = self.write(&mut state, now, &lines).err();
         }
-        if state.error.is_some() {
+        if state.write_error.is_some() {
             self.record_lost_bytes(lines.len() as u64);
         }
     }
 
     fn write(&self, state: &mut State, now: Timestamp, lines: &[u8]) -> io::Result<()> {
-        let (file, len) = match state.open_file.take().filter(|(_, len)| *len < JOURNAL_FILE_BYTES) {
+        let (file, len) = match state.open_file.take().filter(|(_, len)| *len < JOURNAL_FILE_TARGET_BYTES) {
             Some(open_file) => open_file,
             None => (self.create_file(state, now)?, 0),
         };
@@ -128,14 +128,14 @@ impl Journal {
             state.open_file = None;
             state.unsynced_files = Vec::new();
         }
-        state.error.take().map_or(sync_result, Err)
+        state.write_error.take().map_or(sync_result, Err)
     }
 
     /// Closes the open file, and returns all files that will receive no more entries.
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn seal_and_list_files(&self) -> io::Result<Vec<JournalFile>> {
+    pub fn close_and_list_files(&self) -> io::Result<Vec<JournalFile>> {
         // List the files before closing the open one, so that a file created in between is left for the next call.
         let files = self.files()?;
         self.state.lock().open_file = None;
@@ -219,7 +219,7 @@ mod tests {
         fs::write(dir.path().join("900.jsonl"), "1\n{\"to").expect("writable");
         let journal = Journal::new("test", dir.path().into());
         journal.append(Timestamp(5), &2);
-        assert_eq!(journal.seal_and_list_files().expect("readable").len(), 2);
+        assert_eq!(journal.close_and_list_files().expect("readable").len(), 2);
         journal.append(Timestamp(1_000), &3);
         assert_eq!(lines(&journal), "1\n2\n3\n");
         assert_eq!(journal.trim(4).expect("writable"), 6);

@@ -9,13 +9,13 @@ use crate::{
 use bulkhead_cell_index::{encryption::EncryptionContext, named_key::NamedKey, view::IndexView};
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
-    AccessRequest, ConditionValueList, Decision, DecisionReason, Key, Policy, StatementRef, TagOwner, Values, decide,
-    decide_for_kms_key,
+    AccessRequest, ConditionValueList, ConditionValueSource, Decision, DecisionReason, Key, Policy, StatementRef,
+    TagOwner, decide, decide_for_kms_key,
 };
 use std::{borrow::Cow, sync::Arc};
 
-/// Returns the caller with the tags and aliases of `owner`'s key added as condition values. A `key` of `None` means the
-/// account's built-in managed key, `alias/aws/s3`.
+/// Returns the caller, with the tags and aliases of `key` added as condition values. The key belongs to `owner`. `None`
+/// means the account's built-in managed key, `alias/aws/s3`.
 pub fn with_key_conditions(
     view: &IndexView,
     caller: &Caller,
@@ -37,9 +37,9 @@ pub fn with_key_conditions(
     Ok(caller.with_condition_values(values))
 }
 
-/// Returns the caller with the request's alias added as a condition value, if `name` is an alias.
-pub fn with_alias_condition(caller: &Caller, name: &KeyReference<'_>) -> Caller {
-    match name {
+/// Returns the caller, with the alias added as a condition value if `key_reference` is an alias.
+pub fn with_alias_condition(caller: &Caller, key_reference: &KeyReference<'_>) -> Caller {
+    match key_reference {
         KeyReference::Alias(alias) => {
             caller.with_condition_values(ConditionValueList::default().with(&Key::RequestAlias, [alias]))
         }
@@ -73,26 +73,26 @@ impl KeyAccessRequest<'_> {
         self.require_allowed(&self.decide(Some(key_policy)))
     }
 
-    /// Whether a permission for the action `substitute` is enough: the policies allow `substitute`, and no statement
-    /// denies the requested action.
-    pub fn is_allowed_by_substitute(&self, substitute: &str, key_policy: &Policy) -> bool {
+    /// Whether permission for `alternative_action` authorises this request: the policies allow that action, and no
+    /// statement denies the requested one.
+    pub fn is_allowed_by_alternative_action(&self, alternative_action: &str, key_policy: &Policy) -> bool {
         let is_denied = self.decide(Some(key_policy)).is_explicit_deny();
-        !is_denied && KeyAccessRequest { action: substitute, ..*self }.decide(Some(key_policy)).allowed
+        !is_denied && KeyAccessRequest { action: alternative_action, ..*self }.decide(Some(key_policy)).allowed
     }
 
     /// Authorises an action on a resource without a key policy, using only the caller's policies.
     ///
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] if they do not allow it.
-    pub fn authorise_in_account(&self) -> Result<(), OpError> {
+    pub fn authorise_without_key_policy(&self) -> Result<(), OpError> {
         self.require_allowed(&self.decide(None))
     }
 
-    /// Authorises use of the managed key, for which the account's users need no permission.
+    /// Authorises use of the built-in managed key (`alias/aws/s3`), for which the account's users need no permission.
     ///
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] only if a policy explicitly denies the action.
-    pub fn reject_if_denied(&self) -> Result<(), OpError> {
+    pub fn reject_if_explicitly_denied(&self) -> Result<(), OpError> {
         let decision = self.decide(None);
         if decision.is_explicit_deny() { self.require_allowed(&decision) } else { Ok(()) }
     }
@@ -122,7 +122,7 @@ impl KeyAccessRequest<'_> {
     }
 }
 
-/// Turns a denial into the error that KMS, SQS and SNS return.
+/// Returns `Ok` if the decision allows the request, and otherwise the access denied error that KMS, SQS and SNS use.
 pub(crate) fn require_allowed(
     caller: &Caller,
     request: &AccessRequest<'_>,
@@ -157,17 +157,17 @@ pub(crate) fn require_allowed(
     Err(OpError::AccessDenied(Some(Denial { message, explanation })))
 }
 
-impl Values for KeyAccessRequest<'_> {
+impl ConditionValueSource for KeyAccessRequest<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let requester = &self.caller.requester;
-        let context = || self.via_s3.into_iter().flat_map(|(_, context)| context);
-        let is_on_key = self.action == "kms:CreateKey" || self.arn.contains(":key/");
+        let encryption_context = || self.via_s3.into_iter().flat_map(|(_, encryption_context)| encryption_context);
+        let is_action_on_key = self.action == "kms:CreateKey" || self.arn.contains(":key/");
         let is_via_s3 = self.via_s3.is_some();
         match key {
-            Key::Spec | Key::CustomerMasterKeySpec if is_on_key => vec!["SYMMETRIC_DEFAULT".into()],
-            Key::Usage | Key::CustomerMasterKeyUsage if is_on_key => vec!["ENCRYPT_DECRYPT".into()],
-            Key::Origin if is_on_key => vec!["AWS_KMS".into()],
-            Key::MultiRegion if is_on_key => vec!["false".into()],
+            Key::Spec | Key::CustomerMasterKeySpec if is_action_on_key => vec!["SYMMETRIC_DEFAULT".into()],
+            Key::Usage | Key::CustomerMasterKeyUsage if is_action_on_key => vec!["ENCRYPT_DECRYPT".into()],
+            Key::Origin if is_action_on_key => vec!["AWS_KMS".into()],
+            Key::MultiRegion if is_action_on_key => vec!["false".into()],
             Key::EncryptionAlgorithm if is_via_s3 => vec!["SYMMETRIC_DEFAULT".into()],
             Key::ViaAwsService if is_via_s3 => vec!["true".into()],
             Key::CalledVia | Key::CalledViaFirst | Key::CalledViaLast if is_via_s3 => vec!["s3.amazonaws.com".into()],
@@ -176,12 +176,13 @@ impl Values for KeyAccessRequest<'_> {
                 self.via_s3.iter().map(|(region, _)| format!("s3.{region}.amazonaws.com").into()).collect()
             }
             Key::CallerAccount => requester.identity.account().iter().map(|id| id.to_string().into()).collect(),
-            Key::EncryptionContextKeys => context().map(|(name, _)| name.into()).collect(),
+            Key::EncryptionContextKeys => encryption_context().map(|(name, _)| name.into()).collect(),
             // Compare names case-sensitively, as for tags. Otherwise a client could supply a name that differs only in
             // case and have it mistaken for `aws:s3:arn`, which S3 adds.
-            Key::EncryptionContext(requested_name) => {
-                context().filter(|(name, _)| *name == requested_name).map(|(_, value)| value.into()).collect()
-            }
+            Key::EncryptionContext(requested_name) => encryption_context()
+                .filter(|(name, _)| *name == requested_name)
+                .map(|(_, value)| value.into())
+                .collect(),
             other => requester.get(other),
         }
     }

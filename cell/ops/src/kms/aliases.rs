@@ -4,7 +4,7 @@
 use super::{
     KeyEditor, missing_alias_error,
     name::{alias_arn, check_alias},
-    usage::{MANAGED_KEY_ALIAS, managed_key_id},
+    usage::{MANAGED_KEY_ALIAS, aws_managed_key_id},
 };
 use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{
@@ -18,60 +18,60 @@ impl KeyEditor<'_, '_> {
         alias_arn(self.region, self.account(), name)
     }
 
-    /// Returns the aliases of one key, or all aliases including that of the managed key.
+    /// Returns the aliases of one key, or all aliases including the built-in `alias/aws/s3`.
     ///
     /// # Errors
     /// Fails with `NotFound` or [`OpError::AccessDenied`].
     pub fn aliases(&self, key_name: Option<&str>) -> Result<Vec<KeyAlias>, OpError> {
-        self.authorise_in_account("*")?;
+        self.authorise_without_key_policy("*")?;
         let key_filter = key_name.map(|name| self.load_key(self.parse_key_id(name)?)).transpose()?;
         let mut aliases = self.edit.view.key_aliases(self.account())?;
-        let key = managed_key_id(self.account_key);
-        let created = Timestamp::default();
+        let managed_key_id = aws_managed_key_id(self.account_key);
+        let created_at = Timestamp::default();
         aliases.push(KeyAlias {
             name: MANAGED_KEY_ALIAS.into(),
-            key_id: key,
-            created_at: created,
-            updated_at: created,
+            key_id: managed_key_id,
+            created_at,
+            updated_at: created_at,
         });
         aliases.retain(|alias| key_filter.as_ref().is_none_or(|key| key.id == alias.key_id));
         Ok(aliases)
     }
 
     /// # Errors
-    /// Fails like [`Self::key_id`], or with `InvalidAliasName`, `AlreadyExists`, `LimitExceeded` or `InvalidState`.
+    /// Fails like [`Self::key`], or with `InvalidAliasName`, `AlreadyExists`, `LimitExceeded` or `InvalidState`.
     pub fn create_alias(&mut self, name: &str, target: &str) -> Result<(), OpError> {
         self.change_alias(name, |editor, existing| {
             if existing.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("alias {}", editor.alias_arn(name))).into());
             }
-            let key = editor.resolve_target(name, target)?;
+            let key_id = editor.resolve_target(name, target)?;
             let now = editor.edit.now;
-            Ok(Some(KeyAlias { name: name.into(), key_id: key, created_at: now, updated_at: now }))
+            Ok(Some(KeyAlias { name: name.into(), key_id, created_at: now, updated_at: now }))
         })
     }
 
     /// Points an alias at another key. Objects keep the key that the alias had when they were written.
     ///
     /// # Errors
-    /// Fails like [`Self::key_id`], or with `InvalidAliasName`, `LimitExceeded` or `InvalidState`.
+    /// Fails like [`Self::key`], or with `InvalidAliasName`, `LimitExceeded` or `InvalidState`.
     pub fn update_alias(&mut self, name: &str, target: &str) -> Result<(), OpError> {
         self.change_alias(name, |editor, existing| {
             let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
-            editor.load_authorised(alias.key_id)?;
+            editor.load_authorised_key(alias.key_id)?;
             Ok(Some(KeyAlias { key_id: editor.resolve_target(name, target)?, updated_at: editor.edit.now, ..alias }))
         })?;
 
-        let key = self.parse_key_id(target)?;
-        self.edit.record_restrictions(requests::for_value_set(name, &key.to_string()))
+        let key_id = self.parse_key_id(target)?;
+        self.edit.record_restrictions(requests::for_value_set(name, &key_id.to_string()))
     }
 
     /// # Errors
-    /// Fails like [`Self::key_id`], or with `InvalidAliasName`.
+    /// Fails like [`Self::key`], or with `InvalidAliasName`.
     pub fn delete_alias(&mut self, name: &str) -> Result<(), OpError> {
         self.change_alias(name, |editor, existing| {
             let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
-            editor.load_authorised(alias.key_id).map(|_| None)
+            editor.load_authorised_key(alias.key_id).map(|_| None)
         })?;
         self.edit.record_restrictions(requests::for_alias_deleted(name))
     }
@@ -82,19 +82,19 @@ impl KeyEditor<'_, '_> {
         name: &str,
         change: impl FnOnce(&Self, Option<KeyAlias>) -> Result<Option<KeyAlias>, OpError>,
     ) -> Result<(), OpError> {
-        if self.edit.is_replay {
+        if self.edit.was_already_executed {
             return Ok(());
         }
         check_alias(name)?;
-        self.authorise_in_account(&self.alias_arn(name))?;
+        self.authorise_without_key_policy(&self.alias_arn(name))?;
         let alias = change(self, self.edit.view.key_alias(self.account(), name)?)?;
         self.edit.changes.push(IdentityChange::Alias { name: name.into(), alias });
         Ok(())
     }
 
     /// Returns the id of the key that the alias `name` should point to, after checking the alias quotas.
-    fn resolve_target(&self, name: &str, resolve_target: &str) -> Result<NamedKeyId, OpError> {
-        let key = self.load_changeable(self.parse_key_id(resolve_target)?)?;
+    fn resolve_target(&self, name: &str, target: &str) -> Result<NamedKeyId, OpError> {
+        let key = self.load_changeable_key(self.parse_key_id(target)?)?;
         self.reject_if_pending_deletion(&key)?;
         let mut other_aliases = self.edit.view.key_aliases(self.account())?;
         other_aliases.retain(|alias| alias.name != name);

@@ -1,6 +1,6 @@
 //! Creates KMS keys, lists them, and changes their state.
 
-use super::{KeyEditor, KmsError, require_in_range, settings::merged_tags, usage::managed_key_id};
+use super::{KeyEditor, KmsError, require_in_range, settings::merged_tags, usage::aws_managed_key_id};
 use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::named_keys::{
-    DESCRIPTION_CHARACTERS_MAX, NAMED_KEYS_MAX, WAITING_DAYS, WAITING_DAYS_DEFAULT,
+    DELETION_WAITING_DAYS_DEFAULT, DELETION_WAITING_DAYS_RANGE, DESCRIPTION_CHARACTERS_MAX, NAMED_KEYS_MAX,
 };
 use bulkhead_policy::Key;
 
@@ -27,17 +27,17 @@ pub struct CreateKeyOptions<'n> {
 impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails with `MalformedPolicy`, `LimitExceeded`, `Invalid`, `InvalidTag` or [`OpError::AccessDenied`].
-    pub fn create(&mut self, new: CreateKeyOptions<'_>) -> Result<NamedKey, OpError> {
+    pub fn create(&mut self, options: CreateKeyOptions<'_>) -> Result<NamedKey, OpError> {
         // Derive the key id from the request id, so that every retry of the request creates the same key.
-        let id = uuid(self.edit.request_id);
-        if self.edit.is_replay {
+        let id = key_id_from_random_bits(self.edit.request_id);
+        if self.edit.was_already_executed {
             return self.load_key(id);
         }
 
-        self.set_condition_value(&Key::BypassPolicyLockoutSafetyCheck, &new.bypasses_lockout_check);
-        self.authorise_in_account("*")?;
-        if !new.tags.is_empty() {
-            self.access_request("kms:TagResource", &self.arn(id)).authorise_in_account()?;
+        self.set_condition_value(&Key::BypassPolicyLockoutSafetyCheck, &options.bypasses_lockout_check);
+        self.authorise_without_key_policy("*")?;
+        if !options.tags.is_empty() {
+            self.access_request("kms:TagResource", &self.arn(id)).authorise_without_key_policy()?;
         }
 
         let ids = named_keys::ids(self.edit.view.reader(), self.account())?;
@@ -53,32 +53,32 @@ impl KeyEditor<'_, '_> {
         let mut key = NamedKey {
             id,
             created_at: self.edit.now,
-            description: checked_description(new.description)?,
+            description: checked_description(options.description)?,
             state: KeyState::Enabled,
             policy: self.default_policy(),
-            tags: merged_tags(&Tags::new(), new.tags)?,
+            tags: merged_tags(&Tags::new(), options.tags)?,
             rotation: None,
             on_demand_rotation_count: 0,
             wrapped_versions: Vec::new(),
         };
 
-        if let Some(policy) = new.policy {
-            self.set_policy(&mut key, policy, new.bypasses_lockout_check)?;
+        if let Some(policy) = options.policy {
+            self.set_policy(&mut key, policy, options.bypasses_lockout_check)?;
         }
 
         self.account_key.add_named_key_version(self.edit.rng, &mut key);
-        self.put(key.clone());
+        self.put_key(key.clone());
         Ok(key)
     }
 
-    /// Returns the ids of all keys, including the managed key.
+    /// Returns the ids of all keys, including the built-in managed key (`alias/aws/s3`).
     ///
     /// # Errors
     /// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
     pub fn ids(&self) -> Result<Vec<NamedKeyId>, OpError> {
-        self.authorise_in_account("*")?;
+        self.authorise_without_key_policy("*")?;
         let mut ids = named_keys::ids(self.edit.view.reader(), self.account())?;
-        ids.push(managed_key_id(self.account_key));
+        ids.push(aws_managed_key_id(self.account_key));
         Ok(ids)
     }
 
@@ -103,27 +103,28 @@ impl KeyEditor<'_, '_> {
         result.map(drop)
     }
 
-    /// Starts the waiting period, after which the key is destroyed.
+    /// Schedules the key's deletion after a waiting period of `days`.
     ///
     /// # Errors
     /// Fails like [`Self::key`], or with `Invalid` or `InvalidState`.
     pub fn schedule_deletion(&mut self, name: &str, days: Option<i64>) -> Result<NamedKey, OpError> {
-        let days =
-            days.map_or(Ok(WAITING_DAYS_DEFAULT), |days| require_in_range("PendingWindowInDays", days, WAITING_DAYS))?;
+        let days = days.map_or(Ok(DELETION_WAITING_DAYS_DEFAULT), |days| {
+            require_in_range("PendingWindowInDays", days, DELETION_WAITING_DAYS_RANGE)
+        })?;
         self.set_condition_value(&Key::PendingWindowInDays, &days);
         self.update_key(name, |editor, key| {
             editor.reject_if_pending_deletion(key)?;
-            let at = editor.edit.now.plus(editor.day_length.duration() * days);
+            let waiting_ends_at = editor.edit.now.plus(editor.day_length.duration() * days);
             key.state = KeyState::PendingDeletion(KeyDeletionSchedule {
-                waiting_ends_at: at,
-                waiting_days: days,
+                waiting_period_ends_at: waiting_ends_at,
+                waiting_period_days: days,
                 locked_until: None,
             });
             Ok(())
         })
     }
 
-    /// Cancels the waiting period and leaves the key disabled.
+    /// Cancels a scheduled deletion and leaves the key disabled.
     ///
     /// # Errors
     /// Fails like [`Self::key`], or with `InvalidState`.
@@ -150,8 +151,8 @@ impl KeyEditor<'_, '_> {
     }
 }
 
-/// A UUID of version 4 from random bits.
-fn uuid(bits: u128) -> NamedKeyId {
+/// Formats random bits as a key id, which is a version 4 UUID.
+fn key_id_from_random_bits(bits: u128) -> NamedKeyId {
     let mut bytes = bits.to_be_bytes();
     bytes[6] = 0x40 | (bytes[6] & 0x0f);
     bytes[8] = 0x80 | (bytes[8] & 0x3f);

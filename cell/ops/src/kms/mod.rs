@@ -30,7 +30,7 @@ use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_policy::{ConditionValueList, Key};
 use name::{KeyReference, alias_arn};
 use std::ops::RangeInclusive;
-use usage::{MANAGED_KEY_ALIAS, managed_key_id};
+use usage::{MANAGED_KEY_ALIAS, aws_managed_key_id};
 
 /// Why a named key cannot be used or changed. The messages are shown to clients. Errors that KMS shares with IAM are in
 /// [`IdentityError`].
@@ -76,17 +76,17 @@ pub struct KeyEditor<'k, 'v> {
 /// # Errors
 /// Fails with the error of `compute_changes` or [`commit_edit`], or with [`OpError::UpgradeRequired`].
 pub async fn edit_keys<T>(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     action: &'static str,
     compute_changes: impl Fn(&mut KeyEditor<'_, '_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
-    if !cell.supports_encryption() {
+    if !node.supports_encryption() {
         return Err(OpError::UpgradeRequired("KMS"));
     }
 
-    let account_key = &cell.get_or_create_account_key(caller, caller.account).await?;
-    let region = &*cell.kms_key_region(caller.account);
+    let account_key = &node.get_or_create_account_key(caller, caller.account).await?;
+    let region = &*node.arn_region(caller.account);
     let run_in_edit = |edit: &mut IdentityEdit<'_>| {
         // The account key was read from this node's local view, which may be stale, so check that it is still the
         // current key.
@@ -100,11 +100,11 @@ pub async fn edit_keys<T>(
             action,
             account_key,
             region,
-            day_length: cell.day_length.day_length(),
+            day_length: node.day_length.day_length(),
         })
     };
 
-    commit_edit(cell, caller, run_in_edit).await
+    commit_edit(node, caller, run_in_edit).await
 }
 
 impl KeyEditor<'_, '_> {
@@ -117,8 +117,8 @@ impl KeyEditor<'_, '_> {
     }
 
     /// Whether `id` is the account's managed key, which cannot be changed.
-    pub fn is_managed(&self, id: NamedKeyId) -> bool {
-        id == managed_key_id(self.account_key)
+    pub fn is_aws_managed(&self, id: NamedKeyId) -> bool {
+        id == aws_managed_key_id(self.account_key)
     }
 
     /// Returns the key with this id or ARN.
@@ -126,17 +126,17 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails with `NotFound` or [`OpError::AccessDenied`].
     pub fn key(&self, name: &str) -> Result<NamedKey, OpError> {
-        self.load_authorised(self.parse_key_id(name)?)
+        self.load_authorised_key(self.parse_key_id(name)?)
     }
 
     /// Like [`Self::key`], but the name may also be an alias or its ARN.
     ///
     /// # Errors
     /// Fails like [`Self::key`].
-    pub fn key_by_any_name(&self, name: &str) -> Result<NamedKey, OpError> {
-        let name = KeyReference::parse(name, self.region, self.account())?;
-        let caller = access::with_alias_condition(&self.caller, &name);
-        let key = self.load_key(find_id(self.edit.view, self.region, self.account_key, name)?)?;
+    pub fn key_by_id_or_alias(&self, name: &str) -> Result<NamedKey, OpError> {
+        let key_reference = KeyReference::parse(name, self.region, self.account())?;
+        let caller = access::with_alias_condition(&self.caller, &key_reference);
+        let key = self.load_key(resolve_key_id(self.edit.view, self.region, self.account_key, key_reference)?)?;
         self.authorise(&caller, self.action, &key)?;
         Ok(key)
     }
@@ -153,20 +153,20 @@ impl KeyEditor<'_, '_> {
     }
 
     fn load_key(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
-        if self.is_managed(id) {
+        if self.is_aws_managed(id) {
             return Ok(self.managed_key_record());
         }
         self.edit.view.named_key(self.account(), id)?.ok_or_else(|| missing_key_error(&self.arn(id)))
     }
 
-    fn load_authorised(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
+    fn load_authorised_key(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
         let key = self.load_key(id)?;
         self.authorise(&self.caller, self.action, &key)?;
         Ok(key)
     }
 
     fn authorise(&self, caller: &Caller, action: &str, key: &NamedKey) -> Result<(), OpError> {
-        let stored_key = Some(key).filter(|key| !self.is_managed(key.id));
+        let stored_key = Some(key).filter(|key| !self.is_aws_managed(key.id));
         let caller = &access::with_key_conditions(self.edit.view, caller, self.account(), stored_key)?;
         let arn = self.arn(key.id);
         KeyAccessRequest { caller, ..self.access_request(action, &arn) }
@@ -179,12 +179,12 @@ impl KeyEditor<'_, '_> {
     }
 
     /// Loads a key that the action will change or point an alias to.
-    fn load_changeable(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
-        if self.is_managed(id) {
+    fn load_changeable_key(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
+        if self.is_aws_managed(id) {
             let message = format!("{} is the managed key {MANAGED_KEY_ALIAS}, which cannot be changed.", self.arn(id));
             return Err(OpError::AccessDenied(Some(message.into())));
         }
-        self.load_authorised(id)
+        self.load_authorised_key(id)
     }
 
     /// Changes a key and returns it. A retry of an executed request just returns the key's current state without any
@@ -195,16 +195,16 @@ impl KeyEditor<'_, '_> {
         change: impl FnOnce(&Self, &mut NamedKey) -> Result<(), OpError>,
     ) -> Result<NamedKey, OpError> {
         let id = self.parse_key_id(name)?;
-        if self.edit.is_replay {
+        if self.edit.was_already_executed {
             return self.load_key(id);
         }
-        let mut key = self.load_changeable(id)?;
+        let mut key = self.load_changeable_key(id)?;
         change(self, &mut key)?;
-        self.put(key.clone());
+        self.put_key(key.clone());
         Ok(key)
     }
 
-    fn put(&mut self, key: NamedKey) {
+    fn put_key(&mut self, key: NamedKey) {
         self.edit.changes.push(IdentityChange::NamedKey { id: key.id, key: Some(key) });
     }
 
@@ -220,8 +220,8 @@ impl KeyEditor<'_, '_> {
     }
 
     /// Authorises the action on a resource that has no key policy.
-    fn authorise_in_account(&self, arn: &str) -> Result<(), OpError> {
-        self.access_request(self.action, arn).authorise_in_account()
+    fn authorise_without_key_policy(&self, arn: &str) -> Result<(), OpError> {
+        self.access_request(self.action, arn).authorise_without_key_policy()
     }
 
     /// Returns the managed key as clients see it. Its policy describes the uses that [`usage`] allows, and lets the
@@ -241,7 +241,7 @@ impl KeyEditor<'_, '_> {
             .join(",");
 
         NamedKey {
-            id: managed_key_id(self.account_key),
+            id: aws_managed_key_id(self.account_key),
             created_at: Timestamp::default(),
             description: "Encrypts objects whose requests ask for SSE-KMS and name no key.".into(),
             state: KeyState::Enabled,
@@ -254,16 +254,17 @@ impl KeyEditor<'_, '_> {
     }
 }
 
-/// Returns the id of the key that `name` refers to. If `name` is already an id, the key's existence is not checked.
-fn find_id(
+/// Returns the id of the key that `key_reference` refers to. If it is already an id, the key's existence is not
+/// checked.
+fn resolve_key_id(
     view: &IndexView,
     region: &str,
     account_key: &UnwrappedAccountKey,
-    name: KeyReference<'_>,
+    key_reference: KeyReference<'_>,
 ) -> Result<NamedKeyId, OpError> {
-    match name {
+    match key_reference {
         KeyReference::Id(id) => Ok(id),
-        KeyReference::Alias(MANAGED_KEY_ALIAS) => Ok(managed_key_id(account_key)),
+        KeyReference::Alias(MANAGED_KEY_ALIAS) => Ok(aws_managed_key_id(account_key)),
         KeyReference::Alias(name) => match view.key_alias(account_key.account, name)? {
             Some(alias) => Ok(alias.key_id),
             None => Err(missing_alias_error(&alias_arn(region, account_key.account, name))),

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_name_parses_as_id_alias_or_arn_of_same_account_and_region() {
+    fn key_reference_is_id_alias_or_arn_of_same_account_and_region() {
         let owner = AccountId::new(AccountId::FIRST).expect("in range");
         let id = NamedKeyId([0xab; 16]);
         for (text, expected) in [

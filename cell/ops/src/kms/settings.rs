@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     version::Tags,
 };
 use bulkhead_cell_limits::named_keys::{
-    KEY_POLICY_BYTES_MAX, KEY_VERSIONS_MAX, ROTATION_DAYS, ROTATION_DAYS_DEFAULT, ROTATIONS_ON_DEMAND_MAX,
+    KEY_POLICY_BYTES_MAX, KEY_VERSIONS_MAX, ROTATION_DAYS_DEFAULT, ROTATION_DAYS_RANGE, ROTATIONS_ON_DEMAND_MAX,
 };
 use bulkhead_policy::{Key, Policy};
 use std::collections::HashSet;
@@ -24,7 +24,7 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `Invalid`, `Disabled` or `InvalidState`.
     pub fn enable_rotation(&mut self, name: &str, days: Option<i64>) -> Result<(), OpError> {
-        let days = days.map(|days| require_in_range("RotationPeriodInDays", days, ROTATION_DAYS)).transpose()?;
+        let days = days.map(|days| require_in_range("RotationPeriodInDays", days, ROTATION_DAYS_RANGE)).transpose()?;
         let previous_rotation = self
             .load_key(self.parse_key_id(name)?)?
             .rotation
@@ -81,13 +81,14 @@ impl KeyEditor<'_, '_> {
             .render(&self.key(name)?.policy)
     }
 
-    /// Replaces the policy of a key. Unless `may_lock_out` is set, the new policy must let the caller replace it again.
+    /// Replaces the policy of a key. Unless `bypasses_lockout_check` is set, the new policy must let the caller replace
+    /// it again.
     ///
     /// # Errors
     /// Fails like [`Self::key`], or with `MalformedPolicy` or `LimitExceeded`.
-    pub fn put_policy(&mut self, name: &str, document: &str, may_lock_out: bool) -> Result<(), OpError> {
-        self.set_condition_value(&Key::BypassPolicyLockoutSafetyCheck, &may_lock_out);
-        self.update_key(name, |editor, key| editor.set_policy(key, document, may_lock_out)).map(drop)
+    pub fn put_policy(&mut self, name: &str, document: &str, bypasses_lockout_check: bool) -> Result<(), OpError> {
+        self.set_condition_value(&Key::BypassPolicyLockoutSafetyCheck, &bypasses_lockout_check);
+        self.update_key(name, |editor, key| editor.set_policy(key, document, bypasses_lockout_check)).map(drop)
     }
 
     /// Adds tags, replacing any that have the same tag key.
@@ -112,7 +113,12 @@ impl KeyEditor<'_, '_> {
         self.edit.record_restrictions(requests::for_tags_removed(&format!("key {}", updated_key.id), tag_keys))
     }
 
-    pub(super) fn set_policy(&self, key: &mut NamedKey, document: &str, may_lock_out: bool) -> Result<(), OpError> {
+    pub(super) fn set_policy(
+        &self,
+        key: &mut NamedKey,
+        document: &str,
+        bypasses_lockout_check: bool,
+    ) -> Result<(), OpError> {
         if document.len() > KEY_POLICY_BYTES_MAX {
             return Err(IdentityError::LimitExceeded { quota: "KeyPolicyBytes", max: KEY_POLICY_BYTES_MAX }.into());
         }
@@ -121,7 +127,7 @@ impl KeyEditor<'_, '_> {
         check_supported_by_format(&policy, self.edit.data_format)?;
         key.policy = principals::to_stored_form(self.edit.view, &policy, &key.policy, self.edit.remote_principal_ids)?;
         match self.authorise(&self.caller, "kms:PutKeyPolicy", key) {
-            Err(OpError::AccessDenied(_)) if may_lock_out => Ok(()),
+            Err(OpError::AccessDenied(_)) if bypasses_lockout_check => Ok(()),
             Err(OpError::AccessDenied(_)) => {
                 let reason = "The new key policy will not allow you to update the key policy in the future. Allow \
                     yourself kms:PutKeyPolicy in it, or set BypassPolicyLockoutSafetyCheck.";

@@ -4,9 +4,9 @@
 use super::{
     KmsError,
     access::{KeyAccessRequest, with_alias_condition, with_key_conditions},
-    find_id, missing_key_error,
+    missing_key_error,
     name::KeyReference,
-    pending_deletion_error,
+    pending_deletion_error, resolve_key_id,
 };
 use crate::{
     Caller, OpError,
@@ -22,7 +22,7 @@ use bulkhead_cell_index::{
 pub const MANAGED_KEY_ALIAS: &str = "alias/aws/s3";
 
 /// The context in which an S3 call uses a named key.
-pub struct UsageContext<'u> {
+pub struct KeyUseContext<'u> {
     /// A linearizable view of the index.
     pub view: &'u IndexView,
     /// The caller, which must not be anonymous.
@@ -31,10 +31,10 @@ pub struct UsageContext<'u> {
     /// The account key of the bucket's owner, who also owns the named key.
     pub account_key: &'u UnwrappedAccountKey,
     /// The encryption context, including `aws:s3:arn`.
-    pub context: EncryptionContext,
+    pub encryption_context: EncryptionContext,
 }
 
-/// The kind of write that a key encrypts.
+/// What a KMS key is used to encrypt, which determines the required permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyPurpose {
     /// Requires `kms:GenerateDataKey`.
@@ -52,15 +52,15 @@ pub struct KeyVersion {
 }
 
 /// Returns the account's managed key. It is derived from the account key and is never stored.
-pub fn managed_key(account_key: &UnwrappedAccountKey) -> KeyVersion {
+pub fn aws_managed_key(account_key: &UnwrappedAccountKey) -> KeyVersion {
     KeyVersion {
-        key_id: managed_key_id(account_key),
+        key_id: aws_managed_key_id(account_key),
         version: 0,
         secret: account_key.secret.derive("managed key", &[]),
     }
 }
 
-pub(super) fn managed_key_id(account_key: &UnwrappedAccountKey) -> NamedKeyId {
+pub(super) fn aws_managed_key_id(account_key: &UnwrappedAccountKey) -> NamedKeyId {
     NamedKeyId(account_key.secret.derive_bytes("id of the managed key", &[]))
 }
 
@@ -68,34 +68,34 @@ pub(super) fn managed_key_id(account_key: &UnwrappedAccountKey) -> NamedKeyId {
 ///
 /// # Errors
 /// Fails with [`OpError::Kms`] or [`OpError::AccessDenied`].
-pub fn key_for_encryption(usage: &UsageContext<'_>, name: &str, purpose: KeyPurpose) -> Result<KeyVersion, OpError> {
-    let name = KeyReference::parse(name, &usage.region, usage.account_key.account)?;
-    let caller = &with_alias_condition(usage.caller, &name);
-    let id = find_id(usage.view, &usage.region, usage.account_key, name)?;
-    let (action, substitute) = match purpose {
+pub fn key_for_encryption(cx: &KeyUseContext<'_>, name: &str, purpose: KeyPurpose) -> Result<KeyVersion, OpError> {
+    let key_reference = KeyReference::parse(name, &cx.region, cx.account_key.account)?;
+    let caller = &with_alias_condition(cx.caller, &key_reference);
+    let id = resolve_key_id(cx.view, &cx.region, cx.account_key, key_reference)?;
+    let (action, alternative_action) = match purpose {
         KeyPurpose::Object => ("kms:GenerateDataKey", None),
         KeyPurpose::Replica => ("kms:Encrypt", Some("kms:GenerateDataKey")),
     };
 
-    let Some(key) = usage.load_usable_key(caller, id, action, substitute)? else {
-        return Ok(managed_key(usage.account_key));
+    let Some(key) = cx.load_usable_key(caller, id, action, alternative_action)? else {
+        return Ok(aws_managed_key(cx.account_key));
     };
     let version = u32::try_from(key.wrapped_versions.len().saturating_sub(1)).unwrap_or(u32::MAX);
-    Ok(KeyVersion { key_id: id, version, secret: usage.unwrap_version(&key, version)? })
+    Ok(KeyVersion { key_id: id, version, secret: cx.unwrap_version(&key, version)? })
 }
 
 /// Returns the secret of the key version that encrypted an object or an upload. Requires `kms:Decrypt`.
 ///
 /// # Errors
 /// Fails with [`OpError::Kms`] or [`OpError::AccessDenied`].
-pub fn secret_for_decryption(usage: &UsageContext<'_>, key: NamedKeyId, version: u32) -> Result<Secret, OpError> {
-    match usage.load_usable_key(usage.caller, key, "kms:Decrypt", None)? {
-        Some(key) => usage.unwrap_version(&key, version),
-        None => Ok(managed_key(usage.account_key).secret),
+pub fn secret_for_decryption(cx: &KeyUseContext<'_>, key_id: NamedKeyId, version: u32) -> Result<Secret, OpError> {
+    match cx.load_usable_key(cx.caller, key_id, "kms:Decrypt", None)? {
+        Some(key) => cx.unwrap_version(&key, version),
+        None => Ok(aws_managed_key(cx.account_key).secret),
     }
 }
 
-impl UsageContext<'_> {
+impl KeyUseContext<'_> {
     /// Loads a key and checks that it is enabled and that the caller may use it for `action`. Returns `None` for the
     /// managed key.
     fn load_usable_key(
@@ -103,27 +103,34 @@ impl UsageContext<'_> {
         caller: &Caller,
         id: NamedKeyId,
         action: &str,
-        substitute: Option<&str>,
+        alternative_action: Option<&str>,
     ) -> Result<Option<NamedKey>, OpError> {
         let owner = self.account_key.account;
         let arn = id.arn(&self.region, owner);
-        let request =
-            KeyAccessRequest { caller, action, arn: &arn, owner, via_s3: Some((&self.region, &self.context)) };
-        if id == managed_key_id(self.account_key) {
+        let request = KeyAccessRequest {
+            caller,
+            action,
+            arn: &arn,
+            owner,
+            via_s3: Some((&self.region, &self.encryption_context)),
+        };
+        if id == aws_managed_key_id(self.account_key) {
             if !caller.belongs_to(owner) {
                 let message =
                     format!("Only the bucket's owner and its users can use its managed key {MANAGED_KEY_ALIAS}.");
                 return Err(OpError::AccessDenied(Some(message.into())));
             }
             let caller = &with_key_conditions(self.view, caller, owner, None)?;
-            return KeyAccessRequest { caller, ..request }.reject_if_denied().map(|()| None);
+            return KeyAccessRequest { caller, ..request }.reject_if_explicitly_denied().map(|()| None);
         }
 
         let key = self.view.named_key(owner, id)?.ok_or_else(|| missing_key_error(&arn))?;
         let request =
             KeyAccessRequest { caller: &with_key_conditions(self.view, caller, owner, Some(&key))?, ..request };
         let policy = caller.requester.policy_cache.key_policy(&key.policy)?;
-        if !substitute.is_some_and(|substitute| request.is_allowed_by_substitute(substitute, &policy)) {
+        if !alternative_action
+            .is_some_and(|alternative_action| request.is_allowed_by_alternative_action(alternative_action, &policy))
+        {
             request.authorise(&policy)?;
         }
 

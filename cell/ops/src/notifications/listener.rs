@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     command::{Command, Rejection},
     index::{RequestMetadata, SubmitError},
     keys::queues,
-    notification::{EventFilter, ListenCommand, listener_queue_name},
+    notification::{EventFilter, ListenerCommand, listener_queue_name},
     queue::{
         Message, MessageBody, QueueId,
         command::{QueueCommand, QueueRef, QueueRejection, Receipt},
@@ -30,17 +30,17 @@ const ACCOUNT_MOVED_ERROR: OpError = OpError::InvalidRequest("The account is mov
 const LEASE_EXPIRED_ERROR: OpError = OpError::InvalidRequest("The listener's lease has expired.");
 
 pub struct Listener {
-    cell: NodeContext,
+    node: NodeContext,
     account: AccountId,
-    bucket: (String, BucketId),
-    id: QueueId,
+    bucket_name_and_id: (String, BucketId),
+    queue_id: QueueId,
 }
 
 /// The position in the queue at which the next read begins: the time at which a message becomes visible, and the
 /// message's number.
 pub type Cursor = (Timestamp, u64);
 
-/// Events that were read and are not deleted yet.
+/// Events that have been read but not yet deleted.
 pub struct Batch {
     queue: QueueRef,
     receipts: Vec<Receipt>,
@@ -58,29 +58,34 @@ impl Listener {
     /// # Errors
     /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`], or with [`OpError::InvalidRequest`] if there are too
     /// many listeners.
-    pub async fn open(cell: &NodeContext, caller: &Caller, name: String, filter: EventFilter) -> Result<Self, OpError> {
-        require_queue_support(cell, caller, "Listening for events").await?;
+    pub async fn open(
+        node: &NodeContext,
+        caller: &Caller,
+        bucket_name: String,
+        filter: EventFilter,
+    ) -> Result<Self, OpError> {
+        require_queue_support(node, caller, "Listening for events").await?;
         let bucket = bucket::find_authorised(
-            &cell.linearizable_view(caller).await?,
+            &node.linearizable_view(caller).await?,
             caller,
             Call::ListenBucketNotification,
-            &name,
+            &bucket_name,
         )?;
         require_owner(caller, bucket.owner)?;
 
         let listener = Self {
-            cell: cell.clone(),
+            node: node.clone(),
             account: bucket.owner,
-            bucket: (name, bucket.id),
-            id: QueueId(cell.env.rng.u64()),
+            bucket_name_and_id: (bucket_name, bucket.id),
+            queue_id: QueueId(node.env.rng.u64()),
         };
 
         // Submit the command without a request id, so that it is not deduplicated. A router may send the same request
         // to two nodes, and each needs its own listener.
-        let origin = RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch };
-        let outcome = cell
+        let request_metadata = RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch };
+        let outcome = node
             .index
-            .execute(origin, listener.command(ListenCommand::Open(bucket.id, filter)), caller.deadline)
+            .execute(request_metadata, listener.command(ListenerCommand::Open(bucket.id, filter)), caller.deadline)
             .await?;
 
         if let Err(Rejection::TooManyFeedConsumers { .. }) = outcome {
@@ -91,7 +96,7 @@ impl Listener {
 
         outcome?;
         // Obtain a linearizable view, which waits until this node's local index contains the new queue.
-        cell.linearizable_view(caller).await?;
+        node.linearizable_view(caller).await?;
         Ok(listener)
     }
 
@@ -100,21 +105,22 @@ impl Listener {
     /// # Errors
     /// Fails if the permission was revoked, the bucket was deleted, the account has moved, or an event was lost.
     pub fn read(&self, requester: Requester, cursor: &mut Cursor) -> Result<(String, Batch), OpError> {
-        let view = self.cell.index.local_view();
+        let view = self.node.index.local_view();
         let account = self.account;
-        let name = listener_queue_name(self.id);
+        let queue_name = listener_queue_name(self.queue_id);
         if view.is_fenced_or_copy(account)? {
             return Err(ACCOUNT_MOVED_ERROR);
         }
 
-        let caller = Caller::internal(account, requester, RequestId(0), self.cell.commit_deadline());
-        if bucket::find_authorised(&view, &caller, Call::ListenBucketNotification, &self.bucket.0)?.id != self.bucket.1
+        let caller = Caller::internal(account, requester, RequestId(0), self.node.commit_deadline());
+        if bucket::find_authorised(&view, &caller, Call::ListenBucketNotification, &self.bucket_name_and_id.0)?.id
+            != self.bucket_name_and_id.1
         {
             return Err(Rejection::NoSuchBucket.into());
         }
 
-        let queue = queues::queue(account, &name).get(view.reader())?.ok_or(LEASE_EXPIRED_ERROR)?;
-        if queues::activity(account, &name)
+        let queue = queues::queue(account, &queue_name).get(view.reader())?.ok_or(LEASE_EXPIRED_ERROR)?;
+        if queues::activity(account, &queue_name)
             .get(view.reader())?
             .is_some_and(|activity| activity.dropped_count + activity.expired_count > 0)
         {
@@ -124,9 +130,9 @@ impl Listener {
         }
 
         let mut message_numbers = Vec::new();
-        read::for_each_scheduled(
+        read::for_each_message_visible_between(
             view.reader(),
-            (account, self.id),
+            (account, self.queue_id),
             *cursor,
             Timestamp(u64::MAX),
             |position, number| {
@@ -138,7 +144,7 @@ impl Listener {
 
         let mut lines = String::new();
         let mut receipts = Vec::new();
-        let region = self.cell.kms_key_region(account);
+        let region = self.node.arn_region(account);
         for number in message_numbers {
             let Some(Message { id, body: MessageBody::Event(event), .. }) =
                 queues::message(account, number).get(view.reader())?
@@ -156,7 +162,7 @@ impl Listener {
     ///
     /// # Errors
     /// Fails if the listener cannot continue.
-    pub async fn delete(&self, Batch { queue, receipts }: Batch) -> Result<(), OpError> {
+    pub async fn delete_sent_events(&self, Batch { queue, receipts }: Batch) -> Result<(), OpError> {
         if receipts.is_empty() {
             return Ok(());
         }
@@ -164,10 +170,10 @@ impl Listener {
     }
 
     /// Renews the listener's lease periodically. Returns only when a renewal fails.
-    pub async fn keep_alive(&self) -> OpError {
+    pub async fn renew_lease_periodically(&self) -> OpError {
         loop {
             sleep(LISTENER_RENEWAL_INTERVAL).await;
-            if let Err(error) = self.submit(self.command(ListenCommand::Renew)).await {
+            if let Err(error) = self.submit(self.command(ListenerCommand::Renew)).await {
                 return error;
             }
         }
@@ -175,22 +181,27 @@ impl Listener {
 
     /// Removes the listener and its queue.
     pub async fn close(self) {
-        if let Err(error) = self.submit(self.command(ListenCommand::Close)).await {
+        if let Err(error) = self.submit(self.command(ListenerCommand::Close)).await {
             tracing::info!(account = %self.account, %error, "a listener could not be removed, and stays until its \
                 lease expires");
         }
     }
 
-    fn command(&self, command: ListenCommand) -> Command {
-        Command::Listen { account: self.account, bucket: self.bucket.0.clone(), id: self.id, command }
+    fn command(&self, command: ListenerCommand) -> Command {
+        Command::ChangeListener {
+            account: self.account,
+            bucket: self.bucket_name_and_id.0.clone(),
+            id: self.queue_id,
+            command,
+        }
     }
 
     /// Submits a command, and retries transient errors so that the event stream survives a leader election.
     async fn submit(&self, command: Command) -> Result<(), OpError> {
-        let clock = &self.cell.env.clock;
+        let clock = &self.node.env.clock;
         let deadline = clock.now() + LISTENER_RETRY_TIMEOUT;
         let outcome = loop {
-            match self.cell.index.execute(RequestMetadata::default(), command.clone(), deadline).await {
+            match self.node.index.execute(RequestMetadata::default(), command.clone(), deadline).await {
                 Err(SubmitError::NotExecuted(_) | SubmitError::OutcomeUnknown(_)) if clock.now() < deadline => {
                     sleep(LISTENER_POLL_INTERVAL).await
                 }

@@ -10,7 +10,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     keys::queues,
-    notification::{EventCause, NotificationRule, RequestVerb},
+    notification::{NotificationRule, RequestDetails, RequestVerb},
     queue::MessageDestination,
 };
 use bulkhead_model::AccountId;
@@ -18,16 +18,16 @@ use bulkhead_policy::Key;
 use bulkhead_s3::Call;
 
 /// Describes the request for the event notifications that it causes. Returns `None` if the cell itself is the caller.
-pub(super) fn event_cause(caller: &Caller) -> Option<EventCause> {
+pub(super) fn event_cause(caller: &Caller) -> Option<RequestDetails> {
     let verb = match caller.call? {
         Call::PostObject => RequestVerb::Post,
         Call::CopyObject | Call::UploadPartCopy => RequestVerb::Copy,
-        _ => RequestVerb::Plain,
+        _ => RequestVerb::Other,
     };
     let principal = caller.requester.identity.condition_value(&Key::UserId).unwrap_or_default();
-    let address =
-        caller.requester.condition_values.get(&Key::SourceIp).first().and_then(|address| address.parse().ok());
-    Some(EventCause { verb, principal, source_ip: address, request_id: caller.request_id.0.to_be_bytes() })
+    let source_ip =
+        caller.requester.condition_values.get(&Key::SourceIp).first().and_then(|source_ip| source_ip.parse().ok());
+    Some(RequestDetails { verb, principal, source_ip, request_id: caller.request_id.0.to_be_bytes() })
 }
 
 /// Checks that each destination exists and that its policy allows S3 to send the bucket's events.
@@ -35,45 +35,49 @@ pub(super) fn event_cause(caller: &Caller) -> Option<EventCause> {
 /// If the request skips validation, or a topic still has its default policy, it is enough that the caller itself may
 /// send messages to the destination.
 pub(super) async fn check_destinations(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     (owner, bucket): (AccountId, &str),
     rules: &[NotificationRule],
     should_validate: bool,
 ) -> Result<(), OpError> {
-    let view = cell.linearizable_view(caller).await?;
-    let source = format!("arn:aws:s3:::{bucket}");
-    for NotificationRule { destination, original: configured_rule, .. } in rules {
+    let view = node.linearizable_view(caller).await?;
+    let bucket_arn = format!("arn:aws:s3:::{bucket}");
+    for NotificationRule { destination, original_rule: submitted_rule, .. } in rules {
         require_owner(caller, owner)?;
         let reject = |reason: &str| OpError::Messaging {
             code: "InvalidArgument",
             message: format!(
                 "Unable to validate the following destination configurations: {}. {reason}",
-                configured_rule.arn
+                submitted_rule.arn
             ),
         };
 
-        let check = |resource: Resource<'_>, needs_policy: bool| {
-            if needs_policy && !access::allows_service(cell, caller, NotifyingService::S3, &source, resource)? {
-                return Err(reject(&format!("Its policy must allow s3.amazonaws.com to send messages for {source}.")));
+        let authorise_destination = |resource: Resource<'_>, policy_must_allow_s3: bool| {
+            if policy_must_allow_s3
+                && !access::allows_service(node, caller, NotifyingService::S3, &bucket_arn, resource)?
+            {
+                return Err(reject(&format!(
+                    "Its policy must allow s3.amazonaws.com to send messages for {bucket_arn}."
+                )));
             }
-            access::authorise_delivery(cell, caller, NotifyingService::S3, &source, resource)
+            access::authorise_delivery(node, caller, NotifyingService::S3, &bucket_arn, resource)
         };
 
         match destination {
             MessageDestination::Queue(name) => {
-                access::name_in_arn(cell, owner, MessagingService::Sqs, &configured_rule.arn)?;
+                access::name_in_arn(node, owner, MessagingService::Sqs, &submitted_rule.arn)?;
                 let queue = queues::queue(owner, name)
                     .get(view.reader())?
                     .ok_or_else(|| reject("The queue does not exist."))?;
-                check((&queue).into(), should_validate)?;
+                authorise_destination((&queue).into(), should_validate)?;
             }
             MessageDestination::Topic(name) => {
-                access::name_in_arn(cell, owner, MessagingService::Sns, &configured_rule.arn)?;
+                access::name_in_arn(node, owner, MessagingService::Sns, &submitted_rule.arn)?;
                 let topic = queues::topic(owner, name)
                     .get(view.reader())?
                     .ok_or_else(|| reject("The topic does not exist."))?;
-                check(
+                authorise_destination(
                     (&topic).into(),
                     should_validate && topic.attributes.iter().any(|(name, _)| name == access::POLICY_ATTRIBUTE),
                 )?;

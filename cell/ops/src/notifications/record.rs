@@ -9,13 +9,13 @@ use bulkhead_model::{AccountId, RequestId};
 use serde_json::Value;
 
 /// Reported as the principal and the source address if the cell made the change itself.
-const SERVICE: &str = "s3.amazonaws.com";
+const S3_SERVICE_PRINCIPAL: &str = "s3.amazonaws.com";
 /// The value of `x-amz-id-2`. It is a constant, because events do not record the node that served the request.
 const HOST_ID: &str = "bulkhead";
 
 /// Formats an event as the body of a message in a queue or topic.
 pub fn to_json(event: &BucketEvent, account: AccountId, region: &str) -> String {
-    let Some(change) = &event.object else {
+    let Some(object_event) = &event.object else {
         let test_event = Value::from_iter([
             ("Service", "Amazon S3"),
             ("Event", "s3:TestEvent"),
@@ -28,20 +28,28 @@ pub fn to_json(event: &BucketEvent, account: AccountId, region: &str) -> String 
         return test_event.to_string();
     };
 
-    let name = change.kind.name().trim_start_matches("s3:");
-    records_json(event, name, object_json(event, change, &form_encoded(&change.key)), account, region)
+    let event_name = object_event.kind.name().trim_start_matches("s3:");
+    records_json(event, event_name, object_json(event, object_event, &form_encoded(&object_event.key)), account, region)
 }
 
 /// Formats an event as one line of a ListenBucketNotification response. MinIO's clients expect the `s3:` prefix in the
 /// event's name, and a key that is not URL-encoded.
 pub(super) fn to_listener_line(event: &BucketEvent, account: AccountId, region: &str) -> Option<String> {
-    let change = event.object.as_ref()?;
-    Some(records_json(event, change.kind.name(), object_json(event, change, &change.key), account, region) + "\n")
+    let object_event = event.object.as_ref()?;
+    Some(
+        records_json(
+            event,
+            object_event.kind.name(),
+            object_json(event, object_event, &object_event.key),
+            account,
+            region,
+        ) + "\n",
+    )
 }
 
-fn records_json(event: &BucketEvent, name: &str, object: Value, account: AccountId, region: &str) -> String {
-    let (principal, address) = match &event.cause {
-        None => (SERVICE.to_owned(), SERVICE.to_owned()),
+fn records_json(event: &BucketEvent, event_name: &str, object: Value, account: AccountId, region: &str) -> String {
+    let (principal, source_ip) = match &event.request_details {
+        None => (S3_SERVICE_PRINCIPAL.to_owned(), S3_SERVICE_PRINCIPAL.to_owned()),
         Some(cause) => {
             let principal =
                 if cause.principal == "anonymous" { "Anonymous".into() } else { format!("AWS:{}", cause.principal) };
@@ -67,9 +75,9 @@ fn records_json(event: &BucketEvent, name: &str, object: Value, account: Account
         ("eventSource", "aws:s3".into()),
         ("awsRegion", region.into()),
         ("eventTime", event_time(event).into()),
-        ("eventName", name.into()),
+        ("eventName", event_name.into()),
         ("userIdentity", Value::from_iter([("principalId", principal)])),
-        ("requestParameters", Value::from_iter([("sourceIPAddress", address)])),
+        ("requestParameters", Value::from_iter([("sourceIPAddress", source_ip)])),
         (
             "responseElements",
             Value::from_iter([("x-amz-request-id", request_id(event).as_str()), ("x-amz-id-2", HOST_ID)]),
@@ -80,14 +88,14 @@ fn records_json(event: &BucketEvent, name: &str, object: Value, account: Account
     format!(r#"{{"Records":[{record}]}}"#)
 }
 
-fn object_json(event: &BucketEvent, change: &ObjectEvent, key: &str) -> Value {
+fn object_json(event: &BucketEvent, object_event: &ObjectEvent, key: &str) -> Value {
     let fields = [
         ("key", Value::from(key)),
-        ("size", change.size_and_etag.map(|(len, _)| len).into()),
-        ("eTag", change.size_and_etag.map(|(_, tag)| etag::format(&tag)).into()),
-        ("versionId", change.version.map(version_id::format).into()),
-        ("uploadId", change.upload.map(upload_id::format).into()),
-        ("partNumber", change.part_number.into()),
+        ("size", object_event.size_and_etag.map(|(len, _)| len).into()),
+        ("eTag", object_event.size_and_etag.map(|(_, etag)| etag::format(&etag)).into()),
+        ("versionId", object_event.version.map(version_id::format).into()),
+        ("uploadId", object_event.upload_id.map(upload_id::format).into()),
+        ("partNumber", object_event.part_number.into()),
         ("sequencer", format!("{:016X}", event.sequencer).into()),
     ];
 
@@ -99,7 +107,7 @@ fn event_time(event: &BucketEvent) -> String {
 }
 
 fn request_id(event: &BucketEvent) -> String {
-    event.cause.as_ref().map_or_else(
+    event.request_details.as_ref().map_or_else(
         || format!("{:016X}", event.sequencer),
         |cause| RequestId(u128::from_be_bytes(cause.request_id)).to_string(),
     )

@@ -17,8 +17,8 @@ use bulkhead_policy::{InvalidPolicy, Policy, add_principal_ids, strip_principal_
 use bulkhead_raft_store::StateReader;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Returns the stored form of a policy that replaces the stored text `previous`. Principals in other cells may have to
-/// be looked up first: if `remote_ids` has pending lookups afterwards, run them and call this function again.
+/// Returns the stored form of a policy that replaces the stored text `previous_text`. Principals in other cells may
+/// have to be looked up first: if `remote_ids` has pending lookups afterwards, run them and call this function again.
 ///
 /// # Errors
 /// Fails with `MalformedPolicy` if the policy refers to a user or a role that does not exist, or contains something
@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 pub fn to_stored_form<R: StateReader>(
     view: &IndexView<R>,
     policy: &Policy,
-    previous: &str,
+    previous_text: &str,
     remote_ids: &RemotePrincipalIds,
 ) -> Result<String, OpError> {
     policy.check_rules_for_new_policy().map_err(malformed_policy_error)?;
@@ -36,11 +36,11 @@ pub fn to_stored_form<R: StateReader>(
             return Ok(None);
         }
 
-        let principal = PrincipalArn::parse(arn).ok_or_else(|| missing_principal(arn))?;
-        if is_remote(view, principal.account)? {
-            return remote_ids.resolve_id(principal.account, arn, policy, previous);
+        let principal = PrincipalArn::parse(arn).ok_or_else(|| missing_principal_error(arn))?;
+        if is_in_other_cell(view, principal.account)? {
+            return remote_ids.resolve_id(principal.account, arn, policy, previous_text);
         }
-        Ok(Some(unique_id(view, &principal, arn)?.ok_or_else(|| missing_principal(arn))?))
+        Ok(Some(unique_id(view, &principal, arn)?.ok_or_else(|| missing_principal_error(arn))?))
     })
 }
 
@@ -48,35 +48,36 @@ pub fn to_stored_form<R: StateReader>(
 ///
 /// # Errors
 /// Fails like [`to_stored_form`].
-pub async fn resolve_for_storage(
-    cell: &NodeContext,
+pub async fn to_stored_form_with_lookup(
+    node: &NodeContext,
     caller: &Caller,
     policy: &Policy,
-    previous: &str,
+    previous_text: &str,
 ) -> Result<String, OpError> {
-    with_lookup(cell, caller, |view, remote_ids| to_stored_form(view, policy, previous, remote_ids)).await
+    convert_with_remote_ids(node, caller, |view, remote_ids| to_stored_form(view, policy, previous_text, remote_ids))
+        .await
 }
 
-async fn with_lookup(
-    cell: &NodeContext,
+async fn convert_with_remote_ids(
+    node: &NodeContext,
     caller: &Caller,
     convert: impl Fn(&IndexView, &RemotePrincipalIds) -> Result<String, OpError>,
 ) -> Result<String, OpError> {
     let remote_ids = RemotePrincipalIds::default();
-    let text = convert(&cell.linearizable_view(caller).await?, &remote_ids)?;
-    if remote_ids.is_complete() {
+    let text = convert(&node.linearizable_view(caller).await?, &remote_ids)?;
+    if remote_ids.has_no_pending_lookups() {
         return Ok(text);
     }
-    remote_ids.fetch_pending(cell, caller).await;
-    convert(&cell.linearizable_view(caller).await?, &remote_ids)
+    remote_ids.fetch_pending(node, caller).await;
+    convert(&node.linearizable_view(caller).await?, &remote_ids)
 }
 
 /// Renders a stored policy as clients see it, looking up principals in other cells.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub async fn render_policy(cell: &NodeContext, caller: &Caller, stored_text: &str) -> Result<String, OpError> {
-    with_lookup(cell, caller, |view, remote_ids| {
+pub async fn render_policy(node: &NodeContext, caller: &Caller, stored_text: &str) -> Result<String, OpError> {
+    convert_with_remote_ids(node, caller, |view, remote_ids| {
         PolicyRenderer::new(view).with_remote_ids(remote_ids).render(stored_text)
     })
     .await
@@ -87,11 +88,11 @@ pub fn malformed_policy_error(error: InvalidPolicy) -> OpError {
     IdentityError::MalformedPolicy(format!("The policy is not valid: {error}.")).into()
 }
 
-fn is_remote<R: StateReader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> {
+fn is_in_other_cell<R: StateReader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> {
     Ok(view.account(account)?.is_none() || view.is_fenced_or_copy(account)?)
 }
 
-fn missing_principal(arn: &str) -> OpError {
+fn missing_principal_error(arn: &str) -> OpError {
     malformed_policy_error(InvalidPolicy(format!("the principal {arn} does not exist")))
 }
 
@@ -133,7 +134,7 @@ struct PrincipalArn<'a> {
     resource_type: &'a str,
     name: &'a str,
     /// The session name, for an assumed role.
-    session: Option<&'a str>,
+    session_name: Option<&'a str>,
 }
 
 impl<'a> PrincipalArn<'a> {
@@ -154,14 +155,15 @@ impl<'a> PrincipalArn<'a> {
 
         // Reject ARNs with spaces. Names never contain one, and a stored policy uses a space to separate the ARN from
         // the id.
-        Some(Self { account: account.parse().ok()?, kind, resource_type, name, session }).filter(|_| !arn.contains(' '))
+        Some(Self { account: account.parse().ok()?, kind, resource_type, name, session_name: session })
+            .filter(|_| !arn.contains(' '))
     }
 
     /// Returns the principal's ARN, using the path and name in `summary`.
     fn arn(&self, summary: &IdentitySummary) -> String {
         let Self { account, resource_type, .. } = self;
         let IdentitySummary { path, name, .. } = summary;
-        match self.session {
+        match self.session_name {
             Some(session) => format!("arn:aws:sts::{account}:{resource_type}/{name}/{session}"),
             None => format!("arn:aws:iam::{account}:{resource_type}{path}{name}"),
         }
@@ -169,11 +171,11 @@ impl<'a> PrincipalArn<'a> {
 
     /// Returns the principal's unique id, given the `id` of its user or role.
     fn id(&self, id: &str) -> String {
-        self.session.map_or_else(|| id.to_owned(), |session| format!("{id}:{session}"))
+        self.session_name.map_or_else(|| id.to_owned(), |session| format!("{id}:{session}"))
     }
 }
 
-/// A user or a role.
+/// The unique id, path and name of a user or a role.
 #[derive(Clone)]
 struct IdentitySummary {
     id: String,
@@ -211,21 +213,21 @@ impl<'v, R: StateReader> PolicyRenderer<'v, R> {
     /// # Errors
     /// Fails if the index cannot be read.
     pub fn render(&mut self, stored_text: &str) -> Result<String, OpError> {
-        strip_principal_ids(stored_text, |arn, id| self.arn(arn, id))
+        strip_principal_ids(stored_text, |arn, id| self.current_arn_or_id(arn, id))
     }
 
-    fn arn(&mut self, arn: &str, id: &str) -> Result<String, OpError> {
-        let Some(principal) = PrincipalArn::parse(arn) else { return Ok(id.to_owned()) };
-        if is_remote(self.view, principal.account)? {
+    fn current_arn_or_id(&mut self, stored_arn: &str, id: &str) -> Result<String, OpError> {
+        let Some(principal) = PrincipalArn::parse(stored_arn) else { return Ok(id.to_owned()) };
+        if is_in_other_cell(self.view, principal.account)? {
             let is_outdated =
-                self.remote_ids.is_some_and(|remote_ids| remote_ids.is_outdated(principal.account, arn, id));
-            return Ok(if is_outdated { id } else { arn }.to_owned());
+                self.remote_ids.is_some_and(|remote_ids| remote_ids.is_outdated(principal.account, stored_arn, id));
+            return Ok(if is_outdated { id } else { stored_arn }.to_owned());
         }
 
         let identity_id = id.split(':').next().unwrap_or(id);
-        let identity_with_name =
+        let identity_found_by_name =
             self.view.identity(principal.account, principal.kind, principal.name)?.map(IdentitySummary::from);
-        let summary = match identity_with_name.filter(|summary| summary.id == identity_id) {
+        let summary = match identity_found_by_name.filter(|summary| summary.id == identity_id) {
             Some(summary) => Some(summary),
             None => self.find_by_id(principal.account, identity_id)?,
         };
@@ -257,7 +259,7 @@ mod tests {
     };
 
     /// Creates a user or a role, or replaces the one of this name.
-    fn put(test_index: &mut TestIndex, kind: IdentityKind, [id, path, name]: [&str; 3]) {
+    fn put_identity(test_index: &mut TestIndex, kind: IdentityKind, [id, path, name]: [&str; 3]) {
         let role = Role { trust_policy: String::new(), description: None, session_seconds_max: 3_600 };
         let identity = Identity {
             name: name.into(),
@@ -271,22 +273,25 @@ mod tests {
             role: Some(role).filter(|_| kind == IdentityKind::Role),
         };
 
-        change(test_index, IdentityChange::Identity { kind, name: name.into(), identity: Some(identity) });
+        apply_identity_change(
+            test_index,
+            IdentityChange::Identity { kind, name: name.into(), identity: Some(identity) },
+        );
     }
 
-    fn delete(test_index: &mut TestIndex, kind: IdentityKind, name: &str) {
-        change(test_index, IdentityChange::Identity { kind, name: name.into(), identity: None });
+    fn delete_identity(test_index: &mut TestIndex, kind: IdentityKind, name: &str) {
+        apply_identity_change(test_index, IdentityChange::Identity { kind, name: name.into(), identity: None });
     }
 
-    fn change(test_index: &mut TestIndex, change: IdentityChange) {
+    fn apply_identity_change(test_index: &mut TestIndex, change: IdentityChange) {
         let revision = test_index.view().identities_revision(account(1)).expect("the in-memory index is readable");
         test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes: vec![change] });
     }
 
     fn index_with_user_and_role() -> TestIndex {
         let mut test_index = TestIndex::new();
-        put(&mut test_index, IdentityKind::User, ["AIDA1", "/", "bob"]);
-        put(&mut test_index, IdentityKind::Role, ["AROA1", "/app/", "reader"]);
+        put_identity(&mut test_index, IdentityKind::User, ["AIDA1", "/", "bob"]);
+        put_identity(&mut test_index, IdentityKind::Role, ["AROA1", "/app/", "reader"]);
         test_index
     }
 
@@ -332,7 +337,7 @@ mod tests {
         let path = "/app/".into();
         let role = "reader".into();
         let id = Some(id.to_owned());
-        CallerIdentity::Session { account: account(1), path, role, id, session: session.into() }
+        CallerIdentity::Session { account: account(1), path, role, role_id: id, session_name: session.into() }
     }
 
     #[test]
@@ -375,13 +380,13 @@ mod tests {
         };
         assert_eq!(render(&test_index), submitted_policy.document());
 
-        delete(&mut test_index, IdentityKind::User, "bob");
-        put(&mut test_index, IdentityKind::User, ["AIDA1", "/x/", "robert"]);
-        put(&mut test_index, IdentityKind::User, ["AIDA2", "/", "bob"]);
+        delete_identity(&mut test_index, IdentityKind::User, "bob");
+        put_identity(&mut test_index, IdentityKind::User, ["AIDA1", "/x/", "robert"]);
+        put_identity(&mut test_index, IdentityKind::User, ["AIDA2", "/", "bob"]);
         assert_eq!(render(&test_index), submitted_policy.document().replace("user/bob", "user/x/robert"));
 
-        delete(&mut test_index, IdentityKind::User, "robert");
-        put(&mut test_index, IdentityKind::Role, ["AROA2", "/app/", "reader"]);
+        delete_identity(&mut test_index, IdentityKind::User, "robert");
+        put_identity(&mut test_index, IdentityKind::Role, ["AROA2", "/app/", "reader"]);
         let arns_and_ids = all_principals().into_iter().zip(["AIDA1", "AROA1", "AROA1:job"]);
         let expected =
             arns_and_ids.fold(submitted_policy.document().to_owned(), |text, (arn, id)| text.replace(&arn, id));

@@ -1,6 +1,6 @@
 //! Looks up the ids of principals whose accounts are in other cells, through the control plane.
 
-use super::missing_principal;
+use super::missing_principal_error;
 use crate::{Caller, NodeContext, OpError};
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Policy, strip_principal_ids};
@@ -22,20 +22,20 @@ pub struct RemotePrincipalIds {
 }
 
 impl RemotePrincipalIds {
-    pub(crate) fn is_complete(&self) -> bool {
+    pub(crate) fn has_no_pending_lookups(&self) -> bool {
         self.pending_arns.lock().is_empty()
     }
 
     /// Fetches the ids of the pending ARNs. Uses at most half of the request's remaining time, so that the policy can
     /// still be stored.
-    pub(crate) fn fetch_pending<'a>(&'a self, cell: &'a NodeContext, caller: &'a Caller) -> BoxFuture<'a, ()> {
+    pub(crate) fn fetch_pending<'a>(&'a self, node: &'a NodeContext, caller: &'a Caller) -> BoxFuture<'a, ()> {
         let pending_arns = std::mem::take(&mut *self.pending_arns.lock());
-        let now = cell.env.clock.now();
+        let now = node.env.clock.now();
         let deadline = now + caller.deadline.saturating_duration_since(now) / 2;
         Box::pin(async move {
             for (account, arns) in pending_arns {
-                let lookup = cell.control_plane_client.principal_ids(account, &arns, deadline).await;
-                self.results.lock().insert(account, lookup);
+                let lookup_result = node.control_plane_client.principal_ids(account, &arns, deadline).await;
+                self.results.lock().insert(account, lookup_result);
             }
         })
     }
@@ -43,7 +43,7 @@ impl RemotePrincipalIds {
     /// Whether the ARN is known to refer to no principal, or to one whose id is not `id`.
     pub(super) fn is_outdated(&self, account: AccountId, arn: &str, id: &str) -> bool {
         match self.results.lock().get(&account) {
-            Some(Ok(Some(ids))) => ids.get(arn).is_none_or(|current| current != id),
+            Some(Ok(Some(ids))) => ids.get(arn).is_none_or(|current_id| current_id != id),
             Some(Ok(None) | Err(_)) => false,
             None => {
                 self.pending_arns.lock().entry(account).or_default().push(arn.to_owned());
@@ -68,7 +68,7 @@ impl RemotePrincipalIds {
         }
 
         match self.results.lock().get(&account) {
-            Some(Ok(Some(ids))) => Ok(Some(ids.get(arn).ok_or_else(|| missing_principal(arn))?.clone())),
+            Some(Ok(Some(ids))) => Ok(Some(ids.get(arn).ok_or_else(|| missing_principal_error(arn))?.clone())),
             Some(Ok(None)) => Ok(None),
             Some(Err(_)) if may_gain_access(previous_policy, arn) => stored_id(previous_policy, arn),
             Some(Err(reason)) => Err(OpError::NotExecuted(format!("cannot look up the principal {arn}: {reason}"))),

@@ -7,7 +7,7 @@ use crate::{
     principals::{self, PolicyRenderer, RemotePrincipalIds, malformed_policy_error},
 };
 use bulkhead_cell_index::{
-    queue::{Queue, blocked, topic::Topic},
+    queue::{Queue, blocked_sources, topic::Topic},
     version::Tags,
     view::IndexView,
 };
@@ -33,8 +33,8 @@ const LOCKOUT_RECOVERY_ACTIONS: [&str; 5] = [
 ];
 
 /// The ARN of a queue or topic.
-pub fn arn(cell: &NodeContext, account: AccountId, service: MessagingService, name: &str) -> String {
-    format!("arn:aws:{}:{}:{account}:{name}", service.name(), cell.kms_key_region(account))
+pub fn arn(node: &NodeContext, account: AccountId, service: MessagingService, name: &str) -> String {
+    format!("arn:aws:{}:{}:{account}:{name}", service.name(), node.arn_region(account))
 }
 
 /// Returns the name in the ARN of a queue or topic, which need not exist. Names that contain `/` are rejected, because
@@ -44,17 +44,17 @@ pub fn arn(cell: &NodeContext, account: AccountId, service: MessagingService, na
 /// Fails with [`OpError::AccessDenied`] for another account's ARN, and with [`OpError::Messaging`] for an ARN that is
 /// malformed or in another region.
 pub fn name_in_arn<'a>(
-    cell: &NodeContext,
+    node: &NodeContext,
     account: AccountId,
     service: MessagingService,
     text: &'a str,
 ) -> Result<&'a str, OpError> {
     let name = text.rsplit(':').next().unwrap_or_default();
-    if !name.is_empty() && !name.contains('/') && text == arn(cell, account, service, name) {
+    if !name.is_empty() && !name.contains('/') && text == arn(node, account, service, name) {
         return Ok(name);
     }
 
-    if bulkhead_s3::messaging::account_in_arn(text).is_some_and(|owner: AccountId| owner != account) {
+    if bulkhead_s3::messaging::account_id_from_arn(text).is_some_and(|owner: AccountId| owner != account) {
         let reason =
             format!("{text} belongs to another account. Queues and topics can be used only within their own account.");
         return Err(OpError::AccessDenied(Some(reason.into())));
@@ -62,11 +62,12 @@ pub fn name_in_arn<'a>(
 
     Err(invalid_argument(
         service,
-        format!("The ARN {text:?} is not valid. Expected {}.", arn(cell, account, service, "NAME")),
+        format!("The ARN {text:?} is not valid. Expected {}.", arn(node, account, service, "NAME")),
     ))
 }
 
-/// A queue or topic of the caller's account, as policies see it. `&Queue` and `&Topic` convert into it.
+/// A queue or topic of the caller's account, with the properties that policy evaluation needs. It can be created from a
+/// `&Queue` or a `&Topic`.
 #[derive(Debug, Clone, Copy)]
 pub struct Resource<'r> {
     service: MessagingService,
@@ -81,8 +82,8 @@ impl<'r> Resource<'r> {
         Self { service, name, attributes: &[], tags: &[] }
     }
 
-    pub(super) fn is_source_blocked(&self, service: NotifyingService, source: &str) -> bool {
-        blocked::contains(self.attributes, &source_name(service, source))
+    pub(super) fn is_source_blocked(&self, service: NotifyingService, source_arn: &str) -> bool {
+        blocked_sources::contains(self.attributes, &blocked_source_name(service, source_arn))
     }
 
     pub(super) fn has_same_policy_inputs(&self, other: &Self) -> bool {
@@ -127,7 +128,7 @@ impl<'r> From<&'r Topic> for Resource<'r> {
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] if the action is not allowed. Anonymous callers and other accounts are always
 /// denied.
-pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, target: Resource<'_>) -> Result<(), OpError> {
+pub fn authorise(node: &NodeContext, caller: &Caller, action: &str, target: Resource<'_>) -> Result<(), OpError> {
     let owner = caller.account;
     if !caller.belongs_to(owner) {
         return Err(OpError::AccessDenied(None));
@@ -136,7 +137,7 @@ pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, target: Reso
         return Ok(());
     }
 
-    let resource = &arn(cell, owner, target.service, target.name);
+    let resource = &arn(node, owner, target.service, target.name);
     let policy = target.policy(caller)?;
     let requester = caller.with_condition_values(target.condition_values(owner)).requester;
     let identity_policies: Vec<&Policy> = requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
@@ -155,37 +156,37 @@ pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, target: Reso
     )
 }
 
-/// Whether the policy of `destination` lets a service send messages for the bucket or topic with the ARN `source`.
+/// Whether the policy of `destination` lets a service send messages for the bucket or topic with the ARN `source_arn`.
 ///
 /// # Errors
 /// Fails if the stored policy cannot be read.
 pub fn allows_service(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     service: NotifyingService,
-    source: &str,
+    source_arn: &str,
     destination: Resource<'_>,
 ) -> Result<bool, OpError> {
-    Ok(decide_for_service(cell, caller, service, source, destination)?.allowed)
+    Ok(decide_for_service(node, caller, service, source_arn, destination)?.allowed)
 }
 
-/// Authorises the caller to connect the bucket or topic with the ARN `source` to `destination`, so that a service
+/// Authorises the caller to connect the bucket or topic with the ARN `source_arn` to `destination`, so that a service
 /// delivers its messages there. Either the destination's policy must allow the service, or it must not deny the service
 /// and the caller must be allowed to send messages.
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] otherwise.
 pub fn authorise_delivery(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     service: NotifyingService,
-    source: &str,
+    source_arn: &str,
     destination: Resource<'_>,
 ) -> Result<(), OpError> {
-    let decision = decide_for_service(cell, caller, service, source, destination)?;
-    if decision.is_explicit_deny() || destination.is_source_blocked(service, source) {
+    let decision = decide_for_service(node, caller, service, source_arn, destination)?;
+    if decision.is_explicit_deny() || destination.is_source_blocked(service, source_arn) {
         let reason = format!(
-            "The policy of {} denies {} to {} for {source}.",
+            "The policy of {} denies {} to {} for {source_arn}.",
             destination.name,
             destination.send_action(),
             service.principal_name()
@@ -193,31 +194,35 @@ pub fn authorise_delivery(
         return Err(OpError::AccessDenied(Some(reason.into())));
     }
 
-    if decision.allowed { Ok(()) } else { authorise(cell, caller, destination.send_action(), destination) }
+    if decision.allowed { Ok(()) } else { authorise(node, caller, destination.send_action(), destination) }
 }
 
 /// Returns the name under which a bucket or topic appears in a destination's list of blocked sources, whose messages
 /// are not delivered.
-pub(super) fn source_name(service: NotifyingService, arn: &str) -> String {
+pub(super) fn blocked_source_name(service: NotifyingService, arn: &str) -> String {
     let name = arn.rsplit(':').next().unwrap_or_default();
-    if service == NotifyingService::S3 { blocked::bucket_source(name) } else { blocked::topic_source(name) }
+    if service == NotifyingService::S3 {
+        blocked_sources::bucket_source(name)
+    } else {
+        blocked_sources::topic_source(name)
+    }
 }
 
 pub(super) fn decide_for_service(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     service: NotifyingService,
-    source: &str,
+    source_arn: &str,
     destination: Resource<'_>,
 ) -> Result<Decision, OpError> {
     let owner = caller.account;
-    let delivery = blocked::Delivery {
+    let delivery = blocked_sources::Delivery {
         owner,
-        source,
-        destination: &arn(cell, owner, destination.service, destination.name),
+        source: source_arn,
+        destination: &arn(node, owner, destination.service, destination.name),
         destination_tags: destination.tags,
     };
-    Ok(delivery.evaluate_policy(service, destination.policy(caller)?.as_deref(), cell.env.clock.wall_time()))
+    Ok(delivery.evaluate_policy(service, destination.policy(caller)?.as_deref(), node.env.clock.wall_time()))
 }
 
 /// Validates a client's policy and returns the text to store as [`POLICY_ATTRIBUTE`].
@@ -253,7 +258,7 @@ pub fn render_policy(view: &IndexView, attributes: &Tags) -> Result<Option<Strin
 
 /// The parameters of AddPermission. `actions` have no service prefix.
 #[derive(Debug, Clone, Copy)]
-pub struct Permission<'p> {
+pub struct AddPermissionParams<'p> {
     pub label: &'p str,
     pub accounts: &'p [String],
     pub actions: &'p [String],
@@ -268,9 +273,9 @@ pub fn add_permission(
     service: MessagingService,
     arn: &str,
     attributes: &mut Tags,
-    permission: Permission<'_>,
+    permission: AddPermissionParams<'_>,
 ) -> Result<(), OpError> {
-    let Permission { label, accounts, actions } = permission;
+    let AddPermissionParams { label, accounts, actions } = permission;
     let reject = |message| Err(invalid_argument(service, message));
     if !(1..=LABEL_BYTES_MAX).contains(&label.len())
         || !label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
@@ -278,7 +283,7 @@ pub fn add_permission(
         return reject(format!("The label must be 1 to {LABEL_BYTES_MAX} letters, digits, hyphens or underscores."));
     }
 
-    let owner: String = bulkhead_s3::messaging::account_in_arn(arn).unwrap_or_default();
+    let owner: String = bulkhead_s3::messaging::account_id_from_arn(arn).unwrap_or_default();
     if actions.is_empty() || accounts.is_empty() || accounts.iter().any(|account| *account != owner) {
         return reject(format!(
             "Specify at least one action, and only the account {owner}. Other accounts cannot use its queues and \
@@ -336,7 +341,7 @@ fn change_statements(
     };
 
     change(&mut statements)?;
-    let mut policy = None;
+    let mut policy_attribute = None;
     if !statements.is_empty() {
         document.insert("Statement".into(), statements.into());
         let text = Value::Object(document).to_string();
@@ -349,11 +354,11 @@ fn change_statements(
 
         Policy::for_messaging(&text, service)
             .map_err(|reason| invalid_argument(service, format!("The permission is not valid: {reason}.")))?;
-        policy = Some((POLICY_ATTRIBUTE.to_owned(), text));
+        policy_attribute = Some((POLICY_ATTRIBUTE.to_owned(), text));
     }
 
     attributes.retain(|(name, _)| name != POLICY_ATTRIBUTE);
-    attributes.extend(policy);
+    attributes.extend(policy_attribute);
     Ok(())
 }
 

@@ -19,7 +19,7 @@ impl MessageContent {
     /// and `InvalidParameterValue` for any other problem.
     pub fn validate(&self, bytes_max: usize) -> Result<(), OpError> {
         let size = self.size();
-        let count = self.attributes.len();
+        let attribute_count = self.attributes.len();
         if self.body.is_empty() {
             return Err(OpError::Messaging {
                 code: "MissingParameter",
@@ -41,9 +41,9 @@ impl MessageContent {
             return Err(OpError::Messaging { code: "InvalidMessageContents", message });
         }
 
-        if count > MESSAGE_ATTRIBUTES_MAX {
+        if attribute_count > MESSAGE_ATTRIBUTES_MAX {
             return Err(invalid_parameter(format!(
-                "The message has {count} attributes. The limit is {MESSAGE_ATTRIBUTES_MAX}."
+                "The message has {attribute_count} attributes. The limit is {MESSAGE_ATTRIBUTES_MAX}."
             )));
         }
 
@@ -84,10 +84,10 @@ impl MessageAttribute {
 }
 
 fn check_name(name: &str) -> Result<(), OpError> {
-    let is_reserved = name
-        .split_once('.')
-        .is_some_and(|(first, _)| ["aws", "amazon"].iter().any(|word| first.eq_ignore_ascii_case(word)));
-    if name.len() <= ATTRIBUTE_NAME_BYTES_MAX && !is_reserved && name.split('.').all(is_word) {
+    let is_reserved = name.split_once('.').is_some_and(|(first_segment, _)| {
+        ["aws", "amazon"].iter().any(|reserved_prefix| first_segment.eq_ignore_ascii_case(reserved_prefix))
+    });
+    if name.len() <= ATTRIBUTE_NAME_BYTES_MAX && !is_reserved && name.split('.').all(is_name_segment) {
         return Ok(());
     }
 
@@ -103,13 +103,13 @@ fn is_number(text: &str) -> bool {
         && text.parse::<f64>().is_ok_and(|number| digits.is_empty() || (1e-128..=1e126).contains(&number.abs()))
 }
 
-fn is_word(text: &str) -> bool {
+fn is_name_segment(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
 /// Whether the text is valid as the name of a queue, or as the id of an entry in a batch.
 pub fn is_valid_name(text: &str) -> bool {
-    text.len() <= NAME_BYTES_MAX && is_word(text)
+    text.len() <= NAME_BYTES_MAX && is_name_segment(text)
 }
 
 /// Returns the code point of the first character that XML does not allow. Such characters are rejected because the XML

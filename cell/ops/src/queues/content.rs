@@ -2,8 +2,8 @@
 
 use crate::{OpError, encryption::UnwrappedAccountKey};
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     format::{self, V14},
-    seal::CellKey,
 };
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
@@ -45,9 +45,9 @@ impl MessageContent {
 
     /// # Errors
     /// Fails with [`OpError::Internal`] if the bytes are damaged.
-    pub fn decrypt(sealed: &[u8], key: &UnwrappedAccountKey) -> Result<Self, OpError> {
+    pub fn decrypt(ciphertext: &[u8], key: &UnwrappedAccountKey) -> Result<Self, OpError> {
         let plaintext =
-            sealed.split_first_chunk().and_then(|(salt, rest)| cipher(key, salt).decrypt_bytes(rest, &[]).ok());
+            ciphertext.split_first_chunk().and_then(|(salt, rest)| cipher(key, salt).decrypt_bytes(rest, &[]).ok());
         let plaintext = plaintext
             .ok_or_else(|| OpError::Internal("a message cannot be decrypted with its account's key".into()))?;
         format::decode(&plaintext).map_err(|error| OpError::Internal(error.to_string()))

@@ -3,12 +3,12 @@
 
 pub mod access;
 pub mod attributes;
-pub(crate) mod blocked;
+pub(crate) mod blocked_sources;
 pub mod content;
+mod long_poll;
 pub mod render;
-mod wait;
 
-pub use wait::{LongPollWaiters, ReceiveOptions, receive};
+pub use long_poll::{LongPollWaiters, ReceiveOptions, receive};
 
 use super::{Caller, NodeContext, OpError, context::recorded_outcome, upgrade};
 use bulkhead_cell_index::{
@@ -31,8 +31,8 @@ impl From<QueueRejection> for OpError {
 
 /// # Errors
 /// Fails with [`OpError::UpgradeRequired`] until all nodes of the cell support queues.
-pub async fn require_queue_support(cell: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
-    upgrade::require_format(cell, caller, V14, feature).await
+pub async fn require_queue_support(node: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
+    upgrade::require_format(node, caller, V14, feature).await
 }
 
 /// Sends messages, each with an optional delay in seconds, to a queue or topic of `caller.account`. `created_at` is the
@@ -42,30 +42,35 @@ pub async fn require_queue_support(cell: &NodeContext, caller: &Caller, feature:
 /// # Errors
 /// Fails with a [`QueueRejection`] or [`OpError::DiskFull`], or if the command cannot be committed.
 pub async fn send(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     (destination, created_at): (MessageDestination, Timestamp),
     messages: &[(MessageContent, Option<u32>)],
 ) -> Result<Vec<MessageId>, OpError> {
-    if cell.chunks.is_space_scarce() && recorded_outcome(&cell.index.local_view(), caller)?.is_none() {
+    if node.chunks.is_space_scarce() && recorded_outcome(&node.index.local_view(), caller)?.is_none() {
         return Err(OpError::DiskFull);
     }
 
-    let key = cell.get_or_create_account_key(caller, caller.account).await?;
+    let account_key = node.get_or_create_account_key(caller, caller.account).await?;
     let encrypt_message = |(index, (content, delay_seconds)): (usize, &(MessageContent, _))| NewMessage {
         id: MessageId(caller.nth_request_id(index).0.to_be_bytes()),
         delay_seconds: *delay_seconds,
-        encrypted_body: content.encrypt(&cell.env.rng, &key),
+        encrypted_body: content.encrypt(&node.env.rng, &account_key),
     };
 
     let messages: Vec<_> = messages.iter().enumerate().map(encrypt_message).collect();
     let ids = messages.iter().map(|message| message.id).collect();
     let command = Command::Queue(
         caller.account,
-        QueueCommand::Send { destination, destination_created_at: created_at, account_key_id: key.id, messages },
+        QueueCommand::Send {
+            destination,
+            destination_created_at: created_at,
+            account_key_id: account_key.id,
+            messages,
+        },
     );
 
-    cell.execute(caller, caller.request_id, command, caller.deadline).await?;
+    node.execute(caller, caller.request_id, command, caller.deadline).await?;
     Ok(ids)
 }
 
@@ -74,10 +79,10 @@ pub async fn send(
 /// # Errors
 /// Fails with a [`QueueRejection`], or if the command cannot be committed.
 pub async fn execute_idempotent(
-    cell: &NodeContext,
+    node: &NodeContext,
     caller: &Caller,
     command: QueueCommand,
 ) -> Result<CommandResponse, OpError> {
-    let origin = RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch };
-    Ok(cell.index.execute(origin, Command::Queue(caller.account, command), cell.commit_deadline()).await??)
+    let request_metadata = RequestMetadata { request_id: None, routed_account_and_epoch: caller.routed_epoch };
+    Ok(node.index.execute(request_metadata, Command::Queue(caller.account, command), node.commit_deadline()).await??)
 }

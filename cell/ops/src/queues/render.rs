@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
 use serde_json::Value;
 
 /// The name of a published message's subject in [`MessageContent::system_attributes`].
-pub const SUBJECT: &str = "Subject";
+pub const SUBJECT_ATTRIBUTE: &str = "Subject";
 
 /// Decrypts the message, or formats it if it is a bucket event. A message from a topic is wrapped in the JSON envelope
 /// of SNS, unless the subscription uses raw delivery.
@@ -21,15 +21,15 @@ pub const SUBJECT: &str = "Subject";
 /// # Errors
 /// Fails with [`OpError::Internal`] if the message is damaged.
 pub fn content_for_consumer(
-    cell: &NodeContext,
-    key: &UnwrappedAccountKey,
+    node: &NodeContext,
+    account_key: &UnwrappedAccountKey,
     message: &Message,
 ) -> Result<MessageContent, OpError> {
     let (subject, content) = match &message.body {
-        MessageBody::Sealed(sealed) => MessageContent::decrypt(sealed, key)
-            .map(|mut content| (content.system_attributes.remove(SUBJECT), content))?,
+        MessageBody::Encrypted(ciphertext) => MessageContent::decrypt(ciphertext, account_key)
+            .map(|mut content| (content.system_attributes.remove(SUBJECT_ATTRIBUTE), content))?,
         MessageBody::Event(event) => {
-            let body = record::to_json(event, key.account, &cell.kms_key_region(key.account));
+            let body = record::to_json(event, account_key.account, &node.arn_region(account_key.account));
             (Some("Amazon S3 Notification".to_owned()), MessageContent { body, ..MessageContent::default() })
         }
     };
@@ -40,13 +40,13 @@ pub fn content_for_consumer(
     let mut envelope = Value::from_iter([
         ("Type", "Notification".to_owned()),
         ("MessageId", topic_origin.sns_message_id.to_string()),
-        ("TopicArn", access::arn(cell, key.account, MessagingService::Sns, &topic_origin.topic)),
+        ("TopicArn", access::arn(node, account_key.account, MessagingService::Sns, &topic_origin.topic)),
         ("Message", content.body),
         ("Timestamp", xml_date(message.sent_at)),
     ]);
 
     if let Some(subject) = subject {
-        envelope[SUBJECT] = subject.into();
+        envelope[SUBJECT_ATTRIBUTE] = subject.into();
     }
 
     if !content.attributes.is_empty() {

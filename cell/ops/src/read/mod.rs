@@ -10,11 +10,11 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::Rejection,
-    history::StoredVersion,
     lifecycle::{DayLength, FilterInput},
     record::{Bucket, Checksum, ChecksumKind, ContentHeaders, Etag, Object, PartSummary},
     replication::ReplicationStatus,
     version::{ClientVersionId, VersionAttributes, Versioning},
+    version_lookup::StoredVersion,
     view::IndexView,
 };
 use bulkhead_model::Timestamp;
@@ -37,7 +37,7 @@ pub struct ObjectMetadata {
     /// Set if the bucket has versioning.
     pub version: Option<ClientVersionId>,
     pub attributes: VersionAttributes,
-    /// When a lifecycle rule deletes the object.
+    /// When a lifecycle rule will delete the object.
     pub expiry: Option<Expiry>,
     /// `None` if the object is not encrypted.
     pub encryption: Option<ResponseEncryption>,
@@ -56,15 +56,16 @@ impl Expiry {
     pub fn for_object(
         view: &IndexView,
         bucket: &Bucket,
-        filter_input: &FilterInput<'_>,
+        lifecycle_filter_input: &FilterInput<'_>,
         written_at: Timestamp,
-        day: DayLength,
+        day_length: DayLength,
     ) -> Result<Option<Self>, StoreError> {
         if !bucket.mode.has_lifecycle {
             return Ok(None);
         }
-        let rules = view.lifecycle(bucket.id)?;
-        let expiry = rules.as_ref().and_then(|rules| rules.expiry(filter_input, written_at, day));
+        let lifecycle = view.lifecycle(bucket.id)?;
+        let expiry =
+            lifecycle.as_ref().and_then(|lifecycle| lifecycle.expiry(lifecycle_filter_input, written_at, day_length));
         Ok(expiry.map(|(expires_at, rule)| Self { expires_at, rule_id: rule.id.clone() }))
     }
 }
@@ -74,25 +75,25 @@ impl ObjectMetadata {
     /// a current version.
     pub fn fill_from_bucket(
         &mut self,
-        cell: &NodeContext,
+        node: &NodeContext,
         view: &IndexView,
         bucket: &Bucket,
         version: &ObjectVersion<'_>,
     ) -> Result<(), StoreError> {
-        self.encryption = ResponseEncryption::from_stored(cell, bucket.owner, version.object.encryption.as_ref());
+        self.encryption = ResponseEncryption::from_stored(node, bucket.owner, version.object.encryption.as_ref());
         if bucket.mode.versioning != Versioning::Never {
             self.version = Some(version.object.version().client_version_id());
         }
 
         if version.is_current {
-            let filter_input =
+            let lifecycle_filter_input =
                 FilterInput { key: version.key, len: version.object.len, tags: &version.object.attributes.tags };
             self.expiry = Expiry::for_object(
                 view,
                 bucket,
-                &filter_input,
+                &lifecycle_filter_input,
                 version.object.modified_at,
-                cell.day_length.day_length(),
+                node.day_length.day_length(),
             )?;
         }
 
@@ -166,7 +167,7 @@ impl From<&Object> for ObjectMetadata {
             modified_at: object.modified_at,
             checksum: object.checksum.clone(),
             headers: object.headers.clone(),
-            part_count: object.etag.parts,
+            part_count: object.etag.part_count,
             version: None,
             attributes: object.attributes.clone(),
             expiry: None,
@@ -180,9 +181,9 @@ impl From<&Object> for ObjectMetadata {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadSelection {
     pub metadata: ObjectMetadata,
-    /// Set if the response is partial.
+    /// The range to report in a partial (206) response. `None` if the response is not partial.
     pub partial_range: Option<Range<u64>>,
-    /// The bytes to return, partial or not.
+    /// The range of bytes to return, whether or not the response is partial.
     pub byte_range: Range<u64>,
 }
 
@@ -195,7 +196,7 @@ pub fn select_bytes(
     object: &Object,
     conditions: &ReadConditions,
     range: Option<RangeSpec>,
-    part: Option<u16>,
+    part_number: Option<u16>,
     now: Timestamp,
 ) -> Result<ReadSelection, OpError> {
     match conditions::evaluate(conditions, &object.etag, object.modified_at, now) {
@@ -206,20 +207,20 @@ pub fn select_bytes(
         ConditionResult::Failed(condition) => return Err(OpError::ReadConditionFailed(condition)),
     }
 
-    let head = ObjectMetadata::from(object);
+    let metadata = ObjectMetadata::from(object);
     let range = range.filter(|_| conditions.allows_range(&object.etag, object.modified_at));
-    match (range, part) {
-        (None, None) => Ok(ReadSelection { metadata: head, partial_range: None, byte_range: 0..object.len }),
+    match (range, part_number) {
+        (None, None) => Ok(ReadSelection { metadata, partial_range: None, byte_range: 0..object.len }),
         (Some(spec), None) => {
-            let bytes = range::resolve(spec, object.len)?;
-            let checksum = head.checksum.filter(|_| bytes == (0..object.len));
+            let byte_range = range::resolve(spec, object.len)?;
+            let checksum = metadata.checksum.filter(|_| byte_range == (0..object.len));
             Ok(ReadSelection {
-                metadata: ObjectMetadata { checksum, ..head },
-                partial_range: Some(bytes.clone()),
-                byte_range: bytes,
+                metadata: ObjectMetadata { checksum, ..metadata },
+                partial_range: Some(byte_range.clone()),
+                byte_range,
             })
         }
-        (None, Some(number)) => select_by_part_number(object, head, number),
+        (None, Some(number)) => select_by_part_number(object, metadata, number),
         (Some(_), Some(_)) => {
             Err(OpError::InvalidRequest("Cannot specify both Range header and partNumber query parameter"))
         }
@@ -227,12 +228,11 @@ pub fn select_bytes(
 }
 
 /// Selects one part. An object that is not multipart consists of part 1 only.
-fn select_by_part_number(object: &Object, head: ObjectMetadata, number: u16) -> Result<ReadSelection, OpError> {
-    let non_empty_range = |bytes: Range<u64>| Some(bytes).filter(|bytes| !bytes.is_empty());
+fn select_by_part_number(object: &Object, metadata: ObjectMetadata, number: u16) -> Result<ReadSelection, OpError> {
+    let non_empty_range = |byte_range: Range<u64>| Some(byte_range).filter(|byte_range| !byte_range.is_empty());
     if object.parts.is_empty() {
-        let bytes = 0..object.len;
-        let selection =
-            ReadSelection { metadata: head, partial_range: non_empty_range(bytes.clone()), byte_range: bytes };
+        let byte_range = 0..object.len;
+        let selection = ReadSelection { metadata, partial_range: non_empty_range(byte_range.clone()), byte_range };
         return if number == 1 { Ok(selection) } else { Err(OpError::InvalidPartNumber { number, parts: 1 }) };
     }
 
@@ -240,14 +240,11 @@ fn select_by_part_number(object: &Object, head: ObjectMetadata, number: u16) -> 
     for PartSummary { number: part_number, len, checksum } in &object.parts {
         if *part_number == number {
             let algorithm = object.checksum.as_ref().map(|checksum| checksum.algorithm);
-            let part_checksum = |(algorithm, value)| Checksum { algorithm, kind: ChecksumKind::FullObject, value };
-            let head = ObjectMetadata { checksum: algorithm.zip(checksum.clone()).map(part_checksum), ..head };
-            let bytes = start..start + len;
-            return Ok(ReadSelection {
-                metadata: head,
-                partial_range: non_empty_range(bytes.clone()),
-                byte_range: bytes,
-            });
+            let to_part_checksum = |(algorithm, value)| Checksum { algorithm, kind: ChecksumKind::FullObject, value };
+            let metadata =
+                ObjectMetadata { checksum: algorithm.zip(checksum.clone()).map(to_part_checksum), ..metadata };
+            let byte_range = start..start + len;
+            return Ok(ReadSelection { metadata, partial_range: non_empty_range(byte_range.clone()), byte_range });
         }
         start += len;
     }

@@ -10,16 +10,16 @@ use bulkhead_cell_index::{
 const NOW: Timestamp = Timestamp(9_000);
 
 fn object(parts: &[(u16, u64)]) -> Object {
-    let summary = |&(number, len): &(u16, u64)| PartSummary { number, len, checksum: Some(vec![number as u8]) };
+    let to_part_summary = |&(number, len): &(u16, u64)| PartSummary { number, len, checksum: Some(vec![number as u8]) };
     let algorithm = ChecksumAlgorithm::Crc32;
     Object {
         len: if parts.is_empty() { 100 } else { parts.iter().map(|(_, len)| len).sum() },
-        etag: Etag { md5: [1; 16], parts: None },
+        etag: Etag { md5: [1; 16], part_count: None },
         modified_at: Timestamp(5_000),
         checksum: Some(Checksum { algorithm, kind: ChecksumKind::Composite, value: vec![0] }),
         headers: ContentHeaders::default(),
         layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: 1 }),
-        parts: parts.iter().map(summary).collect(),
+        parts: parts.iter().map(to_part_summary).collect(),
         version: None,
         attributes: VersionAttributes::default(),
         encryption: None,
@@ -33,7 +33,7 @@ fn select_part(object: &Object, number: u16) -> Result<ReadSelection, OpError> {
 }
 
 #[test]
-fn part_is_selected_by_its_upload_number() {
+fn part_is_selected_by_part_number_not_position() {
     let object = object(&[(1, 10), (3, 20), (7, 5)]);
     for (number, bytes) in [(1, 0..10), (3, 10..30), (7, 30..35)] {
         let selection = select_part(&object, number).expect("the part exists");

@@ -3,7 +3,7 @@
 
 use super::{
     SnsOps,
-    delivery_policy::{DeliveryPolicy, TopicPolicy},
+    delivery_policy::{DeliveryPolicy, TopicDeliveryPolicy},
     invalid_parameter, webhook,
 };
 use crate::{
@@ -18,7 +18,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::sns::{ATTRIBUTE_BYTES_MAX, SUBJECT_CHARACTERS_MAX};
 use serde::{Deserialize, de::DeserializeOwned};
 
-pub const DELIVERY_POLICY: &str = "DeliveryPolicy";
+pub const DELIVERY_POLICY_ATTRIBUTE: &str = "DeliveryPolicy";
 /// The name of the attribute that holds a webhook's URL.
 pub const ENDPOINT_ATTRIBUTE: &str = "Endpoint";
 
@@ -33,24 +33,24 @@ pub fn attribute_value<'a>(attributes: &'a Tags, name: &str) -> Option<&'a str> 
 }
 
 /// Sets an attribute. An empty value removes the attribute.
-pub fn put(attributes: &mut Tags, name: &str, value: &str) {
+pub fn set_attribute_value(attributes: &mut Tags, name: &str, value: &str) {
     if attribute_value(attributes, name) != Some(value) {
         attributes.retain(|(existing_name, _)| existing_name != name);
         attributes.extend((!value.is_empty()).then(|| (name.to_owned(), value.to_owned())));
     }
 }
 
-pub fn set_on_topic(view: &IndexView, topic: &mut Topic, name: &str, value: &str) -> Result<(), OpError> {
+pub fn set_topic_attribute(view: &IndexView, topic: &mut Topic, name: &str, value: &str) -> Result<(), OpError> {
     let mut stored_value = value.to_owned();
     match (name, value) {
-        (POLICY_ATTRIBUTE | DELIVERY_POLICY | "ArchivePolicy" | "FifoThroughputScope", "")
+        (POLICY_ATTRIBUTE | DELIVERY_POLICY_ATTRIBUTE | "ArchivePolicy" | "FifoThroughputScope", "")
         | ("KmsMasterKeyId", "" | "alias/aws/sns")
         | ("TracingConfig", "" | "PassThrough") => {}
         ("FifoTopic" | "ContentBasedDeduplication", "" | "false") | ("SignatureVersion", "" | "0") => return Ok(()),
         (_, "" | "0") if name.ends_with("FeedbackRoleArn") || name.ends_with("FeedbackSampleRate") => return Ok(()),
         (POLICY_ATTRIBUTE, _) => stored_value = access::policy_to_store(view, MessagingService::Sns, value)?,
-        (DELIVERY_POLICY, _) => drop(TopicPolicy::parse(value)?),
-        ("DisplayName", _) => check_subject(name, value)?,
+        (DELIVERY_POLICY_ATTRIBUTE, _) => drop(TopicDeliveryPolicy::parse(value)?),
+        ("DisplayName", _) => check_subject_or_display_name(name, value)?,
         ("KmsMasterKeyId", _) => {
             return Err(invalid_parameter(
                 "KmsMasterKeyId must be empty or alias/aws/sns. Messages are always encrypted with the account's key.",
@@ -59,12 +59,12 @@ pub fn set_on_topic(view: &IndexView, topic: &mut Topic, name: &str, value: &str
         _ => return Err(invalid_parameter(format!("The topic attribute {name} is not supported."))),
     }
 
-    put(&mut topic.attributes, name, &stored_value);
+    set_attribute_value(&mut topic.attributes, name, &stored_value);
     Ok(())
 }
 
 impl SnsOps<'_> {
-    pub(super) fn set_on_subscription(
+    pub(super) fn apply_subscription_attribute(
         self,
         view: &IndexView,
         topic_arn: &str,
@@ -83,26 +83,26 @@ impl SnsOps<'_> {
             }
             ("RedrivePolicy", "" | "{}") => subscription.dead_letter_queue = None,
             ("RedrivePolicy", _) => {
-                let policy: RedrivePolicy = parse(name, value)?;
+                let policy: RedrivePolicy = parse_json_attribute(name, value)?;
                 subscription.dead_letter_queue =
                     Some(self.authorise_queue(view, topic_arn, &policy.dead_letter_target_arn)?);
             }
-            (DELIVERY_POLICY | "SubscriptionRoleArn", "") => {}
-            (DELIVERY_POLICY, _) if webhook::is_webhook_queue(&subscription.queue) => {
+            (DELIVERY_POLICY_ATTRIBUTE | "SubscriptionRoleArn", "") => {}
+            (DELIVERY_POLICY_ATTRIBUTE, _) if webhook::is_webhook_queue(&subscription.queue) => {
                 drop(DeliveryPolicy::parse(value)?)
             }
-            (DELIVERY_POLICY, _) => {
+            (DELIVERY_POLICY_ATTRIBUTE, _) => {
                 return Err(invalid_parameter("DeliveryPolicy applies only to the protocols https and http."));
             }
             _ => return Err(invalid_parameter(format!("The subscription attribute {name} is not supported."))),
         }
 
-        put(&mut subscription.attributes, name, value);
+        set_attribute_value(&mut subscription.attributes, name, value);
         Ok(())
     }
 }
 
-pub fn check_subject(name: &str, text: &str) -> Result<(), OpError> {
+pub fn check_subject_or_display_name(name: &str, text: &str) -> Result<(), OpError> {
     if text.chars().count() > SUBJECT_CHARACTERS_MAX
         || text.contains(|c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
     {
@@ -113,7 +113,7 @@ pub fn check_subject(name: &str, text: &str) -> Result<(), OpError> {
     Ok(())
 }
 
-pub fn parse<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, OpError> {
+pub fn parse_json_attribute<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, OpError> {
     if json.len() > ATTRIBUTE_BYTES_MAX || !json.trim_start().starts_with('{') {
         return Err(invalid_parameter(format!("{name} must be a JSON object of at most {ATTRIBUTE_BYTES_MAX} bytes.")));
     }
@@ -126,10 +126,10 @@ pub fn parse<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, OpError> 
 pub fn fuzz(input: &[u8]) {
     use bulkhead_cell_limits::sns::{RETRIES_MAX, RETRY_DELAY_SECONDS_MAX};
     let Ok(text) = std::str::from_utf8(input) else { return };
-    let _ = (parse::<RedrivePolicy>("", text), TopicPolicy::parse(text));
+    let _ = (parse_json_attribute::<RedrivePolicy>("", text), TopicDeliveryPolicy::parse(text));
     if let Ok(policy) = DeliveryPolicy::parse(text) {
         let delays: Vec<_> =
-            (1..=RETRIES_MAX).chain([u32::MAX]).map(|retry| policy.retries().delay_seconds(retry)).collect();
+            (1..=RETRIES_MAX).chain([u32::MAX]).map(|retry| policy.retry_policy().delay_seconds(retry)).collect();
         assert!(delays.is_sorted() && matches!(delays.last(), Some(1..=RETRY_DELAY_SECONDS_MAX)), "{delays:?}");
     }
 

@@ -2,7 +2,7 @@
 //! its topic sets.
 
 use super::{
-    attributes::{self, DELIVERY_POLICY},
+    attributes::{self, DELIVERY_POLICY_ATTRIBUTE},
     invalid_parameter,
 };
 use crate::OpError;
@@ -15,24 +15,25 @@ use std::num::NonZeroU32;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct DeliveryPolicy {
-    healthy_retry_policy: Option<Retries>,
+    healthy_retry_policy: Option<RetryPolicy>,
     throttle_policy: Option<Throttle>,
     request_policy: Option<RequestPolicy>,
-    /// This field and `guaranteed` are obsolete in SNS, but appear in policies that were copied from SNS.
+    /// This field and `guaranteed` are obsolete SNS settings, and have their SNS names. They are ignored, but appear in
+    /// policies that were copied from SNS.
     sickly_retry_policy: (),
     guaranteed: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct TopicPolicy {
-    http: Defaults,
+pub struct TopicDeliveryPolicy {
+    http: HttpDefaults,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-struct Defaults {
-    default_healthy_retry_policy: Option<Retries>,
+struct HttpDefaults {
+    default_healthy_retry_policy: Option<RetryPolicy>,
     default_throttle_policy: Option<Throttle>,
     default_request_policy: Option<RequestPolicy>,
     disable_subscription_overrides: bool,
@@ -41,7 +42,7 @@ struct Defaults {
 /// Retries have four phases: without delay, at the minimum delay, backing off, and at the maximum delay.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub struct Retries {
+pub struct RetryPolicy {
     min_delay_target: u32,
     max_delay_target: u32,
     pub num_retries: u32,
@@ -75,10 +76,10 @@ struct RequestPolicy {
     header_content_type: String,
 }
 
-impl TopicPolicy {
+impl TopicDeliveryPolicy {
     /// Returns the defaults, and whether subscriptions may override them.
     pub fn parse(json: &str) -> Result<(DeliveryPolicy, bool), OpError> {
-        let Self { http } = attributes::parse(DELIVERY_POLICY, json)?;
+        let Self { http } = attributes::parse_json_attribute(DELIVERY_POLICY_ATTRIBUTE, json)?;
         let defaults = DeliveryPolicy {
             healthy_retry_policy: http.default_healthy_retry_policy,
             throttle_policy: http.default_throttle_policy,
@@ -91,23 +92,24 @@ impl TopicPolicy {
 
 impl DeliveryPolicy {
     pub fn parse(json: &str) -> Result<Self, OpError> {
-        attributes::parse(DELIVERY_POLICY, json).and_then(Self::validated)
+        attributes::parse_json_attribute(DELIVERY_POLICY_ATTRIBUTE, json).and_then(Self::validated)
     }
 
     pub fn effective(topic: &Topic, subscription: &Subscription) -> Result<Self, OpError> {
-        let [topic_policy, subscription_policy] = [&topic.attributes, &subscription.attributes]
-            .map(|attribute_list| attributes::attribute_value(attribute_list, DELIVERY_POLICY).unwrap_or("{}"));
-        let (defaults, may_override) = TopicPolicy::parse(topic_policy)?;
+        let [topic_policy, subscription_policy] = [&topic.attributes, &subscription.attributes].map(|attribute_list| {
+            attributes::attribute_value(attribute_list, DELIVERY_POLICY_ATTRIBUTE).unwrap_or("{}")
+        });
+        let (defaults, may_override) = TopicDeliveryPolicy::parse(topic_policy)?;
         let subscription_policy = if may_override { Self::parse(subscription_policy)? } else { Self::default() };
         Ok(Self {
-            healthy_retry_policy: subscription_policy.healthy_retry_policy.or(Some(defaults.retries())),
+            healthy_retry_policy: subscription_policy.healthy_retry_policy.or(Some(defaults.retry_policy())),
             throttle_policy: subscription_policy.throttle_policy.or(defaults.throttle_policy),
             request_policy: subscription_policy.request_policy.or(defaults.request_policy),
             ..Self::default()
         })
     }
 
-    pub fn retries(&self) -> Retries {
+    pub fn retry_policy(&self) -> RetryPolicy {
         self.healthy_retry_policy.unwrap_or_default()
     }
 
@@ -120,13 +122,15 @@ impl DeliveryPolicy {
     }
 
     fn validated(self) -> Result<Self, OpError> {
-        let retries = self.retries();
+        let retry_policy = self.retry_policy();
         let content_type = self.content_type();
-        let reason = if ![1, retries.min_delay_target, retries.max_delay_target, RETRY_DELAY_SECONDS_MAX].is_sorted() {
+        let reason = if ![1, retry_policy.min_delay_target, retry_policy.max_delay_target, RETRY_DELAY_SECONDS_MAX]
+            .is_sorted()
+        {
             format!(
                 "minDelayTarget must be at least 1, and maxDelayTarget from minDelayTarget to {RETRY_DELAY_SECONDS_MAX}"
             )
-        } else if retries.num_retries > RETRIES_MAX || retries.backoff_steps().is_none() {
+        } else if retry_policy.num_retries > RETRIES_MAX || retry_policy.backoff_retry_count().is_none() {
             format!("numRetries must be at most {RETRIES_MAX}, and at least the sum of the other numbers of retries")
         } else if !content_type.contains('/') || !content_type.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
             "headerContentType must be a media type".to_owned()
@@ -138,7 +142,7 @@ impl DeliveryPolicy {
     }
 }
 
-impl Default for Retries {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             min_delay_target: 1,
@@ -152,26 +156,26 @@ impl Default for Retries {
     }
 }
 
-impl Retries {
+impl RetryPolicy {
     /// Returns the delay before a retry, reduced by a random amount of up to half.
-    pub fn jittered_delay_seconds(self, retry: u32, rng: &Rng) -> u32 {
-        let delay = self.delay_seconds(retry);
+    pub fn jittered_delay_seconds(self, retry_number: u32, rng: &Rng) -> u32 {
+        let delay = self.delay_seconds(retry_number);
         delay - u32::try_from(rng.below((delay / 2 + 1).into())).unwrap_or(0)
     }
 
     /// The delay before a retry, without jitter. The first retry is number 1. After `num_retries`, the delay stays at
     /// its maximum.
-    pub fn delay_seconds(self, retry: u32) -> u32 {
+    pub fn delay_seconds(self, retry_number: u32) -> u32 {
         let min = self.min_delay_target;
         let max = self.max_delay_target;
-        let steps = self.backoff_steps().unwrap_or(0);
-        let Some(delayed_retry_index) = retry.checked_sub(self.num_no_delay_retries + 1) else { return 0 };
+        let backoff_step_count = self.backoff_retry_count().unwrap_or(0);
+        let Some(delayed_retry_index) = retry_number.checked_sub(self.num_no_delay_retries + 1) else { return 0 };
         let Some(step) = delayed_retry_index.checked_sub(self.num_min_delay_retries) else { return min };
-        if step >= steps {
+        if step >= backoff_step_count {
             return max;
         }
 
-        let last_step = (steps - 1).max(1);
+        let last_step = (backoff_step_count - 1).max(1);
         match self.backoff_function {
             Backoff::Linear => min + (max - min) * step / last_step,
             Backoff::Arithmetic => min + (max - min) * step.pow(2) / last_step.pow(2),
@@ -179,7 +183,7 @@ impl Retries {
         }
     }
 
-    fn backoff_steps(self) -> Option<u32> {
+    fn backoff_retry_count(self) -> Option<u32> {
         [self.num_no_delay_retries, self.num_min_delay_retries, self.num_max_delay_retries]
             .into_iter()
             .try_fold(self.num_retries, u32::checked_sub)
@@ -188,15 +192,15 @@ impl Retries {
 
 #[cfg(test)]
 mod tests {
-    use super::{DeliveryPolicy, Retries, Rng};
+    use super::{DeliveryPolicy, RetryPolicy, Rng};
     use std::collections::BTreeSet;
 
     #[test]
     fn jitter_spreads_retries_over_the_second_half_of_the_delay() {
         let rng = Rng::from_seed(1);
-        for (retry, expected) in [(1, 1..=1), (5, 8..=16)] {
+        for (retry_number, expected) in [(1, 1..=1), (5, 8..=16)] {
             let delays: BTreeSet<_> =
-                (0..500).map(|_| Retries::default().jittered_delay_seconds(retry, &rng)).collect();
+                (0..500).map(|_| RetryPolicy::default().jittered_delay_seconds(retry_number, &rng)).collect();
             assert_eq!(delays, BTreeSet::from_iter(expected));
         }
     }
@@ -210,8 +214,12 @@ mod tests {
             ("exponential", [0, 2, 2, 4, 8, 16, 20, 20]),
         ] {
             let json = format!(r#"{{"healthyRetryPolicy":{{{phase_fields},"backoffFunction":"{function}"}}}}"#);
-            let retries = DeliveryPolicy::parse(&json).expect("valid").retries();
-            assert_eq!(Vec::from_iter((1..=8).map(|retry| retries.delay_seconds(retry))), expected, "{function}");
+            let retry_policy = DeliveryPolicy::parse(&json).expect("valid").retry_policy();
+            assert_eq!(
+                Vec::from_iter((1..=8).map(|retry_number| retry_policy.delay_seconds(retry_number))),
+                expected,
+                "{function}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The operations of SNS. An action on a subscription is authorised against its topic.
+//! The operations of SNS. An action on a subscription is authorised against its topic. Topics and queues are changed
+//! through the same mechanism as the account's IAM identities, an `IdentityEdit`.
 //!
 //! The URL of an endpoint may contain a secret, so no error or log line quotes it.
 
@@ -23,7 +24,7 @@ use bulkhead_cell_index::{
     queue::{
         Queue, QueueId, RedrivePolicy,
         command::QueueRejection,
-        read::for_each_scheduled,
+        read::for_each_message_visible_between,
         topic::{Subscription, Topic},
     },
     view::IndexView,
@@ -35,17 +36,17 @@ use bulkhead_cell_limits::{
 use bulkhead_model::Timestamp;
 use delivery_policy::DeliveryPolicy;
 
-/// The topics of a caller's account. Every method authorises the caller, and reports invalid input as
-/// [`OpError::Messaging`].
+/// The SNS operations on the topics of a caller's account. Every method authorises the caller, and reports invalid
+/// input as [`OpError::Messaging`].
 #[derive(Clone, Copy)]
 pub struct SnsOps<'c> {
-    pub cell: &'c NodeContext,
+    pub node: &'c NodeContext,
     pub caller: &'c Caller,
 }
 
 impl SnsOps<'_> {
     fn arn(self, name: &str) -> String {
-        access::arn(self.cell, self.caller.account, MessagingService::Sns, name)
+        access::arn(self.node, self.caller.account, MessagingService::Sns, name)
     }
 
     fn subscription_arn(self, topic: &Topic, subscription: &Subscription) -> String {
@@ -54,7 +55,7 @@ impl SnsOps<'_> {
 
     fn authorise(self, action: &str, name: &str, topic: Option<&Topic>) -> Result<(), OpError> {
         access::authorise(
-            self.cell,
+            self.node,
             self.caller,
             action,
             topic.map_or(Resource::named(MessagingService::Sns, name), Resource::from),
@@ -64,13 +65,13 @@ impl SnsOps<'_> {
     /// Authorises the action and returns the topic, if it exists. The permission is checked even if the topic does not
     /// exist.
     fn find_authorised_topic(self, view: &IndexView, action: &str, arn: &str) -> Result<Option<Topic>, OpError> {
-        let name = access::name_in_arn(self.cell, self.caller.account, MessagingService::Sns, arn)?;
+        let name = access::name_in_arn(self.node, self.caller.account, MessagingService::Sns, arn)?;
         let topic = queues::topic(self.caller.account, name).get(view.reader())?;
         self.authorise(action, name, topic.as_ref())?;
         Ok(topic)
     }
 
-    fn load_authorised_topic(self, view: &IndexView, action: &str, arn: &str) -> Result<Topic, OpError> {
+    fn require_authorised_topic(self, view: &IndexView, action: &str, arn: &str) -> Result<Topic, OpError> {
         Ok(self.find_authorised_topic(view, action, arn)?.ok_or(QueueRejection::NoSuchTopic)?)
     }
 
@@ -80,11 +81,11 @@ impl SnsOps<'_> {
         arn: &str,
         change: impl Fn(&mut IdentityEdit<'_>, &mut Topic) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
-        identities::commit_edit(self.cell, self.caller, |edit| {
-            if edit.is_replay {
+        identities::commit_edit(self.node, self.caller, |edit| {
+            if edit.was_already_executed {
                 return Ok(());
             }
-            let mut topic = self.load_authorised_topic(edit.view, action, arn)?;
+            let mut topic = self.require_authorised_topic(edit.view, action, arn)?;
             change(edit, &mut topic)?;
             store_topic(edit, topic)
         })
@@ -107,7 +108,7 @@ fn store_topic(edit: &mut IdentityEdit<'_>, topic: Topic) -> Result<(), OpError>
             && old_subscriptions.iter().any(|old| old.id == subscription.id && !old.is_confirmed)
             && !stored_queue.as_ref().map_or(Ok(false), |queue| has_published_messages(edit, queue))?;
         let reused_queue = stored_queue.clone().filter(|_| !should_replace_queue);
-        let receives_max = DeliveryPolicy::effective(&topic, subscription)?.retries().num_retries + 1;
+        let receives_max = DeliveryPolicy::effective(&topic, subscription)?.retry_policy().num_retries + 1;
         let dead_letter_queue = subscription.dead_letter_queue.clone().filter(|_| subscription.is_confirmed);
 
         let queue = Some(Queue {
@@ -133,13 +134,19 @@ fn has_published_messages(edit: &IdentityEdit<'_>, queue: &Queue) -> Result<bool
     let view = edit.view.reader();
     let mut examined_count = 0;
     let mut has_published_message = false;
-    for_each_scheduled(view, (edit.account, queue.id), (Timestamp(0), 0), Timestamp(u64::MAX), |_, number| {
-        let message = queues::message(edit.account, number).get(view)?;
-        examined_count += 1;
-        has_published_message =
-            examined_count > EXAMINED_MESSAGES_MAX || message.is_some_and(|message| message.topic_origin.is_some());
-        Ok(!has_published_message)
-    })?;
+    for_each_message_visible_between(
+        view,
+        (edit.account, queue.id),
+        (Timestamp(0), 0),
+        Timestamp(u64::MAX),
+        |_, number| {
+            let message = queues::message(edit.account, number).get(view)?;
+            examined_count += 1;
+            has_published_message =
+                examined_count > EXAMINED_MESSAGES_MAX || message.is_some_and(|message| message.topic_origin.is_some());
+            Ok(!has_published_message)
+        },
+    )?;
 
     Ok(has_published_message)
 }

@@ -30,7 +30,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     queues::{QUEUES_PER_ACCOUNT_MAX, SUBSCRIPTIONS_MAX},
-    sns::LISTED_MAX,
+    sns::LISTED_SUBSCRIPTIONS_MAX,
 };
 use bulkhead_model::settings::WEBHOOK_HOSTS;
 use std::collections::BTreeMap;
@@ -45,9 +45,9 @@ pub struct SubscribeRequest {
 }
 
 /// The fields of a subscription in a listing.
-type Summary = [(&'static str, String); 5];
+type SubscriptionSummary = [(&'static str, String); 5];
 
-fn invalid_token() -> OpError {
+fn invalid_token_error() -> OpError {
     invalid_parameter("The token is not valid for this topic. Call Subscribe to have it sent again.")
 }
 
@@ -55,24 +55,25 @@ fn invalid_token() -> OpError {
 const ARN_BYTES_MAX: usize = 512;
 
 impl SnsOps<'_> {
-    /// Creates a subscription. Returns its ARN, and whether it is confirmed. `origin` is the scheme and host for the
+    /// Creates a subscription. Returns its ARN, and whether it is confirmed. `base_url` is the scheme and host for the
     /// `SubscribeURL`.
     ///
     /// For a webhook, a second command queues the confirmation request. If only that command fails, the client's retry
     /// finds the pending subscription and queues the confirmation request again.
-    pub async fn subscribe(self, request: &SubscribeRequest, origin: String) -> Result<(String, bool), OpError> {
-        let Self { cell, caller } = self;
-        let subscription = identities::commit_edit(cell, caller, |edit| self.add_subscription(edit, request)).await?;
+    pub async fn subscribe(self, request: &SubscribeRequest, base_url: String) -> Result<(String, bool), OpError> {
+        let Self { node, caller } = self;
+        let subscription = identities::commit_edit(node, caller, |edit| self.add_subscription(edit, request)).await?;
         if !subscription.is_confirmed {
-            let view = cell.linearizable_view(caller).await?;
-            let queue =
-                keys::queues::queue(caller.account, &subscription.queue).get(view.reader())?.ok_or_else(not_found)?;
+            let view = node.linearizable_view(caller).await?;
+            let queue = keys::queues::queue(caller.account, &subscription.queue)
+                .get(view.reader())?
+                .ok_or_else(subscription_not_found_error)?;
             drop(view);
 
             let confirmation_caller = Caller { request_id: caller.nth_request_id(1), ..caller.clone() };
-            let content = MessageContent { body: origin, ..MessageContent::default() };
+            let content = MessageContent { body: base_url, ..MessageContent::default() };
             queues::send(
-                cell,
+                node,
                 &confirmation_caller,
                 (MessageDestination::Queue(queue.name), queue.created_at),
                 &[(content, None)],
@@ -90,17 +91,18 @@ impl SnsOps<'_> {
     ) -> Result<Subscription, OpError> {
         let view = edit.view;
         let arn = &request.topic_arn;
-        let mut topic = self.load_authorised_topic(view, "sns:Subscribe", arn)?;
+        let mut topic = self.require_authorised_topic(view, "sns:Subscribe", arn)?;
         let new_subscription = self.new_subscription(view, request)?;
-        let existing = topic.subscriptions.iter().find(|candidate| self.endpoint(candidate).1 == request.endpoint);
+        let existing =
+            topic.subscriptions.iter().find(|candidate| self.protocol_and_endpoint(candidate).1 == request.endpoint);
         let mut subscription = existing.cloned().unwrap_or(new_subscription);
         for (name, value) in &request.attributes {
-            self.set_on_subscription(view, arn, &mut subscription, (name, value))?;
+            self.apply_subscription_attribute(view, arn, &mut subscription, (name, value))?;
         }
 
         let limit_exceeded = |message| Err(OpError::Messaging { code: "SubscriptionLimitExceeded", message });
         match existing {
-            Some(existing) if *existing == subscription || edit.is_replay => Ok(subscription),
+            Some(existing) if *existing == subscription || edit.was_already_executed => Ok(subscription),
             Some(_) => Err(invalid_parameter("The subscription already exists with different attributes.")),
             None if topic.subscriptions.len() >= SUBSCRIPTIONS_MAX => {
                 limit_exceeded(format!("A topic can have at most {SUBSCRIPTIONS_MAX} subscriptions."))
@@ -133,7 +135,7 @@ impl SnsOps<'_> {
         let queue = match protocol.as_str() {
             "sqs" => self.authorise_queue(view, topic_arn, endpoint)?,
             "https" | "http" => {
-                if webhook::parse_allowed_uri(&self.cell.settings.allowed_hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
+                if webhook::parse_allowed_uri(&self.node.settings.allowed_hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
                     != Some(protocol.as_str())
                 {
                     return Err(invalid_parameter(format!(
@@ -141,7 +143,7 @@ impl SnsOps<'_> {
                     )));
                 }
 
-                attributes::put(&mut attributes, ENDPOINT_ATTRIBUTE, endpoint);
+                attributes::set_attribute_value(&mut attributes, ENDPOINT_ATTRIBUTE, endpoint);
                 format!("{}{id}", webhook::QUEUE_PREFIX)
             }
             _ => return Err(invalid_parameter(format!("The protocol {protocol} is not supported. Use sqs or https."))),
@@ -152,59 +154,63 @@ impl SnsOps<'_> {
 
     /// Checks that the topic may send to a queue, and returns the queue's name.
     pub(super) fn authorise_queue(self, view: &IndexView, topic_arn: &str, queue_arn: &str) -> Result<String, OpError> {
-        let Self { cell, caller } = self;
+        let Self { node, caller } = self;
         if !queue_arn.starts_with("arn:") {
             return Err(invalid_parameter("A queue must be specified by its ARN, which is in its attribute QueueArn."));
         }
 
-        let name = access::name_in_arn(cell, caller.account, MessagingService::Sqs, queue_arn)?;
+        let name = access::name_in_arn(node, caller.account, MessagingService::Sqs, queue_arn)?;
         let queue = keys::queues::queue(caller.account, name).get(view.reader())?;
         let resource = queue.as_ref().map_or(access::Resource::named(MessagingService::Sqs, name), Into::into);
-        access::authorise_delivery(cell, caller, NotifyingService::Sns, topic_arn, resource)?;
+        access::authorise_delivery(node, caller, NotifyingService::Sns, topic_arn, resource)?;
         Ok(queue.ok_or_else(|| invalid_parameter(format!("The queue {name} does not exist. Create it first.")))?.name)
     }
 
     /// Returns the id of the subscription that a token confirms. An anonymous caller needs only the token, and cannot
     /// tell a wrong token from a missing topic.
-    pub async fn check_token(self, topic_arn: &str, token: &str) -> Result<MessageId, OpError> {
-        let Self { cell, caller } = self;
-        let view = cell.linearizable_view(caller).await?;
+    pub async fn verify_confirmation_token(self, topic_arn: &str, token: &str) -> Result<MessageId, OpError> {
+        let Self { node, caller } = self;
+        let view = node.linearizable_view(caller).await?;
         let topic = self.topic_to_confirm(&view, topic_arn)?;
 
         // Parse the token as a `blake3::Hash`, whose comparison takes constant time and so prevents timing attacks.
-        let token = blake3::Hash::from_hex(token).map_err(|_| invalid_token())?;
-        let account_key_id = view.account_key(caller.account)?.ok_or_else(invalid_token)?.id;
-        let key = cell.account_key_by_id(caller, &view, caller.account, account_key_id).await?;
+        let token = blake3::Hash::from_hex(token).map_err(|_| invalid_token_error())?;
+        let account_key_id = view.account_key(caller.account)?.ok_or_else(invalid_token_error)?.id;
+        let account_key = node.account_key_by_id(caller, &view, caller.account, account_key_id).await?;
         Ok(topic
             .subscriptions
             .iter()
-            .find(|candidate| webhook::confirmation_token(&key, candidate) == token)
-            .ok_or_else(invalid_token)?
+            .find(|candidate| webhook::confirmation_token(&account_key, candidate) == token)
+            .ok_or_else(invalid_token_error)?
             .id)
     }
 
     fn topic_to_confirm(self, view: &IndexView, arn: &str) -> Result<Topic, OpError> {
-        let Self { cell, caller } = self;
+        let Self { node, caller } = self;
         if caller.requester.identity != bulkhead_policy::Caller::Anonymous {
-            return self.load_authorised_topic(view, "sns:ConfirmSubscription", arn);
+            return self.require_authorised_topic(view, "sns:ConfirmSubscription", arn);
         }
         let name =
-            access::name_in_arn(cell, caller.account, MessagingService::Sns, arn).map_err(|_| invalid_token())?;
-        keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(invalid_token)
+            access::name_in_arn(node, caller.account, MessagingService::Sns, arn).map_err(|_| invalid_token_error())?;
+        keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(invalid_token_error)
     }
 
     /// Confirms the subscription that the token belongs to, and returns the subscription's ARN.
     pub async fn confirm(self, topic_arn: &str, token: &str) -> Result<String, OpError> {
-        let id = self.check_token(topic_arn, token).await?;
+        let id = self.verify_confirmation_token(topic_arn, token).await?;
         let is_signed = self.caller.requester.identity != bulkhead_policy::Caller::Anonymous;
-        identities::commit_edit(self.cell, self.caller, |edit| {
+        identities::commit_edit(self.node, self.caller, |edit| {
             let mut topic = self.topic_to_confirm(edit.view, topic_arn)?;
             let subscription =
-                topic.subscriptions.iter_mut().find(|candidate| candidate.id == id).ok_or_else(invalid_token)?;
+                topic.subscriptions.iter_mut().find(|candidate| candidate.id == id).ok_or_else(invalid_token_error)?;
             let arn = format!("{topic_arn}:{}", subscription.id);
             if !subscription.is_confirmed {
                 subscription.is_confirmed = true;
-                attributes::put(&mut subscription.attributes, AUTHENTICATED_ATTRIBUTE, &is_signed.to_string());
+                attributes::set_attribute_value(
+                    &mut subscription.attributes,
+                    AUTHENTICATED_ATTRIBUTE,
+                    &is_signed.to_string(),
+                );
                 store_topic(edit, topic)?;
             }
 
@@ -216,8 +222,8 @@ impl SnsOps<'_> {
     /// Deletes a subscription and, for a webhook, its undelivered messages. Succeeds if the subscription does not
     /// exist.
     pub async fn unsubscribe(self, arn: &str) -> Result<(), OpError> {
-        identities::commit_edit(self.cell, self.caller, |edit| {
-            let topic = self.find_authorised_topic(edit.view, "sns:Unsubscribe", parse_topic_arn(arn)?)?;
+        identities::commit_edit(self.node, self.caller, |edit| {
+            let topic = self.find_authorised_topic(edit.view, "sns:Unsubscribe", topic_arn_of_subscription(arn)?)?;
             let Some((index, mut topic)) = topic.as_ref().and_then(|topic| subscription_index(topic, arn)).zip(topic)
             else {
                 return match arn.split(':').collect::<Vec<_>>()[..] {
@@ -235,20 +241,20 @@ impl SnsOps<'_> {
     }
 
     /// Returns a page of the subscriptions of one topic or of all topics, and the token of the next page.
-    pub async fn subscriptions(
+    pub async fn list_subscriptions(
         self,
         topic_arn: Option<&str>,
-        token: Option<&str>,
-    ) -> Result<(Vec<Summary>, Option<String>), OpError> {
+        page_token: Option<&str>,
+    ) -> Result<(Vec<SubscriptionSummary>, Option<String>), OpError> {
         let topics = match topic_arn {
             Some(arn) => {
-                let view = self.cell.linearizable_view(self.caller).await?;
-                vec![self.load_authorised_topic(&view, "sns:ListSubscriptionsByTopic", arn)?]
+                let view = self.node.linearizable_view(self.caller).await?;
+                vec![self.require_authorised_topic(&view, "sns:ListSubscriptionsByTopic", arn)?]
             }
             None => self.all_topics("sns:ListSubscriptions").await?,
         };
 
-        if token.is_some_and(|token| parse_topic_arn(token).is_err()) {
+        if page_token.is_some_and(|token| topic_arn_of_subscription(token).is_err()) {
             return Err(invalid_parameter("NextToken is not valid. Use the value from the previous page."));
         }
 
@@ -256,25 +262,33 @@ impl SnsOps<'_> {
             topics.iter().flat_map(|topic| topic.subscriptions.iter().map(move |subscription| (topic, subscription)));
         let mut by_arn: BTreeMap<_, _> =
             entries.map(|entry| (self.subscription_arn(entry.0, entry.1), entry)).collect();
-        let mut remaining_entries = by_arn.split_off(token.unwrap_or_default()).into_iter();
-        let page = remaining_entries.by_ref().take(LISTED_MAX).map(|(arn, (topic, subscription))| {
-            self.summary(if subscription.is_confirmed { &arn } else { "PendingConfirmation" }, topic, subscription)
+        let mut remaining_entries = by_arn.split_off(page_token.unwrap_or_default()).into_iter();
+        let page = remaining_entries.by_ref().take(LISTED_SUBSCRIPTIONS_MAX).map(|(arn, (topic, subscription))| {
+            self.subscription_summary(
+                if subscription.is_confirmed { &arn } else { "PendingConfirmation" },
+                topic,
+                subscription,
+            )
         });
         Ok((page.collect(), remaining_entries.next().map(|(arn, _)| arn)))
     }
 
     pub async fn subscription_attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
-        let view = self.cell.linearizable_view(self.caller).await?;
+        let view = self.node.linearizable_view(self.caller).await?;
         let account = self.caller.account;
-        let topic = self.load_authorised_topic(&view, "sns:GetSubscriptionAttributes", parse_topic_arn(arn)?)?;
-        let subscription = &topic.subscriptions[subscription_index(&topic, arn).ok_or_else(not_found)?];
-        let mut derived_attributes = Vec::from(self.summary(arn, &topic, subscription));
+        let topic =
+            self.require_authorised_topic(&view, "sns:GetSubscriptionAttributes", topic_arn_of_subscription(arn)?)?;
+        let subscription =
+            &topic.subscriptions[subscription_index(&topic, arn).ok_or_else(subscription_not_found_error)?];
+        let mut derived_attributes = Vec::from(self.subscription_summary(arn, &topic, subscription));
         derived_attributes.push(("PendingConfirmation", (!subscription.is_confirmed).to_string()));
         derived_attributes.push(("RawMessageDelivery", subscription.is_raw_delivery.to_string()));
 
         if webhook::is_webhook_queue(&subscription.queue) {
-            let key = self.cell.get_or_create_account_key(self.caller, account).await?;
-            let queue = keys::queues::queue(account, &subscription.queue).get(view.reader())?.ok_or_else(not_found)?;
+            let account_key = self.node.get_or_create_account_key(self.caller, account).await?;
+            let queue = keys::queues::queue(account, &subscription.queue)
+                .get(view.reader())?
+                .ok_or_else(subscription_not_found_error)?;
             let backlog = keys::queues::backlog(account, queue.id).get(view.reader())?.unwrap_or_default();
             let activity = keys::queues::activity(account, &queue.name).get(view.reader())?.unwrap_or_default();
             let policy = serde_json::to_string(&DeliveryPolicy::effective(&topic, subscription)?);
@@ -283,7 +297,7 @@ impl SnsOps<'_> {
                 ("EffectiveDeliveryPolicy", policy.map_err(|error| OpError::Internal(error.to_string()))?),
                 (
                     "BulkheadSigningSecret",
-                    format!("whsec_{}", STANDARD.encode(webhook::signing_secret(&key, subscription))),
+                    format!("whsec_{}", STANDARD.encode(webhook::signing_secret(&account_key, subscription))),
                 ),
                 ("BulkheadPendingMessages", backlog.messages.to_string()),
                 ("BulkheadDroppedMessages", activity.dropped_count.to_string()),
@@ -299,10 +313,10 @@ impl SnsOps<'_> {
     }
 
     pub async fn set_subscription_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
-        let topic_arn = parse_topic_arn(arn)?;
+        let topic_arn = topic_arn_of_subscription(arn)?;
         self.update_topic("sns:SetSubscriptionAttributes", topic_arn, |edit, topic| {
-            let index = subscription_index(topic, arn).ok_or_else(not_found)?;
-            self.set_on_subscription(edit.view, topic_arn, &mut topic.subscriptions[index], (name, value))?;
+            let index = subscription_index(topic, arn).ok_or_else(subscription_not_found_error)?;
+            self.apply_subscription_attribute(edit.view, topic_arn, &mut topic.subscriptions[index], (name, value))?;
             if name == "RedrivePolicy" {
                 let Subscription { queue, dead_letter_queue, .. } = &topic.subscriptions[index];
                 let scope = format!("topic {}", topic.name);
@@ -318,8 +332,8 @@ impl SnsOps<'_> {
         .await
     }
 
-    fn summary(self, arn: &str, topic: &Topic, subscription: &Subscription) -> Summary {
-        let (protocol, endpoint) = self.endpoint(subscription);
+    fn subscription_summary(self, arn: &str, topic: &Topic, subscription: &Subscription) -> SubscriptionSummary {
+        let (protocol, endpoint) = self.protocol_and_endpoint(subscription);
         [
             ("SubscriptionArn", arn.to_owned()),
             ("Owner", self.caller.account.to_string()),
@@ -330,16 +344,16 @@ impl SnsOps<'_> {
     }
 
     /// Returns the subscription's protocol and endpoint.
-    fn endpoint(self, subscription: &Subscription) -> (&'static str, String) {
+    fn protocol_and_endpoint(self, subscription: &Subscription) -> (&'static str, String) {
         match attributes::attribute_value(&subscription.attributes, ENDPOINT_ATTRIBUTE) {
             Some(url) => (if url.starts_with("https:") { "https" } else { "http" }, url.to_owned()),
-            None => ("sqs", access::arn(self.cell, self.caller.account, MessagingService::Sqs, &subscription.queue)),
+            None => ("sqs", access::arn(self.node, self.caller.account, MessagingService::Sqs, &subscription.queue)),
         }
     }
 }
 
 /// Returns the topic ARN that is part of a subscription ARN.
-fn parse_topic_arn(arn: &str) -> Result<&str, OpError> {
+fn topic_arn_of_subscription(arn: &str) -> Result<&str, OpError> {
     let parts = arn.rsplit_once(':').filter(|_| arn.split(':').count() == 7);
     Ok(parts
         .ok_or_else(|| invalid_parameter("SubscriptionArn must have the form arn:aws:sns:REGION:ACCOUNT:TOPIC:ID."))?
@@ -350,6 +364,6 @@ fn subscription_index(topic: &Topic, arn: &str) -> Option<usize> {
     topic.subscriptions.iter().position(|subscription| arn.ends_with(&format!(":{}", subscription.id)))
 }
 
-fn not_found() -> OpError {
+fn subscription_not_found_error() -> OpError {
     OpError::Messaging { code: "NotFound", message: "Subscription does not exist".into() }
 }

@@ -1,4 +1,5 @@
-//! Creates, changes and deletes SNS topics, and publishes to them.
+//! Creates, changes and deletes SNS topics, and publishes to them. Topics are changed through the same mechanism as the
+//! account's IAM identities.
 
 use super::{SnsOps, attributes, delete_webhook_queue, invalid_parameter, store_topic};
 use crate::{
@@ -7,9 +8,9 @@ use crate::{
     identities::{self, IdentityError},
     queues::{
         self,
-        access::{self, MessagingService, POLICY_ATTRIBUTE, Permission},
+        access::{self, AddPermissionParams, MessagingService, POLICY_ATTRIBUTE},
         content::MessageContent,
-        render::SUBJECT,
+        render::SUBJECT_ATTRIBUTE,
     },
 };
 use bulkhead_cell_index::{
@@ -42,7 +43,7 @@ impl SnsOps<'_> {
             )));
         }
 
-        identities::commit_edit(self.cell, self.caller, |edit| {
+        identities::commit_edit(self.node, self.caller, |edit| {
             let existing = keys::queues::topic(edit.account, name).get(edit.view.reader())?;
             self.authorise("sns:CreateTopic", name, existing.as_ref())?;
             let mut topic = existing.clone().unwrap_or_else(|| Topic {
@@ -60,10 +61,10 @@ impl SnsOps<'_> {
 
             attributes
                 .iter()
-                .try_for_each(|(name, value)| attributes::set_on_topic(edit.view, &mut topic, name, value))?;
+                .try_for_each(|(name, value)| attributes::set_topic_attribute(edit.view, &mut topic, name, value))?;
 
             match existing {
-                Some(existing) if existing == topic || edit.is_replay => Ok(()),
+                Some(existing) if existing == topic || edit.was_already_executed => Ok(()),
                 Some(_) => Err(invalid_parameter("The topic already exists with different attributes or tags.")),
                 None if read::topics(edit.view.reader(), edit.account)?.len() >= TOPICS_PER_ACCOUNT_MAX => {
                     let message = format!("An account can have at most {TOPICS_PER_ACCOUNT_MAX} topics.");
@@ -79,8 +80,8 @@ impl SnsOps<'_> {
 
     /// Deletes a topic and the undelivered messages of its webhooks. Succeeds if the topic does not exist.
     pub async fn delete(self, arn: &str) -> Result<(), OpError> {
-        identities::commit_edit(self.cell, self.caller, |edit| {
-            if edit.is_replay {
+        identities::commit_edit(self.node, self.caller, |edit| {
+            if edit.was_already_executed {
                 return Ok(());
             }
 
@@ -104,21 +105,21 @@ impl SnsOps<'_> {
 
     pub(super) async fn all_topics(self, action: &str) -> Result<Vec<Topic>, OpError> {
         self.authorise(action, "*", None)?;
-        let view = self.cell.linearizable_view(self.caller).await?;
+        let view = self.node.linearizable_view(self.caller).await?;
         let account = self.caller.account;
-        run_blocking(self.cell, move || Ok(read::topics(view.reader(), account)?)).await
+        run_blocking(self.node, move || Ok(read::topics(view.reader(), account)?)).await
     }
 
     pub async fn attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
-        let view = self.cell.linearizable_view(self.caller).await?;
+        let view = self.node.linearizable_view(self.caller).await?;
         let owner = self.caller.account;
-        let topic = self.load_authorised_topic(&view, "sns:GetTopicAttributes", arn)?;
+        let topic = self.require_authorised_topic(&view, "sns:GetTopicAttributes", arn)?;
 
         // Report a default policy if the topic has none, because Terraform expects every topic to have one. The default
         // has the same effect as no policy.
         let policy = access::render_policy(&view, &topic.attributes)?.unwrap_or_else(|| {
-            let grant = format!(r#""Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{owner}:root"}},"Action":"SNS:*","Resource":"{arn}""#);
-            format!(r#"{{"Version":"2012-10-17","Statement":[{{"Sid":"Owner",{grant}}}]}}"#)
+            let statement_fields = format!(r#""Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{owner}:root"}},"Action":"SNS:*","Resource":"{arn}""#);
+            format!(r#"{{"Version":"2012-10-17","Statement":[{{"Sid":"Owner",{statement_fields}}}]}}"#)
         });
 
         let confirmed_count = topic.subscriptions.iter().filter(|subscription| subscription.is_confirmed).count();
@@ -142,12 +143,12 @@ impl SnsOps<'_> {
 
     pub async fn set_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
         self.update_topic("sns:SetTopicAttributes", arn, |edit, topic| {
-            attributes::set_on_topic(edit.view, topic, name, value)
+            attributes::set_topic_attribute(edit.view, topic, name, value)
         })
         .await
     }
 
-    pub async fn add_permission(self, arn: &str, permission: Permission<'_>) -> Result<(), OpError> {
+    pub async fn add_permission(self, arn: &str, permission: AddPermissionParams<'_>) -> Result<(), OpError> {
         self.update_topic("sns:AddPermission", arn, |_, topic| {
             access::add_permission(MessagingService::Sns, arn, &mut topic.attributes, permission)
         })
@@ -163,7 +164,7 @@ impl SnsOps<'_> {
 
     pub async fn tags(self, arn: &str) -> Result<Tags, OpError> {
         Ok(self
-            .load_authorised_topic(&self.cell.linearizable_view(self.caller).await?, "sns:ListTagsForResource", arn)?
+            .require_authorised_topic(&self.node.linearizable_view(self.caller).await?, "sns:ListTagsForResource", arn)?
             .tags)
     }
 
@@ -187,15 +188,16 @@ impl SnsOps<'_> {
     pub fn build_message(mut content: MessageContent, subject: Option<String>) -> Result<MessageContent, OpError> {
         content.validate(MESSAGE_BYTES_MAX)?;
         if let Some(subject) = subject {
-            attributes::check_subject(SUBJECT, &subject)?;
-            content.system_attributes.insert(SUBJECT.to_owned(), subject);
+            attributes::check_subject_or_display_name(SUBJECT_ATTRIBUTE, &subject)?;
+            content.system_attributes.insert(SUBJECT_ATTRIBUTE.to_owned(), subject);
         }
         Ok(content)
     }
 
     /// Stores every message for every confirmed subscription, in one command.
     pub async fn publish(self, arn: &str, messages: Vec<MessageContent>) -> Result<Vec<MessageId>, OpError> {
-        let topic = self.load_authorised_topic(&self.cell.linearizable_view(self.caller).await?, "sns:Publish", arn)?;
+        let topic =
+            self.require_authorised_topic(&self.node.linearizable_view(self.caller).await?, "sns:Publish", arn)?;
         let total_bytes: usize = messages.iter().map(MessageContent::size).sum();
         if total_bytes > MESSAGE_BYTES_MAX {
             let message =
@@ -204,7 +206,7 @@ impl SnsOps<'_> {
         }
 
         let messages: Vec<_> = messages.into_iter().map(|content| (content, None)).collect();
-        queues::send(self.cell, self.caller, (MessageDestination::Topic(topic.name), topic.created_at), &messages).await
+        queues::send(self.node, self.caller, (MessageDestination::Topic(topic.name), topic.created_at), &messages).await
     }
 }
 

@@ -26,7 +26,7 @@ use bulkhead_cell_index::{
     },
 };
 use bulkhead_cell_limits::sns::{
-    ATTRIBUTE_BYTES_MAX, WEBHOOK_BATCH_MAX, WEBHOOK_HEAD_BYTES_MAX, WEBHOOK_TIMEOUT, WORKER_TIME_SLICE,
+    ATTRIBUTE_BYTES_MAX, WEBHOOK_BATCH_MAX, WEBHOOK_RESPONSE_HEAD_BYTES_MAX, WEBHOOK_TIMEOUT, WORKER_TIME_SLICE,
 };
 use bulkhead_model::{
     AccountId, RequestId,
@@ -57,12 +57,12 @@ pub fn is_webhook_queue(name: &str) -> bool {
     name.starts_with(QUEUE_PREFIX)
 }
 
-pub(super) fn confirmation_token(key: &UnwrappedAccountKey, subscription: &Subscription) -> blake3::Hash {
-    blake3::Hash::from_bytes(key.secret.derive_bytes("confirms a subscription", &subscription.id.0))
+pub(super) fn confirmation_token(account_key: &UnwrappedAccountKey, subscription: &Subscription) -> blake3::Hash {
+    blake3::Hash::from_bytes(account_key.secret.derive_bytes("confirms a subscription", &subscription.id.0))
 }
 
-pub(super) fn signing_secret(key: &UnwrappedAccountKey, subscription: &Subscription) -> [u8; 32] {
-    key.secret.derive_bytes("signs a webhook", &subscription.id.0)
+pub(super) fn signing_secret(account_key: &UnwrappedAccountKey, subscription: &Subscription) -> [u8; 32] {
+    account_key.secret.derive_bytes("signs a webhook", &subscription.id.0)
 }
 
 pub(super) fn parse_allowed_uri(hosts: &HostAllowlist, url: &str) -> Result<Uri, OpError> {
@@ -94,37 +94,42 @@ pub struct DeliveryStats {
 
 /// Sends messages to webhooks. Cheap to clone.
 #[derive(Clone)]
-pub struct Sender {
-    cell: NodeContext,
+pub struct WebhookSender {
+    node: NodeContext,
     https_connector: Arc<OnceCell<Connector>>,
 }
 
-impl Sender {
-    pub fn new(cell: NodeContext) -> Self {
-        Self { cell, https_connector: Arc::default() }
+impl WebhookSender {
+    pub fn new(node: NodeContext) -> Self {
+        Self { node, https_connector: Arc::default() }
     }
 
     /// Delivers the visible messages of a hidden queue until none are left or [`WORKER_TIME_SLICE`] has passed.
     ///
     /// # Errors
     /// Fails only on errors within the cell. An endpoint's failure is counted in the result.
-    pub fn deliver<'a>(&'a self, account: AccountId, queue: &'a str) -> BoxFuture<'a, Result<DeliveryStats, OpError>> {
+    pub fn deliver<'a>(
+        &'a self,
+        account: AccountId,
+        queue_name: &'a str,
+    ) -> BoxFuture<'a, Result<DeliveryStats, OpError>> {
         Box::pin(async move {
-            let cell = &self.cell;
+            let node = &self.node;
             let mut stats = DeliveryStats::default();
-            let pool = OnceCell::new();
-            let deadline = cell.env.clock.now() + WORKER_TIME_SLICE;
-            while cell.env.clock.now() < deadline {
+            let connection_pool = OnceCell::new();
+            let deadline = node.env.clock.now() + WORKER_TIME_SLICE;
+            while node.env.clock.now() < deadline {
                 let caller = Caller::internal(
                     account,
                     Requester::root(account),
-                    RequestId(cell.env.rng.u128()),
-                    cell.commit_deadline(),
+                    RequestId(node.env.rng.u128()),
+                    node.commit_deadline(),
                 );
 
-                let webhook = Webhook::load(SnsOps { cell, caller: &caller }, queue).await?;
-                let pool = pool.get_or_try_init(|| self.create_pool(webhook.url().starts_with("https:"))).await?;
-                if !webhook.deliver_batch(pool, &mut stats).await? {
+                let webhook = Webhook::load(SnsOps { node, caller: &caller }, queue_name).await?;
+                let connection_pool =
+                    connection_pool.get_or_try_init(|| self.create_pool(webhook.url().starts_with("https:"))).await?;
+                if !webhook.deliver_batch(connection_pool, &mut stats).await? {
                     break;
                 }
             }
@@ -135,8 +140,8 @@ impl Sender {
 
     async fn create_pool(&self, is_https: bool) -> Result<Pool<client::Body>, OpError> {
         let create_tls_connector = || {
-            crate::context::run_blocking(&self.cell, || match tls::client_config_with_system_roots() {
-                Ok(tls) => Ok(Connector::untrusted(Some(tls))),
+            crate::context::run_blocking(&self.node, || match tls::client_config_with_system_roots() {
+                Ok(tls) => Ok(Connector::for_untrusted_hosts(Some(tls))),
                 Err(reason) => Err(OpError::Internal(format!("TLS certificates cannot be verified: {reason}"))),
             })
         };
@@ -144,35 +149,42 @@ impl Sender {
         let connector = if is_https {
             self.https_connector.get_or_try_init(create_tls_connector).await?.clone()
         } else {
-            Connector::untrusted(None)
+            Connector::for_untrusted_hosts(None)
         };
 
-        Ok(Pool::new(connector, Some(BufferSizePolicy::uniform(WEBHOOK_HEAD_BYTES_MAX))))
+        Ok(Pool::new(connector, Some(BufferSizePolicy::uniform(WEBHOOK_RESPONSE_HEAD_BYTES_MAX))))
     }
 }
 
 struct Webhook<'c> {
-    topics: SnsOps<'c>,
+    sns: SnsOps<'c>,
     queue: Queue,
     topic: Topic,
     subscription: Subscription,
     policy: DeliveryPolicy,
-    key: UnwrappedAccountKey,
+    account_key: UnwrappedAccountKey,
 }
 
 impl<'c> Webhook<'c> {
-    async fn load(topics: SnsOps<'c>, name: &str) -> Result<Self, OpError> {
-        let SnsOps { cell, caller } = topics;
-        let view = cell.linearizable_view(caller).await?;
-        let queue = keys::queues::queue(caller.account, name).get(view.reader())?.ok_or(QueueRejection::NoSuchQueue)?;
-        let orphaned_error = || OpError::Internal(format!("the queue {name} has no subscription"));
-        let topic = attributes::attribute_value(&queue.attributes, TOPIC_ATTRIBUTE).ok_or_else(orphaned_error)?;
-        let topic = keys::queues::topic(caller.account, topic).get(view.reader())?.ok_or_else(orphaned_error)?;
-        let subscription =
-            topic.subscriptions.iter().find(|candidate| candidate.queue == name).ok_or_else(orphaned_error)?.clone();
+    async fn load(sns: SnsOps<'c>, queue_name: &str) -> Result<Self, OpError> {
+        let SnsOps { node, caller } = sns;
+        let view = node.linearizable_view(caller).await?;
+        let queue =
+            keys::queues::queue(caller.account, queue_name).get(view.reader())?.ok_or(QueueRejection::NoSuchQueue)?;
+        let no_subscription_error = || OpError::Internal(format!("the queue {queue_name} has no subscription"));
+        let topic_name =
+            attributes::attribute_value(&queue.attributes, TOPIC_ATTRIBUTE).ok_or_else(no_subscription_error)?;
+        let topic =
+            keys::queues::topic(caller.account, topic_name).get(view.reader())?.ok_or_else(no_subscription_error)?;
+        let subscription = topic
+            .subscriptions
+            .iter()
+            .find(|candidate| candidate.queue == queue_name)
+            .ok_or_else(no_subscription_error)?
+            .clone();
         let policy = DeliveryPolicy::effective(&topic, &subscription)?;
-        let key = cell.get_or_create_account_key(caller, caller.account).await?;
-        Ok(Self { topics, queue, topic, subscription, policy, key })
+        let account_key = node.get_or_create_account_key(caller, caller.account).await?;
+        Ok(Self { sns, queue, topic, subscription, policy, account_key })
     }
 
     fn url(&self) -> &str {
@@ -180,19 +192,23 @@ impl<'c> Webhook<'c> {
     }
 
     /// Delivers one batch of messages. Returns whether the queue had a visible message.
-    async fn deliver_batch(&self, pool: &Pool<client::Body>, stats: &mut DeliveryStats) -> Result<bool, OpError> {
-        let SnsOps { cell, caller } = self.topics;
+    async fn deliver_batch(
+        &self,
+        connection_pool: &Pool<client::Body>,
+        stats: &mut DeliveryStats,
+    ) -> Result<bool, OpError> {
+        let SnsOps { node, caller } = self.sns;
         let queue = &self.queue;
         let deliveries_per_second = self.policy.max_deliveries_per_second();
         let options = ReceiveOptions {
             max_messages: deliveries_per_second.min(WEBHOOK_BATCH_MAX),
             visibility_seconds: None,
-            wait_deadline: cell.env.clock.now(),
+            wait_deadline: node.env.clock.now(),
         };
 
-        let messages = queues::receive(cell, caller, queue, options).await?;
-        let next_batch_at = cell.env.clock.now() + Duration::from_secs(messages.len() as u64) / deliveries_per_second;
-        let posts: Vec<_> = messages.iter().map(|(_, message)| self.post(pool, message)).collect();
+        let messages = queues::receive(node, caller, queue, options).await?;
+        let next_batch_at = node.env.clock.now() + Duration::from_secs(messages.len() as u64) / deliveries_per_second;
+        let posts: Vec<_> = messages.iter().map(|(_, message)| self.post(connection_pool, message)).collect();
         let results = join_all(posts).await;
         let mut delivered_receipts = Vec::new();
         let mut retry_delays = Vec::new();
@@ -203,7 +219,7 @@ impl<'c> Webhook<'c> {
                 Ok(()) => delivered_receipts.push(*receipt),
                 Err(reason) => {
                     stats.last_failure =
-                        Some(format!("{}: {reason}", self.topics.subscription_arn(&self.topic, &self.subscription)));
+                        Some(format!("{}: {reason}", self.sns.subscription_arn(&self.topic, &self.subscription)));
                     retry_delays.push((*receipt, self.retry_delay_seconds(receipt.receive_count)));
                 }
             }
@@ -213,7 +229,7 @@ impl<'c> Webhook<'c> {
         stats.failed += retry_delays.len() as u64;
         if !delivered_receipts.is_empty() {
             queues::execute_idempotent(
-                cell,
+                node,
                 caller,
                 QueueCommand::Delete { queue: queue.into(), receipts: delivered_receipts },
             )
@@ -224,7 +240,7 @@ impl<'c> Webhook<'c> {
             // Schedule the retries. The results for individual messages are ignored, because a change is rejected only
             // if its message was deleted or is already visible again.
             queues::execute_idempotent(
-                cell,
+                node,
                 caller,
                 QueueCommand::ChangeVisibility { queue: queue.into(), changes: retry_delays },
             )
@@ -241,17 +257,17 @@ impl<'c> Webhook<'c> {
         if self.queue.redrive_policy.as_ref().is_some_and(|policy| policy.receives_max == failure_count) {
             return 0;
         }
-        self.policy.retries().jittered_delay_seconds(failure_count, &self.topics.cell.env.rng)
+        self.policy.retry_policy().jittered_delay_seconds(failure_count, &self.sns.node.env.rng)
     }
 
     /// Posts a message to the endpoint. The body of the response is not read, and a redirect is a failure.
-    async fn post(&self, pool: &Pool<client::Body>, message: &Message) -> Result<(), String> {
+    async fn post(&self, connection_pool: &Pool<client::Body>, message: &Message) -> Result<(), String> {
         if self.subscription.is_confirmed && message.topic_origin.is_none() {
             return Ok(());
         }
 
         let request = self.build_request(message).map_err(|error| error.to_string())?;
-        match timeout(WEBHOOK_TIMEOUT, pool.request(request)).await {
+        match timeout(WEBHOOK_TIMEOUT, connection_pool.request(request)).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(()),
             Ok(Ok(response)) => Err(format!("the endpoint returned status {}", response.status())),
             Ok(Err(error)) => Err(ClientError::from_pool(&error).to_string()),
@@ -261,9 +277,9 @@ impl<'c> Webhook<'c> {
 
     /// Builds the request, with the SNS headers and a signature that follows the Standard Webhooks specification.
     fn build_request(&self, message: &Message) -> Result<Request<client::Body>, OpError> {
-        let cell = self.topics.cell;
-        let mut request = Request::post(parse_allowed_uri(&cell.settings.allowed_hosts(&WEBHOOK_HOSTS), self.url())?);
-        let body = render::content_for_consumer(cell, &self.key, message)?.body;
+        let node = self.sns.node;
+        let mut request = Request::post(parse_allowed_uri(&node.settings.allowed_hosts(&WEBHOOK_HOSTS), self.url())?);
+        let body = render::content_for_consumer(node, &self.account_key, message)?.body;
         let (message_type, id, body) = match &message.topic_origin {
             Some(topic_origin) => ("Notification", topic_origin.sns_message_id, body),
             None => ("SubscriptionConfirmation", message.id, self.confirmation_body(message, &body)),
@@ -273,16 +289,16 @@ impl<'c> Webhook<'c> {
             request = request.header("x-amz-sns-rawdelivery", "true");
         }
 
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &signing_secret(&self.key, &self.subscription));
-        let now = cell.env.clock.wall_time().unix_seconds();
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &signing_secret(&self.account_key, &self.subscription));
+        let now = node.env.clock.wall_time().unix_seconds();
         let signature = hmac::sign(&key, format!("{}.{now}.{body}", message.id).as_bytes());
         request
             .header(header::CONTENT_TYPE, self.policy.content_type())
             .header(header::USER_AGENT, "Bulkhead")
             .header("x-amz-sns-message-type", message_type)
             .header("x-amz-sns-message-id", id.to_string())
-            .header("x-amz-sns-topic-arn", self.topics.arn(&self.topic.name))
-            .header("x-amz-sns-subscription-arn", self.topics.subscription_arn(&self.topic, &self.subscription))
+            .header("x-amz-sns-topic-arn", self.sns.arn(&self.topic.name))
+            .header("x-amz-sns-subscription-arn", self.sns.subscription_arn(&self.topic, &self.subscription))
             .header("webhook-id", message.id.to_string())
             .header("webhook-timestamp", now)
             .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)))
@@ -290,14 +306,14 @@ impl<'c> Webhook<'c> {
             .map_err(|error| OpError::Internal(format!("the request cannot be built: {error}")))
     }
 
-    fn confirmation_body(&self, message: &Message, origin: &str) -> String {
-        let arn = self.topics.arn(&self.topic.name);
-        let token = confirmation_token(&self.key, &self.subscription);
+    fn confirmation_body(&self, message: &Message, base_url: &str) -> String {
+        let arn = self.sns.arn(&self.topic.name);
+        let token = confirmation_token(&self.account_key, &self.subscription);
         let fields = [
             ("Type", "SubscriptionConfirmation".to_owned()),
             ("MessageId", message.id.to_string()),
             ("Message", format!("To receive the messages of {arn}, send a GET request to the SubscribeURL.")),
-            ("SubscribeURL", format!("{origin}/?Action=ConfirmSubscription&TopicArn={arn}&Token={token}")),
+            ("SubscribeURL", format!("{base_url}/?Action=ConfirmSubscription&TopicArn={arn}&Token={token}")),
             ("Token", token.to_string()),
             ("TopicArn", arn),
             ("Timestamp", xml_date(message.sent_at)),

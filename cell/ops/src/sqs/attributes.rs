@@ -12,13 +12,13 @@ use crate::{
 };
 use bulkhead_cell_index::{
     keys::queues,
-    queue::{Queue, RedrivePolicy, blocked, read},
+    queue::{Queue, RedrivePolicy, blocked_sources, read},
     version::Tags,
     view::IndexView,
 };
 use bulkhead_cell_limits::sqs::{
-    DELAY_SECONDS_RANGE, KEY_REUSE_SECONDS_RANGE, MESSAGE_BYTES, RETENTION_SECONDS_RANGE, VISIBILITY_SECONDS_RANGE,
-    WAIT_SECONDS_RANGE,
+    DATA_KEY_REUSE_SECONDS_RANGE, DELAY_SECONDS_RANGE, MESSAGE_BYTES_RANGE, RETENTION_SECONDS_RANGE,
+    VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
 };
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -30,8 +30,8 @@ const FIFO_ATTRIBUTES: [&str; 4] =
 /// The attributes that are stored as text. Setting such an attribute to an empty value removes it.
 const TEXT_ATTRIBUTES: [&str; 6] = [
     POLICY_ATTRIBUTE,
-    redrive::POLICY,
-    redrive::ALLOW_POLICY_ATTRIBUTE,
+    redrive::REDRIVE_POLICY_ATTRIBUTE,
+    redrive::REDRIVE_ALLOW_POLICY_ATTRIBUTE,
     "KmsMasterKeyId",
     "KmsDataKeyReusePeriodSeconds",
     "SqsManagedSseEnabled",
@@ -41,13 +41,16 @@ impl SqsOps<'_> {
     /// Returns the requested attributes of a queue. `All` omits the Bulkhead-specific attributes, which typed SDK
     /// clients do not recognise.
     pub async fn attributes(&self, name: &str, requested: &[String]) -> Result<BTreeMap<String, String>, OpError> {
-        let view = self.cell.linearizable_view(self.caller).await?;
-        let queue = self.load_authorised(&view, name)?;
+        let view = self.node.linearizable_view(self.caller).await?;
+        let queue = self.require_authorised_queue(&view, name)?;
         let is_requested = |name: &str| requested.iter().any(|requested| requested == name || requested == "All");
-        let mut result = settings(&queue);
-        let blocked_sources = result.remove(blocked::ATTRIBUTE).unwrap_or_default();
+        let mut result = settable_attributes(&queue);
+        let blocked_sources = result.remove(blocked_sources::ATTRIBUTE_NAME).unwrap_or_default();
         result.extend(
-            requested.iter().find(|name| *name == blocked::ATTRIBUTE).map(|name| (name.clone(), blocked_sources)),
+            requested
+                .iter()
+                .find(|name| *name == blocked_sources::ATTRIBUTE_NAME)
+                .map(|name| (name.clone(), blocked_sources)),
         );
 
         result.extend(
@@ -70,9 +73,10 @@ impl SqsOps<'_> {
         }
 
         if COUNT_ATTRIBUTES.into_iter().any(is_requested) {
-            let id = (self.caller.account, queue.id);
-            let now = view.last_command_time()?.max(self.cell.env.clock.wall_time());
-            let counts = run_blocking(self.cell, move || Ok(read::message_counts(view.reader(), id, now)?)).await?;
+            let queue_key = (self.caller.account, queue.id);
+            let now = view.last_command_time()?.max(self.node.env.clock.wall_time());
+            let counts =
+                run_blocking(self.node, move || Ok(read::message_counts(view.reader(), queue_key, now)?)).await?;
             let counts = [counts.visible, counts.in_flight, counts.delayed].map(|count| count.to_string());
             result.extend(COUNT_ATTRIBUTES.map(String::from).into_iter().zip(counts));
         }
@@ -81,32 +85,35 @@ impl SqsOps<'_> {
         Ok(result)
     }
 
-    /// Returns the value of a Bulkhead-specific attribute, which AWS does not have.
-    fn extension_attribute(&self, view: &IndexView, queue: &str, attribute: &str) -> Result<u64, OpError> {
+    /// Returns the value of a Bulkhead-specific attribute, which AWS does not have. Messages of the account that could
+    /// not be delivered to any queue are counted under an empty queue name.
+    fn extension_attribute(&self, view: &IndexView, queue_name: &str, attribute: &str) -> Result<u64, OpError> {
         let account = self.caller.account;
         let reader = view.reader();
         let activity = |name| queues::activity(account, name).get(reader).map(Option::unwrap_or_default);
         Ok(match attribute {
-            "BulkheadDroppedMessages" => activity(queue)?.dropped_count,
-            "BulkheadExpiredMessages" => activity(queue)?.expired_count,
+            "BulkheadDroppedMessages" => activity(queue_name)?.dropped_count,
+            "BulkheadExpiredMessages" => activity(queue_name)?.expired_count,
             "BulkheadUndeliverableMessages" => activity("")?.dropped_count,
             "BulkheadAccountBytes" => queues::totals(account).get(reader)?.unwrap_or_default().bytes,
-            "BulkheadAccountQuotaBytes" => read::account_quota(reader, &self.cell.capacity, account)?,
+            "BulkheadAccountQuotaBytes" => read::account_quota(reader, &self.node.capacity, account)?,
             _ => return Err(sqs_error("InvalidAttributeName", format!("Unknown attribute {attribute}."))),
         })
     }
 
     /// Validates `attributes` and sets them on `queue`. If the dead-letter queue changes, the caller must then call
     /// `check_dead_letter_queue`.
-    pub(super) fn configure(&self, view: &IndexView, queue: &mut Queue, attributes: &Tags) -> Result<(), OpError> {
+    pub(super) fn set_attributes(&self, view: &IndexView, queue: &mut Queue, attributes: &Tags) -> Result<(), OpError> {
         for (name, value) in attributes {
             match name.as_str() {
                 "DelaySeconds" => queue.delay_seconds = parse_number(name, value, DELAY_SECONDS_RANGE)?,
-                "MaximumMessageSize" => queue.message_bytes_max = parse_number(name, value, MESSAGE_BYTES)?,
+                "MaximumMessageSize" => queue.message_bytes_max = parse_number(name, value, MESSAGE_BYTES_RANGE)?,
                 "MessageRetentionPeriod" => {
                     queue.retention_seconds = parse_number(name, value, RETENTION_SECONDS_RANGE)?
                 }
-                "ReceiveMessageWaitTimeSeconds" => queue.wait_seconds = parse_number(name, value, WAIT_SECONDS_RANGE)?,
+                "ReceiveMessageWaitTimeSeconds" => {
+                    queue.receive_wait_seconds = parse_number(name, value, WAIT_SECONDS_RANGE)?
+                }
                 "VisibilityTimeout" => queue.visibility_seconds = parse_number(name, value, VISIBILITY_SECONDS_RANGE)?,
                 name if TEXT_ATTRIBUTES.contains(&name) => self.set_text_attribute(view, queue, name, value.clone())?,
                 name if !FIFO_ATTRIBUTES.contains(&name) => {
@@ -131,19 +138,21 @@ impl SqsOps<'_> {
         mut value: String,
     ) -> Result<(), OpError> {
         match name {
-            redrive::POLICY if value.is_empty() => queue.redrive_policy = None,
+            redrive::REDRIVE_POLICY_ATTRIBUTE if value.is_empty() => queue.redrive_policy = None,
             _ if value.is_empty() => {}
             POLICY_ATTRIBUTE => value = access::policy_to_store(view, MessagingService::Sqs, &value)?,
-            redrive::POLICY => {
+            redrive::REDRIVE_POLICY_ATTRIBUTE => {
                 let (arn, receives_max) = redrive::parse_policy(&value)?;
                 queue.redrive_policy =
                     Some(RedrivePolicy { dead_letter_queue: self.name_in_arn(&arn)?.to_owned(), receives_max });
             }
-            redrive::ALLOW_POLICY_ATTRIBUTE => redrive::parse_allow_policy(&value)?
+            redrive::REDRIVE_ALLOW_POLICY_ATTRIBUTE => redrive::parse_allow_policy(&value)?
                 .iter()
                 .flatten()
                 .try_for_each(|arn| self.name_in_arn(arn).map(drop))?,
-            "KmsDataKeyReusePeriodSeconds" => value = parse_number(name, &value, KEY_REUSE_SECONDS_RANGE)?.to_string(),
+            "KmsDataKeyReusePeriodSeconds" => {
+                value = parse_number(name, &value, DATA_KEY_REUSE_SECONDS_RANGE)?.to_string()
+            }
             "KmsMasterKeyId" if value != DEFAULT_KMS_KEY_ALIAS => {
                 let message = format!(
                     "KmsMasterKeyId supports only {DEFAULT_KMS_KEY_ALIAS}. Messages are always encrypted with the \
@@ -171,12 +180,12 @@ impl SqsOps<'_> {
 
 /// Returns the queue's values of the attributes that a client can set, including defaults. The access policy is
 /// returned as stored, not as rendered for clients.
-pub(super) fn settings(queue: &Queue) -> BTreeMap<String, String> {
+pub(super) fn settable_attributes(queue: &Queue) -> BTreeMap<String, String> {
     let numbers = [
         ("DelaySeconds", queue.delay_seconds),
         ("MaximumMessageSize", queue.message_bytes_max),
         ("MessageRetentionPeriod", queue.retention_seconds),
-        ("ReceiveMessageWaitTimeSeconds", queue.wait_seconds),
+        ("ReceiveMessageWaitTimeSeconds", queue.receive_wait_seconds),
         ("VisibilityTimeout", queue.visibility_seconds),
     ];
 

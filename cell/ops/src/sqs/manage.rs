@@ -1,11 +1,14 @@
-//! Creates, changes, lists and deletes queues.
+//! Creates, changes, lists and deletes queues. Queues are changed through the same mechanism as the account's IAM
+//! identities, an `IdentityEdit`.
 
-use super::{SqsOps, attributes::settings, fifo_unsupported, redrive::ALLOW_POLICY_ATTRIBUTE, sqs_error};
+use super::{
+    SqsOps, attributes::settable_attributes, fifo_unsupported, redrive::REDRIVE_ALLOW_POLICY_ATTRIBUTE, sqs_error,
+};
 use crate::{
     OpError,
     identities::{self, IdentityEdit, check_tags, merge_tags, remove_tags},
     queues::{
-        access::{self, MessagingService, Permission, Resource},
+        access::{self, AddPermissionParams, MessagingService, Resource},
         attributes::{first_forbidden_character, invalid_parameter, is_valid_name},
     },
 };
@@ -44,7 +47,7 @@ impl SqsOps<'_> {
             )));
         }
 
-        self.edit(ConditionValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
+        self.commit_edit(ConditionValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
             let existing = sqs.find_queue(edit.view, name)?;
             let mut queue =
                 existing.clone().unwrap_or_else(|| Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.now));
@@ -54,7 +57,7 @@ impl SqsOps<'_> {
                 add_tags(&mut queue, tags)?;
             }
 
-            sqs.configure(edit.view, &mut queue, attributes)?;
+            sqs.set_attributes(edit.view, &mut queue, attributes)?;
             if let Some(existing) = existing {
                 return check_same_settings(&existing, &queue);
             }
@@ -83,9 +86,9 @@ impl SqsOps<'_> {
             condition_values = condition_values.with(&Key::TagKeys, keys);
         }
 
-        self.edit(condition_values, |sqs, edit| {
-            let queue = sqs.apply_change(edit, &sqs.load_authorised(edit.view, name)?, change)?;
-            let restrictions = queue.as_ref().map(|queue| changed_restrictions(queue, change)).unwrap_or_default();
+        self.commit_edit(condition_values, |sqs, edit| {
+            let queue = sqs.apply_change(edit, &sqs.require_authorised_queue(edit.view, name)?, change)?;
+            let restrictions = queue.as_ref().map(|queue| restrictions_for_change(queue, change)).unwrap_or_default();
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
             edit.record_restrictions(restrictions)
         })
@@ -94,8 +97,8 @@ impl SqsOps<'_> {
 
     /// Returns the names of the queues with this prefix, in order.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, OpError> {
-        access::authorise(self.cell, self.caller, self.action, Resource::named(MessagingService::Sqs, "*"))?;
-        let queues = self.visible_queues(&self.cell.linearizable_view(self.caller).await?)?;
+        access::authorise(self.node, self.caller, self.action, Resource::named(MessagingService::Sqs, "*"))?;
+        let queues = self.client_visible_queues(&self.node.linearizable_view(self.caller).await?)?;
         Ok(queues.into_iter().map(|queue| queue.name).filter(|name| name.starts_with(prefix)).collect())
     }
 
@@ -109,7 +112,7 @@ impl SqsOps<'_> {
         match change {
             QueueChange::Delete => return Ok(None),
             QueueChange::Purge => queue.id = QueueId(edit.rng.u64()),
-            QueueChange::SetAttributes(attributes) => self.configure(edit.view, &mut queue, attributes)?,
+            QueueChange::SetAttributes(attributes) => self.set_attributes(edit.view, &mut queue, attributes)?,
             QueueChange::Tag(tags) => add_tags(&mut queue, tags)?,
             QueueChange::Untag(keys) => remove_tags(&mut queue.tags, keys),
             QueueChange::AddPermission { label, accounts, actions } => {
@@ -117,7 +120,7 @@ impl SqsOps<'_> {
                     MessagingService::Sqs,
                     &self.arn(&queue.name),
                     &mut queue.attributes,
-                    Permission { label, accounts, actions },
+                    AddPermissionParams { label, accounts, actions },
                 )?;
             }
             QueueChange::RemovePermission(label) => {
@@ -128,27 +131,29 @@ impl SqsOps<'_> {
         if queue.redrive_policy != old_queue.redrive_policy {
             self.check_dead_letter_queue(edit.view, &queue)?;
         }
-        if settings(&queue) != settings(old_queue) {
+        if settable_attributes(&queue) != settable_attributes(old_queue) {
             queue.modified_at = edit.now;
         }
         Ok(Some(queue))
     }
 
-    /// Commits the changes that `decide` adds to the edit. `condition_values` are additional values for the condition
-    /// keys of policies. `decide` is skipped for a retry whose outcome is already recorded, because the first attempt
-    /// may have deleted the queue or changed its policy.
-    async fn edit(
+    /// Commits the changes that `add_changes` adds to the edit. `condition_values` are additional values for the
+    /// condition keys of policies. `add_changes` is skipped for a retry whose outcome is already recorded, because the
+    /// first attempt may have deleted the queue or changed its policy.
+    async fn commit_edit(
         &self,
         condition_values: ConditionValueList,
-        decide: impl Fn(&SqsOps<'_>, &mut IdentityEdit<'_>) -> Result<(), OpError>,
+        add_changes: impl Fn(&SqsOps<'_>, &mut IdentityEdit<'_>) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
         let sqs = SqsOps { caller: &self.caller.with_condition_values(condition_values), ..*self };
-        identities::commit_edit(sqs.cell, sqs.caller, |edit| if edit.is_replay { Ok(()) } else { decide(&sqs, edit) })
-            .await
+        identities::commit_edit(sqs.node, sqs.caller, |edit| {
+            if edit.was_already_executed { Ok(()) } else { add_changes(&sqs, edit) }
+        })
+        .await
     }
 }
 
-fn changed_restrictions(queue: &Queue, change: &QueueChange) -> Vec<Restriction> {
+fn restrictions_for_change(queue: &Queue, change: &QueueChange) -> Vec<Restriction> {
     let resource = format!("queue {}", queue.name);
     match change {
         QueueChange::Tag(tags) => requests::for_tags_set(&resource, tags),
@@ -160,7 +165,7 @@ fn changed_restrictions(queue: &Queue, change: &QueueChange) -> Vec<Restriction>
                 "Policy" => requests::for_queue_policy_set(&resource, policy.unwrap_or_default()),
                 "RedrivePolicy" => requests::for_dead_letter_queue_set(resource.clone(), None, dead_letter_queue),
                 "MessageRetentionPeriod" => requests::for_value_set(&format!("{resource} retention"), value),
-                ALLOW_POLICY_ATTRIBUTE if !value.is_empty() => requests::for_value_set(&resource, value),
+                REDRIVE_ALLOW_POLICY_ATTRIBUTE if !value.is_empty() => requests::for_value_set(&resource, value),
                 _ => Vec::new(),
             });
 
@@ -193,8 +198,8 @@ fn add_tags(queue: &mut Queue, tags: &Tags) -> Result<(), OpError> {
 /// not matter.
 fn check_same_settings(existing: &Queue, requested: &Queue) -> Result<(), OpError> {
     let parse_json = |text: &String| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
-    let existing = settings(existing);
-    let requested = settings(requested);
+    let existing = settable_attributes(existing);
+    let requested = settable_attributes(requested);
     match existing
         .keys()
         .chain(requested.keys())

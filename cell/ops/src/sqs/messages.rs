@@ -35,7 +35,7 @@ impl SqsOps<'_> {
         name: &str,
         entries: BatchEntries<(MessageContent, Option<u32>)>,
     ) -> Result<BatchEntries<MessageId>, OpError> {
-        let Self { cell, caller, .. } = *self;
+        let Self { node, caller, .. } = *self;
         let queue = self.load_queue(name).await?;
         let total_bytes: usize = entries.iter().flatten().map(|(content, _)| content.size()).sum();
         if entries.len() > 1 && total_bytes > MESSAGE_BYTES_MAX {
@@ -59,47 +59,48 @@ impl SqsOps<'_> {
 
         // If MaximumMessageSize changes between attempts, a retry may have a different set of valid entries. Mix that
         // set into the request id, so that such a retry does not get the recorded outcome of the first attempt.
-        let failure_bits = check_results.iter().fold(0, |bits, entry| (bits << 1) | u128::from(entry.is_err()));
-        let caller = &Caller { request_id: RequestId(caller.request_id.0 ^ (failure_bits << 64)), ..caller.clone() };
+        let failed_entry_bitmap = check_results.iter().fold(0, |bits, entry| (bits << 1) | u128::from(entry.is_err()));
+        let caller =
+            &Caller { request_id: RequestId(caller.request_id.0 ^ (failed_entry_bitmap << 64)), ..caller.clone() };
         let ids =
-            queues::send(cell, caller, (MessageDestination::Queue(queue.name), queue.created_at), &messages).await?;
+            queues::send(node, caller, (MessageDestination::Queue(queue.name), queue.created_at), &messages).await?;
         Ok(merge_results(check_results, ids.into_iter().map(Ok)))
     }
 
-    /// Receives messages. `None` selects the queue's default visibility timeout or wait time. `waited` is the time that
-    /// earlier attempts have already waited.
+    /// Receives messages. `None` selects the queue's default visibility timeout or wait time. `already_waited` is the
+    /// time that earlier attempts of the request have spent waiting.
     pub async fn receive_messages(
         &self,
         name: &str,
         max_messages: u32,
         visibility_seconds: Option<u32>,
         wait_seconds: Option<u32>,
-        waited: Duration,
+        already_waited: Duration,
     ) -> Result<Vec<ReceivedMessage>, OpError> {
-        let Self { cell, caller, .. } = *self;
+        let Self { node, caller, .. } = *self;
         let queue = self.load_queue(name).await?;
         // Load the key first, so that an unavailable key does not increase the receive counts of messages.
-        let key = cell.get_or_create_account_key(caller, caller.account).await?;
-        let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.wait_seconds).into());
-        let deadline = cell.env.clock.now() + wait.saturating_sub(waited);
-        let deliveries = queues::receive(
-            cell,
+        let account_key = node.get_or_create_account_key(caller, caller.account).await?;
+        let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.receive_wait_seconds).into());
+        let deadline = node.env.clock.now() + wait.saturating_sub(already_waited);
+        let receipts_and_messages = queues::receive(
+            node,
             caller,
             &queue,
             ReceiveOptions { max_messages, visibility_seconds, wait_deadline: deadline },
         )
         .await?;
-        let receipt_key = ReceiptKey::new(&key, &queue);
+        let receipt_key = ReceiptKey::new(&account_key, &queue);
 
         let to_received_message = |(receipt, message)| {
             Ok(ReceivedMessage {
                 receipt_handle: receipt_key.encode_handle(receipt),
-                content: render::content_for_consumer(cell, &key, &message)?,
+                content: render::content_for_consumer(node, &account_key, &message)?,
                 message,
             })
         };
 
-        deliveries.into_iter().map(to_received_message).collect()
+        receipts_and_messages.into_iter().map(to_received_message).collect()
     }
 
     pub async fn delete_messages(
@@ -107,11 +108,11 @@ impl SqsOps<'_> {
         name: &str,
         handles: BatchEntries<String>,
     ) -> Result<BatchEntries<()>, OpError> {
-        let (queue, key) = self.queue_and_receipt_key(name).await?;
-        let (receipts, check_results) = check_each(handles, |handle| key.decode_handle(&handle));
+        let (queue, receipt_key) = self.queue_and_receipt_key(name).await?;
+        let (receipts, check_results) = check_each(handles, |handle| receipt_key.decode_handle(&handle));
         if !receipts.is_empty() {
             queues::execute_idempotent(
-                self.cell,
+                self.node,
                 self.caller,
                 QueueCommand::Delete { queue: (&queue).into(), receipts },
             )
@@ -126,14 +127,17 @@ impl SqsOps<'_> {
         name: &str,
         entries: BatchEntries<(String, u32)>,
     ) -> Result<BatchEntries<()>, OpError> {
-        let (queue, key) = self.queue_and_receipt_key(name).await?;
+        let (queue, receipt_key) = self.queue_and_receipt_key(name).await?;
         let (changes, check_results) =
-            check_each(entries, |(handle, seconds)| Ok((key.decode_handle(&handle)?, seconds)));
+            check_each(entries, |(handle, seconds)| Ok((receipt_key.decode_handle(&handle)?, seconds)));
         if changes.is_empty() {
             return Ok(check_results);
         }
 
-        match self.execute_once(QueueCommand::ChangeVisibility { queue: (&queue).into(), changes }).await? {
+        match self
+            .execute_with_recorded_outcome(QueueCommand::ChangeVisibility { queue: (&queue).into(), changes })
+            .await?
+        {
             CommandResponse::Queue(QueueResponse::VisibilityChanged(results)) => {
                 Ok(merge_results(check_results, results.into_iter().map(|result| result.map_err(OpError::from))))
             }
@@ -143,9 +147,9 @@ impl SqsOps<'_> {
 
     async fn queue_and_receipt_key(&self, name: &str) -> Result<(Queue, ReceiptKey), OpError> {
         let queue = self.load_queue(name).await?;
-        let key =
-            ReceiptKey::new(&self.cell.get_or_create_account_key(self.caller, self.caller.account).await?, &queue);
-        Ok((queue, key))
+        let receipt_key =
+            ReceiptKey::new(&self.node.get_or_create_account_key(self.caller, self.caller.account).await?, &queue);
+        Ok((queue, receipt_key))
     }
 }
 

@@ -29,9 +29,9 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 
-/// One request to SQS. Each public method checks the caller's permission.
+/// The SQS operations for one request. Each public method checks the caller's permission.
 pub struct SqsOps<'r> {
-    cell: &'r NodeContext,
+    node: &'r NodeContext,
     caller: &'r Caller,
     /// The action's name in policies, such as `sqs:SendMessage`.
     action: &'r str,
@@ -41,31 +41,31 @@ impl<'r> SqsOps<'r> {
     /// # Errors
     /// Fails with [`OpError::UpgradeRequired`] if the cell does not support queues yet, and with
     /// [`OpError::AccessDenied`] if the caller does not belong to the account.
-    pub async fn new(cell: &'r NodeContext, caller: &'r Caller, action: &'r str) -> Result<Self, OpError> {
+    pub async fn new(node: &'r NodeContext, caller: &'r Caller, action: &'r str) -> Result<Self, OpError> {
         if !caller.belongs_to(caller.account) {
             return Err(OpError::AccessDenied(None));
         }
-        require_queue_support(cell, caller, "SQS").await?;
-        Ok(Self { cell, caller, action })
+        require_queue_support(node, caller, "SQS").await?;
+        Ok(Self { node, caller, action })
     }
 
     pub fn arn(&self, name: &str) -> String {
-        access::arn(self.cell, self.caller.account, MessagingService::Sqs, name)
+        access::arn(self.node, self.caller.account, MessagingService::Sqs, name)
     }
 
     /// Reads a queue from a linearizable view.
     pub async fn load_queue(&self, name: &str) -> Result<Queue, OpError> {
-        self.load_authorised(&self.cell.linearizable_view(self.caller).await?, name)
+        self.require_authorised_queue(&self.node.linearizable_view(self.caller).await?, name)
     }
 
-    fn load_authorised(&self, view: &IndexView, name: &str) -> Result<Queue, OpError> {
+    fn require_authorised_queue(&self, view: &IndexView, name: &str) -> Result<Queue, OpError> {
         let queue = self.find_queue(view, name)?.ok_or(QueueRejection::NoSuchQueue)?;
         self.authorise(self.action, &queue)?;
         Ok(queue)
     }
 
     fn authorise(&self, action: &str, queue: &Queue) -> Result<(), OpError> {
-        access::authorise(self.cell, self.caller, action, queue.into())
+        access::authorise(self.node, self.caller, action, queue.into())
     }
 
     /// Looks up a queue by name. Never returns one of Bulkhead's internal (hidden) queues, because their names are not
@@ -74,18 +74,18 @@ impl<'r> SqsOps<'r> {
         Ok(if is_valid_name(name) { keys::queues::queue(self.caller.account, name).get(view.reader())? } else { None })
     }
 
-    fn visible_queues(&self, view: &IndexView) -> Result<Vec<Queue>, OpError> {
-        Ok(read::queues(view.reader(), self.caller.account)?.into_iter().filter(|queue| !queue.is_hidden()).collect())
+    fn client_visible_queues(&self, view: &IndexView) -> Result<Vec<Queue>, OpError> {
+        Ok(read::queues(view.reader(), self.caller.account)?.into_iter().filter(|queue| !queue.is_internal()).collect())
     }
 
     /// Executes a command that could fail if it ran twice. A retry of the request gets the recorded outcome.
-    async fn execute_once(&self, command: QueueCommand) -> Result<CommandResponse, OpError> {
-        let Self { cell, caller, .. } = *self;
-        cell.execute(caller, caller.request_id, Command::Queue(caller.account, command), caller.deadline).await
+    async fn execute_with_recorded_outcome(&self, command: QueueCommand) -> Result<CommandResponse, OpError> {
+        let Self { node, caller, .. } = *self;
+        node.execute(caller, caller.request_id, Command::Queue(caller.account, command), caller.deadline).await
     }
 
     fn name_in_arn<'a>(&self, arn: &'a str) -> Result<&'a str, OpError> {
-        access::name_in_arn(self.cell, self.caller.account, MessagingService::Sqs, arn)
+        access::name_in_arn(self.node, self.caller.account, MessagingService::Sqs, arn)
     }
 }
 

@@ -10,16 +10,13 @@ pub struct ReceiptKey(pub [u8; 32]);
 impl ReceiptKey {
     /// Derives the key from the queue's name and creation time. The queue's id is not used, because a purge changes it,
     /// and a consumer must be able to delete a purged message without an error.
-    pub fn new(key: &UnwrappedAccountKey, queue: &Queue) -> Self {
-        let identity = [&queue.created_at.0.to_be_bytes(), queue.name.as_bytes()].concat();
-        Self(key.secret.derive_bytes("authenticates receipt handles", &identity))
+    pub fn new(account_key: &UnwrappedAccountKey, queue: &Queue) -> Self {
+        let queue_identity = [&queue.created_at.0.to_be_bytes(), queue.name.as_bytes()].concat();
+        Self(account_key.secret.derive_bytes("authenticates receipt handles", &queue_identity))
     }
 
-    pub fn encode_handle(
-        &self,
-        Receipt { message_number: number, message_id: id, receive_count: receives }: Receipt,
-    ) -> String {
-        let mut bytes = [&number.to_be_bytes()[..], &id.0, &receives.to_be_bytes()].concat();
+    pub fn encode_handle(&self, Receipt { message_number, message_id: id, receive_count }: Receipt) -> String {
+        let mut bytes = [&message_number.to_be_bytes()[..], &id.0, &receive_count.to_be_bytes()].concat();
         let mac = blake3::keyed_hash(&self.0, &bytes);
         bytes.extend(mac.as_bytes());
         hex::encode(bytes)
@@ -28,18 +25,18 @@ impl ReceiptKey {
     pub fn decode_handle(&self, handle: &str) -> Result<Receipt, OpError> {
         let message =
             "The receipt handle is not valid for this queue. Use the ReceiptHandle that ReceiveMessage returned.";
-        self.verify(handle).ok_or_else(|| sqs_error("ReceiptHandleIsInvalid", message))
+        self.verify_and_decode(handle).ok_or_else(|| sqs_error("ReceiptHandleIsInvalid", message))
     }
 
-    fn verify(&self, handle: &str) -> Option<Receipt> {
+    fn verify_and_decode(&self, handle: &str) -> Option<Receipt> {
         let bytes = hex::decode(handle).ok()?;
         let (fields, mac) = bytes.split_last_chunk::<{ blake3::OUT_LEN }>()?;
-        let (number, rest) = fields.split_first_chunk()?;
-        let (id, receives) = rest.split_first_chunk()?;
+        let (message_number, rest) = fields.split_first_chunk()?;
+        let (id, receive_count) = rest.split_first_chunk()?;
         let receipt = Receipt {
-            message_number: u64::from_be_bytes(*number),
+            message_number: u64::from_be_bytes(*message_number),
             message_id: MessageId(*id),
-            receive_count: u32::from_be_bytes(receives.try_into().ok()?),
+            receive_count: u32::from_be_bytes(receive_count.try_into().ok()?),
         };
 
         // This comparison takes constant time.

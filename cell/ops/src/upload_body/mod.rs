@@ -1,17 +1,16 @@
 //! Stores a request body: splits it into chunks, hashes, encrypts and stores them, and verifies the length and digests
 //! that the client declared.
 //!
-//! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory, and each reserves its share of the node's memory
-//! budget before its first byte arrives. A chunk is hashed while it is stored, and the next chunk arrives meanwhile.
-//! The bytes are copied once, into the chunk, because a slice of the connection's read buffer would keep the whole
-//! buffer alive, and the budget does not count that buffer. Until an encrypted chunk is hashed, both its plaintext and
-//! its ciphertext are in memory under one share of the budget. After an error the stored chunks are unreferenced and
-//! are freed later.
+//! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory, and each reserves memory from the node's budget
+//! before its first byte arrives. A chunk is hashed while it is stored, and the next chunk arrives meanwhile. The bytes
+//! are copied once, into the chunk, because a slice of the connection's read buffer would keep the whole buffer alive,
+//! and the budget does not count that buffer. Until an encrypted chunk is hashed, both its plaintext and its ciphertext
+//! are in memory under one reservation. After an error the stored chunks are unreferenced and are freed later.
 
 use super::{
     OpError,
     body::{Body, BodyError, BodyStream},
-    budget::{BudgetShare, MemoryBudget},
+    budget::{MemoryBudget, MemoryReservation},
     digests::{self, BodyHasher},
     encryption::blocks::{BlobCipher, ChunkPosition},
     md5_pool::Md5Pool,
@@ -80,7 +79,7 @@ where
     let fits_inline = chunking.inline_bytes_max.is_some_and(|max| first_chunk.plaintext.len() <= max as usize)
         || first_chunk.plaintext.is_empty();
 
-    let (body_digests, inline) = if fits_inline && reader.is_at_end().await? {
+    let (body_digests, inline_data) = if fits_inline && reader.is_at_end().await? {
         (body_hasher.update(first_chunk.plaintext).await?.finish().await?, Some(first_chunk.stored))
     } else {
         (store_chunks(&mut reader, first_chunk, body_hasher, store).await?, None)
@@ -91,7 +90,7 @@ where
         len: reader.received_bytes,
         etag: body_digests.etag,
         checksum: body_digests.checksum,
-        inline_data: inline,
+        inline_data,
     })
 }
 
@@ -185,28 +184,29 @@ impl<'a> ChunkReader<'a> {
     /// The next chunk, full unless it is the last; `None` at the end of the body.
     async fn next_chunk(&mut self) -> Result<Option<Chunk>, OpError> {
         // Reserve no more memory than the rest of the declared length, so that a small body uses little of the budget.
-        let remaining =
+        let remaining_bytes =
             self.declared_len.map(|declared_len| declared_len - self.received_bytes + self.buffered.len() as u64);
-        let chunk_len = remaining
-            .map_or(self.chunk_bytes, |remaining| u32::try_from(remaining).unwrap_or(u32::MAX).min(self.chunk_bytes));
+        let chunk_len = remaining_bytes.map_or(self.chunk_bytes, |remaining_bytes| {
+            u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(self.chunk_bytes)
+        });
         if chunk_len == 0 {
             self.is_at_end().await?;
             return Ok(None);
         }
 
-        let share = self.budget.acquire(chunk_len).await?;
+        let reservation = self.budget.acquire(chunk_len).await?;
         let chunk_len = chunk_len as usize;
         let mut chunk = Vec::with_capacity(chunk_len);
         let budget = self.budget;
-        let mut reclaim_requested = pin!(budget.wait_until_share_must_yield());
+        let mut must_release_memory = pin!(budget.wait_until_must_release());
 
         // Without a declared length, only a further read reveals whether a full chunk is the last.
-        let mut is_last = remaining == Some(chunk_len as u64);
-        while chunk.len() < chunk_len || remaining.is_none() {
+        let mut is_last = remaining_bytes == Some(chunk_len as u64);
+        while chunk.len() < chunk_len || remaining_bytes.is_none() {
             let has_more = tokio::select! {
                 biased;
-                has_more = self.has_more() => has_more?,
-                () = &mut reclaim_requested => return Err(BodyError::TooSlow.into()),
+                has_more = self.fill_buffer() => has_more?,
+                () = &mut must_release_memory => return Err(BodyError::TooSlow.into()),
             };
 
             is_last |= !has_more;
@@ -223,32 +223,32 @@ impl<'a> ChunkReader<'a> {
             }
         }
 
-        Ok((!chunk.is_empty()).then(|| self.finish_chunk(chunk, is_last, share)))
+        Ok((!chunk.is_empty()).then(|| self.finish_chunk(chunk, is_last, reservation)))
     }
 
-    fn finish_chunk(&mut self, plaintext: Vec<u8>, is_last: bool, share: BudgetShare) -> Chunk {
-        let len = u32::try_from(plaintext.len()).expect("at most a chunk");
+    fn finish_chunk(&mut self, plaintext: Vec<u8>, is_last: bool, reservation: MemoryReservation) -> Chunk {
+        let len = u32::try_from(plaintext.len()).expect("a chunk's length fits in a u32");
         let position = ChunkPosition { index: self.next_index, len, is_last };
         self.next_index += 1;
 
         let Some(cipher) = self.cipher else {
-            let plaintext = share.attach_to(plaintext);
+            let plaintext = reservation.attach_to(plaintext);
             return Chunk { stored: plaintext.clone(), plaintext };
         };
 
         let encrypted = cipher.encrypt(position, &plaintext);
-        let [plaintext, stored] = share.hold_both([plaintext, encrypted]);
+        let [plaintext, stored] = reservation.attach_to_pair([plaintext, encrypted]);
         Chunk { plaintext, stored }
     }
 
     /// Whether the body has ended. This reads ahead, which also detects a body that is longer than declared and
     /// consumes any trailer.
     async fn is_at_end(&mut self) -> Result<bool, OpError> {
-        Ok(!self.has_more().await?)
+        Ok(!self.fill_buffer().await?)
     }
 
     /// Reads until `buffered` has bytes or the body has ended, and returns whether `buffered` has bytes.
-    async fn has_more(&mut self) -> Result<bool, OpError> {
+    async fn fill_buffer(&mut self) -> Result<bool, OpError> {
         while self.buffered.is_empty() {
             let Some(frame) = self.stream.next().await else { return self.check_length_at_end() };
             self.buffered = frame?;

@@ -74,7 +74,7 @@ async fn body_is_inlined_or_split_at_chunk_boundaries() {
 }
 
 #[tokio::test]
-async fn part_is_stored_in_chunks_unless_empty() {
+async fn body_is_stored_in_chunks_if_inlining_is_off_unless_empty() {
     let chunking = ChunkingPolicy { inline_bytes_max: None, ..CHUNKING };
     assert_eq!(ingest_and_collect(body(&patterned_bytes(1), Some(1)), chunking).await.1, [patterned_bytes(1)]);
     let (result, chunks) = ingest_and_collect(body(&patterned_bytes(0), Some(0)), chunking).await;
@@ -142,7 +142,7 @@ async fn wrong_digest_in_header_or_trailer_is_rejected() {
 
     let expected_checksum = Checksum { algorithm, kind: ChecksumKind::FullObject, value: hasher.finish() };
     let body_with = |declared_digests| Body { declared_digests, ..body(&content, None) };
-    let checksum = |value| DeclaredDigests {
+    let digests_with_checksum = |value| DeclaredDigests {
         checksum: Some(DeclaredChecksum { algorithm, expected: value }),
         ..DeclaredDigests::default()
     };
@@ -153,16 +153,16 @@ async fn wrong_digest_in_header_or_trailer_is_rejected() {
         trailer(Some(expected_checksum.value.clone())),
         ExpectedChecksum::Undeclared,
     ] {
-        let (result, _) = ingest_and_collect(body_with(checksum(value)), CHUNKING).await;
+        let (result, _) = ingest_and_collect(body_with(digests_with_checksum(value)), CHUNKING).await;
         assert_eq!(result.expect("the checksum matches").checksum, Some(expected_checksum.clone()));
     }
 
     for value in [ExpectedChecksum::Header(vec![0; 8]), trailer(Some(vec![0; 8]))] {
-        let (result, _) = ingest_and_collect(body_with(checksum(value)), CHUNKING).await;
+        let (result, _) = ingest_and_collect(body_with(digests_with_checksum(value)), CHUNKING).await;
         assert!(matches!(result, Err(OpError::BadDigest(DigestKind::Checksum(_)))), "{result:?}");
     }
 
-    let (result, _) = ingest_and_collect(body_with(checksum(trailer(None))), CHUNKING).await;
+    let (result, _) = ingest_and_collect(body_with(digests_with_checksum(trailer(None))), CHUNKING).await;
     assert!(matches!(result, Err(OpError::Body(BodyError::Malformed(_)))), "{result:?}");
     let (result, _) =
         ingest_and_collect(body_with(DeclaredDigests { md5: Some([0; 16]), ..DeclaredDigests::default() }), CHUNKING)
@@ -229,7 +229,7 @@ async fn chunks_in_memory_are_bounded() {
 }
 
 #[tokio::test]
-async fn small_body_takes_small_share_of_budget() {
+async fn small_body_reserves_only_its_own_size() {
     let budget = MemoryBudget::without_reserve(10);
     let result = ingest(body(&patterned_bytes(10), Some(10)), CHUNKING, None, &budget, &Md5Pool::default(), |_, _| {
         ready(Ok(()))

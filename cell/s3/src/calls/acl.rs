@@ -28,14 +28,14 @@ use http::StatusCode;
 /// GetBucketAcl.
 pub async fn get_bucket_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
     let request = get_acl::Request { bucket: cx.bucket(), object: None };
-    Ok(acl_reply(&get_acl::run(cx.cell(), &cx.caller()?, request).await?))
+    Ok(acl_reply(&get_acl::run(cx.node(), &cx.caller()?, request).await?))
 }
 
 /// PutBucketAcl.
 pub async fn put_bucket_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let bucket = bucket_settings(cx, Call::PutBucketAcl).await?;
-    let grants = requested_grants(cx, bucket.owner)?;
-    if grants.is_empty() && bucket.access.acl_grants.is_empty() && !may_have_unsent_writes(cx, bucket.owner)? {
+    let settings = bucket_settings(cx, Call::PutBucketAcl).await?;
+    let grants = requested_grants(cx, settings.owner)?;
+    if grants.is_empty() && settings.access.acl_grants.is_empty() && !may_have_unsent_writes(cx, settings.owner)? {
         return Ok(Reply::empty(StatusCode::OK));
     }
     change_bucket(cx, Call::PutBucketAcl, BucketChange::Acl(grants)).await
@@ -45,7 +45,7 @@ pub async fn put_bucket_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
 pub async fn get_object_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
     let object = Some((cx.key(), parse_version_id(cx.head.query.get("versionId"))?));
     let request = get_acl::Request { bucket: cx.bucket(), object };
-    Ok(acl_reply(&get_acl::run(cx.cell(), &cx.caller()?, request).await?))
+    Ok(acl_reply(&get_acl::run(cx.node(), &cx.caller()?, request).await?))
 }
 
 /// PutObjectAcl.
@@ -65,11 +65,11 @@ pub async fn put_object_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
 /// failover. If so, a private ACL must be recorded even if it changes nothing, because it overrides the grants in those
 /// writes.
 fn may_have_unsent_writes(cx: &RequestContext, owner: AccountId) -> Result<bool, OpError> {
-    Ok(restrictions::may_have_unsent_writes(cx.cell().index.local_view().reader(), owner)?)
+    Ok(restrictions::may_have_unsent_writes(cx.node().index.local_view().reader(), owner)?)
 }
 
-const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
-const ANY_ACCOUNT: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
+const ALL_USERS_URI: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+const AUTHENTICATED_USERS_URI: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 
 /// Each permission, with its name in XML documents and the request header that grants it.
 const PERMISSIONS: [(Permission, &str, &str); 5] = [
@@ -127,12 +127,12 @@ fn parse_header_grantee(header: &str, text: &str) -> Result<Grantee, Error> {
 }
 
 fn parse_grantee(kind: &str, value: &str) -> Result<Grantee, Error> {
-    let is_id = value.len() == 64 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_canonical_id = value.len() == 64 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
     match (kind.to_ascii_lowercase().as_str(), value) {
-        ("uri", EVERYONE) => Ok(Grantee::AllUsers),
-        ("uri", ANY_ACCOUNT) => Ok(Grantee::AuthenticatedUsers),
+        ("uri", ALL_USERS_URI) => Ok(Grantee::AllUsers),
+        ("uri", AUTHENTICATED_USERS_URI) => Ok(Grantee::AuthenticatedUsers),
         ("uri", _) => Err(Error::new(Code::InvalidArgument, format!("Invalid group uri {value}"))),
-        ("id", id) if is_id => Ok(Grantee::Account(id.to_ascii_lowercase())),
+        ("id", id) if is_canonical_id => Ok(Grantee::Account(id.to_ascii_lowercase())),
         ("id", _) => Err(Error::new(Code::InvalidArgument, "Invalid id")),
         ("emailaddress", _) => Err(Error::new(
             Code::NotImplemented,
@@ -149,8 +149,8 @@ fn parse_grantee(kind: &str, value: &str) -> Result<Grantee, Error> {
 /// # Errors
 /// Fails like [`grants_from_headers`], with `MalformedXML`, or with `MissingSecurityHeader` if the request has no ACL.
 pub fn requested_grants(cx: &RequestContext, owner: AccountId) -> Result<Grants, Error> {
-    if !cx.xml_body.is_empty() {
-        return grants_from_document(&cx.xml_body, owner);
+    if !cx.buffered_body.is_empty() {
+        return grants_from_document(&cx.buffered_body, owner);
     }
     let missing_acl_error =
         || Error::new(Code::MissingSecurityHeader, "Your request was missing a required header: x-amz-acl");
@@ -203,27 +203,27 @@ fn without_owner_grants(mut grants: Grants, owner: AccountId) -> Result<Grants, 
 
 /// Builds the response to GetBucketAcl and GetObjectAcl.
 pub fn acl_reply(acl: &get_acl::Response) -> Reply {
-    const TYPE_ATTRIBUTE: &str = " xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type";
-    let get_acl::Response { owner, grants, display_names: names } = acl;
+    const XSI_TYPE_ATTRIBUTE: &str = " xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type";
+    let get_acl::Response { owner, grants, display_names } = acl;
     let owner_grantee = Grantee::Account(owner.account.canonical_id());
     let owner_grant = Grant { grantee: owner_grantee.clone(), permission: Permission::FullControl };
     Reply::xml(XmlWriter::document("AccessControlPolicy", |xml| {
         write_owner(xml, "Owner", owner);
         xml.parent_element("AccessControlList", |xml| {
             for Grant { grantee, permission } in [&owner_grant].into_iter().chain(grants) {
-                let (kind, name, value, display_name) = match grantee {
-                    Grantee::AllUsers => ("Group", "URI", EVERYONE, None),
-                    Grantee::AuthenticatedUsers => ("Group", "URI", ANY_ACCOUNT, None),
+                let (kind, element_name, value, display_name) = match grantee {
+                    Grantee::AllUsers => ("Group", "URI", ALL_USERS_URI, None),
+                    Grantee::AuthenticatedUsers => ("Group", "URI", AUTHENTICATED_USERS_URI, None),
                     Grantee::Account(id) if *grantee == owner_grantee => {
                         ("CanonicalUser", "ID", id.as_str(), Some(&owner.display_name))
                     }
-                    Grantee::Account(id) => ("CanonicalUser", "ID", id.as_str(), names.get(id)),
+                    Grantee::Account(id) => ("CanonicalUser", "ID", id.as_str(), display_names.get(id)),
                 };
 
                 let permission = PERMISSIONS.iter().find(|(candidate, ..)| candidate == permission);
                 xml.parent_element("Grant", |xml| {
-                    xml.element("Grantee", &format!("{TYPE_ATTRIBUTE}=\"{kind}\""), |xml| {
-                        xml.text(name, value);
+                    xml.element("Grantee", &format!("{XSI_TYPE_ATTRIBUTE}=\"{kind}\""), |xml| {
+                        xml.text(element_name, value);
                         xml.optional_text("DisplayName", display_name.map(String::as_str));
                     });
                     xml.optional_text("Permission", permission.map(|(_, name, _)| *name));
@@ -266,7 +266,7 @@ mod tests {
         AccountId::new(AccountId::FIRST).expect("in range")
     }
 
-    fn account(id: &str) -> Grantee {
+    fn account_grantee(id: &str) -> Grantee {
         Grantee::Account(id.to_owned())
     }
 
@@ -274,7 +274,7 @@ mod tests {
     fn headers_parse_as_canned_acl_or_grants() {
         let other_id = "ab".repeat(32);
         let owner_id = owner().canonical_id();
-        let grant_header = format!("id=\"{other_id}\", uri=\"{EVERYONE}\"");
+        let grant_header = format!("id=\"{other_id}\", uri=\"{ALL_USERS_URI}\"");
         let grant = |grantee, permission| Grant { grantee, permission };
         for (headers, expected) in [
             (&[][..], Ok(None)),
@@ -282,7 +282,10 @@ mod tests {
             (&[("x-amz-acl", "public-read")], Ok(Some(vec![grant(Grantee::AllUsers, Permission::Read)]))),
             (
                 &[("x-amz-grant-read", grant_header.as_str())],
-                Ok(Some(vec![grant(account(&other_id), Permission::Read), grant(Grantee::AllUsers, Permission::Read)])),
+                Ok(Some(vec![
+                    grant(account_grantee(&other_id), Permission::Read),
+                    grant(Grantee::AllUsers, Permission::Read),
+                ])),
             ),
             (&[("x-amz-grant-full-control", format!("id={owner_id}").as_str())], Ok(Some(vec![]))),
             (&[("x-amz-acl", "public")], Err(Code::InvalidArgument)),
@@ -307,7 +310,7 @@ mod tests {
     fn acl_document_round_trips() {
         let grants = vec![
             Grant { grantee: Grantee::AuthenticatedUsers, permission: Permission::ReadAcl },
-            Grant { grantee: account(&"ab".repeat(32)), permission: Permission::FullControl },
+            Grant { grantee: account_grantee(&"ab".repeat(32)), permission: Permission::FullControl },
         ];
 
         let acl_reply = acl_reply(&get_acl::Response {

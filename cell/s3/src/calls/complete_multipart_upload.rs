@@ -1,7 +1,7 @@
 //! Handles the S3 CompleteMultipartUpload call.
 
 use super::shared::{
-    checksum_type_header, parse_checksum, parse_part_number, parse_write_condition, write_checksum, write_etag,
+    parse_checksum, parse_checksum_type_header, parse_part_number, parse_write_condition, write_checksum, write_etag,
 };
 use crate::{
     body_declaration::checksum_header,
@@ -20,7 +20,7 @@ use bulkhead_cell_ops::{
 };
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let part_list = Element::parse(&cx.xml_body, "CompleteMultipartUpload")?;
+    let part_list = Element::parse(&cx.buffered_body, "CompleteMultipartUpload")?;
     if part_list.children_named("Part").count() > PART_NUMBER_MAX.into() {
         return Err(malformed_xml("the list must have at most 10,000 parts"));
     }
@@ -33,18 +33,18 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         parts: part_list.children_named("Part").map(parse_part).collect::<Result<_, _>>()?,
         condition: parse_write_condition(head)?,
         checksum: checksum_header(head)?,
-        checksum_kind: checksum_type_header(head)?,
+        checksum_kind: parse_checksum_type_header(head)?,
         expected_len: head.parse_header("x-amz-mp-object-size")?,
-        encryption: encryption::parse_requested(head)?,
+        encryption: encryption::parse_requested_encryption(head)?,
     };
 
-    let result = complete_multipart_upload::run(cx.cell(), &cx.caller()?, request).await?;
+    let result = complete_multipart_upload::run(cx.node(), &cx.caller()?, request).await?;
     let reply = Reply::xml(XmlWriter::document("CompleteMultipartUploadResult", |xml| {
-        xml.text("Location", &location(head));
+        xml.text("Location", &object_url(head));
         xml.text("Bucket", &cx.bucket());
         xml.text("Key", &cx.key());
         write_etag(xml, &result.etag);
-        write_checksum(xml, result.checksum.as_ref(), result.etag.parts);
+        write_checksum(xml, result.checksum.as_ref(), result.etag.part_count);
         xml.optional_text("ChecksumType", result.checksum.as_ref().map(|checksum| checksum_type_name(checksum.kind)));
     }));
 
@@ -53,7 +53,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 }
 
 /// The object's URL as the client sees it. A TLS proxy in front of the router sets `x-forwarded-proto`.
-fn location(head: &RequestHead) -> String {
+fn object_url(head: &RequestHead) -> String {
     let header_value = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let scheme = if header_value("x-forwarded-proto").eq_ignore_ascii_case("https") { "https" } else { "http" };
     format!("{scheme}://{}{}", header_value("host"), head.uri.path())
@@ -80,8 +80,8 @@ mod tests {
     use crate::{error::Code, head::tests::test_head};
     use bulkhead_cell_index::record::ChecksumAlgorithm;
 
-    fn parse_part_xml(inner: &str) -> Result<RequestedPart, Error> {
-        parse_part(&Element::parse(format!("<Part>{inner}</Part>").as_bytes(), "Part").expect("well formed"))
+    fn parse_part_xml(inner_xml: &str) -> Result<RequestedPart, Error> {
+        parse_part(&Element::parse(format!("<Part>{inner_xml}</Part>").as_bytes(), "Part").expect("well formed"))
     }
 
     #[test]
@@ -101,19 +101,19 @@ mod tests {
             None
         );
 
-        for (inner, code) in [
+        for (inner_xml, code) in [
             (etag_xml.as_str(), Code::MalformedXML),
             ("<PartNumber>1</PartNumber>", Code::MalformedXML),
             ("<PartNumber>one</PartNumber><ETag>a</ETag>", Code::MalformedXML),
             ("<PartNumber>0</PartNumber><ETag>a</ETag>", Code::InvalidArgument),
         ] {
-            assert_eq!(parse_part_xml(inner).expect_err("refused").code, code, "{inner}");
+            assert_eq!(parse_part_xml(inner_xml).expect_err("refused").code, code, "{inner_xml}");
         }
     }
 
     #[test]
     fn location_uses_client_host_and_scheme() {
-        let location_for = |headers| location(&test_head("POST", "/photos/a%20b?uploadId=1", headers));
+        let location_for = |headers| object_url(&test_head("POST", "/photos/a%20b?uploadId=1", headers));
         assert_eq!(location_for(&[]), "http://photos.s3.test:9000/photos/a%20b");
         assert_eq!(location_for(&[("x-forwarded-proto", "https")]), "https://photos.s3.test:9000/photos/a%20b");
     }

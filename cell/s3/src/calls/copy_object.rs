@@ -3,13 +3,14 @@
 use super::{
     put_object::attributes_without_tags,
     shared::{
-        checksum_algorithm_header, parse_etags, parse_version_id, parse_write_condition, write_checksum, write_etag,
+        parse_checksum_algorithm_header, parse_etags, parse_version_id, parse_write_condition, write_checksum,
+        write_etag,
     },
     tags,
 };
 use crate::{
     context::RequestContext,
-    copies::{self, CrossCellCopySide},
+    cross_cell_copy::{self, CrossCellCopySide},
     encryption,
     error::{Code, Error},
     head::RequestHead,
@@ -48,19 +49,19 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         metadata_directive: if replaces_metadata { MetadataDirective::Replace } else { MetadataDirective::Copy },
         headers: content_headers(head)?,
         has_storage_class: head.headers.contains_key("x-amz-storage-class"),
-        checksum: checksum_algorithm_header(head, "x-amz-checksum-algorithm")?,
+        checksum: parse_checksum_algorithm_header(head, "x-amz-checksum-algorithm")?,
         condition: parse_write_condition(head)?,
         tags: if replaces_tags { Some(tags::from_header(head)?) } else { None },
-        lock_attributes: attributes_without_tags(cx)?,
-        encryption: encryption::parse_requested(head)?,
+        locks_and_acl: attributes_without_tags(cx)?,
+        encryption: encryption::parse_requested_encryption(head)?,
     };
 
-    let cell = cx.cell().clone();
+    let node = cx.node().clone();
     let caller = cx.caller()?;
     let head = cx.head.clone();
     let copy_future = async move {
-        let result = copy_object::run(&cell, &caller, request).await?;
-        let reply = copy_result_reply(&result.etag, result.modified, result.checksum.as_ref());
+        let result = copy_object::run(&node, &caller, request).await?;
+        let reply = copy_result_reply(&result.etag, result.modified_at, result.checksum.as_ref());
         let reply = encryption::with_encryption_headers(reply, result.encryption.as_ref(), &head);
         Ok(with_source_version(
             with_version_headers(reply, result.version, result.expiry.as_ref()),
@@ -71,10 +72,10 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     keepalive::respond_with_keepalive(copy_future).await
 }
 
-fn copy_result_reply(etag: &Etag, modified: Timestamp, checksum: Option<&Checksum>) -> Reply {
+fn copy_result_reply(etag: &Etag, modified_at: Timestamp, checksum: Option<&Checksum>) -> Reply {
     Reply::xml(XmlWriter::document("CopyObjectResult", |xml| {
         write_etag(xml, etag);
-        xml.text("LastModified", &xml_date(modified));
+        xml.text("LastModified", &xml_date(modified_at));
         write_checksum(xml, checksum, None);
         xml.optional_text("ChecksumType", checksum.map(|checksum| checksum_type_name(checksum.kind)));
     }))
@@ -82,10 +83,10 @@ fn copy_result_reply(etag: &Etag, modified: Timestamp, checksum: Option<&Checksu
 
 /// Stores an object that the router has fetched from another cell.
 async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Reply, Error> {
-    let mut body = copies::source_body(cx, len)?;
+    let mut body = cross_cell_copy::source_body(cx, len)?;
     let head = &cx.head;
-    let source_head = copies::source_response_head(&cx.head);
-    if let Some(algorithm) = checksum_algorithm_header(head, "x-amz-checksum-algorithm")? {
+    let source_head = cross_cell_copy::source_response_head(&cx.head);
+    if let Some(algorithm) = parse_checksum_algorithm_header(head, "x-amz-checksum-algorithm")? {
         body.declared_digests.checksum = Some(DeclaredChecksum::without_expected_value(algorithm));
     }
 
@@ -95,13 +96,13 @@ async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Rep
         copy_object::copied_headers(&content_headers(&source_head)?, content_headers(head)?)
     };
 
-    let tags_head = if is_replace_directive(head, "x-amz-tagging-directive")? { head } else { &source_head };
-    let attributes = VersionAttributes { tags: tags::from_header(tags_head)?, ..attributes_without_tags(cx)? };
+    let head_with_tags = if is_replace_directive(head, "x-amz-tagging-directive")? { head } else { &source_head };
+    let attributes = VersionAttributes { tags: tags::from_header(head_with_tags)?, ..attributes_without_tags(cx)? };
     let condition = parse_write_condition(head)?;
-    let encryption = encryption::parse_requested(head)?;
+    let encryption = encryption::parse_requested_encryption(head)?;
     let request =
         put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, attributes, encryption, body };
-    let result = put_object::run(cx.cell(), &cx.caller()?, request).await?;
+    let result = put_object::run(cx.node(), &cx.caller()?, request).await?;
 
     let reply = encryption::with_encryption_headers(
         copy_result_reply(&result.etag, result.modified_at, result.checksum.as_ref()),
@@ -111,12 +112,12 @@ async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Rep
 
     Ok(with_source_version(
         with_version_headers(reply, result.version, result.expiry.as_ref()),
-        source_version(&source_head)?,
+        parse_source_version(&source_head)?,
     ))
 }
 
-/// Returns the source version of a copy from another cell.
-pub fn source_version(source_head: &RequestHead) -> Result<Option<ClientVersionId>, Error> {
+/// Returns the version id that the source cell reported for a copy between cells.
+pub fn parse_source_version(source_head: &RequestHead) -> Result<Option<ClientVersionId>, Error> {
     parse_version_id(source_head.header_text("x-amz-version-id")?)
 }
 
@@ -136,7 +137,7 @@ pub fn with_source_version(reply: Reply, source_version: Option<ClientVersionId>
 
 /// Parses the address of the object to copy, and the conditions on it.
 pub fn parse_source(head: &RequestHead) -> Result<SourceObject, Error> {
-    let (bucket, key, version) = parse_source_name(head.header_text("x-amz-copy-source")?.unwrap_or_default())?;
+    let (bucket, key, version) = parse_copy_source_header(head.header_text("x-amz-copy-source")?.unwrap_or_default())?;
     let parse_date = |name| head.header_text(name).map(|text| text.and_then(parse_http_date));
     let conditions = ReadConditions {
         if_match: parse_etags(head, "x-amz-copy-source-if-match", false)?,
@@ -157,14 +158,15 @@ pub fn parse_source(head: &RequestHead) -> Result<SourceObject, Error> {
 
 /// Parses `bucket/key?versionId=id`, percent-encoded, with or without a leading slash. As in HTML forms, `+` means a
 /// space, because clients percent-encode a literal plus sign.
-pub fn parse_source_name(text: &str) -> Result<(String, String, Option<ClientVersionId>), Error> {
+pub fn parse_copy_source_header(text: &str) -> Result<(String, String, Option<ClientVersionId>), Error> {
     let reject = |code, message| Err(Error::new(code, message));
     if text.starts_with("arn:") {
         return reject(Code::NotImplemented, "Access points as x-amz-copy-source are not implemented.");
     }
 
-    let (path, query) = text.split_once("?versionId=").map_or((text, None), |(path, version)| (path, Some(version)));
-    let query = query.map(|version| Query::parse(&format!("versionId={version}")));
+    let (path, encoded_version_id) =
+        text.split_once("?versionId=").map_or((text, None), |(path, version)| (path, Some(version)));
+    let query = encoded_version_id.map(|version| Query::parse(&format!("versionId={version}")));
     let version = parse_version_id(query.as_ref().and_then(|query| query.get("versionId")))?;
 
     // The leading slash may be encoded too.
@@ -192,7 +194,11 @@ mod tests {
             ("/bucket/a?b", "a?b", None),
             ("bucket/a?versionId=null", "a", Some(ClientVersionId::Null)),
         ] {
-            assert_eq!(parse_source_name(source).expect("valid"), ("bucket".into(), key.into(), version), "{source}");
+            assert_eq!(
+                parse_copy_source_header(source).expect("valid"),
+                ("bucket".into(), key.into(), version),
+                "{source}"
+            );
         }
 
         for (source, code) in [
@@ -201,7 +207,7 @@ mod tests {
             ("bucket/a?versionId=x", Code::InvalidArgument),
             ("arn:aws:s3:us-east-1:123456789012:accesspoint/a/object/b", Code::NotImplemented),
         ] {
-            assert_eq!(parse_source_name(source).expect_err("refused").code, code, "{source}");
+            assert_eq!(parse_copy_source_header(source).expect_err("refused").code, code, "{source}");
         }
     }
 }

@@ -22,7 +22,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketCors: replaces all rules.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let rules = read(&cx.xml_body)?;
+    let rules = read(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketCors, BucketChange::Cors(rules)).await
 }
 
@@ -31,7 +31,7 @@ pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
     with_no_content_status(change_bucket(cx, Call::DeleteBucketCors, BucketChange::Cors(CorsRules::new())).await)
 }
 
-const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
+const SUPPORTED_METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 
 /// Reads `<CORSConfiguration>`.
 pub fn read(document: &[u8]) -> Result<CorsRules, Error> {
@@ -61,13 +61,14 @@ fn parse_rule(rule: &Element) -> Result<CorsRule, Error> {
         "MaxAgeSeconds",
     ])?;
     let invalid = |message: String| Err(Error::new(Code::InvalidRequest, message));
-    let texts = |name| rule.children_named(name).map(|element| element.text.trim().to_owned()).collect::<Vec<_>>();
+    let child_texts =
+        |name| rule.children_named(name).map(|element| element.text.trim().to_owned()).collect::<Vec<_>>();
     let parsed_rule = CorsRule {
         id: rule.child_text("ID")?.map(str::to_owned),
-        allowed_origins: texts("AllowedOrigin"),
-        allowed_methods: texts("AllowedMethod"),
-        allowed_headers: texts("AllowedHeader"),
-        exposed_headers: texts("ExposeHeader"),
+        allowed_origins: child_texts("AllowedOrigin"),
+        allowed_methods: child_texts("AllowedMethod"),
+        allowed_headers: child_texts("AllowedHeader"),
+        exposed_headers: child_texts("ExposeHeader"),
         max_age_seconds: match rule.child_text("MaxAgeSeconds")? {
             None => None,
             Some(text) => Some(text.trim().parse().map_err(|_| malformed_xml("MaxAgeSeconds must be a number"))?),
@@ -80,7 +81,9 @@ fn parse_rule(rule: &Element) -> Result<CorsRule, Error> {
     if parsed_rule.allowed_origins.is_empty() || parsed_rule.allowed_methods.is_empty() {
         return Err(malformed_xml("a CORSRule needs an AllowedOrigin and an AllowedMethod"));
     }
-    if let Some(method) = parsed_rule.allowed_methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
+    if let Some(method) =
+        parsed_rule.allowed_methods.iter().find(|method| !SUPPORTED_METHODS.contains(&method.as_str()))
+    {
         return invalid(format!("Found unsupported HTTP method in CORS config. Unsupported method is {method}"));
     }
 

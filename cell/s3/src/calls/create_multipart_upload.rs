@@ -2,7 +2,7 @@
 
 use super::{
     put_object::parse_attributes,
-    shared::{checksum_algorithm_header, checksum_type_header},
+    shared::{parse_checksum_algorithm_header, parse_checksum_type_header},
 };
 use crate::{
     context::RequestContext,
@@ -19,10 +19,10 @@ use http::HeaderName;
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let bucket = cx.bucket();
     let key = cx.key();
-    let algorithm = checksum_algorithm_header(&cx.head, "x-amz-checksum-algorithm")?;
-    let kind = checksum_type_header(&cx.head)?;
+    let algorithm = parse_checksum_algorithm_header(&cx.head, "x-amz-checksum-algorithm")?;
+    let kind = parse_checksum_type_header(&cx.head)?;
     let headers = content_headers(&cx.head)?;
-    let encryption = encryption::parse_requested(&cx.head)?;
+    let encryption = encryption::parse_requested_encryption(&cx.head)?;
 
     let request = create_multipart_upload::Request {
         bucket,
@@ -34,7 +34,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         encryption,
     };
 
-    let result = create_multipart_upload::run(cx.cell(), &cx.caller()?, request).await?;
+    let result = create_multipart_upload::run(cx.node(), &cx.caller()?, request).await?;
     let reply = Reply::xml(XmlWriter::document("InitiateMultipartUploadResult", |xml| {
         xml.text("Bucket", &cx.bucket());
         xml.text("Key", &cx.key());

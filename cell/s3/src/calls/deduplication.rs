@@ -10,21 +10,21 @@ use crate::{
 use bulkhead_cell_index::command::BucketChange;
 use bulkhead_s3::Call;
 
-const ROOT: &str = "DeduplicationConfiguration";
+const ROOT_ELEMENT: &str = "DeduplicationConfiguration";
 
 /// GetBucketDeduplication.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
-    Ok(Reply::xml(write(bucket_settings(cx, Call::GetBucketDeduplication).await?.deduplicates)))
+    Ok(Reply::xml(write(bucket_settings(cx, Call::GetBucketDeduplication).await?.is_deduplication_enabled)))
 }
 
 /// PutBucketDeduplication. Existing objects do not change.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let enabled = read(&cx.xml_body)?;
+    let enabled = read(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketDeduplication, BucketChange::Deduplication { enabled }).await
 }
 
 pub(super) fn read(document: &[u8]) -> Result<bool, Error> {
-    let configuration = Element::parse(document, ROOT)?;
+    let configuration = Element::parse(document, ROOT_ELEMENT)?;
     configuration.reject_unknown_children(&["Status"])?;
     match configuration.child_text("Status")?.map(str::trim) {
         Some("Enabled") => Ok(true),
@@ -34,5 +34,5 @@ pub(super) fn read(document: &[u8]) -> Result<bool, Error> {
 }
 
 pub(super) fn write(enabled: bool) -> String {
-    XmlWriter::document(ROOT, |xml| xml.text("Status", if enabled { "Enabled" } else { "Disabled" }))
+    XmlWriter::document(ROOT_ELEMENT, |xml| xml.text("Status", if enabled { "Enabled" } else { "Disabled" }))
 }

@@ -5,6 +5,6 @@ use bulkhead_cell_ops::delete_bucket;
 use http::StatusCode;
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    delete_bucket::run(cx.cell(), &cx.caller()?, delete_bucket::Request { bucket: cx.bucket() }).await?;
+    delete_bucket::run(cx.node(), &cx.caller()?, delete_bucket::Request { bucket: cx.bucket() }).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }

@@ -2,10 +2,10 @@
 
 use super::{
     locks,
-    shared::{parse_version_id, write_error},
+    shared::{parse_version_id, write_delete_error},
 };
 use crate::{
-    changes::AffectedResources,
+    audit::AffectedResources,
     context::RequestContext,
     denials,
     error::{Code, Error},
@@ -20,11 +20,11 @@ use bulkhead_cell_limits::DELETE_KEYS_MAX;
 use bulkhead_cell_ops::{OpError, delete_objects, etag, version_id};
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    if cx.xml_body.is_empty() {
+    if cx.buffered_body.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
 
-    let delete_element = Element::parse(&cx.xml_body, "Delete")?;
+    let delete_element = Element::parse(&cx.buffered_body, "Delete")?;
     delete_element.reject_unknown_children(&["Object", "Quiet"])?;
     let is_quiet = delete_element.child_text("Quiet")?.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
     if !(1..=DELETE_KEYS_MAX).contains(&delete_element.children_named("Object").count()) {
@@ -44,7 +44,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
             objects,
             bypass_governance: locks::requests_governance_bypass(&cx.head)?,
         };
-        delete_objects::run(cx.cell(), &cx.caller()?, request).await?
+        delete_objects::run(cx.node(), &cx.caller()?, request).await?
     };
 
     if let AffectedResources::Objects(keys) = &mut cx.affected_resources {
@@ -61,14 +61,16 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         for ((key, object), version) in entries.iter().zip(versions) {
             let version = version.filter(|version| !version.is_empty());
             match object {
-                Err(error) => write_error(xml, key, version, error.clone()),
+                Err(error) => write_delete_error(xml, key, version, error.clone()),
                 Ok(object) => match outcomes.next() {
                     Some(Ok(_)) if is_quiet => {}
                     Some(Ok(delete_result)) => {
                         xml.parent_element("Deleted", |xml| write_deleted(xml, object, delete_result))
                     }
-                    Some(Err(error)) => write_error(xml, key, version, denials::explain_in_message(cx, error.into())),
-                    None => write_error(xml, key, version, Code::InternalError.into()),
+                    Some(Err(error)) => {
+                        write_delete_error(xml, key, version, denials::explain_in_message(cx, error.into()))
+                    }
+                    None => write_delete_error(xml, key, version, Code::InternalError.into()),
                 },
             }
         }
@@ -93,9 +95,9 @@ pub(super) fn parse_object(element: &Element) -> Result<(String, Result<DeleteOb
         return Err(Code::UserKeyMustBeSpecified.into());
     }
 
-    let if_match = element.child_text("ETag")?.map(|tag| match tag.trim() {
+    let if_match = element.child_text("ETag")?.map(|etag_text| match etag_text.trim() {
         "*" => EtagMatch::Any,
-        tag => EtagMatch::OneOf(etag::parse(tag).into_iter().collect()),
+        etag_text => EtagMatch::OneOf(etag::parse(etag_text).into_iter().collect()),
     });
 
     let parse_date = |text: &str| {
@@ -104,10 +106,10 @@ pub(super) fn parse_object(element: &Element) -> Result<(String, Result<DeleteOb
             .ok_or_else(|| malformed_xml("LastModifiedTime is not a valid date"))
     };
 
-    let modified = element.child_text("LastModifiedTime")?.map(parse_date).transpose()?;
-    let len =
+    let if_match_modified_at = element.child_text("LastModifiedTime")?.map(parse_date).transpose()?;
+    let if_match_size =
         element.child_text("Size")?.map(|text| text.trim().parse().map_err(|_| malformed_xml("Size must be a number")));
-    let len = len.transpose()?;
+    let if_match_size = if_match_size.transpose()?;
     let condition = WriteCondition { if_match, if_none_match: None };
     let version = parse_version_id(element.child_text("VersionId")?.map(str::trim).filter(|id| !id.is_empty()));
     let object = version.map_err(|_| Error::from(Code::NoSuchVersion));
@@ -115,8 +117,8 @@ pub(super) fn parse_object(element: &Element) -> Result<(String, Result<DeleteOb
         key: key.to_owned(),
         version,
         condition,
-        if_match_modified_at: modified,
-        if_match_size: len,
+        if_match_modified_at,
+        if_match_size,
     });
     Ok((key.to_owned(), object))
 }

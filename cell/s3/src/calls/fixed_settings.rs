@@ -13,7 +13,7 @@ use bulkhead_s3::Call;
 use http::StatusCode;
 
 /// GetBucketAccelerateConfiguration: no bucket has transfer acceleration.
-pub async fn acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
+pub async fn get_acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
     let access = bucket_settings(cx, Call::GetBucketAccelerateConfiguration).await?.access;
     let status = access.is_acceleration_suspended.then_some("Suspended");
     Ok(Reply::xml(XmlWriter::document("AccelerateConfiguration", |xml| xml.optional_text("Status", status))))
@@ -21,16 +21,16 @@ pub async fn acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketAccelerateConfiguration.
 pub async fn put_acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
-    check_acceleration(&cx.xml_body)?;
+    check_acceleration(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketAccelerateConfiguration, BucketChange::SuspendAcceleration).await
 }
 
 pub(super) fn check_acceleration(document: &[u8]) -> Result<(), Error> {
-    check_default(&Element::parse(document, "AccelerateConfiguration")?, "Status", "Suspended", "Enabled")
+    require_default_value(&Element::parse(document, "AccelerateConfiguration")?, "Status", "Suspended", "Enabled")
 }
 
 /// GetBucketDefaultStorageClass: the default is always STANDARD.
-pub async fn storage_class(cx: &mut RequestContext) -> Result<Reply, Error> {
+pub async fn get_default_storage_class(cx: &mut RequestContext) -> Result<Reply, Error> {
     require_bucket(cx).await?;
     Ok(Reply::xml(XmlWriter::document("DefaultStorageClassConfiguration", |xml| {
         xml.text("DefaultStorageClass", "STANDARD");
@@ -38,7 +38,7 @@ pub async fn storage_class(cx: &mut RequestContext) -> Result<Reply, Error> {
 }
 
 /// GetBucketRequestPayment: the bucket's owner always pays.
-pub async fn request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
+pub async fn get_request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
     require_bucket(cx).await?;
     Ok(Reply::xml(XmlWriter::document("RequestPaymentConfiguration", |xml| xml.text("Payer", "BucketOwner"))))
 }
@@ -46,18 +46,23 @@ pub async fn request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
 /// PutBucketRequestPayment: validates the request and checks the caller's permission. Nothing is stored, because only
 /// the default is accepted.
 pub async fn put_request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
-    check_payer(&cx.xml_body)?;
+    check_payer(&cx.buffered_body)?;
     bucket_settings(cx, Call::PutBucketRequestPayment).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
 pub(super) fn check_payer(document: &[u8]) -> Result<(), Error> {
-    check_default(&Element::parse(document, "RequestPaymentConfiguration")?, "Payer", "BucketOwner", "Requester")
+    require_default_value(
+        &Element::parse(document, "RequestPaymentConfiguration")?,
+        "Payer",
+        "BucketOwner",
+        "Requester",
+    )
 }
 
 /// Checks a configuration whose only element is `field`. S3 allows two values for it: `default` is accepted, and
 /// `unsupported` fails with `NotImplemented`.
-fn check_default(configuration: &Element, field: &str, default: &str, unsupported: &str) -> Result<(), Error> {
+fn require_default_value(configuration: &Element, field: &str, default: &str, unsupported: &str) -> Result<(), Error> {
     configuration.reject_unknown_children(&[field])?;
     match configuration.child_text(field)?.map(str::trim) {
         Some(value) if value == default => Ok(()),

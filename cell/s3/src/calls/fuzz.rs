@@ -2,7 +2,7 @@
 
 use super::{
     acl, bucket_encryption, complete_multipart_upload, cors, create_bucket, deduplication, delete_objects,
-    fixed_settings, lifecycle, listen, locks, logging, notifications, parse_source_name, public_access,
+    fixed_settings, lifecycle, listen, locks, logging, notifications, parse_copy_source_header, public_access,
     read::parse_range,
     replication,
     shared::{decode_continuation_token, encode_continuation_token},
@@ -35,8 +35,10 @@ pub fn documents(input: &[u8]) {
     assert_round_trip(input, parse_bucket_encryption, bucket_encryption::write);
     assert_round_trip(input, deduplication::read, |enabled| deduplication::write(*enabled));
     assert_round_trip(input, cors::read, |rules| cors::write(rules));
-    assert_round_trip(input, public_access::read, |block| public_access::write(*block));
-    assert_round_trip(input, locks::parse_configuration, |default| locks::write_configuration(*default));
+    assert_round_trip(input, public_access::read, |public_access_block| public_access::write(*public_access_block));
+    assert_round_trip(input, locks::parse_configuration, |default_retention| {
+        locks::write_configuration(*default_retention)
+    });
     assert_round_trip(input, |document| tags::parse_document(document, tags::TagTarget::Bucket), write_tags);
 
     let _ = super::restore_object::validate_request(input);
@@ -55,8 +57,8 @@ pub fn documents(input: &[u8]) {
         let _ = lifecycle.noncurrent_expiry(&filter_input, Some(3), NOW, DayLength::default());
     }
 
-    if let Ok(Some(default)) = locks::parse_configuration(input) {
-        assert!(default.starting_at(NOW).until > NOW);
+    if let Ok(Some(default_retention)) = locks::parse_configuration(input) {
+        assert!(default_retention.starting_at(NOW).until > NOW);
     }
 
     if let Ok(Some(retention)) = locks::parse_retention(input) {
@@ -67,14 +69,14 @@ pub fn documents(input: &[u8]) {
     let _ = (locks::parse_legal_hold(input), versioning::parse_enabled(input));
     let _ = (fixed_settings::check_acceleration(input), fixed_settings::check_payer(input));
     let _ = acl::grants_from_document(input, AccountId::new(AccountId::FIRST).expect("in range"));
-    if let Ok(delete) = Element::parse(input, "Delete") {
-        delete.children_named("Object").for_each(|object| drop(delete_objects::parse_object(object)));
+    if let Ok(delete_element) = Element::parse(input, "Delete") {
+        delete_element.children_named("Object").for_each(|object| drop(delete_objects::parse_object(object)));
     }
-    if let Ok(list) = Element::parse(input, "CompleteMultipartUpload") {
-        list.children_named("Part").for_each(|part| drop(complete_multipart_upload::parse_part(part)));
+    if let Ok(part_list) = Element::parse(input, "CompleteMultipartUpload") {
+        part_list.children_named("Part").for_each(|part| drop(complete_multipart_upload::parse_part(part)));
     }
-    if let Ok(bucket) = Element::parse(input, "CreateBucketConfiguration") {
-        let _ = create_bucket::parse_configuration(&bucket);
+    if let Ok(configuration) = Element::parse(input, "CreateBucketConfiguration") {
+        let _ = create_bucket::parse_configuration(&configuration);
     }
 }
 
@@ -96,7 +98,7 @@ fn parse_bucket_encryption(document: &[u8]) -> Result<BucketEncryption, Error> {
         panic!("expected an encryption change")
     };
     Ok(BucketEncryption {
-        default: default.unwrap_or_default(),
+        default_encryption: default.unwrap_or_default(),
         allows_customer_keys: allows_customer_keys == Some(true),
     })
 }
@@ -130,21 +132,21 @@ pub fn header_values(input: &[u8]) {
         }
     }
 
-    if let Some(tag) = etag::parse(text) {
-        assert_eq!(etag::parse(&etag::format(&tag)), Some(tag));
+    if let Some(parsed_etag) = etag::parse(text) {
+        assert_eq!(etag::parse(&etag::format(&parsed_etag)), Some(parsed_etag));
     }
     if let Some(version) = version_id::parse(text) {
         assert_eq!(version_id::format(version), text);
     }
-    if let Ok(upload) = upload_id::parse(text) {
-        assert_eq!(upload_id::format(upload), text);
+    if let Ok(upload_id) = upload_id::parse(text) {
+        assert_eq!(upload_id::format(upload_id), text);
     }
     if let Ok(last_key) = decode_continuation_token(text) {
         assert_eq!(decode_continuation_token(&encode_continuation_token(&last_key)).ok(), Some(last_key));
     }
 
     let _ = (
-        parse_source_name(text),
+        parse_copy_source_header(text),
         parse_encryption_context(text),
         listen::parse_query(&bulkhead_s3::Query::parse(text)),
     );

@@ -8,7 +8,7 @@ use crate::{
     reply::Reply,
 };
 use bulkhead_cell_index::record::BucketId;
-use bulkhead_cell_limits::usage::{TENANT_PERIODS_DEFAULT, TENANT_PERIODS_MAX};
+use bulkhead_cell_limits::usage::{TENANT_USAGE_PERIODS_DEFAULT, TENANT_USAGE_PERIODS_MAX};
 use bulkhead_cell_ops::{
     OpError,
     get_account_usage::{self, Request},
@@ -18,8 +18,8 @@ use http::header;
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let request = parse_request(&cx.head.query)?;
-    let limits = cx.api.protection.limiter.limits(cx.account()?);
-    let usage = get_account_usage::run(cx.cell(), &cx.caller()?, request, limits).await?;
+    let limits = cx.api.guards.limiter.limits(cx.account()?);
+    let usage = get_account_usage::run(cx.node(), &cx.caller()?, request, limits).await?;
     let body = serde_json::to_string(&usage).map_err(|error| OpError::Internal(error.to_string()))?;
     Ok(Reply::xml(body).with_header(header::CONTENT_TYPE, "application/json"))
 }
@@ -32,15 +32,20 @@ fn parse_request(query: &Query) -> Result<Request, Error> {
         Some(_) => return Err(invalid("Argument by must be hour or day")),
     };
 
-    let Ok(periods @ ..=TENANT_PERIODS_MAX) =
-        query.get("periods").map_or(Ok(TENANT_PERIODS_DEFAULT), str::parse::<u32>)
+    let Ok(period_count @ ..=TENANT_USAGE_PERIODS_MAX) =
+        query.get("periods").map_or(Ok(TENANT_USAGE_PERIODS_DEFAULT), str::parse::<u32>)
     else {
-        return Err(invalid(&format!("Argument periods must be an integer between 0 and {TENANT_PERIODS_MAX}")));
+        return Err(invalid(&format!("Argument periods must be an integer between 0 and {TENANT_USAGE_PERIODS_MAX}")));
     };
 
     let first_bucket_id =
         query.get("continuation-token").filter(|token| !token.is_empty()).map_or(Ok(0), str::parse::<u64>);
     let first_bucket_id =
         BucketId(first_bucket_id.map_err(|_| invalid("The continuation token provided is incorrect"))?);
-    Ok(Request { period_hours, periods, from: first_bucket_id, max_buckets: parse_page_size(query, "max-buckets")? })
+    Ok(Request {
+        period_hours,
+        period_count,
+        first_bucket: first_bucket_id,
+        max_buckets: parse_page_size(query, "max-buckets")?,
+    })
 }

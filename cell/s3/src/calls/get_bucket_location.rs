@@ -5,5 +5,5 @@ use crate::{context::RequestContext, error::Error, reply::Reply, xml::XmlWriter}
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let location = require_bucket(cx).await?.location.unwrap_or_default();
-    Ok(Reply::xml(XmlWriter::document("LocationConstraint", |xml| xml.escape(&location))))
+    Ok(Reply::xml(XmlWriter::document("LocationConstraint", |xml| xml.write_escaped(&location))))
 }

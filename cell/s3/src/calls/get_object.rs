@@ -9,7 +9,7 @@ use crate::{
 use bulkhead_cell_ops::get_object;
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let get_object::Response { metadata: head, range, len, body } =
-        get_object::run(cx.cell(), &cx.caller()?, parse_read_request(cx)?).await?;
-    ReadResult { metadata: head, range, len, content: ReplyContent::Stream(body) }.into_reply(&cx.head)
+    let get_object::Response { metadata, range, len, body } =
+        get_object::run(cx.node(), &cx.caller()?, parse_read_request(cx)?).await?;
+    ReadResult { metadata, range, len, content: ReplyContent::Stream(body) }.into_reply(&cx.head)
 }

@@ -5,7 +5,7 @@ use crate::{
     context::RequestContext,
     encryption,
     error::{Code, Error},
-    headers::{VERSION_ID, checksum_type_name},
+    headers::{VERSION_ID_HEADER, checksum_type_name},
     reply::Reply,
     xml::XmlWriter,
 };
@@ -44,15 +44,15 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         customer_key: encryption::CUSTOMER_KEY_HEADERS.parse_key(&cx.head)?,
     };
 
-    let part_marker = request.after_part;
+    let part_number_marker = request.after_part;
     let max_parts = request.max_parts.min(LIST_KEYS_MAX);
-    let result = get_object_attributes::run(cx.cell(), &cx.caller()?, request).await?;
-    let head = &result.head;
-    let checksum = result.head.checksum.as_ref();
+    let result = get_object_attributes::run(cx.node(), &cx.caller()?, request).await?;
+    let metadata = &result.metadata;
+    let checksum = result.metadata.checksum.as_ref();
 
     let document = XmlWriter::document("GetObjectAttributesResponse", |xml| {
         if is_requested("ETag") {
-            xml.text("ETag", &etag::format(&head.etag));
+            xml.text("ETag", &etag::format(&metadata.etag));
         }
 
         if let Some(checksum) = checksum.filter(|_| is_requested("Checksum")) {
@@ -63,17 +63,17 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
             });
         }
 
-        if let Some(parts) = head.part_count.filter(|_| is_requested("ObjectParts")) {
+        if let Some(part_count) = metadata.part_count.filter(|_| is_requested("ObjectParts")) {
             xml.parent_element("ObjectParts", |xml| {
-                xml.value("PartsCount", parts);
+                xml.value("PartsCount", part_count);
                 // Parts are listed only if the object has a composite checksum.
                 let Some(checksum) = checksum.filter(|checksum| checksum.kind == ChecksumKind::Composite) else {
                     return;
                 };
-                xml.value("PartNumberMarker", part_marker);
-                xml.value("NextPartNumberMarker", result.parts.last().map_or(part_marker, |part| part.number));
+                xml.value("PartNumberMarker", part_number_marker);
+                xml.value("NextPartNumberMarker", result.parts.last().map_or(part_number_marker, |part| part.number));
                 xml.value("MaxParts", max_parts);
-                xml.value("IsTruncated", result.next.is_some());
+                xml.value("IsTruncated", result.next_part_number_marker.is_some());
 
                 for part in &result.parts {
                     let part_checksum = part.checksum.clone().map(|value| Checksum { value, ..*checksum });
@@ -87,16 +87,16 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         }
 
         if is_requested("StorageClass") {
-            xml.text("StorageClass", head.headers.storage_class().name());
+            xml.text("StorageClass", metadata.headers.storage_class().name());
         }
         if is_requested("ObjectSize") {
-            xml.value("ObjectSize", head.len);
+            xml.value("ObjectSize", metadata.len);
         }
     });
 
-    let reply = Reply::xml(document).with_header(header::LAST_MODIFIED, http_date(head.modified_at));
-    Ok(match head.version {
-        Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
+    let reply = Reply::xml(document).with_header(header::LAST_MODIFIED, http_date(metadata.modified_at));
+    Ok(match metadata.version {
+        Some(version) => reply.with_header(VERSION_ID_HEADER, version_id::format(version)),
         None => reply,
     })
 }

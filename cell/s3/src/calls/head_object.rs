@@ -5,7 +5,7 @@ use crate::{context::RequestContext, error::Error, reply::Reply};
 use bulkhead_cell_ops::head_object;
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let head_object::Response { metadata: head, range, len, .. } =
-        head_object::run(cx.cell(), &cx.caller()?, parse_read_request(cx)?).await?;
-    ReadResult { metadata: head, range, len, content: empty_content() }.into_reply(&cx.head)
+    let head_object::Response { metadata, range, len, .. } =
+        head_object::run(cx.node(), &cx.caller()?, parse_read_request(cx)?).await?;
+    ReadResult { metadata, range, len, content: empty_content() }.into_reply(&cx.head)
 }

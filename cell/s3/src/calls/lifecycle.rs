@@ -15,7 +15,9 @@ use bulkhead_cell_index::{
     date::{parse_xml_date, xml_date},
     lifecycle::{Expiration, FilterXmlForm, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
 };
-use bulkhead_cell_limits::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, NEWER_VERSIONS_MAX, RULE_ID_CHARACTERS_MAX};
+use bulkhead_cell_limits::{
+    LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, NEWER_NONCURRENT_VERSIONS_MAX, RULE_ID_CHARACTERS_MAX,
+};
 use bulkhead_model::{Timestamp, headers};
 use bulkhead_s3::Call;
 use http::HeaderName;
@@ -30,7 +32,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
         .map(|rule| if lifecycle.paused_rule_ids.contains(&rule.id) { '1' } else { '0' })
         .collect();
     Ok(Reply::xml(write(&lifecycle.rules))
-        .with_header(MINIMUM_SIZE_HEADER, minimum_size_name(lifecycle.transition_min_size))
+        .with_header(MINIMUM_SIZE_HEADER, min_size_header_value(lifecycle.transition_min_size))
         .with_header(PAUSED_RULES_HEADER, paused_flags))
 }
 
@@ -41,7 +43,7 @@ const PAUSED_RULES_HEADER: HeaderName = HeaderName::from_static(headers::PAUSED_
 pub const MINIMUM_SIZE_HEADER: HeaderName = HeaderName::from_static("x-amz-transition-default-minimum-object-size");
 
 /// Returns the value of [`MINIMUM_SIZE_HEADER`] that represents `minimum`.
-pub fn minimum_size_name(minimum: TransitionMinSize) -> &'static str {
+pub fn min_size_header_value(minimum: TransitionMinSize) -> &'static str {
     match minimum {
         TransitionMinSize::AllClasses128K => "all_storage_classes_128K",
         TransitionMinSize::VariesByClass => "varies_by_storage_class",
@@ -50,26 +52,26 @@ pub fn minimum_size_name(minimum: TransitionMinSize) -> &'static str {
 
 /// PutBucketLifecycleConfiguration: replaces all rules.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let rules = read(&cx.xml_body)?;
-    let minimum = match cx.head.header_text("x-amz-transition-default-minimum-object-size")? {
+    let rules = read(&cx.buffered_body)?;
+    let transition_min_size = match cx.head.header_text("x-amz-transition-default-minimum-object-size")? {
         None => TransitionMinSize::default(),
         Some(text) => {
-            let minimums = [TransitionMinSize::AllClasses128K, TransitionMinSize::VariesByClass];
-            let minimum = minimums.into_iter().find(|minimum| minimum_size_name(*minimum) == text);
+            let choices = [TransitionMinSize::AllClasses128K, TransitionMinSize::VariesByClass];
+            let minimum = choices.into_iter().find(|minimum| min_size_header_value(*minimum) == text);
             minimum
                 .ok_or_else(|| Error::new(Code::InvalidArgument, format!("{MINIMUM_SIZE_HEADER} is invalid: {text}")))?
         }
     };
 
-    let change = BucketChange::Lifecycle { rules, transition_minimum: minimum };
+    let change = BucketChange::Lifecycle { rules, transition_min_size };
     Ok(change_bucket(cx, Call::PutBucketLifecycleConfiguration, change)
         .await?
-        .with_header(MINIMUM_SIZE_HEADER, minimum_size_name(minimum)))
+        .with_header(MINIMUM_SIZE_HEADER, min_size_header_value(transition_min_size)))
 }
 
 /// DeleteBucketLifecycle.
 pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let change = BucketChange::Lifecycle { rules: Vec::new(), transition_minimum: TransitionMinSize::default() };
+    let change = BucketChange::Lifecycle { rules: Vec::new(), transition_min_size: TransitionMinSize::default() };
     with_no_content_status(change_bucket(cx, Call::DeleteBucketLifecycle, change).await)
 }
 
@@ -114,8 +116,8 @@ fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
         "Expiration",
         "NoncurrentVersionExpiration",
         "AbortIncompleteMultipartUpload",
-        transitions::CURRENT_ELEMENT,
-        transitions::NONCURRENT_ELEMENT,
+        transitions::TRANSITION_ELEMENT,
+        transitions::NONCURRENT_TRANSITION_ELEMENT,
     ])?;
 
     let id = rule.child_text("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
@@ -139,7 +141,7 @@ fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
             .next()
             .map(parse_noncurrent_expiration)
             .transpose()?,
-        abort_uploads_days: match rule.children_named("AbortIncompleteMultipartUpload").next() {
+        abort_uploads_after_days: match rule.children_named("AbortIncompleteMultipartUpload").next() {
             Some(abort) => Some(
                 parse_days(abort, "DaysAfterInitiation")?
                     .ok_or_else(|| malformed_xml("DaysAfterInitiation is missing"))?,
@@ -151,24 +153,26 @@ fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
 
     let has_delete_action = parsed_rule.expiration.is_some()
         || parsed_rule.noncurrent_expiration.is_some()
-        || parsed_rule.abort_uploads_days.is_some();
+        || parsed_rule.abort_uploads_after_days.is_some();
     if !has_delete_action && parsed_rule.transitions.is_empty() {
         return Err(Error::new(Code::InvalidRequest, "At least one action needs to be specified in a rule"));
     }
 
-    if parsed_rule.filter.tests_size_or_tags() && parsed_rule.abort_uploads_days.is_some() {
+    if parsed_rule.filter.has_size_or_tag_condition() && parsed_rule.abort_uploads_after_days.is_some() {
         let message = "AbortIncompleteMultipartUpload cannot be specified with Tags or Object Size.";
         return Err(Error::new(Code::InvalidRequest, message));
     }
 
-    if parsed_rule.filter.tests_size_or_tags() && parsed_rule.expiration == Some(Expiration::ExpiredDeleteMarkers) {
+    if parsed_rule.filter.has_size_or_tag_condition()
+        && parsed_rule.expiration == Some(Expiration::ExpiredDeleteMarkers)
+    {
         let message = "ExpiredObjectDeleteMarker cannot be specified with Tags or Object Size.";
         return Err(Error::new(Code::InvalidRequest, message));
     }
     Ok(parsed_rule)
 }
 
-/// Parses a positive number of days.
+/// Parses the text of the child element `name` as a positive number of days.
 fn parse_days(element: &Element, name: &'static str) -> Result<Option<u32>, Error> {
     let Some(text) = element.child_text(name)? else { return Ok(None) };
     let days = text.trim().parse().ok().filter(|days| *days > 0 && i32::try_from(*days).is_ok());
@@ -179,14 +183,14 @@ fn parse_days(element: &Element, name: &'static str) -> Result<Option<u32>, Erro
 
 fn parse_expiration(expiration: &Element) -> Result<Expiration, Error> {
     expiration.reject_unknown_children(&["Days", "Date", "ExpiredObjectDeleteMarker"])?;
-    let expires_markers = match expiration.child_text("ExpiredObjectDeleteMarker")?.map(str::trim) {
+    let expires_delete_markers = match expiration.child_text("ExpiredObjectDeleteMarker")?.map(str::trim) {
         None => None,
         Some(text) if text.eq_ignore_ascii_case("true") => Some(true),
         Some(text) if text.eq_ignore_ascii_case("false") => Some(false),
         Some(_) => return Err(malformed_xml("ExpiredObjectDeleteMarker must be true or false")),
     };
 
-    match (parse_days(expiration, "Days")?, expiration.child_text("Date")?, expires_markers) {
+    match (parse_days(expiration, "Days")?, expiration.child_text("Date")?, expires_delete_markers) {
         (Some(days), None, None | Some(false)) => Ok(Expiration::Days(days)),
         (None, Some(date), None | Some(false)) => parse_midnight_date(date).map(Expiration::Date),
         (None, None, Some(true)) => Ok(Expiration::ExpiredDeleteMarkers),
@@ -198,13 +202,16 @@ fn parse_expiration(expiration: &Element) -> Result<Expiration, Error> {
 fn parse_noncurrent_expiration(expiration: &Element) -> Result<NoncurrentExpiration, Error> {
     expiration.reject_unknown_children(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
     let days = parse_days(expiration, "NoncurrentDays")?.ok_or_else(|| malformed_xml("NoncurrentDays is missing"))?;
-    Ok(NoncurrentExpiration { days, versions_to_keep: parse_newer_versions(expiration)? })
+    Ok(NoncurrentExpiration { days, versions_to_keep: parse_versions_to_keep(expiration)? })
 }
 
-pub(super) fn parse_newer_versions(action: &Element) -> Result<Option<u32>, Error> {
+pub(super) fn parse_versions_to_keep(action: &Element) -> Result<Option<u32>, Error> {
     let Some(text) = action.child_text("NewerNoncurrentVersions")? else { return Ok(None) };
-    let versions_to_keep =
-        text.trim().parse().ok().filter(|versions_to_keep| (1..=NEWER_VERSIONS_MAX).contains(versions_to_keep));
+    let versions_to_keep = text
+        .trim()
+        .parse()
+        .ok()
+        .filter(|versions_to_keep| (1..=NEWER_NONCURRENT_VERSIONS_MAX).contains(versions_to_keep));
     versions_to_keep
         .map(Some)
         .ok_or_else(|| invalid_argument("'NewerNoncurrentVersions' must be an integer from 1 to 100"))
@@ -217,7 +224,7 @@ pub(super) fn parse_midnight_date(date: &str) -> Result<Timestamp, Error> {
 
 pub(super) fn parse_filter(rule: &Element) -> Result<ObjectFilter, Error> {
     let filters = (rule.child_text("Prefix")?, rule.children_named("Filter").next());
-    let (conditions, form) = match filters {
+    let (conditions, xml_form) = match filters {
         (Some(prefix), None) => {
             let prefix = Some(prefix.to_owned());
             return Ok(ObjectFilter { xml_form: FilterXmlForm::RulePrefix, prefix, ..ObjectFilter::default() });
@@ -241,12 +248,12 @@ pub(super) fn parse_filter(rule: &Element) -> Result<ObjectFilter, Error> {
 
     let larger_than = parse_size("ObjectSizeGreaterThan")?;
     let smaller_than = parse_size("ObjectSizeLessThan")?;
-    if larger_than.zip(smaller_than).is_some_and(|(larger, smaller): (u64, u64)| larger >= smaller) {
+    if larger_than.zip(smaller_than).is_some_and(|(lower_bound, upper_bound): (u64, u64)| lower_bound >= upper_bound) {
         return Err(invalid_argument("'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'"));
     }
 
     Ok(ObjectFilter {
-        xml_form: form,
+        xml_form,
         prefix: conditions.child_text("Prefix")?.map(str::to_owned),
         tags: tags::validate(
             conditions.children_named("Tag").map(tags::parse_tag).collect::<Result<_, _>>()?,
@@ -279,16 +286,16 @@ fn write_rule(xml: &mut XmlWriter, rule: &LifecycleRule) {
         });
     }
 
-    if let Some(NoncurrentExpiration { days, versions_to_keep: keep }) = rule.noncurrent_expiration {
+    if let Some(NoncurrentExpiration { days, versions_to_keep }) = rule.noncurrent_expiration {
         xml.parent_element("NoncurrentVersionExpiration", |xml| {
             xml.value("NoncurrentDays", days);
-            if let Some(keep) = keep {
-                xml.value("NewerNoncurrentVersions", keep);
+            if let Some(versions_to_keep) = versions_to_keep {
+                xml.value("NewerNoncurrentVersions", versions_to_keep);
             }
         });
     }
 
-    if let Some(days) = rule.abort_uploads_days {
+    if let Some(days) = rule.abort_uploads_after_days {
         xml.parent_element("AbortIncompleteMultipartUpload", |xml| xml.value("DaysAfterInitiation", days));
     }
 }

@@ -12,7 +12,7 @@ use bulkhead_cell_ops::list_buckets;
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let max = match query.get("max-buckets") {
+    let max_buckets = match query.get("max-buckets") {
         None => None,
         Some(text) => Some(text.parse().ok().filter(|max| (1..=10_000).contains(max)).ok_or_else(|| {
             Error::new(Code::InvalidArgument, "Argument max-buckets must be an integer between 1 and 10000")
@@ -21,10 +21,10 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 
     let region = query.get("bucket-region");
     let prefix = query.get("prefix");
-    let after =
+    let start_after =
         query.get("continuation-token").filter(|token| !token.is_empty()).map(decode_continuation_token).transpose()?;
-    let request = list_buckets::Request { prefix: prefix.map(str::to_owned), start_after: after, entries_max: max };
-    let listing = list_buckets::run(cx.cell(), &cx.caller()?, request).await?;
+    let request = list_buckets::Request { prefix: prefix.map(str::to_owned), start_after, entries_max: max_buckets };
+    let listing = list_buckets::run(cx.node(), &cx.caller()?, request).await?;
 
     Ok(Reply::xml(XmlWriter::document("ListAllMyBucketsResult", |xml| {
         write_owner(xml, "Owner", &listing.owner);
@@ -37,9 +37,12 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 
                 xml.parent_element("Bucket", |xml| {
                     xml.text("Name", &bucket.name);
-                    xml.text("CreationDate", &xml_date(bucket.created));
+                    xml.text("CreationDate", &xml_date(bucket.created_at));
                     // As in S3, the region is returned only to clients that paginate or filter by region.
-                    xml.optional_text("BucketRegion", (max.is_some() || region.is_some()).then_some(bucket_region));
+                    xml.optional_text(
+                        "BucketRegion",
+                        (max_buckets.is_some() || region.is_some()).then_some(bucket_region),
+                    );
                 });
             }
         });

@@ -25,27 +25,30 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         entries_max: list_parameters.max_entries,
     };
 
-    let listing = list_deleted_objects::run(cx.cell(), &cx.caller()?, request).await?;
+    let listing = list_deleted_objects::run(cx.node(), &cx.caller()?, request).await?;
     Ok(Reply::xml(XmlWriter::document("ListDeletedObjectsResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
-        if let Some(window) = listing.window {
+        if let Some(undo_window) = listing.readable_period {
             xml.parent_element("Window", |xml| {
-                xml.value("Days", window.days);
-                xml.text("Earliest", &xml_date_with_millis(window.earliest));
-                xml.text("Latest", &xml_date_with_millis(window.latest));
+                xml.value("Days", undo_window.days);
+                xml.text("Earliest", &xml_date_with_millis(undo_window.earliest));
+                xml.text("Latest", &xml_date_with_millis(undo_window.latest));
             });
         }
 
-        xml.value("IsTruncated", listing.next.is_some());
-        xml.optional_text("NextContinuationToken", listing.next.as_deref().map(encode_continuation_token).as_deref());
+        xml.value("IsTruncated", listing.next_marker.is_some());
+        xml.optional_text(
+            "NextContinuationToken",
+            listing.next_marker.as_deref().map(encode_continuation_token).as_deref(),
+        );
         for entry in &listing.objects {
             xml.parent_element("Contents", |xml| {
                 xml.text("Key", &list_parameters.encode_key(&entry.object.key));
                 write_object_fields(xml, &entry.object);
                 xml.text("DeletedAt", &xml_date_with_millis(entry.deleted_at));
-                xml.text("ReadableAt", &xml_date_with_millis(entry.readable_at));
-                xml.text("Alias", &entry.alias);
+                xml.text("ReadableAt", &xml_date_with_millis(entry.last_readable_at));
+                xml.text("Alias", &entry.point_in_time_alias);
             });
         }
 

@@ -14,10 +14,10 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
     let list_parameters = ListParameters::from_query(query, "max-uploads")?;
     let key_marker = query.get("key-marker").unwrap_or_default();
-    let upload_marker = query.get("upload-id-marker").unwrap_or_default();
+    let upload_id_marker = query.get("upload-id-marker").unwrap_or_default();
 
     // S3 ignores an upload id marker without a key marker.
-    let after = match (key_marker, upload_marker) {
+    let start_after = match (key_marker, upload_id_marker) {
         ("", _) => None,
         (key, "") => Some((key.to_owned(), None)),
         (key, upload) => {
@@ -32,16 +32,16 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         bucket: cx.bucket(),
         prefix,
         delimiter,
-        after,
+        start_after,
         entries_max: list_parameters.max_entries,
     };
 
-    let listing = list_multipart_uploads::run(cx.cell(), &cx.caller()?, request).await?;
-    let next_markers = listing.next.filter(|_| list_parameters.max_entries > 0);
+    let listing = list_multipart_uploads::run(cx.node(), &cx.caller()?, request).await?;
+    let next_markers = listing.next_marker.filter(|_| list_parameters.max_entries > 0);
     Ok(Reply::xml(XmlWriter::document("ListMultipartUploadsResult", |xml| {
         xml.text("Bucket", &cx.bucket());
         xml.text("KeyMarker", &list_parameters.encode_key(key_marker));
-        xml.text("UploadIdMarker", upload_marker);
+        xml.text("UploadIdMarker", upload_id_marker);
         if let Some((key, upload)) = &next_markers {
             xml.text("NextKeyMarker", &list_parameters.encode_key(key));
             xml.text("NextUploadIdMarker", &upload.map(upload_id::format).unwrap_or_default());
@@ -55,8 +55,8 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
                 xml.text("UploadId", &upload_id::format(entry.upload_id));
                 write_owner(xml, "Initiator", &listing.owner);
                 write_owner(xml, "Owner", &listing.owner);
-                xml.text("StorageClass", entry.class.name());
-                xml.text("Initiated", &xml_date(entry.initiated));
+                xml.text("StorageClass", entry.storage_class.name());
+                xml.text("Initiated", &xml_date(entry.initiated_at));
                 write_checksum_algorithm_and_type(xml, entry.checksum);
             });
         }

@@ -1,7 +1,7 @@
 //! Handles the S3 ListObjectVersions call.
 
 use super::{
-    list_objects::write_class,
+    list_objects::write_storage_class,
     shared::{ListParameters, parse_version_id, write_checksum_algorithm_and_type, write_etag, write_owner},
 };
 use crate::{
@@ -29,29 +29,29 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         delimiter: list_parameters.delimiter.clone(),
         key_marker: Some(key_marker.to_owned()).filter(|marker| !marker.is_empty()),
         version_marker: parse_version_id(version_marker.filter(|marker| !marker.is_empty()))?,
-        max: list_parameters.max_entries,
+        entries_max: list_parameters.max_entries,
     };
 
     let list_object_versions::Response { page: listing, owner } =
-        list_object_versions::run(cx.cell(), &cx.caller()?, request).await?;
+        list_object_versions::run(cx.node(), &cx.caller()?, request).await?;
     Ok(Reply::xml(XmlWriter::document("ListVersionsResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
         xml.text("KeyMarker", &list_parameters.encode_key(key_marker));
         xml.text("VersionIdMarker", version_marker.unwrap_or_default());
-        if let Some(next) = &listing.next_marker {
-            xml.text("NextKeyMarker", &list_parameters.encode_key(&next.key));
+        if let Some(next_marker) = &listing.next_marker {
+            xml.text("NextKeyMarker", &list_parameters.encode_key(&next_marker.key));
             // Return the internal id even for the `null` version, so that the listing can continue at this position if
             // that version is deleted before the next page is requested.
             xml.optional_text(
                 "NextVersionIdMarker",
-                next.version.map(|id| version_id::format(ClientVersionId::Id(id))).as_deref(),
+                next_marker.version.map(|id| version_id::format(ClientVersionId::Id(id))).as_deref(),
             );
         }
 
         xml.value("IsTruncated", listing.next_marker.is_some());
         for entry in &listing.versions {
-            xml.parent_element(if entry.head.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
+            xml.parent_element(if entry.object_head.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
                 write_version(xml, &list_parameters, entry);
                 write_owner(xml, "Owner", &owner);
             });
@@ -66,12 +66,15 @@ fn write_version(xml: &mut XmlWriter, list_parameters: &ListParameters, entry: &
     xml.text("VersionId", &version_id::format(entry.version.client_version_id()));
     xml.value("IsLatest", entry.is_latest);
 
-    let Some(head) = &entry.head else {
+    let Some(object_head) = &entry.object_head else {
         return xml.text("LastModified", &xml_date(entry.version.id.written_at()));
     };
-    xml.text("LastModified", &xml_date(head.modified_at));
-    write_etag(xml, &head.etag);
-    write_checksum_algorithm_and_type(xml, head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)));
-    xml.value("Size", head.len);
-    write_class(xml, entry.class);
+    xml.text("LastModified", &xml_date(object_head.modified_at));
+    write_etag(xml, &object_head.etag);
+    write_checksum_algorithm_and_type(
+        xml,
+        object_head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)),
+    );
+    xml.value("Size", object_head.len);
+    write_storage_class(xml, entry.storage_class);
 }

@@ -1,7 +1,7 @@
 //! Handles the S3 ListObjects call. Also contains the code that it shares with ListObjectsV2 and ListObjectVersions.
 
 use super::shared::{ListParameters, write_checksum_algorithm_and_type, write_etag, write_owner};
-use crate::{context::RequestContext, error::Error, headers::RESTORED_UNTIL, reply::Reply, xml::XmlWriter};
+use crate::{context::RequestContext, error::Error, headers::REPORTED_RESTORE_EXPIRY, reply::Reply, xml::XmlWriter};
 use bulkhead_cell_index::{date::xml_date, storage_class::StorageClass};
 use bulkhead_cell_ops::{Owner, list_objects};
 
@@ -15,8 +15,8 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         xml.text("Marker", &list_parameters.encode_key(marker));
 
         // Without a delimiter S3 sends no NextMarker: clients use the last key.
-        if let Some(next) = listing.next_marker.as_deref().filter(|_| list_parameters.delimiter.is_some()) {
-            xml.text("NextMarker", &list_parameters.encode_key(next));
+        if let Some(next_marker) = listing.next_marker.as_deref().filter(|_| list_parameters.delimiter.is_some()) {
+            xml.text("NextMarker", &list_parameters.encode_key(next_marker));
         }
 
         xml.value("IsTruncated", listing.next_marker.is_some());
@@ -31,17 +31,17 @@ pub async fn list(
     list_parameters: &ListParameters,
     after: Option<String>,
 ) -> Result<list_objects::Response, Error> {
-    let ListParameters { max_entries: max, prefix, delimiter, .. } = list_parameters;
+    let ListParameters { max_entries, prefix, delimiter, .. } = list_parameters;
     let request = list_objects::Request {
         bucket: cx.bucket(),
         prefix: prefix.clone(),
         delimiter: delimiter.clone(),
         start_after: after.filter(|key| !key.is_empty()),
-        entries_max: *max,
+        entries_max: *max_entries,
     };
 
-    let listing = list_objects::run(cx.cell(), &cx.caller()?, request).await?;
-    Ok(list_objects::Response { next_marker: listing.next_marker.filter(|_| *max > 0), ..listing })
+    let listing = list_objects::run(cx.node(), &cx.caller()?, request).await?;
+    Ok(list_objects::Response { next_marker: listing.next_marker.filter(|_| *max_entries > 0), ..listing })
 }
 
 pub fn write_object(
@@ -61,19 +61,19 @@ pub fn write_object(
 
 /// Writes a listed object's fields except its key and owner.
 pub fn write_object_fields(xml: &mut XmlWriter, entry: &list_objects::Entry) {
-    xml.text("LastModified", &xml_date(entry.modified));
+    xml.text("LastModified", &xml_date(entry.modified_at));
     write_etag(xml, &entry.etag);
     write_checksum_algorithm_and_type(xml, entry.checksum);
     xml.value("Size", entry.len);
-    write_class(xml, entry.class);
+    write_storage_class(xml, entry.storage_class);
 }
 
-pub fn write_class(xml: &mut XmlWriter, class: StorageClass) {
+pub fn write_storage_class(xml: &mut XmlWriter, class: StorageClass) {
     xml.text("StorageClass", class.name());
     if class.is_archival() {
         xml.parent_element("RestoreStatus", |xml| {
             xml.value("IsRestoreInProgress", false);
-            xml.text("RestoreExpiryDate", &xml_date(RESTORED_UNTIL));
+            xml.text("RestoreExpiryDate", &xml_date(REPORTED_RESTORE_EXPIRY));
         });
     }
 }
@@ -92,10 +92,10 @@ mod tests {
         let entry = list_objects::Entry {
             key: "a&b".to_owned(),
             len: 5,
-            etag: Etag { md5: [0xab; 16], parts: None },
-            modified: Timestamp(784_111_777_123),
+            etag: Etag { md5: [0xab; 16], part_count: None },
+            modified_at: Timestamp(784_111_777_123),
             checksum: None,
-            class: StorageClass::Standard,
+            storage_class: StorageClass::Standard,
         };
 
         let list_parameters = ListParameters::from_query(&Query::default(), "max-keys").expect("valid");

@@ -7,17 +7,17 @@
 use super::notifications;
 use crate::{
     S3Api, SECURITY_TOKEN,
+    condition_values::RequestConditionValues,
     context::RequestContext,
     error::{Code, Error},
     head::RequestHead,
     reply::{Reply, ReplyContent},
     signature::{RequestSignature, keys::RequestCredentials},
-    values::RequestConditionValues,
 };
 use bulkhead_cell_index::notification::EventFilter;
 use bulkhead_cell_limits::{
     REQUEST_TIMEOUT,
-    notifications::{LISTENER_PING_MAX, LISTENER_POLL_INTERVAL},
+    notifications::{LISTENER_PING_INTERVAL_MAX, LISTENER_POLL_INTERVAL},
 };
 use bulkhead_cell_ops::{
     Requester,
@@ -33,32 +33,39 @@ use tokio::{
     time::sleep,
 };
 
-const PING: &str = "{\"Records\":[]}\n";
-/// Events that only MinIO has. `mc` asks for some of them by default.
-const MINIO_ONLY_EVENTS: &[&str] =
+const PING_LINE: &str = "{\"Records\":[]}\n";
+/// The name prefixes of event types that only MinIO has. They are ignored, because `mc` asks for some of them by
+/// default.
+const MINIO_ONLY_EVENT_PREFIXES: &[&str] =
     &["s3:ObjectAccessed:", "s3:ObjectTransition:", "s3:BucketCreated", "s3:BucketRemoved", "s3:Scanner:"];
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (filter, ping_interval) = parse_query(&cx.head.query)?;
     let signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
-    let listener = Listener::open(cx.cell(), &cx.caller()?, cx.bucket(), filter).await?;
+    let listener = Listener::open(cx.node(), &cx.caller()?, cx.bucket(), filter).await?;
     let (line_sender, mut line_receiver) = mpsc::channel(1);
     let (error_sender, error_receiver) = oneshot::channel::<Error>();
-    let client = Client { api: Arc::clone(&cx.api), head: Arc::clone(&cx.head), signature, ping_interval, line_sender };
-    let tasks = &cx.cell().env.tasks;
-    let draining = tasks.drain_token();
-    let stopping = tasks.stop_token();
+    let client = EventStreamClient {
+        api: Arc::clone(&cx.api),
+        head: Arc::clone(&cx.head),
+        signature,
+        ping_interval,
+        line_sender,
+    };
+    let tasks = &cx.node().env.tasks;
+    let drain_token = tasks.drain_token();
+    let stop_token = tasks.stop_token();
 
-    // Serve the listener in a separate task. Its lease must be renewed even while the client is not reading, and the
-    // connection does not poll the body during that time.
+    // Serve the listener in a separate task. The listener's lease (its registration, which expires) must be renewed
+    // even while the client is not reading, and the connection does not poll the body during that time.
     tasks.spawn("listener", async move {
         let serve = async move {
             let outcome = tokio::select! {
                 biased;
                 () = client.line_sender.closed() => Ok(()),
-                () = draining.cancelled() => Err(Error::new(Code::ServiceUnavailable, "The node is stopping.")),
-                error = listener.keep_alive() => Err(error.into()),
-                outcome = client.forward(&listener) => outcome,
+                () = drain_token.cancelled() => Err(Error::new(Code::ServiceUnavailable, "The node is stopping.")),
+                error = listener.renew_lease_periodically() => Err(error.into()),
+                outcome = client.forward_events(&listener) => outcome,
             };
 
             if let Err(error) = outcome {
@@ -70,15 +77,15 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
             listener.close().await;
         };
 
-        stopping.run_until_cancelled(serve).await;
+        stop_token.run_until_cancelled(serve).await;
     });
 
-    let last_line = async {
+    let final_error_line = async {
         let Error { code, message, .. } = error_receiver.await.unwrap_or_else(|_| Code::ServiceUnavailable.into());
         format!("The stream of events has ended. {}: {message}\n", code.name())
     };
 
-    let body = stream::poll_fn(move |task_cx| line_receiver.poll_recv(task_cx)).chain(stream::once(last_line));
+    let body = stream::poll_fn(move |task_cx| line_receiver.poll_recv(task_cx)).chain(stream::once(final_error_line));
     let content = ReplyContent::Stream(Box::pin(body.map(|lines| Ok(Bytes::from(lines)))));
     let reply = Reply { content, ..Reply::empty(StatusCode::OK) };
     Ok(reply.with_header(header::CONTENT_TYPE, "text/event-stream").with_header(header::CACHE_CONTROL, "no-cache"))
@@ -87,7 +94,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 /// Parses the event filter and the ping interval. Pings are lines without events that keep an idle connection open.
 pub(super) fn parse_query(query: &Query) -> Result<(EventFilter, Duration), Error> {
     let events = query.iter().filter(|(name, _)| *name == "events").map(|(_, event)| event);
-    let events = events.filter(|event| !MINIO_ONLY_EVENTS.iter().any(|prefix| event.starts_with(prefix)));
+    let events = events.filter(|event| !MINIO_ONLY_EVENT_PREFIXES.iter().any(|prefix| event.starts_with(prefix)));
     let [prefix, suffix] = ["prefix", "suffix"].map(|name| query.get(name).unwrap_or_default().to_owned());
     let filter = notifications::build_filter(events, prefix, suffix)?;
     if filter.kinds.is_empty() {
@@ -98,8 +105,8 @@ pub(super) fn parse_query(query: &Query) -> Result<(EventFilter, Duration), Erro
     }
 
     let ping_interval = match query.get("ping").map(str::parse) {
-        None => LISTENER_PING_MAX,
-        Some(Ok(seconds @ 1..)) => Duration::from_secs(seconds).min(LISTENER_PING_MAX),
+        None => LISTENER_PING_INTERVAL_MAX,
+        Some(Ok(seconds @ 1..)) => Duration::from_secs(seconds).min(LISTENER_PING_INTERVAL_MAX),
         Some(_) => {
             return Err(Error::new(Code::InvalidArgument, "The parameter ping must be a positive number of seconds."));
         }
@@ -108,7 +115,7 @@ pub(super) fn parse_query(query: &Query) -> Result<(EventFilter, Duration), Erro
     Ok((filter, ping_interval))
 }
 
-struct Client {
+struct EventStreamClient {
     api: Arc<S3Api>,
     head: Arc<RequestHead>,
     signature: RequestSignature,
@@ -116,21 +123,21 @@ struct Client {
     line_sender: mpsc::Sender<String>,
 }
 
-impl Client {
+impl EventStreamClient {
     /// Sends events as fast as the client reads them, until it disconnects.
-    async fn forward(&self, listener: &Listener) -> Result<(), Error> {
+    async fn forward_events(&self, listener: &Listener) -> Result<(), Error> {
         let clock = &self.api.cell.env.clock;
         let mut cursor = Cursor::default();
         let mut next_ping_at = clock.now();
         while let Ok(permit) = self.line_sender.reserve().await {
             let (lines, batch) = listener.read(self.requester().await?, &mut cursor)?;
             if !lines.is_empty() || clock.now() >= next_ping_at {
-                permit.send(if lines.is_empty() { PING.to_owned() } else { lines });
+                permit.send(if lines.is_empty() { PING_LINE.to_owned() } else { lines });
                 next_ping_at = clock.now() + self.ping_interval;
             }
 
             let has_more = batch.is_full();
-            listener.delete(batch).await?;
+            listener.delete_sent_events(batch).await?;
             if !has_more {
                 sleep(LISTENER_POLL_INTERVAL).await;
             }
@@ -142,7 +149,7 @@ impl Client {
     /// Returns the signer of the request with its current policies. Fails if its credentials or its presigned URL are
     /// no longer valid.
     async fn requester(&self) -> Result<Requester, Error> {
-        let S3Api { cell, access_keys: keys, policy_cache: policies, .. } = &*self.api;
+        let S3Api { cell, access_keys, policy_cache, .. } = &*self.api;
         let wall_time = cell.env.clock.wall_time();
         let now = cell.env.clock.now();
         if !self.head.headers.contains_key(header::AUTHORIZATION) {
@@ -150,16 +157,16 @@ impl Client {
         }
 
         let credentials = RequestCredentials {
-            key: &self.signature.access_key,
+            access_key_id: &self.signature.access_key,
             session_token: self.head.header_text(SECURITY_TOKEN)?,
             account: None,
         };
 
-        let (signer, _) = keys.find(credentials, wall_time, now, now + REQUEST_TIMEOUT).await?;
+        let (signer, _) = access_keys.find(credentials, wall_time, now, now + REQUEST_TIMEOUT).await?;
         let head = Arc::clone(&self.head);
         let web_identity = signer.web_identity.clone();
         let region = Arc::clone(&cell.region);
-        let values = Box::new(RequestConditionValues {
+        let condition_values = Box::new(RequestConditionValues {
             head,
             xml_body: Bytes::new(),
             time: wall_time,
@@ -171,8 +178,8 @@ impl Client {
         Ok(Requester {
             identity: signer.identity.clone(),
             caller_policies: signer.policies.clone(),
-            condition_values: values,
-            policy_cache: policies.clone(),
+            condition_values,
+            policy_cache: policy_cache.clone(),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Parses and writes the headers and documents for retention, legal holds and bucket Object Lock.
 
 use super::{
-    read::lock_attributes,
+    read::object_lock_attributes,
     shared::{bucket_settings, change_bucket, change_object},
 };
 use crate::{
@@ -26,33 +26,33 @@ pub async fn get_configuration(cx: &mut RequestContext) -> Result<Reply, Error> 
     Ok(Reply::xml(write_configuration(lock.default_retention)))
 }
 
-/// PutObjectLockConfiguration: switches object lock on, and sets the retention of new objects.
+/// PutObjectLockConfiguration: enables Object Lock and sets the default retention for new objects.
 pub async fn put_configuration(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let default = parse_configuration(&cx.xml_body)?;
-    change_bucket(cx, Call::PutObjectLockConfiguration, BucketChange::ObjectLock { default_retention: default }).await
+    let default_retention = parse_configuration(&cx.buffered_body)?;
+    change_bucket(cx, Call::PutObjectLockConfiguration, BucketChange::ObjectLock { default_retention }).await
 }
 
 /// GetObjectLegalHold.
 pub async fn get_legal_hold(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let status = if lock_attributes(cx).await?.has_legal_hold { "ON" } else { "OFF" };
+    let status = if object_lock_attributes(cx).await?.has_legal_hold { "ON" } else { "OFF" };
     Ok(Reply::xml(XmlWriter::document("LegalHold", |xml| xml.text("Status", status))))
 }
 
 /// PutObjectLegalHold.
 pub async fn put_legal_hold(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let hold = parse_legal_hold(&cx.xml_body)?;
-    change_object(cx, Call::PutObjectLegalHold, ObjectChange::LegalHold(hold)).await
+    let has_legal_hold = parse_legal_hold(&cx.buffered_body)?;
+    change_object(cx, Call::PutObjectLegalHold, ObjectChange::LegalHold(has_legal_hold)).await
 }
 
 /// GetObjectRetention.
 pub async fn get_retention(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let retention = lock_attributes(cx).await?.retention.ok_or(Code::NoSuchObjectLockConfiguration)?;
+    let retention = object_lock_attributes(cx).await?.retention.ok_or(Code::NoSuchObjectLockConfiguration)?;
     Ok(Reply::xml(write_retention(retention)))
 }
 
 /// PutObjectRetention.
 pub async fn put_retention(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let retention = parse_retention(&cx.xml_body)?;
+    let retention = parse_retention(&cx.buffered_body)?;
     let bypass_governance = requests_governance_bypass(&cx.head)?;
     change_object(cx, Call::PutObjectRetention, ObjectChange::Retention { retention, bypass_governance }).await
 }
@@ -89,13 +89,13 @@ pub fn from_headers(head: &RequestHead) -> Result<VersionAttributes, Error> {
         }
     };
 
-    let legal_hold = match head.header_text(LEGAL_HOLD_HEADER)? {
+    let has_legal_hold = match head.header_text(LEGAL_HOLD_HEADER)? {
         None | Some("OFF") => false,
         Some("ON") => true,
         Some(_) => return Err(Error::new(Code::InvalidArgument, "Legal Hold must be either of 'ON' or 'OFF'")),
     };
 
-    Ok(VersionAttributes { retention, has_legal_hold: legal_hold, ..VersionAttributes::default() })
+    Ok(VersionAttributes { retention, has_legal_hold, ..VersionAttributes::default() })
 }
 
 /// Whether the client asks to ignore governance retention.
@@ -106,7 +106,7 @@ pub fn requests_governance_bypass(head: &RequestHead) -> Result<bool, Error> {
 /// Parses `<Retention>`. An empty element removes the retention.
 pub fn parse_retention(document: &[u8]) -> Result<Option<Retention>, Error> {
     let retention = Element::parse(document, "Retention")?;
-    reject_event_hold(&retention)?;
+    reject_event_based_retention(&retention)?;
     retention.reject_unknown_children(&["Mode", "RetainUntilDate"])?;
     match (retention.child_text("Mode")?, retention.child_text("RetainUntilDate")?) {
         (None, None) => Ok(None),
@@ -120,7 +120,7 @@ pub fn parse_retention(document: &[u8]) -> Result<Option<Retention>, Error> {
 }
 
 /// Rejects event-based retention, which S3 supports but Bulkhead does not.
-fn reject_event_hold(element: &Element) -> Result<(), Error> {
+fn reject_event_based_retention(element: &Element) -> Result<(), Error> {
     match element.children.iter().find(|child| child.name.contains("EventHold")) {
         None => Ok(()),
         Some(hold) => Err(Error::new(Code::NotImplemented, format!("{} is not implemented.", hold.name))),
@@ -145,7 +145,7 @@ pub fn parse_legal_hold(document: &[u8]) -> Result<bool, Error> {
     }
 }
 
-/// Reads `<ObjectLockConfiguration>`: the default retention, if it has one.
+/// Parses `<ObjectLockConfiguration>` and returns its default retention, if it has one.
 pub fn parse_configuration(document: &[u8]) -> Result<Option<DefaultRetention>, Error> {
     let configuration = Element::parse(document, "ObjectLockConfiguration")?;
     configuration.reject_unknown_children(&["ObjectLockEnabled", "Rule"])?;
@@ -155,16 +155,16 @@ pub fn parse_configuration(document: &[u8]) -> Result<Option<DefaultRetention>, 
 
     let Some(rule) = configuration.children_named("Rule").next() else { return Ok(None) };
     rule.reject_unknown_children(&["DefaultRetention"])?;
-    let default = rule
+    let default_retention = rule
         .children_named("DefaultRetention")
         .next()
         .ok_or_else(|| malformed_xml("a Rule needs a DefaultRetention"))?;
-    reject_event_hold(default)?;
-    default.reject_unknown_children(&["Mode", "Days", "Years"])?;
+    reject_event_based_retention(default_retention)?;
+    default_retention.reject_unknown_children(&["Mode", "Days", "Years"])?;
 
-    let mode = default.child_text("Mode")?.and_then(|text| parse_mode(text.trim()));
+    let mode = default_retention.child_text("Mode")?.and_then(|text| parse_mode(text.trim()));
     let mode = mode.ok_or_else(|| malformed_xml("Mode must be GOVERNANCE or COMPLIANCE"))?;
-    let parse_period = |name: &'static str, max: u32| match default.child_text(name)? {
+    let parse_period = |name: &'static str, max: u32| match default_retention.child_text(name)? {
         None => Ok(None),
         Some(text) => {
             let number = text.trim().parse().ok().filter(|number| (1..=max).contains(number));
@@ -183,14 +183,14 @@ pub fn parse_configuration(document: &[u8]) -> Result<Option<DefaultRetention>, 
     Ok(Some(DefaultRetention { mode, period }))
 }
 
-pub fn write_configuration(default: Option<DefaultRetention>) -> String {
+pub fn write_configuration(default_retention: Option<DefaultRetention>) -> String {
     XmlWriter::document("ObjectLockConfiguration", |xml| {
         xml.text("ObjectLockEnabled", "Enabled");
-        if let Some(default) = default {
+        if let Some(default_retention) = default_retention {
             xml.parent_element("Rule", |xml| {
                 xml.parent_element("DefaultRetention", |xml| {
-                    xml.text("Mode", mode_name(default.mode));
-                    match default.period {
+                    xml.text("Mode", mode_name(default_retention.mode));
+                    match default_retention.period {
                         RetentionPeriod::Days(days) => xml.value("Days", days),
                         RetentionPeriod::Years(years) => xml.value("Years", years),
                     }
@@ -237,24 +237,28 @@ mod tests {
 
     #[test]
     fn retention_needs_a_mode_and_a_date() {
-        let mode = "x-amz-object-lock-mode";
-        let until = "x-amz-object-lock-retain-until-date";
-        let read =
+        let mode_header = "x-amz-object-lock-mode";
+        let until_header = "x-amz-object-lock-retain-until-date";
+        let parse_headers =
             |headers: &[(&str, &str)]| from_headers(&test_head("PUT", "/b/k", headers)).map_err(|error| error.code);
-        let attributes = read(&[(mode, "COMPLIANCE"), (until, "2030-01-01T00:00:00.000Z")]).expect("valid");
+        let attributes =
+            parse_headers(&[(mode_header, "COMPLIANCE"), (until_header, "2030-01-01T00:00:00.000Z")]).expect("valid");
         let expected = Retention { mode: RetentionMode::Compliance, until: Timestamp(1_893_456_000_000) };
         assert_eq!(attributes.retention, Some(expected));
 
         for headers in [
-            &[(mode, "COMPLIANCE")][..],
-            &[(until, "2030-01-01T00:00:00Z")],
-            &[(mode, "strict"), (until, "2030-01-01T00:00:00Z")],
+            &[(mode_header, "COMPLIANCE")][..],
+            &[(until_header, "2030-01-01T00:00:00Z")],
+            &[(mode_header, "strict"), (until_header, "2030-01-01T00:00:00Z")],
             &[("x-amz-object-lock-legal-hold", "maybe")],
         ] {
-            assert_eq!(read(headers), Err(Code::InvalidArgument), "{headers:?}");
+            assert_eq!(parse_headers(headers), Err(Code::InvalidArgument), "{headers:?}");
         }
 
-        assert_eq!(read(&[(mode, "COMPLIANCE"), (until, "tomorrow")]), Err(Code::InvalidRequest));
+        assert_eq!(
+            parse_headers(&[(mode_header, "COMPLIANCE"), (until_header, "tomorrow")]),
+            Err(Code::InvalidRequest)
+        );
         let document = b"<Retention><Mode>GOVERNANCE</Mode></Retention>";
         assert_eq!(parse_retention(document).expect_err("no date").code, Code::MalformedXML);
         assert_eq!(parse_retention(b"<Retention/>").expect("an empty element removes the retention"), None);

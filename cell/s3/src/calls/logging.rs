@@ -19,15 +19,15 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     Ok(Reply::xml(write(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
 }
 
-/// PutBucketLogging. An empty status switches logging off.
+/// PutBucketLogging. An empty `<BucketLoggingStatus>` element disables logging.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(read(&cx.xml_body)?)).await
+    change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(read(&cx.buffered_body)?)).await
 }
 
 pub(super) fn read(document: &[u8]) -> Result<Option<LoggingConfig>, Error> {
-    let status = Element::parse(document, "BucketLoggingStatus")?;
-    status.reject_unknown_children(&["LoggingEnabled"])?;
-    let Some(logging_element) = single_child(&status, "LoggingEnabled")? else { return Ok(None) };
+    let logging_status = Element::parse(document, "BucketLoggingStatus")?;
+    logging_status.reject_unknown_children(&["LoggingEnabled"])?;
+    let Some(logging_element) = single_child(&logging_status, "LoggingEnabled")? else { return Ok(None) };
     logging_element.reject_unknown_children(&[
         "TargetBucket",
         "TargetPrefix",
@@ -41,7 +41,7 @@ pub(super) fn read(document: &[u8]) -> Result<Option<LoggingConfig>, Error> {
         ));
     }
 
-    let target = logging_element
+    let target_bucket = logging_element
         .child_text("TargetBucket")?
         .ok_or_else(|| malformed_xml("LoggingEnabled needs a TargetBucket"))?;
     let prefix = logging_element
@@ -53,7 +53,7 @@ pub(super) fn read(document: &[u8]) -> Result<Option<LoggingConfig>, Error> {
     }
 
     let key_format = single_child(logging_element, "TargetObjectKeyFormat")?.map(parse_key_format).transpose()?;
-    Ok(Some(LoggingConfig { target_bucket: target.to_owned(), prefix: prefix.to_owned(), key_format }))
+    Ok(Some(LoggingConfig { target_bucket: target_bucket.to_owned(), prefix: prefix.to_owned(), key_format }))
 }
 
 /// Returns the child element called `name`, if any. Fails if there is more than one.
@@ -79,9 +79,9 @@ fn parse_key_format(format: &Element) -> Result<LogKeyFormat, Error> {
 
 pub(super) fn write(logging: Option<&LoggingConfig>) -> String {
     XmlWriter::document("BucketLoggingStatus", |xml| {
-        let Some(LoggingConfig { target_bucket: target, prefix, key_format }) = logging else { return };
+        let Some(LoggingConfig { target_bucket, prefix, key_format }) = logging else { return };
         xml.parent_element("LoggingEnabled", |xml| {
-            xml.text("TargetBucket", target);
+            xml.text("TargetBucket", target_bucket);
             xml.text("TargetPrefix", prefix);
             let Some(format) = key_format else { return };
             let write_partitioned = |xml: &mut XmlWriter, date_source| {
@@ -111,8 +111,8 @@ mod tests {
             ("<TargetPrefix/><TargetObjectKeyFormat/>", Code::MalformedXML),
             ("<TargetPrefix/></LoggingEnabled><LoggingEnabled>", Code::MalformedXML),
         ] {
-            let enabled = format!("<LoggingEnabled><TargetBucket>t</TargetBucket>{extra_xml}</LoggingEnabled>");
-            let document = format!("<BucketLoggingStatus>{enabled}</BucketLoggingStatus>");
+            let logging_xml = format!("<LoggingEnabled><TargetBucket>t</TargetBucket>{extra_xml}</LoggingEnabled>");
+            let document = format!("<BucketLoggingStatus>{logging_xml}</BucketLoggingStatus>");
             assert_eq!(read(document.as_bytes()).expect_err(extra_xml).code, code, "{extra_xml}");
         }
     }

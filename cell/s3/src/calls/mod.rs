@@ -40,7 +40,6 @@ mod logging;
 mod not_implemented;
 mod notifications;
 mod ownership_controls;
-pub mod page;
 mod policy;
 mod post_object;
 mod public_access;
@@ -56,8 +55,9 @@ mod upload_part;
 mod upload_part_copy;
 mod versioning;
 mod website;
+pub mod website_page;
 
-pub use copy_object::parse_source_name;
+pub use copy_object::parse_copy_source_header;
 pub use read::head_object_for_call;
 
 use super::{context::RequestContext, error::Error, kms, query, reply::Reply, sns, sqs};

@@ -46,7 +46,7 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     let skip_validation =
         cx.head.header_text(SKIP_VALIDATION_HEADER)?.unwrap_or("false").to_ascii_lowercase().parse::<bool>();
     let sends_test_event = !skip_validation.map_err(|_| head::invalid_header(SKIP_VALIDATION_HEADER))?;
-    let change = BucketChange::Notifications { rules: read(&cx.xml_body)?, sends_test_event };
+    let change = BucketChange::Notifications { rules: read(&cx.buffered_body)?, sends_test_event };
     change_bucket(cx, Call::PutBucketNotificationConfiguration, change).await
 }
 
@@ -93,19 +93,22 @@ pub(super) fn read(document: &[u8]) -> Result<NotificationRules, Error> {
 
 fn parse_rule(
     element: &Element,
-    destination_element: &str,
+    destination_element_name: &str,
     build_destination: fn(String) -> MessageDestination,
 ) -> Result<NotificationRule, Error> {
-    element.reject_unknown_children(&["Id", destination_element, "Event", "Filter"])?;
+    element.reject_unknown_children(&["Id", destination_element_name, "Event", "Filter"])?;
     let events: Vec<_> = element.children_named("Event").map(|event| event.text.trim().to_owned()).collect();
-    let Some(arn) = element.child_text(destination_element)?.map(str::trim).filter(|_| !events.is_empty()) else {
-        return Err(malformed_xml(&format!("{} needs a {destination_element} and at least one Event", element.name)));
+    let Some(arn) = element.child_text(destination_element_name)?.map(str::trim).filter(|_| !events.is_empty()) else {
+        return Err(malformed_xml(&format!(
+            "{} needs a {destination_element_name} and at least one Event",
+            element.name
+        )));
     };
-    let original = OriginalRule { arn: arn.to_owned(), events, filter: parse_filter_rules(element)? };
+    let original_rule = OriginalRule { arn: arn.to_owned(), events, filter: parse_filter_rules(element)? };
 
     // As in S3, filter values are URL-encoded, like the object keys in event messages.
     let decoded_filter_value = |name: &str| {
-        let value = original
+        let value = original_rule
             .filter
             .iter()
             .find(|(rule_name, _)| rule_name == name)
@@ -116,7 +119,7 @@ fn parse_rule(
     };
 
     let filter = build_filter(
-        original.events.iter().map(String::as_str),
+        original_rule.events.iter().map(String::as_str),
         decoded_filter_value("Prefix")?,
         decoded_filter_value("Suffix")?,
     )?;
@@ -125,12 +128,12 @@ fn parse_rule(
         Some(id) if id.len() > RULE_ID_BYTES_MAX => {
             return Err(invalid_argument(format!("The ID of a rule can have at most {RULE_ID_BYTES_MAX} bytes.")));
         }
-        Some("") | None => generated_id(&original),
+        Some("") | None => generated_id(&original_rule),
         Some(id) => id.to_owned(),
     };
 
-    let name = arn.rsplit(':').next().unwrap_or_default();
-    Ok(NotificationRule { id, destination: build_destination(name.to_owned()), filter, original })
+    let destination_name = arn.rsplit(':').next().unwrap_or_default();
+    Ok(NotificationRule { id, destination: build_destination(destination_name.to_owned()), filter, original_rule })
 }
 
 fn parse_filter_rules(rule: &Element) -> Result<Tags, Error> {
@@ -138,9 +141,9 @@ fn parse_filter_rules(rule: &Element) -> Result<Tags, Error> {
     let Some(filter) = single_child(rule, "Filter")? else { return Ok(rules) };
     filter.reject_unknown_children(&["S3Key"])?;
 
-    let Some(key) = single_child(filter, "S3Key")? else { return Ok(rules) };
-    key.reject_unknown_children(&["FilterRule"])?;
-    for rule in &key.children {
+    let Some(s3_key_element) = single_child(filter, "S3Key")? else { return Ok(rules) };
+    s3_key_element.reject_unknown_children(&["FilterRule"])?;
+    for rule in &s3_key_element.children {
         rule.reject_unknown_children(&["Name", "Value"])?;
         let (name, value) = rule
             .child_text("Name")?
@@ -200,19 +203,19 @@ fn not_implemented(service: &str) -> Error {
 
 pub(super) fn write(rules: &NotificationRules) -> String {
     XmlWriter::document("NotificationConfiguration", |xml| {
-        for NotificationRule { id, destination, original, .. } in &rules.0 {
-            let destination_element = match destination {
+        for NotificationRule { id, destination, original_rule, .. } in &rules.0 {
+            let destination_element_name = match destination {
                 MessageDestination::Queue(_) => "Queue",
                 MessageDestination::Topic(_) => "Topic",
             };
 
-            xml.parent_element(&format!("{destination_element}Configuration"), |xml| {
+            xml.parent_element(&format!("{destination_element_name}Configuration"), |xml| {
                 xml.text("Id", id);
-                xml.text(destination_element, &original.arn);
-                original.events.iter().for_each(|event| xml.text("Event", event));
-                if !original.filter.is_empty() {
+                xml.text(destination_element_name, &original_rule.arn);
+                original_rule.events.iter().for_each(|event| xml.text("Event", event));
+                if !original_rule.filter.is_empty() {
                     xml.parent_element("Filter", |xml| {
-                        xml.parent_element("S3Key", |xml| write_filter_rules(xml, &original.filter))
+                        xml.parent_element("S3Key", |xml| write_filter_rules(xml, &original_rule.filter))
                     });
                 }
             });
@@ -229,7 +232,8 @@ fn write_filter_rules(xml: &mut XmlWriter, rules: &Tags) {
     }
 }
 
-/// Derives the id of a rule that has none. The hashed text is frozen, so that putting a rule again keeps its id.
+/// Derives an id for a rule that has none. The hashed text, including the former type name `StatedRule`, must never
+/// change, so that storing the same rule again gives the same id.
 fn generated_id(OriginalRule { arn, events, filter }: &OriginalRule) -> String {
     let text = format!("StatedRule {{ arn: {arn:?}, events: {events:?}, filter: {filter:?} }}");
     hex::encode(&Sha256::digest(text)[..16])

@@ -24,9 +24,9 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     })))
 }
 
-/// PutBucketOwnershipControls: switches ACLs on or off. The bucket's owner owns all its objects in any case.
+/// PutBucketOwnershipControls: enables or disables ACLs. With either setting, the bucket's owner owns all its objects.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let controls = Element::parse(&cx.xml_body, "OwnershipControls")?;
+    let controls = Element::parse(&cx.buffered_body, "OwnershipControls")?;
     controls.reject_unknown_children(&["Rule"])?;
     let rule = controls.children_named("Rule").next().ok_or_else(|| malformed_xml("Rule is missing"))?;
     let name = rule.child_text("ObjectOwnership")?.ok_or_else(|| malformed_xml("a Rule needs an ObjectOwnership"))?;
@@ -43,8 +43,8 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     }
 
     let change = match ownership {
-        // Use `OwnershipControls` instead of the newer `ObjectOwnership` variant, because nodes that run older builds
-        // can decode it.
+        // `OwnershipControls(true)` disables ACLs. It is used instead of the equivalent, newer `Ownership` variant,
+        // which nodes that run older builds cannot decode.
         ObjectOwnership::BucketOwnerEnforced => BucketChange::OwnershipControls(true),
         ownership @ ObjectOwnership::BucketOwnerPreferred => BucketChange::Ownership(ownership),
     };

@@ -7,7 +7,7 @@ use crate::{
     reply::Reply,
     xml::XmlWriter,
 };
-use bulkhead_cell_index::{command::BucketChange, format::LOGGING_MIN_FORMAT};
+use bulkhead_cell_index::{command::BucketChange, format::ACCESS_LOGGING_MIN_FORMAT};
 use bulkhead_cell_limits::BUCKET_POLICY_BYTES_MAX;
 use bulkhead_cell_ops::{OpError, identities::IdentityError, policies, principals};
 use bulkhead_policy::Policy;
@@ -18,7 +18,7 @@ use http::header;
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let stored_policy =
         bucket_settings(cx, Call::GetBucketPolicy).await?.access.policy.ok_or(Code::NoSuchBucketPolicy)?;
-    let policy = principals::render_policy(cx.cell(), &cx.caller()?, &stored_policy).await?;
+    let policy = principals::render_policy(cx.node(), &cx.caller()?, &stored_policy).await?;
     Ok(Reply::xml(policy).with_header(header::CONTENT_TYPE, "application/json"))
 }
 
@@ -32,13 +32,13 @@ pub async fn status(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketPolicy: validates the new policy and replaces the existing one.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let policy = parse_policy(&cx.xml_body, &cx.bucket())?;
-    // This also checks the caller's permission. It comes first, so that the errors below cannot reveal the bucket's
-    // settings to an unauthorised caller.
+    let policy = parse_policy(&cx.buffered_body, &cx.bucket())?;
+    // Reading the settings also checks the caller's permission. Do it first, so that the errors below cannot reveal the
+    // bucket's settings to an unauthorised caller.
     let access = bucket_settings(cx, Call::PutBucketPolicy).await?.access;
     let previous_policy = access.policy.as_deref().unwrap_or_default();
 
-    let stored_policy = principals::resolve_for_storage(cx.cell(), &cx.caller()?, &policy, previous_policy)
+    let stored_policy = principals::to_stored_form_with_lookup(cx.node(), &cx.caller()?, &policy, previous_policy)
         .await
         .map_err(|error| match error {
             OpError::Identity(IdentityError::MalformedPolicy(reason)) => Error::new(Code::MalformedPolicy, reason),
@@ -47,12 +47,12 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
 
     // Accept the log delivery principal only after all nodes have been upgraded. An older node could not parse the
     // policy, and would reject every request to the bucket.
-    if policy.uses_log_delivery() && cx.cell().index.replica().format_version() < LOGGING_MIN_FORMAT {
+    if policy.uses_log_delivery() && cx.node().index.replica().format_version() < ACCESS_LOGGING_MIN_FORMAT {
         let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";
         return Err(Error::new(Code::ServiceUnavailable, message));
     }
 
-    policies::check_supported_by_format(&policy, cx.cell().index.replica().format_version())?;
+    policies::check_supported_by_format(&policy, cx.node().index.replica().format_version())?;
     if policy.is_public() && access.public_access_block.is_some_and(|block| block.block_public_policy) {
         let message = "Public policies are blocked by the bucket's BlockPublicPolicy setting. Use PutPublicAccessBlock \
             to change the setting.";

@@ -27,19 +27,26 @@ const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').re
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let missing_form_error =
         || Error::new(Code::PreconditionFailed, "Bucket POST must be of the enclosure-type multipart/form-data");
-    let conditions =
-        cx.form.as_ref().ok_or_else(missing_form_error)?.check_policy(&cx.bucket(), cx.cell().env.clock.wall_time())?;
-    let declaration = BodyDeclaration::from_headers(&cx.head)?.with_default_checksum();
-    let mut body = object_body(cx.body.take(), cx.meter()?, declaration, None)?;
-    body.stream = enforce_size_range(body.stream, conditions.allowed_bytes);
+    let file_constraints =
+        cx.form.as_ref().ok_or_else(missing_form_error)?.check_policy(&cx.bucket(), cx.node().env.clock.wall_time())?;
+    let body_declaration = BodyDeclaration::from_headers(&cx.head)?.with_default_checksum();
+    let mut body = object_body(cx.body.take(), cx.meter()?, body_declaration, None)?;
+    body.stream = enforce_size_range(body.stream, file_constraints.allowed_size_range);
 
     let headers = content_headers(&cx.head)?;
     let attributes = parse_attributes(cx)?;
-    let condition = Default::default();
-    let encryption = encryption::parse_requested(&cx.head)?;
-    let request =
-        put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, attributes, encryption, body };
-    let result = put_object::run(cx.cell(), &cx.caller()?, request).await?;
+    let write_condition = Default::default();
+    let encryption = encryption::parse_requested_encryption(&cx.head)?;
+    let request = put_object::Request {
+        bucket: cx.bucket(),
+        key: cx.key(),
+        headers,
+        condition: write_condition,
+        attributes,
+        encryption,
+        body,
+    };
+    let result = put_object::run(cx.node(), &cx.caller()?, request).await?;
     let etag = format!("\"{}\"", etag::format(&result.etag));
 
     let reply = encryption::with_encryption_headers(
@@ -92,22 +99,22 @@ fn location(head: &RequestHead) -> String {
 
 /// Wraps the body so that it fails if the file is smaller or larger than the policy allows. The file's length is not
 /// known until it has been read.
-fn enforce_size_range(body: BodyStream, allowed_bytes: RangeInclusive<u64>) -> BodyStream {
+fn enforce_size_range(body: BodyStream, allowed_size_range: RangeInclusive<u64>) -> BodyStream {
     Box::pin(stream::unfold(Some((body, 0)), move |state| {
-        let allowed_bytes = allowed_bytes.clone();
+        let allowed_size_range = allowed_size_range.clone();
         async move {
             let (mut body, received_bytes) = state?;
             match body.next().await {
-                Some(Ok(bytes)) if received_bytes + bytes.len() as u64 > *allowed_bytes.end() => {
-                    Some((Err(BodyError::TooLarge { max: *allowed_bytes.end() }), None))
+                Some(Ok(bytes)) if received_bytes + bytes.len() as u64 > *allowed_size_range.end() => {
+                    Some((Err(BodyError::TooLarge { max: *allowed_size_range.end() }), None))
                 }
                 Some(Ok(bytes)) => {
                     let received_bytes = received_bytes + bytes.len() as u64;
                     Some((Ok(bytes), Some((body, received_bytes))))
                 }
                 Some(Err(error)) => Some((Err(error), None)),
-                None if received_bytes < *allowed_bytes.start() => {
-                    Some((Err(BodyError::TooSmall { min: *allowed_bytes.start() }), None))
+                None if received_bytes < *allowed_size_range.start() => {
+                    Some((Err(BodyError::TooSmall { min: *allowed_size_range.start() }), None))
                 }
                 None => None,
             }
@@ -122,15 +129,15 @@ mod tests {
 
     #[tokio::test]
     async fn file_size_must_be_within_policy_range() {
-        for (bytes, allowed_bytes, expected) in [
+        for (file_len, allowed_size_range, expected) in [
             (4, 4..=4, Ok(4)),
             (0, 0..=4, Ok(0)),
             (5, 0..=4, Err(BodyError::TooLarge { max: 4 })),
             (3, 4..=9, Err(BodyError::TooSmall { min: 4 })),
         ] {
-            let body = stream::iter((0..bytes).map(|_| Ok(Bytes::from_static(b"x"))));
+            let body = stream::iter((0..file_len).map(|_| Ok(Bytes::from_static(b"x"))));
             let result: Result<Vec<Bytes>, BodyError> =
-                enforce_size_range(Box::pin(body), allowed_bytes).collect::<Vec<_>>().await.into_iter().collect();
+                enforce_size_range(Box::pin(body), allowed_size_range).collect::<Vec<_>>().await.into_iter().collect();
             assert_eq!(result.map(|frames| frames.len()), expected);
         }
     }

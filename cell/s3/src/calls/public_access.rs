@@ -18,7 +18,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutPublicAccessBlock.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let block = read(&cx.xml_body)?;
+    let block = read(&cx.buffered_body)?;
     change_bucket(cx, Call::PutPublicAccessBlock, BucketChange::PublicAccessBlock(Some(block))).await
 }
 

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use http::{StatusCode, header};
 use std::ops::Range;
 
-/// Parses the address, range, part number and conditions.
+/// Parses the bucket, key, version, range, part number and conditions of a read.
 pub fn parse_read_request(cx: &RequestContext) -> Result<get_object::Request, Error> {
     let head = &cx.head;
     let version = parse_version_id(head.query.get("versionId"))?;
@@ -78,17 +78,17 @@ pub(super) fn parse_range(text: &str) -> Option<RangeSpec> {
 /// The object to return in the response, with or without its data.
 pub struct ReadResult {
     pub metadata: ObjectMetadata,
-    /// Set if the response is partial.
+    /// The byte range that is returned. Set only if the response is partial.
     pub range: Option<Range<u64>>,
     pub len: u64,
     pub content: ReplyContent,
 }
 
 impl ReadResult {
-    pub fn into_reply(self, request: &RequestHead) -> Result<Reply, Error> {
-        let is_part_request = request.query.has("partNumber");
+    pub fn into_reply(self, request_head: &RequestHead) -> Result<Reply, Error> {
+        let is_part_request = request_head.query.has("partNumber");
         let is_checksum_requested =
-            request.header_text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
+            request_head.header_text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
 
         // Clients verify the body against the checksum, so send it only if the body is the whole object or one whole
         // part.
@@ -97,7 +97,7 @@ impl ReadResult {
             is_part_request,
         };
 
-        let headers = object_headers(&self.metadata, optional_headers, request)?;
+        let headers = object_headers(&self.metadata, optional_headers, request_head)?;
         let reply = Reply { status: StatusCode::OK, headers, content: self.content };
         let reply = reply.with_header(header::CONTENT_LENGTH, http::HeaderValue::from(self.len));
         let Some(range) = self.range.filter(|range| !range.is_empty()) else { return Ok(reply) };
@@ -115,7 +115,7 @@ pub async fn object_metadata(cx: &RequestContext) -> Result<head_object::Respons
 pub async fn head_object_for_call(cx: &RequestContext, call: Call) -> Result<head_object::Response, Error> {
     let version = parse_version_id(cx.head.query.get("versionId"))?;
     let request = get_object::Request { bucket: cx.bucket(), key: cx.key(), version, ..Default::default() };
-    match head_object::run_as(cx.cell(), &cx.caller()?, call, request).await {
+    match head_object::run_for_call(cx.node(), &cx.caller()?, call, request).await {
         Ok(response) => Ok(response),
         // Report a delete marker as if the request had specified its version id, even if the marker is the current
         // version.
@@ -126,8 +126,9 @@ pub async fn head_object_for_call(cx: &RequestContext, call: Call) -> Result<hea
     }
 }
 
-/// Returns the attributes, including locks, of the request's object. Fails if Object Lock is not enabled on the bucket.
-pub async fn lock_attributes(cx: &RequestContext) -> Result<VersionAttributes, Error> {
+/// Returns the attributes of the request's object, including its retention and legal hold. Fails if Object Lock is not
+/// enabled on the bucket.
+pub async fn object_lock_attributes(cx: &RequestContext) -> Result<VersionAttributes, Error> {
     let object = object_metadata(cx).await?;
     if object.bucket.mode.object_lock.is_none() {
         return Err(OpError::from(Rejection::ObjectLockNotEnabled).into());
@@ -167,10 +168,10 @@ mod tests {
     fn build_reply(range: Option<Range<u64>>, len: u64, checksum_mode: &str) -> Reply {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::FullObject, value: vec![0, 0, 0, 1] };
-        let object = ObjectMetadata {
+        let metadata = ObjectMetadata {
             replication_status: None,
             len: 10,
-            etag: Etag { md5: [1; 16], parts: None },
+            etag: Etag { md5: [1; 16], part_count: None },
             modified_at: Timestamp(0),
             checksum: Some(checksum),
             headers: ContentHeaders::default(),
@@ -181,8 +182,8 @@ mod tests {
             encryption: None,
         };
 
-        let request = test_head("GET", "/b/k", &[("x-amz-checksum-mode", checksum_mode)]);
-        ReadResult { metadata: object, range, len, content: empty_content() }.into_reply(&request).expect("valid")
+        let request_head = test_head("GET", "/b/k", &[("x-amz-checksum-mode", checksum_mode)]);
+        ReadResult { metadata, range, len, content: empty_content() }.into_reply(&request_head).expect("valid")
     }
 
     #[test]

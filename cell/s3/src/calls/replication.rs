@@ -17,7 +17,9 @@ use bulkhead_cell_index::{
     replication::{ReplicationConfig, ReplicationDestination, ReplicationRule},
     storage_class::StorageClass,
 };
-use bulkhead_cell_limits::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, RULE_ID_CHARACTERS_MAX, moves::DESTINATIONS_MAX};
+use bulkhead_cell_limits::{
+    LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, RULE_ID_CHARACTERS_MAX, moves::REPLICATION_DESTINATIONS_MAX,
+};
 use bulkhead_model::names::check_bucket_name;
 use bulkhead_s3::Call;
 use std::collections::BTreeSet;
@@ -32,7 +34,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketReplication: replaces all rules. The new rules apply to versions that are written from now on.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketReplication, BucketChange::Replication(Some(read(&cx.xml_body)?))).await
+    change_bucket(cx, Call::PutBucketReplication, BucketChange::Replication(Some(read(&cx.buffered_body)?))).await
 }
 
 /// DeleteBucketReplication.
@@ -47,7 +49,7 @@ pub(super) fn read(document: &[u8]) -> Result<ReplicationConfig, Error> {
 
     let configuration = Element::parse(document, "ReplicationConfiguration")?;
     configuration.reject_unknown_children(&["Role", "Rule"])?;
-    let role = configuration.child_text("Role")?.ok_or_else(|| malformed_xml("the Role is missing"))?.to_owned();
+    let role_arn = configuration.child_text("Role")?.ok_or_else(|| malformed_xml("the Role is missing"))?.to_owned();
     let rules = configuration.children_named("Rule").zip(1..).map(|(rule, number)| self::parse_rule(rule, number));
     let rules = rules.collect::<Result<Vec<_>, _>>()?;
     if !(1..=LIFECYCLE_RULES_MAX).contains(&rules.len()) {
@@ -55,13 +57,15 @@ pub(super) fn read(document: &[u8]) -> Result<ReplicationConfig, Error> {
     }
 
     let destinations: BTreeSet<_> = rules.iter().map(|rule| &rule.destination.bucket).collect();
-    if destinations.len() > DESTINATIONS_MAX {
-        return Err(invalid_request(&format!("The rules can specify at most {DESTINATIONS_MAX} destination buckets.")));
+    if destinations.len() > REPLICATION_DESTINATIONS_MAX {
+        return Err(invalid_request(&format!(
+            "The rules can specify at most {REPLICATION_DESTINATIONS_MAX} destination buckets."
+        )));
     }
     for (index, rule) in rules.iter().enumerate() {
         rules[..index].iter().try_for_each(|other| check_rules_compatible(rule, other))?;
     }
-    Ok(ReplicationConfig { role_arn: role, rules })
+    Ok(ReplicationConfig { role_arn, rules })
 }
 
 fn invalid_request(message: &str) -> Error {
@@ -98,7 +102,7 @@ fn is_enabled(element: &Element) -> Result<bool, Error> {
 }
 
 /// Returns whether the child element `name` is enabled, or `None` if there is no such child.
-fn child_status(parent: Option<&Element>, name: &str) -> Result<Option<bool>, Error> {
+fn is_child_enabled(parent: Option<&Element>, name: &str) -> Result<Option<bool>, Error> {
     parent.and_then(|parent| parent.children_named(name).next()).map(is_enabled).transpose()
 }
 
@@ -107,8 +111,8 @@ fn not_implemented(feature: &str) -> Error {
 }
 
 fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
-    const MARKER_REPLICATION: &str = "DeleteMarkerReplication";
-    const CRITERIA: &str = "SourceSelectionCriteria";
+    const DELETE_MARKER_REPLICATION: &str = "DeleteMarkerReplication";
+    const SOURCE_SELECTION_CRITERIA: &str = "SourceSelectionCriteria";
     const EXISTING_OBJECT_REPLICATION: &str = "ExistingObjectReplication";
     rule.reject_unknown_children(&[
         "ID",
@@ -117,8 +121,8 @@ fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
         "Filter",
         "Status",
         "Destination",
-        MARKER_REPLICATION,
-        CRITERIA,
+        DELETE_MARKER_REPLICATION,
+        SOURCE_SELECTION_CRITERIA,
         EXISTING_OBJECT_REPLICATION,
     ])?;
 
@@ -127,11 +131,11 @@ fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
         return Err(Error::new(Code::InvalidArgument, "ID length should not exceed allowed limit of 255"));
     }
 
-    let criteria = rule.children_named(CRITERIA).next();
+    let criteria = rule.children_named(SOURCE_SELECTION_CRITERIA).next();
     criteria.map_or(Ok(()), |criteria| {
         criteria.reject_unknown_children(&["SseKmsEncryptedObjects", "ReplicaModifications"])
     })?;
-    let is_explicitly_disabled = |parent, name| match child_status(parent, name)? {
+    let parse_disabled_only_option = |parent, name| match is_child_enabled(parent, name)? {
         Some(true) => Err(not_implemented(name)),
         setting => Ok(setting.is_some()),
     };
@@ -151,11 +155,11 @@ fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
                 ..ObjectFilter::default()
             },
         },
-        replicates_delete_markers: child_status(Some(rule), MARKER_REPLICATION)?,
-        replicates_kms_objects: child_status(criteria, "SseKmsEncryptedObjects")?,
-        disabled_options: (
-            is_explicitly_disabled(criteria, "ReplicaModifications")?,
-            is_explicitly_disabled(Some(rule), EXISTING_OBJECT_REPLICATION)?,
+        replicates_delete_markers: is_child_enabled(Some(rule), DELETE_MARKER_REPLICATION)?,
+        replicates_kms_objects: is_child_enabled(criteria, "SseKmsEncryptedObjects")?,
+        explicitly_disabled_options: (
+            parse_disabled_only_option(criteria, "ReplicaModifications")?,
+            parse_disabled_only_option(Some(rule), EXISTING_OBJECT_REPLICATION)?,
         ),
         destination: parse_destination(
             rule.children_named("Destination").next().ok_or_else(|| malformed_xml("a Rule needs a Destination"))?,
@@ -203,10 +207,9 @@ fn parse_destination(destination: &Element) -> Result<ReplicationDestination, Er
         text.parse().map_err(|_| invalid_argument("The Account of a Destination must have twelve digits."))
     };
     let class = destination.child_text("StorageClass")?.map(parse_storage_class).transpose()?;
-    let nested_text = |name, field| {
-        destination.children_named(name).next().map_or(Ok(None), |nested_text| nested_text.child_text(field))
-    };
-    let owner = nested_text(ACCESS_CONTROL_TRANSLATION, "Owner")?;
+    let grandchild_text =
+        |name, field| destination.children_named(name).next().map_or(Ok(None), |child| child.child_text(field));
+    let owner = grandchild_text(ACCESS_CONTROL_TRANSLATION, "Owner")?;
     if owner.is_some_and(|owner| owner != "Destination") {
         return Err(malformed_xml("the Owner of an AccessControlTranslation must be Destination"));
     }
@@ -216,7 +219,7 @@ fn parse_destination(destination: &Element) -> Result<ReplicationDestination, Er
             .ok_or_else(|| invalid_argument("The Bucket of a Destination must be arn:aws:s3:::NAME."))?
             .to_owned(),
         expected_owner: destination.child_text("Account")?.map(parse_account).transpose()?,
-        kms_key: nested_text(ENCRYPTION, "ReplicaKmsKeyID")?.map(str::to_owned),
+        kms_key: grandchild_text(ENCRYPTION, "ReplicaKmsKeyID")?.map(str::to_owned),
         storage_class: class,
         overrides_owner: owner.is_some(),
     })
@@ -241,25 +244,26 @@ fn write_rule(xml: &mut XmlWriter, rule: &ReplicationRule) {
     lifecycle::write_filter(xml, &rule.filter);
     write_status(xml, rule.is_enabled);
     write_status_element(xml, "DeleteMarkerReplication", rule.replicates_delete_markers);
-    write_status_element(xml, "ExistingObjectReplication", rule.disabled_options.1.then_some(false));
+    write_status_element(xml, "ExistingObjectReplication", rule.explicitly_disabled_options.1.then_some(false));
 
-    if rule.replicates_kms_objects.is_some() || rule.disabled_options.0 {
+    if rule.replicates_kms_objects.is_some() || rule.explicitly_disabled_options.0 {
         xml.parent_element("SourceSelectionCriteria", |xml| {
             write_status_element(xml, "SseKmsEncryptedObjects", rule.replicates_kms_objects);
-            write_status_element(xml, "ReplicaModifications", rule.disabled_options.0.then_some(false));
+            write_status_element(xml, "ReplicaModifications", rule.explicitly_disabled_options.0.then_some(false));
         });
     }
 
-    let ReplicationDestination { bucket, expected_owner: account, kms_key: key, storage_class: class, overrides_owner } =
+    let ReplicationDestination { bucket, expected_owner, kms_key, storage_class: class, overrides_owner } =
         &rule.destination;
     xml.parent_element("Destination", |xml| {
         xml.text("Bucket", &format!("{BUCKET_ARN_PREFIX}{bucket}"));
-        account.iter().for_each(|account| xml.value("Account", account));
+        expected_owner.iter().for_each(|account| xml.value("Account", account));
         xml.optional_text("StorageClass", class.map(StorageClass::name));
         if *overrides_owner {
             xml.parent_element("AccessControlTranslation", |xml| xml.text("Owner", "Destination"));
         }
-        key.iter()
+        kms_key
+            .iter()
             .for_each(|key| xml.parent_element("EncryptionConfiguration", |xml| xml.text("ReplicaKmsKeyID", key)));
     });
 }
@@ -269,8 +273,9 @@ mod tests {
     use super::*;
     use bulkhead_cell_index::{lifecycle::FilterInput, replication::ReplicationCandidate};
 
-    const MARKERS_ENABLED: &str = "<DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>";
-    const MARKERS_DISABLED: &str = "<DeleteMarkerReplication><Status>Disabled</Status></DeleteMarkerReplication>";
+    const DELETE_MARKERS_ENABLED: &str = "<DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>";
+    const DELETE_MARKERS_DISABLED: &str =
+        "<DeleteMarkerReplication><Status>Disabled</Status></DeleteMarkerReplication>";
     const TAG_FILTER: &str = "<Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>";
 
     /// Parses a configuration built from pairs of rule XML and destination bucket.
@@ -286,16 +291,17 @@ mod tests {
 
     #[test]
     fn highest_priority_rule_applies_per_destination() {
-        let catch_all_rule = format!("<Priority>1</Priority><Filter/>{MARKERS_ENABLED}");
-        let logs_rule = format!("<Priority>3</Priority><Filter><Prefix>logs/</Prefix></Filter>{MARKERS_DISABLED}");
-        let tagged_rule = format!("<Priority>2</Priority>{TAG_FILTER}{MARKERS_DISABLED}");
+        let catch_all_rule = format!("<Priority>1</Priority><Filter/>{DELETE_MARKERS_ENABLED}");
+        let logs_rule =
+            format!("<Priority>3</Priority><Filter><Prefix>logs/</Prefix></Filter>{DELETE_MARKERS_DISABLED}");
+        let tagged_rule = format!("<Priority>2</Priority>{TAG_FILTER}{DELETE_MARKERS_DISABLED}");
         let configuration =
             parse_rules(&[(&catch_all_rule, "one"), (&logs_rule, "one"), (&tagged_rule, "two")]).expect("valid");
         assert_eq!(read(write(&configuration).as_bytes()).ok().as_ref(), Some(&configuration));
 
-        let destinations_for = |version| {
+        let destinations_for = |candidate| {
             configuration
-                .destinations(version)
+                .destinations(candidate)
                 .iter()
                 .map(|destination| destination.bucket.clone())
                 .collect::<Vec<_>>()
@@ -304,7 +310,7 @@ mod tests {
 
         let object = |tags, has_named_key| ReplicationCandidate::Object {
             filter_input: FilterInput { key: "logs/a", len: 1, tags },
-            has_named_key,
+            uses_kms_key: has_named_key,
         };
 
         let tags = [("k".to_owned(), "v".to_owned())];
@@ -328,13 +334,13 @@ mod tests {
 
     #[test]
     fn invalid_or_unsupported_rules_are_rejected() {
-        let v2_rule = format!("<Filter/>{MARKERS_DISABLED}");
+        let v2_rule = format!("<Filter/>{DELETE_MARKERS_DISABLED}");
         let existing_objects_xml = "<ExistingObjectReplication><Status>Enabled</Status></ExistingObjectReplication>";
         let kms_xml = "<SourceSelectionCriteria><SseKmsEncryptedObjects><Status>Enabled</Status></SseKmsEncryptedObjects></SourceSelectionCriteria>";
         for (rule_specs, code) in [
             (&[("<Filter/>", "one")][..], Code::InvalidRequest),
-            (&[(&format!("<Prefix/>{MARKERS_ENABLED}"), "one")], Code::InvalidRequest),
-            (&[(&format!("{TAG_FILTER}{MARKERS_ENABLED}"), "one")], Code::InvalidRequest),
+            (&[(&format!("<Prefix/>{DELETE_MARKERS_ENABLED}"), "one")], Code::InvalidRequest),
+            (&[(&format!("{TAG_FILTER}{DELETE_MARKERS_ENABLED}"), "one")], Code::InvalidRequest),
             (&[(&format!("{v2_rule}{kms_xml}"), "one")], Code::InvalidRequest),
             (&[(&v2_rule, "one"), (&v2_rule, "two")], Code::InvalidRequest),
             (&[("<Prefix>a</Prefix>", "one"), ("<Prefix>ab</Prefix>", "one")], Code::InvalidRequest),

@@ -22,7 +22,7 @@ const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 /// ListTagsForResource.
 pub async fn list(cx: &mut RequestContext) -> Result<Reply, Error> {
     let bucket = bucket_from_arn(cx)?;
-    let settings = bucket_settings::run(cx.cell(), &cx.caller()?, Call::ListTagsForResource, &bucket).await?;
+    let settings = bucket_settings::run(cx.node(), &cx.caller()?, Call::ListTagsForResource, &bucket).await?;
     let document = XmlWriter::document_in_namespace("ListTagsForResourceResult", Some(NAMESPACE), |xml| {
         xml.parent_element("Tags", |xml| tags::write(xml, &settings.tags));
     });
@@ -42,10 +42,11 @@ fn parse_bucket_path(path: &str) -> Option<String> {
 
 /// TagResource of the S3 Control API: adds tags to a bucket, replacing existing tags with the same keys.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let request = Element::parse(&cx.xml_body, "TagResourceRequest")?;
-    let list = request.children_named("Tags").next().ok_or_else(|| malformed_xml("TagResourceRequest needs Tags"))?;
+    let request = Element::parse(&cx.buffered_body, "TagResourceRequest")?;
+    let tags_element =
+        request.children_named("Tags").next().ok_or_else(|| malformed_xml("TagResourceRequest needs Tags"))?;
     let new_tags = tags::validate(
-        list.children_named("Tag").map(tags::parse_tag).collect::<Result<Tags, _>>()?,
+        tags_element.children_named("Tag").map(tags::parse_tag).collect::<Result<Tags, _>>()?,
         TagTarget::Bucket,
     )?;
     change_tags(cx, Call::TagResource, BucketChange::MergeTags { put: new_tags, remove: Vec::new() }).await
@@ -54,7 +55,7 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
 /// Changes the tags of the bucket whose ARN is in the request path.
 pub async fn change_tags(cx: &RequestContext, call: Call, change: BucketChange) -> Result<Reply, Error> {
     let request = change_bucket::Request { call, bucket: bucket_from_arn(cx)?, change };
-    change_bucket::run(cx.cell(), &cx.caller()?, request).await?;
+    change_bucket::run(cx.node(), &cx.caller()?, request).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 

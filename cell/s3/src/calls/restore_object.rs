@@ -1,5 +1,5 @@
-//! RestoreObject. Every object is always online, so the call responds as S3 does for an object that has already been
-//! restored.
+//! Handles the S3 RestoreObject call. Objects in archival storage classes are always readable, so the call responds as
+//! S3 does for an object that has already been restored.
 
 use super::{logging::single_child, shared::change_object};
 use crate::{
@@ -12,8 +12,8 @@ use bulkhead_cell_index::command::ObjectChange;
 use bulkhead_s3::Call;
 
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    validate_request(&cx.xml_body)?;
-    change_object(cx, Call::RestoreObject, ObjectChange::Restore).await
+    validate_request(&cx.buffered_body)?;
+    change_object(cx, Call::RestoreObject, ObjectChange::RestoreObject).await
 }
 
 /// Validates the optional `<RestoreRequest>`. Its days and tier have no effect.

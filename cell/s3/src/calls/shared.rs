@@ -28,16 +28,16 @@ use std::borrow::Cow;
 /// The region of a bucket that was created without a location constraint.
 pub const DEFAULT_REGION: &str = "us-east-1";
 
-/// Fails unless the bucket exists and the caller may make the call. Used by calls that read a setting that Bulkhead
-/// does not store.
+/// Fails unless the bucket exists and the caller may make the call. It is used by calls that return a fixed value for a
+/// setting that Bulkhead does not store.
 pub async fn require_bucket(cx: &RequestContext) -> Result<head_bucket::Response, Error> {
     let request = head_bucket::Request { call: cx.call()?, bucket: cx.bucket() };
-    Ok(head_bucket::run(cx.cell(), &cx.caller()?, request).await?)
+    Ok(head_bucket::run(cx.node(), &cx.caller()?, request).await?)
 }
 
 /// The settings of the request's bucket.
 pub async fn bucket_settings(cx: &RequestContext, call: Call) -> Result<bucket_settings::Response, Error> {
-    Ok(bucket_settings::run(cx.cell(), &cx.caller()?, call, &cx.bucket()).await?)
+    Ok(bucket_settings::run(cx.node(), &cx.caller()?, call, &cx.bucket()).await?)
 }
 
 /// Changes a setting of the request's bucket. The future is boxed so that its code is not duplicated in every handler
@@ -45,16 +45,16 @@ pub async fn bucket_settings(cx: &RequestContext, call: Call) -> Result<bucket_s
 pub fn change_bucket(cx: &RequestContext, call: Call, change: BucketChange) -> BoxFuture<'_, Result<Reply, Error>> {
     Box::pin(async move {
         let request = change_bucket::Request { call, bucket: cx.bucket(), change };
-        change_bucket::run(cx.cell(), &cx.caller()?, request).await?;
+        change_bucket::run(cx.node(), &cx.caller()?, request).await?;
         Ok(Reply::empty(StatusCode::OK))
     })
 }
 
-/// Changes tags or locks of the request's object.
+/// Changes an attribute of the request's object, such as its tags, retention or legal hold.
 pub async fn change_object(cx: &RequestContext, call: Call, change: ObjectChange) -> Result<Reply, Error> {
     let version = parse_version_id(cx.head.query.get("versionId"))?;
     let request = change_object::Request { call, bucket: cx.bucket(), key: cx.key(), version, change };
-    let changed_version = change_object::run(cx.cell(), &cx.caller()?, request).await?;
+    let changed_version = change_object::run(cx.node(), &cx.caller()?, request).await?;
     Ok(with_version_headers(Reply::empty(StatusCode::OK), changed_version, None))
 }
 
@@ -91,7 +91,7 @@ pub fn parse_etags(head: &RequestHead, name: &'static str, allow_weak: bool) -> 
         return Ok(Some(EtagMatch::Any));
     }
 
-    let parse_tag = |tag: &str| {
+    let parse_etag = |tag: &str| {
         let tag = tag.trim();
         match tag.strip_prefix("W/") {
             Some(tag) => etag::parse(tag).filter(|_| allow_weak),
@@ -99,7 +99,7 @@ pub fn parse_etags(head: &RequestHead, name: &'static str, allow_weak: bool) -> 
         }
     };
 
-    Ok(Some(EtagMatch::OneOf(text.split(',').filter_map(parse_tag).collect())))
+    Ok(Some(EtagMatch::OneOf(text.split(',').filter_map(parse_etag).collect())))
 }
 
 /// Parses the conditions on a write.
@@ -111,7 +111,10 @@ pub fn parse_write_condition(head: &RequestHead) -> Result<WriteCondition, Error
 }
 
 /// Parses the checksum algorithm in the header `name`.
-pub fn checksum_algorithm_header(head: &RequestHead, name: &'static str) -> Result<Option<ChecksumAlgorithm>, Error> {
+pub fn parse_checksum_algorithm_header(
+    head: &RequestHead,
+    name: &'static str,
+) -> Result<Option<ChecksumAlgorithm>, Error> {
     let Some(text) = head.header_text(name)? else { return Ok(None) };
     parse_algorithm(text).map(Some).ok_or_else(|| {
         let supported_names = checksum::ALGORITHMS.map(checksum::algorithm_name).join(", ");
@@ -124,7 +127,7 @@ pub fn checksum_algorithm_header(head: &RequestHead, name: &'static str) -> Resu
 }
 
 /// Parses the `x-amz-checksum-type` header.
-pub fn checksum_type_header(head: &RequestHead) -> Result<Option<ChecksumKind>, Error> {
+pub fn parse_checksum_type_header(head: &RequestHead) -> Result<Option<ChecksumKind>, Error> {
     const NAME: &str = "x-amz-checksum-type";
     let Some(text) = head.header_text(NAME)? else { return Ok(None) };
     let kinds = [ChecksumKind::FullObject, ChecksumKind::Composite];
@@ -137,15 +140,18 @@ fn checksum_element_name(algorithm: ChecksumAlgorithm) -> String {
     format!("Checksum{}", checksum::algorithm_name(algorithm))
 }
 
-pub fn write_checksum(xml: &mut XmlWriter, checksum: Option<&Checksum>, parts: Option<u32>) {
+pub fn write_checksum(xml: &mut XmlWriter, checksum: Option<&Checksum>, part_count: Option<u32>) {
     if let Some(checksum) = checksum {
-        xml.text(&checksum_element_name(checksum.algorithm), &checksum_text(checksum, parts));
+        xml.text(&checksum_element_name(checksum.algorithm), &checksum_text(checksum, part_count));
     }
 }
 
 /// Writes the algorithm and type of an object's checksum.
-pub fn write_checksum_algorithm_and_type(xml: &mut XmlWriter, method: Option<(ChecksumAlgorithm, ChecksumKind)>) {
-    if let Some((algorithm, kind)) = method {
+pub fn write_checksum_algorithm_and_type(
+    xml: &mut XmlWriter,
+    algorithm_and_type: Option<(ChecksumAlgorithm, ChecksumKind)>,
+) {
+    if let Some((algorithm, kind)) = algorithm_and_type {
         xml.text("ChecksumAlgorithm", checksum::algorithm_name(algorithm));
         xml.text("ChecksumType", checksum_type_name(kind));
     }
@@ -256,8 +262,8 @@ pub fn decode_continuation_token(token: &str) -> Result<String, Error> {
         .ok_or_else(|| Error::new(Code::InvalidArgument, "The continuation token provided is incorrect"))
 }
 
-/// Writes the error for one of the objects of DeleteObjects.
-pub fn write_error(xml: &mut XmlWriter, key: &str, version: Option<&str>, error: Error) {
+/// Writes the `<Error>` element for an object that DeleteObjects could not delete.
+pub fn write_delete_error(xml: &mut XmlWriter, key: &str, version: Option<&str>, error: Error) {
     xml.parent_element("Error", |xml| {
         xml.text("Key", key);
         xml.optional_text("VersionId", version);
@@ -306,16 +312,19 @@ mod tests {
 
     #[test]
     fn invalid_etags_never_match_and_weak_etags_match_if_allowed() {
-        let object_etag = Etag { md5: [0xab; 16], parts: None };
+        let object_etag = Etag { md5: [0xab; 16], part_count: None };
         let hex = "ab".repeat(16);
-        let read = |text: &str, allow_weak| {
+        let parse_if_match = |text: &str, allow_weak| {
             parse_etags(&test_head("GET", "/b/k", &[("if-match", text)]), "if-match", allow_weak)
                 .expect("the header is valid text")
         };
 
-        assert_eq!(read("*", false), Some(EtagMatch::Any));
-        assert_eq!(read(&format!("\"strange\", \"{hex}\""), false), Some(EtagMatch::OneOf(vec![object_etag])));
-        assert_eq!(read(&format!("W/\"{hex}\""), false), Some(EtagMatch::OneOf(vec![])));
-        assert_eq!(read(&format!("W/\"{hex}\""), true), Some(EtagMatch::OneOf(vec![object_etag])));
+        assert_eq!(parse_if_match("*", false), Some(EtagMatch::Any));
+        assert_eq!(
+            parse_if_match(&format!("\"strange\", \"{hex}\""), false),
+            Some(EtagMatch::OneOf(vec![object_etag]))
+        );
+        assert_eq!(parse_if_match(&format!("W/\"{hex}\""), false), Some(EtagMatch::OneOf(vec![])));
+        assert_eq!(parse_if_match(&format!("W/\"{hex}\""), true), Some(EtagMatch::OneOf(vec![object_etag])));
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     context::RequestContext,
     error::{Code, Error},
     head::RequestHead,
-    headers::VERSION_ID,
+    headers::VERSION_ID_HEADER,
     reply::Reply,
     xml::{self, Element, XmlWriter, malformed_xml},
 };
@@ -32,7 +32,7 @@ pub async fn get_bucket_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketTagging: replaces all tags.
 pub async fn put_bucket_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let tags = parse_document(&cx.xml_body, TagTarget::Bucket)?;
+    let tags = parse_document(&cx.buffered_body, TagTarget::Bucket)?;
     with_no_content_status(change_bucket(cx, Call::PutBucketTagging, BucketChange::Tags(tags)).await)
 }
 
@@ -43,19 +43,19 @@ pub async fn delete_bucket_tags(cx: &mut RequestContext) -> Result<Reply, Error>
 
 /// GetObjectTagging.
 pub async fn get_object_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let head = object_metadata(cx).await?.metadata;
+    let metadata = object_metadata(cx).await?.metadata;
     let reply = Reply::xml(XmlWriter::document("Tagging", |xml| {
-        xml.parent_element("TagSet", |xml| write(xml, &head.attributes.tags));
+        xml.parent_element("TagSet", |xml| write(xml, &metadata.attributes.tags));
     }));
-    Ok(match head.version {
-        Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
+    Ok(match metadata.version {
+        Some(version) => reply.with_header(VERSION_ID_HEADER, version_id::format(version)),
         None => reply,
     })
 }
 
 /// PutObjectTagging: replaces all tags of a version.
 pub async fn put_object_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let tags = parse_document(&cx.xml_body, TagTarget::Object)?;
+    let tags = parse_document(&cx.buffered_body, TagTarget::Object)?;
     change_object(cx, Call::PutObjectTagging, ObjectChange::Tags(tags)).await
 }
 
@@ -96,9 +96,9 @@ pub fn parse_tag(tag: &Element) -> Result<(String, String), Error> {
 pub fn from_header(head: &RequestHead) -> Result<Tags, Error> {
     let text = head.header_text("x-amz-tagging")?.unwrap_or_default();
     let tags = Query::parse(text);
-    let names = || tags.iter().map(|(key, _)| key);
+    let keys = || tags.iter().map(|(key, _)| key);
     if let Some((_, key)) =
-        names().enumerate().find(|(index, key)| key.is_empty() || names().take(*index).any(|k| k == *key))
+        keys().enumerate().find(|(index, key)| key.is_empty() || keys().take(*index).any(|k| k == *key))
     {
         let reason = if key.is_empty() {
             "A tag key must not be empty.".to_owned()
@@ -115,8 +115,8 @@ pub fn from_header(head: &RequestHead) -> Result<Tags, Error> {
 pub fn validate(tags: Tags, target: TagTarget) -> Result<Tags, Error> {
     let max = if target == TagTarget::Object { OBJECT_TAGS_MAX } else { BUCKET_TAGS_MAX };
     if tags.len() > max {
-        let subject = if target == TagTarget::Object { "Object tags" } else { "Bucket tag count" };
-        return Err(Error::new(Code::BadRequest, format!("{subject} cannot be greater than {max}")));
+        let message_prefix = if target == TagTarget::Object { "Object tags" } else { "Bucket tag count" };
+        return Err(Error::new(Code::BadRequest, format!("{message_prefix} cannot be greater than {max}")));
     }
 
     let invalid = |message: String| Err(Error::new(Code::InvalidTag, message));
@@ -165,11 +165,11 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_read_in_their_order() {
+    fn parsing_preserves_tag_order() {
         let tags = parse_tag_set(&(tag("b", "1 é") + &tag("a", ""))).expect("valid");
         assert_eq!(tags, [("b".to_owned(), "1 é".to_owned()), ("a".to_owned(), String::new())]);
-        let request = test_head("PUT", "/b/k", &[("x-amz-tagging", "a%20b=c%2Fd&e=")]);
-        let tags = from_header(&request).expect("valid");
+        let request_head = test_head("PUT", "/b/k", &[("x-amz-tagging", "a%20b=c%2Fd&e=")]);
+        let tags = from_header(&request_head).expect("valid");
         assert_eq!(tags, [("a b".to_owned(), "c/d".to_owned()), ("e".to_owned(), String::new())]);
     }
 

@@ -1,13 +1,13 @@
 //! Handles the S3 UploadPartCopy call.
 
 use super::{
-    copy_object::{parse_source, source_version, with_source_version},
+    copy_object::{parse_source, parse_source_version, with_source_version},
     shared::{write_checksum, write_etag},
     upload_part::parse_upload_and_part,
 };
 use crate::{
     context::RequestContext,
-    copies::{self, CrossCellCopySide},
+    cross_cell_copy::{self, CrossCellCopySide},
     encryption,
     error::{Code, Error},
     head::RequestHead,
@@ -23,63 +23,56 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         return copy_from_another_cell(cx, len).await;
     }
 
-    let (upload, number) = parse_upload_and_part(cx)?;
+    let (upload_id, part_number) = parse_upload_and_part(cx)?;
     let request = upload_part_copy::Request {
         source: parse_source(&cx.head)?,
         source_range: cx.head.header_text("x-amz-copy-source-range")?.map(parse_copy_range).transpose()?,
         bucket: cx.bucket(),
         key: cx.key(),
-        upload_id: upload,
-        part_number: number,
-        encryption: encryption::parse_requested(&cx.head)?,
+        upload_id,
+        part_number,
+        encryption: encryption::parse_requested_encryption(&cx.head)?,
     };
 
-    let cell = cx.cell().clone();
+    let cell = cx.node().clone();
     let caller = cx.caller()?;
     let head = cx.head.clone();
     let copy_future = async move {
-        let (response, version) = upload_part_copy::run(&cell, &caller, request).await?;
-        Ok(with_source_version(copy_part_reply(&response, &head), version))
+        let (response, source_version_id) = upload_part_copy::run(&cell, &caller, request).await?;
+        Ok(with_source_version(copy_part_reply(&response, &head), source_version_id))
     };
     keepalive::respond_with_keepalive(copy_future).await
 }
 
-fn copy_part_reply(response: &upload_part::Response, request: &RequestHead) -> Reply {
+fn copy_part_reply(response: &upload_part::Response, request_head: &RequestHead) -> Reply {
     let reply = Reply::xml(XmlWriter::document("CopyPartResult", |xml| {
         write_etag(xml, &response.etag);
         xml.text("LastModified", &xml_date(response.modified_at));
         write_checksum(xml, response.checksum.as_ref(), None);
     }));
-    encryption::with_encryption_headers(reply, response.encryption.as_ref(), request)
+    encryption::with_encryption_headers(reply, response.encryption.as_ref(), request_head)
 }
 
 /// Stores a part whose data the router has fetched from another cell.
 async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Reply, Error> {
-    let (upload, number) = parse_upload_and_part(cx)?;
+    let (upload_id, part_number) = parse_upload_and_part(cx)?;
     let source_range = cx.head.header_text("x-amz-copy-source-range")?.map(parse_copy_range).transpose()?;
     // The source cell served a GET, which truncates a range that extends past the end of the object. A copy must reject
-    // such a range, so compare the lengths.
+    // such a range, so compare the requested length with the received length.
     if source_range.is_some_and(|range| !has_length(range, len)) {
         return Err(Error::new(Code::InvalidArgument, "The range is not within the source object."));
     }
 
-    let mut body = copies::source_body(cx, len)?;
+    let mut body = cross_cell_copy::source_body(cx, len)?;
     // The multipart upload determines the checksum algorithm of its parts.
     body.declared_digests.checksum = None;
 
-    let encryption = encryption::parse_requested(&cx.head)?;
-    let request = upload_part::Request {
-        bucket: cx.bucket(),
-        key: cx.key(),
-        upload_id: upload,
-        part_number: number,
-        encryption,
-        body,
-    };
-    let response = upload_part::run(cx.cell(), &cx.caller()?, request).await?;
+    let encryption = encryption::parse_requested_encryption(&cx.head)?;
+    let request = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload_id, part_number, encryption, body };
+    let response = upload_part::run(cx.node(), &cx.caller()?, request).await?;
     Ok(with_source_version(
         copy_part_reply(&response, &cx.head),
-        source_version(&copies::source_response_head(&cx.head))?,
+        parse_source_version(&cross_cell_copy::source_response_head(&cx.head))?,
     ))
 }
 

@@ -22,7 +22,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketVersioning.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let enabled = parse_enabled(&cx.xml_body)?;
+    let enabled = parse_enabled(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketVersioning, BucketChange::Versioning { enabled }).await
 }
 
@@ -47,19 +47,19 @@ mod tests {
 
     #[test]
     fn versioning_is_enabled_or_suspended() {
-        let read = |inner: &str| {
-            let document = format!("<VersioningConfiguration>{inner}</VersioningConfiguration>");
+        let parse_content = |content: &str| {
+            let document = format!("<VersioningConfiguration>{content}</VersioningConfiguration>");
             parse_enabled(document.as_bytes()).map_err(|error| error.code)
         };
 
-        for (inner, expected) in [
+        for (content, expected) in [
             ("<Status>Enabled</Status>", Ok(true)),
             ("<MfaDelete>Disabled</MfaDelete><Status>Suspended</Status>", Ok(false)),
             ("<MfaDelete>Enabled</MfaDelete><Status>Enabled</Status>", Err(Code::NotImplemented)),
             ("<Status>enabled</Status>", Err(Code::MalformedXML)),
             ("", Err(Code::IllegalVersioningConfigurationException)),
         ] {
-            assert_eq!(read(inner), expected, "{inner}");
+            assert_eq!(parse_content(content), expected, "{content}");
         }
     }
 }

@@ -24,7 +24,7 @@ pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
 
 /// PutBucketWebsite: replaces the configuration.
 pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let website = read(&cx.xml_body)?;
+    let website = read(&cx.buffered_body)?;
     change_bucket(cx, Call::PutBucketWebsite, BucketChange::Website(Some(website))).await
 }
 
@@ -58,7 +58,7 @@ pub fn read(document: &[u8]) -> Result<WebsiteConfig, Error> {
     }
 
     let index_suffix = single_child(&configuration, "IndexDocument")?
-        .map(|index_suffix| index_suffix.child_text("Suffix"))
+        .map(|index_element| index_element.child_text("Suffix"))
         .transpose()?
         .flatten();
 
@@ -74,17 +74,17 @@ pub fn read(document: &[u8]) -> Result<WebsiteConfig, Error> {
         return Err(Error::new(Code::InvalidArgument, "The IndexDocument Suffix is not well formed"));
     }
 
-    let error_key = match single_child(&configuration, "ErrorDocument")? {
+    let error_document_key = match single_child(&configuration, "ErrorDocument")? {
         None => None,
-        Some(error_document) => {
-            Some(child_text(error_document, "Key")?.ok_or_else(|| malformed_xml("ErrorDocument needs a Key"))?)
-        }
+        Some(error_document) => Some(
+            non_empty_child_text(error_document, "Key")?.ok_or_else(|| malformed_xml("ErrorDocument needs a Key"))?,
+        ),
     };
 
     let rules = single_child(&configuration, "RoutingRules")?.map(parse_rules).transpose()?.unwrap_or_default();
     Ok(WebsiteConfig::Pages(WebsitePages {
         index_document: index_suffix.to_owned(),
-        error_document: error_key,
+        error_document: error_document_key,
         routing_rules: rules,
     }))
 }
@@ -103,7 +103,7 @@ fn parse_rule(rule: &Element) -> Result<RoutingRule, Error> {
     let mut status = None;
     if let Some(condition) = single_child(rule, "Condition")? {
         condition.reject_unknown_children(&["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
-        prefix = child_text(condition, "KeyPrefixEquals")?;
+        prefix = non_empty_child_text(condition, "KeyPrefixEquals")?;
         status = parse_status_code(condition, "HttpErrorCodeReturnedEquals", 400..600)?;
         if prefix.is_none() && status.is_none() {
             return Err(invalid_request(
@@ -123,19 +123,20 @@ fn parse_rule(rule: &Element) -> Result<RoutingRule, Error> {
     ])?;
     // An empty `ReplaceKeyPrefixWith` removes the matched prefix, so it is kept. An empty `ReplaceKeyWith` is treated
     // as absent.
-    let key = match (child_text(redirect, "ReplaceKeyWith")?, redirect.child_text("ReplaceKeyPrefixWith")?) {
-        (Some(_), Some(_)) => {
-            return Err(invalid_request("You can only define ReplaceKeyPrefix or ReplaceKey but not both."));
-        }
-        (Some(key), None) => Some(KeyReplacement::Whole(key)),
-        (None, prefix) => prefix.map(|prefix| KeyReplacement::Prefix(prefix.to_owned())),
-    };
+    let key_replacement =
+        match (non_empty_child_text(redirect, "ReplaceKeyWith")?, redirect.child_text("ReplaceKeyPrefixWith")?) {
+            (Some(_), Some(_)) => {
+                return Err(invalid_request("You can only define ReplaceKeyPrefix or ReplaceKey but not both."));
+            }
+            (Some(key), None) => Some(KeyReplacement::Whole(key)),
+            (None, prefix) => prefix.map(|prefix| KeyReplacement::Prefix(prefix.to_owned())),
+        };
 
     let redirect = Redirect {
         protocol: parse_protocol(redirect)?,
         host: parse_host(redirect)?,
         status: parse_status_code(redirect, "HttpRedirectCode", 301..400)?,
-        key_replacement: key,
+        key_replacement,
     };
 
     if redirect == Redirect::default() {
@@ -151,13 +152,13 @@ fn single_child<'e>(element: &'e Element, name: &str) -> Result<Option<&'e Eleme
 }
 
 /// Returns the text of a child element, or `None` if the child is absent or empty.
-fn child_text(element: &Element, name: &str) -> Result<Option<String>, Error> {
+fn non_empty_child_text(element: &Element, name: &str) -> Result<Option<String>, Error> {
     Ok(element.child_text(name)?.filter(|text| !text.is_empty()).map(str::to_owned))
 }
 
 /// Parses `HostName`: a host with an optional port, for use in the `Location` header.
 fn parse_host(element: &Element) -> Result<Option<String>, Error> {
-    let host = child_text(element, "HostName")?;
+    let host = non_empty_child_text(element, "HostName")?;
     let is_host = |host: &String| HeaderValue::try_from(host).is_ok() && !host.contains(['/', '?', '#', '@', ' ']);
     match host.as_ref().filter(|host| !is_host(host)) {
         Some(host) => Err(invalid_request(&format!("HostName {host:?} is not a host name."))),
@@ -196,10 +197,10 @@ pub fn write(website: &WebsiteConfig) -> String {
             xml.text("HostName", host);
             xml.optional_text("Protocol", protocol.map(Protocol::name));
         }),
-        WebsiteConfig::Pages(WebsitePages { index_document: index, error_document: error, routing_rules: rules }) => {
-            xml.parent_element("IndexDocument", |xml| xml.text("Suffix", index));
-            if let Some(error) = error {
-                xml.parent_element("ErrorDocument", |xml| xml.text("Key", error));
+        WebsiteConfig::Pages(WebsitePages { index_document, error_document, routing_rules: rules }) => {
+            xml.parent_element("IndexDocument", |xml| xml.text("Suffix", index_document));
+            if let Some(error_document_key) = error_document {
+                xml.parent_element("ErrorDocument", |xml| xml.text("Key", error_document_key));
             }
             if !rules.is_empty() {
                 xml.parent_element("RoutingRules", |xml| rules.iter().for_each(|rule| write_rule(xml, rule)));
@@ -239,7 +240,7 @@ mod tests {
         format!("<WebsiteConfiguration>{content}</WebsiteConfiguration>")
     }
 
-    const INDEX: &str = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>";
+    const INDEX_DOCUMENT_XML: &str = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>";
 
     #[test]
     fn configuration_round_trips() {
@@ -252,16 +253,16 @@ mod tests {
         let condition = "<Condition><KeyPrefixEquals>a/</KeyPrefixEquals>\
                          <HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals></Condition>";
         for content in [
-            INDEX.to_owned(),
-            format!("{INDEX}<ErrorDocument><Key>e/404.html</Key></ErrorDocument>"),
+            INDEX_DOCUMENT_XML.to_owned(),
+            format!("{INDEX_DOCUMENT_XML}<ErrorDocument><Key>e/404.html</Key></ErrorDocument>"),
             format!(
-                "{INDEX}{}",
+                "{INDEX_DOCUMENT_XML}{}",
                 rule(
                     condition,
                     "<Protocol>https</Protocol><HostName>a.example</HostName><HttpRedirectCode>302</HttpRedirectCode>"
                 )
             ),
-            format!("{INDEX}{}", rule("", "<ReplaceKeyPrefixWith></ReplaceKeyPrefixWith>")),
+            format!("{INDEX_DOCUMENT_XML}{}", rule("", "<ReplaceKeyPrefixWith></ReplaceKeyPrefixWith>")),
             "<RedirectAllRequestsTo><HostName>a.example:8080</HostName></RedirectAllRequestsTo>".to_owned(),
         ] {
             let xml = write(&read(document(&content).as_bytes()).expect("valid"));
@@ -271,13 +272,14 @@ mod tests {
 
     #[test]
     fn invalid_configuration_is_rejected() {
-        let rule = |rule: &str| format!("{INDEX}<RoutingRules><RoutingRule>{rule}</RoutingRule></RoutingRules>");
+        let rule =
+            |rule: &str| format!("{INDEX_DOCUMENT_XML}<RoutingRules><RoutingRule>{rule}</RoutingRule></RoutingRules>");
         for (content, code) in [
             (String::new(), Code::InvalidArgument),
             ("<IndexDocument><Suffix>a/b</Suffix></IndexDocument>".into(), Code::InvalidArgument),
-            (format!("{INDEX}<Other/>"), Code::MalformedXML),
+            (format!("{INDEX_DOCUMENT_XML}<Other/>"), Code::MalformedXML),
             (
-                format!("{INDEX}<RedirectAllRequestsTo><HostName>a</HostName></RedirectAllRequestsTo>"),
+                format!("{INDEX_DOCUMENT_XML}<RedirectAllRequestsTo><HostName>a</HostName></RedirectAllRequestsTo>"),
                 Code::InvalidRequest,
             ),
             ("<RedirectAllRequestsTo><HostName>a/b</HostName></RedirectAllRequestsTo>".into(), Code::InvalidRequest),

@@ -2,7 +2,8 @@
 //! them holds a signed policy.
 //!
 //! The signature is itself a field, so the fields are read before it is verified. Their number and size are therefore
-//! limited, as is the number of forms that are read concurrently. The file is not read until the upload is admitted.
+//! limited, as is the number of forms that are read concurrently. The file is not read until the upload has passed
+//! admission control.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -29,7 +30,7 @@ pub struct Form {
 
 impl Form {
     /// Returns the algorithm with which the policy was signed, or `None` if the form has no policy.
-    pub fn algorithm(&self) -> Option<&'static str> {
+    pub fn signature_algorithm(&self) -> Option<&'static str> {
         self.get("policy").map(|_| if self.get("x-amz-algorithm").is_some() { "AWS4-HMAC-SHA256" } else { "AWS" })
     }
 
@@ -89,7 +90,7 @@ fn field_to_header<'f>(name: &'f str, value: &str) -> Result<Option<(&'f str, St
 /// # Errors
 /// Fails if the body is not a form with a key and a file.
 pub async fn read(cx: &mut RequestContext) -> Result<Option<RequestSignature>, Error> {
-    let permit = Arc::clone(&cx.api.form_permits).try_acquire_owned();
+    let permit = Arc::clone(&cx.api.post_form_read_permits).try_acquire_owned();
     let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).with_retry_after(1)) };
     let content_type = cx.head.header_text("content-type")?.unwrap_or_default();
     let boundary = multer::parse_boundary(content_type).map_err(|_| {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::ops::RangeInclusive;
 
 #[derive(Deserialize)]
-struct Document {
+struct PostPolicyDocument {
     expiration: String,
     conditions: Vec<Value>,
 }
@@ -20,13 +20,13 @@ struct Document {
 #[derive(Debug, PartialEq, Eq)]
 pub struct FileConstraints {
     /// The allowed range of the file's size.
-    pub allowed_bytes: RangeInclusive<u64>,
+    pub allowed_size_range: RangeInclusive<u64>,
 }
 
 /// Fields that a policy does not have to list.
 const EXEMPT_FIELDS: [&str; 5] = ["policy", "signature", "awsaccesskeyid", "x-amz-signature", "bucket"];
 
-enum Matcher<'p> {
+enum ValueMatcher<'p> {
     Equals(&'p str),
     StartsWith(&'p str),
 }
@@ -38,12 +38,13 @@ impl Form {
     /// # Errors
     /// Fails with `AccessDenied`, reporting the first condition that is not satisfied.
     pub fn check_policy(&self, bucket: &str, now: Timestamp) -> Result<FileConstraints, Error> {
-        let mut allowed_bytes = 0..=PART_BYTES_MAX;
-        let Some(policy) = self.get("policy") else { return Ok(FileConstraints { allowed_bytes }) };
+        let mut allowed_size_range = 0..=PART_BYTES_MAX;
+        let Some(policy) = self.get("policy") else { return Ok(FileConstraints { allowed_size_range }) };
         let invalid = |reason: &str| Error::new(Code::InvalidPolicyDocument, format!("Invalid Policy: {reason}"));
         let json =
             BASE64.decode(policy.split_ascii_whitespace().collect::<String>()).map_err(|_| invalid("not base64."))?;
-        let document: Document = serde_json::from_slice(&json).map_err(|error| invalid(&error.to_string()))?;
+        let document: PostPolicyDocument =
+            serde_json::from_slice(&json).map_err(|error| invalid(&error.to_string()))?;
         let denied_error =
             |reason: String| Error::new(Code::AccessDenied, format!("Invalid according to Policy: {reason}"));
         let expiration =
@@ -52,7 +53,7 @@ impl Form {
             return Err(denied_error("Policy expired.".into()));
         }
 
-        let mut covered_fields = Vec::new();
+        let mut fields_with_conditions = Vec::new();
         for condition in &document.conditions {
             if let Some([Value::String(name), Value::Number(min_bytes), Value::Number(max_bytes)]) = as_list(condition)
                 && name.eq_ignore_ascii_case("content-length-range")
@@ -60,7 +61,7 @@ impl Form {
                 let (Some(min_bytes), Some(max_bytes)) = (min_bytes.as_u64(), max_bytes.as_u64()) else {
                     return Err(invalid("content-length-range needs two sizes."));
                 };
-                allowed_bytes = min_bytes.max(*allowed_bytes.start())..=max_bytes.min(*allowed_bytes.end());
+                allowed_size_range = min_bytes.max(*allowed_size_range.start())..=max_bytes.min(*allowed_size_range.end());
                 continue;
             }
 
@@ -69,32 +70,35 @@ impl Form {
             let name = name.to_ascii_lowercase();
             let value = if name == "bucket" { bucket } else { self.get(&name).unwrap_or_default() };
             let is_satisfied = match matcher {
-                Matcher::Equals(expected) => value == expected,
+                ValueMatcher::Equals(expected) => value == expected,
                 // A browser may use any entry of a comma-separated list as the file's type, so each entry must be
                 // allowed.
-                Matcher::StartsWith(expected) if name == "content-type" => {
+                ValueMatcher::StartsWith(expected) if name == "content-type" => {
                     value.split(',').all(|content_type| content_type.trim_start().starts_with(expected))
                 }
-                Matcher::StartsWith(expected) => value.starts_with(expected),
+                ValueMatcher::StartsWith(expected) => value.starts_with(expected),
             };
 
             if !is_satisfied {
                 return Err(denied_error(format!("Policy Condition failed: {condition}")));
             }
-            covered_fields.push(name);
+            fields_with_conditions.push(name);
         }
 
         // The policy must restrict the bucket. Otherwise a form for one bucket could be used to write to any other.
-        if !covered_fields.iter().any(|name| name == "bucket") {
+        if !fields_with_conditions.iter().any(|name| name == "bucket") {
             return Err(denied_error("Extra input fields: bucket".into()));
         }
 
         let is_exempt = |name: &str| EXEMPT_FIELDS.contains(&name) || name.starts_with("x-ignore-");
-        let extra_field =
-            self.fields.iter().map(|(name, _)| name).find(|name| !is_exempt(name) && !covered_fields.contains(name));
+        let extra_field = self
+            .fields
+            .iter()
+            .map(|(name, _)| name)
+            .find(|name| !is_exempt(name) && !fields_with_conditions.contains(name));
         match extra_field {
             Some(name) => Err(denied_error(format!("Extra input fields: {name}"))),
-            None => Ok(FileConstraints { allowed_bytes }),
+            None => Ok(FileConstraints { allowed_size_range }),
         }
     }
 }
@@ -104,17 +108,17 @@ fn as_list(condition: &Value) -> Option<&[Value]> {
 }
 
 /// Reads `{"name": "value"}`, `["eq", "$name", "value"]` or `["starts-with", "$name", "value"]`.
-fn parse_condition(condition: &Value) -> Option<(&str, Matcher<'_>)> {
+fn parse_condition(condition: &Value) -> Option<(&str, ValueMatcher<'_>)> {
     if let Some(fields) = condition.as_object() {
         let (name, value) = fields.iter().next().filter(|_| fields.len() == 1)?;
-        return Some((name, Matcher::Equals(value.as_str()?)));
+        return Some((name, ValueMatcher::Equals(value.as_str()?)));
     }
 
-    let [Value::String(matcher), Value::String(name), Value::String(value)] = as_list(condition)? else { return None };
+    let [Value::String(operator), Value::String(name), Value::String(value)] = as_list(condition)? else { return None };
     let name = name.strip_prefix('$')?;
-    match matcher.to_ascii_lowercase().as_str() {
-        "eq" => Some((name, Matcher::Equals(value))),
-        "starts-with" => Some((name, Matcher::StartsWith(value))),
+    match operator.to_ascii_lowercase().as_str() {
+        "eq" => Some((name, ValueMatcher::Equals(value))),
+        "starts-with" => Some((name, ValueMatcher::StartsWith(value))),
         _ => None,
     }
 }
@@ -123,7 +127,7 @@ fn parse_condition(condition: &Value) -> Option<(&str, Matcher<'_>)> {
 mod tests {
     use super::*;
 
-    fn check(conditions: &str, fields: &[(&str, &str)]) -> Result<FileConstraints, Error> {
+    fn check_form(conditions: &str, fields: &[(&str, &str)]) -> Result<FileConstraints, Error> {
         let policy = format!(r#"{{"expiration": "2030-01-01T00:00:00Z", "conditions": [{conditions}]}}"#);
         let policy = ("policy".to_owned(), BASE64.encode(policy));
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -137,12 +141,14 @@ mod tests {
         let size_condition = r#"["content-length-range", 1, 100]"#;
         let upload_fields = [("key", "user/a"), ("x-ignore-a", "b")];
         assert_eq!(
-            check(&format!("{KEY_CONDITIONS}, {size_condition}"), &upload_fields).expect("allowed").allowed_bytes,
+            check_form(&format!("{KEY_CONDITIONS}, {size_condition}"), &upload_fields)
+                .expect("allowed")
+                .allowed_size_range,
             1..=100
         );
 
         let two_ranges = format!(r#"{KEY_CONDITIONS}, {size_condition}, ["content-length-range", 5, 200]"#);
-        assert_eq!(check(&two_ranges, &upload_fields).expect("allowed").allowed_bytes, 5..=100);
+        assert_eq!(check(&two_ranges, &upload_fields).expect("allowed").allowed_size_range, 5..=100);
 
         for (conditions, key, expected_text) in [
             (KEY_CONDITIONS.to_owned(), "other/a", "Condition failed"),
@@ -151,7 +157,7 @@ mod tests {
             (r#"["like", "$key", "a"]"#.to_owned(), "a", "is not a valid condition"),
             (r#"["eq", "$key", "a"]"#.to_owned(), "a", "Extra input fields: bucket"),
         ] {
-            let error = check(&conditions, &[("key", key)]).expect_err(expected_text);
+            let error = check_form(&conditions, &[("key", key)]).expect_err(expected_text);
             assert!(error.message.contains(expected_text), "{}", error.message);
         }
     }
@@ -170,7 +176,7 @@ mod tests {
             let conditions =
                 format!(r#"{{"bucket": "photos"}}, ["starts-with", "$Content-Type", "{required_prefix}"]"#);
             assert_eq!(
-                check(&conditions, &[("content-type", content_types)]).is_ok(),
+                check_form(&conditions, &[("content-type", content_types)]).is_ok(),
                 is_allowed,
                 "{content_types:?} for {required_prefix:?}"
             );

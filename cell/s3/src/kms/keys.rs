@@ -33,11 +33,11 @@ pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
         tags: request.tags().unwrap_or_default(),
     })?;
 
-    Ok(metadata(keys, &key))
+    Ok(key_metadata_response(keys, &key))
 }
 
 pub fn describe(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    Ok(metadata(keys, &keys.key_by_any_name(request.required_key_id()?)?))
+    Ok(key_metadata_response(keys, &keys.key_by_id_or_alias(request.required_key_id()?)?))
 }
 
 pub fn list(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
@@ -63,8 +63,8 @@ pub fn schedule_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> Act
     let key = keys.schedule_deletion(request.required_key_id()?, request.pending_window_in_days)?;
     let mut response = json!({ "KeyId": keys.arn(key.id), "KeyState": state_name(key.state) });
     if let KeyState::PendingDeletion(deletion) = key.state {
-        response["DeletionDate"] = json_timestamp(deletion.waiting_ends_at);
-        response["PendingWindowInDays"] = deletion.waiting_days.into();
+        response["DeletionDate"] = json_timestamp(deletion.waiting_period_ends_at);
+        response["PendingWindowInDays"] = deletion.waiting_period_days.into();
     }
     Ok(response)
 }
@@ -74,7 +74,7 @@ pub fn cancel_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> Actio
     Ok(json!({ "KeyId": keys.arn(key.id) }))
 }
 
-fn metadata(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
+fn key_metadata_response(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
     let mut metadata = json!({
         "AWSAccountId": keys.account().to_string(),
         "KeyId": key.id.to_string(),
@@ -83,7 +83,7 @@ fn metadata(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
         "Description": key.description,
         "Enabled": key.state == KeyState::Enabled,
         "KeyState": state_name(key.state),
-        "KeyManager": if keys.is_managed(key.id) { "AWS" } else { "CUSTOMER" },
+        "KeyManager": if keys.is_aws_managed(key.id) { "AWS" } else { "CUSTOMER" },
         "KeySpec": KEY_SPEC,
         "CustomerMasterKeySpec": KEY_SPEC,
         "EncryptionAlgorithms": [KEY_SPEC],
@@ -93,7 +93,7 @@ fn metadata(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
     });
 
     if let KeyState::PendingDeletion(deletion) = key.state {
-        metadata["DeletionDate"] = json_timestamp(deletion.due_at());
+        metadata["DeletionDate"] = json_timestamp(deletion.earliest_deletion_time());
     }
     json!({ "KeyMetadata": metadata })
 }

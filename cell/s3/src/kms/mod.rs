@@ -11,12 +11,12 @@ mod request;
 mod settings;
 
 use super::{
-    changes::AffectedResources,
+    audit::AffectedResources,
     context::RequestContext,
     error::{Code, Error},
     reply::{Reply, ReplyContent},
 };
-use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
+use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::{
     OpError,
     kms::{KeyEditor, edit_keys},
@@ -55,14 +55,14 @@ bulkhead_s3::kms_actions!(rows);
 /// Executes the action that the request specifies.
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let action = Action::find(cx.head.header_text(TARGET_HEADER)?.unwrap_or_default())?;
-    let request = Request::parse(action, &cx.xml_body)?;
-    cx.affected_resources = action.subject(&request, None);
-    let condition_values =
+    let request = Request::parse(action, &cx.buffered_body)?;
+    cx.affected_resources = action.affected_resources(&request, None);
+    let request_tag_values =
         ConditionValueList::default().with_tags(TagOwner::Request, &request.tags().unwrap_or_default());
     let caller =
-        cx.caller()?.with_condition_values(condition_values.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
-    let result = edit_keys(cx.cell(), &caller, action.permission, |keys| (action.run)(&request, keys)).await?;
-    cx.affected_resources = action.subject(&request, result["KeyMetadata"]["KeyId"].as_str());
+        cx.caller()?.with_condition_values(request_tag_values.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
+    let result = edit_keys(cx.node(), &caller, action.permission, |keys| (action.run)(&request, keys)).await?;
+    cx.affected_resources = action.affected_resources(&request, result["KeyMetadata"]["KeyId"].as_str());
     Ok(json_reply(StatusCode::OK, &result, &cx.request_id.to_string()))
 }
 
@@ -107,7 +107,7 @@ impl Action {
 
     /// Describes the key or alias that the request changes, for the node's change journal. `created_key_id` is the id
     /// of a newly created key.
-    fn subject(&self, request: &Request, created_key_id: Option<&str>) -> AffectedResources {
+    fn affected_resources(&self, request: &Request, created_key_id: Option<&str>) -> AffectedResources {
         if ["Describe", "Get", "List"].iter().any(|verb| self.name.starts_with(verb)) {
             return AffectedResources::RequestAddress;
         }
@@ -119,9 +119,9 @@ impl Action {
         ];
 
         let names: Vec<_> = names.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect();
-        AffectedResources::Identities {
+        AffectedResources::IdentitiesOrKeys {
             action: self.name.into(),
-            resource_names: names.join(" ").chars().take(LOGGED_TEXT_MAX).collect(),
+            resource_names: names.join(" ").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect(),
         }
     }
 }
@@ -136,14 +136,14 @@ fn json_timestamp(time: Timestamp) -> Value {
     time.unix_seconds().into()
 }
 
-/// Fuzz target: the name of an action on the first line, then its request.
+/// Fuzz target. The first line of the input is the name of an action, and the rest is the request body.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     use bulkhead_cell_ops::kms::name::{KeyReference, check_alias};
     let mut parts = input.splitn(2, |byte| *byte == b'\n');
     let Ok(action) = Action::find(&String::from_utf8_lossy(parts.next().unwrap_or_default())) else { return };
     let Ok(request) = Request::parse(action, parts.next().unwrap_or_default()) else { return };
-    let _ = (action.subject(&request, None), request.tags(), request.alias_name.as_deref().map(check_alias));
+    let _ = (action.affected_resources(&request, None), request.tags(), request.alias_name.as_deref().map(check_alias));
     let _ =
         request.required_key_id().map(|name| KeyReference::parse(name, "us-east-1", bulkhead_model::AccountId::PROBE));
     if let Ok(page) = request.paginate("Names", ["a", "b", "c"].map(|name| (name.to_owned(), name.into())).into()) {

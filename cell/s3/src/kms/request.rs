@@ -3,7 +3,7 @@
 use super::{Action, ActionResult};
 use crate::error::{Code, Error};
 use bulkhead_cell_index::version::Tags;
-use bulkhead_cell_limits::named_keys::{PAGE_ENTRIES, PAGE_ENTRIES_DEFAULT};
+use bulkhead_cell_limits::named_keys::{PAGE_ENTRIES_DEFAULT, PAGE_ENTRIES_RANGE};
 use bulkhead_cell_ops::{
     OpError,
     identities::IdentityError,
@@ -88,7 +88,7 @@ impl Request {
     /// the page's last name in hex.
     pub fn paginate(&self, field: &str, mut entries: BTreeMap<String, Value>) -> ActionResult {
         let limit =
-            self.limit.map_or(Ok(PAGE_ENTRIES_DEFAULT), |limit| require_in_range("Limit", limit, PAGE_ENTRIES))?
+            self.limit.map_or(Ok(PAGE_ENTRIES_DEFAULT), |limit| require_in_range("Limit", limit, PAGE_ENTRIES_RANGE))?
                 as usize;
         if let Some(marker) = &self.marker {
             let last_name =

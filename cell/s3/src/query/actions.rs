@@ -9,9 +9,9 @@ use crate::{
     xml::XmlWriter,
 };
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     identity::IdentityKind::{self, Group, Role, User},
-    restrictions::LOST_RENAME_TAG,
-    seal::CellKey,
+    restrictions::LOST_NEW_NAME_TAG,
 };
 use bulkhead_cell_ops::{Caller, OpError, authorise::authorise_in_account, identities::IdentityEdit};
 use bulkhead_policy::Identity as Signer;
@@ -28,7 +28,7 @@ pub enum ResourceKind {
     User,
     Group,
     Role,
-    /// All users below a path.
+    /// All users whose path starts with the requested prefix. `Groups` and `Roles` are the same for groups and roles.
     Users,
     Groups,
     Roles,
@@ -41,7 +41,7 @@ pub enum ResourceKind {
     FederatedUser,
     /// A role that the caller wants to assume.
     RoleToAssume,
-    /// A sign-in session for the caller's own access key.
+    /// A console sign-in session that the caller requests for its own access key.
     SignIn,
     /// An object that the caller wants to share.
     SharedObject,
@@ -104,7 +104,7 @@ impl Action {
         }
 
         let is_role_session = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
-        if self.service() == "iam" && !form.has_permissions_of_key() && !is_role_session {
+        if self.service() == "iam" && !form.has_access_key_permissions() && !is_role_session {
             // Otherwise anyone who obtains temporary credentials could create permanent ones.
             let message = "Credentials from GetSessionToken cannot call IAM.";
             return Err(OpError::AccessDenied(Some(message.into())));
@@ -112,17 +112,19 @@ impl Action {
 
         let caller = &caller.with_condition_values(conditions::condition_values(self.resource_kind, form, edit)?);
         // Tags can grant access, so setting them always needs a permission of its own.
-        let tag_permission = conditions::tag_permission(form).filter(|_| !form.tags().is_empty());
+        let tag_permission = conditions::permission_to_tag_new_resource(form).filter(|_| !form.tags().is_empty());
         let mut permissions =
             [self.permission].into_iter().chain(tag_permission).chain(form.new_session_tags.required_permissions());
 
         let arns = match self.resource_kind {
             ResourceKind::Caller => return Ok(()),
             ResourceKind::RoleToAssume => {
-                return permissions.try_for_each(|action| roles::check_trust(caller, action, form, edit));
+                return permissions.try_for_each(|action| roles::check_may_assume_role(caller, action, form, edit));
             }
             ResourceKind::SignIn => {
-                return form.permanent_key().and_then(|_| sessions::authorise(caller, form, self.permission, "*"));
+                return form
+                    .require_permanent_key()
+                    .and_then(|_| sessions::authorise(caller, form, self.permission, "*"));
             }
             ResourceKind::SharedObject => {
                 return sessions::authorise(caller, form, self.permission, &form.shared_object()?.arn());
@@ -135,7 +137,7 @@ impl Action {
             ResourceKind::Users => vec![path_prefix_arn(form, edit, User)],
             ResourceKind::Groups => vec![path_prefix_arn(form, edit, Group)],
             ResourceKind::Roles => vec![path_prefix_arn(form, edit, Role)],
-            ResourceKind::Key => key_holder_arns(form, edit)?,
+            ResourceKind::Key => access_key_owner_arns(form, edit)?,
             ResourceKind::Policy => managed::requested_arns(form, edit)?,
             ResourceKind::Provider => providers::requested_arns(form, edit)?,
             ResourceKind::FederatedUser => vec![federation::federated_user(form, edit)?.arn()],
@@ -155,40 +157,40 @@ fn identity_arns(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Re
         None => (name, form.get("Path").unwrap_or("/")),
     };
 
-    let arn = |path, name| write::arn(edit.account, write::kind_name(kind), path, name);
+    let arn = |path, name| write::arn(edit.account, write::arn_resource_type(kind), path, name);
     let new_path = form.get("NewPath");
     let mut new_names: Vec<&str> =
-        ["NewUserName", "NewGroupName"].into_iter().filter_map(|new| form.get(new)).collect();
+        ["NewUserName", "NewGroupName"].into_iter().filter_map(|parameter| form.get(parameter)).collect();
     if new_names.is_empty() && new_path.is_some() {
         new_names.push(name);
     }
 
-    let new_arns = new_names.into_iter().map(|new| arn(new_path.unwrap_or(path), new));
-    let former_name = identity.as_ref().and_then(|identity| name_before_recovery(&identity.tags));
-    Ok([arn(path, name)].into_iter().chain(new_arns).chain(former_name.map(|name| arn(path, name))).collect())
+    let new_arns = new_names.into_iter().map(|new_name| arn(new_path.unwrap_or(path), new_name));
+    let reverted_name = identity.as_ref().and_then(|identity| name_reverted_by_recovery(&identity.tags));
+    Ok([arn(path, name)].into_iter().chain(new_arns).chain(reverted_name.map(|name| arn(path, name))).collect())
 }
 
 /// Returns the ARN for all users, groups or roles below the requested path, as in `arn:aws:iam::123456789012:user/`.
 fn path_prefix_arn(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> String {
-    write::arn(edit.account, write::kind_name(kind), form.get("PathPrefix").unwrap_or("/"), "")
+    write::arn(edit.account, write::arn_resource_type(kind), form.get("PathPrefix").unwrap_or("/"), "")
 }
 
 /// Returns the ARNs of the user who owns the access key in the request. If the key does not exist, returns the ARN for
 /// all users, so that only a caller with permission on all users learns that it is missing.
-fn key_holder_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String>, OpError> {
-    let Ok((holder, _)) = edit.last_used(form.required("AccessKeyId")?) else {
+fn access_key_owner_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String>, OpError> {
+    let Ok((owner, _)) = edit.key_owner_and_last_use(form.required("AccessKeyId")?) else {
         return Ok(vec![path_prefix_arn(form, edit, User)]);
     };
-    let Some(user) = holder else { return Ok(vec![Signer::Root(edit.account).arn()]) };
+    let Some(user) = owner else { return Ok(vec![Signer::Root(edit.account).arn()]) };
     let user = edit.identity(User, &user)?;
-    let names = [user.name.as_str()].into_iter().chain(name_before_recovery(&user.tags));
-    Ok(names.map(|name| write::arn(edit.account, write::kind_name(User), &user.path, name)).collect())
+    let names = [user.name.as_str()].into_iter().chain(name_reverted_by_recovery(&user.tags));
+    Ok(names.map(|name| write::arn(edit.account, write::arn_resource_type(User), &user.path, name)).collect())
 }
 
-/// Returns the name that a user or group had been renamed to before a recovery undid the rename. The recovery stores
-/// this name in a tag. Managing the identity requires permission for that name too.
-fn name_before_recovery(tags: &[(String, String)]) -> Option<&str> {
-    tags.iter().find(|(key, _)| key == LOST_RENAME_TAG).map(|(_, name)| name.as_str())
+/// If a recovery undid the renaming of a user or group, returns the newer name, which the recovery stores in a tag.
+/// Managing the identity requires permission for that name too.
+fn name_reverted_by_recovery(tags: &[(String, String)]) -> Option<&str> {
+    tags.iter().find(|(key, _)| key == LOST_NEW_NAME_TAG).map(|(_, name)| name.as_str())
 }
 
 pub fn no_result() -> ActionResult {

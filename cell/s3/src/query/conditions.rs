@@ -18,7 +18,7 @@ pub fn condition_values(
     edit: &IdentityEdit<'_>,
 ) -> Result<ConditionValueList, OpError> {
     let values = request_values(resource_kind, form);
-    if tag_permission(form).is_some() {
+    if permission_to_tag_new_resource(form).is_some() {
         return Ok(values);
     }
 
@@ -29,7 +29,7 @@ pub fn condition_values(
         ResourceKind::Role => identity_tags(Role, form.required("RoleName")?),
         ResourceKind::RoleToAssume => identity_tags(Role, form.role_name_from_arn()?),
         ResourceKind::Key => edit
-            .last_used(form.required("AccessKeyId")?)
+            .key_owner_and_last_use(form.required("AccessKeyId")?)
             .and_then(|(user, _)| identity_tags(User, &user.unwrap_or_default())),
         ResourceKind::Policy => {
             managed::requested_policy(form, edit).map(|resource| (TagOwner::Resource, resource.tags))
@@ -52,15 +52,16 @@ pub fn condition_values(
     };
 
     match resource_tags {
-        Ok((tag_source, tags)) => Ok(values.with_tags(tag_source, &tags)),
+        Ok((tag_owner, tags)) => Ok(values.with_tags(tag_owner, &tags)),
         // The action itself reports the missing resource if the caller is authorised.
         Err(OpError::Identity(IdentityError::NoSuchEntity(_))) => Ok(values),
         Err(error) => Err(error),
     }
 }
 
-/// If the action creates a resource that can have tags, the permission to tag that resource.
-pub fn tag_permission(form: &Form) -> Option<&'static str> {
+/// Returns the permission to tag the resource that the action creates, or `None` if the action creates no resource that
+/// can have tags.
+pub fn permission_to_tag_new_resource(form: &Form) -> Option<&'static str> {
     match form.action() {
         "CreateUser" => Some("iam:TagUser"),
         "CreateRole" => Some("iam:TagRole"),
@@ -74,17 +75,17 @@ pub fn tag_permission(form: &Form) -> Option<&'static str> {
 pub fn request_values(resource_kind: ResourceKind, form: &Form) -> ConditionValueList {
     let values = ConditionValueList::default();
     let action = form.action();
-    let session = &form.new_session_tags;
+    let session_tags = &form.new_session_tags;
     if resource_kind == ResourceKind::RoleToAssume {
         values
-            .with_tags(TagOwner::Request, &session.tags)
-            .with(&Key::TransitiveTagKeys, &session.transitive_keys)
-            .with(&Key::RequestedSourceIdentity, &session.source_identity)
+            .with_tags(TagOwner::Request, &session_tags.tags)
+            .with(&Key::TransitiveTagKeys, &session_tags.transitive_keys)
+            .with(&Key::RequestedSourceIdentity, &session_tags.source_identity)
             .with(&Key::RoleSessionName, form.get("RoleSessionName"))
             .with(&Key::ExternalId, form.get("ExternalId"))
     } else if resource_kind == ResourceKind::FederatedUser
         || action.starts_with("Tag")
-        || tag_permission(form).is_some()
+        || permission_to_tag_new_resource(form).is_some()
     {
         values.with_tags(TagOwner::Request, &form.tags())
     } else if action.starts_with("Untag") {

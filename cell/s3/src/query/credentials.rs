@@ -1,11 +1,11 @@
-//! The actions on access keys, and on kinds of credentials that Bulkhead does not support.
+//! The IAM actions on access keys, and on kinds of credentials that Bulkhead does not support.
 
 use super::{
     actions::{ActionResult, no_result, xml_result},
     form::Form,
     write,
 };
-use bulkhead_cell_index::{date::xml_date, identity::IdentityKind::User, seal::CellKey};
+use bulkhead_cell_index::{cell_key::CellKey, date::xml_date, identity::IdentityKind::User};
 use bulkhead_cell_ops::identities::{IdentityEdit, IdentityError};
 
 pub fn create_key(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
@@ -46,7 +46,7 @@ pub fn delete_key(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Acti
 }
 
 pub fn last_used(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let (user, last_use) = edit.last_used(form.required("AccessKeyId")?)?;
+    let (user, last_use) = edit.key_owner_and_last_use(form.required("AccessKeyId")?)?;
     xml_result(|xml| {
         xml.optional_text("UserName", user.as_deref());
         xml.parent_element("AccessKeyLastUsed", |xml| {

@@ -7,7 +7,7 @@ use super::{
     roles::{session_seconds, write_credentials},
     write,
 };
-use bulkhead_cell_index::{identity::IdentityKind, seal::CellKey};
+use bulkhead_cell_index::{cell_key::CellKey, identity::IdentityKind};
 use bulkhead_cell_limits::ROLE_SESSION_SECONDS_MIN;
 use bulkhead_cell_ops::{
     OpError,
@@ -27,14 +27,14 @@ pub fn federated_user(form: &Form, edit: &IdentityEdit<'_>) -> Result<Identity, 
 }
 
 pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
-    let key = form.permanent_key()?;
+    let key = form.require_permanent_key()?;
     let user = federated_user(form, edit)?;
-    let seconds = session_seconds(form)?;
+    let duration_seconds = session_seconds(form)?;
     let new_session = edit.issue_federated_session(
         key,
         form.required("Name")?,
         (form.get("Policy"), &form.new_session_tags),
-        seconds,
+        duration_seconds,
         cell_key,
     )?;
 
@@ -48,7 +48,7 @@ pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: 
 }
 
 /// The verified claims of the request's identity token.
-fn web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
+fn require_web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
     let Caller::WebIdentity(claims) = form.caller() else {
         let message = format!("{} requests must not be signed. They are authenticated by the token.", form.action());
         return Err(OpError::AccessDenied(Some(message.into())));
@@ -58,8 +58,8 @@ fn web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
 
 /// Lists the roles for which AssumeRoleWithWebIdentity would succeed with the same token and session name.
 pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    web_identity(form)?;
-    let caller = form.requester.as_ref().ok_or(OpError::AccessDenied(None))?;
+    require_web_identity(form)?;
+    let caller = form.caller_with_conditions.as_ref().ok_or(OpError::AccessDenied(None))?;
     let mut assumable_roles = Vec::new();
     for identity in edit.view.identities(edit.account, IdentityKind::Role)? {
         let Some(role) = identity.role else { continue };
@@ -80,33 +80,39 @@ pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Acti
 
     assumable_roles.sort_unstable();
     xml_result(|xml| {
-        write::members(xml, "Roles", &assumable_roles, |xml, (name, arn, seconds)| {
+        write::members(xml, "Roles", &assumable_roles, |xml, (name, arn, session_seconds_max)| {
             xml.text("RoleName", name);
             xml.text("Arn", arn);
-            xml.value("MaxSessionDuration", seconds);
+            xml.value("MaxSessionDuration", session_seconds_max);
         });
     })
 }
 
 pub fn assume_role_with_web_identity(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
-    let claims = web_identity(form)?;
-    let name = form.role_name_from_arn()?;
+    let claims = require_web_identity(form)?;
+    let role_name = form.role_name_from_arn()?;
     let session_name = form.required("RoleSessionName")?;
-    let role = edit.identity(IdentityKind::Role, name)?;
-    let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
-    let attributes = (form.get("Policy"), Some(claims), &form.new_session_tags);
-    let new_session =
-        edit.assume_role(name, (session_name, Some(&claims.audit_subject())), attributes, None, seconds, cell_key)?;
+    let role = edit.identity(IdentityKind::Role, role_name)?;
+    let duration_seconds = form.parse_seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
+    let policy_claims_and_tags = (form.get("Policy"), Some(claims), &form.new_session_tags);
+    let new_session = edit.assume_role(
+        role_name,
+        (session_name, Some(&claims.audit_subject())),
+        policy_claims_and_tags,
+        None,
+        duration_seconds,
+        cell_key,
+    )?;
     let account = edit.account;
     let path = role.path;
     let session_name = session_name.to_owned();
-    let signer = Identity::Session { account, path, role: role.name, id: Some(role.id), session: session_name };
+    let session_identity = Identity::Session { account, path, role: role.name, role_id: Some(role.id), session_name };
 
     xml_result(|xml| {
         write_credentials(xml, &new_session);
         xml.parent_element("AssumedRoleUser", |xml| {
-            xml.optional_text("AssumedRoleId", signer.user_id().as_deref());
-            xml.text("Arn", &signer.arn());
+            xml.optional_text("AssumedRoleId", session_identity.user_id().as_deref());
+            xml.text("Arn", &session_identity.arn());
         });
 
         for (element, claim) in [("SubjectFromWebIdentityToken", "sub"), ("Audience", "aud"), ("Provider", "iss")] {

@@ -75,7 +75,7 @@ pub struct Form {
     /// The session whose credentials signed the request. Set by [`super::handle`].
     pub signing_session: Option<Arc<Session>>,
     /// The caller with the request's condition values, for actions that evaluate policies. Set by [`super::handle`].
-    pub requester: Option<bulkhead_cell_ops::Caller>,
+    pub caller_with_conditions: Option<bulkhead_cell_ops::Caller>,
 }
 
 impl Form {
@@ -92,12 +92,12 @@ impl Form {
             access_key,
             new_session_tags: SessionTags::default(),
             signing_session: None,
-            requester: None,
+            caller_with_conditions: None,
         })
     }
 
     /// The permanent access key that signed the request, or on whose behalf the signing session acts.
-    pub fn source_key(&self) -> Option<&AccessKeyId> {
+    pub fn originating_access_key(&self) -> Option<&AccessKeyId> {
         match self.signing_session.as_ref().map(|session| &session.holder) {
             Some(SessionHolder::Key(key) | SessionHolder::Federated { key, .. }) => Some(key),
             Some(SessionHolder::Role { .. }) | None => self.access_key.as_ref(),
@@ -109,25 +109,26 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `ValidationError`, reporting the first invalid parameter.
-    pub fn check(&self, service: &str) -> Result<(), Error> {
+    pub fn check_parameters(&self, service: &str) -> Result<(), Error> {
         // `X-Amz-` is allowed because presigned URLs carry their signature in such parameters.
-        const LIST_PREFIXES: [&str; 5] =
+        const KNOWN_PREFIXES: [&str; 5] =
             ["Tags.member.", "TagKeys.member.", "X-Amz-", "ClientIDList.member.", "ThumbprintList.member."];
 
         let invalid_error = |message: String| Err(Error::new(Code::ValidationError, message));
         let session_parameters = self.session_parameters();
         for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
-            let is_common = KNOWN_PARAMETERS.contains(&name) || LIST_PREFIXES.iter().any(|list| name.starts_with(list));
+            let is_known =
+                KNOWN_PARAMETERS.contains(&name) || KNOWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
             let is_session_tag = service == "sts" && name.starts_with("Tags.member.");
-            if (is_session_tag || !is_common) && !session_parameters.contains(name) {
+            if (is_session_tag || !is_known) && !session_parameters.contains(name) {
                 return invalid_error(format!("The parameter {name} is not implemented."));
             }
 
             // `Key` is exempt: an object key may contain any character, and it is never written to the XML response.
             if let Some(character) = value.chars().find(|c| name != "Key" && !xml::is_xml_char(*c)) {
-                let code = u32::from(character);
+                let code_point = u32::from(character);
                 return invalid_error(format!(
-                    "The value of {name} has the character U+{code:04X}, which XML does not allow."
+                    "The value of {name} has the character U+{code_point:04X}, which XML does not allow."
                 ));
             }
         }
@@ -138,10 +139,10 @@ impl Form {
     /// Returns the names of the session-related parameters that this action reads. List members after a gap in the
     /// numbering are not read, so they are not included.
     fn session_parameters(&self) -> HashSet<String> {
-        let SessionTags { tags, transitive_keys: transitive, .. } = self.session_tags();
+        let SessionTags { tags, transitive_keys, .. } = self.session_tags();
         let tags =
             (1..=tags.len()).flat_map(|index| ["Key", "Value"].map(|field| format!("Tags.member.{index}.{field}")));
-        let transitive = (1..=transitive.len()).map(|index| format!("TransitiveTagKeys.member.{index}"));
+        let transitive_keys = (1..=transitive_keys.len()).map(|index| format!("TransitiveTagKeys.member.{index}"));
         let action_parameters: &[&str] = match self.action() {
             "AssumeRole" => &["ExternalId", "SourceIdentity"],
             "GetShareCredentials" => &["Bucket", "Key"],
@@ -149,7 +150,7 @@ impl Form {
             _ => &[],
         };
 
-        tags.chain(transitive).chain(action_parameters.iter().copied().map(str::to_owned)).collect()
+        tags.chain(transitive_keys).chain(action_parameters.iter().copied().map(str::to_owned)).collect()
     }
 
     /// The session tags in the parameters, not validated yet.
@@ -208,14 +209,14 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `AccessDenied` for temporary credentials.
-    pub fn permanent_key(&self) -> Result<&AccessKeyId, OpError> {
+    pub fn require_permanent_key(&self) -> Result<&AccessKeyId, OpError> {
         let message = || format!("{} cannot be called with temporary credentials.", self.action());
         self.access_key.as_ref().ok_or_else(|| OpError::AccessDenied(Some(message().into())))
     }
 
     /// Whether the request is signed with an access key, or with a sign-in session that has the same permissions as its
     /// key.
-    pub fn has_permissions_of_key(&self) -> bool {
+    pub fn has_access_key_permissions(&self) -> bool {
         self.access_key.is_some()
             || self.signing_session.as_ref().is_some_and(|session| session.purpose == SessionPurpose::ConsoleSignIn)
     }
@@ -239,7 +240,7 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `Invalid` if the value is not a number.
-    pub fn seconds(&self, name: &str, default: u32) -> Result<u32, OpError> {
+    pub fn parse_seconds(&self, name: &str, default: u32) -> Result<u32, OpError> {
         let Some(text) = self.get(name) else { return Ok(default) };
         let invalid_error = || IdentityError::Invalid(format!("{name} is {text} and must be a number of seconds."));
         Ok(text.parse().map_err(|_| invalid_error())?)
@@ -330,7 +331,7 @@ impl Form {
     }
 }
 
-fn name_in_arn<'a>(arn: &'a str, kind: &str) -> Option<&'a str> {
-    let (_, path) = arn.strip_prefix("arn:aws:iam::")?.split_once(kind)?;
+fn name_in_arn<'a>(arn: &'a str, resource_type: &str) -> Option<&'a str> {
+    let (_, path) = arn.strip_prefix("arn:aws:iam::")?.split_once(resource_type)?;
     path.rsplit('/').next().filter(|name| !name.is_empty())
 }

@@ -1,4 +1,4 @@
-//! The actions on users and groups, some of which also apply to roles.
+//! The IAM actions on users and groups, some of which also apply to roles.
 
 use super::{
     actions::{ActionResult, no_result, xml_result},
@@ -7,13 +7,13 @@ use super::{
 };
 use crate::xml::XmlWriter;
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     date::xml_date,
     identity::{
         Identity,
         IdentityKind::{self, Group, Role, User},
     },
     restrictions::requests,
-    seal::CellKey,
 };
 use bulkhead_cell_ops::{
     OpError,
@@ -124,10 +124,11 @@ pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Ac
 }
 
 /// Whether setting or removing the tag `key` also removes the stored tag `stored_key`. That is the case if the keys are
-/// the same, or if `stored_key` holds an earlier value of the tag `key`.
+/// the same, or if `stored_key` is the key of an extra tag that a recovery added to preserve an earlier value of `key`.
 fn replaces_tag(key: &str, stored_key: &str) -> bool {
     is_same_key(key, stored_key)
-        || bulkhead_policy::earlier_tags::original_tag_key(stored_key).is_some_and(|other| is_same_key(key, other))
+        || bulkhead_policy::restore_point_tags::original_tag_key(stored_key)
+            .is_some_and(|original_key| is_same_key(key, original_key))
 }
 
 pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
@@ -146,14 +147,14 @@ pub fn list_groups_for_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKe
 
 pub fn get_group(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let group = edit.identity(Group, form.required("GroupName")?)?;
-    let members = page_xml(form, edit, "Users", User, edit.members(&group.name)?)?;
+    let members_xml = page_xml(form, edit, "Users", User, edit.members(&group.name)?)?;
     xml_result(|xml| {
         xml.parent_element("Group", |xml| write::identity(xml, edit.account, Group, &group));
-        xml.raw(&members);
+        xml.raw(&members_xml);
     })
 }
 
 pub fn set_member(form: &Form, edit: &mut IdentityEdit<'_>, is_member: bool) -> ActionResult {
-    edit.set_member(form.required("GroupName")?, form.required("UserName")?, is_member)?;
+    edit.set_group_membership(form.required("GroupName")?, form.required("UserName")?, is_member)?;
     no_result()
 }

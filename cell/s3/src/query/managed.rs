@@ -1,4 +1,5 @@
-//! The actions on managed policies.
+//! The IAM actions on managed policies. `list_holders` implements ListEntitiesForPolicy, which lists the users, groups
+//! and roles that a policy is attached to.
 
 use super::{
     actions::{ActionResult, no_result, xml_result},
@@ -6,12 +7,12 @@ use super::{
     write,
 };
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     identity::{
         IdentityKind::{Group, Role, User},
         ManagedPolicy,
     },
     restrictions::requests,
-    seal::CellKey,
 };
 use bulkhead_cell_ops::{
     OpError,
@@ -35,14 +36,14 @@ pub fn requested_policy(form: &Form, edit: &IdentityEdit<'_>) -> Result<ManagedP
 /// # Errors
 /// Fails with `Invalid` if the request specifies neither.
 pub fn requested_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String>, OpError> {
-    let new_arn = form.get("PolicyName");
-    let new_arn = new_arn.map(|name| write::arn(edit.account, "policy", form.get("Path").unwrap_or("/"), name));
+    let new_policy_name = form.get("PolicyName");
+    let new_arn = new_policy_name.map(|name| write::arn(edit.account, "policy", form.get("Path").unwrap_or("/"), name));
     if new_arn.is_some() && form.get("PolicyArn").is_none() {
         return Ok(new_arn.into_iter().collect());
     }
 
     let requested_arn = form.required("PolicyArn")?;
-    let stored_policy = aws_managed::managed_policy(edit.view, edit.account, form.policy_name()?)?;
+    let stored_policy = aws_managed::find_managed_policy(edit.view, edit.account, form.policy_name()?)?;
     let existing_arn =
         stored_policy.map_or(requested_arn.to_owned(), |policy| write::policy_arn(edit.account, &policy));
     Ok(new_arn.into_iter().chain([existing_arn]).collect())
@@ -87,7 +88,7 @@ pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionRe
 }
 
 pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let (include_local, include_aws_managed) = match form.get("Scope") {
+    let (include_customer_managed, include_aws_managed) = match form.get("Scope") {
         None | Some("All") => (true, true),
         Some("Local") => (true, false),
         Some("AWS") => (false, true),
@@ -97,15 +98,16 @@ pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResu
     };
 
     let prefix = form.get("PathPrefix").unwrap_or("/");
-    let mut policies = if include_local { edit.view.managed_policies(edit.account)? } else { Vec::new() };
+    let mut policies = if include_customer_managed { edit.view.managed_policies(edit.account)? } else { Vec::new() };
     policies.extend(aws_managed::all().filter(|_| include_aws_managed));
     policies.retain(|policy| policy.path.starts_with(prefix));
     policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
 
     let (page, next_marker) = form.paginate(policies, |policy| &policy.name)?;
-    let counts = edit.attachment_counts()?;
-    let policies_with_counts =
-        page.into_iter().map(|policy| (counts.get(&policy.name.to_ascii_lowercase()).copied().unwrap_or(0), policy));
+    let attachment_counts = edit.attachment_counts()?;
+    let policies_with_counts = page
+        .into_iter()
+        .map(|policy| (attachment_counts.get(&policy.name.to_ascii_lowercase()).copied().unwrap_or(0), policy));
     let policies_with_counts: Vec<_> = policies_with_counts
         .filter(|(attachment_count, _)| *attachment_count > 0 || !form.is_true("OnlyAttached"))
         .collect();
@@ -142,22 +144,26 @@ pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Actio
 }
 
 pub fn list_holders(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let holders = edit.attached_identities(&requested_policy(form, edit)?.name)?;
-    let holders_of_kind = |kind| {
-        holders.iter().filter(|(holder_kind, _)| *holder_kind == kind).map(|(_, holder)| holder).collect::<Vec<_>>()
+    let attached_identities = edit.attached_identities(&requested_policy(form, edit)?.name)?;
+    let identities_of_kind = |kind| {
+        attached_identities
+            .iter()
+            .filter(|(identity_kind, _)| *identity_kind == kind)
+            .map(|(_, identity)| identity)
+            .collect::<Vec<_>>()
     };
     xml_result(|xml| {
-        write::members(xml, "PolicyGroups", &holders_of_kind(Group), |xml, group| {
+        write::members(xml, "PolicyGroups", &identities_of_kind(Group), |xml, group| {
             xml.text("GroupName", &group.name);
             xml.text("GroupId", &group.id);
         });
 
-        write::members(xml, "PolicyUsers", &holders_of_kind(User), |xml, user| {
+        write::members(xml, "PolicyUsers", &identities_of_kind(User), |xml, user| {
             xml.text("UserName", &user.name);
             xml.text("UserId", &user.id);
         });
 
-        write::members(xml, "PolicyRoles", &holders_of_kind(Role), |xml, role| {
+        write::members(xml, "PolicyRoles", &identities_of_kind(Role), |xml, role| {
             xml.text("RoleName", &role.name);
             xml.text("RoleId", &role.id);
         });
@@ -166,8 +172,9 @@ pub fn list_holders(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Ac
 }
 
 pub fn create_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let text = form.required("PolicyDocument")?.to_owned();
-    let (policy, number) = edit.add_version(&requested_policy(form, edit)?.name, text, form.is_true("SetAsDefault"))?;
+    let document = form.required("PolicyDocument")?.to_owned();
+    let (policy, number) =
+        edit.add_version(&requested_policy(form, edit)?.name, document, form.is_true("SetAsDefault"))?;
     let new_version = policy.versions.iter().find(|version| version.number == number);
     xml_result(|xml| {
         xml.parent_element("PolicyVersion", |xml| {

@@ -20,8 +20,8 @@ pub use actions::is_known_service;
 pub use form::Form;
 
 use super::{
+    audit::AffectedResources,
     body::IncomingBody,
-    changes::AffectedResources,
     context::RequestContext,
     error::{Code, Error},
     reply::Reply,
@@ -41,10 +41,10 @@ const NAMESPACE_STS: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
 /// Executes the action that the request specifies.
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let mut form = Form::parse(&cx.head.uri, &cx.xml_body, cx.identity.clone(), cx.access_key_id.clone())?;
+    let mut form = Form::parse(&cx.head.uri, &cx.buffered_body, cx.identity.clone(), cx.access_key_id.clone())?;
     let action = actions::find(form.action())?;
-    form.check(action.service())?;
-    cx.affected_resources = AffectedResources::from_query(&form);
+    form.check_parameters(action.service())?;
+    cx.affected_resources = AffectedResources::from_iam_or_sts_request(&form);
     if action.service() == "sts" {
         let requested_tags = cx.identity_token_tags.take().unwrap_or_else(|| form.session_tags());
         form.new_session_tags = requested_tags.inherit(&cx.policies.attributes.session_tags)?;
@@ -53,29 +53,29 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let caller = cx.caller()?;
     let cell_key = cx.api.access_keys.cell_key().clone();
     form.signing_session = cx.session.clone();
-    form.requester = Some(caller.clone());
+    form.caller_with_conditions = Some(caller.clone());
 
-    let result = commit_edit(cx.cell(), &caller, |edit| {
+    let result = commit_edit(cx.node(), &caller, |edit| {
         action.authorise(&caller, &form, edit)?;
         (action.run)(&form, edit, &cell_key)
     });
 
     let result = result.await?;
-    let name = form.action();
-    let id = cx.request_id.to_string();
+    let action_name = form.action();
+    let request_id = cx.request_id.to_string();
     let namespace = if action.service() == "sts" { NAMESPACE_STS } else { NAMESPACE_IAM };
-    let response_xml = XmlWriter::document_in_namespace(&format!("{name}Response"), Some(namespace), |xml| {
+    let response_xml = XmlWriter::document_in_namespace(&format!("{action_name}Response"), Some(namespace), |xml| {
         if let Some(result) = result {
-            xml.parent_element(&format!("{name}Result"), |xml| xml.raw(&result));
+            xml.parent_element(&format!("{action_name}Result"), |xml| xml.raw(&result));
         }
-        xml.parent_element("ResponseMetadata", |xml| xml.text("RequestId", &id));
+        xml.parent_element("ResponseMetadata", |xml| xml.text("RequestId", &request_id));
     });
 
     Ok(Reply::xml(response_xml).with_header(header::CONTENT_TYPE, "text/xml"))
 }
 
 /// Formats an error for IAM and STS clients.
-pub fn error_reply(error: Error, id: &str) -> Reply {
+pub fn error_reply(error: Error, request_id: &str) -> Reply {
     let is_unknown_credential = matches!(error.code, Code::InvalidAccessKeyId | Code::InvalidToken);
     let (status, code, message) = if is_unknown_credential {
         (StatusCode::FORBIDDEN, "InvalidClientTokenId", "The security token included in the request is invalid.")
@@ -89,7 +89,7 @@ pub fn error_reply(error: Error, id: &str) -> Reply {
             xml.text("Code", code);
             xml.sanitized_text("Message", message);
         });
-        xml.text("RequestId", id);
+        xml.text("RequestId", request_id);
     });
 
     let mut reply = Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml");
@@ -97,7 +97,7 @@ pub fn error_reply(error: Error, id: &str) -> Reply {
     reply
 }
 
-/// Fuzz target: the form of an action.
+/// Fuzz target. The input is the form-encoded body of an IAM or STS request.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     let Ok(form) = Form::parse(&http::Uri::default(), input, bulkhead_policy::Caller::Anonymous, None) else { return };
@@ -113,18 +113,18 @@ pub fn fuzz(input: &[u8]) {
     );
 
     let _ = (
-        form.check("iam").is_ok(),
-        form.check("sts").is_ok(),
+        form.check_parameters("iam").is_ok(),
+        form.check_parameters("sts").is_ok(),
         actions::find(form.action()).is_ok(),
         form.paginate(vec!["a", "b", "c"], |name| name),
     );
 }
 
 /// Reads the form before the signature is verified. Clients do not send a digest of the form, so the signature is
-/// checked against the digest computed here. A client that puts all parameters in the URL sends no form. The bytes also
-/// remain available as the request body.
+/// checked against the digest computed here. A client that puts all parameters in the URL sends no form. The bytes are
+/// also put back into `cx.body`, so that they can be read again.
 pub async fn read_form(cx: &mut RequestContext) -> Result<Bytes, Error> {
-    let permit = Arc::clone(&cx.api.query_permits).try_acquire_owned();
+    let permit = Arc::clone(&cx.api.iam_body_read_permits).try_acquire_owned();
     let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).with_retry_after(1)) };
     read_body(cx, IAM_REQUEST_BYTES_MAX, |bytes| bytes).await
 }
@@ -139,7 +139,7 @@ pub async fn read_body(
     let bytes = match cx.body.take() {
         None => Bytes::new(),
         Some(body) => {
-            let result = tokio::time::timeout(FORM_TIMEOUT, collect(body, max_bytes)).await;
+            let result = tokio::time::timeout(FORM_TIMEOUT, collect_body(body, max_bytes)).await;
             let body_bytes = result.map_err(|_| Error::from(Code::RequestTimeout))?;
             attach_reservation(
                 body_bytes.ok_or_else(|| Error::new(Code::MaxMessageLengthExceeded, "The request is too large."))?,
@@ -155,7 +155,7 @@ pub async fn read_body(
 
 /// Returns the whole body, or `None` if it is too large or truncated. The future is boxed because the compiler cannot
 /// otherwise prove that it is `Send`.
-fn collect(body: IncomingBody, max_bytes: usize) -> BoxFuture<'static, Option<Bytes>> {
+fn collect_body(body: IncomingBody, max_bytes: usize) -> BoxFuture<'static, Option<Bytes>> {
     let collect_future = Limited::new(body, max_bytes).collect();
     collect_future.map(|result| result.ok().map(Collected::to_bytes)).boxed()
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     identity::IdentityKind::{self, Group, Role, User},
-    restrictions::DENIALS_POLICY,
+    restrictions::RESTRICTIONS_POLICY_NAME,
 };
 use bulkhead_cell_ops::{
     OpError,
@@ -16,10 +16,10 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_policy::{Caller, Identity};
 
-/// Allows only the root user to change the inline policy that holds the denials added by a recovery. These denials may
-/// come from any group or policy, so the permission to edit this identity is not enough to remove them.
-fn check_editable(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<(), OpError> {
-    if form.required("PolicyName")? != DENIALS_POLICY
+/// Allows only the root user to change the inline policy that holds the `Deny` statements added by a recovery. These
+/// statements may come from any group or policy, so the permission to edit this identity is not enough to remove them.
+fn check_may_edit_restrictions_policy(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<(), OpError> {
+    if form.required("PolicyName")? != RESTRICTIONS_POLICY_NAME
         || matches!(form.caller(), Caller::Authenticated(Identity::Root(_)))
     {
         return Ok(());
@@ -28,7 +28,7 @@ fn check_editable(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> R
         .identity(kind, identity_name(form, kind)?)?
         .inline_policies
         .iter()
-        .all(|policy| policy.name != DENIALS_POLICY)
+        .all(|policy| policy.name != RESTRICTIONS_POLICY_NAME)
     {
         return Ok(());
     }
@@ -39,8 +39,13 @@ fn check_editable(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> R
 }
 
 pub fn put_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
-    check_editable(form, edit, kind)?;
-    edit.put_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?, form.required("PolicyDocument")?)?;
+    check_may_edit_restrictions_policy(form, edit, kind)?;
+    edit.put_inline_policy(
+        kind,
+        identity_name(form, kind)?,
+        form.required("PolicyName")?,
+        form.required("PolicyDocument")?,
+    )?;
     no_result()
 }
 
@@ -62,8 +67,8 @@ pub fn get_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) 
 }
 
 pub fn delete_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
-    check_editable(form, edit, kind)?;
-    edit.delete_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?)?;
+    check_may_edit_restrictions_policy(form, edit, kind)?;
+    edit.delete_inline_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?)?;
     no_result()
 }
 

@@ -1,4 +1,4 @@
-//! The actions on identity providers.
+//! The IAM actions on OpenID Connect identity providers.
 
 use super::{
     actions::{ActionResult, no_result, xml_result},
@@ -6,7 +6,7 @@ use super::{
     write,
 };
 use crate::xml::XmlWriter;
-use bulkhead_cell_index::{date::xml_date, identity::IdentityProvider, restrictions::requests, seal::CellKey};
+use bulkhead_cell_index::{cell_key::CellKey, date::xml_date, identity::IdentityProvider, restrictions::requests};
 use bulkhead_cell_ops::{
     OpError,
     identities::{
@@ -31,9 +31,9 @@ pub fn requested_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String
 }
 
 pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let clients = form.list("ClientIDList");
+    let client_ids = form.list("ClientIDList");
     let thumbprints = form.list("ThumbprintList");
-    let provider = edit.create_provider(form.required("Url")?, clients, thumbprints, form.tags())?;
+    let provider = edit.create_provider(form.required("Url")?, client_ids, thumbprints, form.tags())?;
     xml_result(|xml| {
         xml.text(ARN_PARAMETER, &provider_arn(edit.account, provider_name(&provider.issuer)));
         write_tags(xml, &provider);
@@ -67,19 +67,19 @@ pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionRe
 }
 
 pub fn add_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let client = form.required("ClientID")?;
+    let client_id = form.required("ClientID")?;
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| {
-        if provider.client_ids.iter().all(|existing| existing != client) {
-            provider.client_ids.push(client.to_owned());
+        if provider.client_ids.iter().all(|existing| existing != client_id) {
+            provider.client_ids.push(client_id.to_owned());
         }
     })?;
     no_result()
 }
 
 pub fn remove_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let client = form.required("ClientID")?;
+    let client_id = form.required("ClientID")?;
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| {
-        provider.client_ids.retain(|existing| existing != client)
+        provider.client_ids.retain(|existing| existing != client_id)
     })?;
     no_result()
 }
@@ -92,20 +92,20 @@ pub fn update_thumbprints(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey)
 
 pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| merge_tags(&mut provider.tags, form.tags()))?;
-    edit.record_restrictions(requests::for_tags_set(&restriction_scope(form, edit)?, &form.tags()))?;
+    edit.record_restrictions(requests::for_tags_set(&resource_name_in_restrictions(form, edit)?, &form.tags()))?;
     no_result()
 }
 
 pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let keys = form.tag_keys();
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| remove_tags(&mut provider.tags, &keys))?;
-    edit.record_restrictions(requests::for_tags_removed(&restriction_scope(form, edit)?, &keys))?;
+    edit.record_restrictions(requests::for_tags_removed(&resource_name_in_restrictions(form, edit)?, &keys))?;
     no_result()
 }
 
 /// Returns the name that identifies this provider in restrictions, which record reductions of access so that they can
 /// be reapplied after a recovery.
-fn restriction_scope(form: &Form, edit: &IdentityEdit<'_>) -> Result<String, OpError> {
+fn resource_name_in_restrictions(form: &Form, edit: &IdentityEdit<'_>) -> Result<String, OpError> {
     Ok(format!("provider {}", provider_name(&edit.provider(form.required(ARN_PARAMETER)?)?.issuer)))
 }
 

@@ -1,4 +1,5 @@
-//! The IAM actions that apply only to roles, and the STS actions.
+//! The IAM actions that apply only to roles, and the STS actions GetCallerIdentity, AssumeRole ([`assume`]) and
+//! GetSessionToken ([`session`]).
 
 use super::{
     actions::{ActionResult, no_result, xml_result},
@@ -7,10 +8,10 @@ use super::{
 };
 use crate::xml::XmlWriter;
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     date::xml_date,
     identity::{IdentityKind, Role},
     restrictions::requests,
-    seal::CellKey,
 };
 use bulkhead_cell_limits::{
     CHAINED_SESSION_SECONDS_MAX, ROLE_SESSION_SECONDS_MIN, ROOT_SESSION_SECONDS_MAX, SESSION_SECONDS_MAX,
@@ -21,7 +22,7 @@ use bulkhead_cell_ops::{
     authorise::authorise_assume_role,
     identities::{
         IdentityEdit, IdentityError,
-        sessions::{NewSession, RoleSource, SessionHolder},
+        sessions::{AssumeRoleCredentials, NewSession, SessionHolder},
     },
 };
 use bulkhead_policy::Identity as Signer;
@@ -31,7 +32,12 @@ use bulkhead_policy::Identity as Signer;
 /// # Errors
 /// Fails with `AccessDenied`, even if the role does not exist, so that role names are not disclosed outside the
 /// account.
-pub fn check_trust(caller: &Caller, action: &str, form: &Form, edit: &IdentityEdit<'_>) -> Result<(), OpError> {
+pub fn check_may_assume_role(
+    caller: &Caller,
+    action: &str,
+    form: &Form,
+    edit: &IdentityEdit<'_>,
+) -> Result<(), OpError> {
     let name = form.role_name_from_arn()?;
     let arn = form.required("RoleArn")?;
     let role = edit.view.identity(edit.account, IdentityKind::Role, name)?;
@@ -59,7 +65,7 @@ pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionRe
     let role = Role {
         trust_policy: form.required("AssumeRolePolicyDocument")?.to_owned(),
         description: form.get("Description").map(str::to_owned),
-        session_seconds_max: form.seconds("MaxSessionDuration", ROLE_SESSION_SECONDS_MIN)?,
+        session_seconds_max: form.parse_seconds("MaxSessionDuration", ROLE_SESSION_SECONDS_MIN)?,
     };
 
     let mut new_role =
@@ -77,18 +83,18 @@ pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResul
 }
 
 pub fn update(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    let seconds = form.seconds("MaxSessionDuration", 0)?;
+    let session_seconds_max = form.parse_seconds("MaxSessionDuration", 0)?;
     let updated_role = edit.change_role(form.required("RoleName")?, |role| {
         if let Some(description) = form.get_allowing_empty("Description") {
             role.description = non_empty(description);
         }
         if form.get("MaxSessionDuration").is_some() {
-            role.session_seconds_max = seconds;
+            role.session_seconds_max = session_seconds_max;
         }
     })?;
 
     if form.get("MaxSessionDuration").is_some() {
-        edit.record_restrictions(requests::for_session_duration_set(&updated_role.id, seconds))?;
+        edit.record_restrictions(requests::for_session_duration_set(&updated_role.id, session_seconds_max))?;
     }
 
     // Unlike other updates, UpdateRole responds with an empty result element.
@@ -112,7 +118,7 @@ fn non_empty(text: &str) -> Option<String> {
 }
 
 pub fn update_trust(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
-    edit.change_trust(form.required("RoleName")?, form.required("PolicyDocument")?)?;
+    edit.set_trust_policy(form.required("RoleName")?, form.required("PolicyDocument")?)?;
     no_result()
 }
 
@@ -126,49 +132,61 @@ pub fn list_instance_profiles(form: &Form, edit: &mut IdentityEdit<'_>, _: &Cell
 }
 
 pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
-    let name = form.role_name_from_arn()?;
+    let role_name = form.role_name_from_arn()?;
     let session_name = form.required("RoleSessionName")?;
-    let role = edit.identity(IdentityKind::Role, name)?;
-    let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
-    let is_chained = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
+    let role = edit.identity(IdentityKind::Role, role_name)?;
+    let duration_seconds = form.parse_seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
+    let is_role_chaining = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Session { .. }));
 
-    if is_chained && seconds > CHAINED_SESSION_SECONDS_MAX {
+    if is_role_chaining && duration_seconds > CHAINED_SESSION_SECONDS_MAX {
         let message = format!(
-            "DurationSeconds is {seconds} and must be at most {CHAINED_SESSION_SECONDS_MAX} when roles are chained."
+            "DurationSeconds is {duration_seconds} and must be at most {CHAINED_SESSION_SECONDS_MAX} when roles are \
+             chained."
         );
         return Err(IdentityError::Invalid(message).into());
     }
 
-    let audit_subject = form.signing_session.as_ref().and_then(|parent| parent.audit_subject.as_deref());
-    let attributes = (form.get("Policy"), None, &form.new_session_tags);
-    let source = form.source_key().map(|key| RoleSource { key, session: form.signing_session.as_deref() });
-    let new_session = edit.assume_role(name, (session_name, audit_subject), attributes, source, seconds, cell_key)?;
+    let audit_subject =
+        form.signing_session.as_ref().and_then(|parent_session| parent_session.audit_subject.as_deref());
+    let policy_and_tags = (form.get("Policy"), None, &form.new_session_tags);
+    let assuming_credentials = form
+        .originating_access_key()
+        .map(|key| AssumeRoleCredentials { key, session: form.signing_session.as_deref() });
+    let new_session = edit.assume_role(
+        role_name,
+        (session_name, audit_subject),
+        policy_and_tags,
+        assuming_credentials,
+        duration_seconds,
+        cell_key,
+    )?;
     let path = role.path;
     let session_name = session_name.to_owned();
-    let signer =
-        Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session: session_name };
+    let session_identity =
+        Signer::Session { account: edit.account, path, role: role.name, role_id: Some(role.id), session_name };
 
     xml_result(|xml| {
         write_credentials(xml, &new_session);
         xml.parent_element("AssumedRoleUser", |xml| {
-            xml.optional_text("AssumedRoleId", signer.user_id().as_deref());
-            xml.text("Arn", &signer.arn());
+            xml.optional_text("AssumedRoleId", session_identity.user_id().as_deref());
+            xml.text("Arn", &session_identity.arn());
         });
     })
 }
 
 pub fn session(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
-    let holder = SessionHolder::Key(form.permanent_key()?.clone());
+    let holder = SessionHolder::Key(form.require_permanent_key()?.clone());
     form.reject_parameter("Policy")?;
     let session = edit.new_session(holder, session_seconds(form)?, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
     let new_session = edit.issue_credentials(session, cell_key)?;
     xml_result(|xml| write_credentials(xml, &new_session))
 }
 
-/// Returns the duration of a session that is requested with an access key. For the root user, a valid duration is
-/// capped at `ROOT_SESSION_SECONDS_MAX`.
+/// Returns the duration of a session that is requested with an access key. The default is `SESSION_SECONDS_MAX`, but a
+/// user may request up to `USER_SESSION_SECONDS_MAX`. For the root user, a valid duration is capped at
+/// `ROOT_SESSION_SECONDS_MAX`.
 pub fn session_seconds(form: &Form) -> Result<u32, OpError> {
-    let requested_seconds = form.seconds("DurationSeconds", SESSION_SECONDS_MAX)?;
+    let requested_seconds = form.parse_seconds("DurationSeconds", SESSION_SECONDS_MAX)?;
     let is_root = matches!(form.caller(), bulkhead_policy::Caller::Authenticated(Signer::Root(_)));
     Ok(if is_root && requested_seconds <= USER_SESSION_SECONDS_MAX {
         requested_seconds.min(ROOT_SESSION_SECONDS_MAX)

@@ -5,22 +5,23 @@ use super::{
     form::Form,
     roles::write_credentials,
 };
-use bulkhead_cell_index::seal::CellKey;
-use bulkhead_cell_limits::{SHARE_SECONDS_DEFAULT, SIGN_IN_SECONDS_DEFAULT};
+use bulkhead_cell_index::cell_key::CellKey;
+use bulkhead_cell_limits::{SHARE_LINK_SECONDS_DEFAULT, SIGN_IN_SECONDS_DEFAULT};
 use bulkhead_cell_ops::{
     Caller, OpError,
     authorise::{AccessVerdict, authorise_in_account, evaluate_in_account},
-    identities::{IdentityEdit, purpose::Sharer},
+    identities::{IdentityEdit, purpose::ShareLinkCreator},
 };
 
-/// Authorises one of these actions. They grant an access key no additional rights, so a key or its sign-in session is
-/// rejected only by an explicit Deny. Other sessions need an Allow, because the new credentials outlive them.
+/// Authorises GetSignInSession or GetShareCredentials. The new credentials have no rights that the access key lacks, so
+/// a request from an access key or its sign-in session is rejected only by an explicit Deny. Any other session needs an
+/// Allow, because the new credentials would outlive that session.
 ///
 /// # Errors
 /// Fails with `AccessDenied` if the action is not permitted.
 pub fn authorise(caller: &Caller, form: &Form, action: &str, arn: &str) -> Result<(), OpError> {
     let verdict = evaluate_in_account(caller, action, arn);
-    if form.has_permissions_of_key()
+    if form.has_access_key_permissions()
         && matches!(verdict, AccessVerdict::DecidedByPolicies(decision) if !decision.is_explicit_deny())
     {
         return Ok(());
@@ -29,21 +30,22 @@ pub fn authorise(caller: &Caller, form: &Form, action: &str, arn: &str) -> Resul
 }
 
 pub fn sign_in(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
-    let key = form.permanent_key()?;
+    let key = form.require_permanent_key()?;
     form.reject_parameter("Policy")?;
-    let session = edit.sign_in_session(key, form.seconds("DurationSeconds", SIGN_IN_SECONDS_DEFAULT)?)?;
+    let session = edit.new_console_session(key, form.parse_seconds("DurationSeconds", SIGN_IN_SECONDS_DEFAULT)?)?;
     let new_session = edit.issue_credentials(session, cell_key)?;
     xml_result(|xml| write_credentials(xml, &new_session))
 }
 
 pub fn share(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
-    let sharer = match &form.signing_session {
-        Some(session) => Sharer::Session(session),
-        None => Sharer::Key(form.permanent_key()?),
+    let link_creator = match &form.signing_session {
+        Some(session) => ShareLinkCreator::Session(session),
+        None => ShareLinkCreator::Key(form.require_permanent_key()?),
     };
     form.reject_parameter("Policy")?;
-    let seconds = form.seconds("DurationSeconds", SHARE_SECONDS_DEFAULT)?;
-    let new_session = edit.issue_credentials(edit.share_session(sharer, form.shared_object()?, seconds)?, cell_key)?;
+    let seconds = form.parse_seconds("DurationSeconds", SHARE_LINK_SECONDS_DEFAULT)?;
+    let new_session =
+        edit.issue_credentials(edit.new_share_link_session(link_creator, form.shared_object()?, seconds)?, cell_key)?;
     xml_result(|xml| write_credentials(xml, &new_session))
 }
 

@@ -10,8 +10,8 @@ use bulkhead_cell_ops::identities::aws_managed;
 use bulkhead_model::{AccessKeyId, AccountId};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-pub fn arn(account: AccountId, kind: &str, path: &str, name: &str) -> String {
-    format!("arn:aws:iam::{account}:{kind}{path}{name}")
+pub fn arn(account: AccountId, resource_type: &str, path: &str, name: &str) -> String {
+    format!("arn:aws:iam::{account}:{resource_type}{path}{name}")
 }
 
 pub fn policy_arn(account: AccountId, managed_policy: &ManagedPolicy) -> String {
@@ -23,7 +23,7 @@ pub fn policy_arn(account: AccountId, managed_policy: &ManagedPolicy) -> String 
 }
 
 /// Returns the resource type in an identity's ARN.
-pub fn kind_name(kind: IdentityKind) -> &'static str {
+pub fn arn_resource_type(kind: IdentityKind) -> &'static str {
     match kind {
         IdentityKind::User => "user",
         IdentityKind::Group => "group",
@@ -42,7 +42,7 @@ pub fn identity(xml: &mut XmlWriter, account: AccountId, kind: IdentityKind, ent
     xml.text("Path", &entity.path);
     xml.text(name_element, &entity.name);
     xml.text(id_element, &entity.id);
-    xml.text("Arn", &arn(account, kind_name(kind), &entity.path, &entity.name));
+    xml.text("Arn", &arn(account, arn_resource_type(kind), &entity.path, &entity.name));
     xml.text("CreateDate", &xml_date(entity.created_at));
 
     if let Some(role) = &entity.role {

@@ -1,17 +1,17 @@
 //! Looks up the holder and the secret of an access key.
 //!
 //! The node's local view of the index may be stale, so a key that is missing there is looked up again in a linearizable
-//! view before it is rejected. Valid credentials are cached for [`CREDENTIAL_CACHE_TTL`]. Without the cache, rejections
-//! and small reads would cost a seventh more. The cache keeps secrets encrypted, since decrypting one takes only two
-//! microseconds.
+//! view before it is rejected. Valid credentials are cached for [`CREDENTIAL_CACHE_TTL`]. Without the cache, rejected
+//! requests and small reads would be about 14% more expensive. The cache keeps secrets encrypted, since decrypting one
+//! takes only two microseconds.
 
 use super::SigningKeyCache;
 use crate::error::{Code, Error};
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     identity::{Identity as StoredIdentity, IdentityKind, UserAccessKey},
     index::IndexHandle,
     record::Credential,
-    seal::CellKey,
     view::IndexView,
 };
 use bulkhead_cell_limits::{CREDENTIAL_CACHE_TTL, CREDENTIALS_CACHED_MAX};
@@ -35,17 +35,17 @@ use std::{
 use tokio::time::Instant;
 
 /// Looks up and caches the access keys of this cell's accounts.
-pub struct Keys {
+pub struct AccessKeyResolver {
     index: IndexHandle,
     cell_key: CellKey,
-    policies: PolicyCache,
+    policy_cache: PolicyCache,
     cache: Mutex<HashMap<AccessKeyId, CacheEntry>>,
 }
 
 /// The credentials that a request presents.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestCredentials<'r> {
-    pub key: &'r str,
+    pub access_key_id: &'r str,
     /// The session token, if the credentials are temporary.
     pub session_token: Option<&'r str>,
     /// The account that owns the key, according to the router. The account may be served by another cell.
@@ -57,27 +57,27 @@ pub struct Signer {
     pub credential: Credential,
     pub identity: Caller,
     pub policies: CallerPolicies,
-    /// The identity that assumed the role with a token from an identity provider.
+    /// The claims of the identity provider's token, if the role was assumed with such a token.
     pub web_identity: Option<Arc<WebIdentity>>,
     /// The content of the session token, if the credentials are temporary.
     pub session: Option<Arc<Session>>,
     pub signing_key_cache: SigningKeyCache,
     /// Whether the key's last-used time has been updated since this entry was loaded.
-    pub is_use_recorded: AtomicBool,
+    pub is_last_used_time_recorded: AtomicBool,
 }
 
 impl Signer {
     fn new(credential: Credential, identity: Caller, policies: CallerPolicies) -> Self {
-        let derived_key = SigningKeyCache::default();
-        let is_use_recorded = AtomicBool::default();
+        let signing_key_cache = SigningKeyCache::default();
+        let is_last_used_time_recorded = AtomicBool::default();
         Self {
             credential,
             identity,
             policies,
             web_identity: None,
             session: None,
-            signing_key_cache: derived_key,
-            is_use_recorded,
+            signing_key_cache,
+            is_last_used_time_recorded,
         }
     }
 }
@@ -85,10 +85,10 @@ impl Signer {
 /// A valid credential with its holder, and when it was looked up.
 type CacheEntry = (Instant, Arc<Signer>);
 
-impl Keys {
+impl AccessKeyResolver {
     /// `cell_key` decrypts the secrets.
-    pub fn new(index: IndexHandle, cell_key: CellKey, policies: PolicyCache) -> Self {
-        Self { index, cell_key, policies, cache: Mutex::default() }
+    pub fn new(index: IndexHandle, cell_key: CellKey, policy_cache: PolicyCache) -> Self {
+        Self { index, cell_key, policy_cache, cache: Mutex::default() }
     }
 
     /// The key that encrypts and decrypts secrets.
@@ -107,16 +107,16 @@ impl Keys {
     /// Fails if the key does not exist, has expired or is disabled, or if its account is suspended.
     pub async fn find(
         &self,
-        RequestCredentials { key, session_token: token, account }: RequestCredentials<'_>,
+        RequestCredentials { access_key_id: key, session_token: token, account }: RequestCredentials<'_>,
         wall_time: Timestamp,
         now: Instant,
         deadline: Instant,
     ) -> Result<(Arc<Signer>, String), Error> {
         let key = key.parse::<AccessKeyId>().map_err(|_| Code::InvalidAccessKeyId)?;
         if let Some(token) = token {
-            let session_and_secret = match self.open_session(&self.index.local_view(), &key, token)? {
+            let session_and_secret = match self.decrypt_session(&self.index.local_view(), &key, token)? {
                 // The node's local view may not yet have an account that has just moved to this cell.
-                None => self.open_session(
+                None => self.decrypt_session(
                     &self.index.linearizable_view(deadline).await.map_err(OpError::from)?,
                     &key,
                     token,
@@ -124,8 +124,8 @@ impl Keys {
                 session_and_secret => session_and_secret,
             };
             let (session, secret) = session_and_secret.ok_or(Code::InvalidToken)?;
-            let holder = self.session_signer(&key, session.clone(), wall_time, deadline).await?;
-            return Ok((Arc::new(Signer { session: Some(Arc::new(session)), ..holder }), secret));
+            let signer = self.session_signer(&key, session.clone(), wall_time, deadline).await?;
+            return Ok((Arc::new(Signer { session: Some(Arc::new(session)), ..signer }), secret));
         }
 
         let cached = cache_get(&self.cache.lock(), &key, now);
@@ -133,9 +133,9 @@ impl Keys {
             Some(signer) => signer,
             None => {
                 let view_before_lookup = self.index.local_view();
-                let Some(loaded_signer) = self.look_up(&key, deadline).await? else {
+                let Some(loaded_signer) = self.look_up_signer(&key, deadline).await? else {
                     return Err(match account {
-                        Some(account) if !self.serves(account) => {
+                        Some(account) if !self.serves_account(account) => {
                             Error::new(Code::AccessDenied, CROSS_CELL_SIGNATURE_MESSAGE)
                         }
                         _ => Code::InvalidAccessKeyId.into(),
@@ -161,7 +161,7 @@ impl Keys {
     }
 
     /// Whether this cell serves the account.
-    fn serves(&self, account: AccountId) -> bool {
+    fn serves_account(&self, account: AccountId) -> bool {
         self.index.local_view().account_epoch(account).is_ok_and(|epoch| epoch.is_some())
     }
 
@@ -179,21 +179,22 @@ impl Keys {
         reason.map_or(Ok(()), |reason| Err(Error::new(Code::AccessDenied, reason)))
     }
 
-    /// Decrypts a session token, and returns the session and the secret of its key. Sessions issued before accounts
-    /// could move are encrypted with the cell key.
-    fn open_session(
+    /// Decrypts a session token, and returns the session and its secret access key. Tokens are encrypted with the
+    /// account's secret, except that older builds, which could not move accounts, used the cell key.
+    fn decrypt_session(
         &self,
         view: &IndexView,
         key: &AccessKeyId,
         token: &str,
     ) -> Result<Option<(Session, String)>, OpError> {
-        let open = |sealing_key: &CellKey| {
-            Session::open(token, sealing_key)
+        let decrypt_with = |encryption_key: &CellKey| {
+            Session::from_token(token, encryption_key)
                 .filter(|session| session.access_key_id == *key)
-                .map(|session| (session, sealing_key.derive_user_key_secret(key)))
+                .map(|session| (session, encryption_key.derive_user_key_secret(key)))
         };
         let Some(account) = key.account() else { return Ok(None) };
-        Ok(open(&CellKey::new(self.cell_key.account_secret(view.reader(), account)?)).or_else(|| open(&self.cell_key)))
+        Ok(decrypt_with(&CellKey::new(self.cell_key.account_secret(view.reader(), account)?))
+            .or_else(|| decrypt_with(&self.cell_key)))
     }
 
     /// Returns the holder of temporary credentials, with the holder's current permissions.
@@ -210,15 +211,15 @@ impl Keys {
 
         let account = session.account;
         let session_policy =
-            session.policy.as_deref().map(|policy| self.policies.identity_policy(policy)).transpose()?;
-        let parent_signer = match &session.holder {
+            session.policy.as_deref().map(|policy| self.policy_cache.identity_policy(policy)).transpose()?;
+        let holder_signer = match &session.holder {
             SessionHolder::Key(parent_key) => {
-                let parent_signer = self.look_up(parent_key, deadline).await?;
+                let parent_signer = self.look_up_signer(parent_key, deadline).await?;
                 self.check_usable(parent_key, account, wall_time)?;
                 parent_signer
             }
             SessionHolder::Federated { key: parent_key, name } => {
-                let mut parent_signer = self.look_up(parent_key, deadline).await?;
+                let mut parent_signer = self.look_up_signer(parent_key, deadline).await?;
                 self.check_usable(parent_key, account, wall_time)?;
                 if let Some(signer) = &mut parent_signer {
                     // The root user needs no policies, so its federated users get the session policy as their only
@@ -231,14 +232,14 @@ impl Keys {
 
                 parent_signer
             }
-            SessionHolder::Role { name, id, session } => {
-                let signer = match self.role_signer(&self.index.local_view(), account, (name, id), session)? {
+            SessionHolder::Role { name, id, session_name } => {
+                let signer = match self.role_signer(&self.index.local_view(), account, (name, id), session_name)? {
                     // The node's local view may not have a role that was just created.
                     None => self.role_signer(
                         &self.index.linearizable_view(deadline).await.map_err(OpError::from)?,
                         account,
                         (name, id),
-                        session,
+                        session_name,
                     )?,
                     signer => signer,
                 };
@@ -255,7 +256,7 @@ impl Keys {
         let issued_at = Some(session.issued_at());
         // If there is no signer, the session's user or role has been deleted.
         let mut signer =
-            parent_signer.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;
+            holder_signer.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;
         signer.policies.session_policy = session_policy;
         signer.web_identity = session.web_identity.map(Arc::new);
 
@@ -279,7 +280,7 @@ impl Keys {
         let path = role.path;
         let id = Some(role.id);
         let session_name = session_name.to_owned();
-        let identity = Identity::Session { account, path, role: role.name, id, session: session_name };
+        let identity = Identity::Session { account, path, role: role.name, role_id: id, session_name };
         let credential = Credential { account, encrypted_secret: Vec::new() };
         Ok(Some(Signer::new(credential, Caller::Authenticated(identity), policies)))
     }
@@ -291,20 +292,17 @@ impl Keys {
         stored_identity: &StoredIdentity,
     ) -> Result<CallerPolicies, OpError> {
         let policies = identities::effective_policies(view, account, stored_identity)?;
-        let identity =
-            policies.iter().map(|policy| self.policies.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
+        let identity_policies = policies
+            .iter()
+            .map(|policy| self.policy_cache.identity_policy(&policy.document))
+            .collect::<Result<_, _>>()?;
         let attributes =
             Arc::new(CallerAttributes { tags: stored_identity.tags.clone(), ..CallerAttributes::default() });
         let sources = policies.into_iter().map(|policy| policy.source).collect();
-        Ok(CallerPolicies {
-            identity_policies: identity,
-            attributes,
-            policy_sources: sources,
-            ..CallerPolicies::default()
-        })
+        Ok(CallerPolicies { identity_policies, attributes, policy_sources: sources, ..CallerPolicies::default() })
     }
 
-    async fn look_up(&self, key: &AccessKeyId, deadline: Instant) -> Result<Option<Signer>, OpError> {
+    async fn look_up_signer(&self, key: &AccessKeyId, deadline: Instant) -> Result<Option<Signer>, OpError> {
         if let Some(signer) = self.signer_in_view(&self.index.local_view(), key)? {
             return Ok(Some(signer));
         }

@@ -1,4 +1,5 @@
-//! Verifies the signature of a request: version 4 in a header or in the query, version 2 in the query only.
+//! Verifies the signature of a request. AWS Signature Version 4 is accepted in a header or in the query, and Version 2
+//! only in the query.
 //!
 //! [`RequestSignature::parse`] parses the signature, [`RequestSignature::check_time`] checks its date, and
 //! [`RequestSignature::verify`] compares it with the expected value. Only the last step needs the secret.
@@ -27,18 +28,18 @@ use v4::ALGORITHM;
 pub struct RequestSignature {
     pub access_key: String,
     pub signature: String,
-    version: Version,
+    kind: SignatureKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Version {
+enum SignatureKind {
     /// `expires` is the expiry time in seconds since 1970.
     SigV2 { expires: String },
     SigV4 {
         scope: CredentialScope,
         date: Timestamp,
         signed_headers: Vec<String>,
-        /// Seconds of validity; only for a signature in the query.
+        /// How long the signature is valid, in seconds. Set only for a signature in the query of a presigned URL.
         valid_seconds: Option<u64>,
     },
     /// The signature of the policy in a browser POST upload form. The policy itself contains the expiry time. `scope`
@@ -93,30 +94,30 @@ impl RequestSignature {
         let date = date.and_then(|text| parse_amz_date(text).or_else(|| parse_http_date(text))).ok_or_else(|| {
             Error::new(Code::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header")
         })?;
-        let signed_headers = v4::split_headers(field("SignedHeaders")?);
+        let signed_headers = v4::parse_signed_headers(field("SignedHeaders")?);
         Self::new_v4(scope, date, signed_headers, None, field("Signature")?, headers)
     }
 
     fn from_query(query: &Query, headers: &HeaderMap) -> Result<Self, Error> {
         let invalid_error = |message: String| Error::new(Code::AuthorizationQueryParametersError, message);
-        let required = |name: &str| {
+        let required_parameter = |name: &str| {
             let missing_error =
                 || invalid_error(format!("Query-string authentication version 4 needs the parameter {name}."));
             query.get(name).ok_or_else(missing_error)
         };
 
-        if required("X-Amz-Algorithm")? != ALGORITHM {
+        if required_parameter("X-Amz-Algorithm")? != ALGORITHM {
             return Err(invalid_error("X-Amz-Algorithm only supports AWS4-HMAC-SHA256".into()));
         }
 
-        let scope = CredentialScope::parse(required("X-Amz-Credential")?);
+        let scope = CredentialScope::parse(required_parameter("X-Amz-Credential")?);
         let scope = scope.ok_or_else(|| invalid_error("Error parsing the X-Amz-Credential parameter".into()))?;
-        let date = parse_amz_date(required("X-Amz-Date")?);
+        let date = parse_amz_date(required_parameter("X-Amz-Date")?);
         let date = date.ok_or_else(|| {
             invalid_error("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"".into())
         })?;
 
-        let valid_seconds = match required("X-Amz-Expires")?.parse::<i64>() {
+        let valid_seconds = match required_parameter("X-Amz-Expires")?.parse::<i64>() {
             Err(_) => return Err(invalid_error("X-Amz-Expires should be a number".into())),
             Ok(seconds) if seconds < 1 => return Err(invalid_error("X-Amz-Expires must be positive".into())),
             Ok(seconds) if seconds > PRESIGN_SECONDS_MAX => {
@@ -129,8 +130,8 @@ impl RequestSignature {
             Ok(seconds) => seconds.unsigned_abs(),
         };
 
-        let signed_headers = v4::split_headers(required("X-Amz-SignedHeaders")?);
-        Self::new_v4(scope, date, signed_headers, Some(valid_seconds), required("X-Amz-Signature")?, headers)
+        let signed_headers = v4::parse_signed_headers(required_parameter("X-Amz-SignedHeaders")?);
+        Self::new_v4(scope, date, signed_headers, Some(valid_seconds), required_parameter("X-Amz-Signature")?, headers)
     }
 
     fn new_v4(
@@ -171,8 +172,8 @@ impl RequestSignature {
 
         require_signed_headers(&signed_headers, headers)?;
         let access_key = scope.access_key.clone();
-        let version = Version::SigV4 { scope, date, signed_headers, valid_seconds };
-        Ok(Self { access_key, signature: signature.to_owned(), version })
+        let kind = SignatureKind::SigV4 { scope, date, signed_headers, valid_seconds };
+        Ok(Self { access_key, signature: signature.to_owned(), kind })
     }
 
     fn from_query_v2(query: &Query) -> Result<Self, Error> {
@@ -185,8 +186,8 @@ impl RequestSignature {
             ));
         };
 
-        let version = Version::SigV2 { expires: expires.to_owned() };
-        Ok(Self { access_key: key.to_owned(), signature: signature.to_owned(), version })
+        let kind = SignatureKind::SigV2 { expires: expires.to_owned() };
+        Ok(Self { access_key: key.to_owned(), signature: signature.to_owned(), kind })
     }
 
     /// Parses the signature of the policy in a browser POST upload form.
@@ -204,7 +205,7 @@ impl RequestSignature {
             return Ok(Self {
                 access_key,
                 signature,
-                version: Version::Form { scope: None, policy: policy.to_owned() },
+                kind: SignatureKind::Form { scope: None, policy: policy.to_owned() },
             });
         }
 
@@ -223,31 +224,31 @@ impl RequestSignature {
         Ok(Self {
             access_key,
             signature,
-            version: Version::Form { scope: Some((scope, date)), policy: policy.to_owned() },
+            kind: SignatureKind::Form { scope: Some((scope, date)), policy: policy.to_owned() },
         })
     }
 
     /// The service that the request was signed for.
     pub fn service(&self) -> &str {
-        match &self.version {
-            Version::SigV2 { .. } | Version::Form { .. } => "s3",
-            Version::SigV4 { scope, .. } => &scope.service,
+        match &self.kind {
+            SignatureKind::SigV2 { .. } | SignatureKind::Form { .. } => "s3",
+            SignatureKind::SigV4 { scope, .. } => &scope.service,
         }
     }
 
     /// The credential scope of the signature; `None` for version 2 and forms.
     pub fn scope(&self) -> Option<&CredentialScope> {
-        match &self.version {
-            Version::SigV4 { scope, .. } => Some(scope),
-            Version::SigV2 { .. } | Version::Form { .. } => None,
+        match &self.kind {
+            SignatureKind::SigV4 { scope, .. } => Some(scope),
+            SignatureKind::SigV2 { .. } | SignatureKind::Form { .. } => None,
         }
     }
 
     /// Whether the signature lists this header among its signed headers.
-    pub fn covers(&self, header: &str) -> bool {
-        match &self.version {
-            Version::SigV4 { signed_headers, .. } => signed_headers.iter().any(|name| name == header),
-            Version::SigV2 { .. } | Version::Form { .. } => false,
+    pub fn is_header_signed(&self, header: &str) -> bool {
+        match &self.kind {
+            SignatureKind::SigV4 { signed_headers, .. } => signed_headers.iter().any(|name| name == header),
+            SignatureKind::SigV2 { .. } | SignatureKind::Form { .. } => false,
         }
     }
 
@@ -259,20 +260,20 @@ impl RequestSignature {
         let now = now.unix_seconds();
         let max_skew_seconds = u64::from(CLOCK_SKEW_SECONDS_MAX);
         let expired_error = || Error::new(Code::AccessDenied, "Request has expired");
-        match &self.version {
-            Version::SigV2 { expires } => match expires.parse::<u64>() {
+        match &self.kind {
+            SignatureKind::SigV2 { expires } => match expires.parse::<u64>() {
                 Ok(expires) if now <= expires => Ok(()),
                 Ok(_) => Err(expired_error()),
                 Err(_) => Err(Error::new(Code::AccessDenied, "Invalid date (should be seconds since epoch)")),
             },
             // A form's expiry is checked later, as part of its policy.
-            Version::Form { .. } => Ok(()),
-            Version::SigV4 { date, valid_seconds: None, .. }
+            SignatureKind::Form { .. } => Ok(()),
+            SignatureKind::SigV4 { date, valid_seconds: None, .. }
                 if now.abs_diff(date.unix_seconds()) <= max_skew_seconds =>
             {
                 Ok(())
             }
-            Version::SigV4 { date, valid_seconds: Some(valid_seconds), .. }
+            SignatureKind::SigV4 { date, valid_seconds: Some(valid_seconds), .. }
                 if now + max_skew_seconds >= date.unix_seconds() =>
             {
                 if now <= date.unix_seconds() + valid_seconds {
@@ -281,35 +282,39 @@ impl RequestSignature {
                     Err(expired_error())
                 }
             }
-            Version::SigV4 { .. } => Err(Code::RequestTimeTooSkewed.into()),
+            SignatureKind::SigV4 { .. } => Err(Code::RequestTimeTooSkewed.into()),
         }
     }
 
-    /// Verifies the signature with `secret`. `derived_key` must be the cache for that secret. Returns the key for the
-    /// signatures of the body's chunks, or `None` for version 2.
+    /// Verifies the signature with `secret`. `signing_key_cache` must be the cache for that secret. Returns the key for
+    /// the signatures of the body's chunks, or `None` for version 2 and forms.
     ///
     /// # Errors
     /// Fails with `SignatureDoesNotMatch`, or with `InvalidRequest` if the request has no `x-amz-content-sha256`.
     pub fn verify(
         &self,
         secret: &str,
-        derived_key: &SigningKeyCache,
+        signing_key_cache: &SigningKeyCache,
         head: &RequestHead,
     ) -> Result<Option<SigningKey>, Error> {
-        match &self.version {
-            Version::SigV2 { expires } => {
+        match &self.kind {
+            SignatureKind::SigV2 { expires } => {
                 let is_valid = v2::verify(secret, head, expires, &self.signature);
                 if is_valid { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
             }
-            Version::Form { scope, policy } => {
+            SignatureKind::Form { scope, policy } => {
                 let is_valid = match scope {
-                    Some((scope, date)) => SigningKey::new(derived_key.get_or_derive(secret, scope), scope, *date)
-                        .verify_text(policy, &self.signature),
+                    Some((scope, date)) => {
+                        SigningKey::new(signing_key_cache.get_or_derive(secret, scope), scope, *date)
+                            .verify_text(policy, &self.signature)
+                    }
                     None => v2::verify_text(secret, policy, &self.signature),
                 };
                 if is_valid { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
             }
-            Version::SigV4 { scope, .. } => self.verify_with(derived_key.get_or_derive(secret, scope), head).map(Some),
+            SignatureKind::SigV4 { scope, .. } => {
+                self.verify_with_signing_key(signing_key_cache.get_or_derive(secret, scope), head).map(Some)
+            }
         }
     }
 
@@ -318,8 +323,8 @@ impl RequestSignature {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::verify`].
-    pub fn verify_with(&self, key: [u8; 32], head: &RequestHead) -> Result<SigningKey, Error> {
-        let Version::SigV4 { scope, date, signed_headers, valid_seconds } = &self.version else {
+    pub fn verify_with_signing_key(&self, key: [u8; 32], head: &RequestHead) -> Result<SigningKey, Error> {
+        let SignatureKind::SigV4 { scope, date, signed_headers, valid_seconds } = &self.kind else {
             return Err(Code::SignatureDoesNotMatch.into());
         };
         let is_s3 = scope.service == "s3";
@@ -336,11 +341,15 @@ impl RequestSignature {
 
 /// Returns the payload hash that was signed. For a presigned URL, an unsigned `x-amz-content-sha256` header is ignored,
 /// because the hash was not known when the URL was signed.
-fn payload_hash<'h>(head: &'h RequestHead, is_in_query: bool, signed_headers: &[String]) -> Result<&'h str, Error> {
+fn payload_hash<'h>(
+    head: &'h RequestHead,
+    is_presigned_s3_url: bool,
+    signed_headers: &[String],
+) -> Result<&'h str, Error> {
     const HASH_HEADER: &str = "x-amz-content-sha256";
     const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
     let is_signed = head.query.has("X-Amz-Content-Sha256") || signed_headers.iter().any(|name| name == HASH_HEADER);
-    if is_in_query && !is_signed {
+    if is_presigned_s3_url && !is_signed {
         return Ok(UNSIGNED);
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::head::tests::test_head;
 
-const KEY: &str = "AKIAIOSFODNN7EXAMPLE";
+const ACCESS_KEY_ID: &str = "AKIAIOSFODNN7EXAMPLE";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const CREDENTIAL: &str = "AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request";
 /// 2013-05-24 00:00:00 UTC.
@@ -23,12 +23,16 @@ fn authorization(signed_headers: &str, signature: &str) -> String {
 }
 
 /// Builds the `GET /test.txt` example of "Signature calculations for the Authorization header" in S3's documentation.
-fn documented_request(date: (&str, &str), signature: &str) -> RequestHead {
+fn s3_docs_example_request(date_header: (&str, &str), signature: &str) -> RequestHead {
     let signed_headers =
-        format!("host;range;x-amz-content-sha256{}", if date.0 == "date" { "" } else { ";x-amz-date" });
+        format!("host;range;x-amz-content-sha256{}", if date_header.0 == "date" { "" } else { ";x-amz-date" });
     let authorization = authorization(&signed_headers, signature);
-    let headers =
-        [("range", "bytes=0-9"), ("x-amz-content-sha256", EMPTY_SHA256), date, ("authorization", &authorization)];
+    let headers = [
+        ("range", "bytes=0-9"),
+        ("x-amz-content-sha256", EMPTY_SHA256),
+        date_header,
+        ("authorization", &authorization),
+    ];
     let mut head = test_head("GET", "/test.txt", &headers);
     head.headers.insert("host", "examplebucket.s3.amazonaws.com".parse().expect("a host"));
     head
@@ -37,13 +41,13 @@ fn documented_request(date: (&str, &str), signature: &str) -> RequestHead {
 #[test]
 fn documented_header_signature_verifies() {
     let signature = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
-    let valid_request = documented_request(("x-amz-date", "20130524T000000Z"), signature);
+    let valid_request = s3_docs_example_request(("x-amz-date", "20130524T000000Z"), signature);
     let parsed = parse_signature(&valid_request).expect("well formed").expect("signed");
-    assert_eq!((parsed.access_key.as_str(), &parsed.signature), (KEY, &signature.to_owned()));
+    assert_eq!((parsed.access_key.as_str(), &parsed.signature), (ACCESS_KEY_ID, &signature.to_owned()));
     assert!(parsed.verify(SECRET, &SigningKeyCache::default(), &valid_request).expect("signed").is_some());
     assert!(parsed.verify("another", &SigningKeyCache::default(), &valid_request).is_err());
 
-    let mut modified_request = documented_request(("x-amz-date", "20130524T000000Z"), signature);
+    let mut modified_request = s3_docs_example_request(("x-amz-date", "20130524T000000Z"), signature);
     modified_request.headers.insert("range", "bytes=0-99".parse().expect("a range"));
     assert!(parsed.verify(SECRET, &SigningKeyCache::default(), &modified_request).is_err());
 }
@@ -76,7 +80,7 @@ fn sts_url_signed_for_post_works_with_get() {
     let url = |signature| {
         format!(
             "/?Action=GetCallerIdentity&Version=2011-06-15&X-Amz-Algorithm=AWS4-HMAC-SHA256\
-             &X-Amz-Credential={KEY}%2F20130524%2Fus-east-1%2Fsts%2Faws4_request&X-Amz-Date=20130524T000000Z\
+             &X-Amz-Credential={ACCESS_KEY_ID}%2F20130524%2Fus-east-1%2Fsts%2Faws4_request&X-Amz-Date=20130524T000000Z\
              &X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature={signature}"
         )
     };
@@ -101,7 +105,9 @@ fn sts_url_signed_for_post_works_with_get() {
 #[test]
 fn v2_url_signature_covers_headers_in_query() {
     let url = |acl| {
-        format!("/b/k?AWSAccessKeyId={KEY}&Expires=1369353660&x-amz-acl={acl}&Signature=NTgjAkur4VJ3Ew0t5DXWTI0yHsQ%3D")
+        format!(
+            "/b/k?AWSAccessKeyId={ACCESS_KEY_ID}&Expires=1369353660&x-amz-acl={acl}&Signature=NTgjAkur4VJ3Ew0t5DXWTI0yHsQ%3D"
+        )
     };
     for (acl, is_valid) in [("private", true), ("public-read", false)] {
         let mut head = test_head("PUT", &url(acl), &[]);
@@ -117,7 +123,8 @@ fn v2_url_signature_covers_headers_in_query() {
 fn v2_bucket_url_verifies_with_or_without_trailing_slash() {
     for signature in ["MiR06hbREk2DWR07pBWu89P0xaI%3D", "O8LHOGqEGx8RukIMuBsBjDQs9x4%3D"] {
         for (path, is_valid) in [("/b", true), ("/b/", true), ("/b/k", false), ("/", false)] {
-            let url = format!("{path}?prefix=a&AWSAccessKeyId={KEY}&Expires=1369353660&Signature={signature}");
+            let url =
+                format!("{path}?prefix=a&AWSAccessKeyId={ACCESS_KEY_ID}&Expires=1369353660&Signature={signature}");
             let head = test_head("GET", &url, &[]);
             let parsed = parse_signature(&head).expect("well formed").expect("signed");
             assert_eq!(parsed.verify(SECRET, &SigningKeyCache::default(), &head).is_ok(), is_valid, "{path}");
@@ -127,7 +134,7 @@ fn v2_bucket_url_verifies_with_or_without_trailing_slash() {
 
 #[test]
 fn date_header_can_replace_x_amz_date() {
-    let head = documented_request(("date", "Fri, 24 May 2013 00:00:00 GMT"), "00");
+    let head = s3_docs_example_request(("date", "Fri, 24 May 2013 00:00:00 GMT"), "00");
     let parsed = parse_signature(&head).expect("well formed").expect("signed");
     assert!(parsed.check_time(Timestamp(SIGNING_TIME_SECONDS * 1_000)).is_ok());
 }
@@ -167,7 +174,7 @@ fn unsigned_host_or_amz_header_is_rejected() {
     assert_eq!(error_code("/b/k", &with_unsigned_header), Some(Code::AccessDenied));
 }
 
-fn presigned_url(replacement: (&str, &str)) -> String {
+fn presigned_url_with_replacement(replacement: (&str, &str)) -> String {
     let base = format!(
         "/b/k?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={CREDENTIAL}&X-Amz-Date=20130524T000000Z\
          &X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature=00"
@@ -188,15 +195,22 @@ fn presigned_url_must_be_complete_and_expire_within_a_week() {
         ("/20130524/", "/20130523/"),
     ] {
         assert_eq!(
-            error_code(&presigned_url(replacement), &[]),
+            error_code(&presigned_url_with_replacement(replacement), &[]),
             Some(Code::AuthorizationQueryParametersError),
             "{replacement:?}"
         );
     }
 
-    assert_eq!(error_code(&presigned_url(("", "")), &[("x-amz-meta-a", "b")]), Some(Code::AccessDenied));
-    for part in ["AWSAccessKeyId=a&Expires=1", "AWSAccessKeyId=a&Signature=b", "Expires=1&Signature=b"] {
-        assert_eq!(error_code(&format!("/b/k?{part}"), &[]), Some(Code::AccessDenied), "{part}");
+    assert_eq!(
+        error_code(&presigned_url_with_replacement(("", "")), &[("x-amz-meta-a", "b")]),
+        Some(Code::AccessDenied)
+    );
+    for incomplete_query in ["AWSAccessKeyId=a&Expires=1", "AWSAccessKeyId=a&Signature=b", "Expires=1&Signature=b"] {
+        assert_eq!(
+            error_code(&format!("/b/k?{incomplete_query}"), &[]),
+            Some(Code::AccessDenied),
+            "{incomplete_query}"
+        );
     }
 }
 
@@ -208,19 +222,23 @@ fn request_is_valid_for_15_minutes_and_url_until_expiry() {
     let skew_error = Some(Code::RequestTimeTooSkewed);
     let expiry_error = Some(Code::AccessDenied);
 
-    for (target, headers, now, expected) in [
+    for (target, headers, now_seconds, expected) in [
         ("/b/k", &request_headers[..], SIGNING_TIME_SECONDS, None),
         ("/b/k", &request_headers, SIGNING_TIME_SECONDS + 900, None),
         ("/b/k", &request_headers, SIGNING_TIME_SECONDS - 900, None),
         ("/b/k", &request_headers, SIGNING_TIME_SECONDS + 901, skew_error),
         ("/b/k", &request_headers, SIGNING_TIME_SECONDS - 901, skew_error),
-        (&presigned_url(("", "")), &[], SIGNING_TIME_SECONDS + 60, None),
-        (&presigned_url(("", "")), &[], SIGNING_TIME_SECONDS + 61, expiry_error),
-        (&presigned_url(("", "")), &[], SIGNING_TIME_SECONDS - 901, skew_error),
+        (&presigned_url_with_replacement(("", "")), &[], SIGNING_TIME_SECONDS + 60, None),
+        (&presigned_url_with_replacement(("", "")), &[], SIGNING_TIME_SECONDS + 61, expiry_error),
+        (&presigned_url_with_replacement(("", "")), &[], SIGNING_TIME_SECONDS - 901, skew_error),
         (&v2_url, &[], SIGNING_TIME_SECONDS + 60, None),
         (&v2_url, &[], SIGNING_TIME_SECONDS + 61, expiry_error),
     ] {
         let parsed = parse_signature(&test_head("GET", target, headers)).expect("well formed").expect("signed");
-        assert_eq!(parsed.check_time(Timestamp(now * 1_000)).err().map(|error| error.code), expected, "{target} {now}");
+        assert_eq!(
+            parsed.check_time(Timestamp(now_seconds * 1_000)).err().map(|error| error.code),
+            expected,
+            "{target} {now_seconds}"
+        );
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::head::RequestHead;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_s3::call::is_selector;
+use bulkhead_s3::call::is_subresource;
 use hmac::{Hmac, KeyInit, Mac};
 use http::Method;
 use sha1::Sha1;
@@ -52,17 +52,17 @@ pub fn verify(secret: &str, head: &RequestHead, expires: &str, signature: &str) 
     // Reject a write if an unsigned query parameter selects the S3 operation. Otherwise the holder of a URL for one
     // kind of write could use it for a different one.
     let is_read = [Method::GET, Method::HEAD].contains(&head.method);
-    if !is_read && head.query.iter().any(|(name, _)| is_selector(name) && !SIGNED_PARAMETERS.contains(&name)) {
+    if !is_read && head.query.iter().any(|(name, _)| is_subresource(name) && !SIGNED_PARAMETERS.contains(&name)) {
         return false;
     }
 
     let path = head.uri.path();
     // A trailing slash after a bucket name is not significant: boto signs `/bucket/` but requests `/bucket`.
-    let bucket = path.strip_suffix('/').unwrap_or(path);
-    let without_slash = bucket.to_owned();
-    let with_slash = format!("{bucket}/");
-    let is_bucket = head.address.bucket.is_some() && head.address.key.is_none();
-    let paths = if is_bucket { vec![without_slash, with_slash] } else { vec![path.to_owned()] };
+    let trimmed_path = path.strip_suffix('/').unwrap_or(path);
+    let without_slash = trimmed_path.to_owned();
+    let with_slash = format!("{trimmed_path}/");
+    let is_bucket_request = head.address.bucket.is_some() && head.address.key.is_none();
+    let paths = if is_bucket_request { vec![without_slash, with_slash] } else { vec![path.to_owned()] };
     paths.iter().any(|path| verify_text(secret, &string_to_sign(head, path, expires), signature))
 }
 

@@ -40,7 +40,7 @@ impl CredentialScope {
 }
 
 /// The names in `a;b;c`, in lower case and sorted.
-pub fn split_headers(value: &str) -> Vec<String> {
+pub fn parse_signed_headers(value: &str) -> Vec<String> {
     let mut names: Vec<String> = value.split(';').map(str::to_ascii_lowercase).collect();
     names.sort_unstable();
     names
@@ -55,49 +55,50 @@ impl SigningKeyCache {
     /// Returns the signing key for a scope. `secret` must be the secret that this cache belongs to.
     pub fn get_or_derive(&self, secret: &str, scope: &CredentialScope) -> [u8; 32] {
         if scope.region.len() > CACHED_REGION_BYTES_MAX {
-            return derive(secret, scope);
+            return derive_signing_key(secret, scope);
         }
         let cached = &mut *self.0.lock();
         match cached {
             Some((cached_scope, key)) if cached_scope == scope => *key,
-            _ => cached.insert((scope.clone(), derive(secret, scope))).1,
+            _ => cached.insert((scope.clone(), derive_signing_key(secret, scope))).1,
         }
     }
 }
 
-fn derive(secret: &str, scope: &CredentialScope) -> [u8; 32] {
+fn derive_signing_key(secret: &str, scope: &CredentialScope) -> [u8; 32] {
     let key = hmac(format!("AWS4{secret}").as_bytes(), scope.date.as_bytes());
     [scope.region.as_str(), scope.service.as_str(), "aws4_request"]
         .iter()
         .fold(key, |key, part| hmac(&key, part.as_bytes()))
 }
 
-/// The signing key of a secret for one scope, and the context that every signature of the request covers.
+/// The signing key of a secret for one scope, and the date and scope that every signature of the request covers.
 #[derive(Clone)]
 pub struct SigningKey {
     key: [u8; 32],
     /// The request's `x-amz-date` and credential scope, as they appear in the string to sign.
-    context: String,
+    date_and_scope: String,
 }
 
 impl SigningKey {
     /// `key` must have been derived for `scope`.
     pub fn new(key: [u8; 32], scope: &CredentialScope, date: Timestamp) -> Self {
-        let context = format!("{}\n{}/{}/{}/aws4_request", amz_date(date), scope.date, scope.region, scope.service);
-        Self { key, context }
+        let date_and_scope =
+            format!("{}\n{}/{}/{}/aws4_request", amz_date(date), scope.date, scope.region, scope.service);
+        Self { key, date_and_scope }
     }
 
-    /// Whether `signature` is valid for `text` alone, without the request context. Used for the policy of a form.
+    /// Whether `signature` is valid for `text` alone, without the date and scope. Used for the policy of a form.
     pub fn verify_text(&self, text: &str, signature: &str) -> bool {
         let mut decoded = [0; 32];
-        let mac = mac(&self.key).chain_update(text.as_bytes());
+        let mac = new_hmac(&self.key).chain_update(text.as_bytes());
         hex::decode_to_slice(signature, &mut decoded).is_ok() && mac.verify_slice(&decoded).is_ok()
     }
 
-    /// Whether `signature` is valid for `algorithm`, the request context and `text`.
+    /// Whether `signature` is valid for `algorithm`, the request's date and scope, and `text`.
     pub fn verify(&self, algorithm: &str, text: &str, signature: &str) -> bool {
-        let mut mac = mac(&self.key);
-        for part in [algorithm, "\n", &self.context, "\n", text] {
+        let mut mac = new_hmac(&self.key);
+        for part in [algorithm, "\n", &self.date_and_scope, "\n", text] {
             mac.update(part.as_bytes());
         }
         let mut decoded = [0; 32];
@@ -133,7 +134,7 @@ pub fn verify(
         return Ok(key);
     }
 
-    // MinIO's Go client, and therefore `mc watch`, does not sort the values of this repeated parameter.
+    // MinIO's Go client, and therefore `mc watch`, does not sort the values of the repeated `events` parameter.
     if head.query.has("events") && is_valid(&canonical_path, ValueOrder::AsSent) {
         return Ok(key);
     }
@@ -198,12 +199,12 @@ fn canonical_header_value(headers: &HeaderMap, name: &str) -> Vec<u8> {
     joined
 }
 
-fn mac(key: &[u8]) -> Hmac<Sha256> {
+fn new_hmac(key: &[u8]) -> Hmac<Sha256> {
     Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
 fn hmac(key: &[u8], text: &[u8]) -> [u8; 32] {
-    mac(key).chain_update(text).finalize().into_bytes().into()
+    new_hmac(key).chain_update(text).finalize().into_bytes().into()
 }
 
 #[cfg(test)]
@@ -214,7 +215,7 @@ mod tests {
     fn key_for_oversized_region_is_not_cached() {
         let cache = SigningKeyCache::default();
         let scope = CredentialScope { region: "r".repeat(CACHED_REGION_BYTES_MAX + 1), ..CredentialScope::default() };
-        assert_eq!(cache.get_or_derive("secret", &scope), derive("secret", &scope));
+        assert_eq!(cache.get_or_derive("secret", &scope), derive_signing_key("secret", &scope));
         assert!(cache.0.lock().is_none());
     }
 
@@ -224,7 +225,7 @@ mod tests {
         for scope in ["k/20130524/us-east-1/s3/aws4_request", "k/20130525/us-east-1/s3/aws4_request"] {
             let scope = CredentialScope::parse(scope).expect("a scope");
             for _ in 0..2 {
-                assert_eq!(cache.get_or_derive("secret", &scope), derive("secret", &scope), "{scope:?}");
+                assert_eq!(cache.get_or_derive("secret", &scope), derive_signing_key("secret", &scope), "{scope:?}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Handles SNS requests over HTTP. SNS has only the query protocol.
+//! Handles SNS requests over HTTP. SNS supports only AWS's form-encoded query protocol, not the JSON protocol.
 
 mod request;
 
@@ -6,17 +6,17 @@ mod request;
 pub use request::fuzz;
 
 use super::{
-    changes::AffectedResources,
+    audit::AffectedResources,
     context::RequestContext,
     error::{Code, Error},
     parameters::Parameters,
     reply::Reply,
     xml::XmlWriter,
 };
-use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
+use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::{
     OpError,
-    queues::{self, access::Permission, content::MessageContent},
+    queues::{self, access::AddPermissionParams, content::MessageContent},
     sns::SnsOps,
 };
 use bulkhead_model::headers;
@@ -25,41 +25,42 @@ use http::{StatusCode, header};
 use request::Request;
 use std::collections::BTreeMap;
 
-/// The parameters that are recorded in the change journal. `Endpoint` and `Token` are omitted because they are secret.
+/// The parameters that are recorded in the audit journal. `Endpoint` and `Token` are omitted because they are secret.
 const JOURNALED_PARAMETERS: [&str; 7] =
     ["Name", "TopicArn", "SubscriptionArn", "ResourceArn", "Protocol", "AttributeName", "Label"];
 
 /// Executes the action that the request specifies.
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
-    let mut form = Parameters::from_form(&cx.head.uri, &cx.xml_body)?;
-    let action = form.peek("Action").unwrap_or_default().to_owned();
+    let mut parameters = Parameters::from_form(&cx.head.uri, &cx.buffered_body)?;
+    let action = parameters.peek("Action").unwrap_or_default().to_owned();
     if cx.identity == bulkhead_policy::Caller::Anonymous && action != "ConfirmSubscription" {
         return Err(Code::AccessDenied.into());
     }
 
     let journaled_parameters: Vec<_> =
-        JOURNALED_PARAMETERS.iter().filter_map(|name| Some(format!("{name}={}", form.peek(name)?))).collect();
-    let request = Request::parse(&mut form)?;
+        JOURNALED_PARAMETERS.iter().filter_map(|name| Some(format!("{name}={}", parameters.peek(name)?))).collect();
+    let request = Request::parse(&mut parameters)?;
     if !["Get", "List", "Publish"].iter().any(|prefix| action.starts_with(prefix)) {
-        cx.affected_resources = AffectedResources::Identities {
+        cx.affected_resources = AffectedResources::IdentitiesOrKeys {
             action: action.clone(),
-            resource_names: journaled_parameters.join(" ").chars().take(LOGGED_TEXT_MAX).collect(),
+            resource_names: journaled_parameters.join(" ").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect(),
         };
     }
 
     let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
     let host = cx.head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let cell = cx.cell();
+    let cell = cx.node();
     let caller = &cx.caller()?.with_condition_values(request.condition_values());
     let origin = format!("{scheme}://{host}");
     queues::require_queue_support(cell, caller, "SNS").await?;
 
-    let result = execute(SnsOps { cell, caller }, request, origin).await.map_err(|error| match Error::from(error) {
-        error if error.messaging_error_name == Some("NotFound") && action.ends_with("Resource") => {
-            Error { messaging_error_name: Some("ResourceNotFound"), ..error }
-        }
-        error => error,
-    })?;
+    let result =
+        execute(SnsOps { node: cell, caller }, request, origin).await.map_err(|error| match Error::from(error) {
+            error if error.messaging_error_name == Some("NotFound") && action.ends_with("Resource") => {
+                Error { messaging_error_name: Some("ResourceNotFound"), ..error }
+            }
+            error => error,
+        })?;
 
     let document = XmlWriter::document_in_namespace(
         &format!("{action}Response"),
@@ -73,57 +74,60 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
 }
 
 /// Returns the XML of the result.
-async fn execute(topics: SnsOps<'_>, request: Request, origin: String) -> Result<String, OpError> {
+async fn execute(sns: SnsOps<'_>, request: Request, origin: String) -> Result<String, OpError> {
     let empty_result = |()| String::new();
     let text_xml = |name: &str, value: &str| XmlWriter::fragment(|xml| xml.text(name, value));
     Ok(match request {
         Request::CreateTopic { name, attributes, tags } => {
-            text_xml("TopicArn", &topics.create(&name, &attributes, &tags).await?)
+            text_xml("TopicArn", &sns.create(&name, &attributes, &tags).await?)
         }
-        Request::DeleteTopic(arn) => topics.delete(&arn).await.map(empty_result)?,
+        Request::DeleteTopic(arn) => sns.delete(&arn).await.map(empty_result)?,
         Request::ListTopics => {
-            list_xml("Topics", "member", topics.list().await?.into_iter().map(|arn| [("TopicArn", arn)]))
+            list_xml("Topics", "member", sns.list().await?.into_iter().map(|arn| [("TopicArn", arn)]))
         }
-        Request::GetTopicAttributes(arn) => attributes_xml(topics.attributes(&arn).await?),
+        Request::GetTopicAttributes(arn) => attributes_xml(sns.attributes(&arn).await?),
         Request::SetTopicAttributes(arn, (name, value)) => {
-            topics.set_attribute(&arn, &name, &value).await.map(empty_result)?
+            sns.set_attribute(&arn, &name, &value).await.map(empty_result)?
         }
         Request::AddPermission { arn, label, accounts, actions } => {
-            let permission = Permission { label: &label, accounts: &accounts, actions: &actions };
-            topics.add_permission(&arn, permission).await.map(empty_result)?
+            let permission = AddPermissionParams { label: &label, accounts: &accounts, actions: &actions };
+            sns.add_permission(&arn, permission).await.map(empty_result)?
         }
-        Request::RemovePermission(arn, label) => topics.remove_permission(&arn, &label).await.map(empty_result)?,
+        Request::RemovePermission(arn, label) => sns.remove_permission(&arn, &label).await.map(empty_result)?,
         Request::ListTags(arn) => list_xml(
             "Tags",
             "member",
-            topics.tags(&arn).await?.into_iter().map(|(key, value)| [("Key", key), ("Value", value)]),
+            sns.tags(&arn).await?.into_iter().map(|(key, value)| [("Key", key), ("Value", value)]),
         ),
-        Request::Tag(arn, tags) => topics.tag(&arn, &tags).await.map(empty_result)?,
-        Request::Untag(arn, keys) => topics.untag(&arn, &keys).await.map(empty_result)?,
-        Request::Subscribe { request, returns_arn } => {
-            let (arn, is_confirmed) = topics.subscribe(&request, origin).await?;
-            text_xml("SubscriptionArn", if is_confirmed || returns_arn { &arn } else { "pending confirmation" })
+        Request::Tag(arn, tags) => sns.tag(&arn, &tags).await.map(empty_result)?,
+        Request::Untag(arn, keys) => sns.untag(&arn, &keys).await.map(empty_result)?,
+        Request::Subscribe { request, returns_arn_if_unconfirmed } => {
+            let (arn, is_confirmed) = sns.subscribe(&request, origin).await?;
+            text_xml(
+                "SubscriptionArn",
+                if is_confirmed || returns_arn_if_unconfirmed { &arn } else { "pending confirmation" },
+            )
         }
-        Request::Confirm { arn, token } => text_xml("SubscriptionArn", &topics.confirm(&arn, &token).await?),
-        Request::Unsubscribe(arn) => topics.unsubscribe(&arn).await.map(empty_result)?,
-        Request::ListSubscriptions { arn, token } => {
-            let (page, next_token) = topics.subscriptions(arn.as_deref(), token.as_deref()).await?;
+        Request::Confirm { arn, token } => text_xml("SubscriptionArn", &sns.confirm(&arn, &token).await?),
+        Request::Unsubscribe(arn) => sns.unsubscribe(&arn).await.map(empty_result)?,
+        Request::ListSubscriptions { arn, next_token: token } => {
+            let (page, next_token) = sns.list_subscriptions(arn.as_deref(), token.as_deref()).await?;
             list_xml("Subscriptions", "member", page)
                 + &XmlWriter::fragment(|xml| xml.optional_text("NextToken", next_token.as_deref()))
         }
-        Request::GetSubscriptionAttributes(arn) => attributes_xml(topics.subscription_attributes(&arn).await?),
+        Request::GetSubscriptionAttributes(arn) => attributes_xml(sns.subscription_attributes(&arn).await?),
         Request::SetSubscriptionAttributes(arn, (name, value)) => {
-            topics.set_subscription_attribute(&arn, &name, &value).await.map(empty_result)?
+            sns.set_subscription_attribute(&arn, &name, &value).await.map(empty_result)?
         }
         Request::Publish(arn, content) => {
-            topics.publish(&arn, vec![content]).await?.iter().map(|id| text_xml("MessageId", &id.to_string())).collect()
+            sns.publish(&arn, vec![content]).await?.iter().map(|id| text_xml("MessageId", &id.to_string())).collect()
         }
-        Request::PublishBatch(arn, entries) => publish_batch(topics, &arn, entries).await?,
+        Request::PublishBatch(arn, entries) => publish_batch(sns, &arn, entries).await?,
     })
 }
 
 async fn publish_batch(
-    topics: SnsOps<'_>,
+    sns: SnsOps<'_>,
     arn: &str,
     entries: Vec<(String, Result<MessageContent, OpError>)>,
 ) -> Result<String, OpError> {
@@ -142,7 +146,7 @@ async fn publish_batch(
     }
 
     let (ids, messages): (Vec<_>, _) = valid_entries.into_iter().unzip();
-    let successful_entries = topics
+    let successful_entries = sns
         .publish(arn, messages)
         .await?
         .into_iter()
@@ -173,7 +177,7 @@ fn list_xml<const N: usize>(
 }
 
 /// Formats an error for SNS clients.
-pub fn error_reply(error: Error, id: &str) -> Reply {
+pub fn error_reply(error: Error, request_id: &str) -> Reply {
     let (status, code) = match error.messaging_error_name.unwrap_or(MessagingService::Sns.error_name(error.code.name()))
     {
         // These names come from the parsing code that is shared with SQS.
@@ -194,7 +198,7 @@ pub fn error_reply(error: Error, id: &str) -> Reply {
                 xml.text("Code", code);
                 xml.sanitized_text("Message", &error.message);
             });
-            xml.text("RequestId", id);
+            xml.text("RequestId", request_id);
         });
 
     let mut reply = Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml");

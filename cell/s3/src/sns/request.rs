@@ -21,10 +21,10 @@ pub enum Request {
     ListTags(String),
     Tag(String, Tags),
     Untag(String, Vec<String>),
-    Subscribe { request: SubscribeRequest, returns_arn: bool },
+    Subscribe { request: SubscribeRequest, returns_arn_if_unconfirmed: bool },
     Confirm { arn: String, token: String },
     Unsubscribe(String),
-    ListSubscriptions { arn: Option<String>, token: Option<String> },
+    ListSubscriptions { arn: Option<String>, next_token: Option<String> },
     GetSubscriptionAttributes(String),
     SetSubscriptionAttributes(String, (String, String)),
     Publish(String, MessageContent),
@@ -32,64 +32,78 @@ pub enum Request {
 }
 
 impl Request {
-    pub fn parse(form: &mut Parameters) -> Result<Self, OpError> {
-        let tags = |form: &mut Parameters| form.take_map("Tags.member", ["Key", "Value"]);
-        let attributes = |form: &mut Parameters| form.take_map("Attributes.entry", ["key", "value"]);
-        let request = match form.take_required("Action")?.as_str() {
+    pub fn parse(parameters: &mut Parameters) -> Result<Self, OpError> {
+        let take_tags = |parameters: &mut Parameters| parameters.take_map("Tags.member", ["Key", "Value"]);
+        let take_attributes = |parameters: &mut Parameters| parameters.take_map("Attributes.entry", ["key", "value"]);
+        let request = match parameters.take_required("Action")?.as_str() {
             "CreateTopic" => Self::CreateTopic {
-                name: form.take_required("Name")?,
-                attributes: attributes(form)?,
-                tags: tags(form)?,
+                name: parameters.take_required("Name")?,
+                attributes: take_attributes(parameters)?,
+                tags: take_tags(parameters)?,
             },
-            "DeleteTopic" => Self::DeleteTopic(form.take_required("TopicArn")?),
+            "DeleteTopic" => Self::DeleteTopic(parameters.take_required("TopicArn")?),
             "ListTopics" => Self::ListTopics,
-            "GetTopicAttributes" => Self::GetTopicAttributes(form.take_required("TopicArn")?),
-            "SetTopicAttributes" => Self::SetTopicAttributes(form.take_required("TopicArn")?, parse_attribute(form)?),
+            "GetTopicAttributes" => Self::GetTopicAttributes(parameters.take_required("TopicArn")?),
+            "SetTopicAttributes" => {
+                Self::SetTopicAttributes(parameters.take_required("TopicArn")?, parse_attribute(parameters)?)
+            }
             "AddPermission" => Self::AddPermission {
-                arn: form.take_required("TopicArn")?,
-                label: form.take_required("Label")?,
-                accounts: form.take_list("AWSAccountId.member")?,
-                actions: form.take_list("ActionName.member")?,
+                arn: parameters.take_required("TopicArn")?,
+                label: parameters.take_required("Label")?,
+                accounts: parameters.take_list("AWSAccountId.member")?,
+                actions: parameters.take_list("ActionName.member")?,
             },
-            "RemovePermission" => Self::RemovePermission(form.take_required("TopicArn")?, form.take_required("Label")?),
-            "ListTagsForResource" => Self::ListTags(form.take_required("ResourceArn")?),
-            "TagResource" => Self::Tag(form.take_required("ResourceArn")?, tags(form)?),
-            "UntagResource" => Self::Untag(form.take_required("ResourceArn")?, form.take_list("TagKeys.member")?),
+            "RemovePermission" => {
+                Self::RemovePermission(parameters.take_required("TopicArn")?, parameters.take_required("Label")?)
+            }
+            "ListTagsForResource" => Self::ListTags(parameters.take_required("ResourceArn")?),
+            "TagResource" => Self::Tag(parameters.take_required("ResourceArn")?, take_tags(parameters)?),
+            "UntagResource" => {
+                Self::Untag(parameters.take_required("ResourceArn")?, parameters.take_list("TagKeys.member")?)
+            }
             "Subscribe" => {
-                let protocol = form.take_required("Protocol")?.to_ascii_lowercase();
-                let endpoint = form.take_required("Endpoint")?;
+                let protocol = parameters.take_required("Protocol")?.to_ascii_lowercase();
+                let endpoint = parameters.take_required("Endpoint")?;
                 let request = SubscribeRequest {
-                    topic_arn: form.take_required("TopicArn")?,
+                    topic_arn: parameters.take_required("TopicArn")?,
                     protocol,
                     endpoint,
-                    attributes: attributes(form)?,
+                    attributes: take_attributes(parameters)?,
                 };
 
-                Self::Subscribe { request, returns_arn: parse_flag(form, "ReturnSubscriptionArn")? }
+                Self::Subscribe {
+                    request,
+                    returns_arn_if_unconfirmed: parse_flag(parameters, "ReturnSubscriptionArn")?,
+                }
             }
             "ConfirmSubscription" => {
                 // Validate the flag but ignore its value, because Unsubscribe always requires a signature.
-                parse_flag(form, "AuthenticateOnUnsubscribe")?;
-                Self::Confirm { arn: form.take_required("TopicArn")?, token: form.take_required("Token")? }
+                parse_flag(parameters, "AuthenticateOnUnsubscribe")?;
+                Self::Confirm { arn: parameters.take_required("TopicArn")?, token: parameters.take_required("Token")? }
             }
-            "Unsubscribe" => Self::Unsubscribe(form.take_required("SubscriptionArn")?),
-            "ListSubscriptions" => Self::ListSubscriptions { arn: None, token: form.take_string("NextToken")? },
+            "Unsubscribe" => Self::Unsubscribe(parameters.take_required("SubscriptionArn")?),
+            "ListSubscriptions" => {
+                Self::ListSubscriptions { arn: None, next_token: parameters.take_string("NextToken")? }
+            }
             "ListSubscriptionsByTopic" => Self::ListSubscriptions {
-                arn: Some(form.take_required("TopicArn")?),
-                token: form.take_string("NextToken")?,
+                arn: Some(parameters.take_required("TopicArn")?),
+                next_token: parameters.take_string("NextToken")?,
             },
-            "GetSubscriptionAttributes" => Self::GetSubscriptionAttributes(form.take_required("SubscriptionArn")?),
-            "SetSubscriptionAttributes" => {
-                Self::SetSubscriptionAttributes(form.take_required("SubscriptionArn")?, parse_attribute(form)?)
+            "GetSubscriptionAttributes" => {
+                Self::GetSubscriptionAttributes(parameters.take_required("SubscriptionArn")?)
             }
+            "SetSubscriptionAttributes" => Self::SetSubscriptionAttributes(
+                parameters.take_required("SubscriptionArn")?,
+                parse_attribute(parameters)?,
+            ),
             "Publish" => Self::Publish(
-                form.take_string("TargetArn")?.map_or_else(|| form.take_required("TopicArn"), Ok)?,
-                parse_message(form)?,
+                parameters.take_string("TargetArn")?.map_or_else(|| parameters.take_required("TopicArn"), Ok)?,
+                parse_message(parameters)?,
             ),
             "PublishBatch" => {
-                let entries = form.take_batch("PublishBatchRequestEntries.member")?.into_iter();
+                let entries = parameters.take_batch("PublishBatchRequestEntries.member")?.into_iter();
                 Self::PublishBatch(
-                    form.take_required("TopicArn")?,
+                    parameters.take_required("TopicArn")?,
                     entries.map(|(id, mut entry)| (id, parse_message(&mut entry))).collect(),
                 )
             }
@@ -101,7 +115,7 @@ impl Request {
             }
         };
 
-        form.reject_unused().map(|()| request)
+        parameters.reject_unused().map(|()| request)
     }
 
     /// Returns the values of the policy condition keys for this request.
@@ -119,27 +133,28 @@ impl Request {
     }
 }
 
-fn parse_attribute(form: &mut Parameters) -> Result<(String, String), OpError> {
-    Ok((form.take_required("AttributeName")?, form.take_string("AttributeValue")?.unwrap_or_default()))
+fn parse_attribute(parameters: &mut Parameters) -> Result<(String, String), OpError> {
+    Ok((parameters.take_required("AttributeName")?, parameters.take_string("AttributeValue")?.unwrap_or_default()))
 }
 
-fn parse_flag(form: &mut Parameters, name: &str) -> Result<bool, OpError> {
-    form.take_string(name)?.map_or(Ok(false), |text| {
+fn parse_flag(parameters: &mut Parameters, name: &str) -> Result<bool, OpError> {
+    parameters.take_string(name)?.map_or(Ok(false), |text| {
         text.to_ascii_lowercase().parse().map_err(|_| invalid_parameter(format!("{name} must be true or false.")))
     })
 }
 
-fn parse_message(form: &mut Parameters) -> Result<MessageContent, OpError> {
-    let body = form.take_required("Message")?;
-    let subject = form.take_string("Subject")?;
-    let attributes = form.take_message_attributes("MessageAttributes.entry")?;
-    form.reject_unused()?;
+fn parse_message(parameters: &mut Parameters) -> Result<MessageContent, OpError> {
+    let body = parameters.take_required("Message")?;
+    let subject = parameters.take_string("Subject")?;
+    let attributes = parameters.take_message_attributes("MessageAttributes.entry")?;
+    parameters.reject_unused()?;
     SnsOps::build_message(MessageContent { body, attributes, ..MessageContent::default() }, subject)
 }
 
-/// Fuzz target: the form of a request.
+/// Fuzz target. The input is the form-encoded body of an SNS request.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    let request = Parameters::from_form(&http::Uri::default(), input).and_then(|mut form| Request::parse(&mut form));
+    let request =
+        Parameters::from_form(&http::Uri::default(), input).and_then(|mut parameters| Request::parse(&mut parameters));
     assert!(matches!(request.map(|request| request.condition_values()), Ok(_) | Err(OpError::Messaging { .. })));
 }

@@ -4,7 +4,7 @@ use super::response::{failed_entry, json_map, json_object};
 use crate::parameters::{Parameters, missing_parameter};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::sqs::{
-    DELAY_SECONDS_RANGE, RECEIVED_MESSAGES, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
+    DELAY_SECONDS_RANGE, RECEIVED_MESSAGES_RANGE, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
 };
 use bulkhead_cell_ops::{
     OpError,
@@ -18,7 +18,7 @@ use md5::{Digest as _, Md5};
 use serde_json::Value;
 use std::{collections::BTreeMap, time::Duration};
 
-const TRACE_HEADER: &str = "AWSTraceHeader";
+const TRACE_HEADER_ATTRIBUTE: &str = "AWSTraceHeader";
 
 pub enum Operation {
     Send(Batch<(MessageContent, Option<u32>)>),
@@ -78,7 +78,7 @@ impl Operation {
                 )?);
 
                 Self::Receive(ReceiveOptions {
-                    max_messages: parameters.take_number("MaxNumberOfMessages", RECEIVED_MESSAGES)?.unwrap_or(1),
+                    max_messages: parameters.take_number("MaxNumberOfMessages", RECEIVED_MESSAGES_RANGE)?.unwrap_or(1),
                     visibility_seconds: parameters.take_number("VisibilityTimeout", VISIBILITY_SECONDS_RANGE)?,
                     wait_seconds: parameters.take_number("WaitTimeSeconds", WAIT_SECONDS_RANGE)?,
                     system_attribute_names,
@@ -123,10 +123,13 @@ fn parse_new_message(parameters: &mut Parameters) -> Result<(MessageContent, Opt
     for (name, attribute) in parameters
         .take_message_attributes(parameters.name_for_encoding("MessageSystemAttributes", "MessageSystemAttribute"))?
     {
-        if name != TRACE_HEADER || attribute.data_type != "String" || attribute.value.len() > TRACE_HEADER_BYTES_MAX {
+        if name != TRACE_HEADER_ATTRIBUTE
+            || attribute.data_type != "String"
+            || attribute.value.len() > TRACE_HEADER_BYTES_MAX
+        {
             return Err(invalid_parameter(format!(
-                "The only message system attribute is {TRACE_HEADER}, a String of at most {TRACE_HEADER_BYTES_MAX} \
-                 bytes."
+                "The only message system attribute is {TRACE_HEADER_ATTRIBUTE}, a String of at most \
+                 {TRACE_HEADER_BYTES_MAX} bytes."
             )));
         }
         attribute.check(&name)?;
@@ -143,7 +146,7 @@ fn parse_new_message(parameters: &mut Parameters) -> Result<(MessageContent, Opt
 
 pub async fn run(
     sqs: &SqsOps<'_>,
-    queue: &str,
+    queue_name: &str,
     operation: Operation,
     time_already_waited: Duration,
 ) -> Result<Value, OpError> {
@@ -151,10 +154,10 @@ pub async fn run(
         Operation::Send(Batch { ids, entries }) => {
             let digests: Vec<_> = entries
                 .iter()
-                .map(|entry| entry.as_ref().map_or(Value::Null, |(content, _)| digests(content)))
+                .map(|entry| entry.as_ref().map_or(Value::Null, |(content, _)| md5_digests(content)))
                 .collect();
 
-            let send_results = sqs.send_messages(queue, entries).await?.into_iter().zip(digests);
+            let send_results = sqs.send_messages(queue_name, entries).await?.into_iter().zip(digests);
             batch_result(
                 ids,
                 send_results.map(|(id, digests)| Ok(with_field(digests, "MessageId", id?.to_string()))).collect(),
@@ -163,7 +166,7 @@ pub async fn run(
         Operation::Receive(options) => {
             let received = sqs
                 .receive_messages(
-                    queue,
+                    queue_name,
                     options.max_messages,
                     options.visibility_seconds,
                     options.wait_seconds,
@@ -175,9 +178,9 @@ pub async fn run(
                 received.into_iter().map(|received| message_to_json(sqs, received, &options)).collect();
             Ok(json_object([("Messages", Some(messages).filter(|messages| !messages.is_empty()).into())]))
         }
-        Operation::Delete(Batch { ids, entries }) => batch_result(ids, sqs.delete_messages(queue, entries).await?),
+        Operation::Delete(Batch { ids, entries }) => batch_result(ids, sqs.delete_messages(queue_name, entries).await?),
         Operation::ChangeVisibility(Batch { ids, entries }) => {
-            batch_result(ids, sqs.change_visibility(queue, entries).await?)
+            batch_result(ids, sqs.change_visibility(queue_name, entries).await?)
         }
     }
 }
@@ -208,7 +211,7 @@ fn message_to_json(
 ) -> Value {
     let system_attributes = [
         ("SenderId", content.system_attributes.remove("SenderId")),
-        (TRACE_HEADER, content.system_attributes.remove(TRACE_HEADER)),
+        (TRACE_HEADER_ATTRIBUTE, content.system_attributes.remove(TRACE_HEADER_ATTRIBUTE)),
         ("SentTimestamp", Some(message.sent_at.0.to_string())),
         ("ApproximateReceiveCount", Some(message.receive_count.to_string())),
         ("ApproximateFirstReceiveTimestamp", message.first_received_at.map(|time| time.0.to_string())),
@@ -256,7 +259,7 @@ fn attribute_to_json(attribute: MessageAttribute) -> Value {
     json_object([value, ("DataType", attribute.data_type.into())])
 }
 
-fn digests(content: &MessageContent) -> Value {
+fn md5_digests(content: &MessageContent) -> Value {
     let system_attributes = content.system_attributes.iter().map(|(name, text)| {
         (name.clone(), MessageAttribute { data_type: "String".into(), value: text.clone().into() })
     });

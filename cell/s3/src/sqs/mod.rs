@@ -10,8 +10,8 @@ mod response;
 
 pub use response::error_reply;
 
-use super::{changes::AffectedResources, context::RequestContext, error::Error, parameters::Parameters, reply::Reply};
-use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
+use super::{audit::AffectedResources, context::RequestContext, error::Error, parameters::Parameters, reply::Reply};
+use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::sqs::SqsOps;
 use bulkhead_model::headers;
 use bulkhead_s3::messaging::json_action;
@@ -20,26 +20,29 @@ use request::{Operation, Request};
 /// Executes the action that the request specifies.
 pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (action, parameters) = match json_action(&cx.head.headers) {
-        Some(action) => (action.to_owned(), Parameters::from_json(&cx.xml_body)?),
+        Some(action) => (action.to_owned(), Parameters::from_json(&cx.buffered_body)?),
         None => {
-            let mut parameters = Parameters::from_form(&cx.head.uri, &cx.xml_body)?;
+            let mut parameters = Parameters::from_form(&cx.head.uri, &cx.buffered_body)?;
             (parameters.take_string("Action")?.unwrap_or_default(), parameters)
         }
     };
 
     let caller = cx.caller()?;
-    let Request { target: (kind, target), operation } =
+    let Request { target: (target_parameter, target), operation } =
         Request::parse(&action, parameters, cx.head.uri.path(), caller.account)?;
     if matches!(operation, Operation::Queues(_)) && !action.starts_with("Get") && !action.starts_with("List") {
-        let journaled_parameters = format!("{kind}={target}").chars().take(LOGGED_TEXT_MAX).collect();
+        let journaled_parameters =
+            format!("{target_parameter}={target}").chars().take(LOGGED_TEXT_CHARACTERS_MAX).collect();
         cx.affected_resources =
-            AffectedResources::Identities { action: action.clone(), resource_names: journaled_parameters };
+            AffectedResources::IdentitiesOrKeys { action: action.clone(), resource_names: journaled_parameters };
     }
 
     let permission = format!("sqs:{}", action.trim_end_matches("Batch"));
-    let sqs = SqsOps::new(cx.cell(), &caller, &permission).await?;
+    let sqs = SqsOps::new(cx.node(), &caller, &permission).await?;
     let result = match operation {
-        Operation::Messages(operation) => messages::run(&sqs, &target, operation, cx.waited).await?,
+        Operation::Messages(operation) => {
+            messages::run(&sqs, &target, operation, cx.earlier_attempts_wait_time).await?
+        }
         Operation::Queues(operation) => {
             let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
             let base_url =
@@ -48,7 +51,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         }
     };
 
-    Ok(response::success(&action, &result, &cx.head, &cx.request_id.to_string()))
+    Ok(response::success_reply(&action, &result, &cx.head, &cx.request_id.to_string()))
 }
 
 /// Fuzz target: the name of an action on the first line, then its parameters in either protocol.

@@ -1,4 +1,5 @@
-//! The actions that manage queues and message move tasks.
+//! The SQS actions that manage queues and message move tasks. A message move task, called a `Redrive` in the index,
+//! moves messages out of a dead-letter queue. It is unrelated to the move of an account.
 
 use super::response::{json_map, json_object};
 use crate::parameters::{Parameters, missing_parameter};
@@ -6,7 +7,7 @@ use bulkhead_cell_index::{
     queue::{Redrive, RedriveState},
     version::Tags,
 };
-use bulkhead_cell_limits::sqs::{LISTED_MOVE_TASKS, LISTED_QUEUES, MOVES_PER_SECOND};
+use bulkhead_cell_limits::sqs::{LISTED_MOVE_TASKS_RANGE, LISTED_QUEUES_RANGE, REDRIVE_MESSAGES_PER_SECOND_RANGE};
 use bulkhead_cell_ops::{
     OpError,
     queues::attributes::invalid_parameter,
@@ -19,31 +20,33 @@ pub enum Operation {
     Change(QueueChange),
     GetUrl,
     GetAttributes(Vec<String>),
-    List(Page),
+    List(PageRequest),
     ListTags,
-    ListDeadLetterSources(Page),
-    StartMove { destination: Option<String>, per_second: Option<u32> },
-    CancelMove,
-    ListMoves,
+    ListDeadLetterSources(PageRequest),
+    StartMessageMoveTask { destination: Option<String>, messages_per_second: Option<u32> },
+    CancelMessageMoveTask,
+    ListMessageMoveTasks,
 }
 
 impl Operation {
     pub fn parse(action: &str, parameters: &mut Parameters) -> Result<Self, OpError> {
-        let attributes = |parameters: &mut Parameters| {
+        let take_attributes = |parameters: &mut Parameters| {
             parameters.take_map(parameters.name_for_encoding("Attributes", "Attribute"), ["Name", "Value"])
         };
-        let tags = |parameters: &mut Parameters, json_name| {
+        let take_tags = |parameters: &mut Parameters, json_name| {
             parameters.take_map(parameters.name_for_encoding(json_name, "Tag"), ["Key", "Value"])
         };
 
         Ok(match action {
-            "CreateQueue" => Self::Create { attributes: attributes(parameters)?, tags: tags(parameters, "tags")? },
+            "CreateQueue" => {
+                Self::Create { attributes: take_attributes(parameters)?, tags: take_tags(parameters, "tags")? }
+            }
             "DeleteQueue" => Self::Change(QueueChange::Delete),
             "PurgeQueue" => Self::Change(QueueChange::Purge),
             "SetQueueAttributes" => {
-                Self::Change(QueueChange::SetAttributes(require_non_empty("Attributes", attributes(parameters)?)?))
+                Self::Change(QueueChange::SetAttributes(require_non_empty("Attributes", take_attributes(parameters)?)?))
             }
-            "TagQueue" => Self::Change(QueueChange::Tag(require_non_empty("Tags", tags(parameters, "Tags")?)?)),
+            "TagQueue" => Self::Change(QueueChange::Tag(require_non_empty("Tags", take_tags(parameters, "Tags")?)?)),
             "UntagQueue" => Self::Change(QueueChange::Untag(require_non_empty(
                 "TagKeys",
                 parameters.take_list(parameters.name_for_encoding("TagKeys", "TagKey"))?,
@@ -58,18 +61,19 @@ impl Operation {
             "GetQueueAttributes" => Self::GetAttributes(
                 parameters.take_list(parameters.name_for_encoding("AttributeNames", "AttributeName"))?,
             ),
-            "ListQueues" => Self::List(Page::parse(parameters)?),
+            "ListQueues" => Self::List(PageRequest::parse(parameters)?),
             "ListQueueTags" => Self::ListTags,
-            "ListDeadLetterSourceQueues" => Self::ListDeadLetterSources(Page::parse(parameters)?),
-            "StartMessageMoveTask" => Self::StartMove {
+            "ListDeadLetterSourceQueues" => Self::ListDeadLetterSources(PageRequest::parse(parameters)?),
+            "StartMessageMoveTask" => Self::StartMessageMoveTask {
                 destination: parameters.take_string("DestinationArn")?,
-                per_second: parameters.take_number("MaxNumberOfMessagesPerSecond", MOVES_PER_SECOND)?,
+                messages_per_second: parameters
+                    .take_number("MaxNumberOfMessagesPerSecond", REDRIVE_MESSAGES_PER_SECOND_RANGE)?,
             },
-            "CancelMessageMoveTask" => Self::CancelMove,
+            "CancelMessageMoveTask" => Self::CancelMessageMoveTask,
             // Validate `MaxResults` but ignore it. Only the latest task is kept, so the result never has more than one
             // entry.
             "ListMessageMoveTasks" => {
-                parameters.take_number("MaxResults", LISTED_MOVE_TASKS).map(|_| Self::ListMoves)?
+                parameters.take_number("MaxResults", LISTED_MOVE_TASKS_RANGE).map(|_| Self::ListMessageMoveTasks)?
             }
             "" => {
                 return Err(sqs_error(
@@ -86,13 +90,16 @@ fn require_non_empty<T>(name: &str, list: Vec<T>) -> Result<Vec<T>, OpError> {
     if list.is_empty() { Err(missing_parameter(name)) } else { Ok(list) }
 }
 
-/// Executes a queue operation. `base_url` is the URL of a queue without its name.
+/// Executes a queue operation. Depending on the operation, `target` is a queue name, a name prefix, the ARN of a source
+/// queue or a task handle. `base_url` is the URL of a queue without its name.
 pub async fn run(sqs: &SqsOps<'_>, target: &str, operation: Operation, base_url: &str) -> Result<Value, OpError> {
-    let url = || json_object([("QueueUrl", format!("{base_url}/{target}").into())]);
+    let queue_url_result = || json_object([("QueueUrl", format!("{base_url}/{target}").into())]);
     Ok(match operation {
-        Operation::Create { attributes, tags } => sqs.create_queue(target, &attributes, &tags).await.map(|()| url())?,
+        Operation::Create { attributes, tags } => {
+            sqs.create_queue(target, &attributes, &tags).await.map(|()| queue_url_result())?
+        }
         Operation::Change(change) => sqs.change(target, &change).await?.into(),
-        Operation::GetUrl => sqs.load_queue(target).await.map(|_| url())?,
+        Operation::GetUrl => sqs.load_queue(target).await.map(|_| queue_url_result())?,
         Operation::GetAttributes(names) => {
             json_object([("Attributes", json_map(sqs.attributes(target, &names).await?))])
         }
@@ -108,14 +115,15 @@ pub async fn run(sqs: &SqsOps<'_>, target: &str, operation: Operation, base_url:
             let (urls, next_token) = page.select_urls(sqs.dead_letter_sources(target).await?, base_url);
             json_object([("queueUrls", urls.into()), ("NextToken", next_token.into())])
         }
-        Operation::StartMove { destination, per_second } => {
-            json_object([("TaskHandle", sqs.start_move(target, destination.as_deref(), per_second).await?.into())])
+        Operation::StartMessageMoveTask { destination, messages_per_second } => json_object([(
+            "TaskHandle",
+            sqs.start_message_move_task(target, destination.as_deref(), messages_per_second).await?.into(),
+        )]),
+        Operation::CancelMessageMoveTask => {
+            json_object([("ApproximateNumberOfMessagesMoved", sqs.cancel_message_move_task(target).await?.into())])
         }
-        Operation::CancelMove => {
-            json_object([("ApproximateNumberOfMessagesMoved", sqs.cancel_move(target).await?.into())])
-        }
-        Operation::ListMoves => {
-            let last_task = sqs.last_move(target).await?;
+        Operation::ListMessageMoveTasks => {
+            let last_task = sqs.latest_message_move_task(target).await?;
             json_object([(
                 "Results",
                 last_task.into_iter().map(|last_task| move_task_to_json(sqs, target, last_task)).collect(),
@@ -124,7 +132,7 @@ pub async fn run(sqs: &SqsOps<'_>, target: &str, operation: Operation, base_url:
     })
 }
 
-fn move_task_to_json(sqs: &SqsOps<'_>, source: &str, (task, handle): (Redrive, String)) -> Value {
+fn move_task_to_json(sqs: &SqsOps<'_>, source_arn: &str, (task, handle): (Redrive, String)) -> Value {
     let (status, failure) = match &task.state {
         RedriveState::Running => ("RUNNING", None),
         RedriveState::Completed => ("COMPLETED", None),
@@ -144,7 +152,7 @@ fn move_task_to_json(sqs: &SqsOps<'_>, source: &str, (task, handle): (Redrive, S
     json_object([
         ("TaskHandle", (task.state == RedriveState::Running).then_some(handle).into()),
         ("Status", status.into()),
-        ("SourceArn", source.into()),
+        ("SourceArn", source_arn.into()),
         ("DestinationArn", task.destination.map(|name| sqs.arn(&name)).into()),
         ("MaxNumberOfMessagesPerSecond", task.messages_per_second.into()),
         ("ApproximateNumberOfMessagesMoved", task.moved_count.into()),
@@ -154,18 +162,20 @@ fn move_task_to_json(sqs: &SqsOps<'_>, source: &str, (task, handle): (Redrive, S
     ])
 }
 
-/// A page of a list of queues. The token is the last name of the previous page, in hex.
-pub struct Page {
+/// Selects one page of a list of queues. The `NextToken` is the last name of the previous page, in hex.
+pub struct PageRequest {
     max_results: usize,
-    after: Vec<u8>,
+    start_after: Vec<u8>,
 }
 
-impl Page {
+impl PageRequest {
     fn parse(parameters: &mut Parameters) -> Result<Self, OpError> {
-        let after = hex::decode(parameters.take_string("NextToken")?.unwrap_or_default());
+        let start_after = hex::decode(parameters.take_string("NextToken")?.unwrap_or_default());
         Ok(Self {
-            max_results: parameters.take_number("MaxResults", LISTED_QUEUES)?.unwrap_or(*LISTED_QUEUES.end()) as usize,
-            after: after.map_err(|_| {
+            max_results: parameters
+                .take_number("MaxResults", LISTED_QUEUES_RANGE)?
+                .unwrap_or(*LISTED_QUEUES_RANGE.end()) as usize,
+            start_after: start_after.map_err(|_| {
                 invalid_parameter("The NextToken is not valid. Use the token from the previous response.")
             })?,
         })
@@ -173,7 +183,7 @@ impl Page {
 
     /// Returns the URLs on the page and the token of the next one.
     fn select_urls(&self, mut names: Vec<String>, base_url: &str) -> (Vec<String>, Option<String>) {
-        names.retain(|name| name.as_bytes() > self.after.as_slice());
+        names.retain(|name| name.as_bytes() > self.start_after.as_slice());
         let next_token = (names.len() > self.max_results).then(|| hex::encode(&names[self.max_results - 1]));
         (names.iter().take(self.max_results).map(|name| format!("{base_url}/{name}")).collect(), next_token)
     }

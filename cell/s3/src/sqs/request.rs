@@ -6,8 +6,8 @@ use bulkhead_cell_ops::{OpError, sqs::sqs_error};
 use bulkhead_model::AccountId;
 
 pub struct Request {
-    /// The label and value of the parameter that identifies the target, usually the queue name. The label is used in
-    /// the change journal.
+    /// The name and value of the parameter that identifies the target, which is usually a queue. The name is recorded
+    /// in the audit journal.
     pub target: (&'static str, String),
     pub operation: Operation,
 }

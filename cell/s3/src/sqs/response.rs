@@ -20,7 +20,7 @@ pub fn json_map<K: Into<String>, V: Into<Value>>(entries: impl IntoIterator<Item
 }
 
 /// Builds the response to a successful action. `result` is null for an action that returns nothing.
-pub fn success(action: &str, result: &Value, head: &RequestHead, request_id: &str) -> Reply {
+pub fn success_reply(action: &str, result: &Value, head: &RequestHead, request_id: &str) -> Reply {
     if json_action(&head.headers).is_some() {
         return json_reply(result, request_id);
     }
@@ -32,8 +32,8 @@ pub fn success(action: &str, result: &Value, head: &RequestHead, request_id: &st
 
 /// Formats an error in the protocol of the request.
 pub fn error_reply(error: Error, head: &RequestHead, request_id: &str) -> Reply {
-    let (name, code) = error_names(&error);
-    let status = match name {
+    let (json_error_type, code) = error_type_and_code(&error);
+    let status = match json_error_type {
         "OverLimit" | "InvalidClientTokenId" => StatusCode::FORBIDDEN,
         "ResourceNotFoundException" | "InvalidAddress" => StatusCode::NOT_FOUND,
         _ => error.code.status(),
@@ -41,8 +41,10 @@ pub fn error_reply(error: Error, head: &RequestHead, request_id: &str) -> Reply 
 
     let fault_type = if status.is_server_error() { "Receiver" } else { "Sender" };
     let mut reply = if json_action(&head.headers).is_some() {
-        let document =
-            json_object([("__type", format!("com.amazonaws.sqs#{name}").into()), ("message", error.message.into())]);
+        let document = json_object([
+            ("__type", format!("com.amazonaws.sqs#{json_error_type}").into()),
+            ("message", error.message.into()),
+        ]);
         json_reply(&document, request_id)
             .with_header(HeaderName::from_static(QUERY_ERROR_HEADER), format!("{code};{fault_type}"))
     } else {
@@ -63,16 +65,17 @@ pub fn error_reply(error: Error, head: &RequestHead, request_id: &str) -> Reply 
 /// The error of one entry in a batch.
 pub fn failed_entry(error: &Error) -> Value {
     json_object([
-        ("Code", error_names(error).1.into()),
+        ("Code", error_type_and_code(error).1.into()),
         ("Message", Value::from(&*error.message)),
         ("SenderFault", error.code.status().is_client_error().into()),
     ])
 }
 
 /// The error's type in the JSON protocol, and its code in the query protocol.
-fn error_names(error: &Error) -> (&'static str, String) {
-    let name = error.messaging_error_name.unwrap_or_else(|| MessagingService::Sqs.error_name(error.code.name()));
-    let code = match name {
+fn error_type_and_code(error: &Error) -> (&'static str, String) {
+    let json_error_type =
+        error.messaging_error_name.unwrap_or_else(|| MessagingService::Sqs.error_name(error.code.name()));
+    let code = match json_error_type {
         "QueueDoesNotExist" => "AWS.SimpleQueueService.NonExistentQueue".into(),
         "QueueNameExists" => "QueueAlreadyExists".into(),
         "BatchEntryIdsNotDistinct"
@@ -81,11 +84,11 @@ fn error_names(error: &Error) -> (&'static str, String) {
         | "InvalidBatchEntryId"
         | "MessageNotInflight"
         | "TooManyEntriesInBatchRequest"
-        | "UnsupportedOperation" => format!("AWS.SimpleQueueService.{name}"),
-        _ => name.into(),
+        | "UnsupportedOperation" => format!("AWS.SimpleQueueService.{json_error_type}"),
+        _ => json_error_type.into(),
     };
 
-    (name, code)
+    (json_error_type, code)
 }
 
 fn json_reply(value: &Value, request_id: &str) -> Reply {
@@ -94,9 +97,9 @@ fn json_reply(value: &Value, request_id: &str) -> Reply {
     document_reply(text, CONTENT_TYPE, request_id)
 }
 
-fn xml_reply(root: &str, request_id: &str, fill: impl FnOnce(&mut XmlWriter)) -> Reply {
+fn xml_reply(root: &str, request_id: &str, write_content: impl FnOnce(&mut XmlWriter)) -> Reply {
     document_reply(
-        XmlWriter::document_in_namespace(root, Some(MessagingService::Sqs.xml_namespace()), fill),
+        XmlWriter::document_in_namespace(root, Some(MessagingService::Sqs.xml_namespace()), write_content),
         "text/xml",
         request_id,
     )
@@ -108,8 +111,8 @@ fn document_reply(text: String, content_type: &'static str, request_id: &str) ->
         .with_header(HeaderName::from_static(REQUEST_ID_HEADER), request_id)
 }
 
-/// Converts a field to XML. Lists and maps are flattened: each member is an element of its own, with a name in the
-/// singular.
+/// Converts a field to XML. Lists and maps are flattened: each member becomes a separate element, whose name is the
+/// singular of the field's name.
 fn write_field(xml: &mut XmlWriter, action: &str, name: &str, value: &Value) {
     let singular = name.strip_suffix('s').unwrap_or(name);
     match value {

@@ -13,13 +13,13 @@ use bulkhead_model::{
     blueprint::Capacity,
 };
 
-fn key(n: u64) -> AccessKeyId {
+fn access_key_id(n: u64) -> AccessKeyId {
     format!("K{n:019}").parse().expect("twenty characters")
 }
 
-fn put_key(n: u64, owner: u64) -> Command {
+fn put_access_key(n: u64, owner: u64) -> Command {
     Command::PutCredential {
-        key: key(n),
+        key: access_key_id(n),
         credential: Credential { account: account(owner), encrypted_secret: vec![7] },
     }
 }
@@ -38,7 +38,7 @@ fn full_cell_rejects_new_accounts_but_updates_existing() {
 fn account_epoch_never_decreases() {
     let mut test_index = TestIndex::new();
     test_index.run_ok(put_account(1, 5));
-    assert_eq!(test_index.run_rejected(put_account(1, 4)), Rejection::AccountMoved { current: Epoch(5) });
+    assert_eq!(test_index.run_rejected(put_account(1, 4)), Rejection::AccountMoved { current_epoch: Epoch(5) });
 }
 
 #[test]
@@ -59,24 +59,24 @@ fn account_with_buckets_cannot_be_deleted() {
 #[test]
 fn deleting_account_deletes_its_access_keys() {
     let mut test_index = TestIndex::new();
-    test_index.run_ok(put_key(1, 1));
-    test_index.run_ok(put_key(2, 2));
+    test_index.run_ok(put_access_key(1, 1));
+    test_index.run_ok(put_access_key(2, 2));
     test_index.run_ok(Command::DeleteAccount { account: account(1) });
-    assert_eq!(test_index.view().credential(&key(1)).expect("in-memory read"), None);
-    assert!(test_index.view().credential(&key(2)).expect("in-memory read").is_some());
+    assert_eq!(test_index.view().credential(&access_key_id(1)).expect("in-memory read"), None);
+    assert!(test_index.view().credential(&access_key_id(2)).expect("in-memory read").is_some());
 }
 
 #[test]
 fn access_key_belongs_to_one_account() {
     let mut test_index = TestIndex::new();
-    test_index.run_ok(put_key(1, 1));
-    assert_eq!(test_index.run_rejected(put_key(1, 2)), Rejection::KeyOfAnotherAccount);
+    test_index.run_ok(put_access_key(1, 1));
+    assert_eq!(test_index.run_rejected(put_access_key(1, 2)), Rejection::KeyOfAnotherAccount);
 
-    let delete_by_other_account = Command::DeleteCredential { key: key(1), account: account(2) };
+    let delete_by_other_account = Command::DeleteCredential { key: access_key_id(1), account: account(2) };
     assert_eq!(test_index.run_rejected(delete_by_other_account), Rejection::KeyOfAnotherAccount);
-    assert_eq!(test_index.run_rejected(put_key(9, 9)), Rejection::NoSuchAccount);
+    assert_eq!(test_index.run_rejected(put_access_key(9, 9)), Rejection::NoSuchAccount);
     for _ in 0..2 {
-        test_index.run_ok(Command::DeleteCredential { key: key(1), account: account(1) });
+        test_index.run_ok(Command::DeleteCredential { key: access_key_id(1), account: account(1) });
     }
 }
 
@@ -84,31 +84,31 @@ fn access_key_belongs_to_one_account() {
 fn access_keys_per_account_are_limited() {
     let mut test_index = TestIndex::new();
     for n in 0..ACCESS_KEYS_PER_ACCOUNT_MAX {
-        test_index.run_ok(put_key(n, 1));
+        test_index.run_ok(put_access_key(n, 1));
     }
 
     let expected = Rejection::TooManyAccessKeys { used: ACCESS_KEYS_PER_ACCOUNT_MAX, max: ACCESS_KEYS_PER_ACCOUNT_MAX };
-    assert_eq!(test_index.run_rejected(put_key(1_000, 1)), expected);
-    test_index.run_ok(put_key(0, 1));
-    test_index.run_ok(Command::DeleteCredential { key: key(0), account: account(1) });
-    test_index.run_ok(put_key(1_000, 1));
+    assert_eq!(test_index.run_rejected(put_access_key(1_000, 1)), expected);
+    test_index.run_ok(put_access_key(0, 1));
+    test_index.run_ok(Command::DeleteCredential { key: access_key_id(0), account: account(1) });
+    test_index.run_ok(put_access_key(1_000, 1));
 }
 
 #[test]
 fn command_with_wrong_epoch_has_no_effect() {
     let mut test_index = TestIndex::new();
     let before = test_index.view().cell_usage().expect("in-memory read");
-    for (account, epoch, current) in [(account(1), 2, Epoch(1)), (account(9), 1, Epoch(0))] {
+    for (account, epoch, current_epoch) in [(account(1), 2, Epoch(1)), (account(9), 1, Epoch(0))] {
         let command = create_bucket("b", 1, 1);
         let routed_epoch = Some((account, Epoch(epoch)));
         let envelope = CommandEnvelope {
             proposed_at: test_index.time,
             request_id: None,
-            routed_epoch,
+            routed_account_and_epoch: routed_epoch,
             request_details: None,
             command,
         };
-        assert_eq!(test_index.apply(&envelope), Err(Rejection::AccountMoved { current }));
+        assert_eq!(test_index.apply(&envelope), Err(Rejection::AccountMoved { current_epoch }));
     }
 
     assert_eq!(test_index.view().cell_usage().expect("in-memory read"), before);
@@ -116,7 +116,7 @@ fn command_with_wrong_epoch_has_no_effect() {
     let envelope = CommandEnvelope {
         proposed_at: test_index.time,
         request_id: None,
-        routed_epoch,
+        routed_account_and_epoch: routed_epoch,
         request_details: None,
         command: create_bucket("b", 1, 1),
     };
@@ -126,45 +126,39 @@ fn command_with_wrong_epoch_has_no_effect() {
 #[test]
 fn limits_require_account_and_latest_version_wins() {
     let mut test_index = TestIndex::new();
-    let put_limits = |n: u64, version: u64, writes: u64| {
-        let limits = AccountLimits { write_requests: Some(writes), ..AccountLimits::default() };
-        Command::PutLimits { account: account(n), limits: RateLimitsRecord { limits, version } }
+    let put_limits = |account_number: u64, version: u64, write_requests: u64| {
+        let limits = AccountLimits { write_requests: Some(write_requests), ..AccountLimits::default() };
+        Command::PutLimits { account: account(account_number), limits: RateLimitsRecord { limits, version } }
     };
 
-    let writes = |test_index: &TestIndex| {
+    let write_limit = |test_index: &TestIndex| {
         test_index.view().account_rate_limits(account(1)).expect("in-memory read").limits.write_requests
     };
     test_index.run_ok(put_account(1, 1));
     test_index.run_ok(put_limits(1, 2, 60));
     test_index.run_ok(put_limits(1, 1, 50));
-    assert_eq!(writes(&test_index), Some(60), "a delayed older version must not replace the limits");
+    assert_eq!(write_limit(&test_index), Some(60), "a delayed older version must not replace the limits");
     test_index.run_ok(put_account(1, 2));
-    assert_eq!(writes(&test_index), Some(60), "putting the account again must keep its limits");
+    assert_eq!(write_limit(&test_index), Some(60), "putting the account again must keep its limits");
     test_index.run_ok(Command::DeleteAccount { account: account(1) });
     assert_eq!(test_index.run_rejected(put_limits(1, 3, 70)), Rejection::NoSuchAccount);
-    assert_eq!(writes(&test_index), None);
+    assert_eq!(write_limit(&test_index), None);
 }
 
-fn put_settings(n: u64, settings: AccountSettingsRecord) -> Command {
-    Command::PutSettings { account: account(n), settings }
+fn put_settings(account_number: u64, settings: AccountSettingsRecord) -> Command {
+    Command::PutSettings { account: account(account_number), settings }
 }
 
 #[test]
 fn quota_is_exact_and_allows_same_size_overwrite() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let bytes = Some(10);
-    let objects = Some(2);
-    let buckets = Some(1);
+    let bytes_max = Some(10);
+    let objects_max = Some(2);
+    let buckets_max = Some(1);
     test_index.run_ok(put_settings(
         1,
-        AccountSettingsRecord {
-            bytes_max: bytes,
-            objects_max: objects,
-            buckets_max: buckets,
-            version: 1,
-            ..AccountSettingsRecord::default()
-        },
+        AccountSettingsRecord { bytes_max, objects_max, buckets_max, version: 1, ..AccountSettingsRecord::default() },
     ));
     put_inline(&mut test_index, bucket, "a", 1, 10);
 
@@ -177,12 +171,12 @@ fn quota_is_exact_and_allows_same_size_overwrite() {
 }
 
 #[test]
-fn unused_reservation_ignores_accounts_with_default_quota() {
+fn unused_reserved_capacity_ignores_accounts_with_default_quota() {
     let mut test_index = TestIndex::new();
     let first_bucket = test_index.create_bucket("b", 1);
     let second_bucket = test_index.create_bucket("c", 2);
-    for (bucket, n, size) in [(first_bucket, 1, 10), (second_bucket, 2, 30)] {
-        put_inline(&mut test_index, bucket, "a", n, size);
+    for (bucket, etag_byte, size) in [(first_bucket, 1, 10), (second_bucket, 2, 30)] {
+        put_inline(&mut test_index, bucket, "a", etag_byte, size);
     }
 
     let default_quota = Quota { bytes: Some(100), objects: Some(5), buckets: None };
@@ -239,7 +233,7 @@ fn settings_require_account_and_latest_version_wins() {
     test_index.run_ok(put_account(1, 1));
     assert!(
         !test_index.view().account_settings(account(1)).expect("in-memory read").is_suspended,
-        "they go with the account"
+        "the settings must be deleted with the account"
     );
 }
 
@@ -252,13 +246,13 @@ fn set_account_is_atomic_and_stale_version_reverts_nothing() {
             record: Account { display_name: "n".into(), email: "n@example.org".into(), epoch: Epoch(1) },
             limits: RateLimitsRecord { version, ..RateLimitsRecord::default() },
             settings: AccountSettingsRecord { bytes_max: Some(version), version, ..AccountSettingsRecord::default() },
-            new_key: Some((key(new_key), Credential { account: account(3), encrypted_secret: vec![7] })),
+            new_key: Some((access_key_id(new_key), Credential { account: account(3), encrypted_secret: vec![7] })),
             deleted_keys,
         }))
     };
 
     let mut test_index = TestIndex::new();
-    test_index.run_ok(put_key(1, 1));
+    test_index.run_ok(put_access_key(1, 1));
     assert_eq!(test_index.run_rejected(set_account(1, true, 1, Vec::new())), Rejection::KeyOfAnotherAccount);
     assert_eq!(
         test_index.run_rejected(set_account(1, false, 2, Vec::new())),
@@ -267,22 +261,22 @@ fn set_account_is_atomic_and_stale_version_reverts_nothing() {
     );
 
     test_index.run_ok(set_account(1, true, 2, Vec::new()));
-    test_index.run_ok(set_account(3, false, 3, vec![key(2)]));
+    test_index.run_ok(set_account(3, false, 3, vec![access_key_id(2)]));
     test_index.run_ok(set_account(2, false, 4, Vec::new()));
 
     let view = test_index.view();
     assert_eq!(view.account_settings(account(3)).expect("readable").bytes_max, Some(3));
     assert_eq!(view.account_rate_limits(account(3)).expect("readable").version, 3);
-    assert_eq!([2, 3, 4].map(|n| view.credential(&key(n)).expect("readable").is_some()), [false, true, true]);
+    assert_eq!([2, 3, 4].map(|n| view.credential(&access_key_id(n)).expect("readable").is_some()), [false, true, true]);
 }
 
 #[test]
 fn full_cell_accepts_probes_without_counting_usage() {
     let mut test_index = TestIndex::with_capacity(Capacity::storage_only(1, 1, 2));
     let before = test_index.view().cell_usage().expect("readable");
-    let probe_account = bulkhead_model::AccountId::PROBE.value() - bulkhead_model::AccountId::FIRST;
-    test_index.run_ok(put_account(probe_account, 1));
-    let bucket = test_index.create_bucket("probes", probe_account);
+    let probe_account_number = bulkhead_model::AccountId::PROBE.value() - bulkhead_model::AccountId::FIRST;
+    test_index.run_ok(put_account(probe_account_number, 1));
+    let bucket = test_index.create_bucket("probes", probe_account_number);
     put_inline(&mut test_index, bucket, "key", 1, 100);
     assert_eq!(test_index.view().cell_usage().expect("readable"), before);
     assert_eq!(test_index.view().internal_account_buckets().expect("readable"), [], "no certification clears it away");

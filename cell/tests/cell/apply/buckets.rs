@@ -1,8 +1,8 @@
 //! Tests bucket creation and deletion, claims (numbered reservations of bucket names), and the cleanup after a bucket
 //! is deleted.
 //!
-//! Settling a claim reports whether its bucket exists. If it does not, the claim is fenced: it can no longer create the
-//! bucket.
+//! `ResolveClaim` resolves a claim that was never confirmed: it reports whether a bucket was created under the claim.
+//! If not, the claim is fenced, so that it can no longer create the bucket.
 
 use super::put_inline;
 use bulkhead_cell_index::{
@@ -10,14 +10,14 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     keys,
     testing::{
-        TestIndex, account, audit, create_bucket, create_upload, delete_bucket, delete_objects, upload_id, usage,
+        TestIndex, account, consistency, create_bucket, create_upload, delete_bucket, delete_objects, upload_id, usage,
     },
 };
-use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
+use bulkhead_cell_limits::DELETED_BUCKET_ROWS_PER_COMMAND;
 use bulkhead_model::ClaimId;
 
-fn settle_claim(name: &str, claim: u64) -> Command {
-    Command::SettleClaim { name: name.into(), claim: ClaimId(claim) }
+fn resolve_claim(name: &str, claim: u64) -> Command {
+    Command::ResolveClaim { name: name.into(), claim: ClaimId(claim) }
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn only_empty_bucket_is_deleted_and_its_name_released() {
     }
 
     assert_eq!(test_index.view().outbox_messages(10).expect("in-memory read"), vec![]);
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -55,29 +55,29 @@ fn recreated_bucket_gets_new_id() {
     let first_bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(delete_bucket(first_bucket, "b"));
     let CommandResponse::BucketCreated { bucket } = test_index.run_ok(create_bucket("b", 2, 2)) else {
-        panic!("not created")
+        panic!("expected BucketCreated")
     };
     assert_ne!(first_bucket, bucket);
     assert_eq!(test_index.run_rejected(delete_bucket(first_bucket, "b")), Rejection::NoSuchBucket);
 }
 
 #[test]
-fn claim_settled_as_absent_is_fenced_permanently() {
+fn claim_resolved_without_bucket_is_fenced_permanently() {
     let mut test_index = TestIndex::new();
-    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { bucket_exists: false });
+    assert_eq!(test_index.run_ok(resolve_claim("b", 5)), CommandResponse::ClaimResolved { bucket_exists: false });
     for claim in [4, 5] {
         assert_eq!(test_index.run_rejected(create_bucket("b", 1, claim)), Rejection::ClaimFenced);
     }
     test_index.run_ok(create_bucket("b", 1, 6));
-    assert_eq!(test_index.run_ok(settle_claim("b", 6)), CommandResponse::ClaimSettled { bucket_exists: true });
-    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { bucket_exists: false });
+    assert_eq!(test_index.run_ok(resolve_claim("b", 6)), CommandResponse::ClaimResolved { bucket_exists: true });
+    assert_eq!(test_index.run_ok(resolve_claim("b", 5)), CommandResponse::ClaimResolved { bucket_exists: false });
 }
 
 #[test]
 fn older_claim_does_not_lower_fence() {
     let mut test_index = TestIndex::new();
-    test_index.run_ok(settle_claim("b", 5));
-    test_index.run_ok(settle_claim("b", 3));
+    test_index.run_ok(resolve_claim("b", 5));
+    test_index.run_ok(resolve_claim("b", 3));
     assert_eq!(test_index.run_rejected(create_bucket("b", 1, 4)), Rejection::ClaimFenced);
 }
 
@@ -87,7 +87,7 @@ fn claim_of_deleted_bucket_is_fenced() {
     let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(delete_bucket(bucket, "b"));
     assert_eq!(test_index.run_rejected(create_bucket("b", 1, 1)), Rejection::ClaimFenced);
-    assert_eq!(test_index.run_ok(settle_claim("b", 1)), CommandResponse::ClaimSettled { bucket_exists: false });
+    assert_eq!(test_index.run_ok(resolve_claim("b", 1)), CommandResponse::ClaimResolved { bucket_exists: false });
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn buckets_per_account_are_limited() {
 fn uploads_of_deleted_bucket_are_removed_incrementally() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let rows = 3 * DROPPED_ROWS_PER_COMMAND as u64;
+    let rows = 3 * DELETED_BUCKET_ROWS_PER_COMMAND as u64;
     for n in 0..rows / 2 {
         test_index.run_ok(create_upload(bucket, "k", upload_id(n)));
         let part = test_index.build_put_part(bucket, "k", upload_id(n), 1, 1, 10);
@@ -118,9 +118,9 @@ fn uploads_of_deleted_bucket_are_removed_incrementally() {
 
     let mut previous_garbage_rows = 0;
     for _ in 0..4 {
-        test_index.open_new_epoch();
+        test_index.open_new_upload_epoch();
         let garbage_rows = test_index.store.len(keys::garbage::FAMILY);
-        assert!(garbage_rows - previous_garbage_rows <= DROPPED_ROWS_PER_COMMAND);
+        assert!(garbage_rows - previous_garbage_rows <= DELETED_BUCKET_ROWS_PER_COMMAND);
         previous_garbage_rows = garbage_rows;
     }
 
@@ -139,5 +139,5 @@ fn uploads_of_deleted_bucket_are_removed_incrementally() {
         keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("written").deleted_bucket_count,
         0
     );
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }

@@ -1,13 +1,13 @@
 //! Tests the phases of erasure coding, and which data may be freed in each phase.
 //!
-//! A blob is first stored as full copies. `MarkCoded` records that its shards have been written, and `DropCopies`
-//! allows the copies to be freed.
+//! A blob is first stored as full copies. `MarkCoded` records that its shards have been written, and
+//! `MarkCopiesFreeable` allows the copies to be freed.
 
 use super::put_chunked;
 use bulkhead_cell_index::{
     coding::{
         self,
-        CodingCommand::{self, Dequeue, DropCopies, MarkCoded},
+        CodingCommand::{self, Dequeue, MarkCoded, MarkCopiesFreeable},
         CodingDueTime, CodingQueue, CodingUsage,
     },
     command::Command,
@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
         GcVerdict::{self, Collectable, NotYetCollectable, Referenced},
     },
     record::{BlobId, BucketId},
-    testing::{MIB, START_TIME, TestIndex, audit::assert_consistent, delete_objects},
+    testing::{MIB, START_TIME, TestIndex, consistency::assert_consistent, delete_objects},
 };
 use bulkhead_model::erasure::{ErasureConfig, ErasureScheme};
 use std::time::Duration;
@@ -26,13 +26,13 @@ const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 fn store_object(test_index: &mut TestIndex, len: u64) -> (BucketId, BlobId) {
     let bucket = test_index.create_bucket("bucket", 1);
-    let put = test_index.build_large_put(bucket, "k", 1, len);
+    let put = test_index.build_chunked_put(bucket, "k", 1, len);
     let blob = put.layout.first_blob().expect("one segment");
     test_index.run_ok(Command::PutObject(put));
     (bucket, blob)
 }
 
-fn run_and_audit(test_index: &mut TestIndex, command: CodingCommand) {
+fn run_and_assert_consistent(test_index: &mut TestIndex, command: CodingCommand) {
     test_index.run_ok(Command::ErasureCoding(command));
     assert_consistent(&test_index.store);
 }
@@ -47,7 +47,7 @@ fn verdicts_and_usage(test_index: &TestIndex, blob: BlobId) -> (GcVerdict, GcVer
 }
 
 #[test]
-fn copies_are_freed_only_after_mark_coded_then_drop_copies() {
+fn copies_are_freed_only_after_being_marked_coded_then_freeable() {
     let mut test_index = TestIndex::with_erasure(ErasureConfig::default());
     let (_, blob) = store_object(&mut test_index, 5 * MIB);
     let due_at = START_TIME.plus(Duration::from_secs(86_400));
@@ -56,51 +56,56 @@ fn copies_are_freed_only_after_mark_coded_then_drop_copies() {
         Some(CodingDueTime(due_at))
     );
     for (command, expected) in [
-        (DropCopies(vec![blob]), (Referenced, NotYetCollectable, 15)),
+        (MarkCopiesFreeable(vec![blob]), (Referenced, NotYetCollectable, 15)),
         (MarkCoded(vec![blob, blob]), (Referenced, Referenced, 24)),
         (MarkCoded(vec![blob]), (Referenced, Referenced, 24)),
-        (DropCopies(vec![blob, blob]), (Collectable, Referenced, 9)),
+        (MarkCopiesFreeable(vec![blob, blob]), (Collectable, Referenced, 9)),
         (MarkCoded(vec![blob]), (Collectable, Referenced, 9)),
     ] {
         test_index.time = test_index.time.plus(GRACE_PERIOD);
-        test_index.open_new_epoch();
-        run_and_audit(&mut test_index, command.clone());
+        test_index.open_new_upload_epoch();
+        run_and_assert_consistent(&mut test_index, command.clone());
         assert_eq!(verdicts_and_usage(&test_index, blob), expected, "after {command:?}");
     }
 
-    let dropped_queue = |test_index: &TestIndex| {
-        CodingQueue::CopiesDropped
+    let copies_to_free = |test_index: &TestIndex| {
+        CodingQueue::CopiesToFree
             .list_page(&test_index.store, CodingQueue::start_position(), 9)
             .expect("in-memory read")
     };
-    let dropped_at = dropped_queue(&test_index)[0].0;
-    run_and_audit(&mut test_index, Dequeue(vec![(dropped_at, blob)]));
+    let freeable_at = copies_to_free(&test_index)[0].0;
+    run_and_assert_consistent(&mut test_index, Dequeue(vec![(freeable_at, blob)]));
     assert_eq!(
-        (dropped_queue(&test_index).len(), verdicts_and_usage(&test_index, blob)),
+        (copies_to_free(&test_index).len(), verdicts_and_usage(&test_index, blob)),
         (0, (Collectable, Referenced, 9))
     );
 }
 
 #[test]
 fn deleted_blob_keeps_coding_phase_until_grace_period_ends() {
-    for (steps, expected) in [
+    for (completed_phases, expected) in [
         (0, (NotYetCollectable, NotYetCollectable, 15)),
         (1, (NotYetCollectable, NotYetCollectable, 24)),
         (2, (Collectable, NotYetCollectable, 9)),
     ] {
         let mut test_index = TestIndex::with_erasure(ErasureConfig::default());
         let (bucket, blob) = store_object(&mut test_index, 5 * MIB);
-        let commands = [MarkCoded(vec![blob]), DropCopies(vec![blob])];
-        commands[..steps].iter().for_each(|command| run_and_audit(&mut test_index, command.clone()));
+        let commands = [MarkCoded(vec![blob]), MarkCopiesFreeable(vec![blob])];
+        commands[..completed_phases]
+            .iter()
+            .for_each(|command| run_and_assert_consistent(&mut test_index, command.clone()));
         test_index.run_ok(delete_objects(bucket, &["k"]));
-        commands.iter().for_each(|command| run_and_audit(&mut test_index, command.clone()));
+        commands.iter().for_each(|command| run_and_assert_consistent(&mut test_index, command.clone()));
         assert_eq!(verdicts_and_usage(&test_index, blob), expected);
-        assert_eq!(keys::coding::coded_blob(blob).get(&test_index.store).expect("in-memory read").is_some(), steps > 0);
+        assert_eq!(
+            keys::coding::coded_blob(blob).get(&test_index.store).expect("in-memory read").is_some(),
+            completed_phases > 0
+        );
 
         test_index.time = START_TIME.plus(GRACE_PERIOD);
-        test_index.open_new_epoch();
+        test_index.open_new_upload_epoch();
         test_index.run_ok(Command::ExpireGarbage { rows: vec![(START_TIME, blob)] });
-        commands.iter().for_each(|command| run_and_audit(&mut test_index, command.clone()));
+        commands.iter().for_each(|command| run_and_assert_consistent(&mut test_index, command.clone()));
         assert_eq!(verdicts_and_usage(&test_index, blob), (Collectable, Collectable, 0));
         assert_eq!(coding::usage(&test_index.store).expect("in-memory read"), CodingUsage::default());
     }
@@ -108,15 +113,18 @@ fn deleted_blob_keeps_coding_phase_until_grace_period_ends() {
 
 #[test]
 fn small_blobs_and_replicated_cells_are_never_coded() {
-    for (mut test_index, len, is_counted) in
+    for (mut test_index, len, has_coding_usage_row) in
         [(TestIndex::with_erasure(ErasureConfig::default()), MIB - 1, true), (TestIndex::new(), MIB, false)]
     {
         let (bucket, blob) = store_object(&mut test_index, len);
-        run_and_audit(&mut test_index, MarkCoded(vec![blob]));
-        run_and_audit(&mut test_index, DropCopies(vec![blob]));
+        run_and_assert_consistent(&mut test_index, MarkCoded(vec![blob]));
+        run_and_assert_consistent(&mut test_index, MarkCopiesFreeable(vec![blob]));
         assert_eq!(verdicts_and_usage(&test_index, blob).0, Referenced);
         put_chunked(&mut test_index, bucket, "k", 2, len);
         assert_consistent(&test_index.store);
-        assert_eq!(keys::coding::usage().get(&test_index.store).expect("in-memory read").is_some(), is_counted);
+        assert_eq!(
+            keys::coding::usage().get(&test_index.store).expect("in-memory read").is_some(),
+            has_coding_usage_row
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! Tests that a damaged chunk can be traced to its object, and then located in a copy of the account and in a backup
-//! page. A chunk's *name* identifies the same data in every copy, even though chunk ids differ between cells.
+//! Tests that a damaged chunk can be traced to its object (its "owner"), and then located in a copy of the account and
+//! in an exported page of the account's rows, as stored in a backup. Chunk ids differ between cells, so chunks are
+//! matched by a portable name that is the same in every copy.
 
 use super::{
     encryption::{account_key, account_key_encryption, create_key_command},
@@ -18,10 +19,10 @@ use bulkhead_cell_index::{
 };
 
 /// Writes a version of the key `k`, always with the same size and ETag. Returns its first chunk.
-fn put(test_index: &mut TestIndex, bucket: BucketId, is_encrypted: bool) -> ChunkId {
+fn put_version(test_index: &mut TestIndex, bucket: BucketId, is_encrypted: bool) -> ChunkId {
     let put = PutObject {
         encryption: is_encrypted.then(|| account_key_encryption(1)),
-        ..test_index.build_large_put(bucket, "k", 1, MIB)
+        ..test_index.build_chunked_put(bucket, "k", 1, MIB)
     };
     let chunk = ChunkId { blob: put.layout.first_blob().expect("the object has a blob").into(), index: 0 };
     test_index.time = test_index.time.plus(std::time::Duration::from_secs(1));
@@ -38,14 +39,14 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
 
         let bucket = source.create_bucket("one", 1);
         source.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-        let chunks = [(); 2].map(|()| put(&mut source, bucket, is_encrypted));
+        let chunks = [(); 2].map(|()| put_version(&mut source, bucket, is_encrypted));
         destination.time = source.time;
         AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
 
         let page = export::export_page(&source.store, account(1), FEED_CONSUMER, Default::default())
             .expect("the feed consumer is registered")
             .transfer_page;
-        let later_chunk = put(&mut source, bucket, is_encrypted);
+        let later_chunk = put_version(&mut source, bucket, is_encrypted);
 
         let owner = |test_index: &TestIndex, chunk| {
             names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced")
@@ -58,18 +59,24 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
                 (account(1), Some("one"), "k")
             );
 
-            let name = chunk_owner.chunk_name.clone().expect("a chunk of an object version has a name");
-            let copied_chunk = names::find_chunk_id(&destination.store, account(1), &name)
+            let chunk_name = chunk_owner.chunk_name.clone().expect("a chunk of an object version has a name");
+            let copied_chunk = names::find_chunk_id(&destination.store, account(1), &chunk_name)
                 .expect("in-memory read")
                 .expect("it was copied");
             assert_eq!(owner(&destination, copied_chunk), chunk_owner);
-            assert_eq!(names::find_chunk_id(&destination.store, account(2), &name).expect("in-memory read"), None);
-            assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [Some(chunk.blob)]);
+            assert_eq!(
+                names::find_chunk_id(&destination.store, account(2), &chunk_name).expect("in-memory read"),
+                None
+            );
+            assert_eq!(
+                names::find_source_blob_ids(&page, &[chunk_name]).expect("the page is complete"),
+                [Some(chunk.blob)]
+            );
         }
 
-        let name = owner(&source, later_chunk).chunk_name.expect("a chunk of an object version has a name");
-        assert_eq!(names::find_chunk_id(&destination.store, account(1), &name).expect("in-memory read"), None);
-        assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [None]);
+        let chunk_name = owner(&source, later_chunk).chunk_name.expect("a chunk of an object version has a name");
+        assert_eq!(names::find_chunk_id(&destination.store, account(1), &chunk_name).expect("in-memory read"), None);
+        assert_eq!(names::find_source_blob_ids(&page, &[chunk_name]).expect("the page is complete"), [None]);
     }
 }
 
@@ -77,7 +84,7 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
 fn chunk_of_deleted_object_has_no_owner() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("one", 1);
-    let chunk = put(&mut test_index, bucket, false);
+    let chunk = put_version(&mut test_index, bucket, false);
     let owner = names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced");
     assert_eq!(owner.version_id.as_deref(), Some("null"));
     test_index.run_ok(delete_objects(bucket, &["k"]));
@@ -88,18 +95,18 @@ fn chunk_of_deleted_object_has_no_owner() {
 fn chunk_keeps_its_name_in_undo_log_of_deleted_bucket() {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = test_index.create_bucket("one", 1);
-    let chunk = put(&mut test_index, bucket, false);
+    let chunk = put_version(&mut test_index, bucket, false);
     let original_owner = names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced");
     advance_time(&mut test_index);
     test_index.run_ok(delete_objects(bucket, &["k"]));
     test_index.run_ok(delete_bucket(bucket, "one"));
 
-    let name = original_owner.chunk_name.clone().expect("a chunk of an object version has a name");
+    let chunk_name = original_owner.chunk_name.clone().expect("a chunk of an object version has a name");
     assert_eq!(
         names::find_owner(&test_index.store, chunk).expect("in-memory read"),
         Some(names::ChunkOwner { version_id: None, ..original_owner })
     );
-    assert_eq!(names::find_chunk_id(&test_index.store, account(1), &name).expect("in-memory read"), Some(chunk));
+    assert_eq!(names::find_chunk_id(&test_index.store, account(1), &chunk_name).expect("in-memory read"), Some(chunk));
 }
 
 #[test]
@@ -114,20 +121,21 @@ fn chunk_of_part_is_found_in_copy_and_backup() {
     *encryption = Some(account_key_encryption(1));
     source.run_ok(create_command);
 
-    let part = source.build_put_part(bucket, "k", upload_id(1), 1, 1, MIB);
-    let Command::PutPart { part: stored_part, .. } = &part else { panic!("expected PutPart") };
+    let put_part_command = source.build_put_part(bucket, "k", upload_id(1), 1, 1, MIB);
+    let Command::PutPart { part: stored_part, .. } = &put_part_command else { panic!("expected PutPart") };
     let chunk = ChunkId { blob: stored_part.segments[0].blob.into(), index: 0 };
-    source.run_ok(part);
+    source.run_ok(put_part_command);
     destination.time = source.time;
     AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
 
     let chunk_owner = names::find_owner(&source.store, chunk).expect("in-memory read").expect("referenced");
-    let name = chunk_owner.chunk_name.clone().expect("the part is encrypted");
-    let copied_chunk =
-        names::find_chunk_id(&destination.store, account(1), &name).expect("in-memory read").expect("it was copied");
+    let chunk_name = chunk_owner.chunk_name.clone().expect("the part is encrypted");
+    let copied_chunk = names::find_chunk_id(&destination.store, account(1), &chunk_name)
+        .expect("in-memory read")
+        .expect("it was copied");
     assert_eq!(names::find_owner(&destination.store, copied_chunk).expect("in-memory read"), Some(chunk_owner));
     let page = export::export_page(&source.store, account(1), FEED_CONSUMER, Default::default())
         .expect("the feed consumer is registered")
         .transfer_page;
-    assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [Some(chunk.blob)]);
+    assert_eq!(names::find_source_blob_ids(&page, &[chunk_name]).expect("the page is complete"), [Some(chunk.blob)]);
 }

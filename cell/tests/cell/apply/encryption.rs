@@ -15,36 +15,39 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::Timestamp;
 
-fn root(name: &str) -> RootKeyName {
+fn root_key_name(name: &str) -> RootKeyName {
     RootKeyName(name.into())
 }
 
-pub fn account_key(id: u8, wrapped_by: &str) -> AccountKey {
+pub fn account_key(key_id_byte: u8, wrapped_by: &str) -> AccountKey {
     AccountKey {
-        id: AccountKeyId([id; 8]),
-        root_key_name: root(wrapped_by),
+        id: AccountKeyId([key_id_byte; 8]),
+        root_key_name: root_key_name(wrapped_by),
         wrapped_key: wrapped_by.as_bytes().to_vec().into(),
     }
 }
 
-pub fn create_key_command(n: u64, key: AccountKey) -> Command {
-    Command::EncryptionKey(AccountKeyCommand::Create { account: account(n), key })
+pub fn create_key_command(account_number: u64, key: AccountKey) -> Command {
+    Command::EncryptionKey(AccountKeyCommand::Create { account: account(account_number), key })
 }
 
-pub fn account_key_encryption(id: u8) -> Encryption {
-    Encryption::new(AccountKeyId([id; 8]), KeyKind::Account)
+pub fn account_key_encryption(key_id_byte: u8) -> Encryption {
+    Encryption::new(AccountKeyId([key_id_byte; 8]), KeyKind::Account)
 }
 
-fn stored_key(test_index: &TestIndex, n: u64) -> Option<AccountKey> {
-    test_index.view().account_key(account(n)).expect("in-memory read")
+fn stored_key(test_index: &TestIndex, account_number: u64) -> Option<AccountKey> {
+    test_index.view().account_key(account(account_number)).expect("in-memory read")
 }
 
-fn encrypted_put(test_index: &mut TestIndex, bucket: BucketId, id: u8, len: u64) -> PutObject {
-    PutObject { encryption: Some(account_key_encryption(id)), ..test_index.build_large_put(bucket, "k", 1, len) }
+fn encrypted_put(test_index: &mut TestIndex, bucket: BucketId, key_id_byte: u8, len: u64) -> PutObject {
+    PutObject {
+        encryption: Some(account_key_encryption(key_id_byte)),
+        ..test_index.build_chunked_put(bucket, "k", 1, len)
+    }
 }
 
 /// Returns an index in which account 1 has key 1 and a bucket with object lock.
-fn index_with_locked_bucket() -> (TestIndex, BucketId) {
+fn index_with_object_lock_bucket() -> (TestIndex, BucketId) {
     let mut test_index = TestIndex::new();
     let bucket = create_object_lock_bucket(&mut test_index, "one", 1);
     test_index.run_ok(create_key_command(1, account_key(1, "a")));
@@ -64,7 +67,7 @@ fn current_object(test_index: &TestIndex, bucket: BucketId) -> Object {
 
 #[test]
 fn account_key_is_never_replaced() {
-    let (mut test_index, _) = index_with_locked_bucket();
+    let (mut test_index, _) = index_with_object_lock_bucket();
     test_index.run_ok(create_key_command(1, account_key(2, "a")));
     test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![
         (account(1), account_key(2, "a")),
@@ -76,24 +79,24 @@ fn account_key_is_never_replaced() {
 
 #[test]
 fn data_encrypted_with_wrong_key_is_rejected() {
-    let (mut test_index, bucket) = index_with_locked_bucket();
+    let (mut test_index, bucket) = index_with_object_lock_bucket();
     let bucket_without_key = test_index.create_bucket("two", 2);
-    for (bucket, id) in [(bucket, 2), (bucket_without_key, 1)] {
-        let put = encrypted_put(&mut test_index, bucket, id, 5);
+    for (bucket, key_id_byte) in [(bucket, 2), (bucket_without_key, 1)] {
+        let put = encrypted_put(&mut test_index, bucket, key_id_byte, 5);
         assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::EncryptionKeysChanged);
-        let mut create = create_upload(bucket, "k", upload_id(1));
-        if let Command::CreateUpload { encryption, .. } = &mut create {
-            *encryption = Some(account_key_encryption(id));
+        let mut create_command = create_upload(bucket, "k", upload_id(1));
+        if let Command::CreateUpload { encryption, .. } = &mut create_command {
+            *encryption = Some(account_key_encryption(key_id_byte));
         }
-        assert_eq!(test_index.run_rejected(create), Rejection::EncryptionKeysChanged);
+        assert_eq!(test_index.run_rejected(create_command), Rejection::EncryptionKeysChanged);
     }
 }
 
 #[test]
 fn write_unaware_of_bucket_default_key_is_rejected() {
-    let (mut test_index, bucket) = index_with_locked_bucket();
-    let default = Some(DefaultEncryption { key: DefaultKey::Named(None), uses_bucket_key: false });
-    let change = BucketChange::Encryption { default, allows_customer_keys: None };
+    let (mut test_index, bucket) = index_with_object_lock_bucket();
+    let default_encryption = Some(DefaultEncryption { key: DefaultKey::Named(None), uses_bucket_key: false });
+    let change = BucketChange::Encryption { default: default_encryption, allows_customer_keys: None };
     let put_without_default_key = |test_index: &mut TestIndex| PutObject {
         assumes_no_default_kms_key: true,
         ..encrypted_put(test_index, bucket, 1, 5)
@@ -102,7 +105,7 @@ fn write_unaware_of_bucket_default_key_is_rejected() {
     let put_before_change = put_without_default_key(&mut test_index);
     test_index.run_ok(Command::PutObject(put_before_change));
     test_index.run_ok(Command::ChangeBucket { bucket, change });
-    for put in [put_without_default_key(&mut test_index), test_index.build_large_put(bucket, "k", 1, 5)] {
+    for put in [put_without_default_key(&mut test_index), test_index.build_chunked_put(bucket, "k", 1, 5)] {
         assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::EncryptionKeysChanged);
     }
 
@@ -112,7 +115,7 @@ fn write_unaware_of_bucket_default_key_is_rejected() {
 
 #[test]
 fn usage_counts_plaintext_and_blobs_count_ciphertext() {
-    let (mut test_index, bucket) = index_with_locked_bucket();
+    let (mut test_index, bucket) = index_with_object_lock_bucket();
     let put = encrypted_put(&mut test_index, bucket, 1, 4 * MIB + 1);
     let blob = put.layout.first_blob().expect("one segment");
     test_index.run_ok(Command::PutObject(put));
@@ -130,39 +133,39 @@ fn usage_counts_plaintext_and_blobs_count_ciphertext() {
 
 #[test]
 fn account_key_is_deleted_only_after_locks_expire() {
-    let (mut test_index, bucket) = index_with_locked_bucket();
+    let (mut test_index, bucket) = index_with_object_lock_bucket();
     let put = encrypted_put(&mut test_index, bucket, 1, 5);
     test_index.run_ok(Command::PutObject(put));
 
     let retain_until = lock_object(&mut test_index, bucket);
     let version = Some(current_object(&test_index, bucket).version().client_version_id());
     let objects = vec![DeleteObject { key: "k".into(), version, ..DeleteObject::default() }];
-    let purge = |test_index: &mut TestIndex| {
+    let try_delete_everything = |test_index: &mut TestIndex| {
         test_index.run_ok(Command::DeleteObjects { bucket, objects: objects.clone(), bypass_governance: true });
         let _ = test_index.run(delete_bucket(bucket, "one"));
         test_index.run(Command::DeleteAccount { account: account(1) })
     };
 
-    assert_eq!(purge(&mut test_index), Err(Rejection::AccountNotEmpty { buckets: 1 }));
+    assert_eq!(try_delete_everything(&mut test_index), Err(Rejection::AccountNotEmpty { buckets: 1 }));
     assert_eq!(stored_key(&test_index, 1), Some(account_key(1, "a")));
     test_index.time = retain_until;
-    assert_eq!((purge(&mut test_index), stored_key(&test_index, 1)), (Ok(CommandResponse::Ok), None));
+    assert_eq!((try_delete_everything(&mut test_index), stored_key(&test_index, 1)), (Ok(CommandResponse::Ok), None));
 }
 
 #[test]
 fn old_root_key_cannot_wrap_new_keys_and_is_kept_until_retired() {
-    let (mut test_index, _) = index_with_locked_bucket();
-    let roots = |test_index: &TestIndex| {
+    let (mut test_index, _) = index_with_object_lock_bucket();
+    let root_keys = |test_index: &TestIndex| {
         test_index.view().root_keys().expect("in-memory read").expect("the first key has set it")
     };
-    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root("b"))));
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root_key_name("b"))));
     assert_eq!(test_index.run_rejected(create_key_command(2, account_key(2, "a"))), Rejection::EncryptionKeysChanged);
     test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "b"))])));
     assert_eq!(stored_key(&test_index, 1), Some(account_key(1, "b")));
 
     // A former leader reports the end of a rotation after a newer rotation has started.
-    let earlier_revision = roots(&test_index).revision;
-    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root("c"))));
+    let earlier_revision = root_keys(&test_index).revision;
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root_key_name("c"))));
     assert_eq!(
         test_index
             .run_rejected(Command::EncryptionKey(AccountKeyCommand::RetireOldRootKeys { revision: earlier_revision })),
@@ -171,14 +174,17 @@ fn old_root_key_cannot_wrap_new_keys_and_is_kept_until_retired() {
 
     let stale_rewrap = Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "b"))]));
     assert_eq!(test_index.run_rejected(stale_rewrap), Rejection::EncryptionKeysChanged);
-    assert_eq!(roots(&test_index), RootKeys { current: root("c"), retiring: vec![root("b"), root("a")], revision: 3 });
+    assert_eq!(
+        root_keys(&test_index),
+        RootKeys { current: root_key_name("c"), retiring: vec![root_key_name("b"), root_key_name("a")], revision: 3 }
+    );
     test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::RetireOldRootKeys { revision: 3 }));
-    assert_eq!(roots(&test_index).retiring, []);
+    assert_eq!(root_keys(&test_index).retiring, []);
 }
 
 #[test]
 fn existing_version_is_encrypted_in_place_unless_replaced() {
-    let (mut test_index, bucket) = index_with_locked_bucket();
+    let (mut test_index, bucket) = index_with_object_lock_bucket();
     put_chunked(&mut test_index, bucket, "k", 1, 5);
     lock_object(&mut test_index, bucket);
 

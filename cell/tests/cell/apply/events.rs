@@ -3,20 +3,20 @@
 
 use super::{
     bucket_id, create_versioned_bucket,
-    moves::{AccountCopier, order_command, target_cell},
+    moves::{AccountCopier, change_presence_command, target_cell},
     put_inline,
     replicas::create_replicated_bucket,
-    rewinds::{set_rules, try_expire},
-    unsent::store_unsent,
+    rewinds::{set_expiration_rules, try_expire},
+    unsent::store_unsent_version,
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandEnvelope, Rejection},
     feed::RowChange,
     format,
     identity::IdentityChange,
-    keys::{self, tags::AccountTag},
+    keys::{self, row_types::AccountTag},
     move_state::ImportPage,
-    notification::{EventFilter, Kind, ListenCommand, NotificationRule, NotificationRules, OriginalRule},
+    notification::{EventFilter, Kind, ListenerCommand, NotificationRule, NotificationRules, OriginalRule},
     queue::{Message, MessageBody, MessageDestination, Queue, QueueId, command::QueueRejection, read},
     record::{AccountSettingsRecord, BucketId, Layout, Object},
     replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
@@ -26,7 +26,7 @@ use bulkhead_cell_index::{
     },
     version::{VersionAttributes, VersionId},
 };
-use bulkhead_cell_limits::notifications::{LISTENER_LEASE, LISTENERS_PER_ACCOUNT_MAX};
+use bulkhead_cell_limits::notifications::{LISTENER_LEASE_DURATION, LISTENERS_PER_ACCOUNT_MAX};
 use bulkhead_model::{Epoch, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, StateMachine as _};
 use bulkhead_transfer::PresenceOrder;
@@ -35,28 +35,29 @@ fn all_events_filter() -> EventFilter {
     EventFilter { kinds: Kind::ALL.to_vec(), ..EventFilter::default() }
 }
 
-fn add_rule(test_index: &mut TestIndex, bucket: BucketId) {
+fn add_notification_rule(test_index: &mut TestIndex, bucket: BucketId) {
     let rule = NotificationRule {
         id: "r".into(),
         destination: MessageDestination::Queue("q".into()),
         filter: all_events_filter(),
-        original: OriginalRule::default(),
+        original_rule: OriginalRule::default(),
     };
     let change = BucketChange::Notifications { rules: NotificationRules(vec![rule]), sends_test_event: false };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
 }
 
 /// Sends all events of a bucket to a new queue.
-pub(super) fn subscribe(test_index: &mut TestIndex, bucket: BucketId) {
+pub(super) fn send_events_to_new_queue(test_index: &mut TestIndex, bucket: BucketId) {
     let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
     let changes =
         vec![IdentityChange::Queue { name: "q".into(), queue: Some(Queue::new("q".into(), QueueId(1), START_TIME)) }];
     test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
-    add_rule(test_index, bucket);
+    add_notification_rule(test_index, bucket);
 }
 
-/// The type and key of each stored event. Panics unless their sequencers increase.
-pub(super) fn events(test_index: &TestIndex) -> Vec<String> {
+/// Returns the type and object key of each stored event. Panics unless their `sequencer` fields, with which S3 clients
+/// order events, increase.
+pub(super) fn stored_events(test_index: &TestIndex) -> Vec<String> {
     let mut events = Vec::new();
     let mut last_sequencer = 0;
     for (_, message) in
@@ -70,22 +71,22 @@ pub(super) fn events(test_index: &TestIndex) -> Vec<String> {
     events
 }
 
-fn listen(id: u64, command: ListenCommand) -> Command {
-    Command::Listen { account: account(1), bucket: "one".into(), id: QueueId(id), command }
+fn listener_command(id: u64, command: ListenerCommand) -> Command {
+    Command::ChangeListener { account: account(1), bucket: "one".into(), id: QueueId(id), command }
 }
 
 #[test]
 fn retried_and_rejected_commands_emit_no_events() {
     let mut test_index = TestIndex::with_capacity(Capacity::storage_only(1 << 30, 1_000, 100));
     let bucket = test_index.create_bucket("one", 1);
-    subscribe(&mut test_index, bucket);
+    send_events_to_new_queue(&mut test_index, bucket);
 
     let put = Command::PutObject(test_index.build_inline_put(bucket, "a", 1, 5));
     assert_eq!(test_index.run_with_request_id(7, put.clone()), test_index.run_with_request_id(7, put));
-    let too_large = test_index.build_large_put(bucket, "b", 1, 2 << 30);
+    let too_large = test_index.build_chunked_put(bucket, "b", 1, 2 << 30);
     test_index.run_rejected(Command::PutObject(too_large));
     test_index.run_ok(delete_objects(bucket, &["missing", "a", "a"]));
-    assert_eq!(events(&test_index), ["Put a", "Deleted a"]);
+    assert_eq!(stored_events(&test_index), ["Put a", "Deleted a"]);
 }
 
 #[test]
@@ -97,42 +98,48 @@ fn lifecycle_rules_have_their_own_event_types() {
         } else {
             test_index.create_bucket("one", 1)
         };
-        subscribe(&mut test_index, bucket);
+        send_events_to_new_queue(&mut test_index, bucket);
         put_inline(&mut test_index, bucket, "a", 1, 5);
-        set_rules(&mut test_index, bucket, &["a"]);
+        set_expiration_rules(&mut test_index, bucket, &["a"]);
         assert!(try_expire(&mut test_index, "one", "a"));
-        assert_eq!(events(&test_index), ["Put a", expected]);
+        assert_eq!(stored_events(&test_index), ["Put a", expected]);
     }
 }
 
 #[test]
-fn retried_replication_restore_and_merge_emit_one_event_each() {
+fn retried_replicas_restores_and_unsent_writes_emit_one_event_each() {
     let mut test_index = TestIndex::new();
     let bucket = create_replicated_bucket(&mut test_index);
     put_inline(&mut test_index, bucket, "a", 1, 5);
-    subscribe(&mut test_index, bucket);
+    send_events_to_new_queue(&mut test_index, bucket);
 
     let object = test_index.view().object(bucket, "a").expect("in-memory read").expect("it was written");
-    let mut copy_object =
+    let mut encoded_object_copy =
         || format::encode(&Object { layout: Layout::Segments(test_index.new_segments(5)), ..object.clone() }).into();
-    let receive = |key: &str, version| {
+    let store_version_command = |key: &str, version| {
         Command::Replication(ReplicationCommand::StoreVersion { bucket, key: key.into(), version })
     };
     let version = object.version().id;
-    let revision = replication::attributes_hash(&VersionAttributes::default());
-    let versions = vec![ReplicationStatusUpdate {
+    let attributes_hash = replication::attributes_hash(&VersionAttributes::default());
+    let status_updates = vec![ReplicationStatusUpdate {
         key: "a".into(),
         version,
-        attributes_hash: revision,
+        attributes_hash,
         status: Some(ReplicationStatus::Failed),
     }];
 
     let commands = [
-        receive("replica", IncomingVersion::ReplicaKeepingLegalHold { object: copy_object(), body: None }),
-        receive("replica", IncomingVersion::DeleteMarker(VersionId::new(START_TIME, 9))),
-        receive("restored", IncomingVersion::Restored { object: copy_object(), body: None, started_at: START_TIME }),
-        Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions }),
-        store_unsent(&mut test_index, ("one", "merged"), &object, None),
+        store_version_command(
+            "replica",
+            IncomingVersion::ReplicaKeepingLegalHold { object: encoded_object_copy(), body: None },
+        ),
+        store_version_command("replica", IncomingVersion::DeleteMarker(VersionId::new(START_TIME, 9))),
+        store_version_command(
+            "restored",
+            IncomingVersion::Restored { object: encoded_object_copy(), body: None, started_at: START_TIME },
+        ),
+        Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions: status_updates }),
+        store_unsent_version(&mut test_index, ("one", "merged"), &object, None),
     ];
 
     for command in commands {
@@ -141,7 +148,7 @@ fn retried_replication_restore_and_merge_emit_one_event_each() {
     }
 
     assert_eq!(
-        events(&test_index),
+        stored_events(&test_index),
         ["Put replica", "MarkerCreated replica", "Put restored", "ReplicationFailed a", "Put merged"]
     );
 }
@@ -156,31 +163,35 @@ fn rewind_keeps_notification_rules_and_emits_events() {
     test_index.run_ok(delete_objects(bucket, &["a"]));
     put_inline(&mut test_index, bucket, "b", 1, 5);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Tags(vec![("t".into(), "v".into())]) });
-    subscribe(&mut test_index, bucket);
+    send_events_to_new_queue(&mut test_index, bucket);
     run_rewind(&mut test_index, whole_account_scope(rewind_point));
-    assert_eq!(events(&test_index), ["Put a", "Deleted b"]);
+    assert_eq!(stored_events(&test_index), ["Put a", "Deleted b"]);
 }
 
 #[test]
-fn import_emits_no_events_and_rules_apply_without_queue() {
+fn import_emits_no_events_and_later_events_without_queue_are_dropped() {
     for has_queue in [true, false] {
         let mut test_index = TestIndex::new();
         let mut destination = target_cell();
         let bucket = test_index.create_bucket("one", 1);
         put_inline(&mut test_index, bucket, "old", 1, 5);
         if has_queue {
-            subscribe(&mut test_index, bucket)
+            send_events_to_new_queue(&mut test_index, bucket)
         } else {
-            add_rule(&mut test_index, bucket)
+            add_notification_rule(&mut test_index, bucket)
         }
 
         AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-        destination.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+        destination
+            .run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
         destination.run_ok(delete_objects(bucket_id(&destination, "one"), &["old"]));
 
         let activity =
             keys::queues::activity(account(1), "").get(&destination.store).expect("in-memory read").unwrap_or_default();
-        assert_eq!((events(&destination).len(), activity.dropped_count), if has_queue { (1, 0) } else { (0, 1) });
+        assert_eq!(
+            (stored_events(&destination).len(), activity.dropped_count),
+            if has_queue { (1, 0) } else { (0, 1) }
+        );
     }
 }
 
@@ -190,19 +201,22 @@ fn notification_rows_are_never_exposed_to_older_builds() {
         let mut test_index = TestIndex::new();
         let bucket = test_index.create_bucket("one", 1);
         if has_rules {
-            add_rule(&mut test_index, bucket);
+            add_notification_rule(&mut test_index, bucket);
         }
 
         let envelope = CommandEnvelope {
             proposed_at: START_TIME,
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command: delete_bucket(bucket, "one"),
         };
 
-        let mutations =
-            test_index.index.apply(&test_index.store, &format::encode(&envelope)).expect("in-memory read").mutations;
+        let mutations = test_index
+            .state_machine
+            .apply(&test_index.store, &format::encode(&envelope))
+            .expect("in-memory read")
+            .mutations;
         let row = keys::buckets::notifications(bucket);
         assert_eq!(mutations.contains(&Mutation::Delete { family: row.family, key: row.key }), has_rules);
     }
@@ -219,17 +233,20 @@ fn notification_rows_are_never_exposed_to_older_builds() {
 fn listeners_are_bounded_and_expire_with_their_leases() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("one", 1);
-    let open = |id| listen(id, ListenCommand::Open(bucket, all_events_filter()));
+    let open = |id| listener_command(id, ListenerCommand::Open(bucket, all_events_filter()));
     (0..LISTENERS_PER_ACCOUNT_MAX).for_each(|id| drop(test_index.run_ok(open(id))));
     assert_eq!(test_index.run_rejected(open(99)), Rejection::TooManyFeedConsumers { max: LISTENERS_PER_ACCOUNT_MAX });
-    test_index.time = START_TIME.plus(LISTENER_LEASE);
-    test_index.run_ok(listen(0, ListenCommand::Renew));
+    test_index.time = START_TIME.plus(LISTENER_LEASE_DURATION);
+    test_index.run_ok(listener_command(0, ListenerCommand::Renew));
     test_index.run_ok(Command::Tick { previous_tick: 0 });
-    assert_eq!(test_index.run_rejected(listen(1, ListenCommand::Renew)), Rejection::Queue(QueueRejection::NoSuchQueue));
+    assert_eq!(
+        test_index.run_rejected(listener_command(1, ListenerCommand::Renew)),
+        Rejection::Queue(QueueRejection::NoSuchQueue)
+    );
     put_inline(&mut test_index, bucket, "a", 1, 5);
-    test_index.run_ok(listen(0, ListenCommand::Close));
+    test_index.run_ok(listener_command(0, ListenerCommand::Close));
     put_inline(&mut test_index, bucket, "b", 1, 5);
-    assert_eq!(events(&test_index), ["Put a"]);
+    assert_eq!(stored_events(&test_index), ["Put a"]);
     assert_eq!(read::queues(&test_index.store, account(1)).expect("in-memory read"), []);
 }
 
@@ -242,10 +259,10 @@ fn lagging_listener_loses_lease_before_quota_is_exhausted() {
         settings: AccountSettingsRecord { version: 1, bytes_max: Some(20_000), ..AccountSettingsRecord::default() },
     });
 
-    test_index.run_ok(listen(0, ListenCommand::Open(bucket, all_events_filter())));
+    test_index.run_ok(listener_command(0, ListenerCommand::Open(bucket, all_events_filter())));
     put_inline(&mut test_index, bucket, &"k".repeat(1_000), 1, 5);
     assert!(matches!(
-        test_index.run_rejected(listen(0, ListenCommand::Renew)),
+        test_index.run_rejected(listener_command(0, ListenerCommand::Renew)),
         Rejection::Queue(QueueRejection::AccountQuotaExceeded { .. })
     ));
 }

@@ -17,21 +17,24 @@ pub(super) fn register_consumer(test_index: &mut TestIndex, account_number: u64,
     match test_index
         .run_ok(Command::Feed(FeedCommand::AddConsumer { account: account(account_number), consumer: consumer.into() }))
     {
-        CommandResponse::ConsumerAdded { next_entry: next_position } => next_position,
-        other => panic!("expected Following, got {other:?}"),
+        CommandResponse::ConsumerAdded { next_entry } => next_entry,
+        other => panic!("expected ConsumerAdded, got {other:?}"),
     }
 }
 
-pub(super) fn read(test_index: &TestIndex, account_number: u64, next_position: u64) -> FeedPage {
-    feed::read(&test_index.store, account(account_number), next_position, usize::MAX).expect("in-memory read")
+pub(super) fn read_feed(test_index: &TestIndex, account_number: u64, next_entry: u64) -> FeedPage {
+    feed::read_page(&test_index.store, account(account_number), next_entry, usize::MAX).expect("in-memory read")
 }
 
 /// Returns the digests of an account's buckets by name, computing any that are incomplete.
-pub(super) fn digests(test_index: &mut TestIndex, account_number: u64) -> BTreeMap<String, BucketDigest> {
+pub(super) fn complete_bucket_digests(
+    test_index: &mut TestIndex,
+    account_number: u64,
+) -> BTreeMap<String, BucketDigest> {
     let buckets = copy::buckets(&test_index.store, account(account_number)).expect("in-memory read");
     let mut digest = |id| {
         while test_index.run_ok(Command::Feed(FeedCommand::ExtendDigest { bucket: id }))
-            != (CommandResponse::DigestProgress { is_complete: true })
+            != (CommandResponse::ScanProgress { is_complete: true })
         {}
         feed::bucket_digest(&test_index.store, id).expect("in-memory read").expect("it is kept")
     };
@@ -41,59 +44,55 @@ pub(super) fn digests(test_index: &mut TestIndex, account_number: u64) -> BTreeM
 #[test]
 fn feed_contains_only_changes_of_its_account() {
     let mut test_index = TestIndex::new();
-    let followed_bucket = test_index.create_bucket("mine", 1);
+    let bucket_with_feed = test_index.create_bucket("mine", 1);
     let other_bucket = test_index.create_bucket("theirs", 2);
-    let next_position = register_consumer(&mut test_index, 1, "f");
-    let followed_put = test_index.build_inline_put(followed_bucket, "k", 1, 3);
+    let next_entry = register_consumer(&mut test_index, 1, "f");
+    let put_with_feed = test_index.build_inline_put(bucket_with_feed, "k", 1, 3);
     let other_put = test_index.build_inline_put(other_bucket, "k", 1, 3);
     test_index.run_ok(Command::PutObject(other_put));
-    assert_eq!(read(&test_index, 1, next_position), FeedPage::Entries(Vec::new()));
-    test_index.run_ok(Command::PutObject(followed_put));
+    assert_eq!(read_feed(&test_index, 1, next_entry), FeedPage::Entries(Vec::new()));
+    test_index.run_ok(Command::PutObject(put_with_feed));
 
-    let FeedPage::Entries(entries) = read(&test_index, 1, next_position) else {
+    let FeedPage::Entries(entries) = read_feed(&test_index, 1, next_entry) else {
         panic!("the feed should still have its first entry")
     };
-    let key = keys::objects::row(followed_bucket, "k").key;
+    let key = keys::objects::row(bucket_with_feed, "k").key;
     assert_eq!(entries.iter().map(|(_, entry)| entry.rows[0].key.to_vec()).collect::<Vec<_>>(), [key]);
-    assert_eq!(read(&test_index, 2, 1), FeedPage::EntriesLost);
+    assert_eq!(read_feed(&test_index, 2, 1), FeedPage::EntriesLost);
 }
 
 #[test]
 fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let slow_position = register_consumer(&mut test_index, 1, "slow");
-    let fast_position = register_consumer(&mut test_index, 1, "fast");
-    assert_eq!(slow_position, fast_position);
+    let slow_next_entry = register_consumer(&mut test_index, 1, "slow");
+    let fast_next_entry = register_consumer(&mut test_index, 1, "fast");
+    assert_eq!(slow_next_entry, fast_next_entry);
     for etag_byte in 1..=3 {
         put_inline(&mut test_index, bucket, "k", etag_byte, 3);
     }
 
-    let acknowledge = |consumer: &str, next_position| {
-        Command::Feed(FeedCommand::Acknowledge {
-            account: account(1),
-            consumer: consumer.into(),
-            next_entry: next_position,
-        })
+    let acknowledge = |consumer: &str, next_entry| {
+        Command::Feed(FeedCommand::Acknowledge { account: account(1), consumer: consumer.into(), next_entry })
     };
-    test_index.run_ok(acknowledge("fast", fast_position + 3));
+    test_index.run_ok(acknowledge("fast", fast_next_entry + 3));
     assert!(
-        matches!(read(&test_index, 1, slow_position), FeedPage::Entries(entries) if entries.len() == 3),
+        matches!(read_feed(&test_index, 1, slow_next_entry), FeedPage::Entries(entries) if entries.len() == 3),
         "the slow consumer has not read the entries yet"
     );
 
-    test_index.run_ok(acknowledge("slow", slow_position + 2));
-    assert_eq!(read(&test_index, 1, slow_position + 1), FeedPage::EntriesLost);
-    assert!(matches!(read(&test_index, 1, slow_position + 2), FeedPage::Entries(entries) if entries.len() == 1));
-    digests(&mut test_index, 1);
+    test_index.run_ok(acknowledge("slow", slow_next_entry + 2));
+    assert_eq!(read_feed(&test_index, 1, slow_next_entry + 1), FeedPage::EntriesLost);
+    assert!(matches!(read_feed(&test_index, 1, slow_next_entry + 2), FeedPage::Entries(entries) if entries.len() == 1));
+    complete_bucket_digests(&mut test_index, 1);
 
     for consumer in ["slow", "fast"] {
         test_index
             .run_ok(Command::Feed(FeedCommand::RemoveConsumer { account: account(1), consumer: consumer.into() }));
     }
-    let cell = keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("it exists");
+    let cell_state = keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("it exists");
     assert_eq!(
-        (cell.feed_count, keys::feeds::feed(account(1)).get(&test_index.store).expect("in-memory read")),
+        (cell_state.feed_count, keys::feeds::feed(account(1)).get(&test_index.store).expect("in-memory read")),
         (0, None)
     );
     assert_eq!(feed::bucket_digest(&test_index.store, bucket).expect("in-memory read"), None);
@@ -104,7 +103,7 @@ fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
 fn feed_is_bounded_and_reports_lagging_consumers() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let next_position = register_consumer(&mut test_index, 1, "f");
+    let next_entry = register_consumer(&mut test_index, 1, "f");
     let row = keys::feeds::feed(account(1));
     put_inline(&mut test_index, bucket, "k", 1, 3);
 
@@ -117,8 +116,8 @@ fn feed_is_bounded_and_reports_lagging_consumers() {
     let value = format::encode(&feed);
     test_index.store.write(vec![bulkhead_raft_store::Mutation::Put { family, key, value }]);
     put_inline(&mut test_index, bucket, "k", 2, 3);
-    assert_eq!(read(&test_index, 1, next_position), FeedPage::EntriesLost);
-    assert!(matches!(read(&test_index, 1, next_position + 1), FeedPage::Entries(entries) if entries.len() == 1));
+    assert_eq!(read_feed(&test_index, 1, next_entry), FeedPage::EntriesLost);
+    assert!(matches!(read_feed(&test_index, 1, next_entry + 1), FeedPage::Entries(entries) if entries.len() == 1));
 
     test_index.time =
         Timestamp(test_index.time.0 + u64::try_from(FEED_CONSUMER_IDLE_TIMEOUT.as_millis()).expect("a day") + 1);

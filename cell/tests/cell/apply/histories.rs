@@ -5,7 +5,7 @@ use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, CommandResponse, DeleteObject, EtagMatch, Outcome, PutObject, WriteCondition},
     record::{BucketId, Etag},
     testing::{
-        MIB, START_TIME, TestIndex, abort_upload, account, audit, complete_upload, create_bucket, create_upload,
+        MIB, START_TIME, TestIndex, abort_upload, account, complete_upload, consistency, create_bucket, create_upload,
         delete_bucket, etag, upload_id, usage,
     },
 };
@@ -17,7 +17,7 @@ const BUCKET_NAMES: [&str; 2] = ["one", "two"];
 const KEYS: [&str; 4] = ["a", "a/b", "a/c", "\u{0}b"];
 
 /// One step of a history. `bucket_index` and `key` are indexes into [`BUCKET_NAMES`] and [`KEYS`]. `etag_byte` is the
-/// byte from which a test ETag is built.
+/// byte from which a test ETag is built. `is_large` stores the body in chunks instead of inline.
 #[derive(Debug, Clone)]
 pub enum Step {
     CreateBucket { bucket_index: usize, owner: u64 },
@@ -54,7 +54,7 @@ pub fn step_strategy() -> impl Strategy<Value = Step> {
 type Parts = BTreeMap<u16, (u64, u8)>;
 
 #[derive(Debug, Default)]
-struct Bucket {
+struct ModelBucket {
     id: Option<BucketId>,
     owner: u64,
     /// The length and ETag of each object, by its index in [`KEYS`].
@@ -64,7 +64,7 @@ struct Bucket {
 
 #[derive(Debug, Default)]
 pub(super) struct ReferenceModel {
-    buckets: [Bucket; 2],
+    buckets: [ModelBucket; 2],
     last_claim: u64,
 }
 
@@ -84,15 +84,15 @@ impl ReferenceModel {
                 let id = bucket.id.unwrap_or(BucketId(0));
                 let should_succeed = bucket.id.is_some() && bucket.objects.is_empty();
                 if should_succeed {
-                    *bucket = Bucket::default();
+                    *bucket = ModelBucket::default();
                 }
                 (delete_bucket(id, BUCKET_NAMES[bucket_index]), should_succeed)
             }
             Step::Put { bucket_index, key, len, etag_byte, is_large, only_if_absent } => {
                 let bucket = &mut self.buckets[bucket_index];
                 let id = bucket.id.unwrap_or(BucketId(0));
-                let object = if is_large {
-                    test_index.build_large_put(id, KEYS[key], etag_byte, len)
+                let put = if is_large {
+                    test_index.build_chunked_put(id, KEYS[key], etag_byte, len)
                 } else {
                     test_index.build_inline_put(id, KEYS[key], etag_byte, len)
                 };
@@ -103,7 +103,7 @@ impl ReferenceModel {
                 if should_succeed {
                     bucket.objects.insert(key, (len, etag(etag_byte)));
                 }
-                (Command::PutObject(PutObject { condition, ..object }), should_succeed)
+                (Command::PutObject(PutObject { condition, ..put }), should_succeed)
             }
             Step::Delete { bucket_index, ref keys, etag_byte } => {
                 let bucket = &mut self.buckets[bucket_index];
@@ -182,7 +182,7 @@ impl ReferenceModel {
                     let md5s = part_etags.iter().flat_map(|(_, etag_byte)| [*etag_byte; 16]).collect::<Vec<_>>();
                     let md5 = <md5::Md5 as md5::Digest>::digest(md5s).into();
                     let len = listed_parts.iter().map(|(_, (len, _))| len).sum();
-                    bucket.objects.insert(key, (len, Etag { md5, parts: u32::try_from(part_etags.len()).ok() }));
+                    bucket.objects.insert(key, (len, Etag { md5, part_count: u32::try_from(part_etags.len()).ok() }));
                 }
 
                 (
@@ -203,9 +203,10 @@ impl ReferenceModel {
     pub(super) fn record_ids(&mut self, test_index: &mut TestIndex, step: &Step, outcome: &Outcome) {
         match (step, outcome) {
             (Step::CreateBucket { bucket_index, owner }, Ok(CommandResponse::BucketCreated { bucket })) => {
-                self.buckets[*bucket_index] = Bucket { id: Some(*bucket), owner: *owner, ..Bucket::default() };
+                self.buckets[*bucket_index] =
+                    ModelBucket { id: Some(*bucket), owner: *owner, ..ModelBucket::default() };
             }
-            (Step::OpenNewEpoch, Ok(CommandResponse::EpochOpened { epoch })) => test_index.epoch = *epoch,
+            (Step::OpenNewEpoch, Ok(CommandResponse::UploadEpochOpened { epoch })) => test_index.upload_epoch = *epoch,
             (_, Ok(_) | Err(_)) => {}
         }
     }
@@ -249,7 +250,7 @@ proptest! {
         for (index, step) in steps.iter().enumerate() {
             let (command, should_succeed) = model.next_command(&mut test_index, step);
             let time = Timestamp(START_TIME.0 + clock_offsets_ms[index]);
-            let envelope = CommandEnvelope { proposed_at: time, request_id: Some(RequestId(index as u128)), routed_epoch: None, request_details: None, command };
+            let envelope = CommandEnvelope { proposed_at: time, request_id: Some(RequestId(index as u128)), routed_account_and_epoch: None, request_details: None, command };
             let outcome = test_index.apply(&envelope);
             prop_assert_eq!(outcome.is_ok(), should_succeed, "{:?} gave {:?}", step, outcome);
             model.record_ids(&mut test_index, step, &outcome);
@@ -260,7 +261,7 @@ proptest! {
                 prop_assert_eq!(&test_index.store, &before);
             }
             model.assert_matches(&test_index);
-            audit::assert_consistent(&test_index.store);
+            consistency::assert_consistent(&test_index.store);
         }
         prop_assert_eq!(&test_index.store, &second_replica.store);
     }

@@ -1,5 +1,5 @@
-//! Tests copying an account to another cell. After importing all pages, the copy must equal the account, regardless of
-//! concurrent changes.
+//! Tests copying an account to another cell. After all pages of its rows have been imported, the copy must equal the
+//! account, regardless of concurrent changes.
 
 use super::{
     encryption::{account_key, account_key_encryption, create_key_command},
@@ -16,7 +16,7 @@ use bulkhead_cell_index::{
     keys,
     move_state::{ImportPage, MoveCommand},
     record::{AccountSettingsRecord, RateLimitsRecord},
-    testing::{MIB, START_TIME, TestIndex, account, audit, create_upload, delete_objects, upload_id},
+    testing::{MIB, START_TIME, TestIndex, account, consistency, create_upload, delete_objects, upload_id},
     version::{Retention, RetentionMode, VersionAttributes, Versioning},
     website::WebsiteConfig,
 };
@@ -30,11 +30,11 @@ use bulkhead_service::env::Rng;
 use proptest::prelude::*;
 
 /// Generates a history step, optionally followed by a change to a bucket's configuration or an object's tags.
-fn changes() -> impl Strategy<Value = (Step, Option<(usize, usize, u8)>)> {
+fn change_strategy() -> impl Strategy<Value = (Step, Option<(usize, usize, u8)>)> {
     (step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)))
 }
 
-pub(super) fn apply_random_change(
+pub(super) fn apply_config_or_tag_change(
     test_index: &mut TestIndex,
     (bucket_index, key_index, change_kind): (usize, usize, u8),
 ) {
@@ -60,15 +60,15 @@ pub(super) fn apply_random_change(
 }
 
 /// Encrypts some objects and uploads, because a copy can reuse a blob for another row only if the blob is encrypted.
-pub(super) fn encrypt_some(command: &mut Command) {
+pub(super) fn encrypt_some_writes(command: &mut Command) {
     match command {
         Command::PutObject(put) if put.len % 2 == 0 => {
             put.encryption = Some(account_key_encryption(1));
             // The index rejects an encrypted inline body that is too short to include its authentication tag.
             if let Some(body) = &mut put.body {
-                let mut sealed = body.to_vec();
-                sealed.resize(encrypted_size(u32::try_from(put.len).expect("small")) as usize, 0);
-                *body = sealed.into();
+                let mut encrypted_body = body.to_vec();
+                encrypted_body.resize(encrypted_size(u32::try_from(put.len).expect("small")) as usize, 0);
+                *body = encrypted_body.into();
             }
         }
         Command::CreateUpload { encryption, key, .. } if key.len() > 1 => *encryption = Some(account_key_encryption(1)),
@@ -81,8 +81,8 @@ proptest! {
 
     #[test]
     fn copy_updated_from_change_feed_equals_source(
-        steps_before_copy in prop::collection::vec(changes(), 0..30),
-        steps_during_copy in prop::collection::vec((changes(), prop::bool::weighted(0.2)), 1..60),
+        steps_before_copy in prop::collection::vec(change_strategy(), 0..30),
+        steps_during_copy in prop::collection::vec((change_strategy(), prop::bool::weighted(0.2)), 1..60),
         upgrade_step in 0..60_usize,
     ) {
         let mut test_index = TestIndex::new();
@@ -91,10 +91,10 @@ proptest! {
         test_index.run_ok(create_key_command(1, account_key(1, "root")));
         let mut apply_step = |test_index: &mut TestIndex, (step, extra_change): &(Step, Option<_>)| {
             let (mut command, _) = model.next_command(test_index, step);
-            encrypt_some(&mut command);
+            encrypt_some_writes(&mut command);
             let outcome = test_index.run(command);
             model.record_ids(test_index, step, &outcome);
-            extra_change.iter().for_each(|extra_change| apply_random_change(test_index, *extra_change));
+            extra_change.iter().for_each(|extra_change| apply_config_or_tag_change(test_index, *extra_change));
         };
         steps_before_copy.iter().for_each(|step| apply_step(&mut test_index, step));
         let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
@@ -106,37 +106,37 @@ proptest! {
             }
         }
         copier.catch_up(&test_index, &mut destination);
-        // Sweep several times, because each command removes only some of the rows of deleted buckets.
-        (0..10).for_each(|_| drop(destination.run_ok(Command::Move(MoveCommand::Sweep))));
-        audit::assert_consistent(&destination.store);
+        // Run `CleanUp` several times, because each command removes only some of the rows of deleted buckets.
+        (0..10).for_each(|_| drop(destination.run_ok(Command::Move(MoveCommand::CleanUp))));
+        consistency::assert_consistent(&destination.store);
         prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
     }
 }
 
 #[test]
-fn import_rejects_foreign_rows_and_skipped_steps() {
-    let mut test_index = TestIndex::new();
+fn import_rejects_rows_outside_the_account_and_skipped_pages() {
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    AccountCopier::start(&mut test_index, &mut destination, 1, None);
+    AccountCopier::start(&mut source, &mut destination, 1, None);
 
-    let import = |step, family: StateColumnFamily, key: Vec<u8>| {
+    let import = |import_step, family: StateColumnFamily, key: Vec<u8>| {
         let rows = vec![RowChange { family_index: family.index, key: key.into(), value: None }];
         let page = Box::new(ImportPage { rows, ..ImportPage::default() });
-        Command::Move(MoveCommand::Import { account: account(1), first_epoch: Epoch(1), import_step: step, page })
+        Command::Move(MoveCommand::Import { account: account(1), copy_start_epoch: Epoch(1), import_step, page })
     };
 
     let other_bucket = destination.create_bucket("theirs", 2);
-    let tags = || keys::buckets::tags(other_bucket).key;
-    assert_eq!(destination.run_rejected(import(1, keys::buckets::FAMILY, tags())), Rejection::InvalidImport);
+    let tags_row_key = || keys::buckets::tags(other_bucket).key;
+    assert_eq!(destination.run_rejected(import(1, keys::buckets::FAMILY, tags_row_key())), Rejection::InvalidImport);
     assert_eq!(
         destination.run_rejected(import(1, keys::meta::FAMILY, keys::meta::cell_state().key)),
         Rejection::InvalidImport
     );
 
-    let record = keys::accounts::record(account(2)).key;
-    assert_eq!(destination.run_rejected(import(1, keys::accounts::FAMILY, record)), Rejection::InvalidImport);
+    let account_row_key = keys::accounts::record(account(2)).key;
+    assert_eq!(destination.run_rejected(import(1, keys::accounts::FAMILY, account_row_key)), Rejection::InvalidImport);
     assert_eq!(
-        destination.run_rejected(import(2, keys::buckets::FAMILY, tags())),
+        destination.run_rejected(import(2, keys::buckets::FAMILY, tags_row_key())),
         Rejection::ImportOutOfOrder { expected_step: 1 }
     );
 }
@@ -177,15 +177,15 @@ fn populate_account(test_index: &mut TestIndex) {
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
     test_index.create_bucket("empty", 1);
 
-    let plain_bucket = test_index.create_bucket("plain", 1);
+    let unversioned_bucket = test_index.create_bucket("plain", 1);
     let locked_bucket = test_index.create_bucket("locked", 1);
     let cors =
         CorsRule { allowed_origins: vec!["*".into()], allowed_methods: vec!["GET".into()], ..CorsRule::default() };
     for (bucket, change) in [
-        (plain_bucket, BucketChange::Tags(vec![("t".into(), "v".into())])),
-        (plain_bucket, BucketChange::Cors(vec![cors])),
+        (unversioned_bucket, BucketChange::Tags(vec![("t".into(), "v".into())])),
+        (unversioned_bucket, BucketChange::Cors(vec![cors])),
         (
-            plain_bucket,
+            unversioned_bucket,
             BucketChange::Website(Some(WebsiteConfig::Pages(bulkhead_cell_index::website::WebsitePages {
                 index_document: "i".into(),
                 error_document: None,
@@ -210,14 +210,14 @@ fn populate_account(test_index: &mut TestIndex) {
         let key = format!("{:x}/{n}", n % 16);
         let etag_byte = u8::try_from(n % 250).expect("small");
         let object = if n % 2 == 0 {
-            test_index.build_inline_put(plain_bucket, &key, etag_byte, 9)
+            test_index.build_inline_put(unversioned_bucket, &key, etag_byte, 9)
         } else {
-            test_index.build_large_put(plain_bucket, &key, etag_byte, 9)
+            test_index.build_chunked_put(unversioned_bucket, &key, etag_byte, 9)
         };
 
         test_index.run_ok(Command::PutObject(object));
         put_inline(test_index, locked_bucket, &key, etag_byte, 5);
-        let second_version = test_index.build_large_put(locked_bucket, &key, etag_byte, 7);
+        let second_version = test_index.build_chunked_put(locked_bucket, &key, etag_byte, 7);
         test_index.run_ok(Command::PutObject(PutObject {
             attributes: if n % 3 == 0 { attributes.clone() } else { VersionAttributes::default() },
             ..second_version
@@ -228,8 +228,8 @@ fn populate_account(test_index: &mut TestIndex) {
         }
 
         if n % 100 == 0 {
-            test_index.run_ok(create_upload(plain_bucket, &key, upload_id(n)));
-            let part = test_index.build_put_part(plain_bucket, &key, upload_id(n), 3, etag_byte, 5 * MIB);
+            test_index.run_ok(create_upload(unversioned_bucket, &key, upload_id(n)));
+            let part = test_index.build_put_part(unversioned_bucket, &key, upload_id(n), 3, etag_byte, 5 * MIB);
             test_index.run_ok(part);
         }
     }
@@ -237,34 +237,34 @@ fn populate_account(test_index: &mut TestIndex) {
 
 #[test]
 fn full_account_copy_has_matching_digests() {
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    populate_account(&mut test_index);
+    populate_account(&mut source);
 
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
-    let plain_bucket = test_index.view().bucket("plain").expect("in-memory read").expect("furnished").id;
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    let unversioned_bucket = source.view().bucket("plain").expect("in-memory read").expect("furnished").id;
     // Make changes before, at and after the scan's current position.
     for n in 0..40 {
-        copier.copy_page(&test_index, &mut destination);
-        test_index.run_ok(delete_objects(plain_bucket, &[&format!("{:x}/{n}", n % 16)]));
-        put_chunked(&mut test_index, plain_bucket, &format!("{:x}/new", n * 7 % 16), 1, n);
+        copier.copy_page(&source, &mut destination);
+        source.run_ok(delete_objects(unversioned_bucket, &[&format!("{:x}/{n}", n % 16)]));
+        put_chunked(&mut source, unversioned_bucket, &format!("{:x}/new", n * 7 % 16), 1, n);
     }
 
-    copier.catch_up(&test_index, &mut destination);
-    audit::assert_consistent(&destination.store);
-    let source_digests = account_digests(&mut test_index);
+    copier.catch_up(&source, &mut destination);
+    consistency::assert_consistent(&destination.store);
+    let source_digests = account_digests(&mut source);
     assert_eq!(source_digests.first_difference(&account_digests(&mut destination)), None);
 
     let rows = source_digests.buckets.values().map(|digest| digest.rows).sum::<u64>();
     assert!(rows > 10_000, "{rows} rows");
     let totals = |test_index: &TestIndex| test_index.view().account_totals(account(1)).expect("in-memory read");
-    assert_eq!(totals(&test_index), totals(&destination));
+    assert_eq!(totals(&source), totals(&destination));
 
     let change = ObjectChange::Tags(vec![("forgotten".into(), "by the copy".into())]);
-    test_index.run_ok(Command::ChangeObject { bucket: plain_bucket, key: "0/160".into(), version: None, change });
-    // The change also adds a restriction, which alters the account's own digest. Reset that digest, so that only the
-    // bucket's digest differs.
-    let mut changed_digests = account_digests(&mut test_index);
+    source.run_ok(Command::ChangeObject { bucket: unversioned_bucket, key: "0/160".into(), version: None, change });
+    // The change also records a restriction, which alters the digest of the account-level rows. Reset that digest, so
+    // that only the bucket's digest differs.
+    let mut changed_digests = account_digests(&mut source);
     changed_digests.account = source_digests.account;
 
     let difference = changed_digests
@@ -275,16 +275,16 @@ fn full_account_copy_has_matching_digests() {
 
 #[test]
 fn move_copies_wrapped_key_and_objects_without_decrypting() {
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = test_index.create_bucket("one", 1);
+    let bucket = source.create_bucket("one", 1);
     let secret = Secret::new([1; 32]);
-    test_index.run_ok(create_key_command(1, account_key(1, "ours")));
+    source.run_ok(create_key_command(1, account_key(1, "ours")));
 
-    let put = test_index.build_inline_put(bucket, "k", 1, 5);
+    let put = source.build_inline_put(bucket, "k", 1, 5);
     let cipher = |blob| BlobCipher::new(&secret, blob);
     let body = cipher(put.layout.first_blob().expect("inline")).encrypt(ChunkPosition::single(5), b"moved");
-    test_index.run_ok(Command::PutObject(PutObject {
+    source.run_ok(Command::PutObject(PutObject {
         body: Some(body.into()),
         encryption: Some(account_key_encryption(1)),
         ..put
@@ -292,21 +292,21 @@ fn move_copies_wrapped_key_and_objects_without_decrypting() {
 
     // The import fails until the account key is wrapped by the destination cell's root key.
     destination.run_ok(create_key_command(2, account_key(2, "theirs")));
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
-    let (import, _) = copier.next_import(&test_index, &mut destination);
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    let (import, _) = copier.next_import(&source, &mut destination);
     assert_eq!(destination.run_rejected(import), Rejection::EncryptionKeysChanged);
-    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(account_key(1, "theirs").root_key_name)));
-    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "theirs"))])));
-    copier.catch_up(&test_index, &mut destination);
+    source.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(account_key(1, "theirs").root_key_name)));
+    source.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "theirs"))])));
+    copier.catch_up(&source, &mut destination);
 
     let view = destination.view();
     assert_eq!(view.account_key(account(1)).expect("in-memory read"), Some(account_key(1, "theirs")));
     let bucket = view.bucket("one").expect("in-memory read").expect("it was brought in").id;
     let object = view.object(bucket, "k").expect("in-memory read").expect("it was brought in");
     let blob = object.layout.first_blob().expect("inline");
-    let origin = object.encryption.expect("encrypted").origin_blob_id(blob);
+    let origin_blob = object.encryption.expect("encrypted").origin_blob_id(blob);
     let decrypted =
-        cipher(origin).decrypt(ChunkPosition::single(5), &(0..5), view.inline_body(blob).expect("in-memory read"));
-    assert_eq!((decrypted.as_deref(), origin == blob), (Ok(&b"moved"[..]), false));
-    assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
+        cipher(origin_blob).decrypt(ChunkPosition::single(5), &(0..5), view.inline_body(blob).expect("in-memory read"));
+    assert_eq!((decrypted.as_deref(), origin_blob == blob), (Ok(&b"moved"[..]), false));
+    assert_eq!(account_digests(&mut source).first_difference(&account_digests(&mut destination)), None);
 }

@@ -53,7 +53,7 @@ proptest! {
         put_chunked(&mut test_index, first_bucket, "old", 1, initial_bytes);
         object_sizes.insert((0, 9), initial_bytes);
         test_index.time.0 += 123_456;
-        test_index.run_ok(Command::Meter(MeterCommand::Start));
+        test_index.run_ok(Command::Metering(MeterCommand::Start));
         let started_at = test_index.time.0;
         histories.insert("one", vec![(started_at, initial_bytes)]);
         for (claim, (bucket, key, len, wait_ms, action)) in (2..).zip(steps) {
@@ -121,8 +121,8 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
     let bucket = test_index.create_bucket("b", 1);
     let current_hour = Hour::containing(test_index.time);
     let traffic = MeteredTraffic { requests: [1, 2, 3, 4], errors: 5, server_errors: 2, bytes_in: 6, bytes_out: 7 };
-    let report =
-        |hour, bucket| Command::Meter(MeterCommand::AddTraffic { hour, rows: vec![(account(1), bucket, traffic)] });
+    let add_traffic =
+        |hour, bucket| Command::Metering(MeterCommand::AddTraffic { hour, rows: vec![(account(1), bucket, traffic)] });
 
     for (hour, bucket) in [
         (current_hour, bucket),
@@ -130,7 +130,7 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
         (current_hour, BucketId(0)),
         (Hour(current_hour.0 + 1), bucket),
     ] {
-        test_index.run_ok(report(hour, bucket));
+        test_index.run_ok(add_traffic(hour, bucket));
     }
 
     let bounds = [current_hour, Hour(current_hour.0 + 1), Hour(current_hour.0 + 2)];
@@ -156,7 +156,7 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
         [single_report]
     );
 
-    let expire = Command::Meter(MeterCommand::Expire { before: Hour(current_hour.0 + 1), from: Vec::new() });
+    let expire = Command::Metering(MeterCommand::Expire { before: Hour(current_hour.0 + 1), from: Vec::new() });
     assert_eq!(test_index.run_ok(expire), CommandResponse::ExpiryProgress { resume_key: None });
     let has_traffic_row =
         |hour| rows::traffic(account(1), bucket, hour).get(&test_index.store).expect("in-memory read").is_some();
@@ -164,7 +164,7 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
 }
 
 #[test]
-fn preexisting_versions_are_counted_once_despite_changes() {
+fn preexisting_versions_are_counted_once_despite_concurrent_changes() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
     let put = |test_index: &mut TestIndex, key: &str| {
@@ -173,18 +173,18 @@ fn preexisting_versions_are_counted_once_despite_changes() {
     ["a", "z"].iter().for_each(|key| put(&mut test_index, key));
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
     (0..1_501).for_each(|_| put(&mut test_index, "m"));
-    test_index.run_ok(Command::Meter(MeterCommand::Start));
+    test_index.run_ok(Command::Metering(MeterCommand::Start));
     test_index.time.0 += 1;
     assert_eq!(
-        test_index.run_ok(Command::Meter(MeterCommand::CountVersions)),
-        CommandResponse::DigestProgress { is_complete: false }
+        test_index.run_ok(Command::Metering(MeterCommand::CountVersions)),
+        CommandResponse::ScanProgress { is_complete: false }
     );
 
     // Add an old version and a delete marker both before and after the position that counting has reached.
     test_index.run_ok(delete_objects(bucket, &["a", "z"]));
     assert_eq!(
-        test_index.run_ok(Command::Meter(MeterCommand::CountVersions)),
-        CommandResponse::DigestProgress { is_complete: true }
+        test_index.run_ok(Command::Metering(MeterCommand::CountVersions)),
+        CommandResponse::ScanProgress { is_complete: true }
     );
 
     let first_hour = Hour::containing(test_index.time);

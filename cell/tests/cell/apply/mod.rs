@@ -35,7 +35,7 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse},
     move_state::MoveCommand,
     record::BucketId,
-    testing::{TestIndex, audit::assert_consistent},
+    testing::{TestIndex, consistency::assert_consistent},
 };
 
 fn bucket_id(test_index: &TestIndex, name: &str) -> BucketId {
@@ -63,12 +63,13 @@ fn put_inline(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte
 
 /// Stores an object whose body is in chunks.
 fn put_chunked(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
-    let put = test_index.build_large_put(bucket, key, etag_byte, len);
+    let put = test_index.build_chunked_put(bucket, key, etag_byte, len);
     test_index.run_ok(Command::PutObject(put))
 }
 
-/// Removes the rows of deleted buckets, as the background job does after a move, and then audits the store.
-fn sweep_deleted_buckets(test_index: &mut TestIndex) {
-    (0..10).for_each(|_| drop(test_index.run_ok(Command::Move(MoveCommand::Sweep))));
+/// Removes the rows of deleted buckets, as the background job does after a move, and then checks that the store is
+/// consistent.
+fn clean_up_deleted_buckets(test_index: &mut TestIndex) {
+    (0..10).for_each(|_| drop(test_index.run_ok(Command::Move(MoveCommand::CleanUp))));
     assert_consistent(&test_index.store);
 }

@@ -3,26 +3,26 @@
 use bulkhead_cell_index::{
     command::Command,
     copy,
-    keys::{named_keys, tags::RowCategory},
-    testing::{TestIndex, account, named_keys::key},
+    keys::{named_keys, row_types::RowCategory},
+    testing::{TestIndex, account, named_keys::test_named_key},
 };
 
 #[test]
 fn keys_and_aliases_are_copied_and_deleted_with_their_account() {
     let mut test_index = TestIndex::new();
     for (owner, n) in [(1, 1), (1, 2), (2, 3)] {
-        test_index.put_named_key(owner, key(n));
+        test_index.put_named_key(owner, test_named_key(n));
     }
 
     let copied_rows = copy::account_rows(&test_index.store, account(1), &[RowCategory::Tenant], &[], usize::MAX)
         .expect("in-memory read");
     let is_copied = |row: Vec<u8>| copied_rows.iter().any(|change| change.key == row);
-    assert!(is_copied(named_keys::key(account(1), key(2).id).key));
-    assert!(is_copied(named_keys::alias(account(1), &format!("alias/{}", key(2).id)).key));
+    assert!(is_copied(named_keys::key(account(1), test_named_key(2).id).key));
+    assert!(is_copied(named_keys::alias(account(1), &format!("alias/{}", test_named_key(2).id)).key));
 
     test_index.run_ok(Command::DeleteAccount { account: account(1) });
     let remaining = named_keys::list_after(&test_index.store, None, 10).expect("in-memory read");
-    assert_eq!(remaining, [(account(2), key(3))]);
+    assert_eq!(remaining, [(account(2), test_named_key(3))]);
     let aliases = [1, 2].map(|owner| test_index.view().key_aliases(account(owner)).expect("in-memory read").len());
     assert_eq!(aliases, [0, 1]);
 }
@@ -31,15 +31,15 @@ fn keys_and_aliases_are_copied_and_deleted_with_their_account() {
 fn keys_of_all_accounts_can_be_paginated() {
     let mut test_index = TestIndex::new();
     let owned_keys = [(1, 1), (1, 255), (2, 0)];
-    owned_keys.into_iter().for_each(|(owner, n)| test_index.put_named_key(owner, key(n)));
+    owned_keys.into_iter().for_each(|(owner, n)| test_index.put_named_key(owner, test_named_key(n)));
 
-    let mut after = None;
+    let mut start_after = None;
     for (owner, n) in owned_keys {
         assert_eq!(
-            named_keys::list_after(&test_index.store, after, 1).expect("in-memory read"),
-            [(account(owner), key(n))]
+            named_keys::list_after(&test_index.store, start_after, 1).expect("in-memory read"),
+            [(account(owner), test_named_key(n))]
         );
-        after = Some((account(owner), key(n).id));
+        start_after = Some((account(owner), test_named_key(n).id));
     }
-    assert_eq!(named_keys::list_after(&test_index.store, after, 1).expect("in-memory read"), []);
+    assert_eq!(named_keys::list_after(&test_index.store, start_after, 1).expect("in-memory read"), []);
 }

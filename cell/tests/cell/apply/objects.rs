@@ -8,18 +8,19 @@ use bulkhead_cell_index::{
     keys,
     record::{BlobId, BucketId, Layout, Usage},
     testing::{
-        START_TIME, TestIndex, account, audit, create_upload, delete_bucket, delete_objects, etag, upload_id, usage,
+        START_TIME, TestIndex, account, consistency, create_upload, delete_bucket, delete_objects, etag, upload_id,
+        usage,
     },
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, PART_BYTES_MAX, PART_NUMBER_MAX};
 use bulkhead_model::{NodeId, Timestamp, blueprint::Capacity};
 
-fn usages(test_index: &TestIndex, bucket: BucketId) -> [Usage; 3] {
-    let cell = test_index.view().cell_usage().expect("in-memory read");
+fn bucket_account_and_cell_usage(test_index: &TestIndex, bucket: BucketId) -> [Usage; 3] {
+    let cell_usage = test_index.view().cell_usage().expect("in-memory read");
     [
         test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists"),
         test_index.view().account_totals(account(1)).expect("in-memory read").usage,
-        usage(cell.bytes, cell.objects),
+        usage(cell_usage.bytes, cell_usage.objects),
     ]
 }
 
@@ -40,14 +41,14 @@ fn overwrite_releases_old_data_and_counts_object_once() {
     let bucket = test_index.create_bucket("b", 1);
     put_chunked(&mut test_index, bucket, "k", 1, 100);
     put_inline(&mut test_index, bucket, "k", 2, 7);
-    assert_eq!(usages(&test_index, bucket), [usage(7, 1); 3]);
+    assert_eq!(bucket_account_and_cell_usage(&test_index, bucket), [usage(7, 1); 3]);
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
     put_chunked(&mut test_index, bucket, "k", 3, 50);
     assert!(test_index.store.is_empty(keys::inline::FAMILY));
     test_index.run_ok(delete_objects(bucket, &["k"]));
-    assert_eq!(usages(&test_index, bucket), [usage(0, 0); 3]);
+    assert_eq!(bucket_account_and_cell_usage(&test_index, bucket), [usage(0, 0); 3]);
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 2);
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -57,7 +58,7 @@ fn failed_precondition_changes_nothing() {
     put_inline(&mut test_index, bucket, "k", 1, 3);
     let before = test_index.store.clone();
     let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
-    let second_put = PutObject { condition, ..test_index.build_large_put(bucket, "k", 2, 100) };
+    let second_put = PutObject { condition, ..test_index.build_chunked_put(bucket, "k", 2, 100) };
     assert_eq!(test_index.run_rejected(Command::PutObject(second_put)), Rejection::PreconditionFailed);
     assert_eq!(test_index.store, before);
 }
@@ -99,8 +100,8 @@ fn batch_delete_evaluates_each_object_separately() {
         ])
     );
 
-    assert_eq!(usages(&test_index, bucket), [usage(3, 1); 3]);
-    audit::assert_consistent(&test_index.store);
+    assert_eq!(bucket_account_and_cell_usage(&test_index, bucket), [usage(3, 1); 3]);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -123,40 +124,41 @@ fn full_cell_rejects_growth_and_accepts_shrinking_writes() {
 }
 
 #[test]
-fn ballast_fills_cell_and_can_be_fully_removed() {
+fn simulated_usage_fills_cell_and_can_be_fully_removed() {
     let mut test_index = TestIndex::with_capacity(Capacity::storage_only(100, 10, 2));
     let bucket = test_index.create_bucket("b", 1);
     put_inline(&mut test_index, bucket, "a", 1, 10);
 
-    let ballast = |bytes, objects| Command::SetBallast { ballast: Usage { bytes, objects } };
-    for ballast_bytes in [80, 85] {
-        test_index.run_ok(ballast(ballast_bytes, 0));
-        let free_bytes = 90 - ballast_bytes;
+    let set_simulated_usage = |bytes, objects| Command::SetSimulatedUsage { simulated_usage: Usage { bytes, objects } };
+    for simulated_bytes in [80, 85] {
+        test_index.run_ok(set_simulated_usage(simulated_bytes, 0));
+        let free_bytes = 90 - simulated_bytes;
         let over_limit = test_index.build_inline_put(bucket, "b", 2, free_bytes + 1);
-        let expected = Rejection::CellFull { dimension: CapacityDimension::Bytes, used: ballast_bytes + 10, max: 100 };
+        let expected =
+            Rejection::CellFull { dimension: CapacityDimension::Bytes, used: simulated_bytes + 10, max: 100 };
         assert_eq!(test_index.run_rejected(Command::PutObject(over_limit)), expected);
-        assert_eq!(test_index.view().cell_usage().expect("in-memory read").bytes, ballast_bytes + 10);
+        assert_eq!(test_index.view().cell_usage().expect("in-memory read").bytes, simulated_bytes + 10);
     }
 
-    test_index.run_ok(ballast(0, 9));
+    test_index.run_ok(set_simulated_usage(0, 9));
     let over_limit = test_index.build_inline_put(bucket, "b", 2, 0);
     let expected = Rejection::CellFull { dimension: CapacityDimension::Objects, used: 10, max: 10 };
     assert_eq!(test_index.run_rejected(Command::PutObject(over_limit)), expected);
-    test_index.run_ok(ballast(u64::MAX, u64::MAX));
-    test_index.run_ok(ballast(0, 0));
-    assert_eq!(test_index.view().ballast().expect("in-memory read"), Usage::default());
+    test_index.run_ok(set_simulated_usage(u64::MAX, u64::MAX));
+    test_index.run_ok(set_simulated_usage(0, 0));
+    assert_eq!(test_index.view().simulated_usage().expect("in-memory read"), Usage::default());
     put_inline(&mut test_index, bucket, "b", 2, 90);
-    assert_eq!(usages(&test_index, bucket), [usage(100, 2); 3]);
-    audit::assert_consistent(&test_index.store);
+    assert_eq!(bucket_account_and_cell_usage(&test_index, bucket), [usage(100, 2); 3]);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn blob_of_closed_epoch_cannot_be_committed() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let late_put = test_index.build_large_put(bucket, "k", 1, 100);
-    let blob = BlobId { epoch: test_index.epoch, number: 1 };
-    test_index.open_new_epoch();
+    let late_put = test_index.build_chunked_put(bucket, "k", 1, 100);
+    let blob = BlobId { epoch: test_index.upload_epoch, number: 1 };
+    test_index.open_new_upload_epoch();
     assert!(!test_index.view().is_upload_epoch_open(blob.epoch).expect("in-memory read"));
     assert_eq!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::UploadEpochClosed { blob });
     test_index.run_ok(Command::OpenUploadEpoch { node: NodeId(2) });
@@ -167,19 +169,19 @@ fn blob_of_closed_epoch_cannot_be_committed() {
 fn blob_can_be_committed_only_once() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let object = test_index.build_large_put(bucket, "k", 1, 100);
-    test_index.run_ok(Command::PutObject(object.clone()));
-    let rejection = test_index.run_rejected(Command::PutObject(PutObject { key: "other".into(), ..object }));
-    assert_eq!(rejection, Rejection::UploadEpochClosed { blob: BlobId { epoch: test_index.epoch, number: 1 } });
-    audit::assert_consistent(&test_index.store);
+    let put = test_index.build_chunked_put(bucket, "k", 1, 100);
+    test_index.run_ok(Command::PutObject(put.clone()));
+    let rejection = test_index.run_rejected(Command::PutObject(PutObject { key: "other".into(), ..put }));
+    assert_eq!(rejection, Rejection::UploadEpochClosed { blob: BlobId { epoch: test_index.upload_epoch, number: 1 } });
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn length_mismatch_is_rejected() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    for object in [test_index.build_large_put(bucket, "k", 1, 100), test_index.build_inline_put(bucket, "k", 1, 100)] {
-        let wrong_length = PutObject { len: 99, ..object };
+    for put in [test_index.build_chunked_put(bucket, "k", 1, 100), test_index.build_inline_put(bucket, "k", 1, 100)] {
+        let wrong_length = PutObject { len: 99, ..put };
         assert_eq!(test_index.run_rejected(Command::PutObject(wrong_length)), Rejection::BadDigest);
     }
 }
@@ -210,7 +212,7 @@ fn deleted_bucket_rejects_writes() {
 fn apply_enforces_request_size_limits() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let oversized_put = test_index.build_large_put(bucket, "k", 1, PART_BYTES_MAX + 1);
+    let oversized_put = test_index.build_chunked_put(bucket, "k", 1, PART_BYTES_MAX + 1);
     let too_large = Rejection::EntityTooLarge { len: PART_BYTES_MAX + 1, max: PART_BYTES_MAX };
     assert_eq!(test_index.run_rejected(Command::PutObject(oversized_put)), too_large);
     put_chunked(&mut test_index, bucket, "k", 1, PART_BYTES_MAX);
@@ -230,5 +232,5 @@ fn apply_enforces_request_size_limits() {
     let max = DELETE_COMMAND_KEYS_MAX as u64;
     assert_eq!(test_index.run_rejected(delete_objects(bucket, &keys)), Rejection::TooManyDeletes { keys: count, max });
     test_index.run_ok(delete_objects(bucket, &keys[1..]));
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }

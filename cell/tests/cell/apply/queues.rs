@@ -2,12 +2,12 @@
 
 use super::{
     encryption::{account_key, create_key_command},
-    moves::{AccountCopier, account_digests, order_command, target_cell},
+    moves::{AccountCopier, account_digests, change_presence_command, target_cell},
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     identity::IdentityChange,
-    keys::{self, tags::AccountTag},
+    keys::{self, row_types::AccountTag},
     move_state::UNSERVED_EPOCH,
     queue::{
         Message, MessageDestination, MessageId, Queue, QueueActivity, QueueId, RedrivePolicy, RedriveState,
@@ -20,22 +20,23 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, record::encode};
-use bulkhead_transfer::{PresenceOrder, call::OrderParams};
+use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams};
 use proptest::prelude::*;
 use std::{collections::BTreeSet, time::Duration};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
-/// Returns an index in which account 1 has the queue `work`, whose messages move to `dead` after two receives.
+/// Returns an index in which account 1 has the queue `work`, whose messages move to the dead-letter queue `dead` after
+/// two receives.
 fn index_with_queues() -> TestIndex {
     let mut test_index = TestIndex::new();
     test_index.run_ok(create_key_command(1, account_key(1, "root")));
-    set_work_queue(&mut test_index, 1);
+    create_work_queue(&mut test_index, 1);
     set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(0), START_TIME)));
     test_index
 }
 
-fn set_work_queue(test_index: &mut TestIndex, id: u64) {
+fn create_work_queue(test_index: &mut TestIndex, id: u64) {
     let redrive_policy = Some(RedrivePolicy { dead_letter_queue: "dead".into(), receives_max: 2 });
     set_queue(test_index, "work", Some(Queue { redrive_policy, ..Queue::new("work".into(), QueueId(id), START_TIME) }));
 }
@@ -54,14 +55,19 @@ fn run_queue_command(test_index: &mut TestIndex, command: QueueCommand) -> Comma
     test_index.run_ok(Command::Queue(account(1), command))
 }
 
-fn send(id_byte: u8, delay_seconds: Option<u32>) -> Command {
+fn send_command(id_byte: u8, delay_seconds: Option<u32>) -> Command {
     let messages =
         vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds, encrypted_body: vec![id_byte; 100].into() }];
-    let to = MessageDestination::Queue("work".into());
-    let key = account_key(1, "root").id;
+    let destination_queue = MessageDestination::Queue("work".into());
+    let account_key_id = account_key(1, "root").id;
     Command::Queue(
         account(1),
-        QueueCommand::Send { destination: to, destination_created_at: START_TIME, account_key_id: key, messages },
+        QueueCommand::Send {
+            destination: destination_queue,
+            destination_created_at: START_TIME,
+            account_key_id,
+            messages,
+        },
     )
 }
 
@@ -85,26 +91,27 @@ fn advance_time(test_index: &mut TestIndex, seconds: u64) {
     test_index.time = test_index.time.plus(Duration::from_secs(seconds));
 }
 
-fn activity(test_index: &TestIndex, name: &str) -> QueueActivity {
+fn queue_activity(test_index: &TestIndex, name: &str) -> QueueActivity {
     keys::queues::activity(account(1), name).get(&test_index.store).expect("in-memory read").unwrap_or_default()
 }
 
-/// Sweeps the queues as the background job does. Panics if the sweep does not finish.
-fn sweep(test_index: &mut TestIndex) {
+/// Removes expired and purged messages, as the background job does. Panics if that does not finish.
+fn sweep_queues(test_index: &mut TestIndex) {
     for _ in 0..100 {
         let mut due_backlogs = read::backlogs(&test_index.store, None, 100).expect("in-memory read");
         due_backlogs.retain(|(account, _, backlog)| {
-            read::needs_sweep(&test_index.store, *account, backlog, test_index.time).expect("in-memory read")
+            read::needs_message_cleanup(&test_index.store, *account, backlog, test_index.time).expect("in-memory read")
         });
         let Some((_, id, _)) = due_backlogs.pop() else { return };
-        run_queue_command(test_index, QueueCommand::Sweep { queue_id: id });
+        run_queue_command(test_index, QueueCommand::CleanUpMessages { queue_id: id });
     }
 
     panic!("the sweep makes no progress");
 }
 
 /// Returns the first id byte of every stored message, which identifies it in these tests. Panics unless the delivery
-/// schedule and the totals agree with the stored messages.
+/// schedule (the rows that order messages by the time at which they become visible) and the totals agree with the
+/// stored messages.
 fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
     let messages = read::rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX)
         .expect("in-memory read");
@@ -127,24 +134,28 @@ fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
     let mut count = 0;
     let mut bytes = 0;
     for (account, id, backlog) in read::backlogs(&test_index.store, None, 100).expect("in-memory read") {
-        let head = keys::queues::schedule_key(account, id, backlog.schedule_start);
-        let reachable = messages.iter().filter(|row| row.1.placement.queue == id && schedule_key_of(row) >= head);
-        assert_eq!(backlog.messages, reachable.count() as u64);
+        let first_schedule_key = keys::queues::schedule_key(account, id, backlog.schedule_start);
+        let scheduled_messages =
+            messages.iter().filter(|row| row.1.placement.queue == id && schedule_key_of(row) >= first_schedule_key);
+        assert_eq!(backlog.messages, scheduled_messages.count() as u64);
         count += backlog.messages;
         bytes += backlog.bytes;
     }
 
     let totals = keys::queues::totals(account(1)).get(&test_index.store).expect("in-memory read").unwrap_or_default();
-    let cell = keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("a state");
-    assert_eq!((totals.messages, messages.len() as u64, totals.bytes, cell.queues.bytes), (count, count, bytes, bytes));
+    let cell_state = keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("a state");
+    assert_eq!(
+        (totals.messages, messages.len() as u64, totals.bytes, cell_state.queues.bytes),
+        (count, count, bytes, bytes)
+    );
     messages.iter().map(|(_, message)| message.id.0[0]).collect()
 }
 
 #[test]
 fn message_is_redelivered_until_deleted() {
     let mut test_index = index_with_queues();
-    test_index.run_ok(send(1, None));
-    test_index.run_ok(send(2, Some(40)));
+    test_index.run_ok(send_command(1, None));
+    test_index.run_ok(send_command(2, Some(40)));
 
     let first_receipts = receive(&mut test_index, "work");
     assert_eq!(id_bytes(&first_receipts), [1]);
@@ -170,9 +181,9 @@ fn message_is_redelivered_until_deleted() {
 }
 
 #[test]
-fn dead_letter_needs_queue_and_redrives_only_to_allowed_source() {
+fn dead_lettering_needs_queue_and_moving_back_needs_permission() {
     let mut test_index = index_with_queues();
-    test_index.run_ok(send(1, None));
+    test_index.run_ok(send_command(1, None));
     set_queue(&mut test_index, "dead", None);
     for _ in 0..3 {
         assert_eq!(id_bytes(&receive(&mut test_index, "work")), [1]);
@@ -181,20 +192,20 @@ fn dead_letter_needs_queue_and_redrives_only_to_allowed_source() {
 
     set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(7), START_TIME)));
     let failed_state = RedriveState::Failed { destination: Some("work".into()) };
-    for (allowed_sources, state) in [(vec![], failed_state), (vec!["work".into()], RedriveState::Completed)] {
+    for (allowed_queues, state) in [(vec![], failed_state), (vec!["work".into()], RedriveState::Completed)] {
         assert_eq!(receive(&mut test_index, "work"), []);
         run_queue_command(
             &mut test_index,
             QueueCommand::StartRedrive {
                 queue: queue_ref("dead"),
                 destination: None,
-                allowed_queues: allowed_sources,
+                allowed_queues,
                 messages_per_second: None,
             },
         );
 
         run_queue_command(&mut test_index, QueueCommand::ContinueRedrive { queue: queue_ref("dead") });
-        assert_eq!(activity(&test_index, "dead").redrive.map(|redrive| redrive.state), Some(state));
+        assert_eq!(queue_activity(&test_index, "dead").redrive.map(|redrive| redrive.state), Some(state));
     }
 
     assert_eq!(receive(&mut test_index, "work")[0].receive_count, 1);
@@ -203,26 +214,26 @@ fn dead_letter_needs_queue_and_redrives_only_to_allowed_source() {
 #[test]
 fn only_old_messages_expire_and_they_are_counted() {
     let mut test_index = index_with_queues();
-    (0..600).for_each(|_| drop(test_index.run_ok(send(1, None))));
+    (0..600).for_each(|_| drop(test_index.run_ok(send_command(1, None))));
     advance_time(&mut test_index, 1);
-    test_index.run_ok(send(2, None));
+    test_index.run_ok(send_command(2, None));
     advance_time(&mut test_index, 4 * DAY_SECONDS - 1);
-    sweep(&mut test_index);
-    assert_eq!((stored_id_bytes(&test_index), activity(&test_index, "work").expired_count), (vec![2], 600));
+    sweep_queues(&mut test_index);
+    assert_eq!((stored_id_bytes(&test_index), queue_activity(&test_index, "work").expired_count), (vec![2], 600));
 }
 
 #[test]
-fn message_sent_at_unknown_time_gets_full_retention() {
+fn message_sent_before_index_time_is_set_gets_full_retention() {
     for (sent_at, expected_kept) in [(START_TIME, 0), (Timestamp(0), 1)] {
         let mut test_index = index_with_queues();
         test_index.time = sent_at;
-        test_index.run_ok(send(1, None));
-        run_queue_command(&mut test_index, QueueCommand::Sweep { queue_id: QueueId(1) });
+        test_index.run_ok(send_command(1, None));
+        run_queue_command(&mut test_index, QueueCommand::CleanUpMessages { queue_id: QueueId(1) });
         test_index.time = START_TIME;
 
         for (seconds, remaining) in [(30 * DAY_SECONDS, expected_kept), (4 * DAY_SECONDS - 1, expected_kept), (1, 0)] {
             advance_time(&mut test_index, seconds);
-            sweep(&mut test_index);
+            sweep_queues(&mut test_index);
             assert_eq!(stored_id_bytes(&test_index).len(), remaining);
         }
     }
@@ -233,15 +244,15 @@ fn send_at_quota_is_rejected_until_purged_messages_are_swept() {
     let mut test_index = index_with_queues();
     let settings = AccountSettingsRecord { bytes_max: Some(1_000), version: 1, ..AccountSettingsRecord::default() };
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
-    test_index.run_ok(send(1, Some(900)));
+    test_index.run_ok(send_command(1, Some(900)));
     assert!(matches!(
-        test_index.run_rejected(send(2, None)),
+        test_index.run_rejected(send_command(2, None)),
         Rejection::Queue(QueueRejection::AccountQuotaExceeded { max: 100, .. })
     ));
 
-    set_work_queue(&mut test_index, 2);
-    sweep(&mut test_index);
-    test_index.run_ok(send(3, None));
+    create_work_queue(&mut test_index, 2);
+    sweep_queues(&mut test_index);
+    test_index.run_ok(send_command(3, None));
     assert_eq!(stored_id_bytes(&test_index), [3]);
 }
 
@@ -250,108 +261,118 @@ fn full_cell_accepts_each_accounts_guaranteed_share_of_messages() {
     // The cell allows 10,000 bytes of messages, so each of its 100 accounts is guaranteed 100 bytes.
     let mut test_index = TestIndex::with_capacity(Capacity::storage_only(100_000, 100, 100));
     test_index.run_ok(create_key_command(1, account_key(1, "root")));
-    set_work_queue(&mut test_index, 1);
+    create_work_queue(&mut test_index, 1);
 
     let row = keys::meta::cell_state();
-    let mut cell = row.get(&test_index.store).expect("in-memory read").expect("a state");
-    cell.queues.bytes = 10_000;
-    test_index.store.write(vec![Mutation::Put { family: row.family, key: row.key, value: encode(&cell) }]);
-    test_index.run_ok(send(1, None));
-    assert_eq!(test_index.run_rejected(send(2, None)), Rejection::Queue(QueueRejection::CellFull));
+    let mut cell_state = row.get(&test_index.store).expect("in-memory read").expect("a state");
+    cell_state.queues.bytes = 10_000;
+    test_index.store.write(vec![Mutation::Put { family: row.family, key: row.key, value: encode(&cell_state) }]);
+    test_index.run_ok(send_command(1, None));
+    assert_eq!(test_index.run_rejected(send_command(2, None)), Rejection::Queue(QueueRejection::CellFull));
 }
 
 #[test]
 fn new_copy_drops_messages_of_previous_copy() {
-    let mut test_index = index_with_queues();
+    let mut source = index_with_queues();
     let mut destination = target_cell();
-    test_index.run_ok(send(1, None));
-    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-    assert_eq!(destination.run_rejected(send(2, None)), Rejection::AccountMoved { current: UNSERVED_EPOCH });
-    receive(&mut test_index, "work");
+    source.run_ok(send_command(1, None));
+    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
+    assert_eq!(
+        destination.run_rejected(send_command(2, None)),
+        Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }
+    );
+    receive(&mut source, "work");
     assert!(
-        account_digests(&mut test_index).first_difference(&account_digests(&mut destination)).is_some(),
+        account_digests(&mut source).first_difference(&account_digests(&mut destination)).is_some(),
         "the account digest must cover messages"
     );
 
     assert_eq!(stored_id_bytes(&destination), [1]);
-    destination.run_ok(order_command(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy: None }, 0));
+    destination
+        .run_ok(change_presence_command(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None }, 0));
     assert!(stored_id_bytes(&destination).is_empty());
 }
 
 #[test]
 fn restored_messages_get_full_retention_period() {
-    let mut test_index = index_with_queues();
+    let mut source = index_with_queues();
     let mut destination = target_cell();
-    test_index.run_ok(send(1, None));
-    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    source.run_ok(send_command(1, None));
+    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
     advance_time(&mut destination, 30 * DAY_SECONDS);
 
-    let parameters = OrderParams { feed_consumer: String::new(), last_claim_id: ClaimId(0), first_served_entry: 0 };
+    let parameters =
+        PresenceOrderParams { feed_consumer: String::new(), last_claim_id: ClaimId(0), first_feed_entry_as_owner: 0 };
     let account = account(1);
-    let first_epoch = Epoch(1);
+    let copy_start_epoch = Epoch(1);
     let epoch = Epoch(2);
     destination.run_ok(Command::Rewind(RewindCommand::ActivateCopy {
         account,
-        first_epoch,
+        copy_epoch: copy_start_epoch,
         epoch,
-        parameters,
-        day_ms: DAY_SECONDS * 1000,
+        presence_params: parameters,
+        day_length_ms: DAY_SECONDS * 1000,
     }));
 
     for (seconds, remaining) in [(4 * DAY_SECONDS - 1, 1), (1, 0)] {
         advance_time(&mut destination, seconds);
-        sweep(&mut destination);
+        sweep_queues(&mut destination);
         assert_eq!(stored_id_bytes(&destination).len(), remaining);
     }
 }
 
 #[test]
 fn large_messages_are_copied_from_busy_queue() {
-    let mut test_index = index_with_queues();
+    let mut source = index_with_queues();
     let mut destination = target_cell();
     for id_byte in 0..3 {
-        let sealed = vec![id_byte; 256 << 10].into();
-        let messages = vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds: None, encrypted_body: sealed }];
-        let to = MessageDestination::Queue("work".into());
-        let key = account_key(1, "root").id;
+        let encrypted_body = vec![id_byte; 256 << 10].into();
+        let messages = vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds: None, encrypted_body }];
+        let destination_queue = MessageDestination::Queue("work".into());
+        let account_key_id = account_key(1, "root").id;
         run_queue_command(
-            &mut test_index,
-            QueueCommand::Send { destination: to, destination_created_at: START_TIME, account_key_id: key, messages },
+            &mut source,
+            QueueCommand::Send {
+                destination: destination_queue,
+                destination_created_at: START_TIME,
+                account_key_id,
+                messages,
+            },
         );
     }
 
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
     assert!((0..10).any(|_| {
-        (10..15).for_each(|id_byte| drop(test_index.run_ok(send(id_byte, None))));
-        copier.copy_page(&test_index, &mut destination)
+        (10..15).for_each(|id_byte| drop(source.run_ok(send_command(id_byte, None))));
+        copier.copy_page(&source, &mut destination)
     }));
 
-    assert_eq!(id_bytes(&receive(&mut test_index, "work")), [0]);
-    let feed = keys::feeds::feed(account(1)).get(&test_index.store).expect("in-memory read").expect("followed");
+    assert_eq!(id_bytes(&receive(&mut source, "work")), [0]);
+    let feed = keys::feeds::feed(account(1)).get(&source.store).expect("in-memory read").expect("followed");
     assert!(feed.bytes < 10_000, "the feed must not contain message bodies");
 }
 
 #[test]
 fn lagging_standby_has_queue_name_for_every_message() {
-    let mut test_index = index_with_queues();
+    let mut source = index_with_queues();
     let mut destination = target_cell();
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
-    copier.catch_up(&test_index, &mut destination);
-    test_index.run_ok(send(1, None));
-    (0..600).for_each(|_| drop(test_index.run_ok(send(2, Some(900)))));
-    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(7), START_TIME)));
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    copier.catch_up(&source, &mut destination);
+    source.run_ok(send_command(1, None));
+    (0..600).for_each(|_| drop(source.run_ok(send_command(2, Some(900)))));
+    set_queue(&mut source, "dead", Some(Queue::new("dead".into(), QueueId(7), START_TIME)));
 
     for _ in 0..3 {
-        receive(&mut test_index, "work");
-        advance_time(&mut test_index, 30);
+        receive(&mut source, "work");
+        advance_time(&mut source, 30);
         advance_time(&mut destination, 30);
     }
 
-    assert!(!copier.copy_page(&test_index, &mut destination));
+    assert!(!copier.copy_page(&source, &mut destination));
     let backlog = keys::queues::backlog(account(1), QueueId(7))
         .get(&destination.store)
         .expect("in-memory read")
-        .expect("a message");
+        .expect("the copy has a message in the dead-letter queue");
     assert_eq!((backlog.queue_name.as_deref(), backlog.messages), (Some("dead"), 1));
 }
 
@@ -366,7 +387,7 @@ proptest! {
             let name = if seconds % 4 == 0 { "dead" } else { "work" };
             match step {
                 0 | 1 => {
-                    test_index.run_ok(send(id_byte, (step == 1).then_some(seconds)));
+                    test_index.run_ok(send_command(id_byte, (step == 1).then_some(seconds)));
                     expected.push(id_byte);
                 }
                 2 | 3 => drop(receive(&mut test_index, name)),
@@ -383,7 +404,7 @@ proptest! {
                     prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
                 }
             }
-            sweep(&mut test_index);
+            sweep_queues(&mut test_index);
             prop_assert_eq!(&stored_id_bytes(&test_index), &expected);
         }
     }

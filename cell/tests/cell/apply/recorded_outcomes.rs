@@ -54,25 +54,25 @@ fn retry_after_a_failed_precondition_is_rejected_again() {
 fn retryable_rejection_is_not_recorded() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
-    let late_put = test_index.build_large_put(bucket, "k", 1, 100);
-    test_index.open_new_epoch();
+    let late_put = test_index.build_chunked_put(bucket, "k", 1, 100);
+    test_index.open_new_upload_epoch();
     assert!(matches!(
         test_index.run_with_request_id(7, Command::PutObject(late_put)),
         Err(Rejection::UploadEpochClosed { .. })
     ));
 
-    let new_put = test_index.build_large_put(bucket, "k", 1, 100);
+    let new_put = test_index.build_chunked_put(bucket, "k", 1, 100);
     assert!(test_index.run_with_request_id(7, Command::PutObject(new_put)).is_ok());
 }
 
 /// Applies a tick, the command that advances the logical clock by which recorded outcomes expire.
 fn tick(test_index: &mut TestIndex) {
-    let after = test_index.view().tick_count().expect("in-memory read");
-    test_index.run_ok(Command::Tick { previous_tick: after });
+    let previous_tick = test_index.view().tick_count().expect("in-memory read");
+    test_index.run_ok(Command::Tick { previous_tick });
 }
 
-fn outcome_rows(test_index: &TestIndex) -> usize {
-    test_index.store.len(keys::replays::FAMILY)
+fn outcome_row_count(test_index: &TestIndex) -> usize {
+    test_index.store.len(keys::recorded_outcomes::SHARED_FAMILY)
 }
 
 #[test]
@@ -83,21 +83,21 @@ fn outcomes_expire_incrementally_after_enough_ticks() {
         assert!(test_index.run_with_request_id(request, Command::AcknowledgeOutbox { sequence: 1 }).is_ok());
     }
 
-    assert_eq!(outcome_rows(&test_index), 2 * burst_size);
+    assert_eq!(outcome_row_count(&test_index), 2 * burst_size);
     for _ in 0..OUTCOME_RETENTION_TICKS {
         tick(&mut test_index);
         test_index.run_ok(Command::AcknowledgeOutbox { sequence: 1 });
-        assert_eq!(outcome_rows(&test_index), 2 * burst_size, "no outcome has expired yet");
+        assert_eq!(outcome_row_count(&test_index), 2 * burst_size, "no outcome has expired yet");
     }
 
     tick(&mut test_index);
-    assert_eq!(outcome_rows(&test_index), 2 * (burst_size - OUTCOMES_EXPIRED_PER_TICK));
-    let mut remaining = outcome_rows(&test_index);
+    assert_eq!(outcome_row_count(&test_index), 2 * (burst_size - OUTCOMES_EXPIRED_PER_TICK));
+    let mut remaining = outcome_row_count(&test_index);
     while remaining > 0 {
         test_index.run_ok(Command::AcknowledgeOutbox { sequence: 1 });
-        assert!(remaining - outcome_rows(&test_index) <= 2 * OUTCOMES_EXPIRED_PER_COMMAND);
-        assert!(outcome_rows(&test_index) < remaining, "each command must expire some outcomes");
-        remaining = outcome_rows(&test_index);
+        assert!(remaining - outcome_row_count(&test_index) <= 2 * OUTCOMES_EXPIRED_PER_COMMAND);
+        assert!(outcome_row_count(&test_index) < remaining, "each command must expire some outcomes");
+        remaining = outcome_row_count(&test_index);
     }
 
     assert_eq!(
@@ -105,7 +105,7 @@ fn outcomes_expire_incrementally_after_enough_ticks() {
         0
     );
     assert!(test_index.run_with_request_id(1, Command::AcknowledgeOutbox { sequence: 1 }).is_ok());
-    assert_eq!(outcome_rows(&test_index), 2);
+    assert_eq!(outcome_row_count(&test_index), 2);
 }
 
 #[test]
@@ -128,9 +128,9 @@ fn wall_clock_does_not_expire_outcomes() {
 #[test]
 fn duplicate_tick_counts_once() {
     let mut test_index = TestIndex::new();
-    for (after, ticks) in [(0, 1), (0, 1), (1, 2), (5, 2), (0, 2)] {
-        test_index.run_ok(Command::Tick { previous_tick: after });
-        assert_eq!(test_index.view().tick_count().expect("in-memory read"), ticks, "after {after}");
+    for (previous_tick, ticks) in [(0, 1), (0, 1), (1, 2), (5, 2), (0, 2)] {
+        test_index.run_ok(Command::Tick { previous_tick });
+        assert_eq!(test_index.view().tick_count().expect("in-memory read"), ticks, "after {previous_tick}");
     }
 }
 
@@ -169,16 +169,16 @@ fn set_outcome_count(test_index: &mut TestIndex, count: u64) {
     test_index.store.write(vec![bulkhead_raft_store::Mutation::Put { family: row.family, key: row.key, value }]);
 }
 
-fn large_cell() -> Capacity {
+fn large_cell_capacity() -> Capacity {
     Capacity { puts_per_second: 20_000, ..Capacity::storage_only(1 << 40, 1 << 30, 10) }
 }
 
-/// A scaled-down test: writes at a thousandth of the blueprint's declared rate, with only a thousandth of the outcome
-/// table free. `make write-rate` runs the full-scale test.
+/// Writes at a thousandth of the rate that the blueprint declares, with room for only a thousandth of the maximum
+/// number of recorded outcomes. `make write-rate` runs this test at full scale.
 #[test]
 fn declared_write_rate_is_sustained_for_twenty_minutes() {
-    let mut test_index = TestIndex::with_capacity(large_cell());
-    let max = large_cell().recorded_outcomes_max();
+    let mut test_index = TestIndex::with_capacity(large_cell_capacity());
+    let max = large_cell_capacity().recorded_outcomes_max();
     set_outcome_count(&mut test_index, max - max / 1_000);
 
     let requests_per_tick = 20 * 61;
@@ -190,7 +190,7 @@ fn declared_write_rate_is_sustained_for_twenty_minutes() {
     }
 
     assert_eq!(
-        outcome_rows(&test_index),
+        outcome_row_count(&test_index),
         2 * requests_per_tick * OUTCOME_RETENTION_TICKS as usize,
         "the older outcomes have expired"
     );
@@ -204,22 +204,26 @@ fn declared_write_rate_is_sustained_for_twenty_minutes() {
 
 #[test]
 fn cell_with_older_builds_keeps_old_outcome_limit() {
-    let mut test_index = TestIndex::with_capacity(large_cell());
+    let mut test_index = TestIndex::with_capacity(large_cell_capacity());
     set_outcome_count(&mut test_index, LEGACY_OUTCOMES_MAX);
-    let request = Some(RequestId(1));
+    let request_id = Some(RequestId(1));
     let command = Command::AcknowledgeOutbox { sequence: 1 };
     let command = format::encode(&CommandEnvelope {
         proposed_at: START_TIME,
-        request_id: request,
-        routed_epoch: None,
+        request_id,
+        routed_account_and_epoch: None,
         request_details: None,
         command,
     });
-    let outcome_at = |version| {
-        let applied = test_index.index.apply_at_version(version, &test_index.store, &command).expect("in-memory read");
+    let outcome_at_format_version = |version| {
+        let applied =
+            test_index.state_machine.apply_at_version(version, &test_index.store, &command).expect("in-memory read");
         format::decode::<Outcome>(&applied.outcome).expect("an outcome")
     };
 
-    assert_eq!(outcome_at(format::V14 - 1), Err(Rejection::TooManyRecentRequests { max: LEGACY_OUTCOMES_MAX }));
-    assert!(outcome_at(format::V14).is_ok());
+    assert_eq!(
+        outcome_at_format_version(format::V14 - 1),
+        Err(Rejection::TooManyRecentRequests { max: LEGACY_OUTCOMES_MAX })
+    );
+    assert!(outcome_at_format_version(format::V14).is_ok());
 }

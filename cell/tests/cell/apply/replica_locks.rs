@@ -7,41 +7,41 @@ use bulkhead_cell_index::{
     list::ListQuery,
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand},
-    testing::{START_TIME, TestIndex, audit},
+    testing::{START_TIME, TestIndex, consistency},
     version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
 
-/// A bucket with object lock that receives one version.
-struct Destination {
+/// The destination bucket of a replication rule. It has object lock, and receives the replica of a single version.
+struct DestinationBucket {
     test_index: TestIndex,
     bucket: BucketId,
-    /// Whether to use the replication command of format 13.
-    uses_format_13: bool,
+    /// Whether to use the replication command of data format version 13, which overwrites the destination's legal hold.
+    uses_legacy_command: bool,
 }
 
-impl Destination {
+impl DestinationBucket {
     fn new() -> Self {
         let mut test_index = TestIndex::new();
         let bucket = create_object_lock_bucket(&mut test_index, "vault", 2);
-        Self { test_index, bucket, uses_format_13: false }
+        Self { test_index, bucket, uses_legacy_command: false }
     }
 
     /// Delivers the version with these attributes, and returns the attributes of the replica.
-    fn receive(&mut self, attributes: VersionAttributes) -> VersionAttributes {
+    fn receive_replica(&mut self, attributes: VersionAttributes) -> VersionAttributes {
         let PutObject { len, etag, headers, layout, body, .. } =
             self.test_index.build_inline_put(self.bucket, "k", 1, 5);
-        let modified = START_TIME;
+        let modified_at = START_TIME;
         let version = Some(Version { id: VersionId::new(START_TIME, 1), is_null: false });
         let checksum = None;
         let parts = Vec::new();
         let encryption = None;
-        let replication = None;
+        let replication_status = None;
 
         let object = Object {
             len,
             etag,
-            modified_at: modified,
+            modified_at,
             checksum,
             headers,
             layout,
@@ -49,12 +49,12 @@ impl Destination {
             version,
             attributes,
             encryption,
-            replication_status: replication,
+            replication_status,
             manifest: None,
         };
 
         let object = format::encode(&object).into();
-        let version = if self.uses_format_13 {
+        let version = if self.uses_legacy_command {
             IncomingVersion::Replica { object, body }
         } else {
             IncomingVersion::ReplicaKeepingLegalHold { object, body }
@@ -74,42 +74,42 @@ impl Destination {
     }
 }
 
-fn with_legal_hold(legal_hold: bool) -> VersionAttributes {
-    VersionAttributes { has_legal_hold: legal_hold, ..VersionAttributes::default() }
+fn with_legal_hold(has_legal_hold: bool) -> VersionAttributes {
+    VersionAttributes { has_legal_hold, ..VersionAttributes::default() }
 }
 
 #[test]
-fn source_cannot_remove_destination_hold_or_shorten_retention() {
+fn source_cannot_remove_destination_legal_hold_or_shorten_retention() {
     let retention_for = |ms| Some(Retention { mode: RetentionMode::Governance, until: Timestamp(START_TIME.0 + ms) });
-    let mut destination = Destination::new();
-    destination.receive(with_legal_hold(false));
+    let mut destination = DestinationBucket::new();
+    destination.receive_replica(with_legal_hold(false));
     destination.change(ObjectChange::LegalHold(true));
     destination.change(ObjectChange::Retention { retention: retention_for(5_000), bypass_governance: false });
 
-    for (legal_hold, retention, expected) in [
+    for (has_legal_hold, retention, expected) in [
         (false, None, retention_for(5_000)),
         (true, retention_for(1_000), retention_for(5_000)),
         (false, retention_for(9_000), retention_for(9_000)),
     ] {
         let source_attributes = VersionAttributes {
             tags: vec![("t".into(), format!("{retention:?}"))],
-            has_legal_hold: legal_hold,
+            has_legal_hold,
             retention,
             ..with_legal_hold(false)
         };
 
         assert_eq!(
-            destination.receive(source_attributes.clone()),
+            destination.receive_replica(source_attributes.clone()),
             VersionAttributes { has_legal_hold: true, retention: expected, ..source_attributes }
         );
     }
 }
 
 #[test]
-fn source_removes_own_hold_unless_destination_also_placed_one() {
-    let mut destination = Destination::new();
-    for legal_hold in [true, true, false, true] {
-        assert_eq!(destination.receive(with_legal_hold(legal_hold)), with_legal_hold(legal_hold));
+fn source_removes_own_legal_hold_unless_destination_also_placed_one() {
+    let mut destination = DestinationBucket::new();
+    for has_legal_hold in [true, true, false, true] {
+        assert_eq!(destination.receive_replica(with_legal_hold(has_legal_hold)), with_legal_hold(has_legal_hold));
     }
 
     let listing = destination
@@ -119,14 +119,14 @@ fn source_removes_own_hold_unless_destination_also_placed_one() {
 
     assert_eq!(listing.expect("a replica with a legal hold can be listed").objects.len(), 1);
     destination.change(ObjectChange::LegalHold(true));
-    assert_eq!(destination.receive(with_legal_hold(false)), with_legal_hold(true));
-    audit::assert_consistent(&destination.test_index.store);
+    assert_eq!(destination.receive_replica(with_legal_hold(false)), with_legal_hold(true));
+    consistency::assert_consistent(&destination.test_index.store);
 }
 
 #[test]
-fn format_13_command_still_overwrites_legal_hold() {
-    let mut destination = Destination { uses_format_13: true, ..Destination::new() };
-    destination.receive(with_legal_hold(false));
+fn legacy_command_still_overwrites_legal_hold() {
+    let mut destination = DestinationBucket { uses_legacy_command: true, ..DestinationBucket::new() };
+    destination.receive_replica(with_legal_hold(false));
     destination.change(ObjectChange::LegalHold(true));
-    assert_eq!(destination.receive(with_legal_hold(false)), with_legal_hold(false));
+    assert_eq!(destination.receive_replica(with_legal_hold(false)), with_legal_hold(false));
 }

@@ -7,12 +7,12 @@ use super::{
 use bulkhead_cell_index::{
     command::{BucketChange, Command, ObjectChange, PutObject},
     format,
-    history::{self, StoredVersion},
     keys::{self, replication as queues},
     record::{BucketId, Object},
     replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
-    testing::{START_TIME, TestIndex, audit, delete_objects, replication::replication_config},
+    testing::{START_TIME, TestIndex, consistency, delete_objects, replication::replication_config},
     version::{ClientVersionId, Version, VersionAttributes, VersionId},
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StateReader as _;
@@ -30,7 +30,7 @@ pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
     let bucket = bucket_id(test_index, "one");
     [false, true].map(|has_failed| {
         let prefix = queues::queue_prefix(bucket, has_failed);
-        let mut cursor = test_index.store.cursor(keys::replays::FAMILY);
+        let mut cursor = test_index.store.cursor(keys::recorded_outcomes::SHARED_FAMILY);
         let mut queued = Vec::new();
         cursor.seek(&prefix).expect("in-memory read");
         while let Some((row_key, _)) = keys::entry_with_prefix(&*cursor, &prefix) {
@@ -42,7 +42,7 @@ pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
 }
 
 #[test]
-fn version_stays_queued_until_its_latest_revision_is_replicated() {
+fn version_stays_queued_until_its_latest_attributes_are_replicated() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
     let bucket = create_replicated_bucket(&mut test_index);
@@ -57,21 +57,22 @@ fn version_stays_queued_until_its_latest_revision_is_replicated() {
     test_index.run_ok(delete_objects(bucket, &["a1", "b"]));
     assert_eq!(queued_keys(&test_index), [vec!["a1", "a1", "a2", "a3"], vec![]]);
 
-    let revision = replication::attributes_hash(&VersionAttributes::default());
-    let versions = [
+    let attributes_hash = replication::attributes_hash(&VersionAttributes::default());
+    let statuses = [
         ("a1", first_version, ReplicationStatus::Completed),
         ("a2", tagged_version, ReplicationStatus::Completed),
         ("a3", failed_version, ReplicationStatus::Failed),
     ];
 
-    let versions = versions.map(|(key, version, status)| ReplicationStatusUpdate {
+    let status_updates = statuses.map(|(key, version, status)| ReplicationStatusUpdate {
         key: key.into(),
         version,
-        attributes_hash: revision,
+        attributes_hash,
         status: Some(status),
     });
 
-    test_index.run_ok(Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions: versions.into() }));
+    test_index
+        .run_ok(Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions: status_updates.into() }));
     assert_eq!(
         queued_keys(&test_index),
         [vec!["a1", "a2"], vec!["a3"]],
@@ -84,24 +85,24 @@ fn version_stays_queued_until_its_latest_revision_is_replicated() {
 
 #[test]
 fn replicas_are_ordered_by_id_and_deduplicated() {
-    let id = |number| VersionId::new(Timestamp(START_TIME.0 - 10 + number), number);
+    let version_id = |number| VersionId::new(Timestamp(START_TIME.0 - 10 + number), number);
     for arrival_order in [[1, 2, 3, 1], [3, 2, 1, 3], [2, 3, 1, 2], [1, 3, 2, 2]] {
         let mut test_index = TestIndex::new();
         let bucket = create_replicated_bucket(&mut test_index);
         for number in arrival_order {
             let PutObject { len, etag, headers, layout, body, .. } = test_index.build_inline_put(bucket, "a", 1, 5);
-            let version = Some(Version { id: id(number), is_null: false });
-            let modified = id(number).written_at();
+            let version = Some(Version { id: version_id(number), is_null: false });
+            let modified_at = version_id(number).written_at();
             let checksum = None;
             let parts = Vec::new();
             let attributes = VersionAttributes::default();
             let encryption = None;
-            let replication = Some(ReplicationStatus::Pending);
+            let replication_status = Some(ReplicationStatus::Pending);
 
             let object = Object {
                 len,
                 etag,
-                modified_at: modified,
+                modified_at,
                 checksum,
                 headers,
                 layout,
@@ -109,12 +110,12 @@ fn replicas_are_ordered_by_id_and_deduplicated() {
                 version,
                 attributes,
                 encryption,
-                replication_status: replication,
+                replication_status,
                 manifest: None,
             };
 
             let version = if number == 2 {
-                IncomingVersion::DeleteMarker(id(2))
+                IncomingVersion::DeleteMarker(version_id(2))
             } else {
                 IncomingVersion::Replica { object: format::encode(&object).into(), body }
             };
@@ -127,7 +128,7 @@ fn replicas_are_ordered_by_id_and_deduplicated() {
         }
 
         let versions = [1, 2, 3].map(|number| {
-            history::find_version(&test_index.store, bucket, "a", ClientVersionId::Id(id(number)))
+            version_lookup::find_version(&test_index.store, bucket, "a", ClientVersionId::Id(version_id(number)))
                 .expect("in-memory read")
         });
         assert!(
@@ -143,6 +144,6 @@ fn replicas_are_ordered_by_id_and_deduplicated() {
         );
 
         assert_eq!(queued_keys(&test_index), [Vec::<String>::new(), Vec::new()], "replicas are not replicated");
-        audit::assert_consistent(&test_index.store);
+        consistency::assert_consistent(&test_index.store);
     }
 }

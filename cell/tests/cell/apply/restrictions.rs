@@ -4,8 +4,8 @@
 use super::moves::{AccountCopier, target_cell};
 use bulkhead_cell_index::{
     command::Command,
-    gate::OwnershipGate,
     identity::{Identity, IdentityChange, IdentityKind::User, InlinePolicy},
+    ownership_gate::OwnershipGate,
     restrictions::{self, RestrictionCommand},
     testing::{
         TestIndex, account,
@@ -25,7 +25,7 @@ const DENY_GET: &str = r#"{"Action":"s3:GetObject","Effect":"Deny","Resource":"*
 
 type Statements = &'static [&'static str];
 
-fn set_statements(test_index: &mut TestIndex, statements: &[&str]) {
+fn set_app_user_statements(test_index: &mut TestIndex, statements: &[&str]) {
     set_user_statements(test_index, "app", statements);
 }
 
@@ -50,7 +50,7 @@ fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&st
     test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
 }
 
-fn statements(test_index: &TestIndex) -> Vec<&'static str> {
+fn app_user_statements(test_index: &TestIndex) -> Vec<&'static str> {
     let user = test_index.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
     let is_present = |statement: &&str| user.inline_policies.iter().any(|policy| policy.document.contains(statement));
     [ALLOW_GET, ALLOW_PUT, ALLOW_ALL, DENY_GET].into_iter().filter(is_present).collect()
@@ -66,15 +66,15 @@ fn make_copy(test_index: &mut TestIndex) -> TestIndex {
     copy
 }
 
-fn activate(copy: &mut TestIndex, restrictions: Restrictions) {
+fn activate_copy(copy: &mut TestIndex, restrictions: Restrictions) {
     let activation = ActivateCopy {
-        copy_epoch: Epoch(1),
+        copy_start_epoch: Epoch(1),
         epoch: Epoch(2),
         last_claim: ClaimId(10),
         restrictions,
-        pauses_deliveries: false,
+        pauses_replication_and_webhooks: false,
     };
-    copy.run_ok(Command::Restrict(account(1), RestrictionCommand::Activate { activation, day_ms: 1 }));
+    copy.run_ok(Command::Restriction(account(1), RestrictionCommand::Activate { activation, day_length_ms: 1 }));
 }
 
 #[test]
@@ -92,40 +92,40 @@ fn outdated_copy_loses_only_the_access_that_was_withdrawn() {
 
     for (case, changes, expected) in cases {
         let mut test_index = TestIndex::new();
-        set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+        set_app_user_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
         let mut copy = make_copy(&mut test_index);
-        changes.iter().for_each(|statements| set_statements(&mut test_index, statements));
+        changes.iter().for_each(|statements| set_app_user_statements(&mut test_index, statements));
 
-        activate(&mut copy, recorded_restrictions(&test_index));
+        activate_copy(&mut copy, recorded_restrictions(&test_index));
 
-        assert_eq!(statements(&copy), expected, "{case}");
+        assert_eq!(app_user_statements(&copy), expected, "{case}");
     }
 }
 
 #[test]
 fn narrowed_statement_stays_narrowed_in_activated_copy() {
     let mut test_index = TestIndex::new();
-    set_statements(&mut test_index, &[ALLOW_ALL]);
+    set_app_user_statements(&mut test_index, &[ALLOW_ALL]);
     let mut copy = make_copy(&mut test_index);
-    set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
-    set_statements(&mut test_index, &[ALLOW_GET]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET]);
 
-    activate(&mut copy, recorded_restrictions(&test_index));
+    activate_copy(&mut copy, recorded_restrictions(&test_index));
 
-    assert_eq!(statements(&copy), [ALLOW_GET]);
+    assert_eq!(app_user_statements(&copy), [ALLOW_GET]);
 }
 
 #[test]
-fn copy_older_than_withdrawal_record_keeps_no_grants() {
+fn copy_older_than_evicted_restrictions_keeps_no_grants() {
     let mut test_index = TestIndex::new();
-    set_statements(&mut test_index, &[ALLOW_GET]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET]);
     let mut copy = make_copy(&mut test_index);
     let mut restrictions = Restrictions::default();
-    restrictions.impose(Restriction::Forgotten, Timestamp(5));
+    restrictions.impose(Restriction::EvictionMarker, Timestamp(5));
 
-    activate(&mut copy, restrictions);
+    activate_copy(&mut copy, restrictions);
 
-    assert!(statements(&copy).is_empty());
+    assert!(app_user_statements(&copy).is_empty());
 }
 
 #[test]
@@ -137,95 +137,95 @@ fn suspension_applies_at_activation_and_stops_jobs() {
     let mut restrictions = Restrictions::default();
     restrictions.impose(Restriction::Suspension, Timestamp(5));
 
-    activate(&mut copy, restrictions.clone());
+    activate_copy(&mut copy, restrictions.clone());
     assert!(!may_run_jobs(&copy));
 
     restrictions.lift(Restriction::Suspension);
-    copy.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(restrictions)));
+    copy.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(restrictions)));
     assert!(may_run_jobs(&copy));
 }
 
 #[test]
 fn rewind_restores_withdrawn_access_only_on_request() {
     let mut test_index = with_undo_log(TestIndex::new());
-    set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
     let rewind_point = advance_time(&mut test_index);
-    set_statements(&mut test_index, &[ALLOW_GET, DENY_GET]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET, DENY_GET]);
     run_rewind(&mut test_index, whole_account_scope(rewind_point));
 
-    for (restores_access, expected) in [(false, [ALLOW_GET, DENY_GET]), (true, [ALLOW_GET, ALLOW_PUT])] {
-        test_index.run_ok(Command::Restrict(
+    for (restores_withdrawn_access, expected) in [(false, [ALLOW_GET, DENY_GET]), (true, [ALLOW_GET, ALLOW_PUT])] {
+        test_index.run_ok(Command::Restriction(
             account(1),
-            RestrictionCommand::ConfirmPausedItems { bucket: None, restores_access },
+            RestrictionCommand::ConfirmPausedItems { bucket: None, restores_withdrawn_access },
         ));
-        assert_eq!(statements(&test_index), expected);
+        assert_eq!(app_user_statements(&test_index), expected);
     }
-    let marker = Restriction::Denial { scope: "revoked permissions".into(), description: "1".into() };
-    assert_eq!(Vec::from_iter(recorded_restrictions(&test_index).imposed()), [&marker]);
-    assert_eq!(restrictions::withdrawn_items(&test_index.store, account(1)).expect("in-memory read"), []);
+    let revocation_marker = Restriction::Denial { scope: "revoked permissions".into(), description: "1".into() };
+    assert_eq!(Vec::from_iter(recorded_restrictions(&test_index).imposed()), [&revocation_marker]);
+    assert_eq!(restrictions::original_config_items(&test_index.store, account(1)).expect("in-memory read"), []);
 }
 
 #[test]
 fn copy_of_deleted_account_is_blocked_on_activation() {
     let mut copy = make_copy(&mut TestIndex::new());
     let mut restrictions = Restrictions::default();
-    restrictions.impose(Restriction::Deletion, Timestamp(5));
+    restrictions.impose(Restriction::AccountDeletion, Timestamp(5));
 
-    activate(&mut copy, restrictions);
+    activate_copy(&mut copy, restrictions);
 
     assert!(!OwnershipGate::default().may_act_on_account(&copy.store, account(1)).expect("in-memory read"));
 }
 
 #[test]
-fn rewind_ignores_withdrawal_between_replica_loss_and_target() {
+fn rewind_ignores_revocation_between_replica_loss_and_rewind_point() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let mut replica_loss = Restrictions::default();
-    replica_loss.impose(Restriction::LostReplicas(Timestamp(0)), Timestamp(1));
-    test_index.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(replica_loss)));
+    let mut lost_replicas_restrictions = Restrictions::default();
+    lost_replicas_restrictions.impose(Restriction::LostReplicas(Timestamp(0)), Timestamp(1));
+    test_index.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(lost_replicas_restrictions)));
     for statements in [&[ALLOW_ALL][..], &[], &[ALLOW_GET]] {
-        set_statements(&mut test_index, statements);
+        set_app_user_statements(&mut test_index, statements);
         advance_time(&mut test_index);
     }
 
     let rewind_point = advance_time(&mut test_index);
-    set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
 
     run_rewind(&mut test_index, whole_account_scope(rewind_point));
 
-    assert_eq!(statements(&test_index), [ALLOW_GET]);
+    assert_eq!(app_user_statements(&test_index), [ALLOW_GET]);
 }
 
 #[test]
 fn restoring_access_keeps_previously_confirmed_withdrawal() {
     let mut test_index = with_undo_log(TestIndex::new());
-    for (name, restores_access) in [("app", false), ("other", true)] {
+    for (name, restores_withdrawn_access) in [("app", false), ("other", true)] {
         set_user_statements(&mut test_index, name, &[ALLOW_GET, ALLOW_PUT]);
         let rewind_point = advance_time(&mut test_index);
         set_user_statements(&mut test_index, name, &[ALLOW_GET]);
         run_rewind(&mut test_index, whole_account_scope(rewind_point));
 
-        test_index.run_ok(Command::Restrict(
+        test_index.run_ok(Command::Restriction(
             account(1),
-            RestrictionCommand::ConfirmPausedItems { bucket: None, restores_access },
+            RestrictionCommand::ConfirmPausedItems { bucket: None, restores_withdrawn_access },
         ));
     }
 
-    assert_eq!(statements(&test_index), [ALLOW_GET]);
+    assert_eq!(app_user_statements(&test_index), [ALLOW_GET]);
 }
 
 #[test]
 fn statement_narrowed_in_two_cells_loses_both_actions() {
     let allow = |actions: &str| format!(r#"{{"Action":[{actions}],"Effect":"Allow","Resource":"*"}}"#);
     let mut test_index = TestIndex::new();
-    set_statements(&mut test_index, &[&allow(r#""s3:First","s3:Second","s3:Kept""#)]);
+    set_app_user_statements(&mut test_index, &[&allow(r#""s3:First","s3:Second","s3:Kept""#)]);
     let mut backup = make_copy(&mut test_index);
     let mut standby = make_copy(&mut test_index);
-    set_statements(&mut test_index, &[&allow(r#""s3:Second","s3:Kept""#)]);
-    activate(&mut standby, Restrictions::default());
-    set_statements(&mut standby, &[&allow(r#""s3:First","s3:Kept""#)]);
+    set_app_user_statements(&mut test_index, &[&allow(r#""s3:Second","s3:Kept""#)]);
+    activate_copy(&mut standby, Restrictions::default());
+    set_app_user_statements(&mut standby, &[&allow(r#""s3:First","s3:Kept""#)]);
 
-    standby.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
-    activate(&mut backup, recorded_restrictions(&standby));
+    standby.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
+    activate_copy(&mut backup, recorded_restrictions(&standby));
 
     for copy in [&standby, &backup] {
         let user = copy.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
@@ -235,17 +235,18 @@ fn statement_narrowed_in_two_cells_loses_both_actions() {
 }
 
 #[test]
-fn late_revocation_applies_to_edited_statement() {
+fn revocation_merged_after_activation_applies_to_edited_statement() {
     const ALLOW_GET_AND_PUT: &str = r#"{"Action":["s3:GetObject","s3:PutObject"],"Effect":"Allow","Resource":"*"}"#;
-    const EDITED: &str = r#"{"Action":["s3:PutObject","s3:GetObject","sqs:*"],"Effect":"Allow","Resource":"*"}"#;
+    const EDITED_STATEMENT: &str =
+        r#"{"Action":["s3:PutObject","s3:GetObject","sqs:*"],"Effect":"Allow","Resource":"*"}"#;
     let mut test_index = TestIndex::new();
-    set_statements(&mut test_index, &[ALLOW_GET_AND_PUT]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET_AND_PUT]);
     let mut copy = make_copy(&mut test_index);
-    set_statements(&mut test_index, &[ALLOW_GET]);
-    activate(&mut copy, Restrictions::default());
-    set_statements(&mut copy, &[EDITED]);
+    set_app_user_statements(&mut test_index, &[ALLOW_GET]);
+    activate_copy(&mut copy, Restrictions::default());
+    set_app_user_statements(&mut copy, &[EDITED_STATEMENT]);
 
-    copy.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
+    copy.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
 
-    assert_eq!(statements(&copy), [ALLOW_GET]);
+    assert_eq!(app_user_statements(&copy), [ALLOW_GET]);
 }

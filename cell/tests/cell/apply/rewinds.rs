@@ -4,7 +4,7 @@
 use super::{
     bucket_id,
     encryption::{account_key, account_key_encryption, create_key_command},
-    moves::{AccountCopier, account_digests, order_command, target_cell},
+    moves::{AccountCopier, account_digests, change_presence_command, target_cell},
     put_inline,
     replicas::{create_replicated_bucket, queued_keys},
 };
@@ -19,43 +19,41 @@ use bulkhead_cell_index::{
     record::BucketId,
     rewind::{self, RewindCommand},
     testing::{
-        self, START_TIME, TestIndex, account, audit, delete_bucket, etag,
+        self, START_TIME, TestIndex, account, consistency, delete_bucket, etag,
         replication::replication_config,
         undo::{
-            DAY, advance_time, finish_rewind, last_rewind, run_rewind, start_rewind, whole_account_scope, with_undo_log,
+            DAY, advance_time, finish_rewind, latest_rewind, run_rewind, start_rewind, whole_account_scope,
+            with_undo_log,
         },
     },
     undo::UndoCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{PresenceOrder, call::OrderParams};
+use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Gives the bucket one rule for each prefix, with the prefix as its id.
-pub(super) fn set_rules(test_index: &mut TestIndex, bucket: BucketId, prefixes: &[&str]) {
+/// Gives the bucket one lifecycle rule for each prefix, which expires objects after a day. The rule's id is the prefix.
+pub(super) fn set_expiration_rules(test_index: &mut TestIndex, bucket: BucketId, prefixes: &[&str]) {
     let rule = |prefix: &&str| LifecycleRule {
         id: (*prefix).into(),
         is_enabled: true,
         filter: ObjectFilter { prefix: Some((*prefix).into()), ..ObjectFilter::default() },
         expiration: Some(Expiration::Days(1)),
         noncurrent_expiration: None,
-        abort_uploads_days: None,
+        abort_uploads_after_days: None,
         transitions: Vec::new(),
     };
 
     let rules = prefixes.iter().map(rule).collect();
-    let minimum = TransitionMinSize::AllClasses128K;
-    test_index.run_ok(Command::ChangeBucket {
-        bucket,
-        change: BucketChange::Lifecycle { rules, transition_minimum: minimum },
-    });
+    let transition_min_size = TransitionMinSize::AllClasses128K;
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, transition_min_size } });
 }
 
-fn paused_rules(test_index: &TestIndex, name: &str) -> Vec<String> {
+fn paused_rules(test_index: &TestIndex, bucket_name: &str) -> Vec<String> {
     test_index
         .view()
-        .lifecycle(bucket_id(test_index, name))
+        .lifecycle(bucket_id(test_index, bucket_name))
         .expect("in-memory read")
         .expect("it has rules")
         .paused_rule_ids
@@ -63,9 +61,9 @@ fn paused_rules(test_index: &TestIndex, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// Whether the bucket's current rules delete this object when a lifecycle pass finds it due.
-pub(super) fn try_expire(test_index: &mut TestIndex, name: &str, key: &str) -> bool {
-    let bucket = bucket_id(test_index, name);
+/// Submits a lifecycle expiration of the object. Returns whether the bucket's current rules allowed it.
+pub(super) fn try_expire(test_index: &mut TestIndex, bucket_name: &str, key: &str) -> bool {
+    let bucket = bucket_id(test_index, bucket_name);
     let view = test_index.view();
     let revision = view.lifecycle(bucket).expect("in-memory read").expect("it has rules").revision;
     let version = view.object(bucket, key).expect("in-memory read").expect("it exists").version().id;
@@ -74,27 +72,27 @@ pub(super) fn try_expire(test_index: &mut TestIndex, name: &str, key: &str) -> b
         != CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently])
 }
 
-fn confirm_rules(bucket: Option<&str>) -> Command {
+fn confirm_rules_command(bucket: Option<&str>) -> Command {
     Command::Rewind(RewindCommand::ConfirmLifecycleRules { account: account(1), bucket: bucket.map(Into::into) })
 }
 
-fn schedule_deletion(test_index: &mut TestIndex, n: u8, delete_at: Timestamp) {
+fn schedule_key_deletion(test_index: &mut TestIndex, key_number: u8, delete_at: Timestamp) {
     let state = KeyState::PendingDeletion(KeyDeletionSchedule {
-        waiting_ends_at: delete_at,
-        waiting_days: 7,
+        waiting_period_ends_at: delete_at,
+        waiting_period_days: 7,
         locked_until: None,
     });
-    test_index.put_named_key(1, NamedKey { state, ..testing::named_keys::key(n) });
+    test_index.put_named_key(1, NamedKey { state, ..testing::named_keys::test_named_key(key_number) });
 }
 
-fn deletion_date(test_index: &TestIndex, n: u8) -> Timestamp {
+fn key_deletion_date(test_index: &TestIndex, key_number: u8) -> Timestamp {
     match test_index
         .view()
-        .named_key(account(1), testing::named_keys::key(n).id)
+        .named_key(account(1), testing::named_keys::test_named_key(key_number).id)
         .expect("in-memory read")
         .map(|key| key.state)
     {
-        Some(KeyState::PendingDeletion(deletion)) => deletion.due_at(),
+        Some(KeyState::PendingDeletion(deletion)) => deletion.earliest_deletion_time(),
         other => panic!("the key is not pending deletion: {other:?}"),
     }
 }
@@ -104,30 +102,30 @@ fn rule_restored_by_rewind_is_paused_until_confirmed() {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = test_index.create_bucket("one", 1);
     let deleted_bucket = test_index.create_bucket("deleted", 1);
-    set_rules(&mut test_index, bucket, &["kept", "removed"]);
-    set_rules(&mut test_index, deleted_bucket, &["all"]);
+    set_expiration_rules(&mut test_index, bucket, &["kept", "removed"]);
+    set_expiration_rules(&mut test_index, deleted_bucket, &["all"]);
     for key in ["kept", "removed"] {
         put_inline(&mut test_index, bucket, key, 1, 5);
     }
 
     let rewind_point = advance_time(&mut test_index);
-    set_rules(&mut test_index, bucket, &["kept"]);
+    set_expiration_rules(&mut test_index, bucket, &["kept"]);
     test_index.run_ok(delete_bucket(deleted_bucket, "deleted"));
 
     let reactivated_rules = rewind::rule_changes(&test_index.store, account(1), "one", rewind_point)
         .expect("in-memory read")
-        .reactivated_rules;
+        .reactivated_rule_ids;
     run_rewind(&mut test_index, whole_account_scope(rewind_point));
     assert_eq!(Vec::from_iter(reactivated_rules), ["removed"]);
     assert_eq!([paused_rules(&test_index, "one"), paused_rules(&test_index, "deleted")], [["removed"], ["all"]]);
     assert!(try_expire(&mut test_index, "one", "kept") && !try_expire(&mut test_index, "one", "removed"));
 
-    assert_eq!(test_index.run_rejected(confirm_rules(Some("unknown"))), Rejection::NoSuchBucket);
-    test_index.run_ok(confirm_rules(Some("one")));
+    assert_eq!(test_index.run_rejected(confirm_rules_command(Some("unknown"))), Rejection::NoSuchBucket);
+    test_index.run_ok(confirm_rules_command(Some("one")));
     assert!(try_expire(&mut test_index, "one", "removed"));
     assert_eq!(paused_rules(&test_index, "deleted"), ["all"]);
     let recreated_bucket = bucket_id(&test_index, "deleted");
-    set_rules(&mut test_index, recreated_bucket, &["all"]);
+    set_expiration_rules(&mut test_index, recreated_bucket, &["all"]);
     assert!(paused_rules(&test_index, "deleted").is_empty(), "a new configuration confirms its rules");
 }
 
@@ -137,83 +135,84 @@ fn rewind_restarts_key_deletion_wait_and_never_shortens_it() {
     let rewind_point = advance_time(&mut test_index);
     let early_deadline = rewind_point.plus(DAY);
     let late_deadline = rewind_point.plus(30 * DAY);
-    schedule_deletion(&mut test_index, 1, early_deadline);
-    schedule_deletion(&mut test_index, 2, late_deadline);
+    schedule_key_deletion(&mut test_index, 1, early_deadline);
+    schedule_key_deletion(&mut test_index, 2, late_deadline);
 
     let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
     let started_at = run_rewind(&mut test_index, whole_account_scope(rewind_point)).started_at;
-    assert!(deletion_date(&test_index, 1) >= started_at.plus(7 * DAY));
-    assert_eq!(deletion_date(&test_index, 2), late_deadline);
+    assert!(key_deletion_date(&test_index, 1) >= started_at.plus(7 * DAY));
+    assert_eq!(key_deletion_date(&test_index, 2), late_deadline);
 
-    let changes = vec![IdentityChange::NamedKey { id: testing::named_keys::key(1).id, key: None }];
+    let changes = vec![IdentityChange::NamedKey { id: testing::named_keys::test_named_key(1).id, key: None }];
     let destroy_key = Command::ChangeIdentities { account: account(1), revision, changes };
     assert_eq!(test_index.run_rejected(destroy_key), Rejection::IdentitiesChanged);
 }
 
-/// Returns a source and its complete copy. Both have a lifecycle rule, and a KMS key whose deletion is already due by
-/// the copy's clock.
+/// Returns a source and its complete copy. Both have a lifecycle rule and a KMS key that is scheduled for deletion. By
+/// the copy's clock, the deletion is already due.
 fn source_and_copy() -> (TestIndex, TestIndex) {
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut copy = target_cell();
-    let bucket = test_index.create_bucket("one", 1);
-    set_rules(&mut test_index, bucket, &["k"]);
-    put_inline(&mut test_index, bucket, "k", 1, 5);
-    schedule_deletion(&mut test_index, 1, START_TIME.plus(7 * DAY));
-    AccountCopier::start(&mut test_index, &mut copy, 1, None).catch_up(&test_index, &mut copy);
+    let bucket = source.create_bucket("one", 1);
+    set_expiration_rules(&mut source, bucket, &["k"]);
+    put_inline(&mut source, bucket, "k", 1, 5);
+    schedule_key_deletion(&mut source, 1, START_TIME.plus(7 * DAY));
+    AccountCopier::start(&mut source, &mut copy, 1, None).catch_up(&source, &mut copy);
     copy.time = START_TIME.plus(10 * DAY);
-    (test_index, copy)
+    (source, copy)
 }
 
 #[test]
-fn activating_stale_copy_pauses_rules_and_restarts_key_deletion() {
-    let (mut test_index, mut copy) = source_and_copy();
+fn activating_stale_copy_pauses_rules_and_restarts_key_deletion_wait() {
+    let (mut source, mut copy) = source_and_copy();
     let first_epoch = Epoch(1);
     let epoch = Epoch(2);
-    let parameters = OrderParams::default();
+    let presence_params = PresenceOrderParams::default();
     let activate = Command::Rewind(RewindCommand::ActivateCopy {
         account: account(1),
-        first_epoch,
+        copy_epoch: first_epoch,
         epoch,
-        parameters,
-        day_ms: DAY_MS,
+        presence_params,
+        day_length_ms: DAY_MS,
     });
 
     copy.run_ok(activate.clone());
-    assert_eq!(deletion_date(&copy, 1), START_TIME.plus(17 * DAY));
+    assert_eq!(key_deletion_date(&copy, 1), START_TIME.plus(17 * DAY));
     assert!(!try_expire(&mut copy, "one", "k"));
 
-    // The original cell comes back and becomes a copy of the new one, starting from the point at which the new one was
-    // activated.
-    let served_from = move_state::load(&copy.store, account(1)).expect("in-memory read").first_served_feed_entry;
-    test_index.time = copy.time;
-    test_index.run_ok(order_command(PresenceOrder::Fence { epoch: first_epoch }, 0));
-    test_index.run_ok(order_command(PresenceOrder::Keep { epoch: first_epoch }, served_from));
-    AccountCopier::start(&mut copy, &mut test_index, 2, Some(first_epoch)).catch_up(&copy, &mut test_index);
-    assert_eq!(account_digests(&mut copy).first_difference(&account_digests(&mut test_index)), None);
-    assert_eq!(paused_rules(&test_index, "one"), ["k"]);
+    // The original cell comes back. Its data becomes a copy of the account, which follows the new cell's change feed
+    // from the point of activation.
+    let first_served_feed_entry =
+        move_state::load(&copy.store, account(1)).expect("in-memory read").first_served_feed_entry;
+    source.time = copy.time;
+    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: first_epoch }, 0));
+    source.run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch: first_epoch }, first_served_feed_entry));
+    AccountCopier::start(&mut copy, &mut source, 2, Some(first_epoch)).catch_up(&copy, &mut source);
+    assert_eq!(account_digests(&mut copy).first_difference(&account_digests(&mut source)), None);
+    assert_eq!(paused_rules(&source, "one"), ["k"]);
     assert!(
-        matches!(test_index.run_rejected(confirm_rules(None)), Rejection::AccountMoved { .. }),
+        matches!(source.run_rejected(confirm_rules_command(None)), Rejection::AccountMoved { .. }),
         "a copy cannot be changed"
     );
 
-    copy.run_ok(confirm_rules(None));
+    copy.run_ok(confirm_rules_command(None));
     copy.time = START_TIME.plus(11 * DAY);
     copy.run_ok(activate);
-    assert_eq!(deletion_date(&copy, 1), START_TIME.plus(17 * DAY), "a repeated activation changes nothing");
+    assert_eq!(key_deletion_date(&copy, 1), START_TIME.plus(17 * DAY), "a repeated activation changes nothing");
     assert!(try_expire(&mut copy, "one", "k"));
 }
 
 #[test]
 fn move_changes_neither_rules_nor_key_deletions() {
     let (_, mut copy) = source_and_copy();
-    copy.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
-    assert_eq!(deletion_date(&copy, 1), START_TIME.plus(7 * DAY));
+    copy.run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    assert_eq!(key_deletion_date(&copy, 1), START_TIME.plus(7 * DAY));
     assert!(try_expire(&mut copy, "one", "k"));
 }
 
 /// Rewinds a bucket to a time before it had replication rules or objects. Returns whether it still has its rules, and
 /// the keys queued for replication.
-fn rewind_replicated(uses_current_format: bool) -> (bool, Vec<String>) {
+fn rewind_replicated_bucket(uses_current_rewind_command: bool) -> (bool, Vec<String>) {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = create_replicated_bucket(&mut test_index);
     let change = |test_index: &mut TestIndex, change| test_index.run_ok(Command::ChangeBucket { bucket, change });
@@ -223,7 +222,7 @@ fn rewind_replicated(uses_current_format: bool) -> (bool, Vec<String>) {
     put_inline(&mut test_index, bucket, "a", 1, 5);
     change(&mut test_index, BucketChange::Replication(Some(replication_config())));
     change(&mut test_index, BucketChange::Tags(vec![("t".into(), "v".into())]));
-    if uses_current_format {
+    if uses_current_rewind_command {
         start_rewind(&mut test_index, whole_account_scope(rewind_point)).expect("within the window");
     } else {
         test_index.run_ok(Command::Undo(UndoCommand::BeginRewind {
@@ -241,12 +240,12 @@ fn rewind_replicated(uses_current_format: bool) -> (bool, Vec<String>) {
 
 #[test]
 fn rewind_keeps_replication_rules_and_replicates_deletions() {
-    assert_eq!(rewind_replicated(true), (true, vec!["a".to_owned()]));
+    assert_eq!(rewind_replicated_bucket(true), (true, vec!["a".to_owned()]));
 }
 
 #[test]
-fn format_12_rewind_still_reverts_replication_rules() {
-    assert_eq!(rewind_replicated(false), (false, Vec::new()));
+fn legacy_rewind_command_still_reverts_replication_rules() {
+    assert_eq!(rewind_replicated_bucket(false), (false, Vec::new()));
 }
 
 #[test]
@@ -254,20 +253,21 @@ fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
     let mut test_index = with_undo_log(TestIndex::new());
     test_index.run_ok(create_key_command(1, account_key(1, "root")));
     let bucket = test_index.create_bucket("one", 1);
-    test_index.put_named_key(1, testing::named_keys::key(2));
+    test_index.put_named_key(1, testing::named_keys::test_named_key(2));
 
     // Only the second KMS key has a row in the index. The service-managed key never has one, and the destroyed key has
     // lost it.
     let names = ["managed", "named", "destroyed"];
-    for (name, n) in names.into_iter().zip(1..) {
-        let key_use = NamedKeyRef {
-            key_id: testing::named_keys::key(n).id,
+    for (name, key_number) in names.into_iter().zip(1..) {
+        let named_key_ref = NamedKeyRef {
+            key_id: testing::named_keys::test_named_key(key_number).id,
             version: 0,
             context: [].into(),
             uses_bucket_key: false,
         };
-        let encryption = Some(Encryption { key_kind: KeyKind::Named(Box::new(key_use)), ..account_key_encryption(1) });
-        let put = PutObject { encryption, ..test_index.build_large_put(bucket, name, 1, 9) };
+        let encryption =
+            Some(Encryption { key_kind: KeyKind::Named(Box::new(named_key_ref)), ..account_key_encryption(1) });
+        let put = PutObject { encryption, ..test_index.build_chunked_put(bucket, name, 1, 9) };
         test_index.run_ok(Command::PutObject(put));
     }
 
@@ -298,7 +298,7 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
     }
 
     let next_step = |test_index: &TestIndex| {
-        let rewind_state = last_rewind(test_index).expect("the rewind has started");
+        let rewind_state = latest_rewind(test_index).expect("the rewind has started");
         let page = rewind::plan_page(&test_index.store, account(1), &rewind_state.scope, &rewind_state.position)
             .expect("in-memory read")
             .page;
@@ -331,7 +331,7 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
         test_index.run_ok(command);
     }
 
-    let cancelled_rewind = last_rewind(&test_index).expect("the rewind has started");
+    let cancelled_rewind = latest_rewind(&test_index).expect("the rewind has started");
     assert!(cancelled_rewind.is_cancelled && cancelled_rewind.ended_at.is_some());
     assert_eq!(
         (cancelled_rewind.counts.restored, cancelled_rewind.counts.failed, reverted_count(&test_index)),
@@ -341,8 +341,8 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
     assert_eq!(cancelled_rewind.failures, [r#"everything from key "064" of bucket one on: the restore was cancelled"#]);
     assert_eq!(keys::undo::running_rewind_marker(account(1)).get(&test_index.store).expect("in-memory read"), None);
 
-    let reverse_rewind = run_rewind(&mut test_index, whole_account_scope(cancelled_rewind.started_at));
-    test_index.run_ok(cancel(reverse_rewind.id));
-    assert_eq!((reverted_count(&test_index), last_rewind(&test_index)), (0, Some(reverse_rewind)));
-    audit::assert_consistent(&test_index.store);
+    let undoing_rewind = run_rewind(&mut test_index, whole_account_scope(cancelled_rewind.started_at));
+    test_index.run_ok(cancel(undoing_rewind.id));
+    assert_eq!((reverted_count(&test_index), latest_rewind(&test_index)), (0, Some(undoing_rewind)));
+    consistency::assert_consistent(&test_index.store);
 }

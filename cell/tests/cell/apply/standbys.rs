@@ -1,20 +1,21 @@
-//! Tests standbys, which are continuously updated copies of an account. A lagging copy is consistent after every page,
-//! its change feed is kept however long the copy is inactive, and the writes that it is missing can be listed.
+//! Tests standbys, which are continuously updated copies of an account. A lagging copy is consistent after every page
+//! of changes that it imports. The source keeps its change feed no matter how long the copy is inactive, and can list
+//! the writes that the copy is missing.
 
 use super::{
     create_versioned_bucket,
-    moves::{AccountCopier, FEED_CONSUMER, account_digests, order_command, target_cell},
+    moves::{AccountCopier, FEED_CONSUMER, account_digests, change_presence_command, target_cell},
     put_inline,
 };
 use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, ObjectChange},
     feed,
-    history::{self, StoredVersion},
     move_state::{self, MoveCommand},
     record::BucketId,
-    testing::{START_TIME, TestIndex, account, audit, delete_objects},
+    testing::{START_TIME, TestIndex, account, consistency, delete_objects},
     version::{ClientVersionId, VersionId},
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
 use bulkhead_model::Epoch;
@@ -26,36 +27,36 @@ fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str) -> VersionId {
 
 #[test]
 fn lagging_copy_never_loses_a_version() {
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = create_versioned_bucket(&mut test_index, "one", 1);
+    let bucket = create_versioned_bucket(&mut source, "one", 1);
     let keys: Vec<_> = (0..700).map(|n| format!("k{n}")).collect();
-    let first_versions: Vec<_> = keys.iter().map(|key| put(&mut test_index, bucket, key)).collect();
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
-    copier.catch_up(&test_index, &mut destination);
+    let first_versions: Vec<_> = keys.iter().map(|key| put(&mut source, bucket, key)).collect();
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    copier.catch_up(&source, &mut destination);
 
     // Tag every object, so that the feed has an entry for it long before the entry that replaces it. A few commands
     // then add delete markers for all of the objects.
     for key in &keys {
         let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
-        test_index.run_ok(Command::ChangeObject { bucket, key: key.clone(), version: None, change });
+        source.run_ok(Command::ChangeObject { bucket, key: key.clone(), version: None, change });
     }
 
-    keys.iter().step_by(2).for_each(|key| _ = put(&mut test_index, bucket, key));
+    keys.iter().step_by(2).for_each(|key| _ = put(&mut source, bucket, key));
     for batch in keys.chunks(250) {
-        test_index.run_ok(delete_objects(bucket, &batch.iter().map(String::as_str).collect::<Vec<_>>()));
+        source.run_ok(delete_objects(bucket, &batch.iter().map(String::as_str).collect::<Vec<_>>()));
     }
 
     let copy_bucket = destination.view().bucket("one").expect("in-memory read").expect("copied").id;
     let mut pages = 0;
-    while !copier.copy_page(&test_index, &mut destination) {
+    while !copier.copy_page(&source, &mut destination) {
         pages += 1;
-        audit::assert_consistent(&destination.store);
+        consistency::assert_consistent(&destination.store);
         for (key, version) in keys.iter().zip(&first_versions) {
             let stored_version =
-                history::find_version(&destination.store, copy_bucket, key, ClientVersionId::Id(*version))
+                version_lookup::find_version(&destination.store, copy_bucket, key, ClientVersionId::Id(*version))
                     .expect("in-memory read");
-            let is_noncurrent = history::find_noncurrent(&destination.store, copy_bucket, key, *version)
+            let is_noncurrent = version_lookup::find_noncurrent(&destination.store, copy_bucket, key, *version)
                 .expect("in-memory read")
                 .is_some();
             assert!(
@@ -69,57 +70,58 @@ fn lagging_copy_never_loses_a_version() {
     }
 
     assert!(pages > 4, "{pages} pages");
-    assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
+    assert_eq!(account_digests(&mut source).first_difference(&account_digests(&mut destination)), None);
 }
 
 #[test]
 fn unsent_writes_are_listed_after_days_of_downtime() {
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = create_versioned_bucket(&mut test_index, "one", 1);
-    test_index.run_ok(Command::Move(MoveCommand::AddPinnedFeedConsumer {
+    let bucket = create_versioned_bucket(&mut source, "one", 1);
+    source.run_ok(Command::Move(MoveCommand::AddPermanentFeedConsumer {
         account: account(1),
         feed_consumer: FEED_CONSUMER.into(),
     }));
 
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
-    put(&mut test_index, bucket, "sent");
-    copier.catch_up(&test_index, &mut destination);
-    put(&mut test_index, bucket, "new");
-    test_index.run_ok(delete_objects(bucket, &["sent"]));
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
+    put(&mut source, bucket, "sent");
+    copier.catch_up(&source, &mut destination);
+    put(&mut source, bucket, "new");
+    source.run_ok(delete_objects(bucket, &["sent"]));
 
     let time = START_TIME.plus(FEED_CONSUMER_IDLE_TIMEOUT * 3);
     let command = Command::Tick { previous_tick: 0 };
-    test_index
+    source
         .apply(&CommandEnvelope {
             proposed_at: time,
             request_id: None,
-            routed_epoch: None,
+            routed_account_and_epoch: None,
             request_details: None,
             command,
         })
         .expect("a tick");
-    test_index.run_ok(order_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
 
     let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
-    let changes = unsent_changes(&test_index.store, account(1), position).expect("the feed has the entries").changes;
+    let changes = unsent_changes(&source.store, account(1), position).expect("the feed has the entries").changes;
     let changes: Vec<_> = changes.iter().map(|change| (change.description.as_str(), change.name.as_deref())).collect();
     assert_eq!(changes, [("object written", Some("new")), ("object deleted", Some("sent"))]);
 }
 
 #[test]
 fn deleted_copy_restarts_and_stale_delete_is_ignored() {
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = create_versioned_bucket(&mut test_index, "one", 1);
-    put(&mut test_index, bucket, "k");
+    let bucket = create_versioned_bucket(&mut source, "one", 1);
+    put(&mut source, bucket, "k");
 
-    let delete_copy = |step| Command::Move(MoveCommand::DeleteCopy { account: account(1), expected_import_step: step });
+    let delete_copy =
+        |expected_import_step| Command::Move(MoveCommand::DeleteCopy { account: account(1), expected_import_step });
     let presence =
         |test_index: &TestIndex| move_state::load(&test_index.store, account(1)).expect("in-memory read").presence;
-    test_index.run_ok(delete_copy(0));
-    assert_eq!(presence(&test_index), AccountPresence::Serving { epoch: Epoch(1) });
-    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    source.run_ok(delete_copy(0));
+    assert_eq!(presence(&source), AccountPresence::Serving { epoch: Epoch(1) });
+    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
     destination.run_ok(delete_copy(0));
     assert_eq!(presence(&destination), AccountPresence::Copy { start_epoch: Epoch(1) });
     destination.run_ok(delete_copy(1));
@@ -132,6 +134,6 @@ fn deleted_copy_restarts_and_stale_delete_is_ignored() {
         (None, None)
     );
 
-    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-    assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
+    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
+    assert_eq!(account_digests(&mut source).first_difference(&account_digests(&mut destination)), None);
 }

@@ -1,15 +1,14 @@
 //! Tests the tombstones (records of deletions) and the account copies that a cell reports when the control plane's
-//! directory is being recovered. A cell writes tombstones only after the control plane has stored fleet metadata
-//! (notes) in it.
+//! directory is being recovered. A cell writes tombstones only after the control plane has stored its recovery notes
+//! (data for rebuilding the directory) in the cell.
 
-use super::moves::{AccountCopier, order_command, target_cell};
+use super::moves::{AccountCopier, change_presence_command, target_cell};
 use bulkhead_cell_index::{
+    cell_key::CellKey,
     command::Command,
-    inventory,
+    directory_recovery, inventory,
     move_state::MoveCommand,
     record::Credential,
-    recovery,
-    seal::CellKey,
     testing::{TestIndex, account, delete_bucket},
 };
 use bulkhead_model::{
@@ -20,7 +19,7 @@ use bulkhead_model::{
 use bulkhead_transfer::PresenceOrder;
 
 fn tombstones(test_index: &TestIndex, after: &str) -> Vec<Tombstone> {
-    recovery::tombstones(&test_index.store, after, 10).expect("in-memory read")
+    directory_recovery::tombstones(&test_index.store, after, 10).expect("in-memory read")
 }
 
 fn credential(key: &AccessKeyId) -> Credential {
@@ -28,16 +27,20 @@ fn credential(key: &AccessKeyId) -> Credential {
 }
 
 #[test]
-fn deletions_leave_tombstones_once_fleet_notes_are_stored() {
+fn deletions_leave_tombstones_once_recovery_notes_are_stored() {
     let mut test_index = TestIndex::new();
     test_index.run_ok(Command::DeleteAccount { account: account(2) });
-    assert_eq!(tombstones(&test_index, ""), [], "without notes, the index must change as in older builds");
+    assert_eq!(
+        tombstones(&test_index, ""),
+        [],
+        "a cell without recovery notes must write no tombstones, like older builds"
+    );
 
-    test_index.run_ok(Command::PutFleetNotes("{}".into()));
+    test_index.run_ok(Command::PutFleetRecoveryNotes("{}".into()));
     let bucket_without_standby = test_index.create_bucket("uncopied", 1);
     let bucket_with_standby = test_index.create_bucket("copied", 1);
     test_index.run_ok(delete_bucket(bucket_without_standby, "uncopied"));
-    test_index.run_ok(Command::Move(MoveCommand::AddPinnedFeedConsumer {
+    test_index.run_ok(Command::Move(MoveCommand::AddPermanentFeedConsumer {
         account: account(1),
         feed_consumer: "copy in c3".into(),
     }));
@@ -53,47 +56,47 @@ fn deletions_leave_tombstones_once_fleet_notes_are_stored() {
     let expected = [
         DeletedResource::Account,
         DeletedResource::Bucket { name: "copied".into(), claim: ClaimId(1) },
-        DeletedResource::Key(key),
+        DeletedResource::AccessKey(key),
     ]
     .map(|resource| Tombstone { account: account(1), resource, epoch: Epoch(1) });
 
     assert_eq!(tombstones(&test_index, ""), expected);
-    assert_eq!(tombstones(&test_index, &expected[0].path()), expected[1..]);
+    assert_eq!(tombstones(&test_index, &expected[0].storage_key()), expected[1..]);
 }
 
 #[test]
 fn cell_lists_copies_with_their_epochs_and_sources() {
     let describe_copy = |test_index: &TestIndex| {
-        let copies =
-            recovery::unserved_accounts(&test_index.store, &Quota::default(), None, 10).expect("in-memory read");
+        let copies = directory_recovery::unserved_accounts(&test_index.store, &Quota::default(), None, 10)
+            .expect("in-memory read");
         let [copy] = copies.as_slice() else { panic!("{copies:?}") };
         (copy.account.epoch.0, copy.kind, copy.source_cell.as_ref().map(ToString::to_string), copy.is_complete)
     };
 
-    let mut test_index = TestIndex::new();
+    let mut source = TestIndex::new();
     let mut destination = target_cell();
-    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
     assert_eq!(
         describe_copy(&destination),
         (1, CopyKind::Restore, None, false),
         "the copy's feed consumer does not refer to a cell"
     );
 
-    destination.run_ok(Command::Move(MoveCommand::AddPinnedFeedConsumer {
+    destination.run_ok(Command::Move(MoveCommand::AddPermanentFeedConsumer {
         account: account(1),
         feed_consumer: "copy in c1".into(),
     }));
-    copier.catch_up(&test_index, &mut destination);
+    copier.catch_up(&source, &mut destination);
     assert_eq!(describe_copy(&destination), (1, CopyKind::Standby, Some("c1".into()), true));
-    test_index.run_ok(order_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
-    assert_eq!(describe_copy(&test_index), (1, CopyKind::Fenced, None, true));
-    test_index.run_ok(order_command(PresenceOrder::Keep { epoch: Epoch(1) }, 0));
-    assert_eq!(describe_copy(&test_index), (1, CopyKind::Move, None, true));
-    destination.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    source.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    assert_eq!(describe_copy(&source), (1, CopyKind::FencedSource, None, true));
+    source.run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch: Epoch(1) }, 0));
+    assert_eq!(describe_copy(&source), (1, CopyKind::Move, None, true));
+    destination.run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
 
     assert_eq!(
         inventory::inventory_digest(&destination.store).expect("in-memory read").last_claim,
         ClaimId(10),
-        "activation must record the last claim, so that earlier ones are rejected"
+        "activation must record the last bucket name claim, so that earlier claims are rejected"
     );
 }

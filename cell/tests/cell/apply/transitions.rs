@@ -3,7 +3,7 @@
 use super::{
     bucket_id, create_object_lock_bucket,
     encryption::{account_key, account_key_encryption, create_key_command},
-    events::{events, subscribe},
+    events::{send_events_to_new_queue, stored_events},
     moves::{AccountCopier, target_cell},
     put_chunked,
     replicas::create_replicated_bucket,
@@ -19,29 +19,29 @@ use bulkhead_cell_index::{
     storage_class::StorageClass,
     testing::{
         TestIndex, account,
-        audit::assert_consistent,
-        undo::{advance_time, log_size, run_rewind, whole_account_scope, with_undo_log},
+        consistency::assert_consistent,
+        undo::{advance_time, run_rewind, undo_log_size, whole_account_scope, with_undo_log},
     },
     transition::{DueTransition, Transition, TransitionSchedule},
 };
 use bulkhead_model::erasure::ErasureConfig;
 
 const OBJECT_BYTES: u64 = 1 << 20;
-const COLD: StorageClass = StorageClass::Glacier;
+const COLD_STORAGE_CLASS: StorageClass = StorageClass::Glacier;
 
-fn set_rule(test_index: &mut TestIndex, bucket: BucketId, filter: ObjectFilter) {
-    let transitions = vec![Transition { schedule: TransitionSchedule::Days(0), storage_class: COLD }];
+fn set_transition_rule(test_index: &mut TestIndex, bucket: BucketId, filter: ObjectFilter) {
+    let transitions = vec![Transition { schedule: TransitionSchedule::Days(0), storage_class: COLD_STORAGE_CLASS }];
     let rule = LifecycleRule {
         id: "cold".into(),
         is_enabled: true,
         filter,
         expiration: None,
         noncurrent_expiration: None,
-        abort_uploads_days: None,
+        abort_uploads_after_days: None,
         transitions,
     };
 
-    let change = BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::AllClasses128K };
+    let change = BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
 }
 
@@ -64,7 +64,13 @@ fn try_transition(test_index: &mut TestIndex, key: &str, concurrent_change: impl
     let bucket = bucket_id(test_index, "one");
     let version = object(test_index, key).version().id;
     let revision = test_index.view().lifecycle(bucket).expect("in-memory read").expect("it has rules").revision;
-    let items = vec![DueTransition { key: key.into(), version, is_current: true, storage_class: COLD, rule_index: 0 }];
+    let items = vec![DueTransition {
+        key: key.into(),
+        version,
+        is_current: true,
+        storage_class: COLD_STORAGE_CLASS,
+        rule_index: 0,
+    }];
     concurrent_change(test_index);
     test_index.run_ok(Command::TransitionStorageClass { bucket, revision, items })
         != CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently])
@@ -75,22 +81,25 @@ fn transition_changes_only_class_and_survives_rewind() {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = create_object_lock_bucket(&mut test_index, "one", 1);
     put_chunked(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
-    set_rule(&mut test_index, bucket, ObjectFilter::default());
-    subscribe(&mut test_index, bucket);
+    set_transition_rule(&mut test_index, bucket, ObjectFilter::default());
+    send_events_to_new_queue(&mut test_index, bucket);
 
     let rewind_point = advance_time(&mut test_index);
     change_object(&mut test_index, "k", ObjectChange::LegalHold(true));
     advance_time(&mut test_index);
 
-    let before = object(&test_index, "k");
-    let undo_size = log_size(&test_index, 1);
+    let object_before = object(&test_index, "k");
+    let undo_size = undo_log_size(&test_index, 1);
     assert!(try_transition(&mut test_index, "k", |_| {}));
     assert!(!try_transition(&mut test_index, "k", |_| {}), "a retry changes nothing");
-    change_object(&mut test_index, "k", ObjectChange::Restore);
-    assert_eq!(log_size(&test_index, 1), undo_size);
+    change_object(&mut test_index, "k", ObjectChange::RestoreObject);
+    assert_eq!(undo_log_size(&test_index, 1), undo_size);
     run_rewind(&mut test_index, whole_account_scope(rewind_point));
-    assert_eq!(object(&test_index, "k"), Object { headers: before.headers.with_storage_class(COLD), ..before });
-    assert_eq!(events(&test_index), ["Transitioned k", "RestoreRequested k", "RestoreCompleted k"]);
+    assert_eq!(
+        object(&test_index, "k"),
+        Object { headers: object_before.headers.with_storage_class(COLD_STORAGE_CLASS), ..object_before }
+    );
+    assert_eq!(stored_events(&test_index), ["Transitioned k", "RestoreRequested k", "RestoreCompleted k"]);
     assert_consistent(&test_index.store);
 }
 
@@ -98,7 +107,7 @@ fn transition_changes_only_class_and_survives_rewind() {
 fn transition_skips_changed_or_unreplicated_versions() {
     let mut test_index = TestIndex::new();
     let bucket = create_replicated_bucket(&mut test_index);
-    set_rule(&mut test_index, bucket, ObjectFilter::default());
+    set_transition_rule(&mut test_index, bucket, ObjectFilter::default());
     for key in ["a", "k"] {
         put_chunked(&mut test_index, bucket, key, 1, OBJECT_BYTES);
     }
@@ -113,7 +122,7 @@ fn transition_skips_changed_or_unreplicated_versions() {
     change_object(&mut test_index, "k", ObjectChange::Tags(tags.clone()));
     let tag_filter = ObjectFilter { tags, ..ObjectFilter::default() };
     assert!(
-        !try_transition(&mut test_index, "k", |test_index| set_rule(test_index, bucket, tag_filter)),
+        !try_transition(&mut test_index, "k", |test_index| set_transition_rule(test_index, bucket, tag_filter)),
         "the rules changed after planning"
     );
 
@@ -134,16 +143,16 @@ fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
     let mut source = TestIndex::new();
     let mut destination = target_cell();
     let bucket = source.create_bucket("one", 1);
-    set_rule(&mut source, bucket, ObjectFilter::default());
+    set_transition_rule(&mut source, bucket, ObjectFilter::default());
 
     // Encrypt the object, because the copy can recognize and reuse only encrypted blobs.
     source.run_ok(create_key_command(1, account_key(1, "root")));
     let put = PutObject {
         encryption: Some(account_key_encryption(1)),
-        ..source.build_large_put(bucket, "k", 1, OBJECT_BYTES)
+        ..source.build_chunked_put(bucket, "k", 1, OBJECT_BYTES)
     };
     source.run_ok(Command::PutObject(put));
-    subscribe(&mut source, bucket);
+    send_events_to_new_queue(&mut source, bucket);
 
     let mut copier = AccountCopier::start(&mut source, &mut destination, 2, None);
     copier.catch_up(&source, &mut destination);
@@ -161,7 +170,7 @@ fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
     copier.catch_up(&source, &mut destination);
     assert_eq!(
         object(&destination, "k"),
-        Object { headers: copied_object.headers.with_storage_class(COLD), ..copied_object }
+        Object { headers: copied_object.headers.with_storage_class(COLD_STORAGE_CLASS), ..copied_object }
     );
 }
 
@@ -169,7 +178,7 @@ fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
 fn transition_makes_data_due_for_erasure_coding() {
     let mut test_index = TestIndex::with_erasure(ErasureConfig::default());
     let bucket = test_index.create_bucket("one", 1);
-    set_rule(&mut test_index, bucket, ObjectFilter::default());
+    set_transition_rule(&mut test_index, bucket, ObjectFilter::default());
     put_chunked(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
 
     let Layout::Segments(segments) = object(&test_index, "k").layout else { panic!("the object is not inline") };

@@ -2,24 +2,24 @@
 //! state.
 
 use super::{
-    create_object_lock_bucket, create_versioned_bucket,
+    clean_up_deleted_buckets, create_object_lock_bucket, create_versioned_bucket,
     histories::{ReferenceModel, step_strategy},
-    imports::apply_random_change,
+    imports::apply_config_or_tag_change,
     moves::{AccountCopier, account_digests, target_cell},
-    put_chunked, sweep_deleted_buckets,
+    put_chunked,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, ObjectChange, Rejection},
     identity::{Identity, IdentityChange, IdentityKind, UserAccessKey},
     list::ListQuery,
-    past::PointInTimeBucket,
+    point_in_time::PointInTimeBucket,
     record::{BucketId, Credential, Etag, Layout},
     restrictions::RestrictionCommand,
     rewind::RewindScope,
     testing::{
         MIB, START_TIME, TestIndex, account, delete_objects,
         undo::{
-            DAY, SECOND, advance_time, expire_due_records, finish_rewind, log_size, run_rewind, start_rewind,
+            DAY, SECOND, advance_time, expire_due_undo_records, finish_rewind, run_rewind, start_rewind, undo_log_size,
             whole_account_scope, with_undo_log,
         },
     },
@@ -35,9 +35,9 @@ use bulkhead_raft_store::MemoryStore;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-type Objects = BTreeMap<String, (Etag, Layout, Tags)>;
+type ObjectsByKey = BTreeMap<String, (Etag, Layout, Tags)>;
 
-fn objects(view: &IndexView<MemoryStore>, bucket: BucketId) -> Objects {
+fn objects(view: &IndexView<MemoryStore>, bucket: BucketId) -> ObjectsByKey {
     let page =
         view.list_objects(bucket, &ListQuery { max_keys: 5_000, ..ListQuery::default() }).expect("in-memory read");
     let read = |key: String| {
@@ -48,14 +48,14 @@ fn objects(view: &IndexView<MemoryStore>, bucket: BucketId) -> Objects {
 }
 
 /// The objects, tags and policy of each bucket of account 1.
-fn buckets(test_index: &TestIndex) -> BTreeMap<String, (Objects, Tags, Option<String>)> {
+fn bucket_contents(test_index: &TestIndex) -> BTreeMap<String, (ObjectsByKey, Tags, Option<String>)> {
     let view = test_index.view();
     let all_buckets = bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read");
     let bucket_state = |id| {
         (
             objects(&view, id),
             view.bucket_tags(id).expect("in-memory read"),
-            view.bucket_access(id).expect("memory").policy,
+            view.bucket_access(id).expect("in-memory read").policy,
         )
     };
     all_buckets.into_iter().map(|(name, bucket)| (name, bucket_state(bucket.id))).collect()
@@ -71,16 +71,16 @@ proptest! {
     ) {
         let mut test_index = with_undo_log(TestIndex::new());
         let mut model = ReferenceModel::default();
-        let mut snapshots = vec![(advance_time(&mut test_index), buckets(&test_index))];
+        let mut snapshots = vec![(advance_time(&mut test_index), bucket_contents(&test_index))];
         for (step, extra_change, advances_time) in &steps {
             let (command, _) = model.next_command(&mut test_index, step);
             let outcome = test_index.run(command);
             model.record_ids(&mut test_index, step, &outcome);
-            extra_change.iter().for_each(|extra_change| apply_random_change(&mut test_index, *extra_change));
-            snapshots.extend(advances_time.then(|| (advance_time(&mut test_index), buckets(&test_index))));
+            extra_change.iter().for_each(|extra_change| apply_config_or_tag_change(&mut test_index, *extra_change));
+            snapshots.extend(advances_time.then(|| (advance_time(&mut test_index), bucket_contents(&test_index))));
         }
         for index in rewind_indexes {
-            snapshots.push((advance_time(&mut test_index), buckets(&test_index)));
+            snapshots.push((advance_time(&mut test_index), bucket_contents(&test_index)));
             for (name, bucket) in bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read") {
                 for (time, past_state) in &snapshots {
                     let past = PointInTimeBucket { account: account(1), name: name.clone(), id: Some(bucket.id), as_of: *time };
@@ -94,21 +94,21 @@ proptest! {
             past_state.retain(|name, _| !is_taken(name));
             let rewind = run_rewind(&mut test_index, whole_account_scope(time));
             prop_assert_eq!(rewind.failures.len(), bucket_count - past_state.len(), "{:?}", rewind.failures);
-            let mut current_state = buckets(&test_index);
+            let mut current_state = bucket_contents(&test_index);
             current_state.retain(|name, (objects, ..)| past_state.contains_key(name) || !objects.is_empty());
             prop_assert_eq!(current_state, past_state);
-            sweep_deleted_buckets(&mut test_index);
+            clean_up_deleted_buckets(&mut test_index);
         }
         let mut destination = target_cell();
         destination.time = advance_time(&mut test_index).plus(DAY);
         AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-        sweep_deleted_buckets(&mut destination);
+        clean_up_deleted_buckets(&mut destination);
         prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
-        let state_before_expiry = buckets(&test_index);
+        let state_before_expiry = bucket_contents(&test_index);
         test_index.time = test_index.time.plus(8 * DAY);
-        expire_due_records(&mut test_index, None);
-        sweep_deleted_buckets(&mut test_index);
-        prop_assert_eq!((log_size(&test_index, 1), log_size(&test_index, 2), buckets(&test_index)), (UndoSize::default(), UndoSize::default(), state_before_expiry));
+        expire_due_undo_records(&mut test_index, None);
+        clean_up_deleted_buckets(&mut test_index);
+        prop_assert_eq!((undo_log_size(&test_index, 1), undo_log_size(&test_index, 2), bucket_contents(&test_index)), (UndoSize::default(), UndoSize::default(), state_before_expiry));
     }
 }
 
@@ -126,7 +126,7 @@ fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
     }
 
     assert_eq!(
-        log_size(&test_index, 1),
+        undo_log_size(&test_index, 1),
         UndoSize { bytes: 0, records: 1 },
         "only the bucket's creation is recorded; new objects need no record"
     );
@@ -136,17 +136,17 @@ fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
         put_chunked(&mut test_index, bucket, key, 2, MIB);
     }
 
-    assert_eq!(log_size(&test_index, 1).bytes, 1_201 * MIB);
-    let target = |time| RewindScope { target_time: time, bucket: Some("b".into()), prefix: Some("p/".into()) };
-    start_rewind(&mut test_index, target(rewind_point)).expect("within the window");
-    assert_eq!(start_rewind(&mut test_index, target(rewind_point)), Err(Rejection::RewindInProgress));
+    assert_eq!(undo_log_size(&test_index, 1).bytes, 1_201 * MIB);
+    let prefix_scope = |time| RewindScope { target_time: time, bucket: Some("b".into()), prefix: Some("p/".into()) };
+    start_rewind(&mut test_index, prefix_scope(rewind_point)).expect("within the window");
+    assert_eq!(start_rewind(&mut test_index, prefix_scope(rewind_point)), Err(Rejection::RewindInProgress));
     put_chunked(&mut test_index, bucket, "p/0700", 3, MIB);
     test_index.time = test_index.time.plus(8 * DAY);
 
     test_index.run_ok(Command::Undo(UndoCommand::ExpireRecords {
         account: account(1),
         up_to: test_index.time,
-        is_early: true,
+        is_before_retention_ends: true,
     }));
 
     let rewind = finish_rewind(&mut test_index);
@@ -157,12 +157,12 @@ fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
     );
 
     test_index.run_ok(Command::Undo(UndoCommand::SetDays { account: account(1), days: Some(30) }));
-    run_rewind(&mut test_index, target(rewind.started_at));
+    run_rewind(&mut test_index, prefix_scope(rewind.started_at));
     assert!(etags(&test_index, bucket).iter().all(|(_, etag_byte)| *etag_byte == 2));
 }
 
 #[test]
-fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
+fn rewind_keeps_locked_versions_and_restores_object_without_lock() {
     let mut test_index = with_undo_log(TestIndex::new());
     let bucket = create_object_lock_bucket(&mut test_index, "b", 1);
     let put_with_legal_hold = |test_index: &mut TestIndex, key: &str, etag_byte| {
@@ -184,7 +184,7 @@ fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
         ("new", put_with_legal_hold(&mut test_index, "new", 3)),
     ];
 
-    assert_eq!(log_size(&test_index, 1).bytes, 0, "old versions still hold the data, so the undo log holds none");
+    assert_eq!(undo_log_size(&test_index, 1).bytes, 0, "old versions still hold the data, so the undo log holds none");
     run_rewind(&mut test_index, whole_account_scope(rewind_point));
     let restored = test_index.view().object(bucket, "a").expect("in-memory read").expect("restored");
     assert_eq!(
@@ -193,7 +193,7 @@ fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
     );
 
     for (key, object) in locked_versions {
-        let stored_version = bulkhead_cell_index::history::find_version(
+        let stored_version = bulkhead_cell_index::version_lookup::find_version(
             &test_index.store,
             bucket,
             key,
@@ -237,7 +237,7 @@ fn rewind_outside_undo_log_is_rejected() {
 
     let mut test_index = with_undo_log(test_index);
     test_index.run_ok(Command::Undo(UndoCommand::SetDefaultDays { days: 0, settings_version: 1 }));
-    let first_point = advance_time(&mut test_index);
+    let first_rewind_point = advance_time(&mut test_index);
     let future_time = test_index.time.plus(SECOND);
     assert!(is_rejected(&mut test_index, before_enabling) && is_rejected(&mut test_index, future_time));
 
@@ -249,24 +249,25 @@ fn rewind_outside_undo_log_is_rejected() {
     }
 
     assert_eq!(
-        undo::rejection_reason(&test_index.store, account(1), first_point, test_index.time).expect("in-memory read"),
+        undo::past_read_rejection_reason(&test_index.store, account(1), first_rewind_point, test_index.time)
+            .expect("in-memory read"),
         None,
-        "stale settings change nothing"
+        "a command with a stale settings version must be ignored"
     );
 
-    expire_due_records(&mut test_index, Some(UndoSize { bytes: 3 * MIB, records: u64::MAX }));
+    expire_due_undo_records(&mut test_index, Some(UndoSize { bytes: 3 * MIB, records: u64::MAX }));
     assert_eq!(
-        (log_size(&test_index, 1).bytes, log_size(&test_index, 2).bytes),
+        (undo_log_size(&test_index, 1).bytes, undo_log_size(&test_index, 2).bytes),
         (2 * MIB, MIB),
-        "a full cell shortens the largest log"
+        "a full cell must trim the largest undo log"
     );
 
-    assert!(is_rejected(&mut test_index, first_point));
-    let last_point = advance_time(&mut test_index);
+    assert!(is_rejected(&mut test_index, first_rewind_point));
+    let last_rewind_point = advance_time(&mut test_index);
     for days in [Some(0), None] {
         test_index.run_ok(Command::Undo(UndoCommand::SetDays { account: account(1), days }));
     }
-    assert!(is_rejected(&mut test_index, last_point), "the undo log was disabled after this point");
+    assert!(is_rejected(&mut test_index, last_rewind_point), "the undo log was disabled after this point");
 }
 
 #[test]
@@ -281,42 +282,46 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
         }
     }
 
-    // Runs ten steps of the job that trims undo logs, while the disk stays short of `bytes`. Returns the sizes of both
-    // accounts' logs in MiB.
-    let run_with_shortage = |test_index: &mut TestIndex, bytes| {
+    // Runs ten steps of the job that trims undo logs, while the disks need `bytes` more free space. Returns the sizes
+    // of both accounts' logs in MiB.
+    let trim_during_shortage = |test_index: &mut TestIndex, bytes| {
         let shortage = DiskShortage { bytes_to_free: bytes, reclaim_delay: DAY };
         let mut limit = None;
         for _ in 0..10 {
             limit = undo::bytes_max_during_shortage(&test_index.store, test_index.time, shortage, limit)
                 .expect("in-memory read");
-            expire_due_records(test_index, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
+            expire_due_undo_records(test_index, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
             advance_time(test_index);
         }
-        (log_size(test_index, 1).bytes / MIB, log_size(test_index, 2).bytes / MIB)
+        (undo_log_size(test_index, 1).bytes / MIB, undo_log_size(test_index, 2).bytes / MIB)
     };
 
     assert_eq!(
-        run_with_shortage(&mut test_index, 32 * MIB),
+        trim_during_shortage(&mut test_index, 32 * MIB),
         (30, 1),
         "no log is trimmed if deleting all of them would not end the shortage"
     );
 
-    assert_eq!(run_with_shortage(&mut test_index, MIB + 1), (28, 1));
+    assert_eq!(trim_during_shortage(&mut test_index, MIB + 1), (28, 1));
     assert_eq!(
-        run_with_shortage(&mut test_index, MIB + 1),
+        trim_during_shortage(&mut test_index, MIB + 1),
         (28, 1),
         "a new leader must also wait for the trimmed space to be reclaimed"
     );
 
     test_index.time = test_index.time.plus(DAY);
-    assert_eq!(run_with_shortage(&mut test_index, MIB), (27, 1), "trimming resumes if the shortage outlasts the delay");
-    sweep_deleted_buckets(&mut test_index);
+    assert_eq!(
+        trim_during_shortage(&mut test_index, MIB),
+        (27, 1),
+        "trimming resumes if the shortage outlasts the delay"
+    );
+    clean_up_deleted_buckets(&mut test_index);
 }
 
 #[test]
 fn rewind_restores_users_without_keys_and_deletes_newer_users() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let set_user = |test_index: &mut TestIndex, name: &str, id: Option<&str>, key: u8| {
+    let set_user = |test_index: &mut TestIndex, name: &str, id: Option<&str>, key_number: u8| {
         let identity = id.map(|id| Identity {
             name: name.into(),
             id: id.into(),
@@ -329,14 +334,17 @@ fn rewind_restores_users_without_keys_and_deletes_newer_users() {
             role: None,
         });
 
-        let value = id.map(|_| {
+        let access_key = id.map(|_| {
             let credential = Credential { account: account(1), encrypted_secret: Vec::new() };
             (credential, UserAccessKey { user: name.into(), created_at: START_TIME, is_active: true, expires_at: None })
         });
 
         let changes = vec![
             IdentityChange::Identity { kind: IdentityKind::User, name: name.into(), identity },
-            IdentityChange::AccessKey { key_id: AccessKeyId::for_user(account(1), key.into()), value },
+            IdentityChange::AccessKey {
+                key_id: AccessKeyId::for_user(account(1), key_number.into()),
+                value: access_key,
+            },
         ];
 
         let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
@@ -349,7 +357,7 @@ fn rewind_restores_users_without_keys_and_deletes_newer_users() {
     set_user(&mut test_index, "Ada", None, 1);
     set_user(&mut test_index, "Ada", Some("second"), 3);
     set_user(&mut test_index, "Eve", Some("new"), 4);
-    assert_eq!(run_rewind(&mut test_index, whole_account_scope(rewind_point)).counts.identities, 2);
+    assert_eq!(run_rewind(&mut test_index, whole_account_scope(rewind_point)).counts.restored_identities, 2);
 
     let users = test_index.view().identities(account(1), IdentityKind::User).expect("in-memory read");
     assert_eq!(users.into_iter().map(|user| user.id).collect::<Vec<_>>(), ["first", "stays"]);
@@ -367,11 +375,11 @@ fn undo_log_does_not_expire_while_its_account_is_suspended() {
     put_chunked(&mut test_index, bucket, "k", 2, MIB);
     let mut restrictions = Restrictions::default();
     restrictions.impose(Restriction::Suspension, test_index.time);
-    test_index.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(restrictions)));
+    test_index.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(restrictions)));
 
     test_index.time = test_index.time.plus(DAY * 400);
-    expire_due_records(&mut test_index, None);
+    expire_due_undo_records(&mut test_index, None);
 
-    assert_eq!(log_size(&test_index, 1).bytes, MIB);
+    assert_eq!(undo_log_size(&test_index, 1).bytes, MIB);
     assert!(start_rewind(&mut test_index, whole_account_scope(rewind_point)).is_ok());
 }

@@ -1,28 +1,27 @@
 //! Tests that an account's undo log is transferred with the account when it moves to another cell.
 
 use super::{
-    bucket_id,
+    bucket_id, clean_up_deleted_buckets,
     encryption::{account_key, account_key_encryption, create_key_command},
     histories::{ReferenceModel, step_strategy},
-    imports::{apply_random_change, encrypt_some},
-    moves::{AccountCopier, order_command, target_cell},
-    sweep_deleted_buckets,
+    imports::{apply_config_or_tag_change, encrypt_some_writes},
+    moves::{AccountCopier, change_presence_command, target_cell},
 };
 use bulkhead_cell_admin::moves::{
     origins::ReusableBlobs,
-    undo::{export, transfer_command, translate},
+    undo::{export, translate, undo_transfer_command},
 };
 use bulkhead_cell_index::{
     apply::{IndexStateMachine, ref_counts},
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
     copy, format, keys, move_state,
-    past::{ComparisonCursor, PointInTimeBucket},
+    point_in_time::{ComparisonCursor, PointInTimeBucket},
     record::{BlobId, Layout, Object},
     rewind,
     testing::{
         MIB, START_TIME, TestIndex, account, create_bucket, delete_bucket, delete_objects,
         undo::{
-            DAY, advance_time, expire_due_records, finish_rewind_with_taken_names, log_size, start_rewind,
+            DAY, advance_time, expire_due_undo_records, finish_rewind_with_taken_names, start_rewind, undo_log_size,
             whole_account_scope, with_undo_log,
         },
     },
@@ -41,7 +40,7 @@ struct TestMove<'w> {
     epoch: Epoch,
     row_copier: AccountCopier,
     /// The number of undo records sent, and the number of blobs copied for them.
-    sent_counts: (usize, usize),
+    sent_record_and_blob_counts: (usize, usize),
 }
 
 impl<'w> TestMove<'w> {
@@ -51,43 +50,45 @@ impl<'w> TestMove<'w> {
         to.time = to.time.max(from.time);
         let mut row_copier = AccountCopier::start(from, to, epoch, (epoch > 1).then(|| Epoch(epoch - 1)));
         row_copier.catch_up(from, to);
-        Self { from, to, epoch: Epoch(epoch), row_copier, sent_counts: (0, 0) }
+        Self { from, to, epoch: Epoch(epoch), row_copier, sent_record_and_blob_counts: (0, 0) }
     }
 
-    /// The next command for the target, and whether it completes the log; `None` if the target has all records.
+    /// Returns the next command for the destination, and whether it imports the last page of the undo log. Returns
+    /// `None` if the destination has all records.
     fn next_command(&mut self) -> Option<(Command, bool)> {
-        let position = keys::undo::copy_position(account(1)).get(&self.to.store).expect("in-memory read");
+        let position = keys::undo::log_position(account(1)).get(&self.to.store).expect("in-memory read");
         let exported = export::export_page(&self.from.store, account(1), position).expect("the source has the account");
         if exported.must_advance_time {
-            self.from.run_ok(transfer_command(account(1), UndoLogTransfer::AdvanceTime));
+            self.from.run_ok(undo_transfer_command(account(1), UndoLogTransfer::AdvanceTime));
             return self.next_command();
         }
 
         let transfer_page = exported.transfer_page?;
         self.to.time = self.to.time.max(transfer_page.page.source_time);
-        if let Some(clear) =
+        if let Some(clear_log_command) =
             translate::build_clear_log_command(&self.to.store, (account(1), self.epoch), &transfer_page)
-                .expect("a copy")
+                .expect("the destination has a copy of the account")
         {
-            return Some((transfer_command(account(1), clear), false));
+            return Some((undo_transfer_command(account(1), clear_log_command), false));
         }
 
-        self.sent_counts.0 += transfer_page.page.records.len();
+        self.sent_record_and_blob_counts.0 += transfer_page.page.records.len();
         let new_blobs = (0..translate::new_blob_ids_max(&transfer_page.page).expect("the exported page is valid"))
             .map(|_| self.to.new_blob_id())
             .collect();
-        let reusable = ReusableBlobs::new(account(1), [].into());
-        let (page, missing_blobs) = translate::translate_page(&self.to.store, transfer_page.page, new_blobs, reusable)
-            .expect("the exported page is valid");
-        self.sent_counts.1 += missing_blobs.len();
+        let reusable_blobs = ReusableBlobs::new(account(1), [].into());
+        let (page, missing_blobs) =
+            translate::translate_page(&self.to.store, transfer_page.page, new_blobs, reusable_blobs)
+                .expect("the exported page is valid");
+        self.sent_record_and_blob_counts.1 += missing_blobs.len();
         Some((
-            transfer_command(account(1), UndoLogTransfer::Import { first_epoch: self.epoch, page: Box::new(page) }),
+            undo_transfer_command(account(1), UndoLogTransfer::Import { copy_epoch: self.epoch, page: Box::new(page) }),
             exported.is_last,
         ))
     }
 
-    /// Copies all records. Every command is applied twice.
-    fn copy_records(&mut self) {
+    /// Copies all undo records. Every command is applied twice, to simulate a retry.
+    fn copy_undo_records(&mut self) {
         for _ in 0..1_000 {
             let Some((command, is_last)) = self.next_command() else { return };
             self.to.run_ok(command.clone());
@@ -101,41 +102,46 @@ impl<'w> TestMove<'w> {
     }
 
     fn catch_up(&mut self) {
-        self.copy_records();
+        self.copy_undo_records();
         self.to.time = self.to.time.max(self.from.view().last_command_time().expect("in-memory read"));
         self.row_copier.catch_up(self.from, self.to);
     }
 
     fn fence(&mut self) {
-        self.from.run_ok(order_command(PresenceOrder::Fence { epoch: self.epoch }, 0));
+        self.from.run_ok(change_presence_command(PresenceOrder::Fence { epoch: self.epoch }, 0));
     }
 
     fn activate(&mut self, epoch: u64) {
-        self.to.run_ok(order_command(PresenceOrder::Activate { start_epoch: self.epoch, epoch: Epoch(epoch) }, 0));
+        self.to.run_ok(change_presence_command(
+            PresenceOrder::Activate { start_epoch: self.epoch, epoch: Epoch(epoch) },
+            0,
+        ));
     }
 
     fn finish(mut self) -> (usize, usize) {
         self.fence();
         self.catch_up();
         let position =
-            keys::undo::copy_position(account(1)).get(&self.to.store).expect("in-memory read").expect("it has a log");
+            keys::undo::log_position(account(1)).get(&self.to.store).expect("in-memory read").expect("it has a log");
         self.activate(self.epoch.0 + 1);
-        self.from.run_ok(transfer_command(account(1), UndoLogTransfer::StorePosition(position)));
+        self.from.run_ok(undo_transfer_command(account(1), UndoLogTransfer::StorePosition(position)));
 
-        let served_from = move_state::load(&self.to.store, account(1)).expect("in-memory read").first_served_feed_entry;
-        self.from.run_ok(order_command(PresenceOrder::Keep { epoch: self.epoch }, served_from));
+        let first_served_feed_entry =
+            move_state::load(&self.to.store, account(1)).expect("in-memory read").first_served_feed_entry;
+        self.from
+            .run_ok(change_presence_command(PresenceOrder::KeepAsCopy { epoch: self.epoch }, first_served_feed_entry));
         advance_time(self.to);
-        self.sent_counts
+        self.sent_record_and_blob_counts
     }
 }
 
-/// Returns a source with an account key, and a target whose undo logs start a day later.
-fn cells() -> (TestIndex, TestIndex) {
-    let mut test_index = with_undo_log(TestIndex::new());
+/// Returns a source cell with an account key, and a destination cell in which undo logs are enabled a day later.
+fn source_and_destination() -> (TestIndex, TestIndex) {
+    let mut source = with_undo_log(TestIndex::new());
     let mut destination = target_cell();
-    test_index.run_ok(create_key_command(1, account_key(1, "root")));
+    source.run_ok(create_key_command(1, account_key(1, "root")));
     destination.time = START_TIME.plus(DAY);
-    (test_index, with_undo_log(destination))
+    (source, with_undo_log(destination))
 }
 
 fn earliest_rewind_time(test_index: &TestIndex) -> Timestamp {
@@ -149,12 +155,12 @@ type PortableObject = (Object, Vec<BlobId>, Option<Bytes>);
 /// Returns account 1's objects as they were at `time`, by bucket and key.
 fn objects_at(test_index: &TestIndex, time: Timestamp) -> BTreeMap<(String, String), PortableObject> {
     assert_eq!(
-        undo::rejection_reason(&test_index.store, account(1), time, test_index.time).expect("in-memory read"),
+        undo::past_read_rejection_reason(&test_index.store, account(1), time, test_index.time).expect("in-memory read"),
         None
     );
     let mut objects = BTreeMap::new();
-    let mut from = String::new();
-    while let Some(name) = rewind::next_bucket(&test_index.store, account(1), &from).expect("in-memory read") {
+    let mut start_name = String::new();
+    while let Some(name) = rewind::next_bucket(&test_index.store, account(1), &start_name).expect("in-memory read") {
         let [_, current_bucket] =
             rewind::past_and_current_bucket(&test_index.store, account(1), &name, time).expect("in-memory read");
         let bucket = PointInTimeBucket {
@@ -172,14 +178,14 @@ fn objects_at(test_index: &TestIndex, time: Timestamp) -> BTreeMap<(String, Stri
             let blobs = ref_counts::blob_refs(&std::mem::replace(&mut object.layout, Layout::Segments(Vec::new())));
             let body = blobs.iter().find(|(_, segment)| segment.is_none());
             let body = body.map(|(blob, _)| test_index.view().inline_body(*blob).expect("it is referenced"));
-            let origins = object
+            let origin_blob_ids = object
                 .encryption
                 .take()
                 .map(|encryption| blobs.iter().map(|(blob, _)| encryption.origin_blob_id(*blob)).collect());
-            objects.insert((name.clone(), comparison.key), (object, origins.unwrap_or_default(), body));
+            objects.insert((name.clone(), comparison.key), (object, origin_blob_ids.unwrap_or_default(), body));
         }
 
-        from = format!("{name}\0");
+        start_name = format!("{name}\0");
     }
 
     objects
@@ -189,7 +195,7 @@ fn put(test_index: &mut TestIndex, key: &str, etag_byte: u8) {
     let bucket = bucket_id(test_index, "b");
     let put = PutObject {
         encryption: Some(account_key_encryption(1)),
-        ..test_index.build_large_put(bucket, key, etag_byte, MIB)
+        ..test_index.build_chunked_put(bucket, key, etag_byte, MIB)
     };
     test_index.run_ok(Command::PutObject(put));
 }
@@ -211,16 +217,16 @@ proptest! {
         steps in prop::collection::vec((step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), 0..4_u8), 1..60),
         rewind_index in any::<prop::sample::Index>(),
     ) {
-        let (mut test_index, mut destination) = cells();
+        let (mut test_index, mut destination) = source_and_destination();
         let mut model = ReferenceModel::default();
         let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
         let mut snapshot_times = vec![START_TIME];
         for (step, extra_change, action) in &steps {
             let (mut command, _) = model.next_command(account_move.from, step);
-            encrypt_some(&mut command);
+            encrypt_some_writes(&mut command);
             let outcome = account_move.from.run(command);
             model.record_ids(account_move.from, step, &outcome);
-            extra_change.iter().for_each(|change| apply_random_change(account_move.from, *change));
+            extra_change.iter().for_each(|change| apply_config_or_tag_change(account_move.from, *change));
             match action {
                 0 => {}
                 1 => account_move.catch_up(),
@@ -230,79 +236,79 @@ proptest! {
         let all_snapshots = |test_index: &TestIndex| snapshot_times.iter().map(|time| objects_at(test_index, *time)).collect::<Vec<_>>();
         let expected = all_snapshots(account_move.from);
         account_move.finish();
-        expire_due_records(&mut destination, None);
+        expire_due_undo_records(&mut destination, None);
         prop_assert_eq!(&all_snapshots(&destination), &expected);
         rewind_after_move(&mut destination, &test_index, *rewind_index.get(&snapshot_times));
-        expire_due_records(&mut test_index, None);
+        expire_due_undo_records(&mut test_index, None);
         TestMove::start(&mut destination, &mut test_index, 2).finish();
         prop_assert_eq!(&all_snapshots(&test_index), &expected);
-        destination.run_ok(order_command(PresenceOrder::Discard { start_epoch: Epoch(2) }, 0));
+        destination.run_ok(change_presence_command(PresenceOrder::Discard { start_epoch: Epoch(2) }, 0));
         for cell in [&mut test_index, &mut destination] {
-            sweep_deleted_buckets(cell);
+            clean_up_deleted_buckets(cell);
             cell.time = cell.time.plus(8 * DAY);
-            expire_due_records(cell, None);
-            sweep_deleted_buckets(cell);
-            prop_assert_eq!(log_size(cell, 1), UndoSize::default());
+            expire_due_undo_records(cell, None);
+            clean_up_deleted_buckets(cell);
+            prop_assert_eq!(undo_log_size(cell, 1), UndoSize::default());
         }
     }
 }
 
 #[test]
 fn records_share_blobs_and_move_back_sends_only_new_records() {
-    let (mut test_index, mut destination) = cells();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut source, mut destination) = source_and_destination();
+    let bucket = source.create_bucket("b", 1);
     for (key, etag_byte) in [("overwritten", 1), ("versioned", 2)] {
-        put(&mut test_index, key, etag_byte);
+        put(&mut source, key, etag_byte);
     }
 
     for n in 0..600 {
-        advance_time(&mut test_index);
+        advance_time(&mut source);
         let change = ObjectChange::Tags(vec![("n".into(), n.to_string())]);
-        test_index.run_ok(Command::ChangeObject { bucket, key: "overwritten".into(), version: None, change });
+        source.run_ok(Command::ChangeObject { bucket, key: "overwritten".into(), version: None, change });
     }
 
-    let rewind_point = advance_time(&mut test_index);
-    put(&mut test_index, "overwritten", 3);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-    put(&mut test_index, "versioned", 4);
+    let rewind_point = advance_time(&mut source);
+    put(&mut source, "overwritten", 3);
+    source.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    put(&mut source, "versioned", 4);
 
-    let expected = objects_at(&test_index, rewind_point);
-    assert_eq!(TestMove::start(&mut test_index, &mut destination, 1).finish(), (603, 1));
-    assert_eq!(log_size(&destination, 1).bytes, MIB);
+    let expected = objects_at(&source, rewind_point);
+    assert_eq!(TestMove::start(&mut source, &mut destination, 1).finish(), (603, 1));
+    assert_eq!(undo_log_size(&destination, 1).bytes, MIB);
     put(&mut destination, "versioned", 5);
-    expire_due_records(&mut test_index, None);
-    assert_eq!(TestMove::start(&mut destination, &mut test_index, 2).finish(), (1, 0));
-    assert_eq!(objects_at(&test_index, rewind_point), expected);
-    sweep_deleted_buckets(&mut test_index);
-    sweep_deleted_buckets(&mut destination);
+    expire_due_undo_records(&mut source, None);
+    assert_eq!(TestMove::start(&mut destination, &mut source, 2).finish(), (1, 0));
+    assert_eq!(objects_at(&source, rewind_point), expected);
+    clean_up_deleted_buckets(&mut source);
+    clean_up_deleted_buckets(&mut destination);
 }
 
-/// Returns a source in which an object has been overwritten, a target, and a time before the overwrite.
+/// Returns a source in which an object has been overwritten, a destination, and a time before the overwrite.
 fn cells_with_overwrite() -> (TestIndex, TestIndex, Timestamp) {
-    let (mut test_index, destination) = cells();
-    test_index.create_bucket("b", 1);
-    put(&mut test_index, "k", 1);
-    let rewind_point = advance_time(&mut test_index);
-    put(&mut test_index, "k", 2);
-    (test_index, destination, rewind_point)
+    let (mut source, destination) = source_and_destination();
+    source.create_bucket("b", 1);
+    put(&mut source, "k", 1);
+    let rewind_point = advance_time(&mut source);
+    put(&mut source, "k", 2);
+    (source, destination, rewind_point)
 }
 
 #[test]
 fn deleted_bucket_keeps_history_when_its_name_is_taken() {
-    let (mut test_index, mut destination, rewind_point) = cells_with_overwrite();
-    let expected = objects_at(&test_index, rewind_point);
-    let bucket = bucket_id(&test_index, "b");
-    test_index.run_ok(delete_objects(bucket, &["k"]));
-    test_index.run_ok(delete_bucket(bucket, "b"));
-    test_index.run_ok(create_bucket("b", 2, 500));
+    let (mut source, mut destination, rewind_point) = cells_with_overwrite();
+    let expected = objects_at(&source, rewind_point);
+    let bucket = bucket_id(&source, "b");
+    source.run_ok(delete_objects(bucket, &["k"]));
+    source.run_ok(delete_bucket(bucket, "b"));
+    source.run_ok(create_bucket("b", 2, 500));
 
-    let other_bucket = bucket_id(&test_index, "b");
-    TestMove::start(&mut test_index, &mut destination, 1).finish();
-    let rewind_result = rewind_after_move(&mut destination, &test_index, rewind_point);
-    TestMove::start(&mut destination, &mut test_index, 2).finish();
+    let other_bucket = bucket_id(&source, "b");
+    TestMove::start(&mut source, &mut destination, 1).finish();
+    let rewind_result = rewind_after_move(&mut destination, &source, rewind_point);
+    TestMove::start(&mut destination, &mut source, 2).finish();
     assert_eq!(rewind_result.counts.failed, 1);
-    assert_eq!(bucket_id(&test_index, "b"), other_bucket);
-    assert_eq!(objects_at(&test_index, rewind_point), expected);
+    assert_eq!(bucket_id(&source, "b"), other_bucket);
+    assert_eq!(objects_at(&source, rewind_point), expected);
 }
 
 #[test]
@@ -315,77 +321,77 @@ fn copy_activated_without_complete_undo_log_cannot_rewind() {
         |account_move| {
             put(account_move.from, "k", 3);
             account_move.fence();
-            account_move.copy_records();
+            account_move.copy_undo_records();
             2
         },
         |account_move| {
             account_move.fence();
             account_move.catch_up();
-            account_move.from.run_ok(order_command(PresenceOrder::Resume { epoch: Epoch(3) }, 0));
+            account_move.from.run_ok(change_presence_command(PresenceOrder::Resume { epoch: Epoch(3) }, 0));
             4
         },
     ];
 
     for failover in failovers {
-        let (mut test_index, mut destination, _) = cells_with_overwrite();
-        let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
+        let (mut source, mut destination, _) = cells_with_overwrite();
+        let mut account_move = TestMove::start(&mut source, &mut destination, 1);
         let epoch = failover(&mut account_move);
         account_move.activate(epoch);
         assert_eq!(earliest_rewind_time(&destination), destination.view().last_command_time().expect("in-memory read"));
         destination.time = destination.time.plus(DAY);
-        expire_due_records(&mut destination, None);
-        assert_eq!(log_size(&destination, 1), UndoSize::default());
+        expire_due_undo_records(&mut destination, None);
+        assert_eq!(undo_log_size(&destination, 1), UndoSize::default());
     }
 }
 
 #[test]
 fn trimmed_or_discarded_log_is_copied_again_in_full() {
     for is_discarded in [false, true] {
-        let (mut test_index, mut destination, rewind_point) = cells_with_overwrite();
-        let expected = objects_at(&test_index, rewind_point);
-        TestMove::start(&mut test_index, &mut destination, 1).finish();
+        let (mut source, mut destination, rewind_point) = cells_with_overwrite();
+        let expected = objects_at(&source, rewind_point);
+        TestMove::start(&mut source, &mut destination, 1).finish();
         if is_discarded {
-            test_index.run_ok(order_command(PresenceOrder::Discard { start_epoch: Epoch(1) }, 0));
+            source.run_ok(change_presence_command(PresenceOrder::Discard { start_epoch: Epoch(1) }, 0));
         } else {
-            expire_due_records(&mut test_index, Some(UndoSize::default()));
+            expire_due_undo_records(&mut source, Some(UndoSize::default()));
         }
 
-        TestMove::start(&mut destination, &mut test_index, 2).finish();
-        assert_eq!(objects_at(&test_index, rewind_point), expected);
-        sweep_deleted_buckets(&mut test_index);
+        TestMove::start(&mut destination, &mut source, 2).finish();
+        assert_eq!(objects_at(&source, rewind_point), expected);
+        clean_up_deleted_buckets(&mut source);
     }
 }
 
 #[test]
-fn stale_page_from_before_log_trim_does_not_clear_copy() {
-    let (mut test_index, mut destination, _) = cells_with_overwrite();
-    let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
+fn stale_page_from_before_trim_does_not_clear_copied_undo_log() {
+    let (mut source, mut destination, _) = cells_with_overwrite();
+    let mut account_move = TestMove::start(&mut source, &mut destination, 1);
     let stale_page = export::export_page(&account_move.from.store, account(1), None)
-        .expect("served")
+        .expect("the source serves the account")
         .transfer_page
         .expect("a first page");
 
-    let to = advance_time(account_move.from);
+    let trim_up_to = advance_time(account_move.from);
     account_move.from.run_ok(Command::Undo(UndoCommand::ExpireRecords {
         account: account(1),
-        up_to: to,
-        is_early: true,
+        up_to: trim_up_to,
+        is_before_retention_ends: true,
     }));
     put(account_move.from, "k", 3);
     account_move.fence();
     account_move.catch_up();
-    assert_eq!(log_size(&destination, 1).records, 1);
+    assert_eq!(undo_log_size(&destination, 1).records, 1);
     assert!(
         translate::build_clear_log_command(&destination.store, (account(1), Epoch(1)), &stale_page)
-            .expect("a copy")
+            .expect("the destination has a copy of the account")
             .is_none()
     );
 }
 
 #[test]
 fn page_whose_shared_blob_was_released_is_not_imported() {
-    let (mut test_index, mut destination, _) = cells_with_overwrite();
-    let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
+    let (mut source, mut destination, _) = cells_with_overwrite();
+    let mut account_move = TestMove::start(&mut source, &mut destination, 1);
     let rewind_point = advance_time(account_move.from);
     put(account_move.from, "k", 3);
     advance_time(account_move.from);
@@ -394,28 +400,28 @@ fn page_whose_shared_blob_was_released_is_not_imported() {
     let (stale_import, _) = account_move.next_command().expect("there are records");
     account_move.row_copier.catch_up(account_move.from, account_move.to);
     account_move.to.run_ok(stale_import);
-    assert_eq!(log_size(account_move.to, 1), UndoSize::default());
+    assert_eq!(undo_log_size(account_move.to, 1), UndoSize::default());
     account_move.finish();
-    assert_eq!(objects_at(&destination, rewind_point), objects_at(&test_index, rewind_point));
-    sweep_deleted_buckets(&mut destination);
+    assert_eq!(objects_at(&destination, rewind_point), objects_at(&source, rewind_point));
+    clean_up_deleted_buckets(&mut destination);
 }
 
 #[test]
-fn cell_with_shorter_retention_or_no_space_rejects_log() {
-    let (mut test_index, mut destination, _) = cells_with_overwrite();
-    destination.index = IndexStateMachine::new(Capacity::storage_only(MIB, 1_000, 100));
-    let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
+fn cell_with_shorter_retention_or_no_space_rejects_undo_log() {
+    let (mut source, mut destination, _) = cells_with_overwrite();
+    destination.state_machine = IndexStateMachine::new(Capacity::storage_only(MIB, 1_000, 100));
+    let mut account_move = TestMove::start(&mut source, &mut destination, 1);
     account_move.fence();
     let (import, _) = account_move.next_command().expect("there are records");
     assert!(matches!(destination.run_rejected(import), Rejection::CellFull { .. }));
     assert_eq!(copy::buckets(&destination.store, account(1)).expect("in-memory read").len(), 1);
 
     destination.run_ok(Command::Undo(UndoCommand::SetDefaultDays { days: 1, settings_version: 2 }));
-    let transfer_page = export::export_page(&test_index.store, account(1), None)
-        .expect("fenced")
+    let transfer_page = export::export_page(&source.store, account(1), None)
+        .expect("a fenced source can export its undo log")
         .transfer_page
         .expect("there are records");
     let error = translate::build_clear_log_command(&destination.store, (account(1), Epoch(1)), &transfer_page)
-        .expect_err("6 days would be lost");
+        .expect_err("the destination would keep the undo log for 6 days less");
     assert!(error.to_string().contains("1-day undo log retention is shorter than the source's 7-day"), "{error}");
 }

@@ -6,24 +6,23 @@
 
 use super::{
     create_object_lock_bucket,
-    moves::{AccountCopier, FEED_CONSUMER, order_command, target_cell},
+    moves::{AccountCopier, FEED_CONSUMER, change_presence_command, target_cell},
     put_chunked,
 };
 use bulkhead_cell_admin::moves::unsent_writes::search;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, ExpirationOutcome, ExpirationTarget, ObjectChange, Rejection},
-    format,
-    history::{self, StoredVersion},
-    inventory,
+    format, inventory,
     lifecycle::{DayLength, FilterInput},
     move_state,
     record::{AccountSettingsRecord, BucketId, Layout, Object},
     replication::{IncomingVersion, ReplicationCommand},
     restrictions::RestrictionCommand,
     rewind,
-    testing::{START_TIME, TestIndex, account, audit, delete_objects, etag},
+    testing::{START_TIME, TestIndex, account, consistency, delete_objects, etag},
     unsent::{self, UnsentMetadata, UnsentVersion},
     version::{ClientVersionId, Retention, RetentionMode, VersionAttributes},
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{PresenceOrder, call, unsent_writes::SearchCursor};
@@ -43,43 +42,42 @@ fn current_object(test_index: &TestIndex, bucket: BucketId, key: &str) -> Option
     test_index.view().object(bucket, key).expect("in-memory read")
 }
 
-fn unsent_bucket(test_index: &TestIndex) -> Option<BucketId> {
+fn hidden_bucket(test_index: &TestIndex) -> Option<BucketId> {
     unsent::hidden_bucket(&test_index.store, account(1)).expect("in-memory read").map(|bucket| bucket.id)
 }
 
 /// Stores an object from another cell as an unsent version, twice to simulate a retry. Returns the command that merges
 /// it.
-pub(super) fn store_unsent(
+pub(super) fn store_unsent_version(
     test_index: &mut TestIndex,
     (bucket, key): (&str, &str),
     object: &Object,
     failed_over_at: Option<Timestamp>,
 ) -> Command {
     let version = object.version();
-    let modified = object.modified_at;
-    let origin = UnsentMetadata {
-        version,
-        modified_at: modified,
-        failed_over_at,
-        has_lost_kms_key: false,
-        replica_status: None,
-    };
-    let id = UnsentVersion { bucket: bucket.into(), key: key.into(), metadata: origin }.hidden_bucket_key();
+    let modified_at = object.modified_at;
+    let metadata =
+        UnsentMetadata { version, modified_at, failed_over_at, has_lost_kms_key: false, replica_status: None };
+    let hidden_bucket_key = UnsentVersion { bucket: bucket.into(), key: key.into(), metadata }.hidden_bucket_key();
     for _ in 0..2 {
-        test_index.run_ok(Command::Replication(ReplicationCommand::CreateUnsentBucket { account: account(1) }));
+        test_index.run_ok(Command::Replication(ReplicationCommand::CreateUnsentWritesBucket { account: account(1) }));
         let object = Object { layout: Layout::Segments(test_index.new_segments(object.len)), ..object.clone() };
         let version = IncomingVersion::Unsent { object: format::encode(&object).into(), body: None };
-        let bucket = unsent_bucket(test_index).expect("the hidden bucket exists");
-        test_index.run_ok(Command::Replication(ReplicationCommand::StoreVersion { bucket, key: id.clone(), version }));
+        let bucket = hidden_bucket(test_index).expect("the hidden bucket exists");
+        test_index.run_ok(Command::Replication(ReplicationCommand::StoreVersion {
+            bucket,
+            key: hidden_bucket_key.clone(),
+            version,
+        }));
     }
 
-    Command::Replication(ReplicationCommand::MergeUnsent {
-        bucket: unsent_bucket(test_index).expect("the hidden bucket exists"),
-        unsent_key: id,
+    Command::Replication(ReplicationCommand::MergeUnsentWrite {
+        bucket: hidden_bucket(test_index).expect("the hidden bucket exists"),
+        unsent_key: hidden_bucket_key,
     })
 }
 
-fn compliance_lock(until: Timestamp) -> VersionAttributes {
+fn compliance_locked_attributes(until: Timestamp) -> VersionAttributes {
     VersionAttributes {
         retention: Some(Retention { mode: RetentionMode::Compliance, until }),
         ..VersionAttributes::default()
@@ -87,11 +85,11 @@ fn compliance_lock(until: Timestamp) -> VersionAttributes {
 }
 
 /// Returns the keys of the versions that `deposed` has and `serving` is missing.
-fn missing_keys(deposed: &TestIndex, serving: &TestIndex, from: SearchCursor) -> Vec<String> {
-    let mut next = Some(from);
+fn missing_keys(deposed: &TestIndex, serving: &TestIndex, start_cursor: SearchCursor) -> Vec<String> {
+    let mut next = Some(start_cursor);
     let mut keys = Vec::new();
-    while let Some(from) = next {
-        let page = search::list_candidates(&deposed.view(), account(1), from, None)
+    while let Some(cursor) = next {
+        let page = search::list_candidates(&deposed.view(), account(1), cursor, None)
             .expect("the account is fenced in the deposed cell");
         let missing = search::filter_missing(&serving.view(), account(1), page.candidates)
             .expect("the account is active in the serving cell");
@@ -122,9 +120,9 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
     let change = ObjectChange::LegalHold(true);
     deposed.run_ok(Command::ChangeObject { bucket, key: "held".into(), version: None, change });
     deposed.run_ok(delete_objects(bucket, &["removed"]));
-    deposed.run_ok(order_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
+    deposed.run_ok(change_presence_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
 
-    serving.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    serving.run_ok(change_presence_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
     let serving_bucket = serving.view().bucket("one").expect("in-memory read").expect("it was copied").id;
     let version =
         current_object(&serving, serving_bucket, "removed").map(|object| object.version().client_version_id());
@@ -137,14 +135,14 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
     expected.push("removed".into());
     assert_eq!(missing_keys(&deposed, &serving, SearchCursor::FULL_SCAN), expected);
 
-    let follower = FEED_CONSUMER.into();
+    let consumer = FEED_CONSUMER.into();
     deposed.run_ok(Command::Feed(bulkhead_cell_index::feed::FeedCommand::RemoveConsumer {
         account: account(1),
-        consumer: follower,
+        consumer,
     }));
     assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(position)), expected);
 
-    store_unsent(
+    store_unsent_version(
         &mut serving,
         ("one", "k000"),
         &current_object(&deposed, bucket, "k000").expect("it was written"),
@@ -163,7 +161,7 @@ fn merge_keeps_version_order_and_locks_and_ignores_quota() {
     let attributes = VersionAttributes {
         has_legal_hold: true,
         tags: vec![("t".into(), "v".into())],
-        ..compliance_lock(START_TIME.plus(DAY))
+        ..compliance_locked_attributes(START_TIME.plus(DAY))
     };
 
     let [sole_version, older_version] = ["alone", "both"]
@@ -175,18 +173,18 @@ fn merge_keeps_version_order_and_locks_and_ignores_quota() {
     let settings = AccountSettingsRecord { bytes_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
     serving.run_ok(Command::PutSettings { account: account(1), settings });
 
-    let locked_copy =
+    let locked_unsent_version =
         Object { attributes: VersionAttributes { tags: Vec::new(), ..attributes.clone() }, ..unlocked_version.clone() };
-    let versions = [("alone", &sole_version), ("both", &older_version), ("weak", &locked_copy)];
-    for merge in versions.map(|(key, object)| store_unsent(&mut serving, ("one", key), object, None)) {
+    let versions = [("alone", &sole_version), ("both", &older_version), ("weak", &locked_unsent_version)];
+    for merge in versions.map(|(key, object)| store_unsent_version(&mut serving, ("one", key), object, None)) {
         serving.run_ok(merge.clone());
         serving.run_ok(merge);
-        audit::assert_consistent(&serving.store);
+        consistency::assert_consistent(&serving.store);
     }
 
     for (key, object) in versions {
         let stored_version =
-            history::find_version(&serving.store, bucket, key, ClientVersionId::Id(object.version().id))
+            version_lookup::find_version(&serving.store, bucket, key, ClientVersionId::Id(object.version().id))
                 .expect("in-memory read");
         let merged_object = stored_version.and_then(StoredVersion::into_object).expect("it was merged");
         assert_eq!(Object { layout: object.layout.clone(), ..merged_object }, *object);
@@ -194,7 +192,7 @@ fn merge_keeps_version_order_and_locks_and_ignores_quota() {
 
     assert_eq!(current_object(&serving, bucket, "both"), Some(newer_version));
     let totals = serving.view().account_totals(account(1)).expect("in-memory read");
-    assert_eq!((unsent_bucket(&serving), totals.bucket_count, totals.usage.objects), (None, 1, 4));
+    assert_eq!((hidden_bucket(&serving), totals.bucket_count, totals.usage.objects), (None, 1, 4));
 }
 
 #[test]
@@ -212,8 +210,8 @@ fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
     deposed.time = serving.time;
 
     let unsent_object = write(&mut deposed, deposed_bucket, "k", 2);
-    let worm_bucket = create_object_lock_bucket(&mut deposed, "worm", 1);
-    let versioned_object = write(&mut deposed, worm_bucket, "k", 2);
+    let object_lock_bucket = create_object_lock_bucket(&mut deposed, "worm", 1);
+    let versioned_object = write(&mut deposed, object_lock_bucket, "k", 2);
     serving.time = deposed.time;
     for (location, object, failed_over_at, rejection) in [
         (("one", "after"), &unsent_object, failed_over_at, Rejection::PreconditionFailed),
@@ -222,12 +220,12 @@ fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
         (("taken", "k"), &unsent_object, failed_over_at, Rejection::NoSuchBucket),
         (("deleted", "k"), &unsent_object, failed_over_at, Rejection::NoSuchBucket),
     ] {
-        let merge = store_unsent(&mut serving, location, object, failed_over_at);
+        let merge = store_unsent_version(&mut serving, location, object, failed_over_at);
         assert_eq!(serving.run_rejected(merge), rejection, "{location:?}");
     }
 
     for key in ["before", "absent"] {
-        let merge = store_unsent(&mut serving, ("one", key), &unsent_object, failed_over_at);
+        let merge = store_unsent_version(&mut serving, ("one", key), &unsent_object, failed_over_at);
         serving.run_ok(merge);
     }
 
@@ -236,13 +234,13 @@ fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
     assert_eq!(etags, [1, 2, 2].map(|etag_byte| Some(etag(etag_byte))));
 
     let bucket_state =
-        serving.view().bucket_state(unsent_bucket(&serving).expect("five are left")).expect("in-memory read");
+        serving.view().bucket_state(hidden_bucket(&serving).expect("five are left")).expect("in-memory read");
     assert_eq!(bucket_state.map(|state| state.usage.objects), Some(5));
-    audit::assert_consistent(&serving.store);
+    consistency::assert_consistent(&serving.store);
 }
 
 #[test]
-fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
+fn unsent_version_is_hidden_and_expires_after_30_days_unless_locked() {
     let mut deposed = TestIndex::new();
     let mut serving = TestIndex::new();
     let deposed_bucket = create_object_lock_bucket(&mut deposed, "one", 1);
@@ -251,19 +249,21 @@ fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
 
     let stored_at = serving.time;
     let legal_hold = VersionAttributes { has_legal_hold: true, ..VersionAttributes::default() };
-    let ids = [
+    let hidden_bucket_keys = [
         ("free", VersionAttributes::default()),
-        ("locked", compliance_lock(stored_at.plus(40 * DAY))),
+        ("locked", compliance_locked_attributes(stored_at.plus(40 * DAY))),
         ("held", legal_hold),
     ]
     .map(|(key, attributes)| {
-        match store_unsent(&mut serving, ("one", key), &Object { attributes, ..object.clone() }, None) {
-            Command::Replication(ReplicationCommand::MergeUnsent { unsent_key: id, .. }) => id,
-            other => panic!("expected MergeUnsent, got {other:?}"),
+        match store_unsent_version(&mut serving, ("one", key), &Object { attributes, ..object.clone() }, None) {
+            Command::Replication(ReplicationCommand::MergeUnsentWrite { unsent_key: hidden_bucket_key, .. }) => {
+                hidden_bucket_key
+            }
+            other => panic!("expected MergeUnsentWrite, got {other:?}"),
         }
     });
 
-    let bucket = unsent_bucket(&serving).expect("it was opened");
+    let bucket = hidden_bucket(&serving).expect("the hidden bucket exists");
     let name = serving.view().bucket_state(bucket).expect("in-memory read").expect("it exists").name;
     assert_eq!(serving.view().bucket(&name).expect("in-memory read"), None);
     assert_eq!(inventory::buckets(&serving.store, "", 10).expect("in-memory read"), []);
@@ -279,16 +279,19 @@ fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
                 .paused_rule_ids
                 .is_empty()
         );
-        serving.run_ok(Command::Restrict(
+        serving.run_ok(Command::Restriction(
             account(1),
-            RestrictionCommand::ConfirmPausedItems { bucket: bucket_name, restores_access: false },
+            RestrictionCommand::ConfirmPausedItems { bucket: bucket_name, restores_withdrawn_access: false },
         ));
     }
 
     let rules = serving.view().lifecycle(bucket).expect("in-memory read").expect("it has a rule");
-    let stored_object = current_object(&serving, bucket, &ids[0]).expect("it is kept");
-    let expiry =
-        rules.expiry(&FilterInput { key: &ids[0], len: 9, tags: &[] }, stored_object.modified_at, DayLength::default());
+    let stored_object = current_object(&serving, bucket, &hidden_bucket_keys[0]).expect("it is kept");
+    let expiry = rules.expiry(
+        &FilterInput { key: &hidden_bucket_keys[0], len: 9, tags: &[] },
+        stored_object.modified_at,
+        DayLength::default(),
+    );
     assert!(
         expiry
             .is_some_and(|(expires_at, _)| (stored_at.plus(30 * DAY)..=stored_at.plus(31 * DAY)).contains(&expires_at))
@@ -299,7 +302,7 @@ fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
     let locked = ExpirationOutcome::Locked;
     for (days, expected) in [(31, [freed, locked, locked]), (41, [already_deleted, freed, locked])] {
         serving.time = stored_at.plus(days * DAY);
-        let items = ids
+        let items = hidden_bucket_keys
             .iter()
             .map(|key| ExpirationTarget::Current { key: key.clone(), version: stored_object.version().id })
             .collect();

@@ -5,17 +5,23 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     keys,
     record::{BucketId, Layout, Usage},
-    testing::{MIB, TestIndex, abort_upload, audit, complete_upload, create_upload, upload_id, usage},
+    testing::{MIB, TestIndex, abort_upload, complete_upload, consistency, create_upload, upload_id, usage},
 };
 
-/// A bucket with an upload of three parts, the last one small.
+/// Returns an index and a bucket that has an upload of three parts, of which the last is small.
 fn upload_with_three_parts() -> (TestIndex, BucketId) {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(create_upload(bucket, "k", upload_id(1)));
     for (number, len) in [(1, 5 * MIB), (2, 6 * MIB), (3, 1)] {
-        let part =
-            test_index.build_put_part(bucket, "k", upload_id(1), number, u8::try_from(number).expect("small"), len);
+        let part = test_index.build_put_part(
+            bucket,
+            "k",
+            upload_id(1),
+            number,
+            u8::try_from(number).expect("the part number fits in a byte"),
+            len,
+        );
         test_index.run_ok(part);
     }
     (test_index, bucket)
@@ -36,16 +42,16 @@ fn parts_count_as_bytes_and_become_one_object() {
         &[(1, 1), (2, 2), (3, 3)],
     )));
     let CommandResponse::UploadCompleted { etag, len, parts, .. } = result else { panic!("not completed") };
-    assert_eq!((etag.parts, len, parts.len()), (Some(3), 11 * MIB + 1, 3));
+    assert_eq!((etag.part_count, len, parts.len()), (Some(3), 11 * MIB + 1, 3));
     assert_eq!(bucket_usage(&test_index, bucket), usage(11 * MIB + 1, 1));
 
     let object = test_index.view().object(bucket, "k").expect("in-memory read").expect("completed");
-    let Layout::Segments(segments) = object.layout else { panic!("parts are segments") };
+    let Layout::Segments(segments) = object.layout else { panic!("a completed upload is stored as segments") };
     assert_eq!(segments.iter().map(|segment| segment.len).collect::<Vec<_>>(), [5 * MIB, 6 * MIB, 1]);
     assert_eq!(object.headers.content_type.as_deref(), Some("text/plain"));
     assert!(test_index.store.is_empty(keys::parts::FAMILY) && test_index.store.is_empty(keys::uploads::FAMILY));
     assert!(test_index.store.is_empty(keys::garbage::FAMILY));
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -54,13 +60,13 @@ fn part_omitted_from_completion_is_released() {
     test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(1, 1), (3, 3)])));
     assert_eq!(bucket_usage(&test_index, bucket), usage(5 * MIB + 1, 1));
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn rejected_completion_leaves_upload_unchanged() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    let before = test_index.store.clone();
+    let store_before = test_index.store.clone();
     for (listed_parts, rejection) in [
         (&[(2, 2), (1, 1)][..], Rejection::InvalidPartOrder),
         (&[(1, 1), (1, 1)], Rejection::InvalidPartOrder),
@@ -70,7 +76,7 @@ fn rejected_completion_leaves_upload_unchanged() {
     ] {
         let command = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), listed_parts));
         assert_eq!(test_index.run_rejected(command), rejection, "{listed_parts:?}");
-        assert_eq!(test_index.store, before);
+        assert_eq!(test_index.store, store_before);
     }
 
     let unknown_upload = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(2), &[(1, 1)]));
@@ -96,7 +102,7 @@ fn reuploaded_part_replaces_previous_part() {
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
     let stale_completion = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(2, 2)]));
     assert_eq!(test_index.run_rejected(stale_completion), Rejection::InvalidPart { number: 2 });
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -105,11 +111,11 @@ fn completing_over_an_object_releases_it() {
     put_chunked(&mut test_index, bucket, "k", 1, 100);
     test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(1, 1)])));
     assert_eq!(bucket_usage(&test_index, bucket), usage(5 * MIB, 1));
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
-fn aborted_upload_leaves_only_garbage() {
+fn aborted_upload_releases_all_parts() {
     let (mut test_index, bucket) = upload_with_three_parts();
     assert_eq!(test_index.run_ok(abort_upload(bucket, "k", upload_id(1))), CommandResponse::Ok);
     assert_eq!(bucket_usage(&test_index, bucket), usage(0, 0));
@@ -117,7 +123,7 @@ fn aborted_upload_leaves_only_garbage() {
     assert_eq!(test_index.run_rejected(abort_upload(bucket, "k", upload_id(1))), Rejection::NoSuchUpload);
     let late_part = test_index.build_put_part(bucket, "k", upload_id(1), 1, 1, 5);
     assert_eq!(test_index.run_rejected(late_part), Rejection::NoSuchUpload);
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]

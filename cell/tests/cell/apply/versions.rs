@@ -6,15 +6,15 @@ use bulkhead_cell_index::{
         BucketChange, BucketModeConflict, CapacityDimension, Command, CommandResponse, DeleteObject, DeleteResult,
         EtagMatch, ExpirationOutcome, ExpirationTarget, ObjectChange, PutObject, Rejection, WriteCondition,
     },
-    history::StoredVersion,
     keys,
     lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
     list::{ListQuery, VersionsQuery},
     record::{AccountSettingsRecord, BucketId},
-    testing::{START_TIME, TestIndex, account, audit, delete_bucket, delete_objects, etag, usage},
+    testing::{START_TIME, TestIndex, account, consistency, delete_bucket, delete_objects, etag, usage},
     version::{
         ClientVersionId, DefaultRetention, Retention, RetentionMode, RetentionPeriod, VersionAttributes, VersionId,
     },
+    version_lookup::StoredVersion,
 };
 use bulkhead_model::Timestamp;
 
@@ -24,9 +24,14 @@ pub(super) fn set_versioning(bucket: BucketId, enabled: bool) -> Command {
     Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled } }
 }
 
-pub(super) fn delete_version(bucket: BucketId, key: &str, version: Option<ClientVersionId>, bypass: bool) -> Command {
+pub(super) fn delete_version(
+    bucket: BucketId,
+    key: &str,
+    version: Option<ClientVersionId>,
+    bypass_governance: bool,
+) -> Command {
     let object = DeleteObject { key: key.into(), version, ..DeleteObject::default() };
-    Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: bypass }
+    Command::DeleteObjects { bucket, objects: vec![object], bypass_governance }
 }
 
 /// Returns an index with a versioned bucket.
@@ -54,7 +59,7 @@ fn current_etag_byte(test_index: &TestIndex, bucket: BucketId, key: &str) -> Opt
     test_index.view().object(bucket, key).expect("in-memory read").map(|object| object.etag.md5[0])
 }
 
-fn read(test_index: &TestIndex, key: &str, version: Option<ClientVersionId>) -> Option<StoredVersion> {
+fn read_version(test_index: &TestIndex, key: &str, version: Option<ClientVersionId>) -> Option<StoredVersion> {
     let bucket = test_index.view().bucket("b").expect("in-memory read").expect("it exists");
     test_index.view().version(&bucket, key, version).expect("in-memory read")
 }
@@ -69,12 +74,12 @@ fn put_adds_version_and_delete_adds_removable_marker() {
     let first_version = put(&mut test_index, bucket, "k", 1).expect("an id");
     let second_version = put(&mut test_index, bucket, "k", 2).expect("an id");
     assert!(first_version < second_version);
-    assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Id(first_version)))), Some(1));
+    assert_eq!(etag_byte_of(read_version(&test_index, "k", Some(ClientVersionId::Id(first_version)))), Some(1));
 
     let marker = run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused");
     assert!(marker.is_delete_marker && current_etag_byte(&test_index, bucket, "k").is_none());
     assert!(
-        matches!(read(&test_index, "k", None), Some(StoredVersion::DeleteMarker(version)) if Some(version.client_version_id()) == marker.version)
+        matches!(read_version(&test_index, "k", None), Some(StoredVersion::DeleteMarker(version)) if Some(version.client_version_id()) == marker.version)
     );
 
     assert_eq!(
@@ -100,7 +105,7 @@ fn put_adds_version_and_delete_adds_removable_marker() {
     );
 
     test_index.run_ok(delete_bucket(bucket, "b"));
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -110,13 +115,13 @@ fn pre_versioning_object_is_readable_as_null_version() {
     assert_eq!(put(&mut test_index, bucket, "k", 1), None);
     test_index.run_ok(set_versioning(bucket, true));
     put(&mut test_index, bucket, "k", 2);
-    assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Null))), Some(1));
+    assert_eq!(etag_byte_of(read_version(&test_index, "k", Some(ClientVersionId::Null))), Some(1));
     assert!(run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Null), false)).is_ok());
     assert_eq!(
-        (read(&test_index, "k", Some(ClientVersionId::Null)), current_etag_byte(&test_index, bucket, "k")),
+        (read_version(&test_index, "k", Some(ClientVersionId::Null)), current_etag_byte(&test_index, bucket, "k")),
         (None, Some(2))
     );
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -129,20 +134,20 @@ fn suspended_bucket_keeps_one_null_version_per_key() {
         assert_eq!(put(&mut test_index, bucket, "k", second_etag_byte), None);
         test_index.run_ok(set_versioning(bucket, true));
         put(&mut test_index, bucket, "k", 9);
-        assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Null))), Some(second_etag_byte));
-        audit::assert_consistent(&test_index.store);
+        assert_eq!(etag_byte_of(read_version(&test_index, "k", Some(ClientVersionId::Null))), Some(second_etag_byte));
+        consistency::assert_consistent(&test_index.store);
     }
 
-    assert_eq!(etag_byte_of(read(&test_index, "k", first_version.map(ClientVersionId::Id))), Some(1));
+    assert_eq!(etag_byte_of(read_version(&test_index, "k", first_version.map(ClientVersionId::Id))), Some(1));
     test_index.run_ok(set_versioning(bucket, false));
     for _ in 0..2 {
         let marker = run_delete(&mut test_index, delete_objects(bucket, &["k"]));
         assert_eq!(marker, Ok(DeleteResult { version: Some(ClientVersionId::Null), is_delete_marker: true }));
     }
 
-    let versions = test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists").objects;
-    assert_eq!(versions, 4, "expected three regular versions and one null delete marker");
-    audit::assert_consistent(&test_index.store);
+    let version_count = test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists").objects;
+    assert_eq!(version_count, 4, "expected three regular versions and one null delete marker");
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -152,7 +157,7 @@ fn delete_of_absent_key_adds_marker_but_failed_condition_does_not() {
     assert!(marker.is_delete_marker && marker.version.is_some());
     put(&mut test_index, bucket, "k", 1);
 
-    let before = test_index.store.clone();
+    let store_before = test_index.store.clone();
     let if_match = Some(EtagMatch::OneOf(vec![etag(9)]));
     let condition = WriteCondition { if_match, if_none_match: None };
     let object = DeleteObject { key: "k".into(), condition: condition.clone(), ..DeleteObject::default() };
@@ -160,36 +165,37 @@ fn delete_of_absent_key_adds_marker_but_failed_condition_does_not() {
         run_delete(&mut test_index, Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: false });
     assert_eq!(result, Err(Rejection::PreconditionFailed));
 
-    let second_put = PutObject { condition, ..test_index.build_large_put(bucket, "k", 2, 100) };
+    let second_put = PutObject { condition, ..test_index.build_chunked_put(bucket, "k", 2, 100) };
     assert_eq!(test_index.run_rejected(Command::PutObject(second_put)), Rejection::PreconditionFailed);
-    assert_eq!(test_index.store, before, "a failed write changes nothing");
+    assert_eq!(test_index.store, store_before, "a failed write changes nothing");
 }
 
 #[test]
-fn write_in_closed_epoch_keeps_existing_null_version() {
+fn write_in_closed_upload_epoch_keeps_existing_null_version() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     test_index.run_ok(set_versioning(bucket, false));
     put(&mut test_index, bucket, "k", 1);
-    let late_put = test_index.build_large_put(bucket, "k", 2, 100);
-    test_index.open_new_epoch();
-    let before = test_index.store.clone();
+    let late_put = test_index.build_chunked_put(bucket, "k", 2, 100);
+    test_index.open_new_upload_epoch();
+    let store_before = test_index.store.clone();
     assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::UploadEpochClosed { .. }));
-    assert_eq!(test_index.store, before);
+    assert_eq!(test_index.store, store_before);
 }
 
 #[test]
 fn delete_conditions_apply_to_specified_version() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
-    let old = put(&mut test_index, bucket, "k", 1).map(ClientVersionId::Id);
+    let old_version = put(&mut test_index, bucket, "k", 1).map(ClientVersionId::Id);
     put(&mut test_index, bucket, "k", 2);
-    for (len, expected) in
-        [(2, Err(Rejection::PreconditionFailed)), (1, Ok(DeleteResult { version: old, is_delete_marker: false }))]
-    {
+    for (len, expected) in [
+        (2, Err(Rejection::PreconditionFailed)),
+        (1, Ok(DeleteResult { version: old_version, is_delete_marker: false })),
+    ] {
         let if_match = Some(EtagMatch::OneOf(vec![etag(1)]));
         let condition = WriteCondition { if_match, if_none_match: None };
         let object = DeleteObject {
             key: "k".into(),
-            version: old,
+            version: old_version,
             condition,
             if_match_modified_at: Some(test_index.time),
             if_match_size: Some(len),
@@ -219,7 +225,7 @@ fn one_command_deletes_all_versions_in_any_order() {
 }
 
 #[test]
-fn full_account_can_delete_but_not_add_markers_for_absent_keys() {
+fn account_at_quota_can_delete_but_not_add_markers_for_absent_keys() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     let settings = AccountSettingsRecord { objects_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
@@ -228,17 +234,22 @@ fn full_account_can_delete_but_not_add_markers_for_absent_keys() {
 
     let second_deletion = run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("the marker is there");
     assert!(second_deletion.is_delete_marker);
-    let account_full = Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Objects, used: 2, max: 1 };
-    assert_eq!(run_delete(&mut test_index, delete_objects(bucket, &["other"])), Err(account_full));
+    let quota_exceeded = Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Objects, used: 2, max: 1 };
+    assert_eq!(run_delete(&mut test_index, delete_objects(bucket, &["other"])), Err(quota_exceeded));
     assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(1, 2)));
 }
 
-fn enable_object_lock(bucket: BucketId, default: Option<DefaultRetention>) -> Command {
-    Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: default } }
+fn enable_object_lock(bucket: BucketId, default_retention: Option<DefaultRetention>) -> Command {
+    Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention } }
 }
 
-fn set_retention(bucket: BucketId, version: Option<VersionId>, retention: Option<Retention>, bypass: bool) -> Command {
-    let change = ObjectChange::Retention { retention, bypass_governance: bypass };
+fn set_retention(
+    bucket: BucketId,
+    version: Option<VersionId>,
+    retention: Option<Retention>,
+    bypass_governance: bool,
+) -> Command {
+    let change = ObjectChange::Retention { retention, bypass_governance };
     Command::ChangeObject { bucket, key: "k".into(), version: version.map(ClientVersionId::Id), change }
 }
 
@@ -254,12 +265,15 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
     let until = Timestamp(START_TIME.0 + DAY_MS);
     let locked = Err(Rejection::ObjectLocked { until: Some(until) });
     let version_id = version.map(ClientVersionId::Id);
-    assert!(run_delete(&mut test_index, delete_objects(bucket, &["k"])).is_ok(), "a marker hides it");
-    assert!(put(&mut test_index, bucket, "k", 2).is_some(), "a new version may be put above it");
+    assert!(
+        run_delete(&mut test_index, delete_objects(bucket, &["k"])).is_ok(),
+        "a lock must not prevent adding a delete marker"
+    );
+    assert!(put(&mut test_index, bucket, "k", 2).is_some(), "a lock must not prevent writing a newer version");
     assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, true)), locked);
     assert_eq!(
         test_index.run_rejected(set_versioning(bucket, false)),
-        Rejection::BucketModeConflict(BucketModeConflict::SuspendedUnderLock)
+        Rejection::BucketModeConflict(BucketModeConflict::SuspendVersioningWithObjectLock)
     );
 
     assert_eq!(
@@ -273,7 +287,7 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
     assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)), locked);
     test_index.time = until;
     assert!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)).is_ok());
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -286,9 +300,9 @@ fn locks_require_object_lock_which_requires_versioning() {
     );
 
     let attributes = VersionAttributes { has_legal_hold: true, ..VersionAttributes::default() };
-    let object = test_index.build_inline_put(bucket, "k", 1, 1);
+    let base_put = test_index.build_inline_put(bucket, "k", 1, 1);
     assert_eq!(
-        test_index.run_rejected(Command::PutObject(PutObject { attributes: attributes.clone(), ..object })),
+        test_index.run_rejected(Command::PutObject(PutObject { attributes: attributes.clone(), ..base_put })),
         Rejection::ObjectLockNotEnabled
     );
 
@@ -297,13 +311,13 @@ fn locks_require_object_lock_which_requires_versioning() {
     test_index.run_ok(set_versioning(bucket, true));
     test_index.run_ok(enable_object_lock(bucket, None));
 
-    let object = test_index.build_inline_put(bucket, "k", 2, 1);
-    let held_version = test_index.run_ok(Command::PutObject(PutObject { attributes, ..object })).split_version().1;
+    let base_put = test_index.build_inline_put(bucket, "k", 2, 1);
+    let held_version = test_index.run_ok(Command::PutObject(PutObject { attributes, ..base_put })).split_version().1;
     let result = run_delete(&mut test_index, delete_version(bucket, "k", held_version.map(ClientVersionId::Id), true));
     assert_eq!(result, Err(Rejection::ObjectLocked { until: None }));
 
-    let release = ObjectChange::LegalHold(false);
-    test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change: release });
+    let remove_legal_hold = ObjectChange::LegalHold(false);
+    test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change: remove_legal_hold });
     assert!(
         run_delete(&mut test_index, delete_version(bucket, "k", held_version.map(ClientVersionId::Id), false)).is_ok()
     );
@@ -312,7 +326,7 @@ fn locks_require_object_lock_which_requires_versioning() {
 #[test]
 fn tag_change_applies_to_specified_version() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
-    let old = put(&mut test_index, bucket, "k", 1);
+    let old_version = put(&mut test_index, bucket, "k", 1);
     put(&mut test_index, bucket, "k", 2);
 
     let set_tag = |version: Option<VersionId>, value: &str| {
@@ -320,23 +334,23 @@ fn tag_change_applies_to_specified_version() {
         Command::ChangeObject { bucket, key: "k".into(), version: version.map(ClientVersionId::Id), change }
     };
 
-    test_index.run_ok(set_tag(old, "old"));
+    test_index.run_ok(set_tag(old_version, "old"));
     test_index.run_ok(set_tag(None, "new"));
     let tag_value = |version: Option<VersionId>| {
-        let object = read(&test_index, "k", version.map(ClientVersionId::Id))
+        let object = read_version(&test_index, "k", version.map(ClientVersionId::Id))
             .and_then(StoredVersion::into_object)
             .expect("it exists");
         object.attributes.tags[0].1.clone()
     };
 
-    assert_eq!((tag_value(old), tag_value(None)), ("old".to_owned(), "new".to_owned()));
+    assert_eq!((tag_value(old_version), tag_value(None)), ("old".to_owned(), "new".to_owned()));
     assert_eq!(test_index.run_rejected(set_tag(Some(VersionId(5)), "x")), Rejection::NoSuchVersion);
     run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused");
     assert!(matches!(test_index.run_rejected(set_tag(None, "x")), Rejection::IsDeleteMarker { is_current: false, .. }));
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
-/// A rule that deletes current and noncurrent objects after a day.
+/// Returns a lifecycle rule that expires current and noncurrent versions after a day.
 fn one_day_rule(id: &str) -> LifecycleRule {
     LifecycleRule {
         id: id.into(),
@@ -344,7 +358,7 @@ fn one_day_rule(id: &str) -> LifecycleRule {
         filter: ObjectFilter::default(),
         expiration: Some(Expiration::Days(1)),
         noncurrent_expiration: Some(NoncurrentExpiration { days: 1, versions_to_keep: None }),
-        abort_uploads_days: None,
+        abort_uploads_after_days: None,
         transitions: Vec::new(),
     }
 }
@@ -353,7 +367,7 @@ fn put_lifecycle_rules(bucket: BucketId, count: usize) -> Command {
     let rule = |n: usize| one_day_rule(&n.to_string());
     let change = BucketChange::Lifecycle {
         rules: (0..count).map(rule).collect(),
-        transition_minimum: TransitionMinSize::AllClasses128K,
+        transition_min_size: TransitionMinSize::AllClasses128K,
     };
     Command::ChangeBucket { bucket, change }
 }
@@ -406,12 +420,14 @@ fn expiry_requires_matching_version_and_rule_revision() {
 
     let noncurrent = ExpirationTarget::Noncurrent { key: key.clone(), version };
     assert_eq!(expire(&mut test_index, bucket, 3, noncurrent), ExpirationOutcome::Applied { freed_bytes: 1 });
-    let Some(StoredVersion::DeleteMarker(marker)) = read(&test_index, "k", None) else { panic!("a marker is left") };
+    let Some(StoredVersion::DeleteMarker(marker)) = read_version(&test_index, "k", None) else {
+        panic!("a marker is left")
+    };
     let lone_marker = ExpirationTarget::DeleteMarker { key: key.clone(), version: marker.id };
     assert_eq!(expire(&mut test_index, bucket, 3, lone_marker.clone()), ExpirationOutcome::Applied { freed_bytes: 0 });
     assert_eq!(expire(&mut test_index, bucket, 3, lone_marker), ExpirationOutcome::ChangedConcurrently);
     assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(0, 0)));
-    audit::assert_consistent(&test_index.store);
+    consistency::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -426,7 +442,9 @@ fn locked_version_and_marker_that_hides_versions_do_not_expire() {
     let version = put(&mut test_index, bucket, "k", 1).expect("an id");
     run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused");
 
-    let Some(StoredVersion::DeleteMarker(marker)) = read(&test_index, "k", None) else { panic!("a marker hides it") };
+    let Some(StoredVersion::DeleteMarker(marker)) = read_version(&test_index, "k", None) else {
+        panic!("a marker hides it")
+    };
     let marker = ExpirationTarget::DeleteMarker { key: "k".into(), version: marker.id };
     assert_eq!(expire(&mut test_index, bucket, 1, marker), ExpirationOutcome::ChangedConcurrently);
 
@@ -435,18 +453,18 @@ fn locked_version_and_marker_that_hides_versions_do_not_expire() {
 }
 
 #[test]
-fn listing_returns_every_version_while_pages_are_deleted() {
+fn listing_returns_every_version_while_listed_versions_are_deleted() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     for etag_byte in 1..=7 {
         put(&mut test_index, bucket, "k", etag_byte);
     }
 
-    let mut marker = None;
+    let mut version_marker = None;
     let mut deletions = 0;
     loop {
         let query = VersionsQuery {
-            key_marker: marker.is_some().then_some("k"),
-            version_marker: marker,
+            key_marker: version_marker.is_some().then_some("k"),
+            version_marker,
             max_versions: 2,
             ..VersionsQuery::default()
         };
@@ -460,7 +478,7 @@ fn listing_returns_every_version_while_pages_are_deleted() {
         }
 
         let Some(next) = page.next_marker else { break };
-        marker = next.version.map(ClientVersionId::Id);
+        version_marker = next.version.map(ClientVersionId::Id);
     }
 
     assert_eq!(deletions, 7);
@@ -468,18 +486,18 @@ fn listing_returns_every_version_while_pages_are_deleted() {
 }
 
 #[test]
-fn rule_does_not_delete_object_that_no_longer_matches() {
+fn lifecycle_rule_does_not_delete_object_that_no_longer_matches() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     let tmp_tags = |value: &str| vec![("tmp".to_owned(), value.to_owned())];
     let filter = ObjectFilter { tags: tmp_tags("1"), ..ObjectFilter::default() };
     let rule = LifecycleRule { filter, ..one_day_rule("r") };
-    let change = BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::AllClasses128K };
+    let change = BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
 
-    let object = test_index.build_inline_put(bucket, "k", 1, 1);
+    let base_put = test_index.build_inline_put(bucket, "k", 1, 1);
     let attributes = VersionAttributes { tags: tmp_tags("1"), ..VersionAttributes::default() };
     let version =
-        test_index.run_ok(Command::PutObject(PutObject { attributes, ..object })).split_version().1.expect("an id");
+        test_index.run_ok(Command::PutObject(PutObject { attributes, ..base_put })).split_version().1.expect("an id");
     let change = ObjectChange::Tags(tmp_tags("0"));
     test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
 

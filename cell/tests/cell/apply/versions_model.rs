@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, ObjectChange},
     list::VersionsQuery,
     record::BucketId,
-    testing::{TestIndex, audit, delete_objects},
+    testing::{TestIndex, consistency, delete_objects},
     version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_model::Timestamp;
@@ -17,11 +17,11 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const KEYS: [&str; 3] = ["a", "a\u{0}", "b"];
-const LOCK_MS: u64 = 1_000;
+const RETENTION_MS: u64 = 1_000;
 
 #[derive(Debug, Clone)]
 enum Step {
-    Versioning {
+    SetVersioning {
         enabled: bool,
     },
     Put {
@@ -32,25 +32,25 @@ enum Step {
         key: usize,
     },
     /// Deletes the version at this index in the key's list, or a nonexistent version if the index is out of range.
-    DeleteObject {
+    DeleteVersion {
         key: usize,
         index: usize,
     },
-    Lock {
+    LockVersion {
         key: usize,
         index: usize,
     },
     Wait,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     let key = || 0..KEYS.len();
     prop_oneof![
-        2 => any::<bool>().prop_map(|enabled| Step::Versioning { enabled }),
+        2 => any::<bool>().prop_map(|enabled| Step::SetVersioning { enabled }),
         8 => (key(), 1..9_u8).prop_map(|(key, etag_byte)| Step::Put { key, etag_byte }),
         4 => key().prop_map(|key| Step::Delete { key }),
-        6 => (key(), 0..5_usize).prop_map(|(key, index)| Step::DeleteObject { key, index }),
-        2 => (key(), 0..5_usize).prop_map(|(key, index)| Step::Lock { key, index }),
+        6 => (key(), 0..5_usize).prop_map(|(key, index)| Step::DeleteVersion { key, index }),
+        2 => (key(), 0..5_usize).prop_map(|(key, index)| Step::LockVersion { key, index }),
         1 => Just(Step::Wait),
     ]
 }
@@ -58,7 +58,7 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Debug, Clone, PartialEq)]
 struct ModelVersion {
     version_id: ClientVersionId,
-    /// `None` is a delete marker.
+    /// `None` if this version is a delete marker.
     etag_byte: Option<u8>,
     locked_until_ms: u64,
 }
@@ -68,15 +68,15 @@ struct ModelVersion {
 struct Model {
     /// `None` if versioning was never enabled.
     versioning_enabled: Option<bool>,
-    has_lock: bool,
+    is_object_lock_enabled: bool,
     /// The versions of each key, newest first.
-    keys: BTreeMap<usize, Vec<ModelVersion>>,
+    versions_by_key: BTreeMap<usize, Vec<ModelVersion>>,
 }
 
 impl Model {
     /// Adds a version or delete marker as the newest entry. `version_id` is the id that the command returned.
-    fn add(&mut self, key: usize, version_id: ClientVersionId, etag_byte: Option<u8>) {
-        let versions = self.keys.entry(key).or_default();
+    fn add_version(&mut self, key: usize, version_id: ClientVersionId, etag_byte: Option<u8>) {
+        let versions = self.versions_by_key.entry(key).or_default();
         if self.versioning_enabled != Some(true) {
             versions.retain(|version| version.version_id != ClientVersionId::Null);
         }
@@ -84,7 +84,7 @@ impl Model {
     }
 
     fn version_id(&self, key: usize, index: usize) -> ClientVersionId {
-        let version = self.keys.get(&key).and_then(|versions| versions.get(index));
+        let version = self.versions_by_key.get(&key).and_then(|versions| versions.get(index));
         version.map_or(ClientVersionId::Id(bulkhead_cell_index::version::VersionId(index as u128)), |version| {
             version.version_id
         })
@@ -93,9 +93,9 @@ impl Model {
     /// Applies the step to both the model and the index, and compares the outcomes.
     fn apply_step(&mut self, test_index: &mut TestIndex, bucket: BucketId, step: &Step) -> Result<(), TestCaseError> {
         match *step {
-            Step::Versioning { enabled } => {
+            Step::SetVersioning { enabled } => {
                 let outcome = test_index.run(set_versioning(bucket, enabled));
-                prop_assert_eq!(outcome.is_ok(), enabled || !self.has_lock);
+                prop_assert_eq!(outcome.is_ok(), enabled || !self.is_object_lock_enabled);
                 if outcome.is_ok() {
                     self.versioning_enabled = Some(enabled);
                 }
@@ -103,23 +103,23 @@ impl Model {
             Step::Put { key, etag_byte } => {
                 let version = put_inline(test_index, bucket, KEYS[key], etag_byte, etag_byte.into()).split_version().1;
                 prop_assert_eq!(version.is_some(), self.versioning_enabled == Some(true));
-                self.add(key, version.map_or(ClientVersionId::Null, ClientVersionId::Id), Some(etag_byte));
+                self.add_version(key, version.map_or(ClientVersionId::Null, ClientVersionId::Id), Some(etag_byte));
             }
             Step::Delete { key } => match test_index.run_ok(delete_objects(bucket, &[KEYS[key]])) {
                 CommandResponse::ObjectsDeleted(_) => {
                     prop_assert_eq!(self.versioning_enabled, None);
-                    self.keys.remove(&key);
+                    self.versions_by_key.remove(&key);
                 }
                 CommandResponse::VersionsDeleted(outcomes) => {
                     let deleted = outcomes[0].clone().expect("markers are never refused");
-                    self.add(key, deleted.version.expect("a delete marker has a version id"), None);
+                    self.add_version(key, deleted.version.expect("a delete marker has a version id"), None);
                 }
                 other => panic!("{other:?}"),
             },
-            Step::DeleteObject { key, index } => {
+            Step::DeleteVersion { key, index } => {
                 let version_id = self.version_id(key, index);
                 let now = test_index.time.0;
-                let versions = self.keys.entry(key).or_default();
+                let versions = self.versions_by_key.entry(key).or_default();
                 let is_deletable =
                     versions.iter().all(|version| version.version_id != version_id || version.locked_until_ms <= now);
                 let result = test_index.run_ok(delete_version(bucket, KEYS[key], Some(version_id), false));
@@ -135,14 +135,14 @@ impl Model {
                     versions.retain(|version| version.version_id != version_id);
                 }
             }
-            Step::Lock { key, index } => self.lock(test_index, bucket, (key, index))?,
-            Step::Wait => test_index.time = Timestamp(test_index.time.0 + LOCK_MS / 2),
+            Step::LockVersion { key, index } => self.lock_version(test_index, bucket, (key, index))?,
+            Step::Wait => test_index.time = Timestamp(test_index.time.0 + RETENTION_MS / 2),
         }
 
         Ok(())
     }
 
-    fn lock(
+    fn lock_version(
         &mut self,
         test_index: &mut TestIndex,
         bucket: BucketId,
@@ -154,14 +154,14 @@ impl Model {
 
         test_index
             .run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: None } });
-        self.has_lock = true;
+        self.is_object_lock_enabled = true;
         let version_id = self.version_id(key, index);
-        let until = test_index.time.0 + LOCK_MS;
+        let until = test_index.time.0 + RETENTION_MS;
         let retention = Some(Retention { mode: RetentionMode::Compliance, until: Timestamp(until) });
         let change = ObjectChange::Retention { retention, bypass_governance: false };
         let command = Command::ChangeObject { bucket, key: KEYS[key].into(), version: Some(version_id), change };
         let model_version =
-            self.keys.entry(key).or_default().iter_mut().find(|version| version.version_id == version_id);
+            self.versions_by_key.entry(key).or_default().iter_mut().find(|version| version.version_id == version_id);
         let model_version = model_version.filter(|version| version.etag_byte.is_some());
         prop_assert_eq!(test_index.run(command).is_ok(), model_version.is_some());
         if let Some(model_version) = model_version {
@@ -193,11 +193,11 @@ impl Model {
                 entry.key.as_str(),
                 entry.version.client_version_id(),
                 entry.is_latest,
-                entry.head.as_ref().map(|head| head.etag.md5[0]),
+                entry.object_head.as_ref().map(|head| head.etag.md5[0]),
             )
         });
 
-        let expected = self.keys.iter().flat_map(|(key, versions)| {
+        let expected = self.versions_by_key.iter().flat_map(|(key, versions)| {
             versions
                 .iter()
                 .enumerate()
@@ -205,7 +205,7 @@ impl Model {
         });
 
         prop_assert_eq!(actual.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
-        for (key, versions) in &self.keys {
+        for (key, versions) in &self.versions_by_key {
             let object = test_index.view().object(bucket, KEYS[*key]).expect("in-memory read");
             let etag_byte = versions.first().and_then(|version| version.etag_byte);
             prop_assert_eq!(object.map(|object| object.etag.md5[0]), etag_byte, "{:?}", KEYS[*key]);
@@ -219,14 +219,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn versions_follow_the_rules_of_s3(steps in prop::collection::vec(step(), 1..40)) {
+    fn versions_follow_the_rules_of_s3(steps in prop::collection::vec(step_strategy(), 1..40)) {
         let mut test_index = TestIndex::new();
         let bucket = test_index.create_bucket("b", 1);
         let mut model = Model::default();
         for step in &steps {
             model.apply_step(&mut test_index, bucket, step)?;
             model.assert_matches(&test_index, bucket)?;
-            audit::assert_consistent(&test_index.store);
+            consistency::assert_consistent(&test_index.store);
         }
     }
 }

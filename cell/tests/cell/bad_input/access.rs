@@ -26,7 +26,7 @@ fn statement(effect: &str, action: &str, condition: &str) -> String {
     )
 }
 
-fn policy(statements: &[String]) -> TestRequest {
+fn put_policy_request(statements: &[String]) -> TestRequest {
     bucket_request("PUT", "?policy")
         .body(format!(r#"{{"Version":"2012-10-17","Statement":[{}]}}"#, statements.join(",")))
 }
@@ -44,10 +44,10 @@ pub async fn run_all(client: &Client) {
 
 /// A new bucket blocks public access and rejects a policy that allows it.
 async fn check_public_access_block(client: &Client) {
-    let public_policy = policy(&[statement("Allow", "s3:GetObject", "")]);
-    let block = expect_ok(client.send(bucket_request("GET", "?publicAccessBlock")).await);
-    assert_eq!(block.text().matches(">true<").count(), 4);
-    assert_error(&client.send(public_policy.clone()).await, 403, "AccessDenied");
+    let put_public_policy = put_policy_request(&[statement("Allow", "s3:GetObject", "")]);
+    let block_response = expect_ok(client.send(bucket_request("GET", "?publicAccessBlock")).await);
+    assert_eq!(block_response.text().matches(">true<").count(), 4);
+    assert_error(&client.send(put_public_policy.clone()).await, 403, "AccessDenied");
     assert_error(&client.send(bucket_request("GET", "?policy")).await, 404, "NoSuchBucketPolicy");
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
 
@@ -66,8 +66,8 @@ async fn check_public_access_block(client: &Client) {
         "OwnershipControlsNotFoundError",
     );
 
-    assert_eq!(client.send(public_policy.clone()).await.status, 204);
-    assert_eq!(client.send(bucket_request("GET", "?policy")).await.body, public_policy.body);
+    assert_eq!(client.send(put_public_policy.clone()).await.status, 204);
+    assert_eq!(client.send(bucket_request("GET", "?policy")).await.body, put_public_policy.body);
     assert_eq!(
         expect_ok(client.send(bucket_request("GET", "?policyStatus")).await).element_text("IsPublic").as_deref(),
         Some("true")
@@ -90,10 +90,15 @@ async fn check_anonymous_access(client: &Client) {
     assert_error(&send_anonymous(client, "GET", "/page?versionId=null", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "GET", "/page?response-expires=x", "").await, 400, "InvalidRequest");
 
-    // A caller who may not list the bucket gets 403 for a missing object.
+    // A caller who is not allowed to list the bucket gets 403 for a missing object.
     assert_error(&send_anonymous(client, "GET", "/other", "").await, 403, "AccessDenied");
     expect_ok(
-        client.send(policy(&[statement("Allow", "s3:GetObject", ""), statement("Allow", "s3:ListBucket", "")])).await,
+        client
+            .send(put_policy_request(&[
+                statement("Allow", "s3:GetObject", ""),
+                statement("Allow", "s3:ListBucket", ""),
+            ]))
+            .await,
     );
     assert_error(&send_anonymous(client, "GET", "/other", "").await, 404, "NoSuchKey");
 
@@ -104,7 +109,7 @@ async fn check_anonymous_access(client: &Client) {
     expect_ok(client.send(bucket_request("GET", "/page")).await);
 
     // Only the owner can read or delete the policy.
-    expect_ok(client.send(policy(&[statement("Allow", "s3:*", "")])).await);
+    expect_ok(client.send(put_policy_request(&[statement("Allow", "s3:*", "")])).await);
     expect_ok(send_anonymous(client, "GET", "?list-type=2", "").await);
     assert_error(&send_anonymous(client, "GET", "?policy", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "DELETE", "?policy", "").await, 403, "AccessDenied");
@@ -114,7 +119,7 @@ async fn check_anonymous_access(client: &Client) {
 async fn check_acls(client: &Client) {
     let with_public_acl = |request: TestRequest| request.header("x-amz-acl", "public-read");
     let put = bucket_request("PUT", "/listed").body("hello");
-    let private_acl = bucket_request("PUT", "/page?acl").header("x-amz-acl", "private");
+    let put_private_acl = bucket_request("PUT", "/page?acl").header("x-amz-acl", "private");
     assert_eq!(client.send(bucket_request("DELETE", "?policy")).await.status, 204);
     assert_error(&client.send(with_public_acl(put.clone())).await, 400, "AccessControlListNotSupported");
 
@@ -130,7 +135,7 @@ async fn check_acls(client: &Client) {
         "InvalidBucketAclWithObjectOwnership",
     );
 
-    expect_ok(client.send(private_acl.clone()).await);
+    expect_ok(client.send(put_private_acl.clone()).await);
 
     let put_ownership = |ownership: &str| {
         let rule = format!("<Rule><ObjectOwnership>{ownership}</ObjectOwnership></Rule>");
@@ -155,23 +160,23 @@ async fn check_acls(client: &Client) {
     let put_acl = bucket_request("PUT", "/page?acl").body(acl_response.body.clone());
     expect_ok(client.send(put_acl).await);
     expect_ok(send_anonymous(client, "GET", "/page", "").await);
-    expect_ok(client.send(private_acl).await);
+    expect_ok(client.send(put_private_acl).await);
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
 
-    let put_block = |name: &str| {
+    let put_public_access_block = |name: &str| {
         let inner = format!("<{name}>true</{name}>");
         bucket_request("PUT", "?publicAccessBlock")
             .body(format!("<PublicAccessBlockConfiguration>{inner}</PublicAccessBlockConfiguration>"))
     };
 
-    expect_ok(client.send(put_block("IgnorePublicAcls")).await);
+    expect_ok(client.send(put_public_access_block("IgnorePublicAcls")).await);
     assert_error(&send_anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
-    expect_ok(client.send(put_block("BlockPublicAcls")).await);
+    expect_ok(client.send(put_public_access_block("BlockPublicAcls")).await);
     expect_ok(send_anonymous(client, "GET", "/listed", "").await);
     assert_error(&client.send(with_public_acl(put)).await, 403, "AccessDenied");
     assert_eq!(client.send(bucket_request("DELETE", "?publicAccessBlock")).await.status, 204);
 
-    // When ACLs are disabled, objects keep their ACLs but they have no effect.
+    // When ACLs are disabled, objects keep their ACLs, but the ACLs have no effect.
     expect_ok(client.send(bucket_request("PUT", "?acl").header("x-amz-acl", "private")).await);
     expect_ok(client.send(put_ownership("BucketOwnerEnforced")).await);
     assert_error(&send_anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
@@ -181,7 +186,7 @@ async fn check_acls(client: &Client) {
 async fn check_deny_conditions(client: &Client) {
     let other_address_condition = r#","Condition":{"NotIpAddress":{"aws:SourceIp":"192.0.2.0/24"}}"#;
     let statements = [statement("Allow", "s3:GetObject", ""), statement("Deny", "s3:*", other_address_condition)];
-    expect_ok(client.send(policy(&statements)).await);
+    expect_ok(client.send(put_policy_request(&statements)).await);
 
     let client_header = |address: &str| format!("x-bulkhead-client: {address}\r\n");
     expect_ok(send_anonymous(client, "GET", "/page", &client_header("192.0.2.7")).await);
@@ -193,15 +198,19 @@ async fn check_deny_conditions(client: &Client) {
     assert!(message.contains("s3:GetObject") && message.contains("explicit deny"), "{message}");
     assert_eq!(client.send(bucket_request("DELETE", "?policy")).await.status, 204);
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
-    assert_error(&client.send(policy(&[statement("Allow", "s3:Fly", "")])).await, 400, "MalformedPolicy");
+    assert_error(&client.send(put_policy_request(&[statement("Allow", "s3:Fly", "")])).await, 400, "MalformedPolicy");
 }
 
 /// Responses to an allowed origin carry CORS headers, even error responses. Responses to other origins do not.
 async fn check_cors(client: &Client) {
-    let preflight = |origin: &str| {
+    let preflight_headers = |origin: &str| {
         format!("origin: {origin}\r\naccess-control-request-method: PUT\r\naccess-control-request-headers: x-a\r\n")
     };
-    assert_error(&send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await, 403, "AccessForbidden");
+    assert_error(
+        &send_anonymous(client, "OPTIONS", "/page", &preflight_headers(ALLOWED_ORIGIN)).await,
+        403,
+        "AccessForbidden",
+    );
     assert_error(&client.send(bucket_request("GET", "?cors")).await, 404, "NoSuchCORSConfiguration");
 
     let rules = format!(
@@ -210,17 +219,18 @@ async fn check_cors(client: &Client) {
     );
 
     expect_ok(client.send(bucket_request("PUT", "?cors").body(rules)).await);
-    let preflight_response = expect_ok(send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await);
+    let preflight_response =
+        expect_ok(send_anonymous(client, "OPTIONS", "/page", &preflight_headers(ALLOWED_ORIGIN)).await);
     assert_eq!(preflight_response.header("access-control-allow-origin"), Some(ALLOWED_ORIGIN));
     assert_eq!(preflight_response.header("access-control-allow-headers"), Some("x-a"));
     assert_error(
-        &send_anonymous(client, "OPTIONS", "/page", &preflight("https://other.example")).await,
+        &send_anonymous(client, "OPTIONS", "/page", &preflight_headers("https://other.example")).await,
         403,
         "AccessForbidden",
     );
 
-    let page = expect_ok(client.send(bucket_request("GET", "/page").header("origin", ALLOWED_ORIGIN)).await);
-    assert_eq!(page.header("access-control-expose-headers"), Some("ETag"));
+    let page_response = expect_ok(client.send(bucket_request("GET", "/page").header("origin", ALLOWED_ORIGIN)).await);
+    assert_eq!(page_response.header("access-control-expose-headers"), Some("ETag"));
     let rejected_response = send_anonymous(client, "GET", "/page", &format!("origin: {ALLOWED_ORIGIN}\r\n")).await;
     assert_eq!(
         (rejected_response.status, rejected_response.header("access-control-allow-origin")),
@@ -235,16 +245,20 @@ async fn check_cors(client: &Client) {
     );
 
     assert_eq!(client.send(bucket_request("DELETE", "?cors")).await.status, 204);
-    assert_error(&send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await, 403, "AccessForbidden");
+    assert_error(
+        &send_anonymous(client, "OPTIONS", "/page", &preflight_headers(ALLOWED_ORIGIN)).await,
+        403,
+        "AccessForbidden",
+    );
 }
 
 /// A POST form upload succeeds only if its signed policy allows it.
 async fn check_form_uploads(client: &Client) {
-    let post = async |policy: &str, fields: &[(&str, &str)], file: &str| {
-        let policy = |signing_conditions: &str| {
-            format!(r#"{{"expiration": "2100-01-01T00:00:00Z", "conditions": [{signing_conditions}, {policy}]}}"#)
+    let post = async |conditions: &str, fields: &[(&str, &str)], file: &str| {
+        let build_policy = |signing_conditions: &str| {
+            format!(r#"{{"expiration": "2100-01-01T00:00:00Z", "conditions": [{signing_conditions}, {conditions}]}}"#)
         };
-        let signature_fields = client.sign_form(policy);
+        let signature_fields = client.sign_form(build_policy);
         let fields = signature_fields.iter().map(|(name, value)| (*name, value.as_str())).chain(fields.iter().copied());
         let part = |(name, value)| format!("--b\r\ncontent-disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n");
         let fields: String = fields.map(part).collect();
@@ -252,14 +266,14 @@ async fn check_form_uploads(client: &Client) {
             "--b\r\ncontent-disposition: form-data; name=\"file\"; filename=\"a b.txt\"\r\n\r\n{file}\r\n--b--\r\n"
         );
         let body = [fields, file].concat();
-        let head =
+        let headers_and_body =
             format!("content-type: multipart/form-data; boundary=b\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        send_anonymous(client, "POST", "", &head).await
+        send_anonymous(client, "POST", "", &headers_and_body).await
     };
 
-    let policy = r#"{"bucket": "open"}, ["starts-with", "$key", "up/"], ["starts-with", "$Content-Type", "text/"], ["content-length-range", 1, 5]"#;
+    let conditions = r#"{"bucket": "open"}, ["starts-with", "$key", "up/"], ["starts-with", "$Content-Type", "text/"], ["content-length-range", 1, 5]"#;
     let fields = [("key", "up/${filename}"), ("Content-Type", "text/plain")];
-    let upload_response = post(policy, &fields, "hello").await;
+    let upload_response = post(conditions, &fields, "hello").await;
     assert_eq!(
         (upload_response.status, upload_response.header("location")),
         (204, Some("http://x/open/up/a%20b.txt")),
@@ -272,15 +286,15 @@ async fn check_form_uploads(client: &Client) {
         (Some("text/plain"), &b"hello"[..])
     );
 
-    assert_error(&post(policy, &fields, "hello!").await, 400, "EntityTooLarge");
-    assert_error(&post(policy, &fields, "").await, 400, "EntityTooSmall");
-    assert_error(&post(policy, &[("key", "other"), fields[1]], "hello").await, 403, "AccessDenied");
-    assert_error(&post(policy, &[fields[0], fields[1], ("x-amz-meta-a", "b")], "hello").await, 403, "AccessDenied");
+    assert_error(&post(conditions, &fields, "hello!").await, 400, "EntityTooLarge");
+    assert_error(&post(conditions, &fields, "").await, 400, "EntityTooSmall");
+    assert_error(&post(conditions, &[("key", "other"), fields[1]], "hello").await, 403, "AccessDenied");
+    assert_error(&post(conditions, &[fields[0], fields[1], ("x-amz-meta-a", "b")], "hello").await, 403, "AccessDenied");
 
-    let redirect_policy =
+    let redirect_conditions =
         r#"{"bucket": "open"}, {"key": "up/x"}, ["eq", "$success_action_redirect", "https://app.example/done"]"#;
     let fields = [("key", "up/x"), ("success_action_redirect", "https://app.example/done")];
-    let redirect_response = post(redirect_policy, &fields, "hello").await;
+    let redirect_response = post(redirect_conditions, &fields, "hello").await;
     assert_eq!(
         (redirect_response.status, redirect_response.header("location")),
         (303, Some("https://app.example/done?bucket=open&key=up%2Fx&etag=%225d41402abc4b2a76b9719d911017c592%22"))

@@ -14,7 +14,7 @@ use tokio::{
 #[derive(Clone)]
 pub struct TestRequest {
     pub method: &'static str,
-    /// Path and query, encoded.
+    /// The percent-encoded path and query.
     pub target: String,
     pub headers: Vec<(&'static str, String)>,
     pub body: Vec<u8>,
@@ -43,7 +43,6 @@ impl TestRequest {
     }
 }
 
-/// A response.
 #[derive(Debug)]
 pub struct TestResponse {
     pub status: u16,
@@ -68,7 +67,7 @@ impl TestResponse {
         rest.split_once('<').map(|(text, _)| text.to_owned())
     }
 
-    /// Status and S3 error code.
+    /// Returns the HTTP status and the S3 error code.
     pub fn status_and_code(&self) -> (u16, String) {
         (self.status, self.element_text("Code").unwrap_or_default())
     }
@@ -76,7 +75,8 @@ impl TestResponse {
     /// Parses a response, and skips a `100 Continue` before it.
     pub fn parse(bytes: &[u8]) -> Self {
         let head_end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
-        let head_end = head_end.unwrap_or_else(|| panic!("no answer but {:?}", String::from_utf8_lossy(bytes)));
+        let head_end = head_end
+            .unwrap_or_else(|| panic!("the response has no complete HTTP head: {:?}", String::from_utf8_lossy(bytes)));
         let head = String::from_utf8_lossy(&bytes[..head_end]).into_owned();
         if head.starts_with("HTTP/1.1 100") {
             return Self::parse(&bytes[head_end + 4..]);
@@ -101,7 +101,7 @@ pub struct Client {
     pub address: SocketAddr,
     pub access_key: String,
     pub secret: String,
-    /// The offset of this client's clock from the true time.
+    /// How far this client's clock is ahead of the true time.
     pub clock_skew: Duration,
     /// The service that requests are signed for.
     pub signing_service: &'static str,
@@ -116,7 +116,7 @@ impl Client {
 
     /// Sends bytes and reads until the connection closes.
     pub async fn send_raw(&self, bytes: &[u8]) -> TestResponse {
-        exchange(self.address, bytes).await
+        send_and_read_response(self.address, bytes).await
     }
 
     /// Opens a connection for several requests.
@@ -128,7 +128,7 @@ impl Client {
     pub async fn send_raw_and_half_close(&self, bytes: &[u8]) -> Option<TestResponse> {
         let mut stream = TcpStream::connect(self.address).await.expect("the node listens");
         stream.write_all(bytes).await.expect("the node reads");
-        stream.shutdown().await.expect("half a connection can be closed");
+        stream.shutdown().await.expect("the sending half can be closed");
         let mut response_bytes = Vec::new();
         let _ = stream.read_to_end(&mut response_bytes).await;
         (!response_bytes.is_empty()).then(|| TestResponse::parse(&response_bytes))
@@ -189,9 +189,9 @@ impl Client {
         format!("{path}?{query}&X-Amz-Signature={}", key.sign_request(&request))
     }
 
-    /// Returns the form fields that sign a POST policy. `policy` receives the conditions that these fields require and
-    /// returns the policy document.
-    pub fn sign_form(&self, policy: impl FnOnce(&str) -> String) -> Vec<(&'static str, String)> {
+    /// Returns the form fields that sign a POST policy. `build_policy` receives the conditions that these fields
+    /// require and returns the policy document.
+    pub fn sign_form(&self, build_policy: impl FnOnce(&str) -> String) -> Vec<(&'static str, String)> {
         use base64::{Engine as _, engine::general_purpose::STANDARD};
         let key = self.signing_key();
         let date = key.date.clone();
@@ -199,7 +199,7 @@ impl Client {
         let signing_conditions = format!(
             r#"{{"x-amz-algorithm": "AWS4-HMAC-SHA256"}}, {{"x-amz-credential": "{credential}"}}, {{"x-amz-date": "{date}"}}"#
         );
-        let policy = STANDARD.encode(policy(&signing_conditions));
+        let policy = STANDARD.encode(build_policy(&signing_conditions));
         let signature = key.sign_text(&policy);
         let algorithm = "AWS4-HMAC-SHA256".to_owned();
 
@@ -214,7 +214,7 @@ impl Client {
 }
 
 /// Sends bytes and reads until the connection closes.
-pub async fn exchange(address: SocketAddr, bytes: &[u8]) -> TestResponse {
+pub async fn send_and_read_response(address: SocketAddr, bytes: &[u8]) -> TestResponse {
     let mut stream = TcpStream::connect(address).await.expect("the node listens");
     // A node may respond and close the connection before it has read the whole request.
     let _ = stream.write_all(bytes).await;
@@ -233,11 +233,11 @@ impl Connection {
     /// Signs and sends a request, and reads its response.
     pub async fn send(&mut self, request: TestRequest) -> TestResponse {
         let head = self.client.signed_head(&request, request.body.len()).replace("connection: close\r\n", "");
-        let is_head = request.method == "HEAD";
+        let is_head_request = request.method == "HEAD";
         self.stream.write_all(&[head.as_bytes(), &request.body].concat()).await.expect("the connection is open");
 
         let mut response_bytes = Vec::new();
-        while !is_complete_response(&response_bytes, is_head) {
+        while !is_complete_response(&response_bytes, is_head_request) {
             let bytes_read = self.stream.read_buf(&mut response_bytes).await.expect("the connection is open");
             assert!(bytes_read > 0, "the connection was closed after {:?}", String::from_utf8_lossy(&response_bytes));
         }
@@ -246,11 +246,11 @@ impl Connection {
 }
 
 /// Returns whether `bytes` contains a response head and the whole body that it declares.
-fn is_complete_response(bytes: &[u8], is_head: bool) -> bool {
+fn is_complete_response(bytes: &[u8], is_head_request: bool) -> bool {
     let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return false };
     let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-    is_head || bytes.len() >= end + 4 + length.unwrap_or(0)
+    is_head_request || bytes.len() >= end + 4 + length.unwrap_or(0)
 }
 
 fn canonical_query(query: &str) -> String {

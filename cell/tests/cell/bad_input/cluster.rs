@@ -1,6 +1,6 @@
 //! A cell of three nodes on loopback with one account, and a fake control plane for bucket names.
 
-use super::client::{Client, TestResponse, exchange};
+use super::client::{Client, TestResponse, send_and_read_response};
 use axum::{Json, Router, routing::post};
 use bulkhead_cell::{
     config::{Config, ConfigFile},
@@ -9,7 +9,7 @@ use bulkhead_cell::{
 use bulkhead_model::{
     AccountId, AccountLimits, Blueprint, NodeId,
     api::{
-        cell::{FormRaftGroup, Member, PutAccount, PutKey, PutLimits, PutSettings},
+        cell::{FormRaftGroup, Member, PlaintextSecretKey, PutAccount, PutLimits, PutSettings},
         control_plane::ClaimResponse,
     },
 };
@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A running cell. Its nodes stop when the process ends.
 pub struct Cluster {
     pub env: Env,
-    pub s3: Vec<SocketAddr>,
+    pub s3_addresses: Vec<SocketAddr>,
     admin: AdminClient,
     nodes: Vec<(AdminClient, Node)>,
     _data_dir: TempDir,
@@ -53,13 +53,13 @@ impl Cluster {
         let configs: Vec<Config> = ["az-a", "az-b", "az-c"]
             .into_iter()
             .enumerate()
-            .map(|(index, az)| config(data_dir.path(), index as u64 + 1, az, control_plane))
+            .map(|(index, az)| node_config(data_dir.path(), index as u64 + 1, az, control_plane))
             .collect();
 
         let mut nodes = Vec::new();
         for config in &configs {
             // Each node has its own environment, so that it can be stopped alone.
-            let result = Node::start(config.clone(), Env::system(), Metrics::detached()).await;
+            let result = Node::start(config.clone(), Env::system(), Metrics::without_global_recorder()).await;
             let node = result.unwrap_or_else(|error| panic!("node {}: {error}", config.file.node));
             nodes.push((AdminClient { env: env.clone(), address: config.file.admin }, node));
         }
@@ -76,8 +76,8 @@ impl Cluster {
             admin.call_until_ok("GET", "/readyz", &()).await;
         }
 
-        let s3 = configs.iter().map(|config| config.file.s3).collect();
-        let cluster = Self { env, s3, admin, nodes, _data_dir: data_dir };
+        let s3_addresses = configs.iter().map(|config| config.file.s3).collect();
+        let cluster = Self { env, s3_addresses, admin, nodes, _data_dir: data_dir };
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         cluster.put_account(account).await;
         cluster.client_with_new_key(account, ACCESS_KEY).await;
@@ -86,22 +86,22 @@ impl Cluster {
 
     /// Creates an account without keys.
     pub async fn put_account(&self, account: AccountId) {
-        let record = PutAccount {
+        let request = PutAccount {
             display_name: "tester".to_owned(),
             email: "tester@example.com".to_owned(),
             epoch: Default::default(),
         };
-        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}"), &record).await;
+        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}"), &request).await;
     }
 
     /// Creates an access key of an account, and returns a client that uses it.
     pub async fn client_with_new_key(&self, account: AccountId, key: &str) -> Client {
-        let secret = PutKey { secret_access_key: SECRET.to_owned() };
+        let secret = PlaintextSecretKey { secret_access_key: SECRET.to_owned() };
         self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/keys/{key}"), &secret).await;
         Client { access_key: key.to_owned(), ..self.client(0) }
     }
 
-    /// Sets quota, suspension and disabled keys of an account.
+    /// Sets an account's quota, whether it is suspended, and which of its access keys are disabled.
     pub async fn put_settings(&self, account: AccountId, settings: &PutSettings) {
         self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/settings"), settings).await;
     }
@@ -124,18 +124,18 @@ impl Cluster {
         }
     }
 
-    /// Sets the account's limits.
+    /// Sets the limits of the account that [`Self::start`] created.
     pub async fn put_limits(&self, limits: AccountLimits, version: u64) {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let path = format!("/admin/v1/accounts/{account}/limits");
         self.admin.call_until_ok("PUT", &path, &PutLimits { limits, version }).await;
     }
 
-    /// A client of one of the nodes, with the account's key.
+    /// Returns a client of one of the nodes, with the key of the account that [`Self::start`] created.
     pub fn client(&self, node_index: usize) -> Client {
         Client {
             env: self.env.clone(),
-            address: self.s3[node_index],
+            address: self.s3_addresses[node_index],
             access_key: ACCESS_KEY.to_owned(),
             secret: SECRET.to_owned(),
             clock_skew: time::Duration::ZERO,
@@ -144,13 +144,13 @@ impl Cluster {
     }
 }
 
-fn token() -> Token {
+fn test_token() -> Token {
     Token::new(&"t".repeat(32)).expect("long enough")
 }
 
 /// Reserves a loopback address for a node. The socket stays bound, without listening, until the process exits. If it
 /// were closed, the kernel could give the port to another socket before the node binds it.
-fn free_address() -> SocketAddr {
+fn reserve_address() -> SocketAddr {
     static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_reuseaddr(true).expect("the node may listen on the same port");
@@ -161,16 +161,16 @@ fn free_address() -> SocketAddr {
 }
 
 /// Returns the configuration of a node that stores its data under `data_dir` and listens on loopback.
-pub fn config(data_dir: &Path, node: u64, az: &str, control_plane: SocketAddr) -> Config {
+pub fn node_config(data_dir: &Path, node: u64, az: &str, control_plane: SocketAddr) -> Config {
     let unused_path = std::path::PathBuf::new;
     let file = ConfigFile {
         cell: "c1".parse().expect("a cell id"),
         node: NodeId(node),
         az: az.parse().expect("an AZ"),
         data: data_dir.join(node.to_string()),
-        s3: free_address(),
-        admin: free_address(),
-        peer: free_address(),
+        s3: reserve_address(),
+        admin: reserve_address(),
+        peer: reserve_address(),
         blueprint: unused_path(),
         admin_token_file: unused_path(),
         peer_token_file: unused_path(),
@@ -193,10 +193,10 @@ pub fn config(data_dir: &Path, node: u64, az: &str, control_plane: SocketAddr) -
     Config {
         file,
         blueprint,
-        admin_token: token(),
-        peer_token: token(),
+        admin_token: test_token(),
+        peer_token: test_token(),
         endpoint_error: None,
-        control_plane_token: token(),
+        control_plane_token: test_token(),
         cell_key: [7; 32],
     }
 }
@@ -241,6 +241,6 @@ impl AdminClient {
             "t".repeat(32),
             body.len()
         );
-        exchange(self.address, &[head.as_bytes(), body.as_bytes()].concat()).await
+        send_and_read_response(self.address, &[head.as_bytes(), body.as_bytes()].concat()).await
     }
 }

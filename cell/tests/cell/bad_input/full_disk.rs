@@ -1,9 +1,9 @@
 //! Tests that a node restarts on a completely full disk. The disk is a loop device on a file, which only root can
 //! mount.
 
-use super::cluster::config;
+use super::cluster::node_config;
 use bulkhead_cell::node::Node;
-use bulkhead_cell_limits::{DISK_RESERVE_BYTES, STARTUP_RESERVE_AMPLE_BYTES};
+use bulkhead_cell_limits::{DISK_RESERVE_BYTES, STARTUP_RESERVE_SCALING_FREE_BYTES};
 use bulkhead_service::{Env, telemetry::Metrics};
 use rustix::{
     fs::{FallocateFlags, fallocate},
@@ -18,9 +18,9 @@ use std::{
 };
 
 /// A mounted disk. Dropping it unmounts it.
-struct Disk(PathBuf);
+struct LoopDisk(PathBuf);
 
-impl Disk {
+impl LoopDisk {
     fn mount(dir: &Path, bytes: u64) -> Option<Self> {
         let image = dir.join("image");
         let mount_point = dir.join("disk");
@@ -61,7 +61,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         let umount_status = Command::new("umount").arg("--lazy").arg(&self.0).status();
         if !umount_status.is_ok_and(|status| status.success()) {
@@ -76,16 +76,16 @@ async fn node_restarts_on_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_scaled_startup_reserve_restarts_on_full_disk() {
-    restart_on_full_disk(2 * STARTUP_RESERVE_AMPLE_BYTES).await;
+async fn node_restarts_on_large_full_disk() {
+    restart_on_full_disk(2 * STARTUP_RESERVE_SCALING_FREE_BYTES).await;
 }
 
 async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let unreachable_control_plane = ([127, 0, 0, 1], 9).into();
-    let mut config = config(dir.path(), 1, "az-a", unreachable_control_plane);
+    let mut config = node_config(dir.path(), 1, "az-a", unreachable_control_plane);
     let bytes = DISK_RESERVE_BYTES + config.blueprint.sizes.extent_bytes + bytes_beyond_reserve;
-    let Some(disk) = Disk::mount(dir.path(), bytes) else {
+    let Some(disk) = LoopDisk::mount(dir.path(), bytes) else {
         // Write to stderr directly, because the test harness would capture and hide `eprintln!`.
         let skip_message = "SKIPPED: a disk can be mounted by root only, with mkfs.ext4 and loop devices\n";
         std::io::Write::write_all(&mut std::io::stderr(), skip_message.as_bytes()).expect("writable");
@@ -95,7 +95,7 @@ async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
     config.file.data = disk.0.join("data");
     for attempt in 1..=3 {
         let env = Env::system();
-        let result = Node::start(config.clone(), env, Metrics::detached()).await;
+        let result = Node::start(config.clone(), env, Metrics::without_global_recorder()).await;
         let node = result.unwrap_or_else(|error| panic!("start {attempt} failed: {error:?}"));
         if attempt == 1 {
             let reserve_file = config.file.data.join("start-room");
@@ -103,7 +103,7 @@ async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
         }
 
         node.stop(Duration::from_secs(10)).await;
-        // Unlike the exit of a process, stopping a node closes its stores in the background.
+        // A stopped node closes its stores in the background, so they may still be open.
         wait_until("the stores are closed", || !disk.has_open_store()).await;
         if attempt == 1 {
             disk.fill();

@@ -6,7 +6,7 @@ use super::{
 };
 
 const ALLOW_ALL_POLICY: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"*","Resource":"*"}}"#;
-const ROLE: (&str, &str) = ("RoleName", "deployer");
+const ROLE_NAME_PARAMETER: (&str, &str) = ("RoleName", "deployer");
 
 pub async fn run_all(root: &Client) {
     expect_ok(call_iam(root, "CreateUser", &[("UserName", "admin"), ("Tags", "")]).await);
@@ -42,7 +42,7 @@ async fn check_roles(admin: &Client, root: &Client) {
     let trust_policy = format!(
         r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"{account}"}},"Action":["sts:AssumeRole","sts:TagSession"]}}}}"#
     );
-    let parameters = [ROLE, ("AssumeRolePolicyDocument", &trust_policy), ("Description", "old")];
+    let parameters = [ROLE_NAME_PARAMETER, ("AssumeRolePolicyDocument", &trust_policy), ("Description", "old")];
     expect_ok(call_iam(admin, "CreateRole", &parameters).await);
 
     for (action, extra_parameters) in [
@@ -51,33 +51,38 @@ async fn check_roles(admin: &Client, root: &Client) {
         ("UntagRole", &[("TagKeys.member.1", "team")]),
         ("ListInstanceProfilesForRole", &[]),
     ] {
-        expect_ok(call_iam(admin, action, &[&[ROLE], extra_parameters].concat()).await);
+        expect_ok(call_iam(admin, action, &[&[ROLE_NAME_PARAMETER], extra_parameters].concat()).await);
     }
 
-    let update_response = expect_ok(call_iam(admin, "UpdateRole", &[ROLE, ("MaxSessionDuration", "7200")]).await);
-    assert!(body_contains(&update_response, "<UpdateRoleResult>"), "clients look for the result, though it is empty");
+    let update_response =
+        expect_ok(call_iam(admin, "UpdateRole", &[ROLE_NAME_PARAMETER, ("MaxSessionDuration", "7200")]).await);
+    assert!(
+        body_contains(&update_response, "<UpdateRoleResult>"),
+        "clients require the result element, even though it is empty"
+    );
     let description_response =
-        expect_ok(call_iam(admin, "UpdateRoleDescription", &[ROLE, ("Description", "new")]).await);
+        expect_ok(call_iam(admin, "UpdateRoleDescription", &[ROLE_NAME_PARAMETER, ("Description", "new")]).await);
     assert_eq!(description_response.element_text("Description").as_deref(), Some("new"));
-    expect_ok(call_iam(admin, "UpdateRole", &[ROLE, ("Description", "")]).await);
+    expect_ok(call_iam(admin, "UpdateRole", &[ROLE_NAME_PARAMETER, ("Description", "")]).await);
 
-    let role = expect_ok(call_iam(admin, "GetRole", &[ROLE]).await);
+    let role = expect_ok(call_iam(admin, "GetRole", &[ROLE_NAME_PARAMETER]).await);
     assert_eq!(
         (role.element_text("Description"), role.element_text("MaxSessionDuration")),
         (None, Some("7200".into()))
     );
-    let sts = Client { signing_service: "sts", ..admin.clone() };
+    let sts_client = Client { signing_service: "sts", ..admin.clone() };
     let arn = role.element_text("Arn").expect("a role has an ARN");
-    let assume =
+    let assume_role =
         |name| TestRequest::new("POST", "/").body(format!("Action=AssumeRole&RoleArn={arn}&RoleSessionName={name}"));
-    assert_rejected(&sts.send(assume("x")).await, 400, "ValidationError");
-    expect_ok(sts.send(assume("xy&Tags.member.1.Key=team&Tags.member.1.Value=a")).await);
+    assert_rejected(&sts_client.send(assume_role("x")).await, 400, "ValidationError");
+    expect_ok(sts_client.send(assume_role("xy&Tags.member.1.Key=team&Tags.member.1.Value=a")).await);
 
-    let gap_response = sts.send(assume("xy&Tags.member.2.Key=team&Tags.member.2.Value=a")).await;
-    assert_rejected(&gap_response, 400, "ValidationError");
-    assert!(body_contains(&gap_response, "Tags.member.2"), "{gap_response:?}");
-    expect_ok(sts.send(assume("xy")).await);
-    expect_ok(call_iam(admin, "DeleteRole", &[ROLE]).await);
+    let skipped_tag_index_response =
+        sts_client.send(assume_role("xy&Tags.member.2.Key=team&Tags.member.2.Value=a")).await;
+    assert_rejected(&skipped_tag_index_response, 400, "ValidationError");
+    assert!(body_contains(&skipped_tag_index_response, "Tags.member.2"), "{skipped_tag_index_response:?}");
+    expect_ok(sts_client.send(assume_role("xy")).await);
+    expect_ok(call_iam(admin, "DeleteRole", &[ROLE_NAME_PARAMETER]).await);
 }
 
 /// Clients make these calls before they delete a user, so they must work even though Bulkhead has no such credentials.
@@ -162,7 +167,8 @@ async fn check_size_and_name_limits(admin: &Client) {
     expect_ok(call_iam(admin, "DeleteGroup", &[("GroupName", &long_name)]).await);
 }
 
-/// List calls are authorized against the listed resources, and `GetAccessKeyLastUsed` against the key's user.
+/// Checks that list calls are authorized for the resources that they list, and that `GetAccessKeyLastUsed` is
+/// authorized for the user who owns the key.
 async fn check_limited_permissions(admin: &Client) {
     let policy = r#"{"Version":"2012-10-17","Statement":[
         {"Effect":"Allow","Action":"iam:List*","Resource":"arn:aws:iam::*:*"},
@@ -191,15 +197,15 @@ async fn check_limited_permissions(admin: &Client) {
 }
 
 async fn check_get_requests(admin: &Client) {
-    let sts = Client { signing_service: "sts", ..admin.clone() };
+    let sts_client = Client { signing_service: "sts", ..admin.clone() };
     let get_caller_identity = || TestRequest::new("GET", "/?Action=GetCallerIdentity&Version=2011-06-15");
     assert!(
-        expect_ok(sts.send(get_caller_identity()).await)
+        expect_ok(sts_client.send(get_caller_identity()).await)
             .element_text("Arn")
             .is_some_and(|arn| arn.ends_with(":user/admin"))
     );
-    let unknown_client = Client { access_key: "AKIAAAAAAAAAAAAAAAAA".into(), ..sts };
-    assert_rejected(&unknown_client.send(get_caller_identity()).await, 403, "InvalidClientTokenId");
+    let client_with_unknown_key = Client { access_key: "AKIAAAAAAAAAAAAAAAAA".into(), ..sts_client };
+    assert_rejected(&client_with_unknown_key.send(get_caller_identity()).await, 403, "InvalidClientTokenId");
 }
 
 async fn check_rejected_requests(admin: &Client) {

@@ -38,9 +38,9 @@ pub(super) fn assert_rejected(response: &TestResponse, status: u16, code: &str) 
 
 /// Creates an access key, and returns the client that uses it.
 pub(super) async fn create_user_client(client: &Client, name: &str) -> Client {
-    let key = expect_ok(call_iam(client, "CreateAccessKey", &[("UserName", name)]).await);
-    let text = |element| key.element_text(element).expect("the response has this element");
-    Client { access_key: text("AccessKeyId"), secret: text("SecretAccessKey"), ..client.clone() }
+    let response = expect_ok(call_iam(client, "CreateAccessKey", &[("UserName", name)]).await);
+    let field = |element| response.element_text(element).expect("the response has this element");
+    Client { access_key: field("AccessKeyId"), secret: field("SecretAccessKey"), ..client.clone() }
 }
 
 /// Retries a request until it is allowed, for at most [`PROPAGATION_TIMEOUT`].
@@ -83,8 +83,8 @@ async fn check_user_policies(root: &Client) -> Client {
     let message = denied_response.element_text("Message").unwrap_or_default();
     assert!(message.contains("user/bob") && message.contains("s3:PutObject"), "{message}");
 
-    let inline_policy = [("UserName", "bob"), ("PolicyName", "own"), ("PolicyDocument", OWN_PREFIX_POLICY)];
-    expect_ok(call_iam(root, "PutUserPolicy", &inline_policy).await);
+    let inline_policy_parameters = [("UserName", "bob"), ("PolicyName", "own"), ("PolicyDocument", OWN_PREFIX_POLICY)];
+    expect_ok(call_iam(root, "PutUserPolicy", &inline_policy_parameters).await);
     let until_allowed = async { while bob.send(put("bob/a")).await.status != 200 {} };
     tokio::time::timeout(PROPAGATION_TIMEOUT, until_allowed).await.expect("the policy takes effect");
     assert_error(&bob.send(put("eve/a")).await, 403, "AccessDenied");
@@ -98,14 +98,16 @@ async fn check_user_policies(root: &Client) -> Client {
     assert_rejected(&call_iam(&bob, "CreateUser", &[("UserName", "eve")]).await, 403, "AccessDenied");
     check_initiator_can_abort_upload(root, &bob).await;
 
-    let sts = Client { signing_service: "sts", ..bob.clone() };
-    let caller_identity =
-        expect_ok(sts.send(TestRequest::new("POST", "/").body("Action=GetCallerIdentity&Version=2011-06-15")).await);
+    let sts_client = Client { signing_service: "sts", ..bob.clone() };
+    let caller_identity = expect_ok(
+        sts_client.send(TestRequest::new("POST", "/").body("Action=GetCallerIdentity&Version=2011-06-15")).await,
+    );
     assert!(caller_identity.element_text("Arn").is_some_and(|arn| arn.ends_with(":user/bob")));
     bob
 }
 
-/// The initiator of an upload can abort it without the permission to do so. An explicit deny still applies.
+/// The initiator of an upload can abort it without the `s3:AbortMultipartUpload` permission. An explicit deny still
+/// applies.
 async fn check_initiator_can_abort_upload(root: &Client, bob: &Client) {
     let create_upload = async |client: &Client| {
         let create_response = expect_ok(client.send(TestRequest::new("POST", "/team/bob/large?uploads")).await);
@@ -171,10 +173,18 @@ async fn check_permissions_apply_to_actual_resource(root: &Client, bob: &Client)
     );
     let arn = policy.element_text("Arn").expect("a policy has an ARN");
     let other_path_arn = arn.replace("policy/", "policy/dev/");
-    let version = |arn| [("PolicyArn", arn), ("PolicyDocument", allow_all), ("SetAsDefault", "true")];
-    assert_rejected(&call_iam(bob, "CreatePolicyVersion", &version(&arn)).await, 403, "AccessDenied");
-    assert_rejected(&call_iam(bob, "CreatePolicyVersion", &version(&other_path_arn)).await, 403, "AccessDenied");
-    assert_rejected(&call_iam(root, "CreatePolicyVersion", &version(&other_path_arn)).await, 404, "NoSuchEntity");
+    let version_parameters = |arn| [("PolicyArn", arn), ("PolicyDocument", allow_all), ("SetAsDefault", "true")];
+    assert_rejected(&call_iam(bob, "CreatePolicyVersion", &version_parameters(&arn)).await, 403, "AccessDenied");
+    assert_rejected(
+        &call_iam(bob, "CreatePolicyVersion", &version_parameters(&other_path_arn)).await,
+        403,
+        "AccessDenied",
+    );
+    assert_rejected(
+        &call_iam(root, "CreatePolicyVersion", &version_parameters(&other_path_arn)).await,
+        404,
+        "NoSuchEntity",
+    );
 
     // A parameter that the action does not use has no effect on authorization.
     let parameters = [("PolicyName", "all"), ("PolicyDocument", allow_all), ("PolicyArn", &other_path_arn)];
@@ -202,26 +212,27 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     expect_ok(call_iam(root, "CreateUser", &[("UserName", "eve")]).await);
 
     let trusts_eve = trust_policy(&format!("arn:aws:iam::{account}:user/eve"));
-    let role = [("RoleName", "reader"), ("AssumeRolePolicyDocument", &trusts_eve)];
-    let arn = expect_ok(call_iam(root, "CreateRole", &role).await).element_text("Arn").expect("a role has an ARN");
+    let role_parameters = [("RoleName", "reader"), ("AssumeRolePolicyDocument", &trusts_eve)];
+    let arn =
+        expect_ok(call_iam(root, "CreateRole", &role_parameters).await).element_text("Arn").expect("a role has an ARN");
     let read_policy = r#"{"Statement":{"Effect":"Allow","Action":"s3:GetObject","Resource":"arn:aws:s3:::team/*"}}"#;
-    let inline_policy = [("RoleName", "reader"), ("PolicyName", "read"), ("PolicyDocument", read_policy)];
-    expect_ok(call_iam(root, "PutRolePolicy", &inline_policy).await);
+    let inline_policy_parameters = [("RoleName", "reader"), ("PolicyName", "read"), ("PolicyDocument", read_policy)];
+    expect_ok(call_iam(root, "PutRolePolicy", &inline_policy_parameters).await);
 
-    let assume = async |client: &Client, arn: &str| {
-        let sts = Client { signing_service: "sts", ..client.clone() };
+    let assume_role = async |client: &Client, arn: &str| {
+        let sts_client = Client { signing_service: "sts", ..client.clone() };
         let form = format!("Action=AssumeRole&Version=2011-06-15&RoleSessionName=s1&RoleArn={arn}");
-        sts.send(TestRequest::new("POST", "/").body(form)).await
+        sts_client.send(TestRequest::new("POST", "/").body(form)).await
     };
 
-    assert_rejected(&assume(bob, &arn).await, 403, "AccessDenied");
-    assert_rejected(&assume(bob, &arn.replace("reader", "other")).await, 403, "AccessDenied");
+    assert_rejected(&assume_role(bob, &arn).await, 403, "AccessDenied");
+    assert_rejected(&assume_role(bob, &arn.replace("reader", "other")).await, 403, "AccessDenied");
     let trusts_bob = trust_policy(&format!("arn:aws:iam::{account}:user/bob"));
     expect_ok(
         call_iam(root, "UpdateAssumeRolePolicy", &[("RoleName", "reader"), ("PolicyDocument", &trusts_bob)]).await,
     );
 
-    let session = with_session(bob, expect_ok(assume(bob, &arn).await));
+    let session = session_client(bob, expect_ok(assume_role(bob, &arn).await));
     let sts_client = Client { signing_service: "sts", ..session.0.clone() };
     let caller_identity =
         sts_client.send(session.1(TestRequest::new("POST", "/").body("Action=GetCallerIdentity"))).await;
@@ -239,40 +250,44 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     assert_error(&bob.send(with_token(get())).await, 400, "InvalidToken");
 
     // A session policy can restrict a session to fewer permissions than the role has.
-    let assume_limited = async |resource: &str| {
+    let assume_with_session_policy = async |resource: &str| {
         let policy = format!(r#"{{"Statement":{{"Effect":"Allow","Action":"s3:*","Resource":"{resource}"}}}}"#);
-        assume(bob, &format!("{arn}&Policy={}", percent_encode(&policy))).await
+        assume_role(bob, &format!("{arn}&Policy={}", percent_encode(&policy))).await
     };
 
     for (resource, status) in [("arn:aws:s3:::team/*", 200), ("arn:aws:s3:::team/bob/*", 403)] {
-        let (client, with_token) = with_session(bob, expect_ok(assume_limited(resource).await));
+        let (client, with_token) = session_client(bob, expect_ok(assume_with_session_policy(resource).await));
         assert_eq!(client.send(with_token(get())).await.status, status, "{resource}");
         assert_eq!(client.send(with_token(TestRequest::new("DELETE", "/team/eve/a"))).await.status, 403, "{resource}");
     }
 
-    assert_rejected(&assume(bob, &format!("{arn}&Policy=x")).await, 400, "MalformedPolicyDocument");
-    assert_rejected(&assume_limited(&format!("arn:aws:s3:::{}", "x".repeat(2_048))).await, 400, "ValidationError");
+    assert_rejected(&assume_role(bob, &format!("{arn}&Policy=x")).await, 400, "MalformedPolicyDocument");
+    assert_rejected(
+        &assume_with_session_policy(&format!("arn:aws:s3:::{}", "x".repeat(2_048))).await,
+        400,
+        "ValidationError",
+    );
 
     // A recreated role with the same name does not honour the old role's sessions.
-    expect_ok(call_iam(root, "DeleteRolePolicy", &inline_policy[..2]).await);
+    expect_ok(call_iam(root, "DeleteRolePolicy", &inline_policy_parameters[..2]).await);
     assert_error(&retry_until_rejected(client, with_token(get())).await, 403, "AccessDenied");
-    expect_ok(call_iam(root, "DeleteRole", &role[..1]).await);
-    expect_ok(call_iam(root, "CreateRole", &role).await);
+    expect_ok(call_iam(root, "DeleteRole", &role_parameters[..1]).await);
+    expect_ok(call_iam(root, "CreateRole", &role_parameters).await);
     assert_error(&client.send(with_token(get())).await, 400, "InvalidToken");
-    expect_ok(call_iam(root, "DeleteRole", &role[..1]).await);
+    expect_ok(call_iam(root, "DeleteRole", &role_parameters[..1]).await);
     expect_ok(call_iam(root, "DeleteUser", &[("UserName", "eve")]).await);
     assert_eq!(root.send(TestRequest::new("DELETE", "/team/eve/a")).await.status, 204);
 }
 
 /// Returns a client with the session credentials in `response`, and a function that adds the session token to a
 /// request.
-pub(super) fn with_session(
+pub(super) fn session_client(
     client: &Client,
     response: TestResponse,
 ) -> (Client, impl Fn(TestRequest) -> TestRequest + use<>) {
-    let text = |element| response.element_text(element).expect("the response has this element");
-    let client = Client { access_key: text("AccessKeyId"), secret: text("SecretAccessKey"), ..client.clone() };
-    let token = text("SessionToken");
+    let field = |element| response.element_text(element).expect("the response has this element");
+    let client = Client { access_key: field("AccessKeyId"), secret: field("SecretAccessKey"), ..client.clone() };
+    let token = field("SessionToken");
     (client, move |request: TestRequest| request.header("x-amz-security-token", &token))
 }
 
@@ -305,15 +320,15 @@ async fn check_error_codes(root: &Client) {
 
 async fn check_revocation_takes_effect(root: &Client, bob: &Client) {
     let get = TestRequest::new("GET", "/team/bob/a");
-    let key = [("UserName", "bob"), ("AccessKeyId", bob.access_key.as_str())];
-    expect_ok(call_iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Inactive")]).await);
+    let key_parameters = [("UserName", "bob"), ("AccessKeyId", bob.access_key.as_str())];
+    expect_ok(call_iam(root, "UpdateAccessKey", &[key_parameters[0], key_parameters[1], ("Status", "Inactive")]).await);
     assert_error(&retry_until_rejected(bob, get.clone()).await, 403, "AccessDenied");
-    expect_ok(call_iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Active")]).await);
+    expect_ok(call_iam(root, "UpdateAccessKey", &[key_parameters[0], key_parameters[1], ("Status", "Active")]).await);
     retry_until_allowed(bob, get.clone()).await;
 
     expect_ok(call_iam(root, "DeleteUserPolicy", &[("UserName", "bob"), ("PolicyName", "own")]).await);
     assert_error(&retry_until_rejected(bob, get.clone()).await, 403, "AccessDenied");
-    expect_ok(call_iam(root, "DeleteAccessKey", &key).await);
+    expect_ok(call_iam(root, "DeleteAccessKey", &key_parameters).await);
     expect_ok(call_iam(root, "DeleteUser", &[("UserName", "bob")]).await);
     let until_key_is_unknown =
         async { while bob.send(get.clone()).await.status_and_code().1 != "InvalidAccessKeyId" {} };

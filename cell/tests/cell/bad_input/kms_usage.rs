@@ -5,7 +5,7 @@
 use super::{
     client::{Client, TestRequest, TestResponse},
     cluster::Cluster,
-    kms::{ACCOUNT, allow, create_key, create_user, kms, ok, policy},
+    kms::{ACCOUNT, allow_statement, call_kms, create_key, create_user, expect_ok_json, policy_document},
 };
 use bulkhead_model::AccountId;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ pub async fn run_all(cluster: &Cluster, root: &Client) {
     assert_eq!(root.send(TestRequest::new("PUT", "/sealed")).await.status, 200);
     check_key_state_controls_object_access(root).await;
     check_users_need_key_permissions(root).await;
-    check_context_and_service_conditions(root).await;
+    check_encryption_context_and_service_conditions(root).await;
     check_cross_account_key_access(cluster, root).await;
 }
 
@@ -27,12 +27,12 @@ fn get(name: &str) -> TestRequest {
     TestRequest::new("GET", &format!("/sealed/{name}"))
 }
 
-async fn assert_stores(client: &Client, request: TestRequest) {
+async fn assert_put_succeeds(client: &Client, request: TestRequest) {
     let response = client.send(request).await;
     assert_eq!(response.status, 200, "{}", response.text());
 }
 
-async fn assert_reads(client: &Client, name: &str) {
+async fn assert_can_read(client: &Client, name: &str) {
     assert_eq!(client.send(get(name)).await.text(), name);
 }
 
@@ -50,37 +50,39 @@ fn allow_actions(actions: Value) -> Value {
 
 async fn check_key_state_controls_object_access(root: &Client) {
     let arn = create_key(root, json!({})).await;
-    let next_arn = create_key(root, json!({})).await;
-    let key = json!({ "KeyId": arn });
-    ok(kms(root, "CreateAlias", json!({ "AliasName": "alias/sealed", "TargetKeyId": arn })).await);
-    assert_stores(root, put("first", "alias/sealed")).await;
-    ok(kms(root, "RotateKeyOnDemand", key.clone()).await);
-    assert_stores(root, put("second", &arn)).await;
-    ok(kms(root, "UpdateAlias", json!({ "AliasName": "alias/sealed", "TargetKeyId": next_arn })).await);
-    assert_stores(root, put("third", "alias/sealed")).await;
+    let other_key_arn = create_key(root, json!({})).await;
+    let key_parameters = json!({ "KeyId": arn });
+    expect_ok_json(call_kms(root, "CreateAlias", json!({ "AliasName": "alias/sealed", "TargetKeyId": arn })).await);
+    assert_put_succeeds(root, put("first", "alias/sealed")).await;
+    expect_ok_json(call_kms(root, "RotateKeyOnDemand", key_parameters.clone()).await);
+    assert_put_succeeds(root, put("second", &arn)).await;
+    expect_ok_json(
+        call_kms(root, "UpdateAlias", json!({ "AliasName": "alias/sealed", "TargetKeyId": other_key_arn })).await,
+    );
+    assert_put_succeeds(root, put("third", "alias/sealed")).await;
 
     for (action, code) in
         [("DisableKey", "KMS.DisabledException"), ("ScheduleKeyDeletion", "KMS.KMSInvalidStateException")]
     {
-        ok(kms(root, action, key.clone()).await);
+        expect_ok_json(call_kms(root, action, key_parameters.clone()).await);
         for request in [get("first"), get("second"), put("fourth", &arn)] {
             assert_rejected(root.send(request).await, code, &arn);
         }
-        assert_reads(root, "third").await;
+        assert_can_read(root, "third").await;
     }
 
     for action in ["CancelKeyDeletion", "EnableKey"] {
-        ok(kms(root, action, key.clone()).await);
+        expect_ok_json(call_kms(root, action, key_parameters.clone()).await);
     }
 
-    assert_reads(root, "first").await;
-    assert_reads(root, "second").await;
-    for (name, message_part) in [
+    assert_can_read(root, "first").await;
+    assert_can_read(root, "second").await;
+    for (kms_key, message_part) in [
         ("alias/unknown", "alias/unknown"),
         ("abababab-abab-abab-abab-abababababab", "does not exist"),
         (&arn.replace(ACCOUNT, "100000000009"), "another account"),
     ] {
-        assert_rejected(root.send(put("fourth", name)).await, "KMS.NotFoundException", message_part);
+        assert_rejected(root.send(put("fourth", kms_key)).await, "KMS.NotFoundException", message_part);
     }
 
     assert_eq!(root.send(get("fourth")).await.status, 404);
@@ -91,8 +93,8 @@ async fn check_users_need_key_permissions(root: &Client) {
     let s3_only_user = create_user(root, "plain", allow_actions(json!("s3:*"))).await;
     let writer = create_user(root, "writer", allow_actions(json!(["s3:*", "kms:GenerateDataKey"]))).await;
     let reader = create_user(root, "reader", allow_actions(json!(["s3:*", "kms:Decrypt"]))).await;
-    assert_stores(&writer, put("named", &arn)).await;
-    assert_reads(&reader, "named").await;
+    assert_put_succeeds(&writer, put("named", &arn)).await;
+    assert_can_read(&reader, "named").await;
     for client in [&s3_only_user, &reader] {
         assert_rejected(client.send(put("named", &arn)).await, "AccessDenied", "kms:GenerateDataKey");
     }
@@ -100,8 +102,8 @@ async fn check_users_need_key_permissions(root: &Client) {
         assert_rejected(client.send(get("named")).await, "AccessDenied", "kms:Decrypt");
     }
 
-    assert_stores(&s3_only_user, put("managed", "alias/aws/s3")).await;
-    assert_reads(&s3_only_user, "managed").await;
+    assert_put_succeeds(&s3_only_user, put("managed", "alias/aws/s3")).await;
+    assert_can_read(&s3_only_user, "managed").await;
     let deny_statement = json!({ "Effect": "Deny", "Action": "kms:Decrypt", "Resource": "*" });
     let denied_user = create_user(root, "denied", json!([allow_actions(json!("*")), deny_statement])).await;
     for name in ["named", "managed"] {
@@ -109,23 +111,23 @@ async fn check_users_need_key_permissions(root: &Client) {
     }
 }
 
-async fn check_context_and_service_conditions(root: &Client) {
+async fn check_encryption_context_and_service_conditions(root: &Client) {
     let condition = json!({
         "StringEquals": { "kms:ViaService": "s3.eu-test-1.amazonaws.com", "kms:CallerAccount": ACCOUNT, "kms:EncryptionContext:team": "red" },
         "StringLike": { "kms:EncryptionContext:aws:s3:arn": "arn:aws:s3:::sealed/red*" },
         "ForAllValues:StringEquals": { "kms:EncryptionContextKeys": ["team", "aws:s3:arn"] },
     });
 
-    let mut statement = allow("*", "kms:*");
+    let mut statement = allow_statement("*", "kms:*");
     statement["Condition"] = condition;
-    let arn = create_key(root, json!({ "Policy": policy(statement) })).await;
+    let arn = create_key(root, json!({ "Policy": policy_document(statement) })).await;
     let put_with_context = |name: &str, context: Value| {
         use base64::{Engine as _, engine::general_purpose::STANDARD};
         put(name, &arn).header("x-amz-server-side-encryption-context", &STANDARD.encode(context.to_string()))
     };
 
-    assert_stores(root, put_with_context("red", json!({ "team": "red" }))).await;
-    assert_reads(root, "red").await;
+    assert_put_succeeds(root, put_with_context("red", json!({ "team": "red" }))).await;
+    assert_can_read(root, "red").await;
     for request in [
         put("red", &arn),
         put_with_context("red", json!({ "team": "blue" })),
@@ -145,22 +147,29 @@ async fn check_cross_account_key_access(cluster: &Cluster, root: &Client) {
 
     for request in [
         TestRequest::new("DELETE", "/sealed?publicAccessBlock"),
-        TestRequest::new("PUT", "/sealed?policy").body(policy(public_statement)),
+        TestRequest::new("PUT", "/sealed?policy").body(policy_document(public_statement)),
     ] {
         assert_eq!(root.send(request).await.status, 204);
     }
 
     let arn = create_key(root, json!({})).await;
-    assert_stores(root, put("shared", &arn)).await;
+    assert_put_succeeds(root, put("shared", &arn)).await;
     assert_rejected(other_account_client.send(get("shared")).await, "AccessDenied", "kms:Decrypt");
     assert_rejected(other_account_client.send(get("managed")).await, "AccessDenied", "alias/aws/s3");
-    ok(kms(root, "PutKeyPolicy", json!({ "KeyId": arn, "Policy": policy(allow("*", "kms:*")) })).await);
-    assert_reads(&other_account_client, "shared").await;
+    expect_ok_json(
+        call_kms(
+            root,
+            "PutKeyPolicy",
+            json!({ "KeyId": arn, "Policy": policy_document(allow_statement("*", "kms:*")) }),
+        )
+        .await,
+    );
+    assert_can_read(&other_account_client, "shared").await;
 
     let unsigned = b"GET /sealed/shared HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     assert_rejected(root.send_raw(unsigned).await, "InvalidRequest", "Signature Version 4");
     // A key can be managed only from its own account, regardless of its policy.
-    assert_eq!(kms(&other_account_client, "DisableKey", json!({ "KeyId": arn })).await.status, 400);
+    assert_eq!(call_kms(&other_account_client, "DisableKey", json!({ "KeyId": arn })).await.status, 400);
     assert_rejected(
         other_account_client.send(put("own", &create_key(&other_account_client, json!({})).await)).await,
         "KMS.NotFoundException",

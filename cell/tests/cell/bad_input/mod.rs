@@ -5,12 +5,12 @@ mod access;
 mod client;
 mod cluster;
 mod full_disk;
-mod hostile;
 mod iam;
 mod identities;
 mod kms;
 mod kms_usage;
 mod non_owners;
+mod parser_limits;
 mod principals;
 mod purged;
 mod rejected;
@@ -23,7 +23,7 @@ use client::{Client, TestRequest, TestResponse};
 use cluster::Cluster;
 use time::Duration;
 
-/// All cases share one cell, because they are independent and a cell takes seconds to form.
+/// All cases share one cell, because they are independent and a cell takes seconds to start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_kind_of_bad_input_returns_its_s3_error() {
     let mut cluster = Cluster::start().await;
@@ -46,18 +46,18 @@ async fn each_kind_of_bad_input_returns_its_s3_error() {
     iam::run_all(&client).await;
     principals::run_all(&client).await;
     purged::run_all(&cluster).await;
-    hostile::check_xml_documents(&client).await;
-    hostile::check_part_lists(&client).await;
-    hostile::check_request_heads(&client).await;
-    hostile::check_chunked_encoding(&client).await;
-    hostile::check_rate_limit(&cluster, &client).await;
+    parser_limits::check_xml_documents(&client).await;
+    parser_limits::check_part_lists(&client).await;
+    parser_limits::check_request_heads(&client).await;
+    parser_limits::check_chunked_encoding(&client).await;
+    parser_limits::check_rate_limit(&cluster, &client).await;
 
     let listing = cluster.client(1).send(TestRequest::new("GET", "/bucket?list-type=2")).await;
     let text = listing.text();
     assert_eq!(text.matches("<Key>").count(), 1, "bad input was stored: {text}");
     assert!(text.contains("<Key>kept</Key>"), "{text}");
 
-    // This check is not about bad input. It is here to avoid forming another cell.
+    // This check is not about bad input. It is here to avoid starting another cell.
     let not_ready_reason = cluster.stop_all_but_first().await;
     assert!(
         not_ready_reason.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"),
@@ -85,12 +85,12 @@ fn assert_error(response: &TestResponse, status: u16, code: &str) {
 
 async fn check_authentication(client: &Client) {
     let get = || TestRequest::new("GET", "/bucket/kept");
-    let wrong_secret = Client { secret: "another".to_owned(), ..client.clone() };
-    assert_error(&wrong_secret.send(get()).await, 403, "SignatureDoesNotMatch");
+    let wrong_secret_client = Client { secret: "another".to_owned(), ..client.clone() };
+    assert_error(&wrong_secret_client.send(get()).await, 403, "SignatureDoesNotMatch");
 
-    let unknown_client = Client { access_key: "AKIAAAAAAAAAAAAAAAAA".to_owned(), ..client.clone() };
-    assert_error(&unknown_client.send(get()).await, 403, "InvalidAccessKeyId");
-    let other_signer_response = unknown_client.send(get().header("x-bulkhead-signer", "123456789012")).await;
+    let client_with_unknown_key = Client { access_key: "AKIAAAAAAAAAAAAAAAAA".to_owned(), ..client.clone() };
+    assert_error(&client_with_unknown_key.send(get()).await, 403, "InvalidAccessKeyId");
+    let other_signer_response = client_with_unknown_key.send(get().header("x-bulkhead-signer", "123456789012")).await;
     assert_error(&other_signer_response, 403, "AccessDenied");
     for skew in [Duration::minutes(16), Duration::minutes(-16)] {
         let skewed_client = Client { clock_skew: skew, ..client.clone() };
@@ -158,8 +158,8 @@ async fn check_paths_and_queries(client: &Client) {
     assert_error(&range_response, 416, "InvalidRange");
     assert_eq!(range_response.header("content-range"), Some("bytes */4"));
 
-    let head = client.send(TestRequest::new("HEAD", "/bucket/no-such-key")).await;
-    assert_eq!((head.status, head.body.len()), (404, 0));
+    let head_response = client.send(TestRequest::new("HEAD", "/bucket/no-such-key")).await;
+    assert_eq!((head_response.status, head_response.body.len()), (404, 0));
     let message =
         client.send(TestRequest::new("GET", "/bucket?inventory")).await.element_text("Message").unwrap_or_default();
     assert!(message.contains("ListBucketInventoryConfigurations"), "{message}");
@@ -189,30 +189,31 @@ async fn check_headers_and_bodies(client: &Client) {
     }
 
     let oversized_put = TestRequest::new("PUT", "/bucket/bad").payload_hash("UNSIGNED-PAYLOAD");
-    let too_large_head = client.signed_head(&oversized_put, usize::try_from(PART_BYTES_MAX).expect("64 bits") + 1);
-    assert_error(&client.send_raw(too_large_head.as_bytes()).await, 400, "EntityTooLarge");
+    let oversized_object_head =
+        client.signed_head(&oversized_put, usize::try_from(PART_BYTES_MAX).expect("64 bits") + 1);
+    assert_error(&client.send_raw(oversized_object_head.as_bytes()).await, 400, "EntityTooLarge");
 
-    let truncated_head = client.signed_head(&put().payload_hash("UNSIGNED-PAYLOAD"), 10);
-    if let Some(response) = client.send_raw_and_half_close(format!("{truncated_head}abc").as_bytes()).await {
+    let head_for_truncated_body = client.signed_head(&put().payload_hash("UNSIGNED-PAYLOAD"), 10);
+    if let Some(response) = client.send_raw_and_half_close(format!("{head_for_truncated_body}abc").as_bytes()).await {
         assert_error(&response, 400, "IncompleteBody");
     }
 
     let delete = |body: &str| TestRequest::new("POST", "/bucket?delete").body(body);
     assert_error(&client.send(delete("<Delete>")).await, 400, "InvalidRequest");
-    let with_md5 = |body: &str| delete(body).header("content-md5", &md5_base64(body));
-    assert_error(&client.send(with_md5("<Delete><Object>")).await, 400, "MalformedXML");
-    assert_error(&client.send(with_md5("<Delete></Delete>")).await, 400, "MalformedXML");
+    let delete_with_md5 = |body: &str| delete(body).header("content-md5", &md5_base64(body));
+    assert_error(&client.send(delete_with_md5("<Delete><Object>")).await, 400, "MalformedXML");
+    assert_error(&client.send(delete_with_md5("<Delete></Delete>")).await, 400, "MalformedXML");
 
     let keys: String = (0..1_001).map(|index| format!("<Object><Key>{index}</Key></Object>")).collect();
-    assert_error(&client.send(with_md5(&format!("<Delete>{keys}</Delete>"))).await, 400, "MalformedXML");
+    assert_error(&client.send(delete_with_md5(&format!("<Delete>{keys}</Delete>"))).await, 400, "MalformedXML");
     let document = "<Delete><Object><Key>kept</Key></Object></Delete>";
     assert_error(&client.send(delete(document).header("content-md5", &md5_base64("other"))).await, 400, "BadDigest");
 
-    let oversized_head = client.signed_head(
+    let oversized_document_head = client.signed_head(
         &delete("").payload_hash("UNSIGNED-PAYLOAD").header("content-md5", &md5_base64("")),
         DOCUMENT_BYTES_MAX + 1,
     );
-    assert_error(&client.send_raw(oversized_head.as_bytes()).await, 400, "MaxMessageLengthExceeded");
+    assert_error(&client.send_raw(oversized_document_head.as_bytes()).await, 400, "MaxMessageLengthExceeded");
 }
 
 fn md5_base64(text: &str) -> String {
@@ -223,11 +224,11 @@ fn md5_base64(text: &str) -> String {
 
 /// Checks `aws-chunked` bodies. The test data `123456789` has the CRC32 `cbf43926`, which is `y/Q5Jg==` in base64.
 async fn check_streamed_bodies(client: &Client) {
-    const UNSIGNED: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
+    const UNSIGNED_STREAMING_PAYLOAD: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
     let chunked_put = |encoded_body: &str, declared_len: &str| {
         TestRequest::new("PUT", "/bucket/bad")
             .body(encoded_body)
-            .payload_hash(UNSIGNED)
+            .payload_hash(UNSIGNED_STREAMING_PAYLOAD)
             .header("x-amz-decoded-content-length", declared_len)
             .header("x-amz-trailer", "x-amz-checksum-crc32")
     };
@@ -246,7 +247,7 @@ async fn check_streamed_bodies(client: &Client) {
 
     let undeclared_trailer = TestRequest::new("PUT", "/bucket/bad")
         .body("9\r\n123456789\r\n0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n")
-        .payload_hash(UNSIGNED)
+        .payload_hash(UNSIGNED_STREAMING_PAYLOAD)
         .header("x-amz-decoded-content-length", "9");
 
     assert_error(&client.send(undeclared_trailer).await, 400, "InvalidRequest");

@@ -25,12 +25,12 @@ async fn send_anonymous(client: &Client, request: &TestRequest) -> TestResponse 
     client.send_raw(&[head.as_bytes(), &request.body].concat()).await
 }
 
-fn ownership_controls(ownership: &str) -> TestRequest {
+fn put_ownership_request(ownership: &str) -> TestRequest {
     let rule = format!("<Rule><ObjectOwnership>{ownership}</ObjectOwnership></Rule>");
     bucket_request("PUT", "?ownershipControls").body(format!("<OwnershipControls>{rule}</OwnershipControls>"))
 }
 
-fn versioning(status: &str) -> TestRequest {
+fn put_versioning_request(status: &str) -> TestRequest {
     let status = format!("<Status>{status}</Status>");
     bucket_request("PUT", "?versioning").body(format!("<VersioningConfiguration>{status}</VersioningConfiguration>"))
 }
@@ -38,14 +38,14 @@ fn versioning(status: &str) -> TestRequest {
 pub async fn run_all(cluster: &Cluster, owner: &Client) {
     let account = AccountId::new(AccountId::FIRST + 8).expect("in range");
     cluster.put_account(account).await;
-    let other_account = cluster.client_with_new_key(account, "AKIAAAAAAAAAAAAAAAA8").await;
+    let other_account_client = cluster.client_with_new_key(account, "AKIAAAAAAAAAAAAAAAA8").await;
     expect_ok(owner.send(bucket_request("PUT", "")).await);
     expect_ok(owner.send(bucket_request("DELETE", "?publicAccessBlock")).await);
-    expect_ok(owner.send(ownership_controls("BucketOwnerPreferred")).await);
+    expect_ok(owner.send(put_ownership_request("BucketOwnerPreferred")).await);
     expect_ok(owner.send(bucket_request("PUT", "/kept").body("mine")).await);
     expect_ok(owner.send(bucket_request("PUT", "?acl").header("x-amz-acl", "public-read-write")).await);
-    check_add_only_access(owner, &other_account).await;
-    check_multipart_uploads(owner, &other_account).await;
+    check_non_owner_can_only_add_objects(owner, &other_account_client).await;
+    check_multipart_uploads(owner, &other_account_client).await;
     check_form_uploads(owner).await;
     check_missing_keys(owner).await;
     check_null_version_is_protected(owner).await;
@@ -54,27 +54,27 @@ pub async fn run_all(cluster: &Cluster, owner: &Client) {
 }
 
 /// Callers with write permission from the ACL may add objects, but not replace or delete them.
-async fn check_add_only_access(owner: &Client, other_account: &Client) {
+async fn check_non_owner_can_only_add_objects(owner: &Client, other_account_client: &Client) {
     let put = |key: &str| bucket_request("PUT", key).body("x");
     let delete = "<Delete><Object><Key>kept</Key></Object></Delete>";
     let delete = bucket_request("POST", "?delete").body(delete).header("content-md5", &md5_base64(delete));
     for request in [put("/kept"), put("/kept").header("if-none-match", "*"), bucket_request("DELETE", "/kept")] {
-        assert_error(&other_account.send(request.clone()).await, 403, "AccessDenied");
+        assert_error(&other_account_client.send(request.clone()).await, 403, "AccessDenied");
         assert_error(&send_anonymous(owner, &request).await, 403, "AccessDenied");
     }
 
     assert_error(&send_anonymous(owner, &delete).await, 403, "AccessDenied");
-    assert!(other_account.send(delete).await.text().contains("<Code>AccessDenied</Code>"));
-    expect_ok(other_account.send(put("/theirs").header("x-amz-acl", "public-read")).await);
+    assert!(other_account_client.send(delete).await.text().contains("<Code>AccessDenied</Code>"));
+    expect_ok(other_account_client.send(put("/theirs").header("x-amz-acl", "public-read")).await);
     expect_ok(send_anonymous(owner, &bucket_request("GET", "/theirs")).await);
 
     let copy = |key| bucket_request("PUT", key).header("x-amz-copy-source", "/shared/theirs");
-    assert_error(&other_account.send(copy("/kept")).await, 403, "AccessDenied");
-    expect_ok(other_account.send(copy("/copy")).await);
+    assert_error(&other_account_client.send(copy("/kept")).await, 403, "AccessDenied");
+    expect_ok(other_account_client.send(copy("/copy")).await);
 
-    // This body is large enough for the request to be rejected before the body is sent.
+    // With a body of this size, the node rejects the request before it reads the body.
     let large_put = bucket_request("PUT", "/kept").body(vec![7; 2 << 20]);
-    assert_error(&other_account.send(large_put).await, 403, "AccessDenied");
+    assert_error(&other_account_client.send(large_put).await, 403, "AccessDenied");
 
     let concurrent_put = put("/contested");
     let responses = join_all((0..4).map(|_| send_anonymous(owner, &concurrent_put))).await;
@@ -83,8 +83,8 @@ async fn check_add_only_access(owner: &Client, other_account: &Client) {
     assert_eq!(expect_ok(owner.send(bucket_request("GET", "/kept")).await).text(), "mine");
 }
 
-/// Multipart uploads cannot replace objects either, and each upload is accessible to its initiator.
-async fn check_multipart_uploads(owner: &Client, other_account: &Client) {
+/// A non-owner cannot replace an object with a multipart upload, and can access only the uploads that it has initiated.
+async fn check_multipart_uploads(owner: &Client, other_account_client: &Client) {
     let create_upload = async |client: &Client, key: &str| {
         let create_response = expect_ok(client.send(bucket_request("POST", &format!("{key}?uploads"))).await);
         format!("{key}?uploadId={}", create_response.element_text("UploadId").expect("an upload"))
@@ -97,11 +97,11 @@ async fn check_multipart_uploads(owner: &Client, other_account: &Client) {
     };
 
     for (key, status) in [("/kept", 403), ("/parts", 200)] {
-        let upload = create_upload(other_account, key).await;
-        let etag = expect_ok(other_account.send(part(&upload)).await).header("etag").expect("stored").to_owned();
-        expect_ok(other_account.send(bucket_request("GET", &upload)).await);
-        assert_eq!(other_account.send(complete(&upload, &etag)).await.status, status, "{key}");
-        let abort_status = other_account.send(bucket_request("DELETE", &upload)).await.status;
+        let upload = create_upload(other_account_client, key).await;
+        let etag = expect_ok(other_account_client.send(part(&upload)).await).header("etag").expect("stored").to_owned();
+        expect_ok(other_account_client.send(bucket_request("GET", &upload)).await);
+        assert_eq!(other_account_client.send(complete(&upload, &etag)).await.status, status, "{key}");
+        let abort_status = other_account_client.send(bucket_request("DELETE", &upload)).await.status;
         assert_eq!(abort_status, if status == 200 { 404 } else { 204 }, "{key}");
     }
 
@@ -110,7 +110,7 @@ async fn check_multipart_uploads(owner: &Client, other_account: &Client) {
     for request in
         [part(&upload), complete(&upload, &etag), bucket_request("GET", &upload), bucket_request("DELETE", &upload)]
     {
-        assert_error(&other_account.send(request.clone()).await, 403, "AccessDenied");
+        assert_error(&other_account_client.send(request.clone()).await, 403, "AccessDenied");
         assert_error(&send_anonymous(owner, &request).await, 403, "AccessDenied");
     }
 
@@ -151,15 +151,15 @@ async fn check_missing_keys(owner: &Client) {
 
 const ALL_USERS_URI: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
-/// While versioning is suspended, a write replaces the null version, even one below a delete marker. A non-owner is
-/// therefore denied.
+/// While versioning is suspended, a write replaces the null version, even if a delete marker hides it. Such a write by
+/// a non-owner is therefore denied.
 async fn check_null_version_is_protected(owner: &Client) {
     expect_ok(owner.send(bucket_request("PUT", "/hidden").body("old")).await);
-    expect_ok(owner.send(versioning("Enabled")).await);
+    expect_ok(owner.send(put_versioning_request("Enabled")).await);
     let delete_response = expect_ok(owner.send(bucket_request("DELETE", "/hidden")).await);
     expect_ok(send_anonymous(owner, &bucket_request("PUT", "/hidden").body("x")).await);
     expect_ok(owner.send(bucket_request("DELETE", "/hidden")).await);
-    expect_ok(owner.send(versioning("Suspended")).await);
+    expect_ok(owner.send(put_versioning_request("Suspended")).await);
     assert_error(&send_anonymous(owner, &bucket_request("PUT", "/hidden").body("x")).await, 403, "AccessDenied");
     expect_ok(send_anonymous(owner, &bucket_request("PUT", "/later").body("x")).await);
     assert_eq!(expect_ok(owner.send(bucket_request("GET", "/hidden?versionId=null")).await).text(), "old");
@@ -170,7 +170,7 @@ async fn check_null_version_is_protected(owner: &Client) {
 /// effective grants.
 async fn check_disabling_acls(owner: &Client, account: AccountId) {
     assert_error(
-        &owner.send(ownership_controls("BucketOwnerEnforced")).await,
+        &owner.send(put_ownership_request("BucketOwnerEnforced")).await,
         400,
         "InvalidBucketAclWithObjectOwnership",
     );
@@ -180,14 +180,14 @@ async fn check_disabling_acls(owner: &Client, account: AccountId) {
     expect_ok(owner.send(bucket_request("PUT", "/theirs?acl").header("x-amz-grant-read", &grantee)).await);
 
     // Returns the number of grants and of display names. Each grant has a display name, and so does the owner.
-    let acl_counts = async |target: &str| {
+    let grant_and_name_counts = async |target: &str| {
         let acl_xml = expect_ok(owner.send(bucket_request("GET", target)).await).text();
         (acl_xml.matches("<Grant>").count(), acl_xml.matches("<DisplayName>tester</DisplayName>").count())
     };
 
-    assert_eq!((acl_counts("?acl").await, acl_counts("/theirs?acl").await), ((1, 2), (2, 3)));
-    expect_ok(owner.send(ownership_controls("BucketOwnerEnforced")).await);
-    assert_eq!((acl_counts("?acl").await, acl_counts("/theirs?acl").await), ((1, 2), (1, 2)));
+    assert_eq!((grant_and_name_counts("?acl").await, grant_and_name_counts("/theirs?acl").await), ((1, 2), (2, 3)));
+    expect_ok(owner.send(put_ownership_request("BucketOwnerEnforced")).await);
+    assert_eq!((grant_and_name_counts("?acl").await, grant_and_name_counts("/theirs?acl").await), ((1, 2), (1, 2)));
 }
 
 /// Tag and lock headers are returned only to callers with permission to read them.
@@ -201,7 +201,7 @@ async fn check_tag_and_lock_visibility(owner: &Client) {
     expect_ok(owner.send(put.header("x-amz-object-lock-legal-hold", "ON").header("x-amz-tagging", "a")).await);
     expect_ok(owner.send(TestRequest::new("DELETE", "/sealed?publicAccessBlock")).await);
 
-    let allow = async |actions: &str| {
+    let allow_everyone = async |actions: &str| {
         let policy = format!(
             r#"{{"Statement":{{"Effect":"Allow","Principal":"*","Action":[{actions}],"Resource":"arn:aws:s3:::sealed/*"}}}}"#
         );
@@ -213,7 +213,7 @@ async fn check_tag_and_lock_visibility(owner: &Client) {
         (r#""s3:GetObject", "s3:GetObjectLegalHold""#, [false, true, false]),
         (r#""s3:GetObject", "s3:GetObjectRetention", "s3:GetObjectTagging""#, [true, false, true]),
     ] {
-        allow(actions).await;
+        allow_everyone(actions).await;
         for method in ["HEAD", "GET"] {
             let response = expect_ok(send_anonymous(owner, &TestRequest::new(method, "/sealed/k")).await);
             assert_eq!(

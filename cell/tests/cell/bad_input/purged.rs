@@ -30,17 +30,17 @@ pub async fn run_all(cluster: &Cluster) {
     }
 
     assert_eq!(call_iam(&owner, "CreateUser", &[("UserName", "bob")]).await.status, 200);
-    let policy = [("UserName", "bob"), ("PolicyName", "all"), ("PolicyDocument", ALLOW_ALL_POLICY)];
-    assert_eq!(call_iam(&owner, "PutUserPolicy", &policy).await.status, 200);
+    let policy_parameters = [("UserName", "bob"), ("PolicyName", "all"), ("PolicyDocument", ALLOW_ALL_POLICY)];
+    assert_eq!(call_iam(&owner, "PutUserPolicy", &policy_parameters).await.status, 200);
 
     let bob = create_user_client(&owner, "bob").await;
-    let other_account = cluster.client(0);
+    let other_account_client = cluster.client(0);
     let raw_get = |client: &Client, target: &str| {
         format!("GET {target} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", client.address)
     };
     let presigned_request = raw_get(&owner, &owner.presign("GET", "/left/kept", 600));
     let anonymous_request = raw_get(&owner, "/left/kept");
-    for client in [&owner, &bob, &other_account] {
+    for client in [&owner, &bob, &other_account_client] {
         assert_eq!(client.send(get()).await.status, 200);
     }
     for request in [&presigned_request, &anonymous_request] {
@@ -50,7 +50,7 @@ pub async fn run_all(cluster: &Cluster) {
     let purge_client = cluster.client_with_new_key(account, AccessKeyId::for_purge(account).as_str()).await;
     let settings = |purging, version| PutSettings { purging, version, ..PutSettings::default() };
     cluster.put_settings(account, &settings(true, 1)).await;
-    for client in [&owner, &bob, &other_account] {
+    for client in [&owner, &bob, &other_account_client] {
         assert_error(&retry_until_rejected(client, get()).await, 403, "AccessDenied");
     }
     for request in [&presigned_request, &anonymous_request] {

@@ -39,9 +39,9 @@ pub async fn run_all(client: &Client) {
 async fn check_ranges(client: &Client) {
     let old_etag = client.send(put("k").body("an older one")).await.header("etag").expect("stored").to_owned();
     let new_etag = client.send(put("k")).await.header("etag").expect("stored").to_owned();
-    let resume_request = |etag: &str| get("/k").header("range", "bytes=2-").header("if-range", etag);
-    assert_response(&client.send(resume_request(&old_etag)).await, 200, "0123456789");
-    assert_response(&client.send(resume_request(&new_etag)).await, 206, "23456789");
+    let if_range_request = |etag: &str| get("/k").header("range", "bytes=2-").header("if-range", etag);
+    assert_response(&client.send(if_range_request(&old_etag)).await, 200, "0123456789");
+    assert_response(&client.send(if_range_request(&new_etag)).await, 206, "23456789");
     for ignored_range in ["bytes=4-3", "bytes=0-1,4-5", "nonsense"] {
         assert_response(&client.send(get("/k").header("range", ignored_range)).await, 200, "0123456789");
     }
@@ -68,7 +68,7 @@ async fn check_date_conditions(client: &Client) {
 }
 
 async fn check_checksums(client: &Client) {
-    // Checksums of `0123456789`, the last from Python's xxhash package and the others from its hashlib.
+    // These are checksums of `0123456789`, computed with Python's `hashlib` (MD5 and SHA-512) and `xxhash` packages.
     for (name, correct_checksum) in [
         ("x-amz-checksum-md5", "eB5eJF1ptWaXm4bijSPyxw=="),
         (
@@ -134,10 +134,10 @@ async fn check_empty_and_missing_values(client: &Client) {
     );
 
     assert_eq!(client.send(TestRequest::new("GET", "/?continuation-token=")).await.status, 200);
-    for (query, prefix) in [("", "&#xa;"), ("&encoding-type=url", "%0A")] {
-        for call in ["", "list-type=2", "versions", "uploads"] {
-            let listing = client.send(get(&format!("?{call}&prefix=%0A{query}"))).await;
-            assert_eq!(listing.element_text("Prefix").as_deref(), Some(prefix), "{call}{query}");
+    for (encoding_query, prefix) in [("", "&#xa;"), ("&encoding-type=url", "%0A")] {
+        for listing_query in ["", "list-type=2", "versions", "uploads"] {
+            let listing = client.send(get(&format!("?{listing_query}&prefix=%0A{encoding_query}"))).await;
+            assert_eq!(listing.element_text("Prefix").as_deref(), Some(prefix), "{listing_query}{encoding_query}");
         }
     }
 
@@ -157,10 +157,11 @@ async fn check_multipart_checksums(client: &Client) {
     let target = format!("/tolerant/parts?uploadId={}", create_response.element_text("UploadId").expect("an upload"));
     let mut parts = String::new();
     for number in [1, 3] {
-        let part = client.send(TestRequest::new("PUT", &format!("{target}&partNumber={number}")).body("a")).await;
-        assert_eq!((part.status, part.header("x-amz-checksum-type")), (200, None));
-        let etag = part.header("etag").expect("stored");
-        let checksum = part.header("x-amz-checksum-crc32").expect("computed");
+        let part_response =
+            client.send(TestRequest::new("PUT", &format!("{target}&partNumber={number}")).body("a")).await;
+        assert_eq!((part_response.status, part_response.header("x-amz-checksum-type")), (200, None));
+        let etag = part_response.header("etag").expect("stored");
+        let checksum = part_response.header("x-amz-checksum-crc32").expect("computed");
         parts.push_str(&format!(
             "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag><ChecksumCRC32>{checksum}</ChecksumCRC32></Part>"
         ));
@@ -174,9 +175,9 @@ async fn check_multipart_checksums(client: &Client) {
 }
 
 async fn check_bucket_requests(client: &Client) {
-    let class_response = client.send(get("?default-storage-class")).await;
+    let storage_class_response = client.send(get("?default-storage-class")).await;
     assert_eq!(
-        (class_response.status, class_response.element_text("DefaultStorageClass").as_deref()),
+        (storage_class_response.status, storage_class_response.element_text("DefaultStorageClass").as_deref()),
         (200, Some("STANDARD"))
     );
 

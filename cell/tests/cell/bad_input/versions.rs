@@ -12,11 +12,11 @@ fn bucket_request(method: &'static str, target: &str) -> TestRequest {
     TestRequest::new(method, &format!("/versions{target}"))
 }
 
-fn document(root: &str, inner: &str) -> String {
+fn xml_document(root: &str, inner: &str) -> String {
     format!("<{root} xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{inner}</{root}>")
 }
 
-fn version(response: &TestResponse) -> String {
+fn version_id_of(response: &TestResponse) -> String {
     response.header("x-amz-version-id").expect("a version id").to_owned()
 }
 
@@ -31,8 +31,8 @@ pub async fn run_all(client: &Client) {
     check_lifecycle(client).await;
 }
 
-/// A newly formed cell upgrades its data format within seconds. Until then, calls that need the new format return
-/// `503`, which clients retry.
+/// A new cell upgrades its data format within seconds. Until then, calls that need the new format return `503`, and
+/// clients retry them.
 async fn create_bucket_after_format_upgrade(client: &Client, create: TestRequest) {
     let until_available = async {
         loop {
@@ -51,21 +51,22 @@ async fn create_bucket_after_format_upgrade(client: &Client, create: TestRequest
 }
 
 async fn check_versions(client: &Client) {
-    let first_version = version(&expect_ok(client.send(bucket_request("PUT", "/k").body("one")).await));
-    let second_version = version(&expect_ok(client.send(bucket_request("PUT", "/k").body("two")).await));
+    let first_version = version_id_of(&expect_ok(client.send(bucket_request("PUT", "/k").body("one")).await));
+    let second_version = version_id_of(&expect_ok(client.send(bucket_request("PUT", "/k").body("two")).await));
     let get_response = expect_ok(client.send(bucket_request("GET", &format!("/k?versionId={first_version}"))).await);
-    assert_eq!((get_response.text().as_str(), version(&get_response)), ("one", first_version.clone()));
+    assert_eq!((get_response.text().as_str(), version_id_of(&get_response)), ("one", first_version.clone()));
 
-    let marker = expect_ok(client.send(bucket_request("DELETE", "/k")).await);
-    assert_eq!((marker.status, marker.header("x-amz-delete-marker")), (204, Some("true")));
+    let delete_response = expect_ok(client.send(bucket_request("DELETE", "/k")).await);
+    assert_eq!((delete_response.status, delete_response.header("x-amz-delete-marker")), (204, Some("true")));
     let hidden_response = client.send(bucket_request("GET", "/k")).await;
     assert_error(&hidden_response, 404, "NoSuchKey");
     assert_eq!(
-        (hidden_response.header("x-amz-delete-marker"), version(&hidden_response)),
-        (Some("true"), version(&marker))
+        (hidden_response.header("x-amz-delete-marker"), version_id_of(&hidden_response)),
+        (Some("true"), version_id_of(&delete_response))
     );
 
-    let marker_response = client.send(bucket_request("GET", &format!("/k?versionId={}", version(&marker)))).await;
+    let marker_response =
+        client.send(bucket_request("GET", &format!("/k?versionId={}", version_id_of(&delete_response)))).await;
     assert_error(&marker_response, 405, "MethodNotAllowed");
     assert_eq!(
         (marker_response.header("x-amz-delete-marker"), marker_response.header("allow")),
@@ -101,16 +102,17 @@ async fn check_versions(client: &Client) {
     assert_eq!(expect_ok(client.send(copy).await).header("x-amz-copy-source-version-id"), Some(first_version.as_str()));
     assert_eq!(client.send(bucket_request("GET", "/copy")).await.text(), "one");
 
-    let undelete_response =
-        expect_ok(client.send(bucket_request("DELETE", &format!("/k?versionId={}", version(&marker)))).await);
+    let remove_marker_response = expect_ok(
+        client.send(bucket_request("DELETE", &format!("/k?versionId={}", version_id_of(&delete_response)))).await,
+    );
     assert_eq!(
-        (undelete_response.header("x-amz-delete-marker"), version(&undelete_response)),
-        (Some("true"), version(&marker))
+        (remove_marker_response.header("x-amz-delete-marker"), version_id_of(&remove_marker_response)),
+        (Some("true"), version_id_of(&delete_response))
     );
 
     assert_eq!(client.send(bucket_request("GET", "/k")).await.text(), "two");
-    let wrong_size = bucket_request("DELETE", "/k").header("x-amz-if-match-size", "9");
-    assert_error(&client.send(wrong_size).await, 412, "PreconditionFailed");
+    let delete_with_wrong_size = bucket_request("DELETE", "/k").header("x-amz-if-match-size", "9");
+    assert_error(&client.send(delete_with_wrong_size).await, 412, "PreconditionFailed");
 }
 
 async fn check_locks(client: &Client) {
@@ -120,10 +122,10 @@ async fn check_locks(client: &Client) {
     };
 
     assert_error(&client.send(put("COMPLIANCE", "2020-01-01T00:00:00Z")).await, 400, "InvalidArgument");
-    let version_id = version(&expect_ok(client.send(put("GOVERNANCE", RETAIN_UNTIL)).await));
-    let head = expect_ok(client.send(bucket_request("HEAD", "/locked")).await);
-    assert_eq!(head.header("x-amz-object-lock-mode"), Some("GOVERNANCE"));
-    assert_eq!(head.header("x-amz-object-lock-retain-until-date"), Some(RETAIN_UNTIL));
+    let version_id = version_id_of(&expect_ok(client.send(put("GOVERNANCE", RETAIN_UNTIL)).await));
+    let head_response = expect_ok(client.send(bucket_request("HEAD", "/locked")).await);
+    assert_eq!(head_response.header("x-amz-object-lock-mode"), Some("GOVERNANCE"));
+    assert_eq!(head_response.header("x-amz-object-lock-retain-until-date"), Some(RETAIN_UNTIL));
 
     let target = format!("/locked?versionId={version_id}");
     let rejected_response = client.send(bucket_request("DELETE", &target)).await;
@@ -131,7 +133,7 @@ async fn check_locks(client: &Client) {
     assert!(rejected_response.text().contains("01 Jan 2035"), "{}", rejected_response.text());
 
     let put_legal_hold = |status: &str| {
-        let body = document("LegalHold", &format!("<Status>{status}</Status>"));
+        let body = xml_document("LegalHold", &format!("<Status>{status}</Status>"));
         bucket_request("PUT", &format!("/locked?legal-hold&versionId={version_id}")).body(body)
     };
 
@@ -141,7 +143,7 @@ async fn check_locks(client: &Client) {
     expect_ok(client.send(put_legal_hold("OFF")).await);
 
     let longer_retention =
-        document("Retention", "<Mode>GOVERNANCE</Mode><RetainUntilDate>2036-01-01T00:00:00Z</RetainUntilDate>");
+        xml_document("Retention", "<Mode>GOVERNANCE</Mode><RetainUntilDate>2036-01-01T00:00:00Z</RetainUntilDate>");
     expect_ok(
         client
             .send(bucket_request("PUT", &format!("/locked?retention&versionId={version_id}")).body(longer_retention))
@@ -150,7 +152,7 @@ async fn check_locks(client: &Client) {
 
     let response = expect_ok(client.send(bucket_request("GET", "/locked?retention")).await).text();
     assert!(response.contains("<RetainUntilDate>2036-01-01T00:00:00.000Z</RetainUntilDate>"), "{response}");
-    let empty_retention = document("Retention", "");
+    let empty_retention = xml_document("Retention", "");
     assert_error(
         &client.send(bucket_request("PUT", "/locked?retention").body(empty_retention)).await,
         403,
@@ -159,11 +161,11 @@ async fn check_locks(client: &Client) {
 
     expect_ok(client.send(delete_with_bypass()).await);
 
-    let suspend = document("VersioningConfiguration", "<Status>Suspended</Status>");
+    let suspend = xml_document("VersioningConfiguration", "<Status>Suspended</Status>");
     assert_error(&client.send(bucket_request("PUT", "?versioning").body(suspend)).await, 409, "InvalidBucketState");
     let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
     let configuration =
-        document("ObjectLockConfiguration", &format!("<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}"));
+        xml_document("ObjectLockConfiguration", &format!("<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}"));
     expect_ok(client.send(bucket_request("PUT", "?object-lock").body(configuration)).await);
     assert!(expect_ok(client.send(bucket_request("GET", "?object-lock")).await).text().contains(rule));
 
@@ -177,18 +179,18 @@ async fn check_locks(client: &Client) {
 }
 
 async fn check_tags(client: &Client) {
-    let tagging = |tags: &str| document("Tagging", &format!("<TagSet>{tags}</TagSet>"));
+    let tagging = |tags: &str| xml_document("Tagging", &format!("<TagSet>{tags}</TagSet>"));
     let tag = |key: &str, value: &str| format!("<Tag><Key>{key}</Key><Value>{value}</Value></Tag>");
-    let version_id = version(&expect_ok(
+    let version_id = version_id_of(&expect_ok(
         client.send(bucket_request("PUT", "/tagged").header("x-amz-tagging", "a=1&b=2").body("x")).await,
     ));
-    let head = expect_ok(client.send(bucket_request("HEAD", "/tagged")).await);
-    assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
+    let head_response = expect_ok(client.send(bucket_request("HEAD", "/tagged")).await);
+    assert_eq!(head_response.header("x-amz-tagging-count"), Some("2"));
     expect_ok(client.send(bucket_request("PUT", "/tagged?tagging").body(tagging(&tag("c", "3")))).await);
 
     let get_response = expect_ok(client.send(bucket_request("GET", "/tagged?tagging")).await);
     assert!(get_response.text().contains(&format!("<TagSet>{}</TagSet>", tag("c", "3"))), "{}", get_response.text());
-    assert_eq!(version(&get_response), version_id);
+    assert_eq!(version_id_of(&get_response), version_id);
 
     let too_many_tags: String = (0..11).map(|n| tag(&n.to_string(), "")).collect();
     assert_error(
@@ -209,29 +211,30 @@ async fn check_tags(client: &Client) {
     );
     assert!(expect_ok(client.send(bucket_request("GET", "?tagging")).await).text().contains(&tag("team", "a")));
 
-    let control_request = |method| {
+    let s3_control_request = |method| {
         TestRequest::new(method, "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aversions").header("x-amz-account-id", "1")
     };
-    let tag_request_body = document("TagResourceRequest", &format!("<Tags>{}</Tags>", tag("env", "b")));
-    expect_ok(client.send(control_request("POST").body(tag_request_body)).await);
+    let tag_request_body = xml_document("TagResourceRequest", &format!("<Tags>{}</Tags>", tag("env", "b")));
+    expect_ok(client.send(s3_control_request("POST").body(tag_request_body)).await);
 
-    let tag_list = expect_ok(client.send(control_request("GET")).await).text();
+    let tag_list = expect_ok(client.send(s3_control_request("GET")).await).text();
     assert!(tag_list.contains(&tag("team", "a")) && tag_list.contains(&tag("env", "b")), "{tag_list}");
 }
 
 async fn check_lifecycle(client: &Client) {
     assert_error(&client.send(bucket_request("GET", "?lifecycle")).await, 404, "NoSuchLifecycleConfiguration");
     let rule = "<Rule><ID>old</ID><Filter><Prefix>logs/</Prefix></Filter><Status>Enabled</Status><Expiration><Days>3</Days></Expiration></Rule>";
-    let rules = |rules: &str| bucket_request("PUT", "?lifecycle").body(document("LifecycleConfiguration", rules));
+    let put_rules =
+        |put_rules: &str| bucket_request("PUT", "?lifecycle").body(xml_document("LifecycleConfiguration", put_rules));
     let transition_rule = rule.replace("Expiration", "Transition");
-    assert_error(&client.send(rules(&transition_rule)).await, 400, "MalformedXML");
-    assert_error(&client.send(rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
-    expect_ok(client.send(rules(rule)).await);
+    assert_error(&client.send(put_rules(&transition_rule)).await, 400, "MalformedXML");
+    assert_error(&client.send(put_rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
+    expect_ok(client.send(put_rules(rule)).await);
 
     let response = expect_ok(client.send(bucket_request("GET", "?lifecycle")).await);
     assert!(response.text().contains(rule), "{}", response.text());
-    let minimum = response.header("x-amz-transition-default-minimum-object-size");
-    assert_eq!(minimum, Some("all_storage_classes_128K"));
+    let transition_min_size = response.header("x-amz-transition-default-minimum-object-size");
+    assert_eq!(transition_min_size, Some("all_storage_classes_128K"));
     for response in [
         client.send(bucket_request("PUT", "/logs/a").body("x")).await,
         client.send(bucket_request("HEAD", "/logs/a")).await,

@@ -5,14 +5,13 @@ use super::{
     client::{Client, TestRequest, TestResponse},
 };
 
-const INDEX: &str = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>";
+const INDEX_DOCUMENT_XML: &str = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>";
 
 fn bucket_request(method: &'static str, target: &str) -> TestRequest {
     TestRequest::new(method, &format!("/site{target}"))
 }
 
-/// Configures the website.
-async fn configure(client: &Client, content: &str) {
+async fn configure_website(client: &Client, content: &str) {
     let document = format!("<WebsiteConfiguration>{content}</WebsiteConfiguration>");
     assert_eq!(client.send(bucket_request("PUT", "?website").body(document)).await.status, 200, "{content}");
 }
@@ -36,10 +35,10 @@ pub async fn run_all(client: &Client) {
 
     assert_error(&client.send(bucket_request("GET", "?website")).await, 404, "NoSuchWebsiteConfiguration");
     assert_error(&request_page(client, "GET", "/").await, 404, "NoSuchWebsiteConfiguration");
-    configure(client, INDEX).await;
+    configure_website(client, INDEX_DOCUMENT_XML).await;
 
     let configuration = client.send(bucket_request("GET", "?website")).await;
-    assert!(configuration.text().contains(INDEX), "{configuration:?}");
+    assert!(configuration.text().contains(INDEX_DOCUMENT_XML), "{configuration:?}");
     // A website serves only objects that are publicly readable.
     let denied_response = request_page(client, "GET", "/").await;
     assert_eq!(
@@ -62,8 +61,11 @@ async fn check_pages(client: &Client) {
     assert_response(&request_page(client, "GET", "/docs/?acl&versionId=x").await, 200, "docs");
     assert_response(&request_page(client, "GET", "/a%20b").await, 200, "file");
 
-    let head = request_page(client, "HEAD", "/").await;
-    assert_eq!((head.status, head.header("content-length"), head.body.len()), (200, Some("4"), 0));
+    let head_response = request_page(client, "HEAD", "/").await;
+    assert_eq!(
+        (head_response.status, head_response.header("content-length"), head_response.body.len()),
+        (200, Some("4"), 0)
+    );
     for (path, status, location) in [("/docs", 302, "/docs/"), ("/moved", 301, "/docs/")] {
         let response = request_page(client, "GET", path).await;
         assert_eq!((response.status, response.header("location")), (status, Some(location)));
@@ -75,7 +77,7 @@ async fn check_pages(client: &Client) {
         "{not_found_response:?}"
     );
 
-    configure(client, &format!("{INDEX}<ErrorDocument><Key>404.html</Key></ErrorDocument>")).await;
+    configure_website(client, &format!("{INDEX_DOCUMENT_XML}<ErrorDocument><Key>404.html</Key></ErrorDocument>")).await;
     assert_response(&request_page(client, "GET", "/nothing").await, 404, "lost");
     assert_error(&request_page(client, "PUT", "/index.html").await, 405, "MethodNotAllowed");
     assert_error(&request_page(client, "POST", "/").await, 405, "MethodNotAllowed");
@@ -93,7 +95,7 @@ async fn check_redirects(client: &Client) {
         ),
     ];
 
-    configure(client, &format!("{INDEX}<RoutingRules>{}</RoutingRules>", rules.concat())).await;
+    configure_website(client, &format!("{INDEX_DOCUMENT_XML}<RoutingRules>{}</RoutingRules>", rules.concat())).await;
     for (path, status, location) in
         [("/old/a%20b", 301, "http://site.example/docs/a%20b"), ("/nothing", 302, "https://other.example/nothing")]
     {
@@ -102,6 +104,6 @@ async fn check_redirects(client: &Client) {
     }
 
     assert_response(&request_page(client, "GET", "/").await, 200, "home");
-    configure(client, "<RedirectAllRequestsTo><HostName>new.example</HostName></RedirectAllRequestsTo>").await;
+    configure_website(client, "<RedirectAllRequestsTo><HostName>new.example</HostName></RedirectAllRequestsTo>").await;
     assert_eq!(request_page(client, "GET", "/a/b").await.header("location"), Some("http://new.example/a/b"));
 }

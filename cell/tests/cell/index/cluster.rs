@@ -18,9 +18,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::{net::TcpSocket, time::Instant};
 
-/// The timeout of every step.
+/// The timeout for each command, and for each wait until a node or leader is ready.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub const HOUR_MS: u64 = 3_600_000;
 
@@ -45,20 +44,21 @@ pub struct Node {
 pub struct StoppedNode {
     member: Member,
     dir: TempDir,
-    time: Timestamp,
+    wall_time: Timestamp,
 }
 
 pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     capacity: Capacity,
     start_count: u64,
-    /// Bound but not listening, so that the kernel gives a node's port to no other test while the node is down.
+    /// Sockets that are bound to the nodes' ports but do not listen, so that the kernel does not give a port to another
+    /// test while its node is down.
     reserved_sockets: Vec<TcpSocket>,
 }
 
 impl Cluster {
     /// Starts three nodes, forms their Raft group and creates one account.
-    pub async fn start_and_form(capacity: Capacity) -> Self {
+    pub async fn start_with_account(capacity: Capacity) -> Self {
         let mut cluster = Self { nodes: BTreeMap::new(), capacity, start_count: 0, reserved_sockets: Vec::new() };
         for id in 1..=3 {
             let socket = TcpSocket::new_v4().expect("a socket");
@@ -66,9 +66,11 @@ impl Cluster {
             socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
             let peer = socket.local_addr().expect("an address");
             cluster.reserved_sockets.push(socket);
-            let az = format!("az-{id}").parse().expect("a label");
+            let az = format!("az-{id}").parse().expect("a valid AZ name");
             let member = Member { node: NodeId(id), az, peer_address: peer };
-            cluster.start(StoppedNode { member, dir: TempDir::new().expect("a directory"), time: START_TIME }).await;
+            cluster
+                .start_node(StoppedNode { member, dir: TempDir::new().expect("a directory"), wall_time: START_TIME })
+                .await;
         }
 
         let members: Vec<Member> = cluster.nodes.values().map(|node| node.member.clone()).collect();
@@ -81,10 +83,10 @@ impl Cluster {
         cluster
     }
 
-    pub async fn start(&mut self, stopped: StoppedNode) {
+    pub async fn start_node(&mut self, stopped: StoppedNode) {
         self.start_count += 1;
         let env = Env::for_tests(stopped.member.node.0 + 100 * self.start_count);
-        env.clock.set_wall_time(stopped.time);
+        env.clock.set_manual_time(stopped.wall_time);
 
         let config = ReplicaConfig {
             dir: stopped.dir.path().to_owned(),
@@ -118,19 +120,19 @@ impl Cluster {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
 
-        let StoppedNode { member, dir, time: _ } = stopped;
+        let StoppedNode { member, dir, wall_time: _ } = stopped;
         let index = IndexHandle::new(replica, env.clone(), member.node);
         self.nodes.insert(member.node.0, Node { index, env, member, dir, server });
     }
 
-    /// Stops a node without notice to the others.
+    /// Stops a node without notifying the others.
     pub async fn kill(&mut self, id: u64) -> StoppedNode {
         let node = self.nodes.remove(&id).expect("a running node");
-        let time = node.env.clock.wall_time();
+        let wall_time = node.env.clock.wall_time();
         node.index.replica().shutdown().await;
         drop((node.index, node.server));
         assert!(node.env.tasks.shutdown(TIMEOUT).await, "a task did not stop");
-        StoppedNode { member: node.member, dir: node.dir, time }
+        StoppedNode { member: node.member, dir: node.dir, wall_time }
     }
 
     pub async fn restart_all(&mut self) {
@@ -139,7 +141,7 @@ impl Cluster {
             stopped.push(self.kill(id).await);
         }
         for node in stopped {
-            self.start(node).await;
+            self.start_node(node).await;
         }
         for node in self.nodes.values() {
             assert!(node.index.replica().wait_ready(deadline()).await);
@@ -166,15 +168,15 @@ impl Cluster {
     }
 
     /// Runs a command through a node, with a timestamp from that node's clock, and retries until the outcome is known.
-    pub async fn run(&self, node: u64, request: Option<u128>, command: Command) -> Outcome {
+    pub async fn run(&self, node: u64, request_id: Option<u128>, command: Command) -> Outcome {
         let node = &self.nodes[&node];
-        let request = request.map(RequestId);
+        let request_id = request_id.map(RequestId);
         let retry_deadline = deadline();
         loop {
             let envelope = CommandEnvelope {
                 proposed_at: node.env.clock.wall_time(),
-                request_id: request,
-                routed_epoch: None,
+                request_id,
+                routed_account_and_epoch: None,
                 request_details: None,
                 command: command.clone(),
             };
@@ -184,7 +186,7 @@ impl Cluster {
                 Err(SubmitError::NotExecuted(error)) => assert!(now() < retry_deadline, "{error}"),
                 // If the leader dies during the request, the outcome is unknown. A retry is safe if the command has a
                 // request id.
-                Err(SubmitError::OutcomeUnknown(error)) if request.is_some() => {
+                Err(SubmitError::OutcomeUnknown(error)) if request_id.is_some() => {
                     assert!(now() < retry_deadline, "{error}")
                 }
                 Err(error) => panic!("{error}"),
@@ -196,7 +198,7 @@ impl Cluster {
 }
 
 /// Returns a command that puts an inline object of `len` bytes.
-pub async fn put(
+pub async fn build_put_command(
     cluster: &Cluster,
     bucket: BucketId,
     key: &str,
@@ -204,7 +206,7 @@ pub async fn put(
     len: u64,
     condition: WriteCondition,
 ) -> Command {
-    let lease = cluster.nodes[&1].index.lease_blob_id(deadline()).await.expect("an epoch opens");
+    let lease = cluster.nodes[&1].index.lease_blob_id(deadline()).await.expect("an upload epoch can be opened");
     let body = vec![etag_byte; usize::try_from(len).expect("small")];
     let put = testing::build_put(bucket, key, etag_byte, len, Layout::Inline(lease.blob()), Some(body.into()));
     Command::PutObject(PutObject { condition, ..put })

@@ -13,7 +13,7 @@ use bulkhead_cell_ops::{
 use bulkhead_s3::Call;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recreated_bucket_accepts_writes_through_nodes_with_stale_record() {
+async fn recreated_bucket_accepts_writes_through_nodes_with_stale_cache() {
     let cell = TestCell::start().await;
     for round in 0..5 {
         cell.create_bucket("bucket").await;
@@ -25,8 +25,8 @@ async fn recreated_bucket_accepts_writes_through_nodes_with_stale_record() {
         let not_empty_result = delete_bucket::run(cell.node(round), &cell.root_caller(1), request.clone()).await;
         assert!(matches!(not_empty_result, Err(OpError::Rejected(Rejection::BucketNotEmpty))), "{not_empty_result:?}");
 
-        let object = delete_request("key", Default::default());
-        delete_object::run(cell.node(round), &cell.root_caller(1), object).await.expect("deleted");
+        let delete_object_request = delete_request("key", Default::default());
+        delete_object::run(cell.node(round), &cell.root_caller(1), delete_object_request).await.expect("deleted");
         let caller = cell.root_caller(1);
         delete_bucket::run(cell.node(round), &caller, request.clone()).await.expect("empty");
         delete_bucket::run(cell.node(round + 1), &caller, request)
@@ -66,7 +66,7 @@ async fn bucket_name_belongs_to_one_account() {
     let invalid_name_result = create(1, "Not A Bucket").await;
     assert!(matches!(invalid_name_result, Err(OpError::InvalidBucketName(_))), "{invalid_name_result:?}");
 
-    let head = |account_number| {
+    let head_bucket_as = |account_number| {
         let caller = cell.root_caller(account_number);
         let node = cell.node(1);
         async move {
@@ -75,8 +75,8 @@ async fn bucket_name_belongs_to_one_account() {
         }
     };
 
-    assert!(head(1).await.is_ok());
-    assert!(matches!(head(2).await, Err(OpError::AccessDenied(_))));
+    assert!(head_bucket_as(1).await.is_ok());
+    assert!(matches!(head_bucket_as(2).await, Err(OpError::AccessDenied(_))));
 
     let list_names = |account_number, max, after: Option<&str>| {
         let request = list_buckets::Request { prefix: None, start_after: after.map(str::to_owned), entries_max: max };

@@ -9,7 +9,7 @@ use bulkhead_cell_index::{
     record::{Layout, Object, Segment},
     testing::{self, account},
 };
-use bulkhead_cell_jobs::{Job as _, old_objects::OldObjectEncryption, root_keys::RootKeyMaintenance};
+use bulkhead_cell_jobs::{Job as _, old_objects::ExistingObjectEncryption, root_keys::RootKeyMaintenance};
 use bulkhead_cell_ops::{
     OpError,
     data_keys::{EncryptionMethod, RequestedEncryption, ResponseEncryption},
@@ -21,7 +21,7 @@ use bulkhead_service::env::Rng;
 use bytes::Bytes;
 use std::path::Path;
 
-const BLOCK_BYTES: usize = 64 << 10;
+const ENCRYPTION_BLOCK_BYTES: usize = 64 << 10;
 
 async fn start_cell() -> (TestCell, usize) {
     let cell = TestCell::start().await;
@@ -30,7 +30,7 @@ async fn start_cell() -> (TestCell, usize) {
     (cell, chunk_bytes)
 }
 
-async fn object(cell: &TestCell, key: &str) -> Object {
+async fn object_record(cell: &TestCell, key: &str) -> Object {
     let view = cell.node(0).index.linearizable_view(cell.root_caller(1).deadline).await.expect("a view");
     let bucket = view.bucket("bucket").expect("readable").expect("it was made");
     view.object(bucket.id, key).expect("readable").expect("it was put")
@@ -40,7 +40,7 @@ async fn object(cell: &TestCell, key: &str) -> Object {
 async fn put_unencrypted(cell: &TestCell, key: &str, body: Bytes) {
     let node = cell.node(0);
     let deadline = cell.root_caller(1).deadline;
-    let lease = node.index.lease_blob_id(deadline).await.expect("an open epoch");
+    let lease = node.index.lease_blob_id(deadline).await.expect("an upload epoch is open");
     let blob = lease.blob();
     let len = body.len() as u64;
     let chunk_bytes = node.chunking.chunk_bytes;
@@ -98,27 +98,32 @@ async fn new_objects_leave_no_plaintext_in_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_of_encrypted_object_use_plaintext_offsets() {
     let (cell, chunk_bytes) = start_cell().await;
-    for (len, is_len_declared) in
-        [(2 * chunk_bytes, true), (2 * chunk_bytes, false), (chunk_bytes + BLOCK_BYTES + 1, false), (1_000, true)]
-    {
+    for (len, is_len_declared) in [
+        (2 * chunk_bytes, true),
+        (2 * chunk_bytes, false),
+        (chunk_bytes + ENCRYPTION_BLOCK_BYTES + 1, false),
+        (1_000, true),
+    ] {
         let body = test_data(len);
         let mut request = put_request("k", test_data(len));
         request.body.len = request.body.len.filter(|_| is_len_declared);
         assert_eq!(put_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("stored").len, len as u64);
 
-        let edges = [
+        let boundary_offsets = [
             0,
             1,
-            BLOCK_BYTES - 1,
-            BLOCK_BYTES,
-            BLOCK_BYTES + 16,
+            ENCRYPTION_BLOCK_BYTES - 1,
+            ENCRYPTION_BLOCK_BYTES,
+            ENCRYPTION_BLOCK_BYTES + 16,
             chunk_bytes - 1,
             chunk_bytes,
-            chunk_bytes + BLOCK_BYTES,
+            chunk_bytes + ENCRYPTION_BLOCK_BYTES,
             len - 1,
         ];
 
-        for (first, last) in edges.into_iter().flat_map(|first| [first, first + 17, len].map(|last| (first, last))) {
+        for (first, last) in
+            boundary_offsets.into_iter().flat_map(|first| [first, first + 17, len].map(|last| (first, last)))
+        {
             let range = Some(RangeSpec::Span { first: first as u64, last: last as u64 });
             let result =
                 get_object::run(cell.node(1), &cell.root_caller(1), get_object::Request { range, ..get_request("k") })
@@ -141,8 +146,8 @@ async fn swapped_chunk_with_valid_crcs_fails_decryption() {
     let (cell, _) = start_cell().await;
     let mut chunks = Vec::new();
     for key in ["one", "other"] {
-        cell.put(0, key, test_data(BLOCK_BYTES)).await.expect("stored");
-        chunks.push(chunk_id(object(&cell, key).await.layout.first_blob().expect("a segment"), 0));
+        cell.put(0, key, test_data(ENCRYPTION_BLOCK_BYTES)).await.expect("stored");
+        chunks.push(chunk_id(object_record(&cell, key).await.layout.first_blob().expect("a segment"), 0));
     }
 
     for node in &cell.nodes {
@@ -153,7 +158,7 @@ async fn swapped_chunk_with_valid_crcs_fails_decryption() {
 
     let store = &cell.node(0).chunks;
     let deadline = cell.root_caller(1).deadline;
-    let other_chunk = store.get(chunks[1], 0..BLOCK_BYTES as u32 + 16, deadline).await.expect("stored");
+    let other_chunk = store.get(chunks[1], 0..ENCRYPTION_BLOCK_BYTES as u32 + 16, deadline).await.expect("stored");
     store.put(chunks[0], account(1), other_chunk, deadline).await.expect("stored");
     assert!(
         matches!(cell.get(0, "one").await, Err(OpError::Internal(reason)) if reason.contains("cannot be decrypted"))
@@ -164,21 +169,21 @@ async fn swapped_chunk_with_valid_crcs_fails_decryption() {
 async fn root_key_rotates_once_all_nodes_have_new_key() {
     let (cell, _) = start_cell().await;
     cell.put(0, "k", test_data(100)).await.expect("stored");
-    let old_root = RootKey::from_bytes(CELL_KEY, None).name;
-    let new_root = RootKey::from_bytes([0xab; 32], None).name;
+    let old_root_key_name = RootKey::from_bytes(CELL_KEY, None).name;
+    let new_root_key_name = RootKey::from_bytes([0xab; 32], None).name;
     std::fs::write(cell.directory().join("new.key"), "ab".repeat(32)).expect("writable");
 
-    let file = |n: usize| cell.directory().join(format!("root-keys-{n}.toml"));
-    let job = |n| {
+    let root_keys_file = |n: usize| cell.directory().join(format!("root-keys-{n}.toml"));
+    let create_job = |n| {
         RootKeyMaintenance::new(
             cell.node(n).keyring.clone(),
-            (file(n), CELL_KEY),
+            (root_keys_file(n), CELL_KEY),
             cell.node(n).index.clone(),
             cell.node(n).env.clone(),
         )
     };
 
-    let mut jobs: Vec<_> = (0..3).map(job).collect();
+    let mut jobs: Vec<_> = (0..3).map(create_job).collect();
     let mut run_jobs = async || {
         for _ in 0..6 {
             for (node, job) in cell.nodes.iter().zip(&mut jobs) {
@@ -197,45 +202,45 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
     // The leader receives the new key first.
     let leader = cell.nodes.iter().position(|node| node.is_leader()).expect("a leader");
     for (already_updated_nodes, n) in (leader..leader + 3).enumerate() {
-        std::fs::write(file(n % 3), "[[key]]\nfile = 'new.key'").expect("writable");
-        let (root_keys, key) = run_jobs().await;
-        let expected = if already_updated_nodes < 2 { &old_root } else { &new_root };
+        std::fs::write(root_keys_file(n % 3), "[[key]]\nfile = 'new.key'").expect("writable");
+        let (root_keys, account_key) = run_jobs().await;
+        let expected = if already_updated_nodes < 2 { &old_root_key_name } else { &new_root_key_name };
         assert_eq!(
-            (&root_keys.current, root_keys.retiring.len(), &key.root_key_name),
+            (&root_keys.current, root_keys.retiring.len(), &account_key.root_key_name),
             (expected, 0, expected),
             "{already_updated_nodes}"
         );
     }
 
-    let (root_keys, key) = run_jobs().await;
+    let (root_keys, account_key) = run_jobs().await;
     // A newly started node needs the new key, but not the old one.
     let new_keyring = Keyring::from_cell_key(CELL_KEY);
     assert!(
         new_keyring.check_required_root_keys(Some(&root_keys)).is_err()
-            && new_keyring.unwrap_account_key(account(1), &key).await.is_err()
+            && new_keyring.unwrap_account_key(account(1), &account_key).await.is_err()
     );
-    assert!(Keyring::from_cell_key([0xab; 32]).unwrap_account_key(account(1), &key).await.is_ok());
-    std::fs::remove_file(file(0)).expect("it was written");
+    assert!(Keyring::from_cell_key([0xab; 32]).unwrap_account_key(account(1), &account_key).await.is_ok());
+    std::fs::remove_file(root_keys_file(0)).expect("it was written");
 
     let error = jobs[0].step().await.expect_err("the key is needed").to_string();
     assert!(
-        error.contains(&new_root.0) && cell.node(0).keyring.check_required_root_keys(Some(&root_keys)).is_ok(),
+        error.contains(&new_root_key_name.0) && cell.node(0).keyring.check_required_root_keys(Some(&root_keys)).is_ok(),
         "{error}"
     );
     assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_objects_report_no_encryption_until_rewritten() {
+async fn unencrypted_objects_report_no_encryption_until_rewritten() {
     let (cell, chunk_bytes) = start_cell().await;
-    let sizes = [("empty", 0), ("inline", 500), ("large", chunk_bytes + BLOCK_BYTES + 1)];
+    let sizes = [("empty", 0), ("inline", 500), ("large", chunk_bytes + ENCRYPTION_BLOCK_BYTES + 1)];
     let mut before = Vec::new();
     for (key, len) in sizes {
         put_unencrypted(&cell, key, test_data(len)).await;
-        before.push(object(&cell, key).await);
+        before.push(object_record(&cell, key).await);
     }
 
-    let check = async |expected: Option<ResponseEncryption>| {
+    let check_objects = async |expected: Option<ResponseEncryption>| {
         for (key, len) in sizes {
             let response =
                 get_object::run(cell.node(1), &cell.root_caller(1), get_request(key)).await.expect("readable");
@@ -247,17 +252,17 @@ async fn old_objects_report_no_encryption_until_rewritten() {
         }
     };
 
-    check(None).await;
-    let mut job = OldObjectEncryption::new(cell.node(0).clone());
+    check_objects(None).await;
+    let mut job = ExistingObjectEncryption::new(cell.node(0).clone());
     let mut steps = 0;
     while job.advance().await.expect("encrypted").is_some() {
         steps += 1;
         assert!(steps < 10, "the encryption pass did not finish");
     }
 
-    check(Some(ResponseEncryption::SseS3)).await;
+    check_objects(Some(ResponseEncryption::SseS3)).await;
     for ((key, _), before) in sizes.into_iter().zip(before) {
-        let after = object(&cell, key).await;
+        let after = object_record(&cell, key).await;
         assert_eq!(Object { layout: before.layout.clone(), encryption: None, ..after }, before);
     }
 }
@@ -268,7 +273,7 @@ async fn cell_with_older_node_accepts_only_unencrypted_writes() {
     cell.create_bucket("bucket").await;
     assert_eq!(cell.put(0, "k", test_data(100)).await.expect("stored").encryption, None);
     assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
-    let encryption = RequestedEncryption { method: Some(EncryptionMethod::SseS3), bucket_key: None };
+    let encryption = RequestedEncryption { method: Some(EncryptionMethod::SseS3), uses_bucket_key: None };
     let request = put_object::Request { encryption, ..put_request("k", test_data(5)) };
     assert!(matches!(
         put_object::run(cell.node(0), &cell.root_caller(1), request).await,

@@ -1,9 +1,9 @@
 //! Tests how a cell responds to requests after losing nodes, or while its disks are full.
 
 use super::harness::{EXTENT_BYTES, TestCell, test_data};
-use bulkhead_cell_admission::{poison::Quarantine, rates::RateLimiter};
+use bulkhead_cell_admission::{quarantine::Quarantine, rates::RateLimiter};
 use bulkhead_cell_chunks::disk::FaultyDisk;
-use bulkhead_cell_index::seal::CellKey;
+use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
 use bulkhead_cell_ops::{OpError, queues::content::MessageContent, sqs::SqsOps};
 use bulkhead_cell_s3::RequestGuards;
@@ -53,11 +53,11 @@ async fn writes_and_reads_continue_after_leader_stops() {
 }
 
 /// The S3 API of the first node.
-fn first_node_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
+fn first_node_s3_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
     let node = NodeId(1);
     let clock = cell.nodes[0].env.clock.clone();
     let limiter = RateLimiter::new(Arc::new(|_| EffectiveLimits::unlimited()), clock.clone());
-    let protection = RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, clock) };
+    let guards = RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, clock) };
     let identity = bulkhead_cell_s3::NodeIdentity {
         cell: "c1".parse().expect("a label"),
         node,
@@ -65,8 +65,8 @@ fn first_node_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
         domains: vec![],
     };
 
-    let fleet_key = bulkhead_cell_s3::VoucherKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
-    bulkhead_cell_s3::build_service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, protection, &identity)
+    let voucher_key = bulkhead_cell_s3::VoucherKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
+    bulkhead_cell_s3::build_service(cell.node(0).clone(), CellKey::new([7; 32]), voucher_key, guards, &identity)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,7 +95,7 @@ async fn requests_fail_fast_without_quorum() {
 
     // A new request is rejected immediately.
     let request = Request::get("/bucket/before").header(header::HOST, "here").body(Empty::<Bytes>::new());
-    let response = first_node_service(&cell).oneshot(request.expect("a request")).await.expect("never fails");
+    let response = first_node_s3_service(&cell).oneshot(request.expect("a request")).await.expect("never fails");
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
     for name in [header::RETRY_AFTER.as_str(), headers::NOT_EXECUTED, headers::NO_QUORUM] {
         assert!(response.headers().contains_key(name), "{name}");
@@ -113,21 +113,21 @@ async fn inline_writes_are_rejected_only_while_disks_are_full() {
     cell.create_bucket("bucket").await;
     cell.put(0, "before", test_data(100)).await.expect("the disks have free space");
 
-    let set_space = async |bytes| {
+    let set_disk_capacity = async |bytes| {
         disks.iter().for_each(|disk| disk.set_capacity(bytes));
         for n in 0..3 {
             cell.nodes[n].exchange_peer_status().await;
         }
     };
 
-    set_space(RESERVE_BYTES - 1).await;
+    set_disk_capacity(RESERVE_BYTES - 1).await;
     for (n, len) in [(0, 0), (1, 100), (2, 10_000)] {
         let result = cell.put(n, "full", test_data(len)).await.map(|_| ());
         assert!(matches!(result, Err(OpError::DiskFull)), "{len} bytes: {result:?}");
     }
 
     assert_eq!(cell.get(1, "before").await.expect("reads continue"), test_data(100));
-    set_space(RESERVE_BYTES).await;
+    set_disk_capacity(RESERVE_BYTES).await;
     cell.put(0, "after", test_data(100)).await.expect("the disks have free space again");
 }
 

@@ -11,26 +11,26 @@ use bulkhead_model::blueprint::sizing::FILLED_PERCENT_MAX;
 use std::sync::Arc;
 
 const EXTENT_BYTES: u64 = 1 << 20;
-/// The disk space beyond the reserve. Only this space is filled to the blueprint's limit, because on a real disk the
-/// reserve is negligible.
+/// The disk space beyond the reserve. The test applies the blueprint's fill limit only to this space, because on a real
+/// disk the reserve is negligible.
 const USABLE_BYTES: u64 = 64 * EXTENT_BYTES;
 const OBJECT_BYTES: usize = 60_000;
 /// Each round replaces one out of this many objects.
-const STRIDE: usize = 20;
-/// Enough rounds to replace more data than fits in the free space, while every extent stays over 70% live. Compaction
-/// must therefore reclaim space from nearly full extents.
+const REPLACEMENT_STRIDE: usize = 20;
+/// Enough rounds to replace more data than fits in the free space, while over 70% of every extent stays in use.
+/// Compaction must therefore reclaim space from nearly full extents.
 const ROUNDS: usize = 4;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scattered_deletes_free_space_on_disks_85_percent_full() {
     let disk = |node| Arc::new(FaultyDisk::new(node, DISK_RESERVE_BYTES + EXTENT_BYTES + USABLE_BYTES));
-    let cell = TestCell::start_with_extents(EXTENT_BYTES, |node, _| disk(node)).await;
+    let cell = TestCell::start_with_extent_size(EXTENT_BYTES, |node, _| disk(node)).await;
     cell.create_bucket("bucket").await;
     cell.nodes.iter().for_each(|node| drop(start_maintenance_jobs(node)));
 
     let mut keys = Vec::new();
-    let source = test_data(2 * OBJECT_BYTES);
-    let body = |key: usize| source.slice(key..key + OBJECT_BYTES);
+    let body_data = test_data(2 * OBJECT_BYTES);
+    let body = |key: usize| body_data.slice(key..key + OBJECT_BYTES);
     let live_bytes = || cell.node(0).chunks.local_store().disks()[0].live_bytes();
     while live_bytes() < USABLE_BYTES * FILLED_PERCENT_MAX / 100 {
         cell.put(0, &keys.len().to_string(), body(keys.len())).await.expect("the disks have free space");
@@ -38,7 +38,8 @@ async fn scattered_deletes_free_space_on_disks_85_percent_full() {
     }
 
     for round in 0..ROUNDS {
-        let replaced_indexes: Vec<_> = (round * STRIDE / ROUNDS..keys.len()).step_by(STRIDE).collect();
+        let replaced_indexes: Vec<_> =
+            (round * REPLACEMENT_STRIDE / ROUNDS..keys.len()).step_by(REPLACEMENT_STRIDE).collect();
         for &index in &replaced_indexes {
             let request = delete_request(&keys[index].to_string(), Default::default());
             delete_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("deleted");

@@ -14,14 +14,14 @@ use bulkhead_cell_chunks::{
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
     command::{Command, DeleteObject, EtagMatch, WriteCondition},
-    format::NEWEST,
+    format::NEWEST_FORMAT,
     index::{IndexHandle, RequestMetadata},
     record::Account,
     testing::account,
 };
 use bulkhead_cell_ops::{
-    Caller, NodeContext, OpError, Requester, body::Body, create_bucket, delete_object, encryption::Keyring, get_object,
-    names, put_object,
+    Caller, NodeContext, OpError, Requester, body::Body, control_plane_client, create_bucket, delete_object,
+    encryption::Keyring, get_object, put_object,
 };
 use bulkhead_model::{
     AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId,
@@ -51,9 +51,9 @@ use tokio::net::TcpListener;
 const BLUEPRINT: &str = include_str!("../../../../blueprints/dev.toml");
 const TOKEN: &str = "a-token-that-only-these-tests-know";
 pub const CELL_KEY: [u8; 32] = [7; 32];
-/// Small, since extents are preallocated and a test fills few of them.
+/// The size of an extent. It is small, because extents are preallocated and a test fills few of them.
 pub const EXTENT_BYTES: u64 = 32 << 20;
-/// Only a broken test reaches this timeout.
+/// A test reaches this timeout only if it has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` holds.
@@ -80,13 +80,13 @@ pub struct TestNode {
     replica: Replica,
 }
 
-/// An index that reports `format` as the newest format that it can read.
-struct FormatLimitedIndex {
+/// An index state machine that reports `format` as the newest data format that it can read.
+struct FormatLimitedStateMachine {
     index: IndexStateMachine,
     format: u8,
 }
 
-impl StateMachine for FormatLimitedIndex {
+impl StateMachine for FormatLimitedStateMachine {
     fn families(&self) -> &'static [StateColumnFamily] {
         self.index.families()
     }
@@ -105,14 +105,14 @@ fn real_disk(_node: u64, directory: &std::path::Path) -> Arc<dyn Disk> {
 }
 
 impl TestCell {
-    /// Starts and forms a cell, and creates the accounts.
+    /// Starts three nodes, forms their Raft group and creates the accounts.
     pub async fn start() -> Self {
         Self::start_with_nodes(3).await
     }
 
     /// Like `start`, but with `node_count` nodes, assigned to the AZs round-robin.
     pub async fn start_with_nodes(node_count: u64) -> Self {
-        Self::start_with_options(node_count, NEWEST, EXTENT_BYTES, None, real_disk).await
+        Self::start_with_options(node_count, NEWEST_FORMAT, EXTENT_BYTES, None, real_disk).await
     }
 
     /// Starts a cell of three nodes. The last node simulates an older build that reads no format above `format`.
@@ -120,23 +120,27 @@ impl TestCell {
         Self::start_with_options(3, format, EXTENT_BYTES, None, real_disk).await
     }
 
-    /// A cell of three nodes. `disk` returns the disk for the chunks of each node.
+    /// Starts a cell of three nodes. `disk` returns the disk on which a node stores its chunks.
     pub async fn start_with_disks(disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::start_with_extents(EXTENT_BYTES, disk).await
+        Self::start_with_extent_size(EXTENT_BYTES, disk).await
     }
 
-    pub async fn start_with_extents(extent_bytes: u64, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::start_with_options(3, NEWEST, extent_bytes, None, disk).await
+    pub async fn start_with_extent_size(
+        extent_bytes: u64,
+        disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
+    ) -> Self {
+        Self::start_with_options(3, NEWEST_FORMAT, extent_bytes, None, disk).await
     }
 
-    /// A cell with one node for each shard, and small chunks.
-    pub async fn start_coded(erasure: ErasureConfig) -> Self {
-        Self::start_with_options(erasure.scheme.total_shards() as u64, NEWEST, 2 << 20, Some(erasure), real_disk).await
+    /// Starts an erasure-coded cell with one node for each shard, and small chunks.
+    pub async fn start_erasure_coded(erasure: ErasureConfig) -> Self {
+        Self::start_with_options(erasure.scheme.total_shards() as u64, NEWEST_FORMAT, 2 << 20, Some(erasure), real_disk)
+            .await
     }
 
     async fn start_with_options(
         node_count: u64,
-        format: u8,
+        last_node_format: u8,
         extent_bytes: u64,
         erasure: Option<ErasureConfig>,
         disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
@@ -152,7 +156,7 @@ impl TestCell {
         let mut nodes = Vec::new();
         for n in 1..=node_count {
             let disk = disk(n, &dir.path().join(n.to_string()).join("chunks"));
-            let format = if n == node_count { format } else { NEWEST };
+            let format = if n == node_count { last_node_format } else { NEWEST_FORMAT };
             nodes.push(TestNode::start(n, format, &dir, disk, &blueprint, control_plane_address).await);
         }
 
@@ -163,7 +167,7 @@ impl TestCell {
         }
 
         let cell = Self { nodes, env, dir };
-        cell.wait_ready(format).await;
+        cell.wait_ready(last_node_format).await;
         for n in 1..=2 {
             cell.create_account(account(n)).await;
         }
@@ -220,7 +224,7 @@ impl TestCell {
     async fn wait_ready(&self, format: u8) {
         let deadline = self.env.clock.now() + TIMEOUT;
         while !self.nodes.iter().all(|node| node.replica.status().is_ready && node.format_version() == format) {
-            // Exchanging reports now lets the nodes agree on a data format sooner.
+            // Exchanging status reports now lets the nodes agree on a data format sooner.
             futures::future::join_all(self.nodes.iter().map(TestNode::exchange_peer_status)).await;
             assert!(self.env.clock.now() < deadline, "the cell is not ready");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -268,8 +272,8 @@ impl TestNode {
         };
 
         let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
-        let machine = Arc::new(FormatLimitedIndex { index, format });
-        let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh replica");
+        let state_machine = Arc::new(FormatLimitedStateMachine { index, format });
+        let replica = Replica::open(config, state_machine, env.clone()).await.expect("a fresh replica");
         let config = bulkhead_cell::node::chunk_store_config(node, sizes);
         let peer_client = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
         let chunks = ChunkStore::open(config, disk, Arc::new(peer_client), env.clone()).await.expect("fresh");
@@ -277,13 +281,13 @@ impl TestNode {
 
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
         let endpoints = FailoverClient::new(Client::new(Some(&token), None), &[control_plane_address]);
-        let name_client = names::ControlPlaneClient::new(endpoints, env.clock.clone());
+        let control_plane_client = control_plane_client::ControlPlaneClient::new(endpoints, env.clock.clone());
         let chunk_routes = peer::routes(chunks.clone(), env.clock.clone(), Arc::new([token]));
         serve(&env, listener, replica.peer_api().merge(chunk_routes));
 
         let keyring = Keyring::from_cell_key(CELL_KEY);
         replica.add_peer_status_exchange(Arc::new(keyring.clone()));
-        let context = NodeContext::new(index, chunks, name_client, keyring, env.clone(), sizes);
+        let context = NodeContext::new(index, chunks, control_plane_client, keyring, env.clone(), sizes);
         Self { context, env, member: Member { node, az, peer_address: peer }, replica }
     }
 
@@ -292,7 +296,7 @@ impl TestNode {
         self.context.chunks.set_topology(Topology::new(nodes.iter().map(|node| node.member.clone()).collect()));
     }
 
-    /// The newest format that all nodes of the group read.
+    /// The newest data format that all nodes of the Raft group can read.
     pub fn format_version(&self) -> u8 {
         self.replica.format_version()
     }
@@ -314,9 +318,10 @@ impl TestNode {
     }
 }
 
-/// A fake control plane. A name belongs to the account that claims it first, until that claim is released.
+/// Starts a fake control plane. A bucket name belongs to the account that claims it first, until that claim is
+/// released.
 async fn start_fake_control_plane(env: &Env) -> SocketAddr {
-    let claims = Arc::new(Mutex::new(Claims::default()));
+    let claims = Arc::new(Mutex::new(BucketNameClaims::default()));
     let api = Router::new()
         .route("/v1/buckets", post(claim_name))
         .route("/v1/buckets/{bucket}", delete(release_name))
@@ -329,12 +334,12 @@ async fn start_fake_control_plane(env: &Env) -> SocketAddr {
 }
 
 #[derive(Default)]
-struct Claims {
+struct BucketNameClaims {
     last_id: u64,
     owners: HashMap<String, (AccountId, ClaimId)>,
 }
 
-type SharedClaims = Arc<Mutex<Claims>>;
+type SharedClaims = Arc<Mutex<BucketNameClaims>>;
 
 async fn claim_name(
     State(claims): State<SharedClaims>,
@@ -366,11 +371,11 @@ async fn release_name(
 }
 
 fn serve(env: &Env, listener: TcpListener, api: Router) {
-    let stopping = env.tasks.stop_token();
+    let stop_token = env.tasks.stop_token();
     env.tasks.spawn("test server", async move {
         tokio::select! {
             result = axum::serve(listener, api) => result.expect("the listener works"),
-            () = stopping.cancelled() => {}
+            () = stop_token.cancelled() => {}
         }
     });
 }
@@ -384,17 +389,17 @@ pub async fn collect_body(body: bulkhead_cell_ops::download_body::ReadStream) ->
     body.try_collect::<Vec<Bytes>>().await.expect("readable to the end").concat().into()
 }
 
-/// A PUT into the bucket `create_bucket`.
+/// Returns a PUT request for the bucket named `bucket`.
 pub fn put_request(key: &str, body: Bytes) -> put_object::Request {
     put_object::Request::new("bucket".into(), key.into(), Body::from_bytes(body))
 }
 
-/// A GET from the bucket `create_bucket`.
+/// Returns a GET request for the bucket named `bucket`.
 pub fn get_request(key: &str) -> get_object::Request {
     get_object::Request { bucket: "bucket".into(), key: key.into(), ..Default::default() }
 }
 
-/// A DELETE of the current object in the bucket `create_bucket`.
+/// Returns a DELETE request for the current version of an object in the bucket named `bucket`.
 pub fn delete_request(key: &str, condition: WriteCondition) -> delete_object::Request {
     let object =
         DeleteObject { key: key.into(), version: None, condition, if_match_modified_at: None, if_match_size: None };

@@ -18,21 +18,21 @@ fn object_len(cell: &TestCell) -> usize {
 }
 
 /// Returns the context for a node's jobs, with no grace period, so that unreferenced chunks are freed at once.
-pub fn context(node: &TestNode) -> JobContext {
+pub fn job_context(node: &TestNode) -> JobContext {
     let stats = Arc::<JobStats>::default();
-    let cell = &node.context;
+    let node_context = &node.context;
     let env = node.env.clone();
-    let index = cell.index.clone();
-    let chunks = cell.chunks.clone();
-    let tenant_load = TenantLoad::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
+    let index = node_context.index.clone();
+    let chunks = node_context.chunks.clone();
+    let tenant_load = TenantLoad::new(node_context.admission.clone(), chunks.clone(), env.clock.clone());
     let settings = LiveSettings::default();
-    let grace = Duration::ZERO;
-    JobContext { index, chunks, stats, tenant_load, settings, env, grace_period: grace }
+    let grace_period = Duration::ZERO;
+    JobContext { index, chunks, stats, tenant_load, settings, env, grace_period }
 }
 
 /// Starts the census (which compares a node's chunks with the index), repair and compaction jobs on a node.
 pub fn start_maintenance_jobs(node: &TestNode) -> Arc<JobStats> {
-    let cx = context(node);
+    let cx = job_context(node);
     let runner = bulkhead_cell_jobs::create_runner(node.context.admission.clone(), node.env.clone());
     let stats = Arc::clone(&cx.stats);
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
@@ -61,8 +61,8 @@ async fn lost_copies_are_detected_and_repaired() {
     cell.nodes[0].context.chunks.local_store().free_chunks(&all_chunks);
     cell.nodes[1].context.chunks.local_store().free_chunks(&all_chunks[..1]);
 
-    // Start the other nodes' jobs later, because those nodes may still have some of these copies queued for repair, and
-    // node 1 must be shown to repair itself.
+    // Start the other nodes' jobs later. Those nodes may still have some of these copies queued for repair, and the
+    // test must show that node 1 restores its own copies.
     let stats = start_maintenance_jobs(&cell.nodes[0]);
     wait_until("the first node has repaired itself", &cell.nodes[0], || {
         stored_chunks(&cell.nodes[0]) == all_chunks && stats.snapshot().repair.copies_repaired >= 9
@@ -97,12 +97,12 @@ async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
         wait_until("all copies are made", node, || stored_chunks(node).len() == 5).await;
     }
 
-    let cx = context(&cell.nodes[0]);
+    let cx = job_context(&cell.nodes[0]);
     let all_chunks = stored_chunks(&cell.nodes[0]);
     cx.chunks.local_store().free_chunks(&all_chunks);
     cell.nodes[1].context.chunks.local_store().free_chunks(&all_chunks[3..4]);
 
-    let mut census = Census::new(cx.clone(), TIMEOUT).with_queue_max(0);
+    let mut census = Census::new(cx.clone(), TIMEOUT).with_queued_repairs_max(0);
     for _ in 0..3 {
         census.step().await.expect("the index is readable");
     }
@@ -113,7 +113,7 @@ async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
     assert_eq!(remaining_bytes / u64::from(cell.nodes[0].context.chunking.chunk_bytes), 4);
     assert_eq!(cx.stats.missing_copies(&cx.chunks), None, "the number of missing copies must be unknown, not zero");
 
-    census.with_queue_max(1).step().await.expect("the index is readable");
+    census.with_queued_repairs_max(1).step().await.expect("the index is readable");
     assert_eq!(cx.stats.missing_copies(&cx.chunks), Some(4));
 }
 
@@ -128,8 +128,8 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
 
     // Start two uploads: one is abandoned, and the other stays in progress.
     let index = &cell.nodes[0].context.index;
-    let [abandoned_lease, slow_lease] =
-        [index.lease_blob_id(deadline).await, index.lease_blob_id(deadline).await].map(|lease| lease.expect("open"));
+    let [abandoned_lease, slow_lease] = [index.lease_blob_id(deadline).await, index.lease_blob_id(deadline).await]
+        .map(|lease| lease.expect("an upload epoch is open"));
     for lease in [&abandoned_lease, &slow_lease] {
         let chunk = ChunkId { blob: lease.blob().into(), index: 0 };
         cell.nodes[0].context.chunks.put(chunk, account(1), test_data(1_000), deadline).await.expect("stored");
@@ -144,7 +144,7 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
         start_maintenance_jobs(node);
     }
 
-    // All chunks belong to one epoch, which the slow upload keeps open.
+    // All chunks belong to one upload epoch, which the slow upload keeps open.
     for _ in 0..2 {
         index.rotate_upload_epoch(deadline).await.expect("a leader");
     }
@@ -161,7 +161,7 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn repair_finds_last_copy_at_its_location_before_topology_change() {
+async fn repair_finds_last_copy_on_its_old_node_after_topology_change() {
     let cell = TestCell::start_with_nodes(4).await;
     cell.nodes.iter().for_each(|node| node.set_topology(&cell.nodes[..3]));
     cell.create_bucket("bucket").await;
@@ -174,17 +174,17 @@ async fn repair_finds_last_copy_at_its_location_before_topology_change() {
 
     cell.nodes.iter().for_each(|node| node.set_topology(&cell.nodes));
     let [node_1, node_2, node_3, node_4] = &cell.nodes[..] else { panic!("the cell has four nodes") };
-    let moved_chunks: Vec<_> =
+    let relocated_chunks: Vec<_> =
         stored_chunks(node_1).into_iter().filter(|chunk| !node_1.context.chunks.is_placed_here(*chunk)).collect();
-    assert!(!moved_chunks.is_empty());
+    assert!(!relocated_chunks.is_empty());
     for node in [node_2, node_3] {
-        node.context.chunks.local_store().free_chunks(&moved_chunks);
+        node.context.chunks.local_store().free_chunks(&relocated_chunks);
     }
 
     cell.nodes.iter().for_each(|node| drop(start_maintenance_jobs(node)));
     for node in [node_2, node_3, node_4] {
         wait_until("the node has the chunks again", node, || {
-            moved_chunks.iter().all(|chunk| stored_chunks(node).contains(chunk))
+            relocated_chunks.iter().all(|chunk| stored_chunks(node).contains(chunk))
         })
         .await;
     }
@@ -195,7 +195,7 @@ async fn relocated_copies_are_freed_once_new_node_has_them() {
     let cell = TestCell::start_with_nodes(4).await;
     let [node_1, node_2, node_3, node_4] = &cell.nodes[..] else { panic!("the cell has four nodes") };
     // Use many objects, because chunk ids are random and an extent is compacted only if 30% of it is freed. With 12
-    // objects, one run in a hundred would have no such extent.
+    // objects, no extent would be compacted in about one test run out of a hundred.
     let object_count = 48;
     for node in &cell.nodes {
         node.set_topology(&cell.nodes[..3]);
@@ -212,22 +212,22 @@ async fn relocated_copies_are_freed_once_new_node_has_them() {
     }
     let all_chunks = stored_chunks(node_1);
 
-    // Node 4 is in the AZ of node 1, so about half of the chunks of node 1 now belong on node 4.
+    // Node 4 is in the same AZ as node 1, so about half of the chunks of node 1 now belong on node 4.
     for node in &cell.nodes {
         node.set_topology(&cell.nodes);
     }
 
-    let (staying_chunks, moving_chunks): (Vec<_>, Vec<_>) =
+    let (staying_chunks, relocated_chunks): (Vec<_>, Vec<_>) =
         all_chunks.iter().copied().partition(|chunk| node_1.context.chunks.is_placed_here(*chunk));
     assert!(
-        staying_chunks.len() > chunk_count / 5 && moving_chunks.len() > chunk_count / 5,
+        staying_chunks.len() > chunk_count / 5 && relocated_chunks.len() > chunk_count / 5,
         "{} stay, {} go",
         staying_chunks.len(),
-        moving_chunks.len()
+        relocated_chunks.len()
     );
 
     let stats: Vec<_> = cell.nodes.iter().map(start_maintenance_jobs).collect();
-    wait_until("the copies are on node 4", node_4, || stored_chunks(node_4) == moving_chunks).await;
+    wait_until("the copies are on node 4", node_4, || stored_chunks(node_4) == relocated_chunks).await;
     wait_until("the copies are gone from node 1", node_1, || stored_chunks(node_1) == staying_chunks).await;
     wait_until("their space is freed", node_1, || stats[0].snapshot().trash_removal.extents > 0).await;
     assert_eq!(stats[0].snapshot().trash_removal.reinstated_records, 0);

@@ -2,7 +2,7 @@
 
 use super::harness::{TestCell, wait_until};
 use bulkhead_cell_index::{
-    command::Command, format::NEWEST, identity::AccessKeyLastUse, index::RequestMetadata, seal::CellKey,
+    cell_key::CellKey, command::Command, format::NEWEST_FORMAT, identity::AccessKeyLastUse, index::RequestMetadata,
     testing::account,
 };
 use bulkhead_cell_limits::KEY_USE_RESOLUTION;
@@ -16,8 +16,10 @@ async fn last_key_use_is_recorded_hourly_until_key_is_deleted() {
     let env = &cell.nodes[0].env;
 
     // The Raft group accepts this command only after all nodes have reported that they can read its format.
-    wait_until("the group's format is raised", &cell.nodes[0], || node.index.replica().format_version() >= NEWEST)
-        .await;
+    wait_until("the group's format is raised", &cell.nodes[0], || {
+        node.index.replica().format_version() >= NEWEST_FORMAT
+    })
+    .await;
     let execute = async |command| {
         let deadline = env.clock.now() + Duration::from_secs(60);
         node.index.execute(RequestMetadata::default(), command, deadline).await.expect("a majority").expect("valid");
@@ -34,13 +36,16 @@ async fn last_key_use_is_recorded_hourly_until_key_is_deleted() {
     let credential = CellKey::new([7; 32]).encrypt_secret(&env.rng, account(1), &known_key, "secret");
     execute(Command::PutCredential { key: known_key.clone(), credential }).await;
 
-    let hour = |hours: u32| Timestamp(1_000_000).plus(KEY_USE_RESOLUTION * hours);
-    let within_first_hour = Timestamp(hour(0).0 + 1);
-    for (used_at, expected) in [(hour(0), hour(0)), (within_first_hour, hour(0)), (hour(1), hour(1))] {
+    let time_at_hour = |hours: u32| Timestamp(1_000_000).plus(KEY_USE_RESOLUTION * hours);
+    let within_first_hour = Timestamp(time_at_hour(0).0 + 1);
+    for (used_at, expected) in
+        [(time_at_hour(0), time_at_hour(0)), (within_first_hour, time_at_hour(0)), (time_at_hour(1), time_at_hour(1))]
+    {
         for key in [&known_key, &unknown_key] {
-            node.key_uses.record_use(key, AccessKeyLastUse { used_at, region: "here".into(), service: "s3".into() });
+            node.access_key_uses
+                .record_use(key, AccessKeyLastUse { used_at, region: "here".into(), service: "s3".into() });
         }
-        node.key_uses.flush(&node.index, env).await;
+        node.access_key_uses.flush(&node.index, env).await;
         assert_eq!((last_use_time(&known_key).await, last_use_time(&unknown_key).await), (Some(expected), None));
     }
 

@@ -37,16 +37,16 @@ async fn access_logs_are_delivered_once_to_owner_despite_crashes() {
         journals.access_logs.journal.append(timestamp, &entry);
     }
 
-    for steps in 1..10 {
+    for steps_before_crash in 1..10 {
         let mut job = LogDelivery::new(cell.node(0).clone(), open_journals(), "here".into());
-        for _ in 0..steps {
+        for _ in 0..steps_before_crash {
             job.step().await.expect("the cell is up");
         }
     }
 
     assert_eq!(journals.access_logs.journal.files().expect("readable"), []);
-    let partitioned = format!("p/{}/here/source/1970/01/02/1970-01-02-00-00-00", account(1));
-    for (key, lines) in [("p/1970-01-02-00-00-05", "first\nsecond\n"), (&partitioned, "partitioned\n")] {
+    let partitioned_key_prefix = format!("p/{}/here/source/1970/01/02/1970-01-02-00-00-00", account(1));
+    for (key, lines) in [("p/1970-01-02-00-00-05", "first\nsecond\n"), (&partitioned_key_prefix, "partitioned\n")] {
         let key = format!("{key}-{}", hex::encode_upper(&blake3::hash(lines.as_bytes()).as_bytes()[..8]));
         assert_eq!(cell.get(1, &key).await.expect("delivered"), lines);
     }

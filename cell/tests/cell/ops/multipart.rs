@@ -16,9 +16,9 @@ use bulkhead_cell_ops::{
 use bytes::Bytes;
 
 const MIB: usize = 1 << 20;
-const CRC: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
+const CHECKSUM_ALGORITHM: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
 
-async fn create(cell: &TestCell, algorithm: Option<ChecksumAlgorithm>) -> UploadId {
+async fn create_upload(cell: &TestCell, algorithm: Option<ChecksumAlgorithm>) -> UploadId {
     let request = create_multipart_upload::Request {
         bucket: "bucket".into(),
         key: "big".into(),
@@ -32,7 +32,7 @@ async fn create(cell: &TestCell, algorithm: Option<ChecksumAlgorithm>) -> Upload
     create_multipart_upload::run(cell.node(0), &cell.root_caller(1), request).await.expect("created").upload_id
 }
 
-async fn upload(cell: &TestCell, upload: UploadId, number: u16, body: Bytes) -> Result<Etag, OpError> {
+async fn put_part(cell: &TestCell, upload: UploadId, number: u16, body: Bytes) -> Result<Etag, OpError> {
     let body = Body::from_bytes(body);
     let request = upload_part::Request {
         bucket: "bucket".into(),
@@ -46,7 +46,7 @@ async fn upload(cell: &TestCell, upload: UploadId, number: u16, body: Bytes) -> 
     upload_part::run(cell.node(number.into()), &cell.root_caller(1), request).await.map(|part| part.etag)
 }
 
-async fn complete(
+async fn complete_upload(
     cell: &TestCell,
     upload: UploadId,
     parts: &[(u16, Etag)],
@@ -74,11 +74,11 @@ async fn parts_and_copied_parts_become_one_object() {
     let source = test_data(12 * MIB);
     put_object::run(cell.node(0), &cell.root_caller(1), put_request("source", source.clone())).await.expect("stored");
 
-    let id = create(&cell, Some(CRC)).await;
-    let first_etag = upload(&cell, id, 1, test_data(5 * MIB + 1)).await.expect("stored");
-    upload(&cell, id, 7, test_data(3)).await.expect("stored");
+    let id = create_upload(&cell, Some(CHECKSUM_ALGORITHM)).await;
+    let first_etag = put_part(&cell, id, 1, test_data(5 * MIB + 1)).await.expect("stored");
+    put_part(&cell, id, 7, test_data(3)).await.expect("stored");
 
-    let last_etag = upload(&cell, id, 7, test_data(10)).await.expect("put again");
+    let last_etag = put_part(&cell, id, 7, test_data(10)).await.expect("put again");
     let range = (MIB as u64 + 5, 7 * MIB as u64);
     let request = upload_part_copy::Request {
         source: SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() },
@@ -105,12 +105,12 @@ async fn parts_and_copied_parts_become_one_object() {
     assert_eq!((page.parts[0].number, page.parts[0].etag, page.next_marker), (4, copied_etag, Some(4)));
 
     let completion =
-        complete(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)]).await.expect("completed");
-    let middle = source.slice(range.0 as usize..=range.1 as usize);
-    let expected_body = [test_data(5 * MIB + 1), middle.clone(), test_data(10)].concat();
-    let mut hasher = ChecksumHasher::new(CRC);
+        complete_upload(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)]).await.expect("completed");
+    let copied_part_body = source.slice(range.0 as usize..=range.1 as usize);
+    let expected_body = [test_data(5 * MIB + 1), copied_part_body.clone(), test_data(10)].concat();
+    let mut hasher = ChecksumHasher::new(CHECKSUM_ALGORITHM);
     hasher.update(&expected_body);
-    assert_eq!((completion.len, completion.etag.parts), (expected_body.len() as u64, Some(3)));
+    assert_eq!((completion.len, completion.etag.part_count), (expected_body.len() as u64, Some(3)));
 
     let checksum = completion.checksum.expect("the upload has an algorithm");
     assert_eq!((checksum.kind, checksum.value), (ChecksumKind::FullObject, hasher.finish()));
@@ -118,16 +118,16 @@ async fn parts_and_copied_parts_become_one_object() {
 
     let request = get_object::Request { part_number: Some(4), ..get_request("big") };
     let part = get_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("there");
-    assert_eq!((part.metadata.part_count, part.len), (Some(3), middle.len() as u64));
+    assert_eq!((part.metadata.part_count, part.len), (Some(3), copied_part_body.len() as u64));
     assert_eq!(part.metadata.headers.content_type.as_deref(), Some("text/plain"));
-    assert!(collect_body(part.body).await == middle);
+    assert!(collect_body(part.body).await == copied_part_body);
 
-    let retry_result = complete(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)])
+    let retry_result = complete_upload(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)])
         .await
         .expect("a retry with the same parts succeeds");
     assert_eq!(retry_result.etag, completion.etag);
 
-    let retry_result = complete(&cell, id, &[(1, first_etag)]).await;
+    let retry_result = complete_upload(&cell, id, &[(1, first_etag)]).await;
     assert!(matches!(retry_result, Err(OpError::Rejected(Rejection::NoSuchUpload))), "{retry_result:?}");
 }
 
@@ -135,9 +135,9 @@ async fn parts_and_copied_parts_become_one_object() {
 async fn invalid_completions_are_rejected_and_abort_removes_upload() {
     let cell = TestCell::start().await;
     cell.create_bucket("bucket").await;
-    let id = create(&cell, None).await;
-    let first_etag = upload(&cell, id, 1, test_data(10)).await.expect("stored");
-    let second_etag = upload(&cell, id, 2, test_data(20)).await.expect("stored");
+    let id = create_upload(&cell, None).await;
+    let first_etag = put_part(&cell, id, 1, test_data(10)).await.expect("stored");
+    let second_etag = put_part(&cell, id, 2, test_data(20)).await.expect("stored");
 
     for (parts, expected) in [
         (vec![(2, second_etag), (1, first_etag)], Rejection::InvalidPartOrder),
@@ -145,12 +145,12 @@ async fn invalid_completions_are_rejected_and_abort_removes_upload() {
         (vec![(3, first_etag)], Rejection::InvalidPart { number: 3 }),
         (vec![(1, first_etag), (2, second_etag)], Rejection::EntityTooSmall { number: 1, len: 10, min: 5 << 20 }),
     ] {
-        let result = complete(&cell, id, &parts).await;
+        let result = complete_upload(&cell, id, &parts).await;
         assert!(matches!(&result, Err(OpError::Rejected(rejection)) if *rejection == expected), "{result:?}");
     }
 
-    assert!(matches!(complete(&cell, id, &[]).await, Err(OpError::MalformedXml(_))));
-    let part_zero_result = upload(&cell, id, 0, test_data(1)).await;
+    assert!(matches!(complete_upload(&cell, id, &[]).await, Err(OpError::MalformedXml(_))));
+    let part_zero_result = put_part(&cell, id, 0, test_data(1)).await;
     assert!(matches!(part_zero_result, Err(OpError::InvalidArgument { .. })), "{part_zero_result:?}");
 
     let request = list_multipart_uploads::Request { bucket: "bucket".into(), entries_max: 10, ..Default::default() };
@@ -158,6 +158,6 @@ async fn invalid_completions_are_rejected_and_abort_removes_upload() {
     assert_eq!(listing.uploads.iter().map(|upload| upload.upload_id).collect::<Vec<_>>(), [id]);
     let request = abort_multipart_upload::Request { bucket: "bucket".into(), key: "big".into(), upload_id: id };
     abort_multipart_upload::run(cell.node(2), &cell.root_caller(1), request).await.expect("aborted");
-    let result = upload(&cell, id, 1, test_data(10)).await;
+    let result = put_part(&cell, id, 1, test_data(10)).await;
     assert!(matches!(result, Err(OpError::Rejected(Rejection::NoSuchUpload))), "{result:?}");
 }

@@ -22,16 +22,17 @@ async fn leader_rotates_and_destroys_keys_that_are_due() {
 
     let mut keys = Vec::new();
     for _ in 0..3 {
-        let new_key =
+        let key_options =
             || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
         keys.push(
-            edit_keys(&node.context, &cell.root_caller(1), "kms:CreateKey", |keys| keys.create(new_key()))
+            edit_keys(&node.context, &cell.root_caller(1), "kms:CreateKey", |keys| keys.create(key_options()))
                 .await
-                .expect("made"),
+                .expect("the key is created"),
         );
     }
 
-    let due_deletion = KeyDeletionSchedule { waiting_ends_at: Timestamp(1), waiting_days: 7, locked_until: None };
+    let due_deletion =
+        KeyDeletionSchedule { waiting_period_ends_at: Timestamp(1), waiting_period_days: 7, locked_until: None };
     keys[0].state = KeyState::PendingDeletion(due_deletion);
     keys[1].state = KeyState::PendingDeletion(KeyDeletionSchedule {
         locked_until: Some(Timestamp(4_000_000_000_000)),

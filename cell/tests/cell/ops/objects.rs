@@ -93,9 +93,9 @@ async fn retention_date_is_checked_against_cell_time_not_node_clock() {
         .await
         .expect("only this node's clock is past the date");
 
-    let retry_result =
+    let retry_response =
         put_object::run(cell.node(1), &caller, locked_put(retain_until)).await.expect("the recorded outcome");
-    assert_eq!(first_response, retry_result);
+    assert_eq!(first_response, retry_response);
 
     let past_date_result =
         put_object::run(cell.node(0), &cell.root_caller(1), locked_put(Timestamp(now.0 - 2_000))).await;
@@ -128,8 +128,8 @@ async fn write_takes_effect_once_and_only_if_condition_holds() {
         let key = format!("once/{len}");
         let request = || put_object::Request { condition: if_absent(), ..put_request(&key, test_data(len)) };
         let first_response = put_object::run(cell.node(0), &caller, request()).await.expect("created");
-        let retry_result = put_object::run(cell.node(1), &caller, request()).await.expect("the recorded outcome");
-        assert_eq!(first_response, retry_result);
+        let retry_response = put_object::run(cell.node(1), &caller, request()).await.expect("the recorded outcome");
+        assert_eq!(first_response, retry_response);
 
         let new_request_result = put_object::run(cell.node(2), &cell.root_caller(1), request()).await;
         assert!(
@@ -199,12 +199,17 @@ async fn copies_and_deletes_enforce_conditions_and_ownership() {
     assert!(matches!(self_copy_result, Err(OpError::InvalidRequest(_))), "{self_copy_result:?}");
 
     let request = copy_object::Request { has_storage_class: true, ..copy_request("a", "a", MetadataDirective::Copy) };
-    copy_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("the same class again");
+    copy_object::run(cell.node(0), &cell.root_caller(1), request)
+        .await
+        .expect("a self-copy that specifies a storage class is allowed");
     let request = copy_object::Request { headers, ..copy_request("a", "a", MetadataDirective::Replace) };
-    copy_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("another content type");
+    copy_object::run(cell.node(0), &cell.root_caller(1), request)
+        .await
+        .expect("a self-copy that replaces the metadata is allowed");
 
-    let head = head_object::run(cell.node(1), &cell.root_caller(1), get_request("a")).await.expect("there").metadata;
-    assert_eq!((head.headers.content_type.as_deref(), head.etag), (Some("text/plain"), etag));
+    let metadata =
+        head_object::run(cell.node(1), &cell.root_caller(1), get_request("a")).await.expect("there").metadata;
+    assert_eq!((metadata.headers.content_type.as_deref(), metadata.etag), (Some("text/plain"), etag));
 
     let mut request = copy_request("a", "b", MetadataDirective::Copy);
     request.source.conditions.if_none_match = Some(EtagMatch::OneOf(vec![etag]));
@@ -228,7 +233,7 @@ async fn copies_and_deletes_enforce_conditions_and_ownership() {
     let result = delete(WriteCondition { if_match: Some(no_match), if_none_match: None }).await;
     assert!(matches!(result, Err(OpError::Rejected(Rejection::PreconditionFailed))), "{result:?}");
     delete(WriteCondition::default()).await.expect("deleted");
-    delete(WriteCondition::default()).await.expect("deleting what is not there is no error");
+    delete(WriteCondition::default()).await.expect("deleting a missing object succeeds");
     assert!(matches!(cell.get(1, "a").await, Err(OpError::Rejected(Rejection::NoSuchKey))));
 }
 
@@ -252,16 +257,19 @@ async fn one_request_deletes_1000_keys_of_maximum_length() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn download_waiting_for_memory_releases_its_admission_cost() {
+async fn download_waiting_for_memory_releases_its_admission_units() {
     let cell = TestCell::start().await;
     cell.create_bucket("bucket").await;
     cell.put(0, "large", test_data(MIB)).await.expect("stored");
 
     let node = cell.node(0);
-    let memory = &node.budgets.outgoing;
-    let large_share_bytes = memory.free_bytes() - memory.free_bytes() / SMALL_BODY_RESERVE_DIVISOR as usize;
-    let reservation =
-        memory.acquire(u32::try_from(large_share_bytes).expect("a test's node has little")).await.expect("all is free");
+    let download_budget = &node.memory_budgets.outgoing;
+    let large_body_budget_bytes =
+        download_budget.free_bytes() - download_budget.free_bytes() / SMALL_BODY_RESERVE_DIVISOR as usize;
+    let reservation = download_budget
+        .acquire(u32::try_from(large_body_budget_bytes).expect("a test's node has little"))
+        .await
+        .expect("all is free");
 
     let admission_request = AdmissionRequest {
         account: cell.root_caller(1).account,
@@ -287,6 +295,6 @@ async fn download_waiting_for_memory_releases_its_admission_cost() {
     let read_future = join(get_object::run(node, &caller, get_request("large")), release_memory);
     let (response, ()) = timeout(Duration::from_secs(20), read_future)
         .await
-        .expect("the download must release its admission cost while it waits");
+        .expect("the download must release its admission units while it waits");
     assert!(collect_body(response.expect("there is memory again").body).await == test_data(MIB));
 }

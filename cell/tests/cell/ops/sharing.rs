@@ -48,14 +48,14 @@ async fn start_deduplicating_cell() -> TestCell {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upload_rewrites_bytes_if_matched_pack_is_released() {
+async fn upload_stores_own_data_if_pack_with_duplicate_data_is_released() {
     let cell = start_deduplicating_cell().await;
     let data = random_bytes(4 * LOOKUP_BATCH_BYTES as usize);
     cell.put(0, "old", data.clone()).await.expect("stored");
     assert!(object_record(&cell, "old").await.manifest.is_some());
 
-    // Delete the old object when the upload asks for its last byte. By then, the first batches have been matched to the
-    // old object's pack.
+    // Delete the old object when the upload asks for its last byte. By then, deduplication has found the first batches
+    // of the upload in the old object's pack.
     let node = cell.node(0).clone();
     let caller = cell.root_caller(1);
     let last_byte = data.slice(data.len() - 1..);

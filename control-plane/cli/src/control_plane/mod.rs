@@ -74,7 +74,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::Begin { config } => {
                 let config: Config = config::load(&config).map_err(|error| CliError::Failed(error.to_string()))?;
@@ -84,31 +84,31 @@ impl Command {
                     config.data.display()
                 )))
             }
-            Self::Jobs => crate::jobs::list_control_plane_jobs(&settings.connect()?).await,
-            Self::Backup { file } => backup(&settings.connect()?, file).await,
-            Self::Recover(recover) if HostDir::exists_at(&settings.data) && recover.config.is_none() => {
+            Self::Jobs => crate::jobs::list_control_plane_jobs(&options.connect()?).await,
+            Self::Backup { file } => save_snapshot(&options.connect()?, file).await,
+            Self::Recover(recover) if HostDir::exists_at(&options.data) && recover.config.is_none() => {
                 Err(CliError::Failed(
                     "the host agent manages this control plane; follow \"The control plane is lost\" in \
                      docs/operators/servers.md"
                         .into(),
                 ))
             }
-            Self::ReplaceNode(_) if HostDir::exists_at(&settings.data) => Err(CliError::Failed(
+            Self::ReplaceNode(_) if HostDir::exists_at(&options.data) => Err(CliError::Failed(
                 "the host agent manages this control plane; replace the node with `bulkhead host remove NAME`, then \
                  `bulkhead host invite --control-plane`"
                     .into(),
             )),
-            Self::Recover(recover) => recover.run(settings).await,
-            Self::Recovery { finish, node } => update_and_show_recovery(&settings.connect()?, finish, &node).await,
-            Self::ReplaceNode(replace) => replace.run(settings).await,
+            Self::Recover(recover) => recover.run(options).await,
+            Self::Recovery { finish, node } => update_and_show_recovery(&options.connect()?, finish, &node).await,
+            Self::ReplaceNode(replace) => replace.run(options).await,
         }
     }
 }
 
-async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
+async fn save_snapshot(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
     let temp_file = file.with_extension("part");
     let file_error = |error| SnapshotError::File { file: file.clone(), reason: error };
-    api.download(recovery::SNAPSHOT.without_ids(), &temp_file).await?;
+    api.download(recovery::DOWNLOAD_SNAPSHOT.without_ids(), &temp_file).await?;
 
     // Verify the snapshot before giving it its final name.
     let snapshot = DirectorySnapshot::open(&temp_file)?;

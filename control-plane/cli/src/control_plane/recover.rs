@@ -5,7 +5,7 @@
 //! starts the local nodes.
 
 use super::{GlobalOptions, recovery_text, snapshot_time};
-use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
+use crate::{CliError, Output, endpoints::recovery, limits::RECOVERY_WAIT_SECONDS};
 use bulkhead_api::RecoveryStatus;
 use bulkhead_control_plane::{
     config::Config,
@@ -17,7 +17,7 @@ use bulkhead_control_plane::{
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapError, BootstrapMode, CellNodeAddress},
     limits::POLL_INTERVAL,
-    run_file::{ProcessRecord, ProcessRole},
+    process_record::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{
     FleetId,
@@ -29,7 +29,7 @@ use clap::Args;
 use http::Method;
 use std::{collections::BTreeMap, fs, io::Write as _, net::TcpStream, path::PathBuf, time::Duration};
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct Recover {
@@ -51,7 +51,7 @@ pub struct Recover {
     #[arg(long)]
     pub config: Option<PathBuf>,
     /// Seconds to wait for completion. The recovery continues in the background.
-    #[arg(long, value_name = "SECONDS", default_value_t = RECOVER_WAIT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = RECOVERY_WAIT_SECONDS)]
     wait: u64,
 }
 
@@ -64,16 +64,16 @@ pub(super) fn parse_cell_address(text: &str) -> Result<CellNodeAddress, String> 
 }
 
 impl Recover {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
-        let mut run_files = settings.processes().list()?;
-        run_files.retain(|run| run.role == ProcessRole::ControlPlane);
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
+        let mut processes = options.process_manager().list()?;
+        processes.retain(|process| process.role == ProcessRole::ControlPlane);
         let config_files = match &self.config {
             Some(file) => vec![file.clone()],
-            None => run_files.iter().filter_map(config_path).collect(),
+            None => processes.iter().filter_map(config_path).collect(),
         };
 
         if config_files.is_empty() {
-            let data = settings.data.display();
+            let data = options.data.display();
             return Err(CliError::Failed(format!(
                 "no control plane found in {data}; specify its data directory with --data, or its configuration file \
                  with --config"
@@ -83,9 +83,9 @@ impl Recover {
         let configs = config_files.iter().map(|file| config::load(file)).collect::<Result<Vec<Config>, _>>();
         let configs = configs.map_err(|error| CliError::Failed(error.to_string()))?;
         let snapshot = self.file.as_deref().map(DirectorySnapshot::open).transpose()?;
-        check_preconditions(&configs, &run_files)?;
+        check_preconditions(&configs, &processes)?;
         if let Some(snapshot) = &snapshot {
-            check_same_fleet(snapshot.header.fleet, settings).await?;
+            check_same_fleet(snapshot.header.fleet, options).await?;
         }
         for config in &configs {
             self.set_bootstrap_mode(config)?;
@@ -105,12 +105,12 @@ impl Recover {
             )));
         }
 
-        for run in run_files {
-            settings.processes().force_start(run)?;
+        for process in processes {
+            options.process_manager().force_start(process)?;
         }
 
         eprintln!("Started the control plane. Recovering the directory from {source}.");
-        self.watch(settings).await
+        self.wait_for_recovery(options).await
     }
 
     /// Sets a node's bootstrap mode. The node that forms the Raft group loads the directory, and the others join it.
@@ -127,7 +127,7 @@ impl Recover {
                     result.map(drop).map_err(|error| SnapshotError::File { file: file.clone(), reason: error })
                 };
 
-                snapshots::save(data_dir, &destination, copy_snapshot)?;
+                snapshots::write_atomically(data_dir, &destination, copy_snapshot)?;
                 BootstrapMode::FromSnapshot
             }
         };
@@ -136,18 +136,18 @@ impl Recover {
     }
 
     /// Waits for the recovery to finish and prints what is blocking it.
-    async fn watch(&self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    async fn wait_for_recovery(&self, options: &GlobalOptions) -> Result<Output, CliError> {
         let clock = Clock::system();
-        let api = settings.connect()?;
+        let api = options.connect()?;
         let deadline = clock.now() + Duration::from_secs(self.wait);
-        let mut reported_conditions = Vec::new();
+        let mut printed_blockers = Vec::new();
         loop {
             let status: Result<RecoveryStatus, CliError> = api.call(recovery::SHOW).await;
             match status {
                 Ok(status) if status.is_complete => return Ok(Output::formatted(recovery_text, &status)),
-                Ok(status) if status.blockers != reported_conditions && clock.now() < deadline => {
+                Ok(status) if status.blockers != printed_blockers && clock.now() < deadline => {
                     status.blockers.iter().for_each(|condition| eprintln!("Waiting: {condition}"));
-                    reported_conditions = status.blockers;
+                    printed_blockers = status.blockers;
                 }
                 Ok(_) | Err(_) if clock.now() < deadline => {}
                 Err(error) => return Err(error),
@@ -168,15 +168,15 @@ impl Recover {
 }
 
 /// Returns the value of `--config` in a process's command line.
-pub fn config_path(run: &ProcessRecord) -> Option<PathBuf> {
-    let index = run.argv.iter().position(|argument| argument == "--config")?;
-    run.argv.get(index + 1).map(PathBuf::from)
+pub fn config_path(process: &ProcessRecord) -> Option<PathBuf> {
+    let index = process.argv.iter().position(|argument| argument == "--config")?;
+    process.argv.get(index + 1).map(PathBuf::from)
 }
 
 /// Fails if the control plane is running or still has its directory. Called before anything is written.
-fn check_preconditions(configs: &[Config], run_files: &[ProcessRecord]) -> Result<(), CliError> {
-    let running_node = run_files.iter().find(|run| run.is_alive()).map(|run| run.name.clone());
-    let is_listening = |config: &&Config| TcpStream::connect_timeout(&config.api, PROBE_TIMEOUT).is_ok();
+fn check_preconditions(configs: &[Config], processes: &[ProcessRecord]) -> Result<(), CliError> {
+    let running_node = processes.iter().find(|process| process.is_alive()).map(|process| process.name.clone());
+    let is_listening = |config: &&Config| TcpStream::connect_timeout(&config.api, NODE_CHECK_TIMEOUT).is_ok();
     let running_node =
         running_node.or_else(|| configs.iter().find(is_listening).map(|config| format!("at {}", config.api)));
     if let Some(name) = running_node {
@@ -187,19 +187,24 @@ fn check_preconditions(configs: &[Config], run_files: &[ProcessRecord]) -> Resul
     }
 
     let config_with_data = configs.iter().find(|config| bootstrap::database_path(&config.data).exists());
-    config_with_data.map_or(Ok(()), |config| Err(BootstrapError::HasData { data: config.data.clone() }.into()))
+    config_with_data.map_or(Ok(()), |config| Err(BootstrapError::HasData { data_dir: config.data.clone() }.into()))
 }
 
 /// Rejects a snapshot of another fleet. Only cells on this machine can be checked.
-async fn check_same_fleet(snapshot_fleet: FleetId, settings: &GlobalOptions) -> Result<(), CliError> {
+async fn check_same_fleet(snapshot_fleet: FleetId, options: &GlobalOptions) -> Result<(), CliError> {
     let mut tokens = BTreeMap::new();
-    for run in settings.processes().list()?.into_iter().filter(|run| run.role == ProcessRole::Cell && run.is_alive()) {
-        let (Some(cell), Some(admin)) = (run.cell, run.addresses.get("admin")) else { continue };
-        let file = settings.data.join("cells").join(cell.as_str()).join("admin.token");
+    for process in options
+        .process_manager()
+        .list()?
+        .into_iter()
+        .filter(|process| process.role == ProcessRole::Cell && process.is_alive())
+    {
+        let (Some(cell), Some(admin)) = (process.cell, process.addresses.get("admin")) else { continue };
+        let file = options.data.join("cells").join(cell.as_str()).join("admin.token");
         let token = tokens.entry(cell.clone()).or_insert_with(|| config::read_token(&file).ok()).clone();
-        let client = Client::new(token.as_ref(), settings.mutual_tls()?.as_ref().map(MutualTls::client_config));
+        let client = Client::new(token.as_ref(), options.mutual_tls()?.as_ref().map(MutualTls::client_config));
         let response =
-            client.call_json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, PROBE_TIMEOUT).await;
+            client.call_json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, NODE_CHECK_TIMEOUT).await;
 
         if let Some(fleet) = response.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != snapshot_fleet) {
             return Err(CliError::Failed(format!(

@@ -2,7 +2,7 @@
 //! id and, by default, the old node's addresses.
 
 use super::GlobalOptions;
-use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, prompt::Confirmation};
+use crate::{CliError, Output, endpoints::membership, limits::RECOVERY_WAIT_SECONDS, prompt::Confirmation};
 use bulkhead_api::ControlPlaneStatus;
 use bulkhead_control_plane::config::Config;
 use bulkhead_hosting::{
@@ -10,7 +10,7 @@ use bulkhead_hosting::{
     files::write_atomically,
     limits::POLL_INTERVAL,
     process::StopMode,
-    run_file::{ProcessRecord, ProcessRole},
+    process_record::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{config, env::Clock};
@@ -49,22 +49,22 @@ fn parse_node_number(text: &str) -> Result<u64, &'static str> {
 }
 
 impl ReplaceNode {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         let old = NodeId(self.node);
         self.yes.confirm(&format!("This permanently replaces control-plane-{old} with a new node."))?;
         let new = match (self.new, self.az, self.peer) {
             (Some(node), Some(az), Some(peer)) => Member { node: NodeId(node), az, peer_address: peer },
-            (_, _, _) => start_local_replacement(settings, old).await?,
+            (_, _, _) => start_local_replacement(options, old).await?,
         };
 
-        let api = settings.connect()?;
+        let api = options.connect()?;
         let clock = Clock::system();
-        let deadline = clock.now() + Duration::from_secs(RECOVER_WAIT_SECONDS);
+        let deadline = clock.now() + Duration::from_secs(RECOVERY_WAIT_SECONDS);
 
         // Detects a mistyped node number, so that the loop below does not retry until the deadline. A replacement that
         // is in progress is not mistaken for one: it has either removed the old node, which leaves an even number of
-        // voters, or has added the new one.
-        let is_mistyped = |ControlPlaneStatus { nodes, leader, .. }| {
+        // voters, or added the new node.
+        let is_node_number_mistyped = |ControlPlaneStatus { nodes, leader, .. }| {
             leader.is_some() && nodes.len() % 2 == 1 && !nodes.contains(&old) && !nodes.contains(&new.node)
         };
 
@@ -72,7 +72,10 @@ impl ReplaceNode {
         let status: ControlPlaneStatus = loop {
             match api.call_with_body(membership::REPLACE_NODE.with_ids(&old), &new).await {
                 Ok(status) => break status,
-                Err(error) if clock.now() >= deadline || api.call(membership::STATUS).await.is_ok_and(is_mistyped) => {
+                Err(error)
+                    if clock.now() >= deadline
+                        || api.call(membership::STATUS).await.is_ok_and(is_node_number_mistyped) =>
+                {
                     return Err(error);
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -86,14 +89,14 @@ impl ReplaceNode {
 }
 
 /// Starts the new node on this machine, with the configuration of the old one.
-async fn start_local_replacement(settings: &GlobalOptions, old: NodeId) -> Result<Member, CliError> {
-    let processes = settings.processes();
-    let mut run_files = processes.list()?;
-    run_files.retain(|run| run.role == ProcessRole::ControlPlane);
+async fn start_local_replacement(options: &GlobalOptions, old: NodeId) -> Result<Member, CliError> {
+    let process_manager = options.process_manager();
+    let mut processes = process_manager.list()?;
+    processes.retain(|process| process.role == ProcessRole::ControlPlane);
 
-    let config_files: Vec<PathBuf> = run_files.iter().filter_map(super::config_path).collect();
-    let old_node = run_files.iter().zip(&config_files).find(|(run, _)| run.node == old);
-    let Some((run, file)) = old_node.filter(|_| run_files.len() == config_files.len()) else {
+    let config_files: Vec<PathBuf> = processes.iter().filter_map(super::config_path).collect();
+    let old_node = processes.iter().zip(&config_files).find(|(process, _)| process.node == old);
+    let Some((old_process, file)) = old_node.filter(|_| processes.len() == config_files.len()) else {
         return Err(CliError::Failed(format!(
             "control-plane-{old} does not run on this machine; specify the new node with --new, --az and --peer"
         )));
@@ -105,7 +108,7 @@ async fn start_local_replacement(settings: &GlobalOptions, old: NodeId) -> Resul
         return Err(CliError::Failed(format!(
             "control-plane-{old} still has its data in {data}; start it with `bulkhead node start {}`, or move the \
              data away if it is damaged",
-            run.name
+            old_process.name
         )));
     }
 
@@ -114,20 +117,20 @@ async fn start_local_replacement(settings: &GlobalOptions, old: NodeId) -> Resul
     for file in &config_files {
         change_node_id(file, old, new)?;
     }
-    if run.is_alive() {
-        processes.stop(&run.name, StopMode::Kill, &Clock::system()).await?;
+    if old_process.is_alive() {
+        process_manager.stop(&old_process.name, StopMode::Kill, &Clock::system()).await?;
     }
 
     BootstrapMode::Join.save(&config.data)?;
-    processes.remove_record(&run.name)?;
-    let new_run_file = ProcessRecord {
+    process_manager.remove_record(&old_process.name)?;
+    let new_process = ProcessRecord {
         name: format!("control-plane-{new}"),
         node: new,
         instance: None,
         is_stopped_by_operator: false,
-        ..run.clone()
+        ..old_process.clone()
     };
-    processes.force_start(new_run_file)?;
+    process_manager.force_start(new_process)?;
     Ok(Member { node: new, az: config.az, peer_address: config.peer })
 }
 

@@ -2,9 +2,9 @@
 //! run on that machine.
 
 use super::system::{self, run_as_agent_user};
-use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_TIMEOUT, node, prompt::Confirmation};
+use crate::{CliError, Output, endpoints::hosts, limits::HOST_JOIN_TIMEOUT, node, prompt::Confirmation};
 use bulkhead_agent::{
-    check::{self, CheckReport, HostPlacement},
+    check::{self, CheckReport, PlannedHost},
     machine,
 };
 use bulkhead_control_plane::{
@@ -83,7 +83,7 @@ pub struct Check {
 /// A client for the control plane's enrolment API, authenticated by an invitation.
 pub struct EnrolmentClient {
     addresses: Vec<IpAddr>,
-    endpoints: FailoverClient,
+    client: FailoverClient,
     invitation: Secret,
 }
 
@@ -91,11 +91,11 @@ impl EnrolmentClient {
     pub fn new(addresses: &[IpAddr], invitation: String, fingerprint: &str) -> Result<Self, CliError> {
         let socket_addresses: Vec<_> =
             addresses.iter().map(|address| SocketAddr::new(*address, ports::ENROLMENT)).collect();
-        let endpoints = FailoverClient::new(
+        let client = FailoverClient::new(
             Client::new(None, Some(tls::client_config_with_pinned_ca(fingerprint)?)),
             &socket_addresses,
         );
-        Ok(Self { addresses: addresses.to_vec(), endpoints, invitation: Secret(invitation) })
+        Ok(Self { addresses: addresses.to_vec(), client, invitation: Secret(invitation) })
     }
 
     async fn call<Q: Serialize, A: DeserializeOwned>(
@@ -105,9 +105,9 @@ impl EnrolmentClient {
     ) -> Result<A, CliError> {
         let EndpointSpec { method, path, .. } = endpoint.spec;
         let clock = Clock::system();
-        let deadline = clock.now() + ENROLMENT_TIMEOUT;
+        let deadline = clock.now() + HOST_JOIN_TIMEOUT;
         let error = loop {
-            match self.endpoints.call_json_idempotent(method.clone(), path, Some(request), CLI_REQUEST_TIMEOUT).await {
+            match self.client.call_json_idempotent(method.clone(), path, Some(request), CLI_REQUEST_TIMEOUT).await {
                 Ok(response) => return Ok(response),
                 Err(error @ ClientError::CertificateRejected(_)) => break error,
                 Err(error) if !may_try_next_address(true, &error) || clock.now() >= deadline => {
@@ -138,12 +138,12 @@ impl EnrolmentClient {
     async fn fetch_requirements(&self, host_dir: &HostDir) -> Result<(JoinRequirements, i64), CliError> {
         let request = JoinRequirementsRequest {
             invitation: self.invitation.clone(),
-            token: host_dir::read_text(&host_dir.token_file())?.map(Secret),
+            host_token: host_dir::read_text(&host_dir.token_file())?.map(Secret),
         };
         let requirements = self.call(hosts::JOIN_REQUIREMENTS, &request).await?;
-        let clock_offset_ms =
+        let control_plane_ahead_ms =
             requirements.now.0.checked_signed_diff(Clock::system().machine_time().0).unwrap_or(i64::MAX);
-        Ok((requirements, clock_offset_ms))
+        Ok((requirements, control_plane_ahead_ms))
     }
 
     /// Enrols the machine and stores its credentials. The identity file is written last, because the host agent starts
@@ -166,25 +166,27 @@ impl EnrolmentClient {
             invitation: self.invitation.clone(),
             name: name.clone(),
             address,
-            token,
+            host_token: token,
             public_key: hex::encode(key.public_key_raw()),
             build: build::current_build().into(),
             machine,
-            runs_control_plane: host_dir.load_orders()?.and_then(|orders| orders.control_plane_node),
+            control_plane_node_id: host_dir
+                .load_desired_state()?
+                .and_then(|desired_state| desired_state.control_plane_node),
         };
 
         let EnrolResponse { az, certificate, ca, secrets, control_plane, region, domains } =
             self.call(hosts::ENROL, &request).await?;
-        let opens_endpoint =
+        let serves_cell_endpoint =
             host_dir.load_identity()?.is_none_or(|previous_identity| previous_identity.serves_cell_endpoint);
         let identity = HostIdentity {
             name: name.clone(),
             az,
             address,
-            control_plane,
+            control_plane_addresses: control_plane,
             region,
             domains,
-            serves_cell_endpoint: opens_endpoint,
+            serves_cell_endpoint,
         };
         run_as_agent_user(host_dir, || {
             write_atomically(&host_dir.tls().certificate, &certificate)?;
@@ -243,8 +245,8 @@ pub fn name_or_hostname(specified: Option<HostName>) -> Result<HostName, CliErro
 ///
 /// # Errors
 /// Fails if any check fails.
-pub fn require_checks_pass(host_dir: &HostDir, placement: HostPlacement<'_>) -> Result<MachineHardware, CliError> {
-    let report = run_checks(host_dir, placement)?;
+pub fn require_checks_pass(host_dir: &HostDir, planned_host: PlannedHost<'_>) -> Result<MachineHardware, CliError> {
+    let report = run_checks(host_dir, planned_host)?;
     eprint!("{}", report.text());
     match report.has_failed() {
         true => {
@@ -254,8 +256,8 @@ pub fn require_checks_pass(host_dir: &HostDir, placement: HostPlacement<'_>) -> 
     }
 }
 
-fn run_checks(host_dir: &HostDir, placement: HostPlacement<'_>) -> Result<CheckReport, CliError> {
-    run_as_agent_user(host_dir, || Ok(check::run(host_dir, placement, &Clock::system())?))
+fn run_checks(host_dir: &HostDir, planned_host: PlannedHost<'_>) -> Result<CheckReport, CliError> {
+    run_as_agent_user(host_dir, || Ok(check::run(host_dir, planned_host, &Clock::system())?))
 }
 
 impl Check {
@@ -268,7 +270,7 @@ impl Check {
         };
 
         let address = resolve_address(self.address.as_deref(), self.control_plane.first().copied())?;
-        let placement = HostPlacement {
+        let planned_host = PlannedHost {
             address: address.as_ref().map(|(address, specified)| (*address, specified.as_str())),
             roles: fetched_requirements
                 .as_ref()
@@ -277,10 +279,10 @@ impl Check {
                 }),
             requirements: fetched_requirements
                 .as_ref()
-                .map(|(join_requirements, clock_offset_ms)| (join_requirements, *clock_offset_ms)),
+                .map(|(join_requirements, control_plane_ahead_ms)| (join_requirements, *control_plane_ahead_ms)),
         };
 
-        let report = run_checks(host_dir, placement)?;
+        let report = run_checks(host_dir, planned_host)?;
         let skipped_checks_hint = if fetched_requirements.is_some() {
             ""
         } else {
@@ -301,7 +303,7 @@ impl Join {
         }
 
         let client = EnrolmentClient::new(&self.control_plane, self.token, &self.fingerprint)?;
-        let (join_requirements, clock_offset_ms) = client.fetch_requirements(host_dir).await?;
+        let (join_requirements, control_plane_ahead_ms) = client.fetch_requirements(host_dir).await?;
         let name = name_or_hostname(
             self.name.or(existing_identity.as_ref().map(|existing_identity| existing_identity.name.clone())),
         )?;
@@ -324,10 +326,10 @@ impl Join {
 
         let machine = require_checks_pass(
             host_dir,
-            HostPlacement {
+            PlannedHost {
                 address: Some((address, &address_text)),
                 roles: join_requirements.roles,
-                requirements: Some((&join_requirements, clock_offset_ms)),
+                requirements: Some((&join_requirements, control_plane_ahead_ms)),
             },
         )?;
 
@@ -341,8 +343,8 @@ impl Join {
         Ok(Output::new(format!("This machine is host {name} in {}, at {address}.\n", identity.az), &identity))
     }
 
-    /// Checks that this host may join again, which is needed after a lost response or after the control plane has lost
-    /// its directory.
+    /// Checks that this host may join again. That is necessary if the response to its enrolment was lost, or if the
+    /// control plane has lost its directory.
     fn check_can_rejoin(&self, host_dir: &HostDir, existing_identity: &HostIdentity) -> Result<(), CliError> {
         let ca_fingerprint = host_dir::read_text(&host_dir.tls().ca)?.as_deref().and_then(tls::certificate_fingerprint);
         if ca_fingerprint.is_some_and(|ca_fingerprint| !ca_fingerprint.eq_ignore_ascii_case(&self.fingerprint)) {
@@ -353,7 +355,10 @@ impl Join {
             )));
         }
 
-        match host_dir.load_orders()?.is_some_and(|orders| orders.mode == HostMode::Leave) {
+        match host_dir
+            .load_desired_state()?
+            .is_some_and(|desired_state| desired_state.mode == HostMode::StopPermanently)
+        {
             true => Err(CliError::Failed(HOST_REMOVED_MESSAGE.into())),
             false => Ok(()),
         }
@@ -363,7 +368,7 @@ impl Join {
 /// Deletes all data of a previous fleet. Fails if any of its processes is running.
 fn wipe(host_dir: &HostDir) -> Result<(), CliError> {
     let running_processes: Vec<_> = host_dir
-        .processes()
+        .process_manager()
         .list()?
         .into_iter()
         .filter(|process| process.is_alive())

@@ -19,7 +19,7 @@ use crate::{
 use bulkhead_control_plane::{directory::record::hosts::WorkerRole, hosts::endpoints::InviteRequest};
 use bulkhead_hosting::{
     host_dir::HostDir,
-    limits::REPORT_INTERVAL,
+    limits::REPORT_POLL_INTERVAL,
     protocol::{Host, HostRoles, HostState, InviteResponse, WORKER_PROCESS},
 };
 use bulkhead_model::{
@@ -119,15 +119,15 @@ impl Command {
         matches!(self, Self::Join(_) | Self::Check(_))
     }
 
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
-            Self::Join(join) => join.run(&HostDir::new(&settings.data)?).await,
-            Self::Check(check) => check.run(&HostDir::new(&settings.data)?).await,
+            Self::Join(join) => join.run(&HostDir::new(&options.data)?).await,
+            Self::Check(check) => check.run(&HostDir::new(&options.data)?).await,
             Self::Invite { az, control_plane, router, worker, worker_region, seconds } => {
                 let worker = worker.then_some(WorkerRole { region: worker_region });
                 let request =
                     InviteRequest { az, roles: HostRoles { control_plane, router }, lifetime_seconds: seconds, worker };
-                let invitation = settings.connect()?.call_with_body(hosts::INVITE, &request).await?;
+                let invitation = options.connect()?.call_with_body(hosts::INVITE, &request).await?;
                 let command_line = join_command(&invitation);
                 let expiry = format_time(invitation.expires_at);
 
@@ -139,18 +139,20 @@ impl Command {
                     &invitation,
                 ))
             }
-            Self::List => Ok(hosts_output(&settings.connect()?.call(hosts::LIST).await?)),
-            Self::Drain { host, until_back, wait } => drain(&settings.connect()?, &host, until_back, wait).await,
+            Self::List => Ok(hosts_output(&options.connect()?.call(hosts::LIST).await?)),
+            Self::Drain { host, until_back, wait } => drain(&options.connect()?, &host, until_back, wait).await,
             Self::Resume { host, wait } => {
-                let api = settings.connect()?;
+                let api = options.connect()?;
                 api.call(hosts::RESUME.with_ids(&host)).await?;
                 Ok(hosts_output(
-                    &poll_until(&api, wait, |hosts| progress_unless_in_state(hosts, &host, &[HostState::Serving]))
-                        .await?,
+                    &poll_hosts_until(&api, wait, |hosts| {
+                        progress_unless_in_state(hosts, &host, &[HostState::Serving])
+                    })
+                    .await?,
                 ))
             }
             Self::Remove { host, yes: confirmation, wait } => {
-                remove(&settings.connect()?, &host, confirmation, wait).await
+                remove(&options.connect()?, &host, confirmation, wait).await
             }
         }
     }
@@ -164,8 +166,8 @@ fn join_command(invitation: &InviteResponse) -> String {
     format!("sudo bulkhead host join --control-plane {addresses} --token {token} --fingerprint {fingerprint}")
 }
 
-fn state_label(state_label: HostState) -> &'static str {
-    match state_label {
+fn state_label(state: HostState) -> &'static str {
+    match state {
         HostState::Serving => "serving",
         HostState::Unreachable => "silent",
         HostState::Waiting => "waiting",
@@ -212,16 +214,17 @@ fn describe_progress(host: &Host) -> String {
     format!("{} is {}{details}", host.name, state_label(host.state))
 }
 
-/// Returns the progress line of a host, or `None` if the host is in one of these states.
+/// Returns a line that describes the progress of the named host, or `None` if the host is in one of `states`.
 fn progress_unless_in_state(hosts: &[Host], name: &HostName, states: &[HostState]) -> Option<String> {
     hosts.iter().find(|host| host.name == *name && !states.contains(&host.state)).map(describe_progress)
 }
 
-/// Polls the hosts until `pending_status` returns `None`, printing each new status. Tolerates control plane restarts.
-async fn poll_until(
+/// Polls the hosts until `describe_pending` returns `None`, and prints each new description of what is still pending.
+/// Tolerates control plane restarts.
+async fn poll_hosts_until(
     api: &Connection,
     wait: WaitOption,
-    pending_status: impl Fn(&[Host]) -> Option<String>,
+    describe_pending: impl Fn(&[Host]) -> Option<String>,
 ) -> Result<Vec<Host>, CliError> {
     let clock = Clock::system();
     let mut last_status = String::new();
@@ -229,7 +232,7 @@ async fn poll_until(
     let mut progress_display = Progress::start();
     loop {
         let status = match api.call(hosts::LIST).await {
-            Ok(hosts) => match pending_status(&hosts) {
+            Ok(hosts) => match describe_pending(&hosts) {
                 Some(status) if wait.wait > 0 => status,
                 Some(_) | None => return Ok(hosts),
             },
@@ -252,13 +255,14 @@ async fn poll_until(
             progress_display.log(clock.machine_time(), &status);
             last_status = status;
         }
-        tokio::time::sleep(REPORT_INTERVAL).await;
+        tokio::time::sleep(REPORT_POLL_INTERVAL).await;
     }
 }
 
 async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: WaitOption) -> Result<Output, CliError> {
     api.call(hosts::DRAIN.with_ids(&name)).await?;
-    let hosts = poll_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Drained])).await?;
+    let hosts =
+        poll_hosts_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Drained])).await?;
     if let Some(progress_line) = progress_unless_in_state(&hosts, name, &[HostState::Drained]) {
         return Ok(Output::message(progress_line));
     }
@@ -270,7 +274,7 @@ async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: WaitOp
     }
 
     eprintln!("{drained_message}");
-    poll_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Serving])).await?;
+    poll_hosts_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Serving])).await?;
     Ok(Output::message(format!("{name} is back, and all its processes are ready.")))
 }
 

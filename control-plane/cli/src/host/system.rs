@@ -55,15 +55,15 @@ fn is_managed_by_systemd(host_dir: &HostDir) -> bool {
     host_dir.dir == Path::new(host_dir::DEFAULT_DIR) && Path::new("/run/systemd/system").exists() && geteuid().is_root()
 }
 
-fn systemctl(verb: &str) -> Result<(), CliError> {
-    let reason = match Command::new("systemctl").args([verb, SYSTEMD_UNIT]).output() {
+fn systemctl(subcommand: &str) -> Result<(), CliError> {
+    let reason = match Command::new("systemctl").args([subcommand, SYSTEMD_UNIT]).output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => error.to_string(),
     };
 
     Err(CliError::Failed(format!(
-        "`systemctl {verb} {SYSTEMD_UNIT}` failed: {reason}\nCheck `journalctl -u {SYSTEMD_UNIT}`, then run this \
+        "`systemctl {subcommand} {SYSTEMD_UNIT}` failed: {reason}\nCheck `journalctl -u {SYSTEMD_UNIT}`, then run this \
          command again"
     )))
 }
@@ -80,6 +80,8 @@ pub fn start_agent(host_dir: &HostDir) -> Result<(), CliError> {
     systemctl("enable").and_then(|()| systemctl("restart"))
 }
 
+/// Stops the agent's service if systemd manages it.
+///
 /// # Errors
 /// Fails if `systemctl` fails.
 pub fn stop_agent(host_dir: &HostDir) -> Result<(), CliError> {

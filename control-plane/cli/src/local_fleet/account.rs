@@ -36,11 +36,11 @@ pub async fn find_or_create(layout: &FleetLayout, api: &Connection) -> Result<De
     }
 
     let is_suspended = existing_account.as_ref().is_some_and(|account| account.state == AccountState::Suspended);
-    let file = layout.file_path("dev.env");
+    let env_file_path = layout.file_path("dev.env");
     let credentials = match existing_account {
         None => create(api).await?,
         Some(account) => {
-            let saved_credentials = fs::read_to_string(&file).ok().and_then(|text| env_file::parse(&text));
+            let saved_credentials = fs::read_to_string(&env_file_path).ok().and_then(|text| env_file::parse(&text));
             match saved_credentials {
                 Some(saved_credentials) if account_has_key(api, account.account_id, &saved_credentials).await? => {
                     saved_credentials
@@ -50,7 +50,7 @@ pub async fn find_or_create(layout: &FleetLayout, api: &Connection) -> Result<De
         }
     };
 
-    write_atomically(&file, &env_file::render(layout.router_s3(), REGION, &credentials))?;
+    write_atomically(&env_file_path, &env_file::render(layout.router_s3_address(), REGION, &credentials))?;
     Ok(DevAccount { credentials, is_suspended })
 }
 

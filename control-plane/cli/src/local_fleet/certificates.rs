@@ -4,7 +4,7 @@
 //! The key of a CA is never written to disk, so no further certificates can be issued.
 
 use super::{DevError, dns, layout::FleetLayout};
-use crate::{CliError, limits::DEV_CERTIFICATE_DAYS};
+use crate::{CliError, limits::DEV_CERTIFICATE_VALIDITY_DAYS};
 use bulkhead_control_plane::{authority, provision::local::endpoints};
 use bulkhead_hosting::{
     files::{create_private_dir, write_atomically},
@@ -21,7 +21,7 @@ use std::{
 };
 
 /// Returns the mutual TLS files of the fleet in `data_dir`, if they exist.
-pub fn find(data_dir: &Path) -> Option<TlsConfig> {
+pub fn find_for_mutual_tls(data_dir: &Path) -> Option<TlsConfig> {
     let files = tls_files(data_dir);
     // The CA's certificate is written last: if it exists, all files do.
     files.ca.is_file().then_some(files)
@@ -31,23 +31,24 @@ pub fn find(data_dir: &Path) -> Option<TlsConfig> {
 ///
 /// # Errors
 /// Fails if the fleet was set up without mutual TLS, or a file cannot be written.
-pub fn create(layout: &FleetLayout, clock: &Clock) -> Result<(), CliError> {
-    if find(&layout.data_dir).is_some() {
+pub fn create_for_mutual_tls(layout: &FleetLayout, clock: &Clock) -> Result<(), CliError> {
+    if find_for_mutual_tls(&layout.data_dir).is_some() {
         return Ok(());
     }
     if layout.port_file().is_file() {
-        return Err(DevError::SetUpWithoutMutualTls { data: layout.data_dir.clone() }.into());
+        return Err(DevError::SetUpWithoutMutualTls { data_dir: layout.data_dir.clone() }.into());
     }
 
     let hosts: BTreeSet<IpAddr> =
         layout.node_hosts.iter().copied().chain([layout.host, Ipv4Addr::LOCALHOST.into()]).collect();
     let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-    let ca = authority::create_ca(DEV_CERTIFICATE_DAYS, clock)?;
-    let identity = authority::issue(&ca.key, "Bulkhead local fleet", &hosts, DEV_CERTIFICATE_DAYS, clock)?;
+    let ca = authority::create_ca(DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+    let issued_certificate =
+        authority::issue(&ca.key, "Bulkhead local fleet", &hosts, DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
     let files = tls_files(&layout.data_dir);
     create_private_dir(&layout.data_dir.join("tls"))?;
-    write_atomically(&files.key, &identity.key)?;
-    write_atomically(&files.certificate, &identity.certificate)?;
+    write_atomically(&files.key, &issued_certificate.key)?;
+    write_atomically(&files.certificate, &issued_certificate.certificate)?;
     write_atomically(&files.ca, &ca.certificate)?;
     Ok(())
 }
@@ -62,9 +63,9 @@ pub struct S3Certificate {
 
 /// Returns the S3 endpoint's certificate for the fleet in `data_dir`, if it exists.
 pub fn find_for_s3(data_dir: &Path) -> Option<S3Certificate> {
-    let file = |name: &str| data_dir.join("tls").join(name);
-    let files = TlsFiles { certificate: file("s3.crt"), key: file("s3.key") };
-    let ca = file("s3-ca.crt");
+    let tls_path = |name: &str| data_dir.join("tls").join(name);
+    let files = TlsFiles { certificate: tls_path("s3.crt"), key: tls_path("s3.key") };
+    let ca = tls_path("s3-ca.crt");
     ca.is_file().then_some(S3Certificate { files, ca })
 }
 
@@ -82,15 +83,15 @@ pub fn create_for_s3(layout: &FleetLayout, clock: &Clock) -> Result<(), CliError
     // The CA's key is discarded, so the certificate must also cover the endpoints of future nodes.
     hosts.extend((1..=u8::MAX).map(|offset| endpoints::address(offset.into()).to_string()));
 
-    let ca = authority::create_ca(DEV_CERTIFICATE_DAYS, clock)?;
-    let identity = authority::issue(&ca.key, "Bulkhead S3", &hosts, DEV_CERTIFICATE_DAYS, clock)?;
-    let file = |name: &str| layout.data_dir.join("tls").join(name);
+    let ca = authority::create_ca(DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+    let issued_certificate = authority::issue(&ca.key, "Bulkhead S3", &hosts, DEV_CERTIFICATE_VALIDITY_DAYS, clock)?;
+    let tls_path = |name: &str| layout.data_dir.join("tls").join(name);
     create_private_dir(&layout.data_dir.join("tls"))?;
-    write_atomically(&file("s3.key"), &identity.key)?;
-    write_atomically(&file("s3.crt"), &identity.certificate)?;
+    write_atomically(&tls_path("s3.key"), &issued_certificate.key)?;
+    write_atomically(&tls_path("s3.crt"), &issued_certificate.certificate)?;
 
     // The CA's certificate is written last, so if it exists, all files do.
-    write_atomically(&file("s3-ca.crt"), &ca.certificate)?;
+    write_atomically(&tls_path("s3-ca.crt"), &ca.certificate)?;
     Ok(())
 }
 
@@ -106,25 +107,27 @@ mod tests {
         let hosts = ["10.1.1.1", "10.1.1.2", "10.1.1.3"].map(|host| host.parse().expect("an address"));
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a valid layout").with_hosts(&hosts);
         let clock = Clock::system();
-        create(&layout, &clock).expect("writable");
+        create_for_mutual_tls(&layout, &clock).expect("writable");
 
-        let files = find(&layout.data_dir).expect("the certificates were created");
+        let files = find_for_mutual_tls(&layout.data_dir).expect("the certificates were created");
         for address in ["127.0.0.1:1", "10.1.1.1:1", "10.1.1.2:1", "10.1.1.3:1"] {
             MutualTls::open(&files, &[address.parse().expect("an address")], &clock).expect(address);
         }
 
         let original_certificate = std::fs::read(&files.certificate).expect("written");
-        create(&layout, &clock).expect("creating the certificates again succeeds");
+        create_for_mutual_tls(&layout, &clock).expect("creating the certificates again succeeds");
         assert_eq!(std::fs::read(&files.certificate).expect("written"), original_certificate);
         assert_eq!(std::fs::metadata(&files.key).expect("written").permissions().mode() & 0o777, 0o600);
     }
 
     #[test]
-    fn mutual_tls_cannot_be_added_to_existing_plain_fleet() {
+    fn mutual_tls_cannot_be_added_to_existing_fleet() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(dir.path().join("port"), "9500\n").expect("writable");
         let layout = FleetLayout::resolve(dir.path(), None).expect("the saved port is valid");
-        let error = create(&layout, &Clock::system()).expect_err("the fleet was set up without mutual TLS").to_string();
-        assert!(error.contains("without mutual TLS") && find(dir.path()).is_none(), "{error}");
+        let error = create_for_mutual_tls(&layout, &Clock::system())
+            .expect_err("the fleet was set up without mutual TLS")
+            .to_string();
+        assert!(error.contains("without mutual TLS") && find_for_mutual_tls(dir.path()).is_none(), "{error}");
     }
 }

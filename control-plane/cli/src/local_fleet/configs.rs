@@ -8,7 +8,7 @@ use bulkhead_control_plane::{
     provision::{
         ProvisionError,
         local::{
-            endpoints::{self, LocalEndpoints},
+            endpoints::{self, LocalEndpointSettings},
             files::node_dir,
         },
     },
@@ -56,8 +56,10 @@ struct ControlPlaneConfig<'a> {
     blueprints: Option<&'a Path>,
     plain_http: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    restore_days: Option<i64>,
-    apis: Vec<SocketAddr>,
+    #[serde(rename = "restore_days")]
+    undelete_days: Option<i64>,
+    #[serde(rename = "apis")]
+    api_addresses: Vec<SocketAddr>,
     members: Vec<Member>,
     provision: ProvisionSection<'a>,
     certification: CertificationConfig,
@@ -90,7 +92,7 @@ struct HeadroomConfig {
 pub struct ConfigOptions {
     /// Whether cells may accept accounts without having passed the load test that certifies them.
     pub uncertified: bool,
-    pub floor_percent: u64,
+    pub headroom_floor_percent: u64,
     /// Whether other machines may use S3 and the tenant pages of the console.
     pub public: bool,
 }
@@ -103,7 +105,8 @@ struct ProvisionSection<'a> {
 #[derive(Serialize)]
 struct LocalProvisionConfig<'a> {
     dir: PathBuf,
-    run: PathBuf,
+    #[serde(rename = "run")]
+    process_record_dir: PathBuf,
     binaries: &'a Path,
     port_base: u16,
     hosts: &'a [IpAddr],
@@ -173,8 +176,8 @@ pub fn write(
     rng: &Rng,
 ) -> Result<(), ProvisionError> {
     create_private_dir(&layout.data_dir)?;
-    // Tell the control plane to create a new fleet only if the directory was never set up. In a directory that was set
-    // up, an empty control plane has lost its data and must be recovered instead.
+    // Tell the control plane to create a new fleet only if the data directory was never set up. Otherwise, a control
+    // plane without a database has lost its data and must be recovered instead.
     let port_file = layout.port_file();
     if !port_file.try_exists().map_err(|error| ProvisionError::File { file: port_file, reason: error })? {
         for node in layout.control_plane_nodes() {
@@ -187,41 +190,42 @@ pub fn write(
         }
     }
 
-    // Write this file before the port file, because the existence of the port file marks the setup as complete.
-    write_atomically(&layout.control_planes_file(), &format!("{}\n", layout.control_plane_count))?;
+    // Write the number of control plane nodes before the port file, because the existence of the port file marks the
+    // setup as complete.
+    write_atomically(&layout.control_plane_count_file(), &format!("{}\n", layout.control_plane_count))?;
     write_atomically(&layout.port_file(), &format!("{}\n", layout.port))?;
     for token in ["admin.token", "machine.token", "worker.token", "peer.token", "certify.key"] {
         write_if_missing(&layout.file_path(token), || secrets::generate_token(rng))?;
     }
 
-    let restore_days = restore_days(layout);
+    let undelete_days = undelete_days(layout);
     for node in layout.control_plane_nodes() {
-        let config = ControlPlaneConfig { restore_days, ..control_plane_config(layout, blueprints, options, &node) };
+        let config = ControlPlaneConfig { undelete_days, ..control_plane_config(layout, blueprints, options, &node) };
         write_atomically(&layout.file_path(&format!("{}.toml", node.file_stem)), &to_toml(&config))?;
     }
 
-    let client_address = |address: SocketAddr| match options.public {
+    let public_or_local_address = |address: SocketAddr| match options.public {
         true => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()),
         false => address,
     };
 
     let router = RouterConfig {
         data: layout.file_path("router-1"),
-        s3: client_address(layout.router_s3()),
-        admin: layout.router_admin(),
-        control_plane: layout.api_addresses(),
+        s3: public_or_local_address(layout.router_s3_address()),
+        admin: layout.router_admin_address(),
+        control_plane: layout.control_plane_api_addresses(),
         control_plane_token_file: layout.file_path("machine.token"),
         domains: DOMAINS,
         website_domains: WEBSITE_DOMAINS,
         plain_http: allows_plain_http(layout),
         s3_tls: certificates::find_for_s3(&layout.data_dir).map(|certificate| S3TlsConfig {
-            listen: client_address(layout.router_s3_tls()),
+            listen: public_or_local_address(layout.router_s3_tls_address()),
             certificates: [certificate.files],
         }),
-        tls: layout.tls(),
+        tls: layout.mutual_tls_files(),
     };
 
-    let listen = client_address(layout.console_address());
+    let listen = public_or_local_address(layout.console_address());
     // Connections from this machine to any IPv4 loopback address come from 127.0.0.1.
     let local_address =
         if layout.host.is_ipv4() && layout.host.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { layout.host };
@@ -230,14 +234,14 @@ pub fn write(
     // The console's configuration is a separate file, because after a rollback an older router would reject a
     // `[console]` table in its main configuration file.
     write_atomically(&layout.file_path("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
-    write_endpoints(layout, options)?;
+    configure_cell_endpoints(layout, options)?;
     Ok(write_atomically(&layout.file_path("router.toml"), &to_toml(&router))?)
 }
 
 /// Configures the cell endpoints (the S3 listeners through which clients reach a cell without a router) of existing and
 /// future nodes.
-fn write_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Result<(), ProvisionError> {
-    let shared_config = LocalEndpoints {
+fn configure_cell_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Result<(), ProvisionError> {
+    let shared_config = LocalEndpointSettings {
         router_port: layout.port,
         website_domains: WEBSITE_DOMAINS.map(String::from).into(),
         certificate: certificates::find_for_s3(&layout.data_dir).map(|certificate| certificate.files),
@@ -245,9 +249,9 @@ fn write_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Result<(), P
 
     // The endpoints listen on loopback addresses, so disable them if clients may be on other machines or in other
     // network namespaces.
-    let is_reachable = !options.public && layout.host.is_loopback() && layout.node_hosts.is_empty();
+    let are_endpoints_reachable = !options.public && layout.host.is_loopback() && layout.node_hosts.is_empty();
     let cells_dir = layout.file_path("cells");
-    endpoint_file::write(&cells_dir, is_reachable.then(|| to_toml(&shared_config)).as_deref())?;
+    endpoint_file::write(&cells_dir, are_endpoints_reachable.then(|| to_toml(&shared_config)).as_deref())?;
 
     for process in ProcessManager::new(layout.file_path("run")).list()? {
         let (Some(cell), Some(s3)) = (&process.cell, process.addresses.get("s3")) else { continue };
@@ -261,7 +265,7 @@ fn write_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Result<(), P
     Ok(())
 }
 
-/// Whether the previous `dev up` waived certification.
+/// Returns whether the previous `dev up` allowed cells to skip certification.
 pub fn is_uncertified(layout: &FleetLayout) -> bool {
     let config = fs::read_to_string(layout.file_path("control-plane.toml"))
         .ok()
@@ -269,9 +273,10 @@ pub fn is_uncertified(layout: &FleetLayout) -> bool {
     config.and_then(|config| config.get("certification")?.get("waived")?.as_bool()).unwrap_or(false)
 }
 
-/// Returns the number of days for which a deleted account can be undeleted. An existing fleet keeps its configured
-/// value. If its configuration predates the setting, the value is 0, because scripts may rely on immediate deletion.
-fn restore_days(layout: &FleetLayout) -> Option<i64> {
+/// Returns the number of days for which a deleted account can be undeleted (`restore_days` in the configuration file).
+/// An existing fleet keeps its configured value. If its configuration predates the setting, the value is 0, because
+/// scripts may rely on immediate deletion.
+fn undelete_days(layout: &FleetLayout) -> Option<i64> {
     let default_days = i64::try_from(DEFAULT_UNDELETE_DAYS).ok();
     let Ok(text) = fs::read_to_string(layout.file_path("control-plane.toml")) else { return default_days };
     let Ok(config) = text.parse::<toml::Table>() else { return default_days };
@@ -281,7 +286,7 @@ fn restore_days(layout: &FleetLayout) -> Option<i64> {
 /// Returns whether processes must be allowed to use plain HTTP on non-loopback addresses. This is acceptable because a
 /// local fleet uses such addresses only for virtual networks within this machine.
 pub fn allows_plain_http(layout: &FleetLayout) -> bool {
-    !layout.host.is_loopback() && layout.tls().is_none()
+    !layout.host.is_loopback() && layout.mutual_tls_files().is_none()
 }
 
 fn control_plane_config<'a>(
@@ -290,11 +295,11 @@ fn control_plane_config<'a>(
     options: ConfigOptions,
     node: &layout::ControlPlaneNode,
 ) -> ControlPlaneConfig<'a> {
-    // All control plane nodes share the run files (the records of started processes), so that a new leader finds the
-    // processes that the old leader started.
+    // All control plane nodes share one directory of process records, so that a new leader finds the processes that the
+    // old leader started.
     let local = LocalProvisionConfig {
         dir: layout.file_path("cells"),
-        run: layout.file_path("run"),
+        process_record_dir: layout.file_path("run"),
         binaries: &layout.binary_dir,
         port_base: layout.first_cell_port(),
         hosts: &layout.node_hosts,
@@ -315,15 +320,15 @@ fn control_plane_config<'a>(
         peer_token_file: layout.file_path("peer.token"),
         blueprints,
         plain_http: allows_plain_http(layout),
-        restore_days: None,
-        apis: layout.api_addresses(),
+        undelete_days: None,
+        api_addresses: layout.control_plane_api_addresses(),
         members: layout.control_plane_nodes().iter().map(member).collect(),
         provision: ProvisionSection { local },
         certification: CertificationConfig { key_file: layout.file_path("certify.key"), waived: options.uncertified },
-        headroom: HeadroomConfig { floor_percent: options.floor_percent },
+        headroom: HeadroomConfig { floor_percent: options.headroom_floor_percent },
         backup: BackupConfig { dir: layout.file_path("backups").join(&node.file_stem) },
         dns: layout.dns_spec().map(|_| dns::zone()),
-        tls: layout.tls(),
+        tls: layout.mutual_tls_files(),
     }
 }
 
@@ -337,7 +342,7 @@ mod tests {
     fn generated_control_plane_config_is_valid() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
-        let options = ConfigOptions { uncertified: true, floor_percent: 50, public: false };
+        let options = ConfigOptions { uncertified: true, headroom_floor_percent: 50, public: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
@@ -365,24 +370,24 @@ mod tests {
     }
 
     #[test]
-    fn new_fleet_gets_default_restore_days_and_existing_keeps_its_own() {
+    fn new_fleet_gets_default_undelete_days_and_existing_keeps_its_own() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
         let file = layout.file_path("control-plane.toml");
-        let write_and_read_restore_days = || {
-            let options = ConfigOptions { uncertified: true, floor_percent: 0, public: false };
+        let write_and_read_undelete_days = || {
+            let options = ConfigOptions { uncertified: true, headroom_floor_percent: 0, public: false };
             write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
             config::load::<Config>(&file).expect("valid").undelete_days
         };
 
         assert_eq!(
-            (write_and_read_restore_days(), write_and_read_restore_days()),
+            (write_and_read_undelete_days(), write_and_read_undelete_days()),
             (DEFAULT_UNDELETE_DAYS, DEFAULT_UNDELETE_DAYS)
         );
         let text = fs::read_to_string(&file).expect("written");
         for (line, days) in [("restore_days = 30\n", 30), ("", 0)] {
             fs::write(&file, text.replace("restore_days = 7\n", line)).expect("writable");
-            assert_eq!((write_and_read_restore_days(), write_and_read_restore_days()), (days, days), "{line:?}");
+            assert_eq!((write_and_read_undelete_days(), write_and_read_undelete_days()), (days, days), "{line:?}");
         }
     }
 
@@ -390,16 +395,22 @@ mod tests {
     fn three_control_plane_nodes_share_members_and_provisioning() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = FleetLayout::resolve(dir.path(), Some(9500))
-            .and_then(|layout| layout.with_control_planes(Some(3)))
+            .and_then(|layout| layout.with_control_plane_count(Some(3)))
             .expect("a new directory accepts three control plane nodes");
-        let options = ConfigOptions { uncertified: true, floor_percent: 0, public: false };
+        let options = ConfigOptions { uncertified: true, headroom_floor_percent: 0, public: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
         let load = |name: &str| config::load::<Config>(&layout.file_path(name)).expect("valid");
         let configs = ["control-plane.toml", "control-plane-2.toml", "control-plane-3.toml"].map(load);
         for (index, config) in configs.iter().enumerate() {
-            assert_eq!((config.voters(), config.api_addresses()), (configs[0].voters(), layout.api_addresses()));
-            assert_eq!((config.bootstraps_raft_group(), config.api), (index == 0, layout.api_addresses()[index]));
+            assert_eq!(
+                (config.voters(), config.api_addresses()),
+                (configs[0].voters(), layout.control_plane_api_addresses())
+            );
+            assert_eq!(
+                (config.bootstraps_raft_group(), config.api),
+                (index == 0, layout.control_plane_api_addresses()[index])
+            );
             assert_eq!(config.provision, configs[0].provision);
         }
     }
@@ -410,8 +421,13 @@ mod tests {
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
         assert!(!is_uncertified(&layout));
         for uncertified in [true, false] {
-            write(&layout, None, ConfigOptions { uncertified, floor_percent: 0, public: false }, &Rng::from_os())
-                .expect("writable");
+            write(
+                &layout,
+                None,
+                ConfigOptions { uncertified, headroom_floor_percent: 0, public: false },
+                &Rng::from_os(),
+            )
+            .expect("writable");
             assert_eq!(is_uncertified(&layout), uncertified);
         }
     }
@@ -420,13 +436,13 @@ mod tests {
     fn tls_certificates_appear_in_every_config() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
-        certificates::create(&layout, &Clock::system()).expect("writable");
+        certificates::create_for_mutual_tls(&layout, &Clock::system()).expect("writable");
         certificates::create_for_s3(&layout, &Clock::system()).expect("writable");
 
-        let options = ConfigOptions { uncertified: true, floor_percent: 0, public: false };
+        let options = ConfigOptions { uncertified: true, headroom_floor_percent: 0, public: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
-        assert!(config.tls.is_some() && config.tls == layout.tls());
+        assert!(config.tls.is_some() && config.tls == layout.mutual_tls_files());
 
         let router = std::fs::read_to_string(layout.file_path("router.toml")).expect("written");
         assert!(router.contains("[tls]") && router.contains("[s3_tls]\nlisten = \"127.0.0.1:9508\""), "{router}");

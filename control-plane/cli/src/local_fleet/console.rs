@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ConsoleLink {
     pub url: String,
     /// The console's URL with the sessions in its fragment. Equal to `url` if no session could be created.
-    pub link: String,
+    #[serde(rename = "link")]
+    pub sign_in_url: String,
     /// Explains each session that could not be included in the link.
     pub warnings: Vec<String>,
 }
@@ -66,9 +67,9 @@ struct SignInResult {
 ///
 /// # Errors
 /// Fails if the fleet does not exist or its console does not respond.
-pub async fn new_console_link(settings: &GlobalOptions) -> Result<Output, CliError> {
-    let layout = FleetLayout::resolve(&settings.data, None)?;
-    let router = settings.processes().find(&layout.router_spec().name)?.filter(|process| process.is_alive());
+pub async fn new_console_link(options: &GlobalOptions) -> Result<Output, CliError> {
+    let layout = FleetLayout::resolve(&options.data, None)?;
+    let router = options.process_manager().find(&layout.router_spec().name)?.filter(|process| process.is_alive());
     let Some(s3_address) = router.and_then(|process| process.addresses.get("s3").copied()) else {
         let data = layout.data_dir.display();
         return Err(CliError::Failed(format!(
@@ -77,19 +78,19 @@ pub async fn new_console_link(settings: &GlobalOptions) -> Result<Output, CliErr
     };
 
     let layout = layout.with_hosts(&[s3_address.ip()]);
-    check_listener(&layout).await.map_err(CliError::Failed)?;
-    let link = sign_in(&layout, &settings.connect()?).await;
+    check_console_responds(&layout).await.map_err(CliError::Failed)?;
+    let link = create_signed_in_link(&layout, &options.connect()?).await;
     for warning in &link.warnings {
         eprintln!("Warning: {warning}");
     }
-    Ok(Output::new(link.link.clone(), &link))
+    Ok(Output::new(link.sign_in_url.clone(), &link))
 }
 
 /// Creates the link that `dev up` prints. Failures become warnings, because the fleet is usable without the console.
 pub async fn create_link(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
-    match check_listener(layout).await {
-        Ok(()) => sign_in(layout, api).await,
-        Err(warning) => ConsoleLink { url: url(layout), link: url(layout), warnings: vec![warning] },
+    match check_console_responds(layout).await {
+        Ok(()) => create_signed_in_link(layout, api).await,
+        Err(warning) => ConsoleLink { url: url(layout), sign_in_url: url(layout), warnings: vec![warning] },
     }
 }
 
@@ -97,7 +98,7 @@ fn url(layout: &FleetLayout) -> String {
     format!("http://{}", layout.console_address())
 }
 
-async fn check_listener(layout: &FleetLayout) -> Result<(), String> {
+async fn check_console_responds(layout: &FleetLayout) -> Result<(), String> {
     let client = Client::new(None, None);
     let config =
         client.call_json::<(), IgnoredAny>(Method::GET, layout.console_address(), "/api/config", None, TIMEOUT).await;
@@ -109,7 +110,7 @@ async fn check_listener(layout: &FleetLayout) -> Result<(), String> {
     })
 }
 
-async fn sign_in(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
+async fn create_signed_in_link(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
     let mut warnings = Vec::new();
     let tenant = tenant_session(layout).await;
     let operator = api.call_with_body(CREATE_SESSION, &CreateSession { id_token: None }).await;
@@ -122,12 +123,12 @@ async fn sign_in(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
             .ok(),
     };
 
-    let mut link = url(layout);
+    let mut sign_in_url = url(layout);
     if sessions.tenant.is_some() || sessions.operator.is_some() {
         let json = serde_json::to_vec(&sessions).expect("sessions contain only strings and numbers");
-        link += &format!("/#/sign-in?session={}", BASE64_URL_SAFE_NO_PAD.encode(json));
+        sign_in_url += &format!("/#/sign-in?session={}", BASE64_URL_SAFE_NO_PAD.encode(json));
     }
-    ConsoleLink { url: url(layout), link, warnings }
+    ConsoleLink { url: url(layout), sign_in_url, warnings }
 }
 
 async fn tenant_session(layout: &FleetLayout) -> Result<TenantSession, Box<dyn Error + Send + Sync>> {
@@ -137,7 +138,7 @@ async fn tenant_session(layout: &FleetLayout) -> Result<TenantSession, Box<dyn E
         env_file::parse(&env_text).ok_or("dev.env has no access key")?;
     let signer = Signer { region: REGION.into(), access_key_id, secret_access_key };
     let client = Client::new(None, None);
-    let router = layout.router_s3();
+    let router = layout.router_s3_address();
     let request = Request::sts("Action=GetSignInSession&Version=2011-06-15")
         .header("content-type", "application/x-www-form-urlencoded");
     let response = request.send(&signer, &client, router, Clock::system().wall_time(), TIMEOUT).await?;
@@ -145,12 +146,12 @@ async fn tenant_session(layout: &FleetLayout) -> Result<TenantSession, Box<dyn E
     if !response.status().is_success() {
         // Search for the `Message` element instead of parsing the document, because the router and the cell nest it
         // differently.
-        let document = String::from_utf8_lossy(response.body());
-        let message = document.split("<Message>").nth(1).and_then(|rest| rest.split('<').next());
+        let error_xml = String::from_utf8_lossy(response.body());
+        let message = error_xml.split("<Message>").nth(1).and_then(|rest| rest.split('<').next());
         return Err(format!("{} ({})", message.unwrap_or("STS rejected the request"), response.status()).into());
     }
 
-    let parsed: SignInResponse = responses::parse(response.body()).ok_or("the response of STS is malformed")?;
+    let parsed: SignInResponse = responses::parse_xml(response.body()).ok_or("the response of STS is malformed")?;
     Ok(parsed.get_sign_in_session_result.credentials)
 }
 

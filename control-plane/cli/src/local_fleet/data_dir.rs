@@ -1,7 +1,7 @@
 //! Checks that a data directory can hold a fleet, before anything is written there.
 
 use super::{DevError, layout::FleetLayout};
-use crate::limits::{DEV_UP_LOCK_TIMEOUT, DIRECTORY_UNLOCK_TIMEOUT, NEW_FLEET_FREE_BYTES_MIN};
+use crate::limits::{DATABASE_UNLOCK_TIMEOUT, DEV_UP_LOCK_TIMEOUT, NEW_FLEET_FREE_BYTES_MIN};
 use bulkhead_hosting::{limits::POLL_INTERVAL, process::ProcessManager};
 use bulkhead_model::text::format_bytes;
 use bulkhead_service::env::Clock;
@@ -22,32 +22,34 @@ const OTHER_DIRECTORY_HINT: &str = "choose another directory with --data";
 /// Fails if the directory is unusable.
 pub fn check(data_dir: &Path) -> Result<(), DevError> {
     let is_set_up = data_dir.join("port").is_file();
-    let unusable = |reason: String| DevError::Unusable { data: data_dir.into(), reason };
-    let probe_file = data_dir.join("probe");
+    let unusable_dir_error = |reason: String| DevError::UnusableDataDir { data_dir: data_dir.into(), reason };
+    let write_test_file = data_dir.join("probe");
     let result = fs::create_dir_all(data_dir).and_then(|()| {
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&probe_file)?;
-        fs::remove_file(&probe_file)
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&write_test_file)?;
+        fs::remove_file(&write_test_file)
     });
 
-    result.map_err(|error| unusable(advice(data_dir, &error)))?;
+    result.map_err(|error| unusable_dir_error(explain_error(data_dir, &error)))?;
     let own_uid = geteuid().as_raw();
     // Skip the ownership check for root, which can access all files.
-    let foreign_file = if own_uid == 0 { Ok(None) } else { find_foreign_file(data_dir, own_uid) };
-    if let Some((file, owner)) = foreign_file.map_err(|error| unusable(advice(data_dir, &error)))? {
+    let file_of_other_user = if own_uid == 0 { Ok(None) } else { find_file_of_other_user(data_dir, own_uid) };
+    if let Some((file, owner)) =
+        file_of_other_user.map_err(|error| unusable_dir_error(explain_error(data_dir, &error)))?
+    {
         let file = file.display();
         let data_dir = data_dir.display();
-        return Err(unusable(format!(
+        return Err(unusable_dir_error(format!(
             "{file} belongs to user id {owner}, but you are user id {own_uid}. Switch to that user, or run `sudo chown \
              -R {own_uid} {data_dir}`"
         )));
     }
 
-    let fs_stats = statvfs(data_dir).map_err(|error| unusable(error.to_string()))?;
+    let fs_stats = statvfs(data_dir).map_err(|error| unusable_dir_error(error.to_string()))?;
     let free_bytes = fs_stats.f_bavail.saturating_mul(fs_stats.f_frsize);
     if free_bytes < NEW_FLEET_FREE_BYTES_MIN && !is_set_up {
         let free_bytes = format_bytes(free_bytes);
         let required_bytes = format_bytes(NEW_FLEET_FREE_BYTES_MIN);
-        return Err(unusable(format!(
+        return Err(unusable_dir_error(format!(
             "only {free_bytes} is free, but a new fleet needs {required_bytes}; {OTHER_DIRECTORY_HINT}"
         )));
     }
@@ -55,7 +57,7 @@ pub fn check(data_dir: &Path) -> Result<(), DevError> {
     Ok(())
 }
 
-fn advice(data_dir: &Path, error: &Error) -> String {
+fn explain_error(data_dir: &Path, error: &Error) -> String {
     match error.kind() {
         ErrorKind::ReadOnlyFilesystem => format!("the file system is mounted read-only; {OTHER_DIRECTORY_HINT}"),
         ErrorKind::StorageFull => format!("the disk is full. Free some space, or {OTHER_DIRECTORY_HINT}"),
@@ -76,7 +78,7 @@ fn advice(data_dir: &Path, error: &Error) -> String {
 
 /// Finds a file of the fleet that does not belong to `own_uid`, and returns it with its owner. Such a file exists if
 /// another user set the fleet up, or if it was once started with `sudo`.
-fn find_foreign_file(data_dir: &Path, own_uid: u32) -> io::Result<Option<(PathBuf, u32)>> {
+fn find_file_of_other_user(data_dir: &Path, own_uid: u32) -> io::Result<Option<(PathBuf, u32)>> {
     for dir in [data_dir.to_owned(), data_dir.join("run")] {
         let entries = match fs::read_dir(&dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -104,11 +106,11 @@ pub async fn lock_exclusively(data_dir: &Path, clock: &Clock) -> Result<File, De
         || format!("another `bulkhead dev up` is using it. Wait for that command to finish, or {OTHER_DIRECTORY_HINT}");
     lock(data_dir, DEV_UP_LOCK_TIMEOUT, clock)
         .await?
-        .ok_or_else(|| DevError::Unusable { data: data_dir.into(), reason: reason() })
+        .ok_or_else(|| DevError::UnusableDataDir { data_dir: data_dir.into(), reason: reason() })
 }
 
 /// Fails if the fleet is running where its processes are not visible, such as in another container. Starting it here
-/// would overwrite the records of those processes (their run files).
+/// would overwrite the records of those processes.
 ///
 /// # Errors
 /// Fails if the database of a control plane node is locked although the node's process is not running here.
@@ -116,15 +118,16 @@ pub async fn check_not_running_elsewhere(layout: &FleetLayout, clock: &Clock) ->
     let processes = ProcessManager::new(layout.file_path("run"));
     for node in layout.control_plane_nodes() {
         let database_dir = layout.file_path(&node.file_stem).join("directory");
-        let is_running = processes.find(&layout.control_plane_spec(&node).name)?.is_some_and(|run| run.is_alive());
-        if !is_running && database_dir.is_dir() && lock(&database_dir, DIRECTORY_UNLOCK_TIMEOUT, clock).await?.is_none()
+        let is_running =
+            processes.find(&layout.control_plane_spec(&node).name)?.is_some_and(|process| process.is_alive());
+        if !is_running && database_dir.is_dir() && lock(&database_dir, DATABASE_UNLOCK_TIMEOUT, clock).await?.is_none()
         {
             let reason = format!(
                 "the fleet is running elsewhere, perhaps in another container ({} is locked). Stop it there, or \
                  {OTHER_DIRECTORY_HINT}",
                 database_dir.display()
             );
-            return Err(DevError::Unusable { data: layout.data_dir.clone(), reason });
+            return Err(DevError::UnusableDataDir { data_dir: layout.data_dir.clone(), reason });
         }
     }
 
@@ -161,10 +164,10 @@ mod tests {
         let error = check(&file).expect_err("it is a file").to_string();
         assert!(error.contains("cannot use data directory") && error.contains("--data"), "{error}");
 
-        let advice_for = |kind: ErrorKind| advice(dir.path(), &kind.into());
-        assert!(advice_for(ErrorKind::ReadOnlyFilesystem).contains("read-only"));
-        assert!(advice_for(ErrorKind::StorageFull).contains("Free some space"));
-        assert!(advice_for(ErrorKind::PermissionDenied).contains("belongs to user id"));
+        let explanation_for = |kind: ErrorKind| explain_error(dir.path(), &kind.into());
+        assert!(explanation_for(ErrorKind::ReadOnlyFilesystem).contains("read-only"));
+        assert!(explanation_for(ErrorKind::StorageFull).contains("Free some space"));
+        assert!(explanation_for(ErrorKind::PermissionDenied).contains("belongs to user id"));
     }
 
     #[test]
@@ -173,8 +176,8 @@ mod tests {
         let own_uid = geteuid().as_raw();
         fs::create_dir(dir.path().join("run")).expect("writable");
         fs::write(dir.path().join("run/lock"), "").expect("writable");
-        assert_eq!(find_foreign_file(dir.path(), own_uid).expect("readable"), None);
-        let (_, owner) = find_foreign_file(dir.path(), own_uid + 1).expect("readable").expect("none is theirs");
+        assert_eq!(find_file_of_other_user(dir.path(), own_uid).expect("readable"), None);
+        let (_, owner) = find_file_of_other_user(dir.path(), own_uid + 1).expect("readable").expect("none is theirs");
         assert_eq!(owner, own_uid);
     }
 

@@ -5,7 +5,7 @@ use super::{DevError, layout::FleetLayout};
 use bulkhead_hosting::{
     files::{create_private_dir, to_toml, write_atomically},
     process::ProcessManager,
-    run_file::ProcessRole,
+    process_record::ProcessRole,
 };
 use bulkhead_model::api::control_plane::DnsZone;
 use bulkhead_service::tls::TlsConfig;
@@ -30,7 +30,7 @@ pub fn zone() -> DnsZone {
     DnsZone { zone: ZONE.into(), name_servers: vec!["localhost".into()] }
 }
 
-/// Writes the server's configuration if it is requested now or was requested before.
+/// Writes the DNS server's configuration if `is_requested` is set or the fleet already has a DNS server.
 pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), DevError> {
     if layout.dns_spec().is_none() {
         if !is_requested {
@@ -41,17 +41,17 @@ pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), DevErro
         // startup.
         let processes = ProcessManager::new(layout.file_path("run")).list()?;
         if processes.iter().any(|process| process.role == ProcessRole::ControlPlane && process.is_alive()) {
-            return Err(DevError::RunsWithoutDns { data: layout.data_dir.clone() });
+            return Err(DevError::AlreadyRunningWithoutDns { data_dir: layout.data_dir.clone() });
         }
     }
 
     let config = Config {
         data: layout.file_path("dns-1"),
-        listen: [layout.dns_listen()],
-        admin: layout.dns_admin(),
-        control_plane: layout.api_addresses(),
+        listen: [layout.dns_query_address()],
+        admin: layout.dns_admin_address(),
+        control_plane: layout.control_plane_api_addresses(),
         control_plane_token_file: layout.file_path("machine.token"),
-        tls: layout.tls(),
+        tls: layout.mutual_tls_files(),
     };
 
     create_private_dir(&layout.data_dir)?;
@@ -60,9 +60,9 @@ pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), DevErro
 
 /// Returns a paragraph for the output of `dev up` that explains how to query the DNS server. Returns an empty string if
 /// the fleet has none.
-pub fn hint(layout: &FleetLayout) -> String {
-    let ip = layout.dns_listen().ip();
-    let port = layout.dns_listen().port();
-    let hint = format!("To look up an account's cell:\n  dig @{ip} -p {port} ACCOUNT-ID.{ZONE}\n\n");
-    layout.dns_spec().map(|_| hint).unwrap_or_default()
+pub fn usage_hint(layout: &FleetLayout) -> String {
+    let ip = layout.dns_query_address().ip();
+    let port = layout.dns_query_address().port();
+    let usage_hint = format!("To look up an account's cell:\n  dig @{ip} -p {port} ACCOUNT-ID.{ZONE}\n\n");
+    layout.dns_spec().map(|_| usage_hint).unwrap_or_default()
 }

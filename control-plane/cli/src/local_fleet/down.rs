@@ -20,7 +20,7 @@ pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
 
     let stopped_count = running_processes.len();
     // Stop one role at a time. The list is sorted by role, so the control plane (which would restart cell nodes) and
-    // the routers (which send them requests) are stopped before the cells.
+    // the routers (which send requests to cell nodes) are stopped before the cells.
     while let Some(role) = running_processes.first().map(|process| process.role) {
         let names: Vec<_> =
             running_processes.extract_if(.., |process| process.role == role).map(|process| process.name).collect();

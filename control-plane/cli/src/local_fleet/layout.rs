@@ -4,7 +4,7 @@
 use super::{DevError, certificates};
 use bulkhead_hosting::{
     process::{ProcessSpec, listener_addresses},
-    run_file::ProcessRole,
+    process_record::ProcessRole,
 };
 use bulkhead_model::{Az, NodeId, text::without_bom};
 use bulkhead_service::tls::TlsConfig;
@@ -19,8 +19,9 @@ use std::{
 const DEFAULT_PORT: u16 = 9000;
 /// The offset of the first cell port from the router's S3 port.
 const CELL_PORTS_OFFSET: u16 = 10;
-/// Ports reserved above the router's S3 port: enough for eleven cells of the `dev` blueprint.
-const RESERVED_PORTS: u16 = 110;
+/// The number of ports that a fleet reserves, starting at the router's S3 port. This is enough for eleven cells of the
+/// `dev` blueprint.
+const RESERVED_PORT_COUNT: u16 = 110;
 
 /// The paths and addresses of a local fleet.
 #[derive(Debug, Clone)]
@@ -46,39 +47,39 @@ impl FleetLayout {
     ///
     /// # Errors
     /// Fails if the directory was set up with another port, or a path cannot be resolved.
-    pub fn resolve(data: &Path, port: Option<u16>) -> Result<Self, DevError> {
+    pub fn resolve(data_dir: &Path, port: Option<u16>) -> Result<Self, DevError> {
         let to_absolute_path =
             |path: &Path| std::path::absolute(path).map_err(|error| DevError::File { file: path.into(), error });
-        let data = to_absolute_path(data)?;
-        let existing_port = read_number(&data.join("port"))?;
+        let data_dir = to_absolute_path(data_dir)?;
+        let existing_port = read_number(&data_dir.join("port"))?;
         let port = match (existing_port, port) {
             (Some(existing), Some(requested)) if existing != requested => {
-                return Err(DevError::PortMismatch { data, existing, requested });
+                return Err(DevError::PortMismatch { data_dir, existing, requested });
             }
             (Some(port), _) | (None, Some(port)) => port,
             (None, None) => DEFAULT_PORT,
         };
 
-        if port > u16::MAX - RESERVED_PORTS {
-            return Err(DevError::PortTooHigh { port, max: u16::MAX - RESERVED_PORTS });
+        if port > u16::MAX - RESERVED_PORT_COUNT {
+            return Err(DevError::PortTooHigh { port, max: u16::MAX - RESERVED_PORT_COUNT });
         }
 
         let program = std::env::current_exe().map_err(|error| DevError::File { file: "bulkhead".into(), error })?;
-        let binaries = program.parent().map(Path::to_owned).unwrap_or_default();
-        let control_plane_count = read_number(&data.join("control-planes"))?.unwrap_or(1);
+        let binary_dir = program.parent().map(Path::to_owned).unwrap_or_default();
+        let control_plane_count = read_number(&data_dir.join("control-planes"))?.unwrap_or(1);
         let host = Ipv4Addr::LOCALHOST.into();
-        Ok(Self { data_dir: data, port, binary_dir: binaries, host, node_hosts: Vec::new(), control_plane_count })
+        Ok(Self { data_dir, port, binary_dir, host, node_hosts: Vec::new(), control_plane_count })
     }
 
     /// Sets the number of control plane nodes, if one is given.
     ///
     /// # Errors
     /// Fails if the directory was set up with another number.
-    pub fn with_control_planes(mut self, count: Option<u64>) -> Result<Self, DevError> {
+    pub fn with_control_plane_count(mut self, count: Option<u64>) -> Result<Self, DevError> {
         let Some(requested) = count.filter(|requested| *requested != self.control_plane_count) else { return Ok(self) };
         if self.port_file().is_file() {
             return Err(DevError::ControlPlaneCountMismatch {
-                data: self.data_dir,
+                data_dir: self.data_dir,
                 existing: self.control_plane_count,
                 requested,
             });
@@ -88,8 +89,8 @@ impl FleetLayout {
         Ok(self)
     }
 
-    /// Sets the addresses to listen on: the first for router and control plane, the others for nodes. If `hosts` is
-    /// empty, nothing changes.
+    /// Sets the addresses to listen on: the first for the router and the control plane, the others for cell nodes. If
+    /// `hosts` is empty, nothing changes.
     #[must_use]
     pub fn with_hosts(mut self, hosts: &[IpAddr]) -> Self {
         if let Some((host, node_hosts)) = hosts.split_first() {
@@ -105,7 +106,7 @@ impl FleetLayout {
     }
 
     /// The file with the number of control plane nodes.
-    pub fn control_planes_file(&self) -> PathBuf {
+    pub fn control_plane_count_file(&self) -> PathBuf {
         self.file_path("control-planes")
     }
 
@@ -115,17 +116,17 @@ impl FleetLayout {
     }
 
     /// The fleet's certificates, if it was set up with mutual TLS.
-    pub fn tls(&self) -> Option<TlsConfig> {
-        certificates::find(&self.data_dir)
+    pub fn mutual_tls_files(&self) -> Option<TlsConfig> {
+        certificates::find_for_mutual_tls(&self.data_dir)
     }
 
     /// The address for S3 requests.
-    pub fn router_s3(&self) -> SocketAddr {
+    pub fn router_s3_address(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.port)
     }
 
     /// The address for S3 requests over TLS.
-    pub fn router_s3_tls(&self) -> SocketAddr {
+    pub fn router_s3_tls_address(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.port + 8)
     }
 
@@ -134,18 +135,18 @@ impl FleetLayout {
         SocketAddr::new(self.host, self.port + 9)
     }
 
-    pub fn router_admin(&self) -> SocketAddr {
+    pub fn router_admin_address(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.port + 1)
     }
 
     /// The address for DNS queries. There is only one reserved port left for the DNS server, so this listener uses the
     /// same port as the server's admin listener, on a different loopback address.
-    pub fn dns_listen(&self) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 2], self.dns_admin().port()))
+    pub fn dns_query_address(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 2], self.dns_admin_address().port()))
     }
 
-    pub fn dns_admin(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port + RESERVED_PORTS - 1)
+    pub fn dns_admin_address(&self) -> SocketAddr {
+        SocketAddr::new(self.host, self.port + RESERVED_PORT_COUNT - 1)
     }
 
     /// Every node of the control plane.
@@ -169,7 +170,7 @@ impl FleetLayout {
     }
 
     /// The API address of each control plane node.
-    pub fn api_addresses(&self) -> Vec<SocketAddr> {
+    pub fn control_plane_api_addresses(&self) -> Vec<SocketAddr> {
         self.control_plane_nodes().iter().map(|node| node.api).collect()
     }
 
@@ -188,30 +189,30 @@ impl FleetLayout {
     /// Returns the process specification of the router.
     pub fn router_spec(&self) -> ProcessSpec {
         let mut listeners = listener_addresses([
-            ("s3", self.router_s3()),
-            ("admin", self.router_admin()),
+            ("s3", self.router_s3_address()),
+            ("admin", self.router_admin_address()),
             ("console", self.console_address()),
         ]);
         if certificates::find_for_s3(&self.data_dir).is_some() {
-            listeners.insert("s3-tls".into(), self.router_s3_tls());
+            listeners.insert("s3-tls".into(), self.router_s3_tls_address());
         }
         self.spec(ProcessRole::Router, "router", "bulkhead-router", listeners)
     }
 
     /// Returns the process specification of the DNS server, if the fleet has one.
     pub fn dns_spec(&self) -> Option<ProcessSpec> {
-        let listeners = listener_addresses([("dns", self.dns_listen()), ("admin", self.dns_admin())]);
+        let listeners = listener_addresses([("dns", self.dns_query_address()), ("admin", self.dns_admin_address())]);
         self.file_path("dns.toml").is_file().then(|| self.spec(ProcessRole::Dns, "dns", "bulkhead-dns", listeners))
     }
 
     /// The ports that the transfer worker may use, in order of preference. The first one is in the range for cell
-    /// nodes, but they reach it only in a fleet with eleven cells.
+    /// nodes, but it is assigned to a node only in a fleet with eleven cells.
     pub fn worker_ports(&self) -> impl Iterator<Item = u16> {
-        [self.port + RESERVED_PORTS - 2].into_iter().chain(self.port + RESERVED_PORTS..=u16::MAX)
+        [self.port + RESERVED_PORT_COUNT - 2].into_iter().chain(self.port + RESERVED_PORT_COUNT..=u16::MAX)
     }
 
     /// Returns the process specification of the transfer worker.
-    pub fn worker(&self, admin: SocketAddr) -> ProcessSpec {
+    pub fn worker_spec(&self, admin: SocketAddr) -> ProcessSpec {
         self.spec(ProcessRole::Worker, "worker", "bulkhead-worker", listener_addresses([("admin", admin)]))
     }
 
@@ -247,7 +248,7 @@ pub struct ControlPlaneNode {
     pub az: Az,
     pub api: SocketAddr,
     pub peer: SocketAddr,
-    /// The base name of its directory, configuration and log.
+    /// The base name of the node's data directory, configuration file and log file.
     pub file_stem: String,
 }
 
@@ -294,18 +295,30 @@ mod tests {
     fn data_directory_keeps_its_control_plane_count() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = || FleetLayout::resolve(dir.path(), None).expect("readable");
-        assert_eq!(layout().with_control_planes(None).expect("one by default").api_addresses().len(), 1);
-
-        let three_node_layout = layout().with_control_planes(Some(3)).expect("a new directory accepts three nodes");
         assert_eq!(
-            three_node_layout.api_addresses().iter().map(SocketAddr::port).collect::<Vec<_>>(),
+            layout().with_control_plane_count(None).expect("one by default").control_plane_api_addresses().len(),
+            1
+        );
+
+        let three_node_layout =
+            layout().with_control_plane_count(Some(3)).expect("a new directory accepts three nodes");
+        assert_eq!(
+            three_node_layout.control_plane_api_addresses().iter().map(SocketAddr::port).collect::<Vec<_>>(),
             [9002, 9004, 9006]
         );
 
         fs::write(dir.path().join("port"), "9000\n").expect("writable");
-        let error = layout().with_control_planes(Some(3)).expect_err("the fleet was set up with one node").to_string();
+        let error =
+            layout().with_control_plane_count(Some(3)).expect_err("the fleet was set up with one node").to_string();
         assert!(error.contains("was set up with 1") && error.contains("--control-planes is 3"), "{error}");
         fs::write(dir.path().join("control-planes"), "3\n").expect("writable");
-        assert_eq!(layout().with_control_planes(None).expect("the saved count is used").api_addresses().len(), 3);
+        assert_eq!(
+            layout()
+                .with_control_plane_count(None)
+                .expect("the saved count is used")
+                .control_plane_api_addresses()
+                .len(),
+            3
+        );
     }
 }

@@ -28,40 +28,40 @@ use bulkhead_hosting::{bootstrap::BootstrapError, error::HostError, process::Pro
 use bulkhead_model::text::{format_count, format_duration};
 use std::{path::PathBuf, time::Duration};
 
-/// The reasons that the fleet can fail to start. Each message includes the next step.
+/// The reasons that the fleet can fail to start. Each message tells the user what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     #[error(
         "{} was set up with port {existing}, but --port is {requested}. Use port {existing} or another data directory: \
          a fleet's ports cannot be changed.",
-        data.display()
+        data_dir.display()
     )]
-    PortMismatch { data: PathBuf, existing: u16, requested: u16 },
+    PortMismatch { data_dir: PathBuf, existing: u16, requested: u16 },
     #[error(
         "{} was set up with {}, but --control-planes is {requested}. The number cannot be changed; omit the option or \
          use another data directory.",
-        data.display(), format_count(existing, "control plane node")
+        data_dir.display(), format_count(existing, "control plane node")
     )]
-    ControlPlaneCountMismatch { data: PathBuf, existing: u64, requested: u64 },
+    ControlPlaneCountMismatch { data_dir: PathBuf, existing: u64, requested: u64 },
     #[error(
         "port {port} is in use by another program. Choose a different port range with --port (or make up PORT=...)."
     )]
     PortInUse { port: u16 },
     #[error(
         "{} was set up without mutual TLS, which cannot be added. Use another data directory for --mutual-tls.",
-        data.display()
+        data_dir.display()
     )]
-    SetUpWithoutMutualTls { data: PathBuf },
+    SetUpWithoutMutualTls { data_dir: PathBuf },
     #[error(
         "the fleet in {} is already running without TLS. Stop it with `bulkhead dev down`, then start it with --tls.",
-        data.display()
+        data_dir.display()
     )]
-    RunsWithoutTls { data: PathBuf },
+    AlreadyRunningWithoutTls { data_dir: PathBuf },
     #[error(
         "the fleet in {} is already running without DNS. Stop it with `bulkhead dev down`, then start it with --dns.",
-        data.display()
+        data_dir.display()
     )]
-    RunsWithoutDns { data: PathBuf },
+    AlreadyRunningWithoutDns { data_dir: PathBuf },
     #[error("--port {port} leaves no room for the fleet's other ports above it; choose one below {max}")]
     PortTooHigh { port: u16, max: u16 },
     #[error("blueprint {} not found; specify its directory with --blueprints DIR", file.display())]
@@ -69,8 +69,8 @@ pub enum DevError {
     #[error("{} not found. Install all Bulkhead programs in the same directory, or run `cargo build -p \
         bulkhead`.", file.display())]
     NoBinary { file: PathBuf },
-    #[error("cannot use data directory {}: {reason}", data.display())]
-    Unusable { data: PathBuf, reason: String },
+    #[error("cannot use data directory {}: {reason}", data_dir.display())]
+    UnusableDataDir { data_dir: PathBuf, reason: String },
     #[error("{name} failed to start. Its log ends with:\n{log_tail}")]
     ProcessExited { name: String, log_tail: String },
     #[error("{name} is not ready after {} ({reason}); check {}", format_duration(Duration::from_secs(*seconds)), log.display())]
@@ -81,9 +81,9 @@ pub enum DevError {
     File { file: PathBuf, error: std::io::Error },
     #[error(
         "this fleet was moved from {} to {} while it was running. Stop it first: bulkhead --data {} dev down",
-        old.display(), data.display(), data.display()
+        old_data_dir.display(), data_dir.display(), data_dir.display()
     )]
-    MovedWhileRunning { old: PathBuf, data: PathBuf },
+    RelocatedWhileRunning { old_data_dir: PathBuf, data_dir: PathBuf },
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]

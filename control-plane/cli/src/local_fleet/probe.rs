@@ -16,7 +16,7 @@ pub async fn list_buckets(
     credentials: &Credentials,
     now: Timestamp,
 ) -> Result<(), String> {
-    // No control plane token and no client certificate: S3 clients have neither.
+    // Like any S3 client, this client has neither a control plane token nor a client certificate.
     let client = Client::new(None, None);
     let Credentials { access_key_id, secret_access_key } = credentials.clone();
     let signer = Signer { region: region.to_owned(), access_key_id, secret_access_key };

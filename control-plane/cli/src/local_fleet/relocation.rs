@@ -1,5 +1,4 @@
-//! Updates the absolute paths in cell configurations and run files (the records of started processes) after the data
-//! directory has been moved.
+//! Updates the absolute paths in cell configurations and process records after the data directory has been moved.
 
 use super::{DevError, layout::FleetLayout};
 use bulkhead_hosting::{files, process::ProcessManager};
@@ -11,11 +10,11 @@ use std::{fs, io, path::PathBuf};
 /// # Errors
 /// Fails if processes are still running from the old location, or a file cannot be read or written.
 pub fn update_paths(layout: &FleetLayout) -> Result<(), DevError> {
-    let Some(old) = previous_location(layout) else { return Ok(()) };
-    let (Some(old_path), Some(new_path)) = (old.to_str(), layout.data_dir.to_str()) else { return Ok(()) };
+    let Some(old_data_dir) = previous_location(layout) else { return Ok(()) };
+    let (Some(old_path), Some(new_path)) = (old_data_dir.to_str(), layout.data_dir.to_str()) else { return Ok(()) };
     let processes = ProcessManager::new(layout.file_path("run"));
     if processes.list()?.iter().any(|process| process.is_alive()) {
-        return Err(DevError::MovedWhileRunning { old, data: layout.data_dir.clone() });
+        return Err(DevError::RelocatedWhileRunning { old_data_dir, data_dir: layout.data_dir.clone() });
     }
 
     for file in files_with_paths(layout)? {
@@ -35,11 +34,11 @@ pub fn update_paths(layout: &FleetLayout) -> Result<(), DevError> {
 /// Returns the data directory in which the fleet was last started, if it differs from the current one.
 fn previous_location(layout: &FleetLayout) -> Option<PathBuf> {
     let config: toml::Table = fs::read_to_string(layout.file_path("router.toml")).ok()?.parse().ok()?;
-    let old = PathBuf::from(config.get("data")?.as_str()?).parent()?.to_owned();
-    (old != layout.data_dir).then_some(old)
+    let old_data_dir = PathBuf::from(config.get("data")?.as_str()?).parent()?.to_owned();
+    (old_data_dir != layout.data_dir).then_some(old_data_dir)
 }
 
-/// Lists the files that contain absolute paths: the run files and the configuration of every cell node.
+/// Lists the files that contain absolute paths: the process records and the configuration of every cell node.
 fn files_with_paths(layout: &FleetLayout) -> Result<Vec<PathBuf>, DevError> {
     let list_dir = |dir: PathBuf| -> Result<Vec<PathBuf>, DevError> {
         let result = match fs::read_dir(&dir) {
@@ -69,8 +68,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = FleetLayout::resolve(dir.path(), None).expect("a valid layout");
         let node_config = layout.file_path("cells/c1/1/config.toml");
-        let run_file = layout.file_path("run/c1-1.json");
-        for file in [&node_config, &run_file] {
+        let process_record_file = layout.file_path("run/c1-1.json");
+        for file in [&node_config, &process_record_file] {
             fs::create_dir_all(file.parent().expect("it is in a directory")).expect("writable");
         }
 

@@ -12,19 +12,19 @@ use super::{
 use crate::{
     CliError, Connection, Output, WaitOption,
     endpoints::{cells, rollouts},
-    limits::{DEV_READY_TIMEOUT, DEV_STAMP_TIMEOUT, NODE_EXITS_MAX},
+    limits::{DEV_NODE_EXITS_MAX, DEV_READY_TIMEOUT, DEV_STAMP_TIMEOUT},
 };
 use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
     directory::rules::cell,
     limits::CELL_OBSERVATION_AGE_MAX,
-    provision::local::{plan, programs},
+    provision::local::{plan, rollouts},
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     limits::POLL_INTERVAL,
     process::{OperatorStopPolicy, ProcessManager, ProcessSpec, log_tail},
-    run_file::{ProcessRecord, ProcessRole},
+    process_record::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
@@ -47,28 +47,28 @@ use std::{
     time::Duration,
 };
 
-const CELLS: [&str; 2] = ["c1", "c2"];
-const BLUEPRINT: &str = "dev";
-/// The default minimum of free capacity, as a percentage of one cell. Below it, the control plane creates another cell.
+const CELL_NAMES: [&str; 2] = ["c1", "c2"];
+const DEFAULT_BLUEPRINT: &str = "dev";
+/// The default minimum free capacity, as a percentage of one cell. Below it, the control plane creates another cell.
 /// Half a cell leaves enough capacity for new accounts until the new cell is ready.
-const FLOOR_PERCENT: u64 = 50;
+const HEADROOM_FLOOR_PERCENT: u64 = 50;
 /// The timeout of one readiness request.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Starts the processes under `data` that are not running, stamps (creates) the missing cells, and waits until the
+/// Starts the processes under `data_path` that are not running, stamps (creates) the missing cells, and waits until the
 /// fleet serves clients.
 ///
 /// # Errors
-/// Fails with a [`CliError`] that explains the cause and the next step.
-pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
-    data_dir::check(data)?;
+/// Fails with a [`CliError`] that gives the cause and tells the user what to do.
+pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError> {
+    data_dir::check(data_path)?;
     let env = Env::system();
-    let _lock = data_dir::lock_exclusively(data, &env.clock).await?;
-    let layout = FleetLayout::resolve(data, options.port)?
+    let _lock = data_dir::lock_exclusively(data_path, &env.clock).await?;
+    let layout = FleetLayout::resolve(data_path, options.port)?
         .with_hosts(&options.hosts)
-        .with_control_planes(options.control_planes)?;
-    let blueprints = configs::resolve_blueprint_dir(options.blueprints.as_deref())?;
+        .with_control_plane_count(options.control_planes)?;
+    let blueprint_dir = configs::resolve_blueprint_dir(options.blueprints.as_deref())?;
     let uncertified = options.uncertified || (!options.certified && configs::is_uncertified(&layout));
     let loadtest_binary = (!uncertified).then_some("bulkhead-loadtest");
 
@@ -81,24 +81,25 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
 
     // Uncertified fleets (those that skip the load test) are used by tests. By default they create no additional cells,
     // because tests have little disk space and check the number of cells.
-    let floor_percent = options.floor.unwrap_or(if uncertified { 0 } else { FLOOR_PERCENT });
-    make_certificates(&layout, &options, &env)?;
+    let floor_percent = options.floor.unwrap_or(if uncertified { 0 } else { HEADROOM_FLOOR_PERCENT });
+    create_tls_certificates(&layout, &options, &env)?;
     data_dir::check_not_running_elsewhere(&layout, &env.clock).await?;
     relocation::update_paths(&layout)?;
     dns::configure(&layout, options.dns)?;
 
-    let config_options = ConfigOptions { uncertified, floor_percent, public: options.public };
-    configs::write(&layout, blueprints.as_deref(), config_options, &env.rng)?;
+    let config_options = ConfigOptions { uncertified, headroom_floor_percent: floor_percent, public: options.public };
+    configs::write(&layout, blueprint_dir.as_deref(), config_options, &env.rng)?;
     for node in layout.control_plane_nodes() {
         BootstrapMode::check_can_start(&layout.file_path(&node.file_stem)).map_err(DevError::from)?;
     }
 
-    let mutual_tls = layout.tls().map(|files| MutualTls::open(&files, &[], &env.clock)).transpose()?;
+    let mutual_tls = layout.mutual_tls_files().map(|files| MutualTls::open(&files, &[], &env.clock)).transpose()?;
     let fleet = Fleet { processes: ProcessManager::new(layout.file_path("run")), layout, mutual_tls, env };
     fleet.start_existing_cells()?;
 
-    let control_planes = fleet.layout.control_plane_nodes();
-    let mut specs: Vec<ProcessSpec> = control_planes.iter().map(|node| fleet.layout.control_plane_spec(node)).collect();
+    let control_plane_nodes = fleet.layout.control_plane_nodes();
+    let mut specs: Vec<ProcessSpec> =
+        control_plane_nodes.iter().map(|node| fleet.layout.control_plane_spec(node)).collect();
     specs.extend([fleet.layout.router_spec()].into_iter().chain(fleet.layout.dns_spec()));
     if fleet.processes.find(worker::NAME)?.is_some() {
         specs.push(worker::configure(&fleet.layout, &fleet.processes)?);
@@ -108,18 +109,18 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     specs.iter().try_for_each(|spec| fleet.check_ports_free(spec))?;
     for spec in specs {
         fleet.processes.start(
-            &upgrade::with_assigned_build(&fleet.layout, &fleet.processes, spec).await?,
-            OperatorStopPolicy::Override,
+            &upgrade::spec_with_assigned_build(&fleet.layout, &fleet.processes, spec).await?,
+            OperatorStopPolicy::StartAnyway,
         )?;
     }
 
     fleet.wait_for_control_plane().await?;
     let api = fleet.connect()?;
-    let cell_names = if options.one_cell { &CELLS[..1] } else { &CELLS[..] };
-    let mut cells = stamp_cells(&api, cell_names, options.blueprint.as_deref()).await?;
+    let cell_names = if options.one_cell { &CELL_NAMES[..1] } else { &CELL_NAMES[..] };
+    let mut cells = stamp_missing_cells(&api, cell_names, options.blueprint.as_deref()).await?;
 
-    // Wait only for the nodes of these cells, because other nodes may have failed or may be in the process of being
-    // removed.
+    // Wait only for the current members of these cells, because other nodes may have failed or may be in the process of
+    // being removed.
     let admin_addresses: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
     for process in fleet.cell_processes()? {
         if let Some(admin) = process.addresses.get("admin").filter(|admin| admin_addresses.contains(admin)) {
@@ -132,9 +133,9 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     }
 
     let account::DevAccount { credentials, is_suspended } = account::find_or_create(&fleet.layout, &api).await?;
-    fleet.wait_until_ready(&fleet.layout.router_spec(), fleet.layout.router_admin()).await?;
+    fleet.wait_until_ready(&fleet.layout.router_spec(), fleet.layout.router_admin_address()).await?;
     if let Some(dns) = fleet.layout.dns_spec() {
-        fleet.wait_until_ready(&dns, fleet.layout.dns_admin()).await?;
+        fleet.wait_until_ready(&dns, fleet.layout.dns_admin_address()).await?;
     }
 
     if is_suspended {
@@ -148,15 +149,15 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     Ok(format_report(&fleet.layout, &credentials, &cells, console))
 }
 
-fn make_certificates(layout: &FleetLayout, options: &UpOptions, env: &Env) -> Result<(), CliError> {
+fn create_tls_certificates(layout: &FleetLayout, options: &UpOptions, env: &Env) -> Result<(), CliError> {
     if options.mutual_tls {
-        certificates::create(layout, &env.clock)?;
+        certificates::create_for_mutual_tls(layout, &env.clock)?;
     }
 
     if options.tls && certificates::find_for_s3(&layout.data_dir).is_none() {
         let router = ProcessManager::new(layout.file_path("run")).find(&layout.router_spec().name)?;
         if router.is_some_and(|process| process.is_alive()) {
-            return Err(DevError::RunsWithoutTls { data: layout.data_dir.clone() }.into());
+            return Err(DevError::AlreadyRunningWithoutTls { data_dir: layout.data_dir.clone() }.into());
         }
         certificates::create_for_s3(layout, &env.clock)?;
     }
@@ -248,7 +249,7 @@ impl Fleet {
     /// Starts the nodes of all existing cells. Cell nodes can start without the control plane.
     fn start_existing_cells(&self) -> Result<(), CliError> {
         for process in self.cell_processes()? {
-            self.processes.force_start(upgrade::with_assigned_program(&self.layout, process))?;
+            self.processes.force_start(upgrade::record_with_assigned_build(&self.layout, process))?;
         }
         Ok(())
     }
@@ -260,14 +261,14 @@ impl Fleet {
         Ok(())
     }
 
-    /// Adds the transfer worker if the fleet has none yet, and waits until it has reached the control plane.
+    /// Adds the transfer worker if the fleet has none yet, and waits until it has connected to the control plane.
     async fn ensure_worker_ready(&self, api: &Connection) -> Result<(), CliError> {
         let spec = worker::configure(&self.layout, &self.processes)?;
         if self.processes.find(worker::NAME)?.is_none() {
-            // Do not add the worker while the rollout can still be rolled back, because an older build that has no
-            // worker role could not read the worker's process record.
+            // Do not add the worker while a rollout can still be rolled back, because a build that predates transfer
+            // workers could not read the worker's process record.
             let rollout = api.call(rollouts::STATUS).await?.rollout;
-            if rollout.is_some_and(|rollout| rollout.has_new_format && rollout.trial_build().is_some()) {
+            if rollout.is_some_and(|rollout| rollout.has_new_data_format && rollout.trial_build().is_some()) {
                 return Ok(());
             }
 
@@ -275,7 +276,7 @@ impl Fleet {
                 eprintln!("Warning: {} is missing, so the control plane runs transfers itself.", spec.argv[0]);
                 return Ok(());
             }
-            self.processes.start(&spec, OperatorStopPolicy::Override)?;
+            self.processes.start(&spec, OperatorStopPolicy::StartAnyway)?;
         }
 
         self.wait_until_ready(&spec, spec.addresses["admin"]).await
@@ -287,7 +288,7 @@ impl Fleet {
         if !api.supports(&rollouts::STATUS.spec).await? {
             for node in self.layout.control_plane_nodes() {
                 let name = self.layout.control_plane_spec(&node).name;
-                programs::switch_build(&self.processes, &name, &self.layout.binary_dir, &self.env.clock).await?;
+                rollouts::switch_build(&self.processes, &name, &self.layout.binary_dir, &self.env.clock).await?;
                 self.wait_for_control_plane().await?;
             }
         }
@@ -296,15 +297,16 @@ impl Fleet {
             return Ok(cells);
         }
 
-        let has_valid_certificate =
+        let is_not_awaiting_certificate =
             |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
-        // A cell is closed to new accounts until its new build is accepted as certified, which normally takes a few
-        // seconds. Wait for that. If a cell stays closed, the output shows the reason.
+        // After an upgrade, a cell is closed to new accounts until the control plane accepts the cell's certificate for
+        // the new build, which normally takes a few seconds. Wait for that. If a cell stays closed, the output shows
+        // the reason.
         let deadline = self.env.clock.now() + CELL_OBSERVATION_AGE_MAX;
 
         loop {
-            let cells = stamp_cells(api, cell_names, None).await?;
-            if cells.iter().all(has_valid_certificate) || self.env.clock.now() > deadline {
+            let cells = stamp_missing_cells(api, cell_names, None).await?;
+            if cells.iter().all(is_not_awaiting_certificate) || self.env.clock.now() > deadline {
                 return Ok(cells);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -326,7 +328,7 @@ impl Fleet {
     fn connect(&self) -> Result<Connection, CliError> {
         let file = self.layout.file_path("admin.token");
         let token = config::read_token(&file).map_err(CliError::NoToken)?;
-        Ok(Connection::new(self.client(Some(&token)), self.layout.api_addresses(), &file))
+        Ok(Connection::new(self.client(Some(&token)), self.layout.control_plane_api_addresses(), &file))
     }
 
     fn client(&self, token: Option<&Token>) -> Client {
@@ -352,7 +354,7 @@ impl Fleet {
     async fn wait_for_node(&self, node: &ProcessRecord, admin: SocketAddr) -> Result<(), CliError> {
         let wait_for_repeated_exits = async {
             let mut exited_pids = BTreeSet::new();
-            while exited_pids.len() < NODE_EXITS_MAX {
+            while exited_pids.len() < DEV_NODE_EXITS_MAX {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let instance = self.processes.find(&node.name)?.and_then(|process| process.instance);
                 exited_pids.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
@@ -376,7 +378,7 @@ impl Fleet {
     }
 
     async fn wait_until_serving(&self, credentials: &Credentials) -> Result<(), CliError> {
-        let router = self.layout.router_s3();
+        let router = self.layout.router_s3_address();
         let now = || -> Timestamp { self.env.clock.wall_time() };
         let result = self.retry_until_timeout(|| probe::list_buckets(router, REGION, credentials, now())).await;
         Ok(result.map_err(|reason| DevError::NotServing { seconds: DEV_READY_TIMEOUT.as_secs(), reason })?)
@@ -413,20 +415,20 @@ async fn check_ready(client: &Client, address: SocketAddr) -> Result<(), String>
 /// interrupted.
 async fn select_blueprint(api: &Connection, requested: Option<&str>) -> Result<String, CliError> {
     let all_cells: Vec<Cell> = api.call(cells::LIST).await?;
-    let existing = all_cells.into_iter().find(|cell| CELLS.contains(&cell.cell.as_str()));
+    let existing = all_cells.into_iter().find(|cell| CELL_NAMES.contains(&cell.cell.as_str()));
     match (existing.map(|cell| cell.blueprint), requested) {
         (Some(existing), Some(requested)) if existing != requested => Err(CliError::Failed(format!(
             "this fleet was created with blueprint {existing}; add a cell with `bulkhead cell stamp --name NAME \
              --blueprint {requested}`, or create another fleet with --data and --port"
         ))),
         (Some(existing), _) => Ok(existing),
-        (None, _) => Ok(requested.unwrap_or(BLUEPRINT).into()),
+        (None, _) => Ok(requested.unwrap_or(DEFAULT_BLUEPRINT).into()),
     }
 }
 
 /// Creates the cells that do not exist yet, and prints each step. The cells are created concurrently, because most of
 /// the time is spent waiting, but their load tests run one at a time.
-async fn stamp_cells(
+async fn stamp_missing_cells(
     api: &Connection,
     cell_names: &[&str],
     requested_blueprint: Option<&str>,
@@ -475,11 +477,11 @@ struct TlsReport {
 }
 
 fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
-    let endpoint = format!("http://{}", layout.router_s3());
+    let endpoint = format!("http://{}", layout.router_s3_address());
     let env_file = layout.file_path("dev.env");
-    let tls = certificates::find_for_s3(&layout.data_dir).map(|files| TlsReport {
-        endpoint: format!("https://localhost:{}", layout.router_s3_tls().port()),
-        ca: files.ca,
+    let tls = certificates::find_for_s3(&layout.data_dir).map(|certificate| TlsReport {
+        endpoint: format!("https://localhost:{}", layout.router_s3_tls_address().port()),
+        ca: certificate.ca,
     });
 
     let tls_hint = tls.as_ref().map_or_else(String::new, |tls| {
@@ -490,7 +492,7 @@ fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell]
         )
     });
 
-    let dns_hint = dns::hint(layout);
+    let dns_hint = dns::usage_hint(layout);
     let warnings: String = console.warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
     let text = format!(
         "Bulkhead is up: {}, one router, {} {}.\n{}\n  endpoint           {endpoint}\n  access key id      {}\n  \
@@ -505,7 +507,7 @@ fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell]
         credentials.secret_access_key,
         env_file.display(),
         layout.data_dir.display(),
-        console.link,
+        console.sign_in_url,
     );
 
     let json_report = Report {

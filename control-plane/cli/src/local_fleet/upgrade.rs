@@ -4,15 +4,15 @@ use super::{DevError, layout::FleetLayout};
 use crate::{
     CliError, Connection, WaitOption,
     endpoints::rollouts,
-    limits::{DEV_STAMP_TIMEOUT, DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
+    limits::{DEV_BAKE_REQUESTS, DEV_BAKE_SECONDS, DEV_STAMP_TIMEOUT},
     rollout,
 };
-use bulkhead_control_plane::directory::record::rollout::RolloutPace;
+use bulkhead_control_plane::directory::record::rollout::RolloutCriteria;
 use bulkhead_hosting::{
     files,
     limits::CONFIG_CHECK_TIMEOUT,
     process::{ProcessManager, ProcessSpec},
-    run_file::ProcessRecord,
+    process_record::ProcessRecord,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};
@@ -22,26 +22,31 @@ use tokio::time::timeout;
 /// the result of a manual `bulkhead rollout` is not undone.
 const LAST_BUILD_FILE: &str = "build";
 
-/// Returns `run_file` (the record of a process) with the program that the process should run: the build that a rollout
-/// assigned to it, or else the binary next to this executable.
-pub fn with_assigned_program(layout: &FleetLayout, run_file: ProcessRecord) -> ProcessRecord {
-    if uses_rollout_build(layout, &run_file) { run_file } else { run_file.with_program_in(&layout.binary_dir) }
+/// Returns `process_record` with the program that the process should run: the build that a rollout assigned to it, or
+/// else the binary next to this executable.
+pub fn record_with_assigned_build(layout: &FleetLayout, process_record: ProcessRecord) -> ProcessRecord {
+    if uses_rollout_build(layout, &process_record) {
+        process_record
+    } else {
+        process_record.with_program_in(&layout.binary_dir)
+    }
 }
 
-/// Like [`with_assigned_program`], but for a router or a control plane. The assigned build is not used if it cannot
-/// read the configuration that this build has written.
-pub async fn with_assigned_build(
+/// Like [`record_with_assigned_build`], but for a router or a control plane node. The assigned build is not used if it
+/// cannot read the configuration that this build has written.
+pub async fn spec_with_assigned_build(
     layout: &FleetLayout,
     processes: &ProcessManager,
     spec: ProcessSpec,
 ) -> Result<ProcessSpec, CliError> {
-    let Some(run_file) =
-        processes.find(&spec.name)?.filter(|run_file| uses_rollout_build(layout, run_file) && !run_file.is_alive())
+    let Some(process_record) = processes
+        .find(&spec.name)?
+        .filter(|process_record| uses_rollout_build(layout, process_record) && !process_record.is_alive())
     else {
         return Ok(spec);
     };
 
-    let argv: Vec<String> = run_file.argv.into_iter().take(1).chain(spec.argv.iter().skip(1).cloned()).collect();
+    let argv: Vec<String> = process_record.argv.into_iter().take(1).chain(spec.argv.iter().skip(1).cloned()).collect();
     let mut config_check = tokio::process::Command::new(&argv[0]);
     config_check.args(&argv[1..]).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
     if matches!(timeout(CONFIG_CHECK_TIMEOUT, config_check.output()).await, Ok(Ok(output)) if output.status.success()) {
@@ -52,8 +57,8 @@ pub async fn with_assigned_build(
     Ok(spec)
 }
 
-fn uses_rollout_build(layout: &FleetLayout, run_file: &ProcessRecord) -> bool {
-    run_file.has_program_under(&layout.file_path("builds")) && Path::new(&run_file.argv[0]).is_file()
+fn uses_rollout_build(layout: &FleetLayout, process_record: &ProcessRecord) -> bool {
+    process_record.has_program_under(&layout.file_path("builds")) && Path::new(&process_record.argv[0]).is_file()
 }
 
 /// Whether this is the first time that this build runs `dev up` for this fleet.
@@ -62,25 +67,25 @@ pub fn is_new_build(layout: &FleetLayout) -> Result<bool, DevError> {
     match fs::read_to_string(&file) {
         Ok(last_build) => Ok(last_build != build::current_build()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(reason) => Err(DevError::File { file, error: reason }),
+        Err(error) => Err(DevError::File { file, error }),
     }
 }
 
-/// Rolls out this build, unless the fleet already runs it and it is proven (known to work for every blueprint). Returns
-/// whether a rollout was needed.
+/// Rolls out this build, unless all processes already run it and it has been tested with the blueprint of every cell.
+/// Returns whether a rollout was needed.
 pub async fn upgrade(layout: &FleetLayout, api: &Connection) -> Result<bool, CliError> {
     let status = api.call(rollouts::STATUS).await?;
     let is_needed = status.processes_by_build.keys().any(|build| build != build::current_build())
         || !status.unproven_cells.is_empty();
     if is_needed {
         eprintln!("Upgrading the fleet to build {}.", build::current_build());
-        let pace = RolloutPace {
-            bake_seconds: DEV_WAVE_SECONDS,
-            requests_min: DEV_WAVE_REQUESTS,
+        let criteria = RolloutCriteria {
+            bake_seconds: DEV_BAKE_SECONDS,
+            requests_min: DEV_BAKE_REQUESTS,
             finishes_automatically: true,
         };
         let status =
-            rollout::start(api, &layout.binary_dir, pace, false, WaitOption { wait: DEV_STAMP_TIMEOUT.as_secs() })
+            rollout::start(api, &layout.binary_dir, criteria, false, WaitOption { wait: DEV_STAMP_TIMEOUT.as_secs() })
                 .await?;
 
         if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_in_progress()) {

@@ -36,12 +36,12 @@ pub fn configure(layout: &FleetLayout, processes: &ProcessManager) -> Result<Pro
     let config = Config {
         name: NAME,
         admin,
-        control_plane: layout.api_addresses(),
+        control_plane: layout.control_plane_api_addresses(),
         token_file: layout.file_path("worker.token"),
         plain_http: configs::allows_plain_http(layout),
-        tls: layout.tls(),
+        tls: layout.mutual_tls_files(),
     };
 
     write_atomically(&layout.file_path("worker.toml"), &to_toml(&config))?;
-    Ok(layout.worker(admin))
+    Ok(layout.worker_spec(admin))
 }

@@ -26,12 +26,12 @@ pub struct Redirect {
     pub error_description: Option<String>,
 }
 
-pub struct Listener {
+pub struct RedirectListener {
     server: ServerHandle,
     redirects: mpsc::Receiver<Redirect>,
 }
 
-impl Listener {
+impl RedirectListener {
     /// Starts listening for the redirect. Any web page can send requests to this port, so requests that do not carry
     /// the expected OAuth `state` are rejected and do not affect the login.
     pub async fn start(env: &Env, port: Option<u16>, state: String) -> Result<Self, CliError> {
@@ -58,8 +58,8 @@ impl Listener {
 
     pub async fn wait(mut self) -> Result<Redirect, CliError> {
         let redirect = timeout(LOGIN_TIMEOUT, self.redirects.recv()).await;
-        // Stop the server gracefully so that the browser receives the last page. The timeout is needed because browsers
-        // keep idle, preopened connections.
+        // Stop the server gracefully so that the browser receives the response to the redirect. The timeout is needed
+        // because browsers open connections in advance and leave them idle.
         let _ = timeout(LOGIN_PAGE_TIMEOUT, self.server.stop()).await;
         redirect.ok().flatten().ok_or_else(|| {
             let minutes = LOGIN_TIMEOUT.as_secs() / 60;

@@ -4,7 +4,7 @@ use crate::{
     CliError,
     limits::{API_RESPONSE_BYTES_MAX, CONSOLE_TIMEOUT},
 };
-use bulkhead_model::api::error::{ApiError, UNKNOWN};
+use bulkhead_model::api::error::{ApiError, UNKNOWN_ERROR_CODE};
 use bulkhead_service::{
     client::{self, Body, ClientError, Connector, Pool},
     tls,
@@ -63,20 +63,20 @@ impl ConsoleUrl {
 
 /// The settings that a saved login needs to reach its console again.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct ConsoleAddress {
+pub struct ConsoleConnectionSettings {
     pub url: ConsoleUrl,
     /// The absolute path of the CA certificates to trust, or `None` to use the system's.
     ca_bundle: Option<PathBuf>,
 }
 
-impl ConsoleAddress {
+impl ConsoleConnectionSettings {
     /// Creates a client for the console without sending any request.
-    pub fn connect(self) -> Result<ConsoleClient, CliError> {
-        let load_roots = || {
+    pub fn into_client(self) -> Result<ConsoleClient, CliError> {
+        let load_tls_config = || {
             self.ca_bundle.as_deref().map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
         };
-        let roots = self.url.has_tls().then(load_roots).transpose()?;
-        Ok(ConsoleClient { address: self, pool: Pool::new(Connector::external(roots), None) })
+        let tls_config = self.url.has_tls().then(load_tls_config).transpose()?;
+        Ok(ConsoleClient { settings: self, pool: Pool::new(Connector::external(tls_config), None) })
     }
 
     /// Returns the start of the command that signs in to this console.
@@ -88,7 +88,7 @@ impl ConsoleAddress {
 
 /// A client for a console. It follows no redirects and does not retry.
 pub struct ConsoleClient {
-    pub address: ConsoleAddress,
+    pub settings: ConsoleConnectionSettings,
     pool: Pool<Body>,
 }
 
@@ -96,7 +96,7 @@ impl ConsoleClient {
     pub fn new(url: ConsoleUrl, ca_bundle: Option<&Path>) -> Result<Self, CliError> {
         let ca_bundle = ca_bundle.map(std::path::absolute).transpose();
         let ca_bundle = ca_bundle.map_err(|error| CliError::Failed(format!("--ca-bundle is invalid: {error}")))?;
-        ConsoleAddress { url, ca_bundle }.connect()
+        ConsoleConnectionSettings { url, ca_bundle }.into_client()
     }
 
     /// Sends `request` to `path` at this console, regardless of the request's own URI.
@@ -106,7 +106,7 @@ impl ConsoleClient {
         mut request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
         let pool = self.pool.clone();
-        let uri = format!("{}{path}", self.address.url).parse::<Uri>();
+        let uri = format!("{}{path}", self.settings.url).parse::<Uri>();
         Box::pin(async move {
             *request.uri_mut() = uri.map_err(|error| ClientError::InvalidRequest(error.to_string()))?;
             let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;
@@ -118,8 +118,8 @@ impl ConsoleClient {
     pub fn call(&self, path: &str, request: Request<Body>) -> BoxFuture<'static, Result<Response<Bytes>, ClientError>> {
         let response_future = self.send(path, request);
         let response = tokio::time::timeout(CONSOLE_TIMEOUT, async move {
-            let (head, body) = response_future.await?.into_parts();
-            Ok(Response::from_parts(head, client::collect_body(body, API_RESPONSE_BYTES_MAX).await?))
+            let (parts, body) = response_future.await?.into_parts();
+            Ok(Response::from_parts(parts, client::collect_body(body, API_RESPONSE_BYTES_MAX).await?))
         });
         response.map(|outcome| outcome.unwrap_or(Err(ClientError::TimedOut(CONSOLE_TIMEOUT)))).boxed()
     }
@@ -138,7 +138,7 @@ impl ConsoleClient {
     pub fn request_error(&self, action: &str, error: &ClientError) -> CliError {
         let advice =
             if matches!(error, ClientError::CertificateRejected(_)) { "; specify the CA with --ca-bundle" } else { "" };
-        CliError::Failed(format!("cannot {action} at {}: {error}{advice}", self.address.url))
+        CliError::Failed(format!("cannot {action} at {}: {error}{advice}", self.settings.url))
     }
 }
 
@@ -155,14 +155,15 @@ fn box_body(body: client::ResponseBody<Body>) -> Body {
 
 fn read_json<A: DeserializeOwned>(response: &Response<Bytes>) -> Result<A, ClientError> {
     if !response.status().is_success() {
-        return Err(parse_rejection(response));
+        return Err(parse_error_response(response));
     }
     serde_json::from_slice(response.body()).map_err(|error| ClientError::MalformedResponse(error.to_string()))
 }
 
 /// Extracts the error from a response that the console itself generated.
-pub fn parse_rejection(response: &Response<Bytes>) -> ClientError {
-    let unknown_error = |_| ApiError::new(UNKNOWN, "the response is not from a Bulkhead console; check --console");
+pub fn parse_error_response(response: &Response<Bytes>) -> ClientError {
+    let unknown_error =
+        |_| ApiError::new(UNKNOWN_ERROR_CODE, "the response is not from a Bulkhead console; check --console");
     ClientError::Rejected {
         status: response.status(),
         error: serde_json::from_slice(response.body()).unwrap_or_else(unknown_error),

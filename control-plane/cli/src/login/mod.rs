@@ -55,9 +55,9 @@ pub struct Login {
 }
 
 impl Login {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
+    pub async fn run(self, global_options: &GlobalOptions) -> Result<Output, CliError> {
         let env = Env::system();
-        let store = LoginStore::require()?;
+        let store = LoginStore::find_or_fail()?;
         if let Some(account) = self.account.filter(|_| self.credential_process) {
             return tenant::credential_process(&env, &store, &self, account).await;
         }
@@ -71,7 +71,7 @@ impl Login {
         let tokens = provider::sign_in(&env, &console, &provider, &self).await?;
         match self.account {
             Some(account) => tenant::log_in(&store, &console, (account, self.role.as_deref()), provider, tokens).await,
-            None => operator::log_in(&store, &console, tokens, settings).await,
+            None => operator::log_in(&store, &console, tokens, global_options).await,
         }
     }
 }
@@ -85,7 +85,7 @@ pub struct Logout {
 
 impl Logout {
     pub async fn run(self) -> Result<Output, CliError> {
-        let store = LoginStore::require()?;
+        let store = LoginStore::find_or_fail()?;
         let mut locked_store = store.lock().await?;
         let is_selected = |url: &ConsoleUrl| self.console.as_ref().is_none_or(|selected| selected == url);
         let tenant_logins: Vec<_> =
@@ -113,10 +113,10 @@ impl Logout {
 
 /// Returns the value of `--{flag}` if it is in `choices`. Without the flag, returns the only choice or prompts the user
 /// to choose.
-fn choose(flag: &str, specified: Option<&str>, choices: &[String]) -> Result<String, CliError> {
+fn choose(flag: &str, flag_value: Option<&str>, choices: &[String]) -> Result<String, CliError> {
     let choice_list = choices.join(", ");
-    let selection = match (specified, choices) {
-        (Some(specified), _) => specified.to_owned(),
+    let selection = match (flag_value, choices) {
+        (Some(flag_value), _) => flag_value.to_owned(),
         (None, [only_choice]) => only_choice.clone(),
         (None, [first, ..]) if prompt::is_terminal() => {
             prompt::prompt_for_value(&format!("Which {flag} ({choice_list})?"), first.clone())?

@@ -1,7 +1,7 @@
 //! An operator's login: obtains a session, and sends later commands through the console that issued it.
 
 use super::{
-    console::{ConsoleClient, parse_rejection, post_request},
+    console::{ConsoleClient, parse_error_response, post_request},
     provider::Tokens,
     store::{LoginStore, OperatorLogin},
 };
@@ -26,20 +26,20 @@ pub(super) async fn log_in(
     store: &LoginStore,
     console: &ConsoleClient,
     tokens: Tokens,
-    settings: &GlobalOptions,
+    global_options: &GlobalOptions,
 ) -> Result<Output, CliError> {
     let request = CreateSession { id_token: Some(tokens.id_token) };
     let session = console.post::<CreatedSession>(&format!("{FORWARDING_PATH}/v1/sessions"), &request).await;
     let session = session.map_err(|error| console.request_error("sign in as an operator", &error))?;
-    let url = &console.address.url;
-    let CreatedSession { name, role, expires, .. } = &session;
+    let url = &console.settings.url;
+    let CreatedSession { name, role, expires_at: expires, .. } = &session;
     let text = format!("Signed in to {url} as {name} with the role {role} until {}.\n", format_time(*expires));
     let output = Output::new(text, &LoginReport { name, role: *role, expires: *expires });
     let mut locked_store = store.lock().await?;
-    locked_store.logins.operator = Some(OperatorLogin { console: console.address.clone(), session });
+    locked_store.logins.operator = Some(OperatorLogin { console: console.settings.clone(), session });
     locked_store.save()?;
 
-    if settings.selects_fleet() {
+    if global_options.selects_fleet() {
         eprintln!(
             "Warning: commands do not use this session while --endpoint, --token-file, --data, their environment \
              variables or a local data directory select a fleet, as is the case here."
@@ -54,12 +54,12 @@ pub(super) async fn revoke(OperatorLogin { console, session }: OperatorLogin) ->
     let bearer = HeaderValue::try_from(format!("Bearer {}", session.token));
     request.headers_mut().insert(AUTHORIZATION, bearer.map_err(|error| CliError::Failed(error.to_string()))?);
 
-    let console = console.connect()?;
+    let console = console.into_client()?;
     let error = match console.call(&format!("{FORWARDING_PATH}/v1/sessions/sign-out"), request).await {
         Ok(response) if response.status().is_success() || response.status() == StatusCode::UNAUTHORIZED => {
             return Ok(());
         }
-        Ok(response) => parse_rejection(&response),
+        Ok(response) => parse_error_response(&response),
         Err(error) => error,
     };
 
@@ -79,7 +79,7 @@ pub struct OperatorSession {
     /// Sends every request to the session's console, regardless of the request's address.
     pub client: Client,
     pub file: PathBuf,
-    console: String,
+    console_url: String,
     login_command: String,
 }
 
@@ -88,20 +88,20 @@ impl OperatorSession {
     pub fn load() -> Result<Option<Self>, CliError> {
         static CONSOLE_URL_PRINTED: Once = Once::new();
         let Some(store) = LoginStore::find() else { return Ok(None) };
-        let Some(OperatorLogin { console: address, session }) = store.read()?.operator else { return Ok(None) };
-        let console = address.url.to_string();
-        let login_command = format!("{} --operator", address.login_command());
+        let Some(OperatorLogin { console: settings, session }) = store.read()?.operator else { return Ok(None) };
+        let console_url = settings.url.to_string();
+        let login_command = format!("{} --operator", settings.login_command());
         let token = Token::new(&session.token)
             .map_err(|error| CliError::LoginNeeded { reason: error.to_string(), command: login_command.clone() })?;
 
         // Print the console's URL, because the command line does not show which fleet the command affects.
-        CONSOLE_URL_PRINTED.call_once(|| eprintln!("Using {console} as {}", session.name));
-        let client = Client::with_transport(Arc::new(ConsoleTransport(address.connect()?)), Some(&token));
-        Ok(Some(Self { client, file: store.file(), console, login_command }))
+        CONSOLE_URL_PRINTED.call_once(|| eprintln!("Using {console_url} as {}", session.name));
+        let client = Client::with_transport(Arc::new(ConsoleTransport(settings.into_client()?)), Some(&token));
+        Ok(Some(Self { client, file: store.file(), console_url, login_command }))
     }
 
     pub fn to_cli_error(&self, error: ClientError) -> CliError {
-        let console = self.console.clone();
+        let console_url = self.console_url.clone();
         match error {
             ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. } => CliError::LoginNeeded {
                 reason: "your operator session has ended".into(),
@@ -109,9 +109,9 @@ impl OperatorSession {
             },
             ClientError::Rejected {
                 status: status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT), ..
-            } => CliError::OutcomeUnknown { addresses: console, reason: status.to_string() },
-            ClientError::Unreachable(reason) => CliError::ConsoleUnreachable { console, reason },
-            other => CliError::from_client_error(&[console], &self.file, other),
+            } => CliError::OutcomeUnknown { addresses: console_url, reason: status.to_string() },
+            ClientError::Unreachable(reason) => CliError::ConsoleUnreachable { console: console_url, reason },
+            other => CliError::from_client_error(&[console_url], &self.file, other),
         }
     }
 }

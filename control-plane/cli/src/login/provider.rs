@@ -4,7 +4,7 @@
 
 use super::{
     Login,
-    browser::{self, Listener, Redirect},
+    browser::{self, Redirect, RedirectListener},
     console::ConsoleClient,
 };
 use crate::CliError;
@@ -64,7 +64,7 @@ pub async fn list_names(console: &ConsoleClient, user_kind: &str) -> Result<Vec<
         .retain(|provider| provider.restricted_to.as_ref().is_none_or(|restricted_to| restricted_to == user_kind));
 
     if config.providers.is_empty() {
-        let url = &console.address.url;
+        let url = &console.settings.url;
         return Err(CliError::Failed(format!(
             "{url} has no identity provider for {user_kind}s; ask an operator to configure one"
         )));
@@ -74,8 +74,13 @@ pub async fn list_names(console: &ConsoleClient, user_kind: &str) -> Result<Vec<
 }
 
 /// Signs the user in through a browser.
-pub async fn sign_in(env: &Env, console: &ConsoleClient, name: &str, options: &Login) -> Result<Tokens, CliError> {
-    let provider = console.get::<Provider>(&provider_path(name)).await;
+pub async fn sign_in(
+    env: &Env,
+    console: &ConsoleClient,
+    provider_name: &str,
+    options: &Login,
+) -> Result<Tokens, CliError> {
+    let provider = console.get::<Provider>(&provider_path(provider_name)).await;
     let mut provider = provider.map_err(|error| console.request_error("look up the identity provider", &error))?;
     if options.operator {
         // Operator sessions are never renewed, so do not request a refresh token.
@@ -85,15 +90,15 @@ pub async fn sign_in(env: &Env, console: &ConsoleClient, name: &str, options: &L
     let random_string = || format!("{:032x}{:032x}", env.rng.u128(), env.rng.u128());
     let state = random_string();
     let nonce = random_string();
-    let verifier = random_string();
-    let listener = Listener::start(env, options.port, state.clone()).await?;
+    let code_verifier = random_string();
+    let listener = RedirectListener::start(env, options.port, state.clone()).await?;
     let redirect_uri = listener.redirect_uri();
 
     let url = provider.authorization_url([
         ("redirect_uri", &redirect_uri),
         ("state", &state),
         ("nonce", &nonce),
-        ("code_challenge", &BASE64URL.encode(Sha256::digest(&verifier))),
+        ("code_challenge", &BASE64URL.encode(Sha256::digest(&code_verifier))),
     ])?;
 
     eprintln!("To sign in, open this URL in a browser on this machine:\n\n  {url}\n");
@@ -102,20 +107,24 @@ pub async fn sign_in(env: &Env, console: &ConsoleClient, name: &str, options: &L
     }
 
     let code = provider.authorization_code(listener.wait().await?)?;
-    let grant = BTreeMap::from([("code", code), ("code_verifier", verifier), ("redirect_uri", redirect_uri)]);
-    let tokens = console.post::<Tokens>(&format!("{}/token", provider_path(name)), &grant).await;
+    let token_request =
+        BTreeMap::from([("code", code), ("code_verifier", code_verifier), ("redirect_uri", redirect_uri)]);
+    let tokens = console.post::<Tokens>(&format!("{}/token", provider_path(provider_name)), &token_request).await;
     let tokens = tokens.map_err(|error| console.request_error("complete the sign-in", &error))?;
     let claims = tokens.claims()?;
-    let is_for_client = claims.issuer == provider.issuer && claims.values("aud").contains(&provider.client_id);
-    if !is_for_client || claims.values("nonce") != [nonce] {
+    let has_expected_issuer_and_audience =
+        claims.issuer == provider.issuer && claims.values("aud").contains(&provider.client_id);
+    if !has_expected_issuer_and_audience || claims.values("nonce") != [nonce] {
         return Err(CliError::Failed("the ID token was issued for another login; run the command again".into()));
     }
     Ok(tokens)
 }
 
 /// Exchanges a refresh token for new tokens. The provider may rotate the refresh token, and then rejects the old one.
-pub async fn refresh(console: &ConsoleClient, name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
-    console.post(&format!("{}/token", provider_path(name)), &BTreeMap::from([("refresh_token", refresh_token)])).await
+pub async fn refresh(console: &ConsoleClient, provider_name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
+    console
+        .post(&format!("{}/token", provider_path(provider_name)), &BTreeMap::from([("refresh_token", refresh_token)]))
+        .await
 }
 
 fn provider_path(provider: &str) -> String {

@@ -2,7 +2,7 @@
 //!
 //! The file is replaced atomically, so readers need no lock. Writers hold a lock from reading to saving.
 
-use super::{console::ConsoleAddress, sts::RoleCredentials};
+use super::{console::ConsoleConnectionSettings, sts::RoleCredentials};
 use crate::{
     CliError,
     limits::{LOGIN_LOCK_RETRY_INTERVAL, LOGIN_LOCK_TIMEOUT},
@@ -28,7 +28,7 @@ pub struct Logins {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TenantLogin {
-    pub console: ConsoleAddress,
+    pub console: ConsoleConnectionSettings,
     pub provider: String,
     pub account: AccountId,
     pub role: String,
@@ -40,7 +40,7 @@ pub struct TenantLogin {
 
 #[derive(Serialize, Deserialize)]
 pub struct OperatorLogin {
-    pub console: ConsoleAddress,
+    pub console: ConsoleConnectionSettings,
     pub session: CreatedSession,
 }
 
@@ -64,7 +64,7 @@ impl LoginStore {
         Some(Self { dir: state_dir.join("bulkhead") })
     }
 
-    pub fn require() -> Result<Self, CliError> {
+    pub fn find_or_fail() -> Result<Self, CliError> {
         Self::find().ok_or_else(|| CliError::Failed("cannot locate saved logins; set HOME or XDG_STATE_HOME".into()))
     }
 
@@ -113,7 +113,7 @@ impl LockedStore<'_> {
         durable::replace(&self.store.file(), 0o600, &bytes).map_err(|error| self.store.file_error(error))
     }
 
-    /// Saves a tenant's login in place of any earlier one for the same role.
+    /// Saves a tenant's login, replacing any earlier login for the same console, account and role.
     pub fn save_tenant(&mut self, login: &TenantLogin) -> Result<(), CliError> {
         let is_same_role = |other: &TenantLogin| {
             other.console.url == login.console.url && other.account == login.account && other.role == login.role

@@ -1,6 +1,6 @@
 //! The AWS Security Token Service (STS) actions that a login uses. They are sent through the fleet's web console.
 
-use super::console::{ConsoleAddress, ConsoleClient, parse_rejection, post_request};
+use super::console::{ConsoleClient, ConsoleConnectionSettings, parse_error_response, post_request};
 use crate::CliError;
 use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
@@ -18,7 +18,8 @@ pub struct Role {
     pub max_session_duration: u32,
 }
 
-/// The temporary credentials of a role. STS and `credential_process` use the same field names.
+/// The temporary credentials of a role. STS responses and the `credential_process` output that AWS tools read use the
+/// same field names.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RoleCredentials {
@@ -34,7 +35,7 @@ impl RoleCredentials {
         OffsetDateTime::parse(&self.expiration, &Rfc3339).is_ok_and(|expires| required_until < expires)
     }
 
-    pub async fn revoke(self, console: ConsoleAddress, now: Timestamp) -> Result<(), CliError> {
+    pub async fn revoke(self, console: ConsoleConnectionSettings, now: Timestamp) -> Result<(), CliError> {
         if !self.are_valid_for(Duration::ZERO, now) {
             return Ok(());
         }
@@ -43,7 +44,7 @@ impl RoleCredentials {
         let form = "Action=RevokeSession&Version=2011-06-15";
         let request = Request::sts(form).session_token(Some(session_token));
 
-        let console = console.connect()?;
+        let console = console.into_client()?;
         let revoke_error = |error| console.request_error("revoke it", &error);
         // The console sets this `Host` header when it forwards the request, so the signature must cover this value.
         let mut signed_headers = request.signed_headers(&signer, "console.invalid", now).map_err(revoke_error)?;
@@ -53,14 +54,14 @@ impl RoleCredentials {
 }
 
 /// Calls STS as the user whom an ID token identifies.
-pub struct Sts<'s> {
+pub struct StsClient<'s> {
     pub console: &'s ConsoleClient,
     pub id_token: &'s str,
     pub session_name: &'s str,
 }
 
 #[derive(Deserialize)]
-struct Document<T> {
+struct ResponseDocument<T> {
     #[serde(alias = "ListRolesForWebIdentityResult", alias = "AssumeRoleWithWebIdentityResult", alias = "Error")]
     content: T,
 }
@@ -84,7 +85,7 @@ struct ErrorDetails {
     message: String,
 }
 
-impl Sts<'_> {
+impl StsClient<'_> {
     pub async fn list_roles(&self, account: AccountId) -> Result<Vec<Role>, ClientError> {
         Ok(self.call::<Roles>("ListRolesForWebIdentity", &[("AccountId", &account.to_string())]).await?.member)
     }
@@ -100,7 +101,7 @@ impl Sts<'_> {
             .extend_pairs(parameters)
             .finish();
         let text = send(self.console, form, HeaderMap::new()).await?;
-        let document = quick_xml::de::from_str::<Document<ActionResult<T>>>(&text);
+        let document = quick_xml::de::from_str::<ResponseDocument<ActionResult<T>>>(&text);
         Ok(document.map_err(|error| ClientError::MalformedResponse(error.to_string()))?.content.value)
     }
 }
@@ -117,10 +118,10 @@ async fn send(console: &ConsoleClient, form: String, headers: HeaderMap) -> Resu
         return Ok(text.into_owned());
     }
 
-    Err(match quick_xml::de::from_str::<Document<ErrorDetails>>(&text) {
-        Ok(Document { content }) => {
+    Err(match quick_xml::de::from_str::<ResponseDocument<ErrorDetails>>(&text) {
+        Ok(ResponseDocument { content }) => {
             ClientError::Rejected { status, error: ApiError::new(&content.code, content.message) }
         }
-        Err(_) => parse_rejection(&response),
+        Err(_) => parse_error_response(&response),
     })
 }

@@ -5,7 +5,7 @@ use super::{
     console::ConsoleClient,
     provider::{self, Tokens},
     store::{LockedStore, LoginStore, Logins, TenantLogin},
-    sts::{RoleCredentials, Sts},
+    sts::{RoleCredentials, StsClient},
 };
 use crate::{
     CliError, Output,
@@ -18,7 +18,7 @@ use bulkhead_oidc::Claims;
 use bulkhead_service::{Env, client::ClientError};
 use serde::Serialize;
 
-/// Claims that contain no information about the user.
+/// The ID token claims that belong to the OpenID Connect protocol and contain no information about the user.
 const PROTOCOL_CLAIMS: [&str; 8] = ["at_hash", "auth_time", "exp", "iat", "jti", "nbf", "nonce", "sid"];
 
 #[derive(Serialize)]
@@ -38,7 +38,7 @@ pub async fn log_in(
 ) -> Result<Output, CliError> {
     let claims = tokens.claims()?;
     let session_name = session_name(&claims);
-    let sts = Sts { console, id_token: &tokens.id_token, session_name: &session_name };
+    let sts = StsClient { console, id_token: &tokens.id_token, session_name: &session_name };
     let roles = sts.list_roles(account).await;
     let roles =
         roles.map_err(|error| console.request_error(&format!("list the roles of account {account}"), &error))?;
@@ -55,18 +55,22 @@ pub async fn log_in(
 
     let expiry_note = if renewable { String::new() } else { format!(" until {}", credentials.expiration) };
     let summary = format!("Signed in to account {account} as {session_name} with the role {role_name}{expiry_note}.");
-    let console = console.address.clone();
+    let console = console.settings.clone();
     let role_arn = role.arn;
     let refresh_token = tokens.refresh_token;
     let login =
         TenantLogin { console, provider, account, role: role_name, role_arn, session_name, refresh_token, credentials };
     store.lock().await?.save_tenant(&login)?;
 
-    let process_command = format!("{} --credential-process", login_command(&login));
+    let credential_process_command = format!("{} --credential-process", login_command(&login));
     let text = format!("{summary}\nTo use this login, add this line to a profile in ~/.aws/config:\n\n");
-    let report =
-        LoginReport { account_id: account, role_arn: &login.role_arn, renewable, credential_process: &process_command };
-    Ok(Output::new(format!("{text}credential_process = {process_command}\n"), &report))
+    let report = LoginReport {
+        account_id: account,
+        role_arn: &login.role_arn,
+        renewable,
+        credential_process: &credential_process_command,
+    };
+    Ok(Output::new(format!("{text}credential_process = {credential_process_command}\n"), &report))
 }
 
 /// Derives the role session name from the user's name, restricted to the characters and length that STS allows. The web
@@ -101,10 +105,10 @@ pub async fn credential_process(
     options: &Login,
     account: AccountId,
 ) -> Result<Output, CliError> {
-    let is_fresh =
+    let is_valid_without_renewal =
         |login: &TenantLogin| login.credentials.are_valid_for(CREDENTIALS_RENEWAL_MARGIN, env.clock.wall_time());
     let login = find_login(&store.read()?, options, account)?;
-    if is_fresh(&login) {
+    if is_valid_without_renewal(&login) {
         return Ok(credential_process_output(&login.credentials));
     }
 
@@ -112,7 +116,7 @@ pub async fn credential_process(
     // only one process renews it and the others use the result.
     let mut locked_store = store.lock().await?;
     let mut login = find_login(&locked_store.logins, options, account)?;
-    if !is_fresh(&login)
+    if !is_valid_without_renewal(&login)
         && let Err(error) = renew(&mut locked_store, &mut login).await
     {
         if !login.credentials.are_valid_for(CREDENTIALS_VALIDITY_MIN, env.clock.wall_time()) {
@@ -134,8 +138,8 @@ fn find_login(logins: &Logins, options: &Login, account: AccountId) -> Result<Te
     match matching_logins[..] {
         [login] => Ok(login.clone()),
         [] => {
-            let role_flag = role.as_ref().map(|role_flag| format!(" --role {role_flag}")).unwrap_or_default();
-            let command = format!("bulkhead login --console {console} --account {account}{role_flag}");
+            let role_text = role.as_ref().map(|role_text| format!(" --role {role_text}")).unwrap_or_default();
+            let command = format!("bulkhead login --console {console} --account {account}{role_text}");
             Err(CliError::LoginNeeded { reason: "you are not signed in".into(), command })
         }
         _ => {
@@ -151,7 +155,7 @@ async fn renew(store: &mut LockedStore<'_>, login: &mut TenantLogin) -> Result<(
         return Err(CliError::LoginNeeded { reason, command });
     };
 
-    let console = login.console.clone().connect()?;
+    let console = login.console.clone().into_client()?;
     let renewal_error = |error: ClientError| match error.status().map(|status| status.as_u16()) {
         Some(400 | 401 | 403 | 404) => {
             CliError::LoginNeeded { reason: format!("the login cannot be renewed: {error}"), command: command.clone() }
@@ -166,7 +170,7 @@ async fn renew(store: &mut LockedStore<'_>, login: &mut TenantLogin) -> Result<(
         store.save_tenant(login)?;
     }
 
-    let sts = Sts { console: &console, id_token: &tokens.id_token, session_name: &login.session_name };
+    let sts = StsClient { console: &console, id_token: &tokens.id_token, session_name: &login.session_name };
     login.credentials = sts.assume_role(&login.role_arn, RENEWABLE_SESSION_SECONDS).await.map_err(renewal_error)?;
     store.save_tenant(login)
 }

@@ -35,9 +35,9 @@ fn invocations(line: &str) -> Vec<Vec<&str>> {
     let mut argument_lists = Vec::new();
     for command in line.split('#').next().unwrap_or_default().split(['|', ';', '&', '(', ')']) {
         let command = command.trim_start().trim_start_matches("sudo -u bulkhead ");
-        let is_prefix =
+        let precedes_program =
             |word: &&str| word.contains('=') || ["$", "!", "sudo", "if", "until", "while", "do", "then"].contains(word);
-        let mut words = command.split_whitespace().skip_while(is_prefix);
+        let mut words = command.split_whitespace().skip_while(precedes_program);
         if words.next().is_some_and(|program| program == "bulkhead" || program.ends_with("/bulkhead")) {
             argument_lists.push(words.collect());
         }
@@ -69,7 +69,7 @@ fn unknown_word<'a>(mut command: &Command, words: &[&'a str]) -> Option<&'a str>
     None
 }
 
-fn find_mistakes(root: &Command, page: &str) -> Vec<String> {
+fn find_unknown_words(root: &Command, page: &str) -> Vec<String> {
     let mut errors = Vec::new();
     for line in code_snippets(page) {
         for words in invocations(&line) {
@@ -89,19 +89,23 @@ fn parser() -> Command {
 fn documented_commands_and_flags_exist() {
     let root = parser();
     let mut files = markdown_files(Path::new("../../docs"));
-    let mut mistakes = Vec::new();
+    let mut unknown_words = Vec::new();
     assert!(files.len() > 20, "only {} pages", files.len());
     files.push("../../README.md".into());
     for file in files {
         let page = fs::read_to_string(&file).expect("readable");
-        mistakes.extend(find_mistakes(&root, &page).iter().map(|mistake| format!("{}: {mistake}", file.display())));
+        unknown_words
+            .extend(find_unknown_words(&root, &page).iter().map(|error| format!("{}: {error}", file.display())));
     }
-    assert!(mistakes.is_empty(), "unknown subcommands or flags: {mistakes:#?}");
+    assert!(unknown_words.is_empty(), "unknown subcommands or flags: {unknown_words:#?}");
 }
 
 #[test]
-fn mistakes_are_found_in_spans_and_blocks() {
+fn unknown_words_are_found_in_code_spans_and_code_blocks() {
     let page =
         "`bulkhead key lost`, `bulkhead --data dir fleet | jq --tab`\n```sh\nx=$(bulkhead fleet \\\n --wide)\n```";
-    assert_eq!(find_mistakes(&parser(), page), ["lost in `bulkhead key lost`", "--wide in `bulkhead fleet --wide`"]);
+    assert_eq!(
+        find_unknown_words(&parser(), page),
+        ["lost in `bulkhead key lost`", "--wide in `bulkhead fleet --wide`"]
+    );
 }

@@ -9,12 +9,12 @@ const COLUMNS: usize = 120;
 const OVERVIEW_LINES_MAX: usize = 55;
 const PAGE_LINES_MAX: usize = 40;
 
-/// The output of `--help` for every command, with the command's path. The first page is the overview.
+/// Returns each command's path and its `--help` output. The first page is the overview, which `bulkhead --help` prints.
 fn pages() -> Vec<(String, String)> {
     let mut commands = vec![("bulkhead".to_owned(), Arguments::command())];
     collect_subcommands(&Arguments::command(), "bulkhead", &mut commands);
 
-    let mut parser = help::compact(Arguments::command()).term_width(COLUMNS);
+    let mut parser = help::with_compact_help(Arguments::command()).term_width(COLUMNS);
     let mut pages = Vec::new();
     for (path, _) in commands {
         let response = parser.try_get_matches_from_mut(path.split(' ').chain(["--help"])).expect_err(&path);
@@ -50,7 +50,8 @@ fn every_command_is_in_exactly_one_group() {
     let mut commands: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
     commands.sort_unstable();
 
-    let mut grouped_commands: Vec<&str> = help::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    let mut grouped_commands: Vec<&str> =
+        help::COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     grouped_commands.sort_unstable();
 
     assert_eq!(grouped_commands, commands);
@@ -67,12 +68,13 @@ fn only_the_overview_lists_the_global_options() {
 
 #[test]
 fn global_options_are_accepted_at_every_position() {
-    help::compact(Arguments::command()).debug_assert();
+    help::with_compact_help(Arguments::command()).debug_assert();
 
     let command = ["bulkhead", "user", "key", "list", "team-a", "alice"];
     for position in 1..=command.len() {
         let words = [&command[..position], &["--data", "elsewhere", "--json"], &command[position..]].concat();
-        let matches = help::compact(Arguments::command()).try_get_matches_from(&words).expect("valid arguments");
+        let matches =
+            help::with_compact_help(Arguments::command()).try_get_matches_from(&words).expect("valid arguments");
         let arguments = Arguments::from_arg_matches(&matches).expect("valid arguments");
 
         assert!(arguments.json, "{words:?}");

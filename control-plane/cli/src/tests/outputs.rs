@@ -23,7 +23,7 @@ use std::{
 use tempfile::TempDir;
 
 struct Fixture {
-    settings: GlobalOptions,
+    global_options: GlobalOptions,
     _env: Env,
     _data: TempDir,
 }
@@ -38,7 +38,7 @@ impl Fixture {
             .await
             .expect("a free port")
             .address;
-        let settings = GlobalOptions {
+        let global_options = GlobalOptions {
             data: data.path().to_owned(),
             endpoint: Some(format!("http://{address}")),
             token_file: None,
@@ -48,18 +48,18 @@ impl Fixture {
             idempotency_key: None,
         };
 
-        Self { settings, _env: env, _data: data }
+        Self { global_options, _env: env, _data: data }
     }
 
     /// Runs a command and returns its exit status and output. Ignores `BULKHEAD_*` environment variables.
     async fn run(&self, line: &str) -> (u8, String) {
         let mut arguments = Arguments::try_parse_from(["bulkhead"].into_iter().chain(line.split(' '))).expect(line);
-        arguments.settings = self.settings.clone();
+        arguments.settings = self.global_options.clone();
         let json = arguments.json;
         let failure_status = arguments.failure_exit_status();
         match run(arguments).await {
             Ok(output) => (output.exit_status, output.render(json)),
-            Err(error) => (failure_status, error_report(&error, Some(self.settings.clone()), json).await + "\n"),
+            Err(error) => (failure_status, error_report(&error, Some(self.global_options.clone()), json).await + "\n"),
         }
     }
 }
@@ -156,7 +156,7 @@ async fn name_lookups_are_bounded_and_fall_back_to_the_id() {
     };
 
     let fixture = Fixture::with_routes(Router::new().fallback(counting_handler)).await;
-    let api = fixture.settings.connect().expect("a token");
+    let api = fixture.global_options.connect().expect("a token");
     assert_eq!(api.add_account_names("cell c1 is down").await, "cell c1 is down");
     assert_eq!(request_count.load(Ordering::Relaxed), 0);
 

@@ -6,7 +6,7 @@ mod renew;
 pub use renew::fuzz;
 
 use super::{CliError, Output};
-use crate::limits::{AUTHORITY_DAYS, CERTIFICATE_VALIDITY_DAYS};
+use crate::limits::{CERTIFICATE_VALIDITY_DAYS, DEFAULT_CA_VALIDITY_DAYS};
 use bulkhead_control_plane::authority;
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::text::format_count;
@@ -29,7 +29,7 @@ pub enum Command {
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
         /// Days until the CA expires.
-        #[arg(long, default_value_t = AUTHORITY_DAYS)]
+        #[arg(long, default_value_t = DEFAULT_CA_VALIDITY_DAYS)]
         days: u32,
     },
     /// Issue a TLS certificate for a process or an operator.
@@ -143,7 +143,7 @@ mod tests {
         };
 
         issue("c1-1").expect("issued");
-        assert!(issue("../c1").expect_err("a path").to_string().contains("invalid --name"));
+        assert!(issue("../c1").expect_err("the name contains a path").to_string().contains("invalid --name"));
         let files = TlsConfig { certificate: out.join("c1-1.crt"), key: out.join("c1-1.key"), ca: ca.join("ca.crt") };
         let open = |address: &str| MutualTls::open(&files, &[address.parse().expect("an address")], &clock);
         open("10.1.1.1:9000").expect("the certificate is valid for its own address");
@@ -156,33 +156,33 @@ mod tests {
     fn terraform_machine_issues_its_own_valid_certificate() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let ca = dir.path().join("ca");
-        let etc = dir.path().join("etc");
+        let config_dir = dir.path().join("etc");
         let clock = Clock::system();
         Command::Authority { out: ca.clone(), days: 2 }.run(&clock).expect("the directory has no CA yet");
-        fs::create_dir(&etc).and_then(|()| fs::write(etc.join("config.toml"), "")).expect("writable");
+        fs::create_dir(&config_dir).and_then(|()| fs::write(config_dir.join("config.toml"), "")).expect("writable");
 
         let script = "../../terraform/modules/machine/certificate.sh";
         // Mocks Secrets Manager, which stores the certificate and the key in one secret, as documented.
         let mock_script = "aws() { cat \"$CA/ca.crt\" \"$CA/ca.key\"; }; export -f aws; bash \"$0\" \"$@\"";
         for _ in 0..2 {
             let mut command = std::process::Command::new("bash");
-            command.args(["-c", mock_script, script, "eu-west-1", "arn", "10.1.1.1"]).arg(&etc).env("CA", &ca);
+            command.args(["-c", mock_script, script, "eu-west-1", "arn", "10.1.1.1"]).arg(&config_dir).env("CA", &ca);
             assert!(command.status().expect("bash is there").success(), "what it said is above");
         }
 
         let tls_toml = include_str!("../../../../terraform/modules/machine/tls.toml");
-        let tls_toml = tls_toml.replace("/etc/bulkhead", &etc.display().to_string());
+        let tls_toml = tls_toml.replace("/etc/bulkhead", &config_dir.display().to_string());
         let files: BTreeMap<String, TlsConfig> = toml::from_str(&tls_toml).expect("a table");
         let open = |address: &str| MutualTls::open(&files["tls"], &[address.parse().expect("an address")], &clock);
         open("10.1.1.1:9000").expect("the certificate is valid for its own address");
         assert!(open("10.1.1.2:9000").is_err());
 
         let key = fs::read_to_string(ca.join("ca.key")).expect("the CA key exists");
-        let remaining_files = fs::read_dir(&etc).expect("readable").map(|entry| entry.expect("readable").path());
+        let remaining_files = fs::read_dir(&config_dir).expect("readable").map(|entry| entry.expect("readable").path());
         let remaining_files: Vec<_> = remaining_files.map(|file| fs::read_to_string(file).expect("a file")).collect();
         assert!(
             remaining_files.len() == 3 && remaining_files.iter().all(|text| !text.contains(key.trim())),
-            "the CA's key is in a file"
+            "only the expected files remain, and none contains the CA's key"
         );
     }
 }

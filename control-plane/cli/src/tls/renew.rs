@@ -1,8 +1,9 @@
-//! `bulkhead tls renew`: reissues certificates with the same keys, names and uses. Only the CA's private key is needed.
+//! `bulkhead tls renew`: reissues certificates with the same keys, names and key usages. The only private key that it
+//! needs is the CA's.
 
 use super::{CliError, Output};
 use crate::limits::CERTIFICATE_VALIDITY_DAYS;
-use bulkhead_control_plane::authority::Signer;
+use bulkhead_control_plane::authority::CertificateRenewer;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     durable,
@@ -42,9 +43,10 @@ pub struct Renew {
 
 /// The result for one file.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct RenewalOutcome {
     file: PathBuf,
-    verdict: Verdict,
+    #[serde(rename = "verdict")]
+    renewal_status: RenewalStatus,
     /// The expiry time of the certificate that is now in the file.
     expires_at: Option<Timestamp>,
     #[serde(rename = "why")]
@@ -53,12 +55,14 @@ struct Outcome {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum RenewalStatus {
     Renewed,
     /// The certificate does not expire within the requested period.
-    Valid,
+    #[serde(rename = "valid")]
+    NotDue,
     /// The certificate is not a process certificate issued by this CA.
-    Foreign,
+    #[serde(rename = "foreign")]
+    NotIssuedByThisCa,
     Failed,
 }
 
@@ -67,7 +71,7 @@ impl Renew {
     /// Fails if the CA has expired, or if a certificate that is due was not renewed. The other certificates are still
     /// renewed.
     pub fn run(self, clock: &Clock) -> Result<Output, CliError> {
-        let signer = Signer::open(&self.authority, clock)?;
+        let renewer = CertificateRenewer::open(&self.authority, clock)?;
         let mut outcomes = Vec::new();
         for path in &self.paths {
             let read_error =
@@ -78,13 +82,14 @@ impl Renew {
                 if path.is_dir() && text.as_ref().is_ok_and(|text| first_certificate(text).is_none()) {
                     continue;
                 }
-                outcomes.push(self.renew(&signer, file, text, clock));
+                outcomes.push(self.renew(&renewer, file, text, clock));
             }
         }
 
-        let text: String = outcomes.iter().map(Outcome::format_line).collect();
-        let count_with_verdict = |verdict| outcomes.iter().filter(|outcome| outcome.verdict == verdict).count();
-        let failed_count = count_with_verdict(Verdict::Failed);
+        let text: String = outcomes.iter().map(RenewalOutcome::format_line).collect();
+        let count_with_status =
+            |renewal_status| outcomes.iter().filter(|outcome| outcome.renewal_status == renewal_status).count();
+        let failed_count = count_with_status(RenewalStatus::Failed);
         if failed_count > 0 {
             return Err(CliError::Failed(format!(
                 "{text}could not renew {failed_count} of {}",
@@ -92,7 +97,7 @@ impl Renew {
             )));
         }
 
-        if count_with_verdict(Verdict::Foreign) == outcomes.len() {
+        if count_with_status(RenewalStatus::NotIssuedByThisCa) == outcomes.len() {
             let ca = self.authority.display();
             return Err(CliError::Failed(format!(
                 "{text}nothing was renewed: found no certificate issued by the CA in {ca}"
@@ -102,50 +107,65 @@ impl Renew {
         Ok(Output::new(text, &outcomes))
     }
 
-    fn renew(&self, signer: &Signer, file: PathBuf, text: io::Result<String>, clock: &Clock) -> Outcome {
-        let outcome = |verdict, expires_at, reason| Outcome { file: file.clone(), verdict, expires_at, reason };
-        let failure = |reason: String| outcome(Verdict::Failed, None, Some(reason));
+    fn renew(
+        &self,
+        renewer: &CertificateRenewer,
+        file: PathBuf,
+        text: io::Result<String>,
+        clock: &Clock,
+    ) -> RenewalOutcome {
+        let outcome = |renewal_status, expires_at, reason| RenewalOutcome {
+            file: file.clone(),
+            renewal_status,
+            expires_at,
+            reason,
+        };
+        let failure = |reason: String| outcome(RenewalStatus::Failed, None, Some(reason));
         let mut text = match text {
             Ok(text) => text,
             Err(reason) => return failure(reason.to_string()),
         };
 
         let Some((range, der)) = first_certificate(&text) else { return failure("no certificate found".into()) };
-        let Ok(old) = Certificate::parse(&der) else { return failure("invalid certificate".into()) };
-        if let Err(reason) = signer.check_issued(&der, &old) {
-            return outcome(Verdict::Foreign, Some(old.expires_at), Some(reason));
+        let Ok(old_certificate) = Certificate::parse(&der) else { return failure("invalid certificate".into()) };
+        if let Err(reason) = renewer.check_issued_by_this_ca(&der, &old_certificate) {
+            return outcome(RenewalStatus::NotIssuedByThisCa, Some(old_certificate.expires_at), Some(reason));
         }
 
         let renewal_cutoff = clock.machine_time().plus(Duration::from_hours(24) * self.within);
-        if !self.all && old.expires_at > renewal_cutoff {
-            return outcome(Verdict::Valid, Some(old.expires_at), None);
+        if !self.all && old_certificate.expires_at > renewal_cutoff {
+            return outcome(RenewalStatus::NotDue, Some(old_certificate.expires_at), None);
         }
 
-        let (new, expires_at) = match signer.renew(&old, self.days, clock) {
+        let (new_der, expires_at) = match renewer.renew(&old_certificate, self.days, clock) {
             Ok(renewed) => renewed,
-            Err(reason) => return Outcome { expires_at: Some(old.expires_at), ..failure(reason.to_string()) },
+            Err(reason) => {
+                return RenewalOutcome { expires_at: Some(old_certificate.expires_at), ..failure(reason.to_string()) };
+            }
         };
 
         let pem_config = EncodeConfig::new().set_line_ending(LineEnding::LF);
-        text.replace_range(range, pem::encode_config(&Pem::new("CERTIFICATE", new), pem_config).trim_end());
+        text.replace_range(range, pem::encode_config(&Pem::new("CERTIFICATE", new_der), pem_config).trim_end());
         match replace_file(&file, &text) {
-            Ok(()) => outcome(Verdict::Renewed, Some(expires_at), None),
-            Err(reason) => Outcome { expires_at: Some(old.expires_at), ..failure(reason.to_string()) },
+            Ok(()) => outcome(RenewalStatus::Renewed, Some(expires_at), None),
+            Err(reason) => {
+                RenewalOutcome { expires_at: Some(old_certificate.expires_at), ..failure(reason.to_string()) }
+            }
         }
     }
 }
 
-impl Outcome {
+impl RenewalOutcome {
     fn format_line(&self) -> String {
         let validity =
             self.expires_at.map(|expires_at| format!("valid until {}", format_date(expires_at))).unwrap_or_default();
         let reason = self.reason.as_deref().unwrap_or_default();
-        let status = match self.verdict {
-            Verdict::Renewed => format!("renewed, {validity}"),
-            Verdict::Valid => format!("skipped, {validity}"),
-            Verdict::Foreign => format!("skipped, not issued to a process by this CA ({reason})"),
-            Verdict::Failed if validity.is_empty() => format!("FAILED: {reason}"),
-            Verdict::Failed => format!("FAILED, {validity}: {reason}"),
+        let status = match self.renewal_status {
+            RenewalStatus::Renewed => format!("renewed, {validity}"),
+            RenewalStatus::NotDue => format!("skipped, {validity}"),
+            RenewalStatus::NotIssuedByThisCa => format!("skipped, not issued to a process by this CA ({reason})"),
+            RenewalStatus::Failed if validity.is_empty() => format!("FAILED: {reason}"),
+            RenewalStatus::Failed => format!("FAILED, {validity}: {reason}"),
         };
 
         format!("{}: {status}\n", self.file.display())
@@ -185,9 +205,10 @@ pub fn fuzz(input: &[u8]) {
     let der = pem_certificate.map_or_else(|| input.to_vec(), |(_, der)| der);
     let Ok(certificate) = Certificate::parse(&der) else { return };
     let _ = certificate.is_self_signed();
-    let dates = (Timestamp(1_000), Timestamp(2_000));
-    let reissued = certificate.reissue([1; 16], dates, |_| Ok::<_, ()>(vec![0; 64])).expect("it is signed");
-    assert_eq!(Certificate::parse(&reissued).map(|reissued| reissued.expires_at), Ok(dates.1));
+    let validity = (Timestamp(1_000), Timestamp(2_000));
+    let reissued =
+        certificate.reissue([1; 16], validity, |_| Ok::<_, ()>(vec![0; 64])).expect("the mock signer cannot fail");
+    assert_eq!(Certificate::parse(&reissued).map(|reissued| reissued.expires_at), Ok(validity.1));
 }
 
 /// Atomically replaces a file. Preserves its owner and permissions, so that the process that uses it can still read it.
@@ -241,7 +262,7 @@ mod tests {
         }
 
         fn advance_days(&self, days: u32) {
-            self.clock.set_wall_time(self.clock.machine_time().plus(DAY * days));
+            self.clock.set_manual_time(self.clock.machine_time().plus(DAY * days));
         }
 
         fn renew(&self, ca: &str, path: &str, all: bool) -> Result<String, String> {
@@ -281,7 +302,7 @@ mod tests {
             .expect("the owner can change the permissions");
 
         let key = fixture.read("tls/c1-1.key");
-        let foreign_certificate = fixture.read("tls/s3.crt");
+        let other_ca_certificate = fixture.read("tls/s3.crt");
         fixture.advance_days(59);
         assert!(
             fixture
@@ -296,13 +317,13 @@ mod tests {
         assert_eq!(lines[0], "tls/c1-1.crt: renewed, valid until 2026-07-29");
         assert_eq!(lines[1], "tls/c1-2.crt: skipped, valid until 2026-07-29");
 
-        let foreign_message = "skipped, not issued to a process by this CA";
-        assert_eq!(lines[2], format!("tls/ca.crt: {foreign_message} (it is self-signed)"));
-        assert_eq!(lines[3..], [format!("tls/s3.crt: {foreign_message} (it was issued by another CA)")]);
-        assert!(fixture.read("tls/c1-1.key") == key && fixture.read("tls/s3.crt") == foreign_certificate);
+        let not_issued_message = "skipped, not issued to a process by this CA";
+        assert_eq!(lines[2], format!("tls/ca.crt: {not_issued_message} (it is self-signed)"));
+        assert_eq!(lines[3..], [format!("tls/s3.crt: {not_issued_message} (it was issued by another CA)")]);
+        assert!(fixture.read("tls/c1-1.key") == key && fixture.read("tls/s3.crt") == other_ca_certificate);
 
         let mode = fs::metadata(fixture.path("tls/c1-1.crt")).expect("a file").permissions().mode();
-        assert_eq!(mode & 0o777, 0o640, "its process must still be able to read it");
+        assert_eq!(mode & 0o777, 0o640, "the process that uses the certificate must still be able to read it");
         fixture.advance_days(89);
         fixture.open("c1-1").expect("the renewed certificate is valid for 90 days");
         fixture.advance_days(2);
@@ -349,7 +370,7 @@ mod tests {
         // The certificate and the key belong to different CAs.
         fs::copy(fixture.path("other/ca.key"), fixture.path("ca/ca.key")).expect("writable");
         let original_certificate = fixture.read("tls/c1-1.crt");
-        let output = fixture.renew("ca", "tls", true).expect_err("a wrong key");
+        let output = fixture.renew("ca", "tls", true).expect_err("the key does not belong to the CA certificate");
         assert!(output.contains("ca.key is not the key of"), "{output}");
         assert_eq!(fixture.read("tls/c1-1.crt"), original_certificate);
     }

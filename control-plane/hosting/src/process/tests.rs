@@ -1,13 +1,13 @@
 //! Tests of starting and stopping real processes.
 
 use super::{OperatorStopPolicy, ProcessManager, ProcessSpec, StartOutcome, StopMode};
-use crate::run_file::{ProcessInstance, ProcessRecord, ProcessRole};
+use crate::process_record::{ProcessInstance, ProcessRecord, ProcessRole};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use std::{collections::BTreeMap, fs};
 use tempfile::TempDir;
 
-fn sleep_process_spec(dir: &TempDir) -> (ProcessManager, ProcessSpec) {
+fn manager_and_sleep_spec(dir: &TempDir) -> (ProcessManager, ProcessSpec) {
     let spec = ProcessSpec {
         name: "c1-1".into(),
         role: ProcessRole::Cell,
@@ -29,22 +29,22 @@ fn temp_dir() -> TempDir {
 #[tokio::test]
 async fn process_is_started_once_and_found_again_by_later_caller() {
     let dir = temp_dir();
-    let (processes, spec) = sleep_process_spec(&dir);
+    let (processes, spec) = manager_and_sleep_spec(&dir);
     assert_eq!(processes.start(&spec, OperatorStopPolicy::Respect).expect("started"), StartOutcome::Started);
 
     let original = processes.get("c1-1").expect("recorded");
-    let reopened = ProcessManager::new(dir.path().join("run"));
-    assert_eq!(reopened.start(&spec, OperatorStopPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
-    assert_eq!(reopened.get("c1-1").expect("recorded"), original);
+    let second_manager = ProcessManager::new(dir.path().join("run"));
+    assert_eq!(second_manager.start(&spec, OperatorStopPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+    assert_eq!(second_manager.get("c1-1").expect("recorded"), original);
     assert!(original.is_alive());
-    reopened.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    second_manager.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
     assert!(!original.is_alive());
 }
 
 #[tokio::test]
 async fn process_without_recorded_pid_is_found_and_stopped() {
     let dir = temp_dir();
-    let (processes, spec) = sleep_process_spec(&dir);
+    let (processes, spec) = manager_and_sleep_spec(&dir);
     processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
 
     let original = processes.get("c1-1").expect("recorded");
@@ -64,17 +64,19 @@ async fn process_without_recorded_pid_is_found_and_stopped() {
 #[tokio::test]
 async fn process_stopped_by_operator_stays_stopped_until_started() {
     let dir = temp_dir();
-    let (processes, spec) = sleep_process_spec(&dir);
+    let (processes, spec) = manager_and_sleep_spec(&dir);
     processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
     processes.stop("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
     assert_eq!(
-        processes.start(&spec, OperatorStopPolicy::Respect).expect("a held process is not an error"),
-        StartOutcome::Held
+        processes
+            .start(&spec, OperatorStopPolicy::Respect)
+            .expect("a process that an operator stopped is not an error"),
+        StartOutcome::StoppedByOperator
     );
 
-    let run_file = processes.get("c1-1").expect("recorded");
-    assert!(run_file.is_stopped_by_operator && !run_file.is_alive());
-    assert_eq!(processes.force_start(run_file).expect("started"), StartOutcome::Started);
+    let record = processes.get("c1-1").expect("recorded");
+    assert!(record.is_stopped_by_operator && !record.is_alive());
+    assert_eq!(processes.force_start(record).expect("started"), StartOutcome::Started);
     assert!(!processes.get("c1-1").expect("recorded").is_stopped_by_operator);
     processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
@@ -82,23 +84,23 @@ async fn process_stopped_by_operator_stays_stopped_until_started() {
 #[tokio::test]
 async fn other_process_with_reused_pid_is_never_signalled() {
     let dir = temp_dir();
-    let (processes, spec) = sleep_process_spec(&dir);
+    let (processes, spec) = manager_and_sleep_spec(&dir);
     processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
 
-    let run_file = processes.get("c1-1").expect("recorded");
-    let instance = run_file.instance.clone().expect("the process is running");
+    let record = processes.get("c1-1").expect("recorded");
+    let instance = record.instance.clone().expect("the process is running");
     let stale_instance = ProcessInstance { start_ticks: instance.start_ticks - 1, ..instance };
-    processes.save(&ProcessRecord { instance: Some(stale_instance), ..run_file.clone() }).expect("written");
+    processes.save(&ProcessRecord { instance: Some(stale_instance), ..record.clone() }).expect("written");
     processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("nothing to do");
-    assert!(run_file.is_alive(), "a process with a different start time was killed");
-    processes.save(&run_file).expect("written");
+    assert!(record.is_alive(), "a process with a different start time was killed");
+    processes.save(&record).expect("written");
     processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
 async fn errors_name_missing_program_and_list_known_processes() {
     let dir = temp_dir();
-    let (processes, spec) = sleep_process_spec(&dir);
+    let (processes, spec) = manager_and_sleep_spec(&dir);
     let missing_program = ProcessSpec { argv: vec!["/nowhere/bulkhead-cell".into()], ..spec.clone() };
     let error = processes.start(&missing_program, OperatorStopPolicy::Respect).expect_err("absent").to_string();
     assert!(error.contains("c1-1 cannot be started (/nowhere/bulkhead-cell)"), "{error}");

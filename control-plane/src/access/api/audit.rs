@@ -9,7 +9,7 @@ use crate::{
         extract::QueryParams,
         names, periods,
     },
-    limits::AUDIT_ENTRIES_PER_RESPONSE,
+    limits::HISTORY_ENTRIES_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::AuditEntry;
@@ -31,7 +31,7 @@ pub struct AuditQuery {
     #[serde(rename = "who")]
     caller: Option<String>,
     #[serde(rename = "what")]
-    change_name: Option<String>,
+    action_text: Option<String>,
     account: Option<String>,
     from: Option<String>,
     to: Option<String>,
@@ -43,8 +43,8 @@ struct Filter {
     after: u64,
     before: u64,
     caller: Option<String>,
-    /// Text that the name of the change must contain, in lower case.
-    change_name: Option<String>,
+    /// Lower-case text that the entry's action name or its description must contain.
+    action_text: Option<String>,
     account: Option<AccountId>,
     from: Timestamp,
     to: Timestamp,
@@ -60,7 +60,7 @@ impl Filter {
             after: query.after,
             before: query.before.unwrap_or(u64::MAX),
             caller: query.caller,
-            change_name: query.change_name.map(|change_name| change_name.to_lowercase()),
+            action_text: query.action_text.map(|action_text| action_text.to_lowercase()),
             account: account.transpose()?,
             from: parse_time("from", query.from, 0).map_err(HttpError::bad_request)?,
             to: parse_time("to", query.to, u64::MAX).map_err(HttpError::bad_request)?,
@@ -79,10 +79,10 @@ impl Filter {
         };
 
         self.caller.as_ref().is_none_or(|caller| *caller == record.caller)
-            && self.change_name.as_ref().is_none_or(|change_name| {
+            && self.action_text.as_ref().is_none_or(|action_text| {
                 // Ignore spaces in the search text, because the CLI displays the action `InviteHost` as `invite host`.
-                action_name(record).to_lowercase().contains(&change_name.replace(' ', ""))
-                    || describe_change(record).contains(change_name)
+                action_name(record).to_lowercase().contains(&action_text.replace(' ', ""))
+                    || cli_command_or_description(record).contains(action_text)
             })
             && self.account.is_none_or(mentions_account)
             && (self.from..self.to).contains(&record.at)
@@ -93,7 +93,7 @@ pub async fn list(
     State(cx): State<Context>,
     QueryParams(query): QueryParams<AuditQuery>,
 ) -> ApiResult<Vec<AuditEntry>> {
-    let limit = query.limit.map_or(AUDIT_ENTRIES_PER_RESPONSE, |limit| limit.get().min(AUDIT_ENTRIES_PER_RESPONSE));
+    let limit = query.limit.map_or(HISTORY_ENTRIES_PER_RESPONSE, |limit| limit.get().min(HISTORY_ENTRIES_PER_RESPONSE));
     let search = if query.newest_first { search_newest_first } else { search_oldest_first };
     let filter = Filter::from_query(query, &cx)?;
     let view = cx.directory.linearizable_view().await?;
@@ -104,7 +104,7 @@ pub async fn list(
         sequence,
         at: record.at,
         action: action_name(&record),
-        command: describe_change(&record),
+        command: cli_command_or_description(&record),
         author: record.caller,
         target: record.target,
         before: record.before,
@@ -123,7 +123,7 @@ fn search_oldest_first(
     let mut entries = Vec::new();
     let mut after = filter.after;
     while entries.len() < limit {
-        let mut page = read::audit_entries(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
+        let mut page = read::audit_entries(view, after, HISTORY_ENTRIES_PER_RESPONSE)?;
         page.retain(|(sequence, _)| *sequence < filter.before);
         let Some((last_sequence, _)) = page.last() else { break };
         after = *last_sequence;
@@ -140,10 +140,10 @@ fn search_newest_first(
     limit: usize,
 ) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
     let mut entries = Vec::new();
-    let mut last_sequence = directory::read::counters(view)?.last_audit.min(filter.before.saturating_sub(1));
+    let mut last_sequence = directory::read::counters(view)?.last_audit_entry_id.min(filter.before.saturating_sub(1));
     while entries.len() < limit {
-        let after = last_sequence.saturating_sub(AUDIT_ENTRIES_PER_RESPONSE as u64).max(filter.after);
-        let mut page = read::audit_entries(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
+        let after = last_sequence.saturating_sub(HISTORY_ENTRIES_PER_RESPONSE as u64).max(filter.after);
+        let mut page = read::audit_entries(view, after, HISTORY_ENTRIES_PER_RESPONSE)?;
         page.retain(|(sequence, _)| *sequence <= last_sequence);
         if page.is_empty() {
             break;
@@ -155,9 +155,9 @@ fn search_newest_first(
     Ok(entries)
 }
 
-/// Returns the name of a change, which is normally the name of its directory command. `MoveAccount` covers three
-/// different changes, so it is named after the account's new state. The name is derived on read so that this also
-/// applies to existing entries.
+/// Returns the name of a change, which is normally the stored name of its directory command. The stored name
+/// "MoveAccount" covers three different changes of an account's state, so such a change is named after the new state.
+/// The name is derived on read so that this also applies to existing entries.
 fn action_name(entry: &AuditRecord) -> String {
     if entry.action != "MoveAccount" {
         return entry.action.clone();
@@ -174,10 +174,10 @@ fn action_name(entry: &AuditRecord) -> String {
     name.to_owned()
 }
 
-/// Returns the `bulkhead` command that makes a change, or a short description of an action of the control plane.
-fn describe_change(entry: &AuditRecord) -> String {
-    let new_record_contains =
-        |text| entry.after.as_deref().is_some_and(|new_record_contains| new_record_contains.contains(text));
+/// Returns the `bulkhead` subcommand that makes a change. For a change that the control plane makes by itself, returns
+/// a short description.
+fn cli_command_or_description(entry: &AuditRecord) -> String {
+    let new_record_contains = |text| entry.after.as_deref().is_some_and(|new_record| new_record.contains(text));
     let is_by_operator = entry.caller != directory::caller::INTERNAL_CALLER;
     let name = action_name(entry);
     let description = match name.as_str() {

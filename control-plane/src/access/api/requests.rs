@@ -63,8 +63,8 @@ pub async fn find(
         }
     }
 
-    let searched_from = request.from.max(results.next_page_before);
-    for (id, record) in stopped_cells.iter().filter(|(_, record)| searched_from <= Some(record.state_entered_at)) {
+    let search_start = request.from.max(results.next_page_before);
+    for (id, record) in stopped_cells.iter().filter(|(_, record)| search_start <= Some(record.state_entered_at)) {
         let state = cell::state_name(&record.state);
         let since = cell::format_time(record.state_entered_at);
         results.gap_reasons.push(format!("cell {id} was not searched: it has been {state} since {since}"));
@@ -73,7 +73,7 @@ pub async fn find(
     for (_, operation) in read::recent_operations(&cx.directory.local_view(), OPERATIONS_KEPT as usize)? {
         let finished_at = operation.steps.last().map_or(operation.started_at, |step| step.at);
         if operation.kind == OperationKind::ReplaceNode
-            && searched_from <= Some(finished_at)
+            && search_start <= Some(finished_at)
             && running_cells.iter().any(|(id, _)| id.as_str() == operation.target)
         {
             results.gap_reasons.push(format!(
@@ -93,10 +93,10 @@ pub async fn find(
 fn cells_to_search(view: &dyn StateReader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
     let record = account.map(|account| read::account(view, account)).transpose()?.flatten();
     let only_cell = record.filter(|record| record.epoch == Epoch(1)).map(|record| record.cell);
-    let has_served =
+    let may_have_served_requests =
         |record: &Cell| !cell::is_being_stamped(&record.state) && !matches!(record.state, CellState::Failed { .. });
     let is_relevant = |(id, record): &(CellId, Cell)| {
-        only_cell.as_ref().map_or_else(|| has_served(record), |only_cell| only_cell == id)
+        only_cell.as_ref().map_or_else(|| may_have_served_requests(record), |only_cell| only_cell == id)
     };
     Ok(read::cells(view)?.into_iter().filter(is_relevant).collect())
 }

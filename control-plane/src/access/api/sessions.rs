@@ -41,8 +41,8 @@ pub async fn create(
         Some(id_token) => authenticator.tokens.sessions.issue_for_id_token(&id_token, deadline).await?,
     };
 
-    // Sessions require format 12, because control plane nodes of an older build would reject them.
-    if !cx.directory.supports_format(V12).await {
+    // Sessions require directory format 12, because control plane nodes of an older build would reject them.
+    if !cx.directory.wait_until_format_supported(V12).await {
         return Err(HttpError::unavailable("sessions are not available until all control plane nodes are upgraded"));
     }
 
@@ -55,7 +55,7 @@ pub async fn sign_out(State(cx): State<Context>, headers: HeaderMap) -> Result<S
     if !token.starts_with(sessions::TOKEN_PREFIX) {
         return Err(HttpError::bad_request("this token is not a session; use `bulkhead token revoke`"));
     }
-    revoke(&cx, sessions::session_revocation(token), REVOKED_SESSIONS_MAX / 2).await
+    revoke(&cx, sessions::restriction_revoking_session(token), REVOKED_SESSIONS_MAX / 2).await
 }
 
 /// Revokes the session or sessions that `restriction` identifies. Fails if `max_revoked` sessions are already revoked.
@@ -64,7 +64,7 @@ pub(super) async fn revoke(
     restriction: Restriction,
     max_revoked: usize,
 ) -> Result<StatusCode, HttpError> {
-    if !cx.directory.supports_format(V13).await {
+    if !cx.directory.wait_until_format_supported(V13).await {
         return Err(HttpError::unavailable("sessions cannot be revoked until the upgrade is finished"));
     }
     let now = cx.env.clock.wall_time();
@@ -74,7 +74,7 @@ pub(super) async fn revoke(
 
     let mut restrictions = Restrictions::default();
     restrictions.impose(restriction, now);
-    cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+    cx.directory.propose(MergeRestrictions { account: None, restrictions, must_send_to_cell: false }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

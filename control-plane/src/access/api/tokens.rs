@@ -43,7 +43,7 @@ pub async fn create(
     Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: request.role, token })))
 }
 
-/// The admin token in this node's configuration.
+/// The admin token that is set in this node's configuration instead of being created through the API.
 #[derive(Clone)]
 pub struct InitialToken {
     pub digest: String,
@@ -57,14 +57,18 @@ pub async fn list(
     let tokens = read::tokens(&view)?.into_iter().map(|(name, record)| TokenInfo {
         name,
         role: record.role,
-        created_at: record.created,
+        created_at: record.created_at,
     });
 
     let created_at = read::fleet(&view)?.map(|fleet| fleet.since).unwrap_or_default();
-    let is_valid = !read::is_admin_token_revoked(&view, &initial_token.digest)?;
+    let is_initial_token_valid = !read::is_token_revoked(&view, &initial_token.digest)?;
     Ok(Json(
         tokens
-            .chain(is_valid.then(|| TokenInfo { name: INITIAL_TOKEN_NAME.into(), role: Role::Admin, created_at }))
+            .chain(is_initial_token_valid.then(|| TokenInfo {
+                name: INITIAL_TOKEN_NAME.into(),
+                role: Role::Admin,
+                created_at,
+            }))
             .collect(),
     ))
 }
@@ -75,7 +79,7 @@ pub async fn revoke(
     Path(name): Path<String>,
 ) -> Result<StatusCode, HttpError> {
     if name.starts_with(SSO_CALLER_PREFIX) {
-        return super::sessions::revoke(&cx, Restriction::Operator(name), REVOKED_SESSIONS_MAX).await;
+        return super::sessions::revoke(&cx, Restriction::AllOperatorSessions(name), REVOKED_SESSIONS_MAX).await;
     }
 
     let command = match name.as_str() {
@@ -85,7 +89,7 @@ pub async fn revoke(
                  `bulkhead token create --name NAME --role admin`, then use it to revoke this one",
             ));
         }
-        INITIAL_TOKEN_NAME => Command::RevokeFirstToken { digest: initial_token.digest },
+        INITIAL_TOKEN_NAME => Command::RevokeInitialToken { digest: initial_token.digest },
         _ => Command::RevokeToken { name },
     };
 

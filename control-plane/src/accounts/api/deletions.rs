@@ -26,8 +26,8 @@ pub struct PurgeQuery {
     immediate: bool,
 }
 
-/// Deletes an account with its data. If `restore_days` is above 0, the account can be undeleted for that many days,
-/// after which the purge controller deletes the data.
+/// Deletes an account with its data. If `cx.undelete_window_days` is above 0, the account can be undeleted for that
+/// many days, after which the purge controller deletes the data.
 ///
 /// The request is rejected while object lock protects any of the account's data, because the purge could not finish and
 /// the owner would lose access to the data.
@@ -41,20 +41,20 @@ pub async fn purge(
     let record = read::account(&view, id)?.ok_or_else(|| plan::not_found_error(&view, id))?;
     drop(view);
 
-    let days = if immediate { 0 } else { cx.undelete_window_days };
-    let new_state = if days == 0 { AccountState::Purging } else { AccountState::Deleted };
+    let undelete_window_days = if immediate { 0 } else { cx.undelete_window_days };
+    let new_state = if undelete_window_days == 0 { AccountState::Purging } else { AccountState::Deleted };
     if account::is_valid_transition(record.state, new_state) {
         locks::check_no_object_locks(&cx, &record.cell, id).await?;
     }
 
-    if days == 0 {
-        let outcome = cx.directory.propose(Command::MoveAccount { account: id, to: new_state }).await?;
+    if undelete_window_days == 0 {
+        let outcome = cx.directory.propose(Command::SetAccountState { account: id, to: new_state }).await?;
         return operations::api::accepted_response(&cx, outcome).await;
     }
 
-    let command = Command::SoftDeleteAccount { account: id, keep_seconds: days * DAY_SECONDS };
+    let command = Command::SoftDeleteAccount { account: id, retention_seconds: undelete_window_days * DAY_SECONDS };
     let outcome = cx.directory.propose(command).await?;
-    super::push_account_now(&cx, id).await?;
+    super::send_account_to_cell(&cx, id).await?;
     operations::api::accepted_response(&cx, outcome).await
 }
 
@@ -83,116 +83,133 @@ mod tests {
     const DAY: Duration = Duration::from_secs(DAY_SECONDS);
 
     /// Starts a test control plane in which deleted accounts can be undeleted for a week, and creates an account in it.
-    async fn world_with_account() -> (ControlPlaneFixture, AccountId) {
-        let mut world = ControlPlaneFixture::start().await;
-        world.allow_undelete_for_a_week();
+    async fn fixture_with_account() -> (ControlPlaneFixture, AccountId) {
+        let mut fixture = ControlPlaneFixture::start().await;
+        fixture.allow_undelete_for_a_week();
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let account = response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
-        (world, account)
+        (fixture, account)
     }
 
-    async fn post(world: &ControlPlaneFixture, account: AccountId, action: &str) -> (StatusCode, Value) {
-        world.call_api(Method::POST, &format!("/v1/accounts/{account}/{action}"), None).await
+    async fn post_account_action(
+        fixture: &ControlPlaneFixture,
+        account: AccountId,
+        action: &str,
+    ) -> (StatusCode, Value) {
+        fixture.call_api(Method::POST, &format!("/v1/accounts/{account}/{action}"), None).await
     }
 
-    async fn account_state(world: &ControlPlaneFixture, account: AccountId) -> Value {
-        world.call_api(Method::GET, &format!("/v1/accounts/{account}"), None).await.1["state"].clone()
+    async fn account_state(fixture: &ControlPlaneFixture, account: AccountId) -> Value {
+        fixture.call_api(Method::GET, &format!("/v1/accounts/{account}"), None).await.1["state"].clone()
     }
 
     /// Returns the settings that were last sent to the cell.
-    fn last_sent_settings(world: &ControlPlaneFixture, account: AccountId) -> PutSettings {
-        world.fake_cell.lock().settings.get(&account).cloned().expect("the cell received the settings")
+    fn last_sent_settings(fixture: &ControlPlaneFixture, account: AccountId) -> PutSettings {
+        fixture.fake_cell.lock().settings.get(&account).cloned().expect("the cell received the settings")
     }
 
-    /// Runs one pass of the purger, as on a control plane that has just started.
-    async fn purge_pass(world: &ControlPlaneFixture) {
-        let directory = world.cx.directory.clone();
-        let cells = world.cx.cell_admin.clone();
-        crate::context::rounds::run_once(&mut Purger::new(directory, cells, world.cx.env.clone()))
+    /// Runs one pass of the purge controller, as on a control plane that has just started.
+    async fn run_purge_controller(fixture: &ControlPlaneFixture) {
+        let directory = fixture.cx.directory.clone();
+        let cell_admin = fixture.cx.cell_admin.clone();
+        crate::context::rounds::run_once(&mut Purger::new(directory, cell_admin, fixture.cx.env.clone()))
             .await
             .expect("readable");
     }
 
     #[tokio::test]
     async fn soft_deleted_account_is_suspended_and_undelete_restores_state() {
-        let (world, account) = world_with_account().await;
-        for (change, previous_state) in [("resume", "active"), ("suspend", "suspended")] {
-            post(&world, account, change).await;
-            let (status, operation) = post(&world, account, "purge").await;
+        let (fixture, account) = fixture_with_account().await;
+        for (action, previous_state) in [("resume", "active"), ("suspend", "suspended")] {
+            post_account_action(&fixture, account, action).await;
+            let (status, operation) = post_account_action(&fixture, account, "purge").await;
             assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("succeeded")), "{operation}");
-            assert!(last_sent_settings(&world, account).suspended, "the cell must suspend a deleted account");
+            assert!(last_sent_settings(&fixture, account).suspended, "the cell must suspend a deleted account");
 
-            let (_, accounts) = world.call_api(Method::GET, "/v1/accounts", None).await;
-            let restorable_until = world.cx.env.clock.wall_time().plus(7 * DAY);
+            let (_, accounts) = fixture.call_api(Method::GET, "/v1/accounts", None).await;
+            let undelete_deadline = fixture.cx.env.clock.wall_time().plus(7 * DAY);
             assert_eq!(
                 (&accounts[0]["state"], &accounts[0]["restorable_until"]),
-                (&json!("deleted"), &json!(restorable_until))
+                (&json!("deleted"), &json!(undelete_deadline))
             );
 
-            assert_eq!(post(&world, account, "purge").await.0, StatusCode::ACCEPTED, "the deletion must be idempotent");
-            let (status, restored) = post(&world, account, "restore").await;
-            assert_eq!((status, &restored["state"]), (StatusCode::OK, &json!(previous_state)), "{restored}");
-            assert_eq!(restored.get("restorable_until"), None);
-            assert_eq!(last_sent_settings(&world, account).suspended, previous_state == "suspended");
+            assert_eq!(
+                post_account_action(&fixture, account, "purge").await.0,
+                StatusCode::ACCEPTED,
+                "the deletion must be idempotent"
+            );
+            let (status, undeleted_account) = post_account_action(&fixture, account, "restore").await;
+            assert_eq!(
+                (status, &undeleted_account["state"]),
+                (StatusCode::OK, &json!(previous_state)),
+                "{undeleted_account}"
+            );
+            assert_eq!(undeleted_account.get("restorable_until"), None);
+            assert_eq!(last_sent_settings(&fixture, account).suspended, previous_state == "suspended");
         }
 
         assert_eq!(
-            post(&world, account, "restore").await.0,
+            post_account_action(&fixture, account, "restore").await.0,
             StatusCode::CONFLICT,
             "an account that is not deleted cannot be undeleted"
         );
     }
 
     #[tokio::test]
-    async fn deleted_account_is_purged_after_retention_if_it_has_no_locks() {
-        let (world, account) = world_with_account().await;
-        post(&world, account, "purge").await;
-        world.advance_clock(7 * DAY - Duration::from_secs(1));
-        purge_pass(&world).await;
-        assert_eq!(account_state(&world, account).await, "deleted");
-        world.advance_clock(Duration::from_secs(1));
+    async fn deleted_account_is_purged_after_undelete_window_if_it_has_no_locks() {
+        let (fixture, account) = fixture_with_account().await;
+        post_account_action(&fixture, account, "purge").await;
+        fixture.advance_clock(7 * DAY - Duration::from_secs(1));
+        run_purge_controller(&fixture).await;
+        assert_eq!(account_state(&fixture, account).await, "deleted");
+        fixture.advance_clock(Duration::from_secs(1));
 
         // Simulate an object that was locked just before the cell suspended the account.
-        world.fake_cell.lock().locks.legal_holds = 1;
-        purge_pass(&world).await;
+        fixture.fake_cell.lock().locks.legal_holds = 1;
+        run_purge_controller(&fixture).await;
         assert_eq!(
-            account_state(&world, account).await,
+            account_state(&fixture, account).await,
             "deleted",
-            "a purge would keep the owner from removing the legal hold"
+            "the purge must not start, because the owner could then not remove the legal hold"
         );
 
-        world.fake_cell.lock().locks.legal_holds = 0;
-        purge_pass(&world).await;
-        assert_eq!(account_state(&world, account).await, "purging");
+        fixture.fake_cell.lock().locks.legal_holds = 0;
+        run_purge_controller(&fixture).await;
+        assert_eq!(account_state(&fixture, account).await, "purging");
 
-        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&world, account);
+        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
         assert_eq!((suspended, purging, disabled_keys.len()), (false, true, 1));
-        assert_eq!(post(&world, account, "restore").await.0, StatusCode::CONFLICT);
+        assert_eq!(post_account_action(&fixture, account, "restore").await.0, StatusCode::CONFLICT);
     }
 
     #[tokio::test]
     async fn cell_purges_account_without_an_access_key() {
-        let (world, account) = world_with_account().await;
+        let (fixture, account) = fixture_with_account().await;
         let purge_progress = |deleted, buckets, locked| {
-            Some(AccountPurgeStatus { deleted, remaining_buckets: buckets, locked, last_bucket: None })
+            Some(AccountPurgeStatus {
+                deleted_versions: deleted,
+                remaining_buckets: buckets,
+                locked_versions: locked,
+                last_bucket: None,
+            })
         };
-        world.fake_cell.lock().purge = purge_progress(5, 1, 0);
+        fixture.fake_cell.lock().purge_status = purge_progress(5, 1, 0);
 
-        let (_, operation) = post(&world, account, "purge?now=true").await;
+        let (_, operation) = post_account_action(&fixture, account, "purge?now=true").await;
         for _ in 0..2 {
             // The first pass only sends the suspension to the cell. The second pass starts the purge.
-            purge_pass(&world).await;
-            assert_eq!(account_state(&world, account).await, "purging");
+            run_purge_controller(&fixture).await;
+            assert_eq!(account_state(&fixture, account).await, "purging");
         }
 
-        world.fake_cell.lock().purge = purge_progress(6, 0, 0);
-        purge_pass(&world).await;
-        assert_eq!(account_state(&world, account).await, Value::Null, "the account must be deleted");
-        assert!(!world.fake_cell.lock().keys.contains_key(&AccessKeyId::for_purge(account)));
+        fixture.fake_cell.lock().purge_status = purge_progress(6, 0, 0);
+        run_purge_controller(&fixture).await;
+        assert_eq!(account_state(&fixture, account).await, Value::Null, "the account must be deleted");
+        assert!(!fixture.fake_cell.lock().keys.contains_key(&AccessKeyId::for_purge(account)));
 
         let path = format!("/v1/operations/{}", operation["id"]);
-        let (_, operation_details) = world.call_api(Method::GET, &path, None).await;
+        let (_, operation_details) = fixture.call_api(Method::GET, &path, None).await;
         assert!(
             operation_details.to_string().contains("deleted 5 object versions; 1 bucket remaining"),
             "{operation_details}"
@@ -201,40 +218,44 @@ mod tests {
 
     #[tokio::test]
     async fn purge_waits_for_retention_but_fails_on_legal_hold() {
-        let (world, account) = world_with_account().await;
-        world.fake_cell.lock().purge =
-            Some(AccountPurgeStatus { deleted: 5, remaining_buckets: 1, locked: 1, last_bucket: None });
-        let (_, operation) = post(&world, account, "purge?now=true").await;
+        let (fixture, account) = fixture_with_account().await;
+        fixture.fake_cell.lock().purge_status = Some(AccountPurgeStatus {
+            deleted_versions: 5,
+            remaining_buckets: 1,
+            locked_versions: 1,
+            last_bucket: None,
+        });
+        let (_, operation) = post_account_action(&fixture, account, "purge?now=true").await;
         for _ in 0..2 {
-            purge_pass(&world).await;
-            assert_eq!(account_state(&world, account).await, "purging");
+            run_purge_controller(&fixture).await;
+            assert_eq!(account_state(&fixture, account).await, "purging");
         }
 
-        world.fake_cell.lock().locks.legal_holds = 1;
-        purge_pass(&world).await;
-        assert_eq!(account_state(&world, account).await, "suspended");
+        fixture.fake_cell.lock().locks.legal_holds = 1;
+        run_purge_controller(&fixture).await;
+        assert_eq!(account_state(&fixture, account).await, "suspended");
 
         let (_, operation_details) =
-            world.call_api(Method::GET, &format!("/v1/operations/{}", operation["id"]), None).await;
+            fixture.call_api(Method::GET, &format!("/v1/operations/{}", operation["id"]), None).await;
         assert!(operation_details.to_string().contains("legal hold"), "{operation_details}");
 
-        post(&world, account, "resume").await;
-        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&world, account);
+        post_account_action(&fixture, account, "resume").await;
+        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
         assert_eq!((suspended, purging, disabled_keys.len()), (false, false, 0));
     }
 
     #[tokio::test]
-    async fn immediate_purge_skips_retention_and_supports_older_cells() {
-        let (world, account) = world_with_account().await;
-        world.fake_cell.lock().is_old_build = true;
-        post(&world, account, "purge").await;
+    async fn immediate_purge_skips_undelete_window_and_supports_older_cells() {
+        let (fixture, account) = fixture_with_account().await;
+        fixture.fake_cell.lock().is_old_build = true;
+        post_account_action(&fixture, account, "purge").await;
 
-        let (status, operation) = post(&world, account, "purge?now=true").await;
+        let (status, operation) = post_account_action(&fixture, account, "purge?now=true").await;
         assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("running")), "{operation}");
-        purge_pass(&world).await;
+        run_purge_controller(&fixture).await;
 
-        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&world, account);
+        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
         assert_eq!((suspended, purging, disabled_keys.len()), (false, false, 1));
-        assert_eq!(post(&world, account, "purge?soon=true").await.0, StatusCode::BAD_REQUEST);
+        assert_eq!(post_account_action(&fixture, account, "purge?soon=true").await.0, StatusCode::BAD_REQUEST);
     }
 }

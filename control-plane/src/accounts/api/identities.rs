@@ -26,7 +26,7 @@ use bulkhead_model::{
     AccountId, CellId,
     api::{
         cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserChange, UserChangeResult, UserKey},
-        error::UNKNOWN,
+        error::UNKNOWN_ERROR_CODE,
     },
 };
 use http::StatusCode;
@@ -37,12 +37,12 @@ pub async fn explain_access(
     JsonBody(request): JsonBody<ExplainAccess>,
 ) -> ApiResult<AccessExplanation> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin.explain_access(&cell, account, &request).await.map(Json).map_err(to_failure)
+    cx.cell_admin.explain_access(&cell, account, &request).await.map(Json).map_err(cell_error_to_http)
 }
 
 pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<Vec<User>> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin.users(&cell, account).await.map(Json).map_err(to_failure)
+    cx.cell_admin.users(&cell, account).await.map(Json).map_err(cell_error_to_http)
 }
 
 pub async fn create_user(
@@ -98,10 +98,10 @@ pub async fn delete_key(
 /// Sends a change of an account's users to its cell, and records the change in the audit log.
 async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> Result<UserChangeResult, HttpError> {
     let (account, cell) = resolve_account_cell(cx, account).await?;
-    let result = cx.cell_admin.change_users(&cell, account, change.clone()).await.map_err(to_failure)?;
+    let result = cx.cell_admin.change_users(&cell, account, change.clone()).await.map_err(cell_error_to_http)?;
     tracing::info!(%account, who = caller::current_name(), ?change, "users changed");
 
-    let (change_name, user) = match change {
+    let (action, user) = match change {
         UserChange::CreateUser { user } => ("CreateUser", user),
         UserChange::DeleteUser { user } => ("DeleteUser", user),
         UserChange::CreateKey { user, .. } => ("CreateUserKey", user),
@@ -109,12 +109,12 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
     };
 
     let mut target = format!("user {user} of account {account}");
-    // Record the key's id. If the control plane is later recovered and finds that the caller's token had been revoked,
-    // it uses this entry to disable the key.
+    // Include the key's id. If the directory is later recovered and the caller's token turns out to have been revoked,
+    // the recovery uses this audit entry to disable the key.
     if let UserChangeResult::Key(key) = &result {
         target = format!("key {} of {target}", key.access_key_id);
     }
-    record_audit_entry(cx, change_name, target).await;
+    record_audit_entry(cx, action, target).await;
 
     if matches!(result, UserChangeResult::Deleted) {
         restrictions::synchronize(&cx.directory, &cx.cell_admin, account, &cell).await.map_err(|error| {
@@ -130,12 +130,12 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
 
 /// Adds an audit log entry for a change that a cell has made. A failure is only logged, because returning an error
 /// could discard the only copy of a new secret.
-pub async fn record_audit_entry(cx: &Context, change_name: &str, target: String) {
+pub async fn record_audit_entry(cx: &Context, action: &str, target: String) {
     if cx.directory.raft_replica().format_version() >= format::V8
         && let Err(error) =
-            cx.directory.propose(Command::NoteChange { action: change_name.into(), target: target.clone() }).await
+            cx.directory.propose(Command::RecordAuditEntry { action: action.into(), target: target.clone() }).await
     {
-        tracing::error!(what = change_name, target, %error, "this change may be missing from the audit log");
+        tracing::error!(what = action, target, %error, "this change may be missing from the audit log");
     }
 }
 
@@ -150,12 +150,12 @@ pub async fn resolve_account_cell(cx: &Context, account: &str) -> Result<(Accoun
     Ok((account, record.ok_or(Rejection::NoSuchAccount(account))?.cell))
 }
 
-/// Converts a cell error to an API failure. A rejection keeps the cell's message, because it concerns the caller's
+/// Converts a cell error to an HTTP error. A rejection keeps the cell's message, because it concerns the caller's
 /// request.
-pub fn to_failure(error: CellError) -> HttpError {
+pub fn cell_error_to_http(error: CellError) -> HttpError {
     match error {
         // A node that does not support the call responds without an error code.
-        CellError::Rejected { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => {
+        CellError::Rejected { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN_ERROR_CODE => {
             HttpError::conflict(format!(
                 "cell {cell} runs a build that does not support this request; upgrade the cell first"
             ))
@@ -185,16 +185,16 @@ mod tests {
     use http::Method;
     use serde_json::json;
 
-    async fn create_account_path(world: &ControlPlaneFixture) -> String {
+    async fn create_account_and_get_path(fixture: &ControlPlaneFixture) -> String {
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"))
     }
 
     #[tokio::test]
     async fn user_changes_reach_the_cell_and_secret_is_returned_only_once() {
-        let world = ControlPlaneFixture::start().await;
-        let users_path = format!("{}/users", create_account_path(&world).await);
+        let fixture = ControlPlaneFixture::start().await;
+        let users_path = format!("{}/users", create_account_and_get_path(&fixture).await);
         let user = User {
             name: "a@b".into(),
             arn: "arn".into(),
@@ -239,7 +239,7 @@ mod tests {
             ),
             (Method::DELETE, &user_path, UserChangeResult::Deleted, 204, UserChange::DeleteUser { user: name() }),
         ] {
-            world.fake_cell.lock().change_users_response = Some(response);
+            fixture.fake_cell.lock().change_users_response = Some(response);
             let headers = [("idempotency-key", path.as_str())];
             let send = async || {
                 let body = match path {
@@ -247,13 +247,13 @@ mod tests {
                     path if *path == keys_path => Some(json!({ "valid_seconds": 60 })),
                     _ => None,
                 };
-                world.call_api_with_headers(ADMIN_TOKEN, &headers, method.clone(), path, body).await
+                fixture.call_api_with_headers(ADMIN_TOKEN, &headers, method.clone(), path, body).await
             };
 
             let (actual_status, body) = send().await;
             assert_eq!(actual_status.as_u16(), status, "{path}: {body}");
             let last_request =
-                world.fake_cell.lock().change_users_requests.pop().expect("the cell received the request");
+                fixture.fake_cell.lock().change_users_requests.pop().expect("the cell received the request");
             assert_eq!(last_request.change, change);
             if *path == keys_path {
                 assert_eq!(body["secret_access_key"], "s3cret");
@@ -261,13 +261,16 @@ mod tests {
             }
         }
 
-        world.fake_cell.lock().users = vec![user.clone()];
-        let (_, listing) = world.call_api(Method::GET, &users_path, None).await;
+        fixture.fake_cell.lock().users = vec![user.clone()];
+        let (_, listing) = fixture.call_api(Method::GET, &users_path, None).await;
         assert_eq!(serde_json::from_value::<Vec<User>>(listing).ok(), Some(vec![user.clone()]));
 
-        let (_, listing) = world.call_api(Method::GET, &keys_path, None).await;
+        let (_, listing) = fixture.call_api(Method::GET, &keys_path, None).await;
         assert_eq!(serde_json::from_value::<Vec<UserKey>>(listing).ok(), Some(user.keys));
-        assert_eq!(world.call_api(Method::GET, &format!("{users_path}/eve/keys"), None).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(
+            fixture.call_api(Method::GET, &format!("{users_path}/eve/keys"), None).await.0,
+            StatusCode::NOT_FOUND
+        );
     }
 
     fn key() -> AccessKeyId {
@@ -276,8 +279,8 @@ mod tests {
 
     #[tokio::test]
     async fn explain_access_reaches_the_cell_and_forwards_its_errors() {
-        let world = ControlPlaneFixture::start().await;
-        let path = format!("{}/access", create_account_path(&world).await);
+        let fixture = ControlPlaneFixture::start().await;
+        let path = format!("{}/access", create_account_and_get_path(&fixture).await);
         let request = ExplainAccess {
             requester: Requester::User("bob".into()),
             action: "s3:GetObject".into(),
@@ -285,12 +288,12 @@ mod tests {
             condition_values: [("aws:SourceIp".to_owned(), vec!["192.0.2.1".to_owned()])].into(),
         };
 
-        let token = Some(json!({ "name": "viewer", "role": "read-only" }));
-        let (_, response) = world.call_api(Method::POST, "/v1/tokens", token).await;
+        let create_token_body = Some(json!({ "name": "viewer", "role": "read-only" }));
+        let (_, response) = fixture.call_api(Method::POST, "/v1/tokens", create_token_body).await;
         let token = response["token"].as_str().expect("a token");
         let send = async || {
             let body = serde_json::to_value(&request).expect("plain values");
-            world.call_api_as(Some(token), Method::POST, &path, Some(body)).await
+            fixture.call_api_as(Some(token), Method::POST, &path, Some(body)).await
         };
 
         let explanation = AccessExplanation {
@@ -300,24 +303,24 @@ mod tests {
             missing_condition_keys: Vec::new(),
         };
 
-        world.fake_cell.lock().access = Some(Ok(explanation.clone()));
+        fixture.fake_cell.lock().explain_access_response = Some(Ok(explanation.clone()));
         let (status, body) = send().await;
         assert_eq!((status, serde_json::from_value(body).ok()), (StatusCode::OK, Some(explanation)));
-        assert_eq!(world.fake_cell.lock().access_queries, std::slice::from_ref(&request));
-        for (rejection, expected, expected_message) in [
+        assert_eq!(fixture.fake_cell.lock().explain_access_requests, std::slice::from_ref(&request));
+        for (rejection, expected_status, expected_message) in [
             (Some((StatusCode::NOT_FOUND, "no user bob")), StatusCode::NOT_FOUND, "no user bob"),
             (Some((StatusCode::BAD_REQUEST, "no such key")), StatusCode::BAD_REQUEST, "no such key"),
             (None, StatusCode::CONFLICT, "upgrade the cell"),
         ] {
-            world.fake_cell.lock().access =
+            fixture.fake_cell.lock().explain_access_response =
                 rejection.map(|(status, reason)| Err((status, ApiError::new("refused", reason))));
             let (status, body) = send().await;
-            assert_eq!(status, expected, "{body}");
+            assert_eq!(status, expected_status, "{body}");
             assert!(body["message"].as_str().is_some_and(|reason| reason.contains(expected_message)), "{body}");
         }
 
         let request = serde_json::to_value(&request).expect("plain values");
-        let (status, body) = world.call_api(Method::POST, "/v1/accounts/999999999999/access", Some(request)).await;
+        let (status, body) = fixture.call_api(Method::POST, "/v1/accounts/999999999999/access", Some(request)).await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{body}");
     }
 }

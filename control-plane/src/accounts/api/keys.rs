@@ -22,7 +22,7 @@ use axum::{
 use bulkhead_api::{AccessKeyInfo, CreatedKey, KeyOwner};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::cell::{NewKey, PutKey},
+    api::cell::{NewKey, PlaintextSecretKey},
 };
 use http::StatusCode;
 
@@ -48,10 +48,12 @@ pub async fn rotate(
 
     let mut created_key = create_key(&cx, account).await?;
     // The response must carry the new secret even if disabling the old key fails.
-    if let Err(error) = cx.directory.propose(Command::SwitchKey { account, key: key.clone(), disabled: true }).await {
+    if let Err(error) =
+        cx.directory.propose(Command::SetKeyDisabled { account, key: key.clone(), disabled: true }).await
+    {
         created_key.old_key_error =
             Some(format!("{key} may still be enabled: {error}. Run `bulkhead key disable {account} {key}`"));
-    } else if super::push_account_now(&cx, account).await.is_err() {
+    } else if super::send_account_to_cell(&cx, account).await.is_err() {
         created_key.old_key_error = Some(format!("{key} remains valid until its cell is reachable and disables it"));
     }
 
@@ -98,8 +100,8 @@ async fn set_disabled(
 ) -> ApiResult<Vec<AccessKeyInfo>> {
     let account: AccountId = extract::parse_id(&account_id)?;
     let key: AccessKeyId = extract::parse_id(&key)?;
-    cx.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
-    super::push_account_now(&cx, account).await?;
+    cx.directory.propose(Command::SetKeyDisabled { account, key, disabled }).await?;
+    super::send_account_to_cell(&cx, account).await?;
     list(State(cx), PathId(account)).await
 }
 
@@ -108,7 +110,7 @@ async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, Http
     let secret = secrets::generate_secret(&cx.env.rng);
     cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
 
-    let new_key = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
+    let new_key = NewKey { id: key.clone(), secret: PlaintextSecretKey { secret_access_key: secret.clone() } };
     if let Err(error) = deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(new_key)).await {
         let message = format!("{error}; the incomplete key will be removed within two minutes, so create another key");
         return Err(HttpError::outcome_unknown(message));
@@ -126,7 +128,7 @@ pub async fn list(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> A
     for access_key_id in account.keys {
         let record = read::access_key(&view, &access_key_id)?;
         if let Some(record) = record.filter(|record| record.state == KeyState::Active) {
-            let created_at = record.created;
+            let created_at = record.created_at;
             let disabled = record.disabled;
             keys.push(AccessKeyInfo { access_key_id, account_id: id, created_at, disabled });
         }

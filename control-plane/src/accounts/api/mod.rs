@@ -36,7 +36,7 @@ use bulkhead_api::{Account, CreateAccount, CreatedAccount, PlacementExplanation}
 use bulkhead_model::{
     AccountId, AccountLimits,
     api::{
-        cell::{NewKey, PutKey},
+        cell::{NewKey, PlaintextSecretKey},
         control_plane::{AccountState, Quota},
     },
 };
@@ -47,10 +47,10 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CREATE, create)
         .add(endpoints::LIST, listing::list)
-        .add(endpoints::PRINCIPAL_IDS, principals::resolve_ids)
+        .add(endpoints::RESOLVE_PRINCIPAL_IDS, principals::resolve_ids)
         .add(endpoints::SHOW, show)
-        .add(endpoints::URLS, list_urls)
-        .add(endpoints::EXPLAIN_PLACEMENT, explain)
+        .add(endpoints::LIST_URLS, list_urls)
+        .add(endpoints::EXPLAIN_PLACEMENT, explain_placement)
         .add(endpoints::SET_LIMITS, set_limits)
         .add(endpoints::SET_QUOTA, set_quota)
         .add(endpoints::SET_RESERVATION, reservations::set)
@@ -87,9 +87,9 @@ pub async fn create(
     placement::plan::validate_request(&request)?;
     cx.require_directory_not_on_hold().await?;
 
-    let ReservedAccount { account, key, cell, quota } = placement::plan::reserve(&cx, &request).await?;
+    let ReservedAccount { account, key, cell, quota } = placement::plan::reserve_account(&cx, &request).await?;
     let secret = secrets::generate_secret(&cx.env.rng);
-    let first_key = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
+    let first_key = NewKey { id: key.clone(), secret: PlaintextSecretKey { secret_access_key: secret.clone() } };
     let delivery = deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(first_key));
     let (delivery_result, endpoints) = tokio::join!(delivery, urls::for_account(&cx, account, &cell));
     if let Err(error) = delivery_result {
@@ -160,16 +160,16 @@ async fn list_urls(cx: State<Context>, id: PathId<AccountId>) -> ApiResult<Vec<S
     Ok(Json(show(cx, id).await?.0.endpoints))
 }
 
-/// Replaces the limits of an account, regardless of its cell's capacity. The limits are recorded first. If the cell
-/// does not confirm them now, the controller sends them later.
+/// Replaces the limits of an account, regardless of its cell's capacity. The limits are first stored in the directory.
+/// If the cell does not confirm them now, the account controller sends them later.
 pub async fn set_limits(
     State(cx): State<Context>,
     PathId(id): PathId<AccountId>,
     JsonBody(limits): JsonBody<AccountLimits>,
 ) -> ApiResult<Account> {
     limits.validate()?;
-    let command = if cx.directory.supports_format(format::V7).await {
-        Command::CapRequests { account: id, limits }
+    let command = if cx.directory.wait_until_format_supported(format::V7).await {
+        Command::SetLimitsWithoutReserving { account: id, limits }
     } else {
         // Some control plane node runs an older build, so use the older command. Throttling a noisy tenant must not
         // have to wait for that node's upgrade.
@@ -186,30 +186,30 @@ pub async fn set_quota(
     JsonBody(quota): JsonBody<Quota>,
 ) -> ApiResult<Account> {
     quota.validate().map_err(HttpError::bad_request)?;
-    apply_change(cx, id, Command::CapStorage { account: id, quota }).await
+    apply_change(cx, id, Command::SetQuotaWithoutReserving { account: id, quota }).await
 }
 
 pub async fn suspend(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
-    apply_change(cx, id, Command::MoveAccount { account: id, to: AccountState::Suspended }).await
+    apply_change(cx, id, Command::SetAccountState { account: id, to: AccountState::Suspended }).await
 }
 
 pub async fn resume(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
-    apply_change(cx, id, Command::MoveAccount { account: id, to: AccountState::Active }).await
+    apply_change(cx, id, Command::SetAccountState { account: id, to: AccountState::Active }).await
 }
 
 /// Records a change, sends it to the account's cell, and returns the changed account.
 async fn apply_change(cx: Context, id: AccountId, command: Command) -> ApiResult<Account> {
-    // Reject changes until a recovered directory has been compared with the cells. Its version of the account may be
-    // outdated, and the cell would then ignore the change.
-    cx.require_trusted_directory().await?;
+    // Reject changes until a recovered directory has been compared with the cells. The account's version numbers in the
+    // directory may be outdated, and the cell would then ignore the change.
+    cx.require_directory_verified().await?;
     cx.directory.propose(command).await?;
-    push_account_now(&cx, id).await?;
+    send_account_to_cell(&cx, id).await?;
     show(State(cx), PathId(id)).await
 }
 
 /// Sends the directory's current state of the account to its cell immediately. On failure, the error explains that the
 /// controller will send it later.
-pub async fn push_account_now(cx: &Context, account: AccountId) -> Result<(), HttpError> {
+pub async fn send_account_to_cell(cx: &Context, account: AccountId) -> Result<(), HttpError> {
     deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(|error| {
         HttpError::outcome_unknown(format!(
             "{error}; the change is recorded and will be applied when the cell is reachable"
@@ -217,7 +217,10 @@ pub async fn push_account_now(cx: &Context, account: AccountId) -> Result<(), Ht
     })
 }
 
-pub async fn explain(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<PlacementExplanation> {
+pub async fn explain_placement(
+    State(cx): State<Context>,
+    PathId(id): PathId<AccountId>,
+) -> ApiResult<PlacementExplanation> {
     let record = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
     let record::Account { cell, allowed_regions: regions, anti_affinity_group, placement, .. } = record;
     Ok(Json(PlacementExplanation { account_id: id, cell, regions, anti_affinity_group, placement }))
@@ -226,7 +229,7 @@ pub async fn explain(State(cx): State<Context>, PathId(id): PathId<AccountId>) -
 pub async fn delete(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> Result<StatusCode, HttpError> {
     cx.require_directory_not_on_hold().await?;
     super::plan::unsent::check_no_unsent_writes(&cx, id).await?;
-    super::plan::queues::check_empty(&cx, id).await?;
+    super::plan::queues::check_no_queued_messages(&cx, id).await?;
     cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
     match deliver::deliver_account_state(&cx.directory, &cx.cell_admin, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
@@ -247,7 +250,7 @@ fn to_api_account(view: &dyn StateReader, id: AccountId, record: record::Account
         cell: record.cell,
         epoch: record.epoch,
         state: record.state,
-        created_at: record.created,
+        created_at: record.created_at,
         limits: record.limits,
         limits_applied: record.confirmed_limits_version == record.limits_version
             && record.confirmed_settings_version == record.settings_version,
@@ -255,8 +258,8 @@ fn to_api_account(view: &dyn StateReader, id: AccountId, record: record::Account
         reserved: record.reserved.into(),
         regions: record.allowed_regions,
         anti_affinity_group: record.anti_affinity_group,
-        buckets: record.bucket_count,
-        restorable_until: deletion.map(|deletion| deletion.restorable_until),
+        bucket_count: record.bucket_count,
+        undelete_deadline: deletion.map(|deletion| deletion.undelete_deadline),
         endpoints: Vec::new(),
     })
 }

@@ -17,27 +17,27 @@ use bulkhead_api::{OperationKind, OperationState};
 use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use std::time::Duration;
 
-/// Deletes an account but keeps its data for `keep_seconds`. A retry is safe and does not extend that time.
-pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> ApplyResult {
+/// Deletes an account but keeps its data for `undelete_window_seconds`. A retry is safe and does not extend that time.
+pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, undelete_window_seconds: u64) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Purging {
         return settings::change_account_state(changes, id, AccountState::Purging);
     }
 
     let existing_deletion = crate::accounts::read::deletion(changes.view, id)?;
-    let is_new = existing_deletion.is_none();
-    if is_new && !account::is_valid_transition(record.state, AccountState::Deleted) {
+    let is_new_deletion = existing_deletion.is_none();
+    if is_new_deletion && !account::is_valid_transition(record.state, AccountState::Deleted) {
         let to = AccountState::Deleted;
         return Err(Rejection::InvalidAccountTransition { account: id, state: record.state, to }.into());
     }
 
-    let restorable_until = changes.command_time().plus(Duration::from_secs(keep_seconds));
-    let deletion = existing_deletion.unwrap_or(SoftDeletion { restorable_until, previous_state: record.state });
-    let deadline_text = cell::format_time(deletion.restorable_until);
+    let undelete_deadline = changes.command_time().plus(Duration::from_secs(undelete_window_seconds));
+    let deletion = existing_deletion.unwrap_or(SoftDeletion { undelete_deadline, previous_state: record.state });
+    let deadline_text = cell::format_time(deletion.undelete_deadline);
     let step = format!("deleted; can be undone with `bulkhead account undelete {id}` until {deadline_text}");
     let operation = changes.add_finished_operation(OperationKind::PurgeAccount, id.to_string(), &step)?;
 
-    if is_new {
+    if is_new_deletion {
         changes.put_deletion_record(id, &deletion);
         record.state = AccountState::Deleted;
         record.state_entered_at = changes.command_time();
@@ -61,11 +61,11 @@ pub fn undelete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     Ok(CommandResult::Ok)
 }
 
-/// Starts to purge a deleted account if its retention period has expired. The check is repeated here because the
-/// account may have been undeleted, or deleted again, since the command was proposed.
-pub fn purge(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
+/// Starts to purge a deleted account if its undelete window has expired. The check is repeated here because the account
+/// may have been undeleted, or deleted again, since the command was proposed.
+pub fn start_purge_if_due(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let is_due = crate::accounts::read::deletion(changes.view, id)?
-        .is_some_and(|deletion| deletion.restorable_until <= changes.command_time());
+        .is_some_and(|deletion| deletion.undelete_deadline <= changes.command_time());
     if is_due { settings::change_account_state(changes, id, AccountState::Purging) } else { Ok(CommandResult::Ok) }
 }
 
@@ -73,7 +73,7 @@ pub fn purge(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
 pub fn fail_purge(changes: &mut ChangeSet<'_>, id: AccountId, reason: String) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Purging {
-        changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
+        changes.update_operation(record.last_operation_id, None, OperationState::Failed { reason })?;
         changes.clear_pending(&keys::PendingItem::Account(id));
         record.state = AccountState::Suspended;
         record.state_entered_at = changes.command_time();

@@ -1,5 +1,6 @@
-//! Schedules another search of expelled nodes (nodes that a recovery has excluded from their cell) when an account
-//! loses changes. These may include writes that an earlier search had saved, or had found in the account.
+//! Schedules another search of expelled nodes for writes that their cell has lost, whenever an account loses changes.
+//! The lost changes may include writes that an earlier search had copied into the account, or had skipped because the
+//! account already had them.
 
 use crate::{
     directory::{
@@ -14,14 +15,15 @@ use bulkhead_model::{
     restrictions::{Restriction, Restrictions},
 };
 
-/// Marks expelled nodes as unsaved if the `added` entries of an account, or with `None` those of the fleet, report a
-/// loss.
-pub(super) fn search_again_after_loss(
+/// If the `added` restrictions record a data loss, marks the affected expelled nodes to be searched again. `account` is
+/// the account to which the restrictions belong, or `None` for those of the fleet.
+pub(super) fn schedule_search_after_loss(
     changes: &mut ChangeSet<'_>,
     account: Option<AccountId>,
     added: &Restrictions,
 ) -> ApplyResult<()> {
-    // A recovery records its expelled nodes before it records the loss of each account, which may wait for an operator.
+    // A newly expelled node also counts as a loss, because a cell recovery records its expelled nodes first. It records
+    // each account's loss later, possibly after waiting for an operator.
     let is_loss =
         |entry: &&Restriction| matches!(entry, Restriction::LostChanges { .. } | Restriction::ExpelledNode { .. });
     let losses: Vec<_> = added.imposed().filter(is_loss).collect();
@@ -32,13 +34,13 @@ pub(super) fn search_again_after_loss(
     for restriction in read::restrictions(changes.view, None)?.imposed() {
         let Restriction::ExpelledNode { cell, node } = restriction else { continue };
         let Some(mut record) = read::expelled_node(changes.view, cell, *node)? else { continue };
-        let is_cell_recovered = losses
-            .iter()
-            .any(|loss| matches!(loss, Restriction::ExpelledNode { cell: recovered, .. } if recovered == cell));
+        let has_new_expulsion_in_cell = losses.iter().any(
+            |loss| matches!(loss, Restriction::ExpelledNode { cell: expelling_cell, .. } if expelling_cell == cell),
+        );
 
-        record.write_recovery = match account {
-            Some(account) => with_unsaved_account(record.write_recovery, account),
-            None if is_cell_recovered => ExpelledWriteRecovery::Pending,
+        record.write_recovery_state = match account {
+            Some(account) => add_account_to_search_again(record.write_recovery_state, account),
+            None if has_new_expulsion_in_cell => ExpelledWriteRecovery::Pending,
             None => continue,
         };
         record.loss_count += 1;
@@ -48,7 +50,7 @@ pub(super) fn search_again_after_loss(
     Ok(())
 }
 
-fn with_unsaved_account(state: ExpelledWriteRecovery, account: AccountId) -> ExpelledWriteRecovery {
+fn add_account_to_search_again(state: ExpelledWriteRecovery, account: AccountId) -> ExpelledWriteRecovery {
     match state {
         ExpelledWriteRecovery::Saved => ExpelledWriteRecovery::Failed {
             accounts: Some(vec![account]),

@@ -27,9 +27,14 @@ pub fn create(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> A
         return Err(Rejection::KeyIdTaken.into());
     }
 
-    changes.put_key(
+    changes.put_access_key(
         &key,
-        &AccessKeyRecord { account: id, state: KeyState::Creating, created: changes.command_time(), disabled: false },
+        &AccessKeyRecord {
+            account: id,
+            state: KeyState::Creating,
+            created_at: changes.command_time(),
+            disabled: false,
+        },
     )?;
     changes.mark_pending(&PendingItem::AccessKey(key.clone()));
     account.keys.push(key);
@@ -39,10 +44,10 @@ pub fn create(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> A
 
 /// Activates a key and publishes it to routers. Idempotent.
 pub fn activate(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
-    let Some(record) = read::access_key(changes.view, &key)? else { return Err(Rejection::KeyGone(key).into()) };
+    let Some(record) = read::access_key(changes.view, &key)? else { return Err(Rejection::KeyDeleted(key).into()) };
     match record.state {
         KeyState::Active => return Ok(CommandResult::Ok),
-        KeyState::Deleting => return Err(Rejection::KeyGone(key).into()),
+        KeyState::Deleting => return Err(Rejection::KeyDeleted(key).into()),
         KeyState::Creating => {}
     }
 
@@ -50,7 +55,7 @@ pub fn activate(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
         return Err(Rejection::AccountNotActive { account: record.account, state }.into());
     }
 
-    changes.put_key(&key, &AccessKeyRecord { state: KeyState::Active, ..record.clone() })?;
+    changes.put_access_key(&key, &AccessKeyRecord { state: KeyState::Active, ..record.clone() })?;
     changes.clear_pending(&PendingItem::AccessKey(key.clone()));
     changes.publish_routing_change(&RoutingChange::Key { key, account: record.account });
     Ok(CommandResult::Ok)
@@ -65,16 +70,16 @@ pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId
         return Ok(CommandResult::Ok);
     }
     if record.state == KeyState::Active && account_state(changes, id)?.is_some_and(is_routed) {
-        changes.publish_routing_change(&RoutingChange::KeyGone { key: key.clone() });
+        changes.publish_routing_change(&RoutingChange::KeyRemoved { key: key.clone() });
     }
 
-    changes.put_key(&key, &AccessKeyRecord { state: KeyState::Deleting, ..record })?;
+    changes.put_access_key(&key, &AccessKeyRecord { state: KeyState::Deleting, ..record })?;
     changes.mark_pending(&PendingItem::AccessKey(key));
     Ok(CommandResult::Ok)
 }
 
 /// Removes the record of a key after its cell has deleted the key. Idempotent.
-pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
+pub fn finish_delete(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
     let Some(record) = read::access_key(changes.view, &key)? else { return Ok(CommandResult::Ok) };
     if record.state != KeyState::Deleting {
         return Err(Rejection::KeyNotDeleting(key).into());
@@ -85,7 +90,7 @@ pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
         changes.put_account(record.account, &account)?;
     }
 
-    changes.delete_key(&key)?;
+    changes.delete_access_key(&key)?;
     changes.clear_pending(&PendingItem::AccessKey(key));
     Ok(CommandResult::Ok)
 }
@@ -93,9 +98,9 @@ pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
 /// Removes the record of a key that does not exist in its cell, and removes the key from the routing table. The
 /// account's record is not changed.
 pub fn remove(changes: &mut ChangeSet<'_>, key: &AccessKeyId) -> Result<(), StoreError> {
-    changes.delete_key(key)?;
+    changes.delete_access_key(key)?;
     changes.clear_pending(&PendingItem::AccessKey(key.clone()));
-    changes.publish_routing_change(&RoutingChange::KeyGone { key: key.clone() });
+    changes.publish_routing_change(&RoutingChange::KeyRemoved { key: key.clone() });
     Ok(())
 }
 

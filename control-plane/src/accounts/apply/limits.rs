@@ -14,12 +14,11 @@ use bulkhead_model::{AccountId, AccountLimits};
 /// Replaces an account's limits and marks them as pending, so that the controller sends them to the cell. Setting the
 /// same limits again changes nothing.
 ///
-/// This is the command for database formats before version 7, in which a limit also reserves that request rate in the
-/// cell.
+/// This is the command for directory formats before 7, in which a limit also reserves that request rate in the cell.
 pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
     let mut record = changes.require_active_account(id)?;
     if record.limits != limits {
-        let reservation = record.legacy_reservation_with(&limits, &record.quota);
+        let reservation = record.legacy_reservation_after_change(&limits, &record.quota);
         record.limits = limits;
         record.limits_version += 1;
         placement::apply::set_reservation(changes, &mut record, reservation)?;

@@ -22,7 +22,7 @@ use crate::{
         rules::account,
     },
     limits::KEYS_PER_ACCOUNT_MAX,
-    placement::{self, apply::check_unused},
+    placement::{self, apply::check_identifiers_unused},
 };
 use bulkhead_api::OperationState;
 use bulkhead_model::{
@@ -38,17 +38,18 @@ const _: () = assert!(KEYS_PER_ACCOUNT_MAX >= 1);
 /// free capacity.
 pub fn create(changes: &mut ChangeSet<'_>, create: CreateAccount) -> ApplyResult {
     let normalized_email = account::normalize_email(&create.email);
-    check_unused(changes, &normalized_email, create.account, &create.key)?;
-    let (cell, mut cell_record) = best_candidate(changes, &create.candidates)?.ok_or(Rejection::NoCellHasCapacity)?;
+    check_identifiers_unused(changes, &normalized_email, create.account, &create.key)?;
+    let (cell, mut cell_record) =
+        least_loaded_candidate(changes, &create.candidates)?.ok_or(Rejection::NoCellHasCapacity)?;
     cell_record.account_count += 1;
-    changes.put_cell_reservation(&cell, &cell_record);
+    changes.put_cell_without_audit(&cell, &cell_record);
     changes.put_email(&normalized_email, create.account);
-    changes.put_key(
+    changes.put_access_key(
         &create.key,
         &AccessKeyRecord {
             account: create.account,
             state: KeyState::Creating,
-            created: changes.command_time(),
+            created_at: changes.command_time(),
             disabled: false,
         },
     )?;
@@ -66,15 +67,18 @@ pub fn create(changes: &mut ChangeSet<'_>, create: CreateAccount) -> ApplyResult
     Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
 }
 
-fn best_candidate(changes: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Cell)>, StoreError> {
+fn least_loaded_candidate(
+    changes: &ChangeSet<'_>,
+    candidates: &[CellId],
+) -> Result<Option<(CellId, Cell)>, StoreError> {
     let mut eligible_cells = Vec::new();
     for id in candidates {
-        if let Some(cell) = read::cell(changes.view, id)?.filter(Cell::is_eligible_v1) {
+        if let Some(cell) = read::cell(changes.view, id)?.filter(Cell::accepts_account_in_format_1) {
             eligible_cells.push((id.clone(), cell));
         }
     }
-    let loads: Vec<_> = eligible_cells.iter().map(|(_, cell)| cell.v1_load()).collect();
-    Ok(placement::rules::choose(&loads).map(|position| eligible_cells.swap_remove(position)))
+    let loads: Vec<_> = eligible_cells.iter().map(|(_, cell)| cell.account_load_in_format_1()).collect();
+    Ok(placement::rules::choose_by_account_count(&loads).map(|position| eligible_cells.swap_remove(position)))
 }
 
 /// Activates an account and its first key, and publishes both to routers. Idempotent.
@@ -89,15 +93,15 @@ pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) ->
     };
     change_state(changes, id, &mut record, AccountState::Active)?;
 
-    // The cell received these settings together with the account and the key.
+    // The cell received the limits and settings together with the account and the key, so they count as confirmed.
     record.confirmed_limits_version = record.limits_version;
     record.confirmed_settings_version = record.settings_version;
-    changes.put_key(&key, &AccessKeyRecord { state: KeyState::Active, ..first_key })?;
+    changes.put_access_key(&key, &AccessKeyRecord { state: KeyState::Active, ..first_key })?;
     changes.put_account(id, &record)?;
     changes.clear_pending(&PendingItem::Account(id));
     changes.publish_routing_change(&RoutingChange::Account {
         account: id,
-        home: AccountRoute { cell: record.cell, epoch: record.epoch },
+        route: AccountRoute { cell: record.cell, epoch: record.epoch },
     });
     changes.publish_routing_change(&RoutingChange::Key { key, account: id });
     Ok(CommandResult::Ok)
@@ -136,14 +140,14 @@ pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult 
     }
 
     let reason = "the account still has queued messages, so it is suspended instead; purge it again".to_owned();
-    changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
+    changes.update_operation(record.last_operation_id, None, OperationState::Failed { reason })?;
     changes.clear_pending(&PendingItem::Account(id));
     record.state = AccountState::Suspended;
     record.state_entered_at = changes.command_time();
     settings::store_changed_settings(changes, id, &mut record)?;
     changes.publish_routing_change(&RoutingChange::Account {
         account: id,
-        home: AccountRoute { cell: record.cell, epoch: record.epoch },
+        route: AccountRoute { cell: record.cell, epoch: record.epoch },
     });
 
     for key in record.keys {
@@ -159,15 +163,15 @@ pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult 
 pub fn unpublish_routes(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
         if read::access_key(changes.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
-            changes.publish_routing_change(&RoutingChange::KeyGone { key: key.clone() });
+            changes.publish_routing_change(&RoutingChange::KeyRemoved { key: key.clone() });
         }
     }
-    changes.publish_routing_change(&RoutingChange::AccountGone { account: id });
+    changes.publish_routing_change(&RoutingChange::AccountRemoved { account: id });
     Ok(())
 }
 
 /// Removes the records of an account after its cell has deleted the account. Idempotent.
-pub fn forget(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
+pub fn finish_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let Some(record) = read::account(changes.view, id)? else { return Ok(CommandResult::Ok) };
     if record.state != AccountState::Deleting {
         return Err(Rejection::AccountNotDeleting { account: id, state: record.state }.into());
@@ -175,7 +179,7 @@ pub fn forget(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
 
     if let Some(mut cell) = read::cell(changes.view, &record.cell)? {
         release_capacity(&mut cell, &record);
-        changes.put_cell_reservation(&record.cell, &cell);
+        changes.put_cell_without_audit(&record.cell, &cell);
     }
 
     let final_step = Some("the account is deleted".to_owned());
@@ -193,7 +197,7 @@ pub fn release_capacity(cell: &mut Cell, record: &Account) {
 /// Removes an account's own records. The cell's record is not changed.
 pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
-        changes.delete_key(key)?;
+        changes.delete_access_key(key)?;
         changes.clear_pending(&PendingItem::AccessKey(key.clone()));
     }
 

@@ -1,4 +1,4 @@
-//! Applies changes to limits, quotas and reservations in database format 7 and later. Limits and quotas cap an
+//! Applies changes to limits, quotas and reservations in directory format 7 and later. Limits and quotas cap an
 //! account's usage; a reservation sets capacity aside for the account.
 
 use super::settings::{check_modifiable, store_changed_settings};
@@ -17,7 +17,7 @@ use bulkhead_model::{
 
 /// Replaces an account's limits and marks them as pending, so that the controller sends them to the cell. Setting the
 /// same limits again changes nothing.
-pub fn cap_requests(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
+pub fn set_limits_without_reserving(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.limits != limits {
@@ -32,7 +32,7 @@ pub fn cap_requests(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountL
 
 /// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected. Any reservation above
 /// the quota could never be used, so it is released.
-pub fn cap_storage(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
+pub fn set_quota_without_reserving(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.quota != quota {
@@ -65,8 +65,8 @@ pub fn set_reservation(
     check_modifiable(id, &record)?;
     let cell = changes.require_cell(&record.cell)?;
     let current = record.reserved;
-    let load = cell.load(other_accounts_usage.zip_with(current, u64::saturating_add));
-    if let Some(reason) = load.increase_rejection_reason(current, requested) {
+    let capacity_usage = cell.capacity_usage(other_accounts_usage.zip_with(current, u64::saturating_add));
+    if let Some(reason) = capacity_usage.increase_rejection_reason(current, requested) {
         return Err(Rejection::CannotReserve { account: id, cell: record.cell, reason }.into());
     }
 

@@ -20,23 +20,23 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
-pub struct Misuse {
+pub struct TokenMisuse {
     /// The names of the tokens that made changes after their revocation.
-    pub tokens: BTreeSet<String>,
+    pub token_names: BTreeSet<String>,
     /// The restrictions that withdraw the access which those changes granted.
-    pub withdrawals: BTreeMap<AccountId, BTreeSet<Restriction>>,
+    pub restrictions_by_account: BTreeMap<AccountId, BTreeSet<Restriction>>,
 }
 
 /// Returns the restriction that is stored alongside the digest when the initial admin token is revoked. That token has
 /// no record in the directory, so a recovery could not otherwise tell that the digest belongs to it.
-pub fn initial_token_marker() -> Restriction {
-    Restriction::Token("initial".into())
+pub fn initial_token_revoked_flag() -> Restriction {
+    Restriction::RevokedOperatorToken("initial".into())
 }
 
-/// Details that are stored with each token revocation. If the token is revoked again in a recovered directory, the
-/// marker preserves the time of the first revocation.
+/// The details of a token's revocation, stored as JSON in a second restriction next to the one that holds the digest.
+/// If the token is revoked again in a recovered directory, these details preserve the time of the first revocation.
 #[derive(Serialize, Deserialize)]
-pub struct TokenMarker {
+pub struct TokenRevocationDetails {
     name: String,
     digest: String,
     is_admin: bool,
@@ -44,43 +44,50 @@ pub struct TokenMarker {
     revoked_at: Timestamp,
 }
 
-impl TokenMarker {
+impl TokenRevocationDetails {
     pub fn new(name: &str, token: &TokenRecord, revoked_at: Timestamp) -> Self {
         Self { name: name.into(), digest: token.digest.clone(), is_admin: token.role == Role::Admin, revoked_at }
     }
 
     pub fn to_restriction(&self) -> Restriction {
-        Restriction::Token(serde_json::to_string(self).expect("plain data"))
+        Restriction::RevokedOperatorToken(serde_json::to_string(self).expect("plain data"))
     }
 }
 
-pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restrictions) -> Result<Misuse, StoreError> {
+pub fn enforce_revocations(
+    changes: &mut ChangeSet<'_>,
+    stored: &Restrictions,
+    merged: &Restrictions,
+) -> Result<TokenMisuse, StoreError> {
     let tokens = read::tokens(changes.view)?;
     let mut revocation_times = BTreeMap::new();
-    let mut admin_revocations = Vec::new();
+    let mut admin_revocation_times = Vec::new();
     for (restriction, entry) in merged.newer_than(stored).entries() {
-        if let Some((name, is_admin)) = caller_without_record(changes.view, stored, restriction)? {
+        if let Some((name, is_admin)) = revoked_caller_without_record(changes.view, stored, restriction)? {
             revocation_times.insert(name, entry.imposed_at);
-            admin_revocations.extend(is_admin.then_some(entry.imposed_at));
+            admin_revocation_times.extend(is_admin.then_some(entry.imposed_at));
         }
     }
 
     for (name, token) in &tokens {
-        if let Some(entry) = merged.get(&Restriction::Token(token.digest.clone())) {
+        if let Some(entry) = merged.get(&Restriction::RevokedOperatorToken(token.digest.clone())) {
             revocation_times.insert(name.clone(), entry.imposed_at);
-            admin_revocations.extend((token.role == Role::Admin).then_some(entry.imposed_at));
+            admin_revocation_times.extend((token.role == Role::Admin).then_some(entry.imposed_at));
         }
     }
 
-    let misuse =
-        if revocation_times.is_empty() { Misuse::default() } else { find_misuse(changes.view, &mut revocation_times)? };
+    let misuse = if revocation_times.is_empty() {
+        TokenMisuse::default()
+    } else {
+        find_misuse(changes.view, &mut revocation_times)?
+    };
 
     // Delete the revoked tokens. Also delete every token that was created after an admin token's revocation, because
     // that admin token may have created it.
     for (name, token) in tokens {
-        let is_revoked =
-            revocation_times.contains_key(&name) || merged.get(&Restriction::Token(token.digest)).is_some();
-        if is_revoked || admin_revocations.iter().any(|revoked_at| *revoked_at < token.created) {
+        let is_revoked = revocation_times.contains_key(&name)
+            || merged.get(&Restriction::RevokedOperatorToken(token.digest)).is_some();
+        if is_revoked || admin_revocation_times.iter().any(|revoked_at| *revoked_at < token.created_at) {
             changes.delete_token(&name)?;
         }
     }
@@ -88,8 +95,8 @@ pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restr
     // Remove hosts whose token was revoked. A host that still runs nodes keeps its record, although its token is
     // rejected.
     for (name, host) in read::hosts::hosts(changes.view)? {
-        let is_unused = host.running_nodes().next().is_none() && host.control_plane_node_id.is_none();
-        if is_unused && merged.get(&Restriction::Token(host.token_digest.clone())).is_some() {
+        let is_unused = host.nodes_desired_to_run().next().is_none() && host.control_plane_node_id.is_none();
+        if is_unused && merged.get(&Restriction::RevokedOperatorToken(host.token_digest.clone())).is_some() {
             changes.remove_host(&name, &host);
             changes.delete(keys::META, keys::worker_role(&name));
         }
@@ -98,8 +105,8 @@ pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restr
     // Add every revoked digest to the deny list. This is the only way to revoke the initial admin token, which is
     // stored in a file and has no record to delete.
     for restriction in merged.imposed() {
-        if let Restriction::Token(digest) = restriction
-            && parse_json::<TokenMarker>(Some(digest)).is_none()
+        if let Restriction::RevokedOperatorToken(digest) = restriction
+            && parse_json::<TokenRevocationDetails>(Some(digest)).is_none()
         {
             changes.put(keys::META, keys::revoked_token(digest), &());
         }
@@ -110,21 +117,23 @@ pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restr
 
 /// Identifies the caller that `revocation` refers to, if the caller has no token record and may have been accepted
 /// after the revocation. Returns the caller's name and whether the caller is known to be an admin.
-fn caller_without_record(
+fn revoked_caller_without_record(
     view: &dyn StateReader,
     stored: &Restrictions,
     revocation: &Restriction,
 ) -> Result<Option<(String, bool)>, StoreError> {
     Ok(match revocation {
-        Restriction::Token(_) if *revocation == initial_token_marker() => Some((INITIAL_TOKEN_NAME.into(), true)),
-        Restriction::Token(text) => parse_json::<TokenMarker>(Some(text))
-            .filter(|marker| {
+        Restriction::RevokedOperatorToken(_) if *revocation == initial_token_revoked_flag() => {
+            Some((INITIAL_TOKEN_NAME.into(), true))
+        }
+        Restriction::RevokedOperatorToken(text) => parse_json::<TokenRevocationDetails>(Some(text))
+            .filter(|details| {
                 stored
-                    .get(&Restriction::Token(marker.digest.clone()))
-                    .is_some_and(|entry| entry.imposed_at > marker.revoked_at)
+                    .get(&Restriction::RevokedOperatorToken(details.digest.clone()))
+                    .is_some_and(|entry| entry.imposed_at > details.revoked_at)
             })
-            .map(|marker| (marker.name, marker.is_admin)),
-        Restriction::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), false)),
+            .map(|details| (details.name, details.is_admin)),
+        Restriction::AllOperatorSessions(name) if read::is_on_hold(view)? => Some((name.clone(), false)),
         _ => None,
     })
 }
@@ -134,13 +143,13 @@ fn caller_without_record(
 fn find_misuse(
     view: &dyn StateReader,
     revocation_times: &mut BTreeMap<String, Timestamp>,
-) -> Result<Misuse, StoreError> {
-    let mut misuse = Misuse::default();
+) -> Result<TokenMisuse, StoreError> {
+    let mut misuse = TokenMisuse::default();
     let audit_entries = read::audit_entries(view, 0, usize::MAX)?;
     // If the audit log has been trimmed, the entries for a token that was revoked before the oldest remaining entry may
     // be missing. Assume that such a token was misused.
     if let Some((_, oldest)) = audit_entries.first().filter(|(sequence, _)| *sequence > 1) {
-        misuse.tokens.extend(
+        misuse.token_names.extend(
             revocation_times.iter().filter(|(_, revoked_at)| **revoked_at < oldest.at).map(|(name, _)| name.clone()),
         );
     }
@@ -159,20 +168,20 @@ fn find_misuse(
             revocation_times.insert(name.to_owned(), revoked_at);
         }
 
-        let withdrawal = root_key_withdrawal(&change)
-            .or_else(|| user_key_withdrawal(&change))
-            .or_else(|| account_withdrawals(&change));
-        if let Some((account, restrictions)) = withdrawal {
-            misuse.withdrawals.entry(account).or_default().extend(restrictions);
+        let account_restrictions = restrictions_for_root_key_change(&change)
+            .or_else(|| restrictions_for_user_key_change(&change))
+            .or_else(|| restrictions_for_account_change(&change));
+        if let Some((account, restrictions)) = account_restrictions {
+            misuse.restrictions_by_account.entry(account).or_default().extend(restrictions);
         }
-        misuse.tokens.insert(change.caller);
+        misuse.token_names.insert(change.caller);
     }
 
     Ok(misuse)
 }
 
 /// Returns restrictions that suspend an account that was changed in any way, and that remove any added regions.
-fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
+fn restrictions_for_account_change(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.rsplit_once("account ")?.1.split(' ').next()?.parse().ok()?;
     let mut restrictions = vec![Restriction::Suspension];
 
@@ -183,32 +192,32 @@ fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Restricti
                 .allowed_regions
                 .into_iter()
                 .filter(|region| !before.allowed_regions.contains(region))
-                .map(Restriction::Region),
+                .map(Restriction::ForbiddenRegion),
         );
     }
     Some((id, restrictions))
 }
 
 /// Returns restrictions that disable a root access key that was created or enabled.
-fn root_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
+fn restrictions_for_root_key_change(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.strip_prefix("key ")?.parse().ok()?;
     let before: Option<AccessKeyRecord> = parse_json(change.before.as_deref());
     let after: AccessKeyRecord = parse_json(change.after.as_deref())?;
 
-    let is_granted = !after.disabled && before.is_none_or(|before| before.disabled);
-    is_granted.then(|| (after.account, key_withdrawals(id)))
+    let is_newly_usable = !after.disabled && before.is_none_or(|before| before.disabled);
+    is_newly_usable.then(|| (after.account, restrictions_for_misused_key(id)))
 }
 
 /// Returns restrictions that disable an access key that was created for a user.
-fn user_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
+fn restrictions_for_user_key_change(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let (id, _) = change.target.strip_prefix("key ")?.split_once(" of user ")?;
     let id: AccessKeyId = id.parse().ok()?;
-    Some((id.account()?, key_withdrawals(id)))
+    Some((id.account()?, restrictions_for_misused_key(id)))
 }
 
 /// Returns restrictions that disable the key. They also suspend the account, because the key may have been used to
 /// create other credentials or change policies.
-fn key_withdrawals(key: AccessKeyId) -> Vec<Restriction> {
+fn restrictions_for_misused_key(key: AccessKeyId) -> Vec<Restriction> {
     vec![Restriction::DisabledKey(key), Restriction::Suspension]
 }
 
@@ -221,83 +230,84 @@ mod tests {
     use super::*;
     use crate::{
         accounts::command::MergeRestrictions,
-        directory::command::{Command, DisasterCommand, hold::HoldCommand},
+        directory::command::{Command, DisasterRecoveryCommand, hold::HoldCommand},
         machine::tests::{DirectoryFixture, account_id},
         transfers::standbys::command::StandbyCommand,
     };
     use bulkhead_model::api::control_plane::AccountState;
     use bulkhead_raft_store::Mutation;
 
-    /// Returns a directory at time 20 that has no record that the token `former` was revoked at time 10.
-    fn fleet() -> DirectoryFixture {
-        let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-        fleet.caller = Some("other".into());
-        fleet.apply_ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
-        fleet.apply_ok(StandbyCommand::SetRegions { account: account_id(1), regions: vec!["near".into()] });
-        fleet.apply_ok(Command::SoftDeleteAccount { account: account_id(1), keep_seconds: 60 });
-        fleet.time = Timestamp(20);
-        fleet
+    /// Returns a directory whose clock is at time 20, and in which the token named "former" is still valid. The tests
+    /// then import the token's revocation, which is dated at time 10.
+    fn fixture() -> DirectoryFixture {
+        let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+        fixture.caller = Some("other".into());
+        fixture.apply_ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
+        fixture.apply_ok(StandbyCommand::SetRegions { account: account_id(1), regions: vec!["near".into()] });
+        fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), retention_seconds: 60 });
+        fixture.time = Timestamp(20);
+        fixture
     }
 
     /// Imports the revocation of the token `former`, and returns whether the token is then reported as misused.
-    fn import_revocation(fleet: &mut DirectoryFixture) -> bool {
+    fn import_revocation(fixture: &mut DirectoryFixture) -> bool {
         let mut restrictions = Restrictions::default();
-        restrictions.impose(Restriction::Token("digest".into()), Timestamp(10));
-        fleet.caller = Some("the recovery".into());
-        fleet.apply_ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+        restrictions.impose(Restriction::RevokedOperatorToken("digest".into()), Timestamp(10));
+        fixture.caller = Some("the recovery".into());
+        fixture.apply_ok(MergeRestrictions { account: None, restrictions, must_send_to_cell: false });
 
-        let stored = read::restrictions(&fleet.store, None).expect("readable");
+        let stored = read::restrictions(&fixture.store, None).expect("readable");
         stored.is_imposed(&Restriction::MisusedToken("former".into())) == Some(true)
     }
 
     #[test]
-    fn undeletion_and_added_region_are_undone() {
-        let mut fleet = fleet();
-        fleet.caller = Some("former".into());
-        fleet.apply_ok(Command::UndeleteAccount { account: account_id(1) });
-        fleet.apply_ok(StandbyCommand::SetRegions {
+    fn undeletion_and_region_added_by_revoked_token_are_undone() {
+        let mut fixture = fixture();
+        fixture.caller = Some("former".into());
+        fixture.apply_ok(Command::UndeleteAccount { account: account_id(1) });
+        fixture.apply_ok(StandbyCommand::SetRegions {
             account: account_id(1),
             regions: vec!["near".into(), "far".into()],
         });
 
-        assert!(import_revocation(&mut fleet));
+        assert!(import_revocation(&mut fixture));
 
-        let record = read::account(&fleet.store, account_id(1)).expect("readable").expect("the account exists");
+        let record = read::account(&fixture.store, account_id(1)).expect("readable").expect("the account exists");
         assert_eq!((record.state, record.allowed_regions), (AccountState::Suspended, vec!["near".to_owned()]));
     }
 
     #[test]
     fn misuse_starts_hold_that_cannot_be_lifted_before_review() {
-        let mut fleet = fleet();
-        fleet.caller = Some("former".into());
-        fleet.apply_ok(Command::UndeleteAccount { account: account_id(1) });
+        let mut fixture = fixture();
+        fixture.caller = Some("former".into());
+        fixture.apply_ok(Command::UndeleteAccount { account: account_id(1) });
 
-        assert!(import_revocation(&mut fleet));
-        fleet.apply_ok(DisasterCommand::Hold(HoldCommand::LiftHold));
+        assert!(import_revocation(&mut fixture));
+        fixture.apply_ok(DisasterRecoveryCommand::Hold(HoldCommand::LiftHold));
 
-        assert!(read::is_on_hold(&fleet.store).expect("readable"));
+        assert!(read::is_on_hold(&fixture.store).expect("readable"));
     }
 
     #[test]
     fn revocation_of_an_unused_token_starts_no_hold() {
-        let mut fleet = fleet();
+        let mut fixture = fixture();
 
-        assert!(!import_revocation(&mut fleet));
+        assert!(!import_revocation(&mut fixture));
 
-        assert!(!read::is_on_hold(&fleet.store).expect("readable"));
+        assert!(!read::is_on_hold(&fixture.store).expect("readable"));
     }
 
     #[test]
     fn token_is_reported_if_the_audit_log_begins_after_its_revocation() {
-        assert!(!import_revocation(&mut fleet()));
+        assert!(!import_revocation(&mut fixture()));
 
-        let mut fleet = fleet();
-        let early_entries = read::audit_entries(&fleet.store, 0, usize::MAX).expect("readable");
-        fleet.apply_ok(Command::UndeleteAccount { account: account_id(1) });
+        let mut fixture = fixture();
+        let early_entries = read::audit_entries(&fixture.store, 0, usize::MAX).expect("readable");
+        fixture.apply_ok(Command::UndeleteAccount { account: account_id(1) });
         let delete_entry =
             |(sequence, _): (u64, _)| Mutation::Delete { family: keys::AUDIT, key: keys::numbered_record(sequence) };
-        fleet.store.write(early_entries.into_iter().map(delete_entry).collect::<Vec<_>>());
+        fixture.store.write(early_entries.into_iter().map(delete_entry).collect::<Vec<_>>());
 
-        assert!(import_revocation(&mut fleet));
+        assert!(import_revocation(&mut fixture));
     }
 }

@@ -23,12 +23,12 @@ use bulkhead_raft_store::StoreError;
 
 /// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected.
 ///
-/// This is the command for database formats before version 7, in which a quota also reserves that capacity in the cell.
+/// This is the command for directory formats before 7, in which a quota also reserves that capacity in the cell.
 pub fn set_quota(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.quota != quota {
-        let reservation = record.legacy_reservation_with(&record.limits, &quota);
+        let reservation = record.legacy_reservation_after_change(&record.limits, &quota);
         record.quota = quota;
         placement::apply::set_reservation(changes, &mut record, reservation)?;
         store_changed_settings(changes, id, &mut record)?;
@@ -51,8 +51,11 @@ pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: Acco
             .map_or(CommandResult::Ok, |operation| CommandResult::OperationStarted { operation }));
     }
 
-    let is_allowed_target = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
-    if record.state == AccountState::Creating || !is_allowed_target || !account::is_valid_transition(record.state, to) {
+    let is_allowed_new_state = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
+    if record.state == AccountState::Creating
+        || !is_allowed_new_state
+        || !account::is_valid_transition(record.state, to)
+    {
         return Err(Rejection::InvalidAccountTransition { account: id, state: record.state, to }.into());
     }
     if record.state == AccountState::Deleted {
@@ -84,12 +87,12 @@ pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessK
         return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
     if key_record.state != KeyState::Active {
-        return Err(Rejection::KeyGone(key).into());
+        return Err(Rejection::KeyDeleted(key).into());
     }
 
     check_modifiable(id, &record)?;
     if key_record.disabled != disabled {
-        changes.put_key(&key, &AccessKeyRecord { disabled, ..key_record })?;
+        changes.put_access_key(&key, &AccessKeyRecord { disabled, ..key_record })?;
         store_changed_settings(changes, id, &mut record)?;
     } else if disabled {
         restrictions::reimpose(changes, id, Restriction::DisabledKey(key))?;

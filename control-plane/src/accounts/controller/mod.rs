@@ -48,14 +48,14 @@ impl PerCellController for AccountReconciler {
 /// remaining items if the cell does not respond.
 async fn reconcile(cx: Context, pending_items: Vec<PendingItem>) {
     let directory = &cx.directory;
-    let cells = &cx.cell_admin;
+    let cell_admin = &cx.cell_admin;
     let now = cx.env.clock.wall_time();
     for item in pending_items {
         let result = match &item {
-            PendingItem::Account(account) => reconcile_account(directory, cells, *account, now).await,
-            PendingItem::AccessKey(key) => reconcile_key(directory, cells, key, now).await,
+            PendingItem::Account(account) => reconcile_account(directory, cell_admin, *account, now).await,
+            PendingItem::AccessKey(key) => reconcile_key(directory, cell_admin, key, now).await,
             PendingItem::Limits(account) | PendingItem::Settings(account) => {
-                deliver_account_state(directory, cells, *account, None).await
+                deliver_account_state(directory, cell_admin, *account, None).await
             }
             PendingItem::BucketClaim(_) => Ok(()),
         };
@@ -71,7 +71,7 @@ async fn reconcile(cx: Context, pending_items: Vec<PendingItem>) {
 
 async fn reconcile_account(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     account: AccountId,
     now: Timestamp,
 ) -> Result<(), CellError> {
@@ -84,15 +84,15 @@ async fn reconcile_account(
         AccountState::Creating => {
             tracing::info!(%account, "undoing an unfinished account creation");
             directory.propose(Command::BeginDeleteAccount { account }).await?;
-            deliver_account_state(directory, cells, account, None).await
+            deliver_account_state(directory, cell_admin, account, None).await
         }
-        AccountState::Deleting => deliver_account_state(directory, cells, account, None).await,
+        AccountState::Deleting => deliver_account_state(directory, cell_admin, account, None).await,
     }
 }
 
 async fn reconcile_key(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     key: &AccessKeyId,
     now: Timestamp,
 ) -> Result<(), CellError> {
@@ -100,11 +100,11 @@ async fn reconcile_key(
     let Some(record) = record else { return Ok(()) };
     match record.state {
         KeyState::Active => Ok(()),
-        KeyState::Creating if now < record.created.plus(CREATION_TIMEOUT) => Ok(()),
+        KeyState::Creating if now < record.created_at.plus(CREATION_TIMEOUT) => Ok(()),
         KeyState::Creating => {
             directory.propose(Command::BeginDeleteKey { account: record.account, key: key.clone() }).await?;
-            deliver_account_state(directory, cells, record.account, None).await
+            deliver_account_state(directory, cell_admin, record.account, None).await
         }
-        KeyState::Deleting => deliver_account_state(directory, cells, record.account, None).await,
+        KeyState::Deleting => deliver_account_state(directory, cell_admin, record.account, None).await,
     }
 }

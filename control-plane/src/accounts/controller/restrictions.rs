@@ -19,8 +19,8 @@ type DeliveredRestrictions = Mutex<BTreeMap<AccountId, Restrictions>>;
 
 pub struct RestrictionCollector {
     cx: Context,
-    /// For each cell, the time of the last report that was processed.
-    last_processed_reports: BTreeMap<CellId, Instant>,
+    /// For each cell, the time at which the last processed status report was polled.
+    last_processed_report_times: BTreeMap<CellId, Instant>,
     /// The restrictions that have been sent to each account's cell while the directory is on hold (being recovered), so
     /// that they are not sent again.
     delivered: Arc<DeliveredRestrictions>,
@@ -28,7 +28,7 @@ pub struct RestrictionCollector {
 
 impl RestrictionCollector {
     pub fn new(cx: Context) -> Self {
-        Self { cx, last_processed_reports: BTreeMap::new(), delivered: Arc::default() }
+        Self { cx, last_processed_report_times: BTreeMap::new(), delivered: Arc::default() }
     }
 
     /// Returns the accounts whose cell has not received their latest restrictions, grouped by cell. The result is empty
@@ -67,29 +67,29 @@ impl PerCellController for RestrictionCollector {
 
     fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let cells = self.cx.directory.local_cells()?;
-        self.last_processed_reports.retain(|cell, _| cells.contains_key(cell));
+        self.last_processed_report_times.retain(|cell, _| cells.contains_key(cell));
 
-        let mut round = CellSteps::new();
+        let mut steps = CellSteps::new();
         let mut undelivered = self.undelivered_accounts()?;
         for cell in cells.keys().filter(|_| self.cx.directory.raft_replica().format_version() >= V13) {
             let Some(report) = self.cx.cell_monitor.recent_report(cell) else { continue };
-            let Some(pending_accounts) = report.pending_accounts() else { continue };
+            let Some(pending_accounts) = report.accounts_needing_action() else { continue };
             let accounts =
                 [pending_accounts.with_unreported_restrictions.clone(), undelivered.remove(cell).unwrap_or_default()]
                     .concat();
             if !accounts.is_empty()
-                && self.last_processed_reports.insert(cell.clone(), report.polled_at) != Some(report.polled_at)
+                && self.last_processed_report_times.insert(cell.clone(), report.polled_at) != Some(report.polled_at)
             {
-                let work = collect_all(self.cx.clone(), cell.clone(), accounts, Arc::clone(&self.delivered));
-                round.extend([(cell.clone(), work.boxed())]);
+                let work = collect_restrictions(self.cx.clone(), cell.clone(), accounts, Arc::clone(&self.delivered));
+                steps.extend([(cell.clone(), work.boxed())]);
             }
         }
 
-        Ok(round)
+        Ok(steps)
     }
 }
 
-async fn collect_all(
+async fn collect_restrictions(
     cx: Context,
     cell: CellId,
     accounts: Vec<AccountId>,

@@ -30,7 +30,7 @@ fn key(n: u64) -> AccessKeyId {
     format!("BK{n:018}").parse().expect("20 characters")
 }
 
-async fn reserve_account(world: &ControlPlaneFixture) {
+async fn reserve_account(fixture: &ControlPlaneFixture) {
     let command = CreateAccount {
         account: account(),
         display_name: "Ada".into(),
@@ -40,169 +40,169 @@ async fn reserve_account(world: &ControlPlaneFixture) {
         limits: AccountLimits::default(),
     };
 
-    world.propose(Command::CreateAccount(command)).await;
+    fixture.propose(Command::CreateAccount(command)).await;
 }
 
-async fn create_active_account(world: &ControlPlaneFixture) {
-    reserve_account(world).await;
-    world.propose(Command::ActivateAccount { account: account(), key: key(1) }).await;
+async fn create_active_account(fixture: &ControlPlaneFixture) {
+    reserve_account(fixture).await;
+    fixture.propose(Command::ActivateAccount { account: account(), key: key(1) }).await;
 }
 
-async fn run_account_controller(world: &ControlPlaneFixture) {
-    run_once(&mut super::AccountReconciler(world.cx.clone())).await.expect("readable");
+async fn run_account_controller(fixture: &ControlPlaneFixture) {
+    run_once(&mut super::AccountReconciler(fixture.cx.clone())).await.expect("readable");
 }
 
-async fn run_claim_controller(world: &ControlPlaneFixture) {
-    run_once(&mut ClaimReconciler::new(world.cx.clone())).await.expect("readable");
+async fn run_claim_controller(fixture: &ControlPlaneFixture) {
+    run_once(&mut ClaimReconciler::new(fixture.cx.clone())).await.expect("readable");
 }
 
-fn account_state(world: &ControlPlaneFixture) -> Option<AccountState> {
-    let record = read::account(&world.cx.directory.local_view(), account()).expect("readable");
+fn account_state(fixture: &ControlPlaneFixture) -> Option<AccountState> {
+    let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable");
     record.map(|record| record.state)
 }
 
-fn pending_items(world: &ControlPlaneFixture) -> Vec<PendingItem> {
-    read::pending_items(&world.cx.directory.local_view(), &[], 10).expect("readable")
+fn pending_items(fixture: &ControlPlaneFixture) -> Vec<PendingItem> {
+    read::pending_items(&fixture.cx.directory.local_view(), &[], 10).expect("readable")
 }
 
 #[tokio::test]
-async fn interrupted_creation_is_undone_only_after_grace_period() {
-    for completed_writes in 0..=2 {
-        let world = ControlPlaneFixture::start().await;
-        reserve_account(&world).await;
-        if completed_writes >= 1 {
-            world.fake_cell.lock().accounts.insert(account());
+async fn interrupted_creation_is_undone_only_after_creation_timeout() {
+    for completed_cell_writes in 0..=2 {
+        let fixture = ControlPlaneFixture::start().await;
+        reserve_account(&fixture).await;
+        if completed_cell_writes >= 1 {
+            fixture.fake_cell.lock().accounts.insert(account());
         }
-        if completed_writes >= 2 {
-            world.fake_cell.lock().keys.insert(key(1), "s".repeat(40));
+        if completed_cell_writes >= 2 {
+            fixture.fake_cell.lock().keys.insert(key(1), "s".repeat(40));
         }
 
-        world.advance_clock(CREATION_TIMEOUT - SECOND);
-        run_account_controller(&world).await;
-        assert_eq!(account_state(&world), Some(AccountState::Creating), "after {completed_writes} writes");
-        world.advance_clock(SECOND);
-        run_account_controller(&world).await;
-        assert_eq!(account_state(&world), None, "after {completed_writes} writes");
-        assert!(world.fake_cell.lock().accounts.is_empty() && world.fake_cell.lock().keys.is_empty());
-        assert!(pending_items(&world).is_empty());
-        reserve_account(&world).await;
+        fixture.advance_clock(CREATION_TIMEOUT - SECOND);
+        run_account_controller(&fixture).await;
+        assert_eq!(account_state(&fixture), Some(AccountState::Creating), "after {completed_cell_writes} writes");
+        fixture.advance_clock(SECOND);
+        run_account_controller(&fixture).await;
+        assert_eq!(account_state(&fixture), None, "after {completed_cell_writes} writes");
+        assert!(fixture.fake_cell.lock().accounts.is_empty() && fixture.fake_cell.lock().keys.is_empty());
+        assert!(pending_items(&fixture).is_empty());
+        reserve_account(&fixture).await;
     }
 }
 
 #[tokio::test]
-async fn interrupted_deletion_finishes_after_cell_recovers() {
-    let world = ControlPlaneFixture::start().await;
-    create_active_account(&world).await;
-    world.fake_cell.lock().accounts.insert(account());
-    world.propose(Command::BeginDeleteAccount { account: account() }).await;
-    world.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
-    run_account_controller(&world).await;
-    assert_eq!(account_state(&world), Some(AccountState::Deleting));
-    world.fake_cell.lock().forced_status = None;
-    run_account_controller(&world).await;
-    assert_eq!(account_state(&world), None);
-    assert!(world.fake_cell.lock().accounts.is_empty());
+async fn interrupted_deletion_finishes_once_cell_accepts_calls_again() {
+    let fixture = ControlPlaneFixture::start().await;
+    create_active_account(&fixture).await;
+    fixture.fake_cell.lock().accounts.insert(account());
+    fixture.propose(Command::BeginDeleteAccount { account: account() }).await;
+    fixture.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    run_account_controller(&fixture).await;
+    assert_eq!(account_state(&fixture), Some(AccountState::Deleting));
+    fixture.fake_cell.lock().forced_status = None;
+    run_account_controller(&fixture).await;
+    assert_eq!(account_state(&fixture), None);
+    assert!(fixture.fake_cell.lock().accounts.is_empty());
 }
 
 #[tokio::test]
 async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
-    let world = ControlPlaneFixture::start().await;
-    create_active_account(&world).await;
-    world.fake_cell.lock().keys.extend([(key(2), "s".repeat(40)), (key(3), "s".repeat(40))]);
+    let fixture = ControlPlaneFixture::start().await;
+    create_active_account(&fixture).await;
+    fixture.fake_cell.lock().keys.extend([(key(2), "s".repeat(40)), (key(3), "s".repeat(40))]);
     for n in [2, 3] {
-        world.propose(Command::CreateKey { account: account(), key: key(n) }).await;
+        fixture.propose(Command::CreateKey { account: account(), key: key(n) }).await;
     }
 
-    world.propose(Command::ActivateKey { key: key(3) }).await;
-    world.propose(Command::BeginDeleteKey { account: account(), key: key(3) }).await;
-    world.advance_clock(CREATION_TIMEOUT);
-    run_account_controller(&world).await;
-    assert!(world.fake_cell.lock().keys.is_empty() && pending_items(&world).is_empty());
+    fixture.propose(Command::ActivateKey { key: key(3) }).await;
+    fixture.propose(Command::BeginDeleteKey { account: account(), key: key(3) }).await;
+    fixture.advance_clock(CREATION_TIMEOUT);
+    run_account_controller(&fixture).await;
+    assert!(fixture.fake_cell.lock().keys.is_empty() && pending_items(&fixture).is_empty());
 
-    let record = read::account(&world.cx.directory.local_view(), account()).expect("readable").expect("active");
+    let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable").expect("active");
     assert_eq!(record.keys, [key(1)]);
 }
 
 #[tokio::test]
 async fn undelivered_limits_are_retried_and_latest_version_wins() {
-    let world = ControlPlaneFixture::start().await;
-    create_active_account(&world).await;
-    world.fake_cell.lock().accounts.insert(account());
-    world.fake_cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
+    let fixture = ControlPlaneFixture::start().await;
+    create_active_account(&fixture).await;
+    fixture.fake_cell.lock().accounts.insert(account());
+    fixture.fake_cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
     for write_limit in [50, 60] {
         let limits = AccountLimits { write_requests: Some(write_limit), ..AccountLimits::default() };
-        world.propose(Command::SetLimits { account: account(), limits }).await;
+        fixture.propose(Command::SetLimits { account: account(), limits }).await;
     }
 
-    world.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
-    run_account_controller(&world).await;
-    assert_eq!(pending_items(&world), [PendingItem::Limits(account())]);
-    world.fake_cell.lock().forced_status = None;
-    run_account_controller(&world).await;
+    fixture.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    run_account_controller(&fixture).await;
+    assert_eq!(pending_items(&fixture), [PendingItem::Limits(account())]);
+    fixture.fake_cell.lock().forced_status = None;
+    run_account_controller(&fixture).await;
 
     let delivered_limits =
-        world.fake_cell.lock().limits.get(&account()).copied().expect("the cell received the limits");
+        fixture.fake_cell.lock().limits.get(&account()).copied().expect("the cell received the limits");
     assert_eq!((delivered_limits.version, delivered_limits.limits.write_requests), (2, Some(60)));
-    let record = read::account(&world.cx.directory.local_view(), account()).expect("readable").expect("there");
+    let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable").expect("there");
     assert_eq!((record.limits_version, record.confirmed_limits_version), (2, 2));
-    assert!(pending_items(&world).is_empty());
+    assert!(pending_items(&fixture).is_empty());
 }
 
 #[tokio::test]
 async fn pending_claim_is_committed_if_bucket_exists_else_released() {
-    let world = ControlPlaneFixture::start().await;
-    create_active_account(&world).await;
+    let fixture = ControlPlaneFixture::start().await;
+    create_active_account(&fixture).await;
     for bucket in ["photos", "films"] {
-        world.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
+        fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
     }
 
-    world.fake_cell.lock().buckets.insert("photos".into());
-    world.advance_clock(PENDING_CLAIM_TIMEOUT - SECOND);
-    run_claim_controller(&world).await;
+    fixture.fake_cell.lock().buckets.insert("photos".into());
+    fixture.advance_clock(PENDING_CLAIM_TIMEOUT - SECOND);
+    run_claim_controller(&fixture).await;
     assert!(
-        world.fake_cell.lock().settle_requests.is_empty(),
+        fixture.fake_cell.lock().resolve_claim_requests.is_empty(),
         "a recent claim must not be checked, because the bucket creation may still be running"
     );
 
-    world.advance_clock(SECOND);
-    run_claim_controller(&world).await;
-    let view = world.cx.directory.local_view();
+    fixture.advance_clock(SECOND);
+    run_claim_controller(&fixture).await;
+    let view = fixture.cx.directory.local_view();
     let photos = read::bucket(&view, "photos").expect("readable").expect("kept");
     assert_eq!((photos.claim, photos.committed), (ClaimId(1), true));
     assert_eq!(read::bucket(&view, "films").expect("readable"), None);
-    assert!(pending_items(&world).is_empty());
-    run_claim_controller(&world).await;
-    assert_eq!(world.fake_cell.lock().settle_requests.len(), 2, "a resolved claim must not be checked again");
+    assert!(pending_items(&fixture).is_empty());
+    run_claim_controller(&fixture).await;
+    assert_eq!(fixture.fake_cell.lock().resolve_claim_requests.len(), 2, "a resolved claim must not be checked again");
 }
 
 #[tokio::test]
-async fn claim_stays_pending_while_its_cell_does_not_respond() {
-    let world = ControlPlaneFixture::start().await;
-    create_active_account(&world).await;
-    world.propose(Command::ClaimBucket { bucket: "photos".into(), account: account() }).await;
-    world.fake_cell.lock().forced_status = Some(StatusCode::NOT_FOUND);
-    world.advance_clock(PENDING_CLAIM_TIMEOUT);
-    run_claim_controller(&world).await;
-    assert!(read::bucket(&world.cx.directory.local_view(), "photos").expect("readable").is_some());
+async fn claim_stays_pending_while_its_cell_returns_errors() {
+    let fixture = ControlPlaneFixture::start().await;
+    create_active_account(&fixture).await;
+    fixture.propose(Command::ClaimBucket { bucket: "photos".into(), account: account() }).await;
+    fixture.fake_cell.lock().forced_status = Some(StatusCode::NOT_FOUND);
+    fixture.advance_clock(PENDING_CLAIM_TIMEOUT);
+    run_claim_controller(&fixture).await;
+    assert!(read::bucket(&fixture.cx.directory.local_view(), "photos").expect("readable").is_some());
 }
 
 #[tokio::test]
 async fn pending_claim_of_a_deleted_bucket_is_released_with_its_tombstone() {
-    let world = ControlPlaneFixture::start().await;
-    create_active_account(&world).await;
+    let fixture = ControlPlaneFixture::start().await;
+    create_active_account(&fixture).await;
     for bucket in ["deleted", "never-created"] {
-        world.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
+        fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
     }
 
     let deleted_bucket = DeletedResource::Bucket { name: "deleted".into(), claim: ClaimId(1) };
-    world.fake_cell.lock().tombstones =
+    fixture.fake_cell.lock().tombstones =
         Some(vec![Tombstone { account: account(), resource: deleted_bucket, epoch: Epoch(1) }]);
-    world.advance_clock(PENDING_CLAIM_TIMEOUT);
-    run_claim_controller(&world).await;
+    fixture.advance_clock(PENDING_CLAIM_TIMEOUT);
+    run_claim_controller(&fixture).await;
 
-    let view = world.cx.directory.local_view();
+    let view = fixture.cx.directory.local_view();
     let is_deleted =
         |bucket| read::tombstones::is_bucket_deleted(&view, account(), bucket, Epoch(1)).expect("readable");
     assert_eq!([("deleted", ClaimId(1)), ("never-created", ClaimId(2))].map(is_deleted), [true, false]);
-    assert!(pending_items(&world).is_empty());
+    assert!(pending_items(&fixture).is_empty());
 }

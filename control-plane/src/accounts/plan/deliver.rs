@@ -5,7 +5,7 @@ use crate::{
     cell_client::{CellAdminClient, CellError},
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand},
+        command::{Command, DisasterRecoveryCommand},
         format,
         keys::PendingItem,
         read,
@@ -15,7 +15,7 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId,
     api::{
-        cell::{AccountDocument, AccountVersion, NewKey},
+        cell::{AccountDocument, AccountVersions, NewKey},
         control_plane::AccountState,
     },
     tombstone::{DeletedResource, Tombstone},
@@ -30,7 +30,7 @@ use futures::FutureExt as _;
 /// Fails if the cell or the directory does not confirm. The controller's next pass retries without `new_key`.
 pub async fn deliver_account_state(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     account: AccountId,
     new_key: Option<NewKey>,
 ) -> Result<(), CellError> {
@@ -38,7 +38,7 @@ pub async fn deliver_account_state(
     // suspension or a disabled key, and sending its state would otherwise grant that access again.
     let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.state != AccountState::Creating) {
-        restrictions::synchronize(directory, cells, account, &record.cell).boxed().await?;
+        restrictions::synchronize(directory, cell_admin, account, &record.cell).boxed().await?;
     }
 
     let view = directory.linearizable_view().await?;
@@ -50,13 +50,15 @@ pub async fn deliver_account_state(
 
     let tombstone = |resource| Tombstone { account, resource, epoch: record.epoch };
     if record.state == AccountState::Deleting {
-        delete(directory, cells, &record.cell, account).await?;
+        delete(directory, cell_admin, &record.cell, account).await?;
         directory.add_tombstones(vec![tombstone(DeletedResource::Account)]).await?;
-        confirmations = vec![Command::ForgetAccount { account }];
+        confirmations = vec![Command::RemoveAccountRecord { account }];
     } else {
-        cells.put_account(&record.cell, account, &document).await?;
+        cell_admin.put_account(&record.cell, account, &document).await?;
         directory
-            .add_tombstones(document.deleted_keys.iter().cloned().map(DeletedResource::Key).map(tombstone).collect())
+            .add_tombstones(
+                document.deleted_keys.iter().cloned().map(DeletedResource::AccessKey).map(tombstone).collect(),
+            )
             .await?;
     }
 
@@ -72,16 +74,16 @@ pub async fn deliver_account_state(
 /// deletion is cancelled, since the messages cannot be received or purged while the account is being deleted.
 async fn delete(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     cell: &CellId,
     account: AccountId,
 ) -> Result<(), CellError> {
-    let mut outcome = cells.delete_account(cell, account).await;
+    let mut outcome = cell_admin.delete_account(cell, account).await;
     if let Err(CellError::Rejected { code, reason, .. }) = &mut outcome
         && code == "has_messages"
         && directory.raft_replica().format_version() >= format::V12
     {
-        directory.propose(DisasterCommand::CancelDeletion { account }).await?;
+        directory.propose(DisasterRecoveryCommand::CancelDeletion { account }).await?;
         reason.push_str(", so it is suspended instead of deleted; resume it and empty its queues, or add --purge");
     }
 
@@ -108,7 +110,7 @@ pub(crate) fn account_document(
     }
 
     Ok(AccountDocument {
-        version: AccountVersion { limits: record.limits_version, settings: record.settings_version },
+        version: AccountVersions { limits: record.limits_version, settings: record.settings_version },
         state: record.state,
         display_name: record.display_name.clone(),
         email: record.email.clone(),
@@ -123,24 +125,24 @@ pub(crate) fn account_document(
 }
 
 /// Returns the commands that mark the account's pending changes as complete. They are proposed once the cell has
-/// accepted `document`.
+/// accepted `document`, the account's complete desired state.
 fn confirmation_commands(
     view: &dyn StateReader,
     account: AccountId,
     document: &AccountDocument,
 ) -> Result<Vec<Command>, StoreError> {
     let mut commands: Vec<_> =
-        document.deleted_keys.iter().map(|key| Command::ForgetKey { key: key.clone() }).collect();
+        document.deleted_keys.iter().map(|key| Command::RemoveKeyRecord { key: key.clone() }).collect();
     if read::is_pending(view, &PendingItem::Limits(account))? {
-        commands.push(Command::LimitsInForce { account, version: document.version.limits });
+        commands.push(Command::ConfirmLimitsApplied { account, version: document.version.limits });
     }
     if read::is_pending(view, &PendingItem::Settings(account))? {
-        commands.push(Command::SettingsInForce { account, version: document.version.settings });
+        commands.push(Command::ConfirmSettingsApplied { account, version: document.version.settings });
     }
     Ok(commands)
 }
 
-/// Returns the cell of the account that a pending item belongs to. Returns `None` for a bucket name.
+/// Returns the cell of the account that a pending item belongs to. Returns `None` for a pending bucket name claim.
 pub fn owning_cell(view: &dyn StateReader, item: &PendingItem) -> Result<Option<CellId>, DirectoryError> {
     let account = match item {
         PendingItem::Account(account) | PendingItem::Limits(account) | PendingItem::Settings(account) => Some(*account),

@@ -21,8 +21,8 @@ pub async fn check_no_object_locks(cx: &Context, cell: &CellId, account: Account
 /// Returns the reason why an account with these locks cannot be purged, or `None` if it has no locks.
 fn rejection_reason(account: AccountId, account_locks: &AccountLocks) -> Option<String> {
     let AccountLocks { compliance_until, governance_until, legal_holds, next } = account_locks;
-    let is_complete = next.is_none();
-    let until_text = if is_complete { "until" } else { "at least until" };
+    let is_search_complete = next.is_none();
+    let until_text = if is_search_complete { "until" } else { "at least until" };
     let compliance =
         compliance_until.map(|expires_at| format!("compliance retention {until_text} {}", format_time(expires_at)));
     let governance =
@@ -40,7 +40,7 @@ fn rejection_reason(account: AccountId, account_locks: &AccountLocks) -> Option<
         ));
     }
 
-    (!is_complete).then(|| {
+    (!is_search_complete).then(|| {
         format!(
             "cannot check account {account} for object locks because it has too many versions in buckets with object \
              lock; delete some of them through S3 first"
@@ -57,7 +57,7 @@ mod tests {
     use http::{Method, StatusCode};
     use serde_json::json;
 
-    const UNTIL: Timestamp = Timestamp(1_800_000_000_000);
+    const RETAIN_UNTIL: Timestamp = Timestamp(1_800_000_000_000);
 
     #[test]
     fn rejection_lists_every_lock_kind_and_latest_expiry() {
@@ -65,27 +65,29 @@ mod tests {
         let reason_for = |account_locks: AccountLocks| rejection_reason(account, &account_locks).unwrap_or_default();
         assert_eq!(reason_for(AccountLocks::default()), "");
 
-        let compliance = AccountLocks { compliance_until: Some(UNTIL), ..AccountLocks::default() };
+        let compliance = AccountLocks { compliance_until: Some(RETAIN_UNTIL), ..AccountLocks::default() };
         assert!(reason_for(compliance.clone()).contains("compliance retention until 2027-01-15T08:00:00Z. Nothing"));
-        let all_kinds = AccountLocks { governance_until: Some(UNTIL), legal_holds: 2, ..compliance.clone() };
+        let all_kinds = AccountLocks { governance_until: Some(RETAIN_UNTIL), legal_holds: 2, ..compliance.clone() };
         assert!(
             reason_for(all_kinds)
                 .contains("Z, governance retention until 2027-01-15T08:00:00Z, legal holds on 2 versions.")
         );
 
-        let next = Some("b/0/k".to_owned());
-        assert!(reason_for(AccountLocks { next: next.clone(), ..compliance }).contains("at least until 2027"));
-        assert!(reason_for(AccountLocks { next, ..AccountLocks::default() }).contains("too many versions"));
+        let next_cursor = Some("b/0/k".to_owned());
+        assert!(reason_for(AccountLocks { next: next_cursor.clone(), ..compliance }).contains("at least until 2027"));
+        assert!(
+            reason_for(AccountLocks { next: next_cursor, ..AccountLocks::default() }).contains("too many versions")
+        );
     }
 
     #[tokio::test]
     async fn purge_of_account_with_locked_data_is_rejected_without_changes() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let account_path = format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"));
-        let purge = async || world.call_api(Method::POST, &format!("{account_path}/purge"), None).await;
-        world.fake_cell.lock().locks.compliance_until = Some(UNTIL);
+        let purge = async || fixture.call_api(Method::POST, &format!("{account_path}/purge"), None).await;
+        fixture.fake_cell.lock().locks.compliance_until = Some(RETAIN_UNTIL);
 
         let (status, error_body) = purge().await;
         assert_eq!(status, StatusCode::CONFLICT, "{error_body}");
@@ -94,25 +96,25 @@ mod tests {
             "{error_body}"
         );
 
-        assert_eq!(world.call_api(Method::GET, &account_path, None).await.1["state"], "active");
-        world.fake_cell.lock().locks = AccountLocks::default();
+        assert_eq!(fixture.call_api(Method::GET, &account_path, None).await.1["state"], "active");
+        fixture.fake_cell.lock().locks = AccountLocks::default();
         assert_eq!(purge().await.0, StatusCode::ACCEPTED);
     }
 
     #[tokio::test]
     async fn cell_that_rejects_account_deletion_cannot_be_removed() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let account_path = format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"));
 
         // The account has a bucket in the cell that is not recorded in the directory.
-        world.fake_cell.lock().forced_status = Some(StatusCode::CONFLICT);
-        assert_eq!(world.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
-        assert_ne!(world.call_api(Method::POST, "/v1/cells/c1/drain", None).await.1["state"], "draining");
-        for step in ["retire", "teardown"] {
-            let (status, error_body) = world.call_api(Method::POST, &format!("/v1/cells/c1/{step}"), None).await;
-            assert_eq!(status, StatusCode::CONFLICT, "{step}: {error_body}");
+        fixture.fake_cell.lock().forced_status = Some(StatusCode::CONFLICT);
+        assert_eq!(fixture.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
+        assert_ne!(fixture.call_api(Method::POST, "/v1/cells/c1/drain", None).await.1["state"], "draining");
+        for action in ["retire", "teardown"] {
+            let (status, error_body) = fixture.call_api(Method::POST, &format!("/v1/cells/c1/{action}"), None).await;
+            assert_eq!(status, StatusCode::CONFLICT, "{action}: {error_body}");
             assert!(error_body["message"].as_str().is_some_and(|reason| reason.contains("1 account")), "{error_body}");
         }
     }

@@ -33,8 +33,8 @@ pub async fn merge_into_directory(
     let merged = stored.merge(incoming);
     if !merged.is_empty() && directory.raft_replica().format_version() >= V13 {
         let restrictions = incoming.newer_than(&stored);
-        let needs_delivery = if is_from_current_cell { merged != *incoming } else { !restrictions.is_empty() };
-        directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery }).await?;
+        let must_send_to_cell = if is_from_current_cell { merged != *incoming } else { !restrictions.is_empty() };
+        directory.propose(MergeRestrictions { account: Some(account), restrictions, must_send_to_cell }).await?;
     }
 
     Ok(merged)
@@ -57,7 +57,7 @@ pub async fn impose(
 /// restored it.
 pub async fn lift_deletion_restriction(directory: &Directory, account: AccountId) -> Result<(), DirectoryError> {
     let mut restrictions = read::restrictions(&directory.linearizable_view().await?, Some(account))?;
-    restrictions.lift(Restriction::Deletion);
+    restrictions.lift(Restriction::AccountDeletion);
     merge_into_directory(directory, account, None, &restrictions).await.map(drop)
 }
 
@@ -73,13 +73,13 @@ pub async fn suspend_purged_accounts(
         let Tombstone { account, epoch, .. } = *tombstone;
         let view = directory.linearizable_view().await?;
         let has_tombstone = read::tombstones::account(&view, account)?.is_some_and(|record| record.epoch >= epoch);
-        let is_served = read::account(&view, account)?.is_some_and(|record| record.epoch > epoch);
+        let has_later_epoch = read::account(&view, account)?.is_some_and(|record| record.epoch > epoch);
         let has_failed_over =
             read::moves::failovers(&view, account)?.iter().any(|(_, failover)| failover.epoch >= epoch);
         drop(view);
 
-        if !has_tombstone && is_served && has_failed_over {
-            impose(directory, account, vec![Restriction::Deletion], now).await?;
+        if !has_tombstone && has_later_epoch && has_failed_over {
+            impose(directory, account, vec![Restriction::AccountDeletion], now).await?;
             directory.add_tombstones(vec![tombstone.clone()]).await?;
         }
     }
@@ -90,71 +90,78 @@ pub async fn suspend_purged_accounts(
 /// Exchanges restrictions between the directory and the account's own cell, so that both have all entries.
 pub async fn synchronize(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     account: AccountId,
     current_cell: &CellId,
 ) -> Result<(), CellError> {
-    let cell_restrictions = cells.restrictions(current_cell, account).await?;
-    let merged = merge_into_directory(directory, account, Some(current_cell), &cell_restrictions).await?;
-    if merged != cell_restrictions {
-        cells.merge_restrictions(current_cell, account, &merged).await?;
+    let reported_restrictions = cell_admin.restrictions(current_cell, account).await?;
+    let merged = merge_into_directory(directory, account, Some(current_cell), &reported_restrictions).await?;
+    if merged != reported_restrictions {
+        cell_admin.merge_restrictions(current_cell, account, &merged).await?;
     }
     Ok(())
 }
 
-/// Returns the entries of `cell_restrictions` that the account's own cell dropped from `applied` for lack of space.
+/// Returns the entries of `reported_restrictions` that the account's current cell has evicted for lack of space, and
+/// that are therefore missing from `current_cell_restrictions`.
 ///
 /// If the entries come from a deposed cell (one that lost the account in a failover), it may have imposed some of them
 /// after the failover while it was partitioned. Those are backdated to the time of the failover.
-fn dropped_entries(cell_restrictions: &Restrictions, applied: &Restrictions, is_deposed: bool) -> Restrictions {
-    let losses = applied.entries().filter(|(restriction, _)| matches!(restriction, Restriction::LostReplicas(_)));
+fn evicted_entries(
+    reported_restrictions: &Restrictions,
+    current_cell_restrictions: &Restrictions,
+    is_deposed: bool,
+) -> Restrictions {
+    let losses = current_cell_restrictions
+        .entries()
+        .filter(|(restriction, _)| matches!(restriction, Restriction::LostReplicas(_)));
     let last_loss_at = losses.map(|(_, entry)| entry.imposed_at).max().filter(|_| is_deposed);
 
-    let backdated_entries = cell_restrictions.entries().map(|(restriction, entry)| {
+    let backdated_entries = reported_restrictions.entries().map(|(restriction, entry)| {
         let imposed_at = last_loss_at.map_or(entry.imposed_at, |lost_at| lost_at.min(entry.imposed_at));
         (restriction.clone(), RestrictionState { imposed_at, ..*entry })
     });
-    Restrictions::from(Vec::from_iter(backdated_entries)).missing_from(applied)
+    Restrictions::from(Vec::from_iter(backdated_entries)).missing_from(current_cell_restrictions)
 }
 
 /// Imports an account's restrictions from `cell`, and forwards them to the account's own cell.
 pub async fn import_from_cell(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     account: AccountId,
     cell: &CellId,
     is_deposed: bool,
 ) -> Result<(), CellError> {
-    let cell_restrictions = cells.restrictions(cell, account).await?;
-    let merged = merge_into_directory(directory, account, Some(cell), &cell_restrictions).await?;
+    let reported_restrictions = cell_admin.restrictions(cell, account).await?;
+    let merged = merge_into_directory(directory, account, Some(cell), &reported_restrictions).await?;
     let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
-        cells.merge_restrictions(&record.cell, account, &merged).await?;
+        cell_admin.merge_restrictions(&record.cell, account, &merged).await?;
         // Check that the account's cell has stored them, which it cannot do during a move or before it is upgraded. If
         // it has not, skip the acknowledgement below, so that `cell` reports them again later.
-        let applied = cells.restrictions(&record.cell, account).await?;
-        if !merged.newer_than(&applied).is_empty() {
+        let current_cell_restrictions = cell_admin.restrictions(&record.cell, account).await?;
+        if !merged.newer_than(&current_cell_restrictions).is_empty() {
             return Ok(());
         }
 
-        // A cell drops old entries when its record is full, but must still apply them to the account's data. Send those
-        // entries separately.
-        let dropped_entries = dropped_entries(&cell_restrictions, &applied, is_deposed);
-        if !dropped_entries.is_empty() {
-            cells.merge_restrictions(&record.cell, account, &dropped_entries).await?;
+        // A cell evicts old entries when its list of restrictions is full, but must still apply them to the account's
+        // data. Send those entries separately.
+        let evicted_entries = evicted_entries(&reported_restrictions, &current_cell_restrictions, is_deposed);
+        if !evicted_entries.is_empty() {
+            cell_admin.merge_restrictions(&record.cell, account, &evicted_entries).await?;
         }
     }
 
     // This acknowledges to the cell that the directory has stored the restrictions.
     if directory.raft_replica().format_version() >= V13 {
-        cells.merge_restrictions(cell, account, &merged).await?;
+        cell_admin.merge_restrictions(cell, account, &merged).await?;
     }
     Ok(())
 }
 
 /// Prepares to restore objects from the bucket `source` into `destination`. The backed-up objects may have outdated
-/// tags, so the restrictions on the tags in `source` are extended to `destination`.
-pub async fn propagate_tag_changes(
+/// tags, so the restrictions that record tag changes in `source` are extended to `destination`.
+pub async fn extend_tag_restrictions(
     cx: &Context,
     account: AccountId,
     current_cell: &CellId,
@@ -163,18 +170,20 @@ pub async fn propagate_tag_changes(
 ) -> Result<(), CellError> {
     let mut entries = Restrictions::default();
     for restriction in cx.cell_admin.restrictions(current_cell, account).await?.imposed() {
-        if let Restriction::ObjectTags { bucket, epoch } = restriction
+        if let Restriction::ChangedObjectTags { bucket, epoch } = restriction
             && bucket == source
         {
             entries.impose(
-                Restriction::ObjectTags { bucket: destination.into(), epoch: *epoch },
+                Restriction::ChangedObjectTags { bucket: destination.into(), epoch: *epoch },
                 cx.env.clock.wall_time(),
             );
         } else if let Restriction::LostChanges { .. } = restriction {
             // The account has lost changes, which may have included tag changes. Their epoch is unknown, so restrict
             // the objects of all epochs.
-            entries
-                .impose(Restriction::for_object_copy(source, destination, Epoch(u64::MAX)), cx.env.clock.wall_time());
+            entries.impose(
+                Restriction::for_copy_between_buckets(source, destination, Epoch(u64::MAX)),
+                cx.env.clock.wall_time(),
+            );
         }
     }
 
@@ -185,8 +194,8 @@ pub async fn propagate_tag_changes(
     Ok(())
 }
 
-/// Describes where an account's history was cut off: changes after `since`, or after `feed_position` in a cell's change
-/// feed, were lost.
+/// Describes which changes an account has lost: those after the time `since`, or after `feed_position` in a cell's
+/// change feed.
 pub struct LostChanges {
     pub since: Timestamp,
     /// The cell to whose change feed `feed_position` refers, if it is known.
@@ -206,7 +215,7 @@ pub async fn record_loss(
         let mut restrictions = Restrictions::default();
         restrictions.impose(Restriction::LostReplicas(since), now);
         restrictions.impose(Restriction::LostChanges { cell, position }, now);
-        directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery: false }).await?;
+        directory.propose(MergeRestrictions { account: Some(account), restrictions, must_send_to_cell: false }).await?;
     }
     Ok(())
 }
@@ -214,7 +223,7 @@ pub async fn record_loss(
 /// Records that all unsent writes of `deposed_cell`, which lost the account in a failover, have been saved.
 pub async fn record_writes_saved(
     directory: &Directory,
-    cells: &CellAdminClient,
+    cell_admin: &CellAdminClient,
     account: AccountId,
     deposed_cell: &CellId,
 ) -> Result<(), CellError> {
@@ -229,7 +238,7 @@ pub async fn record_writes_saved(
 
     // Keep the loss recorded if the deposed cell has been recovered from an older index, because it may then be missing
     // writes that it had sent to another copy.
-    if updated != stored && cells.latest_recovery(deposed_cell).await?.is_none() {
+    if updated != stored && cell_admin.latest_recovery(deposed_cell).await?.is_none() {
         merge_into_directory(directory, account, None, &updated).await?;
     }
     Ok(())
@@ -240,20 +249,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revocation_after_failover_applies_even_if_record_is_full() {
-        let revocation = Restriction::RoleSessions("role".into());
-        let mut cell_restrictions = Restrictions::default();
-        cell_restrictions.impose(revocation.clone(), Timestamp(30));
-        let mut applied = Restrictions::default();
-        applied.impose(Restriction::LostReplicas(Timestamp(10)), Timestamp(20));
-        applied.impose(Restriction::Forgotten, Timestamp(40));
+    fn revocation_after_failover_applies_even_if_restriction_list_is_full() {
+        let revocation = Restriction::RevokedRoleSessions("role".into());
+        let mut reported_restrictions = Restrictions::default();
+        reported_restrictions.impose(revocation.clone(), Timestamp(30));
+        let mut current_cell_restrictions = Restrictions::default();
+        current_cell_restrictions.impose(Restriction::LostReplicas(Timestamp(10)), Timestamp(20));
+        current_cell_restrictions.impose(Restriction::EvictionMarker, Timestamp(40));
 
         assert!(
-            dropped_entries(&cell_restrictions, &applied, false).is_empty(),
+            evicted_entries(&reported_restrictions, &current_cell_restrictions, false).is_empty(),
             "a standby's entries are not resent, because they came from the account's cell"
         );
         assert_eq!(
-            dropped_entries(&cell_restrictions, &applied, true).missing_from(&applied).is_imposed(&revocation),
+            evicted_entries(&reported_restrictions, &current_cell_restrictions, true)
+                .missing_from(&current_cell_restrictions)
+                .is_imposed(&revocation),
             Some(true)
         );
     }

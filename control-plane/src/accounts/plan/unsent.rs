@@ -2,7 +2,7 @@
 //! failover.
 
 use crate::{
-    accounts::plan::lost_changes::copy_may_be_ahead,
+    accounts::plan::lost_changes::copy_may_be_ahead_of_account,
     context::Context,
     directory::{
         command::Rejection,
@@ -11,21 +11,21 @@ use crate::{
     },
     http::error::HttpError,
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::KeptUnsentVersion, restrictions::Restriction};
+use bulkhead_model::{AccountId, CellId, api::control_plane::SavedUnsentVersion, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{CellClient, call, unsent_writes};
 
 /// Rejects the deletion of an account that may have unsent writes. The account's cell would reject it too, but only
 /// after the deletion had started.
 pub async fn check_no_unsent_writes(cx: &Context, account: AccountId) -> Result<(), HttpError> {
-    if let Some(cell) = cell_with_lost_writes(cx, account).await? {
+    if let Some(cell) = cell_holding_lost_writes(cx, account).await? {
         return Err(HttpError::conflict(format!(
             "cell {cell} may have unsent writes of account {account}; see `bulkhead health`, or add --purge to delete \
              them with the account"
         )));
     }
 
-    if let Some(cell) = unsaved_written_off_cell(&cx.directory.linearizable_view().await?, account)? {
+    if let Some(cell) = written_off_cell_with_unsaved_writes(&cx.directory.linearizable_view().await?, account)? {
         return Err(HttpError::conflict(format!(
             "the written-off cell {cell} may have writes of account {account}, which would be saved if it returned; \
              add --purge to give them up"
@@ -35,7 +35,9 @@ pub async fn check_no_unsent_writes(cx: &Context, account: AccountId) -> Result<
     let has_failed_over = !read::moves::failovers(&cx.directory.linearizable_view().await?, account)?.is_empty();
     // Ignore an error from the cell here. The versions are still protected, because the cell rejects the deletion later
     // if it has any.
-    if has_failed_over && list_page(cx, account, String::new()).await.is_ok_and(|(versions, _)| !versions.is_empty()) {
+    if has_failed_over
+        && list_saved_versions_page(cx, account, String::new()).await.is_ok_and(|(versions, _)| !versions.is_empty())
+    {
         return Err(HttpError::conflict(format!(
             "account {account} has unsent writes from a failover; list them with `bulkhead account unsent {account}`, \
              or add --purge to delete them with the account"
@@ -47,29 +49,33 @@ pub async fn check_no_unsent_writes(cx: &Context, account: AccountId) -> Result<
 
 /// Returns a written-off (permanently lost) cell that may have changes of the account, and whose writes have been
 /// neither saved nor discarded.
-fn unsaved_written_off_cell(view: &dyn StateReader, account: AccountId) -> Result<Option<CellId>, StoreError> {
-    let mut cells = Vec::from_iter(read::written_off_account(view, account)?.map(|record| record.cell));
+fn written_off_cell_with_unsaved_writes(
+    view: &dyn StateReader,
+    account: AccountId,
+) -> Result<Option<CellId>, StoreError> {
+    let mut candidate_cells = Vec::from_iter(read::written_off_account(view, account)?.map(|record| record.cell));
     for restriction in read::restrictions(view, Some(account))?.imposed() {
         if let Restriction::LostChanges { cell, .. } = restriction {
-            cells.extend(cell.clone());
+            candidate_cells.extend(cell.clone());
         }
     }
 
-    let mut unsaved_cells = read::written_off_cells(view)?;
-    unsaved_cells.retain(|(cell, record)| {
-        cells.contains(cell)
-            && !matches!(record.write_recovery, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
+    let mut cells_with_unsaved_writes = read::written_off_cells(view)?;
+    cells_with_unsaved_writes.retain(|(cell, record)| {
+        candidate_cells.contains(cell)
+            && !matches!(record.write_recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
     });
-    Ok(unsaved_cells.pop().map(|(cell, _)| cell))
+    Ok(cells_with_unsaved_writes.pop().map(|(cell, _)| cell))
 }
 
-/// Returns a cell that lost the account in a failover, or whose copy may have writes that the account has lost.
-pub async fn cell_with_lost_writes(cx: &Context, account: AccountId) -> Result<Option<CellId>, HttpError> {
+/// Returns a cell that was deposed in a failover of the account, or whose copy may have writes that the account has
+/// lost.
+pub async fn cell_holding_lost_writes(cx: &Context, account: AccountId) -> Result<Option<CellId>, HttpError> {
     let copies = read::moves::account_copies(&cx.directory.linearizable_view().await?, account)?;
     let has_losses = has_unsaved_losses(&cx.directory.linearizable_view().await?, account)?;
     for (cell, copy) in copies {
         if copy.standby_phase() == Some(StandbyPhase::Deposed)
-            || has_losses && copy_may_be_ahead(cx, account, &cell).await?
+            || has_losses && copy_may_be_ahead_of_account(cx, account, &cell).await?
         {
             return Ok(Some(cell));
         }
@@ -83,16 +89,16 @@ pub fn has_unsaved_losses(view: &dyn StateReader, account: AccountId) -> Result<
         .any(|restriction| matches!(restriction, Restriction::LostChanges { .. })))
 }
 
-pub async fn list_page(
+pub async fn list_saved_versions_page(
     cx: &Context,
     account: AccountId,
     after: String,
-) -> Result<(Vec<KeptUnsentVersion>, bool), HttpError> {
+) -> Result<(Vec<SavedUnsentVersion>, bool), HttpError> {
     client_for_current_cell(cx, account)
         .await?
         .call(&unsent_writes::UnsentWriteCall::List { after }.into())
         .await
-        .map_err(to_api_failure)
+        .map_err(transfer_failure_to_http)
 }
 
 pub async fn client_for_current_cell(cx: &Context, account: AccountId) -> Result<CellClient, HttpError> {
@@ -108,7 +114,7 @@ pub async fn client_for_cell(cx: &Context, cell: &CellId, account: AccountId) ->
         .ok_or_else(|| HttpError::unavailable(format!("cell {cell} is out of service")))
 }
 
-pub fn to_api_failure(failure: call::TransferFailure) -> HttpError {
+pub fn transfer_failure_to_http(failure: call::TransferFailure) -> HttpError {
     match failure {
         call::TransferFailure::Transient(reason) => HttpError::unavailable(reason),
         call::TransferFailure::Permanent(reason) => HttpError::conflict(reason),

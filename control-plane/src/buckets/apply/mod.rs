@@ -30,7 +30,7 @@ pub fn claim(changes: &mut ChangeSet<'_>, name: String, id: AccountId) -> ApplyR
             Err(Rejection::TooManyBuckets { account: id, buckets: bucket_count, max }.into())
         }
         ClaimOutcome::Granted => {
-            if read::tombstones::lost_bucket_owner(changes.view, &name)?.is_some() {
+            if read::tombstones::reserved_bucket_name_owner(changes.view, &name)?.is_some() {
                 changes.delete(keys::META, keys::reserved_bucket_name(&name));
             }
 
@@ -43,7 +43,7 @@ pub fn claim(changes: &mut ChangeSet<'_>, name: String, id: AccountId) -> ApplyR
             changes.mark_pending(&PendingItem::BucketClaim(name.clone()));
             changes.publish_routing_change(&RoutingChange::Bucket { bucket: name, account: id });
             account.bucket_count += 1;
-            changes.put_account_bucket_count(id, &account);
+            changes.put_account_without_audit(id, &account);
             changes.meta.bucket_count += 1;
             Ok(CommandResult::BucketClaimed { claim })
         }
@@ -65,7 +65,7 @@ pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> App
     let Some(bucket) = bucket_with_claim(changes, &name, claim)? else { return Ok(CommandResult::Ok) };
     if let Some(mut account) = read::account(changes.view, bucket.account)? {
         account.bucket_count = account.bucket_count.saturating_sub(1);
-        changes.put_account_bucket_count(bucket.account, &account);
+        changes.put_account_without_audit(bucket.account, &account);
     }
     release_name(changes, name);
     Ok(CommandResult::Ok)
@@ -75,7 +75,7 @@ pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> App
 pub fn release_name(changes: &mut ChangeSet<'_>, name: String) {
     changes.delete_bucket(&name);
     changes.clear_pending(&PendingItem::BucketClaim(name.clone()));
-    changes.publish_routing_change(&RoutingChange::BucketGone { bucket: name });
+    changes.publish_routing_change(&RoutingChange::BucketRemoved { bucket: name });
     changes.meta.bucket_count = changes.meta.bucket_count.saturating_sub(1);
 }
 

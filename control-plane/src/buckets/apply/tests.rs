@@ -15,7 +15,7 @@ use bulkhead_model::ClaimId;
 use proptest::{collection::vec, prelude::*};
 use std::collections::VecDeque;
 
-const NAME: &str = "photos";
+const BUCKET_NAME: &str = "photos";
 
 /// The state of the name in one account's cell.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ struct CellModel {
     bucket: Option<ClaimId>,
     /// Claims up to this one can no longer create a bucket.
     fenced_up_to: ClaimId,
-    outbox: VecDeque<ClaimId>,
+    pending_releases: VecDeque<ClaimId>,
 }
 
 impl CellModel {
@@ -36,11 +36,11 @@ impl CellModel {
     fn delete(&mut self) {
         if let Some(claim) = self.bucket.take() {
             self.fenced_up_to = self.fenced_up_to.max(claim);
-            self.outbox.push_back(claim);
+            self.pending_releases.push_back(claim);
         }
     }
 
-    fn settle(&mut self, claim: ClaimId) -> bool {
+    fn resolve_claim(&mut self, claim: ClaimId) -> bool {
         if self.bucket == Some(claim) {
             return true;
         }
@@ -53,20 +53,23 @@ impl CellModel {
 /// or never.
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// A bucket creation request claims the name in the directory, and stores the claim.
+    /// A bucket creation request claims the name in the directory, and remembers the claim.
     Claim,
-    /// A request that has a claim, perhaps an old one, creates the bucket in the cell.
+    /// A request creates the bucket in the cell, using one of the account's claims, perhaps an old one. `history_index`
+    /// selects the claim, counting back from the newest.
     Create {
         history_index: usize,
     },
     Delete,
-    /// The cell's outbox notifies the directory. The entry is removed only when the directory has responded.
+    /// The cell sends its oldest pending release to the directory. The entry is removed only when the directory has
+    /// responded.
     Release {
         is_response_lost: bool,
     },
     /// The controller queries the cell about the directory's current claim, and stores the response.
     QueryCell,
-    /// The controller sends a stored response to the directory, perhaps much later and perhaps twice.
+    /// The controller sends a stored response to the directory, perhaps much later and perhaps twice. `history_index`
+    /// selects the response, counting back from the newest.
     ReportToDirectory {
         history_index: usize,
     },
@@ -84,47 +87,48 @@ fn step_strategy() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Default)]
-struct Tenant {
+struct AccountModel {
     cell: CellModel,
     claims: Vec<ClaimId>,
-    responses: Vec<(ClaimId, bool)>,
+    cell_responses: Vec<(ClaimId, bool)>,
 }
 
-fn apply_step(fleet: &mut DirectoryFixture, account_index: u64, tenant: &mut Tenant, step: Step) {
-    let bucket = || NAME.to_owned();
+fn apply_step(fixture: &mut DirectoryFixture, account_index: u64, account_model: &mut AccountModel, step: Step) {
+    let bucket = || BUCKET_NAME.to_owned();
     match step {
         Step::Claim => {
-            let result = fleet.apply(Command::ClaimBucket { bucket: bucket(), account: account_id(account_index) });
+            let result = fixture.apply(Command::ClaimBucket { bucket: bucket(), account: account_id(account_index) });
             if let Ok(CommandResult::BucketClaimed { claim }) = result {
-                tenant.claims.push(claim);
+                account_model.claims.push(claim);
             }
         }
         Step::Create { history_index } => {
-            if let Some(&claim) = tenant.claims.iter().rev().nth(history_index) {
-                tenant.cell.create(claim);
+            if let Some(&claim) = account_model.claims.iter().rev().nth(history_index) {
+                account_model.cell.create(claim);
             }
         }
-        Step::Delete => tenant.cell.delete(),
+        Step::Delete => account_model.cell.delete(),
         Step::Release { is_response_lost } => {
-            if let Some(&claim) = tenant.cell.outbox.front() {
-                fleet.apply_ok(Command::ReleaseBucket { bucket: bucket(), claim });
+            if let Some(&claim) = account_model.cell.pending_releases.front() {
+                fixture.apply_ok(Command::ReleaseBucket { bucket: bucket(), claim });
                 if !is_response_lost {
-                    tenant.cell.outbox.pop_front();
+                    account_model.cell.pending_releases.pop_front();
                 }
             }
         }
         Step::QueryCell => {
-            let record = read::bucket(&fleet.store, NAME).expect("readable");
+            let record = read::bucket(&fixture.store, BUCKET_NAME).expect("readable");
             if let Some(record) =
                 record.filter(|record| record.account == account_id(account_index) && !record.committed)
             {
-                let exists = tenant.cell.settle(record.claim);
-                tenant.responses.push((record.claim, exists));
+                let exists = account_model.cell.resolve_claim(record.claim);
+                account_model.cell_responses.push((record.claim, exists));
             }
         }
-        Step::ReportToDirectory { history_index } => match tenant.responses.iter().rev().nth(history_index) {
-            Some(&(claim, true)) => fleet.apply_ok(Command::CommitBucket { bucket: bucket(), claim }),
-            Some(&(claim, false)) => fleet.apply_ok(Command::ReleaseBucket { bucket: bucket(), claim }),
+        Step::ReportToDirectory { history_index } => match account_model.cell_responses.iter().rev().nth(history_index)
+        {
+            Some(&(claim, true)) => fixture.apply_ok(Command::CommitBucket { bucket: bucket(), claim }),
+            Some(&(claim, false)) => fixture.apply_ok(Command::ReleaseBucket { bucket: bucket(), claim }),
             None => {}
         },
     }
@@ -135,15 +139,16 @@ proptest! {
 
     #[test]
     fn a_bucket_name_never_has_two_owners(steps in vec((0..2usize, step_strategy()), 1..120)) {
-        let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(0).with_account(1);
-        let mut tenants = [Tenant::default(), Tenant::default()];
+        let mut fixture = DirectoryFixture::with_cells(&["c1"], 100).with_account(0).with_account(1);
+        let mut account_models = [AccountModel::default(), AccountModel::default()];
         for (n, step) in steps {
-            apply_step(&mut fleet, n as u64, &mut tenants[n], step);
-            let record = read::bucket(&fleet.store, NAME).expect("readable");
-            for (n, tenant) in tenants.iter().enumerate() {
-                if tenant.cell.bucket.is_some() {
+            apply_step(&mut fixture, n as u64, &mut account_models[n], step);
+            let record = read::bucket(&fixture.store, BUCKET_NAME).expect("readable");
+            for (n, account_model) in account_models.iter().enumerate() {
+                if account_model.cell.bucket.is_some() {
                     let owner = record.as_ref().map(|record| record.account);
-                    prop_assert_eq!(owner, Some(account_id(n as u64)), "a bucket without its name");
+                    prop_assert_eq!(owner, Some(account_id(n as u64)), "a bucket exists, but the directory does not \
+                        assign its name to its account");
                 }
             }
         }
@@ -151,20 +156,20 @@ proptest! {
 
     #[test]
     fn settling_always_frees_the_name_or_confirms_the_bucket(steps in vec((0..2usize, step_strategy()), 1..60)) {
-        let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(0).with_account(1);
-        let mut tenants = [Tenant::default(), Tenant::default()];
+        let mut fixture = DirectoryFixture::with_cells(&["c1"], 100).with_account(0).with_account(1);
+        let mut account_models = [AccountModel::default(), AccountModel::default()];
         for (n, step) in steps {
-            apply_step(&mut fleet, n as u64, &mut tenants[n], step);
+            apply_step(&mut fixture, n as u64, &mut account_models[n], step);
         }
-        for (n, tenant) in tenants.iter_mut().enumerate() {
-            while !tenant.cell.outbox.is_empty() {
-                apply_step(&mut fleet, n as u64, tenant, Step::Release { is_response_lost: false });
+        for (n, account_model) in account_models.iter_mut().enumerate() {
+            while !account_model.cell.pending_releases.is_empty() {
+                apply_step(&mut fixture, n as u64, account_model, Step::Release { is_response_lost: false });
             }
-            apply_step(&mut fleet, n as u64, tenant, Step::QueryCell);
-            apply_step(&mut fleet, n as u64, tenant, Step::ReportToDirectory { history_index: 0 });
+            apply_step(&mut fixture, n as u64, account_model, Step::QueryCell);
+            apply_step(&mut fixture, n as u64, account_model, Step::ReportToDirectory { history_index: 0 });
         }
-        let record = read::bucket(&fleet.store, NAME).expect("readable");
-        let exists = tenants.iter().any(|tenant| tenant.cell.bucket.is_some());
+        let record = read::bucket(&fixture.store, BUCKET_NAME).expect("readable");
+        let exists = account_models.iter().any(|account_model| account_model.cell.bucket.is_some());
         prop_assert_eq!(record.is_some(), exists);
         prop_assert!(record.is_none_or(|record| record.committed));
     }

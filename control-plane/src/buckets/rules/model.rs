@@ -2,7 +2,7 @@
 //! duplicated messages can lead to.
 //!
 //! An account claims a name in the directory (the control plane's database) and then creates the bucket in its cell. A
-//! controller *settles* a pending claim by checking with the cell whether the bucket exists. A cell's *fence* is the
+//! controller resolves a pending claim by checking with the cell whether the bucket exists. A cell's *fence* is the
 //! highest claim under which it will no longer create a bucket.
 //!
 //! The model uses the production code: [`crate::buckets::rules`] for the directory and [`bulkhead_model::fence`] for
@@ -16,7 +16,8 @@ use bulkhead_model::{AccountId, ClaimId, fence};
 use stateright::{Checker as _, Model, Property};
 use std::collections::BTreeSet;
 
-/// The maximum number of claims in one run. Three let a name pass from one account to the other and back.
+/// The maximum number of claims in one execution of the model. Three are enough for a name to pass from one account to
+/// the other and back.
 const CLAIMS_MAX: u64 = 3;
 
 fn account(account_index: usize) -> AccountId {
@@ -49,7 +50,7 @@ enum Message {
     /// `CreateBucket` on its way to the account's cell.
     Create(usize, ClaimId),
     /// The controller's query about a pending claim, on its way to the account's cell.
-    Settle(usize, ClaimId),
+    ResolveClaim(usize, ClaimId),
     /// A release sent to the directory: after a bucket's deletion, by a `CreateBucket` request whose claim the cell
     /// rejected, or by the controller.
     Release(ClaimId),
@@ -58,7 +59,7 @@ enum Message {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State {
-    name: Option<NameRecord>,
+    name_record: Option<NameRecord>,
     last_claim: ClaimId,
     cells: [Cell; 2],
     /// Every message ever sent.
@@ -82,10 +83,10 @@ enum Bug {
     /// A pending claim is released after a timeout, without asking the cell.
     ReleasesByTimeout,
     /// The cell reports that it has no bucket under a claim, but would still create one.
-    SettlesWithoutFence,
-    /// The fence is set to the latest released claim, not the highest.
+    ResolvesWithoutFence,
+    /// The fence is set to the most recently fenced claim, even if that is lower than the current fence.
     LowersTheFence,
-    /// The fence admits the released claim itself.
+    /// The cell allows a bucket to be created under the claim that equals its fence.
     FenceOffByOne,
     /// Deleting a bucket does not fence its claim, so a retried creation restores the bucket.
     DeletesWithoutFence,
@@ -96,23 +97,24 @@ enum Bug {
     /// A commit confirms any pending claim.
     CommitsAnyClaim,
     /// Another account gets a name whose claim is pending.
-    GivesPendingAway,
+    GrantsPendingNameToOther,
     /// A claim id is reused once the name is free.
     ReusesIds,
-    /// The cell has no bucket under a claim, but the claim is committed. Committed claims are never settled.
+    /// The cell has no bucket under a claim, but the claim is committed. The controller never checks a committed claim
+    /// again.
     CommitsAbsentBucket,
 }
 
 const BUGS: [Bug; 11] = [
     Bug::ReleasesByTimeout,
-    Bug::SettlesWithoutFence,
+    Bug::ResolvesWithoutFence,
     Bug::LowersTheFence,
     Bug::FenceOffByOne,
     Bug::DeletesWithoutFence,
     Bug::ReleasesBeforeDeleting,
     Bug::ReleasesAnyClaim,
     Bug::CommitsAnyClaim,
-    Bug::GivesPendingAway,
+    Bug::GrantsPendingNameToOther,
     Bug::ReusesIds,
     Bug::CommitsAbsentBucket,
 ];
@@ -131,9 +133,11 @@ impl ClaimModel {
     }
 
     fn claim(&self, state: &mut State, account_index: usize) {
-        let takes_pending_name = self.has_bug(Bug::GivesPendingAway)
-            && state.name.is_some_and(|name| !name.committed && name.owner != account_index);
-        let holder = if takes_pending_name { None } else { state.name.map(NameRecord::holder) };
+        let takes_pending_name = self.has_bug(Bug::GrantsPendingNameToOther)
+            && state
+                .name_record
+                .is_some_and(|name_record| !name_record.committed && name_record.owner != account_index);
+        let holder = if takes_pending_name { None } else { state.name_record.map(NameRecord::holder) };
         let claim = match super::evaluate_claim(holder, account(account_index)) {
             ClaimOutcome::Taken => return,
             ClaimOutcome::AlreadyOwned(claim) => claim,
@@ -142,7 +146,8 @@ impl ClaimModel {
                 if !(self.has_bug(Bug::ReusesIds) && state.last_claim > ClaimId(0)) {
                     state.last_claim.0 += 1;
                 }
-                state.name = Some(NameRecord { owner: account_index, claim: state.last_claim, committed: false });
+                state.name_record =
+                    Some(NameRecord { owner: account_index, claim: state.last_claim, committed: false });
                 state.last_claim
             }
         };
@@ -179,10 +184,10 @@ impl ClaimModel {
         }
     }
 
-    fn settle(&self, state: &mut State, account_index: usize, claim: ClaimId) {
+    fn resolve_claim(&self, state: &mut State, account_index: usize, claim: ClaimId) {
         let cell = &mut state.cells[self.cell_by_account[account_index]];
         let exists = cell.bucket.is_some_and(|(_, bucket_claim)| bucket_claim == claim);
-        if !exists && !self.has_bug(Bug::SettlesWithoutFence) {
+        if !exists && !self.has_bug(Bug::ResolvesWithoutFence) {
             let previous_fence = if self.has_bug(Bug::LowersTheFence) { None } else { cell.fence };
             cell.fence = Some(fence::raise(previous_fence, claim));
         }
@@ -191,21 +196,23 @@ impl ClaimModel {
     }
 
     fn deliver(&self, state: &mut State, message: Message) {
-        let is_current_claim =
-            |name: Option<NameRecord>, claim| super::is_current_claim(name.map(NameRecord::holder), claim);
+        let is_current_claim = |name_record: Option<NameRecord>, claim| {
+            super::is_current_claim(name_record.map(NameRecord::holder), claim)
+        };
         match message {
             Message::Create(account_index, claim) => self.create(state, account_index, claim),
-            Message::Settle(account_index, claim) => self.settle(state, account_index, claim),
+            Message::ResolveClaim(account_index, claim) => self.resolve_claim(state, account_index, claim),
             Message::Release(claim) => {
-                if is_current_claim(state.name, claim) || self.has_bug(Bug::ReleasesAnyClaim) {
-                    state.name = None;
+                if is_current_claim(state.name_record, claim) || self.has_bug(Bug::ReleasesAnyClaim) {
+                    state.name_record = None;
                 }
             }
             Message::Commit(claim) => {
-                if let Some(name) = state.name.as_mut()
-                    && (super::is_current_claim(Some(name.holder()), claim) || self.has_bug(Bug::CommitsAnyClaim))
+                if let Some(name_record) = state.name_record.as_mut()
+                    && (super::is_current_claim(Some(name_record.holder()), claim)
+                        || self.has_bug(Bug::CommitsAnyClaim))
                 {
-                    name.committed = true;
+                    name_record.committed = true;
                 }
             }
         }
@@ -213,17 +220,17 @@ impl ClaimModel {
 
     /// Returns the state after all releases are delivered and the controller has run, with no new claims, creations or
     /// deletions.
-    fn settled_state(&self, state: &State) -> State {
+    fn state_after_pending_work(&self, state: &State) -> State {
         let mut state = state.clone();
-        // A cell's outbox resends a release until the directory responds.
+        // A cell resends a release until the directory responds.
         let releases = state.sent_messages.iter().copied().filter(|message| matches!(message, Message::Release(_)));
         for release in releases.collect::<Vec<_>>() {
             self.deliver(&mut state, release);
         }
 
-        if let Some(pending) = state.name.filter(|name| !name.committed) {
+        if let Some(pending) = state.name_record.filter(|name_record| !name_record.committed) {
             let previously_sent = state.sent_messages.clone();
-            self.settle(&mut state, pending.owner, pending.claim);
+            self.resolve_claim(&mut state, pending.owner, pending.claim);
             for response in state.sent_messages.difference(&previously_sent).copied().collect::<Vec<_>>() {
                 self.deliver(&mut state, response);
             }
@@ -243,12 +250,10 @@ impl ClaimModel {
 }
 
 /// Checks that the directory's record of the name matches the account and claim of every existing bucket.
-fn every_bucket_has_its_name(_: &ClaimModel, state: &State) -> bool {
-    state
-        .cells
-        .iter()
-        .filter_map(|cell| cell.bucket)
-        .all(|(owner, claim)| state.name.is_some_and(|name| name.owner == owner && name.claim == claim))
+fn every_bucket_matches_name_record(_: &ClaimModel, state: &State) -> bool {
+    state.cells.iter().filter_map(|cell| cell.bucket).all(|(owner, claim)| {
+        state.name_record.is_some_and(|name_record| name_record.owner == owner && name_record.claim == claim)
+    })
 }
 
 fn bucket_claim_is_above_fence(_: &ClaimModel, state: &State) -> bool {
@@ -257,9 +262,9 @@ fn bucket_claim_is_above_fence(_: &ClaimModel, state: &State) -> bool {
 
 /// Checks that, once all pending work has finished, the name is committed if the bucket exists and free if it does not.
 fn no_name_is_leaked(model: &ClaimModel, state: &State) -> bool {
-    let final_state = model.settled_state(state);
+    let final_state = model.state_after_pending_work(state);
     let exists = final_state.cells.iter().any(|cell| cell.bucket.is_some());
-    final_state.name.map(|name| name.committed) == exists.then_some(true)
+    final_state.name_record.map(|name_record| name_record.committed) == exists.then_some(true)
 }
 
 fn both_accounts_have_claimed_the_name(_: &ClaimModel, state: &State) -> bool {
@@ -273,8 +278,9 @@ fn both_accounts_have_claimed_the_name(_: &ClaimModel, state: &State) -> bool {
     bucket.is_some_and(|(owner, _)| has_claimed(1 - owner)) && state.last_claim == ClaimId(CLAIMS_MAX)
 }
 
-fn some_bucket_is_confirmed(_: &ClaimModel, state: &State) -> bool {
-    state.name.is_some_and(|name| name.committed) && state.cells.iter().any(|cell| cell.bucket.is_some())
+fn some_bucket_is_committed(_: &ClaimModel, state: &State) -> bool {
+    state.name_record.is_some_and(|name_record| name_record.committed)
+        && state.cells.iter().any(|cell| cell.bucket.is_some())
 }
 
 impl Model for ClaimModel {
@@ -282,7 +288,12 @@ impl Model for ClaimModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State { name: None, last_claim: ClaimId(0), cells: [Cell::default(); 2], sent_messages: BTreeSet::new() }]
+        vec![State {
+            name_record: None,
+            last_claim: ClaimId(0),
+            cells: [Cell::default(); 2],
+            sent_messages: BTreeSet::new(),
+        }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -299,13 +310,13 @@ impl Model for ClaimModel {
             Action::Claim(account_index) => self.claim(&mut state, account_index),
             Action::Delete(account_index) => self.delete(&mut state, account_index),
             Action::ReadPendingClaim => {
-                let pending = state.name.filter(|name| !name.committed)?;
+                let pending = state.name_record.filter(|name_record| !name_record.committed)?;
                 let NameRecord { owner, claim, .. } = pending;
                 let releases_by_timeout = self.has_bug(Bug::ReleasesByTimeout);
                 state.sent_messages.insert(if releases_by_timeout {
                     Message::Release(claim)
                 } else {
-                    Message::Settle(owner, claim)
+                    Message::ResolveClaim(owner, claim)
                 });
             }
             Action::Deliver(message) => self.deliver(&mut state, message),
@@ -316,10 +327,10 @@ impl Model for ClaimModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("every bucket has its name", every_bucket_has_its_name),
+            Property::always("every bucket has its name", every_bucket_matches_name_record),
             Property::always("a bucket is above its fence", bucket_claim_is_above_fence),
             Property::always("no name is lost", no_name_is_leaked),
-            Property::sometimes("a bucket is confirmed", some_bucket_is_confirmed),
+            Property::sometimes("a bucket is confirmed", some_bucket_is_committed),
             Property::sometimes("both have had it", both_accounts_have_claimed_the_name),
         ]
     }
@@ -329,7 +340,7 @@ impl Model for ClaimModel {
 const PLACEMENTS: [[usize; 2]; 2] = [[0, 1], [0, 0]];
 
 #[test]
-fn no_interleaving_gives_a_name_two_owners_or_loses_it() {
+fn no_interleaving_gives_a_name_two_owners_or_leaks_it() {
     for cell_by_account in PLACEMENTS {
         let checker = ClaimModel { cell_by_account, bug: None }.checker().spawn_bfs().join();
         assert!(
@@ -342,7 +353,7 @@ fn no_interleaving_gives_a_name_two_owners_or_loses_it() {
 }
 
 #[test]
-fn every_bug_of_the_protocol_is_found() {
+fn checker_finds_every_injected_bug() {
     for bug in BUGS {
         let is_found = PLACEMENTS.iter().any(|&cell_by_account| {
             let checker = ClaimModel { cell_by_account, bug: Some(bug) }.checker().spawn_bfs().join();

@@ -1,8 +1,9 @@
 //! Saves the writes that exist only on nodes that a cell recovery has expelled (excluded from the cell). They are
 //! copied to their account's current cell as *unsent writes*, which an operator can review and merge.
 //!
-//! Each node is searched separately, because any of them may have the newest log. An account whose writes were saved is
-//! searched again only if it loses changes, because a search restores data that its tenant has deleted in the meantime.
+//! Each node is searched separately, because any of them may have the newest log. Once an account's writes have been
+//! saved, the search is repeated only if the account loses changes again, because a search also brings back data that
+//! the tenant has since deleted.
 
 use crate::{
     accounts::plan::{lost_changes, restrictions},
@@ -16,7 +17,7 @@ use crate::{
         record::expelled::{ExpelledNode, ExpelledWriteRecovery},
         rules::cell,
     },
-    limits::standbys::{STALL_REASON_CHARS_MAX, UNSAVED_ACCOUNTS_MAX, UNSENT_COPY_RETRY_PAUSE},
+    limits::standbys::{STORED_ERROR_CHARS_MAX, UNSAVED_ACCOUNTS_MAX, UNSENT_COPY_RETRY_PAUSE},
     transfers::standbys::controller::copy_unsent,
 };
 use anyhow::{Context as _, bail, ensure};
@@ -24,7 +25,7 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStatus, restrictions::Restriction};
 use bulkhead_transfer::{
     AccountPresence, CellClient,
-    unsent_writes::{CandidatePage, ExpelledIndex, SearchCursor, UnsentWriteCall, UnsentWriteSearch},
+    unsent_writes::{CandidatePage, ExpelledIndexSummary, SearchCursor, UnsentWriteCall, UnsentWriteSearch},
 };
 use futures::FutureExt as _;
 
@@ -37,37 +38,38 @@ impl PerCellController for ExpelledWritesSaver {
         let cx = &self.0;
         let cells = cx.directory.local_cells()?;
 
-        let mut round = CellSteps::new();
+        let mut steps = CellSteps::new();
         for (id, record) in cells.iter().filter(|(_, record)| cell::should_run(&record.state)) {
             let Some(report) = cx.cell_monitor.recent_report(id) else { continue };
-            let has_returned = |node: &&CellNode| report.status_of(node.node).is_some_and(NodeStatus::is_expelled);
-            let returned_nodes: Vec<_> = record.nodes.iter().filter(has_returned).cloned().collect();
-            if !returned_nodes.is_empty() {
-                round.push((id.clone(), save_nodes(cx.clone(), id.clone(), returned_nodes).boxed()));
+            let is_expelled_and_reachable =
+                |node: &&CellNode| report.status_of(node.node).is_some_and(NodeStatus::is_expelled);
+            let expelled_nodes: Vec<_> = record.nodes.iter().filter(is_expelled_and_reachable).cloned().collect();
+            if !expelled_nodes.is_empty() {
+                steps.push((id.clone(), save_writes_of_nodes(cx.clone(), id.clone(), expelled_nodes).boxed()));
             }
         }
 
-        Ok(round)
+        Ok(steps)
     }
 }
 
-async fn save_nodes(cx: Context, id: CellId, returned_nodes: Vec<CellNode>) -> Result<(), DirectoryError> {
+async fn save_writes_of_nodes(cx: Context, id: CellId, expelled_nodes: Vec<CellNode>) -> Result<(), DirectoryError> {
     let mut has_failed = false;
-    for node in &returned_nodes {
-        let Some(stored) = read::expelled_node(&cx.directory.linearizable_view().await?, &id, node.node)? else {
+    for node in &expelled_nodes {
+        let Some(expelled_node) = read::expelled_node(&cx.directory.linearizable_view().await?, &id, node.node)? else {
             continue;
         };
-        let accounts = match &stored.write_recovery {
+        let accounts = match &expelled_node.write_recovery_state {
             ExpelledWriteRecovery::Saved => continue,
             ExpelledWriteRecovery::Pending => None,
             ExpelledWriteRecovery::Failed { accounts, .. } => accounts.clone(),
         };
 
-        let writes = save_node(&cx, &id, node, accounts).boxed().await;
-        has_failed |= writes != ExpelledWriteRecovery::Saved;
-        if stored.write_recovery != writes {
-            tracing::info!(cell = %id, node = %node.node, ?writes, "searched an expelled node for writes");
-            let record = ExpelledNode { write_recovery: writes, ..stored };
+        let write_recovery = save_writes_of_node(&cx, &id, node, accounts).boxed().await;
+        has_failed |= write_recovery != ExpelledWriteRecovery::Saved;
+        if expelled_node.write_recovery_state != write_recovery {
+            tracing::info!(cell = %id, node = %node.node, writes = ?write_recovery, "searched an expelled node for writes");
+            let record = ExpelledNode { write_recovery_state: write_recovery, ..expelled_node };
             cx.directory.propose(RecordExpelledWrites { cell: id.clone(), node: node.node, record }).await?;
         }
     }
@@ -80,23 +82,23 @@ async fn save_nodes(cx: Context, id: CellId, returned_nodes: Vec<CellNode>) -> R
 
 /// Saves the writes of `accounts`, or of all accounts on the node. An account that cannot be saved does not block the
 /// others.
-async fn save_node(
+async fn save_writes_of_node(
     cx: &Context,
     cell: &CellId,
     node: &CellNode,
     accounts: Option<Vec<AccountId>>,
 ) -> ExpelledWriteRecovery {
-    let index = match open_index(cx, cell, node).await {
-        Ok(index) => index,
+    let index_summary = match summarise_and_import_restrictions(cx, cell, node).await {
+        Ok(index_summary) => index_summary,
         Err(error) => return failed_state(accounts, &error),
     };
 
     let mut unsaved_accounts = Vec::new();
     let mut first_error = None;
-    let is_requested = |account: &AccountId| accounts.as_ref().is_none_or(|accounts| accounts.contains(account));
-    let all_accounts = index.accounts.iter().chain(&index.copies).copied();
-    for account in all_accounts.filter(is_requested).collect::<Vec<_>>() {
-        if let Err(error) = save_account(cx, cell, node, account, &index).boxed().await {
+    let is_selected = |account: &AccountId| accounts.as_ref().is_none_or(|accounts| accounts.contains(account));
+    let all_accounts = index_summary.accounts.iter().chain(&index_summary.copies).copied();
+    for account in all_accounts.filter(is_selected).collect::<Vec<_>>() {
+        if let Err(error) = save_writes_of_account(cx, cell, node, account, &index_summary).boxed().await {
             unsaved_accounts.push(account);
             first_error.get_or_insert(error.context(format!("account {account}")));
         }
@@ -112,28 +114,33 @@ async fn save_node(
 fn failed_state(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWriteRecovery {
     ExpelledWriteRecovery::Failed {
         accounts,
-        reason: format!("{error:#}").chars().take(STALL_REASON_CHARS_MAX).collect(),
+        reason: format!("{error:#}").chars().take(STORED_ERROR_CHARS_MAX).collect(),
     }
 }
 
-async fn open_index(cx: &Context, cell: &CellId, node: &CellNode) -> anyhow::Result<ExpelledIndex> {
-    let index = cx.cell_admin.expelled_index(cell, node.node).await?;
-    let index = index.context("the node's build cannot send them; restart it with the current build")?;
+async fn summarise_and_import_restrictions(
+    cx: &Context,
+    cell: &CellId,
+    node: &CellNode,
+) -> anyhow::Result<ExpelledIndexSummary> {
+    let index_summary = cx.cell_admin.expelled_index_summary(cell, node.node).await?;
+    let index_summary =
+        index_summary.context("the node's build cannot send them; restart it with the current build")?;
 
     // Import the node's revocations first, because they determine which KMS keys are saved and which grants a merged
     // version keeps.
     expelled::import_restrictions(cx, cell, node).await?;
-    Ok(index)
+    Ok(index_summary)
 }
 
-/// Copies one account's writes from the expelled node. Succeeds only if the account's cell has confirmed all of the
-/// node's versions and messages.
-async fn save_account(
+/// Copies one account's writes from the expelled node. Succeeds only if the account's cell has confirmed that it has
+/// all of the node's object versions and queued messages.
+async fn save_writes_of_account(
     cx: &Context,
     cell: &CellId,
     node: &CellNode,
     account: AccountId,
-    index: &ExpelledIndex,
+    index_summary: &ExpelledIndexSummary,
 ) -> anyhow::Result<()> {
     let source = cx.cell_admin.expelled_node_client(cell, node.node, account).await?;
 
@@ -147,39 +154,39 @@ async fn save_account(
 
     let Some(record) = record else {
         ensure!(is_purged, "no cell serves the account; restore it from a backup");
-        return check_unlocked(&source).await;
+        return check_no_locked_versions(&source).await;
     };
     let target = cx.cell_admin.transfer_client(&record.cell, account).await?.context("its cell is out of service")?;
     restrictions::synchronize(&cx.directory, &cx.cell_admin, account, &target.cell).await?;
-    if index.copies.contains(&account) && !may_lack_writes_of_copy(cx, &target).await? {
+    if index_summary.copies.contains(&account) && !may_lack_writes_held_by_copy(cx, &target).await? {
         return Ok(());
     }
 
     // Find the time at which the node's history diverged from the account's, so that a merge does not replace an object
     // that the node never had. Use the earliest of the failover, the expulsion and the node's last change, because the
-    // node may have kept running after the first two.
+    // node may have kept running after the failover or the expulsion.
     let failovers = failovers.iter().filter(|(from, _)| from == cell && record.cell != *cell);
     let diverged_at = failovers
         .map(|(_, failover)| failover.failed_over_at)
         .chain(expulsion.map(|entry| entry.imposed_at))
-        .fold(Timestamp(index.last_changed_at.0 + 1), Timestamp::min);
+        .fold(Timestamp(index_summary.last_changed_at.0 + 1), Timestamp::min);
 
-    let recovery = UnsentWriteSearch {
+    let search = UnsentWriteSearch {
         deposed_cell: &source,
         serving_cell: &target,
         cursor: Some(SearchCursor::FULL_SCAN),
         failed_over_at: Some(diverged_at),
     };
 
-    if let Some(failures) = copy_unsent(cx, recovery).await? {
+    if let Some(failures) = copy_unsent(cx, search).await? {
         bail!(failures.describe("write"));
     }
     Ok(())
 }
 
-/// Whether the account may lack writes that a copy of it, such as a standby, has received. If the account is served and
-/// has never lost changes, a copy differs from it only by data that the tenant has deleted.
-async fn may_lack_writes_of_copy(cx: &Context, serving_cell: &CellClient) -> anyhow::Result<bool> {
+/// Whether the account may lack writes that were received by one of its copies, such as a standby. If the account is
+/// served and has never lost changes, a copy differs from it only by data that the tenant has deleted.
+async fn may_lack_writes_held_by_copy(cx: &Context, serving_cell: &CellClient) -> anyhow::Result<bool> {
     let presence = serving_cell.status().await?.presence;
     ensure!(matches!(presence, AccountPresence::Serving { .. }), "cell {} is not serving it yet", serving_cell.cell);
 
@@ -189,11 +196,11 @@ async fn may_lack_writes_of_copy(cx: &Context, serving_cell: &CellClient) -> any
 
 /// Fails if the node has a locked version of a purged account. The purge checked only the locks in the cell that served
 /// the account.
-async fn check_unlocked(source: &CellClient) -> anyhow::Result<()> {
+async fn check_no_locked_versions(source: &CellClient) -> anyhow::Result<()> {
     let mut next_cursor = Some(SearchCursor::FULL_SCAN);
     while let Some(from) = next_cursor {
         let CandidatePage { candidates, next } =
-            source.call(&UnsentWriteCall::Candidates { from, failed_over_at: None }.into()).await?;
+            source.call(&UnsentWriteCall::ListCandidates { from, failed_over_at: None }.into()).await?;
         if let Some(locked_version) = candidates.iter().find(|candidate| candidate.is_locked) {
             bail!("the account was purged, but {} is locked on this node", locked_version.name);
         }

@@ -1,11 +1,11 @@
 //! Finishes the recoveries of cells: checks their accounts, and handles nodes that were expelled (excluded by the
 //! recovery) and have become reachable again.
 
-mod checkpoints;
 mod expelled_writes;
+mod freshness_markers;
 
-pub use checkpoints::CheckpointWriter;
 pub use expelled_writes::ExpelledWritesSaver;
+pub use freshness_markers::FreshnessMarkerWriter;
 
 use super::plan::{
     accounts::{self, AccountCheckError, AccountVerdict},
@@ -27,29 +27,29 @@ use std::{collections::BTreeMap, time::Duration};
 
 pub struct CellRecoveryController {
     cx: Context,
-    /// For each expelled node, the log position up to which its revocations have been imported.
-    imported_positions: BTreeMap<(CellId, NodeId), u64>,
+    /// For each expelled node, the Raft log index up to which its restrictions have been imported.
+    imported_log_indexes: BTreeMap<(CellId, NodeId), u64>,
 }
 
 impl CellRecoveryController {
     pub fn new(cx: Context) -> Self {
-        Self { cx, imported_positions: BTreeMap::new() }
+        Self { cx, imported_log_indexes: BTreeMap::new() }
     }
 
-    async fn handle_expelled(
+    async fn handle_expelled_nodes(
         &mut self,
         id: &CellId,
         cell: &Cell,
         report: &CellReport,
     ) -> Result<(), AccountCheckError> {
-        expelled::notify_expelled(&self.cx, id, &cell.nodes, report).await?;
+        expelled::notify_expelled_nodes(&self.cx, id, &cell.nodes, report).await?;
 
         for node in &cell.nodes {
             let Some(status) = report.status_of(node.node).filter(|status| status.is_expelled()) else { continue };
             let key = (id.clone(), node.node);
-            if self.imported_positions.get(&key) != Some(&status.applied_index) {
+            if self.imported_log_indexes.get(&key) != Some(&status.applied_index) {
                 expelled::import_restrictions(&self.cx, id, node).await?;
-                self.imported_positions.insert(key, status.applied_index);
+                self.imported_log_indexes.insert(key, status.applied_index);
             }
         }
 
@@ -63,16 +63,17 @@ impl Job for CellRecoveryController {
 
     async fn step(&mut self) -> Result<Duration, AccountCheckError> {
         let cells = self.cx.directory.local_cells()?;
-        self.imported_positions.retain(|(id, expelled_node), _| {
+        self.imported_log_indexes.retain(|(id, expelled_node), _| {
             cells.get(id).is_some_and(|cell| cell.nodes.iter().any(|node| node.node == *expelled_node))
         });
 
         let mut result = Ok(());
         for (id, cell) in cells.iter().filter(|(_, record)| cell::should_run(&record.state)) {
             let Some(report) = self.cx.cell_monitor.recent_report(id) else { continue };
-            let record_result = expelled::record_expelled(&self.cx, id, &report).await.map_err(AccountCheckError::from);
+            let record_result =
+                expelled::record_expelled_nodes(&self.cx, id, &report).await.map_err(AccountCheckError::from);
             let can_check_accounts = record_result.is_ok();
-            result = result.and(record_result).and(self.handle_expelled(id, cell, &report).boxed().await);
+            result = result.and(record_result).and(self.handle_expelled_nodes(id, cell, &report).boxed().await);
 
             if let Some(recovery) =
                 report.latest_recovery().filter(|recovery| can_check_accounts && !recovery.is_finished)
@@ -92,14 +93,14 @@ impl Controller for CellRecoveryController {
 }
 
 async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), AccountCheckError> {
-    // Discard the cached keys, because the cell creates another key pair if the surviving index has none.
-    cx.cell_admin.evict_public_keys(cell);
-    let pending = accounts::unchecked_accounts(cx, cell).await?;
-    let checks =
-        stream::iter(pending).map(|unchecked_account| check_account(cx, cell, unchecked_account, recovery).boxed());
+    // Discard the cell's cached public keys, because the cell creates a new key pair if the surviving index has none.
+    cx.cell_admin.evict_cached_keys(cell);
+    let unchecked_accounts = accounts::unchecked_accounts(cx, cell).await?;
+    let checks = stream::iter(unchecked_accounts)
+        .map(|unchecked_account| check_account(cx, cell, unchecked_account, recovery).boxed());
     let results: Vec<_> = checks.buffer_unordered(CONCURRENT_ACCOUNT_CHECKS).collect().await;
     if !results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&false) {
-        checkpoints::write_checkpoint(cx, cell).await?;
+        freshness_markers::write_freshness_marker(cx, cell).await?;
         cx.cell_admin.finish_recovery(cell).await?;
     }
     Ok(())
@@ -116,24 +117,26 @@ async fn check_account(
     match accounts::evaluate(cx, cell, &unchecked_account).await? {
         AccountVerdict::Blocked(_) | AccountVerdict::MayLackOlderData(_) => return Ok(false),
         AccountVerdict::FinishOutboundMove(running_move) => {
-            return accounts::finish_departure(cx, unchecked_account.account, &running_move).await.map(|()| false);
+            return accounts::finish_outbound_move(cx, unchecked_account.account, &running_move).await.map(|()| false);
         }
         AccountVerdict::CancelReturnMove(running_move) => {
-            return accounts::cancel_return(cx, unchecked_account.account, &running_move).await.map(|()| false);
+            return accounts::cancel_return_move(cx, unchecked_account.account, &running_move).await.map(|()| false);
         }
-        AccountVerdict::IncompleteArrival(arrival) => {
-            return accounts::abort_arrival(cx, unchecked_account.account, &arrival).await.map(|()| false);
+        AccountVerdict::IncompleteInboundMove(inbound_move) => {
+            return accounts::abort_inbound_move(cx, unchecked_account.account, &inbound_move).await.map(|()| false);
         }
-        AccountVerdict::Departed(epoch) => {
+        AccountVerdict::MovedAway(epoch) => {
             accounts::keep_as_stale_copy(cx, cell, unchecked_account.account, epoch).await?
         }
         AccountVerdict::NoAction => {}
-        AccountVerdict::Ahead => accounts::apply_missing_restrictions(cx, cell, &unchecked_account, recovery).await?,
+        AccountVerdict::AheadOfDirectory => {
+            accounts::record_loss_and_sync_restrictions(cx, cell, &unchecked_account, recovery).await?
+        }
         AccountVerdict::Serve(epoch) => {
             accounts::return_to_service(cx, cell, &unchecked_account, epoch, recovery).await?
         }
     }
 
-    cx.cell_admin.mark_checked(cell, unchecked_account.account).await?;
+    cx.cell_admin.mark_checked_after_recovery(cell, unchecked_account.account).await?;
     Ok(true)
 }

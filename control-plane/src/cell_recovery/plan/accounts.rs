@@ -13,7 +13,7 @@ use crate::{
     directory::{
         DirectoryError, read,
         record::moves::{CopyState, MovePurpose, StandbyPhase},
-        rules::account::is_settled,
+        rules::account::is_in_stable_state,
     },
     transfers::{
         moves::{self, command::MoveCommand},
@@ -27,7 +27,7 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceOrder,
-    call::{AccountStatus, Call, CellInventory, OrderParams, TransferFailure},
+    call::{AccountInventory, AccountStatus, Call, PresenceOrderParams, TransferFailure},
 };
 use std::collections::BTreeSet;
 
@@ -52,19 +52,19 @@ pub enum AccountVerdict {
     NoAction,
     /// The cell has a later epoch for the account than the directory. The directory's recovery will return the account
     /// to service.
-    Ahead,
+    AheadOfDirectory,
     /// The account was moving to this cell, and the index is missing some of its data.
-    IncompleteArrival(Move),
+    IncompleteInboundMove(Move),
     /// A move out of the cell has switched to its target, and must be finished.
     FinishOutboundMove(Move),
     /// A move back to this cell relies on the copy that the cell kept after an earlier move. That copy may now be
     /// outdated, so the move must be cancelled.
     CancelReturnMove(Move),
-    /// The account left the cell after the index's last change. The epoch is the one that the account had at that
+    /// The account left the cell after the index's last change. The value is the account's epoch at the time of that
     /// change.
-    Departed(Epoch),
-    /// The index has no record of the account's arrival at this epoch, so it may also be missing older data. There is
-    /// no other copy.
+    MovedAway(Epoch),
+    /// The index has no record that the account moved to this cell at this epoch, so it may also be missing the
+    /// account's older data. There is no other copy.
     MayLackOlderData(Epoch),
     /// The account waits for an operator, for this reason.
     Blocked(String),
@@ -75,32 +75,32 @@ pub enum AccountVerdict {
 pub async fn unchecked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, AccountCheckError> {
     let view = cx.directory.linearizable_view().await?;
     let cell_id = cell.clone();
-    let read_expected = move || {
+    let read_expected_accounts = move || {
         let mut expected_accounts = BTreeSet::new();
         read::for_each_account(&view, |id, account| {
-            expected_accounts.extend((account.cell == cell_id && is_settled(account.state)).then_some(id));
+            expected_accounts.extend((account.cell == cell_id && is_in_stable_state(account.state)).then_some(id));
         })?;
         // Expect no accounts while the directory is on hold, because it may list accounts that have since been moved or
         // deleted.
         Ok(if read::is_on_hold(&view)? { BTreeSet::new() } else { expected_accounts })
     };
 
-    let mut missing_accounts = cx.directory.read_blocking(read_expected).await?;
+    let mut missing_accounts = cx.directory.read_blocking(read_expected_accounts).await?;
 
-    let mut pending = cx.cell_admin.unchecked_accounts(cell).await?;
-    let held_accounts = cx.cell_admin.stored_accounts(cell).await?;
-    for account in pending
+    let mut unchecked_accounts = cx.cell_admin.accounts_unchecked_since_recovery(cell).await?;
+    let stored_accounts = cx.cell_admin.stored_accounts(cell).await?;
+    for account in unchecked_accounts
         .iter()
         .map(|unchecked_account| unchecked_account.account)
-        .chain(held_accounts.iter().map(|held_account| held_account.account_id))
+        .chain(stored_accounts.iter().map(|stored_account| stored_account.account_id))
     {
         missing_accounts.remove(&account);
     }
 
     let absent_account =
         |account| UncheckedAccount { account, feed_end: 0, feed_consumers: Vec::new(), was_served_here: false };
-    pending.extend(missing_accounts.into_iter().map(absent_account));
-    Ok(pending)
+    unchecked_accounts.extend(missing_accounts.into_iter().map(absent_account));
+    Ok(unchecked_accounts)
 }
 
 async fn require_transfer_client(
@@ -130,47 +130,48 @@ pub async fn evaluate(
         && read::is_on_hold(&view)?
         && record.as_ref().is_none_or(|record| record.epoch < epoch)
     {
-        let newer_copy_reason = copies::find_newer(cx, cell, unchecked_account, true).await?;
-        return Ok(newer_copy_reason.map_or(AccountVerdict::Ahead, AccountVerdict::Blocked));
+        let newer_copy_reason = copies::newer_copy_reason(cx, cell, unchecked_account, true).await?;
+        return Ok(newer_copy_reason.map_or(AccountVerdict::AheadOfDirectory, AccountVerdict::Blocked));
     }
 
     let Some(record) = record else { return Ok(AccountVerdict::NoAction) };
     let running_move = read::moves::running_move(&view, account)?.map(|running_move| running_move.state);
     let (current_cell, epoch) =
         running_move.as_ref().map_or((&record.cell, record.epoch), |running_move| running_move.current_owner());
-    let arrival = running_move.as_ref().filter(|running_move| matches!(running_move.step, MoveStep::Switched { .. }));
+    let inbound_move =
+        running_move.as_ref().filter(|running_move| matches!(running_move.step, MoveStep::Switched { .. }));
 
     if current_cell != cell {
-        return Ok(evaluate_departure(&view, cell, unchecked_account, status.presence, epoch)?);
+        return Ok(evaluate_account_in_other_cell(&view, cell, unchecked_account, status.presence, epoch)?);
     }
 
-    match (status.presence, arrival) {
+    match (status.presence, inbound_move) {
         (AccountPresence::Serving { .. }, _) => return Ok(AccountVerdict::Serve(epoch)),
         (AccountPresence::Fenced { epoch: cell_epoch }, _) if cell_epoch > epoch => {
             return Ok(AccountVerdict::NoAction);
         }
-        (AccountPresence::Copy { .. } | AccountPresence::Absent { .. }, Some(arrival)) => {
-            return evaluate_arrival(cx, unchecked_account, arrival, &status).await;
+        (AccountPresence::Copy { .. } | AccountPresence::Absent { .. }, Some(inbound_move)) => {
+            return evaluate_inbound_move(cx, unchecked_account, inbound_move, &status).await;
         }
         (AccountPresence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(AccountVerdict::NoAction),
         (AccountPresence::Fenced { .. } | AccountPresence::Copy { .. } | AccountPresence::Absent { .. }, _) => {}
     }
 
     // Positions in the change feed can be compared only if the index has the account at its current epoch.
-    let has_current_feed = status.presence == AccountPresence::Fenced { epoch: record.epoch };
-    if let Some(reason) = copies::find_newer(cx, cell, unchecked_account, has_current_feed).await? {
+    let is_feed_comparable = status.presence == AccountPresence::Fenced { epoch: record.epoch };
+    if let Some(reason) = copies::newer_copy_reason(cx, cell, unchecked_account, is_feed_comparable).await? {
         return Ok(AccountVerdict::Blocked(reason));
     }
 
     // An account at epoch 1 was created in this cell. If the index does not have it, all its data is newer than the
     // index, so no older data can be missing.
-    let is_new = epoch == Epoch(1);
-    let is_complete = is_new || matches!(status.presence, AccountPresence::Fenced { .. });
+    let was_created_in_this_cell = epoch == Epoch(1);
+    let is_complete = was_created_in_this_cell || matches!(status.presence, AccountPresence::Fenced { .. });
     Ok(if is_complete { AccountVerdict::Serve(epoch) } else { AccountVerdict::MayLackOlderData(epoch) })
 }
 
 /// Evaluates an account that another cell serves at `epoch`.
-fn evaluate_departure(
+fn evaluate_account_in_other_cell(
     view: &dyn StateReader,
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
@@ -206,41 +207,44 @@ fn evaluate_departure(
         (_, AccountPresence::Fenced { epoch: cell_epoch } | AccountPresence::Copy { start_epoch: cell_epoch })
             if cell_epoch < epoch =>
         {
-            AccountVerdict::Departed(cell_epoch)
+            AccountVerdict::MovedAway(cell_epoch)
         }
         _ => AccountVerdict::NoAction,
     })
 }
 
 /// Returns a client for the source cell of a move. Returns `None` if the move is a failover, or if the source cell was
-/// declared lost.
-async fn fenced_source(
+/// written off.
+async fn move_source_client(
     cx: &Context,
     account: AccountId,
-    arrival: &Move,
+    inbound_move: &Move,
 ) -> Result<Option<CellClient>, AccountCheckError> {
     let running_move = read::moves::running_move(&cx.directory.local_view(), account)?;
     let is_failover = running_move.is_some_and(|running_move| running_move.purpose == MovePurpose::Failover);
-    Ok(cx.cell_admin.transfer_client(&arrival.from, account).await?.filter(|_| !is_failover))
+    Ok(cx.cell_admin.transfer_client(&inbound_move.from, account).await?.filter(|_| !is_failover))
 }
 
-/// Evaluates an account whose move to this cell was committed, but whose copy is not activated in the index. The copy
-/// is complete if it has read the whole change feed of the source, which has all of the account's data while it is
-/// still fenced.
-async fn evaluate_arrival(
+/// Evaluates an account whose move to this cell was committed, but whose copy is not activated in the index. While the
+/// source cell is still fenced, it has all of the account's data, so the copy is complete if it has read the source's
+/// whole change feed.
+async fn evaluate_inbound_move(
     cx: &Context,
     unchecked_account: &UncheckedAccount,
-    arrival: &Move,
+    inbound_move: &Move,
     target_status: &AccountStatus,
 ) -> Result<AccountVerdict, AccountCheckError> {
     let account = unchecked_account.account;
-    let from = &arrival.from;
-    let Some(source) = fenced_source(cx, account, arrival).await? else {
+    let from = &inbound_move.from;
+    let Some(source) = move_source_client(cx, account, inbound_move).await? else {
         let is_partial = unchecked_account.was_served_here
             || matches!(target_status.presence, AccountPresence::Absent { .. })
-            || require_transfer_client(cx, &arrival.to, account).await?.call(&Call::IsProvisional).await?;
+            || require_transfer_client(cx, &inbound_move.to, account)
+                .await?
+                .call(&Call::IsDeletableWithoutProof)
+                .await?;
         return Ok(if is_partial {
-            AccountVerdict::IncompleteArrival(arrival.clone())
+            AccountVerdict::IncompleteInboundMove(inbound_move.clone())
         } else {
             AccountVerdict::NoAction
         });
@@ -253,35 +257,51 @@ async fn evaluate_arrival(
         {
             AccountVerdict::NoAction
         }
-        Ok(_) => AccountVerdict::IncompleteArrival(arrival.clone()),
+        Ok(_) => AccountVerdict::IncompleteInboundMove(inbound_move.clone()),
         Err(_) => AccountVerdict::Blocked(format!("it was moving here from cell {from}, which does not respond")),
     })
 }
 
 /// Finishes a move without activating its target. The source cell keeps its data as a copy, to which the account can
 /// fail over.
-pub async fn abort_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), AccountCheckError> {
-    if let Some(source) = fenced_source(cx, account, arrival).await? {
-        source.send_order(PresenceOrder::Keep { epoch: arrival.epoch }, OrderParams::default()).await?;
+pub async fn abort_inbound_move(
+    cx: &Context,
+    account: AccountId,
+    inbound_move: &Move,
+) -> Result<(), AccountCheckError> {
+    if let Some(source) = move_source_client(cx, account, inbound_move).await? {
+        source
+            .change_presence(PresenceOrder::KeepAsCopy { epoch: inbound_move.epoch }, PresenceOrderParams::default())
+            .await?;
     }
-    moves::plan::record_move_event(cx, account, arrival.epoch, MoveEvent::Finish { pause_ms: None }).await?;
+    moves::plan::record_move_event(cx, account, inbound_move.epoch, MoveEvent::Finish { pause_ms: None }).await?;
     Ok(())
 }
 
-/// Finishes a move out of the cell. This is done here because the controller of moves does not run while the directory
-/// is on hold.
-pub async fn finish_departure(cx: &Context, account: AccountId, departure: &Move) -> Result<(), AccountCheckError> {
-    let MoveStep::Switched { last_claim_id: claims } = departure.step else { return Ok(()) };
-    if let Some(target) = cx.cell_admin.transfer_client(&departure.to, account).await? {
+/// Finishes a move out of the cell. This is done here because the move controller does not run while the directory is
+/// on hold.
+pub async fn finish_outbound_move(
+    cx: &Context,
+    account: AccountId,
+    outbound_move: &Move,
+) -> Result<(), AccountCheckError> {
+    let MoveStep::Switched { last_claim_id } = outbound_move.step else { return Ok(()) };
+    if let Some(target) = cx.cell_admin.transfer_client(&outbound_move.to, account).await? {
         let activate_order =
-            PresenceOrder::Activate { start_epoch: departure.start_epoch, epoch: departure.current_owner().1 };
-        target.send_order(activate_order, OrderParams { last_claim_id: claims, ..OrderParams::default() }).await?;
+            PresenceOrder::Activate { start_epoch: outbound_move.start_epoch, epoch: outbound_move.current_owner().1 };
+        target
+            .change_presence(activate_order, PresenceOrderParams { last_claim_id, ..PresenceOrderParams::default() })
+            .await?;
     }
-    moves::plan::record_move_event(cx, account, departure.epoch, MoveEvent::Finish { pause_ms: None }).await?;
+    moves::plan::record_move_event(cx, account, outbound_move.epoch, MoveEvent::Finish { pause_ms: None }).await?;
     Ok(())
 }
 
-pub async fn cancel_return(cx: &Context, account: AccountId, running_move: &Move) -> Result<(), AccountCheckError> {
+pub async fn cancel_return_move(
+    cx: &Context,
+    account: AccountId,
+    running_move: &Move,
+) -> Result<(), AccountCheckError> {
     let abort_reason =
         Some(format!("cell {} was recovered from an older index; start the move again", running_move.to));
     moves::plan::record_move_event(cx, account, running_move.epoch, MoveEvent::Abort { fatal_error: abort_reason })
@@ -302,22 +322,22 @@ pub async fn keep_as_stale_copy(
         let cell = cell.clone();
         let last_error = Some("its cell was recovered from an older index".to_owned());
         if let Some(phase) = copy.standby_phase() {
-            let expected = (copy.first_epoch, phase);
-            let command = StandbyCommand::NoteStandby {
+            let expected = (copy.start_epoch, phase);
+            let command = StandbyCommand::RecordStandbyState {
                 account,
                 cell,
                 expected,
                 to: StandbyPhase::Clearing,
-                in_sync: None,
+                sync_point: None,
                 last_error,
             };
 
             cx.directory.propose(command).await?;
         } else {
-            let command = MoveCommand::NoteCopy {
+            let command = MoveCommand::RecordCopyState {
                 account,
                 cell,
-                copy_epoch: copy.first_epoch,
+                copy_epoch: copy.start_epoch,
                 state: CopyState::Stale,
                 last_error,
             };
@@ -327,14 +347,14 @@ pub async fn keep_as_stale_copy(
 
     require_transfer_client(cx, cell, account)
         .await?
-        .send_order(PresenceOrder::Keep { epoch }, OrderParams::default())
+        .change_presence(PresenceOrder::KeepAsCopy { epoch }, PresenceOrderParams::default())
         .await?;
     Ok(())
 }
 
 /// Records that the account has lost changes, and sends the cell the restrictions (records of withdrawn access) that
 /// are missing from the surviving index.
-pub async fn apply_missing_restrictions(
+pub async fn record_loss_and_sync_restrictions(
     cx: &Context,
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
@@ -343,18 +363,18 @@ pub async fn apply_missing_restrictions(
     let account = unchecked_account.account;
     copies::import_last_backup(cx, cell, account).await?;
 
-    // Attribute the loss to this cell's change feed only if the index has recorded the account's arrival. Otherwise
-    // changes from earlier cells may be lost too. While the directory is on hold, its epoch may be outdated, so the
-    // arrival cannot be confirmed.
+    // Attribute the loss to this cell's change feed only if the index has recorded the account's move to this cell.
+    // Otherwise changes that were made in earlier cells may be lost too. While the directory is on hold, it may have an
+    // outdated epoch for the account, so the move cannot be confirmed.
     let epoch = read::account(&cx.directory.local_view(), account)?.map(|record| record.epoch);
-    let has_arrived = match require_transfer_client(cx, cell, account).await?.status().await?.presence {
+    let index_has_current_epoch = match require_transfer_client(cx, cell, account).await?.status().await?.presence {
         AccountPresence::Serving { epoch: cell_epoch } | AccountPresence::Fenced { epoch: cell_epoch } => {
             Some(cell_epoch) >= epoch
         }
         AccountPresence::Absent { .. } | AccountPresence::Copy { .. } => false,
     };
 
-    let feed_cell = (has_arrived && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
+    let feed_cell = (index_has_current_epoch && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
     let loss = restrictions::LostChanges {
         since: recovery.last_change_at,
         cell: feed_cell,
@@ -374,12 +394,12 @@ pub async fn return_to_service(
     recovery: &IndexRecovery,
 ) -> Result<(), AccountCheckError> {
     let account = unchecked_account.account;
-    apply_missing_restrictions(cx, cell, unchecked_account, recovery).await?;
+    record_loss_and_sync_restrictions(cx, cell, unchecked_account, recovery).await?;
     let cell_client = require_transfer_client(cx, cell, account).await?;
-    let held_keys = match cell_client.status().await?.presence {
+    let stored_access_keys = match cell_client.status().await?.presence {
         AccountPresence::Absent { .. } => Vec::new(),
         AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } | AccountPresence::Copy { .. } => {
-            cell_client.call::<CellInventory>(&Call::Holdings).await?.account.keys
+            cell_client.call::<AccountInventory>(&Call::GetInventory).await?.account.keys
         }
     };
 
@@ -389,7 +409,7 @@ pub async fn return_to_service(
     let mut document = deliver::account_document(&view, &record, None)?;
     document.epoch = epoch;
 
-    for key in held_keys {
+    for key in stored_access_keys {
         if read::tombstones::is_key_deleted(&view, account, &key)? {
             document.deleted_keys.push(key);
         }
@@ -397,9 +417,9 @@ pub async fn return_to_service(
 
     let last_claim = read::meta(&view)?.last_claim;
     drop(view);
-    cx.cell_admin.resume_account(cell, account, &document).await?;
+    cx.cell_admin.resume_account_after_recovery(cell, account, &document).await?;
 
-    let holdings = cell_client.call(&Call::Holdings).await?;
-    names::import_into_directory(cx, cell, &holdings).await?;
-    Ok(names::release_unused_names(cx, &cell_client, holdings, (last_claim, recovery.at)).await?)
+    let inventory = cell_client.call(&Call::GetInventory).await?;
+    names::import_into_directory(cx, cell, &inventory).await?;
+    Ok(names::release_missing_names_and_keys(cx, &cell_client, inventory, (last_claim, recovery.at)).await?)
 }

@@ -4,7 +4,7 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, read, record::moves::CopyState},
-    limits::CELL_CALL_DEADLINE,
+    limits::CELL_CALL_TIMEOUT,
     transfers::{
         backups::{self, command::BackupCommand},
         moves::plan::copy_feed_position,
@@ -15,20 +15,22 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{AccountPresence, MoveStep, call};
 
 /// Returns the reason that the account must wait for an operator, if one of its copies may be newer than the recovered
-/// cell.
-pub(super) async fn find_newer(
+/// cell. `is_feed_comparable` means that the surviving index has the account at its current epoch, so that positions in
+/// its change feed can be compared with those of the copies.
+pub(super) async fn newer_copy_reason(
     cx: &Context,
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
-    has_current_feed: bool,
+    is_feed_comparable: bool,
 ) -> Result<Option<String>, CellError> {
     let account = unchecked_account.account;
-    let candidate_cells = candidates(&cx.directory.linearizable_view().await?, unchecked_account, has_current_feed)
-        .map_err(DirectoryError::from)?;
+    let candidate_cells =
+        cells_with_possibly_newer_copy(&cx.directory.linearizable_view().await?, unchecked_account, is_feed_comparable)
+            .map_err(DirectoryError::from)?;
     let running_move =
         read::moves::running_move(&cx.directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     let move_without_kept_copy =
-        running_move.map(|record| record.state).filter(|running_move| running_move.kept_copy.is_none());
+        running_move.map(|record| record.state).filter(|running_move| running_move.kept_copy_epoch.is_none());
 
     for (copy_cell, discard_command) in candidate_cells {
         let Some(copy_client) =
@@ -44,27 +46,30 @@ pub(super) async fn find_newer(
             continue;
         }
 
-        let is_comparable =
-            has_current_feed && unchecked_account.feed_consumers.contains(&copy_client.feed_consumer_name());
-        let finding = match copy_client.status().await {
+        let are_positions_comparable =
+            is_feed_comparable && unchecked_account.feed_consumers.contains(&copy_client.feed_consumer_name());
+        let comparison_text = match copy_client.status().await {
             Ok(status) if discard_command.is_none() && !matches!(status.presence, AccountPresence::Copy { .. }) => {
                 continue;
             }
-            Ok(status) if is_comparable && status.next_feed_entry <= Some(unchecked_account.feed_end) => continue,
-            Ok(_) if is_comparable => "is newer than the recovered cell",
+            Ok(status) if are_positions_comparable && status.next_feed_entry <= Some(unchecked_account.feed_end) => {
+                continue;
+            }
+            Ok(_) if are_positions_comparable => "is newer than the recovered cell",
             Ok(_) => "may be newer than the recovered cell",
             Err(_) => "does not respond, and may be newer than the recovered cell",
         };
 
         let Some(discard_command) = discard_command else {
             return Ok(Some(format!(
-                "its copy in cell {copy_cell} {finding}. Start that cell and try again, or write it off if it is lost"
+                "its copy in cell {copy_cell} {comparison_text}. Start that cell and try again, or write it off if it \
+                 is lost"
             )));
         };
 
         return Ok(Some(format!(
-            "its copy in cell {copy_cell} {finding}. To use that copy, run `bulkhead account failover {account} --to \
-             {copy_cell} --force`. To discard it, run `bulkhead account {discard_command}`"
+            "its copy in cell {copy_cell} {comparison_text}. To use that copy, run `bulkhead account failover \
+             {account} --to {copy_cell} --force`. To discard it, run `bulkhead account {discard_command}`"
         )));
     }
 
@@ -75,15 +80,15 @@ pub(super) async fn find_newer(
 ///
 /// While the control plane's database is itself being recovered (on hold), it may have no record of some copies. Cells
 /// that were reading the account's change feed are then included too, without a command.
-fn candidates(
+fn cells_with_possibly_newer_copy(
     view: &dyn StateReader,
     unchecked_account: &UncheckedAccount,
-    has_current_feed: bool,
+    is_feed_comparable: bool,
 ) -> Result<Vec<(CellId, Option<String>)>, StoreError> {
     let account = unchecked_account.account;
     let mut cells = Vec::new();
     for (cell, record) in read::moves::account_copies(view, account)? {
-        if record.state == CopyState::Following || !has_current_feed && record.state == CopyState::Stale {
+        if record.state == CopyState::Following || !is_feed_comparable && record.state == CopyState::Stale {
             let discard_command = match record.standby {
                 Some(_) => format!("standby remove {account} {cell}"),
                 None => format!("moves release {account} --force"),
@@ -122,20 +127,20 @@ pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: Acc
     let Some(target) = backups::plan::target::current_target(cx, cell).await? else { return Ok(()) };
 
     let last_backup =
-        tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))
+        tokio::time::timeout(CELL_CALL_TIMEOUT, Box::pin(backups::plan::target::last_backup(cx, target, account)))
             .await;
     match last_backup {
-        Ok(Ok(Some((point, _)))) => {
+        Ok(Ok(Some((backup_point, _)))) => {
             // Pass a due time that matches no scheduled backup, so that recording this backup does not change the
             // schedule.
             let no_due_time = Timestamp::default();
             backups::plan::propose(
                 cx,
-                BackupCommand::NoteBackup {
+                BackupCommand::RecordBackupResult {
                     account,
-                    expected_due: no_due_time,
-                    result: Ok(point),
-                    next_due: no_due_time,
+                    expected_due_at: no_due_time,
+                    result: Ok(backup_point),
+                    next_due_at: no_due_time,
                 },
             )
             .await?;

@@ -17,12 +17,12 @@ use bulkhead_model::{
 
 /// Records the expelled nodes in the directory. They may form a majority of the old Raft group, so if they restart
 /// while all surviving nodes are down, only this record keeps them out of service.
-pub async fn record_expelled(cx: &Context, cell: &CellId, report: &CellReport) -> Result<(), CellError> {
+pub async fn record_expelled_nodes(cx: &Context, cell: &CellId, report: &CellReport) -> Result<(), CellError> {
     let Some(recovery) = report.latest_recovery().filter(|_| cx.directory.raft_replica().format_version() >= V13)
     else {
         return Ok(());
     };
-    let stored = fleet_restrictions(cx)?;
+    let stored = fleet_wide_restrictions(cx)?;
     let mut restrictions = stored.clone();
     for &node in recovery.expelled.iter().filter(|node| !stored.is_expelled(cell, **node)) {
         restrictions.impose(Restriction::ExpelledNode { cell: cell.clone(), node }, cx.env.clock.wall_time());
@@ -30,24 +30,24 @@ pub async fn record_expelled(cx: &Context, cell: &CellId, report: &CellReport) -
 
     if restrictions != stored {
         let restrictions = restrictions.newer_than(&stored);
-        cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+        cx.directory.propose(MergeRestrictions { account: None, restrictions, must_send_to_cell: false }).await?;
     }
     Ok(())
 }
 
 /// Notifies running nodes that they are expelled. A node normally learns this from a survivor, but may be unable to
 /// reach any.
-pub async fn notify_expelled(
+pub async fn notify_expelled_nodes(
     cx: &Context,
     cell: &CellId,
     nodes: &[CellNode],
     report: &CellReport,
 ) -> Result<(), CellError> {
-    let restrictions = fleet_restrictions(cx)?;
+    let restrictions = fleet_wide_restrictions(cx)?;
     for node in nodes {
         let is_expelled = restrictions.is_expelled(cell, node.node)
             || report.latest_recovery().is_some_and(|recovery| recovery.expelled.contains(&node.node));
-        if is_expelled && report.status_of(node.node).is_some_and(|status| !status.is_wiped) {
+        if is_expelled && report.status_of(node.node).is_some_and(|status| !status.must_be_replaced) {
             cx.cell_admin.expel_nodes(cell, node.admin, &[node.node]).await?;
         }
     }
@@ -59,19 +59,19 @@ pub async fn notify_expelled(
 pub async fn import_restrictions(cx: &Context, cell: &CellId, node: &CellNode) -> Result<(), CellError> {
     let mut after = None;
     loop {
-        let page = cx.cell_admin.local_restrictions(cell, node.admin, after).await?;
+        let page = cx.cell_admin.restrictions_on_node(cell, node.admin, after).await?;
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.account);
 
         for entry in page {
-            // Import only restrictions that are in force. A removal that only this node recorded was lost in the
-            // recovery, so that restriction still applies.
+            // Import only restrictions that are in force. If only this node recorded that a restriction was lifted,
+            // that change was lost in the recovery, and the restriction still applies.
             let active_restrictions = entry.restrictions.filter(|_, entry| !entry.is_lifted);
             restrictions::merge_into_directory(&cx.directory, entry.account, None, &active_restrictions).await?;
         }
     }
 }
 
-fn fleet_restrictions(cx: &Context) -> Result<Restrictions, DirectoryError> {
+fn fleet_wide_restrictions(cx: &Context) -> Result<Restrictions, DirectoryError> {
     Ok(read::restrictions(&cx.directory.local_view(), None)?)
 }

@@ -5,7 +5,7 @@ use crate::{cell_client::CellError, context::Context, directory::record::Cell, h
 use bulkhead_api::{CellNode, CellRecoveryPlan};
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{IndexCopy, Member, NodeStatus, RecoverIndex},
+    api::cell::{IndexCopyStatus, Member, NodeStatus, RecoverIndex},
 };
 use futures::future::try_join_all;
 use http::StatusCode;
@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 struct Survivor {
     node: CellNode,
     status: NodeStatus,
-    index: IndexCopy,
+    index: IndexCopyStatus,
 }
 
-pub struct Survey<'a> {
+pub struct SurvivorSurvey<'a> {
     id: &'a CellId,
     cell: &'a Cell,
     /// Never empty. The node with the newest index comes first.
@@ -26,14 +26,14 @@ pub struct Survey<'a> {
 
 /// Returns the cell's nodes, including the new node of a replacement in progress.
 fn all_nodes(cell: &Cell) -> impl Iterator<Item = &CellNode> {
-    let joining = cell.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
-    cell.nodes.iter().chain(joining.filter(|new| !cell.nodes.contains(new)))
+    let joining_nodes = cell.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
+    cell.nodes.iter().chain(joining_nodes.filter(|new| !cell.nodes.contains(new)))
 }
 
 /// Returns `None` if the node is down or has lost its index.
-async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, HttpError> {
+async fn query_survivor(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, HttpError> {
     let status = match cx.cell_admin.node_status(id, node.admin).await {
-        Ok(status) if status.cell == *id && status.node == node.node && !status.is_wiped => status,
+        Ok(status) if status.cell == *id && status.node == node.node && !status.must_be_replaced => status,
         Ok(_) | Err(CellError::Unreachable { .. } | CellError::OutcomeUnknown { no_response: true, .. }) => {
             return Ok(None);
         }
@@ -43,7 +43,7 @@ async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option
         }
     };
 
-    let index = match cx.cell_admin.index_copy(id, node.admin).await {
+    let index = match cx.cell_admin.index_copy_status(id, node.admin).await {
         Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             let node = node.node;
             return Err(HttpError::conflict(format!(
@@ -53,13 +53,13 @@ async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option
         index => index?,
     };
 
-    Ok(index.log_end.is_some().then(|| Survivor { node: node.clone(), status, index }))
+    Ok(index.last_log_id.is_some().then(|| Survivor { node: node.clone(), status, index }))
 }
 
-impl<'a> Survey<'a> {
+impl<'a> SurvivorSurvey<'a> {
     pub async fn collect(cx: &Context, id: &'a CellId, cell: &'a Cell) -> Result<Self, HttpError> {
-        let probes: Vec<_> = all_nodes(cell).map(|node| probe_node(cx, id, node)).collect();
-        let mut survivors: Vec<_> = try_join_all(probes).await?.into_iter().flatten().collect();
+        let queries: Vec<_> = all_nodes(cell).map(|node| query_survivor(cx, id, node)).collect();
+        let mut survivors: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
         if survivors.is_empty() {
             return Err(HttpError::conflict(format!(
                 "no running node of cell {id} has a usable index. Start every node whose index disk is readable. If \
@@ -69,7 +69,7 @@ impl<'a> Survey<'a> {
         }
 
         survivors.sort_by_key(|survivor| {
-            std::cmp::Reverse((survivor.index.log_end, !survivor.index.is_damaged, survivor.node.node))
+            std::cmp::Reverse((survivor.index.last_log_id, !survivor.index.is_damaged, survivor.node.node))
         });
         Ok(Self { id, cell, survivors })
     }
@@ -82,7 +82,7 @@ impl<'a> Survey<'a> {
     pub fn plan(&self) -> Option<CellRecoveryPlan> {
         let source = &self.survivors[0];
         if self.survivors.iter().any(|survivor| survivor.status.is_serving == Some(true))
-            || source.index.voter_sets.iter().all(|voters| self.is_majority(voters))
+            || source.index.voter_sets.iter().all(|voters| self.has_surviving_majority(voters))
         {
             return None;
         }
@@ -92,10 +92,10 @@ impl<'a> Survey<'a> {
         let known_nodes: BTreeSet<_> =
             group_members.map(|member| member.node).chain(self.cell.nodes.iter().map(|node| node.node)).collect();
         let expelled = known_nodes.into_iter().filter(|node| !self.has_survived(*node)).collect();
-        Some(CellRecoveryPlan { source: source.node.node, last_change_at: source.index.last_change_at, expelled })
+        Some(CellRecoveryPlan { source_node: source.node.node, last_change_at: source.index.last_change_at, expelled })
     }
 
-    fn is_majority(&self, voters: &[NodeId]) -> bool {
+    fn has_surviving_majority(&self, voters: &[NodeId]) -> bool {
         2 * voters.iter().filter(|voter| self.has_survived(**voter)).count() > voters.len()
     }
 
@@ -123,14 +123,15 @@ impl<'a> Survey<'a> {
     /// has already taken over, it is used even though the directory has not recorded that yet.
     fn members(&self) -> Vec<Member> {
         let source = &self.survivors[0].status;
-        let has_slot = |node: NodeId| source.members.iter().any(|member| member.node == node);
+        let is_member = |node: NodeId| source.members.iter().any(|member| member.node == node);
         let finished_replacement = self.cell.replacement.as_ref().filter(|replacement| {
-            replacement.new == source.node || has_slot(replacement.new) && replacement.old != source.node
+            replacement.new == source.node || is_member(replacement.new) && replacement.old != source.node
         });
 
         let to_member = |node: &CellNode| {
-            let successor = finished_replacement.filter(|replacement| replacement.old == node.node);
-            let slot_holder = successor.and_then(|replacement| replacement.planned_node.as_ref()).unwrap_or(node);
+            let replacement_of_node = finished_replacement.filter(|replacement| replacement.old == node.node);
+            let slot_holder =
+                replacement_of_node.and_then(|replacement| replacement.planned_node.as_ref()).unwrap_or(node);
             Member { node: slot_holder.node, az: slot_holder.az.clone(), peer_address: slot_holder.peer }
         };
 

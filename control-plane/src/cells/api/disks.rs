@@ -4,7 +4,7 @@
 //! old disk does not hold the last copy of any chunk.
 
 use crate::{
-    accounts::api::identities::{record_audit_entry, to_failure},
+    accounts::api::identities::{cell_error_to_http, record_audit_entry},
     cell_client::CellError,
     cells::{
         plan::fetch_chunk_reports,
@@ -33,9 +33,9 @@ pub async fn add(
     path: NodePath,
     JsonBody(request): JsonBody<AddDisk>,
 ) -> ApiResult<NodeDisk> {
-    let owner = DiskOwner::find(cx, path).await?;
-    let result = owner.cx.cell_admin.add_disk(&owner.cell, owner.node.admin, &request).await;
-    owner.audit_change("AddDisk", &request.path, result).await.map(Json)
+    let target_node = TargetNode::find(cx, path).await?;
+    let result = target_node.cx.cell_admin.add_disk(&target_node.cell, target_node.node.admin, &request).await;
+    target_node.audit_change("AddDisk", &request.path, result).await.map(Json)
 }
 
 pub async fn replace(
@@ -43,7 +43,7 @@ pub async fn replace(
     path: NodePath,
     JsonBody(request): JsonBody<ReplaceDisk>,
 ) -> ApiResult<NodeDisk> {
-    DiskOwner::find(cx, path).await?.replace(&request, false).await.map(Json)
+    TargetNode::find(cx, path).await?.replace(&request, false).await.map(Json)
 }
 
 pub async fn replace_lost(
@@ -51,7 +51,7 @@ pub async fn replace_lost(
     path: NodePath,
     JsonBody(request): JsonBody<ReplaceDisk>,
 ) -> ApiResult<NodeDisk> {
-    DiskOwner::find(cx, path).await?.replace(&request, true).await.map(Json)
+    TargetNode::find(cx, path).await?.replace(&request, true).await.map(Json)
 }
 
 pub async fn remove(
@@ -59,7 +59,7 @@ pub async fn remove(
     path: NodePath,
     JsonBody(request): JsonBody<RemoveDisk>,
 ) -> ApiResult<NodeDisk> {
-    DiskOwner::find(cx, path).await?.remove(&request, false).await.map(Json)
+    TargetNode::find(cx, path).await?.remove(&request, false).await.map(Json)
 }
 
 pub async fn remove_lost(
@@ -67,7 +67,7 @@ pub async fn remove_lost(
     path: NodePath,
     JsonBody(request): JsonBody<RemoveDisk>,
 ) -> ApiResult<NodeDisk> {
-    DiskOwner::find(cx, path).await?.remove(&request, true).await.map(Json)
+    TargetNode::find(cx, path).await?.remove(&request, true).await.map(Json)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,16 +77,16 @@ enum DiskChange {
 }
 
 /// The node whose disks change.
-struct DiskOwner {
+struct TargetNode {
     cx: Context,
     cell: CellId,
     node: CellNode,
-    name: String,
+    node_name: String,
     /// All nodes of the cell.
     nodes: Vec<CellNode>,
 }
 
-impl DiskOwner {
+impl TargetNode {
     async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, HttpError> {
         let cell: CellId = extract::parse_id(&cell)?;
         let nodes = super::read_cell_record(&cx, &cell).await?.nodes;
@@ -94,40 +94,41 @@ impl DiskOwner {
         let not_found_error =
             || HttpError::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
         let node = nodes.iter().find(|entry| entry.node.0 == node).cloned().ok_or_else(not_found_error)?;
-        Ok(Self { cx, cell, node, name, nodes })
+        Ok(Self { cx, cell, node, node_name: name, nodes })
     }
 
     async fn replace(&self, request: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
-        let call = || self.cx.cell_admin.replace_disk(&self.cell, self.node.admin, request);
-        let result = self.retire_disk(&request.disk, DiskChange::Replacement, is_lost, call).await?;
-        let disks = format!("{} with {}", request.disk, request.new_mount_point.as_deref().unwrap_or("a new disk"));
-        self.audit_change(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, result).await
+        let send_request = || self.cx.cell_admin.replace_disk(&self.cell, self.node.admin, request);
+        let result = self.take_disk_out_of_use(&request.disk, DiskChange::Replacement, is_lost, send_request).await?;
+        let disk_description =
+            format!("{} with {}", request.disk, request.new_mount_point.as_deref().unwrap_or("a new disk"));
+        self.audit_change(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disk_description, result).await
     }
 
     async fn remove(&self, request: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
-        let call = || self.cx.cell_admin.remove_disk(&self.cell, self.node.admin, request);
-        let result = self.retire_disk(&request.disk, DiskChange::Removal, is_lost, call).await?;
+        let send_request = || self.cx.cell_admin.remove_disk(&self.cell, self.node.admin, request);
+        let result = self.take_disk_out_of_use(&request.disk, DiskChange::Removal, is_lost, send_request).await?;
         self.audit_change(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &request.disk, result).await
     }
 
-    /// Retires a disk by running `call`, and returns the result of the last call.
+    /// Takes a disk out of use by calling `send_request`, and returns the result of the last request.
     ///
-    /// A disk that is in service needs two calls. The first only takes the disk offline, which can be undone, and the
-    /// last-copy check is then repeated. This way, the check sees concurrent disk changes on other nodes before any
-    /// data is given up.
-    async fn retire_disk<F: Future<Output = Result<NodeDisk, CellError>>>(
+    /// A disk that is in service needs two requests. The first only takes the disk offline, which can be undone, and
+    /// [`Self::check_no_last_copy`] is then repeated. This way, the check sees concurrent disk changes on other nodes
+    /// before any data is discarded.
+    async fn take_disk_out_of_use<F: Future<Output = Result<NodeDisk, CellError>>>(
         &self,
         disk: &str,
         change: DiskChange,
         is_lost: bool,
-        call: impl Fn() -> F,
+        send_request: impl Fn() -> F,
     ) -> Result<F::Output, HttpError> {
         for _ in 0..2 {
             if !is_lost {
                 self.check_no_last_copy(disk, change).await?;
             }
 
-            match call().await {
+            match send_request().await {
                 Ok(old_disk) if old_disk.state == NodeDiskState::Offline => {
                     self.audit_change("TakeDiskOffline", disk, Ok(old_disk)).await?
                 }
@@ -139,23 +140,23 @@ impl DiskOwner {
     }
 
     async fn check_no_last_copy(&self, disk: &str, change: DiskChange) -> Result<(), HttpError> {
-        let Self { cx, cell, name, nodes, .. } = self;
+        let Self { cx, cell, node_name: name, nodes, .. } = self;
         let chunk_reports = fetch_chunk_reports(&cx.cell_admin, cell, nodes).await?;
         let unreachable_error = || HttpError::unavailable(format!("node {name} does not answer; start it and retry"));
-        let owner = chunk_reports
+        let node_report = chunk_reports
             .iter()
             .find(|entry| entry.node == self.node.node && entry.disks.is_some())
             .ok_or_else(unreachable_error)?;
 
         let paths = [disk.into(), std::path::Path::new(disk).join(name)];
-        let mut out_of_service_disks = owner.disks.iter().flatten().filter(|entry| !entry.state.is_in_service());
+        let mut out_of_service_disks = node_report.disks.iter().flatten().filter(|entry| !entry.state.is_in_service());
         let out_of_service_state =
             out_of_service_disks.find(|entry| paths.contains(&entry.path.as_str().into())).map(|entry| entry.state);
 
         // A node that is short of disks cannot finish repair until a failed disk is replaced, so allow the replacement
         // if enough shards remain. An offline disk gets no such exception, because it can be returned to service.
         if change == DiskChange::Replacement
-            && owner.missing_disks > 0
+            && node_report.missing_disks > 0
             && out_of_service_state.is_some_and(|state| state != NodeDiskState::Offline)
         {
             let cell_record = super::read_cell_record(cx, cell).await?;
@@ -165,7 +166,7 @@ impl DiskOwner {
             }
         }
 
-        check_disk_removable(cell, owner, out_of_service_state.is_none(), &chunk_reports).map_err(|reason| {
+        check_disk_removable(cell, node_report, out_of_service_state.is_none(), &chunk_reports).map_err(|reason| {
             HttpError::conflict(format!(
                 "disk {disk} is still needed, because it may hold the last copy of some data: {reason}. Keep the disk, \
                  check `bulkhead health` and retry. If its data is permanently lost, add --lost"
@@ -181,7 +182,7 @@ impl DiskOwner {
         disk: &str,
         result: Result<NodeDisk, CellError>,
     ) -> Result<NodeDisk, HttpError> {
-        let name = &self.name;
+        let name = &self.node_name;
         match result {
             Ok(changed_disk) => {
                 record_audit_entry(&self.cx, change_name, format!("disk {disk} on node {name}")).await;
@@ -194,7 +195,7 @@ impl DiskOwner {
                      retry"
                 )))
             }
-            Err(error) => Err(to_failure(error)),
+            Err(error) => Err(cell_error_to_http(error)),
         }
     }
 }

@@ -9,7 +9,7 @@ use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Fails if replacing `node` could lose unsaved writes. `is_lost` means that the operator accepts losing the data of
 /// unreachable nodes.
-pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), HttpError> {
+pub async fn check_node_writes_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), HttpError> {
     let view = cx.directory.linearizable_view().await?;
     if read::expelled_write_recovery(&view, id, node)?.is_none() {
         return Ok(());
@@ -35,7 +35,7 @@ pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool)
 }
 
 /// Checks that removing the whole cell deletes no unsaved writes.
-pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), HttpError> {
+pub async fn check_all_writes_saved(cx: &Context, id: &CellId) -> Result<(), HttpError> {
     let unsaved_nodes = nodes_with_unsaved_writes(&cx.directory.linearizable_view().await?, id)?;
     for node in unsaved_nodes {
         if let Some(advice) = advice_for_saving(cx, id, node, false).await? {
@@ -70,7 +70,7 @@ async fn advice_for_saving(
     node: NodeId,
     is_lost: bool,
 ) -> Result<Option<&'static str>, HttpError> {
-    Ok(match cx.cell_admin.node_status(id, cx.cell_admin.address_of(id, node)?).await {
+    Ok(match cx.cell_admin.node_status(id, cx.cell_admin.admin_address_of(id, node)?).await {
         Ok(status) if status.applied_index > 0 => Some("Wait until `bulkhead health` reports that they are saved"),
         _ if is_lost => None,
         Ok(_) => Some("It has started without its index; if that disk still exists, mount it and restart the node"),

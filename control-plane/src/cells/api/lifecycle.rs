@@ -1,4 +1,4 @@
-//! `/v1/cells/{cell}/lifecycle`: the results of lifecycle rules in a cell.
+//! `/v1/cells/{cell}/lifecycle`: the results of the S3 lifecycle rules of a cell's buckets.
 
 use crate::{
     cell_client::CellError,
@@ -32,16 +32,16 @@ mod tests {
 
     #[tokio::test]
     async fn lifecycle_report_is_forwarded_and_unknown_cell_is_not_found() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let account = "123456789012".parse().expect("twelve digits");
         let bucket =
             BucketLifecycle { bucket: "b".into(), account, started_at: None, finished_at: None, rules: Vec::new() };
         let lifecycle = CellLifecycle { pass: None, buckets: vec![bucket], omitted_buckets: 3 };
-        world.fake_cell.lock().lifecycle = lifecycle.clone();
+        fixture.fake_cell.lock().lifecycle = lifecycle.clone();
 
-        let (status, body) = world.call_api(Method::GET, "/v1/cells/c1/lifecycle", None).await;
+        let (status, body) = fixture.call_api(Method::GET, "/v1/cells/c1/lifecycle", None).await;
         assert_eq!(status, StatusCode::OK, "{body}");
         assert_eq!(serde_json::from_value::<CellLifecycle>(body).expect("a report"), lifecycle);
-        assert_eq!(world.call_api(Method::GET, "/v1/cells/c9/lifecycle", None).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(fixture.call_api(Method::GET, "/v1/cells/c9/lifecycle", None).await.0, StatusCode::NOT_FOUND);
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, DisasterCommand, Rejection},
+        command::{Command, DisasterRecoveryCommand, Rejection},
         read, record,
         rules::cell,
     },
@@ -52,7 +52,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::OPEN, open)
         .add(endpoints::RETIRE, retire)
         .add(endpoints::CERTIFICATE, certificate)
-        .add(endpoints::TRACE, trace::show)
+        .add(endpoints::CERTIFICATION_TRACE, trace::show)
         .add(endpoints::SET_CERTIFICATE, put_certificate)
         .add(endpoints::REPLACE_NODE, replace)
         .add(endpoints::STORAGE, storage)
@@ -63,7 +63,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REMOVE_LOST_DISK, disks::remove_lost)
         .add(endpoints::LOAD, load)
         .add(endpoints::JOBS, jobs)
-        .add(endpoints::LIFECYCLE, lifecycle::show)
+        .add(endpoints::LIFECYCLE_RULE_RESULTS, lifecycle::show)
         .add(endpoints::QUARANTINE, quarantine::list)
         .add(endpoints::LIFT_QUARANTINE, quarantine::lift)
         .add(endpoints::REPLACE_LOST_NODE, replace_lost)
@@ -84,7 +84,7 @@ pub async fn stamp(
 
     let blueprint =
         resolve_blueprint(&cx, &request.name, &request.blueprint, request.blueprint_text.as_deref()).await?;
-    if !cx.certifier.is_waived_for(&blueprint.name) && !blueprint.is_certifiable() {
+    if !cx.certificate_verifier.is_waived_for(&blueprint.name) && !blueprint.is_certifiable() {
         return Err(HttpError::bad_request(format!(
             "blueprint {} declares no rates or objectives, so its cells cannot be certified; add [capacity] and [slo] \
              as in blueprints/dev.toml",
@@ -107,7 +107,7 @@ pub async fn stamp(
 /// Returns the region for a cell. An existing cell keeps its region.
 async fn resolve_region(cx: &Context, cell: &CellId, requested: Option<String>) -> Result<String, HttpError> {
     let existing = read::cell(&cx.directory.linearizable_view().await?, cell)?.map(|existing| existing.region);
-    // A cell that was created in directory format 1 has no region.
+    // A cell that was created under version 1 of the directory's format has no region.
     let existing = existing.filter(|region| !region.is_empty());
     match (existing, requested) {
         (Some(existing), Some(requested)) if existing != requested => Err(HttpError::conflict(format!(
@@ -128,17 +128,17 @@ pub async fn resume(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> 
 
 /// Removes a cell that never had an account. Its name may be used again.
 pub async fn teardown(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
-    dismantle(&cx, cell, true).await
+    start_cell_removal(&cx, cell, true).await
 }
 
 /// Removes a drained cell. Its name cannot be reused.
 pub async fn retire(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
-    dismantle(&cx, cell, false).await
+    start_cell_removal(&cx, cell, false).await
 }
 
-async fn dismantle(cx: &Context, cell: CellId, delete_record: bool) -> Result<AcceptedResponse, HttpError> {
+async fn start_cell_removal(cx: &Context, cell: CellId, delete_record: bool) -> Result<AcceptedResponse, HttpError> {
     cx.require_directory_not_on_hold().await?;
-    expelled::check_all_saved(cx, &cell).await?;
+    expelled::check_all_writes_saved(cx, &cell).await?;
     let outcome = cx.directory.propose(Command::DismantleCell { cell, delete_record }).await?;
     operations::api::accepted_response(cx, outcome).await
 }
@@ -154,8 +154,12 @@ pub async fn open(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Ap
 
 pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str) -> ApiResult<Cell> {
     let record = read_cell_record(&cx, &id).await?;
-    let command =
-        Command::AdvanceCell { cell: id.clone(), expected_since: record.state_entered_at, to, note: note.into() };
+    let command = Command::AdvanceCellState {
+        cell: id.clone(),
+        expected_state_entered_at: record.state_entered_at,
+        to,
+        note: note.into(),
+    };
     cx.directory.propose(command).await?;
     cx.controller_wakeup.notify_waiters();
     show(State(cx), PathId(id)).await
@@ -175,7 +179,7 @@ pub async fn certificate(State(cx): State<Context>, PathId(id): PathId<CellId>) 
     Ok(([(header::CONTENT_TYPE, "application/json")], certificate.document).into_response())
 }
 
-/// Stores a certificate from another run of the load test, if the certifier accepts it.
+/// Stores a certificate from another run of the load test, if it passes verification.
 pub async fn put_certificate(
     State(cx): State<Context>,
     PathId(id): PathId<CellId>,
@@ -198,10 +202,11 @@ pub async fn put_certificate(
     }
 
     let blueprint = cx.provisioner.blueprint(&id, &record).map_err(HttpError::failed)?;
-    let build = query_build(&cx, &id, &record).await?;
+    let build = query_common_build(&cx, &id, &record).await?;
     drop(cx.directory.linearizable_view().await?);
 
-    let evaluation = cx.certifier.evaluate(&cx.directory, &id, &record, &blueprint.certification, &document, &build)?;
+    let evaluation =
+        cx.certificate_verifier.evaluate(&cx.directory, &id, &record, &blueprint.certification, &document, &build)?;
     let certificate_summary =
         evaluation.map_err(|error| HttpError::unprocessable(error.to_string()))?.certificate_summary;
     let document = String::from_utf8(document.to_vec()).map_err(HttpError::bad_request)?;
@@ -210,7 +215,7 @@ pub async fn put_certificate(
 }
 
 /// Queries the nodes of a cell and returns the build that all of them run.
-async fn query_build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, HttpError> {
+async fn query_common_build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, HttpError> {
     let requested_at = cx.env.clock.now();
     cx.cell_monitor.observe(&cx.cell_admin, id, record).await;
     match cx
@@ -241,7 +246,7 @@ async fn resolve_blueprint(
     text: Option<&str>,
 ) -> Result<Blueprint, HttpError> {
     // Parse the name as a DNS label, so that it cannot be used for path traversal when the file is loaded.
-    let label: CellId = name
+    let validated_name: CellId = name
         .parse()
         .map_err(|_| HttpError::bad_request(format!("invalid blueprint name {name:?}; use a name such as dev")))?;
     let view = cx.directory.linearizable_view().await?;
@@ -273,13 +278,13 @@ async fn resolve_blueprint(
         }
         (None, Some(submitted)) => {
             check_new_blueprint(cx, &submitted).await?;
-            cx.directory.propose(Command::KeepBlueprint { hash: submitted.hash(), text: to_toml(&submitted) }).await?;
+            cx.directory.propose(Command::StoreBlueprint { hash: submitted.hash(), text: to_toml(&submitted) }).await?;
             return Ok(submitted);
         }
         (None, None) => {}
     }
 
-    let from_file = cx.provisioner.blueprints.load_current(label.as_str());
+    let from_file = cx.provisioner.blueprints.load_current(validated_name.as_str());
     let from_file = from_file.map_err(|error| match error {
         ProvisionError::NoBlueprint { .. } => HttpError::not_found(error),
         other => HttpError::bad_request(other),
@@ -292,7 +297,9 @@ async fn resolve_blueprint(
 /// Checks a blueprint that no cell uses yet.
 async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), HttpError> {
     blueprint.check_feasible().map_err(HttpError::bad_request)?;
-    if blueprint.requires_directory_format_12() && !cx.directory.supports_format(crate::directory::format::V12).await {
+    if blueprint.requires_directory_format_12()
+        && !cx.directory.wait_until_format_supported(crate::directory::format::V12).await
+    {
         return Err(HttpError::unavailable(format!(
             "blueprint {} uses keys that older builds cannot read; finish upgrading the control plane first",
             blueprint.name
@@ -308,10 +315,10 @@ pub async fn replace(
 ) -> Result<(StatusCode, Json<Cell>), HttpError> {
     let id: CellId = extract::parse_id(&cell)?;
     let node = NodeId(node);
-    expelled::check_saved(&cx, &id, node, false).await?;
+    expelled::check_node_writes_saved(&cx, &id, node, false).await?;
     match cx.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
-        // This node is itself the new node of a replacement in progress.
-        Err(DirectoryError::Rejected(Rejection::ReplacementUnderWay { new, .. })) if new == node => {
+        // The node to replace is itself the new node of a replacement in progress.
+        Err(DirectoryError::Rejected(Rejection::ReplacementInProgress { new, .. })) if new == node => {
             check_node_is_down(&cx, &id, node).await?;
             cx.directory.propose(Command::RestartReplacement { cell: id.clone(), node }).await?
         }
@@ -329,43 +336,43 @@ pub async fn replace_lost(
     let id: CellId = extract::parse_id(&cell)?;
     let node = NodeId(node);
     let record = read_cell_record(&cx, &id).await?;
-    let fetch_intact_status = async |node| {
+    let fetch_status_unless_wiped = async |node| {
         let cell_node = record.nodes.iter().find(|cell_node| cell_node.node == node)?;
         cx.cell_admin
             .node_status(&id, cell_node.admin)
             .await
             .ok()
-            .filter(|status| status.node == node && !status.is_wiped)
+            .filter(|status| status.node == node && !status.must_be_replaced)
     };
 
-    if fetch_intact_status(node).await.is_some() {
+    if fetch_status_unless_wiped(node).await.is_some() {
         return Err(HttpError::conflict(format!(
             "node {id}-{node} is not lost: it is running and has its data. Replace it without --lost"
         )));
     }
 
-    expelled::check_saved(&cx, &id, node, true).await?;
-    if let Some(other) = record
+    expelled::check_node_writes_saved(&cx, &id, node, true).await?;
+    if let Some(other_replacement) = record
         .replacement
         .as_ref()
-        .filter(|replacement| replacement.old != node && replacement.step == ReplaceStep::Swapping)
+        .filter(|replacement| replacement.old != node && replacement.step == ReplaceStep::TakingOver)
     {
-        // Replacing the lost node abandons the other replacement, which is safe only if that one has not changed the
-        // Raft voters yet. Otherwise it must first reach its next step, which records the new voters.
-        let are_voters_unchanged = fetch_intact_status(other.old).await.is_some_and(|old_status| {
-            old_status.ready && old_status.learners.iter().any(|learner| learner.node == other.new)
+        // Replacing the lost node abandons the other replacement, which is safe only if that replacement has not
+        // changed the Raft voters yet. Otherwise it must first reach its next step, which records the new voters.
+        let are_voters_unchanged = fetch_status_unless_wiped(other_replacement.old).await.is_some_and(|old_status| {
+            old_status.ready && old_status.learners.iter().any(|learner| learner.node == other_replacement.new)
         });
 
         if !are_voters_unchanged {
             return Err(HttpError::conflict(format!(
                 "node {id}-{} is leaving the cell, and this step cannot be interrupted. Wait for it to finish. If that \
                  node has also lost its data, replace it with --lost first",
-                other.old
+                other_replacement.old
             )));
         }
     }
 
-    cx.directory.propose(DisasterCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
+    cx.directory.propose(DisasterRecoveryCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
     cx.controller_wakeup.notify_waiters();
     Ok((StatusCode::ACCEPTED, show(State(cx), PathId(id)).await?))
 }
@@ -433,15 +440,15 @@ fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
         closed_reason,
         capacity,
         region: record.region_or(cx.provisioner.default_region()).into(),
-        operation: record.last_operation_id,
+        last_operation_id: record.last_operation_id,
         blueprint: record.blueprint,
         blueprint_hash: record.blueprint_hash,
         state: record.state,
         nodes: record.nodes,
         replacement: record.replacement,
-        accounts: record.account_count,
+        account_count: record.account_count,
         created_at: record.created,
-        since: record.state_entered_at,
+        state_entered_at: record.state_entered_at,
     }
 }
 
@@ -454,12 +461,12 @@ mod tests {
 
     #[tokio::test]
     async fn cell_without_nodes_or_admin_token_has_empty_reports() {
-        let world = ControlPlaneFixture::start().await;
-        let stamp = json!({ "name": "c9", "blueprint": "dev" });
-        assert_eq!(world.call_api(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::ACCEPTED);
+        let fixture = ControlPlaneFixture::start().await;
+        let stamp_request = json!({ "name": "c9", "blueprint": "dev" });
+        assert_eq!(fixture.call_api(Method::POST, "/v1/cells", Some(stamp_request)).await.0, StatusCode::ACCEPTED);
         for path in ["/v1/cells/c9/storage", "/v1/cells/c9/load"] {
             assert_eq!(
-                world.call_api(Method::GET, path, None).await,
+                fixture.call_api(Method::GET, path, None).await,
                 (StatusCode::OK, json!({ "nodes": [] })),
                 "{path}"
             );

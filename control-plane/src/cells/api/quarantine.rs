@@ -19,7 +19,7 @@ use http::StatusCode;
 
 pub async fn list(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<NodeQuarantine>> {
     let nodes = super::read_cell_record(&cx, &id).await?.nodes;
-    Ok(Json(cx.cell_admin.quarantine(&id, &nodes).await?))
+    Ok(Json(cx.cell_admin.quarantined_requests(&id, &nodes).await?))
 }
 
 /// Lifts a quarantine on every node, because a shape may be quarantined on only one of them.
@@ -38,12 +38,12 @@ pub async fn lift(
     if results.iter().any(Result::is_ok) {
         return Ok(StatusCode::NO_CONTENT);
     }
-    Err(lift_failure(&id, &shape, results.into_iter().filter_map(Result::err).collect()))
+    Err(combine_lift_errors(&id, &shape, results.into_iter().filter_map(Result::err).collect()))
 }
 
 /// Returns `not_found` only if every node reports that the shape is not quarantined. A node that is unreachable may
 /// still reject the shape, and a node that did not confirm may have lifted the quarantine.
-fn lift_failure(cell: &CellId, shape: &str, errors: Vec<CellError>) -> HttpError {
+fn combine_lift_errors(cell: &CellId, shape: &str, errors: Vec<CellError>) -> HttpError {
     let is_not_quarantined = |error: &CellError| match error {
         CellError::Rejected { status, .. } => *status == StatusCode::NOT_FOUND,
         CellError::Unreachable { .. }
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn lift_is_not_found_only_if_every_node_responds() {
         let cell: CellId = "c1".parse().expect("a label");
-        let absent = || CellError::Rejected {
+        let not_quarantined = || CellError::Rejected {
             cell: cell.clone(),
             status: StatusCode::NOT_FOUND,
             code: "not_found".into(),
@@ -89,13 +89,17 @@ mod tests {
         let unreachable = || CellError::Unreachable { cell: cell.clone(), reason: "no answer".into() };
         let unconfirmed =
             || CellError::OutcomeUnknown { cell: cell.clone(), reason: "no answer".into(), no_response: true };
-        let failure = lift_failure(&cell, "00c0ffee00c0ffee", vec![absent(), absent(), absent()]);
+        let failure = combine_lift_errors(
+            &cell,
+            "00c0ffee00c0ffee",
+            vec![not_quarantined(), not_quarantined(), not_quarantined()],
+        );
         assert_eq!(failure.message(), "00c0ffee00c0ffee is not quarantined on any node of cell c1");
 
-        let status = |errors| lift_failure(&cell, "00c0ffee00c0ffee", errors).into_response().status();
-        assert_eq!(status(vec![absent(), absent()]), StatusCode::NOT_FOUND);
-        assert_eq!(status(vec![absent(), unreachable()]), StatusCode::SERVICE_UNAVAILABLE);
+        let status = |errors| combine_lift_errors(&cell, "00c0ffee00c0ffee", errors).into_response().status();
+        assert_eq!(status(vec![not_quarantined(), not_quarantined()]), StatusCode::NOT_FOUND);
+        assert_eq!(status(vec![not_quarantined(), unreachable()]), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(status(vec![unreachable(), unreachable()]), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(status(vec![absent(), unconfirmed()]), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(status(vec![not_quarantined(), unconfirmed()]), StatusCode::SERVICE_UNAVAILABLE);
     }
 }

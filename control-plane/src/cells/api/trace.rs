@@ -19,7 +19,7 @@ pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Resu
 
     // Only the control-plane node that ran the load test has the measurements. Return `unavailable`, so that the client
     // tries the other nodes.
-    let trace = cx.provisioner.certifications.trace(&id, &certificate.document)?.ok_or_else(|| {
+    let trace = cx.provisioner.certifications.read_measurements(&id, &certificate.document)?.ok_or_else(|| {
         HttpError::unavailable(format!("the measurements of cell {id} are kept only on the machine that certified it"))
     })?;
     Ok(([(header::CONTENT_TYPE, "application/json")], trace).into_response())

@@ -20,15 +20,15 @@ use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts, rou
 use bulkhead_raft_store::StoreError;
 
 /// Records a cell to be stamped. If the cell already exists, returns its operation, or retries stamping if that failed.
-pub fn request(
-    set: &mut ChangeSet<'_>,
+pub fn request_cell(
+    changes: &mut ChangeSet<'_>,
     id: CellId,
     blueprint: String,
     blueprint_hash: String,
     region: String,
     capacity: ResourceAmounts,
 ) -> ApplyResult {
-    if let Some(existing) = read::cell(set.view, &id)? {
+    if let Some(existing) = read::cell(changes.view, &id)? {
         if existing.blueprint_hash != blueprint_hash || existing.region != region {
             let blueprint = existing.blueprint;
             let blueprint_hash = existing.blueprint_hash;
@@ -36,7 +36,7 @@ pub fn request(
         }
 
         return match (&existing.state, existing.last_operation_id) {
-            (CellState::Failed { .. }, _) => resume(set, id),
+            (CellState::Failed { .. }, _) => resume(changes, id),
             (CellState::Dismantling { .. } | CellState::Retired | CellState::Lost, _) | (_, None) => {
                 reject_wrong_state(id, &existing, "new, or being stamped")
             }
@@ -44,49 +44,49 @@ pub fn request(
         };
     }
 
-    if set.meta.cell_count >= CELLS_MAX {
-        return Err(Rejection::TooManyCells { cells: set.meta.cell_count, max: CELLS_MAX }.into());
+    if changes.meta.cell_count >= CELLS_MAX {
+        return Err(Rejection::TooManyCells { cells: changes.meta.cell_count, max: CELLS_MAX }.into());
     }
 
     let description = format!("requested: blueprint {blueprint}, region {region}");
-    let operation = set.start_operation(OperationKind::StampCell, id.to_string(), &description)?;
+    let operation = changes.start_operation(OperationKind::StampCell, id.to_string(), &description)?;
     let record = Cell {
         region,
         declared_capacity: capacity,
         last_operation_id: Some(operation),
-        ..Cell::new(blueprint, blueprint_hash, CellState::Requested, capacity.accounts, set.command_time())
+        ..Cell::new(blueprint, blueprint_hash, CellState::Requested, capacity.accounts, changes.command_time())
     };
 
-    set.put_cell(&id, &record)?;
-    set.meta.cell_count += 1;
+    changes.put_cell(&id, &record)?;
+    changes.meta.cell_count += 1;
     Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Retries stamping a failed cell.
-pub fn resume(set: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
-    let mut record = set.require_cell(&id)?;
+pub fn resume(changes: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
+    let mut record = changes.require_cell(&id)?;
     if !matches!(record.state, CellState::Failed { .. }) {
         return reject_wrong_state(id, &record, "failed");
     }
-    let operation = set.start_operation(OperationKind::StampCell, id.to_string(), "resumed")?;
+    let operation = changes.start_operation(OperationKind::StampCell, id.to_string(), "resumed")?;
     record.last_operation_id = Some(operation);
-    enter_state(set, &id, record, CellState::Provisioning)?;
+    enter_state(changes, &id, record, CellState::Provisioning)?;
     Ok(CommandResult::OperationStarted { operation })
 }
 
-/// Moves a cell to another state. Idempotent.
-pub fn advance(
-    set: &mut ChangeSet<'_>,
+/// Changes the state of a cell. Idempotent.
+pub fn advance_state(
+    changes: &mut ChangeSet<'_>,
     id: CellId,
-    expected_since: Timestamp,
+    expected_state_entered_at: Timestamp,
     to: CellState,
     note: String,
 ) -> ApplyResult {
-    let record = set.require_cell(&id)?;
+    let record = changes.require_cell(&id)?;
     if record.state == to {
         return Ok(CommandResult::Ok);
     }
-    if record.state_entered_at != expected_since {
+    if record.state_entered_at != expected_state_entered_at {
         return Err(Rejection::CellStateChanged { cell: id, state: cell::state_name(&record.state).into() }.into());
     }
 
@@ -99,12 +99,13 @@ pub fn advance(
     if matches!(to, CellState::Draining | CellState::Dismantling { .. }) && record.account_count > 0 {
         return Err(Rejection::CellHasAccounts { cell: id, accounts: record.account_count }.into());
     }
-    if let Some(reason) = record.invalid_certificate_reason(set.command_time()).filter(|_| to == CellState::Active) {
+    if let Some(reason) = record.invalid_certificate_reason(changes.command_time()).filter(|_| to == CellState::Active)
+    {
         return Err(Rejection::CellNotCertified { cell: id, reason }.into());
     }
 
     let state = match &to {
-        CellState::Failed { why: reason } => OperationState::Failed { why: reason.clone() },
+        CellState::Failed { reason } => OperationState::Failed { reason: reason.clone() },
         CellState::Retired => OperationState::Succeeded,
         CellState::Requested
         | CellState::Provisioning
@@ -117,19 +118,19 @@ pub fn advance(
         | CellState::Lost => OperationState::Running,
     };
 
-    set.update_operation(record.last_operation_id, Some(note), state)?;
-    enter_state(set, &id, record, to)?;
+    changes.update_operation(record.last_operation_id, Some(note), state)?;
+    enter_state(changes, &id, record, to)?;
     Ok(CommandResult::Ok)
 }
 
 /// Stores the certificate of a cell. A cell that was waiting only for the certificate starts to accept accounts.
 pub fn certify(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     id: CellId,
     certificate_summary: CertificateSummary,
     document: String,
 ) -> ApplyResult {
-    let mut record = set.require_cell(&id)?;
+    let mut record = changes.require_cell(&id)?;
     if !cell::may_be_certified(&record.state) {
         return reject_wrong_state(id, &record, "certifying, active or closed");
     }
@@ -138,49 +139,55 @@ pub fn certify(
     record.certificate = CertificateStatus::Certified(certificate_summary);
     // The node that proposed this command has verified the signature. Every replica repeats the checks that do not need
     // the signing key.
-    if let Some(reason) = record.invalid_certificate_reason(set.command_time()) {
+    if let Some(reason) = record.invalid_certificate_reason(changes.command_time()) {
         return Err(Rejection::CellNotCertified { cell: id, reason }.into());
     }
 
-    set.put_certificate(&id, document);
-    open(set, &id, record, format!("certified: {digest}"))
+    changes.put_certificate(&id, document);
+    open_if_allowed(changes, &id, record, format!("certified: {digest}"))
 }
 
 /// Opens a cell that needs no certificate.
-pub fn waive(set: &mut ChangeSet<'_>, id: CellId, expected_since: Timestamp) -> ApplyResult {
-    let mut record = set.require_cell(&id)?;
-    if record.state != CellState::Certifying || record.state_entered_at != expected_since {
+pub fn waive_certification(
+    changes: &mut ChangeSet<'_>,
+    id: CellId,
+    expected_state_entered_at: Timestamp,
+) -> ApplyResult {
+    let mut record = changes.require_cell(&id)?;
+    if record.state != CellState::Certifying || record.state_entered_at != expected_state_entered_at {
         return Err(Rejection::CellStateChanged { cell: id, state: cell::state_name(&record.state).into() }.into());
     }
     record.certificate = CertificateStatus::Waived;
-    open(set, &id, record, "not certified: certification is disabled in the configuration".into())
+    open_if_allowed(changes, &id, record, "not certified: certification is disabled in the configuration".into())
 }
 
-fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> ApplyResult {
+fn open_if_allowed(changes: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> ApplyResult {
     if !cell::may_be_opened(&record.state) {
-        set.put_cell(id, &record)?;
+        changes.put_cell(id, &record)?;
         return Ok(CommandResult::Ok);
     }
 
-    if record.state == CellState::Certifying && rollouts::apply::finish_trial(set, id, record.build_proof(id))? {
-        set.update_operation(record.last_operation_id, Some(note), OperationState::Running)?;
-        enter_state(set, id, record, CellState::Dismantling { release_name: true })?;
+    if record.state == CellState::Certifying
+        && rollouts::apply::finish_trial_cell_wave(changes, id, record.build_proof(id))?
+    {
+        changes.update_operation(record.last_operation_id, Some(note), OperationState::Running)?;
+        enter_state(changes, id, record, CellState::Dismantling { release_name: true })?;
         return Ok(CommandResult::Ok);
     }
 
     // Complete the operation only during stamping. If a closed cell is being reopened, its latest operation is
     // unrelated to this certificate.
     if record.state == CellState::Certifying {
-        set.update_operation(record.last_operation_id, Some(note), OperationState::Succeeded)?;
+        changes.update_operation(record.last_operation_id, Some(note), OperationState::Succeeded)?;
     }
 
-    enter_state(set, id, record, CellState::Active)?;
+    enter_state(changes, id, record, CellState::Active)?;
     Ok(CommandResult::Ok)
 }
 
 /// Starts removing a cell.
-pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> ApplyResult {
-    let mut record = set.require_cell(&id)?;
+pub fn start_removal(changes: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> ApplyResult {
+    let mut record = changes.require_cell(&id)?;
     if let (CellState::Dismantling { .. }, Some(operation)) = (&record.state, record.last_operation_id) {
         return Ok(CommandResult::OperationStarted { operation });
     }
@@ -195,43 +202,49 @@ pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> Ap
 
     // Removal fails any operation that is still running on the cell.
     let reason = "the cell is being removed".to_owned();
-    set.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
+    changes.update_operation(record.last_operation_id, None, OperationState::Failed { reason })?;
 
-    let operation = set.start_operation(OperationKind::DismantleCell, id.to_string(), "removing processes and data")?;
+    let operation =
+        changes.start_operation(OperationKind::DismantleCell, id.to_string(), "removing processes and data")?;
     record.last_operation_id = Some(operation);
     record.replacement = None;
-    enter_state(set, &id, record, CellState::Dismantling { release_name: delete_record })?;
+    enter_state(changes, &id, record, CellState::Dismantling { release_name: delete_record })?;
     Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Deletes the record of a cell whose processes and data were removed. Idempotent.
-pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
-    let Some(record) = read::cell(set.view, &id)? else { return Ok(CommandResult::Ok) };
+pub fn delete_cell_record(changes: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
+    let Some(record) = read::cell(changes.view, &id)? else { return Ok(CommandResult::Ok) };
     if record.state != (CellState::Dismantling { release_name: true }) {
         return reject_wrong_state(id, &record, "dismantling");
     }
 
     let final_step = Some("removed the cell".to_owned());
-    set.update_operation(record.last_operation_id, final_step, OperationState::Succeeded)?;
-    set.delete_cell(&id)?;
-    set.meta.cell_count = set.meta.cell_count.saturating_sub(1);
+    changes.update_operation(record.last_operation_id, final_step, OperationState::Succeeded)?;
+    changes.delete_cell(&id)?;
+    changes.meta.cell_count = changes.meta.cell_count.saturating_sub(1);
     Ok(CommandResult::Ok)
 }
 
 /// Stores the new state of a cell, and notifies routers when the cell starts or stops being routed.
-pub fn enter_state(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellState) -> Result<(), StoreError> {
+pub fn enter_state(
+    changes: &mut ChangeSet<'_>,
+    id: &CellId,
+    mut record: Cell,
+    to: CellState,
+) -> Result<(), StoreError> {
     let was_routed = cell::is_routed(&record.state);
     let is_routed = cell::is_routed(&to);
     record.state = to;
-    record.state_entered_at = set.command_time();
+    record.state_entered_at = changes.command_time();
     if record.state == CellState::Retired {
         record.nodes = Vec::new();
     }
 
-    set.put_cell(id, &record)?;
+    changes.put_cell(id, &record)?;
     match (was_routed, is_routed) {
-        (false, true) => super::publish_to_routers(set, id.clone(), record.nodes)?,
-        (true, false) => set.publish_routing_change(&RoutingChange::CellGone { cell: id.clone() }),
+        (false, true) => super::publish_to_routers(changes, id.clone(), record.nodes)?,
+        (true, false) => changes.publish_routing_change(&RoutingChange::CellRemoved { cell: id.clone() }),
         (true, true) | (false, false) => {}
     }
 

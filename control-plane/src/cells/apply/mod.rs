@@ -1,5 +1,5 @@
-//! Applies the cell commands of directory format 1. A cell is recorded before it is provisioned, and published to
-//! routers when it becomes active.
+//! Applies the cell commands of version 1 of the directory's format. A cell is recorded before it is provisioned, and
+//! published to routers when it becomes active.
 //!
 //! `stamp` and `change_state` belong to format 1, so their behaviour must not change. Format 2 uses [`lifecycle`].
 
@@ -26,13 +26,13 @@ use bulkhead_raft_store::StoreError;
 
 /// Records a cell to be stamped. A failed cell with the same blueprint is retried, with the same addresses.
 pub fn stamp(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     id: CellId,
     blueprint: String,
     blueprint_hash: String,
-    capacity: u64,
+    accounts_max: u64,
 ) -> ApplyResult {
-    if let Some(mut cell) = read::cell(set.view, &id)? {
+    if let Some(mut cell) = read::cell(changes.view, &id)? {
         if cell.blueprint_hash != blueprint_hash {
             let blueprint = cell.blueprint;
             let blueprint_hash = cell.blueprint_hash;
@@ -41,41 +41,41 @@ pub fn stamp(
 
         if cell::v1::is_valid_transition(&cell.state, &CellState::Provisioning) {
             cell.state = CellState::Provisioning;
-            cell.state_entered_at = set.command_time();
-            set.put_cell(&id, &cell)?;
+            cell.state_entered_at = changes.command_time();
+            changes.put_cell(&id, &cell)?;
         }
 
         return Ok(CommandResult::Ok);
     }
 
-    if set.meta.cell_count >= CELLS_MAX {
-        return Err(Rejection::TooManyCells { cells: set.meta.cell_count, max: CELLS_MAX }.into());
+    if changes.meta.cell_count >= CELLS_MAX {
+        return Err(Rejection::TooManyCells { cells: changes.meta.cell_count, max: CELLS_MAX }.into());
     }
 
-    let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, capacity, set.command_time());
-    set.put_cell(&id, &cell)?;
-    set.meta.cell_count += 1;
+    let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, accounts_max, changes.command_time());
+    changes.put_cell(&id, &cell)?;
+    changes.meta.cell_count += 1;
     Ok(CommandResult::Ok)
 }
 
 /// Records the addresses of a cell's nodes. They cannot change afterwards, because a restarted provisioner must find
 /// the same processes.
-pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> ApplyResult {
-    let mut cell = set.require_cell(&id)?;
+pub fn record_planned_nodes(changes: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> ApplyResult {
+    let mut cell = changes.require_cell(&id)?;
     if cell.nodes == nodes {
         return Ok(CommandResult::Ok);
     }
     if !cell.nodes.is_empty() {
-        return Err(Rejection::CellAlreadyPlanned(id).into());
+        return Err(Rejection::CellAddressesAlreadyAssigned(id).into());
     }
 
     cell.last_node_id = nodes.iter().map(|node| node.node).max().unwrap_or(cell.last_node_id);
     cell.nodes = nodes;
-    set.put_cell(&id, &cell)?;
+    changes.put_cell(&id, &cell)?;
 
     let node_list =
         cell.nodes.iter().map(|node| format!("node {id}-{} in {}", node.node, node.az)).collect::<Vec<_>>().join(", ");
-    set.update_operation(
+    changes.update_operation(
         cell.last_operation_id,
         Some(format!("assigned addresses: {node_list}")),
         OperationState::Running,
@@ -83,9 +83,9 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> ApplyR
     Ok(CommandResult::Ok)
 }
 
-/// Moves a cell to another state. Idempotent.
-pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> ApplyResult {
-    let mut cell = set.require_cell(&id)?;
+/// Changes the state of a cell. Idempotent.
+pub fn change_state(changes: &mut ChangeSet<'_>, id: CellId, to: CellState) -> ApplyResult {
+    let mut cell = changes.require_cell(&id)?;
     if cell.state == to {
         return Ok(CommandResult::Ok);
     }
@@ -97,17 +97,17 @@ pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Apply
     }
 
     cell.state = to;
-    cell.state_entered_at = set.command_time();
-    set.put_cell(&id, &cell)?;
+    cell.state_entered_at = changes.command_time();
+    changes.put_cell(&id, &cell)?;
     if cell.state == CellState::Active {
-        publish_to_routers(set, id, cell.nodes)?;
+        publish_to_routers(changes, id, cell.nodes)?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Publishes the S3 addresses of a cell's nodes to routers.
-pub fn publish_to_routers(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result<(), StoreError> {
-    let nodes = cell::node_routes(&id, nodes, &read::restrictions(set.view, None)?);
-    set.publish_routing_change(&RoutingChange::Cell { cell: id, nodes });
+pub fn publish_to_routers(changes: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result<(), StoreError> {
+    let nodes = cell::node_routes(&id, nodes, &read::restrictions(changes.view, None)?);
+    changes.publish_routing_change(&RoutingChange::Cell { cell: id, nodes });
     Ok(())
 }

@@ -15,12 +15,12 @@ use bulkhead_api::{CellNode, NodeReplacement, OperationKind, OperationState, Rep
 use bulkhead_model::{CellId, NodeId};
 
 /// Starts replacing `node` with a new node that has the next unused id.
-pub fn start(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
-    let cell = set.require_cell(&id)?;
+pub fn start(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
+    let cell = changes.require_cell(&id)?;
     match &cell.replacement {
         Some(current) if current.old == node => return Ok(CommandResult::Ok),
         Some(NodeReplacement { old, new, .. }) => {
-            return Err(Rejection::ReplacementUnderWay { cell: id, old: *old, new: *new }.into());
+            return Err(Rejection::ReplacementInProgress { cell: id, old: *old, new: *new }.into());
         }
         None => {}
     }
@@ -31,67 +31,68 @@ pub fn start(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     if !cell.nodes.iter().any(|member| member.node == node) {
         return Err(Rejection::NoSuchNode { cell: id, node }.into());
     }
-    record_new_replacement(set, id, cell, node)
+    record_new_replacement(changes, id, cell, node)
 }
 
 /// Records that the data of `node` is lost, and replaces the node. Any replacement of another node is abandoned, since
 /// it may be waiting for the lost node.
-pub fn start_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
-    let cell = set.require_cell(&id)?;
+pub fn start_for_lost_node(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
+    let cell = changes.require_cell(&id)?;
     let lost = LostNode { cell_created: cell.created, node };
     let outcome = match &cell.replacement {
         Some(other) if other.old != node && cell.nodes.iter().any(|member| member.node == node) => {
             let reason = format!("node {id}-{node} is lost and must be replaced first");
-            set.update_operation(cell.last_operation_id, None, OperationState::Failed { why: reason })?;
-            record_new_replacement(set, id.clone(), cell, node)?
+            changes.update_operation(cell.last_operation_id, None, OperationState::Failed { reason })?;
+            record_new_replacement(changes, id.clone(), cell, node)?
         }
-        Some(_) | None => start(set, id.clone(), node)?,
+        Some(_) | None => start(changes, id.clone(), node)?,
     };
 
-    set.put(keys::META, keys::lost_node(&id), &lost);
+    changes.put(keys::META, keys::lost_node(&id), &lost);
     Ok(outcome)
 }
 
 /// Abandons the new node of a replacement because it is dead, and starts again with the next id. If the dead node is
 /// already a member, it becomes the node to replace.
-pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
-    let cell = set.require_cell(&id)?;
+pub fn restart(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
+    let cell = changes.require_cell(&id)?;
     let Some(abandoned) = cell.replacement.as_ref().filter(|replacement| replacement.new == node) else {
-        return Err(Rejection::NoSuchReplacement { cell: id, node }.into());
+        return Err(Rejection::WrongReplacementStep { cell: id, node }.into());
     };
     let old = match abandoned.step {
-        ReplaceStep::Joining | ReplaceStep::Swapping => abandoned.old,
+        ReplaceStep::Joining | ReplaceStep::TakingOver => abandoned.old,
         ReplaceStep::Repairing => node,
     };
 
     let reason = format!("node {id}-{node} was abandoned");
-    set.update_operation(cell.last_operation_id, None, OperationState::Failed { why: reason })?;
-    record_new_replacement(set, id, cell, old)
+    changes.update_operation(cell.last_operation_id, None, OperationState::Failed { reason })?;
+    record_new_replacement(changes, id, cell, old)
 }
 
-fn record_new_replacement(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> ApplyResult {
+fn record_new_replacement(changes: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> ApplyResult {
     cell.last_node_id = NodeId(cell.last_node_id.0 + 1);
     let new = cell.last_node_id;
     let step = ReplaceStep::Joining;
-    let since = set.command_time();
-    cell.replacement = Some(NodeReplacement { old: node, new, planned_node: None, step, step_entered_at: since });
+    let now = changes.command_time();
+    cell.replacement = Some(NodeReplacement { old: node, new, planned_node: None, step, step_entered_at: now });
 
-    // Track the replacement in an operation record, unless the command was logged in directory format 1, which has
-    // neither callers nor operations.
-    if set.has_caller() {
+    // Track the replacement in an operation record. A command without a caller was logged under version 1 of the
+    // directory's format, which has no operation records.
+    if changes.has_caller() {
         let description = format!("replacing node {id}-{node} with node {id}-{new}");
-        cell.last_operation_id = Some(set.start_operation(OperationKind::ReplaceNode, id.to_string(), &description)?);
+        cell.last_operation_id =
+            Some(changes.start_operation(OperationKind::ReplaceNode, id.to_string(), &description)?);
     }
 
-    set.put_cell(&id, &cell)?;
+    changes.put_cell(&id, &cell)?;
     Ok(CommandResult::Ok)
 }
 
 /// Records the new node's addresses. They cannot change afterwards, because a restarted provisioner must find the same
 /// process.
-pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> ApplyResult {
+pub fn record_planned_node(changes: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> ApplyResult {
     let node = planned.node;
-    update_replacement(set, id, node, |_, cell, mut replacement| {
+    update_replacement(changes, id, node, |_, cell, mut replacement| {
         if replacement.planned_node.as_ref().is_some_and(|existing| *existing != planned) {
             return false;
         }
@@ -103,9 +104,9 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> ApplyResu
 
 /// Moves a replacement to its next step. Once the new node is a member, it takes the old node's place in the cell's
 /// list of nodes, and routers are notified.
-pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> ApplyResult {
+pub fn advance(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> ApplyResult {
     let mut nodes_to_publish = None;
-    update_replacement(set, id.clone(), node, |set, cell, mut replacement| {
+    update_replacement(changes, id.clone(), node, |changes, cell, mut replacement| {
         let Some(planned) = replacement.planned_node.clone() else { return false };
         if replacement.step == to {
             return true;
@@ -121,48 +122,48 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceSte
         }
 
         replacement.step = to;
-        replacement.step_entered_at = set.command_time();
+        replacement.step_entered_at = changes.command_time();
         cell.replacement = Some(replacement);
         true
     })?;
 
     if let Some(nodes) = nodes_to_publish {
-        super::publish_to_routers(set, id, nodes)?;
+        super::publish_to_routers(changes, id, nodes)?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Finishes a replacement. Idempotent.
-pub fn finish(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
-    let existing = read::cell(set.view, &id)?;
+pub fn finish(changes: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
+    let existing = read::cell(changes.view, &id)?;
     if existing.is_some_and(|cell| cell.replacement.is_none() && cell.nodes.iter().any(|member| member.node == node)) {
         return Ok(CommandResult::Ok);
     }
-    update_replacement(set, id, node, |_, cell, replacement| {
+    update_replacement(changes, id, node, |_, cell, replacement| {
         cell.replacement = None;
         replacement.step == ReplaceStep::Repairing
     })
 }
 
-/// Updates the replacement whose new node is `node`. `change` returns false to reject the command.
+/// Updates the replacement whose new node is `node`. `update` returns false to reject the command.
 fn update_replacement(
-    set: &mut ChangeSet<'_>,
+    changes: &mut ChangeSet<'_>,
     id: CellId,
     node: NodeId,
-    change: impl FnOnce(&mut ChangeSet<'_>, &mut Cell, NodeReplacement) -> bool,
+    update: impl FnOnce(&mut ChangeSet<'_>, &mut Cell, NodeReplacement) -> bool,
 ) -> ApplyResult {
-    let mut cell = set.require_cell(&id)?;
+    let mut cell = changes.require_cell(&id)?;
     let current = cell.replacement.clone().filter(|replacement| replacement.new == node);
-    let is_changed = current.is_some_and(|replacement| change(set, &mut cell, replacement));
-    if !is_changed {
-        return Err(Rejection::NoSuchReplacement { cell: id, node }.into());
+    let is_accepted = current.is_some_and(|replacement| update(changes, &mut cell, replacement));
+    if !is_accepted {
+        return Err(Rejection::WrongReplacementStep { cell: id, node }.into());
     }
 
     let (description, state) = match cell.replacement.as_ref().map(|replacement| replacement.step) {
         Some(ReplaceStep::Joining) => {
             (format!("node {id}-{node} is starting and catching up"), OperationState::Running)
         }
-        Some(ReplaceStep::Swapping) => {
+        Some(ReplaceStep::TakingOver) => {
             (format!("node {id}-{node} has caught up and is taking over"), OperationState::Running)
         }
         Some(ReplaceStep::Repairing) => {
@@ -171,7 +172,7 @@ fn update_replacement(
         None => ("replacement finished".to_owned(), OperationState::Succeeded),
     };
 
-    set.update_operation(cell.last_operation_id, Some(description), state)?;
-    set.put_cell(&id, &cell)?;
+    changes.update_operation(cell.last_operation_id, Some(description), state)?;
+    changes.put_cell(&id, &cell)?;
     Ok(CommandResult::Ok)
 }

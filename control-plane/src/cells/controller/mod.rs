@@ -1,4 +1,4 @@
-//! Moves cells through their lifecycle, and keeps their processes running.
+//! Advances cells through their lifecycle, and keeps their processes running.
 //!
 //! Each pass reads a cell's state and the status of its nodes, decides on one step ([`stamping::decide`]), executes the
 //! step and then records it. After a crash or a change of leader, the next pass finds the same situation and continues.
@@ -28,7 +28,7 @@ use crate::{
         record::{Cell, deleted_or_lost::WriteRecoveryState},
         rules::cell,
     },
-    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND, standbys::WRITTEN_OFF_REMOVAL_TIMEOUT},
+    limits::{IDLE_CELLS_CHECKED_PER_ROUND, RECONCILE_INTERVAL, standbys::WRITTEN_OFF_REMOVAL_TIMEOUT},
     provision::{
         ProvisionError, Provisioner,
         certifications::AttemptState,
@@ -68,17 +68,18 @@ pub(super) enum StepError {
 #[derive(Clone)]
 pub struct CellController {
     pub(super) directory: Directory,
-    pub(super) cells: CellAdminClient,
+    pub(super) cell_admin: CellAdminClient,
     pub(super) provisioner: Provisioner,
-    pub(super) certifier: CertificateVerifier,
+    pub(super) certificate_verifier: CertificateVerifier,
     pub(super) env: Env,
     /// The time at which this node became leader. Step timeouts start no earlier than this, because no work is done
     /// without a leader.
     leader_since: Timestamp,
     failures: Arc<Mutex<FailureTracker>>,
-    /// Hashes of the blueprints that are known to be stored both in the directory and on this machine, by cell.
+    /// For each cell, the hash of its blueprint, once that is known to be stored both in the directory and on this
+    /// machine.
     stored_blueprints: Arc<Mutex<BTreeMap<CellId, String>>>,
-    /// Held while nodes are planned, so that two cells do not get the same ports or hosts.
+    /// Held while addresses are assigned to nodes, so that two cells do not get the same ports or hosts.
     planning_lock: Arc<tokio::sync::Mutex<()>>,
     round_count: usize,
 }
@@ -88,22 +89,28 @@ impl PerCellController for CellController {
     const RUNS_ON_HOLD: bool = true;
 
     fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
-        if let Some(Err(error)) = self.provisioner.local_provisioner().map(LocalProvisioner::keep_routers_running) {
+        if let Some(Err(error)) =
+            self.provisioner.local_provisioner().map(LocalProvisioner::restart_exited_routers_and_workers)
+        {
             tracing::warn!(%error, "failed to restart a local router");
         }
 
         let cells = self.directory.local_cells()?;
         let is_on_hold = read::is_on_hold(&self.directory.local_view())?;
         let controller = Arc::new(self.clone());
-        let certifying_cell = self.current_certifying_cell(&cells);
+        let load_test_cell = self.cell_allowed_to_run_load_test(&cells);
         self.round_count = self.round_count.wrapping_add(1);
 
         // While a recovered directory is on hold, cells in service are kept running, but no cell is stamped or removed.
+        // `may_be_written_off` is used because it is true for exactly the cells in service.
         let due_cells = cells_in_round(&cells, self.round_count)
             .filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state));
         let steps = due_cells.map(|(id, cell)| {
-            let certifying_cell = certifying_cell.clone().filter(|other| other != id);
-            (id.clone(), Arc::clone(&controller).advance(id.clone(), cell.clone(), certifying_cell).map(Ok).boxed())
+            let load_test_cell = load_test_cell.clone().filter(|other| other != id);
+            (
+                id.clone(),
+                Arc::clone(&controller).reconcile_cell(id.clone(), cell.clone(), load_test_cell).map(Ok).boxed(),
+            )
         });
         Ok(steps.collect())
     }
@@ -116,18 +123,18 @@ impl PerCellController for CellController {
 impl CellController {
     pub fn new(
         directory: Directory,
-        cells: CellAdminClient,
+        cell_admin: CellAdminClient,
         provisioner: Provisioner,
-        certifier: CertificateVerifier,
+        certificate_verifier: CertificateVerifier,
         env: Env,
     ) -> Self {
         let leader_since = env.clock.wall_time();
         let (failures, stored_blueprints, planning_lock) = Default::default();
         Self {
             directory,
-            cells,
+            cell_admin,
             provisioner,
-            certifier,
+            certificate_verifier,
             env,
             leader_since,
             failures,
@@ -138,7 +145,7 @@ impl CellController {
     }
 
     /// Executes one lifecycle step for a cell.
-    async fn advance(self: Arc<Self>, id: CellId, cell: Cell, certifying_cell: Option<CellId>) {
+    async fn reconcile_cell(self: Arc<Self>, id: CellId, cell: Cell, load_test_cell: Option<CellId>) {
         if let Err(error) = self.store_blueprint(&id, &cell).await {
             tracing::warn!(cell = %id, %error, "the cell's blueprint could not be stored yet");
         }
@@ -146,9 +153,9 @@ impl CellController {
         let result = if matches!(cell.state, CellState::Requested | CellState::Provisioning) && cell.nodes.is_empty() {
             self.plan_nodes(&id, &cell).await
         } else if let Some(replacement) = cell.replacement.as_ref().filter(|_| cell::should_run(&cell.state)) {
-            self.replace(&id, &cell, replacement).await
+            self.run_replacement_step(&id, &cell, replacement).await
         } else {
-            self.step(&id, &cell, certifying_cell).await
+            self.run_lifecycle_step(&id, &cell, load_test_cell).await
         };
 
         self.handle_step_result(&id, &cell, result).await;
@@ -167,7 +174,7 @@ impl CellController {
             Some(record) => record.text,
             None => {
                 let text = to_toml(&self.provisioner.blueprint(id, cell)?);
-                self.directory.propose(Command::KeepBlueprint { hash: hash.clone(), text: text.clone() }).await?;
+                self.directory.propose(Command::StoreBlueprint { hash: hash.clone(), text: text.clone() }).await?;
                 text
             }
         };
@@ -178,8 +185,8 @@ impl CellController {
     }
 
     /// Records a completed step. If the process crashes before or after this call, the next pass continues.
-    pub(super) async fn record_step(&self, command: Command) -> Result<(), DirectoryError> {
-        FailPoint::CellStepTaken.hit();
+    pub(super) async fn commit_step(&self, command: Command) -> Result<(), DirectoryError> {
+        FailPoint::CellStepExecuted.hit();
         match self.directory.propose(command).await {
             // The cell has changed since this pass read it. The next pass reads the new state.
             Ok(_) | Err(DirectoryError::Rejected(Rejection::CellStateChanged { .. })) => {}
@@ -191,8 +198,13 @@ impl CellController {
 
     async fn transition_to(&self, id: &CellId, cell: &Cell, to: CellState, note: String) -> Result<(), DirectoryError> {
         tracing::info!(cell = %id, ?to, note, "cell state changed");
-        self.record_step(Command::AdvanceCell { cell: id.clone(), expected_since: cell.state_entered_at, to, note })
-            .await
+        self.commit_step(Command::AdvanceCellState {
+            cell: id.clone(),
+            expected_state_entered_at: cell.state_entered_at,
+            to,
+            note,
+        })
+        .await
     }
 
     /// Handles the result of a step. A provisioner error fails a cell that is being stamped (created). All other errors
@@ -207,18 +219,19 @@ impl CellController {
             && !matches!(error, ProvisionError::Directory(_))
             && cell::is_being_stamped(&cell.state)
         {
-            failure = self.fail(id, cell, error.to_string()).await.err();
+            failure = self.mark_failed(id, cell, error.to_string()).await.err();
         }
 
         let failure = failure.map(|error| error.to_string());
         let message = self.failures.lock().record_pass(id, failure.as_deref());
-        let Some(step) = message else { return };
-        if let Err(error) = self.record_progress_once(cell, &step).await {
-            tracing::warn!(cell = %id, %error, step, "failed to record a step in the cell's operation");
+        let Some(description) = message else { return };
+        if let Err(error) = self.record_progress_once(cell, &description).await {
+            tracing::warn!(cell = %id, %error, step = description, "failed to record a step in the cell's operation");
         }
     }
 
-    /// Waits until no other cell is being planned, and returns the ports in use.
+    /// Waits until no other cell is having addresses assigned to its nodes, and returns the lock guard and the ports in
+    /// use.
     async fn lock_planning(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
         let guard = self.planning_lock.lock().await;
         Ok((guard, ports_in_use(&read::cells(&self.directory.linearizable_view().await?)?)))
@@ -230,16 +243,21 @@ impl CellController {
             Progress::Done(nodes) => nodes,
             Progress::Pending(reason) => return Ok(self.record_progress_once(cell, &reason).await?),
         };
-        self.record_step(Command::PlanCell { cell: id.clone(), nodes }).await?;
+        self.commit_step(Command::SetCellNodes { cell: id.clone(), nodes }).await?;
         Ok(())
     }
 
-    async fn step(&self, id: &CellId, cell: &Cell, certifying_cell: Option<CellId>) -> Result<(), StepError> {
+    async fn run_lifecycle_step(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        load_test_cell: Option<CellId>,
+    ) -> Result<(), StepError> {
         if cell::is_being_stamped(&cell.state) && cell.state != CellState::Requested {
             self.provisioner.prepare_files(CellRef { id, record: cell }, &cell.nodes)?;
         }
         if cell::should_run(&cell.state) {
-            self.keep_running(id, cell).await?;
+            self.ensure_nodes_running(id, cell).await?;
         }
 
         // Do not stop the nodes of a lost cell while they may hold data. Writes cannot be recovered from a stopped
@@ -262,7 +280,7 @@ impl CellController {
             join_all(cell.nodes.iter().filter(|_| should_poll).map(|node| self.observe_node(id, node))).await;
         let now = self.env.clock.wall_time();
         let time_in_state = Duration::from_millis(now.0.saturating_sub(cell.state_entered_at.max(self.leader_since).0));
-        let certification = self.certification_status(id, cell, certifying_cell)?;
+        let certification = self.certification_status(id, cell, load_test_cell)?;
 
         let step = stamping::decide(&StampingInput {
             cell: id,
@@ -285,10 +303,13 @@ impl CellController {
                 self.evaluate_certificate(id, cell, document, &build).await?
             }
             Step::WaiveCertification => {
-                self.record_step(Command::WaiveCertificate { cell: id.clone(), expected_since: cell.state_entered_at })
-                    .await?
+                self.commit_step(Command::WaiveCertificate {
+                    cell: id.clone(),
+                    expected_state_entered_at: cell.state_entered_at,
+                })
+                .await?
             }
-            Step::TransitionTo(CellState::Failed { why: reason }) => self.fail(id, cell, reason).await?,
+            Step::TransitionTo(CellState::Failed { reason }) => self.mark_failed(id, cell, reason).await?,
             Step::TransitionTo(to) => {
                 let note = match &to {
                     CellState::Provisioning => "provisioning: starting the nodes",
@@ -298,24 +319,25 @@ impl CellController {
                 };
                 self.transition_to(id, cell, to.clone(), note.into()).await?;
             }
-            Step::Remove => self.remove(id, cell).await?,
+            Step::Remove => self.remove_cell(id, cell).await?,
         }
 
         Ok(())
     }
 
-    /// Starts the certification of a cell. For the first cell of a blueprint and build, the load test also fills the
-    /// cell with real objects, if the certification profile requires it.
+    /// Starts the certification of a cell. If no other cell has been certified with this blueprint and build, the load
+    /// test also fills the cell with real objects, provided that the certification profile requires it.
     async fn start_certification(&self, id: &CellId, cell: &Cell, build: &str) -> Result<(), StepError> {
         let profile = self.provisioner.blueprint(id, cell)?.certification.profile;
         let view = self.directory.linearizable_view().await?;
-        let is_first = self.certifier.is_first_to_be_certified(&view, id, cell, build).map_err(DirectoryError::from)?;
+        let is_first =
+            self.certificate_verifier.is_first_to_be_certified(&view, id, cell, build).map_err(DirectoryError::from)?;
         drop(view);
         self.provisioner.certifications.start(id, cell, profile, is_first, &self.env.clock).await?;
 
         let note = format!("certification started with profile {profile}");
         tracing::info!(cell = %id, is_first, note);
-        FailPoint::CellStepTaken.hit();
+        FailPoint::CellStepExecuted.hit();
         self.record_progress(cell, note).await?;
         FailPoint::CellStepRecorded.hit();
         Ok(())
@@ -323,11 +345,11 @@ impl CellController {
 
     /// Marks a cell as failed and stops its processes. This is safe because a cell that is still being stamped holds no
     /// tenant data.
-    async fn fail(&self, id: &CellId, cell: &Cell, reason: String) -> Result<(), StepError> {
+    async fn mark_failed(&self, id: &CellId, cell: &Cell, reason: String) -> Result<(), StepError> {
         self.provisioner.certifications.stop(id, &self.env.clock).await?;
         self.provisioner.node_provisioner.stop(CellRef { id, record: cell }).await?;
         let note = format!("failed: {reason}");
-        self.transition_to(id, cell, CellState::Failed { why: reason }, note).await?;
+        self.transition_to(id, cell, CellState::Failed { reason }, note).await?;
         Ok(())
     }
 
@@ -341,8 +363,14 @@ impl CellController {
     ) -> Result<(), StepError> {
         let blueprint = self.provisioner.blueprint(id, cell)?;
         drop(self.directory.linearizable_view().await?);
-        let verdict =
-            self.certifier.evaluate(&self.directory, id, cell, &blueprint.certification, document.as_bytes(), build);
+        let verdict = self.certificate_verifier.evaluate(
+            &self.directory,
+            id,
+            cell,
+            &blueprint.certification,
+            document.as_bytes(),
+            build,
+        );
         match verdict.map_err(DirectoryError::from)? {
             Ok(gate::AcceptedCertificate { certificate_summary, warnings }) => {
                 warnings.iter().for_each(|warning| {
@@ -350,14 +378,14 @@ impl CellController {
                         certificate")
                 });
                 tracing::info!(cell = %id, digest = certificate_summary.digest, "the certificate is valid");
-                self.record_step(Command::CertifyCell { cell: id.clone(), certificate_summary, document }).await?;
+                self.commit_step(Command::CertifyCell { cell: id.clone(), certificate_summary, document }).await?;
                 Ok(())
             }
-            Err(error) => self.fail(id, cell, error.to_string()).await,
+            Err(error) => self.mark_failed(id, cell, error.to_string()).await,
         }
     }
 
-    async fn remove(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+    async fn remove_cell(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         if let Some(reason) = self.removal_blocker(id, cell).await? {
             return Ok(self.record_progress_once(cell, &format!("not removed: {reason}")).await?);
         }
@@ -367,10 +395,10 @@ impl CellController {
             return Ok(self.record_progress_once(cell, &reason).await?);
         }
 
-        self.cells.forget(id);
+        self.cell_admin.clear_cached_state(id);
         if cell.state == (CellState::Dismantling { release_name: true }) {
             tracing::info!(cell = %id, "cell removed");
-            self.record_step(Command::ForgetCell { cell: id.clone() }).await?;
+            self.commit_step(Command::RemoveCellRecord { cell: id.clone() }).await?;
         } else {
             self.transition_to(id, cell, CellState::Retired, "removed the cell's processes and data".into()).await?;
         }
@@ -378,21 +406,21 @@ impl CellController {
         Ok(())
     }
 
-    /// Returns the reason why the cell's nodes must not be removed, if any: a node may have unsaved writes, belongs to
-    /// another fleet, or holds accounts. The directory lists no accounts in this cell, so an account on a node is one
-    /// that the directory has lost.
+    /// Returns the reason why the cell's nodes must not be removed, if any: a node may have unsaved writes, may belong
+    /// to another fleet, or may hold accounts. The directory lists no accounts in this cell, so any account on a node
+    /// is missing from the directory.
     async fn removal_blocker(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
-        let recovery_state =
-            read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.write_recovery);
-        let recovery_state = recovery_state.as_ref();
-        let started_nodes = self.provisioner.node_provisioner.known_nodes()?;
+        let write_recovery_state =
+            read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.write_recovery_state);
+        let write_recovery_state = write_recovery_state.as_ref();
+        let started_nodes = self.provisioner.node_provisioner.discover_nodes()?;
 
         // A host that has just come back online may still be starting its node.
-        let may_have_starting_node = self.provisioner.host_provisioner().is_some()
+        let may_have_late_starting_node = self.provisioner.host_provisioner().is_some()
             && started_nodes.iter().any(|(cell_id, _)| cell_id == id)
             && self.env.clock.wall_time() > cell.state_entered_at.plus(WRITTEN_OFF_REMOVAL_TIMEOUT);
-        if matches!(recovery_state, Some(WriteRecoveryState::Running(_)))
-            || recovery_state == Some(&WriteRecoveryState::Waiting) && may_have_starting_node
+        if matches!(write_recovery_state, Some(WriteRecoveryState::Running(_)))
+            || write_recovery_state == Some(&WriteRecoveryState::Waiting) && may_have_late_starting_node
         {
             return Ok(Some(format!(
                 "some nodes may have writes to save; to give those up, run `bulkhead cell write-off {id} \
@@ -404,23 +432,23 @@ impl CellController {
         let nodes: BTreeMap<SocketAddr, CellNode> =
             started_in_cell.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
         let blocker_checks = join_all(nodes.into_values().map(|node| async move {
-            let status = self.cells.node_status(id, node.admin).await;
+            let status = self.cell_admin.node_status(id, node.admin).await;
             // A node that has never been in a Raft group holds no data.
             if !status.as_ref().is_ok_and(|status| status.cell == *id && !status.members.is_empty()) {
-                return status.err().filter(CellError::is_of_another_fleet).map(|error| error.to_string());
+                return status.err().filter(CellError::is_other_fleet_rejection).map(|error| error.to_string());
             }
 
-            if let Some(recovery_state) = recovery_state {
+            if let Some(write_recovery_state) = write_recovery_state {
                 let has_data = status.is_ok_and(|status| status.applied_index > 0);
                 let reason = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
                 return (has_data
-                    && !matches!(recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
+                    && !matches!(write_recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
                     && cell.nodes.contains(&node))
                 .then_some(reason);
             }
 
             let accounts = self
-                .cells
+                .cell_admin
                 .accounts_on_node(id, node.admin)
                 .await
                 .and_then(|accounts| self.exclude_written_off(accounts));
@@ -458,49 +486,52 @@ impl CellController {
 
     /// Adds a step to the cell's operation unless it is already the last one, so that a step that spans several passes
     /// appears once.
-    pub(super) async fn record_progress_once(&self, cell: &Cell, step: &str) -> Result<(), DirectoryError> {
+    pub(super) async fn record_progress_once(&self, cell: &Cell, description: &str) -> Result<(), DirectoryError> {
         let Some(operation) = cell.last_operation_id else { return Ok(()) };
         let record = read::operation(&self.directory.local_view(), operation)?;
-        if record.is_some_and(|record| record.steps.last().is_some_and(|last| last.description == step)) {
+        if record.is_some_and(|record| record.steps.last().is_some_and(|last| last.description == description)) {
             return Ok(());
         }
-        self.record_progress(cell, step.to_owned()).await
+        self.record_progress(cell, description.to_owned()).await
     }
 
-    async fn record_progress(&self, cell: &Cell, step: String) -> Result<(), DirectoryError> {
+    async fn record_progress(&self, cell: &Cell, description: String) -> Result<(), DirectoryError> {
         let Some(operation) = cell.last_operation_id else { return Ok(()) };
         let state = bulkhead_api::OperationState::Running;
-        self.directory.propose(Command::NoteOperation { operation, step: Some(step), state }).await.map(|_| ())
+        self.directory
+            .propose(Command::RecordOperationProgress { operation, step: Some(description), state })
+            .await
+            .map(|_| ())
     }
 
     /// Returns the cell that may run its load test now. Only one test runs on this machine at a time, so this is the
     /// cell whose test is running, or else the cell that has waited longest.
-    fn current_certifying_cell(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
+    fn cell_allowed_to_run_load_test(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
         let mut certifying_cells = cells.iter().filter(|(_, cell)| cell.state == CellState::Certifying);
         let longest_waiting =
             certifying_cells.clone().min_by_key(|(id, cell)| (cell.state_entered_at, *id)).map(|(id, _)| id.clone());
-        let running = certifying_cells.find(|(id, cell)| {
+        let cell_with_running_test = certifying_cells.find(|(id, cell)| {
             matches!(self.provisioner.certifications.attempt_state(id, cell), Ok(AttemptState::Running))
         });
-        running.map(|(id, _)| id.clone()).or(longest_waiting)
+        cell_with_running_test.map(|(id, _)| id.clone()).or(longest_waiting)
     }
 
     fn certification_status(
         &self,
         id: &CellId,
         cell: &Cell,
-        certifying_cell: Option<CellId>,
+        load_test_cell: Option<CellId>,
     ) -> Result<CertificationStatus, ProvisionError> {
         if cell.state != CellState::Certifying {
             return Ok(CertificationStatus::NotStarted);
         }
-        if self.certifier.is_waived_for(&cell.blueprint) {
+        if self.certificate_verifier.is_waived_for(&cell.blueprint) {
             return Ok(CertificationStatus::Waived);
         }
 
         Ok(match self.provisioner.certifications.attempt_state(id, cell)? {
             AttemptState::NotStarted => {
-                certifying_cell.map_or(CertificationStatus::NotStarted, CertificationStatus::WaitingForOtherCell)
+                load_test_cell.map_or(CertificationStatus::NotStarted, CertificationStatus::WaitingForOtherCell)
             }
             AttemptState::Running => CertificationStatus::Running,
             AttemptState::Certified(document) => CertificationStatus::Certified(document),
@@ -508,7 +539,7 @@ impl CellController {
         })
     }
 
-    async fn keep_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+    async fn ensure_nodes_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         for node in &cell.nodes {
             self.provisioner.node_provisioner.ensure_running(CellRef { id, record: cell }, node).await?;
         }
@@ -516,7 +547,7 @@ impl CellController {
     }
 
     async fn observe_node(&self, id: &CellId, node: &CellNode) -> NodeObservation {
-        match self.cells.node_status(id, node.admin).await {
+        match self.cell_admin.node_status(id, node.admin).await {
             Ok(status) if status.cell != *id || status.node != node.node => {
                 let cell = &status.cell;
                 let node_id = status.node;
@@ -539,10 +570,10 @@ impl CellController {
         // With several nodes per AZ, some nodes join as learners. If an earlier attempt has already formed the group of
         // voters, only its leader can add them, so send the request to the leader.
         if cell.nodes[1..].iter().any(|node| node.az == target_node.az) {
-            let leader = self.cells.node_status(id, target_node.admin).await?.leader;
+            let leader = self.cell_admin.node_status(id, target_node.admin).await?.leader;
             target_node = cell.nodes.iter().find(|node| Some(node.node) == leader).unwrap_or(target_node);
         }
-        Ok(self.cells.form_raft_group(id, target_node.admin, &body).await?)
+        Ok(self.cell_admin.form_raft_group(id, target_node.admin, &body).await?)
     }
 }
 
@@ -552,7 +583,7 @@ pub struct CertificationCanceller(pub Context);
 
 impl Job for CertificationCanceller {
     const NAME: &'static str = "certifications";
-    const RETRY_MAX: Duration = RECONCILE_INTERVAL;
+    const RETRY_DELAY_MAX: Duration = RECONCILE_INTERVAL;
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
@@ -572,16 +603,15 @@ impl Job for CertificationCanceller {
 /// Returns the cells that take a step in this round. In a large fleet, cells that only need to be kept running are
 /// spread over several rounds.
 fn cells_in_round(cells: &BTreeMap<CellId, Cell>, round: usize) -> impl Iterator<Item = (&CellId, &Cell)> {
-    let rounds_per_cycle = cells.len().div_ceil(STEADY_CELLS_PER_ROUND);
-    let is_steady = |cell: &Cell| {
+    let rounds_per_cycle = cells.len().div_ceil(IDLE_CELLS_CHECKED_PER_ROUND);
+    let is_in_steady_state = |cell: &Cell| {
         cell.replacement.is_none()
             && (cell::is_routed(&cell.state) || matches!(cell.state, CellState::Draining | CellState::Retired))
     };
 
-    let due_cells = cells
-        .iter()
-        .enumerate()
-        .filter(move |(index, (_, cell))| index % rounds_per_cycle == round % rounds_per_cycle || !is_steady(cell));
+    let due_cells = cells.iter().enumerate().filter(move |(index, (_, cell))| {
+        index % rounds_per_cycle == round % rounds_per_cycle || !is_in_steady_state(cell)
+    });
     due_cells.map(|(_, cell)| cell)
 }
 

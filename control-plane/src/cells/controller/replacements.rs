@@ -4,7 +4,7 @@ use super::{CellController, StepError};
 use crate::{
     cells::rules::replacement::{ReplacementAction, ReplacementObservation},
     directory::{DirectoryError, command::Command, read, record::Cell},
-    limits::REPORT_FAILURE_AFTER,
+    limits::STALL_REPORT_AFTER,
     provision::nodes::{CellRef, Progress},
 };
 use bulkhead_api::{CellNode, NodeReplacement, OperationState, ReplaceStep};
@@ -17,30 +17,33 @@ use futures::future::join_all;
 
 impl CellController {
     /// Executes one step of a replacement.
-    pub(super) async fn replace(
+    pub(super) async fn run_replacement_step(
         &self,
         id: &CellId,
         cell: &Cell,
         replacement: &NodeReplacement,
     ) -> Result<(), StepError> {
-        self.keep_running(id, cell).await?;
-        let Some(new) = &replacement.planned_node else { return self.plan_replacement(id, cell, replacement).await };
-        self.provisioner.prepare_files(CellRef { id, record: cell }, std::slice::from_ref(new))?;
-        self.provisioner.node_provisioner.ensure_running(CellRef { id, record: cell }, new).await?;
+        self.ensure_nodes_running(id, cell).await?;
+        let Some(new_node) = &replacement.planned_node else {
+            return self.plan_replacement(id, cell, replacement).await;
+        };
+        self.provisioner.prepare_files(CellRef { id, record: cell }, std::slice::from_ref(new_node))?;
+        self.provisioner.node_provisioner.ensure_running(CellRef { id, record: cell }, new_node).await?;
 
-        let old = cell.nodes.iter().find(|node| node.node == replacement.old);
-        let is_remaining = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
-        let remaining_nodes: Vec<&CellNode> = cell.nodes.iter().filter(is_remaining).chain([new]).collect();
+        let old_node = cell.nodes.iter().find(|node| node.node == replacement.old);
+        let is_remaining = |node: &&CellNode| node.node != replacement.old && node.node != new_node.node;
+        let remaining_nodes: Vec<&CellNode> = cell.nodes.iter().filter(is_remaining).chain([new_node]).collect();
         let lost_node = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
         let is_old_lost = lost_node == Some(replacement.old);
-        let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
+        let erasure_scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
         let step = replacement.step;
-        let must_protect_shards = scheme.is_some() && !is_old_lost;
+        let must_protect_shards = erasure_scheme.is_some() && !is_old_lost;
 
-        // Query scrub progress, then missing copies, then lost chunks. A bad shard passes through those stages in that
-        // order, so another order of queries could overlook it.
-        let verified_nodes = if must_protect_shards && step == ReplaceStep::Joining {
-            self.scrub(id, &remaining_nodes, new.node).await
+        // Query scrub progress, then missing copies, then lost chunks. A damaged shard is found by the scrub, then
+        // counted as missing, and then counted as lost if it cannot be rebuilt. Another order of queries could overlook
+        // it.
+        let scrubbed_nodes = if must_protect_shards && step == ReplaceStep::Joining {
+            self.request_scrubs(id, &remaining_nodes, new_node.node).await
         } else {
             Vec::new()
         };
@@ -48,15 +51,15 @@ impl CellController {
         let status_requests =
             remaining_nodes.iter().map(|node| async { (node.node, self.fetch_status(id, node).await) });
         let (node_statuses, old_status) = futures::future::join(join_all(status_requests), async {
-            match old {
-                Some(old) => self.fetch_status(id, old).await,
+            match old_node {
+                Some(old_node) => self.fetch_status(id, old_node).await,
                 None => None,
             }
         })
         .await;
 
-        let has_old_index = old_status.as_ref().is_some_and(|status| status.applied_index > 0);
-        if (has_old_index || !is_old_lost) && self.wait_for_unsaved_writes(id, cell, replacement.old).await? {
+        let old_node_has_index = old_status.as_ref().is_some_and(|status| status.applied_index > 0);
+        if (old_node_has_index || !is_old_lost) && self.is_blocked_by_unsaved_writes(id, cell, replacement.old).await? {
             return Ok(());
         }
 
@@ -73,48 +76,53 @@ impl CellController {
 
         let observation = ReplacementObservation {
             old: replacement.old,
-            new,
+            new: new_node,
             step,
             is_old_running,
             is_old_lost,
             nodes: &node_statuses,
             old_status: old_status.as_ref(),
-            scheme,
-            scrubbed_nodes: &verified_nodes,
+            scheme: erasure_scheme,
+            scrubbed_nodes: &scrubbed_nodes,
             has_lost_chunks,
         };
 
         self.execute_next_action(id, cell, replacement, &observation).await
     }
 
-    /// Returns whether a recovery has expelled the node and its writes have not been saved, and if so reports that the
-    /// replacement is waiting for them.
-    async fn wait_for_unsaved_writes(&self, id: &CellId, cell: &Cell, node: NodeId) -> Result<bool, DirectoryError> {
+    /// Returns whether a recovery has expelled the node and its writes have not been saved. If so, also records in the
+    /// cell's operation that the replacement is waiting for them.
+    async fn is_blocked_by_unsaved_writes(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        node: NodeId,
+    ) -> Result<bool, DirectoryError> {
         if !read::has_unsaved_writes(&self.directory.local_view(), id, node)? {
             return Ok(false);
         }
 
         let message = format!(
-            "waiting until the writes of node {id}-{node} are saved (see `bulkhead health`). \
-             To give them up, stop that node and run: bulkhead node replace {id}-{node} --lost"
+            "waiting until the writes of node {id}-{node} are saved (see `bulkhead health`). To give them up, stop \
+             that node and run: bulkhead node replace {id}-{node} --lost"
         );
         self.record_progress_once(cell, &message).await?;
         Ok(true)
     }
 
-    /// Asks the nodes to verify their chunks before the node `new` takes over. Returns the nodes that have finished.
-    async fn scrub(&self, id: &CellId, nodes: &[&CellNode], new: NodeId) -> Vec<NodeId> {
-        let request = ScrubRequest { new_node: new };
-        let responses = join_all(nodes.iter().map(|node| self.cells.scrub(id, node.admin, &request))).await;
-        let mut verified_nodes = Vec::new();
+    /// Asks the nodes to verify their chunks before `new_node` takes over. Returns the nodes that have finished.
+    async fn request_scrubs(&self, id: &CellId, nodes: &[&CellNode], new_node: NodeId) -> Vec<NodeId> {
+        let request = ScrubRequest { new_node };
+        let responses = join_all(nodes.iter().map(|node| self.cell_admin.scrub(id, node.admin, &request))).await;
+        let mut scrubbed_nodes = Vec::new();
         for (node, response) in nodes.iter().zip(responses) {
             match response {
-                Ok(response) => verified_nodes.extend(response.finished.then_some(node.node)),
+                Ok(response) => scrubbed_nodes.extend(response.finished.then_some(node.node)),
                 Err(error) => tracing::debug!(cell = %id, node = %node.node, %error, "cannot request a scrub"),
             }
         }
 
-        verified_nodes
+        scrubbed_nodes
     }
 
     /// Returns whether a running node is unable to rebuild a chunk of an object that still exists. Returns `None` while
@@ -126,37 +134,39 @@ impl CellController {
         node_statuses: &[(NodeId, Option<NodeStatus>)],
     ) -> Result<Option<bool>, StepError> {
         let mut running_nodes = Vec::new();
-        for status in node_statuses.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.is_wiped) {
+        for status in
+            node_statuses.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.must_be_replaced)
+        {
             if status.missing_copies != Some(0) {
                 return Ok(None);
             }
             running_nodes.extend(cell.nodes.iter().find(|node| node.node == status.node).cloned());
         }
 
-        for response in self.cells.storage_reports(id, &running_nodes).await? {
+        for response in self.cell_admin.storage_reports(id, &running_nodes).await? {
             let Ok(storage) = response.storage else { return Ok(None) };
-            running_nodes.retain(|node| node.node != response.node || storage.chunks_without_source > 0);
+            running_nodes.retain(|node| node.node != response.node || storage.chunks_without_intact_copy > 0);
         }
-        Ok(Some(!running_nodes.is_empty() && !self.cells.has_lost_only_deleted_objects(id, &running_nodes).await?))
+        Ok(Some(!running_nodes.is_empty() && !self.cell_admin.has_lost_only_deleted_objects(id, &running_nodes).await?))
     }
 
     async fn plan_replacement(&self, id: &CellId, cell: &Cell, replacement: &NodeReplacement) -> Result<(), StepError> {
         // Stop the new nodes of abandoned replacements first. A node that does not know that it was removed from the
         // Raft group would still count its own chunks as valid copies.
         self.provisioner.node_provisioner.stop_abandoned_replacements(CellRef { id, record: cell }).await?;
-        if let Some(old) = cell.nodes.iter().find(|node| node.node == replacement.old) {
+        if let Some(old_node) = cell.nodes.iter().find(|node| node.node == replacement.old) {
             let (_guard, used_ports) = self.lock_planning().await?;
             let node = match self
                 .provisioner
                 .node_provisioner
-                .plan_replacement(CellRef { id, record: cell }, replacement.new, old, &used_ports)
+                .plan_replacement(CellRef { id, record: cell }, replacement.new, old_node, &used_ports)
                 .await?
             {
                 Progress::Done(node) => node,
                 Progress::Pending(message) => return Ok(self.record_progress_once(cell, &message).await?),
             };
 
-            self.directory.propose(Command::PlanReplacement { cell: id.clone(), node }).await?;
+            self.directory.propose(Command::AssignReplacementAddresses { cell: id.clone(), node }).await?;
         }
 
         Ok(())
@@ -169,62 +179,71 @@ impl CellController {
         replacement: &NodeReplacement,
         observation: &ReplacementObservation<'_>,
     ) -> Result<(), StepError> {
-        let new = observation.new;
+        let new_node = observation.new;
         let action = observation.decide();
         let admin_address = |node: NodeId| {
-            cell.nodes.iter().chain([new]).find(|member| member.node == node).map_or(new.admin, |member| member.admin)
+            cell.nodes
+                .iter()
+                .chain([new_node])
+                .find(|member| member.node == node)
+                .map_or(new_node.admin, |member| member.admin)
         };
-        tracing::debug!(cell = %id, old = %replacement.old, new = %new.node, ?action, "a node is being replaced");
+        tracing::debug!(cell = %id, old = %replacement.old, new = %new_node.node, ?action, "a node is being replaced");
 
         match action {
             ReplacementAction::Wait(_)
-            | ReplacementAction::WaitFor(_)
+            | ReplacementAction::WaitForDownNodes(_)
             | ReplacementAction::WaitForScrub
             | ReplacementAction::WaitForShards
-            | ReplacementAction::KeepOldData => {
-                if replacement.step_entered_at.plus(REPORT_FAILURE_AFTER) <= self.env.clock.wall_time()
+            | ReplacementAction::KeepOldNodeData => {
+                if replacement.step_entered_at.plus(STALL_REPORT_AFTER) <= self.env.clock.wall_time()
                     && let Some(message) = waiting_message(id, observation.old, &action)
                 {
                     self.record_progress_once(cell, &message).await?;
                 }
             }
-            ReplacementAction::Add { leader } => {
-                let member = Member { node: new.node, az: new.az.clone(), peer_address: new.peer };
-                self.cells.add_member(id, admin_address(leader), &member).await?;
+            ReplacementAction::AddLearner { leader } => {
+                let member = Member { node: new_node.node, az: new_node.az.clone(), peer_address: new_node.peer };
+                self.cell_admin.add_member(id, admin_address(leader), &member).await?;
             }
-            ReplacementAction::SetVoters { leader, voters } => {
-                self.cells.set_voters(id, admin_address(leader), &SetMembers { members: voters }).await?;
+            ReplacementAction::SetMembers { leader, members: voters } => {
+                self.cell_admin.set_voters(id, admin_address(leader), &SetMembers { members: voters }).await?;
             }
-            ReplacementAction::StopOld => {
-                self.provisioner.node_provisioner.retire(CellRef { id, record: cell }, replacement.old).await?
+            ReplacementAction::StopOldNode => {
+                self.provisioner.node_provisioner.retire_node(CellRef { id, record: cell }, replacement.old).await?
             }
             ReplacementAction::AdvanceTo(to) => {
-                tracing::info!(cell = %id, old = %replacement.old, new = %new.node, ?to, "next step of a node replacement");
-                self.directory.propose(Command::MoveReplacement { cell: id.clone(), node: new.node, to }).await?;
+                tracing::info!(cell = %id, old = %replacement.old, new = %new_node.node, ?to, "next step of a node replacement");
+                self.directory
+                    .propose(Command::AdvanceReplacement { cell: id.clone(), node: new_node.node, to })
+                    .await?;
             }
             ReplacementAction::Finish => {
-                if let Progress::Pending(message) =
-                    self.provisioner.node_provisioner.release(CellRef { id, record: cell }, replacement.old).await?
+                if let Progress::Pending(message) = self
+                    .provisioner
+                    .node_provisioner
+                    .free_retired_node(CellRef { id, record: cell }, replacement.old)
+                    .await?
                 {
                     return Ok(self.record_progress_once(cell, &message).await?);
                 }
 
-                tracing::info!(cell = %id, old = %replacement.old, new = %new.node, "node replacement finished");
+                tracing::info!(cell = %id, old = %replacement.old, new = %new_node.node, "node replacement finished");
                 let down_nodes = observation.down_nodes();
                 if let Some(operation) = cell.last_operation_id.filter(|_| !down_nodes.is_empty()) {
                     // List the nodes that are still down. Otherwise the operation's final message would suggest that
                     // the cell is fully healthy.
                     let step = Some(format!(
                         "node {id}-{} has all its chunks; still down: {}",
-                        new.node,
+                        new_node.node,
                         format_nodes(id, &down_nodes)
                     ));
 
                     let state = OperationState::Succeeded;
-                    self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
+                    self.directory.propose(Command::RecordOperationProgress { operation, step, state }).await?;
                 }
 
-                self.directory.propose(Command::FinishReplacement { cell: id.clone(), node: new.node }).await?;
+                self.directory.propose(Command::FinishReplacement { cell: id.clone(), node: new_node.node }).await?;
             }
         }
 
@@ -233,16 +252,16 @@ impl CellController {
 
     /// Returns the status of a node, or `None` if it does not respond or a different node responds at its address.
     async fn fetch_status(&self, id: &CellId, node: &CellNode) -> Option<NodeStatus> {
-        let status = self.cells.node_status(id, node.admin).await.ok()?;
+        let status = self.cell_admin.node_status(id, node.admin).await.ok()?;
         (status.cell == *id && status.node == node.node).then_some(status)
     }
 }
 
-/// Returns the message that tells an operator why the replacement of `old` is waiting.
-fn waiting_message(id: &CellId, old: NodeId, action: &ReplacementAction) -> Option<String> {
+/// Returns the message that tells an operator why the replacement of `old_node` is waiting.
+fn waiting_message(id: &CellId, old_node: NodeId, action: &ReplacementAction) -> Option<String> {
     let declare_lost_hint = |node: NodeId| format!("run: bulkhead node replace {id}-{node} --lost");
     match action {
-        ReplacementAction::WaitFor(down_nodes) => Some(format!(
+        ReplacementAction::WaitForDownNodes(down_nodes) => Some(format!(
             "{BLOCKED_STEP_PREFIX} without {}, which may be needed for a majority or hold the last copy of a chunk. \
              Start each node, or if its data is lost, {}",
             format_nodes(id, down_nodes),
@@ -251,24 +270,24 @@ fn waiting_message(id: &CellId, old: NodeId, action: &ReplacementAction) -> Opti
         ReplacementAction::WaitForScrub => Some(format!(
             "{VERIFYING_STEP_PREFIX} (see `bulkhead cell jobs {id}`). To rebuild at once if the old node's data is \
              lost, {}",
-            declare_lost_hint(old)
+            declare_lost_hint(old_node)
         )),
         ReplacementAction::WaitForShards => Some(format!(
-            "{BLOCKED_STEP_PREFIX} because other nodes are down or lack shards, so those on node {id}-{old} may be \
-             needed. Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To \
+            "{BLOCKED_STEP_PREFIX} because other nodes are down or lack shards, so those on node {id}-{old_node} may \
+             be needed. Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To \
              give up the node's shards, {}",
-            declare_lost_hint(old)
+            declare_lost_hint(old_node)
         )),
-        ReplacementAction::KeepOldData => Some(format!(
-            "{BLOCKED_STEP_PREFIX} because some chunks cannot be rebuilt, and the disks of node {id}-{old} may hold \
-             their shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish anyway \
-             and give up the node's data, {}",
-            declare_lost_hint(old)
+        ReplacementAction::KeepOldNodeData => Some(format!(
+            "{BLOCKED_STEP_PREFIX} because some chunks cannot be rebuilt, and the disks of node {id}-{old_node} may \
+             hold their shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish \
+             anyway and give up the node's data, {}",
+            declare_lost_hint(old_node)
         )),
         ReplacementAction::Wait(_)
-        | ReplacementAction::Add { .. }
-        | ReplacementAction::SetVoters { .. }
-        | ReplacementAction::StopOld
+        | ReplacementAction::AddLearner { .. }
+        | ReplacementAction::SetMembers { .. }
+        | ReplacementAction::StopOldNode
         | ReplacementAction::AdvanceTo(_)
         | ReplacementAction::Finish => None,
     }

@@ -1,6 +1,6 @@
 //! Tests of node replacement. The controller is restarted after every step, because the leader may crash at any point.
 
-use super::tests::{c2, cell_record, kill_all, local_provisioner, run_fresh_controller_once, stamp};
+use super::tests::{c2, cell_record, kill_all, local_provisioner, run_fresh_controller_once, stamp_until_active};
 use crate::{directory::command::Command, provision::Provisioner, testing::ControlPlaneFixture};
 use axum::{
     Json, Router,
@@ -52,7 +52,7 @@ fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
         members: group.voters.iter().copied().map(member).collect(),
         learners: group.learners.iter().copied().map(member).collect(),
         roles: Vec::new(),
-        is_wiped: false,
+        must_be_replaced: false,
         missing_copies: Some(group.missing_copies),
         usage: CellUsage::default(),
         fleet: None,
@@ -90,7 +90,12 @@ async fn set_voters(State((node, group)): State<(u64, SharedGroup)>, Json(body):
 }
 
 /// Starts a mock node of the group that listens on `address`.
-async fn spawn_mock_node(world: &ControlPlaneFixture, node: u64, group: &SharedGroup, address: SocketAddr) -> CellNode {
+async fn spawn_mock_node(
+    fixture: &ControlPlaneFixture,
+    node: u64,
+    group: &SharedGroup,
+    address: SocketAddr,
+) -> CellNode {
     let shared_group = Arc::clone(group);
     let status_handler = move || {
         let group = shared_group.lock();
@@ -105,13 +110,13 @@ async fn spawn_mock_node(world: &ControlPlaneFixture, node: u64, group: &SharedG
         .with_state((node, Arc::clone(group)));
 
     let running_server =
-        server::serve(&world.cx.env, address, ListenerOptions::new("node"), routes).await.expect("a free port");
+        server::serve(&fixture.cx.env, address, ListenerOptions::new("node"), routes).await.expect("a free port");
     let az = format!("az-{node}").parse().expect("a label");
     CellNode { node: NodeId(node), az, s3: address, admin: running_server.address, peer: address }
 }
 
 /// Stamps a cell with nodes 1 to 3 and waits until its processes are running.
-async fn start_active_cell(world: &ControlPlaneFixture, provisioner: &Provisioner) -> SharedGroup {
+async fn start_active_cell(fixture: &ControlPlaneFixture, provisioner: &Provisioner) -> SharedGroup {
     let group = MockRaftGroup {
         leader: 1,
         term: 1,
@@ -124,42 +129,42 @@ async fn start_active_cell(world: &ControlPlaneFixture, provisioner: &Provisione
     let group = Arc::new(Mutex::new(group));
     let mut nodes = Vec::new();
     for node in 1..=3 {
-        nodes.push(spawn_mock_node(world, node, &group, ([127, 0, 0, 1], 0).into()).await);
+        nodes.push(spawn_mock_node(fixture, node, &group, ([127, 0, 0, 1], 0).into()).await);
     }
 
-    stamp(world, nodes).await;
-    while cell_record(world).state != CellState::Active {
-        run_fresh_controller_once(world, provisioner).await;
+    stamp_until_active(fixture, nodes).await;
+    while cell_record(fixture).state != CellState::Active {
+        run_fresh_controller_once(fixture, provisioner).await;
     }
 
-    run_fresh_controller_once(world, provisioner).await;
+    run_fresh_controller_once(fixture, provisioner).await;
     group
 }
 
 #[tokio::test]
 async fn replacement_finishes_despite_restart_after_every_step() {
-    let world = ControlPlaneFixture::start().await;
+    let fixture = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &world);
-    let group = start_active_cell(&world, &provisioner).await;
+    let provisioner = local_provisioner(dir.path(), &fixture);
+    let group = start_active_cell(&fixture, &provisioner).await;
     let processes = ProcessManager::new(dir.path().join("run"));
     let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
     assert!(is_alive("c2-1") && is_alive("c2-3"));
 
-    world.propose(Command::ReplaceNode { cell: c2(), node: NodeId(1) }).await;
-    run_fresh_controller_once(&world, &provisioner).await;
-    let planned = cell_record(&world)
+    fixture.propose(Command::ReplaceNode { cell: c2(), node: NodeId(1) }).await;
+    run_fresh_controller_once(&fixture, &provisioner).await;
+    let planned = cell_record(&fixture)
         .replacement
         .and_then(|replacement| replacement.planned_node)
         .expect("the first pass plans the new node");
     assert_eq!((planned.node, planned.az.as_str()), (NodeId(4), "az-1"));
-    spawn_mock_node(&world, 4, &group, planned.admin).await;
+    spawn_mock_node(&fixture, 4, &group, planned.admin).await;
 
     let mut passes = 0;
-    while cell_record(&world).nodes.iter().all(|node| node.node != NodeId(4)) {
-        run_fresh_controller_once(&world, &provisioner).await;
+    while cell_record(&fixture).nodes.iter().all(|node| node.node != NodeId(4)) {
+        run_fresh_controller_once(&fixture, &provisioner).await;
         passes += 1;
-        assert!(passes < 20, "{:?}", cell_record(&world).replacement);
+        assert!(passes < 20, "{:?}", cell_record(&fixture).replacement);
         // The old node stops only after it has handed over leadership.
         assert!(is_alive("c2-1") || group.lock().leader != 1);
     }
@@ -167,32 +172,32 @@ async fn replacement_finishes_despite_restart_after_every_step() {
     assert_eq!(group.lock().voters, [2, 3, 4]);
     assert!(!is_alive("c2-1") && is_alive("c2-4"));
     for _ in 0..3 {
-        run_fresh_controller_once(&world, &provisioner).await;
-        assert!(cell_record(&world).replacement.is_some(), "the replacement waits while a chunk copy is missing");
+        run_fresh_controller_once(&fixture, &provisioner).await;
+        assert!(cell_record(&fixture).replacement.is_some(), "the replacement waits while a chunk copy is missing");
     }
 
     group.lock().missing_copies = 0;
-    run_fresh_controller_once(&world, &provisioner).await;
-    assert_eq!(cell_record(&world).replacement, None);
+    run_fresh_controller_once(&fixture, &provisioner).await;
+    assert_eq!(cell_record(&fixture).replacement, None);
     assert!(processes.find("c2-1").expect("readable").is_none(), "its process is forgotten");
-    run_fresh_controller_once(&world, &provisioner).await;
+    run_fresh_controller_once(&fixture, &provisioner).await;
     assert!(!is_alive("c2-1") && is_alive("c2-4"));
-    assert!(world.cells_dir().join("c2/1").exists(), "the old node's directory is left for an operator to delete");
-    kill_all(&processes, &world).await;
+    assert!(fixture.cells_dir().join("c2/1").exists(), "the old node's directory is left for an operator to delete");
+    kill_all(&processes, &fixture).await;
 }
 
 #[tokio::test]
 async fn dead_new_node_does_not_block_next_replacement() {
-    let world = ControlPlaneFixture::start().await;
+    let fixture = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &world);
-    let group = start_active_cell(&world, &provisioner).await;
+    let provisioner = local_provisioner(dir.path(), &fixture);
+    let group = start_active_cell(&fixture, &provisioner).await;
     let processes = ProcessManager::new(dir.path().join("run"));
     let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
 
     let replace = async |node: u64| {
         let path = format!("/v1/cells/c2/nodes/{node}/replace");
-        let (status, response) = world.call_api(Method::POST, &path, None).await;
+        let (status, response) = fixture.call_api(Method::POST, &path, None).await;
         assert_eq!(status, StatusCode::ACCEPTED, "{response}");
         response["replacement"]["new"].as_u64()
     };
@@ -200,20 +205,20 @@ async fn dead_new_node_does_not_block_next_replacement() {
     // The process of the new node 4 runs, but no mock node is started for it, so it never responds.
     assert_eq!(replace(1).await, Some(4));
     for _ in 0..3 {
-        run_fresh_controller_once(&world, &provisioner).await;
+        run_fresh_controller_once(&fixture, &provisioner).await;
     }
 
     assert!(is_alive("c2-4"));
     assert_eq!(replace(4).await, Some(5), "node 5 now replaces node 1");
-    run_fresh_controller_once(&world, &provisioner).await;
+    run_fresh_controller_once(&fixture, &provisioner).await;
     assert!(processes.find("c2-4").expect("readable").is_none(), "nobody starts it again");
 
-    let planned = cell_record(&world).replacement.and_then(|replacement| replacement.planned_node).expect("planned");
-    spawn_mock_node(&world, 5, &group, planned.admin).await;
+    let planned = cell_record(&fixture).replacement.and_then(|replacement| replacement.planned_node).expect("planned");
+    spawn_mock_node(&fixture, 5, &group, planned.admin).await;
     for passes in 0.. {
-        assert!(passes < 20, "{:?}", cell_record(&world).replacement);
-        run_fresh_controller_once(&world, &provisioner).await;
-        if cell_record(&world).nodes.iter().any(|node| node.node == NodeId(5)) {
+        assert!(passes < 20, "{:?}", cell_record(&fixture).replacement);
+        run_fresh_controller_once(&fixture, &provisioner).await;
+        if cell_record(&fixture).nodes.iter().any(|node| node.node == NodeId(5)) {
             break;
         }
     }
@@ -222,14 +227,14 @@ async fn dead_new_node_does_not_block_next_replacement() {
 
     // Node 5 dies after it has become a member, but before it has copied all its chunks.
     let path = "/v1/cells/c2/nodes/5/replace";
-    let (status, response) = world.call_api(Method::POST, path, None).await;
+    let (status, response) = fixture.call_api(Method::POST, path, None).await;
     assert!(status == StatusCode::CONFLICT && response["message"].to_string().contains("is running"), "{response}");
     group.lock().dead_nodes.push(5);
     assert_eq!(replace(5).await, Some(6));
-    run_fresh_controller_once(&world, &provisioner).await;
+    run_fresh_controller_once(&fixture, &provisioner).await;
     assert!(processes.find("c2-1").expect("readable").is_none(), "of node 1 nothing is left to be done");
 
-    let restarted = cell_record(&world).replacement.expect("under way");
+    let restarted = cell_record(&fixture).replacement.expect("a replacement is in progress");
     assert_eq!((restarted.old, restarted.new), (NodeId(5), NodeId(6)));
-    kill_all(&processes, &world).await;
+    kill_all(&processes, &fixture).await;
 }

@@ -1,7 +1,7 @@
 //! Pure rules that decide whether a disk can be removed without losing the last copy of a chunk, and whether a cell can
 //! run without one AZ.
 
-use super::margin::{MissingShards, is_decodable};
+use super::decodability::{MissingShards, is_decodable};
 use bulkhead_model::{Az, CellId, NodeId, api::cell::NodeDisk, erasure::ErasureScheme, text::format_count};
 
 /// A node's report of the chunks that it should hold.
@@ -12,23 +12,23 @@ pub struct ChunkReport {
     /// The number of copies that repair has yet to make. `None` if the node did not respond, or is still counting.
     pub missing_copies: Option<u64>,
     /// The number of chunks that repair cannot restore, because it has found no intact copy to read from.
-    pub chunks_without_source: u64,
+    pub chunks_without_intact_copy: u64,
     /// `None` if the node did not report its disks.
     pub disks: Option<Vec<NodeDisk>>,
     /// The number of disks that the node must be given before it can rebuild all its shards.
     pub missing_disks: usize,
-    /// Whether the node has all its chunks, except the shards for which it has no disk.
-    pub is_settled: bool,
+    /// Whether repair has done all it can: the node has all its chunks, except the shards for which it has no disk.
+    pub is_repair_finished: bool,
     /// `None` if the node reports no erasure coding.
-    pub scheme: Option<ErasureScheme>,
+    pub erasure_scheme: Option<ErasureScheme>,
 }
 
 impl ChunkReport {
-    fn shard_gap(&self) -> MissingShards {
+    fn missing_shards(&self) -> MissingShards {
         if self.missing_copies == Some(0) {
             MissingShards::None
-        } else if self.is_settled && self.missing_disks > 0 {
-            MissingShards::Disks(self.missing_disks)
+        } else if self.is_repair_finished && self.missing_disks > 0 {
+            MissingShards::AtMost(self.missing_disks)
         } else {
             MissingShards::All
         }
@@ -40,24 +40,27 @@ impl ChunkReport {
 /// This is a weaker condition than [`check_disk_removable`], which requires repair to have finished. A node without a
 /// spare disk cannot finish repair, so under that rule alone, two such nodes would block each other's disk replacement
 /// forever.
-pub fn tolerates_failed_disks(scheme: ErasureScheme, reports: &[ChunkReport]) -> bool {
+pub fn tolerates_failed_disks(erasure_scheme: ErasureScheme, reports: &[ChunkReport]) -> bool {
     // Chunks that are not erasure-coded need one AZ that has all its replicas.
-    let is_complete = |az: &Az| reports.iter().all(|node| node.az != *az || node.shard_gap() != MissingShards::All);
-    reports.iter().all(|node| node.chunks_without_source == 0)
-        && reports.iter().any(|node| is_complete(&node.az))
-        && is_decodable(scheme, reports.iter().map(|node| (&node.az, node.shard_gap())))
+    let has_finished_repair =
+        |az: &Az| reports.iter().all(|node| node.az != *az || node.missing_shards() != MissingShards::All);
+    reports.iter().all(|node| node.chunks_without_intact_copy == 0)
+        && reports.iter().any(|node| has_finished_repair(&node.az))
+        && is_decodable(erasure_scheme, reports.iter().map(|node| (&node.az, node.missing_shards())))
 }
 
 /// Returns whether the other AZs have finished their repairs, and erasure-coded chunks stay readable without `az`. If
-/// `scheme` is `None`, the scheme that the nodes report is used.
-pub fn can_stop_az(scheme: Option<ErasureScheme>, az: &Az, reports: &[ChunkReport]) -> bool {
-    if reports.iter().any(|node| node.az != *az && node.shard_gap() == MissingShards::All) {
+/// `erasure_scheme` is `None`, the scheme that the nodes report is used.
+pub fn can_stop_az(erasure_scheme: Option<ErasureScheme>, az: &Az, reports: &[ChunkReport]) -> bool {
+    if reports.iter().any(|node| node.az != *az && node.missing_shards() == MissingShards::All) {
         return false;
     }
-    let Some(scheme) = scheme.or_else(|| reports.iter().find_map(|node| node.scheme)) else { return true };
+    let Some(erasure_scheme) = erasure_scheme.or_else(|| reports.iter().find_map(|node| node.erasure_scheme)) else {
+        return true;
+    };
     is_decodable(
-        scheme,
-        reports.iter().map(|node| (&node.az, if node.az == *az { MissingShards::All } else { node.shard_gap() })),
+        erasure_scheme,
+        reports.iter().map(|node| (&node.az, if node.az == *az { MissingShards::All } else { node.missing_shards() })),
     )
 }
 
@@ -69,18 +72,18 @@ pub fn can_stop_az(scheme: Option<ErasureScheme>, az: &Az, reports: &[ChunkRepor
 pub fn check_disk_removable(
     cell: &CellId,
     owner: &ChunkReport,
-    is_in_service: bool,
+    is_disk_in_service: bool,
     reports: &[ChunkReport],
 ) -> Result<(), String> {
-    if let Some(node) = reports.iter().find(|node| node.chunks_without_source > 0) {
+    if let Some(node) = reports.iter().find(|node| node.chunks_without_intact_copy > 0) {
         return Err(format!(
             "node {cell}-{} finds no copy of {}",
             node.node,
-            format_count(node.chunks_without_source, "chunk")
+            format_count(node.chunks_without_intact_copy, "chunk")
         ));
     }
 
-    if !is_in_service && owner.missing_copies == Some(0) {
+    if !is_disk_in_service && owner.missing_copies == Some(0) {
         return Ok(());
     }
 
@@ -104,11 +107,11 @@ mod tests {
             node: NodeId(node),
             az: format!("az-{node}").parse().expect("a label"),
             missing_copies: missing_disks.map(|missing_disks| missing_disks as u64 * 100),
-            chunks_without_source: 0,
+            chunks_without_intact_copy: 0,
             disks: None,
             missing_disks: missing_disks.unwrap_or(0),
-            is_settled: missing_disks.is_some(),
-            scheme: None,
+            is_repair_finished: missing_disks.is_some(),
+            erasure_scheme: None,
         };
 
         (1..).zip(disks).map(make_report).collect()
@@ -125,7 +128,7 @@ mod tests {
         ] {
             let mut reports = reports_with_missing_disks(disks);
             assert_eq!(tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports), is_allowed, "{disks:?}");
-            reports[0].chunks_without_source = 1;
+            reports[0].chunks_without_intact_copy = 1;
             assert!(!tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports));
         }
     }
@@ -133,7 +136,7 @@ mod tests {
     #[test]
     fn repairing_node_counts_as_missing_all_its_shards() {
         let mut reports = reports_with_missing_disks([Some(2), Some(1), Some(0)]);
-        reports[1].is_settled = false;
+        reports[1].is_repair_finished = false;
         assert!(!tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports));
         assert!(!can_stop_az(Some(ErasureScheme::FivePlusFour), &reports[0].az, &reports));
     }
@@ -149,16 +152,16 @@ mod tests {
     }
 
     #[test]
-    fn reported_scheme_applies_without_blueprint() {
+    fn scheme_reported_by_nodes_is_used_if_none_is_given() {
         let mut reports = reports_with_missing_disks([Some(0), Some(2), Some(0)]);
         assert!(can_stop_az(None, &reports[0].az, &reports));
-        reports[2].scheme = Some(ErasureScheme::FivePlusFour);
+        reports[2].erasure_scheme = Some(ErasureScheme::FivePlusFour);
         assert!(!can_stop_az(None, &reports[0].az, &reports));
     }
 
     #[test]
     fn az_is_stopped_only_if_other_azs_have_enough_shards() {
-        for (scheme, disks, is_allowed) in [
+        for (erasure_scheme, disks, is_allowed) in [
             (ErasureScheme::FivePlusFour, [Some(2), Some(1), Some(0)], true),
             (ErasureScheme::FivePlusFour, [Some(0), Some(1), Some(1)], false),
             (ErasureScheme::FivePlusFour, [Some(0), None, Some(0)], false),
@@ -166,13 +169,17 @@ mod tests {
             (ErasureScheme::FourPlusTwo, [Some(0), Some(1), Some(0)], false),
         ] {
             let reports = reports_with_missing_disks(disks);
-            assert_eq!(can_stop_az(Some(scheme), &reports[0].az, &reports), is_allowed, "{scheme}: {disks:?}");
+            assert_eq!(
+                can_stop_az(Some(erasure_scheme), &reports[0].az, &reports),
+                is_allowed,
+                "{erasure_scheme}: {disks:?}"
+            );
         }
     }
 
     #[test]
     fn disk_is_removable_only_if_other_copies_are_confirmed() {
-        for (missing_copies, chunks_without_source, is_in_service, is_allowed) in [
+        for (missing_copies, chunks_without_intact_copy, is_disk_in_service, is_allowed) in [
             ([Some(0), None, None], 0, false, true),
             ([None, Some(0), Some(0)], 0, false, true),
             ([Some(0), Some(0), Some(0)], 0, true, true),
@@ -187,17 +194,18 @@ mod tests {
                     node: NodeId(node),
                     az,
                     missing_copies,
-                    chunks_without_source,
+                    chunks_without_intact_copy,
                     disks: None,
                     missing_disks: 0,
-                    is_settled: false,
-                    scheme: None,
+                    is_repair_finished: false,
+                    erasure_scheme: None,
                 }
             };
 
             let reports: Vec<_> = (1..).zip(missing_copies).map(make_report).collect();
-            let verdict = check_disk_removable(&"c1".parse().expect("a label"), &reports[0], is_in_service, &reports);
-            assert_eq!(verdict.is_ok(), is_allowed, "{reports:?}, in service: {is_in_service}");
+            let verdict =
+                check_disk_removable(&"c1".parse().expect("a label"), &reports[0], is_disk_in_service, &reports);
+            assert_eq!(verdict.is_ok(), is_allowed, "{reports:?}, in service: {is_disk_in_service}");
         }
     }
 }

@@ -27,14 +27,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn persistent_failure_and_its_recovery_are_each_reported_once() {
+    fn persistent_failure_and_its_end_are_each_reported_once() {
         let mut tracker = FailureTracker::default();
         let cell = "c1".parse().expect("a label");
         let record_failures = |tracker: &mut FailureTracker, count| -> Vec<String> {
             (0..count).filter_map(|_| tracker.record_pass(&cell, Some("no disk"))).collect()
         };
         assert!(record_failures(&mut tracker, FAILED_PASSES_BEFORE_REPORT - 1).is_empty());
-        assert_eq!(tracker.record_pass(&cell, None), None, "no failure was reported, so no recovery is reported");
+        assert_eq!(
+            tracker.record_pass(&cell, None),
+            None,
+            "no failure was reported, so its end is not reported either"
+        );
 
         let messages = record_failures(&mut tracker, FAILED_PASSES_BEFORE_REPORT * 3);
         assert!(matches!(&messages[..], [message] if message.ends_with("no disk")), "{messages:?}");

@@ -1,8 +1,8 @@
 //! Pure rules for the steps by which a new node replaces another.
 //!
-//! A replacement has three steps. In `Joining`, the new node catches up as a Raft learner. In `Swapping`, it takes the
-//! old node's place in the Raft group. In `Repairing`, it copies its chunks. If the new node is abandoned at any step,
-//! another new node starts again at `Joining`.
+//! A replacement has three steps. In `Joining`, the new node catches up as a Raft learner. In `TakingOver`, it takes
+//! the old node's place in the Raft group. In `Repairing`, it copies its chunks. If the new node is abandoned at any
+//! step, another new node starts again at `Joining`.
 //!
 //! A node id is never reused, because Raft votes may have been cast under it. The old node is stopped after the new one
 //! has caught up, but before the old one leaves the group. A running node that does not know that it was removed would
@@ -24,14 +24,14 @@ use bulkhead_model::{
 };
 use std::collections::BTreeSet;
 
-use super::margin::{MissingShards, is_decodable};
+use super::decodability::{MissingShards, is_decodable};
 use crate::limits::CAUGHT_UP_LAG_ENTRIES_MAX;
 
 /// Whether a replacement may go from one step to another.
 pub fn is_valid_transition(from: ReplaceStep, to: ReplaceStep) -> bool {
     match (from, to) {
-        (ReplaceStep::Joining, ReplaceStep::Swapping) | (ReplaceStep::Swapping, ReplaceStep::Repairing) => true,
-        (ReplaceStep::Joining | ReplaceStep::Swapping | ReplaceStep::Repairing, _) => false,
+        (ReplaceStep::Joining, ReplaceStep::TakingOver) | (ReplaceStep::TakingOver, ReplaceStep::Repairing) => true,
+        (ReplaceStep::Joining | ReplaceStep::TakingOver | ReplaceStep::Repairing, _) => false,
     }
 }
 
@@ -62,23 +62,24 @@ pub struct ReplacementObservation<'a> {
 pub enum ReplacementAction {
     Wait(String),
     /// Wait for these nodes, which are down and may be needed. An operator may have to start or replace them.
-    WaitFor(Vec<NodeId>),
+    WaitForDownNodes(Vec<NodeId>),
     /// Some nodes have not verified their shards yet.
     WaitForScrub,
     /// The old node is not serving, and the other nodes may have too few shards without its disks.
     WaitForShards,
     /// Some chunks cannot be rebuilt, and the old node's disks may have their shards.
-    KeepOldData,
+    KeepOldNodeData,
     /// The leader adds the new node as a learner.
-    Add {
+    AddLearner {
         leader: NodeId,
     },
-    /// The leader makes these nodes the members. The new node inherits the old one's slot and vote.
-    SetVoters {
+    /// The leader makes these nodes the members of the Raft group, as voters or learners. The new node inherits the old
+    /// one's slot, and its vote if it had one.
+    SetMembers {
         leader: NodeId,
-        voters: Vec<NodeId>,
+        members: Vec<NodeId>,
     },
-    StopOld,
+    StopOldNode,
     AdvanceTo(ReplaceStep),
     Finish,
 }
@@ -88,7 +89,7 @@ impl ReplacementObservation<'_> {
     pub fn decide(&self) -> ReplacementAction {
         match self.step {
             ReplaceStep::Joining => self.decide_joining(),
-            ReplaceStep::Swapping => self.decide_swapping(),
+            ReplaceStep::TakingOver => self.decide_taking_over(),
             ReplaceStep::Repairing => self.decide_repairing(),
         }
     }
@@ -98,7 +99,7 @@ impl ReplacementObservation<'_> {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         let is_new = |member: &Member| member.node == self.new.node;
         if !leader.learners.iter().chain(&leader.members).any(is_new) {
-            return ReplacementAction::Add { leader: leader.node };
+            return ReplacementAction::AddLearner { leader: leader.node };
         }
 
         let lag_entries = leader.applied_index.saturating_sub(new.applied_index);
@@ -109,12 +110,12 @@ impl ReplacementObservation<'_> {
             ));
         }
 
-        if self.must_protect_shards() {
-            if self.surviving_nodes().any(|status| !self.scrubbed_nodes.contains(&status.node)) {
+        if self.may_need_old_shards() {
+            if self.running_nodes_except_new().any(|status| !self.scrubbed_nodes.contains(&status.node)) {
                 return ReplacementAction::WaitForScrub;
             }
 
-            if !self.has_all_data(leader) {
+            if !self.has_all_data_without_old_node(leader) {
                 if !self.is_old_serving() {
                     return ReplacementAction::WaitForShards;
                 }
@@ -122,37 +123,37 @@ impl ReplacementObservation<'_> {
             }
         }
 
-        ReplacementAction::AdvanceTo(ReplaceStep::Swapping)
+        ReplacementAction::AdvanceTo(ReplaceStep::TakingOver)
     }
 
-    fn decide_swapping(&self) -> ReplacementAction {
+    fn decide_taking_over(&self) -> ReplacementAction {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         if self.has_new_membership(leader) {
             // An operator may have restarted the old node manually.
             return if self.is_old_running {
-                ReplacementAction::StopOld
+                ReplacementAction::StopOldNode
             } else {
                 ReplacementAction::AdvanceTo(ReplaceStep::Repairing)
             };
         }
 
-        if self.must_protect_shards() && !self.is_old_serving() && !self.has_all_data(leader) {
+        if self.may_need_old_shards() && !self.is_old_serving() && !self.has_all_data_without_old_node(leader) {
             return ReplacementAction::WaitForShards;
         }
         if !self.is_old_running {
-            return self.swap_action(leader);
+            return self.set_members_action(leader);
         }
 
         let wait_action = match self.old_status {
             // The old node is serving. Stop it only when all other nodes are up, ready and have all their chunks.
-            Some(old) if !old.is_wiped => self
+            Some(old) if !old.must_be_replaced => self
                 .wait_for_down_nodes()
                 .or_else(|| self.wait_for_readiness())
-                .or_else(|| wait_for_missing_copies(self.surviving_nodes())),
+                .or_else(|| wait_for_missing_copies(self.running_nodes_except_new())),
             // The old node does not respond and may hold the last copy of a chunk. Wait for it, unless it was declared
             // lost.
-            None if !self.is_old_lost && !self.has_all_data(leader) => {
-                Some(ReplacementAction::WaitFor([self.old].into_iter().chain(self.down_nodes()).collect()))
+            None if !self.is_old_lost && !self.has_all_data_without_old_node(leader) => {
+                Some(ReplacementAction::WaitForDownNodes([self.old].into_iter().chain(self.down_nodes()).collect()))
             }
             Some(_) | None if self.has_majority(leader) => self.wait_for_readiness(),
             Some(_) | None => self.wait_for_down_nodes(),
@@ -161,7 +162,7 @@ impl ReplacementObservation<'_> {
         // If the old node is the leader, change the voters before stopping it. It then hands over leadership, which
         // avoids an election.
         wait_action.unwrap_or_else(|| {
-            if leader.node == self.old { self.swap_action(leader) } else { ReplacementAction::StopOld }
+            if leader.node == self.old { self.set_members_action(leader) } else { ReplacementAction::StopOldNode }
         })
     }
 
@@ -170,41 +171,42 @@ impl ReplacementObservation<'_> {
         // A leader reports a membership change before it is committed, so the change can be lost when the leader
         // changes. If so, request it again.
         if !self.has_new_membership(leader) {
-            return self.swap_action(leader);
+            return self.set_members_action(leader);
         }
         if let Some(wait_action) = self.wait_for_readiness() {
             return wait_action;
         }
 
-        let can_skip_down_nodes = !self.down_nodes().contains(&self.new.node) && self.has_all_data(leader);
+        let can_skip_down_nodes =
+            !self.down_nodes().contains(&self.new.node) && self.has_all_data_without_old_node(leader);
         if !can_skip_down_nodes && let Some(wait_action) = self.wait_for_down_nodes() {
             return wait_action;
         }
         if self.is_old_running {
-            return ReplacementAction::StopOld;
+            return ReplacementAction::StopOldNode;
         }
         if !self.running_nodes().all(|status| self.has_new_membership(status)) {
             return wait("some nodes do not know the new member yet");
         }
 
         wait_for_missing_copies(self.running_nodes()).unwrap_or_else(|| match self.has_lost_chunks {
-            None if self.must_protect_shards() => wait("the cell has not reported yet whether chunks are lost"),
-            Some(true) if self.must_protect_shards() => ReplacementAction::KeepOldData,
+            None if self.may_need_old_shards() => wait("the cell has not reported yet whether chunks are lost"),
+            Some(true) if self.may_need_old_shards() => ReplacementAction::KeepOldNodeData,
             Some(_) | None => ReplacementAction::Finish,
         })
     }
 
     /// Returns whether the old node may hold shards that an operator has not declared lost.
-    fn must_protect_shards(&self) -> bool {
+    fn may_need_old_shards(&self) -> bool {
         self.scheme.is_some() && !self.is_old_lost
     }
 
     fn is_old_serving(&self) -> bool {
-        self.is_old_running && self.old_status.is_some_and(|old| !old.is_wiped)
+        self.is_old_running && self.old_status.is_some_and(|old| !old.must_be_replaced)
     }
 
     /// The nodes that are up, other than the new one.
-    fn surviving_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
+    fn running_nodes_except_new(&self) -> impl Iterator<Item = &NodeStatus> {
         self.running_nodes().filter(|status| status.node != self.new.node)
     }
 
@@ -217,26 +219,27 @@ impl ReplacementObservation<'_> {
         self.desired_members() == status.members.iter().map(|member| member.node).collect()
     }
 
-    fn swap_action(&self, leader: &NodeStatus) -> ReplacementAction {
-        ReplacementAction::SetVoters { leader: leader.node, voters: self.desired_members().into_iter().collect() }
+    fn set_members_action(&self, leader: &NodeStatus) -> ReplacementAction {
+        ReplacementAction::SetMembers { leader: leader.node, members: self.desired_members().into_iter().collect() }
     }
 
     /// Returns the remaining nodes that do not respond or have lost their data.
     pub fn down_nodes(&self) -> Vec<NodeId> {
-        let is_down = |status: &Option<NodeStatus>| status.as_ref().is_none_or(|status| status.is_wiped);
+        let is_down = |status: &Option<NodeStatus>| status.as_ref().is_none_or(|status| status.must_be_replaced);
         self.nodes.iter().filter(|(_, status)| is_down(status)).map(|(node, _)| *node).collect()
     }
 
     /// The remaining nodes that are not down.
     fn running_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.is_wiped)
+        self.nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.must_be_replaced)
     }
 
     fn wait_for_down_nodes(&self) -> Option<ReplacementAction> {
-        Some(self.down_nodes()).filter(|down_nodes| !down_nodes.is_empty()).map(ReplacementAction::WaitFor)
+        Some(self.down_nodes()).filter(|down_nodes| !down_nodes.is_empty()).map(ReplacementAction::WaitForDownNodes)
     }
 
-    /// Whether the new node is up, and the other voters that are up are a majority both before and after the swap.
+    /// Whether the new node is up, and the other voters that are up are a majority both before and after the new node
+    /// takes over.
     fn has_majority(&self, leader: &NodeStatus) -> bool {
         let learner_count = leader.roles.iter().filter(|role| !role.is_voter).count();
         let other_voters_up =
@@ -245,19 +248,20 @@ impl ReplacementObservation<'_> {
             && other_voters_up * 2 > self.nodes.len().saturating_sub(learner_count)
     }
 
-    /// Whether the remaining nodes of some AZ hold every replicated chunk, and every coded chunk has enough shards.
-    fn has_all_data(&self, leader: &NodeStatus) -> bool {
+    /// Whether the remaining nodes of some AZ hold every replicated chunk, and every erasure-coded chunk has enough
+    /// shards.
+    fn has_all_data_without_old_node(&self, leader: &NodeStatus) -> bool {
         let has_all_chunks = |member: &Member| {
             self.running_nodes().any(|status| status.node == member.node && status.missing_copies == Some(0))
         };
 
         // While the old and the new node are both members, they share one slot.
-        let has_old = leader.members.iter().any(|member| member.node == self.old);
-        let slots = leader.members.iter().filter(|member| !has_old || member.node != self.new.node);
-        let gaps = slots
+        let is_old_still_member = leader.members.iter().any(|member| member.node == self.old);
+        let slots = leader.members.iter().filter(|member| !is_old_still_member || member.node != self.new.node);
+        let missing_per_node = slots
             .map(|member| (&member.az, if has_all_chunks(member) { MissingShards::None } else { MissingShards::All }));
 
-        self.scheme.is_none_or(|scheme| is_decodable(scheme, gaps))
+        self.scheme.is_none_or(|scheme| is_decodable(scheme, missing_per_node))
             && leader
                 .members
                 .iter()
@@ -344,7 +348,7 @@ pub mod tests {
             members: voters.iter().copied().map(member).collect(),
             learners: learners.iter().copied().map(member).collect(),
             roles: Vec::new(),
-            is_wiped: false,
+            must_be_replaced: false,
             missing_copies: Some(0),
             usage: CellUsage::default(),
             fleet: None,
@@ -377,14 +381,14 @@ pub mod tests {
     }
 
     #[test]
-    fn new_node_is_swapped_in_only_after_catching_up() {
+    fn new_node_takes_over_only_after_catching_up() {
         let leader = node_status(2, 2, &[1, 2, 3], &[]);
         let learner = node_status(4, 2, &[], &[]);
         let action = decide(ReplaceStep::Joining, false, [Some(leader.clone()), None, None], None);
         assert!(matches!(action, ReplacementAction::Wait(_)));
 
         let action = decide(ReplaceStep::Joining, false, [Some(leader), None, Some(learner.clone())], None);
-        assert_eq!(action, ReplacementAction::Add { leader: NodeId(2) });
+        assert_eq!(action, ReplacementAction::AddLearner { leader: NodeId(2) });
         let leader_with_learner = node_status(2, 2, &[1, 2, 3], &[4]);
         let lagging_learner = NodeStatus { applied_index: 5_000 - CAUGHT_UP_LAG_ENTRIES_MAX - 1, ..learner.clone() };
         let action =
@@ -392,40 +396,46 @@ pub mod tests {
         assert!(matches!(action, ReplacementAction::Wait(_)));
 
         let action = decide(ReplaceStep::Joining, true, [Some(leader_with_learner), None, Some(learner)], None);
-        assert_eq!(action, ReplacementAction::AdvanceTo(ReplaceStep::Swapping));
+        assert_eq!(action, ReplacementAction::AdvanceTo(ReplaceStep::TakingOver));
     }
 
     #[test]
     fn old_leader_hands_over_then_stops_then_leaves() {
-        let expected_voters = vec![NodeId(2), NodeId(3), NEW];
+        let expected_members = vec![NodeId(2), NodeId(3), NEW];
         let statuses = |leader: u64| [2, 3, 4].map(|node| Some(node_status(node, leader, &[1, 2, 3], &[4])));
         let old_as_leader = node_status(1, 1, &[1, 2, 3], &[4]);
-        let action = decide(ReplaceStep::Swapping, true, statuses(1), Some(old_as_leader));
-        assert_eq!(action, ReplacementAction::SetVoters { leader: OLD, voters: expected_voters.clone() });
+        let action = decide(ReplaceStep::TakingOver, true, statuses(1), Some(old_as_leader));
+        assert_eq!(action, ReplacementAction::SetMembers { leader: OLD, members: expected_members.clone() });
 
-        let successor = || Some(node_status(2, 2, &[1, 2, 3], &[4]));
-        let action = decide(ReplaceStep::Swapping, true, [successor(), None, None], None);
+        let new_leader = || Some(node_status(2, 2, &[1, 2, 3], &[4]));
+        let action = decide(ReplaceStep::TakingOver, true, [new_leader(), None, None], None);
         assert!(
-            matches!(action, ReplacementAction::WaitFor(_)),
+            matches!(action, ReplacementAction::WaitForDownNodes(_)),
             "two nodes are unreachable, so the old node is still needed"
         );
-        assert_eq!(decide(ReplaceStep::Swapping, true, statuses(2), None), ReplacementAction::StopOld);
+        assert_eq!(decide(ReplaceStep::TakingOver, true, statuses(2), None), ReplacementAction::StopOldNode);
 
         let with_missing_copies =
             statuses(2).map(|status| status.map(|status| NodeStatus { missing_copies: Some(5), ..status }));
         let old_as_follower = node_status(1, 2, &[1, 2, 3], &[4]);
-        let action = decide(ReplaceStep::Swapping, true, with_missing_copies.clone(), Some(old_as_follower.clone()));
+        let action = decide(ReplaceStep::TakingOver, true, with_missing_copies.clone(), Some(old_as_follower.clone()));
         assert!(matches!(action, ReplacementAction::Wait(_)), "the old node may have the last copies");
 
-        let wiped = NodeStatus { is_wiped: true, ..old_as_follower };
-        assert_eq!(decide(ReplaceStep::Swapping, true, with_missing_copies, Some(wiped)), ReplacementAction::StopOld);
-        let action = decide(ReplaceStep::Swapping, false, [successor(), None, None], None);
-        assert_eq!(action, ReplacementAction::SetVoters { leader: NodeId(2), voters: expected_voters });
+        let wiped = NodeStatus { must_be_replaced: true, ..old_as_follower };
+        assert_eq!(
+            decide(ReplaceStep::TakingOver, true, with_missing_copies, Some(wiped)),
+            ReplacementAction::StopOldNode
+        );
+        let action = decide(ReplaceStep::TakingOver, false, [new_leader(), None, None], None);
+        assert_eq!(action, ReplacementAction::SetMembers { leader: NodeId(2), members: expected_members });
 
-        let swapped_leader = Some(node_status(2, 2, &[2, 3, 4], &[]));
-        let action = decide(ReplaceStep::Swapping, false, [swapped_leader.clone(), None, None], None);
+        let leader_after_takeover = Some(node_status(2, 2, &[2, 3, 4], &[]));
+        let action = decide(ReplaceStep::TakingOver, false, [leader_after_takeover.clone(), None, None], None);
         assert_eq!(action, ReplacementAction::AdvanceTo(ReplaceStep::Repairing));
-        assert_eq!(decide(ReplaceStep::Swapping, true, [swapped_leader, None, None], None), ReplacementAction::StopOld);
+        assert_eq!(
+            decide(ReplaceStep::TakingOver, true, [leader_after_takeover, None, None], None),
+            ReplacementAction::StopOldNode
+        );
     }
 
     #[test]
@@ -443,7 +453,7 @@ pub mod tests {
         let [node_2, node_3, _] = statuses(Some(0));
         assert_eq!(
             decide(ReplaceStep::Repairing, false, [node_2, node_3, None], None),
-            ReplacementAction::WaitFor(vec![NEW])
+            ReplacementAction::WaitForDownNodes(vec![NEW])
         );
     }
 
@@ -452,26 +462,27 @@ pub mod tests {
     fn decide_for_nine_nodes(
         step: ReplaceStep,
         is_old_lost: bool,
-        change: impl Fn(NodeStatus) -> Option<NodeStatus>,
+        adjust_status: impl Fn(NodeStatus) -> Option<NodeStatus>,
     ) -> ReplacementAction {
-        decide_for_nine_nodes_with_scheme(None, step, is_old_lost, change)
+        decide_for_nine_nodes_with_scheme(None, step, is_old_lost, adjust_status)
     }
 
     fn decide_for_nine_nodes_with_scheme(
         scheme: Option<ErasureScheme>,
         step: ReplaceStep,
         is_old_lost: bool,
-        change: impl Fn(NodeStatus) -> Option<NodeStatus>,
+        adjust_status: impl Fn(NodeStatus) -> Option<NodeStatus>,
     ) -> ReplacementAction {
-        let is_swap_done = step == ReplaceStep::Repairing;
-        let voters: Vec<u64> = if is_swap_done { (2..=10).collect() } else { (1..=9).collect() };
-        let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(node_status(node, 9, &voters, &[])))).collect();
+        let has_taken_over = step == ReplaceStep::Repairing;
+        let voters: Vec<u64> = if has_taken_over { (2..=10).collect() } else { (1..=9).collect() };
+        let nodes: Vec<_> =
+            (2..=10).map(|node| (NodeId(node), adjust_status(node_status(node, 9, &voters, &[])))).collect();
         let new = CellNode { node: NodeId(10), az: az(), s3: any_address(), admin: any_address(), peer: any_address() };
         ReplacementObservation {
             old: OLD,
             new: &new,
             step,
-            is_old_running: !is_swap_done,
+            is_old_running: !has_taken_over,
             is_old_lost,
             nodes: &nodes,
             old_status: None,
@@ -490,8 +501,8 @@ pub mod tests {
     fn replacement_continues_with_nodes_down_if_one_az_is_complete() {
         for down_nodes in [&[4, 7][..], &[2], &[4, 2]] {
             assert_eq!(
-                decide_for_nine_nodes(ReplaceStep::Swapping, false, with_nodes_down(down_nodes)),
-                ReplacementAction::StopOld,
+                decide_for_nine_nodes(ReplaceStep::TakingOver, false, with_nodes_down(down_nodes)),
+                ReplacementAction::StopOldNode,
                 "{down_nodes:?}"
             );
 
@@ -503,7 +514,7 @@ pub mod tests {
         }
 
         let with_node_4_wiped = |status: NodeStatus| match status.node.0 {
-            4 => Some(NodeStatus { is_wiped: true, ready: false, missing_copies: None, ..status }),
+            4 => Some(NodeStatus { must_be_replaced: true, ready: false, missing_copies: None, ..status }),
             _ => Some(status),
         };
 
@@ -520,11 +531,14 @@ pub mod tests {
 
     #[test]
     fn node_with_possible_last_copy_is_kept_until_declared_lost() {
-        let wait_for = |nodes: &[u64]| ReplacementAction::WaitFor(nodes.iter().copied().map(NodeId).collect());
-        assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, false, with_nodes_down(&[2, 3])), wait_for(&[1, 2, 3]));
+        let wait_for = |nodes: &[u64]| ReplacementAction::WaitForDownNodes(nodes.iter().copied().map(NodeId).collect());
         assert_eq!(
-            decide_for_nine_nodes(ReplaceStep::Swapping, true, with_nodes_down(&[2, 3])),
-            ReplacementAction::StopOld
+            decide_for_nine_nodes(ReplaceStep::TakingOver, false, with_nodes_down(&[2, 3])),
+            wait_for(&[1, 2, 3])
+        );
+        assert_eq!(
+            decide_for_nine_nodes(ReplaceStep::TakingOver, true, with_nodes_down(&[2, 3])),
+            ReplacementAction::StopOldNode
         );
         assert_eq!(
             decide_for_nine_nodes(ReplaceStep::Repairing, true, with_nodes_down(&[2, 3, 4])),
@@ -533,15 +547,15 @@ pub mod tests {
 
         for missing_copies in [Some(1), None] {
             let with_missing_copies = |status| Some(NodeStatus { missing_copies, ..status });
-            assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, false, with_missing_copies), wait_for(&[1]));
+            assert_eq!(decide_for_nine_nodes(ReplaceStep::TakingOver, false, with_missing_copies), wait_for(&[1]));
             assert_eq!(
-                decide_for_nine_nodes(ReplaceStep::Swapping, true, with_missing_copies),
-                ReplacementAction::StopOld
+                decide_for_nine_nodes(ReplaceStep::TakingOver, true, with_missing_copies),
+                ReplacementAction::StopOldNode
             );
         }
 
         assert_eq!(
-            decide_for_nine_nodes(ReplaceStep::Swapping, true, with_nodes_down(&[2, 4, 5, 7])),
+            decide_for_nine_nodes(ReplaceStep::TakingOver, true, with_nodes_down(&[2, 4, 5, 7])),
             wait_for(&[2, 4, 5, 7]),
             "the old node's vote is needed for a majority"
         );
@@ -556,10 +570,14 @@ pub mod tests {
             (ErasureScheme::NinePlusSix, &[4, 7, 2], false),
             (ErasureScheme::FourPlusTwo, &[4, 2], false),
         ] {
-            let action = decide_for_nine_nodes_with_scheme(Some(scheme), ReplaceStep::Swapping, false, |status| {
+            let action = decide_for_nine_nodes_with_scheme(Some(scheme), ReplaceStep::TakingOver, false, |status| {
                 Some(NodeStatus { missing_copies: Some(incomplete_nodes.contains(&status.node.0).into()), ..status })
             });
-            assert_eq!(action == ReplacementAction::StopOld, is_stopped, "{scheme}, {incomplete_nodes:?}: {action:?}");
+            assert_eq!(
+                action == ReplacementAction::StopOldNode,
+                is_stopped,
+                "{scheme}, {incomplete_nodes:?}: {action:?}"
+            );
         }
     }
 
@@ -568,22 +586,22 @@ pub mod tests {
         let decide = |voters: [u64; 3], down_nodes: &[u64]| {
             let role = |node| MemberRole { node: NodeId(node), slot: node, is_voter: voters.contains(&node) };
             let with_roles = |status| NodeStatus { roles: (1..=9).map(role).collect(), ..status };
-            decide_for_nine_nodes(ReplaceStep::Swapping, false, |status| {
+            decide_for_nine_nodes(ReplaceStep::TakingOver, false, |status| {
                 with_nodes_down(down_nodes)(with_roles(status))
             })
         };
 
         assert_eq!(
             decide([1, 2, 9], &[2]),
-            ReplacementAction::WaitFor(vec![NodeId(2)]),
+            ReplacementAction::WaitForDownNodes(vec![NodeId(2)]),
             "the unreachable node is a voter"
         );
-        assert_eq!(decide([1, 2, 9], &[4, 5, 7, 8]), ReplacementAction::StopOld);
-        assert_eq!(decide([4, 2, 9], &[2]), ReplacementAction::StopOld, "the old node is a learner");
+        assert_eq!(decide([1, 2, 9], &[4, 5, 7, 8]), ReplacementAction::StopOldNode);
+        assert_eq!(decide([4, 2, 9], &[2]), ReplacementAction::StopOldNode, "the old node is a learner");
     }
 
     #[test]
-    fn swap_lost_in_leader_change_is_retried() {
+    fn membership_change_lost_in_leader_change_is_retried() {
         let decide_with_stale_node = |node: u64| {
             decide_for_nine_nodes(ReplaceStep::Repairing, false, |status| {
                 let members = if status.node.0 == node { 1..=9 } else { 2..=10 };
@@ -593,7 +611,7 @@ pub mod tests {
 
         assert_eq!(
             decide_with_stale_node(9),
-            ReplacementAction::SetVoters { leader: NodeId(9), voters: (2..=10).map(NodeId).collect() }
+            ReplacementAction::SetMembers { leader: NodeId(9), members: (2..=10).map(NodeId).collect() }
         );
         assert!(matches!(decide_with_stale_node(2), ReplacementAction::Wait(_)));
     }
@@ -603,13 +621,13 @@ pub mod tests {
         let old_leader = node_status(3, 3, &[1, 2, 3], &[]);
         let new_leader = node_status(2, 2, &[1, 2, 3], &[4]);
         let new_leader = NodeStatus { term: 2, ..new_leader };
-        let action = decide(ReplaceStep::Swapping, false, [Some(new_leader), Some(old_leader), None], None);
-        assert!(matches!(action, ReplacementAction::SetVoters { leader: NodeId(2), .. }), "{action:?}");
+        let action = decide(ReplaceStep::TakingOver, false, [Some(new_leader), Some(old_leader), None], None);
+        assert!(matches!(action, ReplacementAction::SetMembers { leader: NodeId(2), .. }), "{action:?}");
     }
 
     #[test]
     fn only_transitions_to_next_step_are_valid() {
-        let steps = [ReplaceStep::Joining, ReplaceStep::Swapping, ReplaceStep::Repairing];
+        let steps = [ReplaceStep::Joining, ReplaceStep::TakingOver, ReplaceStep::Repairing];
         for (i, from) in steps.into_iter().enumerate() {
             for (j, to) in steps.into_iter().enumerate() {
                 assert_eq!(is_valid_transition(from, to), j == i + 1, "{from:?} to {to:?}");

@@ -6,7 +6,7 @@ use bulkhead_model::{NodeId, api::cell::NodeStatus, erasure::ErasureScheme};
 
 /// Calls `check` with the observation of a cell whose shards have been verified. The old node serves until it leaves
 /// the Raft group, and node 3 is missing `missing_shards` shards.
-fn with_cell(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(ReplacementObservation<'_>)) {
+fn with_observation(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(ReplacementObservation<'_>)) {
     let is_old_running = step != ReplaceStep::Repairing;
     let status_of = |node| NodeStatus {
         missing_copies: Some(if node == 3 { missing_shards } else { 0 }),
@@ -30,16 +30,16 @@ fn with_cell(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(Replacem
 }
 
 #[test]
-fn shards_are_verified_and_repaired_before_the_swap() {
-    let swap = ReplacementAction::AdvanceTo(ReplaceStep::Swapping);
-    with_cell(ReplaceStep::Joining, 0, |observation| {
-        assert_eq!(observation.decide(), swap);
+fn shards_are_verified_and_repaired_before_takeover() {
+    let start_takeover = ReplacementAction::AdvanceTo(ReplaceStep::TakingOver);
+    with_observation(ReplaceStep::Joining, 0, |observation| {
+        assert_eq!(observation.decide(), start_takeover);
         let unverified = ReplacementObservation { scrubbed_nodes: &[NodeId(2)], ..observation };
         assert_eq!(unverified.decide(), ReplacementAction::WaitForScrub);
-        assert_eq!(ReplacementObservation { is_old_lost: true, ..unverified }.decide(), swap);
+        assert_eq!(ReplacementObservation { is_old_lost: true, ..unverified }.decide(), start_takeover);
     });
 
-    with_cell(ReplaceStep::Joining, 1, |observation| {
+    with_observation(ReplaceStep::Joining, 1, |observation| {
         assert!(matches!(observation.decide(), ReplacementAction::Wait(_)));
         assert_eq!(
             ReplacementObservation { old_status: None, ..observation }.decide(),
@@ -50,19 +50,19 @@ fn shards_are_verified_and_repaired_before_the_swap() {
 
 #[test]
 fn stopped_or_wiped_node_stays_member_while_shards_may_be_needed() {
-    let wiped = NodeStatus { is_wiped: true, ..node_status(1, 2, &[], &[]) };
-    let swap = ReplacementAction::SetVoters { leader: NodeId(2), voters: [2, 3, 4].map(NodeId).into() };
+    let wiped = NodeStatus { must_be_replaced: true, ..node_status(1, 2, &[], &[]) };
+    let set_members = ReplacementAction::SetMembers { leader: NodeId(2), members: [2, 3, 4].map(NodeId).into() };
     for (is_old_running, old_status, expected_action) in
-        [(false, None, swap), (true, Some(&wiped), ReplacementAction::StopOld)]
+        [(false, None, set_members), (true, Some(&wiped), ReplacementAction::StopOldNode)]
     {
-        with_cell(ReplaceStep::Swapping, 0, |observation| {
+        with_observation(ReplaceStep::TakingOver, 0, |observation| {
             assert_eq!(
                 ReplacementObservation { is_old_running, old_status, scrubbed_nodes: &[], ..observation }.decide(),
                 expected_action
             );
         });
 
-        with_cell(ReplaceStep::Swapping, 1, |observation| {
+        with_observation(ReplaceStep::TakingOver, 1, |observation| {
             let observation = ReplacementObservation { is_old_running, old_status, ..observation };
             assert_eq!(observation.decide(), ReplacementAction::WaitForShards);
             assert_eq!(ReplacementObservation { is_old_lost: true, ..observation }.decide(), expected_action);
@@ -72,14 +72,14 @@ fn stopped_or_wiped_node_stays_member_while_shards_may_be_needed() {
 
 #[test]
 fn old_data_is_kept_while_chunks_may_be_lost() {
-    with_cell(ReplaceStep::Repairing, 0, |observation| {
+    with_observation(ReplaceStep::Repairing, 0, |observation| {
         assert_eq!(observation.decide(), ReplacementAction::Finish);
         assert!(matches!(
             ReplacementObservation { has_lost_chunks: None, ..observation }.decide(),
             ReplacementAction::Wait(_)
         ));
         let damaged = ReplacementObservation { has_lost_chunks: Some(true), ..observation };
-        assert_eq!(damaged.decide(), ReplacementAction::KeepOldData);
+        assert_eq!(damaged.decide(), ReplacementAction::KeepOldNodeData);
         assert_eq!(ReplacementObservation { is_old_lost: true, ..damaged }.decide(), ReplacementAction::Finish);
     });
 }

@@ -3,7 +3,7 @@
 use crate::{
     context::observation::{NodeObservation, common_build},
     directory::rules::cell,
-    limits::CERTIFICATION_DEADLINE,
+    limits::CERTIFICATION_TIMEOUT,
 };
 use bulkhead_api::CellState;
 use bulkhead_model::{CellId, text};
@@ -98,26 +98,27 @@ fn decide_certifying(input: &StampingInput<'_>, all_ready: bool) -> Step {
     match certification {
         CertificationStatus::Waived => Step::WaiveCertification,
         CertificationStatus::Failed(reason) => fail(format!("certification failed: {reason}")),
-        CertificationStatus::Running if *time_in_state > CERTIFICATION_DEADLINE => {
-            fail(format!("certification timed out after {}", text::format_duration(CERTIFICATION_DEADLINE)))
+        CertificationStatus::Running if *time_in_state > CERTIFICATION_TIMEOUT => {
+            fail(format!("certification timed out after {}", text::format_duration(CERTIFICATION_TIMEOUT)))
         }
         CertificationStatus::Running => Step::Wait("its certification".into()),
         CertificationStatus::WaitingForOtherCell(cell) => {
             Step::Wait(format!("the certification of {cell}, which needs exclusive use of the machine"))
         }
-        // All nodes must be ready, and run the same build, when certification begins and when its document is checked.
+        // All nodes must be ready, and run the same build, when certification begins and when the certificate is
+        // checked.
         CertificationStatus::NotStarted if all_ready => {
-            with_build(observations, |build| Step::StartCertification { build })
+            step_with_common_build(observations, |build| Step::StartCertification { build })
         }
-        CertificationStatus::Certified(document) if all_ready => {
-            with_build(observations, |build| Step::EvaluateCertificate { document: document.clone(), build })
-        }
+        CertificationStatus::Certified(document) if all_ready => step_with_common_build(observations, |build| {
+            Step::EvaluateCertificate { document: document.clone(), build }
+        }),
         CertificationStatus::NotStarted | CertificationStatus::Certified(_)
-            if *time_in_state > CERTIFICATION_DEADLINE =>
+            if *time_in_state > CERTIFICATION_TIMEOUT =>
         {
             fail(format!(
                 "not ready after {}: {}",
-                text::format_duration(CERTIFICATION_DEADLINE),
+                text::format_duration(CERTIFICATION_TIMEOUT),
                 describe_unready_nodes(input.cell, observations)
             ))
         }
@@ -127,7 +128,7 @@ fn decide_certifying(input: &StampingInput<'_>, all_ready: bool) -> Step {
     }
 }
 
-fn with_build(observations: &[NodeObservation], step: impl FnOnce(String) -> Step) -> Step {
+fn step_with_common_build(observations: &[NodeObservation], step: impl FnOnce(String) -> Step) -> Step {
     match common_build(observations) {
         Ok(build) => step(build),
         Err(builds) => fail(format!("its nodes run different builds: {builds}")),
@@ -135,7 +136,7 @@ fn with_build(observations: &[NodeObservation], step: impl FnOnce(String) -> Ste
 }
 
 fn fail(reason: String) -> Step {
-    Step::TransitionTo(CellState::Failed { why: reason })
+    Step::TransitionTo(CellState::Failed { reason })
 }
 
 /// Describes why each node that is not ready is waiting.
@@ -155,7 +156,7 @@ pub fn describe_unready_nodes(cell: &CellId, observations: &[NodeObservation]) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::CELL_STEP_DEADLINE;
+    use crate::limits::STAMPING_STEP_TIMEOUT;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -175,7 +176,7 @@ mod tests {
         NodeObservation::Ready { build: "1".into() }
     }
 
-    fn step(
+    fn decide_step(
         state: &CellState,
         observations: &[NodeObservation],
         certification: CertificationStatus,
@@ -187,14 +188,14 @@ mod tests {
             observations,
             certification,
             time_in_state,
-            timeout: CELL_STEP_DEADLINE,
+            timeout: STAMPING_STEP_TIMEOUT,
         })
     }
 
     #[test]
     fn cell_advances_only_when_all_nodes_have_advanced() {
         let within_timeout = SECOND;
-        let past_timeout = CELL_STEP_DEADLINE + SECOND;
+        let past_timeout = STAMPING_STEP_TIMEOUT + SECOND;
         let wait = |observations: &[NodeObservation]| Step::Wait(describe_unready_nodes(&c1(), observations));
         let table = [
             (CellState::Requested, vec![], within_timeout, Step::TransitionTo(CellState::Provisioning)),
@@ -216,7 +217,7 @@ mod tests {
 
         for (state, observations, time_in_state, expected) in table {
             assert_eq!(
-                step(&state, &observations, CertificationStatus::NotStarted, time_in_state),
+                decide_step(&state, &observations, CertificationStatus::NotStarted, time_in_state),
                 expected,
                 "{state:?} {observations:?}"
             );
@@ -227,17 +228,21 @@ mod tests {
     fn timed_out_cell_fails_with_cause() {
         let observations = [ready(), NodeObservation::Unreachable("connection refused".into())];
         let reason = "timed out after 1m 30s: node c1-2 does not answer (connection refused)".into();
-        let next_step =
-            step(&CellState::Provisioning, &observations, CertificationStatus::NotStarted, CELL_STEP_DEADLINE + SECOND);
-        assert_eq!(next_step, Step::TransitionTo(CellState::Failed { why: reason }));
+        let next_step = decide_step(
+            &CellState::Provisioning,
+            &observations,
+            CertificationStatus::NotStarted,
+            STAMPING_STEP_TIMEOUT + SECOND,
+        );
+        assert_eq!(next_step, Step::TransitionTo(CellState::Failed { reason }));
     }
 
     #[test]
     fn wrong_node_at_address_fails_cell_immediately() {
         let observations = [NodeObservation::WrongNode("node 1 of cell c9 answers".into())];
-        let failed = Step::TransitionTo(CellState::Failed { why: "node 1 of cell c9 answers".into() });
+        let failed = Step::TransitionTo(CellState::Failed { reason: "node 1 of cell c9 answers".into() });
         for state in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
-            assert_eq!(step(&state, &observations, CertificationStatus::Running, Duration::ZERO), failed);
+            assert_eq!(decide_step(&state, &observations, CertificationStatus::Running, Duration::ZERO), failed);
         }
     }
 
@@ -246,7 +251,7 @@ mod tests {
         let state = CellState::Certifying;
         let document = || CertificationStatus::Certified("d".into());
         let other_build = NodeObservation::Ready { build: "2".into() };
-        let failed = |reason: &str| Step::TransitionTo(CellState::Failed { why: reason.into() });
+        let failed = |reason: &str| Step::TransitionTo(CellState::Failed { reason: reason.into() });
         let evaluate = Step::EvaluateCertificate { document: "d".into(), build: "1".into() };
 
         let table = [
@@ -271,7 +276,7 @@ mod tests {
 
         for (observations, certification, expected) in table {
             assert_eq!(
-                step(&state, &observations, certification.clone(), SECOND),
+                decide_step(&state, &observations, certification.clone(), SECOND),
                 expected,
                 "{observations:?} {certification:?}"
             );

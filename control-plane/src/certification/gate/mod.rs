@@ -1,13 +1,13 @@
-//! The certificate gate: pure rules under which a cell accepts accounts only with a certificate (a signed load test
-//! result) that is valid for its blueprint and build.
+//! Pure rules under which a cell accepts accounts only with a certificate (a signed load test result) that is valid for
+//! its blueprint and build.
 //!
 //! [`certificate::verify`] checks the signature, validity period, blueprint, build, cell and profile, then each result
 //! against its threshold. The results of a full certification must also be within a tolerance band around those of the
 //! blueprint's reference certificate. Quick certifications run on shared machines, so their deviations are only
 //! reported.
 //!
-//! A cell with tenants cannot be certified again, so its certificate stays valid for its machines regardless of age.
-//! After an upgrade, the new build must have been proven in some cell with the same blueprint ([`check_still_valid`]).
+//! A cell with tenants cannot be certified again, so its certificate does not expire. After an upgrade, the new build
+//! must have been proven in some cell with the same blueprint ([`check_still_valid`]).
 
 use crate::directory::record::CertificateSummary;
 use bulkhead_api::certificate::{
@@ -66,10 +66,9 @@ pub fn verify(
     requirements: &CertificateRequirements<'_>,
 ) -> Result<AcceptedCertificate, CertificateRejection> {
     let certificate = Certificate::parse(document)?;
-    let band_percent = requirements.certification.tolerance_percent;
-    let reference =
-        requirements.reference.map(|statement| ReferenceCertificate { statement, tolerance_percent: band_percent });
-    let enforces_band = requirements.certification.profile == CertificationProfile::Full;
+    let tolerance_percent = requirements.certification.tolerance_percent;
+    let reference = requirements.reference.map(|statement| ReferenceCertificate { statement, tolerance_percent });
+    let enforces_tolerance = requirements.certification.profile == CertificationProfile::Full;
     let expected = ExpectedCertificate {
         blueprint_hash: requirements.blueprint_hash,
         build: requirements.build,
@@ -77,35 +76,36 @@ pub fn verify(
         trusted_key: requirements.trusted_key,
         cell: Some(requirements.cell),
         profile_min: requirements.certification.profile,
-        reference: reference.filter(|_| enforces_band),
+        reference: reference.filter(|_| enforces_tolerance),
     };
 
     certificate::verify(&certificate, &expected)?;
     let statement = &certificate.statement;
-    let deviations =
-        reference.filter(|_| !enforces_band).map(|reference| certificate::tolerance_violations(statement, &reference));
+    let deviations = reference
+        .filter(|_| !enforces_tolerance)
+        .map(|reference| certificate::tolerance_violations(statement, &reference));
     let warnings = deviations.unwrap_or_default().iter().map(ToString::to_string).collect();
 
     let certificate_summary = CertificateSummary {
         blueprint_hash: statement.blueprint_hash.clone(),
         build: statement.build.clone(),
         digest: hex::encode(Sha256::digest(document)),
-        issued: statement.issued,
-        expires: statement.expires,
+        issued_at: statement.issued_at,
+        expires_at: statement.expires_at,
     };
 
     Ok(AcceptedCertificate { certificate_summary, warnings })
 }
 
-/// Checks that a cell that was opened with this certificate may still accept accounts. `is_proven` is whether the build
-/// on its nodes has already worked in some cell with the same blueprint.
+/// Checks that a cell that was opened with this certificate may still accept accounts. `is_build_proven` is whether the
+/// build on its nodes has already worked in some cell with the same blueprint.
 ///
 /// # Errors
 /// Returns a [`CertificateRejection`] for the first check that fails.
 pub fn check_still_valid(
     document: &str,
     requirements: &CertificateRequirements<'_>,
-    is_proven: bool,
+    is_build_proven: bool,
 ) -> Result<(), CertificateRejection> {
     let check_for_build =
         |build: &str| verify(document.as_bytes(), &CertificateRequirements { build, ..*requirements });
@@ -118,7 +118,7 @@ pub fn check_still_valid(
     };
 
     check_for_build(&certified_build)?;
-    if is_proven {
+    if is_build_proven {
         Ok(())
     } else {
         Err(CertificateRejection::UnprovenBuild { found: certified_build, running: requirements.build.into() })

@@ -7,7 +7,7 @@ use bulkhead_api::certificate::{
 use bulkhead_model::certification::Phase;
 use std::{collections::BTreeMap, time::Duration};
 
-pub const SEED: [u8; 32] = [7; 32];
+pub const SIGNING_KEY_SEED: [u8; 32] = [7; 32];
 const NOW: Timestamp = Timestamp(1_750_000_000_000);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -15,10 +15,10 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub fn passing_statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Timestamp) -> CertificateStatement {
     let mut phases: Vec<PhaseMeasurements> = Vec::new();
     for (phase, metric) in TOLERANCE_METRICS {
-        let stats = BTreeMap::from([(metric.to_owned(), 1_000)]);
+        let measurements = BTreeMap::from([(metric.to_owned(), 1_000)]);
         match phases.iter_mut().find(|existing| existing.phase == phase) {
-            Some(existing) => existing.measurements.extend(stats),
-            None => phases.push(PhaseMeasurements { phase, start_offset_ms: 0, duration_ms: 1, measurements: stats }),
+            Some(existing) => existing.measurements.extend(measurements),
+            None => phases.push(PhaseMeasurements { phase, start_offset_ms: 0, duration_ms: 1, measurements }),
         }
     }
 
@@ -38,8 +38,8 @@ pub fn passing_statement(cell: &CellId, blueprint_hash: &str, build: &str, issue
         cell: cell.clone(),
         machine,
         profile: CertificationProfile::Quick,
-        issued,
-        expires: issued.plus(DAY * 30),
+        issued_at: issued,
+        expires_at: issued.plus(DAY * 30),
         phases,
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).to_vec(),
     }
@@ -47,7 +47,7 @@ pub fn passing_statement(cell: &CellId, blueprint_hash: &str, build: &str, issue
 
 /// The statement, signed with the key that the tests trust.
 pub fn signed_document(statement: CertificateStatement) -> String {
-    statement.sign(&SigningKey::from_seed(&SEED)).to_json()
+    statement.sign(&SigningKey::from_seed(&SIGNING_KEY_SEED)).to_json()
 }
 
 fn cell() -> CellId {
@@ -64,7 +64,7 @@ fn evaluate(
     reference: Option<&CertificateStatement>,
 ) -> Result<AcceptedCertificate, CertificateRejection> {
     let cell = cell();
-    let key = SigningKey::from_seed(&SEED).verifying_key();
+    let key = SigningKey::from_seed(&SIGNING_KEY_SEED).verifying_key();
     let blueprint_hash = "h1";
     let build = "0.1.0";
     let requirements = CertificateRequirements {
@@ -84,7 +84,7 @@ fn quick_certification() -> Certification {
 }
 
 fn rejection_reason(document: &str) -> String {
-    evaluate(document, &quick_certification(), None).expect_err("refused").to_string()
+    evaluate(document, &quick_certification(), None).expect_err("the certificate is rejected").to_string()
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn valid_certificate_is_accepted_and_invalid_ones_give_a_reason() {
     );
 
     let cases: [(CertificateStatement, &str); 6] = [
-        (CertificateStatement { expires: NOW, ..valid_statement() }, "it expired 0s ago"),
-        (CertificateStatement { issued: NOW.plus(DAY), ..valid_statement() }, "in the future"),
+        (CertificateStatement { expires_at: NOW, ..valid_statement() }, "it expired 0s ago"),
+        (CertificateStatement { issued_at: NOW.plus(DAY), ..valid_statement() }, "in the future"),
         (
             CertificateStatement { blueprint_hash: "h2".into(), ..valid_statement() },
             "for another blueprint, dev (h2); expected h1",
@@ -150,7 +150,7 @@ fn tampered_failed_or_wrongly_signed_certificate_is_rejected() {
 #[test]
 fn proven_build_opens_cell_certified_with_another_build() {
     let cell_id = cell();
-    let key = SigningKey::from_seed(&SEED).verifying_key();
+    let key = SigningKey::from_seed(&SIGNING_KEY_SEED).verifying_key();
     let certification = quick_certification();
     let requirements = CertificateRequirements {
         cell: &cell_id,
@@ -179,30 +179,30 @@ fn proven_build_opens_cell_certified_with_another_build() {
     );
 
     // A proven build only replaces the build check. All other checks still apply.
-    let error = evaluate(CertificateStatement { expires: NOW, ..valid_statement() }, true)
+    let error = evaluate(CertificateStatement { expires_at: NOW, ..valid_statement() }, true)
         .expect_err("the certificate has expired");
     assert!(error.contains("it expired"), "{error}");
 
     let error = evaluate(CertificateStatement { cell: "c2".parse().expect("a label"), ..valid_statement() }, true)
-        .expect_err("it has none");
+        .expect_err("the certificate is for another cell");
     assert!(error.contains("for another cell"), "{error}");
 }
 
 #[test]
-fn band_is_enforced_for_full_profile_and_only_reported_for_quick() {
+fn tolerance_is_enforced_for_full_profile_and_only_reported_for_quick() {
     let mut slow_statement = valid_statement();
     for phase in &mut slow_statement.phases {
         phase.measurements.values_mut().for_each(|value| *value = 2_000);
     }
 
     let accepted = evaluate(&signed_document(slow_statement.clone()), &quick_certification(), Some(&valid_statement()))
-        .expect("the quick profile does not enforce the band");
+        .expect("the quick profile does not enforce the tolerance");
     assert_eq!(accepted.warnings.len(), TOLERANCE_METRICS.len(), "{:?}", accepted.warnings);
 
     let full = Certification { profile: CertificationProfile::Full, ..Certification::default() };
     let slow_statement = CertificateStatement { profile: CertificationProfile::Full, ..slow_statement };
     let error = evaluate(&signed_document(slow_statement), &full, Some(&valid_statement()))
-        .expect_err("outside the band")
+        .expect_err("the results are outside the tolerance")
         .to_string();
     assert!(error.contains("outside the band"), "{error}");
 

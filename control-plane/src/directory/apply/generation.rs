@@ -8,23 +8,23 @@ use crate::{
         keys, read,
         record::generation::VersionGeneration,
     },
-    limits::GENERATION_VERSIONS,
+    limits::VERSIONS_PER_GENERATION,
 };
 
 pub fn start(changes: &mut ChangeSet<'_>) -> ApplyResult {
     let generation_number =
-        changes.command_time().unix_seconds().max(changes.meta.routing_version / GENERATION_VERSIONS + 1);
+        changes.command_time().unix_seconds().max(changes.meta.routing_version / VERSIONS_PER_GENERATION + 1);
     let settings_counter = read::settings_version(changes.view)?;
     let generation = VersionGeneration {
-        first_routing_version: generation_number * GENERATION_VERSIONS,
-        settings_counter: settings_counter.0,
-        settings_version: read::generation(changes.view)?.published_version(settings_counter),
+        first_routing_version: generation_number * VERSIONS_PER_GENERATION,
+        initial_settings_counter: settings_counter.0,
+        initial_settings_version: read::generation(changes.view)?.published_version(settings_counter),
     };
 
     changes.put_or_delete_meta(keys::GENERATION_KEY.into(), Some(&generation));
     changes.meta.routing_version = generation.first_routing_version;
     // Routers cannot update incrementally across generations. Delete the stored routing changes, so that every router
-    // checks its whole table.
-    changes.clear_changes()?;
+    // checks its whole routing table.
+    changes.clear_routing_changes()?;
     Ok(CommandResult::Ok)
 }

@@ -7,7 +7,7 @@ use crate::directory::{
     record::{IdempotentRequest, StoredResponse},
 };
 
-/// Stores a new request. If the key already exists, returns the stored response.
+/// Stores a new request. If the idempotency key already exists, returns the stored response.
 pub fn start(changes: &mut ChangeSet<'_>, key: String, request_digest: String) -> ApplyResult {
     match read::idempotent_request(changes.view, &key)? {
         Some(existing) if existing.request_digest != request_digest => Err(Rejection::IdempotencyMismatch(key).into()),

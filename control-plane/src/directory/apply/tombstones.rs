@@ -1,5 +1,5 @@
-//! Stores tombstones, which record deletions. The proposer adds a tombstone after the cell has confirmed the deletion,
-//! and before the directory deletes the record.
+//! Stores tombstones, which record deletions. A tombstone is proposed after the cell has confirmed the deletion, and
+//! before the directory removes its record of the deleted account, key or bucket.
 
 use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
@@ -14,7 +14,7 @@ pub fn add(changes: &mut ChangeSet<'_>, tombstones: Vec<Tombstone>) -> ApplyResu
         if read::tombstones::latest(changes.view, new.account, &new.resource)?
             .is_none_or(|existing| new.supersedes(&existing))
         {
-            let key = keys::tombstone(&new.path());
+            let key = keys::tombstone(&new.storage_key());
             let recorded_at = changes.command_time();
             changes.put_or_delete_meta(key, Some(&StoredTombstone { tombstone: new, recorded_at }));
         }

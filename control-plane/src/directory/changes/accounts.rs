@@ -12,7 +12,7 @@ use tokio::sync::watch;
 pub struct AccountWatch {
     account: AccountId,
     listeners: Arc<ChangeListeners>,
-    changes: watch::Receiver<()>,
+    change_receiver: watch::Receiver<()>,
 }
 
 impl AccountWatch {
@@ -23,13 +23,13 @@ impl AccountWatch {
             *watch_count += 1;
             sender.subscribe()
         };
-        Self { account, listeners, changes }
+        Self { account, listeners, change_receiver: changes }
     }
 
     /// Completes if something has changed since the watch was created or this call last completed. Cancel-safe, and may
     /// complete spuriously.
     pub async fn changed(&mut self) {
-        self.changes.changed().await.expect("the sender is kept while a watch exists");
+        self.change_receiver.changed().await.expect("the sender is kept while a watch exists");
     }
 }
 
@@ -49,8 +49,8 @@ type Row<'a> = (StateColumnFamily, &'a [u8], Option<&'a [u8]>);
 pub(super) struct AccountWatchers {
     /// The watched accounts, each with its number of watches.
     accounts: BTreeMap<AccountId, (usize, watch::Sender<()>)>,
-    /// The last written state and nodes of each cell. Every new account rewrites its cell's record, which must not wake
-    /// all other accounts.
+    /// The last written state and nodes of each cell, by the key of its record. Creating an account rewrites its cell's
+    /// record, so a write wakes all accounts only if these values differ.
     cells: BTreeMap<Vec<u8>, (CellState, Vec<CellNode>)>,
 }
 
@@ -91,7 +91,7 @@ impl AccountWatchers {
 }
 
 fn is_fleet_wide(key: &[u8]) -> bool {
-    [keys::BACKUP_PLAN_KEY, keys::HOLD_KEY, keys::FLEET_KEY].contains(&key)
+    [keys::BACKUP_CONFIG_KEY, keys::HOLD_KEY, keys::FLEET_RECORD_KEY].contains(&key)
         || key.starts_with(keys::DRAIN_PREFIX.as_bytes())
 }
 
@@ -100,7 +100,7 @@ fn account_of(family: StateColumnFamily, key: &[u8]) -> Option<AccountId> {
     if family == keys::META {
         read::parse_text_id("an account", key.split(|byte| *byte == b'/').nth(1)?).ok()
     } else if [keys::ACCOUNTS, keys::DELETIONS, keys::WRITTEN_OFF].contains(&family) {
-        read::parse_account_key(key.get(..8)?).ok()
+        read::decode_account_id(key.get(..8)?).ok()
     } else {
         None
     }

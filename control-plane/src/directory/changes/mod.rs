@@ -20,7 +20,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-/// The trackers and watches of one directory.
+/// The [`ChangeTracker`]s and [`AccountWatch`]es of one directory.
 #[derive(Default)]
 pub(super) struct ChangeListeners {
     tables: Mutex<Vec<Weak<TrackedTable>>>,
@@ -30,7 +30,7 @@ pub(super) struct ChangeListeners {
 struct TrackedTable {
     family: StateColumnFamily,
     prefix: &'static str,
-    /// The keys that were written since the last update. `None` if every row must be read again.
+    /// The keys that were written since the tracker last took them. `None` if every row must be read again.
     changed_keys: Mutex<Option<BTreeSet<Vec<u8>>>>,
 }
 
@@ -75,16 +75,16 @@ pub enum TableChange<'a> {
     Row { key: &'a [u8], value: Option<&'a [u8]> },
 }
 
-/// Tracks changes to a table, which consists of the rows of one family whose keys start with a prefix. Always use it
-/// with the same directory.
+/// Tracks changes to a table, which consists of the rows of one column family whose keys start with a prefix. Always
+/// pass the same [`Directory`] to its methods.
 pub struct ChangeTracker {
     table: Arc<TrackedTable>,
-    is_listening: bool,
+    is_registered: bool,
 }
 
 impl ChangeTracker {
     pub fn new(family: StateColumnFamily, prefix: &'static str) -> Self {
-        Self { table: Arc::new(TrackedTable { family, prefix, changed_keys: Mutex::new(None) }), is_listening: false }
+        Self { table: Arc::new(TrackedTable { family, prefix, changed_keys: Mutex::new(None) }), is_registered: false }
     }
 
     /// Returns whether a row was written since the last call of this method or of [`ChangeTracker::visit_changes`]. The
@@ -99,7 +99,7 @@ impl ChangeTracker {
     }
 
     /// Reports the rows that were written since the last call. Reports the whole table on the first call, after an
-    /// error, after a checkpoint was installed, and when more than [`TRACKED_KEYS_MAX`] rows have changed.
+    /// error, after a Raft checkpoint was installed, and when more than [`TRACKED_KEYS_MAX`] rows have changed.
     pub fn visit_changes(
         &mut self,
         directory: &Directory,
@@ -116,7 +116,7 @@ impl ChangeTracker {
     }
 
     fn take_changed_keys(&mut self, directory: &Directory) -> Option<BTreeSet<Vec<u8>>> {
-        if !std::mem::replace(&mut self.is_listening, true) {
+        if !std::mem::replace(&mut self.is_registered, true) {
             directory.listeners.tables.lock().push(Arc::downgrade(&self.table));
         }
         self.table.changed_keys.lock().replace(BTreeSet::new())
@@ -154,19 +154,19 @@ impl TrackedTable {
     }
 }
 
-type Parse<T> = fn(&[u8]) -> Result<T, StoreError>;
+type ParseFn<T> = fn(&[u8]) -> Result<T, StoreError>;
 
 /// The decoded rows of a table, in memory.
 pub struct CachedTable<K, V> {
     tracker: ChangeTracker,
-    parse_key: Parse<K>,
-    parse_value: Parse<Option<V>>,
+    parse_key: ParseFn<K>,
+    parse_value: ParseFn<Option<V>>,
     rows: Arc<BTreeMap<K, V>>,
 }
 
 impl<K: Ord + Clone, V: Clone> CachedTable<K, V> {
     /// Rows for which `parse_value` returns `None` are omitted.
-    pub fn new(tracker: ChangeTracker, parse_key: Parse<K>, parse_value: Parse<Option<V>>) -> Self {
+    pub fn new(tracker: ChangeTracker, parse_key: ParseFn<K>, parse_value: ParseFn<Option<V>>) -> Self {
         Self { tracker, parse_key, parse_value, rows: Arc::default() }
     }
 

@@ -1,5 +1,5 @@
 //! Commands that prepare for the loss of a node, a cell or the directory, and that recover from such a loss. Added in
-//! format 12. Their encodings must not change.
+//! directory format 12. Their encodings must not change.
 
 use super::{DirectoryCommand, hold::HoldCommand, variant_name};
 use crate::directory::format::V12;
@@ -8,16 +8,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DisasterCommand {
+pub enum DisasterRecoveryCommand {
     /// Starts a new [generation](crate::directory::record::generation) of version numbers.
-    BeginGeneration,
+    #[serde(rename = "BeginGeneration")]
+    BeginVersionGeneration,
     /// Replaces a node whose data is lost, without waiting for that node. Supersedes a running replacement of another
     /// node.
     ReplaceLostNode {
         cell: CellId,
         node: NodeId,
     },
-    /// Records deletions, each with a distinct path. A tombstone is skipped if a later one is already recorded.
+    /// Records deletions. No two of the tombstones may be for the same resource. A tombstone is skipped if a later one
+    /// is already recorded.
     AddTombstones(Vec<Tombstone>),
     Hold(HoldCommand),
     /// Like [`super::Command::WriteOffAccounts`], but also records which of the accounts had been deleted.
@@ -42,10 +44,10 @@ pub enum DisasterCommand {
     },
 }
 
-impl DirectoryCommand for DisasterCommand {
+impl DirectoryCommand for DisasterRecoveryCommand {
     const TAG: Option<u32> = Some(64);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V12
     }
 

@@ -1,4 +1,4 @@
-//! The envelope of a command in the Raft log: its time, its caller and the tag of its command set.
+//! The envelope of a command in the Raft log: its time, its caller and the tag that identifies its type.
 
 use super::Command;
 use crate::directory::format::{self, NEWEST, Record, V2};
@@ -7,14 +7,15 @@ use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::{self, Debug};
 
-/// An enum of the commands of one feature, such as hosts or backups. [`crate::machine`] dispatches on the tag.
+/// A set of commands: a type that defines the commands of one feature, such as hosts or backups. [`crate::machine`]
+/// dispatches on its tag.
 pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
     /// The number that identifies this command set, written before each of its commands in the log. It must never
     /// change. [`Command`] has no tag: its variant indexes, 0 to 58, appear in that position instead.
     const TAG: Option<u32>;
 
-    /// The oldest format that has this command.
-    fn version(&self) -> u8;
+    /// The oldest version of the directory's format that has this command.
+    fn min_format_version(&self) -> u8;
 
     /// The name in the audit log.
     fn name(&self) -> String {
@@ -35,7 +36,7 @@ pub struct CommandEnvelope<C = Command> {
     pub time: Timestamp,
     #[serde(with = "tagged")]
     pub command: C,
-    /// The caller, for the audit log. `None` in format 1.
+    /// The caller, for the audit log. `None` in directory format 1.
     #[serde(rename = "who")]
     pub caller: Option<String>,
 }
@@ -44,7 +45,7 @@ impl<C: DirectoryCommand> Record for CommandEnvelope<C> {
     const TYPE_NAME: &'static str = "command";
     const NEWEST_FORMAT: u8 = NEWEST;
 
-    fields_added_later! { |envelope| envelope.command.version(); caller: V2 }
+    fields_added_later! { |envelope| envelope.command.min_format_version(); caller: V2 }
 }
 
 /// Encodes a command preceded by its tag. In postcard, this gives the same bytes as an enum variant whose index is the
@@ -78,7 +79,7 @@ type EncodeFn = Box<dyn FnOnce(Timestamp, Option<String>) -> Vec<u8> + Send + Sy
 
 /// A command of any command set that is about to be proposed.
 pub struct Proposal {
-    /// The oldest format that has the command.
+    /// The oldest version of the directory's format that has the command.
     pub format_version: u8,
     encode_fn: EncodeFn,
 }
@@ -92,7 +93,7 @@ impl Proposal {
 
 impl<C: DirectoryCommand> From<C> for Proposal {
     fn from(command: C) -> Self {
-        let version = command.version();
+        let version = command.min_format_version();
         Self {
             format_version: version,
             encode_fn: Box::new(move |time, caller| format::encode(&CommandEnvelope { time, command, caller })),

@@ -1,7 +1,7 @@
 //! Commands for a recovered directory that is on hold, that is, waiting until every cell has responded or been written
-//! off. They are rejected at any other time. Added in format 12. Their encodings must not change.
+//! off. They are rejected at any other time. Added in directory format 12. Their encodings must not change.
 
-use super::recovery::AdoptedCell;
+use super::recovery::ImportedCell;
 use crate::directory::record::moves::CopyRecord;
 use bulkhead_model::{AccountId, CellId, Epoch};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 pub enum HoldCommand {
     /// Records the cells that the recovery waits for. The hold then continues even after
     /// `control-plane recovery --finish`.
-    AwaitCells {
+    #[serde(rename = "AwaitCells")]
+    SetAwaitedCells {
         #[serde(rename = "unheard")]
         awaited_cells: BTreeSet<CellId>,
     },
@@ -19,7 +20,7 @@ pub enum HoldCommand {
     LiftHold,
     /// Replaces the record of a cell that is not in service, or of which only the name is known. With an empty
     /// blueprint hash, only the name and the nodes are recorded.
-    RecordCell(AdoptedCell),
+    RecordCell(ImportedCell),
     /// Records that an account has moved to a cell that does not respond. Does nothing unless the account is still at
     /// `expected_epoch`.
     RelocateAccount {

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostCommand {
     InviteHost {
-        digest: String,
+        #[serde(rename = "digest")]
+        invitation_digest: String,
         az: Az,
         roles: HostRoles,
         #[serde(rename = "seconds")]
@@ -20,7 +21,8 @@ pub enum HostCommand {
     },
     /// Enrols a host and consumes its invitation. The same host may retry this.
     EnrolHost {
-        invitation: String,
+        #[serde(rename = "invitation")]
+        invitation_digest: String,
         name: HostName,
         record: Box<HostRecord>,
     },
@@ -35,23 +37,27 @@ pub enum HostCommand {
     },
     /// Changes a host's restart permit, which says whether its processes may be stopped. Rejected if the permit is no
     /// longer `from`, or if a host of another AZ is out of service.
-    TurnHost {
+    #[serde(rename = "TurnHost")]
+    SetRestartPermit {
         name: HostName,
         from: RestartPermit,
         to: RestartPermit,
     },
-    /// Like `InviteHost`, but with the worker role and a higher limit on the number of hosts.
+    /// Like `InviteHost`, but with the worker role and a higher limit on the number of hosts. Added in directory format
+    /// 12.
     InviteHostV12 {
-        digest: String,
+        #[serde(rename = "digest")]
+        invitation_digest: String,
         az: Az,
         roles: HostRoles,
         #[serde(rename = "seconds")]
         lifetime_seconds: u64,
         worker: Option<WorkerRole>,
     },
-    /// Like `EnrolHost`, but with a higher limit on the number of hosts.
+    /// Like `EnrolHost`, but with a higher limit on the number of hosts. Added in directory format 12.
     EnrolHostV12 {
-        invitation: String,
+        #[serde(rename = "invitation")]
+        invitation_digest: String,
         name: HostName,
         record: Box<HostRecord>,
     },
@@ -60,13 +66,13 @@ pub enum HostCommand {
 impl DirectoryCommand for HostCommand {
     const TAG: Option<u32> = Some(60);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         match self {
             Self::InviteHost { .. }
             | Self::EnrolHost { .. }
             | Self::RemoveHost { .. }
             | Self::PlaceNode { .. }
-            | Self::TurnHost { .. } => V10,
+            | Self::SetRestartPermit { .. } => V10,
             Self::InviteHostV12 { .. } | Self::EnrolHostV12 { .. } => V12,
         }
     }

@@ -2,10 +2,10 @@
 //! encodings must not change.
 //!
 //! The proposer supplies the time, new ids and the placement candidates, and `apply` makes the decision. The commands
-//! of formats 1 to 8 share the enum [`Command`], to which no variants may be added. Later commands belong to the
-//! [`DirectoryCommand`] of their feature.
+//! of directory formats 1 to 8 share the enum [`Command`], to which no variants may be added. Later commands belong to
+//! the [`DirectoryCommand`] of their feature.
 
-pub use disaster::DisasterCommand;
+pub use disaster::DisasterRecoveryCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
 use super::record::{CertificateSummary, StoredResponse};
@@ -46,7 +46,8 @@ pub enum Command {
         account: AccountId,
     },
     /// Removes the record of an account that its cell has deleted.
-    ForgetAccount {
+    #[serde(rename = "ForgetAccount")]
+    RemoveAccountRecord {
         account: AccountId,
     },
     CreateKey {
@@ -62,7 +63,8 @@ pub enum Command {
         key: AccessKeyId,
     },
     /// Removes the record of a key that the cell has deleted.
-    ForgetKey {
+    #[serde(rename = "ForgetKey")]
+    RemoveKeyRecord {
         key: AccessKeyId,
     },
     /// Records a cell to be stamped. Idempotent, except that proposing it again retries a failed cell.
@@ -73,11 +75,13 @@ pub enum Command {
         capacity: u64,
     },
     /// Records the addresses of a cell's nodes. They cannot change afterwards.
-    PlanCell {
+    #[serde(rename = "PlanCell")]
+    SetCellNodes {
         cell: CellId,
         nodes: Vec<CellNode>,
     },
-    MoveCell {
+    #[serde(rename = "MoveCell")]
+    SetCellState {
         cell: CellId,
         to: CellState,
     },
@@ -102,13 +106,15 @@ pub enum Command {
         node: NodeId,
     },
     /// Records the addresses of the new node. They cannot change afterwards.
-    PlanReplacement {
+    #[serde(rename = "PlanReplacement")]
+    AssignReplacementAddresses {
         cell: CellId,
         node: CellNode,
     },
     /// Advances the replacement whose new node is `node`. From [`ReplaceStep::Repairing`] on, the new node is a member
     /// instead of the old one.
-    MoveReplacement {
+    #[serde(rename = "MoveReplacement")]
+    AdvanceReplacement {
         cell: CellId,
         node: NodeId,
         to: ReplaceStep,
@@ -124,11 +130,12 @@ pub enum Command {
         limits: AccountLimits,
     },
     /// Records that the cell has this version of the account's limits.
-    LimitsInForce {
+    #[serde(rename = "LimitsInForce")]
+    ConfirmLimitsApplied {
         account: AccountId,
         version: u64,
     },
-    // The following commands were added in version 2.
+    // The following commands were added in format 2.
     /// Records a cell to be stamped. Idempotent.
     RequestCell {
         cell: CellId,
@@ -141,12 +148,13 @@ pub enum Command {
     ResumeCell {
         cell: CellId,
     },
-    /// Moves a cell to its next state, unless its state has changed since `expected_since`.
-    AdvanceCell {
+    /// Advances a cell to its next state, unless its state has changed since `expected_state_entered_at`.
+    #[serde(rename = "AdvanceCell")]
+    AdvanceCellState {
         cell: CellId,
         /// The time at which the cell entered the state that the proposer observed.
         #[serde(rename = "seen")]
-        expected_since: Timestamp,
+        expected_state_entered_at: Timestamp,
         to: CellState,
         /// The step to record in the cell's operation.
         note: String,
@@ -162,7 +170,7 @@ pub enum Command {
     WaiveCertificate {
         cell: CellId,
         #[serde(rename = "seen")]
-        expected_since: Timestamp,
+        expected_state_entered_at: Timestamp,
     },
     /// Starts removing a cell. With `delete_record`, its record is then deleted, which frees its name. Otherwise the
     /// cell is retired.
@@ -172,7 +180,8 @@ pub enum Command {
         delete_record: bool,
     },
     /// Removes the record of a cell whose processes and data were removed.
-    ForgetCell {
+    #[serde(rename = "ForgetCell")]
+    RemoveCellRecord {
         cell: CellId,
     },
     /// Like `CreateAccount`, but compares all dimensions of capacity, and only considers cells that are certified or
@@ -183,17 +192,20 @@ pub enum Command {
         quota: Quota,
     },
     /// Suspends, resumes or begins to purge an account.
-    MoveAccount {
+    #[serde(rename = "MoveAccount")]
+    SetAccountState {
         account: AccountId,
         to: AccountState,
     },
-    SwitchKey {
+    #[serde(rename = "SwitchKey")]
+    SetKeyDisabled {
         account: AccountId,
         key: AccessKeyId,
         disabled: bool,
     },
     /// Records that the cell has this version of the quota, suspension and disabled keys of the account.
-    SettingsInForce {
+    #[serde(rename = "SettingsInForce")]
+    ConfirmSettingsApplied {
         account: AccountId,
         version: u64,
     },
@@ -202,7 +214,8 @@ pub enum Command {
         target: String,
     },
     /// Adds a step to an operation, or finishes the operation.
-    NoteOperation {
+    #[serde(rename = "NoteOperation")]
+    RecordOperationProgress {
         operation: u64,
         step: Option<String>,
         state: OperationState,
@@ -216,22 +229,26 @@ pub enum Command {
         name: String,
     },
     /// Stores a request under its idempotency key, or returns the response to the earlier one.
-    BeginIdempotent {
+    #[serde(rename = "BeginIdempotent")]
+    BeginIdempotentRequest {
         key: String,
-        request: String,
+        #[serde(rename = "request")]
+        request_digest: String,
     },
     /// Stores the response to a request. `None` deletes the request, so that it can be retried.
-    FinishIdempotent {
+    #[serde(rename = "FinishIdempotent")]
+    FinishIdempotentRequest {
         key: String,
         #[serde(rename = "answer")]
         response: Option<StoredResponse>,
     },
-    // The following commands were added in version 3.
+    // The following commands were added in format 3.
     /// Starts a rollout of a setting.
     SetSetting(SetSetting),
     /// Extends the rollout to the next cell, which has `ready_nodes` ready nodes. `None` skips a cell that no longer
     /// exists.
-    StepSetting {
+    #[serde(rename = "StepSetting")]
+    AdvanceSettingRollout {
         setting: String,
         /// The version of the setting that the proposer observed.
         #[serde(rename = "seen")]
@@ -240,7 +257,8 @@ pub enum Command {
         ready_nodes: Option<u64>,
     },
     /// Finishes a rollout that has reached every cell.
-    FinishSetting {
+    #[serde(rename = "FinishSetting")]
+    FinishSettingRollout {
         setting: String,
         #[serde(rename = "seen")]
         expected_version: u64,
@@ -256,32 +274,35 @@ pub enum Command {
     },
     /// Stores the text of a blueprint that cells were requested with. The file of that name may change later, or differ
     /// on another machine.
-    KeepBlueprint {
+    #[serde(rename = "KeepBlueprint")]
+    StoreBlueprint {
         hash: String,
         text: String,
     },
-    // The following commands were added in version 5.
-    /// Like `PlaceAccount`, with default quotas. Limits that the quota does not set are taken from the default of the
-    /// chosen candidate. No capacity is reserved for defaults.
-    PlaceAccountWithin {
+    // The following commands were added in format 5.
+    /// Like `PlaceAccount`, with default quotas. Limits that the account's quota does not set are taken from the
+    /// default quota of the chosen cell. No capacity is reserved for defaults.
+    #[serde(rename = "PlaceAccountWithin")]
+    PlaceAccountWithDefaultQuotas {
         #[serde(rename = "place")]
         placement: PlaceAccount,
         /// One default for each candidate.
         #[serde(rename = "defaults")]
         default_quotas: Vec<Quota>,
     },
-    // The following commands were added in version 6.
+    // The following commands were added in format 6.
     /// Abandons the new node of a replacement, and starts again with another new node.
     RestartReplacement {
         cell: CellId,
         node: NodeId,
     },
-    // The following commands were added in version 7.
+    // The following commands were added in format 7.
     /// Sets the fleet's identity, or imports records from snapshots and cells that are missing from the directory.
     Recover(RecoveryStep),
-    /// Like `PlaceAccountWithin`, but reserves `reserved` regardless of the limits and the quota. All candidates are in
-    /// regions that the account allows.
-    PlaceAccountReserving {
+    /// Like `PlaceAccountWithDefaultQuotas`, but reserves `reserved` regardless of the limits and the quota. All
+    /// candidates are in regions that the account allows.
+    #[serde(rename = "PlaceAccountReserving")]
+    PlaceAccountWithReservation {
         #[serde(rename = "place")]
         placement: PlaceAccount,
         #[serde(rename = "defaults")]
@@ -289,28 +310,32 @@ pub enum Command {
         reserved: ResourceAmounts,
     },
     /// Like `SetLimits`, but does not change the account's reserved capacity.
-    CapRequests {
+    #[serde(rename = "CapRequests")]
+    SetLimitsWithoutReserving {
         account: AccountId,
         limits: AccountLimits,
     },
     /// Like `SetQuota`, but does not change the account's reserved capacity, unless the new quota is lower than the
     /// reservation.
-    CapStorage {
+    #[serde(rename = "CapStorage")]
+    SetQuotaWithoutReserving {
         account: AccountId,
         quota: Quota,
     },
-    /// Replaces an account's reservation, if its cell has enough capacity. `other_accounts_usage` is the last measured
-    /// usage and reservations of the cell's other accounts.
+    /// Replaces an account's reservation, if its cell has enough capacity. `other_accounts_usage` is the capacity that
+    /// the cell's other accounts used or reserved when it was last measured.
     SetReservation {
         account: AccountId,
         reserved: ResourceAmounts,
         #[serde(rename = "others")]
         other_accounts_usage: ResourceAmounts,
     },
-    /// Marks an account as deleted. Its data is kept for `keep_seconds`, during which the account can be undeleted.
+    /// Marks an account as deleted. Its data is kept for `retention_seconds`, during which the account can be
+    /// undeleted.
     SoftDeleteAccount {
         account: AccountId,
-        keep_seconds: u64,
+        #[serde(rename = "keep_seconds")]
+        retention_seconds: u64,
     },
     /// Undeletes an account and returns it to its previous state.
     UndeleteAccount {
@@ -325,7 +350,7 @@ pub enum Command {
     /// off its accounts and bucket names.
     WriteOffCell {
         cell: CellId,
-        /// The step for the cell's operation, which gives the number of lost accounts and buckets.
+        /// The progress message to add to the cell's operation. It gives the number of lost accounts and buckets.
         note: String,
     },
     /// Moves some accounts of a written-off cell to the list of written-off accounts, and frees their keys and email
@@ -339,19 +364,23 @@ pub enum Command {
         cell: CellId,
         buckets: BTreeSet<String>,
     },
-    // The following commands were added in version 8.
-    /// Adds an audit entry for a change that the directory has no record of.
-    NoteChange {
+    // The following commands were added in format 8.
+    /// Adds an audit entry for a change that was made outside the directory, such as in a cell.
+    #[serde(rename = "NoteChange")]
+    RecordAuditEntry {
         #[serde(rename = "what")]
         action: String,
         target: String,
     },
-    /// Revokes the admin token from the configuration for as long as it has this digest.
-    RevokeFirstToken {
+    /// Revokes the admin token from the configuration that has this digest. A different token in the configuration is
+    /// not affected.
+    #[serde(rename = "RevokeFirstToken")]
+    RevokeInitialToken {
         digest: String,
     },
     /// Adds probe results to a cell's totals.
-    NoteProbes {
+    #[serde(rename = "NoteProbes")]
+    RecordProbeResults {
         cell: CellId,
         #[serde(rename = "note")]
         results: ProbeResults,
@@ -400,58 +429,62 @@ impl DirectoryCommand for Command {
     const TAG: Option<u32> = None;
 
     /// The format version that added the command.
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         match self {
             Self::CreateAccount(_)
             | Self::ActivateAccount { .. }
             | Self::BeginDeleteAccount { .. }
-            | Self::ForgetAccount { .. }
+            | Self::RemoveAccountRecord { .. }
             | Self::CreateKey { .. }
             | Self::ActivateKey { .. }
             | Self::BeginDeleteKey { .. }
-            | Self::ForgetKey { .. }
+            | Self::RemoveKeyRecord { .. }
             | Self::StampCell { .. }
-            | Self::PlanCell { .. }
-            | Self::MoveCell { .. }
+            | Self::SetCellNodes { .. }
+            | Self::SetCellState { .. }
             | Self::ClaimBucket { .. }
             | Self::CommitBucket { .. }
             | Self::ReleaseBucket { .. }
             | Self::ReplaceNode { .. }
-            | Self::PlanReplacement { .. }
-            | Self::MoveReplacement { .. }
+            | Self::AssignReplacementAddresses { .. }
+            | Self::AdvanceReplacement { .. }
             | Self::FinishReplacement { .. }
             | Self::SetLimits { .. }
-            | Self::LimitsInForce { .. } => V1,
+            | Self::ConfirmLimitsApplied { .. } => V1,
             Self::RequestCell { .. }
             | Self::ResumeCell { .. }
-            | Self::AdvanceCell { .. }
+            | Self::AdvanceCellState { .. }
             | Self::CertifyCell { .. }
             | Self::WaiveCertificate { .. }
             | Self::DismantleCell { .. }
-            | Self::ForgetCell { .. }
+            | Self::RemoveCellRecord { .. }
             | Self::PlaceAccount(_)
             | Self::SetQuota { .. }
-            | Self::MoveAccount { .. }
-            | Self::SwitchKey { .. }
-            | Self::SettingsInForce { .. }
+            | Self::SetAccountState { .. }
+            | Self::SetKeyDisabled { .. }
+            | Self::ConfirmSettingsApplied { .. }
             | Self::BeginOperation { .. }
-            | Self::NoteOperation { .. }
+            | Self::RecordOperationProgress { .. }
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. }
-            | Self::BeginIdempotent { .. }
-            | Self::FinishIdempotent { .. } => V2,
+            | Self::BeginIdempotentRequest { .. }
+            | Self::FinishIdempotentRequest { .. } => V2,
             Self::SetSetting(_)
-            | Self::StepSetting { .. }
-            | Self::FinishSetting { .. }
+            | Self::AdvanceSettingRollout { .. }
+            | Self::FinishSettingRollout { .. }
             | Self::RollBackSetting { .. } => V3,
-            Self::KeepBlueprint { .. } => V4,
-            Self::PlaceAccountWithin { .. } => V5,
+            Self::StoreBlueprint { .. } => V4,
+            Self::PlaceAccountWithDefaultQuotas { .. } => V5,
             Self::RestartReplacement { .. } => V6,
-            Self::Recover(RecoveryStep::Import { rows }) if rows.iter().any(recovery::ImportedRow::is_large) => V12,
+            Self::Recover(RecoveryStep::ImportSnapshotRows { rows })
+                if rows.iter().any(recovery::ImportedRow::exceeds_v11_size_limit) =>
+            {
+                V12
+            }
             Self::Recover(_)
-            | Self::PlaceAccountReserving { .. }
-            | Self::CapRequests { .. }
-            | Self::CapStorage { .. }
+            | Self::PlaceAccountWithReservation { .. }
+            | Self::SetLimitsWithoutReserving { .. }
+            | Self::SetQuotaWithoutReserving { .. }
             | Self::SetReservation { .. }
             | Self::SoftDeleteAccount { .. }
             | Self::UndeleteAccount { .. }
@@ -459,7 +492,7 @@ impl DirectoryCommand for Command {
             | Self::WriteOffCell { .. }
             | Self::WriteOffAccounts { .. }
             | Self::WriteOffBuckets { .. } => V7,
-            Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
+            Self::RecordAuditEntry { .. } | Self::RevokeInitialToken { .. } | Self::RecordProbeResults { .. } => V8,
         }
     }
 

@@ -23,8 +23,8 @@ pub enum CommandResult {
     BucketClaimed {
         claim: ClaimId,
     },
-    // The following variants were added in version 2.
-    /// The operation that shows the progress of the work.
+    // The following variants were added in directory format 2.
+    /// A long-running operation was started. Holds the id under which its progress is shown.
     #[serde(rename = "Operation")]
     OperationStarted {
         operation: u64,
@@ -38,7 +38,7 @@ pub enum CommandResult {
         #[serde(rename = "answer")]
         response: Option<StoredResponse>,
     },
-    // The following variants were added in version 3.
+    // The following variants were added in directory format 3.
     /// The new version of the setting.
     #[serde(rename = "Setting")]
     SettingChanged {
@@ -71,7 +71,8 @@ pub enum Rejection {
     #[error("account {account} has no access key {key}; list its keys with `bulkhead key list {account}`")]
     NoSuchKey { account: AccountId, key: AccessKeyId },
     #[error("access key {0} was deleted or is being deleted; create another with `bulkhead key create`")]
-    KeyGone(AccessKeyId),
+    #[serde(rename = "KeyGone")]
+    KeyDeleted(AccessKeyId),
     #[error("access key {0} is in use and is not being deleted")]
     KeyNotDeleting(AccessKeyId),
     #[error("cell {0} not found; list cells with `bulkhead cell list`")]
@@ -88,7 +89,7 @@ pub enum Rejection {
     InvalidCellTransition { cell: CellId, from: String, to: String },
     #[error("cell {0} already has addresses assigned")]
     #[serde(rename = "CellPlanned")]
-    CellAlreadyPlanned(CellId),
+    CellAddressesAlreadyAssigned(CellId),
     #[error("cell {cell} is {state}, and nodes can only be replaced in an active cell; stamp the cell again")]
     CellNotActive { cell: CellId, state: String },
     #[error("node {cell}-{node} not found; list the cell's nodes with `bulkhead cell show {cell}`")]
@@ -98,14 +99,16 @@ pub enum Rejection {
          node {cell}-{new} has failed, replace it. If the replacement is waiting for a node that has lost its data, \
          replace that node with --lost"
     )]
-    ReplacementUnderWay { cell: CellId, old: NodeId, new: NodeId },
+    #[serde(rename = "ReplacementUnderWay")]
+    ReplacementInProgress { cell: CellId, old: NodeId, new: NodeId },
     #[error("node {cell}-{node} is not at a replacement step that allows this change")]
-    NoSuchReplacement { cell: CellId, node: NodeId },
+    #[serde(rename = "NoSuchReplacement")]
+    WrongReplacementStep { cell: CellId, node: NodeId },
     #[error("the bucket name belongs to another account; choose another name")]
     BucketTaken,
     #[error("account {account} has reached the limit on buckets ({buckets} of {max}); delete a bucket first")]
     TooManyBuckets { account: AccountId, buckets: u64, max: u64 },
-    // The following variants were added in version 2.
+    // The following variants were added in directory format 2.
     #[error("cell {cell} has changed to {state} in the meantime")]
     #[serde(rename = "CellMoved")]
     CellStateChanged { cell: CellId, state: String },
@@ -149,7 +152,7 @@ pub enum Rejection {
     )]
     #[serde(rename = "IllegalAccountMove")]
     InvalidAccountTransition { account: AccountId, state: AccountState, to: AccountState },
-    // The following variants were added in version 3.
+    // The following variants were added in directory format 3.
     #[error(
         "{setting} is at version {version}, but the change expects version {expected}; review the current value and \
          retry"
@@ -157,23 +160,33 @@ pub enum Rejection {
     #[serde(rename = "SettingStale")]
     SettingVersionMismatch { setting: String, expected: u64, version: u64 },
     #[error(
-        "a change to {setting} is in progress and has reached {reached} of {}; wait, or undo it with `bulkhead setting \
-         rollback {setting}`",
-        text::format_count(.cells, "cell")
+        "a change to {setting} is in progress and has reached {updated_cells} of {}; wait, or undo it with `bulkhead \
+         setting rollback {setting}`",
+        text::format_count(.total_cells, "cell")
     )]
     #[serde(rename = "SettingUnderWay")]
-    SettingRolloutInProgress { setting: String, reached: u64, cells: u64 },
+    SettingRolloutInProgress {
+        setting: String,
+        #[serde(rename = "reached")]
+        updated_cells: u64,
+        #[serde(rename = "cells")]
+        total_cells: u64,
+    },
     #[error("{0} has no rollout in a state that allows this step")]
     NoRollout(String),
     #[error("{0} has no earlier value to roll back to; change it with `bulkhead setting set {0}`")]
     NothingToRollBack(String),
     #[error(
-        "the setting would have separate values for {targets} cells, but the limit is {max}; set it for the whole \
+        "the setting would have separate values for {overrides} cells, but the limit is {max}; set it for the whole \
          fleet instead"
     )]
     #[serde(rename = "TooManyTargets")]
-    TooManySettingOverrides { targets: u64, max: u64 },
-    // The following variants were added in version 7.
+    TooManySettingOverrides {
+        #[serde(rename = "targets")]
+        overrides: u64,
+        max: u64,
+    },
+    // The following variants were added in directory format 7.
     #[error(
         "the directory already belongs to fleet {0}; recovery from a snapshot or from cells requires an empty directory"
     )]
@@ -190,14 +203,14 @@ pub enum Rejection {
     },
     #[error("account {account} is {state:?}; only a deleted account can be undeleted")]
     AccountNotDeleted { account: AccountId, state: AccountState },
-    // The following variants were added in version 9.
+    // The following variants were added in directory format 9.
     #[error("account {account} cannot move: {reason}")]
     CannotMove {
         account: AccountId,
         #[serde(rename = "why")]
         reason: String,
     },
-    // The following variants were added in version 10.
+    // The following variants were added in directory format 10.
     #[error("host {0} not found; list hosts with `bulkhead host list`")]
     NoSuchHost(HostName),
     #[error("{reason}")]
@@ -212,7 +225,7 @@ pub enum Rejection {
         #[serde(rename = "why")]
         reason: String,
     },
-    // The following variants were added in version 11.
+    // The following variants were added in directory format 11.
     #[error("account {account}: {reason}")]
     #[serde(rename = "Standby")]
     StandbyConflict {

@@ -14,65 +14,75 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryStep {
-    /// Founds the fleet by setting its identity, unless the directory already has one.
-    Found { fleet: FleetId },
+    /// Sets the fleet's identity, unless the directory already has one.
+    #[serde(rename = "Found")]
+    InitialiseFleet { fleet: FleetId },
     /// Starts filling an empty directory from the snapshot with this hash, or from the cells alone if `snapshot_hash`
     /// is `None`.
-    Begin {
+    #[serde(rename = "Begin")]
+    StartRecovery {
         fleet: FleetId,
         #[serde(rename = "copy")]
         snapshot_hash: Option<String>,
     },
     /// Imports rows of the snapshot.
-    Import { rows: Vec<ImportedRow> },
+    #[serde(rename = "Import")]
+    ImportSnapshotRows { rows: Vec<ImportedRow> },
     /// Records that all rows of the snapshot have been imported.
     FinishImport,
     /// Marks the directory as out of date and starts a recovery. Proposed when the cells hold records that are missing
     /// from the directory, because older data was restored.
-    Doubt,
+    #[serde(rename = "Doubt")]
+    MarkOutOfDate,
     /// Records a cell that is missing from the directory, or that the directory has in an earlier state.
-    AdoptCell(AdoptedCell),
+    #[serde(rename = "AdoptCell")]
+    ImportCell(ImportedCell),
     /// Imports the accounts of a cell. For accounts that already exist, imports newer keys, limits and settings. Skips
     /// anything that belongs to another account or cell.
-    AdoptAccounts { cell: CellId, accounts: Vec<AdoptedAccount> },
+    #[serde(rename = "AdoptAccounts")]
+    ImportAccounts { cell: CellId, accounts: Vec<ImportedAccount> },
     /// Imports buckets. Skips names that belong to other accounts.
-    AdoptBuckets { buckets: Vec<AdoptedBucket> },
+    #[serde(rename = "AdoptBuckets")]
+    ImportBuckets { buckets: Vec<ImportedBucket> },
     /// Removes bucket names that the cells do not have. Only during a recovery.
     DropBuckets { buckets: Vec<(String, ClaimId)> },
     /// Removes access keys and accounts that the cells do not have. Only during a recovery.
-    DropAccounts { keys: Vec<AccessKeyId>, accounts: Vec<AccountId> },
+    #[serde(rename = "DropAccounts")]
+    DropKeysAndAccounts { keys: Vec<AccessKeyId>, accounts: Vec<AccountId> },
     /// Finishes a recovery, because the directory agrees with its cells. `last_claim` is the highest id of a bucket
     /// name reservation that any cell has seen. Ids up to it are never issued again.
-    Trust { last_claim: ClaimId },
-    /// Advances the routing table's version, because a router already has a later one.
-    SkipVersions { to: u64 },
+    #[serde(rename = "Trust")]
+    FinishRecovery { last_claim: ClaimId },
+    /// Advances the routing table's version, because a router already has a later version.
+    #[serde(rename = "SkipVersions")]
+    AdvanceRoutingVersion { to: u64 },
 }
 
 /// A record of a snapshot, in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedRow {
-    /// The index of its family in [`crate::directory::keys::FAMILIES`].
+    /// The index of its column family in [`crate::directory::keys::FAMILIES`].
     pub family: u8,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
 }
 
 impl ImportedRow {
-    pub(super) fn is_large(&self) -> bool {
+    pub(super) fn exceeds_v11_size_limit(&self) -> bool {
         self.value.len() > RECORD_BYTES_MAX_V11
     }
 }
 
 /// A cell as its own nodes describe it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdoptedCell {
+pub struct ImportedCell {
     pub cell: CellId,
     pub blueprint: String,
     pub blueprint_hash: String,
     pub region: String,
     pub capacity: ResourceAmounts,
     pub nodes: Vec<CellNode>,
-    /// Node ids up to this one may have been used.
+    /// The highest node id that may have been used.
     #[serde(rename = "last_node")]
     pub last_node_id: NodeId,
     pub created: Timestamp,
@@ -83,7 +93,7 @@ pub struct AdoptedCell {
 
 /// An account as its cell reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdoptedAccount {
+pub struct ImportedAccount {
     pub account: AccountId,
     pub display_name: String,
     pub email: String,
@@ -100,14 +110,14 @@ pub struct AdoptedAccount {
 
 /// A bucket as its cell reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdoptedBucket {
+pub struct ImportedBucket {
     pub bucket: String,
     pub account: AccountId,
     pub claim: ClaimId,
 }
 
-pub fn to_adopted_account(account: &StoredAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
-    AdoptedAccount {
+pub fn to_imported_account(account: &StoredAccount, keys: Vec<AccessKeyId>) -> ImportedAccount {
+    ImportedAccount {
         account: account.account_id,
         display_name: account.display_name.clone(),
         email: account.email.clone(),

@@ -9,18 +9,21 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerCommand {
-    /// Stores the record of a worker. A worker that is down and has been removed is not added again.
-    NoteWorker { name: String, record: WorkerRecord },
+    /// Stores the record of a worker. If the record says that the worker is down and the worker has already been
+    /// removed, it is not added again.
+    #[serde(rename = "NoteWorker")]
+    RecordWorker { name: String, record: WorkerRecord },
     /// Removes the record of a worker. Succeeds even if there is no such worker.
     RemoveWorker { name: String },
     /// Replaces the record of stalled replication jobs.
-    NoteStalledReplication(StalledReplication),
+    #[serde(rename = "NoteStalledReplication")]
+    RecordStalledReplication(StalledReplication),
 }
 
 impl DirectoryCommand for WorkerCommand {
     const TAG: Option<u32> = Some(66);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V12
     }
 }

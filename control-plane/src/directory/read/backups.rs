@@ -3,24 +3,24 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::backups::{BackupPlan, RestoreRecord, ScheduleChangedAt, TargetChangedAt},
+    record::backups::{BackupConfig, BackupTargetChangedAt, RestoreRecord, ScheduleChangedAt},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
 
-pub fn backup_plan(view: &dyn StateReader) -> Result<BackupPlan, StoreError> {
-    Ok(get(view, keys::META, keys::BACKUP_PLAN_KEY)?.unwrap_or_default())
+pub fn backup_config(view: &dyn StateReader) -> Result<BackupConfig, StoreError> {
+    Ok(get(view, keys::META, keys::BACKUP_CONFIG_KEY)?.unwrap_or_default())
 }
 
 /// When the backup target or one of its options was last set.
 pub fn target_changed_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
-    let TargetChangedAt(changed_at) = get(view, keys::META, keys::BACKUP_TARGET_CHANGED_KEY)?.unwrap_or_default();
-    Ok(changed_at.max(backup_plan(view)?.target_set_at))
+    let BackupTargetChangedAt(changed_at) = get(view, keys::META, keys::BACKUP_TARGET_CHANGED_KEY)?.unwrap_or_default();
+    Ok(changed_at.max(backup_config(view)?.target_set_at))
 }
 
 /// Returns the account's restore or restore drill that is in progress.
 pub fn running_restore(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    get(view, keys::META, &keys::account_record(keys::RUNNING_RESTORE_PREFIX, account))
+    get(view, keys::META, &keys::account_key_with_prefix(keys::RUNNING_RESTORE_PREFIX, account))
 }
 
 pub fn running_restores(view: &dyn StateReader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
@@ -35,7 +35,8 @@ pub fn is_restoring_into(view: &dyn StateReader, cell: &CellId) -> Result<bool, 
 
 /// Returns the account's running restore or drill, or else the last finished one.
 pub fn latest_restore(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    let last_finished = || get(view, keys::META, &keys::account_record(keys::FINISHED_RESTORE_PREFIX, account));
+    let last_finished =
+        || get(view, keys::META, &keys::account_key_with_prefix(keys::FINISHED_RESTORE_PREFIX, account));
     running_restore(view, account)?.map_or_else(last_finished, |record| Ok(Some(record)))
 }
 
@@ -46,14 +47,14 @@ pub fn has_restore_copy(view: &dyn StateReader, account: AccountId, cell: &CellI
         .is_some_and(|(copy_cell, _)| copy_cell == *cell))
 }
 
-/// When backups were last started, or zero if they never were.
-pub fn last_started_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+/// When scheduled backups were last enabled, or zero if they never were.
+pub fn backups_last_started_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
     let ScheduleChangedAt(started_at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
     Ok(started_at)
 }
 
-/// When backups were last stopped, or zero if they never were.
-pub fn last_stopped_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+/// When scheduled backups were last disabled, or zero if they never were.
+pub fn backups_last_stopped_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
     let ScheduleChangedAt(stopped_at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
     Ok(stopped_at)
 }

@@ -12,9 +12,9 @@ use super::{
     record::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, TokenRecord,
-        deleted_or_lost::{LastCheckpoint, StoredRestrictions, WrittenOffAccount, WrittenOffCell},
+        deleted_or_lost::{LastFreshnessMarker, StoredRestrictions, WrittenOffAccount, WrittenOffCell},
         expelled::{ExpelledNode, ExpelledWriteRecovery},
-        fleet::{FleetRecord, Recovery, RecoveryHold},
+        fleet::{FleetRecord, RecoveryHold, RecoveryState},
         lost_node::LostNode,
         rollout::{BuildProofs, BuildRollout},
         setting::SettingsVersion,
@@ -51,7 +51,7 @@ pub fn scan<T>(
     family: StateColumnFamily,
     from: &[u8],
     max: usize,
-    mut read: impl FnMut(&[u8], &[u8]) -> Result<T, StoreError>,
+    mut decode_entry: impl FnMut(&[u8], &[u8]) -> Result<T, StoreError>,
 ) -> Result<Vec<T>, StoreError> {
     let mut records = Vec::new();
     let mut cursor = view.cursor(family);
@@ -60,7 +60,7 @@ pub fn scan<T>(
         if records.len() == max {
             break;
         }
-        records.push(read(key, value)?);
+        records.push(decode_entry(key, value)?);
         cursor.advance()?;
     }
 
@@ -113,20 +113,21 @@ pub fn parse_big_endian(record_kind: &'static str, key: &[u8]) -> Result<u64, St
     Ok(u64::from_be_bytes(bytes))
 }
 
-pub fn parse_account_key(key: &[u8]) -> Result<AccountId, StoreError> {
+pub fn decode_account_id(key: &[u8]) -> Result<AccountId, StoreError> {
     let value = parse_big_endian("account key", key)?;
     AccountId::new(value).map_err(|error| StoreError::Corrupt { subject: "account key", reason: error.to_string() })
 }
 
-/// The directory's counters; all zero in an empty directory.
+/// Returns the routing version, the last claim id, and the numbers of accounts, buckets and cells. All are zero in an
+/// empty directory.
 pub fn meta(view: &dyn StateReader) -> Result<DirectoryMeta, StoreError> {
     Ok(get(view, keys::META, keys::META_KEY)?.unwrap_or_default())
 }
 
 /// Returns the fleet that the directory belongs to. Returns `None` for an empty directory, and for a directory of an
-/// earlier format that has no identity yet.
+/// earlier format that has no fleet id yet.
 pub fn fleet(view: &dyn StateReader) -> Result<Option<FleetRecord>, StoreError> {
-    get(view, keys::META, keys::FLEET_KEY)
+    get(view, keys::META, keys::FLEET_RECORD_KEY)
 }
 
 /// Returns the hold record, which lists the cells that a recovery is waiting for.
@@ -136,11 +137,11 @@ pub fn recovery_hold(view: &dyn StateReader) -> Result<Option<RecoveryHold>, Sto
 
 /// Returns whether the directory may be behind the cells, in which case nothing may be deleted, reassigned or resumed.
 pub fn is_on_hold(view: &dyn StateReader) -> Result<bool, StoreError> {
-    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || recovery_hold(view)?.is_some())
+    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != RecoveryState::Done) || recovery_hold(view)?.is_some())
 }
 
-/// Whether a token made changes after it was revoked, and no operator has reviewed them yet.
-pub fn is_review_pending(view: &dyn StateReader) -> Result<bool, StoreError> {
+/// Whether a token was used to make changes after it was revoked, and no operator has reviewed those changes yet.
+pub fn has_unreviewed_token_misuse(view: &dyn StateReader) -> Result<bool, StoreError> {
     Ok(restrictions(view, None)?.imposed().any(|restriction| matches!(restriction, Restriction::MisusedToken(_))))
 }
 
@@ -165,7 +166,7 @@ pub fn allowed_regions(
 /// Calls `visit` with every account. The accounts are not collected, because there may be a million.
 pub fn for_each_account(view: &dyn StateReader, mut visit: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
     let result = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
-        visit(parse_account_key(key)?, format::decode(value)?);
+        visit(decode_account_id(key)?, format::decode(value)?);
         Ok(())
     });
     result.map(drop)
@@ -187,7 +188,7 @@ pub fn accounts_after(
     max: usize,
 ) -> Result<Vec<(AccountId, Account)>, StoreError> {
     scan(view, keys::ACCOUNTS, &account_key_after(after), max, |key, value| {
-        Ok((parse_account_key(key)?, format::decode(value)?))
+        Ok((decode_account_id(key)?, format::decode(value)?))
     })
 }
 
@@ -205,7 +206,7 @@ pub fn access_key(view: &dyn StateReader, id: &AccessKeyId) -> Result<Option<Acc
     get(view, keys::ACCESS_KEYS, &keys::access_key(id))
 }
 
-/// A bucket name.
+/// Returns the record of a claimed bucket name.
 pub fn bucket(view: &dyn StateReader, name: &str) -> Result<Option<BucketRecord>, StoreError> {
     get(view, keys::BUCKETS, name.as_bytes())
 }
@@ -236,7 +237,8 @@ pub fn parse_pending_key(key: &[u8]) -> Result<keys::PendingItem, StoreError> {
     keys::PendingItem::decode(key).ok_or_else(|| StoreError::Corrupt { subject: "unsettled key", reason: reason() })
 }
 
-/// Returns the counters that version 2 added. They are all zero until one is first incremented.
+/// Returns the counters of operations, audit entries and idempotent requests. They are all zero until one is first
+/// incremented.
 pub fn counters(view: &dyn StateReader) -> Result<Counters, StoreError> {
     Ok(get(view, keys::META, keys::COUNTERS_KEY)?.unwrap_or_default())
 }
@@ -263,7 +265,7 @@ pub fn operation(view: &dyn StateReader, number: u64) -> Result<Option<Operation
 
 /// The last `max` operations, oldest first.
 pub fn recent_operations(view: &dyn StateReader, max: usize) -> Result<Vec<(u64, OperationRecord)>, StoreError> {
-    let from = counters(view)?.last_operation.saturating_sub(max as u64) + 1;
+    let from = counters(view)?.last_operation_id.saturating_sub(max as u64) + 1;
     scan(view, keys::OPERATIONS, &keys::numbered_record(from), max, |key, value| {
         Ok((parse_big_endian("operation key", key)?, format::decode(value)?))
     })
@@ -286,12 +288,12 @@ pub fn idempotent_request(view: &dyn StateReader, key: &str) -> Result<Option<Id
 
 /// Returns the idempotency key with this sequence number, if it is still retained.
 pub fn idempotency_key_by_number(view: &dyn StateReader, number: u64) -> Result<Option<String>, StoreError> {
-    Ok(get(view, keys::IDEMPOTENT_REQUESTS, &keys::idempotent_number(number))?.map(|IdempotencyKey(key)| key))
+    Ok(get(view, keys::IDEMPOTENT_REQUESTS, &keys::idempotency_sequence_number(number))?.map(|IdempotencyKey(key)| key))
 }
 
 /// The version counter of all settings; 0 before the first change.
 pub fn settings_version(view: &dyn StateReader) -> Result<SettingsVersion, StoreError> {
-    Ok(get(view, keys::META, keys::SETTINGS_KEY)?.unwrap_or_default())
+    Ok(get(view, keys::META, keys::SETTINGS_VERSION_KEY)?.unwrap_or_default())
 }
 
 /// The current generation of version numbers.
@@ -304,8 +306,9 @@ pub fn is_pending(view: &dyn StateReader, item: &keys::PendingItem) -> Result<bo
     Ok(view.get(keys::PENDING, &item.encode())?.is_some())
 }
 
-/// Whether the configuration's admin token with this digest is revoked.
-pub fn is_admin_token_revoked(view: &dyn StateReader, digest: &str) -> Result<bool, StoreError> {
+/// Whether the token with this digest is revoked. This covers the configuration's admin token and the tokens of removed
+/// hosts.
+pub fn is_token_revoked(view: &dyn StateReader, digest: &str) -> Result<bool, StoreError> {
     Ok(view.get(keys::META, &keys::revoked_token(digest))?.is_some())
 }
 
@@ -315,10 +318,10 @@ pub fn restrictions(view: &dyn StateReader, account: Option<AccountId>) -> Resul
     Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
 }
 
-/// Returns the time of a cell's last checkpoint, or zero if it has none yet.
-pub fn last_checkpoint_at(view: &dyn StateReader, id: &CellId) -> Result<Timestamp, StoreError> {
+/// Returns the time of a cell's last freshness marker, or zero if it has none yet.
+pub fn last_freshness_marker_at(view: &dyn StateReader, id: &CellId) -> Result<Timestamp, StoreError> {
     let created_at = cell(view, id)?.map(|record| record.created);
-    let stored: Option<LastCheckpoint> = get(view, keys::META, &keys::checkpoint(id))?;
+    let stored: Option<LastFreshnessMarker> = get(view, keys::META, &keys::freshness_marker(id))?;
     Ok(stored.filter(|last| Some(last.cell_created) == created_at).map(|last| last.committed_at).unwrap_or_default())
 }
 
@@ -329,7 +332,7 @@ pub fn expelled_write_recovery(
     id: &CellId,
     node: NodeId,
 ) -> Result<Option<ExpelledWriteRecovery>, StoreError> {
-    Ok(expelled_node(view, id, node)?.map(|record| record.write_recovery))
+    Ok(expelled_node(view, id, node)?.map(|record| record.write_recovery_state))
 }
 
 /// Like [`expelled_write_recovery`], but returns the whole record.
@@ -345,14 +348,14 @@ pub fn expelled_node(view: &dyn StateReader, id: &CellId, node: NodeId) -> Resul
     let stored = stored.filter(|stored| stored.cell_created == cell.created);
     Ok(Some(stored.unwrap_or(ExpelledNode {
         cell_created: cell.created,
-        write_recovery: ExpelledWriteRecovery::Pending,
+        write_recovery_state: ExpelledWriteRecovery::Pending,
         loss_count: 0,
     })))
 }
 
 /// Whether the node is expelled, and may have writes that no other node has.
 pub fn has_unsaved_writes(view: &dyn StateReader, id: &CellId, node: NodeId) -> Result<bool, StoreError> {
-    Ok(expelled_write_recovery(view, id, node)?.is_some_and(|writes| writes != ExpelledWriteRecovery::Saved))
+    Ok(expelled_write_recovery(view, id, node)?.is_some_and(|state| state != ExpelledWriteRecovery::Saved))
 }
 
 pub fn written_off_cell(view: &dyn StateReader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {
@@ -360,7 +363,7 @@ pub fn written_off_cell(view: &dyn StateReader, cell: &CellId) -> Result<Option<
 }
 
 pub fn written_off_cells(view: &dyn StateReader) -> Result<Vec<(CellId, WrittenOffCell)>, StoreError> {
-    scan_prefix(view, keys::WRITTEN_OFF_CELLS, |key_suffix| parse_text_id("a written-off cell", key_suffix))
+    scan_prefix(view, keys::WRITTEN_OFF_CELL_PREFIX, |key_suffix| parse_text_id("a written-off cell", key_suffix))
 }
 
 /// Up to `max` entries of the audit log after `after`, oldest first.

@@ -57,12 +57,12 @@ pub fn drains(view: &dyn StateReader) -> Result<Vec<(CellId, Drain)>, StoreError
 }
 
 /// Returns the highest epoch at which any copy of the account was created. For how epochs reveal that an account was
-/// lost and restored, see [`CopyRecord::predates_loss`].
+/// lost and restored, see [`CopyRecord::predates_account_loss`].
 pub fn newest_copy_epoch(view: &dyn StateReader, account: AccountId) -> Result<Epoch, StoreError> {
-    Ok(account_copies(view, account)?.iter().fold(Epoch(0), |newest, (_, copy)| newest.max(copy.first_epoch)))
+    Ok(account_copies(view, account)?.iter().fold(Epoch(0), |newest, (_, copy)| newest.max(copy.start_epoch)))
 }
 
 /// The standbys that were written off with their cells, and that no operator has replaced or removed.
 pub fn lost_standbys(view: &dyn StateReader) -> Result<Vec<CopyId>, StoreError> {
-    Ok(scan_prefix(view, keys::LOST_STANDBYS, parse_copy_id)?.into_iter().map(|(id, ())| id).collect())
+    Ok(scan_prefix(view, keys::LOST_STANDBY_PREFIX, parse_copy_id)?.into_iter().map(|(id, ())| id).collect())
 }

@@ -1,5 +1,5 @@
 //! Typed reads of tombstones, which record that an account, a root access key or a bucket was deleted. Deletions from
-//! before format 12 have no tombstone.
+//! before directory format 12 have no tombstone.
 
 use super::get;
 use crate::directory::{
@@ -27,7 +27,7 @@ fn stored_tombstone(
     account: AccountId,
     resource: &DeletedResource,
 ) -> Result<Option<StoredTombstone>, StoreError> {
-    get(view, keys::META, &keys::tombstone(&resource.path(account)))
+    get(view, keys::META, &keys::tombstone(&resource.storage_key(account)))
 }
 
 /// The tombstone of an account, even if the account has been restored from a backup since.
@@ -42,9 +42,9 @@ pub fn purged_account(view: &dyn StateReader, id: AccountId) -> Result<Option<To
     else {
         return Ok(None);
     };
-    let is_written_off_since =
+    let was_written_off_later =
         read::written_off_account(view, id)?.is_some_and(|written_off| written_off.written_off_at >= recorded_at);
-    Ok((read::account(view, id)?.is_none() && !is_written_off_since).then_some(tombstone))
+    Ok((read::account(view, id)?.is_none() && !was_written_off_later).then_some(tombstone))
 }
 
 /// Returns when an account was purged, unless it has been restored. Unlike [`purged_account`], this also returns a
@@ -54,13 +54,13 @@ pub fn purged_at(view: &dyn StateReader, id: AccountId) -> Result<Option<Timesta
     else {
         return Ok(None);
     };
-    let is_covered = read::account(view, id)?.is_some_and(|record| record.epoch <= tombstone.epoch);
-    Ok((is_covered || purged_account(view, id)?.is_some()).then_some(recorded_at))
+    let tombstone_applies = read::account(view, id)?.is_some_and(|record| record.epoch <= tombstone.epoch);
+    Ok((tombstone_applies || purged_account(view, id)?.is_some()).then_some(recorded_at))
 }
 
 /// Whether an account had been deleted, but not yet purged, when its cell was written off, and has not been restored.
-pub fn was_deleted_when_lost(view: &dyn StateReader, id: AccountId) -> Result<bool, StoreError> {
-    Ok(view.get(keys::META, &keys::deleted_when_lost(id))?.is_some() && read::account(view, id)?.is_none())
+pub fn was_deleted_before_write_off(view: &dyn StateReader, id: AccountId) -> Result<bool, StoreError> {
+    Ok(view.get(keys::META, &keys::deleted_before_write_off(id))?.is_some() && read::account(view, id)?.is_none())
 }
 
 /// All accounts that have a tombstone.
@@ -75,11 +75,12 @@ pub fn accounts(view: &dyn StateReader) -> Result<BTreeSet<AccountId>, StoreErro
 
 /// Whether a root access key was deleted, and has not been restored.
 pub fn is_key_deleted(view: &dyn StateReader, account: AccountId, key: &AccessKeyId) -> Result<bool, StoreError> {
-    Ok(latest(view, account, &DeletedResource::Key(key.clone()))?.is_some() && read::access_key(view, key)?.is_none())
+    Ok(latest(view, account, &DeletedResource::AccessKey(key.clone()))?.is_some()
+        && read::access_key(view, key)?.is_none())
 }
 
-/// Returns whether a bucket was deleted and has not been restored. The bucket was found in a copy of the account that
-/// was created at `copy_epoch`.
+/// Returns whether a bucket was deleted and has not been restored. `copy_epoch` is the epoch at which the account copy
+/// that contains the bucket was created.
 pub fn is_bucket_deleted(
     view: &dyn StateReader,
     account: AccountId,
@@ -87,13 +88,14 @@ pub fn is_bucket_deleted(
     copy_epoch: Epoch,
 ) -> Result<bool, StoreError> {
     let tombstone = latest(view, account, &DeletedResource::Bucket { name: name.into(), claim })?;
-    let is_covered =
+    let tombstone_applies =
         tombstone.is_some_and(|tombstone| tombstone.epoch >= copy_epoch && tombstone.resource.claim() >= Some(claim));
-    Ok(is_covered && read::bucket(view, name)?.is_none_or(|record| (record.account, record.claim) != (account, claim)))
+    Ok(tombstone_applies
+        && read::bucket(view, name)?.is_none_or(|record| (record.account, record.claim) != (account, claim)))
 }
 
 /// Returns the account that owned a bucket of this name until the bucket was lost in a write-off, a failover or a cell
 /// recovery. The name stays reserved for that account.
-pub fn lost_bucket_owner(view: &dyn StateReader, name: &str) -> Result<Option<AccountId>, StoreError> {
+pub fn reserved_bucket_name_owner(view: &dyn StateReader, name: &str) -> Result<Option<AccountId>, StoreError> {
     Ok(get(view, keys::META, &keys::reserved_bucket_name(name))?.map(|ReservedBucketName(account)| account))
 }

@@ -6,17 +6,18 @@ use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize};
 
-/// When the backup target or one of its options was last set. Since version 13.
+/// When the backup target or one of its options was last set. Since directory format 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetChangedAt(pub Timestamp);
+pub struct BackupTargetChangedAt(pub Timestamp);
 
-/// When the backups of an account, a cell or the whole fleet were last started or stopped. Since version 13.
+/// When scheduled backups of an account, a cell or the whole fleet were last enabled or disabled. Since directory
+/// format 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleChangedAt(pub Timestamp);
 
 /// Where backups are stored (the target), and which cells are backed up there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupPlan {
+pub struct BackupConfig {
     pub target: Option<BackupTarget>,
     /// The time since which backups have gone to this target.
     #[serde(rename = "since")]
@@ -27,7 +28,8 @@ pub struct BackupPlan {
     pub revision: u64,
     /// The time at which the last restore drill finished or failed to start, and the error if it failed.
     pub last_drill: Option<(Timestamp, Option<String>)>,
-    pub last_good_drill: Option<BackupRestore>,
+    #[serde(rename = "last_good_drill")]
+    pub last_successful_drill: Option<BackupRestore>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +40,13 @@ pub struct RestoreRecord {
     #[serde(rename = "copy")]
     pub destination: Option<(CellId, Epoch)>,
     /// Whether objects are restored with their retention and legal holds.
-    pub keeps_locks: bool,
+    #[serde(rename = "keeps_locks")]
+    pub preserves_object_locks: bool,
 }
 
 impl Record for RestoreRecord {
     const TYPE_NAME: &'static str = "restore";
     const NEWEST_FORMAT: u8 = V13;
 
-    fields_added_later! { |_| V11; keeps_locks: V13 }
+    fields_added_later! { |_| V11; preserves_object_locks: V13 }
 }

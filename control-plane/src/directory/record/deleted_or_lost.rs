@@ -1,5 +1,5 @@
-//! Records of deleted and lost data: tombstones, and accounts that were written off with their cell. The first of these
-//! were added in version 7.
+//! Records of deleted and lost data: tombstones, and accounts that were written off with their cell. The earliest of
+//! these records were added in directory format 7.
 
 use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, Timestamp, restrictions::Restrictions, tombstone::Tombstone};
@@ -15,8 +15,8 @@ pub struct WrittenOffAccount {
     pub written_off_at: Timestamp,
 }
 
-/// A stored tombstone, since version 12. It is kept permanently, because a cell that still has the deleted data may
-/// return at any time.
+/// A stored tombstone, since directory format 12. It is kept permanently, because a cell that still has the deleted
+/// data may return at any time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredTombstone {
     pub tombstone: Tombstone,
@@ -40,26 +40,27 @@ pub struct ReservedBucketName(pub AccountId);
 pub struct WrittenOffCell {
     pub nodes: Vec<CellNode>,
     #[serde(rename = "rescue")]
-    pub write_recovery: WriteRecoveryState,
+    pub write_recovery_state: WriteRecoveryState,
 }
 
 /// The progress of saving the writes of a written-off cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteRecoveryState {
-    /// No node with data responds.
+    /// None of the cell's nodes that still have data responds.
     Waiting,
     /// The writes are being saved. Holds the current step, or the reason why it is blocked.
     Running(String),
     /// The writes were discarded.
     #[serde(rename = "Ended")]
     Discarded,
-    /// All writes have been copied to the cells that now serve the accounts. They could still be lost again from there.
+    /// All writes have been copied to the cells that now serve the accounts. Those cells could still lose them later.
     Saved,
 }
 
-/// The last checkpoint that a cell is known to have committed.
+/// The last freshness marker that a cell is known to have committed. A freshness marker is a timestamp in the cell's
+/// index, which reveals whether the index has been rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastCheckpoint {
+pub struct LastFreshnessMarker {
     /// Distinguishes the cell from a later one of the same name.
     #[serde(rename = "created")]
     pub cell_created: Timestamp,

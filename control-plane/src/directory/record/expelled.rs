@@ -11,9 +11,9 @@ pub struct ExpelledNode {
     /// Distinguishes the cell from a later one of the same name.
     pub cell_created: Timestamp,
     #[serde(rename = "writes")]
-    pub write_recovery: ExpelledWriteRecovery,
-    /// The number of times that accounts have lost changes since the node was expelled. The result of a search is
-    /// ignored if this has changed since the search started.
+    pub write_recovery_state: ExpelledWriteRecovery,
+    /// The number of times that accounts have lost changes since the node was expelled. The result of a scan for the
+    /// node's unsaved writes is ignored if this number changed during the scan.
     pub loss_count: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Records of the fleet's identity and of the directory's recovery. Added in format 7.
+//! Records of the fleet's identity and of the directory's recovery. Added in directory format 7.
 
 use bulkhead_model::{CellId, FleetId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ pub struct FleetRecord {
     pub id: FleetId,
     /// When the directory was assigned this identity.
     pub since: Timestamp,
-    pub recovery: Recovery,
+    pub recovery: RecoveryState,
 }
 
 /// The progress of a recovery of the directory.
@@ -19,7 +19,7 @@ pub struct FleetRecord {
 ///  Importing ─► Comparing ─► Done
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Recovery {
+pub enum RecoveryState {
     /// No recovery is in progress.
     Done,
     /// The rows of a snapshot are being imported.
@@ -34,7 +34,7 @@ pub enum Recovery {
 }
 
 /// A hold, during which nothing is deleted. The record exists while a recovery waits for cells, even after
-/// `control-plane recovery --finish`. Since version 12.
+/// `control-plane recovery --finish`. Since directory format 12.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryHold {
     /// The cells that have neither responded nor been written off.

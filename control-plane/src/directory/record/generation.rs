@@ -1,4 +1,4 @@
-//! Generations of the version numbers that routers and cells see, since format 12.
+//! Generations of the version numbers that routers and cells see, since directory format 12.
 //!
 //! A directory restored to an earlier state would reuse version numbers. Each generation therefore starts at a number
 //! derived from the clock, which is higher than any version in the lost history.
@@ -13,9 +13,11 @@ pub struct VersionGeneration {
     #[serde(rename = "first")]
     pub first_routing_version: u64,
     /// The change counter of the settings when the generation started.
-    pub settings_counter: u64,
-    /// The version under which those settings are published.
-    pub settings_version: u64,
+    #[serde(rename = "settings_counter")]
+    pub initial_settings_counter: u64,
+    /// The version under which the settings are published until they first change in this generation.
+    #[serde(rename = "settings_version")]
+    pub initial_settings_version: u64,
 }
 
 impl VersionGeneration {
@@ -25,6 +27,10 @@ impl VersionGeneration {
     /// has newer settings than a recovered directory keeps them. This prevents a restore of the directory from
     /// shortening a retention period by itself.
     pub fn published_version(&self, SettingsVersion(counter): SettingsVersion) -> u64 {
-        if counter == self.settings_counter { self.settings_version } else { self.first_routing_version + counter }
+        if counter == self.initial_settings_counter {
+            self.initial_settings_version
+        } else {
+            self.first_routing_version + counter
+        }
     }
 }

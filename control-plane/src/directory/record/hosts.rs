@@ -37,35 +37,38 @@ impl HostRecord {
     }
 
     pub fn placed_node(&self, cell: &CellId, node: NodeId) -> Option<&PlacedNode> {
-        self.nodes.iter().find(|placed_node| placed_node.node.cell == *cell && placed_node.node.node.node == node)
+        self.nodes
+            .iter()
+            .find(|placed_node| placed_node.node_ref.cell == *cell && placed_node.node_ref.node.node == node)
     }
 
     /// Returns the nodes whose desired state is to run.
-    pub fn running_nodes(&self) -> impl Iterator<Item = &NodeRef> {
+    pub fn nodes_desired_to_run(&self) -> impl Iterator<Item = &NodeRef> {
         self.nodes
             .iter()
             .filter(|placed_node| placed_node.desired == DesiredState::Run)
-            .map(|placed_node| &placed_node.node)
+            .map(|placed_node| &placed_node.node_ref)
     }
 }
 
 /// Whether a host's processes may be stopped or restarted. Permits are granted in one AZ at a time.
 ///
 /// ```text
-///  None ─► AwaitsDrain ─► Drained ─► Restarting ─► None
-///    │          └─► None                 ▲
-///    └───────────────────────────────────┘
+///  None ─► DrainRequested ─► Drained ─► Restarting ─► None
+///    │          └─► None                    ▲
+///    └──────────────────────────────────────┘
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestartPermit {
     None,
-    AwaitsDrain,
+    #[serde(rename = "AwaitsDrain")]
+    DrainRequested,
     /// The host stays drained until its boot id differs from `boot_id`, or an operator ends the drain.
     Drained {
         #[serde(rename = "boot")]
         boot_id: String,
     },
-    /// The host is restarting until all its processes are up to date and ready.
+    /// The host stays in this state until all its processes are up to date and ready.
     Restarting,
 }
 
@@ -77,8 +80,8 @@ impl RestartPermit {
 
     pub fn can_transition_to(&self, to: &Self) -> bool {
         match self {
-            Self::None => matches!(to, Self::AwaitsDrain | Self::Restarting),
-            Self::AwaitsDrain => matches!(to, Self::None | Self::Drained { .. }),
+            Self::None => matches!(to, Self::DrainRequested | Self::Restarting),
+            Self::DrainRequested => matches!(to, Self::None | Self::Drained { .. }),
             Self::Drained { .. } => *to == Self::Restarting,
             // A host that does not become ready after a restart can be drained for maintenance.
             Self::Restarting => matches!(to, Self::None | Self::Drained { .. }),
@@ -88,7 +91,8 @@ impl RestartPermit {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacedNode {
-    pub node: NodeRef,
+    #[serde(rename = "node")]
+    pub node_ref: NodeRef,
     #[serde(rename = "wish")]
     pub desired: DesiredState,
 }
@@ -107,8 +111,8 @@ pub struct RemovedHost {
     pub address: IpAddr,
 }
 
-/// The role of running a transfer worker. Stored separately, because [`HostRoles`] and [`HostRecord`] are part of
-/// released commands.
+/// A host's role as a transfer worker. It is stored separately, because [`HostRoles`] and [`HostRecord`] are part of
+/// commands whose encodings must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerRole {

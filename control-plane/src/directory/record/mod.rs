@@ -35,7 +35,8 @@ pub struct Account {
     pub cell: CellId,
     pub epoch: Epoch,
     pub state: AccountState,
-    pub created: Timestamp,
+    #[serde(rename = "created")]
+    pub created_at: Timestamp,
     /// When `state` was entered.
     #[serde(rename = "since")]
     pub state_entered_at: Timestamp,
@@ -50,10 +51,11 @@ pub struct Account {
     #[serde(rename = "limits_in_cell")]
     pub confirmed_limits_version: u64,
     pub quota: Quota,
-    /// Capacity reserved for the account in its cell. Its `account_count` field is 0, because [`Cell::accounts`] counts
+    /// Capacity reserved for the account in its cell. Its `accounts` field is 0, because [`Cell::account_count`] counts
     /// the account.
     pub reserved: ResourceAmounts,
-    /// Regions that the account may be placed in; empty for any.
+    /// The regions in which the account may be placed. Empty if none are recorded; see
+    /// [`super::read::allowed_regions`].
     #[serde(rename = "regions")]
     pub allowed_regions: Vec<String>,
     /// Anti-affinity group: accounts of one group never share a cell.
@@ -80,7 +82,7 @@ impl Account {
             cell,
             epoch: Epoch(1),
             state: AccountState::Creating,
-            created,
+            created_at: created,
             state_entered_at: created,
             bucket_count: 0,
             keys: Vec::new(),
@@ -98,10 +100,10 @@ impl Account {
         }
     }
 
-    /// Returns the account's reservation after a change to `limits` and `quota`, under the rules before format 7, in
-    /// which limits and quotas implied a reservation. An unchanged quota value keeps its current reservation, because a
-    /// value that came from the defaults must not start to reserve capacity.
-    pub fn legacy_reservation_with(&self, limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
+    /// Returns the account's reservation after a change to `limits` and `quota`, under the rules before directory
+    /// format 7, in which limits and quotas implied a reservation. An unchanged quota value keeps its current
+    /// reservation, because a value that came from the defaults must not start to reserve capacity.
+    pub fn legacy_reservation_after_change(&self, limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
         let requested = legacy_reservation(limits, quota);
         let old_quota = &self.quota;
         let old_reservation = &self.reserved;
@@ -111,8 +113,8 @@ impl Account {
     }
 }
 
-/// Returns the capacity that these limits and this quota reserve under the rules before format 7. The `account_count`
-/// field is 0.
+/// Returns the capacity that these limits and this quota reserve under the rules before directory format 7. The
+/// `accounts` field is 0.
 pub fn legacy_reservation(limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
     let rates = [limits.read_requests, limits.write_requests, limits.list_requests, limits.delete_requests];
     let requests = rates.into_iter().flatten().fold(0_u64, u64::saturating_add);
@@ -124,7 +126,8 @@ pub fn legacy_reservation(limits: &AccountLimits, quota: &Quota) -> ResourceAmou
 pub struct AccessKeyRecord {
     pub account: AccountId,
     pub state: KeyState,
-    pub created: Timestamp,
+    #[serde(rename = "created")]
+    pub created_at: Timestamp,
     /// Whether requests signed with the key are rejected.
     pub disabled: bool,
 }
@@ -167,7 +170,7 @@ pub struct Cell {
     #[serde(rename = "accounts")]
     pub account_count: u64,
     pub state: CellState,
-    /// Empty until the addresses are planned.
+    /// Empty until the nodes have been assigned addresses.
     pub nodes: Vec<CellNode>,
     /// The highest node id ever used in the cell. Node ids are never reused.
     #[serde(rename = "last_node")]
@@ -180,8 +183,8 @@ pub struct Cell {
     #[serde(rename = "since")]
     pub state_entered_at: Timestamp,
     pub region: String,
-    /// The capacity that the blueprint declares in dimensions other than accounts. Not recorded for a cell from
-    /// version 1.
+    /// The capacity that the blueprint declares in dimensions other than accounts. Not recorded for a cell that was
+    /// created in directory format 1.
     #[serde(rename = "declared")]
     pub declared_capacity: ResourceAmounts,
     /// Capacity reserved by the accounts. The number of accounts is in [`Cell::account_count`].
@@ -212,17 +215,25 @@ pub struct CertificateSummary {
     pub build: String,
     /// Hex SHA-256 of the document.
     pub digest: String,
-    pub issued: Timestamp,
-    pub expires: Timestamp,
+    #[serde(rename = "issued")]
+    pub issued_at: Timestamp,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
 }
 
 impl Cell {
-    /// Creates a cell without nodes or accounts. Only its number of accounts is limited.
-    pub fn new(blueprint: String, blueprint_hash: String, state: CellState, capacity: u64, created: Timestamp) -> Self {
+    /// Creates a cell without nodes or accounts. It declares no capacity other than `accounts_max`.
+    pub fn new(
+        blueprint: String,
+        blueprint_hash: String,
+        state: CellState,
+        accounts_max: u64,
+        created: Timestamp,
+    ) -> Self {
         Self {
             blueprint,
             blueprint_hash,
-            accounts_max: capacity,
+            accounts_max,
             account_count: 0,
             state,
             nodes: Vec::new(),
@@ -244,22 +255,24 @@ impl Cell {
         self.blueprint_hash.is_empty() && super::rules::cell::is_routed(&self.state)
     }
 
-    /// Returns the cell's region. A cell from version 1 has none on record, and is in `default_region`.
+    /// Returns the cell's region. A cell that was created in directory format 1 has none recorded, and is in
+    /// `default_region`.
     pub fn region_or<'a>(&'a self, default_region: &'a str) -> &'a str {
         if self.region.is_empty() { default_region } else { &self.region }
     }
 
-    /// Returns the number of accounts and the account capacity, which were the only inputs to placement in version 1.
-    pub fn v1_load(&self) -> load::AccountLoad {
+    /// Returns the number of accounts and the account capacity, which were the only inputs to placement in directory
+    /// format 1.
+    pub fn account_load_in_format_1(&self) -> load::AccountLoad {
         load::AccountLoad { account_count: self.account_count, capacity: self.accounts_max }
     }
 
-    /// Whether the cell accepts another account under the rules of version 1.
-    pub fn is_eligible_v1(&self) -> bool {
-        self.state == CellState::Active && self.v1_load().has_capacity()
+    /// Whether the cell accepts another account under the rules of directory format 1.
+    pub fn accepts_account_in_format_1(&self) -> bool {
+        self.state == CellState::Active && self.account_load_in_format_1().has_capacity()
     }
 
-    /// Capacity that the blueprint declares, as far as it is recorded.
+    /// Returns the capacity that the blueprint declares. Dimensions that are not recorded are 0.
     pub fn capacity(&self) -> ResourceAmounts {
         ResourceAmounts { accounts: self.accounts_max, ..self.declared_capacity }
     }
@@ -271,7 +284,7 @@ impl Cell {
     }
 
     /// Used and declared capacity, for placement.
-    pub fn load(&self, measured: ResourceAmounts) -> CapacityUsage {
+    pub fn capacity_usage(&self, measured: ResourceAmounts) -> CapacityUsage {
         CapacityUsage { used: self.used(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
     }
 
@@ -297,8 +310,9 @@ impl Cell {
     /// Returns the record that proves, based on the cell's certificate, that its build works with its blueprint.
     /// Returns `None` if the cell has no certificate.
     pub fn build_proof(&self, id: &bulkhead_model::CellId) -> Option<rollout::BuildProof> {
-        let CertificateStatus::Certified(CertificateSummary { blueprint_hash, build, digest, issued, .. }) =
-            self.certificate.clone()
+        let CertificateStatus::Certified(CertificateSummary {
+            blueprint_hash, build, digest, issued_at: issued, ..
+        }) = self.certificate.clone()
         else {
             return None;
         };
@@ -307,7 +321,7 @@ impl Cell {
             blueprint_hash,
             cell: id.clone(),
             proven_at: issued,
-            certificate: Some(digest),
+            certificate_digest: Some(digest),
         })
     }
 
@@ -323,10 +337,12 @@ impl Cell {
                 let cell_hash = &self.blueprint_hash;
                 Some(format!("its certificate is for blueprint {certified_hash}, but the cell uses {cell_hash}"))
             }
-            CertificateStatus::Certified(certificate_summary) if certificate_summary.expires <= now => Some(format!(
-                "its certificate expired at {}",
-                super::rules::cell::format_time(certificate_summary.expires)
-            )),
+            CertificateStatus::Certified(certificate_summary) if certificate_summary.expires_at <= now => {
+                Some(format!(
+                    "its certificate expired at {}",
+                    super::rules::cell::format_time(certificate_summary.expires_at)
+                ))
+            }
             CertificateStatus::Certified(_) => None,
         }
     }
@@ -378,7 +394,8 @@ pub struct TokenRecord {
     pub role: Role,
     /// Hex SHA-256 of the token, which has 256 random bits.
     pub digest: String,
-    pub created: Timestamp,
+    #[serde(rename = "created")]
+    pub created_at: Timestamp,
 }
 
 /// The account that holds an email address.
@@ -405,14 +422,14 @@ pub struct IdempotentRequest {
     pub response: Option<StoredResponse>,
 }
 
-/// The response to the request, without secrets.
+/// The stored response to an idempotent request, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredResponse {
     pub status: u16,
     pub body: String,
 }
 
-/// Counters of the whole directory.
+/// Directory-wide state: the routing version, the last claim id, the current time, and record counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryMeta {
     /// Version of the routing table; counts its changes.
@@ -430,11 +447,13 @@ pub struct DirectoryMeta {
     pub cell_count: u64,
 }
 
-/// The counters that version 2 added.
+/// The sequence numbers of operations, audit entries and idempotent requests. Since directory format 2.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
-    pub last_operation: u64,
-    pub last_audit: u64,
+    #[serde(rename = "last_operation")]
+    pub last_operation_id: u64,
+    #[serde(rename = "last_audit")]
+    pub last_audit_entry_id: u64,
     /// The number of requests ever stored by idempotency key, including those that have since been deleted.
     #[serde(rename = "last_idempotent")]
     pub idempotent_request_count: u64,

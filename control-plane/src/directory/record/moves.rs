@@ -31,9 +31,9 @@ pub struct MoveRecord {
 pub enum MovePurpose {
     #[default]
     Move,
-    /// The target is a standby, and the source becomes one.
+    /// A planned switch to a standby. The source then becomes a standby.
     Switchover,
-    /// Like a switchover, but without the source, which is fenced when it responds again.
+    /// Like a switchover, but the source is unreachable and does not take part. It is fenced when it responds again.
     Failover,
 }
 
@@ -41,9 +41,9 @@ pub enum MovePurpose {
 /// accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRecord {
-    /// The account's epoch when the copy was created. See [`bulkhead_transfer::Presence::Copy`].
+    /// The account's epoch when the copy was created. See [`bulkhead_transfer::AccountPresence::Copy`].
     #[serde(rename = "began")]
-    pub first_epoch: Epoch,
+    pub start_epoch: Epoch,
     /// The time at which the copy is deleted, provided that the cell that serves the account then has all of its data.
     #[serde(rename = "until")]
     pub expires_at: Timestamp,
@@ -62,6 +62,8 @@ pub struct Standby {
     pub sync_point: Option<SyncPoint>,
 }
 
+/// The phases of a standby.
+///
 /// ```text
 ///  Deposed ─► Clearing ─► Copying ─► Following
 ///     │          ▲           ▲           │       digests differ, the feed is lost, or the account has moved
@@ -75,16 +77,16 @@ pub enum StandbyPhase {
     /// The cell is deleting its earlier copy of the account.
     Clearing,
     Copying,
-    /// The copy is being kept up to date. Its digest has matched the account's at least once, so the account can fail
-    /// over to it.
+    /// The copy is being kept up to date. The digest of its contents has matched the account's at least once, so the
+    /// account can fail over to it.
     Following,
 }
 
 impl CopyRecord {
-    pub fn for_standby(first_epoch: Epoch, phase: StandbyPhase, sync_point: Option<SyncPoint>) -> Self {
+    pub fn for_standby(start_epoch: Epoch, phase: StandbyPhase, sync_point: Option<SyncPoint>) -> Self {
         let state = if phase == StandbyPhase::Following { CopyState::Following } else { CopyState::Stale };
         Self {
-            first_epoch,
+            start_epoch,
             expires_at: Timestamp::default(),
             state,
             last_error: None,
@@ -99,8 +101,8 @@ impl CopyRecord {
     /// difference between the epochs. This works even if the directory was lost too, because the cells store the
     /// epochs. A failover during a recovery advances the epoch by the much larger `EPOCHS_SKIPPED_ON_HOLD`, which the
     /// modulo cancels out.
-    pub fn predates_loss(&self, epoch: Epoch) -> bool {
-        (epoch.0.saturating_sub(self.first_epoch.0) + EPOCHS_SKIPPED_ON_RESTORE / 2) % EPOCHS_SKIPPED_ON_HOLD
+    pub fn predates_account_loss(&self, epoch: Epoch) -> bool {
+        (epoch.0.saturating_sub(self.start_epoch.0) + EPOCHS_SKIPPED_ON_RESTORE / 2) % EPOCHS_SKIPPED_ON_HOLD
             > EPOCHS_SKIPPED_ON_RESTORE
     }
 
@@ -108,7 +110,7 @@ impl CopyRecord {
         self.last_error.as_deref().is_some_and(error_text::needs_decision)
     }
 
-    /// Returns the phase if the copy is a standby and is not marked as unwanted.
+    /// Returns the phase if the copy is a standby and is not in state [`CopyState::Unwanted`].
     pub fn standby_phase(&self) -> Option<StandbyPhase> {
         self.standby.filter(|_| self.state != CopyState::Unwanted).map(|standby| standby.phase)
     }
@@ -132,7 +134,7 @@ pub struct FailoverRecord {
     pub unsent_page_count: u32,
     /// The number of unsent changes and, if the list is incomplete, the reason. Set once the changes have been listed.
     #[serde(rename = "unsent")]
-    pub unsent_summary: Option<(u64, Option<String>)>,
+    pub unsent_count_and_error: Option<(u64, Option<String>)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,8 +161,8 @@ mod tests {
     fn only_epoch_gap_from_restore_indicates_loss() {
         let copy = CopyRecord::for_standby(Epoch(5), StandbyPhase::Following, None);
         for epoch in [3, 5, 40, EPOCHS_SKIPPED_ON_HOLD + 3, 2 * EPOCHS_SKIPPED_ON_HOLD + 40] {
-            assert!(!copy.predates_loss(Epoch(epoch)), "{epoch}");
-            assert!(copy.predates_loss(Epoch(epoch + EPOCHS_SKIPPED_ON_RESTORE)), "{epoch}");
+            assert!(!copy.predates_account_loss(Epoch(epoch)), "{epoch}");
+            assert!(copy.predates_account_loss(Epoch(epoch + EPOCHS_SKIPPED_ON_RESTORE)), "{epoch}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_hosting::run_file::ProcessInstance;
+use bulkhead_hosting::process_record::ProcessInstance;
 use bulkhead_model::{CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,15 +12,17 @@ use std::{collections::BTreeMap, fmt};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BuildRollout {
     pub build: String,
-    pub pace: RolloutPace,
+    #[serde(rename = "pace")]
+    pub criteria: RolloutCriteria,
     /// Whether the build writes a format that the previous build cannot read.
-    pub has_new_format: bool,
+    #[serde(rename = "has_new_format")]
+    pub has_new_data_format: bool,
     pub state: RolloutState,
     /// The waves that have not finished, starting with the current one.
     pub waves: Vec<Wave>,
     /// The build of each process when the rollout started.
     #[serde(rename = "before")]
-    pub builds_before: BTreeMap<String, String>,
+    pub initial_builds: BTreeMap<String, String>,
     #[serde(rename = "usual")]
     pub previous_build: String,
     /// The processes that were given the build, in order.
@@ -29,7 +31,8 @@ pub struct BuildRollout {
     /// The restart that is in progress, if any.
     pub restart: Option<Restart>,
     /// The durations of the most recent restarts, including those of earlier rollouts.
-    pub restart_seconds: Vec<u64>,
+    #[serde(rename = "restart_seconds")]
+    pub recent_restart_seconds: Vec<u64>,
     /// The current step or wait, for operators.
     pub progress: String,
     /// The operation that records the rollout's steps.
@@ -41,7 +44,7 @@ pub struct BuildRollout {
 /// The conditions for finishing a wave and the whole rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Pace")]
-pub struct RolloutPace {
+pub struct RolloutCriteria {
     pub bake_seconds: u64,
     /// The number of requests of each kind that the new build must have served.
     #[serde(rename = "requests")]
@@ -52,10 +55,12 @@ pub struct RolloutPace {
     pub finishes_automatically: bool,
 }
 
+/// The state of a rollout. In the API, `AwaitingFinish` has the name `done`.
+///
 /// ```text
-///  Paused ◄─► Running ◄─► Done         `finish` runs it again, for processes that have joined since
+///  Paused ◄─► Running ◄─► AwaitingFinish      `rollout finish` resumes it, to update processes that have joined since
 ///                └─► Finished
-///  any of these ─► RollingBack ─► RolledBack      from Finished only without a new format
+///  any of these ─► RollingBack ─► RolledBack  from Finished only if the build has no new data format
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -63,7 +68,8 @@ pub enum RolloutState {
     Running,
     Paused,
     /// Every process runs the build, but still writes the old formats.
-    Done,
+    #[serde(rename = "done")]
+    AwaitingFinish,
     Finished,
     RollingBack {
         #[serde(rename = "why")]
@@ -124,7 +130,8 @@ pub struct BuildProof {
     pub proven_at: Timestamp,
     /// The digest of the certificate. Without one, the build has passed a wave of a rollout in the cell, which shows
     /// nothing about capacity.
-    pub certificate: Option<String>,
+    #[serde(rename = "certificate")]
+    pub certificate_digest: Option<String>,
 }
 
 /// All proofs, oldest first.
@@ -137,9 +144,9 @@ impl BuildProofs {
     }
 
     /// Returns whether `proof` is new, or adds a certificate to an existing proof that has none.
-    pub fn is_new_evidence(&self, proof: &BuildProof) -> bool {
+    pub fn is_new_or_stronger(&self, proof: &BuildProof) -> bool {
         let existing = self.find(&proof.build, &proof.blueprint_hash);
-        existing.is_none_or(|existing| existing.certificate.is_none() && proof.certificate.is_some())
+        existing.is_none_or(|existing| existing.certificate_digest.is_none() && proof.certificate_digest.is_some())
     }
 }
 
@@ -155,7 +162,7 @@ impl BuildRollout {
     }
 
     /// Returns whether a cell exists only to be certified with the build.
-    pub fn is_trial_cell(&self, id: &CellId) -> bool {
+    pub fn is_certification_cell(&self, id: &CellId) -> bool {
         self.is_in_progress() && matches!(self.waves.first(), Some(Wave::NewCell { cell, .. }) if cell == id)
     }
 
@@ -169,13 +176,13 @@ impl BuildRollout {
 
     /// Returns the build that a process should run. If the process is a cell node, `cell` is its cell.
     pub fn desired_build(&self, process: &str, cell: Option<&CellId>) -> &str {
-        // Until the rollout is finished, a new cell gets the old build. Otherwise it would start with the new format,
-        // and could not be rolled back.
+        // Until the rollout is finished, a new cell gets the old build. Otherwise it would start with the new data
+        // format, and could not be rolled back.
         let is_finished = self.state == RolloutState::Finished;
-        if is_finished || self.has_updated(process) || cell.is_some_and(|cell| self.is_trial_cell(cell)) {
+        if is_finished || self.has_updated(process) || cell.is_some_and(|cell| self.is_certification_cell(cell)) {
             return &self.build;
         }
-        self.builds_before.get(process).unwrap_or(&self.previous_build)
+        self.initial_builds.get(process).unwrap_or(&self.previous_build)
     }
 }
 

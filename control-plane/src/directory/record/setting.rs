@@ -1,4 +1,4 @@
-//! Records of dynamic settings, since version 3.
+//! Records of dynamic settings, since directory format 3.
 
 use serde::{Deserialize, Serialize};
 

@@ -28,9 +28,9 @@ pub fn is_routed(state: AccountState) -> bool {
     }
 }
 
-/// Returns whether the account is neither being created nor being deleted. Those transitional states finish without an
+/// Returns whether the account is not being created, purged or removed. Those transitional states finish without an
 /// operator.
-pub fn is_settled(state: AccountState) -> bool {
+pub fn is_in_stable_state(state: AccountState) -> bool {
     match state {
         AccountState::Active | AccountState::Suspended | AccountState::Deleted => true,
         AccountState::Creating | AccountState::Deleting | AccountState::Purging => false,
@@ -74,7 +74,7 @@ pub fn normalize_email(email: &str) -> String {
 /// A random account id. The caller must check that it is free.
 pub fn random_id(rng: &Rng) -> AccountId {
     let value = AccountId::FIRST + rng.below(AccountId::FIRST_RESERVED - AccountId::FIRST);
-    AccountId::new(value).expect("a value between FIRST and RESERVED has twelve digits")
+    AccountId::new(value).expect("a value between FIRST and FIRST_RESERVED has twelve digits")
 }
 
 /// Returns whether an account may go from one state to another. See [`AccountState`] for the diagram. Undeleting is not

@@ -74,7 +74,7 @@ pub fn valid_source_states(to: &str) -> String {
     let closed_by_operator = || Closed { by: ClosedBy::Operator };
     let all_states = || {
         let dismantling = Dismantling { release_name: false };
-        let failed = Failed { why: String::new() };
+        let failed = Failed { reason: String::new() };
         [
             Requested,
             Provisioning,
@@ -128,9 +128,9 @@ pub fn may_be_written_off(from: &CellState) -> bool {
     matches!(from, CellState::Active | CellState::Closed { .. } | CellState::Draining)
 }
 
-/// Whether this state, found in an old snapshot of the directory, may be out of date because the cell has since been
-/// opened to accounts.
-pub fn may_be_outdated(state: &CellState) -> bool {
+/// Whether a cell in this state has never been opened to accounts. In an old snapshot of the directory, such a state
+/// may be out of date.
+pub fn was_never_opened(state: &CellState) -> bool {
     may_be_dismantled(state, true) || matches!(state, CellState::Dismantling { release_name: true })
 }
 
@@ -162,7 +162,7 @@ pub fn is_being_stamped(state: &CellState) -> bool {
 }
 
 /// Whether the cell serves accounts, or will once it is stamped.
-pub fn is_in_service(state: &CellState) -> bool {
+pub fn is_routed_or_being_stamped(state: &CellState) -> bool {
     is_routed(state) || is_being_stamped(state)
 }
 
@@ -212,13 +212,13 @@ mod tests {
             CellState::Certifying,
             CellState::Active,
             CellState::Closed { by: ClosedBy::Operator },
-            CellState::Closed { by: ClosedBy::SoftLimit { why: reason() } },
-            CellState::Closed { by: ClosedBy::Certificate { why: reason() } },
+            CellState::Closed { by: ClosedBy::SoftLimit { reason: reason() } },
+            CellState::Closed { by: ClosedBy::Certificate { reason: reason() } },
             CellState::Draining,
             CellState::Dismantling { release_name: true },
             CellState::Dismantling { release_name: false },
             CellState::Retired,
-            CellState::Failed { why: reason() },
+            CellState::Failed { reason: reason() },
             CellState::Lost,
         ]
     }
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_transition_never_activates_new_cell() {
+    fn only_closed_cell_has_valid_transition_to_active() {
         for from in states() {
             let can_activate = is_valid_transition(&from, &CellState::Active);
             assert!(!can_activate || matches!(from, CellState::Closed { .. }), "{from:?}");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn opened_cell_is_never_forgotten_and_retires_only_if_drained() {
+    fn opened_cell_keeps_its_record_and_retires_only_if_drained() {
         for state in states() {
             let may_hold_data = is_routed(&state) || state == CellState::Draining || state == CellState::Retired;
             assert!(!may_hold_data || !may_be_dismantled(&state, true), "{state:?}");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_transitions_are_unchanged() {
+    fn directory_format_1_transitions_are_unchanged() {
         let valid_transitions = [(1, 2), (1, 12), (2, 4), (2, 12), (12, 1)];
         for (i, from) in states().iter().enumerate() {
             for (j, to) in states().iter().enumerate() {

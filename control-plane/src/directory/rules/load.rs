@@ -1,6 +1,8 @@
 //! Pure rules for how much of its capacity a cell uses, and whether it can accept more.
 
-use crate::limits::{ACCOUNT_SHARE_PERCENT_MAX, REOPEN_PERCENT, SOFT_LIMIT_PERCENT, SOFT_LIMIT_THROUGHPUT_PERCENT};
+use crate::limits::{
+    ACCOUNT_SHARE_PERCENT_MAX, CELL_REOPEN_PERCENT, SOFT_LIMIT_PERCENT, SOFT_LIMIT_THROUGHPUT_PERCENT,
+};
 use bulkhead_model::{
     api::control_plane::{ResourceAmounts, ResourceKind},
     text,
@@ -9,13 +11,13 @@ use bulkhead_model::{
 /// The percentages of capacity up to which a cell accepts new accounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SoftLimits {
-    pub storage: u64,
-    pub throughput: u64,
+    pub storage_percent: u64,
+    pub throughput_percent: u64,
 }
 
 /// The soft limits of every cell.
 pub const SOFT_LIMITS: SoftLimits =
-    SoftLimits { storage: SOFT_LIMIT_PERCENT, throughput: SOFT_LIMIT_THROUGHPUT_PERCENT };
+    SoftLimits { storage_percent: SOFT_LIMIT_PERCENT, throughput_percent: SOFT_LIMIT_THROUGHPUT_PERCENT };
 
 /// Used and declared capacity of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +31,8 @@ impl CapacityUsage {
     /// Returns the soft limit of a dimension, or 0 if the cell declares no capacity in it.
     pub fn soft_limit(&self, dimension: ResourceKind) -> u64 {
         let percent = match dimension {
-            ResourceKind::Requests => self.soft_limits.throughput,
-            ResourceKind::Accounts | ResourceKind::Bytes | ResourceKind::Objects => self.soft_limits.storage,
+            ResourceKind::Requests => self.soft_limits.throughput_percent,
+            ResourceKind::Accounts | ResourceKind::Bytes | ResourceKind::Objects => self.soft_limits.storage_percent,
         };
         let exact = u128::from(self.capacity.get(dimension)) * u128::from(percent) / 100;
         u64::try_from(exact).unwrap_or(u64::MAX)
@@ -86,8 +88,8 @@ impl CapacityUsage {
     pub fn describe_reopen_condition(&self) -> String {
         let RemainingCapacity { dimension, limit, .. } = self.scarcest_dimension();
         let used = self.used.get(dimension);
-        let max_amount = limit - percent_of(limit, 100 - REOPEN_PERCENT);
-        if used <= max_amount {
+        let reopen_threshold = limit - percent_of(limit, 100 - CELL_REOPEN_PERCENT);
+        if used <= reopen_threshold {
             return "it has room again and will reopen when all of its nodes have reported".into();
         }
 
@@ -95,7 +97,7 @@ impl CapacityUsage {
             "it uses {} (soft limit {}) and will reopen at {} or less",
             format_amount(dimension, used),
             format_amount(dimension, limit),
-            format_amount(dimension, max_amount)
+            format_amount(dimension, reopen_threshold)
         )
     }
 
@@ -129,11 +131,12 @@ impl CapacityUsage {
     /// if it can. `self.used` includes both `current` and the usage of other accounts. Lowering a reservation is never
     /// rejected. The soft limits do not apply, because the capacity above them is meant for growth.
     pub fn increase_rejection_reason(&self, current: ResourceAmounts, requested: ResourceAmounts) -> Option<String> {
-        let raised = requested.zip_with(current, |requested, current| if requested > current { requested } else { 0 });
-        self.account_share_rejection_reason(raised).or_else(|| {
+        let raised_amounts =
+            requested.zip_with(current, |requested, current| if requested > current { requested } else { 0 });
+        self.account_share_rejection_reason(raised_amounts).or_else(|| {
             ResourceKind::ALL.into_iter().filter(|dimension| self.capacity.get(*dimension) > 0).find_map(|dimension| {
                 let used_by_others = self.used.get(dimension).saturating_sub(current.get(dimension));
-                let requested_amount = raised.get(dimension);
+                let requested_amount = raised_amounts.get(dimension);
                 let max_amount = self.capacity.get(dimension).saturating_sub(used_by_others);
                 (requested_amount > max_amount).then(|| {
                     format!(
@@ -149,7 +152,7 @@ impl CapacityUsage {
 
     /// Whether this cell has a larger share remaining in its scarcest dimension than `other` has in its scarcest
     /// dimension.
-    pub fn has_more_headroom_than(&self, other: &Self) -> bool {
+    pub fn has_larger_free_share_than(&self, other: &Self) -> bool {
         self.scarcest_dimension().has_larger_share_than(other.scarcest_dimension())
     }
 }
@@ -212,7 +215,7 @@ impl AccountLoad {
 
     /// Whether this cell has a larger share of free capacity than `other`. Compares the fractions exactly, without
     /// dividing.
-    pub fn has_more_headroom_than(self, other: Self) -> bool {
+    pub fn has_larger_free_share_than(self, other: Self) -> bool {
         let free = |load: Self| u128::from(load.soft_limit().saturating_sub(load.account_count));
         free(self) * u128::from(other.soft_limit()) > free(other) * u128::from(self.soft_limit())
     }

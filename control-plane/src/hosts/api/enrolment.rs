@@ -1,6 +1,6 @@
 //! The listener for joining machines. They have no TLS certificate yet, so they authenticate with an invitation.
 
-use super::hosts;
+use super::require_host_provisioner;
 use crate::{
     context::Context,
     directory::{
@@ -41,17 +41,17 @@ impl Context {
     pub fn enrolment_routes(self) -> Router {
         let routes = Router::new()
             .route(JOIN_REQUIREMENTS.spec.path, post(join_requirements))
-            .route(ENROL.spec.path, post(enrol));
+            .route(ENROL.spec.path, post(request));
         routes.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
     }
 }
 
-async fn invitation(cx: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, HttpError> {
+async fn invitation(cx: &Context, invitation: &Secret, host_token: Option<&Secret>) -> Result<Invitation, HttpError> {
     let record = crate::hosts::read::invitation(
         &cx.directory.linearizable_view().await?,
         &token_digest(invitation.0.as_bytes()),
     )?;
-    let token_digest = token.map(|token| token_digest(token.0.as_bytes()));
+    let token_digest = host_token.map(|host_token| token_digest(host_token.0.as_bytes()));
     check_invitation(record, token_digest.as_deref(), cx.env.clock.wall_time()).map_err(HttpError::forbidden)
 }
 
@@ -59,32 +59,42 @@ async fn join_requirements(
     State(cx): State<Context>,
     JsonBody(request): JsonBody<JoinRequirementsRequest>,
 ) -> ApiResult<JoinRequirements> {
-    let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, request.token.as_ref()).await?;
-    let all_hosts = hosts(&cx)?.observed_hosts(&cx.directory.local_view())?;
-    let other_azs = all_hosts.into_iter().filter(|host| host.record.az != az && host.report.is_some());
-    let other_azs: BTreeMap<_, _> = other_azs.map(|host| (host.record.az, host.record.address)).collect();
+    let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, request.host_token.as_ref()).await?;
+    let all_hosts = require_host_provisioner(&cx)?.observed_hosts(&cx.directory.local_view())?;
+    let hosts_in_other_azs = all_hosts.into_iter().filter(|host| host.record.az != az && host.report.is_some());
+    let address_by_other_az: BTreeMap<_, _> =
+        hosts_in_other_azs.map(|host| (host.record.az, host.record.address)).collect();
     let now = cx.env.clock.machine_time();
     let build = build::current_build().into();
-    Ok(Json(JoinRequirements { az, roles, now, build, other_hosts: other_azs.into_iter().collect() }))
+    Ok(Json(JoinRequirements { az, roles, now, build, other_hosts: address_by_other_az.into_iter().collect() }))
 }
 
-async fn enrol(State(cx): State<Context>, JsonBody(enrol): JsonBody<EnrolRequest>) -> ApiResult<EnrolResponse> {
-    let Invitation { az, roles, .. } = invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?;
-    let hosts = hosts(&cx)?;
-    validate_request(&enrol).map_err(HttpError::bad_request)?;
+async fn request(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolRequest>) -> ApiResult<EnrolResponse> {
+    let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, Some(&request.host_token)).await?;
+    let host_provisioner = require_host_provisioner(&cx)?;
+    validate_request(&request).map_err(HttpError::bad_request)?;
 
-    let EnrolRequest { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
+    let EnrolRequest {
+        invitation,
+        name,
+        address,
+        host_token,
+        public_key,
+        build,
+        machine,
+        control_plane_node_id: existing_node_id,
+    } = request;
     let raft_status = cx.directory.raft_replica().status();
     let recorded_ids =
         read::hosts::hosts(&cx.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane_node_id);
     let highest_id =
         raft_status.members.iter().chain(&raft_status.learners).map(|member| member.node).chain(recorded_ids).max();
-    let node = runs_control_plane.unwrap_or(NodeId(highest_id.map_or(1, |highest_id| highest_id.0 + 1)));
+    let node = existing_node_id.unwrap_or(NodeId(highest_id.map_or(1, |highest_id| highest_id.0 + 1)));
 
     let record = HostRecord {
         az: az.clone(),
         address,
-        token_digest: token_digest(token.0.as_bytes()),
+        token_digest: token_digest(host_token.0.as_bytes()),
         public_key,
         machine,
         control_plane_node_id: roles.control_plane.then_some(node),
@@ -96,23 +106,23 @@ async fn enrol(State(cx): State<Context>, JsonBody(enrol): JsonBody<EnrolRequest
     };
 
     // Do everything that can fail before the invitation is consumed.
-    let secrets = FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, hosts.secret(*secret)?)));
+    let secrets = FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, host_provisioner.secret(*secret)?)));
     let enrol_response = EnrolResponse {
         az,
-        certificate: hosts.issue_certificate(&name, &record)?,
-        ca: hosts.ca_certificate()?,
+        certificate: host_provisioner.issue_tls_certificate(&name, &record)?,
+        ca: host_provisioner.ca_certificate()?,
         secrets: secrets.collect::<Result<_, HttpError>>()?,
-        control_plane: hosts.control_plane_addresses(),
-        region: hosts.config.region.clone(),
-        domains: hosts.config.domains.clone(),
+        control_plane: host_provisioner.control_plane_addresses(),
+        region: host_provisioner.config.region.clone(),
+        domains: host_provisioner.config.domains.clone(),
     };
 
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
-    let invitation = token_digest(invitation.0.as_bytes());
+    let invitation_digest = token_digest(invitation.0.as_bytes());
     let record = Box::new(record);
     let command = match cx.directory.raft_replica().format_version() >= format::V12 {
-        true => HostCommand::EnrolHostV12 { invitation, name, record },
-        false => HostCommand::EnrolHost { invitation, name, record },
+        true => HostCommand::EnrolHostV12 { invitation_digest, name, record },
+        false => HostCommand::EnrolHost { invitation_digest, name, record },
     };
 
     caller::run_as(caller, cx.directory.propose(command)).await?;
@@ -120,8 +130,8 @@ async fn enrol(State(cx): State<Context>, JsonBody(enrol): JsonBody<EnrolRequest
 }
 
 fn validate_request(request: &EnrolRequest) -> Result<(), String> {
-    let EnrolRequest { name, address, token, public_key, build, machine, .. } = request;
-    let secret = token.0.strip_prefix(&format!("{name}."));
+    let EnrolRequest { name, address, host_token, public_key, build, machine, .. } = request;
+    let secret = host_token.0.strip_prefix(&format!("{name}."));
     if secret.is_none_or(|secret| Token::new(secret).is_err()) {
         return Err(format!("token must be `{name}.` followed by a secret"));
     }

@@ -1,7 +1,7 @@
 //! The handlers of `/v1/hosts`, which operators call, and of `/v1/host`, which each host's agent calls.
 
 mod enrolment;
-pub mod servers;
+pub mod supervisors;
 
 use super::{endpoints, plan::describe_hosts};
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
         extract::{self, JsonBody},
         routes::Routes,
     },
-    limits::hosts::{CERTIFICATE_RENEWAL_MARGIN, INVITATION_SECONDS_MAX},
+    limits::hosts::{INVITATION_SECONDS_MAX, TLS_CERTIFICATE_RENEWAL_MARGIN},
     provision::{hosts::HostProvisioner, long_poll},
     secrets,
 };
@@ -30,7 +30,7 @@ use axum::{
 use bulkhead_hosting::protocol::{Host, HostReport, InviteResponse, ReportResponse, Secret};
 use bulkhead_model::{Az, HostName};
 use bulkhead_service::tls;
-use bulkhead_worker::limits::workers::LABEL_BYTES_MAX;
+use bulkhead_worker::limits::workers::REGION_OR_BUILD_BYTES_MAX;
 use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -46,11 +46,11 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::RESUME, resume)
         .add(endpoints::REPORT, report)
         .add(endpoints::BUILD, build)
-        .add(endpoints::SERVER_REPORT, servers::report)
-        .add(endpoints::SERVER_BUILD, servers::build)
+        .add(endpoints::SUPERVISOR_REPORT, supervisors::report)
+        .add(endpoints::SUPERVISOR_BUILD, supervisors::build)
 }
 
-pub(super) fn hosts(cx: &Context) -> Result<&HostProvisioner, HttpError> {
+pub(super) fn require_host_provisioner(cx: &Context) -> Result<&HostProvisioner, HttpError> {
     let hosts = cx.provisioner.host_provisioner().map(|hosts| &**hosts);
     hosts.ok_or_else(|| {
         HttpError::conflict(
@@ -67,18 +67,22 @@ async fn propose(cx: &Context, command: HostCommand) -> Result<(), HttpError> {
 
 async fn invite(
     State(cx): State<Context>,
-    JsonBody(InviteRequest { az, roles, lifetime_seconds: seconds, worker }): JsonBody<InviteRequest>,
+    JsonBody(InviteRequest { az, roles, lifetime_seconds, worker }): JsonBody<InviteRequest>,
 ) -> Result<(StatusCode, Json<InviteResponse>), HttpError> {
-    let hosts = hosts(&cx)?;
+    let host_provisioner = require_host_provisioner(&cx)?;
     let blueprints = &cx.provisioner.blueprints;
-    if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
+    if !(1..=INVITATION_SECONDS_MAX).contains(&lifetime_seconds) {
         return Err(HttpError::bad_request(format!(
-            "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
+            "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {lifetime_seconds}"
         )));
     }
 
-    if worker.iter().flat_map(|role| &role.region).any(|region| !(1..=LABEL_BYTES_MAX).contains(&region.len())) {
-        return Err(HttpError::bad_request(format!("a region must have 1 to {LABEL_BYTES_MAX} characters")));
+    if worker
+        .iter()
+        .flat_map(|role| &role.region)
+        .any(|region| !(1..=REGION_OR_BUILD_BYTES_MAX).contains(&region.len()))
+    {
+        return Err(HttpError::bad_request(format!("a region must have 1 to {REGION_OR_BUILD_BYTES_MAX} characters")));
     }
 
     let available_blueprints = blueprints.names().into_iter().filter_map(|name| blueprints.load_current(&name).ok());
@@ -90,15 +94,15 @@ async fn invite(
         )));
     }
 
-    let fingerprint = tls::certificate_fingerprint(&hosts.ca_certificate()?)
+    let fingerprint = tls::certificate_fingerprint(&host_provisioner.ca_certificate()?)
         .ok_or_else(|| HttpError::failed("the CA file contains no certificate"))?;
     let token = secrets::generate_secret(&cx.env.rng);
-    let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(seconds));
+    let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(lifetime_seconds));
     let digest = token_digest(token.as_bytes());
 
     let command = match cx.directory.raft_replica().format_version() >= format::V12 {
-        true => HostCommand::InviteHostV12 { digest, az, roles, lifetime_seconds: seconds, worker },
-        false if worker.is_none() => HostCommand::InviteHost { digest, az, roles, lifetime_seconds: seconds },
+        true => HostCommand::InviteHostV12 { invitation_digest: digest, az, roles, lifetime_seconds, worker },
+        false if worker.is_none() => HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds },
         false => return Err(HttpError::conflict(WORKERS_NEED_UPGRADE)),
     };
 
@@ -106,14 +110,14 @@ async fn invite(
     let response = InviteResponse {
         token: Secret(token),
         fingerprint,
-        control_plane: hosts.control_plane_addresses(),
+        control_plane: host_provisioner.control_plane_addresses(),
         expires_at,
     };
     Ok((StatusCode::CREATED, Json(response)))
 }
 
 async fn list(State(cx): State<Context>) -> ApiResult<Vec<Host>> {
-    Ok(Json(describe_hosts(&cx, hosts(&cx)?, &cx.directory.linearizable_view().await?)?))
+    Ok(Json(describe_hosts(&cx, require_host_provisioner(&cx)?, &cx.directory.linearizable_view().await?)?))
 }
 
 async fn show(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
@@ -123,8 +127,8 @@ async fn show(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<
 }
 
 async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<StatusCode, HttpError> {
-    hosts(&cx)?;
-    cx.require_trusted_directory().await?;
+    require_host_provisioner(&cx)?;
+    cx.require_directory_verified().await?;
     propose(&cx, HostCommand::RemoveHost { name: extract::parse_id(&name)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -133,17 +137,17 @@ async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult
     let Json(host) = show(State(cx.clone()), Path(name.clone())).await?;
     let boot_id = host.report.map(|report| report.boot_id);
     update_restart_permit(cx, name, |permit| match permit {
-        RestartPermit::None => Some(RestartPermit::AwaitsDrain),
+        RestartPermit::None => Some(RestartPermit::DrainRequested),
         // A restarting host is already out of service, so it need not wait for a restart permit.
         RestartPermit::Restarting => boot_id.map(|boot_id| RestartPermit::Drained { boot_id }),
-        RestartPermit::AwaitsDrain | RestartPermit::Drained { .. } => None,
+        RestartPermit::DrainRequested | RestartPermit::Drained { .. } => None,
     })
     .await
 }
 
 async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
     update_restart_permit(cx, name, |permit| match permit {
-        RestartPermit::AwaitsDrain => Some(RestartPermit::None),
+        RestartPermit::DrainRequested => Some(RestartPermit::None),
         RestartPermit::Drained { .. } => Some(RestartPermit::Restarting),
         RestartPermit::None | RestartPermit::Restarting => None,
     })
@@ -160,36 +164,49 @@ async fn update_restart_permit(
     if let Some(from) = record.map(|record| record.restart_permit)
         && let Some(to) = next_permit(&from)
     {
-        propose(&cx, HostCommand::TurnHost { name, from, to }).await?;
+        propose(&cx, HostCommand::SetRestartPermit { name, from, to }).await?;
     }
     show(State(cx), Path(raw_name)).await
 }
 
 async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostReport>) -> ApiResult<ReportResponse> {
-    let hosts = hosts(&cx)?;
+    let host_provisioner = require_host_provisioner(&cx)?;
     let Some(name) =
         caller::current_name().strip_prefix(HOST_CALLER_PREFIX).map(extract::parse_id::<HostName>).transpose()?
     else {
-        return Ok(Json(ReportResponse { orders: hosts.leave_orders(), certificate: None, orders_tag: None }));
+        return Ok(Json(ReportResponse {
+            desired_state: host_provisioner.desired_state_of_removed_host(),
+            certificate: None,
+            desired_state_etag: None,
+        }));
     };
-    let needs_renewal = report
+    let needs_tls_renewal = report
         .certificate_expires_at
-        .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(CERTIFICATE_RENEWAL_MARGIN));
-    let known_tag = report.last_orders_tag.take().filter(|_| !needs_renewal);
-    hosts.reports.record(name.clone(), report);
-    if let Some(known_tag) = known_tag {
-        cx.env.tasks.stop_token().run_until_cancelled(hosts.wait_for_orders(&name, &known_tag)).await.transpose()?;
+        .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN));
+    let last_orders_tag = report.last_desired_state_etag.take().filter(|_| !needs_tls_renewal);
+    host_provisioner.reports.record(name.clone(), report);
+    if let Some(last_orders_tag) = last_orders_tag {
+        cx.env
+            .tasks
+            .stop_token()
+            .run_until_cancelled(host_provisioner.wait_for_desired_state_change(&name, &last_orders_tag))
+            .await
+            .transpose()?;
     }
 
-    // Send orders only once the directory is known to be up to date. A directory restored from an old snapshot might
-    // order a running node to stop.
-    cx.require_trusted_directory().await?;
+    // Send the host its orders (the processes and builds that it should run) only once the directory is known to be up
+    // to date. A directory restored from an old snapshot might order a running node to stop.
+    cx.require_directory_verified().await?;
 
     let view = cx.directory.linearizable_view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;
-    let certificate = needs_renewal.then(|| hosts.issue_certificate(&name, &record)).transpose()?;
-    let orders = hosts.build_orders(&view, &name, &record)?;
-    Ok(Json(ReportResponse { orders_tag: Some(long_poll::orders_etag(&orders)), orders, certificate }))
+    let certificate = needs_tls_renewal.then(|| host_provisioner.issue_tls_certificate(&name, &record)).transpose()?;
+    let orders = host_provisioner.build_desired_state(&view, &name, &record)?;
+    Ok(Json(ReportResponse {
+        desired_state_etag: Some(long_poll::desired_state_etag(&orders)),
+        desired_state: orders,
+        certificate,
+    }))
 }
 
 async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, HttpError> {

@@ -25,39 +25,44 @@ use std::time::Duration;
 pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
     let all_hosts = read::hosts::hosts(changes.view)?;
     let rollout = read::last_rollout(changes.view)?.filter(BuildRollout::is_in_progress);
-    let restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
+    let rollout_restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
 
     // Increment the rollout's version, so that a rollout step that was decided before this permit change is rejected.
-    if let (HostCommand::TurnHost { .. }, Some(rollout)) = (&command, rollout) {
+    if let (HostCommand::SetRestartPermit { .. }, Some(rollout)) = (&command, rollout) {
         changes.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
     }
 
-    let (hosts_max, invitations_max) = match command.version() {
+    let (hosts_max, invitations_max) = match command.min_format_version() {
         format::V10 => (HOSTS_MAX_V10, INVITATIONS_MAX_V10),
         _ => (HOSTS_MAX, INVITATIONS_MAX),
     };
 
     let worker = if let HostCommand::InviteHostV12 { worker, .. } = &command { worker.clone() } else { None };
     match command {
-        HostCommand::InviteHost { digest, az, roles, lifetime_seconds }
-        | HostCommand::InviteHostV12 { digest, az, roles, lifetime_seconds, .. } => {
+        HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds }
+        | HostCommand::InviteHostV12 { invitation_digest: digest, az, roles, lifetime_seconds, .. } => {
             if let Some(reason) =
-                roles.control_plane.then(|| hosts::rules::control_plane_rejection(&all_hosts, &az)).flatten()
+                roles.control_plane.then(|| hosts::rules::control_plane_rejection_reason(&all_hosts, &az)).flatten()
             {
                 return Err(rejection(reason));
             }
             let expires = changes.command_time().plus(Duration::from_secs(lifetime_seconds));
-            invite(changes, &digest, &Invitation { az, roles, expires, used_by: None, worker }, invitations_max)
+            invite(
+                changes,
+                &digest,
+                &Invitation { az, roles, expires_at: expires, used_by: None, worker },
+                invitations_max,
+            )
         }
-        HostCommand::EnrolHost { invitation, name, record }
-        | HostCommand::EnrolHostV12 { invitation, name, record } => {
+        HostCommand::EnrolHost { invitation_digest: invitation, name, record }
+        | HostCommand::EnrolHostV12 { invitation_digest: invitation, name, record } => {
             enrol(changes, &all_hosts, &invitation, &name, &record, hosts_max)
         }
         HostCommand::RemoveHost { name } => {
             let Some((_, record)) = all_hosts.iter().find(|(host_name, _)| *host_name == name) else {
                 return Err(Rejection::NoSuchHost(name).into());
             };
-            if let Some(reason) = hosts::rules::removal_rejection(&all_hosts, &name, record) {
+            if let Some(reason) = hosts::rules::removal_rejection_reason(&all_hosts, &name, record) {
                 return Err(rejection(reason));
             }
 
@@ -72,7 +77,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
         HostCommand::PlaceNode { name, node, desired } => {
             update_host(changes, &name, |record| place_node(&name, record, node, desired))
         }
-        HostCommand::TurnHost { name, from, to } => update_host(changes, &name, |record| {
+        HostCommand::SetRestartPermit { name, from, to } => update_host(changes, &name, |record| {
             if record.restart_permit != from || !from.can_transition_to(&to) {
                 return Err(format!(
                     "host {name} was changed by another operation; check `bulkhead host list` and retry"
@@ -84,7 +89,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
             if let Some((other, _)) = other.filter(|_| to.is_out_of_service()) {
                 return Err(format!("host {other} in another AZ is still out of service"));
             }
-            if let Some(restart) = restart.filter(|_| to.is_out_of_service() && !from.is_out_of_service()) {
+            if let Some(restart) = rollout_restart.filter(|_| to.is_out_of_service() && !from.is_out_of_service()) {
                 return Err(format!("a rollout is currently restarting {}", restart.process));
             }
 
@@ -100,15 +105,15 @@ fn rejection(reason: String) -> ApplyError {
 
 fn invite(changes: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation, max: usize) -> ApplyResult {
     let is_expired =
-        |(_, existing): &(String, Invitation)| existing.expires.plus(INVITATION_RETENTION) < changes.command_time();
+        |(_, existing): &(String, Invitation)| existing.expires_at.plus(INVITATION_RETENTION) < changes.command_time();
     let (expired, retained): (Vec<_>, Vec<_>) =
         super::read::invitations(changes.view)?.into_iter().partition(is_expired);
     if retained.len() >= max {
         return Err(rejection(format!("the limit of {max} invitations per day has been reached; try again tomorrow")));
     }
 
-    expired.iter().for_each(|(digest, _)| changes.put_invitation(digest, None));
-    changes.put_invitation(digest, Some(invitation));
+    expired.iter().for_each(|(digest, _)| changes.put_or_delete_invitation(digest, None));
+    changes.put_or_delete_invitation(digest, Some(invitation));
     changes.audit_action("InviteHost".into(), format!("a host in {}", invitation.az));
     Ok(CommandResult::Ok)
 }
@@ -144,14 +149,17 @@ fn enrol(
     if read::hosts::removed_host(changes.view, &record.token_digest)?.is_some() {
         return Err(rejection(hosts::rules::HOST_REMOVED_MESSAGE.into()));
     }
-    if let Some(reason) = hosts::rules::join_rejection(all_hosts, name, record) {
+    if let Some(reason) = hosts::rules::join_rejection_reason(all_hosts, name, record) {
         return Err(rejection(reason));
     }
     if let Some(role) = &invitation.worker {
         changes.put(keys::META, keys::worker_role(name), role);
     }
 
-    changes.put_invitation(digest, Some(&Invitation { used_by: Some(record.token_digest.clone()), ..invitation }));
+    changes.put_or_delete_invitation(
+        digest,
+        Some(&Invitation { used_by: Some(record.token_digest.clone()), ..invitation }),
+    );
     changes.put_host(name, record)?;
     Ok(CommandResult::Ok)
 }
@@ -162,7 +170,7 @@ fn place_node(
     node: NodeRef,
     desired: Option<DesiredState>,
 ) -> Result<(), String> {
-    let position = record.nodes.iter().position(|placed_node| placed_node.node.name() == node.name());
+    let position = record.nodes.iter().position(|placed_node| placed_node.node_ref.name() == node.name());
     match (position.map(|index| (index, record.nodes[index].desired)), desired) {
         (Some((index, DesiredState::Remove)), None) => drop(record.nodes.remove(index)),
         (Some((_, DesiredState::Remove)), Some(DesiredState::Run | DesiredState::Stop)) => {
@@ -172,17 +180,17 @@ fn place_node(
         (None, Some(desired)) => {
             // A new node needs an empty host, or one that has only stopped nodes of the same cell.
             let is_conflicting = |placed_node: &&PlacedNode| {
-                placed_node.node.cell != node.cell || placed_node.desired == DesiredState::Run
+                placed_node.node_ref.cell != node.cell || placed_node.desired == DesiredState::Run
             };
             if let Some(other) = record.nodes.iter().find(is_conflicting) {
-                return Err(format!("host {name} already has node {}", other.node.name()));
+                return Err(format!("host {name} already has node {}", other.node_ref.name()));
             }
-            record.nodes.push(PlacedNode { node, desired });
+            record.nodes.push(PlacedNode { node_ref: node, desired });
         }
         (Some(_) | None, None) => {}
     }
 
-    if record.running_nodes().count() > 1 {
+    if record.nodes_desired_to_run().count() > 1 {
         return Err(format!("host {name} already runs another node"));
     }
     Ok(())
@@ -203,7 +211,7 @@ fn update_host(
 }
 
 impl ChangeSet<'_> {
-    fn put_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
+    fn put_or_delete_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
         self.put_or_delete_meta(keys::invitation(digest), record);
     }
 }

@@ -11,7 +11,7 @@ use crate::{
         },
     },
     hosts::rules::fit,
-    limits::hosts::{HOSTS_MAX, UNREACHABLE_AFTER},
+    limits::hosts::{HOST_UNREACHABLE_AFTER, HOSTS_MAX},
     machine::tests::DirectoryFixture,
     provision::{
         blueprints::built_in,
@@ -31,12 +31,12 @@ use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp};
 
 const GIB: u64 = 1 << 30;
 
-/// Hosts 1, 4 and 7 are in one AZ.
+/// Returns the AZ of host `n`. Hosts rotate through three AZs, so hosts 1, 4 and 7 share one.
 fn az(n: u8) -> Az {
     ["az-c", "az-a", "az-b"][usize::from(n % 3)].parse().expect("a label")
 }
 
-fn name(n: u8) -> HostName {
+fn host_name(n: u8) -> HostName {
     format!("h{n}").parse().expect("a label")
 }
 
@@ -75,7 +75,7 @@ impl DirectoryFixture {
 
     fn invite(&mut self, digest: &str) {
         self.apply_host_command(HostCommand::InviteHost {
-            digest: digest.into(),
+            invitation_digest: digest.into(),
             az: az(1),
             roles: HostRoles::default(),
             lifetime_seconds: 60,
@@ -85,23 +85,23 @@ impl DirectoryFixture {
 
     fn enrol(&mut self, invitation: &str, n: u8, host_record: HostRecord) -> Result<(), String> {
         self.apply_host_command(HostCommand::EnrolHost {
-            invitation: invitation.into(),
-            name: name(n),
+            invitation_digest: invitation.into(),
+            name: host_name(n),
             record: Box::new(host_record),
         })
     }
 
     pub fn with_hosts(count: u8) -> Self {
-        let mut fleet = Self::default();
+        let mut fixture = Self::default();
         for n in 1..=count {
-            fleet.invite(&n.to_string());
-            fleet.enrol(&n.to_string(), n, host_record(n)).expect("a new machine");
+            fixture.invite(&n.to_string());
+            fixture.enrol(&n.to_string(), n, host_record(n)).expect("a new machine");
         }
-        fleet
+        fixture
     }
 
-    pub fn change_permit(&mut self, n: u8, from: RestartPermit, to: RestartPermit) -> Result<(), String> {
-        self.apply_host_command(HostCommand::TurnHost { name: name(n), from, to })
+    pub fn change_restart_permit(&mut self, n: u8, from: RestartPermit, to: RestartPermit) -> Result<(), String> {
+        self.apply_host_command(HostCommand::SetRestartPermit { name: host_name(n), from, to })
     }
 }
 
@@ -112,65 +112,70 @@ pub fn assert_error_contains(result: Result<(), String>, expected: &str) {
 
 #[test]
 fn invitation_admits_one_machine_before_it_expires() {
-    let mut fleet = DirectoryFixture::with_hosts(1);
-    assert_eq!(fleet.enrol("1", 1, host_record(1)), Ok(()), "a retry after a lost response succeeds");
-    assert_error_contains(fleet.enrol("1", 2, host_record(2)), "already been used");
+    let mut fixture = DirectoryFixture::with_hosts(1);
+    assert_eq!(fixture.enrol("1", 1, host_record(1)), Ok(()), "a retry after a lost response succeeds");
+    assert_error_contains(fixture.enrol("1", 2, host_record(2)), "already been used");
     assert_error_contains(
-        fleet.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..host_record(2) }),
+        fixture.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..host_record(2) }),
         "already been used",
     );
 
-    assert_error_contains(fleet.enrol("none", 2, host_record(2)), "unknown invitation token");
-    fleet.invite("2");
-    assert_error_contains(fleet.enrol("2", 1, host_record(2)), "choose another --name");
+    assert_error_contains(fixture.enrol("none", 2, host_record(2)), "unknown invitation token");
+    fixture.invite("2");
+    assert_error_contains(fixture.enrol("2", 1, host_record(2)), "choose another --name");
     assert_error_contains(
-        fleet.enrol("2", 2, HostRecord { address: host_record(1).address, ..host_record(2) }),
+        fixture.enrol("2", 2, HostRecord { address: host_record(1).address, ..host_record(2) }),
         "host h1 already has the address",
     );
 
     assert_error_contains(
-        fleet.enrol("2", 2, HostRecord { machine: host_record(1).machine, ..host_record(2) }),
+        fixture.enrol("2", 2, HostRecord { machine: host_record(1).machine, ..host_record(2) }),
         "If it is a clone",
     );
 
-    fleet.time = Timestamp(60_001);
-    assert_error_contains(fleet.enrol("2", 2, host_record(2)), "token expired at");
-    fleet.apply_host_command(HostCommand::RemoveHost { name: name(1) }).expect("the host has no node");
-    fleet.invite("3");
-    assert_error_contains(fleet.enrol("3", 1, host_record(1)), "--wipe");
+    fixture.time = Timestamp(60_001);
+    assert_error_contains(fixture.enrol("2", 2, host_record(2)), "token expired at");
+    fixture.apply_host_command(HostCommand::RemoveHost { name: host_name(1) }).expect("the host has no node");
+    fixture.invite("3");
+    assert_error_contains(fixture.enrol("3", 1, host_record(1)), "--wipe");
 }
 
 #[test]
 fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
-    let mut fleet = DirectoryFixture::with_hosts(1);
+    let mut fixture = DirectoryFixture::with_hosts(1);
     let place =
-        |cell, n, desired| HostCommand::PlaceNode { name: name(1), node: node(cell, n), desired: Some(desired) };
-    fleet.apply_host_command(place("c1", 1, DesiredState::Run)).expect("the host is free");
-    assert_error_contains(fleet.apply_host_command(place("c1", 4, DesiredState::Run)), "already has node c1-1");
-    assert_error_contains(fleet.apply_host_command(HostCommand::RemoveHost { name: name(1) }), "node replace c1-1");
-    fleet.apply_host_command(place("c1", 1, DesiredState::Stop)).expect("placed");
-    assert_error_contains(fleet.apply_host_command(place("c2", 1, DesiredState::Run)), "already has node c1-1");
-    fleet
+        |cell, n, desired| HostCommand::PlaceNode { name: host_name(1), node: node(cell, n), desired: Some(desired) };
+    fixture.apply_host_command(place("c1", 1, DesiredState::Run)).expect("the host is free");
+    assert_error_contains(fixture.apply_host_command(place("c1", 4, DesiredState::Run)), "already has node c1-1");
+    assert_error_contains(
+        fixture.apply_host_command(HostCommand::RemoveHost { name: host_name(1) }),
+        "node replace c1-1",
+    );
+    fixture.apply_host_command(place("c1", 1, DesiredState::Stop)).expect("placed");
+    assert_error_contains(fixture.apply_host_command(place("c2", 1, DesiredState::Run)), "already has node c1-1");
+    fixture
         .apply_host_command(place("c1", 4, DesiredState::Run))
         .expect("a new node may replace a stopped node of the same cell");
-    assert_error_contains(fleet.apply_host_command(place("c1", 1, DesiredState::Run)), "runs another node");
+    assert_error_contains(fixture.apply_host_command(place("c1", 1, DesiredState::Run)), "runs another node");
 }
 
 #[test]
 fn hosts_of_two_azs_are_never_out_of_service_together() {
-    let mut fleet = DirectoryFixture::with_hosts(4);
-    fleet.change_permit(1, RestartPermit::None, RestartPermit::Restarting).expect("no host is out of service");
+    let mut fixture = DirectoryFixture::with_hosts(4);
+    fixture
+        .change_restart_permit(1, RestartPermit::None, RestartPermit::Restarting)
+        .expect("no host is out of service");
     assert_error_contains(
-        fleet.change_permit(2, RestartPermit::None, RestartPermit::Restarting),
+        fixture.change_restart_permit(2, RestartPermit::None, RestartPermit::Restarting),
         "host h1 in another AZ",
     );
 
-    fleet
-        .change_permit(4, RestartPermit::None, RestartPermit::AwaitsDrain)
+    fixture
+        .change_restart_permit(4, RestartPermit::None, RestartPermit::DrainRequested)
         .expect("requesting a drain does not take the host out of service");
-    fleet
-        .change_permit(4, RestartPermit::AwaitsDrain, RestartPermit::Drained { boot_id: "b".into() })
-        .expect("the same AZ");
+    fixture
+        .change_restart_permit(4, RestartPermit::DrainRequested, RestartPermit::Drained { boot_id: "b".into() })
+        .expect("the other out-of-service host is in the same AZ");
 }
 
 /// Returns hosts 1 to 3 and their cell. Each host runs a ready node whose configuration is outdated.
@@ -178,9 +183,9 @@ pub fn serving_hosts() -> (Vec<ObservedHost>, Cell) {
     let observed_host = |n| {
         let process =
             ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
-        let report = HostReport { orders_version: 1, processes: vec![process], ..HostReport::default() };
-        let nodes = vec![PlacedNode { node: node("c1", n), desired: DesiredState::Run }];
-        ObservedHost { name: name(n), record: HostRecord { nodes, ..host_record(n) }, report: Some(report) }
+        let report = HostReport { desired_state_version: 1, processes: vec![process], ..HostReport::default() };
+        let nodes = vec![PlacedNode { node_ref: node("c1", n), desired: DesiredState::Run }];
+        ObservedHost { name: host_name(n), record: HostRecord { nodes, ..host_record(n) }, report: Some(report) }
     };
 
     let nodes = (1..=3).map(|n| node("c1", n).node).collect();
@@ -231,14 +236,14 @@ fn host_restarts_only_if_cell_tolerates_it_and_waits_for_its_node() {
 
 #[test]
 fn fitted_blueprint_is_valid_and_fits_its_machines() {
-    let small = Blueprint::parse(built_in("small").expect("it comes with the program")).expect("valid");
+    let small_blueprint = Blueprint::parse(built_in("small").expect("it comes with the program")).expect("valid");
     for (free_bytes, memory_bytes, cores, syncs_per_second) in
         [(8 * GIB, GIB, 1, 10), (931 * GIB, 16 * GIB, 4, 900), (200 << 40, 1 << 40, 128, 50_000)]
     {
         let machine = MachineHardware { cores, memory_bytes, syncs_per_second, ..host_record(1).machine };
         let report = Some(HostReport { free_bytes, ..HostReport::default() });
         let host = |n| Host {
-            name: name(n),
+            name: host_name(n),
             az: az(n),
             address: host_record(n).address,
             roles: HostRoles::default(),
@@ -255,13 +260,13 @@ fn fitted_blueprint_is_valid_and_fits_its_machines() {
         assert!(fitted.disk_space_bytes() > free_bytes / 2, "most of the disk is used");
 
         let observed_hosts = [ObservedHost {
-            name: name(1),
+            name: host_name(1),
             record: HostRecord { machine: machine.clone(), ..host_record(1) },
             report: report.clone(),
         }];
 
         assert_eq!(choose_hosts(&observed_hosts, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
-        assert_eq!(choose_hosts(&observed_hosts, &az(1), &small, 1).is_ok(), cores >= 4);
+        assert_eq!(choose_hosts(&observed_hosts, &az(1), &small_blueprint, 1).is_ok(), cores >= 4);
         assert!(
             fit::propose_blueprint("fit", &[1, 2].map(host), None).is_err_and(|reason| reason.contains("--az az-c"))
         );
@@ -270,19 +275,19 @@ fn fitted_blueprint_is_valid_and_fits_its_machines() {
 
 #[test]
 fn only_format_12_command_enrols_more_than_512_hosts() {
-    let mut fleet = DirectoryFixture::default();
+    let mut fixture = DirectoryFixture::default();
     for n in 0..=512_u32 {
         let invitation = n.to_string();
         let name: HostName = format!("h{n}").parse().expect("a label");
         let address = n.to_be_bytes().into();
         let machine = MachineHardware::default();
         let host_record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..host_record(1) });
-        fleet.invite(&invitation);
+        fixture.invite(&invitation);
         if n == 512 {
-            assert_error_contains(fleet.enrol(&invitation, 1, (*host_record).clone()), "limit of 512 hosts");
+            assert_error_contains(fixture.enrol(&invitation, 1, (*host_record).clone()), "limit of 512 hosts");
         }
-        fleet
-            .apply_host_command(HostCommand::EnrolHostV12 { invitation, name, record: host_record })
+        fixture
+            .apply_host_command(HostCommand::EnrolHostV12 { invitation_digest: invitation, name, record: host_record })
             .expect("enrolled");
     }
 }
@@ -293,8 +298,13 @@ fn worker_role_encoding_is_stable() {
     assert_eq!(hex::encode(crate::directory::format::encode(&role)), "0c010172");
     let digest = "d".into();
     let worker = Some(role);
-    let invite =
-        HostCommand::InviteHostV12 { digest, az: az(1), roles: HostRoles::default(), lifetime_seconds: 9, worker };
+    let invite = HostCommand::InviteHostV12 {
+        invitation_digest: digest,
+        az: az(1),
+        roles: HostRoles::default(),
+        lifetime_seconds: 9,
+        worker,
+    };
     assert_eq!(
         hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
         "05016404617a2d6100000901010172"
@@ -303,7 +313,7 @@ fn worker_role_encoding_is_stable() {
 
 #[tokio::test(start_paused = true)]
 async fn every_host_of_largest_fleet_can_report_and_restart() {
-    let reports = LatestReports::new(UNREACHABLE_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
+    let reports = LatestReports::new(HOST_UNREACHABLE_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
     let mut all_hosts = Vec::new();
     let mut cells = Vec::new();
     for id in (0..HOSTS_MAX / 3).map(|n| format!("c{n}")) {
@@ -311,7 +321,7 @@ async fn every_host_of_largest_fleet_can_report_and_restart() {
         for (ObservedHost { record: mut host_record, report, .. }, n) in hosts.into_iter().zip(1..=3) {
             let name: HostName = format!("{id}-{n}").parse().expect("a label");
             let mut report = report.expect("serving");
-            (host_record.nodes[0].node, report.processes[0].name) = (node(&id, n), name.to_string());
+            (host_record.nodes[0].node_ref, report.processes[0].name) = (node(&id, n), name.to_string());
             reports.record(name.clone(), report);
             all_hosts.push(ObservedHost { report: reports.get(&name), name, record: host_record });
         }
@@ -319,28 +329,30 @@ async fn every_host_of_largest_fleet_can_report_and_restart() {
         cells.push((id.parse().expect("a label"), cell));
     }
 
-    let fleet = restart_permits::FleetState::new(&all_hosts, &cells, 1);
+    let fleet_state = restart_permits::FleetState::new(&all_hosts, &cells, 1);
     assert!(
-        all_hosts.iter().all(|host| fleet.decide_permit(host) == PermitDecision::ChangeTo(RestartPermit::Restarting))
+        all_hosts
+            .iter()
+            .all(|host| fleet_state.decide_permit(host) == PermitDecision::ChangeTo(RestartPermit::Restarting))
     );
     all_hosts[0].record.restart_permit = RestartPermit::Restarting;
 
-    let fleet = restart_permits::FleetState::new(&all_hosts, &cells, 1);
+    let fleet_state = restart_permits::FleetState::new(&all_hosts, &cells, 1);
     assert!(
-        all_hosts[1..]
-            .iter()
-            .all(|host| fleet.decide_permit(host) == PermitDecision::Wait("host c0-1 to return to service".into()))
+        all_hosts[1..].iter().all(
+            |host| fleet_state.decide_permit(host) == PermitDecision::Wait("host c0-1 to return to service".into())
+        )
     );
 }
 
 #[test]
 fn host_removal_survives_restoring_an_older_directory() {
     let [mut older, mut newer] = [2, 2].map(DirectoryFixture::with_hosts);
-    newer.apply_host_command(HostCommand::RemoveHost { name: name(2) }).expect("unused");
+    newer.apply_host_command(HostCommand::RemoveHost { name: host_name(2) }).expect("the host has no nodes");
     let restrictions = read::restrictions(&newer.store, None).expect("readable");
 
-    older.apply_ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+    older.apply_ok(MergeRestrictions { account: None, restrictions, must_send_to_cell: false });
 
     assert_eq!(read::hosts::hosts(&older.store).expect("readable").len(), 1);
-    assert!(read::is_admin_token_revoked(&older.store, &host_record(2).token_digest).expect("readable"));
+    assert!(read::is_token_revoked(&older.store, &host_record(2).token_digest).expect("readable"));
 }

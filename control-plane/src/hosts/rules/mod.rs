@@ -23,9 +23,9 @@ pub fn check_invitation(
         {
             Err(INVITATION_USED_MESSAGE.into())
         }
-        Some(invitation) if invitation.expires < now => Err(format!(
+        Some(invitation) if invitation.expires_at < now => Err(format!(
             "this token expired at {}; {advice}",
-            crate::directory::rules::cell::format_time(invitation.expires)
+            crate::directory::rules::cell::format_time(invitation.expires_at)
         )),
         Some(invitation) => Ok(invitation),
     }

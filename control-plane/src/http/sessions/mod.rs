@@ -1,8 +1,8 @@
 //! Operator sessions: short-lived bearer tokens, issued in exchange for an API token or an ID token.
 //!
 //! A session token is `session:PAYLOAD.MAC`. Only revocations are stored, so every node can issue and check sessions
-//! without a quorum. The payload records why the session was granted, and that reason is checked again on every
-//! request.
+//! without a quorum. The payload records the API token or the groups from which the session has its role, and these are
+//! checked again on every request.
 
 pub mod sso;
 
@@ -18,35 +18,36 @@ use bulkhead_oidc::{AllowedHosts, TokenError, TokenVerifier};
 use bulkhead_service::{Env, auth::Token, env::Clock};
 use ring::hmac::{self, HMAC_SHA256};
 use serde::{Deserialize, Serialize};
-use sso::{Membership, SsoConfig};
+use sso::{GroupMembership, SsoConfig};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The prefix of every session token.
 pub const TOKEN_PREFIX: &str = "session:";
 
-/// The payload of a session token, encoded as JSON. The console reads all fields except `grant` to display the owner of
-/// the session in a sign-in link.
+/// The payload of a session token, encoded as JSON. When the web console opens a sign-in link, it reads all fields
+/// except `role_source` to display the session's owner.
 #[derive(Serialize, Deserialize)]
 struct Payload {
     name: String,
     role: Role,
     expires: Timestamp,
-    grant: Grant,
+    #[serde(rename = "grant")]
+    role_source: RoleSource,
     /// Zero in sessions that older builds issued.
     #[serde(default)]
     issued: Timestamp,
 }
 
-/// The reason why a session has its role.
+/// The API token or the group membership from which a session has its role.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Grant {
+enum RoleSource {
     /// The fingerprint distinguishes the API token from a later one with the same name.
     Token {
         fingerprint: String,
     },
-    Sso(Membership),
+    Sso(GroupMembership),
 }
 
 /// Issues and checks session tokens.
@@ -64,12 +65,12 @@ impl Sessions {
     /// single node without a peer token uses random keys, so a restart ends its sessions. The keys are not derived from
     /// the admin token, because its holders could then forge sessions even after it is revoked.
     pub fn new(peer_token: Option<&Token>, lifetime_minutes: u64, sso: Option<SsoConfig>, env: &Env) -> Self {
-        let root_key = match peer_token {
+        let master_key = match peer_token {
             Some(token) => hmac::Key::new(HMAC_SHA256, token.as_bytes()),
             None => hmac::Key::new(HMAC_SHA256, crate::secrets::generate_token(&env.rng).as_bytes()),
         };
 
-        let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&root_key, purpose.as_bytes()).as_ref());
+        let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&master_key, purpose.as_bytes()).as_ref());
         Self {
             signing_key: derive("operator session signature v1"),
             fingerprint_key: derive("operator session fingerprint v1"),
@@ -81,8 +82,8 @@ impl Sessions {
     }
 
     /// Issues a session to a caller who has presented the API token with this digest.
-    pub fn for_token(&self, caller: Caller, digest: &str) -> CreatedSession {
-        self.issue(caller, Grant::Token { fingerprint: self.fingerprint(digest) })
+    pub fn issue_for_api_token(&self, caller: Caller, digest: &str) -> CreatedSession {
+        self.issue(caller, RoleSource::Token { fingerprint: self.fingerprint(digest) })
     }
 
     /// Verifies an ID token, and issues a session to the person that it identifies.
@@ -98,40 +99,42 @@ impl Sessions {
         // be able to choose that URL.
         sso.check_issuer_and_audience(&token.claims)?;
         token.claims.check_validity_period(self.clock.wall_time())?;
-        self.verifier.verify(None, &AllowedHosts::AnySecure, &token, deadline).await?;
+        self.verifier.verify(None, &AllowedHosts::AnyHttpsOrLoopback, &token, deadline).await?;
 
         let (caller, membership) = sso.identify(&token.claims)?;
-        Ok(self.issue(caller, Grant::Sso(membership)))
+        Ok(self.issue(caller, RoleSource::Sso(membership)))
     }
 
-    /// Authenticates a session token. `token_digest` returns the digest of the API token with a given name, unless that
-    /// token is revoked.
+    /// Authenticates a session token. `lookup_token_digest` returns the digest of the API token with a given name,
+    /// unless that token is revoked.
     pub fn authenticate(
         &self,
         token: &str,
         revocations: &Restrictions,
-        token_digest: impl FnOnce(&str) -> Result<Option<String>, HttpError>,
+        lookup_token_digest: impl FnOnce(&str) -> Result<Option<String>, HttpError>,
     ) -> Result<Caller, HttpError> {
-        let session_error = |reason: &str| HttpError::unauthenticated(format!("{reason}; sign in again"));
-        let Payload { name, role, expires, grant, issued } =
+        let session_error = |reason: &str| HttpError::unauthorized_with_reason(format!("{reason}; sign in again"));
+        let Payload { name, role, expires, role_source, issued } =
             self.verify_payload(token).ok_or_else(|| session_error("the session is invalid"))?;
         if expires <= self.clock.wall_time() {
             return Err(session_error("the session has expired"));
         }
 
-        if revocations.get(&session_revocation(token)).is_some()
-            || revocations.get(&Restriction::Operator(name.clone())).is_some_and(|entry| issued <= entry.imposed_at)
+        if revocations.get(&restriction_revoking_session(token)).is_some()
+            || revocations
+                .get(&Restriction::AllOperatorSessions(name.clone()))
+                .is_some_and(|entry| issued <= entry.imposed_at)
         {
             return Err(session_error("the session was revoked"));
         }
 
-        match grant {
-            Grant::Token { fingerprint } => {
-                if token_digest(&name)?.is_none_or(|digest| self.fingerprint(&digest) != fingerprint) {
+        match role_source {
+            RoleSource::Token { fingerprint } => {
+                if lookup_token_digest(&name)?.is_none_or(|digest| self.fingerprint(&digest) != fingerprint) {
                     return Err(session_error("the session's token was revoked"));
                 }
             }
-            Grant::Sso(membership) => {
+            RoleSource::Sso(membership) => {
                 if !self.sso.as_ref().is_some_and(|sso| sso.grants(&membership, role)) {
                     return Err(session_error("single sign-on no longer grants the session's role"));
                 }
@@ -141,13 +144,13 @@ impl Sessions {
         Ok(Caller { name, role })
     }
 
-    fn issue(&self, Caller { name, role }: Caller, grant: Grant) -> CreatedSession {
+    fn issue(&self, Caller { name, role }: Caller, role_source: RoleSource) -> CreatedSession {
         let issued = self.clock.wall_time();
         let expires = issued.plus(self.lifetime);
-        let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, grant, issued });
+        let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, role_source, issued });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
         let mac = BASE64.encode(hmac::sign(&self.signing_key, payload.as_bytes()));
-        CreatedSession { token: format!("{TOKEN_PREFIX}{payload}.{mac}"), name, role, expires }
+        CreatedSession { token: format!("{TOKEN_PREFIX}{payload}.{mac}"), name, role, expires_at: expires }
     }
 
     /// Parses the payload, but only after its MAC is verified.
@@ -165,14 +168,14 @@ impl Sessions {
 }
 
 /// Returns the restriction that revokes this session.
-pub fn session_revocation(token: &str) -> Restriction {
-    Restriction::OperatorSession(super::access::token_digest(token.as_bytes()))
+pub fn restriction_revoking_session(token: &str) -> Restriction {
+    Restriction::RevokedOperatorSession(super::access::token_digest(token.as_bytes()))
 }
 
 impl From<TokenError> for HttpError {
     fn from(error: TokenError) -> Self {
         match error {
-            TokenError::Invalid(_) | TokenError::Expired(_) => Self::unauthenticated(error),
+            TokenError::Invalid(_) | TokenError::Expired(_) => Self::unauthorized_with_reason(error),
             TokenError::IssuerUnreachable(_) => Self::unavailable(error),
         }
     }

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// The prefix of a person's caller name. The names of tokens, hosts and machines never contain a colon.
 pub const SSO_CALLER_PREFIX: &str = "sso:";
 /// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
+const ESCAPED_CHARS: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
 const EMAIL_CLAIM: &str = "email";
 
 /// The identity provider of operators.
@@ -46,9 +46,9 @@ fn default_groups_claim() -> String {
     "groups".into()
 }
 
-/// The groups that gave a person a role, and the source of that information.
+/// The groups that gave a person a role, with the issuer, client and claim that reported them.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Membership {
+pub(super) struct GroupMembership {
     issuer: String,
     client_id: String,
     claim: String,
@@ -57,7 +57,9 @@ pub(super) struct Membership {
 
 impl SsoConfig {
     pub fn validate(&self) -> Result<(), String> {
-        AllowedHosts::AnySecure.check(&self.issuer).map_err(|error| format!("sso.issuer is invalid: {error}"))?;
+        AllowedHosts::AnyHttpsOrLoopback
+            .check(&self.issuer)
+            .map_err(|error| format!("sso.issuer is invalid: {error}"))?;
         let required = [
             ("client_id", self.client_id.is_empty()),
             ("name_claim", self.name_claim.is_empty()),
@@ -71,19 +73,20 @@ impl SsoConfig {
         }
     }
 
-    /// Checks the issuer and the audience of an ID token. This is stricter than STS, which ignores `aud` if there is an
-    /// `azp`: a token that the client has obtained for another service must not let that service sign in here.
+    /// Checks the issuer and the audience of an ID token. This is stricter than STS, which ignores the audience (`aud`)
+    /// if there is an authorised party (`azp`): a token that the client has obtained for another service must not let
+    /// that service sign in here.
     pub(super) fn check_issuer_and_audience(&self, claims: &Claims) -> Result<(), HttpError> {
         if claims.issuer != self.issuer {
             let message = format!("the ID token's issuer {:?} is not the control plane's sso.issuer", claims.issuer);
-            return Err(HttpError::unauthenticated(message));
+            return Err(HttpError::unauthorized_with_reason(message));
         }
 
         let audiences = claims.values("aud");
         let authorized_party = claims.values("azp");
         let issued_to = if authorized_party.is_empty() { &audiences } else { &authorized_party };
         if !audiences.contains(&self.client_id) || *issued_to != [self.client_id.as_str()] {
-            return Err(HttpError::unauthenticated(format!(
+            return Err(HttpError::unauthorized_with_reason(format!(
                 "the ID token was not issued for the control plane's sso.client_id: aud is {audiences:?} and azp is \
                  {authorized_party:?}"
             )));
@@ -93,7 +96,7 @@ impl SsoConfig {
     }
 
     /// The name and the highest role of the person in a verified ID token.
-    pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, Membership), HttpError> {
+    pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, GroupMembership), HttpError> {
         let name = self.caller_name(claims)?;
         let claim = self.groups_claim.clone();
         let mut groups = claims.values(&claim);
@@ -108,13 +111,14 @@ impl SsoConfig {
 
         groups.retain(|group| self.roles.get(group) == Some(&role));
         groups.truncate(SESSION_GROUPS_MAX);
-        let membership = Membership { issuer: self.issuer.clone(), client_id: self.client_id.clone(), claim, groups };
+        let membership =
+            GroupMembership { issuer: self.issuer.clone(), client_id: self.client_id.clone(), claim, groups };
         Ok((Caller { name, role }, membership))
     }
 
     /// Whether this configuration still grants a role that was granted earlier.
-    pub(super) fn grants(&self, membership: &Membership, role: Role) -> bool {
-        let Membership { issuer, client_id, claim, groups } = membership;
+    pub(super) fn grants(&self, membership: &GroupMembership, role: Role) -> bool {
+        let GroupMembership { issuer, client_id, claim, groups } = membership;
         (issuer, client_id, claim) == (&self.issuer, &self.client_id, &self.groups_claim)
             && self.highest_role(groups) >= Some(role)
     }
@@ -124,9 +128,9 @@ impl SsoConfig {
     }
 
     fn caller_name(&self, claims: &Claims) -> Result<String, HttpError> {
-        let is_trusted = self.name_claim != EMAIL_CLAIM || claims.values("email_verified") == ["true"];
+        let is_name_verified = self.name_claim != EMAIL_CLAIM || claims.values("email_verified") == ["true"];
         let (name_prefix, name) = match claims.raw().get(&self.name_claim).and_then(|value| value.as_str()) {
-            Some(name) if is_trusted && !name.is_empty() => ("", name),
+            Some(name) if is_name_verified && !name.is_empty() => ("", name),
             Some(_) | None => ("sub:", claims.subject.as_str()),
         };
 
@@ -135,6 +139,6 @@ impl SsoConfig {
                 "the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes"
             )));
         }
-        Ok(format!("{SSO_CALLER_PREFIX}{name_prefix}{}", utf8_percent_encode(name, ESCAPED)))
+        Ok(format!("{SSO_CALLER_PREFIX}{name_prefix}{}", utf8_percent_encode(name, ESCAPED_CHARS)))
     }
 }

@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::{
-    limits::sessions::{SESSION_LIFETIME_MINUTES, SIGN_IN_BYTES_MAX},
+    limits::sessions::{DEFAULT_SESSION_MINUTES, SIGN_IN_BYTES_MAX},
     testing::{ADMIN_TOKEN, ControlPlaneFixture, MACHINE_TOKEN},
 };
 use axum::{Json, Router, routing::get};
@@ -17,50 +17,52 @@ use ring::{
 use serde_json::{Value, json};
 
 /// Creates a token or a session, and returns its secret.
-async fn create(world: &ControlPlaneFixture, bearer: &str, path: &str, body: Value) -> String {
-    let (status, response) = world.call_api_as(Some(bearer), Method::POST, path, Some(body)).await;
+async fn create_credential(fixture: &ControlPlaneFixture, bearer: &str, path: &str, body: Value) -> String {
+    let (status, response) = fixture.call_api_as(Some(bearer), Method::POST, path, Some(body)).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
     response["token"].as_str().expect("a token").to_owned()
 }
 
-async fn status(world: &ControlPlaneFixture, bearer: &str, method: Method, path: &str) -> u16 {
-    world.call_api_as(Some(bearer), method, path, None).await.0.as_u16()
+async fn response_status(fixture: &ControlPlaneFixture, bearer: &str, method: Method, path: &str) -> u16 {
+    fixture.call_api_as(Some(bearer), method, path, None).await.0.as_u16()
 }
 
 #[tokio::test]
 async fn session_has_role_of_its_token_and_ends_when_token_is_revoked() {
-    let world = ControlPlaneFixture::start().await;
-    let token = create(&world, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "read-only" })).await;
-    let session = create(&world, &token, "/v1/sessions", json!({})).await;
-    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 200);
-    assert_eq!(status(&world, &session, Method::POST, "/v1/cells/c1/close").await, 403);
-    assert_eq!(status(&world, ADMIN_TOKEN, Method::DELETE, "/v1/tokens/ci").await, 204);
-    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
+    let fixture = ControlPlaneFixture::start().await;
+    let token =
+        create_credential(&fixture, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "read-only" })).await;
+    let session = create_credential(&fixture, &token, "/v1/sessions", json!({})).await;
+    assert_eq!(response_status(&fixture, &session, Method::GET, "/v1/accounts").await, 200);
+    assert_eq!(response_status(&fixture, &session, Method::POST, "/v1/cells/c1/close").await, 403);
+    assert_eq!(response_status(&fixture, ADMIN_TOKEN, Method::DELETE, "/v1/tokens/ci").await, 204);
+    assert_eq!(response_status(&fixture, &session, Method::GET, "/v1/accounts").await, 401);
 
-    let same_name_token = create(&world, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "admin" })).await;
-    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
+    let same_name_token =
+        create_credential(&fixture, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "admin" })).await;
+    assert_eq!(response_status(&fixture, &session, Method::GET, "/v1/accounts").await, 401);
 
-    let admin_session = create(&world, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
-    assert_eq!(status(&world, &admin_session, Method::DELETE, "/v1/tokens/admin").await, 409);
-    assert_eq!(status(&world, &same_name_token, Method::DELETE, "/v1/tokens/admin").await, 204);
-    assert_eq!(status(&world, &admin_session, Method::GET, "/v1/accounts").await, 401);
+    let admin_session = create_credential(&fixture, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
+    assert_eq!(response_status(&fixture, &admin_session, Method::DELETE, "/v1/tokens/admin").await, 409);
+    assert_eq!(response_status(&fixture, &same_name_token, Method::DELETE, "/v1/tokens/admin").await, 204);
+    assert_eq!(response_status(&fixture, &admin_session, Method::GET, "/v1/accounts").await, 401);
 }
 
 #[tokio::test]
 async fn session_expires_and_cannot_renew_itself() {
-    let world = ControlPlaneFixture::start().await;
-    let session = create(&world, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
-    assert_eq!(status(&world, &session, Method::POST, "/v1/sessions").await, 403);
-    assert_eq!(status(&world, &session, Method::POST, "/v1/tokens").await, 403);
-    world.advance_clock(Duration::from_secs(SESSION_LIFETIME_MINUTES * 60 - 1));
-    assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 200);
-    world.advance_clock(Duration::from_secs(1));
-    assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 401);
+    let fixture = ControlPlaneFixture::start().await;
+    let session = create_credential(&fixture, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
+    assert_eq!(response_status(&fixture, &session, Method::POST, "/v1/sessions").await, 403);
+    assert_eq!(response_status(&fixture, &session, Method::POST, "/v1/tokens").await, 403);
+    fixture.advance_clock(Duration::from_secs(DEFAULT_SESSION_MINUTES * 60 - 1));
+    assert_eq!(response_status(&fixture, &session, Method::GET, "/v1/tokens").await, 200);
+    fixture.advance_clock(Duration::from_secs(1));
+    assert_eq!(response_status(&fixture, &session, Method::GET, "/v1/tokens").await, 401);
 }
 
 #[tokio::test]
-async fn machines_and_malformed_requests_get_no_session() {
-    let world = ControlPlaneFixture::start().await;
+async fn machine_token_and_malformed_requests_get_no_session() {
+    let fixture = ControlPlaneFixture::start().await;
     for (bearer, body, expected) in [
         (None, json!({}), 401),
         (Some(MACHINE_TOKEN), json!({}), 401),
@@ -68,18 +70,18 @@ async fn machines_and_malformed_requests_get_no_session() {
         (None, json!({ "id_token": "x" }), 422),
         (None, json!({ "id_token": "x".repeat(SIGN_IN_BYTES_MAX) }), 400),
     ] {
-        let (status, response) = world.call_api_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
+        let (status, response) = fixture.call_api_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
         assert_eq!(status, expected, "{response}");
     }
 }
 
-struct Provider {
+struct TestIdentityProvider {
     env: Env,
     config: SsoConfig,
     key: EcdsaKeyPair,
 }
 
-impl Provider {
+impl TestIdentityProvider {
     async fn start() -> Self {
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let random = SystemRandom::new();
@@ -106,15 +108,15 @@ impl Provider {
         Sessions::new(Some(&Token::new(&secret.repeat(32)).expect("long enough")), 60, sso, &self.env)
     }
 
-    /// Signs in with a valid ID token in which `changes` replace the usual claims.
-    async fn sign_in(&self, changes: Value) -> Result<CreatedSession, HttpError> {
+    /// Signs in with a valid ID token in which `claim_overrides` replace the default claims.
+    async fn sign_in(&self, claim_overrides: Value) -> Result<CreatedSession, HttpError> {
         let now = self.env.clock.wall_time().unix_seconds();
         let mut claims = json!({
             "iss": self.config.issuer, "aud": "console", "iat": now, "exp": now + 60, "sub": "1042",
             "email": "analyst@example.org", "email_verified": true, "groups": ["team-a", "staff", "on-call"],
         });
 
-        claims.as_object_mut().expect("an object").extend(changes.as_object().cloned().expect("an object"));
+        claims.as_object_mut().expect("an object").extend(claim_overrides.as_object().cloned().expect("an object"));
         let signing_input = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), BASE64.encode(claims.to_string()));
         let signature = BASE64.encode(self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).expect("signed"));
         let deadline = self.env.clock.now() + Duration::from_secs(60);
@@ -126,8 +128,8 @@ impl Provider {
 
 #[tokio::test]
 async fn person_gets_highest_mapped_role_and_unambiguous_name() {
-    let provider = Provider::start().await;
-    for (changes, name, role) in [
+    let provider = TestIdentityProvider::start().await;
+    for (claim_overrides, name, role) in [
         (json!({}), "sso:analyst@example.org", Role::Operator),
         (json!({ "groups": "staff" }), "sso:analyst@example.org", Role::ReadOnly),
         (json!({ "aud": ["other", "console"], "azp": "console" }), "sso:analyst@example.org", Role::Operator),
@@ -136,19 +138,20 @@ async fn person_gets_highest_mapped_role_and_unambiguous_name() {
         (json!({ "email": "sub:1042" }), "sso:sub%3A1042", Role::Operator),
         (json!({ "email": "host a/b\n" }), "sso:host%20a%2Fb%0A", Role::Operator),
     ] {
-        let session = provider.sign_in(changes).await.expect(name);
+        let session = provider.sign_in(claim_overrides).await.expect(name);
         assert_eq!((session.name.as_str(), session.role), (name, role));
     }
 }
 
 #[tokio::test]
 async fn invalid_id_token_is_rejected_with_reason() {
-    let provider = Provider::start().await;
-    let other = Provider::start().await;
-    let wrong_issuer = Provider { config: provider.config.clone(), env: other.env, key: other.key };
-    for (signer, changes, reason) in [
-        (&wrong_issuer, json!({}), "invalid signature"),
-        (&wrong_issuer, json!({ "iss": other.config.issuer }), "sso.issuer"),
+    let provider = TestIdentityProvider::start().await;
+    let other = TestIdentityProvider::start().await;
+    let provider_with_wrong_key =
+        TestIdentityProvider { config: provider.config.clone(), env: other.env, key: other.key };
+    for (signer, claim_overrides, reason) in [
+        (&provider_with_wrong_key, json!({}), "invalid signature"),
+        (&provider_with_wrong_key, json!({ "iss": other.config.issuer }), "sso.issuer"),
         (&provider, json!({ "aud": "other" }), "sso.client_id"),
         (&provider, json!({ "azp": "other" }), "sso.client_id"),
         (&provider, json!({ "aud": "other", "azp": "console" }), "sso.client_id"),
@@ -158,16 +161,16 @@ async fn invalid_id_token_is_rejected_with_reason() {
         (&provider, json!({ "groups": null }), "is missing or empty"),
         (&provider, json!({ "email": "x".repeat(256) }), "exceeds 255 bytes"),
     ] {
-        let failure = signer.sign_in(changes).await.map(drop).expect_err(reason);
+        let failure = signer.sign_in(claim_overrides).await.map(drop).expect_err(reason);
         assert!(failure.message().contains(reason), "{failure:?}");
     }
 }
 
 #[tokio::test]
 async fn session_is_valid_on_every_node_while_mapping_grants_its_role() {
-    let provider = Provider::start().await;
+    let provider = TestIdentityProvider::start().await;
     let session = provider.sign_in(json!({})).await.expect("signed in");
-    let role = |secret, sso| {
+    let authenticated_role = |secret, sso| {
         provider
             .sessions_of_node(secret, sso)
             .authenticate(&session.token, &Default::default(), |_| Ok(None))
@@ -175,20 +178,21 @@ async fn session_is_valid_on_every_node_while_mapping_grants_its_role() {
             .map(|caller| caller.role)
     };
 
-    let unchanged = || provider.config.clone();
-    let mapping = |group: &str, role| Some(SsoConfig { roles: [(group.to_owned(), role)].into(), ..unchanged() });
-    assert_eq!(role("a", Some(unchanged())), Some(Role::Operator));
-    assert_eq!(role("a", mapping("on-call", Role::Admin)), Some(Role::Operator));
-    assert_eq!(role("b", Some(unchanged())), None, "another peer token");
+    let original_config = || provider.config.clone();
+    let config_with_group_role =
+        |group: &str, role| Some(SsoConfig { roles: [(group.to_owned(), role)].into(), ..original_config() });
+    assert_eq!(authenticated_role("a", Some(original_config())), Some(Role::Operator));
+    assert_eq!(authenticated_role("a", config_with_group_role("on-call", Role::Admin)), Some(Role::Operator));
+    assert_eq!(authenticated_role("b", Some(original_config())), None, "another peer token");
 
     for changed in [
         None,
-        mapping("on-call", Role::ReadOnly),
-        mapping("team-b", Role::Operator),
-        Some(SsoConfig { issuer: "https://id.example.org".into(), ..unchanged() }),
-        Some(SsoConfig { client_id: "other".into(), ..unchanged() }),
-        Some(SsoConfig { groups_claim: "roles".into(), ..unchanged() }),
+        config_with_group_role("on-call", Role::ReadOnly),
+        config_with_group_role("team-b", Role::Operator),
+        Some(SsoConfig { issuer: "https://id.example.org".into(), ..original_config() }),
+        Some(SsoConfig { client_id: "other".into(), ..original_config() }),
+        Some(SsoConfig { groups_claim: "roles".into(), ..original_config() }),
     ] {
-        assert_eq!(role("a", changed.clone()), None, "{changed:?}");
+        assert_eq!(authenticated_role("a", changed.clone()), None, "{changed:?}");
     }
 }

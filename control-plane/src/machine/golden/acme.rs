@@ -1,4 +1,4 @@
-//! Golden bytes of the routers' ACME state, which version 12 added.
+//! Golden bytes of the routers' ACME state, which directory format 12 added.
 
 use super::GoldenLines;
 use crate::acme::{command::AcmeCommand, record::AcmeRecord};
@@ -8,7 +8,8 @@ use bulkhead_model::Timestamp;
 fn acme_state_encoding_matches_release() {
     let mut lines = GoldenLines::default();
     lines.add("AcmeRecord", &AcmeRecord { encrypted_state: "b".into(), written_at: Timestamp(300) });
-    let replace = AcmeCommand::ReplaceAcmeState { id: "i".into(), expected: Some("a".into()), sealed: "b".into() };
+    let replace =
+        AcmeCommand::ReplaceAcmeState { id: "i".into(), expected: Some("a".into()), encrypted_state: "b".into() };
     lines.add_command("ReplaceAcmeState", replace);
     lines.assert_matches(include_str!("acme.txt"));
 }

@@ -1,7 +1,9 @@
-//! Golden tests of every persisted format: a format that changes without a new version number fails here.
+//! Golden tests of every persisted record and command: an encoding that changes without a new directory format fails
+//! here.
 //!
-//! Each line of a `golden/*.txt` file holds a name and the hex bytes. Lines are added for new records, and never
-//! changed. Values that fit version 1 are still written in that version: see [`crate::directory::format`].
+//! Each line of a `golden/*.txt` file holds a label and the hex bytes. Lines are added for new records, and never
+//! changed, so some labels are former names of types and variants. Values that fit directory format 1 are still written
+//! in that format: see [`crate::directory::format`].
 
 use crate::directory::{
     command::{Command, CommandEnvelope, CommandOutcome, CommandResult, CreateAccount, DirectoryCommand, Rejection},
@@ -39,16 +41,16 @@ fn sample_node() -> CellNode {
     }
 }
 
-fn replacement() -> NodeReplacement {
+fn sample_replacement() -> NodeReplacement {
     let old = NodeId(1);
     let new = NodeId(4);
-    let since = Timestamp(300);
+    let entered_at = Timestamp(300);
     NodeReplacement {
         old,
         new,
         planned_node: Some(sample_node()),
         step: ReplaceStep::Repairing,
-        step_entered_at: since,
+        step_entered_at: entered_at,
     }
 }
 
@@ -78,26 +80,26 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("CreateAccount", Command::CreateAccount(create)),
         ("ActivateAccount", Command::ActivateAccount { account, key: key.clone() }),
         ("BeginDeleteAccount", Command::BeginDeleteAccount { account }),
-        ("ForgetAccount", Command::ForgetAccount { account }),
+        ("ForgetAccount", Command::RemoveAccountRecord { account }),
         ("CreateKey", Command::CreateKey { account, key: key.clone() }),
         ("ActivateKey", Command::ActivateKey { key: key.clone() }),
         ("BeginDeleteKey", Command::BeginDeleteKey { account, key: key.clone() }),
-        ("ForgetKey", Command::ForgetKey { key }),
+        ("ForgetKey", Command::RemoveKeyRecord { key }),
         ("StampCell", stamp),
-        ("PlanCell", Command::PlanCell { cell: cell.clone(), nodes: vec![sample_node()] }),
-        ("MoveCell", Command::MoveCell { cell: cell.clone(), to: CellState::Failed { why: "w".into() } }),
+        ("PlanCell", Command::SetCellNodes { cell: cell.clone(), nodes: vec![sample_node()] }),
+        ("MoveCell", Command::SetCellState { cell: cell.clone(), to: CellState::Failed { reason: "w".into() } }),
         ("ClaimBucket", Command::ClaimBucket { bucket: bucket(), account }),
         ("CommitBucket", Command::CommitBucket { bucket: bucket(), claim }),
         ("ReleaseBucket", Command::ReleaseBucket { bucket: bucket(), claim }),
         ("ReplaceNode", Command::ReplaceNode { cell: cell.clone(), node: NodeId(1) }),
-        ("PlanReplacement", Command::PlanReplacement { cell: cell.clone(), node: sample_node() }),
+        ("PlanReplacement", Command::AssignReplacementAddresses { cell: cell.clone(), node: sample_node() }),
         (
             "MoveReplacement",
-            Command::MoveReplacement { cell: cell.clone(), node: NodeId(4), to: ReplaceStep::Swapping },
+            Command::AdvanceReplacement { cell: cell.clone(), node: NodeId(4), to: ReplaceStep::TakingOver },
         ),
         ("FinishReplacement", Command::FinishReplacement { cell, node: NodeId(4) }),
         ("SetLimits", Command::SetLimits { account, limits: sample_limits() }),
-        ("LimitsInForce", Command::LimitsInForce { account, version: 3 }),
+        ("LimitsInForce", Command::ConfirmLimitsApplied { account, version: 3 }),
     ]
 }
 
@@ -107,7 +109,8 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
     let cell = sample_cell_id();
     let text = || "t".to_owned();
     let cell_exists = Rejection::CellExists { cell: cell.clone(), blueprint: text(), blueprint_hash: text() };
-    let replacement_in_progress = Rejection::ReplacementUnderWay { cell: cell.clone(), old: NodeId(1), new: NodeId(4) };
+    let replacement_in_progress =
+        Rejection::ReplacementInProgress { cell: cell.clone(), old: NodeId(1), new: NodeId(4) };
 
     vec![
         ("AccountIdTaken", Rejection::AccountIdTaken(account)),
@@ -120,23 +123,23 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
         ("AccountNotEmpty", Rejection::AccountNotEmpty { account, buckets: 2 }),
         ("TooManyKeys", Rejection::TooManyKeys { account, keys: 2, max: 2 }),
         ("NoSuchKey", Rejection::NoSuchKey { account, key: key.clone() }),
-        ("KeyGone", Rejection::KeyGone(key.clone())),
+        ("KeyGone", Rejection::KeyDeleted(key.clone())),
         ("KeyNotDeleting", Rejection::KeyNotDeleting(key)),
         ("NoSuchCell", Rejection::NoSuchCell(cell.clone())),
         ("CellExists", cell_exists),
         ("TooManyCells", Rejection::TooManyCells { cells: 2, max: 2 }),
         ("IllegalCellMove", Rejection::InvalidCellTransition { cell: cell.clone(), from: text(), to: text() }),
-        ("CellPlanned", Rejection::CellAlreadyPlanned(cell.clone())),
+        ("CellPlanned", Rejection::CellAddressesAlreadyAssigned(cell.clone())),
         ("CellNotActive", Rejection::CellNotActive { cell: cell.clone(), state: text() }),
         ("NoSuchNode", Rejection::NoSuchNode { cell: cell.clone(), node: NodeId(9) }),
         ("ReplacementUnderWay", replacement_in_progress),
-        ("NoSuchReplacement", Rejection::NoSuchReplacement { cell, node: NodeId(9) }),
+        ("NoSuchReplacement", Rejection::WrongReplacementStep { cell, node: NodeId(9) }),
         ("BucketTaken", Rejection::BucketTaken),
         ("TooManyBuckets", Rejection::TooManyBuckets { account, buckets: 2, max: 2 }),
     ]
 }
 
-fn changes() -> Vec<(&'static str, RoutingChange)> {
+fn routing_changes() -> Vec<(&'static str, RoutingChange)> {
     let account = sample_account_id();
     let key = sample_key_id();
     let cell = sample_cell_id();
@@ -146,13 +149,13 @@ fn changes() -> Vec<(&'static str, RoutingChange)> {
 
     vec![
         ("Cell", RoutingChange::Cell { cell: cell.clone(), nodes: vec![route] }),
-        ("CellGone", RoutingChange::CellGone { cell: cell.clone() }),
-        ("Account", RoutingChange::Account { account, home: AccountRoute { cell, epoch: Epoch(1) } }),
-        ("AccountGone", RoutingChange::AccountGone { account }),
+        ("CellGone", RoutingChange::CellRemoved { cell: cell.clone() }),
+        ("Account", RoutingChange::Account { account, route: AccountRoute { cell, epoch: Epoch(1) } }),
+        ("AccountGone", RoutingChange::AccountRemoved { account }),
         ("Bucket", RoutingChange::Bucket { bucket: bucket(), account }),
-        ("BucketGone", RoutingChange::BucketGone { bucket: bucket() }),
+        ("BucketGone", RoutingChange::BucketRemoved { bucket: bucket() }),
         ("Key", RoutingChange::Key { key: key.clone(), account }),
-        ("KeyGone", RoutingChange::KeyGone { key }),
+        ("KeyGone", RoutingChange::KeyRemoved { key }),
     ]
 }
 
@@ -177,7 +180,7 @@ impl GoldenLines {
     }
 
     #[track_caller]
-    fn assert_version(&self, version: u8) {
+    fn assert_format_version(&self, version: u8) {
         let prefix = format!(" {version:02x}");
         assert!(self.0.iter().all(|line| line.contains(&prefix)), "every sample is written in version {version}");
     }
@@ -189,15 +192,15 @@ impl GoldenLines {
 
     fn add_v1_records(&mut self) {
         let created = Timestamp(300);
-        let since = Timestamp(301);
+        let entered_at = Timestamp(301);
         let record = Account {
             display_name: "n".into(),
             email: "n@e".into(),
             cell: sample_cell_id(),
             epoch: Epoch(4),
             state: AccountState::Active,
-            created,
-            state_entered_at: since,
+            created_at: created,
+            state_entered_at: entered_at,
             bucket_count: 2,
             keys: vec![sample_key_id()],
             limits: sample_limits(),
@@ -210,7 +213,12 @@ impl GoldenLines {
         self.add("Email", &EmailOwner(sample_account_id()));
         self.add(
             "Key",
-            &AccessKeyRecord { account: sample_account_id(), state: KeyState::Active, created, disabled: false },
+            &AccessKeyRecord {
+                account: sample_account_id(),
+                state: KeyState::Active,
+                created_at: created,
+                disabled: false,
+            },
         );
         self.add(
             "Bucket",
@@ -225,9 +233,9 @@ impl GoldenLines {
             state: CellState::Active,
             nodes: vec![sample_node()],
             last_node_id: NodeId(4),
-            replacement: Some(replacement()),
+            replacement: Some(sample_replacement()),
             created,
-            state_entered_at: since,
+            state_entered_at: entered_at,
             ..Cell::new(String::new(), String::new(), CellState::Active, 0, created)
         };
 
@@ -250,10 +258,10 @@ impl GoldenLines {
 }
 
 #[test]
-fn version_1_encodings_match_release() {
+fn directory_format_1_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add_v1_records();
-    for (name, change) in changes() {
+    for (name, change) in routing_changes() {
         lines.add(&format!("Change.{name}"), &RoutingChangeRecord(change));
     }
     for (name, command) in commands() {

@@ -1,9 +1,9 @@
 //! Golden bytes of tombstones and of the recovery hold (the state in which a recovered directory waits for cells),
-//! which version 12 added.
+//! which directory format 12 added.
 
 use super::{GoldenLines, sample_account_id, sample_cell_id, sample_key_id};
 use crate::directory::{
-    command::{DisasterCommand, hold::HoldCommand, recovery::AdoptedCell},
+    command::{DisasterRecoveryCommand, hold::HoldCommand, recovery::ImportedCell},
     record::{
         deleted_or_lost::StoredTombstone,
         fleet::RecoveryHold,
@@ -21,9 +21,11 @@ fn tombstone_and_hold_encodings_match_release() {
     let mut lines = GoldenLines::default();
     let tombstone = |resource| Tombstone { account: sample_account_id(), resource, epoch: Epoch(2) };
     let bucket = DeletedResource::Bucket { name: "abc".into(), claim: ClaimId(7) };
-    for (name, resource) in
-        [("Account", DeletedResource::Account), ("Key", DeletedResource::Key(sample_key_id())), ("Bucket", bucket)]
-    {
+    for (name, resource) in [
+        ("Account", DeletedResource::Account),
+        ("Key", DeletedResource::AccessKey(sample_key_id())),
+        ("Bucket", bucket),
+    ] {
         lines.add(
             &format!("Tombstone.{name}"),
             &StoredTombstone { tombstone: tombstone(resource), recorded_at: Timestamp(300) },
@@ -31,12 +33,15 @@ fn tombstone_and_hold_encodings_match_release() {
     }
 
     lines.add("Hold", &RecoveryHold { awaited_cells: [sample_cell_id()].into() });
-    lines.add_command("AddTombstones", DisasterCommand::AddTombstones(vec![tombstone(DeletedResource::Account)]));
+    lines.add_command(
+        "AddTombstones",
+        DisasterRecoveryCommand::AddTombstones(vec![tombstone(DeletedResource::Account)]),
+    );
     let account = sample_account_id();
     let epoch = Epoch(2);
     let copy = CopyRecord::for_standby(Epoch(1), StandbyPhase::Following, None);
 
-    let placeholder = AdoptedCell {
+    let placeholder = ImportedCell {
         cell: sample_cell_id(),
         blueprint: String::new(),
         blueprint_hash: String::new(),
@@ -49,7 +54,7 @@ fn tombstone_and_hold_encodings_match_release() {
     };
 
     for (name, command) in [
-        ("AwaitCells", HoldCommand::AwaitCells { awaited_cells: [sample_cell_id()].into() }),
+        ("AwaitCells", HoldCommand::SetAwaitedCells { awaited_cells: [sample_cell_id()].into() }),
         ("LiftHold", HoldCommand::LiftHold),
         ("RecordCell", HoldCommand::RecordCell(placeholder)),
         (
@@ -58,7 +63,7 @@ fn tombstone_and_hold_encodings_match_release() {
         ),
         ("RecordCopy", HoldCommand::RecordCopy { account, expected_epoch: Some(epoch), cell: sample_cell_id(), copy }),
     ] {
-        lines.add_command(name, DisasterCommand::Hold(command));
+        lines.add_command(name, DisasterRecoveryCommand::Hold(command));
     }
 
     lines.assert_matches(include_str!("v12_recovery.txt"));

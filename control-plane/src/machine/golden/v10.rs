@@ -1,4 +1,5 @@
-//! Golden bytes of the formats that version 10 added.
+//! Golden bytes of the records and commands that directory format 10 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::GoldenLines;
 use crate::{
@@ -15,37 +16,50 @@ use crate::{
     },
     rollouts::{command::RolloutCommand, rules::tests::sample_rollout},
 };
-use bulkhead_hosting::{protocol::HostRoles, run_file::ProcessInstance};
+use bulkhead_hosting::{process_record::ProcessInstance, protocol::HostRoles};
 use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 
 #[test]
-fn version_10_encodings_match_release() {
+fn directory_format_10_encodings_match_release() {
     let mut lines = GoldenLines::default();
     let roles = HostRoles { control_plane: true, router: false };
     let name = || "h1".parse::<HostName>().expect("a label");
     let nodes = [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
-        .map(|desired| PlacedNode { node: node("c1", 2), desired })
+        .map(|desired| PlacedNode { node_ref: node("c1", 2), desired })
         .into();
     let permit = RestartPermit::Drained { boot_id: "b".into() };
     let host = HostRecord { control_plane_node_id: Some(NodeId(3)), nodes, restart_permit: permit, ..host_record(1) };
     lines.add("HostRecord", &host);
     lines.add(
         "Invitation",
-        &Invitation { az: host_record(1).az, roles, expires: Timestamp(300), used_by: Some("t".into()), worker: None },
+        &Invitation {
+            az: host_record(1).az,
+            roles,
+            expires_at: Timestamp(300),
+            used_by: Some("t".into()),
+            worker: None,
+        },
     );
 
     lines.add("RemovedHost", &RemovedHost { address: host.address });
     for (name, command) in [
-        ("InviteHost", HostCommand::InviteHost { digest: "d".into(), az: host.az, roles, lifetime_seconds: 300 }),
+        (
+            "InviteHost",
+            HostCommand::InviteHost { invitation_digest: "d".into(), az: host.az, roles, lifetime_seconds: 300 },
+        ),
         (
             "EnrolHost",
-            HostCommand::EnrolHost { invitation: "d".into(), name: name(), record: Box::new(host_record(1)) },
+            HostCommand::EnrolHost { invitation_digest: "d".into(), name: name(), record: Box::new(host_record(1)) },
         ),
         ("RemoveHost", HostCommand::RemoveHost { name: name() }),
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),
         (
             "TurnHost",
-            HostCommand::TurnHost { name: name(), from: RestartPermit::AwaitsDrain, to: RestartPermit::Restarting },
+            HostCommand::SetRestartPermit {
+                name: name(),
+                from: RestartPermit::DrainRequested,
+                to: RestartPermit::Restarting,
+            },
         ),
     ] {
         lines.add_command(name, command);
@@ -54,7 +68,7 @@ fn version_10_encodings_match_release() {
     lines.add("Outcome.NoSuchHost", &CommandOutcome::Err(Rejection::NoSuchHost(name())));
     lines.add("Outcome.Host", &CommandOutcome::Err(Rejection::HostConflict { reason: "w".into() }));
     add_rollouts(&mut lines);
-    lines.assert_version(10);
+    lines.assert_format_version(10);
     lines.assert_matches(include_str!("v10.txt"));
 }
 
@@ -70,14 +84,14 @@ fn add_rollouts(lines: &mut GoldenLines) {
     let full_rollout = BuildRollout {
         updated_processes: vec![UpdatedProcess { process: process(), instance: instance.clone() }],
         restart: Some(Restart { process: process(), instance, since: Timestamp(300) }),
-        restart_seconds: vec![4],
+        recent_restart_seconds: vec![4],
         ..sample_rollout(first_waves.into_iter().chain(other_waves).collect())
     };
 
     lines.add("BuildRollout", &full_rollout);
     for (name, state) in [
         ("Paused", State::Paused),
-        ("Done", State::Done),
+        ("Done", State::AwaitingFinish),
         ("Finished", State::Finished),
         ("RollingBack", State::RollingBack { reason: reason() }),
         ("RolledBack", State::RolledBack { reason: reason() }),
@@ -87,19 +101,28 @@ fn add_rollouts(lines: &mut GoldenLines) {
 
     let proven_at = Timestamp(300);
     let certificate = Some("d".into());
-    let proof = BuildProof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), proven_at, certificate };
+    let proof = BuildProof {
+        build: "2".into(),
+        blueprint_hash: "h".into(),
+        cell: cell(),
+        proven_at,
+        certificate_digest: certificate,
+    };
     lines.add("Proofs", &BuildProofs(vec![proof.clone()]));
     for (name, command) in [
         ("StartRollout", RolloutCommand::StartRollout(Box::new(sample_rollout(Vec::new())))),
         (
             "StepRollout",
-            RolloutCommand::StepRollout { next: Box::new(sample_rollout(Vec::new())), step: Some(reason()) },
+            RolloutCommand::UpdateRollout {
+                next: Box::new(sample_rollout(Vec::new())),
+                step_description: Some(reason()),
+            },
         ),
         ("PauseRollout", RolloutCommand::PauseRollout),
         ("ResumeRollout", RolloutCommand::ResumeRollout),
         ("RollBackRollout", RolloutCommand::RollBackRollout),
         ("FinishRollout", RolloutCommand::FinishRollout),
-        ("ProveBuild", RolloutCommand::ProveBuild(proof)),
+        ("ProveBuild", RolloutCommand::RecordBuildProof(proof)),
     ] {
         lines.add_command(name, command);
     }

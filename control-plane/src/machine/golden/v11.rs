@@ -1,11 +1,12 @@
-//! Golden bytes of the formats that version 11 added.
+//! Golden bytes of the records and commands that directory format 11 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{GoldenLines, sample_cell_id};
 use crate::{
     directory::{
         command::{CommandOutcome, DirectoryCommand as _, Rejection},
         record::{
-            backups::{BackupPlan, RestoreRecord},
+            backups::{BackupConfig, RestoreRecord},
             moves::{CopyRecord, FailoverRecord, MovePurpose, MoveRecord, StandbyPhase},
         },
     },
@@ -54,7 +55,7 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
     }
 
     let position = Some(vec![1]);
-    let unsent_summary = Some((3, text("w")));
+    let unsent_count_and_error = Some((3, text("w")));
     lines.add(
         "FailoverRecord",
         &FailoverRecord {
@@ -64,7 +65,7 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
             sync_point,
             feed_position: position,
             unsent_page_count: 4,
-            unsent_summary,
+            unsent_count_and_error,
         },
     );
 
@@ -86,18 +87,24 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
             stored_usage: ResourceAmounts::default(),
         },
         StandbyCommand::RemoveStandby { account, cell: sample_cell_id() },
-        StandbyCommand::NoteStandby {
+        StandbyCommand::RecordStandbyState {
             account,
             cell: sample_cell_id(),
             expected: (epoch, StandbyPhase::Copying),
             to: StandbyPhase::Following,
-            in_sync: sync_point,
+            sync_point,
             last_error: text("t"),
         },
         StandbyCommand::FailOver { account, to: sample_cell_id() },
-        StandbyCommand::NoteFailover { account, from: sample_cell_id(), epoch, position: vec![1] },
-        StandbyCommand::NoteUnsent { account, from: sample_cell_id(), epoch, page: 1, changes },
-        StandbyCommand::EndUnsent { account, from: sample_cell_id(), epoch, change_count: 1, reason: text("w") },
+        StandbyCommand::RecordFailoverPosition { account, from: sample_cell_id(), epoch, position: vec![1] },
+        StandbyCommand::RecordUnsentChangePage { account, from: sample_cell_id(), epoch, page: 1, changes },
+        StandbyCommand::FinishUnsentChangeList {
+            account,
+            from: sample_cell_id(),
+            epoch,
+            change_count: 1,
+            reason: text("w"),
+        },
     ] {
         lines.add_command(&command.name(), command);
     }
@@ -121,7 +128,7 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
         drill_cell: Some(sample_cell_id()),
     };
 
-    let point = BackupPoint {
+    let backup_point = BackupPoint {
         at: TIME,
         chain: "c".into(),
         last_index_number: 1,
@@ -141,7 +148,7 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
 
     let restore = |kind| BackupRestore {
         account_id: account,
-        point: point.clone(),
+        backup_point: backup_point.clone(),
         kind,
         skip_damaged: true,
         started_at: Timestamp(1),
@@ -151,22 +158,22 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
 
     let scopes = vec![BackupScope::Account(account), BackupScope::Cell(sample_cell_id()), BackupScope::All];
     let last_drill = Some((TIME, text("w")));
-    let last_good_drill = Some(restore(RestoreKind::Drill { to: None }));
+    let last_successful_drill = Some(restore(RestoreKind::Drill { to: None }));
     lines.add(
         "BackupPlan",
-        &BackupPlan {
+        &BackupConfig {
             target: Some(target.clone()),
             target_set_at: TIME,
             scopes,
             revision: 1,
             last_drill,
-            last_good_drill,
+            last_successful_drill,
         },
     );
 
     let backup = AccountBackupStatus {
         account_id: account,
-        last_point: Some(point.clone()),
+        last_backup: Some(backup_point.clone()),
         due_at: TIME,
         last_error: text("w"),
     };
@@ -176,22 +183,31 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
         &RestoreRecord {
             restore: restore(RestoreKind::Account { to: Some(sample_cell_id()) }),
             destination: Some((sample_cell_id(), Epoch(2))),
-            keeps_locks: false,
+            preserves_object_locks: false,
         },
     );
 
-    let object_restore =
-        restore(RestoreKind::Objects { bucket: "b".into(), prefix: "p".into(), is_one_key: true, into: "i".into() });
+    let object_restore = restore(RestoreKind::Objects {
+        bucket: "b".into(),
+        prefix: "p".into(),
+        is_single_key: true,
+        destination_bucket: "i".into(),
+    });
     for command in [
         BackupCommand::SetBackupTarget(target),
         BackupCommand::SetBackupScope { scope: BackupScope::All, is_enabled: true },
         BackupCommand::StartBackups { accounts: vec![account] },
         BackupCommand::StopBackups { accounts: vec![account] },
-        BackupCommand::NoteBackup { account, expected_due: Timestamp(1), result: Ok(point), next_due: TIME },
-        BackupCommand::ForgetBackups { account },
+        BackupCommand::RecordBackupResult {
+            account,
+            expected_due_at: Timestamp(1),
+            result: Ok(backup_point),
+            next_due_at: TIME,
+        },
+        BackupCommand::DeleteBackupRecord { account },
         BackupCommand::BeginRestore { restore: object_restore, destination: None },
-        BackupCommand::NoteRestore { account, started_at: TIME, outcome, is_final: true },
-        BackupCommand::RefuseDrill { reason: "w".into() },
+        BackupCommand::RecordRestoreProgress { account, started_at: TIME, outcome, is_final: true },
+        BackupCommand::RecordDrillStartFailure { reason: "w".into() },
     ] {
         lines.add_command(&command.name(), command);
     }
@@ -200,11 +216,11 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
 }
 
 #[test]
-fn version_11_encodings_match_release() {
+fn directory_format_11_encodings_match_release() {
     let mut lines = GoldenLines::default();
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     add_standbys(&mut lines, account);
     add_backups(&mut lines, account);
-    lines.assert_version(11);
+    lines.assert_format_version(11);
     lines.assert_matches(include_str!("v11.txt"));
 }

@@ -1,4 +1,5 @@
-//! Golden bytes of the standby commands that version 12 added.
+//! Golden bytes of the standby commands that directory format 12 added. The labels in the golden file never change, so
+//! some are former names of types and variants.
 
 use super::{GoldenLines, sample_cell_id};
 use crate::{directory::command::CommandEnvelope, transfers::standbys::command::StandbyCommand};
@@ -14,11 +15,16 @@ fn standby_command_encodings_match_release() {
 
     let zero = ResourceAmounts::default();
     let sync_point = SyncPoint { feed_position: 3, at: Timestamp(4) };
-    let command =
-        StandbyCommand::AddCheckedStandby { account, cell: sample_cell_id(), observed_load: zero, stored_usage: zero };
+    let command = StandbyCommand::AddStandbyWithoutFleetLimit {
+        account,
+        cell: sample_cell_id(),
+        observed_load: zero,
+        stored_usage: zero,
+    };
     lines.add("Command.AddCheckedStandby", &CommandEnvelope { time: Timestamp(300), command, caller: None });
 
-    let command = StandbyCommand::NoteInSync { standbys: vec![((account, sample_cell_id()), (Epoch(2), sync_point))] };
+    let command =
+        StandbyCommand::RecordSyncPoints { standbys: vec![((account, sample_cell_id()), (Epoch(2), sync_point))] };
     lines.add("Command.NoteInSync", &CommandEnvelope { time: Timestamp(300), command, caller: None });
     lines.assert_matches(include_str!("v12_copies.txt"));
 }

@@ -1,12 +1,15 @@
-//! Golden bytes of the formats that version 13 added.
+//! Golden bytes of the records and commands that directory format 13 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{GoldenLines, sample_account_id, sample_cell_id};
 use crate::{
     accounts::command::MergeRestrictions,
-    cell_recovery::command::{RecordCheckpoint, RecordExpelledWrites},
+    cell_recovery::command::{RecordExpelledWrites, RecordFreshnessMarker},
     directory::record::{
-        backups::{ScheduleChangedAt, TargetChangedAt},
-        deleted_or_lost::{LastCheckpoint, ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffCell},
+        backups::{BackupTargetChangedAt, ScheduleChangedAt},
+        deleted_or_lost::{
+            LastFreshnessMarker, ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffCell,
+        },
         expelled::{ExpelledNode, ExpelledWriteRecovery},
     },
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
@@ -17,28 +20,28 @@ use bulkhead_model::{
 };
 
 #[test]
-fn version_13_encodings_match_release() {
+fn directory_format_13_encodings_match_release() {
     let mut restrictions = Restrictions::default();
-    restrictions.lift(Restriction::Region("r".into()));
-    restrictions.impose(Restriction::Token("t".into()), Timestamp(3));
+    restrictions.lift(Restriction::ForbiddenRegion("r".into()));
+    restrictions.impose(Restriction::RevokedOperatorToken("t".into()), Timestamp(3));
 
     let mut lines = GoldenLines::default();
     lines.add("Restrictions", &StoredRestrictions(restrictions.clone()));
     lines.add("ReservedName", &ReservedBucketName(sample_account_id()));
-    lines.add_command("MergeRestrictions", MergeRestrictions { account: None, restrictions, needs_delivery: true });
+    lines.add_command("MergeRestrictions", MergeRestrictions { account: None, restrictions, must_send_to_cell: true });
     lines.add(
         "WrittenOffCell",
-        &WrittenOffCell { nodes: Vec::new(), write_recovery: WriteRecoveryState::Running("a".into()) },
+        &WrittenOffCell { nodes: Vec::new(), write_recovery_state: WriteRecoveryState::Running("a".into()) },
     );
 
-    lines.add_command("ReserveName", StandbyCommand::ReserveName { bucket: "b".into(), claim: ClaimId(2) });
+    lines.add_command("ReserveName", StandbyCommand::ReserveLostBucketName { bucket: "b".into(), claim: ClaimId(2) });
     lines.add_command(
         "NoteRescue",
-        StandbyCommand::NoteRescue { cell: sample_cell_id(), rescue: WriteRecoveryState::Discarded },
+        StandbyCommand::RecordWriteRecovery { cell: sample_cell_id(), write_recovery: WriteRecoveryState::Discarded },
     );
     lines.add_command(
         "AddStandbyOfWrittenOff",
-        StandbyCommand::AddStandbyOfWrittenOff {
+        StandbyCommand::AddStandbyOfWrittenOffAccount {
             account: sample_account_id(),
             cell: sample_cell_id(),
             copy_epoch: Epoch(4),
@@ -51,7 +54,7 @@ fn version_13_encodings_match_release() {
     lines.add("Losses", &StoredRestrictions(losses));
 
     let mut deletion = Restrictions::default();
-    deletion.impose(Restriction::Deletion, Timestamp(3));
+    deletion.impose(Restriction::AccountDeletion, Timestamp(3));
     lines.add("Deletion", &StoredRestrictions(deletion));
 
     let mut misuse = Restrictions::default();
@@ -62,22 +65,26 @@ fn version_13_encodings_match_release() {
     expulsion
         .impose(Restriction::ExpelledNode { cell: sample_cell_id(), node: bulkhead_model::NodeId(2) }, Timestamp(3));
     lines.add("ExpelledNode", &StoredRestrictions(expulsion));
-    lines.add("TargetChanged", &TargetChangedAt(Timestamp(3)));
+    lines.add("TargetChanged", &BackupTargetChangedAt(Timestamp(3)));
     lines.add("ScheduleChanged", &ScheduleChangedAt(Timestamp(3)));
     lines.add_command(
         "ReserveNames",
-        BackupCommand::ReserveNames { account: sample_account_id(), names: vec!["b".into()] },
+        BackupCommand::ReserveBucketNames { account: sample_account_id(), names: vec!["b".into()] },
     );
-    lines.add("LastCheckpoint", &LastCheckpoint { cell_created: Timestamp(2), committed_at: Timestamp(3) });
+    lines.add("LastCheckpoint", &LastFreshnessMarker { cell_created: Timestamp(2), committed_at: Timestamp(3) });
     lines.add_command(
         "RecordCheckpoint",
-        RecordCheckpoint { cell: sample_cell_id(), created: Timestamp(2), at: Timestamp(3) },
+        RecordFreshnessMarker { cell: sample_cell_id(), created: Timestamp(2), at: Timestamp(3) },
     );
 
-    let writes = ExpelledWriteRecovery::Failed { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
-    lines.add("ExpelledWrites", &ExpelledNode { cell_created: Timestamp(2), write_recovery: writes, loss_count: 4 });
+    let write_recovery =
+        ExpelledWriteRecovery::Failed { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
+    lines.add(
+        "ExpelledWrites",
+        &ExpelledNode { cell_created: Timestamp(2), write_recovery_state: write_recovery, loss_count: 4 },
+    );
     let record =
-        ExpelledNode { cell_created: Timestamp(2), write_recovery: ExpelledWriteRecovery::Saved, loss_count: 4 };
+        ExpelledNode { cell_created: Timestamp(2), write_recovery_state: ExpelledWriteRecovery::Saved, loss_count: 4 };
     let node = bulkhead_model::NodeId(3);
     lines.add_command("RecordExpelledWrites", RecordExpelledWrites { cell: sample_cell_id(), node, record });
     lines.assert_matches(include_str!("v13.txt"));

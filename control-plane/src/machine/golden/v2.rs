@@ -1,4 +1,5 @@
-//! Golden bytes of the formats that version 2 added.
+//! Golden bytes of the records and commands that directory format 2 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{GoldenLines, sample_account_id, sample_cell_id, sample_key_id, sample_limits, sample_node};
 use crate::directory::{
@@ -16,7 +17,7 @@ use bulkhead_model::{
     api::control_plane::{AccountState, Quota, ResourceAmounts, ResourceKind},
 };
 
-pub(super) fn stats() -> ResourceAmounts {
+pub(super) fn sample_amounts() -> ResourceAmounts {
     ResourceAmounts { accounts: 1, bytes: 300, objects: 3, requests: 4 }
 }
 
@@ -28,7 +29,7 @@ fn certificate_summary() -> CertificateSummary {
     let blueprint_hash = "h".into();
     let build = "0.1.0".into();
     let digest = "d".into();
-    CertificateSummary { blueprint_hash, build, digest, issued: Timestamp(300), expires: Timestamp(301) }
+    CertificateSummary { blueprint_hash, build, digest, issued_at: Timestamp(300), expires_at: Timestamp(301) }
 }
 
 pub(super) fn sample_place_account() -> PlaceAccount {
@@ -41,7 +42,7 @@ pub(super) fn sample_place_account() -> PlaceAccount {
         quota: sample_quota(),
         regions: vec!["eu".into()],
         anti_affinity_group: Some("g".into()),
-        candidates: vec![CandidateCell { cell: sample_cell_id(), usage: stats() }],
+        candidates: vec![CandidateCell { cell: sample_cell_id(), usage: sample_amounts() }],
         excluded_cells: vec![(sample_cell_id(), "w".into())],
     }
 }
@@ -58,14 +59,22 @@ fn commands() -> Vec<(&'static str, Command)> {
         blueprint: "dev".into(),
         blueprint_hash: "h".into(),
         region: "eu".into(),
-        capacity: stats(),
+        capacity: sample_amounts(),
     };
 
-    let advance = |to| Command::AdvanceCell { cell: cell.clone(), expected_since: Timestamp(300), to, note: name() };
+    let advance = |to| Command::AdvanceCellState {
+        cell: cell.clone(),
+        expected_state_entered_at: Timestamp(300),
+        to,
+        note: name(),
+    };
     let certify =
         Command::CertifyCell { cell: cell.clone(), certificate_summary: certificate_summary(), document: "d".into() };
-    let record_step =
-        Command::NoteOperation { operation: 7, step: Some(name()), state: OperationState::Failed { why: name() } };
+    let record_step = Command::RecordOperationProgress {
+        operation: 7,
+        step: Some(name()),
+        state: OperationState::Failed { reason: name() },
+    };
 
     vec![
         ("RequestCell", request),
@@ -76,24 +85,27 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("AdvanceCell.Retired", advance(CellState::Retired)),
         ("AdvanceCell.Dismantling", advance(CellState::Dismantling { release_name: true })),
         ("AdvanceCell.Operator", advance(CellState::Closed { by: ClosedBy::Operator })),
-        ("AdvanceCell.SoftLimit", advance(CellState::Closed { by: ClosedBy::SoftLimit { why: name() } })),
-        ("AdvanceCell.Certificate", advance(CellState::Closed { by: ClosedBy::Certificate { why: name() } })),
+        ("AdvanceCell.SoftLimit", advance(CellState::Closed { by: ClosedBy::SoftLimit { reason: name() } })),
+        ("AdvanceCell.Certificate", advance(CellState::Closed { by: ClosedBy::Certificate { reason: name() } })),
         ("CertifyCell", certify),
-        ("WaiveCertificate", Command::WaiveCertificate { cell: cell.clone(), expected_since: Timestamp(300) }),
+        (
+            "WaiveCertificate",
+            Command::WaiveCertificate { cell: cell.clone(), expected_state_entered_at: Timestamp(300) },
+        ),
         ("DismantleCell", Command::DismantleCell { cell: cell.clone(), delete_record: true }),
-        ("ForgetCell", Command::ForgetCell { cell }),
+        ("ForgetCell", Command::RemoveCellRecord { cell }),
         ("PlaceAccount", Command::PlaceAccount(sample_place_account())),
         ("SetQuota", Command::SetQuota { account, quota: sample_quota() }),
-        ("MoveAccount.Suspended", Command::MoveAccount { account, to: AccountState::Suspended }),
-        ("MoveAccount.Purging", Command::MoveAccount { account, to: AccountState::Purging }),
-        ("SwitchKey", Command::SwitchKey { account, key, disabled: true }),
-        ("SettingsInForce", Command::SettingsInForce { account, version: 3 }),
+        ("MoveAccount.Suspended", Command::SetAccountState { account, to: AccountState::Suspended }),
+        ("MoveAccount.Purging", Command::SetAccountState { account, to: AccountState::Purging }),
+        ("SwitchKey", Command::SetKeyDisabled { account, key, disabled: true }),
+        ("SettingsInForce", Command::ConfirmSettingsApplied { account, version: 3 }),
         ("BeginOperation", Command::BeginOperation { kind: OperationKind::ReplaceNode, target: name() }),
         ("NoteOperation", record_step),
         ("CreateToken", Command::CreateToken { name: name(), role: Role::Operator, digest: "d".into() }),
         ("RevokeToken", Command::RevokeToken { name: name() }),
-        ("BeginIdempotent", Command::BeginIdempotent { key: name(), request: "r".into() }),
-        ("FinishIdempotent", Command::FinishIdempotent { key: name(), response }),
+        ("BeginIdempotent", Command::BeginIdempotentRequest { key: name(), request_digest: "r".into() }),
+        ("FinishIdempotent", Command::FinishIdempotentRequest { key: name(), response }),
     ]
 }
 
@@ -119,7 +131,7 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
     ]
 }
 
-pub(super) fn suspended_account(created: Timestamp, since: Timestamp) -> Account {
+pub(super) fn suspended_account(created: Timestamp, entered_at: Timestamp) -> Account {
     let placement_candidate = PlacementCandidate {
         cell: sample_cell_id(),
         scarcest_dimension: ResourceKind::Bytes,
@@ -138,15 +150,15 @@ pub(super) fn suspended_account(created: Timestamp, since: Timestamp) -> Account
         cell: sample_cell_id(),
         epoch: Epoch(4),
         state: AccountState::Suspended,
-        created,
-        state_entered_at: since,
+        created_at: created,
+        state_entered_at: entered_at,
         bucket_count: 2,
         keys: vec![sample_key_id()],
         limits: sample_limits(),
         limits_version: 3,
         confirmed_limits_version: 2,
         quota: sample_quota(),
-        reserved: stats(),
+        reserved: sample_amounts(),
         allowed_regions: vec!["eu".into()],
         anti_affinity_group: Some("g".into()),
         placement: Some(placement_decision),
@@ -169,8 +181,8 @@ pub(super) fn certifying_cell(certificate: CertificateStatus) -> Cell {
         created: Timestamp(300),
         state_entered_at: Timestamp(301),
         region: "eu".into(),
-        declared_capacity: stats(),
-        reserved: stats(),
+        declared_capacity: sample_amounts(),
+        reserved: sample_amounts(),
         certificate,
         last_operation_id: Some(7),
     }
@@ -178,11 +190,11 @@ pub(super) fn certifying_cell(certificate: CertificateStatus) -> Cell {
 
 fn add_records(lines: &mut GoldenLines) {
     let created = Timestamp(300);
-    let since = Timestamp(301);
-    lines.add("Account", &suspended_account(created, since));
+    let entered_at = Timestamp(301);
+    lines.add("Account", &suspended_account(created, entered_at));
     lines.add(
         "Key",
-        &AccessKeyRecord { account: sample_account_id(), state: KeyState::Active, created, disabled: true },
+        &AccessKeyRecord { account: sample_account_id(), state: KeyState::Active, created_at: created, disabled: true },
     );
     for (name, certificate) in
         [("Cell.Waived", CertificateStatus::Waived), ("Cell.By", CertificateStatus::Certified(certificate_summary()))]
@@ -195,7 +207,7 @@ fn add_records(lines: &mut GoldenLines) {
     for (name, kind, state) in [
         ("Operation.StampCell", OperationKind::StampCell, OperationState::Running),
         ("Operation.DismantleCell", OperationKind::DismantleCell, OperationState::Succeeded),
-        ("Operation.PurgeAccount", OperationKind::PurgeAccount, OperationState::Failed { why: "w".into() }),
+        ("Operation.PurgeAccount", OperationKind::PurgeAccount, OperationState::Failed { reason: "w".into() }),
     ] {
         let target = "c1".into();
         let started_by = "ci".into();
@@ -211,16 +223,16 @@ fn add_records(lines: &mut GoldenLines) {
     let before = None;
     let after = Some("{}".into());
     lines.add("Audit", &AuditRecord { at: created, caller, action, target, before, after });
-    lines.add("Token", &TokenRecord { role: Role::ReadOnly, digest: "d".into(), created });
+    lines.add("Token", &TokenRecord { role: Role::ReadOnly, digest: "d".into(), created_at: created });
 
     let response = Some(StoredResponse { status: 201, body: "b".into() });
     lines.add("Idempotent", &IdempotentRequest { request_digest: "r".into(), started_at: created, response });
     lines.add("IdempotentNumber", &IdempotencyKey("k".into()));
-    lines.add("Counters", &Counters { last_operation: 1, last_audit: 2, idempotent_request_count: 3 });
+    lines.add("Counters", &Counters { last_operation_id: 1, last_audit_entry_id: 2, idempotent_request_count: 3 });
 }
 
 #[test]
-fn version_2_encodings_match_release() {
+fn directory_format_2_encodings_match_release() {
     let mut lines = GoldenLines::default();
     add_records(&mut lines);
     for (name, command) in commands() {
@@ -240,6 +252,6 @@ fn version_2_encodings_match_release() {
         lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
 
-    lines.assert_version(2);
+    lines.assert_format_version(2);
     lines.assert_matches(include_str!("v2.txt"));
 }

@@ -1,4 +1,5 @@
-//! Golden bytes of the formats that version 3 added.
+//! Golden bytes of the records and commands that directory format 3 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{GoldenLines, sample_cell_id};
 use crate::{
@@ -25,19 +26,20 @@ fn setting_value() -> SettingValue {
 fn record() -> SettingRecord {
     let choice = SettingValue::for_all_accounts(Value::Choice("off".into()));
     let cells = BTreeMap::from([(sample_cell_id(), choice)]);
-    let configured = ConfiguredValues { fleet: Some(setting_value()), waves: cells.clone(), cells };
+    let configured =
+        ConfiguredValues { fleet: Some(setting_value()), wave_overrides: cells.clone(), cell_overrides: cells };
     let rollout = SettingRollout {
         target: SettingTarget::Wave(vec![sample_cell_id()]),
         new_value: None,
         updated_cells: vec![UpdatedCell { cell: sample_cell_id(), ready_nodes: 3 }],
-        remaining: vec![sample_cell_id()],
+        remaining_cells: vec![sample_cell_id()],
         bake_seconds: 60,
         last_step_at: Timestamp(300),
         author: "ci".into(),
     };
 
     let history = vec![PastValues { values: configured.clone(), replaced_at: Timestamp(301), author: "ci".into() }];
-    SettingRecord { version: 7, configured, rollout: Some(rollout), history, note: "n".into() }
+    SettingRecord { version: 7, configured, rollout: Some(rollout), history, last_change_description: "n".into() }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
@@ -49,8 +51,11 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("SetSetting.Fleet", set(SettingTarget::Fleet, Some(setting_value()))),
         ("SetSetting.Wave", set(SettingTarget::Wave(vec![sample_cell_id()]), None)),
         ("SetSetting.Cell", set(SettingTarget::Cell(sample_cell_id()), None)),
-        ("StepSetting", Command::StepSetting { setting: setting(), expected_version: 7, ready_nodes: Some(3) }),
-        ("FinishSetting", Command::FinishSetting { setting: setting(), expected_version: 7 }),
+        (
+            "StepSetting",
+            Command::AdvanceSettingRollout { setting: setting(), expected_version: 7, ready_nodes: Some(3) },
+        ),
+        ("FinishSetting", Command::FinishSettingRollout { setting: setting(), expected_version: 7 }),
         (
             "RollBackSetting",
             Command::RollBackSetting { setting: setting(), expected_version: None, reason: Some("w".into()) },
@@ -59,7 +64,7 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn version_3_encodings_match_release() {
+fn directory_format_3_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add("Setting", &record());
     lines.add("SettingsVersion", &SettingsVersion(7));
@@ -71,14 +76,17 @@ fn version_3_encodings_match_release() {
     let setting = || "s".to_owned();
     for (name, rejection) in [
         ("SettingStale", Rejection::SettingVersionMismatch { setting: setting(), expected: 6, version: 7 }),
-        ("SettingUnderWay", Rejection::SettingRolloutInProgress { setting: setting(), reached: 1, cells: 2 }),
+        (
+            "SettingUnderWay",
+            Rejection::SettingRolloutInProgress { setting: setting(), updated_cells: 1, total_cells: 2 },
+        ),
         ("NoRollout", Rejection::NoRollout(setting())),
         ("NothingToRollBack", Rejection::NothingToRollBack(setting())),
-        ("TooManyTargets", Rejection::TooManySettingOverrides { targets: 2, max: 2 }),
+        ("TooManyTargets", Rejection::TooManySettingOverrides { overrides: 2, max: 2 }),
     ] {
         lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
 
-    lines.assert_version(3);
+    lines.assert_format_version(3);
     lines.assert_matches(include_str!("v3.txt"));
 }

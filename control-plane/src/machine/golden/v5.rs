@@ -1,4 +1,5 @@
-//! Golden bytes of the formats that version 5 added.
+//! Golden bytes of the records and commands that directory format 5 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{
     GoldenLines,
@@ -7,12 +8,15 @@ use super::{
 use crate::directory::command::Command;
 
 #[test]
-fn version_5_encodings_match_release() {
+fn directory_format_5_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add_command(
         "PlaceAccountWithin",
-        Command::PlaceAccountWithin { placement: sample_place_account(), default_quotas: vec![sample_quota()] },
+        Command::PlaceAccountWithDefaultQuotas {
+            placement: sample_place_account(),
+            default_quotas: vec![sample_quota()],
+        },
     );
-    lines.assert_version(5);
+    lines.assert_format_version(5);
     lines.assert_matches(include_str!("v5.txt"));
 }

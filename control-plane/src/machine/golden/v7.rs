@@ -1,20 +1,21 @@
-//! Golden bytes of the formats that version 7 added.
+//! Golden bytes of the records and commands that directory format 7 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{
     GoldenLines, sample_account_id, sample_cell_id, sample_key_id, sample_limits, sample_node,
-    v2::{certifying_cell, sample_place_account, sample_quota, stats, suspended_account},
+    v2::{certifying_cell, sample_amounts, sample_place_account, sample_quota, suspended_account},
 };
 use crate::{
     accounts::record::SoftDeletion,
     directory::{
         command::{
             Command, CommandOutcome, RecoveryStep, Rejection,
-            recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+            recovery::{ImportedAccount, ImportedBucket, ImportedCell, ImportedRow},
         },
         record::{
             Account, Cell, CertificateStatus,
             deleted_or_lost::WrittenOffAccount,
-            fleet::{FleetRecord, Recovery},
+            fleet::{FleetRecord, RecoveryState},
         },
     },
 };
@@ -26,8 +27,8 @@ use bulkhead_model::{
 
 const FLEET: FleetId = FleetId(0xAB);
 
-fn steps() -> Vec<(&'static str, RecoveryStep)> {
-    let adopted_cell = AdoptedCell {
+fn recovery_steps() -> Vec<(&'static str, RecoveryStep)> {
+    let imported_cell = ImportedCell {
         cell: sample_cell_id(),
         blueprint: "dev".into(),
         blueprint_hash: "h".into(),
@@ -39,7 +40,7 @@ fn steps() -> Vec<(&'static str, RecoveryStep)> {
         is_certificate_waived: true,
     };
 
-    let adopted_account = AdoptedAccount {
+    let imported_account = ImportedAccount {
         account: sample_account_id(),
         display_name: "n".into(),
         email: "n@e".into(),
@@ -48,47 +49,50 @@ fn steps() -> Vec<(&'static str, RecoveryStep)> {
         limits: sample_limits(),
         limits_version: 3,
         quota: sample_quota(),
-        reserved: stats(),
+        reserved: sample_amounts(),
         suspended: true,
         disabled_keys: vec![sample_key_id()],
         settings_version: 4,
     };
 
-    let adopted_bucket = AdoptedBucket { bucket: "abc".into(), account: sample_account_id(), claim: ClaimId(7) };
+    let imported_bucket = ImportedBucket { bucket: "abc".into(), account: sample_account_id(), claim: ClaimId(7) };
     vec![
-        ("Found", RecoveryStep::Found { fleet: FLEET }),
-        ("Begin", RecoveryStep::Begin { fleet: FLEET, snapshot_hash: Some("d".into()) }),
-        ("Import", RecoveryStep::Import { rows: vec![ImportedRow { family: 3, key: vec![1], value: vec![1, 2] }] }),
+        ("Found", RecoveryStep::InitialiseFleet { fleet: FLEET }),
+        ("Begin", RecoveryStep::StartRecovery { fleet: FLEET, snapshot_hash: Some("d".into()) }),
+        (
+            "Import",
+            RecoveryStep::ImportSnapshotRows { rows: vec![ImportedRow { family: 3, key: vec![1], value: vec![1, 2] }] },
+        ),
         ("FinishImport", RecoveryStep::FinishImport),
-        ("Doubt", RecoveryStep::Doubt),
-        ("AdoptCell", RecoveryStep::AdoptCell(adopted_cell)),
-        ("AdoptAccounts", RecoveryStep::AdoptAccounts { cell: sample_cell_id(), accounts: vec![adopted_account] }),
-        ("AdoptBuckets", RecoveryStep::AdoptBuckets { buckets: vec![adopted_bucket] }),
+        ("Doubt", RecoveryStep::MarkOutOfDate),
+        ("AdoptCell", RecoveryStep::ImportCell(imported_cell)),
+        ("AdoptAccounts", RecoveryStep::ImportAccounts { cell: sample_cell_id(), accounts: vec![imported_account] }),
+        ("AdoptBuckets", RecoveryStep::ImportBuckets { buckets: vec![imported_bucket] }),
         ("DropBuckets", RecoveryStep::DropBuckets { buckets: vec![("abc".into(), ClaimId(7))] }),
         (
             "DropAccounts",
-            RecoveryStep::DropAccounts { keys: vec![sample_key_id()], accounts: vec![sample_account_id()] },
+            RecoveryStep::DropKeysAndAccounts { keys: vec![sample_key_id()], accounts: vec![sample_account_id()] },
         ),
-        ("Trust", RecoveryStep::Trust { last_claim: ClaimId(7) }),
-        ("SkipVersions", RecoveryStep::SkipVersions { to: 300 }),
+        ("Trust", RecoveryStep::FinishRecovery { last_claim: ClaimId(7) }),
+        ("SkipVersions", RecoveryStep::AdvanceRoutingVersion { to: 300 }),
     ]
 }
 
-fn reservations() -> Vec<(&'static str, Command)> {
+fn reservation_commands() -> Vec<(&'static str, Command)> {
     let account = sample_account_id();
-    let reserved = stats();
+    let reserved = sample_amounts();
     vec![
         (
             "PlaceAccountReserving",
-            Command::PlaceAccountReserving {
+            Command::PlaceAccountWithReservation {
                 placement: sample_place_account(),
                 default_quotas: vec![sample_quota()],
                 reserved,
             },
         ),
-        ("CapRequests", Command::CapRequests { account, limits: sample_limits() }),
-        ("CapStorage", Command::CapStorage { account, quota: sample_quota() }),
-        ("SetReservation", Command::SetReservation { account, reserved, other_accounts_usage: stats() }),
+        ("CapRequests", Command::SetLimitsWithoutReserving { account, limits: sample_limits() }),
+        ("CapStorage", Command::SetQuotaWithoutReserving { account, quota: sample_quota() }),
+        ("SetReservation", Command::SetReservation { account, reserved, other_accounts_usage: sample_amounts() }),
     ]
 }
 
@@ -97,7 +101,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let cell = sample_cell_id();
     let bucket = "abc".to_owned();
     vec![
-        ("SoftDeleteAccount", Command::SoftDeleteAccount { account, keep_seconds: 300 }),
+        ("SoftDeleteAccount", Command::SoftDeleteAccount { account, retention_seconds: 300 }),
         ("RestoreAccount", Command::UndeleteAccount { account }),
         ("PurgeDeletedAccount", Command::PurgeDeletedAccount { account }),
         ("WriteOffCell", Command::WriteOffCell { cell: cell.clone(), note: "n".into() }),
@@ -107,18 +111,18 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn version_7_encodings_match_release() {
+fn directory_format_7_encodings_match_release() {
     let mut lines = GoldenLines::default();
     for (name, recovery) in [
-        ("Done", Recovery::Done),
-        ("Importing", Recovery::Importing { snapshot_hash: "d".into() }),
-        ("Comparing", Recovery::Comparing),
+        ("Done", RecoveryState::Done),
+        ("Importing", RecoveryState::Importing { snapshot_hash: "d".into() }),
+        ("Comparing", RecoveryState::Comparing),
     ] {
         lines.add(&format!("Fleet.{name}"), &FleetRecord { id: FLEET, since: Timestamp(300), recovery });
     }
 
-    let steps = steps().into_iter().map(|(name, step)| (format!("Recover.{name}"), Command::Recover(step)));
-    let reservations = reservations().into_iter().map(|(name, command)| (name.to_owned(), command));
+    let steps = recovery_steps().into_iter().map(|(name, step)| (format!("Recover.{name}"), Command::Recover(step)));
+    let reservations = reservation_commands().into_iter().map(|(name, command)| (name.to_owned(), command));
     for (name, command) in steps.chain(reservations) {
         lines.add_command(&name, command);
     }
@@ -134,11 +138,16 @@ fn version_7_encodings_match_release() {
     }
 
     let deleted_at = Timestamp(300);
-    let kept_until = Timestamp(301);
-    lines
-        .add("Account.Deleted", &Account { state: AccountState::Deleted, ..suspended_account(deleted_at, kept_until) });
+    let restorable_until = Timestamp(301);
+    lines.add(
+        "Account.Deleted",
+        &Account { state: AccountState::Deleted, ..suspended_account(deleted_at, restorable_until) },
+    );
     lines.add("Cell.Lost", &Cell { state: CellState::Lost, ..certifying_cell(CertificateStatus::Waived) });
-    lines.add("Deletion", &SoftDeletion { restorable_until: kept_until, previous_state: AccountState::Suspended });
+    lines.add(
+        "Deletion",
+        &SoftDeletion { undelete_deadline: restorable_until, previous_state: AccountState::Suspended },
+    );
     lines.add(
         "WrittenOff",
         &WrittenOffAccount {
@@ -155,6 +164,6 @@ fn version_7_encodings_match_release() {
 
     let rejection = Rejection::AccountNotDeleted { account: sample_account_id(), state: AccountState::Active };
     lines.add("Outcome.AccountNotDeleted", &CommandOutcome::Err(rejection));
-    lines.assert_version(7);
+    lines.assert_format_version(7);
     lines.assert_matches(include_str!("v7.txt"));
 }

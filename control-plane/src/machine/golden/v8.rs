@@ -1,4 +1,5 @@
-//! Golden bytes of the formats that version 8 added.
+//! Golden bytes of the records and commands that directory format 8 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{GoldenLines, sample_cell_id};
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
 use bulkhead_model::Timestamp;
 
 #[test]
-fn version_8_encodings_match_release() {
+fn directory_format_8_encodings_match_release() {
     let mut lines = GoldenLines::default();
     let results = ProbeResults {
         counts: ProbeCounts { requests: 300, failed: 2, slow: 1 },
@@ -23,13 +24,13 @@ fn version_8_encodings_match_release() {
     history.add(Timestamp(300), results.clone());
     lines.add("Probed", &history);
     for (name, command) in [
-        ("NoteProbes", Command::NoteProbes { cell: sample_cell_id(), results }),
-        ("NoteChange", Command::NoteChange { action: "w".into(), target: "t".into() }),
-        ("RevokeFirstToken", Command::RevokeFirstToken { digest: "d".into() }),
+        ("NoteProbes", Command::RecordProbeResults { cell: sample_cell_id(), results }),
+        ("NoteChange", Command::RecordAuditEntry { action: "w".into(), target: "t".into() }),
+        ("RevokeFirstToken", Command::RevokeInitialToken { digest: "d".into() }),
     ] {
         lines.add_command(name, command);
     }
 
-    lines.assert_version(8);
+    lines.assert_format_version(8);
     lines.assert_matches(include_str!("v8.txt"));
 }

@@ -1,4 +1,5 @@
-//! Golden bytes of the formats that version 9 added.
+//! Golden bytes of the records and commands that directory format 9 added. The labels in the golden file never change,
+//! so some are former names of types and variants.
 
 use super::{GoldenLines, sample_cell_id};
 use crate::{
@@ -28,11 +29,11 @@ fn add_records(lines: &mut GoldenLines) {
             to,
             start_epoch: Epoch(2),
             epoch: Epoch(4),
-            kept_copy: Some(Epoch(1)),
+            kept_copy_epoch: Some(Epoch(1)),
             step,
         };
         let started_at = Timestamp(1);
-        let since = Timestamp(2);
+        let step_entered_at = Timestamp(2);
         let started_by = "ci".into();
         let last_error = Some("t".into());
 
@@ -40,7 +41,7 @@ fn add_records(lines: &mut GoldenLines) {
             state,
             reserved: RESERVED,
             started_at,
-            step_entered_at: since,
+            step_entered_at,
             started_by,
             last_error,
             expected_pause_ms: Some(5),
@@ -52,7 +53,7 @@ fn add_records(lines: &mut GoldenLines) {
 
     for state in [CopyState::Following, CopyState::Stale, CopyState::Unwanted] {
         let copy = CopyRecord {
-            first_epoch: Epoch(1),
+            start_epoch: Epoch(1),
             expires_at: Timestamp(300),
             state,
             last_error: Some("t".into()),
@@ -65,12 +66,13 @@ fn add_records(lines: &mut GoldenLines) {
 }
 
 #[test]
-fn version_9_encodings_match_release() {
+fn directory_format_9_encodings_match_release() {
     let mut lines = GoldenLines::default();
     add_records(&mut lines);
     let account = AccountId::new(AccountId::FIRST).expect("in range");
-    let first_epoch = Epoch(2);
-    let advance = |event| MoveCommand::AdvanceMove { account, expected_epoch: Epoch(1), event, keep_seconds: 300 };
+    let copy_epoch = Epoch(2);
+    let advance =
+        |event| MoveCommand::AdvanceMove { account, expected_epoch: Epoch(1), event, copy_retention_seconds: 300 };
 
     for (name, command) in [
         (
@@ -82,25 +84,28 @@ fn version_9_encodings_match_release() {
                 stored_usage: ResourceAmounts::default(),
             },
         ),
-        ("RefuseMove", MoveCommand::RefuseMove { account, reason: "w".into() }),
+        ("RefuseMove", MoveCommand::RecordMoveRejection { account, reason: "w".into() }),
         ("AdvanceMove.Fence", advance(MoveEvent::Fence)),
         ("AdvanceMove.Switch", advance(MoveEvent::Switch)),
         ("AdvanceMove.Retreat", advance(MoveEvent::Abort { fatal_error: Some("w".into()) })),
         ("AdvanceMove.Resumed", advance(MoveEvent::Resumed)),
         ("AdvanceMove.Finish", advance(MoveEvent::Finish { pause_ms: Some(5) })),
-        ("NoteMove", MoveCommand::NoteMove { account, last_error: Some("t".into()), expected_pause_ms: Some(5) }),
-        ("ForgetMoves", MoveCommand::ForgetMoves { accounts: vec![account] }),
+        (
+            "NoteMove",
+            MoveCommand::RecordMoveProgress { account, last_error: Some("t".into()), expected_pause_ms: Some(5) },
+        ),
+        ("ForgetMoves", MoveCommand::DeleteMoveRecords { accounts: vec![account] }),
         (
             "NoteCopy",
-            MoveCommand::NoteCopy {
+            MoveCommand::RecordCopyState {
                 account,
                 cell: sample_cell_id(),
-                copy_epoch: first_epoch,
+                copy_epoch,
                 state: CopyState::Stale,
                 last_error: None,
             },
         ),
-        ("ForgetCopy", MoveCommand::ForgetCopy { account, cell: sample_cell_id(), copy_epoch: first_epoch }),
+        ("ForgetCopy", MoveCommand::DeleteCopyRecord { account, cell: sample_cell_id(), copy_epoch }),
         ("BeginDrain", MoveCommand::BeginDrain { cell: sample_cell_id() }),
         ("EndDrain", MoveCommand::EndDrain { cell: sample_cell_id() }),
     ] {
@@ -108,6 +113,6 @@ fn version_9_encodings_match_release() {
     }
 
     lines.add("Outcome.CannotMove", &CommandOutcome::Err(Rejection::CannotMove { account, reason: "w".into() }));
-    lines.assert_version(9);
+    lines.assert_format_version(9);
     lines.assert_matches(include_str!("v9.txt"));
 }

@@ -12,20 +12,21 @@ pub async fn report(
 ) {
     // A router that listens on all addresses does not know at which one it can be reached, so use the source address of
     // this connection.
-    if let (FleetProcess::Router { admin }, Some(Extension(ClientAddress(peer_address)))) = (&mut report.process, peer)
-        && admin.ip().is_unspecified()
+    if let (FleetProcess::Router { admin_address }, Some(Extension(ClientAddress(peer_address)))) =
+        (&mut report.process, peer)
+        && admin_address.ip().is_unspecified()
     {
-        admin.set_ip(peer_address.ip());
+        admin_address.set_ip(peer_address.ip());
     }
 
-    if let (Some(s3), Some(Extension(ClientAddress(peer_address)))) = (&mut report.s3, peer) {
-        if s3.ip().is_unspecified() {
-            s3.set_ip(peer_address.ip());
-        } else if s3.ip().is_loopback() && !peer_address.ip().is_loopback() {
+    if let (Some(s3_address), Some(Extension(ClientAddress(peer_address)))) = (&mut report.s3_address, peer) {
+        if s3_address.ip().is_unspecified() {
+            s3_address.set_ip(peer_address.ip());
+        } else if s3_address.ip().is_loopback() && !peer_address.ip().is_loopback() {
             // The router listens only for a proxy on its own machine, so it cannot be probed from here.
-            report.s3 = None;
+            report.s3_address = None;
         }
     }
 
-    cx.tls_expiry_tracker.record_report(report);
+    cx.process_reports.record_report(report);
 }

@@ -11,15 +11,15 @@ use bulkhead_raft_store::StoreError;
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;
 
-pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
-    metrics.with_sampler(move || {
-        if let Err(error) = sample(&cx) {
+pub fn with_fleet_gauges(metrics: Metrics, cx: Context) -> Metrics {
+    metrics.with_scrape_callback(move || {
+        if let Err(error) = update_gauges(&cx) {
             tracing::error!(%error, "cannot read the fleet's gauges");
         }
     })
 }
 
-fn sample(cx: &Context) -> Result<(), StoreError> {
+fn update_gauges(cx: &Context) -> Result<(), StoreError> {
     let view = cx.directory.local_view();
     let now = cx.env.clock.wall_time();
     let mut cells = read::cells(&view)?;
@@ -41,7 +41,7 @@ fn sample(cx: &Context) -> Result<(), StoreError> {
             let labels = [cell_label.clone(), ("outcome", outcome.to_owned())];
             gauge!("bulkhead_slo_allowed_ratio", &labels).set(budget.allowed_fraction);
             budget
-                .remaining
+                .remaining_fraction
                 .into_iter()
                 .for_each(|remaining| gauge!("bulkhead_slo_budget_left_ratio", &labels).set(remaining));
         }

@@ -18,13 +18,13 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::ACCOUNT_USAGE, usage::get_account_usage)
         .add(endpoints::CELL_USAGE, usage::get_cell_usage)
-        .add(endpoints::HEALTH, show)
+        .add(endpoints::HEALTH, get_health)
         .add(endpoints::SLO, slo::get_fleet_slo)
         .add(endpoints::ACCOUNT_SLO, slo::get_account_slo)
         .add(endpoints::TARGETS, targets::list)
         .add(endpoints::REPORT_CERTIFICATES, certificates::report)
 }
 
-pub async fn show(State(cx): State<Context>) -> ApiResult<HealthReport> {
+pub async fn get_health(State(cx): State<Context>) -> ApiResult<HealthReport> {
     Ok(Json(plan::check_health(&cx).await?))
 }

@@ -4,7 +4,7 @@ use crate::{
     context::Context,
     directory::{command::Rejection, read, record::Cell, rules::cell},
     http::{error::ApiResult, extract::PathId},
-    monitoring::{read::objectives, record::window_start},
+    monitoring::{read::objectives, record::slo_window_start},
 };
 use axum::{Json, extract::State};
 use bulkhead_api::slo::{AccountSlo, CellSlo, ErrorBudget, SloReport};
@@ -16,7 +16,7 @@ pub async fn get_fleet_slo(State(cx): State<Context>) -> ApiResult<SloReport> {
     let view = cx.directory.linearizable_view().await?;
     let now = cx.env.clock.wall_time();
     let cells = cell_slos(&view, &read::cells(&view)?, now)?;
-    Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
+    Ok(Json(SloReport { from: slo_window_start(now), to: now, cells, account: None }))
 }
 
 pub async fn get_account_slo(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<SloReport> {
@@ -25,31 +25,35 @@ pub async fn get_account_slo(State(cx): State<Context>, PathId(id): PathId<Accou
     let record = read::account(&view, id)?.ok_or(Rejection::NoSuchAccount(id))?;
     let cell_record = read::cell(&view, &record.cell)?.ok_or_else(|| Rejection::NoSuchCell(record.cell.clone()))?;
     let cell_report = cell_slo(&view, &record.cell, &cell_record, now)?;
-    let allowed_failure_ratio = objectives(&view, &cell_record)?.failures_per_million_max();
+    let allowed_failures_per_million = objectives(&view, &cell_record)?.failures_per_million_max();
     drop(view);
 
-    let from = window_start(now);
+    let from = slo_window_start(now);
     let next_hour = Timestamp((now.0 + 1).next_multiple_of(3_600_000));
     let usage = cx
         .cell_admin
         .account_usage_history(&record.cell, id, &UsageRequest { period_bounds: vec![from, next_hour] })
         .await?;
     let traffic = usage.totals_by_period().first().map(|period| period.traffic).unwrap_or_default();
-    let availability = ErrorBudget::new(allowed_failure_ratio, traffic.requests(), traffic.server_errors);
+    let availability = ErrorBudget::new(allowed_failures_per_million, traffic.requests(), traffic.server_errors);
     let account = AccountSlo { account_id: id, display_name: record.display_name, availability };
     Ok(Json(SloReport { from, to: now, cells: vec![cell_report], account: Some(account) }))
 }
 
-/// Returns the error budgets of the cells in the routing table. Each blueprint is parsed once.
+/// Returns the error budgets of the cells in the routing table. Each blueprint is parsed only once.
 pub fn cell_slos(view: &dyn StateReader, cells: &[(CellId, Cell)], now: Timestamp) -> Result<Vec<CellSlo>, StoreError> {
     let mut objectives_by_blueprint = BTreeMap::new();
     let mut reports = Vec::new();
     for (id, record) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
-        let slo = match objectives_by_blueprint.entry(&record.blueprint_hash) {
+        let cell_objectives = match objectives_by_blueprint.entry(&record.blueprint_hash) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(objectives(view, record)?),
         };
-        reports.push(crate::monitoring::read::probe_history(view, id)?.into_slo_report(id.clone(), slo, now));
+        reports.push(crate::monitoring::read::probe_history(view, id)?.into_slo_report(
+            id.clone(),
+            cell_objectives,
+            now,
+        ));
     }
 
     Ok(reports)

@@ -18,9 +18,9 @@ pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<MetricsTarget>> {
     let role = |role: &str| ("role", role.to_owned());
     let mut targets: Vec<_> =
         cx.api_addresses.iter().map(|address| target(*address, &[role("control-plane")])).collect();
-    for (process, _) in cx.tls_expiry_tracker.last_report_times() {
-        if let FleetProcess::Router { admin } = process {
-            targets.push(target(admin, &[role("router")]));
+    for (process, _) in cx.process_reports.last_report_times() {
+        if let FleetProcess::Router { admin_address } = process {
+            targets.push(target(admin_address, &[role("router")]));
         }
     }
 

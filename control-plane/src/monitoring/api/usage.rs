@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 /// Usage figures that are older than this no longer change. Nodes report their requests within this time, even if their
 /// cell was without a leader for a while.
-const FINAL_AFTER_MS: u64 = 2 * 3_600_000;
+const USAGE_FINAL_AFTER_MS: u64 = 2 * 3_600_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,5 +74,5 @@ pub async fn get_cell_usage(
 }
 
 fn final_until(now: Timestamp) -> Timestamp {
-    Timestamp(now.0.saturating_sub(FINAL_AFTER_MS))
+    Timestamp(now.0.saturating_sub(USAGE_FINAL_AFTER_MS))
 }

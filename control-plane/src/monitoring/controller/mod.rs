@@ -13,7 +13,7 @@ use super::{
 use crate::{
     context::{Context, workers::Workers},
     directory::DirectoryError,
-    limits::{CELL_OBSERVATION_INTERVAL, HEALTH_INTERVAL, POLL_PAUSE, RECONCILE_INTERVAL, STAGGER_DELAY_MAX},
+    limits::{CELL_OBSERVATION_INTERVAL, HEALTH_INTERVAL, POLL_INTERVAL, RECONCILE_INTERVAL, STAGGER_DELAY_MAX},
 };
 use bulkhead_api::health::{HealthReport, ProblemKind, Severity};
 use bulkhead_model::CellId;
@@ -25,7 +25,7 @@ pub struct HealthCheckJob(pub Context);
 
 impl Job for HealthCheckJob {
     const NAME: &'static str = "health";
-    const RETRY_MAX: Duration = HEALTH_INTERVAL;
+    const RETRY_DELAY_MAX: Duration = HEALTH_INTERVAL;
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
@@ -46,7 +46,8 @@ impl Job for HealthCheckJob {
     }
 }
 
-/// Observes each cell independently of the others. Runs on every node, because each of them places accounts.
+/// Polls the status of each cell, independently of the other cells. Runs on every control plane node, because any node
+/// can place a new account and needs the cells' usage to do so.
 pub struct CellObserverJob {
     cx: Context,
     observers: Workers<CellId>,
@@ -60,19 +61,19 @@ impl CellObserverJob {
 
 impl Job for CellObserverJob {
     const NAME: &'static str = "usage of cells";
-    /// No backoff after a failure, because a pause would suspend all observers.
-    const RETRY_MAX: Duration = Duration::ZERO;
+    /// There is no backoff after a failure, because the observers of all cells make progress only while `step` runs.
+    const RETRY_DELAY_MAX: Duration = Duration::ZERO;
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let Self { cx, observers } = self;
         let start_result = cx.directory.local_cells().map(|all_cells| {
             cx.cell_monitor.retain(|id| all_cells.get(id).is_some_and(cells::should_observe));
-            for (position, (id, _)) in
+            for (cell_index, (id, _)) in
                 all_cells.iter().enumerate().filter(|(_, (_, record))| cells::should_observe(record))
             {
-                let delay = stagger_delay(position, all_cells.len(), CELL_OBSERVATION_INTERVAL);
-                observers.start(id.clone(), |id| keep_observing(cx.clone(), id, delay));
+                let delay = stagger_delay(cell_index, all_cells.len(), CELL_OBSERVATION_INTERVAL);
+                observers.start(id.clone(), |id| observe_periodically(cx.clone(), id, delay));
             }
         });
 
@@ -81,21 +82,21 @@ impl Job for CellObserverJob {
     }
 }
 
-async fn keep_observing(cx: Context, id: CellId, delay: Duration) -> Result<(), DirectoryError> {
+async fn observe_periodically(cx: Context, id: CellId, delay: Duration) -> Result<(), DirectoryError> {
     cx.env.clock.sleep_coarse(delay).await;
     for round in 0.. {
         let Some(record) = cx.directory.local_cells()?.get(&id).cloned().filter(cells::should_observe) else { break };
         let next_round_at = cx.env.clock.now() + CELL_OBSERVATION_INTERVAL;
         cells::observe(&cx, &id, &record, round).await;
-        cx.env.clock.sleep_coarse(next_round_at.saturating_duration_since(cx.env.clock.now()).max(POLL_PAUSE)).await;
+        cx.env.clock.sleep_coarse(next_round_at.saturating_duration_since(cx.env.clock.now()).max(POLL_INTERVAL)).await;
     }
     Ok(())
 }
 
-/// Returns the delay before a cell's first round. The delays spread the cells of a large fleet evenly over the
-/// interval.
-fn stagger_delay(position: usize, cell_count: usize, interval: Duration) -> Duration {
-    interval.div_f64(cell_count.max(1) as f64).min(STAGGER_DELAY_MAX).mul_f64(position as f64)
+/// Returns the delay before a cell is first observed or probed. The delays spread the cells of a large fleet evenly
+/// over the interval.
+fn stagger_delay(cell_index: usize, cell_count: usize, interval: Duration) -> Duration {
+    interval.div_f64(cell_count.max(1) as f64).min(STAGGER_DELAY_MAX).mul_f64(cell_index as f64)
 }
 
 /// Publishes the number of problems of each kind and severity as metrics.

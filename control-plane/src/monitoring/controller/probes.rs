@@ -18,13 +18,13 @@ use crate::{
         record::Cell,
         rules::cell,
     },
-    limits::{BREACH_TEXT_MAX, PROBE_RECORD_INTERVAL, PROBE_TIMEOUT, RECONCILE_INTERVAL, ROUTERS_PER_PROBE},
+    limits::{PROBE_RECORD_INTERVAL, PROBE_TIMEOUT, RECONCILE_INTERVAL, ROUTERS_PER_PROBE, SLO_BREACH_TEXT_CHARS_MAX},
     monitoring::read::objectives,
     rollouts::synthetic_load::TestObject,
     s3::{Signer, responses},
 };
 use bulkhead_api::health::{HealthReport, Problem, ProblemKind};
-use bulkhead_model::{CellId, certification::Slo, comparison, error_text::ProblemSubject, probe};
+use bulkhead_model::{CellId, certification::Slo, error_text::ProblemSubject, probe, request_stats};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};
@@ -37,7 +37,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The controller of probes. Each cell has a worker, so that no cell waits for another.
+/// The controller that runs the probes. Each cell has its own task, so that a slow cell does not delay the others.
 pub struct ProbeController {
     interval: Duration,
     client: Client,
@@ -56,7 +56,9 @@ impl WorkerPool for ProbeController {
     type Error = DirectoryError;
 
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        if cx.tls_expiry_tracker.routers().is_empty() || cx.directory.raft_replica().format_version() < format::V8 {
+        if cx.process_reports.router_s3_addresses().is_empty()
+            || cx.directory.raft_replica().format_version() < format::V8
+        {
             return Ok(Vec::new());
         }
         let cells = cx.directory.local_cells()?;
@@ -65,24 +67,24 @@ impl WorkerPool for ProbeController {
         Ok(unprobed_cells.map(|(id, _)| id.clone()).collect())
     }
 
-    fn worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
-        Box::pin(keep_probing(cx, self.client.clone(), cell, self.interval))
+    fn create_worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
+        Box::pin(probe_periodically(cx, self.client.clone(), cell, self.interval))
     }
 }
 
-async fn keep_probing(cx: Context, client: Client, id: CellId, interval: Duration) -> Result<(), DirectoryError> {
-    let (position, cell_count) =
+async fn probe_periodically(cx: Context, client: Client, id: CellId, interval: Duration) -> Result<(), DirectoryError> {
+    let (cell_index, cell_count) =
         cx.directory.local_cells().map(|all_cells| (all_cells.range(..id.clone()).count(), all_cells.len()))?;
-    cx.env.clock.sleep_coarse(stagger_delay(position, cell_count, interval)).await;
+    cx.env.clock.sleep_coarse(stagger_delay(cell_index, cell_count, interval)).await;
 
     let Some(initial_record) = cx.directory.local_cell(&id)? else { return Ok(()) };
     let mut prober = Prober::new(cx.clone(), client, id.clone(), &initial_record)?;
-    prober.router_rotation.next_index = position * ROUTERS_PER_PROBE;
+    prober.router_rotation.next_index = cell_index * ROUTERS_PER_PROBE;
 
     // Stop if the cell is replaced by a new one of the same name, because the new cell has a different probe key.
     let is_probed = |current: &Cell| cell::is_routed(&current.state) && current.created == initial_record.created;
     while cx.directory.local_cells()?.get(&id).is_some_and(is_probed) {
-        let routers = cx.tls_expiry_tracker.routers();
+        let routers = cx.process_reports.router_s3_addresses();
         let started_at = cx.env.clock.now();
         if routers.is_empty() {
             break;
@@ -105,13 +107,14 @@ struct Prober {
     objectives: Slo,
     signer: Option<Signer>,
     /// Whether the cell has rejected the probe account's access key during this round.
-    is_denied: AtomicBool,
+    was_key_rejected: AtomicBool,
     endpoint_rotation: EndpointRotation,
     router_rotation: RouterRotation,
     /// The results that have not been written to the directory yet.
     unrecorded_results: ProbeResults,
-    /// The time of the last write to the directory, if that write reported no problem.
-    last_healthy_write: Option<Instant>,
+    /// When results were last written to the directory. `None` if that write failed, or if it contained a failed or
+    /// slow probe.
+    last_healthy_record_at: Option<Instant>,
 }
 
 /// The outcome of a request, ordered from best to worst.
@@ -119,8 +122,8 @@ struct Prober {
 enum ProbeOutcome {
     Good,
     Slow(String),
-    /// A failing router got an extra probe in addition to its turn in the rotation, and still fails. The result is not
-    /// counted, because the router would then use more of the error budget than its share of the traffic.
+    /// An extra probe of a router that was already failing has failed too. It is not counted as a failed request,
+    /// because the router would then use more of the error budget than its share of the traffic.
     StillFailing(String),
     Failed(String),
 }
@@ -135,18 +138,18 @@ fn has_failed(outcomes: &[ProbeOutcome]) -> bool {
 impl Prober {
     fn new(cx: Context, client: Client, cell: CellId, record: &Cell) -> Result<Self, DirectoryError> {
         let objectives = objectives(&cx.directory.local_view(), record)?;
-        let (is_denied, endpoint_rotation, router_rotation, unrecorded_results) = Default::default();
+        let (was_key_rejected, endpoint_rotation, router_rotation, unrecorded_results) = Default::default();
         Ok(Self {
             cx,
             client,
             cell,
             objectives,
             signer: None,
-            is_denied,
+            was_key_rejected,
             endpoint_rotation,
             router_rotation,
             unrecorded_results,
-            last_healthy_write: None,
+            last_healthy_record_at: None,
         })
     }
 
@@ -160,7 +163,7 @@ impl Prober {
                 let (mut router_outcomes, endpoint_outcomes) =
                     join(router_outcomes, self.probe_endpoint(&signer, &mut rotation)).await;
                 self.endpoint_rotation = rotation;
-                self.router_rotation.failing =
+                self.router_rotation.failing_router =
                     router_outcomes.iter().position(|outcomes| has_failed(outcomes)).map(|index| all_routers[index]);
 
                 let extra_probe_outcome = match router_outcomes.drain(routers.len()..).flatten().max() {
@@ -176,16 +179,16 @@ impl Prober {
             }
         };
 
-        // After a 403 response, request the probe key again in the next round. A cell that was recovered from an older
-        // index may have lost the probe account, and recreates it on that request.
-        if std::mem::take(self.is_denied.get_mut()) {
+        // After a 403 response, fetch the probe account's access key again in the next round. A cell that was recovered
+        // from an older index may have lost the probe account, and recreates it when the key is fetched.
+        if std::mem::take(self.was_key_rejected.get_mut()) {
             self.signer = None;
         }
         self.record_round(outcomes).await;
     }
 
-    /// Probes one node's endpoint. The rotation stays on an endpoint for as long as it fails, so that its failures form
-    /// one SLO breach.
+    /// Probes one node's endpoint. The same endpoint is probed in every round for as long as it fails, so that its
+    /// failures form one SLO breach.
     async fn probe_endpoint(&self, signer: &Signer, rotation: &mut EndpointRotation) -> Vec<ProbeOutcome> {
         let outcomes = match rotation.current(&self.cx, &self.cell, &self.client, signer).await {
             Ok(Some(address)) => self.probe(signer, address).await,
@@ -205,7 +208,7 @@ impl Prober {
             return Ok(signer.clone());
         }
         let secret_access_key = self.cx.cell_admin.probe_account_key(&self.cell).await?.secret_access_key;
-        Ok(self.signer.insert(Signer::for_probes(secret_access_key)).clone())
+        Ok(self.signer.insert(Signer::for_probe_account(secret_access_key)).clone())
     }
 
     /// Sends the requests to one address. The requests after a failure also count as failed, so that a failed round has
@@ -217,11 +220,13 @@ impl Prober {
         let content = format!("{:032x}", self.cx.env.rng.u128()).repeat(32);
         let object = TestObject::new(&bucket, &key, content);
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.objectives;
-        let objectives = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
+        let p99_limits_ms = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
         let deadline = clock.now() + PROBE_TIMEOUT;
         let mut outcomes = Vec::new();
 
-        for ((kind, step), p99_ms) in comparison::RequestKind::ALL.into_iter().zip(OPERATION_NAMES).zip(objectives) {
+        for ((kind, operation), p99_ms) in
+            request_stats::RequestKind::ALL.into_iter().zip(OPERATION_NAMES).zip(p99_limits_ms)
+        {
             let started_at = clock.now();
             let response = object
                 .request(kind)
@@ -229,24 +234,24 @@ impl Prober {
                 .await;
             let elapsed = clock.now() - started_at;
             if response.as_ref().is_ok_and(|response| response.status() == StatusCode::FORBIDDEN) {
-                self.is_denied.store(true, Ordering::Relaxed);
+                self.was_key_rejected.store(true, Ordering::Relaxed);
             }
 
-            metrics::histogram!("bulkhead_probe_seconds", "cell" => self.cell.to_string(), "operation" => step)
+            metrics::histogram!("bulkhead_probe_seconds", "cell" => self.cell.to_string(), "operation" => operation)
                 .record(elapsed);
             if let Err(reason) = response
                 .map_err(|error| error.to_string())
                 .and_then(|response| check_response(&response, &object, kind))
             {
                 outcomes.resize_with(OPERATION_NAMES.len(), || {
-                    ProbeOutcome::Failed(format!("{step} through {address}: {reason}"))
+                    ProbeOutcome::Failed(format!("{operation} through {address}: {reason}"))
                 });
                 break;
             }
 
             let is_slow = p99_ms > 0 && elapsed > Duration::from_millis(p99_ms);
             outcomes.push(if is_slow {
-                ProbeOutcome::Slow(format!("{step} through {address} took {} ms", elapsed.as_millis()))
+                ProbeOutcome::Slow(format!("{operation} through {address} took {} ms", elapsed.as_millis()))
             } else {
                 ProbeOutcome::Good
             });
@@ -263,21 +268,22 @@ impl Prober {
         let slow = count(|outcome| matches!(outcome, ProbeOutcome::Slow(_)));
         let still_failing = count(|outcome| matches!(outcome, ProbeOutcome::StillFailing(_)));
 
-        // A `StillFailing` outcome is normally stored as a symptom without any failed request. The directory interprets
-        // that as a failure only from format 12, and only if the results have no slow requests. Otherwise, count it as
-        // an ordinary failed request.
+        // A `StillFailing` outcome is normally stored only as a description (`symptom`), without increasing the count
+        // of failed requests. The directory treats such a result as a failure only from version 12 of its format on,
+        // and only if the result has no slow requests. In all other cases, count the outcome as an ordinary failed
+        // request.
         let can_omit_extra_failures = slow + self.unrecorded_results.counts.slow == 0
             && self.cx.directory.raft_replica().format_version() >= format::V12;
-        let uncounted = if can_omit_extra_failures { still_failing } else { 0 };
-        let requests = outcomes.len() as u64 - uncounted;
-        let failed = failed + still_failing - uncounted;
+        let omitted_failures = if can_omit_extra_failures { still_failing } else { 0 };
+        let requests = outcomes.len() as u64 - omitted_failures;
+        let failed = failed + still_failing - omitted_failures;
         for (outcome, count) in [("good", requests - failed - slow), ("slow", slow), ("failed", failed)] {
             metrics::counter!("bulkhead_probe_requests_total", "cell" => self.cell.to_string(), "outcome" => outcome)
                 .increment(count);
         }
 
         self.unrecorded_results.counts = self.unrecorded_results.counts.plus(ProbeCounts { requests, failed, slow });
-        let truncate = |text: String| text.chars().take(BREACH_TEXT_MAX).collect::<String>();
+        let truncate = |text: String| text.chars().take(SLO_BREACH_TEXT_CHARS_MAX).collect::<String>();
         let symptom = match outcomes.into_iter().max() {
             Some(
                 ProbeOutcome::Slow(description)
@@ -302,15 +308,16 @@ impl Prober {
 
         let now = self.cx.env.clock.now();
         let is_healthy = self.unrecorded_results.symptom.is_none();
-        if is_healthy && self.last_healthy_write.is_some_and(|written_at| now < written_at + PROBE_RECORD_INTERVAL) {
+        if is_healthy && self.last_healthy_record_at.is_some_and(|written_at| now < written_at + PROBE_RECORD_INTERVAL)
+        {
             return;
         }
 
-        let command = Command::NoteProbes { cell: self.cell.clone(), results: self.unrecorded_results.clone() };
-        self.last_healthy_write = None;
+        let command = Command::RecordProbeResults { cell: self.cell.clone(), results: self.unrecorded_results.clone() };
+        self.last_healthy_record_at = None;
         match self.cx.directory.propose(command).await {
             Ok(_) => {
-                (self.unrecorded_results, self.last_healthy_write) =
+                (self.unrecorded_results, self.last_healthy_record_at) =
                     (ProbeResults::default(), is_healthy.then_some(now))
             }
             // Keep the results for the next round. If this write did succeed, they are counted twice, which is better
@@ -327,7 +334,7 @@ impl Prober {
 fn check_response(
     response: &Response<Bytes>,
     object: &TestObject,
-    kind: comparison::RequestKind,
+    kind: request_stats::RequestKind,
 ) -> Result<(), String> {
     if !response.status().is_success() {
         return Err(format!("{} {}", response.status().as_u16(), responses::parse_error(response.body()).code));
@@ -339,26 +346,30 @@ fn check_response(
     }
 }
 
-/// The worst problem that can explain failed or slow probes of a cell.
+/// Returns the most severe known problem that can explain failed or slow probes of a cell.
 fn likely_cause(health: &HealthReport, cell: &CellId, has_failed: bool) -> Option<String> {
     let concerns_cell = |subject: &str| match ProblemSubject::from_text(subject) {
         ProblemSubject::Cell(name) | ProblemSubject::Node { cell: name } => name == cell.as_str(),
         ProblemSubject::Other => false,
     };
 
-    let is_explanation = |problem: &&Problem| match problem.kind {
+    let can_explain_bad_probes = |problem: &&Problem| match problem.kind {
         ProblemKind::RouterDown => has_failed,
         ProblemKind::CellDown
         | ProblemKind::NodeDown
-        | ProblemKind::NodeWaits
+        | ProblemKind::NodeNotReady
         | ProblemKind::DiskFull
         | ProblemKind::DiskSlow
         | ProblemKind::DiskFailed
-        | ProblemKind::ClockApart => concerns_cell(&problem.subject),
+        | ProblemKind::ClockSkew => concerns_cell(&problem.subject),
         _ => false,
     };
 
-    health.problems.iter().find(is_explanation).map(|problem| format!("{}: {}", problem.subject, problem.description))
+    health
+        .problems
+        .iter()
+        .find(can_explain_bad_probes)
+        .map(|problem| format!("{}: {}", problem.subject, problem.description))
 }
 
 #[cfg(test)]
@@ -366,21 +377,21 @@ mod tests {
     use super::*;
     use crate::testing::ControlPlaneFixture;
 
-    async fn prober(world: &ControlPlaneFixture, cell: &str) -> Prober {
-        assert!(world.cx.directory.supports_format(format::V8).await);
+    async fn prober(fixture: &ControlPlaneFixture, cell: &str) -> Prober {
+        assert!(fixture.cx.directory.wait_until_format_supported(format::V8).await);
         let client = Client::new(None, None);
         let id = cell.parse().expect("a label");
-        Prober::new(world.cx.clone(), client, id, &world.cell_record(cell)).expect("readable")
+        Prober::new(fixture.cx.clone(), client, id, &fixture.cell_record(cell)).expect("readable")
     }
 
     #[tokio::test]
     async fn cell_that_never_responded_fails_its_probes() {
-        let world = ControlPlaneFixture::start().await;
-        std::fs::remove_file(world.cells_dir().join("c1/admin.token")).expect("removable");
-        let mut prober = prober(&world, "c1").await;
+        let fixture = ControlPlaneFixture::start().await;
+        std::fs::remove_file(fixture.cells_dir().join("c1/admin.token")).expect("removable");
+        let mut prober = prober(&fixture, "c1").await;
         prober.run_round(&[([127, 0, 0, 1], 0).into()]).await;
         let history = crate::monitoring::read::probe_history(
-            &world.cx.directory.linearizable_view().await.expect("a view"),
+            &fixture.cx.directory.linearizable_view().await.expect("a view"),
             &prober.cell,
         )
         .expect("readable");
@@ -388,13 +399,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn key_is_requested_again_after_the_cell_has_rejected_it() {
+    async fn access_key_is_fetched_again_after_the_cell_rejects_it() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let router = listener.local_addr().expect("an address");
         let server = axum::serve(listener, axum::Router::new().fallback(async || StatusCode::FORBIDDEN));
-        let world = ControlPlaneFixture::start().await;
-        let mut prober = prober(&world, "c1").await;
-        prober.signer = Some(Signer::for_probes("secret".into()));
+        let fixture = ControlPlaneFixture::start().await;
+        let mut prober = prober(&fixture, "c1").await;
+        prober.signer = Some(Signer::for_probe_account("secret".into()));
 
         let routers = [router];
         tokio::select! {
@@ -407,29 +418,29 @@ mod tests {
 
     #[tokio::test]
     async fn round_uses_two_routers_and_remembers_failing_one() {
-        let world = ControlPlaneFixture::start().await;
-        let mut prober = prober(&world, "c1").await;
-        prober.signer = Some(Signer::for_probes("secret".into()));
+        let fixture = ControlPlaneFixture::start().await;
+        let mut prober = prober(&fixture, "c1").await;
+        prober.signer = Some(Signer::for_probe_account("secret".into()));
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
         prober.run_round(&routers).await;
         let history =
-            crate::monitoring::read::probe_history(&world.cx.directory.local_view(), &prober.cell).expect("readable");
-        assert_eq!((history.breaches[0].failed, prober.router_rotation.failing), (8, Some(routers[0])));
+            crate::monitoring::read::probe_history(&fixture.cx.directory.local_view(), &prober.cell).expect("readable");
+        assert_eq!((history.breaches[0].failed, prober.router_rotation.failing_router), (8, Some(routers[0])));
     }
 
     #[tokio::test]
     async fn extra_probe_of_failing_router_extends_breach_without_using_budget() {
-        let world = ControlPlaneFixture::start().await;
-        assert!(world.cx.directory.supports_format(format::V12).await);
-        let mut prober = prober(&world, "c1").await;
+        let fixture = ControlPlaneFixture::start().await;
+        assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
+        let mut prober = prober(&fixture, "c1").await;
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
-        prober.signer = Some(Signer::for_probes("secret".into()));
-        prober.router_rotation.failing = Some(routers[2]);
+        prober.signer = Some(Signer::for_probe_account("secret".into()));
+        prober.router_rotation.failing_router = Some(routers[2]);
         prober.run_round(&routers).await;
 
         for (other_outcome, failed) in [(ProbeOutcome::Good, 8), (ProbeOutcome::Slow("slow".into()), 9)] {
             prober.record_round(vec![other_outcome, ProbeOutcome::StillFailing("503".into())]).await;
-            let history = crate::monitoring::read::probe_history(&world.cx.directory.local_view(), &prober.cell)
+            let history = crate::monitoring::read::probe_history(&fixture.cx.directory.local_view(), &prober.cell)
                 .expect("readable");
             let [breach] = &history.breaches[..] else { panic!("{history:?}") };
             assert_eq!((breach.failed, history.failing_since), (failed, Some(breach.from)));
@@ -438,16 +449,16 @@ mod tests {
 
     #[tokio::test]
     async fn unrecorded_failure_is_recorded_with_next_round() {
-        let stopped_world = ControlPlaneFixture::start().await;
-        let running_world = ControlPlaneFixture::start().await;
-        let mut prober = prober(&stopped_world, "c1").await;
-        stopped_world.cx.directory.raft_replica().shutdown().await;
+        let stopped_fixture = ControlPlaneFixture::start().await;
+        let running_fixture = ControlPlaneFixture::start().await;
+        let mut prober = prober(&stopped_fixture, "c1").await;
+        stopped_fixture.cx.directory.raft_replica().shutdown().await;
         prober.record_round(vec![ProbeOutcome::Failed("503".into())]).await;
-        prober.cx = running_world.cx.clone();
+        prober.cx = running_fixture.cx.clone();
         prober.record_round(vec![ProbeOutcome::Good]).await;
 
         let history = crate::monitoring::read::probe_history(
-            &running_world.cx.directory.linearizable_view().await.expect("a view"),
+            &running_fixture.cx.directory.linearizable_view().await.expect("a view"),
             &prober.cell,
         )
         .expect("readable");

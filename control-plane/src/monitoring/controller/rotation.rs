@@ -1,9 +1,9 @@
-//! Chooses the routers and the cell endpoint through which a cell is probed, so that the cost of a round is the same in
-//! any fleet.
+//! Chooses the routers and the cell endpoint through which a cell is probed. Each round uses a fixed number of them in
+//! rotation, so that its cost does not grow with the size of the fleet.
 
 use crate::{
-    cell_client::CellError, context::Context, limits::ROUTERS_PER_PROBE, rollouts::synthetic_load::is_responding,
-    s3::Signer,
+    cell_client::CellError, context::Context, limits::ROUTERS_PER_PROBE,
+    rollouts::synthetic_load::is_endpoint_responding, s3::Signer,
 };
 use bulkhead_model::{CellId, NodeId, probe};
 use bulkhead_service::client::Client;
@@ -11,14 +11,14 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 #[derive(Debug, Default)]
 pub struct EndpointRotation {
-    position: usize,
-    /// The endpoints that have ever responded. Other endpoints may be behind a firewall, and must not consume the error
-    /// budget.
+    node_index: usize,
+    /// The endpoints that have responded at least once. Other endpoints may be behind a firewall, and must not consume
+    /// the error budget.
     reachable: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl EndpointRotation {
-    /// The address of the current node's endpoint, if it is ready and has ever responded.
+    /// Returns the address of the current node's endpoint, if it is ready and has responded at least once.
     pub async fn current(
         &mut self,
         cx: &Context,
@@ -28,10 +28,10 @@ impl EndpointRotation {
     ) -> Result<Option<SocketAddr>, CellError> {
         let nodes = cx.directory.local_cell(cell)?.map(|record| record.nodes).unwrap_or_default();
         self.reachable.retain(|id, _| nodes.iter().any(|node| node.node == *id));
-        let Some(node) = nodes.get(self.position % nodes.len().max(1)) else { return Ok(None) };
+        let Some(node) = nodes.get(self.node_index % nodes.len().max(1)) else { return Ok(None) };
         let Some(address) = cx.cell_admin.plain_http_endpoint(cell, node.admin).await? else { return Ok(None) };
         let was_reached = self.reachable.get(&node.node) == Some(&address);
-        if !was_reached && !is_responding(client, signer, address, &probe::bucket_name(cell), &cx.env).await {
+        if !was_reached && !is_endpoint_responding(client, signer, address, &probe::bucket_name(cell), &cx.env).await {
             return Ok(None);
         }
 
@@ -40,7 +40,7 @@ impl EndpointRotation {
     }
 
     pub fn advance(&mut self) {
-        self.position = self.position.wrapping_add(1);
+        self.node_index = self.node_index.wrapping_add(1);
     }
 }
 
@@ -50,7 +50,7 @@ pub struct RouterRotation {
     pub next_index: usize,
     /// A router whose last probe failed. It gets an extra probe in every round until it recovers, so that its failures
     /// are recorded as one continuous SLO breach.
-    pub failing: Option<SocketAddr>,
+    pub failing_router: Option<SocketAddr>,
 }
 
 impl RouterRotation {
@@ -62,7 +62,7 @@ impl RouterRotation {
         // key.
         chosen.dedup();
         self.next_index = self.next_index.wrapping_add(chosen.len());
-        let extra_router = self.failing.filter(|router| routers.contains(router) && !chosen.contains(router));
+        let extra_router = self.failing_router.filter(|router| routers.contains(router) && !chosen.contains(router));
         (chosen, extra_router)
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     fn probes_use_two_routers_in_rotation_and_keep_one_that_fails() {
         let addresses = [0, 1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut rotation = RouterRotation::default();
-        for (routers, failing, expected) in [
+        for (router_count, failing, expected) in [
             (5, None, &[0, 1][..]),
             (5, None, &[2, 3]),
             (5, None, &[4, 0]),
@@ -84,8 +84,8 @@ mod tests {
             (1, Some(addresses[2]), &[0]),
             (0, None, &[]),
         ] {
-            rotation.failing = failing;
-            let (chosen, extra_router) = rotation.choose(&addresses[..routers]);
+            rotation.failing_router = failing;
+            let (chosen, extra_router) = rotation.choose(&addresses[..router_count]);
             assert_eq!(chosen.iter().chain(&extra_router).map(SocketAddr::port).collect::<Vec<_>>(), expected);
         }
     }

@@ -1,4 +1,4 @@
-//! Tests of cell observation, and of the indexes that the health check keeps.
+//! Tests of cell observation, and of the in-memory indexes of backups and standbys that the health check keeps.
 
 use super::{CellObserverJob, cells, check_health};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
         format,
         record::{Cell, moves::StandbyPhase},
     },
-    limits::REQUEST_DEADLINE,
+    limits::API_REQUEST_TIMEOUT,
     testing::ControlPlaneFixture,
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
@@ -29,7 +29,7 @@ use http::{Method, StatusCode, Uri};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 
-fn id(name: &str) -> CellId {
+fn cell_id(name: &str) -> CellId {
     name.parse().expect("a label")
 }
 
@@ -37,7 +37,7 @@ fn parse<T: serde::de::DeserializeOwned>(text: &str) -> T {
     serde_json::from_str(text).expect("valid")
 }
 
-fn summary(node: u64) -> NodeSummary {
+fn node_summary(node: u64) -> NodeSummary {
     NodeSummary {
         status: node_status(node, 1, &[1, 2, 3], &[]),
         load: parse(
@@ -57,15 +57,15 @@ fn summary(node: u64) -> NodeSummary {
 
 #[derive(Default)]
 struct MockNodes {
-    /// The nodes in a summary. Empty for a build without summaries.
+    /// The nodes that a cell summary includes. If empty, the mock acts as an older build that has no summary endpoint.
     summarised_nodes: Vec<u64>,
     unreachable_nodes: Vec<u64>,
     /// The summary and status calls that the nodes have received.
     calls: Vec<String>,
 }
 
-async fn spawn_three_nodes(world: &ControlPlaneFixture, mock_nodes: &Arc<Mutex<MockNodes>>) -> Cell {
-    let mut record = world.cell_record("c1");
+async fn spawn_three_nodes(fixture: &ControlPlaneFixture, mock_nodes: &Arc<Mutex<MockNodes>>) -> Cell {
+    let mut record = fixture.cell_record("c1");
     let template_node = record.nodes.remove(0);
     for node in 1..=3 {
         let mock_nodes = Arc::clone(mock_nodes);
@@ -75,16 +75,16 @@ async fn spawn_three_nodes(world: &ControlPlaneFixture, mock_nodes: &Arc<Mutex<M
             nodes.calls.extend(matches!(call, "summary" | "status").then(|| format!("{call} {node}")));
             match call {
                 _ if nodes.unreachable_nodes.contains(&node) => StatusCode::BAD_GATEWAY.into_response(),
-                "status" => Json(summary(node).status).into_response(),
+                "status" => Json(node_summary(node).status).into_response(),
                 "summary" if !nodes.summarised_nodes.is_empty() => {
-                    Json(CellSummary { nodes: nodes.summarised_nodes.iter().copied().map(summary).collect() })
+                    Json(CellSummary { nodes: nodes.summarised_nodes.iter().copied().map(node_summary).collect() })
                         .into_response()
                 }
                 _ => StatusCode::NOT_FOUND.into_response(),
             }
         });
 
-        let server = serve(&world.cx.env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("node"), routes).await;
+        let server = serve(&fixture.cx.env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("node"), routes).await;
         record.nodes.push(CellNode {
             node: NodeId(node),
             admin: server.expect("a free port").address,
@@ -97,10 +97,10 @@ async fn spawn_three_nodes(world: &ControlPlaneFixture, mock_nodes: &Arc<Mutex<M
 
 #[tokio::test]
 async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
-    let world = ControlPlaneFixture::start().await;
+    let fixture = ControlPlaneFixture::start().await;
     let mock_nodes = Arc::default();
-    let cell = id("c1");
-    let record = spawn_three_nodes(&world, &mock_nodes).await;
+    let cell = cell_id("c1");
+    let record = spawn_three_nodes(&fixture, &mock_nodes).await;
     for (round, summarised_nodes, unreachable_nodes, calls, nodes_down) in [
         (0, vec![1, 2, 3], vec![], "summary 1", 0),
         (1, vec![1, 2], vec![], "status 3, summary 2", 0),
@@ -112,11 +112,11 @@ async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
         (0, vec![1, 2, 3], vec![2, 3], "status 1, status 1, status 2, status 3", 2),
     ] {
         *mock_nodes.lock() = MockNodes { summarised_nodes, unreachable_nodes, calls: Vec::new() };
-        cells::observe(&world.cx, &cell, &record, round).await;
+        cells::observe(&fixture.cx, &cell, &record, round).await;
         mock_nodes.lock().calls.sort();
         assert_eq!(mock_nodes.lock().calls.join(", "), calls);
 
-        let detected = cells::cell_problems(&world.cx, &cell, &record, true);
+        let detected = cells::cell_problems(&fixture.cx, &cell, &record, true);
         let count = |kind| detected.iter().filter(|problem| problem.kind == kind).count();
         assert_eq!(
             (count(ProblemKind::NodeDown), count(ProblemKind::CellDown) == 1),
@@ -126,101 +126,108 @@ async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
     }
 }
 
-async fn problems(world: &ControlPlaneFixture, kind: ProblemKind) -> Vec<String> {
-    let problems = check_health(&world.cx).await.expect("readable").problems;
+async fn problem_subjects(fixture: &ControlPlaneFixture, kind: ProblemKind) -> Vec<String> {
+    let problems = check_health(&fixture.cx).await.expect("readable").problems;
     problems.into_iter().filter(|problem| problem.kind == kind).map(|problem| problem.subject).collect()
 }
 
 #[tokio::test]
 async fn hung_cell_delays_neither_health_check_nor_other_observations() {
-    let mut world = ControlPlaneFixture::start().await;
+    let mut fixture = ControlPlaneFixture::start().await;
     let hung_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    world.cell_admin_address = hung_listener.local_addr().expect("bound");
-    world.add_cell("c0", "us-east-1", 100).await;
-    assert!(problems(&world, ProblemKind::HealthUnknown).await.contains(&"cell c0".into()));
+    fixture.cell_admin_address = hung_listener.local_addr().expect("bound");
+    fixture.add_cell("c0", "us-east-1", 100).await;
+    assert!(problem_subjects(&fixture, ProblemKind::HealthUnknown).await.contains(&"cell c0".into()));
 
-    let mut job = CellObserverJob::new(world.cx.clone());
+    let mut job = CellObserverJob::new(fixture.cx.clone());
     let mut report_times = Vec::new();
-    let started_at = world.cx.env.clock.now();
+    let started_at = fixture.cx.env.clock.now();
     while report_times.len() < 2 {
         assert_eq!(
-            world.cx.cell_monitor.outage(&id("c0")),
+            fixture.cx.cell_monitor.outage(&cell_id("c0")),
             None,
             "the observation of c1 was delayed until c0 timed out"
         );
-        assert!(world.cx.env.clock.now() < started_at + REQUEST_DEADLINE);
+        assert!(fixture.cx.env.clock.now() < started_at + API_REQUEST_TIMEOUT);
         job.step().await.expect("readable");
         report_times.extend(
-            world
+            fixture
                 .cx
                 .cell_monitor
-                .recent_report(&id("c1"))
+                .recent_report(&cell_id("c1"))
                 .map(|report| report.polled_at)
-                .filter(|queried_at| *queried_at >= started_at),
+                .filter(|polled_at| *polled_at >= started_at),
         );
 
         report_times.dedup();
     }
 }
 
-async fn start_world_with_account() -> (ControlPlaneFixture, AccountId) {
-    let world = ControlPlaneFixture::start().await;
-    assert!(world.cx.directory.supports_format(format::V12).await);
+async fn start_fixture_with_account() -> (ControlPlaneFixture, AccountId) {
+    let fixture = ControlPlaneFixture::start().await;
+    assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
     let body = parse(r#"{"name": "a", "email": "a@example.com"}"#);
-    let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-    (world, parse(&response["account_id"].to_string()))
+    let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+    (fixture, parse(&response["account_id"].to_string()))
 }
 
 #[tokio::test]
-async fn unchanged_backup_becomes_overdue_with_time_or_new_plan() {
-    let (world, account) = start_world_with_account().await;
-    let backup_every = |hours: u32| {
+async fn backup_becomes_overdue_as_time_passes_or_interval_shrinks() {
+    let (fixture, account) = start_fixture_with_account().await;
+    let set_backup_interval = |hours: u32| {
         BackupCommand::SetBackupTarget(parse(&format!(
             r#"{{"to": "", "key_file": "", "signing_region": "", "compliance": false,
             "every_hours": {hours}, "full_days": 30, "keep_days": 30, "drill_days": 0}}"#
         )))
     };
 
-    world.propose(backup_every(24)).await;
+    fixture.propose(set_backup_interval(24)).await;
     for (command, hours, overdue_count) in [
         (Some(BackupCommand::StartBackups { accounts: vec![account] }), 2, 0),
-        (Some(backup_every(1)), 0, 1),
-        (Some(backup_every(3)), 0, 0),
+        (Some(set_backup_interval(1)), 0, 1),
+        (Some(set_backup_interval(3)), 0, 0),
         (None, 2, 1),
         (Some(BackupCommand::StopBackups { accounts: vec![account] }), 0, 0),
         (Some(BackupCommand::StartBackups { accounts: vec![account] }), 0, 0),
-        (Some(BackupCommand::ReplaceBackup { account }), 0, 1),
+        (Some(BackupCommand::MarkBackupUnusable { account }), 0, 1),
     ] {
         if let Some(command) = command.clone() {
-            world.propose(command).await;
+            fixture.propose(command).await;
         }
-        world.advance_clock(Duration::from_hours(hours));
-        assert_eq!(problems(&world, ProblemKind::AccountBackupOld).await.len(), overdue_count, "{command:?}");
+        fixture.advance_clock(Duration::from_hours(hours));
+        assert_eq!(problem_subjects(&fixture, ProblemKind::AccountBackupOld).await.len(), overdue_count, "{command:?}");
     }
 }
 
 #[tokio::test]
 async fn health_reports_standby_until_it_can_take_over() {
-    let (world, account) = start_world_with_account().await;
+    let (fixture, account) = start_fixture_with_account().await;
     let zero = ResourceAmounts::default();
-    world.add_cell("c2", "us-east-1", 100).await;
-    world
-        .propose(StandbyCommand::AddStandby { account, cell: id("c2"), observed_load: zero, stored_usage: zero })
+    fixture.add_cell("c2", "us-east-1", 100).await;
+    fixture
+        .propose(StandbyCommand::AddStandby { account, cell: cell_id("c2"), observed_load: zero, stored_usage: zero })
         .await;
 
     for (from, to, behind_count) in
         [(StandbyPhase::Clearing, StandbyPhase::Copying, 1), (StandbyPhase::Copying, StandbyPhase::Following, 0)]
     {
-        let cell = id("c2");
+        let cell = cell_id("c2");
         let expected = (Epoch(1), from);
-        world
-            .propose(StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: None, last_error: None })
+        fixture
+            .propose(StandbyCommand::RecordStandbyState {
+                account,
+                cell,
+                expected,
+                to,
+                sync_point: None,
+                last_error: None,
+            })
             .await;
-        assert_eq!(problems(&world, ProblemKind::StandbyBehind).await.len(), behind_count);
+        assert_eq!(problem_subjects(&fixture, ProblemKind::StandbyBehind).await.len(), behind_count);
     }
 
-    world.fake_cell.lock().is_unready = true;
-    cells::observe(&world.cx, &id("c1"), &world.cell_record("c1"), 0).await;
-    let worst_problem = check_health(&world.cx).await.expect("readable").problems.remove(0);
-    assert!(worst_problem.help.ends_with("--to c2"), "{worst_problem:?}");
+    fixture.fake_cell.lock().is_unready = true;
+    cells::observe(&fixture.cx, &cell_id("c1"), &fixture.cell_record("c1"), 0).await;
+    let worst_problem = check_health(&fixture.cx).await.expect("readable").problems.remove(0);
+    assert!(worst_problem.recommended_action.ends_with("--to c2"), "{worst_problem:?}");
 }

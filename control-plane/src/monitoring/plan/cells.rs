@@ -27,10 +27,12 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
     cx.cell_monitor.record_report(id, &report);
     if report.has_lost_chunks() {
         let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_unresponsive(node.node)).cloned().collect();
-        let is_replicated = cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure().is_none());
-        let coded_nodes = if is_replicated { &[] } else { &nodes[..] };
+        let uses_only_replication =
+            cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure().is_none());
+        let erasure_coded_nodes = if uses_only_replication { &[] } else { &nodes[..] };
         let (lost, unavailable) =
-            join(cx.cell_admin.lost_chunks(id, &nodes), cx.cell_admin.unavailable_chunks(id, coded_nodes)).await;
+            join(cx.cell_admin.lost_chunks(id, &nodes), cx.cell_admin.unavailable_chunks(id, erasure_coded_nodes))
+                .await;
 
         // If these queries fail, the lists stay empty, and the health check reports each node's count of unreadable
         // chunks instead of the affected objects.
@@ -48,20 +50,20 @@ pub fn current_report(cx: &Context, id: &CellId, record: &Cell) -> Option<Arc<Ce
         .filter(|report| report.nodes.iter().map(|node| node.node).eq(record.nodes.iter().map(|node| node.node)))
 }
 
-pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> Vec<DetectedProblem> {
+pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, is_any_router_up: bool) -> Vec<DetectedProblem> {
     let outage_reason = cx.cell_monitor.outage(id).map(|outage| outage.reason);
     let differing_builds = cx.cell_monitor.recent_observation(id).and_then(|observation| observation.build.err());
     let mut all_problems = rules::check_cell(id, record, outage_reason.as_deref(), differing_builds.as_deref());
 
-    // Report failed checkpoints only on the leader, which writes them, and not for a cell that is already reported as
-    // down.
+    // Report failed writes of the freshness marker (the timestamp that detects a rolled-back index) only on the leader,
+    // which writes it. Do not report them for a cell that is already reported as down.
     if outage_reason.is_none() && cx.directory.raft_replica().is_leader() {
         all_problems.extend(
             cx.health
-                .failed_checkpoints
+                .freshness_marker_failures
                 .lock()
                 .get(id)
-                .and_then(|failed_checkpoints| rules::check_checkpoints(id, failed_checkpoints)),
+                .and_then(|failures| rules::check_freshness_marker_writes(id, failures)),
         );
     }
 
@@ -80,49 +82,49 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool
         all_problems.extend(rules::queue_problems(id, queue_report));
     }
 
-    let disks = report.nodes.iter().map(|node_report| NodeStorageResponse {
+    let storage_responses = report.nodes.iter().map(|node_report| NodeStorageResponse {
         node: node_report.node,
         storage: node_report.storage.clone().ok_or_else(String::new),
     });
 
-    for (node_report, disks) in report.nodes.iter().zip(compare_disk_latencies(disks.collect())) {
+    for (node_report, node_disks) in report.nodes.iter().zip(compare_disk_latencies(storage_responses.collect())) {
         let status = node_report.status.as_ref().cloned().map_err(|error| match error {
             CellError::Unreachable { reason, .. } | CellError::OutcomeUnknown { reason, .. } => reason.clone(),
             other => other.to_string(),
         });
 
-        let expelled_writes = read::expelled_write_recovery(&cx.directory.local_view(), id, node_report.node)
+        let write_recovery = read::expelled_write_recovery(&cx.directory.local_view(), id, node_report.node)
             .unwrap_or_else(|error| {
                 all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), error.to_string()));
                 None
             });
 
-        let node = NodeReports {
+        let node_reports = NodeReports {
             node: node_report.node,
             status,
-            storage: disks.storage,
-            slow_operations: disks.slow_operations,
+            storage: node_disks.storage,
+            slow_disk_operations: node_disks.slow_disk_operations,
             jobs: node_report.jobs.clone(),
-            expelled_writes,
+            write_recovery,
         };
 
         let is_being_replaced =
             record.replacement.as_ref().is_some_and(|replacement| replacement.old == node_report.node);
-        let problems = rules::node_problems(id, &node, is_being_replaced, report.polled_at_wall);
+        let node_problems = rules::node_problems(id, &node_reports, is_being_replaced, report.polled_at_wall_time);
         match &node_report.endpoint {
             // If all routers are down, skip an endpoint whose only problem is that it cannot reach a router. That
             // outage is reported once, and not for every node.
-            Ok(Some(status)) if has_routers || status.problem.is_some() => {
+            Ok(Some(status)) if is_any_router_up || status.problem.is_some() => {
                 all_problems.extend(rules::check_endpoint(status))
             }
-            Err(error) if problems.is_empty() => {
+            Err(error) if node_problems.is_empty() => {
                 let description = format!("the node does not report the status of its endpoint: {error}");
                 all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), description));
             }
             Ok(_) | Err(_) => {}
         }
 
-        all_problems.extend(problems);
+        all_problems.extend(node_problems);
         all_problems.extend(
             node_report.index_damage.as_deref().map(|damage| rules::index_damage_problem(id, node_report.node, damage)),
         );
@@ -133,20 +135,23 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool
         report.nodes.iter().filter(|node_report| node_report.status.as_ref().is_ok_and(|status| status.ready));
     all_problems.extend(rules::request_failure_problem(
         id,
-        &Vec::from_iter(ready_nodes.flat_map(|node_report| &node_report.requests)),
+        &Vec::from_iter(ready_nodes.flat_map(|node_report| &node_report.request_counts)),
     ));
 
     all_problems.extend(
         report
             .latest_recovery()
             .filter(|recovery| !recovery.is_finished)
-            .map(|_| rules::unchecked_accounts_problem(id)),
+            .map(|_| rules::unfinished_recovery_problem(id)),
     );
 
     all_problems.extend(
-        report.latest_recovery().and_then(|recovery| rules::check_disk_rollback(id, recovery, report.polled_at_wall)),
+        report
+            .latest_recovery()
+            .and_then(|recovery| rules::check_disk_rollback(id, recovery, report.polled_at_wall_time)),
     );
-    all_problems.extend(report.pending_accounts().into_iter().flat_map(rules::decisions::pending_account_problems));
+    all_problems
+        .extend(report.accounts_needing_action().into_iter().flat_map(rules::decisions::action_needed_problems));
     rules::annotate_down_voters(id, &cx.cell_monitor.member_roles(id), &mut all_problems);
     rules::replace_counts_with_damaged_objects(id, &report.damaged, &report.unavailable, &mut all_problems);
     all_problems

@@ -11,8 +11,8 @@ use crate::{
         record::{Cell, deleted_or_lost::WriteRecoveryState},
     },
     limits::{
-        DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK, RETURNED_CELL_REPORT_DURATION,
-        UNOBSERVED_CELLS_QUERIED_MAX,
+        DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK,
+        RETIRED_CELL_CONTACT_REPORT_DURATION, UNOBSERVED_CELLS_QUERIED_MAX,
     },
     placement::plan::headroom,
     recovery,
@@ -31,43 +31,43 @@ use std::{
 /// them.
 pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let all_cells = cx.directory.local_cells()?;
-    let mut calls = Vec::new();
+    let mut observations = Vec::new();
     for (id, record) in all_cells.iter() {
-        if calls.len() < UNOBSERVED_CELLS_QUERIED_MAX
+        if observations.len() < UNOBSERVED_CELLS_QUERIED_MAX
             && cells::should_observe(record)
             && cells::current_report(cx, id, record).is_none()
         {
-            calls.push(tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
+            observations.push(tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
         }
     }
 
     // A cell that does not respond in time is reported as unknown.
-    join_all(calls).await;
+    join_all(observations).await;
     let task_cx = cx.clone();
-    let health = cx.env.tasks.run_blocking_work(move || evaluate(&task_cx)).await;
+    let health = cx.env.tasks.run_blocking_work(move || build_health_report(&task_cx)).await;
     health.map_err(|error| StoreError::Store(format!("the health check did not finish: {error}")))?
 }
 
-fn evaluate(cx: &Context) -> Result<HealthReport, DirectoryError> {
+fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     // Hold this lock throughout, so that an older result cannot replace a newer one.
-    let mut indexes = cx.health.protection.lock();
+    let mut indexes = cx.health.data_protection_indexes.lock();
     let view = cx.directory.local_view();
     let now = cx.env.clock.wall_time();
     let all_cells = read::cells(&view)?;
     let running_cells: Vec<_> = all_cells.iter().filter(|(_, record)| cells::should_observe(record)).collect();
-    let mut detected_problems = control_plane_problems(cx, &running_cells, &last_reports(cx, &view)?, now);
-    let conflict_count = cx.directory_trust.conflicts(&view)?.len();
+    let mut detected_problems = control_plane_problems(cx, &running_cells, &last_report_times(cx, &view)?, now);
+    let conflict_count = cx.directory_verification.conflicts(&view)?.len();
 
-    detected_problems.extend(rules::recovery_problem(
+    detected_problems.extend(rules::directory_recovery_problem(
         read::is_on_hold(&view)?,
-        read::is_review_pending(&view)?,
+        read::has_unreviewed_token_misuse(&view)?,
         conflict_count,
     ));
 
-    if let Some(hosts) = cx.provisioner.host_provisioner() {
-        let problem_hosts = crate::hosts::plan::hosts_with_problems(cx, hosts)?;
+    if let Some(host_provisioner) = cx.provisioner.host_provisioner() {
+        let problem_hosts = crate::hosts::plan::hosts_with_problems(cx, host_provisioner)?;
         let mut problems = problem_hosts.iter().filter_map(rules::host_problem);
-        if hosts.reports.is_report_grace_period_over() {
+        if host_provisioner.reports.is_report_grace_period_over() {
             detected_problems.extend(problems);
         } else if problems.next().is_some() {
             detected_problems.push(rules::health_unknown(
@@ -97,19 +97,19 @@ fn evaluate(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let moves = moves::read::running_moves(&view)?;
     detected_problems.extend(moves.iter().filter_map(|(account, record)| rules::move_problem(*account, record, now)));
     detected_problems.extend(protection::copy_problems(&mut indexes, &cx.directory, now)?);
-    detected_problems.extend(write_off_problems(cx, &view)?);
+    detected_problems.extend(written_off_cell_problems(cx, &view)?);
 
-    let (backup_problems, coverage) = protection::backup_problems(&mut indexes, &cx.directory, now)?;
+    let (backup_problems, backup_coverage) = protection::backup_problems(&mut indexes, &cx.directory, now)?;
     detected_problems.extend(backup_problems);
-    let (_, headroom) = headroom::headroom(cx, &view, &all_cells)?;
+    let (_, headroom) = headroom::fleet_headroom(cx, &view, &all_cells)?;
     let unobserved_cells = all_cells.iter().filter(|(_, record)| !cells::should_observe(record));
     detected_problems.extend(unobserved_cells.flat_map(|(id, record)| rules::check_cell(id, record, None, None)));
 
-    let has_routers = !detected_problems
+    let is_any_router_up = !detected_problems
         .iter()
         .any(|problem| problem.kind == ProblemKind::RouterDown && problem.severity == Severity::Outage);
     detected_problems
-        .extend(running_cells.iter().flat_map(|(id, record)| cells::cell_problems(cx, id, record, has_routers)));
+        .extend(running_cells.iter().flat_map(|(id, record)| cells::cell_problems(cx, id, record, is_any_router_up)));
 
     detected_problems.extend(headroom.iter().filter_map(|region_headroom| {
         rules::check_headroom(
@@ -135,13 +135,13 @@ fn evaluate(cx: &Context) -> Result<HealthReport, DirectoryError> {
 
     let node_count: usize = running_cells.iter().map(|(_, record)| record.nodes.len()).sum();
     let router_count = cx
-        .tls_expiry_tracker
+        .process_reports
         .last_report_times()
         .iter()
         .filter(|(process, _)| matches!(process, FleetProcess::Router { .. }))
         .count();
 
-    let scope = format!(
+    let checked_summary = format!(
         "{} in {}, {}",
         text::format_count(node_count, "node"),
         text::format_count(running_cells.len(), "cell"),
@@ -151,16 +151,16 @@ fn evaluate(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let mut latest = cx.health.latest_report.lock();
     let health = HealthReport {
         at: now,
-        checked_summary: scope,
+        checked_summary,
         problems: with_start_times(detected_problems, latest.as_ref(), now),
-        backup_summary: coverage.summary(),
+        backup_summary: backup_coverage.summary(),
     };
 
     *latest = Some(health.clone());
     Ok(health)
 }
 
-fn write_off_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec<DetectedProblem>, StoreError> {
+fn written_off_cell_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec<DetectedProblem>, StoreError> {
     let mut detected_problems = Vec::new();
     for (account, cell) in read::moves::lost_standbys(view)? {
         if detected_problems.len() < HEALTH_PROBLEMS_MAX && read::account(view, account)?.is_some() {
@@ -168,16 +168,18 @@ fn write_off_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec<Detect
         }
     }
 
-    let mut returned_cells = cx.health.retired_cell_contacts.lock();
-    returned_cells.retain(|_, last_contact| cx.env.clock.now() < *last_contact + RETURNED_CELL_REPORT_DURATION);
+    let mut contacted_retired_cells = cx.health.retired_cell_contacts.lock();
+    contacted_retired_cells
+        .retain(|_, last_contact| cx.env.clock.now() < *last_contact + RETIRED_CELL_CONTACT_REPORT_DURATION);
     let written_off = BTreeMap::from_iter(read::written_off_cells(view)?);
-    let cells_saving_writes =
-        written_off.iter().filter(|(_, record)| matches!(record.write_recovery, WriteRecoveryState::Running(_)));
+    let cells_in_write_recovery =
+        written_off.iter().filter(|(_, record)| matches!(record.write_recovery_state, WriteRecoveryState::Running(_)));
 
-    for cell in BTreeSet::from_iter(cells_saving_writes.map(|(cell, _)| cell).chain(returned_cells.keys())) {
-        detected_problems.push(rules::decisions::returned_cell_problem(
+    for cell in BTreeSet::from_iter(cells_in_write_recovery.map(|(cell, _)| cell).chain(contacted_retired_cells.keys()))
+    {
+        detected_problems.push(rules::decisions::removed_cell_running_problem(
             cell,
-            written_off.get(cell).map(|record| &record.write_recovery),
+            written_off.get(cell).map(|record| &record.write_recovery_state),
         ));
     }
 
@@ -185,20 +187,22 @@ fn write_off_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec<Detect
 }
 
 /// Returns the last report times of the routers and control plane nodes, except the routers of removed hosts.
-fn last_reports(cx: &Context, view: &dyn StateReader) -> Result<Vec<(FleetProcess, Timestamp)>, StoreError> {
+fn last_report_times(cx: &Context, view: &dyn StateReader) -> Result<Vec<(FleetProcess, Timestamp)>, StoreError> {
     let removed_hosts = read::hosts::removed_hosts(view)?;
     let hosts = cx.provisioner.host_provisioner().map(|hosts| hosts.index()).transpose()?.unwrap_or_default();
-    let mut last_reports = cx.tls_expiry_tracker.last_report_times();
+    let mut last_report_times = cx.process_reports.last_report_times();
     let is_removed = |address| {
         removed_hosts.iter().any(|(_, host)| host.address == address)
             && !hosts.routers.iter().any(|(_, host)| host.address == address)
     };
 
-    last_reports.retain(|(process, _)| !matches!(process, FleetProcess::Router { admin } if is_removed(admin.ip())));
-    Ok(last_reports)
+    last_report_times.retain(
+        |(process, _)| !matches!(process, FleetProcess::Router { admin_address } if is_removed(admin_address.ip())),
+    );
+    Ok(last_report_times)
 }
 
-/// Problems of the control plane, the routers and certificates.
+/// Returns the problems of the control plane, the routers and the TLS certificates.
 fn control_plane_problems(
     cx: &Context,
     running_cells: &[&(CellId, Cell)],
@@ -221,18 +225,18 @@ fn control_plane_problems(
 
     let nodes = running_cells.iter().flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
     let nodes = nodes.map(|(cell, node)| FleetProcess::Node { cell, node });
-    let control_plane = members.iter().map(|node| FleetProcess::ControlPlane { node: *node });
-    if let Some(tls) = cx.tls_expiry_tracker.status(&nodes.chain(control_plane).collect()) {
-        detected_problems.extend(rules::certificate_problems(&tls, now));
+    let control_plane_nodes = members.iter().map(|node| FleetProcess::ControlPlane { node: *node });
+    if let Some(tls) = cx.process_reports.tls_status(&nodes.chain(control_plane_nodes).collect()) {
+        detected_problems.extend(rules::tls_certificate_problems(&tls, now));
     }
 
     let uptime = cx.env.clock.now().saturating_duration_since(cx.health.started_at);
-    if let Some(backup) = &cx.health.backup {
-        let age = recovery::read::newest_snapshot_age(&backup.dir, now).unwrap_or(uptime);
-        detected_problems.extend(rules::snapshot_problem(
+    if let Some(snapshot_config) = &cx.health.snapshot_config {
+        let age = recovery::read::newest_snapshot_age(&snapshot_config.dir, now).unwrap_or(uptime);
+        detected_problems.extend(rules::directory_snapshot_problem(
             cx.node_id,
             age,
-            Duration::from_secs(backup.interval_seconds),
+            Duration::from_secs(snapshot_config.interval_seconds),
         ));
     }
 
@@ -256,9 +260,9 @@ pub fn with_start_times(
 
     let mut problems: Vec<_> = detected_problems
         .into_iter()
-        .map(|DetectedProblem { severity, kind, subject, description, tenant_impact, remediation: help }| {
+        .map(|DetectedProblem { severity, kind, subject, description, tenant_impact, remediation }| {
             let since = start_times.get(&(subject.clone(), kind)).copied().unwrap_or(now);
-            Problem { severity, kind, subject, description, tenant_impact, since, help }
+            Problem { severity, kind, subject, description, tenant_impact, since, recommended_action: remediation }
         })
         .collect();
 

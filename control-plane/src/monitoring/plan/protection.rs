@@ -2,21 +2,21 @@
 //! tables.
 
 use crate::{
-    context::health::{BackupIndex, CopyIndex, ProtectionIndexes},
+    context::health::{BackupIndex, CopyIndex, DataProtectionIndexes},
     directory::{
         Directory,
         changes::{Schedule, TableChange},
         format, read,
         record::{
             Account,
-            backups::BackupPlan,
+            backups::BackupConfig,
             moves::{CopyRecord, CopyState, StandbyPhase},
         },
     },
     limits::HEALTH_PROBLEMS_MAX,
     monitoring::rules::{
         self, DetectedProblem, FailoverCandidate,
-        protection::{self, BackupCoverage},
+        data_protection::{self, BackupCoverage},
     },
     transfers::backups::{self, record::BackupRecord},
 };
@@ -26,39 +26,44 @@ use std::collections::BTreeSet;
 
 /// Returns the problems of backups and restore drills. Also sets the gauge for the age of the oldest backup.
 pub fn backup_problems(
-    indexes: &mut ProtectionIndexes,
+    indexes: &mut DataProtectionIndexes,
     directory: &Directory,
     now: Timestamp,
 ) -> Result<(Vec<DetectedProblem>, BackupCoverage), StoreError> {
-    let plan = read::backups::backup_plan(&directory.local_view())?;
-    index_backups(indexes, directory, &plan)?;
+    let backup_config = read::backups::backup_config(&directory.local_view())?;
+    update_backup_index(indexes, directory, &backup_config)?;
     let view = directory.local_view();
     let index = &indexes.backups.1;
     let mut problems = Vec::new();
     for account in index.overdue_at.due_items(now).take(HEALTH_PROBLEMS_MAX) {
         let record = backups::read::backup(&view, *account)?;
-        problems.extend(record.and_then(|record| protection::backup_problem(&plan, &record, now)));
+        problems.extend(record.and_then(|record| data_protection::backup_problem(&backup_config, &record, now)));
     }
 
-    let oldest = earliest(&index.last_backup_at).map(|account| backups::read::backup(&view, *account)).transpose()?;
-    let oldest = oldest.flatten().and_then(|record| Some(record.backup.last_point?.at));
+    let oldest = key_with_earliest_time(&index.last_backup_at)
+        .map(|account| backups::read::backup(&view, *account))
+        .transpose()?;
+    let oldest = oldest.flatten().and_then(|record| Some(record.backup.last_backup?.at));
     metrics::gauge!("bulkhead_control_plane_account_backup_age_seconds").set(age_seconds(oldest, now));
-    problems.extend(protection::drill_schedule_problem(&plan, oldest.is_some(), now));
+    problems.extend(data_protection::drill_schedule_problem(&backup_config, oldest.is_some(), now));
 
     let mut failed_accounts = BTreeSet::new();
     for table in &mut indexes.failed_restores {
         failed_accounts.extend(table.get(directory)?.keys().copied());
     }
 
-    for account in failed_accounts.intersection(&index.selected_accounts) {
+    for account in failed_accounts.intersection(&index.backup_enabled_accounts) {
         let last_drill = backups::read::last_drill(&view, *account)?;
-        problems.extend(last_drill.and_then(|last_drill| protection::failed_drill_problem(&plan, &last_drill.restore)));
+        problems.extend(
+            last_drill
+                .and_then(|last_drill| data_protection::failed_drill_problem(&backup_config, &last_drill.restore)),
+        );
     }
 
     let coverage = BackupCoverage::new(
-        &plan,
+        &backup_config,
         read::meta(&view)?.account_count,
-        index.selected_accounts.len(),
+        index.backup_enabled_accounts.len(),
         index.backed_up_accounts.len(),
     );
 
@@ -66,32 +71,40 @@ pub fn backup_problems(
     Ok((problems, coverage))
 }
 
-fn index_backups(indexes: &mut ProtectionIndexes, directory: &Directory, plan: &BackupPlan) -> Result<(), StoreError> {
+fn update_backup_index(
+    indexes: &mut DataProtectionIndexes,
+    directory: &Directory,
+    config_settings: &BackupConfig,
+) -> Result<(), StoreError> {
     let (tracker, index) = &mut indexes.backups;
-    let plan_key = Some((plan.target_set_at, plan.target.as_ref().map(|target| target.interval_hours)));
-    if index.plan != plan_key {
+    let plan_settings =
+        Some((config_settings.target_set_at, config_settings.target.as_ref().map(|target| target.interval_hours)));
+    if index.computed_for_config != plan_settings {
         tracker.reset();
     }
 
     tracker.visit_changes(directory, |change| {
         let TableChange::Row { key, value } = change else {
-            *index = BackupIndex { plan: plan_key, ..BackupIndex::default() };
+            *index = BackupIndex { computed_for_config: plan_settings, ..BackupIndex::default() };
             return Ok(());
         };
 
         let account: AccountId = read::parse_text_id("a backup", key)?;
         let record = value.map(format::decode::<BackupRecord>).transpose()?;
-        let last_backup_at = record.as_ref().and_then(|record| Some(record.backup.last_point.as_ref()?.at));
-        index.overdue_at.set(account, record.as_ref().and_then(|record| protection::backup_deadline(plan, record)));
+        let last_backup_at = record.as_ref().and_then(|record| Some(record.backup.last_backup.as_ref()?.at));
+        index.overdue_at.set(
+            account,
+            record.as_ref().and_then(|record| data_protection::backup_overdue_at(config_settings, record)),
+        );
         index.last_backup_at.set(account, last_backup_at);
-        index.selected_accounts.remove(&account);
+        index.backup_enabled_accounts.remove(&account);
         index.backed_up_accounts.remove(&account);
 
         if let Some(record) = record.filter(|record| !record.is_stopped) {
-            index.selected_accounts.insert(account);
-            index
-                .backed_up_accounts
-                .extend((!record.is_unusable && last_backup_at >= Some(plan.target_set_at)).then_some(account));
+            index.backup_enabled_accounts.insert(account);
+            index.backed_up_accounts.extend(
+                (!record.is_unusable && last_backup_at >= Some(config_settings.target_set_at)).then_some(account),
+            );
         }
 
         Ok(())
@@ -101,28 +114,28 @@ fn index_backups(indexes: &mut ProtectionIndexes, directory: &Directory, plan: &
 /// Returns the problems of standbys and kept copies. Also sets the gauge for the longest time since a standby was in
 /// sync.
 pub fn copy_problems(
-    indexes: &mut ProtectionIndexes,
+    indexes: &mut DataProtectionIndexes,
     directory: &Directory,
     now: Timestamp,
 ) -> Result<Vec<DetectedProblem>, StoreError> {
-    index_copies(indexes, directory)?;
+    update_copy_index(indexes, directory)?;
     let view = directory.local_view();
     let index = &indexes.copies.1;
     let mut problems = Vec::new();
     for (account, cell) in index.overdue_at.due_items(now).take(HEALTH_PROBLEMS_MAX) {
         if let Some(copy) = read::moves::account_copy(&view, *account, cell)? {
             problems.extend(rules::copy_problem(*account, cell, &copy, now));
-            problems.extend(protection::standby_problem(
+            problems.extend(data_protection::standby_problem(
                 *account,
                 cell,
                 &copy,
-                index.drained_cells.contains(cell),
+                index.draining_cells.contains(cell),
                 now,
             ));
         }
     }
 
-    let oldest = earliest(&index.last_in_sync_at)
+    let oldest = key_with_earliest_time(&index.last_in_sync_at)
         .map(|(account, cell)| read::moves::account_copy(&view, *account, cell))
         .transpose()?;
     let oldest = oldest.flatten().and_then(|copy| Some(copy.standby?.sync_point?.at));
@@ -130,17 +143,17 @@ pub fn copy_problems(
     Ok(problems)
 }
 
-fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Result<(), StoreError> {
+fn update_copy_index(indexes: &mut DataProtectionIndexes, directory: &Directory) -> Result<(), StoreError> {
     let (tracker, index) = &mut indexes.copies;
-    let drained_cells: BTreeSet<_> =
+    let draining_cells: BTreeSet<_> =
         read::moves::drains(&directory.local_view())?.into_iter().map(|(cell, _)| cell).collect();
-    if index.drained_cells != drained_cells {
+    if index.draining_cells != draining_cells {
         tracker.reset();
     }
 
     tracker.visit_changes(directory, |change| {
         let TableChange::Row { key, value } = change else {
-            *index = CopyIndex { drained_cells: drained_cells.clone(), ..CopyIndex::default() };
+            *index = CopyIndex { draining_cells: draining_cells.clone(), ..CopyIndex::default() };
             return Ok(());
         };
 
@@ -149,13 +162,15 @@ fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Resul
         let (account, cell) = id.clone();
         let deadline = copy
             .as_ref()
-            .and_then(|copy| protection::copy_deadline(account, &cell, copy, drained_cells.contains(&cell)));
+            .and_then(|copy| data_protection::copy_overdue_at(account, &cell, copy, draining_cells.contains(&cell)));
         index.overdue_at.set(id.clone(), deadline);
         index.last_in_sync_at.set(id, copy.as_ref().and_then(|copy| Some(copy.standby?.sync_point?.at)));
 
         let mut failover_targets = index.failover_targets.remove(&account).unwrap_or_default();
         failover_targets.cells.retain(|(other, _)| *other != cell);
-        failover_targets.cells.extend(copy.filter(is_following).map(|copy| (cell, copy.standby.is_some())));
+        failover_targets
+            .cells
+            .extend(copy.filter(is_complete_and_kept_current).map(|copy| (cell, copy.standby.is_some())));
         failover_targets.cells.sort();
         if !failover_targets.cells.is_empty() {
             failover_targets.current_cell = read::account(&directory.local_view(), account)?.map(|record| record.cell);
@@ -170,7 +185,7 @@ fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Resul
 
     indexes.accounts.visit_changes(directory, |change| {
         if let TableChange::Row { key, value } = change
-            && let Some(failover_targets) = index.failover_targets.get_mut(&read::parse_account_key(key)?)
+            && let Some(failover_targets) = index.failover_targets.get_mut(&read::decode_account_id(key)?)
         {
             failover_targets.current_cell = value.map(format::decode::<Account>).transpose()?.map(|record| record.cell);
         }
@@ -178,14 +193,14 @@ fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Resul
     })
 }
 
-/// Returns whether a copy is complete and is being kept up to date with its account. The phase is `None` for a copy
-/// that was kept after a move.
-fn is_following(copy: &CopyRecord) -> bool {
+/// Returns whether a copy is complete and is being kept up to date with its account. A copy that was kept after a move
+/// has no standby phase.
+fn is_complete_and_kept_current(copy: &CopyRecord) -> bool {
     copy.state == CopyState::Following && matches!(copy.standby_phase(), None | Some(StandbyPhase::Following))
 }
 
 /// The copies to which the accounts of the given cells can fail over.
-pub fn failover_candidates(indexes: &ProtectionIndexes, failed_cells: &BTreeSet<CellId>) -> Vec<FailoverCandidate> {
+pub fn failover_candidates(indexes: &DataProtectionIndexes, failed_cells: &BTreeSet<CellId>) -> Vec<FailoverCandidate> {
     let mut candidates = Vec::new();
     if failed_cells.is_empty() {
         return candidates;
@@ -208,7 +223,7 @@ pub fn failover_candidates(indexes: &ProtectionIndexes, failed_cells: &BTreeSet<
     candidates
 }
 
-fn earliest<K: Ord + Clone>(times: &Schedule<K, Timestamp>) -> Option<&K> {
+fn key_with_earliest_time<K: Ord + Clone>(times: &Schedule<K, Timestamp>) -> Option<&K> {
     times.due_items(Timestamp(u64::MAX)).next()
 }
 

@@ -6,7 +6,7 @@ use bulkhead_model::api::endpoint::EndpointStatus;
 
 /// Reports an endpoint that is not listening or cannot reach a router.
 pub fn check_endpoint(status: &EndpointStatus) -> Option<DetectedProblem> {
-    let (description, impact, help) = match (&status.problem, &status.relay_problem) {
+    let (description, impact, remediation) = match (&status.problem, &status.relay_problem) {
         (Some(reason), _) => (
             format!("its endpoint is not listening: {reason}"),
             "clients that use this node's address cannot connect",
@@ -21,10 +21,10 @@ pub fn check_endpoint(status: &EndpointStatus) -> Option<DetectedProblem> {
     };
 
     Some(warning(
-        ProblemKind::EndpointFails,
+        ProblemKind::EndpointFailing,
         &format!("node {}-{}", status.cell, status.node),
         description,
         impact,
-        help,
+        remediation,
     ))
 }

@@ -2,7 +2,7 @@
 
 use super::{DetectedProblem, outage, warning};
 use crate::{
-    context::health::FailedCheckpoints,
+    context::health::FreshnessMarkerFailures,
     directory::{record::Cell, rules::cell::format_time},
     limits::{DISK_ROLLBACK_REPORT_DURATION, HEADROOM_LOW_PERCENT, JOB_FAILURES_BEFORE_REPORT},
     monitoring::record::ProbeHistory,
@@ -26,25 +26,25 @@ pub fn check_cell(
     let subject = format!("cell {id}");
     let mut problems = Vec::new();
     if let Some(reason) = outage_reason {
-        let help = format!("find the stopped nodes with `bulkhead cell show {id}`, and start them");
+        let remediation = format!("find the stopped nodes with `bulkhead cell show {id}`, and start them");
         problems.push(outage(
             ProblemKind::CellDown,
             &subject,
             format!("not serving requests: {reason}"),
             "all requests to the cell fail",
-            help,
+            remediation,
         ));
     }
 
     match &cell.state {
-        CellState::Failed { why: reason } => problems.push(warning(
+        CellState::Failed { reason } => problems.push(warning(
             ProblemKind::CellFailed,
             &subject,
             format!("stamping failed: {reason}"),
             "none; the cell has no accounts",
             format!("retry with `bulkhead cell resume {id}`, or remove the cell with `bulkhead cell teardown {id}`"),
         )),
-        CellState::Closed { by: ClosedBy::Certificate { why: reason } } => problems.push(warning(
+        CellState::Closed { by: ClosedBy::Certificate { reason } } => problems.push(warning(
             ProblemKind::CellClosed,
             &subject,
             format!("closed to new accounts: {reason}"),
@@ -63,39 +63,45 @@ pub fn check_cell(
         | CellState::Lost => {}
     }
 
-    // Report the replacement itself as missing copies. The new node cannot report them until it has compared its disks
-    // with the index.
+    // Report a node replacement as missing chunk copies. The new node cannot report its missing copies until it has
+    // compared its disks with the index.
     if let Some(replacement) = &cell.replacement {
         let description = format!("node {id}-{} is being replaced", replacement.old);
-        let help = format!("wait; `bulkhead cell show {id}` shows the progress");
+        let remediation = format!("wait; `bulkhead cell show {id}` shows the progress");
         problems.push(warning(
             ProblemKind::CopiesMissing,
             &subject,
             description,
             "none while the other nodes are running",
-            help,
+            remediation,
         ));
     }
 
     if let Some(differing_builds) = differing_builds {
-        let help = "check `bulkhead rollout status`; if no rollout is running, run `bulkhead rollout start`";
+        let remediation = "check `bulkhead rollout status`; if no rollout is running, run `bulkhead rollout start`";
         problems.push(warning(
             ProblemKind::BuildsDiffer,
             &subject,
             format!("its nodes run different builds: {differing_builds}"),
             "none",
-            help,
+            remediation,
         ));
     }
 
     problems
 }
 
-/// Reports a recovered cell that does not serve all its accounts yet.
-pub fn unchecked_accounts_problem(id: &CellId) -> DetectedProblem {
+/// Reports a recovered cell that keeps some accounts out of service until its recovery has checked them.
+pub fn unfinished_recovery_problem(id: &CellId) -> DetectedProblem {
     let description = "out of service until the cell's recovery has checked them";
-    let help = format!("bulkhead cell recover {id}");
-    outage(ProblemKind::RequestsFail, &format!("some accounts of cell {id}"), description, "their requests fail", help)
+    let remediation = format!("bulkhead cell recover {id}");
+    outage(
+        ProblemKind::RequestsFailing,
+        &format!("some accounts of cell {id}"),
+        description,
+        "their requests fail",
+        remediation,
+    )
 }
 
 /// Reports a recent recovery of the cell that no operator requested. Such a recovery expels no nodes, and happens when
@@ -103,21 +109,21 @@ pub fn unchecked_accounts_problem(id: &CellId) -> DetectedProblem {
 pub fn check_disk_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Option<DetectedProblem> {
     (recovery.expelled.is_empty() && now < recovery.at.plus(DISK_ROLLBACK_REPORT_DURATION)).then(|| {
         let impact = format!("their changes after {} may be missing", format_time(recovery.last_change_at));
-        let help = format!("bulkhead cell recover {id}");
+        let remediation = format!("bulkhead cell recover {id}");
         warning(
             ProblemKind::CellFailed,
             &format!("cell {id}"),
             "its nodes were started from older disks",
             &impact,
-            help,
+            remediation,
         )
     })
 }
 
-pub fn check_checkpoints(id: &CellId, failures: &FailedCheckpoints) -> Option<DetectedProblem> {
+pub fn check_freshness_marker_writes(id: &CellId, failures: &FreshnessMarkerFailures) -> Option<DetectedProblem> {
     (failures.count >= JOB_FAILURES_BEFORE_REPORT).then(|| {
         warning(
-            ProblemKind::JobFails,
+            ProblemKind::JobFailing,
             &format!("checkpoints of cell {id}"),
             format!("they cannot be written: {}", failures.last_error),
             "none, but a start from older disk snapshots could lose changes unnoticed",
@@ -151,37 +157,43 @@ pub fn check_probes(
     now: Timestamp,
 ) -> Option<DetectedProblem> {
     let subject = format!("cell {cell}");
-    let is_explanation = |problem: &DetectedProblem| {
+    let explains_probe_failures = |problem: &DetectedProblem| {
         problem.severity == Severity::Outage
-            && problem.kind != ProblemKind::RequestsFail
+            && problem.kind != ProblemKind::RequestsFailing
             && (problem.subject == subject || problem.kind == ProblemKind::RouterDown)
     };
 
-    let breach = history.current_outage(now).filter(|_| !problems.iter().any(is_explanation))?;
+    let breach = history.current_outage(now).filter(|_| !problems.iter().any(explains_probe_failures))?;
     let description = format!("probes are failing: {}", breach.symptom);
-    let help = "check `bulkhead slo` and the log of that router or node";
-    if history.days.values().all(|day| day.failed == day.requests) {
-        let help = "allow the control plane to reach the routers' s3 port, or set probe_seconds = 0";
+    let remediation = "check `bulkhead slo` and the log of that router or node";
+    if history.counts_by_day.values().all(|day| day.failed == day.requests) {
+        let remediation = "allow the control plane to reach the routers' s3 port, or set probe_seconds = 0";
         return Some(warning(
-            ProblemKind::ProbesFail,
+            ProblemKind::ProbesFailing,
             &subject,
             description,
             "not known; no probe has ever succeeded",
-            help,
+            remediation,
         ));
     }
 
-    Some(outage(ProblemKind::ProbesFail, &subject, description, "requests fail in the same way as the probes", help))
+    Some(outage(
+        ProblemKind::ProbesFailing,
+        &subject,
+        description,
+        "requests fail in the same way as the probes",
+        remediation,
+    ))
 }
 
 /// Reports a region that will soon have no capacity for new accounts. `percent` is its free capacity as a percentage of
 /// one cell. `floor_percent` is the level at which another cell is created automatically, or 0 if that is disabled.
-pub fn check_headroom(region: &str, percent: u64, floor_percent: u64, next_step: &str) -> Option<DetectedProblem> {
+pub fn check_headroom(region: &str, percent: u64, floor_percent: u64, next_action: &str) -> Option<DetectedProblem> {
     let description = format!("free capacity is down to {percent}% of one cell");
     let impact = if percent == 0 { "new accounts are refused" } else { "none yet" };
-    let help = if floor_percent == 0 { "bulkhead cell stamp --name NAME" } else { next_step };
+    let remediation = if floor_percent == 0 { "bulkhead cell stamp --name NAME" } else { next_action };
     (percent < floor_percent.max(HEADROOM_LOW_PERCENT))
-        .then(|| warning(ProblemKind::HeadroomLow, &format!("region {region}"), description, impact, help))
+        .then(|| warning(ProblemKind::HeadroomLow, &format!("region {region}"), description, impact, remediation))
 }
 
 #[cfg(test)]
@@ -210,7 +222,7 @@ mod tests {
             check_probes(&cell, &history, &[outage(ProblemKind::CellDown, subject, "", "", "")], NOW)
                 .map(|problem| problem.kind)
         };
-        assert_eq!((with_outage_of("cell c1"), with_outage_of("cell c2")), (None, Some(ProblemKind::ProbesFail)));
+        assert_eq!((with_outage_of("cell c1"), with_outage_of("cell c2")), (None, Some(ProblemKind::ProbesFailing)));
     }
 
     #[test]

@@ -5,37 +5,37 @@ use crate::limits::damage::DAMAGED_OBJECTS_LISTED_MAX;
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{CellId, api::control_plane::DamagedObject, text};
 
-/// Replaces the per-node counts of lost chunks in a cell's `problems` with the affected objects. The counts stay if no
-/// object is known.
+/// Replaces the per-node counts of lost chunks in a cell's `problems` with a list of the affected objects. The counts
+/// are kept if no affected object is known.
 pub fn replace_counts_with_damaged_objects(
     cell: &CellId,
-    objects: &[DamagedObject],
+    damaged: &[DamagedObject],
     unavailable: &[DamagedObject],
     problems: &mut Vec<DetectedProblem>,
 ) {
-    if objects.is_empty() && unavailable.is_empty() {
+    if damaged.is_empty() && unavailable.is_empty() {
         return;
     }
     problems.retain(|problem| problem.kind != ProblemKind::DataUnreadable);
     problems.extend(unavailable_problems(cell, unavailable));
 
-    let (deleted, objects): (Vec<_>, Vec<_>) = objects.iter().partition(|object| object.is_deleted);
+    let (deleted, existing_objects): (Vec<_>, Vec<_>) = damaged.iter().partition(|object| object.is_deleted);
     if !deleted.is_empty() {
         let description =
             format!("undo logs have {} with damaged data", text::format_count(deleted.len(), "deleted object"));
         let impact = "a rewind would bring them back unreadable";
-        let help = "wait until they expire from the undo logs; to list them, run bulkhead cell damaged";
+        let remediation = "wait until they expire from the undo logs; to list them, run bulkhead cell damaged";
         problems.push(warning(
             ProblemKind::DataUnreadable,
             &format!("undo logs of cell {cell}"),
             description,
             impact,
-            help,
+            remediation,
         ));
     }
 
-    problems.extend(objects.iter().take(DAMAGED_OBJECTS_LISTED_MAX).map(|object| {
-        let (description, help) = match object.is_unrecoverable {
+    problems.extend(existing_objects.iter().take(DAMAGED_OBJECTS_LISTED_MAX).map(|object| {
+        let (description, remediation) = match object.is_unrecoverable {
             true => {
                 ("no other cell or backup has an intact copy", "ask the tenant to upload the object again or delete it")
             }
@@ -47,13 +47,13 @@ pub fn replace_counts_with_damaged_objects(
 
         let subject = format!("object {object}, in cell {cell}");
         let description = format!("damaged on all nodes; {description}");
-        outage(ProblemKind::DataUnreadable, &subject, description, "the object cannot be read", help)
+        outage(ProblemKind::DataUnreadable, &subject, description, "the object cannot be read", remediation)
     }));
 
-    if objects.len() > DAMAGED_OBJECTS_LISTED_MAX {
+    if existing_objects.len() > DAMAGED_OBJECTS_LISTED_MAX {
         let description = format!(
             "at least {} damaged on all nodes",
-            text::format_count(objects.len() - DAMAGED_OBJECTS_LISTED_MAX, "more object")
+            text::format_count(existing_objects.len() - DAMAGED_OBJECTS_LISTED_MAX, "more object")
         );
 
         let subject = format!("cell {cell}");
@@ -72,9 +72,9 @@ fn unavailable_problems(cell: &CellId, objects: &[DamagedObject]) -> Vec<Detecte
         objects.iter().take(DAMAGED_OBJECTS_LISTED_MAX).map(|object| format!("object {object}, in cell {cell}"));
     let overflow_subject = (objects.len() > DAMAGED_OBJECTS_LISTED_MAX).then(|| format!("more objects in cell {cell}"));
     let description = "too many disks or nodes are out of service";
-    let help = "return them to service; if a disk's data is permanently lost, run bulkhead disk replace --lost";
+    let remediation = "return them to service; if a disk's data is permanently lost, run bulkhead disk replace --lost";
     subjects
         .chain(overflow_subject)
-        .map(|subject| outage(ProblemKind::DataUnreadable, &subject, description, "reads fail", help))
+        .map(|subject| outage(ProblemKind::DataUnreadable, &subject, description, "reads fail", remediation))
         .collect()
 }

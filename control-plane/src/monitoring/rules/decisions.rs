@@ -8,8 +8,8 @@ use bulkhead_model::{
     api::cell::{AccountsNeedingAction, JobStatus},
 };
 
-pub fn pending_account_problems(pending: &AccountsNeedingAction) -> impl Iterator<Item = DetectedProblem> {
-    let paused_rule_problems = pending.with_paused_rules.iter().map(|account| {
+pub fn action_needed_problems(accounts: &AccountsNeedingAction) -> impl Iterator<Item = DetectedProblem> {
+    let paused_rule_problems = accounts.with_paused_rules.iter().map(|account| {
         warning(
             ProblemKind::OperationStuck,
             &format!("paused rules of account {account}"),
@@ -20,9 +20,9 @@ pub fn pending_account_problems(pending: &AccountsNeedingAction) -> impl Iterato
         )
     });
 
-    let replication_problems = pending.with_failed_replication.iter().map(|account| {
+    let replication_problems = accounts.with_failed_replication.iter().map(|account| {
         warning(
-            ProblemKind::JobFails,
+            ProblemKind::JobFailing,
             &format!("replication of account {account}"),
             "some versions could not be replicated",
             "those versions are FAILED and have no replica",
@@ -30,7 +30,7 @@ pub fn pending_account_problems(pending: &AccountsNeedingAction) -> impl Iterato
         )
     });
 
-    let unsent_write_problems = pending.with_unsent_writes.iter().map(|account| {
+    let unsent_write_problems = accounts.with_unsent_writes.iter().map(|account| {
         warning(
             ProblemKind::OperationStuck,
             &format!("unsent writes of account {account}"),
@@ -43,7 +43,7 @@ pub fn pending_account_problems(pending: &AccountsNeedingAction) -> impl Iterato
         )
     });
 
-    let query_problems = pending.error.iter().map(|error| super::health_unknown("paused rules", error));
+    let query_problems = accounts.error.iter().map(|error| super::health_unknown("paused rules", error));
     paused_rule_problems.chain(replication_problems).chain(unsent_write_problems).chain(query_problems)
 }
 
@@ -61,7 +61,7 @@ pub fn lost_standby_problem(account: AccountId, cell: &CellId) -> DetectedProble
 pub fn restriction_import_problem(job: &JobStatus) -> Option<DetectedProblem> {
     let error = job.last_error.as_ref().filter(|_| job.consecutive_failures >= JOB_FAILURES_BEFORE_REPORT)?;
     Some(warning(
-        ProblemKind::JobFails,
+        ProblemKind::JobFailing,
         "revocations in backups",
         format!("they cannot be read after a recovery: {}", error.reason),
         "access that was revoked shortly before the recovery may work again",
@@ -71,16 +71,16 @@ pub fn restriction_import_problem(job: &JobStatus) -> Option<DetectedProblem> {
 
 /// Reports a removed cell whose nodes are running. `write_recovery` is the progress of saving their writes, or `None`
 /// if the directory has no record that the cell was written off.
-pub fn returned_cell_problem(cell: &CellId, write_recovery: Option<&WriteRecoveryState>) -> DetectedProblem {
+pub fn removed_cell_running_problem(cell: &CellId, write_recovery: Option<&WriteRecoveryState>) -> DetectedProblem {
     let description = "it was removed from the fleet, but its nodes are running";
-    let data_at_risk = "its disks may hold writes that no other cell has";
-    let (tenant_impact, help) = match write_recovery {
-        None => (data_at_risk, "stop its nodes".to_owned()),
+    let data_at_risk_impact = "its disks may hold writes that no other cell has";
+    let (tenant_impact, remediation) = match write_recovery {
+        None => (data_at_risk_impact, "stop its nodes".to_owned()),
         Some(WriteRecoveryState::Waiting) => {
-            (data_at_risk, "let the control plane reach its nodes, to save their writes".to_owned())
+            (data_at_risk_impact, "let the control plane reach its nodes, to save their writes".to_owned())
         }
         Some(WriteRecoveryState::Running(step)) => (
-            data_at_risk,
+            data_at_risk_impact,
             format!("{step}; to give its data up, run `bulkhead cell write-off {cell} --discard-writes`"),
         ),
         Some(WriteRecoveryState::Saved | WriteRecoveryState::Discarded) => (
@@ -89,5 +89,5 @@ pub fn returned_cell_problem(cell: &CellId, write_recovery: Option<&WriteRecover
         ),
     };
 
-    warning(ProblemKind::CellFailed, &format!("cell {cell}"), description, tenant_impact, help)
+    warning(ProblemKind::CellFailed, &format!("cell {cell}"), description, tenant_impact, remediation)
 }

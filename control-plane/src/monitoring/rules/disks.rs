@@ -1,6 +1,6 @@
 //! Detects problems of a node's disks, and of the chunks that the node should hold.
 
-use super::{DetectedProblem, NO_IMPACT_YET, outage, warning};
+use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, outage, warning};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
     api::cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, RepairProgress, ShardDiskCounts},
@@ -17,7 +17,7 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
         _ => storage.disks.iter().filter_map(|disk| disk_problem(node, disk)).collect(),
     };
 
-    let shortage = storage.shard_disks.and_then(|disks| shard_disks_problem(node, disks));
+    let shard_disk_problem = storage.shard_disks.and_then(|disks| shard_disk_shortage_problem(node, disks));
     if storage.disk_totals.full {
         let tenant_impact = "writes are refused once most disks of the cell are full";
         problems.push(warning(
@@ -33,13 +33,13 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
     // if a disk is out of service.
     let has_disk_out_of_service = storage.disks.iter().any(|disk| !disk.state.is_in_service());
     let is_repairing =
-        storage.repair_progress.is_some_and(|redundancy| has_disk_out_of_service || redundancy.missing_bytes > 0);
-    let waits_for_disk =
-        shortage.as_ref().is_some_and(|detected_problem| detected_problem.kind == ProblemKind::CopiesMissing);
+        storage.repair_progress.is_some_and(|progress| has_disk_out_of_service || progress.missing_bytes > 0);
+    let is_repair_waiting_for_disk =
+        shard_disk_problem.as_ref().is_some_and(|detected_problem| detected_problem.kind == ProblemKind::CopiesMissing);
 
-    if storage.chunks_without_source > 0 {
+    if storage.chunks_without_intact_copy > 0 {
         let description =
-            format!("no node has a copy of {}", text::format_count(storage.chunks_without_source, "chunk"));
+            format!("no node has a copy of {}", text::format_count(storage.chunks_without_intact_copy, "chunk"));
         problems.push(outage(
             ProblemKind::DataUnreadable,
             subject,
@@ -47,10 +47,10 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
             "objects cannot be read",
             "bulkhead cell damaged",
         ));
-    } else if !waits_for_disk && (storage.missing_copies > 0 || is_repairing) {
+    } else if !is_repair_waiting_for_disk && (storage.missing_copies > 0 || is_repairing) {
         let describe_count =
             || format!("rebuilding {}", text::format_count(storage.missing_copies, "missing chunk copy"));
-        let description = storage.repair_progress.map_or_else(describe_count, repair_progress);
+        let description = storage.repair_progress.map_or_else(describe_count, describe_repair_progress);
         problems.push(warning(
             ProblemKind::CopiesMissing,
             subject,
@@ -60,7 +60,7 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
         ));
     }
 
-    problems.extend(shortage);
+    problems.extend(shard_disk_problem);
     problems
 }
 
@@ -75,22 +75,22 @@ pub fn shard_disk_shortage(
         .then(|| format!("cannot store or rebuild all its shards: it has {disks} {state} and needs {needed}"))
 }
 
-fn shard_disks_problem(node: &str, disks: ShardDiskCounts) -> Option<DetectedProblem> {
-    let (kind, first_step) = if disks.writable < disks.needed {
+fn shard_disk_shortage_problem(node: &str, disks: ShardDiskCounts) -> Option<DetectedProblem> {
+    let (kind, first_action) = if disks.writable < disks.needed {
         (ProblemKind::CopiesMissing, "replace the failed disk")
     } else {
         (ProblemKind::DiskFull, "free disk space")
     };
     let tenant_impact = "none yet; new data is not coded, so the cell fills up faster";
-    let help = format!("{first_step}, or run bulkhead disk add {node} MOUNT_POINT");
-    Some(warning(kind, &format!("node {node}"), shard_disk_shortage(disks)?, tenant_impact, help))
+    let remediation = format!("{first_action}, or run bulkhead disk add {node} MOUNT_POINT");
+    Some(warning(kind, &format!("node {node}"), shard_disk_shortage(disks)?, tenant_impact, remediation))
 }
 
 /// Describes the remaining repair work, with the time until full redundancy.
-pub fn repair_progress(redundancy: RepairProgress) -> String {
-    let bytes = text::format_bytes(redundancy.missing_bytes);
-    let rate = text::format_bytes(redundancy.bytes_per_second);
-    match (redundancy.missing_bytes, redundancy.seconds_left) {
+pub fn describe_repair_progress(progress: RepairProgress) -> String {
+    let bytes = text::format_bytes(progress.missing_bytes);
+    let rate = text::format_bytes(progress.bytes_per_second);
+    match (progress.missing_bytes, progress.seconds_left) {
         (0, _) => "checking for missing chunk copies; the time until full redundancy is not known yet".into(),
         (_, None) => format!("rebuilding {bytes} of chunk copies; the time until full redundancy is not known yet"),
         (_, Some(seconds)) => {
@@ -108,12 +108,12 @@ fn disk_problem(node: &str, disk: &NodeDisk) -> Option<DetectedProblem> {
         (false, false) => format!("mount a new disk in its place, then run bulkhead disk replace {node} {path}"),
     };
 
-    let (kind, state, first_step) = match disk.state {
+    let (kind, state, first_action) = match disk.state {
         NodeDiskState::Healthy => return None,
         NodeDiskState::Slow => {
             (ProblemKind::DiskSlow, "is slow", "stop other programs that use it; if there are none: ")
         }
-        NodeDiskState::Starting => (ProblemKind::NodeWaits, "is starting", "wait; if this persists: "),
+        NodeDiskState::Starting => (ProblemKind::NodeNotReady, "is starting", "wait; if this persists: "),
         NodeDiskState::Suspect => {
             (ProblemKind::DiskFailed, "has returned errors", "check the kernel log; if they recur: ")
         }
@@ -124,9 +124,9 @@ fn disk_problem(node: &str, disk: &NodeDisk) -> Option<DetectedProblem> {
     };
 
     let reason = disk.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    let tenant_impact = if kind == ProblemKind::DiskSlow { "slower requests" } else { NO_IMPACT_YET };
+    let tenant_impact = if kind == ProblemKind::DiskSlow { "slower requests" } else { NO_IMPACT_WHILE_OTHERS_RUN };
     let description = format!("disk {path} {state}{reason}");
-    Some(warning(kind, &format!("node {node}"), description, tenant_impact, format!("{first_step}{replace_command}")))
+    Some(warning(kind, &format!("node {node}"), description, tenant_impact, format!("{first_action}{replace_command}")))
 }
 
 /// Returns the disk problems of a node that has one disk, or that runs an older build which reports all its disks as
@@ -140,19 +140,18 @@ fn single_disk_problems(node: &str, condition: &DiskCondition, slow_operations: 
         DiskCondition::Failed { reason } => Some(format!("its disk no longer accepts writes: {reason}")),
     };
 
-    let mut problems = Vec::from_iter(
-        failure
-            .map(|description| warning(ProblemKind::DiskFailed, subject, description, NO_IMPACT_YET, replace_command)),
-    );
+    let mut problems = Vec::from_iter(failure.map(|description| {
+        warning(ProblemKind::DiskFailed, subject, description, NO_IMPACT_WHILE_OTHERS_RUN, replace_command)
+    }));
 
     for description in slow_operations {
-        let help = format!("stop other programs that use the disk; if there are none: {replace_command}");
+        let remediation = format!("stop other programs that use the disk; if there are none: {replace_command}");
         problems.push(warning(
             ProblemKind::DiskSlow,
             subject,
             format!("its disk is slow ({description})"),
             "slower requests",
-            help,
+            remediation,
         ));
     }
 
@@ -166,9 +165,9 @@ mod tests {
     #[test]
     fn too_few_shard_disks_are_reported() {
         let problem_for = |writable, with_free_space| {
-            shard_disks_problem(
+            shard_disk_shortage_problem(
                 "c1-2",
-                ShardDiskCounts { needed: 3, writable, with_free_space, is_repair_settled: true },
+                ShardDiskCounts { needed: 3, writable, with_free_space, is_all_possible_repair_done: true },
             )
         };
         assert_eq!(problem_for(4, 3), None);
@@ -195,9 +194,9 @@ mod tests {
 
     #[test]
     fn time_until_full_redundancy_is_shown_only_if_known() {
-        let redundancy =
+        let progress =
             RepairProgress { missing_bytes: 7_200 << 20, bytes_per_second: 1 << 20, seconds_left: Some(7_200) };
-        assert!(repair_progress(redundancy).ends_with("at 1.0 MiB/s; full redundancy in about 2h"));
-        assert!(repair_progress(RepairProgress { seconds_left: None, ..redundancy }).ends_with("not known yet"));
+        assert!(describe_repair_progress(progress).ends_with("at 1.0 MiB/s; full redundancy in about 2h"));
+        assert!(describe_repair_progress(RepairProgress { seconds_left: None, ..progress }).ends_with("not known yet"));
     }
 }

@@ -19,8 +19,8 @@ pub struct FailoverCandidate {
 
 /// Returns the cell if `problem` reports that the cell serves no requests.
 pub fn down_cell(problem: &DetectedProblem) -> Option<CellId> {
-    let is_down =
-        problem.severity == Severity::Outage && matches!(problem.kind, ProblemKind::CellDown | ProblemKind::ProbesFail);
+    let is_down = problem.severity == Severity::Outage
+        && matches!(problem.kind, ProblemKind::CellDown | ProblemKind::ProbesFailing);
     let ProblemSubject::Cell(cell) = ProblemSubject::from_text(&problem.subject) else { return None };
     cell.parse().ok().filter(|_| is_down)
 }
@@ -41,11 +41,11 @@ pub fn suggest_failover(problems: &mut [DetectedProblem], candidates: &[Failover
             continue;
         };
 
-        let copy = if *is_standby { "a standby" } else { "a copy from a move" };
+        let copy_description = if *is_standby { "a standby" } else { "a copy from a move" };
         let advice = match usable_candidates.iter().map(|candidate| candidate.account).collect::<BTreeSet<_>>().len() {
             1 => format!(
-                "account {account} has {copy} in cell {cell} that can take over: bulkhead account failover {account} \
-                 --to {cell}"
+                "account {account} has {copy_description} in cell {cell} that can take over: bulkhead account failover \
+                 {account} --to {cell}"
             ),
             account_count => format!(
                 "{account_count} accounts have a standby or a copy from a move that can take over: bulkhead account \
@@ -72,7 +72,7 @@ mod tests {
     }
 
     /// Returns the advice for c1 while c1 and c2 are down.
-    fn help(candidates: &[FailoverCandidate]) -> String {
+    fn remediation_for(candidates: &[FailoverCandidate]) -> String {
         let mut problems =
             ["cell c1", "cell c2"].map(|cell| outage(ProblemKind::CellDown, cell, "", "", "start its nodes"));
         suggest_failover(&mut problems, candidates);
@@ -81,23 +81,26 @@ mod tests {
 
     #[test]
     fn outage_advice_lists_failover_candidates_and_command() {
-        let one_account_help = help(&[candidate(1, "c1", "c3", true), candidate(1, "c1", "c4", false)]);
+        let one_account_advice = remediation_for(&[candidate(1, "c1", "c3", true), candidate(1, "c1", "c4", false)]);
         assert!(
-            one_account_help.contains("a standby")
-                && one_account_help.ends_with("account failover 100000000001 --to c3"),
-            "{one_account_help}"
+            one_account_advice.contains("a standby")
+                && one_account_advice.ends_with("account failover 100000000001 --to c3"),
+            "{one_account_advice}"
         );
 
-        assert!(help(&[candidate(1, "c1", "c4", false)]).contains("a copy from a move in cell c4"));
-        let two_accounts_help = help(&[candidate(1, "c1", "c3", true), candidate(2, "c1", "c4", false)]);
+        assert!(remediation_for(&[candidate(1, "c1", "c4", false)]).contains("a copy from a move in cell c4"));
+        let two_accounts_advice = remediation_for(&[candidate(1, "c1", "c3", true), candidate(2, "c1", "c4", false)]);
         assert!(
-            two_accounts_help.contains("2 accounts") && two_accounts_help.ends_with("account failover --cell c1"),
-            "{two_accounts_help}"
+            two_accounts_advice.contains("2 accounts") && two_accounts_advice.ends_with("account failover --cell c1"),
+            "{two_accounts_advice}"
         );
     }
 
     #[test]
     fn copies_in_down_cells_or_of_other_accounts_are_not_suggested() {
-        assert_eq!(help(&[candidate(1, "c1", "c2", true), candidate(2, "c3", "c4", true)]), "start its nodes");
+        assert_eq!(
+            remediation_for(&[candidate(1, "c1", "c2", true), candidate(2, "c3", "c4", true)]),
+            "start its nodes"
+        );
     }
 }

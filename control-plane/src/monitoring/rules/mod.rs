@@ -5,13 +5,13 @@
 mod cell_endpoints;
 mod cells;
 mod damage;
+pub mod data_protection;
 pub mod decisions;
 pub mod disks;
 mod failover;
 mod nodes;
 mod operations;
 mod processes;
-pub mod protection;
 mod queues;
 mod requests;
 pub mod slo;
@@ -19,14 +19,14 @@ mod workers;
 
 pub use cell_endpoints::check_endpoint;
 pub use cells::{
-    annotate_down_voters, check_cell, check_checkpoints, check_disk_rollback, check_headroom, check_probes,
-    unchecked_accounts_problem,
+    annotate_down_voters, check_cell, check_disk_rollback, check_freshness_marker_writes, check_headroom, check_probes,
+    unfinished_recovery_problem,
 };
 pub use damage::replace_counts_with_damaged_objects;
 pub use failover::{FailoverCandidate, down_cell, suggest_failover};
 pub use nodes::{NodeReports, index_damage_problem, node_problems};
 pub use operations::{copy_problem, move_problem, operation_problem, rollout_problem};
-pub use processes::{certificate_problems, host_problem, process_problems, snapshot_problem};
+pub use processes::{directory_snapshot_problem, host_problem, process_problems, tls_certificate_problems};
 pub use queues::queue_problems;
 pub use requests::request_failure_problem;
 pub use workers::{stalled_replication_problems, worker_problem};
@@ -46,19 +46,26 @@ pub struct DetectedProblem {
 }
 
 /// The impact on tenants while the other nodes still serve the data.
-const NO_IMPACT_YET: &str = "none while the other nodes are running";
+const NO_IMPACT_WHILE_OTHERS_RUN: &str = "none while the other nodes are running";
 
 fn warning(
     kind: ProblemKind,
     subject: &str,
     description: impl Into<String>,
     tenant_impact: &str,
-    help: impl Into<String>,
+    remediation: impl Into<String>,
 ) -> DetectedProblem {
     let subject = subject.to_owned();
     let description = description.into();
     let tenant_impact = tenant_impact.to_owned();
-    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, remediation: help.into() }
+    DetectedProblem {
+        severity: Severity::Warning,
+        kind,
+        subject,
+        description,
+        tenant_impact,
+        remediation: remediation.into(),
+    }
 }
 
 fn outage(
@@ -66,15 +73,19 @@ fn outage(
     subject: &str,
     description: impl Into<String>,
     tenant_impact: &str,
-    help: impl Into<String>,
+    remediation: impl Into<String>,
 ) -> DetectedProblem {
-    DetectedProblem { severity: Severity::Outage, ..warning(kind, subject, description, tenant_impact, help) }
+    DetectedProblem { severity: Severity::Outage, ..warning(kind, subject, description, tenant_impact, remediation) }
 }
 
 /// Reports a recovery of the directory that has not finished, or that has left conflicts.
-pub fn recovery_problem(is_on_hold: bool, is_review_pending: bool, conflict_count: usize) -> Option<DetectedProblem> {
+pub fn directory_recovery_problem(
+    is_on_hold: bool,
+    has_unreviewed_token_misuse: bool,
+    conflict_count: usize,
+) -> Option<DetectedProblem> {
     let (description, tenant_impact) = match (is_on_hold, conflict_count) {
-        (true, _) if is_review_pending => (
+        (true, _) if has_unreviewed_token_misuse => (
             "a revoked token has made changes; backups are paused until you review them".to_owned(),
             "buckets cannot be created, and the accounts that the token changed are suspended",
         ),

@@ -1,16 +1,16 @@
 //! Detects problems of one node of a cell: its process, its disks, its clock and its jobs.
 
-use super::{DetectedProblem, NO_IMPACT_YET, health_unknown, outage, warning};
+use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown, outage, warning};
 use crate::{directory::record::expelled::ExpelledWriteRecovery, limits::JOB_FAILURES_BEFORE_REPORT};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_hosting::limits::CLOCK_SKEW_MAX;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
-    api::cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
+    api::cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE_COUNTER},
     text,
 };
 
-const WRITES_MISSING: &str = "writes that only this node has are missing, including any from after the recovery";
+const WRITES_MISSING_IMPACT: &str = "writes that only this node has are missing, including any from after the recovery";
 
 /// The status reports of one node.
 pub struct NodeReports {
@@ -18,11 +18,11 @@ pub struct NodeReports {
     pub status: Result<NodeStatus, String>,
     pub storage: Option<NodeStorage>,
     /// The operations for which the node's disk is much slower than those of the other nodes.
-    pub slow_operations: Vec<String>,
+    pub slow_disk_operations: Vec<String>,
     pub jobs: Option<NodeJobs>,
     /// The progress of saving the node's writes. `None` unless the directory records that a cell recovery has expelled
     /// the node.
-    pub expelled_writes: Option<ExpelledWriteRecovery>,
+    pub write_recovery: Option<ExpelledWriteRecovery>,
 }
 
 /// Returns the problems of one node. `is_being_replaced` is true if its replacement has already started.
@@ -37,60 +37,60 @@ pub fn node_problems(
     let subject = format!("node {name}");
     let replace_command = format!("bulkhead node replace {cell}-{node}");
     let has_unsaved_writes =
-        reports.expelled_writes.as_ref().is_some_and(|writes| *writes != ExpelledWriteRecovery::Saved);
+        reports.write_recovery.as_ref().is_some_and(|write_recovery| *write_recovery != ExpelledWriteRecovery::Saved);
     let status = match &reports.status {
         Ok(status) if has_unsaved_writes && status.applied_index == 0 => {
             let description = "was expelled by a recovery, and has started without its index";
-            let help = format!(
+            let remediation = format!(
                 "to save its writes, mount its index disk and restart it; to give them up: {replace_command} --lost"
             );
-            return vec![warning(ProblemKind::NodeWiped, &subject, description, WRITES_MISSING, help)];
+            return vec![warning(ProblemKind::NodeWiped, &subject, description, WRITES_MISSING_IMPACT, remediation)];
         }
         Ok(status) => status,
         Err(error) if has_unsaved_writes => {
             let description = format!("was expelled by a recovery, and does not answer: {error}");
-            let help =
+            let remediation =
                 format!("to save its writes: bulkhead node start {name}; to give them up: {replace_command} --lost");
-            return vec![warning(ProblemKind::NodeDown, &subject, description, WRITES_MISSING, help)];
+            return vec![warning(ProblemKind::NodeDown, &subject, description, WRITES_MISSING_IMPACT, remediation)];
         }
         Err(reason) => {
-            let help = format!("bulkhead node start {name}; if its machine or disk is lost: {replace_command}");
+            let remediation = format!("bulkhead node start {name}; if its machine or disk is lost: {replace_command}");
             return vec![warning(
                 ProblemKind::NodeDown,
                 &subject,
                 format!("does not answer: {reason}"),
-                NO_IMPACT_YET,
-                help,
+                NO_IMPACT_WHILE_OTHERS_RUN,
+                remediation,
             )];
         }
     };
 
     let mut problems = Vec::new();
-    if status.is_wiped {
-        let help = if is_being_replaced {
+    if status.must_be_replaced {
+        let remediation = if is_being_replaced {
             format!("wait; node {name} is already being replaced")
         } else {
             replace_command.clone()
         };
 
         problems.push(if status.is_expelled() {
-            expelled_node_problem(&name, reports.expelled_writes.as_ref(), help)
+            expelled_node_problem(&name, reports.write_recovery.as_ref(), remediation)
         } else {
             warning(
                 ProblemKind::NodeWiped,
                 &subject,
                 "has lost its data and cannot rejoin the cell",
-                NO_IMPACT_YET,
-                help,
+                NO_IMPACT_WHILE_OTHERS_RUN,
+                remediation,
             )
         });
     } else if !status.ready {
         let description = format!("not ready: waiting for {}", status.readiness_blockers.join(", "));
         problems.push(warning(
-            ProblemKind::NodeWaits,
+            ProblemKind::NodeNotReady,
             &subject,
             description,
-            NO_IMPACT_YET,
+            NO_IMPACT_WHILE_OTHERS_RUN,
             "wait; if this persists, check the node's log",
         ));
     }
@@ -100,10 +100,10 @@ pub fn node_problems(
         if problems.is_empty() {
             let description = "running, but not reporting its disk status";
             problems.push(warning(
-                ProblemKind::NodeWaits,
+                ProblemKind::NodeNotReady,
                 &subject,
                 description,
-                NO_IMPACT_YET,
+                NO_IMPACT_WHILE_OTHERS_RUN,
                 "wait; if this persists, check the node's log",
             ));
         }
@@ -111,8 +111,8 @@ pub fn node_problems(
         return problems;
     };
 
-    problems.extend(super::disks::storage_problems(&name, storage, &reports.slow_operations));
-    let clock_skew_ms = storage.machine_clock.unwrap_or(storage.now).0.abs_diff(now.0);
+    problems.extend(super::disks::storage_problems(&name, storage, &reports.slow_disk_operations));
+    let clock_skew_ms = storage.machine_time.unwrap_or(storage.now).0.abs_diff(now.0);
     if u128::from(clock_skew_ms) > CLOCK_SKEW_MAX.as_millis() {
         let description = format!(
             "its clock differs from the control plane's by {}",
@@ -120,7 +120,7 @@ pub fn node_problems(
         );
 
         problems.push(warning(
-            ProblemKind::ClockApart,
+            ProblemKind::ClockSkew,
             &subject,
             description,
             "none while most nodes have the correct time",
@@ -142,30 +142,30 @@ pub fn node_problems(
 /// Reports an expelled node that is running and still has its index.
 fn expelled_node_problem(
     name: &str,
-    writes: Option<&ExpelledWriteRecovery>,
+    write_recovery: Option<&ExpelledWriteRecovery>,
     replace_advice: String,
 ) -> DetectedProblem {
     let subject = format!("node {name}");
     let expelled_description = "was expelled by a recovery and cannot rejoin the cell";
-    match writes {
-        None => warning(ProblemKind::NodeWiped, &subject, expelled_description, WRITES_MISSING, replace_advice),
+    match write_recovery {
+        None => warning(ProblemKind::NodeWiped, &subject, expelled_description, WRITES_MISSING_IMPACT, replace_advice),
         Some(ExpelledWriteRecovery::Pending) => {
             let description = format!("{expelled_description}; its writes have not been saved yet");
             warning(
                 ProblemKind::NodeWiped,
                 &subject,
                 description,
-                WRITES_MISSING,
+                WRITES_MISSING_IMPACT,
                 "keep the node running while they are saved",
             )
         }
         Some(ExpelledWriteRecovery::Failed { reason, .. }) => {
             let description = format!("{expelled_description}; some of its writes cannot be saved yet: {reason}");
-            let help = format!(
+            let remediation = format!(
                 "start all nodes of the cell with their disks, and wait for the next attempt; to give up these writes: \
                  bulkhead node stop {name}, then bulkhead node replace {name} --lost"
             );
-            warning(ProblemKind::NodeWiped, &subject, description, WRITES_MISSING, help)
+            warning(ProblemKind::NodeWiped, &subject, description, WRITES_MISSING_IMPACT, remediation)
         }
         Some(ExpelledWriteRecovery::Saved) => {
             let description = format!("{expelled_description}; its writes have been saved");
@@ -182,33 +182,35 @@ fn expelled_node_problem(
 
 /// Reports that a node has found `damage` in its copy of the index.
 pub fn index_damage_problem(cell: &CellId, node: NodeId, damage: &str) -> DetectedProblem {
-    let help = format!("wait for the node to rebuild it, and start any node of cell {cell} that is down");
+    let remediation = format!("wait for the node to rebuild it, and start any node of cell {cell} that is down");
     let description = format!("its index is damaged: {damage}");
     warning(
         ProblemKind::IndexDamaged,
         &format!("node {cell}-{node}"),
         description,
         "some requests to this node fail",
-        help,
+        remediation,
     )
 }
 
 fn job_problem(cell: &CellId, subject: &str, job: &JobStatus) -> Option<DetectedProblem> {
-    // Report a job that has panicked at once. It does not run again, so it would never reach the failure threshold.
+    // If a job has panicked, report it immediately. It does not run again, so it would never reach the failure
+    // threshold.
     let has_panicked = job.state == JobState::Ended && job.consecutive_failures > 0;
     if job.consecutive_failures < JOB_FAILURES_BEFORE_REPORT && !has_panicked {
         return None;
     }
 
     let error = job.last_error.as_ref().map_or("", |error| error.reason.as_str());
-    if job.progress.contains_key(ROOT_KEY_UNUSABLE) {
+    if job.progress.contains_key(ROOT_KEY_UNUSABLE_COUNTER) {
         let tenant_impact = "objects cannot be read or written, unless the node has the account's key in memory";
-        let help = format!("restore access to the key in Vault; do not restart any node of cell {cell} until then");
-        return Some(outage(ProblemKind::RootKeyUnusable, subject, error, tenant_impact, help));
+        let remediation =
+            format!("restore access to the key in Vault; do not restart any node of cell {cell} until then");
+        return Some(outage(ProblemKind::RootKeyUnusable, subject, error, tenant_impact, remediation));
     }
 
     let description = format!("job {} is failing: {error}", job.job);
-    Some(warning(ProblemKind::JobFails, subject, description, "none yet", format!("bulkhead cell jobs {cell}")))
+    Some(warning(ProblemKind::JobFailing, subject, description, "none yet", format!("bulkhead cell jobs {cell}")))
 }
 
 #[cfg(test)]
@@ -224,9 +226,9 @@ mod tests {
             node: NodeId(2),
             status: Err("refused".into()),
             storage: None,
-            slow_operations: Vec::new(),
+            slow_disk_operations: Vec::new(),
             jobs: None,
-            expelled_writes: None,
+            write_recovery: None,
         };
 
         let problems = node_problems(&cell, &reports, false, NOW);
@@ -242,9 +244,9 @@ mod tests {
             node: NodeId(2),
             status: Ok(status),
             storage: None,
-            slow_operations: Vec::new(),
+            slow_disk_operations: Vec::new(),
             jobs: None,
-            expelled_writes: None,
+            write_recovery: None,
         };
 
         let problems = node_problems(&cell, &reports, false, NOW);
@@ -253,12 +255,12 @@ mod tests {
 
     #[test]
     fn job_is_reported_on_repeated_failure_panic_or_unusable_root_key() {
-        let problem_kind = |state, failures, counts: &[&str]| {
+        let problem_kind = |state, failures, progress_keys: &[&str]| {
             let job = JobStatus {
                 job: "root keys".into(),
                 state,
                 activity: String::new(),
-                progress: counts.iter().map(|count| ((*count).to_owned(), 1)).collect(),
+                progress: progress_keys.iter().map(|key| ((*key).to_owned(), 1)).collect(),
                 last_step_at: None,
                 last_step_ms: None,
                 next_step_at: None,
@@ -270,10 +272,10 @@ mod tests {
         };
 
         assert_eq!(problem_kind(JobState::Waiting, 1, &[]), None);
-        assert_eq!(problem_kind(JobState::Waiting, JOB_FAILURES_BEFORE_REPORT, &[]), Some(ProblemKind::JobFails));
-        assert_eq!(problem_kind(JobState::Ended, 1, &[]), Some(ProblemKind::JobFails));
+        assert_eq!(problem_kind(JobState::Waiting, JOB_FAILURES_BEFORE_REPORT, &[]), Some(ProblemKind::JobFailing));
+        assert_eq!(problem_kind(JobState::Ended, 1, &[]), Some(ProblemKind::JobFailing));
         assert_eq!(
-            problem_kind(JobState::Waiting, JOB_FAILURES_BEFORE_REPORT, &[ROOT_KEY_UNUSABLE]),
+            problem_kind(JobState::Waiting, JOB_FAILURES_BEFORE_REPORT, &[ROOT_KEY_UNUSABLE_COUNTER]),
             Some(ProblemKind::RootKeyUnusable)
         );
     }

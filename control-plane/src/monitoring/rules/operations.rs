@@ -7,10 +7,10 @@ use crate::{
         moves::{CopyRecord, MoveRecord},
         rollout::{BuildRollout, RolloutState},
     },
-    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK_AFTER, REPORT_FAILURE_AFTER, rollouts::ROLLBACK_REPORT_DURATION},
+    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK_AFTER, STALL_REPORT_AFTER, rollouts::ROLLBACK_REPORT_DURATION},
 };
 use bulkhead_api::{OperationKind, OperationState, health::ProblemKind};
-use bulkhead_model::{AccountId, CellId, Timestamp, error_text::StepKind, text};
+use bulkhead_model::{AccountId, CellId, Timestamp, error_text::OperationStepKind, text};
 use bulkhead_transfer::{Move, MoveStep};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub fn operation_problem(id: u64, operation: &OperationRecord, now: Timestamp) -
     // The observation period (bake) after a rollout's wave can last up to a day.
     let bake_seconds = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
     let timeout = OPERATION_STUCK_AFTER + Duration::from_secs(bake_seconds);
-    let is_blocked = StepKind::from_text(last_step) == StepKind::Blocked;
+    let is_blocked = OperationStepKind::from_text(last_step) == OperationStepKind::Blocked;
     let is_stalled = last_step_at.plus(timeout) < now;
 
     (operation.state == OperationState::Running && (is_blocked || is_stalled)).then(|| {
@@ -42,7 +42,7 @@ pub fn operation_problem(id: u64, operation: &OperationRecord, now: Timestamp) -
     })
 }
 
-/// Reports a build that was rolled back. The problem is shown for a day or until the next rollout.
+/// Reports a build that was rolled back. The problem is shown for a day, unless another rollout starts earlier.
 pub fn rollout_problem(
     rollout: &BuildRollout,
     operation: Option<&OperationRecord>,
@@ -58,12 +58,12 @@ pub fn rollout_problem(
         RolloutState::RolledBack { .. }
         | RolloutState::Running
         | RolloutState::Paused
-        | RolloutState::Done
+        | RolloutState::AwaitingFinish
         | RolloutState::Finished => return None,
     };
 
     Some(warning(
-        ProblemKind::BuildTakenBack,
+        ProblemKind::BuildRolledBack,
         &format!("build {}", rollout.build),
         description,
         tenant_impact,
@@ -77,21 +77,21 @@ pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> 
     let Move { from, to, step, .. } = &record.state;
     let last_error = record.last_error.as_deref();
     let subject = format!("move of account {account} from {from} to {to}");
-    let help = "bulkhead account moves";
+    let remediation = "bulkhead account moves";
     let description = format!("the move cannot go on: {}", last_error.unwrap_or("no worker is running it"));
 
     match step {
         MoveStep::Copying => {
-            last_error.map(|_| warning(ProblemKind::OperationStuck, &subject, description, "none", help))
+            last_error.map(|_| warning(ProblemKind::OperationStuck, &subject, description, "none", remediation))
         }
         MoveStep::Fencing | MoveStep::Switched { .. } | MoveStep::Resuming { .. } => {
-            (record.step_entered_at.plus(REPORT_FAILURE_AFTER) < now).then(|| {
+            (record.step_entered_at.plus(STALL_REPORT_AFTER) < now).then(|| {
                 outage(
                     ProblemKind::OperationStuck,
                     &subject,
                     description,
                     "the account's requests may be refused with SlowDown",
-                    help,
+                    remediation,
                 )
             })
         }
@@ -99,7 +99,8 @@ pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> 
     }
 }
 
-/// Reports an account's kept copy or removed standby that needs an operator's decision or cannot be deleted.
+/// Reports an account's kept copy, or the copy left by a removed standby, if it needs an operator's decision or cannot
+/// be deleted.
 pub fn copy_problem(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<DetectedProblem> {
     let last_error = record.last_error.as_ref().filter(|_| record.standby_phase().is_none())?;
     let subject = format!("copy of account {account} in {cell}");

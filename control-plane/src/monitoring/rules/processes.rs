@@ -1,6 +1,6 @@
 //! Detects problems with routers, hosts, the control plane's own nodes, and TLS certificates.
 
-use super::{DetectedProblem, NO_IMPACT_YET, health_unknown, outage, warning};
+use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, health_unknown, outage, warning};
 use crate::limits::PROCESS_DOWN_AFTER;
 use bulkhead_api::{TlsStatus, health::ProblemKind};
 use bulkhead_hosting::protocol::{Host, HostState};
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Returns the problems of routers and of the control plane's other nodes, based on when each last reported. `uptime`
 /// is how long this node has been receiving reports.
 pub fn process_problems(
-    last_seen: &[(FleetProcess, Timestamp)],
+    last_report_times: &[(FleetProcess, Timestamp)],
     control_plane_nodes: &[NodeId],
     own_id: NodeId,
     uptime: Duration,
@@ -18,10 +18,10 @@ pub fn process_problems(
 ) -> Vec<DetectedProblem> {
     let is_stale = |reported_at: &Timestamp| reported_at.plus(PROCESS_DOWN_AFTER) < now;
     let routers: Vec<_> =
-        last_seen.iter().filter(|(process, _)| matches!(process, FleetProcess::Router { .. })).collect();
+        last_report_times.iter().filter(|(process, _)| matches!(process, FleetProcess::Router { .. })).collect();
     let down_routers: Vec<_> = routers.iter().filter(|(_, reported_at)| is_stale(reported_at)).collect();
     let all_routers_down = down_routers.len() == routers.len();
-    let start_help = "start the router; in a local fleet: bulkhead node start router-1";
+    let start_remediation = "start the router; in a local fleet: bulkhead node start router-1";
 
     let mut problems: Vec<_> = down_routers
         .into_iter()
@@ -31,21 +31,22 @@ pub fn process_problems(
                 &process.to_string(),
                 "not running, and no other router is available",
                 "requests fail, except those that a cell endpoint serves without a router",
-                start_help,
+                start_remediation,
             ),
             false => warning(
                 ProblemKind::RouterDown,
                 &process.to_string(),
                 "not running",
                 "requests to this router fail",
-                start_help,
+                start_remediation,
             ),
         })
         .collect();
 
     if uptime < PROCESS_DOWN_AFTER {
-        let has_reported =
-            |node: &NodeId| last_seen.iter().any(|(process, _)| *process == FleetProcess::ControlPlane { node: *node });
+        let has_reported = |node: &NodeId| {
+            last_report_times.iter().any(|(process, _)| *process == FleetProcess::ControlPlane { node: *node })
+        };
         if routers.is_empty() || !control_plane_nodes.iter().all(|node| *node == own_id || has_reported(node)) {
             let subject = FleetProcess::ControlPlane { node: own_id }.to_string();
             problems.push(health_unknown(
@@ -65,21 +66,22 @@ pub fn process_problems(
             "routers",
             description,
             "the router endpoint is down, unless routers with older builds are running",
-            start_help,
+            start_remediation,
         ));
     }
 
     for node in control_plane_nodes.iter().filter(|node| **node != own_id) {
         let process = FleetProcess::ControlPlane { node: *node };
-        if last_seen.iter().all(|(other, reported_at)| *other != process || is_stale(reported_at)) {
+        if last_report_times.iter().all(|(other, reported_at)| *other != process || is_stale(reported_at)) {
             let tenant_impact = "none while a majority is running; otherwise accounts and buckets cannot be created";
-            let help = format!("start the node; if its data is lost: bulkhead control-plane replace-node {node}");
+            let remediation =
+                format!("start the node; if its data is lost: bulkhead control-plane replace-node {node}");
             problems.push(warning(
                 ProblemKind::ControlPlaneDown,
                 &process.to_string(),
                 "does not answer",
                 tenant_impact,
-                help,
+                remediation,
             ));
         }
     }
@@ -87,12 +89,12 @@ pub fn process_problems(
     problems
 }
 
-/// Reports a host that does not report, is out of service, or cannot carry out its assignment.
+/// Reports a host that has stopped sending reports, is out of service, or cannot reach its desired state.
 pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
     let name = &host.name;
     let details = host.blockers.join("; ");
     let has_errors = host.report.as_ref().is_some_and(|report| !report.errors.is_empty());
-    let (kind, description, help) = match host.state {
+    let (kind, description, remediation) = match host.state {
         HostState::Unreachable => (
             ProblemKind::HostDown,
             "its agent is not reporting".into(),
@@ -101,58 +103,62 @@ pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
             ),
         ),
         HostState::Drained | HostState::Stopping => (
-            ProblemKind::HostWaits,
+            ProblemKind::HostNotReady,
             "drained for maintenance".into(),
             format!("reboot the host, or run: bulkhead host resume {name}"),
         ),
         HostState::Starting => (
-            ProblemKind::HostWaits,
+            ProblemKind::HostNotReady,
             format!("starting: {details}"),
             "wait; if this persists, check `bulkhead host list`".into(),
         ),
         HostState::Serving | HostState::Waiting if has_errors => {
-            (ProblemKind::HostWaits, details, "run `journalctl -u bulkhead-host` on the host".into())
+            (ProblemKind::HostNotReady, details, "run `journalctl -u bulkhead-host` on the host".into())
         }
         HostState::Serving | HostState::Waiting => return None,
     };
 
-    Some(warning(kind, &format!("host {name}"), description, NO_IMPACT_YET, help))
+    Some(warning(kind, &format!("host {name}"), description, NO_IMPACT_WHILE_OTHERS_RUN, remediation))
 }
 
-/// Reports certificates that expire soon or have expired.
-pub fn certificate_problems(tls: &TlsStatus, now: Timestamp) -> Vec<DetectedProblem> {
-    let certificate = |certificate: &bulkhead_api::ExpiringTlsCertificate| {
+/// Reports TLS certificates that expire soon or have expired.
+pub fn tls_certificate_problems(tls: &TlsStatus, now: Timestamp) -> Vec<DetectedProblem> {
+    let to_problem = |certificate: &bulkhead_api::ExpiringTlsCertificate| {
         let date = crate::directory::rules::cell::format_time(certificate.expires_at);
-        let help = if certificate.help.is_empty() { "bulkhead tls renew" } else { &certificate.help };
+        let remediation = if certificate.recommended_action.is_empty() {
+            "bulkhead tls renew"
+        } else {
+            &certificate.recommended_action
+        };
         match certificate.expires_at <= now {
             true => outage(
                 ProblemKind::CertificateExpires,
                 &certificate.process,
                 format!("{} expired at {date}", certificate.file),
                 "connections are refused",
-                help,
+                remediation,
             ),
             false => warning(
                 ProblemKind::CertificateExpires,
                 &certificate.process,
                 format!("{} expires at {date}", certificate.file),
                 "none yet",
-                help,
+                remediation,
             ),
         }
     };
 
-    tls.expiring.iter().map(certificate).collect()
+    tls.expiring.iter().map(to_problem).collect()
 }
 
 /// Reports that snapshots of the directory are no longer being taken. `age` is the age of the newest snapshot, and
 /// `interval` is the time between snapshots.
-pub fn snapshot_problem(node: NodeId, age: Duration, interval: Duration) -> Option<DetectedProblem> {
+pub fn directory_snapshot_problem(node: NodeId, age: Duration, interval: Duration) -> Option<DetectedProblem> {
     let description =
         format!("its last snapshot of the directory is {} old", text::format_count(age.as_secs() / 60, "minute"));
-    let help = "check the node's log to see why snapshots are failing";
+    let remediation = "check the node's log to see why snapshots are failing";
     let subject = FleetProcess::ControlPlane { node }.to_string();
-    (age > interval * 2).then(|| warning(ProblemKind::BackupOld, &subject, description, "none", help))
+    (age > interval * 2).then(|| warning(ProblemKind::DirectorySnapshotOld, &subject, description, "none", remediation))
 }
 
 #[cfg(test)]
@@ -163,16 +169,16 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
     fn router(port: u16) -> FleetProcess {
-        FleetProcess::Router { admin: ([10, 0, 0, 7], port).into() }
+        FleetProcess::Router { admin_address: ([10, 0, 0, 7], port).into() }
     }
 
     fn control_plane(node: u64) -> FleetProcess {
         FleetProcess::ControlPlane { node: NodeId(node) }
     }
 
-    fn problem_subjects(last_seen: &[(FleetProcess, Timestamp)]) -> Vec<(Severity, String)> {
+    fn problem_subjects(last_report_times: &[(FleetProcess, Timestamp)]) -> Vec<(Severity, String)> {
         let members = [1, 2].map(NodeId);
-        let problems = process_problems(last_seen, &members, NodeId(1), Duration::from_secs(60), NOW);
+        let problems = process_problems(last_report_times, &members, NodeId(1), Duration::from_secs(60), NOW);
         problems.into_iter().map(|problem| (problem.severity, problem.subject)).collect()
     }
 
@@ -198,8 +204,8 @@ mod tests {
 
     #[test]
     fn health_is_unknown_until_a_router_has_reported() {
-        let kinds = |last_seen: &[(FleetProcess, Timestamp)]| -> Vec<ProblemKind> {
-            process_problems(last_seen, &[NodeId(1)], NodeId(1), Duration::ZERO, NOW)
+        let kinds = |last_report_times: &[(FleetProcess, Timestamp)]| -> Vec<ProblemKind> {
+            process_problems(last_report_times, &[NodeId(1)], NodeId(1), Duration::ZERO, NOW)
                 .iter()
                 .map(|problem| problem.kind)
                 .collect()
@@ -211,7 +217,7 @@ mod tests {
     #[test]
     fn directory_snapshot_is_old_after_two_intervals() {
         let minutes = |minutes: u64| Duration::from_secs(minutes * 60);
-        assert_eq!(snapshot_problem(NodeId(1), minutes(119), minutes(60)), None);
-        assert!(snapshot_problem(NodeId(1), minutes(121), minutes(60)).is_some());
+        assert_eq!(directory_snapshot_problem(NodeId(1), minutes(119), minutes(60)), None);
+        assert!(directory_snapshot_problem(NodeId(1), minutes(121), minutes(60)).is_some());
     }
 }

@@ -1,7 +1,7 @@
-//! Detects an outage from the outcomes of tenants' requests, whatever its cause.
+//! Detects an outage of any cause from the failure rate of tenants' requests.
 
 use super::{DetectedProblem, outage};
-use crate::limits::{REQUESTS_FAIL_INTERVALS, REQUESTS_FAIL_MIN, REQUESTS_FAIL_PERCENT};
+use crate::limits::{OUTAGE_FAILED_REQUESTS_MIN, OUTAGE_FAILURE_PERCENT, OUTAGE_INTERVALS};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
     CellId,
@@ -9,33 +9,33 @@ use bulkhead_model::{
 };
 use std::collections::BTreeMap;
 
-const GROUPS: [(RequestGroup, &str); 3] =
+const REQUEST_GROUP_NAMES: [(RequestGroup, &str); 3] =
     [(RequestGroup::Reads, "reads"), (RequestGroup::Uploads, "uploads"), (RequestGroup::Others, "other requests")];
 
 /// Reports persistent request failures in a cell. `counts` come from all nodes of the cell that are ready.
 pub fn request_failure_problem(cell: &CellId, counts: &[&RequestCounts]) -> Option<DetectedProblem> {
     let failures: Vec<_> =
-        GROUPS.into_iter().filter_map(|(group, name)| describe_failures(group, name, counts)).collect();
+        REQUEST_GROUP_NAMES.into_iter().filter_map(|(group, name)| describe_failures(group, name, counts)).collect();
     if failures.is_empty() {
         return None;
     }
     let tenant_impact = "requests within the accounts' limits fail";
-    let help = format!("check the other problems, `bulkhead fleet` and `bulkhead cell load {cell}`");
-    Some(outage(ProblemKind::RequestsFail, &format!("cell {cell}"), failures.join("; "), tenant_impact, help))
+    let remediation = format!("check the other problems, `bulkhead fleet` and `bulkhead cell load {cell}`");
+    Some(outage(ProblemKind::RequestsFailing, &format!("cell {cell}"), failures.join("; "), tenant_impact, remediation))
 }
 
 fn describe_failures(group: RequestGroup, name: &str, counts: &[&RequestCounts]) -> Option<String> {
     let mut intervals = BTreeMap::<u64, Vec<&RequestCounts>>::new();
     for node_counts in counts.iter().filter(|counts| counts.group == group) {
-        intervals.entry(node_counts.interval).or_default().push(node_counts);
+        intervals.entry(node_counts.interval_number).or_default().push(node_counts);
     }
 
-    let latest_intervals: Vec<_> = intervals.into_values().rev().take(REQUESTS_FAIL_INTERVALS).collect();
+    let latest_intervals: Vec<_> = intervals.into_values().rev().take(OUTAGE_INTERVALS).collect();
     let count_failed = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.failed).sum::<u64>();
     let count_total = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.total).sum::<u64>();
     if latest_intervals
         .iter()
-        .any(|interval| count_failed(interval) * 100 < count_total(interval) * REQUESTS_FAIL_PERCENT)
+        .any(|interval| count_failed(interval) * 100 < count_total(interval) * OUTAGE_FAILURE_PERCENT)
     {
         return None;
     }
@@ -44,7 +44,7 @@ fn describe_failures(group: RequestGroup, name: &str, counts: &[&RequestCounts])
     let error = recent_counts
         .iter()
         .find_map(|counts| counts.error.as_ref())
-        .filter(|_| count_failed(&recent_counts) >= REQUESTS_FAIL_MIN)?;
+        .filter(|_| count_failed(&recent_counts) >= OUTAGE_FAILED_REQUESTS_MIN)?;
 
     Some(format!(
         "{} of the last {} {name} failed ({error})",
@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn only_failures_that_persist_are_an_outage() {
         let cell = "c1".parse().expect("a label");
-        let reads = RequestCounts { group: RequestGroup::Reads, interval: 3, total: 9_000, failed: 0, error: None };
+        let reads =
+            RequestCounts { group: RequestGroup::Reads, interval_number: 3, total: 9_000, failed: 0, error: None };
         for (case, uploads, expected) in [
             ("no uploads", &[][..], false),
             ("one failure", &[(1, 1, 1)], false),
@@ -72,7 +73,7 @@ mod tests {
         ] {
             let upload_counts = |&(interval, failed, total)| {
                 let error = Some("InsufficientStorage".into());
-                RequestCounts { group: RequestGroup::Uploads, interval, total, failed, error }
+                RequestCounts { group: RequestGroup::Uploads, interval_number: interval, total, failed, error }
             };
             let uploads: Vec<_> = uploads.iter().map(upload_counts).collect();
             let counts: Vec<_> = uploads.iter().chain([&reads]).collect();

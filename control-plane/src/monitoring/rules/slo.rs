@@ -1,4 +1,4 @@
-//! Tests of the history of a cell's probe results over [`crate::limits::SLO_DAYS`], and of its error budgets.
+//! Tests of the history of a cell's probe results over [`crate::limits::SLO_WINDOW_DAYS`], and of its error budgets.
 
 #[cfg(test)]
 mod tests {
@@ -26,15 +26,19 @@ mod tests {
     #[test]
     fn consecutive_failures_are_one_breach_and_use_budget_for_28_days() {
         let mut history = ProbeHistory::default();
-        assert_eq!(report(&history, 0).availability.remaining, None, "there is no budget without measurements");
-        for (second, probe_result, is_outage) in [
+        assert_eq!(
+            report(&history, 0).availability.remaining_fraction,
+            None,
+            "there is no budget without measurements"
+        );
+        for (second, results, is_outage) in [
             (5, probe_result(4, 1, None), false),
             (10, probe_result(4, 1, Some("down")), false),
             (15, probe_result(4, 1, None), true),
             (20, probe_result(15_984, 0, None), false),
             (25, probe_result(4, 1, None), false),
         ] {
-            history.add(Timestamp(second * 1_000), probe_result);
+            history.add(Timestamp(second * 1_000), results);
             assert_eq!(history.current_outage(history.recorded_at).is_some(), is_outage, "{second}");
         }
 
@@ -46,13 +50,13 @@ mod tests {
             .collect();
 
         assert_eq!(breaches, [(5_000, 15_000, 3, Some("down")), (25_000, 25_000, 1, None)]);
-        assert_eq!(last_day_report.availability.remaining, Some(0.75));
+        assert_eq!(last_day_report.availability.remaining_fraction, Some(0.75));
         let expired_report = report(&history, 28 * DAY_MS);
         assert_eq!((expired_report.availability.requests, expired_report.breaches.len()), (0, 0));
     }
 
     #[test]
-    fn many_small_breaches_do_not_push_out_a_large_one() {
+    fn many_small_breaches_do_not_evict_a_large_one() {
         let mut history = ProbeHistory::default();
         history.add(Timestamp(1), probe_result(9, 9, None));
         (2..1_000).for_each(|at| history.add(Timestamp(at), probe_result(4, at % 2, None)));

@@ -17,11 +17,12 @@ pub fn worker_problem(name: &str, record: &WorkerRecord) -> Option<DetectedProbl
 }
 
 pub fn stalled_replication_problems(stalled: &StalledReplication) -> impl Iterator<Item = DetectedProblem> {
-    let is_partial = stalled.account_count > stalled.account_errors.len() as u64;
-    let total_suffix = if is_partial { format!(" (one of {} accounts)", stalled.account_count) } else { String::new() };
+    let is_list_truncated = stalled.account_count > stalled.account_errors.len() as u64;
+    let total_suffix =
+        if is_list_truncated { format!(" (one of {} accounts)", stalled.account_count) } else { String::new() };
     stalled.account_errors.iter().map(move |(account, reason)| {
         warning(
-            ProblemKind::JobFails,
+            ProblemKind::JobFailing,
             &format!("account {account}"),
             format!("bucket replication is stalled{total_suffix}: {reason}"),
             "new versions stay PENDING",

@@ -6,7 +6,10 @@
 mod tests;
 
 use super::{
-    plan::headroom::{by_region, count_blocked_stamp, count_cells, declared_capacity, stamp_attempts},
+    plan::headroom::{
+        count_cells_towards_limit, count_stamp_attempts, declared_capacity, headroom_by_region,
+        record_blocked_stamp_metric,
+    },
     rules::{
         headroom::{self, CellHeadroom, StampDecision},
         regions::{self, RegionHeadroom},
@@ -14,7 +17,7 @@ use super::{
 };
 use crate::{
     certification::CertificateVerifier,
-    context::{Context, config::HeadroomConfig, controller::Controller, watch::CellMonitor},
+    context::{Context, cell_monitor::CellMonitor, config::HeadroomConfig, controller::Controller},
     directory::{
         Directory, DirectoryError,
         command::Command,
@@ -22,7 +25,7 @@ use crate::{
         record::{Cell, CertificateStatus, rollout::BuildProofs},
         rules::cell,
     },
-    limits::{CELL_OBSERVATION_INTERVAL, CERTIFICATE_VERIFICATION_TTL, rollouts::UNPROVEN_GRACE},
+    limits::{CELL_OBSERVATION_INTERVAL, CERTIFICATE_VERIFICATION_TTL, rollouts::UNPROVEN_BUILD_GRACE},
     provision::Provisioner,
     rollouts::command::RolloutCommand,
 };
@@ -42,8 +45,8 @@ use std::{
 pub struct HeadroomController {
     pub directory: Directory,
     pub provisioner: Provisioner,
-    pub certifier: CertificateVerifier,
-    pub watch: CellMonitor,
+    pub certificate_verifier: CertificateVerifier,
+    pub cell_monitor: CellMonitor,
     pub config: HeadroomConfig,
     pub clock: Clock,
     certificate_cache: Arc<Mutex<VerifiedCertificates>>,
@@ -86,22 +89,22 @@ impl Job for HeadroomGaugeJob {
 
 impl HeadroomController {
     pub fn new(cx: &Context) -> Self {
-        let Context { directory, provisioner, certifier, cell_monitor: watch, headroom_config: headroom, env, .. } =
+        let Context { directory, provisioner, certificate_verifier, cell_monitor, headroom_config, env, .. } =
             cx.clone();
         Self {
             directory,
             provisioner,
-            certifier,
-            watch,
-            config: headroom,
+            certificate_verifier,
+            cell_monitor,
+            config: headroom_config,
             clock: env.clock,
             certificate_cache: Arc::default(),
         }
     }
 
     /// Sets the headroom gauges. Every control plane node does this, so that the gauges do not disappear when the
-    /// leader changes. `previous_labels` has the regions and blueprints of the last call. The gauge of one that no
-    /// longer exists is set to NaN, because 0 would mean that it is full.
+    /// leader changes. `previous_labels` has the (region, blueprint) pairs of the last call. The gauge of a pair that
+    /// no longer exists is set to NaN, because 0 would mean that its cells are full.
     pub fn update_gauges(&self, previous_labels: &mut BTreeSet<(String, String)>) -> Result<(), StoreError> {
         let view = self.directory.local_view();
         let mut current_labels = BTreeSet::new();
@@ -110,7 +113,7 @@ impl HeadroomController {
             metrics::gauge!("bulkhead_control_plane_headroom_percent", &labels).set(percent);
         };
 
-        for region in self.by_region(&view, &read::cells(&view)?)? {
+        for region in self.region_headrooms(&view, &read::cells(&view)?)? {
             for (blueprint, percent) in region.headroom_by_blueprint() {
                 let labels = (region.name.clone(), blueprint.to_owned());
                 set_gauge(&labels, percent as f64);
@@ -123,11 +126,15 @@ impl HeadroomController {
         Ok(())
     }
 
-    fn by_region(&self, view: &dyn StateReader, cells: &[(CellId, Cell)]) -> Result<Vec<RegionHeadroom>, StoreError> {
-        by_region(
+    fn region_headrooms(
+        &self,
+        view: &dyn StateReader,
+        cells: &[(CellId, Cell)],
+    ) -> Result<Vec<RegionHeadroom>, StoreError> {
+        headroom_by_region(
             view,
             cells,
-            &self.watch,
+            &self.cell_monitor,
             self.clock.wall_time(),
             self.provisioner.default_region(),
             &self.config.blueprint,
@@ -137,7 +144,7 @@ impl HeadroomController {
     /// Checks every cell once, and stamps another if needed.
     pub async fn check_cells(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.linearizable_view().await?)?;
-        self.record_proofs(&cells).await?;
+        self.record_proven_builds(&cells).await?;
         self.expire_certificate_cache()?;
         for (id, cell) in &cells {
             tokio::task::coop::consume_budget().await;
@@ -158,25 +165,29 @@ impl HeadroomController {
 
             if let Some((to, note)) = transition {
                 tracing::warn!(cell = %id, ?to, note, "opening or closing the cell to new accounts");
-                let command =
-                    Command::AdvanceCell { cell: id.clone(), expected_since: cell.state_entered_at, to, note };
+                let command = Command::AdvanceCellState {
+                    cell: id.clone(),
+                    expected_state_entered_at: cell.state_entered_at,
+                    to,
+                    note,
+                };
                 if let Err(error) = self.directory.propose(command).await {
                     tracing::warn!(cell = %id, %error, "failed to record the cell's new state");
                 }
             }
         }
 
-        self.stamp_next().await
+        self.stamp_cell_if_needed().await
     }
 
-    /// Records each build that has been proven by a cell's certificate, regardless of how the certificate entered the
+    /// Records a build as proven if a cell has a certificate for it, regardless of how the certificate entered the
     /// directory.
-    async fn record_proofs(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
-        let supports_proofs = self.directory.raft_replica().format_version() >= format::V10;
+    async fn record_proven_builds(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
+        let supports_proven_builds = self.directory.raft_replica().format_version() >= format::V10;
         let mut proofs = read::proven_builds(&self.directory.local_view())?;
-        for proof in cells.iter().filter(|_| supports_proofs).filter_map(|(id, cell)| cell.build_proof(id)) {
-            if proofs.is_new_evidence(&proof) {
-                self.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
+        for proof in cells.iter().filter(|_| supports_proven_builds).filter_map(|(id, cell)| cell.build_proof(id)) {
+            if proofs.is_new_or_stronger(&proof) {
+                self.directory.propose(RolloutCommand::RecordBuildProof(proof)).await?;
                 proofs = read::proven_builds(&self.directory.local_view())?;
             }
         }
@@ -191,10 +202,10 @@ impl HeadroomController {
             return Ok(None);
         }
 
-        let observation = self.watch.recent_observation(id);
+        let observation = self.cell_monitor.recent_observation(id);
         // A cell reopens only when its usage is known, and request rates cannot be computed from a single observation.
         let is_fully_observed = observation.as_ref().is_some_and(|observation| {
-            observation.has_previous && observation.all_responded && observation.build.is_ok()
+            observation.has_previous_observation && observation.all_responded && observation.build.is_ok()
         });
         if matches!(cell.state, CellState::Closed { .. }) && !is_fully_observed {
             return Ok(None);
@@ -204,19 +215,19 @@ impl HeadroomController {
         // cell is being upgraded node by node.
         let build =
             observation.filter(|observation| observation.all_responded).and_then(|observation| observation.build.ok());
-        let certificate_problem = self.certificate_problem(id, cell, build)?;
+        let invalid_certificate_reason = self.invalid_certificate_reason(id, cell, build)?;
 
-        Ok(match (&cell.state, certificate_problem) {
+        Ok(match (&cell.state, invalid_certificate_reason) {
             (CellState::Closed { by: ClosedBy::Operator | ClosedBy::Certificate { .. } }, Some(_)) => None,
             (_, Some(reason)) => Some((
-                CellState::Closed { by: ClosedBy::Certificate { why: reason.clone() } },
+                CellState::Closed { by: ClosedBy::Certificate { reason: reason.clone() } },
                 format!("closed: {reason}"),
             )),
             (CellState::Closed { by: ClosedBy::Certificate { .. } }, None) => {
                 Some((CellState::Active, "open: its certificate is valid".into()))
             }
             (state, None) => {
-                let to = headroom::next_state(state, &cell.load(self.watch.used_capacity(id, cell)));
+                let to = headroom::next_state(state, &cell.capacity_usage(self.cell_monitor.used_capacity(id, cell)));
                 to.map(|to| {
                     let note = match &to {
                         CellState::Closed { by } => format!("closed: {by}"),
@@ -244,20 +255,26 @@ impl HeadroomController {
     }
 
     /// Like [`CertificateVerifier::invalid_certificate_reason`], but does not repeat a recent successful check.
-    fn certificate_problem(
+    fn invalid_certificate_reason(
         &self,
         id: &CellId,
         cell: &Cell,
         build: Option<String>,
     ) -> Result<Option<String>, StoreError> {
         let mut cache = self.certificate_cache.lock();
-        let outlasts_cache = matches!(&cell.certificate, CertificateStatus::Certified(certificate_summary) if certificate_summary.expires > cache.expires_at);
-        if outlasts_cache && cache.cells.get(id).is_some_and(|cached| cached.0 == *cell && cached.1 == build) {
+        let certificate_outlives_cache = matches!(&cell.certificate, CertificateStatus::Certified(certificate_summary) if certificate_summary.expires_at > cache.expires_at);
+        if certificate_outlives_cache
+            && cache.cells.get(id).is_some_and(|cached| cached.0 == *cell && cached.1 == build)
+        {
             return Ok(None);
         }
 
-        let reason =
-            self.certifier.invalid_certificate_reason(&self.directory.local_view(), id, cell, build.as_deref())?;
+        let reason = self.certificate_verifier.invalid_certificate_reason(
+            &self.directory.local_view(),
+            id,
+            cell,
+            build.as_deref(),
+        )?;
         if reason.is_none() {
             cache.cells.insert(id.clone(), (cell.clone(), build));
         }
@@ -267,14 +284,14 @@ impl HeadroomController {
     /// Returns the command that extends the certificate of a cell with tenants before it expires.
     fn renewal_command(&self, id: &CellId, cell: &Cell) -> Result<Option<Command>, DirectoryError> {
         let view = self.directory.local_view();
-        let Some(command) = self.certifier.renewal_command(&view, id, cell)? else { return Ok(None) };
-        let is_valid =
-            cell::is_routed(&cell.state) && self.certifier.invalid_certificate_reason(&view, id, cell, None)?.is_none();
+        let Some(command) = self.certificate_verifier.renewal_command(&view, id, cell)? else { return Ok(None) };
+        let is_valid = cell::is_routed(&cell.state)
+            && self.certificate_verifier.invalid_certificate_reason(&view, id, cell, None)?.is_none();
         Ok(is_valid.then_some(command))
     }
 
     /// Stamps the next cell if a region is short of headroom.
-    async fn stamp_next(&self) -> Result<(), DirectoryError> {
+    async fn stamp_cell_if_needed(&self) -> Result<(), DirectoryError> {
         let HeadroomConfig { floor_percent, cells_max, blueprint } = &self.config;
         if *floor_percent == 0 {
             return Ok(());
@@ -286,10 +303,13 @@ impl HeadroomController {
             return Ok(());
         }
 
-        let all_regions = self.by_region(&view, &cells)?;
-        for (region, stamp_decision) in
-            regions::stamp_decisions(&all_regions, blueprint, *floor_percent, count_cells(&cells) < *cells_max)
-        {
+        let all_regions = self.region_headrooms(&view, &cells)?;
+        for (region, stamp_decision) in regions::stamp_decisions(
+            &all_regions,
+            blueprint,
+            *floor_percent,
+            count_cells_towards_limit(&cells) < *cells_max,
+        ) {
             match stamp_decision {
                 StampDecision::HeadroomSufficient | StampDecision::WaitForStamp => {}
                 StampDecision::RetryFailedCell => match self.cell_to_retry(&view, &cells, &region.name)? {
@@ -297,10 +317,10 @@ impl HeadroomController {
                         tracing::info!(%cell, region = region.name, "headroom is low; retrying the failed cell");
                         self.directory.propose(Command::ResumeCell { cell }).await?;
                     }
-                    None => count_blocked_stamp(region),
+                    None => record_blocked_stamp_metric(region),
                 },
                 StampDecision::WaitForDownCell | StampDecision::TooManyFailedCells | StampDecision::AtCellLimit => {
-                    count_blocked_stamp(region)
+                    record_blocked_stamp_metric(region)
                 }
                 StampDecision::Stamp => {
                     if let Some(command) = self.next_cell_command(&view, &cells, region) {
@@ -313,19 +333,19 @@ impl HeadroomController {
         Ok(())
     }
 
-    /// Whether a cell is closed because of its build and a rollout may reopen it soon. Stamping another cell would then
-    /// enlarge the fleet unnecessarily.
+    /// Returns whether a cell is closed because it runs a build that its certificate does not cover, and a rollout may
+    /// reopen it soon. Stamping another cell would then enlarge the fleet unnecessarily.
     fn may_rollout_reopen_cell(&self, view: &dyn StateReader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
         let is_rollout_running = read::last_rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
         Ok(cells.iter().any(|(id, cell)| {
-            let running_build = self.watch.recent_observation(id).and_then(|observation| observation.build.ok());
+            let running_build = self.cell_monitor.recent_observation(id).and_then(|observation| observation.build.ok());
             let has_other_build = running_build
                 .zip(cell.build_proof(id))
                 .is_some_and(|(running_build, proof)| running_build != proof.build);
             let is_closed = matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
             is_closed
                 && has_other_build
-                && (is_rollout_running || self.clock.wall_time() < cell.state_entered_at.plus(UNPROVEN_GRACE))
+                && (is_rollout_running || self.clock.wall_time() < cell.state_entered_at.plus(UNPROVEN_BUILD_GRACE))
         }))
     }
 
@@ -336,7 +356,7 @@ impl HeadroomController {
         cells: &[(CellId, Cell)],
         region: &RegionHeadroom,
     ) -> Option<Command> {
-        let name = next_name(cells);
+        let name = next_cell_name(cells);
         let blueprints = &self.provisioner.blueprints;
         let blueprint_name = &self.config.blueprint;
         let existing_blueprint = blueprints.find_in_use(blueprint_name, view, cells);
@@ -380,7 +400,7 @@ impl HeadroomController {
         let is_failed = |cell: &Cell| matches!(cell.state, CellState::Failed { .. });
         let is_in_region = |cell: &Cell| cell.region_or(self.provisioner.default_region()) == region;
         for (id, cell) in cells.iter().filter(|(_, cell)| is_failed(cell) && is_in_region(cell)) {
-            let attempts = stamp_attempts(view, id, cell)?;
+            let attempts = count_stamp_attempts(view, id, cell)?;
             let retry_at = cell.state_entered_at.plus(headroom::retry_backoff(attempts));
             if headroom::headroom_after_failed_stamps(attempts) == CellHeadroom::StampFailed
                 && retry_at <= self.clock.wall_time()
@@ -393,8 +413,8 @@ impl HeadroomController {
     }
 }
 
-/// The name of the next cell: `c` and the highest number in use plus one.
-pub fn next_name(cells: &[(CellId, Cell)]) -> CellId {
+/// Returns the name of the next cell: `c` followed by a number that is one higher than the highest in use.
+pub fn next_cell_name(cells: &[(CellId, Cell)]) -> CellId {
     let numbers = cells.iter().filter_map(|(id, _)| id.as_str().strip_prefix('c')?.parse::<u32>().ok());
     let next = numbers.max().unwrap_or(0).saturating_add(1);
     format!("c{next}").parse().expect("a letter and digits are a label")

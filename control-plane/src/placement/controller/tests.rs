@@ -19,38 +19,38 @@ use std::{collections::BTreeSet, time::Duration};
 
 const GIB: u64 = 1 << 30;
 
-fn new_controller(world: &ControlPlaneFixture, floor_percent: u64, cells_max: u64) -> HeadroomController {
-    let cx = &world.cx;
+fn new_controller(fixture: &ControlPlaneFixture, floor_percent: u64, cells_max: u64) -> HeadroomController {
+    let cx = &fixture.cx;
     HeadroomController {
         directory: cx.directory.clone(),
         provisioner: cx.provisioner.clone(),
-        certifier: cx.certifier.clone(),
-        watch: cx.cell_monitor.clone(),
+        certificate_verifier: cx.certificate_verifier.clone(),
+        cell_monitor: cx.cell_monitor.clone(),
         certificate_cache: Default::default(),
         config: HeadroomConfig { floor_percent, cells_max, blueprint: "dev".into() },
         clock: cx.env.clock.clone(),
     }
 }
 
-/// Sets the usage that the simulated cell reports, and observes it.
-async fn set_used_bytes(world: &ControlPlaneFixture, bytes: u64) {
-    world.fake_cell.lock().extra_usage = CellUsage { bytes, ..CellUsage::default() };
+/// Sets the usage that the fake cell reports, and makes the cell monitor observe the cell.
+async fn set_used_bytes(fixture: &ControlPlaneFixture, bytes: u64) {
+    fixture.fake_cell.lock().extra_usage = CellUsage { bytes, ..CellUsage::default() };
     let cell = "c1".parse().expect("a label");
-    world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record("c1")).await;
+    fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
 }
 
-async fn create_account(world: &ControlPlaneFixture, n: usize) -> (StatusCode, Value) {
+async fn create_account(fixture: &ControlPlaneFixture, n: usize) -> (StatusCode, Value) {
     let body = json!({ "name": "a", "email": format!("a{n}@example.com") });
-    world.call_api(Method::POST, "/v1/accounts", Some(body)).await
+    fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await
 }
 
 #[tokio::test]
 async fn full_cell_closes_and_reopens_well_below_soft_limit() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 0, 8);
-    set_used_bytes(&world, 14 * GIB).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 0, 8);
+    set_used_bytes(&fixture, 14 * GIB).await;
 
-    let (status, response) = create_account(&world, 1).await;
+    let (status, response) = create_account(&fixture, 1).await;
     assert_eq!(
         status,
         StatusCode::SERVICE_UNAVAILABLE,
@@ -58,50 +58,50 @@ async fn full_cell_closes_and_reopens_well_below_soft_limit() {
     );
 
     controller.check_cells().await.expect("readable");
-    let closed_state = world.cell_record("c1").state;
+    let closed_state = fixture.cell_record("c1").state;
     assert!(
-        matches!(&closed_state, CellState::Closed { by: ClosedBy::SoftLimit { why: reason } } if reason.contains("GiB used")),
+        matches!(&closed_state, CellState::Closed { by: ClosedBy::SoftLimit { reason  } } if reason.contains("GiB used")),
         "{closed_state:?}"
     );
 
-    let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
+    let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
     assert!(
         fleet["cells"][0]["next"].as_str().is_some_and(|next| next.starts_with("reopen when it has room")),
         "{fleet}"
     );
 
-    set_used_bytes(&world, 13 * GIB).await;
+    set_used_bytes(&fixture, 13 * GIB).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, closed_state, "the cell stays closed just below the soft limit");
+    assert_eq!(fixture.cell_record("c1").state, closed_state, "the cell stays closed just below the soft limit");
 
-    let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
+    let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
     let next = fleet["cells"][0]["next"].as_str().unwrap_or_default();
     assert!(next.contains("it uses 13.0 GiB"), "the message gives the current usage: {next}");
-    set_used_bytes(&world, 12 * GIB).await;
+    set_used_bytes(&fixture, 12 * GIB).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, CellState::Active);
-    assert_eq!(create_account(&world, 2).await.0, StatusCode::CREATED);
+    assert_eq!(fixture.cell_record("c1").state, CellState::Active);
+    assert_eq!(create_account(&fixture, 2).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
-    for is_observed_first in [true, false] {
-        let world = ControlPlaneFixture::start().await;
-        let controller = new_controller(&world, 50, 8);
-        let cell_count = || read::cells(&world.cx.directory.local_view()).expect("readable").len();
-        let get_fleet = async || world.call_api(Method::GET, "/v1/fleet", None).await.1;
-        if is_observed_first {
-            set_used_bytes(&world, 0).await;
+    for is_observed_before_outage in [true, false] {
+        let fixture = ControlPlaneFixture::start().await;
+        let controller = new_controller(&fixture, 50, 8);
+        let cell_count = || read::cells(&fixture.cx.directory.local_view()).expect("readable").len();
+        let get_fleet = async || fixture.call_api(Method::GET, "/v1/fleet", None).await.1;
+        if is_observed_before_outage {
+            set_used_bytes(&fixture, 0).await;
             let fleet = get_fleet().await;
             assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["down"]), (&json!(100), &Value::Null));
         }
 
-        world.fake_cell.lock().is_unready = true;
-        if is_observed_first {
-            set_used_bytes(&world, 0).await;
+        fixture.fake_cell.lock().is_unready = true;
+        if is_observed_before_outage {
+            set_used_bytes(&fixture, 0).await;
         }
 
-        let (status, response) = create_account(&world, 1).await;
+        let (status, response) = create_account(&fixture, 1).await;
         assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
         let reason = "c1: it is down: node c1-1 is waiting for a majority";
         assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
@@ -111,16 +111,16 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
         assert_eq!(fleet["cells"][0]["down"], "node c1-1 is waiting for a majority");
         controller.check_cells().await.expect("readable");
         assert_eq!(
-            (cell_count(), world.cell_record("c1").state),
+            (cell_count(), fixture.cell_record("c1").state),
             (1, CellState::Active),
             "a short outage neither adds a cell nor closes one"
         );
 
-        world.fake_cell.lock().is_unready = false;
-        set_used_bytes(&world, 0).await;
+        fixture.fake_cell.lock().is_unready = false;
+        set_used_bytes(&fixture, 0).await;
         assert_eq!(get_fleet().await["headroom_percent"], 100);
         assert_eq!(
-            create_account(&world, 1).await.0,
+            create_account(&fixture, 1).await.0,
             StatusCode::CREATED,
             "the failed attempt did not reserve the email address"
         );
@@ -128,106 +128,111 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
 }
 
 #[tokio::test]
-async fn commands_notice_cell_that_returned_since_last_observation() {
-    let world = ControlPlaneFixture::start().await;
+async fn commands_recheck_cell_that_was_down_at_last_observation() {
+    let fixture = ControlPlaneFixture::start().await;
     let cell = "c1".parse().expect("a label");
-    let restart = async || {
-        world.fake_cell.lock().is_unready = true;
-        set_used_bytes(&world, 0).await;
-        world.fake_cell.lock().is_unready = false;
-        assert!(world.cx.cell_monitor.outage(&cell).is_some());
+    let simulate_brief_outage = async || {
+        fixture.fake_cell.lock().is_unready = true;
+        set_used_bytes(&fixture, 0).await;
+        fixture.fake_cell.lock().is_unready = false;
+        assert!(fixture.cx.cell_monitor.outage(&cell).is_some());
     };
 
-    restart().await;
-    let (status, account) = create_account(&world, 1).await;
+    simulate_brief_outage().await;
+    let (status, account) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::CREATED, "{account}");
 
-    // The simulated cell cannot transfer accounts, so these commands fail at a later step.
+    // The fake cell cannot transfer accounts, so these commands fail at a later step.
     for command in ["move", "failover"] {
-        restart().await;
+        simulate_brief_outage().await;
         let path = format!("/v1/accounts/{}/{command}", account["account_id"].as_str().expect("an id"));
-        let (_, response) = world.call_api(Method::POST, &path, Some(json!({}))).await;
-        assert_eq!(world.cx.cell_monitor.outage(&cell), None, "{command}: {response}");
+        let (_, response) = fixture.call_api(Method::POST, &path, Some(json!({}))).await;
+        assert_eq!(fixture.cx.cell_monitor.outage(&cell), None, "{command}: {response}");
     }
 }
 
 #[tokio::test]
 async fn cell_without_majority_gets_no_account_and_email_stays_free() {
-    let world = ControlPlaneFixture::start().await;
-    set_used_bytes(&world, 0).await;
-    world.fake_cell.lock().has_lost_quorum = true;
+    let fixture = ControlPlaneFixture::start().await;
+    set_used_bytes(&fixture, 0).await;
+    fixture.fake_cell.lock().has_lost_quorum = true;
 
-    let (status, response) = create_account(&world, 1).await;
+    let (status, response) = create_account(&fixture, 1).await;
     assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
     assert!(
         response["message"].as_str().is_some_and(|message| message.contains("c1: it is not serving requests")),
         "{response}"
     );
 
-    world.fake_cell.lock().has_lost_quorum = false;
-    assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED);
+    fixture.fake_cell.lock().has_lost_quorum = false;
+    assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
-    let world = ControlPlaneFixture::start().await;
+    let fixture = ControlPlaneFixture::start().await;
     let body = json!({ "name": "a", "email": "a@example.com", "quota": { "bytes": 6 * GIB } });
-    assert_eq!(world.call_api(Method::POST, "/v1/accounts", Some(body)).await.0, StatusCode::CREATED);
+    assert_eq!(fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await.0, StatusCode::CREATED);
     for (stored_gib, reserved_unused, used_gib) in [(9, Some(5), 14), (9, Some(0), 9), (9, None, 9), (2, Some(4), 6)] {
         let reserved_unused = reserved_unused.map(|gib| StorageAmount { bytes: gib * GIB, objects: 0 });
-        world.fake_cell.lock().extra_usage =
+        fixture.fake_cell.lock().extra_usage =
             CellUsage { bytes: stored_gib * GIB, reserved_unused, ..CellUsage::default() };
         let cell = "c1".parse().expect("a label");
-        world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record("c1")).await;
-        let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
+        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
+        let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
         assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used_gib * GIB, "{stored_gib} {reserved_unused:?}");
-        let (status, response) = create_account(&world, usize::from(used_gib == 9)).await;
+        let (status, response) = create_account(&fixture, usize::from(used_gib == 9)).await;
         assert_eq!(status == StatusCode::SERVICE_UNAVAILABLE, used_gib == 14, "{response}");
     }
 }
 
 #[tokio::test]
-async fn cell_with_other_build_is_closed_until_build_is_certified() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 0, 8);
+async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 0, 8);
     controller.check_cells().await.expect("readable");
-    world.fake_cell.lock().build = Some("0.2.0".into());
-    set_used_bytes(&world, 0).await;
+    fixture.fake_cell.lock().build = Some("0.2.0".into());
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
 
-    let closed_state = world.cell_record("c1").state;
+    let closed_state = fixture.cell_record("c1").state;
     let is_expected_reason = |reason: &str| {
         reason.contains("is for another build, 0.1.0;") && reason.contains("0.2.0, which is not yet certified")
     };
     assert!(
-        matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { why: reason } } if is_expected_reason(reason)),
+        matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { reason  } } if is_expected_reason(reason)),
         "{closed_state:?}"
     );
 
-    let (status, response) = create_account(&world, 1).await;
+    let (status, response) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(response["message"].as_str().is_some_and(|reason| reason.contains("`bulkhead cell stamp`")), "{response}");
-    world.fake_cell.lock().build = None;
-    set_used_bytes(&world, 0).await;
+    fixture.fake_cell.lock().build = None;
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, CellState::Active, "the cell runs its certified build again");
+    assert_eq!(fixture.cell_record("c1").state, CellState::Active, "the cell runs its certified build again");
 
     // Both cells run the new build, and the second was certified with it.
-    world.fake_cell.lock().build = Some("0.2.0".into());
-    world.add_cell("c2", "us-east-1", 100).await;
+    fixture.fake_cell.lock().build = Some("0.2.0".into());
+    fixture.add_cell("c2", "us-east-1", 100).await;
     let c2 = "c2".parse().expect("a label");
-    let hash = world.cell_record("c2").blueprint_hash;
-    world.certify("c2", &signed_document(passing_statement(&c2, &hash, "0.2.0", world.cx.env.clock.wall_time()))).await;
-    set_used_bytes(&world, 0).await;
+    let hash = fixture.cell_record("c2").blueprint_hash;
+    fixture
+        .store_certificate(
+            "c2",
+            &signed_document(passing_statement(&c2, &hash, "0.2.0", fixture.cx.env.clock.wall_time())),
+        )
+        .await;
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, CellState::Active);
+    assert_eq!(fixture.cell_record("c1").state, CellState::Active);
 }
 
 #[tokio::test]
 async fn unobserved_cell_is_observed_before_placement() {
-    let world = ControlPlaneFixture::start().await;
-    world.fake_cell.lock().build = Some("0.2.0".into());
-    let (status, response) = create_account(&world, 1).await;
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.fake_cell.lock().build = Some("0.2.0".into());
+    let (status, response) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(
         response["message"].as_str().is_some_and(|reason| reason.contains("is for another build, 0.1.0;")),
@@ -237,76 +242,76 @@ async fn unobserved_cell_is_observed_before_placement() {
 
 #[tokio::test]
 async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 0, 8);
-    world.add_cell("c2", "us-east-1", 100).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 0, 8);
+    fixture.add_cell("c2", "us-east-1", 100).await;
 
-    let (status, account) = create_account(&world, 1).await;
+    let (status, account) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::CREATED);
     let (tenant_cell, empty_cell) = if account["cell"] == "c1" { ("c1", "c2") } else { ("c2", "c1") };
     for days in [29, 1, 89, 40, 60] {
-        world.advance_clock(Duration::from_hours(24 * days));
+        fixture.advance_clock(Duration::from_hours(24 * days));
         controller.check_cells().await.expect("readable");
-        assert_eq!(world.cell_record(tenant_cell).state, CellState::Active, "{days} days later");
+        assert_eq!(fixture.cell_record(tenant_cell).state, CellState::Active, "{days} days later");
     }
 
-    let closed_state = world.cell_record(empty_cell).state;
+    let closed_state = fixture.cell_record(empty_cell).state;
     assert!(
-        matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { why: reason } } if reason.contains("expired")),
+        matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { reason  } } if reason.contains("expired")),
         "an empty cell can be certified again, so its certificate expires: {closed_state:?}"
     );
 
-    let (status, account) = create_account(&world, 2).await;
+    let (status, account) = create_account(&fixture, 2).await;
     assert_eq!((status, &account["cell"]), (StatusCode::CREATED, &json!(tenant_cell)));
 }
 
 #[tokio::test]
 async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 0, 8);
-    assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED);
-    world.fake_cell.lock().build = Some("0.2.0".into());
-    set_used_bytes(&world, 0).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 0, 8);
+    assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED);
+    fixture.fake_cell.lock().build = Some("0.2.0".into());
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
 
-    let closed_state = world.cell_record("c1").state;
+    let closed_state = fixture.cell_record("c1").state;
     assert!(matches!(closed_state, CellState::Closed { by: ClosedBy::Certificate { .. } }), "{closed_state:?}");
     for hours in [29 * 24 + 12, 24] {
-        world.advance_clock(Duration::from_hours(hours));
+        fixture.advance_clock(Duration::from_hours(hours));
         controller.check_cells().await.expect("readable");
-        assert_eq!(world.cell_record("c1").state, closed_state, "the cell stays closed while its build is unknown");
+        assert_eq!(fixture.cell_record("c1").state, closed_state, "the cell stays closed while its build is unknown");
     }
 
-    world.fake_cell.lock().build = None;
-    set_used_bytes(&world, 0).await;
-    set_used_bytes(&world, 0).await;
+    fixture.fake_cell.lock().build = None;
+    set_used_bytes(&fixture, 0).await;
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, CellState::Active);
-    assert_eq!(create_account(&world, 2).await.0, StatusCode::CREATED);
+    assert_eq!(fixture.cell_record("c1").state, CellState::Active);
+    assert_eq!(create_account(&fixture, 2).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn cell_closed_by_operator_stays_closed_at_any_usage() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 0, 8);
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 0, 8);
     let closed_by_operator = || CellState::Closed { by: ClosedBy::Operator };
-    world.set_cell_state("c1", closed_by_operator()).await;
+    fixture.set_cell_state("c1", closed_by_operator()).await;
     for bytes in [0, 20 * GIB, 0] {
-        set_used_bytes(&world, bytes).await;
+        set_used_bytes(&fixture, bytes).await;
         controller.check_cells().await.expect("readable");
-        assert_eq!(world.cell_record("c1").state, closed_by_operator());
+        assert_eq!(fixture.cell_record("c1").state, closed_by_operator());
     }
 }
 
 #[tokio::test]
 async fn low_headroom_requests_one_cell_up_to_the_maximum() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 50, 2);
-    set_used_bytes(&world, 7 * GIB).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 50, 2);
+    set_used_bytes(&fixture, 7 * GIB).await;
     controller.check_cells().await.expect("readable");
 
-    let list_cells = async |world: &ControlPlaneFixture| {
-        let (_, response) = world.call_api(Method::GET, "/v1/cells", None).await;
+    let list_cells = async |fixture: &ControlPlaneFixture| {
+        let (_, response) = fixture.call_api(Method::GET, "/v1/cells", None).await;
         response
             .as_array()
             .expect("cells")
@@ -315,45 +320,48 @@ async fn low_headroom_requests_one_cell_up_to_the_maximum() {
             .collect::<Vec<_>>()
     };
 
-    assert_eq!(list_cells(&world).await, ["c1"], "headroom is still 50%");
-    set_used_bytes(&world, 8 * GIB).await;
+    assert_eq!(list_cells(&fixture).await, ["c1"], "headroom is still 50%");
+    set_used_bytes(&fixture, 8 * GIB).await;
     for _ in 0..3 {
         controller.check_cells().await.expect("readable");
     }
 
-    assert_eq!(list_cells(&world).await, ["c1", "c2"]);
-    assert_eq!(world.cell_record("c2").state, CellState::Requested);
-    world.set_cell_state("c2", CellState::Failed { why: "w".into() }).await;
+    assert_eq!(list_cells(&fixture).await, ["c1", "c2"]);
+    assert_eq!(fixture.cell_record("c2").state, CellState::Requested);
+    fixture.set_cell_state("c2", CellState::Failed { reason: "w".into() }).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(list_cells(&world).await, ["c1", "c2"], "the failed cell is retried before another is created");
-    assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED, "the existing cell still accepts accounts");
+    assert_eq!(list_cells(&fixture).await, ["c1", "c2"], "the failed cell is retried before another is created");
+    assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED, "the existing cell still accepts accounts");
 }
 
 #[tokio::test]
-async fn failed_stamps_are_retried_and_stop_after_two_cells() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 200, 8);
-    let fail = async |cell: &str| world.set_cell_state(cell, CellState::Failed { why: "w".into() }).await;
+async fn failed_stamps_are_retried_until_two_cells_are_abandoned() {
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 200, 8);
+    let fail_cell = async |cell: &str| fixture.set_cell_state(cell, CellState::Failed { reason: "w".into() }).await;
     let run_and_count_cells = async || {
         controller.check_cells().await.expect("readable");
-        read::cells(&world.cx.directory.local_view()).expect("readable").len()
+        read::cells(&fixture.cx.directory.local_view()).expect("readable").len()
     };
 
-    set_used_bytes(&world, 0).await;
+    set_used_bytes(&fixture, 0).await;
     for (cell, expected_count) in [("c2", 2), ("c3", 3)] {
         assert_eq!(run_and_count_cells().await, expected_count);
         for attempt in 1..STAMP_ATTEMPTS_MAX {
-            fail(cell).await;
-            world.advance_clock(retry_backoff(attempt) - Duration::from_secs(1));
+            fail_cell(cell).await;
+            fixture.advance_clock(retry_backoff(attempt) - Duration::from_secs(1));
             run_and_count_cells().await;
-            assert!(matches!(world.cell_record(cell).state, CellState::Failed { .. }), "{cell}, {attempt}: too early");
-            world.advance_clock(Duration::from_secs(1));
+            assert!(
+                matches!(fixture.cell_record(cell).state, CellState::Failed { .. }),
+                "{cell}, {attempt}: too early"
+            );
+            fixture.advance_clock(Duration::from_secs(1));
             run_and_count_cells().await;
-            assert_eq!(world.cell_record(cell).state, CellState::Provisioning, "{cell}, {attempt}");
+            assert_eq!(fixture.cell_record(cell).state, CellState::Provisioning, "{cell}, {attempt}");
         }
 
-        fail(cell).await;
-        world.advance_clock(Duration::from_secs(24 * 60 * 60));
+        fail_cell(cell).await;
+        fixture.advance_clock(Duration::from_secs(24 * 60 * 60));
     }
 
     assert_eq!(run_and_count_cells().await, 3, "no more cells are created after two were abandoned");
@@ -361,28 +369,28 @@ async fn failed_stamps_are_retried_and_stop_after_two_cells() {
 
 #[tokio::test]
 async fn closed_cell_stays_closed_until_observed_twice() {
-    let world = ControlPlaneFixture::start().await;
-    let controller = new_controller(&world, 0, 8);
-    let closed_state = || CellState::Closed { by: ClosedBy::Certificate { why: "it ran another build".into() } };
-    world.set_cell_state("c1", closed_state()).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let controller = new_controller(&fixture, 0, 8);
+    let closed_state = || CellState::Closed { by: ClosedBy::Certificate { reason: "it ran another build".into() } };
+    fixture.set_cell_state("c1", closed_state()).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, closed_state(), "the cell has not been observed yet");
-    set_used_bytes(&world, 0).await;
+    assert_eq!(fixture.cell_record("c1").state, closed_state(), "the cell has not been observed yet");
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, closed_state(), "one observation gives no request rate");
-    set_used_bytes(&world, 0).await;
+    assert_eq!(fixture.cell_record("c1").state, closed_state(), "one observation gives no request rate");
+    set_used_bytes(&fixture, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.cell_record("c1").state, CellState::Active);
+    assert_eq!(fixture.cell_record("c1").state, CellState::Active);
 }
 
 #[tokio::test]
 async fn full_region_gets_next_cell_regardless_of_other_regions() {
-    let world = ControlPlaneFixture::start().await;
-    let mut controller = new_controller(&world, 50, 8);
-    world.add_cell("c2", "eu-west", 100).await;
-    world.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let mut controller = new_controller(&fixture, 50, 8);
+    fixture.add_cell("c2", "eu-west", 100).await;
+    fixture.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
 
-    let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
+    let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
     let rows = json!([
         { "region": "eu-west", "blueprint": "dev", "percent": 100, "next": "nothing: automatic stamping is off" },
         { "region": "us-east-1", "blueprint": "dev", "percent": 0, "next": "nothing: automatic stamping is off" },
@@ -392,7 +400,7 @@ async fn full_region_gets_next_cell_regardless_of_other_regions() {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let metrics_handle = recorder.handle();
     let mut previous_labels = BTreeSet::new();
-    let mut measure = |controller: &HeadroomController| {
+    let mut read_gauges = |controller: &HeadroomController| {
         metrics::with_local_recorder(&recorder, || controller.update_gauges(&mut previous_labels)).expect("readable");
         let text = metrics_handle.render();
         let gauge_for = |region| {
@@ -402,21 +410,21 @@ async fn full_region_gets_next_cell_regardless_of_other_regions() {
         (gauge_for("eu-west"), gauge_for("us-east-1"))
     };
 
-    assert_eq!(measure(&controller), (Some("100".into()), Some("0".into())));
+    assert_eq!(read_gauges(&controller), (Some("100".into()), Some("0".into())));
 
     for _ in 0..2 {
         controller.check_cells().await.expect("readable");
     }
 
     assert_eq!(
-        (world.cell_record("c3").region.as_str(), world.cell_record("c3").state),
+        (fixture.cell_record("c3").region.as_str(), fixture.cell_record("c3").state),
         ("us-east-1", CellState::Requested)
     );
-    assert_eq!(read::cells(&world.cx.directory.local_view()).expect("readable").len(), 3, "one is enough");
-    world.set_cell_state("c2", CellState::Draining).await;
+    assert_eq!(read::cells(&fixture.cx.directory.local_view()).expect("readable").len(), 3, "one is enough");
+    fixture.set_cell_state("c2", CellState::Draining).await;
     controller.config.floor_percent = 0;
     assert_eq!(
-        measure(&controller),
+        read_gauges(&controller),
         (Some("NaN".into()), Some("100".into())),
         "a region without cells reports NaN instead of 0"
     );
@@ -424,29 +432,29 @@ async fn full_region_gets_next_cell_regardless_of_other_regions() {
 
 #[tokio::test]
 async fn erasure_coded_cell_full_of_small_objects_gets_no_accounts() {
-    let world = ControlPlaneFixture::start().await;
-    world.fake_cell.lock().extra_usage =
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.fake_cell.lock().extra_usage =
         CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
-    world
+    fixture
         .cx
         .cell_monitor
-        .observe(&world.cx.cell_admin, &"c1".parse().expect("a label"), &world.cell_record("c1"))
+        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a label"), &fixture.cell_record("c1"))
         .await;
-    assert_eq!(create_account(&world, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(create_account(&fixture, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
 }
 
 #[tokio::test]
-async fn blueprint_with_newer_keys_requires_upgraded_control_plane() {
+async fn erasure_coded_blueprint_requires_directory_format_12() {
     for (version, is_stamped) in [(format::V11, false), (format::V12, true)] {
-        let world = ControlPlaneFixture::start_at_format(version).await;
-        let coded_blueprint = include_str!("../../../../blueprints/dev-coded.toml");
-        std::fs::write(world.dir.path().join("dev-coded.toml"), coded_blueprint).expect("writable");
+        let fixture = ControlPlaneFixture::start_at_format(version).await;
+        let erasure_coded_blueprint = include_str!("../../../../blueprints/dev-coded.toml");
+        std::fs::write(fixture.temp_dir.path().join("dev-coded.toml"), erasure_coded_blueprint).expect("writable");
 
-        let mut controller = new_controller(&world, 50, 8);
-        let view = world.cx.directory.local_view();
+        let mut controller = new_controller(&fixture, 50, 8);
+        let view = fixture.cx.directory.local_view();
         assert!(
             controller.next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
-            "dev has no newer keys"
+            "the dev blueprint has no options that require format 12"
         );
         controller.config.blueprint = "dev-coded".into();
         assert_eq!(

@@ -11,7 +11,7 @@ use bulkhead_model::{CellId, api::control_plane::ResourceAmounts};
 /// current usage.
 pub fn closed_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
-        return Some(record.load(cx.cell_monitor.used_capacity(id, record)).describe_reopen_condition());
+        return Some(record.capacity_usage(cx.cell_monitor.used_capacity(id, record)).describe_reopen_condition());
     }
     let closed_reason = record.closed_reason(cx.env.clock.wall_time());
     closed_reason.or_else(|| down_reason(cx, id, record).map(|reason| format!("it is down: {reason}")))
@@ -30,7 +30,7 @@ pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<S
 pub fn rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let one_account = ResourceAmounts { accounts: 1, ..ResourceAmounts::default() };
     closed_reason(cx, id, record)
-        .or_else(|| record.load(cx.cell_monitor.used_capacity(id, record)).rejection_reason(one_account))
+        .or_else(|| record.capacity_usage(cx.cell_monitor.used_capacity(id, record)).rejection_reason(one_account))
 }
 
 /// Converts the certificate of a cell to its API representation.
@@ -41,8 +41,8 @@ pub fn to_api_certificate(certificate_status: &record::CertificateStatus) -> Cel
         record::CertificateStatus::Certified(certificate_summary) => CellCertificate::Issued {
             build: certificate_summary.build.clone(),
             digest: certificate_summary.digest.clone(),
-            issued_at: certificate_summary.issued,
-            expires_at: certificate_summary.expires,
+            issued_at: certificate_summary.issued_at,
+            expires_at: certificate_summary.expires_at,
         },
     }
 }

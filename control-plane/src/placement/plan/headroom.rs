@@ -1,7 +1,7 @@
 //! Calculates the headroom of each region: the free capacity of its cells, as a percentage of one cell.
 
 use crate::{
-    context::{Context, config::HeadroomConfig, watch::CellMonitor},
+    context::{Context, cell_monitor::CellMonitor, config::HeadroomConfig},
     directory::{
         read,
         record::{self, Cell},
@@ -19,13 +19,13 @@ use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts, blu
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Returns the regions, and the headroom and next automatic step for each region and blueprint.
-pub fn headroom(
+pub fn fleet_headroom(
     cx: &Context,
     view: &dyn StateReader,
     cell_records: &[(CellId, record::Cell)],
 ) -> Result<(Vec<RegionHeadroom>, Vec<BlueprintHeadroom>), StoreError> {
-    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured_blueprint } = &cx.headroom_config;
-    let regions = by_region(
+    let HeadroomConfig { floor_percent, cells_max, blueprint: configured_blueprint } = &cx.headroom_config;
+    let regions = headroom_by_region(
         view,
         cell_records,
         &cx.cell_monitor,
@@ -33,21 +33,21 @@ pub fn headroom(
         cx.provisioner.default_region(),
         configured_blueprint,
     )?;
-    let mut rows = Vec::new();
-    let cell_count = count_cells(cell_records);
+    let mut blueprint_headrooms = Vec::new();
+    let cell_count = count_cells_towards_limit(cell_records);
 
     for (region, stamp_decision) in
-        regions::stamp_decisions(&regions, configured_blueprint, *floor, cell_count < *cells_max)
+        regions::stamp_decisions(&regions, configured_blueprint, *floor_percent, cell_count < *cells_max)
     {
         let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
         for (blueprint, percent) in region.headroom_by_blueprint() {
-            let next_step = match stamp_decision {
-                _ if *floor == 0 => "nothing: automatic stamping is off".to_owned(),
+            let next_action = match stamp_decision {
+                _ if *floor_percent == 0 => "nothing: automatic stamping is off".to_owned(),
                 _ if blueprint != deciding_blueprint => {
                     format!("nothing: automatic stamping in this region is based on {deciding_blueprint}")
                 }
                 StampDecision::HeadroomSufficient => {
-                    format!("stamp another cell when headroom falls below {floor}% of one cell")
+                    format!("stamp another cell when headroom falls below {floor_percent}% of one cell")
                 }
                 StampDecision::WaitForStamp => "wait for the cell that is being stamped".to_owned(),
                 StampDecision::WaitForDownCell => {
@@ -62,24 +62,24 @@ pub fn headroom(
                 }
             };
 
-            rows.push(BlueprintHeadroom {
+            blueprint_headrooms.push(BlueprintHeadroom {
                 region: region.name.clone(),
                 blueprint: blueprint.into(),
                 percent,
-                next_action: next_step,
+                next_action,
             });
         }
     }
 
-    Ok((regions, rows))
+    Ok((regions, blueprint_headrooms))
 }
 
 /// Returns the regions of the fleet with the headroom of their cells. `default_region` and `blueprint` come from the
 /// configuration.
-pub fn by_region(
+pub fn headroom_by_region(
     view: &dyn StateReader,
     cells: &[(CellId, Cell)],
-    watch: &CellMonitor,
+    cell_monitor: &CellMonitor,
     now: Timestamp,
     default_region: &str,
     blueprint: &str,
@@ -88,13 +88,16 @@ pub fn by_region(
     for (id, cell) in
         cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state) && cell.state != CellState::Draining)
     {
-        let headroom = match &cell.state {
-            CellState::Failed { .. } => rules::headroom::headroom_after_failed_stamps(stamp_attempts(view, id, cell)?),
+        let cell_headroom = match &cell.state {
+            CellState::Failed { .. } => {
+                rules::headroom::headroom_after_failed_stamps(count_stamp_attempts(view, id, cell)?)
+            }
             state if cell::is_being_stamped(state) => CellHeadroom::BeingStamped,
             _ if cell.closed_reason(now).is_some() => CellHeadroom::Closed,
             _ => {
-                let percent = cell.load(watch.used_capacity(id, cell)).scarcest_dimension().free_permille() / 10;
-                match watch.outage(id) {
+                let percent =
+                    cell.capacity_usage(cell_monitor.used_capacity(id, cell)).scarcest_dimension().free_permille() / 10;
+                match cell_monitor.outage(id) {
                     Some(outage) => {
                         CellHeadroom::Down { percent_on_return: if outage.is_prolonged { 0 } else { percent } }
                     }
@@ -106,7 +109,7 @@ pub fn by_region(
         region_cells.push(RegionCell {
             region: cell.region_or(default_region).into(),
             blueprint: cell.blueprint.clone(),
-            headroom,
+            headroom: cell_headroom,
         });
     }
 
@@ -114,7 +117,7 @@ pub fn by_region(
 }
 
 /// Number of cells that count towards the configured maximum.
-pub fn count_cells(cells: &[(CellId, Cell)]) -> u64 {
+pub fn count_cells_towards_limit(cells: &[(CellId, Cell)]) -> u64 {
     cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state)).count() as u64
 }
 
@@ -133,7 +136,7 @@ pub fn declared_capacity(capacity: &Capacity) -> ResourceAmounts {
 }
 
 /// Counts the attempts to stamp a cell among the operations that are still retained.
-pub fn stamp_attempts(view: &dyn StateReader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
+pub fn count_stamp_attempts(view: &dyn StateReader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
     let operations = read::recent_operations(view, OPERATIONS_KEPT as usize)?;
     let stamps_of_cell = operations.iter().filter(|(_, operation)| {
         operation.kind == OperationKind::StampCell
@@ -144,6 +147,6 @@ pub fn stamp_attempts(view: &dyn StateReader, id: &CellId, cell: &Cell) -> Resul
 }
 
 /// Increments the metric of checks that found too little headroom but could not stamp a cell.
-pub fn count_blocked_stamp(region: &RegionHeadroom) {
+pub fn record_blocked_stamp_metric(region: &RegionHeadroom) {
     metrics::counter!("bulkhead_control_plane_headroom_stuck_total", "region" => region.name.clone()).increment(1);
 }

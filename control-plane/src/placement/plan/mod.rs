@@ -14,7 +14,7 @@ use crate::{
         rules::{account, cell},
     },
     http::error::HttpError,
-    limits::{EXCLUDED_CELLS_LISTED_MAX, LABEL_CHARS_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
+    limits::{EXCLUSION_REASONS_LISTED_MAX, LABEL_CHARS_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
     secrets,
 };
 use bulkhead_api::CreateAccount;
@@ -39,13 +39,14 @@ pub struct ReservedAccount {
 
 /// Reserves ids and capacity in a cell. Retries a few times, because a random id may be in use and candidates may fill
 /// up.
-pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAccount, HttpError> {
+pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<ReservedAccount, HttpError> {
     let mut last_rejection =
         Rejection::NoCellFits { reason: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
         let account = account::random_id(&cx.env.rng);
         let key = secrets::generate_access_key_id(&cx.env.rng);
-        let Candidates { nearest, defaults, excluded_cells, regions } = find_candidates(cx, account, request).await?;
+        let Candidates { nearest, default_quotas, excluded_cells, regions } =
+            find_candidates(cx, account, request).await?;
         let placement = command::PlaceAccount {
             account,
             display_name: request.name.clone(),
@@ -59,10 +60,11 @@ pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAc
             excluded_cells,
         };
 
-        match propose(cx, request, placement, regions, defaults.clone()).await {
-            Ok((CommandResult::AccountPlaced { cell, .. }, has_defaults)) => {
-                let position = nearest.iter().position(|candidate| candidate.cell == cell).filter(|_| has_defaults);
-                let default_quota = position.and_then(|index| defaults.get(index)).copied().unwrap_or_default();
+        match propose_placement(cx, request, placement, regions, default_quotas.clone()).await {
+            Ok((CommandResult::AccountPlaced { cell, .. }, has_default_quotas)) => {
+                let position =
+                    nearest.iter().position(|candidate| candidate.cell == cell).filter(|_| has_default_quotas);
+                let default_quota = position.and_then(|index| default_quotas.get(index)).copied().unwrap_or_default();
                 return Ok(ReservedAccount { account, key, cell, quota: request.quota.or(default_quota) });
             }
             Ok((
@@ -103,45 +105,46 @@ fn reservation(request: &CreateAccount) -> ResourceAmounts {
 /// Proposes the placement with the newest command that all control plane nodes can read. Returns the result, and
 /// whether the account got default quotas.
 ///
-/// Default quotas require format 5. Explicit reservations require format 7; before that, the account's limits and quota
-/// are reserved instead.
-async fn propose(
+/// Default quotas require version 5 of the directory's format. Explicit reservations require version 7; before that,
+/// capacity equal to the account's limits and quota is reserved instead.
+async fn propose_placement(
     cx: &Context,
     request: &CreateAccount,
     placement: command::PlaceAccount,
     regions: Vec<String>,
-    defaults: Vec<Quota>,
+    default_quotas: Vec<Quota>,
 ) -> Result<(CommandResult, bool), DirectoryError> {
-    if !request.reserve.is_default() || cx.directory.supports_format(format::V7).await {
+    if !request.reserve.is_default() || cx.directory.wait_until_format_supported(format::V7).await {
         let placement = command::PlaceAccount { regions, ..placement };
         let reserved = reservation(request);
-        let command = Command::PlaceAccountReserving { placement, default_quotas: defaults, reserved };
+        let command = Command::PlaceAccountWithReservation { placement, default_quotas, reserved };
         return Ok((cx.directory.propose(command).await?, true));
     }
 
-    if !cx.directory.supports_format(format::V5).await {
+    if !cx.directory.wait_until_format_supported(format::V5).await {
         tracing::warn!(account = %placement.account, "no default quota was set, because a control plane node runs an \
             older build");
         return Ok((cx.directory.propose(Command::PlaceAccount(placement)).await?, false));
     }
 
-    Ok((cx.directory.propose(Command::PlaceAccountWithin { placement, default_quotas: defaults }).await?, true))
+    Ok((cx.directory.propose(Command::PlaceAccountWithDefaultQuotas { placement, default_quotas }).await?, true))
 }
 
-/// The candidates for an account.
+/// The candidate cells for a new account.
 struct Candidates {
-    /// The nearest eligible cells, in the order of the hash ring.
+    /// The first eligible cells that follow the account's id on the hash ring, in that order.
     nearest: Vec<CandidateCell>,
     /// The default quota in each candidate.
-    defaults: Vec<Quota>,
+    default_quotas: Vec<Quota>,
     /// The other cells, each with the reason why it is not a candidate.
     excluded_cells: Vec<(CellId, String)>,
     /// The regions in which the account may be placed.
     regions: Vec<String>,
 }
 
-/// Finds the candidates: the nearest eligible cells on the hash ring. Their certificates, including the signatures, are
-/// verified here, because a cell's open state alone does not prove that its certificate is still valid.
+/// Finds the candidates: the first eligible cells that follow the account's id on the hash ring. Their certificates,
+/// including the signatures, are verified here, because a cell's open state alone does not prove that its certificate
+/// is still valid.
 async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccount) -> Result<Candidates, HttpError> {
     let view = cx.directory.linearizable_view().await?;
     let required = ResourceAmounts { accounts: 1, ..reservation(request) };
@@ -166,11 +169,11 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
                 .or_else(|| region_mismatch(cell.region_or(cx.provisioner.default_region()), &regions, request))
                 .or(group_conflict)
                 .or_else(|| {
-                    cell.load(ResourceAmounts::default())
+                    cell.capacity_usage(ResourceAmounts::default())
                         .account_share_rejection_reason(required)
                         .map(|reason| reason + hint.take().unwrap_or_default())
                 })
-                .or_else(|| cell.load(cx.cell_monitor.used_capacity(id, cell)).rejection_reason(required));
+                .or_else(|| cell.capacity_usage(cx.cell_monitor.used_capacity(id, cell)).rejection_reason(required));
 
             match reason {
                 Some(reason) => excluded_cells.push((id.clone(), reason)),
@@ -182,7 +185,7 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
     };
 
     let (mut eligible, mut excluded_cells) = partition_cells()?;
-    // Query the cells that were down again only if no other cell is eligible. The query can take seconds, and must not
+    // Recheck the cells that were down only if no other cell is eligible. The check can take seconds, and must not
     // delay accounts that fit elsewhere.
     if eligible.is_empty() {
         cx.cell_monitor.recheck_down_cells(&cx.cell_admin, &cell_records, |_| true).await;
@@ -202,25 +205,25 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
 
     let remaining_cells = eligible.into_iter().filter(|id| !nearest.contains(id));
     excluded_cells.extend(remaining_cells.map(|id| (id, "other cells come first on the hash ring".to_owned())));
-    excluded_cells.truncate(EXCLUDED_CELLS_LISTED_MAX);
+    excluded_cells.truncate(EXCLUSION_REASONS_LISTED_MAX);
 
     let mut candidates = Vec::new();
-    let mut defaults = Vec::new();
+    let mut default_quotas = Vec::new();
     for id in nearest {
         let Some((_, cell)) = cell_records.iter().find(|(cell_id, _)| *cell_id == id) else { continue };
-        defaults.push(default_quota(cx, &view, &id, cell, request)?);
+        default_quotas.push(default_quota(cx, &view, &id, cell, request)?);
         candidates.push(CandidateCell { usage: cx.cell_monitor.used_capacity(&id, cell), cell: id });
     }
 
-    Ok(Candidates { nearest: candidates, defaults, excluded_cells, regions })
+    Ok(Candidates { nearest: candidates, default_quotas, excluded_cells, regions })
 }
 
-/// Rejects a reservation that exceeds the per-account share of every cell, even an empty one. Stamping another such
-/// cell would not help.
+/// Rejects a reservation that exceeds, in every cell, the share of the cell's capacity that one account may reserve.
+/// Stamping another cell of the same size would not help.
 fn reject_if_too_large(cell_records: &[(CellId, record::Cell)], required: ResourceAmounts) -> Result<(), Rejection> {
-    let serving_cells = cell_records.iter().filter(|(_, cell)| cell::is_in_service(&cell.state));
+    let serving_cells = cell_records.iter().filter(|(_, cell)| cell::is_routed_or_being_stamped(&cell.state));
     let reasons: Option<Vec<_>> = serving_cells
-        .map(|(_, cell)| cell.load(ResourceAmounts::default()).account_share_rejection_reason(required))
+        .map(|(_, cell)| cell.capacity_usage(ResourceAmounts::default()).account_share_rejection_reason(required))
         .collect();
     let Some(reason) = reasons.and_then(|mut reasons| reasons.pop()) else { return Ok(()) };
     Err(Rejection::NoCellFits {
@@ -241,7 +244,7 @@ fn allowed_regions(
     let default_region = cx.provisioner.default_region();
     let regions_with_cells: BTreeSet<&str> = cell_records
         .iter()
-        .filter(|(_, cell)| cell::is_in_service(&cell.state))
+        .filter(|(_, cell)| cell::is_routed_or_being_stamped(&cell.state))
         .map(|(_, cell)| cell.region_or(default_region))
         .collect();
 
@@ -307,11 +310,13 @@ pub async fn find_unusable_cells(
             cx.cell_monitor.recent_observation(id).map(|observation| observation.build),
         ) {
             (Some(reason), _) => Some(reason),
-            (None, Some(Ok(build))) => cx.certifier.invalid_certificate_reason(view, id, cell, Some(&build))?,
+            (None, Some(Ok(build))) => {
+                cx.certificate_verifier.invalid_certificate_reason(view, id, cell, Some(&build))?
+            }
             // During a rollout, a cell's nodes can run different builds for hours. Skip the build check then,
             // because the rollout monitors the cell.
             (None, Some(Err(_))) if is_rollout_running => {
-                cx.certifier.invalid_certificate_reason(view, id, cell, None)?
+                cx.certificate_verifier.invalid_certificate_reason(view, id, cell, None)?
             }
             (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
             (None, None) => Some("none of its nodes answers".into()),
@@ -351,9 +356,9 @@ pub fn validate_request(request: &CreateAccount) -> Result<(), HttpError> {
         }
     }
 
-    let is_label =
+    let is_valid_name =
         |text: &str| !text.is_empty() && text.len() <= LABEL_CHARS_MAX && text.bytes().all(|b| b.is_ascii_graphic());
-    if request.regions.len() > REGIONS_MAX || !request.regions.iter().all(|region| is_label(region)) {
+    if request.regions.len() > REGIONS_MAX || !request.regions.iter().all(|region| is_valid_name(region)) {
         return Err(HttpError::bad_request(format!(
             "an account can have at most {REGIONS_MAX} regions, each with 1 to {LABEL_CHARS_MAX} visible ASCII \
              characters"
@@ -361,7 +366,7 @@ pub fn validate_request(request: &CreateAccount) -> Result<(), HttpError> {
     }
 
     match &request.anti_affinity_group {
-        Some(group) if !is_label(group) => Err(HttpError::bad_request(format!(
+        Some(group) if !is_valid_name(group) => Err(HttpError::bad_request(format!(
             "the group name in apart must have 1 to {LABEL_CHARS_MAX} visible ASCII characters"
         ))),
         Some(_) | None => Ok(()),

@@ -7,7 +7,7 @@
 
 use crate::{
     directory::rules::load::{CapacityUsage, format_amount},
-    limits::{ABANDONED_CELLS_MAX, REOPEN_PERCENT, STAMP_ATTEMPTS_MAX, STAMP_PAUSE},
+    limits::{CELL_REOPEN_PERCENT, FAILED_AUTO_STAMPS_MAX, STAMP_ATTEMPTS_MAX, STAMP_RETRY_PAUSE},
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::api::control_plane::ResourceAmounts;
@@ -15,33 +15,37 @@ use std::time::Duration;
 
 /// Returns the position of the cell that should take an account with this reservation: the cell with the most headroom,
 /// or the earlier one in a tie. Returns `None` if no cell has enough free capacity.
-pub fn choose_cell(loads: &[CapacityUsage], requested: ResourceAmounts) -> Option<usize> {
+pub fn choose_cell(capacity_usages: &[CapacityUsage], requested: ResourceAmounts) -> Option<usize> {
     let mut best: Option<(usize, &CapacityUsage)> = None;
-    for (position, load) in loads.iter().enumerate().filter(|(_, load)| load.rejection_reason(requested).is_none()) {
-        if best.is_none_or(|(_, best_load)| load.has_more_headroom_than(best_load)) {
-            best = Some((position, load));
+    for (position, capacity_usage) in capacity_usages
+        .iter()
+        .enumerate()
+        .filter(|(_, capacity_usage)| capacity_usage.rejection_reason(requested).is_none())
+    {
+        if best.is_none_or(|(_, best_usage)| capacity_usage.has_larger_free_share_than(best_usage)) {
+            best = Some((position, capacity_usage));
         }
     }
     best.map(|(position, _)| position)
 }
 
-/// Returns the state that a cell enters because of its load, or `None` if nothing changes. A closed cell reopens only
+/// Returns the state that a cell enters because of its usage, or `None` if nothing changes. A closed cell reopens only
 /// well below the soft limit, so that small changes in usage do not open and close it repeatedly.
-pub fn next_state(state: &CellState, load: &CapacityUsage) -> Option<CellState> {
-    let scarcest = load.scarcest_dimension();
+pub fn next_state(state: &CellState, capacity_usage: &CapacityUsage) -> Option<CellState> {
+    let scarcest = capacity_usage.scarcest_dimension();
     match state {
         CellState::Active if scarcest.free == 0 => {
-            let used = load.used.get(scarcest.dimension);
+            let used = capacity_usage.used.get(scarcest.dimension);
             let soft_limit = scarcest.limit;
             let reason = format!(
                 "it has reached its soft limit ({} used, limit {})",
                 format_amount(scarcest.dimension, used),
                 format_amount(scarcest.dimension, soft_limit)
             );
-            Some(CellState::Closed { by: ClosedBy::SoftLimit { why: reason } })
+            Some(CellState::Closed { by: ClosedBy::SoftLimit { reason } })
         }
         CellState::Closed { by: ClosedBy::SoftLimit { .. } }
-            if scarcest.free_permille() >= (100 - REOPEN_PERCENT) * 10 =>
+            if scarcest.free_permille() >= (100 - CELL_REOPEN_PERCENT) * 10 =>
         {
             Some(CellState::Active)
         }
@@ -106,35 +110,36 @@ pub fn total_percent(cells: &[CellHeadroom]) -> u64 {
     cells.iter().map(cell_percent).sum()
 }
 
-/// Decides whether these cells of one region and blueprint need another cell. `may_grow` is true if the fleet has fewer
-/// cells than its maximum.
-pub fn stamp_decision(cells: &[CellHeadroom], floor_percent: u64, may_grow: bool) -> StampDecision {
+/// Decides whether these cells of one region and blueprint need another cell. `is_below_cell_limit` is true if the
+/// fleet has fewer cells than its maximum.
+pub fn stamp_decision(cells: &[CellHeadroom], floor_percent: u64, is_below_cell_limit: bool) -> StampDecision {
     let is_stamping = cells.contains(&CellHeadroom::BeingStamped);
-    let down_percent = |cell: &CellHeadroom| {
-        if let CellHeadroom::Down { percent_on_return: down_percent } = cell { *down_percent } else { 0 }
+    let percent_after_recovery = |cell: &CellHeadroom| {
+        if let CellHeadroom::Down { percent_on_return: percent } = cell { *percent } else { 0 }
     };
-    let down_percent_total: u64 = cells.iter().map(down_percent).sum();
+    let down_cells_headroom_percent: u64 = cells.iter().map(percent_after_recovery).sum();
     let abandoned_count = cells.iter().filter(|cell| **cell == CellHeadroom::Abandoned).count();
 
     match total_percent(cells) >= floor_percent {
         true if is_stamping => StampDecision::WaitForStamp,
         true => StampDecision::HeadroomSufficient,
-        false if total_percent(cells) + down_percent_total >= floor_percent => StampDecision::WaitForDownCell,
+        false if total_percent(cells) + down_cells_headroom_percent >= floor_percent => StampDecision::WaitForDownCell,
         false if cells.contains(&CellHeadroom::StampFailed) => StampDecision::RetryFailedCell,
-        false if abandoned_count >= ABANDONED_CELLS_MAX => StampDecision::TooManyFailedCells,
-        false if !may_grow => StampDecision::AtCellLimit,
+        false if abandoned_count >= FAILED_AUTO_STAMPS_MAX => StampDecision::TooManyFailedCells,
+        false if !is_below_cell_limit => StampDecision::AtCellLimit,
         false => StampDecision::Stamp,
     }
 }
 
-/// Returns whether a cell that has failed after `attempts` attempts is retried or abandoned.
+/// Returns the headroom entry of a cell that could not be stamped in `attempts` attempts: it is either retried or
+/// abandoned.
 pub fn headroom_after_failed_stamps(attempts: u32) -> CellHeadroom {
     if attempts < STAMP_ATTEMPTS_MAX { CellHeadroom::StampFailed } else { CellHeadroom::Abandoned }
 }
 
 /// Returns the delay before the next attempt to stamp a cell. It doubles with each attempt.
 pub fn retry_backoff(attempts: u32) -> Duration {
-    STAMP_PAUSE.saturating_mul(2_u32.saturating_pow(attempts.saturating_sub(1)))
+    STAMP_RETRY_PAUSE.saturating_mul(2_u32.saturating_pow(attempts.saturating_sub(1)))
 }
 
 #[cfg(test)]
@@ -143,7 +148,7 @@ mod tests {
     use crate::directory::rules::load::SOFT_LIMITS;
     use bulkhead_model::api::control_plane::ResourceKind;
 
-    fn load(accounts: u64, bytes: u64) -> CapacityUsage {
+    fn capacity_usage(accounts: u64, bytes: u64) -> CapacityUsage {
         let capacity = ResourceAmounts { accounts: 100, bytes: 1_000, ..ResourceAmounts::default() };
         CapacityUsage {
             used: ResourceAmounts { accounts, bytes, ..ResourceAmounts::default() },
@@ -156,38 +161,39 @@ mod tests {
 
     #[test]
     fn cell_with_most_headroom_is_chosen_and_ties_keep_order() {
-        let table: [(&[CapacityUsage], Option<usize>); 6] = [
+        let cases: [(&[CapacityUsage], Option<usize>); 6] = [
             (&[], None),
-            (&[load(70, 0)], None),
-            (&[load(69, 0)], Some(0)),
-            (&[load(5, 50), load(5, 50)], Some(0)),
+            (&[capacity_usage(70, 0)], None),
+            (&[capacity_usage(69, 0)], Some(0)),
+            (&[capacity_usage(5, 50), capacity_usage(5, 50)], Some(0)),
             // Few accounts, but almost no bytes left.
-            (&[load(1, 600), load(30, 300)], Some(1)),
-            (&[load(1, 700), load(69, 0)], Some(1)),
+            (&[capacity_usage(1, 600), capacity_usage(30, 300)], Some(1)),
+            (&[capacity_usage(1, 700), capacity_usage(69, 0)], Some(1)),
         ];
 
-        for (loads, expected) in table {
-            assert_eq!(choose_cell(loads, ONE_ACCOUNT), expected, "{loads:?}");
+        for (capacity_usages, expected) in cases {
+            assert_eq!(choose_cell(capacity_usages, ONE_ACCOUNT), expected, "{capacity_usages:?}");
         }
     }
 
     #[test]
     fn rejection_states_requested_and_available_capacity() {
         let requested = ResourceAmounts { bytes: 200, ..ONE_ACCOUNT };
-        assert_eq!(choose_cell(&[load(0, 501), load(60, 400)], requested), Some(1));
+        assert_eq!(choose_cell(&[capacity_usage(0, 501), capacity_usage(60, 400)], requested), Some(1));
         assert_eq!(
-            load(0, 501).rejection_reason(requested).as_deref(),
+            capacity_usage(0, 501).rejection_reason(requested).as_deref(),
             Some("200 B requested, but only 199 B available")
         );
-        let full_reason = load(70, 0).rejection_reason(ONE_ACCOUNT);
+        let full_reason = capacity_usage(70, 0).rejection_reason(ONE_ACCOUNT);
         assert_eq!(full_reason.as_deref(), Some("it has reached its soft limit (70 accounts used, limit 70 accounts)"));
     }
 
     #[test]
     fn reservation_can_grow_within_free_capacity_and_account_share() {
         let bytes = |bytes| ResourceAmounts { bytes, ..ResourceAmounts::default() };
-        let change_reservation =
-            |used, current, requested| load(1, used).increase_rejection_reason(bytes(current), bytes(requested));
+        let change_reservation = |used, current, requested| {
+            capacity_usage(1, used).increase_rejection_reason(bytes(current), bytes(requested))
+        };
         assert_eq!(change_reservation(900, 300, 400), None, "an existing account may grow beyond the soft limit");
 
         let full_reason = change_reservation(900, 300, 401);
@@ -203,7 +209,7 @@ mod tests {
             Some("501 B requested, but one account can reserve at most 500 B (50% of a cell)")
         );
 
-        // Lowering is allowed even above the share, or in a cell that is over-full.
+        // A reservation may be reduced even if it exceeds the per-account share or the cell is over capacity.
         assert_eq!(change_reservation(2_000, 800, 799), None);
     }
 
@@ -211,34 +217,37 @@ mod tests {
     fn throughput_has_own_limit_and_undeclared_dimensions_have_none() {
         let capacity = ResourceAmounts { accounts: 100, requests: 1_000, ..ResourceAmounts::default() };
         let used = ResourceAmounts { requests: 600, bytes: u64::MAX, ..ResourceAmounts::default() };
-        let load = CapacityUsage { used, capacity, soft_limits: SOFT_LIMITS };
-        assert_eq!((load.scarcest_dimension().dimension, load.scarcest_dimension().free), (ResourceKind::Requests, 0));
+        let capacity_usage = CapacityUsage { used, capacity, soft_limits: SOFT_LIMITS };
+        assert_eq!(
+            (capacity_usage.scarcest_dimension().dimension, capacity_usage.scarcest_dimension().free),
+            (ResourceKind::Requests, 0)
+        );
         let undeclared = CapacityUsage { used, capacity: ResourceAmounts::default(), soft_limits: SOFT_LIMITS };
         assert_eq!(undeclared.rejection_reason(ONE_ACCOUNT).as_deref(), Some("it declares no capacity"));
     }
 
     #[test]
     fn cell_closes_at_soft_limit_and_opens_only_well_below() {
-        let closed = next_state(&CellState::Active, &load(0, 700)).expect("the cell is full");
+        let closed = next_state(&CellState::Active, &capacity_usage(0, 700)).expect("the cell is full");
         assert!(
-            matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { why: reason } } if reason.contains("700 B used"))
+            matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { reason  } } if reason.contains("700 B used"))
         );
 
-        assert_eq!(next_state(&CellState::Active, &load(0, 699)), None);
+        assert_eq!(next_state(&CellState::Active, &capacity_usage(0, 699)), None);
         for (bytes, expected) in [(699, None), (631, None), (630, Some(CellState::Active))] {
-            assert_eq!(next_state(&closed, &load(0, bytes)), expected);
-            let message = load(0, bytes).describe_reopen_condition();
+            assert_eq!(next_state(&closed, &capacity_usage(0, bytes)), expected);
+            let message = capacity_usage(0, bytes).describe_reopen_condition();
             assert_eq!(message.contains(&format!("uses {bytes} B")), expected.is_none(), "{message}");
         }
 
-        assert_eq!(next_state(&CellState::Closed { by: ClosedBy::Operator }, &load(0, 0)), None);
+        assert_eq!(next_state(&CellState::Closed { by: ClosedBy::Operator }, &capacity_usage(0, 0)), None);
     }
 
     #[test]
     fn cells_are_stamped_one_at_a_time_when_headroom_is_short() {
         use CellHeadroom::{Abandoned, BeingStamped, Closed, Down, Open, StampFailed};
         let open = |percent| Open { percent };
-        let table: [(&[CellHeadroom], StampDecision); 11] = [
+        let cases: [(&[CellHeadroom], StampDecision); 11] = [
             (&[], StampDecision::Stamp),
             (&[open(50)], StampDecision::HeadroomSufficient),
             (&[open(49)], StampDecision::Stamp),
@@ -252,7 +261,7 @@ mod tests {
             (&[open(20), Down { percent_on_return: 0 }], StampDecision::Stamp),
         ];
 
-        for (cells, expected) in table {
+        for (cells, expected) in cases {
             assert_eq!(stamp_decision(cells, 50, true), expected, "{cells:?}");
         }
 

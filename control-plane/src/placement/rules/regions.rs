@@ -36,48 +36,54 @@ pub struct RegionCell {
     pub headroom: CellHeadroom,
 }
 
-/// The cells of one region.
+/// The headroom of the cells of one region.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RegionHeadroom {
     pub name: String,
     /// The headroom of the cells, grouped by blueprint. Never empty.
-    blueprints: BTreeMap<String, Vec<CellHeadroom>>,
+    cells_by_blueprint: BTreeMap<String, Vec<CellHeadroom>>,
     /// The cells that could not be stamped.
-    failed: Vec<CellHeadroom>,
+    failed_cells: Vec<CellHeadroom>,
 }
 
 impl RegionHeadroom {
     /// Groups the cells by region. A region in which every attempt to stamp a cell failed is omitted, because its name
-    /// may be misspelt. If no region remains, returns the default region with no cells of the configured blueprint.
+    /// may be misspelt. If no region remains, returns only the default region, with an empty list of cells for the
+    /// configured blueprint.
     pub fn from_cells(cells: Vec<RegionCell>, default_region: &str, configured_blueprint: &str) -> Vec<Self> {
         let mut regions: BTreeMap<String, Self> = BTreeMap::new();
         for RegionCell { region: name, blueprint, headroom } in cells {
             let region = regions.entry(name.clone()).or_insert_with(|| Self { name, ..Self::default() });
             match headroom {
-                CellHeadroom::StampFailed | CellHeadroom::Abandoned => region.failed.push(headroom),
+                CellHeadroom::StampFailed | CellHeadroom::Abandoned => region.failed_cells.push(headroom),
                 CellHeadroom::Open { .. }
                 | CellHeadroom::BeingStamped
                 | CellHeadroom::Down { .. }
-                | CellHeadroom::Closed => region.blueprints.entry(blueprint).or_default().push(headroom),
+                | CellHeadroom::Closed => region.cells_by_blueprint.entry(blueprint).or_default().push(headroom),
             }
         }
 
-        if regions.values().all(|region| region.blueprints.is_empty()) {
-            let failed = regions.remove(default_region).map(|region| region.failed).unwrap_or_default();
+        if regions.values().all(|region| region.cells_by_blueprint.is_empty()) {
+            let failed = regions.remove(default_region).map(|region| region.failed_cells).unwrap_or_default();
             let blueprints = BTreeMap::from([(configured_blueprint.to_owned(), Vec::new())]);
-            return vec![Self { name: default_region.to_owned(), blueprints, failed }];
+            return vec![Self {
+                name: default_region.to_owned(),
+                cells_by_blueprint: blueprints,
+                failed_cells: failed,
+            }];
         }
 
-        regions.into_values().filter(|region| !region.blueprints.is_empty()).collect()
+        regions.into_values().filter(|region| !region.cells_by_blueprint.is_empty()).collect()
     }
 
     /// The headroom of each blueprint, in percent of one of its cells.
     pub fn headroom_by_blueprint(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.blueprints.iter().map(|(name, cells)| (name.as_str(), headroom::total_percent(cells)))
+        self.cells_by_blueprint.iter().map(|(name, cells)| (name.as_str(), headroom::total_percent(cells)))
     }
 
-    /// Returns the blueprint that decides whether the region needs a cell, and its headroom. This is the configured
-    /// blueprint, which the next cell will use. If no cell uses it, it is the blueprint with the least headroom.
+    /// Returns the blueprint whose headroom decides whether the region needs a cell, together with that headroom. This
+    /// is the configured blueprint, which the next cell will use. If no cell of the region uses that blueprint, the one
+    /// with the least headroom is returned instead.
     pub fn deciding_blueprint(&self, configured_blueprint: &str) -> (&str, u64) {
         let configured_entry = self.headroom_by_blueprint().find(|(name, _)| *name == configured_blueprint);
         let scarcest_entry = || self.headroom_by_blueprint().min_by_key(|(_, percent)| *percent);
@@ -85,10 +91,15 @@ impl RegionHeadroom {
     }
 
     /// Decides whether the region needs another cell, regardless of other regions.
-    fn stamp_decision(&self, configured_blueprint: &str, floor_percent: u64, may_grow: bool) -> StampDecision {
+    fn stamp_decision(
+        &self,
+        configured_blueprint: &str,
+        floor_percent: u64,
+        is_below_cell_limit: bool,
+    ) -> StampDecision {
         let (deciding_blueprint, _) = self.deciding_blueprint(configured_blueprint);
-        let cells = self.blueprints.get(deciding_blueprint).into_iter().flatten().chain(&self.failed);
-        headroom::stamp_decision(&cells.copied().collect::<Vec<_>>(), floor_percent, may_grow)
+        let cells = self.cells_by_blueprint.get(deciding_blueprint).into_iter().flatten().chain(&self.failed_cells);
+        headroom::stamp_decision(&cells.copied().collect::<Vec<_>>(), floor_percent, is_below_cell_limit)
     }
 }
 
@@ -99,17 +110,18 @@ pub fn stamp_decisions<'a>(
     regions: &'a [RegionHeadroom],
     configured_blueprint: &str,
     floor_percent: u64,
-    may_grow: bool,
+    is_below_cell_limit: bool,
 ) -> Vec<(&'a RegionHeadroom, StampDecision)> {
-    let is_stamping =
-        |region: &&RegionHeadroom| region.blueprints.values().flatten().any(|cell| *cell == CellHeadroom::BeingStamped);
+    let is_stamping = |region: &&RegionHeadroom| {
+        region.cells_by_blueprint.values().flatten().any(|cell| *cell == CellHeadroom::BeingStamped)
+    };
     let stamping_region = regions.iter().find(is_stamping).map(|region| region.name.as_str());
-    let mut next_region = stamping_region;
+    let mut region_allowed_to_stamp = stamping_region;
     let decide = |region: &'a RegionHeadroom| {
         let name = region.name.as_str();
-        let stamp_decision = region.stamp_decision(configured_blueprint, floor_percent, may_grow);
+        let stamp_decision = region.stamp_decision(configured_blueprint, floor_percent, is_below_cell_limit);
         let must_wait = match stamp_decision {
-            StampDecision::Stamp => *next_region.get_or_insert(name) != name,
+            StampDecision::Stamp => *region_allowed_to_stamp.get_or_insert(name) != name,
             // A failed cell that is waiting for its next attempt does not block other regions.
             StampDecision::RetryFailedCell => stamping_region.is_some_and(|other| other != name),
             StampDecision::HeadroomSufficient
@@ -126,7 +138,10 @@ pub fn stamp_decisions<'a>(
 }
 
 /// Returns the region with the least headroom, together with that headroom.
-pub fn scarcest<'a>(regions: &'a [RegionHeadroom], configured_blueprint: &str) -> Option<(&'a RegionHeadroom, u64)> {
+pub fn region_with_least_headroom<'a>(
+    regions: &'a [RegionHeadroom],
+    configured_blueprint: &str,
+) -> Option<(&'a RegionHeadroom, u64)> {
     let headrooms = regions.iter().map(|region| (region, region.deciding_blueprint(configured_blueprint).1));
     headrooms.min_by_key(|(_, percent)| *percent)
 }
@@ -136,8 +151,8 @@ mod tests {
     use super::*;
     use crate::placement::rules::headroom::CellHeadroom::{Abandoned, BeingStamped, Closed, Open, StampFailed};
 
-    /// The regions of a fleet in `us`, where the next cells are of blueprint `small`.
-    fn fleet(cells: &[(&str, &str, CellHeadroom)]) -> Vec<RegionHeadroom> {
+    /// Groups `cells` into regions, for a fleet whose default region is `us` and whose configured blueprint is `small`.
+    fn regions_of(cells: &[(&str, &str, CellHeadroom)]) -> Vec<RegionHeadroom> {
         let region_cell = |(region, blueprint, headroom): &(&str, &str, CellHeadroom)| RegionCell {
             region: (*region).into(),
             blueprint: (*blueprint).into(),
@@ -147,7 +162,7 @@ mod tests {
     }
 
     fn decisions(cells: &[(&str, &str, CellHeadroom)]) -> Vec<(String, u64, StampDecision)> {
-        let regions = fleet(cells);
+        let regions = regions_of(cells);
         let to_row = |(region, stamp_decision): (&RegionHeadroom, StampDecision)| {
             (region.name.clone(), region.deciding_blueprint("small").1, stamp_decision)
         };
@@ -176,7 +191,8 @@ mod tests {
         );
 
         assert_eq!(
-            scarcest(&fleet(&cells), "small").map(|(region, percent)| (region.name.as_str(), percent)),
+            region_with_least_headroom(&regions_of(&cells), "small")
+                .map(|(region, percent)| (region.name.as_str(), percent)),
             Some(("us", 0))
         );
 

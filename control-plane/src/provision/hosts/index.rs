@@ -14,7 +14,7 @@ pub struct HostIndex {
     /// Increases when the record of any host changes.
     pub version: u64,
     pub routers: Vec<(HostName, HostRecord)>,
-    pub control_planes: Vec<(HostName, HostRecord)>,
+    pub control_plane_hosts: Vec<(HostName, HostRecord)>,
     cells: BTreeMap<CellId, Vec<(HostName, HostRecord)>>,
 }
 
@@ -29,9 +29,9 @@ impl HostProvisioner {
             for host in read::hosts::hosts(&self.directory.local_view()).inspect_err(|_| tracker.reset())? {
                 let (_, record) = &host;
                 rebuilt.routers.extend(record.runs_router.then(|| host.clone()));
-                rebuilt.control_planes.extend(record.control_plane_node_id.map(|_| host.clone()));
+                rebuilt.control_plane_hosts.extend(record.control_plane_node_id.map(|_| host.clone()));
                 if let Some(placed_node) = record.nodes.first() {
-                    rebuilt.cells.entry(placed_node.node.cell.clone()).or_default().push(host);
+                    rebuilt.cells.entry(placed_node.node_ref.cell.clone()).or_default().push(host);
                 }
             }
 

@@ -1,15 +1,15 @@
 //! The provisioner `hosts`: places each node of a cell on its own host, where the host's agent runs it.
 //!
-//! The provisioner only writes desired states into the directory. Each host fetches its desired state (its "orders")
-//! from any control plane node, and sends status reports to all of them. Reports are kept only in memory.
+//! The provisioner only writes desired states into the directory. Each host fetches its desired state from any control
+//! plane node, and sends status reports to all of them. Reports are kept only in memory.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+mod desired_state;
 pub mod index;
 mod nodes;
-mod orders;
-mod programs;
 pub mod restart_permits;
+mod rollouts;
 pub mod rules;
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ use crate::{
     directory::{
         Directory, changes::ChangeTracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState,
     },
-    limits::hosts::UNREACHABLE_AFTER,
+    limits::hosts::HOST_UNREACHABLE_AFTER,
 };
 use bulkhead_hosting::{
     host_dir::HostDir,
@@ -66,15 +66,15 @@ pub struct HostProvisioner {
     directory: Directory,
     blueprints: BlueprintStore,
     pub reports: LatestReports<HostName, HostReport>,
-    /// The hosts whose drain or restart is delayed because a cell needs their data, as of the last check.
-    pub hosts_needed_for_data: Mutex<Vec<(HostName, CellId)>>,
-    /// The cached value of [`bulkhead_hosting::protocol::HostOrders::routers_are_unrestricted`], with the time at which
-    /// it was computed.
-    unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
+    /// The hosts whose drain or restart is delayed because a cell needs the data on them, each with that cell, as of
+    /// the last check.
+    pub hosts_with_needed_data: Mutex<Vec<(HostName, CellId)>>,
+    /// The cached result of `routers_serve_only_plain_http`, with the time at which it was computed.
+    plain_http_only_cache: Mutex<Option<(Instant, Option<bool>)>>,
     /// The cached list of hosts that are not serving or report a problem, with the revision for which it is valid.
     pub hosts_needing_attention: Mutex<Option<(HostsRevision, Vec<Host>)>>,
     index: Mutex<(ChangeTracker, Arc<index::HostIndex>)>,
-    long_poll: LongPoll<orders::SharedInputs>,
+    long_poll: LongPoll<desired_state::SharedInputs>,
     clock: Clock,
 }
 
@@ -91,9 +91,9 @@ impl HostProvisioner {
             long_poll: LongPoll::new(directory.clone()),
             directory,
             blueprints,
-            reports: LatestReports::new(UNREACHABLE_AFTER, clock.clone()),
-            hosts_needed_for_data: Mutex::default(),
-            unrestricted_routers: Mutex::default(),
+            reports: LatestReports::new(HOST_UNREACHABLE_AFTER, clock.clone()),
+            hosts_with_needed_data: Mutex::default(),
+            plain_http_only_cache: Mutex::default(),
             clock,
         }
     }
@@ -106,7 +106,7 @@ impl HostProvisioner {
 
     /// Returns all hosts from this node's copy of the directory, which may be stale. This is safe because the leader
     /// sees all its own writes, and `apply` validates each command again.
-    fn local_hosts(&self) -> Result<Vec<ObservedHost>, StoreError> {
+    fn hosts_from_local_view(&self) -> Result<Vec<ObservedHost>, StoreError> {
         self.observed_hosts(&self.directory.local_view())
     }
 
@@ -120,22 +120,21 @@ impl HostProvisioner {
         Ok(self.directory.propose(command).await.map(drop)?)
     }
 
-    /// Forgets the nodes that their hosts have removed, which frees those hosts.
+    /// Deletes the entry of each node that its host has finished removing, so that the host can take another node.
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.
-    pub async fn forget_removed_nodes(&self, hosts: &[ObservedHost]) -> Result<(), ProvisionError> {
+    pub async fn delete_removed_node_entries(&self, hosts: &[ObservedHost]) -> Result<(), ProvisionError> {
         for host in hosts {
             let Some(report) = host.current_report() else { continue };
             let is_removed =
                 |node: &NodeRef| report.nodes.iter().all(|reported_node| reported_node.name() != node.name());
-            for placed_node in host
-                .record
-                .nodes
-                .iter()
-                .filter(|placed_node| placed_node.desired == DesiredState::Remove && is_removed(&placed_node.node))
+            for placed_node in
+                host.record.nodes.iter().filter(|placed_node| {
+                    placed_node.desired == DesiredState::Remove && is_removed(&placed_node.node_ref)
+                })
             {
-                self.set_desired_state(host, &placed_node.node, None).await?;
+                self.set_desired_state(host, &placed_node.node_ref, None).await?;
             }
         }
 

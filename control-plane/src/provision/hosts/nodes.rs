@@ -11,7 +11,7 @@ use crate::{
         DirectoryError, read,
         record::hosts::{DesiredState, PlacedNode, RestartPermit},
     },
-    limits::CELL_STEP_DEADLINE,
+    limits::STAMPING_STEP_TIMEOUT,
     provision::{
         ProvisionError,
         local::LocalProvisioner,
@@ -34,13 +34,14 @@ fn find_node<'h>(hosts: &'h [ObservedHost], cell: &CellId, node: NodeId) -> Opti
 impl HostProvisioner {
     async fn place_node(
         &self,
-        target: CellRef<'_>,
+        cell_ref: CellRef<'_>,
         host: &ObservedHost,
         node: NodeId,
     ) -> Result<CellNode, ProvisionError> {
         let node = allocate_node(&host.record, node);
-        let node = node.ok_or_else(|| ProvisionError::NoHost(format!("host {} has no ports left", host.name)))?;
-        let node_ref = NodeRef { cell: target.id.clone(), cell_created_at: target.record.created, node };
+        let cell_node =
+            node.ok_or_else(|| ProvisionError::NoSuitableHost(format!("host {} has no ports left", host.name)))?;
+        let node_ref = NodeRef { cell: cell_ref.id.clone(), cell_created_at: cell_ref.record.created, node: cell_node };
         self.set_desired_state(host, &node_ref, Some(DesiredState::Run)).await?;
         Ok(node_ref.node)
     }
@@ -54,7 +55,7 @@ impl HostProvisioner {
         is_selected: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
         let is_written_off = read::written_off_cell(&self.directory.local_view(), cell)?.is_some();
-        for host in self.hosts_of_cell(cell, |placed| is_selected(placed.node.node.node))? {
+        for host in self.hosts_of_cell(cell, |placed| is_selected(placed.node_ref.node.node))? {
             // Leave the nodes of a written-off cell unchanged on an unreachable host. Otherwise the host would delete
             // them when it reconnects, although they may hold writes that have not been recovered yet.
             if is_written_off && host.report.is_none() {
@@ -65,13 +66,13 @@ impl HostProvisioner {
                 .record
                 .nodes
                 .iter()
-                .filter(|placed| placed.node.cell == *cell && is_selected(placed.node.node.node));
+                .filter(|placed| placed.node_ref.cell == *cell && is_selected(placed.node_ref.node.node));
 
             for placed in cell_nodes
                 .filter(|placed| ![desired, DesiredState::Remove].contains(&placed.desired))
                 .collect::<Vec<_>>()
             {
-                self.set_desired_state(&host, &placed.node, Some(desired)).await?;
+                self.set_desired_state(&host, &placed.node_ref, Some(desired)).await?;
             }
         }
 
@@ -80,7 +81,7 @@ impl HostProvisioner {
 
     fn no_host_available<T>(&self, reason: String) -> Result<Progress<T>, ProvisionError> {
         if self.reports.is_report_grace_period_over() {
-            Err(ProvisionError::NoHost(reason))
+            Err(ProvisionError::NoSuitableHost(reason))
         } else {
             Ok(Progress::Pending(WAITING_FOR_REPORTS.into()))
         }
@@ -92,21 +93,21 @@ impl HostProvisioner {
 /// that is not ready, unless `is_lost` says that it has been declared lost.
 fn find_host_for_in_place_replacement<'h>(
     hosts: &'h [ObservedHost],
-    target: CellRef<'_>,
+    cell_ref: CellRef<'_>,
     old: &CellNode,
     is_lost: bool,
 ) -> Option<&'h ObservedHost> {
-    let is_working = |node: &CellNode| {
-        hosts.iter().any(|host| is_process_ready(host, &LocalProvisioner::process_name(target.id, node.node)))
+    let is_ready = |node: &CellNode| {
+        hosts.iter().any(|host| is_process_ready(host, &LocalProvisioner::process_name(cell_ref.id, node.node)))
     };
-    if !is_lost && !target.record.nodes.iter().all(|node| is_working(node) != (node.node == old.node)) {
+    if !is_lost && !cell_ref.record.nodes.iter().all(|node| is_ready(node) != (node.node == old.node)) {
         return None;
     }
 
     hosts.iter().find(|host| {
         let is_replaceable = |placed: &PlacedNode| {
-            placed.node.cell == *target.id
-                && (placed.desired == DesiredState::Stop || placed.node.node.node == old.node)
+            placed.node_ref.cell == *cell_ref.id
+                && (placed.desired == DesiredState::Stop || placed.node_ref.node.node == old.node)
         };
         let is_available =
             host.record.az == old.az && host.record.restart_permit == RestartPermit::None && host.report.is_some();
@@ -117,16 +118,16 @@ fn find_host_for_in_place_replacement<'h>(
 #[async_trait]
 impl NodeProvisioner for HostProvisioner {
     fn startup_timeout(&self) -> Duration {
-        CELL_STEP_DEADLINE
+        STAMPING_STEP_TIMEOUT
     }
 
-    async fn plan(
+    async fn plan_nodes(
         &self,
-        target: CellRef<'_>,
+        cell_ref: CellRef<'_>,
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let hosts = self.local_hosts()?;
+        let hosts = self.hosts_from_local_view()?;
         let azs = &blueprint.topology.azs;
         let mut nodes = Vec::new();
         let mut placements = Vec::new();
@@ -136,8 +137,8 @@ impl NodeProvisioner for HostProvisioner {
             let mut unplaced = Vec::new();
             for node in (first_node_number..=u64::from(blueprint.node_count())).step_by(azs.len()).map(NodeId) {
                 // An earlier pass may already have placed some of the nodes.
-                match find_node(&hosts, target.id, node) {
-                    Some((_, placed)) => nodes.push(placed.node.node.clone()),
+                match find_node(&hosts, cell_ref.id, node) {
+                    Some((_, placed)) => nodes.push(placed.node_ref.node.clone()),
                     None => unplaced.push(node),
                 }
             }
@@ -152,7 +153,7 @@ impl NodeProvisioner for HostProvisioner {
             return self.no_host_available(shortage_reasons.join(". "));
         }
         for (host, node) in placements {
-            nodes.push(self.place_node(target, host, node).await?);
+            nodes.push(self.place_node(cell_ref, host, node).await?);
         }
 
         nodes.sort_by_key(|node| node.node);
@@ -161,26 +162,27 @@ impl NodeProvisioner for HostProvisioner {
 
     async fn plan_replacement(
         &self,
-        target: CellRef<'_>,
+        cell_ref: CellRef<'_>,
         new: NodeId,
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let hosts = self.local_hosts()?;
-        let blueprint = self.blueprints.for_cell(target.id, &target.record.blueprint, &target.record.blueprint_hash)?;
-        if let Some((_, placed)) = find_node(&hosts, target.id, new) {
-            return Ok(Progress::Done(placed.node.node.clone()));
+        let hosts = self.hosts_from_local_view()?;
+        let blueprint =
+            self.blueprints.for_cell(cell_ref.id, &cell_ref.record.blueprint, &cell_ref.record.blueprint_hash)?;
+        if let Some((_, placed)) = find_node(&hosts, cell_ref.id, new) {
+            return Ok(Progress::Done(placed.node_ref.node.clone()));
         }
 
-        let lost_node = read::lost_node(&self.directory.local_view(), target.id).map_err(DirectoryError::from)?;
+        let lost_node = read::lost_node(&self.directory.local_view(), cell_ref.id).map_err(DirectoryError::from)?;
         let host = match (
             choose_hosts(&hosts, &old.az, &blueprint, 1),
-            find_host_for_in_place_replacement(&hosts, target, old, lost_node == Some(old.node)),
+            find_host_for_in_place_replacement(&hosts, cell_ref, old, lost_node == Some(old.node)),
         ) {
             (Ok(free_hosts), _) => free_hosts[0],
             (Err(_), Some(host)) if self.reports.is_report_grace_period_over() => {
-                self.set_desired_state_where(target.id, DesiredState::Stop, |node| {
-                    host.record.placed_node(target.id, node).is_some()
+                self.set_desired_state_where(cell_ref.id, DesiredState::Stop, |node| {
+                    host.record.placed_node(cell_ref.id, node).is_some()
                 })
                 .await?;
                 host
@@ -188,7 +190,7 @@ impl NodeProvisioner for HostProvisioner {
             (Err(reason), _) => return self.no_host_available(reason),
         };
 
-        self.place_node(target, host, new).await.map(Progress::Done)
+        self.place_node(cell_ref, host, new).await.map(Progress::Done)
     }
 
     /// Does nothing, because the agent on each host writes its nodes' files.
@@ -196,13 +198,13 @@ impl NodeProvisioner for HostProvisioner {
         Ok(())
     }
 
-    async fn ensure_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
-        let hosts = self.hosts_of_cell(target.id, |placed| placed.node.node.node == node.node)?;
-        let hosts = if hosts.is_empty() { self.local_hosts()? } else { hosts };
+    async fn ensure_running(&self, cell_ref: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+        let hosts = self.hosts_of_cell(cell_ref.id, |placed| placed.node_ref.node.node == node.node)?;
+        let hosts = if hosts.is_empty() { self.hosts_from_local_view()? } else { hosts };
         let is_being_replaced =
-            target.record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
-        let to_start = match find_node(&hosts, target.id, node.node) {
-            Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node)),
+            cell_ref.record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
+        let node_to_start = match find_node(&hosts, cell_ref.id, node.node) {
+            Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node_ref)),
             // No host record lists the node. This happens if the directory was lost and the cell's record was rebuilt
             // from its nodes, so look for the node in the hosts' reports.
             None => hosts.iter().find_map(|host| {
@@ -212,54 +214,54 @@ impl NodeProvisioner for HostProvisioner {
                         .as_ref()?
                         .nodes
                         .iter()
-                        .find(|reported| reported.cell == *target.id && reported.node == *node)?,
+                        .find(|reported| reported.cell == *cell_ref.id && reported.node == *node)?,
                 ))
             }),
         };
 
-        match to_start {
-            Some((host, placed)) if !is_being_replaced => {
-                self.set_desired_state(host, placed, Some(DesiredState::Run)).await
+        match node_to_start {
+            Some((host, node_ref)) if !is_being_replaced => {
+                self.set_desired_state(host, node_ref, Some(DesiredState::Run)).await
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn may_be_running(&self, target: CellRef<'_>, node: NodeId, is_responding: bool) -> Result<bool, ProvisionError> {
-        let hosts = self.hosts_of_cell(target.id, |placed| placed.node.node.node == node)?;
-        let Some((host, placed)) = find_node(&hosts, target.id, node) else { return Ok(is_responding) };
-        // After the grace period, treat a node on an unreachable host as stopped. The host stops the node as soon as it
-        // reconnects, and by then routers no longer send it requests.
-        let may_run = match host.current_report() {
-            Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.running.is_some()),
+    fn may_be_running(&self, cell_ref: CellRef<'_>, node: NodeId, is_responding: bool) -> Result<bool, ProvisionError> {
+        let hosts = self.hosts_of_cell(cell_ref.id, |placed| placed.node_ref.node.node == node)?;
+        let Some((host, placed)) = find_node(&hosts, cell_ref.id, node) else { return Ok(is_responding) };
+        // Once the hosts have had time to report after the control plane started, treat a node on an unreachable host
+        // as stopped. The host stops the node as soon as it reconnects, and by then routers no longer send it requests.
+        let may_be_running_on_host = match host.current_report() {
+            Some(report) => report.process(&placed.node_ref.name()).is_some_and(|process| process.running.is_some()),
             None => host.report.is_some() || !self.reports.is_report_grace_period_over(),
         };
-        Ok(is_responding || placed.desired == DesiredState::Run || may_run)
+        Ok(is_responding || placed.desired == DesiredState::Run || may_be_running_on_host)
     }
 
-    async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        self.set_desired_state_where(target.id, DesiredState::Stop, |placed| placed == node).await
+    async fn retire_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        self.set_desired_state_where(cell_ref.id, DesiredState::Stop, |placed_id| placed_id == node).await
     }
 
     /// Also removes the nodes of abandoned replacements.
-    async fn release(&self, target: CellRef<'_>, _: NodeId) -> Result<Progress<()>, ProvisionError> {
-        self.set_desired_state_where(target.id, DesiredState::Remove, |node| !target.has_node(node))
+    async fn free_retired_node(&self, cell_ref: CellRef<'_>, _: NodeId) -> Result<Progress<()>, ProvisionError> {
+        self.set_desired_state_where(cell_ref.id, DesiredState::Remove, |node| !cell_ref.has_node(node))
             .await
             .map(Progress::Done)
     }
 
-    async fn stop_abandoned_replacements(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
-        self.set_desired_state_where(target.id, DesiredState::Stop, |node| !target.has_node(node)).await
+    async fn stop_abandoned_replacements(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError> {
+        self.set_desired_state_where(cell_ref.id, DesiredState::Stop, |node| !cell_ref.has_node(node)).await
     }
 
-    async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
-        self.set_desired_state_where(target.id, DesiredState::Stop, |_| true).await
+    async fn stop(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError> {
+        self.set_desired_state_where(cell_ref.id, DesiredState::Stop, |_| true).await
     }
 
-    async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
-        self.set_desired_state_where(target.id, DesiredState::Remove, |_| true).await?;
-        self.forget_removed_nodes(&self.hosts_of_cell(target.id, |_| true)?).await?;
-        let remaining = self.hosts_of_cell(target.id, |_| true)?;
+    async fn dismantle(&self, cell_ref: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
+        self.set_desired_state_where(cell_ref.id, DesiredState::Remove, |_| true).await?;
+        self.delete_removed_node_entries(&self.hosts_of_cell(cell_ref.id, |_| true)?).await?;
+        let remaining = self.hosts_of_cell(cell_ref.id, |_| true)?;
         Ok(match remaining.iter().find(|host| host.report.is_none() && self.reports.is_report_grace_period_over()) {
             Some(ObservedHost { name, .. }) => Progress::Pending(format!(
                 "host {name} is not reporting; start it, or run `bulkhead host remove {name}`"
@@ -270,8 +272,9 @@ impl NodeProvisioner for HostProvisioner {
         })
     }
 
-    fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
-        let reported = self.local_hosts()?.into_iter().filter_map(|host| host.report).flat_map(|report| report.nodes);
+    fn discover_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
+        let reported =
+            self.hosts_from_local_view()?.into_iter().filter_map(|host| host.report).flat_map(|report| report.nodes);
         Ok(reported.map(|reported| (reported.cell, reported.node)).collect())
     }
 }

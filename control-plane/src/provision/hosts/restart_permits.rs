@@ -60,14 +60,16 @@ impl<'a> FleetState<'a> {
             RestartPermit::None if !report.processes.iter().any(|process| process.is_outdated) => {
                 PermitDecision::NoChange
             }
-            RestartPermit::None => change_or_wait(self.stop_blocker(host, true), RestartPermit::Restarting),
-            RestartPermit::AwaitsDrain => change_or_wait(
-                self.stop_blocker(host, false),
+            RestartPermit::None => change_or_wait(self.wait_reason_before_stop(host, true), RestartPermit::Restarting),
+            RestartPermit::DrainRequested => change_or_wait(
+                self.wait_reason_before_stop(host, false),
                 RestartPermit::Drained { boot_id: report.boot_id.clone() },
             ),
-            RestartPermit::Drained { boot_id: boot } if *boot == report.boot_id => PermitDecision::NoChange,
+            RestartPermit::Drained { boot_id: boot_id_at_drain } if *boot_id_at_drain == report.boot_id => {
+                PermitDecision::NoChange
+            }
             RestartPermit::Drained { .. } => PermitDecision::ChangeTo(RestartPermit::Restarting),
-            RestartPermit::Restarting => change_or_wait(self.startup_blocker(host), RestartPermit::None),
+            RestartPermit::Restarting => change_or_wait(self.wait_reason_after_restart(host), RestartPermit::None),
         }
     }
 
@@ -82,7 +84,7 @@ impl<'a> FleetState<'a> {
             _ if host.report.is_none() => HostState::Unreachable,
             RestartPermit::Restarting => HostState::Starting,
             RestartPermit::None if self.decide_permit(host) == PermitDecision::NoChange => HostState::Serving,
-            RestartPermit::None | RestartPermit::AwaitsDrain => HostState::Waiting,
+            RestartPermit::None | RestartPermit::DrainRequested => HostState::Waiting,
         }
     }
 
@@ -96,12 +98,12 @@ impl<'a> FleetState<'a> {
             .into_iter()
             .flatten()
             .map(str::to_owned)
-            .chain(host.record.running_nodes().map(|node| node.name()))
+            .chain(host.record.nodes_desired_to_run().map(|node| node.name()))
             .collect()
     }
 
     /// Describes the condition that a restarting host is still waiting for, if any.
-    fn startup_blocker(&self, host: &ObservedHost) -> Option<String> {
+    fn wait_reason_after_restart(&self, host: &ObservedHost) -> Option<String> {
         let Some(report) = host.current_report() else { return Some("the host to apply its new configuration".into()) };
         // If the host reports a problem, a process may still have its old configuration.
         let unready_process = self.expected_processes(host).into_iter().find(|name| !is_process_ready(host, name));
@@ -110,9 +112,9 @@ impl<'a> FleetState<'a> {
             .or_else(|| report.errors.first().map(|_| "the host's reported problem to be fixed".into()))
     }
 
-    /// Describes the condition that must be met before a host can be stopped, if any. Restarts are automatic, so they
-    /// are limited to one host at a time.
-    fn stop_blocker(&self, host: &ObservedHost, one_host_at_a_time: bool) -> Option<String> {
+    /// Describes the condition that must be met before a host can be stopped, if any. `one_host_at_a_time` is set for
+    /// restarts, because they are automatic. Otherwise several hosts of one AZ may be stopped together.
+    fn wait_reason_before_stop(&self, host: &ObservedHost, one_host_at_a_time: bool) -> Option<String> {
         let others = || self.relevant_hosts.iter().copied().filter(|other| other.name != host.name);
         if let Some(out_of_service) = others().find(|other| {
             other.record.restart_permit.is_out_of_service() && (one_host_at_a_time || other.record.az != host.record.az)
@@ -139,10 +141,10 @@ impl<'a> FleetState<'a> {
         if is_process_ready(host, ROUTER_PROCESS) && routers.peek().is_some() && !routers.any(is_serving) {
             return Some("another router to be ready".into());
         }
-        host.record.running_nodes().find_map(|node| self.cell_blocker(host, &node.cell))
+        host.record.nodes_desired_to_run().find_map(|node| self.wait_reason_for_cell(host, &node.cell))
     }
 
-    fn cell_blocker(&self, host: &ObservedHost, id: &CellId) -> Option<String> {
+    fn wait_reason_for_cell(&self, host: &ObservedHost, id: &CellId) -> Option<String> {
         let cell = self.cells.get(id)?;
         if cell::is_being_stamped(&cell.state) {
             return Some(format!("cell {id} to be certified"));

@@ -26,14 +26,14 @@ pub struct ObservedHost {
 }
 
 impl ObservedHost {
-    /// Returns the report if the host has carried out the orders of its current record.
+    /// Returns the report if the host has applied the desired state of its current record.
     pub fn current_report(&self) -> Option<&HostReport> {
-        self.report.as_ref().filter(|report| report.orders_version == self.record.version)
+        self.report.as_ref().filter(|report| report.desired_state_version == self.record.version)
     }
 }
 
 /// Returns why no further host in this AZ may run the control plane, or `None` if one may.
-pub fn control_plane_rejection(hosts: &[(HostName, HostRecord)], az: &Az) -> Option<String> {
+pub fn control_plane_rejection_reason(hosts: &[(HostName, HostRecord)], az: &Az) -> Option<String> {
     let control_plane_hosts: Vec<_> =
         hosts.iter().filter(|(_, record)| record.control_plane_node_id.is_some()).collect();
     let (name, _) = control_plane_hosts
@@ -48,7 +48,7 @@ pub fn control_plane_rejection(hosts: &[(HostName, HostRecord)], az: &Az) -> Opt
 }
 
 /// Returns why a machine cannot become a host, or `None` if it can.
-pub fn join_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, new: &HostRecord) -> Option<String> {
+pub fn join_rejection_reason(hosts: &[(HostName, HostRecord)], name: &HostName, new: &HostRecord) -> Option<String> {
     let conflict_with = |(existing_name, record): &(HostName, HostRecord)| {
         let remove_command = format!("`bulkhead host remove {existing_name}`");
         if record.token_digest == new.token_digest {
@@ -81,12 +81,16 @@ pub fn join_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, new: &H
     hosts
         .iter()
         .find_map(conflict_with)
-        .or_else(|| new.control_plane_node_id.and_then(|_| control_plane_rejection(hosts, &new.az)))
+        .or_else(|| new.control_plane_node_id.and_then(|_| control_plane_rejection_reason(hosts, &new.az)))
 }
 
 /// Returns why a host cannot be removed, or `None` if it can.
-pub fn removal_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, record: &HostRecord) -> Option<String> {
-    if let Some(node) = record.running_nodes().next() {
+pub fn removal_rejection_reason(
+    hosts: &[(HostName, HostRecord)],
+    name: &HostName,
+    record: &HostRecord,
+) -> Option<String> {
+    if let Some(node) = record.nodes_desired_to_run().next() {
         let cell = &node.cell;
         let number = node.node.node;
         return Some(format!(
@@ -106,7 +110,7 @@ pub fn removal_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, reco
 /// Returns why a host cannot take a node of this blueprint, or `None` if it can.
 fn unsuitable_reason(host: &ObservedHost, blueprint: &Blueprint) -> Option<String> {
     let Some(report) = &host.report else { return Some("is not reporting".into()) };
-    if let Some(node) = host.record.nodes.iter().map(|placed_node| &placed_node.node).chain(&report.nodes).next() {
+    if let Some(node) = host.record.nodes.iter().map(|placed_node| &placed_node.node_ref).chain(&report.nodes).next() {
         Some(format!("has node {}", node.name()))
     } else if host.record.restart_permit != RestartPermit::None {
         Some("is being drained or restarted".into())
@@ -135,7 +139,7 @@ pub fn choose_hosts<'h>(
     }
 
     if free_hosts.len() < count {
-        reasons.truncate(crate::limits::EXCLUDED_CELLS_LISTED_MAX);
+        reasons.truncate(crate::limits::EXCLUSION_REASONS_LISTED_MAX);
         let reasons_text = if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) };
         return Err(format!(
             "{az} has {} but needs {count}{reasons_text}; add a host with `bulkhead host invite --az {az}`, or create \
@@ -154,12 +158,13 @@ pub fn allocate_node(host: &HostRecord, node: NodeId) -> Option<CellNode> {
     let is_taken = |port| {
         host.nodes
             .iter()
-            .any(|placed_node| placed_node.desired == DesiredState::Run && placed_node.node.node.s3.port() == port)
+            .any(|placed_node| placed_node.desired == DesiredState::Run && placed_node.node_ref.node.s3.port() == port)
     };
 
     // The control plane keeps sending requests to a stopped node's address, so prefer ports that no earlier node used.
-    let was_used = |port| host.nodes.iter().any(|placed_node| placed_node.node.node.s3.port() == port);
-    let ports = ports::NODES.into_iter().filter(|[s3, ..]| !is_taken(*s3)).min_by_key(|[s3, ..]| was_used(*s3))?;
+    let was_used = |port| host.nodes.iter().any(|placed_node| placed_node.node_ref.node.s3.port() == port);
+    let ports =
+        ports::NODE_PORT_SETS.into_iter().filter(|[s3, ..]| !is_taken(*s3)).min_by_key(|[s3, ..]| was_used(*s3))?;
     let [s3, admin, peer] = ports.map(|port| SocketAddr::new(host.address, port));
     Some(CellNode { node, az: host.az.clone(), s3, admin, peer })
 }

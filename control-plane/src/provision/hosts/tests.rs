@@ -1,4 +1,4 @@
-//! Tests of the orders (desired state) that hosts receive, and of the reports that they send.
+//! Tests of the desired state that hosts receive, and of the reports that they send.
 
 use super::{HostProvisioner, HostsConfig};
 use crate::{
@@ -11,13 +11,13 @@ use crate::{
         },
     },
     hosts::{apply::tests::host_record, plan::hosts_with_problems},
-    limits::hosts::UNREACHABLE_AFTER,
-    provision::{long_poll::orders_etag, rollouts::RolloutProvisioner as _},
+    limits::hosts::HOST_UNREACHABLE_AFTER,
+    provision::{long_poll::desired_state_etag, rollout_provisioner::RolloutProvisioner as _},
     testing::ControlPlaneFixture,
 };
 use bulkhead_hosting::{
     limits::HEARTBEAT_INTERVAL,
-    protocol::{HostOrders, HostReport, HostRoles},
+    protocol::{HostDesiredState, HostReport, HostRoles},
 };
 use bulkhead_model::{HostName, NodeId};
 use std::pin::pin;
@@ -28,136 +28,141 @@ fn host_name(n: u8) -> HostName {
 }
 
 /// Host 1 runs the control plane, and host 2 has no role.
-async fn two_hosts(world: &ControlPlaneFixture) -> HostProvisioner {
-    let cx = &world.cx;
-    let dir = world.dir.path().to_owned();
+async fn provisioner_with_two_hosts(fixture: &ControlPlaneFixture) -> HostProvisioner {
+    let cx = &fixture.cx;
+    let dir = fixture.temp_dir.path().to_owned();
     std::fs::write(dir.join("fleet.key"), "7".repeat(64)).expect("writable");
-    let enrolment = ([127, 0, 0, 1], 0).into();
-    let config = HostsConfig {
-        binaries_dir: dir.clone(),
-        dir,
-        enrolment_address: enrolment,
-        region: "r".into(),
-        domains: Vec::new(),
-    };
-    join(world, 1, HostRecord { control_plane_node_id: Some(NodeId(1)), ..host_record(1) }, None).await;
-    join(world, 2, host_record(2), None).await;
+    let enrolment_address = ([127, 0, 0, 1], 0).into();
+    let config =
+        HostsConfig { binaries_dir: dir.clone(), dir, enrolment_address, region: "r".into(), domains: Vec::new() };
+    enrol_host(fixture, 1, HostRecord { control_plane_node_id: Some(NodeId(1)), ..host_record(1) }, None).await;
+    enrol_host(fixture, 2, host_record(2), None).await;
     HostProvisioner::new(config, cx.directory.clone(), cx.provisioner.blueprints.clone(), cx.env.clock.clone())
 }
 
-async fn join(world: &ControlPlaneFixture, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
+async fn enrol_host(fixture: &ControlPlaneFixture, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
     let invitation = record.token_digest.clone();
     let digest = invitation.clone();
     let az = record.az.clone();
     let roles = HostRoles::default();
     let lifetime_seconds = 60;
     let invite = match worker {
-        Some(_) => HostCommand::InviteHostV12 { digest, az, roles, lifetime_seconds, worker },
-        None => HostCommand::InviteHost { digest, az, roles, lifetime_seconds },
+        Some(_) => HostCommand::InviteHostV12 { invitation_digest: digest, az, roles, lifetime_seconds, worker },
+        None => HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds },
     };
 
-    for command in [invite, HostCommand::EnrolHost { invitation, name: host_name(n), record: Box::new(record) }] {
-        world.cx.directory.propose(command).await.expect("applied");
+    for command in
+        [invite, HostCommand::EnrolHost { invitation_digest: invitation, name: host_name(n), record: Box::new(record) }]
+    {
+        fixture.cx.directory.propose(command).await.expect("applied");
     }
 }
 
-fn orders(hosts: &HostProvisioner, n: u8) -> HostOrders {
-    let view = hosts.directory.local_view();
+fn desired_state(provisioner: &HostProvisioner, n: u8) -> HostDesiredState {
+    let view = provisioner.directory.local_view();
     let record = read::hosts::host(&view, &host_name(n)).expect("readable").expect("enrolled");
-    hosts.build_orders(&view, &host_name(n), &record).expect("readable")
+    provisioner.build_desired_state(&view, &host_name(n), &record).expect("readable")
 }
 
 #[tokio::test]
 async fn only_current_hosts_with_the_worker_role_have_a_token() {
-    let world = ControlPlaneFixture::start().await;
-    let hosts = two_hosts(&world).await;
-    join(&world, 3, host_record(3), Some(WorkerRole { region: Some("eu".into()) })).await;
-    let token = |name: &str| hosts.worker_token(name).expect("readable");
+    let fixture = ControlPlaneFixture::start().await;
+    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    enrol_host(&fixture, 3, host_record(3), Some(WorkerRole { region: Some("eu".into()) })).await;
+    let token = |name: &str| provisioner.worker_token(name).expect("readable");
     assert_eq!(["h1", "h2", "h3", "h4", "?"].map(|name| token(name).is_some()), [true, false, true, false, false]);
     assert_ne!(token("h1"), token("h3"));
-    assert_eq!(orders(&hosts, 3).worker.expect("ordered").region.as_deref(), Some("eu"));
+    assert_eq!(
+        desired_state(&provisioner, 3).worker.expect("host 3 is told to run a worker").region.as_deref(),
+        Some("eu")
+    );
 
     let revoked_token = token("h3");
-    world.cx.directory.propose(HostCommand::RemoveHost { name: host_name(3) }).await.expect("removed");
+    fixture.cx.directory.propose(HostCommand::RemoveHost { name: host_name(3) }).await.expect("removed");
     assert_eq!(token("h3"), None);
-    join(&world, 3, host_record(6), None).await;
+    enrol_host(&fixture, 3, host_record(6), None).await;
     assert_eq!(token("h3"), None, "a new host does not inherit the role");
-    world.cx.directory.propose(HostCommand::RemoveHost { name: host_name(3) }).await.expect("removed");
-    join(&world, 3, host_record(9), Some(WorkerRole::default())).await;
+    fixture.cx.directory.propose(HostCommand::RemoveHost { name: host_name(3) }).await.expect("removed");
+    enrol_host(&fixture, 3, host_record(9), Some(WorkerRole::default())).await;
     assert!(token("h3").is_some() && token("h3") != revoked_token, "a new host does not inherit the token");
 }
 
 #[tokio::test]
-async fn no_worker_is_ordered_before_format_12() {
-    let world = ControlPlaneFixture::start_at_format(format::V11).await;
-    assert_eq!(orders(&two_hosts(&world).await, 1).worker, None);
+async fn host_runs_no_worker_before_directory_format_12() {
+    let fixture = ControlPlaneFixture::start_at_format(format::V11).await;
+    assert_eq!(desired_state(&provisioner_with_two_hosts(&fixture).await, 1).worker, None);
 }
 
 #[tokio::test]
-async fn long_poll_returns_when_orders_change_or_next_report_is_due() {
-    let world = ControlPlaneFixture::start().await;
-    let hosts = two_hosts(&world).await;
+async fn long_poll_returns_when_desired_state_changes_or_report_is_due() {
+    let fixture = ControlPlaneFixture::start().await;
+    let provisioner = provisioner_with_two_hosts(&fixture).await;
     let names = [1, 2].map(host_name);
-    assert!(world.cx.directory.supports_format(format::V12).await);
+    assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
 
-    let tags = [1, 2].map(|n| orders_etag(&orders(&hosts, n)));
-    let mut first_poll = pin!(hosts.wait_for_orders(&names[0], &tags[0]));
-    let mut second_poll = pin!(hosts.wait_for_orders(&names[1], &tags[1]));
+    let etags = [1, 2].map(|n| desired_state_etag(&desired_state(&provisioner, n)));
+    let mut first_poll = pin!(provisioner.wait_for_desired_state_change(&names[0], &etags[0]));
+    let mut second_poll = pin!(provisioner.wait_for_desired_state_change(&names[1], &etags[1]));
     assert!(futures::poll!(&mut first_poll).is_pending() && futures::poll!(&mut second_poll).is_pending());
 
-    let drain = HostCommand::TurnHost { name: host_name(2), from: RestartPermit::None, to: RestartPermit::AwaitsDrain };
-    world.cx.directory.propose(drain).await.expect("applied");
+    let drain = HostCommand::SetRestartPermit {
+        name: host_name(2),
+        from: RestartPermit::None,
+        to: RestartPermit::DrainRequested,
+    };
+    fixture.cx.directory.propose(drain).await.expect("applied");
     pause();
     tokio::select! {
         biased;
         result = timeout(HEARTBEAT_INTERVAL / 10, second_poll) => result.expect("at once").expect("readable"),
-        _ = &mut first_poll => panic!("the orders of the first host are unchanged"),
+        _ = &mut first_poll => panic!("the desired state of the first host is unchanged"),
     }
 
     timeout(HEARTBEAT_INTERVAL, first_poll).await.expect("in time").expect("readable");
 }
 
 #[tokio::test]
-async fn errors_and_missing_reports_are_detected_but_heartbeats_are_ignored() {
-    let world = ControlPlaneFixture::start().await;
-    let hosts = two_hosts(&world).await;
+async fn errors_and_missing_reports_count_as_changes_but_free_space_does_not() {
+    let fixture = ControlPlaneFixture::start().await;
+    let provisioner = provisioner_with_two_hosts(&fixture).await;
     pause();
 
-    let problem_count = || hosts_with_problems(&world.cx, &hosts).expect("readable").len();
+    let problem_count = || hosts_with_problems(&fixture.cx, &provisioner).expect("readable").len();
     for free_bytes in [1, 2] {
-        (1..=2).for_each(|n| hosts.reports.record(host_name(n), HostReport { free_bytes, ..HostReport::default() }));
+        (1..=2)
+            .for_each(|n| provisioner.reports.record(host_name(n), HostReport { free_bytes, ..HostReport::default() }));
         assert_eq!(
-            (problem_count(), hosts.reports.change_count(), hosts.index().expect("readable").version),
+            (problem_count(), provisioner.reports.change_count(), provisioner.index().expect("readable").version),
             (0, 2, 1)
         );
     }
 
-    hosts.reports.record(host_name(1), HostReport { errors: vec!["full".into()], ..HostReport::default() });
+    provisioner.reports.record(host_name(1), HostReport { errors: vec!["full".into()], ..HostReport::default() });
     assert_eq!(problem_count(), 1);
-    advance(UNREACHABLE_AFTER).await;
+    advance(HOST_UNREACHABLE_AFTER).await;
     assert_eq!(problem_count(), 2);
-    hosts.reports.record(host_name(2), HostReport::default());
-    assert_eq!((problem_count(), hosts.reports.change_count()), (1, 4));
+    provisioner.reports.record(host_name(2), HostReport::default());
+    assert_eq!((problem_count(), provisioner.reports.change_count()), (1, 4));
 }
 
 #[tokio::test]
 async fn rollout_includes_worker_of_unreachable_host() {
-    let world = ControlPlaneFixture::start().await;
-    let hosts = two_hosts(&world).await;
-    join(&world, 3, host_record(3), Some(WorkerRole::default())).await;
+    let fixture = ControlPlaneFixture::start().await;
+    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    enrol_host(&fixture, 3, host_record(3), Some(WorkerRole::default())).await;
 
     let process_names =
-        || Vec::from_iter(hosts.processes("1").expect("readable").into_iter().map(|process| process.name));
+        || Vec::from_iter(provisioner.processes("1").expect("readable").into_iter().map(|process| process.name));
     assert_eq!(process_names(), ["control-plane-h1", "worker-h1", "worker-h3"]);
-    hosts.reports.record(host_name(1), HostReport::default());
+    provisioner.reports.record(host_name(1), HostReport::default());
     assert_eq!(process_names(), ["control-plane-h1", "worker-h3"], "an older agent runs no worker to upgrade");
 
     let record =
-        WorkerRecord { region: None, admin_address: world.cell_admin_address, build: "1".into(), down_since: None };
-    world.propose(WorkerCommand::NoteWorker { name: "h1".into(), record }).await;
+        WorkerRecord { region: None, admin_address: fixture.cell_admin_address, build: "1".into(), down_since: None };
+    fixture.propose(WorkerCommand::RecordWorker { name: "h1".into(), record }).await;
     assert_eq!(process_names().len(), 3, "the agent has run a worker before");
     assert!(
-        hosts.processes("1").expect("readable")[1].is_expected_down,
+        provisioner.processes("1").expect("readable")[1].is_expected_down,
         "a restart would time out and cause a rollback"
     );
 }

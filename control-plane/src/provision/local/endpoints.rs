@@ -14,14 +14,15 @@ use toml::toml;
 
 /// The first address of the endpoints. It skips 127.0.1.1, which Debian uses for the machine's host name.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 2, 0);
-/// Offsets from the router's port. The control plane uses the same ports, but only on 127.0.0.1.
-const HTTP_OFFSET: u16 = 5;
-const HTTPS_OFFSET: u16 = 6;
+/// The endpoints' ports, as offsets from the router's port. The control plane listens on the same ports, but only on
+/// 127.0.0.1.
+const HTTP_PORT_OFFSET: u16 = 5;
+const HTTPS_PORT_OFFSET: u16 = 6;
 
 /// The settings that all endpoints share. `dev up` saves them beside the directory of the cells, because an older
 /// control plane would reject them in its configuration.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct LocalEndpoints {
+pub struct LocalEndpointSettings {
     pub router_port: u16,
     pub website_domains: Vec<String>,
     pub certificate: Option<TlsFiles>,
@@ -32,33 +33,35 @@ pub fn address(offset: u16) -> Ipv4Addr {
     Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + u32::from(offset))
 }
 
-/// Writes the endpoint file of the node with the internal address `s3`, or removes it if the fleet has no endpoints.
+/// Writes the endpoint configuration file of the node that listens on `internal_s3_address`, or removes it if the fleet
+/// has no endpoints.
 ///
 /// # Errors
 /// Fails if a file cannot be read or written.
-pub fn configure(cells_dir: &Path, config_path: &Path, s3: SocketAddr) -> Result<(), ProvisionError> {
-    let settings = endpoint_file::read(cells_dir)?.map(|text| toml::from_str::<LocalEndpoints>(&text)).transpose();
+pub fn configure(cells_dir: &Path, config_path: &Path, internal_s3_address: SocketAddr) -> Result<(), ProvisionError> {
+    let settings =
+        endpoint_file::read(cells_dir)?.map(|text| toml::from_str::<LocalEndpointSettings>(&text)).transpose();
     let invalid_file_error =
         |reason| ProvisionError::File { file: endpoint_file::path(cells_dir), reason: io::Error::other(reason) };
     Ok(endpoint_file::write(
         config_path,
-        settings.map_err(invalid_file_error)?.map(|settings| settings.for_node(s3)).as_deref(),
+        settings.map_err(invalid_file_error)?.map(|settings| settings.node_config_text(internal_s3_address)).as_deref(),
     )?)
 }
 
-impl LocalEndpoints {
+impl LocalEndpointSettings {
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
-    fn for_node(self, s3: SocketAddr) -> String {
-        let address = address(s3.port().wrapping_sub(self.router_port));
+    fn node_config_text(self, internal_s3_address: SocketAddr) -> String {
+        let address = address(internal_s3_address.port().wrapping_sub(self.router_port));
         let listen = |offset| format!("{address}:{}", self.router_port.saturating_add(offset));
         let mut endpoint = toml! {
-            listen = (listen(HTTP_OFFSET))
+            listen = (listen(HTTP_PORT_OFFSET))
             website_domains = (self.website_domains)
         };
 
         if let Some(files) = self.certificate {
             let tls = toml! {
-                listen = (listen(HTTPS_OFFSET))
+                listen = (listen(HTTPS_PORT_OFFSET))
                 [[certificates]]
                 certificate = (bulkhead_hosting::process::path_to_string(&files.certificate))
                 key = (bulkhead_hosting::process::path_to_string(&files.key))

@@ -38,7 +38,7 @@ pub fn node_dir(cells_dir: &Path, cell: &CellId, node: NodeId) -> PathBuf {
 }
 
 /// Writes the configurations of `nodes`, and the cell's secrets unless they exist. Safe to retry.
-pub(super) fn write_cell(
+pub(super) fn write_cell_files(
     config: &LocalConfig,
     fleet_settings: &FleetNodeSettings,
     cell: &CellId,
@@ -61,7 +61,7 @@ pub(super) fn write_cell(
     let admin_token_file = ensure_secret("admin.token")?;
     let peer_token_file = ensure_secret("peer.token")?;
     let key_file = ensure_secret("cell.key")?;
-    let extra_disks = blueprint.data_disk_count() - u32::from(!blueprint.has_index_disk());
+    let extra_disk_count = blueprint.data_disk_count() - u32::from(!blueprint.has_index_disk());
     for node in nodes {
         let dir = node_dir(&config.cells_dir, cell, node.node);
         create_private_dir(&dir)?;
@@ -70,7 +70,7 @@ pub(super) fn write_cell(
             node: node.node,
             az: node.az.as_str(),
             data: dir.join("data"),
-            disks: (1..=extra_disks).map(|disk| dir.join("disks").join(disk.to_string())).collect(),
+            disks: (1..=extra_disk_count).map(|disk| dir.join("disks").join(disk.to_string())).collect(),
             s3: node.s3,
             admin: node.admin,
             peer: node.peer,
@@ -110,29 +110,29 @@ fn is_key_lost(cell_dir: &Path, key_file: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Marks the directory of a cell with the time at which the cell was requested, which distinguishes it from every other
-/// cell of that name.
+/// Marks a cell's file system directory with the time at which the cell was requested, which distinguishes it from
+/// every other cell of that name.
 ///
 /// # Errors
-/// Returns [`ProvisionError::OtherCell`] if the directory belongs to another cell. With `is_new`, an unmarked directory
-/// that has data also counts as another cell's, because older builds wrote no marker.
-pub fn claim_cell_dir(cell_dir: &Path, requested_at: Timestamp, is_new: bool) -> Result<(), ProvisionError> {
+/// Returns [`ProvisionError::DirBelongsToOtherCell`] if the directory belongs to another cell. If `is_new_cell` is set,
+/// an unmarked directory that has data also counts as another cell's, because older builds wrote no marker.
+pub fn mark_cell_dir_owner(cell_dir: &Path, requested_at: Timestamp, is_new_cell: bool) -> Result<(), ProvisionError> {
     let marker_file = cell_dir.join("requested");
     match fs::read_to_string(&marker_file) {
         Ok(text) if text.trim() == requested_at.0.to_string() => Ok(()),
         Err(error)
             if error.kind() == io::ErrorKind::NotFound
-                && !(is_new && has_data(cell_dir).map_err(|reason| file_error(cell_dir, reason))?) =>
+                && !(is_new_cell && has_data(cell_dir).map_err(|reason| file_error(cell_dir, reason))?) =>
         {
             create_private_dir(cell_dir)?;
             Ok(write_atomically(&marker_file, &format!("{}\n", requested_at.0))?)
         }
         Err(reason) if reason.kind() != io::ErrorKind::NotFound => Err(file_error(&marker_file, reason)),
-        Ok(_) | Err(_) => Err(ProvisionError::OtherCell { cell_dir: cell_dir.into() }),
+        Ok(_) | Err(_) => Err(ProvisionError::DirBelongsToOtherCell { cell_dir: cell_dir.into() }),
     }
 }
 
-/// Returns the time in the marker file that [`claim_cell_dir`] wrote, or `None` if it cannot be read.
+/// Returns the time in the marker file that [`mark_cell_dir_owner`] wrote, or `None` if it cannot be read.
 pub fn requested_at(cell_dir: &Path) -> Option<Timestamp> {
     fs::read_to_string(cell_dir.join("requested")).ok()?.trim().parse().ok().map(Timestamp)
 }
@@ -172,32 +172,37 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let cell_dir = dir.path().join("c1");
         for _ in 0..2 {
-            claim_cell_dir(&cell_dir, Timestamp(5), true).expect("the same cell can claim its directory twice");
+            mark_cell_dir_owner(&cell_dir, Timestamp(5), true).expect("the same cell can mark its directory twice");
         }
 
-        let error = claim_cell_dir(&cell_dir, Timestamp(6), true)
+        let error = mark_cell_dir_owner(&cell_dir, Timestamp(6), true)
             .expect_err("the directory belongs to another cell")
             .to_string();
         assert!(error.contains("--from-cells"), "{error}");
         fs::remove_file(cell_dir.join("requested")).expect("written");
         fs::create_dir_all(cell_dir.join("1/data/lost+found")).expect("writable");
-        claim_cell_dir(&cell_dir, Timestamp(5), true).expect("an empty file system is mounted for its data");
+        mark_cell_dir_owner(&cell_dir, Timestamp(5), true)
+            .expect("an empty mounted file system does not count as data");
         fs::remove_file(cell_dir.join("requested")).expect("written");
         fs::create_dir(cell_dir.join("1/data/index")).expect("writable");
-        assert!(claim_cell_dir(&cell_dir, Timestamp(5), true).is_err(), "a new cell has no data");
+        assert!(
+            mark_cell_dir_owner(&cell_dir, Timestamp(5), true).is_err(),
+            "a new cell must not take over a directory that has data"
+        );
         fs::remove_dir_all(cell_dir.join("1")).expect("writable");
         fs::create_dir(cell_dir.join("1")).expect("writable");
         std::os::unix::fs::symlink("data", cell_dir.join("1/data")).expect("writable");
 
         let read_error =
-            claim_cell_dir(&cell_dir, Timestamp(5), true).expect_err("an unreadable directory may contain data");
+            mark_cell_dir_owner(&cell_dir, Timestamp(5), true).expect_err("an unreadable directory may contain data");
         assert!(matches!(read_error, ProvisionError::File { .. }), "{read_error}");
-        claim_cell_dir(&cell_dir, Timestamp(5), false).expect("a cell that an older build made");
-        assert!(claim_cell_dir(&cell_dir, Timestamp(6), false).is_err());
+        mark_cell_dir_owner(&cell_dir, Timestamp(5), false)
+            .expect("an existing cell may mark a directory that an older build created");
+        assert!(mark_cell_dir_owner(&cell_dir, Timestamp(6), false).is_err());
     }
 
     #[test]
-    fn secrets_are_private_and_survive_a_second_preparation() {
+    fn secrets_are_private_and_are_not_overwritten() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = LocalConfig {
             cells_dir: dir.path().join("cells"),
@@ -224,7 +229,7 @@ mod tests {
         let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
         let nodes = super::super::plan::plan_nodes(&blueprint, 9100, &[], |_| true).expect("ports");
         let cell: CellId = "c1".parse().expect("a label");
-        let write = || write_cell(&config, &fleet_settings, &cell, &blueprint, &nodes).expect("writable");
+        let write = || write_cell_files(&config, &fleet_settings, &cell, &blueprint, &nodes).expect("writable");
         write();
 
         let key_file = config.cells_dir.join("c1/cell.key");
@@ -236,7 +241,7 @@ mod tests {
         fs::create_dir_all(config.cells_dir.join("c1/2/data/index")).expect("writable");
         fs::remove_file(&key_file).expect("written");
 
-        let result = write_cell(&config, &fleet_settings, &cell, &blueprint, &nodes);
+        let result = write_cell_files(&config, &fleet_settings, &cell, &blueprint, &nodes);
         assert!(matches!(result, Err(ProvisionError::KeyLost { .. })) && !key_file.exists(), "{result:?}");
         let text = fs::read_to_string(config.cells_dir.join("c1/2/config.toml")).expect("written");
         for line in [

@@ -8,20 +8,20 @@
 pub mod endpoints;
 pub mod files;
 pub mod plan;
-pub mod programs;
+pub mod rollouts;
 
 use super::{
     ProvisionError,
     blueprints::BlueprintStore,
     nodes::{CellRef, NodeProvisioner, Progress},
 };
-use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
+use crate::{directory::Directory, limits::STAMPING_STEP_TIMEOUT};
 use async_trait::async_trait;
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::{
     process::{self, ProcessManager, ProcessSpec, StartOutcome, StopMode, listener_addresses, path_to_string},
+    process_record::{ProcessRecord, ProcessRole},
     restarts::RestartBackoff,
-    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use bulkhead_service::Env;
@@ -65,7 +65,7 @@ pub struct LocalProvisioner {
     config: LocalConfig,
     processes: ProcessManager,
     fleet_settings: files::FleetNodeSettings,
-    restarts: Mutex<RestartBackoff>,
+    restart_backoff: Mutex<RestartBackoff>,
     directory: Directory,
     env: Env,
 }
@@ -74,27 +74,27 @@ impl LocalProvisioner {
     /// `fleet_settings` goes into the configuration of every node.
     pub fn new(config: LocalConfig, fleet_settings: files::FleetNodeSettings, directory: Directory, env: Env) -> Self {
         let processes = ProcessManager::new(config.run_dir.clone());
-        Self { config, processes, fleet_settings, restarts: Mutex::default(), directory, env }
+        Self { config, processes, fleet_settings, restart_backoff: Mutex::default(), directory, env }
     }
 
     /// Restarts the routers and transfer workers of this machine that have exited, unless an operator stopped them.
     ///
     /// # Errors
     /// Fails if a process cannot be started.
-    pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
-        for run_file in self
+    pub fn restart_exited_routers_and_workers(&self) -> Result<(), ProvisionError> {
+        for process_record in self
             .processes
             .list()?
             .into_iter()
-            .filter(|run_file| matches!(run_file.role, ProcessRole::Router | ProcessRole::Worker))
+            .filter(|process_record| matches!(process_record.role, ProcessRole::Router | ProcessRole::Worker))
         {
-            let name = run_file.name.clone();
+            let name = process_record.name.clone();
             let now = self.env.clock.now();
-            if run_file.is_alive() {
-                self.restarts.lock().record_alive(&name, now);
-            } else if !run_file.is_stopped_by_operator
-                && self.restarts.lock().poll_restart(&name, now)
-                && self.processes.restart_unless_stopped(run_file)? == StartOutcome::Started
+            if process_record.is_alive() {
+                self.restart_backoff.lock().record_alive(&name, now);
+            } else if !process_record.is_stopped_by_operator
+                && self.restart_backoff.lock().record_dead_and_check_restart(&name, now)
+                && self.processes.restart_unless_stopped(process_record)? == StartOutcome::Started
             {
                 tracing::warn!(name, "restarted the process after it exited");
             }
@@ -108,12 +108,17 @@ impl LocalProvisioner {
         format!("{cell}-{node}")
     }
 
-    /// Returns the run files of a cell's nodes, including nodes that have been replaced.
-    fn run_files(&self, cell: &CellId) -> Result<Vec<ProcessRecord>, ProvisionError> {
-        Ok(self.processes.list()?.into_iter().filter(|run_file| run_file.cell.as_ref() == Some(cell)).collect())
+    /// Returns the process records of a cell's nodes, including nodes that have been replaced.
+    fn process_records(&self, cell: &CellId) -> Result<Vec<ProcessRecord>, ProvisionError> {
+        Ok(self
+            .processes
+            .list()?
+            .into_iter()
+            .filter(|process_record| process_record.cell.as_ref() == Some(cell))
+            .collect())
     }
 
-    fn spec(&self, cell: &CellId, node: &CellNode) -> Result<ProcessSpec, ProvisionError> {
+    fn process_spec(&self, cell: &CellId, node: &CellNode) -> Result<ProcessSpec, ProvisionError> {
         let node_dir = files::node_dir(&self.config.cells_dir, cell, node.node);
         let binary = self.program_dir(&Self::process_name(cell, node.node), cell)?.join("bulkhead-cell");
         Ok(ProcessSpec {
@@ -132,10 +137,10 @@ impl LocalProvisioner {
 #[async_trait]
 impl NodeProvisioner for LocalProvisioner {
     fn startup_timeout(&self) -> Duration {
-        CELL_STEP_DEADLINE
+        STAMPING_STEP_TIMEOUT
     }
 
-    async fn plan(
+    async fn plan_nodes(
         &self,
         _: CellRef<'_>,
         blueprint: &Blueprint,
@@ -153,20 +158,21 @@ impl NodeProvisioner for LocalProvisioner {
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
         let is_free = |port| !used_ports.contains(&port) && plan::is_port_free(port);
-        plan::node(new, old.az.clone(), self.config.port_base, &self.config.node_addresses, is_free).map(Progress::Done)
+        plan::plan_node(new, old.az.clone(), self.config.port_base, &self.config.node_addresses, is_free)
+            .map(Progress::Done)
     }
 
     fn prepare(&self, CellRef { id, record: cell }: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        files::claim_cell_dir(
+        files::mark_cell_dir_owner(
             &self.config.cells_dir.join(id.as_str()),
             cell.created,
             cell.state == CellState::Provisioning,
         )?;
-        // Cell records in format version 1 have no region, so use the configured region for them.
+        // Cell records in version 1 of the directory's format have no region, so use the configured region for them.
         let config = LocalConfig { region: cell.region_or(&self.config.region).into(), ..self.config.clone() };
         let blueprint =
             BlueprintStore::new(config.cells_dir.clone(), None).for_cell(id, &cell.blueprint, &cell.blueprint_hash)?;
-        files::write_cell(&config, &self.fleet_settings, id, &blueprint, nodes)
+        files::write_cell_files(&config, &self.fleet_settings, id, &blueprint, nodes)
     }
 
     async fn ensure_running(
@@ -176,20 +182,21 @@ impl NodeProvisioner for LocalProvisioner {
     ) -> Result<(), ProvisionError> {
         let name = Self::process_name(id, node.node);
         let now = self.env.clock.now();
-        let run_file = self.processes.find(&name)?;
-        if run_file.as_ref().is_some_and(ProcessRecord::is_alive) {
-            let mut restarts = self.restarts.lock();
-            restarts.record_alive(&name, now);
+        let process_record = self.processes.find(&name)?;
+        if process_record.as_ref().is_some_and(ProcessRecord::is_alive) {
+            let mut restart_backoff = self.restart_backoff.lock();
+            restart_backoff.record_alive(&name, now);
             if cell.state == CellState::Certifying {
-                restarts.reset(&name);
+                restart_backoff.reset(&name);
             }
             return Ok(());
         }
 
         // The first start does not count as a restart.
-        let may_start = run_file.is_none() || self.restarts.lock().poll_restart(&name, now);
+        let may_start =
+            process_record.is_none() || self.restart_backoff.lock().record_dead_and_check_restart(&name, now);
         if may_start
-            && self.processes.start(&self.spec(id, node)?, process::OperatorStopPolicy::Respect)?
+            && self.processes.start(&self.process_spec(id, node)?, process::OperatorStopPolicy::Respect)?
                 == StartOutcome::Started
         {
             tracing::info!(cell = %id, node = %node.node, "node process started");
@@ -199,15 +206,18 @@ impl NodeProvisioner for LocalProvisioner {
         Ok(())
     }
 
-    fn may_be_running(&self, target: CellRef<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
-        Ok(self.processes.find(&Self::process_name(target.id, node))?.is_some_and(|run_file| run_file.is_alive()))
+    fn may_be_running(&self, cell_ref: CellRef<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
+        Ok(self
+            .processes
+            .find(&Self::process_name(cell_ref.id, node))?
+            .is_some_and(|process_record| process_record.is_alive()))
     }
 
-    /// Stops the process and marks it as held, so that it is not restarted.
-    async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        let name = Self::process_name(target.id, node);
+    /// Stops the process and marks it as stopped by an operator, so that it is not restarted.
+    async fn retire_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        let name = Self::process_name(cell_ref.id, node);
         match self.processes.find(&name)? {
-            Some(run_file) if run_file.is_alive() || !run_file.is_stopped_by_operator => {
+            Some(process_record) if process_record.is_alive() || !process_record.is_stopped_by_operator => {
                 Ok(self.processes.stop(&name, StopMode::Graceful, &self.env.clock).await?)
             }
             Some(_) | None => Ok(()),
@@ -215,27 +225,25 @@ impl NodeProvisioner for LocalProvisioner {
     }
 
     /// Removes the node's run file. Its directory is kept for an operator to delete.
-    async fn release(&self, target: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
-        Ok(self.processes.remove_record(&Self::process_name(target.id, node)).map(Progress::Done)?)
+    async fn free_retired_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
+        Ok(self.processes.remove_record(&Self::process_name(cell_ref.id, node)).map(Progress::Done)?)
     }
 
-    async fn stop_abandoned_replacements(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
-        for run_file in self
-            .run_files(target.id)?
-            .into_iter()
-            .filter(|run_file| run_file.role == ProcessRole::Cell && !target.has_node(run_file.node))
-        {
-            self.retire(target, run_file.node).await?;
-            self.release(target, run_file.node).await?;
+    async fn stop_abandoned_replacements(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError> {
+        for process_record in self.process_records(cell_ref.id)?.into_iter().filter(|process_record| {
+            process_record.role == ProcessRole::Cell && !cell_ref.has_node(process_record.node)
+        }) {
+            self.retire_node(cell_ref, process_record.node).await?;
+            self.free_retired_node(cell_ref, process_record.node).await?;
         }
 
         Ok(())
     }
 
-    async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
-        for node in &target.record.nodes {
-            if let Some(run_file) = self.processes.find(&Self::process_name(target.id, node.node))? {
-                run_file.send_signal(rustix::process::Signal::TERM)?;
+    async fn stop(&self, cell_ref: CellRef<'_>) -> Result<(), ProvisionError> {
+        for node in &cell_ref.record.nodes {
+            if let Some(process_record) = self.processes.find(&Self::process_name(cell_ref.id, node.node))? {
+                process_record.send_signal(rustix::process::Signal::TERM)?;
             }
         }
         Ok(())
@@ -243,35 +251,35 @@ impl NodeProvisioner for LocalProvisioner {
 
     /// Kills the nodes and removes their run files. Their directories are inside the cell's directory, which the caller
     /// removes.
-    async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
-        for run_file in self.run_files(target.id)? {
-            if run_file.is_alive() {
-                self.processes.stop(&run_file.name, StopMode::Kill, &self.env.clock).await?;
+    async fn dismantle(&self, cell_ref: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
+        for process_record in self.process_records(cell_ref.id)? {
+            if process_record.is_alive() {
+                self.processes.stop(&process_record.name, StopMode::Kill, &self.env.clock).await?;
             }
-            self.processes.remove_record(&run_file.name)?;
+            self.processes.remove_record(&process_record.name)?;
         }
         Ok(Progress::Done(()))
     }
 
-    fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
-        let to_cell_node = |run_file: ProcessRecord| {
-            let address_of = |listener: &str| run_file.addresses.get(listener).copied();
+    fn discover_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
+        let to_cell_node = |process_record: ProcessRecord| {
+            let address_of = |listener: &str| process_record.addresses.get(listener).copied();
             let node = CellNode {
-                node: run_file.node,
-                az: run_file.az?,
+                node: process_record.node,
+                az: process_record.az?,
                 s3: address_of("s3")?,
                 admin: address_of("admin")?,
                 peer: address_of("peer")?,
             };
 
-            Some((run_file.cell?, node))
+            Some((process_record.cell?, node))
         };
 
         Ok(self
             .processes
             .list()?
             .into_iter()
-            .filter(|run_file| run_file.role == ProcessRole::Cell)
+            .filter(|process_record| process_record.role == ProcessRole::Cell)
             .filter_map(to_cell_node)
             .collect())
     }

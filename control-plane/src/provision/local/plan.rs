@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 const LISTENERS_PER_NODE: usize = 3;
 
 /// Plans the nodes of a cell, spread over its AZs, on the first ports from `port_base` upward for which `is_free`
-/// returns true. The addresses in `hosts` are assigned round-robin; if there are none, all nodes listen on the loopback
+/// returns true. `ip_addresses` are assigned round-robin; if there are none, all nodes listen on the loopback
 /// interface.
 ///
 /// # Errors
@@ -18,7 +18,7 @@ const LISTENERS_PER_NODE: usize = 3;
 pub fn plan_nodes(
     blueprint: &Blueprint,
     port_base: u16,
-    hosts: &[IpAddr],
+    ip_addresses: &[IpAddr],
     mut is_free: impl FnMut(u16) -> bool,
 ) -> Result<Vec<CellNode>, ProvisionError> {
     let mut azs = Vec::new();
@@ -35,33 +35,34 @@ pub fn plan_nodes(
 
     let ports = free_ports.chunks_exact(LISTENERS_PER_NODE);
     let loopback = [Ipv4Addr::LOCALHOST.into()];
-    let hosts = if hosts.is_empty() { &loopback[..] } else { hosts }.iter().cycle();
-    let to_node = |(((number, az), ports), host): (((u64, _), &[u16]), &IpAddr)| match *ports {
+    let ip_addresses = if ip_addresses.is_empty() { &loopback[..] } else { ip_addresses }.iter().cycle();
+    let to_node = |(((number, az), ports), ip_address): (((u64, _), &[u16]), &IpAddr)| match *ports {
         [s3, admin, peer] => {
-            let [s3, admin, peer] = [s3, admin, peer].map(|port| SocketAddr::new(*host, port));
+            let [s3, admin, peer] = [s3, admin, peer].map(|port| SocketAddr::new(*ip_address, port));
             Some(CellNode { node: NodeId(number), az, s3, admin, peer })
         }
         _ => None,
     };
 
-    Ok((1..).zip(azs).zip(ports).zip(hosts).filter_map(to_node).collect())
+    Ok((1..).zip(azs).zip(ports).zip(ip_addresses).filter_map(to_node).collect())
 }
 
 /// Plans one more node in `az`, on the first ports from `port_base` upward for which `is_free` returns true.
 ///
 /// # Errors
 /// Returns [`ProvisionError::NoPorts`] if there are too few free ports.
-pub fn node(
+pub fn plan_node(
     node: NodeId,
     az: Az,
     port_base: u16,
-    hosts: &[IpAddr],
+    ip_addresses: &[IpAddr],
     mut is_free: impl FnMut(u16) -> bool,
 ) -> Result<CellNode, ProvisionError> {
-    let host_index = usize::try_from(node.0.saturating_sub(1)).unwrap_or(0) % hosts.len().max(1);
-    let host = hosts.get(host_index).copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let address_index = usize::try_from(node.0.saturating_sub(1)).unwrap_or(0) % ip_addresses.len().max(1);
+    let ip_address = ip_addresses.get(address_index).copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
     let mut candidates = port_base..=port_base.saturating_add(PORTS_TRIED_MAX);
-    let mut next_address = || candidates.by_ref().find(|&port| is_free(port)).map(|port| SocketAddr::new(host, port));
+    let mut next_address =
+        || candidates.by_ref().find(|&port| is_free(port)).map(|port| SocketAddr::new(ip_address, port));
     match (next_address(), next_address(), next_address()) {
         (Some(s3), Some(admin), Some(peer)) => Ok(CellNode { node, az, s3, admin, peer }),
         (_, _, _) => {
@@ -103,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_assigned_round_robin() {
-        let hosts = ["10.0.0.1", "10.0.0.2"].map(|host| host.parse().expect("an address"));
-        let nodes = plan_nodes(&dev_blueprint(), 9100, &hosts, |_| true).expect("enough ports");
+    fn addresses_are_assigned_round_robin() {
+        let ip_addresses = ["10.0.0.1", "10.0.0.2"].map(|ip_address| ip_address.parse().expect("an address"));
+        let nodes = plan_nodes(&dev_blueprint(), 9100, &ip_addresses, |_| true).expect("enough ports");
         let peers: Vec<_> = nodes.iter().map(|node| node.peer.to_string()).collect();
         assert_eq!(peers, ["10.0.0.1:9102", "10.0.0.2:9105", "10.0.0.1:9108"]);
     }

@@ -4,7 +4,8 @@
 //! saves its state. The next command waits for the lock on that state.
 
 use crate::limits::{
-    TERRAFORM_ERROR_CHARS_MAX, TERRAFORM_ERROR_LINES_MAX, TERRAFORM_GRACE, TERRAFORM_INIT_TIMEOUT, TERRAFORM_TIMEOUT,
+    TERRAFORM_ERROR_CHARS_MAX, TERRAFORM_ERROR_LINES_MAX, TERRAFORM_INIT_TIMEOUT, TERRAFORM_SHUTDOWN_TIMEOUT,
+    TERRAFORM_TIMEOUT,
 };
 use bulkhead_model::text;
 use rustix::process::{Pid, Signal, kill_process};
@@ -38,14 +39,14 @@ pub enum TerraformError {
 
 /// A subcommand of Terraform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum Subcommand {
     Init,
     Plan,
     Apply,
     Output,
 }
 
-impl Step {
+impl Subcommand {
     fn name(self) -> &'static str {
         match self {
             Self::Init => "init",
@@ -68,52 +69,52 @@ impl Step {
 pub struct TerraformRunner {
     pub program: PathBuf,
     /// The directory of the root module.
-    pub root: PathBuf,
-    /// The directory for logs: each step writes its output and its errors to a file.
+    pub root_module_dir: PathBuf,
+    /// The directory for logs: each subcommand writes its output and its errors to files.
     pub log_dir: PathBuf,
 }
 
 impl TerraformRunner {
-    /// Runs one step and returns its standard output.
+    /// Runs one subcommand and returns its standard output.
     ///
     /// # Errors
     /// Returns a [`TerraformError`] that includes Terraform's own error message.
-    pub async fn run(&self, step: Step, arguments: &[String]) -> Result<String, TerraformError> {
-        let name = step.name();
+    pub async fn run(&self, subcommand: Subcommand, arguments: &[String]) -> Result<String, TerraformError> {
+        let name = subcommand.name();
         let log = self.log_dir.join(format!("{name}.log"));
         let file_error = |reason: io::Error| TerraformError::File { file: log.clone(), reason: reason.to_string() };
         let output = File::create(&log).map_err(file_error)?;
         let error_log = self.log_dir.join(format!("{name}.errors.log"));
         let errors = File::create(&error_log).map_err(file_error)?;
         let mut command = Command::new(&self.program);
-        command.arg(name).args(arguments).current_dir(&self.root).process_group(0).kill_on_drop(false);
+        command.arg(name).args(arguments).current_dir(&self.root_module_dir).process_group(0).kill_on_drop(false);
         command.env("TF_IN_AUTOMATION", "1").env("TF_INPUT", "0").env("CHECKPOINT_DISABLE", "1");
 
         let mut child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn().map_err(|reason| {
             TerraformError::NotInstalled { program: self.program.clone(), reason: reason.to_string() }
         })?;
         let summary = || error_summary(&read_or_empty(&error_log), &read_or_empty(&log));
-        let step_timeout = step.timeout();
+        let time_limit = subcommand.timeout();
 
-        match timeout(step_timeout, child.wait()).await {
+        match timeout(time_limit, child.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(read_or_empty(&log)),
             Ok(Ok(_)) => Err(TerraformError::Failed { step: name, reason: summary() }),
             Ok(Err(reason)) => Err(file_error(reason)),
             Err(_) => {
                 interrupt(&mut child).await.map_err(file_error)?;
-                Err(TerraformError::TimedOut { step: name, timeout: step_timeout, reason: summary() })
+                Err(TerraformError::TimedOut { step: name, timeout: time_limit, reason: summary() })
             }
         }
     }
 }
 
-/// Sends SIGINT, on which Terraform saves its state and exits. Kills it after [`TERRAFORM_GRACE`].
+/// Sends SIGINT, on which Terraform saves its state and exits. Kills it after [`TERRAFORM_SHUTDOWN_TIMEOUT`].
 async fn interrupt(child: &mut Child) -> io::Result<ExitStatus> {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid {
         kill_process(pid, Signal::INT)?;
     }
-    if let Ok(status) = timeout(TERRAFORM_GRACE, child.wait()).await {
+    if let Ok(status) = timeout(TERRAFORM_SHUTDOWN_TIMEOUT, child.wait()).await {
         return status;
     }
 
@@ -126,7 +127,7 @@ fn read_or_empty(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default()
 }
 
-/// Terraform's first error message without the frame around it, or else its last lines of output.
+/// Returns Terraform's first error message without its box-drawing characters, or else its last lines of output.
 fn error_summary(errors: &str, output: &str) -> String {
     let plain_lines = |text: &str| -> Vec<String> {
         let lines = text.lines().map(|line| line.trim_matches(|c: char| "╷│╵".contains(c) || c.is_whitespace()));
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_summary_quotes_terraform_without_its_frame() {
+    fn error_summary_omits_box_drawing_characters() {
         let errors =
             "╷\n│ Warning: old\n╵\n╷\n│ Error: Invalid value\n│ \n│   on main.tf line 3:\n│ \n│ No such image.\n╵\n";
         assert_eq!(error_summary(errors, "Planning…"), "Error: Invalid value / on main.tf line 3: / No such image.");
@@ -166,10 +167,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let terraform_runner = TerraformRunner {
             program: "/nowhere/terraform".into(),
-            root: dir.path().into(),
+            root_module_dir: dir.path().into(),
             log_dir: dir.path().into(),
         };
-        let error = terraform_runner.run(Step::Init, &[]).await.expect_err("absent").to_string();
+        let error =
+            terraform_runner.run(Subcommand::Init, &[]).await.expect_err("the program does not exist").to_string();
         assert!(error.contains("/nowhere/terraform") && error.contains("provision.terraform.program"), "{error}");
     }
 }

@@ -5,11 +5,11 @@
 
 use super::{
     TerraformConfig,
-    command::{Step, TerraformError, TerraformRunner},
+    command::{Subcommand, TerraformError, TerraformRunner},
 };
 use crate::{
     directory::record::Cell,
-    limits::{TERRAFORM_ATTEMPTS, TERRAFORM_LOCK_TIMEOUT},
+    limits::{TERRAFORM_ATTEMPTS_MAX, TERRAFORM_LOCK_TIMEOUT},
 };
 use bulkhead_api::CellNode;
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
@@ -22,7 +22,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The Terraform variables that differ between cells. They follow from the cell's record.
+/// The Terraform variables that differ between cells. They are derived from the cell's record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Variables {
     pub cell: CellId,
@@ -31,7 +31,7 @@ pub struct Variables {
     blueprint_file: &'static str,
     blueprint_hash: String,
     /// `added` holds the nodes that the blueprint does not define. `removed` holds the blueprint's nodes that have been
-    /// replaced.
+    /// replaced. `kept_volumes` holds the nodes that are being replaced, whose volumes outlive their machines.
     added: BTreeMap<NodeId, Az>,
     removed: BTreeSet<NodeId>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -44,7 +44,7 @@ pub struct DesiredMachines {
     /// The time at which the cell was requested. It distinguishes the cell from others of the same name.
     requested_at: Timestamp,
     variables: Variables,
-    blueprint: String,
+    blueprint_json: String,
     nodes: BTreeMap<NodeId, Az>,
 }
 
@@ -70,22 +70,22 @@ impl DesiredMachines {
             kept_volumes: BTreeMap::new(),
         };
 
-        Self { requested_at: cell.created, variables, blueprint: blueprint.canonical_json(), nodes }
-            .with_differences(blueprint)
+        Self { requested_at: cell.created, variables, blueprint_json: blueprint.canonical_json(), nodes }
+            .recompute_added_and_removed(blueprint)
     }
 
     pub fn with_node(mut self, blueprint: &Blueprint, node: NodeId, az: &Az) -> Self {
         self.nodes.insert(node, az.clone());
-        self.with_differences(blueprint)
+        self.recompute_added_and_removed(blueprint)
     }
 
     pub fn without_node(mut self, blueprint: &Blueprint, node: NodeId) -> Self {
         self.nodes.remove(&node);
-        self.with_differences(blueprint)
+        self.recompute_added_and_removed(blueprint)
     }
 
     /// Keeps the volume of the node that the cell is replacing.
-    pub fn keeping_volume(mut self, cell: &Cell) -> Self {
+    pub fn with_replaced_node_volume(mut self, cell: &Cell) -> Self {
         let replaced_nodes = cell
             .replacement
             .iter()
@@ -99,7 +99,7 @@ impl DesiredMachines {
     }
 
     /// Computes `added` and `removed` by comparing `nodes` with the ones of the blueprint.
-    fn with_differences(mut self, blueprint: &Blueprint) -> Self {
+    fn recompute_added_and_removed(mut self, blueprint: &Blueprint) -> Self {
         let is_initial = |node: &NodeId| (1..=blueprint.node_count() as u64).contains(&node.0);
         let added = self.nodes.iter().filter(|(node, _)| !is_initial(node));
         self.variables.added = added.map(|(node, az)| (*node, az.clone())).collect();
@@ -109,7 +109,7 @@ impl DesiredMachines {
     }
 }
 
-/// The fields of the module's output `cell` that are needed here.
+/// The needed fields of the Terraform module's output value named `cell`.
 #[derive(Debug, Deserialize)]
 struct CellOutput {
     cell: CellId,
@@ -124,7 +124,7 @@ struct CellOutput {
 pub async fn reconcile(config: &TerraformConfig, desired: &DesiredMachines) -> Result<Vec<CellNode>, TerraformError> {
     let terraform_runner = prepare(config, desired).await?;
     apply(&terraform_runner, &[]).await?;
-    let json = terraform_runner.run(Step::Output, &["-json".into(), "cell".into()]).await?;
+    let json = terraform_runner.run(Subcommand::Output, &["-json".into(), "cell".into()]).await?;
     let cell = &desired.variables.cell;
     let invalid_output = |reason: String| TerraformError::InvalidOutput { cell: cell.to_string(), reason };
     let output: CellOutput =
@@ -153,7 +153,7 @@ pub async fn destroy(config: &TerraformConfig, desired: &DesiredMachines) -> Res
     apply(&terraform_runner, &["-destroy".into()]).await
 }
 
-/// Writes the cell's directory and runs `terraform init` there.
+/// Writes the cell's Terraform working directory and runs `terraform init` there.
 async fn prepare(config: &TerraformConfig, desired: &DesiredMachines) -> Result<TerraformRunner, TerraformError> {
     // Name the work directory after the time at which the cell was requested, because files of an earlier cell of the
     // same name may still exist.
@@ -171,24 +171,25 @@ async fn prepare(config: &TerraformConfig, desired: &DesiredMachines) -> Result<
             .map_err(|reason| file_error(&config.modules, &reason))?;
     }
 
-    let root = module.join(&config.root);
-    let variables = serde_json::to_string(&desired.variables).map_err(|error| file_error(&root, &error))?;
-    let mut files = vec![(BLUEPRINT_FILE, desired.blueprint.clone()), ("cell.auto.tfvars.json", variables)];
+    let root_module_dir = module.join(&config.root);
+    let variables = serde_json::to_string(&desired.variables).map_err(|error| file_error(&root_module_dir, &error))?;
+    let mut files = vec![(BLUEPRINT_FILE, desired.blueprint_json.clone()), ("cell.auto.tfvars.json", variables)];
     if let Some(file) = &config.variables {
         files.push(("fleet.auto.tfvars.json", fs::read_to_string(file).map_err(|reason| file_error(file, &reason))?));
     }
     for (name, content) in files {
-        write_atomically(&root.join(name), &content).map_err(|error| file_error(&root, &error))?;
+        write_atomically(&root_module_dir.join(name), &content)
+            .map_err(|error| file_error(&root_module_dir, &error))?;
     }
 
-    let terraform_runner = TerraformRunner { program: config.program.clone(), root, log_dir: work_dir };
+    let terraform_runner = TerraformRunner { program: config.program.clone(), root_module_dir, log_dir: work_dir };
     let backend = config.backend.iter().map(|(name, value)| {
         format!("-backend-config={name}={}", value.replace("{cell}", desired.variables.cell.as_str()))
     });
     let plugins = config.plugins.iter().map(|dir| format!("-plugin-dir={}", dir.display()));
     let arguments: Vec<String> =
         ["-no-color".into(), "-reconfigure".into()].into_iter().chain(backend).chain(plugins).collect();
-    terraform_runner.run(Step::Init, &arguments).await?;
+    terraform_runner.run(Subcommand::Init, &arguments).await?;
     Ok(terraform_runner)
 }
 
@@ -199,10 +200,10 @@ async fn apply(terraform_runner: &TerraformRunner, plan_arguments: &[String]) ->
     loop {
         attempts += 1;
         let plan = ["-no-color".into(), lock_argument(), "-out=plan".into()];
-        terraform_runner.run(Step::Plan, &[&plan, plan_arguments].concat()).await?;
-        match terraform_runner.run(Step::Apply, &["-no-color".into(), lock_argument(), "plan".into()]).await {
+        terraform_runner.run(Subcommand::Plan, &[&plan, plan_arguments].concat()).await?;
+        match terraform_runner.run(Subcommand::Apply, &["-no-color".into(), lock_argument(), "plan".into()]).await {
             Err(TerraformError::Failed { reason, .. })
-                if error_text::is_stale_terraform_plan(&reason) && attempts < TERRAFORM_ATTEMPTS => {}
+                if error_text::is_stale_terraform_plan(&reason) && attempts < TERRAFORM_ATTEMPTS_MAX => {}
             other => return other.map(drop),
         }
     }
@@ -244,9 +245,9 @@ mod tests {
         }
     }
 
-    fn variables(desired: DesiredMachines) -> String {
+    fn added_and_removed_json(desired: DesiredMachines) -> String {
         let Variables { added, removed, .. } = desired.variables;
-        serde_json::to_string(&(added, removed)).expect("plain values")
+        serde_json::to_string(&(added, removed)).expect("serializable")
     }
 
     #[test]
@@ -256,18 +257,18 @@ mod tests {
         let mut cell = Cell::new("dev".into(), blueprint.hash(), CellState::Requested, 0, Timestamp(1));
         let initial = DesiredMachines::for_cell(&id, &cell, &blueprint);
         assert_eq!(initial.nodes.len(), 3, "the blueprint defines three initial nodes");
-        assert_eq!(variables(initial), r#"[{},[]]"#);
+        assert_eq!(added_and_removed_json(initial), r#"[{},[]]"#);
         cell.nodes = (1..=3).map(node).collect();
 
         let az = "az-a".parse().expect("a label");
         let with_new_node = DesiredMachines::for_cell(&id, &cell, &blueprint).with_node(&blueprint, NodeId(4), &az);
-        assert_eq!(variables(with_new_node.clone()), r#"[{"4":"az-a"},[]]"#);
-        assert_eq!(variables(with_new_node.without_node(&blueprint, NodeId(1))), r#"[{"4":"az-a"},[1]]"#);
+        assert_eq!(added_and_removed_json(with_new_node.clone()), r#"[{"4":"az-a"},[]]"#);
+        assert_eq!(added_and_removed_json(with_new_node.without_node(&blueprint, NodeId(1))), r#"[{"4":"az-a"},[1]]"#);
         cell.nodes = [2, 3, 5].map(node).into();
 
         let after_replacements = DesiredMachines::for_cell(&id, &cell, &blueprint);
         assert_eq!(
-            variables(after_replacements),
+            added_and_removed_json(after_replacements),
             r#"[{"5":"az-a"},[1]]"#,
             "node 4 was replaced too, so it is no longer listed as added"
         );

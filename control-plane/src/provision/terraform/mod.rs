@@ -8,12 +8,12 @@
 mod command;
 mod machines;
 mod nodes;
-pub mod programs;
+pub mod supervisors;
 
 pub use command::TerraformError;
 
 use super::blueprints::BlueprintStore;
-use crate::limits::TERRAFORM_PAUSE;
+use crate::limits::TERRAFORM_RETRY_PAUSE;
 use bulkhead_api::CellNode;
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::Env;
@@ -54,22 +54,22 @@ pub struct TerraformConfig {
     /// configuration and state.
     pub admin_token: Vec<String>,
     /// Path to the `terraform` executable.
-    #[serde(default = "program")]
+    #[serde(default = "default_program")]
     pub program: PathBuf,
     /// A directory with Terraform's providers, to use instead of the registry.
     #[serde(default)]
     pub plugins: Option<PathBuf>,
     /// The directory of this machine's supervisor (`bulkhead-host --supervise`), from which the other machines fetch
     /// builds.
-    #[serde(default = "supervisor_dir")]
+    #[serde(default = "default_supervisor_dir")]
     pub supervisor_dir: PathBuf,
 }
 
-fn supervisor_dir() -> PathBuf {
+fn default_supervisor_dir() -> PathBuf {
     "/var/lib/bulkhead-supervisor".into()
 }
 
-fn program() -> PathBuf {
+fn default_program() -> PathBuf {
     "terraform".into()
 }
 
@@ -97,7 +97,7 @@ impl TerraformConfig {
 
 /// The last run of Terraform for a cell.
 #[derive(Debug)]
-struct Run {
+struct TerraformRun {
     /// The machines to create; `None` to destroy all.
     desired: Option<DesiredMachines>,
     state: RunState,
@@ -116,7 +116,7 @@ pub struct TerraformProvisioner {
     config: Arc<TerraformConfig>,
     blueprints: BlueprintStore,
     /// The last run for each cell.
-    runs: Arc<Mutex<HashMap<CellId, Run>>>,
+    runs: Arc<Mutex<HashMap<CellId, TerraformRun>>>,
     env: Env,
 }
 
@@ -128,7 +128,7 @@ impl TerraformProvisioner {
     /// Whether a node may still have a machine. Returns `false` only after a run without that node has succeeded.
     fn may_have_machine(&self, id: &CellId, node: NodeId) -> bool {
         match self.runs.lock().get(id) {
-            Some(Run { desired: Some(desired), state: RunState::Succeeded(_) }) => desired.has_node(node),
+            Some(TerraformRun { desired: Some(desired), state: RunState::Succeeded(_) }) => desired.has_node(node),
             Some(_) | None => true,
         }
     }
@@ -145,7 +145,7 @@ impl TerraformProvisioner {
     /// run. Returns `None` while a run is in progress.
     ///
     /// # Errors
-    /// Returns the error of the last attempt, once. Later calls start another attempt after [`TERRAFORM_PAUSE`].
+    /// Returns the error of the last attempt, once. Later calls start another attempt after [`TERRAFORM_RETRY_PAUSE`].
     fn start_or_poll<F>(
         &self,
         id: &CellId,
@@ -158,8 +158,8 @@ impl TerraformProvisioner {
         let mut runs = self.runs.lock();
         let now = self.env.clock.now();
         match runs.get_mut(id) {
-            Some(Run { state: RunState::Running, .. }) => return Ok(None),
-            Some(Run { desired: previous, state }) if *previous == desired => match state {
+            Some(TerraformRun { state: RunState::Running, .. }) => return Ok(None),
+            Some(TerraformRun { desired: previous, state }) if *previous == desired => match state {
                 RunState::Succeeded(nodes) => return Ok(Some(nodes.clone())),
                 RunState::Failed(error, retry_at) => match error.take() {
                     Some(error) => return Err(error),
@@ -171,7 +171,7 @@ impl TerraformProvisioner {
             Some(_) | None => {}
         }
 
-        runs.insert(id.clone(), Run { desired, state: RunState::Running });
+        runs.insert(id.clone(), TerraformRun { desired, state: RunState::Running });
         drop(runs);
         tracing::info!(cell = %id, "terraform started");
 
@@ -185,7 +185,7 @@ impl TerraformProvisioner {
             if let Some(run) = runs.lock().get_mut(&id) {
                 run.state = match result {
                     Ok(nodes) => RunState::Succeeded(nodes),
-                    Err(error) => RunState::Failed(Some(error), env.clock.now() + TERRAFORM_PAUSE),
+                    Err(error) => RunState::Failed(Some(error), env.clock.now() + TERRAFORM_RETRY_PAUSE),
                 };
             }
         });

@@ -1,4 +1,5 @@
-//! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: directory snapshots, recovery status and control plane membership.
+//! `/v1/backup` and `/v1/recovery`: directory snapshots, and the status and control of a recovery. Also registers the
+//! routes for write-offs.
 
 pub mod write_off;
 
@@ -12,14 +13,14 @@ use crate::{
     directory::{
         command::{Command, RecoveryStep},
         read,
-        record::fleet::Recovery as RecoveryStage,
+        record::fleet::RecoveryState as RecoveryStage,
     },
     http::{
         error::{ApiResult, HttpError},
         extract,
         routes::Routes,
     },
-    limits::{OPERATOR_SUPPLIED_NODES_MAX, POLL_PAUSE, RECOVERY_FINISH_WAIT},
+    limits::{OPERATOR_SUPPLIED_NODES_MAX, POLL_INTERVAL, RECOVERY_FINISH_WAIT},
 };
 use axum::{
     Json,
@@ -42,9 +43,9 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::WRITE_OFF_IMPACT, write_off::impact)
         .add(endpoints::WRITE_OFF, write_off::start)
-        .add(endpoints::DISCARD_WRITES, write_off::discard_writes)
-        .add(endpoints::WRITTEN_OFF, write_off::list)
-        .add(endpoints::SNAPSHOT, download_snapshot)
+        .add(endpoints::DISCARD_UNSENT_WRITES, write_off::discard_unsent_writes)
+        .add(endpoints::LIST_WRITTEN_OFF_ACCOUNTS, write_off::list)
+        .add(endpoints::DOWNLOAD_SNAPSHOT, download_snapshot)
         .add(endpoints::SHOW, show)
         .add(endpoints::FINISH, finish)
         .add(endpoints::ADD_NODE, add_node)
@@ -97,14 +98,14 @@ pub async fn show(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     let view = cx.directory.linearizable_view().await?;
     let fleet = read::fleet(&view)?;
     let is_on_hold = read::is_on_hold(&view)?;
-    let is_publishing =
-        fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::Done) && cx.directory_trust.is_compared();
+    let is_routing_published = fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::Done)
+        && cx.directory_verification.has_finished_comparison();
     let hold = read::recovery_hold(&view)?;
-    let mut pending_conditions =
-        cx.directory_trust.waiting_for_including(hold.iter().flat_map(|hold| &hold.awaited_cells));
+    let mut blockers =
+        cx.directory_verification.wait_reasons_with_pending_cells(hold.iter().flat_map(|hold| &hold.awaited_cells));
 
-    if hold.is_some() && !is_publishing {
-        pending_conditions.push(
+    if hold.is_some() && !is_routing_published {
+        blockers.push(
             "to allow failovers without waiting, publish the routing table with `bulkhead control-plane recovery \
              --finish`"
                 .into(),
@@ -113,17 +114,17 @@ pub async fn show(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
 
     Ok(Json(RecoveryStatus {
         fleet: fleet.map(|fleet| fleet.id),
-        is_complete: is_publishing && !is_on_hold,
-        blockers: pending_conditions,
-        conflicts: cx.directory_trust.conflicts(&view)?,
+        is_complete: is_routing_published && !is_on_hold,
+        blockers,
+        conflicts: cx.directory_verification.conflicts(&view)?,
         unresponsive_cells: hold.into_iter().flat_map(|hold| hold.awaited_cells).collect(),
-        publishes_routes: is_publishing,
+        publishes_routes: is_routing_published,
     }))
 }
 
 /// Publishes the routing table although some cells have not responded. The directory stays on hold (nothing is deleted
-/// or assigned) until they respond or are written off. Once all cells have responded, this call instead dismisses the
-/// reports of revoked tokens.
+/// or assigned) until they respond or are written off. Once all cells have responded, this call instead records that
+/// the operator has reviewed the changes that were made with revoked tokens.
 pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     let deadline = cx.env.clock.now() + RECOVERY_FINISH_WAIT;
     // Wait until the hold has been recorded, which happens after all reachable cells have been imported.
@@ -131,31 +132,31 @@ pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
         |view: View| Ok::<_, HttpError>(read::is_on_hold(&view)? && read::recovery_hold(&view)?.is_none());
     while is_comparing(cx.directory.linearizable_view().await?)? {
         if cx.env.clock.now() >= deadline {
-            let pending = cx.directory_trust.waiting_for().join("; ");
+            let wait_reasons = cx.directory_verification.wait_reasons().join("; ");
             return Err(HttpError::unavailable(format!(
-                "the directory is still being compared with the reachable cells; try again shortly. {pending}"
+                "the directory is still being compared with the reachable cells; try again shortly. {wait_reasons}"
             )));
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     let hold = read::recovery_hold(&cx.directory.linearizable_view().await?)?;
-    let is_published = cx.directory_trust.untrusted_reason(&cx.directory)?.is_none();
-    if hold.is_some_and(|hold| !hold.awaited_cells.is_empty() || !is_published) {
-        cx.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
+    let is_routing_published = cx.directory_verification.unverified_reason(&cx.directory)?.is_none();
+    if hold.is_some_and(|hold| !hold.awaited_cells.is_empty() || !is_routing_published) {
+        cx.directory.propose(Command::Recover(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) })).await?;
     } else {
-        dismiss_misused_tokens(&cx).await?;
+        mark_token_misuse_reviewed(&cx).await?;
     }
     show(State(cx)).await
 }
 
-async fn dismiss_misused_tokens(cx: &Context) -> Result<(), HttpError> {
-    let misuse_reports = read::restrictions(&cx.directory.linearizable_view().await?, None)?
+async fn mark_token_misuse_reviewed(cx: &Context) -> Result<(), HttpError> {
+    let unreviewed_misuses = read::restrictions(&cx.directory.linearizable_view().await?, None)?
         .filter(|restriction, entry| matches!(restriction, Restriction::MisusedToken(_)) && !entry.is_lifted);
-    if !misuse_reports.is_empty() {
-        let mut restrictions = misuse_reports.clone();
-        misuse_reports.imposed().for_each(|restriction| restrictions.lift(restriction.clone()));
-        cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+    if !unreviewed_misuses.is_empty() {
+        let mut restrictions = unreviewed_misuses.clone();
+        unreviewed_misuses.imposed().for_each(|restriction| restrictions.lift(restriction.clone()));
+        cx.directory.propose(MergeRestrictions { account: None, restrictions, must_send_to_cell: false }).await?;
     }
     Ok(())
 }
@@ -171,7 +172,7 @@ pub async fn add_node(
     }
 
     drop(view);
-    if !cx.directory_trust.add_operator_node(node) {
+    if !cx.directory_verification.add_operator_supplied_node(node) {
         return Err(HttpError::bad_request(format!(
             "a recovery accepts at most {OPERATOR_SUPPLIED_NODES_MAX} node addresses"
         )));

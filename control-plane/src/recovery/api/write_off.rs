@@ -28,21 +28,22 @@ use std::cmp::Reverse;
 /// Reports the accounts, buckets and copies that a write-off would lose.
 pub async fn impact(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<WriteOffImpact> {
     let record = require_cell(&cx, &id).await?;
-    assess_loss(&cx, id, &record).await.map(Json)
+    assess_impact(&cx, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
 pub async fn start(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
-    cx.require_trusted_directory().await?;
+    cx.require_directory_verified().await?;
     let record = require_cell(&cx, &id).await?;
-    let WriteOffImpact { rejection_reason: blocker, accounts, buckets, last_reported_storage: last_size, .. } =
-        assess_loss(&cx, id.clone(), &record).await?;
-    if let Some(reason) = blocker {
+    let WriteOffImpact {
+        rejection_reason, account_count: accounts, bucket_count: buckets, last_reported_storage, ..
+    } = assess_impact(&cx, id.clone(), &record).await?;
+    if let Some(reason) = rejection_reason {
         return Err(HttpError::conflict(reason));
     }
 
-    let size =
-        last_size.map_or_else(String::new, |size| format!("; last known size: {}", text::format_bytes(size.bytes)));
+    let size = last_reported_storage
+        .map_or_else(String::new, |size| format!("; last known size: {}", text::format_bytes(size.bytes)));
     let mut note = format!(
         "written off with {} and {}{size}",
         text::format_count(accounts, "account"),
@@ -53,16 +54,22 @@ pub async fn start(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Res
             of that time; look for backups from this cell with `bulkhead backup list --stored`";
     }
 
-    let output = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
-    operations::api::accepted_response(&cx, output).await
+    let result = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
+    operations::api::accepted_response(&cx, result).await
 }
 
-pub async fn discard_writes(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<StatusCode, HttpError> {
+pub async fn discard_unsent_writes(
+    State(cx): State<Context>,
+    PathId(cell): PathId<CellId>,
+) -> Result<StatusCode, HttpError> {
     if read::written_off_cell(&cx.directory.linearizable_view().await?, &cell)?.is_none() {
         return Err(HttpError::conflict(format!("cell {cell} has not been written off")));
     }
     cx.directory
-        .propose(StandbyCommand::NoteRescue { cell, rescue: record::deleted_or_lost::WriteRecoveryState::Discarded })
+        .propose(StandbyCommand::RecordWriteRecovery {
+            cell,
+            write_recovery: record::deleted_or_lost::WriteRecoveryState::Discarded,
+        })
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -84,7 +91,7 @@ pub async fn list(
                 display_name: record.display_name,
                 email: record.email,
                 written_off_at: record.written_off_at,
-                buckets,
+                bucket_names: buckets,
             }
         };
 
@@ -96,27 +103,29 @@ async fn require_cell(cx: &Context, id: &CellId) -> Result<record::Cell, HttpErr
     Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
-async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, HttpError> {
+async fn assess_impact(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, HttpError> {
     // Also check the new node of a replacement in progress, because it may already have copied the data.
     let joining_nodes = record.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
     let nodes = record.nodes.iter().chain(joining_nodes).filter(|_| cell::may_be_written_off(&record.state));
-    let blockers = join_all(nodes.map(|node| write_off_blocker(cx, &cell, node))).await;
-    let blocker = blockers.into_iter().flatten().next().map(|reason| format!("cell {cell} is not lost: {reason}"));
-    let blocker = blocker
+    let node_rejection_reasons = join_all(nodes.map(|node| node_rejection_reason(cx, &cell, node))).await;
+    let rejection_reason =
+        node_rejection_reasons.into_iter().flatten().next().map(|reason| format!("cell {cell} is not lost: {reason}"));
+    let rejection_reason = rejection_reason
         .or(crate::transfers::standbys::api::write_off_blocker(&cx.directory.linearizable_view().await?, &cell)?);
     let copies =
         crate::transfers::standbys::api::copies::affected_copies(&cx.directory.linearizable_view().await?, &cell)?;
     let cells = read::cells(&cx.directory.local_view())?;
     cx.cell_monitor
         .recheck_down_cells(&cx.cell_admin, &cells, |id| {
-            copies.iter().any(|copy| copy.is_following && copy.cell == *id)
+            copies.iter().any(|copy| copy.receives_changes && copy.cell == *id)
         })
         .await;
 
     // A copy whose cell is also down must not block the write-off. The account can still fail over to that copy
     // afterwards.
-    let usable_copy = copies.iter().find(|copy| copy.is_following && cx.cell_monitor.outage(&copy.cell).is_none());
-    let blocker = blocker.or(usable_copy.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
+    let usable_copy = copies.iter().find(|copy| copy.receives_changes && cx.cell_monitor.outage(&copy.cell).is_none());
+    let rejection_reason = rejection_reason
+        .or(usable_copy.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
         let account = copy.account_id;
         let copy_cell = &copy.cell;
         format!(
@@ -137,28 +146,28 @@ async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Resul
             account_count += 1;
             bucket_count += record.bucket_count;
             let record::Account { display_name, email, bucket_count: buckets, .. } = record;
-            largest_accounts.push(AffectedAccount { account_id, display_name, email, buckets });
+            largest_accounts.push(AffectedAccount { account_id, display_name, email, bucket_count: buckets });
         }
 
-        largest_accounts.sort_by_key(|account| (Reverse(account.buckets), account.account_id));
+        largest_accounts.sort_by_key(|account| (Reverse(account.bucket_count), account.account_id));
         largest_accounts.truncate(AFFECTED_ACCOUNTS_LISTED_MAX);
     }
 
-    let last_size =
-        cx.cell_monitor.last_stats(&cell).map(|stats| StorageAmount { bytes: stats.bytes, objects: stats.objects });
+    let last_reported_storage =
+        cx.cell_monitor.last_usage(&cell).map(|stats| StorageAmount { bytes: stats.bytes, objects: stats.objects });
     Ok(WriteOffImpact {
         cell,
-        rejection_reason: blocker,
-        accounts: account_count,
-        buckets: bucket_count,
-        last_reported_storage: last_size,
+        rejection_reason,
+        account_count,
+        bucket_count,
+        last_reported_storage,
         largest_accounts,
         copies,
     })
 }
 
 /// Returns why this node blocks the write-off, or `None` if it is unreachable or restarted with an empty disk.
-async fn write_off_blocker(cx: &Context, id: &CellId, node: &CellNode) -> Option<String> {
+async fn node_rejection_reason(cx: &Context, id: &CellId, node: &CellNode) -> Option<String> {
     let node_id = node.node;
     let stop_hint = cx
         .provisioner
@@ -167,7 +176,9 @@ async fn write_off_blocker(cx: &Context, id: &CellId, node: &CellNode) -> Option
 
     let stop_hint = format!("stop this node if you accept losing its data{}", stop_hint.unwrap_or_default());
     match cx.cell_admin.node_status(id, node.admin).await {
-        Ok(status) if status.cell != *id || status.node != node_id || status.is_wiped || status.applied_index == 0 => {
+        Ok(status)
+            if status.cell != *id || status.node != node_id || status.must_be_replaced || status.applied_index == 0 =>
+        {
             None
         }
         Ok(_) => Some(format!(
@@ -194,9 +205,9 @@ mod tests {
     use http::Method;
     use serde_json::{Value, json};
 
-    async fn create_account(world: &ControlPlaneFixture, name: &str) -> String {
+    async fn create_account(fixture: &ControlPlaneFixture, name: &str) -> String {
         let body = json!({ "name": name, "email": format!("{name}@example.com") });
-        let (status, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+        let (status, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         assert_eq!(status, StatusCode::CREATED, "{response}");
         response["account_id"].as_str().expect("an id").to_owned()
     }
@@ -207,46 +218,46 @@ mod tests {
 
     #[tokio::test]
     async fn write_off_requires_cell_without_data_and_lists_its_accounts() {
-        let mut world = ControlPlaneFixture::start().await;
-        world.allow_undelete_for_a_week();
-        let ada_id = create_account(&world, "ada").await;
-        let eve_id = create_account(&world, "eve").await;
+        let mut fixture = ControlPlaneFixture::start().await;
+        fixture.allow_undelete_for_a_week();
+        let ada_id = create_account(&fixture, "ada").await;
+        let eve_id = create_account(&fixture, "eve").await;
         let account = ada_id.parse().expect("an id");
         for bucket in ["photos", "films"] {
-            world.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;
+            fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;
         }
 
-        let record = world.cell_record("c1");
-        world.cx.cell_monitor.observe(&world.cx.cell_admin, &"c1".parse().expect("a label"), &record).await;
-        let (_, impact) = world.call_api(Method::GET, "/v1/cells/c1/write-off", None).await;
+        let record = fixture.cell_record("c1");
+        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &"c1".parse().expect("a label"), &record).await;
+        let (_, impact) = fixture.call_api(Method::GET, "/v1/cells/c1/write-off", None).await;
         assert_eq!((&impact["accounts"], &impact["buckets"]), (&json!(2), &json!(2)), "{impact}");
         assert_eq!((&impact["held"]["bytes"], &impact["largest"][0]["account_id"]), (&json!(0), &json!(ada_id)));
         assert!(impact["not_lost"].as_str().is_some_and(|reason| reason.contains("not lost: node 1")), "{impact}");
 
-        let write_off = async || world.call_api(Method::POST, "/v1/cells/c1/write-off", None).await;
+        let write_off = async || fixture.call_api(Method::POST, "/v1/cells/c1/write-off", None).await;
         let (status, response) = write_off().await;
         assert_eq!(status, StatusCode::CONFLICT);
         assert!(message(&response).contains("node 1 is running and still has data"), "{response}");
 
-        world.fake_cell.lock().is_empty = true;
+        fixture.fake_cell.lock().has_empty_disk = true;
         assert_eq!(
-            world.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/purge"), None).await.0,
+            fixture.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/purge"), None).await.0,
             StatusCode::ACCEPTED
         );
 
         let (status, operation) = write_off().await;
         assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("running")), "{operation}");
-        let restore = async || world.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/restore"), None).await;
+        let restore = async || fixture.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/restore"), None).await;
         assert!(message(&restore().await.1).contains("only be restored from a backup"), "{:?}", restore().await);
-        write_off::run_pass(&world.cx.directory).await.expect("readable");
+        write_off::run_pass(&fixture.cx.directory).await.expect("readable");
 
         let (status, response) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);
         assert!(message(&response).contains("written off with its cell c1"), "{response}");
-        assert_eq!(world.cell_record("c1").state, CellState::Dismantling { release_name: false });
+        assert_eq!(fixture.cell_record("c1").state, CellState::Dismantling { release_name: false });
         assert_eq!(write_off().await.0, StatusCode::CONFLICT);
 
-        let (_, response) = world.call_api(Method::GET, "/v1/cells/c1/written-off", None).await;
+        let (_, response) = fixture.call_api(Method::GET, "/v1/cells/c1/written-off", None).await;
         let ada_entry =
             response.as_array().expect("accounts").iter().find(|entry| entry["account_id"] == ada_id).expect("listed");
         assert_eq!(
@@ -254,8 +265,9 @@ mod tests {
             (&json!("ada@example.com"), &json!(["films", "photos"]))
         );
 
-        let (_, next_page) =
-            world.call_api(Method::GET, &format!("/v1/cells/c1/written-off?after={}", ada_id.max(eve_id)), None).await;
+        let (_, next_page) = fixture
+            .call_api(Method::GET, &format!("/v1/cells/c1/written-off?after={}", ada_id.max(eve_id)), None)
+            .await;
         assert_eq!(next_page, json!([]));
     }
 }

@@ -14,11 +14,11 @@ use crate::{
 use bulkhead_api::{CellState, OperationState, PastValues};
 use bulkhead_raft_store::{StateReader, StoreError};
 
-const RECOVERED_NOTE: &str = "recovered from the cells";
+const RECOVERED_FROM_CELLS_TEXT: &str = "recovered from the cells";
 
 /// Removes the records that the directory already has in the same or a newer version. Returns the rest of the command,
 /// or `None` if nothing remains.
-pub fn without_outdated(
+pub fn without_outdated_records(
     view: &dyn StateReader,
     mut command: RestoreConfiguration,
 ) -> Result<Option<RestoreConfiguration>, StoreError> {
@@ -36,9 +36,9 @@ pub fn without_outdated(
         }
     }
 
-    for (name, account) in std::mem::take(&mut command.reserved_names) {
+    for (name, account) in std::mem::take(&mut command.reserved_bucket_names) {
         if view.get(keys::META, &keys::reserved_bucket_name(&name))?.is_none() {
-            command.reserved_names.push((name, account));
+            command.reserved_bucket_names.push((name, account));
         }
     }
 
@@ -50,26 +50,26 @@ pub fn without_outdated(
 
     let existing = read::last_rollout(view)?;
     let operation = existing.as_ref().map(|existing| read::operation(view, existing.operation)).transpose()?.flatten();
-    let is_started_after_notes = operation.is_some_and(|operation| operation.started_at > command.saved_at);
+    let is_rollout_newer_than_notes = operation.is_some_and(|operation| operation.started_at > command.saved_at);
     command.rollout.take_if(|rollout| {
-        is_started_after_notes || existing.is_some_and(|existing| existing.version >= rollout.version)
+        is_rollout_newer_than_notes || existing.is_some_and(|existing| existing.version >= rollout.version)
     });
 
     let is_empty = command.rollout.is_none()
         && command.settings.is_empty()
-        && command.reserved_names.is_empty()
+        && command.reserved_bucket_names.is_empty()
         && command.written_off_cells.is_empty();
     Ok((!is_empty).then_some(command))
 }
 
 pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> ApplyResult {
     let Some(RestoreConfiguration {
-        saved_at: noted_at,
+        saved_at,
         settings,
-        reserved_names,
+        reserved_bucket_names: reserved_names,
         rollout,
-        written_off_cells: written_off,
-    }) = without_outdated(changes.view, command)?
+        written_off_cells,
+    }) = without_outdated_records(changes.view, command)?
     else {
         return Ok(CommandResult::Ok);
     };
@@ -78,7 +78,7 @@ pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Ap
         changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(account));
     }
 
-    for SavedWriteOff { id, cell, record } in written_off {
+    for SavedWriteOff { id, cell, record } in written_off_cells {
         changes
             .put_cell(&id, &Cell { state: CellState::Retired, nodes: Vec::new(), last_operation_id: None, ..cell })?;
         changes.put(keys::META, keys::written_off_cell(&id), &record);
@@ -88,20 +88,20 @@ pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Ap
     let mut version = read::settings_version(changes.view)?.0;
     for setting in settings {
         let existing = settings::read::setting(changes.view, &setting.name)?.unwrap_or_default();
-        let history = vec![PastValues { values: existing.configured, replaced_at: noted_at, author: changes.caller() }];
+        let history = vec![PastValues { values: existing.configured, replaced_at: saved_at, author: changes.caller() }];
         let record = SettingRecord {
             version: setting.version,
             configured: setting.values,
             rollout: None,
             history,
-            note: RECOVERED_NOTE.into(),
+            last_change_description: RECOVERED_FROM_CELLS_TEXT.into(),
         };
 
         changes.put_setting(&setting.name, &record)?;
         version = version.max(setting.version);
     }
 
-    changes.put(keys::META, keys::SETTINGS_KEY.into(), &SettingsVersion(version + 1));
+    changes.put(keys::META, keys::SETTINGS_VERSION_KEY.into(), &SettingsVersion(version + 1));
 
     if let Some(rollout) = rollout {
         let interrupted_operation =
@@ -109,7 +109,7 @@ pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Ap
         changes.update_operation(
             interrupted_operation,
             None,
-            OperationState::Failed { why: format!("a later state was {RECOVERED_NOTE}") },
+            OperationState::Failed { reason: format!("a later state was {RECOVERED_FROM_CELLS_TEXT}") },
         )?;
 
         // Clear the rollout's operation id, because that operation's record was lost with the old directory.

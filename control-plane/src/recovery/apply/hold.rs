@@ -18,27 +18,29 @@ use bulkhead_model::{
 };
 use std::collections::BTreeMap;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: HoldCommand) -> ApplyResult {
+pub fn apply_hold_command(changes: &mut ChangeSet<'_>, command: HoldCommand) -> ApplyResult {
     if !read::is_on_hold(changes.view)? {
         return Err(Rejection::NotRecovering.into());
     }
 
     match command {
-        HoldCommand::AwaitCells { awaited_cells } => changes.put_hold(Some(&RecoveryHold { awaited_cells }))?,
+        HoldCommand::SetAwaitedCells { awaited_cells } => {
+            changes.put_or_delete_hold(Some(&RecoveryHold { awaited_cells }))?
+        }
         // Keep the hold while an operator must review the misuse of a revoked token. The misuse may have been detected
         // after this command was proposed.
-        HoldCommand::LiftHold if read::is_review_pending(changes.view)? => {}
-        HoldCommand::LiftHold => changes.put_hold(None)?,
+        HoldCommand::LiftHold if read::has_unreviewed_token_misuse(changes.view)? => {}
+        HoldCommand::LiftHold => changes.put_or_delete_hold(None)?,
         HoldCommand::RecordCell(cell) => return super::record_cell(changes, cell),
         HoldCommand::RelocateAccount { account, expected_epoch, to, epoch } => {
-            return relocate(changes, account, expected_epoch, (to, epoch));
+            return relocate_account(changes, account, expected_epoch, (to, epoch));
         }
         HoldCommand::RecordCopy { account, expected_epoch, cell, copy } => {
             let mut record = changes.require_cell(&cell)?;
             if read::account(changes.view, account)?.map(|existing| existing.epoch) == expected_epoch {
                 record.account_count += u64::from(read::moves::account_copy(changes.view, account, &cell)?.is_none());
-                changes.put_cell_reservation(&cell, &record);
-                changes.put_copy(account, &cell, Some(&copy))?;
+                changes.put_cell_without_audit(&cell, &record);
+                changes.put_or_delete_account_copy(account, &cell, Some(&copy))?;
             }
         }
     }
@@ -46,7 +48,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HoldCommand) -> ApplyResult {
     Ok(CommandResult::Ok)
 }
 
-fn relocate(
+fn relocate_account(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     expected_epoch: Epoch,
@@ -65,7 +67,7 @@ fn relocate(
     released_reservations.push((account.cell.clone(), account.reserved));
     super::release_capacity(changes, &mut cells, released_reservations)?;
     for (cell, record) in &cells {
-        changes.put_cell_reservation(cell, record);
+        changes.put_cell_without_audit(cell, record);
     }
 
     if let Some(group) = account.anti_affinity_group.as_ref().filter(|_| account.cell != to) {
@@ -76,7 +78,7 @@ fn relocate(
     if is_routed(account.state) {
         changes.publish_routing_change(&RoutingChange::Account {
             account: id,
-            home: AccountRoute { cell: to.clone(), epoch },
+            route: AccountRoute { cell: to.clone(), epoch },
         });
     }
 

@@ -19,14 +19,14 @@ use crate::{
         change_set::{ApplyResult, ChangeSet},
         command::{
             CommandResult, RecoveryStep, Rejection,
-            recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+            recovery::{ImportedAccount, ImportedBucket, ImportedCell, ImportedRow},
         },
         format::V13,
         keys::{self, PendingItem},
         read,
         record::{
             AccessKeyRecord, Account, BucketRecord, Cell, CertificateStatus, KeyState,
-            fleet::{FleetRecord, Recovery},
+            fleet::{FleetRecord, RecoveryState},
         },
         rules::{account, cell},
     },
@@ -42,20 +42,20 @@ use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
 pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> ApplyResult {
-    changes.is_import = true;
+    changes.skips_derived_restrictions = true;
     match step {
-        RecoveryStep::Found { fleet } => create_fleet(changes, fleet),
-        RecoveryStep::Begin { fleet, snapshot_hash } => start_recovery(changes, fleet, snapshot_hash),
-        RecoveryStep::Import { rows } => import(changes, rows),
+        RecoveryStep::InitialiseFleet { fleet } => create_fleet(changes, fleet),
+        RecoveryStep::StartRecovery { fleet, snapshot_hash } => start_recovery(changes, fleet, snapshot_hash),
+        RecoveryStep::ImportSnapshotRows { rows } => import_snapshot_rows(changes, rows),
         RecoveryStep::FinishImport => finish_import(changes),
-        RecoveryStep::Doubt => start_comparison(changes),
-        RecoveryStep::AdoptCell(adopted) => import_cell(changes, adopted),
-        RecoveryStep::AdoptAccounts { cell, accounts } => import_accounts(changes, &cell, accounts),
-        RecoveryStep::AdoptBuckets { buckets } => import_buckets(changes, buckets),
+        RecoveryStep::MarkOutOfDate => mark_directory_out_of_date(changes),
+        RecoveryStep::ImportCell(imported) => import_cell(changes, imported),
+        RecoveryStep::ImportAccounts { cell, accounts } => import_accounts(changes, &cell, accounts),
+        RecoveryStep::ImportBuckets { buckets } => import_buckets(changes, buckets),
         RecoveryStep::DropBuckets { buckets } => drop_buckets(changes, &buckets),
-        RecoveryStep::DropAccounts { keys, accounts } => drop_accounts(changes, keys, accounts),
-        RecoveryStep::Trust { last_claim } => finish_comparison(changes, last_claim),
-        RecoveryStep::SkipVersions { to } => {
+        RecoveryStep::DropKeysAndAccounts { keys, accounts } => drop_keys_and_accounts(changes, keys, accounts),
+        RecoveryStep::FinishRecovery { last_claim } => finish_recovery(changes, last_claim),
+        RecoveryStep::AdvanceRoutingVersion { to } => {
             // Leave a gap in the routing versions, which forces routers to fetch the whole table.
             changes.meta.routing_version = changes.meta.routing_version.max(to);
             Ok(CommandResult::Ok)
@@ -65,14 +65,15 @@ pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> ApplyResul
 
 fn create_fleet(changes: &mut ChangeSet<'_>, id: FleetId) -> ApplyResult {
     if read::fleet(changes.view)?.is_none() {
-        changes.put_fleet(&FleetRecord { id, since: changes.command_time(), recovery: Recovery::Done })?;
+        changes.put_fleet(&FleetRecord { id, since: changes.command_time(), recovery: RecoveryState::Done })?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Starts importing into an empty directory. Safe to retry with the same snapshot.
 fn start_recovery(changes: &mut ChangeSet<'_>, id: FleetId, snapshot_hash: Option<String>) -> ApplyResult {
-    let recovery = snapshot_hash.map_or(Recovery::Comparing, |snapshot_hash| Recovery::Importing { snapshot_hash });
+    let recovery =
+        snapshot_hash.map_or(RecoveryState::Comparing, |snapshot_hash| RecoveryState::Importing { snapshot_hash });
     match read::fleet(changes.view)? {
         Some(existing) if existing.id == id && existing.recovery == recovery => Ok(CommandResult::Ok),
         Some(existing) => Err(Rejection::FleetIdAlreadySet(existing.id).into()),
@@ -83,8 +84,8 @@ fn start_recovery(changes: &mut ChangeSet<'_>, id: FleetId, snapshot_hash: Optio
     }
 }
 
-fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> ApplyResult {
-    if !matches!(read::fleet(changes.view)?, Some(FleetRecord { recovery: Recovery::Importing { .. }, .. })) {
+fn import_snapshot_rows(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> ApplyResult {
+    if !matches!(read::fleet(changes.view)?, Some(FleetRecord { recovery: RecoveryState::Importing { .. }, .. })) {
         return Err(Rejection::NotRecovering.into());
     }
 
@@ -94,7 +95,7 @@ fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> ApplyResult {
         let family = keys::FAMILIES.iter().find(|family| family.index == row.family);
         let unknown_family_error =
             || StoreError::Corrupt { subject: "imported row", reason: format!("unknown key family {}", row.family) };
-        changes.import(*family.ok_or_else(unknown_family_error)?, row)?;
+        changes.import_snapshot_row(*family.ok_or_else(unknown_family_error)?, row)?;
     }
 
     Ok(CommandResult::Ok)
@@ -102,28 +103,30 @@ fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> ApplyResult {
 
 fn finish_import(changes: &mut ChangeSet<'_>) -> ApplyResult {
     match read::fleet(changes.view)? {
-        Some(fleet) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
-            changes.put_fleet(&FleetRecord { recovery: Recovery::Comparing, ..fleet })?;
+        Some(fleet) if matches!(fleet.recovery, RecoveryState::Importing { .. }) => {
+            changes.put_fleet(&FleetRecord { recovery: RecoveryState::Comparing, ..fleet })?;
             Ok(CommandResult::Ok)
         }
-        Some(FleetRecord { recovery: Recovery::Comparing, .. }) => Ok(CommandResult::Ok),
+        Some(FleetRecord { recovery: RecoveryState::Comparing, .. }) => Ok(CommandResult::Ok),
         Some(_) | None => Err(Rejection::NotRecovering.into()),
     }
 }
 
-fn start_comparison(changes: &mut ChangeSet<'_>) -> ApplyResult {
-    if let Some(fleet) = read::fleet(changes.view)?.filter(|fleet| fleet.recovery == Recovery::Done) {
-        changes.put_fleet(&FleetRecord { recovery: Recovery::Comparing, ..fleet })?;
+fn mark_directory_out_of_date(changes: &mut ChangeSet<'_>) -> ApplyResult {
+    if let Some(fleet) = read::fleet(changes.view)?.filter(|fleet| fleet.recovery == RecoveryState::Done) {
+        changes.put_fleet(&FleetRecord { recovery: RecoveryState::Comparing, ..fleet })?;
     }
     Ok(CommandResult::Ok)
 }
 
-fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyResult {
+fn finish_recovery(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyResult {
     match read::fleet(changes.view)? {
-        Some(FleetRecord { recovery: Recovery::Importing { .. }, .. }) => return Err(Rejection::NotRecovering.into()),
-        Some(fleet) if fleet.recovery == Recovery::Comparing => {
-            changes.put_fleet(&FleetRecord { recovery: Recovery::Done, ..fleet })?;
-            if read::is_review_pending(changes.view)? {
+        Some(FleetRecord { recovery: RecoveryState::Importing { .. }, .. }) => {
+            return Err(Rejection::NotRecovering.into());
+        }
+        Some(fleet) if fleet.recovery == RecoveryState::Comparing => {
+            changes.put_fleet(&FleetRecord { recovery: RecoveryState::Done, ..fleet })?;
+            if read::has_unreviewed_token_misuse(changes.view)? {
                 changes.hold_for_review()?;
             }
         }
@@ -136,45 +139,46 @@ fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyR
 
 /// Records a discovered cell with its current node addresses. If the snapshot shows the cell as still being stamped
 /// (created), stamping is treated as finished.
-fn import_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
-    let existing = read::cell(changes.view, &adopted.cell)?;
-    if existing.is_some_and(|existing| cell::is_routed(&existing.state) && existing.nodes == adopted.nodes) {
+fn import_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> ApplyResult {
+    let existing = read::cell(changes.view, &imported.cell)?;
+    if existing.is_some_and(|existing| cell::is_routed(&existing.state) && existing.nodes == imported.nodes) {
         return Ok(CommandResult::Ok);
     }
-    put_cell(changes, adopted)
+    put_imported_cell(changes, imported)
 }
 
-/// See [`crate::directory::command::hold::HoldCommand::RecordCell`].
-pub(super) fn record_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
-    let existing = read::cell(changes.view, &adopted.cell)?;
-    if existing.is_none_or(|existing| cell::may_be_outdated(&existing.state) || existing.is_placeholder()) {
-        return put_cell(changes, adopted);
+/// Records a cell that is missing from the directory, or whose record is outdated or a placeholder. See
+/// [`crate::directory::command::hold::HoldCommand::RecordCell`].
+pub(super) fn record_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> ApplyResult {
+    let existing = read::cell(changes.view, &imported.cell)?;
+    if existing.is_none_or(|existing| cell::was_never_opened(&existing.state) || existing.is_placeholder()) {
+        return put_imported_cell(changes, imported);
     }
     Ok(CommandResult::Ok)
 }
 
-fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
-    let AdoptedCell {
+fn put_imported_cell(changes: &mut ChangeSet<'_>, imported: ImportedCell) -> ApplyResult {
+    let ImportedCell {
         cell: id,
         blueprint,
         blueprint_hash,
         region,
         capacity,
         nodes,
-        last_node_id: last_node,
+        last_node_id,
         created,
-        is_certificate_waived: waived,
-    } = adopted;
+        is_certificate_waived,
+    } = imported;
     let existing = read::cell(changes.view, &id)?;
     let new_record = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
     let previous = existing.as_ref().unwrap_or(&new_record);
 
     let mut record = Cell {
         account_count: previous.account_count,
-        last_node_id: previous.last_node_id.max(last_node),
+        last_node_id: previous.last_node_id.max(last_node_id),
         created: previous.created,
         reserved: previous.reserved,
-        certificate: if waived { CertificateStatus::Waived } else { previous.certificate.clone() },
+        certificate: if is_certificate_waived { CertificateStatus::Waived } else { previous.certificate.clone() },
         nodes,
         state_entered_at: changes.command_time(),
         region,
@@ -188,7 +192,7 @@ fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
         } else {
             reason
         };
-        record.state = CellState::Closed { by: ClosedBy::Certificate { why: reason } };
+        record.state = CellState::Closed { by: ClosedBy::Certificate { reason } };
     }
 
     changes.put_cell(&id, &record)?;
@@ -198,25 +202,25 @@ fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
 }
 
 /// Adds missing accounts, and updates existing ones from their cell.
-fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> ApplyResult {
+fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<ImportedAccount>) -> ApplyResult {
     let original_cell = changes.require_cell(cell)?;
     let mut updated_cell = original_cell.clone();
     // Reservations to release, by cell.
     let mut released_reservations: Vec<(CellId, ResourceAmounts)> = Vec::new();
-    for adopted in accounts {
-        let id = adopted.account;
-        let reserved = adopted.reserved;
+    for imported in accounts {
+        let id = imported.account;
+        let reserved = imported.reserved;
         let existing = read::account(changes.view, id)?;
         let has_newer_epoch = existing
             .as_ref()
-            .is_some_and(|existing| account::is_settled(existing.state) && adopted.epoch > existing.epoch);
+            .is_some_and(|existing| account::is_in_stable_state(existing.state) && imported.epoch > existing.epoch);
         if has_newer_epoch {
             released_reservations.extend(moves::apply::end_superseded_move(changes, id, cell)?);
         }
 
         let (old_reservation, new_reservation) = match existing {
             Some(existing) if existing.cell == *cell => {
-                (existing.reserved, update_account(changes, existing, adopted)?)
+                (existing.reserved, update_account(changes, existing, imported)?)
             }
             // The account moved here after the snapshot was taken.
             Some(existing) if has_newer_epoch => {
@@ -228,10 +232,10 @@ fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<Ado
                 updated_cell.account_count += 1;
                 (
                     ResourceAmounts::default(),
-                    update_account(changes, Account { cell: cell.clone(), ..existing }, adopted)?,
+                    update_account(changes, Account { cell: cell.clone(), ..existing }, imported)?,
                 )
             }
-            None if add_account(changes, cell, adopted)? => {
+            None if add_account(changes, cell, imported)? => {
                 updated_cell.account_count += 1;
                 changes.meta.account_count += 1;
                 (ResourceAmounts::default(), reserved)
@@ -249,7 +253,7 @@ fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<Ado
     let mut cells = BTreeMap::from([(cell.clone(), updated_cell)]);
     release_capacity(changes, &mut cells, released_reservations)?;
     for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != original_cell) {
-        changes.put_cell_reservation(id, record);
+        changes.put_cell_without_audit(id, record);
     }
     Ok(CommandResult::Ok)
 }
@@ -274,32 +278,32 @@ fn release_capacity(
     Ok(())
 }
 
-fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
-    let id = adopted.account;
-    let unique_email = account::normalize_email(&adopted.email);
-    if read::account_id_by_email(changes.view, &unique_email)?.is_some_and(|owner| owner != id) {
+fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, imported: ImportedAccount) -> Result<bool, StoreError> {
+    let id = imported.account;
+    let normalized_email = account::normalize_email(&imported.email);
+    if read::account_id_by_email(changes.view, &normalized_email)?.is_some_and(|owner| owner != id) {
         return Ok(false);
     }
 
     let record = Account {
-        epoch: adopted.epoch,
-        state: if adopted.suspended { AccountState::Suspended } else { AccountState::Active },
-        keys: add_keys(changes, id, &adopted.keys, &adopted.disabled_keys)?,
-        limits: adopted.limits,
-        limits_version: adopted.limits_version,
-        confirmed_limits_version: adopted.limits_version,
-        quota: adopted.quota,
-        reserved: adopted.reserved,
-        settings_version: adopted.settings_version,
-        confirmed_settings_version: adopted.settings_version,
-        ..Account::new(adopted.display_name, adopted.email, cell.clone(), changes.command_time())
+        epoch: imported.epoch,
+        state: if imported.suspended { AccountState::Suspended } else { AccountState::Active },
+        keys: add_access_keys(changes, id, &imported.keys, &imported.disabled_keys)?,
+        limits: imported.limits,
+        limits_version: imported.limits_version,
+        confirmed_limits_version: imported.limits_version,
+        quota: imported.quota,
+        reserved: imported.reserved,
+        settings_version: imported.settings_version,
+        confirmed_settings_version: imported.settings_version,
+        ..Account::new(imported.display_name, imported.email, cell.clone(), changes.command_time())
     };
 
-    changes.put_email(&unique_email, id);
+    changes.put_email(&normalized_email, id);
     changes.put_account(id, &record)?;
     changes.publish_routing_change(&RoutingChange::Account {
         account: id,
-        home: AccountRoute { cell: record.cell, epoch: record.epoch },
+        route: AccountRoute { cell: record.cell, epoch: record.epoch },
     });
     Ok(true)
 }
@@ -308,46 +312,47 @@ fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccou
 fn update_account(
     changes: &mut ChangeSet<'_>,
     mut existing: Account,
-    adopted: AdoptedAccount,
+    imported: ImportedAccount,
 ) -> Result<ResourceAmounts, StoreError> {
-    if !account::is_settled(existing.state) {
+    if !account::is_in_stable_state(existing.state) {
         return Ok(existing.reserved);
     }
 
-    let id = adopted.account;
+    let id = imported.account;
     let original = existing.clone();
-    let missing_keys: Vec<_> = adopted.keys.into_iter().filter(|key| !existing.keys.contains(key)).collect();
-    let added_keys = add_keys(changes, id, &missing_keys, &adopted.disabled_keys)?;
+    let missing_keys: Vec<_> = imported.keys.into_iter().filter(|key| !existing.keys.contains(key)).collect();
+    let added_keys = add_access_keys(changes, id, &missing_keys, &imported.disabled_keys)?;
     existing.keys.extend(added_keys);
-    if adopted.limits_version > existing.limits_version {
-        existing.limits = adopted.limits;
-        (existing.limits_version, existing.confirmed_limits_version) = (adopted.limits_version, adopted.limits_version);
+    if imported.limits_version > existing.limits_version {
+        existing.limits = imported.limits;
+        (existing.limits_version, existing.confirmed_limits_version) =
+            (imported.limits_version, imported.limits_version);
     }
 
     // An account that was restored from a backup has the backup's settings version, which may be lower than the
     // directory's. Its settings must still be imported.
-    let may_be_restored = changes.format_version >= V13
+    let may_be_restored_from_backup = changes.format_version >= V13
         && existing.state == AccountState::Deleted
-        && adopted.epoch > existing.epoch
+        && imported.epoch > existing.epoch
         && is_recovering(changes)?;
 
-    if adopted.settings_version > existing.settings_version || may_be_restored {
-        // Copy the disabled flag from the cell, because keys that were disabled before format 13 have no restriction
-        // record that could restore it.
-        for key in &adopted.disabled_keys {
+    if imported.settings_version > existing.settings_version || may_be_restored_from_backup {
+        // Copy the disabled flag from the cell, because keys that were disabled before version 13 of the directory's
+        // format have no restriction record that could restore it.
+        for key in &imported.disabled_keys {
             if let Some(record) = read::access_key(changes.view, key)?
                 .filter(|record| changes.format_version >= V13 && record.account == id)
             {
-                changes.put_key(key, &AccessKeyRecord { disabled: true, ..record })?;
+                changes.put_access_key(key, &AccessKeyRecord { disabled: true, ..record })?;
             }
         }
 
-        existing.quota = adopted.quota;
-        existing.reserved = adopted.reserved;
+        existing.quota = imported.quota;
+        existing.reserved = imported.reserved;
         (existing.settings_version, existing.confirmed_settings_version) =
-            (adopted.settings_version, adopted.settings_version);
+            (imported.settings_version, imported.settings_version);
 
-        let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
+        let state = if imported.suspended { AccountState::Suspended } else { AccountState::Active };
         if existing.state == AccountState::Deleted {
             // Cancel the scheduled purge, because the account may have been undeleted after the snapshot. If it was in
             // fact still deleted, it becomes suspended, which also blocks access but never leads to a purge.
@@ -360,17 +365,18 @@ fn update_account(
         }
     }
 
-    if adopted.epoch > existing.epoch {
-        existing.epoch = adopted.epoch;
+    if imported.epoch > existing.epoch {
+        existing.epoch = imported.epoch;
         changes.publish_routing_change(&RoutingChange::Account {
             account: id,
-            home: AccountRoute { cell: existing.cell.clone(), epoch: existing.epoch },
+            route: AccountRoute { cell: existing.cell.clone(), epoch: existing.epoch },
         });
     }
 
     if existing != original {
         changes.put_account(id, &existing)?;
-        // Schedule a delivery of the account's settings, which also sends the cell any restrictions that it has missed.
+        // Schedule sending the account's settings to its cell, which also sends any restrictions that the cell has
+        // missed.
         if !read::restrictions(changes.view, Some(id))?.is_empty() {
             changes.mark_pending(&PendingItem::Settings(id));
         }
@@ -380,7 +386,7 @@ fn update_account(
 }
 
 /// Records the keys that do not belong to another account, and returns them.
-fn add_keys(
+fn add_access_keys(
     changes: &mut ChangeSet<'_>,
     account: AccountId,
     keys: &[AccessKeyId],
@@ -394,10 +400,10 @@ fn add_keys(
         let record = AccessKeyRecord {
             account,
             state: KeyState::Active,
-            created: changes.command_time(),
+            created_at: changes.command_time(),
             disabled: disabled.contains(key),
         };
-        changes.put_key(key, &record)?;
+        changes.put_access_key(key, &record)?;
         changes.publish_routing_change(&RoutingChange::Key { key: key.clone(), account });
         added_keys.push(key.clone());
     }
@@ -405,9 +411,9 @@ fn add_keys(
     Ok(added_keys)
 }
 
-fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> ApplyResult {
+fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<ImportedBucket>) -> ApplyResult {
     let mut bucket_counts_by_account = BTreeMap::new();
-    for AdoptedBucket { bucket: name, account, claim } in buckets {
+    for ImportedBucket { bucket: name, account, claim } in buckets {
         let existing = read::bucket(changes.view, &name)?;
         if existing.as_ref().is_some_and(|existing| existing.account != account)
             || read::account(changes.view, account)?.is_none()
@@ -433,7 +439,7 @@ fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> A
     for (id, added_count) in bucket_counts_by_account {
         if let Some(mut account) = read::account(changes.view, id)? {
             account.bucket_count += added_count;
-            changes.put_account_bucket_count(id, &account);
+            changes.put_account_without_audit(id, &account);
         }
     }
 
@@ -441,7 +447,7 @@ fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> A
 }
 
 fn is_recovering(changes: &ChangeSet<'_>) -> Result<bool, StoreError> {
-    Ok(read::fleet(changes.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing)
+    Ok(read::fleet(changes.view)?.is_some_and(|fleet| fleet.recovery == RecoveryState::Comparing)
         || read::recovery_hold(changes.view)?.is_some())
 }
 
@@ -460,14 +466,18 @@ fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> A
     for (id, removed_count) in bucket_counts_by_account {
         if let Some(mut account) = read::account(changes.view, id)? {
             account.bucket_count = account.bucket_count.saturating_sub(removed_count);
-            changes.put_account_bucket_count(id, &account);
+            changes.put_account_without_audit(id, &account);
         }
     }
 
     Ok(CommandResult::Ok)
 }
 
-fn drop_accounts(changes: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<AccountId>) -> ApplyResult {
+fn drop_keys_and_accounts(
+    changes: &mut ChangeSet<'_>,
+    keys: Vec<AccessKeyId>,
+    accounts: Vec<AccountId>,
+) -> ApplyResult {
     if !is_recovering(changes)? {
         return Err(Rejection::NotRecovering.into());
     }
@@ -502,7 +512,7 @@ fn drop_accounts(changes: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: 
         if let Some(mut cell) = read::cell(changes.view, &id)? {
             cell.account_count = cell.account_count.saturating_sub(count);
             cell.reserved = cell.reserved.zip_with(reserved, u64::saturating_sub);
-            changes.put_cell_reservation(&id, &cell);
+            changes.put_cell_without_audit(&id, &cell);
         }
     }
 

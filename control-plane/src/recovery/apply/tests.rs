@@ -4,10 +4,10 @@ use crate::{
     directory::{
         command::{
             Command, RecoveryStep, Rejection,
-            recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+            recovery::{ImportedAccount, ImportedBucket, ImportedCell, ImportedRow},
         },
         format, keys, read,
-        record::fleet::Recovery,
+        record::fleet::RecoveryState,
     },
     machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
     routing,
@@ -20,12 +20,12 @@ use bulkhead_model::{
 
 const FLEET: FleetId = FleetId(7);
 
-fn recover(step: RecoveryStep) -> Command {
+fn recovery_command(step: RecoveryStep) -> Command {
     Command::Recover(step)
 }
 
-pub fn adopted_account(n: u64) -> AdoptedAccount {
-    AdoptedAccount {
+pub fn imported_account(n: u64) -> ImportedAccount {
+    ImportedAccount {
         account: account_id(n),
         display_name: format!("Account {n}"),
         email: format!("A{n}@example.com"),
@@ -41,86 +41,91 @@ pub fn adopted_account(n: u64) -> AdoptedAccount {
     }
 }
 
-fn bucket(name: &str, n: u64, claim: u64) -> AdoptedBucket {
-    AdoptedBucket { bucket: name.into(), account: account_id(n), claim: ClaimId(claim) }
+fn bucket(name: &str, n: u64, claim: u64) -> ImportedBucket {
+    ImportedBucket { bucket: name.into(), account: account_id(n), claim: ClaimId(claim) }
 }
 
-fn owner(fleet: &DirectoryFixture, name: &str) -> Option<(AccountId, bool)> {
-    read::bucket(&fleet.store, name).expect("readable").map(|bucket| (bucket.account, bucket.committed))
+fn owner_and_committed(fixture: &DirectoryFixture, name: &str) -> Option<(AccountId, bool)> {
+    read::bucket(&fixture.store, name).expect("readable").map(|bucket| (bucket.account, bucket.committed))
 }
 
 #[test]
 fn fleet_id_never_changes() {
-    let mut fleet = DirectoryFixture::default();
-    fleet.apply_ok(recover(RecoveryStep::Found { fleet: FLEET }));
-    fleet.apply_ok(recover(RecoveryStep::Found { fleet: FleetId(8) }));
-    assert_eq!(read::fleet(&fleet.store).expect("readable").map(|fleet| fleet.id), Some(FLEET));
-    let result = fleet.apply(recover(RecoveryStep::Begin { fleet: FleetId(8), snapshot_hash: None }));
+    let mut fixture = DirectoryFixture::default();
+    fixture.apply_ok(recovery_command(RecoveryStep::InitialiseFleet { fleet: FLEET }));
+    fixture.apply_ok(recovery_command(RecoveryStep::InitialiseFleet { fleet: FleetId(8) }));
+    assert_eq!(read::fleet(&fixture.store).expect("readable").map(|fleet| fleet.id), Some(FLEET));
+    let result =
+        fixture.apply(recovery_command(RecoveryStep::StartRecovery { fleet: FleetId(8), snapshot_hash: None }));
     assert_eq!(result, Err(Rejection::FleetIdAlreadySet(FLEET)), "a recovery can start only in an empty directory");
 }
 
 #[test]
 fn import_from_cell_never_reassigns_names() {
-    let mut fleet = DirectoryFixture::with_cells(&["c1", "c2"], 10).with_account(1);
-    fleet.apply_ok(Command::ClaimBucket { bucket: "mine".into(), account: account_id(1) });
-    let same_email = AdoptedAccount { email: "a1@example.com".into(), ..adopted_account(3) };
-    let suspended = AdoptedAccount { suspended: true, settings_version: 2, ..adopted_account(4) };
-    let accounts = vec![adopted_account(2), same_email, suspended];
+    let mut fixture = DirectoryFixture::with_cells(&["c1", "c2"], 10).with_account(1);
+    fixture.apply_ok(Command::ClaimBucket { bucket: "mine".into(), account: account_id(1) });
+    let same_email = ImportedAccount { email: "a1@example.com".into(), ..imported_account(3) };
+    let suspended = ImportedAccount { suspended: true, settings_version: 2, ..imported_account(4) };
+    let accounts = vec![imported_account(2), same_email, suspended];
     for _ in 0..2 {
-        fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c2"), accounts: accounts.clone() }));
+        fixture.apply_ok(recovery_command(RecoveryStep::ImportAccounts {
+            cell: cell_id("c2"),
+            accounts: accounts.clone(),
+        }));
     }
 
-    let stored = |n| read::account(&fleet.store, account_id(n)).expect("readable");
+    let stored = |n| read::account(&fixture.store, account_id(n)).expect("readable");
     assert_eq!(stored(2).map(|stored| (stored.cell, stored.state)), Some((cell_id("c2"), AccountState::Active)));
     assert!(stored(3).is_none(), "its email address belongs to account 1");
     assert_eq!(stored(4).map(|stored| stored.state), Some(AccountState::Suspended));
     assert_eq!(
-        read::access_key(&fleet.store, &key_id(2)).expect("readable").map(|key| key.account),
+        read::access_key(&fixture.store, &key_id(2)).expect("readable").map(|key| key.account),
         Some(account_id(2))
     );
 
     let buckets =
         vec![bucket("theirs", 2, 40), bucket("mine", 2, 41), bucket("nobody's", 9, 42), bucket("more", 2, 43)];
     for _ in 0..2 {
-        fleet.apply_ok(recover(RecoveryStep::AdoptBuckets { buckets: buckets.clone() }));
+        fixture.apply_ok(recovery_command(RecoveryStep::ImportBuckets { buckets: buckets.clone() }));
     }
 
-    assert_eq!(owner(&fleet, "theirs"), Some((account_id(2), true)));
-    assert_eq!(owner(&fleet, "mine"), Some((account_id(1), false)), "the name has an owner");
-    assert_eq!(owner(&fleet, "nobody's"), None);
+    assert_eq!(owner_and_committed(&fixture, "theirs"), Some((account_id(2), true)));
+    assert_eq!(owner_and_committed(&fixture, "mine"), Some((account_id(1), false)), "the name has an owner");
+    assert_eq!(owner_and_committed(&fixture, "nobody's"), None);
 
-    let meta = read::meta(&fleet.store).expect("readable");
+    let meta = read::meta(&fixture.store).expect("readable");
     assert_eq!((meta.account_count, meta.bucket_count, meta.last_claim), (3, 3, ClaimId(43)));
-    let bucket_count = read::account(&fleet.store, account_id(2)).expect("readable").expect("adopted").bucket_count;
-    let accounts_in_cell = fleet.cell_record("c2").account_count;
+    let bucket_count = read::account(&fixture.store, account_id(2)).expect("readable").expect("adopted").bucket_count;
+    let accounts_in_cell = fixture.cell_record("c2").account_count;
     assert_eq!((bucket_count, accounts_in_cell), (2, 2), "a repeated import is counted once");
 }
 
 #[test]
 fn newer_limits_and_settings_of_a_cell_win_over_older_ones() {
-    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+    let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
     let quota = Quota { bytes: Some(5), ..Quota::default() };
     let newer =
-        AdoptedAccount { quota, settings_version: 3, suspended: true, keys: vec![key_id(8)], ..adopted_account(1) };
-    fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts: vec![newer] }));
+        ImportedAccount { quota, settings_version: 3, suspended: true, keys: vec![key_id(8)], ..imported_account(1) };
+    fixture.apply_ok(recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![newer] }));
 
-    let older = AdoptedAccount { settings_version: 2, ..adopted_account(1) };
-    fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts: vec![older] }));
-    let stored = read::account(&fleet.store, account_id(1)).expect("readable").expect("known");
+    let older = ImportedAccount { settings_version: 2, ..imported_account(1) };
+    fixture.apply_ok(recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![older] }));
+    let stored = read::account(&fixture.store, account_id(1)).expect("readable").expect("known");
     assert_eq!((stored.state, stored.quota, stored.settings_version), (AccountState::Suspended, quota, 3));
     assert_eq!(stored.keys, [key_id(1), key_id(8)]);
 }
 
 #[test]
-fn reservations_are_adopted_from_the_cell() {
-    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10);
+fn reservations_are_imported_from_the_cell() {
+    let mut fixture = DirectoryFixture::with_cells(&["c1"], 10);
     let reserved = |bytes| ResourceAmounts { bytes, requests: 5, ..ResourceAmounts::default() };
     for (settings_version, bytes, expected) in [(1, 100, 100), (1, 100, 100), (2, 30, 30), (1, 100, 30)] {
-        let adopted = AdoptedAccount { reserved: reserved(bytes), settings_version, ..adopted_account(1) };
-        fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts: vec![adopted] }));
+        let imported = ImportedAccount { reserved: reserved(bytes), settings_version, ..imported_account(1) };
+        fixture
+            .apply_ok(recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![imported] }));
         let account_reserved =
-            read::account(&fleet.store, account_id(1)).expect("readable").map(|stored| stored.reserved);
-        let cell_reserved = read::cell(&fleet.store, &cell_id("c1")).expect("readable").map(|stored| stored.reserved);
+            read::account(&fixture.store, account_id(1)).expect("readable").map(|stored| stored.reserved);
+        let cell_reserved = read::cell(&fixture.store, &cell_id("c1")).expect("readable").map(|stored| stored.reserved);
         assert_eq!((account_reserved, cell_reserved), (Some(reserved(expected)), Some(reserved(expected))));
     }
 }
@@ -128,55 +133,65 @@ fn reservations_are_adopted_from_the_cell() {
 #[test]
 fn account_possibly_undeleted_since_snapshot_is_not_purged() {
     for (suspended, state) in [(true, AccountState::Suspended), (false, AccountState::Active)] {
-        let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-        fleet.apply_ok(Command::SoftDeleteAccount { account: account_id(1), keep_seconds: 0 });
-        let adopt = |suspended, settings_version| {
-            let accounts = vec![AdoptedAccount { suspended, settings_version, ..adopted_account(1) }];
-            recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts })
+        let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+        fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), retention_seconds: 0 });
+        let import_command = |suspended, settings_version| {
+            let accounts = vec![ImportedAccount { suspended, settings_version, ..imported_account(1) }];
+            recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts })
         };
 
-        let stored = |fleet: &DirectoryFixture| {
-            read::account(&fleet.store, account_id(1)).expect("readable").map(|stored| stored.state)
+        let account_state = |fixture: &DirectoryFixture| {
+            read::account(&fixture.store, account_id(1)).expect("readable").map(|stored| stored.state)
         };
-        fleet.apply_ok(adopt(true, 1));
-        assert_eq!(stored(&fleet), Some(AccountState::Deleted), "the cell's settings version is not newer");
-        fleet.apply_ok(adopt(suspended, 3));
-        fleet.apply_ok(Command::PurgeDeletedAccount { account: account_id(1) });
-        assert_eq!((stored(&fleet), fleet.store.len(keys::DELETIONS)), (Some(state), 0));
+        fixture.apply_ok(import_command(true, 1));
+        assert_eq!(account_state(&fixture), Some(AccountState::Deleted), "the cell's settings version is not newer");
+        fixture.apply_ok(import_command(suspended, 3));
+        fixture.apply_ok(Command::PurgeDeletedAccount { account: account_id(1) });
+        assert_eq!((account_state(&fixture), fixture.store.len(keys::DELETIONS)), (Some(state), 0));
     }
 }
 
 #[test]
 fn stale_records_are_dropped_only_during_recovery() {
-    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1).with_account(2);
-    fleet.apply_ok(recover(RecoveryStep::AdoptBuckets { buckets: vec![bucket("a", 1, 5), bucket("b", 1, 6)] }));
-    let drop_buckets =
-        || recover(RecoveryStep::DropBuckets { buckets: vec![("a".into(), ClaimId(5)), ("b".into(), ClaimId(5))] });
-    let drop_accounts = || recover(RecoveryStep::DropAccounts { keys: vec![key_id(1)], accounts: vec![account_id(2)] });
+    let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1).with_account(2);
+    fixture.apply_ok(recovery_command(RecoveryStep::ImportBuckets {
+        buckets: vec![bucket("a", 1, 5), bucket("b", 1, 6)],
+    }));
+    let drop_buckets = || {
+        recovery_command(RecoveryStep::DropBuckets {
+            buckets: vec![("a".into(), ClaimId(5)), ("b".into(), ClaimId(5))],
+        })
+    };
+    let drop_accounts =
+        || recovery_command(RecoveryStep::DropKeysAndAccounts { keys: vec![key_id(1)], accounts: vec![account_id(2)] });
     for command in [drop_buckets(), drop_accounts()] {
-        assert_eq!(fleet.apply(command), Err(Rejection::NotRecovering));
+        assert_eq!(fixture.apply(command), Err(Rejection::NotRecovering));
     }
 
-    fleet.apply_ok(recover(RecoveryStep::Found { fleet: FLEET }));
-    fleet.apply_ok(recover(RecoveryStep::Doubt));
-    fleet.apply_ok(drop_buckets());
-    fleet.apply_ok(drop_accounts());
-    assert_eq!((owner(&fleet, "a"), owner(&fleet, "b")), (None, Some((account_id(1), true))), "b was claimed again");
+    fixture.apply_ok(recovery_command(RecoveryStep::InitialiseFleet { fleet: FLEET }));
+    fixture.apply_ok(recovery_command(RecoveryStep::MarkOutOfDate));
+    fixture.apply_ok(drop_buckets());
+    fixture.apply_ok(drop_accounts());
+    assert_eq!(
+        (owner_and_committed(&fixture, "a"), owner_and_committed(&fixture, "b")),
+        (None, Some((account_id(1), true))),
+        "b was claimed again"
+    );
 
-    let stored = read::account(&fleet.store, account_id(1)).expect("readable").expect("known");
+    let stored = read::account(&fixture.store, account_id(1)).expect("readable").expect("known");
     assert_eq!((stored.keys.len(), stored.bucket_count), (0, 1));
-    assert!(read::account(&fleet.store, account_id(2)).expect("readable").is_none());
-    assert!(read::account_id_by_email(&fleet.store, "a2@example.com").expect("readable").is_none());
-    assert_eq!(read::cell(&fleet.store, &cell_id("c1")).expect("readable").map(|cell| cell.account_count), Some(1));
-    fleet.apply_ok(recover(RecoveryStep::Trust { last_claim: ClaimId(70) }));
-    fleet.apply_ok(recover(RecoveryStep::SkipVersions { to: 900 }));
+    assert!(read::account(&fixture.store, account_id(2)).expect("readable").is_none());
+    assert!(read::account_id_by_email(&fixture.store, "a2@example.com").expect("readable").is_none());
+    assert_eq!(read::cell(&fixture.store, &cell_id("c1")).expect("readable").map(|cell| cell.account_count), Some(1));
+    fixture.apply_ok(recovery_command(RecoveryStep::FinishRecovery { last_claim: ClaimId(70) }));
+    fixture.apply_ok(recovery_command(RecoveryStep::AdvanceRoutingVersion { to: 900 }));
 
-    let meta = read::meta(&fleet.store).expect("readable");
+    let meta = read::meta(&fixture.store).expect("readable");
     assert_eq!((meta.routing_version, meta.last_claim), (900, ClaimId(70)));
-    assert_eq!(read::fleet(&fleet.store).expect("readable").map(|fleet| fleet.recovery), Some(Recovery::Done));
+    assert_eq!(read::fleet(&fixture.store).expect("readable").map(|fleet| fleet.recovery), Some(RecoveryState::Done));
     assert!(
-        routing::read::routing_changes_after(&fleet.store, 899, 10).expect("readable").is_none(),
-        "a router fetches the whole table"
+        routing::read::routing_changes_after(&fixture.store, 899, 10).expect("readable").is_none(),
+        "the gap in versions forces a router to fetch the whole table"
     );
 }
 
@@ -195,28 +210,28 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
     }
 
     let mut new = DirectoryFixture::default();
-    let import = |rows: &[ImportedRow]| recover(RecoveryStep::Import { rows: rows.to_vec() });
+    let import = |rows: &[ImportedRow]| recovery_command(RecoveryStep::ImportSnapshotRows { rows: rows.to_vec() });
     assert_eq!(new.apply(import(&rows)), Err(Rejection::NotRecovering));
-    new.apply_ok(recover(RecoveryStep::Begin { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
+    new.apply_ok(recovery_command(RecoveryStep::StartRecovery { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
     for _ in 0..2 {
         rows.chunks(3).for_each(|rows| new.apply_ok(import(rows)));
     }
 
-    let early_result = new.apply(recover(RecoveryStep::Trust { last_claim: ClaimId(0) }));
+    let early_result = new.apply(recovery_command(RecoveryStep::FinishRecovery { last_claim: ClaimId(0) }));
     assert_eq!(early_result, Err(Rejection::NotRecovering), "the snapshot import may be incomplete");
-    new.apply_ok(recover(RecoveryStep::FinishImport));
+    new.apply_ok(recovery_command(RecoveryStep::FinishImport));
     assert_eq!(new.apply(import(&rows)), Err(Rejection::NotRecovering));
 
-    let read_state = |fleet: &DirectoryFixture| {
-        let account = read::account(&fleet.store, account_id(1)).expect("readable").expect("known");
-        (format::encode(&account), read::meta(&fleet.store).expect("readable"), owner(fleet, "a"))
+    let read_state = |fixture: &DirectoryFixture| {
+        let account = read::account(&fixture.store, account_id(1)).expect("readable").expect("known");
+        (format::encode(&account), read::meta(&fixture.store).expect("readable"), owner_and_committed(fixture, "a"))
     };
     assert_eq!(read_state(&new), read_state(&old));
 }
 
 #[test]
 fn cell_stamped_after_snapshot_serves_its_accounts_again() {
-    let mut fleet = DirectoryFixture::default();
+    let mut fixture = DirectoryFixture::default();
     let address = |port| ([127, 0, 0, 1], port).into();
     let node = CellNode {
         node: NodeId(1),
@@ -230,7 +245,7 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
     let region = "us-east-1".to_owned();
     let blueprint = "dev".to_owned();
     let blueprint_hash = "h".to_owned();
-    fleet.apply_ok(Command::RequestCell {
+    fixture.apply_ok(Command::RequestCell {
         cell: cell_id("c1"),
         blueprint: blueprint.clone(),
         blueprint_hash: blueprint_hash.clone(),
@@ -238,7 +253,7 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
         capacity,
     });
 
-    let adopted_cell = |name: &str, waived| AdoptedCell {
+    let imported_cell = |name: &str, is_certificate_waived| ImportedCell {
         cell: cell_id(name),
         blueprint: blueprint.clone(),
         blueprint_hash: blueprint_hash.clone(),
@@ -247,18 +262,21 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
         nodes: vec![node.clone()],
         last_node_id: NodeId(1_001),
         created: Timestamp(5),
-        is_certificate_waived: waived,
+        is_certificate_waived,
     };
 
-    for (name, waived) in [("c1", true), ("c2", false)] {
-        fleet.apply_ok(recover(RecoveryStep::AdoptCell(adopted_cell(name, waived))));
+    for (name, is_certificate_waived) in [("c1", true), ("c2", false)] {
+        fixture.apply_ok(recovery_command(RecoveryStep::ImportCell(imported_cell(name, is_certificate_waived))));
     }
 
-    let stored = |name| read::cell(&fleet.store, &cell_id(name)).expect("readable").expect("known");
+    let stored = |name| read::cell(&fixture.store, &cell_id(name)).expect("readable").expect("known");
     assert_eq!((stored("c1").state, stored("c1").nodes), (CellState::Active, vec![node.clone()]));
     assert!(
         matches!(stored("c2").state, CellState::Closed { .. }),
         "a cell without a certificate accepts no new accounts"
     );
-    assert_eq!((stored("c2").last_node_id, read::meta(&fleet.store).expect("readable").cell_count), (NodeId(1_001), 2));
+    assert_eq!(
+        (stored("c2").last_node_id, read::meta(&fixture.store).expect("readable").cell_count),
+        (NodeId(1_001), 2)
+    );
 }

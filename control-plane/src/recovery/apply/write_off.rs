@@ -41,7 +41,7 @@ pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> Ap
 
     // Fail any operation that is running on the cell.
     let reason = "the cell is written off".to_owned();
-    changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
+    changes.update_operation(record.last_operation_id, None, OperationState::Failed { reason })?;
 
     let operation = changes.start_operation(OperationKind::DismantleCell, id.to_string(), note)?;
     record.last_operation_id = Some(operation);
@@ -51,14 +51,14 @@ pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> Ap
         changes.put(
             keys::META,
             keys::written_off_cell(&id),
-            &WrittenOffCell { nodes, write_recovery: WriteRecoveryState::Waiting },
+            &WrittenOffCell { nodes, write_recovery_state: WriteRecoveryState::Waiting },
         );
 
         for ((account, _), copy) in
             read::moves::all_copies(changes.view)?.into_iter().filter(|((_, cell), _)| *cell == id)
         {
-            // Record the loss of the standby, unless it is a deposed copy (left behind by a failover). For those,
-            // `bulkhead health` has already told the operator to add a new standby.
+            // Record the loss of the standby, unless it is a deposed copy (left behind by a failover). For a deposed
+            // copy, `bulkhead health` has already told the operator to add a new standby.
             if copy.standby_phase().is_some_and(|phase| phase != StandbyPhase::Deposed) {
                 changes.put(keys::META, keys::lost_standby(account, &id), &());
             }
@@ -80,7 +80,7 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
         }
 
         let reason = format!("its cell {id} is written off");
-        changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
+        changes.update_operation(record.last_operation_id, None, OperationState::Failed { reason })?;
         if changes.format_version >= V13 && record.bucket_count > 0 {
             record_lost_replicas(changes, account)?;
         }
@@ -102,7 +102,7 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
 
     let progress = last_account.map(|last_account| format!("wrote off accounts up to {last_account}"));
     changes.update_operation(cell_record.last_operation_id, progress, OperationState::Running)?;
-    changes.put_cell_reservation(&id, &cell_record);
+    changes.put_cell_without_audit(&id, &cell_record);
     Ok(CommandResult::Ok)
 }
 
@@ -112,16 +112,16 @@ fn expire_kept_copies(changes: &mut ChangeSet<'_>, account: AccountId) -> Result
     for (cell, mut copy) in read::moves::account_copies(changes.view, account)? {
         if copy.standby.is_none() {
             copy.expires_at = copy.expires_at.min(changes.command_time());
-            changes.put_copy(account, &cell, Some(&copy))?;
+            changes.put_or_delete_account_copy(account, &cell, Some(&copy))?;
         }
     }
     Ok(())
 }
 
-/// Records that the S3 replicas in the account's buckets are lost, so that the source buckets do not wait for a restore
-/// that may never happen.
+/// Records that the S3 replicas in the account's buckets are lost, so that their source buckets in other accounts do
+/// not wait for a restore of this account that may never happen.
 fn record_lost_replicas(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
-    let last_backup = backups::read::backup(changes.view, account)?.and_then(|record| record.backup.last_point);
+    let last_backup = backups::read::backup(changes.view, account)?.and_then(|record| record.backup.last_backup);
     let mut restrictions = read::restrictions(changes.view, Some(account))?;
     restrictions.impose(
         Restriction::LostReplicas(last_backup.map(|backup| backup.at).unwrap_or_default()),
@@ -142,7 +142,7 @@ pub fn remove_accounts_recording_deletions(
         if let Some(record) = read::account(changes.view, account)?.filter(|record| record.cell == id) {
             let is_deleted =
                 matches!(record.state, AccountState::Deleted | AccountState::Purging | AccountState::Deleting);
-            changes.put_or_delete_meta(keys::deleted_when_lost(account), is_deleted.then_some(&()));
+            changes.put_or_delete_meta(keys::deleted_before_write_off(account), is_deleted.then_some(&()));
         }
     }
     remove_accounts(changes, id, account_ids)

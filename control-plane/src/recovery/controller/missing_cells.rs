@@ -4,12 +4,14 @@
 use super::RecoveryError;
 use crate::{
     directory::{
-        command::{Command, DisasterCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
+        command::{
+            Command, DisasterRecoveryCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::ImportedCell,
+        },
         read,
         record::Cell,
         rules::cell,
     },
-    limits::NODE_IDS_SKIPPED,
+    limits::NODE_IDS_SKIPPED_ON_RECOVERY,
     recovery::{
         DirectoryReconciler,
         plan::discovery::{self, DiscoveredCell},
@@ -24,49 +26,51 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct CellDiscovery {
     /// For each cell that responds but cannot be recorded in full, the reason.
-    pub incomplete: BTreeMap<CellId, String>,
+    pub incomplete_cells: BTreeMap<CellId, String>,
     pub has_changed: bool,
 }
 
 impl DirectoryReconciler {
     /// Records the cells that the provisioner knows, or whose addresses an operator has given.
     pub(super) async fn record_missing_cells(&self, fleet: FleetId) -> Result<CellDiscovery, RecoveryError> {
-        let mut operator_nodes = self.directory_trust.operator_supplied_nodes();
+        let mut operator_supplied_nodes = self.directory_verification.operator_supplied_nodes();
         if let Some(BootstrapMode::FromCells { nodes }) = BootstrapMode::load(&self.data_dir)? {
-            operator_nodes.extend(nodes);
+            operator_supplied_nodes.extend(nodes);
         }
 
-        let mut provisioned = self
+        let mut provisioned_nodes = self
             .provisioner
             .node_provisioner
-            .known_nodes()
+            .discover_nodes()
             .map_err(|error| RecoveryError::Pending(format!("cannot list the provisioner's nodes: {error}")))?;
 
         let existing = self.directory.local_cells()?;
         let may_be_missing = |id: &CellId| existing.get(id).is_none_or(may_be_outdated);
-        operator_nodes.retain(|address| may_be_missing(&address.cell));
-        provisioned.retain(|(cell, _)| may_be_missing(cell));
+        operator_supplied_nodes.retain(|address| may_be_missing(&address.cell));
+        provisioned_nodes.retain(|(cell, _)| may_be_missing(cell));
 
         let mut expected_cells: BTreeMap<CellId, Vec<CellNode>> =
-            operator_nodes.iter().map(|address| (address.cell.clone(), Vec::new())).collect();
-        for (cell, node) in &provisioned {
+            operator_supplied_nodes.iter().map(|address| (address.cell.clone(), Vec::new())).collect();
+        for (cell, node) in &provisioned_nodes {
             expected_cells.entry(cell.clone()).or_default().push(node.clone());
         }
 
         let mut cell_discovery = CellDiscovery::default();
-        for discovered in discovery::discover_cells(&provisioned, &self.cell_admin, &operator_nodes).await {
+        for discovered in
+            discovery::discover_cells(&provisioned_nodes, &self.cell_admin, &operator_supplied_nodes).await
+        {
             expected_cells.remove(&discovered.cell);
             if discovered.status.fleet.is_none_or(|cell_fleet| cell_fleet == fleet)
-                && self.is_missing(&discovered.cell)?
+                && self.lacks_reliable_record(&discovered.cell)?
             {
                 self.start_recovery().await?;
-                match discovered.to_record(&self.provisioner, &self.certifier, self.env.clock.wall_time()) {
+                match discovered.to_record(&self.provisioner, &self.certificate_verifier, self.env.clock.wall_time()) {
                     Ok(record) => {
                         self.import_cell(&discovered, record).await?;
                         cell_discovery.has_changed = true;
                     }
                     Err(reason) => {
-                        cell_discovery.incomplete.insert(discovered.cell.clone(), reason);
+                        cell_discovery.incomplete_cells.insert(discovered.cell.clone(), reason);
                         expected_cells.insert(discovered.cell, discovered.nodes);
                     }
                 }
@@ -85,7 +89,7 @@ impl DirectoryReconciler {
     }
 
     /// Whether the directory has no reliable record of the cell.
-    fn is_missing(&self, id: &CellId) -> Result<bool, RecoveryError> {
+    fn lacks_reliable_record(&self, id: &CellId) -> Result<bool, RecoveryError> {
         let is_on_hold = self.is_on_hold()?;
         let is_outdated = |existing: Cell| is_on_hold && may_be_outdated(&existing);
         Ok(self.directory.local_cell(id)?.is_none_or(is_outdated))
@@ -96,7 +100,7 @@ impl DirectoryReconciler {
         let existing = self.directory.local_cell(id)?;
         let has_placeholder =
             existing.as_ref().is_some_and(|existing| existing.is_placeholder() && existing.nodes.len() >= nodes.len());
-        if has_placeholder || !self.is_missing(id)? {
+        if has_placeholder || !self.lacks_reliable_record(id)? {
             return Ok(false);
         }
         if nodes.is_empty() {
@@ -104,30 +108,30 @@ impl DirectoryReconciler {
         }
 
         nodes.sort_by_key(|node| node.node);
-        let placeholder = AdoptedCell {
+        let placeholder = ImportedCell {
             cell: id.clone(),
             blueprint: String::new(),
             blueprint_hash: String::new(),
             region: String::new(),
             capacity: ResourceAmounts::default(),
-            last_node_id: NodeId(nodes.last().map_or(0, |node| node.node.0) + NODE_IDS_SKIPPED),
+            last_node_id: NodeId(nodes.last().map_or(0, |node| node.node.0) + NODE_IDS_SKIPPED_ON_RECOVERY),
             nodes,
             created: self.provisioner.cell_requested_at(id).unwrap_or(self.env.clock.wall_time()),
             is_certificate_waived: false,
         };
 
-        self.propose(DisasterCommand::Hold(HoldCommand::RecordCell(placeholder))).await?;
+        self.propose(DisasterRecoveryCommand::Hold(HoldCommand::RecordCell(placeholder))).await?;
         tracing::warn!(cell = %id, "added a placeholder for an unreachable cell that was missing from the directory");
         Ok(true)
     }
 
-    async fn import_cell(&self, discovered: &DiscoveredCell, record: AdoptedCell) -> Result<(), RecoveryError> {
+    async fn import_cell(&self, discovered: &DiscoveredCell, record: ImportedCell) -> Result<(), RecoveryError> {
         let id = &discovered.cell;
         let command: Proposal = match self.directory.local_cell(id)? {
             Some(existing) if existing.is_placeholder() => {
-                DisasterCommand::Hold(HoldCommand::RecordCell(record)).into()
+                DisasterRecoveryCommand::Hold(HoldCommand::RecordCell(record)).into()
             }
-            Some(_) | None => Command::Recover(RecoveryStep::AdoptCell(record)).into(),
+            Some(_) | None => Command::Recover(RecoveryStep::ImportCell(record)).into(),
         };
 
         self.propose(command).await?;
@@ -143,7 +147,7 @@ impl DirectoryReconciler {
         let blueprint = self.provisioner.blueprints.find_by_hash(id, &cell.blueprint_hash);
         let (Some(document), Some(blueprint)) = (document, blueprint) else { return Ok(()) };
         let build = &discovered.status.build;
-        let verdict = self.certifier.evaluate(
+        let verdict = self.certificate_verifier.evaluate(
             &self.directory,
             id,
             &cell,
@@ -171,5 +175,5 @@ impl DirectoryReconciler {
 }
 
 fn may_be_outdated(existing: &Cell) -> bool {
-    cell::may_be_outdated(&existing.state) || existing.is_placeholder()
+    cell::was_never_opened(&existing.state) || existing.is_placeholder()
 }

@@ -20,15 +20,16 @@ use super::{
 use crate::{
     cell_client::{CellAdminClient, CellError},
     certification::CertificateVerifier,
-    context::{Context, trust::DirectoryTrust},
+    context::{Context, directory_verification::DirectoryVerification},
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
+        command::{Command, DisasterRecoveryCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
-        record::fleet::{FleetRecord, Recovery},
+        record::fleet::{FleetRecord, RecoveryState},
     },
     limits::{
-        COMPARE_PAUSE, IMPORT_BYTES_PER_COMMAND, NEW_FLEET_UNDO_DAYS, RECONCILE_INTERVAL, RECOVERY_CONFLICTS_MAX,
+        CELL_COMPARISON_RETRY_PAUSE, IMPORT_BYTES_PER_COMMAND, NEW_FLEET_UNDO_DAYS, RECONCILE_INTERVAL,
+        RECOVERY_CONFLICTS_MAX,
     },
     provision::Provisioner,
     settings,
@@ -41,8 +42,8 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::View;
 use bulkhead_service::{Env, jobs::Job};
-use bulkhead_transfer::{PresenceOrder, call::OrderParams};
-use comparison::Comparison;
+use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams};
+use comparison::ComparisonResult;
 use missing_cells::CellDiscovery;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,8 +76,8 @@ pub struct DirectoryReconciler {
     pub directory: Directory,
     pub cell_admin: CellAdminClient,
     pub provisioner: Provisioner,
-    pub certifier: CertificateVerifier,
-    pub directory_trust: DirectoryTrust,
+    pub certificate_verifier: CertificateVerifier,
+    pub directory_verification: DirectoryVerification,
     /// The data directory of this node.
     pub data_dir: PathBuf,
     /// How long the kept copy of a move is retained.
@@ -88,29 +89,29 @@ pub struct DirectoryReconciler {
 /// that another node starts.
 pub struct RecoveryJob {
     reconciler: DirectoryReconciler,
-    unreachable_cells: BTreeSet<CellId>,
+    uncompared_cells: BTreeSet<CellId>,
     is_done: bool,
 }
 
 impl RecoveryJob {
     pub fn new(reconciler: DirectoryReconciler) -> Self {
-        Self { reconciler, unreachable_cells: BTreeSet::new(), is_done: false }
+        Self { reconciler, uncompared_cells: BTreeSet::new(), is_done: false }
     }
 }
 
 impl Job for RecoveryJob {
     const NAME: &'static str = "recovery";
-    const RETRY_MAX: Duration = RECONCILE_INTERVAL.saturating_mul(2);
+    const RETRY_DELAY_MAX: Duration = RECONCILE_INTERVAL.saturating_mul(2);
     type Error = RecoveryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { reconciler, unreachable_cells, is_done } = self;
+        let Self { reconciler, uncompared_cells: unreachable_cells, is_done } = self;
         let is_idle = *is_done && matches!(reconciler.is_on_hold(), Ok(false));
         let result = if is_idle { Ok(true) } else { reconciler.run_pass(unreachable_cells).await };
         *is_done = matches!(result, Ok(true)) && unreachable_cells.is_empty() && reconciler.has_fleet_id();
-        let is_compared =
-            result.inspect_err(|error| reconciler.directory_trust.set_waiting_for(vec![error.to_string()]))?;
-        Ok(if is_compared { COMPARE_PAUSE } else { RECONCILE_INTERVAL })
+        let is_directory_verified =
+            result.inspect_err(|error| reconciler.directory_verification.set_waiting_for(vec![error.to_string()]))?;
+        Ok(if is_directory_verified { CELL_COMPARISON_RETRY_PAUSE } else { RECONCILE_INTERVAL })
     }
 }
 
@@ -118,22 +119,22 @@ impl DirectoryReconciler {
     pub fn new(cx: &Context, data_dir: PathBuf) -> Self {
         let Context {
             directory,
-            cell_admin: cells,
+            cell_admin,
             provisioner,
-            certifier,
-            directory_trust: trust,
-            moves_config: moves,
+            certificate_verifier,
+            directory_verification,
+            moves_config,
             env,
             ..
         } = cx.clone();
         Self {
             directory,
-            cell_admin: cells,
+            cell_admin,
             provisioner,
-            certifier,
-            directory_trust: trust,
+            certificate_verifier,
+            directory_verification,
             data_dir,
-            kept_copy_retention: moves.kept_copy_retention(),
+            kept_copy_retention: moves_config.kept_copy_retention(),
             env,
         }
     }
@@ -152,11 +153,11 @@ impl DirectoryReconciler {
     pub async fn run_pass(&self, uncompared_cells: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
         let Some(fleet) = self.get_or_create_fleet().await? else {
             // Skip the comparison, because another control plane node runs a build without fleet ids.
-            self.directory_trust.finish_comparison(Vec::new());
+            self.directory_verification.finish_comparison(Vec::new());
             return Ok(true);
         };
 
-        if let Recovery::Importing { snapshot_hash } = &fleet.recovery {
+        if let RecoveryState::Importing { snapshot_hash } = &fleet.recovery {
             return Err(RecoveryError::Pending(format!("importing snapshot {snapshot_hash}")));
         }
 
@@ -164,7 +165,7 @@ impl DirectoryReconciler {
         let cell_discovery = self.record_missing_cells(fleet.id).await?;
         let view_before = Arc::new(self.directory.linearizable_view().await?);
         let mut comparison = self.compare_with_cells(&view_before, uncompared_cells).await?;
-        *uncompared_cells = comparison.unreachable.keys().cloned().collect();
+        *uncompared_cells = comparison.unreachable_cells.keys().cloned().collect();
 
         if self.directory.raft_replica().format_version() >= format::V13 {
             for command in notes::restore_commands(&*view_before, &comparison.reports)? {
@@ -179,37 +180,38 @@ impl DirectoryReconciler {
 
         if read::is_on_hold(&*view_before)? {
             let unreachable_cells = unreachable_cells(&view_before, &comparison, cell_discovery)?;
-            if self.rebuild(&view_before, &mut comparison, unreachable_cells.is_empty()).await? {
+            if self.import_tombstones_and_copies(&view_before, &mut comparison, unreachable_cells.is_empty()).await? {
                 return Ok(false);
             }
 
             comparison.conflicts.extend(notes::conflicts(&*view_before, &comparison.reports)?);
             // Wait for hosts that have not reported, because they may have an unknown cell. An operator who has run
             // `--finish` has accepted that risk.
-            let unreported_hosts = if fleet.recovery == Recovery::Done { Vec::new() } else { unreported_hosts };
+            let unreported_hosts = if fleet.recovery == RecoveryState::Done { Vec::new() } else { unreported_hosts };
             if !unreachable_cells.is_empty() || !unreported_hosts.is_empty() {
                 return self.record_hold(&fleet, unreachable_cells, unreported_hosts, comparison.conflicts).await;
             }
 
-            if let Some(blocker) = self.remaining_blocker(&fleet, &view_before).await? {
-                let is_published =
+            if let Some(blocker) = self.remaining_hold_reason(&fleet, &view_before).await? {
+                let is_routing_published =
                     self.record_hold(&fleet, BTreeMap::new(), vec![blocker.into()], comparison.conflicts).await?;
-                // Publish the routing table, because the jobs that can clear the blocker run only after that. The
-                // directory stays on hold.
-                if !is_published {
-                    self.propose_step(RecoveryStep::Trust { last_claim: comparison.last_claim }).await?;
+                // Publish the routing table, because the jobs that can resolve the remaining reason for the hold run
+                // only after that. The directory stays on hold.
+                if !is_routing_published {
+                    self.propose_step(RecoveryStep::FinishRecovery { last_claim: comparison.last_claim }).await?;
                 }
-                return Ok(is_published);
+                return Ok(is_routing_published);
             }
 
-            let commands = notes::finishing_commands(&self.directory.linearizable_view().await?, &comparison.reports)?;
+            let commands =
+                notes::commands_to_finish_recovery(&self.directory.linearizable_view().await?, &comparison.reports)?;
             for command in commands {
                 self.propose(command).await?;
             }
         } else if self.is_on_hold()? {
             // Another node has started a recovery in the meantime.
             return Ok(false);
-        } else if self.is_rolled_back(&view_before, &comparison).await? {
+        } else if self.is_directory_rolled_back(&view_before, &comparison).await? {
             return self.start_recovery().await.map(|()| false);
         }
 
@@ -217,18 +219,18 @@ impl DirectoryReconciler {
     }
 
     /// Returns why the directory stays on hold although every cell has responded.
-    async fn remaining_blocker(
+    async fn remaining_hold_reason(
         &self,
         fleet: &FleetRecord,
         view_before: &View,
     ) -> Result<Option<&'static str>, RecoveryError> {
         // Read a new view, because this pass may have imported the token's revocation. Backups, moves and settings must
         // not act on changes that were made with the revoked token.
-        if read::is_review_pending(&self.directory.linearizable_view().await?)? {
+        if read::has_unreviewed_token_misuse(&self.directory.linearizable_view().await?)? {
             return Ok(Some("an operator must review the changes of a revoked token"));
         }
 
-        Ok(self.awaits_backups(fleet, view_before)?.then_some(
+        Ok(self.must_wait_for_backup_listing(fleet, view_before)?.then_some(
             "the leader is reading the backup target; if `bulkhead health` reports that it cannot, make the target \
              readable, or set a new one with `bulkhead backup target`",
         ))
@@ -236,14 +238,19 @@ impl DirectoryReconciler {
 
     /// Returns whether the hold must continue until the backup target has been read. Otherwise another account could
     /// claim a bucket name that exists only in a lost cell's backup.
-    fn awaits_backups(&self, fleet: &FleetRecord, view: &View) -> Result<bool, RecoveryError> {
+    fn must_wait_for_backup_listing(&self, fleet: &FleetRecord, view: &View) -> Result<bool, RecoveryError> {
         let may_be_missing_bucket_names =
-            fleet.recovery == Recovery::Done || !read::written_off_cells(view)?.is_empty();
-        let has_read_backups = self.directory_trust.has_read_backups() && self.directory.raft_replica().is_leader();
+            fleet.recovery == RecoveryState::Done || !read::written_off_cells(view)?.is_empty();
+        let has_read_backups =
+            self.directory_verification.has_read_backups() && self.directory.raft_replica().is_leader();
         Ok(may_be_missing_bucket_names && !has_read_backups && read::recovery_hold(view)?.is_some())
     }
 
-    async fn is_rolled_back(&self, view_before: &Arc<View>, comparison: &Comparison) -> Result<bool, RecoveryError> {
+    async fn is_directory_rolled_back(
+        &self,
+        view_before: &Arc<View>,
+        comparison: &ComparisonResult,
+    ) -> Result<bool, RecoveryError> {
         let view_before = Arc::clone(view_before);
         let view_after = self.directory.linearizable_view().await?;
         let reports = Arc::clone(&comparison.reports);
@@ -252,17 +259,18 @@ impl DirectoryReconciler {
                 || notes::has_newer_backup_target(&view_after, &reports)?)
         };
 
-        // Check only from format 12 onwards, because the recovery that a rollback triggers requires that format.
+        // Check only from version 12 of the directory's format onwards, because the recovery that follows a detected
+        // rollback requires that version.
         Ok(self.directory.raft_replica().format_version() >= format::V12 && self.directory.read_blocking(check).await?)
     }
 
-    /// Imports the cells' tombstones and copies, and the other cells that they know of. Returns whether anything
-    /// changed.
-    async fn rebuild(
+    /// Imports the cells' tombstones and account copies, and adds placeholders for missing cells that they refer to.
+    /// Returns whether anything changed.
+    async fn import_tombstones_and_copies(
         &self,
         view_before: &Arc<View>,
-        comparison: &mut Comparison,
-        have_all_responded: bool,
+        comparison: &mut ComparisonResult,
+        have_all_cells_responded: bool,
     ) -> Result<bool, RecoveryError> {
         self.import_tombstones(comparison).await?;
         for cell in notes::cells_in_service(&comparison.reports) {
@@ -285,16 +293,17 @@ impl DirectoryReconciler {
         for command in plan.commands {
             self.propose(command).await?;
         }
-        if has_changed || !have_all_responded {
+        if has_changed || !have_all_cells_responded {
             return Ok(has_changed);
         }
 
         for (cell, account, epoch) in &plan.fenced_accounts {
-            let Some(link) = self.cell_admin.transfer_client(cell, *account).await? else { continue };
+            let Some(transfer_client) = self.cell_admin.transfer_client(cell, *account).await? else { continue };
             // Resume the fenced account two epochs later, as a cancelled move does. The next epoch was reserved for the
             // move's target cell.
-            let result =
-                link.send_order(PresenceOrder::Resume { epoch: Epoch(epoch.0 + 2) }, OrderParams::default()).await;
+            let result = transfer_client
+                .change_presence(PresenceOrder::Resume { epoch: Epoch(epoch.0 + 2) }, PresenceOrderParams::default())
+                .await;
             result.map_err(|reason| {
                 RecoveryError::Pending(format!("cannot resume serving account {account}: {reason}"))
             })?;
@@ -317,21 +326,21 @@ impl DirectoryReconciler {
         // Nodes may reach different cells, so only the leader updates the list.
         if existing.is_none_or(|existing| existing.awaited_cells != cells && self.directory.raft_replica().is_leader())
         {
-            self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { awaited_cells: cells })).await?;
+            self.propose(DisasterRecoveryCommand::Hold(HoldCommand::SetAwaitedCells { awaited_cells: cells })).await?;
         }
-        self.directory_trust.record_partial_comparison(unreachable_cells, other_blockers, conflicts);
-        Ok(fleet.recovery == Recovery::Done)
+        self.directory_verification.record_partial_comparison(unreachable_cells, other_blockers, conflicts);
+        Ok(fleet.recovery == RecoveryState::Done)
     }
 
     /// Finishes the comparison, and also the recovery if the directory was on hold in `view_before`.
-    async fn finish(&self, view_before: &View, comparison: Comparison) -> Result<(), RecoveryError> {
-        let Comparison { last_claim, mut conflicts, unreachable: unreachable_cells, .. } = comparison;
+    async fn finish(&self, view_before: &View, comparison: ComparisonResult) -> Result<(), RecoveryError> {
+        let ComparisonResult { last_claim, mut conflicts, unreachable_cells, .. } = comparison;
         if read::is_on_hold(view_before)? || last_claim > read::meta(view_before)?.last_claim {
-            self.propose_step(RecoveryStep::Trust { last_claim }).await?;
+            self.propose_step(RecoveryStep::FinishRecovery { last_claim }).await?;
         }
         if read::is_on_hold(view_before)? && read::recovery_hold(&self.directory.linearizable_view().await?)?.is_some()
         {
-            self.propose(DisasterCommand::Hold(HoldCommand::LiftHold)).await?;
+            self.propose(DisasterRecoveryCommand::Hold(HoldCommand::LiftHold)).await?;
         }
 
         conflicts.truncate(RECOVERY_CONFLICTS_MAX);
@@ -339,8 +348,8 @@ impl DirectoryReconciler {
             tracing::error!(conflict, "the directory conflicts with a cell; see `bulkhead control-plane recovery`");
         }
 
-        self.directory_trust.set_unreachable(unreachable_cells.into_keys().collect());
-        self.directory_trust.finish_comparison(conflicts);
+        self.directory_verification.set_unreachable_cells(unreachable_cells.into_keys().collect());
+        self.directory_verification.finish_comparison(conflicts);
         Ok(())
     }
 
@@ -361,7 +370,7 @@ impl DirectoryReconciler {
 
     pub(super) async fn propose(&self, command: impl Into<Proposal>) -> Result<(), RecoveryError> {
         let command = command.into();
-        if !self.directory.supports_format(command.format_version).await {
+        if !self.directory.wait_until_format_supported(command.format_version).await {
             let reason = "a control plane node runs a build that is too old for this recovery; upgrade it";
             return Err(RecoveryError::Pending(reason.into()));
         }
@@ -375,22 +384,23 @@ impl DirectoryReconciler {
         let mode = BootstrapMode::load(&self.data_dir)?;
         match (existing, mode) {
             (Some(fleet), Some(BootstrapMode::FromSnapshot))
-                if matches!(fleet.recovery, Recovery::Importing { .. }) =>
+                if matches!(fleet.recovery, RecoveryState::Importing { .. }) =>
             {
                 self.import_snapshot().await?;
             }
             (Some(fleet), mode) => {
                 // The addresses given with `--node` are needed until their cells have responded.
-                let is_needed = matches!(mode, Some(BootstrapMode::FromCells { .. })) && self.is_on_hold()?;
-                if mode.is_some() && !is_needed {
+                let is_mode_still_needed =
+                    matches!(mode, Some(BootstrapMode::FromCells { .. })) && self.is_on_hold()?;
+                if mode.is_some() && !is_mode_still_needed {
                     BootstrapMode::clear(&self.data_dir)?;
                 }
                 return Ok(Some(fleet));
             }
-            (None, _) if !self.directory.supports_format(format::V7).await => return Ok(None),
+            (None, _) if !self.directory.wait_until_format_supported(format::V7).await => return Ok(None),
             (None, None | Some(BootstrapMode::NewFleet)) => {
                 self.enable_undo_logs().await?;
-                self.propose_step(RecoveryStep::Found { fleet: FleetId(self.env.rng.u128()) }).await?;
+                self.propose_step(RecoveryStep::InitialiseFleet { fleet: FleetId(self.env.rng.u128()) }).await?;
             }
             (None, Some(BootstrapMode::Join)) => {
                 return Err(RecoveryError::Pending(
@@ -400,7 +410,7 @@ impl DirectoryReconciler {
             (None, Some(BootstrapMode::FromSnapshot)) => self.import_snapshot().await?,
             (None, Some(BootstrapMode::FromCells { nodes })) => {
                 let fleet = self.fleet_of_cells(&nodes).await?;
-                self.propose_step(RecoveryStep::Begin { fleet, snapshot_hash: None }).await?;
+                self.propose_step(RecoveryStep::StartRecovery { fleet, snapshot_hash: None }).await?;
             }
         }
 
@@ -426,10 +436,13 @@ impl DirectoryReconciler {
         let file = bootstrap::snapshot_path(&self.data_dir);
         let directory_snapshot = DirectorySnapshot::open(&file)?;
         let fleet = directory_snapshot.header.fleet;
-        self.propose_step(RecoveryStep::Begin { fleet, snapshot_hash: Some(directory_snapshot.digest.clone()) })
-            .await?;
+        self.propose_step(RecoveryStep::StartRecovery {
+            fleet,
+            snapshot_hash: Some(directory_snapshot.digest.clone()),
+        })
+        .await?;
         for rows in directory_snapshot.batches(IMPORT_BYTES_PER_COMMAND)? {
-            self.propose_step(RecoveryStep::Import { rows: rows? }).await?;
+            self.propose_step(RecoveryStep::ImportSnapshotRows { rows: rows? }).await?;
         }
 
         self.propose_step(RecoveryStep::FinishImport).await?;
@@ -438,16 +451,16 @@ impl DirectoryReconciler {
     }
 
     /// Returns the id of the fleet to which all reachable cells belong.
-    async fn fleet_of_cells(&self, operator_nodes: &[CellNodeAddress]) -> Result<FleetId, RecoveryError> {
+    async fn fleet_of_cells(&self, operator_supplied_nodes: &[CellNodeAddress]) -> Result<FleetId, RecoveryError> {
         let provisioned = self
             .provisioner
             .node_provisioner
-            .known_nodes()
+            .discover_nodes()
             .map_err(|error| RecoveryError::Pending(error.to_string()))?;
         let discovered_cells = discovery::discover_cells(
             &provisioned,
             &self.cell_admin,
-            &[operator_nodes.to_vec(), self.directory_trust.operator_supplied_nodes()].concat(),
+            &[operator_supplied_nodes.to_vec(), self.directory_verification.operator_supplied_nodes()].concat(),
         )
         .await;
 
@@ -481,7 +494,7 @@ impl DirectoryReconciler {
                 "the directory is behind the cells; starting a recovery, during which no accounts or buckets can be \
                  created"
             );
-            self.propose_step(RecoveryStep::Doubt).await?;
+            self.propose_step(RecoveryStep::MarkOutOfDate).await?;
         }
         Ok(())
     }
@@ -490,12 +503,12 @@ impl DirectoryReconciler {
 /// Returns the cells that keep the directory on hold, each with advice for the operator.
 fn unreachable_cells(
     view: &View,
-    comparison: &Comparison,
+    comparison: &ComparisonResult,
     cell_discovery: CellDiscovery,
 ) -> Result<BTreeMap<CellId, String>, RecoveryError> {
     let mut unreachable_cells = BTreeMap::new();
     for (id, cell) in read::cells(view)? {
-        let reason = match comparison.unreachable.get(&id) {
+        let reason = match comparison.unreachable_cells.get(&id) {
             Some(reason) => reason.as_str(),
             None if cell.is_placeholder() => "its nodes have not been identified",
             None => continue,
@@ -514,7 +527,7 @@ fn unreachable_cells(
         unreachable_cells.insert(id, text);
     }
 
-    unreachable_cells.extend(cell_discovery.incomplete);
+    unreachable_cells.extend(cell_discovery.incomplete_cells);
     Ok(unreachable_cells)
 }
 

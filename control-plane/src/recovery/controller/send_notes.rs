@@ -8,7 +8,7 @@ use crate::{
         rounds::{CellSteps, PerCellController},
     },
     directory::{DirectoryError, read},
-    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
+    limits::{IDLE_CELLS_CHECKED_PER_ROUND, RECONCILE_INTERVAL},
     recovery::plan::notes::RecoveryNotes,
 };
 use bulkhead_api::CellState;
@@ -18,14 +18,15 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The cells that have received a message from this process, by name and the time of their creation or last recovery.
+/// The cells that have received a message from this process. Each is identified by its name and the time of its
+/// creation or last recovery.
 type NotifiedCells = Arc<Mutex<BTreeSet<(CellId, Timestamp)>>>;
 
 /// The controller that keeps the fleet id and the recovery notes in every cell.
 #[derive(Clone)]
 pub struct RecoveryNotesSender {
     cx: Context,
-    joined_cells: NotifiedCells,
+    cells_with_fleet_id: NotifiedCells,
     notes: Arc<RecoveryNotes>,
     /// The cells that have confirmed the current notes. The set is replaced together with the notes, so that a late
     /// confirmation of earlier notes does not count.
@@ -37,41 +38,51 @@ impl RecoveryNotesSender {
     pub fn new(cx: Context) -> Self {
         Self {
             cx,
-            joined_cells: NotifiedCells::default(),
+            cells_with_fleet_id: NotifiedCells::default(),
             notes: Arc::default(),
             up_to_date_cells: NotifiedCells::default(),
             is_on_hold: false,
         }
     }
 
-    async fn send(self: Arc<Self>, cell: (CellId, Timestamp), fleet: FleetId, now: Timestamp, retry_delay: Duration) {
-        let fleet = (!self.joined_cells.lock().contains(&cell)).then_some(fleet);
-        let (has_joined, response) = if self.is_on_hold {
-            (false, self.send_restrictions(&cell.0).await)
+    async fn send(
+        self: Arc<Self>,
+        cell_and_recovery_time: (CellId, Timestamp),
+        fleet: FleetId,
+        now: Timestamp,
+        retry_delay: Duration,
+    ) {
+        let fleet = (!self.cells_with_fleet_id.lock().contains(&cell_and_recovery_time)).then_some(fleet);
+        let (has_fleet_id, response) = if self.is_on_hold {
+            (false, self.send_restrictions(&cell_and_recovery_time.0).await)
         } else {
-            join_and_send_notes(&self.cx.cell_admin, &cell.0, fleet, &self.notes.to_json(now)).await
+            send_fleet_id_and_notes(&self.cx.cell_admin, &cell_and_recovery_time.0, fleet, &self.notes.to_json(now))
+                .await
         };
 
-        self.joined_cells.lock().extend(has_joined.then(|| cell.clone()));
+        self.cells_with_fleet_id.lock().extend(has_fleet_id.then(|| cell_and_recovery_time.clone()));
         match response {
             Ok(()) => {}
             Err(error @ CellError::Rejected { status: StatusCode::CONFLICT, .. }) => {
-                tracing::error!(cell = %cell.0, %error, "skipping this cell");
+                tracing::error!(cell = %cell_and_recovery_time.0, %error, "skipping this cell");
             }
             // A cell that is down or runs an older build is retried later.
             Err(error) => {
-                tracing::debug!(cell = %cell.0, %error, "could not send the fleet id or recovery notes to the cell");
+                tracing::debug!(cell = %cell_and_recovery_time.0, %error, "could not send the fleet id or recovery \
+                    notes to the cell");
                 return self.cx.env.clock.sleep_coarse(retry_delay).await;
             }
         }
 
-        self.up_to_date_cells.lock().insert(cell);
+        self.up_to_date_cells.lock().insert(cell_and_recovery_time);
     }
 
     async fn send_restrictions(&self, cell: &CellId) -> Result<(), CellError> {
-        let stored_notes = self.cx.cell_admin.stored_configuration(cell).await?.fleet_config_text;
+        let stored_notes = self.cx.cell_admin.stored_configuration(cell).await?.recovery_notes_text;
         match self.notes.add_restrictions_to(stored_notes.as_deref()) {
-            Ok(text) if stored_notes.as_ref() != Some(&text) => self.cx.cell_admin.put_notes(cell, &text).await?,
+            Ok(text) if stored_notes.as_ref() != Some(&text) => {
+                self.cx.cell_admin.put_fleet_recovery_notes(cell, &text).await?
+            }
             Ok(_) => {}
             Err(error) => tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"),
         }
@@ -101,15 +112,16 @@ impl PerCellController for RecoveryNotesSender {
         }
 
         // Skip cells that have not been compared yet, because their notes may be newer than the directory.
-        let pending_cells =
-            cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.directory_trust.is_unreachable(id));
+        let pending_cells = cells.iter().filter(|(id, cell)| {
+            has_running_raft_group(&cell.state) && !self.cx.directory_verification.is_unreachable(id)
+        });
 
-        // Include the recovery time in the cell's key, so that the notes are sent again. A cell that was recovered from
-        // an older index may have lost them.
+        // Identify each cell together with the time of its last recovery, so that the notes are sent again afterwards.
+        // A cell that was recovered from an older index may have lost them.
         let recovered_at = |id| Some(self.cx.cell_monitor.recent_report(id)?.latest_recovery()?.at);
         let pending_cells = pending_cells.map(|(id, cell)| (id.clone(), recovered_at(id).unwrap_or(cell.created)));
         let pending_cells: Vec<_> = pending_cells.filter(|cell| !self.up_to_date_cells.lock().contains(cell)).collect();
-        let retry_delay = RECONCILE_INTERVAL * (pending_cells.len() / STEADY_CELLS_PER_ROUND) as u32;
+        let retry_delay = RECONCILE_INTERVAL * (pending_cells.len() / IDLE_CELLS_CHECKED_PER_ROUND) as u32;
         let sender = Arc::new(self.clone());
         let now = self.cx.env.clock.wall_time();
         let send = |cell| Arc::clone(&sender).send(cell, fleet, now, retry_delay).map(Ok).boxed();
@@ -125,21 +137,21 @@ impl PerCellController for RecoveryNotesSender {
 /// Sends the fleet id, if given, and then the notes. Returns whether the cell has the fleet id, and the result. An
 /// older build rejects the notes until it is upgraded, so the caller omits the fleet id in retries: sending it causes a
 /// write in the cell.
-async fn join_and_send_notes(
-    cells: &CellAdminClient,
+async fn send_fleet_id_and_notes(
+    cell_admin: &CellAdminClient,
     cell: &CellId,
     fleet: Option<FleetId>,
     notes: &str,
 ) -> (bool, Result<(), CellError>) {
     if let Some(fleet) = fleet
-        && let Err(error) = cells.join_fleet(cell, fleet).await
+        && let Err(error) = cell_admin.join_fleet(cell, fleet).await
     {
         return (false, Err(error));
     }
-    (true, cells.put_notes(cell, notes).await)
+    (true, cell_admin.put_fleet_recovery_notes(cell, notes).await)
 }
 
-fn is_formed(state: &CellState) -> bool {
+fn has_running_raft_group(state: &CellState) -> bool {
     match state {
         CellState::Certifying | CellState::Active | CellState::Closed { .. } | CellState::Draining => true,
         CellState::Requested

@@ -36,18 +36,18 @@ impl Job for SnapshotJob {
         let age = newest_snapshot_age(&config.dir, now).unwrap_or(interval);
         metrics::gauge!("bulkhead_control_plane_backup_age_seconds").set(age.as_secs_f64());
         if age < interval {
-            return Ok((interval - age).min(GAUGE_INTERVAL));
+            return Ok((interval - age).min(AGE_GAUGE_UPDATE_INTERVAL));
         }
 
         // The first attempts fail until the Raft group is formed and the fleet has its id.
         let file = take_snapshot(config, &cx.directory, &cx.env, now).await?;
         tracing::info!(file = %file.display(), "took a snapshot of the directory");
-        Ok(interval.min(GAUGE_INTERVAL))
+        Ok(interval.min(AGE_GAUGE_UPDATE_INTERVAL))
     }
 }
 
 /// The longest time between steps, so that the gauge of the last snapshot's age stays current.
-const GAUGE_INTERVAL: Duration = Duration::from_secs(10);
+const AGE_GAUGE_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 async fn take_snapshot(
     config: &SnapshotConfig,
@@ -63,7 +63,7 @@ async fn take_snapshot(
 
     let write_task = env.tasks.run_blocking_work(move || {
         let file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", now.0));
-        save(&dir, &file, |writer| snapshot::write(&view, build::current_build(), now, writer))?;
+        write_atomically(&dir, &file, |writer| snapshot::write(&view, build::current_build(), now, writer))?;
         for expired_time in snapshots_to_delete(snapshot_times(&dir), now, keep_days) {
             let expired_file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", expired_time.0));
             fs::remove_file(&expired_file).map_err(|reason| SnapshotError::File { file: expired_file, reason })?;
@@ -78,14 +78,14 @@ async fn take_snapshot(
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn save(
+pub fn write_atomically(
     dir: &Path,
     file: &Path,
     write: impl FnOnce(&mut dyn io::Write) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let file_error = |reason: io::Error| SnapshotError::File { file: file.into(), reason };
     create_private_dir(dir).map_err(|error| file_error(io::Error::other(error.to_string())))?;
-    // Always use the same name, so that the next snapshot overwrites an interrupted one.
+    // Always use the same temporary name, so that the next snapshot overwrites an interrupted one.
     let temp_file = dir.join("unfinished");
     let mut writer = io::BufWriter::new(fs::File::create(&temp_file).map_err(file_error)?);
     write(&mut writer)?;

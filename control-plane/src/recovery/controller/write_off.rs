@@ -7,7 +7,7 @@ use crate::{
     context::{Context, controller::Controller},
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand, Proposal, Rejection},
+        command::{Command, DisasterRecoveryCommand, Proposal, Rejection},
         format, read,
     },
     limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
@@ -42,12 +42,20 @@ pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
     for (id, cell) in cells.iter().filter(|(_, cell)| cell.state == CellState::Lost) {
         remove_accounts(directory, id).await?;
         // No account is left that could claim another name, so a single scan of all names finds every one.
-        free_buckets(directory, id).await?;
+        release_bucket_names(directory, id).await?;
 
-        let expected_since = cell.state_entered_at;
+        let state_entered_at = cell.state_entered_at;
         let to = CellState::Dismantling { release_name: false };
         let note = "wrote off the cell's accounts and buckets; removing its remaining machines and files".to_owned();
-        match directory.propose(Command::AdvanceCell { cell: id.clone(), expected_since, to, note }).await {
+        match directory
+            .propose(Command::AdvanceCellState {
+                cell: id.clone(),
+                expected_state_entered_at: state_entered_at,
+                to,
+                note,
+            })
+            .await
+        {
             Ok(_) => {
                 FailPoint::CellStepRecorded.hit();
                 tracing::info!(cell = %id, "cell written off");
@@ -73,7 +81,7 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
             let cell = id.clone();
             let accounts = group.iter().copied().collect();
             let command: Proposal = if directory.raft_replica().format_version() >= format::V12 {
-                DisasterCommand::WriteOffAccounts { cell, accounts }.into()
+                DisasterRecoveryCommand::WriteOffAccounts { cell, accounts }.into()
             } else {
                 Command::WriteOffAccounts { cell, accounts }.into()
             };
@@ -84,7 +92,7 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
     }
 }
 
-async fn free_buckets(directory: &Directory, id: &CellId) -> Result<(), DirectoryError> {
+async fn release_bucket_names(directory: &Directory, id: &CellId) -> Result<(), DirectoryError> {
     let mut after = String::new();
     loop {
         let view = directory.linearizable_view().await?;

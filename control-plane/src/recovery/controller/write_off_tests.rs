@@ -28,8 +28,8 @@ fn account(n: usize) -> AccountId {
 }
 
 /// Proposes the commands concurrently, so that they share disk syncs.
-async fn propose_all(world: &ControlPlaneFixture, commands: impl Iterator<Item = Command>) {
-    stream::iter(commands).for_each_concurrent(64, |command| world.propose(command)).await;
+async fn propose_all(fixture: &ControlPlaneFixture, commands: impl Iterator<Item = Command>) {
+    stream::iter(commands).for_each_concurrent(64, |command| fixture.propose(command)).await;
 }
 
 fn create_account(n: usize, cell: &str) -> Command {
@@ -44,25 +44,25 @@ fn create_account(n: usize, cell: &str) -> Command {
 }
 
 /// Creates more accounts and bucket names than a single command can write off.
-async fn populated_world() -> ControlPlaneFixture {
-    let world = ControlPlaneFixture::start().await;
-    world.add_cell("c2", "us-east-1", 10_000).await;
+async fn populated_fixture() -> ControlPlaneFixture {
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.add_cell("c2", "us-east-1", 10_000).await;
     let activate = |n: usize| {
         let key = format!("BK{n:018}").parse().expect("20 characters");
         Command::ActivateAccount { account: account(n), key }
     };
 
-    propose_all(&world, (0..=WRITE_OFF_ACCOUNTS_PER_COMMAND).map(|n| create_account(n, "c1"))).await;
-    world.propose(create_account(1_000, "c2")).await;
-    propose_all(&world, [0, 1, 1_000].into_iter().map(activate)).await;
+    propose_all(&fixture, (0..=WRITE_OFF_ACCOUNTS_PER_COMMAND).map(|n| create_account(n, "c1"))).await;
+    fixture.propose(create_account(1_000, "c2")).await;
+    propose_all(&fixture, [0, 1, 1_000].into_iter().map(activate)).await;
 
     let claim = |n: usize| Command::ClaimBucket { bucket: format!("b{n:05}"), account: account([0, 1, 1_000][n % 3]) };
-    propose_all(&world, (0..2 * WRITE_OFF_SCAN_BATCH).map(claim)).await;
-    world
+    propose_all(&fixture, (0..2 * WRITE_OFF_SCAN_BATCH).map(claim)).await;
+    fixture
 }
 
-fn row_count(world: &ControlPlaneFixture, family: bulkhead_raft_store::StateColumnFamily) -> usize {
-    let view = world.cx.directory.local_view();
+fn row_count(fixture: &ControlPlaneFixture, family: bulkhead_raft_store::StateColumnFamily) -> usize {
+    let view = fixture.cx.directory.local_view();
     let mut cursor = view.cursor(family);
     let mut count = 0;
     cursor.seek(&[]).expect("readable");
@@ -75,37 +75,37 @@ fn row_count(world: &ControlPlaneFixture, family: bulkhead_raft_store::StateColu
 
 #[tokio::test]
 async fn interrupted_write_off_finishes_and_affects_no_other_cell() {
-    let world = populated_world().await;
+    let fixture = populated_fixture().await;
     let c2_buckets = (0..2 * WRITE_OFF_SCAN_BATCH).filter(|n| n % 3 == 2).count();
-    world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
+    fixture.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
 
     // An earlier leader crashed after proposing these commands.
-    world.propose(Command::WriteOffAccounts { cell: c1(), accounts: [account(0), account(7)].into() }).await;
-    world.propose(Command::WriteOffBuckets { cell: c1(), buckets: ["b00000".to_owned()].into() }).await;
-    write_off::run_pass(&world.cx.directory).await.expect("readable");
-    assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::ACCESS_KEYS].map(|family| row_count(&world, family)), [1; 3]);
-    assert_eq!(row_count(&world, keys::BUCKETS), c2_buckets);
+    fixture.propose(Command::WriteOffAccounts { cell: c1(), accounts: [account(0), account(7)].into() }).await;
+    fixture.propose(Command::WriteOffBuckets { cell: c1(), buckets: ["b00000".to_owned()].into() }).await;
+    write_off::run_pass(&fixture.cx.directory).await.expect("readable");
+    assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::ACCESS_KEYS].map(|family| row_count(&fixture, family)), [1; 3]);
+    assert_eq!(row_count(&fixture, keys::BUCKETS), c2_buckets);
     assert_eq!(
-        row_count(&world, keys::WRITTEN_OFF),
+        row_count(&fixture, keys::WRITTEN_OFF),
         WRITE_OFF_ACCOUNTS_PER_COMMAND + 1 + 2 * WRITE_OFF_SCAN_BATCH - c2_buckets
     );
 
-    let record = world.cell_record("c1");
+    let record = fixture.cell_record("c1");
     assert_eq!((record.state, record.account_count), (CellState::Dismantling { release_name: false }, 0));
-    let view = world.cx.directory.local_view();
+    let view = fixture.cx.directory.local_view();
     let operation = read::operation(&view, record.last_operation_id.expect("it is watched")).expect("readable");
     assert_eq!(operation.expect("kept").state, OperationState::Running, "machines and files are left");
-    write_off::run_pass(&world.cx.directory).await.expect("nothing is left to do");
+    write_off::run_pass(&fixture.cx.directory).await.expect("nothing is left to do");
 }
 
 #[tokio::test]
-async fn returned_node_is_removed_only_after_writes_are_saved_or_discarded() {
-    let world = ControlPlaneFixture::start().await;
-    world.propose(create_account(1, "c1")).await;
-    world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
-    write_off::run_pass(&world.cx.directory).await.expect("readable");
+async fn reappeared_cell_is_retired_only_after_its_writes_are_saved_or_discarded() {
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.propose(create_account(1, "c1")).await;
+    fixture.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
+    write_off::run_pass(&fixture.cx.directory).await.expect("readable");
 
-    let held_account = |n| StoredAccount {
+    let stored_account = |n| StoredAccount {
         account_id: account(n),
         display_name: "n".into(),
         email: format!("a{n}@example.com"),
@@ -120,11 +120,11 @@ async fn returned_node_is_removed_only_after_writes_are_saved_or_discarded() {
         settings_version: 0,
     };
 
-    world.fake_cell.lock().inventory = Some(CellContents { accounts: vec![held_account(1)], buckets: Vec::new() });
-    run_fresh_controller_once(&world, &world.cx.provisioner).await;
-    assert_eq!(world.cell_record("c1").state, CellState::Dismantling { release_name: false });
+    fixture.fake_cell.lock().inventory = Some(CellContents { accounts: vec![stored_account(1)], buckets: Vec::new() });
+    run_fresh_controller_once(&fixture, &fixture.cx.provisioner).await;
+    assert_eq!(fixture.cell_record("c1").state, CellState::Dismantling { release_name: false });
 
-    assert_eq!(world.call_api(http::Method::DELETE, "/v1/cells/c1/unsent", None).await.0, 204);
-    run_fresh_controller_once(&world, &world.cx.provisioner).await;
-    assert_eq!(world.cell_record("c1").state, CellState::Retired);
+    assert_eq!(fixture.call_api(http::Method::DELETE, "/v1/cells/c1/unsent", None).await.0, 204);
+    run_fresh_controller_once(&fixture, &fixture.cx.provisioner).await;
+    assert_eq!(fixture.cell_record("c1").state, CellState::Retired);
 }

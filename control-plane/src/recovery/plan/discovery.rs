@@ -4,8 +4,8 @@
 use crate::{
     cell_client::CellAdminClient,
     certification::CertificateVerifier,
-    directory::command::recovery::AdoptedCell,
-    limits::{CONCURRENT_NODE_IDENTIFICATIONS, CONCURRENT_TOKEN_FETCHES, NODE_IDS_SKIPPED},
+    directory::command::recovery::ImportedCell,
+    limits::{CONCURRENT_NODE_IDENTIFICATIONS, CONCURRENT_TOKEN_FETCHES, NODE_IDS_SKIPPED_ON_RECOVERY},
     provision::Provisioner,
 };
 use bulkhead_api::CellNode;
@@ -26,24 +26,26 @@ pub struct DiscoveredCell {
 }
 
 /// Queries every known node for the cell to which it belongs. Cells of which no node responds are omitted.
-/// `provisioned` are the nodes that the provisioner knows, and `operator_nodes` are those that an operator specified.
+/// `provisioned` are the nodes that the provisioner knows, and `operator_supplied_nodes` are those that an operator
+/// specified.
 pub async fn discover_cells(
     provisioned: &[(CellId, CellNode)],
-    cells: &CellAdminClient,
-    operator_nodes: &[CellNodeAddress],
+    cell_admin: &CellAdminClient,
+    operator_supplied_nodes: &[CellNodeAddress],
 ) -> Vec<DiscoveredCell> {
     let provisioned_nodes = provisioned.iter().cloned().map(|(cell, node)| (cell, node.admin, Some(node)));
-    let operator_nodes = operator_nodes.iter().map(|address| (address.cell.clone(), address.admin, None));
-    let mut nodes: Vec<_> = provisioned_nodes.chain(operator_nodes).collect();
+    let operator_supplied_nodes =
+        operator_supplied_nodes.iter().map(|address| (address.cell.clone(), address.admin, None));
+    let mut nodes: Vec<_> = provisioned_nodes.chain(operator_supplied_nodes).collect();
     let ids: BTreeSet<CellId> = nodes.iter().map(|(cell, ..)| cell.clone()).collect();
-    let cells_with_token = fetch_tokens(cells, ids).await;
+    let cells_with_token = fetch_tokens(cell_admin, ids).await;
     nodes.retain(|(cell, ..)| cells_with_token.contains(cell));
 
     let permits = &Semaphore::new(CONCURRENT_NODE_IDENTIFICATIONS);
-    let requests = nodes.into_iter().map(|(cell, admin, node)| async move {
+    let requests = nodes.into_iter().map(|(cell, admin_address, node)| async move {
         let _permit = permits.acquire().await;
-        let status = cells.node_status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
-        let node = node.or_else(|| addresses(&status, admin))?;
+        let status = cell_admin.node_status(&cell, admin_address).await.ok().filter(|status| status.cell == cell)?;
+        let node = node.or_else(|| node_from_status(&status, admin_address))?;
         (node.node == status.node && is_member(&status)).then_some((cell, node, status))
     });
 
@@ -62,10 +64,12 @@ pub async fn discover_cells(
         }
     }
 
-    // Add the members that did not respond from the provisioner's list, so that a cell can be recorded even if one of
-    // its members is down.
+    // Take the addresses of members that did not respond from the provisioner's list, so that a cell can be recorded
+    // even if one of its members is down.
     for (cell, node) in provisioned {
-        if let Some(entry) = discovered.get_mut(cell).filter(|entry| entry.missing_nodes().contains(&node.node)) {
+        if let Some(entry) =
+            discovered.get_mut(cell).filter(|entry| entry.members_without_address().contains(&node.node))
+        {
             entry.nodes.push(node.clone());
         }
     }
@@ -75,11 +79,11 @@ pub async fn discover_cells(
 
 /// Returns the cells whose admin tokens are available. The tokens are fetched before any node is queried, because
 /// starting a token command blocks the task and could make concurrent requests time out.
-async fn fetch_tokens(cells: &CellAdminClient, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
+async fn fetch_tokens(cell_admin: &CellAdminClient, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
     let permits = &Semaphore::new(CONCURRENT_TOKEN_FETCHES);
     let fetches = ids.into_iter().map(|cell| async move {
         let _permit = permits.acquire().await;
-        if let Err(error) = cells.fetch_token(&cell).await {
+        if let Err(error) = cell_admin.fetch_token(&cell).await {
             tracing::debug!(%cell, %error, "cannot identify the cell's nodes");
             return None;
         }
@@ -91,17 +95,17 @@ async fn fetch_tokens(cells: &CellAdminClient, ids: BTreeSet<CellId>) -> BTreeSe
 
 /// Whether the node belongs to its cell's Raft group. A node that was replaced may still be running.
 fn is_member(status: &NodeStatus) -> bool {
-    !status.is_wiped && status.members.iter().any(|member| member.node == status.node)
+    !status.must_be_replaced && status.members.iter().any(|member| member.node == status.node)
 }
 
-fn addresses(status: &NodeStatus, admin: std::net::SocketAddr) -> Option<CellNode> {
+fn node_from_status(status: &NodeStatus, admin_address: std::net::SocketAddr) -> Option<CellNode> {
     let peer = status.members.iter().find(|member| member.node == status.node)?.peer_address;
-    Some(CellNode { node: status.node, az: status.az.clone(), s3: status.s3_address?, admin, peer })
+    Some(CellNode { node: status.node, az: status.az.clone(), s3: status.s3_address?, admin: admin_address, peer })
 }
 
 impl DiscoveredCell {
     /// The nodes of the cell whose addresses are not known.
-    pub fn missing_nodes(&self) -> Vec<NodeId> {
+    pub fn members_without_address(&self) -> Vec<NodeId> {
         let members = self.status.members.iter().map(|member| member.node);
         members.filter(|node| !self.nodes.iter().any(|entry| entry.node == *node)).collect()
     }
@@ -113,13 +117,13 @@ impl DiscoveredCell {
     pub fn to_record(
         &self,
         provisioner: &Provisioner,
-        certifier: &CertificateVerifier,
+        certificate_verifier: &CertificateVerifier,
         now: Timestamp,
-    ) -> Result<AdoptedCell, String> {
+    ) -> Result<ImportedCell, String> {
         let cell = &self.cell;
         let hash = &self.status.blueprint_hash;
-        if !self.missing_nodes().is_empty() {
-            let nodes = self.missing_nodes().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        if !self.members_without_address().is_empty() {
+            let nodes = self.members_without_address().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             return Err(format!(
                 "cannot add cell {cell} to the directory, because some nodes do not answer ({nodes}); start them"
             ));
@@ -137,15 +141,15 @@ impl DiscoveredCell {
         nodes.sort_by_key(|node| node.node);
 
         let last_node_id = nodes.last().map_or(0, |node| node.node.0);
-        Ok(AdoptedCell {
+        Ok(ImportedCell {
             cell: cell.clone(),
             blueprint_hash: hash.clone(),
             region: self.status.region.clone().unwrap_or_else(|| provisioner.default_region().into()),
             capacity: crate::placement::plan::headroom::declared_capacity(&blueprint.capacity),
             nodes,
-            last_node_id: NodeId(last_node_id + NODE_IDS_SKIPPED),
+            last_node_id: NodeId(last_node_id + NODE_IDS_SKIPPED_ON_RECOVERY),
             created: provisioner.cell_requested_at(cell).unwrap_or(now),
-            is_certificate_waived: certifier.is_waived_for(&blueprint.name),
+            is_certificate_waived: certificate_verifier.is_waived_for(&blueprint.name),
             blueprint: blueprint.name,
         })
     }

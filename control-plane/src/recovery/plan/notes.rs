@@ -41,8 +41,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// The recovery notes, stored as JSON. Fields may be added. [`backups::backup_plan::target::current_target`] also reads
-/// the backup target from them.
+/// The recovery notes, stored as JSON. Fields may be added. The function `current_target` of the backup module also
+/// reads the backup target from them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecoveryNotes {
@@ -50,24 +50,30 @@ pub struct RecoveryNotes {
     #[serde(rename = "at")]
     pub sent_at: Timestamp,
     /// The cells that are in service.
-    cells: Vec<CellId>,
+    #[serde(rename = "cells")]
+    cells_in_service: Vec<CellId>,
     backup_target: Option<BackupTarget>,
     /// When the target or one of its options was last set.
-    backup_target_since: Timestamp,
+    #[serde(rename = "backup_target_since")]
+    backup_target_changed_at: Timestamp,
     backups_stopped_at: Timestamp,
     backup_scopes: Vec<BackupScope>,
     /// The accounts that are backed up, up to a limit. They are listed here because a cell itself knows that an account
     /// is backed up only after the account's first backup in that cell.
-    backed_up: Vec<AccountId>,
-    /// Whether `backed_up` is the complete list.
-    lists_all_backed_up: bool,
+    #[serde(rename = "backed_up")]
+    backed_up_accounts: Vec<AccountId>,
+    /// Whether `backed_up_accounts` is the complete list.
+    #[serde(rename = "lists_all_backed_up")]
+    is_backup_list_complete: bool,
     /// The revoked tokens and sessions of operators.
     restrictions: Restrictions,
     settings: Vec<SavedSetting>,
-    reserved_names: Vec<(String, AccountId)>,
+    #[serde(rename = "reserved_names")]
+    reserved_bucket_names: Vec<(String, AccountId)>,
     /// The last rollout that has finished or been rolled back.
     rollout: Option<BuildRollout>,
-    written_off: Vec<SavedWriteOff>,
+    #[serde(rename = "written_off")]
+    written_off_cells: Vec<SavedWriteOff>,
 }
 
 impl RecoveryNotes {
@@ -78,7 +84,7 @@ impl RecoveryNotes {
         previous: &Self,
     ) -> Result<Self, StoreError> {
         let in_service = cells.iter().filter(|(_, record)| cell::is_routed(&record.state));
-        let plan = read::backups::backup_plan(view)?;
+        let backup_config = read::backups::backup_config(view)?;
         let to_saved_setting = |(name, record): (String, SettingRecord)| SavedSetting {
             name,
             version: record.version,
@@ -88,38 +94,44 @@ impl RecoveryNotes {
         let rollout = match read::last_rollout(view)? {
             Some(rollout)
                 if rollout.state == RolloutState::Finished
-                    && rollout.builds_before.len() > RECOVERY_NOTES_PROCESSES_MAX =>
+                    && rollout.initial_builds.len() > RECOVERY_NOTES_PROCESSES_MAX =>
             {
-                Some(BuildRollout { builds_before: BTreeMap::new(), updated_processes: Vec::new(), ..rollout })
+                Some(BuildRollout { initial_builds: BTreeMap::new(), updated_processes: Vec::new(), ..rollout })
             }
-            Some(rollout) if rollout.is_in_progress() || rollout.builds_before.len() > RECOVERY_NOTES_PROCESSES_MAX => {
+            Some(rollout)
+                if rollout.is_in_progress() || rollout.initial_builds.len() > RECOVERY_NOTES_PROCESSES_MAX =>
+            {
                 previous.rollout.clone()
             }
             rollout => rollout,
         };
 
-        let backs_up_all = plan.scopes.contains(&BackupScope::All);
-        let scheduled =
-            if backs_up_all { Vec::new() } else { backups::read::first_backups(view, RECOVERY_NOTES_ACCOUNTS_MAX)? };
+        let backs_up_all = backup_config.scopes.contains(&BackupScope::All);
+        let backup_records =
+            if backs_up_all { Vec::new() } else { backups::read::backups_up_to(view, RECOVERY_NOTES_ACCOUNTS_MAX)? };
         Ok(Self {
-            reserved_names: reserved_names(view)?,
-            written_off: write_offs(view, cells)?,
+            reserved_bucket_names: reserved_bucket_names(view)?,
+            written_off_cells: write_offs(view, cells)?,
             sent_at: Timestamp::default(),
-            cells: in_service.map(|(id, _)| id.clone()).take(RECOVERY_NOTES_CELLS_MAX).collect(),
-            lists_all_backed_up: !backs_up_all && scheduled.len() < RECOVERY_NOTES_ACCOUNTS_MAX,
-            backed_up: scheduled.into_iter().filter(|(_, record)| !record.is_stopped).map(|(id, _)| id).collect(),
-            backup_target: plan.target,
-            backup_target_since: read::backups::target_changed_at(view)?,
-            backups_stopped_at: read::backups::last_stopped_at(view)?,
-            backup_scopes: plan.scopes.into_iter().take(RECOVERY_NOTES_CELLS_MAX).collect(),
+            cells_in_service: in_service.map(|(id, _)| id.clone()).take(RECOVERY_NOTES_CELLS_MAX).collect(),
+            is_backup_list_complete: !backs_up_all && backup_records.len() < RECOVERY_NOTES_ACCOUNTS_MAX,
+            backed_up_accounts: backup_records
+                .into_iter()
+                .filter(|(_, record)| !record.is_stopped)
+                .map(|(id, _)| id)
+                .collect(),
+            backup_target: backup_config.target,
+            backup_target_changed_at: read::backups::target_changed_at(view)?,
+            backups_stopped_at: read::backups::backups_last_stopped_at(view)?,
+            backup_scopes: backup_config.scopes.into_iter().take(RECOVERY_NOTES_CELLS_MAX).collect(),
             restrictions: read::restrictions(view, None)?,
             settings: settings::read::settings(view)?.into_iter().map(to_saved_setting).collect(),
             rollout,
         })
     }
 
-    /// Builds notes that contain only the restrictions. A directory on hold may send nothing else, because the cells
-    /// can have a newer configuration.
+    /// Builds notes that contain only the restrictions. A directory on hold must not send anything else, because the
+    /// cells can have a newer configuration.
     pub fn restrictions_only(view: &dyn StateReader) -> Result<Self, StoreError> {
         Ok(Self { restrictions: read::restrictions(view, None)?, ..Self::default() })
     }
@@ -131,13 +143,13 @@ impl RecoveryNotes {
         Ok(notes.to_json(notes.sent_at))
     }
 
-    fn has_partial_backup_list(&self) -> bool {
-        !self.lists_all_backed_up && !self.backed_up.is_empty()
+    fn has_truncated_backup_list(&self) -> bool {
+        !self.is_backup_list_complete && !self.backed_up_accounts.is_empty()
     }
 
     /// Returns the text to store in a cell, with the timestamp `sent_at`.
     pub fn to_json(&self, sent_at: Timestamp) -> String {
-        serde_json::to_string(&Self { sent_at, ..self.clone() }).expect("plain data with string keys")
+        serde_json::to_string(&Self { sent_at, ..self.clone() }).expect("the notes are serializable as JSON")
     }
 }
 
@@ -147,8 +159,8 @@ fn write_offs(view: &dyn StateReader, cells: &BTreeMap<CellId, Cell>) -> Result<
     for (id, mut record) in read::written_off_cells(view)? {
         // Record only whether the recovery of unsent writes has finished. Its progress changes too often to be sent to
         // every cell.
-        if record.write_recovery != WriteRecoveryState::Discarded {
-            record.write_recovery = WriteRecoveryState::Waiting;
+        if record.write_recovery_state != WriteRecoveryState::Discarded {
+            record.write_recovery_state = WriteRecoveryState::Waiting;
         }
         let cell =
             cells.get(&id).filter(|cell| matches!(cell.state, CellState::Dismantling { .. } | CellState::Retired));
@@ -161,10 +173,10 @@ fn write_offs(view: &dyn StateReader, cells: &BTreeMap<CellId, Cell>) -> Result<
 }
 
 /// Returns the names of lost buckets that have not been restored, up to a limit.
-fn reserved_names(view: &dyn StateReader) -> Result<Vec<(String, AccountId)>, StoreError> {
+fn reserved_bucket_names(view: &dyn StateReader) -> Result<Vec<(String, AccountId)>, StoreError> {
     let mut names = Vec::new();
     for (name, ReservedBucketName(account)) in
-        read::scan_prefix(view, keys::RESERVED_NAMES, |name| read::parse_text_id::<String>("a bucket", name))?
+        read::scan_prefix(view, keys::RESERVED_NAME_PREFIX, |name| read::parse_text_id::<String>("a bucket", name))?
     {
         if names.len() < RECOVERY_NOTES_NAMES_MAX && read::bucket(view, &name)?.is_none() {
             names.push((name, account));
@@ -174,25 +186,25 @@ fn reserved_names(view: &dyn StateReader) -> Result<Vec<(String, AccountId)>, St
     Ok(names)
 }
 
-fn parse_all(reports: &BTreeMap<CellId, OwnershipReport>) -> impl Iterator<Item = RecoveryNotes> {
+fn parse_notes(reports: &BTreeMap<CellId, OwnershipReport>) -> impl Iterator<Item = RecoveryNotes> {
     let parse = |(cell, report): (&CellId, &OwnershipReport)| {
-        let parsed = serde_json::from_str::<RecoveryNotes>(report.configuration.fleet_config_text.as_ref()?);
+        let parsed = serde_json::from_str::<RecoveryNotes>(report.configuration.recovery_notes_text.as_ref()?);
         parsed.inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes")).ok()
     };
     reports.iter().filter_map(parse)
 }
 
 fn newest_notes(reports: &BTreeMap<CellId, OwnershipReport>) -> RecoveryNotes {
-    parse_all(reports).max_by_key(|notes| notes.sent_at).unwrap_or_default()
+    parse_notes(reports).max_by_key(|notes| notes.sent_at).unwrap_or_default()
 }
 
 /// Returns the revocations of tokens and sessions that are in the cells' notes but not in the directory.
-fn revocations(
+fn missing_revocations(
     view: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<Restrictions, StoreError> {
     let saved_restrictions =
-        parse_all(reports).fold(Restrictions::default(), |merged, notes| merged.merge(&notes.restrictions));
+        parse_notes(reports).fold(Restrictions::default(), |merged, notes| merged.merge(&notes.restrictions));
     Ok(saved_restrictions.newer_than(&read::restrictions(view, None)?))
 }
 
@@ -202,21 +214,25 @@ pub fn restore_commands(
     view: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<Vec<Proposal>, StoreError> {
-    let restrictions = revocations(view, reports)?;
-    let merge =
-        (!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+    let restrictions = missing_revocations(view, reports)?;
+    let merge = (!restrictions.is_empty()).then_some(MergeRestrictions {
+        account: None,
+        restrictions,
+        must_send_to_cell: false,
+    });
 
-    let RecoveryNotes { sent_at, settings, reserved_names, rollout, written_off, .. } = newest_notes(reports);
-    let restore = configuration::without_outdated(
+    let RecoveryNotes { sent_at, settings, reserved_bucket_names, rollout, written_off_cells, .. } =
+        newest_notes(reports);
+    let restore = configuration::without_outdated_records(
         view,
-        RestoreConfiguration { saved_at: sent_at, settings, reserved_names, rollout, written_off_cells: written_off },
+        RestoreConfiguration { saved_at: sent_at, settings, reserved_bucket_names, rollout, written_off_cells },
     )?;
     Ok(merge.map(Proposal::from).into_iter().chain(restore.map(Proposal::from)).collect())
 }
 
 /// The cells that were last in service.
 pub fn cells_in_service(reports: &BTreeMap<CellId, OwnershipReport>) -> Vec<CellId> {
-    newest_notes(reports).cells
+    newest_notes(reports).cells_in_service
 }
 
 /// Whether the cells know a backup target that was set later than the directory's.
@@ -225,24 +241,26 @@ pub fn has_newer_backup_target(
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<bool, StoreError> {
     let notes = newest_notes(reports);
-    let plan = read::backups::backup_plan(view)?;
-    let differs = |saved_target: BackupTarget| plan.target.is_none_or(|current| current != saved_target);
-    Ok(read::backups::target_changed_at(view)? < notes.backup_target_since && notes.backup_target.is_some_and(differs))
+    let backup_config = read::backups::backup_config(view)?;
+    let differs = |saved_target: BackupTarget| backup_config.target.is_none_or(|current| current != saved_target);
+    Ok(read::backups::target_changed_at(view)? < notes.backup_target_changed_at
+        && notes.backup_target.is_some_and(differs))
 }
 
 /// Returns the commands that finish a recovery. They restore the undo log retention and the backup configuration, and
 /// cancel restores that may have finished since the snapshot was taken.
-pub fn finishing_commands(
+pub fn commands_to_finish_recovery(
     view: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<Vec<Proposal>, StoreError> {
     let notes = newest_notes(reports);
-    let plan = read::backups::backup_plan(view)?;
-    let is_newer_target = plan.target.is_none() || read::backups::target_changed_at(view)? < notes.backup_target_since;
+    let backup_config = read::backups::backup_config(view)?;
+    let is_newer_target =
+        backup_config.target.is_none() || read::backups::target_changed_at(view)? < notes.backup_target_changed_at;
     let mut backup_commands = missed_backup_stops(view, &notes)?;
     let target = notes.backup_target.filter(|_| is_newer_target);
 
-    if target.is_some() || plan.target.is_some() {
+    if target.is_some() || backup_config.target.is_some() {
         backup_commands.extend(
             notes.backup_scopes.into_iter().map(|scope| BackupCommand::SetBackupScope { scope, is_enabled: true }),
         );
@@ -250,9 +268,9 @@ pub fn finishing_commands(
 
     let mut accounts = Vec::new();
     let backed_up_in_cells = reports.values().flat_map(|report| &report.configuration.backed_up_accounts);
-    for id in BTreeSet::from_iter(backed_up_in_cells.chain(&notes.backed_up)) {
+    for id in BTreeSet::from_iter(backed_up_in_cells.chain(&notes.backed_up_accounts)) {
         let is_missing = read::account(view, *id)?.is_some() && backups::read::backup(view, *id)?.is_none();
-        accounts.extend((is_missing && (target.is_some() || plan.target.is_some())).then_some(*id));
+        accounts.extend((is_missing && (target.is_some() || backup_config.target.is_some())).then_some(*id));
     }
 
     backup_commands.extend(
@@ -263,12 +281,13 @@ pub fn finishing_commands(
     backup_commands.extend(target.map(BackupCommand::SetBackupTarget));
     for (account, RestoreRecord { restore, .. }) in read::backups::running_restores(view)? {
         // Repeating the restore would overwrite newer objects, or bring back an account that was deleted afterwards.
-        let is_harmful = matches!(restore.kind, RestoreKind::Objects { .. }) || read::account(view, account)?.is_none();
-        if is_harmful && restore.outcome.failure_reason.is_none() {
+        let is_unsafe_to_repeat =
+            matches!(restore.kind, RestoreKind::Objects { .. }) || read::account(view, account)?.is_none();
+        if is_unsafe_to_repeat && restore.outcome.failure_reason.is_none() {
             let failure_reason =
                 Some("cancelled by a recovery of the directory; start the restore again if you still need it".into());
             let outcome = RestoreOutcome { failure_reason, ..restore.outcome };
-            backup_commands.push(BackupCommand::NoteRestore {
+            backup_commands.push(BackupCommand::RecordRestoreProgress {
                 account,
                 started_at: restore.started_at,
                 outcome,
@@ -294,7 +313,7 @@ pub fn conflicts(
 ) -> Result<Vec<String>, StoreError> {
     let notes = newest_notes(reports);
     let mut conflicts = Vec::new();
-    for SavedWriteOff { id, .. } in &notes.written_off {
+    for SavedWriteOff { id, .. } in &notes.written_off_cells {
         if read::cell(view, id)?.is_some_and(|record| cell::is_routed(&record.state)) {
             conflicts.push(format!(
                 "cell {id} was written off, but the recovered directory has it in service. If the cell is down, write \
@@ -303,7 +322,7 @@ pub fn conflicts(
         }
     }
 
-    if notes.has_partial_backup_list() {
+    if notes.has_truncated_backup_list() {
         conflicts.push(format!(
             "the cells remember the backup schedules of only {RECOVERY_NOTES_ACCOUNTS_MAX} accounts. Check `bulkhead \
              backup list`, and repeat any `backup start` or `backup stop` that is missing"
@@ -316,21 +335,24 @@ pub fn conflicts(
 fn missed_backup_stops(view: &dyn StateReader, notes: &RecoveryNotes) -> Result<Vec<BackupCommand>, StoreError> {
     // Do nothing if the directory already has the stop, or a later start. An operator may have started backups again
     // before the rollback of the directory was detected.
-    if read::backups::last_stopped_at(view)?.max(read::backups::last_started_at(view)?) >= notes.backups_stopped_at {
+    if read::backups::backups_last_stopped_at(view)?.max(read::backups::backups_last_started_at(view)?)
+        >= notes.backups_stopped_at
+    {
         return Ok(Vec::new());
     }
 
     let mut commands = Vec::new();
-    for scope in read::backups::backup_plan(view)?.scopes {
+    for scope in read::backups::backup_config(view)?.scopes {
         if notes.backup_scopes.len() < RECOVERY_NOTES_CELLS_MAX && !notes.backup_scopes.contains(&scope) {
             commands.push(BackupCommand::SetBackupScope { scope, is_enabled: false });
         }
     }
 
-    if notes.lists_all_backed_up {
-        let backed_up_accounts = BTreeSet::from_iter(&notes.backed_up);
-        let scheduled = backups::read::all_backups(view)?.into_iter().map(|(account, _)| account);
-        let stopped_accounts: Vec<_> = scheduled.filter(|account| !backed_up_accounts.contains(account)).collect();
+    if notes.is_backup_list_complete {
+        let backed_up_accounts = BTreeSet::from_iter(&notes.backed_up_accounts);
+        let accounts_with_backup_record = backups::read::all_backups(view)?.into_iter().map(|(account, _)| account);
+        let stopped_accounts: Vec<_> =
+            accounts_with_backup_record.filter(|account| !backed_up_accounts.contains(account)).collect();
         let stop_command = |batch: &[AccountId]| BackupCommand::StopBackups { accounts: batch.to_vec() };
         commands.extend(stopped_accounts.chunks(ACCOUNTS_PER_COMMAND).map(stop_command));
     }
@@ -345,7 +367,7 @@ fn undo_days_commands(record: &SettingRecord, reports: &BTreeMap<CellId, Ownersh
         let days = u64::from(report.configuration.undo_days);
         let value = settings::rules::value_for_cell(values, None, cell);
         if days > 0 && !matches!(value, Some(SettingValue { value: Value::Number(current), .. }) if current >= days) {
-            let has_override = values.cells.contains_key(cell) || values.waves.contains_key(cell);
+            let has_override = values.cell_overrides.contains_key(cell) || values.wave_overrides.contains_key(cell);
             let max_days = raised_days.entry(has_override.then_some(cell)).or_default();
             *max_days = days.max(*max_days);
         }
@@ -378,28 +400,31 @@ mod tests {
     #[test]
     fn recovery_reports_incomplete_backup_schedules_in_notes() {
         for (count, expected) in [(1, 0), (RECOVERY_NOTES_ACCOUNTS_MAX as u64 + 1, 1)] {
-            let mut fleet = DirectoryFixture::with_cells(&["c1"], 10);
-            fleet.apply_ok(BackupCommand::StartBackups { accounts: (1..=count).map(account_id).collect() });
-            let notes = RecoveryNotes::from_directory(&fleet.store, &BTreeMap::new(), &RecoveryNotes::default())
+            let mut fixture = DirectoryFixture::with_cells(&["c1"], 10);
+            fixture.apply_ok(BackupCommand::StartBackups { accounts: (1..=count).map(account_id).collect() });
+            let notes = RecoveryNotes::from_directory(&fixture.store, &BTreeMap::new(), &RecoveryNotes::default())
                 .expect("readable");
             let mut report = OwnershipReport::default();
-            report.configuration.fleet_config_text = Some(notes.to_json(Timestamp(1)));
+            report.configuration.recovery_notes_text = Some(notes.to_json(Timestamp(1)));
             let reports = BTreeMap::from([("c1".parse().expect("a label"), report)]);
 
-            assert_eq!(conflicts(&fleet.store, &reports).expect("readable").len(), expected, "{count} accounts");
+            assert_eq!(conflicts(&fixture.store, &reports).expect("readable").len(), expected, "{count} accounts");
         }
     }
 
     #[test]
-    fn stop_is_repeated_only_if_no_backups_were_started_after_it() {
-        let notes =
-            RecoveryNotes { backups_stopped_at: Timestamp(20), lists_all_backed_up: true, ..RecoveryNotes::default() };
+    fn backup_stop_is_reapplied_only_if_no_backups_were_started_after_it() {
+        let notes = RecoveryNotes {
+            backups_stopped_at: Timestamp(20),
+            is_backup_list_complete: true,
+            ..RecoveryNotes::default()
+        };
         for (started_at, is_repeated) in [(10, true), (30, false)] {
-            let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
-            fleet.time = Timestamp(started_at);
-            fleet.apply_ok(BackupCommand::StartBackups { accounts: vec![account_id(1)] });
+            let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+            fixture.time = Timestamp(started_at);
+            fixture.apply_ok(BackupCommand::StartBackups { accounts: vec![account_id(1)] });
 
-            let commands = missed_backup_stops(&fleet.store, &notes).expect("readable");
+            let commands = missed_backup_stops(&fixture.store, &notes).expect("readable");
 
             assert_eq!(commands.len(), usize::from(is_repeated), "started at {started_at}");
         }

@@ -5,7 +5,7 @@
 //! are queried.
 
 use super::ownership::OwnershipReport;
-use crate::directory::{read, rules::account::is_settled};
+use crate::directory::{read, rules::account::is_in_stable_state};
 use bulkhead_model::{AccountId, CellId, api::cell::CopyKind};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,17 +17,20 @@ pub fn is_directory_behind_cells(
     view_after: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<bool, StoreError> {
-    Ok(!differences(view_before, reports)?.is_disjoint(&differences(view_after, reports)?))
+    Ok(!find_unexplained_mismatches(view_before, reports)?
+        .is_disjoint(&find_unexplained_mismatches(view_after, reports)?))
 }
 
-fn differences(
+fn find_unexplained_mismatches(
     view: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<BTreeSet<(AccountId, CellId)>, StoreError> {
     let mut mismatches = Vec::new();
     for (cell, report) in reports {
         for (id, epoch) in report.accounts.iter().flatten() {
-            if read::account(view, *id)?.is_some_and(|record| !is_settled(record.state) && record.epoch < *epoch) {
+            if read::account(view, *id)?
+                .is_some_and(|record| !is_in_stable_state(record.state) && record.epoch < *epoch)
+            {
                 mismatches.push((*id, cell.clone(), *epoch));
             }
         }
@@ -36,7 +39,7 @@ fn differences(
             let id = copy.account.account_id;
             let first_epoch = copy.account.epoch;
             let is_recorded = read::moves::account_copy(view, id, cell)?
-                .is_some_and(|record| record.first_epoch >= first_epoch)
+                .is_some_and(|record| record.start_epoch >= first_epoch)
                 || copy.kind == CopyKind::Restore && read::backups::has_restore_copy(view, id, cell)?;
             mismatches.extend((!is_recorded).then(|| (id, cell.clone(), first_epoch)));
         }
@@ -45,7 +48,7 @@ fn differences(
     if reports.values().any(|report| report.accounts.is_some()) {
         read::for_each_account(view, |id, account| {
             let listed_accounts = reports.get(&account.cell).and_then(|report| report.accounts.as_ref());
-            if is_settled(account.state)
+            if is_in_stable_state(account.state)
                 && listed_accounts.is_some_and(|listed_accounts| !listed_accounts.contains_key(&id))
             {
                 mismatches.push((id, account.cell, account.epoch));
@@ -57,8 +60,9 @@ fn differences(
     for (id, cell, epoch) in mismatches {
         let running_move = read::moves::running_move(view, id)?.map(|record| record.state);
         let is_moving = running_move.is_some_and(|state| {
-            let has_left = state.from == cell && state.current_owner().0 == &cell && !reports[&cell].has_account(id);
-            (state.from == cell || state.to == cell) && epoch <= state.current_owner().1 && !has_left
+            let is_gone_from_source =
+                state.from == cell && state.current_owner().0 == &cell && !reports[&cell].has_account(id);
+            (state.from == cell || state.to == cell) && epoch <= state.current_owner().1 && !is_gone_from_source
         });
         unexplained_mismatches.extend((!is_moving).then_some((id, cell)));
     }

@@ -7,15 +7,15 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::record::rollout::{BuildRollout, Wave},
-    limits::CELL_CALL_DEADLINE,
-    provision::rollouts::{Process, ProcessGroup},
+    limits::CELL_CALL_TIMEOUT,
+    provision::rollout_provisioner::{Process, ProcessGroup},
     rollouts::{
         rules::comparison::{BuildComparison, Verdict},
         synthetic_load::SyntheticLoad,
     },
 };
 use bulkhead_api::CellNode;
-use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, comparison::RequestStats, text::format_duration};
+use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, request_stats::RequestStats, text::format_duration};
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use http::Method;
@@ -39,19 +39,19 @@ pub struct Bake {
     last_stats: BTreeMap<SocketAddr, StatsByNode>,
     /// The number of damaged chunks on each node at the first poll.
     initial_damage_counts: BTreeMap<NodeId, u64>,
-    load: Option<SyntheticLoad>,
+    synthetic_load: Option<SyntheticLoad>,
 }
 
 impl Bake {
     pub fn start(rollout: &BuildRollout, clock: &Clock) -> Self {
         Self {
             wave_key: (rollout.operation, rollout.waves.len()),
-            ends_at: clock.now() + Duration::from_secs(rollout.pace.bake_seconds),
+            ends_at: clock.now() + Duration::from_secs(rollout.criteria.bake_seconds),
             comparison: BuildComparison::default(),
             endpoint_comparison: BuildComparison::default(),
             last_stats: BTreeMap::new(),
             initial_damage_counts: BTreeMap::new(),
-            load: None,
+            synthetic_load: None,
         }
     }
 
@@ -63,7 +63,7 @@ impl Bake {
     /// the wave's group are ready.
     ///
     /// # Errors
-    /// Fails if the cell does not return its probe key.
+    /// Fails if the cell does not return the access key of its probe account.
     pub async fn poll(
         &mut self,
         cx: &Context,
@@ -81,7 +81,7 @@ impl Bake {
         let mut unchecked_reason = None;
         if let ProcessGroup::Cell(cell) = &group {
             match self.check_damage(cx, cell, &members, &rollout.build).await? {
-                Verdict::Worse(reason) => return Ok(Verdict::Worse(reason)),
+                Verdict::Regression(reason) => return Ok(Verdict::Regression(reason)),
                 Verdict::Undecided(reason) => unchecked_reason = Some(reason),
                 Verdict::Good(_) => {}
             }
@@ -123,30 +123,31 @@ impl Bake {
         members: &[&Process],
         cell: &CellId,
     ) -> Result<Verdict, CellError> {
-        if let Verdict::Undecided(_) = self.comparison.verdict(rollout.pace.requests_min) {
-            let load = match self.load.take() {
+        if let Verdict::Undecided(_) = self.comparison.verdict(rollout.criteria.requests_min) {
+            let load = match self.synthetic_load.take() {
                 Some(load) => load,
                 None => {
                     let Some(load) = SyntheticLoad::new(cx, cell).await? else {
-                        return Ok(self.verdict_without_load());
+                        return Ok(self.verdict_from_tenant_traffic());
                     };
-                    join_all(members.first().map(|process| load.clean_up(process))).await;
+                    join_all(members.first().map(|process| load.delete_leftover_objects(process))).await;
                     load
                 }
             };
 
-            let stats_by_process = self.load.insert(load).run(members).await;
+            let stats_by_process = self.synthetic_load.insert(load).run(members).await;
             match stats_by_process {
                 Ok(stats_by_process) => self.add_stats(&rollout.build, members.iter().copied().zip(&stats_by_process)),
-                Err(error) => return Ok(Verdict::Worse(error)),
+                Err(error) => return Ok(Verdict::Regression(error)),
             }
         }
 
-        Ok(self.comparison.verdict(rollout.pace.requests_min))
+        Ok(self.comparison.verdict(rollout.criteria.requests_min))
     }
 
-    /// Evaluates tenant traffic alone, for a cell whose format does not support probes until the rollout is finished.
-    fn verdict_without_load(&self) -> Verdict {
+    /// Evaluates tenant traffic alone, for a cell whose data format does not support synthetic requests until the
+    /// rollout is finished.
+    fn verdict_from_tenant_traffic(&self) -> Verdict {
         match self.comparison.verdict(0) {
             Verdict::Good(summary) => {
                 Verdict::Good(format!("{summary}; the cell's format is too old for synthetic requests"))
@@ -156,7 +157,7 @@ impl Bake {
     }
 
     fn add_stats<'a>(&mut self, build: &str, stats_by_process: impl Iterator<Item = (&'a Process, &'a RequestStats)>) {
-        let [mut new, mut old, mut followers] = <[RequestStats; 3]>::default();
+        let [mut new, mut old, mut old_followers] = <[RequestStats; 3]>::default();
         for (process, stats) in stats_by_process {
             if process.runs_build(build) {
                 new.add(stats);
@@ -164,11 +165,11 @@ impl Bake {
             }
             old.add(stats);
             if !process.is_leader {
-                followers.add(stats);
+                old_followers.add(stats);
             }
         }
 
-        self.comparison.add(&new, &old, &followers);
+        self.comparison.add(&new, &old, &old_followers);
     }
 
     /// Returns the tenants' requests since the last poll. Each attempt is counted by the router or cell endpoint that
@@ -183,7 +184,7 @@ impl Bake {
             .map(|process| process.admin_address)
             .collect();
         let fetch = |source: &SocketAddr| {
-            client.call_json::<(), StatsByNode>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE)
+            client.call_json::<(), StatsByNode>(Method::GET, *source, &path, None, CELL_CALL_TIMEOUT)
         };
         let responses = join_all(sources.iter().map(fetch)).await;
         let mut increments = StatsByNode::new();
@@ -202,8 +203,8 @@ impl Bake {
         increments
     }
 
-    /// Checks whether the replicas differ, or whether a node with the new build has found a checksum mismatch. The
-    /// verdict is undecided if such a node does not respond.
+    /// Checks whether the replicas of the cell's index differ, or whether a node with the new build has found a
+    /// checksum mismatch. The verdict is undecided if such a node does not respond.
     async fn check_damage(
         &mut self,
         cx: &Context,
@@ -214,7 +215,7 @@ impl Bake {
         let record = cx.directory.local_cell(cell)?;
         let nodes: Vec<CellNode> = record.map(|record| record.nodes).unwrap_or_default();
         let (replicas, storage) = futures::future::try_join(
-            cx.cell_admin.replicas(cell, &nodes),
+            cx.cell_admin.index_replica_statuses(cell, &nodes),
             cx.cell_admin.storage_reports(cell, &nodes),
         )
         .await?;
@@ -237,7 +238,7 @@ impl Bake {
                     Entry::Occupied(entry) if entry.get().1 == digest => {}
                     Entry::Occupied(entry) => {
                         let other = entry.get().0;
-                        return Ok(Verdict::Worse(format!(
+                        return Ok(Verdict::Regression(format!(
                             "nodes {cell}-{other} and {cell}-{node} have applied the log differently before entry \
                              {index}. Replace the node that runs the new build"
                         )));
@@ -251,15 +252,15 @@ impl Bake {
             // Count an unhealthy disk as damage too. Repair can clear a corrupt chunk between two polls, but the disk
             // stays marked as suspect.
             let is_suspect = storage.disk_totals.condition != DiskCondition::Healthy;
-            Some((entry.node, storage.corrupt_chunks + storage.scrub.damaged + u64::from(is_suspect)))
+            Some((entry.node, storage.corrupt_chunks + storage.scrub.damaged_chunks + u64::from(is_suspect)))
         });
 
-        let newly_damaged = damage_counts.find(|(node, newly_damaged)| {
-            newly_damaged > self.initial_damage_counts.entry(*node).or_insert(*newly_damaged)
+        let newly_damaged = damage_counts.find(|(node, damage_count)| {
+            damage_count > self.initial_damage_counts.entry(*node).or_insert(*damage_count)
         });
         if let Some((node, _)) = newly_damaged {
             let reason = format!("node {cell}-{node} reported a checksum mismatch or a disk fault");
-            return Ok(Verdict::Worse(reason));
+            return Ok(Verdict::Regression(reason));
         }
         Ok(unchecked_reason.map_or_else(|| Verdict::Good("no damage".into()), Verdict::Undecided))
     }
@@ -272,15 +273,15 @@ mod tests {
 
     #[tokio::test]
     async fn upgraded_node_that_cannot_be_checked_for_damage_does_not_pass() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let cell = "c1".parse().expect("a label");
         let rollout = tests::sample_rollout(vec![Wave::OtherCells]);
-        let node = Process::for_node(&cell, &world.cell_record("c1").nodes[0]);
-        let node = Process { running: tests::running(&rollout.build, 1), ..node };
+        let node = Process::for_node(&cell, &fixture.cell_record("c1").nodes[0]);
+        let node = Process { running: tests::running_process(&rollout.build, 1), ..node };
 
         // The simulated cell responds to neither the replica query nor the storage query.
-        let mut bake = Bake::start(&rollout, &world.cx.env.clock);
-        let verdict = bake.check_damage(&world.cx, &cell, &[&node], &rollout.build).await.expect("a verdict");
+        let mut bake = Bake::start(&rollout, &fixture.cx.env.clock);
+        let verdict = bake.check_damage(&fixture.cx, &cell, &[&node], &rollout.build).await.expect("a verdict");
         assert!(matches!(&verdict, Verdict::Undecided(reason) if reason.contains("c1-1")), "{verdict:?}");
     }
 }

@@ -8,13 +8,13 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    provision::rollouts::Process,
+    provision::rollout_provisioner::Process,
     rollouts::{
         rules::comparison::{BuildComparison, Verdict},
         synthetic_load::SyntheticLoad,
     },
 };
-use bulkhead_model::{CellId, comparison::RequestStats};
+use bulkhead_model::{CellId, request_stats::RequestStats};
 use futures::future::{join_all, try_join_all};
 
 /// Sends one round of requests through each node's endpoint. Returns `None` if the endpoints do not prevent the wave
@@ -39,16 +39,16 @@ pub async fn check(
             Some(address) => load.run_through_endpoint(node, address).await?,
             None => None,
         };
-        Ok(Round { node: &node.name, runs_new_build: node.runs_build(build), is_leader: node.is_leader, stats })
+        Ok(EndpointRound { node: &node.name, runs_new_build: node.runs_build(build), is_leader: node.is_leader, stats })
     });
 
     Ok(match join_all(rounds).await.into_iter().collect::<Result<Vec<_>, String>>() {
         Ok(rounds) => evaluate(&rounds, comparison),
-        Err(error) => Some(Verdict::Worse(error)),
+        Err(error) => Some(Verdict::Regression(error)),
     })
 }
 
-struct Round<'a> {
+struct EndpointRound<'a> {
     node: &'a str,
     runs_new_build: bool,
     is_leader: bool,
@@ -56,8 +56,8 @@ struct Round<'a> {
     stats: Option<RequestStats>,
 }
 
-fn evaluate(rounds: &[Round<'_>], comparison: &mut BuildComparison) -> Option<Verdict> {
-    let sum = |is_included: fn(&&Round<'_>) -> bool| {
+fn evaluate(rounds: &[EndpointRound<'_>], comparison: &mut BuildComparison) -> Option<Verdict> {
+    let sum = |is_included: fn(&&EndpointRound<'_>) -> bool| {
         let mut sum = RequestStats::default();
         rounds.iter().filter(is_included).flat_map(|round| &round.stats).for_each(|stats| sum.add(stats));
         sum
@@ -65,13 +65,14 @@ fn evaluate(rounds: &[Round<'_>], comparison: &mut BuildComparison) -> Option<Ve
 
     let old = sum(|round| !round.runs_new_build);
     comparison.add(&sum(|round| round.runs_new_build), &old, &sum(|round| !round.runs_new_build && !round.is_leader));
-    if let Verdict::Worse(reason) = comparison.verdict(0) {
-        return Some(Verdict::Worse(format!("at the cell endpoint, {reason}")));
+    if let Verdict::Regression(reason) = comparison.verdict(0) {
+        return Some(Verdict::Regression(format!("at the cell endpoint, {reason}")));
     }
 
     // A firewall may block all endpoints, so an unreachable endpoint counts as failing only if the endpoints of the old
     // nodes respond.
-    let is_failing = |round: &&Round<'_>| round.stats.as_ref().map_or(old.requests() > 0, |stats| stats.errors > 0);
+    let is_failing =
+        |round: &&EndpointRound<'_>| round.stats.as_ref().map_or(old.requests() > 0, |stats| stats.errors > 0);
     let failing = rounds.iter().filter(|round| round.runs_new_build).find(is_failing)?;
     Some(Verdict::Undecided(format!("requests to the endpoint of {} are failing", failing.node)))
 }
@@ -79,11 +80,12 @@ fn evaluate(rounds: &[Round<'_>], comparison: &mut BuildComparison) -> Option<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::comparison::RequestKind;
+    use bulkhead_model::request_stats::RequestKind;
     use std::time::Duration;
 
-    /// The verdict after some rounds, each with these numbers of errors at a new and an old endpoint.
-    fn verdict(rounds: usize, new_errors: Option<u64>, old_errors: Option<u64>) -> Option<Verdict> {
+    /// Returns the verdict after `rounds` rounds, each with the given numbers of errors at the endpoints with the new
+    /// and the old build. `None` stands for an unreachable endpoint.
+    fn verdict(rounds: usize, new_build_errors: Option<u64>, old_build_errors: Option<u64>) -> Option<Verdict> {
         let stats_with_errors = |errors| {
             let mut stats = RequestStats::default();
             (errors..4).for_each(|_| stats.record(RequestKind::Read, Duration::ZERO));
@@ -91,11 +93,8 @@ mod tests {
             stats
         };
 
-        let endpoint_rounds = [(true, new_errors), (false, old_errors)].map(|(runs_new_build, errors)| Round {
-            node: "c1-1",
-            runs_new_build,
-            is_leader: false,
-            stats: errors.map(stats_with_errors),
+        let endpoint_rounds = [(true, new_build_errors), (false, old_build_errors)].map(|(runs_new_build, errors)| {
+            EndpointRound { node: "c1-1", runs_new_build, is_leader: false, stats: errors.map(stats_with_errors) }
         });
 
         let mut comparison = BuildComparison::default();
@@ -107,7 +106,7 @@ mod tests {
         for old in [Some(0), None] {
             assert_eq!(verdict(10, Some(0), old), None);
             assert!(matches!(verdict(1, Some(2), old), Some(Verdict::Undecided(_))));
-            assert!(matches!(verdict(10, Some(2), old), Some(Verdict::Worse(_))));
+            assert!(matches!(verdict(10, Some(2), old), Some(Verdict::Regression(_))));
         }
     }
 

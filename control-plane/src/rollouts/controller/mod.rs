@@ -22,10 +22,10 @@ use crate::{
         },
         rules::cell,
     },
-    limits::{RECONCILE_INTERVAL, rollouts::PROGRESS_INTERVAL},
+    limits::{RECONCILE_INTERVAL, rollouts::PROGRESS_WRITE_INTERVAL},
     provision::{
         ProvisionError,
-        rollouts::{Process, ProcessGroup},
+        rollout_provisioner::{Process, ProcessGroup},
     },
     settings::{self, plan::cell_health, rules::value_for_cell},
 };
@@ -34,7 +34,7 @@ use bulkhead_api::SettingTarget;
 use bulkhead_hosting::{protocol::node_name, readiness::is_ready};
 use bulkhead_model::{
     CellId, Timestamp,
-    settings::{COMPARE_NODES, SettingValue, Value},
+    settings::{COMPARE_NODE_PERFORMANCE, SettingValue, Value},
 };
 use bulkhead_service::jobs::Job;
 use futures::future::join_all;
@@ -47,12 +47,12 @@ pub struct RolloutController {
     leader_since: Timestamp,
     /// Kept in memory only, so a new leader monitors the wave from the start.
     bake: Option<Bake>,
-    next_progress_at: Instant,
+    next_progress_write_at: Instant,
 }
 
 impl RolloutController {
     pub fn new(cx: Context) -> Self {
-        Self { leader_since: cx.env.clock.wall_time(), bake: None, next_progress_at: cx.env.clock.now(), cx }
+        Self { leader_since: cx.env.clock.wall_time(), bake: None, next_progress_write_at: cx.env.clock.now(), cx }
     }
 }
 
@@ -111,15 +111,15 @@ impl RolloutController {
         let now = self.cx.env.clock.wall_time();
         let leader_since = self.leader_since;
         let restarting = processes.iter().find(|process| rollout.is_restarting(&process.name));
-        let disk_start_time = restarting.and_then(|process| self.disk_start_time(process, &cells)).unwrap_or_default();
+        let disk_scan_time = restarting.and_then(|process| self.disk_scan_time(process, &cells)).unwrap_or_default();
 
         let fleet_status = FleetStatus {
             processes: &processes,
             cells: &cells,
-            blocker: blocker.as_deref(),
+            blocking_work: blocker.as_deref(),
             now,
             leader_since,
-            disk_scan_allowance: disk_start_time,
+            disk_scan_allowance: disk_scan_time,
         };
 
         let rollout_action = match rules::next_action(&rollout, &fleet_status) {
@@ -131,28 +131,28 @@ impl RolloutController {
             }
             rollout_action => {
                 self.bake = None;
-                self.set_node_comparison(&rollout, false).await?;
+                self.set_per_node_stats_enabled(&rollout, false).await?;
                 rollout_action
             }
         };
 
         match (rollout_action, apply_error) {
             (RolloutAction::Wait(_) | RolloutAction::Nothing, Some(error)) => {
-                self.apply_decision(&rollout, &cells, RolloutAction::Wait(format!("retrying after an error: {error}")))
+                self.execute_action(&rollout, &cells, RolloutAction::Wait(format!("retrying after an error: {error}")))
                     .await?;
                 Err(error)
             }
-            (rollout_action, _) => Ok(self.apply_decision(&rollout, &cells, rollout_action).await?),
+            (rollout_action, _) => Ok(self.execute_action(&rollout, &cells, rollout_action).await?),
         }
     }
 
     /// Estimates how long a restarting node needs to read its disks. Returns `None` if the blueprint cannot be read, so
     /// that the usual deadline applies and a rollback is still possible.
-    fn disk_start_time(&self, process: &Process, cells: &[(CellId, Cell)]) -> Option<Duration> {
+    fn disk_scan_time(&self, process: &Process, cells: &[(CellId, Cell)]) -> Option<Duration> {
         let (id, cell) = cells.iter().find(|(id, _)| process.group == ProcessGroup::Cell(id.clone()))?;
         let blueprint = self.cx.provisioner.blueprint(id, cell);
         let warn = |error: &_| tracing::warn!(cell = %id, %error, "cannot estimate the start time of a node");
-        Some(blueprint.inspect_err(warn).ok()?.startup_seek_time())
+        Some(blueprint.inspect_err(warn).ok()?.startup_disk_scan_time())
     }
 
     /// Fills in the status that the process reports.
@@ -174,18 +174,21 @@ impl RolloutController {
         }
     }
 
-    /// Enables or disables the per-node request counts for the cell whose first node is being compared.
-    async fn set_node_comparison(&self, rollout: &BuildRollout, is_enabled: bool) -> Result<(), DirectoryError> {
+    /// Enables or disables per-node request statistics in the cell whose first upgraded node is being compared with its
+    /// other nodes.
+    async fn set_per_node_stats_enabled(&self, rollout: &BuildRollout, is_enabled: bool) -> Result<(), DirectoryError> {
         let Some(Wave::FirstNode { cell, .. }) = rollout.waves.first() else { return Ok(()) };
-        let values = settings::read::setting(&self.cx.directory.local_view(), COMPARE_NODES.name)?
+        let values = settings::read::setting(&self.cx.directory.local_view(), COMPARE_NODE_PERFORMANCE.name)?
             .unwrap_or_default()
             .configured;
         let to = is_enabled.then(|| SettingValue::for_all_accounts(Value::Switch(true)));
-        if values.cells.contains_key(cell) == is_enabled && (!is_enabled || value_for_cell(&values, None, cell) == to) {
+        if values.cell_overrides.contains_key(cell) == is_enabled
+            && (!is_enabled || value_for_cell(&values, None, cell) == to)
+        {
             return Ok(());
         }
 
-        let setting = COMPARE_NODES.name.into();
+        let setting = COMPARE_NODE_PERFORMANCE.name.into();
         let target = SettingTarget::Cell(cell.clone());
         let change = SetSetting { setting, target, to, expected_version: None, bake_seconds: 0 };
         self.cx.directory.propose(Command::SetSetting(change)).await.map(drop)
@@ -197,7 +200,7 @@ impl RolloutController {
         fleet_status: &FleetStatus<'_>,
         cell: Option<CellId>,
     ) -> Result<RolloutAction, DirectoryError> {
-        self.set_node_comparison(rollout, true).await?;
+        self.set_per_node_stats_enabled(rollout, true).await?;
         let current_bake = self.bake.take().filter(|bake| bake.is_for(rollout));
         let bake = self.bake.insert(current_bake.unwrap_or_else(|| Bake::start(rollout, &self.cx.env.clock)));
         let verdict = match bake.poll(&self.cx, rollout, fleet_status.processes, cell.as_ref()).await {
@@ -206,15 +209,15 @@ impl RolloutController {
             Err(error) => Verdict::Undecided(error.to_string()),
         };
 
-        let verdict = with_upgraded_cells(verdict, rollout, fleet_status.cells, |id, cell| {
+        let verdict = adjust_for_upgraded_cell_health(verdict, rollout, fleet_status.cells, |id, cell| {
             cell_health(Some(cell), id, &self.cx.cell_monitor)
         });
         if !matches!(verdict, Verdict::Undecided(_)) {
-            self.set_node_comparison(rollout, false).await?;
+            self.set_per_node_stats_enabled(rollout, false).await?;
         }
 
         Ok(match verdict {
-            Verdict::Worse(reason) => rules::start_rollback(rollout, reason),
+            Verdict::Regression(reason) => rules::start_rollback(rollout, reason),
             Verdict::Undecided(description) => RolloutAction::Wait(format!("monitoring: {description}")),
             Verdict::Good(summary) => {
                 let is_node_wave = !matches!(rollout.waves.first(), Some(Wave::Routers));
@@ -228,10 +231,10 @@ impl RolloutController {
                         blueprint_hash,
                         cell: id.clone(),
                         proven_at: fleet_status.now,
-                        certificate: None,
+                        certificate_digest: None,
                     };
 
-                    self.cx.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
+                    self.cx.directory.propose(RolloutCommand::RecordBuildProof(proof)).await?;
                 }
 
                 rules::finish_wave(rollout, &summary)
@@ -239,20 +242,24 @@ impl RolloutController {
         })
     }
 
-    async fn apply_decision(
+    async fn execute_action(
         &mut self,
         rollout: &BuildRollout,
         cells: &[(CellId, Cell)],
         rollout_action: RolloutAction,
     ) -> Result<(), DirectoryError> {
         let now = self.cx.env.clock.now();
-        let step = |next, step| Proposal::from(RolloutCommand::StepRollout { next, step });
+        let update_command = |next, update_command| {
+            Proposal::from(RolloutCommand::UpdateRollout { next, step_description: update_command })
+        };
         let command = match rollout_action {
             RolloutAction::Nothing | RolloutAction::Bake(_) => return Ok(()),
-            RolloutAction::Wait(progress) if progress == rollout.progress || now < self.next_progress_at => {
+            RolloutAction::Wait(progress) if progress == rollout.progress || now < self.next_progress_write_at => {
                 return Ok(());
             }
-            RolloutAction::Wait(progress) => step(Box::new(BuildRollout { progress, ..rollout.clone() }), None),
+            RolloutAction::Wait(progress) => {
+                update_command(Box::new(BuildRollout { progress, ..rollout.clone() }), None)
+            }
             RolloutAction::UpdateRecord(next, description) => {
                 match (&next.state, &description) {
                     (RolloutState::RollingBack { .. }, Some(description)) => {
@@ -261,7 +268,7 @@ impl RolloutController {
                     (_, Some(description)) => tracing::info!(build = next.build, what = description, "rollout step"),
                     (_, None) => {}
                 }
-                step(next, description)
+                update_command(next, description)
             }
             RolloutAction::StampCell { cell, template: template_id } => {
                 let Some((_, template)) = cells.iter().find(|(id, _)| *id == template_id) else { return Ok(()) };
@@ -277,7 +284,7 @@ impl RolloutController {
             RolloutAction::RemoveCell(cell) => Command::DismantleCell { cell, delete_record: true }.into(),
         };
 
-        self.next_progress_at = now + PROGRESS_INTERVAL;
+        self.next_progress_write_at = now + PROGRESS_WRITE_INTERVAL;
         self.cx.directory.propose(command).await.map(drop)
     }
 }
@@ -285,7 +292,7 @@ impl RolloutController {
 /// Adjusts a verdict by the health of the cells that already run the build on all nodes. Such a cell has no old nodes
 /// to compare with, so its overall health is used, as in the rollout of a setting. No wave passes while the health of
 /// such a cell is unknown.
-fn with_upgraded_cells(
+fn adjust_for_upgraded_cell_health(
     verdict: Verdict,
     rollout: &BuildRollout,
     cells: &[(CellId, Cell)],
@@ -300,7 +307,7 @@ fn with_upgraded_cells(
     let health_by_cell: Vec<_> = cells.iter().filter(has_build).map(|(id, cell)| (id, health_of(id, cell))).collect();
     // Require no minimum number of ready nodes here, because each node's readiness is checked elsewhere.
     if let Some(reason) = health_by_cell.iter().find_map(|(id, health)| health.rollback_reason(id, 0)) {
-        return Verdict::Worse(reason);
+        return Verdict::Regression(reason);
     }
 
     match (verdict, health_by_cell.iter().find(|(_, health)| *health == CellHealth::Unknown)) {
@@ -327,14 +334,15 @@ mod tests {
 
     #[tokio::test]
     async fn wave_does_not_pass_while_upgraded_cell_is_unobserved() {
-        let world = ControlPlaneFixture::start().await;
-        let cells = [("c1".parse().expect("a label"), world.cell_record("c1"))];
+        let fixture = ControlPlaneFixture::start().await;
+        let cells = [("c1".parse().expect("a label"), fixture.cell_record("c1"))];
         let updated_processes = vec![UpdatedProcess { process: "c1-1".into(), instance: None }];
         let rollout = BuildRollout { updated_processes, ..rules::tests::sample_rollout(vec![Wave::OtherCells]) };
-        let evaluate =
-            |health: CellHealth| with_upgraded_cells(Verdict::Good("fine".into()), &rollout, &cells, |_, _| health);
+        let evaluate = |health: CellHealth| {
+            adjust_for_upgraded_cell_health(Verdict::Good("fine".into()), &rollout, &cells, |_, _| health)
+        };
         assert!(matches!(evaluate(CellHealth::ReadyNodes(1)), Verdict::Good(_)));
         assert!(matches!(evaluate(CellHealth::Unknown), Verdict::Undecided(_)));
-        assert!(matches!(evaluate(CellHealth::Unreachable), Verdict::Worse(_)));
+        assert!(matches!(evaluate(CellHealth::Unreachable), Verdict::Regression(_)));
     }
 }

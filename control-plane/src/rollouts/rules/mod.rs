@@ -15,9 +15,10 @@ use crate::{
         rules::cell,
     },
     limits::rollouts::{
-        LEAK_BYTES, LEAK_FACTOR, RESTART_TIMEOUT_FACTOR, RESTART_TIMEOUT_MAX, RESTART_TIMEOUT_MIN, RESTARTS_KEPT,
+        MEMORY_LEAK_FACTOR, MEMORY_LEAK_MARGIN_BYTES, RESTART_DURATIONS_KEPT, RESTART_TIMEOUT_FACTOR,
+        RESTART_TIMEOUT_MAX, RESTART_TIMEOUT_MIN,
     },
-    provision::rollouts::{Process, ProcessGroup},
+    provision::rollout_provisioner::{Process, ProcessGroup},
     settings::rules::waves,
 };
 use bulkhead_api::CellState;
@@ -36,7 +37,7 @@ pub struct FleetStatus<'a> {
     pub processes: &'a [Process],
     pub cells: &'a [(CellId, Cell)],
     /// Describes other work that is currently restarting processes or must not be interrupted.
-    pub blocker: Option<&'a str>,
+    pub blocking_work: Option<&'a str>,
     pub now: Timestamp,
     /// When this node became the leader. No progress is made without a leader, so deadlines are counted from this time
     /// at the earliest.
@@ -74,21 +75,21 @@ pub fn plan_waves(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cel
     cells.sort_by_key(|(id, cell)| (cell.account_count == 0, cell.account_count, id));
 
     let mut blueprints = BTreeSet::new();
-    let (first_cells, other_cells): (Vec<_>, Vec<_>) =
+    let (first_cell_per_blueprint, other_cells): (Vec<_>, Vec<_>) =
         cells.iter().partition(|(_, cell)| blueprints.insert(&cell.blueprint_hash));
     let trial_wave = |(template, cell): &&&(CellId, Cell)| {
         Some(Wave::NewCell { cell: trial_cell_name(cell)?, template_cell: template.clone() })
     };
-    let mut waves: Vec<Wave> = first_cells.iter().filter_map(trial_wave).collect();
+    let mut waves: Vec<Wave> = first_cell_per_blueprint.iter().filter_map(trial_wave).collect();
 
-    for (id, cell) in first_cells.iter().copied() {
+    for (id, cell) in first_cell_per_blueprint.iter().copied() {
         let process = cell.nodes.last().map(|node| node_name(id, node.node));
         waves.extend(process.map(|process| Wave::FirstNode { cell: id.clone(), process }));
         waves.push(Wave::Cells(vec![id.clone()]));
     }
 
     let mut other_cells = other_cells.iter().map(|(id, _)| id.clone());
-    let mut planned_count = first_cells.len();
+    let mut planned_count = first_cell_per_blueprint.len();
     // The cells of the last wave are not listed, because it also includes the cells that are stamped in the meantime.
     for end in waves::wave_boundaries(cells.len()).filter(|end| *end < cells.len()) {
         let wave: Vec<_> = other_cells.by_ref().take(end.saturating_sub(planned_count)).collect();
@@ -100,21 +101,23 @@ pub fn plan_waves(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cel
     waves
 }
 
-pub fn next_action(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> RolloutAction {
+pub fn next_action(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> RolloutAction {
     match &rollout.state {
-        RolloutState::Done | RolloutState::Finished | RolloutState::RolledBack { .. } => RolloutAction::Nothing,
-        RolloutState::RollingBack { reason } => next_rollback_step(rollout, fleet, reason),
+        RolloutState::AwaitingFinish | RolloutState::Finished | RolloutState::RolledBack { .. } => {
+            RolloutAction::Nothing
+        }
+        RolloutState::RollingBack { reason } => next_rollback_step(rollout, fleet_status, reason),
         RolloutState::Running | RolloutState::Paused => {
-            if let Some(reason) = detect_crash_or_leak(rollout, fleet) {
+            if let Some(reason) = detect_crash_or_leak(rollout, fleet_status) {
                 return start_rollback(rollout, reason);
             }
 
-            match record_instances(rollout, fleet).or_else(|| check_restart(rollout, fleet)) {
+            match record_process_instances(rollout, fleet_status).or_else(|| check_restart(rollout, fleet_status)) {
                 Some(rollout_action) => rollout_action,
                 None if rollout.state == RolloutState::Paused => {
                     RolloutAction::Wait("waiting for `bulkhead rollout resume`".into())
                 }
-                None => next_upgrade_step(rollout, fleet),
+                None => next_upgrade_step(rollout, fleet_status),
             }
         }
     }
@@ -122,16 +125,19 @@ pub fn next_action(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> RolloutAc
 
 pub fn start_rollback(rollout: &BuildRollout, reason: String) -> RolloutAction {
     let step = format!("rolling back: {reason}");
-    change(BuildRollout { state: RolloutState::RollingBack { reason }, ..rollout.clone() }, step)
+    update_record(BuildRollout { state: RolloutState::RollingBack { reason }, ..rollout.clone() }, step)
 }
 
 /// Ends the current wave, which has passed.
 pub fn finish_wave(rollout: &BuildRollout, summary: &str) -> RolloutAction {
     let Some((wave, remaining)) = rollout.waves.split_first() else { return RolloutAction::Nothing };
-    change(BuildRollout { waves: remaining.into(), ..rollout.clone() }, format!("checks passed for {wave}: {summary}"))
+    update_record(
+        BuildRollout { waves: remaining.into(), ..rollout.clone() },
+        format!("checks passed for {wave}: {summary}"),
+    )
 }
 
-fn change(rollout: BuildRollout, step: String) -> RolloutAction {
+fn update_record(rollout: BuildRollout, step: String) -> RolloutAction {
     RolloutAction::UpdateRecord(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
 }
 
@@ -162,11 +168,11 @@ impl FleetStatus<'_> {
     }
 
     /// Returns why a process cannot be restarted now, or `None` if it can.
-    fn restart_blocker(&self, process: &Process) -> Option<String> {
+    fn restart_wait_reason(&self, process: &Process) -> Option<String> {
         if process.is_expected_down {
             return Some(format!("waiting for {}, which is stopped or on an unreachable machine", process.name));
         }
-        self.peers(process).find_map(Process::pending_condition)
+        self.peers(process).find_map(Process::unhealthy_reason)
     }
 
     fn restart_record(&self, process: &Process) -> Option<Restart> {
@@ -176,21 +182,23 @@ impl FleetStatus<'_> {
 }
 
 /// Detects a crash or a memory leak, either of which stops a rollout without statistical evidence.
-fn detect_crash_or_leak(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<String> {
+fn detect_crash_or_leak(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Option<String> {
     // Memory use is compared only within a cell, whose nodes have the same work and the same caches.
     let mut old_nodes = BTreeMap::<&CellId, Vec<&Process>>::new();
-    for process in fleet.processes.iter().filter(|process| process.is_ready && !process.runs_build(&rollout.build)) {
+    for process in
+        fleet_status.processes.iter().filter(|process| process.is_ready && !process.runs_build(&rollout.build))
+    {
         if let ProcessGroup::Cell(cell) = &process.group {
             old_nodes.entry(cell).or_default().push(process);
         }
     }
 
-    let processes = fleet.processes_by_name();
+    let processes = fleet_status.processes_by_name();
     rollout.updated_processes.iter().find_map(|UpdatedProcess { process: name, instance }| {
         let process = processes.get(name).filter(|process| !process.is_expected_down)?;
         let recorded_instance = instance
             .as_ref()
-            .filter(|recorded_instance| process.stopped_instance.as_ref() != Some(recorded_instance))?;
+            .filter(|recorded_instance| process.last_stopped_instance.as_ref() != Some(recorded_instance))?;
         let current = process.running.as_ref();
         let Some(current) = current.filter(|current| {
             current.instance == *recorded_instance || current.instance.boot_id != recorded_instance.boot_id
@@ -201,10 +209,10 @@ fn detect_crash_or_leak(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Opti
         let ProcessGroup::Cell(cell) = &process.group else { return None };
         let old_peers = old_nodes.get(cell)?.iter().filter(|peer| peer.name != *name);
         let max_old_bytes = old_peers.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
-        let is_leaking = current.memory_bytes > max_old_bytes * LEAK_FACTOR + LEAK_BYTES;
+        let has_memory_leak = current.memory_bytes > max_old_bytes * MEMORY_LEAK_FACTOR + MEMORY_LEAK_MARGIN_BYTES;
         let new_memory = format_bytes(current.memory_bytes);
         let old_memory = format_bytes(max_old_bytes);
-        is_leaking.then(|| {
+        has_memory_leak.then(|| {
             format!("{name} uses {new_memory} of memory, while nodes with the old build use at most {old_memory}")
         })
     })
@@ -212,8 +220,8 @@ fn detect_crash_or_leak(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Opti
 
 /// Records which process instances run the build, so that the next leader can also detect a crash by a changed
 /// instance.
-fn record_instances(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<RolloutAction> {
-    let processes = fleet.processes_by_name();
+fn record_process_instances(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Option<RolloutAction> {
+    let processes = fleet_status.processes_by_name();
     let with_instance = |updated_process: &UpdatedProcess| {
         let process = processes
             .get(&updated_process.process)
@@ -229,21 +237,26 @@ fn record_instances(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<R
         .then(|| RolloutAction::UpdateRecord(Box::new(BuildRollout { updated_processes, ..rollout.clone() }), None))
 }
 
-fn check_restart(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<RolloutAction> {
+fn check_restart(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> Option<RolloutAction> {
     let Restart { process: name, instance: old_instance, since } = rollout.restart.as_ref()?;
     let mut next = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = fleet.process(name) else { return Some(change(next, format!("{name} was removed"))) };
-    let elapsed = Duration::from_millis(fleet.now.0.saturating_sub(since.max(&fleet.leader_since).0));
+    let Some(process) = fleet_status.process(name) else {
+        return Some(update_record(next, format!("{name} was removed")));
+    };
+    let elapsed = Duration::from_millis(fleet_status.now.0.saturating_sub(since.max(&fleet_status.leader_since).0));
     if process.runs_build(&rollout.build) && process.is_ready {
-        next.restart_seconds.insert(0, elapsed.as_secs());
-        next.restart_seconds.truncate(RESTARTS_KEPT);
-        return Some(change(next, format!("upgraded {name}")));
+        next.recent_restart_seconds.insert(0, elapsed.as_secs());
+        next.recent_restart_seconds.truncate(RESTART_DURATIONS_KEPT);
+        return Some(update_record(next, format!("upgraded {name}")));
     }
 
-    let typical_timeout =
-        rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMEOUT_FACTOR);
+    let typical_timeout = rollout
+        .recent_restart_seconds
+        .iter()
+        .max()
+        .map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMEOUT_FACTOR);
     let timeout = typical_timeout.unwrap_or(RESTART_TIMEOUT_MAX).clamp(RESTART_TIMEOUT_MIN, RESTART_TIMEOUT_MAX);
-    let timeout = timeout + fleet.disk_scan_allowance * RESTART_TIMEOUT_FACTOR;
+    let timeout = timeout + fleet_status.disk_scan_allowance * RESTART_TIMEOUT_FACTOR;
     let is_new_instance =
         |running: &RunningProcess| old_instance.as_ref().is_some_and(|old_instance| *old_instance != running.instance);
 
@@ -309,29 +322,29 @@ pub fn cells_to_query(rollout: &BuildRollout, processes: &[Process]) -> BTreeSet
         return upgraded_cells;
     }
 
-    let mixed_cells = &upgraded_cells & &cells_with(&|process| !process.runs_build(&rollout.build));
+    let cells_with_both_builds = &upgraded_cells & &cells_with(&|process| !process.runs_build(&rollout.build));
     let current_processes = [
         pending_processes(rollout, processes).first().map(|next| &next.name),
         rollout.updated_processes.last().map(|last| &last.process),
         if let Some(Wave::FirstNode { process, .. }) = rollout.waves.first() { Some(process) } else { None },
     ];
 
-    &mixed_cells
+    &cells_with_both_builds
         | &cells_with(&|process| {
             rollout.is_restarting(&process.name) || current_processes.contains(&Some(&process.name))
         })
 }
 
-fn next_upgrade_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> RolloutAction {
+fn next_upgrade_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>) -> RolloutAction {
     let wave = rollout.waves.first();
     if let Some(Wave::NewCell { cell, template_cell: template }) = wave {
-        return next_trial_cell_step(rollout, fleet, cell, template);
+        return next_trial_cell_step(rollout, fleet_status, cell, template);
     }
-    if let Some(blocker) = fleet.blocker {
+    if let Some(blocker) = fleet_status.blocking_work {
         return RolloutAction::Wait(format!("waiting for {blocker}"));
     }
 
-    let remaining = pending_processes(rollout, fleet.processes);
+    let remaining = pending_processes(rollout, fleet_status.processes);
     // Restarting a process that is already down costs no availability, so it goes first. Otherwise one group is
     // finished before the next, with its leader last.
     let group = remaining.first().map(|process| &process.group);
@@ -343,21 +356,21 @@ fn next_upgrade_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Rollout
     {
         let awaiting_build =
             (!process.has_rollout_build).then(|| format!("waiting for the build to arrive at {}", process.name));
-        if let Some(reason) = fleet.restart_blocker(process).or(awaiting_build) {
+        if let Some(reason) = fleet_status.restart_wait_reason(process).or(awaiting_build) {
             return RolloutAction::Wait(reason);
         }
-        let mut next = BuildRollout { restart: fleet.restart_record(process), ..rollout.clone() };
+        let mut next = BuildRollout { restart: fleet_status.restart_record(process), ..rollout.clone() };
         next.updated_processes.push(UpdatedProcess { process: process.name.clone(), instance: None });
-        return change(next, format!("restarting {}", process.name));
+        return update_record(next, format!("restarting {}", process.name));
     }
 
     match wave {
-        Some(wave) => next_bake_step(rollout, fleet, wave),
-        None if rollout.has_new_format && !rollout.pace.finishes_automatically => change(
-            BuildRollout { state: RolloutState::Done, ..rollout.clone() },
+        Some(wave) => next_bake_step(rollout, fleet_status, wave),
+        None if rollout.has_new_data_format && !rollout.criteria.finishes_automatically => update_record(
+            BuildRollout { state: RolloutState::AwaitingFinish, ..rollout.clone() },
             "every process runs the build; run `bulkhead rollout finish` to enable its new data formats".into(),
         ),
-        None => change(
+        None => update_record(
             BuildRollout { state: RolloutState::Finished, ..rollout.clone() },
             "every process runs the build".into(),
         ),
@@ -366,20 +379,25 @@ fn next_upgrade_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Rollout
 
 fn next_trial_cell_step(
     rollout: &BuildRollout,
-    fleet: &FleetStatus<'_>,
+    fleet_status: &FleetStatus<'_>,
     id: &CellId,
     template: &CellId,
 ) -> RolloutAction {
-    match fleet.cell(id).map(|cell| &cell.state) {
-        None if fleet.cell(template).is_none() => start_rollback(rollout, format!("cell {template} no longer exists")),
-        None => match fleet.processes.iter().find(|process| !process.has_rollout_build && !process.is_expected_down) {
-            Some(process) => RolloutAction::Wait(format!("waiting for the build to arrive at {}", process.name)),
-            None => RolloutAction::StampCell { cell: id.clone(), template: template.clone() },
-        },
+    match fleet_status.cell(id).map(|cell| &cell.state) {
+        None if fleet_status.cell(template).is_none() => {
+            start_rollback(rollout, format!("cell {template} no longer exists"))
+        }
+        None => {
+            match fleet_status.processes.iter().find(|process| !process.has_rollout_build && !process.is_expected_down)
+            {
+                Some(process) => RolloutAction::Wait(format!("waiting for the build to arrive at {}", process.name)),
+                None => RolloutAction::StampCell { cell: id.clone(), template: template.clone() },
+            }
+        }
         Some(state) if cell::is_being_stamped(state) => {
             RolloutAction::Wait(format!("the new cell {id} is {}", cell::state_name(state)))
         }
-        Some(CellState::Failed { why: reason }) => start_rollback(
+        Some(CellState::Failed { reason }) => start_rollback(
             rollout,
             format!(
                 "the new cell {id} has failed: {reason}. If the fleet has no room for another cell, use --no-new-cell"
@@ -389,12 +407,12 @@ fn next_trial_cell_step(
     }
 }
 
-fn next_bake_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, wave: &Wave) -> RolloutAction {
-    let last_upgraded = rollout.updated_processes.last().and_then(|last| fleet.process(&last.process));
+fn next_bake_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, wave: &Wave) -> RolloutAction {
+    let last_upgraded = rollout.updated_processes.last().and_then(|last| fleet_status.process(&last.process));
     let last_upgraded = last_upgraded.filter(|process| is_in_wave(wave, process));
     let observed_process = match wave {
         // The first node is observed even if it already ran the build.
-        Wave::FirstNode { process, .. } => fleet.process(process),
+        Wave::FirstNode { process, .. } => fleet_status.process(process),
         Wave::NewCell { .. } | Wave::Cells(_) | Wave::OtherCells | Wave::Routers | Wave::ControlPlane => last_upgraded,
     };
 
@@ -407,11 +425,11 @@ fn next_bake_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, wave: &Wave) 
 
     // Wait only for processes that are intentionally down, and not for unready ones. The bake checks readiness itself,
     // so that a build that keeps its node from becoming ready is rejected for its errors.
-    if let Some(reason) = fleet
+    if let Some(reason) = fleet_status
         .peers(observed_process)
         .chain([observed_process])
         .find(|process| process.is_expected_down)
-        .and_then(|process| fleet.restart_blocker(process))
+        .and_then(|process| fleet_status.restart_wait_reason(process))
     {
         return RolloutAction::Wait(reason);
     }
@@ -419,16 +437,16 @@ fn next_bake_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, wave: &Wave) 
     RolloutAction::Bake(match &observed_process.group {
         ProcessGroup::Cell(cell) => Some(cell.clone()),
         ProcessGroup::Routers => {
-            fleet.cells.iter().find(|(_, cell)| cell::is_routed(&cell.state)).map(|(id, _)| id.clone())
+            fleet_status.cells.iter().find(|(_, cell)| cell::is_routed(&cell.state)).map(|(id, _)| id.clone())
         }
         ProcessGroup::ControlPlane | ProcessGroup::Workers => None,
     })
 }
 
 /// Rolls back processes that are down first, and then the others in reverse order of their upgrade.
-fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &str) -> RolloutAction {
+fn next_rollback_step(rollout: &BuildRollout, fleet_status: &FleetStatus<'_>, reason: &str) -> RolloutAction {
     if let Some(Wave::NewCell { cell: id, .. }) = rollout.waves.first()
-        && fleet.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
+        && fleet_status.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
     {
         return RolloutAction::RemoveCell(id.clone());
     }
@@ -436,22 +454,22 @@ fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &
     let order = upgrade_order(rollout);
     let position = |process: &Process| order.get(process.name.as_str()).copied();
     let has_new_build = |process: &&Process| {
-        let is_newer = || {
+        let runs_new_build_unexpectedly = || {
             process.runs_build(&rollout.build)
                 && !process.is_expected_down
                 && rollout.desired_build(&process.name, None) != rollout.build
         };
-        position(process).is_some() || (is_newer() && !rollout.is_restarting(&process.name))
+        position(process).is_some() || (runs_new_build_unexpectedly() && !rollout.is_restarting(&process.name))
     };
 
-    let next_process = fleet
+    let next_process = fleet_status
         .processes
         .iter()
         .filter(has_new_build)
         .max_by_key(|process| (!process.is_ready, !process.has_all_chunk_replicas, position(process)));
 
     let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_updated(&restart.process));
-    if let Some(process) = restarting.and_then(|restart| fleet.process(&restart.process)) {
+    if let Some(process) = restarting.and_then(|restart| fleet_status.process(&restart.process)) {
         let has_old_build = process.runs_build(rollout.desired_build(&process.name, None));
         // If another process is down, this one may be unable to become ready for lack of a majority.
         let may_continue = process.is_ready || next_process.is_some_and(|next_process| !next_process.is_ready);
@@ -464,28 +482,31 @@ fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &
     let Some(process) = next_process else {
         next_rollout.updated_processes.clear();
         next_rollout.state = RolloutState::RolledBack { reason: reason.into() };
-        let step = match fleet.processes.iter().find(|process| process.is_expected_down) {
+        let step = match fleet_status.processes.iter().find(|process| process.is_expected_down) {
             Some(unreachable) => {
                 format!("rolled back all reachable processes; run the rollback again when {} is back", unreachable.name)
             }
             None => "rolled back every process".into(),
         };
 
-        return change(next_rollout, step);
+        return update_record(next_rollout, step);
     };
 
     // Do not wait for ready peers that run the new build, because the build may be the reason why they are missing
     // chunk replicas.
-    let is_awaited = |peer: &&Process| !(peer.is_ready && !peer.is_expected_down && peer.runs_build(&rollout.build));
-    if let Some(reason) =
-        fleet.peers(process).filter(is_awaited).find_map(Process::pending_condition).filter(|_| process.is_ready)
+    let must_wait_for = |peer: &&Process| !(peer.is_ready && !peer.is_expected_down && peer.runs_build(&rollout.build));
+    if let Some(reason) = fleet_status
+        .peers(process)
+        .filter(must_wait_for)
+        .find_map(Process::unhealthy_reason)
+        .filter(|_| process.is_ready)
     {
         return RolloutAction::Wait(reason);
     }
 
     next_rollout.updated_processes.retain(|updated_process| updated_process.process != process.name);
-    next_rollout.restart = fleet.restart_record(process);
-    change(next_rollout, format!("restarting {} with its old build", process.name))
+    next_rollout.restart = fleet_status.restart_record(process);
+    update_record(next_rollout, format!("restarting {} with its old build", process.name))
 }
 
 #[cfg(test)]

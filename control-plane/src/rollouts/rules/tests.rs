@@ -1,18 +1,19 @@
-//! Tests of rollouts on a fleet whose processes take two steps to start.
+//! Tests of rollouts on a simulated fleet, in which a restarted process first becomes ready and only later has all its
+//! chunk replicas.
 
 use super::*;
-use crate::{directory::record::rollout::RolloutPace, hosts::apply::tests::node};
-use bulkhead_hosting::run_file::ProcessInstance;
+use crate::{directory::record::rollout::RolloutCriteria, hosts::apply::tests::node};
+use bulkhead_hosting::process_record::ProcessInstance;
 use bulkhead_model::{Blueprint, NodeId};
 
-fn id(name: &str) -> CellId {
+fn cell_id(name: &str) -> CellId {
     name.parse().expect("a label")
 }
 
 fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
     let nodes = (1..=3).map(|n| node(name, n).node).collect();
     (
-        id(name),
+        cell_id(name),
         Cell {
             nodes,
             account_count: accounts,
@@ -24,41 +25,41 @@ fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
 pub fn sample_rollout(waves: Vec<Wave>) -> BuildRollout {
     BuildRollout {
         build: "2".into(),
-        pace: RolloutPace { bake_seconds: 60, requests_min: 100, finishes_automatically: false },
-        has_new_format: true,
+        criteria: RolloutCriteria { bake_seconds: 60, requests_min: 100, finishes_automatically: false },
+        has_new_data_format: true,
         state: RolloutState::Running,
         waves,
-        builds_before: [("c1-1".into(), "1".into())].into(),
+        initial_builds: [("c1-1".into(), "1".into())].into(),
         previous_build: "1".into(),
         updated_processes: Vec::new(),
         restart: None,
-        restart_seconds: Vec::new(),
+        recent_restart_seconds: Vec::new(),
         progress: "begun".into(),
         operation: 0,
         version: 0,
     }
 }
 
-pub fn running(build: &str, pid: u32) -> Option<RunningProcess> {
+pub fn running_process(build: &str, pid: u32) -> Option<RunningProcess> {
     let instance = ProcessInstance { pid, start_ticks: 1, boot_id: "b".into() };
     Some(RunningProcess { build: build.into(), instance, memory_bytes: 100 << 20 })
 }
 
-struct World {
+struct SimulatedFleet {
     rollout: BuildRollout,
     processes: Vec<Process>,
     cells: Vec<(CellId, Cell)>,
     now: Timestamp,
     restarted: Vec<String>,
-    disk_start_time: Duration,
+    disk_scan_allowance: Duration,
 }
 
-impl World {
+impl SimulatedFleet {
     fn new() -> Self {
         let cells = vec![cell("c1", 7), cell("c2", 2)];
         let groups = [
-            ("c1", ProcessGroup::Cell(id("c1"))),
-            ("c2", ProcessGroup::Cell(id("c2"))),
+            ("c1", ProcessGroup::Cell(cell_id("c1"))),
+            ("c2", ProcessGroup::Cell(cell_id("c2"))),
             ("r", ProcessGroup::Routers),
             ("p", ProcessGroup::ControlPlane),
         ];
@@ -69,9 +70,9 @@ impl World {
             node_id: NodeId(n),
             admin_address: ([127, 0, 0, 1], 1).into(),
             s3_address: None,
-            running: running("1", 0),
+            running: running_process("1", 0),
             started_with_build: None,
-            stopped_instance: None,
+            last_stopped_instance: None,
             is_expected_down: false,
             has_rollout_build: true,
             is_ready: true,
@@ -86,12 +87,12 @@ impl World {
             cells,
             now: Timestamp(0),
             restarted: Vec::new(),
-            disk_start_time: Duration::ZERO,
+            disk_scan_allowance: Duration::ZERO,
         }
     }
 
     fn process(&mut self, name: &str) -> &mut Process {
-        self.processes.iter_mut().find(|process| process.name == name).expect("known")
+        self.processes.iter_mut().find(|process| process.name == name).expect("the process exists")
     }
 
     /// Returns the next action, and checks that it does not depend on nodes that are not queried.
@@ -119,10 +120,10 @@ impl World {
             &FleetStatus {
                 processes,
                 cells,
-                blocker: None,
+                blocking_work: None,
                 now: self.now,
                 leader_since: Timestamp(0),
-                disk_scan_allowance: self.disk_start_time,
+                disk_scan_allowance: self.disk_scan_allowance,
             },
         )
     }
@@ -142,7 +143,7 @@ impl World {
             let build = self.rollout.desired_build(&process.name, None);
             if self.rollout.is_restarting(&process.name) && !process.runs_build(build) {
                 self.restarted.push(process.name.clone());
-                process.running = running(build, self.restarted.len() as u32);
+                process.running = running_process(build, self.restarted.len() as u32);
                 process.is_ready = false;
                 process.has_all_chunk_replicas = false;
             } else if process.running.is_some() {
@@ -197,7 +198,8 @@ impl World {
 #[test]
 fn waves_start_with_small_cell_that_has_tenants_and_grow() {
     let cells: Vec<_> = (0..100).map(|n| cell(&format!("c{n}"), n)).collect();
-    let descriptions: Vec<_> = plan_waves(&cells, |_| Some(id("trial-1"))).iter().map(ToString::to_string).collect();
+    let descriptions: Vec<_> =
+        plan_waves(&cells, |_| Some(cell_id("trial-1"))).iter().map(ToString::to_string).collect();
     let expected = "the new cell trial-1, node c1-3, cell c1, 4 more cells, 20 more cells, the other cells, the \
         routers, the control plane";
     assert_eq!(descriptions.join(", "), expected);
@@ -205,171 +207,186 @@ fn waves_start_with_small_cell_that_has_tenants_and_grow() {
 
 #[test]
 fn processes_upgrade_one_at_a_time_and_roll_back_in_reverse() {
-    let mut world = World::new();
-    world.run_until(|world| !world.rollout.is_in_progress());
+    let mut fleet = SimulatedFleet::new();
+    fleet.run_until(|fleet| !fleet.rollout.is_in_progress());
     let order = "c2-3 c2-2 c2-1 c1-2 c1-3 c1-1 r-2 r-3 r-1 p-2 p-3 p-1";
-    assert_eq!((world.restarted.join(" ").as_str(), &world.rollout.state), (order, &RolloutState::Done));
-    world.rollout.state = RolloutState::RollingBack { reason: "asked".into() };
-    world.run_until(|world| !world.rollout.is_in_progress());
-    assert!(world.restarted[12..].iter().eq(order.rsplit(' ')), "{:?}", world.restarted);
-    assert!(world.processes.iter().all(|process| process.runs_build("1")));
+    assert_eq!((fleet.restarted.join(" ").as_str(), &fleet.rollout.state), (order, &RolloutState::AwaitingFinish));
+    fleet.rollout.state = RolloutState::RollingBack { reason: "asked".into() };
+    fleet.run_until(|fleet| !fleet.rollout.is_in_progress());
+    assert!(fleet.restarted[12..].iter().eq(order.rsplit(' ')), "{:?}", fleet.restarted);
+    assert!(fleet.processes.iter().all(|process| process.runs_build("1")));
 }
 
 #[test]
 fn crash_or_leak_causes_rollback_but_stop_or_reboot_does_not() {
-    let reason_after = |change: fn(&mut Process)| {
-        let mut world = World::new();
-        world.run_until(World::is_baking);
-        world.rollout.state = RolloutState::Paused;
-        change(world.process("c2-3"));
-        world.rollback_reason()
+    let rollback_reason_after = |change: fn(&mut Process)| {
+        let mut fleet = SimulatedFleet::new();
+        fleet.run_until(SimulatedFleet::is_baking);
+        fleet.rollout.state = RolloutState::Paused;
+        change(fleet.process("c2-3"));
+        fleet.rollback_reason()
     };
 
-    assert_eq!(reason_after(|_| ()), "");
-    assert_eq!(reason_after(|node| node.running = None), "c2-3 has crashed");
+    assert_eq!(rollback_reason_after(|_| ()), "");
+    assert_eq!(rollback_reason_after(|node| node.running = None), "c2-3 has crashed");
     assert_eq!(
-        reason_after(|node| node.running = running("2", 77)),
+        rollback_reason_after(|node| node.running = running_process("2", 77)),
         "c2-3 has crashed",
         "a crash is detected even if the process was restarted"
     );
 
     assert!(
-        reason_after(|node| node.running.iter_mut().for_each(|running| running.memory_bytes = 457 << 20))
-            .contains("of memory")
+        rollback_reason_after(|node| node
+            .running
+            .iter_mut()
+            .for_each(|running_process| running_process.memory_bytes = 457 << 20))
+        .contains("of memory")
     );
 
-    assert_eq!(reason_after(|node| node.running.iter_mut().for_each(|running| running.memory_bytes = 456 << 20)), "");
     assert_eq!(
-        reason_after(|node| (node.stopped_instance, node.running) =
-            (node.running.take().map(|process| process.instance), running("2", 77))),
+        rollback_reason_after(|node| node
+            .running
+            .iter_mut()
+            .for_each(|running_process| running_process.memory_bytes = 456 << 20)),
+        ""
+    );
+    assert_eq!(
+        rollback_reason_after(|node| (node.last_stopped_instance, node.running) =
+            (node.running.take().map(|process| process.instance), running_process("2", 77))),
         ""
     );
 
-    assert_eq!(reason_after(|node| (node.running, node.is_expected_down) = (None, true)), "");
+    assert_eq!(rollback_reason_after(|node| (node.running, node.is_expected_down) = (None, true)), "");
     assert_eq!(
-        reason_after(|node| node.running.iter_mut().for_each(|running| running.instance.boot_id = "next".into())),
+        rollback_reason_after(|node| node
+            .running
+            .iter_mut()
+            .for_each(|running_process| running_process.instance.boot_id = "next".into())),
         ""
     );
 }
 
 #[test]
 fn restart_that_takes_three_times_as_long_as_usual_causes_rollback() {
-    let mut world = World::new();
-    world.rollout.restart_seconds = vec![30, 12];
-    world.run_until(|world| world.rollout.restart.is_some());
-    world.process("c2-3").running = None;
-    world.process("c2-3").started_with_build = Some("2".into());
-    assert!(world.rollback_reason().contains("exited right after starting"));
-    world.process("c2-3").started_with_build = Some("1".into());
-    world.now = Timestamp(89_000);
-    assert_eq!(world.next_action(), RolloutAction::Wait("waiting for c2-3 to be ready".into()));
-    world.now = Timestamp(91_000);
-    assert_eq!(world.rollback_reason(), "c2-3 is not ready after 1m 30s");
+    let mut fleet = SimulatedFleet::new();
+    fleet.rollout.recent_restart_seconds = vec![30, 12];
+    fleet.run_until(|fleet| fleet.rollout.restart.is_some());
+    fleet.process("c2-3").running = None;
+    fleet.process("c2-3").started_with_build = Some("2".into());
+    assert!(fleet.rollback_reason().contains("exited right after starting"));
+    fleet.process("c2-3").started_with_build = Some("1".into());
+    fleet.now = Timestamp(89_000);
+    assert_eq!(fleet.next_action(), RolloutAction::Wait("waiting for c2-3 to be ready".into()));
+    fleet.now = Timestamp(91_000);
+    assert_eq!(fleet.rollback_reason(), "c2-3 is not ready after 1m 30s");
 
-    let dense = Blueprint::parse(include_str!("../../../../blueprints/dense.toml")).expect("valid");
-    world.disk_start_time = dense.startup_seek_time();
-    world.now = Timestamp(20 * 60_000);
-    assert_eq!(world.rollback_reason(), "", "a node with full spinning disks needs longer");
-    world.now = Timestamp(30 * 60_000);
-    assert!(world.rollback_reason().contains("is not ready"));
+    let dense_blueprint = Blueprint::parse(include_str!("../../../../blueprints/dense.toml")).expect("valid");
+    fleet.disk_scan_allowance = dense_blueprint.startup_disk_scan_time();
+    fleet.now = Timestamp(20 * 60_000);
+    assert_eq!(fleet.rollback_reason(), "", "a node with full spinning disks needs longer");
+    fleet.now = Timestamp(30 * 60_000);
+    assert!(fleet.rollback_reason().contains("is not ready"));
 }
 
 #[test]
 fn control_plane_reverting_to_old_build_causes_rollback() {
-    let mut world = World::new();
-    world.run_until(|world| world.rollout.is_restarting("p-1"));
-    world.process("p-1").running = running("1", 77);
-    assert!(world.rollback_reason().contains("reverted to its old build"));
+    let mut fleet = SimulatedFleet::new();
+    fleet.run_until(|fleet| fleet.rollout.is_restarting("p-1"));
+    fleet.process("p-1").running = running_process("1", 77);
+    assert!(fleet.rollback_reason().contains("reverted to its old build"));
 }
 
 #[test]
 fn rollback_waits_for_drained_host_but_not_for_missing_replicas() {
-    let mut world = World::new();
-    world.run_until(|world| world.restarted.len() == 3 && world.is_baking());
-    world.rollout.state = RolloutState::RollingBack { reason: "asked".into() };
+    let mut fleet = SimulatedFleet::new();
+    fleet.run_until(|fleet| fleet.restarted.len() == 3 && fleet.is_baking());
+    fleet.rollout.state = RolloutState::RollingBack { reason: "asked".into() };
     (
-        world.process("c2-2").has_all_chunk_replicas,
-        world.process("c2-3").has_all_chunk_replicas,
-        world.process("c2-1").has_all_chunk_replicas,
+        fleet.process("c2-2").has_all_chunk_replicas,
+        fleet.process("c2-3").has_all_chunk_replicas,
+        fleet.process("c2-1").has_all_chunk_replicas,
     ) = (false, false, true);
 
     assert!(
-        matches!(world.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting("c2-2")),
+        matches!(fleet.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting("c2-2")),
         "{:?}",
-        world.next_action()
+        fleet.next_action()
     );
 
-    world.process("c2-1").is_expected_down = true;
-    assert_eq!(world.next_action(), RolloutAction::Wait("waiting for c2-1 to be ready".into()));
+    fleet.process("c2-1").is_expected_down = true;
+    assert_eq!(fleet.next_action(), RolloutAction::Wait("waiting for c2-1 to be ready".into()));
 }
 
 #[test]
 fn down_nodes_roll_back_first_without_waiting_for_each_other() {
-    let mut world = World::new();
-    world.run_until(|world| world.restarted.len() == 6 && world.is_baking());
-    world.processes.iter_mut().for_each(|process| process.has_all_chunk_replicas = true);
+    let mut fleet = SimulatedFleet::new();
+    fleet.run_until(|fleet| fleet.restarted.len() == 6 && fleet.is_baking());
+    fleet.processes.iter_mut().for_each(|process| process.has_all_chunk_replicas = true);
     for name in ["c2-3", "c2-1"] {
-        let node = world.process(name);
+        let node = fleet.process(name);
         node.running = None;
         node.is_ready = false;
     }
 
-    world.run_until(|world| world.restarted.len() == 7);
+    fleet.run_until(|fleet| fleet.restarted.len() == 7);
     assert!(
-        matches!(world.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting("c2-3")),
-        "c2-1 has no majority yet"
+        matches!(fleet.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting("c2-3")),
+        "the rollback does not wait for c2-1, which cannot become ready without a majority"
     );
 
-    world.run_until(|world| !world.rollout.is_in_progress());
-    assert_eq!(world.restarted[6..].join(" "), "c2-1 c2-3 c1-1 c1-3 c1-2 c2-2");
+    fleet.run_until(|fleet| !fleet.rollout.is_in_progress());
+    assert_eq!(fleet.restarted[6..].join(" "), "c2-1 c2-3 c1-1 c1-3 c1-2 c2-2");
 }
 
 #[test]
 fn failed_trial_cell_is_removed_and_no_other_cell_gets_the_build() {
-    let mut world = World::new();
-    world.rollout.waves = plan_waves(&world.cells, |_| Some(id("trial-1")));
-    assert_eq!(world.next_action(), RolloutAction::StampCell { cell: id("trial-1"), template: id("c2") });
-    assert_eq!([id("trial-1"), id("c3")].map(|cell| world.rollout.desired_build("n", Some(&cell))), ["2", "1"]);
+    let mut fleet = SimulatedFleet::new();
+    fleet.rollout.waves = plan_waves(&fleet.cells, |_| Some(cell_id("trial-1")));
+    assert_eq!(fleet.next_action(), RolloutAction::StampCell { cell: cell_id("trial-1"), template: cell_id("c2") });
+    assert_eq!(
+        [cell_id("trial-1"), cell_id("c3")].map(|cell| fleet.rollout.desired_build("n", Some(&cell))),
+        ["2", "1"]
+    );
 
     let (trial, record) = cell("trial-1", 0);
-    world.cells.push((trial, Cell { state: CellState::Failed { why: "too slow".into() }, ..record }));
-    assert!(world.rollback_reason().contains("too slow"));
-    world.step();
-    assert_eq!((world.next_action(), world.restarted.len()), (RolloutAction::RemoveCell(id("trial-1")), 0));
+    fleet.cells.push((trial, Cell { state: CellState::Failed { reason: "too slow".into() }, ..record }));
+    assert!(fleet.rollback_reason().contains("too slow"));
+    fleet.step();
+    assert_eq!((fleet.next_action(), fleet.restarted.len()), (RolloutAction::RemoveCell(cell_id("trial-1")), 0));
 }
 
 #[test]
 fn workers_upgrade_last_and_roll_back_first_without_waiting() {
-    let mut world = World::new();
-    let worker = |name: &str| Process { name: name.into(), group: ProcessGroup::Workers, ..world.processes[1].clone() };
+    let mut fleet = SimulatedFleet::new();
+    let worker = |name: &str| Process { name: name.into(), group: ProcessGroup::Workers, ..fleet.processes[1].clone() };
     let workers = [worker("w-1"), worker("w-2")];
-    world.processes.extend(workers);
-    world.run_until(|world| world.rollout.waves.is_empty());
+    fleet.processes.extend(workers);
+    fleet.run_until(|fleet| fleet.rollout.waves.is_empty());
     for name in ["w-1", "w-2"] {
-        world.process(name).is_ready = false;
+        fleet.process(name).is_ready = false;
     }
 
     for (is_unreachable, first) in [(true, "w-2"), (false, "w-1")] {
-        world.process("w-1").is_expected_down = is_unreachable;
-        assert!(matches!(world.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting(first)));
+        fleet.process("w-1").is_expected_down = is_unreachable;
+        assert!(matches!(fleet.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting(first)));
     }
 
-    (0..20).for_each(|_| world.step());
-    assert_eq!(world.rollout.state, RolloutState::Done);
-    world.rollout.state = RolloutState::RollingBack { reason: "requested".into() };
-    (0..20).for_each(|_| world.step());
-    assert_eq!(world.restarted[12..16], ["w-1", "w-2", "w-2", "w-1"]);
+    (0..20).for_each(|_| fleet.step());
+    assert_eq!(fleet.rollout.state, RolloutState::AwaitingFinish);
+    fleet.rollout.state = RolloutState::RollingBack { reason: "requested".into() };
+    (0..20).for_each(|_| fleet.step());
+    assert_eq!(fleet.restarted[12..16], ["w-1", "w-2", "w-2", "w-1"]);
 }
 
 #[test]
 fn only_cells_being_upgraded_or_monitored_are_queried() {
-    let mut world = World::new();
-    let queried = |world: &World| Vec::from_iter(cells_to_query(&world.rollout, &world.processes));
-    assert_eq!(queried(&world), [id("c2")]);
-    world.run_until(|world| world.restarted.len() == 6 && world.is_baking());
-    assert_eq!(queried(&world), [id("c1")]);
-    world.run_until(|world| world.restarted.len() == 7);
-    assert!(queried(&world).is_empty());
-    world.process("c2-1").running = running("1", 77);
-    assert_eq!(queried(&world), [id("c2")], "the memory of old and new nodes is compared");
+    let mut fleet = SimulatedFleet::new();
+    let queried = |fleet: &SimulatedFleet| Vec::from_iter(cells_to_query(&fleet.rollout, &fleet.processes));
+    assert_eq!(queried(&fleet), [cell_id("c2")]);
+    fleet.run_until(|fleet| fleet.restarted.len() == 6 && fleet.is_baking());
+    assert_eq!(queried(&fleet), [cell_id("c1")]);
+    fleet.run_until(|fleet| fleet.restarted.len() == 7);
+    assert!(queried(&fleet).is_empty());
+    fleet.process("c2-1").running = running_process("1", 77);
+    assert_eq!(queried(&fleet), [cell_id("c2")], "the memory of old and new nodes is compared");
 }

@@ -17,7 +17,7 @@ use crate::{
         extract::{self, QueryParams},
         routes::Routes,
     },
-    limits::{JSON_TABLE_ENTRIES_MAX, PROCESS_DOWN_AFTER, RECONCILE_INTERVAL, ROUTING_JUMP_MAX},
+    limits::{JSON_TABLE_ENTRIES_MAX, PROCESS_DOWN_AFTER, RECONCILE_INTERVAL, ROUTING_VERSION_GAP_MAX},
     routing::publisher::RoutingPublisher,
 };
 use axum::{
@@ -30,7 +30,7 @@ use bulkhead_model::{
     Timestamp,
     api::{
         control_plane::{FleetProcess, RoutingChanges},
-        endpoint::{CellRoutes, CheckpointLookup, RouteLookup},
+        endpoint::{CellRoutes, FreshnessMarkerLookup, RouteLookup},
     },
     routing::{TableDigest, binary},
 };
@@ -47,7 +47,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DIGEST, digest)
         .add(endpoints::CHANGES, changes)
         .add(endpoints::LOOKUP, look_up)
-        .add(endpoints::CHECKPOINT, checkpoint)
+        .add(endpoints::FRESHNESS_MARKER, freshness_marker)
 }
 
 pub async fn table(
@@ -55,8 +55,8 @@ pub async fn table(
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
     headers: HeaderMap,
 ) -> Result<Response, HttpError> {
-    cx.require_trusted_directory().await?;
-    publisher.begin_generation(&cx.directory).await?;
+    cx.require_directory_verified().await?;
+    publisher.ensure_generation_started(&cx.directory).await?;
     publisher.sync_with_leader(&cx.directory).await?;
 
     let table = publisher.table();
@@ -78,17 +78,17 @@ pub async fn table(
     Ok(Json(table).into_response())
 }
 
-/// Returns the time of the cell's last recorded checkpoint, which a node must have reached before it serves requests.
-/// Unlike the other handlers, this one also responds while the directory is being compared with the cells. That is
-/// safe, because an outdated directory can only return an older checkpoint.
-async fn checkpoint(
+/// Returns the cell's last recorded freshness marker: a timestamp that a node's index must have reached before the node
+/// serves requests. Unlike the other handlers, this one also responds while the directory is being compared with the
+/// cells. That is safe, because an outdated directory can only return an older marker.
+async fn freshness_marker(
     State(cx): State<Context>,
-    extract::JsonBody(lookup): extract::JsonBody<CheckpointLookup>,
+    extract::JsonBody(lookup): extract::JsonBody<FreshnessMarkerLookup>,
 ) -> ApiResult<Timestamp> {
     let view = cx.directory.linearizable_view().await?;
     let is_in_service = read::cell(&view, &lookup.cell)?.is_some_and(|record| cell::is_routed(&record.state))
         && !read::restrictions(&view, None)?.is_expelled(&lookup.cell, lookup.node);
-    Ok(Json(if is_in_service { read::last_checkpoint_at(&view, &lookup.cell)? } else { Timestamp::default() }))
+    Ok(Json(if is_in_service { read::last_freshness_marker_at(&view, &lookup.cell)? } else { Timestamp::default() }))
 }
 
 /// Looks up routes for a cell endpoint (a node's listener for direct client connections), which has no routing table of
@@ -98,8 +98,8 @@ async fn look_up(
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
     extract::JsonBody(lookup): extract::JsonBody<RouteLookup>,
 ) -> ApiResult<CellRoutes> {
-    cx.require_trusted_directory().await?;
-    publisher.begin_generation(&cx.directory).await?;
+    cx.require_directory_verified().await?;
+    publisher.ensure_generation_started(&cx.directory).await?;
     publisher.sync_with_leader(&cx.directory).await?;
     if cx.directory.local_cells()?.get(&lookup.cell).is_some_and(|cell| cell.state == bulkhead_api::CellState::Retired)
     {
@@ -108,8 +108,8 @@ async fn look_up(
 
     let cutoff = cx.env.clock.machine_time().minus(PROCESS_DOWN_AFTER);
     let routers =
-        cx.tls_expiry_tracker.last_report_times().into_iter().filter_map(|(process, reported_at)| match process {
-            FleetProcess::Router { admin } => (reported_at >= cutoff).then_some(admin),
+        cx.process_reports.last_report_times().into_iter().filter_map(|(process, reported_at)| match process {
+            FleetProcess::Router { admin_address } => (reported_at >= cutoff).then_some(admin_address),
             FleetProcess::Node { .. } | FleetProcess::ControlPlane { .. } => None,
         });
 
@@ -127,8 +127,8 @@ async fn digest(
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
     QueryParams(VersionQuery { after }): QueryParams<VersionQuery>,
 ) -> ApiResult<TableDigest> {
-    cx.require_trusted_directory().await?;
-    publisher.begin_generation(&cx.directory).await?;
+    cx.require_directory_verified().await?;
+    publisher.ensure_generation_started(&cx.directory).await?;
     Ok(Json(publisher.digest(&cx.directory, after).await?))
 }
 
@@ -136,7 +136,8 @@ async fn digest(
 #[serde(deny_unknown_fields)]
 pub struct FeedQuery {
     after: u64,
-    /// Whether the last response to this router had `is_partial` set.
+    /// Whether the last response to this router had `is_partial` set, which means that the directory was on hold and
+    /// the table may lack routes.
     #[serde(default)]
     partial: bool,
 }
@@ -146,8 +147,8 @@ pub async fn changes(
     Extension(publisher): Extension<Arc<RoutingPublisher>>,
     QueryParams(FeedQuery { after, partial }): QueryParams<FeedQuery>,
 ) -> ApiResult<RoutingChanges> {
-    cx.require_trusted_directory().await?;
-    publisher.begin_generation(&cx.directory).await?;
+    cx.require_directory_verified().await?;
+    publisher.ensure_generation_started(&cx.directory).await?;
     advance_version_past_router(&cx, after).await?;
 
     // End the long poll early if this process is stopping, or periodically during a recovery so that the router notices
@@ -174,7 +175,7 @@ async fn advance_version_past_router(cx: &Context, router_version: u64) -> Resul
         return Ok(());
     }
 
-    if router_version - current_version > ROUTING_JUMP_MAX {
+    if router_version - current_version > ROUTING_VERSION_GAP_MAX {
         return Err(HttpError::bad_request(format!(
             "version {router_version} does not belong to this fleet's routing table, which is at version \
              {current_version}"
@@ -187,7 +188,7 @@ async fn advance_version_past_router(cx: &Context, router_version: u64) -> Resul
         "a router has a newer routing table version; continuing from that version"
     );
 
-    let step = RecoveryStep::SkipVersions { to: router_version + 1 };
+    let step = RecoveryStep::AdvanceRoutingVersion { to: router_version + 1 };
     cx.directory.propose(Command::Recover(step)).await?;
     Ok(())
 }

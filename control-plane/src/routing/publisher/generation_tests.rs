@@ -2,7 +2,7 @@
 //! directories with the same initial commands represent the lost history and the restored one.
 
 use crate::{
-    directory::command::{Command, DisasterCommand, RecoveryStep},
+    directory::command::{Command, DisasterRecoveryCommand, RecoveryStep},
     testing::ControlPlaneFixture,
 };
 use bulkhead_model::{FleetId, RoutingTable, routing::TableDigest};
@@ -14,22 +14,22 @@ use std::time::Duration;
 async fn lost_and_restored() -> (ControlPlaneFixture, ControlPlaneFixture) {
     let lost = ControlPlaneFixture::start().await;
     let restored = ControlPlaneFixture::start().await;
-    for world in [&lost, &restored] {
-        world.propose(Command::Recover(RecoveryStep::Found { fleet: FleetId(1) })).await;
+    for fixture in [&lost, &restored] {
+        fixture.propose(Command::Recover(RecoveryStep::InitialiseFleet { fleet: FleetId(1) })).await;
     }
     restored.advance_clock(Duration::from_secs(60));
     (lost, restored)
 }
 
-async fn get(world: &ControlPlaneFixture, path: &str) -> Value {
-    let (status, response) = world.call_api(Method::GET, path, None).await;
+async fn get(fixture: &ControlPlaneFixture, path: &str) -> Value {
+    let (status, response) = fixture.call_api(Method::GET, path, None).await;
     assert_eq!(status, StatusCode::OK, "{response}");
     response
 }
 
-async fn set_retries(world: &ControlPlaneFixture, percent: u64) {
+async fn set_retry_percent(fixture: &ControlPlaneFixture, percent: u64) {
     let change = Value::from_iter([("value", percent), ("bake_seconds", 0), ("expected_version", 0)]);
-    let (status, response) = world.call_api(Method::PUT, "/v1/settings/router.retry-percent", Some(change)).await;
+    let (status, response) = fixture.call_api(Method::PUT, "/v1/settings/router.retry-percent", Some(change)).await;
     assert_eq!(status, StatusCode::ACCEPTED, "{response}");
 }
 
@@ -54,7 +54,7 @@ async fn router_with_version_from_lost_history_fetches_whole_table() {
 #[tokio::test]
 async fn settings_from_lost_history_stay_in_effect_until_next_change() {
     let (lost, restored) = lost_and_restored().await;
-    set_retries(&lost, 3).await;
+    set_retry_percent(&lost, 3).await;
     let lost_version = get(&lost, "/v1/settings/for?known=0").await["version"].as_u64().expect("a version");
     let poll_path = format!("/v1/settings/for?known={lost_version}");
 
@@ -64,7 +64,7 @@ async fn settings_from_lost_history_stay_in_effect_until_next_change() {
         "the restore alone changes no setting"
     );
 
-    set_retries(&restored, 5).await;
+    set_retry_percent(&restored, 5).await;
     let response = get(&restored, &poll_path).await;
     assert!(response["version"].as_u64() > Some(lost_version), "{response}");
     assert_eq!(response["rules"]["router.retry-percent"]["fleet"]["value"], 5);
@@ -72,41 +72,41 @@ async fn settings_from_lost_history_stay_in_effect_until_next_change() {
 
 #[tokio::test]
 async fn new_generation_keeps_version_of_unchanged_settings() {
-    let (world, _) = lost_and_restored().await;
-    set_retries(&world, 3).await;
-    let before = get(&world, "/v1/settings/for?known=0").await;
-    world.propose(DisasterCommand::BeginGeneration).await;
-    assert_eq!(get(&world, "/v1/settings/for?known=0").await, before);
+    let (fixture, _) = lost_and_restored().await;
+    set_retry_percent(&fixture, 3).await;
+    let before = get(&fixture, "/v1/settings/for?known=0").await;
+    fixture.propose(DisasterRecoveryCommand::BeginVersionGeneration).await;
+    assert_eq!(get(&fixture, "/v1/settings/for?known=0").await, before);
 }
 
 #[tokio::test]
 async fn cells_keep_their_settings_while_the_directory_is_recovered() {
-    let (world, _) = lost_and_restored().await;
-    set_retries(&world, 3).await;
+    let (fixture, _) = lost_and_restored().await;
+    set_retry_percent(&fixture, 3).await;
     let poll_path = "/v1/settings/for?known=0&cell=c1";
-    assert!(get(&world, poll_path).await["rules"].is_object());
-    world.propose(Command::Recover(RecoveryStep::Doubt)).await;
-    assert!(get(&world, poll_path).await["rules"].is_null());
+    assert!(get(&fixture, poll_path).await["rules"].is_object());
+    fixture.propose(Command::Recover(RecoveryStep::MarkOutOfDate)).await;
+    assert!(get(&fixture, poll_path).await["rules"].is_null());
 }
 
 #[tokio::test]
 async fn digest_confirms_table_across_restart_but_not_from_lost_history() {
-    let fetch_table = async |world: &ControlPlaneFixture| {
-        serde_json::from_value::<RoutingTable>(get(world, "/v1/routing").await).expect("a table")
+    let fetch_table = async |fixture: &ControlPlaneFixture| {
+        serde_json::from_value::<RoutingTable>(get(fixture, "/v1/routing").await).expect("a table")
     };
-    let reproduce_table = async |world: &ControlPlaneFixture, router_table: &RoutingTable| {
-        let digest = get(world, &format!("/v1/routing/digest?after={}", router_table.version)).await;
+    let update_table_by_digest = async |fixture: &ControlPlaneFixture, router_table: &RoutingTable| {
+        let digest = get(fixture, &format!("/v1/routing/digest?after={}", router_table.version)).await;
         serde_json::from_value::<TableDigest>(digest).expect("a digest").apply_and_verify(router_table)
     };
 
     let (lost, restored) = lost_and_restored().await;
     let earlier_table = fetch_table(&lost).await;
-    assert_eq!(reproduce_table(&lost, &earlier_table).await.as_ref(), Some(&earlier_table));
-    lost.propose(DisasterCommand::BeginGeneration).await;
+    assert_eq!(update_table_by_digest(&lost, &earlier_table).await.as_ref(), Some(&earlier_table));
+    lost.propose(DisasterRecoveryCommand::BeginVersionGeneration).await;
 
     let ada = Value::from_iter([("name", "Ada"), ("email", "ada@example.com")]);
     assert!(lost.call_api(Method::POST, "/v1/accounts", Some(ada)).await.0.is_success());
     let later_table = fetch_table(&lost).await;
-    assert_eq!(reproduce_table(&lost, &earlier_table).await.as_ref(), Some(&later_table));
-    assert_eq!(reproduce_table(&restored, &later_table).await, None);
+    assert_eq!(update_table_by_digest(&lost, &earlier_table).await.as_ref(), Some(&later_table));
+    assert_eq!(update_table_by_digest(&restored, &later_table).await, None);
 }

@@ -1,15 +1,18 @@
-//! The routing table for routers: kept in memory, updated from the directory's changes, and served as a snapshot and as
-//! a feed.
+//! The routing table for routers: kept in memory, updated from the directory's changes, and served both as a whole and
+//! as a feed of changes.
 //!
 //! Invariant: the table at version *v* is the same whether it is built from the records or from the changes that lead
 //! to *v*. A version never identifies two different tables, even if the directory is restored to an earlier state. See
-//! [`RoutingPublisher::begin_generation`].
+//! [`RoutingPublisher::ensure_generation_started`].
 
 use crate::{
     directory::{
-        Directory, DirectoryError, command::DisasterCommand, format, read, record::fleet::Recovery, rules::cell,
+        Directory, DirectoryError, command::DisasterRecoveryCommand, format, read, record::fleet::RecoveryState,
+        rules::cell,
     },
-    limits::{CHANGES_PER_RESPONSE, FEED_CONFIRM_INTERVAL, PUBLISH_INTERVAL, ROUTING_CHANGES_KEPT},
+    limits::{
+        ROUTING_CHANGES_KEPT, ROUTING_CHANGES_PER_RESPONSE, ROUTING_FRESHNESS_CHECK_INTERVAL, ROUTING_PUBLISH_INTERVAL,
+    },
 };
 use bulkhead_model::{
     RoutingTable,
@@ -32,8 +35,8 @@ pub struct RoutingPublisher {
     digest: tokio::sync::Mutex<Option<(u64, String)>>,
     settings_version: watch::Sender<u64>,
     /// Set once this process has started a new generation of version numbers. See
-    /// [`RoutingPublisher::begin_generation`].
-    generation: OnceCell<()>,
+    /// [`RoutingPublisher::ensure_generation_started`].
+    generation_started: OnceCell<()>,
 }
 
 /// Keeps the published table current. Runs on every node.
@@ -41,7 +44,7 @@ pub struct RoutingTableJob(pub Arc<RoutingPublisher>, pub Directory);
 
 impl Job for RoutingTableJob {
     const NAME: &'static str = "routing table";
-    const RETRY_MAX: Duration = PUBLISH_INTERVAL;
+    const RETRY_DELAY_MAX: Duration = ROUTING_PUBLISH_INTERVAL;
     type Error = StoreError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
@@ -54,10 +57,10 @@ impl Job for RoutingTableJob {
 
         // Skip updates during a recovery. Nothing is published then, and building the table once afterwards costs far
         // less than applying each import.
-        if read::fleet(&view)?.is_none_or(|fleet| fleet.recovery == Recovery::Done) {
-            publisher.update(directory, &view).await?;
+        if read::fleet(&view)?.is_none_or(|fleet| fleet.recovery == RecoveryState::Done) {
+            publisher.update_to_at_least(directory, &view).await?;
         }
-        Ok(PUBLISH_INTERVAL)
+        Ok(ROUTING_PUBLISH_INTERVAL)
     }
 
     fn wake_signal(&self) -> Option<Arc<Notify>> {
@@ -74,7 +77,7 @@ impl RoutingPublisher {
             refresh_lock: Arc::default(),
             digest: Default::default(),
             settings_version: watch::Sender::new(0),
-            generation: OnceCell::new(),
+            generation_started: OnceCell::new(),
         }
     }
 
@@ -88,19 +91,19 @@ impl RoutingPublisher {
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.
-    pub async fn begin_generation(&self, directory: &Directory) -> Result<(), DirectoryError> {
-        if self.generation.initialized() || directory.raft_replica().format_version() < format::V12 {
+    pub async fn ensure_generation_started(&self, directory: &Directory) -> Result<(), DirectoryError> {
+        if self.generation_started.initialized() || directory.raft_replica().format_version() < format::V12 {
             return Ok(());
         }
 
         // Do not start a generation before a snapshot import has finished, because the import would overwrite it.
         let fleet = read::fleet(&directory.linearizable_view().await?)?;
-        if fleet.is_none_or(|fleet| matches!(fleet.recovery, Recovery::Importing { .. })) {
+        if fleet.is_none_or(|fleet| matches!(fleet.recovery, RecoveryState::Importing { .. })) {
             return Ok(());
         }
 
-        let begin = || async { directory.propose(DisasterCommand::BeginGeneration).await.map(drop) };
-        self.generation.get_or_try_init(begin).await.copied()
+        let begin = || async { directory.propose(DisasterRecoveryCommand::BeginVersionGeneration).await.map(drop) };
+        self.generation_started.get_or_try_init(begin).await.copied()
     }
 
     /// The current table.
@@ -109,7 +112,7 @@ impl RoutingPublisher {
     }
 
     /// Waits until the settings are published under a version above `known_version`.
-    pub async fn settings_changed(&self, known_version: u64) {
+    pub async fn wait_for_settings_change(&self, known_version: u64) {
         self.settings_version
             .subscribe()
             .wait_for(|version| *version > known_version)
@@ -124,11 +127,11 @@ impl RoutingPublisher {
     /// Fails if the directory cannot be read, or if no leader confirms that this node is up to date.
     pub async fn sync_with_leader(self: &Arc<Self>, directory: &Directory) -> Result<(), DirectoryError> {
         let view = directory.linearizable_view().await?;
-        Ok(self.update(directory, &view).await?)
+        Ok(self.update_to_at_least(directory, &view).await?)
     }
 
     /// Updates the table to at least the version of `min_view`.
-    async fn update(self: &Arc<Self>, directory: &Directory, min_view: &View) -> Result<(), StoreError> {
+    async fn update_to_at_least(self: &Arc<Self>, directory: &Directory, min_view: &View) -> Result<(), StoreError> {
         if read::meta(min_view)?.routing_version <= *self.version.borrow() {
             return Ok(());
         }
@@ -149,7 +152,7 @@ impl RoutingPublisher {
     fn refresh(&self, view: &dyn StateReader) -> Result<(), StoreError> {
         loop {
             let version = self.table().version;
-            match super::read::routing_changes_after(view, version, CHANGES_PER_RESPONSE)? {
+            match super::read::routing_changes_after(view, version, ROUTING_CHANGES_PER_RESPONSE)? {
                 None => {
                     let table = Arc::new(build_table(view)?);
                     *self.table.lock() = table;
@@ -187,8 +190,9 @@ impl RoutingPublisher {
         Ok(TableDigest { version, digest, changes })
     }
 
-    /// Returns the changes after a version. Waits up to [`ROUTING_LONG_POLL_SECONDS`] if there are none yet. A version
-    /// that is newer than the table, or older than the retained changes, gets a reset.
+    /// Returns the changes after a version. Waits up to [`ROUTING_LONG_POLL_SECONDS`] if there are none yet. If the
+    /// version is newer than the table, or older than the retained changes, the response tells the router to fetch the
+    /// whole table.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or if no leader confirms that this node is up to date.
@@ -197,29 +201,33 @@ impl RoutingPublisher {
         directory: &Directory,
         after: u64,
     ) -> Result<RoutingChanges, DirectoryError> {
-        let reset = RoutingChanges { needs_full_table: true, ..RoutingChanges::default() };
+        let full_table_response = RoutingChanges { needs_full_table: true, ..RoutingChanges::default() };
         let mut version = self.version.subscribe();
-        for _ in 0..Duration::from_secs(ROUTING_LONG_POLL_SECONDS).as_millis() / FEED_CONFIRM_INTERVAL.as_millis() {
+        for _ in
+            0..Duration::from_secs(ROUTING_LONG_POLL_SECONDS).as_millis() / ROUTING_FRESHNESS_CHECK_INTERVAL.as_millis()
+        {
             // Check with the leader periodically. A waiting router assumes that its table is current, so a node that is
             // cut off from the leader must return an error.
             self.sync_with_leader(directory).await?;
             if *version.borrow() < after {
-                return Ok(reset);
+                return Ok(full_table_response);
             }
 
             let result =
-                tokio::time::timeout(FEED_CONFIRM_INTERVAL, version.wait_for(|&version| version > after)).await;
+                tokio::time::timeout(ROUTING_FRESHNESS_CHECK_INTERVAL, version.wait_for(|&version| version > after))
+                    .await;
             let Ok(Ok(published_version)) = result.map(|result| result.map(|version| *version)) else { continue };
 
             // Return only changes up to the published version, because the directory may be ahead of the published
             // table.
             return Ok(
-                match super::read::routing_changes_after(&directory.local_view(), after, CHANGES_PER_RESPONSE)? {
+                match super::read::routing_changes_after(&directory.local_view(), after, ROUTING_CHANGES_PER_RESPONSE)?
+                {
                     Some(mut changes) => {
                         changes.retain(|change| change.version <= published_version);
                         RoutingChanges { changes, ..RoutingChanges::default() }
                     }
-                    None => reset,
+                    None => full_table_response,
                 },
             );
         }
@@ -242,7 +250,7 @@ fn publish_version(sender: &watch::Sender<u64>, version: u64) {
 fn build_table(view: &dyn StateReader) -> Result<RoutingTable, StoreError> {
     let mut table = RoutingTable {
         version: read::meta(view)?.routing_version,
-        accounts: super::read::account_locations(view)?.into_iter().collect(),
+        accounts: super::read::account_routes(view)?.into_iter().collect(),
         buckets: super::read::bucket_owners(view)?.into_iter().collect(),
         ..RoutingTable::default()
     };

@@ -1,4 +1,4 @@
-//! Tests that the feed and the snapshot lead to the same table.
+//! Tests that replaying the routing changes gives the same table as building it from the records.
 
 use super::{RoutingPublisher, build_table};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 use bulkhead_model::{ClaimId, RoutingTable};
 use proptest::{collection::vec, prelude::*};
 
-fn command() -> impl Strategy<Value = Command> {
+fn arbitrary_command() -> impl Strategy<Value = Command> {
     let accounts = || (0..3u64).prop_map(account_id);
     let names = || prop_oneof![Just("photos".to_owned()), Just("films".to_owned())];
     let claims = || (0..6u64).prop_map(ClaimId);
@@ -17,10 +17,10 @@ fn command() -> impl Strategy<Value = Command> {
         (accounts(), 10..14u64).prop_map(|(account, n)| Command::CreateKey { account, key: key_id(n) }),
         (10..14u64).prop_map(|n| Command::ActivateKey { key: key_id(n) }),
         (accounts(), 0..14u64).prop_map(|(account, n)| Command::BeginDeleteKey { account, key: key_id(n) }),
-        (0..14u64).prop_map(|n| Command::ForgetKey { key: key_id(n) }),
+        (0..14u64).prop_map(|n| Command::RemoveKeyRecord { key: key_id(n) }),
         accounts().prop_map(|account| Command::BeginDeleteAccount { account }),
-        accounts().prop_map(|account| Command::ForgetAccount { account }),
-        accounts().prop_map(|account| Command::SoftDeleteAccount { account, keep_seconds: 0 }),
+        accounts().prop_map(|account| Command::RemoveAccountRecord { account }),
+        accounts().prop_map(|account| Command::SoftDeleteAccount { account, retention_seconds: 0 }),
         accounts().prop_map(|account| Command::UndeleteAccount { account }),
         accounts().prop_map(|account| Command::PurgeDeletedAccount { account }),
         Just(Command::WriteOffCell { cell: cell_id("c1"), note: "n".into() }),
@@ -33,19 +33,19 @@ fn command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn replaying_all_changes_gives_same_table_as_records(commands in vec(command(), 0..60)) {
-        let mut fleet = DirectoryFixture::with_cells(&["c1", "c2"], 100).with_account(0).with_account(1).with_account(2);
-        for command in commands {
+    fn replaying_all_changes_gives_same_table_as_records(commands in vec(arbitrary_command(), 0..60)) {
+        let mut fixture = DirectoryFixture::with_cells(&["c1", "c2"], 100).with_account(0).with_account(1).with_account(2);
+        for arbitrary_command in commands {
             // Rejected commands change nothing.
-            let _ = fleet.apply(command);
+            let _ = fixture.apply(arbitrary_command);
         }
         let mut from_changes = RoutingTable::default();
-        for change in read::routing_changes_after(&fleet.store, 0, usize::MAX).expect("readable").expect("all are kept") {
+        for change in read::routing_changes_after(&fixture.store, 0, usize::MAX).expect("readable").expect("all are kept") {
             from_changes.apply(change);
         }
-        prop_assert_eq!(&from_changes, &build_table(&fleet.store).expect("readable"));
+        prop_assert_eq!(&from_changes, &build_table(&fixture.store).expect("readable"));
         let publisher = RoutingPublisher::new();
-        publisher.refresh(&fleet.store).expect("readable");
+        publisher.refresh(&fixture.store).expect("readable");
         let published = publisher.table();
         prop_assert_eq!(published.as_ref(), &from_changes);
     }
@@ -53,15 +53,15 @@ proptest! {
 
 #[test]
 fn publisher_too_far_behind_rebuilds_from_records() {
-    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(0);
+    let mut fixture = DirectoryFixture::with_cells(&["c1"], 100).with_account(0);
     let publisher = RoutingPublisher::new();
-    publisher.refresh(&fleet.store).expect("readable");
+    publisher.refresh(&fixture.store).expect("readable");
     for n in 1..=crate::limits::ROUTING_CHANGES_KEPT {
-        fleet.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account_id(0) });
-        fleet.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(n) });
+        fixture.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account_id(0) });
+        fixture.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(n) });
     }
 
-    assert_eq!(read::routing_changes_after(&fleet.store, 1, 1).expect("readable"), None);
-    publisher.refresh(&fleet.store).expect("readable");
-    assert_eq!(*publisher.table(), build_table(&fleet.store).expect("readable"));
+    assert_eq!(read::routing_changes_after(&fixture.store, 1, 1).expect("readable"), None);
+    publisher.refresh(&fixture.store).expect("readable");
+    assert_eq!(*publisher.table(), build_table(&fixture.store).expect("readable"));
 }

@@ -22,35 +22,40 @@ use bulkhead_raft_store::StoreError;
 /// Starts a rollout of a setting, or applies the change at once if the bake time (the observation period after each
 /// wave) is 0.
 pub fn set_setting(changes: &mut ChangeSet<'_>, change: SetSetting) -> ApplyResult {
-    let SetSetting { setting, target, to, expected_version, bake_seconds } = change;
-    let mut record = read_at_version(changes, &setting, expected_version)?;
-    if let Some(SettingRollout { updated_cells, remaining, .. }) = &record.rollout {
+    let SetSetting { setting, target, to: new_value, expected_version, bake_seconds } = change;
+    let mut record = read_and_check_version(changes, &setting, expected_version)?;
+    if let Some(SettingRollout { updated_cells, remaining_cells, .. }) = &record.rollout {
         let updated_count = updated_cells.len() as u64;
-        let total_count = (updated_cells.len() + remaining.len()) as u64;
-        return Err(Rejection::SettingRolloutInProgress { setting, reached: updated_count, cells: total_count }.into());
+        let total_count = (updated_cells.len() + remaining_cells.len()) as u64;
+        return Err(Rejection::SettingRolloutInProgress {
+            setting,
+            updated_cells: updated_count,
+            total_cells: total_count,
+        }
+        .into());
     }
 
-    let new_values = rules::values_after_change(record.configured.clone(), &target, to.as_ref());
-    let target_count = (new_values.waves.len() + new_values.cells.len()) as u64;
-    if target_count > SETTING_OVERRIDES_MAX {
-        return Err(Rejection::TooManySettingOverrides { targets: target_count, max: SETTING_OVERRIDES_MAX }.into());
+    let new_values = rules::values_after_change(record.configured.clone(), &target, new_value.as_ref());
+    let override_count = (new_values.wave_overrides.len() + new_values.cell_overrides.len()) as u64;
+    if override_count > SETTING_OVERRIDES_MAX {
+        return Err(Rejection::TooManySettingOverrides { overrides: override_count, max: SETTING_OVERRIDES_MAX }.into());
     }
 
-    let remaining = rollout_cells(changes, &target, to.is_some())?;
-    let since = changes.command_time();
+    let remaining_cells = rollout_cells(changes, &target, new_value.is_some())?;
+    let now = changes.command_time();
     let author = changes.caller();
     if bake_seconds == 0 {
-        record.note = format!("changed immediately by {author}");
-        commit_value(changes, &mut record, &target, to.as_ref(), author);
+        record.last_change_description = format!("changed immediately by {author}");
+        set_configured_value(changes, &mut record, &target, new_value.as_ref(), author);
     } else {
-        record.note = format!("started by {author}");
+        record.last_change_description = format!("started by {author}");
         record.rollout = Some(SettingRollout {
             target,
-            new_value: to,
+            new_value,
             updated_cells: Vec::new(),
-            remaining,
+            remaining_cells,
             bake_seconds,
-            last_step_at: since,
+            last_step_at: now,
             author,
         });
     }
@@ -59,7 +64,11 @@ pub fn set_setting(changes: &mut ChangeSet<'_>, change: SetSetting) -> ApplyResu
 }
 
 /// Returns the cells of a rollout, in order. Cells that are not running are omitted, because they do not read settings.
-fn rollout_cells(changes: &ChangeSet<'_>, target: &SettingTarget, must_exist: bool) -> ApplyResult<Vec<CellId>> {
+fn rollout_cells(
+    changes: &ChangeSet<'_>,
+    target: &SettingTarget,
+    reject_unknown_cells: bool,
+) -> ApplyResult<Vec<CellId>> {
     let is_running = |record: &Cell| cell::should_run(&record.state) && !cell::is_being_stamped(&record.state);
     let listed_cells = match target {
         SettingTarget::Fleet => {
@@ -73,7 +82,7 @@ fn rollout_cells(changes: &ChangeSet<'_>, target: &SettingTarget, must_exist: bo
     let mut cells = Vec::new();
     for id in listed_cells {
         match read::cell(changes.view, id)? {
-            None if must_exist => return Err(Rejection::NoSuchCell(id.clone()).into()),
+            None if reject_unknown_cells => return Err(Rejection::NoSuchCell(id.clone()).into()),
             Some(record) if is_running(&record) && !cells.contains(id) => cells.push(id.clone()),
             // An unknown cell is accepted when a value is being removed, so that the value of a deleted cell can be
             // cleaned up.
@@ -84,21 +93,22 @@ fn rollout_cells(changes: &ChangeSet<'_>, target: &SettingTarget, must_exist: bo
     Ok(cells)
 }
 
-/// Records that the next cell has the new value. `ready_nodes: None` skips a cell that no longer exists.
-pub fn apply_step(
+/// Records that the next cell of a rollout has the new value. If `ready_nodes` is `None`, the cell no longer exists and
+/// is skipped.
+pub fn advance_rollout(
     changes: &mut ChangeSet<'_>,
     setting: String,
     expected_version: u64,
     ready_nodes: Option<u64>,
 ) -> ApplyResult {
-    let mut record = read_at_version(changes, &setting, Some(expected_version))?;
-    let Some(rollout) = record.rollout.as_mut().filter(|rollout| !rollout.remaining.is_empty()) else {
+    let mut record = read_and_check_version(changes, &setting, Some(expected_version))?;
+    let Some(rollout) = record.rollout.as_mut().filter(|rollout| !rollout.remaining_cells.is_empty()) else {
         return Err(Rejection::NoRollout(setting).into());
     };
-    let cell = rollout.remaining.remove(0);
+    let cell = rollout.remaining_cells.remove(0);
 
     if let Some(ready_nodes) = ready_nodes {
-        record.note = format!("applied to cell {cell}");
+        record.last_change_description = format!("applied to cell {cell}");
         rollout.updated_cells.push(UpdatedCell { cell, ready_nodes });
         rollout.last_step_at = changes.command_time();
     }
@@ -107,16 +117,17 @@ pub fn apply_step(
 }
 
 /// Finishes a rollout that has reached every cell. Its value becomes the configured value of the target.
-pub fn finish(changes: &mut ChangeSet<'_>, setting: String, expected_version: u64) -> ApplyResult {
-    let mut record = read_at_version(changes, &setting, Some(expected_version))?;
-    let Some(SettingRollout { target, new_value: to, updated_cells, author, .. }) =
-        record.rollout.take_if(|rollout| rollout.remaining.is_empty())
+pub fn finish_rollout(changes: &mut ChangeSet<'_>, setting: String, expected_version: u64) -> ApplyResult {
+    let mut record = read_and_check_version(changes, &setting, Some(expected_version))?;
+    let Some(SettingRollout { target, new_value, updated_cells, author, .. }) =
+        record.rollout.take_if(|rollout| rollout.remaining_cells.is_empty())
     else {
         return Err(Rejection::NoRollout(setting).into());
     };
 
-    record.note = format!("changed by {author}, rolled out to {}", text::format_count(updated_cells.len(), "cell"));
-    commit_value(changes, &mut record, &target, to.as_ref(), author);
+    record.last_change_description =
+        format!("changed by {author}, rolled out to {}", text::format_count(updated_cells.len(), "cell"));
+    set_configured_value(changes, &mut record, &target, new_value.as_ref(), author);
     store_record(changes, &setting, record)
 }
 
@@ -127,24 +138,24 @@ pub fn roll_back(
     expected_version: Option<u64>,
     reason: Option<String>,
 ) -> ApplyResult {
-    let mut record = read_at_version(changes, &setting, expected_version)?;
+    let mut record = read_and_check_version(changes, &setting, expected_version)?;
     if record.rollout.take().is_none() {
         let Some(previous) = record.history.pop() else { return Err(Rejection::NothingToRollBack(setting).into()) };
         record.configured = previous.values;
     }
     let reason = reason.map_or_else(|| format!("by {}", changes.caller()), |reason| format!("automatically: {reason}"));
-    record.note = format!("rolled back {reason}");
+    record.last_change_description = format!("rolled back {reason}");
     store_record(changes, &setting, record)
 }
 
-fn commit_value(
+fn set_configured_value(
     changes: &ChangeSet<'_>,
     record: &mut SettingRecord,
     target: &SettingTarget,
-    to: Option<&SettingValue>,
+    new_value: Option<&SettingValue>,
     author: String,
 ) {
-    let new_values = rules::values_after_change(record.configured.clone(), target, to);
+    let new_values = rules::values_after_change(record.configured.clone(), target, new_value);
     let previous_values = std::mem::replace(&mut record.configured, new_values);
     record.history.push(PastValues { values: previous_values, replaced_at: changes.command_time(), author });
     let excess = record.history.len().saturating_sub(SETTING_HISTORY_KEPT);
@@ -152,13 +163,13 @@ fn commit_value(
 }
 
 fn store_record(changes: &mut ChangeSet<'_>, setting: &str, mut record: SettingRecord) -> ApplyResult {
-    record.version = changes.next_settings_version()?;
+    record.version = changes.increment_settings_version()?;
     changes.put_setting(setting, &record)?;
     Ok(CommandResult::SettingChanged { version: record.version })
 }
 
 /// Reads a setting, and rejects the command if the setting's version is not the expected one.
-fn read_at_version(
+fn read_and_check_version(
     changes: &ChangeSet<'_>,
     setting: &str,
     expected_version: Option<u64>,

@@ -8,7 +8,7 @@ use super::{
     rules::{NextStep, next_step},
 };
 use crate::{
-    context::{Context, controller::Controller, watch::CellMonitor},
+    context::{Context, cell_monitor::CellMonitor, controller::Controller},
     directory::{Directory, DirectoryError, command::Command},
     limits::RECONCILE_INTERVAL,
 };
@@ -25,14 +25,18 @@ impl Job for SettingsController {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.0;
-        reconcile(&cx.directory, &cx.cell_monitor, cx.env.clock.wall_time()).await.map(|()| RECONCILE_INTERVAL)
+        advance_rollouts(&cx.directory, &cx.cell_monitor, cx.env.clock.wall_time()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
 impl Controller for SettingsController {}
 
 /// Takes the next step of every rollout.
-pub async fn reconcile(directory: &Directory, watch: &CellMonitor, now: Timestamp) -> Result<(), DirectoryError> {
+pub async fn advance_rollouts(
+    directory: &Directory,
+    cell_monitor: &CellMonitor,
+    now: Timestamp,
+) -> Result<(), DirectoryError> {
     // The local view may be stale, in which case the directory rejects the step.
     let view = directory.local_view();
     let settings = super::read::settings(&view)?;
@@ -44,7 +48,7 @@ pub async fn reconcile(directory: &Directory, watch: &CellMonitor, now: Timestam
 
     let cells = directory.local_cells()?;
     for (setting, expected_version, rollout) in in_progress {
-        let next = next_step(&rollout, now, |id| cell_health(cells.get(id), id, watch));
+        let next = next_step(&rollout, now, |id| cell_health(cells.get(id), id, cell_monitor));
         let Some(command) = step_command(&setting, expected_version, next) else { continue };
         tracing::info!(?command, "next step of a setting's rollout");
         if let Err(error) = directory.propose(command).await {
@@ -59,11 +63,11 @@ fn step_command(setting: &str, expected_version: u64, next: NextStep) -> Option<
     let setting = setting.to_owned();
     match next {
         NextStep::Bake | NextStep::WaitForCell { .. } => None,
-        NextStep::Step { ready_nodes: ready, .. } => {
-            Some(Command::StepSetting { setting, expected_version, ready_nodes: Some(ready) })
+        NextStep::UpdateCell { ready_nodes, .. } => {
+            Some(Command::AdvanceSettingRollout { setting, expected_version, ready_nodes: Some(ready_nodes) })
         }
-        NextStep::Skip { .. } => Some(Command::StepSetting { setting, expected_version, ready_nodes: None }),
-        NextStep::Finish => Some(Command::FinishSetting { setting, expected_version }),
+        NextStep::Skip { .. } => Some(Command::AdvanceSettingRollout { setting, expected_version, ready_nodes: None }),
+        NextStep::Finish => Some(Command::FinishSettingRollout { setting, expected_version }),
         NextStep::RollBack { reason } => {
             Some(Command::RollBackSetting { setting, expected_version: Some(expected_version), reason: Some(reason) })
         }

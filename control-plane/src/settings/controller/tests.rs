@@ -1,8 +1,8 @@
-//! Tests of settings through the API, during a rollout, and as machines receive them.
+//! Tests of settings through the API, during a rollout, and as routers and cells receive them.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::reconcile;
+use super::advance_rollouts;
 use crate::testing::{ControlPlaneFixture, MACHINE_TOKEN};
 use bulkhead_model::{CellId, api::control_plane::ProcessSettings};
 use http::{Method, StatusCode};
@@ -13,135 +13,148 @@ const HEDGING_PATH: &str = "/v1/settings/router.second-tries";
 const RETRIES_PATH: &str = "/v1/settings/router.retry-percent";
 const COMPACTION_PATH: &str = "/v1/settings/cell.compaction";
 
-async fn put(world: &ControlPlaneFixture, path: &str, body: Value) -> (StatusCode, Value) {
-    world.call_api(Method::PUT, path, Some(body)).await
+async fn put(fixture: &ControlPlaneFixture, path: &str, body: Value) -> (StatusCode, Value) {
+    fixture.call_api(Method::PUT, path, Some(body)).await
 }
 
-async fn show(world: &ControlPlaneFixture, path: &str) -> Value {
-    world.call_api(Method::GET, path, None).await.1
+async fn show(fixture: &ControlPlaneFixture, path: &str) -> Value {
+    fixture.call_api(Method::GET, path, None).await.1
 }
 
 /// Observes every cell, and takes one step of the rollout.
-async fn step_rollout(world: &ControlPlaneFixture) {
+async fn step_rollout(fixture: &ControlPlaneFixture) {
     for name in ["c1", "c2"] {
         let cell: CellId = name.parse().expect("a label");
-        world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record(name)).await;
+        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record(name)).await;
     }
-    reconcile(&world.cx.directory, &world.cx.cell_monitor, world.cx.env.clock.wall_time()).await.expect("readable");
+    advance_rollouts(&fixture.cx.directory, &fixture.cx.cell_monitor, fixture.cx.env.clock.wall_time())
+        .await
+        .expect("readable");
 }
 
 /// The settings that the nodes of a cell receive, or a router if `cell` is `None`.
-async fn fetch_settings(world: &ControlPlaneFixture, cell: Option<&str>, known_version: u64) -> ProcessSettings {
+async fn fetch_settings(fixture: &ControlPlaneFixture, cell: Option<&str>, known_version: u64) -> ProcessSettings {
     let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
     let path = format!("/v1/settings/for?known={known_version}{cell}");
-    let (status, response) = world.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
+    let (status, response) = fixture.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
     assert_eq!(status, StatusCode::OK, "{response}");
     serde_json::from_value(response).expect("settings")
 }
 
-async fn compaction(world: &ControlPlaneFixture, cell: &str) -> String {
-    let rules = fetch_settings(world, Some(cell), u64::MAX).await.rules.expect("another version");
-    let setting_value = rules.get("cell.compaction").and_then(|rule| rule.fleet.clone());
+async fn compaction_setting(fixture: &ControlPlaneFixture, cell: &str) -> String {
+    let rules = fetch_settings(fixture, Some(cell), u64::MAX)
+        .await
+        .scoped_values
+        .expect("the version differs, so the response has rules");
+    let setting_value = rules.get("cell.compaction").and_then(|scoped_values| scoped_values.fleet.clone());
     setting_value.map_or_else(|| "default".into(), |setting_value| setting_value.value.to_string())
 }
 
-async fn two_cells() -> ControlPlaneFixture {
-    let world = ControlPlaneFixture::start().await;
-    world.add_cell("c2", "us-east-1", 100).await;
-    world
+async fn fixture_with_two_cells() -> ControlPlaneFixture {
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.add_cell("c2", "us-east-1", 100).await;
+    fixture
 }
 
 #[tokio::test]
 async fn setting_reaches_next_cell_only_after_bake_and_finally_all_cells() {
-    let world = two_cells().await;
-    let (status, response) = put(&world, COMPACTION_PATH, json!({ "value": "eager" })).await;
+    let fixture = fixture_with_two_cells().await;
+    let (status, response) = put(&fixture, COMPACTION_PATH, json!({ "value": "eager" })).await;
     assert_eq!(
         (status, &response["version"], &response["rollout"]["left"]),
         (StatusCode::ACCEPTED, &json!(1), &json!(["c1", "c2"]))
     );
 
-    assert_eq!(compaction(&world, "c1").await, "default", "no cell has the new value yet");
-    step_rollout(&world).await;
+    assert_eq!(compaction_setting(&fixture, "c1").await, "default", "no cell has the new value yet");
+    step_rollout(&fixture).await;
     assert_eq!(
-        (compaction(&world, "c1").await.as_str(), compaction(&world, "c2").await.as_str()),
+        (compaction_setting(&fixture, "c1").await.as_str(), compaction_setting(&fixture, "c2").await.as_str()),
         ("eager", "default")
     );
 
-    world.advance_clock(Duration::from_secs(59));
-    step_rollout(&world).await;
-    assert_eq!(compaction(&world, "c2").await, "default", "c1 is still in its bake time");
-    assert_eq!(show(&world, COMPACTION_PATH).await["next"], "monitor the cells that have the new value");
-    world.advance_clock(Duration::from_secs(1));
-    step_rollout(&world).await;
-    assert_eq!(compaction(&world, "c2").await, "eager");
-    world.advance_clock(Duration::from_secs(60));
-    step_rollout(&world).await;
+    fixture.advance_clock(Duration::from_secs(59));
+    step_rollout(&fixture).await;
+    assert_eq!(compaction_setting(&fixture, "c2").await, "default", "c1 is still in its bake time");
+    assert_eq!(show(&fixture, COMPACTION_PATH).await["next"], "monitor the cells that have the new value");
+    fixture.advance_clock(Duration::from_secs(1));
+    step_rollout(&fixture).await;
+    assert_eq!(compaction_setting(&fixture, "c2").await, "eager");
+    fixture.advance_clock(Duration::from_secs(60));
+    step_rollout(&fixture).await;
 
-    let setting = show(&world, COMPACTION_PATH).await;
+    let setting = show(&fixture, COMPACTION_PATH).await;
     assert_eq!((&setting["rollout"], &setting["fleet"]["value"]), (&Value::Null, &json!("eager")), "{setting}");
-    assert_eq!(compaction(&world, "c1").await, "eager");
+    assert_eq!(compaction_setting(&fixture, "c1").await, "eager");
 
-    let router_settings = fetch_settings(&world, None, 0).await;
-    assert!(router_settings.rules.is_some_and(|rules| rules.is_empty()), "routers do not read it");
-    assert_eq!(fetch_settings(&world, None, router_settings.version).await.rules, None, "nothing new");
+    let router_settings = fetch_settings(&fixture, None, 0).await;
+    assert!(
+        router_settings.scoped_values.is_some_and(|rules| rules.is_empty()),
+        "routers do not receive a setting that only cells read"
+    );
+    assert_eq!(
+        fetch_settings(&fixture, None, router_settings.version).await.scoped_values,
+        None,
+        "a caller with the current version receives no rules"
+    );
 }
 
 #[tokio::test]
 async fn degraded_cell_triggers_automatic_rollback_with_reason() {
-    let world = two_cells().await;
-    put(&world, COMPACTION_PATH, json!({ "value": "gentle" })).await;
-    step_rollout(&world).await;
-    assert_eq!(compaction(&world, "c1").await, "gentle");
-    world.fake_cell.lock().is_unready = true;
-    step_rollout(&world).await;
+    let fixture = fixture_with_two_cells().await;
+    put(&fixture, COMPACTION_PATH, json!({ "value": "gentle" })).await;
+    step_rollout(&fixture).await;
+    assert_eq!(compaction_setting(&fixture, "c1").await, "gentle");
+    fixture.fake_cell.lock().is_unready = true;
+    step_rollout(&fixture).await;
 
-    let setting = show(&world, COMPACTION_PATH).await;
+    let setting = show(&fixture, COMPACTION_PATH).await;
     assert_eq!((&setting["rollout"], &setting["fleet"]), (&Value::Null, &Value::Null), "{setting}");
     assert_eq!(setting["note"], "rolled back automatically: cell c1 has 0 nodes ready, down from 1 before the change");
-    assert_eq!(compaction(&world, "c1").await, "default");
+    assert_eq!(compaction_setting(&fixture, "c1").await, "default");
 
-    let (_, log) = world.call_api(Method::GET, "/v1/audit", None).await;
+    let (_, log) = fixture.call_api(Method::GET, "/v1/audit", None).await;
     let last = log.as_array().and_then(|entries| entries.last()).cloned().unwrap_or_default();
     assert_eq!((&last["what"], &last["who"]), (&json!("RollBackSetting"), &json!("control-plane")), "{last}");
-    world.fake_cell.lock().is_unready = false;
-    put(&world, COMPACTION_PATH, json!({ "value": "gentle" })).await;
-    step_rollout(&world).await;
-    assert_eq!(compaction(&world, "c1").await, "gentle");
-    world.fake_cell.lock().failed_requests = 30;
-    step_rollout(&world).await;
+    fixture.fake_cell.lock().is_unready = false;
+    put(&fixture, COMPACTION_PATH, json!({ "value": "gentle" })).await;
+    step_rollout(&fixture).await;
+    assert_eq!(compaction_setting(&fixture, "c1").await, "gentle");
+    fixture.fake_cell.lock().failed_requests = 30;
+    step_rollout(&fixture).await;
 
-    let note = &show(&world, COMPACTION_PATH).await["note"];
+    let note = &show(&fixture, COMPACTION_PATH).await["note"];
     assert_eq!(note, "rolled back automatically: 30 of 30 requests to cell c1 failed");
-    world.fake_cell.lock().is_unready = true;
-    put(&world, COMPACTION_PATH, json!({ "value": "gentle" })).await;
-    step_rollout(&world).await;
+    fixture.fake_cell.lock().is_unready = true;
+    put(&fixture, COMPACTION_PATH, json!({ "value": "gentle" })).await;
+    step_rollout(&fixture).await;
 
-    let next = &show(&world, COMPACTION_PATH).await["next"];
+    let next = &show(&fixture, COMPACTION_PATH).await["next"];
     assert_eq!(next, "wait for cell c1 to be ready", "a rollout does not start with an unhealthy cell");
 }
 
 #[tokio::test]
 async fn critical_change_requires_current_expected_version() {
-    let world = two_cells().await;
-    let (status, response) = put(&world, RETRIES_PATH, json!({ "value": 5 })).await;
+    let fixture = fixture_with_two_cells().await;
+    let (status, response) = put(&fixture, RETRIES_PATH, json!({ "value": 5 })).await;
     assert_eq!((status, &response["code"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("refused")), "{response}");
     assert!(response["message"].as_str().is_some_and(|message| message.contains("it is at version 0")), "{response}");
 
     let immediate_change =
         |value: u64, version: u64| json!({ "value": value, "expected_version": version, "bake_seconds": 0 });
-    assert_eq!(put(&world, RETRIES_PATH, immediate_change(5, 0)).await.0, StatusCode::ACCEPTED);
+    assert_eq!(put(&fixture, RETRIES_PATH, immediate_change(5, 0)).await.0, StatusCode::ACCEPTED);
 
-    let (status, response) = put(&world, RETRIES_PATH, immediate_change(7, 0)).await;
+    let (status, response) = put(&fixture, RETRIES_PATH, immediate_change(7, 0)).await;
     assert_eq!((status, &response["code"]), (StatusCode::CONFLICT, &json!("conflict")));
     assert!(response["message"].as_str().is_some_and(|message| message.contains("is at version 1, but")), "{response}");
     assert_eq!(response["current_version"], 1, "the response includes the current version: {response}");
-    assert_eq!(show(&world, RETRIES_PATH).await["fleet"]["value"], 5);
+    assert_eq!(show(&fixture, RETRIES_PATH).await["fleet"]["value"], 5);
 
     let rollback_path = format!("{RETRIES_PATH}/rollback");
-    let (status, response) = world.call_api(Method::POST, &rollback_path, Some(json!({ "expected_version": 0 }))).await;
+    let (status, response) =
+        fixture.call_api(Method::POST, &rollback_path, Some(json!({ "expected_version": 0 }))).await;
     assert_eq!(status, StatusCode::CONFLICT, "{response}");
 
-    let (status, rolled_back) = world.call_api(Method::POST, &rollback_path, Some(json!({}))).await;
+    let (status, rolled_back) = fixture.call_api(Method::POST, &rollback_path, Some(json!({}))).await;
     assert_eq!(
         (status, &rolled_back["fleet"], &rolled_back["note"]),
         (StatusCode::OK, &Value::Null, &json!("rolled back by admin"))
@@ -150,7 +163,7 @@ async fn critical_change_requires_current_expected_version() {
 
 #[tokio::test]
 async fn invalid_setting_values_are_rejected_when_proposed() {
-    let world = two_cells().await;
+    let fixture = fixture_with_two_cells().await;
     let cases = [
         (RETRIES_PATH, json!({ "value": 11, "expected_version": 0 }), "must be 0 to 10"),
         (HEDGING_PATH, json!({ "value": "some" }), "must be one of off, reads, all"),
@@ -171,16 +184,16 @@ async fn invalid_setting_values_are_rejected_when_proposed() {
     ];
 
     for (path, body, expected_text) in cases {
-        let (status, response) = put(&world, path, body).await;
+        let (status, response) = put(&fixture, path, body).await;
         assert_eq!(status, StatusCode::BAD_REQUEST, "{response}");
         assert!(response["message"].as_str().is_some_and(|message| message.contains(expected_text)), "{response}");
     }
 
-    let (status, response) = put(&world, "/v1/settings/nonsense", json!({ "value": 1 })).await;
+    let (status, response) = put(&fixture, "/v1/settings/nonsense", json!({ "value": 1 })).await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert!(response["message"].as_str().is_some_and(|message| message.contains("router.second-tries")), "{response}");
 
-    let (_, settings) = world.call_api(Method::GET, "/v1/settings", None).await;
+    let (_, settings) = fixture.call_api(Method::GET, "/v1/settings", None).await;
     assert!(
         settings.as_array().is_some_and(|settings| settings.iter().all(|setting| setting["version"] == 0)),
         "nothing was changed: {settings}"
@@ -188,35 +201,43 @@ async fn invalid_setting_values_are_rejected_when_proposed() {
 }
 
 #[tokio::test]
-async fn router_receives_per_cell_values_with_account_shares() {
-    let world = two_cells().await;
-    let shares = json!([{ "percent": 10, "value": "reads" }]);
-    let body = json!({ "value": "off", "shares": shares, "target": { "cell": "c2" }, "bake_seconds": 0 });
-    assert_eq!(put(&world, HEDGING_PATH, body).await.0, StatusCode::ACCEPTED);
+async fn router_receives_per_cell_values_with_percent_overrides() {
+    let fixture = fixture_with_two_cells().await;
+    let percent_overrides = json!([{ "percent": 10, "value": "reads" }]);
+    let body = json!({ "value": "off", "shares": percent_overrides, "target": { "cell": "c2" }, "bake_seconds": 0 });
+    assert_eq!(put(&fixture, HEDGING_PATH, body).await.0, StatusCode::ACCEPTED);
 
-    let rules = fetch_settings(&world, None, 0).await.rules.expect("new");
-    let rule = rules.get("router.second-tries").expect("routers read this setting");
-    let c2_value = rule.cells.get(&"c2".parse().expect("a label")).cloned().flatten().expect("said of it");
+    let rules =
+        fetch_settings(&fixture, None, 0).await.scoped_values.expect("the version differs, so the response has rules");
+    let scoped_values = rules.get("router.second-tries").expect("routers read this setting");
+    let c2_value = scoped_values.cells.get(&"c2".parse().expect("a label")).cloned().flatten().expect("said of it");
     assert_eq!(
-        (rule.fleet.as_ref(), c2_value.value.to_string(), c2_value.percent_overrides.len()),
+        (scoped_values.fleet.as_ref(), c2_value.value.to_string(), c2_value.percent_overrides.len()),
         (None, "off".into(), 1)
     );
 
-    let node_rules = fetch_settings(&world, Some("c2"), 0).await.rules.expect("new");
-    assert_eq!(node_rules["router.second-tries"].fleet, Some(c2_value), "cell endpoints read it too");
+    let node_rules = fetch_settings(&fixture, Some("c2"), 0)
+        .await
+        .scoped_values
+        .expect("the version differs, so the response has rules");
+    assert_eq!(
+        node_rules["router.second-tries"].fleet,
+        Some(c2_value),
+        "nodes also receive the setting, for their cell endpoints"
+    );
     let (status, _) =
-        world.call_api_as(Some(MACHINE_TOKEN), Method::PUT, COMPACTION_PATH, Some(json!({ "value": "eager" }))).await;
+        fixture.call_api_as(Some(MACHINE_TOKEN), Method::PUT, COMPACTION_PATH, Some(json!({ "value": "eager" }))).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "the machine token cannot change settings");
 }
 
 #[tokio::test]
 async fn long_poll_waits_for_next_change() {
-    let world = ControlPlaneFixture::start().await;
-    let known_version = fetch_settings(&world, Some("c1"), 0).await.version;
+    let fixture = ControlPlaneFixture::start().await;
+    let known_version = fetch_settings(&fixture, Some("c1"), 0).await.version;
     let path = format!("/v1/settings/for?known={known_version}&cell=c1&wait=true");
-    let mut poll = std::pin::pin!(world.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None));
+    let mut poll = std::pin::pin!(fixture.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None));
     assert!(futures::FutureExt::now_or_never(&mut poll).is_none(), "nothing has changed");
-    put(&world, COMPACTION_PATH, json!({ "value": "eager", "bake_seconds": 0 })).await;
+    put(&fixture, COMPACTION_PATH, json!({ "value": "eager", "bake_seconds": 0 })).await;
     let poll_result = tokio::time::timeout(bulkhead_service::limits::SETTINGS_LONG_POLL_WAIT / 2, poll).await;
     assert_eq!(poll_result.expect("the change ends the wait").1["rules"]["cell.compaction"]["fleet"]["value"], "eager");
 }

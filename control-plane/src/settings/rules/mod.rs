@@ -4,7 +4,8 @@
 //! starts. After the last wave, the value becomes the configured value of the target. If an updated cell is less
 //! healthy than before, the change is rolled back.
 //!
-//! Until it finishes, a rollout overlays the configured values, so rolling it back is one step at any point.
+//! A rollout overrides the configured values without changing them until it finishes, so it can be rolled back in one
+//! step at any point.
 
 pub mod waves;
 
@@ -12,7 +13,7 @@ use crate::context::observation::CellHealth;
 use bulkhead_api::{ConfiguredValues, SettingRollout, SettingTarget};
 use bulkhead_model::{
     CellId, Timestamp,
-    settings::{SettingRule, SettingValue},
+    settings::{ScopedSettingValues, SettingValue},
 };
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ pub enum NextStep {
         cell: CellId,
     },
     /// Apply the value to this cell, which has `ready_nodes` ready nodes.
-    Step {
+    UpdateCell {
         cell: CellId,
         ready_nodes: u64,
     },
@@ -43,7 +44,7 @@ pub enum NextStep {
 
 /// Decides the next step of a rollout.
 pub fn next_step(rollout: &SettingRollout, now: Timestamp, health_of: impl Fn(&CellId) -> CellHealth) -> NextStep {
-    let SettingRollout { updated_cells, remaining, target, .. } = rollout;
+    let SettingRollout { updated_cells, remaining_cells, target, .. } = rollout;
     if let Some(reason) = updated_cells
         .iter()
         .find_map(|updated| health_of(&updated.cell).rollback_reason(&updated.cell, updated.ready_nodes))
@@ -53,7 +54,7 @@ pub fn next_step(rollout: &SettingRollout, now: Timestamp, health_of: impl Fn(&C
 
     // If the operator listed the cells, each cell is its own wave.
     let is_wave_end = *target != SettingTarget::Fleet
-        || waves::wave_boundaries(updated_cells.len() + remaining.len()).any(|end| end == updated_cells.len());
+        || waves::wave_boundaries(updated_cells.len() + remaining_cells.len()).any(|end| end == updated_cells.len());
     if is_wave_end && !updated_cells.is_empty() {
         if now < rollout.last_step_at.plus(Duration::from_secs(rollout.bake_seconds)) {
             return NextStep::Bake;
@@ -63,10 +64,10 @@ pub fn next_step(rollout: &SettingRollout, now: Timestamp, health_of: impl Fn(&C
         }
     }
 
-    let Some(cell) = rollout.remaining.first().cloned() else { return NextStep::Finish };
+    let Some(cell) = rollout.remaining_cells.first().cloned() else { return NextStep::Finish };
     match health_of(&cell) {
-        CellHealth::Gone => NextStep::Skip { cell },
-        CellHealth::ReadyNodes(ready_nodes) if ready_nodes > 0 => NextStep::Step { cell, ready_nodes },
+        CellHealth::Removed => NextStep::Skip { cell },
+        CellHealth::ReadyNodes(ready_nodes) if ready_nodes > 0 => NextStep::UpdateCell { cell, ready_nodes },
         CellHealth::ReadyNodes(_) | CellHealth::Failing { .. } | CellHealth::Unknown | CellHealth::Unreachable => {
             NextStep::WaitForCell { cell }
         }
@@ -79,7 +80,7 @@ impl std::fmt::Display for NextStep {
         match self {
             Self::Bake => f.write_str("monitor the cells that have the new value"),
             Self::WaitForCell { cell } => write!(f, "wait for cell {cell} to be ready"),
-            Self::Step { cell, .. } => write!(f, "apply to cell {cell}"),
+            Self::UpdateCell { cell, .. } => write!(f, "apply to cell {cell}"),
             Self::Skip { cell } => write!(f, "skip cell {cell}, which no longer exists"),
             Self::Finish => f.write_str("finish"),
             Self::RollBack { reason } => write!(f, "roll back: {reason}"),
@@ -87,52 +88,56 @@ impl std::fmt::Display for NextStep {
     }
 }
 
-/// The configured values after a change of `target` to `to`.
+/// Returns the configured values after the value for `target` has been set to `new_value`, or removed if that is
+/// `None`.
 pub fn values_after_change(
     mut configured: ConfiguredValues,
     target: &SettingTarget,
-    to: Option<&SettingValue>,
+    new_value: Option<&SettingValue>,
 ) -> ConfiguredValues {
-    let put = |cells: &mut std::collections::BTreeMap<CellId, SettingValue>, cell: &CellId| match to {
+    let set_or_remove = |cells: &mut std::collections::BTreeMap<CellId, SettingValue>, cell: &CellId| match new_value {
         Some(setting_value) => drop(cells.insert(cell.clone(), setting_value.clone())),
         None => drop(cells.remove(cell)),
     };
 
     match target {
-        SettingTarget::Fleet => configured.fleet = to.cloned(),
-        SettingTarget::Wave(wave) => wave.iter().for_each(|cell| put(&mut configured.waves, cell)),
-        SettingTarget::Cell(cell) => put(&mut configured.cells, cell),
+        SettingTarget::Fleet => configured.fleet = new_value.cloned(),
+        SettingTarget::Wave(wave) => wave.iter().for_each(|cell| set_or_remove(&mut configured.wave_overrides, cell)),
+        SettingTarget::Cell(cell) => set_or_remove(&mut configured.cell_overrides, cell),
     }
 
     configured
 }
 
-/// The value that applies in a cell, a rollout in progress included.
+/// Returns the value that applies in a cell, taking a rollout in progress into account.
 pub fn value_for_cell(
     configured: &ConfiguredValues,
     rollout: Option<&SettingRollout>,
     cell: &CellId,
 ) -> Option<SettingValue> {
     let active_rollout = rollout.filter(|rollout| rollout.updated_cells.iter().any(|updated| updated.cell == *cell));
-    let overlay =
+    let with_rollout_applied =
         |matches_target_kind: fn(&SettingTarget) -> bool, setting_value: Option<&SettingValue>| match active_rollout {
             Some(rollout) if matches_target_kind(&rollout.target) => rollout.new_value.clone(),
             Some(_) | None => setting_value.cloned(),
         };
 
-    let cell_value = overlay(|target| matches!(target, SettingTarget::Cell(_)), configured.cells.get(cell));
-    let wave = || overlay(|target| matches!(target, SettingTarget::Wave(_)), configured.waves.get(cell));
-    let fleet = || overlay(|target| matches!(target, SettingTarget::Fleet), configured.fleet.as_ref());
-    cell_value.or_else(wave).or_else(fleet)
+    let cell_value =
+        with_rollout_applied(|target| matches!(target, SettingTarget::Cell(_)), configured.cell_overrides.get(cell));
+    let wave_value =
+        || with_rollout_applied(|target| matches!(target, SettingTarget::Wave(_)), configured.wave_overrides.get(cell));
+    let fleet_value =
+        || with_rollout_applied(|target| matches!(target, SettingTarget::Fleet), configured.fleet.as_ref());
+    cell_value.or_else(wave_value).or_else(fleet_value)
 }
 
 /// Returns the values for all cells. A router needs them because it serves every cell.
-pub fn fleet_rule(configured: &ConfiguredValues, rollout: Option<&SettingRollout>) -> SettingRule {
+pub fn values_for_routers(configured: &ConfiguredValues, rollout: Option<&SettingRollout>) -> ScopedSettingValues {
     let updated_cells =
-        rollout.into_iter().flat_map(|rollout| rollout.updated_cells.iter().map(|updated_cells| &updated_cells.cell));
-    let cells = configured.waves.keys().chain(configured.cells.keys()).chain(updated_cells);
+        rollout.into_iter().flat_map(|rollout| rollout.updated_cells.iter().map(|updated| &updated.cell));
+    let cells = configured.wave_overrides.keys().chain(configured.cell_overrides.keys()).chain(updated_cells);
     let cells = cells.map(|cell| (cell.clone(), value_for_cell(configured, rollout, cell))).collect();
-    SettingRule { fleet: configured.fleet.clone(), cells }
+    ScopedSettingValues { fleet: configured.fleet.clone(), cells }
 }
 
 #[cfg(test)]
@@ -151,15 +156,15 @@ mod tests {
         SettingValue::for_all_accounts(Value::Number(number))
     }
 
-    fn rollout(target: SettingTarget, updated_cells: &[(&str, u64)], remaining: &[&str]) -> SettingRollout {
+    fn rollout(target: SettingTarget, updated_cells: &[(&str, u64)], remaining_cells: &[&str]) -> SettingRollout {
         SettingRollout {
             target,
             new_value: Some(setting_value(9)),
             updated_cells: updated_cells
                 .iter()
-                .map(|(name, ready)| UpdatedCell { cell: cell(name), ready_nodes: *ready })
+                .map(|(name, ready_nodes)| UpdatedCell { cell: cell(name), ready_nodes: *ready_nodes })
                 .collect(),
-            remaining: remaining.iter().map(|name| cell(name)).collect(),
+            remaining_cells: remaining_cells.iter().map(|name| cell(name)).collect(),
             bake_seconds: 60,
             last_step_at: STARTED_AT,
             author: "ci".into(),
@@ -168,31 +173,31 @@ mod tests {
 
     #[test]
     fn rollout_continues_after_bake_and_rolls_back_on_degraded_cell() {
-        use CellHealth::{Failing, Gone, ReadyNodes, Unknown, Unreachable};
+        use CellHealth::{Failing, ReadyNodes, Removed, Unknown, Unreachable};
         let roll_back = |reason: &str| NextStep::RollBack { reason: reason.into() };
-        let step = |name| NextStep::Step { cell: cell(name), ready_nodes: 3 };
+        let update_cell = |name| NextStep::UpdateCell { cell: cell(name), ready_nodes: 3 };
         let wait_for = |name| NextStep::WaitForCell { cell: cell(name) };
         let fewer_nodes = || roll_back("cell c1 has 2 nodes ready, down from 3 before the change");
         let no_response = || roll_back("no node of cell c1 answers");
         let failing = Failing { failed: 12, total: 900 };
-        type Row<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [CellHealth; 2], NextStep);
+        type Case<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [CellHealth; 2], NextStep);
 
-        let cases: [Row<'_>; 19] = [
-            (&[], &["c1", "c2"], 0, [ReadyNodes(3), ReadyNodes(3)], step("c1")),
+        let cases: [Case<'_>; 19] = [
+            (&[], &["c1", "c2"], 0, [ReadyNodes(3), ReadyNodes(3)], update_cell("c1")),
             (&[], &["c1"], 0, [ReadyNodes(0), ReadyNodes(3)], wait_for("c1")),
             (&[], &["c1"], 0, [Unreachable, ReadyNodes(3)], wait_for("c1")),
-            (&[], &["c1"], 0, [Gone, ReadyNodes(3)], NextStep::Skip { cell: cell("c1") }),
-            (&[], &[], 0, [Gone, Gone], NextStep::Finish),
+            (&[], &["c1"], 0, [Removed, ReadyNodes(3)], NextStep::Skip { cell: cell("c1") }),
+            (&[], &[], 0, [Removed, Removed], NextStep::Finish),
             (&[("c1", 3)], &["c2"], 59, [ReadyNodes(3), ReadyNodes(3)], NextStep::Bake),
             (&[("c1", 3)], &["c2"], 1, [ReadyNodes(2), ReadyNodes(3)], fewer_nodes()),
             (&[("c1", 3)], &["c2"], 1, [Unreachable, ReadyNodes(3)], no_response()),
             (&[("c1", 3)], &["c2"], 1, [failing, ReadyNodes(3)], roll_back("12 of 900 requests to cell c1 failed")),
             (&[("c1", 3)], &["c2"], 60, [ReadyNodes(3), failing], wait_for("c2")),
             (&[("c1", 3)], &["c2"], 1, [Unknown, ReadyNodes(3)], NextStep::Bake),
-            (&[("c1", 3)], &["c2"], 60, [ReadyNodes(3), ReadyNodes(3)], step("c2")),
-            (&[("c1", 2)], &["c2"], 60, [ReadyNodes(3), ReadyNodes(3)], step("c2")),
+            (&[("c1", 3)], &["c2"], 60, [ReadyNodes(3), ReadyNodes(3)], update_cell("c2")),
+            (&[("c1", 2)], &["c2"], 60, [ReadyNodes(3), ReadyNodes(3)], update_cell("c2")),
             (&[("c1", 3)], &["c2"], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
-            (&[("c1", 3)], &["c2"], 60, [Gone, ReadyNodes(3)], step("c2")),
+            (&[("c1", 3)], &["c2"], 60, [Removed, ReadyNodes(3)], update_cell("c2")),
             (&[("c1", 3)], &[], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
             (&[("c1", 3)], &[], 60, [ReadyNodes(3), ReadyNodes(3)], NextStep::Finish),
             // Every cell that has the value is watched, not only the last.
@@ -200,45 +205,45 @@ mod tests {
             (&[("c1", 3), ("c2", 3)], &[], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
         ];
 
-        for (updated_cells, remaining, elapsed_seconds, [c1, c2], expected) in cases {
+        for (updated_cells, remaining_cells, elapsed_seconds, [c1, c2], expected) in cases {
             let now = STARTED_AT.plus(Duration::from_secs(elapsed_seconds));
             let health_of = |name: &CellId| if name.as_str() == "c1" { c1 } else { c2 };
-            let actual = next_step(&rollout(SettingTarget::Fleet, updated_cells, remaining), now, health_of);
-            assert_eq!(actual, expected, "{updated_cells:?} {remaining:?} {elapsed_seconds} {c1:?} {c2:?}");
+            let actual = next_step(&rollout(SettingTarget::Fleet, updated_cells, remaining_cells), now, health_of);
+            assert_eq!(actual, expected, "{updated_cells:?} {remaining_cells:?} {elapsed_seconds} {c1:?} {c2:?}");
         }
     }
 
     #[test]
     fn fleet_change_bakes_per_wave_and_listed_cells_bake_per_cell() {
         let names: Vec<String> = (0..40).map(|number| format!("c{number}")).collect();
-        let bakes_after = |target: SettingTarget| {
-            let bakes = |count: &usize| {
+        let updated_counts_at_wave_ends = |target: SettingTarget| {
+            let is_baking = |count: &usize| {
                 let updated_cells: Vec<_> = names[..*count].iter().map(|name| (name.as_str(), 3)).collect();
-                let remaining: Vec<_> = names[*count..].iter().map(String::as_str).collect();
-                next_step(&rollout(target.clone(), &updated_cells, &remaining), STARTED_AT, |_| {
+                let remaining_cells: Vec<_> = names[*count..].iter().map(String::as_str).collect();
+                next_step(&rollout(target.clone(), &updated_cells, &remaining_cells), STARTED_AT, |_| {
                     CellHealth::ReadyNodes(3)
                 }) == NextStep::Bake
             };
-            (0..=names.len()).filter(bakes).collect::<Vec<_>>()
+            (0..=names.len()).filter(is_baking).collect::<Vec<_>>()
         };
 
-        assert_eq!(bakes_after(SettingTarget::Fleet), [1, 2, 10, 40]);
-        assert_eq!(bakes_after(SettingTarget::Wave(Vec::new())), Vec::from_iter(1..=40));
+        assert_eq!(updated_counts_at_wave_ends(SettingTarget::Fleet), [1, 2, 10, 40]);
+        assert_eq!(updated_counts_at_wave_ends(SettingTarget::Wave(Vec::new())), Vec::from_iter(1..=40));
     }
 
     #[test]
-    fn rollout_affects_only_reached_cells_and_specific_values_win() {
+    fn rollout_affects_only_updated_cells_and_most_specific_value_applies() {
         let mut configured = ConfiguredValues { fleet: Some(setting_value(1)), ..ConfiguredValues::default() };
-        configured.waves.insert(cell("c2"), setting_value(2));
-        configured.waves.insert(cell("c3"), setting_value(2));
-        configured.cells.insert(cell("c3"), setting_value(3));
+        configured.wave_overrides.insert(cell("c2"), setting_value(2));
+        configured.wave_overrides.insert(cell("c3"), setting_value(2));
+        configured.cell_overrides.insert(cell("c3"), setting_value(3));
 
         let effective_values = |rollout: Option<&SettingRollout>| {
             ["c1", "c2", "c3", "c4"].map(|name| {
                 let value = value_for_cell(&configured, rollout, &cell(name)).map(|setting_value| setting_value.value);
-                // A router derives the same value from the fleet's rule.
-                let rule = fleet_rule(&configured, rollout);
-                let router_value = rule.cells.get(&cell(name)).cloned().unwrap_or(rule.fleet);
+                // A router derives the same value from the values that it receives.
+                let router_values = values_for_routers(&configured, rollout);
+                let router_value = router_values.cells.get(&cell(name)).cloned().unwrap_or(router_values.fleet);
                 assert_eq!(router_value.map(|setting_value| setting_value.value), value);
                 match value {
                     Some(Value::Number(number)) => number,
@@ -278,7 +283,7 @@ mod tests {
         }
 
         assert_eq!(
-            (configured.fleet.as_ref(), configured.waves.len(), configured.cells.len()),
+            (configured.fleet.as_ref(), configured.wave_overrides.len(), configured.cell_overrides.len()),
             (Some(&setting_value(9)), 2, 1)
         );
 

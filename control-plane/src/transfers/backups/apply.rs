@@ -9,7 +9,7 @@ use crate::{
         format::V13,
         keys, read,
         record::{
-            backups::{BackupPlan, RestoreRecord, ScheduleChangedAt, TargetChangedAt},
+            backups::{BackupConfig, BackupTargetChangedAt, RestoreRecord, ScheduleChangedAt},
             deleted_or_lost::ReservedBucketName,
         },
     },
@@ -20,35 +20,35 @@ use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::StoreError;
 
 pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
-    let old_plan = read::backups::backup_plan(changes.view)?;
+    let old_config = read::backups::backup_config(changes.view)?;
     let now = changes.command_time();
-    let mut plan = old_plan.clone();
+    let mut config = old_config.clone();
     match command {
         BackupCommand::SetBackupTarget(target) => {
-            changes.audit_change("target of backups".into(), old_plan.target.as_ref(), Some(&target));
-            if old_plan.target.as_ref().is_none_or(|old_target| old_target.location != target.location) {
-                plan.target_set_at = now;
-                plan.last_drill = None;
-                plan.last_good_drill = None;
+            changes.audit_change("target of backups".into(), old_config.target.as_ref(), Some(&target));
+            if old_config.target.as_ref().is_none_or(|old_target| old_target.location != target.location) {
+                config.target_set_at = now;
+                config.last_drill = None;
+                config.last_successful_drill = None;
             }
 
             if changes.format_version >= V13 {
-                changes.put(keys::META, keys::BACKUP_TARGET_CHANGED_KEY.into(), &TargetChangedAt(now));
+                changes.put(keys::META, keys::BACKUP_TARGET_CHANGED_KEY.into(), &BackupTargetChangedAt(now));
             }
 
-            plan.target = Some(target);
-            plan.revision += 1;
+            config.target = Some(target);
+            config.revision += 1;
         }
         BackupCommand::SetBackupScope { scope, is_enabled } => {
             record_schedule_change_time(
                 changes,
                 if is_enabled { keys::BACKUPS_STARTED_KEY } else { keys::BACKUPS_STOPPED_KEY },
             );
-            plan.scopes.retain(|existing| *existing != scope);
-            plan.scopes.extend(is_enabled.then_some(scope));
-            changes.audit_change("scopes of backups".into(), Some(&old_plan.scopes), Some(&plan.scopes));
+            config.scopes.retain(|existing| *existing != scope);
+            config.scopes.extend(is_enabled.then_some(scope));
+            changes.audit_change("scopes of backups".into(), Some(&old_config.scopes), Some(&config.scopes));
         }
-        BackupCommand::StartBackups { accounts } => start_backups(changes, &mut plan, accounts)?,
+        BackupCommand::StartBackups { accounts } => start_backups(changes, &mut config, accounts)?,
         BackupCommand::StopBackups { accounts } => {
             record_schedule_change_time(changes, keys::BACKUPS_STOPPED_KEY);
             for account in accounts {
@@ -57,55 +57,61 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
                     put_backup_record(changes, account, Some(&BackupRecord { is_stopped: true, ..record }));
                 }
             }
-            plan.revision += 1;
+            config.revision += 1;
         }
-        BackupCommand::NoteBackup { account, expected_due, result, next_due } => {
-            record_backup_result(changes, account, expected_due, result, next_due)?
+        BackupCommand::RecordBackupResult { account, expected_due_at, result, next_due_at } => {
+            record_backup_result(changes, account, expected_due_at, result, next_due_at)?
         }
-        BackupCommand::ForgetBackups { account } => {
+        BackupCommand::DeleteBackupRecord { account } => {
             let is_stopped = super::read::backup(changes.view, account)?.is_some_and(|record| record.is_stopped);
             if is_stopped || read::account(changes.view, account)?.is_none() {
                 put_backup_record(changes, account, None);
             }
         }
-        BackupCommand::BeginRestore { restore, destination: copy } => {
-            return start_restore(changes, RestoreRecord { restore, destination: copy, keeps_locks: false });
+        BackupCommand::BeginRestore { restore, destination: destination_copy } => {
+            return start_restore(
+                changes,
+                RestoreRecord { restore, destination: destination_copy, preserves_object_locks: false },
+            );
         }
-        BackupCommand::BeginRestoreWithLocks(record) => {
-            return start_restore(changes, RestoreRecord { restore: record, destination: None, keeps_locks: true });
+        BackupCommand::BeginRestoreWithLocks(restore) => {
+            return start_restore(changes, RestoreRecord { restore, destination: None, preserves_object_locks: true });
         }
-        BackupCommand::NoteRestore { account, started_at, outcome, is_final } => {
-            record_restore_progress(changes, &mut plan, (account, started_at), outcome, is_final)?;
+        BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final } => {
+            record_restore_progress(changes, &mut config, (account, started_at), outcome, is_final)?;
         }
-        BackupCommand::RefuseDrill { reason } => plan.last_drill = Some((now, Some(reason))),
-        BackupCommand::ReplaceBackup { account } => {
+        BackupCommand::RecordDrillStartFailure { reason } => config.last_drill = Some((now, Some(reason))),
+        BackupCommand::MarkBackupUnusable { account } => {
             if let Some(mut record) = super::read::backup(changes.view, account)? {
                 record.is_unusable = true;
                 record.backup.due_at = now;
                 record.backup.last_error = None;
                 put_backup_record(changes, account, Some(&record));
-                plan.revision += 1;
+                config.revision += 1;
             }
         }
-        BackupCommand::KeepDrill { account } => {
+        BackupCommand::PreserveLastDrill { account } => {
             let drill = super::read::last_drill(changes.view, account)?;
-            changes.put_or_delete_meta(keys::account_record(keys::PRESERVED_DRILL_PREFIX, account), drill.as_ref());
+            changes.put_or_delete_meta(
+                keys::account_key_with_prefix(keys::PRESERVED_DRILL_PREFIX, account),
+                drill.as_ref(),
+            );
         }
-        BackupCommand::ReserveNames { account, names } => {
+        BackupCommand::ReserveBucketNames { account, names } => {
             for name in names {
                 changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(account));
             }
         }
     }
 
-    if plan != old_plan {
-        changes.put_or_delete_meta(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
+    if config != old_config {
+        changes.put_or_delete_meta(keys::BACKUP_CONFIG_KEY.into(), Some(&config));
     }
     Ok(CommandResult::Ok)
 }
 
-/// Records the time of a start or stop, so that a recovery can tell whether the directory or the cells have the latest
-/// change.
+/// Records when scheduled backups were enabled or disabled, so that a recovery can tell whether the directory or the
+/// cells have the latest change.
 fn record_schedule_change_time(changes: &mut ChangeSet<'_>, key: &[u8]) {
     if changes.format_version >= V13 {
         changes.put(keys::META, key.into(), &ScheduleChangedAt(changes.command_time()));
@@ -113,12 +119,12 @@ fn record_schedule_change_time(changes: &mut ChangeSet<'_>, key: &[u8]) {
 }
 
 fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
-    changes.put_or_delete_meta(keys::account_record(keys::BACKUP_PREFIX, account), record);
+    changes.put_or_delete_meta(keys::account_key_with_prefix(keys::BACKUP_PREFIX, account), record);
 }
 
 fn start_backups(
     changes: &mut ChangeSet<'_>,
-    plan: &mut BackupPlan,
+    config: &mut BackupConfig,
     accounts: Vec<AccountId>,
 ) -> Result<(), StoreError> {
     for account_id in accounts {
@@ -131,7 +137,7 @@ fn start_backups(
         let is_unusable = existing.as_ref().is_some_and(|existing| existing.is_unusable);
         let backup = AccountBackupStatus {
             account_id,
-            last_point: existing.and_then(|existing| existing.backup.last_point),
+            last_backup: existing.and_then(|existing| existing.backup.last_backup),
             due_at: changes.command_time(),
             last_error: None,
         };
@@ -139,28 +145,28 @@ fn start_backups(
         put_backup_record(changes, account_id, Some(&BackupRecord { backup, is_stopped: false, is_unusable }));
     }
 
-    plan.revision += 1;
+    config.revision += 1;
     Ok(())
 }
 
 fn record_backup_result(
     changes: &mut ChangeSet<'_>,
     account: AccountId,
-    expected_due: Timestamp,
+    expected_due_at: Timestamp,
     result: Result<BackupPoint, String>,
-    next_due: Timestamp,
+    next_due_at: Timestamp,
 ) -> Result<(), StoreError> {
     let Some(mut record) = super::read::backup(changes.view, account)? else { return Ok(()) };
     let backup = &mut record.backup;
-    if backup.due_at == expected_due {
-        backup.due_at = next_due;
+    if backup.due_at == expected_due_at {
+        backup.due_at = next_due_at;
         backup.last_error = result.as_ref().err().cloned();
-        // A successful backup clears `is_unusable`. This is safe because setting the flag also changes `due`, so a
+        // A successful backup clears `is_unusable`. This is safe because setting the flag also changes `due_at`, so a
         // backup with the expected due time started after the flag was set.
         record.is_unusable &= result.is_err();
     }
 
-    backup.last_point = result.ok().or(backup.last_point.take());
+    backup.last_backup = result.ok().or(backup.last_backup.take());
     put_backup_record(changes, account, Some(&record));
     Ok(())
 }
@@ -169,7 +175,7 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Appl
     let id = record.restore.account_id;
     let account = read::account(changes.view, id)?;
     let running_restores = read::backups::running_restores(changes.view)?;
-    let has_account = |cell: &CellId| {
+    let cell_has_account = |cell: &CellId| {
         let is_in_move = read::moves::running_move(changes.view, id)?
             .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);
         let is_current_cell = account.as_ref().is_some_and(|account| account.cell == *cell);
@@ -188,17 +194,19 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Appl
             format!("the limit of {RESTORES_MAX} pending restores has been reached; try again later")
         }
         (RestoreKind::Account { .. }, _) if account.is_some() => format!("account {id} already exists"),
-        (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} already has account {id} or a copy of it"),
+        (_, Some((cell, _))) if cell_has_account(cell)? => {
+            format!("cell {cell} already has account {id} or a copy of it")
+        }
         _ => {
             record.restore.started_at = changes.command_time();
-            let target = if record.keeps_locks { "restore with locks" } else { "restore" };
+            let audit_label = if record.preserves_object_locks { "restore with locks" } else { "restore" };
             changes.audit_change(
-                format!("{target} of account {id}"),
+                format!("{audit_label} of account {id}"),
                 None,
-                Some(&(&record.restore.kind, record.restore.point.at)),
+                Some(&(&record.restore.kind, record.restore.backup_point.at)),
             );
 
-            changes.put_or_delete_meta(keys::account_record(keys::RUNNING_RESTORE_PREFIX, id), Some(&record));
+            changes.put_or_delete_meta(keys::account_key_with_prefix(keys::RUNNING_RESTORE_PREFIX, id), Some(&record));
             return Ok(CommandResult::Ok);
         }
     };
@@ -208,7 +216,7 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Appl
 
 fn record_restore_progress(
     changes: &mut ChangeSet<'_>,
-    plan: &mut BackupPlan,
+    config: &mut BackupConfig,
     (account, started_at): (AccountId, Timestamp),
     mut outcome: RestoreOutcome,
     is_final: bool,
@@ -216,7 +224,7 @@ fn record_restore_progress(
     let existing = read::backups::running_restore(changes.view, account)?;
     let Some(mut record) = existing.filter(|record| record.restore.started_at == started_at) else { return Ok(()) };
     let restore = &mut record.restore;
-    let running_key = keys::account_record(keys::RUNNING_RESTORE_PREFIX, account);
+    let running_key = keys::account_key_with_prefix(keys::RUNNING_RESTORE_PREFIX, account);
     if !is_final {
         outcome.failure_reason = restore.outcome.failure_reason.take().or(outcome.failure_reason);
         restore.outcome = outcome;
@@ -229,12 +237,12 @@ fn record_restore_progress(
     if matches!(restore.kind, RestoreKind::Drill { .. }) {
         let failure = restore.outcome.failure_reason.as_ref().map(|reason| format!("account {account}: {reason}"));
         if failure.is_none() {
-            plan.last_good_drill = Some(restore.clone());
+            config.last_successful_drill = Some(restore.clone());
         }
-        plan.last_drill = Some((changes.command_time(), failure));
+        config.last_drill = Some((changes.command_time(), failure));
     }
 
     changes.put_or_delete_meta::<RestoreRecord>(running_key, None);
-    changes.put_or_delete_meta(keys::account_record(keys::FINISHED_RESTORE_PREFIX, account), Some(&record));
+    changes.put_or_delete_meta(keys::account_key_with_prefix(keys::FINISHED_RESTORE_PREFIX, account), Some(&record));
     Ok(())
 }

@@ -24,19 +24,21 @@ pub enum BackupCommand {
     StopBackups {
         accounts: Vec<AccountId>,
     },
-    /// Records the result of a backup that was due at `expected_due`. A backup that was requested in the meantime
-    /// remains due.
-    NoteBackup {
+    /// Records the result of a backup that was due at `expected_due_at`. If another backup was requested in the
+    /// meantime, that one remains due.
+    #[serde(rename = "NoteBackup")]
+    RecordBackupResult {
         account: AccountId,
         #[serde(rename = "seen")]
-        expected_due: Timestamp,
+        expected_due_at: Timestamp,
         #[serde(rename = "ended")]
         result: Result<BackupPoint, String>,
         #[serde(rename = "next")]
-        next_due: Timestamp,
+        next_due_at: Timestamp,
     },
-    /// Deletes the record of an account that no longer exists, or whose backups are stopped.
-    ForgetBackups {
+    /// Deletes the backup record of an account that no longer exists, or whose backups are stopped.
+    #[serde(rename = "ForgetBackups")]
+    DeleteBackupRecord {
         account: AccountId,
     },
     /// Starts a restore. Its start time is set to the command's timestamp.
@@ -45,9 +47,10 @@ pub enum BackupCommand {
         #[serde(rename = "copy")]
         destination: Option<(CellId, Epoch)>,
     },
-    /// Records the progress of a restore, identified by its start time. A recorded failure is kept unless `is_final` is
-    /// set.
-    NoteRestore {
+    /// Records the progress of a restore, identified by its start time. `is_final` finishes the restore. Until then,
+    /// `outcome` does not replace a failure reason that is already recorded.
+    #[serde(rename = "NoteRestore")]
+    RecordRestoreProgress {
         account: AccountId,
         #[serde(rename = "began")]
         started_at: Timestamp,
@@ -56,20 +59,25 @@ pub enum BackupCommand {
         is_final: bool,
     },
     /// Records why no drill (test restore) could start.
-    RefuseDrill {
+    #[serde(rename = "RefuseDrill")]
+    RecordDrillStartFailure {
         #[serde(rename = "why")]
         reason: String,
     },
     /// Marks the account's backup as unusable, and makes the next one due now.
-    ReplaceBackup {
+    #[serde(rename = "ReplaceBackup")]
+    MarkBackupUnusable {
         account: AccountId,
     },
-    /// Copies the account's last finished restore, if it is a drill, to a key that the next restore does not overwrite.
-    KeepDrill {
+    /// Copies the record of the account's last finished restore, if it is a drill, to a directory key that the next
+    /// restore does not overwrite.
+    #[serde(rename = "KeepDrill")]
+    PreserveLastDrill {
         account: AccountId,
     },
     /// Reserves the names of buckets that exist only in the account's backup, so that no other account can claim them.
-    ReserveNames {
+    #[serde(rename = "ReserveNames")]
+    ReserveBucketNames {
         account: AccountId,
         names: Vec<String>,
     },
@@ -80,10 +88,10 @@ pub enum BackupCommand {
 impl DirectoryCommand for BackupCommand {
     const TAG: Option<u32> = Some(63);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         match self {
-            Self::ReserveNames { .. } | Self::BeginRestoreWithLocks(_) => V13,
-            Self::ReplaceBackup { .. } | Self::KeepDrill { .. } => V12,
+            Self::ReserveBucketNames { .. } | Self::BeginRestoreWithLocks(_) => V13,
+            Self::MarkBackupUnusable { .. } | Self::PreserveLastDrill { .. } => V12,
             _ => V11,
         }
     }

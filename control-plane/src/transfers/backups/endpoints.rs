@@ -10,7 +10,7 @@ pub const LIST: Endpoint<(), BackupOverview> =
     Endpoint::get("/v1/backups", "Show the backup target and each account's latest backup.");
 pub const SET_TARGET: Endpoint<BackupTarget, BackupOverview> =
     Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").require_admin();
-pub const TAKE_OVER: Endpoint<(), BackupOverview> =
+pub const TAKE_OVER_TARGET: Endpoint<(), BackupOverview> =
     Endpoint::post("/v1/backups/take-over", "Make this fleet the owner of the backup target.").require_admin();
 pub const START: Endpoint<BackupScope, BackupOverview> =
     Endpoint::post("/v1/backups/start", "Back up accounts now and enable their scheduled backups.");
@@ -25,12 +25,12 @@ pub const PROGRESS: Endpoint<(), BackupProgress, 1> = Endpoint::get(
     "/v1/accounts/{account}/backups/progress",
     "Show the progress of a running backup. Only the leader has it.",
 );
-pub const DELETE_ALL: Endpoint<(), (), 1> = Endpoint::delete(
+pub const DELETE_ACCOUNT_BACKUPS: Endpoint<(), (), 1> = Endpoint::delete(
     "/v1/accounts/{account}/backups",
     "Delete all backups of an account. Its scheduled backups must be disabled first.",
 )
 .require_admin();
-/// Requires the admin role, because the state of a restore includes the keys of tenants' objects.
+/// Requires the admin role, because the state of a restore includes object keys (names) that belong to tenants.
 pub const START_RESTORE: Endpoint<BackupRestoreRequest, BackupRestore, 1> = Endpoint::post(
     "/v1/accounts/{account}/backups/restore",
     "Restore the account or selected objects, or start a drill.",

@@ -1,7 +1,7 @@
 //! Converts the errors of the directory and of cells for backups and restores.
 
 use crate::{cell_client::CellError, directory::DirectoryError};
-use bulkhead_worker::backups::archive::BackupError;
+use bulkhead_worker::backups::repository::BackupError;
 
 impl From<DirectoryError> for BackupError {
     fn from(error: DirectoryError) -> Self {

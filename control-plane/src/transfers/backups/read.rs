@@ -11,21 +11,22 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub fn backup(view: &dyn StateReader, account: AccountId) -> Result<Option<BackupRecord>, StoreError> {
-    get(view, keys::META, &keys::account_record(keys::BACKUP_PREFIX, account))
+    get(view, keys::META, &keys::account_key_with_prefix(keys::BACKUP_PREFIX, account))
 }
 
 pub fn all_backups(view: &dyn StateReader) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
-    scan_prefix(view, keys::BACKUP_PREFIX, |rest| parse_text_id("a backup", rest))
+    scan_prefix(view, keys::BACKUP_PREFIX, |key_suffix| parse_text_id("a backup", key_suffix))
 }
 
 /// Returns the backup records of the first `max` accounts.
-pub fn first_backups(view: &dyn StateReader, max: usize) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
-    scan_prefix_up_to(view, keys::BACKUP_PREFIX, max, |rest| parse_text_id("a backup", rest))
+pub fn backups_up_to(view: &dyn StateReader, max: usize) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
+    scan_prefix_up_to(view, keys::BACKUP_PREFIX, max, |key_suffix| parse_text_id("a backup", key_suffix))
 }
 
 /// The last finished drill of an account.
 pub fn last_drill(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    let read_with_prefix = |prefix| get::<RestoreRecord>(view, keys::META, &keys::account_record(prefix, account));
+    let read_with_prefix =
+        |prefix| get::<RestoreRecord>(view, keys::META, &keys::account_key_with_prefix(prefix, account));
     match read_with_prefix(keys::FINISHED_RESTORE_PREFIX)? {
         Some(last) if !matches!(last.restore.kind, RestoreKind::Drill { .. }) => {
             read_with_prefix(keys::PRESERVED_DRILL_PREFIX)

@@ -38,9 +38,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SHOW, show)
         .add(endpoints::CANCEL, cancel)
         .add(endpoints::UNDO, undo)
-        .add(endpoints::RELEASE, release)
+        .add(endpoints::RELEASE_COPIES, release_copies)
         .add(endpoints::LIST, list)
-        .add(endpoints::PROPOSALS, proposals)
+        .add(endpoints::LIST_PROPOSALS, list_proposals)
 }
 
 async fn start(
@@ -49,11 +49,11 @@ async fn start(
     JsonBody(request): JsonBody<MoveRequest>,
 ) -> ApiResult<AccountMove> {
     if request.dry_run {
-        let plan = plan::plan(&cx, id, request.to).await?;
+        let plan = plan::plan_move(&cx, id, request.to).await?;
         let now = cx.env.clock.wall_time();
         return Ok(Json(AccountMove {
             account_id: id,
-            progress: Some(progress(&cx, &plan.source_status, &plan.target)),
+            progress: Some(progress(&cx, &plan.source_status, &plan.target_status)),
             from: plan.source_cell,
             to: Some(plan.target_cell),
             state: MoveState::Possible,
@@ -119,7 +119,7 @@ async fn undo(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiRe
     let record = latest_move(&cx, id).await?;
     let copies = read::moves::account_copies(&cx.directory.linearizable_view().await?, id)?;
     // A running move that reuses a kept copy is an undo that was already requested, so just report it.
-    if record.state.kept_copy.is_some() && !record.state.is_finished() {
+    if record.state.kept_copy_epoch.is_some() && !record.state.is_finished() {
         return Ok(Json(describe_move(&cx, id, record).await));
     }
 
@@ -148,21 +148,21 @@ struct ReleaseParams {
     force: bool,
 }
 
-async fn release(
+async fn release_copies(
     State(cx): State<Context>,
     PathId(account): PathId<AccountId>,
     QueryParams(ReleaseParams { force }): QueryParams<ReleaseParams>,
 ) -> ApiResult<Vec<KeptCopy>> {
     let mut copies = read::moves::account_copies(&cx.directory.linearizable_view().await?, account)?;
-    let exists = read::account(&cx.directory.linearizable_view().await?, account)?.is_some();
-    let is_abandoned =
-        |copy: &CopyRecord| copy.standby_phase().is_none_or(|phase| !exists && phase != StandbyPhase::Deposed);
-    copies.retain(|(_, copy)| copy.standby.is_none() || force && is_abandoned(copy));
+    let account_exists = read::account(&cx.directory.linearizable_view().await?, account)?.is_some();
+    let is_releasable_with_force =
+        |copy: &CopyRecord| copy.standby_phase().is_none_or(|phase| !account_exists && phase != StandbyPhase::Deposed);
+    copies.retain(|(_, copy)| copy.standby.is_none() || force && is_releasable_with_force(copy));
     if copies.is_empty() {
         return Err(HttpError::not_found(format!("account {account} has no kept copy; see `bulkhead account moves`")));
     }
 
-    super::plan::release::release(&cx, account, &copies, force).await?;
+    super::plan::release::release_copies(&cx, account, &copies, force).await?;
     let describe_released = |(cell, copy)| {
         describe_copy(account, cell, CopyRecord { state: CopyState::Unwanted, last_error: None, ..copy })
     };
@@ -189,17 +189,17 @@ async fn list(State(cx): State<Context>) -> ApiResult<MoveOverview> {
     }))
 }
 
-async fn proposals(State(cx): State<Context>) -> ApiResult<Vec<ProposedMove>> {
+async fn list_proposals(State(cx): State<Context>) -> ApiResult<Vec<ProposedMove>> {
     Ok(Json(plan::propose_rebalancing_moves(&cx).await?))
 }
 
 fn describe_copy(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
-    let until = if copy.state == CopyState::Unwanted { Default::default() } else { copy.expires_at };
+    let kept_until = if copy.state == CopyState::Unwanted { Default::default() } else { copy.expires_at };
     KeptCopy {
         account_id,
         cell,
-        kept_until: until,
-        is_following: copy.state == CopyState::Following,
+        kept_until,
+        receives_changes: copy.state == CopyState::Following,
         reason: copy.last_error,
     }
 }
@@ -209,7 +209,7 @@ async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) 
     let MoveRecord {
         state,
         started_at,
-        step_entered_at: since,
+        step_entered_at,
         started_by,
         last_error,
         expected_pause_ms,
@@ -257,7 +257,7 @@ async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) 
         state: move_state,
         reason,
         started_at,
-        state_entered_at: since,
+        state_entered_at: step_entered_at,
         requested_by: started_by,
         progress: copy_progress,
         expected_pause_ms,
@@ -270,13 +270,14 @@ fn progress(cx: &Context, source: &AccountStatus, target: &AccountStatus) -> Mov
     let is_copy = matches!(target.presence, AccountPresence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
     // Ignore a position left by an earlier copy in the target, because it refers to another change feed.
-    let read_to = target.next_feed_entry.filter(|position| is_copy && *position >= source.first_served_entry.max(1));
+    let feed_position =
+        target.next_feed_entry.filter(|position| is_copy && *position >= source.first_feed_entry_as_owner.max(1));
     MoveProgress {
         objects: source.objects,
         objects_copied,
         bytes: source.bytes,
         bytes_copied,
-        lag: read_to.map_or(0, |position| source.feed_end.saturating_sub(position)),
+        lag_changes: feed_position.map_or(0, |position| source.feed_end.saturating_sub(position)),
         remaining_seconds: source.bytes.saturating_sub(bytes_copied).div_ceil(cx.moves_config.bytes_per_second),
     }
 }

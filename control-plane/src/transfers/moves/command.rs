@@ -18,31 +18,36 @@ pub enum MoveCommand {
         stored_usage: ResourceAmounts,
     },
     /// Records why a drain cannot move an account.
-    RefuseMove {
+    #[serde(rename = "RefuseMove")]
+    RecordMoveRejection {
         account: AccountId,
         #[serde(rename = "why")]
         reason: String,
     },
     /// Applies an event to a move, if [`bulkhead_transfer::Move::apply_event`] allows it. After the move, the source
-    /// cell keeps its copy for `keep_seconds`.
+    /// cell keeps its copy for `copy_retention_seconds`.
     AdvanceMove {
         account: AccountId,
         #[serde(rename = "seen")]
         expected_epoch: Epoch,
         event: MoveEvent,
-        keep_seconds: u64,
+        #[serde(rename = "keep_seconds")]
+        copy_retention_seconds: u64,
     },
-    NoteMove {
+    #[serde(rename = "NoteMove")]
+    RecordMoveProgress {
         account: AccountId,
         #[serde(rename = "trouble")]
         last_error: Option<String>,
         expected_pause_ms: Option<u64>,
     },
     /// Deletes the records of moves that have ended.
-    ForgetMoves { accounts: Vec<AccountId> },
-    /// Records the state of a copy. Ignored if the copy has since been replaced. A stale copy never resumes following,
-    /// and an unwanted copy stays unwanted.
-    NoteCopy {
+    #[serde(rename = "ForgetMoves")]
+    DeleteMoveRecords { accounts: Vec<AccountId> },
+    /// Records the state of a copy. Ignored if the copy has since been replaced. The state never changes to
+    /// `Following`, or away from `Unwanted`.
+    #[serde(rename = "NoteCopy")]
+    RecordCopyState {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "began")]
@@ -52,7 +57,8 @@ pub enum MoveCommand {
         last_error: Option<String>,
     },
     /// Deletes the record of a copy after its cell has deleted the data.
-    ForgetCopy {
+    #[serde(rename = "ForgetCopy")]
+    DeleteCopyRecord {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "began")]
@@ -60,14 +66,14 @@ pub enum MoveCommand {
     },
     /// Closes a cell and starts moving its accounts out.
     BeginDrain { cell: CellId },
-    /// Ends the drain of a cell that is empty, or was opened again.
+    /// Ends the drain of a cell that is empty or has been reopened.
     EndDrain { cell: CellId },
 }
 
 impl DirectoryCommand for MoveCommand {
     const TAG: Option<u32> = Some(59);
 
-    fn version(&self) -> u8 {
+    fn min_format_version(&self) -> u8 {
         V9
     }
 }

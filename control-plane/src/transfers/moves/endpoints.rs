@@ -13,7 +13,7 @@ pub const CANCEL: Endpoint<(), AccountMove, 1> =
     Endpoint::post("/v1/accounts/{account}/move/cancel", "Cancel a move before its cutover completes.");
 pub const UNDO: Endpoint<(), AccountMove, 1> =
     Endpoint::post("/v1/accounts/{account}/move/undo", "Move the account back to the cell that has its kept copy.");
-pub const RELEASE: Endpoint<(), Vec<KeptCopy>, 1> = Endpoint::post(
+pub const RELEASE_COPIES: Endpoint<(), Vec<KeptCopy>, 1> = Endpoint::post(
     "/v1/accounts/{account}/move/release",
     "Delete the account's kept copies after verifying the data in its current cell.",
 )
@@ -23,5 +23,5 @@ pub const RELEASE: Endpoint<(), Vec<KeptCopy>, 1> = Endpoint::post(
     "if true, delete kept copies and removed standbys without verification, even if no other copy exists",
 )]);
 pub const LIST: Endpoint<(), MoveOverview> = Endpoint::get("/v1/moves", "List moves and kept copies.");
-pub const PROPOSALS: Endpoint<(), Vec<ProposedMove>> =
+pub const LIST_PROPOSALS: Endpoint<(), Vec<ProposedMove>> =
     Endpoint::get("/v1/moves/proposals", "List proposed moves for accounts that exceed their share of a cell.");

@@ -9,7 +9,7 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub fn finished_moves(view: &dyn StateReader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
-    scan_prefix(view, keys::FINISHED_MOVES, |rest| parse_text_id("a move", rest))
+    scan_prefix(view, keys::FINISHED_MOVE_PREFIX, |key_suffix| parse_text_id("a move", key_suffix))
 }
 
 /// Returns the account's running move, or else its last one.
@@ -19,5 +19,5 @@ pub fn latest_move(view: &dyn StateReader, account: AccountId) -> Result<Option<
 }
 
 pub fn running_moves(view: &dyn StateReader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
-    scan_prefix(view, keys::RUNNING_MOVES, |rest| parse_text_id("a move", rest))
+    scan_prefix(view, keys::RUNNING_MOVE_PREFIX, |key_suffix| parse_text_id("a move", key_suffix))
 }

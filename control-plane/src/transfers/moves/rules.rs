@@ -35,7 +35,7 @@ pub fn required_capacity(account: &Account, stored_usage: ResourceAmounts) -> Re
 }
 
 /// Whether a cell in this state should still be drained. Reopening a cell ends its drain.
-pub fn is_drainable(state: &CellState) -> bool {
+pub fn should_continue_drain(state: &CellState) -> bool {
     *state == CellState::Closed { by: ClosedBy::Operator }
 }
 
@@ -45,8 +45,8 @@ pub struct TargetCandidate<'t> {
     pub cell: &'t Cell,
     /// The cell's measured load.
     pub observed_load: ResourceAmounts,
-    /// The cell has a copy that follows the account.
-    pub has_copy: bool,
+    /// The cell has a copy of the account that is being kept up to date.
+    pub has_reusable_copy: bool,
     /// The cell has an account of the same anti-affinity group.
     pub has_anti_affinity_conflict: bool,
     pub is_draining: bool,
@@ -75,11 +75,11 @@ impl TargetCandidate<'_> {
         }
 
         // Moving back is allowed even if the cell is closed, because it already stores the account's data.
-        if self.has_copy && cell::is_routed(&self.cell.state) {
+        if self.has_reusable_copy && cell::is_routed(&self.cell.state) {
             return None;
         }
         self.cell.closed_reason(now).or_else(|| {
-            self.cell.load(self.observed_load).rejection_reason(ResourceAmounts { accounts: 1, ..required })
+            self.cell.capacity_usage(self.observed_load).rejection_reason(ResourceAmounts { accounts: 1, ..required })
         })
     }
 }
@@ -92,23 +92,23 @@ pub fn rebalance_reason(
     source: &CapacityUsage,
     target: &CapacityUsage,
 ) -> Option<String> {
-    let exceeds_share = |dimension: &ResourceKind| {
-        source.capacity.get(*dimension) > 0 && stored_usage.get(*dimension) > source.max_per_account(*dimension)
+    let exceeds_share = |resource: &ResourceKind| {
+        source.capacity.get(*resource) > 0 && stored_usage.get(*resource) > source.max_per_account(*resource)
     };
-    let dimension = [ResourceKind::Bytes, ResourceKind::Objects].into_iter().find(exceeds_share)?;
+    let resource = [ResourceKind::Bytes, ResourceKind::Objects].into_iter().find(exceeds_share)?;
     let target_after_move = CapacityUsage { used: target.used.zip_with(stored_usage, u64::saturating_add), ..*target };
     let format_amount = |amount: u64| {
-        if matches!(dimension, ResourceKind::Bytes) {
+        if matches!(resource, ResourceKind::Bytes) {
             text::format_bytes(amount)
         } else {
             text::format_count(amount, "object")
         }
     };
-    let stored = format_amount(stored_usage.get(dimension));
-    let share = format_amount(source.max_per_account(dimension));
+    let stored = format_amount(stored_usage.get(resource));
+    let per_account_limit = format_amount(source.max_per_account(resource));
     target_after_move
-        .has_more_headroom_than(source)
-        .then(|| format!("it stores {stored}, which exceeds the per-account share of {share}"))
+        .has_larger_free_share_than(source)
+        .then(|| format!("it stores {stored}, which exceeds the per-account share of {per_account_limit}"))
 }
 
 #[cfg(test)]
@@ -119,20 +119,21 @@ mod tests {
     #[test]
     fn only_oversized_account_is_proposed_and_never_moved_back() {
         let bytes = |bytes| ResourceAmounts { bytes, ..ResourceAmounts::default() };
-        let cell = |used| CapacityUsage { used: bytes(used), capacity: bytes(1_000), soft_limits: SOFT_LIMITS };
+        let cell_with_usage =
+            |used| CapacityUsage { used: bytes(used), capacity: bytes(1_000), soft_limits: SOFT_LIMITS };
         let fair_share = ACCOUNT_SHARE_PERCENT_MAX * 10;
         let oversized = ACCOUNT_SHARE_PERCENT_MAX * 10 + 1;
-        assert_eq!(rebalance_reason(bytes(fair_share), &cell(fair_share + 100), &cell(0)), None);
-        assert!(rebalance_reason(bytes(oversized), &cell(oversized + 100), &cell(0)).is_some());
+        assert_eq!(rebalance_reason(bytes(fair_share), &cell_with_usage(fair_share + 100), &cell_with_usage(0)), None);
+        assert!(rebalance_reason(bytes(oversized), &cell_with_usage(oversized + 100), &cell_with_usage(0)).is_some());
 
         assert_eq!(
-            rebalance_reason(bytes(oversized), &cell(oversized), &cell(100)),
+            rebalance_reason(bytes(oversized), &cell_with_usage(oversized), &cell_with_usage(100)),
             None,
             "moving back gains no headroom"
         );
 
         assert_eq!(
-            rebalance_reason(bytes(oversized), &cell(oversized), &cell(0)),
+            rebalance_reason(bytes(oversized), &cell_with_usage(oversized), &cell_with_usage(0)),
             None,
             "the account is alone in its cell"
         );

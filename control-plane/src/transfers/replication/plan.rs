@@ -18,15 +18,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The owner and cell of each destination bucket, or the reason why it cannot receive replicas.
 pub(super) type Destinations = BTreeMap<String, Result<(AccountId, CellId), TransferFailure>>;
 
-/// Locates the buckets, and rejects those that may not receive data of the account `source`.
+/// Locates the buckets, and rejects those that may not receive data of `source_account`.
 pub(super) fn locate_destinations(
     cx: &Context,
-    source: AccountId,
+    source_account: AccountId,
     buckets: &BTreeSet<String>,
 ) -> Result<Destinations, DirectoryError> {
     let view = cx.directory.local_view();
     let regions_of = |record| read::allowed_regions(&view, &record, cx.provisioner.default_region());
-    let allowed_regions = read::account(&view, source)?.map(regions_of).transpose()?;
+    let allowed_regions = read::account(&view, source_account)?.map(regions_of).transpose()?;
     let locate_bucket = |bucket: &str| {
         let Some(owner) = read::bucket(&view, bucket)?.map(|record| record.account) else {
             return Ok(Err("the bucket does not exist".into()));
@@ -54,7 +54,7 @@ pub(super) fn locate_destinations(
 }
 
 /// The accounts whose changes can affect where these buckets are.
-pub(super) fn owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSet<AccountId>, DirectoryError> {
+pub(super) fn bucket_owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSet<AccountId>, DirectoryError> {
     let view = cx.directory.local_view();
     let mut owners = BTreeSet::new();
     for bucket in buckets {
@@ -63,8 +63,8 @@ pub(super) fn owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSe
     Ok(owners)
 }
 
-/// Builds the first resend request for each destination whose owner has ever lost replicas by reverting to an earlier
-/// state.
+/// Builds a request to resend replicas, starting at the first page, for each destination whose owner has ever lost
+/// replicas by reverting to an earlier state.
 pub(super) fn resend_requests(
     cx: &Context,
     destinations: &Destinations,
@@ -73,11 +73,11 @@ pub(super) fn resend_requests(
     let mut requests = Vec::new();
     for bucket in destinations.keys() {
         let owner = read::bucket(&view, bucket)?.map(|claim| claim.account);
-        let Some(owner) = owner.or(read::tombstones::lost_bucket_owner(&view, bucket)?) else { continue };
+        let Some(owner) = owner.or(read::tombstones::reserved_bucket_name_owner(&view, bucket)?) else { continue };
         let mut losses = Vec::new();
-        for (subject, entry) in read::restrictions(&view, Some(owner))?.entries() {
-            if let Restriction::LostReplicas(since) = *subject {
-                losses.push(ReplicaLoss { at: entry.imposed_at, since });
+        for (restriction, entry) in read::restrictions(&view, Some(owner))?.entries() {
+            if let Restriction::LostReplicas(since) = *restriction {
+                losses.push(ReplicaLoss { occurred_at: entry.imposed_at, since });
             }
         }
 
@@ -98,7 +98,8 @@ pub(super) struct ReplicationSource<'c> {
     pub job_number: u64,
 }
 
-/// Returns the access that lets the account's cell encrypt replicas for `peer`.
+/// Returns the permission that lets a worker read the versions to replicate from the account's cell, encrypted for the
+/// cell `peer`.
 pub(super) fn sender_access(
     ReplicationSource { cell, account, job_number }: ReplicationSource<'_>,
     peer: &CellId,
@@ -106,12 +107,12 @@ pub(super) fn sender_access(
     TransferAccess {
         cell: cell.clone(),
         account,
-        grant: TicketGrant::SendReplicas { job: job_number },
+        grant: TicketGrant::SendReplicas { job_number },
         peer_cell: Some(peer.clone()),
     }
 }
 
-/// Returns the accesses and the task of an account's job. Versions for `unreachable_cells` are postponed.
+/// Returns the cell permissions and the task of an account's job. Versions for `unreachable_cells` are postponed.
 pub(super) fn build_job(
     source: ReplicationSource<'_>,
     destinations: &Destinations,
@@ -119,7 +120,7 @@ pub(super) fn build_job(
 ) -> (Vec<TransferAccess>, Replicate) {
     let mut accesses = Vec::new();
     let mut routes = BTreeMap::new();
-    let mut index_of = |access: TransferAccess| {
+    let mut access_index = |access: TransferAccess| {
         accesses.iter().position(|existing| *existing == access).unwrap_or_else(|| {
             accesses.push(access);
             accesses.len() - 1
@@ -132,9 +133,9 @@ pub(super) fn build_job(
             Ok((_, cell)) if unreachable_cells.contains_key(&cell) => {
                 Route::Unavailable(TransferFailure::Transient(unreachable_cells[&cell].to_string()))
             }
-            Ok((account, cell)) => Route::CellClients {
-                source: index_of(sender_access(source, &cell)),
-                target: index_of(TransferAccess {
+            Ok((account, cell)) => Route::Available {
+                source: access_index(sender_access(source, &cell)),
+                target: access_index(TransferAccess {
                     cell,
                     account,
                     grant: TicketGrant::ReceiveReplicas,

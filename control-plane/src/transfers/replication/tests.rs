@@ -12,7 +12,7 @@ use bulkhead_service::{
 use bulkhead_transfer::{
     AccountPresence, CellClient, InFlightWindow, Throttle,
     call::{self, AccountStatus, Call, ImportReceipt, TransferFailure},
-    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionOutcome},
+    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
     response::{self, CodedFailure},
     ticket::PublicKey,
 };
@@ -36,40 +36,44 @@ fn cell(name: &str) -> CellId {
     name.parse().expect("a label")
 }
 
-fn ok(response: impl serde::Serialize) -> Bytes {
+fn encode_ok(response: impl serde::Serialize) -> Bytes {
     call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 /// Responds like a cell that cannot list its replication rules. The content of each fake replica is the name of the
 /// cell for which it is encrypted.
-fn respond(access: &TransferAccess, call: Call, update_sender: &mpsc::Sender<Vec<VersionOutcome>>) -> Bytes {
+fn respond(
+    access: &TransferAccess,
+    call: Call,
+    outcome_sender: &mpsc::Sender<Vec<VersionReplicationOutcome>>,
+) -> Bytes {
     let peer = access.peer_cell.as_ref().expect("a peer").to_string();
-    if call == Call::Queues {
-        ok(vec![ReplicationQueue { account: account(), bucket_id: 1, is_failed_queue: false }])
+    if call == Call::ListReplicationQueues {
+        encode_ok(vec![ReplicationQueue { account: account(), bucket_id: 1, is_failed_queue: false }])
     } else if let Call::ReadQueue { after, .. } = call {
         let version = |bucket: &'static str| QueuedVersion {
             position: bucket.into(),
-            revision: (bucket == "retagged" && peer == "c3").into(),
+            attributes_hash: (bucket == "retagged" && peer == "c3").into(),
             replicas: Ok(vec![(bucket.into(), peer.clone().into())]),
         };
-        ok(if after.is_empty() { BUCKETS.map(version).to_vec() } else { Vec::new() })
-    } else if call == (Call::Deliver { replica: access.cell.to_string().into() }) {
+        encode_ok(if after.is_empty() { BUCKETS.map(version).to_vec() } else { Vec::new() })
+    } else if call == (Call::StoreReplica { replica: access.cell.to_string().into() }) {
         let presence = AccountPresence::Serving { epoch: Epoch(1) };
         let position = Bytes::new();
-        ok(ImportReceipt::Imported(AccountStatus {
+        encode_ok(ImportReceipt::Imported(AccountStatus {
             presence,
             import_step: 0,
             position,
             next_feed_entry: None,
             feed_end: 0,
-            first_served_entry: 0,
+            first_feed_entry_as_owner: 0,
             objects: 0,
             bytes: 0,
             is_busy: false,
         }))
-    } else if let Call::Settle { versions, .. } = call {
-        update_sender.try_send(versions).expect("the channel has capacity");
-        ok(())
+    } else if let Call::RecordReplicationOutcomes { versions, .. } = call {
+        outcome_sender.try_send(versions).expect("the channel has capacity");
+        encode_ok(())
     } else {
         response::encode::<()>(Err(CodedFailure::unknown_call()))
     }
@@ -78,21 +82,21 @@ fn respond(access: &TransferAccess, call: Call, update_sender: &mpsc::Sender<Vec
 async fn start_fake_cell(
     env: &Env,
     access: TransferAccess,
-    update_sender: mpsc::Sender<Vec<VersionOutcome>>,
+    outcome_sender: mpsc::Sender<Vec<VersionReplicationOutcome>>,
 ) -> CellClient {
     let cell = access.cell.clone();
     let account = access.account;
-    let serve =
-        move |body: Bytes| std::future::ready(respond(&access, call::decode(&body).expect("a call"), &update_sender));
-    let routes = Router::new().route("/admin/v1/accounts/{account}/move", post(serve));
+    let handler =
+        move |body: Bytes| std::future::ready(respond(&access, call::decode(&body).expect("a call"), &outcome_sender));
+    let routes = Router::new().route("/admin/v1/accounts/{account}/move", post(handler));
     let server_future = server::serve(env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("simulated"), routes);
     CellClient::new(cell, account, Client::new(None, None), &[server_future.await.expect("a free port").address])
 }
 
 #[tokio::test]
-async fn replicas_are_sealed_per_cell_and_only_rejection_fails_a_version() {
+async fn replicas_are_encrypted_per_cell_and_only_rejection_fails_a_version() {
     let env = Env::for_tests(1);
-    let (sender, mut update_receiver) = mpsc::channel(8);
+    let (sender, mut outcome_receiver) = mpsc::channel(8);
     let bucket_cells = [("first", "c2"), ("in-other-cell", "c3"), ("retagged", "c3"), ("unreachable", "c4")];
     let mut destinations =
         Destinations::from(bucket_cells.map(|(bucket, cell_name)| (bucket.into(), Ok((account(), cell(cell_name))))));
@@ -113,38 +117,37 @@ async fn replicas_are_sealed_per_cell_and_only_rejection_fails_a_version() {
 
     let last_report = Arc::new(Mutex::new(ReplicationReport::default()));
     let throttle = Throttle::new(env.clock.clone(), u64::MAX, &InFlightWindow::default());
-    let report_slot = Arc::clone(&last_report);
+    let shared_report = Arc::clone(&last_report);
     let task_context = TaskContext {
         cell_clients,
         throttle,
         env: env.clone(),
-        report_progress: Arc::new(move |report| *report_slot.lock() = report),
+        report_progress: Arc::new(move |report| *shared_report.lock() = report),
     };
 
-    let mut status_updates = tokio::select! {
+    let mut outcomes = tokio::select! {
         result = task.run(task_context) => panic!("{result:?}"),
-        status_updates = update_receiver.recv() => status_updates.expect("a page"),
+        outcomes = outcome_receiver.recv() => outcomes.expect("a page"),
     };
 
-    status_updates.sort_by_key(|version| version.position.clone());
-    let status_updates: Vec<_> =
-        status_updates.into_iter().map(|version| (version.position, version.outcome)).collect();
+    outcomes.sort_by_key(|version| version.position.clone());
+    let outcomes: Vec<_> = outcomes.into_iter().map(|version| (version.position, version.outcome)).collect();
     let expected = [
         ("first", ReplicationOutcome::Completed),
         ("in-other-cell", ReplicationOutcome::Completed),
         ("refused", ReplicationOutcome::Failed),
     ];
-    assert_eq!(status_updates, expected.map(|(position, outcome)| (Bytes::from(position), outcome)));
+    assert_eq!(outcomes, expected.map(|(position, outcome)| (Bytes::from(position), outcome)));
 
     let last_report = last_report.lock().clone();
     assert_eq!(
-        (last_report.completed, last_report.failed, last_report.postponed, last_report.unknown_buckets),
+        (last_report.completed, last_report.failed, last_report.postponed, last_report.unrouted_buckets),
         (2, 1, 3, ["unknown".to_owned()].into())
     );
 }
 
 #[tokio::test]
-async fn sources_of_older_cell_are_found_by_their_queues() {
+async fn old_cell_lists_replicating_accounts_by_their_queues() {
     let env = Env::for_tests(1);
     let cell_client = start_fake_cell(
         &env,
@@ -161,18 +164,20 @@ async fn sources_of_older_cell_are_found_by_their_queues() {
 }
 
 #[tokio::test]
-async fn job_starts_without_revocation_only_in_a_cell_without_tickets() {
-    let unknown: fn(&Call) -> Bytes = |_| response::encode::<()>(Err(CodedFailure::unknown_call()));
-    let malformed: fn(&Call) -> Bytes = |_| response::encode(response::decode_call(&[]));
+async fn job_skips_ticket_revocation_only_if_cell_has_no_tickets() {
+    let respond_unknown_call: fn(&Call) -> Bytes = |_| response::encode::<()>(Err(CodedFailure::unknown_call()));
+    let respond_malformed_call: fn(&Call) -> Bytes = |_| response::encode(response::decode_call(&[]));
 
-    for (respond_fn, public_key, expected) in
-        [(unknown, None, Some(0)), (unknown, Some(PublicKey([1; 32])), None), (malformed, None, None)]
-    {
-        let world = crate::testing::ControlPlaneFixture::start().await;
-        world.fake_cell.lock().transfer_handler = Some(respond_fn);
-        world.fake_cell.lock().public_key = public_key;
+    for (respond_fn, public_key, expected) in [
+        (respond_unknown_call, None, Some(0)),
+        (respond_unknown_call, Some(PublicKey([1; 32])), None),
+        (respond_malformed_call, None, None),
+    ] {
+        let fixture = crate::testing::ControlPlaneFixture::start().await;
+        fixture.fake_cell.lock().transfer_handler = Some(respond_fn);
+        fixture.fake_cell.lock().public_key = public_key;
 
-        assert_eq!(super::controller::begin_job(&world.cx, &cell("c1"), account()).await.ok(), expected);
+        assert_eq!(super::controller::allocate_job_number(&fixture.cx, &cell("c1"), account()).await.ok(), expected);
     }
 }
 
@@ -191,7 +196,7 @@ fn revocation_is_recognised_in_reports_of_older_and_current_workers() {
 
 #[test]
 fn attempts_are_counted_once_even_if_the_task_restarts() {
-    let report = |run, completed| ReplicationReport { run_id: run, completed, ..ReplicationReport::default() };
+    let report = |run_id, completed| ReplicationReport { run_id, completed, ..ReplicationReport::default() };
     assert_eq!(
         [report(1, 7), report(2, 3)].map(|later_report| later_report.attempts_since(&report(1, 5))[0].1),
         [2, 3]

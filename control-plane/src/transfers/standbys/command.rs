@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyCommand {
-    /// Replaces the regions that may hold an account.
+    /// Replaces the list of regions in which an account's data may be stored.
     SetRegions {
         account: AccountId,
         regions: Vec<String>,
     },
-    /// Adds a standby. `observed_load` is the load measured in the cell, and `stored_usage` is the amount that the
-    /// account stores. Safe to retry.
+    /// Adds a standby. `observed_load` is the load measured in the standby's cell, and `stored_usage` is the amount
+    /// that the account stores. Safe to retry.
     AddStandby {
         account: AccountId,
         cell: CellId,
@@ -33,14 +33,17 @@ pub enum StandbyCommand {
         account: AccountId,
         cell: CellId,
     },
-    /// Updates a standby. Does nothing unless it still has the `expected` epoch and phase.
-    NoteStandby {
+    /// Sets a standby's phase to `to`, and replaces its sync point and last error. Does nothing unless its copy still
+    /// has the `expected` start epoch and phase.
+    #[serde(rename = "NoteStandby")]
+    RecordStandbyState {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "seen")]
         expected: (Epoch, StandbyPhase),
         to: StandbyPhase,
-        in_sync: Option<SyncPoint>,
+        #[serde(rename = "in_sync")]
+        sync_point: Option<SyncPoint>,
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
@@ -50,13 +53,15 @@ pub enum StandbyCommand {
         to: CellId,
     },
     /// Records the standby's change feed position at the time it started to serve the account.
-    NoteFailover {
+    #[serde(rename = "NoteFailover")]
+    RecordFailoverPosition {
         account: AccountId,
         from: CellId,
         epoch: Epoch,
         position: Vec<u8>,
     },
-    NoteUnsent {
+    #[serde(rename = "NoteUnsent")]
+    RecordUnsentChangePage {
         account: AccountId,
         from: CellId,
         epoch: Epoch,
@@ -64,7 +69,8 @@ pub enum StandbyCommand {
         changes: Vec<UnsentChange>,
     },
     /// Finishes the list of unsent changes. `reason` is set if the list is incomplete.
-    EndUnsent {
+    #[serde(rename = "EndUnsent")]
+    FinishUnsentChangeList {
         account: AccountId,
         from: CellId,
         epoch: Epoch,
@@ -74,15 +80,16 @@ pub enum StandbyCommand {
         reason: Option<String>,
     },
     /// Like `FailOver`, but for the kept copy of a move. With `is_stale`, the copy may be any complete copy that no
-    /// longer follows the account. Requires format 12.
+    /// longer receives the account's changes. Requires directory format 12.
     FailOverToCopy {
         account: AccountId,
         to: CellId,
         is_stale: bool,
     },
-    /// Like `AddStandby`, but the proposer checks the fleet's limit, because counting standbys while applying the
-    /// command would delay the Raft log. Requires format 12.
-    AddCheckedStandby {
+    /// Like `AddStandby`, but the proposer checks the fleet's limit on standbys, because counting them while applying
+    /// the command would delay the Raft log. Requires directory format 12.
+    #[serde(rename = "AddCheckedStandby")]
+    AddStandbyWithoutFleetLimit {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "seen")]
@@ -91,23 +98,29 @@ pub enum StandbyCommand {
         stored_usage: ResourceAmounts,
     },
     /// Records the latest points at which standbys were verified to match their accounts. An entry is ignored unless
-    /// the standby is still following and its copy started at the given epoch. Requires format 12.
-    NoteInSync {
+    /// the standby is still following and its copy started at the given epoch. Requires directory format 12.
+    #[serde(rename = "NoteInSync")]
+    RecordSyncPoints {
         standbys: Vec<((AccountId, CellId), (Epoch, SyncPoint))>,
     },
-    /// Records the progress of saving a written-off cell's unsent writes. Does nothing if that work has finished.
-    /// Requires format 13.
-    NoteRescue {
+    /// Records the progress of saving a written-off cell's unsent writes. Does nothing if the writes have been
+    /// discarded. Requires directory format 13.
+    #[serde(rename = "NoteRescue")]
+    RecordWriteRecovery {
         cell: CellId,
-        rescue: WriteRecoveryState,
+        #[serde(rename = "rescue")]
+        write_recovery: WriteRecoveryState,
     },
-    /// Records the owner of a bucket that was lost, before its name is released. Requires format 13.
-    ReserveName {
+    /// Reserves the name of a lost bucket for its owner, before its claim is released. Requires directory format 13.
+    #[serde(rename = "ReserveName")]
+    ReserveLostBucketName {
         bucket: String,
         claim: ClaimId,
     },
-    /// Adds a standby of a written-off account, after its cell has come back and fenced it. Requires format 13.
-    AddStandbyOfWrittenOff {
+    /// Adds a standby of a written-off account, after the written-off cell has come back and fenced the account.
+    /// Requires directory format 13.
+    #[serde(rename = "AddStandbyOfWrittenOff")]
+    AddStandbyOfWrittenOffAccount {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "began")]
@@ -118,11 +131,18 @@ pub enum StandbyCommand {
 impl DirectoryCommand for StandbyCommand {
     const TAG: Option<u32> = Some(62);
 
-    fn version(&self) -> u8 {
-        if matches!(self, Self::NoteRescue { .. } | Self::ReserveName { .. } | Self::AddStandbyOfWrittenOff { .. }) {
+    fn min_format_version(&self) -> u8 {
+        if matches!(
+            self,
+            Self::RecordWriteRecovery { .. }
+                | Self::ReserveLostBucketName { .. }
+                | Self::AddStandbyOfWrittenOffAccount { .. }
+        ) {
             V13
-        } else if matches!(self, Self::FailOverToCopy { .. } | Self::AddCheckedStandby { .. } | Self::NoteInSync { .. })
-        {
+        } else if matches!(
+            self,
+            Self::FailOverToCopy { .. } | Self::AddStandbyWithoutFleetLimit { .. } | Self::RecordSyncPoints { .. }
+        ) {
             V12
         } else {
             V11

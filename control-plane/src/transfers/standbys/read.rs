@@ -17,7 +17,7 @@ pub fn failover(
     get(view, keys::META, &keys::failover(account, from))
 }
 
-pub fn unsent_page(
+pub fn unsent_change_page(
     view: &dyn StateReader,
     account: AccountId,
     from: &CellId,

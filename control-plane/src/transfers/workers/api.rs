@@ -19,7 +19,7 @@ use axum::{
 use bulkhead_model::HostName;
 use bulkhead_service::config::read_token;
 use bulkhead_worker::{
-    limits::workers::{LABEL_BYTES_MAX, LONG_POLL_TIMEOUT},
+    limits::workers::{LONG_POLL_TIMEOUT, REGION_OR_BUILD_BYTES_MAX},
     messages::{WorkerOrders, WorkerPoll},
 };
 use http::{HeaderMap, StatusCode};
@@ -37,8 +37,8 @@ pub fn routes(routes: Routes) -> Routes {
 async fn list(State(cx): State<Context>) -> ApiResult<Vec<Worker>> {
     let describe_worker = |(name, WorkerRecord { region, admin_address: admin, build, down_since }): (String, _)| {
         let region = region.unwrap_or_else(|| cx.provisioner.default_region().to_owned());
-        let jobs = cx.dispatcher.connections.get(&name).map(|worker| worker.job_count());
-        Worker { name, region, admin, build, down_since, job_count: jobs }
+        let job_count = cx.dispatcher.connections.get(&name).map(|worker| worker.job_count());
+        Worker { name, region, admin, build, down_since, job_count }
     };
     Ok(Json(read::workers::all(&cx.directory.linearizable_view().await?)?.into_iter().map(describe_worker).collect()))
 }
@@ -65,26 +65,28 @@ async fn poll(
     authenticate(&cx, &authenticator, &name, request.headers())?;
     let poll: WorkerPoll = parse_body(request).await?;
     name.parse::<HostName>().map_err(|reason| HttpError::bad_request(format!("invalid worker name: {reason}")))?;
-    if poll.region.iter().chain([&poll.build]).any(|label| label.len() > LABEL_BYTES_MAX) {
-        return Err(HttpError::bad_request(format!("a region or build is limited to {LABEL_BYTES_MAX} bytes")));
+    if poll.region.iter().chain([&poll.build]).any(|label| label.len() > REGION_OR_BUILD_BYTES_MAX) {
+        return Err(HttpError::bad_request(format!(
+            "a region or build is limited to {REGION_OR_BUILD_BYTES_MAX} bytes"
+        )));
     }
 
     require_leadership(&cx)?;
-    let presented_connection = poll.connection_id;
+    let presented_connection_id = poll.connection_id;
     let worker = cx.dispatcher.connections.accept_poll(&name, poll).map_err(HttpError::conflict)?;
     let mut orders = Vec::new();
-    if presented_connection == Some(worker.id) {
+    if presented_connection_id == Some(worker.id) {
         let shutdown_token = cx.env.tasks.stop_token();
         tokio::select! {
             biased;
-            queued_orders = worker.orders() => orders = queued_orders,
+            queued_orders = worker.wait_for_orders() => orders = queued_orders,
             () = shutdown_token.cancelled() => {}
             () = tokio::time::sleep(LONG_POLL_TIMEOUT) => {}
         }
     }
 
-    // Check leadership again. Controllers drop their jobs when this node loses leadership, and the resulting orders to
-    // stop those jobs must not reach the worker.
+    // Check leadership again. Controllers drop their jobs when this node loses leadership, and the resulting `Stop`
+    // orders must not reach the worker.
     require_leadership(&cx)?;
     Ok(Json(WorkerOrders { connection_id: worker.id, orders }))
 }
@@ -99,15 +101,18 @@ async fn report(
     let reports = parse_body(request).await?;
     require_leadership(&cx)?;
     let worker = cx.dispatcher.connections.get(&name);
-    worker.ok_or_else(|| HttpError::unavailable("the worker is not connected to this node"))?.report(reports);
+    worker.ok_or_else(|| HttpError::unavailable("the worker is not connected to this node"))?.deliver_reports(reports);
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Authenticates a worker by its host's token or by the shared worker token. The token file is read for each request,
 /// so that the token can be added or changed without a restart.
 fn authenticate(cx: &Context, authenticator: &Authenticator, name: &str, headers: &HeaderMap) -> Result<(), HttpError> {
-    if let Some(hosts) = cx.provisioner.host_provisioner()
-        && hosts.worker_token(name).map_err(HttpError::unavailable)?.is_some_and(|token| token.is_presented_in(headers))
+    if let Some(host_provisioner) = cx.provisioner.host_provisioner()
+        && host_provisioner
+            .worker_token(name)
+            .map_err(HttpError::unavailable)?
+            .is_some_and(|token| token.is_presented_in(headers))
     {
         return Ok(());
     }
@@ -115,12 +120,14 @@ fn authenticate(cx: &Context, authenticator: &Authenticator, name: &str, headers
     match read_token(&authenticator.tokens.worker_token_file) {
         Ok(token) if !token.is_presented_in(headers) => Err(HttpError::unauthorized()),
         Ok(_) if authenticator.tokens.machine.is_presented_in(headers) => {
-            Err(HttpError::unauthenticated("the workers' token must differ from the machine token"))
+            Err(HttpError::unauthorized_with_reason("the workers' token must differ from the machine token"))
         }
         Ok(_) => Ok(()),
         Err(error) => {
             tracing::debug!(%error, "cannot read the workers' token");
-            Err(HttpError::unauthenticated("the control plane has no token for this worker; check workers.token_file"))
+            Err(HttpError::unauthorized_with_reason(
+                "the control plane has no token for this worker; check workers.token_file",
+            ))
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 
 pub fn run(changes: &mut ChangeSet<'_>, command: WorkerCommand) -> ApplyResult {
     match command {
-        WorkerCommand::NoteWorker { name, record } => {
+        WorkerCommand::RecordWorker { name, record } => {
             let is_new = read::workers::worker(changes.view, &name)?.is_none();
             if is_new && read::workers::all(changes.view)?.len() >= WORKERS_MAX {
                 let reason = format!("the fleet has {WORKERS_MAX} workers; remove some with `bulkhead worker remove`");
@@ -25,7 +25,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: WorkerCommand) -> ApplyResult {
             changes.delete(keys::META, keys::worker(&name));
             changes.audit_command(name);
         }
-        WorkerCommand::NoteStalledReplication(stalled) => {
+        WorkerCommand::RecordStalledReplication(stalled) => {
             changes.put(keys::META, keys::STALLED_REPLICATION_KEY.to_vec(), &stalled);
         }
     }

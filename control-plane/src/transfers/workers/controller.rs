@@ -29,7 +29,7 @@ impl Job for WorkerTracker {
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
         let Context { directory, dispatcher, env, .. } = &self.cx;
         let now = env.clock.now();
-        // After this process was paused, workers need time to poll again before they count as down.
+        // If this process was suspended for a while, give the workers time to poll again before they count as down.
         if self
             .last_step_at
             .replace(now)
@@ -38,27 +38,27 @@ impl Job for WorkerTracker {
             self.leading_since = None;
         }
 
-        let is_grace_period_over =
+        let is_reconnect_grace_over =
             dispatcher.connections.disconnect_unresponsive(*self.leading_since.get_or_insert(now));
         if directory.raft_replica().format_version() < V12 {
             return Ok(RECONCILE_INTERVAL);
         }
 
-        let mut absent_workers = BTreeMap::from_iter(read::workers::all(&directory.local_view())?);
+        let mut disconnected_workers = BTreeMap::from_iter(read::workers::all(&directory.local_view())?);
         let mut changed_workers = dispatcher.connections.all();
-        changed_workers.retain(|worker| absent_workers.remove(&worker.name).as_ref() != Some(&worker.record));
-        absent_workers.retain(|_, record| is_grace_period_over && record.down_since.is_none());
-        for (name, record) in absent_workers {
+        changed_workers.retain(|worker| disconnected_workers.remove(&worker.name).as_ref() != Some(&worker.record));
+        disconnected_workers.retain(|_, record| is_reconnect_grace_over && record.down_since.is_none());
+        for (name, record) in disconnected_workers {
             tracing::warn!(worker = name, "a transfer worker is down");
             let record = WorkerRecord { down_since: Some(env.clock.wall_time()), ..record };
-            directory.propose(WorkerCommand::NoteWorker { name, record }).await?;
+            directory.propose(WorkerCommand::RecordWorker { name, record }).await?;
         }
 
         for worker in changed_workers {
             tracing::info!(worker = worker.name, "a transfer worker has connected");
             let name = worker.name.clone();
             let record = worker.record.clone();
-            directory.propose(WorkerCommand::NoteWorker { name, record }).await?;
+            directory.propose(WorkerCommand::RecordWorker { name, record }).await?;
         }
 
         Ok(RECONCILE_INTERVAL)

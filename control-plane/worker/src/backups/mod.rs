@@ -1,4 +1,4 @@
 //! Backups, restores and repairs: their tasks, and the files in the backup target.
 
-pub mod archive;
+pub mod repository;
 pub mod task;

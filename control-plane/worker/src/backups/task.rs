@@ -3,14 +3,14 @@
 //! A task returns any problem that it finds in the cell or the backup target inside a [`Report`]. A [`TaskError`] means
 //! only that the worker could not run the job, and does not indicate damaged data.
 
-use super::archive::{
+use super::repository::{
     BackupError, ChainHandle, MissingFiles, SecretsKey,
-    damage::Repair,
-    reader::{LostBlobs, ObjectSelection, Reader},
+    reader::{BackupReader, DamagedBlobs, ObjectSelection},
+    repair::Repair,
     writer::{self, AccountInfo, ExportSource},
 };
 use crate::{
-    limits::backups::{BACKUP_RETRY_PAUSE, BYTES_REPORT_INTERVAL, WRITE_RETRY_PAUSE_FIRST},
+    limits::backups::{BACKUP_RETRY_PAUSE, PROGRESS_REPORT_INTERVAL, WRITE_RETRY_PAUSE_INITIAL},
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_api::{BackupPoint, RestoreOutcome};
@@ -25,7 +25,7 @@ pub struct Report<S> {
     pub state: S,
     pub result: Result<(), BackupError>,
     /// The files that the worker found to be missing or too short. The control plane checks them with
-    /// [`super::archive::Archive::confirm_missing_files`].
+    /// [`super::repository::BackupRepository::confirm_missing_files`].
     #[serde(rename = "gaps")]
     pub missing_files: MissingFiles,
 }
@@ -38,7 +38,7 @@ impl<S> Report<S> {
 
 type TaskFuture<S> = BoxFuture<'static, Result<Report<S>, TaskError>>;
 
-fn decline(error: BackupError) -> TaskError {
+fn to_declined_error(error: BackupError) -> TaskError {
     TaskError::Declined(error.to_string())
 }
 
@@ -52,48 +52,51 @@ pub struct WriteBackup {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct BackupState {
-    pub bytes: u64,
-    pub point: Option<BackupPoint>,
+pub struct WriteBackupState {
+    #[serde(rename = "bytes")]
+    pub copied_bytes: u64,
+    #[serde(rename = "point")]
+    pub backup_point: Option<BackupPoint>,
 }
 
 impl Task for WriteBackup {
     const KIND: &'static str = "back-up";
-    const RUNS_UNATTENDED: bool = true;
-    const STORES_DATES: bool = true;
-    type Report = Report<BackupState>;
+    const RUNS_WITHOUT_LEADER: bool = true;
+    const STORES_TIMESTAMPS: bool = true;
+    type Report = Report<WriteBackupState>;
 
-    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<BackupState> {
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<WriteBackupState> {
         Box::pin(async move {
             let [cell_client] = task_context.cell_clients()?;
             let copied_bytes = &AtomicU64::new(0);
             let _memory_reservation = task_context.throttle.window.reserve_backup().await;
-            let (archive, _) = self.chain.open(&task_context.env).await.map_err(decline)?;
-            archive.check_writable().await.map_err(decline)?;
+            let (repository, _) = self.chain.open(&task_context.env).await.map_err(to_declined_error)?;
+            repository.check_writable().await.map_err(to_declined_error)?;
 
-            let export = ExportSource {
+            let export_source = ExportSource {
                 cell_client,
                 account: &self.account,
-                secrets: &self.secrets_key,
+                secrets_key: &self.secrets_key,
                 throttle: &task_context.throttle,
                 copied_bytes,
             };
 
-            let state_with = |point| BackupState { bytes: copied_bytes.load(Ordering::Relaxed), point };
-            let mut pause = WRITE_RETRY_PAUSE_FIRST;
+            let state_with =
+                |backup_point| WriteBackupState { copied_bytes: copied_bytes.load(Ordering::Relaxed), backup_point };
+            let mut pause = WRITE_RETRY_PAUSE_INITIAL;
             loop {
-                let mut attempt = writer::write(&archive, &self.chain, &export).boxed();
+                let mut attempt = writer::write(&repository, &self.chain, &export_source).boxed();
                 let result = loop {
                     tokio::select! {
                         result = &mut attempt => break result,
-                        () = task_context.env.clock.sleep_coarse(BYTES_REPORT_INTERVAL) => (task_context.report_progress)(Report::progress(state_with(None))),
+                        () = task_context.env.clock.sleep_coarse(PROGRESS_REPORT_INTERVAL) => (task_context.report_progress)(Report::progress(state_with(None))),
                     }
                 };
 
                 let report = Report {
                     state: state_with(result.clone().ok()),
                     result: result.map(drop),
-                    missing_files: archive.missing_data(),
+                    missing_files: repository.missing_files(),
                 };
 
                 let Err(BackupError::Unavailable(error)) = &report.result else { return Ok(report) };
@@ -114,14 +117,14 @@ pub struct VerifyChain {
 
 impl Task for VerifyChain {
     const KIND: &'static str = "verify-backup";
-    const RUNS_UNATTENDED: bool = false;
+    const RUNS_WITHOUT_LEADER: bool = false;
     type Report = Report<()>;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<()> {
         Box::pin(async move {
-            let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
-            let result = chain.verify(&archive).await;
-            Ok(Report { state: (), result, missing_files: archive.missing_data() })
+            let (repository, chain) = self.chain.open(&task_context.env).await.map_err(to_declined_error)?;
+            let result = chain.verify(&repository).await;
+            Ok(Report { state: (), result, missing_files: repository.missing_files() })
         })
     }
 }
@@ -139,7 +142,7 @@ pub struct RestoreAccount {
     pub outcome: RestoreOutcome,
     /// The damaged blobs that the control plane recorded most recently.
     #[serde(rename = "skip")]
-    pub blobs_to_skip: Option<LostBlobs>,
+    pub blobs_to_skip: Option<DamagedBlobs>,
     #[serde(default)]
     pub is_drill: bool,
 }
@@ -148,39 +151,41 @@ pub struct RestoreAccount {
 pub struct RestoreState {
     pub outcome: RestoreOutcome,
     pub has_found_damage: bool,
-    /// Set if the task has stopped before a damaged page.
+    /// Set if the task has stopped before a page that has damaged blobs.
     #[serde(rename = "lost")]
-    pub lost_blobs: Option<LostBlobs>,
+    pub damaged_blobs: Option<DamagedBlobs>,
 }
 
 impl RestoreState {
     fn progress(outcome: &RestoreOutcome) -> Report<Self> {
-        Report::progress(Self { outcome: outcome.clone(), has_found_damage: false, lost_blobs: None })
+        Report::progress(Self { outcome: outcome.clone(), has_found_damage: false, damaged_blobs: None })
     }
 }
 
 impl Task for RestoreAccount {
     const KIND: &'static str = "restore-account";
-    const RUNS_UNATTENDED: bool = false;
+    const RUNS_WITHOUT_LEADER: bool = false;
     type Report = Report<RestoreState>;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<RestoreState> {
         Box::pin(async move {
             let [cell_client] = task_context.cell_clients()?;
             let mut outcome = self.outcome;
-            let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
-            let reader = Reader::new(&archive, &chain, cell_client, task_context.throttle.clone(), self.is_drill);
+            let (repository, chain) = self.chain.open(&task_context.env).await.map_err(to_declined_error)?;
+            let reader =
+                BackupReader::new(&repository, &chain, cell_client, task_context.throttle.clone(), self.is_drill);
             let progress = |outcome: &RestoreOutcome| (task_context.report_progress)(RestoreState::progress(outcome));
-            let result =
-                reader.import((self.copy_epoch, &self.secrets_key), self.blobs_to_skip, &mut outcome, &progress).await;
+            let result = reader
+                .import_pages((self.copy_epoch, &self.secrets_key), self.blobs_to_skip, &mut outcome, &progress)
+                .await;
 
             let state = RestoreState {
                 outcome,
                 has_found_damage: reader.has_found_damage(),
-                lost_blobs: result.clone().ok().flatten(),
+                damaged_blobs: result.clone().ok().flatten(),
             };
 
-            Ok(Report { state, result: result.map(drop), missing_files: archive.missing_data() })
+            Ok(Report { state, result: result.map(drop), missing_files: repository.missing_files() })
         })
     }
 }
@@ -195,7 +200,7 @@ pub struct RestoreObjects {
 
 impl Task for RestoreObjects {
     const KIND: &'static str = "restore-objects";
-    const RUNS_UNATTENDED: bool = false;
+    const RUNS_WITHOUT_LEADER: bool = false;
     type Report = Report<RestoreState>;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<RestoreState> {
@@ -210,7 +215,7 @@ pub struct RestoreLockedObjects(pub RestoreObjects);
 
 impl Task for RestoreLockedObjects {
     const KIND: &'static str = "restore-locked-objects";
-    const RUNS_UNATTENDED: bool = false;
+    const RUNS_WITHOUT_LEADER: bool = false;
     type Report = Report<RestoreState>;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<RestoreState> {
@@ -227,12 +232,12 @@ impl RestoreObjects {
         Box::pin(async move {
             let [cell_client] = task_context.cell_clients()?;
             let mut outcome = RestoreOutcome::default();
-            let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
-            let reader = Reader::new(&archive, &chain, cell_client, task_context.throttle.clone(), true);
+            let (repository, chain) = self.chain.open(&task_context.env).await.map_err(to_declined_error)?;
+            let reader = BackupReader::new(&repository, &chain, cell_client, task_context.throttle.clone(), true);
             let progress = |outcome: &RestoreOutcome| (task_context.report_progress)(RestoreState::progress(outcome));
             let result = reader.restore_objects(&self.selection, restores_object_locks, &mut outcome, &progress).await;
-            let state = RestoreState { outcome, has_found_damage: reader.has_found_damage(), lost_blobs: None };
-            Ok(Report { state, result, missing_files: archive.missing_data() })
+            let state = RestoreState { outcome, has_found_damage: reader.has_found_damage(), damaged_blobs: None };
+            Ok(Report { state, result, missing_files: repository.missing_files() })
         })
     }
 }
@@ -248,7 +253,7 @@ pub struct RepairChunks {
 
 impl Task for RepairChunks {
     const KIND: &'static str = "repair-chunks";
-    const RUNS_UNATTENDED: bool = false;
+    const RUNS_WITHOUT_LEADER: bool = false;
     type Report = Report<Vec<(u128, u32)>>;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<Vec<(u128, u32)>> {
@@ -265,11 +270,11 @@ impl Task for RepairChunks {
             };
 
             let [cell_client] = task_context.cell_clients()?;
-            let (archive, chain) = handle.open(&task_context.env).await.map_err(decline)?;
+            let (repository, chain) = handle.open(&task_context.env).await.map_err(to_declined_error)?;
             let mut repair =
                 Repair { cell_client: cell_client.clone(), lost_chunks: self.lost_chunks, repaired_ids: Vec::new() };
-            let result = repair.search_chain(&archive, &chain).await;
-            Ok(Report { state: repair.repaired_ids, result, missing_files: archive.missing_data() })
+            let result = repair.search_chain(&repository, &chain).await;
+            Ok(Report { state: repair.repaired_ids, result, missing_files: repository.missing_files() })
         })
     }
 }

@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
-/// A pack is written once it has this size. The last one before an index may be smaller.
-pub const PACK_BYTES: usize = 64 << 20;
-/// An index is written once its pages reach this size, or after [`INDEX_INTERVAL`]. An interrupted backup continues
-/// from the last index.
-pub const INDEX_BYTES: usize = 64 << 20;
-pub const INDEX_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum size of the summary at the start of an index, and of any single read.
+/// A pack file is written once it has this size. The last one before an index file may be smaller.
+pub const PACK_FILE_BYTES: usize = 64 << 20;
+/// An index file is written once its pages reach this size, or after [`INDEX_FILE_INTERVAL`]. An interrupted backup
+/// continues from the last index file.
+pub const INDEX_FILE_BYTES: usize = 64 << 20;
+pub const INDEX_FILE_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum size of the summary at the start of an index file, and of any single read.
 pub const READ_BYTES_MAX: usize = 32 << 20;
 /// Blobs of at least this size are stored only once in a chain (a full backup and its incremental backups). A chain
-/// tracks up to [`DEDUP_BLOBS_MAX`] blobs. Smaller blobs that objects share may use the first half of those entries.
+/// tracks up to [`DEDUP_BLOBS_MAX`] blobs for this purpose. A smaller blob is tracked only if objects share it and
+/// fewer than half that many blobs are tracked.
 pub const DEDUP_BLOB_BYTES_MIN: u64 = 1 << 20;
 pub const DEDUP_BLOBS_MAX: usize = 2 << 20;
 /// The number of attempts to back up one page. An attempt can fail if an object is deleted while the page is read.
@@ -22,34 +23,34 @@ pub const PAGE_ATTEMPTS: usize = 5;
 pub const LISTED_NAMES_MAX: usize = 1 << 20;
 pub const LIST_REQUESTS_MAX: usize = 4_096;
 /// The timeout of one request to an S3 store, the number of attempts, and the pause between attempts.
-pub const STORE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-pub const STORE_ATTEMPTS: u32 = 4;
-pub const STORE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub const S3_REQUEST_ATTEMPTS: u32 = 4;
+pub const S3_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout and the maximum response size of a request for a role's credentials.
 pub const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 pub const CREDENTIALS_BYTES_MAX: usize = 64 << 10;
 /// Credentials are renewed this long before they expire. EC2 offers new ones at least five minutes ahead.
 pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(4 * 60);
-/// The number of index summaries or pages that are read concurrently.
-pub const CONCURRENT_SUMMARY_READS: usize = 16;
+/// The number of index file summaries or pages that are read concurrently.
+pub const CONCURRENT_INDEX_FILE_READS: usize = 16;
 /// The maximum number of missing or truncated files that a worker reports for the control plane to check.
 pub const MISSING_FILES_REPORTED_MAX: usize = 100;
 /// Interval at which a backup reports its progress.
-pub const BYTES_REPORT_INTERVAL: Duration = Duration::from_millis(500);
+pub const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause before a worker continues an interrupted backup by itself. It doubles up to [`BACKUP_RETRY_PAUSE`].
-pub const WRITE_RETRY_PAUSE_FIRST: Duration = Duration::from_secs(1);
+pub const WRITE_RETRY_PAUSE_INITIAL: Duration = Duration::from_secs(1);
 /// The interval between checks for new accounts and due restore drills, and the pause after a failed backup.
 pub const DUE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
 pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The number of objects that a restore stores concurrently, and the number of distinct keys that it tracks in memory.
-pub const CONCURRENT_OBJECTS: usize = 8;
+pub const CONCURRENT_OBJECT_RESTORES: usize = 8;
 pub const RESTORE_KEYS_MAX: usize = 10_000_000;
 /// The maximum number of skipped items that a restore lists by name.
 pub const SKIPPED_ITEMS_LISTED_MAX: usize = 100;
 /// The longest interval between backups, and the maximum of the settings that are given in days.
 pub const INTERVAL_HOURS_MAX: u32 = 7 * 24;
-pub const DAYS_MAX: u32 = 3_650;
+pub const SETTING_DAYS_MAX: u32 = 3_650;
 /// The maximum number of damaged, and therefore skipped, chunks that an index file lists. Once a chain with a completed
 /// backup has this many, the next backup is a full backup.
 pub const SKIPPED_CHUNKS_MAX: usize = 4_096;

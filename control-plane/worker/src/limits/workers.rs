@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 /// The maximum length of the region name or build name that a worker reports.
-pub const LABEL_BYTES_MAX: usize = 128;
+pub const REGION_OR_BUILD_BYTES_MAX: usize = 128;
 /// The lifetime and the renewal interval of tickets, a worker's temporary permissions to call cells. A job survives a
 /// control plane outage that is no longer than their difference.
 pub const TICKET_LIFETIME: Duration = Duration::from_secs(30 * 60);
 pub const TICKET_RENEWAL_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// How long the leader holds a poll if it has no orders.
+/// How long the leader waits before it responds to a poll if it has no orders (to start, renew or stop jobs) for the
+/// worker.
 pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a worker's request to one control plane node, and the pause after all nodes have failed.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

@@ -1,3 +1,3 @@
-//! The task that keeps the old copy of a moved account up to date.
+//! The tasks that copy a moving account, and that update the copy that a move leaves in the source cell.
 
 pub mod task;

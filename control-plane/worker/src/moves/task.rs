@@ -2,7 +2,7 @@
 //! task's first cell client calls the cell that serves the account, and its second calls the cell that holds the copy.
 
 use crate::{
-    limits::{COPY_FOLLOW_INTERVAL, COPY_RETRY_PAUSE},
+    limits::{COPY_RETRY_PAUSE, KEPT_COPY_POLL_INTERVAL},
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_transfer::{
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 impl Task for CopyAccountJob {
     const KIND: &'static str = "move";
-    const RUNS_UNATTENDED: bool = true;
+    const RUNS_WITHOUT_LEADER: bool = true;
     type Report = CopyProgress;
 
     fn run(self, task_context: TaskContext<CopyProgress>) -> BoxFuture<'static, Result<CopyProgress, TaskError>> {
@@ -34,26 +34,26 @@ pub struct UpdateKeptCopy {
 
 impl Task for UpdateKeptCopy {
     const KIND: &'static str = "kept-copy";
-    const RUNS_UNATTENDED: bool = true;
-    /// The outcome of the last round. Repeated successes are not reported.
+    const RUNS_WITHOUT_LEADER: bool = true;
+    /// The outcome of the last attempt to send a batch of changes. Repeated successes are not reported.
     type Report = Result<(), String>;
 
     fn run(self, task_context: TaskContext<Self::Report>) -> BoxFuture<'static, Result<Self::Report, TaskError>> {
         Box::pin(async move {
             let [source, copy] = task_context.cell_clients()?;
-            let mut is_healthy = false;
+            let mut has_reported_success = false;
             loop {
                 match kept_copy::update_kept_copy(source, copy, self.series, &task_context.throttle).await {
                     Ok(has_caught_up) => {
-                        if !std::mem::replace(&mut is_healthy, true) {
+                        if !std::mem::replace(&mut has_reported_success, true) {
                             (task_context.report_progress)(Ok(()));
                         }
                         if has_caught_up {
-                            tokio::time::sleep(COPY_FOLLOW_INTERVAL).await;
+                            tokio::time::sleep(KEPT_COPY_POLL_INTERVAL).await;
                         }
                     }
                     Err(RoundError::Retry(reason)) => {
-                        is_healthy = false;
+                        has_reported_success = false;
                         (task_context.report_progress)(Err(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }

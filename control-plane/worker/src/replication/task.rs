@@ -1,12 +1,13 @@
-//! Replicates the queued versions of one account. Runs on a transfer worker until it is stopped.
+//! Replicates the object versions that one account has queued for bucket replication. Runs on a transfer worker until
+//! it is stopped.
 //!
 //! Keeps no durable state. A version stays in its cell's queue until every destination has it, so it may be delivered
 //! twice.
 
 use crate::{
     limits::standbys::{
-        CONCURRENT_QUEUES, CONCURRENT_REPLICAS, CONSECUTIVE_NO_RESPONSE_MAX, FAILED_PAUSE_MAX, PENDING_PAUSE_MAX,
-        QUEUE_PAUSE_FIRST, QUEUE_POLL_INTERVAL, UNROUTED_DESTINATIONS_MAX,
+        CONCURRENT_QUEUES, CONCURRENT_VERSIONS, CONSECUTIVE_FAILURES_MAX, FAILED_QUEUE_PAUSE_MAX,
+        PENDING_QUEUE_PAUSE_MAX, QUEUE_PAUSE_INITIAL, QUEUE_POLL_INTERVAL, UNROUTED_DESTINATIONS_MAX,
     },
     task::{Task, TaskContext, TaskError},
 };
@@ -14,7 +15,7 @@ use bulkhead_model::error_text::TransferErrorCode;
 use bulkhead_transfer::{
     CellClient,
     call::{Call, TransferFailure},
-    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionOutcome},
+    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
     response::CodedFailure,
 };
 use bytes::Bytes;
@@ -39,7 +40,7 @@ pub enum Route {
     /// Indexes into the job's cell clients. `target` calls the destination bucket's cell. `source` calls the account's
     /// cell, which encrypts each replica's secrets for the target cell.
     #[serde(rename = "Links")]
-    CellClients { source: usize, target: usize },
+    Available { source: usize, target: usize },
     /// Every delivery fails with this error.
     #[serde(rename = "Closed")]
     Unavailable(TransferFailure),
@@ -57,7 +58,7 @@ pub struct ReplicationReport {
     pub postponed: u64,
     /// Destination buckets that have no route.
     #[serde(rename = "unknown")]
-    pub unknown_buckets: BTreeSet<String>,
+    pub unrouted_buckets: BTreeSet<String>,
     /// Why the last attempt to list the account's queues failed.
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
@@ -87,7 +88,7 @@ impl ReplicationReport {
 
 impl Task for Replicate {
     const KIND: &'static str = "replicate";
-    const RUNS_UNATTENDED: bool = true;
+    const RUNS_WITHOUT_LEADER: bool = true;
     type Report = ReplicationReport;
 
     fn run(
@@ -96,7 +97,7 @@ impl Task for Replicate {
     ) -> BoxFuture<'static, Result<ReplicationReport, TaskError>> {
         Box::pin(async move {
             let has_all_cell_clients = self.routes.values().all(|route| match route {
-                Route::CellClients { source, target } => *source.max(target) < task_context.cell_clients.len(),
+                Route::Available { source, target } => *source.max(target) < task_context.cell_clients.len(),
                 Route::Unavailable(_) => true,
             });
 
@@ -119,8 +120,8 @@ struct QueuePass {
     /// The pause after this pass, if it leaves versions in the queue.
     pause: Duration,
     has_remaining_versions: bool,
-    /// The number of consecutive transient failures of each destination bucket. After [`CONSECUTIVE_NO_RESPONSE_MAX`],
-    /// the destination is skipped for the rest of the pass.
+    /// The number of consecutive transient failures of each destination bucket. After [`CONSECUTIVE_FAILURES_MAX`], the
+    /// destination is skipped for the rest of the pass.
     consecutive_failures: BTreeMap<String, usize>,
 }
 
@@ -136,8 +137,8 @@ impl QueuePass {
     }
 }
 
-/// The same page of a queue, read through each source cell client, by the client's index. Each copy has its secrets
-/// encrypted for a different destination cell.
+/// One page of a queue, read once through each source cell client and keyed by that client's index. Each client returns
+/// the page with its secrets encrypted for a different destination cell.
 type PagesBySource = BTreeMap<usize, Result<Vec<QueuedVersion>, TransferFailure>>;
 
 struct Replicator {
@@ -147,7 +148,7 @@ struct Replicator {
 }
 
 impl Replicator {
-    fn cell(&self) -> &CellClient {
+    fn account_cell_client(&self) -> &CellClient {
         &self.task_context.cell_clients[0]
     }
 
@@ -188,14 +189,14 @@ impl Replicator {
                         continue;
                     };
                     // Older builds list the queues of all accounts.
-                    listing.retain(|queue| queue.account == self.cell().account);
+                    listing.retain(|queue| queue.account == self.account_cell_client().account);
                     waiting_passes.retain(|queue, _| listing.contains(queue));
                     for queue in listing.into_iter().filter(|queue| !active_queues.contains(queue)) {
-                        waiting_passes.entry(queue).or_insert_with(|| QueuePass::new(now, QUEUE_PAUSE_FIRST));
+                        waiting_passes.entry(queue).or_insert_with(|| QueuePass::new(now, QUEUE_PAUSE_INITIAL));
                     }
                 }
                 _ = list_interval.tick() => if listings.is_empty() {
-                    listings.push(self.cell().call_with_code::<Vec<ReplicationQueue>>(&Call::Queues).boxed());
+                    listings.push(self.account_cell_client().call_with_error_code::<Vec<ReplicationQueue>>(&Call::ListReplicationQueues).boxed());
                 }
             }
         }
@@ -222,7 +223,7 @@ impl Replicator {
         });
 
         let now = self.task_context.env.clock.now();
-        let max_pause = if queue.is_failed_queue { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX };
+        let max_pause = if queue.is_failed_queue { FAILED_QUEUE_PAUSE_MAX } else { PENDING_QUEUE_PAUSE_MAX };
         if has_more {
             return Some(QueuePass { due_at: now, ..pass });
         }
@@ -231,14 +232,14 @@ impl Replicator {
 
     /// Replicates one page of a queue. Returns false at the end of the queue.
     async fn process_page(&self, queue: ReplicationQueue, pass: &mut QueuePass) -> Result<bool, TransferFailure> {
-        let cell = self.cell().fork();
+        let account_cell_client = self.account_cell_client().independent_clone();
         let read_call = Call::ReadQueue { queue, after: pass.cursor.clone() };
-        let versions: Vec<QueuedVersion> = cell.call(&read_call).await?;
-        let Some(last_position) = versions.last().map(|last_position| last_position.position.clone()) else {
+        let versions: Vec<QueuedVersion> = account_cell_client.call(&read_call).await?;
+        let Some(last_position) = versions.last().map(|version| version.position.clone()) else {
             return Ok(false);
         };
         let mut pages = PagesBySource::from([(0, Ok(versions.clone()))]);
-        for source in self.other_sources(&versions) {
+        for source in self.other_source_indexes(&versions) {
             pages.insert(source, self.task_context.cell_clients[source].call(&read_call).await);
         }
 
@@ -246,24 +247,26 @@ impl Replicator {
         let version_count = versions.len();
         let replicate_version = |version| self.replicate(version, &pages, &consecutive_failures).boxed();
         let results: Vec<_> =
-            stream::iter(versions).map(replicate_version).buffer_unordered(CONCURRENT_REPLICAS).collect().await;
-        let status_updates = self.count_results(queue, results);
+            stream::iter(versions).map(replicate_version).buffer_unordered(CONCURRENT_VERSIONS).collect().await;
+        let outcomes = self.count_results(queue, results);
         pass.cursor = last_position;
         pass.consecutive_failures = consecutive_failures.into_inner();
-        pass.has_remaining_versions = pass.has_remaining_versions || status_updates.len() < version_count;
-        if !status_updates.is_empty() {
-            cell.call::<()>(&Call::Settle { bucket: queue.bucket_id, versions: status_updates }).await?;
+        pass.has_remaining_versions = pass.has_remaining_versions || outcomes.len() < version_count;
+        if !outcomes.is_empty() {
+            account_cell_client
+                .call::<()>(&Call::RecordReplicationOutcomes { bucket: queue.bucket_id, versions: outcomes })
+                .await?;
         }
         Ok(true)
     }
 
     /// Returns the indexes of the source cell clients, other than the first, that the destinations of these versions
     /// need.
-    fn other_sources(&self, versions: &[QueuedVersion]) -> BTreeSet<usize> {
+    fn other_source_indexes(&self, versions: &[QueuedVersion]) -> BTreeSet<usize> {
         let replicas = versions.iter().flat_map(|version| version.replicas.iter().flatten());
         let sources = replicas.filter_map(|(bucket, _)| match self.routes.get(bucket)? {
-            Route::CellClients { source: 0, .. } | Route::Unavailable(_) => None,
-            Route::CellClients { source, .. } => Some(*source),
+            Route::Available { source: 0, .. } | Route::Unavailable(_) => None,
+            Route::Available { source, .. } => Some(*source),
         });
         sources.collect()
     }
@@ -273,9 +276,9 @@ impl Replicator {
     fn count_results(
         &self,
         queue: ReplicationQueue,
-        results: Vec<(VersionOutcome, Option<TransferFailure>)>,
-    ) -> Vec<VersionOutcome> {
-        let mut status_updates = Vec::new();
+        results: Vec<(VersionReplicationOutcome, Option<TransferFailure>)>,
+    ) -> Vec<VersionReplicationOutcome> {
+        let mut outcomes = Vec::new();
         let mut last_failure = None;
         let mut report = self.report.lock();
         for (version, failure) in results {
@@ -288,7 +291,7 @@ impl Replicator {
             };
 
             *counter += 1;
-            status_updates.extend(outcome.map(|outcome| VersionOutcome { outcome, ..version }));
+            outcomes.extend(outcome.map(|outcome| VersionReplicationOutcome { outcome, ..version }));
             last_failure = failure.or(last_failure);
         }
 
@@ -297,7 +300,7 @@ impl Replicator {
         }
 
         (self.task_context.report_progress)(report.clone());
-        status_updates
+        outcomes
     }
 
     /// Delivers a version to every destination, even if some fail. A permanent failure takes precedence over a
@@ -307,7 +310,7 @@ impl Replicator {
         version: QueuedVersion,
         pages: &PagesBySource,
         consecutive_failures: &Mutex<BTreeMap<String, usize>>,
-    ) -> (VersionOutcome, Option<TransferFailure>) {
+    ) -> (VersionReplicationOutcome, Option<TransferFailure>) {
         let outcome = if version.replicas.as_ref().is_ok_and(Vec::is_empty) {
             ReplicationOutcome::Dropped
         } else {
@@ -316,7 +319,7 @@ impl Replicator {
         let mut failure = version.replicas.as_ref().err().cloned();
         for (bucket, _) in version.replicas.clone().unwrap_or_default() {
             let delivery = async {
-                if consecutive_failures.lock().get(&bucket) >= Some(&CONSECUTIVE_NO_RESPONSE_MAX) {
+                if consecutive_failures.lock().get(&bucket) >= Some(&CONSECUTIVE_FAILURES_MAX) {
                     return Err(TransferFailure::Transient(format!(
                         "bucket {bucket} is temporarily not accepting replicas"
                     )));
@@ -324,7 +327,7 @@ impl Replicator {
 
                 let (source, target) = self.route(&bucket)?;
                 let replica = find_replica(&pages[&source], &version, &bucket)?;
-                replication::deliver(
+                replication::deliver_replica(
                     &self.task_context.cell_clients[source],
                     &self.task_context.cell_clients[target],
                     replica,
@@ -345,17 +348,17 @@ impl Replicator {
             }
         }
 
-        (VersionOutcome { position: version.position, revision: version.revision, outcome }, failure)
+        (VersionReplicationOutcome { position: version.position, revision: version.attributes_hash, outcome }, failure)
     }
 
     fn route(&self, bucket: &str) -> Result<(usize, usize), TransferFailure> {
         match self.routes.get(bucket) {
-            Some(Route::CellClients { source, target }) => Ok((*source, *target)),
+            Some(Route::Available { source, target }) => Ok((*source, *target)),
             Some(Route::Unavailable(failure)) => Err(failure.clone()),
             None => {
                 let mut report = self.report.lock();
-                if report.unknown_buckets.len() < UNROUTED_DESTINATIONS_MAX {
-                    report.unknown_buckets.insert(bucket.to_owned());
+                if report.unrouted_buckets.len() < UNROUTED_DESTINATIONS_MAX {
+                    report.unrouted_buckets.insert(bucket.to_owned());
                 }
                 Err(TransferFailure::Transient(format!("the control plane has not located bucket {bucket} yet")))
             }
@@ -371,8 +374,9 @@ fn find_replica(
     bucket: &str,
 ) -> Result<Bytes, TransferFailure> {
     let page = page.as_ref().map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
-    let same_revision =
-        page.iter().find(|other| other.position == version.position && other.revision == version.revision);
+    let same_revision = page
+        .iter()
+        .find(|other| other.position == version.position && other.attributes_hash == version.attributes_hash);
     let replica = same_revision.and_then(|same_revision| {
         same_revision.replicas.iter().flatten().find(|(destination, _)| destination == bucket)
     });

@@ -4,7 +4,7 @@
 use crate::{
     limits::{
         COPY_RETRY_PAUSE,
-        standbys::{CANARY_BYTES, COMPARE_INTERVAL, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
+        standbys::{CANARY_BYTES, DIGEST_COMPARISON_INTERVAL, FEED_POLL_PAUSE_MAX, FEED_POLL_PAUSE_MIN},
     },
     task::{Task, TaskContext, TaskError},
 };
@@ -31,7 +31,7 @@ pub struct UpdateStandby {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyReport {
-    /// The first round, or the first after a failure, has succeeded.
+    /// The first batch of changes, or the first after a failure, has been sent.
     Running,
     Stalled(String),
     /// The result of a digest comparison. `elapsed` is the time from the start of the task until just before the
@@ -46,23 +46,23 @@ pub enum StandbyReport {
 
 impl Task for UpdateStandby {
     const KIND: &'static str = "standby";
-    const RUNS_UNATTENDED: bool = true;
+    const RUNS_WITHOUT_LEADER: bool = true;
     type Report = StandbyReport;
 
     fn run(self, task_context: TaskContext<StandbyReport>) -> BoxFuture<'static, Result<StandbyReport, TaskError>> {
         Box::pin(async move {
-            let [source, copy] = task_context.cell_clients()?;
+            let [source_client, copy_client] = task_context.cell_clients()?;
             let series = self.series;
             let started_at = task_context.env.clock.now();
             let mut updater = StandbyUpdater {
                 task_context: &task_context,
-                source,
-                copy,
+                source_client,
+                copy_client,
                 series,
                 started_at,
                 status: None,
-                compared_at: None,
-                pause: FOLLOW_PAUSE_MIN,
+                digests_matched_at: None,
+                pause: FEED_POLL_PAUSE_MIN,
             };
 
             loop {
@@ -82,25 +82,25 @@ impl Task for UpdateStandby {
 
 struct StandbyUpdater<'a> {
     task_context: &'a TaskContext<StandbyReport>,
-    source: &'a CellClient,
-    copy: &'a CellClient,
+    source_client: &'a CellClient,
+    copy_client: &'a CellClient,
     series: ImportSeries,
     started_at: Instant,
     /// The last known status of the copy. `None` at first, and after a failure.
     status: Option<AccountStatus>,
     /// When the digests were last equal.
-    compared_at: Option<Instant>,
+    digests_matched_at: Option<Instant>,
     pause: Duration,
 }
 
 impl StandbyUpdater<'_> {
     /// Transfers some pages. Returns the final report if the digests differ.
     async fn run_round(&mut self) -> Result<Option<StandbyReport>, RoundError> {
-        let TaskContext { env, throttle, report_progress: report, .. } = self.task_context;
+        let TaskContext { env, throttle, report_progress, .. } = self.task_context;
         let is_first_round = self.status.is_none();
-        let status = match self.series.checked_status(self.copy, self.status.take()).await {
-            // Report the failure as transient. A permanent failure would cause the standby to be rebuilt, but it is
-            // enough to stop this job.
+        let status = match self.series.checked_status(self.copy_client, self.status.take()).await {
+            // Report the failure as transient. A permanent failure would cause the standby to be rebuilt, whereas only
+            // this job needs to stop.
             Err(RoundError::Stop(reason)) => {
                 return Err(RoundError::Stop(TransferFailure::Transient(reason.to_string())));
             }
@@ -108,10 +108,12 @@ impl StandbyUpdater<'_> {
         };
 
         let now = env.clock.now();
-        let step_before = status.import_step;
-        let should_compare = self.compared_at.is_none_or(|compared_at| now >= compared_at + COMPARE_INTERVAL);
+        let import_step_before = status.import_step;
+        let should_compare = self
+            .digests_matched_at
+            .is_none_or(|digests_matched_at| now >= digests_matched_at + DIGEST_COMPARISON_INTERVAL);
         let round_result = Box::pin(standby::update(
-            (self.source, self.copy),
+            (self.source_client, self.copy_client),
             self.series.start_epoch,
             status,
             should_compare,
@@ -129,17 +131,17 @@ impl StandbyUpdater<'_> {
 
             let mut bytes = vec![0; CANARY_BYTES];
             env.rng.fill(&mut bytes);
-            let canary_result = standby::check_canary_write(self.copy, Chunk::new(bytes.into())).await;
+            let canary_result = standby::check_canary_write(self.copy_client, Chunk::new(bytes.into())).await;
             canary_result.map_err(|reason| RoundError::Retry(reason.to_string()))?;
-            self.compared_at = Some(env.clock.now());
-            report(digest_report);
+            self.digests_matched_at = Some(env.clock.now());
+            report_progress(digest_report);
         } else {
             if is_first_round {
-                report(StandbyReport::Running);
+                report_progress(StandbyReport::Running);
             }
             if round_result.has_caught_up {
-                let is_idle = round_result.status.import_step == step_before && !should_compare;
-                self.pause = if is_idle { (self.pause * 2).min(FOLLOW_PAUSE_MAX) } else { FOLLOW_PAUSE_MIN };
+                let is_idle = round_result.status.import_step == import_step_before && !should_compare;
+                self.pause = if is_idle { (self.pause * 2).min(FEED_POLL_PAUSE_MAX) } else { FEED_POLL_PAUSE_MIN };
                 tokio::time::sleep(self.pause).await;
             }
         }
@@ -152,37 +154,41 @@ impl StandbyUpdater<'_> {
 /// Copies one page of unsent writes (see [`UnsentWriteSearch`]) from the cell that lost the account in a failover (the
 /// first cell client) to the cell that now serves it (the second).
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct CopyUnsent {
-    pub search: Option<SearchCursor>,
+pub struct CopyUnsentWrites {
+    #[serde(rename = "search")]
+    pub cursor: Option<SearchCursor>,
     #[serde(rename = "failed_over")]
     pub failed_over_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum UnsentReport {
+pub enum UnsentWritesReport {
     Complete,
     Incomplete(CopyFailures),
 }
 
-impl Task for CopyUnsent {
+impl Task for CopyUnsentWrites {
     const KIND: &'static str = "unsent-page";
     /// A job that continued without the control plane could bring back a version that an operator has merged or
     /// deleted.
-    const RUNS_UNATTENDED: bool = false;
-    type Report = UnsentReport;
+    const RUNS_WITHOUT_LEADER: bool = false;
+    type Report = UnsentWritesReport;
 
-    fn run(self, task_context: TaskContext<UnsentReport>) -> BoxFuture<'static, Result<UnsentReport, TaskError>> {
+    fn run(
+        self,
+        task_context: TaskContext<UnsentWritesReport>,
+    ) -> BoxFuture<'static, Result<UnsentWritesReport, TaskError>> {
         Box::pin(async move {
             let [deposed_client, serving_client] = task_context.cell_clients()?;
-            let pass = UnsentWriteSearch {
+            let search = UnsentWriteSearch {
                 deposed_cell: deposed_client,
                 serving_cell: serving_client,
-                cursor: self.search,
+                cursor: self.cursor,
                 failed_over_at: self.failed_over_at,
             };
 
-            let failures = pass.copy_page(&task_context.throttle).await?;
-            Ok(failures.map_or(UnsentReport::Complete, UnsentReport::Incomplete))
+            let failures = search.copy_page(&task_context.throttle).await?;
+            Ok(failures.map_or(UnsentWritesReport::Complete, UnsentWritesReport::Incomplete))
         })
     }
 }

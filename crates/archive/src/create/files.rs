@@ -2,12 +2,12 @@
 //! small files are sent together in one request, and each large file is sent as a delta against data that the server
 //! already has.
 //!
-//! Every write is conditional. Only a resumed run replaces objects, and only while it holds the claim (reservation) on
-//! the archive's name.
+//! Every write is conditional. Objects are replaced only by a command that resumes an unfinished archive, and only
+//! while it holds the reservation of the archive's name.
 
 use super::{
-    claim::{self, Claim},
     matcher::{AccountPieceLookup, PieceMatcher},
+    reservation::{self, NameReservation},
     upload::{PartSplitter, Upload},
 };
 use crate::{
@@ -35,7 +35,7 @@ pub struct BatchItem {
     pub old: Option<ManifestEntry>,
     /// The entry in the new archive. A file's entry has an ETag once the file is stored.
     pub new: ManifestEntry,
-    /// The ETag of the object that an interrupted run stored for this file, if any.
+    /// The ETag of the object that an interrupted command stored for this file, if any.
     existing_etag: Option<String>,
 }
 
@@ -52,7 +52,7 @@ impl BatchItem {
         self.old.as_ref().map_or("", |old| &old.etag)
     }
 
-    fn is_pending(&self) -> bool {
+    fn is_unstored_file(&self) -> bool {
         self.new.kind == EntryKind::File && self.new.etag.is_empty()
     }
 }
@@ -60,38 +60,38 @@ impl BatchItem {
 #[derive(Clone, Copy)]
 pub struct FileUploader<'f> {
     pub bucket: &'f BucketClient,
-    pub claim: &'f Claim,
+    pub reservation: &'f NameReservation,
     pub account_pieces: &'f AccountPieceLookup<'f>,
     pub previous_archive: Option<&'f ManifestMetadata>,
 }
 
 impl FileUploader<'_> {
     pub fn is_unchanged(&self, item: &BatchItem) -> bool {
-        item.old_file()
-            .zip(self.previous_archive)
-            .is_some_and(|(old, head)| tree::is_unchanged(old, &item.new, head.header.started_at))
+        item.old_file().zip(self.previous_archive).is_some_and(|(old, previous_archive)| {
+            tree::is_unchanged(old, &item.new, previous_archive.header.started_at)
+        })
     }
 
     /// Stores the files of a batch. Returns the items, omitting those whose file could not be read.
     pub fn store(&self, mut tree: DirectoryTree, mut items: Vec<BatchItem>) -> Result<Vec<BatchItem>> {
-        if self.claim.is_resumed {
-            self.find_existing(&mut items)?;
+        if self.reservation.is_resumed {
+            self.find_existing_objects(&mut items)?;
         }
 
         if let Some(previous) = self.previous_archive {
             let unchanged_items =
-                items.iter_mut().filter(|item| item.is_pending() && self.can_copy(&mut tree, previous, item));
+                items.iter_mut().filter(|item| item.is_unstored_file() && self.can_copy(&mut tree, previous, item));
             let (items_with_object, items_without_object): (Vec<_>, _) =
                 unchanged_items.partition(|item| item.existing_etag.is_some());
             items_with_object
                 .into_iter()
                 .filter(|item| item.existing_etag.as_deref() == Some(item.old_etag()))
                 .for_each(|item| self.mark_copied(item));
-            self.copy(previous, items_without_object, 0)?;
+            self.copy_from_previous(previous, items_without_object, 0)?;
         }
 
-        let small_files = items.iter_mut().filter(|item| item.is_pending()).filter_map(|item| {
-            match self.read_or_upload(&mut tree, item) {
+        let small_files = items.iter_mut().filter(|item| item.is_unstored_file()).filter_map(|item| {
+            match self.read_small_or_upload(&mut tree, item) {
                 Err(Error::File(error)) => {
                     self.bucket.monitor.report_problem(&item.new.path, &error);
                     None
@@ -100,35 +100,36 @@ impl FileUploader<'_> {
             }
         });
 
-        batches(small_files, |(_, bytes)| bytes.len() as u64).try_for_each(|batch| self.put(batch?))?;
-        items.retain(|item| !item.is_pending());
+        batches(small_files, |(_, bytes)| bytes.len() as u64).try_for_each(|batch| self.put_small_files(batch?))?;
+        items.retain(|item| !item.is_unstored_file());
         Ok(items)
     }
 
     fn key(&self, item: &BatchItem) -> String {
-        self.claim.name.object_key(&item.new.path)
+        self.reservation.name.object_key(&item.new.path)
     }
 
-    /// Finds the objects that an interrupted run has stored, and records their ETags. Keys sort like their paths, with
-    /// few exceptions, so one page of a listing covers most of a batch.
-    fn find_existing(&self, items: &mut [BatchItem]) -> Result<()> {
-        let Some(first_key) = items.iter().find(|item| item.is_pending()).map(|item| self.key(item)) else {
+    /// Finds the objects that an interrupted command has stored, and records their ETags. Keys sort like their paths,
+    /// with few exceptions, so one page of a listing covers most of a batch.
+    fn find_existing_objects(&self, items: &mut [BatchItem]) -> Result<()> {
+        let Some(first_key) = items.iter().find(|item| item.is_unstored_file()).map(|item| self.key(item)) else {
             return Ok(());
         };
-        let listing = self.bucket.list_objects_request(&self.claim.name.prefix());
+        let listing = self.bucket.list_objects_request(&self.reservation.name.prefix());
         let page = listing.query("start-after", &first_key).query("max-keys", BATCH_ITEMS_MAX).fetch_page()?;
         let listed_etags: BTreeMap<_, _> = page.entries.into_iter().map(|object| (object.key, object.e_tag)).collect();
 
-        for item in items.iter_mut().filter(|item| item.is_pending()) {
+        for item in items.iter_mut().filter(|item| item.is_unstored_file()) {
             let key = self.key(item);
-            let is_covered = key > first_key && (!page.is_truncated || listed_etags.keys().next_back() >= Some(&key));
+            let is_in_listed_range =
+                key > first_key && (!page.is_truncated || listed_etags.keys().next_back() >= Some(&key));
             item.existing_etag =
-                if is_covered { listed_etags.get(&key).cloned() } else { self.bucket.fetch_etag(&key)? };
+                if is_in_listed_range { listed_etags.get(&key).cloned() } else { self.bucket.fetch_etag(&key)? };
         }
 
-        // Check that this run still holds the claim. Otherwise, the objects could belong to a newer run and must not be
-        // replaced.
-        claim::require_header(self.bucket, &self.claim.name, &self.claim.header).map(drop)
+        // Check that this command still holds the reservation. Otherwise, the objects could belong to a newer command
+        // and must not be replaced.
+        reservation::check_still_held(self.bucket, &self.reservation.name, &self.reservation.header).map(drop)
     }
 
     /// Returns whether the file can be copied from the previous archive. A large file with a new mtime has probably
@@ -141,7 +142,7 @@ impl FileUploader<'_> {
                 && (*size <= PART_BYTES || old.mtime == *mtime)
                 && tree.hash_file(path).is_ok_and(|hash| hash == old.blake3)
         };
-        previous.name.relative_key(path) == self.claim.name.relative_key(path)
+        previous.name.relative_key(path) == self.reservation.name.relative_key(path)
             && (self.is_unchanged(item) || item.old_file().is_some_and(has_same_hash))
     }
 
@@ -149,33 +150,38 @@ impl FileUploader<'_> {
         if let Some(old) = &item.old {
             item.new.etag = old.etag.clone();
             item.new.blake3 = old.blake3.clone();
-            self.bucket.monitor.done_bytes.add(old.size);
+            self.bucket.monitor.processed_bytes.add(old.size);
         }
     }
 
-    /// Copies files from the previous archive by reference. A file stays pending if its previous object is missing, was
-    /// replaced or cannot be shared.
-    fn copy(&self, previous: &ManifestMetadata, items: Vec<&mut BatchItem>, round: u32) -> Result<()> {
-        if items.is_empty() || round == COPY_ROUNDS_MAX {
+    /// Copies files from the previous archive by reference. A file is left unstored if its previous object is missing,
+    /// was replaced or cannot be shared.
+    fn copy_from_previous(
+        &self,
+        previous: &ManifestMetadata,
+        items: Vec<&mut BatchItem>,
+        retry_round: u32,
+    ) -> Result<()> {
+        if items.is_empty() || retry_round == COPY_ROUNDS_MAX {
             return Ok(());
         }
 
         let request = CopyObjects {
             source_prefix: previous.name.prefix(),
-            target_prefix: self.claim.name.prefix(),
+            target_prefix: self.reservation.name.prefix(),
             names: items.iter().map(|item| previous.name.relative_key(&item.new.path)).collect(),
-            digest: etags_digest(items.iter().map(|item| item.old_etag())),
+            expected_etags_digest: etags_digest(items.iter().map(|item| item.old_etag())),
         };
 
         let outcomes = match self
             .bucket
             .extension_request("bulkhead-copy", &request, Encoding::Zstd)
-            .require_etag(None)
+            .if_current_etag_is(None)
             .send_and_decode()
         {
             // A source object changed during the request. Retry, so that the response identifies that object.
             Err(error) if error.has_code(&["PreconditionFailed", "NoSuchKey"]) => {
-                return self.copy(previous, items, round + 1);
+                return self.copy_from_previous(previous, items, retry_round + 1);
             }
             Err(error) => return Err(error),
             Ok(CopyOutcome::NoneCopied(outcomes)) => outcomes.items,
@@ -186,13 +192,13 @@ impl FileUploader<'_> {
         };
 
         let mut retry_items = Vec::new();
-        let mut is_busy = false;
+        let mut has_server_error = false;
         let mut should_split = false;
         for (item, outcome) in items.into_iter().zip(outcomes) {
             match outcome {
                 Ok(etag) if etag == item.old_etag() => retry_items.push(item),
                 Err(failure) if failure.status >= 500 || failure.code == "BatchTooLarge" => {
-                    is_busy = is_busy || failure.status >= 500;
+                    has_server_error = has_server_error || failure.status >= 500;
                     should_split = true;
                     retry_items.push(item);
                 }
@@ -207,17 +213,19 @@ impl FileUploader<'_> {
             }
         }
 
-        if is_busy {
-            self.bucket.back_off(round);
+        if has_server_error {
+            self.bucket.back_off(retry_round);
         }
 
         let second_half = retry_items.split_off(if should_split { retry_items.len() / 2 } else { 0 });
-        [retry_items, second_half].into_iter().try_for_each(|half| self.copy(previous, half, round + 1))
+        [retry_items, second_half]
+            .into_iter()
+            .try_for_each(|half| self.copy_from_previous(previous, half, retry_round + 1))
     }
 
     /// Returns the contents of a small file that has no object yet, so that the caller can send it in a batch. Uploads
     /// any other file, and returns `None`.
-    fn read_or_upload(&self, tree: &mut DirectoryTree, item: &mut BatchItem) -> Result<Option<Bytes>> {
+    fn read_small_or_upload(&self, tree: &mut DirectoryTree, item: &mut BatchItem) -> Result<Option<Bytes>> {
         let (file, entry_at_open) = tree.open_file(&item.new.path)?;
         item.new = entry_at_open.clone();
         let small_contents = if entry_at_open.size > SMALL_FILE_BYTES_MAX || item.existing_etag.is_some() {
@@ -238,13 +246,13 @@ impl FileUploader<'_> {
         Ok(small_contents)
     }
 
-    fn put(&self, batch: Vec<(&mut BatchItem, Bytes)>) -> Result<()> {
+    fn put_small_files(&self, batch: Vec<(&mut BatchItem, Bytes)>) -> Result<()> {
         let request =
             PutObjects { objects: batch.iter().map(|(item, bytes)| (self.key(item), bytes.clone())).collect() };
         let BatchOutcomes::<String> { items } = self
             .bucket
             .extension_request("bulkhead-put", &request, Encoding::Zstd)
-            .require_etag(None)
+            .if_current_etag_is(None)
             .send_and_decode()?;
 
         let mut outcomes = items.into_iter();
@@ -252,7 +260,7 @@ impl FileUploader<'_> {
             match outcomes.next() {
                 Some(Ok(etag)) if !etag.is_empty() => {
                     item.new.etag = etag;
-                    self.bucket.monitor.done_bytes.add(item.new.size);
+                    self.bucket.monitor.processed_bytes.add(item.new.size);
                 }
                 // Fall back to a single upload, which retries a temporary error and returns any other error.
                 Some(_) | None => self.upload(item, Cursor::new(bytes))?,
@@ -264,7 +272,7 @@ impl FileUploader<'_> {
 
     fn upload(&self, item: &mut BatchItem, mut contents: impl Read + Seek) -> Result<()> {
         let key = self.key(item);
-        let progress = |bytes| self.bucket.monitor.done_bytes.add(bytes);
+        let progress = |bytes| self.bucket.monitor.processed_bytes.add(bytes);
         let mut parts = PartSplitter::new(&mut contents, item.new.size);
         let etag = match &item.existing_etag {
             Some(etag) if *etag == parts.etag()? => {
@@ -272,27 +280,32 @@ impl FileUploader<'_> {
                 etag.clone()
             }
             existing_etag => {
-                // Before replacing the object, check that this run still holds the claim. A newer run may have included
-                // the object in its archive since it was listed.
+                // Before replacing the object, check that this command still holds the reservation. A newer command may
+                // have included the object in its archive since it was listed.
                 if existing_etag.is_some() {
-                    claim::require_header(self.bucket, &self.claim.name, &self.claim.header)?;
+                    reservation::check_still_held(self.bucket, &self.reservation.name, &self.reservation.header)?;
                 }
 
                 contents.rewind()?;
                 parts = PartSplitter::new(&mut contents, item.new.size);
-                let old = item.old_file().zip(self.previous_archive).map(|(old, head)| head.name.object_key(&old.path));
-                let matcher =
-                    PieceMatcher::new(self.account_pieces, existing_etag.as_ref().map(|_| key.clone()).or(old));
+                let previous_key = item
+                    .old_file()
+                    .zip(self.previous_archive)
+                    .map(|(previous_key, previous_archive)| previous_archive.name.object_key(&previous_key.path));
+                let matcher = PieceMatcher::new(
+                    self.account_pieces,
+                    existing_etag.as_ref().map(|_| key.clone()).or(previous_key),
+                );
 
                 let upload = Upload {
                     bucket: self.bucket,
                     key: &key,
                     replaced_etag: existing_etag.as_deref(),
-                    is_resumed: self.claim.is_resumed,
+                    is_resumed: self.reservation.is_resumed,
                 };
 
                 upload
-                    .send(&mut parts, &|part| matcher.delta(part), &progress)
+                    .send(&mut parts, &|part| matcher.encode_delta(part), &progress)
                     .map_err(|error| self.explain_conflict(&key, error))?
             }
         };

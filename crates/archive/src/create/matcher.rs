@@ -10,8 +10,8 @@ use bulkhead_pieces::{
     delta::DeltaWriter,
     filter::BloomFilter,
     frame::Encoding,
-    is_zeros,
-    limits::PIECES_MAX,
+    is_all_zeros,
+    limits::PIECES_PER_MESSAGE_MAX,
     messages::{FindPieces, FoundPieces, ObjectName, Piece, PieceFilter, PieceList},
 };
 use http::Method;
@@ -32,7 +32,7 @@ impl<'b> AccountPieceLookup<'b> {
     pub fn new(bucket: &'b BucketClient, object_key: &str) -> Result<Self> {
         Ok(Self {
             bucket,
-            fingerprint_key: FingerprintKey(list_pieces(bucket, object_key, 0)?.key),
+            fingerprint_key: FingerprintKey(list_pieces(bucket, object_key, 0)?.fingerprint_key),
             filter: Mutex::default(),
         })
     }
@@ -50,15 +50,15 @@ impl<'b> AccountPieceLookup<'b> {
 
     fn find(&self, fingerprints: &[Fingerprint]) -> Result<Vec<(ObjectName, Vec<Piece>)>> {
         let mut objects = Vec::new();
-        for group in fingerprints.chunks(PIECES_MAX) {
+        for batch in fingerprints.chunks(PIECES_PER_MESSAGE_MAX) {
             let filter = self.filter()?;
-            if group.iter().any(|fingerprint| filter.may_contain(*fingerprint)) {
-                let call = self.bucket.extension_request(
+            if batch.iter().any(|fingerprint| filter.may_contain(*fingerprint)) {
+                let request = self.bucket.extension_request(
                     "bulkhead-find",
-                    &FindPieces { fingerprints: group.into() },
+                    &FindPieces { fingerprints: batch.into() },
                     Encoding::Plain,
                 );
-                objects.extend(none_if_rejected(call.send_and_decode::<FoundPieces>())?.unwrap_or_default().objects);
+                objects.extend(none_if_rejected(request.send_and_decode::<FoundPieces>())?.unwrap_or_default().objects);
             }
         }
 
@@ -100,14 +100,14 @@ impl<'a> PieceMatcher<'a> {
         }
     }
 
-    pub fn delta(&self, part: &Part) -> Result<DeltaWriter> {
+    pub fn encode_delta(&self, part: &Part) -> Result<DeltaWriter> {
         let fingerprint =
-            |bytes: &[u8]| (!is_zeros(bytes)).then(|| self.account_pieces.fingerprint_key.fingerprint(bytes));
+            |bytes: &[u8]| (!is_all_zeros(bytes)).then(|| self.account_pieces.fingerprint_key.fingerprint(bytes));
         let fingerprints: Vec<_> = part.pieces.iter().map(|bytes| fingerprint(bytes)).collect();
         let mut existing_pieces = HashMap::new();
         let mut missing_fingerprints = Vec::new();
         let mut window = self.window.lock();
-        self.advance(&mut window, part.offset)?;
+        self.advance_window(&mut window, part.offset)?;
 
         for fingerprint in fingerprints.iter().flatten() {
             match window.pieces.get(fingerprint) {
@@ -125,7 +125,7 @@ impl<'a> PieceMatcher<'a> {
         let mut delta = DeltaWriter::default();
         for (bytes, fingerprint) in part.pieces.iter().zip(fingerprints) {
             match fingerprint.map(|fingerprint| existing_pieces.get(&fingerprint)) {
-                None => delta.zeros(bytes.len() as u64),
+                None => delta.push_zeros(bytes.len() as u64),
                 Some(Some((source, piece))) => delta.push_reference(source, *piece),
                 Some(None) => delta.push_literal(bytes),
             }
@@ -134,16 +134,16 @@ impl<'a> PieceMatcher<'a> {
         Ok(delta)
     }
 
-    fn advance(&self, window: &mut PieceWindow, position: u64) -> Result<()> {
-        while let Some(offset) = window.next_page_offset.take_if(|offset| *offset < position + PIECE_WINDOW_BYTES) {
+    fn advance_window(&self, window: &mut PieceWindow, file_offset: u64) -> Result<()> {
+        while let Some(offset) = window.next_page_offset.take_if(|offset| *offset < file_offset + PIECE_WINDOW_BYTES) {
             let Some(page) =
                 none_if_rejected(list_pieces(self.account_pieces.bucket, &self.previous_object.key, offset))?
             else {
                 break;
             };
-            window.pieces.retain(|_, piece| piece.offset >= position.saturating_sub(PIECE_WINDOW_BYTES));
+            window.pieces.retain(|_, piece| piece.offset >= file_offset.saturating_sub(PIECE_WINDOW_BYTES));
             window.pieces.extend(page.pieces.into_iter().map(|piece| (piece.fingerprint, piece)));
-            window.next_page_offset = page.next.filter(|next| *next > offset);
+            window.next_page_offset = page.next_offset.filter(|next| *next > offset);
         }
 
         Ok(())

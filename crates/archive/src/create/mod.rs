@@ -1,9 +1,9 @@
 //! Creates an archive: reserves its name, compares the directory with the previous archive, stores the files in
 //! batches, and writes the archive manifest last.
 
-pub(crate) mod claim;
 mod files;
 mod matcher;
+pub(crate) mod reservation;
 mod spool;
 mod upload;
 
@@ -13,7 +13,7 @@ use crate::{
     dedup,
     limits::PREVIOUS_CANDIDATES_MAX,
     manifest::{FileTotals, join_by_path},
-    names::{ArchiveName, MANIFEST_SUFFIX},
+    names::{ARCHIVE_MANIFEST_SUFFIX, ArchiveName},
     pipeline::{batches, process_in_order},
     tree::DirectoryTree,
 };
@@ -59,12 +59,12 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
     monitor.total_bytes.add(previous.as_ref().map_or(0, |archive| archive.summary.totals.bytes));
     let mut spool = ManifestSpool::new()?;
     let mut unchanged_files = 0;
-    let claim = claim::acquire(bucket, &name, directory)?;
+    let reservation = reservation::acquire(bucket, &name, directory)?;
     let account_pieces = AccountPieceLookup::new(bucket, &name.manifest_key())?;
 
-    let file_store = FileUploader {
+    let uploader = FileUploader {
         bucket,
-        claim: &claim,
+        reservation: &reservation,
         account_pieces: &account_pieces,
         previous_archive: previous.as_ref().map(|archive| &archive.manifest),
     };
@@ -72,10 +72,10 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
     let old_entries = previous.as_ref().map(Archive::entries).transpose()?.into_iter().flatten();
     let items = join_by_path(old_entries, tree.walk(monitor))
         .filter_map(|pair| pair.map(|(old, new)| Some(BatchItem::new(old, new?))).transpose());
-    let size = |item: &BatchItem| if file_store.is_unchanged(item) { 0 } else { item.new.size };
+    let bytes_to_upload = |item: &BatchItem| if uploader.is_unchanged(item) { 0 } else { item.new.size };
     process_in_order(
-        batches(items, size),
-        |batch| file_store.store(tree.clone(), batch),
+        batches(items, bytes_to_upload),
+        |batch| uploader.store(tree.clone(), batch),
         |batch| {
             batch.into_iter().try_for_each(|item| {
                 unchanged_files += u64::from(item.old_file().is_some_and(|old| old.blake3 == item.new.blake3));
@@ -84,8 +84,8 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
         },
     )?;
 
-    if claim.is_resumed {
-        match claim::abort_uploads(bucket, &claim) {
+    if reservation.is_resumed {
+        match reservation::abort_leftover_uploads(bucket, &reservation) {
             Err(error) if error.has_code(&["AccessDenied"]) => {
                 monitor.print_message(&format!("Warning: uploads of the interrupted run may remain: {error}"));
             }
@@ -93,14 +93,14 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
         }
     }
 
-    let totals = spool.publish(&file_store)?;
-    let previous = file_store.previous_archive.map(|head| bucket.url(&head.name.0));
+    let totals = spool.publish(&uploader)?;
+    let previous = uploader.previous_archive.map(|metadata| bucket.url(&metadata.name.0));
     Ok(CreateReport {
         totals,
         unchanged_files,
         sent_bytes: monitor.sent_bytes.get(),
         previous,
-        resumed: claim.is_resumed,
+        resumed: reservation.is_resumed,
     })
 }
 
@@ -108,31 +108,38 @@ pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Opt
 fn find_previous<'b>(bucket: &'b BucketClient, name: &ArchiveName, directory: &RawPath) -> Result<Option<Archive<'b>>> {
     let parent = name.0.trim_end_matches(|c| c != '/');
     let mut recent_archives = BTreeSet::new();
-    let mut best = None::<ManifestMetadata>;
-    for object in bucket.list_objects_request(parent).query("delimiter", "/").paginate() {
+    let mut best_candidate = None::<ManifestMetadata>;
+    for object in bucket.list_objects_request(parent).query("delimiter", "/").all_entries() {
         let Some(object) = skip_if_unreadable(bucket, parent, object)? else { break };
-        recent_archives
-            .extend(object.key.strip_suffix(MANIFEST_SUFFIX).map(|name| (object.last_modified, name.to_owned())));
+        recent_archives.extend(
+            object.key.strip_suffix(ARCHIVE_MANIFEST_SUFFIX).map(|name| (object.last_modified, name.to_owned())),
+        );
         if recent_archives.len() > PREVIOUS_CANDIDATES_MAX {
             recent_archives.pop_first();
         }
     }
 
-    let rank = |head: &ManifestMetadata| (head.header.directory == *directory, head.header.started_at);
-    let mut matched_at = None;
+    let rank = |metadata: &ManifestMetadata| (metadata.header.directory == *directory, metadata.header.started_at);
+    let mut same_directory_modified_at = None;
     for (modified_at, name) in recent_archives.into_iter().rev() {
-        // After a match, continue only through archives with the same modification time, because the listing does not
-        // show which of those is newest.
-        if matched_at.as_ref().is_some_and(|time| *time != modified_at) {
+        // Once an archive of the same directory is found, continue only through archives with the same modification
+        // time, because the listing does not show which of those is newest.
+        if same_directory_modified_at.as_ref().is_some_and(|time| *time != modified_at) {
             break;
         }
-        let head =
+        let metadata =
             skip_if_unreadable(bucket, &name, ManifestMetadata::find(bucket, &ArchiveName(name.clone())))?.flatten();
-        best = best.into_iter().chain(head.filter(|head| head.header.summary.is_some())).max_by_key(rank);
-        matched_at = best.as_ref().is_some_and(|head| rank(head).0).then_some(modified_at);
+        best_candidate = best_candidate
+            .into_iter()
+            .chain(metadata.filter(|metadata| metadata.header.summary.is_some()))
+            .max_by_key(rank);
+        same_directory_modified_at =
+            best_candidate.as_ref().is_some_and(|metadata| rank(metadata).0).then_some(modified_at);
     }
 
-    best.map_or(Ok(None), |head| skip_if_unreadable(bucket, &head.name.0.clone(), Archive::load(bucket, head)))
+    best_candidate.map_or(Ok(None), |metadata| {
+        skip_if_unreadable(bucket, &metadata.name.0.clone(), Archive::load(bucket, metadata))
+    })
 }
 
 /// Skips an unreadable old archive with a message, because it must not prevent the creation of a new one.

@@ -4,14 +4,14 @@
 //! scattered changes would touch every piece.
 
 use super::{
-    claim,
     files::FileUploader,
+    reservation,
     upload::{Part, PartSplitter, Upload},
 };
 use crate::{
     Error, Result,
     limits::{HEADER_BYTES_MAX, SHARED_RANGE_BYTES_MIN, SHARED_RANGES_MAX},
-    manifest::{self, EntryKind, FileTotals, ManifestEntry, ManifestHeader, Summary},
+    manifest::{self, ArchiveSummary, EntryKind, FileTotals, ManifestEntry, ManifestHeader},
 };
 use bulkhead_pieces::{
     PIECE_BYTES_MAX,
@@ -26,7 +26,8 @@ use std::{
     io::{BufWriter, Read as _, Seek as _, Write as _},
 };
 
-/// A range of lines that is identical in the new and the previous archive manifest, with its offset in each.
+/// A range of lines that is identical in the new and the previous archive manifest. It stores the range's byte offset
+/// in both manifests.
 #[derive(Clone, Copy)]
 struct SharedRange {
     new_offset: u64,
@@ -67,18 +68,16 @@ impl ManifestSpool {
         }
 
         self.digest.update(&line);
-        if let Some(old) = old
+        if let Some(old_offset) = old
             .filter(|old| *old == ManifestEntry { line_range: old.line_range.clone(), ..entry })
             .map(|old| old.line_range.start)
         {
             match self.shared_ranges.last_mut() {
-                Some(last) if (last.new_offset + last.len, last.old_offset + last.len) == (new_offset, old) => {
+                Some(last) if (last.new_offset + last.len, last.old_offset + last.len) == (new_offset, old_offset) => {
                     last.len += len
                 }
-                Some(last) if last.len < SHARED_RANGE_BYTES_MIN => {
-                    *last = SharedRange { new_offset, old_offset: old, len }
-                }
-                Some(_) | None => self.shared_ranges.push(SharedRange { new_offset, old_offset: old, len }),
+                Some(last) if last.len < SHARED_RANGE_BYTES_MIN => *last = SharedRange { new_offset, old_offset, len },
+                Some(_) | None => self.shared_ranges.push(SharedRange { new_offset, old_offset, len }),
             }
 
             self.shared_ranges.truncate(SHARED_RANGES_MAX);
@@ -88,49 +87,50 @@ impl ManifestSpool {
     }
 
     /// Uploads the manifest, which marks the archive as finished.
-    pub fn publish(mut self, file_store: &FileUploader<'_>) -> Result<FileTotals> {
-        let FileUploader { bucket, claim, .. } = *file_store;
+    pub fn publish(mut self, uploader: &FileUploader<'_>) -> Result<FileTotals> {
+        let FileUploader { bucket, reservation, .. } = *uploader;
         let problems = bucket.monitor.problems();
-        let summary = Summary {
+        let summary = ArchiveSummary {
             totals: self.totals,
             problem_count: problems.problem_count,
-            unreadable_paths: problems.failed_paths(),
+            unreadable_paths: problems.skipped_paths(),
             sha256: hex::encode(self.digest.finalize()),
-            first_file: self.first_file.map(|file| (claim.name.relative_key(&file.path), file.etag)),
+            first_file: self.first_file.map(|file| (reservation.name.relative_key(&file.path), file.etag)),
         };
 
-        let header = finished_header(&claim.header, summary);
+        let header = finished_header(&reservation.header, summary);
 
-        let key = claim.name.manifest_key();
+        let key = reservation.name.manifest_key();
         let header_line = manifest::encode_line(&header);
         self.shared_ranges.iter_mut().for_each(|range| range.new_offset += header_line.len() as u64);
         self.lines.rewind().map_err(Error::TempFile)?;
 
         let mut parts =
             PartSplitter::new(header_line.as_slice().chain(self.lines.get_ref()), header_line.len() as u64 + self.len);
-        let upload = Upload { bucket, key: &key, replaced_etag: Some(&claim.etag), is_resumed: false };
-        let write_result = upload.send(&mut parts, &|part| Ok(delta(file_store, part, &self.shared_ranges)), &|_| ());
-        claim::confirm_write(bucket, &claim.name, &header, write_result)?;
+        let upload = Upload { bucket, key: &key, replaced_etag: Some(&reservation.etag), is_resumed: false };
+        let write_result =
+            upload.send(&mut parts, &|part| Ok(encode_delta(uploader, part, &self.shared_ranges)), &|_| ());
+        reservation::confirm_write(bucket, &reservation.name, &header, write_result)?;
         Ok(self.totals)
     }
 }
 
 /// Builds the header of the finished archive. Drops unreadable paths from the summary until the header fits in the
 /// fixed number of bytes that readers fetch.
-fn finished_header(claim_header: &ManifestHeader, mut summary: Summary) -> ManifestHeader {
+fn finished_header(reservation_header: &ManifestHeader, mut summary: ArchiveSummary) -> ManifestHeader {
     loop {
-        let header = ManifestHeader { summary: Some(summary.clone()), ..claim_header.clone() };
+        let header = ManifestHeader { summary: Some(summary.clone()), ..reservation_header.clone() };
         if manifest::encode_line(&header).len() as u64 <= HEADER_BYTES_MAX || summary.unreadable_paths.pop().is_none() {
             return header;
         }
     }
 }
 
-fn delta(file_store: &FileUploader<'_>, part: &Part, shared_ranges: &[SharedRange]) -> DeltaWriter {
+fn encode_delta(uploader: &FileUploader<'_>, part: &Part, shared_ranges: &[SharedRange]) -> DeltaWriter {
     let mut delta = DeltaWriter::default();
     let mut encoded_len = 0;
-    if let Some(previous) = file_store.previous_archive {
-        let source = ObjectName { bucket: file_store.bucket.name.clone(), key: previous.name.manifest_key() };
+    if let Some(previous) = uploader.previous_archive {
+        let source = ObjectName { bucket: uploader.bucket.name.clone(), key: previous.name.manifest_key() };
         for SharedRange { new_offset, old_offset, len } in longest_ranges_in_part(part, shared_ranges) {
             let start = (new_offset - part.offset) as usize;
             let mut offset = previous.header_len + old_offset;
@@ -142,7 +142,7 @@ fn delta(file_store: &FileUploader<'_>, part: &Part, shared_ranges: &[SharedRang
                     Piece {
                         offset,
                         len: bytes.len() as u32,
-                        fingerprint: file_store.account_pieces.fingerprint_key.fingerprint(bytes),
+                        fingerprint: uploader.account_pieces.fingerprint_key.fingerprint(bytes),
                     },
                 );
 
@@ -155,8 +155,8 @@ fn delta(file_store: &FileUploader<'_>, part: &Part, shared_ranges: &[SharedRang
     delta
 }
 
-/// Returns the longest shared ranges, clipped to the part and sorted by offset. Returns only as many as the server's
-/// limit on the instructions in a delta allows.
+/// Returns the longest shared ranges, clipped to the part and sorted by offset. Their number is bounded by the server's
+/// limit on the steps (references and literals) in a delta.
 fn longest_ranges_in_part(part: &Part, shared_ranges: &[SharedRange]) -> Vec<SharedRange> {
     let size = part.bytes.len() as u64;
     let clip = |range: &SharedRange| {
@@ -170,9 +170,9 @@ fn longest_ranges_in_part(part: &Part, shared_ranges: &[SharedRange]) -> Vec<Sha
     };
 
     let mut selected: Vec<_> = shared_ranges.iter().filter_map(clip).collect();
-    let max_steps = BASE_DELTA_STEPS_MAX + size / BYTES_PER_DELTA_STEP - size / LITERAL_BYTES_MAX as u64 - 1;
+    let max_delta_steps = BASE_DELTA_STEPS_MAX + size / BYTES_PER_DELTA_STEP - size / LITERAL_BYTES_MAX as u64 - 1;
     selected.sort_unstable_by_key(|range| Reverse(range.len));
-    selected.truncate(max_steps as usize / 2);
+    selected.truncate(max_delta_steps as usize / 2);
     selected.sort_unstable_by_key(|range| range.new_offset);
     selected
 }

@@ -1,5 +1,5 @@
 //! Uploads one object as a delta against data that the server already has, in parts if it is large. Continues a
-//! multipart upload that an interrupted run started.
+//! multipart upload that an interrupted command started.
 
 use crate::{
     BucketClient, Error, Result,
@@ -53,7 +53,7 @@ impl<R: Read> PartSplitter<R> {
         })
     }
 
-    fn read(&mut self, mut data: Vec<u8>) -> Result<Part> {
+    fn read_part(&mut self, mut data: Vec<u8>) -> Result<Part> {
         let requested_bytes = PART_BYTES.max(self.size / PARTS_MAX).min(self.stream.limit());
         data.reserve_exact(requested_bytes as usize);
         let read_bytes = self.stream.by_ref().take(requested_bytes).read_to_end(&mut data)? as u64;
@@ -72,11 +72,11 @@ impl<R: Read> Iterator for PartSplitter<R> {
     type Item = Result<Part>;
 
     fn next(&mut self) -> Option<Result<Part>> {
-        self.leftover.take().map(|rest| self.read(rest))
+        self.leftover.take().map(|leftover| self.read_part(leftover))
     }
 }
 
-type EncodeFn<'e> = &'e (dyn Fn(&Part) -> Result<DeltaWriter> + Sync);
+type DeltaEncoder<'e> = &'e (dyn Fn(&Part) -> Result<DeltaWriter> + Sync);
 
 pub struct Upload<'u> {
     pub bucket: &'u BucketClient,
@@ -91,14 +91,18 @@ impl Upload<'_> {
     pub fn send(
         &self,
         parts: &mut PartSplitter<impl Read>,
-        encode: EncodeFn<'_>,
+        encode: DeltaEncoder<'_>,
         progress: &dyn Fn(u64),
     ) -> Result<String> {
-        let call = |method| self.bucket.request(method, self.key);
+        let new_request = |method| self.bucket.request(method, self.key);
         if parts.size <= PART_BYTES {
-            let part = parts.read(Vec::new())?;
+            let part = parts.read_part(Vec::new())?;
             let digest = md5(&part.bytes);
-            return match put(call(Method::PUT).require_etag(self.replaced_etag).content_md5(digest), &part, encode) {
+            return match put_part(
+                new_request(Method::PUT).if_current_etag_is(self.replaced_etag).content_md5(digest),
+                &part,
+                encode,
+            ) {
                 // If the object already has these contents, an earlier attempt of this request succeeded.
                 Err(error) if error.has_code(&["PreconditionFailed"]) => {
                     self.bucket.fetch_etag(self.key)?.filter(|etag| *etag == hex::encode(digest)).ok_or(error)
@@ -115,8 +119,11 @@ impl Upload<'_> {
             let digest = md5(&part.bytes);
             let etag = match stored_etags.get(&number) {
                 Some(etag) if *etag == hex::encode(digest) => etag.clone(),
-                Some(_) | None => put(
-                    call(Method::PUT).query("partNumber", number).query("uploadId", &upload_id).content_md5(digest),
+                Some(_) | None => put_part(
+                    new_request(Method::PUT)
+                        .query("partNumber", number)
+                        .query("uploadId", &upload_id)
+                        .content_md5(digest),
                     &part,
                     encode,
                 )?,
@@ -132,15 +139,16 @@ impl Upload<'_> {
                 Ok(())
             });
 
-        // Abort the upload if the file is unreadable. The archive will be finished without the file, so no later run
-        // would use these parts.
+        // Abort the upload if the file is unreadable. The archive will be finished without the file, so no later
+        // command would use these parts.
         if matches!(result, Err(Error::File(_))) {
             self.bucket.abort_upload(self.key, &upload_id)?;
         }
 
         result?;
         let body = format!("<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>");
-        let complete = call(Method::POST).query("uploadId", &upload_id).require_etag(self.replaced_etag).body(body);
+        let complete =
+            new_request(Method::POST).query("uploadId", &upload_id).if_current_etag_is(self.replaced_etag).body(body);
         Ok(complete
             .send_and_parse_xml::<ResponseEntry>("CompleteMultipartUploadResult")?
             .e_tag
@@ -155,7 +163,7 @@ impl Upload<'_> {
             && let Some(upload) =
                 bucket.list_uploads_request(key).fetch_page()?.entries.into_iter().rfind(|upload| upload.key == key)
         {
-            let parts = bucket.request(Method::GET, key).query("uploadId", upload.upload_id.clone()).paginate();
+            let parts = bucket.request(Method::GET, key).query("uploadId", upload.upload_id.clone()).all_entries();
             return Ok((
                 upload.upload_id,
                 parts.map(|part| part.map(|part| (part.part_number, part.e_tag))).collect::<Result<_>>()?,
@@ -171,12 +179,13 @@ impl Upload<'_> {
 }
 
 /// Sends the part as a delta. If the server cannot use one of the delta's references, sends the part's bytes instead.
-fn put(call: RequestBuilder<'_>, part: &Part, encode: EncodeFn<'_>) -> Result<String> {
-    let result = call.clone().query(delta::QUERY_PARAMETER, part.bytes.len()).body(encode(part)?.finish()).send();
+fn put_part(request: RequestBuilder<'_>, part: &Part, encode: DeltaEncoder<'_>) -> Result<String> {
+    let result =
+        request.clone().query(delta::DELTA_QUERY_PARAMETER, part.bytes.len()).body(encode(part)?.finish()).send();
     etag(&match result {
         // Also fall back after a lost connection, which is how a rejection in the middle of the body can appear.
         Err(error) if error.affects_only_one_file() && !error.has_code(&["PreconditionFailed"]) => {
-            call.body(part.bytes.clone()).send()?
+            request.body(part.bytes.clone()).send()?
         }
         other => other?,
     })

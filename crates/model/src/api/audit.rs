@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of changes in one response.
-pub const AUDIT_CHANGES_PER_RESPONSE: usize = 500;
+pub const AUDIT_CHANGES_PER_RESPONSE_MAX: usize = 500;
 
 /// The audit record of one request that changed something. Nodes store it as a line of JSON, so new fields need
 /// defaults.
@@ -30,17 +30,20 @@ pub struct AuditedChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<AccessKeyId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
+    #[serde(rename = "address")]
+    pub client_address: Option<String>,
     /// The name of the S3, IAM or STS operation.
     pub action: String,
     /// The bucket, or the users, groups, roles and policies that the request refers to.
     pub target: String,
     /// The object's key, if the setting `cell.audit-object-keys` allows recording it or the search specified it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub object: Option<String>,
+    #[serde(rename = "object")]
+    pub object_key: Option<String>,
     /// A keyed hash of the object's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub object_hash: Option<String>,
+    #[serde(rename = "object_hash")]
+    pub object_key_hash: Option<String>,
     /// The request failed or its client disconnected, but it may have been executed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "uncertain")]
@@ -86,7 +89,7 @@ impl AuditQueryResult {
         self.changes.extend(other.changes);
         self.gap_reasons.extend(other.gap_reasons);
         self.changes.sort_by_key(|change| change.at);
-        let surplus = self.changes.len().saturating_sub(AUDIT_CHANGES_PER_RESPONSE);
+        let surplus = self.changes.len().saturating_sub(AUDIT_CHANGES_PER_RESPONSE_MAX);
         let cutoff = self.changes.get(surplus).filter(|_| surplus > 0).map(|first| first.at);
         self.next_page_before = self.next_page_before.max(other.next_page_before).max(cutoff);
         self.changes.retain(|change| Some(change.at) >= self.next_page_before);

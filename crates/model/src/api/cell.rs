@@ -6,21 +6,21 @@
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
 //! | `GET /admin/v1/summary` | – | [`CellSummary`] |
 //! | `GET /admin/v1/replica` | – | [`IndexReplicaStatus`] |
-//! | `GET /admin/v1/recovery/index` | – | [`IndexCopy`] |
+//! | `GET /admin/v1/recovery/index` | – | [`IndexCopyStatus`] |
 //! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
 //! | `DELETE /admin/v1/recovery/expel` | – | `204`; clears the record of this node's expulsion |
 //! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`AccountRestrictions`]`]` from the node's own index |
 //! | `GET /admin/v1/recovery/expelled` | – | the accounts and the last change in an expelled node's index |
 //! | `GET /admin/v1/recovery/expelled/public-key` | – | the key with which an expelled node sends its writes |
 //! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
-//! | `PUT /admin/v1/recovery/checkpoint` | [`RollbackCheckpoint`] | `204`; idempotent |
+//! | `PUT /admin/v1/recovery/checkpoint` | [`FreshnessMarker`] | `204`; idempotent |
 //! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |
 //! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`INVENTORY_PAGE_ACCOUNTS_MAX`] |
 //! | `PUT /admin/v1/recovery/accounts/{account}` | [`AccountDocument`] | `204`; serves the account again |
 //! | `DELETE /admin/v1/recovery/accounts/{account}` | – | `204`; marks the account as checked |
 //! | `POST /admin/v1/recovery/finish` | – | `204`; idempotent |
 //! | `PUT /admin/v1/fleet` | [`JoinFleet`] | `204`; idempotent, or `409` in a cell of another fleet |
-//! | `GET /admin/v1/holdings` | – | [`InventoryDigest`](crate::holdings::InventoryDigest) |
+//! | `GET /admin/v1/holdings` | – | [`InventoryDigest`](crate::inventory::InventoryDigest) |
 //! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`StoredAccount`]`]`, up to [`INVENTORY_PAGE_ACCOUNTS_MAX`] |
 //! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`StoredBucket`]`]`, up to [`INVENTORY_PAGE_BUCKETS_MAX`] |
 //! | `GET /admin/v1/holdings/copies?after=ACCOUNT` | – | `[`[`StoredCopy`]`]`, up to [`INVENTORY_PAGE_ACCOUNTS_MAX`] |
@@ -31,12 +31,12 @@
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: the few largest accounts |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |
-//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, in the state `missing_copies`. A disk in service is only taken offline |
+//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, in the state `missing`. A disk in service is only taken offline |
 //! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`]: the new disk. A disk in service is only taken offline, and is returned instead |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
 //! | `POST /admin/v1/changes` | [`AuditQuery`](super::audit::AuditQuery) | [`AuditQueryResult`](super::audit::AuditQueryResult): from this node only |
-//! | `POST /admin/v1/probe` | – | [`PutKey`]: the secret of the account for [probes](crate::probe), which is created if necessary |
+//! | `POST /admin/v1/probe` | – | [`PlaintextSecretKey`]: the secret of the account for [probes](crate::probe), which is created if necessary |
 //! | `GET /admin/v1/lifecycle` | – | [`CellLifecycle`] |
 //! | `PUT /admin/v1/accounts/{account}/document` | [`AccountDocument`] | `204`; idempotent. `404` while a node runs an older build |
 //! | `PUT /admin/v1/accounts/{account}` | [`PutAccount`] | `204`; idempotent |
@@ -50,18 +50,18 @@
 //! | `POST /admin/v1/accounts/{account}/move` | a data transfer call | its response; both are postcard, and defined in `crates/transfer` |
 //! | `GET /admin/v1/accounts/{account}/users` | – | `[`[`User`]`]` |
 //! | `POST /admin/v1/accounts/{account}/users` | [`ChangeUsers`] | [`UserChangeResult`]; idempotent by the request's id |
-//! | `PUT /admin/v1/accounts/{account}/keys/{key}` | [`PutKey`] | `204`; idempotent |
+//! | `PUT /admin/v1/accounts/{account}/keys/{key}` | [`PlaintextSecretKey`] | `204`; idempotent |
 //! | `DELETE /admin/v1/accounts/{account}/keys/{key}` | – | `204`; idempotent |
 //! | `GET /admin/v1/quarantine` | – | `[`[`QuarantinedRequest`]`]`: the requests that this node rejects |
 //! | `DELETE /admin/v1/quarantine/{shape}` | – | `204`; takes effect on this node immediately, and on the other nodes within seconds |
 //! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckDestination`] | [`super::control_plane::DestinationCheckResult`] |
-//! | `POST /admin/v1/claims/settle` | [`SettleClaim`] | [`ClaimOutcome`] |
+//! | `POST /admin/v1/claims/settle` | [`ResolveClaim`] | [`ClaimOutcome`] |
 //! | `POST /admin/v1/members` | [`Member`] | `204`; idempotent: adds the node as a learner |
 //! | `PUT /admin/v1/voters` | [`SetMembers`] | `204`; idempotent. `400` if the AZs of an erasure-coded cell would change |
 //! | `POST /admin/v1/scrub` | [`ScrubRequest`] | [`ScrubProgress`] of this node; idempotent |
 //!
 //! Calls other than `status`, `summary`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine respond after
-//! their change is committed. `members` and `members` must be sent to the leader, which every node reports in its
+//! their change is committed. `members` and `voters` must be sent to the leader, which every node reports in its
 //! status; other nodes reject them with `409`. Any node accepts the other calls.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
@@ -70,7 +70,7 @@ mod access;
 mod coding;
 mod disks;
 mod document;
-mod holdings;
+mod inventory;
 mod jobs;
 mod lifecycle;
 mod locks;
@@ -83,22 +83,23 @@ mod summary;
 mod users;
 
 pub use access::{
-    AccessBlock, AccessExplanation, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
+    AccessExplanation, AccessReason, BlockingSetting, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
 pub use coding::CodingStats;
 pub use disks::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, RepairProgress, ReplaceDisk, ShardDiskCounts};
-pub use document::{AccountDocument, AccountVersion, NewKey};
-pub use holdings::{CopyKind, JoinFleet, LargeAccount, StoredAccount, StoredBucket, StoredConfiguration, StoredCopy};
-pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
+pub use document::{AccountDocument, AccountVersions, NewKey};
+pub use inventory::{CopyKind, JoinFleet, LargeAccount, StoredAccount, StoredBucket, StoredConfiguration, StoredCopy};
+pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE_COUNTER};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_RESPONSE_MAX, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurgeStatus;
-pub use queues::{QueueFault, QueueProblem, QueueSurvey};
-pub use recovery::{IndexCopy, IndexRecovery, LogEnd, RecoverIndex, RollbackCheckpoint, UncheckedAccount};
+pub use queues::{QueueProblem, QueueProblemKind, QueueScanResult};
+pub use recovery::{FreshnessMarker, IndexCopyStatus, IndexRecovery, LastLogId, RecoverIndex, UncheckedAccount};
 pub use restrictions::{AccountRestrictions, AccountsNeedingAction, ActivateCopy, ReplicaLoss, ResendReplicas};
 pub use rewind::{
-    BeginRewind, CancelRewind, ConfirmRules, KeyDeletion, PausedActions, PausedRules, PlannedChange, RewindCounts,
-    RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLogStatus,
+    BeginRewind, CancelRewind, KeyDeletion, PausedActions, PausedRules, PlannedChange, ResumePausedActions,
+    RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, UNDO_DAYS_MAX,
+    UndoLogStatus,
 };
 pub use summary::{CellSummary, NodeSummary, RequestCounts, RequestGroup, SUMMARY_PATH};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserChangeResult, UserKey};
@@ -111,9 +112,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
 
-/// The maximum number of accounts in one page of a `holdings` listing, which lists what the cell contains.
+/// The maximum number of accounts in one page of a cell's inventory (`/admin/v1/holdings`).
 pub const INVENTORY_PAGE_ACCOUNTS_MAX: usize = 500;
-/// The maximum number of buckets in one page of a `holdings` listing.
+/// The maximum number of buckets in one page of a cell's inventory.
 pub const INVENTORY_PAGE_BUCKETS_MAX: usize = 5_000;
 
 /// A member of the cell's Raft group.
@@ -174,10 +175,10 @@ pub struct NodeStatus {
     /// The role of each member. Empty from older builds, in whose cells all members vote.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<MemberRole>,
-    /// Whether the node restarted without its earlier data. Such a node takes no part in the cell and must be replaced
-    /// under a new id.
+    /// Whether the node restarted without its earlier data, or was expelled by a recovery. Such a node takes no part in
+    /// the cell and must be replaced under a new id.
     #[serde(rename = "wiped")]
-    pub is_wiped: bool,
+    pub must_be_replaced: bool,
     /// The number of missing chunk copies that this node knows of. `None` until it has checked all chunks that it
     /// should hold since the cell's members last changed. Chunks of which no node has a copy are not counted. A node
     /// replacement waits until every node that responds reports 0.
@@ -198,7 +199,7 @@ pub struct NodeStatus {
 impl NodeStatus {
     /// Whether the node still has its index, but knows that a recovery has removed it from the cell's Raft group.
     pub fn is_expelled(&self) -> bool {
-        self.is_wiped && self.applied_index > 0
+        self.must_be_replaced && self.applied_index > 0
     }
 
     /// Whether this member has a vote.
@@ -223,8 +224,8 @@ pub struct MemberRole {
 pub struct IndexReplicaStatus {
     /// The newest format that the cell writes.
     pub format: u8,
-    /// Digests of the changes made by the latest blocks of log entries, by the last index of each block. They must be
-    /// equal on all nodes.
+    /// Digests of the changes made by the latest blocks of Raft log entries, keyed by the log index of each block's
+    /// last entry. They must be equal on all nodes.
     pub digests: BTreeMap<u64, u64>,
 }
 
@@ -269,7 +270,8 @@ pub struct NodeLoad {
     #[serde(rename = "isolation")]
     pub is_isolation_enabled: bool,
     /// The current concurrency limit in units of work. One unit is the work of a 4 KiB GET.
-    pub limit_units: u64,
+    #[serde(rename = "limit_units")]
+    pub concurrency_limit_units: u64,
     /// Units in use.
     #[serde(rename = "held_units")]
     pub used_units: u64,
@@ -299,7 +301,8 @@ pub struct NodeLoad {
 pub struct AccountLoad {
     pub account: AccountId,
     /// Units of work admitted.
-    pub units: u64,
+    #[serde(rename = "units")]
+    pub admitted_units: u64,
     /// Total time its requests spent in the queue.
     pub waited_ms: u64,
     #[serde(rename = "refused")]
@@ -317,7 +320,8 @@ pub struct NodeStorage {
     /// The time of the machine's own clock. The nodes of a cell agree on a common time, so a wrong clock is visible
     /// only here.
     #[serde(default)]
-    pub machine_clock: Option<Timestamp>,
+    #[serde(rename = "machine_clock")]
+    pub machine_time: Option<Timestamp>,
     /// All disks together.
     #[serde(rename = "disk")]
     pub disk_totals: DiskStatus,
@@ -333,7 +337,8 @@ pub struct NodeStorage {
     pub repair_progress: Option<RepairProgress>,
     /// `None` in a replicated cell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub coding: Option<CodingStats>,
+    #[serde(rename = "coding")]
+    pub erasure_coding: Option<CodingStats>,
     pub chunks: u64,
     /// The extents, oldest first. If the blueprint declares its disks, a node with thousands of extents combines those
     /// with the fewest dead bytes into one last entry.
@@ -349,7 +354,7 @@ pub struct NodeStorage {
     pub repair_backlog: u64,
     /// Chunks in the backlog of which no node has a copy.
     #[serde(rename = "without_source")]
-    pub chunks_without_source: u64,
+    pub chunks_without_intact_copy: u64,
     pub repaired_copies: u64,
     pub repaired_bytes: u64,
     /// The number of unreferenced chunks that were marked for removal by compaction. `freed_bytes` is the size of their
@@ -371,7 +376,8 @@ impl NodeStorage {
     }
 }
 
-/// Extents that compaction has emptied. They are removed once every record in them is proven dead or moved.
+/// Extents that compaction has emptied. An extent is removed once each of its records is proven to be garbage or to
+/// have a copy in another extent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "TrashStorage")]
 pub struct TrashStatus {
@@ -444,7 +450,8 @@ pub struct ExtentStatus {
     #[serde(rename = "dead")]
     pub dead_bytes: u64,
     /// Damaged records that are neither replaced nor freed.
-    pub corrupt: u64,
+    #[serde(rename = "corrupt")]
+    pub corrupt_records: u64,
 }
 
 /// The census: a comparison of all chunks on this node with the index.
@@ -457,9 +464,12 @@ pub struct CensusStatus {
     /// End of the last complete census.
     #[serde(rename = "ended")]
     pub finished_at: Option<Timestamp>,
-    pub chunks: u64,
-    pub freed: u64,
-    pub missing: u64,
+    #[serde(rename = "chunks")]
+    pub checked_chunks: u64,
+    #[serde(rename = "freed")]
+    pub freed_chunks: u64,
+    #[serde(rename = "missing")]
+    pub missing_chunks: u64,
 }
 
 /// The progress of the scrub, which reads and verifies every chunk.
@@ -472,10 +482,12 @@ pub struct ScrubStatus {
     /// Start of the running pass.
     #[serde(rename = "began")]
     pub started_at: Option<Timestamp>,
-    pub read: u64,
+    #[serde(rename = "read")]
+    pub read_chunks: u64,
     #[serde(rename = "of")]
-    pub total: u64,
-    pub damaged: u64,
+    pub total_chunks: u64,
+    #[serde(rename = "damaged")]
+    pub damaged_chunks: u64,
 }
 
 /// Requests that a node verify all its chunks now. The scrub runs once for each node replacement, and starts again if
@@ -555,11 +567,12 @@ pub struct AccountUsage {
 /// A secret access key in plaintext. The cell encrypts it before it is stored or replicated.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct PutKey {
+#[schemars(rename = "PutKey")]
+pub struct PlaintextSecretKey {
     pub secret_access_key: String,
 }
 
-impl std::fmt::Debug for PutKey {
+impl std::fmt::Debug for PlaintextSecretKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("PutKey { secret_access_key: <redacted> }")
     }
@@ -599,14 +612,15 @@ pub enum QuarantineScope {
 /// never confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct SettleClaim {
+#[schemars(rename = "SettleClaim")]
+pub struct ResolveClaim {
     pub bucket: String,
     pub account: AccountId,
     pub claim: ClaimId,
 }
 
-/// The response to a [`SettleClaim`]. After `BucketAbsent`, a `CreateBucket` that still carries this claim (or an older
-/// one) is permanently rejected, so the name may be released.
+/// The response to a [`ResolveClaim`]. After `BucketAbsent`, a `CreateBucket` that still carries this claim (or an
+/// older one) is permanently rejected, so the name may be released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "ClaimSettled")]

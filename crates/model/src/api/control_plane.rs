@@ -8,7 +8,7 @@ mod acme;
 mod damage;
 mod destinations;
 mod dns;
-mod fleet;
+mod resources;
 mod settings;
 mod standbys;
 mod tls;
@@ -18,11 +18,11 @@ pub use acme::{AcmeState, ReplaceAcmeState};
 pub use damage::DamagedObject;
 pub use destinations::{CheckDestination, DestinationCheckResult};
 pub use dns::DnsZone;
-pub use fleet::{Quota, Reservation, ResourceAmounts, ResourceKind};
+pub use resources::{Quota, Reservation, ResourceAmounts, ResourceKind};
 pub use settings::ProcessSettings;
 pub use standbys::UnsentChange;
-pub use tls::{FleetProcess, ReportTlsCertificates, TlsCertificate, TlsPurpose};
-pub use unsent::KeptUnsentVersion;
+pub use tls::{FleetProcess, ReportTlsCertificates, TlsCertificateInfo, TlsPurpose};
+pub use unsent::SavedUnsentVersion;
 
 use crate::{AccountId, ClaimId, routing::VersionedChange};
 use schemars::JsonSchema;
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 pub const ROUTING_LONG_POLL_SECONDS: u64 = 20;
 /// The header with a write's idempotency key, 1 to 128 visible ASCII characters. A write that is retried with the same
 /// key is executed only once.
-pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
 /// ```text
 ///  Creating ─► Active ◄─► Suspended ◄─┐

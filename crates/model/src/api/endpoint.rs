@@ -8,12 +8,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
 
-/// Returns an [`EndpointStatus`] on a node's internal S3 listener (machine token) and admin listener (admin token).
+/// The path at which a node serves its [`EndpointStatus`], both on its internal S3 listener (with the machine token)
+/// and on its admin listener (with the admin token).
 pub const STATUS_PATH: &str = "/_bulkhead/endpoint";
-/// Takes a [`RouteLookup`] on the control plane and on a router's admin listener.
+/// The path at which the control plane and a router's admin listener accept a [`RouteLookup`].
 pub const LOOKUP_PATH: &str = "/v1/routing/lookup";
-/// Takes a [`CheckpointLookup`] on the control plane.
-pub const CHECKPOINT_PATH: &str = "/v1/routing/checkpoint";
+/// The path at which the control plane accepts a [`FreshnessMarkerLookup`].
+pub const FRESHNESS_MARKER_PATH: &str = "/v1/routing/checkpoint";
 
 /// The state of one node's public listeners.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -26,7 +27,8 @@ pub struct EndpointStatus {
     pub https: Option<SocketAddr>,
     /// Whether plain HTTP requests are redirected to HTTPS.
     #[serde(default)]
-    pub redirects: bool,
+    #[serde(rename = "redirects")]
+    pub redirects_to_https: bool,
     /// Whether clients should be directed to this node.
     pub ready: bool,
     /// Why a configured endpoint is not listening.
@@ -37,10 +39,11 @@ pub struct EndpointStatus {
     pub relay_problem: Option<String>,
 }
 
-/// Requests the last checkpoint of a node's cell: a timestamp with which the node detects that it was started from
-/// older disks. The result is zero if the node is not in service.
+/// Requests the last freshness marker of a node's cell: a timestamp with which the node detects that it was started
+/// from older disks. The result is zero if the node is not in service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CheckpointLookup {
+#[schemars(rename = "CheckpointLookup")]
+pub struct FreshnessMarkerLookup {
     pub cell: CellId,
     pub node: NodeId,
 }
@@ -72,17 +75,11 @@ impl RouteLookup {
     /// Looks the accounts up in `table`.
     pub fn look_up_in(&self, table: &RoutingTable, is_current: bool) -> CellRoutes {
         let routes = self.accounts.iter().map(|account| (*account, table.accounts.get(account)));
-        let elsewhere = routes
+        let accounts_not_routed_here = routes
             .filter(|(_, route)| route.as_ref().is_none_or(|route| route.cell != self.cell))
             .map(|(account, route)| (account, route.map(|route| route.epoch)))
             .collect();
         let nodes = table.cells.get(&self.cell).cloned().unwrap_or_default();
-        CellRoutes {
-            version: table.version,
-            is_current,
-            accounts_not_routed_here: elsewhere,
-            nodes,
-            routers: Vec::new(),
-        }
+        CellRoutes { version: table.version, is_current, accounts_not_routed_here, nodes, routers: Vec::new() }
     }
 }

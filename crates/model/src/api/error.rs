@@ -6,14 +6,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The code of a request that was not executed at all and may be sent to another node.
-pub const UNAVAILABLE: &str = "unavailable";
+pub const UNAVAILABLE_CODE: &str = "unavailable";
 
 /// The code that a client uses for an error response that has none, such as one from a server that does not support the
 /// call.
-pub const UNKNOWN: &str = "unknown";
+pub const UNKNOWN_ERROR_CODE: &str = "unknown";
 
 /// The code of a call that was rejected because the caller and the receiver belong to different fleets.
-pub const OTHER_FLEET: &str = "other_fleet";
+pub const OTHER_FLEET_CODE: &str = "other_fleet";
 
 /// An API error. `code` is for programs, and `message` explains to people what was wrong and what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]

@@ -1,32 +1,32 @@
 //! Fault injection: the part of a node's admin API that certifications and fault tests use. A node accepts faults only
-//! while it has a *mark*, a temporary permission to inject them.
+//! while it has a *permit*, a temporary permission to inject them.
 //!
 //! | call | body | response |
 //! |---|---|---|
-//! | `PUT /admin/v1/drill` | [`FaultPermit`] | `204`; `409` if the node must not be marked |
+//! | `PUT /admin/v1/drill` | [`FaultPermit`] | `204`; `409` if the node must not get a permit |
 //! | `GET /admin/v1/drill` | – | [`FaultStatus`] |
-//! | `DELETE /admin/v1/drill` | – | `204`; idempotent: clears every fault and the mark |
+//! | `DELETE /admin/v1/drill` | – | `204`; idempotent: clears every fault and the permit |
 //! | `GET /admin/v1/drill/left` | – | each [`LeftoverBucket`] of interrupted certifications |
-//! | `POST /admin/v1/drill/fault` | [`Fault`] | `204`; `409` on a node that is not marked |
-//! | `PUT /admin/v1/drill/ballast` | [`SimulatedUsage`] | `204`; `409` on a node that is not marked for certification |
+//! | `POST /admin/v1/drill/fault` | [`Fault`] | `204`; `409` on a node without a permit |
+//! | `PUT /admin/v1/drill/ballast` | [`SimulatedUsage`] | `204`; `409` on a node without a permit for certification |
 //!
-//! The node itself enforces this: it rejects faults without a mark, even from a caller that has its admin token. A mark
-//! for certification is rejected if a tenant has a bucket in the cell. Once set, a mark lasts until it expires or its
-//! owner removes it.
+//! The node itself enforces this: it rejects faults without a permit, even from a caller that has its admin token. A
+//! permit for certification is rejected if a tenant has a bucket in the cell. Once granted, a permit lasts until it
+//! expires or its owner removes it.
 
 use crate::{AccountId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The longest duration of a mark, in seconds.
+/// The longest duration of a permit, in seconds.
 pub const PERMIT_SECONDS_MAX: u64 = 24 * 60 * 60;
 
-/// The purpose for which a node is marked. Faults are injected only into marked nodes.
+/// The purpose of a [`FaultPermit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultPurpose {
     /// Certification of a cell that has no tenants yet. The cell must have no buckets, and only the certification can
-    /// create any until the mark expires.
+    /// create any until the permit expires.
     Certify,
     /// A fault test in a cell that holds no real data. Allowed only by the node's configuration or by the blueprint
     /// `dev`.
@@ -39,7 +39,7 @@ pub enum FaultPurpose {
 #[serde(deny_unknown_fields)]
 pub struct FaultPermit {
     pub purpose: FaultPurpose,
-    /// The mark expires after this time. 1 to [`PERMIT_SECONDS_MAX`].
+    /// The number of seconds after which the permit expires, from 1 to [`PERMIT_SECONDS_MAX`].
     pub seconds: u64,
 }
 
@@ -50,11 +50,12 @@ pub struct LeftoverBucket {
     pub bucket: String,
 }
 
-/// A node's mark and its current faults.
+/// A node's permit and its current faults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultStatus {
     pub purpose: Option<FaultPurpose>,
-    pub until: Option<Timestamp>,
+    #[serde(rename = "until")]
+    pub permit_expires_at: Option<Timestamp>,
     /// The delay added to every flush, in milliseconds.
     pub flush_delay_ms: u64,
     /// Nodes that this one cannot reach.
@@ -66,12 +67,13 @@ pub struct FaultStatus {
     pub filled_bytes: u64,
     /// The disks that are throttled, hung or failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub drives: Vec<DriveStatus>,
+    #[serde(rename = "drives")]
+    pub faulty_disks: Vec<FaultyDiskStats>,
 }
 
 /// The work that a disk has done while it was throttled, since the node started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DriveStatus {
+pub struct FaultyDiskStats {
     pub path: PathBuf,
     pub busy_ms: u64,
     pub read_bytes: u64,
@@ -95,7 +97,7 @@ pub enum Fault {
     /// Fails every call of the chunk store to the disk with this directory.
     FailDisk { path: PathBuf },
     /// Takes a disk out of service until the fault is cleared. If it is the node's only disk, it loses its chunks
-    /// instead, as if it had been replaced by an empty one. Requires a mark for certification, and a cell without
+    /// instead, as if it had been replaced by an empty one. Requires a permit for certification, and a cell without
     /// tenants' buckets.
     LoseDisk { path: PathBuf },
     /// Drops the messages that the node sends to these nodes; an empty list clears the fault. For a partition in both

@@ -139,13 +139,12 @@ pub struct PeriodUsage {
 impl PeriodUsage {
     /// Adds the usage of another bucket in the same period.
     pub fn add(&mut self, other: &Self) {
-        let Self { from: _, to: _, byte_hours, bytes, objects, noncurrent_versions: versions, uploads, traffic } =
-            other;
+        let Self { from: _, to: _, byte_hours, bytes, objects, noncurrent_versions, uploads, traffic } = other;
         for (sum, addend) in [
             (&mut self.byte_hours, byte_hours),
             (&mut self.bytes, bytes),
             (&mut self.objects, objects),
-            (&mut self.noncurrent_versions, versions),
+            (&mut self.noncurrent_versions, noncurrent_versions),
             (&mut self.uploads, uploads),
         ] {
             *sum = sum.saturating_add(*addend);
@@ -184,14 +183,14 @@ impl Traffic {
     }
 
     pub fn add(&mut self, other: &Self) {
-        let Self { reads, writes, lists, deletes, errors, server_errors: faults, bytes_in, bytes_out } = other;
+        let Self { reads, writes, lists, deletes, errors, server_errors, bytes_in, bytes_out } = other;
         for (sum, addend) in [
             (&mut self.reads, reads),
             (&mut self.writes, writes),
             (&mut self.lists, lists),
             (&mut self.deletes, deletes),
             (&mut self.errors, errors),
-            (&mut self.server_errors, faults),
+            (&mut self.server_errors, server_errors),
             (&mut self.bytes_in, bytes_in),
             (&mut self.bytes_out, bytes_out),
         ] {

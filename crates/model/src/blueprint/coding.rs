@@ -27,9 +27,15 @@ impl Blueprint {
     }
 
     pub(super) fn validate_erasure(&self, erasure: ErasureConfig) -> Result<(), BlueprintError> {
-        let ErasureConfig { scheme, after_seconds, blob_bytes_min } = erasure;
+        let ErasureConfig { scheme, coding_delay_seconds, blob_bytes_min } = erasure;
         let reason = "use [redundancy.replicate] for data that should never be coded";
-        self.check_range("redundancy.erasure.after_seconds", after_seconds, 0, CODING_DELAY_SECONDS_MAX, reason)?;
+        self.check_range(
+            "redundancy.erasure.after_seconds",
+            coding_delay_seconds,
+            0,
+            CODING_DELAY_SECONDS_MAX,
+            reason,
+        )?;
 
         let reason = "the parts of multipart uploads must be large enough to be coded";
         self.check_range("redundancy.erasure.blob_bytes_min", blob_bytes_min, 1, 5 * MIB, reason)?;

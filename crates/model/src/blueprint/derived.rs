@@ -5,17 +5,18 @@ use super::{Blueprint, Capacity, GIB, MIB, sizing::INDEX_RECORD_BYTES};
 
 /// The longest time for which a cell keeps the result of a write, so that it can return the result again if the write
 /// is retried. Results expire in one-minute steps, and are kept for 15 full minutes and up to two partial ones.
-pub const OUTCOME_SECONDS: u64 = 17 * 60;
+pub const OUTCOME_RETENTION_SECONDS: u64 = 17 * 60;
 /// The minimum number of recorded write results that a cell can keep.
-pub const OUTCOMES_MIN: u64 = 4_000_000;
+pub const RECORDED_OUTCOMES_MIN: u64 = 4_000_000;
 
 impl Capacity {
     /// Returns the number of write results that the index keeps for retries. Allows for one delete or other write in
     /// addition to each PUT.
     ///
-    /// Replicas reject writes based on this number, so changing the formula requires a new cell version.
+    /// The index's Raft state machine rejects writes based on this number, so changing the formula requires a new cell
+    /// version.
     pub fn recorded_outcomes_max(&self) -> u64 {
-        self.puts_per_second.saturating_mul(2 * OUTCOME_SECONDS).max(OUTCOMES_MIN)
+        self.puts_per_second.saturating_mul(2 * OUTCOME_RETENTION_SECONDS).max(RECORDED_OUTCOMES_MIN)
     }
 }
 

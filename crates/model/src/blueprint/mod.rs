@@ -4,7 +4,7 @@
 
 mod coding;
 pub mod derived;
-pub mod feasible;
+pub mod feasibility;
 pub mod hardware;
 pub mod sizing;
 #[cfg(test)]
@@ -40,14 +40,14 @@ pub enum BlueprintError {
     #[error("invalid blueprint: {0}")]
     Syntax(#[from] toml::de::Error),
     #[error("invalid blueprint JSON (generate it with `bulkhead blueprint canonical`): {0}")]
-    Canonical(#[from] serde_json::Error),
+    InvalidCanonicalJson(#[from] serde_json::Error),
     #[error("blueprint {name:?}: {field} is {actual}, but must be {allowed}: {reason}")]
     Invalid { name: String, field: &'static str, actual: String, allowed: String, reason: &'static str },
     #[error("invalid blueprint: {key} is {actual:?}, which is {reason}")]
-    Size { key: String, actual: String, reason: &'static str },
+    InvalidSize { key: String, actual: String, reason: &'static str },
 }
 
-/// A cell's shape, sizes and declared capacity.
+/// The definition of a cell: its topology, sizes and declared capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Blueprint {
@@ -58,7 +58,7 @@ pub struct Blueprint {
     pub sizes: NodeSizes,
     pub capacity: Capacity,
     #[serde(default)]
-    pub background: Background,
+    pub background: BackgroundIntervals,
     /// Omitted from the canonical form when it has its default, so that older blueprints keep their hashes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub isolation: Isolation,
@@ -204,7 +204,7 @@ impl AccountQuota {
 /// Intervals of a node's background jobs, in seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Background {
+pub struct BackgroundIntervals {
     /// How long deleted and overwritten data is kept for requests that are still reading it.
     pub grace_seconds: u64,
     /// The time within which every chunk is read and verified.
@@ -227,7 +227,7 @@ impl Default for Isolation {
     }
 }
 
-impl Default for Background {
+impl Default for BackgroundIntervals {
     fn default() -> Self {
         Self { grace_seconds: 4 * 60 * 60, scrub_seconds: 7 * 24 * 60 * 60, census_seconds: 60 * 60 }
     }
@@ -279,14 +279,14 @@ impl Blueprint {
         self.account_quota.for_capacity(self.capacity.bytes, self.capacity.objects)
     }
 
-    /// Whether the blueprint has keys or values that are rejected by builds older than format 12 of the control plane's
-    /// directory.
+    /// Whether the blueprint has keys or values that a build rejects unless it supports format 12 of the control
+    /// plane's directory.
     pub fn requires_directory_format_12(&self) -> bool {
         !is_default(&self.hardware)
             || self.erasure().is_some()
             || self.topology.voters.is_some()
             || self.capacity.inline_bytes.is_some()
-            || self.background.scrub_seconds > Background::default().scrub_seconds
+            || self.background.scrub_seconds > BackgroundIntervals::default().scrub_seconds
     }
 
     /// Whether it is one of [`DEV_BLUEPRINTS`].

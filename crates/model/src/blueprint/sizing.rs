@@ -5,23 +5,23 @@ use std::time::Duration;
 
 /// The largest share of a disk that live chunks may fill. The rest holds dead records and the reserve for compaction.
 pub const FILLED_PERCENT_MAX: u64 = 85;
-/// The share of a disk that the index may fill. It also applies to chunks on disks so small that the reserve takes a
-/// large part of them.
-const FILLED_PERCENT_MIN: u64 = 70;
+/// The largest share of a disk that the index may fill. Chunks are also limited to this share on a disk so small that
+/// the reserve takes a large part of it.
+const CONSERVATIVE_FILL_PERCENT: u64 = 70;
 /// Bytes that the index keeps for one object, besides an inline body.
 pub const INDEX_RECORD_BYTES: u64 = 1 << 10;
 /// Memory for the location of one chunk, as measured by `make start-time`.
 pub const CHUNK_MEMORY_BYTES: u64 = 90;
 /// Disk space for the recorded result of one write, which is kept for retries.
-const OUTCOME_BYTES: u64 = 100;
+const RECORDED_OUTCOME_BYTES: u64 = 100;
 /// Memory for one entry of the Raft log.
 const LOG_ENTRY_MEMORY_BYTES: u64 = 100;
 /// The number of extents per disk that are open, preallocated or waiting to be deleted.
-const WORKING_EXTENTS: u64 = 8;
+const OVERHEAD_EXTENTS_PER_DISK: u64 = 8;
 /// The seeks per extent when a node starts: it reads the header, the trailer and the list of records.
-const START_SEEKS_PER_EXTENT: u64 = 3;
+const STARTUP_SEEKS_PER_EXTENT: u64 = 3;
 /// The share of the spare bandwidth that repair is expected to use.
-const REPAIR_SHARE: f64 = 0.7;
+const REPAIR_BANDWIDTH_SHARE: f64 = 0.7;
 /// The rates that repair time estimates assume if the blueprint declares none: a SATA SSD and 10 Gbit/s.
 const ASSUMED_DISK_BYTES_PER_SECOND: u64 = 400 * MIB;
 const ASSUMED_NETWORK_BYTES_PER_SECOND: u64 = 1_250_000_000;
@@ -39,7 +39,7 @@ pub struct RepairTimes {
 impl Blueprint {
     /// Bytes of chunks on one node. In a coded cell, this includes the space for data that is not coded yet.
     pub fn node_chunk_bytes(&self) -> u64 {
-        self.node_share(self.raw_space_budget().map_or(self.capacity.bytes, |budget| budget.total_bytes() / 3))
+        self.per_node_share(self.raw_space_budget().map_or(self.capacity.bytes, |budget| budget.total_bytes() / 3))
     }
 
     /// The size of the index if as many bodies as possible are inline. Every node holds all of it.
@@ -51,28 +51,30 @@ impl Blueprint {
     /// Disk space for the index and the Raft log.
     pub fn index_space_bytes(&self) -> u64 {
         if !self.has_index_disk() {
-            return self.index_bytes() * 100 / FILLED_PERCENT_MIN;
+            return self.index_bytes() * 100 / CONSERVATIVE_FILL_PERCENT;
         }
         // Allow for two indexes, which a node has while it receives a checkpoint. A separate index disk cannot use the
         // free space of the data disks.
-        let index_bytes = self.index_bytes() + self.capacity.recorded_outcomes_max() * OUTCOME_BYTES;
+        let index_bytes = self.index_bytes() + self.capacity.recorded_outcomes_max() * RECORDED_OUTCOME_BYTES;
         2 * (index_bytes + self.sizes.checkpoint_log_bytes) + GIB
     }
 
     /// Space on all data disks together. Includes the index unless it has a disk of its own.
     pub fn data_space_bytes(&self) -> u64 {
         let live_bytes = self.node_chunk_bytes();
-        let reserve_bytes = u64::from(self.data_disk_count()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
+        let reserve_bytes =
+            u64::from(self.data_disk_count()) * (GIB + OVERHEAD_EXTENTS_PER_DISK * self.sizes.extent_bytes);
         let dead_bytes = live_bytes / 9;
         let chunk_bytes = (live_bytes + dead_bytes + reserve_bytes)
-            .clamp(live_bytes * 100 / FILLED_PERCENT_MAX, live_bytes * 100 / FILLED_PERCENT_MIN);
-        chunk_bytes + if self.has_index_disk() { 0 } else { self.index_space_bytes() * self.disks_limited_by_index() }
+            .clamp(live_bytes * 100 / FILLED_PERCENT_MAX, live_bytes * 100 / CONSERVATIVE_FILL_PERCENT);
+        chunk_bytes
+            + if self.has_index_disk() { 0 } else { self.index_space_bytes() * self.disks_losing_space_to_index() }
     }
 
-    /// Returns the number of data disks on which as much space is unusable as the index takes on the first disk. If a
-    /// node needs all its disks for the shards of one chunk, none can hold more shards than the first, so all are
-    /// affected.
-    pub fn disks_limited_by_index(&self) -> u64 {
+    /// Returns the number of data disks that lose as much space as the index takes. Usually this is only the first
+    /// disk, which stores the index. If a node needs all its disks for the shards of one chunk, no disk can hold more
+    /// shards than the first, so all lose that space.
+    pub fn disks_losing_space_to_index(&self) -> u64 {
         if self.data_disk_count() == self.disks_per_node_min() { self.data_disk_count().into() } else { 1 }
     }
 
@@ -106,28 +108,27 @@ impl Blueprint {
             coded_chunks * (erasure.scheme.shards_per_az() as u64 - 1)
         });
 
-        let chunks = self.node_share(full_chunks + capacity.objects + extra_shards);
+        let chunks = self.per_node_share(full_chunks + capacity.objects + extra_shards);
         let buffer_bytes = sizes.body_budget_bytes + 2 * self.peer_buffer_bytes();
-        let hourly_log_bytes = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
-        let index_memory_bytes = sizes.index_cache_bytes + self.index_memtable_bytes() + hourly_log_bytes;
+        let raft_log_memory_bytes = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
+        let index_memory_bytes = sizes.index_cache_bytes + self.index_memtable_bytes() + raft_log_memory_bytes;
         ((chunks * CHUNK_MEMORY_BYTES + buffer_bytes + index_memory_bytes) * 5 / 4).max(self.memory_bytes_min())
     }
 
     /// The time that a full node spends seeking when it starts. Zero for flash and for undeclared disks.
-    pub fn startup_seek_time(&self) -> Duration {
+    pub fn startup_disk_scan_time(&self) -> Duration {
         let Some(disks) = self.hardware.disks else { return Duration::ZERO };
         let extents = self.data_space_bytes() / u64::from(disks.count) / self.sizes.extent_bytes;
-        Duration::from_millis(extents * START_SEEKS_PER_EXTENT * disks.seek_ms)
+        Duration::from_millis(extents * STARTUP_SEEKS_PER_EXTENT * disks.seek_ms)
     }
 
     pub fn repair_times(&self) -> RepairTimes {
         let assumed_disks = Disks { count: 1, bytes: 0, bytes_per_second: ASSUMED_DISK_BYTES_PER_SECOND, seek_ms: 0 };
         let disks = self.disks().unwrap_or(assumed_disks);
         let network_rate = self.hardware.network_bytes_per_second.unwrap_or(ASSUMED_NETWORK_BYTES_PER_SECOND);
-        let spare_rate = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_SHARE;
-        let disk_repair_rate = spare_rate(self.chunk_bytes_per_second(disks), self.disk_utilization(disks));
-        let network_repair_rate =
-            spare_rate(network_rate, self.network_bytes_per_second() as f64 / network_rate as f64);
+        let spare_rate = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_BANDWIDTH_SHARE;
+        let disk_repair_rate = spare_rate(self.disk_rate_with_seeks(disks), self.disk_utilization(disks));
+        let network_repair_rate = spare_rate(network_rate, self.required_network_rate() as f64 / network_rate as f64);
 
         // Repair must read enough shards to reconstruct the whole chunk, whether it rebuilds one shard or all shards
         // that the node holds.
@@ -177,7 +178,7 @@ impl Blueprint {
     }
 
     /// The minimum traffic of a node in its busier direction, at the declared rates while an AZ is down.
-    pub(super) fn network_bytes_per_second(&self) -> u64 {
+    pub(super) fn required_network_rate(&self) -> u64 {
         let puts = self.capacity.puts_per_second;
         let gets = self.capacity.gets_per_second;
         let object_bytes = self.capacity.bytes_per_second / (puts + gets).max(1);
@@ -185,19 +186,19 @@ impl Blueprint {
         // An AZ receives every PUT. It sends half of the GETs to clients, and half of the PUTs to the other AZ.
         let copy_traffic = object_bytes * puts.max((puts + gets) / 2);
         // An AZ also receives two thirds of its new shards, and the shards that it lacks for its half of the GETs.
-        let erasure_scheme = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
-        let shard_traffic = erasure_scheme.map_or(0, |erasure| {
+        let erasure_config = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
+        let shard_traffic = erasure_config.map_or(0, |erasure| {
             let data_shard_count = erasure.scheme.data_shards() as u64;
             let shards_per_az = erasure.scheme.shards_per_az() as u64;
             object_bytes / data_shard_count
                 * (puts * shards_per_az * 2 / 3 + gets * (data_shard_count - shards_per_az) / 2)
         });
 
-        self.node_share(copy_traffic + shard_traffic)
+        self.per_node_share(copy_traffic + shard_traffic)
     }
 
     /// The rate of one disk that seeks once for each chunk or shard.
-    pub(super) fn chunk_bytes_per_second(&self, disks: Disks) -> u64 {
+    pub(super) fn disk_rate_with_seeks(&self, disks: Disks) -> u64 {
         let record_bytes = f64::from(self.sizes.chunk_bytes) / self.data_shards();
         (record_bytes / (record_bytes / disks.bytes_per_second as f64 + disks.seek_ms as f64 / 1e3)) as u64
     }
@@ -207,13 +208,13 @@ impl Blueprint {
         self.hardware.disks.or_else(|| self.machine.as_ref().map(|machine| machine.volume.as_disks()))
     }
 
-    /// The number of records that a read of a whole chunk needs.
+    /// The number of shards that are needed to read a whole chunk, or 1 in a replicated cell.
     fn data_shards(&self) -> f64 {
         self.erasure().map_or(1.0, |erasure| erasure.scheme.data_shards() as f64)
     }
 
     /// One node's part of the `total` of its AZ.
-    pub fn node_share(&self, total: u64) -> u64 {
+    pub fn per_node_share(&self, total: u64) -> u64 {
         total / u64::from(self.topology.nodes_per_az.max(1))
     }
 }

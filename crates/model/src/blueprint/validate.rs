@@ -16,10 +16,10 @@ pub(super) fn format_value(field: &str, number: u64) -> String {
 
 impl Blueprint {
     pub(super) fn validated(blueprint: Self) -> Result<Self, BlueprintError> {
-        blueprint.validate()?;
+        blueprint.validate_topology_and_sizes()?;
         blueprint.validate_voters()?;
         blueprint.validate_hardware()?;
-        blueprint.validate_background()?;
+        blueprint.validate_isolation_and_intervals()?;
         blueprint.validate_limits()?;
         blueprint.validate_certification()?;
         if let Some(machine) = &blueprint.machine {
@@ -28,7 +28,7 @@ impl Blueprint {
         Ok(blueprint)
     }
 
-    fn validate(&self) -> Result<(), BlueprintError> {
+    fn validate_topology_and_sizes(&self) -> Result<(), BlueprintError> {
         let azs = &self.topology.azs;
         let distinct_azs = azs.iter().collect::<std::collections::BTreeSet<_>>().len();
         self.check_range(
@@ -145,7 +145,7 @@ impl Blueprint {
         Err(self.invalid_error("topology.voters", self.voter_count().to_string(), allowed.into(), reason))
     }
 
-    fn validate_background(&self) -> Result<(), BlueprintError> {
+    fn validate_isolation_and_intervals(&self) -> Result<(), BlueprintError> {
         if !self.isolation.enabled && self.name != "dev" {
             let reason = "only the dev blueprint can disable isolation";
             return Err(self.invalid_error("isolation.enabled", "false".into(), "true".into(), reason));

@@ -9,7 +9,7 @@
 //! ```
 //! Numbers are little-endian. This is format 1. Each later format has its own number and decoder.
 
-use super::{RoutingTable, entry::MalformedTable, packed::SHARDS};
+use super::{RoutingTable, entry::MalformedTable, packed::SHARD_COUNT};
 use sha2::{Digest as _, Sha256};
 
 /// The media type of the table, in requests and responses.
@@ -23,14 +23,14 @@ const SECTION_BYTES_MAX: usize = 64 << 20;
 const BLOCK_BYTES: usize = 256 << 10;
 
 const MAGIC: &[u8; 4] = b"BHRT";
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 const HEADER_BYTES: usize = 4 + 1 + 8;
 const SECTION_HEADER_BYTES: usize = 1 + 2 + 4;
-const END: u8 = 0;
-const CELLS: u8 = 1;
-const ACCOUNTS: u8 = 2;
-const BUCKETS: u8 = 3;
-const KEYS: u8 = 4;
+const SECTION_END: u8 = 0;
+const SECTION_CELLS: u8 = 1;
+const SECTION_ACCOUNTS: u8 = 2;
+const SECTION_BUCKETS: u8 = 3;
+const SECTION_KEYS: u8 = 4;
 
 /// An iterator over the blocks of the encoded table.
 pub struct Encoder {
@@ -42,19 +42,19 @@ pub struct Encoder {
 
 /// Encodes a copy of the table; later changes are not included.
 pub fn encode(table: &RoutingTable) -> Encoder {
-    Encoder { table: table.clone(), next_section: Some((CELLS, 0)), digest: Sha256::new() }
+    Encoder { table: table.clone(), next_section: Some((SECTION_CELLS, 0)), digest: Sha256::new() }
 }
 
 impl Encoder {
     fn append_section(&mut self, block: &mut Vec<u8>, kind: u8, shard: usize) {
         let cells;
         let payload = match kind {
-            CELLS => {
+            SECTION_CELLS => {
                 cells = serde_json::to_vec(&self.table.cells).expect("cells have string keys and plain values");
                 Some(&cells[..])
             }
-            ACCOUNTS => self.table.accounts.shard(shard),
-            BUCKETS => self.table.buckets.shard(shard),
+            SECTION_ACCOUNTS => self.table.accounts.shard(shard),
+            SECTION_BUCKETS => self.table.buckets.shard(shard),
             _ => self.table.keys.shard(shard),
         };
 
@@ -71,9 +71,9 @@ impl Iterator for Encoder {
 
     fn next(&mut self) -> Option<Vec<u8>> {
         let mut block = Vec::with_capacity(BLOCK_BYTES * 2);
-        if self.next_section == Some((CELLS, 0)) {
+        if self.next_section == Some((SECTION_CELLS, 0)) {
             block.extend_from_slice(MAGIC);
-            block.push(FORMAT);
+            block.push(FORMAT_VERSION);
             block.extend_from_slice(&self.table.version.to_le_bytes());
             self.digest.update(&block);
         }
@@ -81,15 +81,15 @@ impl Iterator for Encoder {
         while let Some((kind, shard)) = self.next_section
             && block.len() < BLOCK_BYTES
         {
-            if kind > KEYS {
+            if kind > SECTION_KEYS {
                 let digest = std::mem::take(&mut self.digest).finalize();
-                write_section(&mut block, END, 0, &digest);
+                write_section(&mut block, SECTION_END, 0, &digest);
                 self.next_section = None;
                 break;
             }
 
             self.append_section(&mut block, kind, shard);
-            let is_last_of_kind = kind == CELLS || shard + 1 == SHARDS;
+            let is_last_of_kind = kind == SECTION_CELLS || shard + 1 == SHARD_COUNT;
             self.next_section = Some(if is_last_of_kind { (kind + 1, 0) } else { (kind, shard + 1) });
         }
 
@@ -106,7 +106,7 @@ fn write_section(block: &mut Vec<u8>, kind: u8, shard: usize, payload: &[u8]) {
 
 /// Decodes a table from consecutive blocks of any size.
 pub struct Decoder {
-    base: RoutingTable,
+    previous_table: RoutingTable,
     table: RoutingTable,
     /// Input that has not been decoded yet. It is always less than one section.
     pending: Vec<u8>,
@@ -118,17 +118,17 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Creates a decoder whose result shares its unchanged shards with `base`.
-    pub fn new(base: &RoutingTable) -> Self {
+    /// Creates a decoder whose result shares its unchanged shards with `previous_table`.
+    pub fn new(previous_table: &RoutingTable) -> Self {
         let table = RoutingTable {
-            accounts: base.accounts.empty_with_same_hasher(),
-            buckets: base.buckets.empty_with_same_hasher(),
-            keys: base.keys.empty_with_same_hasher(),
+            accounts: previous_table.accounts.empty_with_same_hasher(),
+            buckets: previous_table.buckets.empty_with_same_hasher(),
+            keys: previous_table.keys.empty_with_same_hasher(),
             ..RoutingTable::default()
         };
 
         Self {
-            base: base.clone(),
+            previous_table: previous_table.clone(),
             table,
             pending: Vec::new(),
             received_bytes: 0,
@@ -178,7 +178,7 @@ impl Decoder {
         if !self.has_header {
             let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
             let [a, b, c, d, format, version @ ..] = *header;
-            if [a, b, c, d] != *MAGIC || format != FORMAT {
+            if [a, b, c, d] != *MAGIC || format != FORMAT_VERSION {
                 return Err(MalformedTable("it is not a routing table, or has an unknown format"));
             }
 
@@ -206,16 +206,16 @@ impl Decoder {
 
     fn apply_section(&mut self, kind: u8, shard: usize, payload: &[u8]) -> Result<(), MalformedTable> {
         match kind {
-            ACCOUNTS => self.table.accounts.load_shard(shard, payload, &self.base.accounts),
-            BUCKETS => self.table.buckets.load_shard(shard, payload, &self.base.buckets),
-            KEYS => self.table.keys.load_shard(shard, payload, &self.base.keys),
-            CELLS => {
+            SECTION_ACCOUNTS => self.table.accounts.load_shard(shard, payload, &self.previous_table.accounts),
+            SECTION_BUCKETS => self.table.buckets.load_shard(shard, payload, &self.previous_table.buckets),
+            SECTION_KEYS => self.table.keys.load_shard(shard, payload, &self.previous_table.keys),
+            SECTION_CELLS => {
                 self.table.cells =
                     serde_json::from_slice(payload).map_err(|_| MalformedTable("its cells cannot be read"))?;
                 self.has_cells = true;
                 Ok(())
             }
-            END if shard == 0 => {
+            SECTION_END if shard == 0 => {
                 let digest = std::mem::take(&mut self.digest).finalize();
                 self.is_complete = self.has_cells && digest[..] == *payload;
                 if self.is_complete {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     fn table(accounts: u64) -> RoutingTable {
-        let route = NodeRoute {
+        let node_route = NodeRoute {
             node: NodeId(1),
             az: "az-a".parse().expect("a label"),
             s3_address: "127.0.0.1:9000".parse().expect("an address"),
@@ -255,7 +255,7 @@ mod tests {
         let account_route = |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a label"), epoch: Epoch(n) };
         RoutingTable {
             version: 42,
-            cells: [("c1".parse().expect("a label"), vec![route])].into(),
+            cells: [("c1".parse().expect("a label"), vec![node_route])].into(),
             accounts: (0..accounts).map(|n| (account(n), account_route(n))).collect(),
             buckets: (0..accounts * 5).map(|n| (format!("bucket-{n}"), account(n / 5))).collect(),
             keys: (0..accounts * 2).map(|n| (key(n), account(n / 2))).collect(),
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_shards_are_shared_with_base_table() {
+    fn unchanged_shards_are_shared_with_previous_table() {
         let old = table(3_000);
         let mut new = old.clone();
         new.version += 1;
@@ -297,7 +297,8 @@ mod tests {
         assert_eq!(decoded, new);
 
         let shard_ptr = |table: &RoutingTable, index| table.buckets.shard(index).map(<[u8]>::as_ptr);
-        let unshared_count = (0..SHARDS).filter(|&index| shard_ptr(&decoded, index) != shard_ptr(&old, index)).count();
+        let unshared_count =
+            (0..SHARD_COUNT).filter(|&index| shard_ptr(&decoded, index) != shard_ptr(&old, index)).count();
         assert_eq!(unshared_count, 1, "only the changed shard is not shared");
     }
 
@@ -316,7 +317,7 @@ mod tests {
     fn corruption_or_truncation_at_any_byte_is_rejected() {
         let bytes = to_bytes(&table(2));
         for offset in 0..bytes.len() {
-            assert!(decode(&bytes[..offset], 4_096).is_err(), "cut at {offset}");
+            assert!(decode(&bytes[..offset], 4_096).is_err(), "the input was truncated at {offset}");
             let mut damaged = bytes.clone();
             damaged[offset] ^= 0x10;
             assert!(decode(&damaged, 4_096).is_err(), "a bit was flipped at {offset}");
@@ -327,7 +328,7 @@ mod tests {
     #[test]
     fn oversized_section_length_is_rejected() {
         let mut bytes = to_bytes(&RoutingTable::default())[..HEADER_BYTES].to_vec();
-        bytes.extend_from_slice(&[BUCKETS, 0, 0, 0xff, 0xff, 0xff, 0xff]);
+        bytes.extend_from_slice(&[SECTION_BUCKETS, 0, 0, 0xff, 0xff, 0xff, 0xff]);
         assert!(decode(&bytes, 64).is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! The byte encoding of the entries of a [`super::packed::PackedMap`]: key length, key, value length, value.
 //!
-//! This is part of a stored format that later builds must be able to read. Untrusted bytes must pass [`check`] before
-//! use.
+//! This is part of a stored format that later builds must be able to read. Untrusted bytes must pass [`validate_shard`]
+//! before use.
 
-use super::{AccountRoute, packed::SHARDS};
+use super::{AccountRoute, packed::SHARD_COUNT};
 use crate::{AccessKeyId, AccountId, Epoch};
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 #[error("{0}")]
 pub struct MalformedTable(pub &'static str);
 
-/// A key that can be looked up by its bytes.
-pub trait Packable {
+/// A type whose bytes can be used to look up a key, such as `str` for `String` keys.
+pub trait LookupKey {
     fn with_bytes<R>(&self, callback: impl FnOnce(&[u8]) -> R) -> R;
 }
 
 /// A key that is stored as bytes.
-pub trait PackedKey: Packable + Sized {
+pub trait PackedKey: LookupKey + Sized {
     /// `None` when the bytes are not a key.
     fn unpack(bytes: &[u8]) -> Option<Self>;
 }
@@ -44,7 +44,7 @@ fn account_from_bytes(bytes: &[u8]) -> Option<AccountId> {
     AccountId::new(bytes.into_iter().fold(0, |value, byte| value << 8 | u64::from(byte))).ok()
 }
 
-impl Packable for AccountId {
+impl LookupKey for AccountId {
     fn with_bytes<R>(&self, callback: impl FnOnce(&[u8]) -> R) -> R {
         callback(&account_bytes(*self))
     }
@@ -56,7 +56,7 @@ impl PackedKey for AccountId {
     }
 }
 
-impl Packable for AccessKeyId {
+impl LookupKey for AccessKeyId {
     fn with_bytes<R>(&self, callback: impl FnOnce(&[u8]) -> R) -> R {
         callback(self.as_str().as_bytes())
     }
@@ -68,7 +68,7 @@ impl PackedKey for AccessKeyId {
     }
 }
 
-impl Packable for String {
+impl LookupKey for String {
     fn with_bytes<R>(&self, callback: impl FnOnce(&[u8]) -> R) -> R {
         callback(self.as_bytes())
     }
@@ -81,7 +81,7 @@ impl PackedKey for String {
 }
 
 /// For lookups in maps with [`String`] keys.
-impl Packable for str {
+impl LookupKey for str {
     fn with_bytes<R>(&self, callback: impl FnOnce(&[u8]) -> R) -> R {
         callback(self.as_bytes())
     }
@@ -113,7 +113,7 @@ impl PackedValue for AccountRoute {
 /// An entry, borrowed from the packed bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
-    pub start: u32,
+    pub offset: u32,
     pub key: &'a [u8],
     pub value: &'a [u8],
 }
@@ -121,10 +121,10 @@ pub struct Entry<'a> {
 /// Returns the index of a key's shard, from the key's XOR-folded FNV-1a hash. This function is part of the stored
 /// format and must not change.
 pub fn shard_index(key: &[u8]) -> usize {
-    let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = key.iter().fold(0xcbf2_9ce4_8422_2325, fold);
+    let fnv_step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    let hash = key.iter().fold(0xcbf2_9ce4_8422_2325, fnv_step);
     let folded = hash ^ (hash >> 32) ^ (hash >> 48);
-    usize::try_from(folded % SHARDS as u64).unwrap_or(0)
+    usize::try_from(folded % SHARD_COUNT as u64).unwrap_or(0)
 }
 
 /// Appends an entry.
@@ -160,29 +160,29 @@ fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// The entry that begins at `start`.
-pub fn read_at(bytes: &[u8], start: u32) -> Option<Entry<'_>> {
-    let (key, rest) = split_field(bytes.get(usize::try_from(start).ok()?..)?)?;
+/// The entry that begins at `offset`.
+pub fn read_at(bytes: &[u8], offset: u32) -> Option<Entry<'_>> {
+    let (key, rest) = split_field(bytes.get(usize::try_from(offset).ok()?..)?)?;
     let (value, _) = split_field(rest)?;
-    Some(Entry { start, key, value })
+    Some(Entry { offset, key, value })
 }
 
 /// All entries, up to the first that is malformed.
 pub fn entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
-        let start = u32::try_from(bytes.len() - rest.len()).ok()?;
+        let offset = u32::try_from(bytes.len() - rest.len()).ok()?;
         let (key, after) = split_field(rest)?;
         let (value, after) = split_field(after)?;
         rest = after;
-        Some(Entry { start, key, value })
+        Some(Entry { offset, key, value })
     })
 }
 
 /// Sorts entries by key. If a key occurs more than once, the last entry is kept.
-pub fn sorted(raw: &[u8]) -> Vec<u8> {
+pub fn sort_and_deduplicate(raw: &[u8]) -> Vec<u8> {
     let mut sorted_entries: Vec<Entry<'_>> = entries(raw).collect();
-    sorted_entries.sort_by(|a, b| a.key.cmp(b.key).then(b.start.cmp(&a.start)));
+    sorted_entries.sort_by(|a, b| a.key.cmp(b.key).then(b.offset.cmp(&a.offset)));
     sorted_entries.dedup_by(|later, earlier| later.key == earlier.key);
     let mut bytes = Vec::with_capacity(raw.len());
     for entry in sorted_entries {
@@ -219,7 +219,7 @@ pub fn merge(old: &[u8], edits: &BTreeMap<Vec<u8>, Option<Vec<u8>>>) -> Vec<u8> 
 ///
 /// # Errors
 /// [`MalformedTable`] describes the problem.
-pub fn check<K: PackedKey, V: PackedValue>(bytes: &[u8], shard: usize) -> Result<(), MalformedTable> {
+pub fn validate_shard<K: PackedKey, V: PackedValue>(bytes: &[u8], shard: usize) -> Result<(), MalformedTable> {
     if u32::try_from(bytes.len()).is_err() {
         return Err(MalformedTable("a shard has more than 4 GiB"));
     }
@@ -282,14 +282,14 @@ mod tests {
         write(&mut bytes, b"photos", &value);
 
         let shard = shard_index(b"photos");
-        let check = |bytes: &[u8], shard| check::<String, AccountId>(bytes, shard);
-        assert_eq!(check(&bytes, shard), Ok(()));
-        assert!(check(&bytes, shard + 1).is_err());
+        let validate_shard = |bytes: &[u8], shard| validate_shard::<String, AccountId>(bytes, shard);
+        assert_eq!(validate_shard(&bytes, shard), Ok(()));
+        assert!(validate_shard(&bytes, shard + 1).is_err());
         for len in 1..bytes.len() {
-            assert!(check(&bytes[..len], shard).is_err(), "cut at {len}");
+            assert!(validate_shard(&bytes[..len], shard).is_err(), "the input was truncated at {len}");
         }
 
-        assert!(check(&[&bytes[..], &bytes[..]].concat(), shard).is_err(), "a duplicate key is rejected");
-        assert!(check(&[0xff; 16], 0).is_err());
+        assert!(validate_shard(&[&bytes[..], &bytes[..]].concat(), shard).is_err(), "a duplicate key is rejected");
+        assert!(validate_shard(&[0xff; 16], 0).is_err());
     }
 }

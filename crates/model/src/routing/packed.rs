@@ -10,7 +10,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::entry::{self, Entry, MalformedTable, Packable, PackedKey, PackedValue};
+use super::entry::{self, Entry, LookupKey, MalformedTable, PackedKey, PackedValue};
 use schemars::JsonSchema;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
@@ -27,9 +27,9 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The number of shards in a map. With five million entries, a shard is about 40 KB, which is cheap to rewrite for one
-/// change.
-pub const SHARDS: usize = 4096;
+/// The number of shards (hash partitions, unrelated to erasure coding) in a map. With five million entries, a shard is
+/// about 40 KB, which is cheap to rewrite for one change.
+pub const SHARD_COUNT: usize = 4096;
 
 /// The new value of an entry; `None` removes it.
 type Edit = Option<Vec<u8>>;
@@ -82,14 +82,14 @@ impl<K, V> PackedMap<K, V> {
 
 impl<K: PackedKey, V: PackedValue> PackedMap<K, V> {
     /// The value of `key`.
-    pub fn get<Q: Packable + ?Sized>(&self, key: &Q) -> Option<V>
+    pub fn get<Q: LookupKey + ?Sized>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
         key.with_bytes(|bytes| V::unpack(self.find(bytes)?))
     }
 
-    pub fn contains_key<Q: Packable + ?Sized>(&self, key: &Q) -> bool
+    pub fn contains_key<Q: LookupKey + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
@@ -103,7 +103,7 @@ impl<K: PackedKey, V: PackedValue> PackedMap<K, V> {
         self.apply_edits(edits);
     }
 
-    pub fn remove<Q: Packable + ?Sized>(&mut self, key: &Q)
+    pub fn remove<Q: LookupKey + ?Sized>(&mut self, key: &Q)
     where
         K: Borrow<Q>,
     {
@@ -122,17 +122,18 @@ impl<K: PackedKey, V: PackedValue> PackedMap<K, V> {
         }
     }
 
-    /// Adds a shard from its stored bytes, or shares the shard of `base` if it is identical.
-    pub(super) fn load_shard(&mut self, index: usize, bytes: &[u8], base: &Self) -> Result<(), MalformedTable> {
-        if index >= SHARDS || self.shard(index).is_some() || bytes.is_empty() {
+    /// Adds a shard from its stored bytes, or shares the shard of `previous` if it is identical.
+    pub(super) fn load_shard(&mut self, index: usize, bytes: &[u8], previous: &Self) -> Result<(), MalformedTable> {
+        if index >= SHARD_COUNT || self.shard(index).is_some() || bytes.is_empty() {
             return Err(MalformedTable("a shard is numbered wrongly, repeated or empty"));
         }
 
-        let identical_shard = base.shards.get(index).and_then(Option::as_ref).filter(|shard| &*shard.bytes == bytes);
+        let identical_shard =
+            previous.shards.get(index).and_then(Option::as_ref).filter(|shard| &*shard.bytes == bytes);
         let shard = match identical_shard {
             Some(shard) => Arc::clone(shard),
             None => {
-                entry::check::<K, V>(bytes, index)?;
+                entry::validate_shard::<K, V>(bytes, index)?;
                 Arc::new(self.build_shard(bytes.to_vec()))
             }
         };
@@ -169,17 +170,17 @@ pub struct Edits {
 }
 
 impl Edits {
-    pub fn put<K: Packable + ?Sized, V: PackedValue>(&mut self, key: &K, value: &V) {
+    pub fn put<K: LookupKey + ?Sized, V: PackedValue>(&mut self, key: &K, value: &V) {
         let mut packed = Vec::new();
         value.pack(&mut packed);
         self.record(key, Some(packed));
     }
 
-    pub fn remove<K: Packable + ?Sized>(&mut self, key: &K) {
+    pub fn remove<K: LookupKey + ?Sized>(&mut self, key: &K) {
         self.record(key, None);
     }
 
-    fn record<K: Packable + ?Sized>(&mut self, key: &K, edit: Edit) {
+    fn record<K: LookupKey + ?Sized>(&mut self, key: &K, edit: Edit) {
         key.with_bytes(|key| {
             self.shards.entry(entry::shard_index(key)).or_default().insert(key.to_vec(), edit);
         });
@@ -211,7 +212,7 @@ impl Shard {
             while tags[slot] != 0 {
                 slot = (slot + 1) % slots;
             }
-            (tags[slot], offsets[slot]) = (tag, entry.start);
+            (tags[slot], offsets[slot]) = (tag, entry.offset);
         }
 
         Self { bytes: bytes.into_boxed_slice(), tags, offsets, len, digest: OnceLock::new() }
@@ -248,7 +249,7 @@ fn slot_and_tag(hash: u64, slots: usize) -> (usize, u8) {
 
 impl<K, V> Default for PackedMap<K, V> {
     fn default() -> Self {
-        Self { shards: Arc::new(vec![None; SHARDS]), len: 0, hasher: RandomState::new(), marker: PhantomData }
+        Self { shards: Arc::new(vec![None; SHARD_COUNT]), len: 0, hasher: RandomState::new(), marker: PhantomData }
     }
 }
 
@@ -280,7 +281,7 @@ impl<K, V> fmt::Debug for PackedMap<K, V> {
 impl<K: PackedKey, V: PackedValue> FromIterator<(K, V)> for PackedMap<K, V> {
     /// If a key occurs more than once, the last entry wins.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let mut unsorted_shards = vec![Vec::new(); SHARDS];
+        let mut unsorted_shards = vec![Vec::new(); SHARD_COUNT];
         let mut packed_value = Vec::new();
         for (key, value) in entries {
             packed_value.clear();
@@ -290,7 +291,7 @@ impl<K: PackedKey, V: PackedValue> FromIterator<(K, V)> for PackedMap<K, V> {
 
         let mut packed = Self::default();
         for (index, bytes) in unsorted_shards.into_iter().enumerate().filter(|(_, bytes)| !bytes.is_empty()) {
-            let shard = packed.build_shard(entry::sorted(&bytes));
+            let shard = packed.build_shard(entry::sort_and_deduplicate(&bytes));
             packed.set_shard(index, Some(Arc::new(shard)));
         }
         packed

@@ -20,7 +20,7 @@ pub enum SettingKind {
         options: &'static [&'static str],
         default: &'static str,
     },
-    /// A list of [`HostAllowlist`], empty by default.
+    /// A [`HostAllowlist`], which is empty by default.
     Hosts,
 }
 
@@ -39,7 +39,7 @@ pub struct Setting {
     pub kind: SettingKind,
     /// Whether a change must specify the version on which it is based, so that concurrent changes cannot overwrite each
     /// other.
-    pub requires_base_version: bool,
+    pub requires_expected_version: bool,
     pub read_by: SettingReader,
     /// Whether a percentage of the accounts may be given a different value.
     pub allows_percent_overrides: bool,
@@ -49,16 +49,16 @@ pub struct Setting {
 pub static HEDGED_REQUESTS: Setting = Setting {
     name: "router.second-tries",
     kind: SettingKind::Choice { options: &["off", "reads", "all"], default: "all" },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Routers,
     allows_percent_overrides: true,
     description: "Which requests a router also sends to a second node when the first is slow (hedged requests).",
 };
 
-pub static THROTTLE: Setting = Setting {
+pub static ACCOUNT_THROTTLING: Setting = Setting {
     name: "router.throttle",
     kind: SettingKind::Switch { default: true },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Routers,
     allows_percent_overrides: true,
     description: "Whether routers reject an account's requests when they far exceed the rate that its cell recently \
@@ -66,10 +66,10 @@ pub static THROTTLE: Setting = Setting {
 };
 
 /// A rollout enables this setting for its first cell and disables it afterwards.
-pub static COMPARE_NODES: Setting = Setting {
+pub static COMPARE_NODE_PERFORMANCE: Setting = Setting {
     name: "router.compare-nodes",
     kind: SettingKind::Switch { default: false },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Routers,
     allows_percent_overrides: false,
     description: "Whether routers spread requests evenly over a cell's nodes and track errors and latency per node. \
@@ -80,36 +80,36 @@ pub static COMPARE_NODES: Setting = Setting {
 pub static RETRY_PERCENT: Setting = Setting {
     name: "router.retry-percent",
     kind: SettingKind::Number { min: 0, max: 10, unit: "retries per 100 requests", default: 10 },
-    requires_base_version: true,
+    requires_expected_version: true,
     read_by: SettingReader::Routers,
     allows_percent_overrides: false,
     description: "Maximum number of retries and hedged requests that a router sends to a cell per 100 requests.",
 };
 
 /// The lower limit of this setting is the repair rate that is guaranteed under any tenant load.
-pub static REPAIR_RATE: Setting = Setting {
+pub static REPAIR_BYTES_PER_SECOND_MAX: Setting = Setting {
     name: "cell.repair-bytes-per-second",
     kind: SettingKind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes/s per node", default: 64 << 30 },
-    requires_base_version: true,
+    requires_expected_version: true,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Maximum rate at which a node repairs missing chunk copies.",
 };
 
-pub static CODING: Setting = Setting {
+pub static ERASURE_CODING_PACE: Setting = Setting {
     name: "cell.coding",
     kind: SettingKind::Choice { options: &["paused", "gentle", "normal"], default: "normal" },
-    requires_base_version: true,
+    requires_expected_version: true,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "How fast blobs are erasure coded: paused codes nothing and keeps the remaining copies, gentle uses \
         the minimum rate, and normal uses spare capacity.",
 };
 
-pub static COMPACTION: Setting = Setting {
+pub static COMPACTION_PACE: Setting = Setting {
     name: "cell.compaction",
     kind: SettingKind::Choice { options: &["gentle", "normal", "eager"], default: "normal" },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "How fast compaction frees disk space: gentle uses the minimum rate, normal uses spare capacity, and \
@@ -118,19 +118,19 @@ pub static COMPACTION: Setting = Setting {
 
 /// Only cells of the blueprints `dev` and `dev-coded` apply this setting, because a short day deletes a tenant's
 /// objects too early.
-pub static LIFECYCLE_DAY: Setting = Setting {
+pub static LIFECYCLE_DAY_SECONDS: Setting = Setting {
     name: "cell.lifecycle-day-seconds",
     kind: SettingKind::Number { min: 1, max: 86_400, unit: "seconds", default: 86_400 },
-    requires_base_version: true,
+    requires_expected_version: true,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Length of a day for lifecycle rules, for testing. Applies only to the dev and dev-coded blueprints.",
 };
 
-pub static BUCKETS_WITH_ACLS: Setting = Setting {
+pub static NEW_BUCKETS_ALLOW_ACLS: Setting = Setting {
     name: "cell.buckets-with-acls",
     kind: SettingKind::Switch { default: false },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Whether new buckets have ACLs enabled and Block Public Access disabled, as in S3 before April 2023. \
@@ -138,10 +138,10 @@ pub static BUCKETS_WITH_ACLS: Setting = Setting {
 };
 
 /// Tenants choose the issuers whose keys the nodes fetch, so the operator must control which hosts the nodes may call.
-pub static IDENTITY_PROVIDERS: Setting = Setting {
+pub static IDENTITY_PROVIDER_HOSTS: Setting = Setting {
     name: "cell.identity-provider-hosts",
     kind: SettingKind::Hosts,
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Hosts from which nodes may fetch identity provider keys for AssumeRoleWithWebIdentity.",
@@ -150,35 +150,35 @@ pub static IDENTITY_PROVIDERS: Setting = Setting {
 pub static WEBHOOK_HOSTS: Setting = Setting {
     name: "cell.webhook-hosts",
     kind: SettingKind::Hosts,
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Hosts to which nodes may deliver the messages of SNS topics.",
 };
 
-pub static AUDIT_OBJECT_KEYS: Setting = Setting {
+pub static AUDIT_SHOWS_OBJECT_KEYS: Setting = Setting {
     name: "cell.audit-object-keys",
     kind: SettingKind::Switch { default: false },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Whether operators can see object keys in the change journal. If false, they can search only by exact \
         key.",
 };
 
-pub static AUDIT_BYTES: Setting = Setting {
+pub static AUDIT_JOURNAL_BYTES_MAX: Setting = Setting {
     name: "cell.audit-bytes",
     kind: SettingKind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes per node", default: 1 << 30 },
-    requires_base_version: true,
+    requires_expected_version: true,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Maximum disk space for the change journal. When it is full, the oldest entries are deleted.",
 };
 
-pub static ACCESS_LOG_SECONDS: Setting = Setting {
+pub static ACCESS_LOG_INTERVAL_SECONDS: Setting = Setting {
     name: "cell.access-log-seconds",
     kind: SettingKind::Number { min: 1, max: 3_600, unit: "seconds", default: 60 },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "How long a node collects access logs before it delivers them to tenants' buckets.",
@@ -187,7 +187,7 @@ pub static ACCESS_LOG_SECONDS: Setting = Setting {
 pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
     name: "cell.encrypt-old-objects",
     kind: SettingKind::Switch { default: false },
-    requires_base_version: false,
+    requires_expected_version: false,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "Whether to encrypt existing unencrypted objects in the background. ETags, dates, versions and locks \
@@ -199,7 +199,7 @@ pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
 pub static UNDO_DAYS: Setting = Setting {
     name: "cell.undo-days",
     kind: SettingKind::Number { min: 0, max: UNDO_DAYS_MAX as u64, unit: "days", default: 0 },
-    requires_base_version: true,
+    requires_expected_version: true,
     read_by: SettingReader::Cells,
     allows_percent_overrides: false,
     description: "How far back accounts can be rewound. Overwritten and deleted objects use disk space for this long. \
@@ -209,19 +209,19 @@ pub static UNDO_DAYS: Setting = Setting {
 /// All settings.
 pub static ALL_SETTINGS: [&Setting; 16] = [
     &HEDGED_REQUESTS,
-    &THROTTLE,
-    &COMPARE_NODES,
+    &ACCOUNT_THROTTLING,
+    &COMPARE_NODE_PERFORMANCE,
     &RETRY_PERCENT,
-    &REPAIR_RATE,
-    &COMPACTION,
-    &CODING,
-    &LIFECYCLE_DAY,
-    &BUCKETS_WITH_ACLS,
-    &IDENTITY_PROVIDERS,
+    &REPAIR_BYTES_PER_SECOND_MAX,
+    &COMPACTION_PACE,
+    &ERASURE_CODING_PACE,
+    &LIFECYCLE_DAY_SECONDS,
+    &NEW_BUCKETS_ALLOW_ACLS,
+    &IDENTITY_PROVIDER_HOSTS,
     &WEBHOOK_HOSTS,
-    &AUDIT_OBJECT_KEYS,
-    &AUDIT_BYTES,
-    &ACCESS_LOG_SECONDS,
+    &AUDIT_SHOWS_OBJECT_KEYS,
+    &AUDIT_JOURNAL_BYTES_MAX,
+    &ACCESS_LOG_INTERVAL_SECONDS,
     &ENCRYPT_OLD_OBJECTS,
     &UNDO_DAYS,
 ];
@@ -236,8 +236,8 @@ impl SettingKind {
         match (self, value) {
             (Self::Switch { .. }, Value::Switch(_)) => true,
             (Self::Number { min, max, .. }, Value::Number(number)) => (min..=max).contains(&number),
-            (Self::Choice { options, .. }, Value::Choice(word)) => options.contains(&word.as_str()),
-            (Self::Hosts, Value::Choice(word)) => HostAllowlist::parse(word).is_some(),
+            (Self::Choice { options, .. }, Value::Choice(text)) => options.contains(&text.as_str()),
+            (Self::Hosts, Value::Choice(text)) => HostAllowlist::parse(text).is_some(),
             (Self::Switch { .. } | Self::Number { .. } | Self::Choice { .. } | Self::Hosts, _) => false,
         }
     }
@@ -247,7 +247,7 @@ impl SettingKind {
             Self::Switch { default } => Value::Switch(default),
             Self::Number { default, .. } => Value::Number(default),
             Self::Choice { default, .. } => Value::Choice(default.to_owned()),
-            Self::Hosts => Value::Choice(HostAllowlist::NONE.to_owned()),
+            Self::Hosts => Value::Choice(HostAllowlist::EMPTY_KEYWORD.to_owned()),
         }
     }
 }
@@ -263,7 +263,7 @@ impl fmt::Display for SettingKind {
                 f,
                 "{} or up to {HOSTS_MAX} hosts separated by commas, such as token.example.org,k8s.example.org:6443 \
                  (http:// is allowed only for loopback addresses)",
-                HostAllowlist::NONE
+                HostAllowlist::EMPTY_KEYWORD
             ),
         }
     }

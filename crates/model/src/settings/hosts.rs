@@ -27,12 +27,12 @@ pub struct Host {
 
 impl HostAllowlist {
     /// The keyword for an empty list.
-    pub const NONE: &'static str = "none";
+    pub const EMPTY_KEYWORD: &'static str = "none";
 
     /// Parses a comma-separated list of hosts. Returns `None` if an entry is invalid, or uses plain HTTP and is not a
     /// loopback host.
     pub fn parse(text: &str) -> Option<Self> {
-        if text == Self::NONE {
+        if text == Self::EMPTY_KEYWORD {
             return Some(Self::default());
         }
 
@@ -80,12 +80,13 @@ impl Host {
             _ => (text, if is_plain_http { HTTP_PORT } else { HTTPS_PORT }),
         };
 
-        let in_brackets = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
-        let is_name =
+        let bracketed_address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+        let is_dns_name_or_ipv4 =
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-        let is_host = is_name || in_brackets.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
+        let is_valid_host =
+            is_dns_name_or_ipv4 || bracketed_address.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
         let name = name.to_ascii_lowercase();
-        (is_host && name.len() <= NAME_CHARACTERS_MAX).then_some(Self { is_plain_http, name, port })
+        (is_valid_host && name.len() <= NAME_CHARACTERS_MAX).then_some(Self { is_plain_http, name, port })
     }
 
     /// Whether this is `localhost` or a loopback address.

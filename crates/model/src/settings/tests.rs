@@ -10,9 +10,9 @@ fn cell(name: &str) -> CellId {
     name.parse().expect("a label")
 }
 
-fn shares(shares: &[(u64, &str)]) -> SettingValue {
-    let share = |(percent, value): &(u64, &str)| PercentOverride { percent: *percent, value: (*value).into() };
-    SettingValue { value: "off".into(), percent_overrides: shares.iter().map(share).collect() }
+fn off_with_overrides(overrides: &[(u64, &str)]) -> SettingValue {
+    let to_override = |(percent, value): &(u64, &str)| PercentOverride { percent: *percent, value: (*value).into() };
+    SettingValue { value: "off".into(), percent_overrides: overrides.iter().map(to_override).collect() }
 }
 
 #[test]
@@ -45,16 +45,25 @@ fn invalid_value_error_describes_allowed_values() {
             "is 11, but must be 0 to 10 (retries",
         ),
         (error_for(&RETRY_PERCENT, SettingValue::for_all_accounts("off".into())), "is off, but must be 0 to 10"),
-        (error_for(&THROTTLE, SettingValue::for_all_accounts(Value::Number(1))), "is 1, but must be true or false"),
-        (error_for(&HEDGED_REQUESTS, shares(&[(10, "some")])), "is some, but must be one of off, reads, all"),
         (
-            error_for(&HEDGED_REQUESTS, shares(&[(60, "all"), (41, "reads")])),
+            error_for(&ACCOUNT_THROTTLING, SettingValue::for_all_accounts(Value::Number(1))),
+            "is 1, but must be true or false",
+        ),
+        (
+            error_for(&HEDGED_REQUESTS, off_with_overrides(&[(10, "some")])),
+            "is some, but must be one of off, reads, all",
+        ),
+        (
+            error_for(&HEDGED_REQUESTS, off_with_overrides(&[(60, "all"), (41, "reads")])),
             "is 41%, but each share must be 1% to 100%",
         ),
-        (error_for(&HEDGED_REQUESTS, shares(&[(0, "all")])), "is 0%"),
-        (error_for(&HEDGED_REQUESTS, shares(&[(1, "all"); 9])), "has 9 shares, but at most 8"),
+        (error_for(&HEDGED_REQUESTS, off_with_overrides(&[(0, "all")])), "is 0%"),
+        (error_for(&HEDGED_REQUESTS, off_with_overrides(&[(1, "all"); 9])), "has 9 shares, but at most 8"),
         (
-            error_for(&COMPACTION, SettingValue { value: "eager".into(), ..shares(&[]) }.with_share(10, "gentle")),
+            error_for(
+                &COMPACTION_PACE,
+                SettingValue { value: "eager".into(), ..off_with_overrides(&[]) }.with_percent_override(10, "gentle"),
+            ),
             "applies to a whole cell",
         ),
     ];
@@ -62,11 +71,11 @@ fn invalid_value_error_describes_allowed_values() {
     for (error, expected_text) in cases {
         assert!(error.contains(expected_text), "{error}");
     }
-    assert_eq!(HEDGED_REQUESTS.check(&shares(&[(60, "all"), (40, "reads")])), Ok(()));
+    assert_eq!(HEDGED_REQUESTS.check(&off_with_overrides(&[(60, "all"), (40, "reads")])), Ok(()));
 }
 
 impl SettingValue {
-    fn with_share(mut self, percent: u64, value: &str) -> Self {
+    fn with_percent_override(mut self, percent: u64, value: &str) -> Self {
         self.percent_overrides.push(PercentOverride { percent, value: value.into() });
         self
     }
@@ -80,9 +89,9 @@ fn account_percentiles_match_golden_vectors() {
 }
 
 #[test]
-fn share_covers_its_percentage_and_keeps_accounts_when_it_grows() {
-    let small = shares(&[(10, "all")]);
-    let large = shares(&[(25, "all"), (25, "reads")]);
+fn override_covers_its_percentage_and_keeps_accounts_when_it_grows() {
+    let small = off_with_overrides(&[(10, "all")]);
+    let large = off_with_overrides(&[(25, "all"), (25, "reads")]);
     let count = |configured: &SettingValue, value: &str| {
         let value_for = |n| configured.for_account(HEDGED_REQUESTS.name, Some(account(n))).to_string();
         (0..10_000).filter(|n| value_for(*n) == value).count()
@@ -93,11 +102,15 @@ fn share_covers_its_percentage_and_keeps_accounts_when_it_grows() {
         assert!((2_350..2_650).contains(&count(&large, value)), "{value}: {}", count(&large, value));
     }
 
-    let share_value = Value::from("all");
+    let override_value = Value::from("all");
     for n in 0..1_000 {
-        let is_in_share =
-            |configured: &SettingValue| configured.for_account(HEDGED_REQUESTS.name, Some(account(n))) == &share_value;
-        assert!(!is_in_share(&small) || is_in_share(&large), "an account left a share that grew");
+        let is_overridden = |configured: &SettingValue| {
+            configured.for_account(HEDGED_REQUESTS.name, Some(account(n))) == &override_value
+        };
+        assert!(
+            !is_overridden(&small) || is_overridden(&large),
+            "an account is no longer covered by an override that grew"
+        );
     }
 
     assert_eq!(
@@ -111,32 +124,33 @@ fn share_covers_its_percentage_and_keeps_accounts_when_it_grows() {
 fn cell_value_overrides_fleet_value_and_unset_means_default() {
     let cells =
         BTreeMap::from([(cell("c1"), Some(SettingValue::for_all_accounts(Value::Number(3)))), (cell("c2"), None)]);
-    let rule = SettingRule { fleet: Some(SettingValue::for_all_accounts(Value::Number(5))), cells };
-    let mut settings = Settings { version: 1, rules: BTreeMap::from([(RETRY_PERCENT.name.to_owned(), rule)]) };
+    let scoped_values = ScopedSettingValues { fleet: Some(SettingValue::for_all_accounts(Value::Number(5))), cells };
+    let mut settings =
+        Settings { version: 1, scoped_values: BTreeMap::from([(RETRY_PERCENT.name.to_owned(), scoped_values)]) };
     let value_in_cell =
         |settings: &Settings, name: &str| settings.effective_value(&RETRY_PERCENT, Some(&cell(name)), None).to_string();
     assert_eq!(["c1", "c2", "c3"].map(|name| value_in_cell(&settings, name)), ["3", "10", "5"]);
     assert_eq!(settings.effective_value(&RETRY_PERCENT, None, None), Value::Number(5));
-    assert_eq!(settings.effective_value(&COMPACTION, None, None), "normal".into());
+    assert_eq!(settings.effective_value(&COMPACTION_PACE, None, None), "normal".into());
     assert_eq!(settings.check(), Ok(()));
-    settings.rules.insert("router.of-tomorrow".into(), SettingRule::default());
+    settings.scoped_values.insert("router.of-tomorrow".into(), ScopedSettingValues::default());
     assert_eq!(settings.check(), Ok(()), "an unknown setting is ignored");
 
-    let invalid_rule = SettingRule {
+    let invalid_values = ScopedSettingValues {
         fleet: None,
         cells: BTreeMap::from([(cell("c9"), Some(SettingValue::for_all_accounts("x".into())))]),
     };
-    settings.rules.insert(RETRY_PERCENT.name.into(), invalid_rule);
+    settings.scoped_values.insert(RETRY_PERCENT.name.into(), invalid_values);
     assert!(settings.check().is_err());
     assert_eq!(value_in_cell(&settings, "c9"), "10", "an invalid value counts as the default");
 }
 
 #[test]
 fn values_use_native_json_types() {
-    let rule = SettingRule { fleet: Some(shares(&[(10, "all")])), cells: BTreeMap::new() };
-    let text = serde_json::to_string(&rule).expect("plain values");
+    let scoped_values = ScopedSettingValues { fleet: Some(off_with_overrides(&[(10, "all")])), cells: BTreeMap::new() };
+    let text = serde_json::to_string(&scoped_values).expect("plain values");
     assert_eq!(text, r#"{"fleet":{"value":"off","shares":[{"percent":10,"value":"all"}]},"cells":{}}"#);
-    assert_eq!(serde_json::from_str::<SettingRule>(&text).ok(), Some(rule));
+    assert_eq!(serde_json::from_str::<ScopedSettingValues>(&text).ok(), Some(scoped_values));
     let values: Vec<Value> = serde_json::from_str(r#"[true, 10, "10", "off"]"#).expect("values");
     assert_eq!(values, [Value::Switch(true), Value::Number(10), Value::Number(10), Value::Choice("off".into())]);
     assert_eq!(serde_json::to_string(&values).expect("plain values"), r#"[true,10,10,"off"]"#);

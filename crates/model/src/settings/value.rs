@@ -18,7 +18,7 @@ impl fmt::Display for Value {
         match self {
             Self::Switch(is_on) => write!(f, "{is_on}"),
             Self::Number(number) => write!(f, "{number}"),
-            Self::Choice(word) => f.write_str(word),
+            Self::Choice(choice) => f.write_str(choice),
         }
     }
 }
@@ -32,7 +32,7 @@ impl FromStr for Value {
             ("true", _) => Self::Switch(true),
             ("false", _) => Self::Switch(false),
             (_, Ok(number)) => Self::Number(number),
-            (word, Err(_)) => Self::Choice(word.to_owned()),
+            (choice, Err(_)) => Self::Choice(choice.to_owned()),
         })
     }
 }

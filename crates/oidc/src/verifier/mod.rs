@@ -7,8 +7,9 @@ use crate::{
     AllowedHosts, IdentityToken, TokenError, fetch,
     keys::IssuerKeys,
     limits::{
-        CACHED_ISSUERS_MAX, CACHED_ISSUERS_PER_ACCOUNT_MAX, ISSUER_FETCH_INTERVAL, ISSUER_FETCH_TIMEOUT,
-        ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX, ISSUER_KEYS_AGE_MAX, ISSUER_KEYS_TTL, ISSUER_WAITERS_MAX,
+        CACHED_ISSUERS_MAX, CACHED_ISSUERS_PER_ACCOUNT_MAX, ISSUER_FETCH_INTERVAL_MIN, ISSUER_FETCH_TIMEOUT,
+        ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX, ISSUER_KEYS_AGE_MAX, ISSUER_KEYS_TTL,
+        WAITERS_PER_FETCH_MAX,
     },
 };
 use bulkhead_model::AccountId;
@@ -27,7 +28,8 @@ pub struct TokenVerifier {
     cache: Arc<Mutex<HashMap<CacheKey, CachedIssuer>>>,
 }
 
-/// An account (`None` for the operators' issuer), and the URL of an issuer.
+/// The cache key: an account, and the URL of an issuer. The account is `None` for the issuer with which operators sign
+/// in.
 type CacheKey = (Option<AccountId>, String);
 
 /// The cached state of an issuer.
@@ -36,17 +38,17 @@ struct CachedIssuer {
     keys: Option<(Instant, Arc<IssuerKeys>)>,
     /// When the last fetch finished, and its error if it failed.
     last_attempt: Option<(Instant, Option<TokenError>)>,
-    fetch: Option<Fetch>,
+    in_flight_fetch: Option<InFlightFetch>,
     last_used_at: Instant,
 }
 
 /// A fetch in progress. It completes once its result is stored in the [`CachedIssuer`].
-type Fetch = Shared<BoxFuture<'static, ()>>;
+type InFlightFetch = Shared<BoxFuture<'static, ()>>;
 
-/// The next step for a token.
-enum Step {
+/// What the verification of a token must do next.
+enum NextStep {
     Verify(Arc<IssuerKeys>),
-    Wait(Fetch),
+    WaitForFetch(InFlightFetch),
 }
 
 impl TokenVerifier {
@@ -70,11 +72,11 @@ impl TokenVerifier {
         hosts.check(issuer)?;
         loop {
             let fetch = match self.next_step((account, issuer.clone()), hosts, token)? {
-                Step::Verify(keys) if keys.is_signature_valid(token) => return Ok(()),
-                Step::Verify(_) => {
+                NextStep::Verify(keys) if keys.is_signature_valid(token) => return Ok(()),
+                NextStep::Verify(_) => {
                     return Err(TokenError::Invalid("The ID token provided has an invalid signature.".into()));
                 }
-                Step::Wait(fetch) => fetch,
+                NextStep::WaitForFetch(fetch) => fetch,
             };
 
             // The loop terminates, because no new fetch starts for a while after one has finished.
@@ -85,7 +87,12 @@ impl TokenVerifier {
     }
 
     /// Decides the next step for a token, and starts a fetch if one is needed and the limits allow it.
-    fn next_step(&self, cache_key: CacheKey, hosts: &AllowedHosts, token: &IdentityToken) -> Result<Step, TokenError> {
+    fn next_step(
+        &self,
+        cache_key: CacheKey,
+        hosts: &AllowedHosts,
+        token: &IdentityToken,
+    ) -> Result<NextStep, TokenError> {
         let now = self.env.clock.now();
         let mut cache = self.cache.lock();
         if let Some(issuer) = cache.get_mut(&cache_key) {
@@ -96,23 +103,23 @@ impl TokenVerifier {
         }
 
         if !admit_fetch(&mut cache, &cache_key) {
-            return Err(busy_error());
+            return Err(too_many_fetches_error());
         }
 
         let fetch = self.spawn_fetch(cache_key.clone(), hosts.clone());
         let issuer = cache.entry(cache_key).or_insert(CachedIssuer {
             keys: None,
             last_attempt: None,
-            fetch: None,
+            in_flight_fetch: None,
             last_used_at: now,
         });
 
-        issuer.fetch = Some(fetch.clone());
-        Ok(Step::Wait(fetch))
+        issuer.in_flight_fetch = Some(fetch.clone());
+        Ok(NextStep::WaitForFetch(fetch))
     }
 
     /// Fetches in a separate task, so that the fetch finishes even if no request is waiting for it any more.
-    fn spawn_fetch(&self, cache_key: CacheKey, hosts: AllowedHosts) -> Fetch {
+    fn spawn_fetch(&self, cache_key: CacheKey, hosts: AllowedHosts) -> InFlightFetch {
         let env = self.env.clone();
         let cache = Arc::clone(&self.cache);
         let work = async move {
@@ -137,30 +144,34 @@ impl TokenVerifier {
 
 impl CachedIssuer {
     /// The next step for a token, or `None` if the keys must be fetched.
-    fn next_step(&self, token: &IdentityToken, now: Instant) -> Result<Option<Step>, TokenError> {
+    fn next_step(&self, token: &IdentityToken, now: Instant) -> Result<Option<NextStep>, TokenError> {
         let usable_keys = self
             .keys
             .as_ref()
             .filter(|(fetched_at, keys)| now < *fetched_at + ISSUER_KEYS_AGE_MAX && keys.has_key_for(token));
 
         if let Some((_, keys)) = usable_keys.filter(|(fetched_at, _)| now < *fetched_at + ISSUER_KEYS_TTL) {
-            return Ok(Some(Step::Verify(Arc::clone(keys))));
+            return Ok(Some(NextStep::Verify(Arc::clone(keys))));
         }
 
-        if let Some(fetch) = &self.fetch {
-            let can_wait = fetch.strong_count().is_none_or(|waiter_count| waiter_count < ISSUER_WAITERS_MAX);
-            return if can_wait { Ok(Some(Step::Wait(fetch.clone()))) } else { Err(busy_error()) };
+        if let Some(fetch) = &self.in_flight_fetch {
+            let can_wait = fetch.strong_count().is_none_or(|waiter_count| waiter_count < WAITERS_PER_FETCH_MAX);
+            return if can_wait {
+                Ok(Some(NextStep::WaitForFetch(fetch.clone())))
+            } else {
+                Err(too_many_fetches_error())
+            };
         }
 
         let Some((_, failure)) =
-            self.last_attempt.as_ref().filter(|(attempted_at, _)| now < *attempted_at + ISSUER_FETCH_INTERVAL)
+            self.last_attempt.as_ref().filter(|(attempted_at, _)| now < *attempted_at + ISSUER_FETCH_INTERVAL_MIN)
         else {
             return Ok(None);
         };
 
         match (usable_keys, failure) {
             // The issuer is unreachable, but its cached keys are still recent enough.
-            (Some((_, keys)), _) => Ok(Some(Step::Verify(Arc::clone(keys)))),
+            (Some((_, keys)), _) => Ok(Some(NextStep::Verify(Arc::clone(keys)))),
             (None, Some(error)) => Err(error.clone()),
             (None, None) => {
                 let key = token.key_id.as_deref().unwrap_or("without a name");
@@ -173,7 +184,7 @@ impl CachedIssuer {
 
     /// Records the result of a fetch.
     fn record_fetch(&mut self, result: Result<IssuerKeys, TokenError>, now: Instant) {
-        self.fetch = None;
+        self.in_flight_fetch = None;
         match result {
             Ok(keys) => (self.keys, self.last_attempt) = (Some((now, Arc::new(keys))), Some((now, None))),
             Err(error) => self.last_attempt = Some((now, Some(error))),
@@ -185,7 +196,7 @@ impl CachedIssuer {
 /// one.
 fn admit_fetch(cache: &mut HashMap<CacheKey, CachedIssuer>, cache_key: &CacheKey) -> bool {
     let is_same_account = |other: &CacheKey| other.0 == cache_key.0;
-    let fetches = cache.iter().filter(|(_, issuer)| issuer.fetch.is_some());
+    let fetches = cache.iter().filter(|(_, issuer)| issuer.in_flight_fetch.is_some());
     let (total, account_count) = fetches.fold((0, 0), |(total, account_count), (other, _)| {
         (total + 1, account_count + usize::from(is_same_account(other)))
     });
@@ -202,7 +213,7 @@ fn admit_fetch(cache: &mut HashMap<CacheKey, CachedIssuer>, cache_key: &CacheKey
     }
 
     let evictable = cache.iter().filter(|(other, issuer)| {
-        issuer.fetch.is_none() && (account_count < CACHED_ISSUERS_PER_ACCOUNT_MAX || is_same_account(other))
+        issuer.in_flight_fetch.is_none() && (account_count < CACHED_ISSUERS_PER_ACCOUNT_MAX || is_same_account(other))
     });
     let Some(oldest) = evictable.min_by_key(|(_, issuer)| issuer.last_used_at).map(|(other, _)| other.clone()) else {
         return false;
@@ -215,7 +226,7 @@ fn timeout_error(issuer: &str) -> TokenError {
     TokenError::IssuerUnreachable(format!("The identity provider {issuer} did not answer in time."))
 }
 
-fn busy_error() -> TokenError {
+fn too_many_fetches_error() -> TokenError {
     TokenError::IssuerUnreachable(
         "Too many requests for identity provider keys are in progress. Please try again.".into(),
     )

@@ -3,10 +3,10 @@
 //!
 //! Invariants:
 //! - An append's callback runs, and `save_vote` returns, only after all earlier writes are synced. A failed sync is
-//!   never retried: the flush thread exits, every later call fails, and consensus stops this node.
+//!   never retried: the flush thread exits, every later call fails, and consensus stops on this node.
 //! - No tokio thread waits for the disk. A dedicated thread writes the files ([`writer`]), the newest entries are read
 //!   from memory ([`tail`]), and older ones on a blocking thread.
-//! - Entries of an earlier process are read only after they are on stable storage (see [`page_cache`]).
+//! - Entries written before a restart are read only after they are on stable storage (see [`page_cache`]).
 //! - The log is purged only up to the entry that the state store holds durably, which the [`BeforePurgeHook`] ensures
 //!   first.
 //!
@@ -19,7 +19,7 @@ pub(crate) mod record;
 mod tail;
 #[cfg(test)]
 mod tests;
-mod torn;
+mod torn_tail;
 mod writer;
 
 pub(crate) use record::payload_bytes;
@@ -37,7 +37,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use raft_log::{RaftLog, codeq};
-use record::{LogKey, LogPayload, LogVote};
+use record::{LogPayload, StoredLogId, StoredVote};
 use std::{
     fmt::Debug,
     io,
@@ -51,10 +51,10 @@ use std::{
 };
 use tail::{EntryLookup, Tail};
 use tokio::sync::{Semaphore, oneshot};
-use writer::{Batch, Files, LogChange, SyncCallback, Write, WriteCompletion, Writer};
+use writer::{LogChange, LogFiles, QueuedWrite, SyncBatch, SyncCallback, WriteCompletion, Writer};
 
 /// The queue space in bytes that is reserved for a write without entries.
-const WRITE_BYTES_MIN: usize = 64;
+const QUEUE_RESERVATION_BYTES_MIN: usize = 64;
 
 /// Called before entries are purged: makes sure that the state store holds them durably.
 pub(crate) type BeforePurgeHook = Box<dyn Fn(&LogId) -> io::Result<()> + Send + Sync>;
@@ -63,13 +63,13 @@ pub(crate) type BeforePurgeHook = Box<dyn Fn(&LogId) -> io::Result<()> + Send + 
 struct LogTypes;
 
 impl raft_log::Types for LogTypes {
-    type LogId = LogKey;
+    type LogId = StoredLogId;
     type LogPayload = LogPayload;
-    type Vote = LogVote;
-    type Callback = Batch;
+    type Vote = StoredVote;
+    type Callback = SyncBatch;
     type UserData = NoUserData;
 
-    fn log_index(id: &LogKey) -> u64 {
+    fn log_index(id: &StoredLogId) -> u64 {
         id.0.index()
     }
 
@@ -99,7 +99,7 @@ struct Inner {
     // Keep this field before `files`. Fields drop in declaration order, and the writer must stop before the files are
     // closed.
     writer: Writer,
-    files: Arc<Files>,
+    files: Arc<LogFiles>,
     /// The free space in the write queue, in bytes.
     queue_space: Arc<Semaphore>,
     clock: Clock,
@@ -119,20 +119,20 @@ impl LogStore {
     ///
     /// Syncs the existing files before it returns, because a follower acknowledges existing entries by responding to a
     /// heartbeat, without writing anything more.
-    pub async fn open(dir: &Path, file_bytes_max: usize, purge_guard: BeforePurgeHook) -> io::Result<Self> {
+    pub async fn open(dir: &Path, file_bytes_max: usize, before_purge: BeforePurgeHook) -> io::Result<Self> {
         let dir = dir.to_owned();
         let tasks = Tasks::default();
         let log = tasks.run_blocking_work(move || open(&dir, file_bytes_max)).await.map_err(io::Error::other)??;
         let state = log.log_state();
         let tail = Tail::new(
             state.vote().map(|vote| vote.0),
-            state.committed().map(|key| key.0),
-            state.purged().map(|key| key.0),
-            state.last().map(|key| key.0),
+            state.committed().map(|log_id| log_id.0),
+            state.purged().map(|log_id| log_id.0),
+            state.last().map(|log_id| log_id.0),
         );
 
         let appended_bytes = AtomicU64::new(log.on_disk_size());
-        let files = Arc::new(Files::new(log, purge_guard));
+        let files = Arc::new(LogFiles::new(log, before_purge));
         let tail = Mutex::new(tail);
         let writer = Writer::start(Arc::clone(&files))?;
         let queue_space = Arc::new(Semaphore::new(LOG_QUEUE_BYTES_MAX));
@@ -144,12 +144,12 @@ impl LogStore {
 
     /// Bytes of all log files.
     pub fn disk_bytes(&self) -> u64 {
-        self.inner.files.bytes()
+        self.inner.files.disk_bytes()
     }
 
     /// Returns the number of syncs since the process started. Many appends share one sync.
     pub fn sync_count(&self) -> u64 {
-        self.inner.files.syncs()
+        self.inner.files.sync_count()
     }
 
     /// A counter that grows by the bytes of every entry appended.
@@ -178,15 +178,16 @@ impl LogStore {
         callback: SyncCallback,
     ) -> io::Result<()> {
         let inner = &*self.inner;
-        let bytes = u32::try_from(bytes.clamp(WRITE_BYTES_MIN, LOG_QUEUE_BYTES_MAX)).map_err(io::Error::other)?;
+        let bytes =
+            u32::try_from(bytes.clamp(QUEUE_RESERVATION_BYTES_MIN, LOG_QUEUE_BYTES_MAX)).map_err(io::Error::other)?;
         let permit = Arc::clone(&inner.queue_space).acquire_many_owned(bytes).await.map_err(io::Error::other)?;
         let mut tail = inner.tail.lock();
-        let (write_number, committed) = tail.next_write();
-        let change = change(&mut tail, write_number);
+        let (sequence_number, committed) = tail.allocate_write_sequence();
+        let change = change(&mut tail, sequence_number);
         let completion = WriteCompletion { callback: Some(callback), _queue_permit: permit };
 
         // Sent under the lock, so that the files change in the same order as the tail.
-        inner.writer.write(Write { number: write_number, committed, change, completion })
+        inner.writer.write(QueuedWrite { sequence_number, committed, change, completion })
     }
 
     /// Returns entries from `start` to before `end`: about `bytes_max` at most, but at least one entry if the range has
@@ -232,7 +233,7 @@ fn open(dir: &Path, file_bytes_max: usize) -> io::Result<RaftLog<LogTypes>> {
 
     let config = Arc::new(config);
     match RaftLog::open(Arc::clone(&config)) {
-        Err(_) if torn::truncate_torn_tail(&config)? => RaftLog::open(config),
+        Err(_) if torn_tail::truncate_torn_tail(&config)? => RaftLog::open(config),
         result => result,
     }
 }
@@ -241,9 +242,9 @@ fn read_files(log: &RaftLog<LogTypes>, indexes: Range<u64>, bytes_max: usize) ->
     let mut entries = Vec::new();
     let mut bytes = 0;
     for item in log.read(indexes.start, indexes.end) {
-        let (key, payload) = item?;
+        let (log_id, payload) = item?;
         bytes += payload.size();
-        entries.push(Entry::new(key.0, payload.0));
+        entries.push(Entry::new(log_id.0, payload.0));
         if bytes >= bytes_max {
             break;
         }
@@ -343,7 +344,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// The committed log id is written with the next write. It is not needed for safety: it only shortens the next
     /// start.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.inner.tail.lock().commit(committed);
+        self.inner.tail.lock().set_committed(committed);
         Ok(())
     }
 
@@ -369,9 +370,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(result);
         };
 
-        let last_written_number = self.inner.files.last_written_number();
-        let change = |tail: &mut Tail, write_number| {
-            tail.append(&entries, write_number, last_written_number);
+        let last_written_sequence = self.inner.files.last_written_sequence();
+        let change = |tail: &mut Tail, sequence_number| {
+            tail.append(&entries, sequence_number, last_written_sequence);
             LogChange::Append(entries)
         };
         self.write(bytes, change, Box::new(on_synced)).await

@@ -30,10 +30,10 @@ enum Step {
     },
     Vote,
     Commit,
-    /// Power failure: `kept_fraction`/256 of the unsynced bytes survive. With `zero_fill` the files keep their length,
-    /// and the lost part reads as zeros.
-    Crash {
-        kept_fraction: u64,
+    /// A power failure, after which `kept_256ths`/256 of the unsynced bytes remain. With `zero_fill` the files keep
+    /// their length, and the lost part reads as zeros.
+    PowerFailure {
+        kept_256ths: u64,
         zero_fill: bool,
     },
     KillProcess,
@@ -46,7 +46,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..6_u64).prop_map(|offset| Step::Purge { offset }),
         1 => Just(Step::Vote),
         1 => Just(Step::Commit),
-        3 => (0..=256_u64, any::<bool>()).prop_map(|(kept_fraction, zero_fill)| Step::Crash { kept_fraction, zero_fill }),
+        3 => (0..=256_u64, any::<bool>()).prop_map(|(kept_256ths, zero_fill)| Step::PowerFailure { kept_256ths, zero_fill }),
         1 => Just(Step::KillProcess),
     ]
 }
@@ -115,10 +115,10 @@ impl Harness {
     /// Records that everything written so far is synced.
     fn mark_synced(&mut self) {
         self.possible_contents = vec![self.current_contents()];
-        self.synced_lengths = self.lengths();
+        self.synced_lengths = self.file_lengths();
     }
 
-    fn lengths(&self) -> BTreeMap<String, u64> {
+    fn file_lengths(&self) -> BTreeMap<String, u64> {
         let paths = files::list_dir(self.dir.path()).expect("listable");
         let wal_files = paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
         wal_files
@@ -187,7 +187,7 @@ impl Harness {
                 // In production only applied entries are purged, and those are already synced. Save a vote to force a
                 // sync here too.
                 contents.vote = Some(self.vote().await);
-                self.files_before_purge = self.lengths().into_keys().collect();
+                self.files_before_purge = self.file_lengths().into_keys().collect();
                 contents.entries.drain(..=index);
                 contents.purged = Some(up_to);
                 self.log().purge(up_to).await.expect("purged");
@@ -201,24 +201,24 @@ impl Harness {
                 self.committed = self.committed.max(last.map(|id| id.index()));
                 return self.log().save_committed(last).await.expect("saved");
             }
-            Step::Append { .. } | Step::Crash { .. } | Step::KillProcess => return,
+            Step::Append { .. } | Step::PowerFailure { .. } | Step::KillProcess => return,
         }
 
         self.possible_contents.push(contents);
     }
 
     /// Loses unsynced bytes, as a power failure does.
-    fn lose_unsynced_bytes(&mut self, kept_fraction: u64, zero_fill: bool) {
-        let lengths = self.lengths();
-        if self.files_before_purge.iter().any(|name| !lengths.contains_key(name)) {
+    fn lose_unsynced_bytes(&mut self, kept_256ths: u64, zero_fill: bool) {
+        let file_lengths = self.file_lengths();
+        if self.files_before_purge.iter().any(|name| !file_lengths.contains_key(name)) {
             // The log deletes a file only after the purge and all earlier writes are synced, so nothing can be lost.
             return self.mark_synced();
         }
 
         let synced_len = |name: &String| self.synced_lengths.get(name).copied().unwrap_or(0);
-        let unsynced: u64 = lengths.iter().map(|(name, len)| len.saturating_sub(synced_len(name))).sum();
-        let mut surviving_bytes = unsynced * kept_fraction / 256;
-        for (name, len) in &lengths {
+        let unsynced: u64 = file_lengths.iter().map(|(name, len)| len.saturating_sub(synced_len(name))).sum();
+        let mut surviving_bytes = unsynced * kept_256ths / 256;
+        for (name, len) in &file_lengths {
             let path = self.dir.path().join(name);
             let kept_len = synced_len(name).min(*len) + surviving_bytes.min(len.saturating_sub(synced_len(name)));
             surviving_bytes -= kept_len - synced_len(name).min(*len);
@@ -258,10 +258,10 @@ async fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
         match step {
             Step::Append { entries, bytes, wait_for_sync } => harness.append(entries, bytes, wait_for_sync).await,
             Step::Truncate { .. } | Step::Purge { .. } | Step::Vote | Step::Commit => harness.apply_step(&step).await,
-            Step::Crash { .. } | Step::KillProcess => {
+            Step::PowerFailure { .. } | Step::KillProcess => {
                 harness.log = None;
-                if let Step::Crash { kept_fraction, zero_fill } = step {
-                    harness.lose_unsynced_bytes(kept_fraction, zero_fill);
+                if let Step::PowerFailure { kept_256ths, zero_fill } = step {
+                    harness.lose_unsynced_bytes(kept_256ths, zero_fill);
                 } else {
                     harness.possible_contents = vec![harness.current_contents()];
                 }
@@ -273,7 +273,7 @@ async fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 let actual = harness.read_contents().await;
                 prop_assert!(
                     possible_contents.contains(&actual),
-                    "found {:?}, but only {:?} can be",
+                    "found {:?}, but the possible contents are {:?}",
                     actual,
                     possible_contents
                 );

@@ -13,24 +13,24 @@ use std::io::{self, Read, Write};
 
 /// The version of [`LogPayload`] that is written.
 const PAYLOAD_V1: u8 = 1;
-const BLANK: u8 = 0;
-const COMMAND: u8 = 1;
-const MEMBERSHIP: u8 = 2;
+const KIND_BLANK: u8 = 0;
+const KIND_COMMAND: u8 = 1;
+const KIND_MEMBERSHIP: u8 = 2;
 /// A longer payload is never written, so a greater length indicates corruption.
 const PAYLOAD_BYTES_MAX: usize = RAFT_ENTRY_BYTES_MAX * 2;
 
 /// A log id, encoded in 24 bytes: term, leader id and index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LogKey(pub LogId);
+pub(crate) struct StoredLogId(pub LogId);
 
-impl Encode for LogKey {
+impl Encode for StoredLogId {
     fn encode<W: Write>(&self, mut writer: W) -> Result<usize, io::Error> {
         let leader = self.0.committed_leader_id();
         encode_numbers(&mut writer, [leader.term, leader.node_id, self.0.index()])
     }
 }
 
-impl Decode for LogKey {
+impl Decode for StoredLogId {
     fn decode<R: Read>(mut reader: R) -> Result<Self, io::Error> {
         let [term, node_id, index] = decode_numbers(&mut reader)?;
         Ok(Self(LogId::new(LeaderId { term, node_id }, index)))
@@ -39,16 +39,16 @@ impl Decode for LogKey {
 
 /// A vote, encoded in 17 bytes: term, candidate id and whether a majority granted the vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-pub(crate) struct LogVote(pub Vote);
+pub(crate) struct StoredVote(pub Vote);
 
-impl Encode for LogVote {
+impl Encode for StoredVote {
     fn encode<W: Write>(&self, mut writer: W) -> Result<usize, io::Error> {
         let written_bytes = encode_numbers(&mut writer, [self.0.leader_id.term, self.0.leader_id.node_id])?;
         Ok(written_bytes + u8::from(self.0.committed).encode(&mut writer)?)
     }
 }
 
-impl Decode for LogVote {
+impl Decode for StoredVote {
     fn decode<R: Read>(mut reader: R) -> Result<Self, io::Error> {
         let [term, node_id] = decode_numbers(&mut reader)?;
         let committed = match u8::decode(&mut reader)? {
@@ -85,11 +85,11 @@ pub(crate) fn payload_bytes(payload: &Payload) -> usize {
 impl Encode for LogPayload {
     fn encode<W: Write>(&self, mut writer: W) -> Result<usize, io::Error> {
         match &self.0 {
-            EntryPayload::Blank => encode_body(&mut writer, BLANK, &[]),
-            EntryPayload::Normal(command) => encode_body(&mut writer, COMMAND, &command.0),
+            EntryPayload::Blank => encode_body(&mut writer, KIND_BLANK, &[]),
+            EntryPayload::Normal(command) => encode_body(&mut writer, KIND_COMMAND, &command.0),
             EntryPayload::Membership(membership) => {
                 let body = postcard::to_stdvec(membership).map_err(io::Error::other)?;
-                encode_body(&mut writer, MEMBERSHIP, &body)
+                encode_body(&mut writer, KIND_MEMBERSHIP, &body)
             }
         }
     }
@@ -112,9 +112,9 @@ impl Decode for LogPayload {
         let mut body = vec![0; length];
         reader.read_exact(&mut body)?;
         let payload = match kind {
-            BLANK => EntryPayload::Blank,
-            COMMAND => EntryPayload::Normal(Command(body.into())),
-            MEMBERSHIP => EntryPayload::Membership(decode_membership(&body)?),
+            KIND_BLANK => EntryPayload::Blank,
+            KIND_COMMAND => EntryPayload::Normal(Command(body.into())),
+            KIND_MEMBERSHIP => EntryPayload::Membership(decode_membership(&body)?),
             other => return Err(invalid_data(format!("payload kind {other} is not supported"))),
         };
 
@@ -174,9 +174,9 @@ mod tests {
 
     #[test]
     fn version_one_encoding_is_stable() {
-        let key = encode(&LogKey(log_id()));
-        assert_eq!(key, [0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4]);
-        let vote = encode(&LogVote(Vote { leader_id: LeaderId { term: 2, node_id: 3 }, committed: true }));
+        let encoded_log_id = encode(&StoredLogId(log_id()));
+        assert_eq!(encoded_log_id, [0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4]);
+        let vote = encode(&StoredVote(Vote { leader_id: LeaderId { term: 2, node_id: 3 }, committed: true }));
         assert_eq!(vote, [0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 1]);
         assert_eq!(encode(&LogPayload(EntryPayload::Blank)), [1, 0, 0, 0, 0, 0]);
 
@@ -212,9 +212,12 @@ mod tests {
 
     #[test]
     fn records_round_trip() {
-        assert_eq!(LogKey::decode(encode(&LogKey(log_id())).as_slice()).expect("a key"), LogKey(log_id()));
-        let vote = LogVote(Vote { leader_id: LeaderId { term: 9, node_id: 1 }, committed: false });
-        assert_eq!(LogVote::decode(encode(&vote).as_slice()).expect("a vote"), vote);
+        assert_eq!(
+            StoredLogId::decode(encode(&StoredLogId(log_id())).as_slice()).expect("a log id"),
+            StoredLogId(log_id())
+        );
+        let vote = StoredVote(Vote { leader_id: LeaderId { term: 9, node_id: 1 }, committed: false });
+        assert_eq!(StoredVote::decode(encode(&vote).as_slice()).expect("a vote"), vote);
         let payload = LogPayload(EntryPayload::Normal(Command(vec![7; 4096].into())));
         assert_eq!(LogPayload::decode(encode(&payload).as_slice()).expect("a payload").0, payload.0);
     }

@@ -20,10 +20,10 @@ pub(super) struct Tail {
     /// files.
     newest_entries: VecDeque<(u64, Entry)>,
     /// Memory that the newest entries take.
-    bytes: usize,
+    cached_bytes: usize,
     write_count: u64,
     /// Whether `committed` has still to be written to the files.
-    is_commit_pending: bool,
+    is_committed_id_unwritten: bool,
 }
 
 /// The result of looking up a range of entries.
@@ -42,33 +42,33 @@ impl Tail {
 
     /// Allocates the sequence number of the next write. Also returns the committed log id if it has not been written to
     /// the files yet.
-    pub fn next_write(&mut self) -> (u64, Option<LogId>) {
+    pub fn allocate_write_sequence(&mut self) -> (u64, Option<LogId>) {
         self.write_count += 1;
-        (self.write_count, self.committed.filter(|_| std::mem::take(&mut self.is_commit_pending)))
+        (self.write_count, self.committed.filter(|_| std::mem::take(&mut self.is_committed_id_unwritten)))
     }
 
     /// Records the committed log id, unless the log ends before it. That happens between the installation of a
     /// checkpoint and the purge that follows.
-    pub fn commit(&mut self, committed: Option<LogId>) {
+    pub fn set_committed(&mut self, committed: Option<LogId>) {
         if committed > self.committed && committed <= self.last {
             self.committed = committed;
-            self.is_commit_pending = true;
+            self.is_committed_id_unwritten = true;
         }
     }
 
-    /// Adds the entries of the write `write_number`. All writes up to `last_written_number` are already in the files,
-    /// so their entries may be evicted.
-    pub fn append(&mut self, entries: &[Entry], write_number: u64, last_written_number: u64) {
+    /// Adds the entries of the write with `sequence_number`. All writes up to `last_written_sequence` are already in
+    /// the files, so their entries may be evicted.
+    pub fn append(&mut self, entries: &[Entry], sequence_number: u64, last_written_sequence: u64) {
         self.last = entries.last().map(|entry| entry.log_id).or(self.last);
-        self.bytes += entries.iter().map(|entry| payload_bytes(&entry.payload)).sum::<usize>();
-        self.newest_entries.extend(entries.iter().map(|entry| (write_number, entry.clone())));
-        while self.bytes > LOG_CACHE_BYTES_MAX || self.newest_entries.len() > LOG_CACHE_ENTRIES_MAX {
+        self.cached_bytes += entries.iter().map(|entry| payload_bytes(&entry.payload)).sum::<usize>();
+        self.newest_entries.extend(entries.iter().map(|entry| (sequence_number, entry.clone())));
+        while self.cached_bytes > LOG_CACHE_BYTES_MAX || self.newest_entries.len() > LOG_CACHE_ENTRIES_MAX {
             let Some((_, entry)) =
-                self.newest_entries.pop_front_if(|(write_number, _)| *write_number <= last_written_number)
+                self.newest_entries.pop_front_if(|(sequence_number, _)| *sequence_number <= last_written_sequence)
             else {
                 break;
             };
-            self.bytes -= payload_bytes(&entry.payload);
+            self.cached_bytes -= payload_bytes(&entry.payload);
         }
     }
 
@@ -76,7 +76,7 @@ impl Tail {
     pub fn truncate(&mut self, last: Option<LogId>) {
         self.last = last;
         while let Some((_, entry)) = self.newest_entries.pop_back_if(|(_, entry)| Some(entry.log_id) > last) {
-            self.bytes -= payload_bytes(&entry.payload);
+            self.cached_bytes -= payload_bytes(&entry.payload);
         }
     }
 
@@ -85,7 +85,7 @@ impl Tail {
         self.purged = self.purged.max(Some(up_to));
         self.last = self.last.max(Some(up_to));
         while let Some((_, entry)) = self.newest_entries.pop_front_if(|(_, entry)| entry.log_id <= up_to) {
-            self.bytes -= payload_bytes(&entry.payload);
+            self.cached_bytes -= payload_bytes(&entry.payload);
         }
     }
 
@@ -131,11 +131,15 @@ mod tests {
         const BYTES: usize = 1 << 20;
         let mut tail = Tail::default();
         let cache_capacity = (LOG_CACHE_BYTES_MAX / BYTES) as u64;
-        for write_number in 1..=2 * cache_capacity {
-            tail.append(&entries(write_number - 1..write_number, BYTES), write_number, 0);
+        for sequence_number in 1..=2 * cache_capacity {
+            tail.append(&entries(sequence_number - 1..sequence_number, BYTES), sequence_number, 0);
         }
 
-        assert_eq!(tail.read(0, 1, usize::MAX), EntryLookup::InMemory(entries(0..1, BYTES)), "not written yet");
+        assert_eq!(
+            tail.read(0, 1, usize::MAX),
+            EntryLookup::InMemory(entries(0..1, BYTES)),
+            "an entry that is not in the files yet stays in memory"
+        );
         tail.append(&entries(2 * cache_capacity..2 * cache_capacity + 1, BYTES), 2 * cache_capacity + 1, 5);
         assert_eq!(tail.read(0, 9, usize::MAX), EntryLookup::InFiles(0..5));
         assert_eq!(tail.read(5, 7, usize::MAX), EntryLookup::InMemory(entries(5..7, BYTES)));
@@ -145,7 +149,7 @@ mod tests {
             2 * cache_capacity,
         );
 
-        assert!(tail.bytes <= LOG_CACHE_BYTES_MAX, "{} bytes", tail.bytes);
+        assert!(tail.cached_bytes <= LOG_CACHE_BYTES_MAX, "{} bytes", tail.cached_bytes);
     }
 
     #[test]
@@ -158,6 +162,6 @@ mod tests {
         assert_eq!(tail.read(0, 99, usize::MAX), EntryLookup::InMemory(entries(3..7, 1)));
         tail.purge(entries(20..21, 1)[0].log_id);
         assert_eq!(tail.read(0, 99, usize::MAX), EntryLookup::InMemory(Vec::new()));
-        assert_eq!((tail.bytes, tail.last.map(|last| last.index)), (0, Some(20)));
+        assert_eq!((tail.cached_bytes, tail.last.map(|last| last.index)), (0, Some(20)));
     }
 }

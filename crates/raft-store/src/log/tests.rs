@@ -53,16 +53,16 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for TestSt
         .expect("a state");
 
         let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
-        let log = open(dir.path()).await;
+        let log = open_log(dir.path()).await;
         let store = Arc::new(store);
         let checkpoints = Arc::new(checkpoints);
         let tasks = Tasks::default();
-        let state = StateMachineAdapter { store, machine, checkpoints, tasks };
-        Ok((dir, log, state))
+        let state_machine = StateMachineAdapter { store, machine, checkpoints, tasks };
+        Ok((dir, log, state_machine))
     }
 }
 
-async fn open(dir: &Path) -> LogStore {
+async fn open_log(dir: &Path) -> LogStore {
     let dir = dir.join("log");
     std::fs::create_dir_all(&dir).expect("a directory");
     LogStore::open(&dir, 64 << 10, Box::new(|_| Ok(()))).await.expect("a log")
@@ -81,7 +81,7 @@ fn log_and_state_pass_openraft_suite() {
 #[tokio::test]
 async fn acknowledged_writes_survive_reopening() {
     let dir = TempDir::new().expect("a directory");
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     let vote = Vote::new(3, 2);
     log.save_vote(&vote).await.expect("a vote");
     log.blocking_append((1..=200).map(|index| entry(index, 1000))).await.expect("appended");
@@ -92,7 +92,7 @@ async fn acknowledged_writes_survive_reopening() {
     log.blocking_append([entry(191, 5)]).await.expect("appended");
     drop(log);
 
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     assert_eq!(log.read_vote().await.expect("readable"), Some(vote));
     assert_eq!(log.read_committed().await.expect("readable").map(|id| id.index()), Some(150));
 
@@ -109,15 +109,15 @@ async fn acknowledged_writes_survive_reopening() {
 #[tokio::test]
 async fn appends_and_votes_are_acknowledged_only_after_a_sync() {
     let dir = TempDir::new().expect("a directory");
-    let mut log = open(dir.path()).await;
-    let syncs = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
+    let mut log = open_log(dir.path()).await;
+    let sync_count = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
     for index in 1..=5 {
-        let before = syncs(&log);
+        let before = sync_count(&log);
         log.blocking_append([entry(index, 10)]).await.expect("appended");
-        let after_append = syncs(&log);
+        let after_append = sync_count(&log);
         log.save_vote(&Vote::new(index, 2)).await.expect("a vote");
 
-        let after_vote = syncs(&log);
+        let after_vote = sync_count(&log);
         assert!(
             before < after_append && after_append < after_vote,
             "entry {index}: {before}, {after_append}, {after_vote} syncs"
@@ -128,7 +128,7 @@ async fn appends_and_votes_are_acknowledged_only_after_a_sync() {
 #[tokio::test]
 async fn only_the_truncated_last_record_is_dropped() {
     let dir = TempDir::new().expect("a directory");
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     log.blocking_append((1..=3).map(|index| entry(index, 1000))).await.expect("appended");
     drop(log);
     let files = crate::store::files::list_dir(&dir.path().join("log")).expect("listable");
@@ -136,24 +136,24 @@ async fn only_the_truncated_last_record_is_dropped() {
     let file = std::fs::OpenOptions::new().write(true).open(newest_file).expect("writable");
     file.set_len(file.metadata().expect("a length").len() - 10).expect("cut");
 
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     assert_eq!(log.get_log_state().await.expect("readable").last_log_id.map(|id| id.index()), Some(2));
     log.blocking_append([entry(3, 10)]).await.expect("the log accepts further appends");
     drop(log);
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     assert_eq!(log.try_get_log_entries(3..=3).await.expect("readable"), [entry(3, 10)]);
 }
 
 #[tokio::test]
-async fn purge_deletes_files_unless_the_guard_rejects_it() {
+async fn purge_deletes_files_unless_the_before_purge_hook_fails() {
     let dir = TempDir::new().expect("a directory");
     std::fs::create_dir_all(dir.path().join("log")).expect("a directory");
-    let guard: BeforePurgeHook = Box::new(|up_to| match up_to.index() {
+    let before_purge: BeforePurgeHook = Box::new(|up_to| match up_to.index() {
         ..=150 => Ok(()),
         _ => Err(io::Error::other("not durable yet")),
     });
 
-    let mut log = LogStore::open(&dir.path().join("log"), 64 << 10, guard).await.expect("a log");
+    let mut log = LogStore::open(&dir.path().join("log"), 64 << 10, before_purge).await.expect("a log");
     log.blocking_append((1..=200).map(|index| entry(index, 4096))).await.expect("appended");
     let bytes_before = log.disk_bytes();
     log.purge(entry(150, 0).log_id).await.expect("the purge is queued");
@@ -165,7 +165,7 @@ async fn purge_deletes_files_unless_the_guard_rejects_it() {
     assert!(log.sync().await.is_err(), "a log that cannot be purged takes no more writes");
     assert_eq!(log.disk_bytes(), bytes_after);
     drop(log);
-    assert!(open(dir.path()).await.try_get_log_entries(151..=160).await.expect("readable").len() == 10);
+    assert!(open_log(dir.path()).await.try_get_log_entries(151..=160).await.expect("readable").len() == 10);
 }
 
 /// A waker that blocks the calling thread until the channel's sender is dropped. The test uses it to block the thread
@@ -179,24 +179,24 @@ impl Wake for BlockingWaker {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hung_disk_does_not_block_appends_reads_or_gauges() {
+async fn hung_disk_does_not_block_appends_reads_or_statistics() {
     const ENTRIES: u64 = 5_000;
     let dir = TempDir::new().expect("a directory");
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     let (resume_sender, resume_receiver) = mpsc::channel::<()>();
     let waker = Waker::from(Arc::new(BlockingWaker(Mutex::new(resume_receiver))));
-    let (signal, mut synced) = TypeConfig::oneshot();
+    let (flushed_sender, mut synced) = TypeConfig::oneshot();
     assert!(pin!(&mut synced).poll(&mut Context::from_waker(&waker)).is_pending());
-    log.append([entry(0, 100)], IOFlushed::signal(signal)).await.expect("the append is queued");
+    log.append([entry(0, 100)], IOFlushed::signal(flushed_sender)).await.expect("the append is queued");
 
-    let mut writer = log.clone();
+    let mut task_log = log.clone();
     let work = async move {
         // Appends more entries than fit into the queue of `raft-log`, or into one file.
         for index in 1..ENTRIES {
-            writer.append([entry(index, 100)], IOFlushed::noop()).await.expect("the append is queued");
+            task_log.append([entry(index, 100)], IOFlushed::noop()).await.expect("the append is queued");
         }
-        let entries = writer.try_get_log_entries(..).await.expect("readable");
-        (entries.len() as u64, writer.disk_bytes() + writer.sync_count())
+        let entries = task_log.try_get_log_entries(..).await.expect("readable");
+        (entries.len() as u64, task_log.disk_bytes() + task_log.sync_count())
     };
 
     let result = tokio::time::timeout(Duration::from_secs(20), Tasks::default().run_in_task(work)).await;
@@ -208,22 +208,22 @@ async fn hung_disk_does_not_block_appends_reads_or_gauges() {
 #[tokio::test]
 async fn appends_that_arrive_during_a_sync_share_the_next_sync() {
     let dir = TempDir::new().expect("a directory");
-    let mut log = open(dir.path()).await;
-    let syncs = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
+    let mut log = open_log(dir.path()).await;
+    let sync_count = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
     let (resume_sender, resume_receiver) = mpsc::channel::<()>();
     let (paused_sender, paused_receiver) = oneshot::channel();
     let pause = move |result| {
-        paused_sender.send(result).expect("the test waits");
+        paused_sender.send(result).expect("the test is waiting for the result");
         let _resumed = resume_receiver.recv();
     };
 
     log.write(0, |_, _| LogChange::NoOp, Box::new(pause)).await.expect("queued");
     paused_receiver.await.expect("reported").expect("synced");
-    let before = syncs(&log);
+    let before = sync_count(&log);
     let mut acknowledgements = Vec::new();
     for index in 0..100 {
-        let (signal, acknowledgement) = TypeConfig::oneshot();
-        log.append([entry(index, 10)], IOFlushed::signal(signal)).await.expect("queued");
+        let (flushed_sender, acknowledgement) = TypeConfig::oneshot();
+        log.append([entry(index, 10)], IOFlushed::signal(flushed_sender)).await.expect("queued");
         acknowledgements.push(acknowledgement);
     }
 
@@ -231,7 +231,7 @@ async fn appends_that_arrive_during_a_sync_share_the_next_sync() {
     for acknowledgement in acknowledgements {
         acknowledgement.await.expect("reported").expect("synced");
     }
-    assert_eq!(syncs(&log), before + 1);
+    assert_eq!(sync_count(&log), before + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,18 +239,18 @@ async fn consensus_does_not_wait_while_the_state_is_synced_for_a_purge() {
     let dir = TempDir::new().expect("a directory");
     let (resume_sender, resume_receiver) = mpsc::channel::<()>();
     let resume_receiver = Mutex::new(resume_receiver);
-    let guard: BeforePurgeHook = Box::new(move |_| {
+    let before_purge: BeforePurgeHook = Box::new(move |_| {
         let _resumed = resume_receiver.lock().recv();
         Ok(())
     });
 
-    let mut log = LogStore::open(dir.path(), 64 << 10, guard).await.expect("a log");
+    let mut log = LogStore::open(dir.path(), 64 << 10, before_purge).await.expect("a log");
     log.blocking_append((1..=9).map(|index| entry(index, 10))).await.expect("appended");
-    let mut writer = log.clone();
+    let mut task_log = log.clone();
     let work = async move {
-        writer.purge(entry(5, 0).log_id).await.expect("the purge is queued");
-        writer.append([entry(10, 10)], IOFlushed::noop()).await.expect("the append is queued");
-        writer.try_get_log_entries(..).await.expect("readable").len()
+        task_log.purge(entry(5, 0).log_id).await.expect("the purge is queued");
+        task_log.append([entry(10, 10)], IOFlushed::noop()).await.expect("the append is queued");
+        task_log.try_get_log_entries(..).await.expect("readable").len()
     };
 
     let result = tokio::time::timeout(Duration::from_secs(20), Tasks::default().run_in_task(work)).await;
@@ -267,7 +267,7 @@ async fn older_term_entries_after_truncation_across_files_survive_restart() {
         Entry::new(id, EntryPayload::Normal(Command(vec![7; bytes].into())))
     };
 
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     log.blocking_append((0..=50).map(|index| entry_in_term(1, index, 100))).await.expect("appended");
     // This entry fills the file, so the next ones go to a new file.
     log.blocking_append([entry_in_term(2, 51, 64 << 10)]).await.expect("appended");
@@ -276,7 +276,7 @@ async fn older_term_entries_after_truncation_across_files_survive_restart() {
     log.blocking_append([entry_in_term(3, 61, 100)]).await.expect("appended");
     drop(log);
 
-    let entries = open(dir.path()).await.try_get_log_entries(..).await.expect("readable");
+    let entries = open_log(dir.path()).await.try_get_log_entries(..).await.expect("readable");
     assert_eq!(entries.len(), 62);
     assert_eq!(entries[60], entry_in_term(1, 60, 100));
 }
@@ -284,7 +284,7 @@ async fn older_term_entries_after_truncation_across_files_survive_restart() {
 #[tokio::test]
 async fn read_for_follower_is_bounded_in_bytes_and_never_empty() {
     let dir = TempDir::new().expect("a directory");
-    let mut log = open(dir.path()).await;
+    let mut log = open_log(dir.path()).await;
     log.blocking_append((1..=12).map(|index| entry(index, 1 << 20))).await.expect("appended");
     let batch = log.limited_get_log_entries(1, 13).await.expect("readable");
     assert!((1..=5).contains(&batch.len()), "{} entries of 1 MiB", batch.len());
@@ -294,11 +294,11 @@ async fn read_for_follower_is_bounded_in_bytes_and_never_empty() {
 }
 
 #[tokio::test]
-async fn slow_flush_covers_all_earlier_writes() {
+async fn concurrent_writes_share_a_slow_flush() {
     const DELAY: Duration = Duration::from_millis(20);
     const WRITES: u32 = 50;
     let dir = TempDir::new().expect("a directory");
-    let log = open(dir.path()).await;
+    let log = open_log(dir.path()).await;
     bulkhead_service::faults::injected_faults().set_flush_delay(DELAY);
 
     let started_at = log.inner.clock.now();

@@ -8,7 +8,7 @@
 //!
 //! Invariant: after a failed write nothing more is written, and every pending sync is reported as failed.
 
-use super::{BeforePurgeHook, LogKey, LogPayload, LogTypes, LogVote};
+use super::{BeforePurgeHook, LogPayload, LogTypes, StoredLogId, StoredVote};
 use crate::types::{Entry, LogId, Vote};
 use bulkhead_service::fail_point::FailPoint;
 use parking_lot::RwLock;
@@ -36,10 +36,10 @@ pub(super) enum LogChange {
 }
 
 /// One queued change.
-pub(super) struct Write {
+pub(super) struct QueuedWrite {
     /// The sequence number of the write, starting at 1.
-    pub number: u64,
-    /// The committed log id, if the files do not have it yet. Written before the change.
+    pub sequence_number: u64,
+    /// The committed log id, if it has not been written to the files yet. It is written before the change.
     pub committed: Option<LogId>,
     pub change: LogChange,
     pub completion: WriteCompletion,
@@ -48,7 +48,7 @@ pub(super) struct Write {
 /// Notifies the caller when a write is on stable storage, or has failed.
 pub(super) struct WriteCompletion {
     pub callback: Option<SyncCallback>,
-    /// The queue space that the write takes.
+    /// The write's share of the limit on queued bytes, released on drop.
     pub _queue_permit: OwnedSemaphorePermit,
 }
 
@@ -63,103 +63,103 @@ impl Drop for WriteCompletion {
 }
 
 /// The writes that one sync covers.
-pub(super) struct Batch {
-    writes: Vec<WriteCompletion>,
+pub(super) struct SyncBatch {
+    completions: Vec<WriteCompletion>,
     /// Dropping the batch closes this channel, which allows the next batch to start.
     _in_progress: SyncSender<Infallible>,
 }
 
-impl Callback for Batch {
+impl Callback for SyncBatch {
     fn send(self, result: io::Result<()>) {
         FailPoint::LogSynced.hit();
-        bulkhead_service::faults::injected_faults().delay_flush();
-        for callback in self.writes.into_iter().filter_map(|mut write| write.callback.take()) {
+        bulkhead_service::faults::injected_faults().sleep_for_flush_delay();
+        for callback in self.completions.into_iter().filter_map(|mut write| write.callback.take()) {
             callback(result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
         }
     }
 }
 
 /// The log's files. Locking them may block for as long as a disk operation takes.
-pub(super) struct Files {
+pub(super) struct LogFiles {
     pub log: RwLock<RaftLog<LogTypes>>,
-    purge_guard: BeforePurgeHook,
-    last_written_number: AtomicU64,
-    bytes: AtomicU64,
-    syncs: AtomicU64,
+    before_purge: BeforePurgeHook,
+    last_written_sequence: AtomicU64,
+    disk_bytes: AtomicU64,
+    sync_count: AtomicU64,
 }
 
-impl Files {
-    pub fn new(log: RaftLog<LogTypes>, purge_guard: BeforePurgeHook) -> Self {
-        let bytes = AtomicU64::new(log.on_disk_size());
-        let last_written_number = AtomicU64::new(0);
-        let syncs = AtomicU64::new(0);
-        Self { log: RwLock::new(log), purge_guard, last_written_number, bytes, syncs }
+impl LogFiles {
+    pub fn new(log: RaftLog<LogTypes>, before_purge: BeforePurgeHook) -> Self {
+        let disk_bytes = AtomicU64::new(log.on_disk_size());
+        let last_written_sequence = AtomicU64::new(0);
+        let sync_count = AtomicU64::new(0);
+        Self { log: RwLock::new(log), before_purge, last_written_sequence, disk_bytes, sync_count }
     }
 
-    /// The number of the last write whose entries can be read from the files.
-    pub fn last_written_number(&self) -> u64 {
-        self.last_written_number.load(Ordering::Acquire)
+    /// The sequence number of the last write whose entries can be read from the files.
+    pub fn last_written_sequence(&self) -> u64 {
+        self.last_written_sequence.load(Ordering::Acquire)
     }
 
     /// Bytes of all files, as of the last write.
-    pub fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+    pub fn disk_bytes(&self) -> u64 {
+        self.disk_bytes.load(Ordering::Relaxed)
     }
 
     /// The number of syncs since the files were opened. While a write is in progress, returns the last known value.
-    pub fn syncs(&self) -> u64 {
+    pub fn sync_count(&self) -> u64 {
         if let Some(log) = self.log.try_read() {
-            self.syncs.store(log.stat().flush_metrics.sync_batch_count, Ordering::Relaxed);
+            self.sync_count.store(log.stat().flush_metrics.sync_batch_count, Ordering::Relaxed);
         }
-        self.syncs.load(Ordering::Relaxed)
+        self.sync_count.load(Ordering::Relaxed)
     }
 
     /// Writes a batch and starts its sync. The returned channel closes when the sync has succeeded or failed.
-    fn write_batch(&self, writes: Vec<Write>) -> io::Result<Receiver<Infallible>> {
+    fn write_batch(&self, writes: Vec<QueuedWrite>) -> io::Result<Receiver<Infallible>> {
         let writes = writes.into_iter().map(|write| self.write(write)).collect::<io::Result<_>>()?;
         let (in_progress, finished) = mpsc::sync_channel(0);
-        self.log.write().flush(true, Some(Batch { writes, _in_progress: in_progress }))?;
+        self.log.write().flush(true, Some(SyncBatch { completions: writes, _in_progress: in_progress }))?;
         Ok(finished)
     }
 
-    fn write(&self, write: Write) -> io::Result<WriteCompletion> {
+    fn write(&self, write: QueuedWrite) -> io::Result<WriteCompletion> {
         if let LogChange::Purge(up_to) = &write.change {
-            (self.purge_guard)(up_to)?;
+            (self.before_purge)(up_to)?;
         }
 
         let mut log = self.log.write();
         if let Some(committed) = write.committed {
-            log.commit(LogKey(committed))?;
+            log.commit(StoredLogId(committed))?;
         }
 
         match write.change {
             LogChange::NoOp => {}
             LogChange::Append(entries) => {
-                log.append(entries.into_iter().map(|entry| (LogKey(entry.log_id), LogPayload(entry.payload))))?;
+                log.append(entries.into_iter().map(|entry| (StoredLogId(entry.log_id), LogPayload(entry.payload))))?;
                 FailPoint::LogAppended.hit();
             }
-            LogChange::Vote(vote) => drop(log.save_vote(LogVote(vote))?),
+            LogChange::Vote(vote) => drop(log.save_vote(StoredVote(vote))?),
             LogChange::Truncate(from) => drop(log.truncate(from)?),
             LogChange::Purge(up_to) => {
-                log.purge(LogKey(up_to))?;
+                log.purge(StoredLogId(up_to))?;
                 FailPoint::LogPurged.hit();
             }
         }
 
-        self.bytes.store(log.on_disk_size(), Ordering::Relaxed);
-        self.last_written_number.store(write.number, Ordering::Release);
+        self.disk_bytes.store(log.on_disk_size(), Ordering::Relaxed);
+        self.last_written_sequence.store(write.sequence_number, Ordering::Release);
         Ok(write.completion)
     }
 }
 
 /// Sends writes to the thread. Dropping it waits until everything queued is written.
 pub(super) struct Writer {
-    queue: Option<Sender<Write>>,
+    queue: Option<Sender<QueuedWrite>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Writer {
-    pub fn start(files: Arc<Files>) -> io::Result<Self> {
+    pub fn start(files: Arc<LogFiles>) -> io::Result<Self> {
         // The channel needs no bound of its own, because each write holds a permit that limits the queued bytes.
         let (queue, writes) = mpsc::channel();
         let thread = thread::Builder::new().name("log-writer".into()).spawn(move || run(&files, &writes))?;
@@ -167,7 +167,7 @@ impl Writer {
     }
 
     /// Queues a write. Does not wait.
-    pub fn write(&self, write: Write) -> io::Result<()> {
+    pub fn write(&self, write: QueuedWrite) -> io::Result<()> {
         self.queue.as_ref().and_then(|queue| queue.send(write).ok()).ok_or_else(log_failed_error)
     }
 }
@@ -181,7 +181,7 @@ impl Drop for Writer {
     }
 }
 
-fn run(files: &Files, writes: &Receiver<Write>) {
+fn run(files: &LogFiles, writes: &Receiver<QueuedWrite>) {
     let mut previous_sync: Option<Receiver<Infallible>> = None;
     for first_write in writes {
         if let Some(sync) = previous_sync {

@@ -2,7 +2,7 @@
 //!
 //! A crash keeps the synced writes and a prefix of the unsynced ones. A failed sync also makes only a prefix of its
 //! writes durable. As on Linux, the remaining writes stay readable from the page cache until it is dropped or the power
-//! fails, but no later sync writes them. Writes that were synced after them are lost with them.
+//! fails, but no later sync writes them. When they are lost, all later writes are lost too, even if those were synced.
 
 use super::MemoryStore;
 use crate::{
@@ -67,7 +67,7 @@ pub(super) struct LogState {
 struct LogContents {
     durable: LogState,
     /// Records that are only in the page cache: their sync failed, or they were synced after such records.
-    cached: Vec<LogRecord>,
+    page_cache_only: Vec<LogRecord>,
     unsynced: Vec<LogRecord>,
     /// If set, the next sync fails, and this random number generator decides how many records are lost.
     next_sync_failure: Option<Rng>,
@@ -93,7 +93,7 @@ impl LogState {
         }
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub fn last_log_id(&self) -> Option<LogId> {
         self.entries.values().next_back().map(|entry| entry.log_id).or(self.purged)
     }
 }
@@ -103,37 +103,43 @@ impl MemoryDisk {
     pub fn crash(&self, rng: &Rng) {
         let inner = &mut *self.inner.lock();
         for contents in inner.databases.values_mut() {
-            let kept_count = random_up_to(rng, contents.unsynced.len());
+            let surviving_count = random_up_to(rng, contents.unsynced.len());
             let batches = std::mem::take(&mut contents.unsynced);
-            batches.into_iter().take(kept_count).for_each(|batch| contents.durable.write(batch));
+            batches.into_iter().take(surviving_count).for_each(|batch| contents.durable.write(batch));
         }
 
         inner.log.next_sync_failure = None;
-        let kept_count = random_up_to(rng, inner.log.unsynced.len());
-        inner.log.sync_oldest(kept_count);
+        let surviving_count = random_up_to(rng, inner.log.unsynced.len());
+        inner.log.sync_oldest(surviving_count);
         inner.disk_counters.lost_records += std::mem::take(&mut inner.log.unsynced).len() as u64;
-        inner.disk_counters.lost_records += std::mem::take(&mut inner.log.cached).len() as u64;
+        inner.disk_counters.lost_records += std::mem::take(&mut inner.log.page_cache_only).len() as u64;
     }
 
     /// Returns an independent copy of this disk, like a snapshot of a volume.
     #[must_use]
-    pub fn snapshot(&self) -> Self {
+    pub fn deep_clone(&self) -> Self {
         Self { inner: Arc::new(Mutex::new(self.inner.lock().clone())) }
     }
 
     /// Simulates corruption of a column family. Reads of its rows fail after the next restart, and checkpoints taken
     /// after that restart are corrupt too.
     pub fn corrupt_family(&self, family: StateColumnFamily) {
-        self.inner.lock().databases.values_mut().for_each(|contents| contents.durable.damaged = Some(family.index));
+        self.inner
+            .lock()
+            .databases
+            .values_mut()
+            .for_each(|contents| contents.durable.damaged_family = Some(family.index));
     }
 
-    /// Whether `text` occurs in a durable key or log entry.
-    pub fn contains(&self, text: &[u8]) -> bool {
+    /// Returns whether `needle` occurs in a durable key or log entry.
+    pub fn contains_bytes(&self, needle: &[u8]) -> bool {
         let inner = self.inner.lock();
-        let has_text = |bytes: &[u8]| bytes.windows(text.len()).any(|window| window == text);
+        let contains_needle = |bytes: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
         let families = inner.databases.values().flat_map(|contents| contents.durable.families.values());
-        let is_logged = |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(command) if has_text(&command.0));
-        families.flat_map(BTreeMap::keys).any(|key| has_text(key)) || inner.log.durable.entries.values().any(is_logged)
+        let command_contains_needle =
+            |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(command) if contains_needle(&command.0));
+        families.flat_map(BTreeMap::keys).any(|key| contains_needle(key))
+            || inner.log.durable.entries.values().any(command_contains_needle)
     }
 
     /// The contents of the newest database, without the commands that are only in the log.
@@ -152,12 +158,12 @@ impl MemoryDisk {
         self.inner.lock().disk_counters
     }
 
-    /// Creates a database with the initial contents `base`, and returns its number.
-    pub(crate) fn create_database(&self, base: MemoryStore) -> u64 {
+    /// Creates a database, and returns its number.
+    pub(crate) fn create_database(&self, initial_contents: MemoryStore) -> u64 {
         let mut inner = self.inner.lock();
         inner.last_database_number += 1;
         let number = inner.last_database_number;
-        inner.databases.insert(number, DatabaseContents { durable: base, unsynced: Vec::new() });
+        inner.databases.insert(number, DatabaseContents { durable: initial_contents, unsynced: Vec::new() });
         number
     }
 
@@ -185,21 +191,21 @@ impl MemoryDisk {
     }
 
     /// Clears the error state of a failed sync, as reopening the log in a new process does.
-    pub(super) fn open_log(&self) {
+    pub(super) fn clear_log_failure(&self) {
         self.inner.lock().log.has_failed = false;
     }
 
     /// Drops the page cache of the log, so that reads return only durable records.
-    pub(super) fn drop_cached_log(&self) {
+    pub(super) fn drop_log_page_cache(&self) {
         let inner = &mut *self.inner.lock();
-        inner.disk_counters.lost_records += std::mem::take(&mut inner.log.cached).len() as u64;
+        inner.disk_counters.lost_records += std::mem::take(&mut inner.log.page_cache_only).len() as u64;
     }
 
     /// Returns the log as a new process reads it.
     pub(super) fn read_log(&self) -> LogState {
         let inner = self.inner.lock();
         let mut state = inner.log.durable.clone();
-        inner.log.cached.iter().chain(&inner.log.unsynced).cloned().for_each(|record| state.apply(record));
+        inner.log.page_cache_only.iter().chain(&inner.log.unsynced).cloned().for_each(|record| state.apply(record));
         state
     }
 
@@ -217,7 +223,7 @@ impl MemoryDisk {
     }
 
     /// The number of log records that are not synced.
-    pub(super) fn unsynced_records(&self) -> usize {
+    pub(super) fn unsynced_record_count(&self) -> usize {
         self.inner.lock().log.unsynced.len()
     }
 
@@ -231,7 +237,7 @@ impl MemoryDisk {
         let count = count.min(inner.log.unsynced.len());
         if let Some(rng) = inner.log.next_sync_failure.take() {
             inner.log.sync_oldest(random_up_to(&rng, count));
-            inner.log.cached.append(&mut inner.log.unsynced);
+            inner.log.page_cache_only.append(&mut inner.log.unsynced);
             inner.log.has_failed = true;
         }
 
@@ -249,10 +255,10 @@ impl LogContents {
     /// otherwise they stay in the page cache.
     fn sync_oldest(&mut self, count: usize) {
         let synced = self.unsynced.drain(..count);
-        if self.cached.is_empty() {
+        if self.page_cache_only.is_empty() {
             synced.for_each(|record| self.durable.apply(record));
         } else {
-            self.cached.extend(synced);
+            self.page_cache_only.extend(synced);
         }
     }
 }

@@ -26,7 +26,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// The receiver of a sync's result.
 enum SyncWaiter {
-    Consensus(IOFlushed<TypeConfig>),
+    OpenraftCallback(IOFlushed<TypeConfig>),
     Channel(oneshot::Sender<()>),
 }
 
@@ -35,9 +35,9 @@ struct Inner {
     state: Mutex<LogState>,
     waiters: Mutex<Vec<SyncWaiter>>,
     write_signal: Notify,
-    purge_guard: BeforePurgeHook,
+    before_purge: BeforePurgeHook,
     appended_bytes: AtomicU64,
-    syncs: AtomicU64,
+    sync_count: AtomicU64,
 }
 
 /// The log of one node. Clones share it.
@@ -52,19 +52,19 @@ impl MemoryLog {
     ///
     /// # Errors
     /// Fails if the sync fails.
-    pub fn open(disk: &MemoryDisk, purge_guard: BeforePurgeHook, env: &Env) -> io::Result<Self> {
-        disk.open_log();
+    pub fn open(disk: &MemoryDisk, before_purge: BeforePurgeHook, env: &Env) -> io::Result<Self> {
+        disk.clear_log_failure();
         disk.sync_log(usize::MAX)?;
-        disk.drop_cached_log();
+        disk.drop_log_page_cache();
 
         let inner = Inner {
             disk: disk.clone(),
             state: Mutex::new(disk.read_log()),
             waiters: Mutex::default(),
             write_signal: Notify::new(),
-            purge_guard,
+            before_purge,
             appended_bytes: AtomicU64::new(0),
-            syncs: AtomicU64::new(0),
+            sync_count: AtomicU64::new(0),
         };
 
         let log = Self { inner: Arc::new(inner) };
@@ -76,8 +76,8 @@ impl MemoryLog {
         self.inner.state.lock().entries.values().map(|entry| payload_bytes(&entry.payload) as u64).sum()
     }
 
-    pub fn syncs(&self) -> u64 {
-        self.inner.syncs.load(Ordering::Relaxed)
+    pub fn sync_count(&self) -> u64 {
+        self.inner.sync_count.load(Ordering::Relaxed)
     }
 
     pub fn appended_bytes(&self) -> u64 {
@@ -92,21 +92,21 @@ impl MemoryLog {
 
     /// Runs one sync after another. Each covers all writes that are waiting when it starts.
     async fn run_sync_loop(self, tasks: Tasks) {
-        // Do not stop on shutdown, because consensus may still store a vote while the node drains. The loop ends with
+        // Do not stop on shutdown, because Raft may still store a vote while the node is stopping. The loop ends with
         // its runtime.
         loop {
             self.inner.write_signal.notified().await;
             let waiters = std::mem::take(&mut *self.inner.waiters.lock());
             let disk = self.inner.disk.clone();
-            let record_count = self.inner.disk.unsynced_records();
+            let record_count = self.inner.disk.unsynced_record_count();
             let result =
                 tasks.run_blocking_work(move || disk.sync_log(record_count)).await.map_err(io::Error::other).flatten();
-            self.inner.syncs.fetch_add(1, Ordering::Relaxed);
+            self.inner.sync_count.fetch_add(1, Ordering::Relaxed);
 
             for waiter in waiters {
                 match (waiter, &result) {
-                    (SyncWaiter::Consensus(callback), Ok(())) => callback.io_completed(Ok(())),
-                    (SyncWaiter::Consensus(callback), Err(error)) => {
+                    (SyncWaiter::OpenraftCallback(callback), Ok(())) => callback.io_completed(Ok(())),
+                    (SyncWaiter::OpenraftCallback(callback), Err(error)) => {
                         callback.io_completed(Err(io::Error::other(error.to_string())));
                     }
                     // After a failure the sender is dropped, which the receiver sees as an error.
@@ -152,7 +152,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
 
     async fn get_log_state(&mut self) -> Result<RaftLogState<TypeConfig>, io::Error> {
         let state = self.inner.state.lock();
-        Ok(RaftLogState { last_purged_log_id: state.purged, last_log_id: state.last() })
+        Ok(RaftLogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -165,12 +165,12 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         receiver.await.map_err(|_| io::Error::other("the log's sync failed"))
     }
 
-    /// The committed log id is not synced, as in the real log.
+    /// As in the real log, saving the committed log id does not start a sync.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
         let should_skip = {
             let state = self.inner.state.lock();
-            state.last() < Some(committed) || state.committed >= Some(committed)
+            state.last_log_id() < Some(committed) || state.committed >= Some(committed)
         };
 
         if !should_skip {
@@ -194,7 +194,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
             bytes += payload_bytes(&entry.payload) as u64;
             LogRecord::Append(entry)
         });
-        self.write(records.collect(), Some(SyncWaiter::Consensus(callback)));
+        self.write(records.collect(), Some(SyncWaiter::OpenraftCallback(callback)));
         self.inner.appended_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -205,7 +205,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     }
 
     async fn purge(&mut self, up_to: LogId) -> Result<(), io::Error> {
-        (self.inner.purge_guard)(&up_to)?;
+        (self.inner.before_purge)(&up_to)?;
         self.write(vec![LogRecord::Purge(up_to)], None);
         Ok(())
     }

@@ -26,9 +26,10 @@ type Map = BTreeMap<Vec<u8>, Bytes>;
 pub struct MemoryStore {
     families: BTreeMap<u8, Map>,
     /// The index of a family that simulates corruption: reads of its rows fail with a checksum error.
-    damaged: Option<u8>,
+    #[serde(rename = "damaged")]
+    damaged_family: Option<u8>,
     #[serde(skip)]
-    empty: Map,
+    empty_map: Map,
 }
 
 impl MemoryStore {
@@ -61,18 +62,19 @@ impl MemoryStore {
 
     /// Fails if the store is damaged.
     pub(crate) fn verify(&self) -> Result<(), StoreError> {
-        self.damaged.map_or(Ok(()), |family| Err(StoreError::Store(format!("checksum mismatch in family {family}"))))
+        self.damaged_family
+            .map_or(Ok(()), |family| Err(StoreError::Store(format!("checksum mismatch in family {family}"))))
     }
 
     fn map(&self, family: StateColumnFamily) -> &Map {
-        self.families.get(&family.index).unwrap_or(&self.empty)
+        self.families.get(&family.index).unwrap_or(&self.empty_map)
     }
 }
 
 impl StateReader for MemoryStore {
     fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self.map(family).get(key).cloned();
-        if value.is_some() && self.damaged == Some(family.index) {
+        if value.is_some() && self.damaged_family == Some(family.index) {
             self.verify()?;
         }
         Ok(value)

@@ -6,7 +6,7 @@ use crate::{
     machine::{ApplyOutput, StateMachine},
     medium::StorageMedium,
     snapshot::Checkpoints,
-    store::{OpenMode, StallPolicy, Store},
+    store::{OpenMode, Store, WriteStallPolicy},
     types::{Command, Entry, LogId, TypeConfig},
 };
 use bulkhead_service::{Env, env::Rng};
@@ -54,7 +54,7 @@ impl StoreBuilder<TypeConfig, MemoryLog, StateMachineAdapter, TempDir> for TestS
 fn open_store(dir: &TempDir, disk: &MemoryDisk) -> Store {
     let medium = StorageMedium::Memory(disk.clone());
     Store::open(dir.path().join("state"), &[FAMILY], 0, Default::default(), medium, OpenMode::CreateIfMissing)
-        .expect("a state")
+        .expect("the store opens")
 }
 
 #[test]
@@ -66,11 +66,13 @@ fn log_id(index: u64) -> LogId {
     LogId::new(LeaderId { term: 1, node_id: 1 }, index)
 }
 
-fn write(store: &Store, index: u64) {
+fn apply_entry(store: &Store, index: u64) {
     let database = store.database();
     let mut batch = database.new_batch();
     database.put(&mut batch, FAMILY, &index.to_be_bytes(), b"v").expect("in-memory operations cannot fail");
-    database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("in-memory operations cannot fail");
+    database
+        .commit(batch, &log_id(index), None, None, WriteStallPolicy::Wait)
+        .expect("in-memory operations cannot fail");
 }
 
 #[test]
@@ -79,9 +81,9 @@ fn crash_keeps_synced_writes_and_a_prefix_of_the_rest() {
         let dir = TempDir::new().expect("a directory");
         let disk = MemoryDisk::default();
         let store = open_store(&dir, &disk);
-        (0..10).for_each(|index| write(&store, index));
+        (0..10).for_each(|index| apply_entry(&store, index));
         store.make_durable(&log_id(9)).expect("applied");
-        (10..20).for_each(|index| write(&store, index));
+        (10..20).for_each(|index| apply_entry(&store, index));
         drop(store);
         disk.crash(&Rng::from_seed(seed));
 

@@ -1,5 +1,5 @@
-//! Wire formats of the consensus messages whose openraft types have changed. They keep the encoding compatible with
-//! released builds.
+//! Wire formats for the consensus messages whose types have changed in newer openraft versions. They keep the encoding
+//! compatible with released builds.
 
 use crate::types::{LogId, TypeConfig, Vote};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
@@ -49,13 +49,14 @@ pub(crate) struct WireVoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
     /// The leader of the previous term has asked for this election.
-    is_transfer: bool,
+    #[serde(rename = "is_transfer")]
+    is_leadership_transfer: bool,
 }
 
 impl From<VoteRequest<TypeConfig>> for WireVoteRequest {
     fn from(request: VoteRequest<TypeConfig>) -> Self {
-        let is_transfer = request.leadership_transfer_from.is_some();
-        Self { vote: request.vote, last_log_id: request.last_log_id, is_transfer }
+        let is_leadership_transfer = request.leadership_transfer_from.is_some();
+        Self { vote: request.vote, last_log_id: request.last_log_id, is_leadership_transfer }
     }
 }
 
@@ -64,7 +65,7 @@ impl WireVoteRequest {
     /// candidate override the leader's lease, but only if that leader is from the immediately preceding term.
     pub fn into_request(self, current_vote: Vote) -> VoteRequest<TypeConfig> {
         let is_next_term = current_vote.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
-        let leadership_transfer_from = (self.is_transfer && is_next_term).then_some(current_vote);
+        let leadership_transfer_from = (self.is_leadership_transfer && is_next_term).then_some(current_vote);
         VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
     }
 }
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_keep_the_bytes_of_released_builds() {
+    fn messages_encode_as_in_released_builds() {
         for (response, bytes) in [
             (AppendResponse::Success, &[1, 0][..]),
             (AppendResponse::PartialSuccess(log_id(2)), &[1, 1, 1, 2, 3, 9]),
@@ -90,12 +91,12 @@ mod tests {
             assert_eq!(wire::encode(&response).expect("encoded"), bytes);
         }
 
-        let leader = Vote::new_committed(3, 2);
+        let leader_vote = Vote::new_committed(3, 2);
         let request =
-            VoteRequest { vote: Vote::new(4, 1), last_log_id: log_id(2), leadership_transfer_from: Some(leader) };
+            VoteRequest { vote: Vote::new(4, 1), last_log_id: log_id(2), leadership_transfer_from: Some(leader_vote) };
         let wire_request = WireVoteRequest::from(request.clone());
         assert_eq!(wire::encode(&wire_request).expect("encoded"), &[1, 4, 1, 0, 1, 2, 3, 9, 1][..]);
-        assert_eq!(wire_request.clone().into_request(leader), request);
+        assert_eq!(wire_request.clone().into_request(leader_vote), request);
         assert_eq!(wire_request.into_request(Vote::new_committed(4, 0)).leadership_transfer_from, None);
     }
 

@@ -7,7 +7,7 @@
 pub(crate) mod messages;
 mod peers;
 mod raft;
-mod resume;
+mod resumable_transfer;
 mod server;
 pub(crate) mod wire;
 
@@ -16,7 +16,7 @@ pub(crate) use raft::NetworkFactory;
 pub(crate) use server::{PeerServer, router};
 pub(crate) use wire::ProposeResponse;
 
-/// The header with the id and incarnation of the target node of a call: see [`crate::identity`].
+/// The header with the node id and the incarnation (data directory id) of a call's target. See [`crate::identity`].
 const TO_NODE_HEADER: &str = "x-bulkhead-to-node";
 
 /// The header with the id of the calling node.
@@ -28,21 +28,21 @@ const EXPELLED_STATUS: http::StatusCode = http::StatusCode::GONE;
 /// The status with which a node rejects a streamed checkpoint whose contents are damaged.
 const DAMAGED_CHECKPOINT_STATUS: http::StatusCode = http::StatusCode::UNPROCESSABLE_ENTITY;
 
-/// The paths of the calls.
+/// The URL paths of the calls. Released builds use them, so they stay the same when a constant is renamed.
 pub(crate) mod path {
     pub const IDENTITY: &str = "/raft/identity";
     pub const APPEND: &str = "/raft/append";
     pub const VOTE: &str = "/raft/vote";
     pub const PRE_VOTE: &str = "/raft/pre-vote";
-    pub const SNAPSHOT: &str = "/raft/snapshot";
-    pub const CHECKPOINT: &str = "/raft/checkpoint";
+    pub const STREAMED_CHECKPOINT: &str = "/raft/snapshot";
+    pub const RESUMABLE_CHECKPOINT: &str = "/raft/checkpoint";
     pub const STATE_HEALTH: &str = "/raft/condition";
     pub const DIGESTS: &str = "/raft/digests";
-    pub const STATE: &str = "/raft/state";
+    pub const DOWNLOAD_STATE: &str = "/raft/state";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const CURRENT_VOTE: &str = "/raft/held-vote";
     pub const PROPOSE: &str = "/raft/propose";
-    pub const LATENCY: &str = "/raft/pace";
-    pub const REPORT: &str = "/raft/report";
+    pub const LATENCY_PROBE: &str = "/raft/pace";
+    pub const STATUS_REPORT: &str = "/raft/report";
     pub const TRANSFER_LEADER: &str = "/raft/transfer-leader";
 }

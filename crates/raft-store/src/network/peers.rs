@@ -6,7 +6,7 @@ use super::{
     wire::{self, WireError},
 };
 use crate::{
-    expulsion::Expulsions,
+    expulsion::ExpelledNodes,
     identity::{self, NodeIdentity},
     limits::{CHECKPOINT_SEND_STALL_TIMEOUT, PEER_RESPONSE_BYTES_MAX},
     types::Peer,
@@ -41,25 +41,25 @@ pub(crate) enum CallError {
 #[derive(Debug, Clone)]
 pub(crate) struct PeerRpc {
     client: Client,
-    pub expulsions: Arc<Expulsions>,
+    pub expelled_nodes: Arc<ExpelledNodes>,
     /// The last term in which this node transferred leadership, or 0 if it never has.
-    last_transferred_term: Arc<AtomicU64>,
+    last_leadership_transfer_term: Arc<AtomicU64>,
 }
 
 impl PeerRpc {
-    pub fn new(client: Client, expulsions: Expulsions) -> Self {
-        Self { client, expulsions: Arc::new(expulsions), last_transferred_term: Arc::default() }
+    pub fn new(client: Client, expelled_nodes: ExpelledNodes) -> Self {
+        Self { client, expelled_nodes: Arc::new(expelled_nodes), last_leadership_transfer_term: Arc::default() }
     }
 
     /// Records that this node, the leader of `term`, has started to transfer leadership.
     pub fn record_leadership_transfer(&self, term: u64) {
-        self.last_transferred_term.fetch_max(term, Ordering::SeqCst);
+        self.last_leadership_transfer_term.fetch_max(term, Ordering::SeqCst);
     }
 
     /// Returns whether this node may still act as the leader of `term`. Once it has started to transfer leadership, it
     /// may not until a later term.
     pub fn may_act_as_leader(&self, term: u64) -> bool {
-        term > self.last_transferred_term.load(Ordering::SeqCst)
+        term > self.last_leadership_transfer_term.load(Ordering::SeqCst)
     }
 
     /// Asks the node at `address` for its identity.
@@ -70,30 +70,30 @@ impl PeerRpc {
     }
 
     /// Sends `message` to `node` and reads the whole response within `timeout`.
-    pub async fn send_and_decode<Q: Serialize, A: DeserializeOwned>(
+    pub async fn send_message<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         node: u64,
         peer: &Peer,
         path: &str,
-        message: &Q,
+        message: &Req,
         timeout: Duration,
-    ) -> Result<A, CallError> {
-        self.send(node, peer, path, client::full_body(wire::encode(message)?), timeout).await
+    ) -> Result<Resp, CallError> {
+        self.send_body(node, peer, path, client::full_body(wire::encode(message)?), timeout).await
     }
 
-    /// Like [`PeerRpc::send_and_decode`], but with a body that is already encoded, or streamed.
-    pub async fn send<A: DeserializeOwned>(
+    /// Like [`PeerRpc::send_message`], but with a body that is already encoded, or streamed.
+    pub async fn send_body<Resp: DeserializeOwned>(
         &self,
         node: u64,
         peer: &Peer,
         path: &str,
         body: Body,
         timeout: Duration,
-    ) -> Result<A, CallError> {
+    ) -> Result<Resp, CallError> {
         decode_response(self.post(node, peer, path, body, timeout).await?)
     }
 
-    /// Like [`PeerRpc::send`], but returns the response whatever its status.
+    /// Like [`PeerRpc::send_body`], but returns the undecoded response, whatever its status.
     pub async fn post(
         &self,
         node: u64,
@@ -102,11 +102,13 @@ impl PeerRpc {
         body: Body,
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        let response =
-            self.client.call(self.request(node, peer, path, body)?, timeout, PEER_RESPONSE_BYTES_MAX).await?;
+        let response = self
+            .client
+            .call(self.build_raft_request(node, peer, path, body)?, timeout, PEER_RESPONSE_BYTES_MAX)
+            .await?;
         if response.status() == EXPELLED_STATUS {
             tracing::error!("the group was recovered without this node, which must be replaced");
-            if let Err(error) = self.expulsions.add([self.expulsions.own_id]) {
+            if let Err(error) = self.expelled_nodes.add([self.expelled_nodes.own_id]) {
                 tracing::error!(%error, "cannot record the expulsion on disk");
             }
         }
@@ -116,12 +118,12 @@ impl PeerRpc {
 
     /// Requests a checkpoint of a node's current state, as a stream.
     pub async fn download_state(&self, node: u64, peer: &Peer) -> Result<Body, ClientError> {
-        let request = self.request(node, peer, path::STATE, client::full_body(Bytes::new()))?;
+        let request = self.build_raft_request(node, peer, path::DOWNLOAD_STATE, client::full_body(Bytes::new()))?;
         Ok(self.client.open_stream(request, CHECKPOINT_SEND_STALL_TIMEOUT).await?.into_body())
     }
 
-    fn request(&self, node: u64, peer: &Peer, path: &str, body: Body) -> Result<Request<Body>, ClientError> {
-        if self.expulsions.contains(node) || self.expulsions.contains_self() {
+    fn build_raft_request(&self, node: u64, peer: &Peer, path: &str, body: Body) -> Result<Request<Body>, ClientError> {
+        if self.expelled_nodes.contains(node) || self.expelled_nodes.contains_self() {
             return Err(ClientError::Unreachable("a recovery has expelled one of the two nodes".into()));
         }
 
@@ -129,12 +131,12 @@ impl PeerRpc {
         let target_header = HeaderValue::try_from(identity::target_header_value(node, peer.incarnation))
             .expect("the value contains only hex digits and a slash");
         request.headers_mut().insert(TO_NODE_HEADER, target_header);
-        request.headers_mut().insert(FROM_NODE_HEADER, self.expulsions.own_id.into());
+        request.headers_mut().insert(FROM_NODE_HEADER, self.expelled_nodes.own_id.into());
         Ok(request)
     }
 
     /// Sends a request to a peer endpoint that is not part of the Raft protocol.
-    pub async fn call(
+    pub async fn call_non_raft_endpoint(
         &self,
         (method, path): (Method, &str),
         address: SocketAddr,
@@ -146,7 +148,7 @@ impl PeerRpc {
     }
 }
 
-pub(super) fn decode_response<A: DeserializeOwned>(response: Response<Bytes>) -> Result<A, CallError> {
+pub(super) fn decode_response<Resp: DeserializeOwned>(response: Response<Bytes>) -> Result<Resp, CallError> {
     if response.status().is_success() {
         return Ok(wire::decode(response.body())?);
     }

@@ -4,12 +4,12 @@ use super::{
     CallError, DAMAGED_CHECKPOINT_STATUS, PeerRpc,
     messages::{AppendResponse, WireVoteRequest},
     path, peers,
-    resume::{Transfer, TransferError},
+    resumable_transfer::{CheckpointTransfer, TransferError},
 };
 use crate::{
     limits::{APPEND_TIMEOUT, CHECKPOINT_CALL_BYTES_MAX, CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
+    log_pins::{LogPinGuard, LogPins},
     snapshot::{self, CheckpointHeader, StoredCheckpoint},
-    transfers::{LogPinGuard, LogPins},
     types::{Peer, TypeConfig, Vote, position_after},
 };
 use bulkhead_service::{client::ClientError, env::Tasks};
@@ -44,43 +44,43 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     async fn new_client(&mut self, target: u64, peer: &Peer) -> PeerClient {
         let peers = self.peers.clone();
         let tasks = self.tasks.clone();
-        let transfers = Arc::clone(&self.log_pins);
-        PeerClient { node: self.node_id, target, peer: peer.clone(), peers, tasks, transfers }
+        let log_pins = Arc::clone(&self.log_pins);
+        PeerClient { own_id: self.node_id, target, peer: peer.clone(), peers, tasks, log_pins }
     }
 }
 
 /// openraft's client for one peer.
 pub(crate) struct PeerClient {
-    node: u64,
+    own_id: u64,
     target: u64,
     peer: Peer,
     peers: PeerRpc,
     tasks: Tasks,
-    transfers: Arc<LogPins>,
+    log_pins: Arc<LogPins>,
 }
 
 impl PeerClient {
-    async fn query<Q: Serialize, A: DeserializeOwned>(
+    async fn call_peer<Req: Serialize, Resp: DeserializeOwned>(
         &self,
-        action: RPCTypes,
+        rpc_type: RPCTypes,
         path: &str,
-        message: &Q,
+        message: &Req,
         rpc_timeout: Duration,
-    ) -> Result<A, RPCError<TypeConfig>> {
-        let response = self.peers.send_and_decode(self.target, &self.peer, path, message, rpc_timeout).await;
-        response.map_err(|error| self.to_rpc_error(action, error))
+    ) -> Result<Resp, RPCError<TypeConfig>> {
+        let response = self.peers.send_message(self.target, &self.peer, path, message, rpc_timeout).await;
+        response.map_err(|error| self.to_rpc_error(rpc_type, error))
     }
 
     /// Sends a checkpoint, and returns the receiver's vote.
     async fn send_checkpoint(&self, vote: Vote, checkpoint: Arc<StoredCheckpoint>) -> Result<Vote, TransferError> {
-        let log_pin = self.transfers.start(self.target, checkpoint.position());
+        let log_pin = self.log_pins.pin_for_transfer(self.target, checkpoint.position());
         let header = snapshot::checkpoint_header(vote, &checkpoint)?;
         let bytes: u64 = header.files.iter().map(|(_, length)| length).sum();
         tracing::info!(target = self.target, bytes, files = header.files.len(), "sending a checkpoint");
 
         let Self { target, ref peer, ref peers, ref tasks, .. } = *self;
         let checksums = Default::default();
-        let transfer = Transfer {
+        let transfer = CheckpointTransfer {
             target,
             peer,
             peers,
@@ -115,22 +115,23 @@ impl PeerClient {
         let blocks = snapshot::checkpoint_body(header, checkpoint, self.tasks.clone())?
             .inspect(move |_| progress_sender.notify_one());
         let body = StreamBody::new(blocks.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
-        let request = self.peers.post(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_TIMEOUT);
+        let request =
+            self.peers.post(self.target, &self.peer, path::STREAMED_CHECKPOINT, body, CHECKPOINT_TRANSFER_TIMEOUT);
         let response = select! {
             error = wait_for_stall(&progress, log_pin) => return Err(error),
             response = request => response.map_err(CallError::from)?,
         };
 
         if response.status() == DAMAGED_CHECKPOINT_STATUS {
-            return Err(TransferError::Rejected);
+            return Err(TransferError::CheckpointDamaged);
         }
         Ok(peers::decode_response::<SnapshotResponse<TypeConfig>>(response)?.vote)
     }
 
-    fn to_rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
+    fn to_rpc_error(&self, rpc_type: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
         match error {
             CallError::Transport(ClientError::TimedOut(timeout)) => {
-                RPCError::Timeout(Timeout { action, id: self.node, target: self.target, timeout })
+                RPCError::Timeout(Timeout { action: rpc_type, id: self.own_id, target: self.target, timeout })
             }
             // Report these errors as unreachable, so that openraft backs off before it calls the peer again.
             CallError::Transport(ClientError::Unreachable(_) | ClientError::CertificateRejected(_))
@@ -140,13 +141,13 @@ impl PeerClient {
     }
 }
 
-/// Resolves when the receiver has accepted no data for [`CHECKPOINT_SEND_STALL_TIMEOUT`], which is the only sign that
-/// it has lost power. Also resolves when `log_pin` is released, because the log entries that the receiver needs after
-/// the checkpoint may then be purged.
+/// Resolves when the receiver has accepted no data for [`CHECKPOINT_SEND_STALL_TIMEOUT`], because a receiver that loses
+/// power does not close the connection. Also resolves when `log_pin` is released, because the log entries that the
+/// receiver needs after the checkpoint may then be purged.
 async fn wait_for_stall(progress: &Notify, log_pin: &LogPinGuard) -> TransferError {
     while timeout(CHECKPOINT_SEND_STALL_TIMEOUT, progress.notified()).await.is_ok() {
         if !log_pin.is_pinned() {
-            return TransferError::LogReleased;
+            return TransferError::LogPinReleased;
         }
         log_pin.record_progress();
     }
@@ -163,13 +164,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        if !rpc.entries.is_empty() && self.transfers.is_cut_off(position_after(rpc.prev_log_id.as_ref())) {
+        if !rpc.entries.is_empty() && self.log_pins.is_too_far_behind(position_after(rpc.prev_log_id.as_ref())) {
             let error = std::io::Error::other("the node is further behind than the log can keep");
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
 
         let rpc_timeout = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_TIMEOUT };
-        let response: AppendResponse = self.query(RPCTypes::AppendEntries, path::APPEND, &rpc, rpc_timeout).await?;
+        let response: AppendResponse = self.call_peer(RPCTypes::AppendEntries, path::APPEND, &rpc, rpc_timeout).await?;
         response.into_result(&rpc).ok_or_else(|| {
             let error = std::io::Error::other("the node reported a conflict before the first entry");
             RPCError::Network(NetworkError::new(&error))
@@ -181,7 +182,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.query(RPCTypes::Vote, path::VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
+        self.call_peer(RPCTypes::Vote, path::VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -189,7 +190,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.query(RPCTypes::Vote, path::PRE_VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
+        self.call_peer(RPCTypes::Vote, path::PRE_VOTE, &WireVoteRequest::from(rpc), option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -210,8 +211,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Err(TransferError::Call(error)) => Err(self.to_rpc_error(RPCTypes::InstallSnapshot, error).into()),
             Err(error) => {
                 tracing::warn!(node = self.target, %error, "a checkpoint transfer failed");
-                if matches!(error, TransferError::Rejected | TransferError::Unreadable(_)) {
-                    self.transfers.scrub_requested.notify_one();
+                if matches!(error, TransferError::CheckpointDamaged | TransferError::Unreadable(_)) {
+                    self.log_pins.scrub_requested.notify_one();
                 }
                 Err(StreamingError::Network(NetworkError::new(&error)))
             }
@@ -226,6 +227,6 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.peers.record_leadership_transfer(rpc.from_leader().leader_id.term);
-        self.query(RPCTypes::TransferLeader, path::TRANSFER_LEADER, &rpc, option.soft_ttl()).await
+        self.call_peer(RPCTypes::TransferLeader, path::TRANSFER_LEADER, &rpc, option.soft_ttl()).await
     }
 }

@@ -10,19 +10,19 @@ use super::{
 };
 use crate::{
     divergence,
-    expulsion::Expulsions,
+    expulsion::ExpelledNodes,
     identity,
     limits::{DEFAULT_PROPOSAL_TIMEOUT, PEER_BODY_BYTES_MAX},
+    log_pins::LogPins,
     propose::LeaderOps,
     rebuild::StateHealth,
-    reports::{ExchangePayloads, Reports},
-    slow_leader::Latencies,
+    reports::{ExchangePayloads, StatusReports},
+    slow_leader::LatencyTracker,
     snapshot::{
         self, CallOutcome, Checkpoints, StoredCheckpoint,
         frames::{TransferCall, TransferReply},
     },
     store::verify::{VerifyError, VerifyPurpose, verify},
-    transfers::LogPins,
     types::{Raft, TypeConfig, Vote},
 };
 use axum::{
@@ -67,34 +67,34 @@ pub(crate) struct PeerServer {
     pub leader_ops: LeaderOps,
     pub checkpoints: Arc<Checkpoints>,
     pub log_pins: Arc<LogPins>,
-    pub latencies: Arc<Latencies>,
-    pub reports: Arc<Reports>,
-    pub expulsions: Arc<Expulsions>,
+    pub latency_tracker: Arc<LatencyTracker>,
+    pub reports: Arc<StatusReports>,
+    pub expelled_nodes: Arc<ExpelledNodes>,
     /// Whether this node is about to restart to rebuild its state. If so, other nodes must not count it towards a
     /// majority.
     pub is_restarting: AtomicBool,
-    /// Whether a peer has addressed this node by an earlier incarnation (data directory id), which means that the node
-    /// has lost its data.
-    pub was_called_as_earlier_incarnation: AtomicBool,
+    /// Set when a peer addresses this node by an earlier incarnation (data directory id), which means that the node has
+    /// lost its data.
+    pub has_lost_data: AtomicBool,
 }
 
 impl PeerServer {
     /// The last vote that this node has stored.
-    fn vote(&self) -> Vote {
+    fn stored_vote(&self) -> Vote {
         self.raft.metrics().borrow_watched().vote
     }
 
     /// Verifies a received checkpoint, unless consensus will ignore it because its entries are already applied.
-    async fn verify(&self, checkpoint: &StoredCheckpoint) -> Result<(), VerifyError> {
-        if checkpoint.position() <= *self.leader_ops.format_gate.store.watch_applied().borrow() {
+    async fn verify_unless_applied(&self, checkpoint: &StoredCheckpoint) -> Result<(), VerifyError> {
+        if checkpoint.position() <= *self.leader_ops.format_gate.store.watch_applied_position().borrow() {
             return Ok(());
         }
         verify(checkpoint.database_dir(), VerifyPurpose::Installation, &self.leader_ops.env).await
     }
 
     /// Whether this node has lost its data or was expelled, and must be replaced.
-    pub fn is_wiped(&self) -> bool {
-        self.was_called_as_earlier_incarnation.load(Ordering::Relaxed) || self.expulsions.contains_self()
+    pub fn must_be_replaced(&self) -> bool {
+        self.has_lost_data.load(Ordering::Relaxed) || self.expelled_nodes.contains_self()
     }
 }
 
@@ -115,22 +115,22 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
         .route(path::APPEND, post(append))
         .route(path::VOTE, post(vote))
         .route(path::PRE_VOTE, post(pre_vote))
-        .route(path::SNAPSHOT, post(install_snapshot))
-        .route(path::CHECKPOINT, post(checkpoint_transfer))
+        .route(path::STREAMED_CHECKPOINT, post(install_streamed_checkpoint))
+        .route(path::RESUMABLE_CHECKPOINT, post(checkpoint_transfer))
         .route(path::STATE_HEALTH, post(state_health))
-        .route(path::DIGESTS, post(digests))
-        .route(path::STATE, post(download_state))
+        .route(path::DIGESTS, post(state_digests))
+        .route(path::DOWNLOAD_STATE, post(download_state))
         .route(path::READ_INDEX, post(read_index))
         .route(path::CURRENT_VOTE, post(current_vote))
         .route(path::PROPOSE, post(propose))
         .route(path::TRANSFER_LEADER, post(transfer_leader))
-        .route(path::LATENCY, post(latency))
-        .route(path::REPORT, post(report))
+        .route(path::LATENCY_PROBE, post(latency_probe))
+        .route(path::STATUS_REPORT, post(status_report))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&server), check_target_node))
         .route(path::IDENTITY, post(identity));
 
     for path in server.reports.legacy_post_paths() {
-        routes = routes.route(path, post(report_part));
+        routes = routes.route(path, post(legacy_status_exchange));
     }
 
     let routes = routes.with_state(server);
@@ -144,45 +144,46 @@ async fn check_target_node(State(server): ServerState, request: Request, next: N
     let requested_node =
         request.headers().get(TO_NODE_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let this_node = identity::target_header_value(server.node_id, server.incarnation);
-    if server.expulsions.contains_self() {
+    if server.expelled_nodes.contains_self() {
         return unavailable("a recovery has expelled this node").into_response();
     }
 
     if requested_node == this_node {
         let caller = request.headers().get(FROM_NODE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-        if server.expulsions.contains_caller(caller) {
+        if server.expelled_nodes.is_caller_expelled(caller) {
             return ErrorResponse(EXPELLED_STATUS, "a recovery has expelled the calling node".into()).into_response();
         }
         return next.run(request).await;
     }
 
     let is_same_node_id = requested_node.split_once('/').is_some_and(|(id, _)| id == server.node_id.to_string());
-    if is_same_node_id && !server.was_called_as_earlier_incarnation.swap(true, Ordering::Relaxed) {
+    if is_same_node_id && !server.has_lost_data.swap(true, Ordering::Relaxed) {
         tracing::error!(meant = requested_node, this = this_node, "this node has lost its data and must be replaced");
     }
     ErrorResponse(StatusCode::MISDIRECTED_REQUEST, format!("this is node {this_node}")).into_response()
 }
 
 async fn identity(State(server): ServerState) -> Result<Bytes, ErrorResponse> {
-    let machine_time = server.leader_ops.env.clock.machine_time();
-    wire::encode(&server.leader_ops.format_gate.identity(server.node_id, server.incarnation, machine_time))
+    let wall_clock_time = server.leader_ops.env.clock.machine_time();
+    wire::encode(&server.leader_ops.format_gate.identity(server.node_id, server.incarnation, wall_clock_time))
         .map_err(unavailable)
 }
 
-async fn report(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    let machine_time = server.leader_ops.env.clock.machine_time();
-    let identity = server.leader_ops.format_gate.identity(server.node_id, server.incarnation, machine_time);
-    respond(request, |request_parts: ExchangePayloads| async move {
-        Ok::<_, Infallible>(server.reports.respond(identity, &request_parts))
+async fn status_report(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let wall_clock_time = server.leader_ops.env.clock.machine_time();
+    let identity = server.leader_ops.format_gate.identity(server.node_id, server.incarnation, wall_clock_time);
+    respond(request, |payloads: ExchangePayloads| async move {
+        Ok::<_, Infallible>(server.reports.respond(identity, &payloads))
     })
     .await
 }
 
-/// Serves a single part of a report, for nodes whose builds predate combined reports. See [`crate::reports`].
-async fn report_part(State(server): ServerState, request: Request) -> Result<Vec<u8>, ErrorResponse> {
-    let part = server.reports.part(request.uri().path());
+/// Serves one [`PeerStatusExchange`](crate::PeerStatusExchange) on its own path, for older builds that do not combine
+/// them in one status report. See [`crate::reports`].
+async fn legacy_status_exchange(State(server): ServerState, request: Request) -> Result<Vec<u8>, ErrorResponse> {
+    let exchange = server.reports.find_exchange(request.uri().path());
     let message = read_body(request).await?;
-    let response = part.and_then(|part| part.respond(&message));
+    let response = exchange.and_then(|exchange| exchange.respond(&message));
     response.ok_or_else(|| ErrorResponse(StatusCode::BAD_REQUEST, "the request is malformed".to_owned()))
 }
 
@@ -199,12 +200,15 @@ async fn append(State(server): ServerState, request: Request) -> Result<Bytes, E
 }
 
 async fn vote(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    respond(request, |vote_request: WireVoteRequest| server.raft.vote(vote_request.into_request(server.vote()))).await
+    respond(request, |vote_request: WireVoteRequest| server.raft.vote(vote_request.into_request(server.stored_vote())))
+        .await
 }
 
 async fn pre_vote(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    respond(request, |vote_request: WireVoteRequest| server.raft.pre_vote(vote_request.into_request(server.vote())))
-        .await
+    respond(request, |vote_request: WireVoteRequest| {
+        server.raft.pre_vote(vote_request.into_request(server.stored_vote()))
+    })
+    .await
 }
 
 async fn transfer_leader(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
@@ -213,12 +217,12 @@ async fn transfer_leader(State(server): ServerState, request: Request) -> Result
 
 /// Returns this node's latency measurements. Fails once consensus has stopped here, because peers also use this call to
 /// count the voters that respond.
-async fn latency(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    let report = |()| async move {
+async fn latency_probe(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    let handler = |()| async move {
         server.raft.metrics().borrow_watched().running_state.clone()?;
-        Ok::<_, Fatal<TypeConfig>>(server.latencies.report(server.node_id))
+        Ok::<_, Fatal<TypeConfig>>(server.latency_tracker.report(server.node_id))
     };
-    respond(request, report).await
+    respond(request, handler).await
 }
 
 /// Returns the read index to a follower. The request normally contains the follower's vote, but older builds send an
@@ -247,7 +251,7 @@ async fn propose(State(server): ServerState, request: Request) -> Result<Bytes, 
     wire::encode(&response).map_err(unavailable)
 }
 
-async fn install_snapshot(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+async fn install_streamed_checkpoint(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let stream = TryStreamExt::map_err(request.into_body().into_data_stream(), io::Error::other);
     let (vote, checkpoint) =
         snapshot::receive_checkpoint(&server.checkpoints, &server.leader_ops.env.tasks, StreamReader::new(stream))
@@ -255,7 +259,7 @@ async fn install_snapshot(State(server): ServerState, request: Request) -> Resul
             .map_err(unavailable)?;
 
     tracing::info!(applied = ?checkpoint.applied_state().last_log_id, "a checkpoint was received");
-    server.verify(&checkpoint).await.map_err(|error| match error {
+    server.verify_unless_applied(&checkpoint).await.map_err(|error| match error {
         VerifyError::Damaged(_) => ErrorResponse(DAMAGED_CHECKPOINT_STATUS, error.to_string()),
         VerifyError::Unreadable(_) | VerifyError::Interrupted(_) => unavailable(error),
     })?;
@@ -266,21 +270,24 @@ async fn install_snapshot(State(server): ServerState, request: Request) -> Resul
 }
 
 async fn state_health(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    let report = |()| async move {
+    let handler = |()| async move {
         server.raft.metrics().borrow_watched().running_state.clone()?;
         if server.is_restarting.load(Ordering::SeqCst) {
             return Err(Fatal::Stopped);
         }
         let store = &server.leader_ops.format_gate.store;
-        let applied = *store.watch_applied().borrow();
-        Ok::<_, Fatal<TypeConfig>>(StateHealth { is_damaged: store.damage().is_some(), applied })
+        let applied = *store.watch_applied_position().borrow();
+        Ok::<_, Fatal<TypeConfig>>(StateHealth {
+            is_damaged: store.damage_reason().is_some(),
+            applied_position: applied,
+        })
     };
 
-    respond(request, report).await
+    respond(request, handler).await
 }
 
-async fn digests(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    respond(request, |()| async move { Ok::<_, Infallible>(divergence::comparable_digests(&server)) }).await
+async fn state_digests(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |()| async move { Ok::<_, Infallible>(divergence::digests_unless_build_on_trial(&server)) }).await
 }
 
 /// Streams a checkpoint to a node that [rebuilds](crate::rebuild) its state.
@@ -292,8 +299,8 @@ async fn download_state(State(server): ServerState) -> Result<Body, ErrorRespons
     let take_checkpoint = move || {
         let store = &server.leader_ops.format_gate.store;
         let checkpoint =
-            server.checkpoints.take_temporary(&store.database(), store.families()).map_err(io::Error::other)?;
-        Ok((snapshot::checkpoint_header(server.vote(), &checkpoint)?, checkpoint))
+            server.checkpoints.create_temporary(&store.database(), store.families()).map_err(io::Error::other)?;
+        Ok((snapshot::checkpoint_header(server.stored_vote(), &checkpoint)?, checkpoint))
     };
 
     let (header, checkpoint) = snapshot::run_blocking(&tasks, take_checkpoint).await.map_err(unavailable)?;
@@ -302,14 +309,14 @@ async fn download_state(State(server): ServerState) -> Result<Body, ErrorRespons
 
 async fn checkpoint_transfer(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     respond(request, |(vote, call)| async move {
-        let reply = handle_transfer_request(server, vote, call).await;
+        let reply = handle_transfer_call(server, vote, call).await;
         reply.inspect_err(|error| tracing::warn!(%error, "cannot receive a checkpoint"))
     })
     .await
 }
 
-async fn handle_transfer_request(server: Arc<PeerServer>, vote: Vote, call: TransferCall) -> io::Result<TransferReply> {
-    let mut partial_checkpoint = Arc::clone(&server.checkpoints.partial).lock_owned().await;
+async fn handle_transfer_call(server: Arc<PeerServer>, vote: Vote, call: TransferCall) -> io::Result<TransferReply> {
+    let mut partial_checkpoint = Arc::clone(&server.checkpoints.partial_checkpoint).lock_owned().await;
     let tasks = server.leader_ops.env.tasks.clone();
     let current_checkpoint = server.checkpoints.current();
     let (call_outcome, mut partial_checkpoint) = snapshot::run_blocking(&tasks, move || {
@@ -327,8 +334,10 @@ async fn handle_transfer_request(server: Arc<PeerServer>, vote: Vote, call: Tran
     // Install in a separate task, which keeps holding the lock if the connection breaks. A retried request is then not
     // acknowledged before the installed state is durable.
     tasks.spawn("replica.install", async move {
-        let stopping = server.leader_ops.env.tasks.stop_token();
-        let Some(verification) = stopping.run_until_cancelled(server.verify(&checkpoint)).await else { return };
+        let stop_token = server.leader_ops.env.tasks.stop_token();
+        let Some(verification) = stop_token.run_until_cancelled(server.verify_unless_applied(&checkpoint)).await else {
+            return;
+        };
         if let Err(error) = verification {
             tracing::error!(%error, "a received checkpoint was not installed");
             partial_checkpoint.is_damaged = matches!(error, VerifyError::Damaged(_));
@@ -344,18 +353,18 @@ async fn handle_transfer_request(server: Arc<PeerServer>, vote: Vote, call: Tran
     Ok(TransferReply::Finished(install_result.await.map_err(io::Error::other)?.map_err(io::Error::other)?.vote))
 }
 
-/// Decodes a request, runs `work` and encodes the result. Reads the request's body even if it is empty, because an
+/// Decodes a request, runs `handler` and encodes the result. Reads the request's body even if it is empty, because an
 /// unread body closes the connection.
-async fn respond<Q, A, E, F>(request: Request, work: impl FnOnce(Q) -> F) -> Result<Bytes, ErrorResponse>
+async fn respond<Req, Resp, E, F>(request: Request, handler: impl FnOnce(Req) -> F) -> Result<Bytes, ErrorResponse>
 where
-    Q: DeserializeOwned,
-    A: Serialize,
+    Req: DeserializeOwned,
+    Resp: Serialize,
     E: Display,
-    F: Future<Output = Result<A, E>>,
+    F: Future<Output = Result<Resp, E>>,
 {
     let message = wire::decode(&read_body(request).await?)
         .map_err(|error| ErrorResponse(StatusCode::BAD_REQUEST, error.to_string()))?;
-    let response = work(message).await.map_err(unavailable)?;
+    let response = handler(message).await.map_err(unavailable)?;
     wire::encode(&response).map_err(unavailable)
 }
 

@@ -14,7 +14,7 @@ pub(crate) enum WireError {
     #[error("the body does not decode: {0}")]
     Postcard(#[from] postcard::Error),
     #[error("the body is version {0}, not {VERSION}")]
-    Version(u8),
+    UnsupportedVersion(u8),
     #[error("the body is empty")]
     Empty,
 }
@@ -24,7 +24,8 @@ pub(crate) enum WireError {
 pub(crate) enum ProposeResponse {
     Outcome(Bytes),
     NotExecuted(String),
-    Unknown(String),
+    #[serde(rename = "Unknown")]
+    OutcomeUnknown(String),
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, WireError> {
@@ -34,7 +35,7 @@ pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, WireError> {
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     match bytes.split_first() {
         Some((&VERSION, message)) => Ok(postcard::from_bytes(message)?),
-        Some((&version, _)) => Err(WireError::Version(version)),
+        Some((&version, _)) => Err(WireError::UnsupportedVersion(version)),
         None => Err(WireError::Empty),
     }
 }
@@ -62,7 +63,7 @@ mod tests {
     #[test]
     fn consensus_messages_round_trip() {
         let nodes = BTreeMap::from([(1, Peer::default()), (2, Peer::default())]);
-        let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).expect("a group of two");
+        let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).expect("the membership is valid");
         let append = AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(2, 3),
             prev_log_id: Some(log_id(6)),
@@ -90,7 +91,7 @@ mod tests {
 
     #[test]
     fn unknown_version_is_rejected() {
-        assert!(matches!(decode::<u64>(&[2, 0]), Err(WireError::Version(2))));
+        assert!(matches!(decode::<u64>(&[2, 0]), Err(WireError::UnsupportedVersion(2))));
         assert!(matches!(decode::<u64>(&[]), Err(WireError::Empty)));
     }
 }

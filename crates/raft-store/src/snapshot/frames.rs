@@ -22,7 +22,7 @@ use std::{
 };
 
 /// The version of the whole stream.
-pub(super) const VERSION: u8 = 1;
+pub(super) const STREAM_VERSION: u8 = 1;
 /// The size of the version and the header length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
@@ -30,7 +30,8 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CheckpointHeader {
     pub vote: Vote,
-    pub applied: AppliedState,
+    #[serde(rename = "applied")]
+    pub applied_state: AppliedState,
     /// Name and length of each file.
     pub files: Vec<(String, u64)>,
 }
@@ -40,7 +41,8 @@ pub(crate) struct CheckpointHeader {
 pub(crate) enum TransferCall {
     /// Checks whether the receiver supports resumable transfers. It is a separate, small request because an older
     /// build's 404 response to a large request could be lost.
-    Probe,
+    #[serde(rename = "Probe")]
+    CheckSupport,
     Begin(Box<CheckpointHeader>),
     /// Asks whether the receiver has the whole file. If the file is complete but its checksum differs, the receiver
     /// deletes it.
@@ -83,7 +85,7 @@ impl CheckpointHeader {
     pub fn encode(&self) -> io::Result<Bytes> {
         let header = postcard::to_stdvec(self).map_err(io::Error::other)?;
         let length = u32::try_from(header.len()).map_err(io::Error::other)?;
-        let mut out = vec![VERSION];
+        let mut out = vec![STREAM_VERSION];
         out.extend_from_slice(&length.to_be_bytes());
         out.extend_from_slice(&header);
         Ok(out.into())
@@ -93,7 +95,7 @@ impl CheckpointHeader {
     pub fn len_from_prefix(prefix: [u8; PREFIX_BYTES]) -> io::Result<usize> {
         let [version, length @ ..] = prefix;
         let length = usize::try_from(u32::from_be_bytes(length)).map_err(io::Error::other)?;
-        if version != VERSION {
+        if version != STREAM_VERSION {
             return Err(invalid_data(format!("checkpoint stream version {version} is not supported")));
         }
         if length > CHECKPOINT_HEADER_BYTES_MAX {
@@ -105,11 +107,11 @@ impl CheckpointHeader {
     /// Decodes and checks a header.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let header: Self = postcard::from_bytes(bytes).map_err(io::Error::other)?;
-        header.check().map(|()| header)
+        header.validate_file_list().map(|()| header)
     }
 
-    /// Rejects file names that would refer to a path outside the directory.
-    pub fn check(&self) -> io::Result<()> {
+    /// Rejects a header that lists too many files, or a file name that would refer to a path outside the directory.
+    pub fn validate_file_list(&self) -> io::Result<()> {
         if self.files.len() > CHECKPOINT_FILES_MAX {
             return Err(invalid_data(format!("{} files, more than {CHECKPOINT_FILES_MAX}", self.files.len())));
         }
@@ -151,7 +153,11 @@ mod tests {
     use super::*;
 
     fn header(name: &str) -> CheckpointHeader {
-        CheckpointHeader { vote: Vote::new(1, 2), applied: AppliedState::default(), files: vec![(name.into(), 3)] }
+        CheckpointHeader {
+            vote: Vote::new(1, 2),
+            applied_state: AppliedState::default(),
+            files: vec![(name.into(), 3)],
+        }
     }
 
     #[test]

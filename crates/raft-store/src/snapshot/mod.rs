@@ -29,7 +29,7 @@ use crate::{
     machine::{StateColumnFamily, StoreError},
     store::{
         AppliedState, Database,
-        files::{self, DeleteOnDrop},
+        files::{self, DeletableDir},
     },
     types::{SnapshotMeta, position_after},
 };
@@ -53,14 +53,14 @@ const META_V1: u8 = 1;
 /// A complete checkpoint. After a newer one has replaced it, its files are deleted when the last reference is dropped.
 #[derive(Debug)]
 pub(crate) struct StoredCheckpoint {
-    dir: DeleteOnDrop,
+    dir: DeletableDir,
     applied_state: AppliedState,
 }
 
 impl StoredCheckpoint {
     /// The directory of the checkpoint's database.
     pub fn database_dir(&self) -> PathBuf {
-        self.dir.dir.join(DATABASE_DIR)
+        self.dir.path.join(DATABASE_DIR)
     }
 
     pub fn applied_state(&self) -> &AppliedState {
@@ -90,7 +90,7 @@ pub(crate) struct Checkpoints {
     /// Held while a checkpoint is taken.
     creation_lock: Mutex<()>,
     receive_lock: tokio::sync::Mutex<()>,
-    pub partial: Arc<tokio::sync::Mutex<PartialCheckpoint>>,
+    pub partial_checkpoint: Arc<tokio::sync::Mutex<PartialCheckpoint>>,
 }
 
 impl Checkpoints {
@@ -100,14 +100,14 @@ impl Checkpoints {
         let incoming_dir = root.join("incoming");
         fs::create_dir_all(&dir).map_err(|error| io_error("make", &dir, &error))?;
 
-        let partial =
+        let partial_checkpoint =
             PartialCheckpoint::open(&incoming_dir).map_err(|error| io_error("prepare", &incoming_dir, &error))?;
         let mut current: Option<(u64, StoredCheckpoint)> = None;
         for path in files::list_dir(&dir).map_err(|error| io_error("list", &dir, &error))? {
             let loaded = parse_number(&path).and_then(|number| Some((number, load(&path)?)));
             let stale = match loaded {
                 Some(newer) if current.as_ref().is_none_or(|(number, _)| *number < newer.0) => {
-                    current.replace(newer).map(|(_, older)| older.dir.dir.clone())
+                    current.replace(newer).map(|(_, older)| older.dir.path.clone())
                 }
                 Some(_) | None => Some(path),
             };
@@ -122,7 +122,7 @@ impl Checkpoints {
             current: Mutex::new(current.map(|(_, checkpoint)| Arc::new(checkpoint))),
             creation_lock: Mutex::new(()),
             receive_lock: tokio::sync::Mutex::new(()),
-            partial: Arc::new(tokio::sync::Mutex::new(partial)),
+            partial_checkpoint: Arc::new(tokio::sync::Mutex::new(partial_checkpoint)),
             dir,
             incoming_dir,
         })
@@ -137,13 +137,13 @@ impl Checkpoints {
     pub fn delete_current(&self) -> io::Result<()> {
         let Some(checkpoint) = self.current.lock().take() else { return Ok(()) };
         // If the process crashes after this file is removed, the next start deletes the remaining files.
-        fs::remove_file(checkpoint.dir.dir.join(META_FILE))?;
-        files::sync(&checkpoint.dir.dir)?;
-        files::remove(&checkpoint.dir.dir)
+        fs::remove_file(checkpoint.dir.path.join(META_FILE))?;
+        files::sync(&checkpoint.dir.path)?;
+        files::remove_if_exists(&checkpoint.dir.path)
     }
 
     /// Takes a checkpoint that is not reported to consensus, and that is deleted when the last reference is dropped.
-    pub fn take_temporary(
+    pub fn create_temporary(
         &self,
         database: &Database,
         families: &[StateColumnFamily],
@@ -151,12 +151,12 @@ impl Checkpoints {
         let _guard = self.creation_lock.lock();
         let path = self.incoming_dir.join(format!("t-{:010}", self.next_number.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&path).map_err(|error| io_error("make", &path, &error))?;
-        let dir = DeleteOnDrop::new(path);
+        let dir = DeletableDir::new(path);
         dir.mark_for_deletion();
 
-        database.checkpoint(&dir.dir.join(DATABASE_DIR))?;
-        let applied = database.peek_checkpoint(&dir.dir.join(DATABASE_DIR), families)?;
-        Ok(Arc::new(StoredCheckpoint { dir, applied_state: applied }))
+        database.checkpoint(&dir.path.join(DATABASE_DIR))?;
+        let applied_state = database.checkpoint_applied_state(&dir.path.join(DATABASE_DIR), families)?;
+        Ok(Arc::new(StoredCheckpoint { dir, applied_state }))
     }
 
     /// The free space of the disk.
@@ -176,16 +176,16 @@ impl Checkpoints {
     }
 
     /// Starts a background task that deletes the files of an interrupted transfer, if this node no longer needs them
-    /// after applying `applied` entries.
-    pub fn discard_obsolete(&self, applied: u64, tasks: &Tasks) {
-        let Ok(mut partial) = Arc::clone(&self.partial).try_lock_owned() else { return };
-        if !partial.is_obsolete(applied) {
+    /// now that it has applied `applied_position` entries.
+    pub fn discard_obsolete_transfer(&self, applied_position: u64, tasks: &Tasks) {
+        let Ok(mut partial_checkpoint) = Arc::clone(&self.partial_checkpoint).try_lock_owned() else { return };
+        if !partial_checkpoint.is_obsolete(applied_position) {
             return;
         }
 
         let blocking_tasks = tasks.clone();
         tasks.spawn("replica.discard", async move {
-            if let Err(error) = run_blocking(&blocking_tasks, move || partial.discard()).await {
+            if let Err(error) = run_blocking(&blocking_tasks, move || partial_checkpoint.discard()).await {
                 tracing::warn!(%error, "the files of a checkpoint transfer were not deleted");
             }
         });
@@ -193,7 +193,7 @@ impl Checkpoints {
 
     /// Takes a checkpoint of `database`, which may be written to meanwhile. The applied state of the checkpoint is
     /// therefore read from its own files.
-    pub fn take(
+    pub fn create(
         &self,
         database: &Database,
         families: &[StateColumnFamily],
@@ -205,20 +205,20 @@ impl Checkpoints {
         fs::create_dir_all(&tmp).map_err(|error| io_error("make", &tmp, &error))?;
 
         // The directory is deleted if a step below fails.
-        let unfinished = DeleteOnDrop::new(tmp.clone());
-        unfinished.mark_for_deletion();
+        let tmp_dir_guard = DeletableDir::new(tmp.clone());
+        tmp_dir_guard.mark_for_deletion();
         database.checkpoint(&tmp.join(DATABASE_DIR))?;
 
-        let applied = database.peek_checkpoint(&tmp.join(DATABASE_DIR), families)?;
-        write_meta_and_sync(&tmp, &applied)
+        let applied_state = database.checkpoint_applied_state(&tmp.join(DATABASE_DIR), families)?;
+        write_meta_and_sync(&tmp, &applied_state)
             .and_then(|()| {
                 FailPoint::CheckpointCreated.hit();
                 files::sync_and_rename(&tmp, &dir)
             })
             .map_err(|error| io_error("keep", &dir, &error))?;
 
-        unfinished.cancel_deletion();
-        let checkpoint = Arc::new(StoredCheckpoint { dir: DeleteOnDrop::new(dir), applied_state: applied });
+        tmp_dir_guard.cancel_deletion();
+        let checkpoint = Arc::new(StoredCheckpoint { dir: DeletableDir::new(dir), applied_state });
         let mut current = self.current.lock();
         if let Some(newer) = current.as_ref().filter(|current| current.position() > checkpoint.position()) {
             // A checkpoint of a later state was installed meanwhile.
@@ -235,8 +235,8 @@ impl Checkpoints {
     }
 }
 
-fn write_meta_and_sync(dir: &Path, applied: &AppliedState) -> io::Result<()> {
-    let meta = postcard::to_extend(applied, vec![META_V1]).map_err(io::Error::other)?;
+fn write_meta_and_sync(dir: &Path, applied_state: &AppliedState) -> io::Result<()> {
+    let meta = postcard::to_extend(applied_state, vec![META_V1]).map_err(io::Error::other)?;
     fs::write(dir.join(META_FILE), meta)?;
     files::sync_tree(dir)
 }
@@ -246,7 +246,7 @@ fn write_meta_and_sync(dir: &Path, applied: &AppliedState) -> io::Result<()> {
 fn load(dir: &Path) -> Option<StoredCheckpoint> {
     let meta = fs::read(dir.join(META_FILE)).ok()?;
     let (&META_V1, meta) = meta.split_first()? else { return None };
-    Some(StoredCheckpoint { dir: DeleteOnDrop::new(dir.to_owned()), applied_state: postcard::from_bytes(meta).ok()? })
+    Some(StoredCheckpoint { dir: DeletableDir::new(dir.to_owned()), applied_state: postcard::from_bytes(meta).ok()? })
 }
 
 fn parse_number(path: &Path) -> Option<u64> {

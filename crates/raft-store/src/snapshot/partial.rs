@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     limits::CHECKPOINT_FREE_BYTES_MIN,
-    store::files::{self, DeleteOnDrop},
+    store::files::{self, DeletableDir},
     types::{Vote, position_after},
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -29,7 +29,7 @@ const DIR_PREFIX: &str = "p-";
 /// A partly received checkpoint. Its methods do blocking I/O.
 pub(crate) struct PartialCheckpoint {
     incoming_dir: PathBuf,
-    /// The position of the checkpoint whose files are on disk.
+    /// The log position (the number of entries covered) of the checkpoint whose files are on disk.
     position: Option<u64>,
     /// The header from the last `Begin` call that this process received.
     header: Option<CheckpointHeader>,
@@ -39,10 +39,10 @@ pub(crate) struct PartialCheckpoint {
     /// Whether the contents have failed verification. The next `Install` call reports this to the sender.
     pub is_damaged: bool,
     /// The applied position at the last call of [`PartialCheckpoint::is_obsolete`].
-    last_applied: u64,
+    last_applied_position: u64,
 }
 
-/// The result of a call.
+/// The result of a [`TransferCall`]: a reply for the sender, or a checkpoint that the caller must install.
 pub(crate) enum CallOutcome {
     Reply(TransferReply),
     Install(Arc<StoredCheckpoint>),
@@ -56,7 +56,7 @@ impl PartialCheckpoint {
         for path in files::list_dir(incoming_dir)? {
             match path.file_name().and_then(|name| name.to_str()?.strip_prefix(DIR_PREFIX)?.parse().ok()) {
                 Some(parsed) if position.is_none() => position = Some(parsed),
-                Some(_) | None => files::remove(&path)?,
+                Some(_) | None => files::remove_if_exists(&path)?,
             }
         }
 
@@ -67,46 +67,47 @@ impl PartialCheckpoint {
             verified_checksums: BTreeMap::new(),
             install_count: 0,
             is_damaged: false,
-            last_applied: 0,
+            last_applied_position: 0,
         })
     }
 
-    /// Returns whether there are received files that this node no longer needs, now that it has applied `applied`
-    /// entries.
+    /// Returns whether there are received files that this node no longer needs, now that it has applied
+    /// `applied_position` entries.
     ///
-    /// The node must also have applied new entries since the last call, which shows that no transfer is running. A
-    /// leader may send a checkpoint to a node that is not behind it, and sends no entries until that transfer has
-    /// finished.
-    pub fn is_obsolete(&mut self, applied: u64) -> bool {
-        let has_advanced = std::mem::replace(&mut self.last_applied, applied) != applied;
-        has_advanced && self.position.is_some_and(|position| position <= applied)
+    /// The node must also have applied new entries since the last call, which shows that no transfer is running. The
+    /// position alone does not show this, because a leader may send a checkpoint to a node that already has its
+    /// entries. The leader sends no entries during a transfer.
+    pub fn is_obsolete(&mut self, applied_position: u64) -> bool {
+        let has_advanced = std::mem::replace(&mut self.last_applied_position, applied_position) != applied_position;
+        has_advanced && self.position.is_some_and(|position| position <= applied_position)
     }
 
     /// Deletes the files.
     pub fn discard(&mut self) -> io::Result<()> {
         self.verified_checksums.clear();
         if let Some(position) = self.position {
-            files::remove(&self.dir(position))?;
+            files::remove_if_exists(&self.dir(position))?;
         }
         self.position = None;
         Ok(())
     }
 
-    /// Executes a call from the leader with `vote`. `current` is this node's own checkpoint.
+    /// Executes a call from the leader whose vote is `vote`. `current_checkpoint` is this node's own checkpoint.
     pub fn handle(
         &mut self,
         vote: Vote,
         call: TransferCall,
-        current: Option<Arc<StoredCheckpoint>>,
+        current_checkpoint: Option<Arc<StoredCheckpoint>>,
     ) -> io::Result<CallOutcome> {
         if self.header.as_ref().is_some_and(|header| header.vote > vote) {
             return Err(invalid_data("a later leader has begun to send a checkpoint".into()));
         }
 
-        let install_current_if_covers =
-            |min_position| current.filter(|checkpoint| checkpoint.position() >= min_position).map(CallOutcome::Install);
+        let reinstall_if_current_covers = |min_position| {
+            current_checkpoint.filter(|checkpoint| checkpoint.position() >= min_position).map(CallOutcome::Install)
+        };
         match call {
-            TransferCall::Probe => Ok(CallOutcome::Reply(TransferReply::Ok)),
+            TransferCall::CheckSupport => Ok(CallOutcome::Reply(TransferReply::Ok)),
             TransferCall::Begin(header) => self.begin(*header).map(|()| CallOutcome::Reply(TransferReply::Ok)),
             TransferCall::Verify { name, checksum } => self.verify(name, checksum).map(CallOutcome::Reply),
             TransferCall::Append { name, offset, bytes } => self.append(&name, offset, &bytes).map(CallOutcome::Reply),
@@ -115,9 +116,9 @@ impl PartialCheckpoint {
             }
             // If this node already has the checkpoint, the reply to an earlier call was probably lost. Pass the current
             // checkpoint to Raft again, which then acknowledges it.
-            TransferCall::Install { position, checksums } => match install_current_if_covers(position) {
-                Some(installed) => Ok(installed),
-                None => self.finish(position, &checksums),
+            TransferCall::Install { position, checksums } => match reinstall_if_current_covers(position) {
+                Some(outcome) => Ok(outcome),
+                None => self.link_for_install(position, &checksums),
             },
         }
     }
@@ -126,19 +127,19 @@ impl PartialCheckpoint {
         self.incoming_dir.join(format!("{DIR_PREFIX}{position}"))
     }
 
-    /// The path and full length of a file of the announced checkpoint.
-    fn file(&self, name: &str) -> Option<(PathBuf, u64)> {
+    /// Returns the path and full length of a file that is listed in the header of the `Begin` call.
+    fn announced_file(&self, name: &str) -> Option<(PathBuf, u64)> {
         let (_, length) = self.header.as_ref()?.files.iter().find(|(file_name, _)| file_name == name)?;
         Some((self.dir(self.position?).join(name), *length))
     }
 
     /// Keeps the files that may belong to the announced checkpoint, and deletes the others.
     fn begin(&mut self, header: CheckpointHeader) -> io::Result<()> {
-        header.check()?;
+        header.validate_file_list()?;
         self.header = None;
         self.is_damaged = false;
 
-        let position = position_after(header.applied.last_log_id.as_ref());
+        let position = position_after(header.applied_state.last_log_id.as_ref());
         let dir = self.dir(position);
         let previous_dir = self.dir(self.position.unwrap_or(position));
         fs::create_dir_all(&previous_dir)?;
@@ -173,7 +174,7 @@ impl PartialCheckpoint {
     }
 
     fn append(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<TransferReply> {
-        let Some((path, length)) = self.file(name) else { return Ok(TransferReply::NotBegun) };
+        let Some((path, length)) = self.announced_file(name) else { return Ok(TransferReply::NotBegun) };
         let end = offset.saturating_add(bytes.len() as u64);
         if end > length {
             return Err(invalid_data(format!("{name} is longer than the announced {length} bytes")));
@@ -198,7 +199,7 @@ impl PartialCheckpoint {
     }
 
     fn verify(&mut self, name: String, checksum: u64) -> io::Result<TransferReply> {
-        let Some((path, length)) = self.file(&name) else { return Ok(TransferReply::NotBegun) };
+        let Some((path, length)) = self.announced_file(&name) else { return Ok(TransferReply::NotBegun) };
         let file = File::options().create(true).append(true).open(&path)?;
         let current_len = file.metadata()?.len();
         let was_verified = self.verified_checksums.remove(&name) == Some(checksum);
@@ -206,8 +207,8 @@ impl PartialCheckpoint {
             return Ok(TransferReply::ReceivedBytes(current_len));
         }
 
-        let check = || Ok(file_checksum(&path)? == checksum && file.sync_all().map(|()| true)?);
-        let is_intact: io::Result<bool> = if was_verified { Ok(true) } else { check() };
+        let verify_and_sync = || Ok(file_checksum(&path)? == checksum && file.sync_all().map(|()| true)?);
+        let is_intact: io::Result<bool> = if was_verified { Ok(true) } else { verify_and_sync() };
         if let Ok(true) = is_intact {
             self.verified_checksums.insert(name, checksum);
             return Ok(TransferReply::Ok);
@@ -221,7 +222,7 @@ impl PartialCheckpoint {
 
     /// Hard-links the files into a separate checkpoint directory. They also stay here, in case the installation is
     /// interrupted.
-    fn finish(&mut self, position: u64, checksums: &BTreeMap<String, u64>) -> io::Result<CallOutcome> {
+    fn link_for_install(&mut self, position: u64, checksums: &BTreeMap<String, u64>) -> io::Result<CallOutcome> {
         let is_verified = self.position == Some(position) && self.verified_checksums == *checksums;
         let Some(header) = self.header.as_ref().filter(|header| is_verified && header.files.len() == checksums.len())
         else {
@@ -229,10 +230,10 @@ impl PartialCheckpoint {
         };
 
         self.install_count += 1;
-        let dir = DeleteOnDrop::new(self.incoming_dir.join(format!("l-{:010}", self.install_count)));
+        let dir = DeletableDir::new(self.incoming_dir.join(format!("l-{:010}", self.install_count)));
         dir.mark_for_deletion();
-        files::link_or_copy(&self.dir(position), &dir.dir.join(DATABASE_DIR))?;
+        files::link_or_copy_database(&self.dir(position), &dir.path.join(DATABASE_DIR))?;
         FailPoint::CheckpointReceived.hit();
-        Ok(CallOutcome::Install(Arc::new(StoredCheckpoint { dir, applied_state: header.applied.clone() })))
+        Ok(CallOutcome::Install(Arc::new(StoredCheckpoint { dir, applied_state: header.applied_state.clone() })))
     }
 }

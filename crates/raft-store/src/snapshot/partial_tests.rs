@@ -9,7 +9,7 @@ use crate::{store::AppliedState, types::Vote};
 use std::{fs, io, sync::Arc};
 use tempfile::TempDir;
 
-const FILE: &str = "000007.sst";
+const FILE_NAME: &str = "000007.sst";
 
 /// A leader whose checkpoint has one file.
 struct Sender {
@@ -35,31 +35,35 @@ impl Sender {
         hasher.finalize()
     }
 
-    fn announce(&self, receiver: &mut PartialCheckpoint, name: &str, length: u64) -> io::Result<TransferReply> {
+    fn begin_with_file(&self, receiver: &mut PartialCheckpoint, name: &str, length: u64) -> io::Result<TransferReply> {
         let header = CheckpointHeader {
             vote: self.vote(),
-            applied: AppliedState::default(),
+            applied_state: AppliedState::default(),
             files: vec![(name.into(), length)],
         };
         self.call(receiver, TransferCall::Begin(header.into()))
     }
 
     fn begin(&self, receiver: &mut PartialCheckpoint) {
-        self.announce(receiver, FILE, self.content.len() as u64).expect("accepted");
+        self.begin_with_file(receiver, FILE_NAME, self.content.len() as u64).expect("accepted");
     }
 
     fn append(&self, receiver: &mut PartialCheckpoint, start: usize, end: usize) -> TransferReply {
-        let call =
-            TransferCall::Append { name: FILE.into(), offset: start as u64, bytes: self.content[start..end].into() };
+        let call = TransferCall::Append {
+            name: FILE_NAME.into(),
+            offset: start as u64,
+            bytes: self.content[start..end].into(),
+        };
         self.call(receiver, call).expect("accepted")
     }
 
     fn verify(&self, receiver: &mut PartialCheckpoint) -> TransferReply {
-        self.call(receiver, TransferCall::Verify { name: FILE.into(), checksum: self.checksum() }).expect("accepted")
+        self.call(receiver, TransferCall::Verify { name: FILE_NAME.into(), checksum: self.checksum() })
+            .expect("accepted")
     }
 
     fn install(&self, receiver: &mut PartialCheckpoint) -> Option<Arc<StoredCheckpoint>> {
-        let call = TransferCall::Install { position: 0, checksums: [(FILE.into(), self.checksum())].into() };
+        let call = TransferCall::Install { position: 0, checksums: [(FILE_NAME.into(), self.checksum())].into() };
         match receiver.handle(self.vote(), call, None).expect("accepted") {
             CallOutcome::Install(checkpoint) => Some(checkpoint),
             CallOutcome::Reply(_) => None,
@@ -78,7 +82,7 @@ fn files_with_same_name_and_different_content_are_never_mixed() {
     assert_eq!(first.append(receiver, 0, 2), TransferReply::ReceivedBytes(2), "a retry adds nothing");
 
     second.begin(receiver);
-    assert!(first.announce(receiver, FILE, 4).is_err(), "a newer leader has started a transfer");
+    assert!(first.begin_with_file(receiver, FILE_NAME, 4).is_err(), "a newer leader has started a transfer");
     assert_eq!(second.append(receiver, 2, 4), TransferReply::ReceivedBytes(4));
     assert!(second.install(receiver).is_none());
     assert_eq!(second.verify(receiver), TransferReply::ReceivedBytes(0));
@@ -90,11 +94,11 @@ fn files_with_same_name_and_different_content_are_never_mixed() {
     assert_eq!(third.verify(receiver), TransferReply::ReceivedBytes(0));
     third.append(receiver, 0, 4);
     assert_eq!(third.verify(receiver), TransferReply::Ok);
-    let installed = third.install(receiver).expect("complete");
+    let installed = third.install(receiver).expect("the transfer is complete");
 
     fourth.begin(receiver);
     fourth.append(receiver, 4, 6);
-    assert_eq!(fs::read_to_string(installed.database_dir().join(FILE)).expect("linked"), "cccc");
+    assert_eq!(fs::read_to_string(installed.database_dir().join(FILE_NAME)).expect("linked"), "cccc");
 }
 
 #[test]
@@ -102,7 +106,10 @@ fn oversized_checkpoint_or_invalid_file_name_is_rejected() {
     let dir = TempDir::new().expect("a directory");
     let receiver = &mut PartialCheckpoint::open(dir.path()).expect("an empty directory opens");
     let sender = Sender { term: 1, content: "aaaa" };
-    assert_eq!(sender.announce(receiver, FILE, u64::MAX).expect_err("too large").kind(), io::ErrorKind::StorageFull);
-    assert!(sender.announce(receiver, "../CURRENT", 4).is_err());
+    assert_eq!(
+        sender.begin_with_file(receiver, FILE_NAME, u64::MAX).expect_err("too large").kind(),
+        io::ErrorKind::StorageFull
+    );
+    assert!(sender.begin_with_file(receiver, "../CURRENT", 4).is_err());
     assert_eq!(sender.append(receiver, 0, 4), TransferReply::NotBegun);
 }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_RECEIVE_STALL_TIMEOUT},
-    store::files::{self, DeleteOnDrop},
+    store::files::{self, DeletableDir},
     types::Vote,
 };
 use bulkhead_service::{env::Tasks, fail_point::FailPoint};
@@ -43,14 +43,14 @@ pub(crate) async fn receive_checkpoint<R: AsyncRead + Unpin>(
 
     // Delete the files of any interrupted resumable transfer. A streamed checkpoint cannot reuse them, and may need
     // their disk space.
-    checkpoints.discard_obsolete(u64::MAX, tasks);
+    checkpoints.discard_obsolete_transfer(u64::MAX, tasks);
     checkpoints.require_space(header.files.iter().map(|(_, length)| *length).fold(0, u64::saturating_add))?;
 
     let name = format!("i-{:010}", checkpoints.next_number.fetch_add(1, Ordering::Relaxed));
     let dir = checkpoints.incoming_dir.join(&name);
     let tmp = checkpoints.incoming_dir.join(format!("{name}.tmp"));
-    let unfinished = DeleteOnDrop::new(tmp.clone());
-    unfinished.mark_for_deletion();
+    let tmp_dir_guard = DeletableDir::new(tmp.clone());
+    tmp_dir_guard.mark_for_deletion();
 
     let database_dir = tmp.join(DATABASE_DIR);
     run_blocking(tasks, move || fs::create_dir_all(database_dir)).await?;
@@ -58,19 +58,19 @@ pub(crate) async fn receive_checkpoint<R: AsyncRead + Unpin>(
         receive_file(&mut reader, tasks, &tmp.join(DATABASE_DIR).join(file), *length).await?;
     }
 
-    let applied = header.applied.clone();
+    let applied_state = header.applied_state.clone();
     let final_dir = dir.clone();
-    let publish = move || {
-        write_meta_and_sync(&tmp, &applied)?;
+    let sync_and_rename = move || {
+        write_meta_and_sync(&tmp, &applied_state)?;
         FailPoint::CheckpointReceived.hit();
         files::sync_and_rename(&tmp, &final_dir)
     };
 
-    run_blocking(tasks, publish).await?;
-    unfinished.cancel_deletion();
-    let dir = DeleteOnDrop::new(dir);
+    run_blocking(tasks, sync_and_rename).await?;
+    tmp_dir_guard.cancel_deletion();
+    let dir = DeletableDir::new(dir);
     dir.mark_for_deletion();
-    Ok((header.vote, Arc::new(StoredCheckpoint { dir, applied_state: header.applied })))
+    Ok((header.vote, Arc::new(StoredCheckpoint { dir, applied_state: header.applied_state })))
 }
 
 async fn receive_file<R: AsyncRead + Unpin>(reader: &mut R, tasks: &Tasks, path: &Path, length: u64) -> io::Result<()> {

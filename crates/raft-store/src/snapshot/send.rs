@@ -29,7 +29,7 @@ pub(crate) fn checkpoint_header(vote: Vote, checkpoint: &StoredCheckpoint) -> io
         files.push((name.to_owned(), path.metadata()?.len()));
     }
 
-    Ok(CheckpointHeader { vote, applied: checkpoint.applied_state().clone(), files })
+    Ok(CheckpointHeader { vote, applied_state: checkpoint.applied_state().clone(), files })
 }
 
 /// Returns the bytes of the checkpoint that `header` describes. Keeps the checkpoint until they are sent.
@@ -42,7 +42,10 @@ pub(crate) fn checkpoint_body(
     let files = header.files.iter().map(|(name, length)| (dir.join(name), *length)).collect();
     let reader =
         CheckpointReader { header: Some(header.encode()?), files, current_file: None, tasks, _checkpoint: checkpoint };
-    Ok(stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|block| (block, reader))) }))
+    Ok(stream::try_unfold(
+        reader,
+        |mut reader| async move { Ok(reader.next_block().await?.map(|block| (block, reader))) },
+    ))
 }
 
 struct CheckpointReader {
@@ -60,7 +63,7 @@ struct OpenFile {
 }
 
 impl CheckpointReader {
-    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+    async fn next_block(&mut self) -> io::Result<Option<Bytes>> {
         if let Some(header) = self.header.take() {
             return Ok(Some(header));
         }

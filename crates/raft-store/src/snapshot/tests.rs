@@ -3,11 +3,11 @@
 use super::*;
 use crate::{
     limits::{CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
+    log_pins::LogPins,
     machine::{StateColumnFamily, StateReader},
     medium::StorageMedium,
     network::{NetworkFactory, PeerRpc},
-    store::{OpenMode, StallPolicy, Store},
-    transfers::LogPins,
+    store::{OpenMode, Store, WriteStallPolicy},
     types::{LogId, Peer, Vote},
 };
 use bulkhead_service::{
@@ -41,12 +41,12 @@ fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
         StorageMedium::Files,
         OpenMode::CreateIfMissing,
     )
-    .expect("a state");
+    .expect("the store opens");
 
     let database = store.database();
     let mut batch = database.new_batch();
-    database.put(&mut batch, LARGE_VALUES_FAMILY, b"k", &vec![7; 300_000]).expect("a family");
-    database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("written");
+    database.put(&mut batch, LARGE_VALUES_FAMILY, b"k", &vec![7; 300_000]).expect("the column family exists");
+    database.commit(batch, &log_id(index), None, None, WriteStallPolicy::Wait).expect("written");
     drop(database);
     store
 }
@@ -75,17 +75,19 @@ fn reopening_keeps_only_the_newest_complete_checkpoint() {
     let dir = TempDir::new().expect("a directory");
     let store = store_with_one_row(&dir, 5);
     let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
-    let first = checkpoints.take(&store.database(), &FAMILIES).expect("taken");
-    let second = checkpoints.take(&store.database(), &FAMILIES).expect("taken");
+    let first = checkpoints.create(&store.database(), &FAMILIES).expect("taken");
+    let second = checkpoints.create(&store.database(), &FAMILIES).expect("taken");
     assert!(first.database_dir().exists(), "the first is still in use");
     drop(first);
     assert_eq!(file_names(&dir.path().join("checkpoints")), ["c-0000000002"]);
     drop((second, checkpoints));
 
     fs::create_dir_all(dir.path().join("checkpoints/c-0000000003.tmp/db")).expect("created an incomplete checkpoint");
-    fs::create_dir_all(dir.path().join("checkpoints/c-0000000004/db")).expect("without META");
-    fs::create_dir_all(dir.path().join("incoming/i-0000000009.tmp/db")).expect("half received");
-    fs::create_dir_all(dir.path().join("incoming/i-0000000010/db")).expect("received, never installed");
+    fs::create_dir_all(dir.path().join("checkpoints/c-0000000004/db"))
+        .expect("created a checkpoint without a META file");
+    fs::create_dir_all(dir.path().join("incoming/i-0000000009.tmp/db")).expect("created a partly received checkpoint");
+    fs::create_dir_all(dir.path().join("incoming/i-0000000010/db"))
+        .expect("created a checkpoint that was received but never installed");
     let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
     assert_eq!(checkpoints.current().expect("a checkpoint exists").applied_state().last_log_id, Some(log_id(5)));
     assert_eq!(file_names(&dir.path().join("checkpoints")), ["c-0000000002"]);
@@ -94,31 +96,34 @@ fn reopening_keeps_only_the_newest_complete_checkpoint() {
 
 #[tokio::test]
 async fn received_checkpoint_can_be_installed() {
-    let from = TempDir::new().expect("a directory");
-    let to = TempDir::new().expect("a directory");
-    let store = store_with_one_row(&from, 5);
+    let sender_dir = TempDir::new().expect("a directory");
+    let receiver_dir = TempDir::new().expect("a directory");
+    let store = store_with_one_row(&sender_dir, 5);
     let checkpoint =
-        Checkpoints::open(from.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
+        Checkpoints::open(sender_dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
     let encoded = encode_checkpoint(&checkpoint).await;
 
-    let receiver_checkpoints = Checkpoints::open(to.path()).expect("checkpoints");
+    let receiver_checkpoints = Checkpoints::open(receiver_dir.path()).expect("checkpoints");
     let (vote, received) =
         receive_checkpoint(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.expect("received");
     assert_eq!((vote, received.applied_state().last_log_id), (Vote::new_committed(1, 1), Some(log_id(5))));
 
     let receiver_store = Store::open(
-        to.path().join("state"),
+        receiver_dir.path().join("state"),
         &FAMILIES,
         1 << 20,
         Default::default(),
         StorageMedium::Files,
         OpenMode::CreateIfMissing,
     )
-    .expect("a state");
+    .expect("the store opens");
 
     receiver_store.install_checkpoint(&received.database_dir(), Some(&log_id(5))).expect("installed");
     drop(received);
-    assert!(file_names(&to.path().join("incoming")).is_empty(), "the received files are deleted after installation");
+    assert!(
+        file_names(&receiver_dir.path().join("incoming")).is_empty(),
+        "the received files are deleted after installation"
+    );
 
     let value = receiver_store.view().get(LARGE_VALUES_FAMILY, b"k").expect("readable").expect("there");
     assert_eq!(value, vec![7; 300_000]);
@@ -126,20 +131,20 @@ async fn received_checkpoint_can_be_installed() {
 
 #[tokio::test]
 async fn damaged_or_truncated_checkpoint_is_rejected_and_deleted() {
-    let from = TempDir::new().expect("a directory");
-    let to = TempDir::new().expect("a directory");
-    let store = store_with_one_row(&from, 5);
+    let sender_dir = TempDir::new().expect("a directory");
+    let receiver_dir = TempDir::new().expect("a directory");
+    let store = store_with_one_row(&sender_dir, 5);
     let checkpoint =
-        Checkpoints::open(from.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
+        Checkpoints::open(sender_dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
     let encoded = encode_checkpoint(&checkpoint).await;
-    let receiver_checkpoints = Checkpoints::open(to.path()).expect("checkpoints");
+    let receiver_checkpoints = Checkpoints::open(receiver_dir.path()).expect("checkpoints");
     let mut flipped = encoded.clone();
     let middle = flipped.len() / 2;
     flipped[middle] ^= 1;
     assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), flipped.as_slice()).await.is_err());
     assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), &encoded[..encoded.len() - 4]).await.is_err());
     assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), &encoded[..3]).await.is_err());
-    assert!(file_names(&to.path().join("incoming")).is_empty());
+    assert!(file_names(&receiver_dir.path().join("incoming")).is_empty());
     assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.is_ok());
 }
 
@@ -167,14 +172,14 @@ async fn stalled_receiver_times_out_long_before_the_transfer_timeout() {
     let dir = TempDir::new().expect("a directory");
     let store = store_with_one_row(&dir, 5);
     let checkpoint =
-        Checkpoints::open(dir.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
+        Checkpoints::open(dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
 
     // The receiver stops responding either in the middle of the checkpoint or after reading all of it.
     for frame_count in [2, usize::MAX] {
         let env = Env::for_tests(1);
-        let transfers = Arc::new(LogPins::new(env.clock.clone(), u64::MAX));
+        let log_pins = Arc::new(LogPins::new(env.clock.clone(), u64::MAX));
         let peers = PeerRpc::new(Client::with_transport(Arc::new(StallingPeer(frame_count)), None), Default::default());
-        let mut factory = NetworkFactory { node_id: 1, peers, tasks: env.tasks.clone(), log_pins: transfers };
+        let mut factory = NetworkFactory { node_id: 1, peers, tasks: env.tasks.clone(), log_pins };
         let mut client = factory.new_client(2, &Peer::default()).await;
         let snapshot = openraft::Snapshot { meta: checkpoint.meta(), snapshot: Arc::clone(&checkpoint) };
         let started_at = env.clock.now();

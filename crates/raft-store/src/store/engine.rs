@@ -1,6 +1,6 @@
 //! The database that holds a state: RocksDB, or memory in a simulation.
 
-use super::{AppliedState, DamageRecord, View, database::RocksDatabase, memory::MemoryDatabase};
+use super::{AppliedState, DamageMarker, View, memory::MemoryDatabase, rocks::RocksDatabase};
 use crate::{
     machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError},
     medium::StorageMedium,
@@ -34,7 +34,7 @@ pub(crate) enum OpenMode {
 
 /// What a write does during a write stall, when the store must wait for flushes or compactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StallPolicy {
+pub(crate) enum WriteStallPolicy {
     Wait,
     /// Returns without writing anything.
     Reject,
@@ -75,18 +75,22 @@ impl Database {
     }
 
     /// Reads the applied state of a checkpoint of this database, without changing the checkpoint.
-    pub fn peek_checkpoint(&self, dir: &Path, families: &[StateColumnFamily]) -> Result<AppliedState, StoreError> {
+    pub fn checkpoint_applied_state(
+        &self,
+        dir: &Path,
+        families: &[StateColumnFamily],
+    ) -> Result<AppliedState, StoreError> {
         match self {
-            Self::Rocks(rocks) => rocks.peek_checkpoint(dir, families),
-            Self::Memory(_) => MemoryDatabase::read_applied_state(dir),
+            Self::Rocks(rocks) => rocks.checkpoint_applied_state(dir, families),
+            Self::Memory(_) => MemoryDatabase::checkpoint_applied_state(dir),
         }
     }
 
-    /// Returns the damage record, or `None` for an intact in-memory database.
-    pub fn damage_record(&self) -> Option<&DamageRecord> {
+    /// Returns the damage marker, or `None` for an intact in-memory database.
+    pub fn damage_marker(&self) -> Option<&DamageMarker> {
         match self {
-            Self::Rocks(rocks) => Some(&rocks.damage),
-            Self::Memory(memory) => memory.damage.as_ref(),
+            Self::Rocks(rocks) => Some(&rocks.damage_marker),
+            Self::Memory(memory) => memory.damage_marker.as_ref(),
         }
     }
 
@@ -98,11 +102,11 @@ impl Database {
         }
     }
 
-    /// Returns the last log id, the membership and the version that this database has applied.
+    /// Returns the last log id, the membership and the format version that this database has applied.
     pub fn applied_state(&self) -> Result<AppliedState, StoreError> {
         match self {
-            Self::Rocks(rocks) => rocks.applied(),
-            Self::Memory(memory) => memory.applied(),
+            Self::Rocks(rocks) => rocks.applied_state(),
+            Self::Memory(memory) => memory.applied_state(),
         }
     }
 
@@ -204,22 +208,22 @@ impl Database {
         }
     }
 
-    /// Adds the applied log id to a batch, and the membership and version if they changed,
-    /// and writes it. Returns false if nothing was written because of [`StallPolicy::Reject`].
+    /// Adds the applied log id to a batch, and the membership and format version if they changed, and writes the batch.
+    /// Returns false if nothing was written because of [`WriteStallPolicy::Reject`].
     pub fn commit(
         &self,
         batch: Batch,
         last_applied: &LogId,
         membership: Option<&StoredMembership>,
-        version: Option<u8>,
-        stall_policy: StallPolicy,
+        format_version: Option<u8>,
+        stall_policy: WriteStallPolicy,
     ) -> Result<bool, StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => {
-                rocks.commit(batch, last_applied, membership, version, stall_policy)
+                rocks.commit(batch, last_applied, membership, format_version, stall_policy)
             }
             (Self::Memory(memory), Batch::Memory(batch)) => {
-                memory.commit(batch, last_applied, membership, version).map(|()| true)
+                memory.commit(batch, last_applied, membership, format_version).map(|()| true)
             }
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(wrong_batch_kind()),
         }

@@ -35,12 +35,12 @@ pub fn sync_tree(dir: &Path) -> io::Result<()> {
 }
 
 /// Replaces a small file atomically.
-pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     durable::replace(path, durable::DEFAULT_MODE, bytes)
 }
 
-/// Copies a database: immutable files are linked, the others copied, everything synced.
-pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+/// Copies a database. Hard-links the immutable files, copies the others, and syncs all of them.
+pub fn link_or_copy_database(from: &Path, to: &Path) -> io::Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
     }
@@ -62,7 +62,7 @@ pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Deletes a file or a directory, if it exists.
-pub fn remove(path: &Path) -> io::Result<()> {
+pub fn remove_if_exists(path: &Path) -> io::Result<()> {
     let result = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
@@ -79,15 +79,15 @@ fn parent(path: &Path) -> io::Result<&Path> {
 
 /// A directory that is deleted on drop, if `mark_for_deletion` was called.
 #[derive(Debug)]
-pub struct DeleteOnDrop {
-    pub dir: PathBuf,
+pub struct DeletableDir {
+    pub path: PathBuf,
     should_delete: std::sync::atomic::AtomicBool,
 }
 
-impl DeleteOnDrop {
+impl DeletableDir {
     /// A directory that is kept, unless `mark_for_deletion` is called.
-    pub fn new(dir: PathBuf) -> Self {
-        Self { dir, should_delete: std::sync::atomic::AtomicBool::new(false) }
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, should_delete: std::sync::atomic::AtomicBool::new(false) }
     }
 
     /// Marks the directory to be deleted on drop.
@@ -101,14 +101,14 @@ impl DeleteOnDrop {
     }
 }
 
-impl Drop for DeleteOnDrop {
+impl Drop for DeletableDir {
     fn drop(&mut self) {
         if !*self.should_delete.get_mut() {
             return;
         }
-        if let Err(error) = fs::remove_dir_all(&self.dir) {
+        if let Err(error) = fs::remove_dir_all(&self.path) {
             // Only log the error, because the next start finds the directory and deletes it.
-            tracing::warn!(dir = %self.dir.display(), %error, "a directory that is no longer needed was not deleted");
+            tracing::warn!(dir = %self.path.display(), %error, "a directory that is no longer needed was not deleted");
         }
     }
 }

@@ -5,7 +5,7 @@ use super::AppliedState;
 use crate::{
     Slot,
     snapshot::CheckpointHeader,
-    store::database,
+    store::rocks,
     types::{LogId, Membership, Peer, StoredMembership, Vote},
 };
 use bulkhead_model::Az;
@@ -21,11 +21,11 @@ fn log_id() -> LogId {
 }
 
 fn membership() -> StoredMembership {
-    let az = "az-a".parse().expect("a label");
+    let az = "az-a".parse().expect("the AZ name is valid");
     let peer = Peer { addr: "127.0.0.1:9103".parse().expect("an address"), az, incarnation: 300, slot: None };
     let nodes = BTreeMap::from([(1, peer.clone()), (2, peer)]);
     let voters = vec![BTreeSet::from([1]), BTreeSet::from([1, 2])];
-    StoredMembership::new(Some(log_id()), Membership::new(voters, nodes).expect("a joint group"))
+    StoredMembership::new(Some(log_id()), Membership::new(voters, nodes).expect("the joint membership is valid"))
 }
 
 fn assert_encoding<T: serde::Serialize + serde::de::DeserializeOwned + PartialEq + Debug>(
@@ -33,10 +33,10 @@ fn assert_encoding<T: serde::Serialize + serde::de::DeserializeOwned + PartialEq
     value: &T,
     golden: &str,
 ) {
-    let bytes = database::encode(value).expect("the value encodes");
+    let bytes = rocks::encode(value).expect("the value encodes");
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, golden, "{subject}");
-    assert_eq!(&database::decode::<T>("golden", &bytes).expect("its own form"), value, "{subject}");
+    assert_eq!(&rocks::decode::<T>("golden", &bytes).expect("its own form"), value, "{subject}");
 }
 
 #[test]
@@ -49,14 +49,15 @@ fn internal_records_keep_version_one_encoding() {
     );
 
     assert_encoding("the group's version", &2_u8, "0102");
-    let applied = AppliedState { last_log_id: Some(log_id()), membership: membership(), format_version: 2 };
+    let applied_state = AppliedState { last_log_id: Some(log_id()), membership: membership(), format_version: 2 };
     assert_encoding(
         "a checkpoint's META",
-        &applied,
+        &applied_state,
         "01010203ac02010203ac020201010201020201007f0000018f4704617a2d61ac0202007f0000018f4704617a2d61ac0202",
     );
 
-    let header = CheckpointHeader { vote: Vote::new_committed(2, 3), applied, files: vec![("000012.sst".into(), 300)] };
+    let header =
+        CheckpointHeader { vote: Vote::new_committed(2, 3), applied_state, files: vec![("000012.sst".into(), 300)] };
     assert_encoding(
         "a checkpoint's head",
         &header,
@@ -72,21 +73,21 @@ fn build_without_slots_decodes_only_members_without_a_slot() {
         ("127.0.0.1:9103", Some(Slot::EvenSpread(7)), "0102007f0000018f4704617a2d61ac020107"),
     ] {
         let peer = Peer {
-            addr: addr.parse().expect("an address"),
-            az: "az-a".parse().expect("a label"),
+            addr: addr.parse().expect("the address is valid"),
+            az: "az-a".parse().expect("the AZ name is valid"),
             incarnation: 300,
             slot,
         };
 
         assert_encoding("a member", &peer, golden);
         let decoded_by_old_build =
-            database::decode::<(SocketAddr, Az, u64)>("golden", &database::encode(&peer).expect("the peer encodes"));
+            rocks::decode::<(SocketAddr, Az, u64)>("golden", &rocks::encode(&peer).expect("the peer encodes"));
         assert_eq!(decoded_by_old_build.ok(), slot.is_none().then_some((peer.addr, peer.az, peer.incarnation)));
     }
 }
 
 #[test]
 fn unknown_version_is_rejected() {
-    assert!(database::decode::<u8>("golden", &[2, 2]).is_err());
-    assert!(database::decode::<u8>("golden", &[]).is_err());
+    assert!(rocks::decode::<u8>("golden", &[2, 2]).is_err());
+    assert!(rocks::decode::<u8>("golden", &[]).is_err());
 }

@@ -22,20 +22,20 @@
 //! The files of a replaced database are deleted when its last [`View`] is dropped. This module must not depend on
 //! consensus beyond log ids, or on the meaning of the stored data.
 
-mod damage;
-mod database;
+mod blob_gc;
+mod damage_marker;
 mod engine;
 pub(crate) mod files;
-mod garbage;
 mod memory;
 mod options;
 mod overlay;
+mod rocks;
 pub(crate) mod verify;
 mod view;
 
-pub(crate) use damage::DamageRecord;
+pub(crate) use damage_marker::DamageMarker;
 pub use engine::StoreMemoryUsage;
-pub(crate) use engine::{Database, OpenMode, StallPolicy};
+pub(crate) use engine::{Database, OpenMode, WriteStallPolicy};
 pub(crate) use overlay::{Overlay, OwnedOverlay};
 pub use view::{SharedState, View};
 
@@ -46,7 +46,7 @@ use crate::{
     types::{LogId, StoredMembership, position_after},
     version,
 };
-use bulkhead_service::{directory, fail_point::FailPoint};
+use bulkhead_service::{durable_dir, fail_point::FailPoint};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -68,25 +68,25 @@ pub(crate) struct Store {
     cache_bytes: usize,
     resources: ResourceLimits,
     medium: StorageMedium,
-    current: RwLock<Arc<Database>>,
+    current_database: RwLock<Arc<Database>>,
     /// The position up to which the state survives a power failure.
     durable_position: AtomicU64,
     /// Held while `durable_position` changes.
     durability_lock: Mutex<()>,
-    applied: watch::Sender<u64>,
+    applied_position: watch::Sender<u64>,
     /// The group's format version, as applied on this node.
-    version: AtomicU8,
-    pub digests: Mutex<crate::digests::Digests>,
+    format_version: AtomicU8,
+    pub digests: Mutex<crate::digests::MutationDigests>,
     pub observers: RwLock<Vec<Arc<dyn StateObserver>>>,
 }
 
-/// The last log id, the membership and the version that a database has applied.
+/// The last log id, the membership and the format version that a database has applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AppliedState {
     #[serde(rename = "last")]
     pub last_log_id: Option<LogId>,
     pub membership: StoredMembership,
-    /// See [`crate::format_version`].
+    /// The Raft group's format version. See [`crate::version`].
     #[serde(rename = "version")]
     pub format_version: u8,
 }
@@ -112,7 +112,7 @@ impl Store {
         medium: StorageMedium,
         open_mode: OpenMode,
     ) -> Result<Self, StoreError> {
-        directory::create_durably(&dir).map_err(|error| io_error("make", &dir, &error))?;
+        durable_dir::create_durably(&dir).map_err(|error| io_error("make", &dir, &error))?;
         let name = current_generation_name(&dir)?;
         for entry in files::list_dir(&dir).map_err(|error| io_error("list", &dir, &error))? {
             if entry.is_dir() && entry.file_name().is_some_and(|file_name| file_name != name.as_str()) {
@@ -136,34 +136,34 @@ impl Store {
             cache_bytes,
             resources,
             medium,
-            current: RwLock::new(Arc::new(database)),
+            current_database: RwLock::new(Arc::new(database)),
             durable_position: AtomicU64::new(applied_position),
             durability_lock: Mutex::new(()),
-            applied: watch::Sender::new(applied_position),
-            version: AtomicU8::new(applied_state.format_version),
+            applied_position: watch::Sender::new(applied_position),
+            format_version: AtomicU8::new(applied_state.format_version),
         })
     }
 
     /// The current database.
     pub fn database(&self) -> Arc<Database> {
-        Arc::clone(&self.current.read())
+        Arc::clone(&self.current_database.read())
     }
 
     /// Describes the damage that was found in the current database, if any.
-    pub fn damage(&self) -> Option<String> {
-        self.database().damage_record()?.reason().map(str::to_owned)
+    pub fn damage_reason(&self) -> Option<String> {
+        self.database().damage_marker()?.reason().map(str::to_owned)
     }
 
     /// Whether the store in `dir`, which is not open, is known to be damaged.
     pub fn is_damaged(dir: &Path) -> Result<bool, StoreError> {
-        Ok(DamageRecord::load(&dir.join(current_generation_name(dir)?))?.reason().is_some())
+        Ok(DamageMarker::load(&dir.join(current_generation_name(dir)?))?.reason().is_some())
     }
 
     /// Makes a verified checkpoint the current generation of the store in `dir`, which is not open.
-    pub fn replace_closed(dir: &Path, checkpoint: &Path) -> Result<(), StoreError> {
+    pub fn replace_closed_database(dir: &Path, checkpoint: &Path) -> Result<(), StoreError> {
         let name = next_generation_name(&current_generation_name(dir)?)?;
-        files::link_or_copy(checkpoint, &dir.join(&name))
-            .and_then(|()| files::replace(&dir.join(CURRENT_FILE), name.as_bytes()))
+        files::link_or_copy_database(checkpoint, &dir.join(&name))
+            .and_then(|()| files::replace_atomically(&dir.join(CURRENT_FILE), name.as_bytes()))
             .map_err(|error| io_error("install a checkpoint in", dir, &error))
     }
 
@@ -180,22 +180,22 @@ impl Store {
     /// Returns the group's format version as applied on this node. It may lag behind the group's actual version, but
     /// never exceeds it.
     pub fn format_version(&self) -> u8 {
-        self.version.load(Ordering::Acquire)
+        self.format_version.load(Ordering::Acquire)
     }
 
-    /// Records that the group's version was raised.
-    pub fn record_version(&self, to: u8) {
-        self.version.fetch_max(to, Ordering::AcqRel);
+    /// Records that the group's format version was raised.
+    pub fn record_format_version(&self, to: u8) {
+        self.format_version.fetch_max(to, Ordering::AcqRel);
     }
 
     /// Subscribes to the applied position.
-    pub fn watch_applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
+    pub fn watch_applied_position(&self) -> watch::Receiver<u64> {
+        self.applied_position.subscribe()
     }
 
-    /// Notifies readers that commands up to `last` are in the database.
-    pub fn publish_applied(&self, last: &LogId) {
-        self.applied.send_replace(position_after(Some(last)));
+    /// Notifies readers that commands up to `last_applied` are in the database.
+    pub fn publish_applied(&self, last_applied: &LogId) {
+        self.applied_position.send_replace(position_after(Some(last_applied)));
     }
 
     /// Ensures that everything up to `up_to` survives a power failure.
@@ -216,22 +216,28 @@ impl Store {
         }
 
         let database = self.database();
-        let applied = position_after(database.applied_state()?.last_log_id.as_ref());
+        let applied_position = position_after(database.applied_state()?.last_log_id.as_ref());
         database.sync()?;
-        self.durable_position.fetch_max(applied, Ordering::AcqRel);
+        self.durable_position.fetch_max(applied_position, Ordering::AcqRel);
         if is_durable() {
             return Ok(());
         }
-        Err(StoreError::Store(format!("entry {up_to} is to be purged, but only {applied} entries are applied")))
+        Err(StoreError::Store(format!(
+            "entry {up_to} is to be purged, but only {applied_position} entries are applied"
+        )))
     }
 
-    /// Installs a checkpoint: copies it to a new generation, checks that its last applied entry is `expected`, and
-    /// makes it the current generation. Returns the new database. The old one is deleted when its last reader is
-    /// dropped.
-    pub fn install_checkpoint(&self, checkpoint: &Path, expected: Option<&LogId>) -> Result<Arc<Database>, StoreError> {
+    /// Installs a checkpoint: copies it to a new generation, checks that its last applied entry is
+    /// `expected_last_applied`, and makes it the current generation. Returns the new database. The old one is deleted
+    /// when its last reader is dropped.
+    pub fn install_checkpoint(
+        &self,
+        checkpoint: &Path,
+        expected_last_applied: Option<&LogId>,
+    ) -> Result<Arc<Database>, StoreError> {
         let name = next_generation_name(&current_generation_name(&self.dir)?)?;
         let dir = self.dir.join(&name);
-        let database = files::link_or_copy(checkpoint, &dir)
+        let database = files::link_or_copy_database(checkpoint, &dir)
             .map_err(|error| io_error("copy a checkpoint to", &dir, &error))
             .and_then(|()| {
                 Database::open(
@@ -244,39 +250,38 @@ impl Store {
                 )
             })?;
 
-        let AppliedState { last_log_id: applied, format_version: version, .. } = database.applied_state()?;
-        if applied.as_ref() != expected {
+        let AppliedState { last_log_id: last_applied, format_version: version, .. } = database.applied_state()?;
+        if last_applied.as_ref() != expected_last_applied {
             database.mark_for_deletion();
             return Err(StoreError::Corrupt {
                 subject: "a checkpoint",
-                reason: format!("it holds {applied:?}, not {expected:?} as announced"),
+                reason: format!("it holds {last_applied:?}, not {expected_last_applied:?} as announced"),
             });
         }
 
         database.sync()?;
         FailPoint::GenerationLinked.hit();
-        files::replace(&self.dir.join(CURRENT_FILE), name.as_bytes())
+        files::replace_atomically(&self.dir.join(CURRENT_FILE), name.as_bytes())
             .map_err(|error| io_error("point to", &dir, &error))?;
         FailPoint::GenerationSwitched.hit();
 
         let database = Arc::new(database);
-        let old = std::mem::replace(&mut *self.current.write(), Arc::clone(&database));
+        let old = std::mem::replace(&mut *self.current_database.write(), Arc::clone(&database));
         old.mark_for_deletion();
         self.observers.read().iter().for_each(|observer| observer.on_state_replaced());
 
-        let applied_position = position_after(expected);
+        let applied_position = position_after(expected_last_applied);
         let guard = self.durability_lock.lock();
         self.durable_position.store(applied_position, Ordering::Release);
         drop(guard);
-        self.record_version(version);
-        self.applied.send_replace(applied_position);
+        self.record_format_version(version);
+        self.applied_position.send_replace(applied_position);
         Ok(database)
     }
 }
 
-/// Returns the name of the generation that `CURRENT_FILE` refers to. In an empty directory, `CURRENT_FILE` is written
-/// before the first generation is created, so a directory with generations but without `CURRENT_FILE` is damaged, not
-/// new.
+/// Returns the generation name that is stored in [`CURRENT_FILE`]. A new store writes that file before it creates its
+/// first generation, so a directory with generations but without the file is damaged, not new.
 fn current_generation_name(dir: &Path) -> Result<String, StoreError> {
     let path = dir.join(CURRENT_FILE);
     match fs::read_to_string(&path) {
@@ -292,7 +297,7 @@ fn current_generation_name(dir: &Path) -> Result<String, StoreError> {
                 return Err(StoreError::Corrupt { subject: "the state's CURRENT", reason });
             }
             let name = generation_name(1);
-            files::replace(&path, name.as_bytes()).map_err(|error| io_error("write", &path, &error))?;
+            files::replace_atomically(&path, name.as_bytes()).map_err(|error| io_error("write", &path, &error))?;
             Ok(name)
         }
         Err(error) => Err(io_error("read", &path, &error)),

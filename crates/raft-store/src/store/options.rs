@@ -2,8 +2,9 @@
 
 use crate::{
     limits::{
-        BACKGROUND_REFILL_PERIOD, BLOB_BYTES_MIN, BLOB_GARBAGE_PERCENT_TARGET, BLOB_GC_AGE_CUTOFF, LEVEL0_FILES_MAX,
-        METADATA_BLOCK_BYTES, OPEN_FILES_DIVISOR, OPEN_FILES_MIN, STATE_WAL_MEMTABLES, UNWRITTEN_BYTES_MAX,
+        BACKGROUND_RATE_LIMIT_REFILL_PERIOD, BLOB_FILE_VALUE_BYTES_MIN, BLOB_GC_AGE_CUTOFF, BLOB_GC_STOP_PERCENT,
+        LEVEL0_COMPACTION_TRIGGER_FILES, METADATA_BLOCK_BYTES, OPEN_FILES_MIN, OPEN_FILES_RLIMIT_DIVISOR,
+        STATE_WAL_TO_MEMTABLE_RATIO, WRITEBACK_THRESHOLD_BYTES,
     },
     resources::ResourceLimits,
 };
@@ -17,17 +18,17 @@ pub(super) fn for_database(resources: ResourceLimits) -> Options {
     options.create_missing_column_families(true);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_db_write_buffer_size(resources.memtable_bytes as usize);
-    options.set_max_total_wal_size(resources.memtable_bytes * STATE_WAL_MEMTABLES);
+    options.set_max_total_wal_size(resources.memtable_bytes * STATE_WAL_TO_MEMTABLE_RATIO);
     options.set_max_open_files(max_open_files(resources.open_files, getrlimit(Resource::Nofile).current));
-    options.set_max_background_jobs(resources.threads as i32);
-    options.set_bytes_per_sync(UNWRITTEN_BYTES_MAX);
-    options.set_wal_bytes_per_sync(UNWRITTEN_BYTES_MAX);
+    options.set_max_background_jobs(resources.background_threads as i32);
+    options.set_bytes_per_sync(WRITEBACK_THRESHOLD_BYTES);
+    options.set_wal_bytes_per_sync(WRITEBACK_THRESHOLD_BYTES);
 
     // The rate limit applies to flushes and compactions, and flushes have priority. Writes on behalf of requests are
     // not limited.
     options.set_ratelimiter(
         resources.background_bytes_per_second as i64,
-        BACKGROUND_REFILL_PERIOD.as_micros() as i64,
+        BACKGROUND_RATE_LIMIT_REFILL_PERIOD.as_micros() as i64,
         10,
     );
 
@@ -36,9 +37,10 @@ pub(super) fn for_database(resources: ResourceLimits) -> Options {
     options
 }
 
-/// The number of files to keep open, given the process's limit. A lookup in a closed file costs several times as much.
+/// Returns the number of files to keep open, given the process's limit. A lookup in a file that must first be opened
+/// costs several times as much as one in an open file.
 fn max_open_files(requested: u64, limit: Option<u64>) -> i32 {
-    let allowed = limit.map_or(u64::MAX, |limit| (limit / OPEN_FILES_DIVISOR).max(OPEN_FILES_MIN));
+    let allowed = limit.map_or(u64::MAX, |limit| (limit / OPEN_FILES_RLIMIT_DIVISOR).max(OPEN_FILES_MIN));
     i32::try_from(requested.min(allowed)).unwrap_or(i32::MAX)
 }
 
@@ -55,17 +57,17 @@ pub(super) fn for_family(has_large_values: bool, cache: &Cache, resources: Resou
     // Every write looks up its request id, which almost never exists. A bloom filter avoids the search in the memtable.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
-    options.set_level_zero_file_num_compaction_trigger(LEVEL0_FILES_MAX);
+    options.set_level_zero_file_num_compaction_trigger(LEVEL0_COMPACTION_TRIGGER_FILES);
     options.set_compression_type(DBCompressionType::Lz4);
 
     if has_large_values {
         // Large values are tenant data. Store them in blob files, because rewriting them in every compaction would wear
         // the disk. Do not compress them, because they often are compressed already.
         options.set_enable_blob_files(true);
-        options.set_min_blob_size(BLOB_BYTES_MIN);
+        options.set_min_blob_size(BLOB_FILE_VALUE_BYTES_MIN);
         options.set_blob_compression_type(DBCompressionType::None);
         options.set_blob_gc_age_cutoff(BLOB_GC_AGE_CUTOFF);
-        options.set_blob_gc_force_threshold(BLOB_GARBAGE_PERCENT_TARGET as f64 / 100.0);
+        options.set_blob_gc_force_threshold(BLOB_GC_STOP_PERCENT as f64 / 100.0);
         options.set_compression_type(DBCompressionType::None);
     }
 

@@ -23,10 +23,10 @@ type DeletedRange = (StateColumnFamily, std::ops::Range<Vec<u8>>);
 /// Pending changes on top of a base reader. An overlay is used for one batch.
 pub(crate) struct Overlay<'a> {
     base: &'a dyn StateReader,
-    families: BTreeMap<u8, (StateColumnFamily, Changes)>,
-    /// These ranges hide entries of the base, but not the entries in `families`, which are newer.
+    changes_by_family: BTreeMap<u8, (StateColumnFamily, Changes)>,
+    /// These ranges hide entries of the base, but not the entries in `changes_by_family`, which are newer.
     deleted_ranges: Vec<DeletedRange>,
-    no_changes: Changes,
+    empty_changes: Changes,
     /// Cached rows of the base, which does not change during a batch. Most commands read the same account and bucket.
     base_cache: Mutex<BTreeMap<u8, Changes>>,
 }
@@ -36,9 +36,9 @@ impl<'a> Overlay<'a> {
     pub fn new(base: &'a dyn StateReader) -> Self {
         Self {
             base,
-            families: BTreeMap::new(),
+            changes_by_family: BTreeMap::new(),
             deleted_ranges: Vec::new(),
-            no_changes: Changes::new(),
+            empty_changes: Changes::new(),
             base_cache: Mutex::default(),
         }
     }
@@ -50,7 +50,7 @@ impl<'a> Overlay<'a> {
                 Mutation::Put { family, key, value } => (family, key, Some(Bytes::from(value))),
                 Mutation::Delete { family, key } => (family, key, None),
                 Mutation::DeleteRange { family, keys } => {
-                    if let Some((_, changes)) = self.families.get_mut(&family.index) {
+                    if let Some((_, changes)) = self.changes_by_family.get_mut(&family.index) {
                         changes.retain(|key, _| !keys.contains(key));
                     }
                     self.deleted_ranges.push((family, keys));
@@ -58,19 +58,19 @@ impl<'a> Overlay<'a> {
                 }
             };
 
-            let (_, changes) = self.families.entry(family.index).or_insert_with(|| (family, Changes::new()));
+            let (_, changes) = self.changes_by_family.entry(family.index).or_insert_with(|| (family, Changes::new()));
             changes.insert(key, value);
         }
     }
 
-    /// Returns the ranges that must be deleted before [`Self::rows`] are written.
+    /// Returns the ranges that must be deleted before [`Self::changed_rows`] are written.
     pub fn deleted_ranges(&self) -> &[DeletedRange] {
         &self.deleted_ranges
     }
 
     /// Each changed key once, with its last value or `None` if it is deleted. Sorted by family and key.
-    pub fn rows(&self) -> impl Iterator<Item = (StateColumnFamily, &[u8], Option<&[u8]>)> {
-        self.families.values().flat_map(|(family, changes)| {
+    pub fn changed_rows(&self) -> impl Iterator<Item = (StateColumnFamily, &[u8], Option<&[u8]>)> {
+        self.changes_by_family.values().flat_map(|(family, changes)| {
             changes.iter().map(|(key, value)| (*family, key.as_slice(), value.as_deref()))
         })
     }
@@ -84,26 +84,28 @@ impl<'a> Overlay<'a> {
             deleted_ranges,
             changes,
             remaining_changes: None,
-            source: Source::Exhausted,
+            source: EntrySource::Exhausted,
         })
     }
 
     fn read_base(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let mut base_cache = self.base_cache.lock();
-        let rows = base_cache.entry(family.index).or_default();
-        if let Some(value) = rows.get(key) {
+        let cached_rows = base_cache.entry(family.index).or_default();
+        if let Some(value) = cached_rows.get(key) {
             return Ok(value.clone());
         }
 
         let value = self.base.get(family, key)?;
-        if rows.len() < APPLY_CACHED_ROWS_MAX && value.as_ref().map_or(0, Bytes::len) <= APPLY_CACHED_VALUE_BYTES_MAX {
-            rows.insert(key.to_vec(), value.clone());
+        if cached_rows.len() < APPLY_CACHED_ROWS_MAX
+            && value.as_ref().map_or(0, Bytes::len) <= APPLY_CACHED_VALUE_BYTES_MAX
+        {
+            cached_rows.insert(key.to_vec(), value.clone());
         }
         Ok(value)
     }
 
     fn changes(&self, family: StateColumnFamily) -> &Changes {
-        self.families.get(&family.index).map_or(&self.no_changes, |(_, changes)| changes)
+        self.changes_by_family.get(&family.index).map_or(&self.empty_changes, |(_, changes)| changes)
     }
 }
 
@@ -128,9 +130,9 @@ impl StateReader for Overlay<'_> {
 /// A view of the stored state with in-memory changes on top. The changes are never written to the database.
 pub(crate) struct OwnedOverlay {
     base: View,
-    families: BTreeMap<u8, (StateColumnFamily, Changes)>,
+    changes_by_family: BTreeMap<u8, (StateColumnFamily, Changes)>,
     deleted_ranges: Vec<DeletedRange>,
-    no_changes: Changes,
+    empty_changes: Changes,
 }
 
 impl OwnedOverlay {
@@ -142,12 +144,12 @@ impl OwnedOverlay {
         let mut overlay = Overlay::new(&base);
         change(&mut overlay)?;
 
-        let Overlay { families, deleted_ranges, no_changes, .. } = overlay;
-        Ok(Self { base, families, deleted_ranges, no_changes })
+        let Overlay { changes_by_family, deleted_ranges, empty_changes, .. } = overlay;
+        Ok(Self { base, changes_by_family, deleted_ranges, empty_changes })
     }
 
     fn changes(&self, family: StateColumnFamily) -> &Changes {
-        self.families.get(&family.index).map_or(&self.no_changes, |(_, changes)| changes)
+        self.changes_by_family.get(&family.index).map_or(&self.empty_changes, |(_, changes)| changes)
     }
 }
 
@@ -169,7 +171,7 @@ impl StateReader for OwnedOverlay {
             deleted_ranges: &self.deleted_ranges,
             changes,
             remaining_changes: None,
-            source: Source::Exhausted,
+            source: EntrySource::Exhausted,
         })
     }
 }
@@ -188,7 +190,7 @@ fn deleted_range_end<'d>(
 }
 
 /// Whether the cursor's current entry comes from the base or from the changes.
-enum Source {
+enum EntrySource {
     Exhausted,
     Base,
     Change,
@@ -200,7 +202,7 @@ struct MergedCursor<'a> {
     deleted_ranges: &'a [DeletedRange],
     changes: &'a Changes,
     remaining_changes: Option<Peekable<Range<'a, Vec<u8>, Option<Bytes>>>>,
-    source: Source,
+    source: EntrySource,
 }
 
 impl<'a> MergedCursor<'a> {
@@ -219,17 +221,17 @@ impl<'a> MergedCursor<'a> {
     fn find_next_entry(&mut self) -> Result<(), StoreError> {
         loop {
             let change = self.peek_change();
-            let base = self.base.entry().map(|(key, _)| key);
-            if let Some(end) = base.and_then(|key| deleted_range_end(self.deleted_ranges, self.family, key)) {
+            let base_key = self.base.entry().map(|(key, _)| key);
+            if let Some(end) = base_key.and_then(|key| deleted_range_end(self.deleted_ranges, self.family, key)) {
                 self.base.seek(end)?;
                 continue;
             }
 
-            self.source = match (change, base) {
-                (None, None) => Source::Exhausted,
-                (None, Some(_)) => Source::Base,
-                (Some((key, _)), Some(base)) if base < key.as_slice() => Source::Base,
-                (Some((key, _)), Some(base)) if base == key.as_slice() => {
+            self.source = match (change, base_key) {
+                (None, None) => EntrySource::Exhausted,
+                (None, Some(_)) => EntrySource::Base,
+                (Some((key, _)), Some(base_key)) if base_key < key.as_slice() => EntrySource::Base,
+                (Some((key, _)), Some(base_key)) if base_key == key.as_slice() => {
                     self.base.advance()?;
                     continue;
                 }
@@ -237,7 +239,7 @@ impl<'a> MergedCursor<'a> {
                     self.skip_change();
                     continue;
                 }
-                (Some((_, Some(_))), _) => Source::Change,
+                (Some((_, Some(_))), _) => EntrySource::Change,
             };
 
             return Ok(());
@@ -255,9 +257,9 @@ impl Cursor for MergedCursor<'_> {
 
     fn entry(&self) -> Option<(&[u8], &[u8])> {
         match self.source {
-            Source::Exhausted => None,
-            Source::Base => self.base.entry(),
-            Source::Change => {
+            EntrySource::Exhausted => None,
+            EntrySource::Base => self.base.entry(),
+            EntrySource::Change => {
                 // Clone the iterator, because peeking would need `&mut self`. The clone is cheap.
                 let (key, value) = self.remaining_changes.clone()?.next()?;
                 Some((key, value.as_ref()?))
@@ -267,9 +269,9 @@ impl Cursor for MergedCursor<'_> {
 
     fn advance(&mut self) -> Result<(), StoreError> {
         match self.source {
-            Source::Exhausted => return Ok(()),
-            Source::Base => self.base.advance()?,
-            Source::Change => self.skip_change(),
+            EntrySource::Exhausted => return Ok(()),
+            EntrySource::Base => self.base.advance()?,
+            EntrySource::Change => self.skip_change(),
         }
         self.find_next_entry()
     }
@@ -318,13 +320,13 @@ mod tests {
             expected.write(pending.clone());
             let mut overlay = Overlay::new(&base);
             overlay.add(pending);
-            prop_assert!(overlay.rows().is_sorted_by(|(_, key, _), (_, next, _)| key < next));
+            prop_assert!(overlay.changed_rows().is_sorted_by(|(_, key, _), (_, next, _)| key < next));
             let mutation = |(family, key, value): (StateColumnFamily, &[u8], Option<&[u8]>)| match value {
                 Some(value) => Mutation::Put { family, key: key.to_vec(), value: value.to_vec() },
                 None => Mutation::Delete { family, key: key.to_vec() },
             };
             actual.write(overlay.deleted_ranges().iter().cloned().map(|(family, keys)| Mutation::DeleteRange { family, keys }).collect());
-            actual.write(overlay.rows().map(mutation).collect());
+            actual.write(overlay.changed_rows().map(mutation).collect());
             prop_assert_eq!(collect_entries(&actual, b""), collect_entries(&expected, b""));
         }
 

@@ -1,4 +1,4 @@
-//! Tests of generations, durability and replacement, on a real RocksDB.
+//! Tests of the state store on a real RocksDB: reads, durability and the installation of checkpoints.
 
 use super::*;
 use crate::{machine::StateReader, unreplicated::BlocksRead};
@@ -6,9 +6,9 @@ use openraft::impls::leader_id_adv::LeaderId;
 use rocksdb::{BlockBasedOptions, DB, Options};
 use tempfile::TempDir;
 
-const PLAIN_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "plain", has_large_values: false };
+const SMALL_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "plain", has_large_values: false };
 const LARGE_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "large", has_large_values: true };
-static FAMILIES: [StateColumnFamily; 2] = [PLAIN_FAMILY, LARGE_VALUES_FAMILY];
+static FAMILIES: [StateColumnFamily; 2] = [SMALL_VALUES_FAMILY, LARGE_VALUES_FAMILY];
 
 fn open(dir: &TempDir) -> Store {
     Store::open(
@@ -19,7 +19,7 @@ fn open(dir: &TempDir) -> Store {
         StorageMedium::Files,
         OpenMode::CreateIfMissing,
     )
-    .expect("a state")
+    .expect("the store opens")
 }
 
 fn log_id(index: u64) -> LogId {
@@ -27,13 +27,13 @@ fn log_id(index: u64) -> LogId {
 }
 
 /// Applies one entry that sets `k` in both families.
-fn apply(store: &Store, index: u64, value: &[u8]) {
+fn apply_entry(store: &Store, index: u64, value: &[u8]) {
     let database = store.database();
     let mut batch = database.new_batch();
     for family in FAMILIES {
-        database.put(&mut batch, family, b"k", value).expect("a family");
+        database.put(&mut batch, family, b"k", value).expect("the column family exists");
     }
-    database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("written");
+    database.commit(batch, &log_id(index), None, None, WriteStallPolicy::Wait).expect("written");
     store.publish_applied(&log_id(index));
 }
 
@@ -41,7 +41,7 @@ fn read_value(reader: &dyn StateReader, family: StateColumnFamily) -> Option<Vec
     reader.get(family, b"k").expect("readable").map(Vec::from)
 }
 
-fn checkpoint(store: &Store, dir: &TempDir) -> PathBuf {
+fn take_checkpoint(store: &Store, dir: &TempDir) -> PathBuf {
     let path = dir.path().join("copy");
     store.database().checkpoint(&path).expect("a checkpoint");
     path
@@ -51,42 +51,44 @@ fn checkpoint(store: &Store, dir: &TempDir) -> PathBuf {
 fn applied_entries_survive_a_restart() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 7, &[1; 5000]);
+    apply_entry(&store, 7, &[1; 5000]);
     drop(store);
     let store = open(&dir);
     assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(vec![1; 5000]));
-    assert_eq!(*store.watch_applied().borrow(), 8);
+    assert_eq!(*store.watch_applied_position().borrow(), 8);
 }
 
 #[test]
 fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 1, b"old");
+    apply_entry(&store, 1, b"old");
 
     let database = store.database();
     let mut batch = database.new_batch();
-    database.delete_range(&mut batch, PLAIN_FAMILY, &(b"k".to_vec()..b"l".to_vec())).expect("a family");
-    database.put(&mut batch, PLAIN_FAMILY, b"k2", b"new").expect("a family");
-    database.commit(batch, &log_id(2), None, None, StallPolicy::Wait).expect("written");
+    database
+        .delete_range(&mut batch, SMALL_VALUES_FAMILY, &(b"k".to_vec()..b"l".to_vec()))
+        .expect("the column family exists");
+    database.put(&mut batch, SMALL_VALUES_FAMILY, b"k2", b"new").expect("the column family exists");
+    database.commit(batch, &log_id(2), None, None, WriteStallPolicy::Wait).expect("written");
 
     let view = store.view();
     assert_eq!(
-        (read_value(&view, PLAIN_FAMILY), read_value(&view, LARGE_VALUES_FAMILY)),
+        (read_value(&view, SMALL_VALUES_FAMILY), read_value(&view, LARGE_VALUES_FAMILY)),
         (None, Some(b"old".to_vec()))
     );
 
     for reader in [&view as &dyn StateReader, &*database] {
         for (end, expected_key) in [(b"k2", None), (b"k3", Some(&b"k2"[..]))] {
-            let mut cursor = reader.cursor_with_upper_bound(PLAIN_FAMILY, end);
+            let mut cursor = reader.cursor_with_upper_bound(SMALL_VALUES_FAMILY, end);
             cursor.seek(b"").expect("readable");
             assert_eq!(cursor.entry().map(|(key, _)| key), expected_key);
         }
     }
 }
 
-/// Applies one entry that sets many keys, in one file of the lowest level. The values do not compress.
-fn apply_many(store: &Store, key_count: u64) {
+/// Applies one entry that sets many keys to incompressible values, and compacts them into one file of the lowest level.
+fn write_many_keys_and_compact(store: &Store, key_count: u64) {
     let database = store.database();
     let mut batch = database.new_batch();
     let mut random = 1_u64;
@@ -97,13 +99,13 @@ fn apply_many(store: &Store, key_count: u64) {
                 random.to_le_bytes()
             })
             .collect();
-        database.put(&mut batch, PLAIN_FAMILY, &key.to_be_bytes(), &value).expect("a family");
+        database.put(&mut batch, SMALL_VALUES_FAMILY, &key.to_be_bytes(), &value).expect("the column family exists");
     }
 
-    database.commit(batch, &log_id(0), None, None, StallPolicy::Wait).expect("written");
+    database.commit(batch, &log_id(0), None, None, WriteStallPolicy::Wait).expect("written");
     let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
     rocks.db().compact_range_cf(
-        rocks.db().cf_handle(PLAIN_FAMILY.name).expect("a family"),
+        rocks.db().cf_handle(SMALL_VALUES_FAMILY.name).expect("the column family exists"),
         None::<&[u8]>,
         None::<&[u8]>,
     );
@@ -122,14 +124,16 @@ fn space_of_overwritten_large_values_is_freed_from_shared_files() {
         let mut batch = database.new_batch();
         // Each round overwrites the shared keys, and writes one new key that is never overwritten.
         for key in (0..overwritten_keys).chain([overwritten_keys + round]) {
-            database.put(&mut batch, LARGE_VALUES_FAMILY, &key.to_be_bytes(), &[7; 4 << 10]).expect("a family");
+            database
+                .put(&mut batch, LARGE_VALUES_FAMILY, &key.to_be_bytes(), &[7; 4 << 10])
+                .expect("the column family exists");
         }
-        database.commit(batch, &log_id(round), None, None, StallPolicy::Wait).expect("written");
+        database.commit(batch, &log_id(round), None, None, WriteStallPolicy::Wait).expect("written");
         database.checkpoint(&dir.path().join(format!("copy-{round}"))).expect("a checkpoint");
         database.flush_and_compact().expect("flushed and compacted");
     }
 
-    let family = rocks.db().cf_handle(LARGE_VALUES_FAMILY.name).expect("a family");
+    let family = rocks.db().cf_handle(LARGE_VALUES_FAMILY.name).expect("the column family exists");
     let used_bytes = rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
     // Each round left a file with one live value, so without garbage collection no file would be deleted.
     let used_bytes = used_bytes.expect("a number");
@@ -141,10 +145,10 @@ fn space_of_overwritten_large_values_is_freed_from_shared_files() {
 const LOOKUP_BYTES_MAX: u64 = 16 << 10;
 
 #[test]
-fn lookup_reads_and_memory_stay_small_with_many_keys() {
+fn bytes_read_per_lookup_and_memory_stay_small_with_many_keys() {
     let dir = TempDir::new().expect("a directory");
     let key_count = 200_000;
-    apply_many(&open(&dir), key_count);
+    write_many_keys_and_compact(&open(&dir), key_count);
 
     // Reopen the store, so that its cache is empty.
     let store = open(&dir);
@@ -152,7 +156,7 @@ fn lookup_reads_and_memory_stay_small_with_many_keys() {
     let mut max_bytes_read = 0;
     for key in (0..key_count).step_by(97) {
         let before = BlocksRead::by_this_thread().bytes;
-        assert!(database.get(PLAIN_FAMILY, &key.to_be_bytes()).expect("readable").is_some());
+        assert!(database.get(SMALL_VALUES_FAMILY, &key.to_be_bytes()).expect("readable").is_some());
         max_bytes_read = max_bytes_read.max(BlocksRead::by_this_thread().bytes - before);
     }
 
@@ -182,17 +186,17 @@ fn files_with_unpartitioned_index_and_filter_stay_readable() {
     );
 
     let old_db = old_db.expect("a database");
-    let plain = old_db.cf_handle(PLAIN_FAMILY.name).expect("a family");
-    old_db.put_cf(plain, b"k", b"v").expect("written");
-    old_db.flush_cf(plain).expect("written");
+    let small_values_family = old_db.cf_handle(SMALL_VALUES_FAMILY.name).expect("the column family exists");
+    old_db.put_cf(small_values_family, b"k", b"v").expect("written");
+    old_db.flush_cf(small_values_family).expect("written");
     drop(old_db);
-    assert_eq!(read_value(&open(&dir).view(), PLAIN_FAMILY), Some(b"v".to_vec()));
+    assert_eq!(read_value(&open(&dir).view(), SMALL_VALUES_FAMILY), Some(b"v".to_vec()));
 }
 
 #[test]
 fn older_build_opens_a_store_with_an_unknown_family() {
     let dir = TempDir::new().expect("a directory");
-    apply(&open(&dir), 7, b"v");
+    apply_entry(&open(&dir), 7, b"v");
     let old_store = Store::open(
         dir.path().join("state"),
         &FAMILIES[..1],
@@ -202,7 +206,7 @@ fn older_build_opens_a_store_with_an_unknown_family() {
         OpenMode::CreateIfMissing,
     );
 
-    assert_eq!(read_value(&old_store.expect("a state").view(), PLAIN_FAMILY), Some(b"v".to_vec()));
+    assert_eq!(read_value(&old_store.expect("the store opens").view(), SMALL_VALUES_FAMILY), Some(b"v".to_vec()));
     assert_eq!(read_value(&open(&dir).view(), LARGE_VALUES_FAMILY), Some(b"v".to_vec()), "nothing was lost meanwhile");
 }
 
@@ -210,30 +214,30 @@ fn older_build_opens_a_store_with_an_unknown_family() {
 fn view_does_not_see_later_writes() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 0, b"old");
+    apply_entry(&store, 0, b"old");
 
     let view = store.view();
-    apply(&store, 1, b"new");
-    assert_eq!(read_value(&view, PLAIN_FAMILY), Some(b"old".to_vec()));
+    apply_entry(&store, 1, b"new");
+    assert_eq!(read_value(&view, SMALL_VALUES_FAMILY), Some(b"old".to_vec()));
 
-    let mut cursor = view.cursor(PLAIN_FAMILY);
+    let mut cursor = view.cursor(SMALL_VALUES_FAMILY);
     cursor.seek(b"").expect("readable");
     assert_eq!(cursor.entry(), Some((&b"k"[..], &b"old"[..])));
-    assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"new".to_vec()));
+    assert_eq!(read_value(&store.view(), SMALL_VALUES_FAMILY), Some(b"new".to_vec()));
 }
 
 #[test]
 fn replaced_state_stays_readable_until_its_last_view_is_dropped() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 3, &[3; 5000]);
+    apply_entry(&store, 3, &[3; 5000]);
 
-    let checkpoint_dir = checkpoint(&store, &dir);
-    apply(&store, 4, b"later");
+    let checkpoint_dir = take_checkpoint(&store, &dir);
+    apply_entry(&store, 4, b"later");
     let old_generation_dir = dir.path().join("state/g-0000000001");
     let view = store.view();
     store.install_checkpoint(&checkpoint_dir, Some(&log_id(3))).expect("replaced");
-    assert_eq!(*store.watch_applied().borrow(), 4);
+    assert_eq!(*store.watch_applied_position().borrow(), 4);
     assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(vec![3; 5000]));
     assert_eq!(read_value(&view, LARGE_VALUES_FAMILY), Some(b"later".to_vec()));
     assert!(old_generation_dir.exists());
@@ -247,17 +251,17 @@ fn replaced_state_stays_readable_until_its_last_view_is_dropped() {
 fn checkpoint_with_unexpected_log_id_changes_nothing() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 3, b"three");
+    apply_entry(&store, 3, b"three");
 
-    let checkpoint_dir = checkpoint(&store, &dir);
-    apply(&store, 4, b"four");
+    let checkpoint_dir = take_checkpoint(&store, &dir);
+    apply_entry(&store, 4, b"four");
     assert!(store.install_checkpoint(&checkpoint_dir, Some(&log_id(9))).is_err());
-    assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"four".to_vec()));
+    assert_eq!(read_value(&store.view(), SMALL_VALUES_FAMILY), Some(b"four".to_vec()));
     assert!(!dir.path().join("state/g-0000000002").exists());
     drop(store);
 
     assert_eq!(
-        read_value(&open(&dir).view(), PLAIN_FAMILY),
+        read_value(&open(&dir).view(), SMALL_VALUES_FAMILY),
         Some(b"four".to_vec()),
         "the old state is still current after a restart"
     );
@@ -267,16 +271,16 @@ fn checkpoint_with_unexpected_log_id_changes_nothing() {
 fn unreferenced_generation_is_deleted_at_startup() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 3, b"three");
+    apply_entry(&store, 3, b"three");
 
-    let checkpoint_dir = checkpoint(&store, &dir);
+    let checkpoint_dir = take_checkpoint(&store, &dir);
     drop(store);
     // Simulate a crash after the checkpoint was copied to a new generation, but before `CURRENT` was switched to it.
-    files::link_or_copy(&checkpoint_dir, &dir.path().join("state/g-0000000002")).expect("linked");
+    files::link_or_copy_database(&checkpoint_dir, &dir.path().join("state/g-0000000002")).expect("linked");
 
     let store = open(&dir);
     assert!(!dir.path().join("state/g-0000000002").exists());
-    assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"three".to_vec()));
+    assert_eq!(read_value(&store.view(), SMALL_VALUES_FAMILY), Some(b"three".to_vec()));
 }
 
 #[test]
@@ -322,35 +326,35 @@ fn missing_generation_is_an_error_for_an_existing_node() {
 fn only_applied_entries_can_be_made_durable() {
     let dir = TempDir::new().expect("a directory");
     let store = open(&dir);
-    apply(&store, 3, b"three");
+    apply_entry(&store, 3, b"three");
     store.make_durable(&log_id(3)).expect("applied");
     assert!(store.make_durable(&log_id(4)).is_err());
 }
 
-/// A point at which the installation of a checkpoint can crash. It consists of a name, whether the new state is current
-/// at that point, and a function that creates the files that exist at that point from the checkpoint and state
-/// directories.
+/// A point at which the installation of a checkpoint can crash: its name, whether the new state is already current, and
+/// a function that sets up the files as the crash would leave them. The function receives the checkpoint directory and
+/// the state directory.
 type CrashPoint = (&'static str, bool, fn(&Path, &Path));
 
 #[test]
 fn crash_during_installation_leaves_old_or_new_state_intact() {
     let crash_points: [CrashPoint; 7] = [
         ("nothing yet", false, |_, _| {}),
-        ("an empty generation", false, |_, state| fs::create_dir(state.join("g-0000000002")).expect("made")),
-        ("half of the files", false, |checkpoint_dir, state| {
-            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
-            for file in files::list_dir(&state.join("g-0000000002")).expect("listable").iter().step_by(2) {
+        ("an empty generation", false, |_, state_dir| fs::create_dir(state_dir.join("g-0000000002")).expect("made")),
+        ("half of the files", false, |checkpoint_dir, state_dir| {
+            files::link_or_copy_database(checkpoint_dir, &state_dir.join("g-0000000002")).expect("linked");
+            for file in files::list_dir(&state_dir.join("g-0000000002")).expect("listable").iter().step_by(2) {
                 fs::remove_file(file).expect("the file exists");
             }
         }),
-        ("all files", false, |checkpoint_dir, state| {
-            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked")
+        ("all files", false, |checkpoint_dir, state_dir| {
+            files::link_or_copy_database(checkpoint_dir, &state_dir.join("g-0000000002")).expect("linked")
         }),
-        ("opened", false, |checkpoint_dir, state| {
-            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
+        ("opened", false, |checkpoint_dir, state_dir| {
+            files::link_or_copy_database(checkpoint_dir, &state_dir.join("g-0000000002")).expect("linked");
             drop(
                 Database::open(
-                    state.join("g-0000000002"),
+                    state_dir.join("g-0000000002"),
                     &FAMILIES,
                     1 << 20,
                     Default::default(),
@@ -360,31 +364,31 @@ fn crash_during_installation_leaves_old_or_new_state_intact() {
                 .expect("the copied database opens"),
             );
         }),
-        ("a pointer that is not in place", false, |checkpoint_dir, state| {
-            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
-            fs::write(state.join("CURRENT.tmp"), "g-0000000002").expect("written");
+        ("a pointer that is not in place", false, |checkpoint_dir, state_dir| {
+            files::link_or_copy_database(checkpoint_dir, &state_dir.join("g-0000000002")).expect("linked");
+            fs::write(state_dir.join("CURRENT.tmp"), "g-0000000002").expect("written");
         }),
-        ("the pointer, and the old generation still there", true, |checkpoint_dir, state| {
-            files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
-            files::replace(&state.join("CURRENT"), b"g-0000000002").expect("CURRENT is replaced");
+        ("the pointer, and the old generation still there", true, |checkpoint_dir, state_dir| {
+            files::link_or_copy_database(checkpoint_dir, &state_dir.join("g-0000000002")).expect("linked");
+            files::replace_atomically(&state_dir.join("CURRENT"), b"g-0000000002").expect("CURRENT is replaced");
         }),
     ];
 
     for (crash_point, is_new_state_current, simulate_crash) in crash_points {
         let dir = TempDir::new().expect("a directory");
         let store = open(&dir);
-        apply(&store, 3, b"three");
+        apply_entry(&store, 3, b"three");
 
-        let checkpoint_dir = checkpoint(&store, &dir);
-        apply(&store, 4, b"four");
+        let checkpoint_dir = take_checkpoint(&store, &dir);
+        apply_entry(&store, 4, b"four");
         drop(store);
         simulate_crash(&checkpoint_dir, &dir.path().join("state"));
 
         let store = open(&dir);
         let expected = if is_new_state_current { (b"three".to_vec(), 4) } else { (b"four".to_vec(), 5) };
-        let applied_position = *store.watch_applied().borrow();
+        let applied_position = *store.watch_applied_position().borrow();
         assert_eq!(
-            (read_value(&store.view(), PLAIN_FAMILY), applied_position),
+            (read_value(&store.view(), SMALL_VALUES_FAMILY), applied_position),
             (Some(expected.0), expected.1),
             "{crash_point}"
         );
@@ -412,8 +416,8 @@ fn observers_learn_that_a_checkpoint_was_installed() {
     let dir = TempDir::new().expect("a directory");
     let replacement_observer = Arc::new(ReplacementObserver(false.into()));
     let store = open(&dir);
-    apply(&store, 3, b"three");
+    apply_entry(&store, 3, b"three");
     store.observers.write().push(Arc::<ReplacementObserver>::clone(&replacement_observer));
-    store.install_checkpoint(&checkpoint(&store, &dir), Some(&log_id(3))).expect("replaced");
+    store.install_checkpoint(&take_checkpoint(&store, &dir), Some(&log_id(3))).expect("replaced");
     assert!(*replacement_observer.0.lock());
 }

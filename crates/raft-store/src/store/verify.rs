@@ -1,8 +1,8 @@
 //! Reads every row of a checkpoint, which makes RocksDB verify the checksums of its blocks and blobs.
 
-use super::{damage::is_damage, memory::MemoryDatabase, options};
+use super::{damage_marker::is_damage, memory::MemoryDatabase, options};
 use crate::{
-    limits::{SCRUB_IDLE_FACTOR, VERIFY_STEP_BYTES},
+    limits::{CHECKPOINT_VERIFY_STEP_BYTES, SCRUB_PAUSE_FACTOR},
     resources::ResourceLimits,
 };
 use bulkhead_service::{Env, env::BlockingError};
@@ -35,39 +35,39 @@ pub(crate) enum VerifyPurpose {
 
 /// Verifies the database in `dir` without changing it.
 pub(crate) async fn verify(dir: PathBuf, purpose: VerifyPurpose, env: &Env) -> Result<(), VerifyError> {
-    if MemoryDatabase::exists_in(&dir) {
+    if MemoryDatabase::has_checkpoint(&dir) {
         return MemoryDatabase::verify(&dir).map_err(|error| VerifyError::Damaged(error.to_string()));
     }
     let open = move || match purpose {
-        VerifyPurpose::Installation => Scan::open(&dir, false),
-        VerifyPurpose::Scrub => Scan::open(&dir, true).or_else(|_| Scan::open(&dir, false)),
+        VerifyPurpose::Installation => CheckpointScan::open(&dir, false),
+        VerifyPurpose::Scrub => CheckpointScan::open(&dir, true).or_else(|_| CheckpointScan::open(&dir, false)),
     };
     let mut scan = env.tasks.run_blocking_work(open).await??;
 
     while !scan.remaining_families.is_empty() {
         let started_at = env.clock.now();
-        scan = env.tasks.run_blocking_work(move || scan.step().map(|()| scan)).await??;
+        scan = env.tasks.run_blocking_work(move || scan.read_next_batch().map(|()| scan)).await??;
         if purpose == VerifyPurpose::Scrub {
-            tokio::time::sleep((env.clock.now() - started_at) * SCRUB_IDLE_FACTOR).await;
+            tokio::time::sleep((env.clock.now() - started_at) * SCRUB_PAUSE_FACTOR).await;
         }
     }
     Ok(())
 }
 
-struct Scan {
+struct CheckpointScan {
     db: DB,
     /// The families that have not been read completely. The last one is read first.
     remaining_families: Vec<String>,
     next_key: Vec<u8>,
 }
 
-impl Scan {
+impl CheckpointScan {
     fn open(dir: &Path, use_direct_reads: bool) -> Result<Self, rocksdb::Error> {
         let resources = ResourceLimits::default();
         let mut options = options::for_database(resources);
         options.set_use_direct_reads(use_direct_reads);
 
-        let cache = Cache::new_lru_cache(VERIFY_STEP_BYTES);
+        let cache = Cache::new_lru_cache(CHECKPOINT_VERIFY_STEP_BYTES);
         let families = DB::list_cf(&options, dir)?;
         let descriptors = families
             .iter()
@@ -76,7 +76,7 @@ impl Scan {
         Ok(Self { db, remaining_families: families, next_key: Vec::new() })
     }
 
-    fn step(&mut self) -> Result<(), rocksdb::Error> {
+    fn read_next_batch(&mut self) -> Result<(), rocksdb::Error> {
         let Some(name) = self.remaining_families.last() else { return Ok(()) };
         let family = self.db.cf_handle(name).expect("all families were opened");
         let mut rows = self.db.raw_iterator_cf_opt(family, ReadOptions::default());
@@ -84,7 +84,7 @@ impl Scan {
 
         let mut bytes = 0;
         while let Some((key, value)) = rows.item() {
-            if bytes >= VERIFY_STEP_BYTES {
+            if bytes >= CHECKPOINT_VERIFY_STEP_BYTES {
                 self.next_key = key.to_vec();
                 return Ok(());
             }

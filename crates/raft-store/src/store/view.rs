@@ -2,7 +2,7 @@
 
 use super::{
     Database,
-    database::{RocksCursor, RocksDatabase, family_handle, read_options_before},
+    rocks::{RocksCursor, RocksDatabase, family_handle, read_options_with_upper_bound},
 };
 use crate::{
     machine::{Cursor, StateColumnFamily, StateReader, StoreError},
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use owned_snapshot::Owned;
 
-/// A snapshot together with the database that it belongs to.
+/// Defines `Owned`: a RocksDB snapshot (the dependent) together with the database that it borrows from (the owner).
 #[expect(clippy::disallowed_methods, clippy::mem_forget, reason = "the macro's own code")]
 mod owned_snapshot {
     use super::{Arc, RocksDatabase, Snapshot};
@@ -63,7 +63,7 @@ impl StateReader for View {
                 let handle = family_handle(owned_snapshot.borrow_owner().db(), family.name)?;
                 let value = owned_snapshot.borrow_dependent().get_cf(handle, key);
                 Ok(value
-                    .map_err(|error| owned_snapshot.borrow_owner().damage.record_if_damage(error))?
+                    .map_err(|error| owned_snapshot.borrow_owner().damage_marker.record_if_damage(error))?
                     .map(Bytes::from))
             }
             ViewSource::Memory(memory) => memory.get(family, key),
@@ -72,22 +72,26 @@ impl StateReader for View {
     }
 
     fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
-        self.cursor_with(family, ReadOptions::default)
+        self.cursor_with_options(family, ReadOptions::default)
     }
 
     fn cursor_with_upper_bound(&self, family: StateColumnFamily, end: &[u8]) -> Box<dyn Cursor + '_> {
-        self.cursor_with(family, || read_options_before(end))
+        self.cursor_with_options(family, || read_options_with_upper_bound(end))
     }
 }
 
 impl View {
-    fn cursor_with(&self, family: StateColumnFamily, options: impl FnOnce() -> ReadOptions) -> Box<dyn Cursor + '_> {
+    fn cursor_with_options(
+        &self,
+        family: StateColumnFamily,
+        options: impl FnOnce() -> ReadOptions,
+    ) -> Box<dyn Cursor + '_> {
         match &self.0 {
             ViewSource::Rocks(owned_snapshot) => {
                 let snapshot = owned_snapshot.borrow_dependent();
                 let iterator = family_handle(owned_snapshot.borrow_owner().db(), family.name)
                     .map(|handle| snapshot.raw_iterator_cf_opt(handle, options()));
-                Box::new(RocksCursor { iterator, family, damage: &owned_snapshot.borrow_owner().damage })
+                Box::new(RocksCursor { iterator, family, damage_marker: &owned_snapshot.borrow_owner().damage_marker })
             }
             ViewSource::Memory(memory) => memory.cursor(family),
             ViewSource::Shared(state) => state.cursor(family),

@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::{Cluster, PINNED_ENTRIES_MAX, StoppedNode, deadline, read_value},
-    guarantees::{dir_size_bytes, is_log_purged, write_many},
+    guarantees::{dir_size_bytes, is_log_purged, write_key_batches},
 };
 use axum::{
     body::{Body, to_bytes},
@@ -42,7 +42,7 @@ impl FaultyLink {
         });
 
         let shared_link = Arc::clone(&link);
-        cluster.wrap_api = Box::new(move |api| {
+        cluster.wrap_peer_api = Box::new(move |api| {
             let link = Arc::clone(&shared_link);
             api.layer(from_fn(move |request, next| Arc::clone(&link).forward(request, next)))
         });
@@ -53,7 +53,8 @@ impl FaultyLink {
         self.delivered_bytes.load(Relaxed) >= self.break_after_bytes.load(Relaxed)
     }
 
-    /// Delivers each checkpoint call twice, as if its first reply had been lost.
+    /// Passes a request to the follower, with the link's faults. Each checkpoint call is delivered twice, as if its
+    /// first reply had been lost.
     async fn forward(self: Arc<Self>, request: Request, next: Next) -> Response {
         let (parts, body) = request.into_parts();
         let Ok(body) = to_bytes(body, usize::MAX).await else { return StatusCode::BAD_REQUEST.into_response() };
@@ -73,9 +74,9 @@ impl FaultyLink {
     }
 }
 
-/// Returns a group that takes a checkpoint after each MiB, the id of its leader, and a stopped follower.
+/// Returns a cluster that takes a checkpoint after each MiB of log, the id of its leader, and a stopped follower.
 async fn cluster_with_stopped_follower() -> (Cluster, u64, StoppedNode) {
-    let mut cluster = Cluster::start_formed(MIB).await;
+    let mut cluster = Cluster::start_three_node_group(MIB).await;
     let leader = cluster.leader().await.0;
     let stopped = cluster.kill(NodeId(leader % 3 + 1)).await;
     (cluster, leader, stopped)
@@ -83,7 +84,7 @@ async fn cluster_with_stopped_follower() -> (Cluster, u64, StoppedNode) {
 
 /// Writes 25 MiB and waits until the leader has purged its log.
 async fn write_until_purged(cluster: &Cluster, leader: u64, prefix: &str) {
-    write_many(cluster.node(leader), prefix, 20, &"x".repeat(16 << 10)).await;
+    write_key_batches(cluster.node(leader), prefix, 20, &"x".repeat(16 << 10)).await;
     cluster.wait_until("the log is purged", |cluster| is_log_purged(cluster.node(leader))).await;
 }
 
@@ -130,7 +131,7 @@ async fn older_build_gets_the_checkpoint_in_one_request() {
 
     let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
     write_until_purged(&cluster, leader, "").await;
-    cluster.wrap_api = Box::new(|api| api.layer(from_fn(emulate_older_build)));
+    cluster.wrap_peer_api = Box::new(|api| api.layer(from_fn(emulate_older_build)));
 
     let follower = cluster.start_node(stopped).await;
     assert_caught_up(&cluster, follower, "").await;
@@ -146,7 +147,7 @@ async fn follower_slower_than_the_writes_does_not_pin_the_log() {
 
     // An append has at most 1,024 entries, so the follower falls behind by over 1,000 in each round.
     for _ in 0..3 * PINNED_ENTRIES_MAX / 1_000 {
-        write_many(cluster.node(leader), "", 26, &"x".repeat(1 << 10)).await;
+        write_key_batches(cluster.node(leader), "", 26, &"x".repeat(1 << 10)).await;
         link.append_permits.add_permits(1);
         if link.checkpoint_calls.load(Relaxed) > 0 {
             break;

@@ -33,13 +33,14 @@ use tokio::{net::TcpSocket, time::Instant};
 /// The timeout of all operations in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const KEYS_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "keys", has_large_values: true };
-/// The format of [`put_newer`].
+/// The format of [`put_command_in_newer_format`].
 pub const NEWER_FORMAT: u8 = 2;
 pub const PINNED_ENTRIES_MAX: u64 = 4_000;
 const TOKEN: &str = "a-token-of-more-than-32-characters";
 
-/// A key-value state machine. `p key value` puts. `a key value` appends, and returns the previous length. `P key value`
-/// puts, in a format that only newer builds read. `broken` fails as if the state were unreadable.
+/// A key-value state machine with text commands. `p key value` sets a key. `a key value` appends to its value, and
+/// returns the previous length. `P key value` is like `p`, but in a format that only newer builds read. `broken` fails
+/// as if the state were unreadable.
 pub struct KeyValueMachine {
     pub newest_format: u8,
 }
@@ -81,7 +82,7 @@ pub fn put_command(key: &str, value: &str) -> Bytes {
 }
 
 /// As [`put_command`], in the newer format.
-pub fn put_newer(key: &str, value: &str) -> Bytes {
+pub fn put_command_in_newer_format(key: &str, value: &str) -> Bytes {
     format!("P {key} {value}").into()
 }
 
@@ -106,19 +107,19 @@ pub fn deadline() -> Instant {
     now() + TIMEOUT
 }
 
-/// A report part in which each node responds with its number.
-pub struct NodeNumberReport {
+/// A status exchange in which each node responds with its id.
+pub struct NodeIdExchange {
     node: NodeId,
-    /// The numbers that the other nodes reported in the last round.
-    received_numbers: Mutex<Vec<u8>>,
+    /// The ids that the other nodes reported in the last round.
+    received_node_ids: Mutex<Vec<u8>>,
 }
 
-impl PeerStatusExchange for NodeNumberReport {
+impl PeerStatusExchange for NodeIdExchange {
     fn route(&self) -> (Method, &'static str) {
         (Method::POST, "/number")
     }
 
-    fn build_request(&self, _nodes: usize) -> Vec<u8> {
+    fn build_request(&self, _node_count: usize) -> Vec<u8> {
         b"number".to_vec()
     }
 
@@ -127,19 +128,19 @@ impl PeerStatusExchange for NodeNumberReport {
     }
 
     fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _requested_at: Instant) {
-        *self.received_numbers.lock() = responses.into_iter().filter_map(|(_, response)| response).flatten().collect();
+        *self.received_node_ids.lock() = responses.into_iter().filter_map(|(_, response)| response).flatten().collect();
     }
 }
 
-/// Emulates a build that predates combined reports. Used for builds that read only the first format.
-async fn without_reports(request: Request, next: Next) -> Response {
+/// Emulates a build that predates combined status reports. Used for builds that read only the first format.
+async fn emulate_build_without_reports(request: Request, next: Next) -> Response {
     if request.uri().path() == "/raft/report" { StatusCode::NOT_FOUND.into_response() } else { next.run(request).await }
 }
 
 pub struct Node {
     pub member: Member,
     pub replica: Replica,
-    node_number_report: Arc<NodeNumberReport>,
+    node_id_exchange: Arc<NodeIdExchange>,
     pub dir: TempDir,
     env: Env,
     server: Option<ServerHandle>,
@@ -156,20 +157,20 @@ pub struct StoppedNode {
 
 impl StoppedNode {
     /// Replaces the node's disk with an empty one.
-    pub fn wiped(self) -> Self {
+    pub fn with_empty_disk(self) -> Self {
         Self { dir: TempDir::new().expect("a directory"), ..self }
     }
 }
 
 impl Node {
-    /// Returns the numbers that the other nodes reported in the last round.
-    pub fn received_numbers(&self) -> Vec<u8> {
-        self.node_number_report.received_numbers.lock().clone()
+    /// Returns the ids that the other nodes reported in the last round.
+    pub fn received_node_ids(&self) -> Vec<u8> {
+        self.node_id_exchange.received_node_ids.lock().clone()
     }
 
-    /// Requests the node's number in the way that a build without combined reports does.
-    pub async fn request_number_via_legacy_call(&self) -> (StatusCode, Bytes) {
-        let client = Client::new(Some(&Token::new(TOKEN).expect("long enough")), None);
+    /// Requests the node's id in the way that a build without combined status reports does.
+    pub async fn request_node_id_via_legacy_call(&self) -> (StatusCode, Bytes) {
+        let client = Client::new(Some(&Token::new(TOKEN).expect("the token is long enough")), None);
         let request = client
             .build_request(Method::POST, self.member.peer_address, "/number", full_body("number"))
             .expect("a request");
@@ -182,7 +183,7 @@ pub struct Cluster {
     nodes: BTreeMap<u64, Node>,
     checkpoint_log_bytes: u64,
     /// Wraps the peer API of nodes that are started from now on.
-    pub wrap_api: Box<dyn Fn(Router) -> Router + Send + Sync>,
+    pub wrap_peer_api: Box<dyn Fn(Router) -> Router + Send + Sync>,
     /// The number of node starts so far. It is part of each node's random seed.
     start_count: u64,
     /// Sockets that are bound to the nodes' ports without listening, so that the kernel does not give a port to another
@@ -192,11 +193,11 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts three nodes, forms a group from them and waits until they are ready.
-    pub async fn start_formed(checkpoint_log_bytes: u64) -> Self {
+    pub async fn start_three_node_group(checkpoint_log_bytes: u64) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             checkpoint_log_bytes,
-            wrap_api: Box::new(|api| api),
+            wrap_peer_api: Box::new(|api| api),
             start_count: 0,
             port_reservations: Vec::new(),
         };
@@ -217,10 +218,10 @@ impl Cluster {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_reuseaddr(true).expect("the node may listen on the same port");
         socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        let peer = socket.local_addr().expect("an address");
+        let peer_address = socket.local_addr().expect("an address");
         self.port_reservations.push(socket);
         let az = format!("az-{id}").parse().expect("an AZ");
-        let member = Member { node: NodeId(id), az, peer_address: peer };
+        let member = Member { node: NodeId(id), az, peer_address };
         self.start_node(StoppedNode { member, dir: TempDir::new().expect("a directory"), newest_format: 1 }).await
     }
 
@@ -228,7 +229,7 @@ impl Cluster {
         let StoppedNode { member, dir, newest_format } = stopped;
         self.start_count += 1;
         let env = Env::for_tests(member.node.0 + 1_000 * self.start_count);
-        let config = config(&member, &dir, self.checkpoint_log_bytes);
+        let config = replica_config(&member, &dir, self.checkpoint_log_bytes);
         let retry_deadline = deadline();
 
         let replica = loop {
@@ -240,14 +241,14 @@ impl Cluster {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
 
-        let node_number_report = Arc::new(NodeNumberReport { node: member.node, received_numbers: Mutex::default() });
-        replica.add_peer_status_exchange(node_number_report.clone());
+        let node_id_exchange = Arc::new(NodeIdExchange { node: member.node, received_node_ids: Mutex::default() });
+        replica.add_peer_status_exchange(node_id_exchange.clone());
         let api = replica.peer_api();
-        let api = if newest_format == 1 { api.layer(from_fn(without_reports)) } else { api };
-        let api = (self.wrap_api)(api);
+        let api = if newest_format == 1 { api.layer(from_fn(emulate_build_without_reports)) } else { api };
+        let api = (self.wrap_peer_api)(api);
         let server = Some(listen(&env, member.peer_address, api).await);
         let id = member.node.0;
-        self.nodes.insert(id, Node { member, replica, node_number_report, dir, env, server, newest_format });
+        self.nodes.insert(id, Node { member, replica, node_id_exchange, dir, env, server, newest_format });
         id
     }
 
@@ -255,7 +256,7 @@ impl Cluster {
     /// because the previous instance may still be closing its files.
     pub async fn assert_open_fails(&self, stopped: &StoppedNode, expected_error: &str) {
         let env = Env::for_tests(stopped.member.node.0);
-        let config = config(&stopped.member, &stopped.dir, self.checkpoint_log_bytes);
+        let config = replica_config(&stopped.member, &stopped.dir, self.checkpoint_log_bytes);
         let retry_deadline = deadline();
         loop {
             match Replica::open(
@@ -351,16 +352,16 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
     }
 }
 
-pub fn config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64) -> ReplicaConfig {
+pub fn replica_config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64) -> ReplicaConfig {
     ReplicaConfig {
         dir: dir.path().to_owned(),
         node_id: member.node,
         az: member.az.clone(),
         peer_address: member.peer_address,
         cache_bytes: 8 << 20,
-        resources: ResourceLimits { pinned_entries_max: PINNED_ENTRIES_MAX, ..ResourceLimits::default() },
+        resources: ResourceLimits { pinned_log_entries_max: PINNED_ENTRIES_MAX, ..ResourceLimits::default() },
         checkpoint_log_bytes,
-        peer_token: Some(Token::new(TOKEN).expect("long enough")),
+        peer_token: Some(Token::new(TOKEN).expect("the token is long enough")),
         transport_security: Default::default(),
     }
 }

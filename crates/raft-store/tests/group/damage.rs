@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::{Cluster, KEYS_FAMILY, Node, TIMEOUT, deadline, put_command, read_value},
-    guarantees::{is_log_purged, write_many},
+    guarantees::{is_log_purged, write_key_batches},
 };
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::StateReader as _;
@@ -16,7 +16,7 @@ fn large_value() -> String {
 
 /// Returns a group in which every node has flushed [`large_value`] under the key `precious`.
 async fn cluster_with_flushed_value() -> Cluster {
-    let cluster = Cluster::start_formed(MIB).await;
+    let cluster = Cluster::start_three_node_group(MIB).await;
     for command in [put_command("precious", &large_value()), put_command("other", "intact")] {
         cluster.node(1).replica.propose(command, deadline()).await.expect("written");
     }
@@ -29,7 +29,7 @@ async fn cluster_with_flushed_value() -> Cluster {
 }
 
 /// Changes one byte of `text` in each file of the state whose name contains `name_fragment`.
-fn corrupt(dir: &Path, name_fragment: &str, text: &[u8]) {
+fn corrupt_state_files(dir: &Path, name_fragment: &str, text: &[u8]) {
     let generation = fs::read_to_string(dir.join("state/CURRENT")).expect("readable");
     let mut changed_files = 0;
     for entry in fs::read_dir(dir.join("state").join(generation)).expect("listed") {
@@ -51,16 +51,16 @@ fn corrupt(dir: &Path, name_fragment: &str, text: &[u8]) {
 }
 
 fn corrupt_value(node: &Node) {
-    corrupt(node.dir.path(), ".blob", b"preciousprecious");
+    corrupt_state_files(node.dir.path(), ".blob", b"preciousprecious");
 }
 
 fn corrupt_and_read(node: &Node) {
     corrupt_value(node);
     assert!(node.replica.local_view().get(KEYS_FAMILY, b"precious").is_err());
-    assert!(node.replica.damage().is_some());
+    assert!(node.replica.damage_reason().is_some());
 }
 
-async fn restart_on_request(cluster: &mut Cluster, id: NodeId) {
+async fn restart_when_node_asks(cluster: &mut Cluster, id: NodeId) {
     tokio::time::timeout(TIMEOUT, cluster.node(id.0).replica.wait_for_fatal_error())
         .await
         .expect("the node asks for a restart");
@@ -72,7 +72,7 @@ async fn assert_intact(cluster: &Cluster) {
     for node in cluster.nodes() {
         let view = node.replica.linearizable_view(deadline()).await.expect("a view");
         assert!(read_value(&view, "precious") == Some(large_value()), "node {}", node.member.node);
-        assert_eq!(node.replica.damage(), None);
+        assert_eq!(node.replica.damage_reason(), None);
     }
 }
 
@@ -80,7 +80,7 @@ async fn assert_intact(cluster: &Cluster) {
 async fn damaged_checkpoint_is_not_installed_and_its_sender_is_rebuilt() {
     let mut cluster = cluster_with_flushed_value().await;
     let leader = cluster.leader().await;
-    write_many(cluster.node(leader.0), "", 20, &"x".repeat(16 << 10)).await;
+    write_key_batches(cluster.node(leader.0), "", 20, &"x".repeat(16 << 10)).await;
     cluster.wait_until("the logs are purged", |cluster| cluster.nodes().all(is_log_purged)).await;
 
     let leader = cluster.leader().await;
@@ -88,7 +88,7 @@ async fn damaged_checkpoint_is_not_installed_and_its_sender_is_rebuilt() {
     cluster.add_node(4).await;
     cluster.node(leader.0).replica.add_learner(&cluster.node(4).member).await.expect("added");
 
-    restart_on_request(&mut cluster, leader).await;
+    restart_when_node_asks(&mut cluster, leader).await;
     assert!(cluster.node(4).replica.wait_ready(deadline()).await);
     assert_intact(&cluster).await;
     cluster.stop().await;
@@ -104,14 +104,17 @@ async fn two_damaged_nodes_are_rebuilt_from_the_third() {
     let stopped_node_3 = cluster.kill(NodeId(3)).await;
     let stopped_node_1 = cluster.kill(NodeId(1)).await;
     cluster.start_node(stopped_node_1).await;
-    assert!(cluster.node(1).replica.damage().is_some(), "the damage is remembered, and the damaged copy is rejected");
+    assert!(
+        cluster.node(1).replica.damage_reason().is_some(),
+        "the damage is remembered, and the damaged copy is rejected"
+    );
     assert_eq!(read_value(&cluster.node(1).replica.local_view(), "other").as_deref(), Some("intact"));
-    cluster.wait_until("node 2 is scrubbed", |cluster| cluster.node(2).replica.damage().is_some()).await;
+    cluster.wait_until("node 2 is scrubbed", |cluster| cluster.node(2).replica.damage_reason().is_some()).await;
 
     cluster.start_node(stopped_node_3).await;
     let stopped_node_1 = cluster.kill(NodeId(1)).await;
     cluster.start_node(stopped_node_1).await;
-    restart_on_request(&mut cluster, NodeId(2)).await;
+    restart_when_node_asks(&mut cluster, NodeId(2)).await;
     assert_intact(&cluster).await;
     cluster.stop().await;
 }
@@ -135,7 +138,7 @@ async fn state_that_does_not_open_is_rebuilt_despite_uncommitted_entries() {
     }
     let successor = cluster.leader().await;
     cluster.node(successor.0).replica.propose(put_command("later", "committed"), deadline()).await.expect("written");
-    corrupt(stopped.dir.path(), "MANIFEST", b"BytewiseComparator");
+    corrupt_state_files(stopped.dir.path(), "MANIFEST", b"BytewiseComparator");
     cluster.start_node(stopped).await;
 
     assert_intact(&cluster).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn view_on_any_node_includes_acknowledged_writes() {
-    let cluster = Cluster::start_formed(u64::MAX).await;
+    let cluster = Cluster::start_three_node_group(u64::MAX).await;
     // The value is so large that applying it takes longer than a read-index round, so a reader that did not wait would
     // return stale data.
     let padding = "x".repeat(512 << 10);
@@ -34,7 +34,7 @@ async fn view_on_any_node_includes_acknowledged_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_proposals_are_all_applied_once_and_in_one_order() {
-    let cluster = Cluster::start_formed(u64::MAX).await;
+    let cluster = Cluster::start_three_node_group(u64::MAX).await;
     let proposals = (0..300_u64).map(|i| {
         let node = cluster.node(i % 3 + 1);
         async move { node.replica.propose(append_command("list", &format!("{i},")), deadline()).await }
@@ -64,7 +64,7 @@ async fn concurrent_proposals_are_all_applied_once_and_in_one_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forming_is_idempotent_and_rejects_different_members() {
-    let cluster = Cluster::start_formed(u64::MAX).await;
+    let cluster = Cluster::start_three_node_group(u64::MAX).await;
     let members = cluster.members();
     for node in cluster.nodes() {
         node.replica.form_group(&members).await.expect("the same members");
@@ -78,7 +78,7 @@ async fn forming_is_idempotent_and_rejects_different_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_accepts_writes_and_killed_leader_catches_up() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     cluster.node(1).replica.propose(put_command("a", "1"), deadline()).await.expect("proposed");
     let leader = cluster.leader().await;
     let killed_at = now();
@@ -104,7 +104,7 @@ async fn new_leader_accepts_writes_and_killed_leader_catches_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_restart_of_all_nodes() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     for i in 0..50 {
         cluster.node(1).replica.propose(put_command(&format!("k{i}"), "v"), deadline()).await.expect("proposed");
     }
@@ -128,19 +128,19 @@ async fn acknowledged_writes_survive_restart_of_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_far_behind_catches_up_from_a_checkpoint() {
-    let mut cluster = Cluster::start_formed(1 << 20).await;
+    let mut cluster = Cluster::start_three_node_group(1 << 20).await;
     let leader = cluster.leader().await;
     let lagging_follower = cluster.nodes().map(|node| node.member.node).find(|id| *id != leader).expect("a follower");
     let stopped = cluster.kill(lagging_follower).await;
     let filler = "x".repeat(16 << 10);
-    write_many(cluster.node(leader.0), "", 20, &filler).await;
+    write_key_batches(cluster.node(leader.0), "", 20, &filler).await;
     cluster.wait_until("the log is purged", |cluster| is_log_purged(cluster.node(leader.0))).await;
 
     // Regardless of how much was written, a node keeps only the log of the last few checkpoints, one checkpoint, and no
     // incoming files.
     cluster
         .wait_until("the log is short", |cluster| {
-            cluster.nodes().all(|node| dir_size_bytes(node, "log") < LOG_BYTES_KEPT_MAX)
+            cluster.nodes().all(|node| dir_size_bytes(node, "log") < RETAINED_LOG_BYTES_MAX)
         })
         .await;
 
@@ -174,9 +174,9 @@ async fn follower_far_behind_catches_up_from_a_checkpoint() {
     cluster.stop().await;
 }
 
-/// Writes 80 keys per round. With 20 rounds, that exceeds the number of entries that the log retains after a
-/// checkpoint, and triggers many checkpoints.
-pub async fn write_many(node: &Node, prefix: &str, rounds: u64, filler: &str) {
+/// Writes 80 keys per round, named `{prefix}{round}-{i}`. With 20 rounds, that exceeds the number of entries that the
+/// log retains after a checkpoint, and triggers many checkpoints.
+pub async fn write_key_batches(node: &Node, prefix: &str, rounds: u64, filler: &str) {
     for round in 0..rounds {
         let batch =
             (0..80).map(|i| node.replica.propose(put_command(&format!("{prefix}{round}-{i}"), filler), deadline()));
@@ -188,7 +188,7 @@ pub async fn write_many(node: &Node, prefix: &str, rounds: u64, filler: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_slightly_behind_catches_up_from_the_log() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     let lagging_follower = cluster.nodes().map(|node| node.member.node).find(|id| *id != leader).expect("a follower");
     let stopped = cluster.kill(lagging_follower).await;
@@ -214,7 +214,7 @@ async fn follower_slightly_behind_catches_up_from_the_log() {
 
 /// The upper bound on the size of the log: the retained entries of four checkpoint intervals, the current interval, and
 /// a partly used file at each end.
-const LOG_BYTES_KEPT_MAX: u64 = 8 << 20;
+const RETAINED_LOG_BYTES_MAX: u64 = 8 << 20;
 
 /// Returns the total size of the files directly in one of a node's directories.
 pub fn dir_size_bytes(node: &Node, dir: &str) -> u64 {
@@ -231,7 +231,7 @@ pub fn is_log_purged(node: &Node) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_larger_than_an_entry_is_rejected() {
-    let cluster = Cluster::start_formed(u64::MAX).await;
+    let cluster = Cluster::start_three_node_group(u64::MAX).await;
     let oversized_command = bytes::Bytes::from(vec![0; bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX + 1]);
     let result = cluster.node(1).replica.propose(oversized_command, deadline()).await;
     assert!(matches!(result, Err(ProposeError::TooLarge { .. })));
@@ -240,7 +240,7 @@ async fn command_larger_than_an_entry_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_quorum_fails_reads_and_writes() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     cluster.kill(NodeId(2)).await;
     cluster.kill(NodeId(3)).await;
     let short_deadline = now() + Duration::from_millis(1500);
@@ -252,7 +252,7 @@ async fn node_without_quorum_fails_reads_and_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_reports_why_consensus_stopped() {
-    let cluster = Cluster::start_formed(u64::MAX).await;
+    let cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     let replica = &cluster.node(leader.0).replica;
     let failing_proposal = replica.propose("broken".into(), deadline());

@@ -9,7 +9,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_follower_does_not_delay_requests() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     let hung_follower = NodeId(leader.0 % 3 + 1);
     let healthy_follower = NodeId((leader.0 + 1) % 3 + 1);
@@ -32,7 +32,7 @@ async fn hung_follower_does_not_delay_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_leader_delays_reads_by_one_election_only() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     cluster.node(1).replica.propose(put_command("k", "v"), deadline()).await.expect("proposed");
     let leader = cluster.leader().await;
     let (_stopped, _listener) = cluster.hang(leader).await;
@@ -54,24 +54,24 @@ async fn hung_leader_delays_reads_by_one_election_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_without_followers_loses_its_lease() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     let has_lease = |cluster: &Cluster, node: NodeId| cluster.node(node.0).replica.has_leader_lease();
     cluster.wait_until("the leader is followed", |cluster| has_lease(cluster, leader)).await;
 
     let follower = NodeId(leader.0 % 3 + 1);
-    let other = NodeId((leader.0 + 1) % 3 + 1);
-    assert!(!has_lease(&cluster, follower) && !has_lease(&cluster, other));
+    let other_follower = NodeId((leader.0 + 1) % 3 + 1);
+    assert!(!has_lease(&cluster, follower) && !has_lease(&cluster, other_follower));
 
     let _first = cluster.hang(follower).await;
-    let _second = cluster.hang(other).await;
+    let _second = cluster.hang(other_follower).await;
     cluster.wait_until("the leader no longer holds the lead", |cluster| !has_lease(cluster, leader)).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_loses_lease_on_transfer_even_if_it_misses_the_election() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     let successor = NodeId(leader.0 % 3 + 1);
     let has_lease = |cluster: &Cluster, node: NodeId| cluster.node(node.0).replica.has_leader_lease();
@@ -88,7 +88,7 @@ async fn leader_loses_lease_on_transfer_even_if_it_misses_the_election() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_and_follower_detect_loss_and_return_of_quorum() {
     for is_survivor_leader in [true, false] {
-        let mut cluster = Cluster::start_formed(u64::MAX).await;
+        let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
         cluster
             .wait_until("all have a majority", |cluster| cluster.nodes().all(|node| !node.replica.is_quorum_lost()))
             .await;

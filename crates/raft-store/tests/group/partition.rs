@@ -1,6 +1,6 @@
 //! Tests of Raft groups in a simulated network, in which links are cut in one direction or both.
 
-use crate::cluster::{KeyValueMachine, config, deadline, now, put_command, read_value};
+use crate::cluster::{KeyValueMachine, deadline, now, put_command, read_value, replica_config};
 use axum::Router;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_raft_store::{MemoryDisk, ProposeError, Replica, StateMachine};
@@ -93,25 +93,25 @@ pub async fn wait_until<T>(description: &str, condition: impl Fn() -> Option<T>)
 
 /// A Raft group with its own simulated network.
 #[derive(Default)]
-pub struct Group {
+pub struct SimulatedGroup {
     network: Arc<Mutex<Network>>,
     pub nodes: Vec<Replica>,
     pub members: Vec<Member>,
     dirs: Vec<TempDir>,
 }
 
-impl Group {
-    async fn formed(voters: u16) -> Self {
+impl SimulatedGroup {
+    async fn start_and_form(voter_count: u16) -> Self {
         let mut group = Self::default();
-        for id in 1..=voters {
-            group.add(&format!("az-{id}"), Arc::new(KeyValueMachine { newest_format: 1 })).await;
+        for id in 1..=voter_count {
+            group.add_node(&format!("az-{id}"), Arc::new(KeyValueMachine { newest_format: 1 })).await;
         }
         group.nodes[0].form_group(&group.members).await.expect("formed");
         group
     }
 
     /// Starts a fresh node with the next id.
-    pub async fn add(&mut self, az: &str, machine: Arc<dyn StateMachine>) {
+    pub async fn add_node(&mut self, az: &str, machine: Arc<dyn StateMachine>) {
         let Self { network, nodes, members, dirs } = self;
         let id = nodes.len() as u16 + 1;
         let az = az.parse().expect("an AZ");
@@ -121,11 +121,11 @@ impl Group {
         let delay = SimulatedDiskDelay::new(rng.clone(), Duration::from_millis(1));
         let env = Env::simulated(Clock::system(), rng, delay);
         let client = Client::with_transport(Arc::new(NodeTransport { from: id, network: Arc::clone(network) }), None);
-        let mut config = config(&member, &dir, u64::MAX);
+        let mut config = replica_config(&member, &dir, u64::MAX);
         config.peer_token = None;
 
         let open_result = Replica::open_simulated(config, machine, env, &MemoryDisk::default(), client).await;
-        let node = open_result.expect("an empty directory");
+        let node = open_result.expect("the replica opens");
         network.lock().expect("the lock is not poisoned").nodes.insert(id, node.peer_api());
         nodes.push(node);
         members.push(member);
@@ -144,15 +144,15 @@ impl Group {
         self.network.lock().expect("the lock is not poisoned").cut_links = cut_links;
     }
 
-    async fn leader(&self, candidates: &[usize]) -> usize {
+    async fn wait_for_leader_among(&self, candidates: &[usize]) -> usize {
         wait_until("there is a leader", || find_leader(&self.nodes, candidates)).await
     }
 
     /// Returns a group of three voters that know their leader and have applied `k = old`, and their indexes, with the
     /// leader first.
-    async fn with_initial_value() -> (Self, [usize; 3]) {
-        let group = Self::formed(3).await;
-        let leader = group.leader(&[0, 1, 2]).await;
+    async fn start_with_initial_value() -> (Self, [usize; 3]) {
+        let group = Self::start_and_form(3).await;
+        let leader = group.wait_for_leader_among(&[0, 1, 2]).await;
         group.nodes[leader].propose(put_command("k", "old"), deadline()).await.expect("all nodes are connected");
         for node in &group.nodes {
             node.linearizable_view(deadline()).await.expect("all nodes are connected");
@@ -174,18 +174,18 @@ fn links_between(a: usize, b: usize) -> [(usize, usize); 2] {
 
 #[tokio::test(start_paused = true)]
 async fn partially_connected_leader_does_not_block_an_election() {
-    let group = Group::formed(5).await;
-    let old_leader = group.leader(&[0, 1, 2, 3, 4]).await;
+    let group = SimulatedGroup::start_and_form(5).await;
+    let old_leader = group.wait_for_leader_among(&[0, 1, 2, 3, 4]).await;
 
-    // Only `bridge` is connected to the old leader, and `isolated` is connected to no node. The other three nodes are a
-    // quorum.
+    // Only `connected_to_both` can reach both the old leader and the two followers, and `isolated` is connected to no
+    // node. `connected_to_both` and the two followers are a quorum.
     let others: Vec<usize> = (0..5).filter(|index| *index != old_leader).collect();
-    let [isolated, bridge, follower_a, follower_b] = others[..] else { panic!("four others") };
+    let [isolated, connected_to_both, follower_a, follower_b] = others[..] else { panic!("four others") };
     let old_leader_links =
         links_between(old_leader, follower_a).into_iter().chain(links_between(old_leader, follower_b));
     group.set_cut_links((0..5).flat_map(|index| links_between(isolated, index)).chain(old_leader_links));
 
-    let new_leader = group.leader(&[bridge, follower_a, follower_b]).await;
+    let new_leader = group.wait_for_leader_among(&[connected_to_both, follower_a, follower_b]).await;
     let deadline = Clock::system().now() + TIMEOUT;
     group.nodes[new_leader].propose(put_command("k", "v"), deadline).await.expect("the new leader has a quorum");
     group.stop().await;
@@ -193,8 +193,8 @@ async fn partially_connected_leader_does_not_block_an_election() {
 
 #[tokio::test(start_paused = true)]
 async fn replaced_leader_serves_no_stale_reads() {
-    let group = Group::formed(3).await;
-    let old_leader = group.leader(&[0, 1, 2]).await;
+    let group = SimulatedGroup::start_and_form(3).await;
+    let old_leader = group.wait_for_leader_among(&[0, 1, 2]).await;
     let follower_a = (old_leader + 1) % 3;
     let follower_b = (old_leader + 2) % 3;
     let deadline = Clock::system().now() + TIMEOUT;
@@ -205,7 +205,7 @@ async fn replaced_leader_serves_no_stale_reads() {
     group.drop_appends_from(Some(group.members[old_leader].peer_address.port()));
     group.set_cut_links([(follower_a, old_leader), (follower_b, old_leader)]);
 
-    let new_leader = group.leader(&[follower_a, follower_b]).await;
+    let new_leader = group.wait_for_leader_among(&[follower_a, follower_b]).await;
     group.nodes[new_leader].propose(put_command("k", "new"), deadline).await.expect("the new leader has a quorum");
     assert!(!group.nodes[old_leader].is_quorum_lost());
 
@@ -222,7 +222,7 @@ async fn replaced_leader_serves_no_stale_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn new_leader_accepts_writes_within_three_seconds() {
-    let (group, [old_leader, follower_a, follower_b]) = Group::with_initial_value().await;
+    let (group, [old_leader, follower_a, follower_b]) = SimulatedGroup::start_with_initial_value().await;
     // Like a killed process, the leader refuses connections and sends nothing.
     group
         .network
@@ -242,7 +242,7 @@ async fn new_leader_accepts_writes_within_three_seconds() {
 
 #[tokio::test(start_paused = true)]
 async fn read_sent_to_hung_leader_is_retried_on_the_new_leader() {
-    let (group, [old_leader, new_leader, follower_b]) = Group::with_initial_value().await;
+    let (group, [old_leader, new_leader, follower_b]) = SimulatedGroup::start_with_initial_value().await;
     group.set_cut_links([(new_leader, old_leader), (follower_b, old_leader)]);
     let mut read = group.nodes[follower_b].linearizable_view(deadline());
 
@@ -250,7 +250,7 @@ async fn read_sent_to_hung_leader_is_retried_on_the_new_leader() {
     assert!(timeout(Duration::from_millis(100), &mut read).await.is_err(), "the read waits for the hung leader");
     // Uses a leadership transfer, because an election takes about as long as the timeout of a read-index round.
     group.nodes[old_leader].transfer_leader(group.members[new_leader].node).await.expect("the transfer is requested");
-    group.leader(&[new_leader, follower_b]).await;
+    group.wait_for_leader_among(&[new_leader, follower_b]).await;
 
     let view = timeout(WAIT_AFTER_ELECTION_MAX, read).await.expect("the read stops waiting for the hung leader");
     assert_eq!(view.map(|view| read_value(&view, "k")), Ok(Some("old".into())));
@@ -259,13 +259,13 @@ async fn read_sent_to_hung_leader_is_retried_on_the_new_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn write_sent_to_hung_leader_fails_after_the_election() {
-    let (group, [old_leader, follower_a, follower_b]) = Group::with_initial_value().await;
+    let (group, [old_leader, follower_a, follower_b]) = SimulatedGroup::start_with_initial_value().await;
     group.set_cut_links(links_between(old_leader, follower_a).into_iter().chain(links_between(old_leader, follower_b)));
     // No time passes before the write is sent, so it goes to the hung leader.
     let started_at = now();
     let survivor = &group.nodes[follower_a];
     let election = async {
-        group.leader(&[follower_a, follower_b]).await;
+        group.wait_for_leader_among(&[follower_a, follower_b]).await;
         now()
     };
 
@@ -287,7 +287,7 @@ async fn write_sent_to_hung_leader_fails_after_the_election() {
 #[tokio::test(start_paused = true)]
 async fn forwarded_write_waits_briefly_for_a_slow_leader_that_has_handed_over() {
     for (delay_seconds, should_succeed) in [(2, true), (4, false)] {
-        let (group, [old_leader, new_leader, follower_b]) = Group::with_initial_value().await;
+        let (group, [old_leader, new_leader, follower_b]) = SimulatedGroup::start_with_initial_value().await;
         group.network.lock().expect("the lock is not poisoned").proposal_delay = Duration::from_secs(delay_seconds);
         let mut write = Box::pin(group.nodes[follower_b].propose(put_command("k", "new"), deadline()));
         assert!(timeout(Duration::from_secs(1), &mut write).await.is_err(), "the response is delayed");

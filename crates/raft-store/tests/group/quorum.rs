@@ -29,7 +29,7 @@ async fn assert_requests_fail_fast(cluster: &Cluster, survivor: NodeId) {
 }
 
 /// Checks that requests succeed after the members are back, and that the rejected command was never executed.
-async fn assert_recovered(cluster: Cluster, survivor: NodeId) {
+async fn assert_serves_again(cluster: Cluster, survivor: NodeId) {
     let replica = &cluster.node(survivor.0).replica;
     cluster.wait_until("the majority is noticed", |_| !replica.is_quorum_lost()).await;
     let view = replica.linearizable_view(deadline()).await.expect("there is a leader again");
@@ -40,7 +40,7 @@ async fn assert_recovered(cluster: Cluster, survivor: NodeId) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_hung_followers_fails_requests_fast() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let survivor = cluster.leader().await;
     let [follower, other] = other_nodes(survivor);
     let hung = [cluster.hang(follower).await, cluster.hang(other).await];
@@ -49,12 +49,12 @@ async fn leader_with_hung_followers_fails_requests_fast() {
         drop(listener);
         cluster.start_node(stopped).await;
     }
-    assert_recovered(cluster, survivor).await;
+    assert_serves_again(cluster, survivor).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stepping_down_elects_another_leader() {
-    let cluster = Cluster::start_formed(u64::MAX).await;
+    let cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     cluster.node(leader.0).replica.step_down().await;
     cluster
@@ -68,7 +68,7 @@ async fn stepping_down_elects_another_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_remaining_follower_fails_requests_fast() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let leader = cluster.leader().await;
     let [survivor, other] = other_nodes(leader);
     let stopped_nodes = [cluster.kill(leader).await, cluster.kill(other).await];
@@ -76,5 +76,5 @@ async fn last_remaining_follower_fails_requests_fast() {
     for stopped in stopped_nodes {
         cluster.start_node(stopped).await;
     }
-    assert_recovered(cluster, survivor).await;
+    assert_serves_again(cluster, survivor).await;
 }

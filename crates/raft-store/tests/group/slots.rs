@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::{KeyValueMachine, NEWER_FORMAT, POLL_INTERVAL, deadline, now, put_command, read_value},
-    partition::{Group, wait_until},
+    partition::{SimulatedGroup, wait_until},
 };
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::{ApplyOutput, Replica, Slot, StateColumnFamily, StateMachine, StateReader, StoreError, View};
@@ -36,28 +36,29 @@ impl StateMachine for SlotAwareMachine {
 }
 
 struct NineNodeGroup {
-    group: Group,
+    group: SimulatedGroup,
     /// The nodes that should be the members.
     desired_members: Vec<NodeId>,
 }
 
 impl NineNodeGroup {
-    /// Nodes 1 to 3 are in the first AZ, and so on. Node 9 reads formats up to `last_node_format`.
-    async fn started(last_node_format: u8) -> Self {
-        let mut group = Group::default();
+    /// Starts nine nodes without forming a group. Nodes 1 to 3 are in the first AZ, and so on. Node 9 reads formats up
+    /// to `last_node_format`.
+    async fn start_unformed(last_node_format: u8) -> Self {
+        let mut group = SimulatedGroup::default();
         for index in 0..9 {
             let newest_format = if index == 8 { last_node_format } else { NEWER_FORMAT };
             group
-                .add(&format!("az-{}", index / 3), Arc::new(SlotAwareMachine(KeyValueMachine { newest_format })))
+                .add_node(&format!("az-{}", index / 3), Arc::new(SlotAwareMachine(KeyValueMachine { newest_format })))
                 .await;
         }
         Self { group, desired_members: (1..=9).map(NodeId).collect() }
     }
 
-    async fn formed(voters: usize, last_node_format: u8) -> Self {
-        let fixture = Self::started(last_node_format).await;
-        fixture.node(1).form_group_with_voters(&fixture.group.members, voters).await.expect("formed");
-        fixture.assert_serves("formed").await;
+    async fn start_and_form(voter_count: usize, last_node_format: u8) -> Self {
+        let fixture = Self::start_unformed(last_node_format).await;
+        fixture.node(1).form_group_with_voters(&fixture.group.members, voter_count).await.expect("formed");
+        fixture.write_and_assert_all_read("formed").await;
         wait_until("the version is raised", || (fixture.node(1).format_version() == last_node_format).then_some(()))
             .await;
         fixture
@@ -72,32 +73,32 @@ impl NineNodeGroup {
         wait_until("there is a leader", || leaders().max_by_key(|node| node.status().term)).await
     }
 
-    /// Starts the node that is to replace `old`, and adds it to the group.
-    async fn add_replacement_for(&mut self, old: u64) {
-        let az = self.group.members[old as usize - 1].az.to_string();
-        self.group.add(&az, Arc::new(SlotAwareMachine(KeyValueMachine { newest_format: NEWER_FORMAT }))).await;
-        let new = self.group.members.last().expect("just added");
-        self.leader().await.add_learner(new).await.expect("added");
-        assert!(self.node(new.node.0).wait_ready(deadline()).await);
-        self.desired_members.retain(|node| node.0 != old);
-        self.desired_members.push(new.node);
+    /// Starts the node that is to replace `old_node`, and adds it to the group.
+    async fn add_replacement_for(&mut self, old_node: u64) {
+        let az = self.group.members[old_node as usize - 1].az.to_string();
+        self.group.add_node(&az, Arc::new(SlotAwareMachine(KeyValueMachine { newest_format: NEWER_FORMAT }))).await;
+        let new_member = self.group.members.last().expect("just added");
+        self.leader().await.add_learner(new_member).await.expect("added");
+        assert!(self.node(new_member.node.0).wait_ready(deadline()).await);
+        self.desired_members.retain(|node| node.0 != old_node);
+        self.desired_members.push(new_member.node);
     }
 
     async fn apply_desired_members(&self) {
         let retry_deadline = deadline();
-        while let Err(error) = self.leader().await.set_voters(&self.desired_members).await {
+        while let Err(error) = self.leader().await.set_members(&self.desired_members).await {
             assert!(now() < retry_deadline, "{error}");
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Checks that every member reads a value written through the last member, and reports the same members.
-    async fn assert_serves(&self, text: &str) {
-        self.node(self.desired_members[8].0).propose(put_command("k", text), deadline()).await.expect("written");
+    async fn write_and_assert_all_read(&self, value: &str) {
+        self.node(self.desired_members[8].0).propose(put_command("k", value), deadline()).await.expect("written");
         for node in self.desired_members.iter().map(|id| self.node(id.0)) {
             assert_eq!(
                 read_value(&node.linearizable_view(deadline()).await.expect("read"), "k").as_deref(),
-                Some(text)
+                Some(value)
             );
             assert_eq!(
                 node.status().members.iter().map(|member| member.node).collect::<Vec<_>>(),
@@ -114,7 +115,7 @@ impl NineNodeGroup {
         self.group.set_cut_links(links.filter(|(from, to)| is_isolated(*from) != is_isolated(*to)));
     }
 
-    async fn run_with_promotions(&self, scenario: impl Future<Output = ()>) {
+    async fn run_while_maintaining_voters(&self, scenario: impl Future<Output = ()>) {
         let tasks = self.group.nodes.iter().map(|node| node.clone().maintain_voters(3, NEWER_FORMAT));
         tokio::select! {
             _ = futures::future::join_all(tasks) => panic!("all nodes have stopped"),
@@ -134,18 +135,18 @@ impl NineNodeGroup {
 #[tokio::test(start_paused = true)]
 async fn replacements_inherit_the_slots_and_votes_of_a_leader_and_of_a_lost_az() {
     for (voters_before, voters_after) in [(&[1, 4, 7][..], &[7, 10, 13][..]), (&[1, 2, 4, 5, 7], &[2, 7, 10, 12, 13])] {
-        let mut fixture = NineNodeGroup::formed(voters_before.len(), NEWER_FORMAT).await;
+        let mut fixture = NineNodeGroup::start_and_form(voters_before.len(), NEWER_FORMAT).await;
         assert_eq!(fixture.voters(), voters_before);
         for lost in 4..=6 {
             fixture.node(lost).shutdown().await;
         }
 
-        for old in [4, 6, 5, 1] {
-            fixture.add_replacement_for(old).await;
+        for old_node in [4, 6, 5, 1] {
+            fixture.add_replacement_for(old_node).await;
             fixture.apply_desired_members().await;
         }
 
-        fixture.assert_serves("replaced").await;
+        fixture.write_and_assert_all_read("replaced").await;
         assert_eq!(fixture.voters(), voters_after);
         assert_eq!([10, 11, 12, 13].map(|node| fixture.slot(node)), [4, 6, 5, 1].map(Slot::EvenSpread));
         fixture.group.stop().await;
@@ -154,7 +155,7 @@ async fn replacements_inherit_the_slots_and_votes_of_a_leader_and_of_a_lost_az()
 
 #[tokio::test(start_paused = true)]
 async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
-    let fixture = NineNodeGroup::formed(3, NEWER_FORMAT).await;
+    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
     let scenario = async {
         fixture.isolate(&[4, 5, 6]);
         sleep(Duration::from_secs(300)).await;
@@ -167,16 +168,16 @@ async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
         fixture.isolate(&[]);
         // Advance simulated time, so that the nodes detect that the others respond again.
         sleep(Duration::from_secs(5)).await;
-        fixture.assert_serves("returned").await;
+        fixture.write_and_assert_all_read("returned").await;
     };
 
-    fixture.run_with_promotions(scenario).await;
+    fixture.run_while_maintaining_voters(scenario).await;
     fixture.group.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
-    let fixture = NineNodeGroup::formed(3, NEWER_FORMAT).await;
+    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
     let lost_voters = [1, 4, 7];
     let scenario = async {
         fixture.isolate(&lost_voters);
@@ -194,7 +195,7 @@ async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
 
         fixture.isolate(&[]);
         for old_voter in lost_voters.map(|id| fixture.node(id)) {
-            wait_until("the node knows of its expulsion", || old_voter.status().is_wiped.then_some(())).await;
+            wait_until("the node knows of its expulsion", || old_voter.status().must_be_replaced.then_some(())).await;
             assert!(
                 old_voter.linearizable_view(deadline()).await.is_err()
                     && old_voter.propose(put_command("k", "late"), deadline()).await.is_err()
@@ -206,22 +207,25 @@ async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
         assert_eq!(lost_voters.map(|node| fixture.slot(node)), lost_voters.map(Slot::EvenSpread));
     };
 
-    fixture.run_with_promotions(scenario).await;
+    fixture.run_while_maintaining_voters(scenario).await;
     fixture.group.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn expelled_state_includes_entries_that_are_not_known_to_be_committed() {
-    let fixture = NineNodeGroup::formed(3, NEWER_FORMAT).await;
+async fn state_of_expelled_node_includes_possibly_uncommitted_entries() {
+    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
     let leader = fixture.leader().await;
     let id = leader.status().leader.expect("the node is the leader");
-    assert!(leader.expelled_state().await.is_err(), "only an expelled node has an expelled state");
+    assert!(
+        leader.state_with_whole_log_applied().await.is_err(),
+        "only an expelled node may apply its uncommitted entries"
+    );
 
     fixture.isolate(&[id.0]);
     assert!(leader.propose(put_command("k", "last"), deadline()).await.is_err());
     leader.expel(vec![id]).await.expect("saved");
 
-    let state = View::from(leader.expelled_state().await.expect("readable"));
+    let state = View::from(leader.state_with_whole_log_applied().await.expect("readable"));
     assert_eq!(read_value(&state, "k"), Some("last".into()));
     assert_eq!(read_value(&leader.local_view(), "k"), Some("formed".into()));
     fixture.group.stop().await;
@@ -229,7 +233,7 @@ async fn expelled_state_includes_entries_that_are_not_known_to_be_committed() {
 
 #[tokio::test(start_paused = true)]
 async fn change_that_drops_a_learner_or_moves_a_slot_across_azs_is_rejected() {
-    let mut fixture = NineNodeGroup::formed(3, NEWER_FORMAT).await;
+    let mut fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
     fixture.add_replacement_for(2).await;
     for (nodes, expected_error) in [
         (vec![1, 4, 7], "node 2 cannot leave"),
@@ -238,20 +242,24 @@ async fn change_that_drops_a_learner_or_moves_a_slot_across_azs_is_rejected() {
         ((1..=8).chain([11]).collect(), "node 11 is not in the group"),
     ] {
         let nodes: Vec<_> = nodes.into_iter().map(NodeId).collect();
-        let error = fixture.leader().await.set_voters(&nodes).await.expect_err(expected_error).to_string();
+        let error = fixture.leader().await.set_members(&nodes).await.expect_err(expected_error).to_string();
         assert!(error.contains(expected_error), "{error}");
     }
 
     fixture.apply_desired_members().await;
     fixture.leader().await.add_learner(&fixture.group.members[9]).await.expect("a retried request succeeds");
-    fixture.node(1).form_group_with_voters(&fixture.group.members[..9], 3).await.expect_err("node 2 must not return");
-    fixture.assert_serves("replaced").await;
+    fixture
+        .node(1)
+        .form_group_with_voters(&fixture.group.members[..9], 3)
+        .await
+        .expect_err("the replaced node 2 cannot be a member again");
+    fixture.write_and_assert_all_read("replaced").await;
     fixture.group.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn forming_and_replacing_continue_after_an_interruption() {
-    let mut fixture = NineNodeGroup::started(NEWER_FORMAT).await;
+    let mut fixture = NineNodeGroup::start_unformed(NEWER_FORMAT).await;
     let members = fixture.group.members.clone();
     fixture.group.drop_appends_from(Some(1));
     fixture.node(1).form_group_with_voters(&members, 3).await.expect_err("nothing is committed");
@@ -260,13 +268,13 @@ async fn forming_and_replacing_continue_after_an_interruption() {
     for _ in 0..2 {
         fixture.leader().await.form_group_with_voters(&members, 3).await.expect("formed");
     }
-    fixture.assert_serves("formed").await;
+    fixture.write_and_assert_all_read("formed").await;
 
     // The request is interrupted between the two steps of joint consensus, and then the new node dies too.
     fixture.node(4).shutdown().await;
     fixture.add_replacement_for(4).await;
     fixture.group.set_cut_links([(0, 6)]);
-    timeout(Duration::from_millis(100), fixture.node(1).set_voters(&fixture.desired_members))
+    timeout(Duration::from_millis(100), fixture.node(1).set_members(&fixture.desired_members))
         .await
         .expect_err("the change cannot commit without node 7");
 
@@ -276,21 +284,21 @@ async fn forming_and_replacing_continue_after_an_interruption() {
     fixture.node(10).shutdown().await;
     fixture.add_replacement_for(10).await;
     fixture.apply_desired_members().await;
-    fixture.assert_serves("replaced").await;
+    fixture.write_and_assert_all_read("replaced").await;
     assert_eq!((fixture.voters(), fixture.slot(11)), (vec![1, 7, 11], Slot::EvenSpread(4)));
     fixture.group.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn group_without_slots_inherits_slots_once_all_nodes_support_them() {
-    for (voters, last_node_format, expected_slot) in [(3, 1, 11), (9, NEWER_FORMAT, 2)] {
-        let mut fixture = NineNodeGroup::formed(voters, last_node_format).await;
-        for old in [2, 10] {
-            fixture.add_replacement_for(old).await;
+    for (voter_count, last_node_format, expected_slot) in [(3, 1, 11), (9, NEWER_FORMAT, 2)] {
+        let mut fixture = NineNodeGroup::start_and_form(voter_count, last_node_format).await;
+        for old_node in [2, 10] {
+            fixture.add_replacement_for(old_node).await;
             fixture.apply_desired_members().await;
         }
 
-        fixture.assert_serves("replaced").await;
+        fixture.write_and_assert_all_read("replaced").await;
         assert_eq!(
             (fixture.voters().len(), fixture.slot(3), fixture.slot(11)),
             (9, Slot::HashRing(3), Slot::HashRing(expected_slot))

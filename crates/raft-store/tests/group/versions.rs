@@ -1,6 +1,6 @@
 //! Upgrades a group node by node: no member receives a command in a format that it cannot read.
 
-use crate::cluster::{Cluster, NEWER_FORMAT, deadline, put_newer, read_value};
+use crate::cluster::{Cluster, NEWER_FORMAT, deadline, put_command_in_newer_format, read_value};
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::{
     ApplyOutput, ProposeError, StateColumnFamily, StateMachine, StateReader, StoreError,
@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn newer_format_is_rejected_until_every_member_reads_it() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     for id in 1..=3 {
         for node in cluster.nodes() {
-            let result = node.replica.propose(put_newer("k", "v"), deadline()).await;
+            let result = node.replica.propose(put_command_in_newer_format("k", "v"), deadline()).await;
             assert!(matches!(result, Err(ProposeError::NotExecuted(_))), "{result:?} with {id} nodes to upgrade");
         }
-        let mut stopped = cluster.kill(NodeId(id)).await;
-        stopped.newest_format = NEWER_FORMAT;
-        cluster.start_node(stopped).await;
+        let mut stopped_node = cluster.kill(NodeId(id)).await;
+        stopped_node.newest_format = NEWER_FORMAT;
+        cluster.start_node(stopped_node).await;
         assert!(cluster.node(id).replica.wait_ready(deadline()).await);
     }
 
@@ -29,16 +29,21 @@ async fn newer_format_is_rejected_until_every_member_reads_it() {
         })
         .await;
 
-    cluster.node(1).replica.propose(put_newer("k", "v"), deadline()).await.expect("every member reads it");
+    cluster
+        .node(1)
+        .replica
+        .propose(put_command_in_newer_format("k", "v"), deadline())
+        .await
+        .expect("every member reads it");
     let view = cluster.node(2).replica.linearizable_view(deadline()).await.expect("a view");
     assert_eq!(read_value(&view, "k"), Some("v".into()));
 
     // An older build can neither open the node's data nor join the group.
-    let mut stopped = cluster.kill(NodeId(3)).await;
-    stopped.newest_format = 1;
-    cluster.assert_open_fails(&stopped, "format version 2").await;
-    stopped.newest_format = NEWER_FORMAT;
-    cluster.start_node(stopped).await;
+    let mut stopped_node = cluster.kill(NodeId(3)).await;
+    stopped_node.newest_format = 1;
+    cluster.assert_open_fails(&stopped_node, "format version 2").await;
+    stopped_node.newest_format = NEWER_FORMAT;
+    cluster.start_node(stopped_node).await;
 
     let leader = cluster.leader().await;
     let old_build_node = cluster.add_node(4).await;
@@ -49,27 +54,22 @@ async fn newer_format_is_rejected_until_every_member_reads_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn build_without_combined_reports_uses_legacy_calls() {
-    let mut cluster = Cluster::start_formed(u64::MAX).await;
-    let mut stopped = cluster.kill(NodeId(1)).await;
-    stopped.newest_format = NEWER_FORMAT;
-    cluster.start_node(stopped).await;
-    cluster.wait_until("node 1 hears older nodes", |cluster| cluster.node(1).received_numbers() == [2, 3]).await;
-    cluster.wait_until("node 2 hears both", |cluster| cluster.node(2).received_numbers() == [1, 3]).await;
+async fn status_exchange_with_older_build_falls_back_to_separate_calls() {
+    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
+    let mut stopped_node = cluster.kill(NodeId(1)).await;
+    stopped_node.newest_format = NEWER_FORMAT;
+    cluster.start_node(stopped_node).await;
+    cluster.wait_until("node 1 hears older nodes", |cluster| cluster.node(1).received_node_ids() == [2, 3]).await;
+    cluster.wait_until("node 2 hears both", |cluster| cluster.node(2).received_node_ids() == [1, 3]).await;
 
-    let has_peer_clocks = cluster
-        .node(1)
-        .replica
-        .watch_peer_clocks()
-        .wait_for(|has_peer_clocks| has_peer_clocks.len() == 2)
-        .await
-        .is_ok();
+    let has_peer_clocks =
+        cluster.node(1).replica.watch_peer_clocks().wait_for(|peer_clocks| peer_clocks.len() == 2).await.is_ok();
     assert!(has_peer_clocks, "older nodes also report their clocks");
-    assert_eq!(cluster.node(1).request_number_via_legacy_call().await, (http::StatusCode::OK, vec![1].into()));
+    assert_eq!(cluster.node(1).request_node_id_via_legacy_call().await, (http::StatusCode::OK, vec![1].into()));
     cluster.stop().await;
 }
 
-/// A state machine in which each command returns the version at which it was applied.
+/// A state machine in which each command returns the format version that was in force when it was applied.
 struct VersionReportingMachine;
 
 impl StateMachine for VersionReportingMachine {
@@ -91,19 +91,19 @@ impl StateMachine for VersionReportingMachine {
 }
 
 #[test]
-fn new_version_applies_from_its_entry_across_batches_and_restarts() {
+fn raised_format_version_applies_to_later_entries_and_survives_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let apply = |batch: Vec<Bytes>| {
-        let state = UnreplicatedStore::open(
+    let open_and_apply = |batch: Vec<Bytes>| {
+        let store = UnreplicatedStore::open(
             dir.path(),
             Arc::new(VersionReportingMachine),
             1 << 20,
             Default::default(),
             u64::MAX,
         );
-        state.expect("opens").apply(batch).expect("applied").concat()
+        store.expect("opens").apply(batch).expect("applied").concat()
     };
 
-    assert_eq!(apply(vec!["a".into(), UnreplicatedStore::raise_version_command(2), "b".into()]), [1, 2]);
-    assert_eq!(apply(vec!["c".into()]), [2]);
+    assert_eq!(open_and_apply(vec!["a".into(), UnreplicatedStore::raise_version_command(2), "b".into()]), [1, 2]);
+    assert_eq!(open_and_apply(vec!["c".into()]), [2]);
 }

@@ -55,20 +55,20 @@ impl Connector {
     /// Returns a connector over the network, with `tls` for `https`. `receive_buffer_bytes` sets the size of each
     /// socket's receive buffer; by default the kernel chooses the size, which can be megabytes. The connector never
     /// uses a proxy, so it is only for connections within the fleet.
-    pub fn network(tls: Option<rustls::ClientConfig>, receive_buffer_bytes: Option<usize>) -> Self {
-        Self::with_options(None, Resolver::Any, tls, receive_buffer_bytes)
+    pub fn internal(tls: Option<rustls::ClientConfig>, receive_buffer_bytes: Option<usize>) -> Self {
+        Self::with_options(None, Resolver::Unrestricted, tls, receive_buffer_bytes)
     }
 
     /// Returns a connector for servers outside the fleet. It honours `HTTPS_PROXY` and `NO_PROXY`.
     pub fn external(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::with_options(Proxy::from_environment(), Resolver::Any, tls, None)
+        Self::with_options(Proxy::from_environment(), Resolver::Unrestricted, tls, None)
     }
 
     /// Like [`Connector::external`], but for hosts whose DNS records a tenant may control. Rejects a name that resolves
     /// to this machine or to instance metadata, except `localhost`. A proxy resolves names itself, and must apply its
     /// own rules.
-    pub fn untrusted(tls: Option<rustls::ClientConfig>) -> Self {
-        Self::with_options(Proxy::from_environment(), Resolver::Checked, tls, None)
+    pub fn for_untrusted_hosts(tls: Option<rustls::ClientConfig>) -> Self {
+        Self::with_options(Proxy::from_environment(), Resolver::RejectLocal, tls, None)
     }
 
     fn with_options(
@@ -77,11 +77,11 @@ impl Connector {
         tls: Option<rustls::ClientConfig>,
         receive_buffer_bytes: Option<usize>,
     ) -> Self {
-        if let Some(simulated_machine) = crate::simulated::current() {
+        if let Some(simulated_machine) = crate::simulated::current_machine() {
             return Self::Custom(simulated_machine);
         }
 
-        let [direct, to_proxy] = [resolver, Resolver::Any].map(|resolver| {
+        let [direct, to_proxy] = [resolver, Resolver::Unrestricted].map(|resolver| {
             let mut tcp = HttpConnector::new_with_resolver(resolver);
             tcp.set_nodelay(true);
             tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
@@ -90,7 +90,7 @@ impl Connector {
             tcp
         });
 
-        let tls = tls.unwrap_or_else(tls::with_no_roots);
+        let tls = tls.unwrap_or_else(tls::client_config_with_no_roots);
         let https = HttpsConnectorBuilder::new()
             .with_tls_config(tls.clone())
             .https_or_http()

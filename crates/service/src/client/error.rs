@@ -32,7 +32,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Returns whether the peer has certainly read nothing of the request, so that any call may be retried elsewhere.
+    /// Returns whether it is certain that the peer has read none of the request, so that even a call that is not
+    /// idempotent may be retried elsewhere.
     pub fn is_certainly_unsent(&self) -> bool {
         match self {
             Self::InvalidRequest(_) | Self::Unreachable(_) | Self::CertificateRejected(_) => true,

@@ -1,4 +1,5 @@
-//! Failover between the addresses of one service.
+//! A client that tries another address of the same service when a call fails. This is unrelated to the failover of an
+//! account.
 
 use super::{Body, Client, ClientError, full_body};
 use futures::future::join_all;
@@ -13,10 +14,10 @@ use std::{
     time::Duration,
 };
 
-/// Calls one of several addresses, starting with the one that responded last. Cheap to clone.
+/// Calls one of several addresses, starting with the one that most recently succeeded. Cheap to clone.
 ///
-/// Tries the next address when nothing was sent. For idempotent calls, such as `GET`, it also does so after a lost
-/// connection, a timeout or a `5xx`. Each address is tried once.
+/// Tries the next address if the request could not be sent at all. For idempotent calls, such as `GET`, it also does so
+/// after a lost connection, a timeout or a `5xx`. Each address is tried once.
 #[derive(Debug, Clone)]
 pub struct FailoverClient {
     client: Client,
@@ -126,7 +127,7 @@ impl FailoverClient {
     ///
     /// # Errors
     /// Returns the error of the last address that was tried, which is [`ClientError::Rejected`] for any status but 2xx.
-    pub async fn open(
+    pub async fn get_streaming(
         &self,
         path: &str,
         accept: &'static str,

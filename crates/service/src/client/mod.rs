@@ -1,8 +1,8 @@
 //! The HTTP client for calls between Bulkhead's processes: pooled HTTP/1.1, a bearer token, and a deadline on every
-//! call. [`ExternalClient`] calls other servers.
+//! call. [`ExternalClient`] calls servers outside the fleet.
 //!
-//! The client never retries a call that may have been executed. [`ClientError`] indicates whether that is possible, and
-//! the caller decides.
+//! The client never retries a call that may have been executed. [`ClientError`] indicates whether a failed call may
+//! have been executed, and the caller decides whether to retry.
 
 mod connector;
 mod error;
@@ -23,7 +23,7 @@ pub use transport::Transport;
 use crate::{auth::Token, limits, telemetry::trace_context};
 use bulkhead_model::{
     FleetId,
-    api::error::{ApiError, UNKNOWN},
+    api::error::{ApiError, UNKNOWN_ERROR_CODE},
     headers,
 };
 use bytes::{Bytes, BytesMut};
@@ -53,7 +53,7 @@ pub struct Client {
     transport: Arc<dyn Transport>,
     authorization: Option<HeaderValue>,
     /// The id of the caller's fleet, which is sent with every call once it is set. Clones share it.
-    fleet: Arc<OnceLock<HeaderValue>>,
+    fleet_id_header: Arc<OnceLock<HeaderValue>>,
     scheme: &'static str,
 }
 
@@ -62,31 +62,37 @@ impl Client {
     pub fn new(token: Option<&Token>, tls: Option<rustls::ClientConfig>) -> Self {
         let scheme = if tls.is_some() { "https" } else { "http" };
         Self {
-            transport: Arc::new(Pool::<Body>::new(Connector::network(tls, None), None)),
+            transport: Arc::new(Pool::<Body>::new(Connector::internal(tls, None), None)),
             authorization: token.map(Token::authorization_header),
-            fleet: Arc::default(),
+            fleet_id_header: Arc::default(),
             scheme,
         }
     }
 
     /// Sends the caller's fleet id with every call, so that a process of another fleet rejects the call.
     #[must_use]
-    pub fn with_fleet_id(self, fleet: FleetId) -> Self {
-        let client = Self { fleet: Arc::default(), ..self };
-        client.set_fleet_id(fleet);
+    pub fn with_fleet_id(self, fleet_id: FleetId) -> Self {
+        let client = Self { fleet_id_header: Arc::default(), ..self };
+        client.set_fleet_id(fleet_id);
         client
     }
 
-    /// Like [`Client::with_fleet_id`], but for this client and all its clones. Does nothing if they already have a
-    /// fleet.
-    pub fn set_fleet_id(&self, fleet: FleetId) {
-        self.fleet.get_or_init(|| HeaderValue::try_from(fleet.to_string()).expect("a fleet id consists of hex digits"));
+    /// Like [`Client::with_fleet_id`], but for this client and all its clones. Does nothing if their fleet id is
+    /// already set.
+    pub fn set_fleet_id(&self, fleet_id: FleetId) {
+        self.fleet_id_header
+            .get_or_init(|| HeaderValue::try_from(fleet_id.to_string()).expect("a fleet id consists of hex digits"));
     }
 
     /// Returns a client that presents `token` on every call, and sends the calls through `transport` instead of the
     /// network.
     pub fn with_transport(transport: Arc<dyn Transport>, token: Option<&Token>) -> Self {
-        Self { transport, authorization: token.map(Token::authorization_header), fleet: Arc::default(), scheme: "http" }
+        Self {
+            transport,
+            authorization: token.map(Token::authorization_header),
+            fleet_id_header: Arc::default(),
+            scheme: "http",
+        }
     }
 
     /// Builds a request for [`Client::send`] to `path` (with its query) at `address`.
@@ -118,8 +124,8 @@ impl Client {
         if let Some(authorization) = &self.authorization {
             request_headers.insert(header::AUTHORIZATION, authorization.clone());
         }
-        if let Some(fleet) = self.fleet.get() {
-            request_headers.insert(headers::FLEET, fleet.clone());
+        if let Some(fleet_id) = self.fleet_id_header.get() {
+            request_headers.insert(headers::FLEET, fleet_id.clone());
         }
 
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
@@ -212,7 +218,7 @@ impl Client {
 /// # Errors
 /// Returns [`ClientError::ConnectionLost`] if the body is larger, or if the connection closes before its end.
 pub async fn collect_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ClientError> {
-    let size_hint = hyper::body::Body::size_hint(&body).lower().min(limits::RESPONSE_RESERVE_BYTES_MAX);
+    let size_hint = hyper::body::Body::size_hint(&body).lower().min(limits::RESPONSE_PREALLOCATION_BYTES_MAX);
     let mut buffer = BytesMut::with_capacity(bytes_max.min(size_hint as usize));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ClientError::ConnectionLost(error.to_string()))?;
@@ -235,7 +241,7 @@ fn read_json<R: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<R, 
 
     let error = serde_json::from_slice(body).unwrap_or_else(|_| {
         let excerpt = String::from_utf8_lossy(&body[..body.len().min(200)]);
-        ApiError::new(UNKNOWN, format!("{status}: {excerpt}"))
+        ApiError::new(UNKNOWN_ERROR_CODE, format!("{status}: {excerpt}"))
     });
     Err(ClientError::Rejected { status, error })
 }

@@ -1,11 +1,11 @@
 //! A pool of HTTP/1.1 connections.
 //!
 //! The task that sends a request also drives its connection, until the response has ended. If each connection had a
-//! task of its own, tasks would have to wake each other for every request, and small requests would be a tenth slower.
+//! task of its own, tasks would have to wake each other for every request, and small requests would be 10% slower.
 
 use super::{Connector, Stream};
 use crate::{
-    buffers::{Buffer, BufferSizePolicy},
+    buffers::{AssignedBufferSize, BufferSizePolicy},
     env::Clock,
     limits,
     tls::rejection,
@@ -63,38 +63,39 @@ pub trait PoolRequestBody: Body<Data = Bytes, Error: Into<BoxError>> + Send + Un
 impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static> PoolRequestBody for B {}
 
 /// A pool of open connections, keyed by address. Cheap to clone; clones share the connections.
-pub struct Pool<B: PoolRequestBody>(Arc<Shared<B>>);
+pub struct Pool<B: PoolRequestBody>(Arc<PoolInner<B>>);
 
-struct Shared<B: PoolRequestBody> {
+struct PoolInner<B: PoolRequestBody> {
     connector: Connector,
-    buffers: Option<BufferSizePolicy>,
+    buffer_policy: Option<BufferSizePolicy>,
     clock: Clock,
-    hosts: Mutex<Hosts<B>>,
+    destinations: Mutex<Destinations<B>>,
 }
 
-struct Hosts<B: PoolRequestBody> {
-    by_address: HashMap<Authority, Host<B>>,
+struct Destinations<B: PoolRequestBody> {
+    by_address: HashMap<Authority, Destination<B>>,
     /// When connections that had been idle for too long were last closed.
-    last_swept_at: Instant,
+    last_cleanup_at: Instant,
 }
 
-struct Host<B: PoolRequestBody> {
+struct Destination<B: PoolRequestBody> {
     /// The idle connections, each with the time since when it is idle. The most recently used one is last.
-    idle: Vec<(Instant, Box<Conn<B>>)>,
+    idle: Vec<(Instant, Box<PooledConnection<B>>)>,
     /// Requests that found no idle connection and are opening one. Bounded by the number of requests in flight, which
     /// the callers limit.
-    waiters: VecDeque<oneshot::Sender<Box<Conn<B>>>>,
+    waiters: VecDeque<oneshot::Sender<Box<PooledConnection<B>>>>,
 }
 
 impl<B: PoolRequestBody> Pool<B> {
-    /// Creates a pool. Without `buffers`, connections use hyper's default buffer size.
-    pub fn new(connector: Connector, buffers: Option<BufferSizePolicy>) -> Self {
+    /// Creates a pool. Without `buffer_policy`, connections use hyper's default buffer size.
+    pub fn new(connector: Connector, buffer_policy: Option<BufferSizePolicy>) -> Self {
         let clock = Clock::system();
-        let hosts = Mutex::new(Hosts { by_address: HashMap::new(), last_swept_at: clock.now() });
-        Self(Arc::new(Shared { connector, buffers, clock, hosts }))
+        let destinations = Mutex::new(Destinations { by_address: HashMap::new(), last_cleanup_at: clock.now() });
+        Self(Arc::new(PoolInner { connector, buffer_policy, clock, destinations }))
     }
 
-    /// Sends a request to the host in its URI and waits for the response headers. Adds `Host` if it is absent.
+    /// Sends a request to the host in its URI and waits for the response headers. Adds the `Host` header if it is
+    /// absent.
     ///
     /// The connection makes progress only while this future or the body of the response is polled. If the body is
     /// dropped before its end, and more of it is to come, the connection is closed.
@@ -109,10 +110,10 @@ impl<B: PoolRequestBody> Pool<B> {
         };
         *request.uri_mut() = uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
 
-        if let Entry::Vacant(host) = request.headers_mut().entry(header::HOST) {
+        if let Entry::Vacant(host_header) = request.headers_mut().entry(header::HOST) {
             let value =
                 HeaderValue::from_str(address.as_str()).map_err(|error| PoolError::Unreachable(error.into()))?;
-            host.insert(value);
+            host_header.insert(value);
         }
 
         let (mut conn, mut is_new) = self.0.acquire(&uri, &address).await?;
@@ -120,7 +121,7 @@ impl<B: PoolRequestBody> Pool<B> {
         loop {
             match conn.send(request).await {
                 Ok(response) => {
-                    let lease = Lease { conn: Some(conn), pool: Arc::clone(&self.0), address };
+                    let lease = ConnectionLease { conn: Some(conn), pool: Arc::clone(&self.0), address };
                     return Ok(response.map(|incoming| ResponseBody::new(incoming, lease)));
                 }
                 // hyper returns the request only if none of it was written.
@@ -143,10 +144,10 @@ impl<B: PoolRequestBody> Pool<B> {
     }
 }
 
-impl<B: PoolRequestBody> Shared<B> {
+impl<B: PoolRequestBody> PoolInner<B> {
     /// Returns an idle connection or a new one, and whether it is new. Connecting can be slow when many requests
     /// connect at once, so if another connection becomes idle first, that one is used instead.
-    async fn acquire(&self, uri: &Uri, address: &Authority) -> Result<(Box<Conn<B>>, bool), PoolError> {
+    async fn acquire(&self, uri: &Uri, address: &Authority) -> Result<(Box<PooledConnection<B>>, bool), PoolError> {
         let idle_receiver = match self.take_idle(address) {
             Ok(conn) => return Ok((conn, false)),
             Err(idle_receiver) => idle_receiver,
@@ -172,7 +173,7 @@ impl<B: PoolRequestBody> Shared<B> {
         Some(PoolError::CertificateRejected(reason))
     }
 
-    async fn connect(&self, uri: &Uri, address: &Authority) -> Result<Box<Conn<B>>, PoolError> {
+    async fn connect(&self, uri: &Uri, address: &Authority) -> Result<Box<PooledConnection<B>>, PoolError> {
         let mut connector = self.connector.clone();
         poll_fn(|cx| connector.poll_ready(cx)).await.map_err(PoolError::Unreachable)?;
         let stream = match connector.call(uri.clone()).await {
@@ -183,72 +184,81 @@ impl<B: PoolRequestBody> Shared<B> {
         };
 
         let mut http = http1::Builder::new();
-        let buffer = self.buffers.as_ref().map(BufferSizePolicy::acquire);
+        let buffer = self.buffer_policy.as_ref().map(BufferSizePolicy::acquire);
         if let Some(buffer) = &buffer {
             http.max_buf_size(buffer.bytes);
         }
 
         let (sender, connection) = http.handshake(stream).await.map_err(PoolError::ConnectionLost)?;
-        Ok(Box::new(Conn { sender, connection: Some(connection), wake_proxy: Arc::default(), _buffer: buffer }))
+        Ok(Box::new(PooledConnection {
+            sender,
+            connection: Some(connection),
+            wake_proxy: Arc::default(),
+            _buffer: buffer,
+        }))
     }
 
     /// Takes the most recently used idle connection, so that surplus connections become stale and are closed. If there
     /// is none, returns a receiver for the next connection that becomes idle.
-    fn take_idle(&self, address: &Authority) -> Result<Box<Conn<B>>, oneshot::Receiver<Box<Conn<B>>>> {
+    fn take_idle(
+        &self,
+        address: &Authority,
+    ) -> Result<Box<PooledConnection<B>>, oneshot::Receiver<Box<PooledConnection<B>>>> {
         let now = self.clock.now();
-        let mut hosts = self.hosts.lock();
-        let host = hosts.host(address);
-        match host.idle.pop() {
+        let mut destinations = self.destinations.lock();
+        let destination = destinations.get_or_insert(address);
+        match destination.idle.pop() {
             Some((idle_since, conn)) if !is_stale(idle_since, now) => Ok(conn),
             // If the most recently used connection is stale, all of them are.
             _ => {
                 let (idle_sender, idle_receiver) = oneshot::channel();
-                host.waiters.retain(|waiter| !waiter.is_closed());
-                host.waiters.push_back(idle_sender);
+                destination.waiters.retain(|waiter| !waiter.is_closed());
+                destination.waiters.push_back(idle_sender);
                 Err(idle_receiver)
             }
         }
     }
 
-    fn release(&self, address: &Authority, mut conn: Box<Conn<B>>) {
+    fn release(&self, address: &Authority, mut conn: Box<PooledConnection<B>>) {
         let now = self.clock.now();
-        let mut hosts = self.hosts.lock();
-        let host = hosts.host(address);
-        while let Some(waiter) = host.waiters.pop_front() {
+        let mut destinations = self.destinations.lock();
+        let destination = destinations.get_or_insert(address);
+        while let Some(waiter) = destination.waiters.pop_front() {
             match waiter.send(conn) {
                 Ok(()) => return,
                 Err(returned) => conn = returned,
             }
         }
 
-        if host.idle.len() < limits::POOL_IDLE_MAX {
-            host.idle.push((now, conn));
+        if destination.idle.len() < limits::POOL_IDLE_CONNECTIONS_MAX {
+            destination.idle.push((now, conn));
         }
 
-        let stale = if is_stale(hosts.last_swept_at, now) { hosts.sweep(now) } else { Vec::new() };
-        drop(hosts);
+        let stale =
+            if is_stale(destinations.last_cleanup_at, now) { destinations.remove_stale(now) } else { Vec::new() };
+        drop(destinations);
         // Closing connections requires system calls, so it is done after the lock is released.
         drop(stale);
     }
 }
 
-impl<B: PoolRequestBody> Hosts<B> {
-    fn host(&mut self, address: &Authority) -> &mut Host<B> {
+impl<B: PoolRequestBody> Destinations<B> {
+    fn get_or_insert(&mut self, address: &Authority) -> &mut Destination<B> {
         if !self.by_address.contains_key(address) {
-            self.by_address.insert(address.clone(), Host { idle: Vec::new(), waiters: VecDeque::new() });
+            self.by_address.insert(address.clone(), Destination { idle: Vec::new(), waiters: VecDeque::new() });
         }
         self.by_address.get_mut(address).expect("inserted if it was absent")
     }
 
-    /// Removes and returns the stale connections of all hosts. Also removes hosts that have no idle connections and no
-    /// waiters.
-    fn sweep(&mut self, now: Instant) -> Vec<(Instant, Box<Conn<B>>)> {
-        self.last_swept_at = now;
+    /// Removes and returns the stale connections of all destinations. Also removes destinations that have no idle
+    /// connections and no waiters.
+    fn remove_stale(&mut self, now: Instant) -> Vec<(Instant, Box<PooledConnection<B>>)> {
+        self.last_cleanup_at = now;
         let mut stale = Vec::new();
-        self.by_address.retain(|_, host| {
-            let stale_count = host.idle.partition_point(|(idle_since, _)| is_stale(*idle_since, now));
-            stale.extend(host.idle.drain(..stale_count));
-            !host.idle.is_empty() || !host.waiters.is_empty()
+        self.by_address.retain(|_, destination| {
+            let stale_count = destination.idle.partition_point(|(idle_since, _)| is_stale(*idle_since, now));
+            stale.extend(destination.idle.drain(..stale_count));
+            !destination.idle.is_empty() || !destination.waiters.is_empty()
         });
         stale
     }
@@ -260,21 +270,21 @@ fn is_stale(idle_since: Instant, now: Instant) -> bool {
 }
 
 /// A pooled HTTP/1.1 connection.
-struct Conn<B: PoolRequestBody> {
+struct PooledConnection<B: PoolRequestBody> {
     sender: http1::SendRequest<B>,
     /// `None` once the connection has closed. Dropping the connection hands an unsent request back to the caller.
     connection: Option<http1::Connection<Stream, B>>,
     wake_proxy: Arc<WakeProxy>,
-    _buffer: Option<Buffer>,
+    _buffer: Option<AssignedBufferSize>,
 }
 
-impl<B: PoolRequestBody> Conn<B> {
+impl<B: PoolRequestBody> PooledConnection<B> {
     async fn send(&mut self, request: Request<B>) -> Result<Response<Incoming>, TrySendError<Request<B>>> {
         let mut response = pin!(self.sender.try_send_request(request));
         let wake_proxy = Arc::clone(&self.wake_proxy);
         poll_fn(|cx| {
             wake_proxy.poll(cx, |cx| {
-                self.advance(cx);
+                self.drive(cx);
                 response.as_mut().poll(cx)
             })
         })
@@ -283,14 +293,14 @@ impl<B: PoolRequestBody> Conn<B> {
 
     /// Drives the connection: sends and receives as much as is possible without waiting. An error is reported through
     /// the pending request or the body of its response.
-    fn advance(&mut self, cx: &mut Context<'_>) {
+    fn drive(&mut self, cx: &mut Context<'_>) {
         self.connection.take_if(|connection| Pin::new(connection).poll(cx).is_ready());
     }
 
     /// Returns whether the connection can accept another request.
     fn is_reusable(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.sender.is_ready() {
-            self.advance(cx);
+            self.drive(cx);
         }
         self.connection.is_some() && self.sender.is_ready()
     }
@@ -302,25 +312,25 @@ pub struct ResponseBody<B: PoolRequestBody> {
     /// body is not needed.
     incoming: Incoming,
     /// `None` when the body has ended.
-    lease: Option<Lease<B>>,
+    lease: Option<ConnectionLease<B>>,
 }
 
 /// A connection that is in use by one request. Dropping the lease returns the connection to the pool if it is reusable.
-struct Lease<B: PoolRequestBody> {
+struct ConnectionLease<B: PoolRequestBody> {
     /// `None` only while the lease is being dropped.
-    conn: Option<Box<Conn<B>>>,
-    pool: Arc<Shared<B>>,
+    conn: Option<Box<PooledConnection<B>>>,
+    pool: Arc<PoolInner<B>>,
     address: Authority,
 }
 
 impl<B: PoolRequestBody> ResponseBody<B> {
-    fn new(incoming: Incoming, lease: Lease<B>) -> Self {
+    fn new(incoming: Incoming, lease: ConnectionLease<B>) -> Self {
         let lease = (!incoming.is_end_stream()).then_some(lease);
         Self { incoming, lease }
     }
 }
 
-impl<B: PoolRequestBody> Drop for Lease<B> {
+impl<B: PoolRequestBody> Drop for ConnectionLease<B> {
     fn drop(&mut self) {
         let Some(mut conn) = self.conn.take() else { return };
         // Remove the task's waker. Otherwise the idle connection would keep the task alive.
@@ -340,14 +350,14 @@ impl<B: PoolRequestBody> Body for ResponseBody<B> {
         let body = self.get_mut();
         let incoming = &mut body.incoming;
         let frame = match &mut body.lease {
-            Some(Lease { conn: Some(conn), .. }) => {
+            Some(ConnectionLease { conn: Some(conn), .. }) => {
                 let wake_proxy = Arc::clone(&conn.wake_proxy);
                 ready!(wake_proxy.poll(cx, |cx| {
                     let frame = Pin::new(&mut *incoming).poll_frame(cx);
                     if frame.is_ready() {
                         return frame;
                     }
-                    conn.advance(cx);
+                    conn.drive(cx);
                     Pin::new(&mut *incoming).poll_frame(cx)
                 }))
             }
@@ -385,13 +395,17 @@ struct WakeProxy {
 }
 
 impl WakeProxy {
-    fn poll<T>(self: &Arc<Self>, cx: &mut Context<'_>, mut step: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    fn poll<T>(
+        self: &Arc<Self>,
+        cx: &mut Context<'_>,
+        mut poll_once: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
         self.task_waker.register(cx.waker());
         let waker = Waker::from(Arc::clone(self));
         let mut proxy_cx = Context::from_waker(&waker);
         for _ in 0..limits::POOL_CONSECUTIVE_POLLS_MAX {
             self.state.store(POLLING, Ordering::SeqCst);
-            let result = step(&mut proxy_cx);
+            let result = poll_once(&mut proxy_cx);
             let was_woken = self.state.swap(NOT_POLLING, Ordering::SeqCst) == POLL_AGAIN;
             // After a ready result the task will poll again anyway, so a wake-up can be ignored.
             if result.is_ready() || !was_woken {

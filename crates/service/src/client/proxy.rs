@@ -29,9 +29,9 @@ const INVALID_PROXY_MESSAGE: &str =
 
 pub(super) struct Proxy {
     /// `None` if the URL is invalid. Connections that need the proxy then fail instead of bypassing it.
-    server: Option<Intercept>,
+    proxy_server: Option<Intercept>,
     /// Matches the destinations that `NO_PROXY` does not exempt.
-    destinations: Matcher,
+    proxied_destinations: Matcher,
 }
 
 impl Proxy {
@@ -53,26 +53,26 @@ impl Proxy {
             return None;
         }
 
-        let destinations = Matcher::builder().https("proxy.invalid").no(no_proxy.replace("*.", ".")).build();
-        let server = Matcher::builder().https(url).build().intercept(&Uri::from_static("https://any.invalid"));
+        let proxied_destinations = Matcher::builder().https("proxy.invalid").no(no_proxy.replace("*.", ".")).build();
+        let proxy_server = Matcher::builder().https(url).build().intercept(&Uri::from_static("https://any.invalid"));
         // Check that the parsed host is the last part of the URL. With an unencoded `@` or `/` in the password, a part
         // of the password would be mistaken for the host.
         let address = url.rsplit(['@', '/']).find(|part| !part.is_empty());
-        let server = server.filter(|server| {
-            server.uri().scheme() == Some(&Scheme::HTTP)
-                && server.uri().authority().map(|authority| authority.as_str()) == address
+        let proxy_server = proxy_server.filter(|proxy_server| {
+            proxy_server.uri().scheme() == Some(&Scheme::HTTP)
+                && proxy_server.uri().authority().map(|authority| authority.as_str()) == address
         });
-        Some(Self { server, destinations })
+        Some(Self { proxy_server, proxied_destinations })
     }
 
     fn applies_to(&self, uri: &Uri) -> bool {
-        !uri.host().is_some_and(is_local) && self.destinations.intercept(uri).is_some()
+        !uri.host().is_some_and(is_local_host) && self.proxied_destinations.intercept(uri).is_some()
     }
 }
 
 /// Returns whether the host would refer to a different machine if the proxy resolved it: loopback, link-local
 /// addresses, and the IPv6 range of EC2's metadata services.
-fn is_local(host: &str) -> bool {
+fn is_local_host(host: &str) -> bool {
     match host.trim_matches(['[', ']']).parse() {
         Ok(address) => is_local_address(address),
         Err(_) => {
@@ -102,10 +102,12 @@ impl tower::Service<Uri> for TcpConnector {
         let Some(proxy) = self.proxy.as_ref().filter(|proxy| proxy.applies_to(&uri)) else {
             return self.direct.call(uri).err_into().boxed();
         };
-        let Some(server) = &proxy.server else { return std::future::ready(Err(INVALID_PROXY_MESSAGE.into())).boxed() };
-        let address = server.uri().clone();
+        let Some(proxy_server) = &proxy.proxy_server else {
+            return std::future::ready(Err(INVALID_PROXY_MESSAGE.into())).boxed();
+        };
+        let address = proxy_server.uri().clone();
         let mut tunnel = Tunnel::new(address.clone(), self.to_proxy.clone());
-        if let Some(authorization) = server.basic_auth() {
+        if let Some(authorization) = proxy_server.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
         }
 
@@ -148,7 +150,7 @@ mod tests {
 
     #[test]
     fn invalid_proxy_is_neither_used_nor_bypassed() {
-        let is_usable = |url| Proxy::new(url, "").expect("a proxy is configured").server.is_some();
+        let is_usable = |url| Proxy::new(url, "").expect("a proxy is configured").proxy_server.is_some();
         for url in
             ["socks5://p.test:1", "https://p.test", "http://", "a b", "http://u:p@ss@p.test", "http://u:1/2@p.test"]
         {

@@ -1,5 +1,5 @@
-//! Resolves host names, and optionally checks the result. The connection uses the addresses that were checked, so a
-//! second DNS answer cannot replace them.
+//! Resolves host names, and optionally rejects those that resolve to local addresses. The connection uses the addresses
+//! that were checked, so a second DNS answer cannot replace them.
 
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
@@ -9,13 +9,14 @@ use std::{
     task::{Context, Poll},
 };
 
-/// The addresses that a name may resolve to. An IP address in a URL is not resolved, and therefore not checked.
+/// A DNS resolver. The variant determines which addresses a name may resolve to. An IP address in a URL is not
+/// resolved, and therefore not checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resolver {
-    Any,
+    Unrestricted,
     /// Only `localhost` may resolve to loopback, and no name may resolve to any other [local](is_local_address)
     /// address.
-    Checked,
+    RejectLocal,
 }
 
 impl tower::Service<Name> for Resolver {
@@ -28,11 +29,11 @@ impl tower::Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let is_checked = *self == Self::Checked;
+        let rejects_local = *self == Self::RejectLocal;
         let resolving = GaiResolver::new().call(name.clone());
         Box::pin(async move {
             let addresses: Vec<_> = resolving.await?.collect();
-            if is_checked && !addresses.iter().all(|address| is_allowed(name.as_str(), address.ip())) {
+            if rejects_local && !addresses.iter().all(|address| is_allowed(name.as_str(), address.ip())) {
                 return Err(io::Error::other("the host name resolves to an address that is not allowed"));
             }
             Ok(addresses.into_iter())

@@ -17,28 +17,28 @@ pub trait Transport: Send + Sync {
 
 impl Transport for Pool<Body> {
     fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        if is_dropped_by_fault(&request) {
+        if is_dropped_by_injected_fault(&request) {
             return Box::pin(std::future::pending());
         }
 
         let pool = self.clone();
         Box::pin(async move {
             let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;
-            Ok(response.map(|body| body.map_err(boxed).boxed_unsync()))
+            Ok(response.map(|body| body.map_err(box_error).boxed_unsync()))
         })
     }
 }
 
 /// Returns whether an injected fault cuts this process off from the request's destination. The call then hangs until it
 /// times out.
-fn is_dropped_by_fault(request: &Request<Body>) -> bool {
+fn is_dropped_by_injected_fault(request: &Request<Body>) -> bool {
     request
         .uri()
         .authority()
         .is_some_and(|authority| crate::faults::injected_faults().drops_calls_to(authority.as_str()))
 }
 
-fn boxed(error: hyper::Error) -> Box<dyn Error + Send + Sync> {
+fn box_error(error: hyper::Error) -> Box<dyn Error + Send + Sync> {
     Box::new(error)
 }
 

@@ -25,11 +25,11 @@ impl ConfigArguments {
         self.config.as_deref().filter(|_| self.check)
     }
 
-    /// Returns the configuration file to start with.
+    /// Returns the configuration file with which to start the server.
     ///
     /// # Errors
-    /// Returns the exit code if the arguments requested a check or an example instead of a start. That action has been
-    /// performed by then.
+    /// With `--check` or `--example`, performs that action instead, and returns the code with which the process must
+    /// exit.
     pub fn config_file_or_exit<T: DocumentedConfig>(&self) -> Result<&Path, ExitCode> {
         let Some(file) = &self.config else {
             print!("{}", example::<T>());

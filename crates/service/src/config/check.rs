@@ -20,7 +20,7 @@ pub fn find_problems<T: DocumentedConfig>(file: &Path) -> Vec<String> {
         Err(error) => return vec![error],
     };
 
-    localhost::resolve(&mut table);
+    localhost::replace_in_addresses(&mut table);
     let problems_against_sample = |sample: &&str| {
         let sample: Table = sample.parse().expect("samples are valid");
         let mut problems = Vec::new();
@@ -47,12 +47,12 @@ fn parse<T: DocumentedConfig>(table: &Table) -> Result<T, String> {
     parsed.map_err(|error| error.message().lines().next().unwrap_or_default().to_owned())
 }
 
-/// Adds the problems of `table` to `problems`. `path` is the prefix of its key names, such as `tls.`. `check` tests
-/// whether the configuration is valid with a candidate table in this table's place.
+/// Adds the problems of `table` to `problems`. `key_prefix` precedes the names of its keys in messages, for example
+/// `tls.`. `check` tests whether the configuration is valid with a candidate table in this table's place.
 fn compare_with_sample(
     table: &Table,
     sample: &Table,
-    path: &str,
+    key_prefix: &str,
     check: &dyn Fn(&Table) -> Result<(), String>,
     problems: &mut Vec<String>,
 ) {
@@ -67,9 +67,9 @@ fn compare_with_sample(
         match (value, sample.get(key)) {
             (Value::Table(inner), Some(Value::Table(inner_sample))) => {
                 let check = |candidate: &Table| check(&sample_with(key, Value::Table(candidate.clone())));
-                compare_with_sample(inner, inner_sample, &format!("{path}{key}."), &check, problems);
+                compare_with_sample(inner, inner_sample, &format!("{key_prefix}{key}."), &check, problems);
             }
-            _ => problems.push(format!("{path}{key}: {error}")),
+            _ => problems.push(format!("{key_prefix}{key}: {error}")),
         }
     }
 
@@ -77,23 +77,23 @@ fn compare_with_sample(
         let mut candidate = sample.clone();
         candidate.remove(key);
         if check(&candidate).is_err() {
-            problems.push(format!("{path}{key} is missing"));
+            problems.push(format!("{key_prefix}{key} is missing"));
         }
     }
 }
 
 /// Adds a problem for each file that the configuration refers to and that cannot be read.
-fn check_files_readable(table: &Table, path: &str, problems: &mut Vec<String>) {
+fn check_files_readable(table: &Table, key_prefix: &str, problems: &mut Vec<String>) {
     for (key, value) in table {
         match value {
-            Value::Table(inner) => check_files_readable(inner, &format!("{path}{key}."), problems),
+            Value::Table(inner) => check_files_readable(inner, &format!("{key_prefix}{key}."), problems),
             Value::Array(items) => {
                 let tables = items.iter().filter_map(Value::as_table);
-                tables.for_each(|inner| check_files_readable(inner, &format!("{path}{key}."), problems));
+                tables.for_each(|inner| check_files_readable(inner, &format!("{key_prefix}{key}."), problems));
             }
             Value::String(file) if key.ends_with("_file") || FILE_KEYS.contains(&key.as_str()) => {
                 if let Err(error) = fs::File::open(file) {
-                    problems.push(format!("{path}{key}: {file} cannot be read: {error}"));
+                    problems.push(format!("{key_prefix}{key}: {file} cannot be read: {error}"));
                 }
             }
             _ => {}
@@ -114,7 +114,8 @@ mod tests {
     #[derive(Debug, Deserialize, JsonSchema)]
     #[serde(deny_unknown_fields)]
     #[expect(dead_code, reason = "it is only parsed")]
-    struct Sample {
+    #[schemars(rename = "Sample")]
+    struct TestConfig {
         listen: SocketAddr,
         admin: SocketAddr,
         token_file: String,
@@ -128,14 +129,14 @@ mod tests {
         most: u64,
     }
 
-    impl Validate for Sample {
+    impl Validate for TestConfig {
         fn validate(&self) -> Result<(), String> {
             let is_valid = self.limits.as_ref().is_none_or(|limits| limits.least <= limits.most);
             if is_valid { Ok(()) } else { Err("least is more than most".into()) }
         }
     }
 
-    impl DocumentedConfig for Sample {
+    impl DocumentedConfig for TestConfig {
         const SAMPLES: &[&str] =
             &["listen = \"0.0.0.0:1\"\nadmin = \"0.0.0.0:2\"\ntoken_file = \"/t\"\n[limits]\nleast = 1\nmost = 2\n"];
     }
@@ -144,14 +145,17 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let config_path = file.path().display().to_string();
         fs::write(file.path(), text.replace("OWN", &config_path)).expect("writable");
-        find_problems::<Sample>(file.path()).into_iter().map(|problem| problem.replace(&config_path, "OWN")).collect()
+        find_problems::<TestConfig>(file.path())
+            .into_iter()
+            .map(|problem| problem.replace(&config_path, "OWN"))
+            .collect()
     }
 
     #[test]
     fn localhost_and_a_byte_order_mark_pass_the_check_and_load() {
         let text = "\u{feff}listen = 'localhost:9000'\nadmin = '0.0.0.0:2'\ntoken_file = 'OWN'\n";
         assert_eq!(problems_in(text), Vec::<String>::new());
-        let loaded: Sample = crate::config::deserialize(text).expect("valid");
+        let loaded: TestConfig = crate::config::deserialize(text).expect("valid");
         assert_eq!(loaded.listen.to_string(), "127.0.0.1:9000");
     }
 

@@ -18,29 +18,29 @@ struct KeyInfo<'a> {
 pub fn example<T: DocumentedConfig>() -> String {
     let schema = schemars::schema_for!(T).to_value();
     let mut text = String::new();
-    let mut headings = Vec::new();
+    let mut seen_table_names = Vec::new();
     for (index, sample) in T::SAMPLES.iter().enumerate() {
-        // The keys before the first heading have an empty heading.
-        let mut heading = Vec::new();
+        // The path is empty for the keys that precede the first table header.
+        let mut table_path = Vec::new();
         let mut is_new_table = index == 0;
         let mut is_optional = false;
         for line in sample.lines().filter(|line| !line.is_empty()) {
-            let title = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
-            if let Some(title) = title {
-                heading = title.split('.').collect();
-                is_new_table = !headings.contains(&title);
-                headings.push(title);
-                let is_optional_at = |depth| !find_key(&schema, &schema, &heading[..depth]).is_required;
-                is_optional = index > 0 || (1..=heading.len()).any(is_optional_at);
+            let table_name = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
+            if let Some(table_name) = table_name {
+                table_path = table_name.split('.').collect();
+                is_new_table = !seen_table_names.contains(&table_name);
+                seen_table_names.push(table_name);
+                let is_optional_at = |depth| !find_key(&schema, &schema, &table_path[..depth]).is_required;
+                is_optional = index > 0 || (1..=table_path.len()).any(is_optional_at);
             }
 
             if !is_new_table {
                 continue;
             }
 
-            let key = line.split(" = ").next().filter(|_| title.is_none());
-            let key_info = find_key(&schema, &schema, &heading.iter().copied().chain(key).collect::<Vec<_>>());
-            text.push_str(if title.is_some() { "\n" } else { "" });
+            let key = line.split(" = ").next().filter(|_| table_name.is_none());
+            let key_info = find_key(&schema, &schema, &table_path.iter().copied().chain(key).collect::<Vec<_>>());
+            text.push_str(if table_name.is_some() { "\n" } else { "" });
             append_wrapped(&mut text, key_info.description);
             let _ = writeln!(text, "{}{line}", if is_optional || !key_info.is_required { "#" } else { "" });
         }
@@ -64,12 +64,13 @@ fn append_wrapped(text: &mut String, description: &str) {
     }
 }
 
-/// Looks up the key with the path `names` in `schema`, which is a part of `root`.
-fn find_key<'a>(root: &'a Value, schema: &'a Value, names: &[&str]) -> KeyInfo<'a> {
+/// Looks up the key at `key_path` in `schema`, which is a part of `root`.
+fn find_key<'a>(root: &'a Value, schema: &'a Value, key_path: &[&str]) -> KeyInfo<'a> {
     let unknown_key = KeyInfo { description: "", is_required: false };
-    let Some((name, rest)) = names.split_first() else { return unknown_key };
-    let Some((parent_schema, property)) =
-        variants(root, schema).into_iter().find_map(|variant| Some((variant, variant["properties"].get(*name)?)))
+    let Some((name, rest)) = key_path.split_first() else { return unknown_key };
+    let Some((parent_schema, property)) = schema_alternatives(root, schema)
+        .into_iter()
+        .find_map(|alternative| Some((alternative, alternative["properties"].get(*name)?)))
     else {
         return unknown_key;
     };
@@ -80,31 +81,33 @@ fn find_key<'a>(root: &'a Value, schema: &'a Value, names: &[&str]) -> KeyInfo<'
 
     let is_required = parent_schema["required"].as_array().is_some_and(|items| items.iter().any(|item| item == name));
     let own_description = property["description"].as_str();
-    let type_description = || variants(root, property).into_iter().find_map(|variant| variant["description"].as_str());
+    let type_description =
+        || schema_alternatives(root, property).into_iter().find_map(|alternative| alternative["description"].as_str());
     KeyInfo { description: own_description.or_else(type_description).unwrap_or_default(), is_required }
 }
 
 /// Resolves references in a schema, and returns each alternative if it has several.
-fn variants<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
+fn schema_alternatives<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
     if let Some(name) = schema["$ref"].as_str().and_then(|path| path.strip_prefix("#/$defs/")) {
-        return variants(root, &root["$defs"][name]);
+        return schema_alternatives(root, &root["$defs"][name]);
     }
     let alternatives = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
-    alternatives.map_or_else(|| vec![schema], |items| items.iter().flat_map(|item| variants(root, item)).collect())
+    alternatives
+        .map_or_else(|| vec![schema], |items| items.iter().flat_map(|item| schema_alternatives(root, item)).collect())
 }
 
 /// The names of all keys of `T`, such as `tls.key`.
-pub fn keys<T: DocumentedConfig>() -> Vec<String> {
+pub fn key_names<T: DocumentedConfig>() -> Vec<String> {
     let schema = schemars::schema_for!(T).to_value();
     let mut names = Vec::new();
     collect_keys(&schema, &schema, "", &mut names);
     names
 }
 
-fn collect_keys(root: &Value, schema: &Value, path: &str, names: &mut Vec<String>) {
-    for variant in variants(root, schema) {
-        for (name, property) in variant["properties"].as_object().into_iter().flatten() {
-            let name = format!("{path}{name}");
+fn collect_keys(root: &Value, schema: &Value, key_prefix: &str, names: &mut Vec<String>) {
+    for alternative in schema_alternatives(root, schema) {
+        for (name, property) in alternative["properties"].as_object().into_iter().flatten() {
+            let name = format!("{key_prefix}{name}");
             collect_keys(root, property, &format!("{name}."), names);
             names.push(name);
         }

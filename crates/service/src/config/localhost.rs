@@ -6,21 +6,21 @@ use toml::{Table, Value};
 const ADDRESS_KEYS: [&str; 8] = ["admin", "api", "apis", "control_plane", "enrolment", "listen", "peer", "s3"];
 
 /// Replaces `localhost` in every address. Returns whether anything changed.
-pub(super) fn resolve(table: &mut Table) -> bool {
+pub(super) fn replace_in_addresses(table: &mut Table) -> bool {
     let mut has_changed = false;
     for (key, value) in table.iter_mut() {
-        has_changed |= resolve_value(key, value);
+        has_changed |= replace_in_value(key, value);
     }
     has_changed
 }
 
-fn resolve_value(key: &str, value: &mut Value) -> bool {
+fn replace_in_value(key: &str, value: &mut Value) -> bool {
     let mut has_changed = false;
     match value {
-        Value::Table(inner) => has_changed = resolve(inner),
+        Value::Table(inner) => has_changed = replace_in_addresses(inner),
         Value::Array(items) => {
             for item in items {
-                has_changed |= resolve_value(key, item);
+                has_changed |= replace_in_value(key, item);
             }
         }
         Value::String(text) if ADDRESS_KEYS.contains(&key) && text.starts_with("localhost:") => {
@@ -42,8 +42,8 @@ mod tests {
         let text = "data = 'localhost:1'\ns3 = 'HOST:2'\napis = ['HOST:3', 'HOST:4']\nmembers = [{ peer = 'HOST:5' }]";
         let table_with_host = |host: &str| text.replace("HOST", host).parse::<Table>().expect("valid");
         let mut table = table_with_host("localhost");
-        assert!(resolve(&mut table));
+        assert!(replace_in_addresses(&mut table));
         assert_eq!(table, table_with_host("127.0.0.1"));
-        assert!(!resolve(&mut table_with_host("localhost.example.org")));
+        assert!(!replace_in_addresses(&mut table_with_host("localhost.example.org")));
     }
 }

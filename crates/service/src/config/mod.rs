@@ -9,7 +9,7 @@ mod localhost;
 
 pub use arguments::ConfigArguments;
 pub use check::find_problems;
-pub use example::{example, keys};
+pub use example::{example, key_names};
 
 use crate::auth::Token;
 use bulkhead_model::text::without_bom;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// A configuration that can check whether its values are consistent with each other.
 pub trait Validate {
     /// # Errors
-    /// Returns a description of the problem, with both conflicting values and the reason.
+    /// Returns a message that gives the two conflicting values and explains why they conflict.
     fn validate(&self) -> Result<(), String>;
 }
 
@@ -54,7 +54,7 @@ pub fn load<T: DeserializeOwned + Validate>(file: &Path) -> Result<T, ConfigErro
 
 fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, toml::de::Error> {
     if let Ok(mut table) = text.parse::<toml::Table>()
-        && localhost::resolve(&mut table)
+        && localhost::replace_in_addresses(&mut table)
     {
         return T::deserialize(table);
     }
@@ -62,7 +62,7 @@ fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, toml::de::Error> {
     toml::from_str(text)
 }
 
-/// Reads a bearer token: one line.
+/// Reads a bearer token from a file that contains it on a single line.
 ///
 /// # Errors
 /// Fails if the file cannot be read, or the token is too short to be a secret.
@@ -98,12 +98,12 @@ mod tests {
 
     #[derive(Debug, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Sample {
+    struct TestConfig {
         low: u64,
         high: u64,
     }
 
-    impl Validate for Sample {
+    impl Validate for TestConfig {
         fn validate(&self) -> Result<(), String> {
             if self.low > self.high {
                 return Err(format!("low ({}) must not exceed high ({})", self.low, self.high));
@@ -127,7 +127,7 @@ mod tests {
             ("low = \"one\"\nhigh = 2", "invalid type"),
         ] {
             let (_dir, path) = write_temp_file(content);
-            let error = load::<Sample>(&path).expect_err("not valid").to_string();
+            let error = load::<TestConfig>(&path).expect_err("not valid").to_string();
             assert!(error.contains("sample.toml") && error.contains(reason), "{error}");
         }
     }
@@ -138,12 +138,12 @@ mod tests {
         assert_eq!(read_key(&path).expect("a key"), [0xab; 32]);
         assert!(read_token(&path).is_ok());
         let (_dir, path) = write_temp_file("\u{feff}low = 1\r\nhigh = 2\r\n");
-        assert_eq!(load::<Sample>(&path).expect("valid").low, 1);
+        assert_eq!(load::<TestConfig>(&path).expect("valid").low, 1);
     }
 
     #[test]
     fn error_for_missing_file_includes_its_path() {
-        let error = load::<Sample>(Path::new("/nowhere/at/all.toml")).expect_err("absent").to_string();
+        let error = load::<TestConfig>(Path::new("/nowhere/at/all.toml")).expect_err("absent").to_string();
         assert!(error.contains("/nowhere/at/all.toml"), "{error}");
     }
 

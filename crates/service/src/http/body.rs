@@ -1,6 +1,6 @@
 //! The body of a request as handlers see it, with timeouts and a record of how far it was read.
 
-use super::{BoxError, guard::IdleTimeout, http2, minimum_rate::MinimumRate};
+use super::{BoxError, http2, minimum_rate::MinimumRate, timeout_stream::IdleTimeout};
 use crate::env::Clock;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -28,7 +28,7 @@ pub enum BodyError {
 }
 
 /// Progress flag: a frame has arrived. A client that was waiting for `100 Continue` has therefore received it.
-const RECEIVED: u8 = 1;
+const FRAME_RECEIVED: u8 = 1;
 /// Progress flag: the whole body has been read.
 const ENDED: u8 = 2;
 
@@ -37,12 +37,12 @@ const ENDED: u8 = 2;
 pub(super) struct ReadProgress(Arc<AtomicU8>);
 
 impl ReadProgress {
-    fn add(&self, bits: u8) {
+    fn set_flags(&self, bits: u8) {
         self.0.fetch_or(bits, Ordering::Relaxed);
     }
 
-    pub(super) fn was_received(&self) -> bool {
-        self.0.load(Ordering::Relaxed) & RECEIVED != 0
+    pub(super) fn has_received_frame(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & FRAME_RECEIVED != 0
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -83,7 +83,7 @@ impl RequestBody {
 
     /// Wraps the body of another server's response, so that it can be forwarded as a request body. `stall_timeout`
     /// limits the time without progress.
-    pub fn from_response<B>(response: B, stall_timeout: Duration, clock: Clock) -> Self
+    pub fn from_http_body<B>(response: B, stall_timeout: Duration, clock: Clock) -> Self
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Sync + 'static,
     {
@@ -110,14 +110,14 @@ impl Body for RequestBody {
             Poll::Ready(frame) => {
                 this.idle_timeout.reset();
                 if matches!(frame, Some(Ok(_))) {
-                    this.progress.add(RECEIVED);
+                    this.progress.set_flags(FRAME_RECEIVED);
                 }
                 if frame.is_none() || this.incoming.is_end_stream() {
-                    this.progress.add(ENDED);
+                    this.progress.set_flags(ENDED);
                 }
 
                 let bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
-                if this.minimum_rate.record_transfer(bytes) && !this.progress.has_ended() {
+                if this.minimum_rate.record_and_check_too_slow(bytes) && !this.progress.has_ended() {
                     return Poll::Ready(Some(Err(BodyError::TooSlow)));
                 }
                 Poll::Ready(frame.map(|frame| frame.map_err(BodyError::ReadFailed)))

@@ -6,11 +6,11 @@
 use super::{
     BoxError, ClientAddress, ListenerOptions, RequestBody, TlsVersion,
     body::ReadProgress,
-    erased::{ErasedHandler, ResponseBody, ResponseFuture},
-    guard::GuardedStream,
+    erased_handler::{ErasedHandler, ResponseBody, ResponseFuture},
     http2,
     minimum_rate::MinimumRate,
     proxy_protocol,
+    timeout_stream::TimeoutStream,
 };
 use crate::{env::Clock, limits, tls::rejection};
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -51,7 +51,7 @@ pub(super) async fn identify_client(
         Ok(Ok(proxy_header)) => {
             return Some(ClientInfo {
                 address: proxy_header.address.map_or(peer, ClientAddress),
-                tls_version: proxy_header.tls,
+                tls_version: proxy_header.tls_version,
             });
         }
         Ok(Err(error)) => error.to_string(),
@@ -83,9 +83,9 @@ pub(super) async fn run(
     }
 
     let Some(tls) = &options.tls else {
-        return serve(stream, client, handler, options, clock, stop).await;
+        return serve_http1(stream, client, handler, options, clock, stop).await;
     };
-    match timeout(limits::HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(tls)).accept(stream)).await {
+    match timeout(limits::TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(tls)).accept(stream)).await {
         Ok(Ok(stream)) => {
             let session = stream.get_ref().1;
             let client =
@@ -93,7 +93,7 @@ pub(super) async fn run(
             if session.alpn_protocol() == Some(http2::ALPN) {
                 http2::serve(stream, client, handler, options, clock, stop).await;
             } else {
-                serve(stream, client, handler, options, clock, stop).await;
+                serve_http1(stream, client, handler, options, clock, stop).await;
             }
         }
         Ok(Err(error)) => {
@@ -114,7 +114,7 @@ pub(super) async fn run(
 /// it.
 #[cfg(target_os = "linux")]
 fn limit_unsent_bytes(stream: &TcpStream) -> io::Result<()> {
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(limits::UNSENT_BYTES_MAX)
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(limits::SOCKET_UNSENT_BYTES_MAX)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -141,7 +141,7 @@ impl ClientInfo {
 }
 
 /// Like [`run`], but on a stream that is ready for HTTP/1.1.
-pub(super) async fn serve<IO>(
+pub(super) async fn serve_http1<IO>(
     io: IO,
     client: ClientInfo,
     handler: ErasedHandler,
@@ -152,26 +152,26 @@ pub(super) async fn serve<IO>(
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let peer = client.address;
-    let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_grace, options.bytes_per_second_min);
-    let guarded_stream = GuardedStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone());
+    let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_lag_max, options.bytes_per_second_min);
+    let timeout_stream = TimeoutStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone());
     let service = ConnectionService {
         handler,
         client,
         stall_timeout: options.stall_timeout,
         minimum_rate,
-        is_ambiguous: guarded_stream.ambiguous_flag(),
-        is_pausable: guarded_stream.pausable_flag(),
+        has_ambiguous_framing: timeout_stream.ambiguous_framing_flag(),
+        allows_read_pauses: timeout_stream.allows_read_pauses_flag(),
     };
 
-    let buffer = options.buffers.acquire();
+    let buffer = options.buffer_policy.acquire();
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        // hyper's timeout also covers the idle time between requests; `GuardedStream` enforces the shorter timeout for
+        // hyper's timeout also covers the idle time between requests; `TimeoutStream` enforces the shorter timeout for
         // request headers.
         .header_read_timeout(options.idle_timeout)
         .max_header_size(limits::REQUEST_HEAD_BYTES_MAX)
         .max_buf_size(buffer.bytes)
-        .serve_connection(TokioIo::new(guarded_stream), service);
+        .serve_connection(TokioIo::new(timeout_stream), service);
 
     let result = tokio::select! {
         result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => Some(result),
@@ -207,10 +207,10 @@ struct ConnectionService {
     handler: ErasedHandler,
     client: ClientInfo,
     stall_timeout: Duration,
-    /// The initial state of each request body's minimum rate check.
+    /// Detects a client that sends more slowly than the minimum rate. Each request body gets its own copy.
     minimum_rate: MinimumRate,
-    is_ambiguous: Arc<AtomicBool>,
-    is_pausable: Arc<AtomicBool>,
+    has_ambiguous_framing: Arc<AtomicBool>,
+    allows_read_pauses: Arc<AtomicBool>,
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
@@ -219,7 +219,7 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        if self.is_ambiguous.load(Ordering::Relaxed) {
+        if self.has_ambiguous_framing.load(Ordering::Relaxed) {
             return Box::pin(std::future::ready(Ok(ambiguous_request_response())));
         }
 
@@ -229,11 +229,12 @@ impl Service<Request<Incoming>> for ConnectionService {
         let request = self.client.attach_to(request.map(wrap_body));
         let progress = request.body().progress();
         let response_future = self.handler.call(request);
-        let is_pausable = Arc::clone(&self.is_pausable);
+        let allows_read_pauses = Arc::clone(&self.allows_read_pauses);
 
         Box::pin(async move {
             let mut response = response_future.await?;
-            is_pausable.store(response.extensions().get::<super::AllowReadPauses>().is_some(), Ordering::Relaxed);
+            allows_read_pauses
+                .store(response.extensions().get::<super::AllowReadPauses>().is_some(), Ordering::Relaxed);
             if must_close(has_expect_header, &progress) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
@@ -249,10 +250,11 @@ fn expects_continue(request: &Request<Incoming>) -> bool {
 
 /// Returns whether the connection cannot carry another request after this response.
 ///
-/// After a response that comes before the end of the body, the start of the next request is unknown. An empty body with
-/// `Expect` has ended, but hyper sends no `100` for it, so its connection is closed as well.
+/// If the response is sent before the request body has been read to its end, it is unknown where the next request
+/// starts. A request with `Expect` and an empty body counts as read, but hyper sends no `100` for it, so its connection
+/// is closed as well.
 fn must_close(has_expect_header: bool, progress: &ReadProgress) -> bool {
-    !progress.has_ended() || (has_expect_header && !progress.was_received())
+    !progress.has_ended() || (has_expect_header && !progress.has_received_frame())
 }
 
 fn ambiguous_request_response() -> Response<ResponseBody> {

@@ -2,7 +2,7 @@
 //!
 //! hyper rejects most of them, but accepts `Content-Length` together with `Transfer-Encoding` and drops the former, so
 //! that a handler cannot see it. This module independently finds where each request begins and ends. It does not affect
-//! unambiguous requests. Once a connection is [`FramingTracker::is_ambiguous`], it stays so.
+//! unambiguous requests. Once [`FramingTracker::is_ambiguous`] is true for a connection, it stays true.
 
 /// The number of bytes of a header line that are examined. It is enough for `Content-Length` and `Transfer-Encoding`
 /// with any reasonable value.
@@ -23,9 +23,9 @@ enum ParserState {
     Head,
     /// In a body of known length.
     Body { remaining: u64 },
-    /// Before or in the line that gives a chunk's size.
+    /// Before or in the line that gives the size of a chunk of the chunked transfer encoding.
     ChunkSize,
-    /// In a chunk and the line end after it.
+    /// In the data of such a chunk, or in the CRLF after it.
     Chunk { remaining: u64 },
     /// After the last chunk.
     Trailers,
@@ -79,26 +79,30 @@ impl FramingTracker {
             bytes = match self.state {
                 ParserState::Invalid => return,
                 ParserState::Body { remaining } => {
-                    self.skip(bytes, remaining, ParserState::Head, |remaining| ParserState::Body { remaining })
+                    self.skip_body_bytes(bytes, remaining, ParserState::Head, |remaining| ParserState::Body {
+                        remaining,
+                    })
                 }
                 ParserState::Chunk { remaining } => {
-                    self.skip(bytes, remaining, ParserState::ChunkSize, |remaining| ParserState::Chunk { remaining })
+                    self.skip_body_bytes(bytes, remaining, ParserState::ChunkSize, |remaining| ParserState::Chunk {
+                        remaining,
+                    })
                 }
                 ParserState::Head | ParserState::ChunkSize | ParserState::Trailers => self.feed_line(bytes),
             };
         }
     }
 
-    fn skip<'a>(
+    fn skip_body_bytes<'a>(
         &mut self,
         bytes: &'a [u8],
         remaining: u64,
         next_state: ParserState,
-        same_state: fn(u64) -> ParserState,
+        unfinished_state: fn(u64) -> ParserState,
     ) -> &'a [u8] {
         let consumed = usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len());
         let remaining = remaining - consumed as u64;
-        self.state = if remaining == 0 { next_state } else { same_state(remaining) };
+        self.state = if remaining == 0 { next_state } else { unfinished_state(remaining) };
         &bytes[consumed..]
     }
 

@@ -22,9 +22,9 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub const TARGETS: [Target; 2] = [("proxy_headers", proxy_headers), ("requests", requests)];
+pub const TARGETS: [Target; 2] = [("proxy_headers", fuzz_proxy_headers), ("requests", fuzz_request_framing)];
 
-fn proxy_headers(input: &[u8]) {
+fn fuzz_proxy_headers(input: &[u8]) {
     let read = |mut bytes: &[u8]| {
         let header = proxy_protocol::read(&mut bytes).now_or_never().expect("a slice is always ready");
         (header, bytes.len())
@@ -49,20 +49,21 @@ fn proxy_headers(input: &[u8]) {
 
 /// Feeds the bytes of a connection to hyper one at a time. Whenever hyper has parsed a request head, [`FramingTracker`]
 /// must have seen the same number of complete heads, unless it has flagged one of the requests as ambiguous.
-fn requests(input: &[u8]) {
+fn fuzz_request_framing(input: &[u8]) {
     let counts = Arc::new(Mutex::new(RequestCounts {
         framing: FramingTracker::new(),
-        has_started: false,
-        framing_heads: 0,
-        hyper_requests: 0,
+        has_head_started: false,
+        tracker_request_count: 0,
+        hyper_request_count: 0,
     }));
 
     let stream = ScriptedStream { bytes: input.to_vec().into(), counts: Arc::clone(&counts) };
     let service = service_fn(|request: Request<Incoming>| {
-        counts.lock().assert_agreement(!request.body().is_end_stream());
+        counts.lock().count_and_check_hyper_request(!request.body().is_end_stream());
         async {
             let _ = request.into_body().collect().await;
-            // Responds with an error, because after a successful CONNECT hyper would hand the connection over.
+            // Respond with an error, because after a successful CONNECT hyper would stop parsing the connection as
+            // HTTP.
             let mut response = Response::new(Empty::<Bytes>::new());
             *response.status_mut() = StatusCode::BAD_REQUEST;
             Ok::<_, Infallible>(response)
@@ -84,32 +85,39 @@ fn requests(input: &[u8]) {
 struct RequestCounts {
     framing: FramingTracker,
     /// Whether a request head has started. Empty lines before it do not count.
-    has_started: bool,
-    framing_heads: usize,
-    hyper_requests: usize,
+    has_head_started: bool,
+    tracker_request_count: usize,
+    hyper_request_count: usize,
 }
 
 impl RequestCounts {
     fn feed(&mut self, bytes: &[u8]) {
         self.framing.feed(bytes);
         let is_in_head = self.framing.is_in_head();
-        self.has_started |= is_in_head && bytes.iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
-        if self.has_started && !is_in_head {
-            self.has_started = false;
-            self.framing_heads += 1;
+        self.has_head_started |= is_in_head && bytes.iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
+        if self.has_head_started && !is_in_head {
+            self.has_head_started = false;
+            self.tracker_request_count += 1;
         }
     }
 
-    fn assert_agreement(&mut self, has_body: bool) {
-        self.hyper_requests += 1;
+    fn count_and_check_hyper_request(&mut self, has_body: bool) {
+        self.hyper_request_count += 1;
         if !self.framing.is_ambiguous() {
-            assert_eq!(self.framing_heads, self.hyper_requests, "hyper and Framing disagree on the number of requests");
-            assert_eq!(self.framing.is_in_body(), has_body, "hyper and Framing disagree on whether a body follows");
+            assert_eq!(
+                self.tracker_request_count, self.hyper_request_count,
+                "hyper and FramingTracker disagree on the number of requests"
+            );
+            assert_eq!(
+                self.framing.is_in_body(),
+                has_body,
+                "hyper and FramingTracker disagree on whether a body follows"
+            );
         }
     }
 }
 
-/// A connection whose client has sent everything, and reads nothing.
+/// A connection that delivers `bytes` one at a time, and discards whatever is written to it.
 struct ScriptedStream {
     bytes: Bytes,
     counts: Arc<Mutex<RequestCounts>>,
@@ -143,6 +151,6 @@ impl AsyncWrite for ScriptedStream {
 mod tests {
     #[test]
     fn fuzz_corpus_passes_proxy_header_and_framing_checks() {
-        bulkhead_fuzzing::replay(&super::TARGETS);
+        bulkhead_fuzzing::run_seeds_and_mutations(&super::TARGETS);
     }
 }

@@ -7,9 +7,9 @@
 use super::{
     BoxError, ListenerOptions, RequestBody,
     connection::ClientInfo,
-    erased::{ErasedHandler, ResponseBody},
-    guard::IdleTimeout,
+    erased_handler::{ErasedHandler, ResponseBody},
     minimum_rate::MinimumRate,
+    timeout_stream::IdleTimeout,
 };
 use crate::{env::Clock, limits};
 use bytes::Bytes;
@@ -67,7 +67,7 @@ pub(super) async fn serve<IO>(
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let name = options.name;
+    let listener_name = options.name;
     let peer = client.address.0;
     let handshake = Builder::new()
         // This is the window of each stream. It can be large, because the connection window limits the sum over all
@@ -81,11 +81,11 @@ pub(super) async fn serve<IO>(
 
     let mut connection = match timeout(options.header_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return tracing::debug!(server = name, %peer, %error, "a connection broke"),
-        Err(_) => return tracing::debug!(server = name, %peer, "a client began HTTP/2 and sent no settings"),
+        Ok(Err(error)) => return tracing::debug!(server = listener_name, %peer, %error, "a connection broke"),
+        Err(_) => return tracing::debug!(server = listener_name, %peer, "a client began HTTP/2 and sent no settings"),
     };
 
-    let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_grace, options.bytes_per_second_min);
+    let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_lag_max, options.bytes_per_second_min);
     let mut responses = FuturesUnordered::new();
     let mut large_window_permit = None;
     let mut is_draining = false;
@@ -94,7 +94,7 @@ pub(super) async fn serve<IO>(
     // draining.
     let mut timer = pin!(sleep(options.idle_timeout));
     loop {
-        let is_drain_expired = tokio::select! {
+        let has_drain_timed_out = tokio::select! {
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, mut responder))) => {
                     let Ok(permit) = REQUEST_PERMITS.try_acquire() else {
@@ -109,12 +109,12 @@ pub(super) async fn serve<IO>(
                     responses.push(response_future.inspect(|_| drop(permit)));
                     continue;
                 }
-                Some(Err(error)) => return tracing::debug!(server = name, %peer, %error, "a connection broke"),
+                Some(Err(error)) => return tracing::debug!(server = listener_name, %peer, %error, "a connection broke"),
                 None => return,
             },
             Some(result) = responses.next() => {
                 if let Err(error) = result {
-                    tracing::debug!(server = name, %peer, %error, "an answer was cut off");
+                    tracing::debug!(server = listener_name, %peer, %error, "an answer was cut off");
                 }
                 if responses.is_empty() && !is_draining {
                     timer.as_mut().reset(clock.now() + options.idle_timeout);
@@ -125,8 +125,8 @@ pub(super) async fn serve<IO>(
             () = &mut timer, if is_draining || responses.is_empty() => is_draining,
         };
 
-        if is_drain_expired {
-            return tracing::debug!(server = name, %peer, "a connection was cut off: it did not end in time");
+        if has_drain_timed_out {
+            return tracing::debug!(server = listener_name, %peer, "a connection was cut off: it did not end in time");
         }
 
         is_draining = true;
@@ -183,7 +183,8 @@ async fn handle_request(
     }
 
     let is_end_of_stream = is_head_request || body.is_end_stream();
-    if let Some(length) = body.size_hint().exact().filter(|_| !is_head_request && may_have_length(head.status)) {
+    if let Some(length) = body.size_hint().exact().filter(|_| !is_head_request && may_have_content_length(head.status))
+    {
         head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
 
@@ -199,12 +200,12 @@ async fn handle_request(
         response.send(body).await?;
     }
     if !read_progress.has_ended() {
-        response.linger().await;
+        response.wait_for_client_reset().await;
     }
     Ok(())
 }
 
-fn may_have_length(status: StatusCode) -> bool {
+fn may_have_content_length(status: StatusCode) -> bool {
     !status.is_informational() && status != StatusCode::NO_CONTENT
 }
 
@@ -305,7 +306,7 @@ impl ResponseStream {
 
     /// Waits briefly for a client that is still sending. Finishing the request resets the stream, and curl discards a
     /// response that arrives together with a reset.
-    async fn linger(mut self) {
+    async fn wait_for_client_reset(mut self) {
         // A timeout is expected here and is not an error.
         let _ = timeout(limits::LINGER_TIMEOUT, poll_fn(|cx| self.stream.poll_reset(cx))).await;
     }
@@ -340,7 +341,7 @@ impl ResponseStream {
 
         self.timeout.reset();
         let capacity = self.stream.capacity();
-        if self.minimum_rate.record_transfer(capacity) {
+        if self.minimum_rate.record_and_check_too_slow(capacity) {
             self.stream.send_reset(Reason::CANCEL);
             return Poll::Ready(Err("the client reads too slowly".into()));
         }

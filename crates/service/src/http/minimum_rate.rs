@@ -15,7 +15,7 @@ pub(super) struct MinimumRate {
     bytes_per_second: u64,
     /// The start of the current wait for the client.
     waiting_since: Option<Instant>,
-    /// How far the client is behind the minimum rate. Being ahead earns no credit.
+    /// How far the client is behind the minimum rate. Exceeding the rate reduces the lag, but never below zero.
     lag: Duration,
 }
 
@@ -32,7 +32,7 @@ impl MinimumRate {
     }
 
     /// Records that `bytes` bytes were transferred, which ends the wait. Returns whether the client is too slow.
-    pub(super) fn record_transfer(&mut self, bytes: usize) -> bool {
+    pub(super) fn record_and_check_too_slow(&mut self, bytes: usize) -> bool {
         let waiting_since = self.waiting_since.take();
         if waiting_since.is_none() && self.lag.is_zero() {
             return false;
@@ -59,7 +59,7 @@ mod tests {
             minimum_rate.start_waiting();
             tokio::time::advance(pause).await;
             minimum_rate.start_waiting();
-            if minimum_rate.record_transfer(bytes) {
+            if minimum_rate.record_and_check_too_slow(bytes) {
                 return true;
             }
         }
@@ -76,14 +76,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn fast_transfer_earns_no_credit() {
+    async fn fast_transfer_does_not_offset_a_later_delay() {
         let mut minimum_rate = MinimumRate::new(Clock::system(), MAX_LAG, 1 << 10);
         minimum_rate.start_waiting();
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(!minimum_rate.record_transfer(1 << 30));
+        assert!(!minimum_rate.record_and_check_too_slow(1 << 30));
         minimum_rate.start_waiting();
         tokio::time::advance(MAX_LAG * 2).await;
-        assert!(minimum_rate.record_transfer(1));
+        assert!(minimum_rate.record_and_check_too_slow(1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -92,7 +92,7 @@ mod tests {
         for _ in 0..100 {
             tokio::time::advance(Duration::from_secs(60)).await;
             minimum_rate.start_waiting();
-            assert!(!minimum_rate.record_transfer(1));
+            assert!(!minimum_rate.record_and_check_too_slow(1));
         }
     }
 }

@@ -6,16 +6,16 @@
 
 mod body;
 mod connection;
-mod erased;
+mod erased_handler;
 mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod guard;
 mod header_case;
 mod http2;
 mod minimum_rate;
 mod proxy_protocol;
 pub mod sources;
+mod timeout_stream;
 
 pub use body::{BodyError, RequestBody};
 pub use header_case::HeaderCase;
@@ -24,7 +24,7 @@ pub use http2::ALPN as HTTP2_ALPN;
 use crate::{Env, buffers::BufferSizePolicy, client::DialedStream, limits, simulated, tls::TransportSecurity};
 use bulkhead_model::IpNetwork;
 use bytes::Bytes;
-use erased::ErasedHandler;
+use erased_handler::ErasedHandler;
 use http::{Request, Response};
 use http_body::Body;
 use sources::SourceLimiter;
@@ -53,8 +53,9 @@ pub struct AllowReadPauses;
 pub struct ClientAddress(pub SocketAddr);
 
 impl ClientAddress {
-    /// Returns the source to which connection limits apply: an IPv4 address, or the first 64 bits of an IPv6 address.
-    pub fn source_ip(self) -> IpAddr {
+    /// Returns the network to which the per-source connection limit applies: an IPv4 address, or the first 64 bits of
+    /// an IPv6 address.
+    pub fn source_network(self) -> IpAddr {
         sources::source_network(self.0.ip())
     }
 }
@@ -85,13 +86,13 @@ pub struct ListenerOptions {
     /// The maximum number of connections from one source address. Further connections are closed as soon as they are
     /// accepted.
     pub connections_per_source_max: usize,
-    pub buffers: BufferSizePolicy,
+    pub buffer_policy: BufferSizePolicy,
     pub header_timeout: Duration,
     pub idle_timeout: Duration,
     pub stall_timeout: Duration,
     /// How far a client may fall behind the minimum rate, in either direction. Only time spent waiting for the client
     /// counts.
-    pub slow_client_grace: Duration,
+    pub slow_client_lag_max: Duration,
     pub bytes_per_second_min: u64,
     pub drain_timeout: Duration,
     /// Peers that must start each connection with a PROXY protocol header, which identifies the client. From any other
@@ -109,11 +110,11 @@ impl ListenerOptions {
             connections_max: limits::CONNECTIONS_MAX,
             // All Bulkhead processes may share one source address; public listeners set a lower limit.
             connections_per_source_max: limits::CONNECTIONS_MAX,
-            buffers: BufferSizePolicy::with_limited_large_buffers(),
+            buffer_policy: BufferSizePolicy::with_limited_large_buffers(),
             header_timeout: limits::HEADER_TIMEOUT,
             idle_timeout: limits::IDLE_TIMEOUT,
             stall_timeout: limits::STALL_TIMEOUT,
-            slow_client_grace: limits::SLOW_CLIENT_GRACE,
+            slow_client_lag_max: limits::SLOW_CLIENT_LAG_MAX,
             bytes_per_second_min: limits::BYTES_PER_SECOND_MIN,
             drain_timeout: limits::DRAIN_TIMEOUT,
             trusted_proxies: Arc::default(),
@@ -124,7 +125,7 @@ impl ListenerOptions {
     /// Applies the fleet's transport security. With mutual TLS, only Bulkhead's own processes can connect.
     #[must_use]
     pub fn with_transport_security(self, transport_security: &TransportSecurity) -> Self {
-        Self { tls: transport_security.server(), ..self }
+        Self { tls: transport_security.server_config(), ..self }
     }
 }
 
@@ -215,8 +216,8 @@ where
 fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: ErasedHandler) -> io::Result<ServerHandle> {
     let stop = env.tasks.stop_token().child_token();
     let mut server = ServerHandle { name: options.name, address, stop, connections: TaskTracker::new() };
-    if let Some(machine) = simulated::current() {
-        machine.listen(address, acceptor(env.clone(), options, handler));
+    if let Some(machine) = simulated::current_machine() {
+        machine.listen(address, new_acceptor(env.clone(), options, handler));
         server.connections.close();
         return Ok(server);
     }
@@ -228,7 +229,7 @@ fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: Eras
     let accept_loop = AcceptLoop {
         env: env.clone(),
         connection_permits: Arc::new(Semaphore::new(options.connections_max)),
-        sources: SourceLimiter::new(options.connections_per_source_max),
+        source_limiter: SourceLimiter::new(options.connections_per_source_max),
         options: Arc::new(options),
         stop: server.stop.clone(),
         connections: server.connections.clone(),
@@ -238,14 +239,14 @@ fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: Eras
     Ok(server)
 }
 
-fn acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> simulated::Acceptor {
+fn new_acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> simulated::Acceptor {
     Arc::new(move |stream, peer| {
         let env = env.clone();
         let options = options.clone();
         let handler = handler.clone();
         let client = connection::ClientInfo { address: ClientAddress(peer), tls_version: None };
         Box::pin(async move {
-            connection::serve(stream, client, handler, &options, &env.clock, &env.tasks.stop_token()).await
+            connection::serve_http1(stream, client, handler, &options, &env.clock, &env.tasks.stop_token()).await
         })
     })
 }
@@ -258,7 +259,7 @@ where
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let accept = acceptor(env.clone(), options.clone(), ErasedHandler::new(handler));
+    let accept = new_acceptor(env.clone(), options.clone(), ErasedHandler::new(handler));
     accept(Box::new(io), peer).await;
 }
 
@@ -284,7 +285,7 @@ impl Drop for ConnectionGaugeGuard {
 struct AcceptLoop {
     env: Env,
     connection_permits: Arc<Semaphore>,
-    sources: SourceLimiter,
+    source_limiter: SourceLimiter,
     options: Arc<ListenerOptions>,
     stop: CancellationToken,
     connections: TaskTracker,
@@ -301,7 +302,7 @@ impl AcceptLoop {
             let handler = handler.clone();
             let open_connections = open_connections.clone();
             let clock = self.env.clock.clone();
-            let sources = self.sources.clone();
+            let source_limiter = self.source_limiter.clone();
             let rejected_connections = rejected_connections.clone();
 
             let connection = async move {
@@ -312,7 +313,7 @@ impl AcceptLoop {
                 };
 
                 // Behind a proxy, the limit is for each client and not for the proxy.
-                let Some(source_permit) = sources.try_acquire(client.address.0.ip()) else {
+                let Some(source_permit) = source_limiter.try_acquire(client.address.0.ip()) else {
                     rejected_connections.increment(1);
                     return;
                 };
@@ -341,7 +342,7 @@ impl AcceptLoop {
                     Ok((stream, peer)) => return (stream, peer, permit),
                     Err(error) => {
                         tracing::warn!(server = self.options.name, %error, "a connection could not be accepted");
-                        tokio::time::sleep(limits::ACCEPT_PAUSE).await;
+                        tokio::time::sleep(limits::ACCEPT_RETRY_DELAY).await;
                     }
                 }
             }

@@ -17,7 +17,8 @@ const V2_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// The maximum length of a version 1 header, including the line ending.
 const V1_LINE_BYTES_MAX: usize = 107;
 
-/// TLV types of version 2: the client's TLS connection, and the TLS version nested within it.
+/// The types of two TLV (type-length-value) fields of version 2: the client's TLS connection, and the TLS version
+/// nested within it.
 const TLV_TLS: u8 = 0x20;
 const TLV_TLS_VERSION: u8 = 0x21;
 
@@ -27,7 +28,7 @@ pub(super) struct ProxyHeader {
     /// `None` if the proxy opened the connection on its own behalf, as for health checks, or does not know the address.
     pub address: Option<SocketAddr>,
     /// Set if the proxy reports that the client connected with TLS. Only version 2 can report this.
-    pub tls: Option<TlsVersion>,
+    pub tls_version: Option<TlsVersion>,
 }
 
 /// The reason why a connection has no usable header.
@@ -92,7 +93,7 @@ fn parse_v1(line: &[u8]) -> Option<ProxyHeader> {
     };
 
     parse_address(destination, destination_port)?;
-    Some(ProxyHeader { address: Some(parse_address(client, port)?), tls: None })
+    Some(ProxyHeader { address: Some(parse_address(client, port)?), tls_version: None })
 }
 
 /// Parses the part after the signature: version and command, address family and transport, and `rest`, which starts
@@ -105,29 +106,29 @@ fn parse_v2(command: u8, family: u8, rest: &[u8]) -> Option<ProxyHeader> {
         _ => return None,
     }
 
-    let (address, fields) = match family >> 4 {
+    let (address, tlvs) = match family >> 4 {
         1 => {
-            let ([a, b, c, d, _, _, _, _, high, low, _, _], fields) = rest.split_first_chunk()?;
-            (SocketAddr::from((Ipv4Addr::new(*a, *b, *c, *d), u16::from_be_bytes([*high, *low]))), fields)
+            let ([a, b, c, d, _, _, _, _, high, low, _, _], tlvs) = rest.split_first_chunk()?;
+            (SocketAddr::from((Ipv4Addr::new(*a, *b, *c, *d), u16::from_be_bytes([*high, *low]))), tlvs)
         }
         2 => {
             let (ip, ports) = rest.split_first_chunk::<16>()?;
             let (_, ports) = ports.split_first_chunk::<16>()?;
-            let ([high, low, _, _], fields) = ports.split_first_chunk()?;
-            (SocketAddr::from((Ipv6Addr::from(*ip), u16::from_be_bytes([*high, *low]))), fields)
+            let ([high, low, _, _], tlvs) = ports.split_first_chunk()?;
+            (SocketAddr::from((Ipv6Addr::from(*ip), u16::from_be_bytes([*high, *low]))), tlvs)
         }
         // The address is unspecified or that of a Unix socket.
         _ => return Some(ProxyHeader::default()),
     };
 
-    Some(ProxyHeader { address: Some(address), tls: parse_tls(fields) })
+    Some(ProxyHeader { address: Some(address), tls_version: parse_tls_version(tlvs) })
 }
 
-fn parse_tls(fields: &[u8]) -> Option<TlsVersion> {
+fn parse_tls_version(tlvs: &[u8]) -> Option<TlsVersion> {
     // One byte of flags, then four bytes that indicate whether the proxy verified a client certificate.
-    let ([flags, _, _, _, _], details) = find_tlv(fields, TLV_TLS)?.split_first_chunk()?;
+    let ([flags, _, _, _, _], nested_tlvs) = find_tlv(tlvs, TLV_TLS)?.split_first_chunk()?;
     let uses_tls = flags & 1 == 1;
-    uses_tls.then(|| match find_tlv(details, TLV_TLS_VERSION) {
+    uses_tls.then(|| match find_tlv(nested_tlvs, TLV_TLS_VERSION) {
         Some(b"TLSv1.2") => TlsVersion("1.2"),
         Some(b"TLSv1.3") => TlsVersion("1.3"),
         _ => TlsVersion::UNKNOWN,
@@ -135,13 +136,13 @@ fn parse_tls(fields: &[u8]) -> Option<TlsVersion> {
 }
 
 /// Returns the value of the first TLV of the requested type. Each TLV has one byte for its type and two for its length.
-fn find_tlv(mut fields: &[u8], requested_type: u8) -> Option<&[u8]> {
-    while let Some(([kind, high, low], rest)) = fields.split_first_chunk() {
+fn find_tlv(mut tlvs: &[u8], requested_type: u8) -> Option<&[u8]> {
+    while let Some(([kind, high, low], rest)) = tlvs.split_first_chunk() {
         let (value, next) = rest.split_at_checked(usize::from(u16::from_be_bytes([*high, *low])))?;
         if *kind == requested_type {
             return Some(value);
         }
-        fields = next;
+        tlvs = next;
     }
     None
 }
@@ -163,33 +164,36 @@ mod tests {
         [&V2_SIGNATURE[..], &[command, family], &length, rest].concat()
     }
 
-    const IPV4: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 1, 0xdc, 0x04, 1, 187];
+    const IPV4_ADDRESS_BLOCK: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 1, 0xdc, 0x04, 1, 187];
 
-    fn with_tls(flags: u8, name: &[u8]) -> Vec<u8> {
-        let name = [&[TLV_TLS_VERSION, 0, u8::try_from(name.len()).expect("short")], name].concat();
-        let length = u8::try_from(name.len() + 5).expect("short");
+    fn ipv4_payload_with_tls(flags: u8, tls_version: &[u8]) -> Vec<u8> {
+        let version_tlv =
+            [&[TLV_TLS_VERSION, 0, u8::try_from(tls_version.len()).expect("short")], tls_version].concat();
+        let length = u8::try_from(version_tlv.len() + 5).expect("short");
         // An unrelated TLV comes first.
-        [&IPV4[..], &[0x04, 0, 1, 0, TLV_TLS, 0, length, flags, 0, 0, 0, 0], &name].concat()
+        [&IPV4_ADDRESS_BLOCK[..], &[0x04, 0, 1, 0, TLV_TLS, 0, length, flags, 0, 0, 0, 0], &version_tlv].concat()
     }
 
     #[test]
     fn valid_header_yields_the_client_and_consumes_no_extra_bytes() {
         let ipv6 = [&Ipv6Addr::LOCALHOST.octets()[..], &[0; 16], &[0, 80, 0, 81]].concat();
-        let proxy_header =
-            |address: &str, tls| ProxyHeader { address: Some(address.parse().expect("an address")), tls };
-        let client = |tls: Option<&'static str>| proxy_header("192.0.2.1:56324", tls.map(TlsVersion));
+        let proxy_header = |address: &str, tls_version| ProxyHeader {
+            address: Some(address.parse().expect("an address")),
+            tls_version,
+        };
+        let client = |tls_version: Option<&'static str>| proxy_header("192.0.2.1:56324", tls_version.map(TlsVersion));
         for (header, expected) in [
             (b"PROXY TCP4 192.0.2.1 198.51.100.1 56324 443\r\n".to_vec(), client(None)),
             (b"PROXY TCP6 ::1 2001:db8::1 80 443\r\n".to_vec(), proxy_header("[::1]:80", None)),
             (b"PROXY UNKNOWN\r\n".to_vec(), ProxyHeader::default()),
             (b"PROXY UNKNOWN ffff::1 ffff::2 1 2\r\n".to_vec(), ProxyHeader::default()),
-            (v2_header(0x21, 0x11, &IPV4), client(None)),
+            (v2_header(0x21, 0x11, &IPV4_ADDRESS_BLOCK), client(None)),
             (v2_header(0x21, 0x21, &ipv6), proxy_header("[::1]:80", None)),
-            (v2_header(0x20, 0x11, &IPV4), ProxyHeader::default()),
+            (v2_header(0x20, 0x11, &IPV4_ADDRESS_BLOCK), ProxyHeader::default()),
             (v2_header(0x21, 0x00, b"anything"), ProxyHeader::default()),
-            (v2_header(0x21, 0x11, &with_tls(1, b"TLSv1.3")), client(Some("1.3"))),
-            (v2_header(0x21, 0x11, &with_tls(1, b"TLSv9")), client(Some("unknown"))),
-            (v2_header(0x21, 0x11, &with_tls(0, b"TLSv1.3")), client(None)),
+            (v2_header(0x21, 0x11, &ipv4_payload_with_tls(1, b"TLSv1.3")), client(Some("1.3"))),
+            (v2_header(0x21, 0x11, &ipv4_payload_with_tls(1, b"TLSv9")), client(Some("unknown"))),
+            (v2_header(0x21, 0x11, &ipv4_payload_with_tls(0, b"TLSv1.3")), client(None)),
         ] {
             let bytes = [&header[..], b"GET /"].concat();
             let (result, remaining) = parse(&bytes);
@@ -207,9 +211,9 @@ mod tests {
             (b"PROXY TCP4 ::1 ::1 1 2\r\n", "malformed"),
             (b"PROXY TCP4 192.0.2.1 198.51.100.1 56324 443\n", "malformed"),
             (oversized_line.as_bytes(), "malformed"),
-            (&v2_header(0x31, 0x11, &IPV4), "malformed"),
-            (&v2_header(0x21, 0x11, &IPV4[1..]), "malformed"),
-            (&v2_header(0x21, 0x21, &IPV4), "malformed"),
+            (&v2_header(0x31, 0x11, &IPV4_ADDRESS_BLOCK), "malformed"),
+            (&v2_header(0x21, 0x11, &IPV4_ADDRESS_BLOCK[1..]), "malformed"),
+            (&v2_header(0x21, 0x21, &IPV4_ADDRESS_BLOCK), "malformed"),
             (&v2_header(0x21, 0x11, &[0; PROXY_HEADER_BYTES_MAX + 1]), "the maximum is"),
             (b"PROXY TCP4 192.0.2.1", "end of file"),
         ] {

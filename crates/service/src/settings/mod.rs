@@ -10,7 +10,7 @@ mod saved;
 use crate::{
     Env,
     client::{ClientError, FailoverClient},
-    limits::{SETTINGS_LONG_POLL_WAIT, SETTINGS_POLL_INTERVAL, SETTINGS_POLLS_PER_FULL_FETCH, SETTINGS_TIMEOUT},
+    limits::{SETTINGS_LONG_POLL_WAIT, SETTINGS_POLL_INTERVAL, SETTINGS_POLL_TIMEOUT, SETTINGS_POLLS_PER_FULL_FETCH},
 };
 use arc_swap::ArcSwap;
 use bulkhead_model::{
@@ -59,12 +59,12 @@ pub struct LiveSettings(Arc<Shared>);
 struct Shared {
     current: ArcSwap<Settings>,
     /// The settings in the last response, even if they were not applied because this process rejected them or the
-    /// control plane held them back. [`LiveSettings::allowed_hosts`] still uses them to restrict the allowed hosts.
+    /// directory was being recovered. [`LiveSettings::allowed_hosts`] still uses them to restrict the allowed hosts.
     last_received: ArcSwap<Settings>,
     /// The directory in which the settings are saved, or `None` if they are not saved.
     dir: Option<PathBuf>,
     /// The kind of this process (cell node or router), which determines the settings that it reads, and its cell.
-    reader: Option<(SettingReader, Option<CellId>)>,
+    process_kind_and_cell: Option<(SettingReader, Option<CellId>)>,
     poll_count: AtomicU64,
     /// Whether the last poll succeeded and its response enabled long polling.
     use_long_poll: AtomicBool,
@@ -75,7 +75,7 @@ struct Shared {
 impl LiveSettings {
     /// Starts with the settings saved in `dir`. `cell` is the cell of a node, or `None` for a router.
     pub fn open(dir: &Path, cell: Option<CellId>) -> Self {
-        let (settings, is_usable) = match saved::load(dir) {
+        let (settings, is_readable) = match saved::load(dir) {
             Ok(saved_settings) => (saved_settings.unwrap_or_default(), true),
             Err(error) => {
                 tracing::error!(%error, "starting with every setting at its default");
@@ -85,9 +85,13 @@ impl LiveSettings {
 
         let validation =
             settings.check().inspect_err(|error| tracing::error!(%error, "the saved settings are invalid"));
-        let settings = if is_usable && validation.is_ok() { settings } else { Settings::default() };
-        let reader = if cell.is_some() { SettingReader::Cells } else { SettingReader::Routers };
-        let shared = Shared { dir: Some(dir.to_owned()), reader: Some((reader, cell)), ..Shared::default() };
+        let settings = if is_readable && validation.is_ok() { settings } else { Settings::default() };
+        let process_kind = if cell.is_some() { SettingReader::Cells } else { SettingReader::Routers };
+        let shared = Shared {
+            dir: Some(dir.to_owned()),
+            process_kind_and_cell: Some((process_kind, cell)),
+            ..Shared::default()
+        };
         shared.current.store(Arc::new(settings));
         shared.publish_gauges();
         Self(Arc::new(shared))
@@ -96,9 +100,9 @@ impl LiveSettings {
     /// Polls the control plane for changes until the process stops.
     pub fn poll_until_stopped(self, control_plane: FailoverClient, env: Env) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let stopping = env.tasks.stop_token();
+            let stop_token = env.tasks.stop_token();
             let mut did_last_poll_succeed = true;
-            while let Some(result) = stopping.run_until_cancelled(self.poll_and_save(&control_plane, &env)).await {
+            while let Some(result) = stop_token.run_until_cancelled(self.poll_and_save(&control_plane, &env)).await {
                 if let Err(error) = &result {
                     metrics::counter!("bulkhead_setting_poll_failures_total").increment(1);
                     if did_last_poll_succeed {
@@ -110,7 +114,7 @@ impl LiveSettings {
                 did_last_poll_succeed = result.is_ok();
                 // Jitter keeps processes that started together from polling at the same time.
                 let pause = SETTINGS_POLL_INTERVAL / 2 + env.rng.jitter(SETTINGS_POLL_INTERVAL);
-                stopping.run_until_cancelled(env.clock.sleep_coarse(pause)).await;
+                stop_token.run_until_cancelled(env.clock.sleep_coarse(pause)).await;
             }
         })
     }
@@ -125,7 +129,7 @@ impl LiveSettings {
 
     /// Polls once. Returns whether there was a change.
     async fn poll(&self, control_plane: &FailoverClient) -> Result<bool, PollError> {
-        let cell = self.0.reader.as_ref().and_then(|(_, cell)| cell.as_ref());
+        let cell = self.0.process_kind_and_cell.as_ref().and_then(|(_, cell)| cell.as_ref());
         let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
         // Occasionally request all settings regardless of their version, because an upgraded control plane may have
         // additional settings under the same version.
@@ -136,20 +140,20 @@ impl LiveSettings {
         // after a failure must be an ordinary one.
         let is_long_poll = self.0.use_long_poll.swap(false, Ordering::Relaxed);
         let (wait_parameter, timeout) = if is_long_poll {
-            ("&wait=true", SETTINGS_LONG_POLL_WAIT + SETTINGS_TIMEOUT)
+            ("&wait=true", SETTINGS_LONG_POLL_WAIT + SETTINGS_POLL_TIMEOUT)
         } else {
-            ("", SETTINGS_TIMEOUT)
+            ("", SETTINGS_POLL_TIMEOUT)
         };
 
         let path = format!("/v1/settings/for?known={known_version}{cell}{wait_parameter}");
         let response: ProcessSettings = control_plane.call_json(Method::GET, &path, None::<&()>, timeout).await?;
         self.0.use_long_poll.store(response.long_poll, Ordering::Relaxed);
 
-        let received_rules = response.rules.clone().or(response.rules_during_recovery).unwrap_or_default();
-        self.0.last_received.store(Arc::new(Settings { version: response.version, rules: received_rules }));
+        let received_rules = response.scoped_values.clone().or(response.values_during_recovery).unwrap_or_default();
+        self.0.last_received.store(Arc::new(Settings { version: response.version, scoped_values: received_rules }));
 
-        let Some(rules) = response.rules else { return Ok(false) };
-        Ok(self.apply(Settings { version: response.version, rules })?)
+        let Some(rules) = response.scoped_values else { return Ok(false) };
+        Ok(self.apply(Settings { version: response.version, scoped_values: rules })?)
     }
 
     /// Applies settings, unless they are older or invalid. Returns whether they changed anything.
@@ -211,7 +215,12 @@ impl LiveSettings {
 
     /// Returns the selected option of a choice setting for an account of a cell. Empty for settings that are not
     /// choices.
-    pub fn choice(&self, setting: &Setting, cell: Option<&CellId>, account: Option<AccountId>) -> &'static str {
+    pub fn selected_option(
+        &self,
+        setting: &Setting,
+        cell: Option<&CellId>,
+        account: Option<AccountId>,
+    ) -> &'static str {
         let SettingKind::Choice { options, default } = setting.kind else { return "" };
         match self.value(setting, cell, account) {
             Value::Choice(selected) => options.iter().find(|option| **option == selected).copied().unwrap_or(default),
@@ -230,7 +239,7 @@ impl LiveSettings {
 
         let current_hosts = hosts_in(&self.0.current.load());
         let last_received = self.0.last_received.load();
-        if last_received.rules.contains_key(setting.name) {
+        if last_received.scoped_values.contains_key(setting.name) {
             current_hosts.intersection(&hosts_in(&last_received))
         } else {
             current_hosts
@@ -239,51 +248,53 @@ impl LiveSettings {
 }
 
 impl Shared {
-    /// Publishes a gauge for each variant (distinct value) of a setting, with the percentage of accounts that have it.
-    /// Variants that no longer exist are set to 0.
+    /// Publishes a gauge for each distinct value of a setting, with the percentage of accounts that have it. The gauges
+    /// of values that are no longer in use are set to 0.
     fn publish_gauges(&self) {
-        let Some((reader, cell)) = &self.reader else { return };
+        let Some((process_kind, cell)) = &self.process_kind_and_cell else { return };
         let settings = self.current.load_full();
-        let current_variants = variant_percentages(&settings, *reader, cell.as_ref());
+        let percentages = account_percentages_by_value(&settings, *process_kind, cell.as_ref());
         let mut published_gauges = self.published_gauges.lock();
-        for (setting, variant) in published_gauges.keys().filter(|key| !current_variants.contains_key(*key)) {
+        for (setting, variant) in published_gauges.keys().filter(|key| !percentages.contains_key(*key)) {
             metrics::gauge!("bulkhead_setting_info", "setting" => *setting, "variant" => variant.clone()).set(0.0);
         }
 
-        for ((setting, variant), percent) in &current_variants {
+        for ((setting, variant), percent) in &percentages {
             let percent = f64::from(u32::try_from(*percent).unwrap_or(100));
             metrics::gauge!("bulkhead_setting_info", "setting" => *setting, "variant" => variant.clone()).set(percent);
         }
 
         metrics::gauge!("bulkhead_setting_version").set(settings.version as f64);
-        *published_gauges = current_variants;
+        *published_gauges = percentages;
     }
 }
 
-/// Returns the variants of each setting that `reader` uses, with the percentage of accounts that have each variant.
-fn variant_percentages(
+/// For each setting that this kind of process reads, returns its distinct values and the percentage of accounts that
+/// have each.
+fn account_percentages_by_value(
     settings: &Settings,
-    reader: SettingReader,
+    process_kind: SettingReader,
     cell: Option<&CellId>,
 ) -> BTreeMap<(&'static str, String), u64> {
-    let mut variants = BTreeMap::new();
-    for setting in ALL_SETTINGS.into_iter().filter(|setting| setting.read_by == reader) {
-        let shares = settings
+    let mut percentages = BTreeMap::new();
+    for setting in ALL_SETTINGS.into_iter().filter(|setting| setting.read_by == process_kind) {
+        let percent_overrides = settings
             .configured_value(setting, cell)
             .map(|configured_value| configured_value.percent_overrides.as_slice())
             .unwrap_or_default();
 
         let mut remaining_percent = 100_u64;
-        for share in shares {
-            remaining_percent = remaining_percent.saturating_sub(share.percent);
-            *variants.entry((setting.name, share.value.to_string())).or_insert(0) += share.percent;
+        for percent_override in percent_overrides {
+            remaining_percent = remaining_percent.saturating_sub(percent_override.percent);
+            *percentages.entry((setting.name, percent_override.value.to_string())).or_insert(0) +=
+                percent_override.percent;
         }
 
         let value = settings.effective_value(setting, cell, None).to_string();
-        *variants.entry((setting.name, value)).or_insert(0) += remaining_percent;
+        *percentages.entry((setting.name, value)).or_insert(0) += remaining_percent;
     }
 
-    variants
+    percentages
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Saves the runtime settings to disk and loads them. The file is replaced atomically.
 
-use crate::{directory, durable};
+use crate::{durable, durable_dir};
 use bulkhead_model::settings::Settings;
 use serde::{Deserialize, Serialize};
 use std::{fs, io, path::Path};
@@ -40,7 +40,7 @@ pub fn load(dir: &Path) -> io::Result<Option<Settings>> {
 /// # Errors
 /// Fails if the file cannot be written. The previous file is kept.
 pub fn save(dir: &Path, settings: &Settings) -> io::Result<()> {
-    directory::create_durably(dir)?;
+    durable_dir::create_durably(dir)?;
     let file = SettingsFile { format: FORMAT, settings: settings.clone() };
     let text = serde_json::to_vec(&file).map_err(io::Error::other)?;
     durable::replace(&dir.join(FILE_NAME), durable::DEFAULT_MODE, &text)

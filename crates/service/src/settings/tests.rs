@@ -6,12 +6,12 @@ use crate::{
     http::{ListenerOptions, serve},
 };
 use axum::{Json, Router, routing::get};
-use bulkhead_model::settings::{HEDGED_REQUESTS, PercentOverride, RETRY_PERCENT, SettingRule, SettingValue};
+use bulkhead_model::settings::{HEDGED_REQUESTS, PercentOverride, RETRY_PERCENT, ScopedSettingValues, SettingValue};
 use http::Uri;
 
 fn settings(version: u64, setting: &Setting, value: SettingValue) -> Settings {
-    let rule = SettingRule { fleet: Some(value), cells: BTreeMap::new() };
-    Settings { version, rules: BTreeMap::from([(setting.name.to_owned(), rule)]) }
+    let rule = ScopedSettingValues { fleet: Some(value), cells: BTreeMap::new() };
+    Settings { version, scoped_values: BTreeMap::from([(setting.name.to_owned(), rule)]) }
 }
 
 fn retry_settings(version: u64, percent: u64) -> Settings {
@@ -42,7 +42,7 @@ fn choice_setting_is_split_among_accounts_by_percentage() {
     assert_eq!(live_settings.apply(settings(1, &HEDGED_REQUESTS, value)), Ok(true));
 
     let choice_for_account =
-        |n| live_settings.choice(&HEDGED_REQUESTS, None, AccountId::new(AccountId::FIRST + n).ok());
+        |n| live_settings.selected_option(&HEDGED_REQUESTS, None, AccountId::new(AccountId::FIRST + n).ok());
     let reads_count = (0..1_000).filter(|n| choice_for_account(*n) == "reads").count();
     assert!(
         (400..600).contains(&reads_count) && (0..1_000).all(|n| ["reads", "off"].contains(&choice_for_account(n))),
@@ -51,25 +51,25 @@ fn choice_setting_is_split_among_accounts_by_percentage() {
 }
 
 #[test]
-fn gauges_report_the_percentage_of_accounts_per_variant() {
-    let share = |percent, value: &str| PercentOverride { percent, value: value.into() };
+fn gauges_report_the_percentage_of_accounts_per_setting_value() {
+    let percent_override = |percent, value: &str| PercentOverride { percent, value: value.into() };
     let value = SettingValue {
         value: "off".into(),
-        percent_overrides: vec![share(10, "reads"), share(20, "all"), share(5, "off")],
+        percent_overrides: vec![percent_override(10, "reads"), percent_override(20, "all"), percent_override(5, "off")],
     };
-    let percentages = variant_percentages(&settings(1, &HEDGED_REQUESTS, value), SettingReader::Routers, None);
+    let percentages = account_percentages_by_value(&settings(1, &HEDGED_REQUESTS, value), SettingReader::Routers, None);
     let percent_for = |setting: &Setting, variant: &str| percentages.get(&(setting.name, variant.to_owned())).copied();
     assert_eq!(
         ["reads", "all", "off"].map(|variant| percent_for(&HEDGED_REQUESTS, variant)),
         [Some(10), Some(20), Some(70)]
     );
 
-    assert_eq!(percent_for(&RETRY_PERCENT, "10"), Some(100), "a default is a variant too");
+    assert_eq!(percent_for(&RETRY_PERCENT, "10"), Some(100), "a default value is reported too");
     assert!(percentages.keys().all(|(setting, _)| setting.starts_with("router.")), "{percentages:?}");
 }
 
-/// Polls a mock control plane that returns `response`, once. Returns the settings, the URI of the request, and whether
-/// the poll succeeded.
+/// Sends one poll to a mock control plane that returns `response`. Returns the settings, the URI of the request, and
+/// whether the poll succeeded.
 async fn poll_once(dir: &Path, response: ProcessSettings) -> (LiveSettings, String, bool) {
     let env = Env::for_tests(1);
     let recorded_uri = Arc::new(Mutex::new(String::new()));
@@ -83,7 +83,7 @@ async fn poll_once(dir: &Path, response: ProcessSettings) -> (LiveSettings, Stri
     let server =
         serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
     let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
-    let live_settings = LiveSettings::open(dir, Some("c1".parse().expect("a label")));
+    let live_settings = LiveSettings::open(dir, Some("c1".parse().expect("a valid cell id")));
     let is_ok = live_settings.poll_and_save(&control_plane, &env).await.is_ok();
     let request_uri = recorded_uri.lock().clone();
     (live_settings, request_uri, is_ok)
@@ -97,7 +97,7 @@ async fn last_valid_settings_are_saved_and_loaded_at_startup() {
 
     let response = |settings: Settings| ProcessSettings {
         version: settings.version,
-        rules: Some(settings.rules),
+        scoped_values: Some(settings.scoped_values),
         ..ProcessSettings::default()
     };
 
@@ -136,7 +136,7 @@ async fn full_poll_fetches_settings_added_under_the_same_version() {
     let handler = async |uri: Uri| {
         Json(ProcessSettings {
             version: 7,
-            rules: (uri.query() != Some("known=7")).then(|| retry_settings(7, 3).rules),
+            scoped_values: (uri.query() != Some("known=7")).then(|| retry_settings(7, 3).scoped_values),
             ..ProcessSettings::default()
         })
     };
@@ -166,7 +166,7 @@ fn file_format_is_stable_and_invalid_file_falls_back_to_defaults() {
         assert_eq!(
             (live_settings.version(), live_settings.number(&RETRY_PERCENT, None)),
             (0, 10),
-            "{invalid_content}: the defaults"
+            "the defaults apply if the file contains {invalid_content}"
         );
     }
 }

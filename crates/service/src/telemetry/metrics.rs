@@ -64,37 +64,37 @@ const RENAMED_METRICS: [(&str, &str); 42] = [
 pub struct Metrics {
     handle: PrometheusHandle,
     /// CPU time, memory and open files of the process; read at each scrape.
-    process: Collector,
+    process_collector: Collector,
     /// The labels of every series.
     labels: Vec<(&'static str, String)>,
-    sampler: Option<Arc<dyn Fn() + Send + Sync>>,
+    scrape_callback: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 impl Metrics {
     /// Returns metrics whose recorder is not installed globally, for tests of HTTP routes.
-    pub fn detached() -> Self {
+    pub fn without_global_recorder() -> Self {
         Self {
             handle: PrometheusBuilder::new().build_recorder().handle(),
-            process: Collector::default(),
+            process_collector: Collector::default(),
             labels: Vec::new(),
-            sampler: None,
+            scrape_callback: None,
         }
     }
 
-    /// Runs `sampler` at each scrape. The gauges that it sets appear in that scrape only, so per-account and per-cell
-    /// series do not accumulate.
+    /// Runs `scrape_callback` at each scrape. The gauges that it sets appear in that scrape only, so per-account and
+    /// per-cell series do not accumulate.
     #[must_use]
-    pub fn with_sampler(self, sampler: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { sampler: Some(Arc::new(sampler)), ..self }
+    pub fn with_scrape_callback(self, scrape_callback: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { scrape_callback: Some(Arc::new(scrape_callback)), ..self }
     }
 
     /// All series in Prometheus's text format.
     pub fn render(&self) -> String {
-        self.process.collect();
+        self.process_collector.collect();
         let mut text = self.handle.render();
-        if let Some(sampler) = &self.sampler {
+        if let Some(scrape_callback) = &self.scrape_callback {
             let recorder = builder_with_labels(&self.labels).build_recorder();
-            metrics::with_local_recorder(&recorder, || sampler());
+            metrics::with_local_recorder(&recorder, || scrape_callback());
             text.push_str(&recorder.handle().render());
         }
         add_help_and_aliases(&text)
@@ -148,18 +148,18 @@ pub(super) fn install(env: &Env, identity: &ProcessIdentity) -> Result<Metrics, 
         .map_err(already_initialized)?;
 
     let upkeep_handle = handle.clone();
-    let stopping = env.tasks.stop_token();
-    // Without upkeep, observations accumulate in memory until the next scrape.
+    let stop_token = env.tasks.stop_token();
+    // Without periodic calls to `run_upkeep`, histogram samples accumulate in memory until the next scrape.
     env.tasks.spawn("metrics upkeep", async move {
         let mut ticks = tokio::time::interval(limits::METRICS_UPKEEP_INTERVAL);
-        while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+        while stop_token.run_until_cancelled(ticks.tick()).await.is_some() {
             upkeep_handle.run_upkeep();
         }
     });
 
-    let process = Collector::default();
-    process.describe();
-    Ok(Metrics { handle, process, labels, sampler: None })
+    let process_collector = Collector::default();
+    process_collector.describe();
+    Ok(Metrics { handle, process_collector, labels, scrape_callback: None })
 }
 
 #[cfg(test)]
@@ -167,9 +167,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sampled_series_do_not_accumulate() {
+    fn series_set_by_scrape_callback_do_not_accumulate() {
         let next_account = std::sync::atomic::AtomicU64::new(0);
-        let metrics = Metrics::detached().with_sampler(move || {
+        let metrics = Metrics::without_global_recorder().with_scrape_callback(move || {
             let account = next_account.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
             metrics::gauge!("busy", "account" => account).set(1);
         });

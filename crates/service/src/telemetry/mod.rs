@@ -5,9 +5,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-mod former_targets;
 mod help;
 mod metrics;
+mod moved_log_targets;
 mod otlp;
 mod span_fields;
 pub mod trace_context;
@@ -143,7 +143,7 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &ProcessIdentity) -> 
         LogFormat::Text => Box::new(tracing_subscriber::fmt::layer().with_writer(std::io::stderr)),
     };
 
-    let log_layer = log_layer.with_filter(EnvFilter::try_new(former_targets::translate(&config.log))?);
+    let log_layer = log_layer.with_filter(EnvFilter::try_new(moved_log_targets::translate_filter(&config.log))?);
     let export_layer = tracer_provider.as_ref().map(|provider| {
         let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer(identity.service));
         layer.with_filter(tracing_subscriber::filter::LevelFilter::INFO)

@@ -15,22 +15,23 @@ use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
 use std::{fs, path::Path};
 use tokio::runtime::Handle;
 
-/// Returns a tracer provider that exports to `endpoint`. Must be called on the runtime that is to send its requests.
+/// Returns a tracer provider that exports to `endpoint`. Must be called within the tokio runtime on which the export
+/// requests are to run.
 pub(super) fn tracer_provider(
     endpoint: &str,
     config: &TelemetryConfig,
     identity: &ProcessIdentity,
 ) -> Result<SdkTracerProvider, TelemetryError> {
-    let roots = || {
+    let load_tls_config = || {
         config
             .otlp_ca_file
             .as_deref()
             .map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
     };
-    let roots = endpoint.starts_with("https://").then(roots).transpose();
+    let tls_config = endpoint.starts_with("https://").then(load_tls_config).transpose();
     let client = RuntimeHttpClient {
         runtime: Handle::current(),
-        client: ExternalClient::new(roots.map_err(|error| TelemetryError::Export(error.to_string()))?),
+        client: ExternalClient::new(tls_config.map_err(|error| TelemetryError::Export(error.to_string()))?),
         headers: config.otlp_headers_file.as_deref().map(read_headers).transpose()?.unwrap_or_default(),
     };
 
@@ -38,7 +39,7 @@ pub(super) fn tracer_provider(
         .with_http()
         .with_http_client(client)
         .with_endpoint(format!("{}/v1/traces", endpoint.trim_end_matches('/')))
-        .with_timeout(limits::EXPORT_TIMEOUT)
+        .with_timeout(limits::SPAN_EXPORT_TIMEOUT)
         .build()
         .map_err(|error| TelemetryError::Export(error.to_string()))?;
 
@@ -70,7 +71,7 @@ fn read_headers(file: &Path) -> Result<HeaderMap, TelemetryError> {
 /// Exports the remaining spans. The SDK call blocks, so it runs on a blocking thread.
 pub(super) async fn shutdown(tracer_provider: SdkTracerProvider) {
     let result =
-        tokio::task::spawn_blocking(move || tracer_provider.shutdown_with_timeout(limits::EXPORT_TIMEOUT)).await;
+        tokio::task::spawn_blocking(move || tracer_provider.shutdown_with_timeout(limits::SPAN_EXPORT_TIMEOUT)).await;
     match result {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "the last spans were not exported"),
@@ -90,7 +91,8 @@ impl HttpClient for RuntimeHttpClient {
     async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         request.headers_mut().extend(self.headers.clone());
-        let call = async move { client.call(request, limits::EXPORT_TIMEOUT, limits::ERROR_RESPONSE_BYTES_MAX).await };
+        let call =
+            async move { client.call(request, limits::SPAN_EXPORT_TIMEOUT, limits::ERROR_RESPONSE_BYTES_MAX).await };
         Ok(self.runtime.spawn(call).await??)
     }
 }

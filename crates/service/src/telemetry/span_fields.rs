@@ -26,8 +26,8 @@ impl<'w> FormatFields<'w> for SpanFields {
         if current.fields.pop().is_none() {
             return self.format_fields(current.as_writer(), fields);
         }
-        let is_first = current.fields == "{";
-        JsonMemberWriter::write(&mut current.fields, is_first, fields)?;
+        let is_first_member = current.fields == "{";
+        JsonMemberWriter::write(&mut current.fields, is_first_member, fields)?;
         current.fields.write_char('}')
     }
 }
@@ -35,19 +35,19 @@ impl<'w> FormatFields<'w> for SpanFields {
 /// Writes the members of a JSON object.
 struct JsonMemberWriter<'w> {
     writer: &'w mut dyn Write,
-    is_first: bool,
+    is_first_member: bool,
     result: fmt::Result,
 }
 
 impl JsonMemberWriter<'_> {
-    fn write(writer: &mut dyn Write, is_first: bool, fields: impl RecordFields) -> fmt::Result {
-        let mut visitor = JsonMemberWriter { writer, is_first, result: Ok(()) };
+    fn write(writer: &mut dyn Write, is_first_member: bool, fields: impl RecordFields) -> fmt::Result {
+        let mut visitor = JsonMemberWriter { writer, is_first_member, result: Ok(()) };
         fields.record(&mut visitor);
         visitor.result
     }
 
     fn write_member(&mut self, field: &Field, value: fmt::Arguments<'_>) -> fmt::Result {
-        let comma = if std::mem::take(&mut self.is_first) { "" } else { "," };
+        let comma = if std::mem::take(&mut self.is_first_member) { "" } else { "," };
         // A field's name is an identifier, which needs no escapes.
         write!(self.writer, "{comma}\"{}\":", field.name())?;
         self.writer.write_fmt(value)

@@ -1,10 +1,10 @@
-//! Reports the remaining validity of a process's certificates as a metric, and logs warnings before they expire.
+//! Reports the remaining validity of a process's TLS certificates as a metric, and logs warnings before they expire.
 
 use super::x509;
-use crate::limits::{EXPIRY_WARNING_INTERVAL, EXPIRY_WARNING_PERIOD};
+use crate::limits::{TLS_EXPIRY_WARNING_INTERVAL, TLS_EXPIRY_WARNING_LEAD_TIME};
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{TlsCertificate, TlsPurpose},
+    api::control_plane::{TlsCertificateInfo, TlsPurpose},
 };
 use rustls::pki_types::CertificateDer;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub fn renewal_advice(purpose: TlsPurpose) -> &'static str {
 
 /// Returns whether a certificate has expired, or expires soon enough to warn the operator.
 pub fn expires_soon(expires_at: Timestamp, now: Timestamp) -> bool {
-    expires_at <= now.plus(EXPIRY_WARNING_PERIOD)
+    expires_at <= now.plus(TLS_EXPIRY_WARNING_LEAD_TIME)
 }
 
 /// Returns a message that says which certificate expires, when, and how to renew it.
@@ -44,18 +44,18 @@ pub fn format_date(time: Timestamp) -> String {
         .map_or_else(|_| format!("{seconds} s after 1970"), |time| time.date().to_string())
 }
 
-/// Summarizes the certificates of a file for reports, with their earliest expiry. Returns `None` if none of them has a
-/// readable date.
-pub(super) fn summarize_chain(
+/// Describes the certificates of a file by their purpose, the file's name and their earliest expiry. Returns `None` if
+/// none of them has a readable date.
+pub(super) fn chain_expiry_info(
     purpose: TlsPurpose,
     file: &Path,
     chain: &[CertificateDer<'_>],
-) -> Option<TlsCertificate> {
+) -> Option<TlsCertificateInfo> {
     let expiry_times = chain
         .iter()
         .filter_map(|certificate| x509::Certificate::parse(certificate).ok())
         .map(|certificate| certificate.expires_at);
-    Some(TlsCertificate { purpose, file: file.display().to_string(), expires_at: expiry_times.min()? })
+    Some(TlsCertificateInfo { purpose, file: file.display().to_string(), expires_at: expiry_times.min()? })
 }
 
 /// Publishes certificate expiry, and remembers when warnings were last logged.
@@ -67,15 +67,15 @@ pub(super) struct ExpiryMonitor {
 impl ExpiryMonitor {
     /// Updates the metric for the certificates in use, and returns the warnings to log. Warnings are returned at most
     /// once a day.
-    pub fn poll(&mut self, certificates: &[TlsCertificate], now: Timestamp) -> Vec<String> {
-        for TlsCertificate { purpose, file, expires_at } in certificates {
+    pub fn update_and_get_warnings(&mut self, certificates: &[TlsCertificateInfo], now: Timestamp) -> Vec<String> {
+        for TlsCertificateInfo { purpose, file, expires_at } in certificates {
             let remaining_seconds = expires_at.unix_seconds() as f64 - now.unix_seconds() as f64;
             metrics::gauge!("bulkhead_tls_certificate_remaining_seconds", "purpose" => purpose.name(), "file" => file.clone())
                 .set(remaining_seconds);
         }
 
         // A warning time in the future means that the clock was set back. Do not count it as recent.
-        let is_recent = |warned_at: Timestamp| warned_at <= now && now < warned_at.plus(EXPIRY_WARNING_INTERVAL);
+        let is_recent = |warned_at: Timestamp| warned_at <= now && now < warned_at.plus(TLS_EXPIRY_WARNING_INTERVAL);
         if self.warned_at.is_some_and(is_recent) {
             return Vec::new();
         }
@@ -101,14 +101,15 @@ mod tests {
     /// 2026-03-01.
     const EXPIRY: Timestamp = Timestamp(1_772_323_200_000);
 
-    fn process_certificate(expires_at: Timestamp) -> [TlsCertificate; 1] {
-        [TlsCertificate { purpose: TlsPurpose::ProcessIdentity, file: "/tls/node.crt".into(), expires_at }]
+    fn process_certificate(expires_at: Timestamp) -> [TlsCertificateInfo; 1] {
+        [TlsCertificateInfo { purpose: TlsPurpose::ProcessIdentity, file: "/tls/node.crt".into(), expires_at }]
     }
 
     #[test]
     fn warnings_start_30_days_before_expiry_and_repeat_daily() {
         let mut monitor = ExpiryMonitor::default();
-        let mut warning_count = |now: Timestamp| monitor.poll(&process_certificate(EXPIRY), now).len();
+        let mut warning_count =
+            |now: Timestamp| monitor.update_and_get_warnings(&process_certificate(EXPIRY), now).len();
         let first_warning_at = EXPIRY.minus(DAY * 30);
         assert_eq!(warning_count(first_warning_at.minus(Duration::from_secs(1))), 0);
         assert_eq!(
@@ -122,19 +123,21 @@ mod tests {
 
         assert_eq!(warning_count(first_warning_at), 1, "the clock was set back");
         assert_eq!(
-            monitor.poll(&process_certificate(EXPIRY.plus(DAY * 90)), EXPIRY).len(),
+            monitor.update_and_get_warnings(&process_certificate(EXPIRY.plus(DAY * 90)), EXPIRY).len(),
             0,
             "the certificate was renewed"
         );
 
-        let messages = ExpiryMonitor::default().poll(&process_certificate(EXPIRY), EXPIRY.minus(DAY));
+        let messages =
+            ExpiryMonitor::default().update_and_get_warnings(&process_certificate(EXPIRY), EXPIRY.minus(DAY));
         assert_eq!(
             messages,
             ["the certificate in /tls/node.crt expires on 2026-03-01; renew it with `bulkhead tls renew`"]
         );
 
         assert!(
-            ExpiryMonitor::default().poll(&process_certificate(EXPIRY), EXPIRY)[0].contains("expired on 2026-03-01")
+            ExpiryMonitor::default().update_and_get_warnings(&process_certificate(EXPIRY), EXPIRY)[0]
+                .contains("expired on 2026-03-01")
         );
     }
 
@@ -153,7 +156,9 @@ mod tests {
             (EXPIRY, EXPIRY.plus(DAY), "-86400"),
             (EXPIRY.plus(DAY), EXPIRY, "86400"),
         ] {
-            metrics::with_local_recorder(&recorder, || monitor.poll(&process_certificate(expires_at), now));
+            metrics::with_local_recorder(&recorder, || {
+                monitor.update_and_get_warnings(&process_certificate(expires_at), now)
+            });
             assert_eq!(gauge_value().as_deref(), Some(remaining_seconds));
         }
     }

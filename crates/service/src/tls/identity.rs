@@ -5,7 +5,7 @@ use super::{TlsConfig, TlsError, crypto_provider, expiry, rejection};
 use crate::env::Clock;
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{TlsCertificate, TlsPurpose},
+    api::control_plane::{TlsCertificateInfo, TlsPurpose},
     text::bytes_without_bom,
 };
 use rustls::{
@@ -28,9 +28,9 @@ pub(super) struct PemFiles {
 impl PemFiles {
     pub fn read(config: &TlsConfig) -> Result<Self, TlsError> {
         Ok(Self {
-            certificate: read_pem_file(&config.certificate, CERTIFICATE_LABEL)?,
-            key: read_pem_file(&config.key, KEY_LABEL)?,
-            ca: read_pem_file(&config.ca, CA_LABEL)?,
+            certificate: read_pem_file(&config.certificate, CERTIFICATE_FILE_KIND)?,
+            key: read_pem_file(&config.key, KEY_FILE_KIND)?,
+            ca: read_pem_file(&config.ca, CA_FILE_KIND)?,
         })
     }
 
@@ -42,13 +42,13 @@ impl PemFiles {
 
     /// Returns the certificate and its key, if peers that trust the CA and connect to one of `listeners` will accept
     /// them.
-    pub fn identity(
+    pub fn validated_identity(
         &self,
         config: &TlsConfig,
         listeners: &[SocketAddr],
         clock: &Clock,
     ) -> Result<CertifiedKey, TlsError> {
-        let chain = parse_chain(&self.certificate, &config.certificate, CERTIFICATE_LABEL)?;
+        let chain = parse_chain(&self.certificate, &config.certificate, CERTIFICATE_FILE_KIND)?;
         let key = parse_key(&self.key, &config.key)?;
         let certificate = config.certificate.clone();
         let key_file = config.key.clone();
@@ -60,15 +60,15 @@ impl PemFiles {
 
     /// The CA certificates that this process trusts.
     pub fn roots(&self, config: &TlsConfig) -> Result<RootCertStore, TlsError> {
-        roots(&self.ca, &config.ca)
+        parse_roots(&self.ca, &config.ca)
     }
 
     /// Returns the expiry information of the CA certificates.
-    pub fn ca_summary(&self, config: &TlsConfig) -> Option<TlsCertificate> {
-        expiry::summarize_chain(
+    pub fn ca_expiry_info(&self, config: &TlsConfig) -> Option<TlsCertificateInfo> {
+        expiry::chain_expiry_info(
             TlsPurpose::CertificateAuthority,
             &config.ca,
-            &parse_chain(&self.ca, &config.ca, CA_LABEL).ok()?,
+            &parse_chain(&self.ca, &config.ca, CA_FILE_KIND).ok()?,
         )
     }
 }
@@ -85,11 +85,16 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// Fails if the file contains no usable certificate.
-    pub fn open(ca: &Path) -> Result<Self, TlsError> {
-        let pem = read_pem_file(ca, CA_LABEL)?;
-        let verifier = client_verifier(ca, &Arc::new(roots(&pem, ca)?))?;
-        let summary = expiry::summarize_chain(TlsPurpose::CertificateAuthority, ca, &parse_chain(&pem, ca, CA_LABEL)?);
-        let expires_at = summary.ok_or_else(|| pem_error(ca, CA_LABEL, "its dates cannot be read"))?.expires_at;
+    pub fn open(ca_file: &Path) -> Result<Self, TlsError> {
+        let pem = read_pem_file(ca_file, CA_FILE_KIND)?;
+        let verifier = client_verifier(ca_file, &Arc::new(parse_roots(&pem, ca_file)?))?;
+        let expiry_info = expiry::chain_expiry_info(
+            TlsPurpose::CertificateAuthority,
+            ca_file,
+            &parse_chain(&pem, ca_file, CA_FILE_KIND)?,
+        );
+        let expires_at =
+            expiry_info.ok_or_else(|| pem_error(ca_file, CA_FILE_KIND, "its dates cannot be read"))?.expires_at;
         Ok(Self { verifier, expires_at })
     }
 
@@ -110,22 +115,25 @@ impl CertificateAuthority {
     }
 }
 
-pub(super) fn roots(pem: &[u8], file: &Path) -> Result<RootCertStore, TlsError> {
+pub(super) fn parse_roots(pem: &[u8], file: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in parse_chain(pem, file, CA_LABEL)? {
-        roots.add(certificate).map_err(|reason| pem_error(file, CA_LABEL, reason))?;
+    for certificate in parse_chain(pem, file, CA_FILE_KIND)? {
+        roots.add(certificate).map_err(|reason| pem_error(file, CA_FILE_KIND, reason))?;
     }
     Ok(roots)
 }
 
-pub(super) const CERTIFICATE_LABEL: &str = "certificate";
-pub(super) const KEY_LABEL: &str = "private key";
-const CA_LABEL: &str = "CA certificate";
+pub(super) const CERTIFICATE_FILE_KIND: &str = "certificate";
+pub(super) const KEY_FILE_KIND: &str = "private key";
+const CA_FILE_KIND: &str = "CA certificate";
 
 /// Returns a verifier that accepts client certificates issued by the CA.
-pub(super) fn client_verifier(ca: &Path, roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+pub(super) fn client_verifier(
+    ca_file: &Path,
+    roots: &Arc<RootCertStore>,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let result = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider()).build();
-    result.map_err(|reason| TlsError::Verifier { ca: ca.to_owned(), reason: reason.to_string() })
+    result.map_err(|reason| TlsError::Verifier { ca: ca_file.to_owned(), reason: reason.to_string() })
 }
 
 fn verify_chain(
@@ -148,7 +156,7 @@ fn verify_chain(
     };
 
     let [leaf, intermediates @ ..] = chain else {
-        return Err(pem_error(&config.certificate, CERTIFICATE_LABEL, "it is empty"));
+        return Err(pem_error(&config.certificate, CERTIFICATE_FILE_KIND, "it is empty"));
     };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(clock.machine_time().unix_seconds()));
     let result = client_verifier(&config.ca, roots)?.verify_client_cert(leaf, intermediates, now);
@@ -179,7 +187,7 @@ pub(super) fn parse_chain(
 }
 
 pub(super) fn parse_key(pem: &[u8], file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| pem_error(file, KEY_LABEL, error))
+    PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| pem_error(file, KEY_FILE_KIND, error))
 }
 
 pub(super) fn read_pem_file(file: &Path, kind: &'static str) -> Result<Vec<u8>, TlsError> {
@@ -201,7 +209,7 @@ mod tests {
             format!("\u{feff}{}", section.repeat(sections)).into_bytes()
         };
         let file = Path::new("own.pem");
-        assert_eq!(parse_chain(&pem("CERTIFICATE", 2), file, CERTIFICATE_LABEL).expect("a chain").len(), 2);
+        assert_eq!(parse_chain(&pem("CERTIFICATE", 2), file, CERTIFICATE_FILE_KIND).expect("a chain").len(), 2);
         assert_eq!(parse_key(&pem("PRIVATE KEY", 1), file).expect("a key").secret_der(), [1_u8, 2, 3]);
     }
 }

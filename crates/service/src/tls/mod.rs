@@ -3,7 +3,7 @@
 //!
 //! With mutual TLS, every internal listener requires a client certificate from that CA. Every call presents one, and
 //! verifies that the server's certificate is valid for the address that it called. None of these checks can be
-//! disabled. The crypto provider is ring.
+//! disabled. Cryptography is provided by the `ring` crate.
 //!
 //! [`open_public_tls`] is for external clients, which have no certificates.
 
@@ -21,10 +21,10 @@ pub mod x509;
 pub use identity::CertificateAuthority;
 pub use pinned::{certificate_fingerprint, client_config_with_pinned_ca};
 pub use public::{PublicTls, TlsFiles, open_public_tls};
-pub use report::report_until_stopped;
+pub use report::report_certificates_until_stopped;
 
 use crate::{Env, env::Clock};
-use bulkhead_model::api::control_plane::TlsCertificate;
+use bulkhead_model::api::control_plane::TlsCertificateInfo;
 use identity::PemFiles;
 use renewal::{CurrentIdentity, RenewableCertificates};
 use rustls::{
@@ -101,9 +101,9 @@ pub struct MutualTls {
     config: TlsConfig,
     listeners: Arc<[SocketAddr]>,
     clock: Clock,
-    current: Arc<CurrentIdentity>,
+    current_identity: Arc<CurrentIdentity>,
     /// The expiry information of the CA, which is loaded only at startup.
-    ca: Option<TlsCertificate>,
+    ca_expiry_info: Option<TlsCertificateInfo>,
     server: Arc<ServerConfig>,
     client: ClientConfig,
 }
@@ -117,30 +117,30 @@ impl MutualTls {
     /// Reports the file and its problem.
     pub fn open(config: &TlsConfig, listeners: &[SocketAddr], clock: &Clock) -> Result<Self, TlsError> {
         let files = PemFiles::read(config)?;
-        let key = files.identity(config, listeners, clock)?;
+        let certified_key = files.validated_identity(config, listeners, clock)?;
         let roots = Arc::new(files.roots(config)?);
-        let ca = files.ca_summary(config);
-        let current = Arc::new(CurrentIdentity::new(key, files));
+        let ca_expiry_info = files.ca_expiry_info(config);
+        let current_identity = Arc::new(CurrentIdentity::new(certified_key, files));
         let verifier = identity::client_verifier(&config.ca, &roots)?;
         let server = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
-            .with_cert_resolver(current.clone());
+            .with_cert_resolver(current_identity.clone());
 
         let client = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
-            .with_client_cert_resolver(current.clone());
+            .with_client_cert_resolver(current_identity.clone());
 
         let config = config.clone();
         let listeners = listeners.into();
         let clock = clock.clone();
-        Ok(Self { config, listeners, clock, current, ca, server: Arc::new(server), client })
+        Ok(Self { config, listeners, clock, current_identity, ca_expiry_info, server: Arc::new(server), client })
     }
 
     /// Returns a server configuration that presents this identity, and requires a certificate from the CA from every
     /// client.
-    pub fn server(&self) -> Arc<ServerConfig> {
+    pub fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.server)
     }
 
@@ -155,28 +155,32 @@ impl MutualTls {
     /// # Errors
     /// Fails if the files would be rejected at startup. The current identity stays in use, and the same files are not
     /// tried again.
-    pub fn renew(&self) -> Result<bool, TlsError> {
+    pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
         let files = PemFiles::read(&self.config)?;
-        if !self.current.record_if_changed(&files) {
+        if !self.current_identity.record_if_changed(&files) {
             return Ok(false);
         }
-        let key = files.identity(&self.config, &self.listeners, &self.clock)?;
-        self.current.replace(key);
+        let certified_key = files.validated_identity(&self.config, &self.listeners, &self.clock)?;
+        self.current_identity.replace(certified_key);
         Ok(true)
     }
 
     /// The certificates in use: this process's own, and the CA.
-    pub fn active_certificates(&self) -> Vec<TlsCertificate> {
-        self.current.expiry(&self.config.certificate).into_iter().chain(self.ca.clone()).collect()
+    pub fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
+        self.current_identity
+            .expiry_info(&self.config.certificate)
+            .into_iter()
+            .chain(self.ca_expiry_info.clone())
+            .collect()
     }
 }
 
 impl RenewableCertificates for MutualTls {
-    fn renew(&self) -> Result<bool, TlsError> {
-        Self::renew(self)
+    fn reload_if_changed(&self) -> Result<bool, TlsError> {
+        Self::reload_if_changed(self)
     }
 
-    fn active_certificates(&self) -> Vec<TlsCertificate> {
+    fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
         Self::active_certificates(self)
     }
 }
@@ -205,15 +209,15 @@ impl TransportSecurity {
     }
 
     /// Returns the TLS configuration for listeners, or `None` with plain HTTP.
-    pub fn server(&self) -> Option<Arc<ServerConfig>> {
+    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         match self {
             Self::Plain => None,
-            Self::Mutual(mutual) => Some(mutual.server()),
+            Self::Mutual(mutual) => Some(mutual.server_config()),
         }
     }
 
     /// The certificates in use; none with plain HTTP.
-    pub fn active_certificates(&self) -> Vec<TlsCertificate> {
+    pub fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
         match self {
             Self::Plain => Vec::new(),
             Self::Mutual(mutual) => mutual.active_certificates(),
@@ -248,7 +252,7 @@ pub fn client_config_with_system_roots() -> Result<ClientConfig, TlsError> {
 /// # Errors
 /// Fails if the file contains no certificate.
 pub fn client_config_with_ca_file(file: &Path) -> Result<ClientConfig, TlsError> {
-    client_config_with_roots(identity::roots(&identity::read_pem_file(file, "CA")?, file)?)
+    client_config_with_roots(identity::parse_roots(&identity::read_pem_file(file, "CA")?, file)?)
 }
 
 fn client_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, TlsError> {
@@ -257,7 +261,7 @@ fn client_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, TlsErr
 }
 
 /// Returns a client configuration that trusts no CA, for clients that use only plain HTTP.
-pub(crate) fn with_no_roots() -> ClientConfig {
+pub(crate) fn client_config_with_no_roots() -> ClientConfig {
     ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")

@@ -1,6 +1,7 @@
 //! Trusts a CA that is known only by its fingerprint. Used by a machine that has no certificates yet.
 //!
-//! The server sends the CA's certificate along with its own. Everything else is verified as for any other call.
+//! The server sends the CA's certificate along with its own. Once the fingerprint matches, the server's certificate is
+//! verified against that CA in the usual way.
 
 use super::{TlsError, crypto_provider};
 use bulkhead_model::text::without_bom;
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
-    fn ca() -> CertifiedIssuer<'static, KeyPair> {
+    fn generate_ca() -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         CertifiedIssuer::self_signed(params, KeyPair::generate().expect("randomness")).expect("signed")
@@ -98,8 +99,8 @@ mod tests {
 
     #[test]
     fn server_certificate_must_be_signed_by_the_pinned_ca() {
-        let pinned_ca = ca();
-        let other_ca = ca();
+        let pinned_ca = generate_ca();
+        let other_ca = generate_ca();
         let algorithms = crypto_provider().signature_verification_algorithms;
         let verifier =
             PinnedCaVerifier { fingerprint: certificate_fingerprint(&pinned_ca.pem()).expect("PEM"), algorithms };

@@ -5,12 +5,12 @@
 
 use super::{
     TlsError, crypto_provider, expiry,
-    identity::{CERTIFICATE_LABEL, KEY_LABEL, parse_chain, parse_key, read_pem_file},
+    identity::{CERTIFICATE_FILE_KIND, KEY_FILE_KIND, parse_chain, parse_key, read_pem_file},
     renewal::{self, RenewableCertificates},
 };
 use crate::{Env, http::HTTP2_ALPN};
 use arc_swap::ArcSwap;
-use bulkhead_model::api::control_plane::{TlsCertificate, TlsPurpose};
+use bulkhead_model::api::control_plane::{TlsCertificateInfo, TlsPurpose};
 use parking_lot::Mutex;
 use rustls::{
     ServerConfig,
@@ -41,25 +41,26 @@ pub struct PublicTls {
 
 impl PublicTls {
     /// The certificates in use.
-    pub fn active_certificates(&self) -> Vec<TlsCertificate> {
+    pub fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
         self.certificates.active_certificates()
     }
 }
 
-/// Sets up TLS with these certificates, and reloads renewed ones while the tasks of `env` run. Clients that request no
-/// host name, or one that no certificate covers, get the first certificate. If `http2` is set, clients may negotiate
-/// HTTP/2.
+/// Sets up TLS with these certificates, and reloads renewed ones until the tasks of `env` are stopped. Clients that
+/// request no host name, or one that no certificate covers, get the first certificate. If `allow_http2` is set, clients
+/// may negotiate HTTP/2.
 ///
 /// # Errors
 /// Reports the file that cannot be used.
-pub fn open_public_tls(files: &[TlsFiles], http2: bool, env: &Env) -> Result<PublicTls, TlsError> {
+pub fn open_public_tls(files: &[TlsFiles], allow_http2: bool, env: &Env) -> Result<PublicTls, TlsError> {
     let certificates = Arc::new(ServerCertificates::open(files)?);
     let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(Arc::clone(&certificates) as Arc<dyn ResolvesServerCert>);
 
-    config.alpn_protocols = http2.then(|| HTTP2_ALPN.to_vec()).into_iter().chain([b"http/1.1".to_vec()]).collect();
+    config.alpn_protocols =
+        allow_http2.then(|| HTTP2_ALPN.to_vec()).into_iter().chain([b"http/1.1".to_vec()]).collect();
     if let Some(first) = files.first() {
         let renewal_task =
             renewal::watch_for_renewal(env.clone(), first.certificate.clone(), Arc::clone(&certificates));
@@ -72,7 +73,7 @@ pub fn open_public_tls(files: &[TlsFiles], http2: bool, env: &Env) -> Result<Pub
 /// The certificates in use, and the file contents that were last read.
 struct ServerCertificates {
     files: Vec<TlsFiles>,
-    current: ArcSwap<Vec<Arc<CertifiedKey>>>,
+    certified_keys: ArcSwap<Vec<Arc<CertifiedKey>>>,
     last_contents: Mutex<FileContents>,
 }
 
@@ -82,35 +83,35 @@ type FileContents = Vec<(Vec<u8>, Vec<u8>)>;
 impl ServerCertificates {
     fn open(files: &[TlsFiles]) -> Result<Self, TlsError> {
         let contents = read_contents(files)?;
-        let current = ArcSwap::from_pointee(parse_keys(files, &contents)?);
-        Ok(Self { files: files.to_vec(), current, last_contents: Mutex::new(contents) })
+        let certified_keys = ArcSwap::from_pointee(parse_certified_keys(files, &contents)?);
+        Ok(Self { files: files.to_vec(), certified_keys, last_contents: Mutex::new(contents) })
     }
 
     fn for_host(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let current = self.current.load();
+        let certified_keys = self.certified_keys.load();
         let name = host.and_then(|host| ServerName::try_from(host).ok());
-        let matching = name.and_then(|name| current.iter().find(|key| is_valid_for(key, &name)));
-        matching.or(current.first()).map(Arc::clone)
+        let matching = name.and_then(|name| certified_keys.iter().find(|key| is_valid_for(key, &name)));
+        matching.or(certified_keys.first()).map(Arc::clone)
     }
 }
 
 impl RenewableCertificates for Arc<ServerCertificates> {
-    fn renew(&self) -> Result<bool, TlsError> {
+    fn reload_if_changed(&self) -> Result<bool, TlsError> {
         let contents = read_contents(&self.files)?;
         if *self.last_contents.lock() == contents {
             return Ok(false);
         }
         self.last_contents.lock().clone_from(&contents);
-        self.current.store(Arc::new(parse_keys(&self.files, &contents)?));
+        self.certified_keys.store(Arc::new(parse_certified_keys(&self.files, &contents)?));
         Ok(true)
     }
 
-    fn active_certificates(&self) -> Vec<TlsCertificate> {
-        let current = self.current.load();
+    fn active_certificates(&self) -> Vec<TlsCertificateInfo> {
+        let certified_keys = self.certified_keys.load();
         let summarize = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
-            expiry::summarize_chain(TlsPurpose::S3Clients, &files.certificate, &key.cert)
+            expiry::chain_expiry_info(TlsPurpose::S3Clients, &files.certificate, &key.cert)
         };
-        self.files.iter().zip(current.iter()).filter_map(summarize).collect()
+        self.files.iter().zip(certified_keys.iter()).filter_map(summarize).collect()
     }
 }
 
@@ -134,17 +135,19 @@ fn is_valid_for(key: &CertifiedKey, name: &ServerName<'_>) -> bool {
 fn read_contents(files: &[TlsFiles]) -> Result<FileContents, TlsError> {
     files
         .iter()
-        .map(|files| Ok((read_pem_file(&files.certificate, CERTIFICATE_LABEL)?, read_pem_file(&files.key, KEY_LABEL)?)))
+        .map(|files| {
+            Ok((read_pem_file(&files.certificate, CERTIFICATE_FILE_KIND)?, read_pem_file(&files.key, KEY_FILE_KIND)?))
+        })
         .collect()
 }
 
-fn parse_keys(files: &[TlsFiles], contents: &FileContents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
-    let parse_pair = |(files, (certificate, parse_pair)): (&TlsFiles, &(Vec<u8>, Vec<u8>))| {
-        let chain = parse_chain(certificate, &files.certificate, CERTIFICATE_LABEL)?;
-        let secret = parse_key(parse_pair, &files.key)?;
+fn parse_certified_keys(files: &[TlsFiles], contents: &FileContents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
+    let parse_pair = |(files, (certificate, key_pem)): (&TlsFiles, &(Vec<u8>, Vec<u8>))| {
+        let chain = parse_chain(certificate, &files.certificate, CERTIFICATE_FILE_KIND)?;
+        let private_key = parse_key(key_pem, &files.key)?;
         let TlsFiles { certificate, key } = files.clone();
-        let identity = CertifiedKey::from_der(chain, secret, &crypto_provider());
-        identity.map(Arc::new).map_err(|reason| TlsError::KeyMismatch { certificate, key, reason })
+        let certified_key = CertifiedKey::from_der(chain, private_key, &crypto_provider());
+        certified_key.map(Arc::new).map_err(|reason| TlsError::KeyMismatch { certificate, key, reason })
     };
     files.iter().zip(contents).map(parse_pair).collect()
 }
@@ -156,11 +159,12 @@ mod tests {
     use std::{fs, path::Path};
 
     /// Writes a self-signed certificate for `names`.
-    fn write_certificate(dir: &Path, file: &str, names: &[&str]) -> TlsFiles {
+    fn write_certificate(dir: &Path, file_stem: &str, names: &[&str]) -> TlsFiles {
         let key = KeyPair::generate().expect("randomness");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let certificate = CertificateParams::new(names).expect("names").self_signed(&key).expect("a certificate");
-        let files = TlsFiles { certificate: dir.join(format!("{file}.crt")), key: dir.join(format!("{file}.key")) };
+        let files =
+            TlsFiles { certificate: dir.join(format!("{file_stem}.crt")), key: dir.join(format!("{file_stem}.key")) };
         fs::write(&files.certificate, certificate.pem()).expect("writable");
         fs::write(&files.key, key.serialize_pem()).expect("writable");
         files
@@ -169,23 +173,24 @@ mod tests {
     #[test]
     fn certificate_is_selected_by_host_and_reloaded_on_renewal() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let plain = write_certificate(dir.path(), "plain", &["s3.example.org"]);
-        let buckets = write_certificate(dir.path(), "buckets", &["*.s3.example.org"]);
-        let certificates = Arc::new(ServerCertificates::open(&[plain, buckets.clone()]).expect("usable"));
+        let base_domain_files = write_certificate(dir.path(), "plain", &["s3.example.org"]);
+        let wildcard_files = write_certificate(dir.path(), "buckets", &["*.s3.example.org"]);
+        let certificates =
+            Arc::new(ServerCertificates::open(&[base_domain_files, wildcard_files.clone()]).expect("usable"));
         let presented_certificate = |host| certificates.for_host(host).expect("a certificate").cert[0].clone();
         assert_eq!(presented_certificate(Some("s3.example.org")), presented_certificate(None));
         assert_ne!(presented_certificate(Some("photos.s3.example.org")), presented_certificate(None));
         assert_eq!(presented_certificate(Some("other.example.org")), presented_certificate(None));
-        assert!(!certificates.renew().expect("readable"));
+        assert!(!certificates.reload_if_changed().expect("readable"));
 
         let old_certificate = presented_certificate(Some("photos.s3.example.org"));
         write_certificate(dir.path(), "buckets", &["*.s3.example.org"]);
-        assert!(certificates.renew().expect("usable"));
+        assert!(certificates.reload_if_changed().expect("usable"));
         assert_ne!(presented_certificate(Some("photos.s3.example.org")), old_certificate);
 
-        fs::write(&buckets.key, "no key").expect("writable");
-        let error = certificates.renew().expect_err("unusable").to_string();
+        fs::write(&wildcard_files.key, "no key").expect("writable");
+        let error = certificates.reload_if_changed().expect_err("unusable").to_string();
         assert!(error.contains("buckets.key"), "{error}");
-        assert_eq!(certificates.current.load().len(), 2);
+        assert_eq!(certificates.certified_keys.load().len(), 2);
     }
 }

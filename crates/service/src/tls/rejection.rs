@@ -1,7 +1,7 @@
 //! Describes connection failures that are caused by a certificate, for error messages and the log.
 
 use super::{expiry::format_date, x509};
-use crate::limits::{REJECTION_WARNING_INTERVAL, REJECTION_WARNINGS_MAX};
+use crate::limits::{TLS_REJECTION_WARNING_INTERVAL, TLS_REJECTION_WARNINGS_MAX};
 use bulkhead_model::{Timestamp, api::control_plane::TlsPurpose};
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error as TlsError, pki_types::UnixTime};
@@ -12,14 +12,16 @@ use tokio::time::Instant;
 pub(crate) fn describe_call_failure(
     error: &(dyn Error + 'static),
     server: &str,
-    client: &ClientConfig,
+    client_config: &ClientConfig,
 ) -> Option<String> {
     match find_tls_error(error)? {
         TlsError::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             Some(expired_message(&format!("the certificate of {server}"), to_timestamp(*not_after)))
         }
         TlsError::InvalidCertificate(reason) => Some(format!("the certificate of {server} is refused: {reason}")),
-        TlsError::AlertReceived(AlertDescription::CertificateExpired) => Some(describe_expiry_alert(server, client)),
+        TlsError::AlertReceived(AlertDescription::CertificateExpired) => {
+            Some(describe_expiry_alert(server, client_config))
+        }
         TlsError::AlertReceived(alert) if is_certificate_alert(*alert) => {
             Some(format!("{server} refuses the certificate of this process: {alert:?}"))
         }
@@ -29,22 +31,22 @@ pub(crate) fn describe_call_failure(
 
 /// Returns the reason why a client's handshake failed, if the cause is an expired certificate of the client or of this
 /// process.
-pub(crate) fn describe_handshake_failure(error: &(dyn Error + 'static), client: IpAddr) -> Option<String> {
+pub(crate) fn describe_handshake_failure(error: &(dyn Error + 'static), client_ip: IpAddr) -> Option<String> {
     match find_tls_error(error)? {
         TlsError::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-            Some(expired_message(&format!("the certificate of the client {client}"), to_timestamp(*not_after)))
+            Some(expired_message(&format!("the certificate of the client {client_ip}"), to_timestamp(*not_after)))
         }
         TlsError::AlertReceived(AlertDescription::CertificateExpired) => {
-            Some(format!("the client {client} says that the certificate of this process has expired"))
+            Some(format!("the client {client_ip} says that the certificate of this process has expired"))
         }
         _ => None,
     }
 }
 
 /// Returns a message that says when a fleet certificate expired, and how to renew it.
-pub(super) fn expired_message(subject: &str, expired_at: Timestamp) -> String {
+pub(super) fn expired_message(certificate_description: &str, expired_at: Timestamp) -> String {
     format!(
-        "{subject} expired on {}; {}",
+        "{certificate_description} expired on {}; {}",
         format_date(expired_at),
         super::expiry::renewal_advice(TlsPurpose::ProcessIdentity)
     )
@@ -56,10 +58,10 @@ pub(super) fn to_timestamp(time: UnixTime) -> Timestamp {
 
 /// Describes a server's claim that this process's certificate has expired. The server's clock may be wrong, so the
 /// claim is compared with the certificate.
-fn describe_expiry_alert(server: &str, client: &ClientConfig) -> String {
-    let client_identity = client.client_auth_cert_resolver.resolve(&[], &[]);
+fn describe_expiry_alert(server: &str, client_config: &ClientConfig) -> String {
+    let client_identity = client_config.client_auth_cert_resolver.resolve(&[], &[]);
     let own_expiry = client_identity.and_then(|key| Some(x509::Certificate::parse(key.cert.first()?).ok()?.expires_at));
-    let now = client.time_provider.current_time().map(to_timestamp);
+    let now = client_config.time_provider.current_time().map(to_timestamp);
     match own_expiry {
         Some(expires_at) if now.is_some_and(|now| now < expires_at) => format!(
             "{server} says that the certificate of this process has expired, but it is valid until {}: compare the \
@@ -97,7 +99,7 @@ fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> 
     }
 }
 
-/// The warnings of the last hour.
+/// The warnings that were logged in the last hour, each with the time at which it was logged.
 static RECENT_WARNINGS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Logs a warning, at most once an hour for each reason. The limit is needed because a process that cannot connect
@@ -109,8 +111,8 @@ pub(crate) fn warn_rate_limited(reason: &str, now: Instant) {
 }
 
 fn should_log(recent_warnings: &mut BTreeMap<String, Instant>, reason: &str, now: Instant) -> bool {
-    recent_warnings.retain(|_, warned_at| now.saturating_duration_since(*warned_at) < REJECTION_WARNING_INTERVAL);
-    let is_new = recent_warnings.len() < REJECTION_WARNINGS_MAX && !recent_warnings.contains_key(reason);
+    recent_warnings.retain(|_, warned_at| now.saturating_duration_since(*warned_at) < TLS_REJECTION_WARNING_INTERVAL);
+    let is_new = recent_warnings.len() < TLS_REJECTION_WARNINGS_MAX && !recent_warnings.contains_key(reason);
     if is_new {
         recent_warnings.insert(reason.to_owned(), now);
     }
@@ -132,11 +134,11 @@ mod tests {
                 && !should_log(&mut recent_warnings, "a", now)
         );
 
-        let later = now + REJECTION_WARNING_INTERVAL;
+        let later = now + TLS_REJECTION_WARNING_INTERVAL;
         assert!(should_log(&mut recent_warnings, "a", later));
         let logged =
-            (0..10 * REJECTION_WARNINGS_MAX).filter(|n| should_log(&mut recent_warnings, &n.to_string(), later));
-        assert_eq!(logged.count(), REJECTION_WARNINGS_MAX - 1);
+            (0..10 * TLS_REJECTION_WARNINGS_MAX).filter(|n| should_log(&mut recent_warnings, &n.to_string(), later));
+        assert_eq!(logged.count(), TLS_REJECTION_WARNINGS_MAX - 1);
     }
 
     #[test]

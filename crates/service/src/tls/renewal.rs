@@ -1,9 +1,9 @@
 //! Reloads renewed certificates while a process runs. Each new connection uses the current certificate.
 
 use super::{TlsError, expiry, identity::PemFiles};
-use crate::{Env, limits::RENEWAL_POLL_INTERVAL};
+use crate::{Env, limits::TLS_RENEWAL_POLL_INTERVAL};
 use arc_swap::ArcSwap;
-use bulkhead_model::api::control_plane::{TlsCertificate, TlsPurpose};
+use bulkhead_model::api::control_plane::{TlsCertificateInfo, TlsPurpose};
 use parking_lot::Mutex;
 use rustls::{
     SignatureScheme,
@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-/// The certificate in use, and the files that were checked last, whether they were usable or not.
+/// The certificate in use, and the file contents that were last read, whether they were usable or not.
 pub(super) struct CurrentIdentity {
     key: ArcSwap<CertifiedKey>,
     last_files: Mutex<PemFiles>,
@@ -28,7 +28,7 @@ impl CurrentIdentity {
         Self { key: ArcSwap::from_pointee(key), last_files: Mutex::new(files) }
     }
 
-    /// Records `files` as the last ones checked, and returns whether they differ from the previous ones.
+    /// Records `files` as the contents that were last read, and returns whether their certificate or key has changed.
     pub fn record_if_changed(&self, files: &PemFiles) -> bool {
         let mut last_files = self.last_files.lock();
         let has_changed = !last_files.has_same_identity(files);
@@ -43,8 +43,8 @@ impl CurrentIdentity {
     }
 
     /// Returns the expiry information of the certificate in use, which was read from `file`.
-    pub fn expiry(&self, file: &Path) -> Option<TlsCertificate> {
-        expiry::summarize_chain(TlsPurpose::ProcessIdentity, file, &self.key.load().cert)
+    pub fn expiry_info(&self, file: &Path) -> Option<TlsCertificateInfo> {
+        expiry::chain_expiry_info(TlsPurpose::ProcessIdentity, file, &self.key.load().cert)
     }
 }
 
@@ -76,10 +76,10 @@ pub(super) trait RenewableCertificates: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the files cannot be used. The current certificates stay in use.
-    fn renew(&self) -> Result<bool, TlsError>;
+    fn reload_if_changed(&self) -> Result<bool, TlsError>;
 
     /// The certificates in use.
-    fn active_certificates(&self) -> Vec<TlsCertificate>;
+    fn active_certificates(&self) -> Vec<TlsCertificateInfo>;
 }
 
 /// Polls for renewed certificates until the process stops, and reports how long the current ones are valid. `file`
@@ -88,15 +88,17 @@ pub(super) async fn watch_for_renewal(env: Env, file: PathBuf, certificates: imp
     let stopping = env.tasks.stop_token();
     let mut expiry_monitor = expiry::ExpiryMonitor::default();
     loop {
-        for warning in expiry_monitor.poll(&certificates.active_certificates(), env.clock.machine_time()) {
+        for warning in
+            expiry_monitor.update_and_get_warnings(&certificates.active_certificates(), env.clock.machine_time())
+        {
             tracing::warn!("{warning}");
         }
-        if stopping.run_until_cancelled(env.clock.sleep_coarse(RENEWAL_POLL_INTERVAL)).await.is_none() {
+        if stopping.run_until_cancelled(env.clock.sleep_coarse(TLS_RENEWAL_POLL_INTERVAL)).await.is_none() {
             return;
         }
 
         let certificates_handle = certificates.clone();
-        match env.tasks.run_blocking_work(move || certificates_handle.renew()).await {
+        match env.tasks.run_blocking_work(move || certificates_handle.reload_if_changed()).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => tracing::info!(file = %file.display(), "the certificate was renewed"),
             Ok(Err(error)) => {

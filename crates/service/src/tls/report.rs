@@ -5,10 +5,11 @@ use crate::{
     Env,
     client::FailoverClient,
     limits::{
-        CERTIFICATE_REPORT_INTERVAL, CERTIFICATE_REPORT_RETRY_DELAY, CERTIFICATE_REPORT_TIMEOUT, PRESENCE_INTERVAL,
+        CERTIFICATE_REPORT_INTERVAL, CERTIFICATE_REPORT_RETRY_DELAY, CERTIFICATE_REPORT_TIMEOUT,
+        LIVENESS_REPORT_INTERVAL,
     },
 };
-use bulkhead_model::api::control_plane::{FleetProcess, ReportTlsCertificates, TlsCertificate};
+use bulkhead_model::api::control_plane::{FleetProcess, ReportTlsCertificates, TlsCertificateInfo};
 use http::Method;
 
 /// Reports `process` and its certificates until the process stops. The report goes to every control-plane node, because
@@ -16,24 +17,24 @@ use http::Method;
 ///
 /// The control plane polls cell nodes anyway, so they need not report that they are running. They send no report if
 /// they have no certificates, and otherwise report only rarely or when the certificates change.
-pub async fn report_until_stopped(
+pub async fn report_certificates_until_stopped(
     process: FleetProcess,
     s3_address: Option<std::net::SocketAddr>,
-    active_certificates: impl Fn() -> Vec<TlsCertificate> + Send,
+    active_certificates: impl Fn() -> Vec<TlsCertificateInfo> + Send,
     control_plane: FailoverClient,
     env: Env,
 ) {
     let stopping = env.tasks.stop_token();
     let is_cell_node = matches!(process, FleetProcess::Node { .. });
-    let interval = if is_cell_node { CERTIFICATE_REPORT_INTERVAL } else { PRESENCE_INTERVAL };
-    let mut pause = CERTIFICATE_REPORT_RETRY_DELAY.min(interval);
+    let interval = if is_cell_node { CERTIFICATE_REPORT_INTERVAL } else { LIVENESS_REPORT_INTERVAL };
+    let mut report_delay = CERTIFICATE_REPORT_RETRY_DELAY.min(interval);
     loop {
         let certificates = active_certificates();
         if certificates.is_empty() && is_cell_node {
             return;
         }
 
-        let report = ReportTlsCertificates { process: process.clone(), certificates, s3: s3_address };
+        let report = ReportTlsCertificates { process: process.clone(), certificates, s3_address };
         let broadcast = control_plane.broadcast(Method::PUT, "/v1/certificates", &report, CERTIFICATE_REPORT_TIMEOUT);
         let Some(failures) = stopping.run_until_cancelled(broadcast).await else { return };
         for (node, error) in &failures {
@@ -43,16 +44,16 @@ pub async fn report_until_stopped(
 
         // After a failure, retry soon and back off exponentially, because in a new fleet the control plane may start
         // last.
-        pause = if failures.is_empty() { interval } else { interval.min(pause * 2) };
+        report_delay = if failures.is_empty() { interval } else { interval.min(report_delay * 2) };
 
         // Jitter keeps processes that started together from reporting at the same time.
-        let mut remaining = pause / 2 + env.rng.jitter(pause);
+        let mut remaining = report_delay / 2 + env.rng.jitter(report_delay);
         while !remaining.is_zero() && active_certificates() == report.certificates {
-            let step = remaining.min(PRESENCE_INTERVAL);
-            if stopping.run_until_cancelled(env.clock.sleep_coarse(step)).await.is_none() {
+            let sleep_duration = remaining.min(LIVENESS_REPORT_INTERVAL);
+            if stopping.run_until_cancelled(env.clock.sleep_coarse(sleep_duration)).await.is_none() {
                 return;
             }
-            remaining -= step;
+            remaining -= sleep_duration;
         }
     }
 }

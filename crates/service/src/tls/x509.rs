@@ -13,14 +13,15 @@ const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNu
 const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 const KEY_IDENTIFIER_TAG: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
 /// The object identifier 2.5.29.35.
-const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[85, 29, 35];
+const AUTHORITY_KEY_IDENTIFIER_OID: &[u8] = &[85, 29, 35];
 
 /// A certificate, split into the parts of its signed body.
 #[derive(Debug, Clone)]
 pub struct Certificate {
     /// The version, serial number, signature algorithm, issuer, validity, subject, subject's public key and extensions.
     body: Vec<Any>,
-    /// The index of the serial number in `body`. The algorithm comes next, and the validity two after that.
+    /// The index of the serial number in `body`. It is followed by the signature algorithm, issuer, validity and
+    /// subject.
     serial_index: usize,
     pub valid_from: Timestamp,
     /// The last second in which the certificate is valid.
@@ -36,24 +37,25 @@ impl Certificate {
         let serial_index = usize::from(body.first().is_some_and(|first| first.tag() == VERSION_TAG));
 
         let [not_before, not_after] = decode_sequence(body.get(serial_index + 3).ok_or(Tag::Sequence.length_error())?)?;
-        let valid_from = read_time(&not_before)?;
-        let expires_at = read_time(&not_after)?;
+        let valid_from = decode_time(&not_before)?;
+        let expires_at = decode_time(&not_after)?;
 
         Ok(Self { body, serial_index, valid_from, expires_at })
     }
 
     /// The identifier of the issuer's key and the serial number, without their DER headers. `None` if the certificate
     /// has no such identifier.
-    pub fn authority_key_and_serial(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        let extensions = Vec::<Any>::from_der(contents(self.body.last()?, EXTENSIONS_TAG)?).ok()?;
+    pub fn authority_key_id_and_serial(&self) -> Option<(Vec<u8>, Vec<u8>)> {
+        let extensions = Vec::<Any>::from_der(contents_if_tagged(self.body.last()?, EXTENSIONS_TAG)?).ok()?;
         let mut extensions = extensions.iter().filter_map(|extension| extension.decode_as::<Vec<Any>>().ok());
         let extension = extensions.find(|fields| {
-            fields.first().and_then(|id| contents(id, Tag::ObjectIdentifier)) == Some(AUTHORITY_KEY_IDENTIFIER)
+            fields.first().and_then(|id| contents_if_tagged(id, Tag::ObjectIdentifier))
+                == Some(AUTHORITY_KEY_IDENTIFIER_OID)
         })?;
-        let fields = Vec::<Any>::from_der(contents(extension.last()?, Tag::OctetString)?).ok()?;
+        let fields = Vec::<Any>::from_der(contents_if_tagged(extension.last()?, Tag::OctetString)?).ok()?;
 
-        let key_id = contents(fields.first()?, KEY_IDENTIFIER_TAG)?;
-        let serial = contents(&self.body[self.serial_index], Tag::Integer)?;
+        let key_id = contents_if_tagged(fields.first()?, KEY_IDENTIFIER_TAG)?;
+        let serial = contents_if_tagged(&self.body[self.serial_index], Tag::Integer)?;
         Some((key_id.into(), serial.into()))
     }
 
@@ -75,7 +77,7 @@ impl Certificate {
     ) -> Result<Vec<u8>, E> {
         let mut parts = self.body.clone();
         parts[self.serial_index] = encode(&UintRef::new(&serial).expect(ENCODING_CANNOT_FAIL));
-        parts[self.serial_index + 3] = encode(&[write_time(valid_from), write_time(expires_at)]);
+        parts[self.serial_index + 3] = encode(&[encode_time(valid_from), encode_time(expires_at)]);
         let body = encode(&parts);
 
         let signature = sign(&body.to_der().expect(ENCODING_CANNOT_FAIL))?;
@@ -94,7 +96,7 @@ fn encode(value: &(impl Tagged + EncodeValue)) -> Any {
 }
 
 /// The contents of `value`, if it has this tag.
-fn contents(value: &Any, tag: Tag) -> Option<&[u8]> {
+fn contents_if_tagged(value: &Any, tag: Tag) -> Option<&[u8]> {
     (value.tag() == tag).then(|| value.value())
 }
 
@@ -105,7 +107,7 @@ fn decode_sequence<const N: usize>(value: &Any) -> der::Result<[Any; N]> {
 
 /// Reads a certificate's time. Dates before 1970 count as 1970. This uses `yasna`, because `der` rejects such dates and
 /// fractions of a second, which would make some existing CAs unusable.
-fn read_time(time: &Any) -> der::Result<Timestamp> {
+fn decode_time(time: &Any) -> der::Result<Timestamp> {
     let parsed = yasna::parse_der(&time.to_der()?, |reader| {
         if time.tag() == Tag::UtcTime {
             Ok(*reader.read_utctime()?.datetime())
@@ -119,7 +121,7 @@ fn read_time(time: &Any) -> der::Result<Timestamp> {
 }
 
 /// Writes a time in whole seconds, in the format that RFC 5280 requires for its year.
-fn write_time(time: Timestamp) -> Any {
+fn encode_time(time: Timestamp) -> Any {
     // The end of the year 9999 is the last time that a certificate can express.
     let time = DateTime::from_unix_duration(Duration::from_secs(time.unix_seconds())).unwrap_or(DateTime::INFINITY);
     match UtcTime::from_date_time(time) {
@@ -196,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn dates_may_have_fractions_but_must_exist() {
-        let read = |tag, text: &str| read_time(&Any::new(tag, text.as_bytes()).expect("a value")).ok();
+    fn fractional_seconds_are_accepted_and_invalid_dates_rejected() {
+        let read = |tag, text: &str| decode_time(&Any::new(tag, text.as_bytes()).expect("a value")).ok();
 
         assert_eq!(read(Tag::GeneralizedTime, "20260301000000.5Z"), Some(Timestamp(MARCH_2026.0 + 500)));
         assert_eq!(read(Tag::UtcTime, "260301000000Z"), Some(MARCH_2026));
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn authority_key_and_serial_number_are_returned_without_headers() {
+    fn authority_key_id_and_serial_are_returned_without_der_headers() {
         let key = KeyPair::generate().expect("randomness");
         let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
         params.serial_number = Some(vec![0x87, 0x65].into());
@@ -216,7 +218,7 @@ mod tests {
             params.use_authority_key_identifier_extension = expected.is_some();
             let parsed = Certificate::parse(params.self_signed(&key).expect("a certificate").der()).expect("valid");
 
-            assert_eq!(parsed.authority_key_and_serial(), expected);
+            assert_eq!(parsed.authority_key_id_and_serial(), expected);
         }
     }
 }

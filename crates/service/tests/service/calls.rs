@@ -30,14 +30,14 @@ async fn echo_request(headers: HeaderMap, body: String) -> Json<Vec<String>> {
     Json(vec![header("authorization"), header("content-type"), header(headers::DEADLINE_MS), body])
 }
 
-async fn conflict() -> (StatusCode, Json<ApiError>) {
+async fn respond_with_conflict() -> (StatusCode, Json<ApiError>) {
     (StatusCode::CONFLICT, Json(ApiError::new("conflict", "the name is taken")))
 }
 
 async fn start_server(options: ListenerOptions) -> ServerHandle {
     let routes = Router::new()
         .route("/describe", post(echo_request))
-        .route("/conflict", get(conflict))
+        .route("/conflict", get(respond_with_conflict))
         .route("/broken", get(|| async { StatusCode::INTERNAL_SERVER_ERROR }))
         .route("/nothing", get(|| async { StatusCode::NO_CONTENT }))
         .route("/never", get(std::future::pending::<()>));
@@ -85,12 +85,12 @@ async fn lost_connection_leaves_the_outcome_unknown() {
     let address = listener.local_addr().expect("bound");
     let client = Client::new(None, None);
     let call = client.call_json::<(), ()>(Method::POST, address, "/", None, TIMEOUT);
-    let hang_up = async {
+    let close_without_response = async {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         tokio::io::AsyncReadExt::read(&mut stream, &mut [0; 1]).await.expect("a request");
     };
 
-    let (outcome, ()) = tokio::join!(call, hang_up);
+    let (outcome, ()) = tokio::join!(call, close_without_response);
     let error = outcome.expect_err("the connection closes without a response");
     assert!(matches!(error, ClientError::ConnectionLost(_)) && !error.is_certainly_unsent(), "{error}");
 }
@@ -99,14 +99,14 @@ async fn lost_connection_leaves_the_outcome_unknown() {
 async fn write_fails_over_if_nothing_was_sent() {
     let server = start_server(ListenerOptions::new("test")).await;
     let client = Client::new(None, None);
-    let endpoints = FailoverClient::new(client.clone(), &[unused_address().await, server.address]);
-    let echoed: Vec<String> = endpoints
+    let failover_client = FailoverClient::new(client.clone(), &[unused_address().await, server.address]);
+    let echoed: Vec<String> = failover_client
         .call_json(Method::POST, "/describe", Some("hello"), TIMEOUT)
         .await
         .expect("the second address responds");
     assert_eq!(echoed[3], "\"hello\"");
-    let no_endpoints = FailoverClient::new(client, &[]);
-    assert!(no_endpoints.call_json::<(), ()>(Method::GET, "/nothing", None, TIMEOUT).await.is_err());
+    let client_without_addresses = FailoverClient::new(client, &[]);
+    assert!(client_without_addresses.call_json::<(), ()>(Method::GET, "/nothing", None, TIMEOUT).await.is_err());
 }
 
 #[tokio::test]
@@ -116,9 +116,10 @@ async fn read_fails_over_after_a_server_error() {
     let any_port = "127.0.0.1:0".parse().expect("an address");
     let healthy_server =
         serve(&Env::for_tests(1), any_port, ListenerOptions::new("well"), routes).await.expect("a free port");
-    let endpoints = FailoverClient::new(Client::new(None, None), &[failing_server.address, healthy_server.address]);
+    let failover_client =
+        FailoverClient::new(Client::new(None, None), &[failing_server.address, healthy_server.address]);
     let response: String =
-        endpoints.call_json(Method::GET, "/broken", NO_BODY, TIMEOUT).await.expect("the second address responds");
+        failover_client.call_json(Method::GET, "/broken", NO_BODY, TIMEOUT).await.expect("the second address responds");
     assert_eq!(response, "well");
 }
 
@@ -128,10 +129,10 @@ async fn only_idempotent_call_fails_over_from_a_hung_address() {
     // A server that accepts connections and never responds.
     let hung_listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let addresses = [hung_listener.local_addr().expect("bound"), server.address];
-    let endpoints = FailoverClient::new(Client::new(None, None), &addresses);
+    let failover_client = FailoverClient::new(Client::new(None, None), &addresses);
     let short_timeout = Duration::from_millis(100);
     let non_idempotent_result =
-        endpoints.call_json::<_, Vec<String>>(Method::POST, "/describe", Some("hello"), short_timeout).await;
+        failover_client.call_json::<_, Vec<String>>(Method::POST, "/describe", Some("hello"), short_timeout).await;
 
     assert_eq!(
         non_idempotent_result,
@@ -139,7 +140,7 @@ async fn only_idempotent_call_fails_over_from_a_hung_address() {
         "a call that may have been executed is not retried"
     );
 
-    let echoed: Vec<String> = endpoints
+    let echoed: Vec<String> = failover_client
         .call_json_idempotent(Method::POST, "/describe", Some("hello"), Duration::from_secs(2))
         .await
         .expect("a response");
@@ -150,7 +151,8 @@ async fn only_idempotent_call_fails_over_from_a_hung_address() {
 async fn connector_limits_the_socket_receive_buffer() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let uri = format!("http://{}", listener.local_addr().expect("it is bound")).parse().expect("an address");
-    let stream = Connector::network(None, Some(16 << 10)).call(uri).await.expect("the listener accepts the connection");
+    let stream =
+        Connector::internal(None, Some(16 << 10)).call(uri).await.expect("the listener accepts the connection");
     let Stream::Network(stream) = stream else { panic!("expected a network stream") };
     let MaybeHttpsStream::Http(stream) = *stream else { panic!("expected a plain HTTP stream") };
     let buffer_bytes = socket2::SockRef::from(stream.inner()).recv_buffer_size().expect("the buffer size is readable");

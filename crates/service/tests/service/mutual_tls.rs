@@ -83,7 +83,7 @@ fn loopback_address() -> SocketAddr {
     format!("{LOOPBACK}:0").parse().expect("an address")
 }
 
-fn client(files: &TlsConfig) -> Client {
+fn client_with_identity(files: &TlsConfig) -> Client {
     Client::new(None, Some(MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config()))
 }
 
@@ -99,7 +99,7 @@ async fn start_server(security: &TransportSecurity) -> ServerHandle {
     .expect("a free port")
 }
 
-fn open_security(files: &TlsConfig) -> TransportSecurity {
+fn open_transport_security(files: &TlsConfig) -> TransportSecurity {
     TransportSecurity::open(Some(files), &[], &Env::for_tests(1)).expect("an identity")
 }
 
@@ -111,28 +111,26 @@ async fn call(client: Client, server: &ServerHandle) -> Result<(), ClientError> 
 async fn only_clients_with_a_certificate_from_the_ca_are_served() {
     let fleet_ca = TestCa::new();
     let other_ca = TestCa::new();
-    let server = start_server(&open_security(&fleet_ca.issue("server", LOOPBACK))).await;
-    assert_eq!(call(client(&fleet_ca.issue("client", LOOPBACK)), &server).await, Ok(()));
+    let server = start_server(&open_transport_security(&fleet_ca.issue("server", LOOPBACK))).await;
+    assert_eq!(call(client_with_identity(&fleet_ca.issue("client", LOOPBACK)), &server).await, Ok(()));
 
     // Each client trusts the server, so the rejection must come from the server.
-    let foreign_files = other_ca.issue("client", LOOPBACK);
-    for unauthenticated in [
-        Client::new(None, None),
-        unauthenticated_client(&fleet_ca, None),
-        unauthenticated_client(&fleet_ca, Some(&foreign_files)),
-    ] {
-        assert!(call(unauthenticated, &server).await.is_err());
+    let other_ca_files = other_ca.issue("client", LOOPBACK);
+    for client in
+        [Client::new(None, None), untrusted_client(&fleet_ca, None), untrusted_client(&fleet_ca, Some(&other_ca_files))]
+    {
+        assert!(call(client, &server).await.is_err());
     }
 
-    let mixed_files = TlsConfig { ca: fleet_ca.file("ca.pem"), ..foreign_files };
-    let error = open_error(&mixed_files, &[]);
+    let mismatched_files = TlsConfig { ca: fleet_ca.file("ca.pem"), ..other_ca_files };
+    let error = open_error(&mismatched_files, &[]);
     assert!(error.contains("client.crt.pem would be refused as a client by peers that trust"), "{error}");
 }
 
 /// A client that trusts the CA, and presents no certificate or one of another CA.
-fn unauthenticated_client(authority: &TestCa, identity: Option<&TlsConfig>) -> Client {
+fn untrusted_client(test_ca: &TestCa, identity: Option<&TlsConfig>) -> Client {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from(authority.ca.der().to_vec())).expect("a CA");
+    roots.add(CertificateDer::from(test_ca.ca.der().to_vec())).expect("a CA");
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
@@ -154,35 +152,35 @@ fn unauthenticated_client(authority: &TestCa, identity: Option<&TlsConfig>) -> C
 async fn server_with_wrong_ca_or_name_is_rejected() {
     let fleet_ca = TestCa::new();
     let other_ca = TestCa::new();
-    let caller = client(&fleet_ca.issue("client", LOOPBACK));
+    let tls_client = client_with_identity(&fleet_ca.issue("client", LOOPBACK));
     for files in [other_ca.issue("server", LOOPBACK), fleet_ca.issue("server", "127.0.0.2")] {
-        let server = start_server(&open_security(&files)).await;
-        let error = call(caller.clone(), &server).await.expect_err("the server's certificate must be rejected");
+        let server = start_server(&open_transport_security(&files)).await;
+        let error = call(tls_client.clone(), &server).await.expect_err("the server's certificate must be rejected");
         assert!(error.is_certainly_unsent(), "{error}");
     }
 }
 
-/// Returns the identity of a process that started before its certificate expired.
+/// Loads expired certificate files with a clock set to 2010, as a process that started before their expiry would have.
 fn open_before_expiry(files: &TlsConfig) -> MutualTls {
     MutualTls::open(files, &[], &Clock::manual(Timestamp(1_262_400_000_000))).expect("it was valid in 2010")
 }
 
 #[tokio::test]
-async fn expired_certificate_error_reports_the_owner_and_date() {
-    let authority = TestCa::new();
+async fn expiry_error_says_whose_certificate_expired_and_when() {
+    let test_ca = TestCa::new();
     let log = CapturedLog::default();
     let log_writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_writer(move || log_writer.clone()).finish();
     let _subscriber_guard = tracing::subscriber::set_default(subscriber);
     let renewal_advice = "renew it with `bulkhead tls renew`";
-    let valid_files = authority.issue("good", LOOPBACK);
+    let valid_files = test_ca.issue("good", LOOPBACK);
 
-    let server = start_server(&TransportSecurity::Mutual(Box::new(open_before_expiry(
-        &authority.issue_expired("server", 2018),
-    ))))
-    .await;
+    let server =
+        start_server(&TransportSecurity::Mutual(Box::new(open_before_expiry(&test_ca.issue_expired("server", 2018)))))
+            .await;
 
-    let error = call(client(&valid_files), &server).await.expect_err("the server's certificate has expired");
+    let error =
+        call(client_with_identity(&valid_files), &server).await.expect_err("the server's certificate has expired");
     let address = server.address;
     assert_eq!(
         error,
@@ -192,11 +190,12 @@ async fn expired_certificate_error_reports_the_owner_and_date() {
     );
     log.assert_contains(&error.to_string().replace("no connection: ", ""));
 
-    let server = start_server(&open_security(&valid_files)).await;
-    let caller = Client::new(None, Some(open_before_expiry(&authority.issue_expired("client", 2019)).client_config()));
+    let server = start_server(&open_transport_security(&valid_files)).await;
+    let tls_client =
+        Client::new(None, Some(open_before_expiry(&test_ca.issue_expired("client", 2019)).client_config()));
     // The server closes the connection while the client is still sending.
     let body = "x".repeat(1 << 20);
-    let result = caller.call_json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
+    let result = tls_client.call_json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
     let error = result.expect_err("the client's certificate has expired");
     assert_eq!(
         error,
@@ -240,33 +239,33 @@ fn open_error(files: &TlsConfig, listeners: &[&str]) -> String {
 
 #[test]
 fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
-    let authority = TestCa::new();
-    let valid_files = || authority.issue("node", LOOPBACK);
-    let other_files = authority.issue("other", LOOPBACK);
+    let test_ca = TestCa::new();
+    let valid_files = || test_ca.issue("node", LOOPBACK);
+    let other_files = test_ca.issue("other", LOOPBACK);
     let modified_files = |change: &dyn Fn(&mut TlsConfig)| {
         let mut files = valid_files();
         change(&mut files);
         files
     };
 
-    let empty = authority.file("empty.pem");
-    fs::write(&empty, "").expect("writable");
-    let expired = || authority.issue_expired("expired", 2020);
-    let clients_only = || {
+    let empty_file = test_ca.file("empty.pem");
+    fs::write(&empty_file, "").expect("writable");
+    let expired_files = || test_ca.issue_expired("expired", 2020);
+    let client_auth_only_files = || {
         let mut params = CertificateParams::new(vec![LOOPBACK.to_owned()]).expect("parameters");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        authority.sign("clients", params)
+        test_ca.sign("clients", params)
     };
 
     let missing_file = PathBuf::from("/nowhere/x.pem");
     for (files, file, reason) in [
         (modified_files(&|files| files.key = missing_file.clone()), "/nowhere/x.pem", "private key"),
         (modified_files(&|files| files.key = files.certificate.clone()), "node.crt.pem", "private key"),
-        (modified_files(&|files| files.certificate = empty.clone()), "empty.pem", "no CERTIFICATE section"),
-        (modified_files(&|files| files.ca = empty.clone()), "empty.pem", "CA certificate"),
+        (modified_files(&|files| files.certificate = empty_file.clone()), "empty.pem", "no CERTIFICATE section"),
+        (modified_files(&|files| files.ca = empty_file.clone()), "empty.pem", "CA certificate"),
         (modified_files(&|files| files.key = other_files.key.clone()), "other.key.pem", "is not the key of"),
-        (expired(), "expired.crt.pem", "expired on 2020-01-01; renew it with `bulkhead tls renew`"),
-        (clients_only(), "clients.crt.pem", "would be refused as a server"),
+        (expired_files(), "expired.crt.pem", "expired on 2020-01-01; renew it with `bulkhead tls renew`"),
+        (client_auth_only_files(), "clients.crt.pem", "would be refused as a server"),
         (valid_files(), "node.crt.pem", "is not valid for 10.0.0.1"),
     ] {
         let error = open_error(&files, &["127.0.0.1:1", "10.0.0.1:2"]);
@@ -275,11 +274,11 @@ fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
 
     let listeners = ["127.0.0.1:1", "0.0.0.0:2"].map(|address| address.parse().expect("an address"));
     MutualTls::open(&valid_files(), &listeners, &Clock::system()).expect("the certificate need not cover 0.0.0.0");
-    MutualTls::open(&clients_only(), &[], &Clock::system())
+    MutualTls::open(&client_auth_only_files(), &[], &Clock::system())
         .expect("a client-only certificate suffices without listeners");
 
     let past_clock = Clock::manual(Timestamp(1_560_000_000_000));
-    MutualTls::open(&expired(), &[], &past_clock).expect("the certificate was valid at that time");
+    MutualTls::open(&expired_files(), &[], &past_clock).expect("the certificate was valid at that time");
 }
 
 /// The certificate that a server presents.
@@ -293,27 +292,27 @@ async fn presented_certificate(server: &ServerHandle, files: &TlsConfig) -> Vec<
 
 #[tokio::test]
 async fn renewed_certificate_is_used_without_restart_unless_invalid() {
-    let authority = TestCa::new();
-    let files = authority.issue("server", LOOPBACK);
-    let client_files = authority.issue("client", LOOPBACK);
-    let mutual = MutualTls::open(&files, &[loopback_address()], &Clock::system()).expect("an identity");
-    let server = start_server(&TransportSecurity::Mutual(Box::new(mutual.clone()))).await;
+    let test_ca = TestCa::new();
+    let files = test_ca.issue("server", LOOPBACK);
+    let client_files = test_ca.issue("client", LOOPBACK);
+    let mutual_tls = MutualTls::open(&files, &[loopback_address()], &Clock::system()).expect("an identity");
+    let server = start_server(&TransportSecurity::Mutual(Box::new(mutual_tls.clone()))).await;
     let original_certificate = presented_certificate(&server, &client_files).await;
-    assert!(matches!(mutual.renew(), Ok(false)));
+    assert!(matches!(mutual_tls.reload_if_changed(), Ok(false)));
 
     // The certificate file has been replaced, but the key file has not.
     let old_key = fs::read(&files.key).expect("written");
-    authority.issue("server", LOOPBACK);
+    test_ca.issue("server", LOOPBACK);
 
     let new_key = fs::read(&files.key).expect("written");
     fs::write(&files.key, old_key).expect("writable");
-    let error = mutual.renew().expect_err("the new certificate does not match the old key").to_string();
+    let error = mutual_tls.reload_if_changed().expect_err("the new certificate does not match the old key").to_string();
     assert!(error.contains("is not the key of"), "{error}");
-    assert!(matches!(mutual.renew(), Ok(false)), "the error is reported only once");
+    assert!(matches!(mutual_tls.reload_if_changed(), Ok(false)), "the error is reported only once");
     assert_eq!(presented_certificate(&server, &client_files).await, original_certificate);
 
     fs::write(&files.key, new_key).expect("writable");
-    assert!(matches!(mutual.renew(), Ok(true)));
+    assert!(matches!(mutual_tls.reload_if_changed(), Ok(true)));
     let renewed_certificate = presented_certificate(&server, &client_files).await;
     assert!(
         renewed_certificate != original_certificate

@@ -27,7 +27,7 @@ use tokio::{
 };
 
 fn pool() -> Pool<Empty<Bytes>> {
-    Pool::new(Connector::network(None, None), None)
+    Pool::new(Connector::internal(None, None), None)
 }
 
 fn request(address: SocketAddr) -> Request<Empty<Bytes>> {
@@ -58,8 +58,8 @@ async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Resu
     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await
 }
 
-/// A dialer that counts connections and serves requests on the first `connections_max` of them. Further connections are
-/// never established.
+/// A dialer that counts connection attempts. The first `connections_max` attempts succeed and are served; later ones
+/// hang.
 struct CountingDialer {
     env: Env,
     connections_max: usize,
@@ -67,7 +67,7 @@ struct CountingDialer {
 }
 
 impl CountingDialer {
-    fn pool(connections_max: usize) -> (Arc<Self>, Pool<Empty<Bytes>>) {
+    fn with_pool(connections_max: usize) -> (Arc<Self>, Pool<Empty<Bytes>>) {
         let dialer = Arc::new(Self { env: Env::for_tests(1), connections_max, connections: AtomicUsize::new(0) });
         let pool = Pool::new(Connector::Custom(Arc::clone(&dialer) as Arc<dyn Dialer>), None);
         (dialer, pool)
@@ -89,15 +89,15 @@ impl Dialer for CountingDialer {
 async fn connection_is_reused_unless_a_large_body_is_left_unread() {
     let server = start_server().await;
     let pool = pool();
-    let first_port = fetch(&pool, server.address).await;
-    assert_eq!(fetch(&pool, server.address).await, first_port);
+    let first_client_port = fetch(&pool, server.address).await;
+    assert_eq!(fetch(&pool, server.address).await, first_client_port);
     drop(pool.request(request(server.address)).await.expect("a response"));
-    assert_eq!(fetch(&pool, server.address).await, first_port);
+    assert_eq!(fetch(&pool, server.address).await, first_client_port);
 
-    let mut long_request = request(server.address);
-    *long_request.uri_mut() = format!("http://{}/long", server.address).parse().expect("a URI");
-    drop(pool.request(long_request).await.expect("a response"));
-    assert_ne!(fetch(&pool, server.address).await, first_port);
+    let mut large_body_request = request(server.address);
+    *large_body_request.uri_mut() = format!("http://{}/long", server.address).parse().expect("a URI");
+    drop(pool.request(large_body_request).await.expect("a response"));
+    assert_ne!(fetch(&pool, server.address).await, first_client_port);
 }
 
 #[tokio::test]
@@ -122,7 +122,7 @@ async fn request_uses_a_new_connection_if_the_idle_one_was_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_idle_for_too_long_is_not_reused() {
-    let (dialer, pool) = CountingDialer::pool(2);
+    let (dialer, pool) = CountingDialer::with_pool(2);
     let address = "192.0.2.1:80".parse().expect("an address");
     for (idle_time, connections) in [(Duration::ZERO, 1), (POOL_IDLE_TIMEOUT / 2, 1), (POOL_IDLE_TIMEOUT * 2, 2)] {
         advance(idle_time).await;
@@ -133,7 +133,7 @@ async fn connection_idle_for_too_long_is_not_reused() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_request_takes_a_connection_that_becomes_idle() {
-    let (_dialer, pool) = CountingDialer::pool(1);
+    let (_dialer, pool) = CountingDialer::with_pool(1);
     let address = "192.0.2.1:80".parse().expect("an address");
     let first_response = pool.request(request(address)).await.expect("a response");
     let second_request = async { tokio::join!(fetch(&pool, address), async { drop(first_response) }) };

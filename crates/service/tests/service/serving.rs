@@ -37,7 +37,7 @@ fn options() -> ListenerOptions {
     ListenerOptions::new("test")
 }
 
-async fn store(request: Request<Body>) -> (StatusCode, String) {
+async fn consume_body(request: Request<Body>) -> (StatusCode, String) {
     match request.into_body().collect().await {
         Ok(body) => (StatusCode::OK, format!("stored {}", body.to_bytes().len())),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()),
@@ -46,7 +46,7 @@ async fn store(request: Request<Body>) -> (StatusCode, String) {
 
 fn routes() -> Router {
     Router::new()
-        .route("/store", put(store))
+        .route("/store", put(consume_body))
         .route("/refuse", put(|| async { StatusCode::FORBIDDEN }))
         .route("/peer", get(|Extension(peer): Extension<ClientAddress>| async move { peer.0.to_string() }))
 }
@@ -56,17 +56,17 @@ async fn start_server(options: ListenerOptions, routes: Router) -> ServerHandle 
     serve(&Env::for_tests(1), any_port, options, routes).await.expect("a free port")
 }
 
-/// Sends `bytes`, and reads until the response contains `marker` or the server closes the connection.
-async fn send_and_read(stream: &mut TcpStream, bytes: &str, marker: &str) -> String {
+/// Sends `bytes`, and reads until the response contains `expected_text` or the server closes the connection.
+async fn send_and_read(stream: &mut TcpStream, bytes: &str, expected_text: &str) -> String {
     stream.write_all(bytes.as_bytes()).await.expect("connected");
-    read_until(stream, marker).await
+    read_until(stream, expected_text).await
 }
 
-async fn read_until(stream: &mut TcpStream, marker: &str) -> String {
+async fn read_until(stream: &mut TcpStream, expected_text: &str) -> String {
     let mut response = Vec::new();
     let read = async {
         let mut buffer = [0; 4096];
-        while !String::from_utf8_lossy(&response).contains(marker) {
+        while !String::from_utf8_lossy(&response).contains(expected_text) {
             match stream.read(&mut buffer).await {
                 Ok(0) | Err(_) => break,
                 Ok(n) => response.extend_from_slice(&buffer[..n]),
@@ -90,7 +90,7 @@ async fn is_closed_by_server(stream: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn ambiguous_framing_is_rejected_and_closes_the_connection() {
     let server = start_server(options(), routes()).await;
-    for head in [
+    for framing_headers in [
         "Content-Length: 5\r\nTransfer-Encoding: chunked",
         "Transfer-Encoding: chunked\r\nContent-Length: 5",
         "Content-Length: 5\r\nContent-Length: 6",
@@ -102,10 +102,10 @@ async fn ambiguous_framing_is_rejected_and_closes_the_connection() {
         "Bad Name: a\r\nContent-Length: 5",
     ] {
         let mut stream = connect(&server).await;
-        let request = format!("PUT /store HTTP/1.1\r\nHost: h\r\n{head}\r\n\r\n0\r\n\r\n");
+        let request = format!("PUT /store HTTP/1.1\r\nHost: h\r\n{framing_headers}\r\n\r\n0\r\n\r\n");
         let response = send_and_read(&mut stream, &request, "\r\n\r\n").await;
-        assert!(response.starts_with("HTTP/1.1 400 "), "{head:?}: {response}");
-        assert!(is_closed_by_server(&mut stream).await, "{head:?}");
+        assert!(response.starts_with("HTTP/1.1 400 "), "{framing_headers:?}: {response}");
+        assert!(is_closed_by_server(&mut stream).await, "{framing_headers:?}");
     }
 }
 
@@ -122,7 +122,7 @@ async fn invalid_chunk_size_is_rejected() {
 }
 
 #[tokio::test]
-async fn continue_is_sent_when_the_handler_reads_the_body() {
+async fn status_100_continue_is_sent_when_the_handler_reads_the_body() {
     let server = start_server(options(), routes()).await;
     let mut stream = connect(&server).await;
     let head = "PUT /store HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n";
@@ -201,7 +201,7 @@ async fn non_reading_client_is_disconnected_with_little_data_buffered() {
         let byte_counter = Arc::clone(&byte_counter);
         async move {
             Body::from_stream(futures::stream::repeat_with(move || {
-                let _alive = &guard;
+                let _captured_guard = &guard;
                 byte_counter.fetch_add(64 << 10, Ordering::Relaxed);
                 Ok::<_, std::io::Error>(vec![0; 64 << 10])
             }))
@@ -227,14 +227,15 @@ async fn pausable_response_is_exempt_from_the_stall_timeout() {
     let endless_route = get(move || {
         let guard = NotifyOnDrop(Arc::clone(&drop_notifier));
         std::future::ready(Body::from_stream(futures::stream::repeat_with(move || {
-            let _alive = &guard;
+            let _captured_guard = &guard;
             Ok::<_, std::io::Error>(vec![0; 64 << 10])
         })))
     });
 
-    let pausable = get(|| async { (axum::Extension(bulkhead_service::http::AllowReadPauses), vec![0_u8; BYTES]) });
+    let pausable_route =
+        get(|| async { (axum::Extension(bulkhead_service::http::AllowReadPauses), vec![0_u8; BYTES]) });
     let server =
-        start_server(options, Router::new().route("/endless", endless_route).route("/pausable", pausable)).await;
+        start_server(options, Router::new().route("/endless", endless_route).route("/pausable", pausable_route)).await;
     let mut paused_stream = connect(&server).await;
     let mut stalled_stream = connect(&server).await;
     paused_stream.write_all(b"GET /pausable HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
@@ -247,14 +248,14 @@ async fn pausable_response_is_exempt_from_the_stall_timeout() {
 #[tokio::test]
 async fn slow_reader_is_disconnected_even_without_stalling() {
     let options =
-        ListenerOptions { slow_client_grace: Duration::from_millis(200), bytes_per_second_min: 1 << 40, ..options() };
+        ListenerOptions { slow_client_lag_max: Duration::from_millis(200), bytes_per_second_min: 1 << 40, ..options() };
     let body_dropped = Arc::new(Notify::new());
     let drop_notifier = Arc::clone(&body_dropped);
     let endless_route = get(move || {
         let guard = NotifyOnDrop(Arc::clone(&drop_notifier));
         async move {
             Body::from_stream(futures::stream::repeat_with(move || {
-                let _alive = &guard;
+                let _captured_guard = &guard;
                 Ok::<_, std::io::Error>(vec![0; 64 << 10])
             }))
         }
@@ -279,12 +280,12 @@ async fn slow_reader_is_disconnected_even_without_stalling() {
 
 #[tokio::test]
 async fn slow_upload_is_rejected_even_without_stalling() {
-    let options = ListenerOptions { slow_client_grace: Duration::from_millis(200), ..options() };
+    let options = ListenerOptions { slow_client_lag_max: Duration::from_millis(200), ..options() };
     let server = start_server(options, routes()).await;
     let (mut reader, mut writer) = connect(&server).await.into_split();
     writer.write_all(b"PUT /store HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n").await.expect("connected");
 
-    let trickle = async {
+    let write_slowly = async {
         let mut ticker = tokio::time::interval(Duration::from_millis(20));
         while writer.write_all(b"x").await.is_ok() {
             ticker.tick().await;
@@ -295,7 +296,7 @@ async fn slow_upload_is_rejected_even_without_stalling() {
     let read_response = timeout(TIMEOUT, async {
         tokio::select! {
             read = reader.read_to_end(&mut response) => drop(read),
-            () = trickle => {}
+            () = write_slowly => {}
         }
     });
 
@@ -305,7 +306,7 @@ async fn slow_upload_is_rejected_even_without_stalling() {
 }
 
 #[tokio::test]
-async fn per_source_connection_limit_does_not_affect_other_sources() {
+async fn per_ip_connection_limit_does_not_affect_other_ips() {
     let server = start_server(ListenerOptions { connections_per_source_max: 2, ..options() }, routes()).await;
     let request = "GET /peer HTTP/1.1\r\nHost: h\r\n\r\n";
     let mut open_streams = Vec::new();
@@ -322,8 +323,8 @@ async fn per_source_connection_limit_does_not_affect_other_sources() {
 
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.2:0".parse().expect("an address")).expect("loopback is a whole network");
-    let mut other = socket.connect(server.address).await.expect("a connection");
-    assert!(send_and_read(&mut other, request, "127.0.0.2").await.starts_with("HTTP/1.1 200"));
+    let mut other_source_stream = socket.connect(server.address).await.expect("a connection");
+    assert!(send_and_read(&mut other_source_stream, request, "127.0.0.2").await.starts_with("HTTP/1.1 200"));
     drop(open_streams);
 
     let retry_until_served = async {
@@ -405,7 +406,10 @@ async fn connection_beyond_the_limit_waits_until_another_closes() {
 
     let mut second = connect(&server).await;
     second.write_all(request.as_bytes()).await.expect("accepted by the kernel");
-    assert!(timeout(Duration::from_millis(100), second.readable()).await.is_err(), "served beyond the limit");
+    assert!(
+        timeout(Duration::from_millis(100), second.readable()).await.is_err(),
+        "a connection beyond the limit was served"
+    );
     drop(first);
     assert!(read_until(&mut second, "127.0.0.1").await.starts_with("HTTP/1.1 200"));
 }
@@ -429,14 +433,14 @@ async fn shutdown_lets_the_in_flight_request_finish() {
     arrived.notified().await;
 
     let address = server.address;
-    let release = async {
+    let finish_request = async {
         assert!(is_closed_by_server(&mut idle_stream).await, "idle connections close at once");
         assert!(TcpStream::connect(address).await.is_err(), "nothing new is accepted");
         proceed.notify_one();
         read_until(&mut stream, "done").await
     };
 
-    let ((), response) = tokio::join!(server.stop(), release);
+    let ((), response) = tokio::join!(server.stop(), finish_request);
     assert!(response.contains("done") && response.contains("connection: close"), "{response}");
 }
 

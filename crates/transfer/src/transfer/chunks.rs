@@ -9,8 +9,8 @@ use crate::{
 use bulkhead_model::CellId;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-/// Sends the chunks that the target's receipt requests, and then commits the import. `read` fetches a chunk by its
-/// index and length.
+/// Sends the chunks that the target's receipt requests, and then commits the import. `read_chunk` fetches a chunk of a
+/// blob by its index and length.
 ///
 /// # Errors
 /// If a chunk cannot be read, or the target fails.
@@ -18,9 +18,9 @@ pub async fn complete_import<F: Future<Output = Result<Chunk, TransferFailure>>>
     receipt: ImportReceipt,
     target: &CellClient,
     throttle: &Throttle,
-    read: impl Fn(Blob, (u32, u32)) -> F,
+    read_chunk: impl Fn(Blob, (u32, u32)) -> F,
 ) -> Result<AccountStatus, TransferFailure> {
-    Ok(complete_import_from(receipt, (None, target), throttle, read).await?)
+    Ok(complete_import_from(receipt, (None, target), throttle, read_chunk).await?)
 }
 
 /// Like [`complete_import`], but counts the chunks against the budget of their source cell.
@@ -28,39 +28,39 @@ pub(crate) async fn complete_import_from<F: Future<Output = Result<Chunk, Transf
     receipt: ImportReceipt,
     (source, target): (Option<&CellId>, &CellClient),
     throttle: &Throttle,
-    read: impl Fn(Blob, (u32, u32)) -> F,
+    read_chunk: impl Fn(Blob, (u32, u32)) -> F,
 ) -> Result<AccountStatus, CodedFailure> {
     let (import_id, blobs) = match receipt {
         ImportReceipt::Imported(status) => return Ok(status),
         ImportReceipt::NeedsChunks { import_id, blobs } => (import_id, blobs),
     };
-    send((import_id, blobs), (source, target), throttle, read).await?;
-    let status: AccountStatus = target.call_same_node(&Call::Commit { import_id }).await?;
+    send_requested_chunks((import_id, blobs), (source, target), throttle, read_chunk).await?;
+    let status: AccountStatus = target.call_current_node(&Call::CommitImport { import_id }).await?;
     throttle.window.set_busy(status.is_busy);
     Ok(status)
 }
 
 /// Reads each chunk in order, once the window has capacity for it, and writes it to the target.
-pub(super) async fn send<F: Future<Output = Result<Chunk, TransferFailure>>>(
+pub(super) async fn send_requested_chunks<F: Future<Output = Result<Chunk, TransferFailure>>>(
     (import_id, blobs): (u64, Vec<Blob>),
     (source, target): (Option<&CellId>, &CellClient),
     throttle: &Throttle,
-    mut read: impl FnMut(Blob, (u32, u32)) -> F,
+    mut read_chunk: impl FnMut(Blob, (u32, u32)) -> F,
 ) -> Result<(), TransferFailure> {
-    let route = &throttle.window.route(source, &target.cell);
+    let budgets = &throttle.window.chunk_budgets(source, &target.cell);
     let chunks =
         (0..).zip(blobs).flat_map(|(blob_index, blob)| blob.chunks().map(move |chunk| (blob_index, blob, chunk)));
     let admit = |(blob_index, blob, (index, len)): (u32, Blob, (u32, u32))| async move {
-        let permit = throttle.admit(route, len).await;
+        let permit = throttle.admit(budgets, len).await;
         Ok::<_, TransferFailure>((blob_index, blob, (index, len), permit))
     };
 
     let transfers =
         stream::iter(chunks).then(admit).try_for_each_concurrent(None, |(blob_index, blob, (index, len), permit)| {
-            let chunk = read(blob, (index, len));
+            let chunk = read_chunk(blob, (index, len));
             async move {
                 target
-                    .call_same_node::<()>(&Call::WriteChunk { import_id, blob: blob_index, index, chunk: chunk.await? })
+                    .call_current_node::<()>(&Call::WriteChunk { import_id, blob_index, index, chunk: chunk.await? })
                     .await?;
                 permit.mark_stored();
                 Ok(())

@@ -1,18 +1,18 @@
 //! Transfers pages (opaque batches of index rows) and their chunks from an account's cell to a copy in another cell.
 //!
-//! Each call performs one *run*, a pipeline in which several batches of pages are in different stages. No data that a
-//! run has read is kept after it returns.
+//! Each call performs one *pass*, a pipeline in which several batches of pages are in different stages. No data that a
+//! pass has read is kept after it returns.
 //!
 //! ```text
 //!  batch 1   export ─► stage ─► chunks ──────► import
 //!  batch 2                      export ─► stage ─► chunks ──────► import
 //! ```
 //!
-//! Invariants: pages are exported in order, and a page is imported only after the preceding page of the same run. The
+//! Invariants: pages are exported in order, and a page is imported only after the preceding page of the same pass. The
 //! source is told only positions that the copy has committed, so it never trims feed entries that the copy needs.
 
 mod chunks;
-mod run;
+mod pass;
 
 pub use chunks::complete_import;
 pub(crate) use chunks::complete_import_from;
@@ -24,18 +24,18 @@ use crate::{
 use bulkhead_model::Epoch;
 use futures::FutureExt as _;
 
-/// The result of one run.
+/// The result of one pass.
 #[derive(Debug)]
 pub struct CopyPagesOutcome {
-    /// The status of the copy after the run.
+    /// The status of the copy after the pass.
     pub status: AccountStatus,
-    /// Whether the copy is up to date with the source as of the start of the run.
+    /// Whether the copy is up to date with the source as of the start of the pass.
     pub has_caught_up: bool,
     pub is_busy: bool,
 }
 
 /// Transfers the pages after `status` to the copy identified by `start_epoch`, until it has caught up, a cell is busy,
-/// or [`crate::limits::RUN_TIME`] has passed.
+/// or [`crate::limits::PASS_TIME_LIMIT`] has passed.
 ///
 /// # Errors
 /// If a cell fails or rejects a call. The copy may have advanced nevertheless.
@@ -47,7 +47,7 @@ pub async fn copy_pages(
 ) -> Result<CopyPagesOutcome, TransferFailure> {
     ensure_is_copy(target, start_epoch, &status)?;
     let export = Call::Export { feed_consumer: target.feed_consumer_name(), position: status.position.clone() };
-    copy_from_exported((source, target), start_epoch, status, source.call(&export).await?, throttle).await
+    copy_pages_starting_with((source, target), start_epoch, status, source.call(&export).await?, throttle).await
 }
 
 fn ensure_is_copy(target: &CellClient, start_epoch: Epoch, status: &AccountStatus) -> Result<(), TransferFailure> {
@@ -58,7 +58,7 @@ fn ensure_is_copy(target: &CellClient, start_epoch: Epoch, status: &AccountStatu
 }
 
 /// Like [`copy_pages`], for a caller that has just exported the first page.
-pub(crate) async fn copy_from_exported(
+pub(crate) async fn copy_pages_starting_with(
     (source, target): (&CellClient, &CellClient),
     start_epoch: Epoch,
     status: AccountStatus,
@@ -69,5 +69,5 @@ pub(crate) async fn copy_from_exported(
     if first_page.page.is_none() {
         return Ok(CopyPagesOutcome { status, has_caught_up: true, is_busy: first_page.is_busy });
     }
-    run::Run::new((source, target), start_epoch, status, throttle).transfer(first_page).boxed().await
+    pass::CopyPass::new((source, target), start_epoch, status, throttle).transfer(first_page).boxed().await
 }

@@ -30,12 +30,12 @@ pub struct State {
     /// The number of 1 MiB chunks in each page.
     pub chunks_per_page: u64,
     /// How long a chunk occupies the network link.
-    pub chunk_time: Duration,
+    pub link_time_per_chunk: Duration,
     pub link_free_at: Option<Instant>,
     pub is_busy: bool,
-    pub old_nodes: Vec<u16>,
+    pub old_build_nodes: Vec<u16>,
     pub hung_nodes: Vec<u16>,
-    pub step: u64,
+    pub import_step: u64,
     pub written_chunks: u64,
     /// The nodes that have read or written a chunk.
     pub used_nodes: BTreeSet<u16>,
@@ -56,11 +56,11 @@ impl State {
     pub fn status(&self) -> AccountStatus {
         AccountStatus {
             presence: AccountPresence::Copy { start_epoch: Epoch(1) },
-            import_step: self.step,
-            position: call::encode(&self.step),
+            import_step: self.import_step,
+            position: call::encode(&self.import_step),
             next_feed_entry: None,
             feed_end: 0,
-            first_served_entry: 0,
+            first_feed_entry_as_owner: 0,
             objects: 0,
             bytes: 0,
             is_busy: self.is_busy,
@@ -68,7 +68,7 @@ impl State {
     }
 
     fn export(&self, from: u64, committed: u64) -> ExportedPage {
-        assert!(committed <= self.step, "the source would trim changes that the copy lacks");
+        assert!(committed <= self.import_step, "the source would trim changes that the copy lacks");
         let position = call::encode(&self.pages.min(from + 1));
         let page = (from < self.pages).then(|| position.clone());
         ExportedPage { page, position, is_last: from + 1 >= self.pages, is_busy: self.is_busy }
@@ -90,17 +90,19 @@ impl State {
     }
 
     fn commit(&mut self, page: u64) {
-        self.step += 1;
+        self.import_step += 1;
         assert!(
-            page == self.step && self.written_chunks >= page * self.chunks_per_page,
+            page == self.import_step && self.written_chunks >= page * self.chunks_per_page,
             "page {page} at step {}",
-            self.step
+            self.import_step
         );
     }
 
     fn handle(&mut self, node: u16, call: Call) -> Bytes {
         match call {
-            Call::ExportPages(_) | Call::Stage(_) | Call::ImportPages(_) if self.old_nodes.contains(&node) => {
+            Call::ExportPages(_) | Call::StageBlobs(_) | Call::ImportPages(_)
+                if self.old_build_nodes.contains(&node) =>
+            {
                 response::encode::<()>(Err(CodedFailure::unknown_call()))
             }
             Call::Status => ok_response(self.status()),
@@ -115,18 +117,18 @@ impl State {
                 let pages = (from..self.pages.min(from + count)).map(|from| self.export(from, committed)).collect();
                 ok_response(PageBatch { pages, has_blobs: self.chunks_per_page > 0 })
             }
-            Call::Stage(stage) => ok_response(
+            Call::StageBlobs(stage) => ok_response(
                 (self.chunks_per_page > 0).then(|| StagedBlobs { import_id: 0, blobs: self.blobs(stage.pages.len()) }),
             ),
-            Call::ImportPages(request) if request.expected_import_step == self.step => {
+            Call::ImportPages(request) if request.expected_import_step == self.import_step => {
                 ok_response(self.import(&request.pages, request.staged_import_id.is_some()))
             }
             Call::ImportPages(_) => {
                 ok_response(ImportedPages { count: 0, receipt: ImportReceipt::Imported(self.status()) })
             }
             Call::Import { page, .. } => ok_response(self.import(&[page], false).receipt),
-            Call::Commit { import_id: import } => {
-                self.commit(import);
+            Call::CommitImport { import_id } => {
+                self.commit(import_id);
                 ok_response(self.status())
             }
             Call::ReadChunk { .. } => {
@@ -153,7 +155,8 @@ impl Transport for FakeCells {
                 let free_at = {
                     let mut state = state.lock();
                     let now = Clock::system().now();
-                    let free_at = state.link_free_at.map_or(now, |free_at| free_at.max(now)) + state.chunk_time;
+                    let free_at =
+                        state.link_free_at.map_or(now, |free_at| free_at.max(now)) + state.link_time_per_chunk;
                     *state.link_free_at.insert(free_at)
                 };
                 sleep_until(free_at).await;
@@ -187,7 +190,7 @@ impl FakeCells {
         )
     }
 
-    pub async fn run(
+    pub async fn copy_one_pass(
         &self,
         (source, target): (&str, &str),
         status: AccountStatus,
@@ -203,11 +206,11 @@ impl FakeCells {
     }
 
     /// Copies all pages, expecting no failure. Returns the elapsed milliseconds.
-    pub async fn copy(&self, names: (&str, &str), throttle: Throttle) -> u128 {
+    pub async fn copy_all_pages(&self, cell_names: (&str, &str), throttle: Throttle) -> u128 {
         let started_at = throttle.clock.now();
         let mut status = self.0.lock().status();
         loop {
-            let outcome = self.run(names, status, &throttle).await.expect("no call fails");
+            let outcome = self.copy_one_pass(cell_names, status, &throttle).await.expect("no call fails");
             if outcome.has_caught_up {
                 assert_eq!(outcome.status.import_step, self.0.lock().pages);
                 return (throttle.clock.now() - started_at).as_millis();
@@ -216,8 +219,8 @@ impl FakeCells {
         }
     }
 
-    /// The MiB that are written during the next `seconds`.
-    pub async fn mib_written_in(&self, seconds: u64) -> u64 {
+    /// Sleeps for `seconds`, and returns the MiB that were written meanwhile.
+    pub async fn sleep_and_measure_mib(&self, seconds: u64) -> u64 {
         let before = self.0.lock().written_chunks;
         sleep(Duration::from_secs(seconds)).await;
         self.0.lock().written_chunks - before

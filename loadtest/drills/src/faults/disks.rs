@@ -10,32 +10,32 @@ use std::{
 
 /// The mounted disks. Dropping them unmounts them.
 #[derive(Debug)]
-pub struct Disks {
+pub struct LoopDisks {
     mount_points: Vec<PathBuf>,
 }
 
-impl Disks {
-    /// Mounts an empty disk of size `bytes` for each node, at the path below `fleet_dir` that will become the node's
+impl LoopDisks {
+    /// Mounts an empty disk of `disk_bytes` for each node, at the path below `fleet_dir` that will become the node's
     /// data directory.
     ///
     /// # Errors
     /// Fails if a disk cannot be created or mounted. This requires root, `mkfs.ext4` and loop devices.
-    pub fn install(fleet_dir: &Path, bytes: u64) -> anyhow::Result<Self> {
+    pub fn mount_all(fleet_dir: &Path, disk_bytes: u64) -> anyhow::Result<Self> {
         let mut disks = Self { mount_points: Vec::new() };
         for (cell, node) in ["c1", "c2"].into_iter().flat_map(|cell| (1..=3).map(move |node| (cell, node))) {
             let image = fleet_dir.join("disks").join(format!("{cell}-{node}"));
-            disks.mount(&image, &fleet_dir.join(format!("cells/{cell}/{node}/data")), bytes)?;
+            disks.mount(&image, &fleet_dir.join(format!("cells/{cell}/{node}/data")), disk_bytes)?;
         }
         Ok(disks)
     }
 
-    fn mount(&mut self, image: &Path, mount_point: &Path, bytes: u64) -> anyhow::Result<()> {
+    fn mount(&mut self, image: &Path, mount_point: &Path, disk_bytes: u64) -> anyhow::Result<()> {
         for directory in [image.parent().unwrap_or(image), mount_point] {
             fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
         }
 
         // A sparse file takes only the space that is written.
-        File::create(image).and_then(|file| file.set_len(bytes)).context("making a disk's file")?;
+        File::create(image).and_then(|file| file.set_len(disk_bytes)).context("making a disk's file")?;
         // `-m 0` reserves no blocks for root, so that all free space can be used.
         run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), image])?;
         run("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, mount_point])?;
@@ -44,7 +44,7 @@ impl Disks {
     }
 }
 
-impl Drop for Disks {
+impl Drop for LoopDisks {
     fn drop(&mut self) {
         for mount_point in &self.mount_points {
             if let Err(error) = run("umount", &[mount_point]) {
@@ -61,7 +61,7 @@ impl Drop for Disks {
 pub fn check_supported() -> anyhow::Result<()> {
     const DISK_BYTES: u64 = 16 << 20;
     let directory = tempfile::tempdir()?;
-    let mut disks = Disks { mount_points: Vec::new() };
+    let mut disks = LoopDisks { mount_points: Vec::new() };
     disks.mount(&directory.path().join("image"), &directory.path().join("point"), DISK_BYTES)
 }
 

@@ -26,7 +26,7 @@ pub enum KillError {
 pub struct VictimProcess {
     pub name: String,
     pid: u32,
-    start_time: u64,
+    start_ticks: u64,
 }
 
 impl VictimProcess {
@@ -37,14 +37,14 @@ impl VictimProcess {
     pub fn identify(listed_process: &ProcessInfo) -> Result<Self, KillError> {
         let not_running = || KillError::NotRunning(listed_process.name.clone());
         let pid = listed_process.pid.filter(|_| listed_process.alive).ok_or_else(not_running)?;
-        let start_time = machine::process_stats(pid).ok_or_else(not_running)?.start_ticks;
+        let start_ticks = machine::process_stats(pid).ok_or_else(not_running)?.start_ticks;
 
         // The command line of a process that is exiting, or is a zombie, is empty.
         let command_line = machine::command_line(pid).filter(|line| !line.is_empty()).ok_or_else(not_running)?;
         if listed_process.argv.is_empty() || command_line != listed_process.argv {
             return Err(KillError::PidReused { name: listed_process.name.clone(), pid });
         }
-        Ok(Self { name: listed_process.name.clone(), pid, start_time })
+        Ok(Self { name: listed_process.name.clone(), pid, start_ticks })
     }
 
     /// Sends SIGKILL. Returns the time at which it was sent.
@@ -91,7 +91,7 @@ impl VictimProcess {
     }
 
     fn is_alive(&self) -> bool {
-        machine::process_stats(self.pid).is_some_and(|process| process.start_ticks == self.start_time)
+        machine::process_stats(self.pid).is_some_and(|process| process.start_ticks == self.start_ticks)
     }
 }
 

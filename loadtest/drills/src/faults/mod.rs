@@ -2,15 +2,15 @@
 //!
 //! Only processes in `bulkhead node list` are signalled, and only if their pids were not reused.
 
+mod bit_flips;
 mod disks;
-mod flips;
 mod kill;
 mod network;
 mod power;
-mod private;
+mod private_cluster;
 
+pub use bit_flips::flip_bits;
 pub use disks::check_supported as check_disks_supported;
-pub use flips::flip_bits;
 pub use kill::{KillError, VictimProcess};
 pub use network::{Host, Network};
-pub use private::{CapacityLimits, ClusterOptions, PrivateCluster};
+pub use private_cluster::{CapacityLimits, ClusterOptions, PrivateCluster};

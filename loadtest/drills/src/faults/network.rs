@@ -8,9 +8,9 @@
 //!  node 3 of each cell (namespace node3)   10.77.3.2 ─┘
 //! ```
 //!
-//! Links are veth pairs. A cut is a rule in the switch that silently drops packets from one address to another, so both
-//! hosts notice it only through timeouts. Each direction can be cut separately. Everything is created in this process's
-//! own network and mount namespaces, and is removed with them.
+//! Links are veth pairs. A link is blocked by a rule in the switch that silently drops packets from one address to
+//! another, so both hosts notice it only through timeouts. Each direction can be blocked separately. Everything is
+//! created in this process's own network and mount namespaces, and is removed with them.
 
 use anyhow::Context;
 use std::{
@@ -22,11 +22,11 @@ use std::{
 
 /// The environment variable that tells this program that it runs inside the namespaces.
 const INSIDE_NAMESPACE_VARIABLE: &str = "BULKHEAD_LOADTEST_NAMESPACE";
-const SWITCH: &str = "switch";
-const NODES: u8 = 3;
+const SWITCH_NAMESPACE: &str = "switch";
+const NODE_COUNT: u8 = 3;
 /// The priority of the routing rules that drop packets. No other rule uses it, so [`Network::heal`] can delete these
 /// rules by priority.
-const CUT_PRIORITY: &str = "77";
+const DROP_RULE_PRIORITY: &str = "77";
 
 /// A host of the private network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct Network(());
 impl Host {
     /// All nodes.
     pub fn nodes() -> impl Iterator<Item = Self> {
-        (1..=NODES).map(Self::Node)
+        (1..=NODE_COUNT).map(Self::Node)
     }
 
     fn number(self) -> u8 {
@@ -82,7 +82,7 @@ impl Network {
     ///
     /// # Errors
     /// Fails if namespaces cannot be created, which requires root.
-    pub fn enter() -> anyhow::Result<Option<ExitStatus>> {
+    pub fn reexec_in_namespaces() -> anyhow::Result<Option<ExitStatus>> {
         if std::env::var_os(INSIDE_NAMESPACE_VARIABLE).is_some() {
             return Ok(None);
         }
@@ -111,8 +111,8 @@ impl Network {
         std::fs::create_dir_all("/run/netns")?;
         run("mount", "-t tmpfs tmpfs /run/netns")?;
         ip("link set lo up")?;
-        ip(&format!("netns add {SWITCH}"))?;
-        ip(&format!("-n {SWITCH} link set lo up"))?;
+        ip(&format!("netns add {SWITCH_NAMESPACE}"))?;
+        ip(&format!("-n {SWITCH_NAMESPACE} link set lo up"))?;
 
         let enable_forwarding_args = ["--net=/run/netns/switch", "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"];
         anyhow::ensure!(
@@ -132,7 +132,7 @@ impl Network {
     }
 
     /// The address of the router and the control plane, then those of the nodes.
-    pub fn hosts(self) -> Vec<IpAddr> {
+    pub fn host_addresses(self) -> Vec<IpAddr> {
         [Host::Clients].into_iter().chain(Host::nodes()).map(|host| host.address().into()).collect()
     }
 
@@ -150,26 +150,26 @@ impl Network {
     ///
     /// # Errors
     /// Fails if the routing rule cannot be added.
-    pub fn cut_one_way(self, from: Host, to: Host) -> anyhow::Result<()> {
+    pub fn block_one_way(self, from: Host, to: Host) -> anyhow::Result<()> {
         let from = from.address();
         let to = to.address();
-        ip(&format!("-n {SWITCH} rule add from {from} to {to} blackhole priority {CUT_PRIORITY}"))
+        ip(&format!("-n {SWITCH_NAMESPACE} rule add from {from} to {to} blackhole priority {DROP_RULE_PRIORITY}"))
     }
 
-    /// Removes all cuts.
+    /// Removes all rules that drop packets.
     ///
     /// # Errors
     /// Fails if a routing rule cannot be removed.
     pub fn heal(self) -> anyhow::Result<()> {
-        while list_routing_rules()?.lines().any(|line| line.starts_with(&format!("{CUT_PRIORITY}:"))) {
-            ip(&format!("-n {SWITCH} rule del priority {CUT_PRIORITY}"))?;
+        while list_routing_rules()?.lines().any(|line| line.starts_with(&format!("{DROP_RULE_PRIORITY}:"))) {
+            ip(&format!("-n {SWITCH_NAMESPACE} rule del priority {DROP_RULE_PRIORITY}"))?;
         }
         Ok(())
     }
 }
 
 fn list_routing_rules() -> anyhow::Result<String> {
-    let output = Command::new("ip").args(["-n", SWITCH, "rule", "list"]).output()?;
+    let output = Command::new("ip").args(["-n", SWITCH_NAMESPACE, "rule", "list"]).output()?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -179,15 +179,15 @@ fn connect_to_switch(host: Host, namespace_options: &str) -> anyhow::Result<()> 
     let host_interface = format!("near{number}");
     let switch_interface = format!("far{number}");
     ip(&format!("link add {host_interface} type veth peer name {switch_interface}"))?;
-    ip(&format!("link set {switch_interface} netns {SWITCH}"))?;
+    ip(&format!("link set {switch_interface} netns {SWITCH_NAMESPACE}"))?;
     if host != Host::Clients {
         ip(&format!("link set {host_interface} netns {}", host.namespace()))?;
     }
 
     ip(&format!("{namespace_options}addr add {}/24 dev {host_interface}", host.address()))?;
     ip(&format!("{namespace_options}link set {host_interface} up"))?;
-    ip(&format!("-n {SWITCH} addr add {}/24 dev {switch_interface}", host.gateway()))?;
-    ip(&format!("-n {SWITCH} link set {switch_interface} up"))?;
+    ip(&format!("-n {SWITCH_NAMESPACE} addr add {}/24 dev {switch_interface}", host.gateway()))?;
+    ip(&format!("-n {SWITCH_NAMESPACE} link set {switch_interface} up"))?;
     ip(&format!("{namespace_options}route add default via {}", host.gateway()))
 }
 
@@ -209,17 +209,17 @@ fn run(program: &str, arguments: &str) -> anyhow::Result<()> {
 /// others in the directory of its real executable.
 pub(super) fn create_wrapper_dir(
     network: Network,
-    binaries: &std::path::Path,
+    binaries_dir: &std::path::Path,
     directory: PathBuf,
 ) -> anyhow::Result<PathBuf> {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::create_dir_all(&directory)?;
     for name in ["bulkhead", "bulkhead-control-plane", "bulkhead-router", "bulkhead-worker"] {
-        std::fs::hard_link(binaries.join(name), directory.join(name)).with_context(|| format!("linking {name}"))?;
+        std::fs::hard_link(binaries_dir.join(name), directory.join(name)).with_context(|| format!("linking {name}"))?;
     }
 
     let script = directory.join("bulkhead-cell");
-    let program = std::path::absolute(binaries.join("bulkhead-cell"))?;
+    let program = std::path::absolute(binaries_dir.join("bulkhead-cell"))?;
     std::fs::write(&script, network.wrapper_script(&program))?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
     Ok(directory)

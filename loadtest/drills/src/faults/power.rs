@@ -25,7 +25,7 @@ impl PowerCutVolumes {
     ///
     /// # Errors
     /// Fails if a volume cannot be mounted.
-    pub fn install(fleet_dir: &Path, seed: u64) -> anyhow::Result<Self> {
+    pub fn mount_all(fleet_dir: &Path, seed: u64) -> anyhow::Result<Self> {
         let mut mounts = BTreeMap::new();
         for ((name, relative_dir), number) in process_data_dirs().zip(0_u64..) {
             let backing_dir = fleet_dir.join("volumes").join(&name);
@@ -47,11 +47,11 @@ impl PowerCutVolumes {
     ///
     /// # Errors
     /// Fails if a process is still running or has no volume, or its volume cannot be mounted again.
-    pub async fn cut(&mut self, names: &[&str]) -> anyhow::Result<PowerCutLosses> {
+    pub async fn cut_power(&mut self, process_names: &[&str]) -> anyhow::Result<PowerCutLosses> {
         let mut losses = PowerCutLosses::default();
-        for name in names {
+        for name in process_names {
             let mount = self.mounts.get_mut(*name).with_context(|| format!("{name} has no volume"))?;
-            losses += mount.power_cut().await.with_context(|| format!("cutting the power of {name}"))?;
+            losses += mount.cut_power().await.with_context(|| format!("cutting the power of {name}"))?;
         }
         Ok(losses)
     }
@@ -60,11 +60,11 @@ impl PowerCutVolumes {
     ///
     /// # Errors
     /// Fails if it is not, because a power cut would then have no effect.
-    pub fn check_on_volume(&self, name: &str, data_dir: &Path) -> anyhow::Result<()> {
-        let mount_point = self.mounts.get(name).map(Mount::mount_point);
+    pub fn check_on_volume(&self, process_name: &str, data_dir: &Path) -> anyhow::Result<()> {
+        let mount_point = self.mounts.get(process_name).map(Mount::mount_point);
         anyhow::ensure!(
             mount_point == Some(data_dir),
-            "{name} keeps its data in {}, not on its volume {mount_point:?}",
+            "{process_name} keeps its data in {}, not on its volume {mount_point:?}",
             data_dir.display()
         );
         Ok(())

@@ -1,7 +1,7 @@
 //! Tracks the write history of many keys, and checks reads and listings against it. Each key has a [`Register`], which
 //! records the values that the key may hold. The writer of the keys and all readers share one ledger.
 
-use super::register::{PendingRead, ReadResult, Register, WriteId, WriteOutcome};
+use super::register::{InFlightRead, ReadResult, Register, WriteId, WriteOutcome};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ pub struct WriteLedger {
 #[derive(Debug, Default)]
 struct Inner {
     registers: BTreeMap<String, Register>,
-    summary: OperationCounts,
+    counts: OperationCounts,
 }
 
 /// Counts of operations.
@@ -29,10 +29,10 @@ pub struct OperationCounts {
     pub listings_checked: u64,
 }
 
-/// A listing in progress, with the values that each key may have.
+/// A listing in progress. It counts as one read of every key that has been written.
 #[derive(Debug)]
-pub struct PendingListing {
-    pending_reads: BTreeMap<String, PendingRead>,
+pub struct InFlightListing {
+    reads_by_key: BTreeMap<String, InFlightRead>,
 }
 
 impl WriteLedger {
@@ -49,17 +49,17 @@ impl WriteLedger {
     /// Ends the put in progress on `key`.
     pub fn end_put(&self, key: &str, outcome: WriteOutcome) {
         self.with_register(key, |register| register.end_write(outcome));
-        self.inner.lock().summary.record_write(outcome, |summary| &mut summary.puts_acknowledged);
+        self.inner.lock().counts.record_write(outcome, |counts| &mut counts.puts_acknowledged);
     }
 
     /// Ends the delete in progress on `key`.
     pub fn end_delete(&self, key: &str, outcome: WriteOutcome) {
         self.with_register(key, |register| register.end_write(outcome));
-        self.inner.lock().summary.record_write(outcome, |summary| &mut summary.deletes_acknowledged);
+        self.inner.lock().counts.record_write(outcome, |counts| &mut counts.deletes_acknowledged);
     }
 
     /// Starts a read of `key`.
-    pub fn begin_read(&self, key: &str) -> PendingRead {
+    pub fn begin_read(&self, key: &str) -> InFlightRead {
         self.with_register(key, |register| register.begin_read())
     }
 
@@ -67,17 +67,17 @@ impl WriteLedger {
     ///
     /// # Errors
     /// Returns the key and the problem if no correct store could have returned this result.
-    pub fn end_read(&self, key: &str, pending_read: &PendingRead, result: ReadResult) -> Result<(), String> {
-        self.inner.lock().summary.reads_checked += 1;
-        self.with_register(key, |register| register.end_read(pending_read, result))
+    pub fn end_read(&self, key: &str, read: &InFlightRead, result: ReadResult) -> Result<(), String> {
+        self.inner.lock().counts.reads_checked += 1;
+        self.with_register(key, |register| register.end_read(read, result))
             .map_err(|violation| format!("{key}: {violation}"))
     }
 
     /// Starts a listing of all keys.
-    pub fn begin_list(&self) -> PendingListing {
+    pub fn begin_list(&self) -> InFlightListing {
         let inner = self.inner.lock();
-        PendingListing {
-            pending_reads: inner.registers.iter().map(|(key, register)| (key.clone(), register.begin_read())).collect(),
+        InFlightListing {
+            reads_by_key: inner.registers.iter().map(|(key, register)| (key.clone(), register.begin_read())).collect(),
         }
     }
 
@@ -85,13 +85,13 @@ impl WriteLedger {
     ///
     /// # Errors
     /// Reports the first key that is missing, should not exist, or was never written.
-    pub fn end_list(&self, listing: &PendingListing, listed_keys: &BTreeSet<String>) -> Result<(), String> {
+    pub fn end_list(&self, listing: &InFlightListing, listed_keys: &BTreeSet<String>) -> Result<(), String> {
         let mut inner = self.inner.lock();
-        inner.summary.listings_checked += 1;
-        for (key, pending_read) in &listing.pending_reads {
+        inner.counts.listings_checked += 1;
+        for (key, read) in &listing.reads_by_key {
             let result = if listed_keys.contains(key) { ReadResult::Present } else { ReadResult::Absent };
             let register = inner.registers.get_mut(key).expect("registers are never removed");
-            register.end_read(pending_read, result).map_err(|violation| format!("listing: {key}: {violation}"))?;
+            register.end_read(read, result).map_err(|violation| format!("listing: {key}: {violation}"))?;
         }
 
         match listed_keys.iter().find(|key| !inner.registers.contains_key(*key)) {
@@ -117,8 +117,8 @@ impl WriteLedger {
     }
 
     /// The counts so far.
-    pub fn summary(&self) -> OperationCounts {
-        self.inner.lock().summary
+    pub fn operation_counts(&self) -> OperationCounts {
+        self.inner.lock().counts
     }
 
     fn with_register<T>(&self, key: &str, work: impl FnOnce(&mut Register) -> T) -> T {

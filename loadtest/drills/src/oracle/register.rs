@@ -43,7 +43,7 @@ pub struct Violation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Write {
     id: WriteId,
-    present: bool,
+    object_exists: bool,
 }
 
 /// The write in progress.
@@ -59,10 +59,10 @@ struct InFlightWrite {
 
 /// A read in progress.
 #[derive(Debug, Clone)]
-pub struct PendingRead {
-    candidates: Vec<Write>,
+pub struct InFlightRead {
+    possible_writes: Vec<Write>,
     /// Writes with this id or a higher one started during the read.
-    first_concurrent_id: u64,
+    first_concurrent_write_id: u64,
     generation: u64,
 }
 
@@ -72,21 +72,21 @@ pub struct Register {
     last_write_id: u64,
     /// The key's possible values if no pending write has taken effect. Never empty. There are several if it is unknown
     /// which of several writes took effect last.
-    current: Vec<Write>,
-    pending: Vec<Write>,
+    current_candidates: Vec<Write>,
+    pending_writes: Vec<Write>,
     in_flight: Option<InFlightWrite>,
     last_delete_id: u64,
-    /// Counts changes of `current`. A read narrows the possible values only if nothing changed while it ran.
+    /// Counts changes of `current_candidates`. A read narrows the possible values only if nothing changed while it ran.
     generation: u64,
 }
 
 impl Default for Register {
     fn default() -> Self {
-        let never_written = Write { id: WriteId(0), present: false };
+        let never_written = Write { id: WriteId(0), object_exists: false };
         Self {
             last_write_id: 0,
-            current: vec![never_written],
-            pending: Vec::new(),
+            current_candidates: vec![never_written],
+            pending_writes: Vec::new(),
             in_flight: None,
             last_delete_id: 0,
             generation: 0,
@@ -97,20 +97,20 @@ impl Default for Register {
 impl Register {
     /// Starts a put. Returns the version for its content.
     pub fn begin_put(&mut self) -> WriteId {
-        self.begin(true)
+        self.begin_write(true)
     }
 
     /// Starts a delete.
     pub fn begin_delete(&mut self) -> WriteId {
-        let id = self.begin(false);
+        let id = self.begin_write(false);
         self.last_delete_id = id.0;
         id
     }
 
-    fn begin(&mut self, present: bool) -> WriteId {
+    fn begin_write(&mut self, object_exists: bool) -> WriteId {
         debug_assert!(self.in_flight.is_none(), "one writer at a time");
         self.last_write_id += 1;
-        let write = Write { id: WriteId(self.last_write_id), present };
+        let write = Write { id: WriteId(self.last_write_id), object_exists };
         self.in_flight = Some(InFlightWrite { write, is_observed: false, is_order_ambiguous: false });
         write.id
     }
@@ -122,55 +122,56 @@ impl Register {
             // A read has already observed this write, so the register already accounts for it.
             WriteOutcome::Acknowledged | WriteOutcome::Unknown if is_observed => {}
             WriteOutcome::Acknowledged if is_order_ambiguous => {
-                self.current.push(write);
+                self.current_candidates.push(write);
                 self.generation += 1;
             }
-            WriteOutcome::Acknowledged => self.set_current(vec![write]),
-            WriteOutcome::Unknown => self.pending.push(write),
+            WriteOutcome::Acknowledged => self.set_current_candidates(vec![write]),
+            WriteOutcome::Unknown => self.pending_writes.push(write),
             WriteOutcome::Rejected => {}
         }
     }
 
     /// Starts a read.
-    pub fn begin_read(&self) -> PendingRead {
+    pub fn begin_read(&self) -> InFlightRead {
         let in_flight =
             self.in_flight.iter().filter(|in_flight| !in_flight.is_observed).map(|in_flight| in_flight.write);
-        let candidates = self.current.iter().chain(&self.pending).copied().chain(in_flight).collect();
-        PendingRead { candidates, first_concurrent_id: self.last_write_id + 1, generation: self.generation }
+        let possible_writes =
+            self.current_candidates.iter().chain(&self.pending_writes).copied().chain(in_flight).collect();
+        InFlightRead { possible_writes, first_concurrent_write_id: self.last_write_id + 1, generation: self.generation }
     }
 
     /// Ends a read: checks its result, and narrows the possible values accordingly.
     ///
     /// # Errors
     /// Returns [`Violation`] if no correct store could have returned this result.
-    pub fn end_read(&mut self, pending_read: &PendingRead, result: ReadResult) -> Result<(), Violation> {
-        let matches: Vec<Write> =
-            pending_read.candidates.iter().copied().filter(|write| is_consistent(*write, result)).collect();
+    pub fn end_read(&mut self, in_flight_read: &InFlightRead, result: ReadResult) -> Result<(), Violation> {
+        let matching_writes: Vec<Write> =
+            in_flight_read.possible_writes.iter().copied().filter(|write| is_consistent(*write, result)).collect();
         let may_be_concurrent_write = match result {
-            ReadResult::Version(id) => (pending_read.first_concurrent_id..=self.last_write_id).contains(&id.0),
-            ReadResult::Absent => self.last_delete_id >= pending_read.first_concurrent_id,
-            ReadResult::Present => self.last_write_id >= pending_read.first_concurrent_id,
+            ReadResult::Version(id) => (in_flight_read.first_concurrent_write_id..=self.last_write_id).contains(&id.0),
+            ReadResult::Absent => self.last_delete_id >= in_flight_read.first_concurrent_write_id,
+            ReadResult::Present => self.last_write_id >= in_flight_read.first_concurrent_write_id,
         };
 
-        if matches.is_empty() && !may_be_concurrent_write {
-            return Err(Violation { result, allowed: format!("{:?}", pending_read.candidates) });
+        if matching_writes.is_empty() && !may_be_concurrent_write {
+            return Err(Violation { result, allowed: format!("{:?}", in_flight_read.possible_writes) });
         }
-        if let ([only_match], false) = (matches.as_slice(), may_be_concurrent_write) {
-            self.record_observation(pending_read, *only_match);
+        if let ([only_match], false) = (matching_writes.as_slice(), may_be_concurrent_write) {
+            self.record_observation(in_flight_read, *only_match);
         }
         Ok(())
     }
 
     /// Number of writes that may still take effect.
     pub fn pending_write_count(&self) -> usize {
-        self.pending.len()
+        self.pending_writes.len()
     }
 
     /// The version that the key certainly holds; `None` if writes are pending or in progress.
     #[cfg(test)]
     pub fn certain_version(&self) -> Option<WriteId> {
-        match (self.current.as_slice(), self.pending.is_empty(), self.in_flight) {
-            ([Write { id, present: true }], true, None) => Some(*id),
+        match (self.current_candidates.as_slice(), self.pending_writes.is_empty(), self.in_flight) {
+            ([Write { id, object_exists: true }], true, None) => Some(*id),
             _ => None,
         }
     }
@@ -178,11 +179,11 @@ impl Register {
     /// Returns whether the key holds an object regardless of the outcome of pending writes.
     #[cfg(test)]
     pub fn certainly_exists(&self) -> bool {
-        self.current.iter().chain(&self.pending).all(|write| write.present)
+        self.current_candidates.iter().chain(&self.pending_writes).all(|write| write.object_exists)
     }
 
-    fn record_observation(&mut self, pending_read: &PendingRead, write: Write) {
-        if self.generation != pending_read.generation || self.current == [write] {
+    fn record_observation(&mut self, in_flight_read: &InFlightRead, write: Write) {
+        if self.generation != in_flight_read.generation || self.current_candidates == [write] {
             return;
         }
 
@@ -195,21 +196,21 @@ impl Register {
             None => {}
         }
 
-        self.pending.retain(|pending| pending.id != write.id);
-        self.set_current(vec![write]);
+        self.pending_writes.retain(|pending| pending.id != write.id);
+        self.set_current_candidates(vec![write]);
     }
 
-    fn set_current(&mut self, current: Vec<Write>) {
-        self.current = current;
+    fn set_current_candidates(&mut self, current_candidates: Vec<Write>) {
+        self.current_candidates = current_candidates;
         self.generation += 1;
     }
 }
 
 fn is_consistent(write: Write, result: ReadResult) -> bool {
     match result {
-        ReadResult::Absent => !write.present,
-        ReadResult::Version(id) => write.present && write.id == id,
-        ReadResult::Present => write.present,
+        ReadResult::Absent => !write.object_exists,
+        ReadResult::Version(id) => write.object_exists && write.id == id,
+        ReadResult::Present => write.object_exists,
     }
 }
 
@@ -229,8 +230,8 @@ mod tests {
     }
 
     fn read(register: &mut Register, result: ReadResult) -> Result<(), Violation> {
-        let pending_read = register.begin_read();
-        register.end_read(&pending_read, result)
+        let in_flight_read = register.begin_read();
+        register.end_read(&in_flight_read, result)
     }
 
     #[test]
@@ -239,8 +240,8 @@ mod tests {
         let first = put(&mut register, WriteOutcome::Acknowledged);
         let second = put(&mut register, WriteOutcome::Acknowledged);
         assert_eq!(read(&mut register, ReadResult::Version(second)), Ok(()));
-        assert!(read(&mut register, ReadResult::Version(first)).is_err(), "stale");
-        assert!(read(&mut register, ReadResult::Absent).is_err(), "lost");
+        assert!(read(&mut register, ReadResult::Version(first)).is_err(), "a stale read must be a violation");
+        assert!(read(&mut register, ReadResult::Absent).is_err(), "a lost write must be a violation");
         assert_eq!(register.certain_version(), Some(second));
     }
 
@@ -295,7 +296,10 @@ mod tests {
         let in_flight = register.begin_put();
         assert_eq!(read(&mut register, ReadResult::Version(old)), Ok(()));
         assert_eq!(read(&mut register, ReadResult::Version(in_flight)), Ok(()));
-        assert!(read(&mut register, ReadResult::Version(old)).is_err(), "reads went back in time");
+        assert!(
+            read(&mut register, ReadResult::Version(old)).is_err(),
+            "a read must not return an older value than an earlier read"
+        );
         register.end_write(WriteOutcome::Unknown);
 
         assert_eq!(
@@ -308,13 +312,13 @@ mod tests {
     #[test]
     fn read_may_return_a_write_that_started_after_it() {
         let mut register = Register::default();
-        let pending_read = register.begin_read();
+        let in_flight_read = register.begin_read();
         let new = put(&mut register, WriteOutcome::Acknowledged);
-        assert_eq!(register.end_read(&pending_read, ReadResult::Version(new)), Ok(()));
+        assert_eq!(register.end_read(&in_flight_read, ReadResult::Version(new)), Ok(()));
 
-        let pending_read = register.begin_read();
+        let in_flight_read = register.begin_read();
         delete(&mut register, WriteOutcome::Acknowledged);
-        assert_eq!(register.end_read(&pending_read, ReadResult::Absent), Ok(()));
+        assert_eq!(register.end_read(&in_flight_read, ReadResult::Absent), Ok(()));
         assert_eq!(
             read(&mut register, ReadResult::Absent),
             Ok(()),

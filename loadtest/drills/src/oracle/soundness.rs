@@ -1,7 +1,7 @@
 //! Property tests of the consistency checker for one key ([`Register`]). It must accept every history of a correct
 //! model store, and must reject stale reads.
 
-use super::register::{PendingRead, ReadResult, Register, WriteId, WriteOutcome};
+use super::register::{InFlightRead, ReadResult, Register, WriteId, WriteOutcome};
 use proptest::prelude::*;
 
 /// One event of a history. Events that are impossible in the current state are ignored.
@@ -35,7 +35,7 @@ struct Model {
     /// Writes that were sent and have not taken effect: the one in progress and those of unknown outcome.
     unapplied_writes: Vec<Write>,
     in_flight: Option<Write>,
-    reads: [Option<(PendingRead, Option<ReadResult>)>; READERS],
+    reads: [Option<(InFlightRead, Option<ReadResult>)>; READERS],
 }
 
 impl Model {
@@ -43,11 +43,11 @@ impl Model {
         match event {
             Event::BeginPut if self.in_flight.is_none() => {
                 let id = self.register.begin_put();
-                self.begin(Write { id, value: ReadResult::Version(id) });
+                self.begin_write(Write { id, value: ReadResult::Version(id) });
             }
             Event::BeginDelete if self.in_flight.is_none() => {
                 let id = self.register.begin_delete();
-                self.begin(Write { id, value: ReadResult::Absent });
+                self.begin_write(Write { id, value: ReadResult::Absent });
             }
             Event::TakeEffect(index) if !self.unapplied_writes.is_empty() => {
                 let write = self.unapplied_writes.remove(index % self.unapplied_writes.len());
@@ -73,8 +73,8 @@ impl Model {
                 }
             }
             Event::EndRead(reader) => {
-                if let Some((pending_read, Some(result))) = self.reads[reader].take() {
-                    self.register.end_read(&pending_read, result).map_err(|violation| violation.to_string())?;
+                if let Some((in_flight_read, Some(result))) = self.reads[reader].take() {
+                    self.register.end_read(&in_flight_read, result).map_err(|violation| violation.to_string())?;
                 }
             }
             Event::BeginPut | Event::BeginDelete | Event::TakeEffect(_) | Event::BeginRead(_) => {}
@@ -83,7 +83,7 @@ impl Model {
         Ok(())
     }
 
-    fn begin(&mut self, write: Write) {
+    fn begin_write(&mut self, write: Write) {
         self.in_flight = Some(write);
         self.unapplied_writes.push(write);
     }
@@ -135,6 +135,6 @@ proptest! {
 }
 
 fn read(register: &mut Register, result: ReadResult) -> Result<(), String> {
-    let pending_read = register.begin_read();
-    register.end_read(&pending_read, result).map_err(|violation| violation.to_string())
+    let in_flight_read = register.begin_read();
+    register.end_read(&in_flight_read, result).map_err(|violation| violation.to_string())
 }

@@ -13,7 +13,7 @@ pub type Entries = BTreeMap<String, InodeNumber>;
 enum Change {
     Add { dir: InodeNumber, name: String, ino: InodeNumber },
     Remove { dir: InodeNumber, name: String },
-    Move { from: (InodeNumber, String), to: (InodeNumber, String), ino: InodeNumber },
+    Rename { from: (InodeNumber, String), to: (InodeNumber, String), ino: InodeNumber },
 }
 
 /// The directories of a volume.
@@ -21,14 +21,14 @@ enum Change {
 pub struct DirectoryTree {
     visible: BTreeMap<InodeNumber, Entries>,
     durable: BTreeMap<InodeNumber, Entries>,
-    pending: Vec<Change>,
+    unsynced_changes: Vec<Change>,
 }
 
 impl Change {
     fn dirs(&self) -> [InodeNumber; 2] {
         match self {
             Self::Add { dir, .. } | Self::Remove { dir, .. } => [*dir, *dir],
-            Self::Move { from, to, .. } => [from.0, to.0],
+            Self::Rename { from, to, .. } => [from.0, to.0],
         }
     }
 
@@ -42,7 +42,7 @@ impl Change {
             Self::Remove { dir, name } => {
                 dirs.entry(*dir).or_default().remove(name);
             }
-            Self::Move { from, to, ino } => {
+            Self::Rename { from, to, ino } => {
                 insert(to.0, &to.1, *ino);
                 dirs.entry(from.0).or_default().remove(&from.1);
             }
@@ -54,7 +54,7 @@ impl DirectoryTree {
     /// A volume with an empty root directory.
     pub fn new() -> Self {
         let root = BTreeMap::from([(ROOT_INODE, Entries::new())]);
-        Self { visible: root.clone(), durable: root, pending: Vec::new() }
+        Self { visible: root.clone(), durable: root, unsynced_changes: Vec::new() }
     }
 
     /// The current entries of `dir`; `None` if it is not a directory.
@@ -63,7 +63,7 @@ impl DirectoryTree {
     }
 
     /// Returns the number of directory entries that refer to `ino`.
-    pub fn links(&self, ino: InodeNumber) -> usize {
+    pub fn link_count(&self, ino: InodeNumber) -> usize {
         self.visible.values().flat_map(Entries::values).filter(|entry_ino| **entry_ino == ino).count()
     }
 
@@ -91,41 +91,43 @@ impl DirectoryTree {
 
     /// Renames, replacing an existing target.
     pub fn rename(&mut self, from: (InodeNumber, &str), to: (InodeNumber, &str), ino: InodeNumber) {
-        self.record_change(Change::Move { from: (from.0, from.1.to_owned()), to: (to.0, to.1.to_owned()), ino });
+        self.record_change(Change::Rename { from: (from.0, from.1.to_owned()), to: (to.0, to.1.to_owned()), ino });
     }
 
     fn record_change(&mut self, change: Change) {
         change.apply(&mut self.visible);
-        self.pending.push(change);
+        self.unsynced_changes.push(change);
     }
 
     /// Implements `fsync` of a directory: makes its changes durable. If they include a rename between two directories,
     /// the earlier changes of the other directory become durable too.
     pub fn sync(&mut self, dir: InodeNumber) {
         let mut dirs = BTreeSet::from([dir]);
-        let mut is_synced = vec![false; self.pending.len()];
-        for (index, change) in self.pending.iter().enumerate().rev() {
+        let mut is_synced = vec![false; self.unsynced_changes.len()];
+        for (index, change) in self.unsynced_changes.iter().enumerate().rev() {
             if change.dirs().iter().any(|changed_dir| dirs.contains(changed_dir)) {
                 dirs.extend(change.dirs());
                 is_synced[index] = true;
             }
         }
 
-        for (change, _) in self.pending.iter().zip(&is_synced).filter(|(_, is_change_synced)| **is_change_synced) {
+        for (change, _) in
+            self.unsynced_changes.iter().zip(&is_synced).filter(|(_, is_change_synced)| **is_change_synced)
+        {
             change.apply(&mut self.durable);
         }
 
         let mut is_synced = is_synced.into_iter();
-        self.pending.retain(|_| !is_synced.next().unwrap_or(false));
+        self.unsynced_changes.retain(|_| !is_synced.next().unwrap_or(false));
     }
 
     /// Simulates a power cut: each directory keeps a prefix of its unsynced changes.
-    pub fn cut(&mut self, rng: &mut StdRng) -> PowerCutLosses {
+    pub fn cut_power(&mut self, rng: &mut StdRng) -> PowerCutLosses {
         let survival_probability = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
         let mut dirs_with_lost_change = BTreeSet::new();
         let mut losses =
-            PowerCutLosses { unsynced_dir_changes: self.pending.len() as u64, ..PowerCutLosses::default() };
-        for change in std::mem::take(&mut self.pending) {
+            PowerCutLosses { unsynced_dir_changes: self.unsynced_changes.len() as u64, ..PowerCutLosses::default() };
+        for change in std::mem::take(&mut self.unsynced_changes) {
             let dirs = change.dirs();
             if dirs.iter().any(|dir| dirs_with_lost_change.contains(dir)) || !rng.random_bool(survival_probability) {
                 dirs_with_lost_change.extend(dirs);
@@ -141,14 +143,14 @@ impl DirectoryTree {
         losses
     }
 
-    /// Returns all files and directories that a process can reach, or that may be reachable after a cut, through any
-    /// visible, durable or pending entry.
+    /// Returns all files and directories that a process can reach, or that may be reachable after a power cut, through
+    /// any visible, durable or unsynced entry.
     pub fn reachable_inodes(&self) -> BTreeSet<InodeNumber> {
-        let pending_inodes = self.pending.iter().filter_map(|change| match change {
-            Change::Add { ino, .. } | Change::Move { ino, .. } => Some(*ino),
+        let unsynced_inodes = self.unsynced_changes.iter().filter_map(|change| match change {
+            Change::Add { ino, .. } | Change::Rename { ino, .. } => Some(*ino),
             Change::Remove { .. } => None,
         });
-        reachable_from(pending_inodes.chain([ROOT_INODE]), &[&self.visible, &self.durable])
+        reachable_from(unsynced_inodes.chain([ROOT_INODE]), &[&self.visible, &self.durable])
     }
 }
 
@@ -186,12 +188,12 @@ mod tests {
         tree
     }
 
-    /// Possible contents of root and `DIR` after a cut, over many seeds.
-    fn outcomes(make_changes: impl Fn(&mut DirectoryTree)) -> BTreeSet<(Vec<String>, Vec<String>)> {
+    /// Returns the contents of the root and of `DIR` that can remain after a power cut, over many seeds.
+    fn outcomes_after_power_cut(make_changes: impl Fn(&mut DirectoryTree)) -> BTreeSet<(Vec<String>, Vec<String>)> {
         let outcome_for_seed = |seed| {
             let mut tree = new_tree();
             make_changes(&mut tree);
-            tree.cut(&mut StdRng::seed_from_u64(seed));
+            tree.cut_power(&mut StdRng::seed_from_u64(seed));
             let entry_names =
                 |dir| tree.entries(dir).map(|entries| entries.keys().cloned().collect()).unwrap_or_default();
             (entry_names(ROOT_INODE), entry_names(DIR))
@@ -206,7 +208,7 @@ mod tests {
 
     #[test]
     fn synced_entries_survive_and_unsynced_ones_survive_in_order() {
-        let results = outcomes(|tree| {
+        let results = outcomes_after_power_cut(|tree| {
             tree.add(DIR, "synced", 10);
             tree.sync(DIR);
             tree.add(DIR, "first", 11);
@@ -220,7 +222,7 @@ mod tests {
 
     #[test]
     fn rename_between_directories_is_atomic() {
-        let results = outcomes(|tree| {
+        let results = outcomes_after_power_cut(|tree| {
             tree.add(DIR, "new", 10);
             tree.sync(DIR);
             tree.rename((DIR, "new"), (ROOT_INODE, "final"), 10);
@@ -232,7 +234,7 @@ mod tests {
 
     #[test]
     fn syncing_a_rename_target_persists_earlier_changes_of_the_source() {
-        let results = outcomes(|tree| {
+        let results = outcomes_after_power_cut(|tree| {
             tree.add(DIR, "earlier", 9);
             tree.add(DIR, "new", 10);
             tree.rename((DIR, "new"), (ROOT_INODE, "final"), 10);
@@ -258,15 +260,15 @@ mod tests {
             let mut tree = DirectoryTree {
                 visible: tree.visible.clone(),
                 durable: tree.durable.clone(),
-                pending: tree.pending.clone(),
+                unsynced_changes: tree.unsynced_changes.clone(),
             };
-            tree.cut(&mut StdRng::seed_from_u64(seed));
+            tree.cut_power(&mut StdRng::seed_from_u64(seed));
             !tree.reachable_inodes().contains(&10) && tree.entries(3).is_none()
         });
 
         assert!(is_ever_lost);
         tree.sync(DIR);
-        tree.cut(&mut StdRng::seed_from_u64(1));
+        tree.cut_power(&mut StdRng::seed_from_u64(1));
         assert_eq!(tree.entries(3).map(Entries::len), Some(1));
     }
 

@@ -28,34 +28,34 @@ enum Change {
         offset: u64,
         len: u64,
     },
-    Length(u64),
+    SetLength(u64),
 }
 
 /// A file of the volume.
 #[derive(Debug)]
 pub struct FileImage {
-    durable: File,
-    pending: Vec<Change>,
-    pending_bytes: u64,
+    durable_file: File,
+    unsynced_changes: Vec<Change>,
+    unsynced_bytes: u64,
     len: u64,
 }
 
 /// The part of a file's unsynced changes that survives a power cut.
 #[derive(Debug, Clone, Copy)]
-enum Survival {
+enum SurvivalPattern {
     Nothing,
     Everything,
     /// The changes up to a random point survive, followed by some sectors of the next change.
-    Torn,
+    TornPrefix,
     /// Each sector survives with this probability.
-    Scattered(f64),
+    RandomSectors(f64),
 }
 
 impl Change {
     fn data_len(&self) -> u64 {
         match self {
             Self::Write { bytes, .. } => bytes.len() as u64,
-            Self::Zero { .. } | Self::Length(_) => 0,
+            Self::Zero { .. } | Self::SetLength(_) => 0,
         }
     }
 
@@ -63,7 +63,7 @@ impl Change {
         match self {
             Self::Write { offset, bytes } => file.write_all_at(bytes, *offset),
             Self::Zero { offset, len } => zero(file, *offset, *len),
-            Self::Length(len) => file.set_len(*len),
+            Self::SetLength(len) => file.set_len(*len),
         }
     }
 }
@@ -81,8 +81,8 @@ fn zero(file: &File, offset: u64, len: u64) -> io::Result<()> {
 impl FileImage {
     /// A new, empty file whose durable bytes are kept at `path`.
     pub fn create(path: &Path) -> io::Result<Self> {
-        let durable = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
-        Ok(Self { durable, pending: Vec::new(), pending_bytes: 0, len: 0 })
+        let durable_file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        Ok(Self { durable_file, unsynced_changes: Vec::new(), unsynced_bytes: 0, len: 0 })
     }
 
     /// Returns the length in bytes, as processes see it.
@@ -96,13 +96,13 @@ impl FileImage {
         let mut buffer = vec![0; size];
         let mut filled = 0;
         while filled < size {
-            match self.durable.read_at(&mut buffer[filled..], offset + filled as u64)? {
+            match self.durable_file.read_at(&mut buffer[filled..], offset + filled as u64)? {
                 0 => break,
                 bytes_read => filled += bytes_read,
             }
         }
 
-        for change in &self.pending {
+        for change in &self.unsynced_changes {
             overlay(change, &mut buffer, offset);
         }
         Ok(buffer)
@@ -117,7 +117,7 @@ impl FileImage {
     /// Changes the length, without syncing.
     pub fn set_len(&mut self, len: u64) -> io::Result<()> {
         self.len = len;
-        self.record_change(Change::Length(len))
+        self.record_change(Change::SetLength(len))
     }
 
     /// Zeros a range within the length, without syncing.
@@ -126,53 +126,56 @@ impl FileImage {
     }
 
     fn record_change(&mut self, change: Change) -> io::Result<()> {
-        self.pending_bytes += change.data_len();
-        self.pending.push(change);
-        if self.pending_bytes > UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
+        self.unsynced_bytes += change.data_len();
+        self.unsynced_changes.push(change);
+        if self.unsynced_bytes > UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
     }
 
     /// Makes every change durable.
     pub fn sync(&mut self) -> io::Result<()> {
-        for change in self.pending.drain(..) {
-            change.apply(&self.durable)?;
+        for change in self.unsynced_changes.drain(..) {
+            change.apply(&self.durable_file)?;
         }
-        self.pending_bytes = 0;
+        self.unsynced_bytes = 0;
         Ok(())
     }
 
     /// Simulates a power cut.
-    pub fn cut(&mut self, rng: &mut StdRng) -> io::Result<PowerCutLosses> {
-        let pending = std::mem::take(&mut self.pending);
-        let unsynced_bytes = std::mem::take(&mut self.pending_bytes);
-        let dirty_files = u64::from(!pending.is_empty());
+    pub fn cut_power(&mut self, rng: &mut StdRng) -> io::Result<PowerCutLosses> {
+        let unsynced_changes = std::mem::take(&mut self.unsynced_changes);
+        let unsynced_bytes = std::mem::take(&mut self.unsynced_bytes);
+        let dirty_files = u64::from(!unsynced_changes.is_empty());
         let survival = match rng.random_range(0..10) {
-            0..3 => Survival::Nothing,
-            3..4 => Survival::Everything,
-            4..7 => Survival::Torn,
-            _ => Survival::Scattered([0.1, 0.5, 0.9][rng.random_range(0..3)]),
+            0..3 => SurvivalPattern::Nothing,
+            3..4 => SurvivalPattern::Everything,
+            4..7 => SurvivalPattern::TornPrefix,
+            _ => SurvivalPattern::RandomSectors([0.1, 0.5, 0.9][rng.random_range(0..3)]),
         };
 
         let surviving_bytes = match survival {
-            Survival::Nothing => 0,
-            Survival::Everything => self.apply_surviving(&pending, rng, |_, _| 1.0)?,
-            Survival::Torn => {
-                let torn_index = if pending.is_empty() { 0 } else { rng.random_range(0..pending.len()) };
-                self.apply_surviving(&pending, rng, |index, _| match index.cmp(&torn_index) {
+            SurvivalPattern::Nothing => 0,
+            SurvivalPattern::Everything => self.apply_surviving(&unsynced_changes, rng, |_, _| 1.0)?,
+            SurvivalPattern::TornPrefix => {
+                let torn_index =
+                    if unsynced_changes.is_empty() { 0 } else { rng.random_range(0..unsynced_changes.len()) };
+                self.apply_surviving(&unsynced_changes, rng, |index, _| match index.cmp(&torn_index) {
                     std::cmp::Ordering::Less => 1.0,
                     std::cmp::Ordering::Equal => 0.5,
                     std::cmp::Ordering::Greater => 0.0,
                 })?
             }
-            Survival::Scattered(probability) => self.apply_surviving(&pending, rng, |_, _| probability)?,
+            SurvivalPattern::RandomSectors(probability) => {
+                self.apply_surviving(&unsynced_changes, rng, |_, _| probability)?
+            }
         };
 
         // A file's new length can reach the disk even if the appended bytes do not.
-        let durable_len = self.durable.metadata()?.len();
-        if self.len > durable_len && !matches!(survival, Survival::Nothing) && rng.random_bool(0.3) {
-            self.durable.set_len(self.len)?;
+        let durable_len = self.durable_file.metadata()?.len();
+        if self.len > durable_len && !matches!(survival, SurvivalPattern::Nothing) && rng.random_bool(0.3) {
+            self.durable_file.set_len(self.len)?;
         }
 
-        self.len = self.durable.metadata()?.len();
+        self.len = self.durable_file.metadata()?.len();
         Ok(PowerCutLosses {
             dirty_files,
             unsynced_bytes,
@@ -186,13 +189,13 @@ impl FileImage {
     /// effect in order: once one is lost, all later changes are lost. Returns the number of surviving bytes.
     fn apply_surviving(
         &mut self,
-        pending: &[Change],
+        unsynced_changes: &[Change],
         rng: &mut StdRng,
         survival_probability: impl Fn(usize, &Change) -> f64,
     ) -> io::Result<u64> {
         let mut surviving_bytes = 0;
         let mut lost_sectors = BTreeSet::new();
-        for (index, change) in pending.iter().enumerate() {
+        for (index, change) in unsynced_changes.iter().enumerate() {
             let probability = survival_probability(index, change);
             match change {
                 Change::Write { offset, bytes } => {
@@ -202,14 +205,14 @@ impl FileImage {
                             lost_sectors.insert(sector);
                             continue;
                         }
-                        self.durable.write_all_at(&bytes[from..to], offset + from as u64)?;
+                        self.durable_file.write_all_at(&bytes[from..to], offset + from as u64)?;
                         surviving_bytes += (to - from) as u64;
                     }
                 }
-                Change::Zero { .. } | Change::Length(_) if rng.random_bool(probability) => {
-                    change.apply(&self.durable)?
+                Change::Zero { .. } | Change::SetLength(_) if rng.random_bool(probability) => {
+                    change.apply(&self.durable_file)?
                 }
-                Change::Zero { .. } | Change::Length(_) => return Ok(surviving_bytes),
+                Change::Zero { .. } | Change::SetLength(_) => return Ok(surviving_bytes),
             }
         }
 
@@ -239,7 +242,7 @@ fn overlay(change: &Change, buffer: &mut [u8], start: u64) {
             }
         }
         // Bytes beyond the new end read as zeros if the file grows again.
-        Change::Length(len) => {
+        Change::SetLength(len) => {
             if let Some((from, to)) = overlap(*len, u64::MAX) {
                 buffer[(from - start) as usize..(to - start) as usize].fill(0);
             }
@@ -264,7 +267,7 @@ mod tests {
     use super::*;
     use rand::SeedableRng as _;
 
-    fn image() -> (tempfile::TempDir, FileImage) {
+    fn new_image() -> (tempfile::TempDir, FileImage) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let image = FileImage::create(&directory.path().join("1")).expect("creatable");
         (directory, image)
@@ -276,8 +279,8 @@ mod tests {
 
     #[test]
     fn reads_return_both_synced_and_unsynced_writes() {
-        let (_directory, mut image) = image();
-        let mut model: Vec<u8> = Vec::new();
+        let (_directory, mut image) = new_image();
+        let mut expected: Vec<u8> = Vec::new();
         let mut rng = StdRng::seed_from_u64(3);
         for step in 0..2000_u32 {
             let offset = rng.random_range(0..4000);
@@ -286,21 +289,21 @@ mod tests {
                 0 => image.sync().expect("writable"),
                 1 => {
                     image.set_len(offset as u64).expect("writable");
-                    model.resize(offset, 0);
+                    expected.resize(offset, 0);
                 }
                 2 => {
                     image.zero(offset as u64, len as u64).expect("writable");
-                    let end = model.len().min(offset + len);
-                    model[offset.min(end)..end].fill(0);
+                    let end = expected.len().min(offset + len);
+                    expected[offset.min(end)..end].fill(0);
                 }
                 _ => {
                     image.write(offset as u64, &vec![step as u8; len]).expect("writable");
-                    model.resize(model.len().max(offset + len), 0);
-                    model[offset..offset + len].fill(step as u8);
+                    expected.resize(expected.len().max(offset + len), 0);
+                    expected[offset..offset + len].fill(step as u8);
                 }
             }
 
-            assert!(read_all(&image) == model, "step {step}");
+            assert!(read_all(&image) == expected, "step {step}");
         }
     }
 
@@ -308,13 +311,13 @@ mod tests {
     fn synced_bytes_survive_every_cut_and_unsynced_sectors_are_old_or_new() {
         let mut has_torn_write = false;
         for seed in 0..200 {
-            let (_directory, mut image) = image();
+            let (_directory, mut image) = new_image();
             image.write(0, &[1; 4096]).expect("writable");
             image.sync().expect("writable");
             image.write(1024, &[2; 2048]).expect("writable");
             image.write(4096, &[3; 1024]).expect("writable");
 
-            let losses = image.cut(&mut StdRng::seed_from_u64(seed)).expect("writable");
+            let losses = image.cut_power(&mut StdRng::seed_from_u64(seed)).expect("writable");
             let contents = read_all(&image);
             assert_eq!(losses.unsynced_bytes, 3072);
             assert!(contents.len() >= 4096 && contents[..1024] == [1; 1024] && contents[3072..4096] == [1; 1024]);
@@ -337,10 +340,10 @@ mod tests {
     fn second_write_to_a_sector_never_survives_without_the_first() {
         let mut outcomes = BTreeSet::new();
         for seed in 0..200 {
-            let (_directory, mut image) = image();
+            let (_directory, mut image) = new_image();
             image.write(0, &[1; 100]).expect("writable");
             image.write(100, &[2; 100]).expect("writable");
-            image.cut(&mut StdRng::seed_from_u64(seed)).expect("writable");
+            image.cut_power(&mut StdRng::seed_from_u64(seed)).expect("writable");
             let mut contents = read_all(&image);
             contents.resize(200, 0);
             outcomes.insert((contents[0], contents[100]));
@@ -352,12 +355,12 @@ mod tests {
     #[test]
     fn write_after_a_lost_truncation_is_lost_too() {
         for seed in 0..200 {
-            let (_directory, mut image) = image();
+            let (_directory, mut image) = new_image();
             image.write(0, &[1; 2048]).expect("writable");
             image.sync().expect("writable");
             image.set_len(0).expect("writable");
             image.write(0, &[2; 512]).expect("writable");
-            image.cut(&mut StdRng::seed_from_u64(seed)).expect("writable");
+            image.cut_power(&mut StdRng::seed_from_u64(seed)).expect("writable");
 
             let contents = read_all(&image);
             let is_original = contents == [1; 2048];

@@ -30,7 +30,7 @@ pub const ROOT_INODE: InodeNumber = 1;
 /// Inode number of a file or directory. Never reused.
 pub type InodeNumber = u64;
 
-/// The data that a power cut discarded.
+/// How much data was unsynced at a power cut, and how much of it was lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PowerCutLosses {
     /// Files with unsynced changes.

@@ -1,7 +1,7 @@
 //! Serves a simulated power-cut volume at a mount point over FUSE. This module only translates system calls; [`Volume`]
 //! implements their behaviour.
 
-use super::{InodeNumber, PowerCutLosses, Volume, volume::InodeStatus};
+use super::{InodeNumber, PowerCutLosses, Volume, volume::InodeAttributes};
 use crate::limits::UNMOUNT_TIMEOUT;
 use bulkhead_loadtest::clock;
 use fuser::{
@@ -29,7 +29,7 @@ const BLOCK_BYTES: u32 = 4096;
 pub struct Mount {
     mount_point: PathBuf,
     volume: Arc<Mutex<Volume>>,
-    /// `None` during a power cut, and after one that failed.
+    /// `None` during a simulated power cut, and after a power cut that returned an error.
     session: Option<BackgroundSession>,
 }
 
@@ -41,7 +41,7 @@ impl Mount {
     pub fn new(volume: Volume, mount_point: &Path) -> io::Result<Self> {
         let mut mount =
             Self { mount_point: mount_point.to_owned(), volume: Arc::new(Mutex::new(volume)), session: None };
-        mount.attach()?;
+        mount.start_session()?;
         Ok(mount)
     }
 
@@ -54,7 +54,7 @@ impl Mount {
     ///
     /// # Errors
     /// Fails if a process is still using the volume, or if unmounting or mounting fails.
-    pub async fn power_cut(&mut self) -> io::Result<PowerCutLosses> {
+    pub async fn cut_power(&mut self) -> io::Result<PowerCutLosses> {
         let mut last_result = Ok(());
         // The threads of a killed process may still be closing their files.
         let retry_unmount = clock::wait_until(UNMOUNT_TIMEOUT, async || {
@@ -72,8 +72,8 @@ impl Mount {
             session.join()?;
         }
 
-        let losses = self.volume.lock().cut()?;
-        self.attach()?;
+        let losses = self.volume.lock().cut_power()?;
+        self.start_session()?;
         Ok(losses)
     }
 
@@ -83,10 +83,10 @@ impl Mount {
         rustix::mount::unmount(&self.mount_point, UnmountFlags::FORCE | flags)
     }
 
-    fn attach(&mut self) -> io::Result<()> {
+    fn start_session(&mut self) -> io::Result<()> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("powercut".into())];
-        let handler = FuseHandler { volume: self.volume.clone(), listings: Mutex::default() };
+        let handler = FuseHandler { volume: self.volume.clone(), open_directories: Mutex::default() };
         self.session = Some(fuser::spawn_mount(handler, &self.mount_point, &config)?);
         Ok(())
     }
@@ -98,8 +98,8 @@ impl Drop for Mount {
             return;
         }
 
-        // A lazy unmount frees the mount point immediately, even if files are open. If a forced unmount is not
-        // permitted, an ordinary one may still be.
+        // A lazy unmount frees the mount point immediately, even if files are open. If the kernel does not permit a
+        // forced unmount, try again without force.
         let result = self.force_unmount(UnmountFlags::DETACH);
         if let Err(error) = result.or_else(|_| rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH)) {
             eprintln!("{} stays mounted: {error}", self.mount_point.display());
@@ -129,11 +129,11 @@ pub fn check_supported() -> anyhow::Result<()> {
 struct FuseHandler {
     volume: Arc<Mutex<Volume>>,
     /// Open directories with their entries at the time of opening, so that removing files while listing skips none.
-    listings: Mutex<Listings>,
+    open_directories: Mutex<OpenDirectories>,
 }
 
 #[derive(Default)]
-struct Listings {
+struct OpenDirectories {
     last_handle: u64,
     entries_by_handle: BTreeMap<u64, Vec<(InodeNumber, FileType, String)>>,
 }
@@ -146,7 +146,7 @@ fn to_utf8(name: &OsStr) -> Result<&str, rustix::io::Errno> {
     name.to_str().ok_or(rustix::io::Errno::ILSEQ)
 }
 
-fn attributes(status: &InodeStatus) -> FileAttr {
+fn attributes(status: &InodeAttributes) -> FileAttr {
     FileAttr {
         ino: INodeNo(status.ino),
         size: status.len,
@@ -170,7 +170,7 @@ fn file_type(is_directory: bool) -> FileType {
     if is_directory { FileType::Directory } else { FileType::RegularFile }
 }
 
-fn reply_entry(reply: ReplyEntry, result: Result<InodeStatus, rustix::io::Errno>) {
+fn reply_entry(reply: ReplyEntry, result: Result<InodeAttributes, rustix::io::Errno>) {
     match result {
         Ok(status) => reply.entry(&ATTRIBUTE_TTL, &attributes(&status), Generation(0)),
         Err(error) => reply.error(to_fuse_errno(error)),
@@ -184,7 +184,7 @@ fn reply_empty(reply: ReplyEmpty, result: Result<(), rustix::io::Errno>) {
     }
 }
 
-fn reply_attributes(reply: ReplyAttr, result: Result<InodeStatus, rustix::io::Errno>) {
+fn reply_attributes(reply: ReplyAttr, result: Result<InodeAttributes, rustix::io::Errno>) {
     match result {
         Ok(status) => reply.attr(&ATTRIBUTE_TTL, &attributes(&status)),
         Err(error) => reply.error(to_fuse_errno(error)),
@@ -256,13 +256,16 @@ impl Filesystem for FuseHandler {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        let replace = flags.is_empty();
-        if !replace && flags != RenameFlags::RENAME_NOREPLACE {
+        let may_replace = flags.is_empty();
+        if !may_replace && flags != RenameFlags::RENAME_NOREPLACE {
             return reply.error(Errno::EINVAL);
         }
         let mut volume = self.volume.lock();
         let names = to_utf8(name).and_then(|from| Ok((from, to_utf8(newname)?)));
-        reply_empty(reply, names.and_then(|(from, to)| volume.rename((parent.0, from), (newparent.0, to), replace)));
+        reply_empty(
+            reply,
+            names.and_then(|(from, to)| volume.rename((parent.0, from), (newparent.0, to), may_replace)),
+        );
     }
 
     fn link(&self, _: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
@@ -374,16 +377,16 @@ impl Filesystem for FuseHandler {
             (*child_ino, file_type(is_directory), name.clone())
         });
 
-        let mut listings = self.listings.lock();
-        listings.last_handle += 1;
-        let handle = listings.last_handle;
-        listings.entries_by_handle.insert(handle, dot_entries.into_iter().chain(children).collect());
+        let mut open_directories = self.open_directories.lock();
+        open_directories.last_handle += 1;
+        let handle = open_directories.last_handle;
+        open_directories.entries_by_handle.insert(handle, dot_entries.into_iter().chain(children).collect());
         reply.opened(FileHandle(handle), FopenFlags::empty());
     }
 
     fn readdir(&self, _: &Request, _: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        let listings = self.listings.lock();
-        let entries = listings.entries_by_handle.get(&fh.0).map(Vec::as_slice).unwrap_or_default();
+        let open_directories = self.open_directories.lock();
+        let entries = open_directories.entries_by_handle.get(&fh.0).map(Vec::as_slice).unwrap_or_default();
         for ((ino, kind, name), next_offset) in entries.iter().zip(1..).skip(offset as usize) {
             if reply.add(INodeNo(*ino), next_offset, *kind, name) {
                 break;
@@ -393,7 +396,7 @@ impl Filesystem for FuseHandler {
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.listings.lock().entries_by_handle.remove(&fh.0);
+        self.open_directories.lock().entries_by_handle.remove(&fh.0);
         reply.ok();
     }
 
@@ -430,9 +433,9 @@ impl Filesystem for FuseHandler {
 
         let mut volume = self.volume.lock();
         let result = match mode {
-            0 | KEEP_SIZE => volume.allocate(ino.0, offset, length, mode == KEEP_SIZE),
+            0 | KEEP_SIZE => volume.fallocate(ino.0, offset, length, mode == KEEP_SIZE),
             mode if mode == PUNCH_HOLE | KEEP_SIZE || mode == ZERO_RANGE | KEEP_SIZE => {
-                volume.zero(ino.0, offset, length)
+                volume.zero_range(ino.0, offset, length)
             }
             _ => Err(rustix::io::Errno::OPNOTSUPP),
         };

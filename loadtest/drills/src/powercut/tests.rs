@@ -46,7 +46,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn synced_data_survives_a_cut_and_unsynced_data_can_be_lost() {
+async fn synced_data_survives_a_power_cut_and_unsynced_data_can_be_lost() {
     let mut has_lost_data_and_entry = (false, false);
     for seed in 0..12 {
         let Some(mut fixture) = Fixture::new(seed) else { return };
@@ -62,7 +62,7 @@ async fn synced_data_survives_a_cut_and_unsynced_data_can_be_lost() {
         appender.write_all(&[9; 5000]).expect("writable");
         drop(appender);
 
-        let losses = fixture.mount.power_cut().await.expect("no process uses the volume");
+        let losses = fixture.mount.cut_power().await.expect("no process uses the volume");
         assert_eq!((losses.unsynced_bytes, losses.unsynced_dir_changes), (5000, 1));
         let contents = fs::read(fixture.path("kept")).expect("it was synced");
         assert!(contents[..100_000] == [8; 100_000]);
@@ -75,9 +75,9 @@ async fn synced_data_survives_a_cut_and_unsynced_data_can_be_lost() {
 }
 
 /// A process in its own mount namespace, which has a copy of every mount. The process exits when this is dropped.
-struct Namespace(Child);
+struct MountNamespace(Child);
 
-impl Namespace {
+impl MountNamespace {
     /// Prints a message and returns `None` if `unshare` is not available.
     fn new() -> Option<Self> {
         let mut command = Command::new("unshare");
@@ -103,7 +103,7 @@ impl Namespace {
     }
 }
 
-impl Drop for Namespace {
+impl Drop for MountNamespace {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         self.0.wait().expect("the process is reaped");
@@ -111,21 +111,24 @@ impl Drop for Namespace {
 }
 
 #[tokio::test]
-async fn cut_succeeds_while_another_namespace_has_a_copy_of_the_mount() {
+async fn power_cut_succeeds_while_another_namespace_has_the_mount() {
     let Some(mut fixture) = Fixture::new(1) else { return };
     fs::write(fixture.path("kept"), b"synced").expect("writable");
     fixture.sync("kept");
     fixture.sync(".");
 
-    let Some(namespace) = Namespace::new() else { return };
+    let Some(namespace) = MountNamespace::new() else { return };
     assert_eq!(namespace.read(&fixture.path("kept")).expect("the namespace has a copy of the mount"), b"synced");
-    fixture.mount.power_cut().await.expect("the power cut does not wait for the other namespace");
+    fixture.mount.cut_power().await.expect("the power cut does not wait for the other namespace");
     assert_eq!(fs::read(fixture.path("kept")).expect("it was synced"), b"synced");
-    assert!(namespace.read(&fixture.path("kept")).is_err(), "the copy outlived the session");
+    assert!(
+        namespace.read(&fixture.path("kept")).is_err(),
+        "the namespace's copy of the mount still works after the FUSE session ended"
+    );
 }
 
 #[test]
-fn files_behave_as_on_any_file_system() {
+fn link_rename_copy_and_directory_operations_work() {
     let Some(fixture) = Fixture::new(1) else { return };
     fs::create_dir_all(fixture.path("a/b")).expect("writable");
     fs::write(fixture.path("a/b/one"), b"one").expect("writable");

@@ -17,7 +17,7 @@ use std::{
 
 /// The attributes of a file or directory, as in `stat`.
 #[derive(Debug, Clone, Copy)]
-pub struct InodeStatus {
+pub struct InodeAttributes {
     pub ino: InodeNumber,
     pub is_directory: bool,
     pub len: u64,
@@ -26,7 +26,7 @@ pub struct InodeStatus {
     pub modified_at: SystemTime,
 }
 
-/// The state of one mount point.
+/// The in-memory state of one simulated file system.
 #[derive(Debug)]
 pub struct Volume {
     backing_dir: PathBuf,
@@ -59,26 +59,26 @@ impl Volume {
     ///
     /// # Errors
     /// Fails if the durable bytes cannot be written.
-    pub fn cut(&mut self) -> std::io::Result<PowerCutLosses> {
+    pub fn cut_power(&mut self) -> std::io::Result<PowerCutLosses> {
         self.open_counts.clear();
-        let mut losses = self.tree.cut(&mut self.rng);
+        let mut losses = self.tree.cut_power(&mut self.rng);
         self.delete_unreachable_files();
         for image in self.files.values_mut() {
-            losses += image.cut(&mut self.rng)?;
+            losses += image.cut_power(&mut self.rng)?;
         }
         Ok(losses)
     }
 
-    /// The directory with the durable bytes.
+    /// The directory on the real file system that stores the synced contents of the files.
     pub fn backing_dir(&self) -> &Path {
         &self.backing_dir
     }
 
-    pub fn lookup(&self, dir: InodeNumber, name: &str) -> Result<InodeStatus, Errno> {
-        self.status(self.find(dir, name)?)
+    pub fn lookup(&self, dir: InodeNumber, name: &str) -> Result<InodeAttributes, Errno> {
+        self.status(self.find_inode(dir, name)?)
     }
 
-    pub fn status(&self, ino: InodeNumber) -> Result<InodeStatus, Errno> {
+    pub fn status(&self, ino: InodeNumber) -> Result<InodeAttributes, Errno> {
         let is_directory = self.tree.is_directory(ino);
         let len = match self.files.get(&ino) {
             Some(image) => image.len(),
@@ -86,30 +86,30 @@ impl Volume {
             None => return Err(Errno::NOENT),
         };
 
-        let links = if is_directory { 2 } else { self.tree.links(ino) as u32 };
+        let links = if is_directory { 2 } else { self.tree.link_count(ino) as u32 };
         let mode = self.modes.get(&ino).copied().unwrap_or(0o600);
         let modified_at = self.modified_at.get(&ino).copied().unwrap_or(SystemTime::UNIX_EPOCH);
-        Ok(InodeStatus { ino, is_directory, len, links, mode, modified_at })
+        Ok(InodeAttributes { ino, is_directory, len, links, mode, modified_at })
     }
 
     pub fn entries(&self, dir: InodeNumber) -> Result<&Entries, Errno> {
         self.tree.entries(dir).ok_or(Errno::NOTDIR)
     }
 
-    pub fn create(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
+    pub fn create(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeAttributes, Errno> {
         let ino = self.allocate_ino(dir, name)?;
         let image = FileImage::create(&self.backing_file(ino)).map_err(to_errno)?;
         self.files.insert(ino, image);
         self.add_new_entry(dir, name, ino, mode)
     }
 
-    pub fn mkdir(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
+    pub fn mkdir(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeAttributes, Errno> {
         let ino = self.allocate_ino(dir, name)?;
         self.tree.make_directory(ino);
         self.add_new_entry(dir, name, ino, mode)
     }
 
-    pub fn link(&mut self, ino: InodeNumber, dir: InodeNumber, name: &str) -> Result<InodeStatus, Errno> {
+    pub fn link(&mut self, ino: InodeNumber, dir: InodeNumber, name: &str) -> Result<InodeAttributes, Errno> {
         if self.tree.is_directory(ino) {
             return Err(Errno::PERM);
         }
@@ -119,7 +119,7 @@ impl Volume {
     }
 
     pub fn unlink(&mut self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
-        if self.tree.is_directory(self.find(dir, name)?) {
+        if self.tree.is_directory(self.find_inode(dir, name)?) {
             return Err(Errno::ISDIR);
         }
         self.tree.remove(dir, name);
@@ -127,7 +127,7 @@ impl Volume {
     }
 
     pub fn rmdir(&mut self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
-        let ino = self.find(dir, name)?;
+        let ino = self.find_inode(dir, name)?;
         if !self.entries(ino)?.is_empty() {
             return Err(Errno::NOTEMPTY);
         }
@@ -135,10 +135,15 @@ impl Volume {
         Ok(())
     }
 
-    pub fn rename(&mut self, from: (InodeNumber, &str), to: (InodeNumber, &str), replace: bool) -> Result<(), Errno> {
-        let ino = self.find(from.0, from.1)?;
-        match self.find(to.0, to.1) {
-            Ok(_) if !replace => return Err(Errno::EXIST),
+    pub fn rename(
+        &mut self,
+        from: (InodeNumber, &str),
+        to: (InodeNumber, &str),
+        may_replace: bool,
+    ) -> Result<(), Errno> {
+        let ino = self.find_inode(from.0, from.1)?;
+        match self.find_inode(to.0, to.1) {
+            Ok(_) if !may_replace => return Err(Errno::EXIST),
             Ok(existing) if existing == ino => return Ok(()),
             Ok(existing) => match (self.tree.is_directory(ino), self.tree.is_directory(existing)) {
                 (true, false) => return Err(Errno::NOTDIR),
@@ -165,7 +170,7 @@ impl Volume {
         *count -= 1;
         if *count == 0 {
             self.open_counts.remove(&ino);
-            if self.tree.links(ino) == 0 {
+            if self.tree.link_count(ino) == 0 {
                 self.delete_unreachable_files();
             }
         }
@@ -176,11 +181,11 @@ impl Volume {
     }
 
     pub fn write(&mut self, ino: InodeNumber, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
-        self.image_mut(ino)?.write(offset, bytes).map_err(to_errno)
+        self.file_for_write(ino)?.write(offset, bytes).map_err(to_errno)
     }
 
     pub fn set_len(&mut self, ino: InodeNumber, len: u64) -> Result<(), Errno> {
-        self.image_mut(ino)?.set_len(len).map_err(to_errno)
+        self.file_for_write(ino)?.set_len(len).map_err(to_errno)
     }
 
     pub fn set_mode(&mut self, ino: InodeNumber, mode: u16) {
@@ -188,14 +193,14 @@ impl Volume {
     }
 
     /// Implements `fallocate`. It only changes the length, because the volume does not limit space.
-    pub fn allocate(&mut self, ino: InodeNumber, offset: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
-        let image = self.image_mut(ino)?;
+    pub fn fallocate(&mut self, ino: InodeNumber, offset: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
+        let image = self.file_for_write(ino)?;
         let end = offset.checked_add(len).ok_or(Errno::FBIG)?;
         if keep_length || end <= image.len() { Ok(()) } else { image.set_len(end).map_err(to_errno) }
     }
 
-    pub fn zero(&mut self, ino: InodeNumber, offset: u64, len: u64) -> Result<(), Errno> {
-        self.image_mut(ino)?.zero(offset, len).map_err(to_errno)
+    pub fn zero_range(&mut self, ino: InodeNumber, offset: u64, len: u64) -> Result<(), Errno> {
+        self.file_for_write(ino)?.zero(offset, len).map_err(to_errno)
     }
 
     pub fn fsync(&mut self, ino: InodeNumber) -> Result<(), Errno> {
@@ -207,12 +212,12 @@ impl Volume {
         self.files.get_mut(&ino).ok_or(Errno::NOENT)?.sync().map_err(to_errno)
     }
 
-    fn find(&self, dir: InodeNumber, name: &str) -> Result<InodeNumber, Errno> {
+    fn find_inode(&self, dir: InodeNumber, name: &str) -> Result<InodeNumber, Errno> {
         self.entries(dir)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
     fn ensure_absent(&self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
-        match self.find(dir, name) {
+        match self.find_inode(dir, name) {
             Ok(_) => Err(Errno::EXIST),
             Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error),
@@ -231,7 +236,7 @@ impl Volume {
         name: &str,
         ino: InodeNumber,
         mode: u16,
-    ) -> Result<InodeStatus, Errno> {
+    ) -> Result<InodeAttributes, Errno> {
         self.modes.insert(ino, mode);
         self.modified_at.insert(ino, clock::wall_time().into());
         self.tree.add(dir, name, ino);
@@ -239,7 +244,7 @@ impl Volume {
     }
 
     /// Returns a file for modification, and updates its modification time.
-    fn image_mut(&mut self, ino: InodeNumber) -> Result<&mut FileImage, Errno> {
+    fn file_for_write(&mut self, ino: InodeNumber) -> Result<&mut FileImage, Errno> {
         self.modified_at.insert(ino, clock::wall_time().into());
         self.files.get_mut(&ino).ok_or(Errno::NOENT)
     }

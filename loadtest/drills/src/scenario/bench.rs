@@ -10,7 +10,7 @@ use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
     driver::{LoadWorker, OperationResult, WRONG_BYTES_ERROR},
     fleet::{ProcessInfo, ProcessRole},
-    meter::CostMeter,
+    meter::ResourceMeter,
     report::{BenchmarkRow, parse_size},
     workload::{ObjectContent, content::ContentMismatch},
 };
@@ -48,7 +48,7 @@ pub struct BenchOptions {
 }
 
 /// A path to the service: through the router, or directly to a node.
-struct Route {
+struct RequestPath {
     name: &'static str,
     target: Arc<S3Target>,
 }
@@ -65,23 +65,23 @@ enum Operation {
 /// Fails if the service cannot be reached, the bucket cannot be created, or a read returned wrong bytes. Other failed
 /// operations are only counted.
 pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    let target = site.target.clone();
+    let service = options.service.connect_or_start().await?;
+    let target = service.target.clone();
     let bucket = super::create_unique_bucket(&target, &options.bucket_prefix).await?;
-    let processes = local_processes(&site).await;
-    let routes = routes(options, &target, &bucket, &processes).await?;
-    let meter = CostMeter::new(&processes, site.cluster.data_dir());
+    let processes = local_processes(&service).await;
+    let request_paths = request_paths(options, &target, &bucket, &processes).await?;
+    let meter = ResourceMeter::new(&processes, service.cluster.data_dir());
     println!("{}", BenchmarkRow::header());
 
     let mut rows = Vec::new();
     for &object_bytes in &options.sizes {
-        for &clients in &options.clients {
-            for route in &routes {
+        for &client_count in &options.clients {
+            for request_path in &request_paths {
                 // GET reads the objects that PUT has just written.
                 for operation in [Operation::Put, Operation::Get] {
                     let benchmark_row =
-                        measure(options, &bucket, route, operation, object_bytes, clients, &meter).await?;
-                    println!("{}", benchmark_row.line());
+                        measure(options, &bucket, request_path, operation, object_bytes, client_count, &meter).await?;
+                    println!("{}", benchmark_row.to_table_line());
                     rows.push(benchmark_row);
                 }
             }
@@ -97,8 +97,8 @@ pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
 
 /// Returns the processes of the local cluster. If there is no local cluster, the list is empty and the results omit the
 /// servers' CPU time and flushes.
-pub(super) async fn local_processes(site: &ServiceUnderTest) -> Vec<ProcessInfo> {
-    match site.cluster.all_processes().await {
+pub(super) async fn local_processes(service: &ServiceUnderTest) -> Vec<ProcessInfo> {
+    match service.cluster.all_processes().await {
         Ok(processes) => processes,
         Err(error) => {
             eprintln!("the servers' CPU time and flushes are unknown: {error:#}");
@@ -107,29 +107,29 @@ pub(super) async fn local_processes(site: &ServiceUnderTest) -> Vec<ProcessInfo>
     }
 }
 
-async fn routes(
+async fn request_paths(
     options: &BenchOptions,
     target: &Arc<S3Target>,
     bucket: &str,
     processes: &[ProcessInfo],
-) -> anyhow::Result<Vec<Route>> {
-    let mut routes = Vec::new();
+) -> anyhow::Result<Vec<RequestPath>> {
+    let mut request_paths = Vec::new();
     if !options.direct {
-        routes.push(Route { name: "router", target: target.clone() });
+        request_paths.push(RequestPath { name: "router", target: target.clone() });
     }
     if options.router_only {
-        return Ok(routes);
+        return Ok(request_paths);
     }
 
     match find_serving_node(target, bucket, processes).await {
-        Some(node) => routes.push(Route { name: "direct", target: node }),
+        Some(node) => request_paths.push(RequestPath { name: "direct", target: node }),
         None if options.direct => {
             anyhow::bail!("no node of the local cluster serves the bucket; is DATA the right one?")
         }
         None => eprintln!("no node of the account's cell is on this machine: measuring through the router only"),
     }
 
-    Ok(routes)
+    Ok(request_paths)
 }
 
 /// Finds a node that serves the account. Only the nodes of the account's cell have its bucket.
@@ -153,27 +153,28 @@ pub(super) async fn find_serving_node(
 async fn measure(
     options: &BenchOptions,
     bucket: &str,
-    route: &Route,
+    request_path: &RequestPath,
     operation: Operation,
     object_bytes: u64,
-    clients: usize,
-    meter: &CostMeter,
+    client_count: usize,
+    meter: &ResourceMeter,
 ) -> anyhow::Result<BenchmarkRow> {
-    let window = Duration::from_secs(options.seconds.max(1));
-    let mut workers: Vec<Client> =
-        (0..clients).map(|index| Client::new(route, operation, bucket, object_bytes, clients, index)).collect();
+    let window_duration = Duration::from_secs(options.seconds.max(1));
+    let mut bench_clients: Vec<Client> = (0..client_count)
+        .map(|index| Client::new(request_path, operation, bucket, object_bytes, client_count, index))
+        .collect();
     if operation == Operation::Get {
-        for worker in &mut workers {
-            worker.prepare().await?;
+        for client in &mut bench_clients {
+            client.write_missing_objects().await?;
         }
     }
 
-    let (sample, cost) = meter.measure(workers, window).await;
+    let (window_stats, cost) = meter.measure(bench_clients, window_duration).await;
     let name = match operation {
         Operation::Put => "PUT",
         Operation::Get => "GET",
     };
-    Ok(BenchmarkRow::new(name, route.name, object_bytes, clients, &sample, cost))
+    Ok(BenchmarkRow::new(name, request_path.name, object_bytes, client_count, &window_stats, cost))
 }
 
 /// One client of the benchmark: a connection and a few keys of its own.
@@ -187,12 +188,19 @@ struct Client {
 }
 
 impl Client {
-    fn new(route: &Route, operation: Operation, bucket: &str, object_bytes: u64, clients: usize, index: usize) -> Self {
+    fn new(
+        request_path: &RequestPath,
+        operation: Operation,
+        bucket: &str,
+        object_bytes: u64,
+        client_count: usize,
+        client_index: usize,
+    ) -> Self {
         Self {
-            session: Session::new(route.target.clone(), PayloadSigning::Unsigned),
+            session: Session::new(request_path.target.clone(), PayloadSigning::Unsigned),
             operation,
             bucket: bucket.to_owned(),
-            prefix: format!("{}/{object_bytes}/{clients}/{index}", route.name),
+            prefix: format!("{}/{object_bytes}/{client_count}/{client_index}", request_path.name),
             object_bytes,
             request_number: 0,
         }
@@ -203,7 +211,7 @@ impl Client {
     }
 
     /// Writes the objects that this client will read, if the PUT measurement finished before writing them.
-    async fn prepare(&mut self) -> anyhow::Result<()> {
+    async fn write_missing_objects(&mut self) -> anyhow::Result<()> {
         for request_number in 0..KEYS_PER_CLIENT {
             let key = self.key(request_number);
             if !matches!(self.session.head(&self.bucket, &key).await, Outcome::Ok(_)) {
@@ -225,7 +233,7 @@ impl Client {
 }
 
 impl LoadWorker for Client {
-    async fn step(&mut self) -> OperationResult {
+    async fn run_operation(&mut self) -> OperationResult {
         let key = self.key(self.request_number);
         self.request_number += 1;
         let outcome = match self.operation {
@@ -255,17 +263,17 @@ fn report_errors(rows: &[BenchmarkRow]) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Defect, FakeStore};
+    use crate::fake_store::{Defect, FakeStore};
 
     async fn count_wrong_reads(defect: Defect) -> u64 {
-        let fake = FakeStore::start(defect).await;
-        let route = Route { name: "fake", target: fake.target.clone() };
-        let mut reader = Client::new(&route, Operation::Get, "b", 4096, 1, 0);
-        reader.prepare().await.expect("the fake store accepts the objects");
+        let store = FakeStore::start(defect).await;
+        let request_path = RequestPath { name: "fake", target: store.target.clone() };
+        let mut client = Client::new(&request_path, Operation::Get, "b", 4096, 1, 0);
+        client.write_missing_objects().await.expect("the fake store accepts the objects");
 
         let mut wrong_reads = 0;
         for _ in 0..100 {
-            wrong_reads += u64::from(reader.step().await.error.is_some());
+            wrong_reads += u64::from(client.run_operation().await.error.is_some());
         }
         wrong_reads
     }
@@ -273,6 +281,6 @@ mod tests {
     #[tokio::test]
     async fn read_with_wrong_bytes_counts_as_an_error() {
         assert_eq!(count_wrong_reads(Defect::None).await, 0);
-        assert!(count_wrong_reads(Defect::Corrupt).await > 0);
+        assert!(count_wrong_reads(Defect::CorruptRead).await > 0);
     }
 }

@@ -3,7 +3,7 @@
 
 use super::peak_memory::{self, PeakMemoryMonitor};
 use crate::{
-    limits::{PART_BYTES, RESIDENT_BYTES_MAX},
+    limits::{LARGE_OBJECT_RESIDENT_BYTES_MAX, PART_BYTES},
     settings::ServiceOptions,
 };
 use bulkhead_loadtest::{
@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// The request timeout. It is long, because the upload of a part may wait for the disk.
-const PART_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Args)]
 pub struct BigObjectOptions {
@@ -40,20 +40,20 @@ pub struct BigObjectOptions {
 /// # Errors
 /// Fails if an operation fails, a byte is wrong, or a router or node used more than 300 MiB of memory.
 pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    let target = site.target.clone();
+    let service = options.service.connect_or_start().await?;
+    let target = service.target.clone();
     let bucket = format!("bigobject-{}", clock::unix_millis());
     let key = "one/large object";
     let content = ObjectContent::new(key, 1, options.size);
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(PART_TIMEOUT);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(REQUEST_TIMEOUT);
     super::create_first_bucket(&target, &bucket).await?;
 
     // This fails if no server runs on this machine. The error is returned only after the transfers, so that their rates
     // are still printed.
-    let memory_watcher = PeakMemoryMonitor::start(&site.cluster).await;
+    let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await;
 
     let started_at = clock::now();
-    upload(options, &target, &bucket, key, content).await?;
+    upload_object(options, &target, &bucket, key, content).await?;
     print_rate("uploaded", options.size, clock::now() - started_at);
     let started_at = clock::now();
     let download = session.get(&bucket, key).await.require_ok("reading the object")?;
@@ -61,8 +61,8 @@ pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
     download.verify(content, 0).await.require_ok("reading the object")??;
     print_rate("downloaded and verified", options.size, clock::now() - started_at);
 
-    let peaks = memory_watcher?.take_peaks();
-    for (name, bytes) in &peaks {
+    let peak_memory_bytes = memory_monitor?.take_peaks();
+    for (name, bytes) in &peak_memory_bytes {
         println!("{name}: at most {} MiB resident", bytes >> 20);
     }
 
@@ -70,17 +70,17 @@ pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
         session.delete(&bucket, key).await.require_ok("deleting the object")?;
         session.delete_bucket(&bucket).await.require_ok("deleting the bucket")?;
     }
-    peak_memory::check(&peaks, RESIDENT_BYTES_MAX)
+    peak_memory::check_limit(&peak_memory_bytes, LARGE_OBJECT_RESIDENT_BYTES_MAX)
 }
 
-async fn upload(
+async fn upload_object(
     options: &BigObjectOptions,
     target: &Arc<S3Target>,
     bucket: &str,
     key: &str,
     content: ObjectContent,
 ) -> anyhow::Result<()> {
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(PART_TIMEOUT);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(REQUEST_TIMEOUT);
     let upload = session.create_upload(bucket, key, 1).await.require_ok("starting the upload")?;
     let part_count = content.len().div_ceil(PART_BYTES);
     let mut tasks = JoinSet::new();
@@ -91,7 +91,10 @@ async fn upload(
 
     let mut parts = join_tasks(tasks).await?.concat();
     parts.sort_unstable_by_key(|part| part.number);
-    session.complete_upload(&upload, &parts, &WriteCondition::Always).await.require_ok("completing the upload")?;
+    session
+        .complete_upload(&upload, &parts, &WriteCondition::Unconditional)
+        .await
+        .require_ok("completing the upload")?;
     println!("{} parts of {}", parts.len(), format_size(PART_BYTES));
     Ok(())
 }
@@ -102,7 +105,7 @@ async fn upload_parts(
     content: ObjectContent,
     part_indexes: Vec<u64>,
 ) -> anyhow::Result<Vec<Part>> {
-    let mut session = Session::new(target, PayloadSigning::Unsigned).with_timeout(PART_TIMEOUT);
+    let mut session = Session::new(target, PayloadSigning::Unsigned).with_timeout(REQUEST_TIMEOUT);
     let mut parts = Vec::with_capacity(part_indexes.len());
     for part_index in part_indexes {
         let range = part_index * PART_BYTES..((part_index + 1) * PART_BYTES).min(content.len());
@@ -127,8 +130,9 @@ mod tests {
 
     #[test]
     fn process_above_the_memory_limit_fails_the_run() {
-        let check = |bytes| peak_memory::check(&[("router-1".to_owned(), bytes)].into(), RESIDENT_BYTES_MAX);
-        assert!(check(RESIDENT_BYTES_MAX).is_ok());
-        assert!(check(RESIDENT_BYTES_MAX + 1).is_err());
+        let check =
+            |bytes| peak_memory::check_limit(&[("router-1".to_owned(), bytes)].into(), LARGE_OBJECT_RESIDENT_BYTES_MAX);
+        assert!(check(LARGE_OBJECT_RESIDENT_BYTES_MAX).is_ok());
+        assert!(check(LARGE_OBJECT_RESIDENT_BYTES_MAX + 1).is_err());
     }
 }

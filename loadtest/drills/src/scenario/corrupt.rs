@@ -1,12 +1,12 @@
-//! `corrupt`: flips bits in one node's files while another node is down. Every object must read back correctly, and the
-//! cell must find and repair the damage.
+//! `peak_corrupt_chunks`: flips bits in one node's files while another node is down. Every object must read back
+//! correctly, and the cell must find and repair the damage.
 //!
 //! The test has three parts: it corrupts chunk extents while their node is running, chunk extents while it is stopped,
 //! and the node's index. A node with a damaged index may stop or respond correctly, but must never return a wrong
-//! response. It is replaced at the end.
+//! response. That node is replaced at the end.
 
 use super::{
-    harness::{RequiredChecks, ScenarioFixture, node_reports},
+    fixture::{RequiredScans, ScenarioFixture, node_reports},
     objects::{self, BucketLocation, ObjectSet},
 };
 use crate::{
@@ -61,11 +61,11 @@ enum VictimState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct DetectedDamage {
     /// The highest number of damaged chunks that the node reported at one time.
-    corrupt: u64,
+    peak_corrupt_chunks: u64,
     /// Damaged chunks that scrub has found.
     found_by_scrub: u64,
     /// The number of chunk copies that repair has restored.
-    repaired: u64,
+    repaired_copy_count: u64,
 }
 
 /// The two nodes that one part of the test affects.
@@ -84,80 +84,80 @@ pub async fn run(options: &CorruptOptions) -> anyhow::Result<()> {
     let cluster_options =
         ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let data_bytes = if options.short { 24 << 20 } else { options.size };
-    let mut scenario =
+    let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "corrupt", options.seed, data_bytes * 12).await?;
-    scenario.run(async |scenario| run_parts(scenario, options, data_bytes).await).await?;
+    fixture.run(async |fixture| run_parts(fixture, options, data_bytes).await).await?;
     println!("corrupt passed: {} bits in each part, seed {}", options.bits, options.seed);
     Ok(())
 }
 
-async fn run_parts(scenario: &mut ScenarioFixture, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
-    let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, data_bytes, &mut scenario.rng);
+async fn run_parts(fixture: &mut ScenarioFixture, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
+    let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, data_bytes, &mut fixture.rng);
     let mut objects = ObjectSet::default();
-    let target = scenario.target.clone();
-    let bucket = scenario.bucket.clone();
+    let target = fixture.target.clone();
+    let bucket = fixture.bucket.clone();
     let write_stats = objects.write(BucketLocation { target: &target, bucket: &bucket }, "object", &lengths).await?;
     println!("written: {write_stats}");
-    corrupt_extents(scenario, options, &objects, VictimState::Running).await.context("extents of a running node")?;
+    corrupt_extents(fixture, options, &objects, VictimState::Running).await.context("extents of a running node")?;
     if options.short {
         return Ok(());
     }
 
-    corrupt_extents(scenario, options, &objects, VictimState::Stopped).await.context("extents of a stopped node")?;
-    corrupt_index(scenario, options, &objects).await.context("the index of a node")
+    corrupt_extents(fixture, options, &objects, VictimState::Stopped).await.context("extents of a stopped node")?;
+    corrupt_index(fixture, options, &objects).await.context("the index of a node")
 }
 
 /// Chooses two nodes of the cell at random.
-async fn choose_nodes(scenario: &mut ScenarioFixture) -> anyhow::Result<AffectedNodes> {
-    let mut nodes = scenario.nodes().await?;
-    nodes.shuffle(&mut scenario.rng);
+async fn choose_nodes(fixture: &mut ScenarioFixture) -> anyhow::Result<AffectedNodes> {
+    let mut nodes = fixture.nodes().await?;
+    nodes.shuffle(&mut fixture.rng);
     let mut take_node = || nodes.pop().context("the cell has too few nodes");
     Ok(AffectedNodes { stopped_node: take_node()?, victim: take_node()? })
 }
 
 async fn corrupt_extents(
-    scenario: &mut ScenarioFixture,
+    fixture: &mut ScenarioFixture,
     options: &CorruptOptions,
     objects: &ObjectSet,
     victim_state: VictimState,
 ) -> anyhow::Result<()> {
     // All three copies must exist, because one becomes unavailable and another is damaged.
-    let required_checks = RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() };
-    scenario.wait_for_full_redundancy(required_checks, |_| {}).await.context("before the damage")?;
+    let required_scans = RequiredScans { scrub: false, ..RequiredScans::all_from_now() };
+    fixture.wait_for_full_redundancy(required_scans, |_| {}).await.context("before the damage")?;
 
-    let AffectedNodes { stopped_node, victim } = choose_nodes(scenario).await?;
+    let AffectedNodes { stopped_node, victim } = choose_nodes(fixture).await?;
     let node_id = victim.node.context("the victim has no number")?;
-    scenario.cluster.stop(&stopped_node.name).await?;
+    fixture.cluster.stop(&stopped_node.name).await?;
     if victim_state == VictimState::Stopped {
-        scenario.cluster.stop(&victim.name).await?;
+        fixture.cluster.stop(&victim.name).await?;
     }
 
     let chunks_dir = victim.data_dir()?.join("chunks");
     let is_extent = |path: &Path| path.extension().is_some_and(|extension| extension == "extent");
-    let flip_summary = flip_bits(&chunks_dir, is_extent, options.bits, &mut scenario.rng)?;
-    let required_checks =
-        RequiredChecks { scrub: !options.short, census: !options.short, ..RequiredChecks::all_from_now() };
+    let flip_summary = flip_bits(&chunks_dir, is_extent, options.bits, &mut fixture.rng)?;
+    let required_scans =
+        RequiredScans { scrub: !options.short, census: !options.short, ..RequiredScans::all_from_now() };
     if victim_state == VictimState::Stopped {
-        start_node(scenario, &victim, &[&stopped_node.name]).await?;
+        start_node(fixture, &victim, &[&stopped_node.name]).await?;
     }
 
     let mut detected_damage = DetectedDamage::default();
     let router_reads =
-        objects.read_and_verify(scenario.bucket_location()).await.context("one node down, another damaged")?;
+        objects.read_and_verify(fixture.bucket_location()).await.context("one node down, another damaged")?;
     // The victim reads its own copies first, and therefore encounters the damage.
-    let direct_target = Arc::new(scenario.target.with_address(victim.address("s3")?).with_tls(victim.tls()?));
+    let direct_target = Arc::new(fixture.target.with_address(victim.address("s3")?).with_tls(victim.tls()?));
     let victim_reads = objects
-        .read_and_verify(BucketLocation { target: &direct_target, bucket: &scenario.bucket })
+        .read_and_verify(BucketLocation { target: &direct_target, bucket: &fixture.bucket })
         .await
         .context("at the damaged node")?;
 
-    detected_damage.update(&scenario.cluster.cell_details(&scenario.cell).await?.storage, node_id);
-    scenario.cluster.start(&stopped_node.name).await?;
+    detected_damage.update(&fixture.cluster.cell_details(&fixture.cell).await?.storage, node_id);
+    fixture.cluster.start(&stopped_node.name).await?;
     let (repaired_storage, elapsed) =
-        scenario.wait_for_full_redundancy(required_checks, |storage| detected_damage.update(storage, node_id)).await?;
+        fixture.wait_for_full_redundancy(required_scans, |storage| detected_damage.update(storage, node_id)).await?;
     detected_damage.update(&repaired_storage, node_id);
 
-    let final_reads = objects.read_and_verify(scenario.bucket_location()).await.context("after the repair")?;
+    let final_reads = objects.read_and_verify(fixture.bucket_location()).await.context("after the repair")?;
     println!(
         "{}: {} bits of {} files ({} MiB) flipped, {} stopped\n  read meanwhile through the router: {router_reads}\n  \
          read meanwhile at the damaged node: {victim_reads}\n  whole {:.0} s after the stopped node was started: \
@@ -174,40 +174,39 @@ async fn corrupt_extents(
     detected_damage.check_detected_and_repaired(victim_state)
 }
 
-/// Starts a node and waits until all nodes except `excluded` are ready.
-async fn start_node(scenario: &ScenarioFixture, node: &ProcessInfo, excluded: &[&str]) -> anyhow::Result<()> {
-    scenario.cluster.start(&node.name).await?;
+/// Starts a node and waits until all nodes except `ignored_nodes` are ready.
+async fn start_node(fixture: &ScenarioFixture, node: &ProcessInfo, ignored_nodes: &[&str]) -> anyhow::Result<()> {
+    fixture.cluster.start(&node.name).await?;
     let mut unready = Vec::new();
-    let wait_until_ready = clock::wait_until(RESTART_TIMEOUT, async || {
-        match scenario.cluster.wait_and_list_unready(POLL_INTERVAL).await {
+    let wait_until_ready =
+        clock::wait_until(RESTART_TIMEOUT, async || match fixture.cluster.wait_and_list_unready(POLL_INTERVAL).await {
             Ok(names) => {
                 unready = names;
-                unready.iter().all(|name| excluded.contains(&name.as_str()))
+                unready.iter().all(|name| ignored_nodes.contains(&name.as_str()))
             }
             Err(_) => false,
-        }
-    });
+        });
 
     anyhow::ensure!(wait_until_ready.await, "not ready {RESTART_TIMEOUT:?} after the start: {}", unready.join(", "));
     Ok(())
 }
 
 async fn corrupt_index(
-    scenario: &mut ScenarioFixture,
+    fixture: &mut ScenarioFixture,
     options: &CorruptOptions,
     objects: &ObjectSet,
 ) -> anyhow::Result<()> {
-    let required_checks = RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() };
-    scenario.wait_for_full_redundancy(required_checks, |_| {}).await.context("before the damage")?;
-    let victim = choose_nodes(scenario).await?.victim;
+    let required_scans = RequiredScans { scrub: false, ..RequiredScans::all_from_now() };
+    fixture.wait_for_full_redundancy(required_scans, |_| {}).await.context("before the damage")?;
+    let victim = choose_nodes(fixture).await?.victim;
     let node_id = victim.node.context("the victim has no number")?;
-    scenario.cluster.stop(&victim.name).await?;
+    fixture.cluster.stop(&victim.name).await?;
 
     let state_dir = victim.data_dir()?.join("index/state");
-    let flip_summary = flip_bits(&state_dir, |_| true, options.bits, &mut scenario.rng)?;
-    scenario.cluster.start(&victim.name).await?;
+    let flip_summary = flip_bits(&state_dir, |_| true, options.bits, &mut fixture.rng)?;
+    fixture.cluster.start(&victim.name).await?;
 
-    let observations = observe_node(scenario, &victim, objects).await?;
+    let observations = observe_damaged_node(fixture, &victim, objects).await?;
     println!(
         "{}: {} bits of {} files ({} KiB) of its index's state flipped\n  {observations}",
         victim.name,
@@ -216,16 +215,14 @@ async fn corrupt_index(
         flip_summary.total_bytes >> 10
     );
 
-    let interim_reads = objects.read_and_verify(scenario.bucket_location()).await.context("with a damaged index")?;
+    let interim_reads = objects.read_and_verify(fixture.bucket_location()).await.context("with a damaged index")?;
     let started_at = clock::now();
-    scenario.cluster.replace_node(&scenario.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
+    fixture.cluster.replace_node(&fixture.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
 
     let elapsed = clock::now() - started_at;
-    scenario
-        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
-        .await?;
+    fixture.wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {}).await?;
 
-    let final_reads = objects.read_and_verify(scenario.bucket_location()).await.context("after the replacement")?;
+    let final_reads = objects.read_and_verify(fixture.bucket_location()).await.context("after the replacement")?;
     println!(
         "  read meanwhile through the router: {interim_reads}\n  replaced by one command in {:.0} s; read again: \
          {final_reads}",
@@ -238,10 +235,9 @@ async fn corrupt_index(
 /// The behaviour of a node with a damaged index.
 #[derive(Debug, Default)]
 struct NodeObservations {
-    /// The number of times that the node's process was checked. `running_polls` counts the checks that found it
-    /// running.
-    polls: u64,
-    running_polls: u64,
+    /// The number of times that the node's process was checked.
+    liveness_checks: u64,
+    checks_found_running: u64,
     correct_reads: u64,
     /// Failed reads by reason.
     failed_reads: BTreeMap<String, u64>,
@@ -249,23 +245,23 @@ struct NodeObservations {
 
 impl std::fmt::Display for NodeObservations {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { polls, running_polls, correct_reads, failed_reads } = self;
+        let Self { liveness_checks, checks_found_running, correct_reads, failed_reads } = self;
         write!(
             f,
-            "watched for {DAMAGED_NODE_WATCH_DURATION:?}: running at {running_polls} of {polls} checks; \
-             {correct_reads} correct answers, none wrong"
+            "watched for {DAMAGED_NODE_WATCH_DURATION:?}: running at {checks_found_running} of {liveness_checks} \
+             checks; {correct_reads} correct answers, none wrong"
         )?;
         failed_reads.iter().try_for_each(|(reason, count)| write!(f, "; {count} times {reason}"))
     }
 }
 
 /// Reads every object directly from a node, repeatedly, whatever state the node is in.
-async fn observe_node(
-    scenario: &ScenarioFixture,
+async fn observe_damaged_node(
+    fixture: &ScenarioFixture,
     node: &ProcessInfo,
     objects: &ObjectSet,
 ) -> anyhow::Result<NodeObservations> {
-    let direct_target = Arc::new(scenario.target.with_address(node.address("s3")?).with_tls(node.tls()?));
+    let direct_target = Arc::new(fixture.target.with_address(node.address("s3")?).with_tls(node.tls()?));
     let mut observations = NodeObservations::default();
     let deadline = clock::now() + DAMAGED_NODE_WATCH_DURATION;
     let mut session = Session::new(direct_target, PayloadSigning::Unsigned);
@@ -273,11 +269,11 @@ async fn observe_node(
 
     while clock::now() < deadline {
         for (key, length) in object_cycle.by_ref().take(OBJECT_CLIENT_COUNT) {
-            observations.read_object(&mut session, &scenario.bucket, key, *length).await?;
+            observations.read_object(&mut session, &fixture.bucket, key, *length).await?;
         }
-        let processes = scenario.nodes().await?;
-        observations.polls += 1;
-        observations.running_polls +=
+        let processes = fixture.nodes().await?;
+        observations.liveness_checks += 1;
+        observations.checks_found_running +=
             u64::from(processes.iter().any(|process| process.name == node.name && process.alive));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -315,9 +311,9 @@ impl DetectedDamage {
         if let Some(NodeStorage { corrupt_chunks: corrupt, scrub, repaired_copies, .. }) =
             node_reports(storage).find(|node| node.node == victim)
         {
-            self.corrupt = self.corrupt.max(*corrupt);
-            self.found_by_scrub = self.found_by_scrub.max(scrub.damaged);
-            self.repaired = self.repaired.max(*repaired_copies);
+            self.peak_corrupt_chunks = self.peak_corrupt_chunks.max(*corrupt);
+            self.found_by_scrub = self.found_by_scrub.max(scrub.damaged_chunks);
+            self.repaired_copy_count = self.repaired_copy_count.max(*repaired_copies);
         }
     }
 
@@ -325,20 +321,20 @@ impl DetectedDamage {
     fn check_detected_and_repaired(&self, victim_state: VictimState) -> anyhow::Result<()> {
         let detected_count = match victim_state {
             // Damage is found by reads or by scrub.
-            VictimState::Running => self.corrupt + self.found_by_scrub,
+            VictimState::Running => self.peak_corrupt_chunks + self.found_by_scrub,
             // At startup, a node rescans an extent with a damaged footer. Damaged records then appear as missing, so
             // only the repair counter includes them.
-            VictimState::Stopped => self.corrupt + self.found_by_scrub + self.repaired,
+            VictimState::Stopped => self.peak_corrupt_chunks + self.found_by_scrub + self.repaired_copy_count,
         };
 
-        anyhow::ensure!(detected_count > 0 && self.repaired > 0, "the damage was not noticed: {self:?}");
+        anyhow::ensure!(detected_count > 0 && self.repaired_copy_count > 0, "the damage was not noticed: {self:?}");
         Ok(())
     }
 }
 
 impl std::fmt::Display for DetectedDamage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { corrupt, found_by_scrub, repaired } = self;
+        let Self { peak_corrupt_chunks: corrupt, found_by_scrub, repaired_copy_count: repaired } = self;
         write!(
             f,
             "up to {corrupt} damaged chunks known at a time, {found_by_scrub} found by scrub, {repaired} copies made"
@@ -352,7 +348,11 @@ mod tests {
 
     #[test]
     fn undetected_or_unrepaired_damage_fails_the_test() {
-        let detected = |corrupt, found_by_scrub, repaired| DetectedDamage { corrupt, found_by_scrub, repaired };
+        let detected = |corrupt, found_by_scrub, repaired| DetectedDamage {
+            peak_corrupt_chunks: corrupt,
+            found_by_scrub,
+            repaired_copy_count: repaired,
+        };
         assert!(detected(0, 0, 0).check_detected_and_repaired(VictimState::Running).is_err());
         assert!(detected(0, 0, 7).check_detected_and_repaired(VictimState::Running).is_err());
         assert!(

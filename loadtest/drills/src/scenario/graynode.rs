@@ -1,17 +1,18 @@
-//! `graynode`: pauses one node of a cell for a while and then slows it down, first a follower and then the leader.
-//! Prints the clients' latencies and errors every second.
+//! `graynode`: simulates a gray failure, in which a node is running but responds late or not at all. Pauses one node of
+//! a cell for a while and then slows it down, first a follower and then the leader. Prints the clients' latencies and
+//! errors every second.
 //!
-//! A paused process keeps its connections open, so its failure can be detected only by timeouts. A slowed process is
-//! paused for a part of the time.
+//! A paused process keeps its connections open, so its failure can be detected only by timeouts. A process is slowed by
+//! pausing and resuming it repeatedly.
 
 use super::probes::ProbeClients;
 use crate::{faults::VictimProcess, settings::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
-    fleet::{Cluster, ProcessRole},
+    fleet::{LocalCluster, ProcessRole},
     limits::AVAILABILITY_TIMEOUT,
-    report::RequestSummary,
+    report::RequestLatencySummary,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// The time within which latency must return to normal. The other processes need one second plus one health probe to
 /// detect the unresponsive node.
-const RECOVERY_MAX: Duration = Duration::from_secs(5);
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub struct GrayNodeOptions {
@@ -58,8 +59,8 @@ impl Drop for ResumeGuard<'_> {
 /// # Errors
 /// Fails if a request fails, or latency does not recover in time.
 pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    let (target, cell) = site.create_account_target("graynode").await?;
+    let service = options.service.connect_or_start().await?;
+    let (target, cell) = service.create_account_target("graynode").await?;
     let bucket = super::create_unique_bucket(&target, "graynode").await?;
     let probe_clients = ProbeClients::start(&target, &bucket, options.clients, Duration::from_millis(20));
     let mut violations = Vec::new();
@@ -72,7 +73,7 @@ pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
 
         let started_at = clock::now();
         let baseline = measure_phase(&probe_clients, "before", Duration::from_secs(6)).await;
-        let node = choose_node(&site.cluster, &cell, is_leader).await?;
+        let node = choose_node(&service.cluster, &cell, is_leader).await?;
         println!("the {} is {}", if is_leader { "leader" } else { "follower" }, node.name);
 
         let resume_guard = ResumeGuard(&node);
@@ -89,8 +90,8 @@ pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
 
         let total = probe_clients.stats_between(started_at, clock::now());
         println!("in all: {total}");
-        if total.failed() > 0 {
-            violations.push(format!("{} of {} requests failed", total.failed(), total.requests));
+        if total.failed_count() > 0 {
+            violations.push(format!("{} of {} requests failed", total.failed_count(), total.requests));
         }
     }
 
@@ -106,20 +107,20 @@ pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
 
 /// Waits until the service is steady: in the last second, all clients kept their rate and no request failed or was
 /// slow. Returns `false` on timeout.
-async fn wait_until_steady(probes: &ProbeClients) -> bool {
+async fn wait_until_steady(probe_clients: &ProbeClients) -> bool {
     const WINDOW: Duration = Duration::from_secs(1);
     // Each client sends 50 requests per second, of which 10% may be late.
-    let min_requests = probes.client_count() * 45;
+    let min_requests = probe_clients.client_count() * 45;
     clock::wait_until(AVAILABILITY_TIMEOUT, async || {
         let now = clock::now();
         let Some(from) = now.checked_sub(WINDOW) else { return false };
-        let stats = probes.stats_between(from, now);
-        stats.requests as u64 >= min_requests && stats.failed() == 0 && stats.max < WINDOW / 2
+        let stats = probe_clients.stats_between(from, now);
+        stats.requests as u64 >= min_requests && stats.failed_count() == 0 && stats.max < WINDOW / 2
     })
     .await
 }
 
-async fn choose_node(cluster: &Cluster, cell: &CellId, is_leader: bool) -> anyhow::Result<VictimProcess> {
+async fn choose_node(cluster: &LocalCluster, cell: &CellId, is_leader: bool) -> anyhow::Result<VictimProcess> {
     let leader = cluster.wait_for_leader(cell, AVAILABILITY_TIMEOUT).await?;
     let processes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
     let process = processes.into_iter().find(|process| process.alive && (process.name == leader.name) == is_leader);
@@ -127,7 +128,7 @@ async fn choose_node(cluster: &Cluster, cell: &CellId, is_leader: bool) -> anyho
 }
 
 /// Waits for `duration` and prints the stats of each second. Returns the stats of the whole phase.
-async fn measure_phase(probes: &ProbeClients, name: &str, duration: Duration) -> RequestSummary {
+async fn measure_phase(probe_clients: &ProbeClients, name: &str, duration: Duration) -> RequestLatencySummary {
     let started_at = clock::now();
     let mut interval_start = started_at;
     while interval_start < started_at + duration {
@@ -136,26 +137,30 @@ async fn measure_phase(probes: &ProbeClients, name: &str, duration: Duration) ->
         println!(
             "  {name:7} {:3} s: {}",
             (interval_end - started_at).as_secs(),
-            probes.stats_between(interval_start, interval_end)
+            probe_clients.stats_between(interval_start, interval_end)
         );
         interval_start = interval_end;
     }
 
-    probes.stats_between(started_at, interval_start)
+    probe_clients.stats_between(started_at, interval_start)
 }
 
 /// Slows the node down for the configured time.
-async fn slow_down(options: &GrayNodeOptions, probes: &ProbeClients, node: &VictimProcess) -> anyhow::Result<()> {
+async fn slow_down(
+    options: &GrayNodeOptions,
+    probe_clients: &ProbeClients,
+    node: &VictimProcess,
+) -> anyhow::Result<()> {
     let _resume_guard = ResumeGuard(node);
     let pause_duration = Duration::from_millis(options.slow_percent.min(99));
     tokio::select! {
-        _ = measure_phase(probes, "slowed", Duration::from_secs(options.slow_seconds)) => Ok(()),
-        Err(error) = throttle(node, pause_duration) => Err(error),
+        _ = measure_phase(probe_clients, "slowed", Duration::from_secs(options.slow_seconds)) => Ok(()),
+        Err(error) = pause_intermittently(node, pause_duration) => Err(error),
     }
 }
 
 /// Pauses and resumes the node in a loop.
-async fn throttle(node: &VictimProcess, pause_duration: Duration) -> anyhow::Result<()> {
+async fn pause_intermittently(node: &VictimProcess, pause_duration: Duration) -> anyhow::Result<()> {
     loop {
         node.pause()?;
         tokio::time::sleep(pause_duration).await;
@@ -166,19 +171,19 @@ async fn throttle(node: &VictimProcess, pause_duration: Duration) -> anyhow::Res
 
 /// Returns a violation if the p99 latency took too long to return to normal.
 fn check_recovery_time(
-    probes: &ProbeClients,
+    probe_clients: &ProbeClients,
     started_at: Instant,
-    seconds: u64,
-    baseline: &RequestSummary,
+    fault_seconds: u64,
+    baseline: &RequestLatencySummary,
 ) -> Option<String> {
     let p99_limit = (baseline.p99 * 3).max(Duration::from_millis(50));
-    let last_slow_second = (0..seconds).rev().find(|second| {
+    let last_slow_second = (0..fault_seconds).rev().find(|second| {
         let from = started_at + Duration::from_secs(*second);
-        probes.stats_between(from, from + Duration::from_secs(1)).p99 > p99_limit
+        probe_clients.stats_between(from, from + Duration::from_secs(1)).p99 > p99_limit
     });
 
     let recovery_seconds = last_slow_second.map_or(0, |second| second + 1);
     println!("  p99 within {:.0} ms again after {recovery_seconds} s", p99_limit.as_secs_f64() * 1000.0);
-    let is_late = Duration::from_secs(recovery_seconds) > RECOVERY_MAX;
+    let is_late = Duration::from_secs(recovery_seconds) > RECOVERY_TIME_MAX;
     is_late.then(|| format!("p99 was above {} ms for {recovery_seconds} s", p99_limit.as_millis()))
 }

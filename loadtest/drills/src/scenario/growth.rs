@@ -1,6 +1,6 @@
 //! `growth`: fills one bucket in steps, and measures PUT, GET, LIST and the nodes' memory at each step.
 //!
-//! Keys are written and read in random order, so that neither the index nor its cache gains from neighbouring keys.
+//! Keys are written and read in random order, so that neither the index nor its cache benefits from locality.
 
 use crate::settings::ServiceOptions;
 use anyhow::ensure;
@@ -10,7 +10,7 @@ use bulkhead_loadtest::{
     driver::{LoadWorker, OperationResult},
     fleet::{ProcessInfo, ProcessRole},
     machine,
-    meter::CostMeter,
+    meter::ResourceMeter,
     populate::populate,
     report::parse_size,
     workload::ObjectContent,
@@ -19,7 +19,8 @@ use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 
-/// The multiplier that scatters keys. It is odd, so different numbers give different keys.
+/// The multiplier that turns consecutive object numbers into pseudo-random keys. It is odd, so different numbers give
+/// different keys.
 const KEY_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 /// The number of clients that fill the bucket. It is high, so that the cell can commit their writes to its Raft log in
 /// large batches.
@@ -76,7 +77,7 @@ fn key(number: u64) -> String {
 }
 
 /// The key and the content of the object with this number.
-pub fn object(number: u64, bytes: u64) -> (String, ObjectContent) {
+pub fn key_and_content(number: u64, bytes: u64) -> (String, ObjectContent) {
     let key = key(number);
     let content = ObjectContent::new(&key, 1, bytes);
     (key, content)
@@ -94,13 +95,13 @@ pub async fn run(options: &GrowthOptions) -> anyhow::Result<()> {
         "--objects must be at least --held, which is {stored_count}"
     );
 
-    let site = options.service.connect_or_start().await?;
+    let service = options.service.connect_or_start().await?;
     let name = options.bucket.clone().unwrap_or_else(|| format!("growth-{}", clock::unix_millis()));
-    super::create_first_bucket(&site.target, &name).await?;
+    super::create_first_bucket(&service.target, &name).await?;
     println!("The objects stay in the bucket {name}. LIST counts pages of up to 1,000 keys.");
 
-    let bucket = Arc::new(Bucket { target: site.target.clone(), name, object_bytes: options.size });
-    let processes = site.cluster.all_processes().await.unwrap_or_else(|error| {
+    let bucket = Arc::new(Bucket { target: service.target.clone(), name, object_bytes: options.size });
+    let processes = service.cluster.all_processes().await.unwrap_or_else(|error| {
         println!("CPU time and memory are not measured: {error:#}");
         Vec::new()
     });
@@ -136,7 +137,7 @@ async fn measure(
     operation: Operation,
     object_count: u64,
 ) -> anyhow::Result<()> {
-    let meter = CostMeter::for_pids(
+    let meter = ResourceMeter::for_pids(
         processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect(),
         None,
     );
@@ -151,12 +152,12 @@ async fn measure(
         operation,
         object_count,
         rng: StdRng::seed_from_u64(seed + number),
-        token: None,
+        continuation_token: None,
     };
 
-    let (sample, cost) =
+    let (window_stats, cost) =
         meter.measure((0..clients).map(new_client).collect(), Duration::from_secs(options.seconds)).await;
-    ensure!(sample.errors.is_empty(), "{operation:?} failed: {:?}", sample.errors);
+    ensure!(window_stats.errors.is_empty(), "{operation:?} failed: {:?}", window_stats.errors);
 
     let cpu_ms = cost.server_cpu_ms_per_operation;
     let nodes = processes.iter().filter(|process| process.role == ProcessRole::Cell);
@@ -164,9 +165,9 @@ async fn measure(
     println!(
         "  {:<4} {:>7.0}/s   p50 {:>6.1} ms   p99 {:>6.1} ms   CPU time {:>5} ms   largest node {:>4} MiB",
         format!("{operation:?}").to_uppercase(),
-        sample.per_second(),
-        sample.latency.quantile_ms(0.5),
-        sample.latency.quantile_ms(0.99),
+        window_stats.per_second(),
+        window_stats.latency.quantile_ms(0.5),
+        window_stats.latency.quantile_ms(0.99),
         cpu_ms.map_or("-".to_owned(), |ms| format!("{ms:.2}")),
         max_resident_bytes.map_or("-".to_owned(), |bytes| (bytes >> 20).to_string()),
     );
@@ -181,16 +182,22 @@ struct Client {
     object_count: u64,
     rng: StdRng,
     /// The continuation token of the listing, which restarts after its last page.
-    token: Option<String>,
+    continuation_token: Option<String>,
 }
 
 impl Client {
     async fn request(&mut self) -> anyhow::Result<()> {
-        let (key, content) = object(self.rng.random_range(0..self.object_count), self.bucket.object_bytes);
+        let (key, content) = key_and_content(self.rng.random_range(0..self.object_count), self.bucket.object_bytes);
         let bucket = self.bucket.name.as_str();
         match self.operation {
             Operation::Put => {
-                let put = PutRequest { bucket, key: &key, version: 1, content, condition: WriteCondition::Always };
+                let put = PutRequest {
+                    bucket,
+                    key: &key,
+                    content_version: 1,
+                    content,
+                    condition: WriteCondition::Unconditional,
+                };
                 self.session.put(&put).await.require_ok("writing")?;
             }
             Operation::Get => {
@@ -200,8 +207,12 @@ impl Client {
             }
             Operation::List => {
                 let query = ListQuery { bucket, ..ListQuery::default() };
-                self.token =
-                    self.session.list_page(&query, self.token.as_deref()).await.require_ok("listing")?.next_token;
+                self.continuation_token = self
+                    .session
+                    .list_page(&query, self.continuation_token.as_deref())
+                    .await
+                    .require_ok("listing")?
+                    .next_continuation_token;
             }
         }
 
@@ -210,7 +221,7 @@ impl Client {
 }
 
 impl LoadWorker for Client {
-    async fn step(&mut self) -> OperationResult {
+    async fn run_operation(&mut self) -> OperationResult {
         OperationResult { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
     }
 }

@@ -5,7 +5,7 @@ use crate::settings::ServiceOptions;
 use bulkhead_loadtest::{
     client::{FullListing, ListQuery, PayloadSigning, S3Target, Session},
     clock,
-    fleet::{Cluster, ProcessRole},
+    fleet::{LocalCluster, ProcessRole},
     populate::populate,
 };
 use clap::Args;
@@ -51,21 +51,21 @@ struct Measurement {
 /// Fails if a listing does not return exactly the keys in order, or the delimiter listing reads far more entries than
 /// there are prefixes.
 pub async fn run(options: &ListingOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
+    let service = options.service.connect_or_start().await?;
     let bucket = match &options.bucket {
         Some(bucket) => bucket.clone(),
-        None => create_keys(options, &site.target).await?,
+        None => create_keys(options, &service.target).await?,
     };
 
-    let mut session = Session::new(site.target.clone(), PayloadSigning::Unsigned);
-    let plain_query = ListQuery { bucket: &bucket, max_keys: Some(options.page), ..Default::default() };
-    let plain_result = measure(&mut session, &plain_query, &site.cluster).await?;
+    let mut session = Session::new(service.target.clone(), PayloadSigning::Unsigned);
+    let flat_query = ListQuery { bucket: &bucket, max_keys: Some(options.page), ..Default::default() };
+    let flat_result = measure(&mut session, &flat_query, &service.cluster).await?;
     let keys: Vec<String> = (0..options.keys).map(|index| key(options.prefixes, index)).collect();
-    check_order(&plain_result.listing, keys)?;
-    print_measurement("plain", &plain_result, plain_result.listing.objects.len());
+    check_listed_keys(&flat_result.listing, keys)?;
+    print_measurement("plain", &flat_result, flat_result.listing.objects.len());
 
-    let delimiter_query = ListQuery { delimiter: Some("/"), ..plain_query };
-    let delimiter_result = measure(&mut session, &delimiter_query, &site.cluster).await?;
+    let delimiter_query = ListQuery { delimiter: Some("/"), ..flat_query };
+    let delimiter_result = measure(&mut session, &delimiter_query, &service.cluster).await?;
     let expected_prefixes = options.prefixes.min(options.keys);
     anyhow::ensure!(
         delimiter_result.listing.objects.is_empty(),
@@ -113,7 +113,7 @@ async fn create_keys(options: &ListingOptions, target: &Arc<S3Target>) -> anyhow
     Ok(bucket)
 }
 
-async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &Cluster) -> anyhow::Result<Measurement> {
+async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &LocalCluster) -> anyhow::Result<Measurement> {
     let before = total_entries_read(cluster).await?;
     let started_at = clock::now();
     let listing = session.list_all(query).await.require_ok("listing")?;
@@ -123,7 +123,7 @@ async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &Cluster
 }
 
 /// Sums the metric over all nodes. Returns `None` if their metrics are unavailable.
-async fn total_entries_read(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
+async fn total_entries_read(cluster: &LocalCluster) -> anyhow::Result<Option<u64>> {
     let Ok(nodes) = cluster.processes_with_role(ProcessRole::Cell, None).await else { return Ok(None) };
     let mut sum = 0;
     for process in nodes.iter().filter(|process| process.alive) {
@@ -143,7 +143,7 @@ fn sum_counter(text: &str, name: &str) -> u64 {
     text.lines().filter_map(parse_value).sum::<f64>() as u64
 }
 
-fn check_order(listing: &FullListing, mut expected: Vec<String>) -> anyhow::Result<()> {
+fn check_listed_keys(listing: &FullListing, mut expected: Vec<String>) -> anyhow::Result<()> {
     expected.sort_unstable();
     anyhow::ensure!(
         listing.objects.len() == expected.len(),

@@ -6,7 +6,7 @@ use anyhow::Context;
 use bulkhead_loadtest::{
     client::S3Target,
     clock,
-    limits::ACCOUNT_PLACEMENT_ATTEMPTS_MAX,
+    limits::ACCOUNT_CREATION_ATTEMPTS_MAX,
     load::{LoadAccount, LoadEngine, LoadPhase, ProgressDisplay, ProgressMode, Workload},
 };
 use bulkhead_model::CellId;
@@ -55,9 +55,9 @@ pub async fn run(options: &LoadOptions) -> anyhow::Result<()> {
     );
 
     let workload = read_workload(&options.workload)?;
-    let site = options.service.connect_or_start().await?;
+    let service = options.service.connect_or_start().await?;
     let accounts = create_accounts(
-        &site,
+        &service,
         &workload,
         if options.one_account { AccountSource::Configured } else { AccountSource::New },
     )
@@ -112,7 +112,7 @@ pub enum AccountSource {
 /// # Errors
 /// Fails if an account or a bucket cannot be created.
 pub async fn create_accounts(
-    site: &ServiceUnderTest,
+    service: &ServiceUnderTest,
     workload: &Workload,
     source: AccountSource,
 ) -> anyhow::Result<Vec<LoadAccount>> {
@@ -120,12 +120,12 @@ pub async fn create_accounts(
     let mut accounts = Vec::new();
     let mut cell = None;
     for group in &workload.groups {
-        for number in 0..group.accounts {
+        for number in 0..group.account_count {
             let target = match source {
-                AccountSource::Configured => site.target.clone(),
-                AccountSource::New => site.create_account_target(&format!("load-{}", group.name)).await?.0,
+                AccountSource::Configured => service.target.clone(),
+                AccountSource::New => service.create_account_target(&format!("load-{}", group.name)).await?.0,
                 AccountSource::NewInOneCell => {
-                    create_account_in_cell(site, &mut cell, &format!("load-{}", group.name)).await?
+                    create_account_in_cell(service, &mut cell, &format!("load-{}", group.name)).await?
                 }
             };
 
@@ -141,15 +141,15 @@ pub async fn create_accounts(
 /// Creates accounts until one is placed in `cell`, and returns that one. If `cell` is `None`, it is set to the cell of
 /// the first account.
 async fn create_account_in_cell(
-    site: &ServiceUnderTest,
+    service: &ServiceUnderTest,
     cell: &mut Option<CellId>,
     name: &str,
 ) -> anyhow::Result<Arc<S3Target>> {
-    for _ in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
-        let (target, assigned_cell) = site.create_account_target(name).await?;
+    for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
+        let (target, assigned_cell) = service.create_account_target(name).await?;
         if *cell.get_or_insert_with(|| assigned_cell.clone()) == assigned_cell {
             return Ok(target);
         }
     }
-    anyhow::bail!("none of {ACCOUNT_PLACEMENT_ATTEMPTS_MAX} accounts was placed in cell {cell:?}")
+    anyhow::bail!("none of {ACCOUNT_CREATION_ATTEMPTS_MAX} accounts was placed in cell {cell:?}")
 }

@@ -10,9 +10,9 @@ pub mod crash;
 pub mod disks;
 pub mod events;
 pub mod fill;
+mod fixture;
 pub mod graynode;
 pub mod growth;
-mod harness;
 pub mod listing;
 pub mod load;
 pub mod moves;
@@ -41,7 +41,7 @@ use crate::settings::ServiceUnderTest;
 use bulkhead_loadtest::{
     client::{S3Target, create_first_bucket},
     clock,
-    limits::ACCOUNT_PLACEMENT_ATTEMPTS_MAX,
+    limits::ACCOUNT_CREATION_ATTEMPTS_MAX,
 };
 use bulkhead_model::CellId;
 use std::sync::Arc;
@@ -53,14 +53,18 @@ async fn create_unique_bucket(target: &Arc<S3Target>, prefix: &str) -> anyhow::R
     Ok(bucket)
 }
 
-/// Creates another account in the cell, with a bucket.
-async fn create_neighbour_account(site: &ServiceUnderTest, cell: &CellId) -> anyhow::Result<(Arc<S3Target>, String)> {
-    for number in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
-        let (target, assigned_cell) = site.create_account_target(&format!("quiet-{number}")).await?;
+/// Creates another account in `cell`, with a bucket. Returns the account's endpoint and credentials, and the bucket's
+/// name.
+async fn create_neighbour_account(
+    service: &ServiceUnderTest,
+    cell: &CellId,
+) -> anyhow::Result<(Arc<S3Target>, String)> {
+    for number in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
+        let (target, assigned_cell) = service.create_account_target(&format!("quiet-{number}")).await?;
         if assigned_cell == *cell {
             let bucket = create_unique_bucket(&target, "quiet").await?;
             return Ok((target, bucket));
         }
     }
-    anyhow::bail!("none of {ACCOUNT_PLACEMENT_ATTEMPTS_MAX} accounts was placed in cell {cell}")
+    anyhow::bail!("none of {ACCOUNT_CREATION_ATTEMPTS_MAX} accounts was placed in cell {cell}")
 }

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-/// The version of every object: each is written once.
+/// The version number from which the content of every object is generated.
 const VERSION: u64 = 1;
 
 /// The set of objects that a test has written, with the length of each.
@@ -27,7 +27,7 @@ const VERSION: u64 = 1;
 pub struct ObjectSet {
     pub length_by_key: BTreeMap<String, u64>,
     /// The number of concurrent requests. The default is [`OBJECT_CLIENT_COUNT`].
-    pub clients: Option<usize>,
+    pub client_count: Option<usize>,
 }
 
 /// The totals of a batch of writes, reads or deletes.
@@ -75,14 +75,14 @@ impl fmt::Display for BatchStats {
     }
 }
 
-/// Returns log-uniform random lengths within `range` that add up to `total` bytes or slightly more. Both ends of the
+/// Returns log-uniform random lengths within `range` that add up to `total_bytes` or slightly more. Both ends of the
 /// range are always included.
-pub fn random_lengths(range: RangeInclusive<u64>, total: u64, rng: &mut StdRng) -> Vec<u64> {
+pub fn random_lengths(range: RangeInclusive<u64>, total_bytes: u64, rng: &mut StdRng) -> Vec<u64> {
     let min = *range.start();
     let max = *range.end();
     let mut lengths = vec![min, max];
     let mut sum = min + max;
-    while sum < total {
+    while sum < total_bytes {
         let exponent: f64 = rng.random_range(0.0..1.0);
         let length = min.max(1) as f64 * (max.max(1) as f64 / min.max(1) as f64).powf(exponent);
         let length = (length as u64).clamp(min, max);
@@ -104,9 +104,9 @@ impl ObjectSet {
         prefix: &str,
         lengths: &[u64],
     ) -> anyhow::Result<BatchStats> {
-        let keys: Vec<_> =
+        let keys_and_lengths: Vec<_> =
             lengths.iter().enumerate().map(|(index, length)| (format!("{prefix}/{index:06}"), *length)).collect();
-        self.write_keys(location, keys).await
+        self.write_keys(location, keys_and_lengths).await
     }
 
     /// Writes objects with these keys and lengths.
@@ -116,10 +116,10 @@ impl ObjectSet {
     pub async fn write_keys(
         &mut self,
         location: BucketLocation<'_>,
-        keys: Vec<(String, u64)>,
+        keys_and_lengths: Vec<(String, u64)>,
     ) -> anyhow::Result<BatchStats> {
-        let stats = self.run_batch(location, Operation::Write, &keys).await?;
-        self.length_by_key.extend(keys);
+        let stats = self.run_batch(location, Operation::Write, &keys_and_lengths).await?;
+        self.length_by_key.extend(keys_and_lengths);
         Ok(stats)
     }
 
@@ -129,17 +129,21 @@ impl ObjectSet {
     /// Fails at the first object that has wrong bytes, is missing, or cannot be read within
     /// [`OBJECT_OPERATION_TIMEOUT`].
     pub async fn read_and_verify(&self, location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
-        let keys: Vec<_> = self.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
-        self.run_batch(location, Operation::Read, &keys).await
+        let keys_and_lengths: Vec<_> = self.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
+        self.run_batch(location, Operation::Read, &keys_and_lengths).await
     }
 
     /// Deletes objects.
     ///
     /// # Errors
     /// Fails if a deletion is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
-    pub async fn delete(&mut self, location: BucketLocation<'_>, keys: &[(String, u64)]) -> anyhow::Result<BatchStats> {
-        let stats = self.run_batch(location, Operation::Delete, keys).await?;
-        for (key, _) in keys {
+    pub async fn delete(
+        &mut self,
+        location: BucketLocation<'_>,
+        keys_and_lengths: &[(String, u64)],
+    ) -> anyhow::Result<BatchStats> {
+        let stats = self.run_batch(location, Operation::Delete, keys_and_lengths).await?;
+        for (key, _) in keys_and_lengths {
             self.length_by_key.remove(key);
         }
         Ok(stats)
@@ -155,14 +159,14 @@ impl ObjectSet {
         &self,
         location: BucketLocation<'_>,
         operation: Operation,
-        keys: &[(String, u64)],
+        keys_and_lengths: &[(String, u64)],
     ) -> anyhow::Result<BatchStats> {
         let started_at = clock::now();
-        let client_count = self.clients.unwrap_or(OBJECT_CLIENT_COUNT);
+        let client_count = self.client_count.unwrap_or(OBJECT_CLIENT_COUNT);
         let clients = (0..client_count).map(|number| async move {
             let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
             let mut stats = BatchStats::default();
-            for (key, length) in keys.iter().skip(number).step_by(client_count) {
+            for (key, length) in keys_and_lengths.iter().skip(number).step_by(client_count) {
                 stats.retries += run_with_retries(&mut session, location.bucket, operation, key, *length).await?;
                 stats.objects += 1;
                 stats.bytes += length;
@@ -238,7 +242,7 @@ pub async fn put(session: &mut Session, bucket: &str, key: &str, length: u64) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Defect, FakeStore};
+    use crate::fake_store::{Defect, FakeStore};
     use rand::SeedableRng as _;
 
     #[test]
@@ -266,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn read_detects_lost_and_corrupt_objects() {
         write_delete_and_read(Defect::None).await.expect("a correct store");
-        for defect in [Defect::LoseWrite, Defect::Corrupt] {
+        for defect in [Defect::LoseWrite, Defect::CorruptRead] {
             assert!(write_delete_and_read(defect).await.is_err(), "{defect:?} was not found");
         }
     }

@@ -12,8 +12,8 @@
 
 use super::{load, peak_memory::PeakMemoryMonitor};
 use crate::{
-    cpu_share::CpuShare,
-    limits::{OVERLOAD_P99_MS, OVERLOAD_WAITED_FRACTION_MAX},
+    cpu_quota::CpuQuota,
+    limits::{CONNECTION_WAIT_FRACTION_MAX, OVERLOAD_P99_MS},
     settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context as _;
@@ -69,17 +69,19 @@ pub struct OverloadOptions {
     json: Option<PathBuf>,
 }
 
-/// Load levels in percent of the highest load: before and after the overload, and during it.
+/// The load before and after the overload, and the loads during it, in percent of the highest load that meets the
+/// latency objective.
 const NORMAL_LOAD_PERCENT: f64 = 80.0;
 const OVERLOAD_PERCENTS: [f64; 2] = [150.0, 300.0];
-/// The search for the highest load multiplies the load by `STEP_FACTOR` in each step, for at most `STEPS_MAX` steps.
-const STEP_FACTOR: f64 = 1.2;
-const STEPS_MAX: usize = 32;
+/// The search for the highest load multiplies the load by `SEARCH_STEP_FACTOR` in each step, for at most
+/// `SEARCH_STEPS_MAX` steps.
+const SEARCH_STEP_FACTOR: f64 = 1.2;
+const SEARCH_STEPS_MAX: usize = 32;
 /// The length of the window in which the objective is evaluated.
-const EVALUATION_SECONDS: u64 = 5;
-/// If less than this share of the load is served, the load exceeds the cell's capacity.
-const SERVED_SHARE_MIN: f64 = 0.95;
-/// While queues are full, memory may grow by 50% plus this many bytes.
+const EVALUATION_WINDOW_SECONDS: u64 = 5;
+/// If less than this fraction of the load is served, the load exceeds the cell's capacity.
+const SERVED_FRACTION_MIN: f64 = 0.95;
+/// Under overload, a process's memory may grow by 50% plus this many bytes, because its queues are full.
 const MEMORY_SLACK_BYTES: u64 = 64 << 20;
 /// The number of file descriptors that this program needs in addition to its connections.
 const EXTRA_OPEN_FILES: usize = 256;
@@ -90,50 +92,52 @@ const EXTRA_OPEN_FILES: usize = 256;
 /// Fails if goodput, latency, recovery time or memory use is worse than allowed, or a response is wrong.
 pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
     let mut workload = load::read_workload(&options.workload)?;
-    workload.groups.iter_mut().for_each(|group| group.connections = options.connections);
-    let group_connections =
-        |group: &bulkhead_loadtest::load::AccountGroup| group.accounts as usize * usize::from(group.connections);
+    workload.groups.iter_mut().for_each(|group| group.connections_per_account = options.connections);
+    let group_connections = |group: &bulkhead_loadtest::load::AccountGroup| {
+        group.account_count as usize * usize::from(group.connections_per_account)
+    };
     let connections = workload.groups.iter().map(group_connections).sum::<usize>();
     machine::raise_open_file_limit(connections + EXTRA_OPEN_FILES)?;
 
-    let base_rate: f64 = workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum();
-    let site = options.service.connect_or_start().await?;
-    let accounts = load::create_accounts(&site, &workload, load::AccountSource::NewInOneCell).await?;
+    let unscaled_workload_rate: f64 =
+        workload.groups.iter().map(|group| group.rate * f64::from(group.account_count)).sum();
+    let service = options.service.connect_or_start().await?;
+    let accounts = load::create_accounts(&service, &workload, load::AccountSource::NewInOneCell).await?;
     eprintln!("filling {} accounts", accounts.len());
 
     let engine = LoadEngine::prepare(workload, accounts, 1).await?.with_source_addresses(options.per_source);
     if options.own_cores > 0 {
-        partition_cores(&site, options.own_cores).await?;
+        pin_processes_to_cores(&service, options.own_cores).await?;
     }
 
-    let _cpu_limit = limit_node_cpu(&site, options.nodes_cpu).await?;
-    let max_rate = find_max_rate(&engine, base_rate, options).await?;
+    let _cpu_limit = limit_node_cpu(&service, options.nodes_cpu).await?;
+    let max_rate = find_max_rate(&engine, unscaled_workload_rate, options).await?;
     println!("highest load within the objective: {max_rate:.0} requests/s");
 
-    let peaks = PeakMemoryMonitor::start(&site.cluster).await?;
+    let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await?;
     let mut reports = Vec::new();
     let mut memory_peaks_by_run = Vec::new();
 
     // The first run measures memory without overload. Overload and recovery are one run, without a pause in between.
-    let phase_at = |percent: f64, seconds| phase(percent, max_rate / base_rate, seconds);
+    let phase_at = |percent: f64, seconds| phase_at_percent(percent, max_rate / unscaled_workload_rate, seconds);
     let normal_seconds =
         options.seconds.max(seconds_to_use_all_connections(connections, max_rate * NORMAL_LOAD_PERCENT / 100.0));
     let overload_phases = OVERLOAD_PERCENTS.map(|percent| phase_at(percent, options.seconds));
-    let recovery_phases =
-        (0..options.seconds.div_ceil(EVALUATION_SECONDS)).map(|_| phase_at(NORMAL_LOAD_PERCENT, EVALUATION_SECONDS));
+    let recovery_phases = (0..options.seconds.div_ceil(EVALUATION_WINDOW_SECONDS))
+        .map(|_| phase_at(NORMAL_LOAD_PERCENT, EVALUATION_WINDOW_SECONDS));
 
     for phases in [
         vec![phase_at(NORMAL_LOAD_PERCENT, normal_seconds)],
         overload_phases.into_iter().chain(recovery_phases).collect(),
     ] {
-        let before = CpuUsage::read(&site).await?;
+        let before = CpuUsage::read(&service).await?;
         let mut progress_display = ProgressDisplay::new();
         let report = engine.run(&phases, |progress| progress_display.print_tick(progress)).await?;
         progress_display.finish();
         println!("{}", report.to_text_table());
-        println!("CPU: {}", CpuUsage::read(&site).await?.format_since(&before));
+        println!("CPU: {}", CpuUsage::read(&service).await?.format_since(&before));
         reports.push(report);
-        memory_peaks_by_run.push(peaks.take_peaks());
+        memory_peaks_by_run.push(memory_monitor.take_peaks());
     }
 
     let [_, report] = reports.as_slice() else { anyhow::bail!("two runs were made") };
@@ -154,18 +158,22 @@ pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
 }
 
 /// Reserves the first cores of the machine for this program, router and control plane; the nodes get the others.
-async fn partition_cores(site: &ServiceUnderTest, own_cores: usize) -> anyhow::Result<()> {
+async fn pin_processes_to_cores(service: &ServiceUnderTest, reserved_cores: usize) -> anyhow::Result<()> {
     let cores = machine::core_count();
-    anyhow::ensure!(own_cores < cores, "the machine has {cores} cores, and {own_cores} of them leave the cells none");
-    machine::pin_to_cores(std::process::id(), 0..own_cores)?;
-    for ProcessInfo { role, pid, .. } in site.cluster.all_processes().await?.into_iter().filter(|process| process.alive)
+    anyhow::ensure!(
+        reserved_cores < cores,
+        "the machine has {cores} cores, and {reserved_cores} of them leave the cells none"
+    );
+    machine::pin_to_cores(std::process::id(), 0..reserved_cores)?;
+    for ProcessInfo { role, pid, .. } in
+        service.cluster.all_processes().await?.into_iter().filter(|process| process.alive)
     {
         let Some(pid) = pid else { continue };
         match role {
             ProcessRole::Router | ProcessRole::Dns | ProcessRole::Worker | ProcessRole::ControlPlane => {
-                machine::pin_to_cores(pid, 0..own_cores)?
+                machine::pin_to_cores(pid, 0..reserved_cores)?
             }
-            ProcessRole::Cell => machine::pin_to_cores(pid, own_cores..cores)?,
+            ProcessRole::Cell => machine::pin_to_cores(pid, reserved_cores..cores)?,
         }
     }
 
@@ -173,25 +181,25 @@ async fn partition_cores(site: &ServiceUnderTest, own_cores: usize) -> anyhow::R
 }
 
 /// Limits the nodes to `percent` of one core, unless it is 0.
-async fn limit_node_cpu(site: &ServiceUnderTest, percent: u32) -> anyhow::Result<Option<CpuShare>> {
-    let nodes = site
+async fn limit_node_cpu(service: &ServiceUnderTest, percent: u32) -> anyhow::Result<Option<CpuQuota>> {
+    let nodes = service
         .cluster
         .all_processes()
         .await?
         .into_iter()
         .filter(|process| process.alive && process.role == ProcessRole::Cell);
     let pids: Vec<u32> = nodes.filter_map(|process| process.pid).collect();
-    (percent > 0).then(|| CpuShare::new(&pids, percent)).transpose()
+    (percent > 0).then(|| CpuQuota::new(&pids, percent)).transpose()
 }
 
 /// CPU time used so far, in milliseconds by kind of process.
 struct CpuUsage(BTreeMap<&'static str, u64>);
 
 impl CpuUsage {
-    async fn read(site: &ServiceUnderTest) -> anyhow::Result<Self> {
+    async fn read(service: &ServiceUnderTest) -> anyhow::Result<Self> {
         let cpu_millis = |pid: u32| machine::process_stats(pid).map_or(0, |process| process.cpu_millis);
         let mut millis_by_role = BTreeMap::from([("load test", cpu_millis(std::process::id()))]);
-        for ProcessInfo { role, pid, .. } in site.cluster.all_processes().await? {
+        for ProcessInfo { role, pid, .. } in service.cluster.all_processes().await? {
             let role_name = match role {
                 ProcessRole::Router => "router",
                 ProcessRole::Dns => "dns",
@@ -224,22 +232,26 @@ fn seconds_to_use_all_connections(connections: usize, per_second: f64) -> u64 {
     (connections as f64 * 1.2 / per_second).ceil() as u64
 }
 
-fn phase(percent: f64, full_load_scale: f64, seconds: u64) -> LoadPhase {
+fn phase_at_percent(percent: f64, full_load_scale: f64, seconds: u64) -> LoadPhase {
     LoadPhase::new(format!("{percent:.0}%"), Duration::from_secs(seconds), full_load_scale * percent / 100.0)
 }
 
 /// Returns the highest request rate that meets the latency objective. Raises the load until the objective is missed
 /// twice in a row, because a single miss may be caused by other activity on the machine. If the objective has not been
 /// met at any load yet, two misses halve the load instead.
-async fn find_max_rate(engine: &LoadEngine, base_rate: f64, options: &OverloadOptions) -> anyhow::Result<f64> {
+async fn find_max_rate(
+    engine: &LoadEngine,
+    unscaled_workload_rate: f64,
+    options: &OverloadOptions,
+) -> anyhow::Result<f64> {
     let mut max_rate = 0.0_f64;
     let mut offered_rate = options.from;
-    let mut has_missed = false;
-    for _ in 0..STEPS_MAX {
+    let mut previous_step_missed = false;
+    for _ in 0..SEARCH_STEPS_MAX {
         let step = LoadPhase::new(
             format!("{offered_rate:.0}/s"),
-            Duration::from_secs(EVALUATION_SECONDS),
-            offered_rate / base_rate,
+            Duration::from_secs(EVALUATION_WINDOW_SECONDS),
+            offered_rate / unscaled_workload_rate,
         );
 
         let report = engine.run(&[step], |_| {}).await?;
@@ -249,23 +261,23 @@ async fn find_max_rate(engine: &LoadEngine, base_rate: f64, options: &OverloadOp
         println!("  offered {offered_rate:8.0}/s: done {served_rate:8.0}/s, p99 {p99:8.1} ms");
 
         if !meets_objective(options, result) {
-            if has_missed && max_rate > 0.0 {
+            if previous_step_missed && max_rate > 0.0 {
                 break;
             }
-            if has_missed {
+            if previous_step_missed {
                 offered_rate /= 2.0;
             }
-            has_missed = !has_missed;
+            previous_step_missed = !previous_step_missed;
             continue;
         }
 
-        has_missed = false;
+        previous_step_missed = false;
         if let Some(reason) = client_bottleneck(options, &report) {
             anyhow::bail!("the load test was the bottleneck: {reason}");
         }
 
         max_rate = max_rate.max(served_rate);
-        offered_rate *= STEP_FACTOR;
+        offered_rate *= SEARCH_STEP_FACTOR;
     }
 
     anyhow::ensure!(max_rate > 0.0, "p99 was above {} ms at every load", options.slo_p99_ms);
@@ -279,7 +291,7 @@ fn served_per_second(phase: &PhaseResult) -> f64 {
 /// Whether nearly all requests were served within the objective.
 fn meets_objective(options: &OverloadOptions, phase: &PhaseResult) -> bool {
     let offered_rate = phase.groups.values().map(|group| group.offered).sum::<u64>() as f64 / phase.seconds;
-    served_per_second(phase) >= offered_rate * SERVED_SHARE_MIN && p99_ms(phase) <= options.slo_p99_ms
+    served_per_second(phase) >= offered_rate * SERVED_FRACTION_MIN && p99_ms(phase) <= options.slo_p99_ms
 }
 
 fn p99_ms(phase: &PhaseResult) -> f64 {
@@ -289,16 +301,16 @@ fn p99_ms(phase: &PhaseResult) -> f64 {
 /// Returns the reason if the load test itself was the bottleneck: requests waited for a connection, or were sent late
 /// by more than 5% of the objective. Latency counts from when a request was due, so it is never underestimated.
 fn client_bottleneck(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
-    let waited_share = report.client_stats.waited_share;
-    let wait_reason = (waited_share > OVERLOAD_WAITED_FRACTION_MAX)
-        .then(|| format!("{:.1}% of requests waited for a connection", waited_share * 100.0));
-    wait_reason.or_else(|| report.client_stats.bottleneck_with_limit(options.slo_p99_ms / 20.0))
+    let connection_wait_fraction = report.client_stats.connection_wait_share;
+    let wait_reason = (connection_wait_fraction > CONNECTION_WAIT_FRACTION_MAX)
+        .then(|| format!("{:.1}% of requests waited for a connection", connection_wait_fraction * 100.0));
+    wait_reason.or_else(|| report.client_stats.bottleneck_reason_with_delay_limit(options.slo_p99_ms / 20.0))
 }
 
 /// Returns the requests served per second during the phase with this index.
 fn goodput(report: &LoadReport, phase_index: usize) -> f64 {
     let ticks: Vec<_> = report.ticks.iter().filter(|tick| tick.phase == phase_index).collect();
-    ticks.iter().map(|tick| tick.completed).sum::<u64>() as f64 / ticks.len().max(1) as f64
+    ticks.iter().map(|tick| tick.successes_completed_in_tick).sum::<u64>() as f64 / ticks.len().max(1) as f64
 }
 
 /// Returns all violations. The report's phases are those of [`OVERLOAD_PERCENTS`], followed by the recovery phases.
@@ -341,26 +353,28 @@ fn evaluate(options: &OverloadOptions, max_rate: f64, report: &LoadReport) -> Ve
 /// Returns a violation if the objective was met too late after the overload ended.
 fn check_recovery_time(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
     let recovery_phases = report.phases.get(OVERLOAD_PERCENTS.len()..)?;
-    let first_recovered =
+    let first_recovered_index =
         recovery_phases.iter().rposition(|phase| !meets_objective(options, phase)).map_or(0, |last| last + 1);
-    let recovery_seconds =
-        recovery_phases[..first_recovered].iter().map(|phase| phase.seconds).fold(0.0, |sum, seconds| sum + seconds);
+    let recovery_seconds = recovery_phases[..first_recovered_index]
+        .iter()
+        .map(|phase| phase.seconds)
+        .fold(0.0, |sum, seconds| sum + seconds);
     println!("the objective was met again {recovery_seconds:.0} s after the load fell");
     (recovery_seconds > f64::from(options.recovery_seconds))
         .then(|| format!("recovery took {recovery_seconds:.0} s, {} are allowed", options.recovery_seconds))
 }
 
 /// Returns a violation for each process whose memory grew more than full queues can explain.
-fn check_memory_growth(before: &BTreeMap<String, u64>, during: &BTreeMap<String, u64>) -> Vec<String> {
+fn check_memory_growth(baseline_peaks: &BTreeMap<String, u64>, overload_peaks: &BTreeMap<String, u64>) -> Vec<String> {
     let mib = |bytes: u64| bytes >> 20;
-    for (name, bytes) in before {
-        let peak_bytes = during.get(name).copied().unwrap_or_default();
+    for (name, bytes) in baseline_peaks {
+        let peak_bytes = overload_peaks.get(name).copied().unwrap_or_default();
         println!("memory of {name}: {} MiB, under overload {} MiB", mib(*bytes), mib(peak_bytes));
     }
 
-    let violations = before.iter().filter_map(|(name, bytes)| {
+    let violations = baseline_peaks.iter().filter_map(|(name, bytes)| {
         let max_bytes = bytes * 3 / 2 + MEMORY_SLACK_BYTES;
-        let peak_bytes = during.get(name).copied().unwrap_or_default();
+        let peak_bytes = overload_peaks.get(name).copied().unwrap_or_default();
         (peak_bytes > max_bytes)
             .then(|| format!("{name} grew to {} MiB, {} are allowed", mib(peak_bytes), mib(max_bytes)))
     });
@@ -390,7 +404,7 @@ mod tests {
             bytes: 0,
             shed: 9,
             unsent: 0,
-            skipped_without_key: 0,
+            skipped_no_free_key: 0,
             failures: failures.iter().map(|(description, count)| ((*description).to_owned(), *count)).collect(),
             latency: LatencyQuantiles { p99_ms, ..LatencyQuantiles::default() },
         };
@@ -407,16 +421,16 @@ mod tests {
     /// Builds a report with phases at 150% and 300% that serve `served_rates` requests per second, then 20 s of
     /// recovery of which the first `slow_seconds` are slow.
     fn report(overload_phases: [PhaseResult; 2], served_rates: [u64; 2], slow_seconds: u64) -> LoadReport {
-        let second = |second: u32| TickResult {
+        let tick_at = |second: u32| TickResult {
             tick_number: second,
             phase: second as usize / 20,
-            completed: served_rates[second as usize / 20],
+            successes_completed_in_tick: served_rates[second as usize / 20],
             ..TickResult::default()
         };
 
-        let recovery_phases = (0..20 / EVALUATION_SECONDS).map(|number| {
-            let p99 = if number * EVALUATION_SECONDS < slow_seconds { 251.0 } else { 249.0 };
-            phase_result(EVALUATION_SECONDS, 1_000.0, p99, &[])
+        let recovery_phases = (0..20 / EVALUATION_WINDOW_SECONDS).map(|number| {
+            let p99 = if number * EVALUATION_WINDOW_SECONDS < slow_seconds { 251.0 } else { 249.0 };
+            phase_result(EVALUATION_WINDOW_SECONDS, 1_000.0, p99, &[])
         });
 
         LoadReport {
@@ -424,7 +438,7 @@ mod tests {
             seed: 1,
             phases: overload_phases.into_iter().chain(recovery_phases).collect(),
             tick_seconds: 1.0,
-            ticks: (0..40).map(second).collect(),
+            ticks: (0..40).map(tick_at).collect(),
             client_stats: ClientStats::default(),
             wrong_responses: Vec::new(),
             uncertain_keys: 0,
@@ -460,7 +474,7 @@ mod tests {
     fn client_side_waiting_invalidates_the_run() {
         let mut report = report([phase_result(20, 1.0, 1.0, &[]), phase_result(20, 1.0, 1.0, &[])], [0; 2], 0);
         assert_eq!(client_bottleneck(&default_options(), &report), None);
-        report.client_stats.waited_share = OVERLOAD_WAITED_FRACTION_MAX * 2.0;
+        report.client_stats.connection_wait_share = CONNECTION_WAIT_FRACTION_MAX * 2.0;
         assert!(client_bottleneck(&default_options(), &report).is_some());
         report.client_stats = ClientStats { scheduling_delay_p99_ms: 50.0, ..ClientStats::default() };
         assert!(client_bottleneck(&default_options(), &report).is_some());

@@ -1,7 +1,7 @@
 //! Tracks the peak memory use of the router and the cell nodes.
 
 use bulkhead_loadtest::{
-    fleet::{Cluster, ProcessRole},
+    fleet::{LocalCluster, ProcessRole},
     limits::POLL_INTERVAL,
     machine,
 };
@@ -12,7 +12,7 @@ use tokio::{task::JoinSet, time::sleep};
 /// Samples the processes' memory until dropped.
 pub struct PeakMemoryMonitor {
     peak_bytes_by_process: Arc<Mutex<BTreeMap<String, u64>>>,
-    _watcher: JoinSet<()>,
+    _sampler: JoinSet<()>,
 }
 
 impl PeakMemoryMonitor {
@@ -20,7 +20,7 @@ impl PeakMemoryMonitor {
     ///
     /// # Errors
     /// Fails if none of them runs on this machine.
-    pub async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+    pub async fn start(cluster: &LocalCluster) -> anyhow::Result<Self> {
         let processes = cluster.all_processes().await?.into_iter();
         let servers: Vec<(String, u32)> = processes
             .filter(|process| process.alive && matches!(process.role, ProcessRole::Router | ProcessRole::Cell))
@@ -28,10 +28,10 @@ impl PeakMemoryMonitor {
             .collect();
 
         anyhow::ensure!(!servers.is_empty(), "no router and no node runs on this machine");
-        let bytes = Arc::<Mutex<BTreeMap<String, u64>>>::default();
-        let peaks = bytes.clone();
-        let mut watcher = JoinSet::new();
-        watcher.spawn(async move {
+        let shared_peaks = Arc::<Mutex<BTreeMap<String, u64>>>::default();
+        let peaks = shared_peaks.clone();
+        let mut sampler = JoinSet::new();
+        sampler.spawn(async move {
             loop {
                 for (name, pid) in &servers {
                     let current_bytes = machine::resident_bytes(*pid).unwrap_or(0);
@@ -43,7 +43,7 @@ impl PeakMemoryMonitor {
             }
         });
 
-        Ok(Self { peak_bytes_by_process: bytes, _watcher: watcher })
+        Ok(Self { peak_bytes_by_process: shared_peaks, _sampler: sampler })
     }
 
     /// Returns the peaks by process in bytes, and resets them.
@@ -52,22 +52,22 @@ impl PeakMemoryMonitor {
     }
 
     /// The peaks as text.
-    pub fn text(&self) -> String {
-        let bytes = self.peak_bytes_by_process.lock();
-        bytes.iter().map(|(name, bytes)| format!("{name} {} MiB", bytes >> 20)).collect::<Vec<_>>().join(", ")
+    pub fn format_peaks(&self) -> String {
+        let peaks = self.peak_bytes_by_process.lock();
+        peaks.iter().map(|(name, bytes)| format!("{name} {} MiB", bytes >> 20)).collect::<Vec<_>>().join(", ")
     }
 
     /// Checks that no peak exceeds `max_bytes`.
     ///
     /// # Errors
     /// Reports the first process that exceeds the limit.
-    pub fn check(&self, max_bytes: u64) -> anyhow::Result<()> {
-        check(&self.peak_bytes_by_process.lock(), max_bytes)
+    pub fn check_limit(&self, max_bytes: u64) -> anyhow::Result<()> {
+        check_limit(&self.peak_bytes_by_process.lock(), max_bytes)
     }
 }
 
-/// Like [`PeakMemoryMonitor::check`], but for the result of [`PeakMemoryMonitor::take_peaks`].
-pub fn check(peaks: &BTreeMap<String, u64>, max_bytes: u64) -> anyhow::Result<()> {
+/// Like [`PeakMemoryMonitor::check_limit`], but for the result of [`PeakMemoryMonitor::take_peaks`].
+pub fn check_limit(peaks: &BTreeMap<String, u64>, max_bytes: u64) -> anyhow::Result<()> {
     for (name, bytes) in peaks {
         anyhow::ensure!(*bytes <= max_bytes, "{name} held {} MiB; {} MiB are allowed", bytes >> 20, max_bytes >> 20);
     }

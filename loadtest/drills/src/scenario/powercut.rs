@@ -4,7 +4,7 @@
 //! Each process has its own volume (see [`crate::powercut`]). One node, two, all nodes of the cell, or every process of
 //! the fleet lose power at the same moment.
 
-use super::rounds::{self, FailureScope, FaultRun};
+use super::rounds::{self, FailureScope, FaultFixture};
 use crate::{
     faults::{ClusterOptions, PrivateCluster},
     powercut::{self, PowerCutLosses},
@@ -35,71 +35,77 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         |seed| ClusterOptions { power_cut_seed: Some(seed), small_logs_and_extents: true, ..ClusterOptions::default() };
     let Options { rounds, outside_cells } = options;
     if *outside_cells {
-        let mut site = rounds.service.start_private_cluster(cluster_options(rounds.seed)).await?;
-        let private_cluster = site.private_cluster().context("there is no private cluster")?;
-        return run_outside_cells(private_cluster, rounds.rounds)
+        let mut service = rounds.service.start_private_cluster(cluster_options(rounds.seed)).await?;
+        let private_cluster = service.private_cluster().context("there is no private cluster")?;
+        return cut_router_and_control_plane_power(private_cluster, rounds.rounds)
             .await
             .inspect_err(|_| eprintln!("{}", private_cluster.fleet().log_tails()));
     }
 
-    let mut total = PowerCutLosses::default();
+    let mut total_losses = PowerCutLosses::default();
     rounds
-        .run_rounds("powercut", cluster_options, async |fault_run, round| run_round(fault_run, round, &mut total).await)
+        .run_rounds("powercut", cluster_options, async |fixture, round| {
+            run_round(fixture, round, &mut total_losses).await
+        })
         .await?;
-    println!("  {}", format_losses(&total));
+    println!("  {}", format_losses(&total_losses));
     Ok(())
 }
 
-async fn run_round(fault_run: &mut FaultRun, round: u32, total: &mut PowerCutLosses) -> anyhow::Result<()> {
-    let scope = FailureScope::random(&mut fault_run.rng);
-    let names = fault_run.choose_victims(scope).await?;
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let description = format!("round {round}: power of {} cut", names.join(", "));
+async fn run_round(fixture: &mut FaultFixture, round: u32, total_losses: &mut PowerCutLosses) -> anyhow::Result<()> {
+    let scope = FailureScope::random(&mut fixture.rng);
+    let process_names = fixture.choose_victims(scope).await?;
+    let process_names: Vec<&str> = process_names.iter().map(String::as_str).collect();
+    let description = format!("round {round}: power of {} cut", process_names.join(", "));
     let cut_and_recover = async {
-        let delay = fault_run.run_traffic().await?;
+        let delay = fixture.run_traffic_for_random_time().await?;
         let losses =
-            cut_power(fault_run.site().private_cluster().context("there is no private cluster")?, &names).await?;
-        let recovery = fault_run.restart_and_verify(&names).await?;
+            cut_power(fixture.service().private_cluster().context("there is no private cluster")?, &process_names)
+                .await?;
+        let recovery = fixture.restart_and_verify(&process_names).await?;
         println!("{description} after {} ms: {}; {recovery}", delay.as_millis(), format_losses(&losses));
         anyhow::Ok(losses)
     };
 
-    *total += cut_and_recover.await.with_context(|| description.clone())?;
+    *total_losses += cut_and_recover.await.with_context(|| description.clone())?;
     Ok(())
 }
 
-async fn run_outside_cells(private_cluster: &mut PrivateCluster, rounds: u32) -> anyhow::Result<()> {
+async fn cut_router_and_control_plane_power(
+    private_cluster: &mut PrivateCluster,
+    round_count: u32,
+) -> anyhow::Result<()> {
     const ROUTER: &str = "router-1";
     const CONTROL_PLANE: &str = "control-plane-1";
-    let id_file = private_cluster.fleet().data_dir().join(ROUTER).join("fleet");
-    let table_file = id_file.with_file_name("routing.table");
+    let fleet_id_file = private_cluster.fleet().data_dir().join(ROUTER).join("fleet");
+    let routing_table_file = fleet_id_file.with_file_name("routing.table");
 
     private_cluster.fleet().cluster().kill(&[ROUTER]).await?;
-    for round in 1..=rounds {
+    for round in 1..=round_count {
         // Delete the router's saved state, so that it must save the fleet id again before it reports ready.
-        for file in [&table_file, &id_file].into_iter().filter(|file| file.exists()) {
+        for file in [&routing_table_file, &fleet_id_file].into_iter().filter(|file| file.exists()) {
             fs::remove_file(file)?;
         }
-        start(private_cluster, &[ROUTER]).await?;
-        let fleet_id = fs::read(&id_file).context("the router did not save the fleet id")?;
+        start_processes(private_cluster, &[ROUTER]).await?;
+        let fleet_id = fs::read(&fleet_id_file).context("the router did not save the fleet id")?;
 
         cut_power(private_cluster, &[ROUTER]).await?;
-        anyhow::ensure!(fs::read(&id_file).ok() == Some(fleet_id), "round {round}: the router lost the fleet id");
+        anyhow::ensure!(fs::read(&fleet_id_file).ok() == Some(fleet_id), "round {round}: the router lost the fleet id");
     }
 
     cut_power(private_cluster, &[CONTROL_PLANE]).await?;
-    start(private_cluster, &[CONTROL_PLANE, ROUTER]).await?;
-    println!("powercut passed: {rounds} cuts of the router and one of the control plane");
+    start_processes(private_cluster, &[CONTROL_PLANE, ROUTER]).await?;
+    println!("powercut passed: {round_count} cuts of the router and one of the control plane");
     Ok(())
 }
 
-async fn cut_power(private_cluster: &mut PrivateCluster, names: &[&str]) -> anyhow::Result<PowerCutLosses> {
-    private_cluster.fleet().cluster().kill(names).await?;
-    private_cluster.power_cut_volumes().context("there is no power to cut")?.cut(names).await
+async fn cut_power(private_cluster: &mut PrivateCluster, process_names: &[&str]) -> anyhow::Result<PowerCutLosses> {
+    private_cluster.fleet().cluster().kill(process_names).await?;
+    private_cluster.power_cut_volumes().context("there is no power to cut")?.cut_power(process_names).await
 }
 
-async fn start(private_cluster: &PrivateCluster, names: &[&str]) -> anyhow::Result<()> {
-    private_cluster.fleet().cluster().start_all(names).await?;
+async fn start_processes(private_cluster: &PrivateCluster, process_names: &[&str]) -> anyhow::Result<()> {
+    private_cluster.fleet().cluster().start_all(process_names).await?;
     private_cluster.fleet().cluster().wait_until_ready(RESTART_TIMEOUT, "not ready after the restart").await
 }
 

@@ -6,7 +6,7 @@ use crate::limits::PROBE_SAMPLES_MAX;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, S3Target, Session},
     driver::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
-    report::RequestSummary,
+    report::RequestLatencySummary,
     workload::ObjectContent,
 };
 use parking_lot::Mutex;
@@ -28,17 +28,17 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 /// A group of running clients.
 pub struct ProbeClients {
     client_count: u64,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     tasks: JoinSet<()>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct SharedState {
     stop: AtomicBool,
     results: Mutex<Vec<TimedResult>>,
 }
 
-impl Shared {
+impl SharedState {
     fn record(&self, result: TimedResult) {
         let mut results = self.results.lock();
         if results.len() < PROBE_SAMPLES_MAX {
@@ -51,7 +51,7 @@ impl ProbeClients {
     /// Starts `clients` clients on `bucket`. Each sends one request per `interval`, or as soon as its previous request
     /// has finished if that takes longer.
     pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, interval: Duration) -> Self {
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<SharedState>::default();
         let mut tasks = JoinSet::new();
         for number in 0..clients {
             let session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(TIMEOUT);
@@ -72,17 +72,17 @@ impl ProbeClients {
     }
 
     /// Returns the stats of the requests that finished between `from` and `to`.
-    pub fn stats_between(&self, from: Instant, to: Instant) -> RequestSummary {
+    pub fn stats_between(&self, from: Instant, to: Instant) -> RequestLatencySummary {
         self.stats_within(std::slice::from_ref(&(from..to)))
     }
 
-    /// Returns the stats of the requests that finished in any of these spans.
-    pub fn stats_within(&self, spans: &[Range<Instant>]) -> RequestSummary {
+    /// Returns the stats of the requests that finished in any of these periods.
+    pub fn stats_within(&self, periods: &[Range<Instant>]) -> RequestLatencySummary {
         let results = self.shared.results.lock();
-        let is_within = |result: &&TimedResult| spans.iter().any(|span| span.contains(&result.ended_at));
+        let is_within = |result: &&TimedResult| periods.iter().any(|period| period.contains(&result.ended_at));
         let matching: Vec<TimedResult> = results.iter().filter(is_within).cloned().collect();
         drop(results);
-        RequestSummary::new(matching.iter().map(|request| (&request.result, request.latency())))
+        RequestLatencySummary::new(matching.iter().map(|request| (&request.result, request.latency())))
     }
 
     /// Stops the clients.
@@ -107,13 +107,13 @@ struct Client {
 }
 
 impl LoadWorker for Client {
-    async fn step(&mut self) -> OperationResult {
+    async fn run_operation(&mut self) -> OperationResult {
         let key = format!("pulse/{}/{}", self.number, self.step_number / 2 % KEYS_PER_CLIENT);
         let is_write = self.step_number.is_multiple_of(2);
         let error = if is_write {
             put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure_label()
         } else {
-            get(&mut self.session, &self.bucket, &key).await
+            read_error_if_any(&mut self.session, &self.bucket, &key).await
         };
 
         // After a failed write there is nothing to read, so skip the next step.
@@ -122,7 +122,7 @@ impl LoadWorker for Client {
     }
 }
 
-async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
+async fn read_error_if_any(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
     let expected = ObjectContent::new(key, 1, OBJECT_BYTES);
     match session.get_verified(bucket, key, expected).await {
         Outcome::Ok(Err(mismatch)) => Some(format!("{WRONG_BYTES_ERROR}: {mismatch}")),
@@ -133,7 +133,7 @@ async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Defect, FakeStore};
+    use crate::fake_store::{Defect, FakeStore};
     use bulkhead_loadtest::clock;
 
     #[tokio::test]
@@ -144,7 +144,7 @@ mod tests {
         assert!(
             clock::wait_until(TIMEOUT, async || probes.stats_between(started_at, clock::now()).requests > 20).await
         );
-        assert_eq!(probes.stats_between(started_at, clock::now()).failed(), 0);
+        assert_eq!(probes.stats_between(started_at, clock::now()).failed_count(), 0);
         probes.stop().await.expect("no client panicked");
     }
 }

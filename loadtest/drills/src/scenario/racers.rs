@@ -9,7 +9,7 @@ use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
     clock,
-    fleet::Cluster,
+    fleet::LocalCluster,
     limits::RESTART_TIMEOUT,
     workload::ObjectContent,
 };
@@ -19,10 +19,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Barrier, task::JoinSet};
 
 const CONTENT_BYTES: u64 = 1024;
-const RACER_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay between the start of the writers and the kill of the leader.
-const KILL_AFTER: Duration = Duration::from_millis(3);
+const LEADER_KILL_DELAY: Duration = Duration::from_millis(3);
 
 #[derive(Debug, Args)]
 pub struct RacersOptions {
@@ -41,7 +41,7 @@ pub struct RacersOptions {
 
 /// Outcomes of a round.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct OutcomeCounts {
     pub won: u64,
     pub lost: u64,
     /// The number of unknown outcomes for each reason.
@@ -64,12 +64,12 @@ enum RaceOutcome {
 /// # Errors
 /// Fails at the first round that does not have exactly one winner.
 pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
+    let service = options.service.connect_or_start().await?;
     let (target, cell) = if options.kill_leader {
-        let (target, cell) = site.create_account_target("racers").await?;
+        let (target, cell) = service.create_account_target("racers").await?;
         (target, Some(cell))
     } else {
-        (site.target.clone(), None)
+        (service.target.clone(), None)
     };
 
     let bucket = super::create_unique_bucket(&target, "racers").await?;
@@ -78,36 +78,37 @@ pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
         writer_count: options.racers,
         target,
         bucket,
-        kill_leader_of: cell.map(|cell| (site.cluster.clone(), cell)),
+        leader_kill_target: cell.map(|cell| (service.cluster.clone(), cell)),
     };
 
     for round in 1..=options.rounds {
-        let tally = race.run(&format!("absent/{round}"), WriteCondition::Absent).await?;
-        report("If-None-Match: *", round, &tally)?;
+        let outcome_counts = race.run(&format!("absent/{round}"), WriteCondition::IfAbsent).await?;
+        report("If-None-Match: *", round, &outcome_counts)?;
     }
 
     for round in 1..=options.rounds {
         let key = format!("matches/{round}");
         let put = PutRequest::with_generated_content(&race.bucket, &key, 0, CONTENT_BYTES);
         let put_response = session.put(&put).await.require_ok("writing what the racers replace")?;
-        let tally = race.run(&key, WriteCondition::Matches(put_response.etag)).await?;
-        report("If-Match", round, &tally)?;
+        let outcome_counts = race.run(&key, WriteCondition::IfMatch(put_response.etag)).await?;
+        report("If-Match", round, &outcome_counts)?;
     }
 
     println!("{} rounds, exactly one was told that it won in each", options.rounds * 2);
     Ok(())
 }
 
-fn report(condition_name: &str, round: u64, tally: &Tally) -> anyhow::Result<()> {
-    let unknown: u64 = tally.unknown.values().sum();
-    let reason: Vec<String> = tally.unknown.iter().map(|(reason, count)| format!("{count} times {reason}")).collect();
+fn report(condition_name: &str, round: u64, outcome_counts: &OutcomeCounts) -> anyhow::Result<()> {
+    let unknown: u64 = outcome_counts.unknown.values().sum();
+    let reason: Vec<String> =
+        outcome_counts.unknown.iter().map(|(reason, count)| format!("{count} times {reason}")).collect();
     let reasons_suffix = if reason.is_empty() { String::new() } else { format!(" ({})", reason.join("; ")) };
     println!(
         "{condition_name:<16} round {round}: {} won, {} refused, {unknown} unknown{reasons_suffix}",
-        tally.won, tally.lost
+        outcome_counts.won, outcome_counts.lost
     );
 
-    anyhow::ensure!(tally.won == 1, "{condition_name}, round {round}: nobody was told that it won");
+    anyhow::ensure!(outcome_counts.won == 1, "{condition_name}, round {round}: nobody was told that it won");
     Ok(())
 }
 
@@ -116,15 +117,15 @@ struct Race {
     writer_count: u64,
     target: Arc<S3Target>,
     bucket: String,
-    /// The cell whose leader is killed in every round.
-    kill_leader_of: Option<(Cluster, CellId)>,
+    /// The cluster and the cell whose leader is killed in every round.
+    leader_kill_target: Option<(LocalCluster, CellId)>,
 }
 
 impl Race {
-    async fn run(&self, key: &str, condition: WriteCondition) -> anyhow::Result<Tally> {
+    async fn run(&self, key: &str, condition: WriteCondition) -> anyhow::Result<OutcomeCounts> {
         let barrier = Arc::new(Barrier::new(usize::try_from(self.writer_count)? + 1));
         let mut tasks = JoinSet::new();
-        for racer in 1..=self.writer_count {
+        for writer in 1..=self.writer_count {
             let target = self.target.clone();
             let barrier = barrier.clone();
             let condition = condition.clone();
@@ -132,17 +133,17 @@ impl Race {
             let key = key.to_owned();
 
             tasks.spawn(async move {
-                let mut session = Session::new(target, PayloadSigning::Signed).with_timeout(RACER_TIMEOUT);
-                let content = ObjectContent::new(&key, racer, CONTENT_BYTES);
-                let put = PutRequest { bucket: &bucket, key: &key, version: racer, content, condition };
+                let mut session = Session::new(target, PayloadSigning::Signed).with_timeout(REQUEST_TIMEOUT);
+                let content = ObjectContent::new(&key, writer, CONTENT_BYTES);
+                let put = PutRequest { bucket: &bucket, key: &key, content_version: writer, content, condition };
                 barrier.wait().await;
-                (racer, classify(session.put(&put).await))
+                (writer, classify(session.put(&put).await))
             });
         }
 
         let killed_leader = self.start(&barrier).await?;
         let outcomes = tasks.join_all().await;
-        let stored_writer = read_version(&self.target, &self.bucket, key).await?;
+        let stored_writer = read_stored_writer(&self.target, &self.bucket, key).await?;
         if let Some((cluster, victim)) = killed_leader {
             victim.wait_for_exit(RESTART_TIMEOUT).await?;
             cluster.start(&victim.name).await?;
@@ -153,8 +154,8 @@ impl Race {
     }
 
     /// Starts the writers together, and kills the leader if configured.
-    async fn start(&self, barrier: &Barrier) -> anyhow::Result<Option<(&Cluster, VictimProcess)>> {
-        let Some((cluster, cell)) = &self.kill_leader_of else {
+    async fn start(&self, barrier: &Barrier) -> anyhow::Result<Option<(&LocalCluster, VictimProcess)>> {
+        let Some((cluster, cell)) = &self.leader_kill_target else {
             barrier.wait().await;
             return Ok(None);
         };
@@ -162,7 +163,7 @@ impl Race {
         let leader = cluster.leader(cell).await?.with_context(|| format!("cell {cell} has no leader"))?;
         let victim = VictimProcess::identify(&leader)?;
         barrier.wait().await;
-        tokio::time::sleep(KILL_AFTER).await;
+        tokio::time::sleep(LEADER_KILL_DELAY).await;
         victim.kill()?;
         Ok(Some((cluster, victim)))
     }
@@ -181,14 +182,14 @@ fn classify(outcome: Outcome<bulkhead_loadtest::client::PutResponse>) -> RaceOut
 
 /// Returns the number of the writer whose data the key holds, or 0 if the key is absent or unchanged since before the
 /// round.
-async fn read_version(target: &Arc<S3Target>, bucket: &str, key: &str) -> anyhow::Result<u64> {
-    let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(RACER_TIMEOUT);
+async fn read_stored_writer(target: &Arc<S3Target>, bucket: &str, key: &str) -> anyhow::Result<u64> {
+    let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(REQUEST_TIMEOUT);
     let deadline = clock::now() + READ_TIMEOUT;
     loop {
         let read = session.get(bucket, key).await;
         let outcome = read
             .and_then(async |download| {
-                let version = download.version.unwrap_or(0);
+                let version = download.content_version.unwrap_or(0);
                 let expected = ObjectContent::new(key, version, CONTENT_BYTES);
                 download.verify(expected, 0).await.map(|result| result.map(|_| version))
             })
@@ -210,44 +211,44 @@ async fn read_version(target: &Arc<S3Target>, bucket: &str, key: &str) -> anyhow
     }
 }
 
-fn evaluate(outcomes: &[(u64, RaceOutcome)], stored_writer: u64) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
-    for (racer, outcome) in outcomes {
+fn evaluate(outcomes: &[(u64, RaceOutcome)], stored_writer: u64) -> anyhow::Result<OutcomeCounts> {
+    let mut outcome_counts = OutcomeCounts::default();
+    for (writer, outcome) in outcomes {
         match outcome {
             RaceOutcome::Won => {
-                tally.won += 1;
-                anyhow::ensure!(tally.won == 1, "two racers won");
-                anyhow::ensure!(*racer == stored_writer, "racer {racer} was told that it won");
+                outcome_counts.won += 1;
+                anyhow::ensure!(outcome_counts.won == 1, "two racers won");
+                anyhow::ensure!(*writer == stored_writer, "racer {writer} was told that it won");
             }
             RaceOutcome::Lost => {
-                tally.lost += 1;
-                anyhow::ensure!(*racer != stored_writer, "racer {racer} was refused, but its write took effect");
+                outcome_counts.lost += 1;
+                anyhow::ensure!(*writer != stored_writer, "racer {writer} was refused, but its write took effect");
             }
-            RaceOutcome::Unknown(reason) => *tally.unknown.entry(reason.clone()).or_default() += 1,
-            RaceOutcome::Wrong(response) => anyhow::bail!("racer {racer} was answered {response}"),
+            RaceOutcome::Unknown(reason) => *outcome_counts.unknown.entry(reason.clone()).or_default() += 1,
+            RaceOutcome::Wrong(response) => anyhow::bail!("racer {writer} was answered {response}"),
         }
     }
 
     let is_unacknowledged_winner =
-        |(racer, outcome): &(u64, RaceOutcome)| *racer == stored_writer && matches!(outcome, RaceOutcome::Unknown(_));
-    let has_winner = tally.won == 1 || outcomes.iter().any(is_unacknowledged_winner);
-    anyhow::ensure!(has_winner || tally.lost == 0, "racers were refused, but nobody won");
-    Ok(tally)
+        |(writer, outcome): &(u64, RaceOutcome)| *writer == stored_writer && matches!(outcome, RaceOutcome::Unknown(_));
+    let has_winner = outcome_counts.won == 1 || outcomes.iter().any(is_unacknowledged_winner);
+    anyhow::ensure!(has_winner || outcome_counts.lost == 0, "racers were refused, but nobody won");
+    Ok(outcome_counts)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Defect, FakeStore};
+    use crate::fake_store::{Defect, FakeStore};
 
     #[tokio::test]
     async fn store_that_ignores_preconditions_fails() {
-        for (defect, is_valid) in [(Defect::None, true), (Defect::NoPreconditions, false)] {
+        for (defect, is_valid) in [(Defect::None, true), (Defect::IgnorePreconditions, false)] {
             let store = FakeStore::start(defect).await;
             let race =
-                Race { writer_count: 20, target: store.target.clone(), bucket: "b".into(), kill_leader_of: None };
-            let tally = race.run("key", WriteCondition::Absent).await;
-            assert_eq!(tally.is_ok(), is_valid, "{defect:?}: {tally:?}");
+                Race { writer_count: 20, target: store.target.clone(), bucket: "b".into(), leader_kill_target: None };
+            let outcome_counts = race.run("key", WriteCondition::IfAbsent).await;
+            assert_eq!(outcome_counts.is_ok(), is_valid, "{defect:?}: {outcome_counts:?}");
         }
     }
 

@@ -2,7 +2,7 @@
 //! the counts of freed chunks and removed records must agree.
 
 use super::{
-    harness::{RequiredChecks, ScenarioFixture, node_reports},
+    fixture::{RequiredScans, ScenarioFixture, node_reports},
     objects::{self, ObjectSet},
 };
 use crate::{
@@ -17,12 +17,12 @@ use bulkhead_model::{Blueprint, NodeId, api::cell::NodeStorage};
 use clap::Args;
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-const LENGTHS: std::ops::RangeInclusive<u64> = 4 << 10..=16 << 20;
+const OBJECT_SIZE_RANGE: std::ops::RangeInclusive<u64> = 4 << 10..=16 << 20;
 const DELETED_PERCENT: u32 = 90;
-/// Data size of the full-scale test, which this run scales down.
+/// The data size of a full-scale run. The test prints its own size as a fraction of this.
 const FULL_SCALE_BYTES: u64 = 50 << 30;
 /// An extent is compacted if less than this percentage of its bytes is live.
-const COMPACTED_BELOW_PERCENT: u64 = 70;
+const COMPACTION_LIVE_PERCENT_THRESHOLD: u64 = 70;
 /// An open extent is sealed and compacted when its dead bytes reach the extent size divided by this number.
 const OPEN_EXTENT_DEAD_DIVISOR: u64 = 8;
 const MIB: u64 = 1 << 20;
@@ -57,50 +57,48 @@ struct NodeSample {
 pub async fn run(options: &ReclaimOptions) -> anyhow::Result<()> {
     let cluster_options =
         ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
-    let mut scenario =
+    let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "reclaim", options.seed, options.size * 5).await?;
-    scenario.run(async |scenario| run_scenario(scenario, options).await).await
+    fixture.run(async |fixture| run_scenario(fixture, options).await).await
 }
 
-async fn run_scenario(scenario: &mut ScenarioFixture, options: &ReclaimOptions) -> anyhow::Result<()> {
-    let blueprint = std::fs::read_to_string(scenario.cluster.data_dir().join("blueprints/dev.toml"))?;
+async fn run_scenario(fixture: &mut ScenarioFixture, options: &ReclaimOptions) -> anyhow::Result<()> {
+    let blueprint = std::fs::read_to_string(fixture.cluster.data_dir().join("blueprints/dev.toml"))?;
     let blueprint = Blueprint::parse(&blueprint)?;
-    let lengths = objects::random_lengths(LENGTHS, options.size, &mut scenario.rng);
+    let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, options.size, &mut fixture.rng);
     let mut objects = ObjectSet::default();
-    let write_stats = objects.write(scenario.bucket_location(), "object", &lengths).await?;
+    let write_stats = objects.write(fixture.bucket_location(), "object", &lengths).await?;
     let scale = FULL_SCALE_BYTES as f64 / options.size as f64;
     println!("written: {write_stats}; this is 1/{scale:.0} of 50 GiB");
-    scenario
-        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
-        .await?;
+    fixture.wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {}).await?;
 
-    let before = sample_nodes(scenario).await?;
-    let expected_chunks = count_chunks(&objects, &blueprint);
+    let before = sample_nodes(fixture).await?;
+    let written_chunks = count_chunks(&objects, &blueprint);
     print_samples("before", &before);
     anyhow::ensure!(
-        before.values().all(|node| node.chunks >= expected_chunks),
-        "a node has fewer than {expected_chunks} chunks"
+        before.values().all(|node| node.chunks >= written_chunks),
+        "a node has fewer than {written_chunks} chunks"
     );
 
-    let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut scenario.rng);
-    let delete_stats = objects.delete(scenario.bucket_location(), &keys_to_delete).await?;
+    let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut fixture.rng);
+    let delete_stats = objects.delete(fixture.bucket_location(), &keys_to_delete).await?;
     println!("deleted: {delete_stats}");
 
     let remaining_chunks = count_chunks(&objects, &blueprint);
-    let elapsed = wait_until_reclaimed(scenario, remaining_chunks).await?;
-    let after = sample_nodes(scenario).await?;
+    let elapsed = wait_until_reclaimed(fixture, remaining_chunks).await?;
+    let after = sample_nodes(fixture).await?;
     print_samples("after", &after);
     println!(
-        "the space was free {:.0} s after the deletion; {remaining_chunks} of {expected_chunks} chunks are left",
+        "the space was free {:.0} s after the deletion; {remaining_chunks} of {written_chunks} chunks are left",
         elapsed.as_secs_f64()
     );
 
-    for (number, node) in &after {
-        check_counts(node, before.get(number).context("the nodes are still the same")?)
-            .with_context(|| format!("node {number}"))?;
+    for (node_id, node) in &after {
+        check_counts(node, before.get(node_id).context("the nodes are still the same")?)
+            .with_context(|| format!("node {node_id}"))?;
     }
 
-    let read_stats = objects.read_and_verify(scenario.bucket_location()).await?;
+    let read_stats = objects.read_and_verify(fixture.bucket_location()).await?;
     println!("reclaim passed: the remaining objects are intact: {read_stats}");
     Ok(())
 }
@@ -112,9 +110,9 @@ fn count_chunks(objects: &ObjectSet, blueprint: &Blueprint) -> u64 {
     chunked_lengths.map(|length| length.div_ceil(u64::from(sizes.chunk_bytes))).sum()
 }
 
-async fn sample_nodes(scenario: &ScenarioFixture) -> anyhow::Result<BTreeMap<NodeId, NodeSample>> {
-    let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
-    let processes = scenario.nodes().await?;
+async fn sample_nodes(fixture: &ScenarioFixture) -> anyhow::Result<BTreeMap<NodeId, NodeSample>> {
+    let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
+    let processes = fixture.nodes().await?;
     let sample_node = |node: &NodeStorage| {
         let process =
             processes.iter().find(|process| process.node == Some(node.node)).context("a node that is not listed")?;
@@ -133,17 +131,18 @@ async fn sample_nodes(scenario: &ScenarioFixture) -> anyhow::Result<BTreeMap<Nod
 /// Returns the disk space that does not depend on objects: the `start-room` file, which reserves space so that a node
 /// can start on a full disk, and spare files that are kept for reuse as extents.
 fn reserved_bytes(data_dir: &Path) -> u64 {
-    let chunks = std::fs::read_dir(data_dir.join("chunks")).into_iter().flatten().flatten().map(|entry| entry.path());
-    let spares = chunks.filter(|file| file.extension().is_some_and(|extension| extension == "new"));
-    spares.chain([data_dir.join("start-room")]).map(|file| machine::disk_usage_bytes(&file)).sum()
+    let chunk_dir_entries =
+        std::fs::read_dir(data_dir.join("chunks")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let spare_files = chunk_dir_entries.filter(|file| file.extension().is_some_and(|extension| extension == "new"));
+    spare_files.chain([data_dir.join("start-room")]).map(|file| machine::disk_usage_bytes(&file)).sum()
 }
 
 fn print_samples(label: &str, nodes: &BTreeMap<NodeId, NodeSample>) {
-    for (number, NodeSample { chunks, live_bytes, dead_bytes, disk_bytes, storage }) in nodes {
+    for (node_id, NodeSample { chunks, live_bytes, dead_bytes, disk_bytes, storage }) in nodes {
         let trash = &storage.trash;
         println!(
-            "  {label}, node {number}: du {} MiB; {chunks} chunks, live {} MiB, dead {} MiB; freed {} chunks ({} MiB); \
-             removed {} extents ({} MiB): {} records dead, {} moved, {} rescued",
+            "  {label}, node {node_id}: du {} MiB; {chunks} chunks, live {} MiB, dead {} MiB; freed {} chunks ({} \
+             MiB); removed {} extents ({} MiB): {} records dead, {} moved, {} rescued",
             disk_bytes / MIB,
             live_bytes / MIB,
             dead_bytes / MIB,
@@ -159,11 +158,11 @@ fn print_samples(label: &str, nodes: &BTreeMap<NodeId, NodeSample>) {
 }
 
 /// Waits until every node holds exactly the chunks of the remaining objects and compaction has nothing left to do.
-async fn wait_until_reclaimed(scenario: &ScenarioFixture, remaining_chunks: u64) -> anyhow::Result<Duration> {
+async fn wait_until_reclaimed(fixture: &ScenarioFixture, remaining_chunks: u64) -> anyhow::Result<Duration> {
     let started_at = clock::now();
     let mut last_printed_at = started_at;
     loop {
-        let pending_reason = match scenario.cluster.cell_details(&scenario.cell).await {
+        let pending_reason = match fixture.cluster.cell_details(&fixture.cell).await {
             Ok(details) => match pending_reclaim_reason(&details.storage, remaining_chunks) {
                 None => return Ok(clock::now() - started_at),
                 Some(reason) => reason,
@@ -212,13 +211,13 @@ fn pending_reclaim_reason(storage: &CellStorage, remaining_chunks: u64) -> Optio
 }
 
 fn needs_compaction(state: &str, live_bytes: u64, dead_bytes: u64) -> bool {
-    let mostly_dead = live_bytes * 100 < (live_bytes + dead_bytes) * COMPACTED_BELOW_PERCENT;
-    mostly_dead && (state != "open" || dead_bytes >= SMALL_EXTENT_BYTES / OPEN_EXTENT_DEAD_DIVISOR)
+    let is_below_live_threshold = live_bytes * 100 < (live_bytes + dead_bytes) * COMPACTION_LIVE_PERCENT_THRESHOLD;
+    is_below_live_threshold && (state != "open" || dead_bytes >= SMALL_EXTENT_BYTES / OPEN_EXTENT_DEAD_DIVISOR)
 }
 
-/// Checks the counts of a node. The bytes that the index freed must exactly equal those of the records removed as dead
-/// plus the dead records that remain in extents. The number of chunks that disappeared must equal the number of freed
-/// chunks.
+/// Checks the counts of a node. The bytes of the freed chunks must exactly equal the bytes of the dead records that
+/// compaction removed, plus those that remain in extents. The number of chunks that disappeared must equal the number
+/// of freed chunks.
 fn check_counts(after: &NodeSample, before: &NodeSample) -> anyhow::Result<()> {
     let NodeStorage { trash, freed_chunks, freed_bytes, .. } = &after.storage;
     anyhow::ensure!(
@@ -251,7 +250,7 @@ fn check_counts(after: &NodeSample, before: &NodeSample) -> anyhow::Result<()> {
     );
 
     let used_bytes = after.disk_bytes;
-    let max_bytes = after.live_bytes * 100 / COMPACTED_BELOW_PERCENT + 3 * SMALL_EXTENT_BYTES;
+    let max_bytes = after.live_bytes * 100 / COMPACTION_LIVE_PERCENT_THRESHOLD + 3 * SMALL_EXTENT_BYTES;
     anyhow::ensure!(
         used_bytes < max_bytes + before.disk_bytes / 10,
         "{} MiB are still taken on the disk",

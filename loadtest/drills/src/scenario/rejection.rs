@@ -1,4 +1,5 @@
-//! `refusal`: compares the CPU time that a cell's nodes need to reject a PUT with the time that they need to serve it.
+//! The `refusal` command: compares the CPU time that a cell's nodes need to reject a PUT with the time that they need
+//! to serve it.
 //!
 //! Requests go straight to a node. Two kinds of rejection are measured: by admission control, and by an account's rate
 //! limit. The first is triggered with an expired deadline, which costs the same as a rejection because of a full queue.
@@ -12,7 +13,7 @@ use bulkhead_loadtest::{
     clock,
     driver::{LoadWorker, OperationResult},
     limits::AVAILABILITY_TIMEOUT,
-    meter::CostMeter,
+    meter::ResourceMeter,
     report::parse_size,
     workload::ObjectContent,
 };
@@ -21,12 +22,12 @@ use clap::Args;
 use http::Method;
 use std::{sync::Arc, time::Duration};
 
-/// The highest allowed cost of rejecting a PUT, as a share of the cost of serving it.
-const REJECTION_COST_SHARE_MAX: f64 = 0.1;
-/// The default limit, which one machine cannot reach.
-const NO_LIMIT: &str = "default";
+/// The highest allowed cost of rejecting a PUT, as a fraction of the cost of serving it.
+const REJECTION_COST_RATIO_MAX: f64 = 0.1;
+/// The default limit of writes per second, which is too high for the clients on one machine to reach.
+const DEFAULT_WRITE_RATE_LIMIT: &str = "default";
 /// Writes per second, far fewer than the clients send.
-const LOW_LIMIT: &str = "1";
+const LOW_WRITE_RATE_LIMIT: &str = "1";
 /// Part of the error message of a request that exceeds the account's limit.
 const OVER_LIMIT_MESSAGE: &str = "over its limit";
 
@@ -35,25 +36,25 @@ const OVER_LIMIT_MESSAGE: &str = "over its limit";
 enum ExpectedOutcome {
     Served,
     RejectedByAdmission,
-    RejectedByLimit,
+    RejectedByRateLimit,
 }
 
 impl ExpectedOutcome {
-    const ALL: [Self; 3] = [Self::Served, Self::RejectedByAdmission, Self::RejectedByLimit];
+    const ALL: [Self; 3] = [Self::Served, Self::RejectedByAdmission, Self::RejectedByRateLimit];
 
     fn name(self) -> &'static str {
         match self {
             Self::Served => "served",
             Self::RejectedByAdmission => "refused by the gate",
-            Self::RejectedByLimit => "refused by a limit",
+            Self::RejectedByRateLimit => "refused by a limit",
         }
     }
 
     /// The account's limit of writes per second during the measurement.
-    fn limit(self) -> &'static str {
+    fn write_rate_limit(self) -> &'static str {
         match self {
-            Self::Served | Self::RejectedByAdmission => NO_LIMIT,
-            Self::RejectedByLimit => LOW_LIMIT,
+            Self::Served | Self::RejectedByAdmission => DEFAULT_WRITE_RATE_LIMIT,
+            Self::RejectedByRateLimit => LOW_WRITE_RATE_LIMIT,
         }
     }
 }
@@ -80,47 +81,47 @@ pub struct RejectionOptions {
 /// # Errors
 /// Fails if a rejection costs too much, or the service is not on this machine.
 pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    let NewAccount { id, target, .. } = site.create_account("refusal").await?;
+    let service = options.service.connect_or_start().await?;
+    let NewAccount { id, target, .. } = service.create_account("refusal").await?;
     let bucket = super::create_unique_bucket(&target, "refusal").await?;
-    let processes = local_processes(&site).await;
+    let processes = local_processes(&service).await;
     let node =
         find_serving_node(&target, &bucket, &processes).await.context("no node of the cell is on this machine")?;
-    let meter = CostMeter::new(&processes, site.cluster.data_dir());
-    let mut costs = Vec::new();
+    let meter = ResourceMeter::new(&processes, service.cluster.data_dir());
+    let mut cpu_ms_per_put = Vec::new();
 
     for expected in ExpectedOutcome::ALL {
-        site.cluster.set_account_limits(id, &["--write-requests", expected.limit()]).await?;
+        service.cluster.set_account_limits(id, &["--write-requests", expected.write_rate_limit()]).await?;
         let new_client = |index| Client::new(&node, &bucket, options.size, index, expected);
         let mut first_client = new_client(0);
         let limit_applied =
-            clock::wait_until(AVAILABILITY_TIMEOUT, async || first_client.step().await.error.is_none()).await;
+            clock::wait_until(AVAILABILITY_TIMEOUT, async || first_client.run_operation().await.error.is_none()).await;
         anyhow::ensure!(limit_applied, "no PUT was {}", expected.name());
 
         let workers = (0..options.clients).map(new_client).collect();
         let window = Duration::from_secs(options.seconds.max(1));
-        let (sample, cost) = meter.measure(workers, window).await;
-        sample.errors.iter().for_each(|(error, count)| eprintln!("{count} times {error}"));
+        let (window_stats, cost) = meter.measure(workers, window).await;
+        window_stats.errors.iter().for_each(|(error, count)| eprintln!("{count} times {error}"));
 
         let cost = cost.server_cpu_ms_per_operation.context("the servers' CPU is not known")?;
-        println!("{:20} {:>9.0} a second {cost:>8.3} ms of CPU each", expected.name(), sample.per_second());
-        costs.push(cost);
+        println!("{:20} {:>9.0} a second {cost:>8.3} ms of CPU each", expected.name(), window_stats.per_second());
+        cpu_ms_per_put.push(cost);
     }
 
-    let shares = [
-        (ExpectedOutcome::RejectedByAdmission, costs[1] / costs[0]),
-        (ExpectedOutcome::RejectedByLimit, costs[2] / costs[0]),
+    let cost_ratios = [
+        (ExpectedOutcome::RejectedByAdmission, cpu_ms_per_put[1] / cpu_ms_per_put[0]),
+        (ExpectedOutcome::RejectedByRateLimit, cpu_ms_per_put[2] / cpu_ms_per_put[0]),
     ];
 
-    for (expected, share) in shares {
-        println!("a PUT {} costs {:.1}% of one that is served", expected.name(), share * 100.0);
+    for (expected, cost_ratio) in cost_ratios {
+        println!("a PUT {} costs {:.1}% of one that is served", expected.name(), cost_ratio * 100.0);
     }
 
-    let max_share = shares.iter().map(|(_, share)| *share).fold(0.0, f64::max);
+    let max_cost_ratio = cost_ratios.iter().map(|(_, cost_ratio)| *cost_ratio).fold(0.0, f64::max);
     anyhow::ensure!(
-        max_share <= REJECTION_COST_SHARE_MAX || options.report_only,
+        max_cost_ratio <= REJECTION_COST_RATIO_MAX || options.report_only,
         "a refusal may cost at most {:.0}%",
-        REJECTION_COST_SHARE_MAX * 100.0
+        REJECTION_COST_RATIO_MAX * 100.0
     );
 
     Ok(())
@@ -130,26 +131,26 @@ struct Client {
     session: Session,
     bucket: String,
     key: String,
-    bytes: u64,
+    object_bytes: u64,
     expected: ExpectedOutcome,
 }
 
 impl Client {
-    fn new(node: &Arc<S3Target>, bucket: &str, bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
+    fn new(node: &Arc<S3Target>, bucket: &str, object_bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
         let session = Session::new(node.clone(), PayloadSigning::Unsigned);
-        Self { session, bucket: bucket.to_owned(), key: format!("key/{index}"), bytes, expected }
+        Self { session, bucket: bucket.to_owned(), key: format!("key/{index}"), object_bytes, expected }
     }
 }
 
 impl LoadWorker for Client {
-    async fn step(&mut self) -> OperationResult {
-        let payload = Payload::from_content(ObjectContent::new(&self.key, 1, self.bytes));
-        let mut call = RawRequest::new(Method::PUT, &self.bucket, &self.key).with_payload(payload);
+    async fn run_operation(&mut self) -> OperationResult {
+        let payload = Payload::from_content(ObjectContent::new(&self.key, 1, self.object_bytes));
+        let mut request = RawRequest::new(Method::PUT, &self.bucket, &self.key).with_payload(payload);
         if self.expected == ExpectedOutcome::RejectedByAdmission {
-            call = call.with_header(headers::DEADLINE_MS, "0");
+            request = request.with_header(headers::DEADLINE_MS, "0");
         }
-        let outcome = self.session.send(call).await;
-        OperationResult { bytes: self.bytes, error: describe_mismatch(self.expected, outcome.map(drop)) }
+        let outcome = self.session.send(request).await;
+        OperationResult { bytes: self.object_bytes, error: describe_mismatch(self.expected, outcome.map(drop)) }
     }
 }
 
@@ -163,7 +164,7 @@ fn describe_mismatch(expected: ExpectedOutcome, outcome: Outcome<()>) -> Option<
                 ExpectedOutcome::RejectedByAdmission => {
                     rejection.status == 503 && !rejection.message.contains(OVER_LIMIT_MESSAGE)
                 }
-                ExpectedOutcome::RejectedByLimit => {
+                ExpectedOutcome::RejectedByRateLimit => {
                     rejection.status == 503 && rejection.message.contains(OVER_LIMIT_MESSAGE)
                 }
             };

@@ -2,7 +2,7 @@
 //! command. Every object is then compared byte for byte.
 
 use super::{
-    harness::ScenarioFixture,
+    fixture::ScenarioFixture,
     objects::{BucketLocation, ObjectSet},
 };
 use crate::{faults::ClusterOptions, limits::REWIND_TIMEOUT, settings::ServiceOptions};
@@ -14,12 +14,12 @@ use std::time::Duration;
 use time::format_description::well_known::Rfc3339;
 
 const CLIENTS: usize = 64;
-const DAMAGED_PERCENT: u32 = 30;
+const CHANGED_PERCENT: u32 = 30;
 /// One in this many objects is stored in the chunk store. The others are stored in the index.
-const LARGE_ONE_IN: usize = 100;
-const LENGTHS: [u64; 2] = [100, 20_000];
+const OBJECTS_PER_LARGE_OBJECT: usize = 100;
+const SMALL_AND_LARGE_BYTES: [u64; 2] = [100, 20_000];
 /// The number of objects that the neighbour (another account in the same cell) writes and reads in each timed round.
-const ROUND_OBJECTS: usize = 100;
+const NEIGHBOUR_OBJECTS_PER_ROUND: usize = 100;
 
 #[derive(Debug, Args)]
 pub struct RewindOptions {
@@ -39,42 +39,44 @@ pub struct RewindOptions {
 /// Fails if an object is not restored, or an object of the neighbouring account is wrong.
 pub async fn run(options: &RewindOptions) -> anyhow::Result<()> {
     let required_bytes = options.objects as u64 * 4_096;
-    let mut scenario =
+    let mut fixture =
         ScenarioFixture::start(&options.service, ClusterOptions::default(), "restore", options.seed, required_bytes)
             .await?;
-    scenario.run(async |scenario| run_scenario(scenario, options.objects).await).await
+    fixture.run(async |fixture| run_scenario(fixture, options.objects).await).await
 }
 
-async fn run_scenario(scenario: &mut ScenarioFixture, count: usize) -> anyhow::Result<()> {
+async fn run_scenario(fixture: &mut ScenarioFixture, object_count: usize) -> anyhow::Result<()> {
     // Create the neighbour before writing any objects. New accounts are placed in the emptier cell, so later it would
     // not be placed in this one.
-    let neighbour = super::create_neighbour_account(&scenario.site, &scenario.cell).await?;
+    let neighbour = super::create_neighbour_account(&fixture.service, &fixture.cell).await?;
     let neighbour = BucketLocation { target: &neighbour.0, bucket: &neighbour.1 };
-    let lengths: Vec<u64> = (0..count).map(|index| LENGTHS[usize::from(index % LARGE_ONE_IN == 0)]).collect();
-    let mut original_objects = ObjectSet { clients: Some(CLIENTS), ..ObjectSet::default() };
-    println!("written: {}", original_objects.write(scenario.bucket_location(), "object", &lengths).await?);
+    let lengths: Vec<u64> = (0..object_count)
+        .map(|index| SMALL_AND_LARGE_BYTES[usize::from(index % OBJECTS_PER_LARGE_OBJECT == 0)])
+        .collect();
+    let mut original_objects = ObjectSet { client_count: Some(CLIENTS), ..ObjectSet::default() };
+    println!("written: {}", original_objects.write(fixture.bucket_location(), "object", &lengths).await?);
     let rewind_time = clock::wall_time().format(&Rfc3339)?;
 
-    let damaged = original_objects.random_subset(DAMAGED_PERCENT, &mut scenario.rng);
-    let (overwritten, deleted) = damaged.split_at(damaged.len() / 2);
-    let mut damaged_objects = original_objects.clone();
+    let changed_keys = original_objects.random_subset(CHANGED_PERCENT, &mut fixture.rng);
+    let (overwritten, deleted) = changed_keys.split_at(changed_keys.len() / 2);
+    let mut changed_objects = original_objects.clone();
     let overwritten: Vec<_> = overwritten.iter().map(|(key, length)| (key.clone(), length + 1)).collect();
-    println!("overwritten: {}", damaged_objects.write_keys(scenario.bucket_location(), overwritten).await?);
-    println!("deleted: {}", damaged_objects.delete(scenario.bucket_location(), deleted).await?);
-    let log = undo_log(scenario).await?;
+    println!("overwritten: {}", changed_objects.write_keys(fixture.bucket_location(), overwritten).await?);
+    println!("deleted: {}", changed_objects.delete(fixture.bucket_location(), deleted).await?);
+    let log = undo_log_status(fixture).await?;
     println!("the undo log keeps {} bytes in {} records", log.bytes, log.records);
 
-    let baseline = time_write_and_read(neighbour).await?;
-    let mut slowest = Duration::ZERO;
-    scenario
+    let baseline = measure_write_and_read_time(neighbour).await?;
+    let mut slowest_neighbour_round = Duration::ZERO;
+    fixture
         .cluster
-        .run_cli(&["account", "rewind", &scenario.account.to_string(), "--at", &rewind_time, "--wait", "0"])
+        .run_cli(&["account", "rewind", &fixture.account.to_string(), "--at", &rewind_time, "--wait", "0"])
         .await?;
 
     let deadline = clock::now() + REWIND_TIMEOUT;
     let (RewindStatus { started_at, counts, .. }, finished_at) = loop {
-        slowest = slowest.max(time_write_and_read(neighbour).await?);
-        let rewind = undo_log(scenario).await?.rewind.context("the cell knows no restore")?;
+        slowest_neighbour_round = slowest_neighbour_round.max(measure_write_and_read_time(neighbour).await?);
+        let rewind = undo_log_status(fixture).await?.rewind.context("the cell knows no restore")?;
         if let Some(finished_at) = rewind.finished_at {
             break (rewind, finished_at);
         }
@@ -88,21 +90,24 @@ async fn run_scenario(scenario: &mut ScenarioFixture, count: usize) -> anyhow::R
         (finished_at.0 - started_at.0) as f64 / 1e3
     );
 
-    println!("a neighbour's {ROUND_OBJECTS} writes and reads: {baseline:.0?} before, {slowest:.0?} at most meanwhile");
-    ensure!((counts.restored, counts.deleted, counts.failed) == (damaged.len() as u64, 0, 0), "{counts:?}");
-    println!("compared: {}", original_objects.read_and_verify(scenario.bucket_location()).await?);
+    println!(
+        "a neighbour's {NEIGHBOUR_OBJECTS_PER_ROUND} writes and reads: {baseline:.0?} before, \
+         {slowest_neighbour_round:.0?} at most meanwhile"
+    );
+    ensure!((counts.restored, counts.deleted, counts.failed) == (changed_keys.len() as u64, 0, 0), "{counts:?}");
+    println!("compared: {}", original_objects.read_and_verify(fixture.bucket_location()).await?);
     Ok(())
 }
 
-async fn undo_log(scenario: &ScenarioFixture) -> anyhow::Result<UndoLogStatus> {
-    let output = scenario.cluster.run_cli(&["--json", "account", "undo-log", &scenario.account.to_string()]).await?;
+async fn undo_log_status(fixture: &ScenarioFixture) -> anyhow::Result<UndoLogStatus> {
+    let output = fixture.cluster.run_cli(&["--json", "account", "undo-log", &fixture.account.to_string()]).await?;
     Ok(serde_json::from_str(&output)?)
 }
 
-async fn time_write_and_read(location: BucketLocation<'_>) -> anyhow::Result<Duration> {
+async fn measure_write_and_read_time(location: BucketLocation<'_>) -> anyhow::Result<Duration> {
     let started_at = clock::now();
     let mut objects = ObjectSet::default();
-    objects.write(location, "object", &[LENGTHS[0]; ROUND_OBJECTS]).await?;
+    objects.write(location, "object", &[SMALL_AND_LARGE_BYTES[0]; NEIGHBOUR_OBJECTS_PER_ROUND]).await?;
     objects.read_and_verify(location).await?;
     Ok(clock::now() - started_at)
 }

@@ -2,7 +2,7 @@
 //! and restarted, and every key is verified. A round takes a few seconds.
 
 use super::traffic::{
-    SizeDistribution, TrafficClients,
+    TrafficClients, TrafficProfile,
     verify::{self, VerifyStats},
 };
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 use bulkhead_loadtest::{
     client::S3Target,
     clock,
-    fleet::{Cluster, ProcessInfo, ProcessRole},
+    fleet::{LocalCluster, ProcessInfo, ProcessRole},
     limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
 };
 use bulkhead_model::CellId;
@@ -48,9 +48,9 @@ pub enum FailureScope {
 }
 
 /// A test cluster with its running clients, on which rounds of faults are run.
-pub struct FaultRun {
-    site: ServiceUnderTest,
-    pub cluster: Cluster,
+pub struct FaultFixture {
+    service: ServiceUnderTest,
+    pub cluster: LocalCluster,
     pub cell: CellId,
     pub traffic: TrafficClients,
     pub rng: StdRng,
@@ -62,18 +62,18 @@ pub struct FaultRun {
 /// Totals over all clusters of a run.
 #[derive(Debug, Default)]
 pub struct RunTotals {
-    traffic: OperationCounts,
+    operation_counts: OperationCounts,
     verify_stats: VerifyStats,
 }
 
-/// Results of a round after recovery.
+/// The results of a round after the killed processes were restarted.
 #[derive(Debug, Clone, Copy)]
-pub struct Recovery {
+pub struct RestartStats {
     pub duration: Duration,
     pub verify_stats: VerifyStats,
 }
 
-impl fmt::Display for Recovery {
+impl fmt::Display for RestartStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let VerifyStats { objects, bytes, absent_keys: absent } = self.verify_stats;
         let seconds = self.duration.as_secs_f64();
@@ -87,7 +87,7 @@ impl fmt::Display for Recovery {
 
 impl std::ops::AddAssign for RunTotals {
     fn add_assign(&mut self, other: Self) {
-        self.traffic += other.traffic;
+        self.operation_counts += other.operation_counts;
         self.verify_stats += other.verify_stats;
     }
 }
@@ -95,8 +95,8 @@ impl std::ops::AddAssign for RunTotals {
 impl fmt::Display for RunTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let OperationCounts { puts_acknowledged, deletes_acknowledged, writes_unknown, writes_rejected, .. } =
-            self.traffic;
-        let OperationCounts { reads_checked, listings_checked, .. } = self.traffic;
+            self.operation_counts;
+        let OperationCounts { reads_checked, listings_checked, .. } = self.operation_counts;
         let VerifyStats { objects, bytes, absent_keys: absent } = self.verify_stats;
 
         writeln!(
@@ -123,15 +123,15 @@ impl RoundOptions {
         &self,
         name: &str,
         cluster_options: impl Fn(u64) -> ClusterOptions,
-        mut run_round: impl AsyncFnMut(&mut FaultRun, u32) -> anyhow::Result<()>,
+        mut run_round: impl AsyncFnMut(&mut FaultFixture, u32) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut totals = RunTotals::default();
-        for (round_numbers, seed) in self.clusters() {
-            let mut fault_run = FaultRun::open(self, seed, cluster_options(seed), name).await?;
+        for (round_numbers, seed) in self.rounds_and_seed_per_cluster() {
+            let mut fixture = FaultFixture::start(self, seed, cluster_options(seed), name).await?;
             for number in round_numbers {
-                run_round(&mut fault_run, number).await.inspect_err(|_| fault_run.report_failure())?;
+                run_round(&mut fixture, number).await.inspect_err(|_| fixture.report_failure())?;
             }
-            totals += fault_run.close().await?;
+            totals += fixture.stop().await?;
         }
 
         println!("{name} passed: {} rounds, seed {}\n{totals}", self.rounds, self.seed);
@@ -140,7 +140,7 @@ impl RoundOptions {
 
     /// Returns the round numbers and the seed of each cluster. A new cluster is started every [`ROUNDS_PER_CLUSTER`]
     /// rounds, so that faults also hit clusters with little history, and the old cluster's disk space is freed.
-    pub fn clusters(&self) -> impl Iterator<Item = (RangeInclusive<u32>, u64)> + use<> {
+    pub fn rounds_and_seed_per_cluster(&self) -> impl Iterator<Item = (RangeInclusive<u32>, u64)> + use<> {
         let rounds = self.rounds;
         let seed = self.seed;
         let first_rounds = (1..=rounds).step_by(ROUNDS_PER_CLUSTER);
@@ -164,39 +164,39 @@ impl FailureScope {
     }
 }
 
-impl FaultRun {
+impl FaultFixture {
     /// Starts a private cluster with its own account and clients.
     ///
     /// # Errors
     /// Fails if the cluster does not start.
-    pub async fn open(
+    pub async fn start(
         options: &RoundOptions,
         seed: u64,
         cluster_options: ClusterOptions,
         name: &str,
     ) -> anyhow::Result<Self> {
-        let site = options.service.start_private_cluster(cluster_options).await?;
-        let (target, cell) = site.create_account_target(name).await?;
+        let service = options.service.start_private_cluster(cluster_options).await?;
+        let (target, cell) = service.create_account_target(name).await?;
         let bucket = super::create_unique_bucket(&target, name).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
 
-        let traffic = TrafficClients::start(&target, &bucket, options.clients, seed, SizeDistribution::Small);
+        let traffic = TrafficClients::start(&target, &bucket, options.clients, seed, TrafficProfile::MostlySmall);
         let rng = StdRng::seed_from_u64(seed);
-        let cluster = site.cluster.clone();
+        let cluster = service.cluster.clone();
         let total_verify_stats = VerifyStats::default();
-        Ok(Self { site, cluster, cell, traffic, rng, target, bucket, total_verify_stats })
+        Ok(Self { service, cluster, cell, traffic, rng, target, bucket, total_verify_stats })
     }
 
     /// Returns the service under test.
-    pub fn site(&mut self) -> &mut ServiceUnderTest {
-        &mut self.site
+    pub fn service(&mut self) -> &mut ServiceUnderTest {
+        &mut self.service
     }
 
     /// Lets the clients run for a random time, and returns that time.
     ///
     /// # Errors
     /// Fails if no write succeeds, or a client receives a wrong response.
-    pub async fn run_traffic(&mut self) -> anyhow::Result<Duration> {
+    pub async fn run_traffic_for_random_time(&mut self) -> anyhow::Result<Duration> {
         self.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         let delay = self.rng.random_range(Duration::ZERO..FAULT_DELAY_MAX);
         tokio::time::sleep(delay).await;
@@ -230,7 +230,7 @@ impl FaultRun {
     ///
     /// # Errors
     /// Fails if a process does not become ready, or an acknowledged write is missing.
-    pub async fn restart_and_verify(&mut self, killed_names: &[&str]) -> anyhow::Result<Recovery> {
+    pub async fn restart_and_verify(&mut self, killed_names: &[&str]) -> anyhow::Result<RestartStats> {
         tokio::time::sleep(self.rng.random_range(Duration::ZERO..DOWNTIME_MAX)).await;
         let started_at = clock::now();
         self.cluster.start_all(killed_names).await?;
@@ -240,7 +240,7 @@ impl FaultRun {
         self.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         let duration = clock::now() - started_at;
         let verify_stats = self.verify().await?;
-        Ok(Recovery { duration, verify_stats })
+        Ok(RestartStats { duration, verify_stats })
     }
 
     /// Verifies every key of every client.
@@ -258,14 +258,14 @@ impl FaultRun {
     ///
     /// # Errors
     /// See [`TrafficClients::stop`].
-    pub async fn close(self) -> anyhow::Result<RunTotals> {
-        Ok(RunTotals { traffic: self.traffic.stop().await?, verify_stats: self.total_verify_stats })
+    pub async fn stop(self) -> anyhow::Result<RunTotals> {
+        Ok(RunTotals { operation_counts: self.traffic.stop().await?, verify_stats: self.total_verify_stats })
     }
 
     /// Prints the logs and keeps the files of a failed run.
     pub fn report_failure(&mut self) {
-        eprintln!("{}", self.site.log_tails());
-        match self.site.private_cluster().map(|private_cluster| private_cluster.preserve_files()) {
+        eprintln!("{}", self.service.log_tails());
+        match self.service.private_cluster().map(|private_cluster| private_cluster.preserve_files()) {
             Some(Ok(copy)) => eprintln!("all files are kept in {}", copy.display()),
             Some(Err(error)) => eprintln!("the files could not be kept: {error:#}"),
             None => {}
@@ -287,10 +287,10 @@ mod tests {
     #[test]
     fn each_round_runs_once_and_each_cluster_has_its_own_seed() {
         let program = Program::try_parse_from(["x", "--rounds", "95", "--seed", "7"]).expect("valid");
-        let clusters: Vec<_> = program.options.clusters().collect();
-        let rounds: Vec<u32> = clusters.iter().flat_map(|(rounds, _)| rounds.clone()).collect();
+        let rounds_and_seed_per_cluster: Vec<_> = program.options.rounds_and_seed_per_cluster().collect();
+        let rounds: Vec<u32> = rounds_and_seed_per_cluster.iter().flat_map(|(rounds, _)| rounds.clone()).collect();
         assert_eq!(rounds, (1..=95).collect::<Vec<_>>());
-        let seeds: Vec<u64> = clusters.iter().map(|(_, seed)| *seed).collect();
+        let seeds: Vec<u64> = rounds_and_seed_per_cluster.iter().map(|(_, seed)| *seed).collect();
         assert_eq!(seeds, (7..7 + seeds.len() as u64).collect::<Vec<_>>());
     }
 }

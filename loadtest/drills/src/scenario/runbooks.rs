@@ -31,7 +31,7 @@ pub struct RunbooksOptions {
     service: ServiceOptions,
     /// Inject only these faults (comma-separated)
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Incident>,
+    only: Vec<OperationalFault>,
     /// Seconds within which `bulkhead health` must report a fault
     #[arg(long, default_value_t = 10)]
     within: u64,
@@ -39,7 +39,7 @@ pub struct RunbooksOptions {
 
 /// A common operational fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Incident {
+pub enum OperationalFault {
     /// A node of a cell is down
     Node,
     /// Two of a cell's three nodes are down
@@ -62,15 +62,15 @@ pub enum Incident {
     EmptyDisk,
 }
 
-impl Incident {
-    /// Returns the kind of problem that `bulkhead health` must report for this incident.
-    fn kind(self) -> ProblemKind {
+impl OperationalFault {
+    /// Returns the kind of problem that `bulkhead health` must report for this fault.
+    fn problem_kind(self) -> ProblemKind {
         match self {
             Self::Node => ProblemKind::NodeDown,
             Self::Cell => ProblemKind::CellDown,
             Self::Router => ProblemKind::RouterDown,
             Self::ControlPlane => ProblemKind::ControlPlaneDown,
-            Self::Clock => ProblemKind::ClockApart,
+            Self::Clock => ProblemKind::ClockSkew,
             Self::Certificate => ProblemKind::CertificateExpires,
             Self::Stamp => ProblemKind::OperationStuck,
             Self::SlowDisk => ProblemKind::DiskSlow,
@@ -89,21 +89,21 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
     let cluster_options = ClusterOptions {
         small_logs_and_extents: true,
         s3_tls: true,
-        three_control_planes: true,
+        three_control_plane_nodes: true,
         disk_bytes: disk_support.is_ok().then_some(SCENARIO_DISK_BYTES),
         ..ClusterOptions::default()
     };
 
-    let site = options.service.open_with(cluster_options).await?;
-    let has_disks = site.cluster.data_dir().join("disks").is_dir();
-    let (target, cell) = site.create_account_target("runbooks").await?;
+    let service = options.service.connect_or_start_with(cluster_options).await?;
+    let has_loop_disks = service.cluster.data_dir().join("disks").is_dir();
+    let (target, cell) = service.create_account_target("runbooks").await?;
     create_first_bucket(&target, "runbooks").await?;
 
-    let runner = IncidentRunner { site: &site, cell, report_timeout: Duration::from_secs(options.within) };
-    let incidents = if options.only.is_empty() { Incident::value_variants() } else { &options.only };
-    let run_incidents = async {
-        for incident in incidents {
-            if *incident == Incident::FullDisk && !has_disks {
+    let runner = RunbookTester { service: &service, cell, report_timeout: Duration::from_secs(options.within) };
+    let faults = if options.only.is_empty() { OperationalFault::value_variants() } else { &options.only };
+    let test_runbooks = async {
+        for fault in faults {
+            if *fault == OperationalFault::FullDisk && !has_loop_disks {
                 let reason = disk_support
                     .as_ref()
                     .err()
@@ -112,7 +112,7 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
                 continue;
             }
 
-            runner.run_incident(*incident).await.with_context(|| format!("{incident:?}"))?;
+            runner.test_runbook(*fault).await.with_context(|| format!("{fault:?}"))?;
         }
 
         anyhow::Ok(())
@@ -121,11 +121,11 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
     // A slow disk can be detected only while the cell serves requests.
     let result = tokio::select! {
         write_result = write_continuously(&target) => write_result.map(|never| match never {}),
-        result = run_incidents => result,
+        result = test_runbooks => result,
     };
 
     if result.is_err() {
-        eprintln!("{}", site.log_tails());
+        eprintln!("{}", service.log_tails());
     }
     result
 }
@@ -142,29 +142,29 @@ async fn write_continuously(target: &Arc<S3Target>) -> anyhow::Result<Infallible
     anyhow::bail!("there are more versions")
 }
 
-/// Returns the kinds of the most severe problems. `RequestsFail` is ignored, because it is a symptom of many incidents
+/// Returns the kinds of the most severe problems. `RequestsFailing` is ignored, because it is a symptom of many faults
 /// and not their cause.
 fn most_severe_kinds(health: &HealthReport) -> BTreeSet<&'static str> {
-    let causes = || health.problems.iter().filter(|problem| problem.kind != ProblemKind::RequestsFail);
+    let causes = || health.problems.iter().filter(|problem| problem.kind != ProblemKind::RequestsFailing);
     let max_severity = causes().map(|problem| problem.severity).max();
     causes().filter(|problem| Some(problem.severity) == max_severity).map(|problem| problem.kind.name()).collect()
 }
 
-struct IncidentRunner<'a> {
-    site: &'a ServiceUnderTest,
+struct RunbookTester<'a> {
+    service: &'a ServiceUnderTest,
     cell: CellId,
     report_timeout: Duration,
 }
 
-impl IncidentRunner<'_> {
+impl RunbookTester<'_> {
     /// Injects a fault, waits until it is reported, follows its runbook, and waits until it is resolved.
-    async fn run_incident(&self, incident: Incident) -> anyhow::Result<()> {
+    async fn test_runbook(&self, fault: OperationalFault) -> anyhow::Result<()> {
         self.wait_for_health("something else is wrong", FULL_REDUNDANCY_TIMEOUT, |health| health.problems.is_empty())
             .await?;
         let started_at = clock::now();
-        self.cause_incident(incident).await.context("making it")?;
+        self.inject(fault).await.context("making it")?;
 
-        let kind = incident.kind();
+        let kind = fault.problem_kind();
         let is_reported = |health: &HealthReport| health.problems.iter().any(|problem| problem.kind == kind);
         let first_report = self.wait_for_health("it is not named", self.report_timeout, is_reported).await?;
         let detection_time = clock::now() - started_at;
@@ -186,7 +186,7 @@ impl IncidentRunner<'_> {
         }
 
         let repair_started_at = clock::now();
-        self.follow_runbook(incident).await.context("what its runbook says")?;
+        self.follow_runbook(fault).await.context("what its runbook says")?;
         self.wait_for_health("it is not over", FULL_REDUNDANCY_TIMEOUT, |health| health.problems.is_empty()).await?;
 
         let resolution_time = clock::now() - repair_started_at;
@@ -210,7 +210,7 @@ impl IncidentRunner<'_> {
     ) -> anyhow::Result<HealthReport> {
         let deadline = clock::now() + timeout;
         loop {
-            let health = self.site.cluster.health().await;
+            let health = self.service.cluster.health().await;
             match health {
                 Ok(health) if condition(&health) => return Ok(health),
                 health if clock::now() >= deadline => anyhow::bail!("{failure_message} after {timeout:?}: {health:?}"),
@@ -224,17 +224,17 @@ impl IncidentRunner<'_> {
         format!("{}-{node}", self.cell)
     }
 
-    async fn cause_incident(&self, incident: Incident) -> anyhow::Result<()> {
-        let cluster = &self.site.cluster;
-        match incident {
-            Incident::Node => cluster.stop(&self.node_name(2)).await,
-            Incident::Cell => cluster.kill(&[&self.node_name(2), &self.node_name(3)]).await,
-            Incident::Router => cluster.stop("router-1").await,
-            Incident::ControlPlane => cluster.stop("control-plane-3").await,
-            Incident::Clock => self.inject(&Fault::ClockJump { ms: 60_000 }).await,
-            Incident::SlowDisk => self.inject(&Fault::SlowDisk { ms: 200 }).await,
-            Incident::FullDisk => self.inject(&Fault::FillDisk { leave_bytes: 512 << 20 }).await,
-            Incident::EmptyDisk => {
+    async fn inject(&self, fault: OperationalFault) -> anyhow::Result<()> {
+        let cluster = &self.service.cluster;
+        match fault {
+            OperationalFault::Node => cluster.stop(&self.node_name(2)).await,
+            OperationalFault::Cell => cluster.kill(&[&self.node_name(2), &self.node_name(3)]).await,
+            OperationalFault::Router => cluster.stop("router-1").await,
+            OperationalFault::ControlPlane => cluster.stop("control-plane-3").await,
+            OperationalFault::Clock => self.inject_node_fault(&Fault::ClockJump { ms: 60_000 }).await,
+            OperationalFault::SlowDisk => self.inject_node_fault(&Fault::SlowDisk { ms: 200 }).await,
+            OperationalFault::FullDisk => self.inject_node_fault(&Fault::FillDisk { leave_bytes: 512 << 20 }).await,
+            OperationalFault::EmptyDisk => {
                 let processes = cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await?;
                 let name = self.node_name(2);
                 let data_dir =
@@ -243,7 +243,7 @@ impl IncidentRunner<'_> {
                 clear_directory(&data_dir)?;
                 cluster.start(&name).await
             }
-            Incident::Certificate => {
+            OperationalFault::Certificate => {
                 let tls_dir = cluster.data_dir().join("tls");
                 let short_lived_dir = tls_dir.join("short");
                 let out = short_lived_dir.to_string_lossy();
@@ -261,7 +261,7 @@ impl IncidentRunner<'_> {
                 }
                 Ok(())
             }
-            Incident::Stamp => {
+            OperationalFault::Stamp => {
                 fs::write(cluster.data_dir().join("cells/c9"), "a file where a directory should be")?;
                 let stamp_args = ["cell", "stamp", "--name", "c9", "--blueprint", "dev", "--wait", "0"];
                 cluster.run_cli(&stamp_args).await.map(|_| ())
@@ -269,29 +269,31 @@ impl IncidentRunner<'_> {
         }
     }
 
-    async fn follow_runbook(&self, incident: Incident) -> anyhow::Result<()> {
-        let cluster = &self.site.cluster;
-        match incident {
-            Incident::Node => cluster.start(&self.node_name(2)).await,
-            Incident::Cell => cluster.start_all(&[&self.node_name(2), &self.node_name(3)]).await,
-            Incident::Router => cluster.start("router-1").await,
-            Incident::ControlPlane => cluster.start("control-plane-3").await,
-            Incident::Clock | Incident::SlowDisk | Incident::FullDisk => self.inject(&Fault::ClearAll).await,
-            Incident::EmptyDisk => cluster.replace_node(&self.cell, NodeId(2), FULL_REDUNDANCY_TIMEOUT).await,
-            Incident::Certificate => {
+    async fn follow_runbook(&self, fault: OperationalFault) -> anyhow::Result<()> {
+        let cluster = &self.service.cluster;
+        match fault {
+            OperationalFault::Node => cluster.start(&self.node_name(2)).await,
+            OperationalFault::Cell => cluster.start_all(&[&self.node_name(2), &self.node_name(3)]).await,
+            OperationalFault::Router => cluster.start("router-1").await,
+            OperationalFault::ControlPlane => cluster.start("control-plane-3").await,
+            OperationalFault::Clock | OperationalFault::SlowDisk | OperationalFault::FullDisk => {
+                self.inject_node_fault(&Fault::ClearAll).await
+            }
+            OperationalFault::EmptyDisk => cluster.replace_node(&self.cell, NodeId(2), FULL_REDUNDANCY_TIMEOUT).await,
+            OperationalFault::Certificate => {
                 let tls_dir = cluster.data_dir().join("tls");
                 for name in S3_CERTIFICATE_FILES {
                     fs::rename(tls_dir.join(format!("short/{name}.good")), tls_dir.join(name))?;
                 }
                 Ok(())
             }
-            Incident::Stamp => Ok(fs::remove_file(cluster.data_dir().join("cells/c9"))?),
+            OperationalFault::Stamp => Ok(fs::remove_file(cluster.data_dir().join("cells/c9"))?),
         }
     }
 
     /// Injects a fault into the cell's last node.
-    async fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
-        let cell = CellUnderTest::connect_local(&self.site.cluster, &self.cell).await?;
+    async fn inject_node_fault(&self, fault: &Fault) -> anyhow::Result<()> {
+        let cell = CellUnderTest::connect_local(&self.service.cluster, &self.cell).await?;
         let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin_client;
         admin.allow_faults(&FaultPermit { purpose: FaultPurpose::Test, seconds: 600 }).await?;
         Ok(admin.inject_fault(fault).await?)

@@ -1,6 +1,6 @@
-//! `sickcell`: makes one cell stop, hang and return garbage in turn, while the tenants of another cell send requests.
-//! Prints the tenants' latencies and errors before, during and after each fault, and the request rate at the faulty
-//! cell when it recovers.
+//! `sickcell`: makes one cell stop, hang and return invalid responses in turn, while the tenants of another cell send
+//! requests. Prints the tenants' latencies and errors before, during and after each fault, and the request rate at the
+//! faulty cell when it recovers.
 
 use super::probes::ProbeClients;
 use crate::{
@@ -11,9 +11,9 @@ use anyhow::Context;
 use bulkhead_loadtest::{
     client::S3Target,
     clock,
-    fleet::{Cluster, Listener, ProcessInfo, ProcessRole},
-    limits::{ACCOUNT_PLACEMENT_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
-    report::RequestSummary,
+    fleet::{Listener, LocalCluster, ProcessInfo, ProcessRole},
+    limits::{ACCOUNT_CREATION_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
+    report::RequestLatencySummary,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -27,11 +27,11 @@ use tokio::{
 };
 
 /// Interval over which requests to a cell are counted.
-const RATE_INTERVAL: Duration = Duration::from_millis(500);
+const RATE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// To detect retry storms, the request rate at a recovering cell may be at most the earlier rate times this factor,
-/// plus [`STORM_SLACK_PER_SECOND`].
-const STORM_FACTOR: f64 = 2.0;
-const STORM_SLACK_PER_SECOND: f64 = 50.0;
+/// plus [`RETRY_STORM_SLACK_PER_SECOND`].
+const RETRY_STORM_FACTOR: f64 = 2.0;
+const RETRY_STORM_SLACK_PER_SECOND: f64 = 50.0;
 
 #[derive(Debug, Args)]
 pub struct SickCellOptions {
@@ -59,7 +59,7 @@ pub struct SickCellOptions {
 enum FaultKind {
     Stopped,
     Hung,
-    Garbled,
+    InvalidResponses,
 }
 
 impl fmt::Display for FaultKind {
@@ -67,13 +67,13 @@ impl fmt::Display for FaultKind {
         f.write_str(match self {
             Self::Stopped => "stopped",
             Self::Hung => "hung",
-            Self::Garbled => "garbled",
+            Self::InvalidResponses => "garbled",
         })
     }
 }
 
 /// The clients of one cell.
-struct Tenants {
+struct CellClients {
     cell: CellId,
     probes: ProbeClients,
 }
@@ -84,16 +84,16 @@ struct Tenants {
 /// Fails if tenants of the healthy cell see errors or a higher p99, or the faulty cell does not recover, or it receives
 /// too many requests when it recovers.
 pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    let (healthy, faulty) = create_accounts_in_two_cells(&site).await?;
+    let service = options.service.connect_or_start().await?;
+    let (healthy, faulty) = create_accounts_in_two_cells(&service).await?;
     println!("cell {} stays healthy, cell {} gets the faults", healthy.1, faulty.1);
 
-    let healthy = start_tenants(healthy, options.clients, Duration::from_millis(20)).await?;
-    let faulty = start_tenants(faulty, options.sick_clients, Duration::from_millis(10)).await?;
+    let healthy = start_clients(healthy, options.clients, Duration::from_millis(20)).await?;
+    let faulty = start_clients(faulty, options.sick_clients, Duration::from_millis(10)).await?;
     let mut violations = Vec::new();
-    for fault_kind in [FaultKind::Stopped, FaultKind::Hung, FaultKind::Garbled] {
+    for fault_kind in [FaultKind::Stopped, FaultKind::Hung, FaultKind::InvalidResponses] {
         tokio::time::sleep(Duration::from_secs(3)).await;
-        violations.extend(run_round(options, &site.cluster, &healthy, &faulty, fault_kind).await?);
+        violations.extend(run_round(options, &service.cluster, &healthy, &faulty, fault_kind).await?);
     }
 
     healthy.probes.stop().await?;
@@ -105,34 +105,34 @@ pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
 
 /// Two accounts in different cells.
 async fn create_accounts_in_two_cells(
-    site: &ServiceUnderTest,
+    service: &ServiceUnderTest,
 ) -> anyhow::Result<((Arc<S3Target>, CellId), (Arc<S3Target>, CellId))> {
-    let first = site.create_account_target("well").await?;
-    for number in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
-        let second = site.create_account_target(&format!("sick-{number}")).await?;
+    let first = service.create_account_target("well").await?;
+    for number in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
+        let second = service.create_account_target(&format!("sick-{number}")).await?;
         if second.1 != first.1 {
             return Ok((first, second));
         }
     }
-    anyhow::bail!("{ACCOUNT_PLACEMENT_ATTEMPTS_MAX} accounts were all placed in cell {}", first.1)
+    anyhow::bail!("{ACCOUNT_CREATION_ATTEMPTS_MAX} accounts were all placed in cell {}", first.1)
 }
 
-async fn start_tenants(
+async fn start_clients(
     (target, cell): (Arc<S3Target>, CellId),
     clients: u64,
     interval: Duration,
-) -> anyhow::Result<Tenants> {
+) -> anyhow::Result<CellClients> {
     let bucket = format!("sickcell-{cell}-{}", clock::unix_millis());
     super::create_first_bucket(&target, &bucket).await?;
     let probes = ProbeClients::start(&target, &bucket, clients, interval);
-    Ok(Tenants { cell, probes })
+    Ok(CellClients { cell, probes })
 }
 
 async fn run_round(
     options: &SickCellOptions,
-    cluster: &Cluster,
-    healthy: &Tenants,
-    faulty: &Tenants,
+    cluster: &LocalCluster,
+    healthy: &CellClients,
+    faulty: &CellClients,
     fault_kind: FaultKind,
 ) -> anyhow::Result<Vec<String>> {
     let phase_duration = Duration::from_secs(options.seconds);
@@ -164,7 +164,7 @@ async fn run_round(
         let from = clock::now();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let stats = faulty.probes.stats_between(from, clock::now());
-        stats.requests > 0 && stats.failed() == 0
+        stats.requests > 0 && stats.failed_count() == 0
     })
     .await;
 
@@ -175,15 +175,16 @@ async fn run_round(
         .max(before.p99 + Duration::from_millis(20));
 
     let mut violations = Vec::new();
-    if peak_rate > baseline_rate * STORM_FACTOR + STORM_SLACK_PER_SECOND {
+    if peak_rate > baseline_rate * RETRY_STORM_FACTOR + RETRY_STORM_SLACK_PER_SECOND {
         violations.push(format!(
             "{fault_kind}: the recovering cell got {peak_rate:.0} requests/s, {baseline_rate:.0} before"
         ));
     }
 
     for (phase_name, stats) in [("during", &during), ("after", &after)] {
-        if stats.failed() > 0 {
-            violations.push(format!("{fault_kind}: {} requests to the other cell failed {phase_name}", stats.failed()));
+        if stats.failed_count() > 0 {
+            violations
+                .push(format!("{fault_kind}: {} requests to the other cell failed {phase_name}", stats.failed_count()));
         }
 
         if stats.p99 > max_p99 {
@@ -197,7 +198,12 @@ async fn run_round(
     Ok(violations)
 }
 
-async fn measure_phase(healthy: &Tenants, faulty: &Tenants, name: &str, duration: Duration) -> RequestSummary {
+async fn measure_phase(
+    healthy: &CellClients,
+    faulty: &CellClients,
+    name: &str,
+    duration: Duration,
+) -> RequestLatencySummary {
     let started_at = clock::now();
     tokio::time::sleep(duration).await;
     let healthy_stats = healthy.probes.stats_between(started_at, clock::now());
@@ -248,14 +254,14 @@ impl RequestCounter {
     /// Records the highest rate of any half second, until cancelled.
     async fn track_peak_rate(&mut self, max_rate: &mut f64) {
         loop {
-            *max_rate = f64::max(*max_rate, self.measure_rate(RATE_INTERVAL).await);
+            *max_rate = f64::max(*max_rate, self.measure_rate(RATE_SAMPLE_INTERVAL).await);
         }
     }
 }
 
 /// Returns the request count of one node, or `None` if the node does not respond.
 async fn fetch_request_count(admin: &Listener) -> Option<f64> {
-    let text = timeout(RATE_INTERVAL / 2, admin.get("/metrics")).await.ok()??;
+    let text = timeout(RATE_SAMPLE_INTERVAL / 2, admin.get("/metrics")).await.ok()??;
     let counts = text.lines().filter(|line| line.starts_with("s3_requests_total"));
     Some(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
@@ -265,13 +271,17 @@ struct CellFault {
     fault_kind: FaultKind,
     paused_nodes: Vec<VictimProcess>,
     killed_nodes: Vec<String>,
-    garbage_servers: JoinSet<()>,
+    invalid_response_servers: JoinSet<()>,
 }
 
 impl CellFault {
-    async fn inject(cluster: &Cluster, nodes: &[ProcessInfo], fault_kind: FaultKind) -> anyhow::Result<Self> {
-        let mut fault =
-            Self { fault_kind, paused_nodes: Vec::new(), killed_nodes: Vec::new(), garbage_servers: JoinSet::new() };
+    async fn inject(cluster: &LocalCluster, nodes: &[ProcessInfo], fault_kind: FaultKind) -> anyhow::Result<Self> {
+        let mut fault = Self {
+            fault_kind,
+            paused_nodes: Vec::new(),
+            killed_nodes: Vec::new(),
+            invalid_response_servers: JoinSet::new(),
+        };
         let names: Vec<&str> = nodes.iter().map(|process| process.name.as_str()).collect();
         match fault_kind {
             FaultKind::Hung => {
@@ -281,28 +291,28 @@ impl CellFault {
                     fault.paused_nodes.push(victim);
                 }
             }
-            FaultKind::Stopped | FaultKind::Garbled => {
+            FaultKind::Stopped | FaultKind::InvalidResponses => {
                 fault.killed_nodes = names.iter().map(|name| (*name).to_owned()).collect();
                 cluster.kill(&names).await?;
             }
         }
 
-        if fault_kind == FaultKind::Garbled {
+        if fault_kind == FaultKind::InvalidResponses {
             for process in nodes {
                 let address = process.address("s3")?;
                 // A killed process releases its port only after its memory is freed.
                 let listener = clock::retry(RESTART_TIMEOUT, async || TcpListener::bind(address).await).await.ok();
                 fault
-                    .garbage_servers
-                    .spawn(serve_garbage(listener.with_context(|| format!("{address} stays in use"))?));
+                    .invalid_response_servers
+                    .spawn(serve_invalid_responses(listener.with_context(|| format!("{address} stays in use"))?));
             }
         }
 
         Ok(fault)
     }
 
-    async fn clear(mut self, cluster: &Cluster) -> anyhow::Result<()> {
-        self.garbage_servers.shutdown().await;
+    async fn clear(mut self, cluster: &LocalCluster) -> anyhow::Result<()> {
+        self.invalid_response_servers.shutdown().await;
         for victim in std::mem::take(&mut self.paused_nodes) {
             victim.resume()?;
         }
@@ -326,17 +336,17 @@ impl Drop for CellFault {
 }
 
 /// Responds to every connection with bytes that are not HTTP.
-async fn serve_garbage(listener: TcpListener) {
+async fn serve_invalid_responses(listener: TcpListener) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        connections.spawn(respond_with_garbage(stream));
+        connections.spawn(send_invalid_response(stream));
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn respond_with_garbage(mut stream: TcpStream) {
+async fn send_invalid_response(mut stream: TcpStream) {
     let mut request = [0; 4096];
-    // Errors do not matter, because the response is garbage anyway.
+    // Errors do not matter, because the response is invalid anyway.
     if stream.read(&mut request).await.is_ok() {
         let _ = stream.write_all(b"\x16\x03\x01\x02\x00 this is not HTTP\r\n\r\n").await;
     }

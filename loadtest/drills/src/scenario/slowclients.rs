@@ -1,6 +1,6 @@
-//! `slowclients`: opens thousands of connections that send headers or bodies byte by byte, and hundreds that request a
-//! large object and never read it. Prints the latencies and errors of well-behaved clients of another account in the
-//! same cell, and the memory use of the router and the nodes.
+//! `slowclients`: opens thousands of connections that send headers or bodies byte by byte (a Slowloris attack,
+//! `--loris`), and hundreds that request a large object and never read it (`--deaf`). Prints the latencies and errors
+//! of well-behaved clients of another account in the same cell, and the memory use of the router and the nodes.
 //!
 //! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source.
 //! They run on a thread with the lowest priority, so that their own CPU time does not distort the measurement.
@@ -33,10 +33,10 @@ use tokio::{
 };
 
 /// The object that is requested and never read.
-const LARGE_KEY: &str = "large";
-const LARGE_BYTES: u64 = 32 << 20;
+const LARGE_OBJECT_KEY: &str = "large";
+const LARGE_OBJECT_BYTES: u64 = 32 << 20;
 /// The declared length of a body that is sent byte by byte.
-const DECLARED_BYTES: u64 = 1 << 20;
+const SLOW_BODY_BYTES: u64 = 1 << 20;
 /// Pause between two bytes.
 const BYTE_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a disconnected client connects again.
@@ -76,7 +76,7 @@ pub struct SlowClientsOptions {
 /// The behaviour of a slow client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SlowBehaviour {
-    SlowHead,
+    SlowHeaders,
     SlowBody,
     NeverReads,
 }
@@ -96,54 +96,57 @@ struct ConnectionCounts {
 /// Fails if well-behaved clients see errors or a higher p99, or a process uses too much memory.
 pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     machine::raise_open_file_limit(options.loris + options.deaf + 256)?;
-    let site = options.service.connect_or_start().await?;
-    let (target, cell) = site.create_account_target("slowclients").await?;
+    let service = options.service.connect_or_start().await?;
+    let (target, cell) = service.create_account_target("slowclients").await?;
 
     // Create the neighbouring account before the cell has any load, because placement avoids busy cells.
-    let (neighbour_target, neighbour_bucket) = create_neighbour_account(&site, &cell).await?;
+    let (neighbour_target, neighbour_bucket) = create_neighbour_account(&service, &cell).await?;
     let bucket = super::create_unique_bucket(&target, "slowclients").await?;
     let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
     session
-        .ensure_object(&bucket, LARGE_KEY, 1, ObjectContent::new(LARGE_KEY, 1, LARGE_BYTES))
+        .ensure_object(&bucket, LARGE_OBJECT_KEY, 1, ObjectContent::new(LARGE_OBJECT_KEY, 1, LARGE_OBJECT_BYTES))
         .await
         .require_ok("writing the object that nobody reads")?;
 
-    let peaks = PeakMemoryMonitor::start(&site.cluster).await?;
+    let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await?;
     let probes = ProbeClients::start(&neighbour_target, &neighbour_bucket, options.clients, REQUEST_INTERVAL);
     sleep(Duration::from_secs(2)).await;
 
     let started_at = clock::now();
     sleep(Duration::from_secs(options.seconds)).await;
     let before = probes.stats_between(started_at, clock::now());
-    println!("cell {cell}\n  before    {before}\n  memory    {}", peaks.text());
+    println!("cell {cell}\n  before    {before}\n  memory    {}", memory_monitor.format_peaks());
 
-    let connections = Arc::<ConnectionCounts>::default();
+    let connection_counts = Arc::<ConnectionCounts>::default();
     let (stop_sender, stop_receiver) = oneshot::channel();
     let mut slow_clients = JoinSet::new();
     slow_clients.spawn({
-        let counts = (options.loris, options.deaf);
+        let slow_client_counts = (options.loris, options.deaf);
         let ramp_up = Duration::from_secs(options.arrival_seconds);
-        let connections = connections.clone();
+        let connection_counts = connection_counts.clone();
         run_at_idle_priority("slow clients", move || {
-            run_slow_clients(counts, ramp_up, (target, bucket), connections, stop_receiver)
+            run_slow_clients(slow_client_counts, ramp_up, (target, bucket), connection_counts, stop_receiver)
         })
     });
 
     let started_at = clock::now();
     let slow_duration = Duration::from_secs(options.slow_seconds);
     let mut p99s = Vec::new();
-    for window in 1..=5 {
-        tokio::time::sleep_until((started_at + slow_duration * window / 5).into()).await;
-        let stats = probes.stats_between(started_at + slow_duration * (window - 1) / 5, clock::now());
-        println!("  slow {window}/5  {stats}; {} slow connections", connections.open.load(Ordering::Relaxed));
+    for window_number in 1..=5 {
+        tokio::time::sleep_until((started_at + slow_duration * window_number / 5).into()).await;
+        let stats = probes.stats_between(started_at + slow_duration * (window_number - 1) / 5, clock::now());
+        println!(
+            "  slow {window_number}/5  {stats}; {} slow connections",
+            connection_counts.open.load(Ordering::Relaxed)
+        );
         p99s.push(stats.p99);
     }
 
     p99s.sort_unstable();
     let during = probes.stats_between(started_at, clock::now());
-    let ConnectionCounts { max_open, closed, rejected, .. } = &*connections;
+    let ConnectionCounts { max_open, closed, rejected, .. } = &*connection_counts;
     let [max_open, closed, rejected] = [max_open, closed, rejected].map(|count| count.load(Ordering::Relaxed));
-    println!("  with them {during}\n  memory    {}", peaks.text());
+    println!("  with them {during}\n  memory    {}", memory_monitor.format_peaks());
     println!("  slow connections: at most {max_open} at a time, {closed} closed by the server, {rejected} refused");
     drop(stop_sender);
     join_tasks(slow_clients).await?;
@@ -155,7 +158,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     println!("  after     {after}");
     probes.stop().await?;
 
-    anyhow::ensure!(during.failed() == 0, "{} requests of well-behaved clients failed", during.failed());
+    anyhow::ensure!(during.failed_count() == 0, "{} requests of well-behaved clients failed", during.failed_count());
     let factor = 1.0 + f64::from(options.tolerance_percent) / 100.0;
     // Use the higher p99 of the phases before and after as the baseline, because the machine's speed changes from
     // minute to minute.
@@ -171,7 +174,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     );
 
     anyhow::ensure!(loaded_p99 <= max_p99, "p99 grew from {baseline_p99:?} to {loaded_p99:?}");
-    peaks.check(SLOW_CLIENTS_RESIDENT_BYTES_MAX)?;
+    memory_monitor.check_limit(SLOW_CLIENTS_RESIDENT_BYTES_MAX)?;
     println!("slowclients passed");
     Ok(())
 }
@@ -181,7 +184,7 @@ async fn run_slow_clients(
     (slow_senders, non_readers): (usize, usize),
     ramp_up: Duration,
     (target, bucket): (Arc<S3Target>, String),
-    connections: Arc<ConnectionCounts>,
+    connection_counts: Arc<ConnectionCounts>,
     stop_receiver: oneshot::Receiver<()>,
 ) {
     let started_at = clock::now();
@@ -191,18 +194,18 @@ async fn run_slow_clients(
         let behaviour = match number {
             // Spreads the clients that never read evenly among the others.
             number if number * non_readers / count != (number + 1) * non_readers / count => SlowBehaviour::NeverReads,
-            number if !number.is_multiple_of(5) => SlowBehaviour::SlowHead,
+            number if !number.is_multiple_of(5) => SlowBehaviour::SlowHeaders,
             _ => SlowBehaviour::SlowBody,
         };
 
         let source = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / CONNECTIONS_PER_SOURCE).unwrap_or(255));
         let target = target.clone();
         let bucket = bucket.clone();
-        let connections = connections.clone();
+        let connection_counts = connection_counts.clone();
         let starts_at = started_at + ramp_up.mul_f64(number as f64 / count as f64);
         tasks.spawn(async move {
             tokio::time::sleep_until(starts_at.into()).await;
-            run_slow_client(behaviour, source.into(), target, bucket, connections).await;
+            run_slow_client(behaviour, source.into(), target, bucket, connection_counts).await;
         });
     }
 
@@ -215,29 +218,29 @@ async fn run_slow_client(
     source: IpAddr,
     target: Arc<S3Target>,
     bucket: String,
-    connections: Arc<ConnectionCounts>,
+    connection_counts: Arc<ConnectionCounts>,
 ) {
     let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
     loop {
-        let head = match behaviour {
-            SlowBehaviour::SlowHead | SlowBehaviour::NeverReads => {
-                session.head_text(RawRequest::new(Method::GET, &bucket, LARGE_KEY), None)
+        let request_head = match behaviour {
+            SlowBehaviour::SlowHeaders | SlowBehaviour::NeverReads => {
+                session.format_request_head(RawRequest::new(Method::GET, &bucket, LARGE_OBJECT_KEY), None)
             }
             SlowBehaviour::SlowBody => {
-                session.head_text(RawRequest::new(Method::PUT, &bucket, "never"), Some(DECLARED_BYTES))
+                session.format_request_head(RawRequest::new(Method::PUT, &bucket, "never"), Some(SLOW_BODY_BYTES))
             }
         };
 
         match connect(source, target.address()).await {
             Ok(stream) => {
-                let open = connections.open.fetch_add(1, Ordering::Relaxed) + 1;
-                connections.max_open.fetch_max(open, Ordering::Relaxed);
+                let open = connection_counts.open.fetch_add(1, Ordering::Relaxed) + 1;
+                connection_counts.max_open.fetch_max(open, Ordering::Relaxed);
                 // Returns when the server closes the connection.
-                let _ = hold_connection(stream, behaviour, &head).await;
-                connections.open.fetch_sub(1, Ordering::Relaxed);
-                connections.closed.fetch_add(1, Ordering::Relaxed);
+                let _ = hold_connection(stream, behaviour, &request_head).await;
+                connection_counts.open.fetch_sub(1, Ordering::Relaxed);
+                connection_counts.closed.fetch_add(1, Ordering::Relaxed);
             }
-            Err(_) => drop(connections.rejected.fetch_add(1, Ordering::Relaxed)),
+            Err(_) => drop(connection_counts.rejected.fetch_add(1, Ordering::Relaxed)),
         }
 
         sleep(RECONNECT_DELAY).await;
@@ -252,15 +255,15 @@ async fn connect(source: IpAddr, to: SocketAddr) -> std::io::Result<TcpStream> {
     socket.connect(to).await
 }
 
-async fn hold_connection(mut stream: TcpStream, behaviour: SlowBehaviour, head: &str) -> std::io::Result<()> {
+async fn hold_connection(mut stream: TcpStream, behaviour: SlowBehaviour, request_head: &str) -> std::io::Result<()> {
     let slow_bytes: Box<dyn Iterator<Item = u8> + Send> = match behaviour {
-        SlowBehaviour::SlowHead => Box::new(head.bytes()),
+        SlowBehaviour::SlowHeaders => Box::new(request_head.bytes()),
         SlowBehaviour::SlowBody => {
-            stream.write_all(head.as_bytes()).await?;
-            Box::new(std::iter::repeat_n(b'x', DECLARED_BYTES as usize))
+            stream.write_all(request_head.as_bytes()).await?;
+            Box::new(std::iter::repeat_n(b'x', SLOW_BODY_BYTES as usize))
         }
         SlowBehaviour::NeverReads => {
-            stream.write_all(head.as_bytes()).await?;
+            stream.write_all(request_head.as_bytes()).await?;
             loop {
                 sleep(BYTE_INTERVAL).await;
                 // Detects a closed connection without reading any of the response.

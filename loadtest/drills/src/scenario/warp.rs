@@ -13,7 +13,7 @@ use bulkhead_loadtest::{
     driver::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
     limits::COMPARE_FILL_CONNECTIONS,
     populate::populate,
-    report::{RequestSummary, milliseconds, parse_size},
+    report::{RequestLatencySummary, milliseconds, parse_size},
     workload::ObjectContent,
 };
 use clap::Args;
@@ -89,8 +89,8 @@ impl Op {
 
 /// One request and its outcome.
 #[derive(Debug, Clone)]
-struct Request {
-    thread: usize,
+struct CompletedRequest {
+    client_index: usize,
     op: Op,
     key: String,
     outcome: OperationResult,
@@ -99,7 +99,7 @@ struct Request {
 }
 
 /// A line of warp's benchmark data.
-type RequestRecord = TimedResult<Request>;
+type RequestRecord = TimedResult<CompletedRequest>;
 
 /// Runs the test.
 ///
@@ -111,19 +111,20 @@ pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
         "--objects must be larger than --concurrent, and --concurrent above 0"
     );
 
-    let site = options.service.connect_or_start().await?;
-    let bucket = super::create_unique_bucket(&site.target, "warp").await?;
+    let service = options.service.connect_or_start().await?;
+    let bucket = super::create_unique_bucket(&service.target, "warp").await?;
     let connections = COMPARE_FILL_CONNECTIONS.min(options.concurrent as u64);
-    let bytes = options.obj_size;
-    populate(&site.target, &bucket, 0..options.objects, connections, move |number| (key(number), bytes)).await?;
+    let object_bytes = options.obj_size;
+    populate(&service.target, &bucket, 0..options.objects, connections, move |number| (key(number), object_bytes))
+        .await?;
 
     let started_at = clock::now();
-    let wall_start = clock::wall_time();
+    let wall_clock_start = clock::wall_time();
     let end = started_at + Duration::from_secs(options.duration);
-    let next_key = Arc::new(AtomicU64::new(options.objects));
+    let next_key_number = Arc::new(AtomicU64::new(options.objects));
     let mut clients = JoinSet::new();
-    for thread in 0..options.concurrent {
-        clients.spawn(Client::new(options, &site.target, &bucket, thread, next_key.clone()).run(end));
+    for client_index in 0..options.concurrent {
+        clients.spawn(Client::new(options, &service.target, &bucket, client_index, next_key_number.clone()).run(end));
     }
 
     let mut records = Vec::new();
@@ -134,7 +135,7 @@ pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
     records.sort_by_key(|record| record.started_at);
     println!("{}", format_summary(&records));
     if let Some(file) = &options.benchdata {
-        let text = format_benchdata(&records, &site.target.endpoint(), started_at, wall_start);
+        let text = format_benchdata(&records, &service.target.endpoint(), started_at, wall_clock_start);
         std::fs::write(file, text).with_context(|| format!("writing {}", file.display()))?;
     }
 
@@ -152,11 +153,11 @@ fn key(number: u64) -> String {
 struct Client {
     session: Session,
     bucket: String,
-    thread: usize,
-    bytes: u64,
-    shares: [u32; 4],
+    client_index: usize,
+    object_bytes: u64,
+    operation_weights: [u32; 4],
     keys: Vec<String>,
-    next_key: Arc<AtomicU64>,
+    next_key_number: Arc<AtomicU64>,
     rng: StdRng,
 }
 
@@ -165,19 +166,19 @@ impl Client {
         options: &WarpOptions,
         target: &Arc<S3Target>,
         bucket: &str,
-        thread: usize,
-        next_key: Arc<AtomicU64>,
+        client_index: usize,
+        next_key_number: Arc<AtomicU64>,
     ) -> Self {
-        let key_numbers = (0..options.objects).filter(|number| *number as usize % options.concurrent == thread);
+        let key_numbers = (0..options.objects).filter(|number| *number as usize % options.concurrent == client_index);
         Self {
             session: Session::new(target.clone(), PayloadSigning::Unsigned),
             bucket: bucket.to_owned(),
-            thread,
-            bytes: options.obj_size,
-            shares: [options.get_distrib, options.stat_distrib, options.put_distrib, options.delete_distrib],
+            client_index,
+            object_bytes: options.obj_size,
+            operation_weights: [options.get_distrib, options.stat_distrib, options.put_distrib, options.delete_distrib],
             keys: key_numbers.map(key).collect(),
-            next_key,
-            rng: StdRng::seed_from_u64(options.seed ^ (thread as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
+            next_key_number,
+            rng: StdRng::seed_from_u64(options.seed ^ (client_index as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
         }
     }
 
@@ -188,10 +189,10 @@ impl Client {
     }
 
     fn choose_op(&mut self) -> Op {
-        let mut remaining = self.rng.random_range(0..self.shares.iter().sum::<u32>().max(1));
-        let choice = Op::ALL.into_iter().zip(self.shares).find(|(_, share)| {
-            let is_match = remaining < *share;
-            remaining = remaining.saturating_sub(*share);
+        let mut remaining = self.rng.random_range(0..self.operation_weights.iter().sum::<u32>().max(1));
+        let choice = Op::ALL.into_iter().zip(self.operation_weights).find(|(_, weight)| {
+            let is_match = remaining < *weight;
+            remaining = remaining.saturating_sub(*weight);
             is_match
         });
 
@@ -201,12 +202,12 @@ impl Client {
     }
 }
 
-impl LoadWorker<Request> for Client {
-    async fn step(&mut self) -> Request {
+impl LoadWorker<CompletedRequest> for Client {
+    async fn run_operation(&mut self) -> CompletedRequest {
         let op = self.choose_op();
         let index = self.rng.random_range(0..self.keys.len().max(1));
         let key = match op {
-            Op::Put => key(self.next_key.fetch_add(1, Ordering::Relaxed)),
+            Op::Put => key(self.next_key_number.fetch_add(1, Ordering::Relaxed)),
             Op::Delete => self.keys.swap_remove(index),
             Op::Get | Op::Stat => self.keys.get(index).cloned().unwrap_or_default(),
         };
@@ -215,13 +216,13 @@ impl LoadWorker<Request> for Client {
         let outcome = match op {
             Op::Put => self
                 .session
-                .put(&PutRequest::with_generated_content(&self.bucket, &key, 1, self.bytes))
+                .put(&PutRequest::with_generated_content(&self.bucket, &key, 1, self.object_bytes))
                 .await
-                .map(|_| Ok(self.bytes)),
+                .map(|_| Ok(self.object_bytes)),
             Op::Delete => self.session.delete(&self.bucket, &key).await.map(|()| Ok(0)),
             Op::Stat => self.session.head(&self.bucket, &key).await.map(|_| Ok(0)),
             Op::Get => {
-                let expected = ObjectContent::new(&key, 1, self.bytes);
+                let expected = ObjectContent::new(&key, 1, self.object_bytes);
                 let read = self.session.get(&self.bucket, &key).await;
                 first_byte_at = Some(clock::now());
                 read.and_then(async |download| download.verify(expected, 0).await).await
@@ -232,17 +233,22 @@ impl LoadWorker<Request> for Client {
         if op == Op::Put && outcome.error.is_none() {
             self.keys.push(key.clone());
         }
-        Request { thread: self.thread, op, key, outcome, first_byte_at }
+        CompletedRequest { client_index: self.client_index, op, key, outcome, first_byte_at }
     }
 }
 
 /// The time in which all clients are busy: from when the last client finished its first request until the first client
 /// begins its last.
 fn measurement_window(records: &[RequestRecord]) -> Option<(Instant, Instant)> {
-    let threads = records.iter().map(|record| record.result.thread).max()? + 1;
-    let records_of = |thread: usize| records.iter().filter(move |record| record.result.thread == thread);
-    let from = (0..threads).filter_map(|thread| records_of(thread).map(|record| record.ended_at).min()).max()?;
-    let to = (0..threads).filter_map(|thread| records_of(thread).map(|record| record.started_at).max()).min()?;
+    let client_count = records.iter().map(|record| record.result.client_index).max()? + 1;
+    let records_of =
+        |client_index: usize| records.iter().filter(move |record| record.result.client_index == client_index);
+    let from = (0..client_count)
+        .filter_map(|client_index| records_of(client_index).map(|record| record.ended_at).min())
+        .max()?;
+    let to = (0..client_count)
+        .filter_map(|client_index| records_of(client_index).map(|record| record.started_at).max())
+        .min()?;
     (to > from).then_some((from, to))
 }
 
@@ -260,8 +266,8 @@ fn format_summary(records: &[RequestRecord]) -> String {
         let in_window = records
             .iter()
             .filter(|record| record.result.op == op && record.started_at >= from && record.ended_at <= to);
-        let stats = RequestSummary::new(in_window.map(|record| (&record.result.outcome, record.latency())));
-        let succeeded = stats.requests - stats.failed();
+        let stats = RequestLatencySummary::new(in_window.map(|record| (&record.result.outcome, record.latency())));
+        let succeeded = stats.requests - stats.failed_count();
 
         writeln!(
             text,
@@ -273,7 +279,7 @@ fn format_summary(records: &[RequestRecord]) -> String {
             milliseconds(stats.mean),
             milliseconds(stats.p50),
             milliseconds(stats.p99),
-            stats.failed()
+            stats.failed_count()
         )
         .expect("writing to a String cannot fail");
     }
@@ -287,14 +293,14 @@ fn format_benchdata(
     records: &[RequestRecord],
     endpoint: &str,
     started_at: Instant,
-    wall_start: time::OffsetDateTime,
+    wall_clock_start: time::OffsetDateTime,
 ) -> String {
     let mut text =
         "idx\tthread\top\tclient_id\tn_objects\tbytes\tendpoint\tfile\terror\tstart\tfirst_byte\tend\tduration_ns\n"
             .to_owned();
     let format = time::format_description::well_known::Rfc3339;
     let format_time = |moment: Instant| {
-        let moment = wall_start + (moment.saturating_duration_since(started_at));
+        let moment = wall_clock_start + (moment.saturating_duration_since(started_at));
         moment.format(&format).unwrap_or_default()
     };
 
@@ -303,7 +309,7 @@ fn format_benchdata(
         writeln!(
             text,
             "{number}\t{}\t{}\t\t1\t{}\t{endpoint}\t{}\t{}\t{}\t{first_byte_time}\t{}\t{}",
-            record.result.thread,
+            record.result.client_index,
             record.result.op.name(),
             record.result.outcome.bytes,
             record.result.key,
@@ -322,12 +328,18 @@ fn format_benchdata(
 mod tests {
     use super::*;
 
-    fn record(thread: usize, started_at: Instant, from_ms: u64, to_ms: u64) -> RequestRecord {
+    fn record(client_index: usize, started_at: Instant, from_ms: u64, to_ms: u64) -> RequestRecord {
         let outcome = OperationResult { bytes: 10, error: None };
         RequestRecord {
             started_at: started_at + Duration::from_millis(from_ms),
             ended_at: started_at + Duration::from_millis(to_ms),
-            result: Request { thread, op: Op::Put, key: "00/00000001.rnd".into(), outcome, first_byte_at: None },
+            result: CompletedRequest {
+                client_index,
+                op: Op::Put,
+                key: "00/00000001.rnd".into(),
+                outcome,
+                first_byte_at: None,
+            },
         }
     }
 
@@ -350,8 +362,8 @@ mod tests {
     #[test]
     fn every_request_is_a_row_of_thirteen_columns() {
         let started_at = clock::now();
-        let wall_start = time::macros::datetime!(2026-01-02 03:04:05 UTC);
-        let text = format_benchdata(&[record(3, started_at, 0, 1_500)], "http://x:1", started_at, wall_start);
+        let wall_clock_start = time::macros::datetime!(2026-01-02 03:04:05 UTC);
+        let text = format_benchdata(&[record(3, started_at, 0, 1_500)], "http://x:1", started_at, wall_clock_start);
         let rows: Vec<Vec<&str>> = text.lines().map(|row| row.split('\t').collect()).collect();
         assert_eq!((rows[0].len(), rows[1].len()), (13, 13));
         assert_eq!(rows[1][1..3], ["3", "PUT"]);

@@ -1,10 +1,10 @@
-//! `wipe`: stops a node under load, removes its data and replaces the node with one command. Prints the time until the
-//! cell has all copies again, and the clients' latencies before, during and after the replacement.
+//! `wipe_and_replace`: stops a node under load, removes its data and replaces the node with one command. Prints the
+//! time until the cell has all copies again, and the clients' latencies before, during and after the replacement.
 
 use super::{
-    harness::{RequiredChecks, ScenarioFixture, node_reports},
+    fixture::{RequiredScans, ScenarioFixture, node_reports},
     objects::{self, ObjectSet},
-    traffic::{SizeDistribution, TrafficClients, verify},
+    traffic::{TrafficClients, TrafficProfile, verify},
 };
 use crate::{
     faults::ClusterOptions,
@@ -27,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const LENGTHS: std::ops::RangeInclusive<u64> = 4 << 10..=16 << 20;
+const OBJECT_SIZE_RANGE: std::ops::RangeInclusive<u64> = 4 << 10..=16 << 20;
 
 #[derive(Debug, Args)]
 pub struct WipeOptions {
@@ -58,7 +58,7 @@ pub enum NodeRole {
 
 /// The time from stopping the node until each step of its replacement.
 #[derive(Debug, Clone, Copy)]
-struct StepTimes {
+struct ReplacementTimeline {
     /// The data was removed and `bulkhead node replace` was started.
     command_started: Duration,
     /// The cell has three voters again.
@@ -69,7 +69,7 @@ struct StepTimes {
     fully_redundant: Duration,
 }
 
-impl fmt::Display for StepTimes {
+impl fmt::Display for ReplacementTimeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { command_started, voters_restored, replaced, fully_redundant } = self;
         write!(
@@ -92,48 +92,41 @@ pub async fn run(options: &WipeOptions) -> anyhow::Result<()> {
     let cluster_options =
         ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let required_bytes = options.size * 8 + (6 << 30);
-    let mut scenario =
+    let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "wipe", options.seed, required_bytes).await?;
-    scenario.run(async |scenario| run_scenario(scenario, options).await).await
+    fixture.run(async |fixture| run_scenario(fixture, options).await).await
 }
 
-async fn run_scenario(scenario: &mut ScenarioFixture, options: &WipeOptions) -> anyhow::Result<()> {
-    let lengths = objects::random_lengths(LENGTHS, options.size, &mut scenario.rng);
+async fn run_scenario(fixture: &mut ScenarioFixture, options: &WipeOptions) -> anyhow::Result<()> {
+    let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, options.size, &mut fixture.rng);
     let mut initial_objects = ObjectSet::default();
-    let write_stats = initial_objects.write(scenario.bucket_location(), "still", &lengths).await?;
+    let write_stats = initial_objects.write(fixture.bucket_location(), "still", &lengths).await?;
     println!("written: {write_stats}");
-    scenario
-        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
-        .await?;
+    fixture.wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {}).await?;
 
-    let traffic = TrafficClients::start(
-        &scenario.target,
-        &scenario.bucket,
-        options.clients,
-        options.seed,
-        SizeDistribution::Paced,
-    );
-    let window = Duration::from_secs(options.seconds);
+    let traffic =
+        TrafficClients::start(&fixture.target, &fixture.bucket, options.clients, options.seed, TrafficProfile::Paced);
+    let phase_duration = Duration::from_secs(options.seconds);
     traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-    traffic.latencies.take();
-    tokio::time::sleep(window).await;
-    let before = traffic.latencies.take();
+    traffic.latencies.finish_phase();
+    tokio::time::sleep(phase_duration).await;
+    let before = traffic.latencies.finish_phase();
 
-    let victim = choose_node(scenario, options.who).await?;
-    traffic.acks.reset(clock::now());
-    let times = wipe(scenario, &victim).await?;
-    let pause_during = traffic.acks.longest_pause(clock::now());
-    let during = traffic.latencies.take();
+    let victim = choose_node(fixture, options.who).await?;
+    traffic.write_acks.reset(clock::now());
+    let timeline = wipe_and_replace(fixture, &victim).await?;
+    let pause_during = traffic.write_acks.longest_pause(clock::now());
+    let during = traffic.latencies.finish_phase();
     traffic.check_no_violations()?;
 
-    traffic.acks.reset(clock::now());
-    tokio::time::sleep(window).await;
-    let pause_after = traffic.acks.longest_pause(clock::now());
-    let after = traffic.latencies.take();
-    let traffic_stats = verify::verify_all_keys(&traffic, &scenario.target, &scenario.bucket).await?;
-    let summary = traffic.stop().await?;
-    let read_stats = initial_objects.read_and_verify(scenario.bucket_location()).await?;
-    println!("wipe passed: {} ({:?}) wiped under load, seed {}\n{times}", victim.name, options.who, options.seed);
+    traffic.write_acks.reset(clock::now());
+    tokio::time::sleep(phase_duration).await;
+    let pause_after = traffic.write_acks.longest_pause(clock::now());
+    let after = traffic.latencies.finish_phase();
+    let verify_stats = verify::verify_all_keys(&traffic, &fixture.target, &fixture.bucket).await?;
+    let operation_counts = traffic.stop().await?;
+    let read_stats = initial_objects.read_and_verify(fixture.bucket_location()).await?;
+    println!("wipe passed: {} ({:?}) wiped under load, seed {}\n{timeline}", victim.name, options.who, options.seed);
     for (name, phase) in [("before", &before), ("during", &during), ("after", &after)] {
         println!("{}", phase.format_lines(name));
     }
@@ -147,65 +140,69 @@ async fn run_scenario(scenario: &mut ScenarioFixture, options: &WipeOptions) -> 
 
     println!(
         "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}; {} reads and {} listings checked",
-        summary.puts_acknowledged,
-        summary.deletes_acknowledged,
-        summary.writes_unknown,
-        summary.writes_rejected,
-        summary.reads_checked,
-        summary.listings_checked
+        operation_counts.puts_acknowledged,
+        operation_counts.deletes_acknowledged,
+        operation_counts.writes_unknown,
+        operation_counts.writes_rejected,
+        operation_counts.reads_checked,
+        operation_counts.listings_checked
     );
 
-    let objects = traffic_stats.objects;
-    let mib = traffic_stats.bytes >> 20;
+    let objects = verify_stats.objects;
+    let mib = verify_stats.bytes >> 20;
     println!("  verified: of the clients {objects} objects ({mib} MiB); of those written first {read_stats}");
     Ok(())
 }
 
-async fn choose_node(scenario: &ScenarioFixture, role: NodeRole) -> anyhow::Result<ProcessInfo> {
-    let leader = scenario.cluster.wait_for_leader(&scenario.cell, RESTART_TIMEOUT).await?;
+async fn choose_node(fixture: &ScenarioFixture, role: NodeRole) -> anyhow::Result<ProcessInfo> {
+    let leader = fixture.cluster.wait_for_leader(&fixture.cell, RESTART_TIMEOUT).await?;
     match role {
         NodeRole::Leader => Ok(leader),
         NodeRole::Follower => {
-            let follower = scenario.nodes().await?.into_iter().find(|process| process.name != leader.name);
+            let follower = fixture.nodes().await?.into_iter().find(|process| process.name != leader.name);
             follower.context("the cell has no follower")
         }
     }
 }
 
 /// Stops the node, removes its data and replaces it.
-async fn wipe(scenario: &ScenarioFixture, victim: &ProcessInfo) -> anyhow::Result<StepTimes> {
+async fn wipe_and_replace(fixture: &ScenarioFixture, victim: &ProcessInfo) -> anyhow::Result<ReplacementTimeline> {
     let node_id = victim.node.context("the node has no number")?;
     let data_dir = victim.data_dir()?;
     let started_at = clock::now();
-    scenario.cluster.stop(&victim.name).await?;
+    fixture.cluster.stop(&victim.name).await?;
     std::fs::remove_dir_all(&data_dir).with_context(|| format!("removing {}", data_dir.display()))?;
 
     let command_started = elapsed_since(started_at);
     let replace = async {
-        scenario.cluster.replace_node(&scenario.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
+        fixture.cluster.replace_node(&fixture.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
         anyhow::Ok(elapsed_since(started_at))
     };
 
-    let (replaced, voters_restored) = try_join(replace, wait_for_new_voter(scenario, node_id, started_at)).await?;
-    let (storage, _) = scenario
-        .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
+    let (replaced, voters_restored) = try_join(replace, wait_for_new_voter(fixture, node_id, started_at)).await?;
+    let (storage, _) = fixture
+        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::all_from_now() }, |_| {})
         .await?;
     let fully_redundant = elapsed_since(started_at);
     let copies: u64 = node_reports(&storage).map(|node| node.repaired_copies).sum();
     let mib: u64 = node_reports(&storage).map(|node| node.repaired_bytes >> 20).sum();
     println!("{}: {copies} copies ({mib} MiB) restored", victim.name);
-    Ok(StepTimes { command_started, voters_restored, replaced, fully_redundant })
+    Ok(ReplacementTimeline { command_started, voters_restored, replaced, fully_redundant })
 }
 
-/// Waits until the replacement has become a Raft voter in place of `old`. Returns the time since `started_at`.
-async fn wait_for_new_voter(scenario: &ScenarioFixture, old: NodeId, started_at: Instant) -> anyhow::Result<Duration> {
+/// Waits until the replacement has become a Raft voter in place of `old_node`. Returns the time since `started_at`.
+async fn wait_for_new_voter(
+    fixture: &ScenarioFixture,
+    old_node: NodeId,
+    started_at: Instant,
+) -> anyhow::Result<Duration> {
     let mut saw_replacement = false;
     loop {
-        let cell = scenario.cluster.cell_details(&scenario.cell).await.map(|details| details.cell);
+        let cell = fixture.cluster.cell_details(&fixture.cell).await.map(|details| details.cell);
         if let Ok(cell) = cell {
-            let old_node_removed = !cell.nodes.iter().any(|node| node.node == old);
+            let old_node_removed = !cell.nodes.iter().any(|node| node.node == old_node);
             match cell.replacement.map(|replacement| replacement.step) {
-                Some(ReplaceStep::Joining | ReplaceStep::Swapping) => saw_replacement = true,
+                Some(ReplaceStep::Joining | ReplaceStep::TakingOver) => saw_replacement = true,
                 Some(ReplaceStep::Repairing) => return Ok(elapsed_since(started_at)),
                 None if saw_replacement || old_node_removed => return Ok(elapsed_since(started_at)),
                 None => {}

@@ -26,11 +26,11 @@ struct PublishedState {
     changes: Vec<VersionedChange>,
     /// Whether to behave like a build that predates digests and the binary format, and sends the table only as JSON.
     is_old_build: bool,
-    /// Whether the feed tells routers to fetch the whole table. That fetch then never gets a response.
-    is_reset: bool,
-    is_fetching: bool,
+    /// Whether the routing change feed tells routers to fetch the whole table. That fetch then never gets a response.
+    requires_full_fetch: bool,
+    has_pending_full_fetch: bool,
     /// The number of times that the whole table was sent.
-    fetches: usize,
+    full_fetch_count: usize,
 }
 
 type SharedState = Arc<watch::Sender<PublishedState>>;
@@ -44,9 +44,9 @@ impl FakeControlPlane {
     pub async fn start(table: RoutingTable) -> Self {
         let state = Arc::new(watch::Sender::new(PublishedState { table, ..PublishedState::default() }));
         let routes = Router::new()
-            .route("/v1/routing", get(full_table))
-            .route("/v1/routing/digest", get(digest))
-            .route("/v1/routing/changes", get(changes))
+            .route("/v1/routing", get(get_full_table))
+            .route("/v1/routing/digest", get(get_digest))
+            .route("/v1/routing/changes", get(get_changes))
             .with_state(Arc::clone(&state));
         let server =
             serve(&Env::for_tests(3), any_port(), ListenerOptions::new("api"), routes).await.expect("a free port");
@@ -57,7 +57,7 @@ impl FakeControlPlane {
         self.server.address
     }
 
-    /// Publishes a whole table, without announcing it in the feed.
+    /// Publishes a whole table, without announcing it in the routing change feed.
     pub fn replace_table(&self, table: RoutingTable) {
         self.state.send_modify(|state| state.table = table);
     }
@@ -67,23 +67,24 @@ impl FakeControlPlane {
         self.state.send_modify(|state| state.is_old_build = true);
     }
 
-    /// Publishes a change through the feed.
-    pub fn publish_change(&self, publish_change: RoutingChange) {
+    /// Publishes a change through the routing change feed.
+    pub fn publish_change(&self, routing_change: RoutingChange) {
         self.state.send_modify(|state| {
-            let change = VersionedChange { version: state.table.version + 1, change: publish_change };
+            let change = VersionedChange { version: state.table.version + 1, change: routing_change };
             state.table.apply(change.clone());
             state.changes.push(change);
         });
     }
 
-    /// Resets the feed, and returns once a router is waiting for the whole table.
-    pub async fn reset_feed(&self) {
-        self.state.send_modify(|state| state.is_reset = true);
-        self.state.subscribe().wait_for(|state| state.is_fetching).await.expect("the sender still exists");
+    /// Tells routers to fetch the whole table, and returns once one of them has started to. That fetch never gets a
+    /// response.
+    pub async fn force_hanging_full_fetch(&self) {
+        self.state.send_modify(|state| state.requires_full_fetch = true);
+        self.state.subscribe().wait_for(|state| state.has_pending_full_fetch).await.expect("the sender still exists");
     }
 
-    pub fn fetches(&self) -> usize {
-        self.state.borrow().fetches
+    pub fn full_fetch_count(&self) -> usize {
+        self.state.borrow().full_fetch_count
     }
 
     pub async fn stop(self) {
@@ -91,13 +92,13 @@ impl FakeControlPlane {
     }
 }
 
-async fn full_table(State(state): State<SharedState>, headers: HeaderMap) -> Response {
-    if state.borrow().is_reset {
-        state.send_modify(|state| state.is_fetching = true);
+async fn get_full_table(State(state): State<SharedState>, headers: HeaderMap) -> Response {
+    if state.borrow().requires_full_fetch {
+        state.send_modify(|state| state.has_pending_full_fetch = true);
         return std::future::pending().await;
     }
 
-    state.send_modify(|state| state.fetches += 1);
+    state.send_modify(|state| state.full_fetch_count += 1);
     let state = state.borrow();
     let is_binary_type = |accept_header: &HeaderValue| accept_header.as_bytes() == binary::CONTENT_TYPE.as_bytes();
     if state.is_old_build || !headers.get_all(header::ACCEPT).iter().any(is_binary_type) {
@@ -108,20 +109,24 @@ async fn full_table(State(state): State<SharedState>, headers: HeaderMap) -> Res
     ([(header::CONTENT_TYPE, binary::CONTENT_TYPE)], bytes).into_response()
 }
 
-async fn digest(State(state): State<SharedState>) -> Result<Json<TableDigest>, StatusCode> {
-    let PublishedState { table, changes, is_old_build, is_reset, .. } = &*state.borrow();
-    if *is_old_build || *is_reset {
+async fn get_digest(State(state): State<SharedState>) -> Result<Json<TableDigest>, StatusCode> {
+    let PublishedState { table, changes, is_old_build, requires_full_fetch, .. } = &*state.borrow();
+    if *is_old_build || *requires_full_fetch {
         return Err(StatusCode::NOT_FOUND);
     }
     Ok(Json(TableDigest { version: table.version, digest: table.digest(), changes: changes.clone() }))
 }
 
-async fn changes(State(state): State<SharedState>, Query(query): Query<HashMap<String, u64>>) -> Json<RoutingChanges> {
+async fn get_changes(
+    State(state): State<SharedState>,
+    Query(query): Query<HashMap<String, u64>>,
+) -> Json<RoutingChanges> {
     let after_version = query.get("after").copied().unwrap_or_default();
     let mut state = state.subscribe();
-    let has_update =
-        |state: &PublishedState| state.is_reset || state.changes.iter().any(|change| change.version > after_version);
+    let has_update = |state: &PublishedState| {
+        state.requires_full_fetch || state.changes.iter().any(|change| change.version > after_version)
+    };
     let state = state.wait_for(has_update).await.expect("the control plane is still running");
     let changes = state.changes.iter().filter(|change| change.version > after_version).cloned().collect();
-    Json(RoutingChanges { needs_full_table: state.is_reset, changes, is_partial: false })
+    Json(RoutingChanges { needs_full_table: state.requires_full_fetch, changes, is_partial: false })
 }

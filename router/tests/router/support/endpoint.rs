@@ -46,7 +46,7 @@ impl LocalAccountLookup for FakeIndex {
         (key.as_str() == ACCESS_KEY_ID).then(test_account_id)
     }
 
-    fn pending_wait(&self, _: AccountId) -> Option<BoxFuture<'_, ()>> {
+    fn wait_for_route_check(&self, _: AccountId) -> Option<BoxFuture<'_, ()>> {
         None
     }
 
@@ -62,13 +62,13 @@ impl LocalAccountLookup for FakeIndex {
 /// The endpoint of cell c1, with its surrounding fakes. Cell c2 serves a second account, whose bucket is named
 /// `foreign`.
 pub struct EndpointFixture {
-    /// Receives the endpoint's in-process calls.
+    /// The node in which the endpoint runs. It receives the endpoint's in-process calls.
     pub local_node: Arc<FakeNode>,
     /// Receives the requests that the endpoint sends to another node of its cell.
     pub peer_node: FakeNode,
-    /// `c1` and `other_cell_node` receive the router's requests to each cell.
-    pub c1: FakeNode,
-    pub other_cell_node: FakeNode,
+    /// `c1_node` and `c2_node` receive the requests that the router sends to cells c1 and c2.
+    pub c1_node: FakeNode,
+    pub c2_node: FakeNode,
     pub index: Arc<FakeIndex>,
     pub endpoint: Endpoint,
     pub router: RunningRouter,
@@ -79,23 +79,23 @@ pub struct EndpointFixture {
 
 impl EndpointFixture {
     pub async fn start() -> Self {
-        let local = Arc::new(FakeNode::start().await);
-        let peer = FakeNode::start().await;
-        let c1 = FakeNode::start().await;
-        let c2 = FakeNode::start().await;
-        let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&c1])]);
-        add_cell_with_other_account(&mut table, "c2", &[c2.address]);
+        let local_node = Arc::new(FakeNode::start().await);
+        let peer_node = FakeNode::start().await;
+        let c1_node = FakeNode::start().await;
+        let c2_node = FakeNode::start().await;
+        let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&c1_node])]);
+        add_cell_with_other_account(&mut table, "c2", &[c2_node.address]);
         table.buckets.insert("foreign".into(), AccountId::new(AccountId::FIRST + 1).expect("in range"));
 
         let control_plane = FakeControlPlane::start(table).await;
         let dir = tempfile::tempdir().expect("a directory");
         let router = start_router(dir.path(), control_plane.address()).await;
 
-        // The endpoint's own node gets `c1`'s address instead of `local_node`'s. If the endpoint wrongly called itself
-        // over the network, the request would show up at `c1`.
-        let nodes = node_routes([c1.address, peer.address].into_iter());
+        // The endpoint's own node gets the address of `c1_node` instead of that of `local_node`. If the endpoint
+        // wrongly called itself over the network, the request would show up at `c1_node`.
+        let nodes = node_routes([c1_node.address, peer_node.address].into_iter());
         let index = Arc::new(FakeIndex::default());
-        let host = HostingNode {
+        let hosting_node = HostingNode {
             env: Env::for_tests(5),
             cell: "c1".parse().expect("a label"),
             node: nodes[0].clone(),
@@ -106,24 +106,24 @@ impl EndpointFixture {
             local_accounts: index.clone(),
         };
 
-        let node = Arc::clone(&local);
+        let node = Arc::clone(&local_node);
         let service = tower::service_fn(move |request: Request<AttemptBody>| {
             let node = node.clone();
-            let request = request.map(|body| RequestBody::from_response(body, TIMEOUT, Clock::system()));
+            let request = request.map(|body| RequestBody::from_http_body(body, TIMEOUT, Clock::system()));
             async move { Ok::<_, Infallible>(node.call(request).await) }
         });
 
         let config = EndpointConfig::new(any_port());
-        let endpoint = Endpoint::new(host, &config, service);
+        let endpoint = Endpoint::new(hosting_node, &config, service);
         endpoint.set_nodes(&nodes);
         endpoint.set_routers(&[router.admin_address()]);
 
         let endpoint_listeners = endpoint.listen(&config).await.expect("a free port");
         Self {
-            local_node: local,
-            peer_node: peer,
-            c1,
-            other_cell_node: c2,
+            local_node,
+            peer_node,
+            c1_node,
+            c2_node,
             index,
             endpoint,
             router,
@@ -142,9 +142,9 @@ impl EndpointFixture {
     }
 
     /// Moves the account to c2 in the router's table, but not in the node's index.
-    pub async fn route_to_c2(&self) {
-        let placement = AccountRoute { cell: "c2".parse().expect("a label"), epoch: Epoch(2) };
-        self.control_plane.publish_change(RoutingChange::Account { account: test_account_id(), home: placement });
+    pub async fn route_account_to_c2(&self) {
+        let route = AccountRoute { cell: "c2".parse().expect("a label"), epoch: Epoch(2) };
+        self.control_plane.publish_change(RoutingChange::Account { account: test_account_id(), route });
         self.router
             .routing_table
             .wait_for(TIMEOUT, |table| (table.version > 1).then_some(()))

@@ -2,13 +2,13 @@
 
 mod control_plane;
 mod endpoint;
+mod misbehaving_node;
 mod node;
-mod raw;
 
 pub use control_plane::FakeControlPlane;
 pub use endpoint::EndpointFixture;
+pub use misbehaving_node::{MisbehavingNode, Misbehavior};
 pub use node::{FakeNode, NodeAction, ReceivedRequest};
-pub use raw::{MisbehavingNode, Misbehavior};
 
 use bulkhead_model::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::AccountRoute, routing::NodeRoute};
 use bulkhead_router::{
@@ -48,11 +48,11 @@ pub fn test_account_id() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-/// Builds a table with the given cells and one account, with its key and its bucket `bucket`. `placement` is the
-/// account's cell and epoch.
-pub fn build_routing_table(version: u64, placement: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
+/// Builds a table with the given cells and one account, which has one access key and a bucket named `bucket`. The
+/// account is routed to `cell_and_epoch`.
+pub fn build_routing_table(version: u64, cell_and_epoch: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
     let mut table = RoutingTable { version, ..RoutingTable::default() };
-    let (cell, epoch) = placement;
+    let (cell, epoch) = cell_and_epoch;
     table
         .accounts
         .insert(test_account_id(), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(epoch) });
@@ -75,7 +75,7 @@ pub fn add_cell_with_other_account(table: &mut RoutingTable, cell: &str, nodes: 
 
 fn node_routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
     let route =
-        |(s3, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3_address: s3 };
+        |(s3_address, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3_address };
     addresses.zip(1..).map(route).collect()
 }
 
@@ -102,7 +102,7 @@ impl RouterFixture {
         Self { nodes: fake_nodes, control_plane, router, dir }
     }
 
-    /// Adds `action` to the script of every node.
+    /// Queues `action` on every node.
     pub fn enqueue_on_all(&self, action: &NodeAction) {
         self.nodes.iter().for_each(|node| node.enqueue_action(action.clone()));
     }
@@ -148,9 +148,11 @@ pub async fn start_router_with(
         plain_http: false,
     };
 
-    let router = start(Env::for_tests(1), &config, Metrics::detached(), |_, _, _| panic!("no console is configured"))
-        .await
-        .expect("a free port");
+    let router = start(Env::for_tests(1), &config, Metrics::without_global_recorder(), |_, _, _| {
+        panic!("no console is configured")
+    })
+    .await
+    .expect("a free port");
     router.routing_table.wait_for(TIMEOUT, |table| (table.version > 0).then_some(())).await.expect("a table in time");
     router
 }
@@ -160,11 +162,12 @@ pub async fn send(to: SocketAddr, method: Method, target: &str, body: Body) -> R
     send_as(ACCESS_KEY_ID, to, method, target, body).await
 }
 
-/// Sends a request signed by `key`. The signature is fake: a router does not check it.
-pub async fn send_as(key: &str, to: SocketAddr, method: Method, target: &str, body: Body) -> Response<Bytes> {
+/// Sends a request signed by `access_key_id`. The signature is fake: a router does not check it.
+pub async fn send_as(access_key_id: &str, to: SocketAddr, method: Method, target: &str, body: Body) -> Response<Bytes> {
     let client = Client::new(None, None);
     let mut request = client.build_request(method, to, target, body).expect("a target");
-    let authorization = format!("AWS4-HMAC-SHA256 Credential={key}/20261120/us-east-1/s3/aws4_request, Signature=0");
+    let authorization =
+        format!("AWS4-HMAC-SHA256 Credential={access_key_id}/20261120/us-east-1/s3/aws4_request, Signature=0");
     request.headers_mut().insert(header::AUTHORIZATION, authorization.parse().expect("a header value"));
     client.call(request, TIMEOUT, 64 << 20).await.expect("a response")
 }

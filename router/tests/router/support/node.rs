@@ -21,8 +21,8 @@ use tokio::{net::TcpSocket, sync::Semaphore};
 /// How a fake node handles a request.
 #[derive(Debug, Clone)]
 pub enum NodeAction {
-    /// Reads the body and echoes it with status 200. For a voucher request, which asks the cell to attest a key,
-    /// returns the credential scope as the voucher.
+    /// Reads the body and echoes it with status 200. If the router requests a voucher (a cell's confirmation of an
+    /// access key, for use in another cell), returns the request's credential scope as the voucher.
     Echo,
     /// Responds with this status without reading the body.
     Reject(StatusCode),
@@ -31,17 +31,17 @@ pub enum NodeAction {
     /// Like `NotExecuted`, because the node cannot reach a majority of its cell.
     NoQuorum,
     /// Reads the body and reports that it does not know whether the request was executed.
-    Indeterminate,
+    OutcomeUnknown,
     /// Reports that the account has moved to another cell.
     AccountMoved,
     /// Waits for a permit, then behaves like `AccountMoved`.
-    MovedAfter(Arc<Semaphore>),
+    AccountMovedAfterPermit(Arc<Semaphore>),
     /// Reports that the account of the signer or of the copy source is moving.
     OtherAccountMoving,
     /// Closes the connection without reading the body or responding.
-    HangUp,
+    CloseBeforeBody,
     /// Reads some of the body and closes the connection.
-    HangUpMidway,
+    CloseDuringBody,
     /// Waits for a permit, then behaves like `Echo`.
     WaitForPermit(Arc<Semaphore>),
 }
@@ -64,7 +64,7 @@ impl ReceivedRequest {
 
 #[derive(Debug, Default)]
 struct State {
-    script: VecDeque<NodeAction>,
+    queued_actions: VecDeque<NodeAction>,
     default_action: Option<NodeAction>,
     received: Vec<ReceivedRequest>,
     /// The node does not respond even to probes.
@@ -104,12 +104,12 @@ impl FakeNode {
         result.unwrap_or_else(|_| build_response(StatusCode::BAD_REQUEST, Bytes::new()))
     }
 
-    /// Adds a step to the script; each request uses one.
+    /// Queues an action. Each request takes one action from the queue.
     pub fn enqueue_action(&self, action: NodeAction) {
-        self.state.lock().script.push_back(action);
+        self.state.lock().queued_actions.push_back(action);
     }
 
-    /// Sets the action for requests that arrive when the script is empty.
+    /// Sets the action for requests that arrive when no action is queued.
     pub fn set_default_action(&self, action: NodeAction) {
         self.state.lock().default_action = Some(action);
     }
@@ -126,8 +126,8 @@ impl FakeNode {
 
     /// Stops listening. The address then refuses connections, and stays reserved so that no other test gets it.
     pub async fn stop(self) {
-        static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
-        RESERVED.lock().push(self.reserved_port);
+        static RESERVED_PORTS: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+        RESERVED_PORTS.lock().push(self.reserved_port);
         self.server.stop().await;
     }
 }
@@ -142,9 +142,9 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
         return Ok(build_response(StatusCode::FORBIDDEN, Bytes::new()));
     }
 
-    let attestation_scope =
-        head.headers.get(headers::VOUCHER_REQUEST).map(|scope| Bytes::copy_from_slice(scope.as_bytes()));
-    let (action, index) = {
+    let voucher_scope =
+        head.headers.get(headers::KEY_VOUCHER_REQUEST).map(|scope| Bytes::copy_from_slice(scope.as_bytes()));
+    let (action, request_index) = {
         let mut state = state.lock();
         state.received.push(ReceivedRequest {
             method: head.method,
@@ -153,13 +153,14 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             body_bytes: 0,
         });
 
-        let action = state.script.pop_front().or_else(|| state.default_action.clone()).unwrap_or(NodeAction::Echo);
+        let action =
+            state.queued_actions.pop_front().or_else(|| state.default_action.clone()).unwrap_or(NodeAction::Echo);
         (action, state.received.len() - 1)
     };
 
     let reset_error = || Error::new(ErrorKind::ConnectionReset, "the node hangs up");
     let success_response = |bytes: Bytes| {
-        state.lock().received[index].body_bytes = bytes.len();
+        state.lock().received[request_index].body_bytes = bytes.len();
         let mut response = build_response(StatusCode::OK, bytes);
         response.headers_mut().insert(headers::NODE, "1 follower".parse().expect("a value"));
         response
@@ -168,39 +169,42 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
     match action {
         NodeAction::Echo => {
             let body = body.collect().await.map_err(Error::other)?.to_bytes();
-            Ok(success_response(attestation_scope.unwrap_or(body)))
+            Ok(success_response(voucher_scope.unwrap_or(body)))
         }
         NodeAction::WaitForPermit(permits) => {
             permits.acquire().await.map_err(Error::other)?.forget();
             Ok(success_response(body.collect().await.map_err(Error::other)?.to_bytes()))
         }
         NodeAction::Reject(status) => Ok(build_response(status, Bytes::from_static(b"refused by the cell"))),
-        NodeAction::NotExecuted => Ok(unavailable("the cell is busy", &[headers::NOT_EXECUTED])),
-        NodeAction::NoQuorum => Ok(unavailable("the others are gone", &[headers::NOT_EXECUTED, headers::NO_QUORUM])),
-        NodeAction::Indeterminate => {
-            state.lock().received[index].body_bytes = body.collect().await.map_err(Error::other)?.to_bytes().len();
-            Ok(unavailable("the outcome is unknown", &[headers::OUTCOME_UNKNOWN]))
+        NodeAction::NotExecuted => Ok(unavailable_response("the cell is busy", &[headers::NOT_EXECUTED])),
+        NodeAction::NoQuorum => {
+            Ok(unavailable_response("the others are gone", &[headers::NOT_EXECUTED, headers::NO_QUORUM]))
         }
-        NodeAction::AccountMoved | NodeAction::MovedAfter(_) => {
-            if let NodeAction::MovedAfter(permits) = action {
+        NodeAction::OutcomeUnknown => {
+            state.lock().received[request_index].body_bytes =
+                body.collect().await.map_err(Error::other)?.to_bytes().len();
+            Ok(unavailable_response("the outcome is unknown", &[headers::OUTCOME_UNKNOWN]))
+        }
+        NodeAction::AccountMoved | NodeAction::AccountMovedAfterPermit(_) => {
+            if let NodeAction::AccountMovedAfterPermit(permits) = action {
                 permits.acquire().await.map_err(Error::other)?.forget();
             }
             let mut response = build_response(StatusCode::MISDIRECTED_REQUEST, Bytes::new());
-            response.headers_mut().insert(headers::MOVED, "2".parse().expect("a value"));
+            response.headers_mut().insert(headers::ACCOUNT_MOVED, "2".parse().expect("a value"));
             Ok(response)
         }
-        NodeAction::OtherAccountMoving => Ok(unavailable("an account is moving", &[headers::MOVING])),
-        NodeAction::HangUp => Err(reset_error()),
-        NodeAction::HangUpMidway => {
+        NodeAction::OtherAccountMoving => Ok(unavailable_response("an account is moving", &[headers::ACCOUNT_MOVING])),
+        NodeAction::CloseBeforeBody => Err(reset_error()),
+        NodeAction::CloseDuringBody => {
             let mut body = body;
             let frame = body.frame().await;
-            state.lock().received[index].body_bytes = frame.map_or(0, |_| 1);
+            state.lock().received[request_index].body_bytes = frame.map_or(0, |_| 1);
             Err(reset_error())
         }
     }
 }
 
-fn unavailable(text: &'static str, flag_headers: &[&'static str]) -> Response<Full<Bytes>> {
+fn unavailable_response(text: &'static str, flag_headers: &[&'static str]) -> Response<Full<Bytes>> {
     let mut response = build_response(StatusCode::SERVICE_UNAVAILABLE, text.into());
     for name in flag_headers {
         response.headers_mut().insert(*name, "1".parse().expect("a value"));

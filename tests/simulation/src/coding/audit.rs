@@ -28,7 +28,7 @@ pub struct RunningNode {
 
 /// Identifies a disk by its AZ, its node's position in the cell, and its own position in that node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Location {
+pub struct DiskLocation {
     pub az: usize,
     pub node: usize,
     pub disk: usize,
@@ -42,22 +42,22 @@ pub fn coded_blob_row(replica: &Replica, blob: BlobId) -> Option<CodedBlob> {
 }
 
 /// Returns the disks in service that store the chunk copy or shard `id`.
-pub fn locations(nodes: &[RunningNode], id: ChunkId) -> Vec<Location> {
+pub fn locations(nodes: &[RunningNode], id: ChunkId) -> Vec<DiskLocation> {
     let mut locations = Vec::new();
-    for (node, RunningNode { az, chunk_store: chunks, .. }) in nodes.iter().enumerate() {
-        let disks = chunks.local_store().disks().into_iter().enumerate();
-        let holders = disks.filter(|(_, disk)| disk.is_in_service() && disk.has_chunk(id));
-        locations.extend(holders.map(|(disk, _)| Location { az: *az, node, disk }));
+    for (node, RunningNode { az, chunk_store, .. }) in nodes.iter().enumerate() {
+        let disks = chunk_store.local_store().disks().into_iter().enumerate();
+        let disks_with_chunk = disks.filter(|(_, disk)| disk.is_in_service() && disk.has_chunk(id));
+        locations.extend(disks_with_chunk.map(|(disk, _)| DiskLocation { az: *az, node, disk }));
     }
     locations
 }
 
 /// Whether `id` is a shard that the node cannot store, because each of its usable disks already has a shard of the same
 /// chunk.
-pub fn has_no_eligible_disk(chunks: &ChunkStore, id: ChunkId) -> bool {
+pub fn has_no_eligible_disk(chunk_store: &ChunkStore, id: ChunkId) -> bool {
     let Some(shard) = id.as_shard() else { return false };
     let mut usable_disks =
-        chunks.local_store().disks().into_iter().filter(|disk| disk.is_in_service() && disk.writes_enabled());
+        chunk_store.local_store().disks().into_iter().filter(|disk| disk.is_in_service() && disk.writes_enabled());
     usable_disks.all(|disk| id.shard_ids(shard.scheme).any(|sibling| disk.has_chunk(sibling)))
 }
 
@@ -85,22 +85,30 @@ pub fn check_coding_finished(nodes: &[RunningNode], erasure: ErasureConfig) -> R
 
 /// Checks that each shard of a chunk has a disk of its own, and that each AZ has a third of them.
 pub fn check_shard_placement(nodes: &[RunningNode], chunk: ChunkId, scheme: ErasureScheme) -> Result<(), String> {
-    let shards: Vec<_> = chunk.shard_ids(scheme).map(|shard| locations(nodes, shard)).collect();
-    if can_assign(&shards, &mut BTreeSet::new(), scheme.shards_per_az()) {
+    let locations_by_shard: Vec<_> = chunk.shard_ids(scheme).map(|shard| locations(nodes, shard)).collect();
+    if can_assign_distinct_disks(&locations_by_shard, &mut BTreeSet::new(), scheme.shards_per_az()) {
         return Ok(());
     }
-    Err(format!("the shards of {chunk} are missing, share a disk or are uneven between the AZs: {shards:?}"))
+    Err(format!(
+        "the shards of {chunk} are missing, share a disk or are uneven between the AZs: {locations_by_shard:?}"
+    ))
 }
 
-/// Whether each shard can be assigned a disk of its own, with at most `per_az` in each AZ. A disk that returns to
-/// service still has its old records, so a shard may have several locations to choose from.
-fn can_assign(shards: &[Vec<Location>], used_disks: &mut BTreeSet<Location>, per_az: usize) -> bool {
-    let Some((choices, rest)) = shards.split_first() else { return true };
+/// Whether each shard can be assigned a disk of its own, with at most `shards_per_az_max` in each AZ. A disk that
+/// returns to service still has its old records, so a shard may have several locations to choose from.
+fn can_assign_distinct_disks(
+    locations_by_shard: &[Vec<DiskLocation>],
+    used_disks: &mut BTreeSet<DiskLocation>,
+    shards_per_az_max: usize,
+) -> bool {
+    let Some((choices, rest)) = locations_by_shard.split_first() else { return true };
     choices.iter().any(|choice| {
-        if used_disks.iter().filter(|other| other.az == choice.az).count() == per_az || !used_disks.insert(*choice) {
+        if used_disks.iter().filter(|other| other.az == choice.az).count() == shards_per_az_max
+            || !used_disks.insert(*choice)
+        {
             return false;
         }
-        let is_possible = can_assign(rest, used_disks, per_az);
+        let is_possible = can_assign_distinct_disks(rest, used_disks, shards_per_az_max);
         used_disks.remove(choice);
         is_possible
     })

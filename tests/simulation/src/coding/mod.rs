@@ -38,12 +38,12 @@ impl CellSimulation {
         self.step();
         for host in self.hosts.iter().filter(|_| self.now_ms.is_multiple_of(ROTATION_INTERVAL_MS)) {
             let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { continue };
-            let cell = handles.context.clone();
+            let context = handles.context.clone();
             // A rotation fails while the cell has no leader. The failure is ignored, because the next rotation retries.
             drop(
-                machine
-                    .runtime
-                    .spawn(async move { cell.index.rotate_upload_epoch(cell.env.clock.now() + CALL_TIMEOUT).await }),
+                machine.runtime.spawn(async move {
+                    context.index.rotate_upload_epoch(context.env.clock.now() + CALL_TIMEOUT).await
+                }),
             );
         }
     }
@@ -60,7 +60,7 @@ impl CellSimulation {
     }
 
     /// Returns the number of referenced blobs that have shards, according to the node that knows of the most.
-    pub fn coded_blobs(&self) -> u64 {
+    pub fn coded_blob_count(&self) -> u64 {
         let nodes =
             self.hosts.iter().filter(|_| self.hardware.erasure.is_some()).filter_map(|host| host.node_handles());
         let counts = nodes.map(|handles| {
@@ -74,9 +74,10 @@ impl CellSimulation {
     pub fn await_coding_finished(&mut self) -> Result<(), String> {
         let Some(erasure) = self.hardware.erasure else { return Ok(()) };
         for cell in CELL_NAMES.into_iter().take(self.fault_profile.total_azs() / AZ_COUNT) {
-            self.eventually(200, |world| {
-                let nodes = world.running_nodes(cell);
-                if nodes.iter().filter(|node| node.replica.status().is_ready).count() < world.nodes_in_cell(cell).len()
+            self.eventually(200, |simulation| {
+                let nodes = simulation.running_nodes(cell);
+                if nodes.iter().filter(|node| node.replica.status().is_ready).count()
+                    < simulation.nodes_in_cell(cell).len()
                 {
                     return Err(format!("a node of {cell} is not ready"));
                 }
@@ -90,9 +91,9 @@ impl CellSimulation {
 
     /// Stops one AZ, fails one more disk if the scheme allows it, and reads everything. The faults stay in place
     /// afterwards.
-    pub fn read_degraded(&mut self) -> Result<(), String> {
+    pub fn read_everything_with_az_down(&mut self) -> Result<(), String> {
         let Some(erasure) = self.hardware.erasure else { return Ok(()) };
-        let ids = self.nodes_in_cell(self.placement.cell.as_str());
+        let ids = self.nodes_in_cell(self.account_route.cell.as_str());
         let lost_az = self.hosts[self.pick(&ids) - 1].az;
         let (lost_nodes, other_nodes): (Vec<_>, Vec<_>) =
             ids.into_iter().partition(|id| self.hosts[id - 1].az == lost_az);

@@ -2,7 +2,7 @@
 
 use super::{
     CALL_TIMEOUT,
-    audit::{self, Location},
+    audit::{self, DiskLocation},
 };
 use crate::{
     client::{BUCKET, Reply, RequestOutcome},
@@ -21,13 +21,15 @@ use http::Method;
 use tokio::time::Instant;
 
 pub const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
-pub const COPIES: usize = 3;
+pub const COPIES_PER_CHUNK: usize = 3;
 /// The size of the test object: two full chunks and a short one.
 const OBJECT_BYTES: usize = 150_001;
 /// The number of attempts per request, which is enough to outlast a restart and an election.
 pub const ATTEMPTS_MAX: u32 = 40;
 
-/// The stages of erasure coding, as they can be observed from outside the cell.
+/// The stages of erasure coding, as they can be observed from outside the cell. In `Coded`, the index records the
+/// shards but still requires the full copies. In `ShardsOnly`, it no longer requires the copies, but none has been
+/// freed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     Replicated,
@@ -70,15 +72,15 @@ impl CellSimulation {
         let key = key.to_owned();
         let task = self.client_machine.runtime.spawn(async move {
             for _ in 0..max_attempts {
-                let mut call = RawRequest::new(method.clone(), BUCKET, &key);
+                let mut request = RawRequest::new(method.clone(), BUCKET, &key);
                 if let Some(body) = &body {
-                    call = call.with_payload(Payload::Bytes(body.clone()));
+                    request = request.with_payload(Payload::Bytes(body.clone()));
                 }
 
-                match client.send(method.as_str(), call).await {
+                match client.send(method.as_str(), request).await {
                     RequestOutcome::Succeeded(reply) => return Ok(Some(reply)),
                     RequestOutcome::Rejected(reason) => return Err(format!("{method} {key} was refused: {reason}")),
-                    RequestOutcome::NotExecuted | RequestOutcome::Unknown => client.pause().await,
+                    RequestOutcome::NotExecuted | RequestOutcome::Unknown => client.pause_before_retry().await,
                 }
             }
 
@@ -89,16 +91,16 @@ impl CellSimulation {
     }
 
     pub(super) fn put_object(&mut self) -> Result<TrackedObject, String> {
-        let blobs = |world: &Self| -> Vec<_> {
-            world.running_nodes(CELL_NAMES[0]).iter().flat_map(|node| referenced_blobs(&node.replica)).collect()
+        let list_blobs = |simulation: &Self| -> Vec<_> {
+            simulation.running_nodes(CELL_NAMES[0]).iter().flat_map(|node| referenced_blobs(&node.replica)).collect()
         };
-        let blobs_before = blobs(self);
+        let blobs_before = list_blobs(self);
         let key = format!("object-{}", self.now_ms);
         let body = generate_content(self.now_ms, OBJECT_BYTES);
         self.send_with_retries(Method::PUT, &key, Some(body.clone()), ATTEMPTS_MAX)?
             .ok_or("an object cannot be written")?;
 
-        let new_blob = blobs(self).into_iter().find(|blob| !blobs_before.contains(blob));
+        let new_blob = list_blobs(self).into_iter().find(|blob| !blobs_before.contains(blob));
         let (blob, len, chunk_bytes) = new_blob.ok_or("an object has no blob")?;
         Ok(TrackedObject { key, body, blob, chunks: chunks_of(blob, len, chunk_bytes).collect() })
     }
@@ -136,18 +138,19 @@ impl CellSimulation {
         self.run_until_finished(task, "a call of the chunk store")
     }
 
-    /// Returns every disk location at which a running node stores one of these copies or shards.
-    pub(super) fn stored_locations(&self, ids: &[ChunkId]) -> Vec<Location> {
+    /// Returns the location of every disk on which a running node stores one of these chunk copies or shards.
+    pub(super) fn stored_locations(&self, ids: &[ChunkId]) -> Vec<DiskLocation> {
         let nodes = self.running_nodes(CELL_NAMES[0]);
         ids.iter().flat_map(|id| audit::locations(&nodes, *id)).collect()
     }
 
     /// Returns the node that stores a shard.
-    pub(super) fn holder(&self, shard: ChunkId) -> Result<HostId, String> {
+    pub(super) fn node_storing_shard(&self, shard: ChunkId) -> Result<HostId, String> {
         let mut running_ids =
             self.nodes_in_cell(CELL_NAMES[0]).into_iter().filter(|id| self.hosts[id - 1].node_handles().is_some());
-        let holder = self.stored_locations(&[shard]).first().and_then(|location| running_ids.nth(location.node));
-        holder.ok_or_else(|| format!("no node has shard {shard}"))
+        let node_storing_shard =
+            self.stored_locations(&[shard]).first().and_then(|location| running_ids.nth(location.node));
+        node_storing_shard.ok_or_else(|| format!("no node has shard {shard}"))
     }
 
     /// The most advanced stage that the object has reached on any node.
@@ -156,7 +159,9 @@ impl CellSimulation {
         let rows = nodes.iter().filter_map(|node| audit::coded_blob_row(&node.replica, object.blob));
         let recorded_stages = rows.map(|row| match row.phase {
             CodingPhase::CopiesAndShards => Stage::Coded,
-            CodingPhase::ShardsOnly if self.stored_locations(&object.chunks).len() >= COPIES * object.chunks.len() => {
+            CodingPhase::ShardsOnly
+                if self.stored_locations(&object.chunks).len() >= COPIES_PER_CHUNK * object.chunks.len() =>
+            {
                 Stage::ShardsOnly
             }
             CodingPhase::ShardsOnly => Stage::SomeCopiesFreed,
@@ -171,7 +176,7 @@ impl CellSimulation {
 
     /// Simulates until the first millisecond in which the object has reached `target_stage`.
     pub(super) fn run_until_stage(&mut self, object: &TrackedObject, target_stage: Stage) -> Result<(), String> {
-        self.eventually(1, |world| match world.stage(object) {
+        self.eventually(1, |simulation| match simulation.stage(object) {
             stage if stage < target_stage => {
                 Err(format!("{} is in stage {stage:?} instead of {target_stage:?}", object.key))
             }
@@ -184,9 +189,10 @@ impl CellSimulation {
         let nodes = self.running_nodes(CELL_NAMES[0]);
         object.chunks.iter().try_for_each(|chunk| audit::check_shard_placement(&nodes, *chunk, SCHEME))?;
         for shard in object.shards() {
-            let verify =
-                |chunks: ChunkStore, deadline| async move { chunks.local_store().verify(shard, deadline).await };
-            match self.call_chunk_store(self.holder(shard)?, verify)? {
+            let verify = |chunk_store: ChunkStore, deadline| async move {
+                chunk_store.local_store().verify(shard, deadline).await
+            };
+            match self.call_chunk_store(self.node_storing_shard(shard)?, verify)? {
                 Ok(CopyHealth::Intact { .. }) => {}
                 other => return Err(format!("shard {shard} of a coded blob is {other:?}")),
             }

@@ -1,5 +1,5 @@
 //! A simulation scenario that fills a tiny cell to its capacity, with writes that arrive faster than the erasure-coding
-//! job (the coder) processes them.
+//! job processes them.
 
 use super::{
     audit,
@@ -20,7 +20,7 @@ use bulkhead_loadtest::client::{Outcome, Payload, RawRequest};
 use bulkhead_model::{
     Blueprint, NodeId,
     raw_space::RawSpaceBudget,
-    settings::{CODING, SettingRule, SettingValue, Settings},
+    settings::{ERASURE_CODING_PACE, ScopedSettingValues, SettingValue, Settings},
 };
 use http::Method;
 use std::{cell::Cell, collections::BTreeMap};
@@ -39,36 +39,39 @@ enum PutOutcome {
 
 /// Reduces the capacity to [`OBJECT_COUNT`] objects, and returns the raw disk space that the blueprint budgets for that
 /// capacity.
-pub fn shrink(blueprint: &mut Blueprint) -> Option<RawSpaceBudget> {
+pub fn shrink_capacity(blueprint: &mut Blueprint) -> Option<RawSpaceBudget> {
     blueprint.capacity.bytes = OBJECT_COUNT * OBJECT_BYTES + OBJECT_BYTES / 2;
-    blueprint.raw_space_budget().map(|budget| budget.with_largest_blob(OBJECT_BYTES))
+    blueprint.raw_space_budget().map(|budget| budget.with_blob_bytes_max(OBJECT_BYTES))
 }
 
-pub(super) fn run_coder_behind(world: &mut CellSimulation) -> Result<(), String> {
-    let mut stored_count = fill(world, 0)?;
+pub(super) fn run_coding_falls_behind(simulation: &mut CellSimulation) -> Result<(), String> {
+    let mut stored_count = write_until_rejected(simulation, 0)?;
     require(stored_count < OBJECT_COUNT, "no write had to wait for the coder")?;
-    catch_up_on_full_disks(world)?;
+    finish_coding_on_full_disks(simulation)?;
     while stored_count < OBJECT_COUNT {
-        stored_count = fill(world, stored_count)?;
-        catch_up(world)?;
+        stored_count = write_until_rejected(simulation, stored_count)?;
+        finish_coding_within_budget(simulation)?;
     }
 
-    require(put(world, OBJECT_COUNT)? == PutOutcome::CellFull, "a full cell does not report that it is full")?;
+    require(
+        put_numbered_object(simulation, OBJECT_COUNT)? == PutOutcome::CellFull,
+        "a full cell does not report that it is full",
+    )?;
     (0..OBJECT_COUNT).try_for_each(|number| {
-        let reply = world
+        let reply = simulation
             .send_with_retries(Method::GET, &number.to_string(), None, ATTEMPTS_MAX)?
             .ok_or("an object cannot be read")?;
         require(reply.body == generate_content(number, OBJECT_BYTES as usize), "an object has wrong bytes")
     })
 }
 
-/// Pauses the coder and writes until the cell rejects a write. Returns the new number of objects.
-fn fill(world: &mut CellSimulation, stored_count: u64) -> Result<u64, String> {
-    set_coding_pace(world, "paused");
+/// Pauses erasure coding and writes until the cell rejects a write. Returns the new number of objects.
+fn write_until_rejected(simulation: &mut CellSimulation, stored_count: u64) -> Result<u64, String> {
+    set_coding_pace(simulation, "paused");
     for number in stored_count..OBJECT_COUNT {
         // Wait until every node has applied the previous write.
-        (0..200).for_each(|_| world.step_idle());
-        match put(world, number)? {
+        (0..200).for_each(|_| simulation.step_idle());
+        match put_numbered_object(simulation, number)? {
             PutOutcome::Stored => {}
             PutOutcome::CodingBehind if number > stored_count => return Ok(number),
             other => return Err(format!("the response to object {number} is {other:?}")),
@@ -78,20 +81,20 @@ fn fill(world: &mut CellSimulation, stored_count: u64) -> Result<u64, String> {
     Ok(OBJECT_COUNT)
 }
 
-/// Resumes the coder, waits until it has finished, and checks that disk usage never exceeded the budget.
-fn catch_up(world: &mut CellSimulation) -> Result<(), String> {
-    let erasure = world.hardware.erasure.ok_or("the cell is not coded")?;
-    let budget = world.hosts[0]
+/// Resumes erasure coding, waits until it has finished, and checks that disk usage never exceeded the budget.
+fn finish_coding_within_budget(simulation: &mut CellSimulation) -> Result<(), String> {
+    let erasure = simulation.hardware.erasure.ok_or("the cell is not coded")?;
+    let budget = simulation.hosts[0]
         .node_handles()
-        .and_then(|handles| handles.context.raw_budget)
+        .and_then(|handles| handles.context.raw_space_budget)
         .ok_or("there is no budget")?
         .total_bytes();
     let peak_bytes = Cell::new(0);
-    (0..200).for_each(|_| world.step_idle());
-    set_coding_pace(world, "normal");
+    (0..200).for_each(|_| simulation.step_idle());
+    set_coding_pace(simulation, "normal");
 
-    world.eventually(100, |world| {
-        let nodes = world.running_nodes(CELL_NAMES[0]);
+    simulation.eventually(100, |simulation| {
+        let nodes = simulation.running_nodes(CELL_NAMES[0]);
         peak_bytes.set(peak_bytes.get().max(bytes_on_disks(&nodes)));
         audit::check_coding_finished(&nodes, erasure)
     })?;
@@ -102,31 +105,35 @@ fn catch_up(world: &mut CellSimulation) -> Result<(), String> {
     )
 }
 
-/// Lets the coder catch up while the disks are full of data that the index does not count, as with uploads in flight.
-/// Only shards may use the remaining space.
-fn catch_up_on_full_disks(world: &mut CellSimulation) -> Result<(), String> {
+/// Lets erasure coding finish while the disks are full of data that the index does not count, as with uploads in
+/// flight. Only shards may use the remaining space.
+fn finish_coding_on_full_disks(simulation: &mut CellSimulation) -> Result<(), String> {
     let config = bulkhead_cell::node::chunk_store_config(NodeId(1), &blueprint().sizes);
-    let disks: Vec<_> = world.hosts.iter().flat_map(Host::disks).collect();
+    let disks: Vec<_> = simulation.hosts.iter().flat_map(Host::disks).collect();
     for disk in &disks {
         let used_bytes = DISK_BYTES - disk.free_bytes().map_err(|error| error.to_string())?;
         disk.set_capacity(used_bytes + config.reserve_bytes() + 2 * config.extent_bytes);
     }
 
-    wait_for_low_space_state(world, true)?;
-    require(put(world, OBJECT_COUNT)? == PutOutcome::DiskFull, "an upload is not told that the disks are full")?;
+    wait_for_low_space_state(simulation, true)?;
+    require(
+        put_numbered_object(simulation, OBJECT_COUNT)? == PutOutcome::DiskFull,
+        "an upload is not told that the disks are full",
+    )?;
     let payload = payload::Payload::with_crcs(generate_content(0, 100));
-    let copy = payload::Chunk { id: chunk_id(1.into(), 0), account: test_account_id(), payload };
-    let outcome =
-        world.call_chunk_store(1, |chunks, deadline| async move { chunks.local_store().put(copy, deadline).await })?;
+    let chunk_copy = payload::Chunk { id: chunk_id(1.into(), 0), account: test_account_id(), payload };
+    let outcome = simulation.call_chunk_store(1, |chunk_store, deadline| async move {
+        chunk_store.local_store().put(chunk_copy, deadline).await
+    })?;
     require(matches!(outcome, Err(ReplicaWriteError::DiskFull)), "a copy was written into the reserve for shards")?;
-    catch_up(world)?;
+    finish_coding_within_budget(simulation)?;
     disks.iter().for_each(|disk| disk.set_capacity(DISK_BYTES));
-    wait_for_low_space_state(world, false)
+    wait_for_low_space_state(simulation, false)
 }
 
-fn wait_for_low_space_state(world: &mut CellSimulation, is_space_low: bool) -> Result<(), String> {
-    world.run_until("the nodes do not notice a change of their free space", |world| {
-        let nodes = world.running_nodes(CELL_NAMES[0]);
+fn wait_for_low_space_state(simulation: &mut CellSimulation, is_space_low: bool) -> Result<(), String> {
+    simulation.run_until("the nodes do not notice a change of their free space", |simulation| {
+        let nodes = simulation.running_nodes(CELL_NAMES[0]);
         nodes.iter().all(|node| {
             node.chunk_store.is_space_scarce() == is_space_low
                 && node.chunk_store.local_store().has_space() != is_space_low
@@ -156,18 +163,22 @@ fn bytes_on_disks(nodes: &[audit::RunningNode]) -> u64 {
         .sum()
 }
 
-fn set_coding_pace(world: &CellSimulation, pace: &str) {
-    for handles in world.hosts.iter().filter_map(Host::node_handles) {
-        let rule = SettingRule { fleet: Some(SettingValue::for_all_accounts(pace.into())), cells: BTreeMap::new() };
-        let settings = Settings { version: world.now_ms, rules: [(CODING.name.to_owned(), rule)].into() };
+fn set_coding_pace(simulation: &CellSimulation, pace: &str) {
+    for handles in simulation.hosts.iter().filter_map(Host::node_handles) {
+        let scoped_values =
+            ScopedSettingValues { fleet: Some(SettingValue::for_all_accounts(pace.into())), cells: BTreeMap::new() };
+        let settings = Settings {
+            version: simulation.now_ms,
+            scoped_values: [(ERASURE_CODING_PACE.name.to_owned(), scoped_values)].into(),
+        };
         handles.context.settings.apply(settings).expect("a valid setting");
     }
 }
 
-fn put(world: &mut CellSimulation, number: u64) -> Result<PutOutcome, String> {
-    let mut client = world.new_client(0);
+fn put_numbered_object(simulation: &mut CellSimulation, number: u64) -> Result<PutOutcome, String> {
+    let mut client = simulation.new_client(0);
     let key = number.to_string();
-    let task = world.client_machine.runtime.spawn(async move {
+    let task = simulation.client_machine.runtime.spawn(async move {
         for _ in 0..ATTEMPTS_MAX {
             let body = Payload::Bytes(generate_content(number, OBJECT_BYTES as usize));
             match client.pick_session().send(RawRequest::new(Method::PUT, BUCKET, &key).with_payload(body)).await {
@@ -180,13 +191,13 @@ fn put(world: &mut CellSimulation, number: u64) -> Result<PutOutcome, String> {
                 Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {}
             }
 
-            client.pause().await;
+            client.pause_before_retry().await;
         }
 
         None
     });
 
-    world
+    simulation
         .run_until_finished(task, "a PUT")?
         .ok_or_else(|| format!("object {number} was neither stored nor refused for space"))
 }

@@ -4,7 +4,7 @@
 //! Every write has a unique size, which identifies it in listings.
 
 use super::{
-    features::{Invariant, VersionOutcome},
+    features::{Invariant, VersionExpectation},
     history::{CLOCK_SKEW_MS, ObjectWrite, Outcome},
     oracle::{self, exemptions},
     plan::ACCOUNT_COUNT,
@@ -19,22 +19,22 @@ use std::{collections::BTreeSet, fs};
 struct FoundVersion {
     write: ObjectWrite,
     /// `None` for an unsent write.
-    version: Option<String>,
+    version_id: Option<String>,
     is_readable: bool,
 }
 
-pub async fn run(fleet: &Fleet) {
+pub async fn verify_all_objects(fleet: &Fleet) {
     let accounts: Vec<Account> = fleet.query_cli_with_retries("account list").await;
     let is_missing = |account: &usize| accounts.iter().all(|entry| entry.account_id != fleet.account_id(*account));
     fleet.history_mut().missing_accounts = (0..ACCOUNT_COUNT).filter(is_missing).collect();
     for account in 0..ACCOUNT_COUNT {
         let mut found_versions = Vec::new();
         if !is_missing(&account) {
-            let buckets = fleet.send_with_retries(account, Request::new("GET", "")).await;
-            fleet.require(buckets.is_success(), Invariant::Settles, || {
-                format!("{} gets {buckets}", fleet.account_id(account))
+            let list_buckets_reply = fleet.send_with_retries(account, Request::new("GET", "")).await;
+            fleet.require(list_buckets_reply.is_success(), Invariant::OperationsFinish, || {
+                format!("{} gets {list_buckets_reply}", fleet.account_id(account))
             });
-            for bucket in xml_elements(buckets.text(), "Name").filter(|name| !name.starts_with("replicas")) {
+            for bucket in xml_elements(list_buckets_reply.text(), "Name").filter(|name| !name.starts_with("replicas")) {
                 found_versions.extend(read_versions(fleet, account, bucket).await);
             }
 
@@ -46,15 +46,16 @@ pub async fn run(fleet: &Fleet) {
             found_versions.extend(unsent);
         }
 
-        found_versions.iter().for_each(|entry| check_may_exist(fleet, entry));
+        found_versions.iter().for_each(|entry| check_version_may_exist(fleet, entry));
         let acknowledged = fleet.history().acknowledged_writes(account);
-        acknowledged.iter().for_each(|write| check_acknowledged(fleet, write, &found_versions));
+        acknowledged.iter().for_each(|write| check_acknowledged_write_survives(fleet, write, &found_versions));
         for path in acknowledged.iter().map(ObjectWrite::path).collect::<BTreeSet<_>>() {
             let expected = fleet.history().known_value_during(account, &path, (fleet.now_ms(), fleet.now_ms()));
             if let Some(expected) = expected.filter(|_| !is_missing(&account)) {
                 let reply = fleet.send_with_retries(account, Request::new("GET", &path)).await;
-                let rule = if expected.is_some() { Invariant::Readable } else { Invariant::StaysDeleted };
-                check_get_response(fleet, rule, &path, expected, &reply);
+                let invariant =
+                    if expected.is_some() { Invariant::WritesReadable } else { Invariant::DeletedStaysDeleted };
+                check_get_response(fleet, invariant, &path, expected, &reply);
             }
         }
     }
@@ -63,7 +64,7 @@ pub async fn run(fleet: &Fleet) {
 fn find_write(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<ObjectWrite> {
     let is_match = |write: &&ObjectWrite| write.size == size && write.account == account && write.path() == path;
     let write = fleet.history().writes.iter().find(is_match).cloned();
-    fleet.require(write.is_some(), Invariant::Readable, || format!("nobody wrote {size} bytes to {path}"));
+    fleet.require(write.is_some(), Invariant::WritesReadable, || format!("nobody wrote {size} bytes to {path}"));
     write
 }
 
@@ -75,28 +76,32 @@ async fn read_versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<Found
     }
 
     for entry in xml_elements(listing.text(), "Version") {
-        let [key, version, size] =
+        let [key, version_id, size] =
             ["Key", "VersionId", "Size"].map(|name| xml_elements(entry, name).next().expect(name));
         let path = format!("{bucket}/{key}");
         let Some(write) = find_write(fleet, account, &path, size.parse().expect("a size")) else { continue };
         let class = xml_elements(entry, "StorageClass").next();
-        fleet.require(class == Some(write.storage_class()), Invariant::Readable, || {
-            format!("{} has class {class:?}", write.event_subject())
+        fleet.require(class == Some(write.storage_class()), Invariant::WritesReadable, || {
+            format!("{} has class {class:?}", write.label())
         });
 
-        let request = Request::new("GET", format!("{path}?versionId={version}"));
-        let reply = match version_outcome(fleet, &write) {
-            VersionOutcome::MayBeDestroyed => fleet.send(account, request).await,
+        let request = Request::new("GET", format!("{path}?versionId={version_id}"));
+        let reply = match version_expectation(fleet, &write) {
+            VersionExpectation::MayBeDestroyed => fleet.send(account, request).await,
             _ => fleet.send_with_retries(account, request).await,
         };
 
         if !reply.is_success() {
-            fleet.log(format!("tenant {}: get {}: {reply}", fleet.account_id(account), write.event_subject()));
+            fleet.log(format!("tenant {}: get {}: {reply}", fleet.account_id(account), write.label()));
         }
 
         let is_intact = !reply.is_success() || reply.body == write.body();
-        fleet.require(is_intact, Invariant::Readable, || format!("{} has wrong bytes", write.event_subject()));
-        found_versions.push(FoundVersion { write, version: Some(version.into()), is_readable: reply.is_success() });
+        fleet.require(is_intact, Invariant::WritesReadable, || format!("{} has wrong bytes", write.label()));
+        found_versions.push(FoundVersion {
+            write,
+            version_id: Some(version_id.into()),
+            is_readable: reply.is_success(),
+        });
     }
 
     found_versions
@@ -120,99 +125,105 @@ async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> 
 
         let is_readable =
             entry["file"].as_str().is_some_and(|file| fs::read(file).is_ok_and(|bytes| bytes == write.body()));
-        fleet.log(format!(
-            "# left behind: {} {}",
-            write.event_subject(),
-            entry["skipped"].as_str().unwrap_or_default()
-        ));
+        fleet.log(format!("# left behind: {} {}", write.label(), entry["skipped"].as_str().unwrap_or_default()));
         fleet.increment_counter("versions left behind".into());
-        Some(FoundVersion { write, version: None, is_readable })
+        Some(FoundVersion { write, version_id: None, is_readable })
     };
 
     report["versions"].as_array().expect("a list").iter().filter_map(read_entry).collect()
 }
 
-pub fn version_outcome(fleet: &Fleet, write: &ObjectWrite) -> VersionOutcome {
+pub fn version_expectation(fleet: &Fleet, write: &ObjectWrite) -> VersionExpectation {
     let history = fleet.history();
     let now = fleet.now_ms();
-    if oracle::may_have_lost_all_copies(&history, &history.events[write.event_index], &write.event_subject()) {
-        return VersionOutcome::MayBeDestroyed;
+    if oracle::may_have_lost_all_copies(&history, &history.events[write.event_index], &write.label()) {
+        return VersionExpectation::MayBeDestroyed;
     }
 
     fleet
         .features
         .iter()
-        .map(|feature| feature.version_outcome(&history, write, now))
+        .map(|feature| feature.version_expectation(&history, write, now))
         .max()
-        .unwrap_or(VersionOutcome::Kept)
+        .unwrap_or(VersionExpectation::MustExist)
 }
 
-fn check_acknowledged(fleet: &Fleet, write: &ObjectWrite, found_versions: &[FoundVersion]) {
+fn check_acknowledged_write_survives(fleet: &Fleet, write: &ObjectWrite, found_versions: &[FoundVersion]) {
     let history = fleet.history();
-    let put = &history.events[write.event_index];
-    let is_deleted = fleet
-        .features
-        .iter()
-        .any(|feature| feature.version_outcome(&history, write, fleet.now_ms()) == VersionOutcome::MayBeRemoved);
+    let put_event = &history.events[write.event_index];
+    let is_deleted = fleet.features.iter().any(|feature| {
+        feature.version_expectation(&history, write, fleet.now_ms()) == VersionExpectation::MayBeRemoved
+    });
 
     if !is_deleted
-        && oracle::may_have_lost_all_copies(&history, put, &write.event_subject())
-        && found_versions.iter().all(|entry| entry.write.event_subject() != write.event_subject())
+        && oracle::may_have_lost_all_copies(&history, put_event, &write.label())
+        && found_versions.iter().all(|entry| entry.write.label() != write.label())
     {
-        oracle::check_loss_reported(fleet, put);
+        oracle::check_loss_reported(fleet, put_event);
     }
 
-    let rule = match version_outcome(fleet, write) {
-        VersionOutcome::Kept => Invariant::Readable,
-        VersionOutcome::Locked => Invariant::Locked,
-        VersionOutcome::MayBeRemoved | VersionOutcome::MayBeDestroyed => {
+    let invariant = match version_expectation(fleet, write) {
+        VersionExpectation::MustExist => Invariant::WritesReadable,
+        VersionExpectation::Locked => Invariant::LockedVersionsSurvive,
+        VersionExpectation::MayBeRemoved | VersionExpectation::MayBeDestroyed => {
             return fleet.increment_counter("versions excused".into());
         }
     };
 
-    let may_be_unsent = history.may_be_rolled_back(put);
+    let may_be_unsent = history.may_be_rolled_back(put_event);
     let has_expected_version_id = |entry: &FoundVersion| {
-        may_be_unsent || entry.version.as_deref() == write.version_id.as_deref().or(Some("null"))
+        may_be_unsent || entry.version_id.as_deref() == write.version_id.as_deref().or(Some("null"))
     };
-    let exists = found_versions.iter().any(|entry| {
-        entry.write.event_subject() == write.event_subject() && entry.is_readable && has_expected_version_id(entry)
-    });
+    let exists = found_versions
+        .iter()
+        .any(|entry| entry.write.label() == write.label() && entry.is_readable && has_expected_version_id(entry));
     fleet.increment_counter("versions required".into());
-    fleet.require(exists, rule, || {
-        format!("{} of account {} is lost", write.event_subject(), fleet.account_id(write.account))
+    fleet.require(exists, invariant, || {
+        format!("{} of account {} is lost", write.label(), fleet.account_id(write.account))
     });
 }
 
-fn check_may_exist(fleet: &Fleet, FoundVersion { write, version, .. }: &FoundVersion) {
+fn check_version_may_exist(fleet: &Fleet, FoundVersion { write, version_id, .. }: &FoundVersion) {
     let history = fleet.history();
-    let name = write.event_subject();
+    let write_label = write.label();
     let is_rejected = history.events[write.event_index].outcome == Outcome::Rejected;
-    fleet.require(!is_rejected, Invariant::StaysDeleted, || format!("{name} exists although its PUT was refused"));
-
-    let is_deleted = history.events_of(write.account, &["delete-version"]).any(|deletion| {
-        let is_undone = history.may_be_rolled_back(deletion)
-            || history.has_event_since(deletion.started_at, write.account, &["merge"]);
-        deletion.subject == name && deletion.is_success() && !is_undone
+    fleet.require(!is_rejected, Invariant::DeletedStaysDeleted, || {
+        format!("{write_label} exists although its PUT was refused")
     });
 
-    fleet.require(!is_deleted || *version != write.version_id, Invariant::StaysDeleted, || format!("{name} is back"));
+    let is_deleted = history.events_of_kinds(write.account, &["delete-version"]).any(|deletion| {
+        let is_undone = history.may_be_rolled_back(deletion)
+            || history.has_event_since(deletion.started_at, write.account, &["merge"]);
+        deletion.subject == write_label && deletion.is_success() && !is_undone
+    });
+
+    fleet.require(!is_deleted || *version_id != write.version_id, Invariant::DeletedStaysDeleted, || {
+        format!("{write_label} is back")
+    });
 }
 
 /// Checks the response to a GET against the value that the key must have. Statuses other than 200 and 404 are accepted,
 /// because they say nothing about the stored value.
-pub fn check_get_response(fleet: &Fleet, rule: Invariant, path: &str, expected: Option<ObjectWrite>, reply: &Reply) {
+pub fn check_get_response(
+    fleet: &Fleet,
+    invariant: Invariant,
+    path: &str,
+    expected: Option<ObjectWrite>,
+    reply: &Reply,
+) {
     let is_correct = match (&expected, reply.status) {
         (Some(write), 200) => reply.body == write.body(),
         (Some(write), 404) => {
             write.key == "temporary"
-                || rule != Invariant::Truthful && version_outcome(fleet, write) != VersionOutcome::Kept
+                || invariant != Invariant::CommandsReportAccurately
+                    && version_expectation(fleet, write) != VersionExpectation::MustExist
         }
         (None, 200) => false,
         _ => true,
     };
 
-    let expected = expected.map_or_else(|| "nothing".into(), |write| write.event_subject());
-    fleet.require(is_correct, rule, || {
+    let expected = expected.map_or_else(|| "nothing".into(), |write| write.label());
+    fleet.require(is_correct, invariant, || {
         format!("GET {path} returns {} bytes, {reply}; expected {expected}", reply.body.len())
     });
 }
@@ -237,19 +248,19 @@ pub async fn check_objects_restored(
         let Some(expected) = expected.filter(|expected| deletes_newer_objects || expected.is_some()) else { continue };
         let reply = fleet.send(account, Request::new("GET", path)).await;
         let history = fleet.history();
-        let rewrite_count = history
-            .events_of(account, &history.object_rewriting_kinds)
+        let version_changing_event_count = history
+            .events_of_kinds(account, &history.version_changing_event_kinds)
             .filter(|event| event.latest_effect_at() >= started_at)
             .count();
 
-        let change_kinds =
+        let interfering_event_kinds =
             ["put", "delete", "delete-version", "delete-bucket", "tag", "hold", "lift-hold", "purge", "delete-account"];
-        if rewrite_count == 1
-            && !history.has_event_since(started_at - CLOCK_SKEW_MS, account, &change_kinds)
+        if version_changing_event_count == 1
+            && !history.has_event_since(started_at - CLOCK_SKEW_MS, account, &interfering_event_kinds)
             && !exemptions::may_lack_undo_log(&history, account)
         {
             fleet.increment_counter("objects brought back".into());
-            check_get_response(fleet, Invariant::Truthful, path, expected, &reply);
+            check_get_response(fleet, Invariant::CommandsReportAccurately, path, expected, &reply);
         }
     }
 }

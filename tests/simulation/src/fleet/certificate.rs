@@ -10,7 +10,7 @@ use bulkhead_model::certification::{CertificationProfile, Phase};
 use bulkhead_service::build;
 use std::time::Duration;
 
-const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const VALIDITY_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Writes the files that a successful certification would produce, without measuring anything.
 pub fn issue(CellRef { id, record: cell }: CellRef<'_>) {
@@ -24,8 +24,8 @@ pub fn issue(CellRef { id, record: cell }: CellRef<'_>) {
         cell: id.clone(),
         machine: MachineInfo { cpus: 1, cpu_model, memory_bytes: 1 << 30, kernel, shared_with_load_test: false },
         profile: CertificationProfile::Quick,
-        issued: cell.state_entered_at,
-        expires: cell.state_entered_at.plus(VALID_FOR),
+        issued_at: cell.state_entered_at,
+        expires_at: cell.state_entered_at.plus(VALIDITY_PERIOD),
         phases: Vec::new(),
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };
@@ -36,9 +36,9 @@ pub fn issue(CellRef { id, record: cell }: CellRef<'_>) {
         &statement.sign(&SigningKey::from_seed(&FLEET_KEY)).to_json(),
     );
 
-    let ended_process = r#"{
+    let exited_process_record = r#"{
         "name": "certification", "role": "certification", "node": 0, "argv": [], "addresses": {}, "log": "log",
         "held": false, "pid": 2147483647, "start_ticks": 0, "boot": "simulated"
     }"#;
-    write_file(&format!("{attempt_dir}/certification.json"), ended_process);
+    write_file(&format!("{attempt_dir}/certification.json"), exited_process_record);
 }

@@ -1,7 +1,7 @@
 //! The history of a fleet simulation run: the requests of tenants and the operator with their results, and the cells
 //! that faults have destroyed.
 
-use super::{oracle::copies::Inventory, programs::CellNumber, provisioner::Losses};
+use super::{oracle::copies::Inventory, programs::CellNumber, provisioner::CellLosses};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,15 @@ pub const CLOCK_SKEW_MS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    Done,
+    Succeeded,
     /// The request or command had no effect.
     Rejected,
     /// The request or command may have taken effect, in whole or in part, or may do so later.
     Unknown,
 }
 
-/// A command, or a request that changes something. Times are wall-clock milliseconds.
+/// An operator command, an injected fault, or a tenant request that changes something. Times are wall-clock
+/// milliseconds. `subject` is what the event acts on, such as an object version or a command line.
 #[derive(Debug, Clone)]
 pub struct Event {
     pub kind: &'static str,
@@ -38,11 +39,11 @@ pub struct Event {
 
 impl Event {
     pub fn is_success(&self) -> bool {
-        self.outcome == Outcome::Done
+        self.outcome == Outcome::Succeeded
     }
 
-    /// Returns the text that represents this request's queue messages in an `Inventory` (a listing of the cells'
-    /// contents).
+    /// Returns the line by which an `Inventory` (a text listing of the cells' contents) represents the queue messages
+    /// that this request caused.
     pub fn message_inventory_entry(&self) -> String {
         format!("message of {}", self.request_id.as_deref().expect("a response"))
     }
@@ -66,12 +67,14 @@ pub struct ObjectWrite {
     pub version_id: Option<String>,
     pub kms_key: Option<String>,
     /// The body, if it has deduplication pieces in common with other writes.
-    pub overlapping_body: Option<Bytes>,
+    pub body_with_shared_pieces: Option<Bytes>,
 }
 
 impl ObjectWrite {
     pub fn body(&self) -> Bytes {
-        self.overlapping_body.clone().unwrap_or_else(|| self.size.to_string().bytes().cycle().take(self.size).collect())
+        self.body_with_shared_pieces
+            .clone()
+            .unwrap_or_else(|| self.size.to_string().bytes().cycle().take(self.size).collect())
     }
 
     pub fn storage_class(&self) -> &'static str {
@@ -82,8 +85,9 @@ impl ObjectWrite {
         format!("{}/{}", self.bucket, self.key)
     }
 
-    /// Returns the text that events about this version have as their `subject`.
-    pub fn event_subject(&self) -> String {
+    /// Returns the text that identifies this version, which is its path and size. Events about the version have it as
+    /// their `subject`.
+    pub fn label(&self) -> String {
         format!("{} ({} bytes)", self.path(), self.size)
     }
 }
@@ -95,7 +99,7 @@ pub struct AccountRollback {
     pub account: usize,
     pub target_cell: Option<CellNumber>,
     /// The operator was told that the copy has all changes from before this time.
-    pub complete_until: u64,
+    pub copy_complete_until: u64,
 }
 
 #[derive(Default)]
@@ -104,21 +108,21 @@ pub struct History {
     pub writes: Vec<ObjectWrite>,
     pub rollbacks: Vec<AccountRollback>,
     /// For an account and a cell, the time up to which the copy in that cell was reported to be complete.
-    pub copied_until: BTreeMap<(usize, CellNumber), u64>,
+    pub copies_complete_until: BTreeMap<(usize, CellNumber), u64>,
     /// The cells that were destroyed or written off, and when.
     pub lost_cells: BTreeMap<CellNumber, u64>,
-    pub losses: Losses,
-    /// The contents of the cells at each time when the directory was destroyed.
+    pub cell_losses: CellLosses,
+    /// For each directory recovery, its time and the contents of the cells at that time.
     pub inventories_at_recovery: Vec<(u64, Inventory)>,
     /// The accounts that the fleet did not list at the last audit.
     pub missing_accounts: BTreeSet<usize>,
-    /// The kinds of commands that may change which version of a key is current.
-    pub object_rewriting_kinds: Vec<&'static str>,
+    /// The event kinds of the operator commands that may change which version of a key is current.
+    pub version_changing_event_kinds: Vec<&'static str>,
 }
 
 impl History {
     /// The events of these kinds that may have had an effect on the account.
-    pub fn events_of<'a>(&'a self, account: usize, kinds: &'a [&str]) -> impl Iterator<Item = &'a Event> + Clone {
+    pub fn events_of_kinds<'a>(&'a self, account: usize, kinds: &'a [&str]) -> impl Iterator<Item = &'a Event> + Clone {
         self.events.iter().filter(move |event| {
             event.outcome != Outcome::Rejected
                 && event.account.is_none_or(|event_account| event_account == account)
@@ -128,7 +132,7 @@ impl History {
 
     /// Whether an event of these kinds may have had its effect on the account at or after `time`.
     pub fn has_event_since(&self, time: u64, account: usize, kinds: &[&str]) -> bool {
-        self.events_of(account, kinds).any(|event| event.latest_effect_at() >= time)
+        self.events_of_kinds(account, kinds).any(|event| event.latest_effect_at() >= time)
     }
 
     pub fn acknowledged_writes(&self, account: usize) -> Vec<ObjectWrite> {
@@ -144,7 +148,7 @@ impl History {
             .map(|rollback| (rollback, &self.events[rollback.event_index]))
     }
 
-    pub fn has_lost_cell_since(&self, change: &Event) -> bool {
+    pub fn has_cell_loss_affecting(&self, change: &Event) -> bool {
         self.lost_cells.iter().any(|(cell, lost_at)| *lost_at >= change.started_at || change.cell == Some(*cell))
     }
 
@@ -163,16 +167,16 @@ impl History {
         path: &str,
         (from, to): (u64, u64),
     ) -> Option<Option<ObjectWrite>> {
-        let changes = self.events_of(account, &["put", "delete", "delete-version"]);
+        let changes = self.events_of_kinds(account, &["put", "delete", "delete-version"]);
         let last = self.last_change_if_certain(
             changes.filter(|event| event.subject.starts_with(path) && event.started_at <= to),
             from,
         )?;
 
-        let is_rewritten = self
-            .events_of(account, &self.object_rewriting_kinds)
+        let may_have_changed = self
+            .events_of_kinds(account, &self.version_changing_event_kinds)
             .any(|event| event.started_at <= to && event.latest_effect_at() >= last.started_at);
-        let write = self.writes.iter().find(|write| write.event_subject() == last.subject);
-        (!is_rewritten && last.kind != "delete-version").then(|| write.cloned())
+        let write = self.writes.iter().find(|write| write.label() == last.subject);
+        (!may_have_changed && last.kind != "delete-version").then(|| write.cloned())
     }
 }

@@ -8,10 +8,10 @@ use bulkhead_control_plane::{
     directory::record::rollout::BuildRollout,
     provision::{
         ProvisionError,
-        rollouts::{Process, ProcessGroup, RolloutProvisioner},
+        rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
-use bulkhead_hosting::{protocol::RunningProcess, run_file::ProcessInstance};
+use bulkhead_hosting::{process_record::ProcessInstance, protocol::RunningProcess};
 use bulkhead_model::{Blueprint, NodeId};
 use parking_lot::Mutex;
 use std::{
@@ -34,17 +34,17 @@ struct Installation {
 
 pub struct BuildInstaller {
     world: WorldHandle,
-    control_plane: HostId,
+    control_plane_host: HostId,
     /// The newest format that the old build reads.
     old_format: u8,
-    nodes: Mutex<BTreeMap<HostId, Installation>>,
+    installations: Mutex<BTreeMap<HostId, Installation>>,
     is_on_trial: Arc<AtomicBool>,
-    is_finished: AtomicBool,
+    is_rollout_finished: AtomicBool,
 }
 
-/// Marks a process as running `build`. The instance changes only with the build, so that a rollout does not attribute
-/// injected crashes to the build.
-fn running_process(process: Process, build: &str) -> Process {
+/// Marks a process as running `build`. Its `ProcessInstance` changes only when the build does, so that a rollout does
+/// not attribute injected crashes to the build.
+fn with_running_build(process: Process, build: &str) -> Process {
     let instance = ProcessInstance { pid: 1, start_ticks: 0, boot_id: build.into() };
     let running = Some(RunningProcess { build: build.into(), instance, memory_bytes: 0 });
     Process { running, is_expected_down: false, has_rollout_build: true, ..process }
@@ -52,22 +52,29 @@ fn running_process(process: Process, build: &str) -> Process {
 
 impl BuildInstaller {
     pub fn new(world: WorldHandle, control_plane: HostId, old_format: u8) -> Self {
-        let (nodes, is_on_trial, is_finished) = Default::default();
-        Self { world, control_plane, old_format, nodes, is_on_trial, is_finished }
+        let (nodes, is_on_trial, is_rollout_finished) = Default::default();
+        Self {
+            world,
+            control_plane_host: control_plane,
+            old_format,
+            installations: nodes,
+            is_on_trial,
+            is_rollout_finished,
+        }
     }
 
     pub fn install(&self, host: HostId, process: Process) {
-        let build = if self.is_finished.load(Ordering::Relaxed) { NEW_BUILD } else { OLD_BUILD };
-        self.nodes.lock().insert(host, Installation { process, build: build.into() });
+        let build = if self.is_rollout_finished.load(Ordering::Relaxed) { NEW_BUILD } else { OLD_BUILD };
+        self.installations.lock().insert(host, Installation { process, build: build.into() });
     }
 
     /// Records that a node starts, and returns its build.
-    pub fn launch(&self, host: HostId, blueprint: &Blueprint) -> SimulatedBuild {
-        let mut nodes = self.nodes.lock();
-        let Installation { process, build } = nodes.get_mut(&host).expect("every node is installed");
-        *process = running_process(process.clone(), build);
+    pub fn record_start(&self, host: HostId, blueprint: &Blueprint) -> SimulatedBuild {
+        let mut installations = self.installations.lock();
+        let Installation { process, build } = installations.get_mut(&host).expect("every node is installed");
+        *process = with_running_build(process.clone(), build);
 
-        let newest_format = if build == NEW_BUILD { format::NEWEST } else { self.old_format };
+        let newest_format = if build == NEW_BUILD { format::NEWEST_FORMAT } else { self.old_format };
         SimulatedBuild {
             index: IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure()),
             newest_format,
@@ -78,7 +85,7 @@ impl BuildInstaller {
 
 #[async_trait]
 impl RolloutProvisioner for BuildInstaller {
-    fn home(&self) -> PathBuf {
+    fn builds_parent_dir(&self) -> PathBuf {
         ".".into()
     }
 
@@ -89,8 +96,8 @@ impl RolloutProvisioner for BuildInstaller {
     /// Lists the processes that take part in a rollout. The control plane is reported as already upgraded, and the
     /// routers are omitted.
     fn processes(&self, _: &str) -> Result<Vec<Process>, ProvisionError> {
-        let id = self.control_plane;
-        let control_plane_process = Process::unreported(
+        let id = self.control_plane_host;
+        let control_plane_process = Process::without_report(
             "control-plane".into(),
             ProcessGroup::ControlPlane,
             NodeId(id as u64),
@@ -99,18 +106,18 @@ impl RolloutProvisioner for BuildInstaller {
         );
 
         Ok(self
-            .nodes
+            .installations
             .lock()
             .values()
             .map(|node| node.process.clone())
-            .chain([running_process(control_plane_process, NEW_BUILD)])
+            .chain([with_running_build(control_plane_process, NEW_BUILD)])
             .collect())
     }
 
     async fn apply_rollout(&self, rollout: &BuildRollout) -> Result<(), ProvisionError> {
         self.is_on_trial.store(rollout.trial_build().is_some(), Ordering::Relaxed);
-        self.is_finished.store(rollout.trial_build().is_none(), Ordering::Relaxed);
-        for (&host, Installation { process, build }) in self.nodes.lock().iter_mut() {
+        self.is_rollout_finished.store(rollout.trial_build().is_none(), Ordering::Relaxed);
+        for (&host, Installation { process, build }) in self.installations.lock().iter_mut() {
             let requested_build = rollout.desired_build(&process.name, None);
             if rollout.is_restarting(&process.name) && build != requested_build {
                 *build = requested_build.into();

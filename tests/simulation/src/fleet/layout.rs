@@ -20,39 +20,41 @@ pub const ERASURE_CODING_STEP: &str = "erasure-coding";
 pub const THREE_VOTERS_STEP: &str = "three-voters";
 pub const FIVE_VOTERS_STEP: &str = "five-voters";
 /// Limits each cell's index to only a few inline bodies.
-pub const INLINE_CAP: &str = "inline-cap";
-/// Scenarios with a single cell of nine nodes, which needs a certificate.
-pub const NEW_CELL: &str = "new-large-cell";
-pub const OLD_CELL: &str = "old-large-cell";
-/// A scenario with a single cell that needs no certificate.
+pub const INLINE_CAP_STEP: &str = "inline-cap";
+/// Two scenarios with a single cell of nine nodes, which must be certified. In the second, the cell has an old index
+/// format.
+pub const NEW_LARGE_CELL_STEP: &str = "new-large-cell";
+pub const OLD_LARGE_CELL_STEP: &str = "old-large-cell";
+/// The disaster scenario, in which the fleet has a single cell that need not be certified.
 pub const DISASTER_STEP: &str = "disaster";
-/// A scenario that needs replication to be left without a worker, so the built-in worker must not take over.
-pub const WORKERS_REPLICAS_STEP: &str = "workers-replicas";
+/// The scenario for bucket replication on isolated workers. It needs replication to stall, so it disables the control
+/// plane's built-in worker.
+pub const WORKERS_REPLICATION_STEP: &str = "workers-replicas";
 
 pub const LARGE_CELL_NODES: usize = 9;
 
 #[derive(Debug, Clone, Copy)]
 pub struct FleetLayout {
     pub cell_count: CellNumber,
-    first_cell_nodes: usize,
-    other_cell_nodes: usize,
-    control_plane_count: usize,
+    first_cell_node_count: usize,
+    other_cell_node_count: usize,
+    control_plane_node_count: usize,
     /// The number of disks that each node has in addition to the index disk.
     pub data_disk_count: usize,
-    has_index_disk: bool,
-    pub voters: Option<u32>,
-    pub inline_cap: Option<u64>,
-    /// The cell was formed by a build with format 13, in which all nodes vote.
-    pub has_old_format: bool,
+    has_dedicated_index_disk: bool,
+    pub voter_count: Option<u32>,
+    pub inline_bytes_cap: Option<u64>,
+    /// The cell was formed by a build with index format 13, in which all nodes vote.
+    pub has_old_index_format: bool,
     /// Whether the control plane is in the first region, so that its built-in worker may transfer data. Otherwise it is
     /// outside both regions.
     pub has_built_in_worker: bool,
     pub is_disaster: bool,
-    has_packs: bool,
-    has_coding: bool,
+    has_deduplication: bool,
+    has_erasure_coding: bool,
 }
 
-pub fn hosts(cell: CellNumber, count: usize) -> Vec<HostId> {
+pub fn cell_hosts(cell: CellNumber, count: usize) -> Vec<HostId> {
     (1..=count).map(|node| 10 * cell + node).collect()
 }
 
@@ -61,39 +63,45 @@ impl FleetLayout {
     /// times faster.
     pub fn for_run(seed: u64, steps: &[Step]) -> Self {
         let has_step = |names: &[&str]| steps.iter().any(|step| names.contains(&step.action.name));
-        let three_if = |condition| if condition { 3 } else { 1 };
-        let is_large = has_step(&[THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_CELL, OLD_CELL]);
-        let has_disks = has_step(&[SEVERAL_DISKS_STEP, ERASURE_CODING_STEP]);
+        let three_if_else_one = |condition| if condition { 3 } else { 1 };
+        let is_large = has_step(&[THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP]);
+        let has_several_disks = has_step(&[SEVERAL_DISKS_STEP, ERASURE_CODING_STEP]);
         Self {
-            cell_count: if has_step(&[NEW_CELL, OLD_CELL, DISASTER_STEP]) { 1 } else { 4 },
-            first_cell_nodes: if is_large { LARGE_CELL_NODES } else { three_if(has_disks || seed % 25 == 12) },
-            other_cell_nodes: three_if(seed % 25 == 12),
-            control_plane_count: three_if(seed % 25 == 24),
-            data_disk_count: if has_disks { disk_slots::INITIAL_DISK_COUNT } else { 0 },
-            has_index_disk: has_disks && !seed.is_multiple_of(3),
-            voters: has_step(&[FIVE_VOTERS_STEP])
-                .then_some(5)
-                .or(has_step(&[THREE_VOTERS_STEP, NEW_CELL]).then_some(3)),
-            inline_cap: has_step(&[INLINE_CAP]).then_some(300),
-            has_old_format: has_step(&[OLD_CELL]),
-            has_built_in_worker: seed % 4 == 3 && !has_step(&[WORKERS_REPLICAS_STEP]),
+            cell_count: if has_step(&[NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP, DISASTER_STEP]) { 1 } else { 4 },
+            first_cell_node_count: if is_large {
+                LARGE_CELL_NODES
+            } else {
+                three_if_else_one(has_several_disks || seed % 25 == 12)
+            },
+            other_cell_node_count: three_if_else_one(seed % 25 == 12),
+            control_plane_node_count: three_if_else_one(seed % 25 == 24),
+            data_disk_count: if has_several_disks { disk_slots::INITIAL_DISK_COUNT } else { 0 },
+            has_dedicated_index_disk: has_several_disks && !seed.is_multiple_of(3),
+            voter_count: has_step(&[FIVE_VOTERS_STEP]).then_some(5).or(has_step(&[
+                THREE_VOTERS_STEP,
+                NEW_LARGE_CELL_STEP,
+            ])
+            .then_some(3)),
+            inline_bytes_cap: has_step(&[INLINE_CAP_STEP]).then_some(300),
+            has_old_index_format: has_step(&[OLD_LARGE_CELL_STEP]),
+            has_built_in_worker: seed % 4 == 3 && !has_step(&[WORKERS_REPLICATION_STEP]),
             is_disaster: has_step(&[DISASTER_STEP]),
-            has_packs: has_step(&["put-overlapping", "copy-range"]),
-            has_coding: has_step(&[ERASURE_CODING_STEP]),
+            has_deduplication: has_step(&["put-overlapping", "copy-range"]),
+            has_erasure_coding: has_step(&[ERASURE_CODING_STEP]),
         }
     }
 
-    pub fn is_single_cell(self) -> bool {
+    pub fn is_single_large_cell(self) -> bool {
         self.cell_count == 1 && !self.is_disaster
     }
 
-    /// The hosts with which a cell is created.
-    pub fn initial_nodes(self, cell: CellNumber) -> Vec<HostId> {
-        hosts(cell, if cell == 1 { self.first_cell_nodes } else { self.other_cell_nodes })
+    /// Returns the hosts of the nodes with which a cell is created.
+    pub fn initial_node_hosts(self, cell: CellNumber) -> Vec<HostId> {
+        cell_hosts(cell, if cell == 1 { self.first_cell_node_count } else { self.other_cell_node_count })
     }
 
     pub fn control_plane_hosts(self) -> Vec<HostId> {
-        (901..).take(self.control_plane_count).collect()
+        (901..).take(self.control_plane_node_count).collect()
     }
 
     pub fn control_plane_addresses(self) -> Vec<String> {
@@ -101,14 +109,15 @@ impl FleetLayout {
     }
 
     pub fn is_erasure_coded(self, cell: CellNumber) -> bool {
-        self.has_coding && cell == 1
+        self.has_erasure_coding && cell == 1
     }
 
     pub fn blueprint_of(self, cell: CellNumber) -> Blueprint {
         let mut blueprint = self.replicated_blueprint();
         if self.is_erasure_coded(cell) {
             blueprint.name = "dev-coded".into();
-            let erasure = ErasureConfig { after_seconds: 2, blob_bytes_min: 1 << 10, ..ErasureConfig::default() };
+            let erasure =
+                ErasureConfig { coding_delay_seconds: 2, blob_bytes_min: 1 << 10, ..ErasureConfig::default() };
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
         blueprint
@@ -120,18 +129,18 @@ impl FleetLayout {
         let mut blueprint = crate::host::blueprint();
         blueprint.sizes.extent_bytes = 256 << 10;
         blueprint.topology.nodes_per_az =
-            self.first_cell_nodes.div_ceil(3).try_into().expect("the node count is small");
-        blueprint.topology.voters = self.voters;
-        blueprint.capacity.inline_bytes = self.inline_cap;
+            self.first_cell_node_count.div_ceil(3).try_into().expect("the node count is small");
+        blueprint.topology.voters = self.voter_count;
+        blueprint.capacity.inline_bytes = self.inline_bytes_cap;
 
-        if self.has_index_disk {
+        if self.has_dedicated_index_disk {
             let count = self.data_disk_count as u32;
             let bytes = disk_slots::DISK_BYTES;
             blueprint.hardware.disks = Some(Disks { count, bytes, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.hardware.index_disk_bytes = Some(bytes);
         }
 
-        if self.has_packs {
+        if self.has_deduplication {
             // Shorten the census interval, because it also sets how often deduplication packs are rewritten, and by
             // default it is longer than most runs.
             blueprint.background.census_seconds = 10;

@@ -1,7 +1,6 @@
-//! Simulates a whole fleet from one seed: the real control plane, routers, workers, cells and command line, under
-//! tenants, an operator and faults.
-//!
-//! `docs/internals/simulation.md` describes the rules, and how to add a feature.
+//! Simulates a whole fleet from one seed. The real control plane, routers, workers, cells and command line run with
+//! simulated tenants, a simulated operator and injected faults. `docs/internals/simulation.md` describes the
+//! invariants, and how to add a feature.
 
 mod audit;
 mod certificate;

@@ -8,7 +8,7 @@ use crate::{
 };
 use bulkhead_cell::node::SimulatedDisks;
 use bulkhead_cell_chunks::disk::FaultyDisk;
-use bulkhead_control_plane::node::SimulatedParts;
+use bulkhead_control_plane::node::SimulatedDependencies;
 use bulkhead_raft_store::MemoryDisk;
 use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{Env, env::Rng, telemetry::Metrics};
@@ -24,7 +24,7 @@ pub const FLEET_KEY: [u8; 32] = [0x77; 32];
 pub const ROUTER_HOSTS: [HostId; 2] = [801, 802];
 pub const WORKER_HOSTS: [[HostId; 2]; 2] = [[851, 852], [861, 862]];
 /// The run's temporary directory, under a name that is the same in every run.
-pub const ROOT: &str = "/proc/self/cwd";
+pub const RUN_DIR: &str = "/proc/self/cwd";
 
 /// The number of a cell: `c1` is 1. Odd cells are in the first region.
 pub type CellNumber = usize;
@@ -51,7 +51,7 @@ pub fn write_file(file: &str, text: &str) {
 }
 
 /// Writes the files that all programs share.
-pub fn write_files(layout: FleetLayout) {
+pub fn write_shared_files(layout: FleetLayout) {
     write_file("blueprints/dev.toml", &toml::to_string(&layout.replicated_blueprint()).expect("plain values"));
     if layout.is_erasure_coded(1) {
         write_file("blueprints/dev-coded.toml", &toml::to_string(&layout.blueprint_of(1)).expect("plain values"));
@@ -66,13 +66,13 @@ pub fn parse_config<T: DeserializeOwned>(text: &str) -> T {
     toml::from_str(text).expect("a valid configuration")
 }
 
-/// The node of a cell, with its disks.
+/// The program of a cell's node, with its disks.
 #[derive(Clone)]
 pub struct NodeProgram {
     pub host: HostId,
     pub config: bulkhead_cell::config::Config,
     pub index_disk: MemoryDisk,
-    /// The chunk directory on the disk of the index.
+    /// The simulated chunk directory that shares a disk with the index.
     pub chunk_disk: FaultyDisk,
     pub disk_slots: DiskSlots,
     pub installer: Arc<BuildInstaller>,
@@ -99,10 +99,10 @@ impl Program {
         let member = |id| format!("{{ node = {id}, az = 'az-{id}', peer = '{}' }}", host_address(PEER_PORT, id));
         let members = layout.control_plane_hosts().into_iter().map(member).collect::<Vec<_>>().join(", ");
         let api = admin_address(id);
-        let apis = layout.control_plane_addresses();
+        let api_addresses = layout.control_plane_addresses();
         let peer = host_address(PEER_PORT, id);
         let data = data_dir(id);
-        let is_certification_waived = !layout.is_single_cell();
+        let is_certification_waived = !layout.is_single_large_cell();
         let region = if layout.has_built_in_worker { REGIONS[0] } else { "elsewhere" };
 
         let config = parse_config(&format!(
@@ -110,7 +110,7 @@ impl Program {
              az = 'az-{id}'
              data = {data:?}
              api = '{api}'
-             apis = {apis:?}
+             apis = {api_addresses:?}
              peer = '{peer}'
              members = [{members}]
              token_file = 'admin.token'
@@ -131,24 +131,24 @@ impl Program {
         let data = data_dir(id);
         let s3 = host_address(S3_PORT, id);
         let admin = admin_address(id);
-        let apis = layout.control_plane_addresses();
+        let api_addresses = layout.control_plane_addresses();
         Self::Router(parse_config(&format!(
             "data = {data:?}
              s3 = '{s3}'
              admin = '{admin}'
-             control_plane = {apis:?}
+             control_plane = {api_addresses:?}
              control_plane_token_file = 'machine.token'"
         )))
     }
 
     pub fn worker(id: HostId, region: &str, layout: FleetLayout) -> Self {
         let admin = admin_address(id);
-        let apis = layout.control_plane_addresses();
+        let api_addresses = layout.control_plane_addresses();
         Self::Worker(parse_config(&format!(
             "name = 'worker-{id}'
              region = '{region}'
              admin = '{admin}'
-             control_plane = {apis:?}
+             control_plane = {api_addresses:?}
              token_file = 'worker.token'"
         )))
     }
@@ -161,35 +161,39 @@ impl Program {
 
         match self.clone() {
             Self::Node(node) => {
-                let NodeProgram { host, config, index_disk: index, chunk_disk: chunks, disk_slots, installer } = *node;
-                let data_disk_opener = disk_slots.directory_opener(chunks.clone(), env.clone());
-                let build = installer.launch(host, &config.blueprint);
+                let NodeProgram { host, config, index_disk, chunk_disk, disk_slots, installer } = *node;
+                let data_disk_opener = disk_slots.directory_opener(chunk_disk.clone(), env.clone());
+                let build = installer.record_start(host, &config.blueprint);
                 let disks = SimulatedDisks {
-                    index,
-                    chunk_disk: Arc::new(chunks),
+                    index: index_disk,
+                    chunk_disk: Arc::new(chunk_disk),
                     disk_opener: data_disk_opener,
-                    machine: Some(Arc::new(build)),
+                    state_machine: Some(Arc::new(build)),
                 };
 
-                bulkhead_cell::node::Node::simulate(config, env, disks).map(erase_type).boxed()
+                bulkhead_cell::node::Node::start_simulated(config, env, disks).map(erase_type).boxed()
             }
             Self::ControlPlane(config, disk, provisioner) => {
                 let installer = provisioner.installer.clone();
-                bulkhead_control_plane::node::Node::simulate(
+                bulkhead_control_plane::node::Node::start_simulated(
                     *config,
                     env,
-                    SimulatedParts { disk, node_provisioner: provisioner, rollout_provisioner: installer },
+                    SimulatedDependencies { disk, node_provisioner: provisioner, rollout_provisioner: installer },
                 )
                 .map(erase_type)
                 .boxed()
             }
             Self::Worker(config) => {
-                bulkhead_worker::Worker::start(*config, env, Metrics::detached()).map(erase_type).boxed()
+                bulkhead_worker::Worker::start(*config, env, Metrics::without_global_recorder()).map(erase_type).boxed()
             }
             Self::Router(config) => {
                 let no_console: ConsoleFactory = |_, _, _| panic!("no console is configured");
-                async move { erase_type(bulkhead_router::start(env, &config, Metrics::detached(), no_console).await) }
-                    .boxed()
+                async move {
+                    erase_type(
+                        bulkhead_router::start(env, &config, Metrics::without_global_recorder(), no_console).await,
+                    )
+                }
+                .boxed()
             }
         }
     }

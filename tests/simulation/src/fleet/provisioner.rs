@@ -5,7 +5,7 @@ use super::{
     features::disasters::faults::reassign_disks,
     installer::BuildInstaller,
     layout::{self, FleetLayout, LARGE_CELL_NODES},
-    oracle::copies::Loss,
+    oracle::copies::CellLoss,
     programs::{
         CellNumber, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin_address, cell_number, data_dir, parse_config,
         region_index, write_file,
@@ -26,7 +26,7 @@ use bulkhead_cell_index::format;
 use bulkhead_control_plane::provision::{
     ProvisionError,
     nodes::{CellRef, NodeProvisioner, Progress},
-    rollouts::Process,
+    rollout_provisioner::Process,
 };
 use bulkhead_model::{Az, Blueprint, CellId, NodeId};
 use parking_lot::Mutex;
@@ -37,15 +37,15 @@ use std::{
 };
 
 /// The first host number for replacement nodes. One range is enough, because a run replaces nodes in only one cell.
-pub const FIRST_SPARE_HOST: HostId = 700;
+pub const FIRST_REPLACEMENT_HOST: HostId = 700;
 
-pub type Losses = Arc<Mutex<BTreeMap<CellNumber, Loss>>>;
+pub type CellLosses = Arc<Mutex<BTreeMap<CellNumber, CellLoss>>>;
 type ProvisionResult<T> = Result<T, ProvisionError>;
 
 /// Returns the host for a replacement node. Node ids jump by 1,000 after a directory recovery, but host numbers must
 /// stay below 1,000 because they are added to port numbers.
-fn spare_host(node: usize) -> HostId {
-    FIRST_SPARE_HOST + node % 1_000
+fn replacement_host(node: usize) -> HostId {
+    FIRST_REPLACEMENT_HOST + node % 1_000
 }
 
 fn cell_id(cell: CellNumber) -> CellId {
@@ -65,7 +65,7 @@ pub struct SimulatedProvisioner {
     retired_nodes: Mutex<BTreeSet<NodeId>>,
     /// For each lost node, the surviving data disks that its replacement inherits.
     pub salvaged_disks: Mutex<BTreeMap<NodeId, DiskSlots>>,
-    pub losses: Losses,
+    pub cell_losses: CellLosses,
     /// The machines of removed cells, which a run may switch on again.
     pub removed_machines: Arc<Mutex<BTreeMap<CellNumber, BTreeMap<HostId, Program>>>>,
 }
@@ -73,7 +73,7 @@ pub struct SimulatedProvisioner {
 impl SimulatedProvisioner {
     pub fn new(layout: FleetLayout, has_endpoints: bool, world: WorldHandle) -> Self {
         let (cells, large_cell, retired_nodes) = Default::default();
-        let old_format = if layout.has_old_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST };
+        let old_format = if layout.has_old_index_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST_FORMAT };
         let installer = Arc::new(BuildInstaller::new(world.clone(), layout.control_plane_hosts()[0], old_format));
         Self {
             layout,
@@ -84,7 +84,7 @@ impl SimulatedProvisioner {
             large_cell,
             retired_nodes,
             salvaged_disks: Mutex::default(),
-            losses: Losses::default(),
+            cell_losses: CellLosses::default(),
             removed_machines: Arc::default(),
         }
     }
@@ -99,15 +99,15 @@ impl SimulatedProvisioner {
     }
 
     /// Removes the machines of a cell with their disks.
-    pub fn destroy(&self, cell: CellNumber) {
+    pub fn destroy_cell(&self, cell: CellNumber) {
         if self.cells.lock().insert(cell, Vec::new()).is_none_or(|nodes| nodes.is_empty()) {
             return;
         }
 
-        let losses = Arc::clone(&self.losses);
+        let cell_losses = Arc::clone(&self.cell_losses);
         let removed_machines = Arc::clone(&self.removed_machines);
         self.world.submit(move |world| {
-            losses.lock().insert(cell, Loss::capture(world, cell));
+            cell_losses.lock().insert(cell, CellLoss::capture(world, cell));
             for id in world.nodes_of(cell) {
                 world.crash_host(id, CrashKind::Kill);
                 removed_machines
@@ -120,21 +120,23 @@ impl SimulatedProvisioner {
     }
 
     /// Starts the machines of a cell, unless the cell was created before.
-    fn create(&self, cell: CellNumber) -> Vec<CellNode> {
+    fn create_cell(&self, cell: CellNumber) -> Vec<CellNode> {
         let blueprint = self.layout.blueprint_of(cell);
-        let start =
-            |(id, az): (HostId, _)| (cell_id(cell), self.start(cell, id, (NodeId(id as u64 % 10), az), &blueprint));
+        let start = |(id, az): (HostId, _)| {
+            (cell_id(cell), self.start_node(cell, id, (NodeId(id as u64 % 10), az), &blueprint))
+        };
         write_file(&format!("cells/c{cell}/admin.token"), TOKEN);
 
         let is_large = *self.large_cell.lock() == Some(cell);
-        let hosts = if is_large { layout::hosts(cell, LARGE_CELL_NODES) } else { self.layout.initial_nodes(cell) };
+        let hosts =
+            if is_large { layout::cell_hosts(cell, LARGE_CELL_NODES) } else { self.layout.initial_node_hosts(cell) };
         let azs = blueprint.topology.azs.iter().cloned().cycle();
         let mut cells = self.cells.lock();
         let nodes = cells.entry(cell).or_insert_with(|| hosts.into_iter().zip(azs).map(start).collect());
         nodes.iter().map(|(_, node)| node.clone()).collect()
     }
 
-    fn start(&self, cell: CellNumber, id: HostId, (node, az): (NodeId, Az), blueprint: &Blueprint) -> CellNode {
+    fn start_node(&self, cell: CellNumber, id: HostId, (node, az): (NodeId, Az), blueprint: &Blueprint) -> CellNode {
         let node = CellNode {
             node,
             az,
@@ -143,15 +145,15 @@ impl SimulatedProvisioner {
             peer: host_address(PEER_PORT, id),
         };
         self.installer.install(id, Process::for_node(&cell_id(cell), &node));
-        let program = self.program(cell, id, &node, blueprint);
+        let program = self.node_program(cell, id, &node, blueprint);
         self.world.submit(move |world| world.add_and_start_host(id, program));
         node
     }
 
-    fn program(&self, cell: CellNumber, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
+    fn node_program(&self, cell: CellNumber, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
         let CellNode { node, az, s3, admin, peer } = node;
         let data = data_dir(id);
-        let apis = self.layout.control_plane_addresses();
+        let api_addresses = self.layout.control_plane_addresses();
         let region = REGIONS[region_index(cell)];
         let listen = host_address(ENDPOINT_PORT, id);
         let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
@@ -173,7 +175,7 @@ impl SimulatedProvisioner {
              s3 = '{s3}'
              admin = '{admin}'
              peer = '{peer}'
-             control_plane = {apis:?}
+             control_plane = {api_addresses:?}
              root_keys_file = 'root-keys-{cell}.toml'
              blueprint = ''
              admin_token_file = ''
@@ -193,13 +195,13 @@ impl SimulatedProvisioner {
             endpoint_error: None,
         };
 
-        let chunks = FaultyDisk::new(id as u64, 100 << 30);
+        let chunk_disk = FaultyDisk::new(id as u64, 100 << 30);
         let installer = Arc::clone(&self.installer);
         Program::Node(Box::new(NodeProgram {
             host: id,
             config,
             index_disk: Default::default(),
-            chunk_disk: chunks,
+            chunk_disk,
             disk_slots,
             installer,
         }))
@@ -212,13 +214,13 @@ impl NodeProvisioner for SimulatedProvisioner {
         Duration::from_secs(90)
     }
 
-    async fn plan(
+    async fn plan_nodes(
         &self,
         cell_ref: CellRef<'_>,
         _: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> ProvisionResult<Progress<Vec<CellNode>>> {
-        Ok(Progress::Done(self.create(cell_number(cell_ref.id.as_str()))))
+        Ok(Progress::Done(self.create_cell(cell_number(cell_ref.id.as_str()))))
     }
 
     async fn plan_replacement(
@@ -229,17 +231,17 @@ impl NodeProvisioner for SimulatedProvisioner {
         _: &BTreeSet<u16>,
     ) -> ProvisionResult<Progress<CellNode>> {
         let blueprint = self.layout.blueprint_of(cell_number(cell_ref.id.as_str()));
-        let id = spare_host(new.0 as usize);
+        let id = replacement_host(new.0 as usize);
         let salvaged_disks = self.salvaged_disks.lock().remove(&old.node);
         if let Some(disk_slots) = salvaged_disks {
             reassign_disks(&disk_slots, new);
             self.salvaged_disks.lock().insert(new, disk_slots);
         }
-        Ok(Progress::Done(self.start(cell_number(cell_ref.id.as_str()), id, (new, old.az.clone()), &blueprint)))
+        Ok(Progress::Done(self.start_node(cell_number(cell_ref.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }
 
     fn prepare(&self, cell_ref: CellRef<'_>, _: &[CellNode]) -> ProvisionResult<()> {
-        if self.layout.is_single_cell() && cell_ref.record.state == CellState::Certifying {
+        if self.layout.is_single_large_cell() && cell_ref.record.state == CellState::Certifying {
             certificate::issue(cell_ref);
         }
         Ok(())
@@ -253,16 +255,16 @@ impl NodeProvisioner for SimulatedProvisioner {
         Ok(!self.retired_nodes.lock().contains(&node))
     }
 
-    async fn retire(&self, cell_ref: CellRef<'_>, node: NodeId) -> ProvisionResult<()> {
+    async fn retire_node(&self, cell_ref: CellRef<'_>, node: NodeId) -> ProvisionResult<()> {
         self.retired_nodes.lock().insert(node);
-        let original_hosts = layout::hosts(cell_number(cell_ref.id.as_str()), LARGE_CELL_NODES);
+        let original_hosts = layout::cell_hosts(cell_number(cell_ref.id.as_str()), LARGE_CELL_NODES);
         let node = node.0 as usize;
-        let host = original_hosts.get(node - 1).copied().unwrap_or(spare_host(node));
+        let host = original_hosts.get(node - 1).copied().unwrap_or(replacement_host(node));
         self.world.submit(move |world| world.destroy_host(host));
         Ok(())
     }
 
-    async fn release(&self, _: CellRef<'_>, _: NodeId) -> ProvisionResult<Progress<()>> {
+    async fn free_retired_node(&self, _: CellRef<'_>, _: NodeId) -> ProvisionResult<Progress<()>> {
         Ok(Progress::Done(()))
     }
 
@@ -271,7 +273,7 @@ impl NodeProvisioner for SimulatedProvisioner {
     }
 
     async fn stop(&self, cell_ref: CellRef<'_>) -> ProvisionResult<()> {
-        self.destroy(cell_number(cell_ref.id.as_str()));
+        self.destroy_cell(cell_number(cell_ref.id.as_str()));
         Ok(())
     }
 
@@ -279,7 +281,7 @@ impl NodeProvisioner for SimulatedProvisioner {
         self.stop(cell_ref).await.map(Progress::Done)
     }
 
-    fn known_nodes(&self) -> ProvisionResult<Vec<(CellId, CellNode)>> {
+    fn discover_nodes(&self) -> ProvisionResult<Vec<(CellId, CellNode)>> {
         Ok(self.cells.lock().values().flatten().cloned().collect())
     }
 }

@@ -8,7 +8,7 @@ use super::{
     world::{CURRENT_HOST, SimulatedWorld, elapsed_ms},
 };
 use crate::{
-    cases::{for_run_length, is_long_run},
+    cases::{is_long_run, with_long_run_extras},
     entropy, numeric_option,
 };
 use parking_lot::Mutex;
@@ -23,10 +23,11 @@ use tracing_subscriber::{EnvFilter, fmt::format::Writer};
 
 /// Runs that failed in the past, one per line, each as a seed followed by its steps.
 const REGRESSION_RUNS: &str = include_str!("found.txt");
-/// Short runs, in the same format, that exercise the required checks which few random seeds reach.
-const RARE_RUNS: &str = include_str!("rare.txt");
+/// Short runs, in the same format, that increment the required coverage counters which few random seeds reach.
+const COVERAGE_RUNS: &str = include_str!("rare.txt");
 const COUNTS_PREFIX: &str = "COUNTS ";
-/// The only environment variables that a run sees. The second selects a planted bug in the build of `make mutants`.
+/// The only environment variables that a run sees. The second selects a deliberate bug in the build that `make mutants`
+/// tests.
 const INHERITED_ENV_VARS: [&str; 2] = ["SIM_LOG", "BULKHEAD_MUTANT"];
 
 type Counts = BTreeMap<String, u64>;
@@ -62,7 +63,7 @@ impl fmt::Display for Run {
 
 impl Run {
     fn for_seed(seed: u64) -> Self {
-        Self { seed, steps: plan::steps(seed) }
+        Self { seed, steps: plan::steps_for_seed(seed) }
     }
 
     fn parse(args: &[&str]) -> Result<Self, String> {
@@ -89,7 +90,7 @@ impl Run {
             thread::scope(|scope| drop(scope.spawn(|| logger().with_timer(write_timestamp).init())));
         }
 
-        entropy::set_seed(self.seed);
+        entropy::seed(self.seed);
         let mut world = SimulatedWorld::new(self.seed, log.is_some_and(|filter| filter == "network"));
         let fleet = Fleet::new(self.seed, &self.steps, &mut world);
         world.run(fleet.run(&self.steps));
@@ -100,7 +101,7 @@ impl Run {
         std::process::exit(fleet.has_violation.get().into())
     }
 
-    /// Runs in a new process. Returns its output, and the first rule that it broke.
+    /// Runs in a new process. Returns its output and its first invariant violation.
     fn run_in_subprocess(&self) -> Result<(String, Option<String>), String> {
         let run = || {
             let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
@@ -118,11 +119,12 @@ impl Run {
         Ok((output, violation.or_else(|| (!process_output.status.success()).then(crash_report))))
     }
 
-    /// Removes steps until every remaining one is needed to break the same rule, and describes that run.
+    /// Removes steps until every remaining one is needed to violate the same invariant, and describes that run.
     fn shrink(mut self) -> Result<String, String> {
-        let rule = |violation: Option<String>| Some(violation?.split(':').next()?.to_owned());
+        let violated_invariant = |violation: Option<String>| Some(violation?.split(':').next()?.to_owned());
         let (mut output, violation) = self.run_in_subprocess()?;
-        let original_rule = rule(violation).ok_or_else(|| format!("seed {} breaks no rule", self.seed))?;
+        let original_invariant =
+            violated_invariant(violation).ok_or_else(|| format!("seed {} breaks no rule", self.seed))?;
         let mut batch_size = self.steps.len().div_ceil(4);
         loop {
             let steps_before = self.steps.len();
@@ -131,7 +133,7 @@ impl Run {
                 shorter.steps.drain(from..self.steps.len().min(from + batch_size));
                 if !shorter.steps.is_empty()
                     && let (shorter_output, violation) = shorter.run_in_subprocess()?
-                    && rule(violation).as_ref() == Some(&original_rule)
+                    && violated_invariant(violation).as_ref() == Some(&original_invariant)
                 {
                     self = shorter;
                     output = shorter_output;
@@ -191,13 +193,13 @@ fn run_all(runs: &[Run]) -> Result<Counts, String> {
 }
 
 /// Runs a range of seeds, and checks their coverage. If the range is long enough to schedule every pair of operator
-/// commands, every pair must have run concurrently. If it includes every scripted incident, it must, together with
-/// [`RARE_RUNS`], have checked every rule.
+/// commands, every pair must have run concurrently. If it includes every scripted scenario, [`COVERAGE_RUNS`] are
+/// added, and every required coverage counter must end up above zero.
 pub fn run_seeds(first_seed: u64, count: u64) -> Result<(), String> {
-    let has_all_incidents = first_seed < disasters::FIRST_SEED && count >= plan::seeds_for_all_incidents();
+    let has_all_scenarios = first_seed < disasters::FIRST_SEED && count >= plan::seed_count_for_all_scenarios();
     let mut runs: Vec<_> = (first_seed..first_seed + count).map(Run::for_seed).collect();
-    if has_all_incidents {
-        runs.extend(parse_runs(RARE_RUNS.lines())?);
+    if has_all_scenarios {
+        runs.extend(parse_runs(COVERAGE_RUNS.lines())?);
     }
 
     let counts = run_all(&runs)?;
@@ -222,14 +224,14 @@ pub fn run_seeds(first_seed: u64, count: u64) -> Result<(), String> {
 
     let other_counts = counts.iter().filter(|(name, _)| !name.contains('+') && !names.contains(&name.as_str()));
     println!("{}", other_counts.map(|(name, count)| format!("{name}: {count}")).collect::<Vec<_>>().join(", "));
-    if count >= plan::seeds_for_all_pairs() && !missing_pairs.is_empty() {
+    if count >= plan::seed_count_for_all_command_pairs() && !missing_pairs.is_empty() {
         return Err(format!("these commands never overlapped: {}", missing_pairs.join(", ")));
     }
 
-    let required_counts = features::all().into_iter().flat_map(|feature| feature.required_counts());
-    let unchecked: Vec<_> = required_counts.copied().filter(|name| count_of(name) == 0).collect();
-    if has_all_incidents && !unchecked.is_empty() {
-        return Err(format!("some rules never applied, because these counts are zero: {}", unchecked.join(", ")));
+    let required_counters = features::all().into_iter().flat_map(|feature| feature.required_coverage_counters());
+    let zero_counters: Vec<_> = required_counters.copied().filter(|name| count_of(name) == 0).collect();
+    if has_all_scenarios && !zero_counters.is_empty() {
+        return Err(format!("some rules never applied, because these counts are zero: {}", zero_counters.join(", ")));
     }
 
     println!("{count} seeds from {first_seed} on broke no rule");
@@ -237,7 +239,10 @@ pub fn run_seeds(first_seed: u64, count: u64) -> Result<(), String> {
 }
 
 pub fn fleet_invariants_hold_under_operator_commands() -> Result<(), String> {
-    run_seeds(1, if is_long_run() { plan::seeds_for_all_pairs() } else { plan::seeds_for_all_incidents() })
+    run_seeds(
+        1,
+        if is_long_run() { plan::seed_count_for_all_command_pairs() } else { plan::seed_count_for_all_scenarios() },
+    )
 }
 
 pub fn run_disaster_seeds(count: u64) -> Result<(), String> {
@@ -261,7 +266,7 @@ fn parse_runs(lines: impl IntoIterator<Item = &'static str>) -> Result<Vec<Run>,
 pub fn run_scenarios(scenarios: &[&str]) -> Result<(), String> {
     let mut runs = Vec::new();
     for name in scenarios {
-        for seed in for_run_length(&["12"], &["1"]) {
+        for seed in with_long_run_extras(&["12"], &["1"]) {
             runs.push(Run::parse(&[seed, &format!("0:{name}:0:0")])?);
         }
     }

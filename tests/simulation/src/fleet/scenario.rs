@@ -1,5 +1,5 @@
-//! One run of the fleet simulation: sets up a fleet, performs the steps, lets the fleet settle (recover from its faults
-//! and finish its operations), and checks it.
+//! One run of the fleet simulation: sets up a fleet, performs the steps, lets the fleet recover from its faults and
+//! finish its operations, and checks it.
 
 use super::{
     audit,
@@ -28,7 +28,7 @@ use std::{
 
 /// The maximum number of rounds in which the operator follows the runbooks. From round `STUCK_FROM_ROUND` on,
 /// unfinished work counts as stuck.
-const SETTLE_ROUNDS_MAX: u32 = 14;
+const RUNBOOK_ROUNDS_MAX: u32 = 14;
 const STUCK_FROM_ROUND: u32 = 4;
 
 /// The state of a run, which is passed to every feature.
@@ -43,7 +43,7 @@ pub struct Fleet {
     pub tenants: OnceCell<Vec<Tenant>>,
     pub features: Vec<Box<dyn Feature>>,
     pub client: OnceCell<Client>,
-    pub parser: RefCell<clap::Command>,
+    pub cli_parser: RefCell<clap::Command>,
     history: RefCell<History>,
     /// The operator's actions that are running.
     running_actions: RefCell<Vec<&'static str>>,
@@ -56,7 +56,7 @@ impl Fleet {
         let layout = FleetLayout::for_run(seed, steps);
         let has_endpoints = steps.iter().any(|step| endpoints::are_enabled_by(step.action));
         let provisioner = Arc::new(SimulatedProvisioner::new(layout, has_endpoints, world.handle.clone()));
-        programs::write_files(layout);
+        programs::write_shared_files(layout);
         for id in layout.control_plane_hosts() {
             BootstrapMode::NewFleet.save(&programs::data_dir(id)).expect("a new directory");
             world.add_and_start_host(id, Program::control_plane(id, layout, Arc::clone(&provisioner)));
@@ -67,26 +67,34 @@ impl Fleet {
             workers.into_iter().for_each(|id| world.add_and_start_host(id, Program::worker(id, region, layout)));
         }
 
-        let losses = Arc::clone(&provisioner.losses);
-        let rewriting_kinds =
-            features::actions().iter().filter(|action| action.rewrites_objects).map(|action| action.name).collect();
+        let losses = Arc::clone(&provisioner.cell_losses);
+        let version_changing_kinds = features::actions()
+            .iter()
+            .filter(|action| action.changes_current_version)
+            .map(|action| action.name)
+            .collect();
         Self {
             seed,
             layout,
-            env: world.clients.machine.env.clone(),
+            env: world.client_process.machine.env.clone(),
             world: world.handle.clone(),
             network: world.network.clone(),
             transfer_observer: TransferObserver::attach(&world.network),
             provisioner,
             tenants: OnceCell::new(),
             features: match layout {
-                _ if layout.is_disaster => features::for_disaster(),
-                _ if layout.is_single_cell() => features::for_single_cell(),
+                _ if layout.is_disaster => features::for_disaster_scenario(),
+                _ if layout.is_single_large_cell() => features::for_single_large_cell(),
                 _ => features::all(),
             },
             client: OnceCell::new(),
-            parser: bulkhead_cli::Arguments::command().into(),
-            history: History { object_rewriting_kinds: rewriting_kinds, losses, ..History::default() }.into(),
+            cli_parser: bulkhead_cli::Arguments::command().into(),
+            history: History {
+                version_changing_event_kinds: version_changing_kinds,
+                cell_losses: losses,
+                ..History::default()
+            }
+            .into(),
             running_actions: RefCell::default(),
             counters: RefCell::default(),
             has_violation: Cell::new(false),
@@ -101,32 +109,32 @@ impl Fleet {
         self.log("# the fleet is set up");
         // A disaster run has its own checks. Its other steps only select the machine layout and are not performed.
         if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER_STEP) {
-            return self.perform(*disaster).await;
+            return self.perform_step(*disaster).await;
         }
 
-        steps.iter().map(|step| self.perform(*step)).collect::<FuturesUnordered<_>>().count().await;
+        steps.iter().map(|step| self.perform_step(*step)).collect::<FuturesUnordered<_>>().count().await;
         self.log("# the faults have ended");
-        self.settle_and_check().await;
+        self.finish_operations_and_check().await;
         if !self.has_violation.get() {
             // Advance the time until kept copies expire, and pending account deletions, key deletions and lifecycle
             // rules take effect.
             self.jump_clocks(8 * DAY_MS).await;
             self.sleep_ms(3_500).await;
-            self.settle_and_check().await;
+            self.finish_operations_and_check().await;
         }
 
         for feature in self.features.iter().filter(|_| !self.has_violation.get()) {
-            feature.tear_down(self).await;
+            feature.run_destructive_checks(self).await;
         }
     }
 
-    async fn perform(&self, mut step: Step) {
+    async fn perform_step(&self, mut step: Step) {
         self.sleep_ms(step.start_ms).await;
         if self.has_violation.get() {
             return;
         }
 
-        let is_purged = self.history().events_of(step.account, &["purge"]).any(Event::is_success);
+        let is_purged = self.history().events_of_kinds(step.account, &["purge"]).any(Event::is_success);
         if is_purged && !step.is_scripted() && !step.one_in("stays with a purged account", 4) {
             step.account = 1 - step.account;
         }
@@ -140,29 +148,29 @@ impl Fleet {
         }
 
         let feature = self.features.iter().find(|feature| feature.actions().iter().any(|action| action.name == name));
-        feature.expect("every action belongs to a feature").act(self, step).await;
+        feature.expect("every action belongs to a feature").perform_action(self, step).await;
         let mut running_actions = self.running_actions.borrow_mut();
         if let Some(position) = running_actions.iter().position(|other| *other == name) {
             running_actions.remove(position);
         }
     }
 
-    async fn settle_and_check(&self) {
-        if self.settle().await {
-            audit::run(self).await;
+    async fn finish_operations_and_check(&self) {
+        if self.finish_operations().await {
+            audit::verify_all_objects(self).await;
             for feature in &self.features {
-                feature.check(self).await;
+                feature.check_invariants(self).await;
             }
         }
     }
 
-    /// Has the operator follow the runbooks until nothing is left to do. Returns whether no rule is broken.
-    pub async fn settle(&self) -> bool {
+    /// Has the operator follow the runbooks until nothing is left to do. Returns whether all invariants still hold.
+    pub async fn finish_operations(&self) -> bool {
         let mut unfinished = Vec::new();
-        for round in (0..SETTLE_ROUNDS_MAX).take_while(|_| !self.has_violation.get()) {
+        for round in (0..RUNBOOK_ROUNDS_MAX).take_while(|_| !self.has_violation.get()) {
             unfinished.clear();
             for feature in &self.features {
-                unfinished.extend(feature.settle(self, round >= STUCK_FROM_ROUND).await.err());
+                unfinished.extend(feature.follow_runbook(self, round >= STUCK_FROM_ROUND).await.err());
             }
             if unfinished.is_empty() {
                 return !self.has_violation.get();
@@ -176,12 +184,12 @@ impl Fleet {
             self.sleep_ms(if round == 0 { 1_500 } else { 3_200 }).await;
         }
 
-        self.require(self.has_violation.get(), Invariant::Settles, || unfinished.join("; "));
+        self.require(self.has_violation.get(), Invariant::OperationsFinish, || unfinished.join("; "));
         false
     }
 
-    /// Returns an account that still exists, but only if the seed modulo `modulus` is `remainder`. This is for checks
-    /// that take too long for every run.
+    /// Returns an account that still exists if the seed modulo `modulus` is `remainder`, and `None` otherwise. This
+    /// selects the runs that perform a check that is too slow for every run.
     pub fn account_if_seed_matches(&self, remainder: u64, modulus: u64) -> Option<usize> {
         (0..ACCOUNT_COUNT)
             .find(|account| self.seed % modulus == remainder && !self.history().missing_accounts.contains(account))
@@ -192,7 +200,7 @@ impl Fleet {
         self.env.clock.wall_time().0
     }
 
-    /// Lets the machines run for this long. A time jump does not count.
+    /// Lets the machines run for this long. Time that [`Self::jump_clocks`] skips does not count.
     pub async fn sleep_ms(&self, duration_ms: u64) {
         let deadline_ms = elapsed_ms() + duration_ms;
         while elapsed_ms() < deadline_ms {
@@ -261,7 +269,7 @@ impl Fleet {
         let event = &mut self.history_mut().events[event_index];
         event.ended_at = self.now_ms();
         event.outcome = outcome;
-        if outcome == Outcome::Done {
+        if outcome == Outcome::Succeeded {
             self.increment_counter(event.kind.into());
         }
     }
@@ -269,7 +277,7 @@ impl Fleet {
     /// Records a fault that takes no time.
     pub fn record_fault(&self, kind: &'static str, account: Option<usize>, subject: String) {
         self.log(format!("# {kind}: {subject}"));
-        self.end_event(self.begin_event(kind, account, subject), Outcome::Done);
+        self.end_event(self.begin_event(kind, account, subject), Outcome::Succeeded);
     }
 
     pub fn increment_counter(&self, counter: String) {
@@ -280,11 +288,11 @@ impl Fleet {
         println!("{:8.3}  {line}", elapsed_ms() as f64 / 1e3);
     }
 
-    /// Reports a broken rule unless the condition holds.
-    pub fn require(&self, condition: bool, rule: Invariant, describe: impl FnOnce() -> String) {
+    /// Reports a violation of the invariant unless the condition holds.
+    pub fn require(&self, condition: bool, invariant: Invariant, describe: impl FnOnce() -> String) {
         if !condition {
             self.has_violation.set(true);
-            println!("BROKEN {rule}: {}", describe());
+            println!("BROKEN {invariant}: {}", describe());
         }
     }
 }

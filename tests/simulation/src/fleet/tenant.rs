@@ -67,8 +67,8 @@ pub struct Request {
     headers: Vec<(&'static str, String)>,
     body: Bytes,
     entry_point: EntryPoint,
-    /// An access key and its secret to sign with instead of the account's root key.
-    pub key: Option<(String, String)>,
+    /// An access key and its secret to sign with instead of the account's root access key.
+    pub credentials: Option<(String, String)>,
     /// The time between sending the first and the second half of the body.
     pub body_delay: Duration,
     /// Reads the outcome from the body of a response with a successful status.
@@ -80,7 +80,7 @@ impl Request {
         let method = method.parse().expect("a method");
         let target = target.into();
         let parse_outcome = |body: &[u8]| {
-            if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Done }
+            if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Succeeded }
         };
 
         Self {
@@ -90,7 +90,7 @@ impl Request {
             headers: Vec::new(),
             body: Bytes::new(),
             entry_point: ROUTER_HOSTS[0].into(),
-            key: None,
+            credentials: None,
             body_delay: Duration::ZERO,
             parse_outcome,
         }
@@ -152,7 +152,7 @@ pub struct Reply {
 
 impl Reply {
     pub fn is_success(&self) -> bool {
-        self.outcome == Outcome::Done
+        self.outcome == Outcome::Succeeded
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -172,7 +172,7 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.status)?;
         self.cell().map_or(Ok(()), |cell| write!(f, " from c{cell}"))?;
-        self.endpoint_routing.map_or(Ok(()), |route| write!(f, " ({route:?})"))?;
+        self.endpoint_routing.map_or(Ok(()), |routing| write!(f, " ({routing:?})"))?;
         let message = xml_elements(self.text(), "Message").next().unwrap_or(self.text());
         if self.is_success() { Ok(()) } else { write!(f, ": {message:.160}") }
     }
@@ -193,16 +193,17 @@ impl Fleet {
 
     /// Sends a request without recording it.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
-        let Request { service, method, target, mut headers, body, entry_point, key, body_delay, parse_outcome } =
+        let Request { service, method, target, mut headers, body, entry_point, credentials, body_delay, parse_outcome } =
             request;
         let destination = entry_point.address();
         let target = format!("/{}", target.trim_end_matches('?'));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         headers.extend([("host", destination.to_string()), ("content-length", body.len().to_string())]);
 
-        let marker = matches!(entry_point, EntryPoint::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
-        headers.extend(marker.clone().map(|marker| ("amz-sdk-invocation-id", marker)));
-        let override_signer = key.map(|(access_key_id, secret_access_key)| Signer {
+        let invocation_id =
+            matches!(entry_point, EntryPoint::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
+        headers.extend(invocation_id.clone().map(|invocation_id| ("amz-sdk-invocation-id", invocation_id)));
+        let override_signer = credentials.map(|(access_key_id, secret_access_key)| Signer {
             region: REGIONS[0].into(),
             access_key_id,
             secret_access_key,
@@ -238,9 +239,9 @@ impl Fleet {
             }
         };
 
-        if let Some(marker) = marker {
-            reply.endpoint_routing = Some(endpoints::detect_route(self, &marker));
-            endpoints::check_route(self, account, now.0, &reply);
+        if let Some(invocation_id) = invocation_id {
+            reply.endpoint_routing = Some(endpoints::detect_routing(self, &invocation_id));
+            endpoints::check_relayed_if_standby_exists(self, account, now.0, &reply);
         }
         reply
     }

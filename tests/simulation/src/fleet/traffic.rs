@@ -22,7 +22,7 @@ pub struct ObservedCall {
     pub from: HostId,
     /// The name of the variant of [`Call`].
     pub name: String,
-    /// Whether the account was fenced (its requests blocked for a cutover) by the last `PresenceOrder` call.
+    /// Whether the account's last `ChangePresence` call fenced it, which blocks its requests for a cutover.
     pub is_fenced: bool,
 }
 
@@ -34,8 +34,8 @@ struct CallWatcher {
 
 #[derive(Default)]
 struct State {
-    data_hosts: BTreeMap<AccountId, BTreeSet<HostId>>,
-    fenced: BTreeMap<AccountId, bool>,
+    data_carrying_hosts: BTreeMap<AccountId, BTreeSet<HostId>>,
+    is_fenced_by_account: BTreeMap<AccountId, bool>,
     watchers: Vec<CallWatcher>,
 }
 
@@ -44,19 +44,19 @@ pub struct TransferObserver(Arc<Mutex<State>>);
 
 impl TransferObserver {
     pub fn attach(network: &Network) -> Self {
-        let traffic = Self::default();
-        let state = Arc::clone(&traffic.0);
-        network.0.lock().tap = Some(Box::new(move |from, bytes| {
-            if let Some((account, body)) = parse(bytes) {
+        let observer = Self::default();
+        let state = Arc::clone(&observer.0);
+        network.0.lock().write_observer = Some(Box::new(move |from, bytes| {
+            if let Some((account, body)) = parse_call_request(bytes) {
                 state.lock().record(from, account, call::decode(body).ok());
             }
         }));
-        traffic
+        observer
     }
 
     /// The hosts that have read or written the account's pages or chunks.
     pub fn hosts_that_carried_data(&self, account: AccountId) -> BTreeSet<HostId> {
-        self.0.lock().data_hosts.get(&account).cloned().unwrap_or_default()
+        self.0.lock().data_carrying_hosts.get(&account).cloned().unwrap_or_default()
     }
 
     /// Passes each call about the account to `matches` as it is sent, until one matches or the returned receiver is
@@ -77,16 +77,17 @@ impl State {
     /// carry data.
     fn record(&mut self, from: HostId, account: AccountId, call: Option<Call>) {
         if call.as_ref().is_none_or(carries_data) {
-            self.data_hosts.entry(account).or_default().insert(from);
+            self.data_carrying_hosts.entry(account).or_default().insert(from);
         }
-        if let Some(Call::Order(order, _)) = &call {
-            self.fenced.insert(account, matches!(order, PresenceOrder::Fence { .. }));
+        if let Some(Call::ChangePresence(presence_change, _)) = &call {
+            self.is_fenced_by_account.insert(account, matches!(presence_change, PresenceOrder::Fence { .. }));
         }
 
         self.watchers.retain(|watcher| !watcher.caller_sender.is_closed());
         let Some(call) = call.filter(|_| !self.watchers.is_empty()) else { return };
         let name = format!("{call:?}").chars().take_while(char::is_ascii_alphabetic).collect();
-        let observed_call = ObservedCall { from, name, is_fenced: self.fenced.get(&account) == Some(&true) };
+        let observed_call =
+            ObservedCall { from, name, is_fenced: self.is_fenced_by_account.get(&account) == Some(&true) };
         for watcher in
             self.watchers.extract_if(.., |watcher| watcher.account == account && (watcher.matches)(&observed_call))
         {
@@ -96,7 +97,7 @@ impl State {
 }
 
 /// Returns the account and the body if these bytes are the start of a call.
-fn parse(bytes: &[u8]) -> Option<(AccountId, &[u8])> {
+fn parse_call_request(bytes: &[u8]) -> Option<(AccountId, &[u8])> {
     let rest = bytes.strip_prefix(b"POST /admin/v1/accounts/")?;
     let (head, body) = rest.split_at(rest.windows(4).position(|end| end == b"\r\n\r\n")? + 4);
     Some((str::from_utf8(head).ok()?.split_once("/move ")?.0.parse().ok()?, body))
@@ -110,20 +111,22 @@ fn carries_data(call: &Call) -> bool {
             | Call::ExportPages(_)
             | Call::Import { .. }
             | Call::ImportPages(_)
-            | Call::Stage(_)
+            | Call::StageBlobs(_)
             | Call::ReadChunk { .. }
             | Call::ReadFlattened { .. }
             | Call::WriteChunk { .. }
             | Call::ExportBackup { .. }
-            | Call::BackSealed { .. }
+            | Call::ExportBackupSealed { .. }
             | Call::Restore { .. }
             | Call::RestoreSealed { .. }
             | Call::RestoreObject(_)
-            | Call::Locks(bulkhead_transfer::backup::ObjectLockCall::Restore(_))
+            | Call::ObjectLock(bulkhead_transfer::backup::ObjectLockCall::Restore(_))
             | Call::ReadQueue { .. }
-            | Call::Deliver { .. }
+            | Call::StoreReplica { .. }
             | Call::Undo(UndoCall::Export { .. } | UndoCall::Import { .. })
-            | Call::Rescue(unsent_writes::UnsentWriteCall::Read { .. } | unsent_writes::UnsentWriteCall::Store { .. })
-            | Call::Damage(DamageCall::Read(_) | DamageCall::Write { .. } | DamageCall::FindInPage { .. })
+            | Call::UnsentWrite(
+                unsent_writes::UnsentWriteCall::Read { .. } | unsent_writes::UnsentWriteCall::Store { .. }
+            )
+            | Call::Damage(DamageCall::Read(_) | DamageCall::Write { .. } | DamageCall::FindBlobsInPage { .. })
     )
 }

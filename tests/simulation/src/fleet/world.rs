@@ -4,7 +4,7 @@ use super::programs::{CellNumber, Program};
 use crate::{
     connection::{self, ConnectionHandler},
     entropy::splitmix64,
-    host::{CrashKind, EPOCH_MS, RunningMachine},
+    host::{CrashKind, RunningMachine, START_WALL_TIME_MS},
     net::{CLIENT_HOST, HostId, Message, MessageAction, Network, S3_PORT, host_address},
     trace::Trace,
 };
@@ -33,10 +33,10 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// After receiving a message, a process runs every millisecond for `BUSY_MS`. Otherwise it runs only every `IDLE_MS`,
-/// which speeds up the simulation.
-const BUSY_MS: u64 = 6;
-const IDLE_MS: u64 = 16;
+/// After receiving a message, a process runs every millisecond for `BUSY_PERIOD_MS`. Otherwise it runs only every
+/// `IDLE_INTERVAL_MS`, which speeds up the simulation.
+const BUSY_PERIOD_MS: u64 = 6;
+const IDLE_INTERVAL_MS: u64 = 16;
 /// The maximum duration of a run, not counting time jumps.
 const RUN_MS_MAX: u64 = 30 * 60_000;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,11 +79,11 @@ pub struct Process {
     pub machine: RunningMachine,
     sockets: Arc<Sockets>,
     /// Set once a node of a cell has started.
-    stores: Arc<OnceLock<(Replica, ChunkStore)>>,
+    replica_and_chunk_store: Arc<OnceLock<(Replica, ChunkStore)>>,
     /// Tells a node to shut down and start again.
-    restart: Arc<Notify>,
-    ran_until: u64,
-    busy_until: u64,
+    restart_signal: Arc<Notify>,
+    ran_until_ms: u64,
+    busy_until_ms: u64,
 }
 
 impl Process {
@@ -92,33 +92,40 @@ impl Process {
         machine.disk_latency.set_max_delay(Duration::from_millis(1));
         let sockets =
             Sockets { host, network: network.clone(), clock: machine.clock.clone(), listeners: Mutex::default() };
-        let (stores, restart) = Default::default();
-        Self { machine, sockets: Arc::new(sockets), stores, restart, ran_until: now, busy_until: now + 50 }
+        let (replica_and_chunk_store, restart_signal) = Default::default();
+        Self {
+            machine,
+            sockets: Arc::new(sockets),
+            replica_and_chunk_store,
+            restart_signal,
+            ran_until_ms: now,
+            busy_until_ms: now + 50,
+        }
     }
 
     fn connection_handler(&self) -> ConnectionHandler {
         let sockets = Arc::clone(&self.sockets);
         Arc::new(move |dialed_stream| {
             let accept = Arc::clone(&sockets.listeners.lock()[&dialed_stream.port()]);
-            let peer = host_address(S3_PORT, dialed_stream.caller());
+            let peer = host_address(S3_PORT, dialed_stream.initiator_host());
             accept(Box::new(dialed_stream), peer)
         })
     }
 
-    fn enter<T>(&self, work: impl FnOnce(&RunningMachine) -> T) -> T {
+    fn with_machine<T>(&self, work: impl FnOnce(&RunningMachine) -> T) -> T {
         CURRENT_HOST.store(self.sockets.host, Ordering::Relaxed);
-        simulated::enter(self.sockets.clone(), || work(&self.machine))
+        simulated::run_on_machine(self.sockets.clone(), || work(&self.machine))
     }
 
-    fn run(&mut self, until_ms: u64) {
-        if self.ran_until < until_ms {
-            self.ran_until = until_ms;
-            self.enter(|machine| machine.run_until(until_ms, 0));
+    fn run_until(&mut self, until_ms: u64) {
+        if self.ran_until_ms < until_ms {
+            self.ran_until_ms = until_ms;
+            self.with_machine(|machine| machine.run_until(until_ms, 0));
         }
     }
 
     fn is_due(&self, now: u64) -> bool {
-        now <= self.busy_until || now >= self.ran_until + IDLE_MS
+        now <= self.busy_until_ms || now >= self.ran_until_ms + IDLE_INTERVAL_MS
     }
 }
 
@@ -133,19 +140,19 @@ pub struct Host {
     pub program: Program,
     process: Option<Process>,
     /// The number of faults that keep the host down.
-    outages: u32,
+    active_outages: u32,
 }
 
 type WorldAction = Box<dyn FnOnce(&mut SimulatedWorld) + Send>;
 
-/// Lets tasks change the world between two simulation steps. A task cannot stop a machine itself, because one runtime
-/// cannot be dropped inside another.
+/// Lets tasks change the [`SimulatedWorld`] between two simulation steps. A task cannot stop a machine itself, because
+/// one runtime cannot be dropped inside another.
 #[derive(Clone, Default)]
 pub struct WorldHandle(Arc<Mutex<Vec<WorldAction>>>);
 
 impl WorldHandle {
-    pub fn submit(&self, submit: impl FnOnce(&mut SimulatedWorld) + Send + 'static) {
-        self.0.lock().push(Box::new(submit));
+    pub fn submit(&self, action: impl FnOnce(&mut SimulatedWorld) + Send + 'static) {
+        self.0.lock().push(Box::new(action));
     }
 
     pub async fn submit_and_wait<T: Send + 'static>(
@@ -163,7 +170,7 @@ pub struct SimulatedWorld {
     pub handle: WorldHandle,
     pub hosts: BTreeMap<HostId, Host>,
     /// Runs the tenants, the operator, the backup store and the key service.
-    pub clients: Process,
+    pub client_process: Process,
     /// Groups of hosts that reach only each other and the clients.
     partitions: Vec<Vec<HostId>>,
     /// Sets of links on which nothing passes in either direction.
@@ -176,10 +183,10 @@ impl SimulatedWorld {
     pub fn new(seed: u64, print_messages: bool) -> Self {
         let rng = Rng::from_seed(splitmix64(seed));
         let network = Network::new(Rng::from_seed(rng.u64()), Trace::new(print_messages));
-        let clients = Process::new(CLIENT_HOST, 0, rng.u64(), &network);
-        drop(clients.machine.connection_handler.set(clients.connection_handler()));
+        let client_process = Process::new(CLIENT_HOST, 0, rng.u64(), &network);
+        drop(client_process.machine.connection_handler.set(client_process.connection_handler()));
         let (handle, hosts, partitions, cut_links) = Default::default();
-        Self { network, handle, hosts, clients, partitions, cut_links, rng, now: 0 }
+        Self { network, handle, hosts, client_process, partitions, cut_links, rng, now: 0 }
     }
 
     /// Simulates until `scenario` has finished on the clients' machine.
@@ -189,18 +196,18 @@ impl SimulatedWorld {
             let actions = std::mem::take(&mut *self.handle.0.lock());
             actions.into_iter().for_each(|action| action(self));
             self.now += 1;
-            self.deliver();
+            self.deliver_due_messages();
 
             let now = self.now;
             for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()) {
                 if process.is_due(now) {
-                    process.run(now);
+                    process.run_until(now);
                 }
             }
 
-            if self.clients.is_due(now) {
-                self.clients.ran_until = now;
-                if self.clients.enter(|machine| machine.drive(now, scenario.as_mut())) {
+            if self.client_process.is_due(now) {
+                self.client_process.ran_until_ms = now;
+                if self.client_process.with_machine(|machine| machine.poll_until(now, scenario.as_mut())) {
                     return;
                 }
             }
@@ -209,23 +216,23 @@ impl SimulatedWorld {
         panic!("the run has not finished after {RUN_MS_MAX} ms");
     }
 
-    fn deliver(&mut self) {
+    fn deliver_due_messages(&mut self) {
         let now = self.now;
         self.network.0.lock().now_ms = now;
         while let Some(message) = self.network.pop_due() {
             let mut process = match message.to {
-                CLIENT_HOST => Some(&mut self.clients),
+                CLIENT_HOST => Some(&mut self.client_process),
                 id => self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()),
             };
 
             if let Some(process) = &mut process {
-                process.run(now - 1);
-                process.busy_until = now + BUSY_MS;
+                process.run_until(now - 1);
+                process.busy_until_ms = now + BUSY_PERIOD_MS;
             }
 
             match (message.action, process) {
-                (MessageAction::Begin { start, .. }, Some(process)) => start(&process.machine),
-                (MessageAction::Begin { on_host_down, .. }, None) => {
+                (MessageAction::StartWork { start, .. }, Some(process)) => start(&process.machine),
+                (MessageAction::StartWork { on_host_down, .. }, None) => {
                     let from = message.to;
                     let to = message.from;
                     self.network.send(Message {
@@ -233,7 +240,7 @@ impl SimulatedWorld {
                         to,
                         label: "refused".into(),
                         action: MessageAction::Callback(on_host_down),
-                        origin: None,
+                        connection_and_side: None,
                     });
                 }
                 (MessageAction::Callback(callback), _) => callback(),
@@ -243,15 +250,15 @@ impl SimulatedWorld {
 
     /// Adds a machine and starts it.
     pub fn add_and_start_host(&mut self, id: HostId, program: Program) {
-        self.hosts.insert(id, Host { program, process: None, outages: 1 });
+        self.hosts.insert(id, Host { program, process: None, active_outages: 1 });
         self.start_host(id);
     }
 
     /// Ends one outage of a host, and starts the host if that was the last.
     pub fn start_host(&mut self, id: HostId) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        host.outages -= 1;
-        if host.outages > 0 {
+        host.active_outages -= 1;
+        if host.active_outages > 0 {
             return;
         }
 
@@ -260,14 +267,14 @@ impl SimulatedWorld {
         let startup = host.program.start(process.machine.env.clone());
         let connection_handler = process.connection_handler();
         let handler_slot = Arc::clone(&process.machine.connection_handler);
-        let stores = Arc::clone(&process.stores);
-        let restart = Arc::clone(&process.restart);
+        let replica_and_chunk_store = Arc::clone(&process.replica_and_chunk_store);
+        let restart_signal = Arc::clone(&process.restart_signal);
         let handle = self.handle.clone();
 
         process.machine.runtime.spawn(async move {
             let program = startup.await.unwrap_or_else(|reason| panic!("host {id} does not start: {reason}"));
             if let Some(node) = program.downcast_ref::<Node>() {
-                drop(stores.set((node.replica().clone(), node.chunks().clone())));
+                drop(replica_and_chunk_store.set((node.replica().clone(), node.chunks().clone())));
             }
 
             drop(handler_slot.set(connection_handler));
@@ -276,7 +283,7 @@ impl SimulatedWorld {
                 Err(_other_program) => return std::future::pending().await,
             };
 
-            futures::future::select(pin!(restart.notified()), pin!(node.wait_for_failure())).await;
+            futures::future::select(pin!(restart_signal.notified()), pin!(node.wait_for_failure())).await;
             node.stop(SHUTDOWN_TIMEOUT).await;
             handle.submit(move |world| {
                 world.crash_host(id, CrashKind::Kill);
@@ -294,13 +301,13 @@ impl SimulatedWorld {
     /// Shuts a node down and starts it again, if it runs.
     pub fn restart_gracefully(&self, id: HostId) {
         if let Some(process) = self.process(id) {
-            process.restart.notify_one();
+            process.restart_signal.notify_one();
         }
     }
 
-    /// The index and the chunks of a running node.
+    /// The index replica and the chunk store of a running node.
     pub fn replica_and_chunk_store(&self, id: HostId) -> Option<(Replica, ChunkStore)> {
-        self.process(id)?.stores.get().cloned()
+        self.process(id)?.replica_and_chunk_store.get().cloned()
     }
 
     pub fn nodes_of(&self, cell: CellNumber) -> Vec<HostId> {
@@ -308,18 +315,19 @@ impl SimulatedWorld {
         self.hosts.iter().filter(|(_, host)| is_node(host)).map(|(id, _)| *id).collect()
     }
 
-    /// The indexes of all running nodes.
+    /// The index replicas of all running nodes.
     pub fn replicas(&self) -> Vec<(HostId, Replica)> {
         self.hosts.keys().filter_map(|id| Some((*id, self.replica_and_chunk_store(*id)?.0))).collect()
     }
 
-    /// Begins an outage of a host.
+    /// Crashes a host, which begins an outage. The host stays down until `start_host` has been called once for each
+    /// outage.
     pub fn crash_host(&mut self, id: HostId, crash_kind: CrashKind) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if crash_kind == CrashKind::Power {
             self.network.power_off(id);
         }
-        host.outages += 1;
+        host.active_outages += 1;
         host.process = None;
         host.program.crash(crash_kind, &self.rng);
     }
@@ -368,10 +376,14 @@ impl SimulatedWorld {
         let previous_now = self.now;
         self.now += duration_ms;
         self.network.0.lock().now_ms = self.now;
-        for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()).chain([&mut self.clients]) {
-            process.run(previous_now);
-            process.machine.clock.set_wall_time(Timestamp(EPOCH_MS + self.now));
-            process.enter(|machine| machine.runtime.block_on(tokio::time::advance(Duration::from_millis(duration_ms))));
+        for process in
+            self.hosts.values_mut().filter_map(|host| host.process.as_mut()).chain([&mut self.client_process])
+        {
+            process.run_until(previous_now);
+            process.machine.clock.set_manual_time(Timestamp(START_WALL_TIME_MS + self.now));
+            process.with_machine(|machine| {
+                machine.runtime.block_on(tokio::time::advance(Duration::from_millis(duration_ms)))
+            });
         }
     }
 }

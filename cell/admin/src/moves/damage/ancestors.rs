@@ -17,8 +17,8 @@ use bulkhead_cell_ops::{
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{call::Chunk, damage::PortableChunkName};
 
-const OBJECT_DELETED: TransferError =
-    TransferError::BadChunk("the object that the chunk belongs to was deleted or replaced");
+const OBJECT_DELETED_ERROR: TransferError =
+    TransferError::InvalidChunk("the object that the chunk belongs to was deleted or replaced");
 
 struct ChunkAncestry {
     blob: SourceBlob,
@@ -35,13 +35,16 @@ fn load_chunk_ancestry(
     let Some(ancestry) = keys::sharing::ancestry(blob.into()).get(view.reader())? else { return Ok(None) };
     let Some(shared_blob) = sharing::live_shared_blob(view.reader(), account, blob.into())? else { return Ok(None) };
     let blob = shared_blob.to_source_blob(blob.into());
-    let slices = |source: SourceBlob, range| ChunkSlices::new(vec![source.segment], range, u32::MAX);
+    let chunk_slices_in_range = |source: SourceBlob, range| ChunkSlices::new(vec![source.segment], range, u32::MAX);
 
     let start = u64::from(index) * u64::from(shared_blob.chunk_bytes);
-    let Some(ChunkSlice { chunk, .. }) = slices(blob, start..shared_blob.len).next() else { return Ok(None) };
+    let Some(ChunkSlice { chunk, .. }) = chunk_slices_in_range(blob, start..shared_blob.len).next() else {
+        return Ok(None);
+    };
     let ancestor_ranges = ancestry.locate(start..start + u64::from(chunk.len)).into_iter();
-    let ancestors = ancestor_ranges
-        .map(|(source, ranges)| (source, ranges.into_iter().flat_map(|range| slices(source, range)).collect()));
+    let ancestors = ancestor_ranges.map(|(source, ranges)| {
+        (source, ranges.into_iter().flat_map(|range| chunk_slices_in_range(source, range)).collect())
+    });
     Ok(Some(ChunkAncestry { blob, chunk, ancestors: ancestors.collect() }))
 }
 
@@ -50,7 +53,7 @@ fn associated_data((blob, index): (u128, u32), offset: usize) -> Vec<u8> {
 }
 
 impl TransferService {
-    pub(super) async fn ancestor_chunks(
+    pub(super) async fn ancestor_chunk_names(
         &self,
         account: AccountId,
         id: (u128, u32),
@@ -58,12 +61,12 @@ impl TransferService {
         let (chunk_ancestry, _) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
         let chunk_names = |(source, mut slices): (SourceBlob, Vec<ChunkSlice>)| {
             slices.dedup_by_key(|slice| slice.chunk.index);
-            slices.iter().map(|slice| names::name_for_source(source, slice.chunk)).collect()
+            slices.iter().map(|slice| names::encrypted_chunk_name(source, slice.chunk)).collect()
         };
         Ok(chunk_ancestry.into_iter().flat_map(|chunk_ancestry| chunk_ancestry.ancestors).map(chunk_names).collect())
     }
 
-    pub(super) async fn extract(
+    pub(super) async fn extract_from_ancestor(
         &self,
         account: AccountId,
         id: (u128, u32),
@@ -71,9 +74,9 @@ impl TransferService {
         stored_chunk: Chunk,
     ) -> Result<Chunk, TransferError> {
         let (chunk_ancestry, view) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
-        for (source, slices) in chunk_ancestry.ok_or(OBJECT_DELETED)?.ancestors {
+        for (source, slices) in chunk_ancestry.ok_or(OBJECT_DELETED_ERROR)?.ancestors {
             let Some(first_slice_index) =
-                slices.iter().position(|slice| names::name_for_source(source, slice.chunk) == *name)
+                slices.iter().position(|slice| names::encrypted_chunk_name(source, slice.chunk) == *name)
             else {
                 continue;
             };
@@ -88,22 +91,22 @@ impl TransferService {
             let parts: Vec<_> =
                 chunk_slices.map(|slice| &plaintext[slice.range.start as usize..slice.range.end as usize]).collect();
             let offset = slices[..first_slice_index].iter().map(|slice| slice.range.len()).sum();
-            let sealed =
+            let encrypted =
                 self.node.cell_key.encrypt_bytes(&self.node.env.rng, &parts.concat(), &associated_data(id, offset));
-            return Ok(Chunk::new(sealed.into()));
+            return Ok(Chunk::new(encrypted.into()));
         }
 
-        Err(TransferError::BadChunk("the chunk has no bytes of the lost one"))
+        Err(TransferError::InvalidChunk("the chunk has no bytes of the lost one"))
     }
 
-    pub(super) async fn reassemble(
+    pub(super) async fn reassemble_lost_chunk(
         &self,
         account: AccountId,
         id: (u128, u32),
         extracts: &[Chunk],
     ) -> Result<(), TransferError> {
         let (chunk_ancestry, view) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
-        let ChunkAncestry { blob, chunk, .. } = chunk_ancestry.ok_or(OBJECT_DELETED)?;
+        let ChunkAncestry { blob, chunk, .. } = chunk_ancestry.ok_or(OBJECT_DELETED_ERROR)?;
         let mut plaintext = Vec::new();
         for extract in extracts {
             let decrypted = self.node.cell_key.decrypt_bytes(&extract.bytes, &associated_data(id, plaintext.len()));
@@ -111,7 +114,7 @@ impl TransferService {
         }
 
         if plaintext.len() != chunk.len as usize {
-            return Err(TransferError::BadChunk("some extracts of the chunk are missing"));
+            return Err(TransferError::InvalidChunk("some extracts of the chunk are missing"));
         }
 
         let ciphertext = self.cipher(&view, account, blob).await?.encrypt(chunk, &plaintext);

@@ -2,8 +2,8 @@
 //! [`bulkhead_transfer::damage`].
 
 mod ancestors;
-pub mod holders;
 pub mod names;
+pub mod referencing_objects;
 
 use super::{TransferService, encode_response, error::TransferError, export::TransferPage};
 use bulkhead_cell_chunks::{ChunkId, GetError};
@@ -47,23 +47,27 @@ impl TransferService {
     pub(super) async fn handle_damage_call(&self, account: AccountId, call: DamageCall) -> Bytes {
         match call {
             DamageCall::Read(name) => encode_response(self.read_chunk_by_name(account, name).await),
-            DamageCall::Has(name) => {
+            DamageCall::HasChunk(name) => {
                 encode_response(self.read_chunk_by_name(account, name).await.map(|chunk| chunk.is_some()))
             }
-            DamageCall::Inspect { from } => encode_response(self.verify_readable(account, from).await),
+            DamageCall::CheckReadable { from } => encode_response(self.check_readable(account, from).await),
             DamageCall::Verify { from } => encode_response(self.verify(account, from).await),
-            DamageCall::Ancestors { id } => encode_response(self.ancestor_chunks(account, id).await),
-            DamageCall::Extract { id, name, chunk } => encode_response(self.extract(account, id, &name, chunk).await),
-            DamageCall::Reassemble { id, extracts } => encode_response(self.reassemble(account, id, &extracts).await),
-            DamageCall::FindInPage { page, names } => encode_response(find_in_page(&page, &names)),
-            DamageCall::FindBodies { page, names } => encode_response(find_bodies(&page, &names)),
+            DamageCall::ListAncestorChunks { id } => encode_response(self.ancestor_chunk_names(account, id).await),
+            DamageCall::ExtractFromAncestor { id, name, chunk } => {
+                encode_response(self.extract_from_ancestor(account, id, &name, chunk).await)
+            }
+            DamageCall::Reassemble { id, extracted_parts: extracts } => {
+                encode_response(self.reassemble_lost_chunk(account, id, &extracts).await)
+            }
+            DamageCall::FindBlobsInPage { page, names } => encode_response(find_source_blob_ids(&page, &names)),
+            DamageCall::FindInlineBodies { page, names } => encode_response(find_inline_body_ids(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {
                 encode_response(self.restore_lost_chunk(account, ChunkId { blob, index }, name, chunk).await)
             }
-            DamageCall::ReportSearch { repaired, unrecoverable } => {
+            DamageCall::ReportRepairResults { repaired, unrecoverable } => {
                 let chunks = &self.node.chunks;
                 let id = |(blob, index)| ChunkId { blob, index };
-                repaired.into_iter().for_each(|chunk| chunks.repair_queue().record_found(id(chunk)));
+                repaired.into_iter().for_each(|chunk| chunks.repair_queue().record_available_again(id(chunk)));
                 unrecoverable.into_iter().for_each(|chunk| chunks.record_lost(id(chunk), true));
                 encode_response(Ok(()))
             }
@@ -77,9 +81,11 @@ impl TransferService {
     ) -> Result<Option<Chunk>, TransferError> {
         let len = name.len;
         let find_chunk = move |view: &IndexView| {
-            let referenced_by_key = names::find_chunk_id(view.reader(), account, &name)?;
-            let ids: BTreeSet<_> =
-                referenced_by_key.into_iter().chain(names::find_shared(view.reader(), account, &name)?).collect();
+            let id_via_object_key = names::find_chunk_id(view.reader(), account, &name)?;
+            let ids: BTreeSet<_> = id_via_object_key
+                .into_iter()
+                .chain(names::find_chunk_ids_by_origin(view.reader(), account, &name)?)
+                .collect();
             let read_inline_body =
                 |id: &ChunkId| view.reader().get(keys::inline::FAMILY, &keys::inline::key(id.blob.into()));
             Ok((ids.iter().find_map(|id| read_inline_body(id).transpose()).transpose()?, ids))
@@ -87,7 +93,7 @@ impl TransferService {
 
         let ((inline_body, ids), _) = self.query(find_chunk).await?;
         if let Some(body) = inline_body {
-            return Ok(Some(Chunk::new(format::decode_body(&body)?)));
+            return Ok(Some(Chunk::new(format::decode_inline_body(&body)?)));
         }
 
         for id in ids {
@@ -111,22 +117,22 @@ impl TransferService {
         chunk: Chunk,
     ) -> Result<(), TransferError> {
         if !chunk.is_intact() || chunk.bytes.len() != name.len as usize {
-            return Err(TransferError::BadChunk("a chunk was corrupted in transit"));
+            return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
         }
         let (owner, _) = self.query(move |view| Ok(names::find_owner(view.reader(), id)?)).await?;
         if owner.is_none_or(|owner| owner.account != account || owner.chunk_name != Some(name)) {
-            return Err(TransferError::BadChunk("the object that the chunk belongs to was deleted or replaced"));
+            return Err(TransferError::InvalidChunk("the object that the chunk belongs to was deleted or replaced"));
         }
         Ok(self.node.chunks.restore_lost_chunk(id, account, chunk.bytes, self.node.chunk_deadline()).await?)
     }
 }
 
-fn find_bodies(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
+fn find_inline_body_ids(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
     let blobs = names::blobs_in_page(&format::decode(page)?, chunk_names)?;
     Ok(blobs.into_iter().map(|blob| blob.map(u128::from)).collect())
 }
 
-fn find_in_page(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
+fn find_source_blob_ids(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
     let transfer_page: TransferPage = format::decode(page)?;
-    Ok(names::find_in_page(&transfer_page, chunk_names)?)
+    Ok(names::find_source_blob_ids(&transfer_page, chunk_names)?)
 }

@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     copy,
     encryption::encrypted_size,
     format,
-    keys::{self, buckets, entry_with_prefix, objects, parts, replays, uploads, versions},
+    keys::{self, buckets, entry_with_prefix, objects, parts, recorded_outcomes, uploads, versions},
     manifest::SourceBlob,
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
     undo::{OBJECT_KIND, PreviousValue, UndoItem},
@@ -36,15 +36,16 @@ pub struct ChunkOwner {
 /// A reference to a blob.
 struct BlobReference {
     blob: BlobId,
-    /// Identifies the blob across cells. Two blobs have the same identity only if their stored bytes are equal.
-    identity: String,
+    /// Identifies the blob across cells. Two blobs have the same portable id only if their stored bytes are equal.
+    portable_id: String,
     version_id: Option<String>,
 }
 
 type ReferenceFilter<'w> = &'w dyn Fn(&BlobReference) -> bool;
 
 /// Returns the owner of a chunk, or `None` if nothing references the chunk. For a shared blob, this is the object that
-/// first stored it, which may since have been deleted. [`super::holders`] finds the objects that use it now.
+/// first stored it, which may since have been deleted. [`super::referencing_objects`] finds the objects that use it
+/// now.
 pub fn find_owner(view: &dyn StateReader, chunk: ChunkId) -> Result<Option<ChunkOwner>, StoreError> {
     let blob = BlobId::from(chunk.blob);
     let Some(BlobState::Referenced { bucket, key, len, chunk_bytes }) = keys::blobs::row(blob).get(view)? else {
@@ -72,19 +73,32 @@ pub fn find_owner(view: &dyn StateReader, chunk: ChunkId) -> Result<Option<Chunk
     let mut version_id = None;
 
     for bucket_name in bucket_names {
-        if let Some(reference) = search(view, (account, &bucket_name, &key), &|reference| reference.blob == blob)? {
+        if let Some(reference) =
+            find_reference(view, (account, &bucket_name, &key), &|reference| reference.blob == blob)?
+        {
             bucket = Some(bucket_name.clone());
             version_id = reference.version_id;
-            name =
-                Some(PortableChunkName { bucket: bucket_name, key: key.clone(), blob: reference.identity, index, len });
+            name = Some(PortableChunkName {
+                bucket: bucket_name,
+                key: key.clone(),
+                blob: reference.portable_id,
+                index,
+                len,
+            });
             break;
         }
     }
 
     if let Some(shared_blob) = shared_blob.filter(|_| name.is_none()) {
-        let blob = encrypted_reference(&shared_blob.to_source_blob(blob).segment, shared_blob.origin_blob_id).identity;
-        name =
-            Some(PortableChunkName { bucket: bucket.clone().unwrap_or_default(), key: key.clone(), blob, index, len });
+        let portable_id =
+            encrypted_blob_reference(&shared_blob.to_source_blob(blob).segment, shared_blob.origin_blob_id).portable_id;
+        name = Some(PortableChunkName {
+            bucket: bucket.clone().unwrap_or_default(),
+            key: key.clone(),
+            blob: portable_id,
+            index,
+            len,
+        });
     }
     Ok(Some(ChunkOwner { account, bucket, key, version_id, chunk_name: name }))
 }
@@ -95,24 +109,25 @@ pub fn find_chunk_id(
     account: AccountId,
     name: &PortableChunkName,
 ) -> Result<Option<ChunkId>, StoreError> {
-    let reference = search(view, (account, &name.bucket, &name.key), &|reference| reference.identity == name.blob)?;
+    let reference =
+        find_reference(view, (account, &name.bucket, &name.key), &|reference| reference.portable_id == name.blob)?;
     Ok(reference.map(|reference| ChunkId { blob: reference.blob.into(), index: name.index }))
 }
 
 /// Returns the ids of a chunk in this cell, regardless of which object keys reference it.
-pub fn find_shared(
+pub fn find_chunk_ids_by_origin(
     view: &dyn StateReader,
     account: AccountId,
     name: &PortableChunkName,
 ) -> Result<Vec<ChunkId>, StoreError> {
-    let Some(origin_segment) = parse_origin(name) else { return Ok(Vec::new()) };
+    let Some(origin_segment) = parse_origin_segment(name) else { return Ok(Vec::new()) };
     let mut blobs = origins::find_blobs_by_origin(view, account, origin_segment)?;
     blobs.extend(origins::find_blobs_by_origin(view, account, Segment { chunk_bytes: 0, ..origin_segment })?);
     Ok(blobs.into_iter().map(|(blob, _)| ChunkId { blob: blob.into(), index: name.index }).collect())
 }
 
-/// Parses the origin and sizes from an identity that [`encrypted_reference`] built.
-fn parse_origin(name: &PortableChunkName) -> Option<Segment> {
+/// Parses the origin and sizes from a portable id that [`encrypted_blob_reference`] built.
+fn parse_origin_segment(name: &PortableChunkName) -> Option<Segment> {
     let ["origin", origin, len, chunk_bytes] = name.blob.split(' ').collect::<Vec<_>>()[..] else { return None };
     let blob = u128::from_str_radix(origin, 16).ok()?.into();
     Some(Segment { blob, len: len.parse().ok()?, chunk_bytes: chunk_bytes.parse().ok()? })
@@ -120,12 +135,12 @@ fn parse_origin(name: &PortableChunkName) -> Option<Segment> {
 
 /// For each name, returns the id under which the page's source cell stores the blob, or `None` if the page does not
 /// include the blob.
-pub fn find_in_page(
+pub fn find_source_blob_ids(
     transfer_page: &TransferPage,
     names: &[PortableChunkName],
 ) -> Result<Vec<Option<u128>>, StoreError> {
-    let source = |blob: Option<BlobId>| Some(u128::from(*transfer_page.source_ids_by_origin.get(&blob?)?));
-    Ok(blobs_in_page(transfer_page, names)?.into_iter().map(source).collect())
+    let to_source_id = |blob: Option<BlobId>| Some(u128::from(*transfer_page.source_ids_by_origin.get(&blob?)?));
+    Ok(blobs_in_page(transfer_page, names)?.into_iter().map(to_source_id).collect())
 }
 
 /// For each name, the id that its blob has in a page, if the page includes it.
@@ -134,7 +149,7 @@ pub fn blobs_in_page(
     names: &[PortableChunkName],
 ) -> Result<Vec<Option<BlobId>>, StoreError> {
     // An encrypted blob is identified by its origin, so its object key does not matter.
-    let mut blob_ids: Vec<_> = names.iter().map(|name| Some(parse_origin(name)?.blob)).collect();
+    let mut blob_ids: Vec<_> = names.iter().map(|name| Some(parse_origin_segment(name)?.blob)).collect();
     for bucket in &transfer_page.page.buckets {
         for row in &bucket.rows {
             let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { continue };
@@ -146,7 +161,7 @@ pub fn blobs_in_page(
             let references = object_references(&format::decode(value)?);
             for (name, blob_id) in names.iter().zip(&mut blob_ids) {
                 if (&name.bucket, &name.key) == (&bucket.name, &key)
-                    && let Some(reference) = references.iter().find(|reference| reference.identity == name.blob)
+                    && let Some(reference) = references.iter().find(|reference| reference.portable_id == name.blob)
                 {
                     *blob_id = Some(reference.blob);
                 }
@@ -158,12 +173,12 @@ pub fn blobs_in_page(
 }
 
 /// Returns the name of a chunk of an encrypted blob. The name needs no bucket or object key.
-pub fn name_for_source(source: SourceBlob, chunk: ChunkPosition) -> PortableChunkName {
-    let blob = encrypted_reference(&source.segment, source.origin_blob_id).identity;
+pub fn encrypted_chunk_name(source: SourceBlob, chunk: ChunkPosition) -> PortableChunkName {
+    let portable_id = encrypted_blob_reference(&source.segment, source.origin_blob_id).portable_id;
     PortableChunkName {
         bucket: String::new(),
         key: String::new(),
-        blob,
+        blob: portable_id,
         index: chunk.index,
         len: encrypted_size(chunk.len),
     }
@@ -171,21 +186,21 @@ pub fn name_for_source(source: SourceBlob, chunk: ChunkPosition) -> PortableChun
 
 /// Builds a reference to an encrypted blob. The ciphertext depends on the blob's origin (the id under which it was
 /// encrypted), which is the same in all cells.
-fn encrypted_reference(segment: &Segment, origin: BlobId) -> BlobReference {
-    let identity = format!("origin {:x} {} {}", u128::from(origin), segment.len, segment.chunk_bytes);
-    BlobReference { blob: segment.blob, identity, version_id: None }
+fn encrypted_blob_reference(segment: &Segment, origin: BlobId) -> BlobReference {
+    let portable_id = format!("origin {:x} {} {}", u128::from(origin), segment.len, segment.chunk_bytes);
+    BlobReference { blob: segment.blob, portable_id, version_id: None }
 }
 
 fn object_references(object: &Object) -> Vec<BlobReference> {
     let segments = match &object.layout {
         Layout::Segments(segments) => &segments[..],
         // Treat an inline body as a one-chunk blob, because another cell may have stored it in that form.
-        Layout::Inline(blob) => &[spill::segment(*blob, object.len)],
+        Layout::Inline(blob) => &[spill::single_chunk_segment(*blob, object.len)],
     };
 
-    let reference = |(segment_index, segment): (usize, &Segment)| {
-        let identity = match &object.encryption {
-            Some(encryption) => encrypted_reference(segment, encryption.origin_blob_id(segment.blob)).identity,
+    let to_reference = |(segment_index, segment): (usize, &Segment)| {
+        let portable_id = match &object.encryption {
+            Some(encryption) => encrypted_blob_reference(segment, encryption.origin_blob_id(segment.blob)).portable_id,
             // An unencrypted blob has no origin, so identify it by the object's modification time and ETag and the
             // segment's number.
             None => {
@@ -197,35 +212,35 @@ fn object_references(object: &Object) -> Vec<BlobReference> {
 
         BlobReference {
             blob: segment.blob,
-            identity,
+            portable_id,
             version_id: Some(version_id::format(object.version().client_version_id())),
         }
     };
 
-    segments.iter().enumerate().map(reference).collect()
+    segments.iter().enumerate().map(to_reference).collect()
 }
 
 /// Returns the first matching reference in a key's versions, its unfinished uploads, or its records in the undo log.
-fn search(
+fn find_reference(
     view: &dyn StateReader,
     (account, bucket, key): (AccountId, &str, &str),
     is_match: ReferenceFilter<'_>,
 ) -> Result<Option<BlobReference>, StoreError> {
     if let Some(bucket) = buckets::by_name(bucket).get(view)?.filter(|bucket| bucket.owner == account)
-        && let Some(reference) = search_bucket(view, bucket.id, key, is_match)?
+        && let Some(reference) = find_reference_in_bucket(view, bucket.id, key, is_match)?
     {
         return Ok(Some(reference));
     }
 
     let undo_prefix = keys::undo::item_prefix(account, UndoItem { bucket, kind: OBJECT_KIND, key });
-    let reference = find_first_row(view, replays::FAMILY, &undo_prefix, |_, value| {
+    let reference = find_first_row(view, recorded_outcomes::SHARED_FAMILY, &undo_prefix, |_, value| {
         let PreviousValue(Some(object)) = format::decode(value)? else { return Ok(None) };
         Ok(object_references(&format::decode(&object)?).into_iter().find(is_match))
     })?;
     Ok(reference.map(|reference| BlobReference { version_id: None, ..reference }))
 }
 
-fn search_bucket(
+fn find_reference_in_bucket(
     view: &dyn StateReader,
     bucket: BucketId,
     key: &str,
@@ -249,15 +264,15 @@ fn search_bucket(
     find_first_row(view, uploads::FAMILY, &key_prefix, |id, value| {
         let Some(encryption) = format::decode::<Upload>(value)?.encryption else { return Ok(None) };
         find_first_row(view, parts::FAMILY, &[&key_prefix[..], id].concat(), |_, value| {
-            let Part { segments, origin_blob_ids: origins, .. } = format::decode(value)?;
-            let origin = |blob| origins.get(&blob).copied().unwrap_or(encryption.origin_blob_id(blob));
-            Ok(segments.iter().map(|segment| encrypted_reference(segment, origin(segment.blob))).find(is_match))
+            let Part { segments, origin_blob_ids, .. } = format::decode(value)?;
+            let origin = |blob| origin_blob_ids.get(&blob).copied().unwrap_or(encryption.origin_blob_id(blob));
+            Ok(segments.iter().map(|segment| encrypted_blob_reference(segment, origin(segment.blob))).find(is_match))
         })
     })
 }
 
-/// Returns the first result of `match_row` among the rows with this prefix. `match_row` receives the rest of the row's
-/// key, and its value.
+/// Returns the first reference that `match_row` finds among the rows with this prefix. `match_row` receives the rest of
+/// the row's key, and its value.
 fn find_first_row(
     view: &dyn StateReader,
     family: StateColumnFamily,
@@ -279,7 +294,7 @@ fn find_first_row(
 /// The names of the buckets in an account's undo log.
 fn buckets_in_undo_log(view: &dyn StateReader, account: AccountId) -> Result<Vec<String>, StoreError> {
     let prefix = keys::undo::account_prefix(account);
-    let mut cursor = view.cursor(replays::FAMILY);
+    let mut cursor = view.cursor(recorded_outcomes::SHARED_FAMILY);
     let mut names = Vec::new();
     cursor.seek(&prefix)?;
     while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &prefix) {

@@ -1,9 +1,9 @@
-//! Tests of importing batches of pages (of index rows), of staging (storing chunks before their pages), and of imports
-//! that require the copy to be at an exact position.
+//! Tests of batch imports of pages, of staging (storing a page's chunks before the page is imported), and of imports
+//! that require the copy to be at an exact position. A page is a group of an account's index rows.
 
-use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, body};
+use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, random_body};
 use bulkhead_cell_index::{keys, testing::account};
-use bulkhead_cell_limits::moves::FEED_CONSUMER_CHECKPOINT_ENTRIES;
+use bulkhead_cell_limits::moves::FEED_POSITION_SAVE_ENTRIES;
 use bulkhead_model::{
     Epoch,
     error_text::{COPY_CHANGED_MESSAGE, TransferErrorCode},
@@ -16,7 +16,7 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 use futures::future::join_all;
 
-/// Returns the pages after `position`, and the position after them.
+/// Returns the next batch of pages after `position`, and the position at the end of that batch.
 async fn export(source: &TestCell, position: &Bytes, committed_position: &Bytes) -> (Vec<Bytes>, Bytes) {
     let feed_consumer = FEED_CONSUMER.into();
     let position = position.clone();
@@ -29,7 +29,7 @@ async fn export(source: &TestCell, position: &Bytes, committed_position: &Bytes)
 
 async fn stage(target: &TestCell, pages: &[Bytes], already_staged: &[Blob]) -> Option<StagedBlobs> {
     target
-        .call_ok(Call::Stage(StagePages {
+        .call_ok(Call::StageBlobs(StagePages {
             start_epoch: Epoch(1),
             pages: pages.into(),
             already_staged: already_staged.into(),
@@ -39,18 +39,18 @@ async fn stage(target: &TestCell, pages: &[Bytes], already_staged: &[Blob]) -> O
 
 async fn write_chunks(source: &TestCell, target: &TestCell, import_id: u64, blobs: &[Blob]) {
     for (blob, index, chunk) in source.read_chunks(blobs).await.expect("readable") {
-        target.call_ok::<()>(Call::WriteChunk { import_id, blob, index, chunk }).await;
+        target.call_ok::<()>(Call::WriteChunk { import_id, blob_index: blob, index, chunk }).await;
     }
 }
 
 async fn import(
     target: &TestCell,
-    base_status: &AccountStatus,
+    expected_status: &AccountStatus,
     pages: &[Bytes],
     staged_import_id: Option<u64>,
 ) -> ImportedPages {
-    let step = base_status.import_step;
-    let position = base_status.position.clone();
+    let step = expected_status.import_step;
+    let position = expected_status.position.clone();
     target
         .call_ok(Call::ImportPages(ImportPages {
             start_epoch: Epoch(1),
@@ -66,12 +66,12 @@ async fn import(
 async fn batch_uses_staged_blobs_and_requests_incomplete_ones() {
     let (source, target) = TestCell::start_pair().await;
     for number in 0..40 {
-        source.put(&format!("medium-{number}"), body(number, 16_000)).await;
+        source.put(&format!("medium-{number}"), random_body(number, 16_000)).await;
     }
 
-    source.put("very-late", body(3, LARGE_OBJECT_BYTES)).await;
-    let empty_status = target.status().await;
-    let (pages, _) = export(&source, &empty_status.position, &empty_status.position).await;
+    source.put("very-late", random_body(3, LARGE_OBJECT_BYTES)).await;
+    let initial_status = target.status().await;
+    let (pages, _) = export(&source, &initial_status.position, &initial_status.position).await;
     let staged_blobs = stage(&target, &pages, &[]).await.expect("two blobs");
     assert_eq!((pages.len(), staged_blobs.blobs.len()), (3, 2));
 
@@ -82,43 +82,43 @@ async fn batch_uses_staged_blobs_and_requests_incomplete_ones() {
     );
 
     write_chunks(&source, &target, staged_blobs.import_id, &staged_blobs.blobs[..1]).await;
-    let ImportedPages { count, receipt } = import(&target, &empty_status, &pages, Some(staged_blobs.import_id)).await;
+    let ImportedPages { count, receipt } = import(&target, &initial_status, &pages, Some(staged_blobs.import_id)).await;
     assert_eq!((count, target.status().await.import_step), (3, 2));
     assert_eq!(target.complete_import(&source, receipt).await, 3);
-    assert_eq!(import(&target, &empty_status, &pages, Some(staged_blobs.import_id)).await.count, 0);
-    target.take_over(&source).await;
+    assert_eq!(import(&target, &initial_status, &pages, Some(staged_blobs.import_id)).await.count, 0);
+    target.complete_move_from(&source).await;
     assert!(
-        target.has_object("large", &body(1, LARGE_OBJECT_BYTES)).await
-            && target.has_object("very-late", &body(3, LARGE_OBJECT_BYTES)).await
+        target.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await
+            && target.has_object_with_body("very-late", &random_body(3, LARGE_OBJECT_BYTES)).await
     );
 }
 
 #[tokio::test]
-async fn exporting_ahead_retains_changes_not_yet_stored_by_copy() {
+async fn feed_keeps_entries_until_copy_has_committed_them() {
     let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
     let target_status = target.status().await;
-    for round in 0..=FEED_CONSUMER_CHECKPOINT_ENTRIES / 8 {
-        join_all((0..8).map(|_| source.put("small", body(round, 100)))).await;
+    for round in 0..=FEED_POSITION_SAVE_ENTRIES / 8 {
+        join_all((0..8).map(|_| source.put("small", random_body(round, 100)))).await;
     }
 
-    let retained_from = || {
+    let first_retained_feed_entry = || {
         let feed = keys::feeds::feed(account(1)).get(source.transfer_service.node.index.local_view().reader());
         feed.expect("readable").map(|feed| feed.consumers[0].next_entry)
     };
 
     let (_, end) = export(&source, &target_status.position, &target_status.position).await;
     export(&source, &end, &target_status.position).await;
-    assert!(retained_from() <= target_status.next_feed_entry);
+    assert!(first_retained_feed_entry() <= target_status.next_feed_entry);
     export(&source, &end, &end).await;
-    assert!(retained_from() > target_status.next_feed_entry);
+    assert!(first_retained_feed_entry() > target_status.next_feed_entry);
 }
 
 #[tokio::test]
-async fn copy_rebuilt_to_same_step_rejects_old_page() {
+async fn recreated_copy_at_same_import_step_rejects_old_page() {
     let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
-    source.put("late", body(3, LARGE_OBJECT_BYTES)).await;
+    source.put("late", random_body(3, LARGE_OBJECT_BYTES)).await;
 
     let status_before = target.status().await;
     let (pages, _) = export(&source, &status_before.position, &status_before.position).await;
@@ -128,11 +128,11 @@ async fn copy_rebuilt_to_same_step_rejects_old_page() {
     };
     write_chunks(&source, &target, import_id, &blobs).await;
 
-    source.put("late", body(4, 100)).await;
+    source.put("late", random_body(4, 100)).await;
     target
-        .call_ok::<AccountStatus>(Call::ResetCopyWithProof {
+        .call_ok::<AccountStatus>(Call::DeleteCopyWithProof {
             step: status_before.import_step,
-            proof: DiscardProof::Released,
+            proof: DiscardProof::ReleasedByAdmin,
         })
         .await;
 
@@ -141,7 +141,7 @@ async fn copy_rebuilt_to_same_step_rejects_old_page() {
     assert_eq!(target.status().await.import_step, status_before.import_step);
 
     let commit_result =
-        Box::pin(target.transfer_service.handle_call(super::account(1), Call::Commit { import_id })).await;
+        Box::pin(target.transfer_service.handle_call(super::account(1), Call::CommitImport { import_id })).await;
     let expected_error = Err::<AccountStatus, _>(TransferFailure::Transient(COPY_CHANGED_MESSAGE.into()));
     assert_eq!(bulkhead_transfer::call::decode(&commit_result), Ok((expected_error, TransferErrorCode::CopyChanged)));
     assert_eq!(import(&target, &status_before, &pages, None).await.count, 0);

@@ -1,11 +1,11 @@
 //! Tests that a cell deletes its copy of an account only if it is given a proof that no data would be lost.
 
-use super::{FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, body};
+use super::{FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, random_body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
     AccountPresence, PresenceOrder,
-    call::{AccountStatus, Call, OrderParams},
+    call::{AccountStatus, Call, PresenceOrderParams},
     discard::{DiscardProof, RESTORE_FEED_CONSUMER},
 };
 
@@ -13,10 +13,10 @@ fn verified_proof(epoch: u64) -> DiscardProof {
     DiscardProof::Verified { cell: "c2".parse().expect("the cell id is valid"), epoch: Epoch(epoch) }
 }
 
-fn discard(proof: DiscardProof) -> Call {
-    Call::OrderWithProof {
+fn discard_call(proof: DiscardProof) -> Call {
+    Call::ChangePresenceWithProof {
         order: PresenceOrder::Discard { start_epoch: Epoch(9) },
-        params: OrderParams::default(),
+        params: PresenceOrderParams::default(),
         proof,
     }
 }
@@ -25,33 +25,39 @@ fn discard(proof: DiscardProof) -> Call {
 async fn complete_copy_is_not_deleted_without_valid_proof() {
     let (source, copy) = TestCell::start_pair().await;
     copy.catch_up(&source).await;
-    assert!(!copy.call_ok::<bool>(Call::IsProvisional).await);
+    assert!(!copy.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
 
     let step = copy.status().await.import_step;
     for call in [
-        Call::Order(PresenceOrder::Discard { start_epoch: Epoch(1) }, OrderParams::default()),
-        Call::Order(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy: None }, OrderParams::default()),
-        Call::ResetCopy { step },
-        Call::ResetCopyWithProof { step, proof: DiscardProof::Provisional },
-        discard(verified_proof(0)),
-        discard(DiscardProof::Tombstone { epoch: Epoch(0) }),
+        Call::ChangePresence(PresenceOrder::Discard { start_epoch: Epoch(1) }, PresenceOrderParams::default()),
+        Call::ChangePresence(
+            PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None },
+            PresenceOrderParams::default(),
+        ),
+        Call::DeleteCopy { step },
+        Call::DeleteCopyWithProof { step, proof: DiscardProof::IncompleteOrRestored },
+        discard_call(verified_proof(0)),
+        discard_call(DiscardProof::Tombstone { epoch: Epoch(0) }),
     ] {
         let response = copy.call::<AccountStatus>(call.clone()).await;
         assert!(response.as_ref().is_err_and(|error| error.to_string().contains("no proof")), "{call:?}: {response:?}");
     }
 
     copy.activate(2).await;
-    assert!(copy.has_object("large", &body(1, LARGE_OBJECT_BYTES)).await);
+    assert!(copy.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]
-async fn each_proof_deletes_a_complete_copy() {
+async fn each_valid_proof_allows_deleting_complete_copy() {
     let (source, copy) = TestCell::start_pair().await;
-    for proof in [verified_proof(1), DiscardProof::Tombstone { epoch: Epoch(1) }, DiscardProof::Released] {
+    for proof in [verified_proof(1), DiscardProof::Tombstone { epoch: Epoch(1) }, DiscardProof::ReleasedByAdmin] {
         copy.catch_up(&source).await;
         let status_after: AccountStatus =
-            copy.call_ok(Call::ResetCopyWithProof { step: copy.status().await.import_step, proof }).await;
-        assert_eq!((status_after.presence, status_after.objects), (AccountPresence::Absent { after: Epoch(0) }, 0));
+            copy.call_ok(Call::DeleteCopyWithProof { step: copy.status().await.import_step, proof }).await;
+        assert_eq!(
+            (status_after.presence, status_after.objects),
+            (AccountPresence::Absent { last_epoch: Epoch(0) }, 0)
+        );
         copy.start_copy(&source).await;
     }
 }
@@ -62,47 +68,52 @@ async fn incomplete_or_restored_copy_needs_no_external_proof() {
     let copy = TestCell::start(2, FLEET_TOKEN).await;
     copy.start_copy(&source).await;
     assert!(matches!(
-        copy.call_ok::<AccountStatus>(Call::ResetCopy { step: 0 }).await.presence,
+        copy.call_ok::<AccountStatus>(Call::DeleteCopy { step: 0 }).await.presence,
         AccountPresence::Absent { .. }
     ));
 
-    let parameters = OrderParams { feed_consumer: RESTORE_FEED_CONSUMER.into(), ..OrderParams::default() };
-    copy.call_ok::<AccountStatus>(Call::Order(
-        PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy: None },
+    let parameters =
+        PresenceOrderParams { feed_consumer: RESTORE_FEED_CONSUMER.into(), ..PresenceOrderParams::default() };
+    copy.call_ok::<AccountStatus>(Call::ChangePresence(
+        PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None },
         parameters,
     ))
     .await;
     copy.catch_up(&source).await;
-    assert!(copy.call_ok::<bool>(Call::IsProvisional).await);
-    assert_eq!(copy.call_ok::<AccountStatus>(discard(DiscardProof::Provisional)).await.objects, 0);
+    assert!(copy.call_ok::<bool>(Call::IsDeletableWithoutProof).await);
+    assert_eq!(copy.call_ok::<AccountStatus>(discard_call(DiscardProof::IncompleteOrRestored)).await.objects, 0);
 }
 
 #[tokio::test]
 async fn served_or_fenced_account_is_never_deleted() {
     let cell = TestCell::start_source().await;
-    assert_eq!(cell.call_ok::<AccountStatus>(discard(DiscardProof::Released)).await.objects, 2);
-    cell.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
-    assert_eq!(cell.call_ok::<AccountStatus>(discard(DiscardProof::Released)).await.objects, 2);
+    assert_eq!(cell.call_ok::<AccountStatus>(discard_call(DiscardProof::ReleasedByAdmin)).await.objects, 2);
+    cell.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    assert_eq!(cell.call_ok::<AccountStatus>(discard_call(DiscardProof::ReleasedByAdmin)).await.objects, 2);
 
-    let order = PresenceOrder::Prepare { start_epoch: Epoch(5), kept_copy: None };
-    let parameters = OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() };
+    let order = PresenceOrder::Prepare { start_epoch: Epoch(5), kept_copy_epoch: None };
+    let parameters = PresenceOrderParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceOrderParams::default() };
     assert!(
-        cell.call::<AccountStatus>(Call::OrderWithProof { order, params: parameters, proof: verified_proof(5) })
-            .await
-            .is_err()
+        cell.call::<AccountStatus>(Call::ChangePresenceWithProof {
+            order,
+            params: parameters,
+            proof: verified_proof(5)
+        })
+        .await
+        .is_err()
     );
 
     assert_eq!(cell.status().await.objects, 2);
 }
 
 #[tokio::test]
-async fn inspection_reads_chunks_referenced_only_by_undo_log() {
+async fn read_check_covers_chunks_referenced_only_by_undo_log() {
     let cell = TestCell::start_source().await;
-    let bytes_before = cell.verify_readable().await.expect("nothing is damaged");
+    let bytes_before = cell.check_readable().await.expect("nothing is damaged");
     let enable_undo_log = UndoCommand::SetDays { account: account(1), days: Some(7) };
     cell.transfer_service.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
-    cell.put("large", body(3, 100)).await;
-    assert_eq!(cell.verify_readable().await, Ok(bytes_before));
+    cell.put("large", random_body(3, 100)).await;
+    assert_eq!(cell.check_readable().await, Ok(bytes_before));
     cell.corrupt_first_chunk();
-    assert!(cell.verify_readable().await.is_err());
+    assert!(cell.check_readable().await.is_err());
 }

@@ -3,12 +3,12 @@
 
 mod batches;
 mod discards;
+mod import_series;
 mod objects;
 mod pages;
 mod raw_space;
-mod series;
+mod replication_sources;
 mod sharing;
-mod sources;
 mod spill;
 mod tickets;
 mod unsent;
@@ -23,7 +23,7 @@ use bulkhead_service::{Env, auth::Token, env::Rng};
 use bulkhead_transfer::{
     PresenceOrder,
     call::{
-        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, OrderParams,
+        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, PresenceOrderParams,
         TransferFailure,
     },
 };
@@ -43,24 +43,24 @@ struct TestCell {
     _dir: TempDir,
 }
 
-fn body(seed: u64, len: usize) -> Bytes {
+fn random_body(seed: u64, len: usize) -> Bytes {
     let mut bytes = vec![0; len];
     Rng::from_seed(seed).fill(&mut bytes);
     bytes.into()
 }
 
 impl TestCell {
-    async fn start(key_byte: u8, fleet_token: &str) -> Self {
-        Self::start_with_inline_limit(key_byte, fleet_token, None).await
+    async fn start(cell_key_byte: u8, fleet_token: &str) -> Self {
+        Self::start_with_inline_limit(cell_key_byte, fleet_token, None).await
     }
 
-    async fn start_with_inline_limit(key_byte: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
+    async fn start_with_inline_limit(cell_key_byte: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
         let mut blueprint = blueprint();
         blueprint.capacity.inline_bytes = inline_bytes;
-        Self::start_with_blueprint(key_byte, fleet_token, blueprint).await
+        Self::start_with_blueprint(cell_key_byte, fleet_token, blueprint).await
     }
 
-    async fn start_with_blueprint(key_byte: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
+    async fn start_with_blueprint(cell_key_byte: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
         let env = Env::system();
         let dir = TempDir::new().expect("a temporary directory");
         blueprint.sizes.chunk_bytes = CHUNK_BYTES;
@@ -70,12 +70,14 @@ impl TestCell {
         // node.
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
         let chunks = open_chunk_stores(&disks, 1 << 20, 2 * CHUNK_BYTES, &env).await.swap_remove(0);
-        let node = open_node(dir.path(), blueprint, chunks, [key_byte; 32], env).await.with_capacity(capacity);
+        let node = open_node(dir.path(), blueprint, chunks, [cell_key_byte; 32], env).await.with_capacity(capacity);
         form_raft_group(&node).await;
 
-        let moves =
-            TransferService::new(node.with_cell_key(&[key_byte; 32]), &Token::new(fleet_token).expect("long enough"));
-        Self { transfer_service: moves, disks, _dir: dir }
+        let transfer_service = TransferService::new(
+            node.with_cell_key(&[cell_key_byte; 32]),
+            &Token::new(fleet_token).expect("long enough"),
+        );
+        Self { transfer_service, disks, _dir: dir }
     }
 
     /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
@@ -86,8 +88,8 @@ impl TestCell {
     async fn with_account_and_objects(self) -> Self {
         self.transfer_service.execute(put_account(1, 1)).await.expect("a new account");
         self.transfer_service.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
-        self.put("large", body(1, LARGE_OBJECT_BYTES)).await;
-        self.put("small", body(2, 100)).await;
+        self.put("large", random_body(1, LARGE_OBJECT_BYTES)).await;
+        self.put("small", random_body(2, 100)).await;
         self
     }
 
@@ -112,22 +114,22 @@ impl TestCell {
         self.call_ok(Call::Status).await
     }
 
-    async fn send_order(&self, send_order: PresenceOrder) -> Result<AccountStatus, TransferFailure> {
-        self.call(Call::Order(
-            send_order,
-            OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() },
+    async fn change_presence(&self, order: PresenceOrder) -> Result<AccountStatus, TransferFailure> {
+        self.call(Call::ChangePresence(
+            order,
+            PresenceOrderParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceOrderParams::default() },
         ))
         .await
     }
 
     async fn start_copy(&self, source: &Self) {
-        self.send_order(PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy: None })
+        self.change_presence(PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None })
             .await
             .expect("the cell has no copy");
-        source.call_ok::<()>(Call::Follow { feed_consumer: FEED_CONSUMER.into() }).await;
+        source.call_ok::<()>(Call::AddFeedConsumer { feed_consumer: FEED_CONSUMER.into() }).await;
     }
 
-    /// Exports the page that this cell's copy needs next.
+    /// Exports from `source` the page that this cell's copy needs next.
     async fn next_page(&self, source: &Self) -> Option<Bytes> {
         let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: self.status().await.position };
         source.call_ok::<ExportedPage>(export).await.page
@@ -142,18 +144,23 @@ impl TestCell {
         let ImportReceipt::NeedsChunks { import_id, blobs } = receipt else { return 0 };
         let chunks = source.read_chunks(&blobs).await.expect("the source reads its chunks");
         for (blob, index, chunk) in chunks.clone() {
-            self.call_ok::<()>(Call::WriteChunk { import_id, blob, index, chunk }).await;
+            self.call_ok::<()>(Call::WriteChunk { import_id, blob_index: blob, index, chunk }).await;
         }
-        self.call_ok::<AccountStatus>(Call::Commit { import_id }).await;
+        self.call_ok::<AccountStatus>(Call::CommitImport { import_id }).await;
         chunks.len()
     }
 
-    /// Reads the chunks of the blobs. Returns each with the number of its blob and its own index.
+    /// Reads the chunks of the blobs. Returns each chunk with its blob's index in `blobs` and its own index in that
+    /// blob.
     async fn read_chunks(&self, blobs: &[Blob]) -> Result<Vec<(u32, u32, Chunk)>, TransferFailure> {
         let mut chunks = Vec::new();
-        for (number, blob) in (0..).zip(blobs) {
-            for (index, len) in blob.chunks() {
-                chunks.push((number, index, self.call(Call::ReadChunk { blob: blob.id, index, len }).await?));
+        for (blob_index, blob) in (0..).zip(blobs) {
+            for (chunk_index, len) in blob.chunks() {
+                chunks.push((
+                    blob_index,
+                    chunk_index,
+                    self.call(Call::ReadChunk { blob: blob.id, index: chunk_index, len }).await?,
+                ));
             }
         }
         Ok(chunks)
@@ -171,17 +178,22 @@ impl TestCell {
     }
 
     /// Completes a move to this cell. The source keeps its copy.
-    async fn take_over(&self, source: &Self) {
-        source.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+    async fn complete_move_from(&self, source: &Self) {
+        source.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
         self.catch_up(source).await;
         assert_eq!(source.digests().await.first_difference(&self.digests().await), None);
-        let served_from = self.activate(2).await.first_served_entry;
-        let parameters = OrderParams { first_served_entry: served_from, ..OrderParams::default() };
-        source.call_ok::<AccountStatus>(Call::Order(PresenceOrder::Keep { epoch: Epoch(1) }, parameters)).await;
+        let first_served_feed_entry = self.activate(2).await.first_feed_entry_as_owner;
+        let parameters = PresenceOrderParams {
+            first_feed_entry_as_owner: first_served_feed_entry,
+            ..PresenceOrderParams::default()
+        };
+        source
+            .call_ok::<AccountStatus>(Call::ChangePresence(PresenceOrder::KeepAsCopy { epoch: Epoch(1) }, parameters))
+            .await;
     }
 
     async fn activate(&self, epoch: u64) -> AccountStatus {
-        self.send_order(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
+        self.change_presence(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
             .await
             .expect("the cell has a copy of the account")
     }
@@ -192,11 +204,11 @@ impl TestCell {
     }
 
     /// Reads all of the account's chunks, and returns the number of bytes read.
-    async fn verify_readable(&self) -> Result<u64, TransferFailure> {
+    async fn check_readable(&self) -> Result<u64, TransferFailure> {
         let mut from = None;
         let mut total_bytes = 0;
         loop {
-            let (next, bytes): (Option<Bytes>, u64) = self.call(Call::Inspect { from }).await?;
+            let (next, bytes): (Option<Bytes>, u64) = self.call(Call::CheckReadable { from }).await?;
             from = next;
             total_bytes += bytes;
             if from.is_none() {
@@ -219,7 +231,7 @@ impl TestCell {
             .expect("stored");
     }
 
-    async fn has_object(&self, key: &str, expected: &[u8]) -> bool {
+    async fn has_object_with_body(&self, key: &str, expected: &[u8]) -> bool {
         get_object(&self.transfer_service.node, key).await.is_ok_and(|body| body == expected)
     }
 }

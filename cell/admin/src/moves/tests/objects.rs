@@ -1,6 +1,6 @@
-//! Tests of importing single objects into a live bucket.
+//! Tests of importing single objects into a bucket of an account that the cell serves.
 
-use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, account, body};
+use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, account, random_body};
 use crate::moves::{error::TransferError, objects::IncomingObject};
 use bulkhead_cell_index::{
     record::{Layout, Object},
@@ -15,9 +15,8 @@ async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<Impor
     let bucket = view.bucket(BUCKET)?.expect("created").id;
     let object: Object = view.object(bucket, "large")?.expect("stored");
     let Layout::Segments(segments) = &object.layout else { panic!("the object is too large to be inline") };
-    let source_ids = segments.iter().map(|segment| segment.blob).take(blob_count).collect();
-    let incoming =
-        IncomingObject { bucket, key: "taken".into(), object, source_blob_ids: source_ids, inline_body: None };
+    let source_blob_ids = segments.iter().map(|segment| segment.blob).take(blob_count).collect();
+    let incoming = IncomingObject { bucket, key: "taken".into(), object, source_blob_ids, inline_body: None };
     let started_at = Timestamp(u64::MAX);
 
     cell.transfer_service
@@ -32,11 +31,14 @@ async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<Impor
 #[tokio::test]
 async fn object_appears_after_last_chunk_and_decrypts_with_new_blob_ids() {
     let cell = TestCell::start_source().await;
-    assert!(matches!(import_large_object(&cell, 0).await, Err(TransferError::Rejected(_))), "a segment has no source");
+    assert!(
+        matches!(import_large_object(&cell, 0).await, Err(TransferError::Rejected(_))),
+        "the import is rejected if a segment has no source blob id"
+    );
     let receipt = import_large_object(&cell, 1).await.expect("accepted");
-    assert!(!cell.has_object("taken", &body(1, LARGE_OBJECT_BYTES)).await);
+    assert!(!cell.has_object_with_body("taken", &random_body(1, LARGE_OBJECT_BYTES)).await);
     assert_eq!(cell.complete_import(&cell, receipt).await, 3);
-    assert!(cell.has_object("taken", &body(1, LARGE_OBJECT_BYTES)).await);
+    assert!(cell.has_object_with_body("taken", &random_body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
-//! Tests of writes and moves into an erasure-coded cell whose coding job is behind.
+//! Tests of writes and moves into an erasure-coded cell whose erasure-coding job has a backlog.
 
-use super::{FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, body};
+use super::{FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, random_body};
 use crate::testing::{BUCKET, blueprint, root_caller};
 use bulkhead_cell_index::{
     coding::{CodingCommand, CodingQueue},
@@ -16,9 +16,9 @@ async fn erasure_coded_cell(blob_bytes_min: u64) -> TestCell {
     let mut blueprint = blueprint();
     blueprint.redundancy = Redundancy::Erasure(ErasureConfig { blob_bytes_min, ..ErasureConfig::default() });
     blueprint.capacity.bytes = 10 * LARGE_OBJECT_BYTES as u64;
-    let budget = blueprint.raw_space_budget().map(|budget| budget.with_largest_blob(LARGE_OBJECT_BYTES as u64));
+    let budget = blueprint.raw_space_budget().map(|budget| budget.with_blob_bytes_max(LARGE_OBJECT_BYTES as u64));
     let mut cell = TestCell::start_with_blueprint(2, FLEET_TOKEN, blueprint).await;
-    cell.transfer_service.node.raw_budget = budget;
+    cell.transfer_service.node.raw_space_budget = budget;
     cell
 }
 
@@ -27,44 +27,44 @@ async fn finish_coding(cell: &TestCell) {
     let waiting_blobs = CodingQueue::Waiting
         .list_page(cell.transfer_service.node.index.local_view().reader(), CodingQueue::start_position(), 100)
         .expect("readable");
-    for make_command in [CodingCommand::MarkCoded, CodingCommand::DropCopies] {
+    for make_command in [CodingCommand::MarkCoded, CodingCommand::MarkCopiesFreeable] {
         let blobs = waiting_blobs.iter().map(|(_, segment)| segment.blob).collect();
         cell.transfer_service.execute(Command::ErasureCoding(make_command(blobs))).await.expect("applied");
     }
 }
 
-async fn with_seven_objects(cell: TestCell) -> TestCell {
+async fn with_seven_large_objects(cell: TestCell) -> TestCell {
     let cell = cell.with_account_and_objects().await;
     for number in 2..=7 {
-        cell.put(&format!("large-{number}"), body(number, LARGE_OBJECT_BYTES)).await;
+        cell.put(&format!("large-{number}"), random_body(number, LARGE_OBJECT_BYTES)).await;
     }
     cell
 }
 
 async fn put_eighth_object(cell: &TestCell) -> Result<(), OpError> {
     let request =
-        put_object::Request::new(BUCKET.into(), "eighth".into(), Body::from_bytes(body(8, LARGE_OBJECT_BYTES)));
+        put_object::Request::new(BUCKET.into(), "eighth".into(), Body::from_bytes(random_body(8, LARGE_OBJECT_BYTES)));
     put_object::run(&cell.transfer_service.node, &root_caller(&cell.transfer_service.node), request).await.map(drop)
 }
 
 #[tokio::test]
 async fn write_is_throttled_until_coding_frees_raw_space() {
-    let cell = with_seven_objects(erasure_coded_cell(1).await).await;
+    let cell = with_seven_large_objects(erasure_coded_cell(1).await).await;
     assert!(matches!(put_eighth_object(&cell).await, Err(OpError::Overloaded(Reason::CodingBehind))));
-    cell.put("inline", body(9, 16 << 10)).await;
+    cell.put("inline", random_body(9, 16 << 10)).await;
     finish_coding(&cell).await;
-    put_eighth_object(&cell).await.expect("coding has freed the replicas");
+    put_eighth_object(&cell).await.expect("erasure coding has freed the space of the full copies");
 }
 
 #[tokio::test]
 async fn cell_with_blobs_too_small_to_code_reports_full() {
-    let cell = with_seven_objects(erasure_coded_cell(1 << 20).await).await;
+    let cell = with_seven_large_objects(erasure_coded_cell(1 << 20).await).await;
     assert!(matches!(put_eighth_object(&cell).await, Err(OpError::Rejected(Rejection::CellFull { .. }))));
 }
 
 #[tokio::test]
 async fn move_from_replicated_cell_waits_for_erasure_coding() {
-    let source = with_seven_objects(TestCell::start(1, FLEET_TOKEN).await).await;
+    let source = with_seven_large_objects(TestCell::start(1, FLEET_TOKEN).await).await;
     let target = erasure_coded_cell(1).await;
     for object_count in [9, 11] {
         let result = target
@@ -87,6 +87,6 @@ async fn move_from_replicated_cell_waits_for_erasure_coding() {
         matches!(result, Err(TransferFailure::Transient(message)) if message.contains("waiting for erasure coding"))
     );
     finish_coding(&target).await;
-    target.take_over(&source).await;
-    assert!(target.has_object("eighth", &body(8, LARGE_OBJECT_BYTES)).await);
+    target.complete_move_from(&source).await;
+    assert!(target.has_object_with_body("eighth", &random_body(8, LARGE_OBJECT_BYTES)).await);
 }

@@ -1,6 +1,6 @@
 //! Tests of transferring objects that share blobs.
 
-use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, body};
+use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, random_body};
 use crate::moves::{error::TransferError, export::TransferPage, translate};
 use bulkhead_cell_index::{
     command::{Command, PutObject, Rejection},
@@ -9,9 +9,11 @@ use bulkhead_cell_index::{
     move_state::MoveCommand,
     record::{BucketId, Layout, Object},
     sharing::{BlobReferences, SharedWriteCommand},
-    testing::{account, audit, build_put, create_bucket, delete_bucket, delete_objects, sharing::duplicate_blobs},
+    testing::{
+        account, build_put, consistency, create_bucket, delete_bucket, delete_objects, sharing::duplicate_blobs,
+    },
 };
-use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
+use bulkhead_cell_limits::DELETED_BUCKET_ROWS_PER_COMMAND;
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
@@ -20,8 +22,8 @@ use bulkhead_transfer::{
     discard::DiscardProof,
 };
 
-/// Sorts after [`BUCKET`], so its rows come later in a page.
-const LATER_BUCKET: &str = "zzz";
+/// The name of a bucket that sorts after [`BUCKET`], so that its rows come later in a page.
+const LAST_SORTED_BUCKET: &str = "zzz";
 
 impl TestCell {
     pub(super) fn bucket_id(&self, name: &str) -> BucketId {
@@ -52,16 +54,16 @@ impl TestCell {
     ) {
         let put = Box::new(PutObject { encryption, ..build_put(self.bucket_id(bucket), key, 1, len, layout, None) });
         let references = BlobReferences { source_bucket: Some(self.bucket_id(BUCKET)), ..BlobReferences::default() };
-        self.apply(Command::ShareBlobs(SharedWriteCommand::PutObject { put, manifest, references })).await;
+        self.apply(Command::WriteWithSharedBlobs(SharedWriteCommand::PutObject { put, manifest, references })).await;
     }
 
-    async fn transfer_page(&self, source: &Self) -> TransferPage {
+    async fn next_decoded_page(&self, source: &Self) -> TransferPage {
         format::decode(&self.next_page(source).await.expect("a page")).expect("the page decodes")
     }
 
-    async fn assert_equals(&self, source: &Self) {
+    async fn assert_same_contents(&self, source: &Self) {
         assert_eq!(source.digests().await.first_difference(&self.digests().await), None);
-        audit::check_references(self.transfer_service.node.index.local_view().reader());
+        consistency::check_references(self.transfer_service.node.index.local_view().reader());
     }
 }
 
@@ -78,7 +80,7 @@ fn sparse_object(template: Object, run_count: usize) -> Object {
 }
 
 #[tokio::test]
-async fn shared_blob_is_transferred_and_inspected_once() {
+async fn shared_blob_is_transferred_and_checked_once() {
     let (source, target) = TestCell::start_pair().await;
     for (case_name, expected_chunks) in [("same page", 3), ("later page", 0)] {
         for key in ["large", "small"] {
@@ -87,20 +89,20 @@ async fn shared_blob_is_transferred_and_inspected_once() {
         assert_eq!(target.catch_up(&source).await, expected_chunks, "{case_name}");
     }
 
-    target.assert_equals(&source).await;
+    target.assert_same_contents(&source).await;
     assert!(duplicate_blobs(target.transfer_service.node.index.local_view().reader(), account(1)).is_empty());
-    assert_eq!(target.verify_readable().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
+    assert_eq!(target.check_readable().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
     target.corrupt_first_chunk();
-    assert!(matches!(target.verify_readable().await, Err(TransferFailure::Transient(_))));
+    assert!(matches!(target.check_readable().await, Err(TransferFailure::Transient(_))));
 }
 
 #[tokio::test]
 async fn kept_copy_reuses_blob_of_object_moved_to_another_bucket() {
     for deletes_bucket in [false, true] {
         let (old_cell, new_cell) = TestCell::start_pair().await;
-        new_cell.take_over(&old_cell).await;
-        new_cell.apply(create_bucket(LATER_BUCKET, 1, 2)).await;
-        new_cell.put_shared_object(LATER_BUCKET, "renamed", new_cell.object_record("large")).await;
+        new_cell.complete_move_from(&old_cell).await;
+        new_cell.apply(create_bucket(LAST_SORTED_BUCKET, 1, 2)).await;
+        new_cell.put_shared_object(LAST_SORTED_BUCKET, "renamed", new_cell.object_record("large")).await;
         new_cell.apply(delete_objects(new_cell.bucket_id(BUCKET), &["large", "small"])).await;
         if deletes_bucket {
             new_cell.apply(delete_bucket(new_cell.bucket_id(BUCKET), BUCKET)).await;
@@ -108,12 +110,12 @@ async fn kept_copy_reuses_blob_of_object_moved_to_another_bucket() {
 
         assert_eq!(old_cell.catch_up(&new_cell).await, 0);
         old_cell
-            .send_order(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy: Some(Epoch(1)) })
+            .change_presence(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy_epoch: Some(Epoch(1)) })
             .await
             .expect("the move back starts");
 
-        old_cell.assert_equals(&new_cell).await;
-        assert_eq!(old_cell.verify_readable().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
+        old_cell.assert_same_contents(&new_cell).await;
+        assert_eq!(old_cell.check_readable().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
     }
 }
 
@@ -129,8 +131,8 @@ async fn damaged_blob_is_not_reused() {
         assert_eq!(target.catch_up(&source).await, expected_chunks);
     }
 
-    target.take_over(&source).await;
-    assert!(target.has_object("third", &body(1, LARGE_OBJECT_BYTES)).await);
+    target.complete_move_from(&source).await;
+    assert!(target.has_object_with_body("third", &random_body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]
@@ -138,21 +140,21 @@ async fn blobs_of_discarded_copy_are_not_reused() {
     let (source, target) = TestCell::start_pair().await;
     // Add many rows that sort before the large object, so that the discard has not yet deleted that object when the
     // next copy starts.
-    for n in 0..3 * DROPPED_ROWS_PER_COMMAND {
+    for n in 0..3 * DELETED_BUCKET_ROWS_PER_COMMAND {
         source.put_shared_object(BUCKET, &n.to_string(), source.object_record("small")).await;
     }
 
     target.catch_up(&source).await;
     target
-        .call_ok::<AccountStatus>(Call::ResetCopyWithProof {
+        .call_ok::<AccountStatus>(Call::DeleteCopyWithProof {
             step: target.status().await.import_step,
-            proof: DiscardProof::Released,
+            proof: DiscardProof::ReleasedByAdmin,
         })
         .await;
 
     target.start_copy(&source).await;
     assert_eq!(target.catch_up(&source).await, 3);
-    target.assert_equals(&source).await;
+    target.assert_same_contents(&source).await;
 }
 
 #[tokio::test]
@@ -162,7 +164,7 @@ async fn page_is_rejected_if_blob_was_released_after_translation() {
         target.catch_up(&source).await;
         source.put_shared_object(BUCKET, "copy", source.object_record(key)).await;
 
-        let transfer_page = target.transfer_page(&source).await;
+        let transfer_page = target.next_decoded_page(&source).await;
         let reusable_blobs = Some(target.transfer_service.reusable_blobs(account(1)));
         let stale_translation = translate::translate_page(
             target.transfer_service.node.index.local_view().reader(),
@@ -176,7 +178,12 @@ async fn page_is_rejected_if_blob_was_released_after_translation() {
 
         let step = target.status().await.import_step + 1;
         let page = Box::new(stale_translation.expect("the translation needs no new blob ids").page);
-        let import = MoveCommand::ImportShared { account: account(1), first_epoch: Epoch(1), import_step: step, page };
+        let import = MoveCommand::ImportWithSharedBlobs {
+            account: account(1),
+            copy_start_epoch: Epoch(1),
+            import_step: step,
+            page,
+        };
         let error = target.transfer_service.execute(Command::Move(import)).await.expect_err("the blob was deleted");
         assert!(matches!(error, TransferError::Rejected(Rejection::BlobNotShareable)), "{error}");
         assert!(matches!(TransferFailure::from(error), TransferFailure::Transient(_)));
@@ -184,10 +191,10 @@ async fn page_is_rejected_if_blob_was_released_after_translation() {
 }
 
 #[tokio::test]
-async fn format_13_target_gets_separate_blob_per_copy() {
+async fn format_13_target_gets_separate_blob_for_each_object() {
     let (source, target) = TestCell::start_pair().await;
     source.put_shared_object(BUCKET, "copy", source.object_record("large")).await;
-    let transfer_page = target.transfer_page(&source).await;
+    let transfer_page = target.next_decoded_page(&source).await;
     let new_blob_ids = (1..=3_u128).map(Into::into).collect();
     let translated = translate::translate_page(
         target.transfer_service.node.index.local_view().reader(),
@@ -205,11 +212,11 @@ async fn large_record_is_imported_but_invalid_manifest_is_rejected() {
     let (source, target) = TestCell::start_pair().await;
     source.put_shared_object(BUCKET, "sparse", sparse_object(source.object_record("large"), 250_000)).await;
     target.catch_up(&source).await;
-    target.assert_equals(&source).await;
+    target.assert_same_contents(&source).await;
 
     let valid_object = sparse_object(source.object_record("large"), 2);
     source.put_shared_object(BUCKET, "short", valid_object.clone()).await;
-    let mut transfer_page = target.transfer_page(&source).await;
+    let mut transfer_page = target.next_decoded_page(&source).await;
     transfer_page.page.buckets[0].rows[0].value = Some(format::encode(&Object { len: 3, ..valid_object }).into());
     let result = target.import(target.status().await.import_step + 1, transfer_page.encode()).await;
     assert_eq!(result.err(), Some(TransferError::from(Rejection::InvalidImport).into()));

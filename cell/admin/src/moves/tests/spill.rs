@@ -1,16 +1,16 @@
 //! Tests that small object bodies are stored as chunks instead of in the index once the limit on inline bytes is
 //! reached, for uploads and for every kind of import.
 
-use super::{BUCKET, FLEET_TOKEN, TestCell, account, body};
+use super::{BUCKET, FLEET_TOKEN, TestCell, account, random_body};
 use crate::moves::objects::IncomingObject;
 use bulkhead_cell_index::{
     format,
     record::{Layout, Object},
     replication::IncomingVersion,
-    testing::{audit, delete_objects},
+    testing::{consistency, delete_objects},
     undo::{
         OBJECT_KIND,
-        transfer::{MovedUndoRecord, UndoLogPage},
+        transfer::{TransferredUndoRecord, UndoLogPage},
     },
 };
 use bulkhead_cell_ops::range::chunk_id;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 impl TestCell {
     /// Returns a source cell whose object `small` has used up the limit on inline bytes.
-    async fn at_limit() -> Self {
+    async fn start_at_inline_limit() -> Self {
         Self::start_with_inline_limit(1, FLEET_TOKEN, Some(100)).await.with_account_and_objects().await
     }
 
@@ -27,7 +27,7 @@ impl TestCell {
         matches!(self.object_record(key).layout, Layout::Inline(_))
     }
 
-    fn stored_body(&self, key: &str) -> Bytes {
+    fn stored_inline_body(&self, key: &str) -> Bytes {
         let blob = self.object_record(key).layout.first_blob().expect("the object has a blob");
         self.transfer_service.node.index.local_view().inline_body(blob).expect("the object is inline")
     }
@@ -35,15 +35,18 @@ impl TestCell {
 
 #[tokio::test]
 async fn small_bodies_become_chunks_at_limit_until_deletes_free_space() {
-    let cell = TestCell::at_limit().await;
-    cell.put("beyond", body(3, 100)).await;
+    let cell = TestCell::start_at_inline_limit().await;
+    cell.put("beyond", random_body(3, 100)).await;
     cell.put("empty", Bytes::new()).await;
     assert!(cell.is_inline("small") && !cell.is_inline("beyond"));
-    assert!(cell.has_object("beyond", &body(3, 100)).await && cell.has_object("empty", &[]).await);
+    assert!(
+        cell.has_object_with_body("beyond", &random_body(3, 100)).await
+            && cell.has_object_with_body("empty", &[]).await
+    );
     cell.apply(delete_objects(cell.bucket_id(BUCKET), &["small"])).await;
-    cell.put("again", body(4, 100)).await;
+    cell.put("again", random_body(4, 100)).await;
     assert!(cell.is_inline("again"));
-    audit::check_references(cell.transfer_service.node.index.local_view().reader());
+    consistency::check_references(cell.transfer_service.node.index.local_view().reader());
 }
 
 #[tokio::test]
@@ -52,33 +55,38 @@ async fn account_moves_to_cell_without_inline_space_and_back() {
     let new_cell = TestCell::start_with_inline_limit(2, FLEET_TOKEN, Some(0)).await;
     new_cell.start_copy(&old_cell).await;
     old_cell.put("empty", Bytes::new()).await;
-    old_cell.put("largest", body(3, 16 << 10)).await;
+    old_cell.put("largest", random_body(3, 16 << 10)).await;
     old_cell.put_shared_object(BUCKET, "copy", old_cell.object_record("small")).await;
     new_cell.catch_up(&old_cell).await;
 
     // Rewrite `small` in the source. The target then receives an inline row that replaces one in which it has stored
     // the same body as a chunk.
     old_cell.put_shared_object(BUCKET, "small", old_cell.object_record("small")).await;
-    new_cell.take_over(&old_cell).await;
-    for (key, expected) in [("small", body(2, 100)), ("copy", body(2, 100)), ("largest", body(3, 16 << 10))] {
-        assert!(!new_cell.is_inline(key) && new_cell.has_object(key, &expected).await, "{key}");
+    new_cell.complete_move_from(&old_cell).await;
+    for (key, expected) in
+        [("small", random_body(2, 100)), ("copy", random_body(2, 100)), ("largest", random_body(3, 16 << 10))]
+    {
+        assert!(!new_cell.is_inline(key) && new_cell.has_object_with_body(key, &expected).await, "{key}");
     }
-    assert!(new_cell.has_object("empty", &[]).await);
+    assert!(new_cell.has_object_with_body("empty", &[]).await);
 
     new_cell.put_shared_object(BUCKET, "copy", new_cell.object_record("small")).await;
     old_cell.catch_up(&new_cell).await;
     old_cell.activate(3).await;
-    assert!(old_cell.has_object("small", &body(2, 100)).await && old_cell.has_object("copy", &body(2, 100)).await);
+    assert!(
+        old_cell.has_object_with_body("small", &random_body(2, 100)).await
+            && old_cell.has_object_with_body("copy", &random_body(2, 100)).await
+    );
     [old_cell, new_cell]
         .iter()
-        .for_each(|cell| audit::check_references(cell.transfer_service.node.index.local_view().reader()));
+        .for_each(|cell| consistency::check_references(cell.transfer_service.node.index.local_view().reader()));
 }
 
 #[tokio::test]
 async fn restored_body_becomes_chunk_unless_truncated() {
-    let cell = TestCell::at_limit().await;
+    let cell = TestCell::start_at_inline_limit().await;
     let restore =
-        |stored_body| {
+        |stored_inline_body| {
             let bucket = cell.bucket_id(BUCKET);
             let object = cell.object_record("small");
             let incoming = IncomingObject {
@@ -86,7 +94,7 @@ async fn restored_body_becomes_chunk_unless_truncated() {
                 key: "restored".into(),
                 object,
                 source_blob_ids: Vec::new(),
-                inline_body: Some(stored_body),
+                inline_body: Some(stored_inline_body),
             };
             let started_at = Timestamp(u64::MAX);
 
@@ -95,17 +103,17 @@ async fn restored_body_becomes_chunk_unless_truncated() {
             })
         };
 
-    restore(cell.stored_body("small").slice(1..)).await.expect_err("a byte is missing");
-    restore(cell.stored_body("small")).await.expect("restored");
-    assert!(!cell.is_inline("restored") && cell.has_object("restored", &body(2, 100)).await);
+    restore(cell.stored_inline_body("small").slice(1..)).await.expect_err("a byte is missing");
+    restore(cell.stored_inline_body("small")).await.expect("restored");
+    assert!(!cell.is_inline("restored") && cell.has_object_with_body("restored", &random_body(2, 100)).await);
 }
 
 #[tokio::test]
 async fn undo_records_that_share_a_body_share_its_chunk() {
-    let cell = TestCell::at_limit().await;
+    let cell = TestCell::start_at_inline_limit().await;
     let object = cell.object_record("small");
-    let stored_body = cell.stored_body("small");
-    let record = |body: Option<Bytes>| MovedUndoRecord {
+    let stored_inline_body = cell.stored_inline_body("small");
+    let record = |body: Option<Bytes>| TransferredUndoRecord {
         time: Timestamp(1),
         bucket: BUCKET.into(),
         kind: OBJECT_KIND,
@@ -116,14 +124,16 @@ async fn undo_records_that_share_a_body_share_its_chunk() {
     };
 
     let mut page =
-        UndoLogPage { records: vec![record(Some(stored_body.clone())), record(None)], ..UndoLogPage::default() };
+        UndoLogPage { records: vec![record(Some(stored_inline_body.clone())), record(None)], ..UndoLogPage::default() };
     cell.transfer_service.spill_undo_inline_bodies(account(1), &mut page).await.expect("stored");
     for record in page.records {
         let object: Object = format::decode(record.object().expect("an object")).expect("valid");
-        let (Layout::Segments(segments), None) = (object.layout, record.inline_body) else { panic!("still inline") };
+        let (Layout::Segments(segments), None) = (object.layout, record.inline_body) else {
+            panic!("the body is stored as a chunk instead of inline")
+        };
         let node = &cell.transfer_service.node;
-        let range = 0..stored_body.len() as u32;
+        let range = 0..stored_inline_body.len() as u32;
         let chunk = node.chunks.get(chunk_id(segments[0].blob, 0), range, node.chunk_deadline()).await;
-        assert_eq!(chunk.expect("readable"), stored_body);
+        assert_eq!(chunk.expect("readable"), stored_inline_body);
     }
 }

@@ -2,7 +2,7 @@
 //! the real route and [`CellClient`].
 
 use super::{
-    BUCKET, FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, body, create_bucket, put_account,
+    BUCKET, FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, create_bucket, put_account, random_body,
 };
 use crate::moves::{
     TransferService,
@@ -30,7 +30,7 @@ use bulkhead_service::{
 use bulkhead_transfer::{
     CellClient, PresenceOrder,
     backup::{BackupKey, BackupPage},
-    call::{self, Call, ExportedPage, ImportReceipt, OrderParams, TransferFailure},
+    call::{self, Call, ExportedPage, ImportReceipt, PresenceOrderParams, TransferFailure},
     damage::DamageCall,
     discard::{DiscardProof, RESTORE_FEED_CONSUMER},
     replication::ReplicationQueue,
@@ -40,8 +40,8 @@ use bulkhead_transfer::{
 };
 use bytes::Bytes;
 
-const COPY_EPOCH: Epoch = Epoch(1);
-const IMPORT_GRANT: TicketGrant = TicketGrant::Import { start_epoch: COPY_EPOCH };
+const COPY_START_EPOCH: Epoch = Epoch(1);
+const IMPORT_GRANT: TicketGrant = TicketGrant::Import { start_epoch: COPY_START_EPOCH };
 
 fn export_grant() -> TicketGrant {
     TicketGrant::Export { feed_consumer: FEED_CONSUMER.into() }
@@ -55,11 +55,11 @@ fn admin_token() -> Token {
     Token::new(&"admin".repeat(8)).expect("long enough")
 }
 
-fn issuer() -> TicketKey {
+fn ticket_key() -> TicketKey {
     TicketKey::new(&cell_id(), &admin_token())
 }
 
-fn claims(account_number: u64, grant: TicketGrant) -> TicketClaims {
+fn ticket_claims(account_number: u64, grant: TicketGrant) -> TicketClaims {
     TicketClaims { account: account(account_number), grant, peer_key: None, expires_at: Timestamp(u64::MAX) }
 }
 
@@ -78,9 +78,9 @@ impl TestCell {
         self.transfer_service.public_key().await.expect("the cell has the newest format")
     }
 
-    async fn worker_client(&self, account_number: u64, grant: TicketGrant, peer: Option<PublicKey>) -> CellClient {
+    async fn worker_client(&self, account_number: u64, grant: TicketGrant, peer_key: Option<PublicKey>) -> CellClient {
         self.public_key().await;
-        let ticket = issuer().issue(&TicketClaims { peer_key: peer, ..claims(account_number, grant) });
+        let ticket = ticket_key().issue(&TicketClaims { peer_key, ..ticket_claims(account_number, grant) });
         CellClient::with_ticket(
             cell_id(),
             account(account_number),
@@ -98,9 +98,10 @@ impl TestCell {
 
     async fn can_decrypt(&self, key: TransferKey, page: &[u8]) -> bool {
         let mut transfer_page: TransferPage = format::decode(page).expect("a page");
-        let moves = TransferService { transfer_key: key, ..self.transfer_service.clone() };
-        let result =
-            moves.reencrypt_for_cell(&moves.node.index.local_view(), account(1), &mut transfer_page.page).await;
+        let transfer_service = TransferService { transfer_key: key, ..self.transfer_service.clone() };
+        let result = transfer_service
+            .reencrypt_for_cell(&transfer_service.node.index.local_view(), account(1), &mut transfer_page.page)
+            .await;
         assert!(matches!(result, Ok(()) | Err(TransferError::UndecryptableSecrets)), "{result:?}");
         result.is_ok()
     }
@@ -130,17 +131,17 @@ async fn first_page(source: &CellClient) -> Bytes {
 #[tokio::test]
 async fn foreign_expired_or_altered_ticket_is_rejected() {
     let cell = TestCell::start_source().await;
-    let valid_claims = claims(1, export_grant());
+    let valid_claims = ticket_claims(1, export_grant());
     let client = cell.worker_client(1, export_grant(), None).await;
-    let forked_client = client.fork();
-    let expired_ticket = issuer().issue(&TicketClaims { expires_at: Timestamp(1), ..valid_claims.clone() });
-    let [valid_bytes, expired_bytes] = [&issuer().issue(&valid_claims), &expired_ticket].map(call::encode);
+    let cloned_client = client.independent_clone();
+    let expired_ticket = ticket_key().issue(&TicketClaims { expires_at: Timestamp(1), ..valid_claims.clone() });
+    let [valid_bytes, expired_bytes] = [&ticket_key().issue(&valid_claims), &expired_ticket].map(call::encode);
     let tampered_ticket: Ticket =
         call::decode(&[&valid_bytes[..valid_bytes.len() - 64], &expired_bytes[expired_bytes.len() - 64..]].concat())
             .expect("the ticket decodes");
 
     for (ticket, expected_error) in [
-        (issuer().issue(&claims(2, export_grant())), TicketError::OtherAccount),
+        (ticket_key().issue(&ticket_claims(2, export_grant())), TicketError::OtherAccount),
         (
             TicketKey::new(&"c2".parse().expect("the cell id is valid"), &admin_token()).issue(&valid_claims),
             TicketError::Invalid,
@@ -153,42 +154,46 @@ async fn foreign_expired_or_altered_ticket_is_rejected() {
         (tampered_ticket, TicketError::Invalid),
     ] {
         client.renew_ticket(ticket);
-        assert_rejected(&forked_client, &Call::Status, expected_error).await;
+        assert_rejected(&cloned_client, &Call::Status, expected_error).await;
     }
 
-    client.renew_ticket(issuer().issue(&valid_claims));
-    assert_eq!(forked_client.status().await.expect("renewed").objects, 2);
+    client.renew_ticket(ticket_key().issue(&valid_claims));
+    assert_eq!(cloned_client.status().await.expect("renewed").objects, 2);
 }
 
 #[tokio::test]
 async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
     let cell = TestCell::start_source().await;
     let feed_consumer = || FEED_CONSUMER.to_owned();
-    let epoch = COPY_EPOCH;
-    let copy_epoch = COPY_EPOCH;
-    let parameters = OrderParams::default;
+    let epoch = COPY_START_EPOCH;
+    let start_epoch = COPY_START_EPOCH;
+    let parameters = PresenceOrderParams::default;
     let empty_bytes = Bytes::new;
 
     let forbidden_calls = [
-        Call::Order(PresenceOrder::Fence { epoch }, parameters()),
-        Call::Order(PresenceOrder::Activate { start_epoch: copy_epoch, epoch }, parameters()),
-        Call::Order(PresenceOrder::Discard { start_epoch: copy_epoch }, parameters()),
-        Call::OrderWithProof {
-            order: PresenceOrder::Discard { start_epoch: copy_epoch },
+        Call::ChangePresence(PresenceOrder::Fence { epoch }, parameters()),
+        Call::ChangePresence(PresenceOrder::Activate { start_epoch, epoch }, parameters()),
+        Call::ChangePresence(PresenceOrder::Discard { start_epoch }, parameters()),
+        Call::ChangePresenceWithProof {
+            order: PresenceOrder::Discard { start_epoch },
             params: parameters(),
-            proof: DiscardProof::Released,
+            proof: DiscardProof::ReleasedByAdmin,
         },
-        Call::ActivateOutdated { start_epoch: copy_epoch, epoch, params: parameters() },
-        Call::Drop { buckets: vec![BUCKET.into()], keys: Vec::new() },
-        Call::ResetCopy { step: 0 },
-        Call::ResetCopyWithProof { step: 0, proof: DiscardProof::Released },
-        Call::Pin { feed_consumer: feed_consumer() },
-        Call::Follow { feed_consumer: feed_consumer() },
-        Call::Unfollow { feed_consumer: feed_consumer() },
+        Call::ActivateOutdated { start_epoch, epoch, params: parameters() },
+        Call::DeleteFromCopy { buckets: vec![BUCKET.into()], keys: Vec::new() },
+        Call::DeleteCopy { step: 0 },
+        Call::DeleteCopyWithProof { step: 0, proof: DiscardProof::ReleasedByAdmin },
+        Call::AddPermanentFeedConsumer { feed_consumer: feed_consumer() },
+        Call::AddFeedConsumer { feed_consumer: feed_consumer() },
+        Call::RemoveFeedConsumer { feed_consumer: feed_consumer() },
         Call::AwaitUploads { epoch },
         Call::AwaitEndpointUploads { epoch },
-        Call::Damage(DamageCall::ReportSearch { repaired: Vec::new(), unrecoverable: vec![(1, 0)] }),
-        Call::Rescue(unsent_writes::UnsentWriteCall::Download { id: String::new(), offset: 0, allow_sse_s3: false }),
+        Call::Damage(DamageCall::ReportRepairResults { repaired: Vec::new(), unrecoverable: vec![(1, 0)] }),
+        Call::UnsentWrite(unsent_writes::UnsentWriteCall::Download {
+            id: String::new(),
+            offset: 0,
+            allow_sse_s3: false,
+        }),
         Call::ExportBackup {
             feed_consumer: feed_consumer(),
             position: empty_bytes(),
@@ -196,7 +201,7 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
             key: BackupKey([1; 32]),
         },
         Call::Restore {
-            start_epoch: copy_epoch,
+            start_epoch,
             step: 1,
             page: empty_bytes(),
             bodies: Vec::new(),
@@ -211,15 +216,15 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
     for grant in [
         export_grant(),
         IMPORT_GRANT,
-        TicketGrant::SendReplicas { job: 0 },
+        TicketGrant::SendReplicas { job_number: 0 },
         TicketGrant::ReceiveReplicas,
         TicketGrant::Backup { feed_consumer: feed_consumer() },
-        TicketGrant::Restore { start_epoch: copy_epoch },
+        TicketGrant::Restore { start_epoch },
         TicketGrant::RestoreObjects { bucket: BUCKET.into() },
-        TicketGrant::SendUnsent,
-        TicketGrant::ReceiveUnsent,
-        TicketGrant::ReadDamaged,
-        TicketGrant::RepairDamaged,
+        TicketGrant::SendUnsentWrites,
+        TicketGrant::ReceiveUnsentWrites,
+        TicketGrant::ReadChunksForRepair,
+        TicketGrant::RepairLostChunks,
         TicketGrant::RestoreLockedObjects { bucket: BUCKET.into() },
     ] {
         let client = cell.worker_client(1, grant, None).await;
@@ -230,7 +235,7 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
 }
 
 #[tokio::test]
-async fn ticket_reads_only_its_accounts_chunks_even_after_release() {
+async fn ticket_reads_only_its_accounts_chunks_even_after_overwrite() {
     let (source, _target) = TestCell::start_pair().await;
     let own_client = source.worker_client(1, export_grant(), None).await;
     let other_account_client = source.worker_client(2, export_grant(), None).await;
@@ -240,7 +245,7 @@ async fn ticket_reads_only_its_accounts_chunks_even_after_release() {
     assert_rejected(&other_account_client, &read_call, TicketError::NotOwned).await;
 
     first_page(&own_client).await;
-    source.put("large", body(3, 1)).await;
+    source.put("large", random_body(3, 1)).await;
     let state =
         keys::blobs::row(blob).get(source.transfer_service.serving_view(account(1)).await.expect("served").reader());
     assert!(matches!(state, Ok(Some(BlobState::Released { .. }))));
@@ -252,7 +257,7 @@ async fn ticket_reads_only_its_accounts_chunks_even_after_release() {
 async fn ticket_cannot_access_replicas_of_another_account() {
     let cell = TestCell::start_source().await;
     let (BucketId(bucket), object, _) = cell.large_object().await;
-    let peer = Some(cell.public_key().await);
+    let peer_key = Some(cell.public_key().await);
     let role = (account(1), "/", "role", "id", Vec::<String>::new(), BUCKET);
     let destination = ReplicationDestination {
         bucket: "other".into(),
@@ -262,16 +267,16 @@ async fn ticket_cannot_access_replicas_of_another_account() {
         overrides_owner: false,
     };
     let replica =
-        call::encode(&(format::REPLICAS_MIN_FORMAT, role, destination, "large", object.version().id, None::<()>));
+        call::encode(&(format::REPLICATION_MIN_FORMAT, role, destination, "large", object.version().id, None::<()>));
     let replica = cell.shared_transfer_key(&cell, None).await.sign(MessageKind::Replica, replica);
-    let other_account_client = cell.worker_client(2, TicketGrant::SendReplicas { job: 0 }, peer).await;
+    let other_account_client = cell.worker_client(2, TicketGrant::SendReplicas { job_number: 0 }, peer_key).await;
 
     for call in [
         Call::ReadQueue {
             queue: ReplicationQueue { account: account(1), bucket_id: bucket, is_failed_queue: false },
             after: Bytes::new(),
         },
-        Call::Settle { bucket, versions: Vec::new() },
+        Call::RecordReplicationOutcomes { bucket, versions: Vec::new() },
         Call::ReadFlattened { replica, blob: 0, index: 0 },
     ] {
         assert_rejected(&other_account_client, &call, TicketError::NotOwned).await;
@@ -282,17 +287,22 @@ async fn ticket_cannot_access_replicas_of_another_account() {
 async fn new_replication_job_revokes_earlier_tickets_of_account() {
     let cell = TestCell::start_source().await;
     let (BucketId(bucket), _, blob) = cell.large_object().await;
-    let settle_call = Call::Settle { bucket, versions: Vec::new() };
+    let record_outcomes_call = Call::RecordReplicationOutcomes { bucket, versions: Vec::new() };
     let start_job = async || {
-        cell.worker_client(1, TicketGrant::SendReplicas { job: cell.call_ok(Call::BeginReplication).await }, None).await
+        cell.worker_client(
+            1,
+            TicketGrant::SendReplicas { job_number: cell.call_ok(Call::BeginReplication).await },
+            None,
+        )
+        .await
     };
     let old_client = start_job().await;
     let new_client = start_job().await;
-    assert_eq!(new_client.call(&settle_call).await, Ok(()));
+    assert_eq!(new_client.call(&record_outcomes_call).await, Ok(()));
 
     for call in [
-        settle_call,
-        Call::Queues,
+        record_outcomes_call,
+        Call::ListReplicationQueues,
         Call::ReadQueue {
             queue: ReplicationQueue { account: account(1), bucket_id: bucket, is_failed_queue: false },
             after: Bytes::new(),
@@ -301,13 +311,13 @@ async fn new_replication_job_revokes_earlier_tickets_of_account() {
     ] {
         assert_rejected(&old_client, &call, TicketError::Revoked).await;
         assert_eq!(
-            old_client.call_with_code::<()>(&call).await.map_err(|coded| coded.code),
+            old_client.call_with_error_code::<()>(&call).await.map_err(|coded| coded.code),
             Err(TransferErrorCode::TicketRevoked)
         );
     }
 
-    let other_account_client = cell.worker_client(2, TicketGrant::SendReplicas { job: 0 }, None).await;
-    assert_eq!(other_account_client.call(&Call::Queues).await, Ok(Vec::<ReplicationQueue>::new()));
+    let other_account_client = cell.worker_client(2, TicketGrant::SendReplicas { job_number: 0 }, None).await;
+    assert_eq!(other_account_client.call(&Call::ListReplicationQueues).await, Ok(Vec::<ReplicationQueue>::new()));
 }
 
 #[tokio::test]
@@ -315,17 +325,20 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
     // Give the third cell the same cell key as the target, to show that the cell key is not enough to decrypt the page.
     let (source, target) = TestCell::start_pair().await;
     let third_cell = TestCell::start(2, FLEET_TOKEN).await;
-    let peer = Some(target.public_key().await);
-    let signed_page = first_page(&source.worker_client(1, export_grant(), peer).await).await;
+    let peer_key = Some(target.public_key().await);
+    let signed_page = first_page(&source.worker_client(1, export_grant(), peer_key).await).await;
     let page = &signed_page[..signed_page.len() - 32];
     assert!(target.can_decrypt(target.shared_transfer_key(&source, Some(1)).await, page).await);
     assert!(!target.can_decrypt(target.transfer_service.transfer_key.clone(), page).await);
     assert!(!third_cell.can_decrypt(third_cell.shared_transfer_key(&source, Some(1)).await, page).await);
 
-    let unpaired_page = first_page(&source.worker_client(1, export_grant(), None).await).await;
+    let page_without_peer_key = first_page(&source.worker_client(1, export_grant(), None).await).await;
     assert!(
         !target
-            .can_decrypt(target.transfer_service.transfer_key.clone(), &unpaired_page[..unpaired_page.len() - 32])
+            .can_decrypt(
+                target.transfer_service.transfer_key.clone(),
+                &page_without_peer_key[..page_without_peer_key.len() - 32]
+            )
             .await
     );
 
@@ -337,7 +350,7 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
     );
 
     let sample: Bytes =
-        admin_client.with_peer_key(target.public_key().await).call(&Call::Sample).await.expect("allowed");
+        admin_client.with_peer_key(target.public_key().await).call(&Call::ExportSample).await.expect("allowed");
     assert!(target.can_decrypt(target.shared_transfer_key(&source, Some(1)).await, &sample).await);
 
     target
@@ -345,15 +358,15 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
         .execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(vec![1]))))
         .await
         .expect("a second private key is accepted but ignored");
-    assert_eq!(Some(target.public_key().await), peer, "the cell keeps its first key pair");
+    assert_eq!(Some(target.public_key().await), peer_key, "the cell keeps its first key pair");
 }
 
 #[tokio::test]
 async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
     let (source, target) = TestCell::start_pair().await;
     let page = first_page(&source.worker_client(1, export_grant(), Some(target.public_key().await)).await).await;
-    let peer = Some(source.public_key().await);
-    let import = |page| Call::Import { start_epoch: COPY_EPOCH, step: 1, page };
+    let peer_key = Some(source.public_key().await);
+    let import = |page| Call::Import { start_epoch: COPY_START_EPOCH, step: 1, page };
     let mut altered_page = page.to_vec();
     altered_page[page.windows(5).position(|text| text == b"small").expect("the object's key")] = b'S';
 
@@ -365,27 +378,27 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
             import(target.next_page(&source).await.expect("a page that is encrypted with the fleet token")),
         ),
         (2, IMPORT_GRANT, import(page.clone())),
-        (1, IMPORT_GRANT, Call::Undo(UndoCall::Import { start_epoch: COPY_EPOCH, page: page.clone() })),
-        (1, TicketGrant::ReceiveReplicas, Call::Deliver { replica: page.clone() }),
-        (1, TicketGrant::ReceiveUnsent, unsent_writes::UnsentWriteCall::Store { version: page.clone() }.into()),
+        (1, IMPORT_GRANT, Call::Undo(UndoCall::Import { start_epoch: COPY_START_EPOCH, page: page.clone() })),
+        (1, TicketGrant::ReceiveReplicas, Call::StoreReplica { replica: page.clone() }),
+        (1, TicketGrant::ReceiveUnsentWrites, unsent_writes::UnsentWriteCall::Store { version: page.clone() }.into()),
     ] {
-        assert_rejected(&target.worker_client(account_number, grant, peer).await, &call, TicketError::NotAuthentic)
+        assert_rejected(&target.worker_client(account_number, grant, peer_key).await, &call, TicketError::NotAuthentic)
             .await;
     }
 
-    let receipt = target.worker_client(1, IMPORT_GRANT, peer).await.call(&import(page)).await.expect("unaltered");
+    let receipt = target.worker_client(1, IMPORT_GRANT, peer_key).await.call(&import(page)).await.expect("unaltered");
     assert_eq!(target.complete_import(&source, receipt).await, 3);
-    target.take_over(&source).await;
-    assert!(target.has_object("large", &body(1, LARGE_OBJECT_BYTES)).await);
+    target.complete_move_from(&source).await;
+    assert!(target.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
 }
 
 #[tokio::test]
-async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
+async fn restore_ticket_needs_sealed_key_and_cannot_alter_other_accounts() {
     let (source, target) = TestCell::start_pair().await;
     let sealed_key = |account_number| {
-        issuer().seal_backup_key(&Rng::from_seed(account_number), account(account_number), &BackupKey([9; 32]))
+        ticket_key().seal_backup_key(&Rng::from_seed(account_number), account(account_number), &BackupKey([9; 32]))
     };
-    let backup_call = |key| Call::BackSealed {
+    let backup_call = |key| Call::ExportBackupSealed {
         feed_consumer: FEED_CONSUMER.into(),
         position: Bytes::new(),
         committed_position: Bytes::new(),
@@ -401,7 +414,7 @@ async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
     assert!(target.can_decrypt(TransferKey::from_bytes([9; 32]), &page).await, "the format of backups is unchanged");
 
     let restore = |page| Call::RestoreSealed {
-        start_epoch: COPY_EPOCH,
+        start_epoch: COPY_START_EPOCH,
         step: 1,
         page,
         bodies: bodies.clone(),
@@ -409,16 +422,18 @@ async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
         key: sealed_key(1),
     };
 
-    let restore_client = target.worker_client(1, TicketGrant::Restore { start_epoch: COPY_EPOCH }, None).await;
+    let restore_client = target.worker_client(1, TicketGrant::Restore { start_epoch: COPY_START_EPOCH }, None).await;
     assert_rejected(&restore_client, &restore(page.clone()), "not being restored").await;
-    target.call_ok::<()>(Call::Pin { feed_consumer: RESTORE_FEED_CONSUMER.into() }).await;
+    target.call_ok::<()>(Call::AddPermanentFeedConsumer { feed_consumer: RESTORE_FEED_CONSUMER.into() }).await;
 
     target.transfer_service.execute(put_account(2, 1)).await.expect("a new account");
     target.transfer_service.execute(create_bucket("other", 2, 2)).await.expect("a new bucket");
-    for order in [PresenceOrder::Fence { epoch: COPY_EPOCH }, PresenceOrder::Keep { epoch: COPY_EPOCH }] {
+    for order in
+        [PresenceOrder::Fence { epoch: COPY_START_EPOCH }, PresenceOrder::KeepAsCopy { epoch: COPY_START_EPOCH }]
+    {
         target
             .transfer_service
-            .execute_order(account(2), (order, OrderParams::default()), None)
+            .change_presence(account(2), (order, PresenceOrderParams::default()), None)
             .await
             .expect("the account becomes a copy");
     }

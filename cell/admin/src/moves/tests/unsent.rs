@@ -1,6 +1,6 @@
 //! Tests of the calls that preserve writes that a cell had not sent to the standby before a failover.
 
-use super::{FLEET_TOKEN, TestCell, body};
+use super::{FLEET_TOKEN, TestCell, random_body};
 use crate::moves::{replicas::OutgoingObject, secrets::MessageKind};
 use bulkhead_cell_index::{
     command::Command,
@@ -21,25 +21,29 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 
 #[tokio::test]
-async fn destroyed_key_payload_cannot_mark_another_version_as_received() {
+async fn version_with_destroyed_key_cannot_mark_another_as_received() {
     let deposed_cell = TestCell::start_source().await;
     let new_cell = TestCell::start(2, FLEET_TOKEN).await.with_account_and_objects().await;
-    deposed_cell.put("unsent-destroyed", body(3, 100)).await;
-    deposed_cell.put("unsent-readable", body(4, 100)).await;
-    deposed_cell.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    deposed_cell.put("unsent-destroyed", random_body(3, 100)).await;
+    deposed_cell.put("unsent-readable", random_body(4, 100)).await;
+    deposed_cell.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
 
     let CandidatePage { mut candidates, .. } = deposed_cell
-        .call_ok(UnsentWriteCall::Candidates { from: SearchCursor::FULL_SCAN, failed_over_at: None }.into())
+        .call_ok(UnsentWriteCall::ListCandidates { from: SearchCursor::FULL_SCAN, failed_over_at: None }.into())
         .await;
     candidates.retain(|candidate| candidate.name.contains("unsent-"));
 
     let mut payloads: Vec<(UnsentVersion, OutgoingObject, Option<Vec<u8>>)> = Vec::new();
     for candidate in &candidates {
-        let version: Bytes =
-            deposed_cell.call_ok(UnsentWriteCall::Read { summary: candidate.summary.clone() }.into()).await;
+        let signed_payload: Bytes =
+            deposed_cell.call_ok(UnsentWriteCall::Read { descriptor: candidate.descriptor.clone() }.into()).await;
         payloads.push(
             call::decode(
-                deposed_cell.transfer_service.transfer_key.verify(MessageKind::UnsentWrite, &version).expect("signed"),
+                deposed_cell
+                    .transfer_service
+                    .transfer_key
+                    .verify(MessageKind::UnsentWrite, &signed_payload)
+                    .expect("signed"),
             )
             .expect("a version"),
         );
@@ -47,17 +51,18 @@ async fn destroyed_key_payload_cannot_mark_another_version_as_received() {
 
     // Simulate a destroyed KMS key. Such a version is sent without a secret.
     payloads[0].1.wrapped_secret = None;
-    let (destroyed_version, outgoing_object, account_key) = &payloads[0];
-    for (unsent_version, expected_missing) in [(&payloads[1].0, &candidates[..]), (destroyed_version, &candidates[1..])]
+    let (version_with_destroyed_key, outgoing_object, account_key) = &payloads[0];
+    for (unsent_version, expected_missing) in
+        [(&payloads[1].0, &candidates[..]), (version_with_destroyed_key, &candidates[1..])]
     {
-        let version = deposed_cell
+        let signed_payload = deposed_cell
             .transfer_service
             .transfer_key
             .sign(MessageKind::UnsentWrite, call::encode(&(unsent_version, outgoing_object, account_key)));
 
-        new_cell.call_ok::<ImportReceipt>(UnsentWriteCall::Store { version }.into()).await;
+        new_cell.call_ok::<ImportReceipt>(UnsentWriteCall::Store { version: signed_payload }.into()).await;
         assert_eq!(
-            new_cell.call_ok::<Vec<UnsentCandidate>>(UnsentWriteCall::Missing(candidates.clone()).into()).await,
+            new_cell.call_ok::<Vec<UnsentCandidate>>(UnsentWriteCall::FilterMissing(candidates.clone()).into()).await,
             expected_missing
         );
     }
@@ -68,7 +73,7 @@ async fn worker_cannot_rename_version_or_message_queue() {
     const NAME: &str = "genuine";
     let deposed_cell = TestCell::start_source().await;
     let account = account(1);
-    deposed_cell.put(NAME, body(3, 100)).await;
+    deposed_cell.put(NAME, random_body(3, 100)).await;
 
     let view = deposed_cell
         .transfer_service
@@ -78,7 +83,7 @@ async fn worker_cannot_rename_version_or_message_queue() {
         .await
         .expect("readable");
     let revision = view.identities_revision(account).expect("readable");
-    let key = view.account_key(account).expect("readable").expect("created by the PUT").id;
+    let account_key_id = view.account_key(account).expect("readable").expect("created by the PUT").id;
     let queue = Some(Queue::new(NAME.into(), QueueId(0), START_TIME));
     let changes = vec![IdentityChange::Queue { name: NAME.into(), queue }];
     deposed_cell
@@ -87,29 +92,30 @@ async fn worker_cannot_rename_version_or_message_queue() {
         .await
         .expect("a new queue");
 
-    let messages = vec![NewMessage { id: MessageId([1; 16]), delay_seconds: None, encrypted_body: body(4, 100) }];
+    let messages =
+        vec![NewMessage { id: MessageId([1; 16]), delay_seconds: None, encrypted_body: random_body(4, 100) }];
     let send = QueueCommand::Send {
         destination: MessageDestination::Queue(NAME.into()),
         destination_created_at: START_TIME,
-        account_key_id: key,
+        account_key_id,
         messages,
     };
     deposed_cell.transfer_service.execute(Command::Queue(account, send)).await.expect("sent");
-    deposed_cell.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    deposed_cell.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
 
-    let last_name_offset = |bytes: &[u8]| bytes.windows(NAME.len()).rposition(|window| window == NAME.as_bytes());
+    let last_offset_of_name = |bytes: &[u8]| bytes.windows(NAME.len()).rposition(|window| window == NAME.as_bytes());
     for from in [SearchCursor::FULL_SCAN, SearchCursor::Messages { from: 0 }] {
         let CandidatePage { candidates, .. } =
-            deposed_cell.call_ok(UnsentWriteCall::Candidates { from, failed_over_at: None }.into()).await;
+            deposed_cell.call_ok(UnsentWriteCall::ListCandidates { from, failed_over_at: None }.into()).await;
         let candidate = candidates
             .iter()
             .find(|candidate| candidate.name.contains(NAME))
             .expect("the write is listed as a candidate");
 
-        let mut summary = candidate.summary.to_vec();
-        summary[last_name_offset(&candidate.summary).expect("the summary contains the name")] = b'x';
+        let mut descriptor = candidate.descriptor.to_vec();
+        descriptor[last_offset_of_name(&candidate.descriptor).expect("the descriptor contains the name")] = b'x';
         let signed_payload: Bytes =
-            deposed_cell.call_ok(UnsentWriteCall::Read { summary: summary.into() }.into()).await;
-        assert!(last_name_offset(&signed_payload).is_some(), "{} was renamed", candidate.name);
+            deposed_cell.call_ok(UnsentWriteCall::Read { descriptor: descriptor.into() }.into()).await;
+        assert!(last_offset_of_name(&signed_payload).is_some(), "{} was renamed", candidate.name);
     }
 }

@@ -1,10 +1,11 @@
-//! Exports the next page of an account's undo log from one consistent view of the index. The page is sent to the
-//! *copy*, the replica of the account in another cell. Exporting has no side effects.
+//! Exports the next page of an account's undo log from one consistent view of the index, for the account's copy in
+//! another cell. Exporting has no side effects.
 //!
-//! Records are ordered by time, then by item. Records of the current millisecond are left for a later page, because new
-//! ones could still sort before the last one read.
+//! Undo records share a column family with the recorded outcomes. They are ordered by time, then by item (the object,
+//! setting or identity that changed). Records of the current millisecond are left for a later page, because new ones
+//! could still sort before the last one read.
 
-use crate::moves::{error::TransferError, export::blob_weight};
+use crate::moves::{error::TransferError, export::counted_blob_bytes};
 use bulkhead_cell_index::{
     command::Rejection,
     format::{self, Record, V14},
@@ -13,12 +14,12 @@ use bulkhead_cell_index::{
     record::{Layout, Object},
     undo::{
         self, PreviousValue, UndoItem,
-        transfer::{MovedUndoRecord, UndoLogEnd, UndoLogPage, UndoLogPosition},
+        transfer::{FencedSourceState, TransferredUndoRecord, UndoLogPage, UndoLogPosition},
     },
 };
 use bulkhead_cell_limits::{
     moves::{PAGE_BLOB_BYTES, PAGE_ROWS_MAX},
-    undo::LOG_PAGE_BYTES_MAX,
+    undo::UNDO_LOG_PAGE_BYTES_MAX,
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -31,8 +32,9 @@ use serde::{Deserialize, Serialize};
 pub struct UndoTransferPage {
     pub page: UndoLogPage,
     /// The number of days for which the source cell keeps the account's undo records.
-    pub days: u16,
-    /// Whether the whole log has any records.
+    #[serde(rename = "days")]
+    pub retention_days: u16,
+    /// Whether the source's undo log has any records, in this page or elsewhere.
     pub has_records: bool,
 }
 
@@ -69,7 +71,7 @@ pub fn export_page(
         AccountPresence::Serving { .. } => None,
         AccountPresence::Fenced { epoch } => Some(epoch),
         presence @ (AccountPresence::Absent { .. } | AccountPresence::Copy { .. }) => {
-            return Err(Rejection::UnexpectedPresence(presence).into());
+            return Err(Rejection::UnexpectedAccountState(presence).into());
         }
     };
 
@@ -80,7 +82,7 @@ pub fn export_page(
     let window_start = undo::retention_window(view, account)?.unwrap_or(window).earliest_time(now);
     let time_prefix = keys::undo::time_prefix(account);
     let mut last_key = from.as_ref().map(|from| from.last_record_key.clone()).unwrap_or_default();
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
 
     // Skip the records up to `window_start`, because no rewind can go back that far.
     let start_key = [&last_key[..], &[0]].concat().max((window_start.0 + 1).to_be_bytes().to_vec());
@@ -90,17 +92,17 @@ pub fn export_page(
     let mut page_bytes = 0;
     let mut blob_bytes = 0;
     let mut is_full = false;
-    let mut is_deferred = false;
+    let mut reached_current_millisecond = false;
 
     while let Some((time_and_item, _)) = entry_with_prefix(&*cursor, &time_prefix) {
         let (record, record_blob_bytes) = read_record(view, account, time_and_item)?;
         let [value_bytes, body_bytes] =
             [&record.previous_value, &record.inline_body].map(|part| part.as_ref().map_or(0, Bytes::len));
         page_bytes += time_and_item.len() + 2 * value_bytes + body_bytes;
-        is_deferred = record.time >= now;
+        reached_current_millisecond = record.time >= now;
         is_full = records.len() == PAGE_ROWS_MAX
-            || !records.is_empty() && (page_bytes > LOG_PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
-        if is_deferred || is_full {
+            || !records.is_empty() && (page_bytes > UNDO_LOG_PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
+        if reached_current_millisecond || is_full {
             break;
         }
 
@@ -110,12 +112,12 @@ pub fn export_page(
         cursor.advance()?;
     }
 
-    let is_last = !(is_full || is_deferred && fenced_epoch.is_some());
-    let must_advance_time = is_deferred && !is_full && (fenced_epoch.is_some() || records.is_empty());
+    let is_last = !(is_full || reached_current_millisecond && fenced_epoch.is_some());
+    let must_advance_time = reached_current_millisecond && !is_full && (fenced_epoch.is_some() || records.is_empty());
     let feed_end = keys::feeds::feed(account).get(view)?.ok_or(TransferError::TooFarBehindFeed)?.next_entry;
     let to = UndoLogPosition {
         last_record_key: last_key,
-        end: fenced_epoch.filter(|_| is_last).map(|epoch| UndoLogEnd { epoch, feed_end }),
+        fenced_source: fenced_epoch.filter(|_| is_last).map(|epoch| FencedSourceState { epoch, feed_end }),
     };
 
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
@@ -128,25 +130,35 @@ pub fn export_page(
         shortened_at: log.shortened_at,
         records,
     };
-    let transfer_page =
-        advances_position.then_some(UndoTransferPage { page, days: window.days, has_records: log.size.records > 0 });
+    let transfer_page = advances_position.then_some(UndoTransferPage {
+        page,
+        retention_days: window.days,
+        has_records: log.size.records > 0,
+    });
     Ok(ExportedUndoPage { transfer_page, is_last, must_advance_time })
 }
 
 /// Returns the record with this time and item, and the number of blob bytes that it counts against the page's limit
-/// (see [`blob_weight`]).
+/// (see [`counted_blob_bytes`]).
 fn read_record(
     view: &dyn StateReader,
     account: AccountId,
     time_and_item: &[u8],
-) -> Result<(MovedUndoRecord, u64), StoreError> {
+) -> Result<(TransferredUndoRecord, u64), StoreError> {
     let missing_part_error =
         |part: &str| StoreError::Corrupt { subject: "an undo record", reason: format!("its {part} is missing") };
     let (time, bucket, kind, key) = keys::undo::parse_time_key(time_and_item)?;
     let row = keys::undo::previous_value(account, UndoItem { bucket: &bucket, kind, key: &key }, time);
     let PreviousValue(previous_value) = row.get(view)?.ok_or_else(|| missing_part_error("value"))?;
-    let mut record =
-        MovedUndoRecord { time, bucket, kind, key, previous_value, inline_body: None, reuses_existing_blobs: false };
+    let mut record = TransferredUndoRecord {
+        time,
+        bucket,
+        kind,
+        key,
+        previous_value,
+        inline_body: None,
+        reuses_existing_blobs: false,
+    };
     let Some(object) = record.object().map(|object| format::decode::<Object>(object)).transpose()? else {
         return Ok((record, 0));
     };
@@ -155,11 +167,11 @@ fn read_record(
         Layout::Inline(blob) => blob,
         Layout::Segments(segments) => {
             let bytes = segments.iter().map(|segment| segment.len).sum();
-            return Ok((record, blob_weight(object.manifest.is_some(), object.len, bytes)));
+            return Ok((record, counted_blob_bytes(object.manifest.is_some(), object.len, bytes)));
         }
     };
 
     let body = view.get(inline::FAMILY, &inline::key(blob))?.ok_or_else(|| missing_part_error("inline body"))?;
-    record.inline_body = Some(format::decode_body(&body)?);
+    record.inline_body = Some(format::decode_inline_body(&body)?);
     Ok((record, 0))
 }

@@ -1,5 +1,5 @@
 //! Handles the calls that transfer an account's undo log from the source cell to the account's copy in another cell
-//! ([`bulkhead_transfer::undo`]). `copy_epoch` is the epoch at which that copy was started.
+//! ([`bulkhead_transfer::undo`]).
 
 pub mod export;
 pub mod translate;
@@ -34,16 +34,18 @@ impl TransferService {
         match call {
             UndoCall::Status => encode_response(self.undo_status(account, is_supported).await),
             _ if !is_supported => encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes)),
-            UndoCall::Export { position } => encode_response(self.export_undo(account, &position).await),
-            UndoCall::Import { start_epoch: copy_epoch, page } => {
-                encode_response(self.receive_undo(account, copy_epoch, &page).await)
+            UndoCall::Export { position } => encode_response(self.export_undo_page(account, &position).await),
+            UndoCall::Import { start_epoch: copy_start_epoch, page } => {
+                encode_response(self.import_undo_page(account, copy_start_epoch, &page).await)
             }
             UndoCall::IsComplete { position } => encode_response(
-                self.export_undo(account, &position)
+                self.export_undo_page(account, &position)
                     .await
                     .map(|next_page| next_page.is_last && next_page.page.is_none()),
             ),
-            UndoCall::Keep { position } => encode_response(self.store_undo_position(account, &position).await),
+            UndoCall::KeepForMoveBack { position } => {
+                encode_response(self.store_undo_position(account, &position).await)
+            }
         }
     }
 
@@ -53,11 +55,11 @@ impl TransferService {
         Ok(UndoStatus {
             is_supported,
             has_records: records > 0 && undo::window(view.reader(), account)?.is_some(),
-            position: call::encode(&keys::undo::copy_position(account).get(view.reader())?),
+            position: call::encode(&keys::undo::log_position(account).get(view.reader())?),
         })
     }
 
-    async fn export_undo(&self, account: AccountId, position: &[u8]) -> Result<ExportedUndoPage, TransferError> {
+    async fn export_undo_page(&self, account: AccountId, position: &[u8]) -> Result<ExportedUndoPage, TransferError> {
         let from: Option<UndoLogPosition> = call::decode(position)?;
         let read_page = || {
             let from = from.clone();
@@ -70,7 +72,7 @@ impl TransferService {
 
         let mut exported_page = read_page().await?.0;
         if exported_page.must_advance_time {
-            self.execute(transfer_command(account, UndoLogTransfer::AdvanceTime)).await?;
+            self.execute(undo_transfer_command(account, UndoLogTransfer::AdvanceTime)).await?;
             exported_page = read_page().await?.0;
         }
 
@@ -93,17 +95,17 @@ impl TransferService {
         Ok(ExportedUndoPage { page, position: call::encode(&next_position), is_last: exported_page.is_last })
     }
 
-    async fn receive_undo(
+    async fn import_undo_page(
         &self,
         account: AccountId,
-        copy_epoch: Epoch,
+        copy_start_epoch: Epoch,
         page: &[u8],
     ) -> Result<ImportReceipt, TransferError> {
         let transfer_page: UndoTransferPage = format::decode(self.transfer_key.verify(MessageKind::UndoPage, page)?)?;
         if self.node.chunks.is_space_scarce() {
             return Err(TransferError::DiskFull);
         }
-        if self.clear_undo(account, copy_epoch, &transfer_page).await? {
+        if self.clear_undo_log_if_needed(account, copy_start_epoch, &transfer_page).await? {
             return Ok(ImportReceipt::Imported(self.status(account).await?));
         }
 
@@ -113,17 +115,19 @@ impl TransferService {
         }
 
         let new_blob_ids = leases.iter().map(BlobLease::blob).collect();
-        let reusable = self.reusable_blobs(account);
+        let reusable_blobs = self.reusable_blobs(account);
         let translate = move |view: &IndexView| {
-            Ok(translate::translate_page(view.reader(), transfer_page.page, new_blob_ids, reusable)?)
+            Ok(translate::translate_page(view.reader(), transfer_page.page, new_blob_ids, reusable_blobs)?)
         };
         let ((mut page, needed_blobs), view) = self.query(translate).await?;
-        self.await_source_time(page.source_time, view.last_command_time()?).await?;
+        self.wait_for_clock_to_reach(page.source_time, view.last_command_time()?).await?;
         self.check_space_for_blobs(&needed_blobs)?;
         self.spill_undo_inline_bodies(account, &mut page).await?;
 
-        let import =
-            transfer_command(account, UndoLogTransfer::Import { first_epoch: copy_epoch, page: Box::new(page) });
+        let import = undo_transfer_command(
+            account,
+            UndoLogTransfer::Import { copy_epoch: copy_start_epoch, page: Box::new(page) },
+        );
         self.start_import(
             account,
             PendingImport::new(import, &needed_blobs, leases, self.node.env.clock.now()),
@@ -134,21 +138,21 @@ impl TransferService {
 
     /// Deletes the undo records of a copy whose log must be imported again from the start. Returns whether any were
     /// deleted. If so, the page is not imported and the sender must send a page again.
-    async fn clear_undo(
+    async fn clear_undo_log_if_needed(
         &self,
         account: AccountId,
-        copy_epoch: Epoch,
+        copy_start_epoch: Epoch,
         transfer_page: &UndoTransferPage,
     ) -> Result<bool, TransferError> {
         for clear_count in 0..CLEAR_COMMANDS_PER_CALL {
             let view = self.node.index.linearizable_view(self.deadline()).await?;
             let Some(clear_command) =
-                translate::build_clear_log_command(view.reader(), (account, copy_epoch), transfer_page)?
+                translate::build_clear_log_command(view.reader(), (account, copy_start_epoch), transfer_page)?
             else {
                 return Ok(clear_count > 0);
             };
             drop(view);
-            self.execute(transfer_command(account, clear_command)).await?;
+            self.execute(undo_transfer_command(account, clear_command)).await?;
         }
 
         Ok(true)
@@ -156,10 +160,10 @@ impl TransferService {
 
     async fn store_undo_position(&self, account: AccountId, position: &[u8]) -> Result<(), TransferError> {
         let Some(position) = call::decode(position)? else { return Ok(()) };
-        self.execute(transfer_command(account, UndoLogTransfer::StorePosition(position))).await
+        self.execute(undo_transfer_command(account, UndoLogTransfer::StorePosition(position))).await
     }
 }
 
-pub fn transfer_command(account: AccountId, transfer: UndoLogTransfer) -> Command {
+pub fn undo_transfer_command(account: AccountId, transfer: UndoLogTransfer) -> Command {
     Command::Undo(UndoCommand::TransferLog { account, transfer })
 }

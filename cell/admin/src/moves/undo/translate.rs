@@ -1,5 +1,5 @@
-//! Assigns local blob ids to the objects in an incoming page of an undo log. The page is imported into the *copy*, this
-//! cell's replica of an account that another cell serves. Translation has no side effects.
+//! Assigns local blob ids to the objects in an incoming page of an undo log. The page is imported into this cell's copy
+//! of an account that another cell serves. This translation has no side effects.
 //!
 //! A record reuses the blobs of any version or earlier record with the same key and content. Tag changes and overwrites
 //! in versioned buckets therefore transfer no object data. An encrypted object also shares the
@@ -31,36 +31,42 @@ use std::collections::BTreeMap;
 /// Fails if the copy cannot accept the log, for example if this cell would keep it for fewer days than the source.
 pub fn build_clear_log_command(
     view: &dyn StateReader,
-    (account, copy_epoch): (AccountId, Epoch),
+    (account, copy_start_epoch): (AccountId, Epoch),
     transfer_page: &UndoTransferPage,
 ) -> Result<Option<UndoLogTransfer>, TransferError> {
     let presence = move_state::load(view, account)?.presence;
-    if presence != (AccountPresence::Copy { start_epoch: copy_epoch }) {
-        return Err(Rejection::UnexpectedPresence(presence).into());
+    if presence != (AccountPresence::Copy { start_epoch: copy_start_epoch }) {
+        return Err(Rejection::UnexpectedAccountState(presence).into());
     }
     if keys::undo::running_rewind_marker(account).get(view)?.is_some() {
         return Err(TransferError::RewindInProgress);
     }
 
     let local_days = undo::window(view, account)?.map_or(0, |window| window.days);
-    if transfer_page.has_records && local_days < transfer_page.days {
-        return Err(TransferError::FewerUndoDays { account, local_days, source_days: transfer_page.days });
+    if transfer_page.has_records && local_days < transfer_page.retention_days {
+        return Err(TransferError::UndoRetentionTooShort {
+            account,
+            local_days,
+            source_days: transfer_page.retention_days,
+        });
     }
 
     let now = keys::meta::cell_state().get(view)?.unwrap_or_default().last_applied_at;
-    let earliest =
-        UndoWindow { days: transfer_page.days, complete_since: transfer_page.page.complete_since }.earliest_time(now);
-    let copy_position = keys::undo::copy_position(account).get(view)?;
+    let earliest_rewind_time =
+        UndoWindow { days: transfer_page.retention_days, complete_since: transfer_page.page.complete_since }
+            .earliest_time(now);
+    let copy_position = keys::undo::log_position(account).get(view)?;
     let log = keys::undo::log(account).get(view)?;
 
-    // Do not clear the log because of a page that does not start at the copy's position. Such a page is a late one from
+    // Do not clear the log because of a page that does not start at the copy's position. Such a page arrived late from
     // another worker and may be outdated, and the copy's log may already have been verified for the cutover.
     if copy_position.is_some() && copy_position != transfer_page.page.from {
         return Ok(None);
     }
 
-    let must_clear = log
-        .is_some_and(|log| if copy_position.is_some() { log.complete_since > earliest } else { log.size.records > 0 });
+    let must_clear = log.is_some_and(|log| {
+        if copy_position.is_some() { log.complete_since > earliest_rewind_time } else { log.size.records > 0 }
+    });
     Ok(must_clear.then_some(UndoLogTransfer::Clear { expected_position: copy_position }))
 }
 
@@ -168,18 +174,18 @@ fn reuse_candidates(
         objects.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
     }
 
-    let mut records = view.cursor(keys::replays::FAMILY);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     let item_prefix = keys::undo::item_prefix(account, item);
-    records.seek(&keys::undo::previous_value(account, item, object.modified_at).key)?;
+    cursor.seek(&keys::undo::previous_value(account, item, object.modified_at).key)?;
 
-    // Read two records, because the first may have been created by the write of `object` itself, and then holds the
-    // object before it.
+    // Read two records, because the first may have been created by the write of `object` itself, in which case it holds
+    // the object that `object` replaced.
     for _ in 0..2 {
-        let Some((_, record)) = entry_with_prefix(&*records, &item_prefix) else { break };
+        let Some((_, record)) = entry_with_prefix(&*cursor, &item_prefix) else { break };
         objects.extend(
             format::decode::<PreviousValue>(record)?.0.map(|object| format::decode::<Object>(&object)).transpose()?,
         );
-        records.advance()?;
+        cursor.advance()?;
     }
 
     Ok(objects)
@@ -190,7 +196,7 @@ fn has_same_bytes(local_object: &Object, source_object: &Object) -> bool {
     let sizes =
         |object| chunk_store_blobs(object).into_iter().map(|blob| (blob.len, blob.chunk_bytes)).collect::<Vec<_>>();
     let is_same_write = match (&local_object.encryption, &source_object.encryption) {
-        (Some(_), Some(_)) => origins(local_object) == origins(source_object),
+        (Some(_), Some(_)) => origin_blob_ids(local_object) == origin_blob_ids(source_object),
         // An unencrypted blob has no id that is stable across cells, so compare the objects' metadata instead.
         (None, None) => {
             (local_object.modified_at, local_object.version, local_object.layout.blob_count())
@@ -212,7 +218,7 @@ fn blob_ids(layout: &Layout) -> Vec<BlobId> {
 }
 
 /// The ids under which an object's blobs were encrypted.
-fn origins(object: &Object) -> Vec<BlobId> {
+fn origin_blob_ids(object: &Object) -> Vec<BlobId> {
     let origin = |blob| object.encryption.as_ref().map_or(blob, |encryption| encryption.origin_blob_id(blob));
     blob_ids(&object.layout).into_iter().map(origin).collect()
 }
@@ -228,9 +234,9 @@ fn chunk_store_blobs(object: &Object) -> Vec<Blob> {
 
 /// Replaces the ids of an object's blobs with `ids`, in order.
 fn replace_blob_ids(object: &mut Object, ids: &[BlobId]) {
-    let origins = ids.iter().copied().zip(origins(object));
+    let origins_by_local_id = ids.iter().copied().zip(origin_blob_ids(object));
     if let Some(encryption) = &mut object.encryption {
-        encryption.origin_blob_ids = origins.filter(|(local_id, origin)| local_id != origin).collect();
+        encryption.origin_blob_ids = origins_by_local_id.filter(|(local_id, origin)| local_id != origin).collect();
     }
 
     let blobs = match &mut object.layout {

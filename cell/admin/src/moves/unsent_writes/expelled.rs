@@ -16,7 +16,7 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 
 impl TransferService {
-    pub(in crate::moves) async fn handle_as_expelled(
+    pub(in crate::moves) async fn handle_call_on_expelled_node(
         mut self,
         caller: Caller,
         account: AccountId,
@@ -25,16 +25,16 @@ impl TransferService {
         self.node.index = self.node.index.with_expelled_state().await?;
 
         Ok(match self.authorise_call(caller, account, call).await? {
-            Call::Rescue(unsent_writes::UnsentWriteCall::Candidates { from, failed_over_at }) => {
+            Call::UnsentWrite(unsent_writes::UnsentWriteCall::ListCandidates { from, failed_over_at }) => {
                 let read_future =
-                    self.query(move |view| search::candidates_of_expelled(view, account, from, failed_over_at));
+                    self.query(move |view| search::list_expelled_node_candidates(view, account, from, failed_over_at));
                 encode_response(read_future.await.map(|(page, _)| page))
             }
-            Call::Rescue(call @ unsent_writes::UnsentWriteCall::Read { .. }) => {
+            Call::UnsentWrite(call @ unsent_writes::UnsentWriteCall::Read { .. }) => {
                 self.handle_unsent_writes_call(account, call).await
             }
-            Call::Rescue(unsent_writes::UnsentWriteCall::ReadFlattened { summary, version, blob, index }) => {
-                let chunk = self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await?;
+            Call::UnsentWrite(unsent_writes::UnsentWriteCall::ReadFlattened { descriptor, version, blob, index }) => {
+                let chunk = self.read_unsent_chunk(account, (&descriptor, &version), (blob, index)).await?;
                 if chunk.is_unrecoverable_placeholder() {
                     return Err(permanent_error("no node has one of its chunks"));
                 }

@@ -13,10 +13,10 @@ use bulkhead_cell_index::{
     command::{Command, Rejection},
     feed::RowChange,
     format,
-    keys::{accounts, queues, tags::AccountTag},
+    keys::{accounts, queues, row_types::AccountTag},
     queue::{Message, MessageBody, MessagePlacement, Queue, QueueId, command::QueueCommand, read},
 };
-use bulkhead_cell_limits::moves::UNSENT_CHANGES_PER_CALL;
+use bulkhead_cell_limits::moves::UNSENT_WRITES_PER_CALL;
 use bulkhead_cell_ops::{encryption::UnwrappedAccountKey, queues::content::MessageContent};
 use bulkhead_model::{AccountId, Epoch, Timestamp};
 use bulkhead_raft_store::StateReader;
@@ -28,34 +28,36 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The prefix of an encoded [`MessageSummary`] or [`MessagePayload`]. The leading zero byte distinguishes it from an
+/// The prefix of an encoded [`MessageDescriptor`] or [`MessagePayload`]. The leading zero byte distinguishes it from an
 /// encoded object version, which starts with a bucket id or the length of a bucket name and therefore never with zero.
 pub(super) const TYPE_PREFIX: &[u8] = b"\0message";
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct MessageSummary {
+pub(super) struct MessageDescriptor {
     /// The last epoch that the deposed cell served.
     epoch: Epoch,
-    number: u64,
+    #[serde(rename = "number")]
+    message_number: u64,
     queue: String,
     /// True if the standby already had this queue, and the message was queued before the failover. If the queue's id no
     /// longer exists in the serving cell, the tenant has deleted or purged the queue, and the message must not be
     /// copied.
     #[serde(rename = "is_queue_sent")]
     standby_had_queue: bool,
-    /// The message. An encrypted body is included only when the summary is part of a [`MessagePayload`].
+    /// The message. An encrypted body is included only when the descriptor is part of a [`MessagePayload`].
     message: Message,
 }
 
 #[derive(Serialize, Deserialize)]
 struct MessagePayload {
-    summary: MessageSummary,
+    #[serde(rename = "summary")]
+    descriptor: MessageDescriptor,
     /// The account key that encrypts the message body, itself encrypted for transit. `None` if the body is not
     /// encrypted.
     account_key: Option<Vec<u8>>,
 }
 
-impl MessageSummary {
+impl MessageDescriptor {
     pub(super) fn id(&self) -> UnsentWriteId {
         UnsentWriteId::Message(self.epoch, self.message.id.0)
     }
@@ -64,9 +66,9 @@ impl MessageSummary {
 /// The messages found in one page of a search for unsent writes.
 #[derive(Default)]
 pub(super) struct UnsentMessages {
-    pub numbers: BTreeSet<u64>,
-    /// The ids of the existing queues whose own records have unsent changes in the part of the change feed read so far.
-    /// `None` if the search scans the whole account instead of the feed.
+    pub message_numbers: BTreeSet<u64>,
+    /// The ids of the queues that still exist and whose definitions have unsent changes in the part of the change feed
+    /// read so far. `None` if the search scans the whole account instead of the feed.
     pub changed_queues: Option<BTreeSet<u64>>,
 }
 
@@ -84,7 +86,7 @@ impl UnsentMessages {
         };
         let row_type = AccountTag::of(&row.key);
         if row_type == Some(AccountTag::Message) && !format::decode::<MessagePlacement>(value)?.is_received {
-            self.numbers.insert(queues::parse_numbered_key(&row.key)?.1);
+            self.message_numbers.insert(queues::parse_numbered_key(&row.key)?.1);
         } else if row_type == Some(AccountTag::Queue) {
             let Queue { id, .. } = format::decode(value)?;
             changed_queues.extend(queue_name(view, account, id)?.map(|_| id.0));
@@ -102,10 +104,10 @@ impl UnsentMessages {
     ) -> Result<Option<SearchCursor>, TransferError> {
         let prefix = accounts::kind_prefix(AccountTag::Message, account);
         let from = queues::message(account, from).key;
-        for (key, _) in read::rows::<MessagePlacement>(view, &prefix, &from, UNSENT_CHANGES_PER_CALL)? {
-            self.numbers.insert(queues::parse_numbered_key(&key)?.1);
+        for (key, _) in read::rows::<MessagePlacement>(view, &prefix, &from, UNSENT_WRITES_PER_CALL)? {
+            self.message_numbers.insert(queues::parse_numbered_key(&key)?.1);
         }
-        Ok(self.numbers.last().and_then(|last| last.checked_add(1)).map(|from| SearchCursor::Messages { from }))
+        Ok(self.message_numbers.last().and_then(|last| last.checked_add(1)).map(|from| SearchCursor::Messages { from }))
     }
 
     /// Returns the messages that the serving cell may need. Omits messages that were deleted or purged in this cell.
@@ -118,14 +120,14 @@ impl UnsentMessages {
         failed_over_at: Option<Timestamp>,
     ) -> Result<Vec<UnsentCandidate>, TransferError> {
         let mut candidates = Vec::new();
-        for number in self.numbers {
+        for number in self.message_numbers {
             let Some(mut message) = queues::message(account, number).get(view)? else { continue };
             let id = message.placement.queue;
             let Some(queue) = queue_name(view, account, id)?.filter(|name| !name.starts_with("listener/")) else {
                 continue;
             };
-            if let MessageBody::Sealed(sealed) = &mut message.body {
-                sealed.clear();
+            if let MessageBody::Encrypted(ciphertext) = &mut message.body {
+                ciphertext.clear();
             }
 
             // Check the queue that the message is in now. If the message was moved to another queue, the search finds
@@ -135,8 +137,14 @@ impl UnsentMessages {
                 self.changed_queues.as_ref().is_some_and(|changed_queues| !changed_queues.contains(&id.0))
                     && failed_over_at.is_some_and(|failover_time| message.enqueued_at < failover_time);
             let name = format!("message {} in queue {queue}", message.id);
-            let summary = encode_with_prefix(&MessageSummary { epoch, number, queue, standby_had_queue, message });
-            candidates.push(UnsentCandidate { name, is_locked: false, summary });
+            let descriptor = encode_with_prefix(&MessageDescriptor {
+                epoch,
+                message_number: number,
+                queue,
+                standby_had_queue,
+                message,
+            });
+            candidates.push(UnsentCandidate { name, is_locked: false, descriptor });
         }
 
         Ok(candidates)
@@ -152,38 +160,40 @@ fn queue_name(view: &dyn StateReader, account: AccountId, id: QueueId) -> Result
 }
 
 /// Whether the serving cell needs the message.
-pub(super) fn is_missing(view: &dyn StateReader, account: AccountId, summary: &[u8]) -> Result<bool, TransferError> {
-    let MessageSummary { number, standby_had_queue, message, .. } = call::decode(summary)?;
-    let is_discarded = standby_had_queue && queue_name(view, account, message.placement.queue)?.is_none();
+pub(super) fn is_missing(view: &dyn StateReader, account: AccountId, descriptor: &[u8]) -> Result<bool, TransferError> {
+    let MessageDescriptor { message_number: number, standby_had_queue, message, .. } = call::decode(descriptor)?;
+    let queue_was_deleted_or_purged =
+        standby_had_queue && queue_name(view, account, message.placement.queue)?.is_none();
     // A message can reach the standby before its queue does. Background cleanup is about to delete such a message, so
     // it does not count as queued.
     let is_queued = match queues::message(account, number).get(view)? {
         Some(local_message) => {
-            local_message.is_same(&message) && queue_name(view, account, local_message.placement.queue)?.is_some()
+            local_message.is_same_message(&message)
+                && queue_name(view, account, local_message.placement.queue)?.is_some()
         }
         None => false,
     };
 
-    Ok(!is_discarded && !is_queued)
+    Ok(!queue_was_deleted_or_purged && !is_queued)
 }
 
 impl TransferService {
-    pub(super) async fn read_message(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, TransferError> {
-        let mut summary: MessageSummary = call::decode(summary)?;
+    pub(super) async fn read_message(&self, account: AccountId, descriptor: &[u8]) -> Result<Bytes, TransferError> {
+        let mut descriptor: MessageDescriptor = call::decode(descriptor)?;
         let mut account_key = None;
         let view = self.node.index.linearizable_view(self.deadline()).await?;
-        let stored_message = queues::message(account, summary.number).get(view.reader())?;
-        summary.message = stored_message.ok_or_else(|| permanent_error("the message no longer exists"))?;
+        let stored_message = queues::message(account, descriptor.message_number).get(view.reader())?;
+        descriptor.message = stored_message.ok_or_else(|| permanent_error("the message no longer exists"))?;
 
-        // Take the queue name from the index instead of trusting the summary. The summary comes from a transfer worker,
-        // which must not be able to choose the queue.
-        let queue = queue_name(view.reader(), account, summary.message.placement.queue)?;
-        summary.queue = queue.ok_or_else(|| permanent_error("the message's queue no longer exists"))?;
-        if let MessageBody::Sealed(_) = summary.message.body {
+        // Take the queue name from the index instead of trusting the descriptor. The descriptor comes from a transfer
+        // worker, which must not be able to choose the queue.
+        let queue = queue_name(view.reader(), account, descriptor.message.placement.queue)?;
+        descriptor.queue = queue.ok_or_else(|| permanent_error("the message's queue no longer exists"))?;
+        if let MessageBody::Encrypted(_) = descriptor.message.body {
             let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
             account_key = Some(self.transfer_key.wrap_secret(&self.node.env.rng, &local_key.secret));
         }
-        Ok(encode_with_prefix(&MessagePayload { summary, account_key }))
+        Ok(encode_with_prefix(&MessagePayload { descriptor, account_key }))
     }
 
     pub(super) async fn store_message(
@@ -191,11 +201,11 @@ impl TransferService {
         account: AccountId,
         payload: &[u8],
     ) -> Result<ImportReceipt, TransferError> {
-        let MessagePayload { summary, account_key } = call::decode(payload)?;
+        let MessagePayload { descriptor, account_key } = call::decode(payload)?;
         let view = self.serving_view(account).await?;
-        let write_key = ReceivedUnsentWrites::key(&view, account, summary.id())?;
+        let write_key = ReceivedUnsentWrites::key(&view, account, descriptor.id())?;
         let mut account_key_id = None;
-        let MessageSummary { number, queue, mut message, .. } = summary;
+        let MessageDescriptor { message_number: number, queue, mut message, .. } = descriptor;
 
         // Fail if the queue does not exist. Creating it here could undo its deletion, and restore a policy that the
         // tenant has revoked.
@@ -207,18 +217,23 @@ impl TransferService {
             })
         })?;
 
-        if let MessageBody::Sealed(sealed) = &mut message.body {
+        if let MessageBody::Encrypted(ciphertext) = &mut message.body {
             let secret = self.transfer_key.unwrap_secret(&account_key.ok_or(TransferError::UndecryptableSecrets)?)?;
-            let (_, local_key) = self.get_or_adopt_account_key(account, &secret).await?;
+            let (_, local_key) = self.get_or_init_account_key(account, &secret).await?;
             // Re-encrypt the body with this cell's account key. The key id given for the old secret is a placeholder,
             // because decryption ignores it.
-            *sealed = MessageContent::decrypt(sealed, &UnwrappedAccountKey { account, id: local_key.id, secret })?
-                .encrypt(&self.node.env.rng, &local_key);
+            *ciphertext =
+                MessageContent::decrypt(ciphertext, &UnwrappedAccountKey { account, id: local_key.id, secret })?
+                    .encrypt(&self.node.env.rng, &local_key);
             account_key_id = Some(local_key.id);
         }
 
-        let command =
-            QueueCommand::SaveUnsent { queue: (&queue).into(), account_key_id, number, message: Box::new(message) };
+        let command = QueueCommand::SaveUnsentMessage {
+            queue: (&queue).into(),
+            account_key_id,
+            message_number: number,
+            message: Box::new(message),
+        };
 
         self.execute(Command::Queue(account, command)).await?;
         self.received_unsent_writes.insert(write_key);

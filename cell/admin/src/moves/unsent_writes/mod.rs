@@ -1,15 +1,15 @@
 //! Handles the calls that save unsent writes: writes that a cell acknowledged but had not sent to the standby before a
 //! failover ([`bulkhead_transfer::unsent_writes`], [`bulkhead_cell_index::unsent`]).
 //!
-//! The old cell lists candidates, which are writes that may be unsent. The new cell selects those that it is missing,
-//! and a transfer worker copies them.
+//! The deposed cell lists candidates, which are writes that may be unsent. The cell that now serves the account selects
+//! those that it is missing, and a transfer worker copies them.
 
 mod expelled;
-mod kept;
 mod messages;
 mod named_keys;
 mod overwritten;
 pub(super) mod received;
+mod saved_versions;
 pub mod search;
 mod versions;
 
@@ -29,8 +29,8 @@ use bulkhead_transfer::{
 };
 use bytes::Bytes;
 
-/// The encoded summary or full contents of an unsent write, classified by its type prefix. The prefix of a message or
-/// KMS key is removed.
+/// The encoded descriptor or full contents of an unsent write, classified by its type prefix. A descriptor identifies
+/// the write but omits its data. The prefix of a message or KMS key is removed.
 enum UnsentPayload<'b> {
     QueueMessage(&'b [u8]),
     NamedKey(&'b [u8]),
@@ -51,7 +51,7 @@ impl TransferService {
     fn retain_supported(&self, mut candidates: Vec<UnsentCandidate>) -> Vec<UnsentCandidate> {
         if self.node.index.replica().format_version() < V15 {
             candidates
-                .retain(|candidate| !matches!(UnsentPayload::parse(&candidate.summary), UnsentPayload::NamedKey(_)));
+                .retain(|candidate| !matches!(UnsentPayload::parse(&candidate.descriptor), UnsentPayload::NamedKey(_)));
         }
         candidates
     }
@@ -64,7 +64,7 @@ impl TransferService {
         }
 
         match call {
-            UnsentWriteCall::Candidates { from, failed_over_at } => {
+            UnsentWriteCall::ListCandidates { from, failed_over_at } => {
                 let read_future = self.query(move |view| search::list_candidates(view, account, from, failed_over_at));
                 encode_response(
                     read_future
@@ -72,7 +72,7 @@ impl TransferService {
                         .map(|(page, _)| CandidatePage { candidates: self.retain_supported(page.candidates), ..page }),
                 )
             }
-            UnsentWriteCall::Missing(candidates) => {
+            UnsentWriteCall::FilterMissing(candidates) => {
                 let received_writes = self.received_unsent_writes.clone();
                 let read_future = self.query(move |view| {
                     received_writes.filter_not_received(
@@ -84,33 +84,33 @@ impl TransferService {
 
                 encode_response(read_future.await.map(|(missing, _)| self.retain_supported(missing)))
             }
-            UnsentWriteCall::Read { summary } => {
-                let read_result = match UnsentPayload::parse(&summary) {
-                    UnsentPayload::QueueMessage(summary) => self.read_message(account, summary).await,
-                    UnsentPayload::NamedKey(summary) => self.read_named_key(account, summary).await,
-                    UnsentPayload::Version(summary) => self.read_unsent(account, summary).await,
+            UnsentWriteCall::Read { descriptor } => {
+                let read_result = match UnsentPayload::parse(&descriptor) {
+                    UnsentPayload::QueueMessage(descriptor) => self.read_message(account, descriptor).await,
+                    UnsentPayload::NamedKey(descriptor) => self.read_named_key(account, descriptor).await,
+                    UnsentPayload::Version(descriptor) => self.read_unsent_version(account, descriptor).await,
                 };
-                encode_response(read_result.map(|version| self.transfer_key.sign(MessageKind::UnsentWrite, version)))
+                encode_response(read_result.map(|payload| self.transfer_key.sign(MessageKind::UnsentWrite, payload)))
             }
             UnsentWriteCall::Store { version } => {
                 encode_response(match self.transfer_key.verify(MessageKind::UnsentWrite, &version) {
                     Ok(payload) => match UnsentPayload::parse(payload) {
                         UnsentPayload::QueueMessage(message) => self.store_message(account, message).await,
                         UnsentPayload::NamedKey(key) => self.store_named_key(account, key).await,
-                        UnsentPayload::Version(version) => self.store_unsent(account, version).await,
+                        UnsentPayload::Version(version) => self.store_unsent_version(account, version).await,
                     },
                     Err(error) => Err(error.into()),
                 })
             }
-            UnsentWriteCall::ReadFlattened { summary, version, blob, index } => {
-                encode_response(self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await)
+            UnsentWriteCall::ReadFlattened { descriptor, version, blob, index } => {
+                encode_response(self.read_unsent_chunk(account, (&descriptor, &version), (blob, index)).await)
             }
-            UnsentWriteCall::List { after } => encode_response(self.list_kept(account, after).await),
+            UnsentWriteCall::List { after } => encode_response(self.list_saved_versions(account, after).await),
             UnsentWriteCall::Merge { id, allow_sse_s3 } => {
-                encode_response(self.merge_kept(account, id, allow_sse_s3).await)
+                encode_response(self.merge_saved_version(account, id, allow_sse_s3).await)
             }
             UnsentWriteCall::Download { id, offset, allow_sse_s3 } => {
-                encode_response(self.download_kept(account, &id, offset, allow_sse_s3).await)
+                encode_response(self.download_saved_version(account, &id, offset, allow_sse_s3).await)
             }
         }
     }

@@ -2,7 +2,7 @@
 //! creation or the cancellation of their deletion was not sent to the standby.
 //!
 //! A copied key is stored disabled and without its aliases, because the tenant has had no way to restrict it since the
-//! failover. Keys are copied before object versions, so that the versions can stay encrypted with them.
+//! failover. Keys are copied before object versions, so that each version can stay encrypted with its KMS key.
 
 use super::permanent_error;
 use crate::moves::{TransferService, error::TransferError};
@@ -11,7 +11,7 @@ use bulkhead_cell_index::{
     encryption::NamedKeyId,
     feed::RowChange,
     format::{self, V15},
-    keys::{accounts, named_keys, tags::AccountTag},
+    keys::{accounts, named_keys, row_types::AccountTag},
     named_key::{KeyState, NamedKey},
     restrictions::RestrictionCommand,
     unsent,
@@ -25,7 +25,8 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The prefix of an encoded [`KeyPayload`] or key summary. A summary is the key without its secrets and its policy.
+/// The prefix of an encoded [`KeyPayload`] or key descriptor. A descriptor is the key without its secrets and its
+/// policy.
 pub(super) const TYPE_PREFIX: &[u8] = b"\0key";
 
 #[derive(Serialize, Deserialize)]
@@ -37,8 +38,9 @@ struct KeyPayload {
 
 /// Returns the id of the KMS key that a row of the feed writes, if any.
 pub(super) fn written_key_id(row: &RowChange) -> Result<Option<NamedKeyId>, TransferError> {
-    let is_key = row.family_index == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);
-    let Some(value) = row.value.as_ref().filter(|_| is_key) else { return Ok(None) };
+    let is_kms_key_row =
+        row.family_index == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);
+    let Some(value) = row.value.as_ref().filter(|_| is_kms_key_row) else { return Ok(None) };
     Ok(Some(format::decode::<NamedKey>(value)?.id))
 }
 
@@ -50,12 +52,12 @@ pub(super) fn candidates(
 ) -> Result<Vec<UnsentCandidate>, TransferError> {
     let mut candidates = Vec::new();
     for id in ids {
-        let Some(key) = live_key(view, account, id)? else { continue };
-        let summary = call::encode(&NamedKey { wrapped_versions: Vec::new(), policy: String::new(), ..key });
+        let Some(key) = key_unless_pending_deletion(view, account, id)? else { continue };
+        let descriptor = call::encode(&NamedKey { wrapped_versions: Vec::new(), policy: String::new(), ..key });
         candidates.push(UnsentCandidate {
             name: format!("KMS key {id}"),
             is_locked: false,
-            summary: [TYPE_PREFIX, &summary].concat().into(),
+            descriptor: [TYPE_PREFIX, &descriptor].concat().into(),
         });
     }
 
@@ -63,22 +65,28 @@ pub(super) fn candidates(
 }
 
 /// Whether the serving cell needs the key.
-pub(super) fn is_missing(view: &dyn StateReader, account: AccountId, summary: &[u8]) -> Result<bool, TransferError> {
-    Ok(unsent::is_kms_key_missing(view, account, &call::decode(summary)?)?)
+pub(super) fn is_missing(view: &dyn StateReader, account: AccountId, descriptor: &[u8]) -> Result<bool, TransferError> {
+    Ok(unsent::is_kms_key_missing(view, account, &call::decode(descriptor)?)?)
 }
 
-fn live_key(view: &dyn StateReader, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, TransferError> {
+fn key_unless_pending_deletion(
+    view: &dyn StateReader,
+    account: AccountId,
+    id: NamedKeyId,
+) -> Result<Option<NamedKey>, TransferError> {
     Ok(named_keys::key(account, id).get(view)?.filter(|key| !matches!(key.state, KeyState::PendingDeletion(_))))
 }
 
 impl TransferService {
-    pub(super) async fn read_named_key(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, TransferError> {
-        let id = call::decode::<NamedKey>(summary)?.id;
+    pub(super) async fn read_named_key(&self, account: AccountId, descriptor: &[u8]) -> Result<Bytes, TransferError> {
+        let id = call::decode::<NamedKey>(descriptor)?.id;
         let view = self.node.index.linearizable_view(self.deadline()).await?;
-        let key = live_key(view.reader(), account, id)?.ok_or_else(|| permanent_error("the key has been deleted"))?;
+        let key = key_unless_pending_deletion(view.reader(), account, id)?
+            .ok_or_else(|| permanent_error("the key has been deleted"))?;
 
-        let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
-        let account_key = self.transfer_key.wrap_secret(&self.node.env.rng, &local_key.secret);
+        let local_account_key =
+            self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+        let account_key = self.transfer_key.wrap_secret(&self.node.env.rng, &local_account_key.secret);
         Ok([TYPE_PREFIX, &call::encode(&KeyPayload { key, account_key })].concat().into())
     }
 
@@ -91,16 +99,16 @@ impl TransferService {
             return Err(permanent_error("the cell cannot save KMS keys until all of its nodes are upgraded"));
         }
         let KeyPayload { mut key, account_key } = call::decode(payload)?;
-        let deposed_secret = self.transfer_key.unwrap_secret(&account_key)?;
+        let deposed_account_secret = self.transfer_key.unwrap_secret(&account_key)?;
 
         // Rewrap the key's secrets with this cell's account key, because the two cells may have created different
         // account keys.
-        let (_, local_key) = self.get_or_adopt_account_key(account, &deposed_secret).await?;
-        local_key
-            .rewrap_versions(&self.node.env.rng, &deposed_secret, &mut key)
+        let (_, local_account_key) = self.get_or_init_account_key(account, &deposed_account_secret).await?;
+        local_account_key
+            .rewrap_versions(&self.node.env.rng, &deposed_account_secret, &mut key)
             .map_err(|_| TransferError::UndecryptableChunks)?;
 
-        self.execute(Command::Restrict(account, RestrictionCommand::SaveUnsentKmsKey(Box::new(key)))).await?;
+        self.execute(Command::Restriction(account, RestrictionCommand::SaveUnsentKmsKey(Box::new(key)))).await?;
         Ok(ImportReceipt::Imported(self.status(account).await?))
     }
 }

@@ -15,19 +15,20 @@ use bulkhead_cell_index::{
     undo::{self, OBJECT_KIND, PreviousValue, UndoItem},
     unsent,
 };
-use bulkhead_cell_limits::moves::UNSENT_CHANGES_PER_CALL;
+use bulkhead_cell_limits::moves::UNSENT_WRITES_PER_CALL;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
 use bulkhead_raft_store::StateReader;
 use bytes::Bytes;
 
-/// The prefix of the summary of an overwritten object. The serving cell needs the object only if versioning was enabled
-/// before the object was written.
+/// The prefix of the descriptor of an overwritten object. The serving cell needs the object only if versioning was
+/// enabled before the object was written.
 pub(super) const TYPE_PREFIX: &[u8] = b"\0overwritten";
 
-/// The prefix of the summary of a version that may have overwritten objects at a time that the undo log does not cover.
+/// The prefix of the descriptor of a version that may have replaced other objects at a time that the undo log does not
+/// cover.
 pub(super) const UNLOGGED_OVERWRITE_PREFIX: &[u8] = b"\0unlogged";
 
-/// Describes whether the undo log covers the periods in which the account was missing changes.
+/// Describes whether the undo log covers the time since each recovery that lost some of the account's changes.
 pub(super) struct UndoLogCoverage {
     /// The times at which the account was recovered from outdated data, if the lost changes are still missing.
     recovery_times: Vec<Timestamp>,
@@ -52,7 +53,7 @@ impl UndoLogCoverage {
     }
 
     /// Whether the object may have replaced objects that were written after a recovery and are not in the undo log.
-    pub fn may_miss_predecessors(&self, object: &Object) -> bool {
+    pub fn may_have_replaced_unlogged_objects(&self, object: &Object) -> bool {
         let last_recovery_time =
             self.recovery_times.iter().filter(|recovery_time| **recovery_time <= object.modified_at).max();
         object.version().is_null
@@ -62,13 +63,17 @@ impl UndoLogCoverage {
 }
 
 /// Finds a version in its bucket, or else in the undo log.
-pub(super) fn find(view: &impl StateReader, location: &VersionLocation) -> Result<Option<Object>, TransferError> {
+pub(super) fn find_in_bucket_or_undo_log(
+    view: &impl StateReader,
+    location: &VersionLocation,
+) -> Result<Option<Object>, TransferError> {
     let (bucket, key, id) = location;
     unsent::find_version(view, *bucket, key, *id)?
         .map_or_else(|| find_in_undo_log(view, location), |object| Ok(Some(object)))
 }
 
-/// Returns the last state of an object that was overwritten or deleted while the account was missing changes.
+/// Returns the last state of an object that was overwritten or deleted after a recovery lost some of the account's
+/// changes. The undo log shares a column family with the recorded outcomes.
 pub(super) fn find_in_undo_log(
     view: &dyn StateReader,
     (bucket, key, id): &VersionLocation,
@@ -78,7 +83,7 @@ pub(super) fn find_in_undo_log(
 
     let item = UndoItem { bucket: &state.name, kind: OBJECT_KIND, key };
     let prefix = keys::undo::item_prefix(state.owner, item);
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     cursor.seek(&keys::undo::previous_value(state.owner, item, since.max(id.written_at())).key)?;
 
     let mut last_state = None;
@@ -95,20 +100,21 @@ pub(super) fn find_in_undo_log(
     Ok(last_state)
 }
 
-/// Adds the objects in a bucket's next undo log records to `locations`. Returns the position of the remaining records.
-pub(super) fn scan(
+/// Adds the objects in a bucket's next undo log records to `locations`. Returns the position at which to continue, or
+/// `None` at the end.
+pub(super) fn scan_undo_log(
     view: &dyn StateReader,
     account: AccountId,
-    name: &str,
+    bucket_name: &str,
     from: &[u8],
     locations: &mut impl Extend<VersionLocation>,
 ) -> Result<Option<Bytes>, TransferError> {
-    let Some(bucket) = keys::buckets::by_name(name).get(view)? else { return Ok(None) };
-    let prefix = keys::undo::kind_prefix(account, name, OBJECT_KIND);
-    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let Some(bucket) = keys::buckets::by_name(bucket_name).get(view)? else { return Ok(None) };
+    let prefix = keys::undo::kind_prefix(account, bucket_name, OBJECT_KIND);
+    let mut cursor = view.cursor(keys::recorded_outcomes::SHARED_FAMILY);
     cursor.seek(&[&prefix, from].concat())?;
 
-    for _ in 0..UNSENT_CHANGES_PER_CALL {
+    for _ in 0..UNSENT_WRITES_PER_CALL {
         let Some((key_suffix, record)) = entry_with_prefix(&*cursor, &prefix) else { break };
         if let Some(object) = decode_logged_object(record)? {
             locations.extend([(bucket.id, keys::undo::parse_name(key_suffix)?, object.version().id)]);

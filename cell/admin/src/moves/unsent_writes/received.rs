@@ -1,5 +1,5 @@
 //! Remembers, in memory, the unsent writes that this node has received after a failover but that may leave no record in
-//! the index. These are queue messages, which may be consumed, and versions whose key was destroyed.
+//! the index. These are queue messages, which may be consumed, and versions whose KMS key was destroyed.
 //!
 //! Without this, such writes would always appear to be missing, and each retry of the transfer would deliver consumed
 //! messages again.
@@ -9,7 +9,7 @@ use crate::moves::error::TransferError;
 use bulkhead_cell_index::{
     command::Rejection, move_state::UNSERVED_EPOCH, record::Etag, unsent::UnsentVersion, view::IndexView,
 };
-use bulkhead_cell_limits::moves::RECOVERED_MESSAGES_REMEMBERED_MAX;
+use bulkhead_cell_limits::moves::REMEMBERED_UNSENT_WRITES_MAX;
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{call, unsent_writes::UnsentCandidate};
 use parking_lot::Mutex;
@@ -41,12 +41,16 @@ impl ReceivedUnsentWrites {
         account: AccountId,
         id: UnsentWriteId,
     ) -> Result<ReceivedWriteKey, TransferError> {
-        Ok((account, view.account_epoch(account)?.ok_or(Rejection::AccountMoved { current: UNSERVED_EPOCH })?, id))
+        Ok((
+            account,
+            view.account_epoch(account)?.ok_or(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH })?,
+            id,
+        ))
     }
 
     pub(super) fn insert(&self, key: ReceivedWriteKey) {
         let mut keys = self.0.lock();
-        if keys.len() >= RECOVERED_MESSAGES_REMEMBERED_MAX {
+        if keys.len() >= REMEMBERED_UNSENT_WRITES_MAX {
             keys.clear();
         }
         keys.insert(key);
@@ -61,10 +65,13 @@ impl ReceivedUnsentWrites {
     ) -> Result<Vec<UnsentCandidate>, TransferError> {
         let mut missing_candidates = Vec::new();
         for candidate in candidates {
-            let id = match UnsentPayload::parse(&candidate.summary) {
-                UnsentPayload::QueueMessage(summary) => call::decode::<messages::MessageSummary>(summary)?.id(),
-                UnsentPayload::Version(summary) => {
-                    let search::VersionSummary { unsent_version, etag, .. } = search::VersionSummary::decode(summary)?;
+            let id = match UnsentPayload::parse(&candidate.descriptor) {
+                UnsentPayload::QueueMessage(descriptor) => {
+                    call::decode::<messages::MessageDescriptor>(descriptor)?.id()
+                }
+                UnsentPayload::Version(descriptor) => {
+                    let search::VersionDescriptor { unsent_version, etag, .. } =
+                        search::VersionDescriptor::decode(descriptor)?;
                     UnsentWriteId::for_version(&unsent_version, &etag)
                 }
                 UnsentPayload::NamedKey(_) => {

@@ -13,15 +13,15 @@ use bulkhead_cell_index::{
     encryption::NamedKeyId,
     feed::{self, FeedEntry, FeedPage, RowChange},
     format,
-    keys::{self, objects, tags::AccountTag},
+    keys::{self, objects, row_types::AccountTag},
     move_state::{self, CopyPosition},
     record::{BucketId, Etag, Object},
-    restrictions::{self, StoredRestriction, guards::BucketSafeguard},
+    restrictions::{self, StoredRestriction, safeguards::BucketSafeguard},
     unsent::{self, UnsentMetadata, UnsentVersion, VersionLocks},
     version::VersionId,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_CHANGES_PER_CALL};
+use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_WRITES_PER_CALL};
 use bulkhead_cell_ops::version_id;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restrictions};
 use bulkhead_raft_store::StateReader;
@@ -38,7 +38,7 @@ pub(super) type VersionLocation = (BucketId, String, VersionId);
 
 /// The data that the serving cell needs to decide whether it has a version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct VersionSummary {
+pub(super) struct VersionDescriptor {
     #[serde(rename = "place")]
     pub location: VersionLocation,
     #[serde(rename = "kept")]
@@ -47,7 +47,7 @@ pub(super) struct VersionSummary {
     locks: VersionLocks,
 }
 
-impl VersionSummary {
+impl VersionDescriptor {
     pub fn decode(bytes: &[u8]) -> Result<Self, call::TransferFailure> {
         let without_prefix = [overwritten::TYPE_PREFIX, overwritten::UNLOGGED_OVERWRITE_PREFIX]
             .iter()
@@ -73,7 +73,7 @@ pub fn list_candidates<R: StateReader>(
 
 /// Like [`list_candidates`], but for the index of a node that a recovery has expelled. An account that the node served
 /// is treated as fenced.
-pub(super) fn candidates_of_expelled(
+pub(super) fn list_expelled_node_candidates(
     view: &IndexView,
     account: AccountId,
     from: SearchCursor,
@@ -98,30 +98,32 @@ fn candidates_with_presence<R: StateReader>(
     let reader = view.reader();
     let now = view.last_command_time()?;
     let (AccountPresence::Fenced { epoch } | AccountPresence::Copy { start_epoch: epoch }) = presence else {
-        return Err(Rejection::UnexpectedPresence(presence).into());
+        return Err(Rejection::UnexpectedAccountState(presence).into());
     };
 
     let mut messages = UnsentMessages::default();
-    let mut key_ids =
+    let mut kms_key_ids =
         if from == SearchCursor::FULL_SCAN { keys::named_keys::ids(reader, account)? } else { Vec::new() };
     let (locations, next) = match from {
-        // Return the KMS keys in a page of their own. The search continues at "\0", which sorts before every bucket
-        // name.
-        _ if !key_ids.is_empty() => (BTreeSet::new(), Some(SearchCursor::All { bucket: "\0".into(), after: None })),
+        // Return the KMS keys in a page of their own. The search then continues at "\0", which sorts before every
+        // bucket name.
+        _ if !kms_key_ids.is_empty() => {
+            (BTreeSet::new(), Some(SearchCursor::AllVersions { bucket: "\0".into(), after: None }))
+        }
         SearchCursor::Feed(position) => {
-            search_feed(reader, account, call::decode(&position)?, &mut messages, &mut key_ids)?
+            search_feed(reader, account, call::decode(&position)?, &mut messages, &mut kms_key_ids)?
         }
         SearchCursor::FeedWithQueues { position, changed_queues } => {
             messages.changed_queues = Some(changed_queues);
-            search_feed(reader, account, call::decode(&position)?, &mut messages, &mut key_ids)?
+            search_feed(reader, account, call::decode(&position)?, &mut messages, &mut kms_key_ids)?
         }
         SearchCursor::Messages { from } => (BTreeSet::new(), messages.scan(reader, account, from)?),
-        SearchCursor::All { bucket, after } => search_buckets(reader, account, &bucket, after)?,
+        SearchCursor::AllVersions { bucket, after } => search_buckets(reader, account, &bucket, after)?,
     };
 
     let is_fenced = matches!(presence, AccountPresence::Fenced { .. });
-    let coverage = overwritten::UndoLogCoverage::load(reader, account)?;
-    let mut candidates = named_keys::candidates(reader, account, key_ids)?;
+    let undo_log_coverage = overwritten::UndoLogCoverage::load(reader, account)?;
+    let mut candidates = named_keys::candidates(reader, account, kms_key_ids)?;
     for location in locations {
         let (bucket, key, id) = &location;
         let Some(state) = view.bucket_state(*bucket)? else { continue };
@@ -139,19 +141,20 @@ fn candidates_with_presence<R: StateReader>(
         let version = version_id::format(unsent_version.metadata.version.client_version_id());
         let name = format!("{}/{} (version {version})", unsent_version.bucket, unsent_version.key.escape_debug());
         let locks = VersionLocks::from_attributes(&object.attributes, now);
-        let may_have_unlogged_predecessors = is_fenced && is_in_bucket && coverage.may_miss_predecessors(&object);
-        let summary = call::encode(&VersionSummary { location, unsent_version, etag: object.etag, locks });
+        let may_have_replaced_unlogged_objects =
+            is_fenced && is_in_bucket && undo_log_coverage.may_have_replaced_unlogged_objects(&object);
+        let descriptor = call::encode(&VersionDescriptor { location, unsent_version, etag: object.etag, locks });
 
-        if may_have_unlogged_predecessors {
+        if may_have_replaced_unlogged_objects {
             let name = format!("any object that was overwritten by {name}");
-            let summary = [overwritten::UNLOGGED_OVERWRITE_PREFIX, &summary].concat().into();
-            candidates.push(UnsentCandidate { name, is_locked: false, summary });
+            let descriptor = [overwritten::UNLOGGED_OVERWRITE_PREFIX, &descriptor].concat().into();
+            candidates.push(UnsentCandidate { name, is_locked: false, descriptor });
         }
 
         candidates.push(UnsentCandidate {
             name,
             is_locked: locks.is_locked(),
-            summary: [type_prefix, &summary].concat().into(),
+            descriptor: [type_prefix, &descriptor].concat().into(),
         });
     }
 
@@ -159,7 +162,7 @@ fn candidates_with_presence<R: StateReader>(
     Ok(CandidatePage { candidates, next })
 }
 
-/// Returns the name and origin under which a version is saved in the account's hidden bucket.
+/// Returns the bucket, key and original metadata with which a version is saved in the account's hidden bucket.
 pub(super) fn to_unsent_version(
     bucket: String,
     key: &str,
@@ -172,16 +175,10 @@ pub(super) fn to_unsent_version(
     }
 
     let version = object.version();
-    let modified = object.modified_at;
-    let replica = object.replication_status.filter(|status| status.is_replica());
-    let origin = UnsentMetadata {
-        version,
-        modified_at: modified,
-        failed_over_at,
-        has_lost_kms_key: false,
-        replica_status: replica,
-    };
-    Ok(UnsentVersion { bucket, key: key.to_owned(), metadata: origin })
+    let modified_at = object.modified_at;
+    let replica_status = object.replication_status.filter(|status| status.is_replica());
+    let metadata = UnsentMetadata { version, modified_at, failed_over_at, has_lost_kms_key: false, replica_status };
+    Ok(UnsentVersion { bucket, key: key.to_owned(), metadata })
 }
 
 type SearchPage = (BTreeSet<VersionLocation>, Option<SearchCursor>);
@@ -191,26 +188,26 @@ fn search_feed(
     account: AccountId,
     from: CopyPosition,
     messages: &mut UnsentMessages,
-    key_ids: &mut Vec<NamedKeyId>,
+    kms_key_ids: &mut Vec<NamedKeyId>,
 ) -> Result<SearchPage, TransferError> {
     let mut locations = BTreeSet::new();
     let Some((mut next_entry, mut rows_done)) = from.feed_position else {
         return Ok((locations, Some(SearchCursor::FULL_SCAN)));
     };
-    let FeedPage::Entries(entries) = feed::read(view, account, next_entry, PAGE_FEED_BYTES)? else {
+    let FeedPage::Entries(entries) = feed::read_page(view, account, next_entry, PAGE_FEED_BYTES)? else {
         return Ok((locations, Some(SearchCursor::FULL_SCAN)));
     };
 
     'entries: for (entry_number, entry) in &entries {
         for row in entry.rows.iter().skip(rows_done as usize) {
-            // A KMS key ends the page, so that it is saved before the versions that need it.
-            if locations.len() + messages.numbers.len() >= UNSENT_CHANGES_PER_CALL || !key_ids.is_empty() {
+            // End the page after a KMS key, so that the key is saved before the versions that need it.
+            if locations.len() + messages.message_numbers.len() >= UNSENT_WRITES_PER_CALL || !kms_key_ids.is_empty() {
                 break 'entries;
             }
 
             // If an unsent change affects how long data is kept, switch to scanning the whole account. The new cell may
             // have overwritten versions or expired messages that this cell still has.
-            if affects_retention(row)? || deletes_counted_version(view, row)? {
+            if may_prevent_deletions(row)? || affects_noncurrent_version_expiry(view, row)? {
                 return Ok((locations, Some(SearchCursor::FULL_SCAN)));
             }
 
@@ -220,7 +217,7 @@ fn search_feed(
             );
 
             messages.record_row(view, account, row)?;
-            key_ids.extend(named_keys::written_key_id(row)?);
+            kms_key_ids.extend(named_keys::written_key_id(row)?);
             rows_done += 1;
         }
 
@@ -236,16 +233,16 @@ fn search_feed(
     Ok((locations, (!entries.is_empty()).then_some(next)))
 }
 
-fn affects_retention(row: &RowChange) -> Result<bool, TransferError> {
+fn may_prevent_deletions(row: &RowChange) -> Result<bool, TransferError> {
     let is_restriction =
         row.family_index == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
     let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
-    Ok(format::decode::<StoredRestriction>(value)?.affects_retention())
+    Ok(format::decode::<StoredRestriction>(value)?.may_prevent_deletions())
 }
 
 /// Whether the row deletes a version in a bucket whose lifecycle rule keeps a fixed number of versions. In a cell where
 /// the deleted version still exists, that rule expires a different version.
-fn deletes_counted_version(view: &dyn StateReader, row: &RowChange) -> Result<bool, TransferError> {
+fn affects_noncurrent_version_expiry(view: &dyn StateReader, row: &RowChange) -> Result<bool, TransferError> {
     if row.value.is_some() || row.family_index != keys::versions::FAMILY.index {
         return Ok(false);
     }
@@ -278,27 +275,31 @@ fn search_buckets(
 
     // Append a zero byte to get a position after this bucket and before the next one. Bucket names contain no zero
     // byte.
-    let next_bucket = SearchCursor::All { bucket: format!("{name}\0"), after: None };
-    let undo_log_search =
-        |position| SearchCursor::All { bucket: name.clone(), after: Some((keys::replays::FAMILY.index, position)) };
-    if let Some((_, position)) = after.as_ref().filter(|(family, _)| *family == keys::replays::FAMILY.index) {
-        let next_position = overwritten::scan(view, account, &name, position, &mut locations)?;
-        return Ok((locations, Some(next_position.map_or(next_bucket, undo_log_search))));
+    let next_bucket = SearchCursor::AllVersions { bucket: format!("{name}\0"), after: None };
+    let undo_log_cursor = |position| SearchCursor::AllVersions {
+        bucket: name.clone(),
+        after: Some((keys::recorded_outcomes::SHARED_FAMILY.index, position)),
+    };
+    if let Some((_, position)) =
+        after.as_ref().filter(|(family, _)| *family == keys::recorded_outcomes::SHARED_FAMILY.index)
+    {
+        let next_position = overwritten::scan_undo_log(view, account, &name, position, &mut locations)?;
+        return Ok((locations, Some(next_position.map_or(next_bucket, undo_log_cursor))));
     }
 
     let rows = copy::bucket_content_rows(
         view,
         bucket.id,
         after.as_ref().map(|(family, key)| (*family, &key[..])),
-        UNSENT_CHANGES_PER_CALL,
+        UNSENT_WRITES_PER_CALL,
     )?;
     for row in &rows {
         locations.extend(written_version(row)?);
     }
 
-    let next = match rows.last().filter(|_| rows.len() >= UNSENT_CHANGES_PER_CALL) {
-        Some(last) => SearchCursor::All { bucket: name, after: Some((last.family_index, last.key.clone())) },
-        None if restrictions::has_missing_changes(view, account)? => undo_log_search(Bytes::new()),
+    let next = match rows.last().filter(|_| rows.len() >= UNSENT_WRITES_PER_CALL) {
+        Some(last) => SearchCursor::AllVersions { bucket: name, after: Some((last.family_index, last.key.clone())) },
+        None if restrictions::has_missing_changes(view, account)? => undo_log_cursor(Bytes::new()),
         None => next_bucket,
     };
 
@@ -315,7 +316,7 @@ fn written_version(row: &RowChange) -> Result<Option<VersionLocation>, TransferE
     Ok(Some((bucket, key, format::decode::<Object>(value)?.version().id)))
 }
 
-/// Returns the candidates that the cell is missing, or has with weaker locks.
+/// Returns the candidates that the cell is missing, or that it stores with a weaker retention or legal hold.
 ///
 /// # Errors
 /// Fails if the cell does not serve the account, or if the store cannot be read.
@@ -326,17 +327,17 @@ pub fn filter_missing<R: StateReader>(
 ) -> Result<Vec<UnsentCandidate>, TransferError> {
     let presence = move_state::load(view.reader(), account)?.presence;
     if !matches!(presence, AccountPresence::Serving { .. }) {
-        return Err(Rejection::UnexpectedPresence(presence).into());
+        return Err(Rejection::UnexpectedAccountState(presence).into());
     }
 
     let account_restrictions = restrictions::load(view.reader(), account)?;
     let mut missing_candidates = Vec::new();
     for candidate in candidates {
-        let is_missing = match UnsentPayload::parse(&candidate.summary) {
-            UnsentPayload::QueueMessage(summary) => messages::is_missing(view.reader(), account, summary)?,
-            UnsentPayload::NamedKey(summary) => named_keys::is_missing(view.reader(), account, summary)?,
-            UnsentPayload::Version(summary) => {
-                is_version_missing(view.reader(), account, &account_restrictions, summary)?
+        let is_missing = match UnsentPayload::parse(&candidate.descriptor) {
+            UnsentPayload::QueueMessage(descriptor) => messages::is_missing(view.reader(), account, descriptor)?,
+            UnsentPayload::NamedKey(descriptor) => named_keys::is_missing(view.reader(), account, descriptor)?,
+            UnsentPayload::Version(descriptor) => {
+                is_version_missing(view.reader(), account, &account_restrictions, descriptor)?
             }
         };
         missing_candidates.extend(is_missing.then_some(candidate));
@@ -349,9 +350,9 @@ fn is_version_missing(
     view: &impl StateReader,
     account: AccountId,
     account_restrictions: &Restrictions,
-    summary: &[u8],
+    descriptor: &[u8],
 ) -> Result<bool, TransferError> {
-    let VersionSummary { unsent_version, etag, locks, .. } = VersionSummary::decode(summary)?;
+    let VersionDescriptor { unsent_version, etag, locks, .. } = VersionDescriptor::decode(descriptor)?;
     let was_versioned = || {
         BucketSafeguard::Versioning.was_enabled_at(
             account_restrictions,
@@ -359,10 +360,10 @@ fn is_version_missing(
             unsent_version.metadata.modified_at,
         )
     };
-    if summary.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
+    if descriptor.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
         return Ok(was_versioned());
     }
-    if summary.starts_with(overwritten::TYPE_PREFIX) && !was_versioned() {
+    if descriptor.starts_with(overwritten::TYPE_PREFIX) && !was_versioned() {
         return Ok(false);
     }
 
@@ -373,5 +374,5 @@ fn is_version_missing(
             && VersionLocks::from_attributes(&local_object.attributes, Timestamp::default()).covers(locks)
             && !unsent_version.metadata.overrides_source_legal_hold(locks.has_legal_hold, local_object)
     };
-    Ok(!unsent::find_candidates(view, account, &unsent_version)?.iter().any(is_equivalent))
+    Ok(!unsent::find_possible_duplicates(view, account, &unsent_version)?.iter().any(is_equivalent))
 }

@@ -8,7 +8,7 @@
 use super::{
     overwritten, permanent_error,
     received::{ReceivedUnsentWrites, UnsentWriteId},
-    search::{self, VersionSummary},
+    search::{self, VersionDescriptor},
 };
 use crate::moves::{
     TransferService, error::TransferError, objects::IncomingObject, replicas::OutgoingObject, secrets::MessageKind,
@@ -24,7 +24,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, reencryption_key, secret_for_backup},
+    data_keys::{DataKey, reencryption_key, secret_bypassing_policies},
     encryption::{Secret, UnwrappedAccountKey},
 };
 use bulkhead_model::AccountId;
@@ -44,39 +44,46 @@ struct VersionPayload {
 
 /// How a version's encryption is handled in the new cell.
 enum KeyAction {
-    Keep,
+    KeepEncryption,
     /// Re-encrypt the version. Holds its current secret and its new key.
     Reencrypt(Secret, DataKey),
     /// The version's KMS key was destroyed before the failover, so the version is unreadable.
-    Destroyed,
+    SkipUnreadable,
 }
 
 impl TransferService {
-    pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, TransferError> {
-        if summary.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
+    pub(super) async fn read_unsent_version(
+        &self,
+        account: AccountId,
+        descriptor: &[u8],
+    ) -> Result<Bytes, TransferError> {
+        if descriptor.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
             return Err(permanent_error(
                 "the cell did not know that the bucket had versioning, and its undo log was off or no longer covers \
                  that time, so such objects can only be abandoned",
             ));
         }
 
-        let VersionSummary { location: (bucket, key, id), unsent_version, .. } = VersionSummary::decode(summary)?;
+        let VersionDescriptor { location: (bucket, key, id), unsent_version, .. } =
+            VersionDescriptor::decode(descriptor)?;
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let state = view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Rejection::NoSuchBucket)?;
-        let object = overwritten::find(view.reader(), &(bucket, key.clone(), id))?.ok_or(Rejection::NoSuchVersion)?;
+        let object = overwritten::find_in_bucket_or_undo_log(view.reader(), &(bucket, key.clone(), id))?
+            .ok_or(Rejection::NoSuchVersion)?;
 
-        // Rebuild the version's bucket and key from the index instead of trusting the summary. The summary comes from a
-        // transfer worker, which must not be able to choose where the version is later merged.
+        // Rebuild the version's bucket and key from the index instead of trusting the descriptor. The descriptor comes
+        // from a transfer worker, which must not be able to choose where the version is later merged.
         let unsent_version =
             search::to_unsent_version(state.name, &key, &object, unsent_version.metadata.failed_over_at)?;
         let mut account_key = None;
         let mut secret = None;
 
         if let Some(encryption) = &object.encryption {
-            let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+            let local_account_key =
+                self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
             let wrap = |secret: Secret| self.transfer_key.wrap_secret(&self.node.env.rng, &secret);
-            secret = secret_for_backup(&view, &local_key, &encryption.key_kind)?.map(wrap);
-            account_key = Some(wrap(local_key.secret));
+            secret = secret_bypassing_policies(&view, &local_account_key, &encryption.key_kind)?.map(wrap);
+            account_key = Some(wrap(local_account_key.secret));
         }
 
         Ok(call::encode(&VersionPayload {
@@ -89,42 +96,40 @@ impl TransferService {
     pub(super) async fn read_unsent_chunk(
         &self,
         account: AccountId,
-        (summary, version): (&[u8], &[u8]),
-        chunk: (u128, u32),
+        (descriptor, signed_payload): (&[u8], &[u8]),
+        blob_and_chunk_index: (u128, u32),
     ) -> Result<Chunk, TransferError> {
-        let VersionSummary { location: (bucket, key, id), .. } = VersionSummary::decode(summary)?;
+        let VersionDescriptor { location: (bucket, key, id), .. } = VersionDescriptor::decode(descriptor)?;
         let VersionPayload { outgoing, .. } =
-            call::decode(self.transfer_key.verify(MessageKind::UnsentWrite, version)?)?;
+            call::decode(self.transfer_key.verify(MessageKind::UnsentWrite, signed_payload)?)?;
         let (stored_object, view) =
-            self.query(move |view| overwritten::find(view.reader(), &(bucket, key, id))).await?;
+            self.query(move |view| overwritten::find_in_bucket_or_undo_log(view.reader(), &(bucket, key, id))).await?;
         self.check_ticket_account(bucket_owner(&view, bucket)?)?;
-        self.read_flattened_chunk((&view, account), stored_object, outgoing, chunk).await
+        self.read_flattened_chunk((&view, account), stored_object, outgoing, blob_and_chunk_index).await
     }
 
-    pub(super) async fn store_unsent(
+    pub(super) async fn store_unsent_version(
         &self,
         account: AccountId,
-        version: &[u8],
+        payload: &[u8],
     ) -> Result<ImportReceipt, TransferError> {
         let VersionPayload {
             mut unsent_version,
             outgoing:
-                OutgoingObject {
-                    encoded_record: record,
-                    source_blob_ids: sources,
-                    inline_body: body,
-                    wrapped_secret: secret,
-                },
+                OutgoingObject { encoded_record: record, source_blob_ids, inline_body: body, wrapped_secret: secret },
             account_key,
-        } = call::decode(version)?;
+        } = call::decode(payload)?;
 
         let object: Object = format::decode(&record)?;
-        let open =
+        let unwrap_secret =
             |wrapped: Option<Vec<u8>>| wrapped.map(|wrapped| self.transfer_key.unwrap_secret(&wrapped)).transpose();
-        let rekey = match self.choose_key_action(account, &object, open(account_key)?, open(secret)?).await? {
-            KeyAction::Keep => None,
+        let reencryption = match self
+            .choose_key_action(account, &object, unwrap_secret(account_key)?, unwrap_secret(secret)?)
+            .await?
+        {
+            KeyAction::KeepEncryption => None,
             KeyAction::Reencrypt(secret, new_key) => Some((secret, new_key)),
-            KeyAction::Destroyed => {
+            KeyAction::SkipUnreadable => {
                 let view = self.serving_view(account).await?;
                 self.received_unsent_writes.insert(ReceivedUnsentWrites::key(
                     &view,
@@ -135,13 +140,13 @@ impl TransferService {
             }
         };
 
-        if let Some(((_, new_key), old_encryption)) = rekey.as_ref().zip(object.encryption.as_ref()) {
+        if let Some(((_, new_key), old_encryption)) = reencryption.as_ref().zip(object.encryption.as_ref()) {
             unsent_version.metadata.has_lost_kms_key |=
                 old_encryption.key_kind != KeyKind::Account && new_key.encryption.key_kind == KeyKind::Account;
         }
 
         if unsent::hidden_bucket(self.serving_view(account).await?.reader(), account)?.is_none() {
-            self.execute(Command::Replication(ReplicationCommand::CreateUnsentBucket { account })).await?;
+            self.execute(Command::Replication(ReplicationCommand::CreateUnsentWritesBucket { account })).await?;
         }
 
         let hidden_bucket = unsent::hidden_bucket(self.serving_view(account).await?.reader(), account)?
@@ -150,10 +155,11 @@ impl TransferService {
             bucket: hidden_bucket.id,
             key: unsent_version.hidden_bucket_key(),
             object,
-            source_blob_ids: sources,
+            source_blob_ids,
             inline_body: body,
         };
-        self.import_object(account, incoming, rekey, |object, body| IncomingVersion::Unsent { object, body }).await
+        self.import_object(account, incoming, reencryption, |object, body| IncomingVersion::Unsent { object, body })
+            .await
     }
 
     async fn choose_key_action(
@@ -163,52 +169,57 @@ impl TransferService {
         account_key: Option<Secret>,
         secret: Option<Secret>,
     ) -> Result<KeyAction, TransferError> {
-        let Some(encryption) = &object.encryption else { return Ok(KeyAction::Keep) };
-        let deposed_secret = account_key.ok_or(TransferError::UndecryptableSecrets)?;
-        let (view, local_key) = self.get_or_adopt_account_key(account, &deposed_secret).await?;
-        let has_account_key = local_key.id == encryption.account_key_id;
+        let Some(encryption) = &object.encryption else { return Ok(KeyAction::KeepEncryption) };
+        let deposed_account_secret = account_key.ok_or(TransferError::UndecryptableSecrets)?;
+        let (view, local_account_key) = self.get_or_init_account_key(account, &deposed_account_secret).await?;
+        let has_same_account_key = local_account_key.id == encryption.account_key_id;
         let Some(secret) = secret else {
             return match encryption.key_kind {
-                _ if has_account_key => Ok(KeyAction::Keep),
+                _ if has_same_account_key => Ok(KeyAction::KeepEncryption),
                 KeyKind::Customer { .. } => Err(permanent_error(
                     "the two cells created different account keys, and an SSE-C object cannot be re-encrypted",
                 )),
-                KeyKind::Account | KeyKind::Named(_) => Ok(KeyAction::Destroyed),
+                KeyKind::Account | KeyKind::Named(_) => Ok(KeyAction::SkipUnreadable),
             };
         };
 
         // Compare the secrets themselves. If an earlier build rotated a KMS key in one of the cells, the same key
         // version can have a different secret in each.
         let fingerprint = |secret: &Secret| secret.derive_bytes::<16>("comparison of secrets", &[]);
-        if has_account_key
-            && secret_for_backup(&view, &local_key, &encryption.key_kind)?
+        if has_same_account_key
+            && secret_bypassing_policies(&view, &local_account_key, &encryption.key_kind)?
                 .is_some_and(|local_secret| fingerprint(&local_secret) == fingerprint(&secret))
         {
-            return Ok(KeyAction::Keep);
+            return Ok(KeyAction::KeepEncryption);
         }
 
-        let deposed_key = UnwrappedAccountKey { account, id: encryption.account_key_id, secret: deposed_secret };
-        Ok(KeyAction::Reencrypt(secret, reencryption_key(&view, (&deposed_key, &local_key), &encryption.key_kind)?))
+        let deposed_key =
+            UnwrappedAccountKey { account, id: encryption.account_key_id, secret: deposed_account_secret };
+        Ok(KeyAction::Reencrypt(
+            secret,
+            reencryption_key(&view, (&deposed_key, &local_account_key), &encryption.key_kind)?,
+        ))
     }
 
     /// Returns the account key, with a view that contains it. If the account has no key in this cell, stores
     /// `fallback_secret` as its key first. After a failover, this happens if the account's first write never reached
     /// the standby.
-    pub(in crate::moves) async fn get_or_adopt_account_key(
+    pub(in crate::moves) async fn get_or_init_account_key(
         &self,
         account: AccountId,
         fallback_secret: &Secret,
     ) -> Result<(IndexView, UnwrappedAccountKey), TransferError> {
         let mut view = self.serving_view(account).await?;
         if view.account_key(account)?.is_none() {
-            let root_key = self.node.keyring.root_for_new_key(view.root_keys()?);
+            let root_key = self.node.keyring.root_key_for_new_account_key(view.root_keys()?);
             let key =
                 self.node.keyring.wrap_account_key(&self.node.env.rng, &root_key, account, fallback_secret).await?;
             self.execute(Command::EncryptionKey(AccountKeyCommand::Create { account, key })).await?;
             view = self.serving_view(account).await?;
         }
 
-        let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
-        Ok((view, local_key))
+        let local_account_key =
+            self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+        Ok((view, local_account_key))
     }
 }

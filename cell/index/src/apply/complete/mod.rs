@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Completes an upload.
 pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -> ApplyResult {
-    let CompleteUpload { bucket, key, upload_id: upload, .. } = command;
-    let target = UploadRef { bucket: *bucket, key, upload_id: *upload };
-    let state = usage::load_bucket_state(transaction, target.bucket)?;
-    let upload = uploads::find(transaction, target)?;
+    let CompleteUpload { bucket, key, upload_id, .. } = command;
+    let target = UploadRef { bucket: *bucket, key, upload_id: *upload_id };
+    let bucket_state = usage::load_bucket_state(transaction, target.bucket)?;
+    let upload = uploads::load_upload(transaction, target)?;
 
     // Check the precondition first, because its failure takes precedence over an invalid list of parts.
     let current_object = transaction.get(&keys::objects::row(target.bucket, target.key))?;
@@ -36,7 +36,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -
     let assembled_object = assemble(&upload, &mut remaining_parts, command)?;
 
     for part in remaining_parts.values() {
-        blobs::release_segments(transaction, &part.segments)?;
+        blobs::drop_segment_references(transaction, &part.segments)?;
     }
     uploads::delete_rows(transaction, target, part_numbers.into_iter());
 
@@ -44,12 +44,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -
         len,
         etag,
         checksum,
-        assembly: AssembledLayout { segments, manifest, origin_blob_ids: origins },
+        layout: AssembledLayout { segments, manifest, origin_blob_ids },
         duplicate_segments,
         parts,
     } = assembled_object;
 
-    blobs::release_segments(transaction, &duplicate_segments)?;
+    blobs::drop_segment_references(transaction, &duplicate_segments)?;
     let object = Object {
         len,
         etag,
@@ -60,15 +60,16 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -
         parts: parts.clone(),
         version: None,
         attributes: upload.attributes,
-        encryption: upload.encryption.map(|encryption| Encryption { origin_blob_ids: origins, ..encryption }),
+        encryption: upload.encryption.map(|encryption| Encryption { origin_blob_ids, ..encryption }),
         manifest,
         replication_status: None,
     };
 
-    let versioning = state.mode.versioning;
-    let object = write::run_batch(transaction, (target.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
-        writer.put(target.key, &command.condition, object, ContentSource::Upload { part_bytes })
-    })?;
+    let versioning = bucket_state.mode.versioning;
+    let object =
+        write::run_batch(transaction, (target.bucket, bucket_state), UsageLimit::QuotaAndCapacity, |writer| {
+            writer.put(target.key, &command.condition, object, ContentSource::Upload { part_bytes })
+        })?;
     Ok(with_version_id(versioning, &object, CommandResponse::UploadCompleted { etag, checksum, len, parts }))
 }
 
@@ -78,7 +79,7 @@ struct AssembledObject {
     len: u64,
     etag: Etag,
     checksum: Option<Checksum>,
-    assembly: AssembledLayout,
+    layout: AssembledLayout,
     /// Segments of the parts that repeat a blob. The object references each blob only once, so these extra references
     /// must be released.
     duplicate_segments: Vec<Segment>,
@@ -91,13 +92,13 @@ fn assemble(
     parts: &mut BTreeMap<u16, Part>,
     command: &CompleteUpload,
 ) -> Result<AssembledObject, Rejection> {
-    let listed_parts = take_listed(parts, &command.listed_parts)?;
-    let (assembly, duplicate_segments) = concatenate(upload, &listed_parts);
+    let listed_parts = take_listed_parts(parts, &command.listed_parts)?;
+    let (layout, duplicate_segments) = concatenate(upload, &listed_parts);
     let mut assembled_object = AssembledObject {
         len: 0,
         etag: Etag::from_parts(listed_parts.iter().map(|(_, part)| part.etag.md5)),
         checksum: checksum::from_parts(upload.checksum, &listed_parts)?,
-        assembly,
+        layout,
         duplicate_segments,
         parts: Vec::with_capacity(listed_parts.len()),
     };
@@ -135,23 +136,26 @@ fn assemble(
 fn concatenate(upload: &Upload, listed_parts: &[(u16, Part)]) -> (AssembledLayout, Vec<Segment>) {
     let parts = || listed_parts.iter().map(|(_, part)| part);
     let mut segments: Vec<Segment> = parts().flat_map(|part| part.segments.iter().copied()).collect();
-    let mut origins =
+    let mut origin_blob_ids =
         upload.encryption.as_ref().map(|encryption| encryption.origin_blob_ids.clone()).unwrap_or_default();
-    origins.extend(parts().flat_map(|part| &part.origin_blob_ids));
+    origin_blob_ids.extend(parts().flat_map(|part| &part.origin_blob_ids));
     if parts().all(|part| part.manifest.is_none()) {
-        return (AssembledLayout { segments, manifest: None, origin_blob_ids: origins }, Vec::new());
+        return (AssembledLayout { segments, manifest: None, origin_blob_ids }, Vec::new());
     }
 
-    let runs = |part: &Part| manifest::runs(&part.segments, part.manifest.as_deref(), &origins, 0..part.len);
-    let assembly: AssembledLayout = parts().flat_map(runs).collect();
-    let mut used_blobs: BTreeSet<_> = assembly.segments.iter().map(|segment| segment.blob).collect();
+    let runs = |part: &Part| manifest::runs(&part.segments, part.manifest.as_deref(), &origin_blob_ids, 0..part.len);
+    let layout: AssembledLayout = parts().flat_map(runs).collect();
+    let mut used_blobs: BTreeSet<_> = layout.segments.iter().map(|segment| segment.blob).collect();
     segments.retain(|segment| !used_blobs.remove(&segment.blob));
-    (assembly, segments)
+    (layout, segments)
 }
 
 /// Removes the listed parts from `parts` and returns them in order. Each must match the ETag and checksum of the
 /// uploaded part, and at least one must be listed.
-fn take_listed(parts: &mut BTreeMap<u16, Part>, listed_parts: &[ListedPart]) -> Result<Vec<(u16, Part)>, Rejection> {
+fn take_listed_parts(
+    parts: &mut BTreeMap<u16, Part>,
+    listed_parts: &[ListedPart],
+) -> Result<Vec<(u16, Part)>, Rejection> {
     if listed_parts.is_empty() {
         return Err(Rejection::InvalidPart { number: 0 });
     }

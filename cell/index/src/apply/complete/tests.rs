@@ -16,7 +16,7 @@ fn part(md5_byte: u8, len: u64, checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) 
     let kind = ChecksumKind::FullObject;
     Part {
         len,
-        etag: Etag { md5: [md5_byte; 16], parts: None },
+        etag: Etag { md5: [md5_byte; 16], part_count: None },
         modified_at: Timestamp(0),
         checksum: checksum.map(|(algorithm, value)| Checksum { algorithm, kind, value }),
         segments: Vec::new(),
@@ -36,7 +36,7 @@ fn upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Upload {
     }
 }
 
-fn complete_request(numbers: impl Iterator<Item = u16>) -> CompleteUpload {
+fn complete_command(numbers: impl Iterator<Item = u16>) -> CompleteUpload {
     let listed_part = |number: u16| ListedPart { number, md5: [number.to_be_bytes()[1]; 16], checksum: None };
     CompleteUpload {
         bucket: crate::record::BucketId(1),
@@ -56,18 +56,18 @@ fn parts(lens: &[u64]) -> BTreeMap<u16, Part> {
 
 #[test]
 fn etag_is_md5_of_part_md5s() {
-    let assembled_object = assemble(&upload(None), &mut parts(&[5 * MIB, 1]), &complete_request(1..=2)).expect("valid");
+    let assembled_object = assemble(&upload(None), &mut parts(&[5 * MIB, 1]), &complete_command(1..=2)).expect("valid");
     let expected: [u8; 16] = Md5::digest([[1u8; 16], [2; 16]].concat()).into();
-    assert_eq!(assembled_object.etag, Etag { md5: expected, parts: Some(2) });
+    assert_eq!(assembled_object.etag, Etag { md5: expected, part_count: Some(2) });
 }
 
 #[test]
 fn every_listed_part_except_the_last_has_a_minimum_size() {
     let expected = Err(Rejection::EntityTooSmall { number: 2, len: 5 * MIB - 1, min: 5 * MIB });
     let lens = [5 * MIB, 5 * MIB - 1, 1];
-    assert_eq!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=3)), expected);
-    assert!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=2)).is_ok());
-    assert!(assemble(&upload(None), &mut parts(&[0]), &complete_request(1..=1)).is_ok());
+    assert_eq!(assemble(&upload(None), &mut parts(&lens), &complete_command(1..=3)), expected);
+    assert!(assemble(&upload(None), &mut parts(&lens), &complete_command(1..=2)).is_ok());
+    assert!(assemble(&upload(None), &mut parts(&[0]), &complete_command(1..=1)).is_ok());
 }
 
 #[test]
@@ -75,8 +75,8 @@ fn object_over_the_maximum_size_is_rejected() {
     let lens = [PART_BYTES_MAX; 1025];
     let max = OBJECT_BYTES_MAX;
     let expected = Err(Rejection::EntityTooLarge { len: 1025 * PART_BYTES_MAX, max });
-    assert_eq!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=1025)), expected);
-    assert!(assemble(&upload(None), &mut parts(&lens), &complete_request(1..=1024)).is_ok());
+    assert_eq!(assemble(&upload(None), &mut parts(&lens), &complete_command(1..=1025)), expected);
+    assert!(assemble(&upload(None), &mut parts(&lens), &complete_command(1..=1024)).is_ok());
 }
 
 #[test]
@@ -85,8 +85,8 @@ fn declared_size_and_checksum_must_match_the_object() {
     for (len, checksum, is_valid) in
         [(Some(5), None, true), (Some(6), None, false), (None, Some(vec![1, 2, 3, 4]), false)]
     {
-        let request = CompleteUpload { declared_len: len, declared_checksum: checksum, ..complete_request(1..=1) };
-        assert_eq!(assemble(&upload(None), &mut parts_without_checksum(), &request).is_ok(), is_valid, "{request:?}");
+        let command = CompleteUpload { declared_len: len, declared_checksum: checksum, ..complete_command(1..=1) };
+        assert_eq!(assemble(&upload(None), &mut parts_without_checksum(), &command).is_ok(), is_valid, "{command:?}");
     }
 }
 
@@ -94,21 +94,21 @@ fn declared_size_and_checksum_must_match_the_object() {
 fn listed_checksum_must_match_the_part() {
     let algorithm = ChecksumAlgorithm::Crc32;
     let mut uploaded_parts = BTreeMap::from([(1, part(1, 5, Some((algorithm, vec![1, 2, 3, 4]))))]);
-    let mut request = complete_request(1..=1);
-    request.listed_parts[0].checksum = Some(vec![1, 2, 3, 5]);
+    let mut command = complete_command(1..=1);
+    command.listed_parts[0].checksum = Some(vec![1, 2, 3, 5]);
     assert_eq!(
-        assemble(&upload(None), &mut uploaded_parts.clone(), &request),
+        assemble(&upload(None), &mut uploaded_parts.clone(), &command),
         Err(Rejection::InvalidPart { number: 1 })
     );
 
-    request.listed_parts[0].checksum = Some(vec![1, 2, 3, 4]);
-    assert!(assemble(&upload(None), &mut uploaded_parts, &request).is_ok());
+    command.listed_parts[0].checksum = Some(vec![1, 2, 3, 4]);
+    assert!(assemble(&upload(None), &mut uploaded_parts, &command).is_ok());
 }
 
 #[test]
 fn part_crcs_combine_into_the_object_crc() {
     let bytes: Vec<u8> = (0..5 * MIB + 77).map(|n| n.to_le_bytes()[0] ^ n.to_le_bytes()[1]).collect();
-    let (front, back) = bytes.split_at(5 * MIB as usize);
+    let (first_part, second_part) = bytes.split_at(5 * MIB as usize);
     for (algorithm, crc, width) in [
         (ChecksumAlgorithm::Crc32, CrcAlgorithm::Crc32IsoHdlc, 4),
         (ChecksumAlgorithm::Crc32c, CrcAlgorithm::Crc32Iscsi, 4),
@@ -116,22 +116,22 @@ fn part_crcs_combine_into_the_object_crc() {
     ] {
         let checksum_of = |bytes: &[u8]| crc_fast::checksum(crc, bytes).to_be_bytes()[8 - width..].to_vec();
         let mut uploaded_parts = BTreeMap::from([
-            (1, part(1, front.len() as u64, Some((algorithm, checksum_of(front))))),
-            (2, part(2, back.len() as u64, Some((algorithm, checksum_of(back))))),
+            (1, part(1, first_part.len() as u64, Some((algorithm, checksum_of(first_part))))),
+            (2, part(2, second_part.len() as u64, Some((algorithm, checksum_of(second_part))))),
         ]);
 
         let full_object_upload = upload(Some((algorithm, ChecksumKind::FullObject)));
-        let request = CompleteUpload { declared_checksum: Some(checksum_of(&bytes)), ..complete_request(1..=2) };
-        let assembled_object = assemble(&full_object_upload, &mut uploaded_parts.clone(), &request)
+        let command = CompleteUpload { declared_checksum: Some(checksum_of(&bytes)), ..complete_command(1..=2) };
+        let assembled_object = assemble(&full_object_upload, &mut uploaded_parts.clone(), &command)
             .expect("the declared checksum is correct");
         assert_eq!(assembled_object.checksum.map(|checksum| checksum.value), Some(checksum_of(&bytes)));
 
         let composite_upload = upload(Some((algorithm, ChecksumKind::Composite)));
         let assembled_object =
-            assemble(&composite_upload, &mut uploaded_parts, &complete_request(1..=2)).expect("valid");
+            assemble(&composite_upload, &mut uploaded_parts, &complete_command(1..=2)).expect("valid");
         assert_eq!(
             assembled_object.checksum.map(|checksum| checksum.value),
-            Some(checksum_of(&[checksum_of(front), checksum_of(back)].concat()))
+            Some(checksum_of(&[checksum_of(first_part), checksum_of(second_part)].concat()))
         );
     }
 }
@@ -146,7 +146,7 @@ fn empty_last_part_does_not_change_the_crc() {
     ]);
 
     let full_object_upload = upload(Some((algorithm, ChecksumKind::FullObject)));
-    let assembled_object = assemble(&full_object_upload, &mut uploaded_parts, &complete_request(1..=2)).expect("valid");
+    let assembled_object = assemble(&full_object_upload, &mut uploaded_parts, &complete_command(1..=2)).expect("valid");
     assert_eq!(assembled_object.checksum.map(|checksum| checksum.value), Some(crc(b"front")));
 }
 
@@ -154,14 +154,14 @@ fn empty_last_part_does_not_change_the_crc() {
 fn part_without_the_upload_checksum_algorithm_is_rejected() {
     let sha256_upload = upload(Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite)));
     assert_eq!(
-        assemble(&sha256_upload, &mut parts(&[5]), &complete_request(1..=1)),
+        assemble(&sha256_upload, &mut parts(&[5]), &complete_command(1..=1)),
         Err(Rejection::InvalidPart { number: 1 })
     );
 
     let crc32_checksum = (ChecksumAlgorithm::Crc32, vec![0; 4]);
     let mut uploaded_parts = BTreeMap::from([(1, part(1, 5, Some(crc32_checksum)))]);
     assert_eq!(
-        assemble(&sha256_upload, &mut uploaded_parts, &complete_request(1..=1)),
+        assemble(&sha256_upload, &mut uploaded_parts, &complete_command(1..=1)),
         Err(Rejection::InvalidPart { number: 1 })
     );
 }
@@ -176,7 +176,7 @@ fn composite_sha256_is_hash_of_part_digests() {
     ]);
 
     let sha256_upload = upload(Some((algorithm, ChecksumKind::Composite)));
-    let assembled_object = assemble(&sha256_upload, &mut uploaded_parts, &complete_request(1..=2)).expect("valid");
+    let assembled_object = assemble(&sha256_upload, &mut uploaded_parts, &complete_command(1..=2)).expect("valid");
     let expected = sha2::Sha256::digest([digest(1), digest(2)].concat()).to_vec();
     assert_eq!(assembled_object.checksum, Some(Checksum { algorithm, kind: ChecksumKind::Composite, value: expected }));
 }

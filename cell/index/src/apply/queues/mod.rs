@@ -1,6 +1,6 @@
-//! Applies the commands of SQS-style message queues. These functions write the message rows, and [`super::pending`]
-//! then derives the totals and each queue's *schedule*: an index of its messages, ordered by the time at which they
-//! become visible.
+//! Applies the commands of SQS-style message queues. These functions write the message rows, and
+//! [`super::pending_work`] then derives the totals and each queue's *schedule*: an index of its messages, ordered by
+//! the time at which they become visible.
 
 mod receive;
 pub(super) mod redrive;
@@ -13,7 +13,7 @@ use super::{ApplyError, ApplyResult, identities, moves, transaction::Transaction
 use crate::{
     command::{CommandResponse, Rejection},
     format,
-    keys::{accounts, queues, tags::AccountTag},
+    keys::{accounts, queues, row_types::AccountTag},
     move_state::UNSERVED_EPOCH,
     queue::{
         Message, MessagePlacement, Queue, QueueActivity, QueueId,
@@ -33,47 +33,61 @@ impl From<QueueRejection> for ApplyError {
 
 pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: QueueCommand) -> ApplyResult {
     if moves::is_fenced_or_copy(transaction, account)? {
-        return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
+        return Err(Rejection::AccountMoved { current_epoch: UNSERVED_EPOCH }.into());
     }
 
-    let view = transaction.base_view();
-    let find_queue = |QueueRef { name, created_at: created }| -> ApplyResult<Queue> {
+    let view = transaction.view_before_command();
+    let find_queue = |QueueRef { name, created_at }| -> ApplyResult<Queue> {
         let queue = queues::queue(account, &name).get(view)?;
-        Ok(queue.filter(|queue| queue.created_at == created).ok_or(QueueRejection::NoSuchQueue)?)
+        Ok(queue.filter(|queue| queue.created_at == created_at).ok_or(QueueRejection::NoSuchQueue)?)
     };
 
     let response = match command {
-        QueueCommand::Send { destination: to, destination_created_at: created, account_key_id: key, messages } => {
-            return send::send(transaction, account, (&to, created), key, messages);
+        QueueCommand::Send { destination, destination_created_at, account_key_id, messages } => {
+            return send::send(transaction, account, (&destination, destination_created_at), account_key_id, messages);
         }
         QueueCommand::Delete { queue, receipts } => {
             return receive::delete(transaction, account, &find_queue(queue)?, &receipts);
         }
-        QueueCommand::SaveUnsent { queue, account_key_id: key, number, message } => {
-            return send::recover_unsent(transaction, account, &find_queue(queue)?, key, (number, *message));
+        QueueCommand::SaveUnsentMessage { queue, account_key_id, message_number, message } => {
+            return send::store_unsent_message(
+                transaction,
+                account,
+                &find_queue(queue)?,
+                account_key_id,
+                (message_number, *message),
+            );
         }
-        QueueCommand::Sweep { queue_id: id } => return receive::sweep(transaction, account, id),
-        QueueCommand::ContinueRedrive { queue } => return redrive::step(transaction, account, &find_queue(queue)?),
-        QueueCommand::Receive { queue, messages_max: max, visibility_seconds } => QueueResponse::Received(
-            receive::receive(transaction, account, &find_queue(queue)?, max, visibility_seconds)?,
-        ),
+        QueueCommand::CleanUpMessages { queue_id: id } => {
+            return receive::delete_expired_or_orphaned(transaction, account, id);
+        }
+        QueueCommand::ContinueRedrive { queue } => {
+            return redrive::move_next_batch(transaction, account, &find_queue(queue)?);
+        }
+        QueueCommand::Receive { queue, messages_max, visibility_seconds } => QueueResponse::Received(receive::receive(
+            transaction,
+            account,
+            &find_queue(queue)?,
+            messages_max,
+            visibility_seconds,
+        )?),
         QueueCommand::ChangeVisibility { queue, changes } => {
             let queue = find_queue(queue)?;
-            let change =
+            let change_visibility =
                 |(receipt, seconds)| receive::change_visibility(transaction, account, &queue, receipt, seconds);
-            QueueResponse::VisibilityChanged(changes.into_iter().map(change).collect::<Result<_, _>>()?)
+            QueueResponse::VisibilityChanged(changes.into_iter().map(change_visibility).collect::<Result<_, _>>()?)
         }
-        QueueCommand::StartRedrive { queue, destination, allowed_queues: allowed, messages_per_second: per_second } => {
+        QueueCommand::StartRedrive { queue, destination, allowed_queues, messages_per_second } => {
             QueueResponse::Redrive(redrive::start(
                 transaction,
                 account,
                 &find_queue(queue)?,
-                (destination, allowed),
-                per_second,
+                (destination, allowed_queues),
+                messages_per_second,
             )?)
         }
-        QueueCommand::CancelRedrive { queue, started_at: started } => {
-            QueueResponse::Redrive(redrive::cancel(transaction, account, &find_queue(queue)?, started)?)
+        QueueCommand::CancelRedrive { queue, started_at } => {
+            QueueResponse::Redrive(redrive::cancel(transaction, account, &find_queue(queue)?, started_at)?)
         }
     };
 
@@ -96,8 +110,8 @@ pub(super) fn put_or_delete(transaction: &mut Transaction<'_>, account: AccountI
 pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     if let Some(totals) = transaction.get(&queues::totals(account))? {
         transaction.cell_state.queues.bytes = transaction.cell_state.queues.bytes.saturating_sub(totals.bytes);
-        for kind in AccountTag::ALL.iter().filter(|kind| kind.is_queue_row()) {
-            transaction.delete_prefix(accounts::FAMILY, accounts::kind_prefix(*kind, account));
+        for row_type in AccountTag::ALL.iter().filter(|row_type| row_type.is_queue_row()) {
+            transaction.delete_prefix(accounts::FAMILY, accounts::kind_prefix(*row_type, account));
         }
     }
     Ok(())
@@ -105,7 +119,7 @@ pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) 
 
 /// Restarts the retention period of all messages.
 pub(super) fn restart_retention(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
-    for queue in read::queues(transaction.base_view(), account)? {
+    for queue in read::queues(transaction.view_before_command(), account)? {
         set_retention_start(transaction, account, queue, transaction.time())?;
     }
     Ok(())
@@ -121,19 +135,19 @@ fn set_retention_start(
     identities::increment_revision(transaction, account)
 }
 
-/// Stores a message that enters `queue`. If the command's timestamp is stale, also suspends the expiry of the queue's
-/// messages. Otherwise the new message could expire as soon as the cell's clock catches up.
+/// Stores a message that enters `queue`. If the proposing node did not know the current time, also suspends the expiry
+/// of the queue's messages. Otherwise the new message could expire as soon as the cell's clock catches up.
 fn enqueue(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
-    number: u64,
+    message_number: u64,
     message: &Message,
 ) -> Result<(), StoreError> {
-    if transaction.is_time_stale && queue.retention_started_at != Queue::RETENTION_SUSPENDED {
+    if transaction.may_have_stale_time && queue.retention_started_at != Queue::RETENTION_SUSPENDED {
         set_retention_start(transaction, account, queue.clone(), Queue::RETENTION_SUSPENDED)?;
     }
-    transaction.put(queues::message(account, number), message);
+    transaction.put(queues::message(account, message_number), message);
     Ok(())
 }
 
@@ -154,8 +168,8 @@ fn for_each_visible_message(
     let mut examined_messages = 0;
     let mut examined_bytes = 0;
     let mut stop_position = None;
-    read::for_each_scheduled(
-        transaction.base_view(),
+    read::for_each_message_visible_between(
+        transaction.view_before_command(),
         (account, id),
         backlog.schedule_start,
         until,
@@ -165,7 +179,7 @@ fn for_each_visible_message(
                 reason: format!("message {number} is missing"),
             };
             let encoded_message = transaction
-                .get_raw_before(accounts::FAMILY, &queues::message(account, number).key)?
+                .get_raw_before_transaction(accounts::FAMILY, &queues::message(account, number).key)?
                 .ok_or_else(missing_error)?;
             examined_messages += 1;
             examined_bytes += encoded_message.len();

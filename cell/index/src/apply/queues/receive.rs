@@ -39,7 +39,7 @@ pub(super) fn receive(
             };
             enqueue(transaction, account, &dead_letter_queue, number, &message)?;
         } else if queue.has_expired(message.enqueued_at, now) {
-            expire(transaction, account, queue, number)?;
+            expire_message(transaction, account, queue, number)?;
         } else {
             message.placement = MessagePlacement { queue: queue.id, visible_at, is_received: true };
             message.receive_count = message.receive_count.saturating_add(1);
@@ -97,7 +97,11 @@ pub(super) fn change_visibility(
 /// Deletes the expired messages of a queue, or all messages of a deleted or purged queue. Messages are scanned in order
 /// of visibility and not of age, so a message that was received before can be deleted up to one retention period late.
 /// It is not delivered in the meantime.
-pub(super) fn sweep(transaction: &mut Transaction<'_>, account: AccountId, id: QueueId) -> ApplyResult {
+pub(super) fn delete_expired_or_orphaned(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    id: QueueId,
+) -> ApplyResult {
     let now = transaction.time();
     match transaction.get(&queues::backlog(account, id))?.and_then(|backlog| backlog.queue_name) {
         None => {
@@ -108,7 +112,7 @@ pub(super) fn sweep(transaction: &mut Transaction<'_>, account: AccountId, id: Q
         }
         Some(name) => {
             let queue = transaction.get(&queues::queue(account, &name))?.ok_or(QueueRejection::NoSuchQueue)?;
-            if queue.retention_started_at == Queue::RETENTION_SUSPENDED && !transaction.is_time_stale {
+            if queue.retention_started_at == Queue::RETENTION_SUSPENDED && !transaction.may_have_stale_time {
                 set_retention_start(transaction, account, queue, now)?;
                 return Ok(CommandResponse::Ok);
             }
@@ -116,7 +120,7 @@ pub(super) fn sweep(transaction: &mut Transaction<'_>, account: AccountId, id: Q
             for_each_visible_message(transaction, (account, id), now, |transaction, number, message, _| {
                 let has_expired = queue.has_expired(message.enqueued_at, now);
                 if has_expired {
-                    expire(transaction, account, &queue, number)?;
+                    expire_message(transaction, account, &queue, number)?;
                 }
                 Ok(has_expired)
             })?
@@ -125,7 +129,12 @@ pub(super) fn sweep(transaction: &mut Transaction<'_>, account: AccountId, id: Q
     Ok(CommandResponse::Ok)
 }
 
-fn expire(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue, number: u64) -> Result<(), StoreError> {
+fn expire_message(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    queue: &Queue,
+    number: u64,
+) -> Result<(), StoreError> {
     let now = transaction.time();
     transaction.delete(queues::message(account, number));
     update_activity(transaction, account, &queue.name, |activity| {

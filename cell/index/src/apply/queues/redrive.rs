@@ -16,28 +16,20 @@ pub(super) fn start(
     account: AccountId,
     queue: &Queue,
     (destination, allowed_queues): (Option<String>, Vec<String>),
-    per_second: Option<u32>,
+    messages_per_second: Option<u32>,
 ) -> ApplyResult<Redrive> {
     if running_redrive(transaction, account, queue)?.is_some() {
         return Err(QueueRejection::RedriveInProgress.into());
     }
 
-    let total = transaction.get(&queues::backlog(account, queue.id))?.map_or(0, |backlog| backlog.messages);
+    let total_count = transaction.get(&queues::backlog(account, queue.id))?.map_or(0, |backlog| backlog.messages);
     let started_at = transaction.time();
     let state = RedriveState::Running;
     store(
         transaction,
         account,
         queue,
-        Redrive {
-            started_at,
-            destination,
-            allowed_queues,
-            messages_per_second: per_second,
-            total_count: total,
-            moved_count: 0,
-            state,
-        },
+        Redrive { started_at, destination, allowed_queues, messages_per_second, total_count, moved_count: 0, state },
     )
 }
 
@@ -59,7 +51,7 @@ pub(super) fn cancel(
 /// Cancels all running redrives of an account. Called after a failover or recovery, which may have lost the tenant's
 /// own cancellation. Messages that were not moved yet stay in their queues.
 pub(in crate::apply) fn cancel_all(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    for queue in read::queues(transaction.base_view(), account)? {
+    for queue in read::queues(transaction.view_before_command(), account)? {
         if let Some(redrive) = running_redrive(transaction, account, &queue)? {
             cancel(transaction, account, &queue, redrive.started_at)?;
         }
@@ -69,13 +61,13 @@ pub(in crate::apply) fn cancel_all(transaction: &mut Transaction<'_>, account: A
 
 /// Moves the next batch of messages, skipping those in flight. A redrive moves at most as many messages as the queue
 /// had at its start, so it finishes even if they keep returning to the dead-letter queue.
-pub(super) fn step(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue) -> ApplyResult {
+pub(super) fn move_next_batch(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue) -> ApplyResult {
     let Some(mut redrive) = running_redrive(transaction, account, queue)? else { return Ok(CommandResponse::Ok) };
     let now = transaction.time();
-    let allowed_count = redrive.allowed_count(now);
-    let is_empty =
+    let moved_count_limit = redrive.moved_count_limit(now);
+    let has_moved_all_visible =
         for_each_visible_message(transaction, (account, queue.id), now, |transaction, number, message, _| {
-            if redrive.moved_count >= allowed_count {
+            if redrive.moved_count >= moved_count_limit {
                 return Ok(false);
             }
 
@@ -100,7 +92,7 @@ pub(super) fn step(transaction: &mut Transaction<'_>, account: AccountId, queue:
             Ok(true)
         })?;
 
-    if is_empty || redrive.moved_count >= redrive.total_count {
+    if has_moved_all_visible || redrive.moved_count >= redrive.total_count {
         redrive.state = RedriveState::Completed;
     }
     store(transaction, account, queue, redrive).map(|_| CommandResponse::Ok)

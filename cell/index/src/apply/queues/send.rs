@@ -11,7 +11,7 @@ use crate::{
     keys::{self, queues},
     notification::BucketEvent,
     queue::{
-        Message, MessageBody, MessageDestination, MessageId, MessagePlacement, Queue, add_seconds, blocked,
+        Message, MessageBody, MessageDestination, MessageId, MessagePlacement, Queue, add_seconds, blocked_sources,
         command::{NewMessage, QueueRejection},
         read,
         topic::{Subscription, TopicOrigin},
@@ -31,21 +31,30 @@ pub(super) fn send(
     account_key_id: AccountKeyId,
     messages: Vec<NewMessage>,
 ) -> ApplyResult {
-    let (_, targets) = resolve(transaction, account, None, destination)?
+    let (_, targets) = resolve_destination(transaction, account, None, destination)?
         .filter(|(actual_created_at, _)| *actual_created_at == created_at)
         .ok_or(match destination {
             MessageDestination::Queue(_) => QueueRejection::NoSuchQueue,
             MessageDestination::Topic(_) => QueueRejection::NoSuchTopic,
         })?;
 
-    if transaction.get(&keys::encryption::account_key(account))?.is_none_or(|stored| stored.id != account_key_id) {
+    if transaction
+        .get(&keys::encryption::account_key(account))?
+        .is_none_or(|account_key| account_key.id != account_key_id)
+    {
         return Err(Rejection::EncryptionKeysChanged.into());
     }
 
     check_quota(transaction, account, 1)??;
-    for NewMessage { id, delay_seconds, encrypted_body: sealed } in messages {
+    for NewMessage { id, delay_seconds, encrypted_body } in messages {
         for target in &targets {
-            add(transaction, account, target, (id, delay_seconds), MessageBody::Sealed(sealed.clone()))?;
+            enqueue_for_target(
+                transaction,
+                account,
+                target,
+                (id, delay_seconds),
+                MessageBody::Encrypted(encrypted_body.clone()),
+            )?;
         }
     }
 
@@ -54,7 +63,7 @@ pub(super) fn send(
 
 /// Stores a message that the account's previous cell acknowledged but had not copied to this cell before a failover. No
 /// quota applies. The message's retention period restarts, and any delay or visibility timeout continues.
-pub(super) fn recover_unsent(
+pub(super) fn store_unsent_message(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     queue: &Queue,
@@ -62,20 +71,22 @@ pub(super) fn recover_unsent(
     (number, message): (u64, Message),
 ) -> ApplyResult {
     if account_key_id.is_some()
-        && transaction.get(&keys::encryption::account_key(account))?.map(|stored| stored.id) != account_key_id
+        && transaction.get(&keys::encryption::account_key(account))?.map(|account_key| account_key.id) != account_key_id
     {
         return Err(Rejection::EncryptionKeysChanged.into());
     }
 
     let now = transaction.time();
     let number = match transaction.get(&queues::message(account, number))? {
-        Some(existing) if !existing.is_same(&message) => transaction.cell_state.queues.allocate_message_number(now),
+        Some(existing) if !existing.is_same_message(&message) => {
+            transaction.cell_state.queues.allocate_message_number(now)
+        }
         Some(existing) if existing.placement.queue == queue.id => return Ok(CommandResponse::Ok),
         Some(_) | None => number,
     };
 
-    // Store the message as not yet received. After another failover, the recovery of unsent messages would skip it if
-    // the change feed showed it as received.
+    // Store the message as not yet received. Otherwise the change feed would show it as received, and the search for
+    // unsent messages after another failover would skip it.
     let message_placement =
         MessagePlacement { queue: queue.id, visible_at: message.placement.visible_at.max(now), is_received: false };
     let sent_at = message.sent_at;
@@ -108,17 +119,18 @@ pub(in crate::apply) fn enqueue_event(
     destination: &MessageDestination,
     event: &BucketEvent,
 ) -> Result<(), StoreError> {
-    let source = blocked::bucket_source(&event.bucket);
-    let Some((_, targets)) = resolve(transaction, account, Some(&source), destination)? else {
+    let source = blocked_sources::bucket_source(&event.bucket);
+    let Some((_, targets)) = resolve_destination(transaction, account, Some(&source), destination)? else {
         return count_dropped(transaction, account, None);
     };
     let is_within_quota = check_quota(transaction, account, EVENT_QUOTA_FACTOR)?.is_ok();
     let now = transaction.time();
-    let id = derived_id(&account.value().to_be_bytes(), transaction.cell_state.queues.allocate_message_number(now));
+    let id =
+        derive_message_id(&account.value().to_be_bytes(), transaction.cell_state.queues.allocate_message_number(now));
 
     for target in &targets {
         if is_within_quota {
-            add(transaction, account, target, (id, None), MessageBody::Event(Box::new(event.clone())))?;
+            enqueue_for_target(transaction, account, target, (id, None), MessageBody::Event(Box::new(event.clone())))?;
         } else {
             count_dropped(transaction, account, target.queue.as_ref())?;
         }
@@ -128,23 +140,23 @@ pub(in crate::apply) fn enqueue_event(
 }
 
 /// A queue that gets a copy of a message.
-struct Target {
+struct DeliveryTarget {
     /// `None` if a subscription's queue was deleted.
     queue: Option<Queue>,
     /// The topic's name and the subscription.
     subscribed_via: Option<(String, Subscription)>,
 }
 
-/// Returns the creation time of the destination and its queues. Returns `None` if the destination does not exist or
-/// blocks `source`.
-fn resolve(
+/// Returns the creation time of the destination, and the queues that receive its messages. Returns `None` if the
+/// destination does not exist or blocks `source`, the bucket that sends an event.
+fn resolve_destination(
     transaction: &Transaction<'_>,
     account: AccountId,
     source: Option<&str>,
     destination: &MessageDestination,
-) -> Result<Option<(Timestamp, Vec<Target>)>, StoreError> {
+) -> Result<Option<(Timestamp, Vec<DeliveryTarget>)>, StoreError> {
     let accepts_source = |attributes: &Tags, source: Option<&str>| {
-        transaction.cell_format < V15 || source.is_none_or(|source| !blocked::contains(attributes, source))
+        transaction.cell_format < V15 || source.is_none_or(|source| !blocked_sources::contains(attributes, source))
     };
     let find_queue = |name: &str, source: Option<&str>| {
         transaction
@@ -155,7 +167,7 @@ fn resolve(
     let topic = match destination {
         MessageDestination::Queue(name) => {
             return Ok(find_queue(name, source)?
-                .map(|queue| (queue.created_at, vec![Target { queue: Some(queue), subscribed_via: None }])));
+                .map(|queue| (queue.created_at, vec![DeliveryTarget { queue: Some(queue), subscribed_via: None }])));
         }
         MessageDestination::Topic(name) => {
             transaction.get(&queues::topic(account, name))?.filter(|topic| accepts_source(&topic.attributes, source))
@@ -163,27 +175,28 @@ fn resolve(
     };
 
     let (Some(topic), mut targets) = (topic, Vec::new()) else { return Ok(None) };
-    let source = blocked::topic_source(&topic.name);
+    let source = blocked_sources::topic_source(&topic.name);
     for subscription in topic.subscriptions.into_iter().filter(|subscription| subscription.is_confirmed) {
         let queue = match (find_queue(&subscription.queue, Some(&source))?, &subscription.dead_letter_queue) {
             (None, Some(name)) => find_queue(name, Some(&source))?,
             (queue, _) => queue,
         };
-        targets.push(Target { queue, subscribed_via: Some((topic.name.clone(), subscription)) });
+        targets.push(DeliveryTarget { queue, subscribed_via: Some((topic.name.clone(), subscription)) });
     }
 
     Ok(Some((topic.created_at, targets)))
 }
 
-/// Checks the queue usage of the account and the cell against `factor` times their quotas. The usage is that from
+/// Checks the queue usage of the account and the cell against `quota_factor` times their quotas. The usage is that from
 /// before this command, so one command can exceed a quota.
 fn check_quota(
     transaction: &Transaction<'_>,
     account: AccountId,
-    factor: u64,
+    quota_factor: u64,
 ) -> Result<Result<(), QueueRejection>, StoreError> {
     let used_bytes = transaction.get(&queues::totals(account))?.map_or(0, |totals| totals.bytes);
-    let max_bytes = read::account_quota(transaction.base_view(), transaction.capacity, account)? * factor;
+    let max_bytes =
+        read::account_quota(transaction.view_before_command(), transaction.capacity, account)? * quota_factor;
     let cell_max_bytes = read::cell_quota(transaction.capacity);
 
     // An account that uses less than an equal share of the cell's quota can still send when the cell's quota is
@@ -191,17 +204,17 @@ fn check_quota(
     let is_within_fair_share = used_bytes < cell_max_bytes / transaction.capacity.accounts.max(1);
     Ok(if used_bytes >= max_bytes {
         Err(QueueRejection::AccountQuotaExceeded { used: used_bytes, max: max_bytes })
-    } else if transaction.cell_state.queues.bytes >= cell_max_bytes * factor && !is_within_fair_share {
+    } else if transaction.cell_state.queues.bytes >= cell_max_bytes * quota_factor && !is_within_fair_share {
         Err(QueueRejection::CellFull)
     } else {
         Ok(())
     })
 }
 
-fn add(
+fn enqueue_for_target(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    target: &Target,
+    target: &DeliveryTarget,
     (id, delay_seconds): (MessageId, Option<u32>),
     body: MessageBody,
 ) -> Result<(), StoreError> {
@@ -223,7 +236,7 @@ fn add(
         },
         // Give each subscription's copy its own id. Two copies can end up in the same dead-letter queue, where clients
         // expect different ids.
-        id: if topic_origin.is_some() { derived_id(&id.0, number) } else { id },
+        id: if topic_origin.is_some() { derive_message_id(&id.0, number) } else { id },
         sent_at: now,
         enqueued_at: now,
         receive_count: 0,
@@ -236,7 +249,7 @@ fn add(
     enqueue(transaction, account, queue, number, &message)
 }
 
-fn derived_id(seed: &[u8], number: u64) -> MessageId {
+fn derive_message_id(seed: &[u8], number: u64) -> MessageId {
     MessageId(xxh3_128_with_seed(seed, number).to_be_bytes())
 }
 

@@ -5,9 +5,10 @@ use crate::{
     digest,
     format::{self, Record},
     keys::{
-        Row, accounts, queues,
-        subject::{RowSubject, row_subject},
-        tags::AccountTag,
+        Row, accounts,
+        owner::{RowOwner, owner_from_key},
+        queues,
+        row_types::AccountTag,
     },
     queue::{CellQueueState, MessagePlacement, MessageTotals, Queue, QueueBacklog, QueueId},
 };
@@ -17,31 +18,31 @@ use bulkhead_raft_store::StoreError;
 use std::collections::{BTreeMap, btree_map::Entry};
 
 /// The totals that one command has updated and not stored yet.
-pub(in crate::apply) struct Totals {
-    cell: CellQueueState,
-    accounts: BTreeMap<AccountId, MessageTotals>,
+pub(in crate::apply) struct PendingQueueTotals {
+    cell_totals: CellQueueState,
+    account_totals: BTreeMap<AccountId, MessageTotals>,
     backlogs: BTreeMap<(AccountId, QueueId), QueueBacklog>,
 }
 
-impl Totals {
+impl PendingQueueTotals {
     pub fn new(transaction: &Transaction<'_>) -> Self {
-        Self { cell: transaction.cell_state.queues, accounts: BTreeMap::new(), backlogs: BTreeMap::new() }
+        Self { cell_totals: transaction.cell_state.queues, account_totals: BTreeMap::new(), backlogs: BTreeMap::new() }
     }
 
     /// Adds a row's new value to the totals, or subtracts its old value. If the row is a message, returns its entry in
     /// the queue's schedule, the index of messages by the time at which they become visible.
-    pub fn count(
+    pub fn apply_row(
         &mut self,
         transaction: &Transaction<'_>,
         key: &[u8],
         value: &[u8],
         is_added: bool,
     ) -> Result<Option<Row<()>>, StoreError> {
-        let RowSubject::Account(account) = row_subject(accounts::FAMILY, key)? else { return Ok(None) };
-        self.cell.is_used = true;
+        let RowOwner::Account(account) = owner_from_key(accounts::FAMILY, key)? else { return Ok(None) };
+        self.cell_totals.has_ever_been_used = true;
         // The totals row must exist as soon as the account has any queue or topic row, because account deletion relies
         // on it.
-        let totals = get_or_load(self.accounts.entry(account), transaction, || queues::totals(account))?;
+        let totals = get_or_load(self.account_totals.entry(account), transaction, || queues::totals(account))?;
 
         if AccountTag::of(key) == Some(AccountTag::Queue) {
             let Queue { id, name, .. } = format::decode(value)?;
@@ -58,7 +59,7 @@ impl Totals {
         let backlog = get_or_load(self.backlogs.entry((account, message_placement.queue)), transaction, || {
             queues::backlog(account, message_placement.queue)
         })?;
-        let hash = digest::hash_raw_row(accounts::FAMILY, key, value);
+        let hash = digest::hash_unnormalized_row(accounts::FAMILY, key, value);
         let position = (message_placement.visible_at, number);
 
         if is_added {
@@ -67,7 +68,7 @@ impl Totals {
                 if backlog.messages == 0 { position } else { backlog.schedule_start.min(position) };
             // An imported message was numbered by another cell. Advance this cell's counter so that it does not reuse
             // the number.
-            self.cell.last_message_number = self.cell.last_message_number.max(number);
+            self.cell_totals.last_message_number = self.cell_totals.last_message_number.max(number);
         } else {
             totals.checksum.subtract(hash);
         }
@@ -78,7 +79,7 @@ impl Totals {
             (&mut totals.messages, 1),
             (&mut backlog.bytes, bytes),
             (&mut totals.bytes, bytes),
-            (&mut self.cell.bytes, bytes),
+            (&mut self.cell_totals.bytes, bytes),
         ] {
             *total = if is_added { *total + amount } else { total.saturating_sub(amount) };
         }
@@ -87,8 +88,8 @@ impl Totals {
     }
 
     pub fn store(self, transaction: &mut Transaction<'_>) {
-        transaction.cell_state.queues = self.cell;
-        for (account, totals) in self.accounts {
+        transaction.cell_state.queues = self.cell_totals;
+        for (account, totals) in self.account_totals {
             transaction.put(queues::totals(account), &totals);
         }
 

@@ -5,23 +5,23 @@
 //! the cell has already served the account without it.
 //!
 //! An *item* is a piece of configuration, such as a user or a bucket policy. If an item is changed to comply, its
-//! original value is saved and it is *paused*: listed for review until an operator confirms it. A *gap* is a period
-//! whose changes the account lost in a failover or recovery.
+//! original value is saved and it is *paused*: listed for review until an operator confirms it. A *lost period* is a
+//! period whose changes the account lost in a failover or recovery.
 
+mod delivery_sources;
 pub(super) mod objects;
 mod principals;
 pub(super) mod protections;
-mod recreated;
-mod rewound;
+mod reused_names;
+mod rewound_rows;
 mod rows;
-mod same_name;
+mod same_name_identities;
 mod sessions;
-mod sources;
 mod tags;
 pub(super) mod track;
 mod webhooks;
 
-use super::{ApplyResult, accounts, identities, moves, queues, rewind, timers, transaction::Transaction};
+use super::{ApplyResult, accounts, identities, moves, queues, rewind, scheduled_deletions, transaction::Transaction};
 use crate::{
     command::{CommandResponse, Rejection},
     copy, date, format,
@@ -30,9 +30,10 @@ use crate::{
     named_key::{KeyState, NamedKey},
     queue::Queue,
     restrictions::{
-        self, ConfigItem, ConfigItemKind, PausedItem, RestrictionCommand, StoredRestriction, WithdrawnItem, attributes,
+        self, ConfigItem, ConfigItemKind, OriginalConfigItem, PausedItem, RestrictionCommand, StoredRestriction,
+        attributes,
         grants::{self, RestrictionFilter},
-        guards, predecessors, requests, revocations, texts, withdrawals,
+        predecessors, requests, revocations, safeguards, statement_texts, withdrawals,
     },
     rewind::RewindCommand,
     unsent,
@@ -43,7 +44,7 @@ use bulkhead_model::{
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::{AccountPresence, call::OrderParams};
+use bulkhead_transfer::{AccountPresence, call::PresenceOrderParams};
 use bytes::Bytes;
 use rows::ConfigItemRow;
 use std::collections::BTreeSet;
@@ -52,74 +53,79 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
     let presence = moves::move_state(transaction, account)?.presence;
     match command {
         RestrictionCommand::Merge(directory_restrictions) => {
-            let local_restrictions = restrictions::load(transaction.base_view(), account)?;
+            let local_restrictions = restrictions::load(transaction.view_before_command(), account)?;
             if local_restrictions.newer_than(&directory_restrictions).is_empty() {
-                transaction.delete(keys::restrictions::unreported_marker(account));
+                transaction.delete(keys::restrictions::unreported_changes_marker(account));
             }
 
             // Check whether the new entries show that the account was activated in another cell. If so, this cell may
             // be missing the changes that were made there.
             let is_serving = matches!(presence, AccountPresence::Serving { .. });
             let new_restrictions = directory_restrictions.missing_from(&local_restrictions);
-            let has_gap =
+            let has_lost_period =
                 new_restrictions.imposed().any(|restriction| matches!(restriction, Restriction::LostReplicas(_)));
 
             // Pause automatic deletions, which a lost change may have cancelled or a since-revoked principal may have
             // scheduled.
-            if is_serving && (has_gap || sessions::has_late_revocation(&new_restrictions)) {
-                timers::pause_all(transaction, account)?;
+            if is_serving && (has_lost_period || sessions::has_late_revocation(&new_restrictions)) {
+                scheduled_deletions::pause_all(transaction, account)?;
                 queues::redrive::cancel_all(transaction, account)?;
             }
 
-            let is_recovering = transaction.get(&keys::meta::unchecked_account(account))?.is_some();
+            let is_recovering = transaction.get(&keys::meta::unchecked_after_recovery(account))?.is_some();
             if is_serving || is_recovering && presence.is_stored_but_not_served() {
                 merge(transaction, account, &directory_restrictions)?;
             }
             if is_serving && !new_restrictions.is_empty() {
-                sessions::revoke_wrongly_issued(transaction, account, &new_restrictions)?;
+                sessions::revoke_wrongly_issued_sessions(transaction, account, &new_restrictions)?;
             }
         }
-        RestrictionCommand::Activate { activation, day_ms } => {
+        RestrictionCommand::Activate { activation, day_length_ms } => {
             let ActivateCopy {
-                copy_epoch: first_epoch,
+                copy_start_epoch: copy_epoch,
                 epoch,
                 last_claim: last_claim_id,
                 restrictions,
-                pauses_deliveries,
+                pauses_replication_and_webhooks: should_pause_deliveries,
             } = activation;
 
-            let parameters = OrderParams { last_claim_id, ..OrderParams::default() };
-            rewind::run(transaction, RewindCommand::ActivateCopy { account, first_epoch, epoch, parameters, day_ms })?;
-            // Skip this if the command is a retry and the account is already active. Otherwise it would pause items
-            // that an operator has since confirmed.
+            let parameters = PresenceOrderParams { last_claim_id, ..PresenceOrderParams::default() };
+            rewind::run(
+                transaction,
+                RewindCommand::ActivateCopy { account, copy_epoch, epoch, presence_params: parameters, day_length_ms },
+            )?;
+            // If the account is already active, the command is a retry. Merging again would pause items that an
+            // operator has since confirmed.
             if let AccountPresence::Copy { .. } = presence {
                 merge(transaction, account, &restrictions)?;
                 let missed_restrictions = sessions::missed_before_activation(
-                    &restrictions::load(transaction.base_view(), account)?,
+                    &restrictions::load(transaction.view_before_command(), account)?,
                     &restrictions,
                 );
 
                 if sessions::has_late_revocation(&missed_restrictions) {
-                    sessions::revoke_wrongly_issued(transaction, account, &missed_restrictions)?;
+                    sessions::revoke_wrongly_issued_sessions(transaction, account, &missed_restrictions)?;
                 }
-                if pauses_deliveries {
+                if should_pause_deliveries {
                     pause_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
                 }
             }
         }
-        RestrictionCommand::ResumeObjectAccess { bucket } => objects::resume(transaction, account, bucket.as_deref())?,
-        RestrictionCommand::RecordCopy { source, destination } => {
-            objects::record_copy(transaction, account, &source, &destination)?;
+        RestrictionCommand::ResumeObjectAclsAndTags { bucket } => {
+            objects::resume_object_access(transaction, account, bucket.as_deref())?
+        }
+        RestrictionCommand::RecordObjectCopy { source, destination } => {
+            objects::record_object_copy(transaction, account, &source, &destination)?;
         }
         RestrictionCommand::RecordRetagging { bucket } => {
-            objects::impose(transaction, account, bucket, ConfigItemKind::ObjectTags)?
+            objects::impose_bucket_restriction(transaction, account, bucket, ConfigItemKind::ObjectTags)?
         }
         RestrictionCommand::SaveUnsentKmsKey(key) if matches!(presence, AccountPresence::Serving { .. }) => {
-            save_key(transaction, account, *key)?
+            save_unsent_kms_key(transaction, account, *key)?
         }
-        RestrictionCommand::SaveUnsentKmsKey(_) => return Err(Rejection::UnexpectedPresence(presence).into()),
-        RestrictionCommand::ConfirmPausedItems { bucket, restores_access } => {
-            confirm(transaction, account, bucket.as_deref(), restores_access)?;
+        RestrictionCommand::SaveUnsentKmsKey(_) => return Err(Rejection::UnexpectedAccountState(presence).into()),
+        RestrictionCommand::ConfirmPausedItems { bucket, restores_withdrawn_access } => {
+            confirm_paused_items(transaction, account, bucket.as_deref(), restores_withdrawn_access)?;
         }
     }
 
@@ -133,14 +139,14 @@ pub(super) fn update(
     account: AccountId,
     change: impl FnOnce(&mut Restrictions),
 ) -> Result<(), StoreError> {
-    let old_restrictions = restrictions::load(transaction.base_view(), account)?;
+    let old_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut new_restrictions = old_restrictions.clone();
     change(&mut new_restrictions);
 
-    // `Forgotten` records up to which time entries were dropped for lack of space. Keep its value if an earlier call in
-    // this command has advanced it.
-    if let Some(forgotten_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::Forgotten))? {
-        new_restrictions = new_restrictions.merge(&vec![(forgotten_entry.restriction, forgotten_entry.state)].into());
+    // `Restriction::EvictionMarker` records up to which time entries were evicted for lack of space. Keep its value if
+    // an earlier call in this command has advanced it.
+    if let Some(eviction_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::EvictionMarker))? {
+        new_restrictions = new_restrictions.merge(&vec![(eviction_entry.restriction, eviction_entry.state)].into());
     }
     store(transaction, account, &old_restrictions, &old_restrictions.merge(&new_restrictions));
     Ok(())
@@ -161,9 +167,9 @@ fn store(transaction: &mut Transaction<'_>, account: AccountId, old: &Restrictio
     for (restriction, _) in old.entries().filter(|(restriction, _)| new.get(restriction).is_none()) {
         transaction.delete(keys::restrictions::entry(account, restriction));
     }
-    for (restriction, entry) in new.entries().filter(|(restriction, entry)| old.get(restriction) != Some(**entry)) {
+    for (restriction, state) in new.entries().filter(|(restriction, state)| old.get(restriction) != Some(**state)) {
         let stored_restriction =
-            StoredRestriction { restriction: restriction.clone(), state: *entry, applied_at: transaction.time() };
+            StoredRestriction { restriction: restriction.clone(), state: *state, applied_at: transaction.time() };
         transaction.put(keys::restrictions::entry(account, restriction), &stored_restriction);
     }
 }
@@ -171,7 +177,7 @@ fn store(transaction: &mut Transaction<'_>, account: AccountId, old: &Restrictio
 /// Merges `incoming` into the account's restrictions. Only the new entries are enforced, because the rows already
 /// reflect the rest.
 fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restrictions) -> ApplyResult<()> {
-    let local_restrictions = restrictions::load(transaction.base_view(), account)?;
+    let local_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut incoming = incoming.clone();
     let newer_entries = incoming.newer_than(&local_restrictions);
     let all_restrictions = local_restrictions.merge(&incoming);
@@ -181,36 +187,41 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
         &newer_entries,
     ));
 
-    implied_restrictions.extend(same_name::translate_ids(transaction, account, &newer_entries, &all_restrictions)?);
+    implied_restrictions.extend(same_name_identities::translate_ids(
+        transaction,
+        account,
+        &newer_entries,
+        &all_restrictions,
+    )?);
     for restriction in implied_restrictions {
         incoming.impose(restriction, transaction.time());
-        transaction.put(keys::restrictions::unreported_marker(account), &());
+        transaction.put(keys::restrictions::unreported_changes_marker(account), &());
     }
 
     let mut merged_restrictions = local_restrictions.merge(&incoming);
-    // Use one timestamp for all of these entries, because a withdrawn grant and the `Remainder` entries for its still
-    // allowed parts must have the same one.
-    let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_imposed_at().0 + 1));
+    // Use one timestamp for all of these entries, because a withdrawn grant must have the same timestamp as the
+    // `StillAllowedPart` entries, which record the parts of it that are still allowed.
+    let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_revocation_at().0 + 1));
     for restriction in revocations::lifted_concurrently(&merged_restrictions) {
         merged_restrictions.impose(restriction.clone(), imposed_at);
         incoming.impose(restriction, imposed_at);
-        transaction.put(keys::restrictions::unreported_marker(account), &());
+        transaction.put(keys::restrictions::unreported_changes_marker(account), &());
     }
 
     store(transaction, account, &local_restrictions, &merged_restrictions);
 
     let new_restrictions = incoming.missing_from(&local_restrictions).filter(|restriction, entry| match restriction {
-        Restriction::Forgotten => is_missing_dropped_entries(&local_restrictions, entry.imposed_at),
+        Restriction::EvictionMarker => is_missing_evicted_entries(&local_restrictions, entry.imposed_at),
         // The `suspended` flag is also set for deleted accounts, so clear it only if this cell had recorded the
         // suspension that is now lifted.
         Restriction::Suspension => !entry.is_lifted || local_restrictions.is_imposed(restriction) == Some(true),
-        _ => predecessors::from_predecessor(restriction)
+        _ => predecessors::with_original_scope(restriction)
             .and_then(|original| local_restrictions.get(&original))
             .is_none_or(|existing| existing.imposed_at < entry.imposed_at),
     });
 
     restrict_credentials(transaction, account, &new_restrictions)?;
-    protections::restrict(transaction, account, &new_restrictions)?;
+    protections::reapply_settings(transaction, account, &new_restrictions)?;
     for restriction in new_restrictions.imposed() {
         if let Restriction::NewerBackup(backup_time) = restriction {
             let item = ConfigItem::new(ConfigItemKind::NewerBackup, date::xml_date(*backup_time));
@@ -221,53 +232,56 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     // Pause KMS key deletions again, because an operator may have confirmed one before this cell learned that the
     // tenant had cancelled or postponed it.
     if new_restrictions.entries().any(|(restriction, _)| grants::is_key_deletion(restriction)) {
-        timers::pause_key_deletions(transaction, account)?;
+        scheduled_deletions::pause_key_deletions(transaction, account)?;
     }
 
     // Find the time until which the account may have been served without the new restrictions. For a copy, that is the
-    // end of the last gap, because its source cell may have been missing them.
-    let served_until = match move_state::load(transaction.base_view(), account)?.presence {
+    // end of the last lost period, because its source cell may have been missing them.
+    let unenforced_until = match move_state::load(transaction.view_before_command(), account)?.presence {
         AccountPresence::Serving { .. } => Timestamp(u64::MAX),
         AccountPresence::Copy { .. } | AccountPresence::Fenced { .. } | AccountPresence::Absent { .. } => {
-            restrictions::lost_periods(&local_restrictions).last().map(|gap| *gap.end()).unwrap_or_default()
+            restrictions::lost_periods(&local_restrictions).last().map(|period| *period.end()).unwrap_or_default()
         }
     };
 
-    protections::report_late_guards(
+    protections::report_late_safeguards(
         transaction,
         account,
-        &new_restrictions.clone().filter(|_, entry| entry.imposed_at < served_until),
+        &new_restrictions.clone().filter(|_, entry| entry.imposed_at < unenforced_until),
     )?;
 
-    let mut filter =
-        filter_for(transaction, account, &guards::with_wider_public_access_blocks(&new_restrictions, served_until))?;
-    filter.has_late_restrictions = true;
-    if filter.has_effect() {
+    let mut filter = build_filter(
+        transaction,
+        account,
+        &safeguards::with_wider_public_access_blocks(&new_restrictions, unenforced_until),
+    )?;
+    filter.restrictions_arrived_late = true;
+    if filter.can_change_rows() {
         let rows = ConfigItemRow::list_for_account(transaction, account)?;
         restrict_rows(transaction, &rows, filter)?;
-        if new_restrictions.get(&Restriction::Forgotten).is_some() {
+        if new_restrictions.get(&Restriction::EvictionMarker).is_some() {
             pause_deliveries(transaction, &rows)?;
-            report_forgotten_denials(transaction, account);
+            report_evicted_denials(transaction, account);
         }
     }
 
-    objects::restrict(transaction, account, &new_restrictions)
+    objects::pause_affected_access(transaction, account, &new_restrictions)
 }
 
-fn report_forgotten_denials(transaction: &mut Transaction<'_>, account: AccountId) {
-    let item = ConfigItem::new(ConfigItemKind::DroppedDenials, "");
+fn report_evicted_denials(transaction: &mut Transaction<'_>, account: AccountId) {
+    let item = ConfigItem::new(ConfigItemKind::DroppedDenyStatements, "");
     transaction.put(keys::restrictions::paused_item(account, &item), &PausedItem(item));
 }
 
-/// Returns whether another copy of the account has dropped entries, for lack of space, that `local_restrictions` is
-/// missing. The last dropped entry was imposed at `until`.
-fn is_missing_dropped_entries(local_restrictions: &Restrictions, until: Timestamp) -> bool {
+/// Returns whether another copy of the account has evicted entries, for lack of space, that `local_restrictions` is
+/// missing. The last evicted entry was imposed at `evicted_up_to`.
+fn is_missing_evicted_entries(local_restrictions: &Restrictions, evicted_up_to: Timestamp) -> bool {
     // If this copy has lost changes, it may lack earlier entries even though it has later ones.
-    let may_have_gap = local_restrictions
+    let may_have_lost_period = local_restrictions
         .imposed()
-        .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since <= until));
-    until > local_restrictions.last_imposed_at()
-        || may_have_gap && local_restrictions.entries().all(|(_, entry)| entry.imposed_at != until)
+        .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since <= evicted_up_to));
+    evicted_up_to > local_restrictions.last_revocation_at()
+        || may_have_lost_period && local_restrictions.entries().all(|(_, entry)| entry.imposed_at != evicted_up_to)
 }
 
 /// Applies the `Deny` statements recorded for earlier buckets or queues of the same name to the current one. Does
@@ -281,18 +295,18 @@ pub(super) fn inherit_denials(
     written_at: Timestamp,
 ) -> Result<(), StoreError> {
     if created_at < written_at
-        && !restrictions::lost_periods_before(transaction.base_view(), account, written_at)?
+        && !restrictions::lost_periods_before(transaction.view_before_command(), account, written_at)?
             .iter()
-            .any(|gap| gap.contains(&created_at))
+            .any(|period| period.contains(&created_at))
     {
         return Ok(());
     }
 
-    let all_restrictions = restrictions::load(transaction.base_view(), account)?;
-    let denials = texts::replace_digests_with_texts(&all_restrictions, &all_restrictions)
+    let all_restrictions = restrictions::load(transaction.view_before_command(), account)?;
+    let denials = statement_texts::replace_digests_with_texts(&all_restrictions, &all_restrictions)
         .filter(|restriction, _| matches!(restriction, Restriction::Denial { .. }));
     let mut filter = RestrictionFilter::new(&denials);
-    filter.has_late_restrictions = true;
+    filter.restrictions_arrived_late = true;
 
     let row = ConfigItemRow::for_item(transaction, account, item)?;
     restrict_rows(transaction, row.as_slice(), filter)
@@ -300,35 +314,36 @@ pub(super) fn inherit_denials(
 
 /// Stores a KMS key that was lost in a failover. The key is stored as disabled, because the tenant had no way to
 /// restrict it while it was missing.
-fn save_key(transaction: &mut Transaction<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
-    if !unsent::is_kms_key_missing(transaction.base_view(), account, &key)? {
+fn save_unsent_kms_key(transaction: &mut Transaction<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
+    if !unsent::is_kms_key_missing(transaction.view_before_command(), account, &key)? {
         return Ok(());
     }
     let item = ConfigItem::new(ConfigItemKind::KmsKey, key.id.0);
     transaction.put(keys::named_keys::key(account, key.id), &NamedKey { state: KeyState::Disabled, ..key });
     identities::increment_revision(transaction, account)?;
 
-    let filter = filter_for(transaction, account, &restrictions::load(transaction.base_view(), account)?)?;
+    let filter = build_filter(transaction, account, &restrictions::load(transaction.view_before_command(), account)?)?;
     let row = ConfigItemRow::for_item(transaction, account, item)?;
     restrict_rows(transaction, row.as_slice(), filter)
 }
 
 /// Builds the filter that enforces `restrictions` on rows. Changes of resource tags are omitted if no policy has a
 /// condition on those tags.
-fn filter_for(
+fn build_filter(
     transaction: &Transaction<'_>,
     account: AccountId,
     restrictions: &Restrictions,
 ) -> Result<RestrictionFilter, StoreError> {
-    let all_restrictions =
-        restrictions::load(transaction.base_view(), account)?.merge(restrictions).with_indirect_denials_as_direct();
-    let restrictions = texts::replace_digests_with_texts(
-        &attributes::without_replaced(&restrictions.with_indirect_denials_as_direct(), &all_restrictions),
+    let all_restrictions = restrictions::load(transaction.view_before_command(), account)?
+        .merge(restrictions)
+        .with_indirect_denials_as_direct();
+    let restrictions = statement_texts::replace_digests_with_texts(
+        &attributes::without_superseded_entries(&restrictions.with_indirect_denials_as_direct(), &all_restrictions),
         &all_restrictions,
     );
 
     let condition_key = |restriction: &Restriction| {
-        attributes::condition_key(restriction, attributes::PRINCIPAL_SUFFIX)
+        attributes::condition_key(restriction, attributes::PRINCIPAL_ATTRIBUTES_SUFFIX)
             .or(attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX))
     };
 
@@ -337,22 +352,22 @@ fn filter_for(
     unused_tag_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
     for restriction in restrictions.imposed().filter(|restriction| condition_key(restriction).is_none()) {
         if let Restriction::Denial { description: statement, .. }
-        | Restriction::Remainder { description: statement, .. } = restriction
+        | Restriction::StillAllowedPart { description: statement, .. } = restriction
         {
-            unused_tag_keys.retain(|key| !attributes::is_tested(key, &statement.to_ascii_lowercase()));
+            unused_tag_keys.retain(|key| !attributes::policy_may_depend_on(key, &statement.to_ascii_lowercase()));
         }
     }
 
-    let untested_tag_changes = tags::select_labels(
+    let irrelevant_tag_changes = tags::select_unreferenced_tags(
         transaction,
         account,
         restrictions.imposed(),
         &unused_tag_keys,
-        tags::Sharing::PolicyOrEnabledAcls,
+        tags::SharingCriteria::PolicyOrEnabledAcls,
     )?;
 
     let mut filter =
-        RestrictionFilter::new(&restrictions.filter(|restriction, _| !untested_tag_changes.contains(restriction)));
+        RestrictionFilter::new(&restrictions.filter(|restriction, _| !irrelevant_tag_changes.contains(restriction)));
     filter.unused_condition_keys = unused_tag_keys;
     Ok(filter)
 }
@@ -366,7 +381,7 @@ fn find_unused_condition_keys(
     if !keys.is_empty() {
         for row in ConfigItemRow::list_for_account(transaction, account)? {
             let text = policy_text(transaction, &row)?.to_ascii_lowercase();
-            keys.retain(|key| !attributes::is_tested(key, &text));
+            keys.retain(|key| !attributes::policy_may_depend_on(key, &text));
         }
     }
     Ok(keys)
@@ -381,7 +396,7 @@ fn policy_text(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<Str
         let mut filter = RestrictionFilter::default();
         filter.apply(transaction, row.account, &row.item, value)?;
         for restriction in &filter.observed_restrictions {
-            if let Restriction::Grant { description: statement, .. }
+            if let Restriction::RevokedGrant { description: statement, .. }
             | Restriction::Denial { description: statement, .. } = restriction
                 && statement.starts_with('{')
             {
@@ -404,9 +419,9 @@ fn restrict_credentials(
     let old_settings = transaction.get(&keys::accounts::settings(account))?.unwrap_or_default();
     let mut settings = old_settings.clone();
     settings.is_suspended = new_restrictions.is_imposed(&Restriction::Suspension).unwrap_or(settings.is_suspended);
-    settings.is_suspended |= new_restrictions.is_imposed(&Restriction::Deletion) == Some(true);
+    settings.is_suspended |= new_restrictions.is_imposed(&Restriction::AccountDeletion) == Some(true);
 
-    for key in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+    for key in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         let is_deleted = new_restrictions.get(&Restriction::DeletedKey(key.clone())).is_some();
         let is_disabled = new_restrictions.is_imposed(&Restriction::DisabledKey(key.clone()));
         let Some(user_key) = transaction.get(&keys::identities::user_access_key(&key))? else {
@@ -446,17 +461,18 @@ fn restrict_rows(
         let restricted_value = filter.apply(transaction, *account, item, original_value.clone())?;
         if restricted_value != original_value {
             if std::mem::take(&mut is_first_change) {
-                finalize_confirmed(transaction, *account)?;
+                delete_confirmed_originals(transaction, *account)?;
             }
 
-            let may_retain = filter.has_late_restrictions && restricted_value.is_none();
-            let retained_row = if may_retain { webhooks::retained_row(transaction, *account, item)? } else { None };
+            let may_keep_webhook_queue = filter.restrictions_arrived_late && restricted_value.is_none();
+            let retained_row =
+                if may_keep_webhook_queue { webhooks::queue_row_to_keep(transaction, *account, item)? } else { None };
             let is_retained = retained_row.is_some();
             transaction.put_or_delete(*family, key, restricted_value.or(retained_row));
-            if !filter.has_late_restrictions || !awaits_review(transaction, *account, item)? {
+            if !filter.restrictions_arrived_late || !awaits_review(transaction, *account, item)? {
                 transaction.put(
-                    keys::restrictions::withdrawn_item(*account, item),
-                    &WithdrawnItem { item: item.clone(), original_value },
+                    keys::restrictions::saved_original(*account, item),
+                    &OriginalConfigItem { item: item.clone(), original_value },
                 );
             }
 
@@ -467,25 +483,27 @@ fn restrict_rows(
         }
     }
 
-    sources::block(transaction, rows, &filter.withdrawals)
+    delivery_sources::block_disallowed_sources(transaction, rows, &filter.withdrawals)
 }
 
 /// Returns whether an earlier command has saved the item's original value, and an operator has not confirmed the item
 /// yet. That saved value is then kept when more restrictions arrive. Always false for access keys.
 fn awaits_review(transaction: &Transaction<'_>, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
     Ok(item.kind != ConfigItemKind::AccessKey
-        && keys::restrictions::withdrawn_item(account, item).get(transaction.base_view())?.is_some()
-        && keys::restrictions::paused_item(account, item).get(transaction.base_view())?.is_some())
+        && keys::restrictions::saved_original(account, item).get(transaction.view_before_command())?.is_some()
+        && keys::restrictions::paused_item(account, item).get(transaction.view_before_command())?.is_some())
 }
 
-/// Deletes the saved original values of the items that an operator has confirmed. This makes those changes final, so
-/// that restoring access after later restrictions does not revert them too.
-fn finalize_confirmed(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
-    for WithdrawnItem { item, .. } in restrictions::withdrawn_items(transaction.base_view(), account)? {
+/// Deletes the saved original values of the items that an operator has confirmed. This makes those changes final: if an
+/// operator later restores the access that other restrictions withdrew, these items are not reverted too.
+fn delete_confirmed_originals(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
+    for OriginalConfigItem { item, .. } in
+        restrictions::original_config_items(transaction.view_before_command(), account)?
+    {
         // Keep the saved value of a deleted webhook, which is never listed as paused. Restoring it has no effect unless
         // its subscription is restored too.
         if !item.is_webhook() && transaction.get(&keys::restrictions::paused_item(account, &item))?.is_none() {
-            transaction.delete(keys::restrictions::withdrawn_item(account, &item));
+            transaction.delete(keys::restrictions::saved_original(account, &item));
         }
     }
     Ok(())
@@ -500,52 +518,55 @@ fn pause_deliveries(transaction: &mut Transaction<'_>, rows: &[ConfigItemRow]) -
     Ok(())
 }
 
-/// Resumes the paused items of an account or bucket. With `restores_access`, also restores the rows' original values.
-/// The [`track`] module then lifts the restrictions, as it does when a tenant grants access again.
-fn confirm(
+/// Resumes the paused items of an account or bucket. With `restores_withdrawn_access`, also restores the rows' original
+/// values. The [`track`] module then lifts the restrictions, as it does when a tenant grants access again.
+fn confirm_paused_items(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: Option<&str>,
-    restores_access: bool,
+    restores_withdrawn_access: bool,
 ) -> ApplyResult<()> {
     let is_selected = |row: &ConfigItemRow| {
         bucket.is_none_or(|name| row.family == keys::buckets::FAMILY && row.item.name == name.as_bytes())
     };
-    timers::resume_lifecycle_rules(transaction, account, bucket)?;
+    scheduled_deletions::resume_lifecycle_rules(transaction, account, bucket)?;
 
-    for item in restrictions::paused_items(transaction.base_view(), account)? {
+    for item in restrictions::paused_config_items(transaction.view_before_command(), account)? {
         let row = ConfigItemRow::for_item(transaction, account, item.clone())?;
-        let is_protection = matches!(item.kind, ConfigItemKind::ObjectProtection | ConfigItemKind::ObjectLocks);
+        let is_lost_protection_item =
+            matches!(item.kind, ConfigItemKind::LostObjectProtection | ConfigItemKind::LostObjectLocks);
         let is_confirmed = match &row {
             Some(row) => is_selected(row),
-            None => bucket.is_none_or(|name| is_protection && item.name == name.as_bytes()),
+            None => bucket.is_none_or(|name| is_lost_protection_item && item.name == name.as_bytes()),
         };
 
-        if is_confirmed && !item.is_object_access() && !item.is_unsent_expiry_rule() {
+        if is_confirmed && !item.is_object_acls_or_tags() && !item.is_unsent_writes_expiry_rule() {
             transaction.delete(keys::restrictions::paused_item(account, &item));
         }
     }
 
-    let all_restrictions = restrictions::load(transaction.base_view(), account)?;
-    for backup in all_restrictions
+    let all_restrictions = restrictions::load(transaction.view_before_command(), account)?;
+    for newer_backup_restriction in all_restrictions
         .imposed()
         .filter(|restriction| matches!(restriction, Restriction::NewerBackup(_)) && bucket.is_none())
     {
-        update(transaction, account, |account_restrictions| account_restrictions.lift(backup.clone()))?;
+        update(transaction, account, |account_restrictions| {
+            account_restrictions.lift(newer_backup_restriction.clone())
+        })?;
     }
 
-    let mut session_revocation_filter = RestrictionFilter::new(&texts::replace_digests_with_texts(&all_restrictions, &all_restrictions).filter(|restriction, _| {
+    let mut session_revocation_filter = RestrictionFilter::new(&statement_texts::replace_digests_with_texts(&all_restrictions, &all_restrictions).filter(|restriction, _| {
         matches!(restriction, Restriction::Denial { description: statement, .. } if statement.contains("DateLessThan") && statement.to_ascii_lowercase().contains("aws:tokenissuetime"))
     }));
-    for WithdrawnItem { item, original_value: original } in
-        restrictions::withdrawn_items(transaction.base_view(), account)?
+    for OriginalConfigItem { item, original_value } in
+        restrictions::original_config_items(transaction.view_before_command(), account)?
     {
         // Never restore a KMS key that the tenant has deleted or scheduled for deletion, because the purpose may have
         // been to erase the data. Only the tenant can enable it again.
         if item.kind == ConfigItemKind::KmsKey
-            && let Some(key) = &original
+            && let Some(key) = &original_value
             && restrictions::load_state(
-                transaction.base_view(),
+                transaction.view_before_command(),
                 account,
                 &grants::key_deletion_restriction(&format::decode(key)?),
             )?
@@ -554,17 +575,19 @@ fn confirm(
             continue;
         }
 
-        if restores_access && let Some(row) = ConfigItemRow::for_item(transaction, account, item)?.filter(is_selected) {
-            let original = with_current_retention(transaction, &row, original)?;
+        if restores_withdrawn_access
+            && let Some(row) = ConfigItemRow::for_item(transaction, account, item)?.filter(is_selected)
+        {
+            let original = with_current_retention(transaction, &row, original_value)?;
             let restored_value = session_revocation_filter.apply(transaction, account, &row.item, original)?;
             transaction.put_or_delete(row.family, &row.key, restored_value);
             identities::increment_revision(transaction, account)?;
         }
     }
 
-    for item in restrictions::paused_items(transaction.base_view(), account)? {
+    for item in restrictions::paused_config_items(transaction.view_before_command(), account)? {
         if item.is_webhook() && bucket.is_none() {
-            webhooks::confirm(transaction, account, &item, restores_access)?;
+            webhooks::resubscribe_or_delete(transaction, account, &item, restores_withdrawn_access)?;
         }
     }
     Ok(())

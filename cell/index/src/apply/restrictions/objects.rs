@@ -16,7 +16,7 @@ use crate::{
     format::V15,
     keys,
     record::{BucketId, Object},
-    restrictions::{self, ConfigItem, ConfigItemKind, PausedItem, StoredRestriction, guards::BucketSafeguard},
+    restrictions::{self, ConfigItem, ConfigItemKind, PausedItem, StoredRestriction, safeguards::BucketSafeguard},
     version::VersionAttributes,
 };
 use bulkhead_model::{
@@ -27,12 +27,12 @@ use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
 /// Returns the kinds of access that the `old` attributes may grant and the `new` attributes do not.
-pub fn lost_access_kinds(
+pub fn withdrawn_access_kinds(
     old: &VersionAttributes,
     new: &VersionAttributes,
 ) -> impl Iterator<Item = ConfigItemKind> + use<> {
-    let has_lost_grant = old.acl.iter().any(|grant| !new.acl.contains(grant));
-    has_lost_grant
+    let has_removed_grant = old.acl.iter().any(|grant| !new.acl.contains(grant));
+    has_removed_grant
         .then_some(ConfigItemKind::ObjectAcls)
         .into_iter()
         .chain((old.tags != new.tags).then_some(ConfigItemKind::ObjectTags))
@@ -43,28 +43,28 @@ pub fn lost_access_kinds(
 ///
 /// Comparing with the current object is not enough, because the tenant may have withdrawn the access first and
 /// overwritten the object later.
-pub fn possibly_withdrawn_kinds(old: &VersionAttributes) -> impl Iterator<Item = ConfigItemKind> + use<> {
+pub fn possibly_withdrawn_access_kinds(old: &VersionAttributes) -> impl Iterator<Item = ConfigItemKind> + use<> {
     (!old.acl.is_empty())
         .then_some(ConfigItemKind::ObjectAcls)
         .into_iter()
-        .chain([ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection])
+        .chain([ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection])
 }
 
-/// Records that an object has lost these kinds of access.
+/// Records that these kinds of access were withdrawn from an object.
 pub fn record_withdrawn_access(
     transaction: &mut Transaction<'_>,
     state: &BucketState,
     kinds: impl IntoIterator<Item = ConfigItemKind>,
 ) -> Result<(), StoreError> {
-    if transaction.cell_format < V15 || state.owner.is_reserved() {
+    if transaction.cell_format < V15 || state.owner.is_reserved_for_testing() {
         return Ok(());
     }
-    kinds.into_iter().try_for_each(|kind| impose(transaction, state.owner, state.name.clone(), kind))
+    kinds.into_iter().try_for_each(|kind| impose_bucket_restriction(transaction, state.owner, state.name.clone(), kind))
 }
 
 /// Records a restriction for `change` if the account may have unsent writes. The change may withdraw access that an
 /// unsent write granted, even if it withdraws none in this cell.
-pub fn track_unsent_override(
+pub fn track_override_of_unsent_writes(
     transaction: &mut Transaction<'_>,
     state: &BucketState,
     change: &ObjectChange,
@@ -73,13 +73,13 @@ pub fn track_unsent_override(
         ObjectChange::Acl(_) => ConfigItemKind::ObjectAcls,
         ObjectChange::Tags(_) => ConfigItemKind::ObjectTags,
         ObjectChange::LegalHold(true) | ObjectChange::Retention { retention: Some(_), .. } => {
-            ConfigItemKind::ObjectProtection
+            ConfigItemKind::LostObjectProtection
         }
-        ObjectChange::LegalHold(false) | ObjectChange::Retention { .. } | ObjectChange::Restore => return Ok(()),
+        ObjectChange::LegalHold(false) | ObjectChange::Retention { .. } | ObjectChange::RestoreObject => return Ok(()),
     };
 
-    let may_have_unsent = restrictions::may_have_unsent_writes(transaction.base_view(), state.owner)?;
-    record_withdrawn_access(transaction, state, may_have_unsent.then_some(kind))
+    let may_have_unsent_writes = restrictions::may_have_unsent_writes(transaction.view_before_command(), state.owner)?;
+    record_withdrawn_access(transaction, state, may_have_unsent_writes.then_some(kind))
 }
 
 /// Records the access that an overwrite withdraws. Overwriting an object is another way to make it private or, if its
@@ -93,13 +93,13 @@ pub fn track_overwrite(
 ) -> Result<(), StoreError> {
     // Use the size to detect a possible copy of the same object. ETags cannot be used, because an encrypted object gets
     // a new one with every copy.
-    let may_be_copy = old.len == new.len;
-    let has_new_key = protecting_key(new).is_some() && protecting_key(new) != protecting_key(old);
+    let may_be_same_object = old.len == new.len;
+    let has_new_key = access_limiting_key(new).is_some() && access_limiting_key(new) != access_limiting_key(old);
 
     // Copying an object onto itself also replaces any unsent ACL or tags of the object, so record that it may have
     // withdrawn access.
-    let has_same_contents = may_be_copy && (old.etag == new.etag || protecting_key(new).is_some());
-    if has_same_contents && restrictions::may_have_unsent_writes(transaction.base_view(), state.owner)? {
+    let may_have_same_contents = may_be_same_object && (old.etag == new.etag || access_limiting_key(new).is_some());
+    if may_have_same_contents && restrictions::may_have_unsent_writes(transaction.view_before_command(), state.owner)? {
         let has_acls = transaction
             .get(&keys::buckets::access(bucket))?
             .is_some_and(|access| access.ownership != ObjectOwnership::BucketOwnerEnforced);
@@ -111,14 +111,18 @@ pub fn track_overwrite(
         )?;
     }
 
-    let kinds = lost_access_kinds(&old.attributes, &new.attributes)
-        .chain(has_new_key.then_some(ConfigItemKind::ObjectProtection));
-    record_withdrawn_access(transaction, state, kinds.filter(|kind| may_be_copy || *kind == ConfigItemKind::ObjectAcls))
+    let kinds = withdrawn_access_kinds(&old.attributes, &new.attributes)
+        .chain(has_new_key.then_some(ConfigItemKind::LostObjectProtection));
+    record_withdrawn_access(
+        transaction,
+        state,
+        kinds.filter(|kind| may_be_same_object || *kind == ConfigItemKind::ObjectAcls),
+    )
 }
 
 /// Returns the key that limits who can read the object: a KMS key with its encryption context, or an SSE-C key. The
 /// version of a KMS key is ignored.
-fn protecting_key(object: &Object) -> Option<KeyKind> {
+fn access_limiting_key(object: &Object) -> Option<KeyKind> {
     match &object.encryption.as_ref()?.key_kind {
         KeyKind::Named(named_key) => {
             Some(KeyKind::Named(Box::new(NamedKeyRef { version: 0, ..(**named_key).clone() })))
@@ -128,19 +132,21 @@ fn protecting_key(object: &Object) -> Option<KeyKind> {
     }
 }
 
-pub(super) fn impose(
+pub(super) fn impose_bucket_restriction(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: String,
     kind: ConfigItemKind,
 ) -> Result<(), StoreError> {
-    let Some(epoch) = restrictions::recording_epoch(transaction.base_view(), account)? else { return Ok(()) };
+    let Some(epoch) = restrictions::epoch_for_new_restrictions(transaction.view_before_command(), account)? else {
+        return Ok(());
+    };
     let restriction = if kind == ConfigItemKind::ObjectAcls {
-        Restriction::ObjectAcls { bucket, epoch }
-    } else if kind == ConfigItemKind::ObjectProtection {
-        Restriction::ObjectProtection { bucket, epoch }
+        Restriction::RevokedObjectAclGrant { bucket, epoch }
+    } else if kind == ConfigItemKind::LostObjectProtection {
+        Restriction::ObjectKeyOrLockChange { bucket, epoch }
     } else {
-        Restriction::ObjectTags { bucket, epoch }
+        Restriction::ChangedObjectTags { bucket, epoch }
     };
 
     let now = transaction.time();
@@ -151,14 +157,14 @@ pub(super) fn impose(
 
     // Update the existing entry directly. This is a frequent call, and it adds no entry, so it need not load all
     // restrictions to enforce their size limit.
-    let entry = RestrictionState { imposed_at: now.max(Timestamp(existing.state.imposed_at.0 + 1)), is_lifted: false };
-    transaction.put(row, &StoredRestriction { restriction, state: entry, applied_at: now });
+    let state = RestrictionState { imposed_at: now.max(Timestamp(existing.state.imposed_at.0 + 1)), is_lifted: false };
+    transaction.put(row, &StoredRestriction { restriction, state, applied_at: now });
     Ok(())
 }
 
 /// Called after a rewind, a restore or a merge of unsent writes has brought back objects as they were at `target_time`.
 /// Pauses those of the `kinds` of access that the tenant has withdrawn in the bucket since then.
-pub fn restrict_restored_objects(
+pub fn pause_restored_object_access(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: &str,
@@ -168,7 +174,7 @@ pub fn restrict_restored_objects(
     if kinds.is_empty() {
         return Ok(());
     }
-    let recent_restrictions = restrictions::load_since(transaction.base_view(), account, target_time)?;
+    let recent_restrictions = restrictions::load_since(transaction.view_before_command(), account, target_time)?;
     let mut items = affected_items(transaction, account, &recent_restrictions)?;
     items.retain(|item| item.name == bucket.as_bytes() && kinds.contains(&item.kind));
     pause_items(transaction, account, items)
@@ -176,7 +182,7 @@ pub fn restrict_restored_objects(
 
 /// Called when objects from the time `written_at` are restored. If they belonged to an earlier bucket of this name,
 /// that bucket's policy may have protected them, so its denials are applied.
-pub fn inherit_from_earlier_bucket(
+pub fn inherit_earlier_bucket_denials(
     transaction: &mut Transaction<'_>,
     name: &str,
     written_at: Timestamp,
@@ -201,7 +207,7 @@ pub fn remove_blocked_grants(
 ) -> Result<(), StoreError> {
     if !attributes.acl.is_empty()
         && BucketSafeguard::BlockPublicAcls.was_enabled_at(
-            &restrictions::load(transaction.base_view(), state.owner)?,
+            &restrictions::load(transaction.view_before_command(), state.owner)?,
             &state.name,
             written_at,
         )
@@ -213,26 +219,31 @@ pub fn remove_blocked_grants(
 
 /// Pauses the object access that `new_restrictions` affect, because the account's objects may still have the ACLs, tags
 /// or locks from before those restrictions.
-pub(super) fn restrict(
+pub(super) fn pause_affected_access(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> ApplyResult<()> {
     let mut items = affected_items(transaction, account, new_restrictions)?;
-    for copy_item in copies_of_outdated_tags(transaction, account, new_restrictions)? {
-        // Also record a restriction, because the bucket may be deleted. It then cannot be paused now, but must be if it
+    for destination_item in buckets_with_outdated_tags(transaction, account, new_restrictions)? {
+        // Also record a restriction. If the bucket has been deleted, it cannot be paused now, but must be paused if it
         // is restored.
-        impose(transaction, account, keys::buckets::parse_name(&copy_item.name)?, copy_item.kind)?;
-        transaction.put(keys::restrictions::unreported_marker(account), &());
-        items.push(copy_item);
+        impose_bucket_restriction(
+            transaction,
+            account,
+            keys::buckets::parse_name(&destination_item.name)?,
+            destination_item.kind,
+        )?;
+        transaction.put(keys::restrictions::unreported_changes_marker(account), &());
+        items.push(destination_item);
     }
 
-    for item in items.iter().filter(|item| item.kind == ConfigItemKind::ObjectProtection) {
+    for item in items.iter().filter(|item| item.kind == ConfigItemKind::LostObjectProtection) {
         if let Some(bucket) = transaction.get(&keys::buckets::by_name(&keys::buckets::parse_name(&item.name)?))?
             && bucket.owner == account
             && bucket.mode.object_lock.is_some()
         {
-            pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectLocks, &item.name)])?;
+            pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::LostObjectLocks, &item.name)])?;
         }
     }
 
@@ -241,32 +252,38 @@ pub(super) fn restrict(
 
 /// Handles a copy of objects between two buckets. If access through the source's object tags is paused, pauses it for
 /// the destination too. Otherwise records the copy, so that the destination is included if the source is paused later.
-pub(super) fn record_copy(
+pub(super) fn record_object_copy(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     source: &str,
     destination: &str,
 ) -> Result<(), StoreError> {
-    let Some(epoch) = restrictions::recording_epoch(transaction.base_view(), account)? else { return Ok(()) };
-    if !restrictions::is_paused(transaction.base_view(), account, ConfigItemKind::ObjectTags, source)? {
-        return super::impose(transaction, account, [Restriction::for_object_copy(source, destination, epoch)]);
+    let Some(epoch) = restrictions::epoch_for_new_restrictions(transaction.view_before_command(), account)? else {
+        return Ok(());
+    };
+    if !restrictions::is_paused(transaction.view_before_command(), account, ConfigItemKind::ObjectTags, source)? {
+        return super::impose(
+            transaction,
+            account,
+            [Restriction::for_copy_between_buckets(source, destination, epoch)],
+        );
     }
 
-    super::impose(transaction, account, [Restriction::ObjectTags { bucket: destination.into(), epoch }])?;
+    super::impose(transaction, account, [Restriction::ChangedObjectTags { bucket: destination.into(), epoch }])?;
     pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectTags, destination)])
 }
 
 /// Returns the buckets to which objects were copied or replicated, directly or indirectly, before the tag changes in
 /// `new_restrictions` arrived.
-fn copies_of_outdated_tags(
+fn buckets_with_outdated_tags(
     transaction: &Transaction<'_>,
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> Result<Vec<ConfigItem>, StoreError> {
-    let local_restrictions = restrictions::load(transaction.base_view(), account)?;
+    let local_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut buckets_to_visit = Vec::new();
     for restriction in new_restrictions.imposed() {
-        if let Restriction::ObjectTags { bucket, epoch } = restriction {
+        if let Restriction::ChangedObjectTags { bucket, epoch } = restriction {
             buckets_to_visit.push((bucket.clone(), *epoch));
         }
     }
@@ -277,7 +294,7 @@ fn copies_of_outdated_tags(
             if let Restriction::Denial { description: copy_entry_text, .. } = restriction
                 && let Some((destination, epoch)) = copy_entry_text.split_once(' ')
                 && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > change_epoch)
-                && *restriction == Restriction::for_object_copy(&source, destination, epoch)
+                && *restriction == Restriction::for_copy_between_buckets(&source, destination, epoch)
                 && destinations.insert(destination.to_owned())
             {
                 buckets_to_visit.push((destination.into(), change_epoch));
@@ -310,16 +327,16 @@ fn affected_items(
 ) -> Result<Vec<ConfigItem>, StoreError> {
     let mut items = Vec::new();
     for restriction in restrictions.imposed() {
-        if let Restriction::ObjectAcls { bucket, .. } = restriction {
+        if let Restriction::RevokedObjectAclGrant { bucket, .. } = restriction {
             items.push(ConfigItem::new(ConfigItemKind::ObjectAcls, bucket));
-        } else if let Restriction::ObjectTags { bucket, .. } = restriction {
+        } else if let Restriction::ChangedObjectTags { bucket, .. } = restriction {
             items.push(ConfigItem::new(ConfigItemKind::ObjectTags, bucket));
-        } else if let Restriction::ObjectProtection { bucket, .. } = restriction {
-            items.push(ConfigItem::new(ConfigItemKind::ObjectProtection, bucket));
-        } else if *restriction == Restriction::Forgotten {
-            for (bucket, _) in copy::buckets(transaction.base_view(), account)? {
+        } else if let Restriction::ObjectKeyOrLockChange { bucket, .. } = restriction {
+            items.push(ConfigItem::new(ConfigItemKind::LostObjectProtection, bucket));
+        } else if *restriction == Restriction::EvictionMarker {
+            for (bucket, _) in copy::buckets(transaction.view_before_command(), account)? {
                 items.extend(
-                    [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection]
+                    [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::LostObjectProtection]
                         .map(|kind| ConfigItem::new(kind, &bucket)),
                 );
             }
@@ -343,22 +360,22 @@ pub(super) fn pause_items(
     Ok(())
 }
 
-pub(super) fn resume(
+pub(super) fn resume_object_access(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: Option<&str>,
 ) -> Result<(), StoreError> {
-    for item in restrictions::paused_items(transaction.base_view(), account)? {
-        if item.is_object_access() && bucket.is_none_or(|name| item.name == name.as_bytes()) {
+    for item in restrictions::paused_config_items(transaction.view_before_command(), account)? {
+        if item.is_object_acls_or_tags() && bucket.is_none_or(|name| item.name == name.as_bytes()) {
             transaction.delete(keys::restrictions::paused_item(account, &item));
 
             // Record the restriction again at the current time. A later restore to a time during the pause would bring
             // back the outdated ACLs or tags, and must pause the bucket again.
             let name = keys::buckets::parse_name(&item.name)?;
             if item.kind == ConfigItemKind::ObjectTags {
-                super::impose(transaction, account, [restrictions::tags_confirmation_subject(&name)])?;
+                super::impose(transaction, account, [restrictions::tags_confirmation_entry(&name)])?;
             }
-            impose(transaction, account, name, item.kind)?;
+            impose_bucket_restriction(transaction, account, name, item.kind)?;
         }
     }
 

@@ -1,14 +1,14 @@
 //! Reports the resources whose policies or ACLs allowed access for too long, because the cell learned of a revocation
 //! only after it had served the account without it.
 
-use super::{objects, sessions::report};
+use super::{objects, sessions::report_late_revocation};
 use crate::{
     access::ObjectOwnership,
     apply::transaction::Transaction,
     copy,
     identity::IdentityKind,
     keys::{buckets, identities},
-    restrictions::{ConfigItem, ConfigItemKind, LOST_ACCESS_PREFIX, revocations::Revocation, statements},
+    restrictions::{ConfigItem, ConfigItemKind, LOST_ACCESS_PREFIX, revocations::RevocationKind, statements},
 };
 use bulkhead_model::{
     AccountId,
@@ -17,23 +17,23 @@ use bulkhead_model::{
 use bulkhead_raft_store::StoreError;
 use serde_json::Value;
 
-pub(super) fn report_late(
+pub(super) fn report_late_revocations(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     late_restrictions: &Restrictions,
 ) -> Result<(), StoreError> {
     let mut revoked_statements = String::new();
     for restriction in
-        late_restrictions.imposed().filter(|restriction| Revocation::from_restriction(restriction).is_some())
+        late_restrictions.imposed().filter(|restriction| RevocationKind::from_restriction(restriction).is_some())
     {
-        if let Restriction::Grant { scope, description: statement }
+        if let Restriction::RevokedGrant { scope, description: statement }
         | Restriction::Denial { scope, description: statement } = restriction
             && let Some((kind @ ("bucket" | "queue" | "topic" | "key"), name)) = scope.split_once(' ')
             && !name.contains([' ', ':'])
         {
-            report(transaction, account, &format!("{LOST_ACCESS_PREFIX}{scope}"));
+            report_late_revocation(transaction, account, &format!("{LOST_ACCESS_PREFIX}{scope}"));
             revoked_statements += statement;
-            if kind == "bucket" && concerns_object_acls(statement) && has_acls(transaction, name)? {
+            if kind == "bucket" && concerns_object_acls(statement) && has_acls_enabled(transaction, name)? {
                 objects::pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectAcls, name)])?;
             }
         }
@@ -41,12 +41,12 @@ pub(super) fn report_late(
 
     // Also report the access keys of the users that the revoked statements mention. Stored statements contain the ids
     // of those users.
-    for id in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+    for id in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         if let Some(key) = transaction.get(&identities::user_access_key(&id))?
             && let Some(user) = transaction.get(&identities::identity(account, IdentityKind::User, &key.user))?
             && revoked_statements.contains(&user.id)
         {
-            report(transaction, account, id.as_str());
+            report_late_revocation(transaction, account, id.as_str());
         }
     }
 
@@ -64,7 +64,7 @@ fn concerns_object_acls(statement: &str) -> bool {
         .any(|action| statements::grant_covers(&actions, &Value::from_iter([("Action", action)])))
 }
 
-fn has_acls(transaction: &Transaction<'_>, bucket: &str) -> Result<bool, StoreError> {
+fn has_acls_enabled(transaction: &Transaction<'_>, bucket: &str) -> Result<bool, StoreError> {
     let Some(bucket) = transaction.get(&buckets::by_name(bucket))? else { return Ok(false) };
     Ok(transaction
         .get(&buckets::access(bucket.id))?

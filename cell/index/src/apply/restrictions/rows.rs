@@ -6,7 +6,7 @@ use crate::{
     copy,
     keys::{
         accounts, buckets, credentials, entry_with_prefix, identities,
-        tags::{AccountTag, BucketTag, CredentialTag},
+        row_types::{AccountTag, BucketTag, CredentialTag},
     },
     restrictions::{ConfigItem, ConfigItemKind},
 };
@@ -15,7 +15,7 @@ use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// Policies and groups are listed first, because they must be processed before the users and roles that inherit from
 /// them.
-const ACCOUNT_ITEMS: [(AccountTag, ConfigItemKind); 9] = [
+const ACCOUNT_ITEM_ROW_TYPES: [(AccountTag, ConfigItemKind); 9] = [
     (AccountTag::Policy, ConfigItemKind::Policy),
     (AccountTag::Group, ConfigItemKind::Group),
     (AccountTag::User, ConfigItemKind::User),
@@ -26,7 +26,7 @@ const ACCOUNT_ITEMS: [(AccountTag, ConfigItemKind); 9] = [
     (AccountTag::Queue, ConfigItemKind::Queue),
     (AccountTag::Topic, ConfigItemKind::Topic),
 ];
-const BUCKET_ITEMS: [(BucketTag, ConfigItemKind); 6] = [
+const BUCKET_ITEM_ROW_TYPES: [(BucketTag, ConfigItemKind); 6] = [
     (BucketTag::Logging, ConfigItemKind::Logging),
     (BucketTag::Tags, ConfigItemKind::BucketTags),
     (BucketTag::Notifications, ConfigItemKind::Notifications),
@@ -54,13 +54,15 @@ impl ConfigItemRow {
     ) -> Result<Option<Self>, StoreError> {
         let row = |account, item| Self { account, item, family, key: key.to_vec() };
         if family == accounts::FAMILY
-            && let Some((_, kind)) = ACCOUNT_ITEMS.iter().find(|(row_type, _)| AccountTag::of(key) == Some(*row_type))
+            && let Some((_, kind)) =
+                ACCOUNT_ITEM_ROW_TYPES.iter().find(|(row_type, _)| AccountTag::of(key) == Some(*row_type))
         {
             return Ok(Some(row(parse_account(key)?, ConfigItem::new(*kind, &key[ACCOUNT_PREFIX_LEN..]))));
         }
 
         if family == buckets::FAMILY
-            && let Some((_, kind)) = BUCKET_ITEMS.iter().find(|(row_type, _)| BucketTag::of(key) == Some(*row_type))
+            && let Some((_, kind)) =
+                BUCKET_ITEM_ROW_TYPES.iter().find(|(row_type, _)| BucketTag::of(key) == Some(*row_type))
         {
             let state = transaction.get_or_previous(&buckets::state(buckets::parse_id(&key[1..])?))?;
             return Ok(state.map(|state| row(state.owner, ConfigItem::new(*kind, state.name))));
@@ -83,7 +85,7 @@ impl ConfigItemRow {
         account: AccountId,
         item: ConfigItem,
     ) -> Result<Option<Self>, StoreError> {
-        if let Some((row_type, _)) = ACCOUNT_ITEMS.iter().find(|(_, kind)| *kind == item.kind) {
+        if let Some((row_type, _)) = ACCOUNT_ITEM_ROW_TYPES.iter().find(|(_, kind)| *kind == item.kind) {
             let key = [accounts::kind_prefix(*row_type, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
         }
@@ -92,7 +94,7 @@ impl ConfigItemRow {
             item.kind,
             ConfigItemKind::KeyDeletion
                 | ConfigItemKind::LateRevocation
-                | ConfigItemKind::DroppedDenials
+                | ConfigItemKind::DroppedDenyStatements
                 | ConfigItemKind::NewerBackup
         ) {
             return Ok(None);
@@ -105,7 +107,7 @@ impl ConfigItemRow {
 
         let name = buckets::parse_name(&item.name)?;
         let bucket = transaction.get(&buckets::by_name(&name))?.filter(|bucket| bucket.owner == account);
-        let row_type = BUCKET_ITEMS.iter().find(|(_, kind)| *kind == item.kind);
+        let row_type = BUCKET_ITEM_ROW_TYPES.iter().find(|(_, kind)| *kind == item.kind);
         let key = bucket.zip(row_type).map(|(bucket, (row_type, _))| buckets::setting_key(*row_type, bucket.id, &name));
         Ok(key.map(|key| Self { account, item, family: buckets::FAMILY, key }))
     }
@@ -114,7 +116,7 @@ impl ConfigItemRow {
     pub fn list_for_account(transaction: &Transaction<'_>, account: AccountId) -> Result<Vec<Self>, StoreError> {
         let mut items = Vec::new();
         let mut cursor = transaction.cursor(accounts::FAMILY);
-        for (row_type, kind) in ACCOUNT_ITEMS {
+        for (row_type, kind) in ACCOUNT_ITEM_ROW_TYPES {
             let prefix = accounts::kind_prefix(row_type, account);
             cursor.seek(&prefix)?;
             while let Some((name, _)) = entry_with_prefix(&*cursor, &prefix) {
@@ -123,10 +125,10 @@ impl ConfigItemRow {
             }
         }
 
-        for (name, _) in copy::buckets(transaction.base_view(), account)? {
-            items.extend(BUCKET_ITEMS.map(|(_, kind)| ConfigItem::new(kind, &name)));
+        for (name, _) in copy::buckets(transaction.view_before_command(), account)? {
+            items.extend(BUCKET_ITEM_ROW_TYPES.map(|(_, kind)| ConfigItem::new(kind, &name)));
         }
-        for key in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+        for key in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
             items.push(ConfigItem::new(ConfigItemKind::AccessKey, key.as_str()));
         }
         items.into_iter().filter_map(|item| Self::for_item(transaction, account, item).transpose()).collect()

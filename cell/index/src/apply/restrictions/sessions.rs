@@ -4,7 +4,8 @@
 //! Revocations are stored as *restrictions*. A revocation is *late* if the cell has served the account without it,
 //! typically because it was *unsent*: not yet copied to the standby at a failover. A *marker* is an entry that records
 //! that some revocation was made in an epoch. It reveals an unsent revocation even if the tenant has repeated it since.
-//! A *gap* is a period whose changes the account lost.
+//! A *lost period* is a period whose changes the account lost. An *issuer* is the access key, role or class of
+//! credentials by which sessions are selected for revocation.
 
 use super::{find_unused_condition_keys, impose, pause_deliveries, principals, rows::ConfigItemRow};
 use crate::{
@@ -14,13 +15,13 @@ use crate::{
     identity::{Identity, IdentityKind},
     keys::{
         Row, identities,
-        restrictions::{entry, paused_item, unreported_marker},
+        restrictions::{entry, paused_item, unreported_changes_marker},
     },
     restrictions::{
         self, CHAINED_ROLE_SESSIONS, ConfigItem, ConfigItemKind, PausedItem, WEB_IDENTITY_SESSIONS, attributes,
         lost_periods,
-        revocations::{self, Revocation},
-        suspect_sessions, texts,
+        revocations::{self, RevocationKind},
+        session_revocation, statement_texts,
     },
 };
 use bulkhead_model::{
@@ -34,71 +35,70 @@ const ROLE_ID_PREFIX: &str = "AROA";
 
 /// Revokes the sessions that `new_restrictions` would have prevented. Call this after the command has applied the
 /// restrictions to an account that the cell was already serving.
-pub(super) fn revoke_wrongly_issued(
+pub(super) fn revoke_wrongly_issued_sessions(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> Result<(), StoreError> {
-    let local_restrictions = restrictions::load(transaction.base_view(), account)?;
+    let local_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut issuers = restricted_roles_and_providers(transaction)?;
-    issuers.extend(targets_of_repeated_revocations(&local_restrictions, new_restrictions, Revocation::Trust));
+    issuers.extend(targets_of_repeated_revocations(&local_restrictions, new_restrictions, RevocationKind::TrustPolicy));
     issuers.extend(retagged_roles(transaction, account, &local_restrictions, new_restrictions)?);
 
-    let scopes = targets_of_repeated_revocations(
-        &without_unused_tags(transaction, account, local_restrictions.clone())?,
+    let revoked_scopes = targets_of_repeated_revocations(
+        &without_unreferenced_tags(transaction, account, local_restrictions.clone())?,
         new_restrictions,
-        Revocation::Other,
+        RevocationKind::Other,
     );
 
-    if scopes.iter().any(|scope| scope.starts_with("provider ")) {
+    if revoked_scopes.iter().any(|scope| scope.starts_with("provider ")) {
         issuers.insert(WEB_IDENTITY_SESSIONS.into());
     }
 
-    for key in restricted_keys(transaction, account, &scopes)?.into_iter().chain(targets_of_repeated_revocations(
-        &local_restrictions,
-        new_restrictions,
-        Revocation::Key,
-    )) {
-        report(transaction, account, &key);
+    for key in restricted_access_keys(transaction, account, &revoked_scopes)?
+        .into_iter()
+        .chain(targets_of_repeated_revocations(&local_restrictions, new_restrictions, RevocationKind::AccessKey))
+    {
+        report_late_revocation(transaction, account, &key);
         issuers.insert(key);
     }
 
-    let since = missing_since(transaction, account, new_restrictions)?;
+    let since = restrictions_missing_since(transaction, account, new_restrictions)?;
     // Also revoke the sessions obtained with keys that were deleted in the meantime. The user of a deleted key is
     // unknown, so the late revocation may have applied to it.
     for (restriction, entry) in local_restrictions.entries() {
         if let Restriction::DeletedKey(key) = restriction
             && entry.imposed_at > since
-            && first_marker_time(new_restrictions, Revocation::Other).is_some()
+            && first_marker_time(new_restrictions, RevocationKind::Other).is_some()
         {
             issuers.insert(key.to_string());
         }
     }
 
     if has_late_revocation(new_restrictions) {
-        flag_new_access(transaction, account, since)?;
+        report_keys_and_pause_deliveries(transaction, account, since)?;
 
         let late_restrictions =
             new_restrictions.merge(&revocations::repeated_revocations(&local_restrictions, new_restrictions));
-        principals::report_late(
+        principals::report_late_revocations(
             transaction,
             account,
-            &texts::replace_digests_with_texts(&late_restrictions, &local_restrictions),
+            &statement_texts::replace_digests_with_texts(&late_restrictions, &local_restrictions),
         )?;
     }
 
-    // If a session was revoked late, revoke all role sessions obtained with user sessions. A role's share link does not
-    // record which user session assumed the role.
+    // If a session was revoked late, revoke all role sessions that were obtained with user sessions, because a share
+    // link created by a role does not record which user session assumed the role.
     if new_restrictions
         .imposed()
-        .any(|restriction| matches!(restriction, Restriction::Session(_) | Restriction::Links(_)))
+        .any(|restriction| matches!(restriction, Restriction::RevokedSession(_) | Restriction::RevokedShareLinks(_)))
     {
-        issuers.insert(suspect_sessions::USER_SESSIONS_ISSUER.into());
+        issuers.insert(session_revocation::USER_SESSIONS_ISSUER.into());
     }
 
     let is_role_scope = |scope: &String| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy ");
-    if issuers.contains(CHAINED_ROLE_SESSIONS) || scopes.iter().any(is_role_scope) {
-        issuers.insert(suspect_sessions::ROLE_LINKS_ISSUER.into());
+    if issuers.contains(CHAINED_ROLE_SESSIONS) || revoked_scopes.iter().any(is_role_scope) {
+        issuers.insert(session_revocation::ROLE_SHARE_LINKS_ISSUER.into());
     }
     if issuers.is_empty() {
         return Ok(());
@@ -107,14 +107,18 @@ pub(super) fn revoke_wrongly_issued(
     // Also revoke all sessions obtained by role chaining, because a token does not record the whole chain of roles that
     // led to it.
     issuers.insert(CHAINED_ROLE_SESSIONS.into());
-    report(transaction, account, CHAINED_ROLE_SESSIONS);
+    report_late_revocation(transaction, account, CHAINED_ROLE_SESSIONS);
 
-    transaction.put(unreported_marker(account), &());
-    impose(transaction, account, issuers.iter().flat_map(|issuer| suspect_sessions::subjects(issuer, since)))
+    transaction.put(unreported_changes_marker(account), &());
+    impose(
+        transaction,
+        account,
+        issuers.iter().flat_map(|issuer| session_revocation::revocation_entries(issuer, since)),
+    )
 }
 
 /// Returns the restrictions without the changes of tags that occur in no policy condition of the account.
-fn without_unused_tags(
+fn without_unreferenced_tags(
     transaction: &Transaction<'_>,
     account: AccountId,
     all_restrictions: Restrictions,
@@ -133,28 +137,29 @@ fn without_unused_tags(
 }
 
 pub(super) fn has_late_revocation(new_restrictions: &Restrictions) -> bool {
-    new_restrictions.imposed().any(is_marker)
+    new_restrictions.imposed().any(is_revocation_marker)
 }
 
-fn is_marker(restriction: &Restriction) -> bool {
-    Revocation::from_marker(restriction).is_some()
-        || matches!(restriction, Restriction::Session(_) | Restriction::Links(_))
+fn is_revocation_marker(restriction: &Restriction) -> bool {
+    RevocationKind::from_epoch_marker(restriction).is_some()
+        || matches!(restriction, Restriction::RevokedSession(_) | Restriction::RevokedShareLinks(_))
 }
 
 /// Returns the time since which the cell has been missing `new_restrictions`: the time of their first entry or of the
-/// last recovery, whichever is earlier. The recovery is earlier if the old cell continued to serve after it. Its time
-/// on this cell's clock is considered too, because the sessions were timestamped with that clock.
-fn missing_since(
+/// last recovery, whichever is earlier. The recovery is earlier if the old cell continued to serve after it. The time
+/// at which this cell applied the recovery counts too, because the sessions were timestamped with this cell's clock.
+fn restrictions_missing_since(
     transaction: &Transaction<'_>,
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> Result<Timestamp, StoreError> {
-    let losses = restrictions::losses(transaction.base_view(), account)?;
-    let recovered_at = losses.map(|loss| loss.state.imposed_at.min(loss.applied_at)).max();
+    let data_loss_entries = restrictions::lost_changes_entries(transaction.view_before_command(), account)?;
+    let recovered_at = data_loss_entries.map(|loss| loss.state.imposed_at.min(loss.applied_at)).max();
 
     // Ignore the entries for tags, because their timestamps can be backdated.
-    let changes =
-        new_restrictions.entries().filter(|(restriction, entry)| !entry.is_lifted && !attributes::is_tag(restriction));
+    let changes = new_restrictions
+        .entries()
+        .filter(|(restriction, entry)| !entry.is_lifted && !attributes::is_tag_entry(restriction));
     let imposed_times = changes.map(|(_, entry)| entry.imposed_at);
     Ok(imposed_times.chain(recovered_at).min().unwrap_or_default())
 }
@@ -168,52 +173,59 @@ pub(super) fn missed_before_activation(
 ) -> Restrictions {
     let new_restrictions = directory_restrictions.missing_from(local_restrictions);
 
-    // Ignore the last gap, which this activation itself causes.
-    let mut unknown_gaps = lost_periods(&new_restrictions);
-    unknown_gaps.pop();
-    let last_local_gap_end = lost_periods(local_restrictions).last().map(|gap| *gap.end());
-    let was_missed = |time| Some(time) <= last_local_gap_end || unknown_gaps.iter().any(|gap| gap.contains(&time));
+    // Ignore the last lost period, which this activation itself causes.
+    let mut newly_known_lost_periods = lost_periods(&new_restrictions);
+    newly_known_lost_periods.pop();
+    let last_local_period_end = lost_periods(local_restrictions).last().map(|period| *period.end());
+    let was_missed = |time| {
+        Some(time) <= last_local_period_end || newly_known_lost_periods.iter().any(|period| period.contains(&time))
+    };
     let mut missed_restrictions =
         new_restrictions.filter(|restriction, entry| !restriction.is_data_loss() && was_missed(entry.imposed_at));
 
-    // This copy may contain revocations that never reached the cell which served the account during those gaps. Add
+    // This copy may contain revocations that never reached the cell which served the account during those periods. Add
     // their markers too.
-    for gap in unknown_gaps {
-        let unsent_entries = local_restrictions.entries().filter(|(_, entry)| entry.imposed_at >= *gap.start());
-        let markers = unsent_entries.filter(|(restriction, _)| is_marker(restriction));
-        let entry = RestrictionState { imposed_at: *gap.start(), is_lifted: false };
+    for period in newly_known_lost_periods {
+        let unsent_entries = local_restrictions.entries().filter(|(_, entry)| entry.imposed_at >= *period.start());
+        let markers = unsent_entries.filter(|(restriction, _)| is_revocation_marker(restriction));
+        let state = RestrictionState { imposed_at: *period.start(), is_lifted: false };
         missed_restrictions = missed_restrictions
-            .merge(&Vec::from_iter(markers.map(|(restriction, _)| (restriction.clone(), entry))).into());
+            .merge(&Vec::from_iter(markers.map(|(restriction, _)| (restriction.clone(), state))).into());
     }
 
     missed_restrictions
 }
 
-pub(super) fn report(transaction: &mut Transaction<'_>, account: AccountId, key: &str) {
-    let item = ConfigItem::new(ConfigItemKind::LateRevocation, key);
+pub(super) fn report_late_revocation(transaction: &mut Transaction<'_>, account: AccountId, item_name: &str) {
+    let item = ConfigItem::new(ConfigItemKind::LateRevocation, item_name);
     transaction.put(paused_item(account, &item), &PausedItem(item));
 }
 
 /// Reports new or re-enabled access keys, and pauses deliveries. A principal whose access was revoked may have enabled
 /// keys, or created keys, webhooks or replication rules.
-fn flag_new_access(transaction: &mut Transaction<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
-    for id in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+fn report_keys_and_pause_deliveries(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    since: Timestamp,
+) -> Result<(), StoreError> {
+    for id in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         let disabled_entry = transaction.get(&entry(account, &Restriction::DisabledKey(id.clone())))?;
         let was_reenabled = disabled_entry.is_some_and(|stored| stored.state.is_lifted && stored.applied_at > since);
         if transaction
             .get(&identities::user_access_key(&id))?
             .is_some_and(|key| key.created_at > since || key.is_active && was_reenabled)
         {
-            report(transaction, account, id.as_str());
+            report_late_revocation(transaction, account, id.as_str());
         }
     }
 
     pause_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)
 }
 
-fn first_marker_time(new_restrictions: &Restrictions, kind: Revocation) -> Option<Timestamp> {
-    let markers =
-        new_restrictions.entries().filter(|(restriction, _)| Revocation::from_marker(restriction) == Some(kind));
+fn first_marker_time(new_restrictions: &Restrictions, kind: RevocationKind) -> Option<Timestamp> {
+    let markers = new_restrictions
+        .entries()
+        .filter(|(restriction, _)| RevocationKind::from_epoch_marker(restriction) == Some(kind));
     markers.map(|(_, entry)| entry.imposed_at).min()
 }
 
@@ -222,7 +234,7 @@ fn first_marker_time(new_restrictions: &Restrictions, kind: Revocation) -> Optio
 fn targets_of_repeated_revocations(
     local_restrictions: &Restrictions,
     new_restrictions: &Restrictions,
-    kind: Revocation,
+    kind: RevocationKind,
 ) -> BTreeSet<String> {
     let Some(since) = first_marker_time(new_restrictions, kind) else { return BTreeSet::new() };
 
@@ -230,7 +242,7 @@ fn targets_of_repeated_revocations(
         .entries()
         .filter(|(_, entry)| entry.imposed_at > since)
         .filter_map(|(restriction, _)| {
-            Revocation::from_restriction(restriction).filter(|(other_kind, _)| *other_kind == kind)
+            RevocationKind::from_restriction(restriction).filter(|(other_kind, _)| *other_kind == kind)
         })
         .map(|(_, target)| target.into())
         .collect()
@@ -244,14 +256,14 @@ fn retagged_roles(
     local_restrictions: &Restrictions,
     new_restrictions: &Restrictions,
 ) -> Result<Vec<String>, StoreError> {
-    let since = first_marker_time(new_restrictions, Revocation::Other);
+    let since = first_marker_time(new_restrictions, RevocationKind::Other);
     let repeated_entries =
         local_restrictions.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed_at > since));
 
     let mut changes = Vec::new();
     for (restriction, _) in new_restrictions.entries().chain(repeated_entries) {
         if let Some((key, (_, id))) = attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX)
-            .zip(Revocation::from_restriction(restriction))
+            .zip(RevocationKind::from_restriction(restriction))
             && id.starts_with(ROLE_ID_PREFIX)
         {
             changes.push((id.to_owned(), format!("resource{key}")));
@@ -274,7 +286,8 @@ fn restricted_roles_and_providers(transaction: &Transaction<'_>) -> Result<BTree
         }
 
         if item.kind == ConfigItemKind::Role
-            && let Some((old_value, new_value)) = transaction.get_raw_before(*family, key)?.zip(value.as_deref())
+            && let Some((old_value, new_value)) =
+                transaction.get_raw_before_transaction(*family, key)?.zip(value.as_deref())
         {
             let old_role: Identity = format::decode(&old_value)?;
             let new_role: Identity = format::decode(new_value)?;
@@ -288,16 +301,17 @@ fn restricted_roles_and_providers(transaction: &Transaction<'_>) -> Result<BTree
 }
 
 /// Returns the ids of the access keys that the command has revoked, or whose users it has restricted.
-fn restricted_keys(
+fn restricted_access_keys(
     transaction: &Transaction<'_>,
     account: AccountId,
-    scopes: &BTreeSet<String>,
+    revoked_scopes: &BTreeSet<String>,
 ) -> Result<Vec<String>, StoreError> {
     let mut ids = Vec::new();
-    for id in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+    for id in copy::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
         let row = identities::user_access_key(&id);
-        let Some(key) = row.get(transaction.base_view())? else { continue };
-        if is_changed(transaction, &row)? || is_restricted(transaction, account, scopes, IdentityKind::User, &key.user)?
+        let Some(key) = row.get(transaction.view_before_command())? else { continue };
+        if is_changed(transaction, &row)?
+            || has_restricted_permissions(transaction, account, revoked_scopes, IdentityKind::User, &key.user)?
         {
             ids.push(id.to_string());
         }
@@ -306,27 +320,27 @@ fn restricted_keys(
     Ok(ids)
 }
 
-/// Whether the command has changed an identity, or one of its groups or managed policies. Anything listed in `scopes`
-/// counts as changed.
-fn is_restricted(
+/// Whether the command has changed an identity, or one of its groups or managed policies. Anything listed in
+/// `revoked_scopes` counts as changed.
+fn has_restricted_permissions(
     transaction: &Transaction<'_>,
     account: AccountId,
-    scopes: &BTreeSet<String>,
+    revoked_scopes: &BTreeSet<String>,
     kind: IdentityKind,
     name: &str,
 ) -> Result<bool, StoreError> {
     let row = identities::identity(account, kind, name);
-    let Some(identity) = row.get(transaction.base_view())? else { return Ok(false) };
+    let Some(identity) = row.get(transaction.view_before_command())? else { return Ok(false) };
 
-    let mut is_affected = scopes.contains(&identity.id)
+    let mut is_affected = revoked_scopes.contains(&identity.id)
         || has_changed_permissions(transaction, account, &identity, transaction.get(&row)?)?;
     for policy in &identity.attached_policies {
-        is_affected |= scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
+        is_affected |= revoked_scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
         is_affected |= is_changed(transaction, &identities::policy(account, policy))?;
     }
 
     for group in &identity.groups {
-        is_affected |= is_restricted(transaction, account, scopes, IdentityKind::Group, group)?;
+        is_affected |= has_restricted_permissions(transaction, account, revoked_scopes, IdentityKind::Group, group)?;
     }
     Ok(is_affected)
 }
@@ -351,5 +365,5 @@ fn has_changed_permissions(
 }
 
 fn is_changed<T: Record>(transaction: &Transaction<'_>, row: &Row<T>) -> Result<bool, StoreError> {
-    Ok(transaction.get_raw(row.family, &row.key)? != transaction.get_raw_before(row.family, &row.key)?)
+    Ok(transaction.get_raw(row.family, &row.key)? != transaction.get_raw_before_transaction(row.family, &row.key)?)
 }

@@ -1,9 +1,9 @@
 //! Decides which changes of resource tags are recorded as restrictions (withdrawals of access that survive a failover
 //! or restore).
 //!
-//! Changing a tag can withdraw access only if a policy condition tests it. Other tags are called *labels*. Most tags
-//! are labels, and they would fill the limited space for the account's restrictions. Labels are therefore recorded as
-//! *hints*: low-priority entries that never displace a revocation.
+//! Changing a tag can withdraw access only if a policy condition refers to it. Most tags are *unreferenced*: no
+//! condition refers to them. They would fill the limited space for the account's restrictions, so they are recorded as
+//! `Restriction::IndirectDenial`: low-priority entries that never displace a revocation.
 
 use super::{find_unused_condition_keys, rows::ConfigItemRow};
 use crate::{
@@ -25,15 +25,15 @@ use bulkhead_model::{
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
-/// Returns the condition key of the tag if the restriction records a resource tag, which could be a label. Returns
-/// `None` otherwise.
+/// Returns the condition key of the tag if the restriction records a resource tag, and `None` otherwise.
 fn condition_key(restriction: &Restriction) -> Option<String> {
     attributes::condition_key(restriction, RESOURCE_TAGS_SUFFIX).filter(|_| !attributes::is_identity_tag(restriction))
 }
 
-/// Converts the entries for new values of labels into hints. The removal of a tag remains a full restriction, because
-/// [`newly_tested_tags`] could not recover it from the rows if a policy starts to test the tag.
-pub(super) fn convert_labels_to_hints(
+/// Converts the entries for new values of unreferenced tags into low-priority `IndirectDenial` entries. The removal of
+/// a tag remains a full restriction, because [`newly_referenced_tags`] could not recover it from the rows if a policy
+/// starts to refer to the tag.
+pub(super) fn deprioritise_unreferenced_tags(
     transaction: &Transaction<'_>,
     account: AccountId,
     changes: &mut Vec<(Restriction, bool)>,
@@ -42,26 +42,26 @@ pub(super) fn convert_labels_to_hints(
         .iter()
         .filter(|(restriction, is_imposed)| *is_imposed && matches!(restriction, Restriction::Denial { .. }));
     let keys: BTreeSet<_> = new_values.filter_map(|(restriction, _)| condition_key(restriction)).collect();
-    let mut label_keys = find_unused_condition_keys(transaction, account, keys)?;
-    if !label_keys.is_empty() {
-        let all_restrictions = restrictions::load(transaction.base_view(), account)?;
-        label_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
+    let mut unreferenced_keys = find_unused_condition_keys(transaction, account, keys)?;
+    if !unreferenced_keys.is_empty() {
+        let all_restrictions = restrictions::load(transaction.view_before_command(), account)?;
+        unreferenced_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
     }
 
-    let labels = select_labels(
+    let unreferenced_tags = select_unreferenced_tags(
         transaction,
         account,
         changes.iter().map(|(restriction, _)| restriction),
-        &label_keys,
-        Sharing::Policy,
+        &unreferenced_keys,
+        SharingCriteria::Policy,
     )?;
 
     changes.retain_mut(|(restriction, is_imposed)| {
-        if !*is_imposed || !labels.contains(restriction) {
+        if !*is_imposed || !unreferenced_tags.contains(restriction) {
             return true;
         }
         let Restriction::Denial { scope, description: text } = restriction.clone() else { return false };
-        *restriction = Restriction::Hint { scope, description: text };
+        *restriction = Restriction::IndirectDenial { scope, description: text };
         true
     });
 
@@ -70,39 +70,44 @@ pub(super) fn convert_labels_to_hints(
 
 /// The settings that decide whether a resource counts as shared with other accounts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sharing {
+pub(super) enum SharingCriteria {
     Policy,
     PolicyOrEnabledAcls,
 }
 
-/// Returns the restrictions that record tags whose keys are in `label_keys`. Tags of shared resources are excluded,
-/// because another account's policies can test them.
-pub(super) fn select_labels<'s>(
+/// Returns the restrictions that record tags whose keys are in `unreferenced_keys`. Tags of shared resources are
+/// excluded, because another account's policies can refer to them.
+pub(super) fn select_unreferenced_tags<'s>(
     transaction: &Transaction<'_>,
     account: AccountId,
     candidates: impl Iterator<Item = &'s Restriction>,
-    label_keys: &BTreeSet<String>,
-    sharing: Sharing,
+    unreferenced_keys: &BTreeSet<String>,
+    sharing_criteria: SharingCriteria,
 ) -> Result<BTreeSet<Restriction>, StoreError> {
-    let mut labels = BTreeSet::new();
+    let mut unreferenced_tags = BTreeSet::new();
     for restriction in
-        candidates.filter(|restriction| condition_key(restriction).is_some_and(|key| label_keys.contains(&key)))
+        candidates.filter(|restriction| condition_key(restriction).is_some_and(|key| unreferenced_keys.contains(&key)))
     {
-        if let Restriction::Grant { scope, .. } | Restriction::Denial { scope, .. } = restriction
-            && !is_shared(transaction, account, scope.trim_end_matches(RESOURCE_TAGS_SUFFIX), sharing)?
+        if let Restriction::RevokedGrant { scope, .. } | Restriction::Denial { scope, .. } = restriction
+            && !is_shared_with_other_accounts(
+                transaction,
+                account,
+                scope.trim_end_matches(RESOURCE_TAGS_SUFFIX),
+                sharing_criteria,
+            )?
         {
-            labels.insert(restriction.clone());
+            unreferenced_tags.insert(restriction.clone());
         }
     }
 
-    Ok(labels)
+    Ok(unreferenced_tags)
 }
 
-fn is_shared(
+fn is_shared_with_other_accounts(
     transaction: &Transaction<'_>,
     account: AccountId,
     resource: &str,
-    sharing: Sharing,
+    sharing_criteria: SharingCriteria,
 ) -> Result<bool, StoreError> {
     let item = match resource.split_once(' ') {
         Some(("bucket", name)) => Some(ConfigItem::new(ConfigItemKind::BucketAccess, name)),
@@ -117,7 +122,7 @@ fn is_shared(
     };
 
     let Some(value) = transaction.get_raw(row.family, &row.key)? else { return Ok(false) };
-    if sharing == Sharing::PolicyOrEnabledAcls
+    if sharing_criteria == SharingCriteria::PolicyOrEnabledAcls
         && row.item.kind == ConfigItemKind::BucketAccess
         && format::decode::<BucketAccess>(&value)?.ownership != ObjectOwnership::BucketOwnerEnforced
     {
@@ -129,20 +134,23 @@ fn is_shared(
     Ok(filter
         .observed_restrictions
         .iter()
-        .any(|restriction| matches!(restriction, Restriction::Grant { description: text, .. } if statements::may_apply_to_other_accounts(text, account))))
+        .any(|restriction| matches!(restriction, Restriction::RevokedGrant { description: text, .. } if statements::may_apply_to_other_accounts(text, account))))
 }
 
 /// Returns the current values of the tags that occur in a condition of the new or narrowed policy statements among
 /// `changes`.
-pub(super) fn newly_tested_tags(
+pub(super) fn newly_referenced_tags(
     transaction: &Transaction<'_>,
     account: AccountId,
     changes: &[(Restriction, bool)],
 ) -> Result<Vec<Restriction>, StoreError> {
     let mut statements = String::new();
     for (restriction, is_imposed) in changes {
-        if let (Restriction::Denial { description: text, .. } | Restriction::Remainder { description: text, .. }, true)
-        | (Restriction::Grant { description: text, .. }, false) = (restriction, is_imposed)
+        if let (
+            Restriction::Denial { description: text, .. } | Restriction::StillAllowedPart { description: text, .. },
+            true,
+        )
+        | (Restriction::RevokedGrant { description: text, .. }, false) = (restriction, is_imposed)
             && text.starts_with(['{', '['])
         {
             statements += &text.to_ascii_lowercase();
@@ -163,22 +171,29 @@ pub(super) fn newly_tested_tags(
         }
     }
 
-    let values = filter
+    let tag_entries = filter
         .observed_restrictions
         .into_iter()
         .filter(|restriction| matches!(restriction, Restriction::Denial { .. }));
-    Ok(values.filter(|restriction| condition_key(restriction).is_some_and(|key| statements.contains(&key))).collect())
+    Ok(tag_entries
+        .filter(|restriction| condition_key(restriction).is_some_and(|key| statements.contains(&key)))
+        .collect())
 }
 
-/// Records the existing values of tags that a policy has started to test. The entries are backdated, so that they do
-/// not override a change that was lost in a failover and arrives later.
-pub(super) fn record_existing(account_restrictions: &mut Restrictions, values: Vec<Restriction>, now: Timestamp) {
-    let first_gap = restrictions::lost_periods(account_restrictions).iter().map(|gap| *gap.start()).min();
-    let last_changes = attributes::last_changes(account_restrictions, &values);
+/// Records the existing values of tags that a policy has started to refer to. The entries are backdated, so that they
+/// do not override a change that was lost in a failover and arrives later.
+pub(super) fn record_existing_tags(
+    account_restrictions: &mut Restrictions,
+    tag_entries: Vec<Restriction>,
+    now: Timestamp,
+) {
+    let first_lost_period_start =
+        restrictions::lost_periods(account_restrictions).iter().map(|period| *period.start()).min();
+    let last_changes = attributes::last_change_times(account_restrictions, &tag_entries);
 
-    for (value, changed_at) in values.into_iter().zip(last_changes) {
-        if account_restrictions.is_imposed(&value) != Some(true) {
-            account_restrictions.impose(value, changed_at.or(first_gap).unwrap_or(now));
+    for (tag_entry, changed_at) in tag_entries.into_iter().zip(last_changes) {
+        if account_restrictions.is_imposed(&tag_entry) != Some(true) {
+            account_restrictions.impose(tag_entry, changed_at.or(first_lost_period_start).unwrap_or(now));
         }
     }
 }

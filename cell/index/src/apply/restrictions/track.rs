@@ -1,16 +1,16 @@
 //! Derives restrictions from the rows that a command has changed, so that no API call needs to record them itself.
 //!
 //! A *restriction* records a withdrawn grant or an added denial, so that a failover, restore or rewind does not bring
-//! the access back. A *hint* is a low-priority entry that is dropped first when space runs out. An account is *missing
-//! changes* if another cell or a backup may have changes that this cell does not have.
+//! the access back. An `IndirectDenial` is a low-priority entry that is evicted first when space runs out. An account
+//! is *missing changes* if another cell or a backup may have changes that this cell does not have.
 
 use super::{
     awaits_review, protections,
-    recreated::{self, CUSTOM_SETTINGS, DELETED_SCOPE_PREFIX},
-    rewound,
+    reused_names::{self, CUSTOM_ACCESS_PLACEHOLDER, DELETED_SCOPE_PREFIX},
+    rewound_rows,
     rows::{ConfigItemRow, parse_account},
-    same_name,
-    tags::{convert_labels_to_hints, newly_tested_tags, record_existing},
+    same_name_identities,
+    tags::{deprioritise_unreferenced_tags, newly_referenced_tags, record_existing_tags},
     update,
 };
 use crate::{
@@ -20,17 +20,19 @@ use crate::{
     identity::{Identity, UserAccessKey},
     keys::{
         self, Row, accounts, buckets, credentials,
-        tags::{AccountTag, CredentialTag},
+        row_types::{AccountTag, CredentialTag},
     },
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
     queue::Queue,
     replication::ReplicationConfig,
     restrictions::{
-        self, ConfigItem, ConfigItemKind, PausedItem, RestrictionCommand, WithdrawnItem,
-        attributes::{self, LATEST_VALUE_SUFFIX, PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
+        self, ConfigItem, ConfigItemKind, OriginalConfigItem, PausedItem, RestrictionCommand,
+        attributes::{
+            self, LATEST_VALUE_SUFFIX, PRINCIPAL_ATTRIBUTES_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX,
+        },
         grants::{self, DENY_ALL, RestrictionFilter},
-        replication_history, requests, revocations, texts, withdrawals,
+        replication_history, requests, revocations, statement_texts, withdrawals,
     },
     undo::UndoCommand,
 };
@@ -55,7 +57,7 @@ impl ChangeSource {
     pub fn from_command(command: &Command) -> Self {
         if let Command::Undo(UndoCommand::ApplyRewindPage { account, .. }) = command {
             Self::Rewind(*account)
-        } else if let Command::Restrict(
+        } else if let Command::Restriction(
             _,
             RestrictionCommand::Merge(_)
             | RestrictionCommand::Activate { .. }
@@ -72,14 +74,14 @@ impl ChangeSource {
 }
 
 /// For each account, the restrictions to add (true) or remove (false).
-type Changes = BTreeMap<AccountId, Vec<(Restriction, bool)>>;
+type RestrictionChanges = BTreeMap<AccountId, Vec<(Restriction, bool)>>;
 
-pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<(), StoreError> {
+pub fn derive_restrictions(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<(), StoreError> {
     if transaction.cell_format < V15 {
         return Ok(());
     }
     if source == ChangeSource::Transfer {
-        return mark_unreported(transaction);
+        return mark_unreported_changes(transaction);
     }
 
     let mut rows = Vec::new();
@@ -93,19 +95,21 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
 
     rows.iter().try_for_each(|row| update_review_state(transaction, row, source))?;
     match source {
-        ChangeSource::Rewind(account) if !rows.is_empty() => rewound::restrict(transaction, account, &rows)?,
+        ChangeSource::Rewind(account) if !rows.is_empty() => {
+            rewound_rows::apply_restrictions(transaction, account, &rows)?
+        }
         ChangeSource::Directory => return Ok(()),
         ChangeSource::Request | ChangeSource::Rewind(_) | ChangeSource::Transfer => {}
     }
 
     for row in rows.iter().filter(|row| row.item.kind == ConfigItemKind::Lifecycle) {
-        protections::track_rules(transaction, &buckets::parse_name(&row.item.name)?)?;
+        protections::track_lifecycle_rules(transaction, &buckets::parse_name(&row.item.name)?)?;
     }
 
-    let mut changes = changed_access_keys(transaction)?;
+    let mut changes = access_key_restriction_changes(transaction)?;
     if source == ChangeSource::Request {
-        for (account, scope) in recreated::created_resources(transaction, &rows)? {
-            changes.entry(account).or_default().extend(recreated::withdraw_predecessor_grants(
+        for (account, scope) in reused_names::created_resources(transaction, &rows)? {
+            changes.entry(account).or_default().extend(reused_names::withdraw_predecessor_grants(
                 transaction,
                 account,
                 &scope,
@@ -113,12 +117,12 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
         }
     }
 
-    let mut tested_tags = BTreeMap::new();
+    let mut referenced_tags = BTreeMap::new();
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
         let account_rows = rows.iter().filter(|row| row.account == account);
-        let mut account_changes = changed_grants(transaction, account, account_rows.clone(), source)?;
-        account_changes.extend(deleted_identities(transaction, account_rows.clone())?);
-        account_changes.extend(changed_replication(transaction, account_rows.clone())?);
+        let mut account_changes = grant_and_denial_changes(transaction, account, account_rows.clone(), source)?;
+        account_changes.extend(deleted_identity_restrictions(transaction, account_rows.clone())?);
+        account_changes.extend(replication_history_entries(transaction, account_rows.clone())?);
 
         let affects_inherited_policies =
             account_rows.clone().any(|row| matches!(row.item.kind, ConfigItemKind::Group | ConfigItemKind::Policy));
@@ -126,33 +130,36 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
             && affects_inherited_policies
             && account_changes.iter().any(|(restriction, _)| matches!(restriction, Restriction::Denial { .. }))
         {
-            account_changes.extend(inherited_denials(transaction, account)?);
+            account_changes.extend(inherited_denial_changes(transaction, account)?);
         }
 
         if source == ChangeSource::Request {
-            tested_tags.insert(account, newly_tested_tags(transaction, account, &account_changes)?);
+            referenced_tags.insert(account, newly_referenced_tags(transaction, account, &account_changes)?);
         }
 
-        convert_labels_to_hints(transaction, account, &mut account_changes)?;
-        texts::replace_texts_with_digests(&mut account_changes);
+        deprioritise_unreferenced_tags(transaction, account, &mut account_changes)?;
+        statement_texts::replace_texts_with_digests(&mut account_changes);
         changes.entry(account).or_default().extend(account_changes);
     }
 
     let now = transaction.time();
-    for (account, changes) in
-        changes.into_iter().filter(|(account, account_changes)| !account.is_reserved() && !account_changes.is_empty())
+    for (account, changes) in changes
+        .into_iter()
+        .filter(|(account, account_changes)| !account.is_reserved_for_testing() && !account_changes.is_empty())
     {
-        let epoch = restrictions::recording_epoch(transaction.base_view(), account)?;
+        let epoch = restrictions::epoch_for_new_restrictions(transaction.view_before_command(), account)?;
         update(transaction, account, |account_restrictions| {
             withdrawals::record_changes(account_restrictions, &changes, now);
-            if let Some(values) = tested_tags.remove(&account).filter(|values| !values.is_empty()) {
-                record_existing(account_restrictions, values, now);
+            if let Some(values) = referenced_tags.remove(&account).filter(|values| !values.is_empty()) {
+                record_existing_tags(account_restrictions, values, now);
             }
-            epoch.into_iter().for_each(|epoch| revocations::record_markers(account_restrictions, &changes, epoch, now));
+            epoch
+                .into_iter()
+                .for_each(|epoch| revocations::record_epoch_markers(account_restrictions, &changes, epoch, now));
         })?;
     }
 
-    mark_unreported(transaction)
+    mark_unreported_changes(transaction)
 }
 
 /// Updates the review state of a changed row. A row that was changed to comply with restrictions normally awaits an
@@ -179,7 +186,7 @@ fn update_review_state(
 
     if is_identity
         && source == ChangeSource::Request
-        && transaction.get_raw(row.family, &row.key)? == transaction.get_raw_before(row.family, &row.key)?
+        && transaction.get_raw(row.family, &row.key)? == transaction.get_raw_before_transaction(row.family, &row.key)?
     {
         return Ok(());
     }
@@ -188,29 +195,32 @@ fn update_review_state(
         return Ok(());
     }
 
-    let withdrawn_row = keys::restrictions::withdrawn_item(row.account, &row.item);
-    let is_just_restricted = transaction.get(&withdrawn_row)? != withdrawn_row.get(transaction.base_view())?;
-    if is_just_restricted || source == ChangeSource::Directory && awaits_review(transaction, row.account, &row.item)? {
+    let saved_original_row = keys::restrictions::saved_original(row.account, &row.item);
+    let is_restricted_by_this_command =
+        transaction.get(&saved_original_row)? != saved_original_row.get(transaction.view_before_command())?;
+    if is_restricted_by_this_command
+        || source == ChangeSource::Directory && awaits_review(transaction, row.account, &row.item)?
+    {
         return Ok(());
     }
 
     let paused_row = keys::restrictions::paused_item(row.account, &row.item);
-    let may_be_renamed = transaction.get_raw_before(row.family, &row.key)?.is_none();
+    let may_be_renamed_identity = transaction.get_raw_before_transaction(row.family, &row.key)?.is_none();
     if source == ChangeSource::Request
-        && (may_be_renamed || transaction.get(&withdrawn_row)?.is_some())
-        && let Some(identity) = without_lockout(transaction, row)?
+        && (may_be_renamed_identity || transaction.get(&saved_original_row)?.is_some())
+        && let Some(identity) = identity_without_lockout(transaction, row)?
     {
-        if may_be_renamed {
+        if may_be_renamed_identity {
             transaction.put(paused_row, &PausedItem(row.item.clone()));
         }
         transaction.put(
-            withdrawn_row,
-            &WithdrawnItem { item: row.item.clone(), original_value: Some(format::encode(&identity).into()) },
+            saved_original_row,
+            &OriginalConfigItem { item: row.item.clone(), original_value: Some(format::encode(&identity).into()) },
         );
         return Ok(());
     }
 
-    delete_if_stored(transaction, withdrawn_row)?;
+    delete_if_stored(transaction, saved_original_row)?;
 
     match (row.item.kind, transaction.get_raw(row.family, &row.key)?) {
         (ConfigItemKind::Lifecycle, Some(value))
@@ -228,7 +238,8 @@ fn update_review_state(
 
 /// Whether the row is a queue, and the command has changed only the start of its messages' retention.
 fn is_retention_restarted(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<bool, StoreError> {
-    let values = transaction.get_raw_before(row.family, &row.key)?.zip(transaction.get_raw(row.family, &row.key)?);
+    let values =
+        transaction.get_raw_before_transaction(row.family, &row.key)?.zip(transaction.get_raw(row.family, &row.key)?);
     let Some((old_value, new_value)) = values.filter(|_| row.item.kind == ConfigItemKind::Queue) else {
         return Ok(false);
     };
@@ -240,9 +251,12 @@ fn is_retention_restarted(transaction: &Transaction<'_>, row: &ConfigItemRow) ->
 }
 
 /// If the row is an identity that was locked out with an added `Deny` statement, returns the identity without that
-/// statement. The caller keeps the identity listed for review, because the statement remains even if the tenant repeats
-/// the change that was lost.
-fn without_lockout(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<Option<Identity>, StoreError> {
+/// statement. The caller keeps the identity listed for review, because the statement stays in force even if the tenant
+/// repeats the change whose loss caused the lockout.
+fn identity_without_lockout(
+    transaction: &Transaction<'_>,
+    row: &ConfigItemRow,
+) -> Result<Option<Identity>, StoreError> {
     let is_identity = matches!(row.item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role);
     let Some(value) = transaction.get_raw(row.family, &row.key)?.filter(|_| is_identity) else { return Ok(None) };
 
@@ -257,15 +271,16 @@ fn delete_if_stored<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>) -
     Ok(())
 }
 
-fn changed_access_keys(transaction: &Transaction<'_>) -> Result<Changes, StoreError> {
-    let mut changes = Changes::new();
+fn access_key_restriction_changes(transaction: &Transaction<'_>) -> Result<RestrictionChanges, StoreError> {
+    let mut changes = RestrictionChanges::new();
     for ((family, key), value) in transaction.pending_writes() {
         if *family != credentials::FAMILY || CredentialTag::of(key) != Some(CredentialTag::UserKey) {
             continue;
         }
         let id = credentials::parse_access_key(&key[1..])?;
-        let old_key = keys::identities::user_access_key(&id).get(transaction.base_view())?;
-        let Some((old_key, credential)) = old_key.zip(credentials::by_key(&id).get(transaction.base_view())?) else {
+        let old_key = keys::identities::user_access_key(&id).get(transaction.view_before_command())?;
+        let Some((old_key, credential)) = old_key.zip(credentials::by_key(&id).get(transaction.view_before_command())?)
+        else {
             continue;
         };
 
@@ -282,44 +297,49 @@ fn changed_access_keys(transaction: &Transaction<'_>) -> Result<Changes, StoreEr
 
 /// Returns the restrictions to add (true) or remove (false) for the grants and denials that changed in `rows`. All rows
 /// are compared together, because renaming an identity moves its grants to another row.
-fn changed_grants<'r>(
+fn grant_and_denial_changes<'r>(
     transaction: &Transaction<'_>,
     owner: AccountId,
     rows: impl Iterator<Item = &'r ConfigItemRow>,
     source: ChangeSource,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
-    let state_before = Transaction::new(transaction.base_view(), transaction.cell_state.clone(), transaction.capacity);
+    let state_before =
+        Transaction::new(transaction.view_before_command(), transaction.cell_state.clone(), transaction.capacity);
     let mut old_filter = RestrictionFilter::default();
     let mut new_filter = RestrictionFilter::default();
-    let mut deleted_filter = RestrictionFilter::default();
+    let mut deleted_resource_filter = RestrictionFilter::default();
     let mut changes = Vec::new();
-    let mut is_creation = true;
-    let mut may_affect_only_other_fields = false;
+    let mut has_only_created_resources = true;
+    let mut may_be_unrelated_to_access = false;
     let mut has_added_or_removed_row = false;
     let is_missing_changes =
-        source == ChangeSource::Request && restrictions::has_missing_changes(transaction.base_view(), owner)?;
+        source == ChangeSource::Request && restrictions::has_missing_changes(transaction.view_before_command(), owner)?;
 
     for row in rows {
         let ConfigItemRow { account, item, family, key } = row;
-        let old = transaction.get_raw_before(*family, key)?;
+        let old = transaction.get_raw_before_transaction(*family, key)?;
         let new = transaction.get_raw(*family, key)?;
 
         // A new alias or logging configuration does not count as a creation, because deleting and recreating it is
         // another way to change it.
-        is_creation &= old.is_none() && !matches!(item.kind, ConfigItemKind::KeyAlias | ConfigItemKind::Logging);
+        has_only_created_resources &=
+            old.is_none() && !matches!(item.kind, ConfigItemKind::KeyAlias | ConfigItemKind::Logging);
         if old == new && (source != ChangeSource::Request || item.kind == ConfigItemKind::AccessKey) {
             continue;
         }
         if is_missing_changes {
-            changes.extend(same_name::id_entries(transaction, row)?.into_iter().map(|restriction| (restriction, true)));
+            changes.extend(
+                same_name_identities::id_entries(transaction, row)?.into_iter().map(|restriction| (restriction, true)),
+            );
         }
 
         // These rows also have fields that are unrelated to access, so a write does not imply that the policy was set.
-        // A queue request that sets a value to its current value records the restriction itself.
-        may_affect_only_other_fields |= item.kind == ConfigItemKind::Queue
+        // If a request sets a queue's attribute to the value that it already has, the request's own code records the
+        // restriction.
+        may_be_unrelated_to_access |= item.kind == ConfigItemKind::Queue
             || old != new && matches!(item.kind, ConfigItemKind::Role | ConfigItemKind::KmsKey | ConfigItemKind::Topic);
         if is_resource_deleted(transaction, row)? {
-            collect_deleted_grants(transaction, row, &mut deleted_filter, is_missing_changes)?;
+            collect_deleted_grants(transaction, row, &mut deleted_resource_filter, is_missing_changes)?;
             continue;
         }
 
@@ -328,14 +348,14 @@ fn changed_grants<'r>(
             // Withdraw only the grants of a deleted topic. Its denials must still apply if it is restored.
             let mut topic_filter = RestrictionFilter::default();
             topic_filter.apply(&state_before, *account, item, old)?;
-            deleted_filter
+            deleted_resource_filter
                 .observed_restrictions
-                .extend(topic_filter.observed_restrictions.extract_if(.., attributes::is_tag));
+                .extend(topic_filter.observed_restrictions.extract_if(.., attributes::is_tag_entry));
             old_filter.observed_restrictions.extend(
                 topic_filter
                     .observed_restrictions
                     .into_iter()
-                    .filter(|restriction| matches!(restriction, Restriction::Grant { .. })),
+                    .filter(|restriction| matches!(restriction, Restriction::RevokedGrant { .. })),
             );
 
             continue;
@@ -345,14 +365,14 @@ fn changed_grants<'r>(
         new_filter.apply(transaction, *account, item, new)?;
     }
 
-    for restriction in deleted_filter
+    for restriction in deleted_resource_filter
         .observed_restrictions
         .into_iter()
-        .chain(deleted_filter.widest_grants.into_iter().filter(|_| is_missing_changes))
+        .chain(deleted_resource_filter.wildcard_grants.into_iter().filter(|_| is_missing_changes))
     {
-        if let Restriction::Grant { scope, description: statement } = restriction {
+        if let Restriction::RevokedGrant { scope, description: statement } = restriction {
             changes.push((
-                Restriction::Grant { scope: format!("{DELETED_SCOPE_PREFIX}{scope}"), description: statement },
+                Restriction::RevokedGrant { scope: format!("{DELETED_SCOPE_PREFIX}{scope}"), description: statement },
                 true,
             ));
         }
@@ -360,19 +380,19 @@ fn changed_grants<'r>(
 
     // If no grant or denial has changed, the request may have set any of them to its current value.
     let may_have_set_same_values = old_filter.observed_restrictions == new_filter.observed_restrictions
-        && (!may_affect_only_other_fields || old_filter.documents != new_filter.documents);
+        && (!may_be_unrelated_to_access || old_filter.policy_texts != new_filter.policy_texts);
     if is_missing_changes
         && (may_have_set_same_values
             || !old_filter
                 .observed_restrictions
                 .symmetric_difference(&new_filter.observed_restrictions)
-                .all(attributes::is_tag))
+                .all(attributes::is_tag_entry))
     {
         assume_widest_access(&mut old_filter, &new_filter, may_have_set_same_values || has_added_or_removed_row);
     }
 
     if source == ChangeSource::Request {
-        changes.extend(lifted_elsewhere(
+        changes.extend(denials_lifted_by_lost_changes(
             transaction,
             owner,
             old_filter.observed_restrictions.intersection(&new_filter.observed_restrictions),
@@ -381,76 +401,85 @@ fn changed_grants<'r>(
 
     changes.extend(withdrawals::diff(&old_filter.observed_restrictions, &new_filter.observed_restrictions));
     changes.extend(revocations::session_duration_revocation(&changes));
-    if is_creation && is_missing_changes {
+    if has_only_created_resources && is_missing_changes {
         // Keep the new resource's initial attributes, except those of principals. Another cell may have a resource of
         // the same name with different attributes.
-        changes.retain(|(restriction, _)| attributes::condition_key(restriction, PRINCIPAL_SUFFIX).is_none());
-    } else if is_creation {
+        changes
+            .retain(|(restriction, _)| attributes::condition_key(restriction, PRINCIPAL_ATTRIBUTES_SUFFIX).is_none());
+    } else if has_only_created_resources {
         drop_initial_attributes(&mut changes);
     }
 
     Ok(changes)
 }
 
-/// Adds the grants in a row of a deleted bucket or queue to `deleted_filter`.
+/// Adds the grants in a row of a deleted bucket or queue to `deleted_resource_filter`.
 fn collect_deleted_grants(
     transaction: &Transaction<'_>,
     row: &ConfigItemRow,
-    deleted_filter: &mut RestrictionFilter,
+    deleted_resource_filter: &mut RestrictionFilter,
     is_missing_changes: bool,
 ) -> Result<(), StoreError> {
     let ConfigItemRow { account, item, family, key } = row;
-    let old = transaction.get_raw_before(*family, key)?;
+    let old = transaction.get_raw_before_transaction(*family, key)?;
     if item.kind == ConfigItemKind::BucketAccess && (old.is_some() || is_missing_changes) {
         let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
-        deleted_filter.observed_restrictions.insert(Restriction::Grant { scope, description: CUSTOM_SETTINGS.into() });
+        deleted_resource_filter
+            .observed_restrictions
+            .insert(Restriction::RevokedGrant { scope, description: CUSTOM_ACCESS_PLACEHOLDER.into() });
     }
 
     if item.kind != ConfigItemKind::KmsKey {
-        deleted_filter.apply(transaction, *account, item, old)?;
+        deleted_resource_filter.apply(transaction, *account, item, old)?;
     }
     Ok(())
 }
 
 /// Drops the entries for the initial attributes of a new resource, because they withdraw no access. Those of a queue or
-/// policy are kept as hints, because the resource may replace a deleted one of the same name.
+/// policy are kept as low-priority `IndirectDenial` entries, because the resource may replace a deleted one of the same
+/// name.
 fn drop_initial_attributes(changes: &mut Vec<(Restriction, bool)>) {
     changes.retain_mut(|(restriction, _)| {
         if let Restriction::Denial { scope, description: statement } = restriction
             && (scope.starts_with("queue ") || scope.starts_with("policy "))
             && scope.ends_with(LATEST_VALUE_SUFFIX)
         {
-            *restriction = Restriction::Hint { scope: scope.clone(), description: statement.clone() };
+            *restriction = Restriction::IndirectDenial { scope: scope.clone(), description: statement.clone() };
         }
 
         !attributes::is_identity_tag(restriction)
-            && [PRINCIPAL_SUFFIX, SESSION_DURATION_SUFFIX, LATEST_VALUE_SUFFIX]
+            && [PRINCIPAL_ATTRIBUTES_SUFFIX, SESSION_DURATION_SUFFIX, LATEST_VALUE_SUFFIX]
                 .iter()
-                .all(|kind| attributes::condition_key(restriction, kind).is_none())
+                .all(|suffix| attributes::condition_key(restriction, suffix).is_none())
     });
 }
 
 /// Adds the widest possible grants to `old_filter`, so that everything which the new rows do not allow is recorded as
 /// withdrawn. The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a
-/// public access block must override them. Unless `may_have_set_all` is true, this is skipped for policies that the
-/// request has not changed.
-fn assume_widest_access(old_filter: &mut RestrictionFilter, new_filter: &RestrictionFilter, may_have_set_all: bool) {
+/// public access block must override them. Unless `may_have_set_all_policies` is true, this is skipped for policies
+/// that the request has not changed.
+fn assume_widest_access(
+    old_filter: &mut RestrictionFilter,
+    new_filter: &RestrictionFilter,
+    may_have_set_all_policies: bool,
+) {
     let changed_scopes = BTreeSet::from_iter(
         old_filter
             .observed_restrictions
             .symmetric_difference(&new_filter.observed_restrictions)
             .filter_map(Restriction::scope),
     );
-    let mut widest_grants = BTreeSet::from_iter(old_filter.widest_grants.union(&new_filter.widest_grants).cloned());
+    let mut widest_grants = BTreeSet::from_iter(old_filter.wildcard_grants.union(&new_filter.wildcard_grants).cloned());
     widest_grants.retain(|restriction| {
-        may_have_set_all || !matches!(restriction, Restriction::Grant { scope, description: statement } if statement == withdrawals::ANY_STATEMENT && !changed_scopes.contains(&scope[..]))
+        may_have_set_all_policies || !matches!(restriction, Restriction::RevokedGrant { scope, description: statement } if statement == withdrawals::ANY_STATEMENT && !changed_scopes.contains(&scope[..]))
     });
 
     let is_attribute = |restriction: &Restriction| {
-        let kinds = [PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX, LATEST_VALUE_SUFFIX];
+        let suffixes =
+            [PRINCIPAL_ATTRIBUTES_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX, LATEST_VALUE_SUFFIX];
         // Treat the log prefix as set by the request, because a logging configuration always includes it.
         let is_log_prefix = matches!(restriction, Restriction::Denial { scope, .. } if scope.starts_with("bucket ") && scope.ends_with(LATEST_VALUE_SUFFIX));
-        !is_log_prefix && kinds.iter().any(|kind| attributes::condition_key(restriction, kind).is_some())
+        !is_log_prefix && suffixes.iter().any(|suffix| attributes::condition_key(restriction, suffix).is_some())
     };
 
     old_filter.observed_restrictions.retain(|restriction| {
@@ -465,7 +494,7 @@ fn assume_widest_access(old_filter: &mut RestrictionFilter, new_filter: &Restric
 
 /// Returns the denials among `unchanged_restrictions` that a lost change had removed. The current request keeps these
 /// denials, so they must be recorded again.
-fn lifted_elsewhere<'s>(
+fn denials_lifted_by_lost_changes<'s>(
     transaction: &Transaction<'_>,
     account: AccountId,
     unchanged_restrictions: impl Iterator<Item = &'s Restriction>,
@@ -473,11 +502,13 @@ fn lifted_elsewhere<'s>(
     let denials = unchanged_restrictions
         .filter(|restriction| matches!(restriction, Restriction::Denial { description: statement, .. } if statement.is_empty() || statement.starts_with('{')));
     let mut denials = Vec::from_iter(denials.map(|denial| (denial.clone(), true)));
-    texts::replace_texts_with_digests(&mut denials);
+    statement_texts::replace_texts_with_digests(&mut denials);
 
     let mut lifted_denials = Vec::new();
     for (denial, _) in denials {
-        if restrictions::load_state(transaction.base_view(), account, &denial)?.is_some_and(|entry| entry.is_lifted) {
+        if restrictions::load_state(transaction.view_before_command(), account, &denial)?
+            .is_some_and(|entry| entry.is_lifted)
+        {
             lifted_denials.push((denial, true));
         }
     }
@@ -487,7 +518,7 @@ fn lifted_elsewhere<'s>(
 /// Returns the restrictions that follow from deleting identities. If a deleted user or role is restored, it is denied
 /// everything, because resource policies may still mention it. For a deleted group, all grants are withdrawn, including
 /// those that exist only in another cell.
-fn deleted_identities<'r>(
+fn deleted_identity_restrictions<'r>(
     transaction: &Transaction<'_>,
     rows: impl Iterator<Item = &'r ConfigItemRow>,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
@@ -496,11 +527,12 @@ fn deleted_identities<'r>(
     for ConfigItemRow { account, item, family, key } in
         rows.filter(|row| matches!(row.item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role))
     {
-        if item.kind == ConfigItemKind::Group && !restrictions::has_missing_changes(transaction.base_view(), *account)?
+        if item.kind == ConfigItemKind::Group
+            && !restrictions::has_missing_changes(transaction.view_before_command(), *account)?
         {
             continue;
         }
-        if let Some(old) = transaction.get_raw_before(*family, key)? {
+        if let Some(old) = transaction.get_raw_before_transaction(*family, key)? {
             old_identities.insert(format::decode::<Identity>(&old)?.id, item.kind);
         }
         if let Some(new) = transaction.get_raw(*family, key)? {
@@ -515,7 +547,7 @@ fn deleted_identities<'r>(
             continue;
         }
         if kind == ConfigItemKind::Role {
-            changes.push((Restriction::RoleSessions(id.clone()), true));
+            changes.push((Restriction::RevokedRoleSessions(id.clone()), true));
         }
         changes.push((Restriction::Denial { scope: id, description: DENY_ALL.into() }, true));
     }
@@ -525,7 +557,7 @@ fn deleted_identities<'r>(
 
 /// Returns the entries that record the history of the replication rules. If this cell learns late of a change of object
 /// tags, the history shows which buckets received replicas with the old tags, even under rules that were since removed.
-fn changed_replication<'r>(
+fn replication_history_entries<'r>(
     transaction: &Transaction<'_>,
     rows: impl Iterator<Item = &'r ConfigItemRow>,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
@@ -534,11 +566,11 @@ fn changed_replication<'r>(
     {
         let source = buckets::parse_name(&item.name)?;
         let old_config: Option<ReplicationConfig> =
-            transaction.get_raw_before(*family, key)?.as_deref().map(format::decode).transpose()?;
+            transaction.get_raw_before_transaction(*family, key)?.as_deref().map(format::decode).transpose()?;
         let new_config: Option<ReplicationConfig> =
             transaction.get_raw(*family, key)?.as_deref().map(format::decode).transpose()?;
 
-        history_entries.extend(replication_history::entry(
+        history_entries.extend(replication_history::history_entry(
             &source,
             old_config.as_ref(),
             new_config.as_ref(),
@@ -546,11 +578,13 @@ fn changed_replication<'r>(
         ));
 
         if let Some(ReplicationConfig { rules, .. }) = old_config
-            && restrictions::has_missing_changes(transaction.base_view(), *account)?
-            && let Some(epoch) = restrictions::recording_epoch(transaction.base_view(), *account)?
+            && restrictions::has_missing_changes(transaction.view_before_command(), *account)?
+            && let Some(epoch) = restrictions::epoch_for_new_restrictions(transaction.view_before_command(), *account)?
         {
             history_entries.extend(
-                rules.iter().map(|rule| Restriction::for_object_copy(&source, &rule.destination.bucket, epoch)),
+                rules
+                    .iter()
+                    .map(|rule| Restriction::for_copy_between_buckets(&source, &rule.destination.bucket, epoch)),
             );
         }
     }
@@ -559,17 +593,18 @@ fn changed_replication<'r>(
 }
 
 /// Returns the denials that identities have gained or lost through a group or a managed policy.
-fn inherited_denials(
+fn inherited_denial_changes(
     transaction: &Transaction<'_>,
     account: AccountId,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
-    let state_before = Transaction::new(transaction.base_view(), transaction.cell_state.clone(), transaction.capacity);
+    let state_before =
+        Transaction::new(transaction.view_before_command(), transaction.cell_state.clone(), transaction.capacity);
     let mut old_filter = RestrictionFilter::default();
     let mut new_filter = RestrictionFilter::default();
     for ConfigItemRow { item, family, key, .. } in ConfigItemRow::list_for_account(transaction, account)? {
         let value = transaction.get_raw(family, &key)?;
         if matches!(item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role)
-            && value == transaction.get_raw_before(family, &key)?
+            && value == transaction.get_raw_before_transaction(family, &key)?
         {
             old_filter.apply(&state_before, account, &item, value.clone())?;
             new_filter.apply(transaction, account, &item, value)?;
@@ -597,7 +632,7 @@ fn is_resource_deleted(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Re
 
 /// Marks the accounts whose changed restrictions must be reported to the control plane. This includes copies of
 /// accounts, because the source cell may be lost before the control plane has fetched the restrictions from it.
-fn mark_unreported(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+fn mark_unreported_changes(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     let mut changed_accounts = BTreeSet::new();
     for ((family, key), value) in transaction.pending_writes() {
         if *family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Restriction) && value.is_some() {
@@ -606,6 +641,6 @@ fn mark_unreported(transaction: &mut Transaction<'_>) -> Result<(), StoreError> 
     }
     changed_accounts
         .into_iter()
-        .for_each(|account| transaction.put(keys::restrictions::unreported_marker(account), &()));
+        .for_each(|account| transaction.put(keys::restrictions::unreported_changes_marker(account), &()));
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::{
     keys::queues,
     move_state,
     queue::{read, topic::Subscription},
-    restrictions::{ConfigItem, REMOVED_SUBSCRIPTION, grants},
+    restrictions::{ConfigItem, REMOVED_SUBSCRIPTION_ATTRIBUTE, grants},
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
@@ -19,13 +19,16 @@ use bytes::Bytes;
 
 /// Returns the queue row to store in place of deleting it, if the item is a webhook with queued messages and the cell
 /// was already serving the account before this command.
-pub fn retained_row(
+pub fn queue_row_to_keep(
     transaction: &Transaction<'_>,
     account: AccountId,
     item: &ConfigItem,
 ) -> Result<Option<Bytes>, StoreError> {
     if !item.is_webhook()
-        || !matches!(move_state::load(transaction.base_view(), account)?.presence, AccountPresence::Serving { .. })
+        || !matches!(
+            move_state::load(transaction.view_before_command(), account)?.presence,
+            AccountPresence::Serving { .. }
+        )
     {
         return Ok(None);
     }
@@ -37,32 +40,34 @@ pub fn retained_row(
         return Ok(None);
     }
 
-    for topic in read::topics(transaction.base_view(), account)? {
+    for topic in read::topics(transaction.view_before_command(), account)? {
         if let Some(subscription) = topic.subscriptions.iter().find(|subscription| subscription.queue == queue.name) {
             let text =
                 serde_json::to_string(&(&topic.name, subscription)).expect("a subscription can always be serialized");
-            queue.attributes.push((REMOVED_SUBSCRIPTION.into(), text));
+            queue.attributes.push((REMOVED_SUBSCRIPTION_ATTRIBUTE.into(), text));
         }
     }
     Ok(Some(format::encode(&queue).into()))
 }
 
 /// Applies the operator's decision to a removed webhook that was kept for its messages: subscribes it again if
-/// `restores_access` is true, and deletes it otherwise.
-pub fn confirm(
+/// `restores_withdrawn_access` is true, and deletes it otherwise.
+pub fn resubscribe_or_delete(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     item: &ConfigItem,
-    restores_access: bool,
+    restores_withdrawn_access: bool,
 ) -> Result<(), StoreError> {
     let row = queues::queue(account, &String::from_utf8_lossy(&item.name));
-    let Some(mut queue) = row.get(transaction.base_view())? else { return Ok(()) };
-    let Some((_, text)) = queue.attributes.pop_if(|(name, _)| name == REMOVED_SUBSCRIPTION) else { return Ok(()) };
-    let (name, subscription): (String, Subscription) = serde_json::from_str(&text)
+    let Some(mut queue) = row.get(transaction.view_before_command())? else { return Ok(()) };
+    let Some((_, text)) = queue.attributes.pop_if(|(name, _)| name == REMOVED_SUBSCRIPTION_ATTRIBUTE) else {
+        return Ok(());
+    };
+    let (topic_name, subscription): (String, Subscription) = serde_json::from_str(&text)
         .map_err(|error| StoreError::Corrupt { subject: "a removed subscription", reason: error.to_string() })?;
 
-    let topic_row = queues::topic(account, &name);
-    let Some(mut topic) = transaction.get(&topic_row)?.filter(|_| restores_access) else {
+    let topic_row = queues::topic(account, &topic_name);
+    let Some(mut topic) = transaction.get(&topic_row)?.filter(|_| restores_withdrawn_access) else {
         transaction.delete(row);
         return Ok(());
     };

@@ -7,7 +7,6 @@ use crate::{
     bookkeeping::BucketState,
     command::{CommandResponse, ObjectChange, Rejection},
     format::V15,
-    history::{self, StoredVersion},
     keys::{Row, objects, versions},
     notification::{Kind, ObjectEvent},
     record::Object,
@@ -15,6 +14,7 @@ use crate::{
     restrictions::ConfigItemKind,
     unsent::VersionLocks,
     version::{ClientVersionId, VersionAttributes},
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_model::Timestamp;
 
@@ -22,15 +22,15 @@ use bulkhead_model::Timestamp;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::apply) enum LegalHoldPolicy {
     /// The source can remove only a hold that was replicated from it, and not one that the replica's owner has placed.
-    ByOrigin,
-    /// The source's value replaces the replica's. Commands of format 13 use this policy.
-    Overwritten,
+    KeepReplicaOwnerHold,
+    /// The source's value replaces the replica's. Commands of cell format version 13 use this policy.
+    Overwrite,
 }
 
 impl LegalHoldPolicy {
     /// Returns the status of a replica whose legal hold was copied from its source.
-    pub(super) fn status(self, legal_hold: bool) -> ReplicationStatus {
-        if self == Self::ByOrigin && legal_hold {
+    pub(super) fn replica_status(self, has_legal_hold: bool) -> ReplicationStatus {
+        if self == Self::KeepReplicaOwnerHold && has_legal_hold {
             ReplicationStatus::ReplicaWithSourceLegalHold
         } else {
             ReplicationStatus::Replica
@@ -58,14 +58,14 @@ pub(in crate::apply) fn change_attributes(
                 StoredVersion::DeleteMarker(newest_delete_marker(transaction, object_ref)?.ok_or(Rejection::NoSuchKey)?)
             }
         },
-        Some(version_id) => history::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?
+        Some(version_id) => version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?
             .ok_or(Rejection::NoSuchVersion)?,
     };
 
     let version = stored_version.version();
     let (row, mut object) =
         row_and_object(object_ref, stored_version).ok_or(Rejection::IsDeleteMarker { version, is_current: false })?;
-    if change == ObjectChange::Restore {
+    if change == ObjectChange::RestoreObject {
         for kind in [Kind::RestoreRequested, Kind::RestoreCompleted] {
             transaction.record_event(object_ref.bucket, || ObjectEvent::for_object(kind, object_ref.key, &object));
         }
@@ -74,42 +74,43 @@ pub(in crate::apply) fn change_attributes(
 
     // Replicate the change, unless it is an ACL change, the version is itself a replica, or the version predates the
     // replication rules.
-    let is_replicated =
+    let should_replicate =
         !matches!(change, ObjectChange::Acl(_)) && object.replication_status.is_some_and(|status| !status.is_replica());
     if let Some(status) = object.replication_status.as_mut().filter(|status| status.is_replica()) {
         // Record that the replica's owner has changed the legal hold or the tags, so that replication does not
         // overwrite the change.
-        let takes_over_hold = status.has_source_legal_hold() && change == ObjectChange::LegalHold(true);
+        let owner_takes_over_legal_hold = status.has_source_legal_hold() && change == ObjectChange::LegalHold(true);
         restrictions::objects::record_withdrawn_access(
             transaction,
             &state,
-            takes_over_hold.then_some(ConfigItemKind::ObjectProtection),
+            owner_takes_over_legal_hold.then_some(ConfigItemKind::LostObjectProtection),
         )?;
 
-        let is_held_by_source = status.has_source_legal_hold() && !matches!(change, ObjectChange::LegalHold(_));
+        let has_source_legal_hold = status.has_source_legal_hold() && !matches!(change, ObjectChange::LegalHold(_));
         let is_retagged = matches!(change, ObjectChange::Tags(_)) && transaction.cell_format >= V15;
-        let source_tags = status.source_tags_digest().or(is_retagged.then(|| tags_digest(&object.attributes.tags)));
-        *status = ReplicationStatus::for_replica(is_held_by_source, source_tags);
+        let source_tags_digest =
+            status.source_tags_digest().or(is_retagged.then(|| tags_digest(&object.attributes.tags)));
+        *status = ReplicationStatus::for_replica(has_source_legal_hold, source_tags_digest);
     }
 
     let old_attributes = object.attributes.clone();
-    restrictions::objects::track_unsent_override(transaction, &state, &change)?;
+    restrictions::objects::track_override_of_unsent_writes(transaction, &state, &change)?;
     apply_change(&mut object.attributes, change, transaction.time())?;
-    if is_replicated {
+    if should_replicate {
         object.replication_status = replication_status(
             transaction,
             (object_ref.bucket, &state),
-            ReplicationCandidate::for_object(object_ref.key, &object),
+            ReplicationCandidate::object(object_ref.key, &object),
         )?
         .or(object.replication_status);
 
         // Record a new legal hold as a change of tags too. If a recovery loses the hold, replicating the version's tags
         // would also remove the hold from the replica.
-        let is_newly_held = object.attributes.has_legal_hold && !old_attributes.has_legal_hold;
+        let has_new_legal_hold = object.attributes.has_legal_hold && !old_attributes.has_legal_hold;
         restrictions::objects::record_withdrawn_access(
             transaction,
             &state,
-            is_newly_held.then_some(ConfigItemKind::ObjectTags),
+            has_new_legal_hold.then_some(ConfigItemKind::ObjectTags),
         )?;
     }
 
@@ -123,9 +124,9 @@ pub(in crate::apply) fn update_replica(
     (object_ref, state): (ObjectRef<'_>, &BucketState),
     stored_version: StoredVersion,
     source: Object,
-    hold_policy: LegalHoldPolicy,
+    legal_hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
-    let VersionAttributes { tags, retention, has_legal_hold: legal_hold, .. } =
+    let VersionAttributes { tags, retention, has_legal_hold, .. } =
         with_default_retention(state, source.attributes, source.modified_at)?;
     let (row, mut replica) = row_and_object(object_ref, stored_version).ok_or(Rejection::InvalidImport)?;
     let Some(status) = replica.replication_status.filter(|status| status.is_replica() && replica.etag == source.etag)
@@ -134,8 +135,8 @@ pub(in crate::apply) fn update_replica(
     };
     let now = transaction.time();
     let old_attributes = replica.attributes.clone();
-    let unchanged_tags = status.source_tags_digest().filter(|digest| *digest == tags_digest(&tags));
-    if unchanged_tags.is_none() {
+    let unchanged_source_tags_digest = status.source_tags_digest().filter(|digest| *digest == tags_digest(&tags));
+    if unchanged_source_tags_digest.is_none() {
         apply_change(&mut replica.attributes, ObjectChange::Tags(tags), now)?;
     }
 
@@ -145,13 +146,15 @@ pub(in crate::apply) fn update_replica(
         Err(rejection) => return Err(rejection.into()),
     }
 
-    let is_held_by_owner = replica.attributes.has_legal_hold && !status.has_source_legal_hold();
-    if !is_held_by_owner || hold_policy == LegalHoldPolicy::Overwritten {
-        apply_change(&mut replica.attributes, ObjectChange::LegalHold(legal_hold), now)?;
+    let has_owner_legal_hold = replica.attributes.has_legal_hold && !status.has_source_legal_hold();
+    if !has_owner_legal_hold || legal_hold_policy == LegalHoldPolicy::Overwrite {
+        apply_change(&mut replica.attributes, ObjectChange::LegalHold(has_legal_hold), now)?;
     }
 
-    let is_held_by_source = !is_held_by_owner && hold_policy.status(legal_hold).has_source_legal_hold();
-    replica.replication_status = Some(ReplicationStatus::for_replica(is_held_by_source, unchanged_tags));
+    let has_source_legal_hold =
+        !has_owner_legal_hold && legal_hold_policy.replica_status(has_legal_hold).has_source_legal_hold();
+    replica.replication_status =
+        Some(ReplicationStatus::for_replica(has_source_legal_hold, unchanged_source_tags_digest));
     store(transaction, (object_ref, state), row, &replica, &old_attributes)
 }
 
@@ -160,7 +163,7 @@ fn apply_change(attributes: &mut VersionAttributes, change: ObjectChange, now: T
         ObjectChange::Tags(tags) => attributes.tags = tags,
         ObjectChange::LegalHold(is_on) => attributes.has_legal_hold = is_on,
         ObjectChange::Acl(grants) => attributes.acl = grants,
-        ObjectChange::Restore => {}
+        ObjectChange::RestoreObject => {}
         ObjectChange::Retention { retention, bypass_governance } => {
             locks::check_retention_change(attributes.retention, retention, now, bypass_governance)?;
             attributes.retention = retention;
@@ -177,17 +180,17 @@ fn store(
     object: &Object,
     old_attributes: &VersionAttributes,
 ) -> ApplyResult<()> {
-    named_keys::postpone_deletion_for(transaction, state.owner, object)?;
+    named_keys::postpone_key_deletion_if_locked(transaction, state.owner, object)?;
     restrictions::objects::record_withdrawn_access(
         transaction,
         state,
-        restrictions::objects::lost_access_kinds(old_attributes, &object.attributes),
+        restrictions::objects::withdrawn_access_kinds(old_attributes, &object.attributes),
     )?;
 
     if !VersionLocks::from_attributes(old_attributes, transaction.time())
         .covers(VersionLocks::from_attributes(&object.attributes, transaction.time()))
     {
-        restrictions::objects::record_withdrawn_access(transaction, state, [ConfigItemKind::ObjectProtection])?;
+        restrictions::objects::record_withdrawn_access(transaction, state, [ConfigItemKind::LostObjectProtection])?;
     }
 
     transaction.put(row, object);

@@ -7,8 +7,8 @@
 //! later from the rows that a command wrote.
 
 mod attributes;
-mod mirror;
 mod named_keys;
+mod page_import;
 pub(super) mod transitions;
 pub(super) mod unsent;
 mod versions;
@@ -24,19 +24,19 @@ use crate::{
     bookkeeping::BucketState,
     command::{CommandResponse, DeleteResult, Rejection, WriteCondition},
     format::V15,
-    history::{self, StoredVersion},
     keys::{self, objects},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object, Usage},
     replication::{ReplicationCandidate, ReplicationStatus},
     sharing::BlobReferences,
     version::{ClientVersionId, DeleteMarker, VersionAttributes, VersionId, Versioning},
+    version_lookup::{self, StoredVersion},
 };
 pub(super) use attributes::{LegalHoldPolicy, change_attributes, row_and_object, update_replica};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
-pub(super) use mirror::decode_error_to_rejection;
+pub(super) use page_import::decode_error_to_rejection;
 use versions::NewVersion;
 pub(super) use versions::newest_delete_marker;
 
@@ -47,7 +47,7 @@ pub(super) struct ObjectRef<'c> {
     pub key: &'c str,
 }
 
-/// The bound that a batch must stay within.
+/// The limits that the usage must stay within after a batch of writes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum UsageLimit {
     /// The account's quota and the cell's capacity.
@@ -73,8 +73,8 @@ pub(super) enum ContentSource<'c> {
 
 /// Whether the bucket's replication rules apply to a delete marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MarkerReplication {
-    ByRules,
+pub(super) enum DeleteMarkerReplication {
+    FollowBucketRules,
     Never,
 }
 
@@ -98,13 +98,13 @@ pub(super) fn run_batch<T>(
         BucketWriter { transaction, bucket, bucket_state: state, limit, usage_change: UsageChange::default() };
     let response = write(&mut writer)?;
     writer.check_limit(writer.usage_change)?;
-    usage::count(writer.transaction, bucket, &writer.bucket_state, writer.usage_change)?;
+    usage::apply_unchecked(writer.transaction, bucket, &writer.bucket_state, writer.usage_change)?;
     Ok(response)
 }
 
 impl BucketWriter<'_, '_> {
-    /// Makes an object the current version of its key. Sets its date, version and replication status, and returns it as
-    /// stored.
+    /// Makes an object the current version of its key. Sets its modification time, version and replication status, and
+    /// returns it as stored.
     pub fn put(
         &mut self,
         key: &str,
@@ -125,10 +125,12 @@ impl BucketWriter<'_, '_> {
                 self.usage_change.uploads_removed += 1;
             }
             // The references are added before the current object is released, because it may have the same blobs.
-            ContentSource::FromUndoRecord => ref_counts::add_row_references(self.transaction, self.bucket, &object)?,
+            ContentSource::FromUndoRecord => {
+                ref_counts::add_restored_row_references(self.transaction, self.bucket, &object)?
+            }
             ContentSource::Shared(references) => {
                 check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?;
-                sharing::reference_object(
+                sharing::add_object_references(
                     self.transaction,
                     (self.bucket_state.owner, object_ref),
                     &object,
@@ -140,9 +142,9 @@ impl BucketWriter<'_, '_> {
         let current = self.transaction.get(&row)?;
         condition::check(condition, current.as_ref().map(|current| current.etag))?;
         let attributes = with_default_retention(&self.bucket_state, object.attributes, now)?;
-        let NewVersion { version, removed } =
+        let NewVersion { version, removed_usage } =
             versions::prepare_new_version(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
-        self.usage_change.remove(removed);
+        self.usage_change.remove(removed_usage);
 
         let mut object = Object { modified_at: now, version, attributes, ..object };
         if let Some(current) = current.as_ref().filter(|_| !matches!(content, ContentSource::Unsent)) {
@@ -158,7 +160,7 @@ impl BucketWriter<'_, '_> {
         object.replication_status = replication_status(
             self.transaction,
             (self.bucket, &self.bucket_state),
-            ReplicationCandidate::for_object(key, &object),
+            ReplicationCandidate::object(key, &object),
         )?;
 
         self.on_new_object(object_ref, &object, content)?;
@@ -177,7 +179,7 @@ impl BucketWriter<'_, '_> {
         if versioning == Versioning::Suspended
             && self.transaction.cell_format >= V15
             && let Some(StoredVersion::Noncurrent(_)) =
-                history::find_version(self.transaction, self.bucket, key, ClientVersionId::Null)?
+                version_lookup::find_version(self.transaction, self.bucket, key, ClientVersionId::Null)?
         {
             self.bucket_state.mode.versioning = Versioning::Enabled;
         }
@@ -187,18 +189,22 @@ impl BucketWriter<'_, '_> {
         result
     }
 
-    /// Adds a version from another bucket. It keeps its id and date, which determine its position in the key's history.
+    /// Adds a version from another bucket. It keeps its id and modification time, which determine its position in the
+    /// key's history.
     pub fn put_replica(
         &mut self,
         key: &str,
         object: Object,
         body: Option<Bytes>,
-        hold_policy: LegalHoldPolicy,
+        legal_hold_policy: LegalHoldPolicy,
     ) -> ApplyResult<()> {
         let object_ref = ObjectRef { bucket: self.bucket, key };
         let attributes = with_default_retention(&self.bucket_state, object.attributes, object.modified_at)?;
-        let object =
-            Object { replication_status: Some(hold_policy.status(attributes.has_legal_hold)), attributes, ..object };
+        let object = Object {
+            replication_status: Some(legal_hold_policy.replica_status(attributes.has_legal_hold)),
+            attributes,
+            ..object
+        };
         check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?;
 
         let is_newest = versions::prepare_replica_version(
@@ -218,7 +224,7 @@ impl BucketWriter<'_, '_> {
     }
 
     /// Adds a delete marker that is replicated from another bucket. The marker keeps its version id.
-    pub fn put_replica_marker(&mut self, key: &str, id: VersionId) -> ApplyResult<()> {
+    pub fn put_replica_delete_marker(&mut self, key: &str, id: VersionId) -> ApplyResult<()> {
         versions::prepare_replica_version(
             self.transaction,
             &mut self.bucket_state,
@@ -234,16 +240,16 @@ impl BucketWriter<'_, '_> {
         Ok(())
     }
 
-    /// Deletes like a DELETE without a version id, if `check` accepts the current object.
+    /// Deletes like a DELETE without a version id, if `check_preconditions` accepts the current object.
     pub fn delete_current(
         &mut self,
         key: &str,
-        replicate: MarkerReplication,
-        check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
+        marker_replication: DeleteMarkerReplication,
+        check_preconditions: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
     ) -> ApplyResult<DeleteResult> {
         let object_ref = ObjectRef { bucket: self.bucket, key };
         let current = self.transaction.get(&objects::row(self.bucket, key))?;
-        check(current.as_ref())?;
+        check_preconditions(current.as_ref())?;
         if current.is_none() && self.bucket_state.mode.versioning != Versioning::Never {
             let mut change_with_marker = self.usage_change;
             change_with_marker.added.objects += 1;
@@ -255,11 +261,11 @@ impl BucketWriter<'_, '_> {
             }
         }
 
-        let (delete_result, markers_added, removed) =
-            versions::delete(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
-        if replicate == MarkerReplication::ByRules
+        let (delete_result, markers_added, removed_usage) =
+            versions::delete_current(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
+        if marker_replication == DeleteMarkerReplication::FollowBucketRules
             && let Some(ClientVersionId::Id(id)) = delete_result.version
-            && let replication @ Some(_) = replication_status(
+            && let pending_status @ Some(_) = replication_status(
                 self.transaction,
                 (self.bucket, &self.bucket_state),
                 ReplicationCandidate::DeleteMarker { key },
@@ -267,11 +273,11 @@ impl BucketWriter<'_, '_> {
         {
             self.transaction.put(
                 keys::versions::delete_marker(self.bucket, key, id),
-                &DeleteMarker { is_null: false, replication_status: replication },
+                &DeleteMarker { is_null: false, replication_status: pending_status },
             );
         }
 
-        self.usage_change.remove(removed);
+        self.usage_change.remove(removed_usage);
         self.usage_change.added.objects += markers_added;
         if current.is_some() {
             self.usage_change.exempt_delete_markers += markers_added;
@@ -284,29 +290,29 @@ impl BucketWriter<'_, '_> {
         Ok(delete_result)
     }
 
-    /// Deletes a version permanently, if `check` accepts it and no lock protects it. With `bypass_governance`,
-    /// governance retention is ignored.
+    /// Deletes a version permanently, if `check_preconditions` accepts it and no lock protects it. With
+    /// `bypass_governance`, governance retention is ignored.
     pub fn delete_version(
         &mut self,
         key: &str,
         version_id: ClientVersionId,
         bypass_governance: bool,
-        check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
+        check_preconditions: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
     ) -> ApplyResult<DeleteResult> {
-        let (delete_result, removed) = versions::remove(
+        let (delete_result, removed_usage) = versions::delete_version(
             self.transaction,
             ObjectRef { bucket: self.bucket, key },
             version_id,
             bypass_governance,
-            check,
+            check_preconditions,
         )?;
 
-        if removed.objects > 0 {
+        if removed_usage.objects > 0 {
             let version = delete_result.version.filter(|_| self.bucket_state.mode.versioning != Versioning::Never);
             self.transaction.record_event(self.bucket, || ObjectEvent::for_version(Kind::Deleted, key, version));
         }
 
-        self.usage_change.remove(removed);
+        self.usage_change.remove(removed_usage);
         Ok(delete_result)
     }
 
@@ -333,12 +339,12 @@ impl BucketWriter<'_, '_> {
             return self.check_limit(self.usage_change).and(Err(apply_error));
         }
 
-        named_keys::postpone_deletion_for(self.transaction, self.bucket_state.owner, object)
+        named_keys::postpone_key_deletion_if_locked(self.transaction, self.bucket_state.owner, object)
     }
 
     fn check_limit(&self, change: UsageChange) -> ApplyResult<()> {
         match self.limit {
-            UsageLimit::QuotaAndCapacity => usage::check(self.transaction, &self.bucket_state, change),
+            UsageLimit::QuotaAndCapacity => usage::check_limits(self.transaction, &self.bucket_state, change),
             UsageLimit::CapacityOnly => usage::check_capacity(self.transaction, &self.bucket_state, change),
         }
     }

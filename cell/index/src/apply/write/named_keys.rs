@@ -1,5 +1,5 @@
-//! Postpones the deletion of a named key (a tenant's KMS key) if a version that needs the key is locked during the
-//! waiting period.
+//! Postpones the deletion of a named key (a tenant's KMS key) if a version that needs the key is put under compliance
+//! retention during the deletion's waiting period.
 //!
 //! The job that destroys keys scans for versions that were locked earlier. It cannot see a version that is locked after
 //! the scan has passed it.
@@ -14,7 +14,7 @@ use crate::{
 use bulkhead_model::AccountId;
 
 /// Called for each version that is stored or whose retention changes.
-pub(super) fn postpone_deletion_for(
+pub(super) fn postpone_key_deletion_if_locked(
     transaction: &mut Transaction<'_>,
     owner: AccountId,
     object: &Object,
@@ -23,7 +23,7 @@ pub(super) fn postpone_deletion_for(
     let row = keys::named_keys::key(owner, id);
     let Some(mut key) = transaction.get(&row)? else { return Ok(()) };
     if let KeyState::PendingDeletion(deletion) = &mut key.state
-        && locked_until > deletion.due_at()
+        && locked_until > deletion.earliest_deletion_time()
     {
         deletion.locked_until = Some(locked_until);
         transaction.put(row, &key);

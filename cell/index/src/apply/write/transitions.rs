@@ -1,18 +1,18 @@
-//! Changes the storage class of versions that a lifecycle pass has found to be due.
+//! Changes the storage class of versions that a lifecycle pass has found to be due for a transition.
 //!
-//! A version keeps its id, date and bytes, so locks do not prevent a transition and usage does not change. As in S3, a
-//! transition is not replicated. It has no undo record, because a rewind would then rewrite intact objects.
+//! A version keeps its id, modification time and bytes, so locks do not prevent a transition and usage does not change.
+//! As in S3, a transition is not replicated. It has no undo record, because a rewind would then rewrite intact objects.
 
 use super::{ObjectRef, row_and_object};
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
     command::{CommandResponse, ExpirationOutcome, Rejection},
-    history::{self, StoredVersion},
     keys,
     lifecycle::{FilterInput, Lifecycle},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object},
     transition::DueTransition,
+    version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_limits::EXPIRATIONS_PER_PAGE;
 
@@ -26,34 +26,35 @@ pub(in crate::apply) fn run(
         return Err(Rejection::TooManyDeletes { keys: items.len() as u64, max: EXPIRATIONS_PER_PAGE as u64 }.into());
     }
 
-    let rules = transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
-    let Some(rules) = rules else {
+    let lifecycle =
+        transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|lifecycle| lifecycle.revision == revision);
+    let Some(lifecycle) = lifecycle else {
         return Ok(CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently; items.len()]));
     };
     // Mark the change feed entry as not containing tenant writes, so that a failover does not try to recover these
     // versions as unsent writes.
     transaction.is_relocation = true;
 
-    let outcomes = items.iter().map(|item| transition(transaction, bucket, &rules, item));
+    let outcomes = items.iter().map(|item| transition(transaction, bucket, &lifecycle, item));
     Ok(CommandResponse::Expired(outcomes.collect::<ApplyResult<Vec<_>>>()?))
 }
 
 fn transition(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
-    rules: &Lifecycle,
+    lifecycle: &Lifecycle,
     item: &DueTransition,
 ) -> ApplyResult<ExpirationOutcome> {
     let key = item.key.as_str();
     let stored_version = if item.is_current {
         transaction.get(&keys::objects::row(bucket, key))?.map(StoredVersion::Current)
     } else {
-        history::find_noncurrent(&*transaction, bucket, key, item.version)?
+        version_lookup::find_noncurrent(&*transaction, bucket, key, item.version)?
     };
 
     let stored_version =
         stored_version.and_then(|stored_version| row_and_object(ObjectRef { bucket, key }, stored_version));
-    let Some((row, object)) = stored_version.filter(|(_, object)| is_still_due(rules, item, object)) else {
+    let Some((row, object)) = stored_version.filter(|(_, object)| is_still_due(lifecycle, item, object)) else {
         return Ok(ExpirationOutcome::ChangedConcurrently);
     };
     let object = Object { headers: object.headers.with_storage_class(item.storage_class), ..object };
@@ -64,9 +65,9 @@ fn transition(
 
 /// Returns whether the transition still applies, since the lifecycle pass may have read an old state. As in S3, a
 /// version is not transitioned while it awaits replication.
-fn is_still_due(rules: &Lifecycle, item: &DueTransition, object: &Object) -> bool {
+fn is_still_due(lifecycle: &Lifecycle, item: &DueTransition, object: &Object) -> bool {
     let filter_input = FilterInput { key: &item.key, len: object.len, tags: &object.attributes.tags };
-    let eligible_transitions = rules.transitions(&filter_input, object.headers.storage_class());
+    let eligible_transitions = lifecycle.transitions(&filter_input, object.headers.storage_class());
     object.version().id == item.version
         && !object.replication_status.is_some_and(|status| status.awaits_replication())
         && eligible_transitions

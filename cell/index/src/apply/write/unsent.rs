@@ -9,7 +9,9 @@ use super::{
     run_batch, versions, with_default_retention,
 };
 use crate::{
-    apply::{ApplyResult, blobs, buckets, ref_counts, restrictions, timers, transaction::Transaction, usage},
+    apply::{
+        ApplyResult, blobs, buckets, ref_counts, restrictions, scheduled_deletions, transaction::Transaction, usage,
+    },
     bookkeeping::{BlobState, BucketState},
     command::{BucketChange, ObjectChange, Rejection, WriteCondition},
     encryption::BucketEncryption,
@@ -29,19 +31,21 @@ use std::ops::RangeInclusive;
 
 /// Creates the account's hidden bucket, unless it has one.
 pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, owner: AccountId) -> ApplyResult<()> {
-    if unsent::hidden_bucket(transaction.base_view(), owner)?.is_some() {
+    if unsent::hidden_bucket(transaction.view_before_command(), owner)?.is_some() {
         return Ok(());
     }
 
-    let created = transaction.time();
+    let created_at = transaction.time();
     let encryption = BucketEncryption::default();
     // Enable object lock, because purges and the destruction of KMS keys look for locked versions only in buckets that
     // have it.
     let mode = BucketMode { object_lock: Some(ObjectLockConfig::default()), ..BucketMode::default() };
-    let bucket =
-        Bucket { id: BucketId(0), owner, created_at: created, claim_id: ClaimId(0), location: None, mode, encryption };
-    let id =
-        buckets::add(transaction, unsent::bucket_name(owner, created, transaction.cell_state.last_bucket_id), bucket)?;
+    let bucket = Bucket { id: BucketId(0), owner, created_at, claim_id: ClaimId(0), location: None, mode, encryption };
+    let id = buckets::insert_with_new_id(
+        transaction,
+        unsent::new_hidden_bucket_name(owner, created_at, transaction.cell_state.last_bucket_id),
+        bucket,
+    )?;
 
     let rule = LifecycleRule {
         id: "unsent".into(),
@@ -49,11 +53,11 @@ pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, 
         filter: ObjectFilter::default(),
         expiration: Some(Expiration::Days(UNSENT_RETENTION_DAYS)),
         noncurrent_expiration: None,
-        abort_uploads_days: None,
+        abort_uploads_after_days: None,
         transitions: Vec::new(),
     };
 
-    let change = BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::default() };
+    let change = BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::default() };
     buckets::change(transaction, id, change).map(drop)
 }
 
@@ -69,7 +73,7 @@ pub(in crate::apply) fn store_unsent(
         return Err(Rejection::InvalidImport.into());
     }
 
-    timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
+    scheduled_deletions::pause_key_deletion_for_object(transaction, state.owner, &object)?;
     match transaction.get(&objects::row(object_ref.bucket, object_ref.key))? {
         Some(existing) if existing.etag == object.etag => add_locks(transaction, object_ref, &existing, &object),
         Some(_) => Err(Rejection::InvalidImport.into()),
@@ -78,46 +82,51 @@ pub(in crate::apply) fn store_unsent(
         }),
     }?;
 
-    timers::pause_selected_rules(transaction, object_ref.bucket, |_| true)
+    scheduled_deletions::pause_selected_lifecycle_rules(transaction, object_ref.bucket, |_| true)
 }
 
 /// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has it.
-pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: BucketId, id: &str) -> ApplyResult<()> {
+pub(in crate::apply) fn merge(
+    transaction: &mut Transaction<'_>,
+    hidden_bucket: BucketId,
+    unsent_key: &str,
+) -> ApplyResult<()> {
     let state =
         transaction.get(&keys::buckets::state(hidden_bucket))?.filter(|state| unsent::is_hidden_bucket(&state.name));
-    let Some((state, mut object)) = state.zip(transaction.get(&objects::row(hidden_bucket, id))?) else {
+    let Some((state, mut object)) = state.zip(transaction.get(&objects::row(hidden_bucket, unsent_key))?) else {
         return Ok(());
     };
-    let UnsentVersion { bucket, key, metadata: origin } = UnsentVersion::parse(id).ok_or(Rejection::InvalidImport)?;
+    let UnsentVersion { bucket, key, metadata: unsent_metadata } =
+        UnsentVersion::parse(unsent_key).ok_or(Rejection::InvalidImport)?;
 
     // The bucket name may belong to another account by now.
     let original_bucket = transaction
         .get(&keys::buckets::by_name(&bucket))?
         .filter(|original_bucket| original_bucket.owner == state.owner);
     let original_bucket = original_bucket.ok_or(Rejection::NoSuchBucket)?;
-    restrictions::objects::inherit_from_earlier_bucket(transaction, &bucket, origin.modified_at)?;
-    timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
+    restrictions::objects::inherit_earlier_bucket_denials(transaction, &bucket, unsent_metadata.modified_at)?;
+    scheduled_deletions::pause_key_deletion_for_object(transaction, state.owner, &object)?;
 
     let object_ref = ObjectRef { bucket: original_bucket.id, key: &key };
-    let name = state.name.clone();
+    let hidden_bucket_name = state.name.clone();
     let is_last_version = state.usage.objects == 1;
     run_batch(transaction, (hidden_bucket, state), UsageLimit::CapacityOnly, |writer| {
         writer.usage_change.remove(Usage { bytes: object.len, objects: 1 });
-        writer.transaction.delete(objects::row(hidden_bucket, id));
+        writer.transaction.delete(objects::row(hidden_bucket, unsent_key));
         Ok(())
     })?;
 
-    let existing = unsent::find_version(&*transaction, object_ref.bucket, &key, origin.version.id)?;
+    let existing = unsent::find_version(&*transaction, object_ref.bucket, &key, unsent_metadata.version.id)?;
     if let Some(existing) = existing.filter(|existing| existing.etag == object.etag) {
         // Keep the saved version if its KMS key was lost, because it may be the only copy that can still be decrypted.
-        if origin.has_lost_kms_key && transaction.cell_format >= V15 && existing.named_key_id().is_some() {
+        if unsent_metadata.has_lost_kms_key && transaction.cell_format >= V15 && existing.named_key_id().is_some() {
             return Err(Rejection::InvalidImport.into());
         }
 
         // The bucket already has this version, so only copy the locks that it may be missing.
         add_locks(transaction, object_ref, &existing, &object)?;
         if transaction.cell_format >= V15
-            && origin.overrides_source_legal_hold(object.attributes.has_legal_hold, &existing)
+            && unsent_metadata.overrides_source_legal_hold(object.attributes.has_legal_hold, &existing)
         {
             change_attributes(
                 transaction,
@@ -127,61 +136,65 @@ pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: 
             )?;
         }
 
-        blobs::release(transaction, &object.layout)?;
+        blobs::drop_references(transaction, &object.layout)?;
     } else {
         reassign_blobs(transaction, object_ref, &object)?;
         let state = usage::load_bucket_state(transaction, object_ref.bucket)?;
-        restrictions::objects::remove_blocked_grants(transaction, &state, &mut object.attributes, origin.modified_at)?;
+        restrictions::objects::remove_blocked_grants(
+            transaction,
+            &state,
+            &mut object.attributes,
+            unsent_metadata.modified_at,
+        )?;
 
-        let kinds = Vec::from_iter(restrictions::objects::possibly_withdrawn_kinds(&object.attributes));
-        let failed_over_at = origin.failed_over_at.unwrap_or(origin.modified_at);
-        let missed_periods = lost_periods_before(transaction.base_view(), state.owner, failed_over_at)?;
-        let since = missed_periods.iter().map(|gap| *gap.start()).fold(failed_over_at, Timestamp::min);
-        restrictions::objects::restrict_restored_objects(transaction, state.owner, &bucket, &kinds, since)?;
+        let kinds = Vec::from_iter(restrictions::objects::possibly_withdrawn_access_kinds(&object.attributes));
+        let failed_over_at = unsent_metadata.failed_over_at.unwrap_or(unsent_metadata.modified_at);
+        let lost_periods = lost_periods_before(transaction.view_before_command(), state.owner, failed_over_at)?;
+        let since = lost_periods.iter().map(|period| *period.start()).fold(failed_over_at, Timestamp::min);
+        restrictions::objects::pause_restored_object_access(transaction, state.owner, &bucket, &kinds, since)?;
         run_batch(transaction, (object_ref.bucket, state), UsageLimit::CapacityOnly, |writer| {
             match writer.bucket_state.mode.versioning {
-                Versioning::Enabled => insert(writer, object_ref, origin, object),
+                Versioning::Enabled => insert_into_history(writer, object_ref, unsent_metadata, object),
                 Versioning::Never | Versioning::Suspended => {
-                    overwrite(writer, object_ref, origin, object, &missed_periods)
+                    overwrite_if_older(writer, object_ref, unsent_metadata, object, &lost_periods)
                 }
             }
         })?;
 
         // Pause the bucket's lifecycle rules. They were set or confirmed while this version was missing, and could
         // expire it immediately.
-        timers::pause_selected_rules(transaction, object_ref.bucket, |_| true)?;
+        scheduled_deletions::pause_selected_lifecycle_rules(transaction, object_ref.bucket, |_| true)?;
     }
 
     if is_last_version {
-        buckets::delete(transaction, hidden_bucket, &name)?;
+        buckets::delete(transaction, hidden_bucket, &hidden_bucket_name)?;
     }
     Ok(())
 }
 
 /// Inserts a version at its original position in the key's history, so that a newer write stays current. A `null`
 /// version gets an id.
-fn insert(
+fn insert_into_history(
     writer: &mut BucketWriter<'_, '_>,
     object_ref: ObjectRef<'_>,
-    origin: UnsentMetadata,
+    unsent_metadata: UnsentMetadata,
     object: Object,
 ) -> ApplyResult<()> {
-    let UnsentMetadata { version: Version { id, .. }, modified_at: modified, replica_status: replica, .. } = origin;
+    let UnsentMetadata { version: Version { id, .. }, modified_at, replica_status, .. } = unsent_metadata;
     if unsent::find_version(&*writer.transaction, object_ref.bucket, object_ref.key, id)?.is_some() {
         return Err(Rejection::InvalidImport.into());
     }
 
-    let attributes = with_default_retention(&writer.bucket_state, object.attributes, modified)?;
-    let mut object =
-        Object { modified_at: modified, version: Some(Version { id, is_null: false }), attributes, ..object };
-    let replication_candidate = ReplicationCandidate::for_object(object_ref.key, &object);
+    let attributes = with_default_retention(&writer.bucket_state, object.attributes, modified_at)?;
+    let mut object = Object { modified_at, version: Some(Version { id, is_null: false }), attributes, ..object };
+    let replication_candidate = ReplicationCandidate::object(object_ref.key, &object);
     let mut pending_status =
         replication_status(writer.transaction, (object_ref.bucket, &writer.bucket_state), replication_candidate)?;
-    if pending_status.is_some() && !had_destination(writer, replication_candidate, id.written_at())? {
+    if pending_status.is_some() && !had_replication_destination(writer, replication_candidate, id.written_at())? {
         pending_status = None;
     }
 
-    object.replication_status = replica.or(pending_status);
+    object.replication_status = replica_status.or(pending_status);
     let is_newest = versions::prepare_replica_version(writer.transaction, &mut writer.bucket_state, object_ref, id)?;
     writer.on_new_object(object_ref, &object, ContentSource::Unsent)?;
     if is_newest {
@@ -194,13 +207,14 @@ fn insert(
 }
 
 /// Whether one of the bucket's current replication destinations already applied when the version was written.
-fn had_destination(
+fn had_replication_destination(
     writer: &BucketWriter<'_, '_>,
     candidate: ReplicationCandidate<'_>,
     written_at: Timestamp,
 ) -> ApplyResult<bool> {
     let Some(rules) = writer.transaction.get(&keys::buckets::replication(writer.bucket))? else { return Ok(false) };
-    let account_restrictions = crate::restrictions::load(writer.transaction.base_view(), writer.bucket_state.owner)?;
+    let account_restrictions =
+        crate::restrictions::load(writer.transaction.view_before_command(), writer.bucket_state.owner)?;
     Ok(!ReplicationHistory::new(&account_restrictions, &writer.bucket_state.name, rules)
         .original_destinations(candidate, written_at)
         .is_empty())
@@ -208,15 +222,15 @@ fn had_destination(
 
 /// Repeats an unsent PUT in a bucket without versioning or with suspended versioning. Rejects it unless the object that
 /// it replaces is certainly older and was known to the cell that accepted the PUT. That cell did not have the writes
-/// made during `missed_periods`.
-fn overwrite(
+/// made during `lost_periods`.
+fn overwrite_if_older(
     writer: &mut BucketWriter<'_, '_>,
     object_ref: ObjectRef<'_>,
-    origin: UnsentMetadata,
+    unsent_metadata: UnsentMetadata,
     object: Object,
-    missed_periods: &[RangeInclusive<Timestamp>],
+    lost_periods: &[RangeInclusive<Timestamp>],
 ) -> ApplyResult<()> {
-    if !origin.version.is_null {
+    if !unsent_metadata.version.is_null {
         return Err(Rejection::NoSuchVersion.into());
     }
 
@@ -225,11 +239,11 @@ fn overwrite(
         None => newest_delete_marker(writer.transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
 
-    let was_missed = |written_at| missed_periods.iter().any(|gap| gap.contains(&written_at));
+    let is_in_lost_period = |written_at| lost_periods.iter().any(|period| period.contains(&written_at));
     if newest_written_at.is_some_and(|newest_written_at| {
-        newest_written_at > origin.modified_at
-            || Some(newest_written_at) >= origin.failed_over_at
-            || was_missed(newest_written_at)
+        newest_written_at > unsent_metadata.modified_at
+            || Some(newest_written_at) >= unsent_metadata.failed_over_at
+            || is_in_lost_period(newest_written_at)
     }) {
         return Err(Rejection::PreconditionFailed.into());
     }
@@ -239,7 +253,7 @@ fn overwrite(
     if stored_object.version.is_none() || writer.transaction.cell_format >= V15 {
         writer.transaction.put(
             objects::row(object_ref.bucket, object_ref.key),
-            &Object { modified_at: origin.modified_at, ..stored_object },
+            &Object { modified_at: unsent_metadata.modified_at, ..stored_object },
         );
     }
 

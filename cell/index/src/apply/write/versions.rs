@@ -9,7 +9,6 @@ use crate::{
     apply::{ApplyResult, blobs, locks, transaction::Transaction},
     bookkeeping::BucketState,
     command::{DeleteResult, Rejection},
-    history::{self, StoredVersion},
     keys::{
         objects,
         versions::{self, VersionRowKind},
@@ -17,6 +16,7 @@ use crate::{
     record::{Object, Usage},
     restrictions::{ConfigItemKind, is_paused_for_bucket},
     version::{ClientVersionId, DeleteMarker, Version, VersionId, Versioning},
+    version_lookup::{self, StoredVersion},
 };
 
 /// The result of preparing a key for a new version.
@@ -24,11 +24,11 @@ pub(super) struct NewVersion {
     /// `None` in a bucket without versioning.
     pub version: Option<Version>,
     /// The usage of the version that the new one replaces, if that was deleted.
-    pub removed: Usage,
+    pub removed_usage: Usage,
 }
 
 /// Prepares a key for a new current version. The previous current version becomes noncurrent, or is deleted if both are
-/// `null_version` versions. Its row in `objects` remains, and the caller must overwrite or delete it.
+/// `null` versions. Its row in `objects` remains, and the caller must overwrite or delete it.
 pub(super) fn prepare_new_version(
     transaction: &mut Transaction<'_>,
     state: &mut BucketState,
@@ -36,25 +36,34 @@ pub(super) fn prepare_new_version(
     current: Option<&Object>,
 ) -> ApplyResult<NewVersion> {
     let versioning = state.mode.versioning;
-    let removed = match current {
+    let removed_usage = match current {
         Some(current) if versioning == Versioning::Never => {
-            return Ok(NewVersion { version: None, removed: release(transaction, current, false)? });
+            return Ok(NewVersion {
+                version: None,
+                removed_usage: check_locks_and_release(transaction, current, false)?,
+            });
         }
-        None if versioning == Versioning::Never => return Ok(NewVersion { version: None, removed: Usage::default() }),
+        None if versioning == Versioning::Never => {
+            return Ok(NewVersion { version: None, removed_usage: Usage::default() });
+        }
         Some(current) if versioning == Versioning::Suspended && current.version().is_null => {
-            release(transaction, current, false)?
+            check_locks_and_release(transaction, current, false)?
         }
         current => {
             if let Some(current) = current {
                 store_noncurrent(transaction, object_ref, current);
             }
-            if versioning == Versioning::Suspended { remove_null(transaction, object_ref)? } else { Usage::default() }
+            if versioning == Versioning::Suspended {
+                remove_noncurrent_null_version(transaction, object_ref)?
+            } else {
+                Usage::default()
+            }
         }
     };
 
     state.version_counter += 1;
     let id = VersionId::new(transaction.time(), state.version_counter);
-    Ok(NewVersion { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed })
+    Ok(NewVersion { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed_usage })
 }
 
 /// Prepares a key for a replica with this id, and ensures that later writes get higher ids. Returns whether the replica
@@ -101,18 +110,18 @@ pub(in crate::apply) fn newest_delete_marker(
 
 /// Deletes like a DELETE without a version id: removes the object in a bucket without versioning, and otherwise adds a
 /// delete marker. Also returns the number of added markers and the removed usage.
-pub(super) fn delete(
+pub(super) fn delete_current(
     transaction: &mut Transaction<'_>,
     state: &mut BucketState,
     object_ref: ObjectRef<'_>,
     current: Option<&Object>,
 ) -> ApplyResult<(DeleteResult, u64, Usage)> {
-    let NewVersion { version, removed } = prepare_new_version(transaction, state, object_ref, current)?;
+    let NewVersion { version, removed_usage } = prepare_new_version(transaction, state, object_ref, current)?;
     if current.is_some() {
         transaction.delete(objects::row(object_ref.bucket, object_ref.key));
     }
 
-    let Some(version) = version else { return Ok((DeleteResult::default(), 0, removed)) };
+    let Some(version) = version else { return Ok((DeleteResult::default(), 0, removed_usage)) };
     transaction.put(
         versions::delete_marker(object_ref.bucket, object_ref.key, version.id),
         &DeleteMarker { is_null: version.is_null, replication_status: None },
@@ -121,78 +130,83 @@ pub(super) fn delete(
     if version.is_null {
         transaction.put(versions::null_version(object_ref.bucket, object_ref.key), &version.id);
     }
-    Ok((DeleteResult { version: Some(version.client_version_id()), is_delete_marker: true }, 1, removed))
+    Ok((DeleteResult { version: Some(version.client_version_id()), is_delete_marker: true }, 1, removed_usage))
 }
 
-/// Deletes a version permanently, if `check` allows it. The next older version may become current. Deleting a version
-/// that does not exist succeeds.
-pub(super) fn remove(
+/// Deletes a version permanently, if `check_preconditions` allows it. The next older version may become current.
+/// Deleting a version that does not exist succeeds.
+pub(super) fn delete_version(
     transaction: &mut Transaction<'_>,
     object_ref: ObjectRef<'_>,
     version_id: ClientVersionId,
     bypass_governance: bool,
-    check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
+    check_preconditions: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
 ) -> ApplyResult<(DeleteResult, Usage)> {
     let delete_result = |is_marker| DeleteResult { version: Some(version_id), is_delete_marker: is_marker };
-    let stored_version = history::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?;
-    // A recovery may have lost the lock of any version in the bucket.
+    let stored_version = version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?;
+    // Refuse to delete any version while the bucket's object locks await an operator's review, because a recovery may
+    // have lost the version's lock.
     if matches!(stored_version, Some(StoredVersion::Current(_) | StoredVersion::Noncurrent(_)))
-        && is_paused_for_bucket(transaction.base_view(), object_ref.bucket, ConfigItemKind::ObjectLocks)?
+        && is_paused_for_bucket(transaction.view_before_command(), object_ref.bucket, ConfigItemKind::LostObjectLocks)?
     {
         return Err(Rejection::ObjectLocked { until: None }.into());
     }
 
     match stored_version {
         None => {
-            check(None)?;
+            check_preconditions(None)?;
             Ok((delete_result(false), Usage::default()))
         }
         Some(StoredVersion::Current(object)) => {
-            check(Some(&object))?;
-            let removed = release(transaction, &object, bypass_governance)?;
+            check_preconditions(Some(&object))?;
+            let removed_usage = check_locks_and_release(transaction, &object, bypass_governance)?;
             transaction.delete(objects::row(object_ref.bucket, object_ref.key));
-            promote(
+            promote_to_current(
                 transaction,
                 object_ref,
                 &versions::seek_key_older_than(object_ref.bucket, object_ref.key, object.version().id),
             )?;
 
-            Ok((delete_result(false), removed))
+            Ok((delete_result(false), removed_usage))
         }
         Some(StoredVersion::Noncurrent(object)) => {
-            check(Some(&object))?;
-            let removed = release(transaction, &object, bypass_governance)?;
+            check_preconditions(Some(&object))?;
+            let removed_usage = check_locks_and_release(transaction, &object, bypass_governance)?;
             transaction.delete(versions::object(object_ref.bucket, object_ref.key, object.version().id));
-            clear_null_index(transaction, object_ref, object.version());
-            Ok((delete_result(false), removed))
+            clear_null_version_row(transaction, object_ref, object.version());
+            Ok((delete_result(false), removed_usage))
         }
         Some(StoredVersion::DeleteMarker(version)) => {
-            check(None)?;
-            remove_marker(transaction, object_ref, version)?;
+            check_preconditions(None)?;
+            remove_delete_marker(transaction, object_ref, version)?;
             Ok((delete_result(true), Usage { bytes: 0, objects: 1 }))
         }
     }
 }
 
 /// Deletes a marker. If it was the newest version, the next older version becomes current.
-fn remove_marker(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) -> ApplyResult<()> {
+fn remove_delete_marker(
+    transaction: &mut Transaction<'_>,
+    object_ref: ObjectRef<'_>,
+    version: Version,
+) -> ApplyResult<()> {
     transaction.delete(versions::delete_marker(object_ref.bucket, object_ref.key, version.id));
-    clear_null_index(transaction, object_ref, version);
+    clear_null_version_row(transaction, object_ref, version);
     if transaction.get(&objects::row(object_ref.bucket, object_ref.key))?.is_none() {
-        promote(transaction, object_ref, &versions::versions_prefix(object_ref.bucket, object_ref.key))?;
+        promote_to_current(transaction, object_ref, &versions::versions_prefix(object_ref.bucket, object_ref.key))?;
     }
     Ok(())
 }
 
 /// Makes the first version at or after the row key `from` current, unless it is a delete marker.
-fn promote(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, from: &[u8]) -> ApplyResult<()> {
+fn promote_to_current(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, from: &[u8]) -> ApplyResult<()> {
     let key_prefix = versions::versions_prefix(object_ref.bucket, object_ref.key);
     let Some(row) = transaction.first_key(versions::FAMILY, from, &key_prefix)? else { return Ok(()) };
     let VersionRowKind::Object(id) = versions::parse_key(&row)?.1 else { return Ok(()) };
     let row = versions::object(object_ref.bucket, object_ref.key, id);
     if let Some(object) = transaction.get(&row)? {
         transaction.delete(row);
-        clear_null_index(transaction, object_ref, object.version());
+        clear_null_version_row(transaction, object_ref, object.version());
         transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
     }
 
@@ -208,16 +222,16 @@ pub(super) fn store_noncurrent(transaction: &mut Transaction<'_>, object_ref: Ob
     }
 }
 
-/// Deletes the key's `null_version` version if it is noncurrent, and returns the freed usage.
-fn remove_null(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> ApplyResult<Usage> {
+/// Deletes the key's `null` version if it is noncurrent, and returns the freed usage.
+fn remove_noncurrent_null_version(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> ApplyResult<Usage> {
     let null_row = versions::null_version(object_ref.bucket, object_ref.key);
     let Some(id) = transaction.get(&null_row)? else { return Ok(Usage::default()) };
     transaction.delete(null_row);
-    match history::find_noncurrent(transaction, object_ref.bucket, object_ref.key, id)? {
+    match version_lookup::find_noncurrent(transaction, object_ref.bucket, object_ref.key, id)? {
         Some(StoredVersion::Noncurrent(object) | StoredVersion::Current(object)) => {
-            let removed = release(transaction, &object, false)?;
+            let removed_usage = check_locks_and_release(transaction, &object, false)?;
             transaction.delete(versions::object(object_ref.bucket, object_ref.key, id));
-            Ok(removed)
+            Ok(removed_usage)
         }
         Some(StoredVersion::DeleteMarker(_)) => {
             transaction.delete(versions::delete_marker(object_ref.bucket, object_ref.key, id));
@@ -227,7 +241,7 @@ fn remove_null(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> 
     }
 }
 
-fn clear_null_index(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
+fn clear_null_version_row(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
     if version.is_null {
         transaction.delete(versions::null_version(object_ref.bucket, object_ref.key));
     }
@@ -235,8 +249,12 @@ fn clear_null_index(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>
 
 /// Releases the bytes of an object that is deleted permanently, and returns its usage. Every deletion calls this
 /// function, so none can skip the lock check.
-fn release(transaction: &mut Transaction<'_>, object: &Object, bypass_governance: bool) -> ApplyResult<Usage> {
+fn check_locks_and_release(
+    transaction: &mut Transaction<'_>,
+    object: &Object,
+    bypass_governance: bool,
+) -> ApplyResult<Usage> {
     locks::check_deletion(&object.attributes, transaction.time(), bypass_governance)?;
-    blobs::release(transaction, &object.layout)?;
+    blobs::drop_references(transaction, &object.layout)?;
     Ok(Usage { bytes: object.len, objects: 1 })
 }

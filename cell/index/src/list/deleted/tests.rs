@@ -4,9 +4,9 @@ use crate::{
     command::Command,
     list::{
         ListQuery,
-        deleted::{DeletedPage, list_deleted},
+        deleted::{DeletedObjectsPage, list_deleted},
     },
-    past::PointInTimeBucket,
+    point_in_time::PointInTimeBucket,
     record::BucketId,
     testing::{START_TIME, TestIndex, account, delete_objects, undo::with_undo_log},
 };
@@ -29,7 +29,7 @@ fn list(
     bucket: &PointInTimeBucket,
     delimiter: Option<&str>,
     after: Option<&str>,
-) -> DeletedPage {
+) -> DeletedObjectsPage {
     list_deleted(&test_index.store, bucket, &ListQuery { prefix: "", delimiter, after, max_keys: 1_000 })
         .expect("in-memory read")
 }
@@ -66,7 +66,7 @@ fn deleted_key_is_listed_with_its_last_readable_object() {
 
     assert_eq!(
         list(&test_index, &bucket_at(bucket, deleted_at), None, None),
-        DeletedPage::default(),
+        DeletedObjectsPage::default(),
         "objects that were deleted before the requested period must not be listed"
     );
 }

@@ -3,8 +3,9 @@
 //! does both jobs, so the two cannot disagree.
 //!
 //! A grant is anything that allows access, such as an `Allow` statement or an ACL entry. A denial is a `Deny`
-//! statement, a block, or another value that must not be lost. Each is identified by a scope, which is a string for the
-//! resource, and by a text that describes it.
+//! statement, a setting that blocks access, or another value that must not be lost, such as a tag. Each is identified
+//! by a scope, which is a string that names the resource, and by a description. To *observe* a grant or denial is to
+//! add it to [`RestrictionFilter::observed_restrictions`].
 
 mod identities;
 mod tags;
@@ -13,7 +14,7 @@ pub use identities::{DENY_ALL, remove_lockout_denial};
 
 use super::{
     ConfigItem, ConfigItemKind,
-    attributes::{DEAD_LETTERS_SUFFIX, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX},
+    attributes::{DEAD_LETTER_QUEUE_SUFFIX, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX},
     rules,
     statements::{self, PolicyDocument},
     withdrawals::{ANY_STATEMENT, Withdrawals},
@@ -21,18 +22,18 @@ use super::{
 use crate::{
     access::{BucketAccess, Grant, Grantee, ObjectOwnership, Permission, PublicAccessBlock},
     format::{self, Record},
-    history::RowReader,
     identity::{Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
     keys,
     logging::LoggingConfig,
     named_key::{KeyAlias, KeyState, NamedKey},
     notification::NotificationRules,
     queue::{
-        Queue, blocked,
+        Queue, blocked_sources,
         topic::{Subscription, Topic},
     },
     replication::ReplicationConfig,
     version::{BucketTags, Tags},
+    version_lookup::RowReader,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -46,15 +47,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
-const DELIVERY_GRANT: &str = "delivery";
+const WEBHOOK_DELIVERY_GRANT: &str = "delivery";
 const ALIAS_PREFIX: &str = "kms:ResourceAliases=";
 
 /// The kinds of rows that a request can replace or delete as a whole. Each is listed with the first word of its scope,
 /// and with a wildcard grant that covers everything that such a row can allow.
-const GRANT_LISTS: [(ConfigItemKind, &str, &str); 5] = [
+const WILDCARD_GRANTS_BY_KIND: [(ConfigItemKind, &str, &str); 5] = [
     (ConfigItemKind::BucketAccess, "bucket", "any acl"),
-    (ConfigItemKind::Replication, "bucket", rules::ANY_REPLICATION),
-    (ConfigItemKind::Notifications, "bucket", rules::ANY_NOTIFICATION),
+    (ConfigItemKind::Replication, "bucket", rules::ANY_REPLICATION_RULE),
+    (ConfigItemKind::Notifications, "bucket", rules::ANY_NOTIFICATION_RULE),
     (ConfigItemKind::Logging, "bucket", "any logs"),
     (ConfigItemKind::IdentityProvider, "provider", "any client"),
 ];
@@ -65,35 +66,37 @@ pub struct RestrictionFilter {
     pub withdrawals: Withdrawals,
     /// The account's withdrawals up to this time were dropped for lack of space, so any older grant may have been
     /// withdrawn.
-    forgotten_until: Option<Timestamp>,
-    /// Whether the row being filtered may be older than `forgotten_until`, so that all of its grants are treated as
+    evicted_until: Option<Timestamp>,
+    /// Whether the row being filtered may be older than `evicted_until`, so that all of its grants are treated as
     /// withdrawn.
-    withdraws_all: bool,
+    treats_all_grants_as_withdrawn: bool,
     /// Whether the restrictions arrived after the cell had started to serve the account, so that the tenant may have
     /// edited the rows in the meantime.
-    pub has_late_restrictions: bool,
+    pub restrictions_arrived_late: bool,
     pub rewound_to: Option<Timestamp>,
-    /// The condition keys that no policy of this account tests. The policies of other accounts may still test them.
+    /// The condition keys to which no policy of this account refers. The policies of other accounts may still refer to
+    /// them.
     pub unused_condition_keys: BTreeSet<String>,
     /// The names of the groups that were processed so far, by id.
     group_names: BTreeMap<String, String>,
-    /// The grants and denials of the rows that were processed so far.
+    /// The grants and denials of the rows that were processed so far. Each grant is represented by the `RevokedGrant`
+    /// entry that would withdraw it.
     pub observed_restrictions: BTreeSet<Restriction>,
     /// The texts of those rows' policies, except for inline policies.
-    pub documents: Vec<String>,
+    pub policy_texts: Vec<String>,
     /// Wildcard grants that cover everything that the policies, ACLs and rules of those rows could allow. They are
     /// listed even for rows that currently allow nothing.
-    pub widest_grants: BTreeSet<Restriction>,
+    pub wildcard_grants: BTreeSet<Restriction>,
 }
 
 impl RestrictionFilter {
     pub fn new(restrictions: &Restrictions) -> Self {
-        let forgotten_until = restrictions.get(&Restriction::Forgotten).map(|entry| entry.imposed_at);
-        Self { withdrawals: Withdrawals::new(restrictions), forgotten_until, ..Self::default() }
+        let evicted_until = restrictions.get(&Restriction::EvictionMarker).map(|entry| entry.imposed_at);
+        Self { withdrawals: Withdrawals::new(restrictions), evicted_until, ..Self::default() }
     }
 
-    pub fn has_effect(&self) -> bool {
-        self.forgotten_until.is_some() || !self.withdrawals.is_empty()
+    pub fn can_change_rows(&self) -> bool {
+        self.evicted_until.is_some() || !self.withdrawals.is_empty()
     }
 
     /// Returns the row's value after the restrictions have been applied, or `None` if the row should not exist.
@@ -105,8 +108,9 @@ impl RestrictionFilter {
         value: Option<Bytes>,
     ) -> Result<Option<Bytes>, StoreError> {
         let scope = |kind| format!("{kind} {}", String::from_utf8_lossy(&item.name));
-        for (_, resource, grant) in GRANT_LISTS.into_iter().filter(|(kind, ..)| *kind == item.kind) {
-            self.widest_grants.insert(Restriction::Grant { scope: scope(resource), description: grant.into() });
+        for (_, resource, grant) in WILDCARD_GRANTS_BY_KIND.into_iter().filter(|(kind, ..)| *kind == item.kind) {
+            self.wildcard_grants
+                .insert(Restriction::RevokedGrant { scope: scope(resource), description: grant.into() });
         }
 
         let stored_value = match &value {
@@ -116,8 +120,9 @@ impl RestrictionFilter {
             None => return Ok(None),
         };
 
-        if let Some(until) = self.forgotten_until {
-            self.withdraws_all = identity_created_at(item.kind, &stored_value)?.is_none_or(|created| created <= until);
+        if let Some(until) = self.evicted_until {
+            self.treats_all_grants_as_withdrawn =
+                iam_entity_created_at(item.kind, &stored_value)?.is_none_or(|created| created <= until);
         }
 
         let new_value = match item.kind {
@@ -131,7 +136,9 @@ impl RestrictionFilter {
             }
             ConfigItemKind::IdentityProvider => edit_row(&stored_value, |provider: &mut IdentityProvider| {
                 self.restore_latest_tags(&scope("provider"), &mut provider.tags);
-                provider.client_ids.retain(|client| self.keeps_grant(&scope("provider"), format!("client {client}")));
+                provider
+                    .client_ids
+                    .retain(|client| self.should_keep_grant(&scope("provider"), format!("client {client}")));
             })?,
             ConfigItemKind::KeyAlias => return self.filter_alias(rows, account, stored_value),
             ConfigItemKind::Logging => {
@@ -140,14 +147,14 @@ impl RestrictionFilter {
             }
             ConfigItemKind::KmsKey => {
                 let is_missing_alias = self.is_missing_alias(rows, account, &format::decode(&stored_value)?)?;
-                let lost_aliases = self.lost_aliases(rows, account, &format::decode(&stored_value)?)?;
+                let withdrawn_aliases = self.withdrawn_aliases(rows, account, &format::decode(&stored_value)?)?;
                 edit_row(&stored_value, |key| {
                     self.filter_kms_key(key, is_missing_alias);
-                    tags::save_aliases(&mut key.tags, lost_aliases);
+                    tags::save_earlier_aliases(&mut key.tags, withdrawn_aliases);
                 })?
             }
             ConfigItemKind::Queue if item.is_webhook() => {
-                if !self.observe_and_check_grant(&scope("queue"), DELIVERY_GRANT.into()) {
+                if !self.observe_grant_and_check_allowed(&scope("queue"), WEBHOOK_DELIVERY_GRANT.into()) {
                     return Ok(None);
                 }
                 edit_row(&stored_value, |queue| self.filter_redrive_policy(&scope("queue"), queue))?
@@ -166,15 +173,15 @@ impl RestrictionFilter {
             ConfigItemKind::BucketTags => edit_row(&stored_value, |BucketTags(tags): &mut BucketTags| {
                 self.restore_latest_tags(&scope("bucket"), tags)
             })?,
-            ConfigItemKind::AccessKey => {
-                edit_row(&stored_value, |key: &mut UserAccessKey| key.is_active &= !self.withdraws_all)?
-            }
+            ConfigItemKind::AccessKey => edit_row(&stored_value, |key: &mut UserAccessKey| {
+                key.is_active &= !self.treats_all_grants_as_withdrawn
+            })?,
             ConfigItemKind::Lifecycle
             | ConfigItemKind::ObjectAcls
             | ConfigItemKind::ObjectTags
-            | ConfigItemKind::ObjectProtection
-            | ConfigItemKind::ObjectLocks
-            | ConfigItemKind::DroppedDenials
+            | ConfigItemKind::LostObjectProtection
+            | ConfigItemKind::LostObjectLocks
+            | ConfigItemKind::DroppedDenyStatements
             | ConfigItemKind::NewerBackup
             | ConfigItemKind::LateRevocation
             | ConfigItemKind::KeyDeletion => None,
@@ -193,29 +200,30 @@ impl RestrictionFilter {
     ) -> Result<Option<Bytes>, StoreError> {
         let alias: KeyAlias = format::decode(&stored_value)?;
         let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", alias.key_id);
-        let detail = format!("{ALIAS_PREFIX}{}", alias.name);
-        self.observed_restrictions.insert(Restriction::Denial { scope: scope.clone(), description: detail.clone() });
-        if !self.observe_and_check_grant(&scope, detail) {
+        let description = format!("{ALIAS_PREFIX}{}", alias.name);
+        self.observed_restrictions
+            .insert(Restriction::Denial { scope: scope.clone(), description: description.clone() });
+        if !self.observe_grant_and_check_allowed(&scope, description) {
             return Ok(None);
         }
 
-        let is_grant_current =
-            self.observe_and_check_grant(&format!("{}{LATEST_VALUE_SUFFIX}", alias.name), alias.key_id.to_string());
-        let latest_value = self.latest_value(&alias.name, Some(alias.key_id.to_string()));
+        let is_alias_target_allowed = self
+            .observe_grant_and_check_allowed(&format!("{}{LATEST_VALUE_SUFFIX}", alias.name), alias.key_id.to_string());
+        let latest_value = self.newer_recorded_value(&alias.name, Some(alias.key_id.to_string()));
         Ok(match latest_value.and_then(|key| key.parse().ok()) {
-            Some(key) if rows.row(&keys::named_keys::key(account, key))?.is_some() => {
+            Some(key) if rows.get_row(&keys::named_keys::key(account, key))?.is_some() => {
                 Some(format::encode(&KeyAlias { key_id: key, ..alias }).into())
             }
-            Some(_) | None => is_grant_current.then_some(stored_value),
+            Some(_) | None => is_alias_target_allowed.then_some(stored_value),
         })
     }
 
-    /// Whether the restrictions record an alias that the key does not have here. A `Deny` statement may depend on that
-    /// alias.
+    /// Whether the restrictions record an alias that the key does not have in this cell. A `Deny` statement may depend
+    /// on that alias.
     fn is_missing_alias(&self, rows: &impl RowReader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
         let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", key.id);
-        for name in self.withdrawals.added_denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS_PREFIX)) {
-            if rows.row(&keys::named_keys::alias(account, name))?.is_none_or(|alias| alias.key_id != key.id) {
+        for name in self.withdrawals.imposed_denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS_PREFIX)) {
+            if rows.get_row(&keys::named_keys::alias(account, name))?.is_none_or(|alias| alias.key_id != key.id) {
                 return Ok(true);
             }
         }
@@ -225,12 +233,12 @@ impl RestrictionFilter {
     fn filter_kms_key(&mut self, key: &mut NamedKey, is_missing_alias: bool) {
         let scope = format!("key {}", key.id);
         self.restore_latest_tags(&scope, &mut key.tags);
-        self.filter_required_policy(&scope, &mut key.policy);
+        self.filter_policy_keeping_nonempty(&scope, &mut key.policy);
         if matches!(key.state, KeyState::PendingDeletion(_)) {
             self.observed_restrictions.insert(key_deletion_restriction(key));
         }
 
-        let is_blocked = self.should_block(&scope, "use", key.state != KeyState::Enabled);
+        let is_blocked = self.should_enable_blocking_setting(&scope, "use", key.state != KeyState::Enabled);
         if (is_blocked || is_missing_alias) && key.state == KeyState::Enabled {
             key.state = KeyState::Disabled;
         }
@@ -242,23 +250,32 @@ impl RestrictionFilter {
         access.policy = Some(policy).filter(|policy| !policy.is_empty());
 
         access.acl_grants = access.acl_grants.iter().flat_map(|grant| self.filter_acl_grant(scope, grant)).collect();
-        if self.should_block(scope, "acls", access.ownership == ObjectOwnership::BucketOwnerEnforced) {
+        if self.should_enable_blocking_setting(scope, "acls", access.ownership == ObjectOwnership::BucketOwnerEnforced)
+        {
             access.ownership = ObjectOwnership::BucketOwnerEnforced;
         }
 
-        let no_block = PublicAccessBlock {
+        let all_blocks_off = PublicAccessBlock {
             block_public_acls: false,
             ignore_public_acls: false,
             block_public_policy: false,
             restrict_public_buckets: false,
         };
 
-        let before = access.public_access_block.unwrap_or(no_block);
+        let before = access.public_access_block.unwrap_or(all_blocks_off);
         let after = PublicAccessBlock {
-            block_public_acls: self.should_block(scope, "new public acls", before.block_public_acls),
-            ignore_public_acls: self.should_block(scope, "public acls", before.ignore_public_acls),
-            block_public_policy: self.should_block(scope, "new public policies", before.block_public_policy),
-            restrict_public_buckets: self.should_block(scope, "public policies", before.restrict_public_buckets),
+            block_public_acls: self.should_enable_blocking_setting(scope, "new public acls", before.block_public_acls),
+            ignore_public_acls: self.should_enable_blocking_setting(scope, "public acls", before.ignore_public_acls),
+            block_public_policy: self.should_enable_blocking_setting(
+                scope,
+                "new public policies",
+                before.block_public_policy,
+            ),
+            restrict_public_buckets: self.should_enable_blocking_setting(
+                scope,
+                "public policies",
+                before.restrict_public_buckets,
+            ),
         };
 
         if after != before {
@@ -279,7 +296,7 @@ impl RestrictionFilter {
             [Permission::Read, Permission::Write, Permission::ReadAcl, Permission::WriteAcl]
                 .into_iter()
                 .filter(|permission| [*permission, Permission::FullControl].contains(&grant.permission))
-                .partition(|permission| self.keeps_grant(scope, format!("acl {} {grantee}", *permission as u8)));
+                .partition(|permission| self.should_keep_grant(scope, format!("acl {} {grantee}", *permission as u8)));
 
         if withdrawn_permissions.is_empty() {
             return vec![grant.clone()];
@@ -301,22 +318,25 @@ impl RestrictionFilter {
             rules::make_priorities_unique(rules);
         }
 
-        for exception in self.missing_denials(&format!("{scope} exceptions"), rules::exceptions(rules)) {
-            rules::apply_exception(&exception, rules);
+        for exception in
+            self.observe_denials_and_find_missing(&format!("{scope} exceptions"), rules::replication_exceptions(rules))
+        {
+            rules::apply_replication_exception(&exception, rules);
         }
     }
 
     fn filter_logging(&mut self, scope: &str, mut logging: LoggingConfig) -> Option<LoggingConfig> {
         let grant = format!("logs {}", logging.target_bucket);
-        logging.prefix =
-            self.latest_value(&format!("{scope} {grant}"), Some(logging.prefix.clone())).unwrap_or(logging.prefix);
-        self.observe_and_check_grant(scope, grant).then_some(logging)
+        logging.prefix = self
+            .newer_recorded_value(&format!("{scope} {grant}"), Some(logging.prefix.clone()))
+            .unwrap_or(logging.prefix);
+        self.observe_grant_and_check_allowed(scope, grant).then_some(logging)
     }
 
     fn filter_notifications(&mut self, scope: &str, NotificationRules(rules): &mut NotificationRules) {
         for rule in std::mem::take(rules) {
             match self.remaining_parts(scope, rules::notification_statement(&rule)) {
-                _ if self.withdraws_all => {}
+                _ if self.treats_all_grants_as_withdrawn => {}
                 Some(parts) => rules.extend(rules::narrow_notification(&rule, &parts)),
                 None => rules.push(rule),
             }
@@ -325,7 +345,7 @@ impl RestrictionFilter {
 
     /// Returns the parts of a grant that remain, or `None` if no part of it was withdrawn.
     fn remaining_parts(&mut self, scope: &str, grant: Value) -> Option<Vec<Value>> {
-        (!self.observe_and_check_grant(scope, grant.to_string()))
+        (!self.observe_grant_and_check_allowed(scope, grant.to_string()))
             .then(|| self.withdrawals.still_allowed_parts(scope, &[grant]))
     }
 
@@ -337,7 +357,8 @@ impl RestrictionFilter {
 
         // Keep the longer retention period, because restoring a shorter one would delete messages that the tenant
         // expects to find.
-        let latest_value = self.latest_value(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
+        let latest_value =
+            self.newer_recorded_value(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
         if let Some(seconds) = latest_value.and_then(|seconds| seconds.parse().ok()) {
             queue.retention_seconds = queue.retention_seconds.max(seconds);
         }
@@ -348,15 +369,15 @@ impl RestrictionFilter {
             // This entry is never applied to a queue. It only records the setting, because a cell with a different
             // dead-letter queue may drop messages.
             self.observed_restrictions.insert(Restriction::Denial {
-                scope: format!("{scope}{DEAD_LETTERS_SUFFIX}"),
-                description: rule_digest(target),
+                scope: format!("{scope}{DEAD_LETTER_QUEUE_SUFFIX}"),
+                description: value_digest(target),
             });
         }
 
         if queue
             .redrive_policy
             .take_if(|target| {
-                !self.observe_and_check_grant(scope, format!("dead letters {}", target.dead_letter_queue))
+                !self.observe_grant_and_check_allowed(scope, format!("dead letters {}", target.dead_letter_queue))
             })
             .is_some()
         {
@@ -369,7 +390,7 @@ impl RestrictionFilter {
         self.filter_policy_attribute(scope, &mut topic.attributes);
         topic
             .subscriptions
-            .retain(|subscription| self.keeps_grant(scope, format!("subscription {}", subscription.queue)));
+            .retain(|subscription| self.should_keep_grant(scope, format!("subscription {}", subscription.queue)));
 
         // Also remove subscriptions that were withdrawn by id. An Unsubscribe request records the id if it cannot find
         // the subscription in its own cell.
@@ -385,7 +406,7 @@ impl RestrictionFilter {
             let policy = attributes.iter().find(|(name, _)| name == REDRIVE_POLICY);
             let current_value =
                 dead_letter_queue.as_ref().zip(policy).map(|(target, (_, policy))| format!("{target} {policy}"));
-            let latest_value = self.latest_value(&format!("{scope} {queue} redrive"), current_value);
+            let latest_value = self.newer_recorded_value(&format!("{scope} {queue} redrive"), current_value);
 
             if let Some((target, policy)) = latest_value.as_ref().and_then(|latest_value| latest_value.split_once(' '))
             {
@@ -394,7 +415,9 @@ impl RestrictionFilter {
             }
 
             if dead_letter_queue
-                .take_if(|target| !self.observe_and_check_grant(scope, format!("dead letters {queue} {target}")))
+                .take_if(|target| {
+                    !self.observe_grant_and_check_allowed(scope, format!("dead letters {queue} {target}"))
+                })
                 .is_some()
             {
                 attributes.retain(|(name, _)| name != REDRIVE_POLICY);
@@ -404,25 +427,27 @@ impl RestrictionFilter {
 
     /// Returns the value to which the attribute was last set according to the restrictions, or `None` if none is
     /// recorded or it equals `current_value`.
-    fn latest_value(&mut self, scope: &str, current_value: Option<String>) -> Option<String> {
-        self.missing_denials(&format!("{scope}{LATEST_VALUE_SUFFIX}"), Vec::from_iter(current_value)).pop()
+    fn newer_recorded_value(&mut self, scope: &str, current_value: Option<String>) -> Option<String> {
+        self.observe_denials_and_find_missing(&format!("{scope}{LATEST_VALUE_SUFFIX}"), Vec::from_iter(current_value))
+            .pop()
     }
 
     fn filter_redrive_allow_policy(&mut self, scope: &str, attributes: &mut Tags) {
         let current_value =
             attributes.iter().find(|(name, _)| name == REDRIVE_ALLOW_POLICY).map(|(_, value)| value.clone());
-        if let Some(latest_value) = self.latest_value(scope, current_value) {
+        if let Some(latest_value) = self.newer_recorded_value(scope, current_value) {
             attributes.retain(|(name, _)| name != REDRIVE_ALLOW_POLICY);
             attributes.push((REDRIVE_ALLOW_POLICY.into(), latest_value));
         }
     }
 
     fn filter_policy_attribute(&mut self, scope: &str, attributes: &mut Tags) {
-        let mut blocked_sources: Vec<_> = blocked::sources(attributes).map(str::to_owned).collect();
-        let missing_sources = self.missing_denials(&format!("{scope} sources"), blocked_sources.clone());
+        let mut blocked_sources: Vec<_> = blocked_sources::sources(attributes).map(str::to_owned).collect();
+        let missing_sources =
+            self.observe_denials_and_find_missing(&format!("{scope} sources"), blocked_sources.clone());
         if !missing_sources.is_empty() {
             blocked_sources.extend(missing_sources);
-            blocked::set_sources(attributes, &blocked_sources);
+            blocked_sources::set_sources(attributes, &blocked_sources);
         }
 
         let policy_attribute = attributes.iter().find(|(name, _)| name == "Policy");
@@ -435,34 +460,35 @@ impl RestrictionFilter {
         }
     }
 
-    fn filter_required_policy(&mut self, scope: &str, text: &mut String) {
-        let mut before = PolicyDocument::parse(text);
+    fn filter_policy_keeping_nonempty(&mut self, scope: &str, text: &mut String) {
+        let mut original_policy = PolicyDocument::parse(text);
         self.filter_policy(scope, text);
         if text.is_empty() {
-            before.disable();
-            *text = before.into_text();
+            original_policy.disable();
+            *text = original_policy.into_text();
         }
     }
 
     /// Applies the restrictions to a policy document. An empty `text` represents a missing policy.
     fn filter_policy(&mut self, scope: &str, text: &mut String) {
-        self.widest_grants.insert(Restriction::Grant { scope: scope.into(), description: ANY_STATEMENT.into() });
-        self.documents.push(text.clone());
-        let missing_statements = self.missing_denials(scope, PolicyDocument::parse(text).denials());
+        self.wildcard_grants
+            .insert(Restriction::RevokedGrant { scope: scope.into(), description: ANY_STATEMENT.into() });
+        self.policy_texts.push(text.clone());
+        let missing_statements = self.observe_denials_and_find_missing(scope, PolicyDocument::parse(text).denials());
         self.filter_statements(scope, text, &missing_statements);
     }
 
     fn filter_statements(&mut self, scope: &str, text: &mut String, added_denials: &[String]) {
         let mut document = PolicyDocument::parse(text);
         let is_withdrawn = |statement: &mut _| {
-            !statements::is_denial(statement) && !self.keeps_grant(scope, statements::canonical_text(statement))
+            !statements::is_denial(statement) && !self.should_keep_grant(scope, statements::canonical_text(statement))
         };
         let withdrawn_statements: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();
         if withdrawn_statements.is_empty() && added_denials.is_empty() {
             return;
         }
 
-        if !self.withdraws_all {
+        if !self.treats_all_grants_as_withdrawn {
             // Add back the parts of the withdrawn statements that are still allowed. Skip a part that another statement
             // already covers, because the duplicate would keep granting access after that statement was removed.
             let kept_statements: Vec<_> = document
@@ -483,30 +509,35 @@ impl RestrictionFilter {
         *text = document.into_text();
     }
 
-    fn keeps_grant(&mut self, scope: &str, detail: String) -> bool {
-        self.observe_and_check_grant(scope, detail) && !self.withdraws_all
+    fn should_keep_grant(&mut self, scope: &str, description: String) -> bool {
+        self.observe_grant_and_check_allowed(scope, description) && !self.treats_all_grants_as_withdrawn
     }
 
     /// Adds the grant to `observed_restrictions`, and returns true unless a recorded withdrawal affects it.
-    fn observe_and_check_grant(&mut self, scope: &str, detail: String) -> bool {
-        let grant = statements::parse_grant(&detail);
+    fn observe_grant_and_check_allowed(&mut self, scope: &str, description: String) -> bool {
+        let grant = statements::parse_grant(&description);
         let is_withdrawn = self.withdrawals.is_withdrawn(scope, &grant);
-        self.observed_restrictions.insert(Restriction::Grant { scope: scope.into(), description: detail });
+        self.observed_restrictions.insert(Restriction::RevokedGrant { scope: scope.into(), description });
         !is_withdrawn
     }
 
     /// Returns whether a setting that blocks access should be on, either because it already is or because a restriction
     /// requires it.
-    fn should_block(&mut self, scope: &str, name: &str, is_on: bool) -> bool {
-        let missing_blocks = self.missing_denials(&format!("{scope} {name}"), Vec::from_iter(is_on.then(String::new)));
-        is_on || !missing_blocks.is_empty()
+    fn should_enable_blocking_setting(&mut self, scope: &str, name: &str, is_on: bool) -> bool {
+        let missing_denials =
+            self.observe_denials_and_find_missing(&format!("{scope} {name}"), Vec::from_iter(is_on.then(String::new)));
+        is_on || !missing_denials.is_empty()
     }
 
-    fn missing_denials(&mut self, scope: &str, present_denials: Vec<String>) -> Vec<String> {
-        let absent_denials =
-            self.withdrawals.added_denials(scope).filter(|denial| !present_denials.contains(denial)).cloned().collect();
+    fn observe_denials_and_find_missing(&mut self, scope: &str, present_denials: Vec<String>) -> Vec<String> {
+        let absent_denials = self
+            .withdrawals
+            .imposed_denials(scope)
+            .filter(|denial| !present_denials.contains(denial))
+            .cloned()
+            .collect();
         self.observed_restrictions.extend(
-            present_denials.into_iter().map(|detail| Restriction::Denial { scope: scope.into(), description: detail }),
+            present_denials.into_iter().map(|description| Restriction::Denial { scope: scope.into(), description }),
         );
         absent_denials
     }
@@ -514,7 +545,7 @@ impl RestrictionFilter {
 
 /// Returns when an identity, an access key or a managed policy was created, or `None` for other kinds of rows. Their
 /// ids are never reused, so no withdrawal before that time can apply to them.
-fn identity_created_at(kind: ConfigItemKind, stored_value: &[u8]) -> Result<Option<Timestamp>, StoreError> {
+fn iam_entity_created_at(kind: ConfigItemKind, stored_value: &[u8]) -> Result<Option<Timestamp>, StoreError> {
     Ok(if matches!(kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role) {
         Some(format::decode::<Identity>(stored_value)?.created_at)
     } else if kind == ConfigItemKind::Policy {
@@ -526,25 +557,25 @@ fn identity_created_at(kind: ConfigItemKind, stored_value: &[u8]) -> Result<Opti
     })
 }
 
-/// Returns the subject that records that a key is pending deletion or has been destroyed.
+/// Returns the restriction that records that a KMS key is pending deletion or has been destroyed.
 pub fn key_deletion_restriction(key: &NamedKey) -> Restriction {
     Restriction::Denial { scope: format!("key {} deletion", key.id), description: String::new() }
 }
 
-/// Returns the subject that records that a webhook was unsubscribed.
+/// Returns the restriction that records that a webhook was unsubscribed.
 pub fn webhook_restriction(webhook: &ConfigItem) -> Restriction {
-    Restriction::Grant {
+    Restriction::RevokedGrant {
         scope: format!("queue {}", String::from_utf8_lossy(&webhook.name)),
-        description: DELIVERY_GRANT.into(),
+        description: WEBHOOK_DELIVERY_GRANT.into(),
     }
 }
 
-pub fn is_key_deletion(subject: &Restriction) -> bool {
-    matches!(subject, Restriction::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
+pub fn is_key_deletion(restriction: &Restriction) -> bool {
+    matches!(restriction, Restriction::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
 }
 
-pub(super) fn rule_digest(rule: &impl Serialize) -> String {
-    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&append_unversioned(rule, Vec::new())))
+pub(super) fn value_digest(value: &impl Serialize) -> String {
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&append_unversioned(value, Vec::new())))
 }
 
 /// Returns the new value of a row, or `None` if `change` leaves it as it is.

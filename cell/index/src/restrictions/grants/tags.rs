@@ -1,30 +1,33 @@
 //! Restores the latest tags of resources from the account's restrictions (recorded changes that a restore or failover
-//! must not undo). The replaced values are saved in reserved tags, which [`earlier_tags`] defines.
+//! must not undo). The replaced values are saved in reserved tags, which [`restore_point_tags`] defines.
 
 use super::{ALIAS_PREFIX, RestrictionFilter};
 use crate::{
-    history::RowReader,
     keys,
     named_key::NamedKey,
     restrictions::{
-        LOST_RENAME_TAG,
+        LOST_NEW_NAME_TAG,
         attributes::{self, RESOURCE_TAGS_SUFFIX},
     },
     version::Tags,
+    version_lookup::RowReader,
 };
 use bulkhead_model::AccountId;
-use bulkhead_policy::earlier_tags;
+use bulkhead_policy::restore_point_tags;
 use bulkhead_raft_store::StoreError;
 
 impl RestrictionFilter {
     pub(super) fn restore_latest_tags(&mut self, scope: &str, tags: &mut Tags) {
         let scope = format!("{scope}{RESOURCE_TAGS_SUFFIX}");
         let original_tags = tags.clone();
-        tags.retain(|tag| is_saved_value(&tag.0) || self.observe_and_check_grant(&scope, attributes::encode_tag(tag)));
+        tags.retain(|tag| {
+            is_earlier_value_tag(&tag.0) || self.observe_grant_and_check_allowed(&scope, attributes::encode_tag(tag))
+        });
 
-        let present_tags = tags.iter().filter(|(key, _)| !is_saved_value(key)).map(attributes::encode_tag).collect();
+        let present_tags =
+            tags.iter().filter(|(key, _)| !is_earlier_value_tag(key)).map(attributes::encode_tag).collect();
         let latest_tags: Tags = self
-            .missing_denials(&scope, present_tags)
+            .observe_denials_and_find_missing(&scope, present_tags)
             .iter()
             .filter_map(|attribute| attributes::decode_tag(attribute))
             .collect();
@@ -33,23 +36,27 @@ impl RestrictionFilter {
 
         // Several resources may have had this name, each with its own value for the tag. Only one value can be set, so
         // save the others.
-        for (key, value) in latest_tags.iter().filter(|(key, value)| get(&filtered_tags, key) != Some(value)) {
+        for (key, value) in latest_tags.iter().filter(|(key, value)| tag_value(&filtered_tags, key) != Some(value)) {
             save_earlier_value(tags, key, value);
         }
 
         for (key, _) in original_tags
             .iter()
             .chain(&filtered_tags)
-            .filter(|(key, _)| get(&original_tags, key) != get(&filtered_tags, key))
+            .filter(|(key, _)| tag_value(&original_tags, key) != tag_value(&filtered_tags, key))
         {
-            if !is_saved_value(key) && key != LOST_RENAME_TAG {
-                save_earlier_value(tags, key, get(&original_tags, key).unwrap_or(earlier_tags::ABSENT));
+            if !is_earlier_value_tag(key) && key != LOST_NEW_NAME_TAG {
+                save_earlier_value(
+                    tags,
+                    key,
+                    tag_value(&original_tags, key).unwrap_or(restore_point_tags::ABSENT_TAG_VALUE),
+                );
             }
         }
     }
 
     /// Returns the aliases that still point to the key, but that the restrictions will remove from it.
-    pub(super) fn lost_aliases(
+    pub(super) fn withdrawn_aliases(
         &self,
         rows: &impl RowReader,
         account: AccountId,
@@ -58,7 +65,7 @@ impl RestrictionFilter {
         let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", key.id);
         let mut aliases = Vec::new();
         for name in self.withdrawals.withdrawn_grants(&scope).filter_map(|grant| grant.strip_prefix(ALIAS_PREFIX)) {
-            if rows.row(&keys::named_keys::alias(account, name))?.is_some_and(|alias| alias.key_id == key.id) {
+            if rows.get_row(&keys::named_keys::alias(account, name))?.is_some_and(|alias| alias.key_id == key.id) {
                 aliases.push(name.into());
             }
         }
@@ -67,20 +74,23 @@ impl RestrictionFilter {
 }
 
 /// Saves an earlier value of a tag under the first reserved prefix that is unused. If all prefixes are in use, the last
-/// one gets the value `UNKNOWN`.
+/// one gets the value `UNKNOWN_TAG_VALUE`.
 fn save_earlier_value(tags: &mut Tags, key: &str, value: &str) {
-    let slot_keys = earlier_tags::PREFIXES.map(|prefix| format!("{prefix}{key}"));
-    let [.., last_slot_key] = &slot_keys;
-    match slot_keys.iter().find(|slot_key| get(tags, slot_key).is_none_or(|saved_value| saved_value == value)) {
-        Some(slot_key) => set_tag(tags, slot_key, value),
-        None => set_tag(tags, last_slot_key, earlier_tags::UNKNOWN),
+    let reserved_keys = restore_point_tags::EARLIER_TAG_PREFIXES.map(|prefix| format!("{prefix}{key}"));
+    let [.., last_reserved_key] = &reserved_keys;
+    match reserved_keys
+        .iter()
+        .find(|reserved_key| tag_value(tags, reserved_key).is_none_or(|saved_value| saved_value == value))
+    {
+        Some(reserved_key) => set_tag(tags, reserved_key, value),
+        None => set_tag(tags, last_reserved_key, restore_point_tags::UNKNOWN_TAG_VALUE),
     }
 }
 
-pub(super) fn save_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
+pub(super) fn save_earlier_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
     if !aliases.is_empty() {
-        aliases.extend(get(tags, earlier_tags::ALIASES).map(String::from));
-        set_tag(tags, earlier_tags::ALIASES, &aliases.join(" "));
+        aliases.extend(tag_value(tags, restore_point_tags::FORMER_ALIASES_TAG).map(String::from));
+        set_tag(tags, restore_point_tags::FORMER_ALIASES_TAG, &aliases.join(" "));
     }
 }
 
@@ -89,11 +99,11 @@ pub(super) fn set_tag(tags: &mut Tags, key: &str, value: &str) {
     tags.push((key.into(), value.into()));
 }
 
-fn get<'t>(tags: &'t Tags, key: &str) -> Option<&'t str> {
+fn tag_value<'t>(tags: &'t Tags, key: &str) -> Option<&'t str> {
     tags.iter().find(|(tag_key, _)| tag_key == key).map(|(_, value)| value.as_str())
 }
 
 /// Whether the tag holds an earlier value. Changes of such tags are not recorded.
-fn is_saved_value(key: &str) -> bool {
-    earlier_tags::original_tag_key(key).is_some() || key == earlier_tags::ALIASES
+fn is_earlier_value_tag(key: &str) -> bool {
+    restore_point_tags::original_tag_key(key).is_some() || key == restore_point_tags::FORMER_ALIASES_TAG
 }

@@ -2,11 +2,11 @@
 //! as restrictions, so that a restore or failover cannot undo them. A restriction is imposed when access is removed,
 //! and lifted when it is granted again. Its scope identifies the resource.
 //!
-//! A remainder, or exception, is a part of a withdrawn grant that is still allowed. There are two ways to record
-//! remainders:
+//! A part of a withdrawn grant may still be allowed. Such a part is an exception to the withdrawal, and is recorded in
+//! one of two ways:
 //!
-//! - The withdrawal of a policy statement is one `Remainder` entry, which lists the overlapping statements that the
-//!   resource has kept. If two cells narrow a statement differently, there are two entries, and both apply.
+//! - The withdrawal of a policy statement is one `StillAllowedPart` entry, which lists the overlapping statements that
+//!   the resource has kept. If two cells narrow a statement differently, there are two entries, and both apply.
 //! - The withdrawal of all grants of a kind has a separate entry for each exception. If the withdrawal is repeated, its
 //!   earlier exceptions no longer apply. A statement that was removed entirely can later get such exceptions too.
 
@@ -27,76 +27,84 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The maximum number of new statements in one request that are recorded as exceptions to the earlier removal of a
 /// statement.
-const REPLACEMENTS_MAX: usize = 4;
+const REPLACEMENT_STATEMENTS_MAX: usize = 4;
 /// The maximum number of parts that are examined when the statements of one policy are narrowed. Any further parts are
 /// dropped, which can only remove access.
-const SPLITS_MAX: usize = 1024;
+const EXAMINED_PARTS_MAX: usize = 1024;
 
-/// Returns the restrictions to add (true) or remove (false) when the grants and denials in `before` are replaced with
-/// those in `after`.
+/// Returns the restrictions to impose (true) or lift (false) when the grants and denials in `before` are replaced with
+/// those in `after`. In both sets, a grant is represented by the `RevokedGrant` entry that would withdraw it.
 pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Vec<(Restriction, bool)> {
     let mut remaining_grants = BTreeMap::<_, Vec<_>>::new();
-    for subject in after {
-        if let Restriction::Grant { scope, description: detail } = subject {
-            remaining_grants.entry(scope).or_default().push((detail, parse_grant(detail)));
+    for restriction in after {
+        if let Restriction::RevokedGrant { scope, description } = restriction {
+            remaining_grants.entry(scope).or_default().push((description, parse_grant(description)));
         }
     }
 
-    let added_subjects = after.difference(before);
+    let added_entries = after.difference(before);
     let mut changes = Vec::new();
-    for subject in added_subjects {
-        changes.push((subject.clone(), matches!(subject, Restriction::Denial { .. } | Restriction::Hint { .. })));
+    for restriction in added_entries {
+        changes.push((
+            restriction.clone(),
+            matches!(restriction, Restriction::Denial { .. } | Restriction::IndirectDenial { .. }),
+        ));
     }
 
     // If an identity's groups or managed policies have changed, record its unchanged denials again. It may now get them
     // from a different group or policy, and they must stay in force even if a recovery loses that one.
     let mut identities = BTreeSet::new();
-    for subject in before.symmetric_difference(after) {
-        if let Restriction::Denial { scope, .. } = subject {
+    for restriction in before.symmetric_difference(after) {
+        if let Restriction::Denial { scope, .. } = restriction {
             identities.extend(StatementSource::parse_identity_id(scope));
         }
     }
 
-    let is_of_changed_identity = |subject: &&Restriction| matches!(subject, Restriction::Denial { scope, .. } if identities.contains(&scope[..]));
-    changes.extend(before.intersection(after).filter(is_of_changed_identity).map(|subject| (subject.clone(), true)));
+    let is_of_changed_identity = |restriction: &&Restriction| matches!(restriction, Restriction::Denial { scope, .. } if identities.contains(&scope[..]));
+    changes.extend(
+        before.intersection(after).filter(is_of_changed_identity).map(|restriction| (restriction.clone(), true)),
+    );
 
-    for removed_subject in before.difference(after) {
-        let Restriction::Grant { scope, description: withdrawn } = removed_subject else {
-            changes.push((removed_subject.clone(), false));
+    for removed_restriction in before.difference(after) {
+        let Restriction::RevokedGrant { scope, description: withdrawn_text } = removed_restriction else {
+            changes.push((removed_restriction.clone(), false));
             continue;
         };
 
-        let grant = parse_grant(withdrawn);
+        let grant = parse_grant(withdrawn_text);
         let other_grants = || remaining_grants.get(scope).into_iter().flatten();
         // A statement that was replaced with a wider one withdraws nothing. If only a statement that already existed
         // covers it, record the withdrawal anyway, because another cell may have removed that statement.
-        let is_new =
-            |detail: &str| !before.contains(&Restriction::Grant { scope: scope.clone(), description: detail.into() });
-        if other_grants().any(|(detail, other)| grant_covers(other, &grant) && is_new(detail)) {
+        let is_new = |description: &str| {
+            !before.contains(&Restriction::RevokedGrant { scope: scope.clone(), description: description.into() })
+        };
+        if other_grants().any(|(description, other)| grant_covers(other, &grant) && is_new(description)) {
             continue;
         }
 
-        changes.push((removed_subject.clone(), true));
+        changes.push((removed_restriction.clone(), true));
         let parts = other_grants().filter(|(_, other)| {
             grant_covers(&grant, other) || grant_covers(other, &grant) || !intersection(other, &grant).is_empty()
         });
-        let mut parts: Vec<_> = parts.map(|(detail, _)| detail.as_str()).collect();
+        let mut parts: Vec<_> = parts.map(|(description, _)| description.as_str()).collect();
 
         // For queues and topics, keep every new statement, even without a provable overlap. Any of them may allow the
         // same buckets and topics to send messages.
         if grant.is_object() && (scope.starts_with("queue ") || scope.starts_with("topic ")) {
             parts.extend(
                 other_grants()
-                    .filter(|(detail, other)| other.is_object() && is_new(detail))
-                    .map(|(detail, _)| detail.as_str()),
+                    .filter(|(description, other)| other.is_object() && is_new(description))
+                    .map(|(description, _)| description.as_str()),
             );
         }
 
-        if is_single_statement(&grant) {
-            changes.push((withdrawal(scope, withdrawn, parts.into_iter().map(String::from)), true));
+        if is_concrete_statement(&grant) {
+            changes.push((statement_withdrawal(scope, withdrawn_text, parts.into_iter().map(String::from)), true));
         } else {
             changes.extend(
-                BTreeSet::from_iter(parts).into_iter().map(|detail| (remainder(scope, withdrawn, detail), true)),
+                BTreeSet::from_iter(parts)
+                    .into_iter()
+                    .map(|description| (still_allowed_part(scope, withdrawn_text, description), true)),
             );
         }
     }
@@ -104,55 +112,58 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
     changes
 }
 
-/// Applies `changes`, which are the restrictions to add (true) or remove (false). A new statement is also recorded as
+/// Applies `changes`, which are the restrictions to impose (true) or lift (false). A new statement is also recorded as
 /// an exception to the overlapping statements that were removed entirely, because tenants often edit a policy by
 /// deleting it and setting another.
 pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], now: Timestamp) {
     let mut added_grants = BTreeMap::<_, Vec<_>>::new();
-    for (subject, is_imposed) in changes {
-        restrictions.set(subject.clone(), *is_imposed, now);
-        if let (Restriction::Denial { scope, description: detail }, false) = (subject, is_imposed)
+    for (restriction, is_imposed) in changes {
+        restrictions.set(restriction.clone(), *is_imposed, now);
+        if let (Restriction::Denial { scope, description }, false) = (restriction, is_imposed)
             && scope.ends_with(RESOURCE_TAGS_SUFFIX)
         {
-            restrictions.lift(Restriction::Hint { scope: scope.clone(), description: detail.clone() });
+            restrictions.lift(Restriction::IndirectDenial { scope: scope.clone(), description: description.clone() });
         }
 
-        if let (Restriction::Grant { scope, description: detail }, false) = (subject, is_imposed) {
-            added_grants.entry(scope).or_default().push((detail, parse_grant(detail)));
+        if let (Restriction::RevokedGrant { scope, description }, false) = (restriction, is_imposed) {
+            added_grants.entry(scope).or_default().push((description, parse_grant(description)));
         }
     }
 
     // Granting or withdrawing a statement again replaces its recorded withdrawals.
-    let changes_by_subject = BTreeMap::from_iter(changes.iter().map(|(subject, is_imposed)| (subject, *is_imposed)));
-    let replaced_withdrawals = restrictions.imposed().filter(|subject| {
-        let is_withdrawn = withdrawn_grant(subject).and_then(|grant| changes_by_subject.get(&grant).copied());
-        is_withdrawn.is_some_and(|is_withdrawn| !is_withdrawn || !changes_by_subject.contains_key(subject))
+    let change_by_restriction =
+        BTreeMap::from_iter(changes.iter().map(|(restriction, is_imposed)| (restriction, *is_imposed)));
+    let replaced_withdrawals = restrictions.imposed().filter(|restriction| {
+        let is_withdrawn = withdrawn_grant(restriction).and_then(|grant| change_by_restriction.get(&grant).copied());
+        is_withdrawn.is_some_and(|is_withdrawn| !is_withdrawn || !change_by_restriction.contains_key(restriction))
     });
-    Vec::from_iter(replaced_withdrawals.cloned()).into_iter().for_each(|subject| restrictions.lift(subject));
+    Vec::from_iter(replaced_withdrawals.cloned()).into_iter().for_each(|restriction| restrictions.lift(restriction));
 
     let mut exceptions = Vec::new();
-    for subject in restrictions.imposed() {
-        if let Restriction::Remainder { scope, withdrawn, description: detail } = subject
-            && let Some(scope_grants) = added_grants.get(scope).filter(|_| detail == NO_KEPT_STATEMENTS)
+    for restriction in restrictions.imposed() {
+        if let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } = restriction
+            && let Some(scope_grants) = added_grants.get(scope).filter(|_| description == NO_KEPT_STATEMENTS)
         {
-            let grant = parse_grant(withdrawn);
-            let parts =
-                scope_grants.iter().filter(|(_, other)| !intersection(&grant, other).is_empty()).take(REPLACEMENTS_MAX);
-            let parts = parts.filter(|_| is_latest_removal(restrictions, scope, withdrawn));
-            exceptions.extend(parts.map(|(detail, _)| remainder(scope, withdrawn, detail)));
+            let grant = parse_grant(withdrawn_text);
+            let parts = scope_grants
+                .iter()
+                .filter(|(_, other)| !intersection(&grant, other).is_empty())
+                .take(REPLACEMENT_STATEMENTS_MAX);
+            let parts = parts.filter(|_| has_no_withdrawn_replacement(restrictions, scope, withdrawn_text));
+            exceptions.extend(parts.map(|(description, _)| still_allowed_part(scope, withdrawn_text, description)));
         }
     }
 
     // A new grant that is not a policy statement, such as an ACL entry, becomes an exception to earlier wildcard
     // withdrawals that cover it.
-    for subject in restrictions.imposed() {
-        if let Restriction::Grant { scope, description: wildcard } = subject
+    for restriction in restrictions.imposed() {
+        if let Restriction::RevokedGrant { scope, description: wildcard } = restriction
             && let Some(scope_grants) = added_grants
                 .get(scope)
                 .filter(|_| wildcard.starts_with(WILDCARD_PREFIX) && !scope.ends_with(RESOURCE_TAGS_SUFFIX))
         {
             let covered_grants = scope_grants.iter().filter(|(_, grant)| grant_covers(&parse_grant(wildcard), grant));
-            exceptions.extend(covered_grants.map(|(detail, _)| remainder(scope, wildcard, detail)));
+            exceptions.extend(covered_grants.map(|(description, _)| still_allowed_part(scope, wildcard, description)));
         }
     }
 
@@ -161,17 +172,24 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
 
 /// Whether none of the statements that replaced this removed statement has been withdrawn in turn. Only such removals
 /// get new exceptions, because repeated edits would otherwise add a quadratic number of entries.
-fn is_latest_removal(restrictions: &Restrictions, scope: &str, statement: &str) -> bool {
-    replacements(restrictions, scope, statement).all(|detail| {
-        restrictions.is_imposed(&Restriction::Grant { scope: scope.into(), description: detail }) != Some(true)
+fn has_no_withdrawn_replacement(restrictions: &Restrictions, scope: &str, statement: &str) -> bool {
+    replacement_statements(restrictions, scope, statement).all(|description| {
+        restrictions.is_imposed(&Restriction::RevokedGrant { scope: scope.into(), description }) != Some(true)
     })
 }
 
 /// Returns the statements that were recorded as exceptions to the removal of `statement`.
-fn replacements(restrictions: &Restrictions, target_scope: &str, statement: &str) -> impl Iterator<Item = String> {
-    restrictions.imposed().filter_map(move |subject| {
-        let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return None };
-        (scope == target_scope && withdrawn == statement && detail.starts_with('{')).then(|| detail.clone())
+fn replacement_statements(
+    restrictions: &Restrictions,
+    target_scope: &str,
+    statement: &str,
+) -> impl Iterator<Item = String> {
+    restrictions.imposed().filter_map(move |restriction| {
+        let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } = restriction else {
+            return None;
+        };
+        (scope == target_scope && withdrawn_text == statement && description.starts_with('{'))
+            .then(|| description.clone())
     })
 }
 
@@ -184,85 +202,114 @@ pub const ANY_STATEMENT: &str = r#"{"Effect":"Allow"}"#;
 
 /// Whether the grant is an actual statement, and not a wildcard for all statements or rules. Such wildcards have only
 /// one field.
-fn is_single_statement(grant: &Value) -> bool {
+fn is_concrete_statement(grant: &Value) -> bool {
     grant.as_object().is_some_and(|fields| fields.len() > 1)
 }
 
-fn withdrawal(scope: &str, statement: &str, kept_statements: impl IntoIterator<Item = String>) -> Restriction {
-    remainder(scope, statement, &format!("[{}]", Vec::from_iter(BTreeSet::from_iter(kept_statements)).join(",")))
+fn statement_withdrawal(
+    scope: &str,
+    statement: &str,
+    kept_statements: impl IntoIterator<Item = String>,
+) -> Restriction {
+    still_allowed_part(
+        scope,
+        statement,
+        &format!("[{}]", Vec::from_iter(BTreeSet::from_iter(kept_statements)).join(",")),
+    )
 }
 
-/// If the subject is the withdrawal of a statement, returns that statement.
-pub(super) fn withdrawn_grant(subject: &Restriction) -> Option<Restriction> {
-    let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return None };
-    detail.starts_with('[').then(|| Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() })
+/// If the restriction is the withdrawal of a statement, returns the `RevokedGrant` entry for that statement.
+pub(super) fn withdrawn_grant(restriction: &Restriction) -> Option<Restriction> {
+    let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } = restriction else {
+        return None;
+    };
+    description
+        .starts_with('[')
+        .then(|| Restriction::RevokedGrant { scope: scope.clone(), description: withdrawn_text.clone() })
 }
 
-/// Whether the subject is an exception that no longer applies, because the same grant was withdrawn again later.
-pub fn is_outdated_exception(restrictions: &Restrictions, subject: &Restriction) -> bool {
-    let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return false };
-    !detail.starts_with('[')
-        && restrictions.get(subject)
-            < restrictions.get(&Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() })
+/// Whether the restriction is an exception that no longer applies, because the same grant was withdrawn again later.
+pub fn is_outdated_exception(restrictions: &Restrictions, restriction: &Restriction) -> bool {
+    let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } = restriction else {
+        return false;
+    };
+    !description.starts_with('[')
+        && restrictions.get(restriction)
+            < restrictions.get(&Restriction::RevokedGrant { scope: scope.clone(), description: withdrawn_text.clone() })
 }
 
-pub(super) fn remainder(scope: &str, withdrawn: &str, detail: &str) -> Restriction {
-    Restriction::Remainder { scope: scope.into(), withdrawn: withdrawn.into(), description: detail.into() }
+pub(super) fn still_allowed_part(scope: &str, withdrawn_text: &str, description: &str) -> Restriction {
+    Restriction::StillAllowedPart {
+        scope: scope.into(),
+        revoked_grant: withdrawn_text.into(),
+        description: description.into(),
+    }
 }
 
-/// Handles two overlapping statements of which two cells have each removed a different one. Each cell has recorded the
-/// other statement as kept, which is no longer true. Returns corrected withdrawals. `merged` must already include
-/// `new`, the entries from the other cell.
-pub fn resolve_mutual_removals(merged: &Restrictions, new: &Restrictions) -> BTreeSet<Restriction> {
+/// Corrects the withdrawals of two overlapping statements, when one cell has removed the first and another cell the
+/// second. Each cell has recorded the other statement as kept, which is no longer true. Returns the corrected
+/// withdrawals. `merged` must already include `received`, the entries from the other cell.
+pub fn resolve_mutual_removals(merged: &Restrictions, received: &Restrictions) -> BTreeSet<Restriction> {
     let merged = Withdrawals::new(merged);
-    let mut subjects = BTreeSet::new();
-    for (scope, withdrawals) in &Withdrawals::new(new).grants {
-        for remote in withdrawals.iter().filter(|remote| is_single_statement(&remote.grant)) {
-            let (removed_parts, kept_parts): (Vec<_>, Vec<_>) = remote.remainders.iter().partition(|part| {
-                merged.in_scope(scope).any(|local| local.grant == **part && local.remainders.contains(&remote.grant))
+    let mut resolved_withdrawals = BTreeSet::new();
+    for (scope, withdrawals) in &Withdrawals::new(received).grants {
+        for remote in withdrawals.iter().filter(|remote| is_concrete_statement(&remote.grant)) {
+            let (removed_parts, kept_parts): (Vec<_>, Vec<_>) = remote.still_allowed_parts.iter().partition(|part| {
+                merged
+                    .withdrawals_in_scope(scope)
+                    .any(|local| local.grant == **part && local.still_allowed_parts.contains(&remote.grant))
             });
             if !removed_parts.is_empty() {
-                subjects.insert(withdrawal(scope, &remote.text, kept_parts.into_iter().map(canonical_text)));
+                resolved_withdrawals.insert(statement_withdrawal(
+                    scope,
+                    &remote.text,
+                    kept_parts.into_iter().map(canonical_text),
+                ));
             }
         }
     }
 
-    subjects
+    resolved_withdrawals
 }
 
 /// Handles statements that two cells have both removed, so that the later entry has replaced the earlier one. For each
-/// removal in `repeated` that has replacement statements in `new`, returns a withdrawal that keeps only those
+/// removal in `repeated` that has replacement statements in `received`, returns a withdrawal that keeps only those
 /// replacements.
-pub fn resolve_repeated_removals(repeated: &Restrictions, new: &Restrictions) -> Vec<Restriction> {
-    let mut subjects = Vec::new();
-    for subject in repeated.imposed() {
-        if let Restriction::Grant { scope, description: detail } = subject
-            && replacements(new, scope, detail).next().is_some()
+pub fn resolve_repeated_removals(repeated: &Restrictions, received: &Restrictions) -> Vec<Restriction> {
+    let mut resolved_withdrawals = Vec::new();
+    for restriction in repeated.imposed() {
+        if let Restriction::RevokedGrant { scope, description } = restriction
+            && replacement_statements(received, scope, description).next().is_some()
         {
-            subjects.push(withdrawal(scope, detail, replacements(new, scope, detail)));
+            resolved_withdrawals.push(statement_withdrawal(
+                scope,
+                description,
+                replacement_statements(received, scope, description),
+            ));
         }
     }
 
-    subjects
+    resolved_withdrawals
 }
 
 struct Withdrawal {
-    /// Whether later entries can add remainders.
+    /// Whether later entries can add to `still_allowed_parts`.
     accepts_exceptions: bool,
     text: String,
     grant: Value,
-    remainders: Vec<Value>,
+    still_allowed_parts: Vec<Value>,
 }
 
 impl Withdrawal {
-    /// Whether `grant` allows some of the withdrawn access, and is not covered by one of the remainders.
+    /// Whether `grant` allows some of the withdrawn access, and is not covered by one of the parts that are still
+    /// allowed.
     fn affects(&self, grant: &Value) -> bool {
         (grant_covers(&self.grant, grant) || allows_part_of(grant, &self.grant))
-            && !self.remainders.iter().any(|remainder| grant_covers(remainder, grant))
+            && !self.still_allowed_parts.iter().any(|allowed_part| grant_covers(allowed_part, grant))
     }
 }
 
-/// The withdrawn grants and the added denials that are in force, by scope.
+/// The withdrawn grants and the imposed denials that are in force, by scope.
 #[derive(Default)]
 pub struct Withdrawals {
     grants: BTreeMap<String, Vec<Withdrawal>>,
@@ -276,54 +323,60 @@ impl Withdrawals {
         let mut withdrawals = Self::default();
         // If one request removed several statements and one of them was later granted again, the other withdrawals of
         // that request must not remove it. Entries of the same request have the same timestamp.
-        let mut restored_statements = BTreeMap::<_, Vec<_>>::new();
-        for (subject, entry) in restrictions.entries().filter(|(_, entry)| entry.is_lifted) {
-            if let Restriction::Denial { scope, description: detail } = subject {
-                withdrawals.lifted_denials.entry(detail.clone()).or_default().insert(scope.clone());
-            } else if let Restriction::Grant { scope, description: detail } = subject {
-                restored_statements
+        let mut regranted_statements = BTreeMap::<_, Vec<_>>::new();
+        for (restriction, entry) in restrictions.entries().filter(|(_, entry)| entry.is_lifted) {
+            if let Restriction::Denial { scope, description } = restriction {
+                withdrawals.lifted_denials.entry(description.clone()).or_default().insert(scope.clone());
+            } else if let Restriction::RevokedGrant { scope, description } = restriction {
+                regranted_statements
                     .entry((scope, Some(entry.imposed_at)))
                     .or_default()
-                    .extend(Some(parse_grant(detail)).filter(is_single_statement));
+                    .extend(Some(parse_grant(description)).filter(is_concrete_statement));
             }
         }
 
         let withdrawn_statements = BTreeSet::from_iter(restrictions.imposed().filter_map(withdrawn_grant));
-        let new_withdrawal = |text: &String, remainders, accepts_exceptions| Withdrawal {
+        let new_withdrawal = |text: &String, still_allowed_parts, accepts_exceptions| Withdrawal {
             accepts_exceptions,
             text: text.clone(),
             grant: parse_grant(text),
-            remainders,
+            still_allowed_parts,
         };
 
-        // `Grant` entries sort before `Remainder` entries, so each withdrawal is added before its exceptions.
-        for subject in restrictions
-            .imposed()
-            .filter(|subject| !withdrawn_statements.contains(subject) && !is_outdated_exception(restrictions, subject))
-        {
-            if let Restriction::Grant { scope, description: detail } = subject {
-                withdrawals.grants.entry(scope.clone()).or_default().push(new_withdrawal(detail, Vec::new(), true));
-            } else if let Restriction::Denial { scope, description: detail } = subject {
-                withdrawals.denials.entry(scope.clone()).or_default().push(detail.clone());
-            } else if let Restriction::Remainder { scope, withdrawn, description: detail } = subject {
+        // `RevokedGrant` entries sort before `StillAllowedPart` entries, so each withdrawal is added before its
+        // exceptions.
+        for restriction in restrictions.imposed().filter(|restriction| {
+            !withdrawn_statements.contains(restriction) && !is_outdated_exception(restrictions, restriction)
+        }) {
+            if let Restriction::RevokedGrant { scope, description } = restriction {
+                withdrawals.grants.entry(scope.clone()).or_default().push(new_withdrawal(
+                    description,
+                    Vec::new(),
+                    true,
+                ));
+            } else if let Restriction::Denial { scope, description } = restriction {
+                withdrawals.denials.entry(scope.clone()).or_default().push(description.clone());
+            } else if let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } =
+                restriction
+            {
                 let scope_withdrawals = withdrawals.grants.entry(scope.clone()).or_default();
                 match (
-                    parse_grant(detail),
+                    parse_grant(description),
                     scope_withdrawals
                         .iter_mut()
-                        .find(|existing| existing.accepts_exceptions && existing.text == *withdrawn),
+                        .find(|existing| existing.accepts_exceptions && existing.text == *withdrawn_text),
                 ) {
                     (Value::Array(mut kept_statements), _) => {
-                        let imposed_at = restrictions.get(subject).map(|entry| entry.imposed_at);
+                        let imposed_at = restrictions.get(restriction).map(|entry| entry.imposed_at);
                         kept_statements
-                            .extend(restored_statements.get(&(scope, imposed_at)).into_iter().flatten().cloned());
+                            .extend(regranted_statements.get(&(scope, imposed_at)).into_iter().flatten().cloned());
                         scope_withdrawals.push(new_withdrawal(
-                            withdrawn,
+                            withdrawn_text,
                             kept_statements,
-                            detail == NO_KEPT_STATEMENTS,
+                            description == NO_KEPT_STATEMENTS,
                         ));
                     }
-                    (exception, Some(withdrawal)) => withdrawal.remainders.push(exception),
+                    (exception, Some(withdrawal)) => withdrawal.still_allowed_parts.push(exception),
                     (_, None) => {}
                 }
             }
@@ -332,11 +385,11 @@ impl Withdrawals {
         withdrawals
     }
 
-    pub fn is_lifted_anywhere(&self, denial: &str) -> bool {
+    pub fn is_denial_lifted_in_any_scope(&self, denial: &str) -> bool {
         self.lifted_denials.contains_key(denial)
     }
 
-    pub fn is_lifted(&self, scope: &str, denial: &str) -> bool {
+    pub fn is_denial_lifted(&self, scope: &str, denial: &str) -> bool {
         self.lifted_denials.get(denial).is_some_and(|scopes| scopes.contains(scope))
     }
 
@@ -345,31 +398,44 @@ impl Withdrawals {
     }
 
     pub fn withdrawn_grants(&self, scope: &str) -> impl Iterator<Item = &String> {
-        self.in_scope(scope).map(|withdrawal| &withdrawal.text)
+        self.withdrawals_in_scope(scope).map(|withdrawal| &withdrawal.text)
     }
 
     /// Returns the statements that the scope's withdrawals have kept, and that were not withdrawn later.
-    pub fn kept_statements(&self, scope: &str) -> impl Iterator<Item = String> {
-        let remainders = self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders).map(canonical_text);
-        remainders.filter(move |statement| self.withdrawn_grants(scope).all(|withdrawn| withdrawn != statement))
+    pub fn still_allowed_statements(&self, scope: &str) -> impl Iterator<Item = String> {
+        let still_allowed_parts =
+            self.withdrawals_in_scope(scope).flat_map(|withdrawal| &withdrawal.still_allowed_parts).map(canonical_text);
+        still_allowed_parts
+            .filter(move |statement| self.withdrawn_grants(scope).all(|withdrawn_text| withdrawn_text != statement))
     }
 
-    pub fn added_denials(&self, scope: &str) -> impl Iterator<Item = &String> {
+    pub fn imposed_denials(&self, scope: &str) -> impl Iterator<Item = &String> {
         let scope_denials = self.denials.get(scope).map_or(&[][..], Vec::as_slice);
         let predecessor_denials = self.denials.get(&predecessors::predecessor_scope(scope)).into_iter().flatten();
         scope_denials.iter().chain(predecessor_denials.filter(|denial| !scope_denials.contains(denial)))
     }
 
     pub fn is_withdrawn(&self, scope: &str, grant: &Value) -> bool {
-        self.in_scope(scope).any(|withdrawal| withdrawal.affects(grant))
+        self.withdrawals_in_scope(scope).any(|withdrawal| withdrawal.affects(grant))
     }
 
-    /// Whether exactly this statement was withdrawn, and its remainders are among `present_statements`.
-    pub fn is_superseded(&self, scope: &str, statement: &Value, present_statements: &BTreeSet<String>) -> bool {
-        self.in_scope(scope).filter(|withdrawal| withdrawal.text == canonical_text(statement)).any(|withdrawal| {
-            !withdrawal.remainders.is_empty()
-                && withdrawal.remainders.iter().all(|part| present_statements.contains(&canonical_text(part)))
-        })
+    /// Whether exactly this statement was withdrawn, and its parts that are still allowed are among
+    /// `present_statements`.
+    pub fn is_replaced_by_allowed_parts(
+        &self,
+        scope: &str,
+        statement: &Value,
+        present_statements: &BTreeSet<String>,
+    ) -> bool {
+        self.withdrawals_in_scope(scope).filter(|withdrawal| withdrawal.text == canonical_text(statement)).any(
+            |withdrawal| {
+                !withdrawal.still_allowed_parts.is_empty()
+                    && withdrawal
+                        .still_allowed_parts
+                        .iter()
+                        .all(|part| present_statements.contains(&canonical_text(part)))
+            },
+        )
     }
 
     /// The parts of withdrawn statements that are still allowed.
@@ -379,18 +445,19 @@ impl Withdrawals {
         let mut visited_parts = BTreeSet::new();
         let mut parts = Vec::new();
 
-        while let Some(part) = pending_parts.pop_front().filter(|_| visited_parts.len() < SPLITS_MAX) {
+        while let Some(part) = pending_parts.pop_front().filter(|_| visited_parts.len() < EXAMINED_PARTS_MAX) {
             if !visited_parts.insert(part.to_string()) || parts.iter().any(|other| grant_covers(other, &part)) {
                 continue;
             }
 
             // Prefer a withdrawal that covers the whole part, because it splits the part exactly.
-            let applicable_withdrawals = || self.in_scope(scope).filter(|withdrawal| withdrawal.affects(&part));
+            let applicable_withdrawals =
+                || self.withdrawals_in_scope(scope).filter(|withdrawal| withdrawal.affects(&part));
             match applicable_withdrawals()
                 .find(|withdrawal| grant_covers(&withdrawal.grant, &part))
                 .or_else(|| applicable_withdrawals().next())
             {
-                Some(withdrawal) => pending_parts.extend(self.split(scope, &part, withdrawal)),
+                Some(withdrawal) => pending_parts.extend(self.parts_after_withdrawal(scope, &part, withdrawal)),
                 None => parts.push(part),
             }
         }
@@ -399,21 +466,26 @@ impl Withdrawals {
     }
 
     /// Returns the parts of a grant that remain after one withdrawal.
-    fn split(&self, scope: &str, grant: &Value, withdrawal: &Withdrawal) -> Vec<Value> {
-        let mut candidates = Vec::from_iter(&withdrawal.remainders);
+    fn parts_after_withdrawal(&self, scope: &str, grant: &Value, withdrawal: &Withdrawal) -> Vec<Value> {
+        let mut candidates = Vec::from_iter(&withdrawal.still_allowed_parts);
         // If the withdrawal covers only part of the grant, the rest may not be expressible, because a wildcard pattern
-        // cannot exclude values. The remainders of other withdrawals may describe some of that rest, so try them too.
+        // cannot exclude values. The parts that other withdrawals still allow may describe some of that rest, so try
+        // them too.
         if !grant_covers(&withdrawal.grant, grant) {
-            candidates.extend(self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders));
+            candidates.extend(self.withdrawals_in_scope(scope).flat_map(|withdrawal| &withdrawal.still_allowed_parts));
         }
 
-        let kept_parts = candidates.into_iter().flat_map(|remainder| {
-            if grant_covers(grant, remainder) { vec![remainder.clone()] } else { intersection(grant, remainder) }
+        let kept_parts = candidates.into_iter().flat_map(|allowed_part| {
+            if grant_covers(grant, allowed_part) {
+                vec![allowed_part.clone()]
+            } else {
+                intersection(grant, allowed_part)
+            }
         });
         kept_parts.chain(differences(grant, &withdrawal.grant)).filter(|part| !withdrawal.affects(part)).collect()
     }
 
-    fn in_scope(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
+    fn withdrawals_in_scope(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
         self.grants.get(scope).into_iter().chain(self.grants.get(&predecessors::predecessor_scope(scope))).flatten()
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 use serde_json::json;
 
 /// Records each edit in `history`, and returns the parts of the first statement that a recovery would keep.
-fn recover(history: &[&Value]) -> Vec<Value> {
+fn parts_kept_after_edits(history: &[&Value]) -> Vec<Value> {
     let allow = |statement: &&Value| {
         let mut statement = (*statement).clone();
         statement["Effect"] = "Allow".into();
@@ -14,7 +14,7 @@ fn recover(history: &[&Value]) -> Vec<Value> {
     };
     let policies = Vec::from_iter(history.iter().map(allow));
 
-    let mut kept_statements = restrict(&policies[0], &record_edits(&policies, 1));
+    let mut kept_statements = apply_restrictions(&policies[0], &record_edits(&policies, 1));
     kept_statements.iter_mut().filter_map(Value::as_object_mut).for_each(|fields| drop(fields.remove("Effect")));
     kept_statements
 }
@@ -23,7 +23,7 @@ fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
     let grants = |policy: &[Value]| {
         policy
             .iter()
-            .map(|statement| Restriction::Grant { scope: "a".into(), description: canonical_text(statement) })
+            .map(|statement| Restriction::RevokedGrant { scope: "a".into(), description: canonical_text(statement) })
             .collect()
     };
 
@@ -34,7 +34,7 @@ fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
     restrictions
 }
 
-fn restrict(policy: &[Value], restrictions: &Restrictions) -> Vec<Value> {
+fn apply_restrictions(policy: &[Value], restrictions: &Restrictions) -> Vec<Value> {
     Withdrawals::new(restrictions).still_allowed_parts("a", policy)
 }
 
@@ -45,9 +45,11 @@ fn condition(operator: &str, values: impl Into<Value>) -> Value {
 fn assert_common_part(first: &Value, second: &Value, common: &Value) {
     let unrelated = json!({ "Rule": "unrelated" });
     for (before, after) in [(first, second), (second, first)] {
-        let [recovered] = &recover(&[before, after])[..] else { panic!("{before} was replaced with {after}") };
+        let [recovered] = &parts_kept_after_edits(&[before, after])[..] else {
+            panic!("{before} was replaced with {after}")
+        };
         assert!(grant_covers(recovered, common) && grant_covers(common, recovered), "{recovered} is not {common}");
-        let [recovered_after_removal] = &recover(&[before, &unrelated, after])[..] else {
+        let [recovered_after_removal] = &parts_kept_after_edits(&[before, &unrelated, after])[..] else {
             panic!("{before} was removed first")
         };
         assert!(
@@ -56,10 +58,10 @@ fn assert_common_part(first: &Value, second: &Value, common: &Value) {
         );
 
         assert!(
-            recover(&[before, &unrelated, after, &unrelated]).is_empty(),
+            parts_kept_after_edits(&[before, &unrelated, after, &unrelated]).is_empty(),
             "nothing must remain after both statements were removed"
         );
-        assert!(recover(&[before, after, &unrelated]).is_empty(), "{after} was removed too");
+        assert!(parts_kept_after_edits(&[before, after, &unrelated]).is_empty(), "{after} was removed too");
     }
 }
 
@@ -115,12 +117,12 @@ fn replaced_statement_recovers_as_the_common_part() {
 
     let account = json!({ "Principal": { "AWS": "arn:aws:iam::1:root" } });
     let user = json!({ "Principal": { "AWS": ["arn:aws:iam::1:user/a", "arn:aws:iam::1:user/a ID"] } });
-    let mut delegated = account.clone();
-    delegated["Condition"] = json!({ "ArnEquals": { "aws:PrincipalArn": "arn:aws:iam::1:user/a" } });
-    assert_common_part(&account, &user, &delegated);
+    let mut account_limited_to_user = account.clone();
+    account_limited_to_user["Condition"] = json!({ "ArnEquals": { "aws:PrincipalArn": "arn:aws:iam::1:user/a" } });
+    assert_common_part(&account, &user, &account_limited_to_user);
 }
 
-const KEYS: [&str; 4] = ["a/1", "a/2", "b/1", "b/2"];
+const OBJECT_KEYS: [&str; 4] = ["a/1", "a/2", "b/1", "b/2"];
 
 /// Returns all policies that list up to two of the test patterns, in one statement or in two.
 fn policies() -> Vec<Vec<Value>> {
@@ -155,8 +157,8 @@ fn for_each_history(mut check: impl FnMut([Vec<Value>; 3])) {
 #[test]
 fn recovered_policy_keeps_common_access_and_drops_revoked_access() {
     for_each_history(|history| {
-        let result = restrict(&history[0], &record_edits(&history, 1));
-        for key in KEYS {
+        let result = apply_restrictions(&history[0], &record_edits(&history, 1));
+        for key in OBJECT_KEYS {
             let [first, second, last] = history.each_ref().map(|policy| allows(policy, key));
             let is_correct = if allows(&result, key) { first && last } else { !(first && second && last) };
             assert!(is_correct, "{key}: {} gives {}", json!(history), json!(result));
@@ -169,14 +171,14 @@ fn concurrent_edits_in_two_cells_both_apply() {
     for_each_history(|history| {
         let [original, local, remote] = &history;
         let is_narrowed = local.iter().all(|part| original.iter().any(|statement| grant_covers(statement, part)));
-        for time in [1, 3] {
+        for remote_edit_time_ms in [1, 3] {
             let local_restrictions = record_edits(&[original.clone(), local.clone()], 2);
-            let result = restrict(
+            let result = apply_restrictions(
                 local,
-                &record_edits(&[original.clone(), remote.clone()], time).newer_than(&local_restrictions),
+                &record_edits(&[original.clone(), remote.clone()], remote_edit_time_ms).newer_than(&local_restrictions),
             );
 
-            for key in KEYS {
+            for key in OBJECT_KEYS {
                 let [before, allowed_locally, allowed_remotely] = history.each_ref().map(|policy| allows(policy, key));
                 let is_correct = if allows(&result, key) {
                     allowed_locally && (allowed_remotely || !before)
@@ -199,6 +201,6 @@ fn statement_without_provable_common_part_is_dropped() {
         (json!({ "Resource": "aba" }), json!({ "Resource": "ab*ba" })),
         (json!({ "Principal": { "AWS": "1" } }), json!({ "Principal": { "AWS": "arn:aws:iam::2:user/a" } })),
     ] {
-        assert!(recover(&[&before, &after]).is_empty(), "{before} was replaced with {after}");
+        assert!(parts_kept_after_edits(&[&before, &after]).is_empty(), "{before} was replaced with {after}");
     }
 }

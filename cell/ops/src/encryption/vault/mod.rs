@@ -3,8 +3,8 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_limits::encryption::{
-    VAULT_ATTEMPTS, VAULT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_PAUSES_MAX, VAULT_RESPONSE_BYTES_MAX,
-    VAULT_RETRY_PAUSE, VAULT_TIMEOUT,
+    VAULT_ATTEMPTS_MAX, VAULT_CONCURRENT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_RESPONSE_BYTES_MAX, VAULT_RETRY_PAUSE,
+    VAULT_TIMEOUT, VAULT_TOTAL_RETRY_PAUSE_MAX,
 };
 use bulkhead_model::text::without_bom;
 use bulkhead_service::{
@@ -62,7 +62,7 @@ impl VaultKeyConfig {
     /// Returns a message that gives the invalid value and the allowed values.
     pub fn check(&self) -> Result<(), String> {
         let address = &self.address;
-        if !is_confidential(&address.parse().unwrap_or_default()) {
+        if !is_tls_or_loopback(&address.parse().unwrap_or_default()) {
             return Err(format!(
                 "address is {address:?}, but must begin with https:// (http:// is allowed only for loopback addresses)"
             ));
@@ -84,21 +84,21 @@ impl VaultKeyConfig {
 }
 
 /// Whether a token that is sent to this address is encrypted in transit or stays on this machine.
-fn is_confidential(uri: &Uri) -> bool {
+fn is_tls_or_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     uri.scheme_str() == Some("https") || (uri.scheme_str() == Some("http") && is_local)
 }
 
-/// Returns the target of a redirect from `from`, if the connection to it protects the token equally well. A Vault
-/// standby redirects to the active server.
+/// Returns the target of a redirect from `from`, if the connection to it protects the token equally well. Redirects
+/// occur because a standby Vault server sends clients to the active one.
 fn redirect_target(from: &Uri, headers: &HeaderMap) -> Option<Uri> {
     let to: Uri = headers.get(header::LOCATION)?.to_str().ok()?.parse().ok()?;
     let to = match to.authority() {
         Some(_) => to,
         None => format!("{}://{}{to}", from.scheme()?, from.authority()?).parse().ok()?,
     };
-    (to.scheme() == from.scheme() && is_confidential(&to)).then_some(to)
+    (to.scheme() == from.scheme() && is_tls_or_loopback(&to)).then_some(to)
 }
 
 /// The version of the Transit key that produced a ciphertext, which begins like `vault:v3:`.
@@ -107,7 +107,7 @@ pub fn ciphertext_key_version(ciphertext: &[u8]) -> Option<u32> {
 }
 
 /// The result of one request to Vault.
-enum Attempt {
+enum AttemptOutcome {
     Succeeded(Value),
     Redirected(Uri),
     /// A retry may succeed, but not before `retry_after` has passed.
@@ -120,7 +120,7 @@ enum Attempt {
 
 /// The client for one key.
 pub struct VaultClient {
-    key: VaultKeyConfig,
+    config: VaultKeyConfig,
     pool: Pool<client::Body>,
     call_permits: Semaphore,
     tasks: Tasks,
@@ -131,15 +131,15 @@ impl VaultClient {
     ///
     /// # Errors
     /// Fails if the CA certificates for verifying the server cannot be loaded.
-    pub fn new(key: &VaultKeyConfig, directory: &Path, tasks: Tasks) -> Result<Self, String> {
-        let tls = key.address.starts_with("https://").then(|| match &key.ca_file {
+    pub fn new(config: &VaultKeyConfig, directory: &Path, tasks: Tasks) -> Result<Self, String> {
+        let tls = config.address.starts_with("https://").then(|| match &config.ca_file {
             Some(file) => tls::client_config_with_ca_file(&directory.join(file)),
             None => tls::client_config_with_system_roots(),
         });
         let tls = tls.transpose().map_err(|error| error.to_string())?;
         let pool = Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(VAULT_RESPONSE_BYTES_MAX)));
-        let key = VaultKeyConfig { token_file: directory.join(&key.token_file), ..key.clone() };
-        Ok(Self { key, pool, call_permits: Semaphore::new(VAULT_CALLS_MAX), tasks })
+        let config = VaultKeyConfig { token_file: directory.join(&config.token_file), ..config.clone() };
+        Ok(Self { config, pool, call_permits: Semaphore::new(VAULT_CONCURRENT_CALLS_MAX), tasks })
     }
 
     /// # Errors
@@ -147,7 +147,7 @@ impl VaultClient {
     pub async fn encrypt(&self, plaintext: &[u8]) -> Result<Vec<u8>, String> {
         let request_body = Value::from_iter([
             ("plaintext", Value::from(BASE64.encode(plaintext))),
-            ("key_version", self.key.version.unwrap_or(0).into()),
+            ("key_version", self.config.version.unwrap_or(0).into()),
         ]);
         Ok(self.call_transit("encrypt", &request_body, "ciphertext").await?.into_bytes())
     }
@@ -157,7 +157,7 @@ impl VaultClient {
     pub async fn decrypt(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
         let request_body = Value::from_iter([("ciphertext", String::from_utf8_lossy(wrapped))]);
         let plaintext = self.call_transit("decrypt", &request_body, "plaintext").await?;
-        BASE64.decode(plaintext).map_err(|_| format!("{} returned invalid base64", self.key.address))
+        BASE64.decode(plaintext).map_err(|_| format!("{} returned invalid base64", self.config.address))
     }
 
     /// Extends the lease of the token, and returns its new duration.
@@ -167,12 +167,14 @@ impl VaultClient {
     pub async fn renew_token(&self) -> Result<Duration, String> {
         let response = self.call("auth/token/renew-self", "renew-self", "{}").await?;
         let seconds = response["auth"]["lease_duration"].as_u64();
-        seconds.map(Duration::from_secs).ok_or_else(|| format!("{} returned no lease for renew-self", self.key.address))
+        seconds
+            .map(Duration::from_secs)
+            .ok_or_else(|| format!("{} returned no lease for renew-self", self.config.address))
     }
 
     /// Calls the Transit engine, and returns one field of the response.
     async fn call_transit(&self, action: &str, request_body: &Value, field: &str) -> Result<String, String> {
-        let VaultKeyConfig { address, mount, key, .. } = &self.key;
+        let VaultKeyConfig { address, mount, key, .. } = &self.config;
         let response = self.call(&format!("{mount}/{action}/{key}"), action, &request_body.to_string()).await?;
         let text = response["data"][field].as_str();
         text.map(str::to_owned).ok_or_else(|| format!("{address} returned no {field} for {action}"))
@@ -182,22 +184,22 @@ impl VaultClient {
     /// retry.
     fn call<'a>(&'a self, path: &'a str, action: &'a str, body: &'a str) -> BoxFuture<'a, Result<Value, String>> {
         Box::pin(async move {
-            let address = self.key.address.trim_end_matches('/');
+            let address = self.config.address.trim_end_matches('/');
             let initial_uri: Uri = format!("{address}/v1/{path}")
                 .parse()
                 .map_err(|error| format!("{address} is not a valid address: {error}"))?;
             let attempts = async {
                 let mut uri = initial_uri.clone();
                 let mut total_pause = Duration::ZERO;
-                for attempt in 1..=VAULT_ATTEMPTS {
-                    match self.attempt(&uri, action, body).await {
-                        Attempt::Succeeded(response) => return Ok(response),
-                        Attempt::Rejected(reason) => return Err(reason),
-                        Attempt::Redirected(to) => uri = to,
-                        Attempt::Unavailable { reason, retry_after } => {
+                for attempt in 1..=VAULT_ATTEMPTS_MAX {
+                    match self.send_once(&uri, action, body).await {
+                        AttemptOutcome::Succeeded(response) => return Ok(response),
+                        AttemptOutcome::Rejected(reason) => return Err(reason),
+                        AttemptOutcome::Redirected(to) => uri = to,
+                        AttemptOutcome::Unavailable { reason, retry_after } => {
                             let pause = retry_after.max(VAULT_RETRY_PAUSE * (1 << (attempt - 1)));
                             total_pause = total_pause.saturating_add(pause);
-                            if attempt == VAULT_ATTEMPTS || total_pause > VAULT_PAUSES_MAX {
+                            if attempt == VAULT_ATTEMPTS_MAX || total_pause > VAULT_TOTAL_RETRY_PAUSE_MAX {
                                 return Err(reason);
                             }
 
@@ -209,7 +211,7 @@ impl VaultClient {
                     }
                 }
 
-                Err(format!("{address} still redirects {action} after {VAULT_ATTEMPTS} requests"))
+                Err(format!("{address} still redirects {action} after {VAULT_ATTEMPTS_MAX} requests"))
             };
 
             let timeout_error = |_| format!("{address} did not answer within {} s", VAULT_TIMEOUT.as_secs());
@@ -217,19 +219,19 @@ impl VaultClient {
         })
     }
 
-    async fn attempt(&self, uri: &Uri, action: &str, body: &str) -> Attempt {
-        let address = &self.key.address;
+    async fn send_once(&self, uri: &Uri, action: &str, body: &str) -> AttemptOutcome {
+        let address = &self.config.address;
         let _permit = self.call_permits.acquire().await.expect("the semaphore is never closed");
         let request = match self.build_request(uri, body).await {
             Ok(request) => request,
-            Err(reason) => return Attempt::Rejected(reason),
+            Err(reason) => return AttemptOutcome::Rejected(reason),
         };
 
         let (head, body) = match self.pool.request(request).await {
             Ok(response) => response.into_parts(),
             Err(reason) => {
                 let reason = format!("{address} cannot be reached: {}", ClientError::from_pool(&reason));
-                return Attempt::Unavailable { reason, retry_after: Duration::ZERO };
+                return AttemptOutcome::Unavailable { reason, retry_after: Duration::ZERO };
             }
         };
 
@@ -237,11 +239,11 @@ impl VaultClient {
         // Quote only the `errors` field of the response, because other fields may contain secrets.
         let reason = format!("{address} rejected {action} with status {}: {}", head.status, response["errors"]);
         match head.status {
-            status if status.is_success() => Attempt::Succeeded(response),
+            status if status.is_success() => AttemptOutcome::Succeeded(response),
             StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {
                 match redirect_target(uri, &head.headers) {
-                    Some(to) => Attempt::Redirected(to),
-                    None => Attempt::Rejected(format!(
+                    Some(to) => AttemptOutcome::Redirected(to),
+                    None => AttemptOutcome::Rejected(format!(
                         "{address} redirected {action} to a different scheme, or to http:// on another machine. The \
                          token was not sent there; correct Vault's api_addr"
                     )),
@@ -254,18 +256,18 @@ impl VaultClient {
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT => {
                 let seconds = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-                Attempt::Unavailable { reason, retry_after: Duration::from_secs(seconds.unwrap_or(0)) }
+                AttemptOutcome::Unavailable { reason, retry_after: Duration::from_secs(seconds.unwrap_or(0)) }
             }
-            StatusCode::FORBIDDEN => Attempt::Rejected(format!(
+            StatusCode::FORBIDDEN => AttemptOutcome::Rejected(format!(
                 "{reason}. The token in {} has expired or lacks the required permission",
-                self.key.token_file.display()
+                self.config.token_file.display()
             )),
-            _ => Attempt::Rejected(reason),
+            _ => AttemptOutcome::Rejected(reason),
         }
     }
 
     async fn build_request(&self, uri: &Uri, body: &str) -> Result<Request<client::Body>, String> {
-        let VaultKeyConfig { address, token_file, namespace, .. } = &self.key;
+        let VaultKeyConfig { address, token_file, namespace, .. } = &self.config;
         let file = token_file.clone();
         let token =
             self.tasks.run_blocking_work(move || std::fs::read_to_string(file)).await.map_err(std::io::Error::other);

@@ -1,8 +1,8 @@
-//! Tests of the client against a scripted Vault on loopback.
+//! Tests of the Vault client against a mock server that listens on a loopback address and returns scripted responses.
 
 use super::{VaultClient, VaultKeyConfig, ciphertext_key_version, redirect_target};
 use axum::{Router, response::IntoResponse as _};
-use bulkhead_cell_limits::encryption::VAULT_ATTEMPTS;
+use bulkhead_cell_limits::encryption::VAULT_ATTEMPTS_MAX;
 use bulkhead_service::{
     Env,
     http::{ListenerOptions, ServerHandle, serve},
@@ -16,15 +16,15 @@ const CIPHERTEXT: &str = "vault:v12:AAAA";
 /// A status with its headers.
 type ScriptedResponse = (u16, HeaderMap);
 
-struct Server {
+struct MockVault {
     address: String,
     /// The token of each request.
-    tokens: Arc<Mutex<Vec<HeaderValue>>>,
+    received_tokens: Arc<Mutex<Vec<HeaderValue>>>,
     env: Env,
     _server_handle: ServerHandle,
 }
 
-impl Server {
+impl MockVault {
     /// Starts a server that sends the scripted responses first and then succeeds.
     async fn start(script: impl IntoIterator<Item = ScriptedResponse>) -> Self {
         let script = Arc::new(Mutex::new(script.into_iter().collect::<VecDeque<_>>()));
@@ -45,20 +45,28 @@ impl Server {
 
         let server_handle =
             serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("vault"), routes).await.expect("a free port");
-        Self { address: format!("http://{}", server_handle.address), tokens, env, _server_handle: server_handle }
+        Self {
+            address: format!("http://{}", server_handle.address),
+            received_tokens: tokens,
+            env,
+            _server_handle: server_handle,
+        }
     }
 
     async fn encrypt(&self) -> Result<Vec<u8>, String> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         // The byte order mark must not be sent as part of the token.
         std::fs::write(dir.path().join("token"), "\u{feff}secret\n").expect("writable");
-        let key = format!("address = '{}'\nkey = 'root'\ntoken_file = 'token'", self.address);
-        let key: VaultKeyConfig = toml::from_str(&key).expect("valid");
-        VaultClient::new(&key, dir.path(), self.env.tasks.clone()).expect("no TLS").encrypt(b"key").await
+        let config_text = format!("address = '{}'\nkey = 'root'\ntoken_file = 'token'", self.address);
+        let config: VaultKeyConfig = toml::from_str(&config_text).expect("valid");
+        VaultClient::new(&config, dir.path(), self.env.tasks.clone())
+            .expect("the client needs no CA certificates for http://")
+            .encrypt(b"key")
+            .await
     }
 
     fn request_count(&self) -> usize {
-        self.tokens.lock().len()
+        self.received_tokens.lock().len()
     }
 }
 
@@ -73,14 +81,14 @@ fn header_map(name: header::HeaderName, value: &str) -> HeaderMap {
 #[tokio::test]
 async fn transient_statuses_are_retried() {
     for code in [412, 429, 503] {
-        let server = Server::start([status(code)]).await;
+        let server = MockVault::start([status(code)]).await;
         assert_eq!(server.encrypt().await, Ok(CIPHERTEXT.into()), "{code}");
     }
 }
 
 #[tokio::test]
 async fn retries_and_redirects_are_bounded_and_rejection_is_final() {
-    let attempts = VAULT_ATTEMPTS as usize;
+    let attempts = VAULT_ATTEMPTS_MAX as usize;
     for (scripted_response, expected_requests, reason) in [
         (status(503), attempts, "503"),
         ((307, header_map(header::LOCATION, "/v1/again")), attempts, "still redirects"),
@@ -88,7 +96,7 @@ async fn retries_and_redirects_are_bounded_and_rejection_is_final() {
         (status(400), 1, "scripted"),
         (status(403), 1, "has expired"),
     ] {
-        let server = Server::start(vec![scripted_response; 100]).await;
+        let server = MockVault::start(vec![scripted_response; 100]).await;
         let error = server.encrypt().await.expect_err(reason);
         assert!(error.contains(reason) && !error.contains("secret"), "{error}");
         assert_eq!(server.request_count(), expected_requests, "{error}");
@@ -97,11 +105,11 @@ async fn retries_and_redirects_are_bounded_and_rejection_is_final() {
 
 #[tokio::test]
 async fn redirect_to_active_server_is_followed_with_token() {
-    let active = Server::start([]).await;
+    let active = MockVault::start([]).await;
     let location = format!("{}/v1/transit/encrypt/root", active.address);
-    let standby = Server::start([(307, header_map(header::LOCATION, &location))]).await;
+    let standby = MockVault::start([(307, header_map(header::LOCATION, &location))]).await;
     assert_eq!(standby.encrypt().await, Ok(CIPHERTEXT.into()));
-    assert_eq!(*active.tokens.lock(), ["secret"]);
+    assert_eq!(*active.received_tokens.lock(), ["secret"]);
 }
 
 #[test]

@@ -10,12 +10,12 @@ use crate::{
 };
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError,
-    archive::{ArchiveError, delta::expand},
+    archive::{ArchiveError, delta::expand_step},
     body::{Body, BodyError, BodyStream},
     error::DigestKind,
 };
 use bulkhead_pieces::{
-    delta::{DeltaStep, QUERY_PARAMETER},
+    delta::{DELTA_QUERY_PARAMETER, DeltaStep},
     frame::{FrameError, FrameHeader, HEADER_BYTES},
     limits::{BASE_DELTA_STEPS_MAX, BYTES_PER_DELTA_STEP, LITERAL_BYTES_MAX, STEP_OVERHEAD_BYTES_MAX},
 };
@@ -34,7 +34,7 @@ use std::sync::Arc;
 pub struct DecodeErrorSlot(Option<Arc<Mutex<Option<Error>>>>);
 
 impl DecodeErrorSlot {
-    pub fn take_or(&self, error: OpError) -> Error {
+    pub fn take_or_convert(&self, error: OpError) -> Error {
         self.0.as_ref().and_then(|slot| slot.lock().take()).unwrap_or_else(|| error.into())
     }
 }
@@ -44,7 +44,7 @@ pub fn decoded_object_body(
     cx: &mut RequestContext,
     declaration: BodyDeclaration,
 ) -> Result<(Body, DecodeErrorSlot), Error> {
-    let Some(len) = byte_count_parameter(cx, QUERY_PARAMETER)? else {
+    let Some(len) = byte_count_parameter(cx, DELTA_QUERY_PARAMETER)? else {
         return Ok((cx.take_object_body(declaration)?, DecodeErrorSlot::default()));
     };
     let caller = signed_caller(cx)?;
@@ -55,7 +55,7 @@ pub fn decoded_object_body(
 
     let Body { stream: input, mut declared_digests, .. } = cx.take_object_body(declaration)?;
     let decoder = Decoder {
-        cell: cx.cell().clone(),
+        node: cx.node().clone(),
         caller,
         meter: cx.meter()?,
         input: input.fuse().boxed(),
@@ -63,7 +63,7 @@ pub fn decoded_object_body(
         sha256: declared_digests.sha256.take().map(|expected_hash| (expected_hash, Sha256::new())),
         remaining_bytes: len,
         remaining_steps: BASE_DELTA_STEPS_MAX + len / BYTES_PER_DELTA_STEP,
-        step_bytes: stream::empty().boxed(),
+        current_step_stream: stream::empty().boxed(),
         error_slot: Arc::default(),
     };
 
@@ -75,7 +75,7 @@ pub fn decoded_object_body(
 }
 
 struct Decoder {
-    cell: NodeContext,
+    node: NodeContext,
     caller: Caller,
     meter: Arc<TrafficMeter>,
     input: BodyStream,
@@ -85,8 +85,8 @@ struct Decoder {
     sha256: Option<([u8; 32], Sha256)>,
     remaining_bytes: u64,
     remaining_steps: u64,
-    /// The remaining bytes of the current step.
-    step_bytes: BoxStream<'static, Result<Bytes, ArchiveError>>,
+    /// The stream of the current step's remaining bytes.
+    current_step_stream: BoxStream<'static, Result<Bytes, ArchiveError>>,
     error_slot: Arc<Mutex<Option<Error>>>,
 }
 
@@ -107,11 +107,11 @@ impl Decoder {
 
     async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
-            if let Some(bytes) = self.step_bytes.try_next().await? {
+            if let Some(bytes) = self.current_step_stream.try_next().await? {
                 return Ok(Some(bytes));
             }
             let Some(step) = self.next_step().await? else { return Ok(None) };
-            self.step_bytes = expand(&self.cell, &self.caller, step).await?;
+            self.current_step_stream = expand_step(&self.node, &self.caller, step).await?;
         }
     }
 
@@ -119,7 +119,7 @@ impl Decoder {
         let header_bytes = self.read(HEADER_BYTES).await?;
         if header_bytes.is_empty() {
             let is_mismatch =
-                self.sha256.take().is_some_and(|(expected_hash, actual)| expected_hash[..] != actual.finalize()[..]);
+                self.sha256.take().is_some_and(|(expected_hash, hasher)| expected_hash[..] != hasher.finalize()[..]);
             return if is_mismatch { Err(OpError::BadDigest(DigestKind::ContentSha256).into()) } else { Ok(None) };
         }
 
@@ -136,14 +136,14 @@ impl Decoder {
         self.meter.charge_decompressed(header.message_len.saturating_sub(header.payload_len) as u64).await;
 
         let decode = move || {
-            if let Some((_, hash)) = &mut sha256 {
-                hash.update(&header_bytes);
-                hash.update(&payload);
+            if let Some((_, hasher)) = &mut sha256 {
+                hasher.update(&header_bytes);
+                hasher.update(&payload);
             }
             Ok::<_, FrameError>((header.decode::<DeltaStep>(&payload)?, sha256))
         };
 
-        let (step, sha256) = run_blocking(&self.cell, decode).await??;
+        let (step, sha256) = run_blocking(&self.node, decode).await??;
         let too_long_error = OpError::InvalidRequest("The delta decodes to more bytes than bulkhead-delta states.");
         self.remaining_bytes = self.remaining_bytes.checked_sub(step.decoded_len()).ok_or(too_long_error)?;
         self.sha256 = sha256;

@@ -8,23 +8,23 @@ mod options;
 use super::{
     describe_progress,
     join::{self, EnrolmentClient},
-    join_command, poll_until,
+    join_command, poll_hosts_until,
     system::{self, run_as_agent_user},
 };
 use crate::{
     CliError, Connection, GlobalOptions, Output, blueprint,
     endpoints::{cells, hosts},
-    limits::{CA_DAYS, INVITATION_VALIDITY_SECONDS},
+    limits::{INIT_CA_VALIDITY_DAYS, INVITATION_VALIDITY_SECONDS},
     operation,
     output::format_time,
     prompt::Confirmation,
 };
-use bulkhead_agent::check::HostPlacement;
+use bulkhead_agent::check::PlannedHost;
 use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
     authority,
     hosts::{endpoints::InviteRequest, rules::fit},
-    limits::hosts::CERTIFICATE_VALIDITY_DAYS,
+    limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
     secrets,
 };
 use bulkhead_hosting::{
@@ -33,8 +33,8 @@ use bulkhead_hosting::{
     files::{to_toml, write_atomically, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
     protocol::{
-        CONTROL_PLANE_PROCESS, FleetSecret, Host, HostMode, HostOrders, HostState, MachineHardware, ROUTER_PROCESS,
-        ports,
+        CONTROL_PLANE_PROCESS, FleetSecret, Host, HostDesiredState, HostMode, HostState, MachineHardware,
+        ROUTER_PROCESS, ports,
     },
 };
 use bulkhead_model::{CellId, NodeId, text::format_count};
@@ -43,11 +43,11 @@ use bulkhead_service::{
     env::{Clock, Rng},
 };
 use clap::Args;
-use options::{InitOptions, Plan};
+use options::{InitOptions, InitPlan};
 use rcgen::KeyPair;
 use std::{net::SocketAddr, path::PathBuf};
 
-/// The file in the host's directory that stores the options of the first run.
+/// The file in the host's data directory that stores the options of the first run.
 const SAVED_OPTIONS_FILE: &str = "init.toml";
 const FIRST_CELL: &str = "c1";
 
@@ -68,8 +68,8 @@ pub struct Init {
 }
 
 impl Init {
-    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
-        let host_dir = HostDir::new(&settings.data)?;
+    pub async fn run(self, global_options: &GlobalOptions) -> Result<Output, CliError> {
+        let host_dir = HostDir::new(&global_options.data)?;
         let wait = self.wait;
         let identity = host_dir.load_identity()?;
         let saved_options = InitOptions::read(&host_dir.file_path(SAVED_OPTIONS_FILE))?;
@@ -80,11 +80,12 @@ impl Init {
             )));
         }
 
-        let specified_options =
-            self.given.or(self.answers.as_deref().map(InitOptions::from_file).transpose()?.unwrap_or_default());
+        let specified_options = self
+            .given
+            .with_defaults_from(self.answers.as_deref().map(InitOptions::from_file).transpose()?.unwrap_or_default());
         let is_interactive = self.yes.will_prompt() && identity.is_none();
-        let options = specified_options.or(saved_options.unwrap_or_default());
-        let plan = if is_interactive { options.prompt_for_missing()? } else { options }.plan(identity.as_ref())?;
+        let options = specified_options.with_defaults_from(saved_options.unwrap_or_default());
+        let plan = if is_interactive { options.prompt_for_missing()? } else { options }.into_plan(identity.as_ref())?;
         if self.dry_run {
             return Ok(Output::new(plan.describe(), &plan.to_options()));
         }
@@ -94,13 +95,13 @@ impl Init {
             false => eprintln!("{}", plan.describe()),
         }
 
-        let placement = HostPlacement {
+        let planned_host = PlannedHost {
             address: Some((plan.address, &plan.specified_address)),
             roles: plan.machines()[0].1,
             requirements: None,
         };
 
-        let machine = identity.is_none().then(|| join::require_checks_pass(&host_dir, placement)).transpose()?;
+        let machine = identity.is_none().then(|| join::require_checks_pass(&host_dir, planned_host)).transpose()?;
         let program = builds::open_running_program()?;
         run_as_agent_user(&host_dir, || match identity {
             None => create_fleet(&host_dir, &plan, program),
@@ -108,20 +109,20 @@ impl Init {
         })?;
         system::start_agent(&host_dir)?;
 
-        let api = settings.connect()?;
-        if poll_until(&api, wait, |_| None).await?.iter().all(|host| host.name != plan.name) {
+        let api = global_options.connect()?;
+        if poll_hosts_until(&api, wait, |_| None).await?.iter().all(|host| host.name != plan.name) {
             enrol_first_host(
                 &api,
                 &host_dir,
                 &plan,
-                machine.map_or_else(|| join::require_checks_pass(&host_dir, placement), Ok)?,
+                machine.map_or_else(|| join::require_checks_pass(&host_dir, planned_host), Ok)?,
             )
             .await?;
         }
 
         invite_missing_hosts(&api, &plan, wait).await?;
         stamp_first_cell(&api, &plan, wait).await?;
-        let hosts = poll_until(&api, wait, |hosts| {
+        let hosts = poll_hosts_until(&api, wait, |hosts| {
             let is_ready = |host: &Host| {
                 host.report
                     .as_ref()
@@ -137,26 +138,25 @@ impl Init {
     }
 }
 
-/// Creates the fleet's secrets and the orders (the desired state for the host's agent) that make this host start the
-/// control plane.
-fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Result<(), CliError> {
+/// Creates the fleet's secrets, and the desired state that makes this host's agent start the control plane.
+fn create_fleet(host_dir: &HostDir, plan: &InitPlan, program: std::fs::File) -> Result<(), CliError> {
     let clock = Clock::system();
     let rng = Rng::from_os();
     let tls = host_dir.tls();
     let (_, key) = join::load_or_create_credentials(host_dir, &plan.name)?;
     builds::install_running_program(host_dir, program)?;
 
-    let ca = authority::create_ca(CA_DAYS, &clock)?;
+    let ca = authority::create_ca(INIT_CA_VALIDITY_DAYS, &clock)?;
     let certificate = authority::issue_for_public_key(
         &ca.key,
         plan.name.as_str(),
         plan.address,
         key.public_key_raw(),
-        CERTIFICATE_VALIDITY_DAYS,
+        TLS_CERTIFICATE_VALIDITY_DAYS,
         &clock,
     )?;
 
-    // Do this first, because it fails if the directory already contains a fleet's data.
+    // Do this first, because it fails if the host's data directory already contains a fleet's data.
     BootstrapMode::NewFleet.save(&host_dir.file_path(CONTROL_PLANE_PROCESS))?;
     write_atomically(&tls.certificate, &(certificate + &ca.certificate))?;
     write_atomically(&tls.ca, &ca.certificate)?;
@@ -169,15 +169,15 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
     }
 
     let control_plane = vec![plan.address];
-    host_dir.save_orders(&HostOrders {
+    host_dir.save_desired_state(&HostDesiredState {
         version: 0,
         mode: HostMode::Serve,
         default_build: build::current_build().into(),
         builds: Default::default(),
-        control_plane: control_plane.clone(),
+        control_plane_addresses: control_plane.clone(),
         control_plane_node: Some(NodeId(1)),
-        router: roles.router,
-        routers_are_unrestricted: None,
+        runs_router: roles.router,
+        routers_serve_only_plain_http: None,
         worker: None,
         nodes: Vec::new(),
     })?;
@@ -192,7 +192,7 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
         name,
         az,
         address,
-        control_plane,
+        control_plane_addresses: control_plane,
         region,
         domains,
         serves_cell_endpoint: true,
@@ -203,7 +203,7 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
 async fn enrol_first_host(
     api: &Connection,
     host_dir: &HostDir,
-    plan: &Plan,
+    plan: &InitPlan,
     machine: MachineHardware,
 ) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
@@ -218,9 +218,9 @@ async fn enrol_first_host(
 }
 
 /// Invites the missing machines, and waits until all hosts are serving.
-async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::WaitOption) -> Result<(), CliError> {
-    let missing = plan.missing_machines(&poll_until(api, wait, |_| None).await?);
-    for (number, az, roles) in &missing {
+async fn invite_missing_hosts(api: &Connection, plan: &InitPlan, wait: operation::WaitOption) -> Result<(), CliError> {
+    let missing_machines = plan.missing_machines(&poll_hosts_until(api, wait, |_| None).await?);
+    for (number, az, roles) in &missing_machines {
         let request = InviteRequest {
             az: az.clone(),
             roles: *roles,
@@ -237,10 +237,11 @@ async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wa
     }
 
     let pending_status = |hosts: &[Host]| {
-        let missing: Vec<_> = plan.missing_machines(hosts).iter().map(|(number, ..)| number.to_string()).collect();
-        if !missing.is_empty() {
-            let machine_count_text = format_count(missing.len(), "machine");
-            let numbers = missing.join(", ");
+        let missing_machines: Vec<_> =
+            plan.missing_machines(hosts).iter().map(|(number, ..)| number.to_string()).collect();
+        if !missing_machines.is_empty() {
+            let machine_count_text = format_count(missing_machines.len(), "machine");
+            let numbers = missing_machines.join(", ");
             return Some(format!(
                 "waiting for {machine_count_text} to join ({numbers}); rerun this command for new tokens"
             ));
@@ -249,8 +250,10 @@ async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wa
         // A host restarts its processes when it has learned the addresses of all control plane nodes, so wait for that
         // as well.
         let is_fully_started = |host: &Host| {
-            let knows_all_nodes =
-                host.report.as_ref().is_some_and(|report| report.control_plane.len() >= plan.control_plane_count);
+            let knows_all_nodes = host
+                .report
+                .as_ref()
+                .is_some_and(|report| report.control_plane_addresses.len() >= plan.control_plane_count);
             host.state == HostState::Serving && knows_all_nodes
         };
 
@@ -262,10 +265,10 @@ async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wa
         })
     };
 
-    poll_until(api, wait, pending_status).await.map(drop)
+    poll_hosts_until(api, wait, pending_status).await.map(drop)
 }
 
-async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::WaitOption) -> Result<(), CliError> {
+async fn stamp_first_cell(api: &Connection, plan: &InitPlan, wait: operation::WaitOption) -> Result<(), CliError> {
     let name: CellId = FIRST_CELL.parse().expect("a valid cell name");
     let cells = api.call(cells::LIST).await?;
     if cells.iter().any(|cell| {
@@ -276,13 +279,14 @@ async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::WaitOp
 
     let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
         Some(existing)
-            if existing.blueprint == options::FITTED_BLUEPRINT && plan.blueprint == options::FITTED_BLUEPRINT =>
+            if existing.blueprint == options::GENERATED_BLUEPRINT_NAME
+                && plan.blueprint == options::GENERATED_BLUEPRINT_NAME =>
         {
             (existing.blueprint, None)
         }
-        Some(_) | None if plan.blueprint == options::FITTED_BLUEPRINT => {
+        Some(_) | None if plan.blueprint == options::GENERATED_BLUEPRINT_NAME => {
             let fitted_blueprint =
-                fit::propose_blueprint(options::FITTED_BLUEPRINT, &api.call(hosts::LIST).await?, Some(1))
+                fit::propose_blueprint(options::GENERATED_BLUEPRINT_NAME, &api.call(hosts::LIST).await?, Some(1))
                     .map_err(CliError::Failed)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::format_blueprint(&fitted_blueprint));
             (fitted_blueprint.name.clone(), Some(to_toml(&fitted_blueprint)))

@@ -16,8 +16,8 @@ use std::{
 };
 
 /// The name of the blueprint that is generated to fit the machines that have joined.
-pub const FITTED_BLUEPRINT: &str = "fit";
-const AZS: [&str; 3] = ["az-a", "az-b", "az-c"];
+pub const GENERATED_BLUEPRINT_NAME: &str = "fit";
+const AZ_NAMES: [&str; 3] = ["az-a", "az-b", "az-c"];
 /// Used to look up this machine's address on the default route. It is in a range reserved for documentation, so no more
 /// specific route matches it.
 const DEFAULT_ROUTE_DESTINATION: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -53,7 +53,7 @@ pub struct InitOptions {
 
 /// The complete and validated settings for `init`.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct InitPlan {
     pub address: IpAddr,
     pub specified_address: String,
     pub name: HostName,
@@ -81,7 +81,7 @@ impl InitOptions {
     }
 
     /// Fills in missing options from `other`.
-    pub fn or(self, other: Self) -> Self {
+    pub fn with_defaults_from(self, other: Self) -> Self {
         Self {
             address: self.address.or(other.address),
             name: self.name.or(other.name),
@@ -107,7 +107,8 @@ impl InitOptions {
         }
 
         if self.hosts.is_none() {
-            self.hosts = Some(prompt::prompt_for_value("How many machines are there, this one included?", AZS.len())?);
+            self.hosts =
+                Some(prompt::prompt_for_value("How many machines are there, this one included?", AZ_NAMES.len())?);
         }
 
         if self.domain.is_none() {
@@ -118,7 +119,7 @@ impl InitOptions {
     }
 
     /// Validates the options and builds the plan. `identity` is this host's identity, if an earlier run created it.
-    pub fn plan(self, identity: Option<&HostIdentity>) -> Result<Plan, CliError> {
+    pub fn into_plan(self, identity: Option<&HostIdentity>) -> Result<InitPlan, CliError> {
         let resolved = join::resolve_address(
             self.address.as_deref().filter(|text| !text.is_empty()),
             Some(DEFAULT_ROUTE_DESTINATION.into()),
@@ -127,22 +128,22 @@ impl InitOptions {
         let Some((address, address_text)) = resolved else {
             return fail("--address does not resolve to an IP address".into());
         };
-        let plan = Plan {
+        let plan = InitPlan {
             address,
             specified_address: address_text,
             name: join::name_or_hostname(self.name)?,
-            host_count: self.hosts.unwrap_or(AZS.len()),
+            host_count: self.hosts.unwrap_or(AZ_NAMES.len()),
             control_plane_count: self.control_planes.unwrap_or(CONTROL_PLANE_NODE_COUNT),
-            router_count: self.routers.unwrap_or(AZS.len()),
+            router_count: self.routers.unwrap_or(AZ_NAMES.len()),
             region: self.region.unwrap_or_else(|| "us-east-1".into()),
             domains: self.domain.into_iter().collect(),
-            blueprint: self.blueprint.unwrap_or_else(|| FITTED_BLUEPRINT.into()),
+            blueprint: self.blueprint.unwrap_or_else(|| GENERATED_BLUEPRINT_NAME.into()),
         };
 
         plan.check()?;
         // Check the blueprint file only on the first run. It may be deleted later, and it is not needed once the cell
         // exists.
-        if identity.is_none() && plan.blueprint != FITTED_BLUEPRINT {
+        if identity.is_none() && plan.blueprint != GENERATED_BLUEPRINT_NAME {
             blueprint::read(Path::new(&plan.blueprint))?;
         }
 
@@ -160,13 +161,13 @@ impl InitOptions {
     }
 }
 
-impl Plan {
+impl InitPlan {
     fn check(&self) -> Result<(), CliError> {
         let Self { host_count: hosts, control_plane_count: control_planes, router_count: routers, .. } = *self;
         let is_valid_name = |text: &str| {
             !text.is_empty() && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.".contains(&b))
         };
-        if !(AZS.len()..=HOSTS_MAX).contains(&hosts) {
+        if !(AZ_NAMES.len()..=HOSTS_MAX).contains(&hosts) {
             return fail(format!(
                 "--hosts is {hosts}, but must be 3 to {HOSTS_MAX} because a cell spans three availability zones. On a \
                  single machine, use `bulkhead dev up`"
@@ -191,11 +192,11 @@ impl Plan {
     /// Returns the AZ and the roles of each machine, starting with this machine. Routers get their own machines if
     /// there are enough.
     pub fn machines(&self) -> Vec<(Az, HostRoles)> {
-        let first_router = if self.host_count >= AZS.len() + self.router_count { AZS.len() } else { 0 };
+        let first_router_index = if self.host_count >= AZ_NAMES.len() + self.router_count { AZ_NAMES.len() } else { 0 };
         let machine = |index: usize| {
-            let runs_router = (first_router..first_router + self.router_count).contains(&index);
+            let runs_router = (first_router_index..first_router_index + self.router_count).contains(&index);
             (
-                AZS[index % AZS.len()].parse().expect("a valid AZ name"),
+                AZ_NAMES[index % AZ_NAMES.len()].parse().expect("a valid AZ name"),
                 HostRoles { control_plane: index < self.control_plane_count, router: runs_router },
             )
         };
@@ -234,7 +235,7 @@ impl Plan {
         let machines = (1..)
             .zip(self.machines())
             .map(|(number, (az, roles))| format!("     machine {number}: {}\n", describe_machine(&az, roles)));
-        let blueprint = if self.blueprint == FITTED_BLUEPRINT {
+        let blueprint = if self.blueprint == GENERATED_BLUEPRINT_NAME {
             "a blueprint that fits the machines".into()
         } else {
             format!("the blueprint {}", self.blueprint)

@@ -1,4 +1,4 @@
-//! Starts purging deleted accounts whose undelete period has expired.
+//! Starts purging deleted accounts whose undelete window has expired.
 
 use super::Purger;
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 use bulkhead_model::{AccountId, Timestamp, api::cell::AccountLocks};
 use std::collections::BTreeSet;
 
-/// The deleted accounts, ordered by the end of their undelete period.
+/// The deleted accounts, ordered by the end of their undelete window.
 pub(super) struct DeletionSchedule {
     tracker: ChangeTracker,
     schedule: Schedule<AccountId, Timestamp>,
@@ -37,7 +37,7 @@ impl DeletionSchedule {
                 TableChange::Row { key, value } => {
                     let deletion = value.map(format::decode::<SoftDeletion>).transpose()?;
                     self.schedule
-                        .set(read::parse_account_key(key)?, deletion.map(|deletion| deletion.restorable_until));
+                        .set(read::decode_account_id(key)?, deletion.map(|deletion| deletion.undelete_deadline));
                 }
             }
             Ok(())
@@ -48,7 +48,7 @@ impl DeletionSchedule {
 }
 
 impl Purger {
-    /// Starts to purge a deleted account whose undelete period has expired.
+    /// Starts to purge a deleted account whose undelete window has expired.
     ///
     /// The purge is postponed, and the account can still be undeleted, while object lock protects any of its data or
     /// its cell does not respond. A lock can exist if it was set between the deletion and the moment when the cell
@@ -56,8 +56,8 @@ impl Purger {
     pub(super) async fn start_if_due(&self, account: AccountId) -> Result<(), DirectoryError> {
         let now = self.env.clock.now();
         let deletion = accounts::read::deletion(&self.directory.local_view(), account)?;
-        if deletion.is_some_and(|deletion| deletion.restorable_until <= self.env.clock.wall_time()) {
-            match self.is_locked(account).await {
+        if deletion.is_some_and(|deletion| deletion.undelete_deadline <= self.env.clock.wall_time()) {
+            match self.has_object_locks(account).await {
                 Ok(false) => {
                     tracing::info!(%account, "the undelete period has expired; purging the account");
                     self.directory.propose(Command::PurgeDeletedAccount { account }).await?;
@@ -72,14 +72,14 @@ impl Purger {
         Ok(())
     }
 
-    async fn is_locked(&self, account: AccountId) -> Result<bool, CellError> {
+    async fn has_object_locks(&self, account: AccountId) -> Result<bool, CellError> {
         let record = read::account(&self.directory.local_view(), account).map_err(DirectoryError::from)?;
         let Some(record) = record else { return Ok(false) };
 
         // Import the cell's restrictions (its record of suspensions and deletions) first. If the control plane's
         // database was restored to an older state without anyone noticing, only the cell has recorded that the account
         // was undeleted.
-        accounts::plan::restrictions::synchronize(&self.directory, &self.cells, account, &record.cell).await?;
-        Ok(self.cells.find_object_locks(&record.cell, account).await? != AccountLocks::default())
+        accounts::plan::restrictions::synchronize(&self.directory, &self.cell_admin, account, &record.cell).await?;
+        Ok(self.cell_admin.find_object_locks(&record.cell, account).await? != AccountLocks::default())
     }
 }

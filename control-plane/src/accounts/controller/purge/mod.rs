@@ -9,7 +9,7 @@ use crate::{
     context::rounds::{CellSteps, PerCellController},
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand},
+        command::{Command, DisasterRecoveryCommand},
         format,
         keys::PendingItem,
         read,
@@ -47,7 +47,7 @@ enum PurgeError {
     #[error("the cell returned an invalid listing for {0}")]
     InvalidListing(String),
     #[error("the purge is blocked by a version under object lock: {0}")]
-    Locked(String),
+    ObjectLocked(String),
     #[error("{0}")]
     Client(#[from] bulkhead_service::client::ClientError),
 }
@@ -55,10 +55,10 @@ enum PurgeError {
 /// The background job that starts and advances purges.
 pub struct Purger {
     directory: Directory,
-    cells: CellAdminClient,
+    cell_admin: CellAdminClient,
     env: Env,
     client: Client,
-    deletions: Mutex<DeletionSchedule>,
+    deletion_schedule: Mutex<DeletionSchedule>,
     /// The S3 credentials of each account that is purged through S3 requests, because its cell runs an older build.
     signers: Mutex<HashMap<AccountId, Signer>>,
     /// The time at which to retry each purge that was blocked by a locked version or could not start.
@@ -71,7 +71,7 @@ impl PerCellController for Arc<Purger> {
     fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let now = self.env.clock.now();
         self.retry_times.lock().retain(|_, retry_at| *retry_at > now);
-        let mut accounts = self.deletions.lock().due_accounts(&self.directory, self.env.clock.wall_time())?;
+        let mut accounts = self.deletion_schedule.lock().due_accounts(&self.directory, self.env.clock.wall_time())?;
         for item in self.directory.local_pending_items()? {
             if let PendingItem::Account(id) = item {
                 accounts.insert(id);
@@ -94,15 +94,15 @@ impl PerCellController for Arc<Purger> {
 }
 
 impl Purger {
-    pub fn new(directory: Directory, cells: CellAdminClient, env: Env) -> Arc<Self> {
-        let client = cells.s3_client();
-        let deletions = Mutex::new(DeletionSchedule::new());
+    pub fn new(directory: Directory, cell_admin: CellAdminClient, env: Env) -> Arc<Self> {
+        let client = cell_admin.s3_client();
+        let deletion_schedule = Mutex::new(DeletionSchedule::new());
         Arc::new(Self {
             directory,
-            cells,
+            cell_admin,
             env,
             client,
-            deletions,
+            deletion_schedule,
             signers: Mutex::default(),
             retry_times: Mutex::default(),
         })
@@ -138,10 +138,10 @@ impl Purger {
             }
             // Fail the purge if a legal hold blocks it. Unlike retention, a legal hold never expires, and the tenant
             // cannot remove it while the purge blocks the tenant's access.
-            PurgeError::Locked(_)
+            PurgeError::ObjectLocked(_)
                 if self.directory.raft_replica().format_version() >= format::V12
                     && self
-                        .cells
+                        .cell_admin
                         .find_object_locks(&record.cell, id)
                         .await
                         .is_ok_and(|locks| locks.legal_holds > 0) =>
@@ -151,9 +151,9 @@ impl Purger {
                      `bulkhead account resume {id}`, merge any versions that `bulkhead account unsent {id}` lists, \
                      have the tenant remove the holds, and delete the account again"
                 );
-                self.directory.propose(DisasterCommand::FailPurge { account: id, reason }).await.map(drop)
+                self.directory.propose(DisasterRecoveryCommand::FailPurge { account: id, reason }).await.map(drop)
             }
-            PurgeError::Locked(_) => {
+            PurgeError::ObjectLocked(_) => {
                 self.retry_times.lock().insert(id, self.env.clock.now() + PURGE_OBJECT_LOCK_RETRY_PAUSE);
                 self.record_step(record, error.to_string()).await
             }
@@ -169,10 +169,10 @@ impl Purger {
         if record.confirmed_settings_version < record.settings_version {
             // Send the pending settings first, so that the tenant's keys are disabled before any data is deleted. The
             // purge continues in the next round.
-            return Ok(deliver::deliver_account_state(&self.directory, &self.cells, id, None).await?);
+            return Ok(deliver::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?);
         }
 
-        let is_empty = match self.cells.purge(&record.cell, id, record.epoch).await {
+        let is_account_empty = match self.cell_admin.purge(&record.cell, id, record.epoch).await {
             Ok(progress) => self.record_progress(record, &progress).await?,
             // Fall back to S3 requests. A node of an older build either does not support the purge call, or rejects it
             // because that build did not record the account's suspension.
@@ -180,11 +180,11 @@ impl Purger {
             Err(error) => return Err(error.into()),
         };
 
-        if is_empty && record.bucket_count == 0 {
+        if is_account_empty && record.bucket_count == 0 {
             self.record_step(record, "deleted all of the account's data".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
-            deliver::deliver_account_state(&self.directory, &self.cells, id, None).await?;
+            deliver::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?;
         }
 
         Ok(())
@@ -192,11 +192,13 @@ impl Purger {
 
     /// Records the cell's progress in the operation. Returns whether the account is now empty.
     async fn record_progress(&self, record: &Account, progress: &AccountPurgeStatus) -> Result<bool, PurgeError> {
-        let AccountPurgeStatus { deleted: deleted_versions, last_bucket, remaining_buckets, locked: locked_versions } =
-            progress;
+        let AccountPurgeStatus { deleted_versions, last_bucket, remaining_buckets, locked_versions } = progress;
 
         if *locked_versions > 0 {
-            return Err(PurgeError::Locked(format!("{} remaining", text::format_count(locked_versions, "version"))));
+            return Err(PurgeError::ObjectLocked(format!(
+                "{} remaining",
+                text::format_count(locked_versions, "version")
+            )));
         }
         if let Some(bucket) = last_bucket {
             self.record_step(record, format!("deleted bucket {bucket}")).await?;
@@ -221,7 +223,7 @@ impl Purger {
         if let Some(operation) = record.last_operation_id {
             let step = Some(description);
             let state = OperationState::Running;
-            self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
+            self.directory.propose(Command::RecordOperationProgress { operation, step, state }).await?;
         }
         Ok(())
     }

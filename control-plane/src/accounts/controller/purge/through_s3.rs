@@ -8,14 +8,14 @@
 use super::{PurgeError, Purger};
 use crate::{
     directory::record::{Account, Cell},
-    limits::{CELL_CALL_DEADLINE, PURGE_CONCURRENCY, PURGE_PAGES},
+    limits::{CELL_CALL_TIMEOUT, PURGE_CONCURRENCY, PURGE_PAGES_PER_ROUND},
     s3::{
         Request, Signer,
         responses::{self, Listing},
     },
     secrets,
 };
-use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey, error_text, text};
+use bulkhead_model::{AccessKeyId, AccountId, api::cell::PlaintextSecretKey, error_text, text};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use http::{Method, StatusCode};
@@ -41,13 +41,13 @@ impl Purger {
         // Delete the tenant's keys to make room for the purge's key. They are already disabled, but count towards the
         // cell's limit on keys per account.
         for key in &record.keys {
-            self.cells.delete_key(&record.cell, id, key).await?;
+            self.cell_admin.delete_key(&record.cell, id, key).await?;
         }
 
         let key = AccessKeyId::for_purge(id);
         let secret = secrets::generate_secret(&self.env.rng);
-        let body = PutKey { secret_access_key: secret.clone() };
-        self.cells.put_key(&record.cell, id, &key, &body).await?;
+        let body = PlaintextSecretKey { secret_access_key: secret.clone() };
+        self.cell_admin.put_key(&record.cell, id, &key, &body).await?;
 
         let region = if cell.region.is_empty() { "us-east-1" } else { cell.region.as_str() };
         let signer = Signer { region: region.into(), access_key_id: key.to_string(), secret_access_key: secret };
@@ -60,7 +60,7 @@ impl Purger {
         responses::bucket_names(&listing).ok_or_else(|| PurgeError::InvalidListing("the account".into()))
     }
 
-    /// Deletes up to `PURGE_PAGES` pages of a bucket's versions, and then the bucket if it is empty.
+    /// Deletes up to [`PURGE_PAGES_PER_ROUND`] pages of a bucket's versions, and then the bucket if it is empty.
     async fn empty_bucket(
         &self,
         id: AccountId,
@@ -74,7 +74,7 @@ impl Purger {
             .query("max-keys", "1000")
             .query("versions", "");
 
-        for _ in 0..PURGE_PAGES {
+        for _ in 0..PURGE_PAGES_PER_ROUND {
             let page = self.send_request(signer, cell, &list_request).await?;
             let delete_requests = build_delete_requests(bucket, &page)
                 .ok_or_else(|| PurgeError::InvalidListing(format!("bucket {bucket}")))?;
@@ -105,7 +105,7 @@ impl Purger {
         let mut last_error = PurgeError::UnexpectedStatus(StatusCode::SERVICE_UNAVAILABLE, request.path().to_owned());
         for node in &cell.nodes {
             let now = self.env.clock.wall_time();
-            match request.send(signer, &self.client, node.s3, now, CELL_CALL_DEADLINE).await {
+            match request.send(signer, &self.client, node.s3, now, CELL_CALL_TIMEOUT).await {
                 Ok(response) if response.status().is_success() => return Ok(response.into_body()),
                 // A 404 for a DELETE counts as success: an earlier attempt or another client has already deleted the
                 // version or bucket.
@@ -114,7 +114,7 @@ impl Purger {
                 }
                 Ok(response) => {
                     if let Some(reason) = object_lock_message(response.status(), response.body()) {
-                        return Err(PurgeError::Locked(reason));
+                        return Err(PurgeError::ObjectLocked(reason));
                     }
                     last_error = PurgeError::UnexpectedStatus(response.status(), request.path().to_owned());
                 }
@@ -139,7 +139,7 @@ fn build_delete_requests(bucket: &str, listing: &[u8]) -> Option<Vec<Request>> {
 /// because the error code is the same as for an invalid access key.
 fn object_lock_message(status: StatusCode, body: &[u8]) -> Option<String> {
     let message = Some(responses::parse_error(body).message).filter(|_| status == StatusCode::FORBIDDEN);
-    message.filter(|message| error_text::is_object_lock(message))
+    message.filter(|message| error_text::is_object_lock_denial(message))
 }
 
 #[cfg(test)]
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn listing_yields_all_versions_and_lock_differs_from_access_denied() {
+    fn all_listed_versions_are_deleted_and_object_lock_errors_are_recognised() {
         let listing = "<ListVersionsResult><KeyMarker></KeyMarker><VersionIdMarker></VersionIdMarker>\
                        <NextKeyMarker>b</NextKeyMarker><NextVersionIdMarker>0a</NextVersionIdMarker>\
                        <Version><Key>a%2Fb+c%2B</Key><VersionId>null</VersionId></Version>\

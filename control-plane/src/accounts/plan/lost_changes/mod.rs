@@ -6,8 +6,8 @@
 //! list of changes), the copy is compared by its position in that feed. Otherwise its versions and messages are
 //! scanned.
 //!
-//! A *dismissal* records that a copy need not be kept because of earlier losses. A *deposed* cell is one that lost the
-//! account in a failover but still holds its data.
+//! A *safe-to-discard marker* is an entry that records that earlier losses are no longer a reason to keep a copy. A
+//! *deposed* cell is one that lost the account in a failover but still holds its data.
 
 mod positions;
 
@@ -36,7 +36,7 @@ use bulkhead_transfer::{
     call::{Call, TransferFailure},
     unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
-use positions::{compare_with_losses, dismissal};
+use positions::{compare_with_losses, safe_to_discard_marker};
 
 /// Checks that a copy can be deleted or replaced. Fails, with instructions for the operator, if the copy may contain
 /// writes that exist nowhere else.
@@ -63,14 +63,15 @@ pub async fn check_safe_to_discard(
     );
 
     let record = read::moves::account_copy(&cx.directory.local_view(), *account, cell).map_err(transient_failure)?;
-    let is_reported = record.is_some_and(|record| record.last_error.as_ref() == Some(&reason));
-    if is_reported || !possible_loss.needs_scan || has_writes_missing_from_account(copy, current_cell).await? {
+    let is_already_reported = record.is_some_and(|record| record.last_error.as_ref() == Some(&reason));
+    if is_already_reported || !possible_loss.needs_scan || has_writes_missing_from_account(copy, current_cell).await? {
         return Err(TransferFailure::Transient(reason));
     }
-    dismiss_losses(cx, *account, cell, started_at).await.map_err(transient_failure)
+    mark_safe_to_discard(cx, *account, cell, started_at).await.map_err(transient_failure)
 }
 
-/// Whether the copy of a purged account may have locked versions that were missing from the account when it was purged.
+/// Returns whether the copy of a purged account may have object-locked versions that the account had lost before it was
+/// purged.
 pub async fn may_have_lost_locked_versions(cx: &Context, copy: &CellClient) -> Result<bool, TransferFailure> {
     let CellClient { account, cell, .. } = copy;
     let locks = cx.cell_admin.find_object_locks(cell, *account).await.map_err(transient_failure)?;
@@ -78,13 +79,14 @@ pub async fn may_have_lost_locked_versions(cx: &Context, copy: &CellClient) -> R
         return Ok(false);
     }
 
-    // Compliance retention cannot be removed, so the purged account cannot have had this version. The tenant may have
-    // removed the other kinds of lock after the copy's last update, so they count only if a loss is recorded.
+    // A version under compliance retention would have blocked the purge, so the purged account cannot have had it. The
+    // tenant may have removed the other kinds of lock after the copy's last update, so they count only if a loss is
+    // recorded.
     if locks.compliance_until.is_some() {
         return Ok(true);
     }
 
-    let CopyHistory { copy_restrictions, source_cell, feed_position } = read_history(cx, copy).await?;
+    let CopySyncState { copy_restrictions, source_cell, feed_position } = read_sync_state(cx, copy).await?;
     let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
     let mut all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
     if let Some(source) = &source_cell {
@@ -94,28 +96,32 @@ pub async fn may_have_lost_locked_versions(cx: &Context, copy: &CellClient) -> R
 }
 
 /// Returns whether a copy that is about to serve its account may contain writes that the account has lost.
-/// `first_epoch` is the account's epoch (its count of cell changes) when the copy was created.
-pub async fn has_lost_writes(cx: &Context, copy: &CellClient, first_epoch: Epoch) -> Result<bool, TransferFailure> {
+/// `copy_start_epoch` is the account's epoch when the copy was created.
+pub async fn may_hold_lost_writes(
+    cx: &Context,
+    copy: &CellClient,
+    copy_start_epoch: Epoch,
+) -> Result<bool, TransferFailure> {
     let CellClient { account, cell, .. } = copy;
-    let CopyHistory { copy_restrictions, source_cell, feed_position } = read_history(cx, copy).await?;
+    let CopySyncState { copy_restrictions, source_cell, feed_position } = read_sync_state(cx, copy).await?;
 
     let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
     let all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
-    // Check the directory's failover records too, because database formats before 13 do not record losses in
+    // Check the directory's failover records too, because directory formats before 13 do not record losses in
     // restrictions.
     let failovers = read::moves::failovers(&view, *account).map_err(transient_failure)?;
-    let was_deposed = failovers.iter().any(|(from, record)| from == cell && record.epoch >= first_epoch);
+    let was_deposed = failovers.iter().any(|(from, record)| from == cell && record.epoch >= copy_start_epoch);
 
-    // A copy without a feed position may be a deposed cell, which has none even after it has been prepared for
-    // rebuilding. It counts as having lost writes even if they were saved, because they were saved to the account's
-    // current cell, which this copy is about to replace.
+    // A copy without a feed position may be in a deposed cell, which has no position even after it has been prepared
+    // for rebuilding. Such a copy counts as holding lost writes even if those writes were saved: they were saved to the
+    // account's current cell, which this copy is about to replace.
     let has_position = feed_position > Some(0);
-    let dismissal_entry = all_restrictions.get(&dismissal(cell));
-    let was_saved = dismissal_entry > copy_restrictions.get(&dismissal(cell));
+    let marker_entry = all_restrictions.get(&safe_to_discard_marker(cell));
+    let were_writes_saved = marker_entry > copy_restrictions.get(&safe_to_discard_marker(cell));
     let active_restrictions = all_restrictions.clone().filter(|_, entry| !entry.is_lifted);
     let has_unsaved_loss = recorded_losses(&active_restrictions).map(|(_, lost_at)| lost_at).max()
-        > dismissal_entry.map(|entry| entry.imposed_at);
-    let may_be_deposed = !has_position && (was_deposed || was_saved || has_unsaved_loss);
+        > marker_entry.map(|entry| entry.imposed_at);
+    let may_be_deposed = !has_position && (was_deposed || were_writes_saved || has_unsaved_loss);
 
     Ok(may_be_deposed
         || compare_with_losses(&all_restrictions, &copy_restrictions, cell, source_cell.as_ref(), feed_position)
@@ -123,14 +129,14 @@ pub async fn has_lost_writes(cx: &Context, copy: &CellClient, first_epoch: Epoch
 }
 
 /// A copy's restrictions, the cell that it is copied from, and how far it has read that cell's change feed.
-struct CopyHistory {
+struct CopySyncState {
     copy_restrictions: Restrictions,
     source_cell: Option<CellId>,
     feed_position: Option<u64>,
 }
 
-async fn read_history(cx: &Context, copy: &CellClient) -> Result<CopyHistory, TransferFailure> {
-    Ok(CopyHistory {
+async fn read_sync_state(cx: &Context, copy: &CellClient) -> Result<CopySyncState, TransferFailure> {
+    Ok(CopySyncState {
         copy_restrictions: cx.cell_admin.restrictions(&copy.cell, copy.account).await.map_err(transient_failure)?,
         source_cell: cx.cell_admin.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?,
         feed_position: copy.status().await?.next_feed_entry,
@@ -138,7 +144,11 @@ async fn read_history(cx: &Context, copy: &CellClient) -> Result<CopyHistory, Tr
 }
 
 /// Whether the account has a copy in `cell` that may have changes which the account has lost.
-pub async fn copy_may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, error::HttpError> {
+pub async fn copy_may_be_ahead_of_account(
+    cx: &Context,
+    id: AccountId,
+    cell: &CellId,
+) -> Result<bool, error::HttpError> {
     let view = cx.directory.local_view();
     let Some((account, _)) = read::account(&view, id)?.zip(read::moves::account_copy(&view, id, cell)?) else {
         return Ok(false);
@@ -157,14 +167,14 @@ async fn has_writes_missing_from_account(
     copy: &CellClient,
     current_cell: &CellClient,
 ) -> Result<bool, TransferFailure> {
-    let mut scan = UnsentWriteSearch {
+    let mut search = UnsentWriteSearch {
         deposed_cell: copy,
         serving_cell: current_cell,
         cursor: Some(SearchCursor::FULL_SCAN),
         failed_over_at: None,
     };
 
-    while let Some(missing_writes) = scan.next_missing().await? {
+    while let Some(missing_writes) = search.next_missing_candidates().await? {
         if !missing_writes.is_empty() {
             return Ok(true);
         }
@@ -173,26 +183,30 @@ async fn has_writes_missing_from_account(
     Ok(false)
 }
 
-/// Records that the copy in `cell` need not be kept because of losses that occurred at or before `until`.
-pub async fn dismiss_losses(
+/// Records that losses which occurred at or before `losses_until` are no longer a reason to keep the copy in `cell`.
+pub async fn mark_safe_to_discard(
     cx: &Context,
     account: AccountId,
     cell: &CellId,
-    until: Timestamp,
+    losses_until: Timestamp,
 ) -> Result<(), DirectoryError> {
     let mut entries = Restrictions::default();
-    entries.impose(dismissal(cell), until);
-    entries.lift(dismissal(cell));
+    entries.impose(safe_to_discard_marker(cell), losses_until);
+    entries.lift(safe_to_discard_marker(cell));
     restrictions::merge_into_directory(&cx.directory, account, None, &entries).await.map(drop)
 }
 
-/// Records a dismissal for a copy that is being removed, but only if the operator was told that it contains lost
+/// Marks a copy that is being removed as safe to discard, but only if the operator was told that it contains lost
 /// writes.
-pub async fn dismiss_losses_if_reported(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), DirectoryError> {
+pub async fn mark_safe_to_discard_if_reported(
+    cx: &Context,
+    account: AccountId,
+    cell: &CellId,
+) -> Result<(), DirectoryError> {
     if read::moves::account_copy(&cx.directory.linearizable_view().await?, account, cell)?
         .is_some_and(|copy| copy.needs_operator_decision())
     {
-        dismiss_losses(cx, account, cell, cx.env.clock.wall_time()).await?;
+        mark_safe_to_discard(cx, account, cell, cx.env.clock.wall_time()).await?;
     }
     Ok(())
 }
@@ -204,7 +218,7 @@ pub async fn find_possible_loss(
     current_cell: &CellClient,
 ) -> Result<Option<PossibleLoss>, TransferFailure> {
     let status = copy.status().await?;
-    let AccountPresence::Copy { start_epoch: first_epoch } = status.presence else { return Ok(None) };
+    let AccountPresence::Copy { start_epoch: copy_start_epoch } = status.presence else { return Ok(None) };
     let source_cell = cx.cell_admin.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?;
     let (copy_restrictions, mut all_restrictions) =
         read_restrictions(cx, copy, current_cell).await.map_err(transient_failure)?;
@@ -215,9 +229,9 @@ pub async fn find_possible_loss(
         add_unrecorded_loss(cx, &view, &mut all_restrictions, &copy_restrictions, source).map_err(transient_failure)?;
     }
 
-    // Database formats before 13 did not record losses, so infer a loss from the state of the copy's source cell.
+    // Directory formats before 13 did not record losses, so infer a loss from the state of the copy's source cell.
     let is_source_lost = !has_recorded_losses
-        && is_source_missing(&view, copy, first_epoch, source_cell.clone(), &current_cell.cell)
+        && is_source_lost_with_unsent_writes(&view, copy, copy_start_epoch, source_cell.clone(), &current_cell.cell)
             .map_err(transient_failure)?;
     drop(view);
 
@@ -235,15 +249,16 @@ pub async fn find_possible_loss(
 
     // If the source cell's disks were restored from older snapshots without anyone noticing, no loss is recorded. The
     // only sign is that the copy has read past the end of the source's feed.
-    let is_dismissed = all_restrictions.get(&dismissal(&copy.cell)) > copy_restrictions.get(&dismissal(&copy.cell));
-    if possible_loss.is_none() && !is_dismissed && source_cell.as_ref() == Some(&current_cell.cell) {
+    let is_marked_safe_to_discard = all_restrictions.get(&safe_to_discard_marker(&copy.cell))
+        > copy_restrictions.get(&safe_to_discard_marker(&copy.cell));
+    if possible_loss.is_none() && !is_marked_safe_to_discard && source_cell.as_ref() == Some(&current_cell.cell) {
         let feed_end = current_cell.status().await?.feed_end;
         possible_loss = (feed_end > 0 && status.next_feed_entry > Some(feed_end))
             .then_some(PossibleLoss { needs_scan: true, lost_at: None });
     }
 
     // Ignore a copy that is still being filled: it cannot serve the account, whatever its feed position.
-    let is_incomplete = possible_loss.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);
+    let is_incomplete = possible_loss.is_some() && copy.call(&Call::IsDeletableWithoutProof).await == Ok(true);
     Ok(possible_loss.filter(|_| !is_incomplete))
 }
 
@@ -258,9 +273,11 @@ fn add_unrecorded_loss(
     let later_restrictions = all_restrictions.newer_than(copy_restrictions);
     if let Some(lost_at) = unrecorded_loss_time(cx, view, &later_restrictions, source)? {
         // If no loss is recorded, the account may be missing every change that the copy has received.
-        let has_record = later_restrictions.imposed().any(Restriction::is_data_loss);
-        all_restrictions
-            .impose(Restriction::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, lost_at);
+        let has_recorded_loss = later_restrictions.imposed().any(Restriction::is_data_loss);
+        all_restrictions.impose(
+            Restriction::LostChanges { cell: (!has_recorded_loss).then(|| source.clone()), position: 0 },
+            lost_at,
+        );
     }
     Ok(())
 }
@@ -279,7 +296,7 @@ fn unrecorded_loss_time(
     let refers_to_source = |restriction: &Restriction| matches!(restriction, Restriction::LostChanges { cell: Some(cell), .. } if cell == source);
     if later_restrictions
         .entries()
-        .any(|(restriction, _)| refers_to_source(restriction) && *restriction != dismissal(source))
+        .any(|(restriction, _)| refers_to_source(restriction) && *restriction != safe_to_discard_marker(source))
     {
         return Ok(None);
     }
@@ -317,10 +334,10 @@ async fn read_restrictions(
 
 /// Returns whether the cell from which a copy was made no longer has the account, and its unsent writes (those that
 /// never reached the standby) were not saved.
-fn is_source_missing(
+fn is_source_lost_with_unsent_writes(
     view: &dyn StateReader,
     copy: &CellClient,
-    first_epoch: Epoch,
+    copy_start_epoch: Epoch,
     source_cell: Option<CellId>,
     current_cell: &CellId,
 ) -> Result<bool, StoreError> {
@@ -331,9 +348,9 @@ fn is_source_missing(
 
     let last_failover = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
     if let Some((from, record)) =
-        last_failover.filter(|(_, record)| record.to == *current_cell && first_epoch <= record.epoch)
+        last_failover.filter(|(_, record)| record.to == *current_cell && copy_start_epoch <= record.epoch)
     {
-        return Ok(record.unsent_summary.is_none() && from != copy.cell);
+        return Ok(record.unsent_count_and_error.is_none() && from != copy.cell);
     }
 
     // A recovered directory may have no record of the failover, so also check whether the source cell is out of service

@@ -9,7 +9,7 @@ use bulkhead_model::{
     restrictions::{Restriction, Restrictions},
 };
 
-/// A loss of changes that a copy may still contain.
+/// Indicates that a copy may still contain changes that its account has lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PossibleLoss {
     /// Whether the copy's contents must be scanned, because the positions cannot be compared.
@@ -25,9 +25,9 @@ pub fn recorded_losses(restrictions: &Restrictions) -> impl Iterator<Item = (Opt
     })
 }
 
-/// Returns the entry that records that the copy in `cell` need not be kept because of earlier losses. It is encoded as
-/// a loss at position `u64::MAX`, which no feed reaches.
-pub(super) fn dismissal(cell: &CellId) -> Restriction {
+/// Returns the entry that records that earlier losses are no longer a reason to keep the copy in `cell`. It is encoded
+/// as a loss at position `u64::MAX`, which no feed reaches.
+pub(super) fn safe_to_discard_marker(cell: &CellId) -> Restriction {
     Restriction::LostChanges { cell: Some(cell.clone()), position: u64::MAX }
 }
 
@@ -40,13 +40,14 @@ pub(super) fn compare_with_losses(
     source_cell: Option<&CellId>,
     feed_position: Option<u64>,
 ) -> Option<PossibleLoss> {
-    let dismissed_until = all_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed_at);
-    // If the copy has not received its own latest dismissal, it has not been updated since then. Its position is then
-    // outdated and cannot rule out a loss.
-    let has_missed_dismissal = dismissed_until > copy_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed_at);
+    let marker_time = all_restrictions.get(&safe_to_discard_marker(cell)).map(|entry| entry.imposed_at);
+    // If the latest safe-to-discard marker for this copy has not reached the copy, the copy has not been updated since
+    // the marker was recorded. Its position is then outdated and cannot rule out a loss.
+    let has_missed_marker =
+        marker_time > copy_restrictions.get(&safe_to_discard_marker(cell)).map(|entry| entry.imposed_at);
     let unresolved_restrictions = all_restrictions
         .newer_than(copy_restrictions)
-        .filter(|_, entry| !entry.is_lifted && Some(entry.imposed_at) > dismissed_until);
+        .filter(|_, entry| !entry.is_lifted && Some(entry.imposed_at) > marker_time);
 
     let missed_restrictions = all_restrictions.clone().filter(|restriction, entry| {
         copy_restrictions.get(restriction).is_none_or(|copy_entry| copy_entry.imposed_at < entry.imposed_at)
@@ -65,13 +66,12 @@ pub(super) fn compare_with_losses(
                 false
             }
             Restriction::LostChanges { cell: source, .. }
-                if source.is_none() || has_missed_dismissal || has_missed_earlier_loss =>
+                if source.is_none() || has_missed_marker || has_missed_earlier_loss =>
             {
                 true
             }
-            // `Forgotten` means that old entries were dropped to save space. A loss may have been among them, so the
-            // copy must be scanned.
-            Restriction::Forgotten if entry.imposed_at > copy_restrictions.last_imposed_at() => true,
+            // Old entries were evicted to save space. A loss may have been among them, so the copy must be scanned.
+            Restriction::EvictionMarker if entry.imposed_at > copy_restrictions.last_revocation_at() => true,
             _ => return None,
         };
 
@@ -89,12 +89,12 @@ mod tests {
         name.parse().expect("a cell's name")
     }
 
-    /// Compares a copy with one recorded loss. The copy is in c2 and has read the feed of c1 up to position 5. Returns
-    /// `None` if it cannot have lost changes.
-    fn needs_scan(restriction: Restriction, dismissed_until: Option<u64>) -> Option<bool> {
+    /// Compares a copy with one recorded loss, and returns whether the copy must be scanned. The copy is in c2 and has
+    /// read the feed of c1 up to position 5. Returns `None` if the copy cannot contain any of the lost changes.
+    fn needs_scan(restriction: Restriction, marker_time: Option<u64>) -> Option<bool> {
         let mut all_restrictions = Restrictions::default();
-        if let Some(until) = dismissed_until {
-            all_restrictions.impose(dismissal(&cell("c2")), Timestamp(until));
+        if let Some(marker_time) = marker_time {
+            all_restrictions.impose(safe_to_discard_marker(&cell("c2")), Timestamp(marker_time));
         }
         all_restrictions.impose(restriction, Timestamp(10));
 
@@ -112,17 +112,17 @@ mod tests {
         assert_eq!(needs_scan(loss(Some("c1"), 5), None), None);
         assert_eq!(needs_scan(loss(Some("c3"), 4), None), None);
         assert_eq!(needs_scan(loss(None, 5), None), Some(true));
-        assert_eq!(needs_scan(Restriction::Forgotten, None), Some(true));
+        assert_eq!(needs_scan(Restriction::EvictionMarker, None), Some(true));
     }
 
     #[test]
-    fn copy_that_missed_a_saved_loss_is_scanned_after_the_next_one() {
-        let saved_loss = Restriction::LostChanges { cell: Some(cell("c1")), position: 4 };
+    fn copy_that_missed_a_lifted_loss_is_scanned_after_the_next_loss() {
+        let lifted_loss = Restriction::LostChanges { cell: Some(cell("c1")), position: 4 };
         let mut all_restrictions = Restrictions::default();
-        all_restrictions.impose(saved_loss.clone(), Timestamp(10));
+        all_restrictions.impose(lifted_loss.clone(), Timestamp(10));
 
         let after_first_loss = all_restrictions.clone();
-        all_restrictions.lift(saved_loss);
+        all_restrictions.lift(lifted_loss);
         all_restrictions.impose(Restriction::LostChanges { cell: Some(cell("c3")), position: 40 }, Timestamp(20));
 
         let needs_scan = |copy_restrictions: &Restrictions| {

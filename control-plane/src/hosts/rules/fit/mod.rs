@@ -12,7 +12,7 @@ use bulkhead_model::{
     Az, Blueprint,
     blueprint::{
         CAPACITY_BYTES_MAX, NODES_PER_AZ_MAX, Redundancy, SCRUB_SECONDS_MAX,
-        feasible::{INDEX_BYTES_MAX, OBJECTS_MAX, PUTS_PER_SECOND_MAX},
+        feasibility::{INDEX_BYTES_MAX, OBJECTS_MAX, PUTS_PER_SECOND_MAX},
         hardware::{DISKS_MAX, Disks, Hardware},
         sizing::INDEX_RECORD_BYTES,
     },
@@ -27,17 +27,17 @@ const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
 /// The percentage of the first disk's free space that the blueprint may use. Builds, logs and the control plane also
 /// need space.
-const PLANNED_PERCENT: u64 = 90;
+const USABLE_SPACE_PERCENT: u64 = 90;
 /// The largest percentage of the data disks that the index may use.
-const INDEX_PERCENT: u64 = 20;
+const INDEX_SPACE_PERCENT_MAX: u64 = 20;
 /// The cores and the memory of the machines that the `small` blueprint is designed for.
-const SMALL_CORES: u64 = 4;
-const SMALL_MEMORY_BYTES: u64 = 16 * GIB;
+const SMALL_BLUEPRINT_CORES: u64 = 4;
+const SMALL_BLUEPRINT_MEMORY_BYTES: u64 = 16 * GIB;
 /// The core count is divided by this, because on the first hosts of a fleet a node shares its cores with a router, the
 /// control plane and the load test.
 const CORE_SHARING_DIVISOR: u64 = 2;
 /// The typical seek time of a 7,200 rpm disk. Hosts do not measure their seek time.
-const SPINNING_SEEK_MS: u64 = 10;
+const ROTATIONAL_DISK_SEEK_MS: u64 = 10;
 
 /// Proposes a blueprint for the largest free hosts of each AZ. By default, it uses the number of nodes that gives the
 /// most space.
@@ -58,8 +58,8 @@ pub fn propose_blueprint_with_scheme(
     nodes_per_az: Option<u32>,
     scheme: Option<ErasureScheme>,
 ) -> Result<Blueprint, String> {
-    let small = built_in("small").map(Blueprint::parse).and_then(Result::ok);
-    let mut blueprint = small.expect("a test parses the program's blueprints");
+    let small_blueprint = built_in("small").map(Blueprint::parse).and_then(Result::ok);
+    let mut blueprint = small_blueprint.expect("a test checks that the built-in blueprints parse");
     let selected = SelectedHosts::select(hosts, &blueprint.topology.azs, nodes_per_az)?;
     blueprint.name = name.into();
     blueprint.topology.nodes_per_az = (selected.0.len() / blueprint.topology.azs.len()) as u32;
@@ -72,10 +72,10 @@ pub fn propose_blueprint_with_scheme(
     }
 
     let (disks, index_disk_bytes) = selected.disks(blueprint.disks_per_node_min());
-    // Fill in the `hardware` table only if all hosts report their disks. A host that does not runs an older build,
-    // which cannot parse that table.
+    // Fill in the `hardware` table only if all hosts report their disks. A host that reports none is running an older
+    // build, which cannot parse that table.
     if selected.0.iter().all(|(_, report)| !report.disks.is_empty()) {
-        let cores = u32::try_from(selected.min_by_host(|machine, _| machine.cores).max(1)).ok();
+        let cores = u32::try_from(selected.min_across_hosts(|machine, _| machine.cores).max(1)).ok();
         blueprint.hardware = Hardware { cores, index_disk_bytes, disks: Some(disks), network_bytes_per_second: None };
     } else if scheme.is_some() {
         return Err("some hosts run a build without erasure coding; upgrade them first".into());
@@ -116,18 +116,18 @@ impl<'h> SelectedHosts<'h> {
         let choices = (min_nodes.max(1)..=max_nodes)
             .map(|n| Self(by_az.iter().flat_map(|free_hosts| &free_hosts[..n]).copied().collect()));
         let total_space = |selected: &Self| {
-            selected.min_by_host(|_, report| report.free_bytes).saturating_mul(selected.0.len() as u64)
+            selected.min_across_hosts(|_, report| report.free_bytes).saturating_mul(selected.0.len() as u64)
         };
         choices.rev().max_by_key(total_space).ok_or_else(|| "a cell needs at least one node in each AZ".into())
     }
 
-    fn min_by_host(&self, measure: impl Fn(&MachineHardware, &HostReport) -> u64) -> u64 {
+    fn min_across_hosts(&self, measure: impl Fn(&MachineHardware, &HostReport) -> u64) -> u64 {
         self.0.iter().map(|(machine, report)| measure(machine, report)).min().unwrap_or(0)
     }
 
     /// The data disks that every host has, and the size of the index disk if it is separate.
     fn disks(&self, shards_per_node: u32) -> (Disks, Option<u64>) {
-        let all_other_disks = |predicate: fn(&DiskReport, &DiskReport) -> bool| {
+        let holds_for_all_other_disks = |predicate: fn(&DiskReport, &DiskReport) -> bool| {
             self.0.iter().all(|(_, report)| match report.disks.as_slice() {
                 [] | [_] => false,
                 [first_disk, other_disks @ ..] => other_disks.iter().all(|disk| predicate(first_disk, disk)),
@@ -136,46 +136,50 @@ impl<'h> SelectedHosts<'h> {
 
         // Virtual machines often report all their disks as rotational. Believe the flag only if the first disk is
         // reported as flash and all others as rotational.
-        let is_rotational =
-            all_other_disks(|first_disk, disk| (first_disk.rotational, disk.rotational) == (Some(false), Some(true)));
+        let is_rotational = holds_for_all_other_disks(|first_disk, disk| {
+            (first_disk.rotational, disk.rotational) == (Some(false), Some(true))
+        });
         let has_index_disk =
-            is_rotational || all_other_disks(|first_disk, disk| first_disk.free_bytes < disk.free_bytes / 2);
-        let count = self.min_by_host(|_, report| report.data_disks(has_index_disk).0).clamp(1, DISKS_MAX.into());
+            is_rotational || holds_for_all_other_disks(|first_disk, disk| first_disk.free_bytes < disk.free_bytes / 2);
+        let count = self
+            .min_across_hosts(|_, report| report.data_disk_count_and_free_bytes(has_index_disk).0)
+            .clamp(1, DISKS_MAX.into());
 
-        let space = self.min_by_host(|_, report| {
+        let space = self.min_across_hosts(|_, report| {
             let first_disk_space = (!has_index_disk).then(|| usable_index_space(report));
-            let total = report.data_disks(true).1 + first_disk_space.unwrap_or(0);
-            total.min(report.shard_space(first_disk_space, shards_per_node.min(count as u32)))
+            let total = report.data_disk_count_and_free_bytes(true).1 + first_disk_space.unwrap_or(0);
+            total.min(report.shard_capacity_bytes(first_disk_space, shards_per_node.min(count as u32)))
         });
 
         let disks = Disks {
             count: count as u32,
             bytes: space / count / MIB * MIB,
-            bytes_per_second: round_to_two_digits(
-                self.min_by_host(|machine, _| machine.write_bytes_per_second).min(TIB) / MIB,
+            bytes_per_second: round_down_to_two_digits(
+                self.min_across_hosts(|machine, _| machine.write_bytes_per_second).min(TIB) / MIB,
             ) * MIB,
-            seek_ms: if is_rotational { SPINNING_SEEK_MS } else { 0 },
+            seek_ms: if is_rotational { ROTATIONAL_DISK_SEEK_MS } else { 0 },
         };
 
-        (disks, has_index_disk.then(|| self.min_by_host(|_, report| usable_index_space(report))))
+        (disks, has_index_disk.then(|| self.min_across_hosts(|_, report| usable_index_space(report))))
     }
 }
 
 fn usable_index_space(report: &HostReport) -> u64 {
-    report.index_free_bytes() / 100 * PLANNED_PERCENT
+    report.index_free_bytes() / 100 * USABLE_SPACE_PERCENT
 }
 
 fn fit_sizes(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
-    let memory_bytes = selected.min_by_host(|machine, _| machine.memory_bytes).min(16 * SMALL_MEMORY_BYTES);
-    let is_coded = blueprint.erasure().is_some();
+    let memory_bytes =
+        selected.min_across_hosts(|machine, _| machine.memory_bytes).min(16 * SMALL_BLUEPRINT_MEMORY_BYTES);
+    let is_erasure_coded = blueprint.erasure().is_some();
     let sizes = &mut blueprint.sizes;
     for bytes in [&mut sizes.index_cache_bytes, &mut sizes.body_budget_bytes] {
-        *bytes = (*bytes / MIB * (memory_bytes / MIB) / (SMALL_MEMORY_BYTES / MIB)).max(32) * MIB;
+        *bytes = (*bytes / MIB * (memory_bytes / MIB) / (SMALL_BLUEPRINT_MEMORY_BYTES / MIB)).max(32) * MIB;
     }
 
     // Larger chunks need fewer seeks and less memory. Larger extents need fewer open files.
     let space = disks.bytes * u64::from(disks.count);
-    if disks.seek_ms > 0 || space > 32 * TIB || is_coded {
+    if disks.seek_ms > 0 || space > 32 * TIB || is_erasure_coded {
         sizes.chunk_bytes *= 4;
     }
 
@@ -189,23 +193,23 @@ fn fit_sizes(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Dis
 fn fit_rates(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
     let baseline = blueprint.capacity.clone();
     let nodes = u64::from(blueprint.topology.nodes_per_az);
-    let puts_limit_by_cores = baseline.puts_per_second * selected.min_by_host(|machine, _| machine.cores)
-        / SMALL_CORES
+    let puts_limit_by_cores = baseline.puts_per_second * selected.min_across_hosts(|machine, _| machine.cores)
+        / SMALL_BLUEPRINT_CORES
         / CORE_SHARING_DIVISOR;
     let puts_limit_by_syncs =
-        (selected.min_by_host(|machine, _| machine.syncs_per_second) / 4).saturating_mul(disks.count.into());
+        (selected.min_across_hosts(|machine, _| machine.syncs_per_second) / 4).saturating_mul(disks.count.into());
     let write_bandwidth = disks.bytes_per_second * u64::from(disks.count) * nodes / 8;
 
     // Every node applies every write, so the PUT rate does not grow with the number of nodes. The other rates do.
     let set_rates = |blueprint: &mut Blueprint, puts: u64| {
         let capacity = &mut blueprint.capacity;
-        let puts = round_to_two_digits(puts);
-        let scaled = |rate: u64| round_to_two_digits(rate * puts * nodes / baseline.puts_per_second);
+        let puts = round_down_to_two_digits(puts);
+        let scaled = |rate: u64| round_down_to_two_digits(rate * puts * nodes / baseline.puts_per_second);
         capacity.puts_per_second = puts;
         capacity.gets_per_second = scaled(baseline.gets_per_second);
         capacity.lists_per_second = scaled(baseline.lists_per_second);
         capacity.bytes_per_second =
-            scaled(baseline.bytes_per_second / MIB).min(round_to_two_digits(write_bandwidth / MIB)) * MIB;
+            scaled(baseline.bytes_per_second / MIB).min(round_down_to_two_digits(write_bandwidth / MIB)) * MIB;
     };
 
     let max_puts = puts_limit_by_cores.min(puts_limit_by_syncs).min(PUTS_PER_SECOND_MAX);
@@ -215,18 +219,19 @@ fn fit_rates(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Dis
 fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
     let space = disks.bytes * u64::from(disks.count);
     let nodes = u64::from(blueprint.topology.nodes_per_az);
-    let memory_bytes = selected.min_by_host(|machine, _| machine.memory_bytes);
-    let shared_disk_space = space / 100 * INDEX_PERCENT / blueprint.disks_limited_by_index();
+    let memory_bytes = selected.min_across_hosts(|machine, _| machine.memory_bytes);
+    let shared_disk_space = space / 100 * INDEX_SPACE_PERCENT_MAX / blueprint.disks_losing_space_to_index();
     let shared_disk_space =
-        shared_disk_space.min(disks.bytes).min(selected.min_by_host(|_, report| usable_index_space(report)));
+        shared_disk_space.min(disks.bytes).min(selected.min_across_hosts(|_, report| usable_index_space(report)));
     let index_space = blueprint.hardware.index_disk_bytes.unwrap_or(shared_disk_space);
     let index_fits = |candidate: &Blueprint| {
         candidate.index_space_bytes() <= index_space && candidate.index_bytes() <= INDEX_BYTES_MAX
     };
-    let set_objects = |candidate: &mut Blueprint, objects| candidate.capacity.objects = round_to_two_digits(objects);
+    let set_objects =
+        |candidate: &mut Blueprint, objects| candidate.capacity.objects = round_down_to_two_digits(objects);
 
-    // Leave a tenth of the memory for the replicated chunks. The capacity in bytes, which determines their number, is
-    // chosen after the object count.
+    // Leave a tenth of the memory for tracking replicated chunks. Their number depends on the capacity in bytes, which
+    // is chosen after the object count.
     let objects_fit =
         |candidate: &Blueprint| index_fits(candidate) && candidate.memory_bytes() <= memory_bytes / 10 * 9;
     let set_bytes = |candidate: &mut Blueprint, gib| candidate.capacity.bytes = gib * GIB;
@@ -275,7 +280,7 @@ fn maximize(blueprint: &mut Blueprint, max: u64, set: impl Fn(&mut Blueprint, u6
 }
 
 /// Rounds down to two significant digits. The result is at least 1.
-fn round_to_two_digits(number: u64) -> u64 {
+fn round_down_to_two_digits(number: u64) -> u64 {
     let unit = 10_u64.pow(number.checked_ilog10().unwrap_or(0).saturating_sub(1));
     (number / unit * unit).max(1)
 }

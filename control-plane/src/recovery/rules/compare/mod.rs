@@ -1,14 +1,14 @@
-//! Compares the directory with the accounts, keys and buckets that a cell contains (its *holdings*). Performs no I/O.
+//! Compares the directory with the accounts, keys and buckets that a cell contains. Performs no I/O.
 //!
 //! The fleet keeps running during the comparison, so the directory is read both before and after the cell. A record
 //! that is missing from only one of the two reads was created or deleted in between, and is ignored.
 
 use crate::{
     directory::{
-        command::recovery::{AdoptedAccount, AdoptedBucket, to_adopted_account},
+        command::recovery::{ImportedAccount, ImportedBucket, to_imported_account},
         read,
         record::{Account, KeyState, moves::StandbyPhase},
-        rules::account::{is_settled, normalize_email},
+        rules::account::{is_in_stable_state, normalize_email},
     },
     limits::RECOVERY_CONFLICTS_MAX,
     transfers::moves,
@@ -19,7 +19,7 @@ use bulkhead_model::{
         cell::{StoredAccount, StoredBucket},
         control_plane::AccountState,
     },
-    holdings::{InventoryDigest, InventoryHasher},
+    inventory::{InventoryDigest, InventoryHasher},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -42,8 +42,8 @@ pub struct CellContents {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DirectoryDiff {
     /// Accounts that are missing or out of date in the directory.
-    pub accounts_to_adopt: Vec<AdoptedAccount>,
-    pub buckets_to_adopt: Vec<AdoptedBucket>,
+    pub accounts_to_import: Vec<ImportedAccount>,
+    pub buckets_to_import: Vec<ImportedBucket>,
     /// Accounts that the directory shows as being deleted or purged, but whose deletion failed or was cancelled after
     /// the directory's state was saved.
     pub undeleted_accounts: Vec<AccountId>,
@@ -70,12 +70,12 @@ impl RemovedRecords {
 impl DirectoryDiff {
     /// Whether the cell holds records that are missing from the directory.
     pub fn has_missing_records(&self) -> bool {
-        !self.accounts_to_adopt.is_empty() || !self.buckets_to_adopt.is_empty() || !self.undeleted_accounts.is_empty()
+        !self.accounts_to_import.is_empty() || !self.buckets_to_import.is_empty() || !self.undeleted_accounts.is_empty()
     }
 }
 
 /// Computes the counts and the digest of the directory's records for each cell, to be compared with the cell's own.
-pub fn inventory_checksums(view: &dyn StateReader) -> Result<BTreeMap<CellId, InventoryDigest>, StoreError> {
+pub fn inventory_digests(view: &dyn StateReader) -> Result<BTreeMap<CellId, InventoryDigest>, StoreError> {
     let (mut hashers, mut cell_by_account): (BTreeMap<CellId, InventoryHasher>, HashMap<AccountId, CellId>) =
         Default::default();
     read::for_each_account(view, |id, account| {
@@ -84,7 +84,7 @@ pub fn inventory_checksums(view: &dyn StateReader) -> Result<BTreeMap<CellId, In
         cell_by_account.insert(id, account.cell);
     })?;
 
-    crate::recovery::read::for_each_key(view, |key, record| {
+    crate::recovery::read::for_each_access_key(view, |key, record| {
         if let Some(hasher) = cell_by_account.get(&record.account).and_then(|cell| hashers.get_mut(cell)) {
             hasher.add_key(&key, record.account);
         }
@@ -99,19 +99,19 @@ pub fn inventory_checksums(view: &dyn StateReader) -> Result<BTreeMap<CellId, In
     Ok(hashers.into_iter().map(|(cell, hasher)| (cell, hasher.finish())).collect())
 }
 
-/// Reads the directory's records for the cells in `holdings_by_cell`. Omits accounts that are moving or are in another
+/// Reads the directory's records for the cells in `contents_by_cell`. Omits accounts that are moving or are in another
 /// cell, so that they are not mistaken for deleted accounts.
 pub fn read_directory_records(
     view: &dyn StateReader,
-    holdings_by_cell: &BTreeMap<CellId, CellContents>,
+    contents_by_cell: &BTreeMap<CellId, CellContents>,
 ) -> Result<BTreeMap<CellId, DirectoryRecords>, StoreError> {
     let mut records: BTreeMap<CellId, DirectoryRecords> =
-        holdings_by_cell.keys().map(|cell| (cell.clone(), DirectoryRecords::default())).collect();
+        contents_by_cell.keys().map(|cell| (cell.clone(), DirectoryRecords::default())).collect();
     let mut moved_accounts: BTreeSet<AccountId> =
         moves::read::running_moves(view)?.into_iter().map(|(account, _)| account).collect();
-    for (cell, account) in holdings_by_cell
+    for (cell, account) in contents_by_cell
         .iter()
-        .flat_map(|(cell, cell_holdings)| cell_holdings.accounts.iter().map(move |account| (cell, account)))
+        .flat_map(|(cell, cell_contents)| cell_contents.accounts.iter().map(move |account| (cell, account)))
     {
         if read::account(view, account.account_id)?
             .is_some_and(|record| record.cell != *cell && record.epoch < account.epoch)
@@ -122,12 +122,12 @@ pub fn read_directory_records(
 
     let mut cell_by_account: HashMap<AccountId, CellId> = HashMap::new();
     read::for_each_account(view, |id, Account { cell, state, .. }| {
-        if records.contains_key(&cell) && is_settled(state) && !moved_accounts.contains(&id) {
+        if records.contains_key(&cell) && is_in_stable_state(state) && !moved_accounts.contains(&id) {
             cell_by_account.insert(id, cell);
         }
     })?;
 
-    crate::recovery::read::for_each_key(view, |key, record| {
+    crate::recovery::read::for_each_access_key(view, |key, record| {
         let owning_cell = cell_by_account.get(&record.account).filter(|_| record.state == KeyState::Active);
         if let Some(directory_records) = owning_cell.and_then(|cell| records.get_mut(cell)) {
             directory_records.keys.push((record.account, key));
@@ -148,14 +148,14 @@ pub fn read_directory_records(
 /// `directory_records` was read from `view_before`.
 pub fn diff_against_cell(
     cell: &CellId,
-    cell_holdings: &CellContents,
+    cell_contents: &CellContents,
     directory_records: &DirectoryRecords,
     view_before: &dyn StateReader,
     view_after: &dyn StateReader,
 ) -> Result<DirectoryDiff, StoreError> {
     let mut differences = DirectoryDiff::default();
     let mut superseded_accounts = BTreeSet::new();
-    for account in &cell_holdings.accounts {
+    for account in &cell_contents.accounts {
         if is_superseded(cell, account, view_after, &mut differences.conflicts)? {
             superseded_accounts.insert(account.account_id);
         } else {
@@ -163,12 +163,12 @@ pub fn diff_against_cell(
         }
     }
 
-    for bucket in cell_holdings.buckets.iter().filter(|bucket| !superseded_accounts.contains(&bucket.account)) {
+    for bucket in cell_contents.buckets.iter().filter(|bucket| !superseded_accounts.contains(&bucket.account)) {
         compare_bucket(cell, bucket, view_before, view_after, &mut differences)?;
     }
 
     differences.conflicts.truncate(RECOVERY_CONFLICTS_MAX);
-    let RemovedRecords { keys, buckets } = find_removed(cell_holdings, directory_records, view_after)?;
+    let RemovedRecords { keys, buckets } = find_removed_records(cell_contents, directory_records, view_after)?;
     differences.removed.keys = keys;
     differences.removed.buckets.extend(buckets);
     Ok(differences)
@@ -183,15 +183,15 @@ fn is_superseded(
     conflicts: &mut Vec<String>,
 ) -> Result<bool, StoreError> {
     let id = cell_account.account_id;
-    if let Some((assigned_cell, epoch)) = assignment(view, id)? {
+    if let Some((assigned_cell, epoch)) = assigned_cell_and_epoch(view, id)? {
         return Ok(assigned_cell != *cell && epoch > cell_account.epoch);
     }
     if read::tombstones::account(view, id)?.is_some_and(|tombstone| tombstone.epoch >= cell_account.epoch) {
         return Ok(true);
     }
 
-    // An account that was deleted before format 12 has no tombstone. If the directory records that the cell lost the
-    // account in a failover, do not import it, and report a conflict instead.
+    // An account that was deleted before version 12 of the directory's format has no tombstone. If the directory
+    // records that the cell lost the account in a failover, do not import it, and report a conflict instead.
     let is_deposed = read::moves::account_copy(view, id, cell)?
         .is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed));
     if is_deposed && read::written_off_account(view, id)?.is_none() {
@@ -244,13 +244,13 @@ fn compare_account(
                  second account was not recovered",
                 cell_account.email
             )),
-            None => differences.accounts_to_adopt.push(to_adopted_account(cell_account, missing_keys)),
+            None => differences.accounts_to_import.push(to_imported_account(cell_account, missing_keys)),
         }
 
         return Ok(());
     };
 
-    let has_newer_epoch = assignment(view_after, id)?.is_some_and(|(_, epoch)| cell_account.epoch > epoch);
+    let has_newer_epoch = assigned_cell_and_epoch(view_after, id)?.is_some_and(|(_, epoch)| cell_account.epoch > epoch);
     if record.cell != *cell && !has_newer_epoch {
         differences
             .conflicts
@@ -261,8 +261,8 @@ fn compare_account(
     let is_newer = cell_account.limits_version > record.limits_version
         || cell_account.settings_version > record.settings_version
         || has_newer_epoch;
-    if is_settled(record.state) && (is_newer || !missing_keys.is_empty()) {
-        differences.accounts_to_adopt.push(to_adopted_account(cell_account, missing_keys));
+    if is_in_stable_state(record.state) && (is_newer || !missing_keys.is_empty()) {
+        differences.accounts_to_import.push(to_imported_account(cell_account, missing_keys));
     }
 
     let is_being_deleted = matches!(record.state, AccountState::Purging | AccountState::Deleting);
@@ -274,7 +274,7 @@ fn compare_account(
 }
 
 /// Returns the cell and the epoch that the directory has assigned to an account, even if routers do not know them yet.
-fn assignment(view: &dyn StateReader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
+fn assigned_cell_and_epoch(view: &dyn StateReader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
     if let Some(record) = read::moves::running_move(view, account)? {
         let (cell, epoch) = record.state.current_owner();
         return Ok(Some((cell.clone(), epoch)));
@@ -300,7 +300,7 @@ fn compare_bucket(
                 && read::bucket(view_before, bucket)?.is_some_and(|earlier| earlier.claim == record.claim) =>
         {
             differences.removed.buckets.push((bucket.clone(), record.claim));
-            differences.buckets_to_adopt.push(adopted_bucket(cell_bucket));
+            differences.buckets_to_import.push(to_imported_bucket(cell_bucket));
         }
         Some(record) if record.account != *account => {
             let other_account = record.account;
@@ -310,9 +310,9 @@ fn compare_bucket(
         }
         Some(record) if record.claim >= *claim => {}
         // The name was released and claimed again, but the directory has lost that change.
-        Some(_) => differences.buckets_to_adopt.push(adopted_bucket(cell_bucket)),
+        Some(_) => differences.buckets_to_import.push(to_imported_bucket(cell_bucket)),
         None if read::bucket(view_before, bucket)?.is_none() => {
-            differences.buckets_to_adopt.push(adopted_bucket(cell_bucket))
+            differences.buckets_to_import.push(to_imported_bucket(cell_bucket))
         }
         None => {}
     }
@@ -320,18 +320,18 @@ fn compare_bucket(
     Ok(())
 }
 
-fn adopted_bucket(cell_bucket: &StoredBucket) -> AdoptedBucket {
-    AdoptedBucket { bucket: cell_bucket.bucket.clone(), account: cell_bucket.account, claim: cell_bucket.claim }
+fn to_imported_bucket(cell_bucket: &StoredBucket) -> ImportedBucket {
+    ImportedBucket { bucket: cell_bucket.bucket.clone(), account: cell_bucket.account, claim: cell_bucket.claim }
 }
 
-fn find_removed(
-    cell_holdings: &CellContents,
+fn find_removed_records(
+    cell_contents: &CellContents,
     directory_records: &DirectoryRecords,
     view_after: &dyn StateReader,
 ) -> Result<RemovedRecords, StoreError> {
-    let accounts: BTreeSet<AccountId> = cell_holdings.accounts.iter().map(|account| account.account_id).collect();
-    let keys: BTreeSet<&AccessKeyId> = cell_holdings.accounts.iter().flat_map(|account| &account.keys).collect();
-    let buckets: BTreeSet<&str> = cell_holdings.buckets.iter().map(|bucket| bucket.bucket.as_str()).collect();
+    let accounts: BTreeSet<AccountId> = cell_contents.accounts.iter().map(|account| account.account_id).collect();
+    let keys: BTreeSet<&AccessKeyId> = cell_contents.accounts.iter().flat_map(|account| &account.keys).collect();
+    let buckets: BTreeSet<&str> = cell_contents.buckets.iter().map(|bucket| bucket.bucket.as_str()).collect();
     let mut removed = RemovedRecords::default();
     for (_, key) in directory_records.keys.iter().filter(|(owner, key)| accounts.contains(owner) && !keys.contains(key))
     {

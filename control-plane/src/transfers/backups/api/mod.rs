@@ -5,7 +5,7 @@ pub mod damage;
 use super::{
     command::BackupCommand,
     endpoints,
-    plan::{self, history, open_archive, propose, start_backups, target},
+    plan::{self, history, open_repository, propose, start_backups, target},
 };
 use crate::{
     accounts::api::identities::record_audit_entry,
@@ -25,24 +25,24 @@ use bulkhead_api::{
     StoredBackups,
 };
 use bulkhead_model::AccountId;
-use bulkhead_worker::backups::archive::{BackupError, BackupListing, BackupRepository};
+use bulkhead_worker::backups::repository::{BackupError, BackupListing, BackupRepository};
 use futures::future::try_join_all;
 use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
-        .add(endpoints::LIST, show)
+        .add(endpoints::LIST, overview)
         .add(endpoints::SET_TARGET, set_target)
-        .add(endpoints::TAKE_OVER, take_over)
-        .add(endpoints::START, start_scope)
+        .add(endpoints::TAKE_OVER_TARGET, take_over_target)
+        .add(endpoints::START, start)
         .add(endpoints::STOP, stop)
         .add(endpoints::LIST_STORED, list_stored)
         .add(endpoints::LIST_STORED_FOR_ACCOUNT, show_stored)
         .add(endpoints::PROGRESS, progress)
-        .add(endpoints::DELETE_ALL, delete_backups)
+        .add(endpoints::DELETE_ACCOUNT_BACKUPS, delete_backups)
         .add(endpoints::START_RESTORE, start_restore)
         .add(endpoints::LAST_RESTORE, latest_restore)
-        .add(endpoints::CANCEL_RESTORE, cancel)
+        .add(endpoints::CANCEL_RESTORE, cancel_restore)
         .add(endpoints::DAMAGED_OBJECTS, damage::list)
 }
 
@@ -61,16 +61,16 @@ async fn progress(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> A
         .ok_or_else(|| HttpError::not_found(format!("this node is not backing up account {id}")))
 }
 
-async fn show(State(cx): State<Context>) -> ApiResult<BackupOverview> {
+async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let view = cx.directory.linearizable_view().await?;
-    let plan = read::backups::backup_plan(&view)?;
+    let config = read::backups::backup_config(&view)?;
     let records = super::read::all_backups(&view)?;
     let accounts =
         records.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
-    let target = plan.target;
-    let scopes = plan.scopes;
-    let last_good_drill = plan.last_good_drill;
-    Ok(Json(BackupOverview { target, scopes, accounts, last_good_drill, read_only_reason: None }))
+    let target = config.target;
+    let scopes = config.scopes;
+    let last_successful_drill = config.last_successful_drill;
+    Ok(Json(BackupOverview { target, scopes, accounts, last_successful_drill, read_only_reason: None }))
 }
 
 async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<BackupTarget>) -> ApiResult<BackupOverview> {
@@ -79,9 +79,9 @@ async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<Backup
             .ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
     }
 
-    let mut archive = BackupRepository::create(target, &cx.env).await?;
-    propose(&cx, BackupCommand::SetBackupTarget(archive.target.clone())).await?;
-    let read_only_reason = match target::claim_ownership(&cx, &mut archive).await {
+    let mut repository = BackupRepository::create(target, &cx.env).await?;
+    propose(&cx, BackupCommand::SetBackupTarget(repository.target.clone())).await?;
+    let read_only_reason = match target::claim_ownership(&cx, &mut repository).await {
         Ok(()) => None,
         Err(BackupError::NotOwner(reason)) => Some(reason),
         Err(error) => {
@@ -89,18 +89,18 @@ async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<Backup
         }
     };
 
-    Ok(Json(BackupOverview { read_only_reason, ..show(State(cx)).await?.0 }))
+    Ok(Json(BackupOverview { read_only_reason, ..overview(State(cx)).await?.0 }))
 }
 
-async fn take_over(State(cx): State<Context>) -> ApiResult<BackupOverview> {
-    let mut archive = open_archive(&cx).await?;
-    let fleet = target::fleet_id(&cx.directory.linearizable_view().await?)?;
+async fn take_over_target(State(cx): State<Context>) -> ApiResult<BackupOverview> {
+    let mut repository = open_repository(&cx).await?;
+    let fleet_id = target::fleet_id(&cx.directory.linearizable_view().await?)?;
     record_audit_entry(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
-    for account in archive.list_accounts().await? {
-        Box::pin(target::reinstate_restrictions_after_rehearsal(&cx, &mut archive, account)).await?;
+    for account in repository.list_accounts().await? {
+        Box::pin(target::reimpose_restrictions_after_test_restore(&cx, &mut repository, account)).await?;
     }
-    archive.take_over_ownership(fleet).await?;
-    show(State(cx)).await
+    repository.take_over_ownership(fleet_id).await?;
+    overview(State(cx)).await
 }
 
 /// The accounts of a scope that can be backed up.
@@ -125,23 +125,23 @@ async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<Acco
 }
 
 /// Starts backups for a scope. The response lists only the accounts in that scope.
-async fn start_scope(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
-    target::claim_ownership(&cx, &mut open_archive(&cx).await?).await?;
+async fn start(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
+    target::claim_ownership(&cx, &mut open_repository(&cx).await?).await?;
     let accounts = accounts_in_scope(&cx, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
         propose(&cx, BackupCommand::SetBackupScope { scope, is_enabled: true }).await?;
     }
 
     start_backups(&cx, &accounts).await?;
-    let Json(mut backups) = show(State(cx)).await?;
-    backups.accounts.retain(|backup| accounts.binary_search(&backup.account_id).is_ok());
-    Ok(Json(backups))
+    let Json(mut backup_overview) = overview(State(cx)).await?;
+    backup_overview.accounts.retain(|backup| accounts.binary_search(&backup.account_id).is_ok());
+    Ok(Json(backup_overview))
 }
 
 async fn stop(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
     let accounts = accounts_in_scope(&cx, &scope).await?;
     let view = cx.directory.linearizable_view().await?;
-    let scopes = read::backups::backup_plan(&view)?.scopes;
+    let enabled_scopes = read::backups::backup_config(&view)?.scopes;
     let enclosing_scopes = match &scope {
         BackupScope::Account(id) => read::account(&view, *id)?
             .map(|account| BackupScope::Cell(account.cell))
@@ -153,7 +153,9 @@ async fn stop(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>)
     };
 
     drop(view);
-    if let Some(enclosing_scope) = enclosing_scopes.iter().find(|enclosing_scope| scopes.contains(enclosing_scope)) {
+    if let Some(enclosing_scope) =
+        enclosing_scopes.iter().find(|enclosing_scope| enabled_scopes.contains(enclosing_scope))
+    {
         let flag =
             if let BackupScope::Cell(cell) = enclosing_scope { format!("--cell {cell}") } else { "--all".into() };
         return Err(HttpError::conflict(format!(
@@ -161,37 +163,41 @@ async fn stop(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>)
         )));
     }
 
-    for scope in scopes.into_iter().filter(|existing| *existing == scope || scope == BackupScope::All) {
+    for scope in enabled_scopes.into_iter().filter(|existing| *existing == scope || scope == BackupScope::All) {
         propose(&cx, BackupCommand::SetBackupScope { scope, is_enabled: false }).await?;
     }
     for batch in accounts.chunks(ACCOUNTS_PER_COMMAND) {
         propose(&cx, BackupCommand::StopBackups { accounts: batch.to_vec() }).await?;
     }
-    show(State(cx)).await
+    overview(State(cx)).await
 }
 
 async fn list_stored(
     State(cx): State<Context>,
     QueryParams(PageQuery { after }): QueryParams<PageQuery>,
 ) -> ApiResult<Vec<StoredBackups>> {
-    let archive = open_archive(&cx).await?;
-    let accounts = archive
+    let repository = open_repository(&cx).await?;
+    let accounts = repository
         .list_accounts()
         .await?
         .into_iter()
         .filter(|account| Some(*account) > after)
         .take(STORED_ACCOUNTS_PER_RESPONSE);
-    Ok(Json(try_join_all(accounts.map(|account| stored_backups(&cx, &archive, account))).await?))
+    Ok(Json(try_join_all(accounts.map(|account| stored_backups(&cx, &repository, account))).await?))
 }
 
 async fn show_stored(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<StoredBackups> {
-    Ok(Json(stored_backups(&cx, &open_archive(&cx).await?, id).await?))
+    Ok(Json(stored_backups(&cx, &open_repository(&cx).await?, id).await?))
 }
 
 /// Combines an account's backups in the target with the directory's information about the account.
-async fn stored_backups(cx: &Context, archive: &BackupRepository, id: AccountId) -> Result<StoredBackups, HttpError> {
+async fn stored_backups(
+    cx: &Context,
+    repository: &BackupRepository,
+    id: AccountId,
+) -> Result<StoredBackups, HttpError> {
     let events = history::history_events(&cx.directory.linearizable_view().await?, id)?;
-    let BackupListing { backups: stored_backups, epoch, .. } = archive.list_backups(id, events).await?;
+    let BackupListing { backups: backups_in_target, epoch, .. } = repository.list_backups(id, events).await?;
     let view = cx.directory.linearizable_view().await?;
     let account = read::account(&view, id)?;
     let written_off = read::written_off_account(&view, id)?;
@@ -199,17 +205,22 @@ async fn stored_backups(cx: &Context, archive: &BackupRepository, id: AccountId)
     // Prefer the directory's tombstones to the target's record, because the directory also knows whether the account
     // has been restored since its purge.
     let is_purged = match read::tombstones::account(&view, id)? {
-        _ if read::tombstones::was_deleted_when_lost(&view, id)? => true,
-        // A backup with a higher epoch than the tombstone shows that the account was restored. A recovered directory
-        // may have lost the record of that restore.
-        Some(tombstone) if epoch > Some(tombstone.epoch) && !stored_backups.purged => false,
+        _ if read::tombstones::was_deleted_before_write_off(&view, id)? => true,
+        // A backup with a higher epoch than the tombstone shows that the account was restored after its purge. A
+        // recovered directory may have lost the record of that restore.
+        Some(tombstone) if epoch > Some(tombstone.epoch) && !backups_in_target.purged => false,
         Some(_) => read::tombstones::purged_account(&view, id)?.is_some(),
-        None => stored_backups.purged && account.is_none(),
+        None => backups_in_target.purged && account.is_none(),
     };
 
     let cell = account.as_ref().map(|account| account.cell.clone());
     let name = account.map(|account| account.display_name).or(written_off.map(|written_off| written_off.display_name));
-    Ok(StoredBackups { display_name: name.or(stored_backups.display_name), purged: is_purged, cell, ..stored_backups })
+    Ok(StoredBackups {
+        display_name: name.or(backups_in_target.display_name),
+        purged: is_purged,
+        cell,
+        ..backups_in_target
+    })
 }
 
 async fn delete_backups(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> Result<StatusCode, HttpError> {
@@ -224,10 +235,10 @@ async fn delete_backups(State(cx): State<Context>, PathId(id): PathId<AccountId>
     }
 
     drop(view);
-    let mut archive = open_archive(&cx).await?;
-    target::claim_ownership(&cx, &mut archive).await?;
+    let mut repository = open_repository(&cx).await?;
+    target::claim_ownership(&cx, &mut repository).await?;
     record_audit_entry(&cx, "RemoveBackups", format!("backups of account {id}")).await;
-    archive.remove_account(id).await?;
+    repository.remove_account(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -247,12 +258,12 @@ async fn latest_restore(State(cx): State<Context>, PathId(id): PathId<AccountId>
         .ok_or_else(|| HttpError::not_found(format!("account {id} was never restored from a backup")))
 }
 
-async fn cancel(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<BackupRestore> {
+async fn cancel_restore(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<BackupRestore> {
     let record = read::backups::running_restore(&cx.directory.linearizable_view().await?, id)?;
     let BackupRestore { started_at, outcome, .. } =
         record.ok_or_else(|| HttpError::conflict(format!("no restore of account {id} is running")))?.restore;
     let outcome =
         RestoreOutcome { failure_reason: Some(format!("{} cancelled it", caller::current_name())), ..outcome };
-    propose(&cx, BackupCommand::NoteRestore { account: id, started_at, outcome, is_final: false }).await?;
+    propose(&cx, BackupCommand::RecordRestoreProgress { account: id, started_at, outcome, is_final: false }).await?;
     latest_restore(State(cx), PathId(id)).await
 }

@@ -8,8 +8,8 @@ use crate::{
     context::{Context, controller::Controller},
     directory::{read, record::deleted_or_lost::WriteRecoveryState, rules::cell},
     limits::{
-        CELL_CALL_DEADLINE,
-        damage::{LOST_CHUNKS_POLL_INTERVAL, SEARCH_PAUSE_MAX, SEARCH_REPEAT_INTERVAL},
+        CELL_CALL_TIMEOUT,
+        damage::{INTACT_COPY_SEARCH_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX, LOST_CHUNKS_POLL_INTERVAL},
     },
 };
 use bulkhead_api::BackupTarget;
@@ -23,7 +23,7 @@ use bulkhead_transfer::{
     ticket::TicketGrant,
 };
 use bulkhead_worker::backups::{
-    archive::{BackupError, BackupRepository, Chain, ChainHandle, MissingFiles},
+    repository::{BackupError, BackupRepository, Chain, ChainHandle, MissingFiles},
     task::RepairChunks,
 };
 use futures::{
@@ -39,12 +39,12 @@ use tokio::time::Instant;
 /// The controller that repairs damaged objects.
 pub struct ObjectRepairController {
     cx: Context,
-    last_search: Option<(Instant, Option<BackupTarget>)>,
+    last_unrecoverable_search: Option<(Instant, Option<BackupTarget>)>,
 }
 
 impl ObjectRepairController {
     pub fn new(cx: Context) -> Self {
-        Self { cx, last_search: None }
+        Self { cx, last_unrecoverable_search: None }
     }
 }
 
@@ -54,10 +54,10 @@ impl Job for ObjectRepairController {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let started_at = self.cx.env.clock.now();
-        repair_all(&self.cx, &mut self.last_search).boxed().await?;
+        repair_all(&self.cx, &mut self.last_unrecoverable_search).boxed().await?;
         // Pause for about as long as the search took, so that a search that keeps failing does not read the backups
         // continuously.
-        Ok((self.cx.env.clock.now() - started_at).clamp(LOST_CHUNKS_POLL_INTERVAL, SEARCH_PAUSE_MAX))
+        Ok((self.cx.env.clock.now() - started_at).clamp(LOST_CHUNKS_POLL_INTERVAL, INTACT_COPY_SEARCH_PAUSE_MAX))
     }
 }
 
@@ -72,21 +72,21 @@ enum LossCertainty {
     Possible,
 }
 
-/// Repairs the unreadable chunks of all cells. `last_search` records when, and in which target, unrecoverable chunks
-/// were last searched for.
+/// Repairs the unreadable chunks of all cells. `last_unrecoverable_search` records when, and in which backup target,
+/// the chunks that are marked unrecoverable were last searched for.
 async fn repair_all(
     cx: &Context,
-    last_search: &mut Option<(Instant, Option<BackupTarget>)>,
+    last_unrecoverable_search: &mut Option<(Instant, Option<BackupTarget>)>,
 ) -> Result<(), BackupError> {
     let now = cx.env.clock.now();
-    let target = read::backups::backup_plan(&cx.directory.local_view())?.target;
-    let is_due = last_search.as_ref().is_none_or(|(searched_at, searched_target)| {
-        now >= *searched_at + SEARCH_REPEAT_INTERVAL || *searched_target != target
+    let target = read::backups::backup_config(&cx.directory.local_view())?.target;
+    let should_retry_unrecoverable = last_unrecoverable_search.as_ref().is_none_or(|(searched_at, searched_target)| {
+        now >= *searched_at + INTACT_COPY_SEARCH_INTERVAL || *searched_target != target
     });
     let mut chunks_by_account: BTreeMap<_, Vec<_>> = BTreeMap::new();
 
     for (certainty, chunk) in unreadable_chunks(cx).await? {
-        if is_due || !chunk.object.is_unrecoverable {
+        if should_retry_unrecoverable || !chunk.object.is_unrecoverable {
             chunks_by_account
                 .entry((certainty, chunk.object.account_id, chunk.object.cell.clone()))
                 .or_default()
@@ -94,8 +94,8 @@ async fn repair_all(
         }
     }
 
-    if is_due {
-        *last_search = Some((now, target));
+    if should_retry_unrecoverable {
+        *last_unrecoverable_search = Some((now, target));
     }
 
     for ((certainty, account, cell), mut chunks) in chunks_by_account {
@@ -109,7 +109,7 @@ async fn repair_all(
     Ok(())
 }
 
-/// Lists unreadable chunks. Queries only the cells whose summaries do not rule out lost chunks.
+/// Lists unreadable chunks. Skips the cells whose recent reports show no lost chunks.
 async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk)>, BackupError> {
     let cells = cx.directory.local_cells()?;
     let mut calls = Vec::new();
@@ -121,11 +121,11 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk
                 .is_none_or(|report| report.has_lost_chunks())
                 .then(|| record.nodes.clone())
         } else {
-            // Also check a written-off cell that has come back and is being copied out, so that one damaged object does
-            // not block the recovery of an account.
+            // Also check a written-off cell that is running again and whose data is being copied to other cells, so
+            // that one damaged object does not block the recovery of an account.
             let record = read::written_off_cell(&cx.directory.local_view(), id)?;
             record
-                .filter(|record| matches!(record.write_recovery, WriteRecoveryState::Running(_)))
+                .filter(|record| matches!(record.write_recovery_state, WriteRecoveryState::Running(_)))
                 .map(|record| record.nodes)
         };
 
@@ -164,7 +164,7 @@ async fn repair(
     let cell_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
     let (cells, target) = {
         let view = cx.directory.linearizable_view().await?;
-        (cells_with_data(&view, account)?, read::backups::backup_plan(&view)?.target)
+        (cells_with_data(&view, account)?, read::backups::backup_config(&view)?.target)
     };
 
     let mut repair = Repair { cx, cell_client: &cell_client, lost_chunks: chunks, repaired_ids: Vec::new() };
@@ -176,27 +176,28 @@ async fn repair(
         }
     }
 
-    if let Some(target) = target.filter(|_| repair.can_search()) {
+    if let Some(target) = target.filter(|_| repair.has_searchable_chunks()) {
         let backup_search = async { repair.search_backups(&BackupRepository::open(target, &cx.env).await?).await };
         search_result = search_result.and(backup_search.await);
     }
 
-    let Repair { lost_chunks: lost, repaired_ids, .. } = repair;
-    let unrecoverable = lost
+    let Repair { lost_chunks: still_lost, repaired_ids, .. } = repair;
+    let unrecoverable = still_lost
         .iter()
         .filter(|_| search_result.is_ok() && certainty == LossCertainty::Certain)
         .map(|chunk| chunk.id)
         .collect();
 
-    // Ignore failures here. A node that misses this call keeps reporting the chunk, or detects its loss later.
+    // Ignore failures here. A node that misses this call either keeps reporting the chunk as lost, or detects the loss
+    // later, so the chunk is searched for again.
     cell_client
         .call_all_nodes::<()>(
-            &Call::Damage(DamageCall::ReportSearch { repaired: repaired_ids, unrecoverable }),
-            CELL_CALL_DEADLINE,
+            &Call::Damage(DamageCall::ReportRepairResults { repaired: repaired_ids, unrecoverable }),
+            CELL_CALL_TIMEOUT,
         )
         .await;
 
-    if lost.is_empty() { Ok(()) } else { search_result }
+    if still_lost.is_empty() { Ok(()) } else { search_result }
 }
 
 /// The repair of the lost chunks of one account in one cell.
@@ -209,22 +210,23 @@ struct Repair<'r> {
 }
 
 impl Repair<'_> {
-    fn can_search(&self) -> bool {
+    fn has_searchable_chunks(&self) -> bool {
         self.lost_chunks.iter().any(|chunk| chunk.portable_name.is_some())
     }
 
-    /// Has a transfer worker search another cell, or a backup chain, for intact copies of the lost chunks.
+    /// Runs a worker job that searches another cell, or a backup chain, for intact copies of the lost chunks.
     async fn search(
         &mut self,
         cell: Option<&CellClient>,
         chain: Option<ChainHandle>,
     ) -> Result<MissingFiles, BackupError> {
-        if !self.can_search() {
+        if !self.has_searchable_chunks() {
             return Ok(MissingFiles::new());
         }
 
-        let source = cell.map(|source| cell_access(source, TicketGrant::ReadDamaged));
-        let accesses = source.into_iter().chain([cell_access(self.cell_client, TicketGrant::RepairDamaged)]).collect();
+        let source = cell.map(|source| cell_access(source, TicketGrant::ReadChunksForRepair));
+        let accesses =
+            source.into_iter().chain([cell_access(self.cell_client, TicketGrant::RepairLostChunks)]).collect();
         let job = self.cx.dispatcher.create_job(
             self.cell_client.account,
             accesses,
@@ -243,16 +245,16 @@ impl Repair<'_> {
         self.search(Some(source), None).await?;
         for chunk in &self.lost_chunks {
             let Some(name) = chunk.portable_name.clone() else { continue };
-            let is_intact = match source.call_with_code::<bool>(&Call::Damage(DamageCall::Has(name))).await {
-                // An old cell supports neither this call nor worker tickets. The leader has then searched the cell
-                // itself, so the search result can be trusted.
+            let is_intact = match source.call_with_error_code::<bool>(&Call::Damage(DamageCall::HasChunk(name))).await {
+                // A cell with an old build supports neither this call nor worker tickets. In that case the search ran
+                // on the leader's built-in worker, so its result can be trusted.
                 Err(failure)
                     if failure.code == TransferErrorCode::UnknownCall
                         && !self.cx.cell_admin.accepts_tickets(&source.cell).await? =>
                 {
                     false
                 }
-                result => result.map_err(|coded| to_unavailable_error(coded.failure))?,
+                result => result.map_err(|error| to_unavailable_error(error.failure))?,
             };
 
             if is_intact {
@@ -265,14 +267,14 @@ impl Repair<'_> {
     }
 
     /// Searches the account's backup chains for the lost chunks, newest chain first.
-    async fn search_backups(&mut self, archive: &BackupRepository) -> Result<(), BackupError> {
+    async fn search_backups(&mut self, repository: &BackupRepository) -> Result<(), BackupError> {
         let account = self.cell_client.account;
         let mut search_result = Ok(());
-        for (name, _) in archive.list_chains(account).await?.into_iter().rev() {
-            let chain = archive.chain_handle(&Chain::load(archive, account, name).await?);
-            let chain_search = async { archive.confirm_missing_files(&self.search(None, Some(chain)).await?).await };
+        for (name, _) in repository.list_chains(account).await?.into_iter().rev() {
+            let chain = repository.chain_handle(&Chain::load(repository, account, name).await?);
+            let chain_search = async { repository.confirm_missing_files(&self.search(None, Some(chain)).await?).await };
             search_result = search_result.and(chain_search.await);
-            if !self.can_search() {
+            if !self.has_searchable_chunks() {
                 return Ok(());
             }
         }
@@ -296,7 +298,7 @@ mod tests {
 
     /// Simulates a cell in which the worker finds nothing.
     fn respond(call: &Call, has_chunk: &Result<bool, TransferFailure>) -> Bytes {
-        if matches!(call, Call::Damage(DamageCall::Has(_))) {
+        if matches!(call, Call::Damage(DamageCall::HasChunk(_))) {
             call::encode(has_chunk)
         } else {
             call::encode(&Ok::<_, TransferFailure>(None::<Chunk>))
@@ -305,18 +307,18 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_cell_can_confirm_that_a_chunk_is_missing() {
-        check_confirmations(None).await;
-        check_confirmations(Some(PublicKey([1; 32]))).await;
+        check_missing_chunk_confirmation(None).await;
+        check_missing_chunk_confirmation(Some(PublicKey([1; 32]))).await;
     }
 
-    async fn check_confirmations(public_key: Option<PublicKey>) {
-        let world = ControlPlaneFixture::start().await;
+    async fn check_missing_chunk_confirmation(public_key: Option<PublicKey>) {
+        let fixture = ControlPlaneFixture::start().await;
         let account_id = AccountId::PROBE;
         let cell = "c1".parse().expect("a label");
-        world.fake_cell.lock().public_key = public_key;
+        fixture.fake_cell.lock().public_key = public_key;
 
         let cell_client =
-            &world.cx.cell_admin.transfer_client(&cell, account_id).await.expect("known").expect("running");
+            &fixture.cx.cell_admin.transfer_client(&cell, account_id).await.expect("known").expect("running");
         let name = PortableChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };
         let object = DamagedObject {
             account_id,
@@ -328,26 +330,26 @@ mod tests {
             is_deleted: false,
         };
 
-        let lost = vec![LostChunk { id: (1, 0), object, portable_name: Some(name) }];
-        let mut repair = Repair { cx: &world.cx, cell_client, lost_chunks: lost, repaired_ids: Vec::new() };
-        let mut is_confirmed = async |script: fn(&Call) -> Bytes| {
-            world.fake_cell.lock().transfer_handler = Some(script);
+        let lost_chunks = vec![LostChunk { id: (1, 0), object, portable_name: Some(name) }];
+        let mut repair = Repair { cx: &fixture.cx, cell_client, lost_chunks, repaired_ids: Vec::new() };
+        let mut is_confirmed_missing = async |handler: fn(&Call) -> Bytes| {
+            fixture.fake_cell.lock().transfer_handler = Some(handler);
             repair.search_cell(cell_client).await.is_ok()
         };
 
-        assert!(is_confirmed(|call| respond(call, &Ok(false))).await);
-        assert!(!is_confirmed(|call| respond(call, &Ok(true))).await);
-        assert!(!is_confirmed(|call| respond(call, &Err(TransferFailure::Transient("down".into())))).await);
+        assert!(is_confirmed_missing(|call| respond(call, &Ok(false))).await);
+        assert!(!is_confirmed_missing(|call| respond(call, &Ok(true))).await);
+        assert!(!is_confirmed_missing(|call| respond(call, &Err(TransferFailure::Transient("down".into())))).await);
 
         let respond_truncated = |call: &Call| {
             let mut bytes = respond(call, &Ok(false));
-            bytes.split_to(if matches!(call, Call::Damage(DamageCall::Has(_))) { 1 } else { bytes.len() })
+            bytes.split_to(if matches!(call, Call::Damage(DamageCall::HasChunk(_))) { 1 } else { bytes.len() })
         };
 
-        assert!(!is_confirmed(respond_truncated).await);
+        assert!(!is_confirmed_missing(respond_truncated).await);
         let is_old_cell = public_key.is_none();
         let respond_unknown_call = |call: &Call| respond(call, &Err(CodedFailure::unknown_call().into()));
-        assert_eq!(is_confirmed(respond_unknown_call).await, is_old_cell, "the call is unknown");
-        assert!(!is_confirmed(|call| respond(call, &call::decode(&[]))).await, "the call is malformed");
+        assert_eq!(is_confirmed_missing(respond_unknown_call).await, is_old_cell, "the call is unknown");
+        assert!(!is_confirmed_missing(|call| respond(call, &call::decode(&[]))).await, "the call is malformed");
     }
 }

@@ -9,7 +9,9 @@ use bulkhead_api::BackupPoint;
 use bulkhead_transfer::{CellClient, backup, call::TransferFailure, ticket::TicketGrant};
 use bulkhead_worker::{
     backups::{
-        archive::{BackupError, BackupRepository, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo},
+        repository::{
+            BackupError, BackupRepository, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo,
+        },
         task::{VerifyChain, WriteBackup},
     },
     task::Task,
@@ -26,19 +28,20 @@ pub(super) fn cell_access(cell_client: &CellClient, grant: TicketGrant) -> Trans
 
 /// Creates a job whose task needs the key that encrypts the secrets in a backup chain. If the cell cannot seal
 /// (encrypt) that key for a worker, the job runs only on the control plane's built-in worker.
-pub(super) async fn job_with_secrets<T: Task>(
+pub(super) async fn create_job_with_secrets_key<T: Task>(
     cx: &Context,
-    (archive, chain): (&BackupRepository, ChainHandle),
+    (repository, chain): (&BackupRepository, ChainHandle),
     access: TransferAccess,
-    task: impl FnOnce(ChainHandle, SecretsKey) -> T,
+    build_task: impl FnOnce(ChainHandle, SecretsKey) -> T,
 ) -> Result<Job<T>, BackupError> {
-    let key = archive.secrets_key(&chain)?;
+    let key = repository.secrets_key(&chain)?;
     let sealed_key =
         cx.cell_admin.seal_backup_key(&access.cell, access.account, &key).await.map_err(to_unavailable_error)?;
-    let job = |secrets| cx.dispatcher.create_job(access.account, vec![access], task(chain, secrets));
+    let create_job =
+        |secrets_key| cx.dispatcher.create_job(access.account, vec![access], build_task(chain, secrets_key));
     Ok(match sealed_key {
-        Some(sealed_key) => job(SecretsKey::Sealed(sealed_key)),
-        None => job(SecretsKey::Plain(key)).require_built_in_worker(),
+        Some(sealed_key) => create_job(SecretsKey::Sealed(sealed_key)),
+        None => create_job(SecretsKey::Plain(key)).require_built_in_worker(),
     })
 }
 
@@ -46,7 +49,7 @@ pub(super) async fn job_with_secrets<T: Task>(
 /// can be backed up.
 pub(super) async fn write_backup(
     cx: &Context,
-    (archive, chain): (&BackupRepository, ChainHandle),
+    (repository, chain): (&BackupRepository, ChainHandle),
     source: &BackupSource,
     account: AccountInfo,
 ) -> Result<BackupPoint, BackupError> {
@@ -54,31 +57,31 @@ pub(super) async fn write_backup(
         &source.cell_client,
         TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) },
     );
-    let mut job = job_with_secrets(cx, (archive, chain), access, |chain, secrets| WriteBackup {
+    let mut job = create_job_with_secrets_key(cx, (repository, chain), access, |chain, secrets_key| WriteBackup {
         chain,
-        secrets_key: secrets,
+        secrets_key,
         account,
     })
     .await?;
     loop {
         let (JobUpdate::Progress(report) | JobUpdate::Done(report)) =
             job.next_update().await.map_err(to_unavailable_error)?;
-        source.progress.lock().copied_bytes = report.state.bytes;
+        source.progress.lock().copied_bytes = report.state.copied_bytes;
         if let Err(error) = report.result {
-            return archive.confirm_missing_files(&report.missing_files).await.and(Err(error));
+            return repository.confirm_missing_files(&report.missing_files).await.and(Err(error));
         }
-        if let Some(point) = report.state.point {
-            return Ok(point);
+        if let Some(backup_point) = report.state.backup_point {
+            return Ok(backup_point);
         }
     }
 }
 
 pub(super) async fn verify_chain(
     cx: &Context,
-    (archive, chain): (&BackupRepository, ChainHandle),
+    (repository, chain): (&BackupRepository, ChainHandle),
     cell_client: &CellClient,
 ) -> Result<(), BackupError> {
-    // The task makes no calls to a cell. The access only serves to place the job in the account's region.
+    // The task makes no calls to a cell. `access` is passed only so that the job runs in the account's region.
     let access =
         cell_access(cell_client, TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
     let report = cx
@@ -88,5 +91,5 @@ pub(super) async fn verify_chain(
         .await
         .map_err(to_unavailable_error)?;
 
-    archive.confirm_missing_files(&report.missing_files).await.and(report.result)
+    repository.confirm_missing_files(&report.missing_files).await.and(report.result)
 }

@@ -5,8 +5,8 @@
 
 pub mod damage;
 mod jobs;
-pub mod losses;
 mod restores;
+pub mod restriction_import;
 mod schedule;
 
 use super::{
@@ -17,17 +17,17 @@ use crate::{
     accounts::plan::restrictions,
     context::{Context, workers::WorkerPool},
     directory::{DirectoryError, read},
-    limits::backups::{CONCURRENT_BACKUPS, CONCURRENT_CLEANUPS, CONCURRENT_RESTORES},
+    limits::backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
 use bulkhead_transfer::{backup, call::Call};
 use bulkhead_worker::{
-    backups::archive::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
+    backups::repository::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
     limits::backups::{BACKUP_RETRY_PAUSE, DUE_CHECK_INTERVAL},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use schedule::{DueBackups, Maintenance, due_at};
+use schedule::{BackupMaintenance, DueBackups, due_at};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::Instant};
 
@@ -36,20 +36,21 @@ use tokio::{sync::Mutex, time::Instant};
 pub enum Work {
     Backup(AccountId),
     Restore(AccountId),
-    /// Finds new accounts, and starts a drill if one is due.
+    /// Enables backups for new accounts, and starts a drill if one is due.
     Maintenance,
     /// Records in the target which accounts were purged or have left their cells.
-    History,
+    RecordHistory,
 }
 
 /// The controller of backups, drills and restores.
 #[derive(Default)]
 pub struct BackupController {
-    history: Arc<Mutex<HistoryRecorder>>,
-    maintenance: Arc<Mutex<Maintenance>>,
+    history_recorder: Arc<Mutex<HistoryRecorder>>,
+    maintenance: Arc<Mutex<BackupMaintenance>>,
     due_backups: DueBackups,
-    /// The plan revision and the time at which the current round started.
-    round: Option<(u64, Instant)>,
+    /// The revision of the backup configuration and the time when the current scheduling round started. An account's
+    /// backup starts at most once per round.
+    current_round: Option<(u64, Instant)>,
 }
 
 impl WorkerPool for BackupController {
@@ -59,37 +60,37 @@ impl WorkerPool for BackupController {
 
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
         let view = cx.directory.local_view();
-        let plan = read::backups::backup_plan(&view)?;
+        let config = read::backups::backup_config(&view)?;
         let now = cx.env.clock.now();
-        if plan.target.is_none() {
+        if config.target.is_none() {
             return Ok(Vec::new());
         }
 
-        self.due_backups.update(&cx.directory, plan.target_set_at)?;
+        self.due_backups.update(&cx.directory, config.target_set_at)?;
         let is_new_round = self
-            .round
-            .is_none_or(|(revision, started_at)| revision != plan.revision || now >= started_at + DUE_CHECK_INTERVAL);
+            .current_round
+            .is_none_or(|(revision, started_at)| revision != config.revision || now >= started_at + DUE_CHECK_INTERVAL);
         if is_new_round {
             self.due_backups.start_round();
-            self.round = Some((plan.revision, now));
+            self.current_round = Some((config.revision, now));
         }
 
         // New events are recorded at once, and failures are retried in the next round.
-        let recorder = self.history.try_lock().ok().filter(|_| !running.contains(&Work::History));
+        let recorder = self.history_recorder.try_lock().ok().filter(|_| !running.contains(&Work::RecordHistory));
         let has_events = recorder.map_or(Ok(false), |mut recorder| recorder.update(&cx.directory))?;
-        let history = (is_new_round || has_events).then_some(Work::History);
-        Ok(select_work(cx, running, &mut self.due_backups)?.into_iter().chain(history).collect())
+        let history_work = (is_new_round || has_events).then_some(Work::RecordHistory);
+        Ok(select_work(cx, running, &mut self.due_backups)?.into_iter().chain(history_work).collect())
     }
 
-    fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
-        let history = Arc::clone(&self.history);
+    fn create_worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
+        let history_recorder = Arc::clone(&self.history_recorder);
         let maintenance = Arc::clone(&self.maintenance);
         Box::pin(async move {
             match work {
                 Work::Backup(account) => back_up(&cx, account).boxed().await,
                 Work::Restore(account) => restores::run(&cx, account).boxed().await,
                 Work::Maintenance => maintenance.lock().await.run(&cx).boxed().await,
-                Work::History => history.lock().await.write_pending(&cx).boxed().await,
+                Work::RecordHistory => history_recorder.lock().await.write_pending(&cx).boxed().await,
             }
         })
     }
@@ -102,52 +103,52 @@ impl WorkerPool for BackupController {
 /// Selects work up to the concurrency limits.
 fn select_work(
     cx: &Context,
-    in_progress: &BTreeSet<Work>,
+    running: &BTreeSet<Work>,
     due_backups: &mut DueBackups,
 ) -> Result<Vec<Work>, DirectoryError> {
     let worker_count = cx.dispatcher.worker_count().max(1);
     let mut selected = vec![Work::Maintenance];
-    let free_slots = (CONCURRENT_BACKUPS * worker_count)
-        .saturating_sub(in_progress.iter().filter(|work| matches!(work, Work::Backup(_))).count());
-    let accounts =
-        due_backups.take(cx.env.clock.wall_time(), free_slots, |account| in_progress.contains(&Work::Backup(account)));
+    let free_backup_capacity = (CONCURRENT_BACKUPS_PER_WORKER * worker_count)
+        .saturating_sub(running.iter().filter(|work| matches!(work, Work::Backup(_))).count());
+    let accounts = due_backups
+        .take_due(cx.env.clock.wall_time(), free_backup_capacity, |account| running.contains(&Work::Backup(account)));
     selected.extend(accounts.into_iter().map(Work::Backup));
 
     let mut waiting = read::backups::running_restores(&cx.directory.local_view())?;
-    waiting.retain(|(account, _)| !in_progress.contains(&Work::Restore(*account)));
-    let running_count = in_progress.iter().filter(|work| matches!(work, Work::Restore(_))).count();
+    waiting.retain(|(account, _)| !running.contains(&Work::Restore(*account)));
+    let running_count = running.iter().filter(|work| matches!(work, Work::Restore(_))).count();
     let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
-    selected.extend(admit_restores(waiting, running_count, worker_count).into_iter().map(Work::Restore));
+    selected.extend(select_restores_to_start(waiting, running_count, worker_count).into_iter().map(Work::Restore));
     Ok(selected)
 }
 
 /// Selects the restores to start. Cancelled and failed restores only need cleanup, so they skip the queue. Stalled
 /// restores go last, so that they do not block others.
-fn admit_restores(
+fn select_restores_to_start(
     mut waiting: Vec<(AccountId, &RestoreOutcome)>,
     running_count: usize,
     worker_count: usize,
 ) -> Vec<AccountId> {
     waiting.sort_by_key(|(_, outcome)| (outcome.last_error.is_some(), outcome.failure_reason.is_none()));
-    let mut admitted = Vec::new();
+    let mut selected = Vec::new();
     for (account, outcome) in waiting {
-        let limit =
-            CONCURRENT_RESTORES * worker_count + if outcome.failure_reason.is_some() { CONCURRENT_CLEANUPS } else { 0 };
-        admitted.extend((running_count + admitted.len() < limit).then_some(account));
+        let limit = CONCURRENT_RESTORES_PER_WORKER * worker_count
+            + if outcome.failure_reason.is_some() { CONCURRENT_RESTORE_CLEANUPS } else { 0 };
+        selected.extend((running_count + selected.len() < limit).then_some(account));
     }
-    admitted
+    selected
 }
 
 async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.linearizable_view().await?;
-    let plan = read::backups::backup_plan(&view)?;
+    let config = read::backups::backup_config(&view)?;
     let record = super::read::backup(&view, account)?;
     let account_record = read::account(&view, account)?;
     drop(view);
 
     let started_at = cx.env.clock.wall_time();
     let Some((target, record)) =
-        plan.target.clone().zip(record.filter(|record| due_at(plan.target_set_at, record) <= started_at))
+        config.target.clone().zip(record.filter(|record| due_at(config.target_set_at, record) <= started_at))
     else {
         return Ok(());
     };
@@ -157,16 +158,16 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         None => None,
     };
 
-    let Some((account_info, cell_client)) = account_record.zip(cell_client.clone()).filter(|_| !record.is_stopped)
+    let Some((account_record, cell_client)) = account_record.zip(cell_client.clone()).filter(|_| !record.is_stopped)
     else {
         if let Some(cell_client) = cell_client {
-            // Remove the backup's change feed consumer. Its name is not known here, so pin a new consumer, which
-            // replaces it, and then remove the new one.
+            // Remove the backup's change feed consumer. Its name is not known here, but a cell keeps only one consumer
+            // for backups, so replace it with a new one and then remove that.
             let feed_consumer = || backup::feed_consumer_name("stopped");
-            cell_client.call::<()>(&Call::Pin { feed_consumer: feed_consumer() }).await?;
-            cell_client.call::<()>(&Call::Unfollow { feed_consumer: feed_consumer() }).await?;
+            cell_client.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: feed_consumer() }).await?;
+            cell_client.call::<()>(&Call::RemoveFeedConsumer { feed_consumer: feed_consumer() }).await?;
         }
-        return Ok(propose(cx, BackupCommand::ForgetBackups { account }).await?);
+        return Ok(propose(cx, BackupCommand::DeleteBackupRecord { account }).await?);
     };
 
     let interval = Duration::from_secs(u64::from(target.interval_hours) * 3_600);
@@ -174,50 +175,56 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         cell_client,
         needs_full_backup: record.is_unusable,
         due_at: record.backup.due_at,
-        last_chain: record.backup.last_point.map(|last| last.chain),
+        last_recorded_chain: record.backup.last_backup.map(|last| last.chain),
         progress: cx.running_backups.start(account),
     };
 
-    let regions = read::allowed_regions(&cx.directory.local_view(), &account_info, cx.provisioner.default_region())?;
+    let regions = read::allowed_regions(&cx.directory.local_view(), &account_record, cx.provisioner.default_region())?;
     let account_info =
-        AccountInfo { name: account_info.display_name, epoch: account_info.epoch, regions, read_at: started_at };
+        AccountInfo { name: account_record.display_name, epoch: account_record.epoch, regions, read_at: started_at };
     let result = tokio::select! {
         biased;
-        // Abandon the backup if it is stopped. The record stays due, so the next run removes or replaces the change
-        // feed consumer.
-        stop_result = wait_until_stopped(cx, account, &source.cell_client.cell, &target.location) => return stop_result,
+        // Abandon the backup if it becomes obsolete. The record stays due, so the next run removes or replaces the
+        // change feed consumer.
+        stop_result = wait_until_backup_is_obsolete(cx, account, &source.cell_client.cell, &target.location) => return stop_result,
         result = run_backup(cx, target.clone(), &source, &account_info).boxed() => result.map_err(|error| error.to_string()),
     };
 
     match &result {
-        Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written_bytes, "backup finished"),
+        Ok(backup_point) => {
+            tracing::info!(%account, chain = backup_point.chain, written = backup_point.written_bytes, "backup finished")
+        }
         Err(error) => tracing::warn!(%account, why = error, "backup failed and will be retried"),
     }
 
-    let next_due =
+    let next_due_at =
         if result.is_ok() { started_at.plus(interval) } else { cx.env.clock.wall_time().plus(BACKUP_RETRY_PAUSE) };
-    Ok(propose(cx, BackupCommand::NoteBackup { account, expected_due: record.backup.due_at, result, next_due }).await?)
+    Ok(propose(
+        cx,
+        BackupCommand::RecordBackupResult { account, expected_due_at: record.backup.due_at, result, next_due_at },
+    )
+    .await?)
 }
 
 /// Waits until the account's backups are stopped or go to another target, or until the account leaves `cell`.
-pub(super) async fn wait_until_stopped(
+pub(super) async fn wait_until_backup_is_obsolete(
     cx: &Context,
     account: AccountId,
     cell: &CellId,
     target_location: &str,
 ) -> Result<(), BackupError> {
-    let mut watch = cx.directory.watch_account(account);
-    let is_active = || {
+    let mut account_watch = cx.directory.watch_account(account);
+    let is_backup_wanted = || {
         let view = cx.directory.local_view();
         let is_same_target_and_cell =
-            read::backups::backup_plan(&view)?.target.is_some_and(|target| target.location == target_location)
+            read::backups::backup_config(&view)?.target.is_some_and(|target| target.location == target_location)
                 && read::account(&view, account)?.is_some_and(|account_record| account_record.cell == *cell);
         super::read::backup(&view, account)
             .map(|record| is_same_target_and_cell && record.is_some_and(|record| !record.is_stopped))
     };
 
-    while is_active()? {
-        watch.changed().await;
+    while is_backup_wanted()? {
+        account_watch.changed().await;
     }
     Ok(())
 }
@@ -238,28 +245,35 @@ async fn run_backup(
         )));
     }
 
-    let mut archive = BackupRepository::open(target, &cx.env).await?;
-    target::protect_newer_backup(cx, &archive, account).boxed().await?;
-    target::claim_ownership(cx, &mut archive).await?;
-    archive.check_conditional_writes().await?;
+    let mut repository = BackupRepository::open(target, &cx.env).await?;
+    target::protect_backup_with_lost_changes(cx, &repository, account).boxed().await?;
+    target::claim_ownership(cx, &mut repository).await?;
+    repository.check_conditional_writes().await?;
 
-    let write = |chain| jobs::write_backup(cx, (&archive, chain), source, account_info.clone()).boxed();
-    let point = archive::backup::back_up(&archive, source, &write).await?;
+    let write_backup = |chain| jobs::write_backup(cx, (&repository, chain), source, account_info.clone()).boxed();
+    let backup_point = repository::backup::back_up(&repository, source, &write_backup).await?;
     // Import the restrictions that are stored in the target, because after a recovery it may be the only place that
     // still records a revocation.
-    restrictions::merge_into_directory(&cx.directory, account, None, &archive.load_restrictions(account, true).await?)
-        .await?;
+    restrictions::merge_into_directory(
+        &cx.directory,
+        account,
+        None,
+        &repository.load_restrictions(account, true).await?,
+    )
+    .await?;
 
     let cell_restrictions = cx.cell_admin.restrictions(&source.cell_client.cell, account).await?;
     let restrictions =
         read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?.merge(&cell_restrictions);
-    archive.save_restrictions(account, &point.chain, &restrictions).await?;
+    repository.save_restrictions(account, &backup_point.chain, &restrictions).await?;
     if restrictions.imposed().any(|restriction| matches!(restriction, Restriction::NewerBackup(_))) {
-        return Ok(point);
+        return Ok(backup_point);
     }
 
-    match archive
-        .prune(account, &point.chain, |chain| jobs::verify_chain(cx, (&archive, chain), &source.cell_client).boxed())
+    match repository
+        .prune(account, &backup_point.chain, |chain| {
+            jobs::verify_chain(cx, (&repository, chain), &source.cell_client).boxed()
+        })
         .await
     {
         Ok(()) => {}
@@ -268,7 +282,7 @@ async fn run_backup(
         Err(error) => tracing::warn!(%account, %error, "could not remove expired backups"),
     }
 
-    Ok(point)
+    Ok(backup_point)
 }
 
 #[cfg(test)]
@@ -281,14 +295,20 @@ mod tests {
 
     #[test]
     fn running_and_stalled_restores_do_not_delay_cancellation() {
-        let new = RestoreOutcome::default();
+        let not_started = RestoreOutcome::default();
         let reason = Some("why".to_owned());
-        let stalled = RestoreOutcome { last_error: reason.clone(), ..new.clone() };
-        let cancelled = RestoreOutcome { failure_reason: reason, ..new.clone() };
-        let waiting = vec![(account(1), &stalled), (account(2), &new), (account(3), &cancelled)];
-        assert_eq!(admit_restores(waiting.clone(), CONCURRENT_RESTORES, 1), [account(3)]);
-        assert_eq!(admit_restores(waiting.clone(), CONCURRENT_RESTORES, 2).len(), 3);
-        assert_eq!(admit_restores(waiting.clone(), CONCURRENT_RESTORES - 2, 1), [account(3), account(2)]);
-        assert_eq!(admit_restores(waiting, CONCURRENT_RESTORES + CONCURRENT_CLEANUPS, 1), []);
+        let stalled = RestoreOutcome { last_error: reason.clone(), ..not_started.clone() };
+        let cancelled = RestoreOutcome { failure_reason: reason, ..not_started.clone() };
+        let waiting = vec![(account(1), &stalled), (account(2), &not_started), (account(3), &cancelled)];
+        assert_eq!(select_restores_to_start(waiting.clone(), CONCURRENT_RESTORES_PER_WORKER, 1), [account(3)]);
+        assert_eq!(select_restores_to_start(waiting.clone(), CONCURRENT_RESTORES_PER_WORKER, 2).len(), 3);
+        assert_eq!(
+            select_restores_to_start(waiting.clone(), CONCURRENT_RESTORES_PER_WORKER - 2, 1),
+            [account(3), account(2)]
+        );
+        assert_eq!(
+            select_restores_to_start(waiting, CONCURRENT_RESTORES_PER_WORKER + CONCURRENT_RESTORE_CLEANUPS, 1),
+            []
+        );
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     directory::{
         command::{
             Command, RecoveryStep,
-            recovery::{AdoptedBucket, to_adopted_account},
+            recovery::{ImportedBucket, to_imported_account},
         },
         format::V12,
         read,
@@ -20,7 +20,7 @@ use crate::{
     dispatch::{Job, JobUpdate},
     limits::{
         RECONCILE_INTERVAL,
-        backups::{ACCOUNTS_PER_COMMAND, PROGRESS_INTERVAL},
+        backups::{ACCOUNTS_PER_COMMAND, RESTORE_PROGRESS_INTERVAL},
     },
     transfers::{
         backups::{
@@ -40,16 +40,16 @@ use bulkhead_model::{AccountId, Epoch, error_text::TransferErrorCode};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceOrder,
-    call::{AccountDigests, AccountStatus, Call, CellInventory, OrderParams, TransferFailure},
+    call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceOrderParams, TransferFailure},
     damage::DamageCall,
     kept_copy, standby,
     ticket::TicketGrant,
 };
 use bulkhead_worker::{
     backups::{
-        archive::{
-            BackupError, BackupRepository, Chain, IndexSummary,
-            reader::{LostBlobs, ObjectSelection, record_skipped},
+        repository::{
+            BackupError, BackupRepository, Chain, IndexFileSummary,
+            reader::{DamagedBlobs, ObjectSelection, record_skipped},
         },
         task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
     },
@@ -69,25 +69,27 @@ pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupEr
     };
     let started_at = record.restore.started_at;
     let mut outcome = RestoreOutcome { last_error: None, ..record.restore.outcome.clone() };
-    let note = |outcome, is_final| propose(cx, BackupCommand::NoteRestore { account, started_at, outcome, is_final });
+    let record_outcome = |outcome, is_final| {
+        propose(cx, BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final })
+    };
     match attempt_restore(cx, &record, &mut outcome).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.kind, failed = outcome.failure_reason, left_out = outcome.skipped_count, "restore finished");
             if cx.directory.raft_replica().format_version() >= V12 {
-                propose(cx, BackupCommand::KeepDrill { account }).await?;
+                propose(cx, BackupCommand::PreserveLastDrill { account }).await?;
             }
-            Ok(note(outcome, true).await?)
+            Ok(record_outcome(outcome, true).await?)
         }
         Err(BackupError::Unavailable(reason)) => {
             if record.restore.outcome.last_error.as_ref() != Some(&reason) {
-                note(RestoreOutcome { last_error: Some(reason), ..outcome }, false).await?;
+                record_outcome(RestoreOutcome { last_error: Some(reason), ..outcome }, false).await?;
             }
             tokio::time::sleep(RESTORE_RETRY_PAUSE).await;
             Ok(())
         }
         // Record the failure without finishing the restore. The next attempt then deletes the partial copy.
         Err(error) if outcome.failure_reason.is_none() => {
-            Ok(note(RestoreOutcome { failure_reason: Some(error.to_string()), ..outcome }, false).await?)
+            Ok(record_outcome(RestoreOutcome { failure_reason: Some(error.to_string()), ..outcome }, false).await?)
         }
         Err(error) => Err(error),
     }
@@ -121,10 +123,10 @@ async fn attempt_restore(
     record: &RestoreRecord,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
-    let RestoreRecord { restore, destination: copy, .. } = record;
+    let RestoreRecord { restore, destination: destination_copy, .. } = record;
     let account = restore.account_id;
     let has_failed = outcome.failure_reason.is_some();
-    let cell = match copy {
+    let cell = match destination_copy {
         Some((cell, _)) => Some(cell.clone()),
         None if has_failed => None,
         None => read::account(&cx.directory.local_view(), account)?.map(|record| record.cell),
@@ -140,9 +142,9 @@ async fn attempt_restore(
         return if has_failed { Ok(()) } else { Err(error) };
     };
 
-    let Some((_, copy_epoch)) = *copy else {
-        let read_future = read_backup(cx, record, &cell_client, outcome);
-        return unless_cancelled(cx, account, read_future.boxed()).await.map(drop);
+    let Some((_, copy_epoch)) = *destination_copy else {
+        let restore_future = restore_from_backup(cx, record, &cell_client, outcome);
+        return unless_cancelled(cx, account, restore_future.boxed()).await.map(drop);
     };
 
     let is_drill = matches!(restore.kind, RestoreKind::Drill { .. });
@@ -154,84 +156,93 @@ async fn attempt_restore(
     }
 
     if is_served(cell_client.status().await?) {
-        return finish_served(cx, restore, &cell_client, outcome).await;
+        return finish_activated_restore(cx, restore, &cell_client, outcome).await;
     }
     if has_failed {
         return Ok(());
     }
 
-    let options = OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() };
-    cell_client.send_order(PresenceOrder::Prepare { start_epoch: copy_epoch, kept_copy: None }, options).await?;
-    // Pin the feed consumer. Otherwise it would expire during a long outage, and the copy could then be neither
-    // compared nor deleted.
-    cell_client.call::<()>(&Call::Pin { feed_consumer: FEED_CONSUMER.into() }).await?;
+    let presence_params = PresenceOrderParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceOrderParams::default() };
+    cell_client
+        .change_presence(PresenceOrder::Prepare { start_epoch: copy_epoch, kept_copy_epoch: None }, presence_params)
+        .await?;
+    // Make the feed consumer permanent. Otherwise it would expire during a long outage, and the copy could then be
+    // neither compared nor deleted.
+    cell_client.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: FEED_CONSUMER.into() }).await?;
 
-    let read_future = read_backup(cx, record, &cell_client, outcome);
-    let (chain, conflicting_buckets) = unless_cancelled(cx, account, read_future.boxed()).await?;
+    let restore_future = restore_from_backup(cx, record, &cell_client, outcome);
+    let (chain, conflicting_buckets) = unless_cancelled(cx, account, restore_future.boxed()).await?;
     if is_drill {
         return Ok(standby::delete_provisional_copy(&cell_client).await?);
     }
 
     let events = history::history_events(&cx.directory.linearizable_view().await?, account)?;
-    let is_purged = open_archive(cx).await?.purged_at(account, events).boxed().await?.is_some();
+    let is_purged = open_repository(cx).await?.purged_at(account, events).boxed().await?.is_some();
     check_not_cancelled(cx, account)?;
     if is_purged {
         restrictions::lift_deletion_restriction(&cx.directory, account).await?;
     }
 
-    activate(cx, &cell_client, ActivationSource::Backup(restore.point.at), copy_epoch, conflicting_buckets).await?;
-    add_to_directory(cx, &cell_client, chain.index_summaries.last().map(|(last_summary, _)| last_summary), outcome)
-        .await
+    activate(cx, &cell_client, ActivationSource::Backup(restore.backup_point.at), copy_epoch, conflicting_buckets)
+        .await?;
+    add_to_directory(
+        cx,
+        &cell_client,
+        chain.index_summaries.last().map(|(last_index_summary, _)| last_index_summary),
+        outcome,
+    )
+    .await
 }
 
-async fn open_archive(cx: &Context) -> Result<BackupRepository, BackupError> {
-    let target = read::backups::backup_plan(&cx.directory.local_view())?.target;
+async fn open_repository(cx: &Context) -> Result<BackupRepository, BackupError> {
+    let target = read::backups::backup_config(&cx.directory.local_view())?.target;
     BackupRepository::open(target.ok_or_else(|| BackupError::Refused("no backup target is set".into()))?, &cx.env).await
 }
 
-/// Restores the selected objects, or fills the `copy` and compares it with the backup. Returns the backup chain (a full
-/// backup and its incrementals), and the buckets whose names now belong to other accounts.
+/// Restores the selected objects, or imports the whole account into a copy and compares that with the backup. Returns
+/// the backup chain (a full backup and its incrementals), and the buckets whose names now belong to other accounts.
 ///
-/// If damage is found or a drill fails, the chain is closed, so that no further backup depends on it.
-async fn read_backup(
+/// If damage is found or a drill fails, the chain is marked as damaged, so that no further backup depends on it.
+async fn restore_from_backup(
     cx: &Context,
-    RestoreRecord { restore, destination: copy, keeps_locks }: &RestoreRecord,
+    RestoreRecord { restore, destination: destination_copy, preserves_object_locks }: &RestoreRecord,
     cell_client: &CellClient,
     outcome: &mut RestoreOutcome,
 ) -> Result<(Chain, Vec<String>), BackupError> {
     let account = restore.account_id;
     let is_drill = matches!(restore.kind, RestoreKind::Drill { .. });
-    let mut archive = open_archive(cx).await?;
-    let chain = archive.load_chain(account, &restore.point).await?;
-    let mut restore_attempt = RestoreAttempt { cx, restore, archive: &archive, has_found_damage: false };
+    let mut repository = open_repository(cx).await?;
+    let chain = repository.load_chain(account, &restore.backup_point).await?;
+    let mut restore_attempt = RestoreAttempt { cx, restore, repository: &repository, has_found_damage: false };
 
-    let read_future = async {
-        if let RestoreKind::Objects { bucket, prefix, is_one_key, into } = restore.kind.clone() {
-            let chain = archive.chain_handle(&chain);
-            let secrets = cx
+    let restore_future = async {
+        if let RestoreKind::Objects { bucket, prefix, is_single_key, destination_bucket } = restore.kind.clone() {
+            let chain = repository.chain_handle(&chain);
+            let secrets_key = cx
                 .cell_admin
-                .seal_backup_key(&cell_client.cell, account, &archive.secrets_key(&chain)?)
+                .seal_backup_key(&cell_client.cell, account, &repository.secrets_key(&chain)?)
                 .await
                 .map_err(to_unavailable_error)?;
 
             let selection = ObjectSelection {
                 bucket,
                 prefix,
-                is_exact_key: is_one_key,
-                destination_bucket: into,
+                is_single_key,
+                destination_bucket,
                 started_at: restore.started_at,
-                secrets_key: secrets,
+                secrets_key,
             };
 
             let task = RestoreObjects { chain, selection };
             return restore_attempt
-                .restore_objects(cell_client, task, *keeps_locks, outcome)
+                .restore_objects(cell_client, task, *preserves_object_locks, outcome)
                 .await
                 .map(|()| Vec::new());
         }
 
-        let &(_, copy_epoch) =
-            copy.as_ref().ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
+        let &(_, copy_epoch) = destination_copy
+            .as_ref()
+            .ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
         restore_attempt.import((cell_client, &chain), copy_epoch, outcome).await?;
 
         let conflicting_buckets = compare_with_backup(cx, (cell_client, &chain), restore, outcome).await?;
@@ -241,16 +252,16 @@ async fn read_backup(
         Ok(conflicting_buckets)
     };
 
-    let result = read_future.await;
-    let is_chain_suspect = match &result {
+    let result = restore_future.await;
+    let should_mark_chain_damaged = match &result {
         Err(BackupError::Damaged { .. }) => true,
         // An unknown call means that the worker and the cell run different builds, which says nothing about the chain.
         // The error code is parsed from the text, because a worker's `BackupError` has no field for it.
         Err(BackupError::Refused(reason)) if TransferErrorCode::from_text(reason) == TransferErrorCode::UnknownCall => {
             restore_attempt.has_found_damage
         }
-        // Chunks that the backup had to skip are no reason to close the chain, because a new full backup would skip
-        // them too. The next backup checks whether they are readable again.
+        // Chunks that the backup had to skip are no reason to mark the chain as damaged, because a new full backup
+        // would skip them too. The next backup checks whether they are readable again.
         Err(BackupError::Refused(_)) if outcome.skipped_count > 0 && !chain.skipped_chunks().is_empty() => {
             restore_attempt.has_found_damage
         }
@@ -260,7 +271,9 @@ async fn read_backup(
         }
     };
 
-    if is_chain_suspect && let Err(error) = target::end_chain(cx, &mut archive, account, &chain.name).await {
+    if should_mark_chain_damaged
+        && let Err(error) = target::mark_chain_damaged(cx, &mut repository, account, &chain.name).await
+    {
         if is_drill {
             return Err(error);
         }
@@ -271,11 +284,11 @@ async fn read_backup(
     Ok((chain, result?))
 }
 
-/// The jobs of one attempt at a restore.
+/// Runs the worker jobs of one attempt at a restore.
 struct RestoreAttempt<'t> {
     cx: &'t Context,
     restore: &'t BackupRestore,
-    archive: &'t BackupRepository,
+    repository: &'t BackupRepository,
     has_found_damage: bool,
 }
 
@@ -284,11 +297,11 @@ impl RestoreAttempt<'_> {
         &mut self,
         cell_client: &CellClient,
         task: RestoreObjects,
-        keeps_locks: bool,
+        preserves_object_locks: bool,
         outcome: &mut RestoreOutcome,
     ) -> Result<(), BackupError> {
         let bucket = task.selection.destination_bucket.clone();
-        if keeps_locks {
+        if preserves_object_locks {
             let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket });
             let job = self.cx.dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));
             self.track_job(job, outcome).await.map(drop)
@@ -299,8 +312,8 @@ impl RestoreAttempt<'_> {
         }
     }
 
-    /// Imports the backup into the copy. When the job stops at damaged blobs, they are recorded in the outcome before
-    /// the job is restarted to skip them, because each page is imported only once.
+    /// Imports the backup into the copy. If the job stops at damaged blobs, its outcome is recorded first, because each
+    /// page is imported only once. The job is then restarted to skip those blobs.
     async fn import(
         &mut self,
         (cell_client, chain): (&CellClient, &Chain),
@@ -310,18 +323,18 @@ impl RestoreAttempt<'_> {
         let is_drill = matches!(self.restore.kind, RestoreKind::Drill { .. });
         let mut blobs_to_skip = None;
         loop {
-            let task = |chain, secrets| RestoreAccount {
+            let task = |chain, secrets_key| RestoreAccount {
                 chain,
-                secrets_key: secrets,
+                secrets_key,
                 copy_epoch,
                 outcome: outcome.clone(),
                 blobs_to_skip,
                 is_drill,
             };
 
-            let chain = self.archive.chain_handle(chain);
+            let chain = self.repository.chain_handle(chain);
             let access = cell_access(cell_client, TicketGrant::Restore { start_epoch: copy_epoch });
-            let job = jobs::job_with_secrets(self.cx, (self.archive, chain), access, task).await?;
+            let job = jobs::create_job_with_secrets_key(self.cx, (self.repository, chain), access, task).await?;
             blobs_to_skip = self.track_job(job, outcome).await?;
             if blobs_to_skip.is_none() {
                 return Ok(());
@@ -335,20 +348,20 @@ impl RestoreAttempt<'_> {
         &mut self,
         mut job: Job<T>,
         outcome: &mut RestoreOutcome,
-    ) -> Result<Option<LostBlobs>, BackupError> {
+    ) -> Result<Option<DamagedBlobs>, BackupError> {
         let mut last_recorded_at = self.cx.env.clock.now();
         loop {
             match job.next_update().await.map_err(to_unavailable_error)? {
                 JobUpdate::Progress(report) => *outcome = report.state.outcome,
-                JobUpdate::Done(Report { state, result, missing_files: gaps }) => {
-                    self.archive.confirm_missing_files(&gaps).await?;
+                JobUpdate::Done(Report { state, result, missing_files }) => {
+                    self.repository.confirm_missing_files(&missing_files).await?;
                     *outcome = state.outcome;
                     self.has_found_damage |= state.has_found_damage;
-                    return result.map(|()| state.lost_blobs);
+                    return result.map(|()| state.damaged_blobs);
                 }
             }
 
-            if self.cx.env.clock.now() >= last_recorded_at + PROGRESS_INTERVAL {
+            if self.cx.env.clock.now() >= last_recorded_at + RESTORE_PROGRESS_INTERVAL {
                 self.record_progress(outcome.clone()).await?;
                 last_recorded_at = self.cx.env.clock.now();
             }
@@ -358,22 +371,23 @@ impl RestoreAttempt<'_> {
     async fn record_progress(&self, outcome: RestoreOutcome) -> Result<(), BackupError> {
         let account = self.restore.account_id;
         let started_at = self.restore.started_at;
-        Ok(propose(self.cx, BackupCommand::NoteRestore { account, started_at, outcome, is_final: false }).await?)
+        Ok(propose(self.cx, BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final: false })
+            .await?)
     }
 }
 
-/// Finishes a restore whose cell already serves the account. This cannot be undone, so a cancellation only stops
-/// waiting for the target.
-async fn finish_served(
+/// Finishes a restore whose cell already serves the account. That cannot be undone, so a cancellation has only one
+/// effect here: the restore finishes even if the backup target cannot be read.
+async fn finish_activated_restore(
     cx: &Context,
     restore: &BackupRestore,
     cell_client: &CellClient,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let account = restore.account_id;
-    let chain = async { open_archive(cx).await?.load_chain(account, &restore.point).await }.await;
-    let last_summary = match chain {
-        Ok(mut chain) => chain.index_summaries.pop().map(|(last_summary, _)| last_summary),
+    let chain = async { open_repository(cx).await?.load_chain(account, &restore.backup_point).await }.await;
+    let last_index_summary = match chain {
+        Ok(mut chain) => chain.index_summaries.pop().map(|(last_index_summary, _)| last_index_summary),
         Err(error) if outcome.failure_reason.is_some() => {
             record_skipped(
                 outcome,
@@ -384,7 +398,7 @@ async fn finish_served(
         Err(error) => return Err(error),
     };
 
-    add_to_directory(cx, cell_client, last_summary.as_ref(), outcome).await?;
+    add_to_directory(cx, cell_client, last_index_summary.as_ref(), outcome).await?;
     outcome.failure_reason = None;
     Ok(())
 }
@@ -396,7 +410,8 @@ async fn compare_with_backup(
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
 ) -> Result<Vec<String>, BackupError> {
-    let backup_digests = chain.index_summaries.last().and_then(|(last_summary, _)| last_summary.backup_point.as_ref());
+    let backup_digests =
+        chain.index_summaries.last().and_then(|(last_index_summary, _)| last_index_summary.backup_point.as_ref());
     let backup_digests =
         &backup_digests.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.digests;
     let copy_digests: AccountDigests = cell_client.call(&Call::GetDigests).await?;
@@ -445,7 +460,7 @@ async fn compare_with_backup(
 /// Makes the cell read all chunks of the copy, and then decrypt its objects.
 async fn verify_copy(cx: &Context, cell_client: &CellClient) -> Result<(), BackupError> {
     let mut cursor = None;
-    while let Some(next) = kept_copy::inspect_next_part(cell_client, cursor, &move_throttle(cx)).await?.next {
+    while let Some(next) = kept_copy::verify_next_batch(cell_client, cursor, &move_throttle(cx)).await?.next {
         cursor = Some(next);
     }
 
@@ -453,7 +468,7 @@ async fn verify_copy(cx: &Context, cell_client: &CellClient) -> Result<(), Backu
     loop {
         let started_at = cx.env.clock.now();
         let call = Call::Damage(DamageCall::Verify { from: cursor });
-        let (next, bytes): (Option<_>, u64) = match cell_client.call_with_code(&call).await {
+        let (next, bytes): (Option<_>, u64) = match cell_client.call_with_error_code(&call).await {
             Err(failure) if failure.code == TransferErrorCode::UnknownCall => {
                 let cell = &cell_client.cell;
                 return Err(BackupError::Refused(format!(
@@ -479,9 +494,9 @@ async fn activate(
     copy_epoch: Epoch,
     conflicting_buckets: Vec<String>,
 ) -> Result<(), BackupError> {
-    let holdings: CellInventory = cell_client.call(&Call::Holdings).await?;
+    let inventory: AccountInventory = cell_client.call(&Call::GetInventory).await?;
     let view = cx.directory.linearizable_view().await?;
-    let email = &holdings.account.email;
+    let email = &inventory.account.email;
 
     // Check that the cell is still in service. A drain waits for running restores, but may have finished just before
     // this one was recorded.
@@ -497,17 +512,19 @@ async fn activate(
     }
 
     let last_claim = read::meta(&view)?.last_claim;
-    let mut keys_to_drop = Vec::new();
-    for key in holdings.account.keys {
+    let mut keys_to_delete = Vec::new();
+    for key in inventory.account.keys {
         if read::access_key(&view, &key)?.is_some()
             || read::tombstones::is_key_deleted(&view, cell_client.account, &key)?
         {
-            keys_to_drop.push(key);
+            keys_to_delete.push(key);
         }
     }
 
     drop(view);
-    cell_client.call::<AccountStatus>(&Call::Drop { buckets: conflicting_buckets, keys: keys_to_drop }).await?;
+    cell_client
+        .call::<AccountStatus>(&Call::DeleteFromCopy { buckets: conflicting_buckets, keys: keys_to_delete })
+        .await?;
     FailPoint::BackupStep.hit();
     activation::activate_copy(cx, cell_client, source, copy_epoch, Epoch(copy_epoch.0 + 1), last_claim).await?;
     FailPoint::BackupStep.hit();
@@ -518,34 +535,35 @@ async fn activate(
 async fn add_to_directory(
     cx: &Context,
     cell_client: &CellClient,
-    last_summary: Option<&IndexSummary>,
+    last_index_summary: Option<&IndexFileSummary>,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let account = cell_client.account;
-    let holdings: CellInventory = cell_client.call(&Call::Holdings).await?;
-    cell_client.call::<()>(&Call::Unfollow { feed_consumer: FEED_CONSUMER.into() }).await?;
+    let inventory: AccountInventory = cell_client.call(&Call::GetInventory).await?;
+    cell_client.call::<()>(&Call::RemoveFeedConsumer { feed_consumer: FEED_CONSUMER.into() }).await?;
 
-    let accounts = vec![to_adopted_account(&holdings.account, holdings.account.keys.clone())];
+    let accounts = vec![to_imported_account(&inventory.account, inventory.account.keys.clone())];
     cx.directory
-        .propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: cell_client.cell.clone(), accounts }))
+        .propose(Command::Recover(RecoveryStep::ImportAccounts { cell: cell_client.cell.clone(), accounts }))
         .await?;
 
     FailPoint::BackupStep.hit();
     if read::account(&cx.directory.linearizable_view().await?, account)?.is_none() {
         return Err(BackupError::Unavailable(format!(
             "the email address {} now belongs to another account",
-            holdings.account.email
+            inventory.account.email
         )));
     }
 
-    for batch in holdings.buckets.chunks(ACCOUNTS_PER_COMMAND) {
-        let buckets = batch.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
-        cx.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
+    for batch in inventory.buckets.chunks(ACCOUNTS_PER_COMMAND) {
+        let buckets = batch.iter().cloned().map(|(bucket, claim)| ImportedBucket { bucket, account, claim }).collect();
+        cx.directory.propose(Command::Recover(RecoveryStep::ImportBuckets { buckets })).await?;
     }
 
     let restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
-    let mut regions = restrictions
-        .apply_to_regions(last_summary.map(|last_summary| last_summary.regions.clone()).unwrap_or_default());
+    let mut regions = restrictions.apply_to_regions(
+        last_index_summary.map(|last_index_summary| last_index_summary.regions.clone()).unwrap_or_default(),
+    );
     let cell_region = cx
         .directory
         .local_cell(&cell_client.cell)?
@@ -559,8 +577,8 @@ async fn add_to_directory(
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
 
-    let names = last_summary
-        .and_then(|last_summary| last_summary.backup_point.as_ref())
+    let names = last_index_summary
+        .and_then(|last_index_summary| last_index_summary.backup_point.as_ref())
         .into_iter()
         .flat_map(|point| point.digests.buckets.keys());
 

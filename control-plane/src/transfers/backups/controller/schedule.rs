@@ -6,7 +6,7 @@ use crate::{
         Directory,
         changes::{ChangeTracker, Schedule, TableChange},
         format, keys, read,
-        record::{Account, backups::BackupPlan},
+        record::{Account, backups::BackupConfig},
     },
     limits::backups::DRILL_RETRY_PAUSE,
     transfers::{
@@ -23,15 +23,16 @@ use bulkhead_api::{BackupRestoreRequest, BackupScope, RestoreKind};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 use bulkhead_worker::{
-    backups::archive::{BackupError, days},
+    backups::repository::{BackupError, days},
     limits::backups::DUE_CHECK_INTERVAL,
 };
 use std::collections::BTreeSet;
 
-/// Returns when a backup record next needs work. `target_set_at` is the time at which the backup target was set.
+/// Returns when the account's next backup is due. The record of an account whose backups are stopped is due at once, so
+/// that it is deleted. `target_set_at` is the time at which the backup target was set.
 pub(super) fn due_at(target_set_at: Timestamp, BackupRecord { backup, is_stopped, .. }: &BackupRecord) -> Timestamp {
     let is_in_old_target =
-        backup.last_error.is_none() && backup.last_point.as_ref().is_some_and(|last| last.at < target_set_at);
+        backup.last_error.is_none() && backup.last_backup.as_ref().is_some_and(|last| last.at < target_set_at);
     if *is_stopped || is_in_old_target { Timestamp(0) } else { backup.due_at }
 }
 
@@ -40,8 +41,8 @@ pub(super) struct DueBackups {
     backup_tracker: ChangeTracker,
     schedule: Schedule<AccountId, Timestamp>,
     target_set_at: Timestamp,
-    /// Accounts that have already been started in this round. An account that stays due must not keep the others
-    /// waiting.
+    /// The accounts whose backups have already been started in this scheduling round. They are skipped, so that an
+    /// account that stays due does not keep the others waiting.
     started_this_round: BTreeSet<AccountId>,
 }
 
@@ -84,7 +85,7 @@ impl DueBackups {
     }
 
     /// Takes up to `limit` due accounts. An account stays due while its previous backup is running.
-    pub(super) fn take(
+    pub(super) fn take_due(
         &mut self,
         now: Timestamp,
         limit: usize,
@@ -108,13 +109,13 @@ impl DueBackups {
 }
 
 /// Enables backups for new accounts, and starts drills when they are due.
-pub(super) struct Maintenance {
+pub(super) struct BackupMaintenance {
     account_tracker: ChangeTracker,
     scopes: Vec<BackupScope>,
     backup_tracker: ChangeTracker,
 }
 
-impl Default for Maintenance {
+impl Default for BackupMaintenance {
     fn default() -> Self {
         Self {
             account_tracker: ChangeTracker::new(keys::ACCOUNTS, ""),
@@ -124,14 +125,14 @@ impl Default for Maintenance {
     }
 }
 
-impl Maintenance {
+impl BackupMaintenance {
     pub(super) async fn run(&mut self, cx: &Context) -> Result<(), BackupError> {
         tokio::time::sleep(DUE_CHECK_INTERVAL).await;
-        let plan = read::backups::backup_plan(&cx.directory.local_view())?;
-        let new_accounts = self.new_accounts(&cx.directory, &plan.scopes)?;
+        let config = read::backups::backup_config(&cx.directory.local_view())?;
+        let new_accounts = self.new_accounts(&cx.directory, &config.scopes)?;
         plan::start_backups(cx, &new_accounts).await.inspect_err(|_| self.account_tracker.reset())?;
 
-        let Some(account) = self.next_drill(cx, plan)? else { return Ok(()) };
+        let Some(account) = self.select_account_for_drill(cx, config)? else { return Ok(()) };
         let request = BackupRestoreRequest {
             at: None,
             kind: RestoreKind::Drill { to: None },
@@ -140,13 +141,16 @@ impl Maintenance {
         };
 
         if let Err(failure) = plan::start_restore(cx, account, request).await {
-            propose(cx, BackupCommand::RefuseDrill { reason: format!("account {account}: {}", failure.message()) })
-                .await?;
+            propose(
+                cx,
+                BackupCommand::RecordDrillStartFailure { reason: format!("account {account}: {}", failure.message()) },
+            )
+            .await?;
         }
         Ok(())
     }
 
-    /// The accounts that have entered one of the scopes, and have no backups yet.
+    /// Returns the accounts that are now in one of the backup scopes, but have no backup record yet.
     pub(super) fn new_accounts(
         &mut self,
         directory: &Directory,
@@ -161,10 +165,10 @@ impl Maintenance {
 
         let view = directory.local_view();
         let mut new_accounts = Vec::new();
-        let mut is_any_stopping = false;
+        let mut has_stopped_record = false;
         self.account_tracker.visit_changes(directory, |change| {
             let TableChange::Row { key, value: Some(value) } = change else { return Ok(()) };
-            let id = read::parse_account_key(key)?;
+            let id = read::decode_account_id(key)?;
             let account: Account = format::decode(value)?;
             let is_in_scope =
                 scopes.contains(&BackupScope::All) || scopes.contains(&BackupScope::Cell(account.cell.clone()));
@@ -172,14 +176,14 @@ impl Maintenance {
             if is_in_scope && move_blocker(&account).is_none() {
                 match backups::read::backup(&view, id)? {
                     None => new_accounts.push(id),
-                    Some(record) => is_any_stopping |= record.is_stopped,
+                    Some(record) => has_stopped_record |= record.is_stopped,
                 }
             }
 
             Ok(())
         })?;
 
-        if is_any_stopping {
+        if has_stopped_record {
             // Rescan all accounts next time. A stopped backup record is about to be deleted, and the account tracker
             // would not notice that.
             self.account_tracker.reset();
@@ -189,27 +193,32 @@ impl Maintenance {
     }
 
     /// Selects a random account if a drill is due.
-    fn next_drill(&mut self, cx: &Context, plan: BackupPlan) -> Result<Option<AccountId>, StoreError> {
+    fn select_account_for_drill(
+        &mut self,
+        cx: &Context,
+        config: BackupConfig,
+    ) -> Result<Option<AccountId>, StoreError> {
         let running_restores = read::backups::running_restores(&cx.directory.local_view())?;
-        let is_drilling =
+        let is_drill_running =
             running_restores.iter().any(|(_, record)| matches!(record.restore.kind, RestoreKind::Drill { .. }));
-        let Some(target) = plan.target.filter(|target| target.drill_interval_days > 0 && !is_drilling) else {
+        let Some(target) = config.target.filter(|target| target.drill_interval_days > 0 && !is_drill_running) else {
             return Ok(None);
         };
-        let pause = |failure: &Option<String>| {
+        let drill_interval = |failure: &Option<String>| {
             if failure.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_interval_days) }
         };
-        let is_early = plan
-            .last_drill
-            .is_some_and(|(last_drill_at, failure)| cx.env.clock.wall_time() < last_drill_at.plus(pause(&failure)));
-        if is_early || !self.backup_tracker.take_changed(&cx.directory) {
+        let is_before_next_drill = config.last_drill.is_some_and(|(last_drill_at, failure)| {
+            cx.env.clock.wall_time() < last_drill_at.plus(drill_interval(&failure))
+        });
+        if is_before_next_drill || !self.backup_tracker.take_changed(&cx.directory) {
             return Ok(None);
         }
 
         let mut records =
             backups::read::all_backups(&cx.directory.local_view()).inspect_err(|_| self.backup_tracker.reset())?;
-        records
-            .retain(|(_, record)| record.backup.last_point.as_ref().is_some_and(|last| last.at >= plan.target_set_at));
+        records.retain(|(_, record)| {
+            record.backup.last_backup.as_ref().is_some_and(|last| last.at >= config.target_set_at)
+        });
         if records.is_empty() {
             return Ok(None);
         }
@@ -227,47 +236,54 @@ mod tests {
     use crate::testing::ControlPlaneFixture;
     use http::Method;
 
-    async fn create_account(world: &ControlPlaneFixture, name: &str) -> AccountId {
+    async fn create_account(fixture: &ControlPlaneFixture, name: &str) -> AccountId {
         let body =
             serde_json::from_str(&format!(r#"{{"name": "{name}", "email": "{name}@example.com"}}"#)).expect("JSON");
-        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
     }
 
     #[tokio::test]
     async fn accounts_are_read_again_only_when_they_or_the_scopes_change() {
-        let world = ControlPlaneFixture::start().await;
-        let mut maintenance = Maintenance::default();
-        let mut new_accounts = |scope| maintenance.new_accounts(&world.cx.directory, &[scope]).expect("readable");
-        let first = create_account(&world, "ada").await;
+        let fixture = ControlPlaneFixture::start().await;
+        let mut maintenance = BackupMaintenance::default();
+        let mut new_accounts = |scope| maintenance.new_accounts(&fixture.cx.directory, &[scope]).expect("readable");
+        let first = create_account(&fixture, "ada").await;
         assert_eq!(new_accounts(BackupScope::Cell("c2".parse().expect("a label"))), []);
         assert_eq!(new_accounts(BackupScope::All), [first]);
-        let second = create_account(&world, "bob").await;
+        let second = create_account(&fixture, "bob").await;
         assert_eq!(new_accounts(BackupScope::All), [second]);
     }
 
     #[tokio::test]
     async fn due_backup_is_started_once_per_round() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let mut due = DueBackups::default();
-        let account = create_account(&world, "ada").await;
-        let now = world.cx.env.clock.wall_time().plus(DUE_CHECK_INTERVAL);
+        let account = create_account(&fixture, "ada").await;
+        let now = fixture.cx.env.clock.wall_time().plus(DUE_CHECK_INTERVAL);
         let take = |due: &mut DueBackups, now| {
-            due.update(&world.cx.directory, Timestamp(0)).expect("readable");
-            due.take(now, 2, |_| false)
+            due.update(&fixture.cx.directory, Timestamp(0)).expect("readable");
+            due.take_due(now, 2, |_| false)
         };
 
         assert_eq!(take(&mut due, now), []);
-        world.propose(BackupCommand::StartBackups { accounts: vec![account] }).await;
+        fixture.propose(BackupCommand::StartBackups { accounts: vec![account] }).await;
         assert_eq!([take(&mut due, now), take(&mut due, now)], [vec![account], vec![]]);
         due.start_round();
         assert_eq!(take(&mut due, now), [account]);
 
-        let record = backups::read::backup(&world.cx.directory.local_view(), account).expect("readable");
-        let expected_due = record.expect("started").backup.due_at;
-        let next_due = now.plus(days(1));
-        world.propose(BackupCommand::NoteBackup { account, expected_due, result: Err("why".into()), next_due }).await;
+        let record = backups::read::backup(&fixture.cx.directory.local_view(), account).expect("readable");
+        let expected_due_at = record.expect("started").backup.due_at;
+        let next_due_at = now.plus(days(1));
+        fixture
+            .propose(BackupCommand::RecordBackupResult {
+                account,
+                expected_due_at,
+                result: Err("why".into()),
+                next_due_at,
+            })
+            .await;
         due.start_round();
-        assert_eq!([take(&mut due, now), take(&mut due, next_due)], [vec![], vec![account]]);
+        assert_eq!([take(&mut due, now), take(&mut due, next_due_at)], [vec![], vec![account]]);
     }
 }

@@ -9,11 +9,11 @@ use crate::{
         changes::{ChangeTracker, TableChange},
         keys, read,
     },
-    limits::backups::HISTORIES_WITHOUT_LISTING_MAX,
+    limits::backups::INDIVIDUAL_HISTORY_LOOKUPS_MAX,
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_raft_store::{StateReader, StoreError};
-use bulkhead_worker::backups::archive::{BackupError, BackupRepository, HistoryEvent};
+use bulkhead_worker::backups::repository::{BackupError, BackupRepository, HistoryEvent};
 use std::collections::BTreeSet;
 
 /// Returns the events of an account that are recorded in the directory.
@@ -29,7 +29,7 @@ pub fn history_events(view: &dyn StateReader, account: AccountId) -> Result<Vec<
 
     if let Some(write_off) = read::written_off_account(view, account)? {
         events.extend(
-            read::tombstones::was_deleted_when_lost(view, account)?
+            read::tombstones::was_deleted_before_write_off(view, account)?
                 .then_some(HistoryEvent::Purged(write_off.written_off_at)),
         );
 
@@ -43,11 +43,11 @@ pub fn history_events(view: &dyn StateReader, account: AccountId) -> Result<Vec<
     Ok(events)
 }
 
-/// Finds the account in the key of a row. Returns `None` for the rows of buckets and access keys.
+/// Extracts the account id from the key of a directory row. Returns `None` for the rows of buckets and access keys.
 type AccountFromKey = fn(&[u8]) -> Option<Result<AccountId, StoreError>>;
 
 pub struct HistoryRecorder {
-    tables: [(ChangeTracker, AccountFromKey); 3],
+    trackers: [(ChangeTracker, AccountFromKey); 3],
     /// The accounts whose events this leader has yet to record.
     pending_accounts: BTreeSet<AccountId>,
     target_location: String,
@@ -60,15 +60,15 @@ impl Default for HistoryRecorder {
         let failover_account: AccountFromKey =
             |key| Some(read::parse_text_id("a failover", key.split(|byte| *byte == b'/').next()?));
         let write_off_account: AccountFromKey =
-            |key| (key.len() == size_of::<u64>()).then(|| read::parse_account_key(key));
+            |key| (key.len() == size_of::<u64>()).then(|| read::decode_account_id(key));
 
-        let tables = [
+        let trackers = [
             (ChangeTracker::new(keys::META, keys::TOMBSTONE_PREFIX), tombstone_account),
             (ChangeTracker::new(keys::META, keys::FAILOVER_PREFIX), failover_account),
             (ChangeTracker::new(keys::WRITTEN_OFF, ""), write_off_account),
         ];
 
-        Self { tables, pending_accounts: BTreeSet::new(), target_location: String::new() }
+        Self { trackers, pending_accounts: BTreeSet::new(), target_location: String::new() }
     }
 }
 
@@ -79,8 +79,8 @@ impl HistoryRecorder {
     /// Fails if the directory cannot be read.
     pub fn update(&mut self, directory: &Directory) -> Result<bool, StoreError> {
         let pending_before = self.pending_accounts.len();
-        for (table, account_from_key) in &mut self.tables {
-            table.visit_changes(directory, |change| {
+        for (tracker, account_from_key) in &mut self.trackers {
+            tracker.visit_changes(directory, |change| {
                 if let TableChange::Row { key, value: Some(_) } = change {
                     self.pending_accounts.extend(account_from_key(key).transpose()?);
                 }
@@ -97,27 +97,27 @@ impl HistoryRecorder {
     /// Fails if the directory or the target fails. An account that fails stays pending, and does not hold up the
     /// others.
     pub async fn write_pending(&mut self, cx: &Context) -> Result<(), BackupError> {
-        let Some(target) = read::backups::backup_plan(&cx.directory.local_view())?.target else { return Ok(()) };
+        let Some(target) = read::backups::backup_config(&cx.directory.local_view())?.target else { return Ok(()) };
         if std::mem::replace(&mut self.target_location, target.location.clone()) != target.location {
-            self.tables.iter_mut().for_each(|(table, _)| table.reset());
+            self.trackers.iter_mut().for_each(|(tracker, _)| tracker.reset());
         }
 
         self.update(&cx.directory)?;
-        let mut archive = BackupRepository::open(target, &cx.env).await?;
-        match target::claim_ownership(cx, &mut archive).await {
+        let mut repository = BackupRepository::open(target, &cx.env).await?;
+        match target::claim_ownership(cx, &mut repository).await {
             Err(BackupError::NotOwner(_)) => return Ok(()),
             result => result?,
         }
 
-        if self.pending_accounts.len() > HISTORIES_WITHOUT_LISTING_MAX {
-            self.pending_accounts = &self.pending_accounts & &archive.list_accounts().await?.into_iter().collect();
+        if self.pending_accounts.len() > INDIVIDUAL_HISTORY_LOOKUPS_MAX {
+            self.pending_accounts = &self.pending_accounts & &repository.list_accounts().await?.into_iter().collect();
         }
 
         let mut result = Ok(());
         for account in self.pending_accounts.clone() {
             let events = history_events(&cx.directory.local_view(), account)?;
             let account_result =
-                save_restrictions(cx, &archive, account).await.and(archive.record_events(account, &events).await);
+                save_restrictions(cx, &repository, account).await.and(repository.record_events(account, &events).await);
             if account_result.is_ok() {
                 self.pending_accounts.remove(&account);
             }
@@ -129,18 +129,19 @@ impl HistoryRecorder {
 }
 
 /// Saves the restrictions of a written-off or purged account. No cell has them, and no further backup will save them.
-async fn save_restrictions(cx: &Context, archive: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
+async fn save_restrictions(cx: &Context, repository: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.local_view();
     let directory_restrictions = read::restrictions(&view, Some(account))?;
-    let is_lost = read::written_off_account(&view, account)?.is_some() && read::account(&view, account)?.is_none();
+    let is_written_off =
+        read::written_off_account(&view, account)?.is_some() && read::account(&view, account)?.is_none();
     let is_purged = read::tombstones::purged_at(&view, account)?.is_some();
     drop(view);
 
-    if (is_lost || is_purged)
-        && let Some((chain, _)) = archive.list_chains(account).await?.pop()
+    if (is_written_off || is_purged)
+        && let Some((chain, _)) = repository.list_chains(account).await?.pop()
     {
-        let merged = archive.load_restrictions(account, false).await?.merge(&directory_restrictions);
-        archive.save_restrictions(account, &chain, &merged).await?;
+        let merged = repository.load_restrictions(account, false).await?.merge(&directory_restrictions);
+        repository.save_restrictions(account, &chain, &merged).await?;
     }
     Ok(())
 }

@@ -16,13 +16,13 @@ use bulkhead_transfer::{
 ///
 /// # Errors
 /// Fails if the bucket has no Object Lock, or if the control plane or the cell is too old to restore locks.
-pub(super) async fn check(cx: &Context, id: AccountId, kind: &RestoreKind) -> Result<(), HttpError> {
-    let RestoreKind::Objects { into, .. } = kind else {
+pub(super) async fn check_can_restore_locks(cx: &Context, id: AccountId, kind: &RestoreKind) -> Result<(), HttpError> {
+    let RestoreKind::Objects { destination_bucket, .. } = kind else {
         return Err(HttpError::bad_request(
             "keep_locks applies only to objects; a whole account always keeps its locks",
         ));
     };
-    if !cx.directory.supports_format(V13).await {
+    if !cx.directory.wait_until_format_supported(V13).await {
         return Err(HttpError::conflict("cannot restore locks, because a control plane node is too old; upgrade it"));
     }
 
@@ -30,7 +30,12 @@ pub(super) async fn check(cx: &Context, id: AccountId, kind: &RestoreKind) -> Re
     let cell_client = cx.cell_admin.transfer_client(&cell, id).await?;
     let cell_client = cell_client.ok_or_else(|| HttpError::unavailable(format!("cell {cell} is out of service")))?;
 
-    match cell_client.call_if_supported::<()>(&Call::Locks(ObjectLockCall::Check { bucket: into.clone() })).await {
+    match cell_client
+        .call_if_supported::<()>(&Call::ObjectLock(ObjectLockCall::CheckSupported {
+            bucket: destination_bucket.clone(),
+        }))
+        .await
+    {
         Ok(Some(())) => Ok(()),
         Ok(None) => Err(HttpError::conflict(format!(
             "cannot restore locks, because cell {cell} runs an older build; upgrade it"

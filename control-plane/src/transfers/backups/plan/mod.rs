@@ -12,7 +12,7 @@ use crate::{
     directory::{DirectoryError, command::Rejection, read, record::backups::RestoreRecord, rules::cell},
     http::error::HttpError,
     limits::{
-        EXCLUDED_CELLS_LISTED_MAX,
+        EXCLUSION_REASONS_LISTED_MAX,
         backups::{ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED_ON_RESTORE},
     },
     placement::{plan::cells, rules::headroom},
@@ -21,9 +21,9 @@ use crate::{
 use bulkhead_api::{BackupPoint, BackupRestore, BackupRestoreRequest, CellState, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::AccountPresence;
-use bulkhead_worker::backups::archive::{BackupListing, BackupRepository};
+use bulkhead_worker::backups::repository::{BackupListing, BackupRepository};
 
-/// The name of the job that reads revocations from the backup target after a recovery.
+/// The name of the job that imports restrictions from the backup target after a recovery.
 pub const IMPORT_RESTRICTIONS_JOB_NAME: &str = "restrictions in backups";
 
 /// Validates a restore or drill, and records it in the directory.
@@ -33,30 +33,32 @@ pub const IMPORT_RESTRICTIONS_JOB_NAME: &str = "restrictions in backups";
 pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRequest) -> Result<(), HttpError> {
     cx.require_directory_not_on_hold().await?;
     let BackupRestoreRequest { at, mut kind, skip_damaged, keep_locks } = request;
-    let mut archive = open_archive(cx).await?;
+    let mut repository = open_repository(cx).await?;
     let account = check_preconditions(cx, id, &kind).await?;
     if keep_locks {
-        locks::check(cx, id, &kind).await?;
+        locks::check_can_restore_locks(cx, id, &kind).await?;
     }
 
     // Read the directory before the target, because a backup may finish in between.
-    let last_recorded_backup = last_backup(cx, id).await?;
+    let last_recorded_backup = last_recorded_backup_point(cx, id).await?;
     let events = history::history_events(&cx.directory.linearizable_view().await?, id)?;
-    let BackupListing { backups: stored, newer_index_error: damage, .. } = archive.list_backups(id, events).await?;
+    let BackupListing { backups: stored_backups, unreadable_backup_error, .. } =
+        repository.list_backups(id, events).await?;
     let missing_backup = last_recorded_backup.filter(|last| {
-        stored
-            .points
-            .iter()
-            .all(|point| (&point.chain, point.last_index_number) < (&last.chain, last.last_index_number))
+        stored_backups.points.iter().all(|backup_point| {
+            (&backup_point.chain, backup_point.last_index_number) < (&last.chain, last.last_index_number)
+        })
     });
     let missing_reason = missing_backup
         .map(|last| format!("the backup taken at {} is missing from the target", cell::format_time(last.at)));
 
     // Do not silently use an older backup in place of one that cannot be read.
     if at.is_none()
-        && let Some(reason) = damage.map(|damage| damage.to_string()).or(missing_reason)
+        && let Some(reason) = unreadable_backup_error
+            .map(|unreadable_backup_error| unreadable_backup_error.to_string())
+            .or(missing_reason)
     {
-        target::back_up_now(cx, id).await?;
+        target::schedule_replacement_backup(cx, id).await?;
         return Err(HttpError::conflict(format!(
             "{reason}; run `bulkhead backup list {id}` and select another backup with --at"
         )));
@@ -65,40 +67,40 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     let not_found_error = || {
         HttpError::not_found(format!(
             "{} has no matching backup of account {id}; see `bulkhead backup list {id}`",
-            archive.target.location
+            repository.target.location
         ))
     };
 
-    let point = latest_point(stored.points, at).ok_or_else(not_found_error)?;
-    let copy = match &mut kind {
-        RestoreKind::Objects { bucket, into, .. } => {
-            if let Some(account) = account.filter(|_| bucket != into) {
-                restrictions::propagate_tag_changes(cx, id, &account.cell, bucket, into).await?;
+    let backup_point = latest_backup_point(stored_backups.points, at).ok_or_else(not_found_error)?;
+    let destination_copy = match &mut kind {
+        RestoreKind::Objects { bucket, destination_bucket, .. } => {
+            if let Some(account) = account.filter(|_| bucket != destination_bucket) {
+                restrictions::extend_tag_restrictions(cx, id, &account.cell, bucket, destination_bucket).await?;
             }
             None
         }
         RestoreKind::Account { to } | RestoreKind::Drill { to } => {
-            let last_summary = archive
-                .load_chain(id, &point)
+            let last_index_summary = repository
+                .load_chain(id, &backup_point)
                 .await?
                 .index_summaries
                 .pop()
-                .map(|(last_summary, _)| last_summary)
+                .map(|(last_index_summary, _)| last_index_summary)
                 .ok_or_else(not_found_error)?;
 
-            let requested_cell = to.clone().or(archive.target.drill_cell.clone().filter(|_| account.is_some()));
-            let saved_restrictions = archive.load_restrictions(id, skip_damaged).await?;
+            let requested_cell = to.clone().or(repository.target.drill_cell.clone().filter(|_| account.is_some()));
+            let saved_restrictions = repository.load_restrictions(id, skip_damaged).await?;
             let regions = match &account {
                 Some(account) => account.allowed_regions.clone(),
                 None => {
-                    Box::pin(target::reinstate_restrictions_after_rehearsal(cx, &mut archive, id)).await?;
+                    Box::pin(target::reimpose_restrictions_after_test_restore(cx, &mut repository, id)).await?;
                     restrictions::merge_into_directory(&cx.directory, id, None, &saved_restrictions)
                         .await?
-                        .apply_to_regions(last_summary.regions)
+                        .apply_to_regions(last_index_summary.regions)
                 }
             };
 
-            let (cell, last_epoch) = choose_cell(cx, (id, &point), requested_cell, &regions).await?;
+            let (cell, last_epoch) = choose_cell(cx, (id, &backup_point), requested_cell, &regions).await?;
             *to = Some(cell.clone());
             // An account that was purged must return at an epoch that its tombstone does not cover.
             let view = cx.directory.linearizable_view().await?;
@@ -110,20 +112,22 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
             // A real restore skips ahead to an epoch that no earlier copy can have.
             Some((
                 cell,
-                account.map_or(Epoch(last_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED_ON_RESTORE), |account| {
-                    account.epoch
-                }),
+                account
+                    .map_or(Epoch(last_index_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED_ON_RESTORE), |account| {
+                        account.epoch
+                    }),
             ))
         }
     };
 
     let started_at = cx.env.clock.wall_time();
     let outcome = RestoreOutcome::default();
-    let restore = BackupRestore { account_id: id, point, kind, skip_damaged, started_at, finished_at: None, outcome };
+    let restore =
+        BackupRestore { account_id: id, backup_point, kind, skip_damaged, started_at, finished_at: None, outcome };
     let command = if keep_locks {
         BackupCommand::BeginRestoreWithLocks(restore)
     } else {
-        BackupCommand::BeginRestore { restore, destination: copy }
+        BackupCommand::BeginRestore { restore, destination: destination_copy }
     };
 
     Ok(propose(cx, command).await?)
@@ -131,18 +135,19 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
 
 /// Returns the latest backup up to `at`. Backups are ordered by chain, not by date, because after a failover an
 /// unreachable worker may complete a backup of the deposed cell later than the first backup of the new cell.
-fn latest_point(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
-    let eligible_points =
-        points.into_iter().filter(|point| at.is_none_or(|at| point.at.unix_seconds() <= at.unix_seconds()));
-    eligible_points.max_by_key(|point| (point.chain.clone(), point.last_index_number))
+fn latest_backup_point(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
+    let eligible_points = points
+        .into_iter()
+        .filter(|backup_point| at.is_none_or(|at| backup_point.at.unix_seconds() <= at.unix_seconds()));
+    eligible_points.max_by_key(|backup_point| (backup_point.chain.clone(), backup_point.last_index_number))
 }
 
 /// Returns the last backup that this fleet has written to its current target.
-async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, HttpError> {
+async fn last_recorded_backup_point(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, HttpError> {
     let view = cx.directory.linearizable_view().await?;
-    let target_set_at = read::backups::backup_plan(&view)?.target_set_at;
+    let target_set_at = read::backups::backup_config(&view)?.target_set_at;
     let record = super::read::backup(&view, id)?;
-    Ok(record.and_then(|record| record.backup.last_point).filter(|last| last.at >= target_set_at))
+    Ok(record.and_then(|record| record.backup.last_backup).filter(|last| last.at >= target_set_at))
 }
 
 /// Checks that the restore is possible. Returns the account's record if the restore needs the account to exist.
@@ -171,11 +176,11 @@ async fn check_preconditions(
             Some(_) | None => Ok(None),
         },
         (RestoreKind::Objects { .. } | RestoreKind::Drill { .. }, None) => Err(Rejection::NoSuchAccount(id).into()),
-        (RestoreKind::Objects { into, .. }, Some(_))
-            if read::bucket(&view, into)?.is_none_or(|bucket| bucket.account != id) =>
+        (RestoreKind::Objects { destination_bucket, .. }, Some(_))
+            if read::bucket(&view, destination_bucket)?.is_none_or(|bucket| bucket.account != id) =>
         {
             Err(HttpError::conflict(format!(
-                "account {id} has no bucket {into}; create the bucket, or specify another one with --into"
+                "account {id} has no bucket {destination_bucket}; create the bucket, or specify another one with --into"
             )))
         }
         (RestoreKind::Objects { .. } | RestoreKind::Drill { .. }, Some(_)) => Ok(account),
@@ -186,7 +191,7 @@ async fn check_preconditions(
 /// An explicitly requested cell may be closed.
 async fn choose_cell(
     cx: &Context,
-    (id, point): (AccountId, &BackupPoint),
+    (id, backup_point): (AccountId, &BackupPoint),
     requested_cell: Option<CellId>,
     regions: &[String],
 ) -> Result<(CellId, Epoch), HttpError> {
@@ -207,9 +212,12 @@ async fn choose_cell(
         .await;
 
     // An account without a list of allowed regions stays in its original region.
-    let original_region =
-        all_cells.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region_or(default_region));
-    let required = ResourceAmounts { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
+    let original_region = all_cells
+        .iter()
+        .find(|(cell, _)| *cell == backup_point.cell)
+        .map(|(_, record)| record.region_or(default_region));
+    let required =
+        ResourceAmounts { accounts: 1, bytes: backup_point.bytes, objects: backup_point.objects, requests: 0 };
     let running_restores = read::backups::running_restores(&view)?;
     let mut candidates = Vec::new();
     let mut rejection_reasons = Vec::new();
@@ -218,8 +226,8 @@ async fn choose_cell(
         requested_cell.as_ref().map_or(cell::is_routed(&record.state), |requested_cell| requested_cell == cell)
     }) {
         let region = record.region_or(default_region);
-        let mut load = record.load(cx.cell_monitor.used_capacity(cell, record));
-        load.used = load.used.zip_with(pending_load(&running_restores, cell), u64::saturating_add);
+        let mut usage = record.capacity_usage(cx.cell_monitor.used_capacity(cell, record));
+        usage.used = usage.used.zip_with(pending_restore_usage(&running_restores, cell), u64::saturating_add);
 
         // The account's original regions may no longer exist, so an explicitly requested cell overrides them.
         let is_account_region = regions.iter().any(|allowed_region| allowed_region == region)
@@ -234,49 +242,49 @@ async fn choose_cell(
                 Some("it is being drained".into())
             }
             () if !is_allowed => Some(format!("it is in {region}, which is not an allowed region for the account")),
-            () if requested_cell.is_some() && current_cell.is_some() => load.rejection_reason(required),
-            () => record.closed_reason(cx.env.clock.wall_time()).or_else(|| load.rejection_reason(required)),
+            () if requested_cell.is_some() && current_cell.is_some() => usage.rejection_reason(required),
+            () => record.closed_reason(cx.env.clock.wall_time()).or_else(|| usage.rejection_reason(required)),
         };
 
         match reason.or_else(|| cells::down_reason(cx, cell, record).map(|reason| format!("it is down: {reason}"))) {
             Some(reason) => rejection_reasons.push(format!("cell {cell}: {reason}")),
-            None => candidates.push((cell.clone(), load)),
+            None => candidates.push((cell.clone(), usage)),
         }
     }
 
     drop(view);
     while !candidates.is_empty() {
-        let loads: Vec<_> = candidates.iter().map(|(_, load)| *load).collect();
-        let (cell, _) = candidates.swap_remove(headroom::choose_cell(&loads, required).unwrap_or(0));
+        let usages: Vec<_> = candidates.iter().map(|(_, usage)| *usage).collect();
+        let (cell, _) = candidates.swap_remove(headroom::choose_cell(&usages, required).unwrap_or(0));
         match moves::plan::fetch_account_status(cx, &cell, id).await.map(|status| status.presence) {
-            Ok(AccountPresence::Absent { after: last_epoch }) => return Ok((cell, last_epoch)),
+            Ok(AccountPresence::Absent { last_epoch }) => return Ok((cell, last_epoch)),
             Ok(presence) => rejection_reasons.push(format!("cell {cell}: {presence}")),
             Err(reason) => rejection_reasons.push(reason),
         }
     }
 
-    rejection_reasons.truncate(EXCLUDED_CELLS_LISTED_MAX);
+    rejection_reasons.truncate(EXCLUSION_REASONS_LISTED_MAX);
     rejection_reasons.push("add a cell with `bulkhead cell stamp`".into());
     Err(HttpError::conflict(format!("no cell can accept the restored account: {}", rejection_reasons.join("; "))))
 }
 
 /// The data that running restores will still add to a cell. Without this, concurrent restores would all choose the same
 /// cell.
-fn pending_load(running_restores: &[(AccountId, RestoreRecord)], cell: &CellId) -> ResourceAmounts {
+fn pending_restore_usage(running_restores: &[(AccountId, RestoreRecord)], cell: &CellId) -> ResourceAmounts {
     let restores_to_cell =
         running_restores.iter().filter(|(_, record)| record.destination.as_ref().is_some_and(|(to, _)| to == cell));
     restores_to_cell.fold(
         ResourceAmounts::default(),
-        |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
-            let bytes = point.bytes.saturating_sub(outcome.bytes);
-            let objects = point.objects.saturating_sub(outcome.objects);
+        |sum, (_, RestoreRecord { restore: BackupRestore { backup_point, outcome, .. }, .. })| {
+            let bytes = backup_point.bytes.saturating_sub(outcome.bytes);
+            let objects = backup_point.objects.saturating_sub(outcome.objects);
             sum.zip_with(ResourceAmounts { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
         },
     )
 }
 
-pub(super) async fn open_archive(cx: &Context) -> Result<BackupRepository, HttpError> {
-    let target = read::backups::backup_plan(&cx.directory.linearizable_view().await?)?.target;
+pub(super) async fn open_repository(cx: &Context) -> Result<BackupRepository, HttpError> {
+    let target = read::backups::backup_config(&cx.directory.linearizable_view().await?)?.target;
     let no_target_error = || HttpError::conflict("no backup target is set; see `bulkhead backup target --help`");
     Ok(BackupRepository::open(target.ok_or_else(no_target_error)?, &cx.env).await?)
 }
@@ -299,20 +307,12 @@ mod tests {
 
     #[test]
     fn late_backup_in_replaced_chain_is_not_the_latest() {
-        let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, index, at)| {
+        let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, last_index_number, at)| {
             let at = Timestamp(at);
             let cell = "c1".parse().expect("a label");
-            BackupPoint {
-                at,
-                chain: chain.into(),
-                last_index_number: index,
-                cell,
-                objects: 0,
-                bytes: 0,
-                written_bytes: 0,
-            }
+            BackupPoint { at, chain: chain.into(), last_index_number, cell, objects: 0, bytes: 0, written_bytes: 0 }
         });
-        assert_eq!(latest_point(points.to_vec(), None).as_ref(), points.last());
-        assert_eq!(latest_point(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());
+        assert_eq!(latest_backup_point(points.to_vec(), None).as_ref(), points.last());
+        assert_eq!(latest_backup_point(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());
     }
 }

@@ -15,7 +15,7 @@ use bulkhead_model::{
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StateReader;
-use bulkhead_worker::backups::archive::{BackupError, BackupRepository, ChainMarker, IndexSummary, LastBackup};
+use bulkhead_worker::backups::repository::{BackupError, BackupRepository, ChainMarker, IndexFileSummary, LastBackup};
 use serde::Deserialize;
 
 /// Returns the fleet id.
@@ -39,60 +39,62 @@ struct TargetInRecoveryNotes {
 /// is queried for it.
 pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
     let view = cx.directory.linearizable_view().await?;
-    let plan = read::backups::backup_plan(&view).map_err(DirectoryError::from)?;
+    let config = read::backups::backup_config(&view).map_err(DirectoryError::from)?;
     if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
-        return Ok(plan.target);
+        return Ok(config.target);
     }
     let changed_at = read::backups::target_changed_at(&view).map_err(DirectoryError::from)?;
     drop(view);
 
-    let Some(notes) = cx.cell_admin.stored_configuration(cell).await?.fleet_config_text else { return Ok(plan.target) };
-    let from_notes: TargetInRecoveryNotes = serde_json::from_str(&notes)
+    let Some(notes) = cx.cell_admin.stored_configuration(cell).await?.recovery_notes_text else {
+        return Ok(config.target);
+    };
+    let stored_in_cell: TargetInRecoveryNotes = serde_json::from_str(&notes)
         .inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"))
         .unwrap_or_default();
-    let is_later = plan.target.is_none() || changed_at < from_notes.backup_target_since;
-    Ok(from_notes.backup_target.filter(|_| is_later).or(plan.target))
+    let is_cell_target_newer = config.target.is_none() || changed_at < stored_in_cell.backup_target_since;
+    Ok(stored_in_cell.backup_target.filter(|_| is_cell_target_newer).or(config.target))
 }
 
-/// Claims ownership of the backup target for this fleet, which makes the archive writable.
+/// Claims ownership of the backup target for this fleet, which makes `repository` writable.
 ///
 /// # Errors
 /// Returns [`BackupError::NotOwner`] if the target belongs to another fleet.
-pub async fn claim_ownership(cx: &Context, archive: &mut BackupRepository) -> Result<(), BackupError> {
+pub async fn claim_ownership(cx: &Context, repository: &mut BackupRepository) -> Result<(), BackupError> {
     let view = cx.directory.linearizable_view().await?;
     let fleet = fleet_id(&view)?;
-    let target_set_at = read::backups::backup_plan(&view)?.target_set_at;
+    let target_set_at = read::backups::backup_config(&view)?.target_set_at;
     drop(view);
 
     let has_backups = || {
         let records = crate::transfers::backups::read::all_backups(&cx.directory.local_view())?;
         Ok(records
             .iter()
-            .any(|(_, record)| record.backup.last_point.as_ref().is_some_and(|last| last.at >= target_set_at)))
+            .any(|(_, record)| record.backup.last_backup.as_ref().is_some_and(|last| last.at >= target_set_at)))
     };
-    archive.claim_ownership(fleet, target_set_at, has_backups).await
+    repository.acquire_ownership(fleet, target_set_at, has_backups).await
 }
 
 /// Marks a chain as damaged, and schedules a full backup. Does nothing if the target belongs to another fleet.
-pub async fn end_chain(
+pub async fn mark_chain_damaged(
     cx: &Context,
-    archive: &mut BackupRepository,
+    repository: &mut BackupRepository,
     account: AccountId,
     chain: &str,
 ) -> Result<(), BackupError> {
-    let mark_result = match claim_ownership(cx, archive).await {
+    let mark_result = match claim_ownership(cx, repository).await {
         Err(BackupError::NotOwner(_)) => return Ok(()),
         Err(error) => Err(error),
-        Ok(()) => archive.add_marker(account, chain, ChainMarker::Damaged).await,
+        Ok(()) => repository.add_marker(account, chain, ChainMarker::Damaged).await,
     };
-    back_up_now(cx, account).await.and(mark_result)
+    schedule_replacement_backup(cx, account).await.and(mark_result)
 }
 
 /// Marks the backup of an account as unusable and makes the next one due now, if the account is backed up.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or changed.
-pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupError> {
+pub async fn schedule_replacement_backup(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.linearizable_view().await?;
     let is_backed_up = crate::transfers::backups::read::backup(&view, account)?
         .is_some_and(|record| !record.is_stopped)
@@ -101,7 +103,7 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
 
     if is_backed_up {
         let command = if cx.directory.raft_replica().format_version() >= V12 {
-            BackupCommand::ReplaceBackup { account }
+            BackupCommand::MarkBackupUnusable { account }
         } else {
             BackupCommand::StartBackups { accounts: vec![account] }
         };
@@ -112,87 +114,89 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
 }
 
 /// Returns the newest backup in the target. Also imports its restrictions, because a recovered directory may not know
-/// about them. Fails if damage may hide a newer backup.
+/// about them. Fails if there is a damaged backup that may be newer.
 pub async fn last_backup(
     cx: &Context,
     target: BackupTarget,
     account: AccountId,
-) -> Result<Option<(BackupPoint, IndexSummary)>, BackupError> {
-    let archive = BackupRepository::open(target, &cx.env).await?;
-    import_restrictions(cx, &archive, account).await?;
+) -> Result<Option<(BackupPoint, IndexFileSummary)>, BackupError> {
+    let repository = BackupRepository::open(target, &cx.env).await?;
+    import_restrictions(cx, &repository, account).await?;
 
-    let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
-    hidden.map_or(Ok(readable), |hidden| Err(hidden.damage))
+    let LastBackup { newest_readable: readable_backup, unreadable_backup } = repository.last_backup(account).await?;
+    unreadable_backup.map_or(Ok(readable_backup), |unreadable_backup| Err(unreadable_backup.index_file_error))
 }
 
 /// Merges the target's restrictions of an account into the directory, and returns them.
 pub async fn import_restrictions(
     cx: &Context,
-    archive: &BackupRepository,
+    repository: &BackupRepository,
     account: AccountId,
 ) -> Result<Restrictions, BackupError> {
-    let mut target_restrictions = archive.load_restrictions(account, true).await?;
+    let mut target_restrictions = repository.load_restrictions(account, true).await?;
 
-    // A purge from before directory format 13 is recorded only in the account's history.
+    // A purge that happened before directory format 13 is recorded only in the account's history in the backup target.
     let view = cx.directory.linearizable_view().await?;
-    let is_deletion_known =
-        target_restrictions.merge(&read::restrictions(&view, Some(account))?).get(&Restriction::Deletion).is_some()
-            || read::tombstones::account(&view, account)?.is_some();
+    let is_deletion_known = target_restrictions
+        .merge(&read::restrictions(&view, Some(account))?)
+        .get(&Restriction::AccountDeletion)
+        .is_some()
+        || read::tombstones::account(&view, account)?.is_some();
     drop(view);
-    if !is_deletion_known && let Some(purged_at) = archive.purged_at(account, Vec::new()).await? {
-        target_restrictions.impose(Restriction::Deletion, purged_at);
+    if !is_deletion_known && let Some(purged_at) = repository.purged_at(account, Vec::new()).await? {
+        target_restrictions.impose(Restriction::AccountDeletion, purged_at);
     }
 
     restrictions::merge_into_directory(&cx.directory, account, None, &target_restrictions).await?;
     Ok(target_restrictions)
 }
 
-/// Prepares to take over another fleet's backup target, by adding back the restrictions that this fleet removed only
-/// while rehearsing a restore. A restore counts as a rehearsal if the account has since been removed from this fleet,
-/// or backed up by the other fleet.
-pub async fn reinstate_restrictions_after_rehearsal(
+/// Prepares to take over another fleet's backup target, by imposing again the restrictions that this fleet lifted only
+/// during a test restore. A restore counts as a test if the account has since been removed from this fleet, or backed
+/// up by the other fleet.
+pub async fn reimpose_restrictions_after_test_restore(
     cx: &Context,
-    archive: &mut BackupRepository,
+    repository: &mut BackupRepository,
     account: AccountId,
 ) -> Result<(), BackupError> {
     let directory_restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
     let lifted = directory_restrictions.filter(|restriction, entry| {
-        entry.is_lifted && !restriction.is_data_loss() && *restriction != Restriction::Deletion
+        entry.is_lifted && !restriction.is_data_loss() && *restriction != Restriction::AccountDeletion
     });
     if lifted.is_empty() {
         return Ok(());
     }
 
-    let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
-    let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
-    if hidden.is_none() && readable.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
+    let LastBackup { newest_readable: readable_backup, unreadable_backup } = repository.last_backup(account).await?;
+    let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created_at);
+    if unreadable_backup.is_none() && readable_backup.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
         return Ok(());
     }
 
-    let target_restrictions = archive.load_restrictions(account, true).await?;
+    let target_restrictions = repository.load_restrictions(account, true).await?;
     let was_lifted = |restriction: &&Restriction| match restriction {
-        // A `Remainder` restriction (the access that is left after a grant was narrowed) applies only if it is at least
-        // as recent as the withdrawal of that grant.
-        Restriction::Remainder { scope, withdrawn, .. } if lifted.get(restriction).is_none() => {
-            let grant = Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() };
+        // A `StillAllowedPart` restriction (the access that is left after a grant was narrowed) applies only if it is
+        // at least as recent as the revocation of that grant.
+        Restriction::StillAllowedPart { scope, revoked_grant, .. } if lifted.get(restriction).is_none() => {
+            let grant = Restriction::RevokedGrant { scope: scope.clone(), description: revoked_grant.clone() };
             lifted.get(&grant).is_some() && target_restrictions.get(restriction) >= target_restrictions.get(&grant)
         }
         other => lifted.get(other).is_some(),
     };
 
     let mut restrictions_to_impose: Vec<_> = target_restrictions.imposed().filter(was_lifted).cloned().collect();
-    if let Some((_, summary)) = readable {
-        let allowed_regions = target_restrictions.apply_to_regions(summary.regions);
+    if let Some((_, index_summary)) = readable_backup {
+        let allowed_regions = target_restrictions.apply_to_regions(index_summary.regions);
         let added_regions =
             lifted.apply_to_regions(Vec::new()).into_iter().filter(|region| !allowed_regions.contains(region));
-        restrictions_to_impose.extend(added_regions.map(Restriction::Region));
+        restrictions_to_impose.extend(added_regions.map(Restriction::ForbiddenRegion));
     }
 
     if restrictions_to_impose.is_empty() {
         return Ok(());
     }
 
-    match claim_ownership(cx, archive).await {
+    match claim_ownership(cx, repository).await {
         Err(BackupError::NotOwner(_) | BackupError::Damaged { .. }) => {
             Ok(restrictions::impose(&cx.directory, account, restrictions_to_impose, cx.env.clock.wall_time()).await?)
         }
@@ -200,32 +204,35 @@ pub async fn reinstate_restrictions_after_rehearsal(
     }
 }
 
-/// Protects the last backup from pruning until an operator confirms, if it may have changes that the account has since
-/// lost in a failover or recovery.
-pub async fn protect_newer_backup(
+/// Keeps the last backup from being pruned if it may have changes that the account has since lost in a failover or
+/// recovery. The protection lasts until an operator lifts it.
+pub async fn protect_backup_with_lost_changes(
     cx: &Context,
-    archive: &BackupRepository,
+    repository: &BackupRepository,
     account: AccountId,
 ) -> Result<(), BackupError> {
     let directory_restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
     let lost_changes = directory_restrictions
         .entries()
         .filter(|(restriction, _)| matches!(restriction, Restriction::LostChanges { .. }));
-    let Some(last_loss) = lost_changes.filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed_at).max()
+    let Some(last_loss_at) =
+        lost_changes.filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed_at).max()
     else {
         return Ok(());
     };
 
-    let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
-    let newer_backup_time = readable
-        .filter(|(point, summary)| has_lost_changes(&directory_restrictions, point.at, summary))
+    let LastBackup { newest_readable: readable_backup, unreadable_backup } = repository.last_backup(account).await?;
+    let newer_backup_time = readable_backup
+        .filter(|(point, index_summary)| backup_has_lost_changes(&directory_restrictions, point.at, index_summary))
         .map(|(point, _)| point.at);
-    // Also protect a damaged backup from before the loss. Its change feed position is unknown, so it may be newer, and
-    // its files may still be repaired.
-    let hidden_backup_time = hidden.map(|hidden| hidden.earliest_time).filter(|since| *since <= last_loss);
+    // Also protect a damaged backup from before the loss. Its change feed position is unknown, so it may have the lost
+    // changes, and its files may still be repaired.
+    let unreadable_backup_time = unreadable_backup
+        .map(|unreadable_backup| unreadable_backup.earliest_time)
+        .filter(|since| *since <= last_loss_at);
 
     let newer_backup_restrictions =
-        newer_backup_time.into_iter().chain(hidden_backup_time).map(Restriction::NewerBackup);
+        newer_backup_time.into_iter().chain(unreadable_backup_time).map(Restriction::NewerBackup);
     let new_restrictions = Vec::from_iter(
         newer_backup_restrictions.filter(|restriction| directory_restrictions.get(restriction).is_none()),
     );
@@ -236,16 +243,20 @@ pub async fn protect_newer_backup(
 }
 
 /// Whether the backup taken at `at` has changes that the account has since lost.
-fn has_lost_changes(directory_restrictions: &Restrictions, at: Timestamp, summary: &IndexSummary) -> bool {
+fn backup_has_lost_changes(
+    directory_restrictions: &Restrictions,
+    at: Timestamp,
+    index_summary: &IndexFileSummary,
+) -> bool {
     let later_restrictions = directory_restrictions.clone().filter(|_, entry| entry.imposed_at >= at);
-    let is_in_gap = later_restrictions
+    let may_have_lost_replicas = later_restrictions
         .imposed()
         .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since < at));
     later_restrictions.imposed().any(|restriction| match restriction {
         Restriction::LostChanges { cell: Some(cell), position } => {
-            *cell == summary.cell && summary.next_feed_entry() > Some(*position)
+            *cell == index_summary.cell && index_summary.next_feed_entry() > Some(*position)
         }
-        Restriction::LostChanges { cell: None, .. } => is_in_gap,
+        Restriction::LostChanges { cell: None, .. } => may_have_lost_replicas,
         _ => false,
     })
 }

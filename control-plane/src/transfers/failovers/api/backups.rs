@@ -4,7 +4,7 @@ use crate::{
     context::Context,
     directory::{read, rules::cell::format_time},
     http::error::HttpError,
-    limits::CELL_CALL_DEADLINE,
+    limits::CELL_CALL_TIMEOUT,
     transfers::{
         backups::{self, plan::target::last_backup},
         moves,
@@ -12,7 +12,7 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::AccountPresence;
-use bulkhead_worker::backups::archive::IndexSummary;
+use bulkhead_worker::backups::repository::IndexFileSummary;
 
 /// Rejects the failover if the backup may have changes that are missing from the copy in `to`. If the failover is
 /// forced, returns a warning instead.
@@ -26,7 +26,7 @@ pub(super) async fn check_against_last_backup(
     let view = cx.directory.linearizable_view().await?;
     let standby = read::moves::account_copy(&view, account, to)?.and_then(|copy| copy.standby);
     let in_sync_at = standby.and_then(|standby| standby.sync_point).map(|sync_point| sync_point.at);
-    let recorded_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last_point);
+    let recorded_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last_backup);
     let epoch = read::account(&view, account)?.map(|record| record.epoch);
     let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
@@ -35,33 +35,35 @@ pub(super) async fn check_against_last_backup(
 
     let copy_status = moves::plan::fetch_account_status(cx, to, account).await.map_err(HttpError::unavailable)?;
     let source_cell = cx.cell_admin.source_of_copy(to, account).await?.unwrap_or_else(|| current_cell.clone());
-    let is_newer = |backup: &IndexSummary| {
+    let is_newer_than_copy = |backup: &IndexFileSummary| {
         if backup.cell == source_cell {
             return backup.next_feed_entry() > copy_status.next_feed_entry;
         }
 
         // The backup is from a different cell than the one that the copy follows, so compare epochs instead of feed
-        // positions. This happens if a standby that awaits its rebuild still follows an earlier cell, or if the backup
-        // is from a later cell that a recovered directory does not know.
-        let followed_epoch = match copy_status.presence {
+        // positions. This happens if a standby that has yet to be rebuilt still follows a previous cell of the account,
+        // or if the account moved to a cell that a recovered directory does not know about.
+        let copy_source_epoch = match copy_status.presence {
             AccountPresence::Copy { start_epoch: copy_epoch } => {
                 epoch.filter(|_| source_cell == *current_cell).max(Some(copy_epoch))
             }
             _ => epoch,
         };
 
-        backup.cell == *current_cell || followed_epoch.is_some_and(|epoch| backup.epoch > epoch)
+        backup.cell == *current_cell || copy_source_epoch.is_some_and(|epoch| backup.epoch > epoch)
     };
 
-    let backup_result = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
+    let backup_result = tokio::time::timeout(CELL_CALL_TIMEOUT, Box::pin(last_backup(cx, target, account))).await;
     let is_readable = matches!(backup_result, Ok(Ok(Some(_))));
-    let (point, finding) = match (backup_result, recorded_backup) {
-        (Ok(Ok(Some((point, summary)))), _) if is_newer(&summary) => (point, "is newer"),
+    let (backup_point, comparison_text) = match (backup_result, recorded_backup) {
+        (Ok(Ok(Some((backup_point, index_summary)))), _) if is_newer_than_copy(&index_summary) => {
+            (backup_point, "is newer")
+        }
         (Ok(Ok(Some(_))), _) => return Ok(None),
         // The backup target may be unreadable because it is in the failed region. Use the directory's record of the
         // last backup instead.
-        (_, Some(point)) if point.cell == *current_cell && in_sync_at <= Some(point.at) => {
-            (point, "cannot be read, and may be newer")
+        (_, Some(backup_point)) if backup_point.cell == *current_cell && in_sync_at <= Some(backup_point.at) => {
+            (backup_point, "cannot be read, and may be newer")
         }
         (Ok(Err(_)) | Err(_), _) if is_on_hold => {
             return Ok(Some("the backup target cannot be read, and may have later writes and revocations".into()));
@@ -69,8 +71,8 @@ pub(super) async fn check_against_last_backup(
         _ => return Ok(None),
     };
 
-    let backup_time = format_time(point.at);
-    let warning = format!("the backup of {backup_time} {finding} than the copy in cell {to}");
+    let backup_time = format_time(backup_point.at);
+    let warning = format!("the backup of {backup_time} {comparison_text} than the copy in cell {to}");
     if is_forced {
         // Suggest another bucket, because a restore into the same bucket would replace the objects that are written
         // after the failover.

@@ -19,7 +19,7 @@ use crate::{
     transfers::{
         moves,
         standbys::{
-            api::{copies, is_account_cell_down, propose, require_account},
+            api::{copies, is_current_cell_down, propose, require_account},
             command::StandbyCommand,
             endpoints,
         },
@@ -39,7 +39,7 @@ async fn fail_over(
     PathId(id): PathId<AccountId>,
     JsonBody(request): JsonBody<FailoverRequest>,
 ) -> ApiResult<AccountMove> {
-    cx.require_trusted_directory().await?;
+    cx.require_directory_verified().await?;
     if let Some(account_move) = written_off::fail_over(&cx, id, &request).await? {
         return Ok(Json(account_move));
     }
@@ -86,30 +86,30 @@ async fn fail_over(
         .await;
 
     let mut most_recent_copy = None;
-    let mut reason = "no complete standby was found; see `bulkhead account standby`".to_owned();
+    let mut no_standby_reason = "no complete standby was found; see `bulkhead account standby`".to_owned();
     for cell in candidate_cells {
         match moves::plan::fetch_account_status(&cx, &cell, id).await {
             // A fenced account here means that the cell was recovered to a state from before a switchover.
             Ok(status)
                 if status.next_feed_entry.is_none() || matches!(status.presence, AccountPresence::Fenced { .. }) =>
             {
-                reason = format!("cell {cell} has lost its copy");
+                no_standby_reason = format!("cell {cell} has lost its copy");
             }
             Ok(status) => most_recent_copy = most_recent_copy.max(Some((status.next_feed_entry, cell))),
-            Err(error) => reason = format!("the standby's cell does not answer: {error}"),
+            Err(error) => no_standby_reason = format!("the standby's cell does not answer: {error}"),
         }
     }
 
     if let Some((_, to)) = most_recent_copy {
-        if request.force || is_account_cell_down(&cx, &current_cell, id).await? {
-            warnings.extend(other_copies::compare(&cx, id, &to).await?.warnings());
+        if request.force || is_current_cell_down(&cx, &current_cell, id).await? {
+            warnings.extend(other_copies::compare_with_chosen(&cx, id, &to).await?.warnings());
             warnings.extend(backups::check_against_last_backup(&cx, id, &current_cell, &to, request.force).await?);
             propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
         } else if switchover_target.is_none() {
             moves::plan::start_move(&cx, id, Some(to)).await?;
         }
     } else {
-        warnings.extend(fail_over_to_copy(&cx, id, &current_cell, &request, reason).await?);
+        warnings.extend(fail_over_to_copy(&cx, id, &current_cell, &request, no_standby_reason).await?);
     }
 
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
@@ -125,28 +125,30 @@ async fn fail_over_to_copy(
     request: &FailoverRequest,
     reason: String,
 ) -> Result<Vec<String>, HttpError> {
-    let mut copy = copies::choose_failover_copy(cx, id, request, reason).await?;
-    if !request.force && !is_account_cell_down(cx, current_cell, id).await? {
+    let mut failover_copy = copies::choose_failover_copy(cx, id, request, reason).await?;
+    if !request.force && !is_current_cell_down(cx, current_cell, id).await? {
         let reason = format!(
             "there is no complete standby, and cell {current_cell} is still up; run `bulkhead account moves undo {id}` \
              to move the account back to cell {}",
-            copy.cell_client.cell
+            failover_copy.cell_client.cell
         );
         return Err(copies::failover_rejection(id, reason));
     }
 
     let mut warnings = Vec::new();
-    if !copy.is_stale {
-        let mut comparison = other_copies::compare(cx, id, &copy.cell_client.cell).await?;
+    if !failover_copy.is_stale {
+        let mut comparison = other_copies::compare_with_chosen(cx, id, &failover_copy.cell_client.cell).await?;
         if request.to.is_none() && cx.directory.raft_replica().format_version() >= V13 {
-            copy.cell_client = comparison.newer_copy.take().unwrap_or(copy.cell_client);
+            failover_copy.cell_client = comparison.newer_copy.take().unwrap_or(failover_copy.cell_client);
         }
         warnings.extend(comparison.warnings());
     }
 
-    warnings
-        .extend(backups::check_against_last_backup(cx, id, current_cell, &copy.cell_client.cell, request.force).await?);
+    warnings.extend(
+        backups::check_against_last_backup(cx, id, current_cell, &failover_copy.cell_client.cell, request.force)
+            .await?,
+    );
 
-    copies::fail_over(cx, current_cell, copy).await?;
+    copies::fail_over(cx, current_cell, failover_copy).await?;
     Ok(warnings)
 }

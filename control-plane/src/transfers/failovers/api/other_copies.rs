@@ -13,13 +13,13 @@ use bulkhead_transfer::{AccountPresence, CellClient, MoveStep};
 use futures::future::join_all;
 
 #[derive(Default)]
-pub(super) struct Comparison {
-    /// The complete copy that is furthest ahead of the chosen one.
+pub(super) struct CopyComparison {
+    /// The complete copy that is furthest ahead of the chosen one, if any is ahead.
     pub newer_copy: Option<CellClient>,
     unreachable_cells: Vec<CellId>,
 }
 
-impl Comparison {
+impl CopyComparison {
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let newer_warning = self
             .newer_copy
@@ -31,28 +31,32 @@ impl Comparison {
     }
 }
 
-pub(super) async fn compare(cx: &Context, account: AccountId, chosen_cell: &CellId) -> Result<Comparison, HttpError> {
+pub(super) async fn compare_with_chosen(
+    cx: &Context,
+    account: AccountId,
+    chosen_cell: &CellId,
+) -> Result<CopyComparison, HttpError> {
     let view = cx.directory.linearizable_view().await?;
     let copies =
         read::moves::account_copies(&view, account)?.into_iter().filter(|(_, copy)| copy.state == CopyState::Following);
-    let mut other_copies: Vec<_> = copies.map(|(cell, copy)| (cell, [Some(copy.first_epoch), None])).collect();
+    let mut other_copies: Vec<_> = copies.map(|(cell, copy)| (cell, [Some(copy.start_epoch), None])).collect();
     if let Some(running_move) = read::moves::running_move(&view, account)?.map(|record| record.state)
         && !matches!(running_move.step, MoveStep::Switched { .. })
     {
-        other_copies.push((running_move.to, [Some(running_move.start_epoch), running_move.kept_copy]));
+        other_copies.push((running_move.to, [Some(running_move.start_epoch), running_move.kept_copy_epoch]));
     }
 
     other_copies.retain(|(cell, _)| cell != chosen_cell);
     drop(view);
 
-    let mut comparison = Comparison::default();
+    let mut comparison = CopyComparison::default();
     let mut furthest_position = moves::plan::fetch_account_status(cx, chosen_cell, account)
         .await
         .map_err(HttpError::unavailable)?
         .next_feed_entry;
-    for (cell, epochs) in other_copies {
+    for (cell, start_epochs) in other_copies {
         let Some(cell_client) = cx.cell_admin.transfer_client(&cell, account).await? else { continue };
-        match tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, copy_feed_position(&cell_client, &epochs)).await {
+        match tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, copy_feed_position(&cell_client, &start_epochs)).await {
             Ok(Ok(position)) if position > furthest_position => {
                 furthest_position = position;
                 comparison.newer_copy = Some(cell_client);

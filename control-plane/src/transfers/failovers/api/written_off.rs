@@ -23,7 +23,7 @@ use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_raft_store::StateReader;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceOrder,
-    call::{self, AccountStatus, Call, CellInventory, OrderParams},
+    call::{self, AccountInventory, AccountStatus, Call, PresenceOrderParams},
     series::ImportSeries,
 };
 
@@ -37,8 +37,8 @@ pub(super) async fn fail_over(
     let current_cell = read::account(&view, id)?.map(|account| account.cell);
     let copies = read::moves::account_copies(&view, id)?;
 
-    // With `--force --to`, also accept a copy of an account that was purged, or whose write-off the recovered directory
-    // has no record of. An earlier attempt may already have activated that copy.
+    // With `--force --to`, also accept the copy if the account was purged, or if a recovered directory has no record of
+    // its write-off. An earlier attempt may already have activated that copy.
     let is_purged = read::tombstones::purged_account(&view, id)?.is_some();
     let requested_copy = copies.iter().find(|(cell, _)| request.force && request.to.as_ref() == Some(cell));
     let is_forced_copy_usable = requested_copy.is_some_and(|(cell, copy)| {
@@ -86,10 +86,10 @@ pub(super) async fn fail_over(
         }
     };
 
-    // A standby retains its change feed for its source cell, to allow a failback. Stop retaining it for the lost cell,
-    // because that would prevent this cell's endpoint from serving the account.
+    // The standby's cell retains its change feed for the account's former cell, to allow a failback. That cell is lost,
+    // so remove its feed consumer, which would prevent this cell's endpoint from serving the account.
     cell_client
-        .call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(&from) })
+        .call::<()>(&Call::RemoveFeedConsumer { feed_consumer: call::feed_consumer_name(&from) })
         .await
         .map_err(|error| failover_rejection(id, error))?;
 
@@ -137,13 +137,13 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpErro
         return Err(failover_rejection(id, "the copy changed during the failover; try again"));
     };
 
-    // Start a new series of transfer pages, so that the cell rejects further pages from any worker that can still reach
-    // the written-off cell.
+    // Start a new import series (a range of accepted page numbers), so that the cell rejects further pages from any
+    // worker that can still reach the written-off cell.
     ImportSeries::begin(cell_client, copy_epoch).await.map_err(to_rejection)?;
 
-    let holdings: CellInventory = cell_client.call(&Call::Holdings).await.map_err(to_rejection)?;
+    let inventory: AccountInventory = cell_client.call(&Call::GetInventory).await.map_err(to_rejection)?;
     let view = cx.directory.linearizable_view().await?;
-    let email = &holdings.account.email;
+    let email = &inventory.account.email;
     if let Some(other_account) = read::account_id_by_email(&view, &normalize_email(email))? {
         return Err(failover_rejection(
             id,
@@ -160,7 +160,7 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpErro
     // If the cell lost the account in an earlier failover and has fenced it, convert that data into a copy. This has no
     // effect on any other copy.
     cell_client
-        .send_order(PresenceOrder::Keep { epoch: copy_epoch }, OrderParams::default())
+        .change_presence(PresenceOrder::KeepAsCopy { epoch: copy_epoch }, PresenceOrderParams::default())
         .await
         .map_err(to_rejection)?;
 
@@ -169,9 +169,9 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpErro
     if purged_epoch.is_some() {
         restrictions::lift_deletion_restriction(&cx.directory, id).await?;
     } else {
-        let drop_call =
-            names::build_drop_deleted_call(cx, cell_client, holdings, copy_epoch).await.map_err(to_rejection)?;
-        cell_client.call::<AccountStatus>(&drop_call).await.map_err(to_rejection)?;
+        let delete_call =
+            names::prepare_delete_call(cx, cell_client, inventory, copy_epoch).await.map_err(to_rejection)?;
+        cell_client.call::<AccountStatus>(&delete_call).await.map_err(to_rejection)?;
     }
 
     // Skip ahead to an unused epoch, because the account may have moved to other cells since this copy was started.
@@ -193,20 +193,20 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpErro
 async fn add_to_directory(cx: &Context, cell_client: &CellClient) -> Result<(), HttpError> {
     let account = cell_client.account;
     let cell = cell_client.cell.clone();
-    let holdings: CellInventory =
-        cell_client.call(&Call::Holdings).await.map_err(|error| failover_rejection(account, error))?;
-    names::import_into_directory(cx, &cell, &holdings).await?;
+    let inventory: AccountInventory =
+        cell_client.call(&Call::GetInventory).await.map_err(|error| failover_rejection(account, error))?;
+    names::import_into_directory(cx, &cell, &inventory).await?;
     if read::account(&cx.directory.linearizable_view().await?, account)?.is_none() {
         return Err(failover_rejection(
             account,
-            format!("the email address {} now belongs to another account", holdings.account.email),
+            format!("the email address {} now belongs to another account", inventory.account.email),
         ));
     }
 
     deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await?;
     let record = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, &cell)?;
     if let Some(record) = record {
-        cx.directory.propose(MoveCommand::ForgetCopy { account, cell, copy_epoch: record.first_epoch }).await?;
+        cx.directory.propose(MoveCommand::DeleteCopyRecord { account, cell, copy_epoch: record.start_epoch }).await?;
     }
     Ok(())
 }

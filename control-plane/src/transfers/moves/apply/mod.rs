@@ -1,9 +1,9 @@
 //! Applies each step of an account's move between cells to the directory. [`bulkhead_transfer::Move`] defines the steps
 //! and their order.
 //!
-//! The switch is one atomic command that changes the account's cell and epoch and updates the routing table. From the
-//! start of a move until the copy kept in the source cell is deleted, the account counts towards both cells, so neither
-//! can be retired.
+//! The *switch* is the step of the cutover at which the target takes over: one atomic command that changes the
+//! account's cell and epoch and updates the routing table. From the start of a move until the copy kept in the source
+//! cell is deleted, the account counts towards both cells, so neither can be retired.
 
 #[cfg(test)]
 pub mod tests;
@@ -39,33 +39,35 @@ pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> ApplyResult {
             return start_move(changes, account, to, observed_load, stored_usage);
         }
         MoveCommand::BeginDrain { cell } => return start_drain(changes, cell),
-        MoveCommand::RefuseMove { account, reason } => record_rejected_move(changes, account, reason)?,
-        MoveCommand::AdvanceMove { account, expected_epoch, event, keep_seconds } => {
-            advance(changes, account, expected_epoch, event, Duration::from_secs(keep_seconds))?;
+        MoveCommand::RecordMoveRejection { account, reason } => record_rejected_move(changes, account, reason)?,
+        MoveCommand::AdvanceMove { account, expected_epoch, event, copy_retention_seconds } => {
+            advance_move(changes, account, expected_epoch, event, Duration::from_secs(copy_retention_seconds))?;
         }
-        MoveCommand::NoteMove { account, last_error, expected_pause_ms } => {
+        MoveCommand::RecordMoveProgress { account, last_error, expected_pause_ms } => {
             if let Some(record) = read::moves::running_move(changes.view, account)? {
-                changes.put_move_unaudited(account, &MoveRecord { last_error, expected_pause_ms, ..record });
+                changes.put_move_without_audit(account, &MoveRecord { last_error, expected_pause_ms, ..record });
             }
         }
-        MoveCommand::ForgetMoves { accounts } => {
+        MoveCommand::DeleteMoveRecords { accounts } => {
             accounts.into_iter().for_each(|account| changes.delete_finished_move(account))
         }
-        MoveCommand::NoteCopy { account, cell, copy_epoch, state, last_error } => {
+        MoveCommand::RecordCopyState { account, cell, copy_epoch, state, last_error } => {
             if let Some(copy) =
-                read::moves::account_copy(changes.view, account, &cell)?.filter(|copy| copy.first_epoch == copy_epoch)
+                read::moves::account_copy(changes.view, account, &cell)?.filter(|copy| copy.start_epoch == copy_epoch)
             {
                 let state =
                     if state == CopyState::Following || copy.state == CopyState::Unwanted { copy.state } else { state };
-                changes.put_copy(account, &cell, Some(&CopyRecord { state, last_error, ..copy }))?;
+                changes.put_or_delete_account_copy(account, &cell, Some(&CopyRecord { state, last_error, ..copy }))?;
             }
         }
-        MoveCommand::ForgetCopy { account, cell, copy_epoch } => {
+        MoveCommand::DeleteCopyRecord { account, cell, copy_epoch } => {
             if read::moves::account_copy(changes.view, account, &cell)?
-                .is_some_and(|copy| copy.first_epoch == copy_epoch)
+                .is_some_and(|copy| copy.start_epoch == copy_epoch)
             {
-                changes.put_copy(account, &cell, None)?;
-                change_cell(changes, &cell, |record| record.account_count = record.account_count.saturating_sub(1))?;
+                changes.put_or_delete_account_copy(account, &cell, None)?;
+                update_cell_record(changes, &cell, |record| {
+                    record.account_count = record.account_count.saturating_sub(1)
+                })?;
             }
         }
         MoveCommand::EndDrain { cell } => end_drain(changes, &cell)?,
@@ -86,7 +88,7 @@ fn start_move(
     let running_moves = super::read::running_moves(changes.view)?;
     let copy = read::moves::account_copy(changes.view, id, &to)?;
     let reusable_copy_epoch =
-        copy.as_ref().filter(|copy| copy.state == CopyState::Following).map(|copy| copy.first_epoch);
+        copy.as_ref().filter(|copy| copy.state == CopyState::Following).map(|copy| copy.start_epoch);
     let reservation = rules::required_capacity(&account, stored_usage);
 
     let purpose = if copy.as_ref().is_some_and(|copy| copy.standby_phase().is_some()) {
@@ -96,7 +98,7 @@ fn start_move(
     };
 
     let candidate = rules::TargetCandidate {
-        has_copy: reusable_copy_epoch.is_some(),
+        has_reusable_copy: reusable_copy_epoch.is_some(),
         ..target_candidate(changes, (id, &account), (&to, &target), observed_load)?
     };
 
@@ -119,19 +121,19 @@ fn start_move(
 
     // The move reuses an existing copy, which already counts towards the cell's accounts.
     match copy {
-        Some(_) => changes.put_copy(id, &to, None)?,
+        Some(_) => changes.put_or_delete_account_copy(id, &to, None)?,
         None => target.account_count += 1,
     }
 
     target.reserved = target.reserved.zip_with(reservation, u64::saturating_add);
-    changes.put_cell_reservation(&to, &target);
+    changes.put_cell_without_audit(&to, &target);
     if let Some(group) = &account.anti_affinity_group {
         changes.put_anti_affinity(group, &to);
     }
 
     let record = MoveRecord {
         purpose,
-        ..new_record(changes, Move::new(account.cell, to, account.epoch, reusable_copy_epoch), reservation)
+        ..new_move_record(changes, Move::new(account.cell, to, account.epoch, reusable_copy_epoch), reservation)
     };
 
     changes.put_move(id, &record)?;
@@ -145,7 +147,7 @@ pub fn target_candidate<'t>(
     (to, cell): (&'t CellId, &'t Cell),
     observed_load: ResourceAmounts,
 ) -> Result<rules::TargetCandidate<'t>, StoreError> {
-    let has_group_member = account
+    let has_anti_affinity_member = account
         .anti_affinity_group
         .as_ref()
         .map(|group| read::has_anti_affinity_member(changes.view, group, to))
@@ -157,14 +159,14 @@ pub fn target_candidate<'t>(
         id: to,
         cell,
         observed_load,
-        has_copy: false,
-        has_anti_affinity_conflict: has_group_member.unwrap_or(false),
+        has_reusable_copy: false,
+        has_anti_affinity_conflict: has_anti_affinity_member.unwrap_or(false),
         is_draining: read::moves::drain(changes.view, to)?.is_some(),
         has_conflicting_data: is_deposed || read::backups::has_restore_copy(changes.view, id, to)?,
     })
 }
 
-pub fn new_record(changes: &ChangeSet<'_>, state: Move, reservation: ResourceAmounts) -> MoveRecord {
+pub fn new_move_record(changes: &ChangeSet<'_>, state: Move, reservation: ResourceAmounts) -> MoveRecord {
     let now = changes.command_time();
     MoveRecord {
         state,
@@ -183,18 +185,18 @@ fn record_rejected_move(changes: &mut ChangeSet<'_>, id: AccountId, reason: Stri
         && read::moves::running_move(changes.view, id)?.is_none()
     {
         let state = Move { step: MoveStep::Failed { reason }, ..Move::new(cell.clone(), cell, epoch, None) };
-        let record = new_record(changes, state, ResourceAmounts::default());
-        changes.put_move_unaudited(id, &record);
+        let record = new_move_record(changes, state, ResourceAmounts::default());
+        changes.put_move_without_audit(id, &record);
     }
     Ok(())
 }
 
-fn advance(
+fn advance_move(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     expected_epoch: Epoch,
     event: MoveEvent,
-    retention: Duration,
+    kept_copy_retention: Duration,
 ) -> Result<(), StoreError> {
     let Some(old_record) = read::moves::running_move(changes.view, id)? else { return Ok(()) };
     let account = read::account(changes.view, id)?;
@@ -207,15 +209,15 @@ fn advance(
     let Some(state) = old_record.state.apply_event(expected_epoch, event, changes.meta.last_claim) else {
         return Ok(());
     };
-    apply_state(changes, (id, account), MoveRecord { state, ..old_record }, retention)
+    apply_move_state(changes, (id, account), MoveRecord { state, ..old_record }, kept_copy_retention)
 }
 
 /// Stores the new state of a move and applies its side effects.
-pub fn apply_state(
+pub fn apply_move_state(
     changes: &mut ChangeSet<'_>,
     (id, account): (AccountId, Option<Account>),
     record: MoveRecord,
-    retention: Duration,
+    kept_copy_retention: Duration,
 ) -> Result<(), StoreError> {
     let state @ Move { from, to, .. } = &record.state;
     let reservation = record.reserved;
@@ -223,26 +225,26 @@ pub fn apply_state(
         MoveStep::Copying | MoveStep::Fencing | MoveStep::Resuming { .. } => {}
         MoveStep::Switched { .. } => {
             let account_reservation = account.as_ref().map(|account| account.reserved).unwrap_or_default();
-            change_cell(changes, from, |cell| {
+            update_cell_record(changes, from, |cell| {
                 cell.reserved = cell.reserved.zip_with(account_reservation, u64::saturating_sub)
             })?;
 
-            change_cell(changes, to, |cell| {
+            update_cell_record(changes, to, |cell| {
                 cell.reserved = cell
                     .reserved
                     .zip_with(reservation, u64::saturating_sub)
                     .zip_with(account_reservation, u64::saturating_add);
             })?;
 
-            leave_anti_affinity_group(changes, account.as_ref(), from);
-            stop_following(changes, id)?;
+            remove_anti_affinity_entry(changes, account.as_ref(), from);
+            mark_copies_stale(changes, id)?;
         }
         MoveStep::Done { .. } => {
             let copy_epoch = state.epoch;
-            let expires_at = changes.command_time().plus(retention);
+            let expires_at = changes.command_time().plus(kept_copy_retention);
             let copy = match record.purpose {
                 MovePurpose::Move => CopyRecord {
-                    first_epoch: copy_epoch,
+                    start_epoch: copy_epoch,
                     expires_at,
                     state: CopyState::Following,
                     last_error: None,
@@ -252,9 +254,9 @@ pub fn apply_state(
                 MovePurpose::Failover => CopyRecord::for_standby(copy_epoch, StandbyPhase::Deposed, None),
             };
 
-            changes.put_copy(id, from, Some(&copy))?;
+            changes.put_or_delete_account_copy(id, from, Some(&copy))?;
         }
-        MoveStep::Failed { .. } => release_target(changes, (id, account.as_ref()), &record)?,
+        MoveStep::Failed { .. } => release_target_reservation(changes, (id, account.as_ref()), &record)?,
     }
 
     if let Some((account, (cell, epoch))) = account.zip(state.route_to_publish())
@@ -263,7 +265,7 @@ pub fn apply_state(
         if crate::directory::rules::account::is_routed(account.state) {
             changes.publish_routing_change(&RoutingChange::Account {
                 account: id,
-                home: AccountRoute { cell: cell.clone(), epoch },
+                route: AccountRoute { cell: cell.clone(), epoch },
             });
         }
         changes.put_account(id, &Account { cell: cell.clone(), epoch, ..account })?;
@@ -272,19 +274,22 @@ pub fn apply_state(
     changes.put_move(id, &MoveRecord { step_entered_at: changes.command_time(), last_error: None, ..record })
 }
 
-/// Releases the reservation of a failed move. Its copy is deleted or becomes a standby again.
-pub fn release_target(
+/// Releases the capacity that a failed move reserved in its target. The target's copy is marked for deletion, or
+/// becomes a standby again.
+pub fn release_target_reservation(
     changes: &mut ChangeSet<'_>,
     (id, account): (AccountId, Option<&Account>),
     record: &MoveRecord,
 ) -> Result<(), StoreError> {
-    let Move { to, start_epoch: copy_epoch, kept_copy: reusable_copy_epoch, .. } = &record.state;
-    change_cell(changes, to, |cell| cell.reserved = cell.reserved.zip_with(record.reserved, u64::saturating_sub))?;
-    leave_anti_affinity_group(changes, account, to);
+    let Move { to, start_epoch: copy_epoch, kept_copy_epoch: reusable_copy_epoch, .. } = &record.state;
+    update_cell_record(changes, to, |cell| {
+        cell.reserved = cell.reserved.zip_with(record.reserved, u64::saturating_sub)
+    })?;
+    remove_anti_affinity_entry(changes, account, to);
 
     let copy = match record.purpose {
         MovePurpose::Move => CopyRecord {
-            first_epoch: *copy_epoch,
+            start_epoch: *copy_epoch,
             expires_at: changes.command_time(),
             state: CopyState::Unwanted,
             last_error: None,
@@ -297,7 +302,7 @@ pub fn release_target(
         ),
     };
 
-    changes.put_copy(id, to, Some(&copy))
+    changes.put_or_delete_account_copy(id, to, Some(&copy))
 }
 
 /// Returns the reason, if any, why the account cannot be switched even though its copy is complete.
@@ -318,26 +323,30 @@ fn switch_blocker(
     Ok(rules::move_blocker(account))
 }
 
-fn leave_anti_affinity_group(changes: &mut ChangeSet<'_>, account: Option<&Account>, cell: &CellId) {
+fn remove_anti_affinity_entry(changes: &mut ChangeSet<'_>, account: Option<&Account>, cell: &CellId) {
     if let Some(group) = account.and_then(|account| account.anti_affinity_group.as_ref()) {
         changes.delete_anti_affinity(group, cell);
     }
 }
 
 /// Marks copies as stale, because the change feed that they follow ends when the account leaves the cell.
-fn stop_following(changes: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
+fn mark_copies_stale(changes: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
     for (cell, copy) in read::moves::account_copies(changes.view, id)? {
         if let Some(phase) = copy.standby_phase() {
             if phase != StandbyPhase::Deposed {
-                changes.put_copy(
+                changes.put_or_delete_account_copy(
                     id,
                     &cell,
-                    Some(&CopyRecord::for_standby(copy.first_epoch, StandbyPhase::Clearing, None)),
+                    Some(&CopyRecord::for_standby(copy.start_epoch, StandbyPhase::Clearing, None)),
                 )?;
             }
         } else if copy.state == CopyState::Following {
             let last_error = Some("the account has moved again".into());
-            changes.put_copy(id, &cell, Some(&CopyRecord { state: CopyState::Stale, last_error, ..copy }))?;
+            changes.put_or_delete_account_copy(
+                id,
+                &cell,
+                Some(&CopyRecord { state: CopyState::Stale, last_error, ..copy }),
+            )?;
         }
     }
 
@@ -356,12 +365,12 @@ pub fn end_superseded_move(
         let stale_copy = match copy.standby_phase() {
             Some(StandbyPhase::Deposed) => copy,
             Some(StandbyPhase::Clearing | StandbyPhase::Copying | StandbyPhase::Following) => {
-                CopyRecord::for_standby(copy.first_epoch, StandbyPhase::Clearing, None)
+                CopyRecord::for_standby(copy.start_epoch, StandbyPhase::Clearing, None)
             }
             None => CopyRecord { state: CopyState::Stale, last_error: Some(DIRECTORY_RESTORED_REASON.into()), ..copy },
         };
 
-        changes.put_copy(id, &cell, Some(&stale_copy).filter(|_| cell != *current_cell))?;
+        changes.put_or_delete_account_copy(id, &cell, Some(&stale_copy).filter(|_| cell != *current_cell))?;
         freed_reservations.extend((cell == *current_cell).then_some((cell, ResourceAmounts::default())));
     }
 
@@ -379,10 +388,14 @@ pub fn end_superseded_move(
 
 const DIRECTORY_RESTORED_REASON: &str = "the directory was restored from a copy that is older than the account's epoch";
 
-fn change_cell(changes: &mut ChangeSet<'_>, id: &CellId, change: impl FnOnce(&mut Cell)) -> Result<(), StoreError> {
+fn update_cell_record(
+    changes: &mut ChangeSet<'_>,
+    id: &CellId,
+    change: impl FnOnce(&mut Cell),
+) -> Result<(), StoreError> {
     if let Some(mut record) = read::cell(changes.view, id)? {
         change(&mut record);
-        changes.put_cell_reservation(id, &record);
+        changes.put_cell_without_audit(id, &record);
     }
     Ok(())
 }
@@ -401,13 +414,13 @@ fn start_drain(changes: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
 
     if read::moves::drain(changes.view, &id)?.is_none() {
         let drain = Drain { since: changes.command_time() };
-        changes.put_drain(&id, Some(&drain))?;
+        changes.put_or_delete_drain(&id, Some(&drain))?;
     }
     Ok(CommandResult::Ok)
 }
 
-pub fn finish_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> ApplyResult {
-    let is_drainable = read::cell(changes.view, id)?.is_some_and(|record| rules::is_drainable(&record.state));
+pub fn end_drain_unless_restoring(changes: &mut ChangeSet<'_>, id: &CellId) -> ApplyResult {
+    let is_drainable = read::cell(changes.view, id)?.is_some_and(|record| rules::should_continue_drain(&record.state));
     if !is_drainable || !read::backups::is_restoring_into(changes.view, id)? {
         end_drain(changes, id)?;
     }
@@ -419,11 +432,11 @@ fn end_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> Result<(), StoreError>
         return Ok(());
     }
 
-    match read::cell(changes.view, id)?.filter(|record| rules::is_drainable(&record.state)) {
+    match read::cell(changes.view, id)?.filter(|record| rules::should_continue_drain(&record.state)) {
         Some(record) if record.account_count > 0 => return Ok(()),
         Some(record) => lifecycle::enter_state(changes, id, record, CellState::Draining)?,
         None => {}
     }
 
-    changes.put_drain(id, None)
+    changes.put_or_delete_drain(id, None)
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        command::{Command, CommandOutcome, DisasterCommand, Rejection},
+        command::{Command, CommandOutcome, DisasterRecoveryCommand, Rejection},
         read,
         record::{CertificateSummary, moves::CopyState},
     },
@@ -13,26 +13,31 @@ use bulkhead_api::{BackupPoint, BackupRestore, CellState, RestoreKind, RestoreOu
 use bulkhead_model::{Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::{Move, MoveEvent, MoveStep};
 
-pub const FINISH: MoveEvent = MoveEvent::Finish { pause_ms: None };
+pub const FINISH_EVENT: MoveEvent = MoveEvent::Finish { pause_ms: None };
 
-pub fn fleet() -> DirectoryFixture {
-    let mut fleet = DirectoryFixture::with_cells(&["c1", "c2", "c3"], 100).add_cells(&["small"], 1).with_account(1);
-    fleet.caller = Some("ada".into());
+pub fn fixture() -> DirectoryFixture {
+    let mut fixture = DirectoryFixture::with_cells(&["c1", "c2", "c3"], 100).add_cells(&["small"], 1).with_account(1);
+    fixture.caller = Some("ada".into());
     for name in ["c1", "c2", "c3", "small"] {
         let blueprint_hash = "h1".into();
         let build = "1".into();
         let digest = "d".into();
-        let certificate_summary =
-            CertificateSummary { blueprint_hash, build, digest, issued: Timestamp(0), expires: Timestamp(1 << 40) };
-        fleet.apply_ok(Command::CertifyCell { cell: cell_id(name), certificate_summary, document: "{}".into() });
+        let certificate_summary = CertificateSummary {
+            blueprint_hash,
+            build,
+            digest,
+            issued_at: Timestamp(0),
+            expires_at: Timestamp(1 << 40),
+        };
+        fixture.apply_ok(Command::CertifyCell { cell: cell_id(name), certificate_summary, document: "{}".into() });
     }
 
-    fleet
+    fixture
 }
 
-pub fn start_move(fleet: &mut DirectoryFixture, to: &str) -> CommandOutcome {
+pub fn start_move(fixture: &mut DirectoryFixture, to: &str) -> CommandOutcome {
     let stored_usage = ResourceAmounts { bytes: 300, ..ResourceAmounts::default() };
-    fleet.apply(MoveCommand::BeginMove {
+    fixture.apply(MoveCommand::BeginMove {
         account: account_id(1),
         to: cell_id(to),
         observed_load: ResourceAmounts::default(),
@@ -40,31 +45,35 @@ pub fn start_move(fleet: &mut DirectoryFixture, to: &str) -> CommandOutcome {
     })
 }
 
-pub fn advance(fleet: &mut DirectoryFixture, expected_epoch: u64, events: impl IntoIterator<Item = MoveEvent>) -> Move {
+pub fn apply_move_events(
+    fixture: &mut DirectoryFixture,
+    expected_epoch: u64,
+    events: impl IntoIterator<Item = MoveEvent>,
+) -> Move {
     for event in events {
         let command = MoveCommand::AdvanceMove {
             account: account_id(1),
             expected_epoch: Epoch(expected_epoch),
             event,
-            keep_seconds: 60,
+            copy_retention_seconds: 60,
         };
-        fleet.apply_ok(command);
+        fixture.apply_ok(command);
     }
 
-    crate::transfers::moves::read::latest_move(&fleet.store, account_id(1)).expect("readable").expect("begun").state
+    crate::transfers::moves::read::latest_move(&fixture.store, account_id(1)).expect("readable").expect("begun").state
 }
 
-pub fn cell_and_epoch(fleet: &DirectoryFixture) -> (String, u64) {
-    let record = read::account(&fleet.store, account_id(1)).expect("readable").expect("created");
+pub fn cell_and_epoch(fixture: &DirectoryFixture) -> (String, u64) {
+    let record = read::account(&fixture.store, account_id(1)).expect("readable").expect("created");
     (record.cell.to_string(), record.epoch.0)
 }
 
-pub fn copy_state_in(fleet: &DirectoryFixture, name: &str) -> Option<CopyState> {
-    read::moves::account_copy(&fleet.store, account_id(1), &cell_id(name)).expect("readable").map(|copy| copy.state)
+pub fn copy_state_in(fixture: &DirectoryFixture, name: &str) -> Option<CopyState> {
+    read::moves::account_copy(&fixture.store, account_id(1), &cell_id(name)).expect("readable").map(|copy| copy.state)
 }
 
-fn forget_copy(fleet: &mut DirectoryFixture, name: &str, copy_epoch: u64) {
-    fleet.apply_ok(MoveCommand::ForgetCopy {
+fn delete_copy_record(fixture: &mut DirectoryFixture, name: &str, copy_epoch: u64) {
+    fixture.apply_ok(MoveCommand::DeleteCopyRecord {
         account: account_id(1),
         cell: cell_id(name),
         copy_epoch: Epoch(copy_epoch),
@@ -73,117 +82,123 @@ fn forget_copy(fleet: &mut DirectoryFixture, name: &str, copy_epoch: u64) {
 
 #[test]
 fn only_switch_changes_account_cell_and_it_is_irreversible() {
-    let mut fleet = fleet();
-    start_move(&mut fleet, "c2").expect("the target has capacity");
+    let mut fixture = fixture();
+    start_move(&mut fixture, "c2").expect("the target has capacity");
     assert_eq!(
-        advance(&mut fleet, 1, [MoveEvent::Switch, FINISH]).step,
+        apply_move_events(&mut fixture, 1, [MoveEvent::Switch, FINISH_EVENT]).step,
         MoveStep::Copying,
         "a switch is ignored before the fence"
     );
 
-    advance(&mut fleet, 1, [MoveEvent::Fence]);
-    assert_eq!(cell_and_epoch(&fleet), ("c1".into(), 1));
-    let state = advance(&mut fleet, 1, [MoveEvent::Switch, MoveEvent::Abort { fatal_error: None }]);
+    apply_move_events(&mut fixture, 1, [MoveEvent::Fence]);
+    assert_eq!(cell_and_epoch(&fixture), ("c1".into(), 1));
+    let state = apply_move_events(&mut fixture, 1, [MoveEvent::Switch, MoveEvent::Abort { fatal_error: None }]);
     assert!(matches!(state.step, MoveStep::Switched { .. }), "{state:?}");
-    assert_eq!(cell_and_epoch(&fleet), ("c2".into(), 2));
-    advance(&mut fleet, 1, [FINISH]);
-    assert_eq!((copy_state_in(&fleet, "c1"), fleet.cell_record("c1").account_count), (Some(CopyState::Following), 1));
-    forget_copy(&mut fleet, "c1", 1);
-    assert_eq!((fleet.cell_record("c1").account_count, fleet.cell_record("c2").account_count), (0, 1));
+    assert_eq!(cell_and_epoch(&fixture), ("c2".into(), 2));
+    apply_move_events(&mut fixture, 1, [FINISH_EVENT]);
+    assert_eq!(
+        (copy_state_in(&fixture, "c1"), fixture.cell_record("c1").account_count),
+        (Some(CopyState::Following), 1)
+    );
+    delete_copy_record(&mut fixture, "c1", 1);
+    assert_eq!((fixture.cell_record("c1").account_count, fixture.cell_record("c2").account_count), (0, 1));
 }
 
 #[test]
 fn switch_after_aborted_cutover_is_ignored() {
-    let mut fleet = fleet();
-    start_move(&mut fleet, "c2").expect("the target has capacity");
-    advance(&mut fleet, 1, [MoveEvent::Fence, MoveEvent::Abort { fatal_error: None }]);
-    advance(&mut fleet, 3, [MoveEvent::Resumed, MoveEvent::Fence]);
+    let mut fixture = fixture();
+    start_move(&mut fixture, "c2").expect("the target has capacity");
+    apply_move_events(&mut fixture, 1, [MoveEvent::Fence, MoveEvent::Abort { fatal_error: None }]);
+    apply_move_events(&mut fixture, 3, [MoveEvent::Resumed, MoveEvent::Fence]);
     assert_eq!(
-        advance(&mut fleet, 1, [MoveEvent::Switch]).step,
+        apply_move_events(&mut fixture, 1, [MoveEvent::Switch]).step,
         MoveStep::Fencing,
         "the switch belongs to the first, aborted cutover"
     );
 
-    assert_eq!(cell_and_epoch(&fleet), ("c1".into(), 3));
+    assert_eq!(cell_and_epoch(&fixture), ("c1".into(), 3));
 }
 
 #[test]
 fn abandoned_move_leaves_target_unchanged() {
-    let mut fleet = fleet();
-    let initial_cell = fleet.cell_record("c2");
-    start_move(&mut fleet, "c2").expect("the target has capacity");
-    assert_eq!(fleet.cell_record("c2").reserved.bytes, initial_cell.reserved.bytes + 300);
-    advance(&mut fleet, 1, [MoveEvent::Abort { fatal_error: Some("cancelled".into()) }]);
-    assert_eq!(advance(&mut fleet, 3, [MoveEvent::Resumed]).step, MoveStep::Failed { reason: "cancelled".into() });
-    assert_eq!(copy_state_in(&fleet, "c2"), Some(CopyState::Unwanted));
-    forget_copy(&mut fleet, "c2", 1);
-    assert_eq!(fleet.cell_record("c2"), initial_cell);
+    let mut fixture = fixture();
+    let initial_cell = fixture.cell_record("c2");
+    start_move(&mut fixture, "c2").expect("the target has capacity");
+    assert_eq!(fixture.cell_record("c2").reserved.bytes, initial_cell.reserved.bytes + 300);
+    apply_move_events(&mut fixture, 1, [MoveEvent::Abort { fatal_error: Some("cancelled".into()) }]);
+    assert_eq!(
+        apply_move_events(&mut fixture, 3, [MoveEvent::Resumed]).step,
+        MoveStep::Failed { reason: "cancelled".into() }
+    );
+    assert_eq!(copy_state_in(&fixture, "c2"), Some(CopyState::Unwanted));
+    delete_copy_record(&mut fixture, "c2", 1);
+    assert_eq!(fixture.cell_record("c2"), initial_cell);
 }
 
 #[test]
 fn account_being_deleted_is_not_switched() {
-    let mut fleet = fleet();
-    start_move(&mut fleet, "c2").expect("the target has capacity");
-    fleet.apply_ok(Command::BeginDeleteAccount { account: account_id(1) });
-    let state = advance(&mut fleet, 1, [MoveEvent::Fence, MoveEvent::Switch]);
+    let mut fixture = fixture();
+    start_move(&mut fixture, "c2").expect("the target has capacity");
+    fixture.apply_ok(Command::BeginDeleteAccount { account: account_id(1) });
+    let state = apply_move_events(&mut fixture, 1, [MoveEvent::Fence, MoveEvent::Switch]);
     assert_eq!(state.step, MoveStep::Resuming { fatal_error: Some("it is being deleted".into()) });
-    assert_eq!(cell_and_epoch(&fleet).0, "c1");
+    assert_eq!(cell_and_epoch(&fixture).0, "c1");
 }
 
 #[test]
 fn move_back_reuses_kept_copy_unless_account_moved_again() {
-    let mut fleet = fleet();
+    let mut fixture = fixture();
     for (to, epoch, reused_copy_epoch) in [("c2", 1, None), ("c1", 2, Some(Epoch(1))), ("c3", 3, None), ("c2", 4, None)]
     {
-        start_move(&mut fleet, to).expect("the target has capacity");
+        start_move(&mut fixture, to).expect("the target has capacity");
         assert_eq!(
-            advance(&mut fleet, epoch, [MoveEvent::Fence, MoveEvent::Switch, FINISH]).kept_copy,
+            apply_move_events(&mut fixture, epoch, [MoveEvent::Fence, MoveEvent::Switch, FINISH_EVENT]).kept_copy_epoch,
             reused_copy_epoch,
             "to {to}"
         );
     }
 
-    assert_eq!(["c1", "c2", "c3"].map(|name| fleet.cell_record(name).account_count), [1, 1, 1]);
+    assert_eq!(["c1", "c2", "c3"].map(|name| fixture.cell_record(name).account_count), [1, 1, 1]);
 }
 
 #[test]
 fn rejected_move_reports_reason() {
-    let mut fleet = fleet();
-    fleet.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c3") });
-    let reason = |fleet: &mut DirectoryFixture, to| match start_move(fleet, to) {
+    let mut fixture = fixture();
+    fixture.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c3") });
+    let rejection_reason = |fixture: &mut DirectoryFixture, to| match start_move(fixture, to) {
         Err(Rejection::CannotMove { reason, .. }) => reason,
         other => panic!("a move to {to}: {other:?}"),
     };
 
-    assert_eq!(reason(&mut fleet, "c1"), "cell c1: the account is there already");
-    assert_eq!(reason(&mut fleet, "c3"), "cell c3: it is being drained");
-    assert!(reason(&mut fleet, "small").contains("accounts"));
-    start_move(&mut fleet, "c2").expect("the target has capacity");
-    start_move(&mut fleet, "c2").expect("starting the same move again succeeds");
-    assert!(reason(&mut fleet, "small").starts_with("it is already moving to cell c2"));
-    assert_eq!(fleet.cell_record("c2").account_count, 1);
+    assert_eq!(rejection_reason(&mut fixture, "c1"), "cell c1: the account is there already");
+    assert_eq!(rejection_reason(&mut fixture, "c3"), "cell c3: it is being drained");
+    assert!(rejection_reason(&mut fixture, "small").contains("accounts"));
+    start_move(&mut fixture, "c2").expect("the target has capacity");
+    start_move(&mut fixture, "c2").expect("starting the same move again succeeds");
+    assert!(rejection_reason(&mut fixture, "small").starts_with("it is already moving to cell c2"));
+    assert_eq!(fixture.cell_record("c2").account_count, 1);
 }
 
 #[test]
 fn drain_finishes_when_last_copy_is_deleted() {
-    let mut fleet = fleet();
+    let mut fixture = fixture();
     let end_drain = || MoveCommand::EndDrain { cell: cell_id("c1") };
-    fleet.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c1") });
-    start_move(&mut fleet, "c2").expect("the target has capacity");
-    advance(&mut fleet, 1, [MoveEvent::Fence, MoveEvent::Switch, FINISH]);
-    fleet.apply_ok(end_drain());
-    assert!(matches!(fleet.cell_record("c1").state, CellState::Closed { .. }));
-    forget_copy(&mut fleet, "c1", 1);
-    fleet.apply_ok(end_drain());
-    assert_eq!(fleet.cell_record("c1").state, CellState::Draining);
+    fixture.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c1") });
+    start_move(&mut fixture, "c2").expect("the target has capacity");
+    apply_move_events(&mut fixture, 1, [MoveEvent::Fence, MoveEvent::Switch, FINISH_EVENT]);
+    fixture.apply_ok(end_drain());
+    assert!(matches!(fixture.cell_record("c1").state, CellState::Closed { .. }));
+    delete_copy_record(&mut fixture, "c1", 1);
+    fixture.apply_ok(end_drain());
+    assert_eq!(fixture.cell_record("c1").state, CellState::Draining);
 }
 
-fn fleet_draining_during_restore() -> DirectoryFixture {
-    let mut fleet = fleet();
+fn fixture_draining_during_restore() -> DirectoryFixture {
+    let mut fixture = fixture();
     let at = Timestamp(1);
     let restore = BackupRestore {
         account_id: account_id(2),
-        point: BackupPoint {
+        backup_point: BackupPoint {
             at,
             chain: "c".into(),
             last_index_number: 0,
@@ -199,26 +214,31 @@ fn fleet_draining_during_restore() -> DirectoryFixture {
         outcome: RestoreOutcome::default(),
     };
 
-    fleet.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c2") });
-    fleet.apply_ok(BackupCommand::BeginRestore { restore, destination: Some((cell_id("c2"), Epoch(1_001))) });
-    fleet
+    fixture.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c2") });
+    fixture.apply_ok(BackupCommand::BeginRestore { restore, destination: Some((cell_id("c2"), Epoch(1_001))) });
+    fixture
 }
 
 #[test]
 fn legacy_end_drain_command_ignores_running_restore() {
-    let mut fleet = fleet_draining_during_restore();
-    fleet.apply_ok(MoveCommand::EndDrain { cell: cell_id("c2") });
-    assert_eq!(fleet.cell_record("c2").state, CellState::Draining);
+    let mut fixture = fixture_draining_during_restore();
+    fixture.apply_ok(MoveCommand::EndDrain { cell: cell_id("c2") });
+    assert_eq!(fixture.cell_record("c2").state, CellState::Draining);
 }
 
 #[test]
 fn drain_does_not_finish_during_restore_into_cell() {
-    let mut fleet = fleet_draining_during_restore();
-    fleet.apply_ok(DisasterCommand::FinishDrain { cell: cell_id("c2") });
-    assert!(matches!(fleet.cell_record("c2").state, CellState::Closed { .. }));
-    let record = read::backups::running_restore(&fleet.store, account_id(2)).expect("readable").expect("a restore");
+    let mut fixture = fixture_draining_during_restore();
+    fixture.apply_ok(DisasterRecoveryCommand::FinishDrain { cell: cell_id("c2") });
+    assert!(matches!(fixture.cell_record("c2").state, CellState::Closed { .. }));
+    let record = read::backups::running_restore(&fixture.store, account_id(2)).expect("readable").expect("a restore");
     let BackupRestore { started_at, outcome, .. } = record.restore;
-    fleet.apply_ok(BackupCommand::NoteRestore { account: account_id(2), started_at, outcome, is_final: true });
-    fleet.apply_ok(DisasterCommand::FinishDrain { cell: cell_id("c2") });
-    assert_eq!(fleet.cell_record("c2").state, CellState::Draining);
+    fixture.apply_ok(BackupCommand::RecordRestoreProgress {
+        account: account_id(2),
+        started_at,
+        outcome,
+        is_final: true,
+    });
+    fixture.apply_ok(DisasterRecoveryCommand::FinishDrain { cell: cell_id("c2") });
+    assert_eq!(fixture.cell_record("c2").state, CellState::Draining);
 }

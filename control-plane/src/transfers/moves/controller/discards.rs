@@ -16,7 +16,7 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, CellClient,
     call::TransferFailure,
-    discard::{DataVerification, DiscardProof},
+    discard::{DiscardProof, ReadabilityCheck},
 };
 use tokio::sync::Semaphore;
 
@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 #[derive(Debug, PartialEq, Eq)]
 enum AccountLocation {
     InCell(CellId),
-    Deleted(DiscardProof),
+    Purged(DiscardProof),
     Unknown,
     /// The directory may be behind the cells.
     OnHold,
@@ -40,11 +40,11 @@ fn locate_account(view: &dyn StateReader, account: AccountId) -> Result<AccountL
 
     let tombstone = read::tombstones::purged_account(view, account)?;
     Ok(tombstone.map_or(AccountLocation::Unknown, |tombstone| {
-        AccountLocation::Deleted(DiscardProof::Tombstone { epoch: tombstone.epoch })
+        AccountLocation::Purged(DiscardProof::Tombstone { epoch: tombstone.epoch })
     }))
 }
 
-/// The reason for keeping a copy of an account that no cell serves.
+/// Returns the error that explains why a copy is kept when no cell serves its account.
 pub fn last_copy_error(account: AccountId, cell: &CellId) -> TransferFailure {
     TransferFailure::Transient(format!(
         "{DECISION_NEEDED_PREFIX}: no cell serves the account and it was not deleted, so this copy stays. To serve the \
@@ -53,7 +53,7 @@ pub fn last_copy_error(account: AccountId, cell: &CellId) -> TransferFailure {
     ))
 }
 
-/// The reason for keeping a copy of a purged account.
+/// Returns the error that explains why a copy of a purged account is kept while its objects may still be locked.
 pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> TransferFailure {
     TransferFailure::Transient(format!(
         "{DECISION_NEEDED_PREFIX}: no cell serves the account because it was purged, but its data stays until the \
@@ -61,8 +61,11 @@ pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> Trans
     ))
 }
 
-/// The reason for keeping a standby of an account that was lost and has been restored to `current_cell`.
-pub fn predates_loss_error(CellClient { account, cell, .. }: &CellClient, current_cell: &CellId) -> TransferFailure {
+/// Returns the error that explains why a standby is kept after its account was lost and restored to `current_cell`.
+pub fn predates_account_loss_error(
+    CellClient { account, cell, .. }: &CellClient,
+    current_cell: &CellId,
+) -> TransferFailure {
     TransferFailure::Transient(format!(
         "{DECISION_NEEDED_PREFIX}: this standby may have data that was lost when the account was written off and \
          restored. To use that data, stop cell {current_cell} and run `bulkhead account failover {account} --to {cell} \
@@ -73,14 +76,14 @@ pub fn predates_loss_error(CellClient { account, cell, .. }: &CellClient, curren
 /// Obtains the proof that one copy is safe to delete.
 pub struct DiscardProver<'a> {
     cx: &'a Context,
-    /// Bounds the accounts that are being read at the same time.
-    inspection_permits: &'a Semaphore,
-    verification: DataVerification,
+    /// Limits the number of accounts whose data is verified at the same time.
+    verification_permits: &'a Semaphore,
+    verification: ReadabilityCheck,
 }
 
 impl<'a> DiscardProver<'a> {
-    pub fn new(cx: &'a Context, inspection_permits: &'a Semaphore) -> Self {
-        Self { cx, inspection_permits, verification: DataVerification::default() }
+    pub fn new(cx: &'a Context, verification_permits: &'a Semaphore) -> Self {
+        Self { cx, verification_permits, verification: ReadabilityCheck::default() }
     }
 
     /// Performs one bounded step. Returns the proof once it is complete, or the reason why the copy must be kept for
@@ -98,7 +101,7 @@ impl<'a> DiscardProver<'a> {
 
         let location =
             locate_account(&cx.directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
-        let account_client = match (presence, location) {
+        let serving_client = match (presence, location) {
             (AccountPresence::Serving { .. }, location)
                 if location == AccountLocation::Unknown
                     || location == AccountLocation::InCell(copy_client.cell.clone()) =>
@@ -110,13 +113,13 @@ impl<'a> DiscardProver<'a> {
             }
             // The cell has no copy, so nothing will be deleted.
             (AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. }, _) => {
-                return Ok(Ok(Some(DiscardProof::Provisional)));
+                return Ok(Ok(Some(DiscardProof::IncompleteOrRestored)));
             }
             (AccountPresence::Copy { .. }, AccountLocation::OnHold) => {
                 let reason = "deletions are paused until the directory recovery has reached every cell";
                 return Ok(Err(TransferFailure::Transient(reason.into())));
             }
-            (AccountPresence::Copy { .. }, AccountLocation::Deleted(proof)) => {
+            (AccountPresence::Copy { .. }, AccountLocation::Purged(proof)) => {
                 let is_locked = Box::pin(lost_changes::may_have_lost_locked_versions(cx, copy_client)).await;
                 return Ok(is_locked.and_then(|is_locked| {
                     if is_locked { Err(locked_copy_error(copy_client)) } else { Ok(Some(proof)) }
@@ -128,12 +131,12 @@ impl<'a> DiscardProver<'a> {
             (AccountPresence::Copy { .. }, AccountLocation::Unknown) => None,
         };
 
-        let Some(account_client) = account_client else { return Ok(Err(last_copy_error(account, &copy_client.cell))) };
-        if let Err(failure) = Box::pin(lost_changes::check_safe_to_discard(cx, copy_client, &account_client)).await {
+        let Some(serving_client) = serving_client else { return Ok(Err(last_copy_error(account, &copy_client.cell))) };
+        if let Err(failure) = Box::pin(lost_changes::check_safe_to_discard(cx, copy_client, &serving_client)).await {
             return Ok(Err(failure));
         }
 
-        let _permit = self.inspection_permits.acquire().await.expect("the semaphore is never closed");
-        Ok(self.verification.advance(&account_client, copy_client, &move_throttle(cx)).await)
+        let _permit = self.verification_permits.acquire().await.expect("the semaphore is never closed");
+        Ok(self.verification.advance(&serving_client, copy_client, &move_throttle(cx)).await)
     }
 }

@@ -26,7 +26,7 @@ use bulkhead_transfer::MoveStep;
 /// Moves the accounts out of a cell, a few at a time, until the drain has finished. An account that cannot move is
 /// retried later, and does not hold up the others.
 pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> {
-    let mut last_account = None;
+    let mut scan_cursor = None;
     let mut kept_copies =
         CachedTable::new(ChangeTracker::new(keys::META, keys::COPY_PREFIX), read::moves::parse_copy_id, |value| {
             let record: CopyRecord = format::decode(value)?;
@@ -42,34 +42,32 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
 
             let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
             let is_restoring = read::backups::is_restoring_into(&view, cell).map_err(DirectoryError::from)?;
-            let is_finished = record
-                .is_none_or(|record| record.account_count == 0 && !is_restoring || !rules::is_drainable(&record.state));
-            (
-                is_finished,
-                read::accounts_after(&view, last_account, DRAIN_BATCH_ACCOUNTS).map_err(DirectoryError::from)?,
-            )
+            let is_finished = record.is_none_or(|record| {
+                record.account_count == 0 && !is_restoring || !rules::should_continue_drain(&record.state)
+            });
+            (is_finished, read::accounts_after(&view, scan_cursor, DRAIN_BATCH_ACCOUNTS).map_err(DirectoryError::from)?)
         };
 
         if is_finished {
             return Ok(plan::end_drain(cx, cell.clone()).await?);
         }
 
-        last_account = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_BATCH_ACCOUNTS);
+        scan_cursor = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_BATCH_ACCOUNTS);
         for (account, _) in batch.iter().filter(|(_, record)| record.cell == *cell) {
             while is_at_move_limit(cx, cell, &mut kept_copies)? {
                 tokio::time::sleep(DRAIN_BATCH_PAUSE).await;
             }
-            if is_due(cx, cell, *account)? {
+            if should_start_move(cx, cell, *account)? {
                 start_move(cx, *account).await?;
             }
         }
 
-        tokio::time::sleep(if last_account.is_none() { DRAIN_SCAN_PAUSE } else { DRAIN_BATCH_PAUSE }).await;
+        tokio::time::sleep(if scan_cursor.is_none() { DRAIN_SCAN_PAUSE } else { DRAIN_BATCH_PAUSE }).await;
     }
 }
 
-/// Whether the limit on accounts leaving the cell has been reached. Kept copies that await the verification before
-/// their deletion count too, because the target cells retain a change feed for each.
+/// Whether the limit on accounts leaving the cell has been reached. Kept copies that cannot be deleted until their
+/// accounts are verified are limited too, because the target cells retain a change feed for each.
 fn is_at_move_limit(
     cx: &Context,
     cell: &CellId,
@@ -79,18 +77,19 @@ fn is_at_move_limit(
     let moves = crate::transfers::moves::read::running_moves(&view)?;
     let outgoing_moves =
         moves.iter().filter(|(_, record)| record.state.from == *cell && record.last_error.is_none()).count();
-    let awaiting_inspection = kept_copies.get(&cx.directory)?.keys().filter(|(_, copy_cell)| copy_cell == cell).count();
-    Ok(outgoing_moves >= cx.moves_config.concurrency || awaiting_inspection >= 4 * cx.moves_config.concurrency)
+    let copies_awaiting_verification =
+        kept_copies.get(&cx.directory)?.keys().filter(|(_, copy_cell)| copy_cell == cell).count();
+    Ok(outgoing_moves >= cx.moves_config.concurrency || copies_awaiting_verification >= 4 * cx.moves_config.concurrency)
 }
 
-fn is_due(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
+fn should_start_move(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
     let view = cx.directory.local_view();
-    let is_draining = read::cell(&view, cell)?.is_some_and(|record| rules::is_drainable(&record.state));
+    let is_draining = read::cell(&view, cell)?.is_some_and(|record| rules::should_continue_drain(&record.state));
     let is_movable_from_cell = read::account(&view, account)?
         .is_some_and(|record| record.cell == *cell && rules::move_blocker(&record).is_none());
     let drain_started_at = read::moves::drain(&view, cell)?.map(|drain| drain.since);
 
-    let is_retry_allowed =
+    let last_move_allows_new_move =
         crate::transfers::moves::read::latest_move(&view, account)?.is_none_or(|last| match last.state.step {
             MoveStep::Failed { .. } => {
                 Some(last.step_entered_at) < drain_started_at
@@ -99,17 +98,20 @@ fn is_due(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, Direc
             _ => last.state.is_finished(),
         });
 
-    Ok(is_draining && is_movable_from_cell && is_retry_allowed)
+    Ok(is_draining && is_movable_from_cell && last_move_allows_new_move)
 }
 
 async fn start_move(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
     match plan::start_move(cx, account, None).await {
         Ok(()) => Ok(()),
-        Err(failure) => propose(cx, MoveCommand::RefuseMove { account, reason: failure.message().to_owned() }).await,
+        Err(failure) => {
+            propose(cx, MoveCommand::RecordMoveRejection { account, reason: failure.message().to_owned() }).await
+        }
     }
 }
 
-/// Waits, deletes old move records, and starts a proposed move if that is enabled and no other move is running.
+/// Runs one round of maintenance after a pause: deletes old move records, and starts a proposed move if automatic moves
+/// are enabled and no other move is running.
 pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
     tokio::time::sleep(MOVES_MAINTENANCE_INTERVAL).await;
     let (finished_moves, running_moves) = {
@@ -121,11 +123,11 @@ pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
     };
 
     let cutoff = cx.env.clock.wall_time().minus(cx.moves_config.kept_copy_retention().max(FINISHED_MOVE_RETENTION));
-    let expired_accounts =
+    let accounts_with_expired_records =
         finished_moves.iter().filter(|(_, record)| record.step_entered_at < cutoff).map(|(account, _)| *account);
-    let accounts: Vec<_> = expired_accounts.take(MOVES_DELETED_PER_COMMAND).collect();
+    let accounts: Vec<_> = accounts_with_expired_records.take(MOVES_DELETED_PER_COMMAND).collect();
     if !accounts.is_empty() {
-        propose(cx, MoveCommand::ForgetMoves { accounts }).await?;
+        propose(cx, MoveCommand::DeleteMoveRecords { accounts }).await?;
     }
     if !cx.moves_config.automatic || !running_moves.is_empty() {
         return Ok(());

@@ -26,7 +26,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// Creates a job that transfers data between two cells. Each cell is told its peer, so that it can encrypt secrets for
 /// that peer.
-pub fn job_between_cells<T: Task>(
+pub fn create_job_between_cells<T: Task>(
     cx: &Context,
     account: AccountId,
     [from, to]: [(&CellId, TicketGrant); 2],
@@ -37,10 +37,11 @@ pub fn job_between_cells<T: Task>(
     cx.dispatcher.create_job(account, vec![source, target], task)
 }
 
-/// Creates a job that sends transfer pages to the copy that started at `copy_epoch`.
+/// Creates a job that sends pages of the account's data to the copy that started at `copy_epoch`.
 ///
-/// The caller must first start the job's series (the range of page numbers that the copy accepts), and then check that
-/// the directory still wants the job. Otherwise this job's series could supersede that of a concurrent failover.
+/// The caller must first begin the job's import series (the range of page numbers that the copy accepts), and then
+/// check that the directory's record is unchanged. Otherwise this job's series could supersede that of a concurrent
+/// failover.
 pub fn create_export_job<T: Task>(
     cx: &Context,
     account: AccountId,
@@ -52,7 +53,7 @@ pub fn create_export_job<T: Task>(
         (from, TicketGrant::Export { feed_consumer: call::feed_consumer_name(to) }),
         (to, TicketGrant::Import { start_epoch: copy_epoch }),
     ];
-    job_between_cells(cx, account, grants, task)
+    create_job_between_cells(cx, account, grants, task)
 }
 
 /// Waits for a job's next report, without distinguishing progress from the final report. Use it for jobs whose reports
@@ -63,11 +64,11 @@ pub async fn next_report<T: Task>(job: &mut Job<T>) -> Result<T::Report, Transfe
 }
 
 /// A callback that switches an account's standbys from following the first cell to following the second.
-pub type TransferStandbys =
+pub type RepointStandbysFn =
     for<'a> fn(&'a Context, &'a CellClient, &'a CellClient) -> BoxFuture<'a, anyhow::Result<()>>;
 
 pub(super) struct MoveWorkers {
-    pub transfer_standbys: TransferStandbys,
+    pub repoint_standbys: RepointStandbysFn,
     pub cx: Context,
     pub account: AccountId,
 }
@@ -86,15 +87,15 @@ impl TransferWorkers for MoveWorkers {
         Ok(stream::unfold(job, |mut job| async move { Some((next_report(&mut job).await, job)) }).boxed())
     }
 
-    fn transfer_standbys<'a>(&'a self, source: &'a CellClient, target: &'a CellClient) -> BoxFuture<'a, ()> {
+    fn hand_over_standbys<'a>(&'a self, source: &'a CellClient, target: &'a CellClient) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            if let Err(error) = (self.transfer_standbys)(&self.cx, source, target).await {
+            if let Err(error) = (self.repoint_standbys)(&self.cx, source, target).await {
                 tracing::warn!(account = %self.account, %error, "a standby cannot follow the move and will be rebuilt");
             }
         })
     }
 
-    fn paired_clients<'a>(
+    fn clients_with_peer_keys<'a>(
         &'a self,
         Move { from, to, .. }: &'a Move,
     ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>> {
@@ -105,8 +106,8 @@ impl TransferWorkers for MoveWorkers {
     }
 }
 
-/// Finds the copies that need work, without a scan. A copy becomes due only when its record changes or the future that
-/// works on it finishes.
+/// Finds the account copies that need work, without scanning all of them. A copy becomes a candidate only when its
+/// record changes or the future that works on it finishes.
 pub struct DueCopies {
     tracker: ChangeTracker,
     candidates: Arc<Mutex<BTreeSet<CopyId>>>,
@@ -119,7 +120,7 @@ impl Default for DueCopies {
 }
 
 impl DueCopies {
-    /// Removes and returns the candidates that no future is working on.
+    /// Removes and returns the candidates for which `is_running` returns false.
     pub fn take_idle(
         &mut self,
         cx: &Context,

@@ -3,10 +3,10 @@
 //!
 //! Keeps no durable state. After a crash, each move resumes from the state in the directory and the cells.
 
-mod copies;
 pub mod discards;
 mod drains;
 pub mod jobs;
+mod kept_copies;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +32,7 @@ use bulkhead_transfer::{
     call::{self, Call, TransferFailure},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use jobs::{DueCopies, MoveWorkers, TransferStandbys};
+use jobs::{DueCopies, MoveWorkers, RepointStandbysFn};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::Semaphore;
 
@@ -40,7 +40,7 @@ use tokio::sync::Semaphore;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Work {
     Move(AccountId),
-    Copy(AccountId, CellId),
+    MaintainKeptCopy(AccountId, CellId),
     Drain(CellId),
     /// Deletes the records of old moves, and starts proposed moves.
     Maintenance,
@@ -48,15 +48,15 @@ pub enum Work {
 
 /// The controller of moves, drains and kept copies.
 pub struct MoveController {
-    /// Bounds how many accounts are read in full at a time.
-    inspection_permits: Arc<Semaphore>,
-    copies: DueCopies,
-    transfer_standbys: TransferStandbys,
+    /// Limits the number of accounts whose data is verified at the same time.
+    verification_permits: Arc<Semaphore>,
+    due_copies: DueCopies,
+    repoint_standbys: RepointStandbysFn,
 }
 
 impl MoveController {
-    pub fn new(inspection_permits: Arc<Semaphore>, transfer_standbys: TransferStandbys) -> Self {
-        Self { inspection_permits, copies: DueCopies::default(), transfer_standbys }
+    pub fn new(verification_permits: Arc<Semaphore>, repoint_standbys: RepointStandbysFn) -> Self {
+        Self { verification_permits, due_copies: DueCopies::default(), repoint_standbys }
     }
 }
 
@@ -71,32 +71,34 @@ impl WorkerPool for MoveController {
             super::read::running_moves(view)?.into_iter().filter(|(_, record)| record.purpose != MovePurpose::Failover);
         let moves = moves.map(|(account, _)| Work::Move(account));
         let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
-        let copy_work = |(account, cell)| Work::Copy(account, cell);
-        let copies = self.copies.take_idle(cx, |id| running.contains(&copy_work(id)))?;
-        let copies = copies.into_iter().filter(|(_, copy)| copy.standby.is_none()).map(|(id, _)| copy_work(id));
-        Ok(moves.chain(copies).chain(drains).chain([Work::Maintenance]).collect())
+        let copy_work = |(account, cell)| Work::MaintainKeptCopy(account, cell);
+        let due_copies = self.due_copies.take_idle(cx, |id| running.contains(&copy_work(id)))?;
+        let due_copies = due_copies.into_iter().filter(|(_, copy)| copy.standby.is_none()).map(|(id, _)| copy_work(id));
+        Ok(moves.chain(due_copies).chain(drains).chain([Work::Maintenance]).collect())
     }
 
-    fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
-        let inspection_permits = Arc::clone(&self.inspection_permits);
-        let transfer_standbys = self.transfer_standbys;
+    fn create_worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
+        let verification_permits = Arc::clone(&self.verification_permits);
+        let repoint_standbys = self.repoint_standbys;
         match work {
-            Work::Move(account) => async move { run_move(&cx, account, transfer_standbys).boxed().await }.boxed(),
-            Work::Copy(account, cell) => self.copies.requeue_when_done((account, cell.clone()), async move {
-                copies::maintain_copy(&cx, (account, &cell), &inspection_permits).boxed().await
-            }),
+            Work::Move(account) => async move { run_move(&cx, account, repoint_standbys).boxed().await }.boxed(),
+            Work::MaintainKeptCopy(account, cell) => {
+                self.due_copies.requeue_when_done((account, cell.clone()), async move {
+                    kept_copies::maintain_copy(&cx, (account, &cell), &verification_permits).boxed().await
+                })
+            }
             Work::Drain(cell) => async move { drains::drain(&cx, &cell).boxed().await }.boxed(),
             Work::Maintenance => async move { drains::run_maintenance(&cx).boxed().await }.boxed(),
         }
     }
 
     fn reset(&mut self) {
-        self.copies.mark_all_due();
+        self.due_copies.mark_all_due();
     }
 }
 
-/// Advances a move until it finishes or the membership of either cell changes.
-async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferStandbys) -> Result<(), CellError> {
+/// Advances a move until it finishes or the node addresses of either cell change.
+async fn run_move(cx: &Context, account: AccountId, repoint_standbys: RepointStandbysFn) -> Result<(), CellError> {
     let load_record = || {
         let record = read::moves::running_move(&cx.directory.local_view(), account)?;
         Ok::<_, DirectoryError>(record.filter(|record| record.purpose != MovePurpose::Failover))
@@ -114,24 +116,24 @@ async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferS
         source,
         target,
         move_throttle(cx),
-        Box::new(MoveWorkers { cx: cx.clone(), account, transfer_standbys }),
+        Box::new(MoveWorkers { cx: cx.clone(), account, repoint_standbys }),
     );
 
-    let mut watch = cx.directory.watch_account(account);
+    let mut account_watch = cx.directory.watch_account(account);
     let directory = MoveDirectory { cx, account };
     let mut failure_streak = FailureStreak::default();
     while let Some(record) = load_record()?.filter(|record| record.state.start_epoch == copy_epoch)
         && addresses()? == initial_addresses
     {
         // Watch the directory for a cancellation, because the worker's next report can take a long time. A change to
-        // `Fencing` is no cancellation: this task records it itself.
+        // `Fencing` is not a cancellation, because this task records it itself.
         let is_still_current =
             |current: MoveRecord| current.state == record.state || current.state.step == MoveStep::Fencing;
         let cancelled = async {
             while record.state.step != MoveStep::Copying
                 || load_record()?.is_some_and(is_still_current) && addresses()? == initial_addresses
             {
-                watch.changed().await;
+                account_watch.changed().await;
             }
             Ok::<_, CellError>(())
         };
@@ -165,21 +167,24 @@ async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferS
             if let Some(stall_reason) = &stall_reason {
                 tracing::warn!(%account, %from, %to, trouble = stall_reason, "a move is stalled");
             }
-            propose(cx, MoveCommand::NoteMove { account, last_error: stall_reason, expected_pause_ms }).await?;
+            propose(cx, MoveCommand::RecordMoveProgress { account, last_error: stall_reason, expected_pause_ms })
+                .await?;
         }
     }
 
     Ok(())
 }
 
-/// Tells the source cell of a switchover (a planned move to a standby) that its copy is now a standby, so that a
-/// recovery of the directory finds it.
-async fn mark_standby(cx: &Context, account: AccountId) -> anyhow::Result<()> {
+/// Registers a permanent change feed consumer in the source cell of a switchover (a planned move to a standby). This
+/// marks the cell's copy as a standby, so that a recovery of the directory finds it.
+async fn mark_source_as_standby(cx: &Context, account: AccountId) -> anyhow::Result<()> {
     let running_move = read::moves::running_move(&cx.directory.local_view(), account)?;
     if let Some(MoveRecord { state, purpose: MovePurpose::Switchover, .. }) = running_move
         && let Some(source) = cx.cell_admin.transfer_client(&state.from, account).await?
     {
-        source.call::<()>(&Call::Pin { feed_consumer: call::feed_consumer_name(&state.to) }).await?;
+        source
+            .call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: call::feed_consumer_name(&state.to) })
+            .await?;
     }
     Ok(())
 }
@@ -193,7 +198,7 @@ impl bulkhead_transfer::MoveDirectory for MoveDirectory<'_> {
     fn record(&self, expected_epoch: Epoch, event: MoveEvent) -> BoxFuture<'_, Result<Move, TransferFailure>> {
         let record_future = async move {
             if let MoveEvent::Finish { .. } = event
-                && let Err(error) = mark_standby(self.cx, self.account).await
+                && let Err(error) = mark_source_as_standby(self.cx, self.account).await
             {
                 tracing::warn!(account = %self.account, %error, "the source of a switchover will become a standby \
                     later");

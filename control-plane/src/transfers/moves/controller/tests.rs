@@ -19,7 +19,7 @@ use futures::{
 };
 use std::collections::BTreeMap;
 
-/// Workers that report one stage and then stop responding.
+/// Workers that report the given copy stage once and then stop responding.
 struct SingleReportWorkers(CopyStage);
 
 impl TransferWorkers for SingleReportWorkers {
@@ -29,8 +29,11 @@ impl TransferWorkers for SingleReportWorkers {
             .boxed())
     }
 
-    fn paired_clients<'a>(&'a self, _: &'a Move) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>> {
-        panic!("the rehearsal comes before the cutover")
+    fn clients_with_peer_keys<'a>(
+        &'a self,
+        _: &'a Move,
+    ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>> {
+        panic!("clients for the source and target are needed only before the cutover")
     }
 }
 
@@ -42,28 +45,28 @@ impl MoveDirectory for FakeDirectory {
     }
 }
 
-fn ok(response: impl serde::Serialize) -> Bytes {
+fn encode_ok(response: impl serde::Serialize) -> Bytes {
     call::encode(&Ok::<_, TransferFailure>(response))
 }
 
-/// Responds to the calls of both cells.
+/// Responds to calls as both the source cell and the target cell.
 fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     let presence = AccountPresence::Copy { start_epoch: Epoch(1) };
     let position = Bytes::new();
     if *call == Call::Undo(UndoCall::Status) {
-        ok(UndoStatus { is_supported: true, has_records: true, position })
+        encode_ok(UndoStatus { is_supported: true, has_records: true, position })
     } else if let Call::Undo(UndoCall::IsComplete { .. }) = call {
-        ok(false)
+        encode_ok(false)
     } else if *call == Call::GetDigests {
-        ok(AccountDigests { presence, account: Digest { rows: 0, sum: [0; 4] }, buckets: BTreeMap::new() })
+        encode_ok(AccountDigests { presence, account: Digest { rows: 0, checksum: [0; 4] }, buckets: BTreeMap::new() })
     } else {
-        ok(AccountStatus {
+        encode_ok(AccountStatus {
             presence,
             import_step: 0,
             position,
             next_feed_entry: None,
             feed_end: 0,
-            first_served_entry: 0,
+            first_feed_entry_as_owner: 0,
             objects: 0,
             bytes: 0,
             is_busy: false,
@@ -72,12 +75,12 @@ fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
 }
 
 /// Returns the step after a cutover attempt.
-async fn cut_over(respond: fn(&Call) -> Bytes, stage: CopyStage, aborted_attempts: u64) -> MoveStep {
-    let world = ControlPlaneFixture::start().await;
-    world.fake_cell.lock().transfer_handler = Some(respond);
+async fn attempt_cutover(respond: fn(&Call) -> Bytes, stage: CopyStage, aborted_attempts: u64) -> MoveStep {
+    let fixture = ControlPlaneFixture::start().await;
+    fixture.fake_cell.lock().transfer_handler = Some(respond);
     let cell: CellId = "c1".parse().expect("a label");
     let account = AccountId::new(AccountId::FIRST).expect("in range");
-    let cell_client = world.cx.cell_admin.transfer_client(&cell, account).await.expect("known");
+    let cell_client = fixture.cx.cell_admin.transfer_client(&cell, account).await.expect("the cell exists");
 
     let state = Move {
         epoch: Epoch(1 + 2 * aborted_attempts),
@@ -86,14 +89,14 @@ async fn cut_over(respond: fn(&Call) -> Bytes, stage: CopyStage, aborted_attempt
     };
 
     let mut mover =
-        Mover::new(cell_client.clone(), cell_client, move_throttle(&world.cx), Box::new(SingleReportWorkers(stage)));
+        Mover::new(cell_client.clone(), cell_client, move_throttle(&fixture.cx), Box::new(SingleReportWorkers(stage)));
     mover.advance(&state, &FakeDirectory(state.clone())).boxed().await.expect("recorded").step
 }
 
 #[tokio::test]
 async fn worker_death_during_fencing_only_aborts_the_attempt() {
     assert_eq!(
-        cut_over(respond_with_incomplete_undo_log, CopyStage::AwaitingFence, 0).await,
+        attempt_cutover(respond_with_incomplete_undo_log, CopyStage::AwaitingFence, 0).await,
         MoveStep::Resuming { fatal_error: None }
     );
 }
@@ -101,7 +104,7 @@ async fn worker_death_during_fencing_only_aborts_the_attempt() {
 #[tokio::test]
 async fn leader_verifies_undo_log_despite_worker_report() {
     // Only the last attempt records its reason.
-    let step = cut_over(respond_with_incomplete_undo_log, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
+    let step = attempt_cutover(respond_with_incomplete_undo_log, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
     assert!(
         matches!(&step, MoveStep::Resuming { fatal_error: Some(reason) } if reason.contains("undo log")),
         "{step:?}"
@@ -118,7 +121,7 @@ async fn decoding_failure_does_not_skip_the_check_of_the_undo_log() {
         }
     };
 
-    let step = cut_over(respond, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
+    let step = attempt_cutover(respond, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
     assert!(
         matches!(&step, MoveStep::Resuming { fatal_error: Some(reason) } if reason.contains("malformed")),
         "{step:?}"

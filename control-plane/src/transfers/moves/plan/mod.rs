@@ -7,11 +7,11 @@ use super::{
     rules::{self, TargetCandidate},
 };
 use crate::{
-    accounts::plan::lost_changes::copy_may_be_ahead,
+    accounts::plan::lost_changes::copy_may_be_ahead_of_account,
     context::Context,
     directory::{
         DirectoryError,
-        command::{DisasterCommand, Rejection},
+        command::{DisasterRecoveryCommand, Rejection},
         format, read,
         record::{
             Account, Cell,
@@ -20,7 +20,7 @@ use crate::{
         rules::{cell, load::CapacityUsage},
     },
     http::error::HttpError,
-    limits::EXCLUDED_CELLS_LISTED_MAX,
+    limits::EXCLUSION_REASONS_LISTED_MAX,
     placement::{self, plan::cells, rules::headroom},
 };
 use bulkhead_api::ProposedMove;
@@ -38,7 +38,7 @@ pub struct MovePlan {
     pub target_cell: CellId,
     /// The account's status in the source and target cells.
     pub source_status: AccountStatus,
-    pub target: AccountStatus,
+    pub target_status: AccountStatus,
     pub observed_load: ResourceAmounts,
 }
 
@@ -47,25 +47,25 @@ pub struct MovePlan {
 /// # Errors
 /// Fails if the account cannot move, with the reason for each cell.
 pub async fn start_move(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), HttpError> {
-    let MovePlan { source_cell: from, target_cell: to, source_status: source, observed_load, .. } =
-        plan(cx, account, to).await?;
-    let region = |cell| {
+    let MovePlan { source_cell: from, target_cell: to, source_status, observed_load, .. } =
+        plan_move(cx, account, to).await?;
+    let region_of = |cell| {
         cx.directory
             .local_cell(cell)
             .map(|record| record.map(|cell_record| cell_record.region_or(cx.provisioner.default_region()).to_owned()))
     };
 
-    if region(&from)? != region(&to)?
+    if region_of(&from)? != region_of(&to)?
         && let Some(cell_client) = cx.cell_admin.transfer_client(&from, account).await?
     {
         cell_client
-            .call::<()>(&Call::KeepRegion)
+            .call::<()>(&Call::RecordKeyRegion)
             .await
             .map_err(|error| Rejection::CannotMove { account, reason: error.to_string() })?;
     }
 
     cx.directory
-        .propose(MoveCommand::BeginMove { account, to, observed_load, stored_usage: stored_usage(&source) })
+        .propose(MoveCommand::BeginMove { account, to, observed_load, stored_usage: stored_usage(&source_status) })
         .await?;
 
     cx.controller_wakeup.notify_waiters();
@@ -76,7 +76,7 @@ pub async fn start_move(cx: &Context, account: AccountId, to: Option<CellId>) ->
 ///
 /// # Errors
 /// Fails in the same cases as [`start_move`].
-pub async fn plan(cx: &Context, id: AccountId, to: Option<CellId>) -> Result<MovePlan, HttpError> {
+pub async fn plan_move(cx: &Context, id: AccountId, to: Option<CellId>) -> Result<MovePlan, HttpError> {
     // Avoid the regions of the account's standbys, unless a target was specified.
     let excluded_regions =
         if to.is_none() { standby_regions(cx, &cx.directory.linearizable_view().await?, id)? } else { Vec::new() };
@@ -96,7 +96,7 @@ fn standby_regions(cx: &Context, view: &dyn StateReader, id: AccountId) -> Resul
     Ok(regions)
 }
 
-/// Like [`plan`], restricted to certain regions.
+/// Like [`plan_move`], restricted to certain regions.
 pub async fn plan_in_regions(
     cx: &Context,
     id: AccountId,
@@ -123,65 +123,65 @@ pub async fn plan_in_regions(
         })
         .await;
 
-    let source = fetch_account_status(cx, &account.cell, id).await.map_err(rejection)?;
+    let source_status = fetch_account_status(cx, &account.cell, id).await.map_err(rejection)?;
     let uses_queues = cx
         .cell_admin
         .queued_message_count(&account.cell, id)
         .await
         .map_err(|error| rejection(error.to_string()))?
         .is_some();
-    let required = rules::required_capacity(&account, stored_usage(&source));
+    let required = rules::required_capacity(&account, stored_usage(&source_status));
     let is_requested = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
     let mut candidates = Vec::new();
     let mut rejection_reasons = Vec::new();
     let in_allowed_regions =
         all_cells.iter().filter(|(_, record)| is_allowed_region(record.region_or(cx.provisioner.default_region())));
 
-    for (cell, record) in in_allowed_regions
-        .filter(|(cell, record)| is_requested(cell) && (to.is_some() || cell::is_in_service(&record.state)))
-    {
+    for (cell, record) in in_allowed_regions.filter(|(cell, record)| {
+        is_requested(cell) && (to.is_some() || cell::is_routed_or_being_stamped(&record.state))
+    }) {
         match rejection_reason(cx, &view, (id, &account, required), (cell, record))? {
             Some(reason) => rejection_reasons.push(format!("cell {cell}: {reason}")),
-            None => candidates.push((cell.clone(), record.load(cx.cell_monitor.used_capacity(cell, record)))),
+            None => candidates.push((cell.clone(), record.capacity_usage(cx.cell_monitor.used_capacity(cell, record)))),
         }
     }
 
     while !candidates.is_empty() {
-        let loads: Vec<CapacityUsage> = candidates.iter().map(|(_, load)| *load).collect();
+        let usages: Vec<CapacityUsage> = candidates.iter().map(|(_, usage)| *usage).collect();
         // If no candidate is below its soft limits, take the first. That is possible for a cell that already has a copy
         // of the account.
-        let (cell, load) = candidates.swap_remove(headroom::choose_cell(&loads, required).unwrap_or(0));
-        let has_copy = has_following_copy(&view, id, &cell)?;
+        let (cell, usage) = candidates.swap_remove(headroom::choose_cell(&usages, required).unwrap_or(0));
+        let has_reusable_copy = has_up_to_date_copy(&view, id, &cell)?;
 
-        let unfit_reason = if has_copy {
+        let unusable_reason = if has_reusable_copy {
             None
         } else {
             placement::plan::find_unusable_cells(cx, &view, &all_cells, std::slice::from_ref(&cell)).await?.pop()
         };
 
-        let target = match unfit_reason {
+        let target_status_result = match unusable_reason {
             Some((_, reason)) => Err(format!("cell {cell}: {reason}")),
-            None if !has_copy && copy_may_be_ahead(cx, id, &cell).await? => {
+            None if !has_reusable_copy && copy_may_be_ahead_of_account(cx, id, &cell).await? => {
                 Err(format!("cell {cell}: its copy may have writes that the account has lost; see `bulkhead health`"))
             }
-            None => target_status(cx, &cell, id, uses_queues).await,
+            None => fetch_target_status(cx, &cell, id, uses_queues).await,
         };
 
-        match target {
-            Ok(target) => {
+        match target_status_result {
+            Ok(target_status) => {
                 return Ok(MovePlan {
                     source_cell: account.cell,
                     target_cell: cell,
-                    source_status: source,
-                    target,
-                    observed_load: load.used,
+                    source_status,
+                    target_status,
+                    observed_load: usage.used,
                 });
             }
             Err(reason) => rejection_reasons.push(reason),
         }
     }
 
-    rejection_reasons.truncate(EXCLUDED_CELLS_LISTED_MAX);
+    rejection_reasons.truncate(EXCLUSION_REASONS_LISTED_MAX);
     if rejection_reasons.is_empty() {
         rejection_reasons.push("no other cell is in service".into());
     }
@@ -192,7 +192,7 @@ pub async fn plan_in_regions(
 }
 
 /// Like [`fetch_account_status`], but fails if the cell could not import the account's queues.
-async fn target_status(
+async fn fetch_target_status(
     cx: &Context,
     cell: &CellId,
     account: AccountId,
@@ -219,7 +219,8 @@ fn rejection_reason(
     }
 
     let copy = read::moves::account_copy(view, id, cell)?;
-    if copy.as_ref().is_some_and(|copy| copy.state != CopyState::Unwanted && copy.predates_loss(account.epoch)) {
+    if copy.as_ref().is_some_and(|copy| copy.state != CopyState::Unwanted && copy.predates_account_loss(account.epoch))
+    {
         return Ok(Some(
             "its copy may have data that the restored account lacks; delete the copy first with `bulkhead account \
              moves release` or `bulkhead account standby remove`"
@@ -227,7 +228,7 @@ fn rejection_reason(
         ));
     }
 
-    let has_group_member = account
+    let has_anti_affinity_member = account
         .anti_affinity_group
         .as_ref()
         .map(|group| read::has_anti_affinity_member(view, group, cell))
@@ -236,8 +237,8 @@ fn rejection_reason(
         id: cell,
         cell: record,
         observed_load: cx.cell_monitor.used_capacity(cell, record),
-        has_copy: has_following_copy(view, id, cell)?,
-        has_anti_affinity_conflict: has_group_member.unwrap_or(false),
+        has_reusable_copy: has_up_to_date_copy(view, id, cell)?,
+        has_anti_affinity_conflict: has_anti_affinity_member.unwrap_or(false),
         is_draining: read::moves::drain(view, cell)?.is_some(),
         has_conflicting_data: copy.is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed))
             || read::backups::has_restore_copy(view, id, cell)?,
@@ -252,10 +253,10 @@ pub async fn end_drain(cx: &Context, cell: CellId) -> Result<(), DirectoryError>
     if cx.directory.raft_replica().format_version() < format::V12 {
         return propose(cx, MoveCommand::EndDrain { cell }).await;
     }
-    cx.directory.propose(DisasterCommand::FinishDrain { cell }).await.map(drop)
+    cx.directory.propose(DisasterRecoveryCommand::FinishDrain { cell }).await.map(drop)
 }
 
-fn has_following_copy(view: &dyn StateReader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
+fn has_up_to_date_copy(view: &dyn StateReader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
     Ok(read::moves::account_copy(view, account, cell)?.is_some_and(|copy| copy.state == CopyState::Following))
 }
 
@@ -270,14 +271,14 @@ pub async fn fetch_account_status(cx: &Context, cell: &CellId, account: AccountI
 }
 
 /// Returns how far a copy has read its source's change feed. Returns `None` unless the copy is complete and started at
-/// one of `epochs`, because an earlier copy has read a different feed.
+/// one of `start_epochs`, because an earlier copy has read a different feed.
 pub async fn copy_feed_position(
     cell_client: &CellClient,
-    epochs: &[Option<Epoch>],
+    start_epochs: &[Option<Epoch>],
 ) -> Result<Option<u64>, call::TransferFailure> {
     let status = cell_client.status().await?;
-    let is_current = matches!(status.presence, AccountPresence::Copy { start_epoch: copy_epoch } if epochs.contains(&Some(copy_epoch)));
-    let is_comparable = is_current && !cell_client.call::<bool>(&Call::IsProvisional).await?;
+    let is_expected_copy = matches!(status.presence, AccountPresence::Copy { start_epoch: copy_epoch } if start_epochs.contains(&Some(copy_epoch)));
+    let is_comparable = is_expected_copy && !cell_client.call::<bool>(&Call::IsDeletableWithoutProof).await?;
     Ok(status.next_feed_entry.filter(|_| is_comparable))
 }
 
@@ -289,20 +290,20 @@ pub fn stored_usage(status: &AccountStatus) -> ResourceAmounts {
 /// would have more headroom elsewhere. Cells that do not respond are skipped.
 pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
     let all_cells = read::cells(&cx.directory.local_view())?;
-    let load = |(id, cell): &(CellId, Cell)| cell.load(cx.cell_monitor.used_capacity(id, cell));
+    let usage_of = |(id, cell): &(CellId, Cell)| cell.capacity_usage(cx.cell_monitor.used_capacity(id, cell));
     // Query only cells whose total usage exceeds the share allowed for one account, because no other cell can have such
     // an account.
-    let is_large = |entry: &&(CellId, Cell)| {
-        let load = load(entry);
+    let may_have_oversized_account = |entry: &&(CellId, Cell)| {
+        let usage = usage_of(entry);
         cell::is_routed(&entry.1.state)
             && cx.cell_monitor.outage(&entry.0).is_none()
-            && load.account_share_rejection_reason(ResourceAmounts { requests: 0, ..load.used }).is_some()
+            && usage.account_share_rejection_reason(ResourceAmounts { requests: 0, ..usage.used }).is_some()
     };
 
     let responses = join_all(
         all_cells
             .iter()
-            .filter(is_large)
+            .filter(may_have_oversized_account)
             .map(|entry| async move { (entry, cx.cell_admin.largest_accounts(&entry.0).await) }),
     )
     .await;
@@ -312,10 +313,13 @@ pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>
     for (source, largest_accounts) in responses {
         let largest_accounts =
             largest_accounts.inspect_err(|error| tracing::info!(%error, "could not list a cell's largest accounts"));
-        'accounts: for candidate in largest_accounts.unwrap_or_default() {
-            let id = candidate.account;
-            let stored_usage =
-                ResourceAmounts { bytes: candidate.bytes, objects: candidate.objects, ..ResourceAmounts::default() };
+        'accounts: for large_account in largest_accounts.unwrap_or_default() {
+            let id = large_account.account;
+            let stored_usage = ResourceAmounts {
+                bytes: large_account.bytes,
+                objects: large_account.objects,
+                ..ResourceAmounts::default()
+            };
             let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
             if read::moves::running_move(&view, id)?.is_some() || rules::move_blocker(&account).is_some() {
                 continue;
@@ -325,7 +329,7 @@ pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>
             for target in all_cells.iter().filter(|(_, cell_record)| {
                 !excluded_regions.iter().any(|region| region == cell_record.region_or(cx.provisioner.default_region()))
             }) {
-                if let Some(reason) = rules::rebalance_reason(stored_usage, &load(source), &load(target))
+                if let Some(reason) = rules::rebalance_reason(stored_usage, &usage_of(source), &usage_of(target))
                     && rejection_reason(
                         cx,
                         &view,
@@ -365,7 +369,7 @@ pub async fn record_move_event(
             account,
             expected_epoch,
             event,
-            keep_seconds: cx.moves_config.kept_copy_retention().as_secs(),
+            copy_retention_seconds: cx.moves_config.kept_copy_retention().as_secs(),
         },
     )
     .await?;
@@ -400,20 +404,21 @@ pub fn log_move_result(account: AccountId, Move { from, to, step, .. }: &Move) {
 
 #[cfg(test)]
 mod tests {
-    use super::{AccountId, target_status};
+    use super::{AccountId, fetch_target_status};
     use crate::testing::ControlPlaneFixture;
 
     #[tokio::test]
     async fn account_with_queues_cannot_move_to_cell_before_format_14() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let cell = "c1".parse().expect("a label");
-        for (format, uses_queues, is_rejected) in [(13, true, true), (13, false, false), (14, true, false)] {
-            world.fake_cell.lock().format = Some(format);
-            let reason = target_status(&world.cx, &cell, AccountId::PROBE, uses_queues).await.err().unwrap_or_default();
+        for (format_version, uses_queues, is_rejected) in [(13, true, true), (13, false, false), (14, true, false)] {
+            fixture.fake_cell.lock().format_version = Some(format_version);
+            let reason =
+                fetch_target_status(&fixture.cx, &cell, AccountId::PROBE, uses_queues).await.err().unwrap_or_default();
             assert_eq!(
                 reason.contains("does not support the account's queues"),
                 is_rejected,
-                "format {format}: {reason}"
+                "format {format_version}: {reason}"
             );
         }
     }

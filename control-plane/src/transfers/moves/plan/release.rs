@@ -1,4 +1,4 @@
-//! Releases copies of an account for deletion.
+//! Marks copies of an account for deletion at an operator's request.
 
 use crate::{
     accounts::plan::{locks, lost_changes},
@@ -18,7 +18,7 @@ use bulkhead_transfer::{
 
 /// Marks copies as unwanted, so that they are deleted once the account's data has been verified in its current cell.
 /// With `force`, they are deleted immediately.
-pub async fn release(
+pub async fn release_copies(
     cx: &Context,
     account: AccountId,
     copies: &[(CellId, CopyRecord)],
@@ -42,7 +42,7 @@ pub async fn release(
         if force
             && !may_be_last_copy
             && !copy.needs_operator_decision()
-            && lost_changes::copy_may_be_ahead(cx, account, cell).await?
+            && lost_changes::copy_may_be_ahead_of_account(cx, account, cell).await?
         {
             return Err(HttpError::conflict(format!(
                 "the copy in cell {cell} may have writes that account {account} has lost; release it without --force, \
@@ -56,30 +56,30 @@ pub async fn release(
     }
 
     for (cell, copy) in copies {
-        lost_changes::dismiss_losses_if_reported(cx, account, cell).await?;
+        lost_changes::mark_safe_to_discard_if_reported(cx, account, cell).await?;
         let state = CopyState::Unwanted;
-        let copy_epoch = copy.first_epoch;
-        let command = MoveCommand::NoteCopy { account, cell: cell.clone(), copy_epoch, state, last_error: None };
+        let copy_epoch = copy.start_epoch;
+        let command = MoveCommand::RecordCopyState { account, cell: cell.clone(), copy_epoch, state, last_error: None };
         cx.directory.propose(command).await?;
         if force {
-            delete(cx, account, cell).await?;
+            delete_unwanted_copy(cx, account, cell).await?;
         }
     }
 
     Ok(())
 }
 
-/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The controller then removes its
-/// record.
-async fn delete(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), HttpError> {
+/// Deletes the data of an unwanted copy in its cell, unless a move or a failover has started to use the copy. The
+/// controller then removes its record.
+async fn delete_unwanted_copy(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), HttpError> {
     let record = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, cell)?;
     let record = record.filter(|record| record.state == CopyState::Unwanted);
     let Some((record, cell_client)) = record.zip(cx.cell_admin.transfer_client(cell, account).await?) else {
         return Ok(());
     };
     let result = match record.standby {
-        Some(_) => discard::reset_copy(&cell_client, DiscardProof::Released).await,
-        None => discard::delete_copy_up_to_epoch(&cell_client, record.first_epoch, DiscardProof::Released).await,
+        Some(_) => discard::delete_any_copy(&cell_client, DiscardProof::ReleasedByAdmin).await,
+        None => discard::delete_copy_up_to_epoch(&cell_client, record.start_epoch, DiscardProof::ReleasedByAdmin).await,
     };
 
     result.map_err(|error| {

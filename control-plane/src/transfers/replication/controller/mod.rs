@@ -1,5 +1,5 @@
-//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has rules or queued versions.
-//! Runs only on the leader.
+//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has replication rules or object
+//! versions queued for replication. Runs only on the leader.
 //!
 //! A worker needs tickets (temporary permissions) to call cells. Invariant: a job's destinations are read after the
 //! source cell has revoked the tickets of all earlier jobs, so that no worker continues with outdated destinations.
@@ -28,23 +28,23 @@ use futures::{
     future::{AbortHandle, BoxFuture, abortable, join_all, select_all},
     stream::FuturesUnordered,
 };
-use stalls::{JobHealth, StallRecorder, Stalls};
+use stalls::{JobHealth, StallRecorder, StalledJobs};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The job number that is used for a cell whose build does not support tickets, and which therefore has none to revoke.
-const JOB_WITHOUT_TICKETS: u64 = 0;
+const JOB_NUMBER_WITHOUT_TICKETS: u64 = 0;
 
 /// The controller of replication. Each cell is handled independently of the others.
 struct ReplicationController {
-    stalls: Stalls,
+    stalls: StalledJobs,
     bucket_tracker: ChangeTracker,
     /// Signals that a bucket was created or deleted.
     buckets_changed: watch::Sender<()>,
 }
 
 pub fn start(cx: &Context) {
-    let stalls = Stalls::default();
+    let stalls = StalledJobs::default();
     let bucket_tracker = ChangeTracker::new(keys::BUCKETS, "");
     cx.start_controller(StallRecorder { cx: cx.clone(), stalls: stalls.clone(), term_started_at: cx.env.clock.now() });
     cx.start_pool_controller(ReplicationController { stalls, bucket_tracker, buckets_changed: watch::Sender::new(()) });
@@ -65,7 +65,7 @@ impl WorkerPool for ReplicationController {
         Ok(new_cells.map(|(id, _)| id.clone()).collect())
     }
 
-    fn worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), CellError>> {
+    fn create_worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), CellError>> {
         let stalls = self.stalls.clone();
         let buckets_changed = self.buckets_changed.subscribe();
         Box::pin(async move {
@@ -76,27 +76,27 @@ impl WorkerPool for ReplicationController {
     }
 }
 
-/// Runs the jobs of a cell's accounts until the cell's membership changes.
+/// Runs the jobs of a cell's accounts until the cell's node addresses change.
 async fn run_cell_jobs(
     cx: &Context,
     id: &CellId,
-    stalls: &Stalls,
+    stalls: &StalledJobs,
     buckets_changed: watch::Receiver<()>,
 ) -> Result<(), CellError> {
-    let nodes = cx.cell_admin.admin_addresses(id)?;
+    let initial_addresses = cx.cell_admin.admin_addresses(id)?;
     let Some(cell_client) = cx.cell_admin.transfer_client(id, AccountId::PROBE).await? else { return Ok(()) };
     let mut jobs = BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new();
     let mut running = FuturesUnordered::new();
     let mut revision = replication::sources_digest(&ReplicationSources::new());
-    let mut next_sources = changed_sources(cx, &cell_client, revision).boxed();
+    let mut next_sources = fetch_sources_if_changed(cx, &cell_client, revision).boxed();
 
-    while cx.cell_admin.admin_addresses(id)? == nodes {
-        let changed = tokio::select! {
+    while cx.cell_admin.admin_addresses(id)? == initial_addresses {
+        let changed_sources = tokio::select! {
             Some(_) = running.next() => continue,
-            changed = &mut next_sources => changed,
+            changed_sources = &mut next_sources => changed_sources,
         };
 
-        if let Some(sources) = changed {
+        if let Some(sources) = changed_sources {
             revision = replication::sources_digest(&sources);
             for (_, (_, job)) in jobs.extract_if(.., |account, (buckets, _)| sources.get(account) != Some(&*buckets)) {
                 job.abort();
@@ -117,15 +117,20 @@ async fn run_cell_jobs(
             .env
             .clock
             .sleep_coarse(QUEUE_POLL_INTERVAL)
-            .then(move |()| changed_sources(cx, cell_client, revision))
+            .then(move |()| fetch_sources_if_changed(cx, cell_client, revision))
             .boxed();
     }
 
     Ok(())
 }
 
-/// Lists a cell's replicating accounts, unless the cell's summary still has `known_revision`.
-async fn changed_sources(cx: &Context, cell_client: &CellClient, known_revision: u64) -> Option<ReplicationSources> {
+/// Lists a cell's replicating accounts and their destination buckets, unless the cell's latest report still has
+/// `known_revision`.
+async fn fetch_sources_if_changed(
+    cx: &Context,
+    cell_client: &CellClient,
+    known_revision: u64,
+) -> Option<ReplicationSources> {
     if cx.cell_monitor.recent_report(&cell_client.cell).and_then(|report| report.replication_revision())
         == Some(known_revision)
     {
@@ -142,17 +147,17 @@ async fn changed_sources(cx: &Context, cell_client: &CellClient, known_revision:
 async fn run_account_job(
     cx: &Context,
     (cell, account): (&CellId, AccountId),
-    stalls: &Stalls,
-    listed_buckets: BTreeSet<String>,
+    stalls: &StalledJobs,
+    configured_destinations: BTreeSet<String>,
     mut buckets_changed: watch::Receiver<()>,
 ) {
     let health = stalls.job_health(cx, account, cell);
-    let mut buckets = listed_buckets.clone();
+    let mut buckets = configured_destinations.clone();
     loop {
         let attempt = async {
             // Confirm leadership before revoking the old job, because a leader without a quorum could not replace it.
             cx.directory.linearizable_view().await.map_err(transient_failure)?;
-            let job_number = begin_job(cx, cell, account).await?;
+            let job_number = allocate_job_number(cx, cell, account).await?;
 
             // Confirm leadership again, so that a former leader does not use the new job number with its outdated
             // directory.
@@ -160,22 +165,22 @@ async fn run_account_job(
 
             let source = ReplicationSource { cell, account, job_number };
             let destinations = plan::locate_destinations(cx, account, &buckets).map_err(transient_failure)?;
-            let resends = plan::resend_requests(cx, &destinations).map_err(transient_failure)?;
+            let resend_requests = plan::resend_requests(cx, &destinations).map_err(transient_failure)?;
             tokio::select! {
                 biased;
-                changed = wait_for_relocation(cx, account, &destinations, &resends, &mut buckets_changed).boxed() => {
+                changed = wait_for_destination_change(cx, account, &destinations, &resend_requests, &mut buckets_changed).boxed() => {
                     changed.map(|()| BTreeSet::new()).map_err(transient_failure)
                 }
-                Err(error) = resend(cx, source, resends.clone()).boxed() => Err(TransferFailure::Transient(error.to_string())),
-                unknown_buckets = supervise_with_retries(cx, source, &destinations, &health).boxed() => Ok(unknown_buckets),
+                Err(error) = requeue_lost_replicas(cx, source, resend_requests.clone()).boxed() => Err(TransferFailure::Transient(error.to_string())),
+                unrouted_buckets = run_job_with_retries(cx, source, &destinations, &health).boxed() => Ok(unrouted_buckets),
             }
         };
 
         match attempt.boxed().await {
-            Ok(unknown_buckets) if buckets.len() > listed_buckets.len() + UNROUTED_DESTINATIONS_MAX => {
-                buckets = &listed_buckets | &unknown_buckets
+            Ok(unrouted_buckets) if buckets.len() > configured_destinations.len() + UNROUTED_DESTINATIONS_MAX => {
+                buckets = &configured_destinations | &unrouted_buckets
             }
-            Ok(unknown_buckets) => buckets.extend(unknown_buckets),
+            Ok(unrouted_buckets) => buckets.extend(unrouted_buckets),
             Err(failure) => {
                 health.record(Some(&failure.to_string()));
                 cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
@@ -185,7 +190,11 @@ async fn run_account_job(
 }
 
 /// Revokes the tickets of the account's earlier jobs, and returns the number of the new job.
-pub(super) async fn begin_job(cx: &Context, cell: &CellId, account: AccountId) -> Result<u64, TransferFailure> {
+pub(super) async fn allocate_job_number(
+    cx: &Context,
+    cell: &CellId,
+    account: AccountId,
+) -> Result<u64, TransferFailure> {
     if let Some(job_number) =
         cx.cell_admin.transfer_client_for_peer(cell, account, None).await?.begin_replication().await?
     {
@@ -196,31 +205,35 @@ pub(super) async fn begin_job(cx: &Context, cell: &CellId, account: AccountId) -
         let reason = "a node cannot revoke the tickets of earlier replication jobs; upgrade the cell's nodes";
         return Err(TransferFailure::Transient(reason.into()).in_cell(cell));
     }
-    Ok(JOB_WITHOUT_TICKETS)
+    Ok(JOB_NUMBER_WITHOUT_TICKETS)
 }
 
-/// Makes the source cell queue the versions whose replicas may be lost. The cell skips losses that it has already
-/// handled.
-async fn resend(cx: &Context, source: ReplicationSource<'_>, resends: Vec<ResendReplicas>) -> Result<(), CellError> {
-    for mut page in resends {
-        while let Some(cursor) = cx.cell_admin.resend(source.cell, source.account, &page).await? {
-            page.after = Some(cursor);
+/// Makes the source cell queue again the object versions whose replicas may be lost. The cell skips losses that it has
+/// already handled.
+async fn requeue_lost_replicas(
+    cx: &Context,
+    source: ReplicationSource<'_>,
+    resend_requests: Vec<ResendReplicas>,
+) -> Result<(), CellError> {
+    for mut request in resend_requests {
+        while let Some(cursor) = cx.cell_admin.resend_replicas(source.cell, source.account, &request).await? {
+            request.after = Some(cursor);
         }
     }
     Ok(())
 }
 
-/// Retries the job under the same job number. This does not revoke any tickets, so an unreachable worker that has the
-/// right destinations can continue for as long as no other worker can take over.
-async fn supervise_with_retries(
+/// Retries the job under the same job number. This does not revoke any tickets, so a worker that the control plane
+/// cannot reach keeps replicating to the right destinations until another worker can take over.
+async fn run_job_with_retries(
     cx: &Context,
     source: ReplicationSource<'_>,
     destinations: &Destinations,
     health: &JobHealth,
 ) -> BTreeSet<String> {
     loop {
-        match supervise(cx, source, destinations, health).await {
-            Ok(unknown_buckets) => return unknown_buckets,
+        match run_and_monitor_job(cx, source, destinations, health).await {
+            Ok(unrouted_buckets) => return unrouted_buckets,
             Err(failure) => health.record(Some(&failure.to_string())),
         }
         cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
@@ -231,13 +244,13 @@ fn transient_failure(error: DirectoryError) -> TransferFailure {
     TransferFailure::Transient(error.to_string())
 }
 
-/// Waits until the directory no longer agrees with `destinations` or `resends`, or the account's allowed regions
-/// change.
-async fn wait_for_relocation(
+/// Waits until the directory no longer agrees with `destinations` or `resend_requests`, or the account's allowed
+/// regions change.
+async fn wait_for_destination_change(
     cx: &Context,
     account: AccountId,
     destinations: &Destinations,
-    resends: &[ResendReplicas],
+    resend_requests: &[ResendReplicas],
     buckets_changed: &mut watch::Receiver<()>,
 ) -> Result<(), DirectoryError> {
     let buckets = destinations.keys().cloned().collect();
@@ -245,11 +258,14 @@ async fn wait_for_relocation(
         || read::account(&cx.directory.local_view(), account).map(|record| record.map(|record| record.allowed_regions));
     let initial_regions = regions()?;
     loop {
-        let mut watches: Vec<_> =
-            plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch_account(id)).collect();
+        let mut watches: Vec<_> = plan::bucket_owners(cx, &buckets)?
+            .into_iter()
+            .chain([account])
+            .map(|id| cx.directory.watch_account(id))
+            .collect();
         if plan::locate_destinations(cx, account, &buckets)? != *destinations
             || regions()? != initial_regions
-            || plan::resend_requests(cx, destinations)? != resends
+            || plan::resend_requests(cx, destinations)? != resend_requests
         {
             return Ok(());
         }
@@ -268,9 +284,9 @@ async fn wait_for_relocation(
     }
 }
 
-/// Runs a job until a skipped cell responds again, the job's tickets are revoked, or the worker finds unknown
-/// destination buckets. Returns those buckets.
-async fn supervise(
+/// Runs a job until a cell that was skipped as unreachable responds again, the job's tickets are revoked, or the worker
+/// finds destination buckets for which the job has no route. Returns those buckets.
+async fn run_and_monitor_job(
     cx: &Context,
     source: ReplicationSource<'_>,
     destinations: &Destinations,
@@ -292,7 +308,7 @@ async fn supervise(
         }
     });
 
-    while last_report.unknown_buckets.is_empty() {
+    while last_report.unrouted_buckets.is_empty() {
         let (JobUpdate::Progress(report) | JobUpdate::Done(report)) = tokio::select! {
             () = &mut skipped_cell_recovery, if !skipped_cells.is_empty() => break,
             update = job.next_update() => update?,
@@ -313,7 +329,7 @@ async fn supervise(
         }
     }
 
-    Ok(last_report.unknown_buckets)
+    Ok(last_report.unrouted_buckets)
 }
 
 /// Returns the cells for which no ticket can be issued. Any of them would prevent the whole job from starting.
@@ -322,10 +338,10 @@ async fn unreachable_cells(
     source: ReplicationSource<'_>,
     cells: &BTreeSet<CellId>,
 ) -> BTreeMap<CellId, TransferFailure> {
-    let probe = |cell: CellId| {
+    let try_issue_ticket = |cell: CellId| {
         let access = plan::sender_access(source, &cell);
         async move { Some((cell, cx.cell_admin.issue_ticket(&access, cx.env.clock.wall_time()).await.err()?)) }.boxed()
     };
-    let probes: Vec<_> = cells.iter().cloned().map(probe).collect();
-    join_all(probes).await.into_iter().flatten().collect()
+    let ticket_attempts: Vec<_> = cells.iter().cloned().map(try_issue_ticket).collect();
+    join_all(ticket_attempts).await.into_iter().flatten().collect()
 }

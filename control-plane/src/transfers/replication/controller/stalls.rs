@@ -1,4 +1,5 @@
-//! Records persistent failures of replication jobs in the directory, so that `health` reports them on every node.
+//! Records persistent failures of replication jobs in the directory, so that `bulkhead health` reports them on every
+//! node.
 
 use crate::{
     context::{Context, controller::Controller},
@@ -6,8 +7,8 @@ use crate::{
         DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::StalledReplication,
     },
     limits::{
-        REPORT_FAILURE_AFTER,
-        standbys::{STALL_REASON_CHARS_MAX, STALLS_LISTED_MAX},
+        STALL_REPORT_AFTER,
+        standbys::{STALLED_ACCOUNTS_LISTED_MAX, STORED_ERROR_CHARS_MAX},
     },
 };
 use bulkhead_model::{AccountId, CellId};
@@ -24,17 +25,17 @@ struct Stall {
 
 /// The failing jobs, by account and source cell.
 #[derive(Clone, Default)]
-pub struct Stalls(Arc<Mutex<BTreeMap<(AccountId, CellId), Stall>>>);
+pub struct StalledJobs(Arc<Mutex<BTreeMap<(AccountId, CellId), Stall>>>);
 
-impl Stalls {
+impl StalledJobs {
     pub fn job_health(&self, cx: &Context, account: AccountId, cell: &CellId) -> JobHealth {
         JobHealth { stalls: self.clone(), job: (account, cell.clone()), clock: cx.env.clock.clone() }
     }
 }
 
-/// One job's entry in [`Stalls`]. Dropping it removes the entry.
+/// One job's entry in [`StalledJobs`]. Dropping it removes the entry.
 pub struct JobHealth {
-    stalls: Stalls,
+    stalls: StalledJobs,
     job: (AccountId, CellId),
     clock: Clock,
 }
@@ -45,7 +46,7 @@ impl JobHealth {
         let since = stalls.remove(&self.job).map_or_else(|| self.clock.now(), |stall| stall.since);
         if let Some(failure) = error {
             tracing::warn!(account = %self.job.0, failure, "replication failed and will be retried");
-            let reason = failure.chars().take(STALL_REASON_CHARS_MAX).collect();
+            let reason = failure.chars().take(STORED_ERROR_CHARS_MAX).collect();
             stalls.insert(self.job.clone(), Stall { since, reason });
         }
     }
@@ -59,7 +60,7 @@ impl Drop for JobHealth {
 
 pub struct StallRecorder {
     pub cx: Context,
-    pub stalls: Stalls,
+    pub stalls: StalledJobs,
     pub term_started_at: Instant,
 }
 
@@ -69,18 +70,18 @@ impl StallRecorder {
         let view = self.cx.directory.local_view();
         let now = self.cx.env.clock.now();
         // A new leader keeps the previous record until its own jobs have had time to fail.
-        if now < self.term_started_at + WORKER_DOWN_TIMEOUT + REPORT_FAILURE_AFTER + QUEUE_POLL_INTERVAL {
+        if now < self.term_started_at + WORKER_DOWN_TIMEOUT + STALL_REPORT_AFTER + QUEUE_POLL_INTERVAL {
             return Ok(None);
         }
 
         let stalls = self.stalls.0.lock();
         let mut stalled = StalledReplication::default();
-        for ((account, cell), stall) in stalls.iter().filter(|(_, stall)| now >= stall.since + REPORT_FAILURE_AFTER) {
+        for ((account, cell), stall) in stalls.iter().filter(|(_, stall)| now >= stall.since + STALL_REPORT_AFTER) {
             // Count only jobs in the account's current cell. After a failover, the job for the failed cell keeps
             // running and failing.
             if read::account(&view, *account)?.is_none_or(|record| record.cell == *cell) {
                 stalled.account_count += 1;
-                if stalled.account_errors.len() < STALLS_LISTED_MAX {
+                if stalled.account_errors.len() < STALLED_ACCOUNTS_LISTED_MAX {
                     stalled.account_errors.push((*account, stall.reason.clone()));
                 }
             }
@@ -98,7 +99,7 @@ impl Job for StallRecorder {
         if self.cx.directory.raft_replica().format_version() >= V12
             && let Some(stalled) = self.updated_record()?
         {
-            self.cx.directory.propose(WorkerCommand::NoteStalledReplication(stalled)).await?;
+            self.cx.directory.propose(WorkerCommand::RecordStalledReplication(stalled)).await?;
         }
         Ok(QUEUE_POLL_INTERVAL)
     }
@@ -120,17 +121,17 @@ mod tests {
 
     #[tokio::test]
     async fn new_leader_does_not_clear_stalls_immediately() {
-        let world = ControlPlaneFixture::start().await;
+        let fixture = ControlPlaneFixture::start().await;
         let stalled =
             StalledReplication { account_count: 1, account_errors: vec![(AccountId::PROBE, "no worker".into())] };
-        world.propose(WorkerCommand::NoteStalledReplication(stalled)).await;
+        fixture.propose(WorkerCommand::RecordStalledReplication(stalled)).await;
         tokio::time::pause();
 
-        let term_started_at = world.cx.env.clock.now();
-        let mut job = StallRecorder { cx: world.cx.clone(), stalls: Stalls::default(), term_started_at };
+        let term_started_at = fixture.cx.env.clock.now();
+        let mut recorder = StallRecorder { cx: fixture.cx.clone(), stalls: StalledJobs::default(), term_started_at };
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(job.updated_record().expect("readable"), Some(StalledReplication::default()));
-        job.start_term();
-        assert_eq!(job.updated_record().expect("readable"), None);
+        assert_eq!(recorder.updated_record().expect("readable"), Some(StalledReplication::default()));
+        recorder.start_term();
+        assert_eq!(recorder.updated_record().expect("readable"), None);
     }
 }

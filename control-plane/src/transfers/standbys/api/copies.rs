@@ -28,7 +28,7 @@ pub(crate) fn failover_rejection(account: AccountId, reason: impl ToString) -> H
 /// A complete copy whose cell is responding.
 pub(crate) struct UsableCopy {
     pub cell_client: CellClient,
-    /// The copy had stopped following the account.
+    /// The copy no longer receives the account's changes.
     pub is_stale: bool,
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn choose_failover_copy(
     // use it only if the request specifies it.
     let running_move = read::moves::running_move(&view, id)?.map(|record| record.state);
     let running_move = running_move
-        .filter(|running_move| running_move.kept_copy.is_some() || request.to.as_ref() == Some(&running_move.to));
+        .filter(|running_move| running_move.kept_copy_epoch.is_some() || request.to.as_ref() == Some(&running_move.to));
     candidates.extend(running_move.iter().map(|running_move| (false, running_move.to.clone())));
     drop(view);
     candidates.retain(|(_, cell)| request.to.as_ref().is_none_or(|to| to == cell));
@@ -60,7 +60,7 @@ pub(crate) async fn choose_failover_copy(
         let Some(cell_client) = cx.cell_admin.transfer_client(&cell, id).await? else { continue };
         let is_usable = match running_move
             .as_ref()
-            .filter(|running_move| running_move.to == cell && running_move.kept_copy.is_none())
+            .filter(|running_move| running_move.to == cell && running_move.kept_copy_epoch.is_none())
         {
             Some(running_move) => copy_feed_position(&cell_client, &[Some(running_move.start_epoch)])
                 .await
@@ -88,14 +88,14 @@ pub(crate) async fn choose_failover_copy(
 async fn is_complete(cell_client: &CellClient, is_stale: bool) -> Result<bool, call::TransferFailure> {
     let status = cell_client.status().await?;
     // A fenced account also counts as a complete stale copy. A cell that lost the account in a failover keeps all its
-    // data, fenced, until another cell has its unsent versions.
+    // data, fenced, until its unsent writes have been copied to another cell.
     if is_stale && matches!(status.presence, AccountPresence::Fenced { .. }) {
         return Ok(true);
     }
     if !matches!(status.presence, AccountPresence::Copy { .. }) || status.next_feed_entry.is_none() {
         return Ok(false);
     }
-    Ok(!is_stale || !cell_client.call::<bool>(&Call::IsProvisional).await?)
+    Ok(!is_stale || !cell_client.call::<bool>(&Call::IsDeletableWithoutProof).await?)
 }
 
 /// Switches an account to a copy. Either the caller has found that `current_cell` is down, or the failover is forced.
@@ -116,15 +116,15 @@ pub(crate) async fn fail_over(
 
     // Register a change feed consumer in the copy's cell, so that it maintains digests and retains the changes that a
     // failback needs.
-    let pin = Call::Pin { feed_consumer: call::feed_consumer_name(current_cell) };
-    cell_client.call::<()>(&pin).await.map_err(|error| failover_rejection(account, error))?;
+    let add_consumer_call = Call::AddPermanentFeedConsumer { feed_consumer: call::feed_consumer_name(current_cell) };
+    cell_client.call::<()>(&add_consumer_call).await.map_err(|error| failover_rejection(account, error))?;
     cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
     cx.controller_wakeup.notify_waiters();
     Ok(())
 }
 
-/// Returns the copies, in cells that are in service, of the accounts that are in `lost_cell` or were written off with
-/// it.
+/// Returns the copies that could take over from `lost_cell`: those in cells that are in service, whose accounts are in
+/// `lost_cell` or were written off with it.
 pub fn affected_copies(view: &dyn StateReader, lost_cell: &CellId) -> Result<Vec<AffectedCopy>, StoreError> {
     let mut copies = Vec::new();
     for ((account_id, cell), copy) in read::moves::all_copies(view)? {
@@ -138,7 +138,7 @@ pub fn affected_copies(view: &dyn StateReader, lost_cell: &CellId) -> Result<Vec
         if current_cell.as_ref() == Some(lost_cell)
             && read::cell(view, &cell)?.is_some_and(|record| cell::is_routed(&record.state))
         {
-            copies.push(AffectedCopy { account_id, cell, is_following: copy.state == CopyState::Following });
+            copies.push(AffectedCopy { account_id, cell, receives_changes: copy.state == CopyState::Following });
         }
     }
 

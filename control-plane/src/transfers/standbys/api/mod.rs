@@ -24,8 +24,8 @@ use crate::{
         routes::Routes,
     },
     limits::standbys::{
-        CONCURRENT_ACCOUNTS, FAILOVER_DECISION_TIMEOUT, FAILOVER_OUTAGE_MIN, FAILOVER_POLL_INTERVAL, LAG_QUERY_TIMEOUT,
-        REGIONS_MAX, STANDBYS_MAX,
+        CONCURRENT_ACCOUNT_REQUESTS, FAILOVER_DECISION_TIMEOUT, FAILOVER_OUTAGE_MIN, FAILOVER_POLL_INTERVAL,
+        LAG_QUERY_TIMEOUT, REGIONS_MAX, STANDBYS_MAX,
     },
     transfers::moves,
 };
@@ -89,9 +89,9 @@ async fn set_regions(
     let has_cells =
         |region: &&String| cells.iter().any(|(_, cell)| cell.region_or(cx.provisioner.default_region()) == *region);
     let record = require_account(&view, account)?;
-    let target_region = read::backups::backup_plan(&view)?.target.and_then(|target_region| target_region.region);
+    let backup_region = read::backups::backup_config(&view)?.target.and_then(|backup_target| backup_target.region);
     let is_known = |region: &&String| {
-        has_cells(region) || record.allowed_regions.contains(region) || target_region.as_ref() == Some(region)
+        has_cells(region) || record.allowed_regions.contains(region) || backup_region.as_ref() == Some(region)
     };
 
     if let Some(region) = request.regions.iter().find(|region| !is_known(region)) {
@@ -123,15 +123,15 @@ async fn set_regions(
         let all_regions = cells
             .iter()
             .map(|(_, cell)| cell.region_or(cx.provisioner.default_region()).to_owned())
-            .chain(target_region);
+            .chain(backup_region);
         let forbidden_regions =
-            all_regions.filter(|region| !request.regions.contains(region)).map(Restriction::Region).collect();
+            all_regions.filter(|region| !request.regions.contains(region)).map(Restriction::ForbiddenRegion).collect();
         restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall_time()).await?;
     }
 
     propose(&cx, StandbyCommand::SetRegions { account, regions: request.regions.clone() }).await?;
-    // A failed delivery is not an error, because the directory enforces the regions and the cell only keeps a copy of
-    // the list.
+    // A failure to send the regions to the cell is not an error, because the directory enforces them and the cell only
+    // keeps a copy of the list.
     if let Err(error) = deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
         tracing::warn!(%account, %error, "the account's cell will receive its regions later");
     }
@@ -194,7 +194,7 @@ async fn add(
         for cell in [&plan.source_cell, &plan.target_cell] {
             if let Some(cell_client) = cx.cell_admin.transfer_client(cell, id).await? {
                 cell_client
-                    .call::<Vec<bulkhead_transfer::replication::ReplicationQueue>>(&call::Call::Queues)
+                    .call::<Vec<bulkhead_transfer::replication::ReplicationQueue>>(&call::Call::ListReplicationQueues)
                     .await
                     .map_err(|reason| rejection(reason.to_string()))?;
             }
@@ -206,7 +206,7 @@ async fn add(
         let command = if cx.directory.raft_replica().format_version() < V12 {
             StandbyCommand::AddStandby { account: id, cell, observed_load, stored_usage }
         } else if super::read::count_standbys(&cx.directory.local_view())? < STANDBYS_MAX {
-            StandbyCommand::AddCheckedStandby { account: id, cell, observed_load, stored_usage }
+            StandbyCommand::AddStandbyWithoutFleetLimit { account: id, cell, observed_load, stored_usage }
         } else {
             return Err(rejection(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
         };
@@ -223,7 +223,7 @@ async fn remove(
 ) -> Result<StatusCode, HttpError> {
     let account = extract::parse_id(&account)?;
     let cell = extract::parse_id(&cell)?;
-    lost_changes::dismiss_losses_if_reported(&cx, account, &cell).await?;
+    lost_changes::mark_safe_to_discard_if_reported(&cx, account, &cell).await?;
     propose(&cx, StandbyCommand::RemoveStandby { account, cell }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -282,22 +282,25 @@ async fn describe_standbys(
     let with_lag = |mut standby: Standby| {
         async move {
             if cx.env.clock.now() < deadline
-                && let Ok(Some(CopyLag { changes, oldest_change_at: oldest })) =
-                    tokio::time::timeout_at(deadline, lag(cx, &standby)).await
+                && let Ok(Some(CopyLag { changes, oldest_change_at })) =
+                    tokio::time::timeout_at(deadline, fetch_lag(cx, &standby)).await
             {
                 standby.lag_changes = Some(changes);
-                standby.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall_time().0.saturating_sub(oldest.0)));
+                standby.lag_ms = Some(
+                    oldest_change_at
+                        .map_or(0, |oldest_change_at| cx.env.clock.wall_time().0.saturating_sub(oldest_change_at.0)),
+                );
             }
             standby
         }
         .boxed()
     };
 
-    Ok(stream::iter(standbys).map(with_lag).buffered(CONCURRENT_ACCOUNTS).collect().await)
+    Ok(stream::iter(standbys).map(with_lag).buffered(CONCURRENT_ACCOUNT_REQUESTS).collect().await)
 }
 
 /// Returns the lag of a standby, or `None` if it is unknown.
-async fn lag(cx: &Context, standby: &Standby) -> Option<CopyLag> {
+async fn fetch_lag(cx: &Context, standby: &Standby) -> Option<CopyLag> {
     let current_cell = standby.serving_cell.as_ref().filter(|_| standby.state == StandbyState::Following)?;
     if [current_cell, &standby.cell].iter().any(|cell| cx.cell_monitor.outage(cell).is_some()) {
         return None;
@@ -308,19 +311,19 @@ async fn lag(cx: &Context, standby: &Standby) -> Option<CopyLag> {
         .transfer_client(current_cell, standby.account_id)
         .await
         .ok()??
-        .call(&call::Call::Lag { position })
+        .call(&call::Call::GetLag { position })
         .await
         .ok()
 }
 
-/// Returns whether the account's cell is down. Fails if that cannot be determined.
-pub(crate) async fn is_account_cell_down(
+/// Returns whether the cell that currently serves the account is down. Fails if that cannot be determined.
+pub(crate) async fn is_current_cell_down(
     cx: &Context,
     current_cell: &CellId,
     id: AccountId,
 ) -> Result<bool, HttpError> {
     let probe = || moves::plan::fetch_account_status(cx, current_cell, id);
-    is_down(&cx.env.clock, || cx.cell_monitor.outage_duration(current_cell), probe).await.map_err(|reason| {
+    is_down_after_probing(&cx.env.clock, || cx.cell_monitor.outage_duration(current_cell), probe).await.map_err(|reason| {
         let reason = format!(
             "cell {current_cell} does not answer, but may still be running ({reason}); try again, or use --force to \
              fail over without the unsent writes"
@@ -329,9 +332,9 @@ pub(crate) async fn is_account_cell_down(
     })
 }
 
-/// Probes a cell until it responds, or until the observations show that it is down. A failed call alone is not evidence
-/// that the cell is down.
-async fn is_down<T, F: Future<Output = Result<T, String>>>(
+/// Probes a cell until it responds, or until the cell monitor has observed a long enough outage. Returns whether the
+/// cell is down. A failed call alone is not evidence of that.
+async fn is_down_after_probing<T, F: Future<Output = Result<T, String>>>(
     clock: &Clock,
     outage_duration: impl Fn() -> Option<Duration>,
     probe: impl Fn() -> F,
@@ -365,8 +368,10 @@ async fn last_failover(
     let not_found_error =
         || HttpError::not_found(format!("account {account_id} has had no failover that could have left unsent writes"));
     let (from, record) = last_failover.ok_or_else(not_found_error)?;
-    let changes = super::read::unsent_page(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
-    let (unsent_count, reason) = record.unsent_summary.map_or((None, None), |(count, reason)| (Some(count), reason));
+    let changes =
+        super::read::unsent_change_page(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
+    let (unsent_count, reason) =
+        record.unsent_count_and_error.map_or((None, None), |(count, reason)| (Some(count), reason));
 
     Ok(Json(Failover {
         account_id,
@@ -377,7 +382,7 @@ async fn last_failover(
         unsent_count,
         incomplete_reason: reason,
         changes,
-        pages: record.unsent_page_count,
+        page_count: record.unsent_page_count,
     }))
 }
 
@@ -407,7 +412,7 @@ mod tests {
     async fn cell_counts_as_down_only_after_sustained_observed_outage() {
         let clock = Clock::system();
         let second = Duration::from_secs(1);
-        for (case, is_observed_down, responds_after, expected) in [
+        for (case, is_observed_down, recovery_delay, expected) in [
             ("it answers", false, Duration::ZERO, Ok(false)),
             ("a few calls fail", false, second, Ok(false)),
             ("it elects a leader", true, 2 * second, Ok(false)),
@@ -416,8 +421,12 @@ mod tests {
         ] {
             let started_at = clock.now();
             let elapsed = || clock.now() - started_at;
-            let probe = || ready(if elapsed() >= responds_after { Ok(()) } else { Err("silent".to_owned()) });
-            assert_eq!(is_down(&clock, || is_observed_down.then(elapsed), probe).await, expected, "{case}");
+            let probe = || ready(if elapsed() >= recovery_delay { Ok(()) } else { Err("silent".to_owned()) });
+            assert_eq!(
+                is_down_after_probing(&clock, || is_observed_down.then(elapsed), probe).await,
+                expected,
+                "{case}"
+            );
         }
     }
 }

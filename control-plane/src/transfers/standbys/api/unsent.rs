@@ -4,7 +4,7 @@
 use crate::{
     accounts::plan::{
         lost_changes,
-        unsent::{client_for_cell, client_for_current_cell, list_page, to_api_failure},
+        unsent::{client_for_cell, client_for_current_cell, list_saved_versions_page, transfer_failure_to_http},
     },
     context::Context,
     directory::{
@@ -21,22 +21,22 @@ use crate::{
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{
-    AbandonedVersions, AwaitedCell, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
+    AbandonedVersions, CellPendingCopy, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
     UnsentMergeResult, UnsentVersions,
 };
 use bulkhead_model::{AccountId, api::cell::NodeStatus, error_text, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, PresenceOrder,
-    call::{self, Chunk, OrderParams},
+    call::{self, Chunk, PresenceOrderParams},
     unsent_writes,
 };
 
-fn awaited_cells(view: &dyn StateReader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
+fn awaited_deposed_cells(view: &dyn StateReader, account: AccountId) -> Result<Vec<CellPendingCopy>, StoreError> {
     let deposed_copies = read::moves::account_copies(view, account)?
         .into_iter()
         .filter(|(_, copy)| copy.standby_phase() == Some(StandbyPhase::Deposed));
-    Ok(deposed_copies.map(|(cell, copy)| AwaitedCell { cell, reason: copy.last_error }).collect())
+    Ok(deposed_copies.map(|(cell, copy)| CellPendingCopy { cell, reason: copy.last_error }).collect())
 }
 
 /// Returns the nodes that a cell recovery expelled, that have come back, and that may still have writes of the account.
@@ -44,7 +44,7 @@ fn awaited_expelled_nodes(
     cx: &Context,
     view: &dyn StateReader,
     account: AccountId,
-) -> Result<Vec<AwaitedCell>, StoreError> {
+) -> Result<Vec<CellPendingCopy>, StoreError> {
     let current_cell = read::account(view, account)?.map(|record| record.cell);
 
     let mut awaited_cells = Vec::new();
@@ -65,7 +65,7 @@ fn awaited_expelled_nodes(
         // The nodes of a written-off cell are searched separately, by the controller for written-off cells.
         if is_awaited && read::written_off_cell(view, cell)?.is_none() {
             let reason = format!("see `bulkhead health` for its expelled node {cell}-{node}");
-            awaited_cells.push(AwaitedCell { cell: cell.clone(), reason: Some(reason) });
+            awaited_cells.push(CellPendingCopy { cell: cell.clone(), reason: Some(reason) });
         }
     }
 
@@ -77,12 +77,12 @@ pub async fn list(
     PathId(account): PathId<AccountId>,
     JsonBody(ListUnsentRequest { after }): JsonBody<ListUnsentRequest>,
 ) -> ApiResult<UnsentVersions> {
-    // Read the awaited cells before the versions, so that the list includes the versions of every cell that is no
-    // longer awaited.
-    let mut awaited_cells = awaited_cells(&cx.directory.linearizable_view().await?, account)?;
+    // Find the cells that may still have unsent writes before listing the versions. The list then includes the unsent
+    // versions of every cell that is not reported as awaited.
+    let mut awaited_cells = awaited_deposed_cells(&cx.directory.linearizable_view().await?, account)?;
     awaited_cells.extend(awaited_expelled_nodes(&cx, &cx.directory.local_view(), account)?);
 
-    let (versions, has_more) = list_page(&cx, account, after).await?;
+    let (versions, has_more) = list_saved_versions_page(&cx, account, after).await?;
     Ok(Json(UnsentVersions { versions, has_more, awaited_cells }))
 }
 
@@ -91,15 +91,15 @@ pub async fn download(
     PathId(account): PathId<AccountId>,
     JsonBody(ReadUnsentRequest { id, offset, allow_sse_s3 }): JsonBody<ReadUnsentRequest>,
 ) -> ApiResult<UnsentBytes> {
-    let account_client = client_for_current_cell(&cx, account).await?;
+    let serving_client = client_for_current_cell(&cx, account).await?;
     if offset == 0 {
-        tracing::info!(account = %account_client.account, "an operator is downloading an unsent version");
+        tracing::info!(account = %serving_client.account, "an operator is downloading an unsent version");
     }
 
-    let chunk: Chunk = account_client
+    let chunk: Chunk = serving_client
         .call(&unsent_writes::UnsentWriteCall::Download { id, offset, allow_sse_s3 }.into())
         .await
-        .map_err(to_api_failure)?;
+        .map_err(transfer_failure_to_http)?;
 
     if !chunk.is_intact() {
         return Err(HttpError::unavailable("the data was corrupted in transit from the cell; try again"));
@@ -112,13 +112,13 @@ pub async fn merge(
     PathId(account): PathId<AccountId>,
     JsonBody(MergeUnsentRequest { id, allow_sse_s3 }): JsonBody<MergeUnsentRequest>,
 ) -> ApiResult<UnsentMergeResult> {
-    let account_client = client_for_current_cell(&cx, account).await?;
-    match account_client.call(&unsent_writes::UnsentWriteCall::Merge { id, allow_sse_s3 }.into()).await {
-        Ok(unsent_writes::MergeResult { has_lost_grants }) => {
-            Ok(Json(UnsentMergeResult { skip_reason: None, has_lost_grants }))
+    let serving_client = client_for_current_cell(&cx, account).await?;
+    match serving_client.call(&unsent_writes::UnsentWriteCall::Merge { id, allow_sse_s3 }.into()).await {
+        Ok(unsent_writes::MergeResult { public_grants_removed }) => {
+            Ok(Json(UnsentMergeResult { skip_reason: None, public_grants_removed }))
         }
         Err(call::TransferFailure::Permanent(reason)) => {
-            Ok(Json(UnsentMergeResult { skip_reason: Some(reason), has_lost_grants: false }))
+            Ok(Json(UnsentMergeResult { skip_reason: Some(reason), public_grants_removed: false }))
         }
         Err(call::TransferFailure::Transient(reason)) => {
             Err(HttpError::outcome_unknown(format!("{reason}; it is safe to retry the merge")))
@@ -128,15 +128,16 @@ pub async fn merge(
 
 pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountId>) -> ApiResult<AbandonedVersions> {
     cx.require_directory_not_on_hold().await?;
-    let account_client = client_for_current_cell(&cx, account).await?;
-    let account = account_client.account;
+    let serving_client = client_for_current_cell(&cx, account).await?;
+    let account = serving_client.account;
     let mut versions = Vec::new();
-    let deposed_cells = awaited_cells(&cx.directory.linearizable_view().await?, account)?;
+    let deposed_cells = awaited_deposed_cells(&cx.directory.linearizable_view().await?, account)?;
 
-    // Only a cell that has reported uncopyable writes qualifies. After any other error, some versions can still be
-    // copied.
-    let has_failed = |entry: &AwaitedCell| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
-    let Some(AwaitedCell { cell, .. }) = deposed_cells.into_iter().find(has_failed) else {
+    // Writes can be abandoned only in a cell that has reported them as uncopyable. After any other error, some versions
+    // can still be copied.
+    let has_uncopyable_writes =
+        |entry: &CellPendingCopy| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
+    let Some(CellPendingCopy { cell, .. }) = deposed_cells.into_iter().find(has_uncopyable_writes) else {
         return Err(HttpError::conflict(format!(
             "nothing to abandon: no cell has reported that the remaining unsent writes of account {account} can never \
              be copied; see `bulkhead account unsent {account}`"
@@ -144,15 +145,16 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
     };
 
     let deposed_client = client_for_cell(&cx, &cell, account).await?;
-    let AccountPresence::Fenced { epoch } = deposed_client.status().await.map_err(to_api_failure)?.presence else {
+    let AccountPresence::Fenced { epoch } = deposed_client.status().await.map_err(transfer_failure_to_http)?.presence
+    else {
         return Err(HttpError::conflict(format!("cell {cell} has not been fenced yet; try again in a minute")));
     };
     let started_at = cx.env.clock.wall_time();
     let last_failover = LastFailover::read(&cx.directory.linearizable_view().await?, account, &cell, epoch)?;
-    let mut rescue_pass = last_failover.unsent_write_search(&deposed_client, &account_client);
+    let mut search = last_failover.unsent_write_search(&deposed_client, &serving_client);
     let mut unlisted_count = 0;
 
-    while let Some(missing_writes) = rescue_pass.next_missing().await.map_err(to_api_failure)? {
+    while let Some(missing_writes) = search.next_missing_candidates().await.map_err(transfer_failure_to_http)? {
         if let Some(locked_write) = missing_writes.iter().find(|entry| entry.is_locked) {
             return Err(HttpError::conflict(format!("nothing was abandoned, because {} is locked", locked_write.name)));
         }
@@ -163,11 +165,11 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
 
     if !versions.is_empty() {
         tracing::warn!(%account, %cell, versions = versions.len() + unlisted_count, "an operator is abandoning unsent versions");
-        lost_changes::dismiss_losses(&cx, account, &cell, started_at).await?;
+        lost_changes::mark_safe_to_discard(&cx, account, &cell, started_at).await?;
         deposed_client
-            .send_order(PresenceOrder::Keep { epoch }, OrderParams::default())
+            .change_presence(PresenceOrder::KeepAsCopy { epoch }, PresenceOrderParams::default())
             .await
-            .map_err(to_api_failure)?;
+            .map_err(transfer_failure_to_http)?;
     }
 
     Ok(Json(AbandonedVersions { versions, unlisted_count }))

@@ -1,5 +1,5 @@
-//! Adds a standby of an account whose cell was written off (declared permanently lost) and has since come back. A
-//! failover to that standby restores the whole account.
+//! Adds a standby of an account whose cell was written off (declared permanently lost) but is running again. A failover
+//! to that standby recovers the whole account.
 
 use super::{copies::failover_rejection, propose, region_of};
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::{
     AccountPresence,
-    call::{Call, CellInventory},
+    call::{AccountInventory, Call},
 };
 
 pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), HttpError> {
@@ -34,10 +34,10 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
     };
     restrictions::import_from_cell(&cx.directory, &cx.cell_admin, account, &source.cell, true).await?;
 
-    let holdings: CellInventory =
-        source.call(&Call::Holdings).await.map_err(|reason| failover_rejection(account, reason))?;
+    let inventory: AccountInventory =
+        source.call(&Call::GetInventory).await.map_err(|reason| failover_rejection(account, reason))?;
     let view = cx.directory.linearizable_view().await?;
-    for (name, _) in &holdings.buckets {
+    for (name, _) in &inventory.buckets {
         if let Some(bucket) = read::bucket(&view, name)?.filter(|bucket| bucket.account != account)
             && read::account(&view, bucket.account)?.is_some_and(|owner| owner.cell == cell)
         {
@@ -49,7 +49,7 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
     }
 
     if read::moves::account_copy(&view, account, &cell)?
-        .is_some_and(|copy| copy.standby_phase().is_some() && copy.first_epoch >= epoch)
+        .is_some_and(|copy| copy.standby_phase().is_some() && copy.start_epoch >= epoch)
     {
         return Ok(());
     }
@@ -63,8 +63,10 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
         return Err(failover_rejection(account, format!("{region} is not an allowed region for the account")));
     }
 
-    let size = ResourceAmounts { accounts: 1, ..moves::plan::stored_usage(&status) };
-    if let Some(reason) = target.load(cx.cell_monitor.used_capacity(&cell, &target)).rejection_reason(size) {
+    let required = ResourceAmounts { accounts: 1, ..moves::plan::stored_usage(&status) };
+    if let Some(reason) =
+        target.capacity_usage(cx.cell_monitor.used_capacity(&cell, &target)).rejection_reason(required)
+    {
         return Err(failover_rejection(account, format!("cell {cell}: {reason}")));
     }
 
@@ -72,7 +74,7 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
         .await
         .map_err(|reason| failover_rejection(account, reason))?
         .presence;
-    let AccountPresence::Absent { after: last_epoch } = presence else {
+    let AccountPresence::Absent { last_epoch } = presence else {
         return Err(failover_rejection(account, format!("cell {cell}: {presence}")));
     };
 
@@ -80,5 +82,5 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
     // previously held the account.
     let copy_epoch = epoch.max(Epoch(last_epoch.0 + 1));
 
-    propose(cx, StandbyCommand::AddStandbyOfWrittenOff { account, cell, copy_epoch }).await
+    propose(cx, StandbyCommand::AddStandbyOfWrittenOffAccount { account, cell, copy_epoch }).await
 }

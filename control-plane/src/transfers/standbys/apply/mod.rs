@@ -1,5 +1,5 @@
 //! Applies standby and failover commands. A standby is a copy that receives changes indefinitely. A failover is
-//! recorded as a move that starts in the `Switched` state.
+//! recorded as a move that skips copying and fencing, and starts at the `Switched` step.
 
 #[cfg(test)]
 mod tests;
@@ -31,73 +31,80 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult 
         StandbyCommand::SetRegions { account, regions } => return set_regions(changes, account, regions),
         StandbyCommand::AddStandby { account, cell, observed_load, stored_usage } => {
             let is_fleet_limit_reached = super::read::count_standbys(changes.view)? >= STANDBYS_MAX_V11;
-            return add(changes, account, cell, (observed_load, stored_usage), is_fleet_limit_reached);
+            return add_standby(changes, account, cell, (observed_load, stored_usage), is_fleet_limit_reached);
         }
-        StandbyCommand::AddCheckedStandby { account, cell, observed_load, stored_usage } => {
-            return add(changes, account, cell, (observed_load, stored_usage), false);
+        StandbyCommand::AddStandbyWithoutFleetLimit { account, cell, observed_load, stored_usage } => {
+            return add_standby(changes, account, cell, (observed_load, stored_usage), false);
         }
-        StandbyCommand::NoteInSync { standbys } => {
+        StandbyCommand::RecordSyncPoints { standbys } => {
             for ((account, cell), (copy_epoch, sync_point)) in standbys {
                 if let Some(copy) = read::moves::account_copy(changes.view, account, &cell)?
-                    && (copy.first_epoch, copy.standby_phase()) == (copy_epoch, Some(StandbyPhase::Following))
+                    && (copy.start_epoch, copy.standby_phase()) == (copy_epoch, Some(StandbyPhase::Following))
                     && copy.standby.and_then(|existing| existing.sync_point).is_none_or(|last| last.at < sync_point.at)
                 {
                     let standby = Some(Standby { phase: StandbyPhase::Following, sync_point: Some(sync_point) });
-                    changes.put_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;
+                    changes.put_or_delete_account_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;
                 }
             }
         }
-        StandbyCommand::NoteRescue { cell, rescue } => {
+        StandbyCommand::RecordWriteRecovery { cell, write_recovery } => {
             if let Some(existing) = read::written_off_cell(changes.view, &cell)?
-                .filter(|existing| existing.write_recovery != WriteRecoveryState::Discarded)
+                .filter(|existing| existing.write_recovery_state != WriteRecoveryState::Discarded)
             {
-                if matches!(rescue, WriteRecoveryState::Saved | WriteRecoveryState::Discarded) {
+                if matches!(write_recovery, WriteRecoveryState::Saved | WriteRecoveryState::Discarded) {
                     changes.audit_command(format!("unsent writes of cell {cell}"));
                 }
                 changes.put(
                     keys::META,
                     keys::written_off_cell(&cell),
-                    &WrittenOffCell { write_recovery: rescue, ..existing },
+                    &WrittenOffCell { write_recovery_state: write_recovery, ..existing },
                 );
             }
         }
-        StandbyCommand::ReserveName { bucket, claim } => {
+        StandbyCommand::ReserveLostBucketName { bucket, claim } => {
             if let Some(record) = read::bucket(changes.view, &bucket)?.filter(|record| record.claim == claim) {
                 changes.put(keys::META, keys::reserved_bucket_name(&bucket), &ReservedBucketName(record.account));
             }
         }
-        StandbyCommand::AddStandbyOfWrittenOff { account, cell, copy_epoch } => {
-            return add_for_written_off(changes, account, &cell, copy_epoch);
+        StandbyCommand::AddStandbyOfWrittenOffAccount { account, cell, copy_epoch } => {
+            return add_standby_of_written_off_account(changes, account, &cell, copy_epoch);
         }
-        StandbyCommand::RemoveStandby { account, cell } => return remove(changes, account, &cell),
-        StandbyCommand::NoteStandby {
+        StandbyCommand::RemoveStandby { account, cell } => return remove_standby(changes, account, &cell),
+        StandbyCommand::RecordStandbyState {
             account,
             cell,
             expected: (copy_epoch, phase),
             to,
-            in_sync: sync_point,
+            sync_point,
             last_error,
         } => {
             if read::moves::account_copy(changes.view, account, &cell)?
-                .is_some_and(|copy| (copy.first_epoch, copy.standby_phase()) == (copy_epoch, Some(phase)))
+                .is_some_and(|copy| (copy.start_epoch, copy.standby_phase()) == (copy_epoch, Some(phase)))
             {
-                changes.put_copy(
+                changes.put_or_delete_account_copy(
                     account,
                     &cell,
                     Some(&CopyRecord { last_error, ..CopyRecord::for_standby(copy_epoch, to, sync_point) }),
                 )?;
             }
         }
-        StandbyCommand::FailOver { account, to } => return fail_over(changes, account, to, Successor::Standby),
-        StandbyCommand::FailOverToCopy { account, to, is_stale } => {
-            return fail_over(changes, account, to, if is_stale { Successor::StaleCopy } else { Successor::KeptCopy });
+        StandbyCommand::FailOver { account, to } => {
+            return fail_over(changes, account, to, FailoverTargetKind::Standby);
         }
-        StandbyCommand::NoteFailover { account, from, epoch, position } => {
+        StandbyCommand::FailOverToCopy { account, to, is_stale } => {
+            return fail_over(
+                changes,
+                account,
+                to,
+                if is_stale { FailoverTargetKind::StaleCopy } else { FailoverTargetKind::KeptCopy },
+            );
+        }
+        StandbyCommand::RecordFailoverPosition { account, from, epoch, position } => {
             update_failover_record(changes, (account, &from, epoch), |_, record| {
                 record.feed_position = Some(position)
             })?;
         }
-        StandbyCommand::NoteUnsent { account, from, epoch, page, changes: unsent_changes } => {
+        StandbyCommand::RecordUnsentChangePage { account, from, epoch, page, changes: unsent_changes } => {
             update_failover_record(changes, (account, &from, epoch), |changes, record| {
                 record.unsent_page_count = record.unsent_page_count.max(page + 1);
                 changes.put_or_delete_meta(
@@ -106,9 +113,9 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult 
                 );
             })?;
         }
-        StandbyCommand::EndUnsent { account, from, epoch, change_count, reason } => {
+        StandbyCommand::FinishUnsentChangeList { account, from, epoch, change_count, reason } => {
             update_failover_record(changes, (account, &from, epoch), |_, record| {
-                record.unsent_summary = Some((change_count, reason))
+                record.unsent_count_and_error = Some((change_count, reason))
             })?;
         }
     }
@@ -129,7 +136,7 @@ fn reject(account: AccountId, reason: impl Into<String>) -> ApplyResult {
     Err(Rejection::StandbyConflict { account, reason: reason.into() }.into())
 }
 
-fn add(
+fn add_standby(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     to: CellId,
@@ -182,12 +189,21 @@ fn add(
     }
 
     target.account_count += u64::from(copy.is_none());
-    changes.put_cell_reservation(&to, &target);
-    changes.put_copy(id, &to, Some(&CopyRecord::for_standby(account.epoch, StandbyPhase::Clearing, None)))?;
+    changes.put_cell_without_audit(&to, &target);
+    changes.put_or_delete_account_copy(
+        id,
+        &to,
+        Some(&CopyRecord::for_standby(account.epoch, StandbyPhase::Clearing, None)),
+    )?;
     Ok(CommandResult::Ok)
 }
 
-fn add_for_written_off(changes: &mut ChangeSet<'_>, id: AccountId, to: &CellId, copy_epoch: Epoch) -> ApplyResult {
+fn add_standby_of_written_off_account(
+    changes: &mut ChangeSet<'_>,
+    id: AccountId,
+    to: &CellId,
+    copy_epoch: Epoch,
+) -> ApplyResult {
     if read::account(changes.view, id)?.is_some() || read::backups::running_restore(changes.view, id)?.is_some() {
         return reject(id, "the account is being restored; try again afterwards");
     }
@@ -198,13 +214,17 @@ fn add_for_written_off(changes: &mut ChangeSet<'_>, id: AccountId, to: &CellId, 
 
     if read::moves::account_copy(changes.view, id, to)?.is_none() {
         target.account_count += 1;
-        changes.put_cell_reservation(to, &target);
-        changes.put_copy(id, to, Some(&CopyRecord::for_standby(copy_epoch, StandbyPhase::Copying, None)))?;
+        changes.put_cell_without_audit(to, &target);
+        changes.put_or_delete_account_copy(
+            id,
+            to,
+            Some(&CopyRecord::for_standby(copy_epoch, StandbyPhase::Copying, None)),
+        )?;
     }
     Ok(CommandResult::Ok)
 }
 
-fn remove(changes: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> ApplyResult {
+fn remove_standby(changes: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> ApplyResult {
     if changes.view.get(keys::META, &keys::lost_standby(id, cell))?.is_some() {
         changes.delete(keys::META, keys::lost_standby(id, cell));
         if read::moves::account_copy(changes.view, id, cell)?.is_none() {
@@ -225,20 +245,24 @@ fn remove(changes: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> ApplyRes
         );
     }
 
-    changes.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, last_error: None, ..copy }))?;
+    changes.put_or_delete_account_copy(
+        id,
+        cell,
+        Some(&CopyRecord { state: CopyState::Unwanted, last_error: None, ..copy }),
+    )?;
     Ok(CommandResult::Ok)
 }
 
 /// The kind of copy that takes over in a failover.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Successor {
+enum FailoverTargetKind {
     Standby,
     KeptCopy,
     StaleCopy,
 }
 
-impl Successor {
-    fn accepts(self, copy: &CopyRecord) -> bool {
+impl FailoverTargetKind {
+    fn matches_copy(self, copy: &CopyRecord) -> bool {
         match self {
             Self::Standby => copy.standby_phase() == Some(StandbyPhase::Following),
             Self::KeptCopy => copy.state == CopyState::Following,
@@ -249,7 +273,7 @@ impl Successor {
 
 /// Switches the account to a copy. Aborts any move that has not reached its cutover, because the source may never
 /// return.
-fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> ApplyResult {
+fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, target_kind: FailoverTargetKind) -> ApplyResult {
     let account = changes.require_account(id)?;
     if account.cell == to {
         return Ok(CommandResult::Ok);
@@ -257,19 +281,21 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
 
     let copy = read::moves::account_copy(changes.view, id, &to)?;
     let running_move = read::moves::running_move(changes.view, id)?;
-    let purpose = if successor == Successor::Standby { MovePurpose::Switchover } else { MovePurpose::Move };
-    let switchover = running_move.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
+    let purpose = if target_kind == FailoverTargetKind::Standby { MovePurpose::Switchover } else { MovePurpose::Move };
+    let move_to_target = running_move.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
 
     // A deposed cell (one that lost the account in an earlier failover) cannot take over until it is fenced. Its unsent
     // changes are listed only after the fence, so a missing list means that it may not be fenced yet.
-    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed))
+    let may_be_unfenced = copy.as_ref().is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed))
         && super::read::failover(changes.view, id, &to)?
-            .is_some_and(|earlier_failover| earlier_failover.unsent_summary.is_none());
-    let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
+            .is_some_and(|earlier_failover| earlier_failover.unsent_count_and_error.is_none());
+    let is_usable = !may_be_unfenced && copy.as_ref().is_some_and(|copy| target_kind.matches_copy(copy));
 
-    // The caller has checked that the target of a move has a complete copy.
-    let accepts_any_target = changes.format_version >= V13 && successor == Successor::KeptCopy;
-    if !is_usable && !switchover.is_some_and(|record| accepts_any_target || record.state.kept_copy.is_some()) {
+    // From directory format 13, the target of a running move can take over even if the move did not start from a kept
+    // copy. The proposer has checked that the target's copy is complete.
+    let accepts_move_target = changes.format_version >= V13 && target_kind == FailoverTargetKind::KeptCopy;
+    if !is_usable && !move_to_target.is_some_and(|record| accepts_move_target || record.state.kept_copy_epoch.is_some())
+    {
         return reject(id, format!("there is no complete standby in cell {to}"));
     }
     if !read::cell(changes.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
@@ -279,31 +305,32 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
         return reject(id, reason);
     }
 
-    if let Some(other_move) = running_move.as_ref().filter(|_| switchover.is_none()) {
+    if let Some(other_move) = running_move.as_ref().filter(|_| move_to_target.is_none()) {
         if matches!(other_move.state.step, MoveStep::Switched { .. }) {
             return reject(id, moves::rules::already_moving_reason(id, &other_move.state));
         }
         // The change feed that the other move's copy has been reading ends with this failover, so that copy cannot be
         // reused.
         let other_move =
-            MoveRecord { state: Move { kept_copy: None, ..other_move.state.clone() }, ..other_move.clone() };
-        moves::apply::release_target(changes, (id, Some(&account)), &other_move)?;
+            MoveRecord { state: Move { kept_copy_epoch: None, ..other_move.state.clone() }, ..other_move.clone() };
+        moves::apply::release_target_reservation(changes, (id, Some(&account)), &other_move)?;
     }
 
     let from = account.cell.clone();
     let epoch = running_move.as_ref().map_or(account.epoch, |record| record.state.epoch);
 
-    let epoch = read::recovery_hold(changes.view)?.map_or(epoch, |_| epoch_on_hold(changes, epoch));
+    let epoch = read::recovery_hold(changes.view)?.map_or(epoch, |_| failover_epoch_during_hold(changes, epoch));
     let step = MoveStep::Switched { last_claim_id: changes.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
-    let reservation = switchover.map(|record| record.reserved).unwrap_or_default();
-    let record = MoveRecord { purpose: MovePurpose::Failover, ..moves::apply::new_record(changes, state, reservation) };
+    let reservation = move_to_target.map(|record| record.reserved).unwrap_or_default();
+    let record =
+        MoveRecord { purpose: MovePurpose::Failover, ..moves::apply::new_move_record(changes, state, reservation) };
     if let Some(group) = &account.anti_affinity_group {
         changes.put_anti_affinity(group, &to);
     }
 
-    moves::apply::apply_state(changes, (id, Some(account)), record, Duration::ZERO)?;
-    changes.put_copy(id, &to, None)?;
+    moves::apply::apply_move_state(changes, (id, Some(account)), record, Duration::ZERO)?;
+    changes.put_or_delete_account_copy(id, &to, None)?;
     for page in 0..super::read::failover(changes.view, id, &from)?
         .map_or(0, |earlier_failover| earlier_failover.unsent_page_count)
     {
@@ -313,8 +340,8 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
     let sync_point = copy.and_then(|copy| copy.standby?.sync_point);
     // For a stale copy, mark the list of unsent changes as finished and incomplete. The copy's position may belong to
     // another cell's change feed, so it does not show which changes were sent.
-    let unsent_summary =
-        (successor == Successor::StaleCopy).then(|| (0, Some("the copy was no longer receiving changes".to_owned())));
+    let unsent_count_and_error = (target_kind == FailoverTargetKind::StaleCopy)
+        .then(|| (0, Some("the copy was no longer receiving changes".to_owned())));
 
     let failover = FailoverRecord {
         to,
@@ -323,7 +350,7 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
         sync_point,
         feed_position: None,
         unsent_page_count: 0,
-        unsent_summary,
+        unsent_count_and_error,
     };
 
     changes.put_or_delete_meta(keys::failover(id, &from), Some(&failover));
@@ -332,12 +359,12 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
 
 /// Returns the epoch for a failover while the directory is being recovered. It skips far ahead, because an unresponsive
 /// cell may have reached later epochs than the recovered directory knows, and must not take precedence when it comes
-/// back. The gap grows with time, because that cell may itself have taken over during an earlier recovery from the same
-/// snapshot.
-fn epoch_on_hold(changes: &ChangeSet<'_>, known_epoch: Epoch) -> Epoch {
+/// back. The number of skipped epochs grows with time, because that cell may itself have taken over during an earlier
+/// recovery from the same snapshot.
+fn failover_epoch_during_hold(changes: &ChangeSet<'_>, known_epoch: Epoch) -> Epoch {
     let seconds = if changes.format_version >= V13 { changes.command_time().0 / 1_000 } else { 0 };
-    let gaps = seconds.saturating_sub(known_epoch.0 / EPOCHS_SKIPPED_ON_HOLD).max(1);
-    Epoch(known_epoch.0 + gaps * EPOCHS_SKIPPED_ON_HOLD)
+    let skip_count = seconds.saturating_sub(known_epoch.0 / EPOCHS_SKIPPED_ON_HOLD).max(1);
+    Epoch(known_epoch.0 + skip_count * EPOCHS_SKIPPED_ON_HOLD)
 }
 
 /// Updates the record of a failover, unless its list of unsent changes is complete or another failover has replaced it.
@@ -347,7 +374,8 @@ fn update_failover_record(
     change: impl FnOnce(&mut ChangeSet<'_>, &mut FailoverRecord),
 ) -> Result<(), StoreError> {
     let existing = super::read::failover(changes.view, id, from)?;
-    if let Some(mut record) = existing.filter(|record| record.epoch == epoch && record.unsent_summary.is_none()) {
+    if let Some(mut record) = existing.filter(|record| record.epoch == epoch && record.unsent_count_and_error.is_none())
+    {
         change(changes, &mut record);
         changes.put_or_delete_meta(keys::failover(id, from), Some(&record));
     }

@@ -9,7 +9,7 @@ use crate::{
     limits::standbys::STANDBYS_MAX_V11,
     machine::tests::{DirectoryFixture, account_id, cell_id},
     transfers::{
-        moves::apply::tests::{FINISH, advance, cell_and_epoch, copy_state_in, fleet, start_move},
+        moves::apply::tests::{FINISH_EVENT, apply_move_events, cell_and_epoch, copy_state_in, fixture, start_move},
         standbys::command::StandbyCommand,
     },
 };
@@ -18,75 +18,88 @@ use bulkhead_model::{Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_raft_store::Mutation;
 use bulkhead_transfer::MoveEvent;
 
-fn phase(fleet: &DirectoryFixture, name: &str) -> Option<StandbyPhase> {
-    read::moves::account_copy(&fleet.store, account_id(1), &cell_id(name)).expect("readable")?.standby_phase()
+fn standby_phase(fixture: &DirectoryFixture, name: &str) -> Option<StandbyPhase> {
+    read::moves::account_copy(&fixture.store, account_id(1), &cell_id(name)).expect("readable")?.standby_phase()
 }
 
-fn record_phase(fleet: &mut DirectoryFixture, name: &str, expected: (u64, StandbyPhase), to: StandbyPhase) {
+fn record_phase(fixture: &mut DirectoryFixture, name: &str, expected: (u64, StandbyPhase), to: StandbyPhase) {
     let account = account_id(1);
     let cell = cell_id(name);
     let expected = (Epoch(expected.0), expected.1);
-    fleet.apply_ok(StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: None, last_error: None });
+    fixture.apply_ok(StandbyCommand::RecordStandbyState {
+        account,
+        cell,
+        expected,
+        to,
+        sync_point: None,
+        last_error: None,
+    });
 }
 
-fn fail_over(fleet: &mut DirectoryFixture, to: &str) -> CommandOutcome {
-    fleet.apply(StandbyCommand::FailOver { account: account_id(1), to: cell_id(to) })
+fn fail_over(fixture: &mut DirectoryFixture, to: &str) -> CommandOutcome {
+    fixture.apply(StandbyCommand::FailOver { account: account_id(1), to: cell_id(to) })
 }
 
-/// Returns a fleet in which account 1 is in c1, and has a standby in c2.
-fn with_standby() -> DirectoryFixture {
-    let mut fleet = fleet();
+/// Returns a directory in which account 1 is in c1, and has a standby in c2.
+fn fixture_with_standby() -> DirectoryFixture {
+    let mut fixture = fixture();
     let zero = ResourceAmounts::default();
-    fleet.apply_ok(StandbyCommand::AddStandby {
+    fixture.apply_ok(StandbyCommand::AddStandby {
         account: account_id(1),
         cell: cell_id("c2"),
         observed_load: zero,
         stored_usage: zero,
     });
 
-    record_phase(&mut fleet, "c2", (1, StandbyPhase::Clearing), StandbyPhase::Copying);
-    assert!(fail_over(&mut fleet, "c2").is_err(), "the standby is not complete yet");
-    record_phase(&mut fleet, "c2", (1, StandbyPhase::Copying), StandbyPhase::Following);
-    fleet
+    record_phase(&mut fixture, "c2", (1, StandbyPhase::Clearing), StandbyPhase::Copying);
+    assert!(fail_over(&mut fixture, "c2").is_err(), "the standby is not complete yet");
+    record_phase(&mut fixture, "c2", (1, StandbyPhase::Copying), StandbyPhase::Following);
+    fixture
 }
 
 #[test]
-fn deposed_cell_accepts_nothing_until_it_is_fenced() {
-    let mut fleet = with_standby();
-    fail_over(&mut fleet, "c2").expect("the standby is following");
-    assert_eq!((cell_and_epoch(&fleet), phase(&fleet, "c2")), (("c2".into(), 2), None));
-    advance(&mut fleet, 1, [FINISH]);
+fn unfenced_deposed_cell_refuses_move_failover_and_removal() {
+    let mut fixture = fixture_with_standby();
+    fail_over(&mut fixture, "c2").expect("the standby is following");
+    assert_eq!((cell_and_epoch(&fixture), standby_phase(&fixture, "c2")), (("c2".into(), 2), None));
+    apply_move_events(&mut fixture, 1, [FINISH_EVENT]);
     assert_eq!(
-        (phase(&fleet, "c1"), fleet.cell_record("c1").account_count, fleet.cell_record("c2").account_count),
+        (
+            standby_phase(&fixture, "c1"),
+            fixture.cell_record("c1").account_count,
+            fixture.cell_record("c2").account_count
+        ),
         (Some(StandbyPhase::Deposed), 1, 1)
     );
 
     let remove = StandbyCommand::RemoveStandby { account: account_id(1), cell: cell_id("c1") };
     assert!(
-        start_move(&mut fleet, "c1").is_err() && fail_over(&mut fleet, "c1").is_err() && fleet.apply(remove).is_err()
+        start_move(&mut fixture, "c1").is_err()
+            && fail_over(&mut fixture, "c1").is_err()
+            && fixture.apply(remove).is_err()
     );
 
     // The cell stays deposed even if the account moves again in the meantime.
-    start_move(&mut fleet, "c3").expect("the target has capacity");
-    advance(&mut fleet, 2, [MoveEvent::Fence, MoveEvent::Switch, FINISH]);
-    assert_eq!(phase(&fleet, "c1"), Some(StandbyPhase::Deposed));
+    start_move(&mut fixture, "c3").expect("the target has capacity");
+    apply_move_events(&mut fixture, 2, [MoveEvent::Fence, MoveEvent::Switch, FINISH_EVENT]);
+    assert_eq!(standby_phase(&fixture, "c1"), Some(StandbyPhase::Deposed));
 }
 
 #[test]
 fn failover_aborts_running_move_and_advances_past_its_epochs() {
     for to in ["c2", "c3"] {
-        let mut fleet = with_standby();
-        start_move(&mut fleet, to).expect("the target has capacity");
-        advance(&mut fleet, 1, [MoveEvent::Fence, MoveEvent::Abort { fatal_error: None }]);
-        fail_over(&mut fleet, "c2").expect("the standby was following");
-        advance(&mut fleet, 1, [MoveEvent::Switch]);
-        advance(&mut fleet, 3, [MoveEvent::Resumed, FINISH]);
+        let mut fixture = fixture_with_standby();
+        start_move(&mut fixture, to).expect("the target has capacity");
+        apply_move_events(&mut fixture, 1, [MoveEvent::Fence, MoveEvent::Abort { fatal_error: None }]);
+        fail_over(&mut fixture, "c2").expect("the standby was following");
+        apply_move_events(&mut fixture, 1, [MoveEvent::Switch]);
+        apply_move_events(&mut fixture, 3, [MoveEvent::Resumed, FINISH_EVENT]);
         assert_eq!(
-            (cell_and_epoch(&fleet), copy_state_in(&fleet, "c3")),
+            (cell_and_epoch(&fixture), copy_state_in(&fixture, "c3")),
             (("c2".into(), 4), (to == "c3").then_some(CopyState::Unwanted))
         );
         assert_eq!(
-            [fleet.cell_record("c2").reserved, fleet.cell_record("c3").reserved],
+            [fixture.cell_record("c2").reserved, fixture.cell_record("c3").reserved],
             [ResourceAmounts::default(); 2]
         );
     }
@@ -94,66 +107,69 @@ fn failover_aborts_running_move_and_advances_past_its_epochs() {
 
 #[test]
 fn standby_survives_cancelled_switchover_and_is_rebuilt_after_move() {
-    let mut fleet = with_standby();
-    start_move(&mut fleet, "c2").expect("the target has the standby");
-    advance(&mut fleet, 1, [MoveEvent::Abort { fatal_error: Some("cancelled".into()) }]);
-    advance(&mut fleet, 3, [MoveEvent::Resumed]);
-    assert_eq!(phase(&fleet, "c2"), Some(StandbyPhase::Following));
-    start_move(&mut fleet, "c3").expect("the target has capacity");
-    advance(&mut fleet, 3, [MoveEvent::Fence, MoveEvent::Switch, FINISH]);
-    record_phase(&mut fleet, "c2", (1, StandbyPhase::Following), StandbyPhase::Following);
-    assert_eq!(phase(&fleet, "c2"), Some(StandbyPhase::Clearing), "an outdated update is ignored");
+    let mut fixture = fixture_with_standby();
+    start_move(&mut fixture, "c2").expect("the target has the standby");
+    apply_move_events(&mut fixture, 1, [MoveEvent::Abort { fatal_error: Some("cancelled".into()) }]);
+    apply_move_events(&mut fixture, 3, [MoveEvent::Resumed]);
+    assert_eq!(standby_phase(&fixture, "c2"), Some(StandbyPhase::Following));
+    start_move(&mut fixture, "c3").expect("the target has capacity");
+    apply_move_events(&mut fixture, 3, [MoveEvent::Fence, MoveEvent::Switch, FINISH_EVENT]);
+    record_phase(&mut fixture, "c2", (1, StandbyPhase::Following), StandbyPhase::Following);
+    assert_eq!(standby_phase(&fixture, "c2"), Some(StandbyPhase::Clearing), "an outdated update is ignored");
 }
 
-fn fail_over_to_copy(fleet: &mut DirectoryFixture, to: &str, is_stale: bool) -> CommandOutcome {
-    fleet.apply(StandbyCommand::FailOverToCopy { account: account_id(1), to: cell_id(to), is_stale })
+fn fail_over_to_copy(fixture: &mut DirectoryFixture, to: &str, is_stale: bool) -> CommandOutcome {
+    fixture.apply(StandbyCommand::FailOverToCopy { account: account_id(1), to: cell_id(to), is_stale })
 }
 
 #[test]
 fn kept_copy_takes_over_even_during_move_back() {
     for is_moving_back in [false, true] {
-        let mut fleet = fleet();
-        start_move(&mut fleet, "c2").expect("the target has capacity");
-        assert!(fail_over_to_copy(&mut fleet, "c2", true).is_err(), "the first copy is not complete");
-        advance(&mut fleet, 1, [MoveEvent::Fence, MoveEvent::Switch, FINISH]);
+        let mut fixture = fixture();
+        start_move(&mut fixture, "c2").expect("the target has capacity");
+        assert!(fail_over_to_copy(&mut fixture, "c2", true).is_err(), "the first copy is not complete");
+        apply_move_events(&mut fixture, 1, [MoveEvent::Fence, MoveEvent::Switch, FINISH_EVENT]);
         if is_moving_back {
-            start_move(&mut fleet, "c1").expect("the target has the kept copy");
+            start_move(&mut fixture, "c1").expect("the target has the kept copy");
         }
 
-        assert!(fail_over(&mut fleet, "c1").is_err(), "`FailOver` accepts only standbys");
-        fail_over_to_copy(&mut fleet, "c1", false).expect("the kept copy is following");
-        advance(&mut fleet, 2, [FINISH]);
-        assert_eq!((cell_and_epoch(&fleet), phase(&fleet, "c2")), (("c1".into(), 3), Some(StandbyPhase::Deposed)));
-        assert_eq!(["c1", "c2"].map(|name| fleet.cell_record(name).account_count), [1, 1]);
-        assert_eq!(fleet.cell_record("c1").reserved, ResourceAmounts::default());
-        assert!(fail_over_to_copy(&mut fleet, "c2", true).is_err(), "the deposed cell is not fenced yet");
+        assert!(fail_over(&mut fixture, "c1").is_err(), "`FailOver` accepts only standbys");
+        fail_over_to_copy(&mut fixture, "c1", false).expect("the kept copy is following");
+        apply_move_events(&mut fixture, 2, [FINISH_EVENT]);
+        assert_eq!(
+            (cell_and_epoch(&fixture), standby_phase(&fixture, "c2")),
+            (("c1".into(), 3), Some(StandbyPhase::Deposed))
+        );
+        assert_eq!(["c1", "c2"].map(|name| fixture.cell_record(name).account_count), [1, 1]);
+        assert_eq!(fixture.cell_record("c1").reserved, ResourceAmounts::default());
+        assert!(fail_over_to_copy(&mut fixture, "c2", true).is_err(), "the deposed cell is not fenced yet");
     }
 }
 
 #[test]
 fn unsent_changes_are_unknown_after_failover_to_stale_copy() {
-    let mut fleet = fleet();
+    let mut fixture = fixture();
     for (to, epoch) in [("c2", 1), ("c3", 2)] {
-        start_move(&mut fleet, to).expect("the target has capacity");
-        advance(&mut fleet, epoch, [MoveEvent::Fence, MoveEvent::Switch, FINISH]);
+        start_move(&mut fixture, to).expect("the target has capacity");
+        apply_move_events(&mut fixture, epoch, [MoveEvent::Fence, MoveEvent::Switch, FINISH_EVENT]);
     }
 
-    assert!(fail_over_to_copy(&mut fleet, "c1", false).is_err(), "the copy has stopped following");
-    fail_over_to_copy(&mut fleet, "c1", true).expect("the stale copy is complete");
-    let failover = crate::transfers::standbys::read::failover(&fleet.store, account_id(1), &cell_id("c3"))
+    assert!(fail_over_to_copy(&mut fixture, "c1", false).is_err(), "the copy has stopped following");
+    fail_over_to_copy(&mut fixture, "c1", true).expect("the stale copy is complete");
+    let failover = crate::transfers::standbys::read::failover(&fixture.store, account_id(1), &cell_id("c3"))
         .expect("readable")
         .expect("recorded");
-    assert!(matches!(failover.unsent_summary, Some((0, Some(_)))), "{failover:?}");
+    assert!(matches!(failover.unsent_count_and_error, Some((0, Some(_)))), "{failover:?}");
 }
 
 #[test]
 fn outdated_sync_points_are_ignored() {
-    let record_comparison = |fleet: &mut DirectoryFixture, copy_epoch, at| {
+    let record_sync_point = |fixture: &mut DirectoryFixture, copy_epoch, at| {
         let entry =
             ((account_id(1), cell_id("c2")), (Epoch(copy_epoch), SyncPoint { feed_position: 1, at: Timestamp(at) }));
-        fleet.apply_ok(StandbyCommand::NoteInSync { standbys: vec![entry] });
+        fixture.apply_ok(StandbyCommand::RecordSyncPoints { standbys: vec![entry] });
         Some(
-            read::moves::account_copy(&fleet.store, account_id(1), &cell_id("c2"))
+            read::moves::account_copy(&fixture.store, account_id(1), &cell_id("c2"))
                 .expect("readable")?
                 .standby?
                 .sync_point?
@@ -162,19 +178,19 @@ fn outdated_sync_points_are_ignored() {
         )
     };
 
-    let fleet = &mut with_standby();
+    let fixture = &mut fixture_with_standby();
     assert_eq!(
-        [record_comparison(fleet, 1, 5), record_comparison(fleet, 1, 4), record_comparison(fleet, 2, 6)],
+        [record_sync_point(fixture, 1, 5), record_sync_point(fixture, 1, 4), record_sync_point(fixture, 2, 6)],
         [Some(5); 3]
     );
 
-    record_phase(fleet, "c2", (1, StandbyPhase::Following), StandbyPhase::Clearing);
-    assert_eq!((record_comparison(fleet, 1, 7), phase(fleet, "c2")), (None, Some(StandbyPhase::Clearing)));
+    record_phase(fixture, "c2", (1, StandbyPhase::Following), StandbyPhase::Clearing);
+    assert_eq!((record_sync_point(fixture, 1, 7), standby_phase(fixture, "c2")), (None, Some(StandbyPhase::Clearing)));
 }
 
 #[test]
-fn only_legacy_command_enforces_legacy_limit() {
-    let mut fleet = fleet();
+fn only_legacy_command_enforces_fleet_standby_limit() {
+    let mut fixture = fixture();
     let zero = ResourceAmounts::default();
     let value = format::encode(&CopyRecord::for_standby(Epoch(1), StandbyPhase::Following, None));
     let put = |n| Mutation::Put {
@@ -182,9 +198,9 @@ fn only_legacy_command_enforces_legacy_limit() {
         key: keys::account_copy(account_id(n), &cell_id("c3")),
         value: value.clone(),
     };
-    fleet.store.write((10..).take(STANDBYS_MAX_V11).map(put).collect::<Vec<_>>());
+    fixture.store.write((10..).take(STANDBYS_MAX_V11).map(put).collect::<Vec<_>>());
 
-    let legacy_result = fleet.apply(StandbyCommand::AddStandby {
+    let legacy_result = fixture.apply(StandbyCommand::AddStandby {
         account: account_id(1),
         cell: cell_id("c2"),
         observed_load: zero,
@@ -192,12 +208,12 @@ fn only_legacy_command_enforces_legacy_limit() {
     });
 
     assert!(legacy_result.is_err_and(|rejection| rejection.to_string().contains("limit of 4096 standbys")));
-    fleet.apply_ok(StandbyCommand::AddCheckedStandby {
+    fixture.apply_ok(StandbyCommand::AddStandbyWithoutFleetLimit {
         account: account_id(1),
         cell: cell_id("c2"),
         observed_load: zero,
         stored_usage: zero,
     });
 
-    assert_eq!(phase(&fleet, "c2"), Some(StandbyPhase::Clearing));
+    assert_eq!(standby_phase(&fixture, "c2"), Some(StandbyPhase::Clearing));
 }

@@ -28,12 +28,12 @@ use bulkhead_model::{AccountId, api::cell::AccountLocks, error_text::TransferErr
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceOrder,
-    call::{Call, OrderParams, TransferFailure, UnsentChanges},
+    call::{Call, PresenceOrderParams, TransferFailure, UnsentChanges},
     response::CodedFailure,
     ticket::TicketGrant,
     unsent_writes::{CopyFailures, UnsentCandidate, UnsentWriteSearch},
 };
-use bulkhead_worker::standbys::task::{CopyUnsent, UnsentReport};
+use bulkhead_worker::standbys::task::{CopyUnsentWrites, UnsentWritesReport};
 use bytes::Bytes;
 
 const ON_HOLD_REASON: &str = "waiting until the recovery of the directory has reached every cell";
@@ -51,7 +51,9 @@ pub(super) async fn convert_to_standby(
 ) -> Result<Result<StandbyPhase, TransferFailure>, DirectoryError> {
     let (epoch, is_fenced) = match fence(cx, deposed_client).await {
         Ok(AccountPresence::Fenced { epoch }) => (epoch, true),
-        Ok(AccountPresence::Copy { start_epoch: epoch } | AccountPresence::Absent { after: epoch }) => (epoch, false),
+        Ok(AccountPresence::Copy { start_epoch: epoch } | AccountPresence::Absent { last_epoch: epoch }) => {
+            (epoch, false)
+        }
         Ok(serving @ AccountPresence::Serving { .. }) => {
             return Ok(Err(transient_failure(serving).in_cell(&deposed_client.cell)));
         }
@@ -66,14 +68,14 @@ pub(super) async fn convert_to_standby(
     drop(view);
 
     let started_at = cx.env.clock.wall_time();
-    let depose_future = async {
+    let conversion = async {
         if is_purged {
-            check_unlocked(cx, deposed_client).await?;
+            check_no_object_locks(cx, deposed_client).await?;
         }
 
-        let unsent_summary = match &last_failover.record {
-            Some(FailoverRecord { unsent_summary: Some(unsent), .. }) => Some(unsent.clone()),
-            Some(record) => Some(list_unsent(cx, deposed_client, record).await?),
+        let unsent_count_and_error = match &last_failover.record {
+            Some(FailoverRecord { unsent_count_and_error: Some(unsent), .. }) => Some(unsent.clone()),
+            Some(record) => Some(record_unsent_changes(cx, deposed_client, record).await?),
             None => None,
         };
 
@@ -105,15 +107,15 @@ pub(super) async fn convert_to_standby(
             .map_err(transient_failure)?;
         drop(view);
 
-        let has_sent_all = last_failover.has_all_sent_changes && unsent_summary == Some((0, None));
-        if is_fenced && !has_sent_all && !is_purged {
+        let has_no_unsent_changes = last_failover.has_no_later_loss && unsent_count_and_error == Some((0, None));
+        if is_fenced && !has_no_unsent_changes && !is_purged {
             let is_written_off =
                 cx.cell_admin.admin_addresses(&deposed_client.cell).map_err(transient_failure)?.is_none();
             let no_serving_cell_error = || {
                 if is_written_off {
                     return transient_failure(format!(
                         "no cell serves the account; {}",
-                        copy_out_advice(deposed_client.account)
+                        restore_service_advice(deposed_client.account)
                     ));
                 }
 
@@ -139,10 +141,10 @@ pub(super) async fn convert_to_standby(
             last_failover.record.as_ref().is_some_and(|record| record.to == serving_client.cell)
         });
 
-        // If there are no unsent changes, the deposed cell has the same data as the standby had, and can follow the
-        // account from that position.
-        let served_from = match serving_client.filter(|_| has_sent_all) {
-            Some(serving_client) => Some(serving_client.status().await?.first_served_entry),
+        // If there are no unsent changes, the deposed cell has the same data as the standby had at the failover. It can
+        // therefore follow the serving cell's change feed from the first entry after the failover.
+        let first_entry_after_failover = match serving_client.filter(|_| has_no_unsent_changes) {
+            Some(serving_client) => Some(serving_client.status().await?.first_feed_entry_as_owner),
             None => None,
         };
 
@@ -157,29 +159,33 @@ pub(super) async fn convert_to_standby(
             .map_err(transient_failure)?;
         }
 
-        // Dismiss the report of lost changes only if the cell was fenced. Otherwise it already had a copy, which was
-        // not searched for unsent writes, and which is compared with the account before it is rebuilt.
+        // Record that this copy is safe to discard despite the account's lost changes, but only if the account was
+        // fenced here. Otherwise the cell already had a copy, which was not searched for unsent writes, and which is
+        // compared with the account before it is rebuilt.
         if is_fenced && !is_purged {
-            lost_changes::dismiss_losses(cx, deposed_client.account, &deposed_client.cell, started_at)
+            lost_changes::mark_safe_to_discard(cx, deposed_client.account, &deposed_client.cell, started_at)
                 .await
                 .map_err(transient_failure)?;
         }
 
         if is_fenced {
-            let parameters = OrderParams { first_served_entry: served_from.unwrap_or(0), ..OrderParams::default() };
-            deposed_client.send_order(PresenceOrder::Keep { epoch }, parameters).await?;
+            let parameters = PresenceOrderParams {
+                first_feed_entry_as_owner: first_entry_after_failover.unwrap_or(0),
+                ..PresenceOrderParams::default()
+            };
+            deposed_client.change_presence(PresenceOrder::KeepAsCopy { epoch }, parameters).await?;
             FailPoint::MoveStep.hit();
         }
 
-        Ok(if served_from.is_some() { StandbyPhase::Copying } else { StandbyPhase::Clearing })
+        Ok(if first_entry_after_failover.is_some() { StandbyPhase::Copying } else { StandbyPhase::Clearing })
     };
 
-    Ok(depose_future.await)
+    Ok(conversion.await)
 }
 
-/// Fails if the deposed cell has object locks of a purged account. The purge checked only the locks in the cell that
-/// served the account.
-async fn check_unlocked(cx: &Context, deposed_client: &CellClient) -> Result<(), TransferFailure> {
+/// Fails if the deposed cell has locked objects of a purged account. The purge checked only the object locks in the
+/// cell that served the account.
+async fn check_no_object_locks(cx: &Context, deposed_client: &CellClient) -> Result<(), TransferFailure> {
     let account = deposed_client.account;
     let cell = &deposed_client.cell;
     let is_absent = matches!(deposed_client.status().await?.presence, AccountPresence::Absent { .. });
@@ -196,11 +202,11 @@ async fn check_unlocked(cx: &Context, deposed_client: &CellClient) -> Result<(),
 
     Err(transient_failure(format!(
         "the account was purged, but this cell keeps its data until the object locks expire; {}",
-        copy_out_advice(account)
+        restore_service_advice(account)
     )))
 }
 
-fn copy_out_advice(account: AccountId) -> String {
+fn restore_service_advice(account: AccountId) -> String {
     format!(
         "to serve it again, copy it out of this cell with `bulkhead account standby add {account} --to CELL`, then run \
          `bulkhead account failover {account} --to CELL --force`"
@@ -217,21 +223,21 @@ async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<AccountPrese
 
     // Do not fence a later epoch during a recovery, because the recovered directory may not know yet that the account
     // has failed back to this cell.
-    if read::is_on_hold(&view).map_err(transient_failure)? && copy.as_ref().is_none_or(|copy| copy.first_epoch < epoch)
+    if read::is_on_hold(&view).map_err(transient_failure)? && copy.as_ref().is_none_or(|copy| copy.start_epoch < epoch)
     {
         return Err(transient_failure(ON_HOLD_REASON));
     }
 
-    let is_current = match read::account(&view, deposed_client.account).map_err(transient_failure)? {
+    let may_own_account = match read::account(&view, deposed_client.account).map_err(transient_failure)? {
         _ if cx.cell_admin.admin_addresses(&deposed_client.cell).map_err(transient_failure)?.is_none() => false,
         Some(record) => record.cell == deposed_client.cell,
         // The directory has no record of the account, but a failover of a written-off account may be in progress. It
         // activates the copy at a much higher epoch before it adds the account to the directory.
-        None => copy.is_none_or(|copy| copy.first_epoch.0 + EPOCHS_SKIPPED_ON_RESTORE < epoch.0),
+        None => copy.is_none_or(|copy| copy.start_epoch.0 + EPOCHS_SKIPPED_ON_RESTORE < epoch.0),
     };
 
     drop(view);
-    if is_current {
+    if may_own_account {
         let account = deposed_client.account;
         let cell = &deposed_client.cell;
         return Err(transient_failure(format!(
@@ -240,20 +246,17 @@ async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<AccountPrese
         )));
     }
 
-    let status = deposed_client.send_order(PresenceOrder::Fence { epoch }, OrderParams::default()).await?;
+    let status = deposed_client.change_presence(PresenceOrder::Fence { epoch }, PresenceOrderParams::default()).await?;
     FailPoint::MoveStep.hit();
     Ok(status.presence)
 }
 
 /// Copies the deposed cell's unsent writes. Succeeds only if the serving cell then has all of its versions and
 /// messages.
-pub(super) async fn save_unsent_writes(
-    cx: &Context,
-    rescue_pass: UnsentWriteSearch<'_>,
-) -> Result<(), TransferFailure> {
-    let account = rescue_pass.deposed_cell.account;
-    let cell = rescue_pass.deposed_cell.cell.clone();
-    let reason = match copy_unsent_writes(cx, rescue_pass).await {
+pub(super) async fn save_unsent_writes(cx: &Context, search: UnsentWriteSearch<'_>) -> Result<(), TransferFailure> {
+    let account = search.deposed_cell.account;
+    let cell = search.deposed_cell.cell.clone();
+    let reason = match copy_unsent_writes(cx, search).await {
         Ok(None) => return Ok(()),
         Ok(Some(failures)) => failures.describe("unsent write"),
         Err(CodedFailure { failure: TransferFailure::Permanent(reason), .. }) => {
@@ -268,10 +271,10 @@ pub(super) async fn save_unsent_writes(
     if let Some(copy) = copy.filter(|copy| copy.last_error.as_ref() != Some(&reason)) {
         tracing::warn!(%account, %cell, why = reason, "keeping the account's data in its previous cell, because some \
             versions exist only there");
-        let expected = (copy.first_epoch, StandbyPhase::Deposed);
+        let expected = (copy.start_epoch, StandbyPhase::Deposed);
         let to = StandbyPhase::Deposed;
         let last_error = Some(reason.clone());
-        let command = StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: None, last_error };
+        let command = StandbyCommand::RecordStandbyState { account, cell, expected, to, sync_point: None, last_error };
         propose(cx, command).await.map_err(transient_failure)?;
     }
 
@@ -281,16 +284,17 @@ pub(super) async fn save_unsent_writes(
 
 /// Copies all unsent writes to the serving cell, and returns the failures, if any.
 ///
-/// Each page is confirmed before the next one, because nodes remember only a limited number of consumed queue messages.
+/// The arrival of each page is confirmed before the next page is copied. A copied queue message may be consumed in the
+/// meantime, and the serving cell's nodes remember only a limited number of consumed messages.
 pub async fn copy_unsent_writes(
     cx: &Context,
-    mut rescue_pass: UnsentWriteSearch<'_>,
+    mut search: UnsentWriteSearch<'_>,
 ) -> Result<Option<CopyFailures>, CodedFailure> {
     let mut failures = None;
     loop {
-        let task = CopyUnsent { search: rescue_pass.cursor.clone(), failed_over_at: rescue_pass.failed_over_at };
-        let Some(missing_writes) = rescue_pass.next_missing().await? else { return Ok(failures) };
-        let page_failures = copy_page(cx, &rescue_pass, task, missing_writes).await?;
+        let task = CopyUnsentWrites { cursor: search.cursor.clone(), failed_over_at: search.failed_over_at };
+        let Some(missing_writes) = search.next_missing_candidates().await? else { return Ok(failures) };
+        let page_failures = copy_page(cx, &search, task, missing_writes).await?;
         failures = failures.into_iter().chain(page_failures).reduce(CopyFailures::combine);
     }
 }
@@ -298,26 +302,28 @@ pub async fn copy_unsent_writes(
 /// Runs a worker job that copies `missing_writes`, and then confirms with the serving cell that they have arrived.
 async fn copy_page(
     cx: &Context,
-    rescue_pass: &UnsentWriteSearch<'_>,
-    task: CopyUnsent,
+    search: &UnsentWriteSearch<'_>,
+    task: CopyUnsentWrites,
     mut missing_writes: Vec<UnsentCandidate>,
 ) -> Result<Option<CopyFailures>, CodedFailure> {
-    let account = rescue_pass.serving_cell.account;
-    let serving_cell = &rescue_pass.serving_cell.cell;
+    let account = search.serving_cell.account;
+    let serving_cell = &search.serving_cell.cell;
     for _ in 0..UNSENT_PAGE_COPY_ATTEMPTS {
         if missing_writes.is_empty() {
             break;
         }
 
-        let send_grant = rescue_pass
+        let deposed_cell_grant = search
             .deposed_cell
             .expelled_node()
-            .map_or(TicketGrant::SendUnsent, |node| TicketGrant::SendExpelled { node });
-        let grants = [(&rescue_pass.deposed_cell.cell, send_grant), (serving_cell, TicketGrant::ReceiveUnsent)];
-        missing_writes = match jobs::job_between_cells(cx, account, grants, task.clone()).finish_with_code().await? {
-            UnsentReport::Complete => rescue_pass.find_missing_on_all_nodes(missing_writes).await?,
-            UnsentReport::Incomplete(failures) => return Ok(Some(failures)),
-        };
+            .map_or(TicketGrant::SendUnsentWrites, |node| TicketGrant::SendFromExpelledNode { node });
+        let grants =
+            [(&search.deposed_cell.cell, deposed_cell_grant), (serving_cell, TicketGrant::ReceiveUnsentWrites)];
+        missing_writes =
+            match jobs::create_job_between_cells(cx, account, grants, task.clone()).run_with_error_code().await? {
+                UnsentWritesReport::Complete => search.find_missing_on_all_nodes(missing_writes).await?,
+                UnsentWritesReport::Incomplete(failures) => return Ok(Some(failures)),
+            };
     }
 
     Ok(missing_writes.first().map(|UnsentCandidate { name, .. }| CopyFailures {
@@ -331,7 +337,7 @@ async fn copy_page(
 
 /// Records in the directory the changes that the standby had not received. Returns their number, and the reason if the
 /// list is incomplete.
-async fn list_unsent(
+async fn record_unsent_changes(
     cx: &Context,
     deposed_client: &CellClient,
     record: &FailoverRecord,
@@ -356,9 +362,9 @@ async fn list_unsent(
 
     // The account is fenced, so its change feed no longer grows and this loop terminates.
     while let Some(position) = next_position.take() {
-        let changes = match deposed_client.call(&Call::Unsent { position }).await {
-            Ok(UnsentChanges { changes, next: following_position }) => {
-                next_position = following_position;
+        let changes = match deposed_client.call(&Call::ListUnsentChanges { position }).await {
+            Ok(UnsentChanges { changes, next: next_page_position }) => {
+                next_position = next_page_position;
                 changes
             }
             Err(TransferFailure::Permanent(reason)) => {
@@ -372,7 +378,7 @@ async fn list_unsent(
         if page >= UNSENT_PAGES_MAX && !changes.is_empty() {
             incomplete_reason = Some("only the oldest changes are listed".into());
         } else if !changes.is_empty() {
-            propose(cx, StandbyCommand::NoteUnsent { account, from: from(), epoch, page, changes })
+            propose(cx, StandbyCommand::RecordUnsentChangePage { account, from: from(), epoch, page, changes })
                 .await
                 .map_err(transient_failure)?;
             page += 1;
@@ -381,7 +387,7 @@ async fn list_unsent(
 
     tracing::warn!(%account, cell = %deposed_client.cell, unsent = count, why = incomplete_reason, "the account's \
         previous cell is back after a failover");
-    let command = StandbyCommand::EndUnsent {
+    let command = StandbyCommand::FinishUnsentChangeList {
         account,
         from: from(),
         epoch,

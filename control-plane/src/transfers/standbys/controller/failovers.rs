@@ -11,7 +11,7 @@ use crate::{
         DirectoryError, read,
         record::moves::{MovePurpose, MoveRecord},
     },
-    limits::{MOVE_RETRY_PAUSE, REPORT_FAILURE_AFTER},
+    limits::{MOVE_RETRY_PAUSE, STALL_REPORT_AFTER},
     transfers::{
         moves::{self, command::MoveCommand},
         standbys::{
@@ -27,7 +27,7 @@ use bulkhead_model::AccountId;
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, MoveEvent, MoveStep, PresenceOrder,
-    call::{AccountStatus, Call, OrderParams, TransferFailure},
+    call::{AccountStatus, Call, PresenceOrderParams, TransferFailure},
     series::ImportSeries,
 };
 
@@ -59,10 +59,13 @@ pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
                     .iter()
                     .for_each(|finished_move| moves::plan::log_move_result(account, &finished_move.state));
             }
-            Err(failure) if record.last_error.is_none() && cx.env.clock.now() >= started_at + REPORT_FAILURE_AFTER => {
+            Err(failure) if record.last_error.is_none() && cx.env.clock.now() >= started_at + STALL_REPORT_AFTER => {
                 let last_error = Some(failure.to_string());
-                moves::plan::propose(cx, MoveCommand::NoteMove { account, last_error, expected_pause_ms: None })
-                    .await?;
+                moves::plan::propose(
+                    cx,
+                    MoveCommand::RecordMoveProgress { account, last_error, expected_pause_ms: None },
+                )
+                .await?;
             }
             Err(_) => tokio::time::sleep(MOVE_RETRY_PAUSE).await,
         }
@@ -80,7 +83,7 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
     if let AccountPresence::Fenced { epoch } = status.presence
         && epoch <= state.epoch
     {
-        status = target.send_order(PresenceOrder::Keep { epoch }, OrderParams::default()).await?;
+        status = target.change_presence(PresenceOrder::KeepAsCopy { epoch }, PresenceOrderParams::default()).await?;
     }
 
     if let AccountPresence::Copy { start_epoch: copy_epoch } = status.presence {
@@ -91,18 +94,18 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
 
         // Stop all running imports before listing the buckets and keys. Otherwise a worker that can still reach the old
         // cell could import a deleted bucket or key afterwards.
-        let series = ImportSeries::begin(target, copy_epoch).await?;
-        let drop_call =
-            names::build_drop_deleted_call(cx, target, target.call(&Call::Holdings).await?, copy_epoch).await?;
-        series.check(target, &target.call::<AccountStatus>(&drop_call).await?)?;
+        let import_series = ImportSeries::begin(target, copy_epoch).await?;
+        let delete_call =
+            names::prepare_delete_call(cx, target, target.call(&Call::GetInventory).await?, copy_epoch).await?;
+        import_series.check(target, &target.call::<AccountStatus>(&delete_call).await?)?;
         FailPoint::MoveStep.hit();
 
         let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);
         let failover = failover.map_err(transient_failure)?;
-        // A stale copy was not following the old cell. It is recognized by its list of unsent changes, which is marked
-        // as finished when the failover is recorded.
+        // A stale copy was not following the old cell. It can be recognised by its list of unsent changes, which only a
+        // failover to a stale copy marks as finished before the activation.
         let followed_cell =
-            failover.as_ref().filter(|failover| failover.unsent_summary.is_none()).map(|_| state.from.clone());
+            failover.as_ref().filter(|failover| failover.unsent_count_and_error.is_none()).map(|_| state.from.clone());
         let source =
             ActivationSource::Copy { sync_point: failover.and_then(|failover| failover.sync_point), followed_cell };
         status = activation::activate_copy(cx, target, source, copy_epoch, state.current_owner().1, last_claim).await?;
@@ -112,18 +115,25 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
     if !matches!(status.presence, AccountPresence::Serving { .. }) {
         return Err(transient_failure(status.presence).in_cell(&target.cell));
     }
-    names::import_into_directory(cx, &target.cell, &target.call(&Call::Holdings).await?)
+    names::import_into_directory(cx, &target.cell, &target.call(&Call::GetInventory).await?)
         .await
         .map_err(transient_failure)?;
 
     // Send the current quota and limits, because they may have changed since they were copied.
     deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(transient_failure)?;
-    names::release_unused_names(cx, target, target.call(&Call::Holdings).await?, (last_claim, record.started_at))
-        .await
-        .map_err(transient_failure)?;
+    names::release_missing_names_and_keys(
+        cx,
+        target,
+        target.call(&Call::GetInventory).await?,
+        (last_claim, record.started_at),
+    )
+    .await
+    .map_err(transient_failure)?;
 
     let from = state.from.clone();
     let epoch = state.epoch;
     let position = status.position.to_vec();
-    propose(cx, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient_failure)
+    propose(cx, StandbyCommand::RecordFailoverPosition { account, from, epoch, position })
+        .await
+        .map_err(transient_failure)
 }

@@ -1,11 +1,11 @@
 //! Maintains a standby (a continuously updated copy of an account in another region): prepares both cells, runs a
 //! worker job that sends the changes, and records a comparison of their digests every minute.
 
+pub mod change_source;
 mod deposed;
 mod failovers;
 #[cfg(test)]
 mod tests;
-pub mod transfer;
 mod update_job;
 pub mod workers;
 pub mod written_off;
@@ -22,7 +22,7 @@ use crate::{
         read,
         record::moves::{CopyRecord, CopyState, StandbyPhase},
     },
-    limits::{POLL_PAUSE, REPORT_FAILURE_AFTER},
+    limits::{POLL_INTERVAL, STALL_REPORT_AFTER},
     transfers::moves::{
         self,
         command::MoveCommand,
@@ -46,10 +46,10 @@ use update_job::UpdateJob;
 use workers::PendingSyncPoints;
 
 pub async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
-    let is_transition =
-        !matches!(&command, StandbyCommand::NoteStandby { expected: (_, phase), to, .. } if phase == to);
+    let changes_phase =
+        !matches!(&command, StandbyCommand::RecordStandbyState { expected: (_, phase), to, .. } if phase == to);
     cx.directory.propose(command).await?;
-    if is_transition {
+    if changes_phase {
         FailPoint::MoveStep.hit();
     }
     Ok(())
@@ -63,9 +63,9 @@ struct ObservedStandby {
     location: Option<(CellId, Epoch)>,
     is_purged: bool,
     /// The account was lost and restored after this standby was added.
-    predates_loss: bool,
+    predates_account_loss: bool,
     is_moving: bool,
-    awaits_transfer: bool,
+    awaits_source_change: bool,
 }
 
 fn observe_standby(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<ObservedStandby>, DirectoryError> {
@@ -77,28 +77,29 @@ fn observe_standby(cx: &Context, account: AccountId, cell: &CellId) -> Result<Op
     };
 
     let location = read::account(&view, account)?.map(|account_record| (account_record.cell, account_record.epoch));
-    let predates_loss = location.as_ref().is_some_and(|(_, epoch)| record.predates_loss(*epoch));
+    let predates_account_loss = location.as_ref().is_some_and(|(_, epoch)| record.predates_account_loss(*epoch));
     let running_move = read::moves::running_move(&view, account)?;
     Ok(Some(ObservedStandby {
         record,
         location,
-        predates_loss,
+        predates_account_loss,
         is_purged: read::tombstones::purged_account(&view, account)?.is_some(),
         is_moving: running_move.is_some(),
-        awaits_transfer: running_move
-            .is_some_and(|running_move| transfer::is_transfer_expected(&running_move, cx.env.clock.wall_time())),
+        awaits_source_change: running_move.is_some_and(|running_move| {
+            change_source::is_source_change_expected(&running_move, cx.env.clock.wall_time())
+        }),
     }))
 }
 
 /// Waits until a standby's record or account changes, or one of its cells is written off.
 async fn wait_for_change(
     cx: &Context,
-    (account_client, copy_client): (&CellClient, &CellClient),
+    (serving_client, copy_client): (&CellClient, &CellClient),
     observed: &ObservedStandby,
 ) -> Result<(), CellError> {
     let mut watch = cx.directory.watch_account(copy_client.account);
     while observe_standby(cx, copy_client.account, &copy_client.cell)?.as_ref() == Some(observed)
-        && cx.cell_admin.transfer_addresses(&account_client.cell)?.is_some()
+        && cx.cell_admin.transfer_addresses(&serving_client.cell)?.is_some()
         && cx.cell_admin.admin_addresses(&copy_client.cell)?.is_some()
     {
         watch.changed().await;
@@ -110,12 +111,19 @@ async fn wait_for_change(
 async fn maintain_standby(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
-    inspection_permits: &Semaphore,
-    comparisons: &PendingSyncPoints,
+    verification_permits: &Semaphore,
+    pending_sync_points: &PendingSyncPoints,
 ) -> Result<(), CellError> {
-    let prover = DiscardProver::new(cx, inspection_permits);
-    let mut maintainer =
-        StandbyMaintainer { cx, account, cell, prover, comparisons, update_job: None, is_pinned: false };
+    let discard_prover = DiscardProver::new(cx, verification_permits);
+    let mut maintainer = StandbyMaintainer {
+        cx,
+        account,
+        cell,
+        discard_prover,
+        pending_sync_points,
+        update_job: None,
+        is_feed_retained: false,
+    };
     let mut failure_streak = FailureStreak::default();
     while let Some(observed) = observe_standby(cx, account, cell)? {
         let Err(failure) = maintainer.step(&observed).await? else {
@@ -123,8 +131,8 @@ async fn maintain_standby(
             continue;
         };
 
-        // While a standby is merely waiting, only its first error is recorded. Otherwise every new error is recorded,
-        // because it tells the operator why the standby is kept, and what to do.
+        // If the standby is copying, following or deposed, and its account exists, record only the first error.
+        // Otherwise record every new error, because it tells the operator why the copy is not deleted, and what to do.
         let should_record = match observed.record.standby_phase().filter(|_| observed.location.is_some()) {
             Some(StandbyPhase::Clearing) | None => observed.record.last_error != Some(failure.to_string()),
             Some(StandbyPhase::Deposed | StandbyPhase::Copying | StandbyPhase::Following) => {
@@ -154,36 +162,37 @@ fn last_sync_point(observed: &ObservedStandby) -> Option<SyncPoint> {
     observed.record.standby?.sync_point
 }
 
-/// Prepares both cells for a new job, and stops earlier ones.
-async fn prepare(
+/// Prepares both cells for a new update job, and stops earlier jobs.
+async fn prepare_update_job(
     cx: &Context,
     observed: &ObservedStandby,
-    account_client: &CellClient,
+    serving_client: &CellClient,
     copy_client: &CellClient,
 ) -> Result<ImportSeries, TransferFailure> {
     let transient = |failure: TransferFailure| TransferFailure::Transient(failure.to_string());
-    if let Some(other_cell) = unexpected_source(cx, observed, account_client, copy_client)
+    if let Some(other_cell) = find_unexpected_source(cx, observed, serving_client, copy_client)
         .await
         .map_err(|error| TransferFailure::Transient(error.to_string()))?
     {
         return Err(TransferFailure::Permanent(format!("the standby has been following cell {other_cell}")));
     }
 
-    let status = standby::prepare(account_client, copy_client, observed.record.first_epoch).await.map_err(transient)?;
+    let status = standby::prepare(serving_client, copy_client, observed.record.start_epoch).await.map_err(transient)?;
     if status.next_feed_entry.is_none() && observed.record.standby_phase() == Some(StandbyPhase::Following) {
         return Err(
             TransferFailure::Permanent("the standby's cell has lost its copy".into()).in_cell(&copy_client.cell)
         );
     }
-    ImportSeries::begin(copy_client, observed.record.first_epoch).await.map_err(transient)
+    ImportSeries::begin(copy_client, observed.record.start_epoch).await.map_err(transient)
 }
 
-/// Returns the cell that the standby has been following, if that is not the account's cell and it is unreachable or has
-/// lost changes. A recovered directory may not know that the account had moved to that cell.
-async fn unexpected_source(
+/// Returns the cell that the standby has been following, if that cell is not the account's cell and is either
+/// unreachable or has been through a cell recovery. A recovered directory may not know that the account had moved to
+/// that cell.
+async fn find_unexpected_source(
     cx: &Context,
     observed: &ObservedStandby,
-    account_client: &CellClient,
+    serving_client: &CellClient,
     copy_client: &CellClient,
 ) -> Result<Option<CellId>, CellError> {
     let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(DirectoryError::from)?;
@@ -191,7 +200,7 @@ async fn unexpected_source(
     if needs_check
         && observed.record.standby_phase() == Some(StandbyPhase::Following)
         && let Some(source) = cx.cell_admin.source_of_copy(&copy_client.cell, copy_client.account).await?
-        && source != account_client.cell
+        && source != serving_client.cell
         && !matches!(cx.cell_admin.latest_recovery(&source).await, Ok(None))
     {
         return Ok(Some(source));
@@ -204,13 +213,13 @@ struct StandbyMaintainer<'a> {
     cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
-    prover: DiscardProver<'a>,
-    comparisons: &'a PendingSyncPoints,
+    discard_prover: DiscardProver<'a>,
+    pending_sync_points: &'a PendingSyncPoints,
     /// The job that updates the standby. `None` after a failure.
     update_job: Option<UpdateJob>,
     /// Whether the account's cell has confirmed, since the job started, that it retains its change feed for the
     /// standby.
-    is_pinned: bool,
+    is_feed_retained: bool,
 }
 
 type StepResult = Result<Result<(), TransferFailure>, CellError>;
@@ -226,8 +235,8 @@ impl StandbyMaintainer<'_> {
         let Some(phase) = observed.record.standby_phase() else { return Ok(()) };
         let account = self.account;
         let cell = self.cell.clone();
-        let expected = (observed.record.first_epoch, phase);
-        propose(self.cx, StandbyCommand::NoteStandby { account, cell, expected, to, in_sync: sync_point, last_error })
+        let expected = (observed.record.start_epoch, phase);
+        propose(self.cx, StandbyCommand::RecordStandbyState { account, cell, expected, to, sync_point, last_error })
             .await
     }
 
@@ -235,7 +244,7 @@ impl StandbyMaintainer<'_> {
         let cx = self.cx;
         let account = self.account;
         let phase = observed.record.standby_phase();
-        let account_client = match &observed.location {
+        let serving_client = match &observed.location {
             Some((current_cell, _)) => cx.cell_admin.transfer_client(current_cell, account).await?,
             None => None,
         };
@@ -244,59 +253,61 @@ impl StandbyMaintainer<'_> {
         let update_job =
             self.update_job.take().filter(|_| matches!(phase, Some(StandbyPhase::Copying | StandbyPhase::Following)));
         let (Some(phase), Some(copy_client)) = (phase, &copy_client) else {
-            return self.delete(observed, account_client, copy_client).await;
+            return self.remove_standby(observed, serving_client, copy_client).await;
         };
 
-        let account_client = match account_client {
+        let serving_client = match serving_client {
             _ if phase == StandbyPhase::Deposed => {
-                return match deposed::convert_to_standby(cx, copy_client, account_client.as_ref()).boxed().await? {
+                return match deposed::convert_to_standby(cx, copy_client, serving_client.as_ref()).boxed().await? {
                     Ok(next_phase) => Ok(Ok(self.record_phase(observed, next_phase, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
             }
-            Some(account_client) => account_client,
+            Some(serving_client) => serving_client,
             None => match client_for_returned_cell(cx, account).boxed().await {
-                Ok(Some(returned_client)) if phase == StandbyPhase::Copying => returned_client,
+                Ok(Some(returned_cell_client)) if phase == StandbyPhase::Copying => returned_cell_client,
                 Ok(Some(_)) if observed.is_purged => return Ok(Err(discards::locked_copy_error(copy_client))),
                 // A purged account's standby is deleted, because its copy of the account key must not outlive the
                 // account.
-                Ok(None) if observed.is_purged => return self.delete(observed, None, Some(copy_client.clone())).await,
+                Ok(None) if observed.is_purged => {
+                    return self.remove_standby(observed, None, Some(copy_client.clone())).await;
+                }
                 Ok(_) => return Ok(Err(discards::last_copy_error(account, self.cell))),
                 Err(failure) => return Ok(Err(failure)),
             },
         };
 
-        if observed.predates_loss {
+        if observed.predates_account_loss {
             if phase != StandbyPhase::Clearing {
                 return Ok(Ok(self.record_phase(observed, StandbyPhase::Clearing, None, None).await?));
             }
-            return Ok(Err(discards::predates_loss_error(copy_client, &account_client.cell)));
+            return Ok(Err(discards::predates_account_loss_error(copy_client, &serving_client.cell)));
         }
 
-        if phase == StandbyPhase::Clearing && observed.awaits_transfer {
-            tokio::time::sleep(POLL_PAUSE).await;
+        if phase == StandbyPhase::Clearing && observed.awaits_source_change {
+            tokio::time::sleep(POLL_INTERVAL).await;
             return Ok(Ok(()));
         }
 
         if phase == StandbyPhase::Clearing {
-            return match self.clear(observed, Some(&account_client), Some(copy_client)).await? {
+            return match self.delete_copy_if_safe(observed, Some(&serving_client), Some(copy_client)).await? {
                 Ok(true) => Ok(Ok(self.record_phase(observed, StandbyPhase::Copying, None, None).await?)),
                 other_result => Ok(other_result.map(drop)),
             };
         }
 
         let mut update_job =
-            match update_job.filter(|job| job.can_continue(&account_client.cell, observed.record.first_epoch)) {
+            match update_job.filter(|job| job.can_continue(&serving_client.cell, observed.record.start_epoch)) {
                 Some(update_job) => update_job,
-                None => match prepare(cx, observed, &account_client, copy_client).boxed().await {
+                None => match prepare_update_job(cx, observed, &serving_client, copy_client).boxed().await {
                     Ok(_) if observe_standby(cx, account, self.cell)?.as_ref() != Some(observed) => return Ok(Ok(())),
                     Ok(series) => {
-                        self.is_pinned = false;
-                        UpdateJob::start(cx, (&account_client, copy_client), series)
+                        self.is_feed_retained = false;
+                        UpdateJob::start(cx, (&serving_client, copy_client), series)
                     }
                     Err(failure) => {
                         return self
-                            .record_outcome(observed, phase, (&account_client, copy_client), Err(failure))
+                            .record_job_result(observed, phase, (&serving_client, copy_client), Err(failure))
                             .boxed()
                             .await;
                     }
@@ -305,44 +316,48 @@ impl StandbyMaintainer<'_> {
 
         let outcome = tokio::select! {
             biased;
-            changed = wait_for_change(cx, (&account_client, copy_client), observed) => changed.map(|()| None)?,
+            changed = wait_for_change(cx, (&serving_client, copy_client), observed) => changed.map(|()| None)?,
             outcome = update_job.next_sync_point(&cx.env.clock) => Some(outcome),
         };
 
         self.update_job = outcome.as_ref().is_none_or(Result::is_ok).then_some(update_job);
         let Some(outcome) = outcome else { return Ok(Ok(())) };
-        self.record_outcome(observed, phase, (&account_client, copy_client), outcome).boxed().await
+        self.record_job_result(observed, phase, (&serving_client, copy_client), outcome).boxed().await
     }
 
     /// Records the job's progress or failure.
-    async fn record_outcome(
+    async fn record_job_result(
         &mut self,
         observed: &ObservedStandby,
         phase: StandbyPhase,
-        (account_client, copy_client): (&CellClient, &CellClient),
+        (serving_client, copy_client): (&CellClient, &CellClient),
         outcome: Result<Option<SyncPoint>, TransferFailure>,
     ) -> StepResult {
         let cx = self.cx;
         let account = self.account;
-        if matches!(outcome, Ok(Some(_))) && !self.is_pinned {
-            // Pin the standby's change feed consumer, which also keeps the cell's own endpoint from serving the
-            // account. The pin may be missing for a copy that a switchover left behind.
-            if let Err(reason) =
-                account_client.call::<()>(&Call::Pin { feed_consumer: copy_client.feed_consumer_name() }).await
+        if matches!(outcome, Ok(Some(_))) && !self.is_feed_retained {
+            // Make the account's cell retain its change feed for the standby indefinitely. This also keeps the cell
+            // endpoint from serving the account. It may not have been done yet if the standby's cell was the source of
+            // a switchover (a planned move to a standby).
+            if let Err(reason) = serving_client
+                .call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: copy_client.feed_consumer_name() })
+                .await
             {
                 self.update_job = None;
                 return Ok(Err(TransferFailure::Transient(reason.to_string())));
             }
 
-            self.is_pinned = true;
+            self.is_feed_retained = true;
         }
 
-        let is_routine = phase == StandbyPhase::Following
+        let can_defer_recording = phase == StandbyPhase::Following
             && last_sync_point(observed).is_some()
             && observed.record.last_error.is_none();
         match outcome {
-            Ok(Some(sync_point)) if is_routine && cx.directory.raft_replica().format_version() >= V12 => {
-                self.comparisons.lock().insert((account, self.cell.clone()), (observed.record.first_epoch, sync_point));
+            Ok(Some(sync_point)) if can_defer_recording && cx.directory.raft_replica().format_version() >= V12 => {
+                self.pending_sync_points
+                    .lock()
+                    .insert((account, self.cell.clone()), (observed.record.start_epoch, sync_point));
             }
             Ok(Some(sync_point)) => {
                 self.record_phase(observed, StandbyPhase::Following, Some(sync_point), None).await?
@@ -354,13 +369,13 @@ impl StandbyMaintainer<'_> {
             // Rebuild only if the account's cell still serves the account and no move is running. Rebuilding deletes
             // the standby, which could otherwise be the only copy.
             Err(TransferFailure::Permanent(reason))
-                if discard::served_epoch(account_client).await.is_ok()
+                if discard::served_epoch(serving_client).await.is_ok()
                     && observe_standby(cx, account, self.cell)?.as_ref() == Some(observed)
                     && !observed.is_moving =>
             {
                 tracing::warn!(%account, cell = %self.cell, why = reason, "a standby cannot be updated and will be rebuilt");
                 self.record_phase(observed, StandbyPhase::Clearing, None, Some(reason)).await?;
-                tokio::time::sleep(REPORT_FAILURE_AFTER).await;
+                tokio::time::sleep(STALL_REPORT_AFTER).await;
             }
             Err(failure) => return Ok(Err(failure)),
         }
@@ -375,44 +390,47 @@ impl StandbyMaintainer<'_> {
     ) -> Result<(), DirectoryError> {
         let account = self.account;
         let cell = self.cell.clone();
-        let copy_epoch = observed.record.first_epoch;
+        let copy_epoch = observed.record.start_epoch;
         let state = CopyState::Unwanted;
-        moves::plan::propose(self.cx, MoveCommand::NoteCopy { account, cell, copy_epoch, state, last_error }).await
+        moves::plan::propose(self.cx, MoveCommand::RecordCopyState { account, cell, copy_epoch, state, last_error })
+            .await
     }
 
-    async fn delete(
+    async fn remove_standby(
         &mut self,
         observed: &ObservedStandby,
-        account_client: Option<CellClient>,
+        serving_client: Option<CellClient>,
         copy_client: Option<CellClient>,
     ) -> StepResult {
         let account = self.account;
         let cell = self.cell.clone();
-        let copy_epoch = observed.record.first_epoch;
+        let copy_epoch = observed.record.start_epoch;
         if observed.record.state != CopyState::Unwanted {
             tracing::warn!(%account, %cell, "removing a standby, because its cell was written off or its account was \
                 deleted");
             return Ok(Ok(self.mark_unwanted(observed, None).await?));
         }
 
-        match self.clear(observed, account_client.as_ref(), copy_client.as_ref()).await? {
-            Ok(true) => {
-                Ok(Ok(moves::plan::propose(self.cx, MoveCommand::ForgetCopy { account, cell, copy_epoch }).await?))
-            }
+        match self.delete_copy_if_safe(observed, serving_client.as_ref(), copy_client.as_ref()).await? {
+            Ok(true) => Ok(Ok(moves::plan::propose(
+                self.cx,
+                MoveCommand::DeleteCopyRecord { account, cell, copy_epoch },
+            )
+            .await?)),
             other_result => Ok(other_result.map(drop)),
         }
     }
 
-    /// Advances the proof that the copy is safe to delete, and deletes the copy once the proof is complete. Returns
-    /// whether the copy was deleted. A client is `None` if its cell was written off.
-    async fn clear(
+    /// Does the next step of checking that the copy is safe to delete, and deletes the copy once the check has passed.
+    /// Returns whether the copy was deleted. A client is `None` if its cell was written off.
+    async fn delete_copy_if_safe(
         &mut self,
         observed: &ObservedStandby,
-        account_client: Option<&CellClient>,
+        serving_client: Option<&CellClient>,
         copy_client: Option<&CellClient>,
     ) -> Result<Result<bool, TransferFailure>, CellError> {
         let copy_and_proof = match copy_client {
-            Some(copy_client) => match self.prover.advance(copy_client).boxed().await? {
+            Some(copy_client) => match self.discard_prover.advance(copy_client).boxed().await? {
                 Ok(Some(proof)) => Some((copy_client, proof)),
                 other_result => return Ok(other_result.map(|_| false)),
             },
@@ -426,11 +444,13 @@ impl StandbyMaintainer<'_> {
 
         let cell = self.cell;
         let deletion = async {
-            if let Some(account_client) = account_client {
-                account_client.call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(cell) }).await?;
+            if let Some(serving_client) = serving_client {
+                serving_client
+                    .call::<()>(&Call::RemoveFeedConsumer { feed_consumer: call::feed_consumer_name(cell) })
+                    .await?;
             }
             match copy_and_proof {
-                Some((copy_client, proof)) => discard::reset_copy(copy_client, proof).await,
+                Some((copy_client, proof)) => discard::delete_any_copy(copy_client, proof).await,
                 None => Ok(()),
             }
         };

@@ -1,6 +1,8 @@
 //! Supervises the job that updates a standby, and compares the digests that it reports.
 
-use crate::{context::Context, dispatch::Job, limits::standbys::REPORT_AGE_MAX, transfers::moves::controller::jobs};
+use crate::{
+    context::Context, dispatch::Job, limits::standbys::COMPARISON_REPORT_AGE_MAX, transfers::moves::controller::jobs,
+};
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_service::env::Clock;
@@ -14,9 +16,10 @@ pub(super) struct UpdateJob {
     job: Job<UpdateStandby>,
     /// When the job was created. No worker can have started the task earlier.
     created_at: Instant,
-    /// Whether the last sync point appears to be old, which happens when another worker has taken over the job and
-    /// restarted its timer. The job is then replaced, which makes the times accurate again and stops the old worker.
-    is_outdated: bool,
+    /// Whether the last sync point is older than `COMPARISON_REPORT_AGE_MAX`. That happens when another worker has
+    /// taken over the job, because its elapsed time restarts at zero. The job is then replaced, which makes the times
+    /// accurate again and stops the old worker.
+    has_stale_sync_point: bool,
 }
 
 impl UpdateJob {
@@ -31,25 +34,26 @@ impl UpdateJob {
             UpdateStandby { series },
         );
 
-        Self { source_cell: source.cell.clone(), copy_epoch, job, created_at, is_outdated: false }
+        Self { source_cell: source.cell.clone(), copy_epoch, job, created_at, has_stale_sync_point: false }
     }
 
     pub fn can_continue(&self, source_cell: &CellId, copy_epoch: Epoch) -> bool {
-        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch) && !self.is_outdated
+        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch) && !self.has_stale_sync_point
     }
 
     /// Waits for a report. Returns a sync point (a verified change feed position and its time) if the report shows that
     /// the standby's digests match the account's. Cancel-safe.
     pub async fn next_sync_point(&mut self, clock: &Clock) -> Result<Option<SyncPoint>, TransferFailure> {
-        let sync_point = evaluate(jobs::next_report(&mut self.job).await?, self.created_at, clock)?;
-        self.is_outdated = sync_point.is_some_and(|sync_point| sync_point.at.plus(REPORT_AGE_MAX) < clock.wall_time());
+        let sync_point = report_to_sync_point(jobs::next_report(&mut self.job).await?, self.created_at, clock)?;
+        self.has_stale_sync_point =
+            sync_point.is_some_and(|sync_point| sync_point.at.plus(COMPARISON_REPORT_AGE_MAX) < clock.wall_time());
         Ok(sync_point)
     }
 }
 
-/// Converts a report to a sync point if its digests match. The sync point is dated from the creation of the job, so
-/// that neither a late report nor a worker's wall clock can make it appear more recent.
-pub(super) fn evaluate(
+/// Converts a report to a sync point if its digests match. The sync point's time is the job's creation time plus the
+/// elapsed time in the report, so that neither a late report nor a worker's wall clock can make it appear more recent.
+pub(super) fn report_to_sync_point(
     report: StandbyReport,
     created_at: Instant,
     clock: &Clock,

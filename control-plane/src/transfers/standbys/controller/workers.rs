@@ -1,4 +1,4 @@
-//! Runs a future for every standby, and for every failover that is in progress.
+//! Runs a background task for every standby, and for every failover that is in progress.
 
 use super::{failovers, maintain_standby};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
         read::{self, moves::CopyId},
         record::moves::{MovePurpose, StandbyPhase},
     },
-    limits::standbys::{COMPARISONS_PAUSE, COMPARISONS_PER_COMMAND},
+    limits::standbys::{SYNC_POINT_BATCH_PAUSE, SYNC_POINTS_PER_COMMAND},
     transfers::{
         moves::{self, controller::jobs::DueCopies},
         standbys::command::StandbyCommand,
@@ -29,24 +29,24 @@ use tokio::sync::Semaphore;
 pub enum Work {
     Standby(AccountId, CellId),
     Failover(AccountId),
-    RecordComparisons,
+    RecordSyncPoints,
 }
 
-/// Successful digest comparisons that are not yet recorded in the directory, each with the epoch at which its copy
-/// started.
+/// The sync points (results of successful digest comparisons) that are not yet recorded in the directory, each with the
+/// epoch at which its copy started.
 pub(super) type PendingSyncPoints = Mutex<BTreeMap<CopyId, (Epoch, SyncPoint)>>;
 
 /// The controller of standbys and failovers.
 pub struct StandbyController {
-    /// Bounds how many accounts are read in full at a time.
-    inspection_permits: Arc<Semaphore>,
-    copies: DueCopies,
-    comparisons: Arc<PendingSyncPoints>,
+    /// Limits the number of accounts whose data is verified at the same time.
+    verification_permits: Arc<Semaphore>,
+    due_copies: DueCopies,
+    pending_sync_points: Arc<PendingSyncPoints>,
 }
 
 impl StandbyController {
-    pub fn new(inspection_permits: Arc<Semaphore>) -> Self {
-        Self { inspection_permits, copies: DueCopies::default(), comparisons: Arc::default() }
+    pub fn new(verification_permits: Arc<Semaphore>) -> Self {
+        Self { verification_permits, due_copies: DueCopies::default(), pending_sync_points: Arc::default() }
     }
 }
 
@@ -62,21 +62,23 @@ impl WorkerPool for StandbyController {
             moves::read::running_moves(view)?.into_iter().filter(|(_, record)| record.purpose == MovePurpose::Failover);
         let mut due: Vec<Work> = failovers.map(|(account, _)| Work::Failover(account)).collect();
         let is_on_hold = read::is_on_hold(view)?;
-        due.extend((!self.comparisons.lock().is_empty()).then_some(Work::RecordComparisons));
+        due.extend((!self.pending_sync_points.lock().is_empty()).then_some(Work::RecordSyncPoints));
 
-        let copies = self.copies.take_idle(cx, |(account, cell)| running.contains(&Work::Standby(account, cell)))?;
+        let copies =
+            self.due_copies.take_idle(cx, |(account, cell)| running.contains(&Work::Standby(account, cell)))?;
         if is_on_hold {
-            // Reset the tracker, so that the standbys that are skipped below are found again after the recovery.
-            self.copies.mark_all_due();
+            // Mark all copies as due again, so that the standbys that are skipped below are found after the recovery.
+            self.due_copies.mark_all_due();
         }
 
         for ((account, cell), copy) in copies {
             // While a recovery waits for cells, no standby is deleted or rebuilt.
-            let is_in_use = matches!(
+            let may_run_during_hold = matches!(
                 copy.standby_phase(),
                 Some(StandbyPhase::Copying | StandbyPhase::Following | StandbyPhase::Deposed)
             );
-            if copy.standby.is_some() && (!is_on_hold || is_in_use && read::account(view, account)?.is_some()) {
+            if copy.standby.is_some() && (!is_on_hold || may_run_during_hold && read::account(view, account)?.is_some())
+            {
                 due.push(Work::Standby(account, cell));
             }
         }
@@ -84,31 +86,31 @@ impl WorkerPool for StandbyController {
         Ok(due)
     }
 
-    fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
-        let inspection_permits = Arc::clone(&self.inspection_permits);
-        let comparisons = Arc::clone(&self.comparisons);
+    fn create_worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
+        let verification_permits = Arc::clone(&self.verification_permits);
+        let pending_sync_points = Arc::clone(&self.pending_sync_points);
         match work {
-            Work::Standby(account, cell) => self.copies.requeue_when_done((account, cell.clone()), async move {
-                maintain_standby(&cx, (account, &cell), &inspection_permits, &comparisons).boxed().await
+            Work::Standby(account, cell) => self.due_copies.requeue_when_done((account, cell.clone()), async move {
+                maintain_standby(&cx, (account, &cell), &verification_permits, &pending_sync_points).boxed().await
             }),
             Work::Failover(account) => async move { failovers::finish(&cx, account).boxed().await }.boxed(),
-            Work::RecordComparisons => async move { record_comparisons(&cx, &comparisons).await }.boxed(),
+            Work::RecordSyncPoints => async move { record_sync_points(&cx, &pending_sync_points).await }.boxed(),
         }
     }
 
     fn reset(&mut self) {
-        self.copies.mark_all_due();
-        self.comparisons.lock().clear();
+        self.due_copies.mark_all_due();
+        self.pending_sync_points.lock().clear();
     }
 }
 
-/// Writes the pending comparisons to the directory in batches. After a failure, the standbys' sync points stay outdated
-/// until their next comparison.
-async fn record_comparisons(cx: &Context, comparisons: &PendingSyncPoints) -> Result<(), CellError> {
-    let pending: Vec<_> = std::mem::take(&mut *comparisons.lock()).into_iter().collect();
-    for batch in pending.chunks(COMPARISONS_PER_COMMAND) {
-        cx.directory.propose(StandbyCommand::NoteInSync { standbys: batch.to_vec() }).await?;
+/// Writes the pending sync points to the directory in batches. After a failure, the recorded sync points stay outdated
+/// until the next digest comparison.
+async fn record_sync_points(cx: &Context, pending_sync_points: &PendingSyncPoints) -> Result<(), CellError> {
+    let pending: Vec<_> = std::mem::take(&mut *pending_sync_points.lock()).into_iter().collect();
+    for batch in pending.chunks(SYNC_POINTS_PER_COMMAND) {
+        cx.directory.propose(StandbyCommand::RecordSyncPoints { standbys: batch.to_vec() }).await?;
     }
-    tokio::time::sleep(COMPARISONS_PAUSE).await;
+    tokio::time::sleep(SYNC_POINT_BATCH_PAUSE).await;
     Ok(())
 }

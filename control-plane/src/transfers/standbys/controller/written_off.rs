@@ -30,7 +30,7 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::{
     PresenceOrder,
-    call::{Call, OrderParams},
+    call::{Call, PresenceOrderParams},
     unsent_writes::{self, SearchCursor},
 };
 use futures::{FutureExt as _, future::join_all};
@@ -47,7 +47,7 @@ impl PerCellController for WrittenOffCellController {
         let mut due_cells = read::written_off_cells(&self.0.directory.local_view())?;
         // Skip cells in the `Lost` state, because the directory still assigns accounts to them.
         due_cells.retain(|(id, record)| {
-            record.write_recovery != WriteRecoveryState::Discarded
+            record.write_recovery_state != WriteRecoveryState::Discarded
                 && cells.get(id).is_some_and(|cell| cell.state != CellState::Lost)
         });
         Ok(due_cells.into_iter().map(|(id, record)| (id.clone(), step(self.0.clone(), id, record).boxed())).collect())
@@ -55,15 +55,15 @@ impl PerCellController for WrittenOffCellController {
 }
 
 async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), DirectoryError> {
-    let responses = join_all(record.nodes.iter().map(|node| returned_node(&cx, &cell, node))).await;
+    let responses = join_all(record.nodes.iter().map(|node| query_returned_node(&cx, &cell, node))).await;
     let returned_nodes: Vec<_> = responses.into_iter().flatten().collect();
     let new_state = if returned_nodes.is_empty() {
-        if record.write_recovery == WriteRecoveryState::Saved {
+        if record.write_recovery_state == WriteRecoveryState::Saved {
             WriteRecoveryState::Saved
         } else {
             WriteRecoveryState::Waiting
         }
-    } else if record.write_recovery == WriteRecoveryState::Waiting {
+    } else if record.write_recovery_state == WriteRecoveryState::Waiting {
         WriteRecoveryState::Running("keep its nodes running while their writes are saved".into())
     } else {
         match save_writes_of_nodes(&cx, &cell, &returned_nodes).boxed().await {
@@ -71,7 +71,7 @@ async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), D
             // Keep the `Saved` state if the cell no longer responds, because its nodes may have been removed during
             // this pass.
             Err(_)
-                if record.write_recovery == WriteRecoveryState::Saved
+                if record.write_recovery_state == WriteRecoveryState::Saved
                     && cx.cell_admin.stored_copies(&cell).await.is_err() =>
             {
                 WriteRecoveryState::Saved
@@ -80,20 +80,20 @@ async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), D
         }
     };
 
-    if new_state != record.write_recovery {
-        propose(&cx, StandbyCommand::NoteRescue { cell, rescue: new_state }).await?;
+    if new_state != record.write_recovery_state {
+        propose(&cx, StandbyCommand::RecordWriteRecovery { cell, write_recovery: new_state }).await?;
     }
     cx.env.clock.sleep_coarse(WRITTEN_OFF_POLL_INTERVAL).await;
     Ok(())
 }
 
 struct ReturnedNode {
-    admin: SocketAddr,
+    admin_address: SocketAddr,
     status: NodeStatus,
 }
 
-/// Queries a node. Returns `None` unless the node is running with its index.
-async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<ReturnedNode> {
+/// Queries a node of a written-off cell. Returns `None` unless the node is running and still has its copy of the index.
+async fn query_returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<ReturnedNode> {
     // First check without a token whether the node responds at all, because fetching the cell's token may run a
     // command.
     if cx.cell_admin.is_unresponsive(node).await {
@@ -101,7 +101,7 @@ async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<R
     }
 
     let status = cx.cell_admin.node_status(cell, node.admin).await.ok()?;
-    (status.cell == *cell && status.applied_index > 0).then_some(ReturnedNode { admin: node.admin, status })
+    (status.cell == *cell && status.applied_index > 0).then_some(ReturnedNode { admin_address: node.admin, status })
 }
 
 /// Saves the writes on the nodes that have come back. These may be nodes that an earlier cell recovery expelled: if the
@@ -113,7 +113,7 @@ async fn save_writes_of_nodes(
 ) -> anyhow::Result<WriteRecoveryState> {
     // Discard the cell's cached keys, because the expelled and the surviving nodes may have created different key
     // pairs.
-    cx.cell_admin.evict_public_keys(cell);
+    cx.cell_admin.evict_cached_keys(cell);
 
     let fleet_restrictions = read::restrictions(&cx.directory.local_view(), None)?;
     let is_expelled =
@@ -121,12 +121,12 @@ async fn save_writes_of_nodes(
     let are_all_expelled = returned_nodes.iter().all(is_expelled);
     if are_all_expelled {
         for node in returned_nodes.iter().filter(|node| node.status.is_expelled()) {
-            cx.cell_admin.readmit(cell, node.admin).await?;
+            cx.cell_admin.readmit_expelled_node(cell, node.admin_address).await?;
         }
     } else {
-        let is_expulsion_applied = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
+        let knows_if_expelled = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
         anyhow::ensure!(
-            returned_nodes.iter().all(is_expulsion_applied),
+            returned_nodes.iter().all(knows_if_expelled),
             "expelled nodes are running beside the recovered ones; stop them"
         );
     }
@@ -134,7 +134,7 @@ async fn save_writes_of_nodes(
     // Import token revocations first, so that they do not wait for the accounts. A failure is reported later, so that
     // it does not hide a failure to save an account.
     let import_result = import_fleet_restrictions(cx, cell).await;
-    save_all(cx, cell).await?;
+    save_accounts_and_copies(cx, cell).await?;
 
     Ok(match import_result {
         Ok(()) if are_all_expelled => WriteRecoveryState::Running(
@@ -149,28 +149,31 @@ async fn save_writes_of_nodes(
 }
 
 /// Saves the writes of all accounts and copies in the cell. An account that cannot be saved does not delay the others.
-async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
+async fn save_accounts_and_copies(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     let tombstones = cx.cell_admin.stored_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall_time()).await?;
 
     let mut result = Ok(());
     for copy in cx.cell_admin.stored_copies(cell).await? {
-        if copy.is_complete && copy.kind != CopyKind::Fenced {
+        if copy.is_complete && copy.kind != CopyKind::FencedSource {
             let account = copy.account.account_id;
-            let copy_result = save_copy(cx, cell, account, copy.account.epoch).boxed().await;
+            let copy_result = save_writes_of_copy(cx, cell, account, copy.account.epoch).boxed().await;
             result = result.and(copy_result.map_err(|reason| reason.context(format!("account {account}"))));
         }
     }
 
     for account in cx.cell_admin.stored_accounts(cell).await?.into_iter().map(|entry| entry.account_id) {
-        result = result
-            .and(save_account(cx, cell, account).await.map_err(|reason| reason.context(format!("account {account}"))));
+        result = result.and(
+            save_writes_of_account(cx, cell, account)
+                .await
+                .map_err(|reason| reason.context(format!("account {account}"))),
+        );
     }
     result
 }
 
-/// Imports the fleet's restrictions from the cell's recovery notes, which may be the only record of a token's
-/// revocation.
+/// Imports the fleet's restrictions from the recovery notes (data that the control plane stores in each cell for
+/// rebuilding the directory). The notes may be the only record of a token's revocation.
 async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     #[derive(Deserialize)]
     struct RecoveryNotes {
@@ -178,19 +181,19 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
         restrictions: Restrictions,
     }
 
-    let Some(text) = cx.cell_admin.stored_configuration(cell).await?.fleet_config_text else { return Ok(()) };
+    let Some(text) = cx.cell_admin.stored_configuration(cell).await?.recovery_notes_text else { return Ok(()) };
     let notes: RecoveryNotes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
     let restrictions = notes.restrictions.newer_than(&read::restrictions(&cx.directory.local_view(), None)?);
     if !restrictions.is_empty() {
-        cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+        cx.directory.propose(MergeRestrictions { account: None, restrictions, must_send_to_cell: false }).await?;
     }
     Ok(())
 }
 
 /// Saves the writes of a standby or a kept copy, which may have changes that the account has since lost.
-async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, copy_epoch: Epoch) -> anyhow::Result<()> {
+async fn save_writes_of_copy(cx: &Context, cell: &CellId, account: AccountId, copy_epoch: Epoch) -> anyhow::Result<()> {
     let copy_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
-    if copy_client.call(&Call::IsProvisional).await? {
+    if copy_client.call(&Call::IsDeletableWithoutProof).await? {
         return Ok(());
     }
 
@@ -204,26 +207,26 @@ async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, copy_epoch: 
             cx.cell_admin.transfer_client(&record.cell, account).await?.context("its cell is being written off")?;
         let started_at = cx.env.clock.wall_time();
         if let Some(possible_loss) = lost_changes::find_possible_loss(cx, &copy_client, &serving_client).await? {
-            let rescue_pass = unsent_writes::UnsentWriteSearch {
+            let search = unsent_writes::UnsentWriteSearch {
                 deposed_cell: &copy_client,
                 serving_cell: &serving_client,
                 cursor: Some(SearchCursor::FULL_SCAN),
                 failed_over_at: possible_loss.lost_at,
             };
-            deposed::save_unsent_writes(cx, rescue_pass).await?;
-            lost_changes::dismiss_losses(cx, account, cell, started_at).await?;
+            deposed::save_unsent_writes(cx, search).await?;
+            lost_changes::mark_safe_to_discard(cx, account, cell, started_at).await?;
         }
     } else if !is_purged || lost_changes::may_have_lost_locked_versions(cx, &copy_client).await? {
         // Activate the copy and fence it immediately, because only a fenced account can be copied out of the cell.
         let epoch = Epoch(copy_epoch.0 + 1);
-        copy_client.activate_outdated_copy(copy_epoch, epoch, OrderParams::default()).await?;
-        copy_client.send_order(PresenceOrder::Fence { epoch }, OrderParams::default()).await?;
+        copy_client.activate_outdated_copy(copy_epoch, epoch, PresenceOrderParams::default()).await?;
+        copy_client.change_presence(PresenceOrder::Fence { epoch }, PresenceOrderParams::default()).await?;
     }
 
     Ok(())
 }
 
-async fn save_account(cx: &Context, cell: &CellId, account: AccountId) -> anyhow::Result<()> {
+async fn save_writes_of_account(cx: &Context, cell: &CellId, account: AccountId) -> anyhow::Result<()> {
     let deposed_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
     let record = read::account(&cx.directory.linearizable_view().await?, account)?;
     let serving_client = match record {

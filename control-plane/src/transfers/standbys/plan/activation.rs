@@ -10,7 +10,7 @@ use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::ActivateCopy, restrictions::Restriction};
 use bulkhead_transfer::{
     CellClient,
-    call::{AccountStatus, OrderParams, TransferFailure},
+    call::{AccountStatus, PresenceOrderParams, TransferFailure},
 };
 
 #[derive(Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum ActivationSource {
     /// have been removed.
     Copy {
         sync_point: Option<SyncPoint>,
-        /// The cell that has lost the account, unless the copy had stopped following it.
+        /// The cell that served the account before the failover. `None` if the copy had stopped following that cell.
         followed_cell: Option<CellId>,
     },
     /// A restored backup, with the time at which it was taken.
@@ -37,30 +37,33 @@ pub async fn activate_copy(
     last_claim: ClaimId,
 ) -> Result<AccountStatus, TransferFailure> {
     let CellClient { account, cell, .. } = cell_client;
-    let pauses_deliveries = matches!(source, ActivationSource::Backup(_));
-    let (since, feed_cell) = match source {
+    let pauses_replication_and_webhooks = matches!(source, ActivationSource::Backup(_));
+    let (lost_since, followed_cell) = match source {
         ActivationSource::Copy { sync_point, followed_cell } => (
             sync_point.map(|sync_point| sync_point.at).unwrap_or_default(),
-            confirm_feed(cx, cell_client, followed_cell).await?,
+            confirm_followed_cell(cx, cell_client, followed_cell).await?,
         ),
         ActivationSource::Backup(taken_at) => (taken_at, None),
     };
 
-    let loss =
-        LostChanges { since, cell: feed_cell, feed_position: cell_client.status().await?.next_feed_entry.unwrap_or(0) };
+    let loss = LostChanges {
+        since: lost_since,
+        cell: followed_cell,
+        feed_position: cell_client.status().await?.next_feed_entry.unwrap_or(0),
+    };
     record_loss(&cx.directory, *account, loss, cx.env.clock.wall_time()).await.map_err(transient_failure)?;
 
     let restrictions =
         read::restrictions(&cx.directory.linearizable_view().await.map_err(transient_failure)?, Some(*account));
     let activation = ActivateCopy {
-        copy_epoch,
+        copy_start_epoch: copy_epoch,
         epoch,
         last_claim,
         restrictions: restrictions.map_err(transient_failure)?,
-        pauses_deliveries,
+        pauses_replication_and_webhooks,
     };
 
-    if cx.cell_admin.activate(cell, *account, &activation).await.map_err(transient_failure)? {
+    if cx.cell_admin.activate_copy(cell, *account, &activation).await.map_err(transient_failure)? {
         return cell_client.status().await;
     }
 
@@ -71,7 +74,7 @@ pub async fn activate_copy(
         other => {
             other.is_data_loss()
                 || other.blocks_all_requests()
-                || matches!(other, Restriction::Region(_) | Restriction::NewerBackup(_))
+                || matches!(other, Restriction::ForbiddenRegion(_) | Restriction::NewerBackup(_))
         }
     };
 
@@ -79,13 +82,17 @@ pub async fn activate_copy(
         return Err(transient_failure(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
     }
     cell_client
-        .activate_outdated_copy(copy_epoch, epoch, OrderParams { last_claim_id: last_claim, ..OrderParams::default() })
+        .activate_outdated_copy(
+            copy_epoch,
+            epoch,
+            PresenceOrderParams { last_claim_id: last_claim, ..PresenceOrderParams::default() },
+        )
         .await
 }
 
 /// Returns the cell whose change feed the copy has followed, or `None` if that is uncertain. The record in a recovered
 /// directory may be wrong.
-async fn confirm_feed(
+async fn confirm_followed_cell(
     cx: &Context,
     copy_client: &CellClient,
     recorded_source: Option<CellId>,

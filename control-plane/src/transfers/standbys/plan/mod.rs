@@ -22,9 +22,9 @@ use bulkhead_transfer::{
 /// The directory's information about the failover that removed an account from a cell.
 pub struct LastFailover {
     pub record: Option<FailoverRecord>,
-    /// Whether the account still has everything that the standby had. A later failover, restore or cell recovery may
-    /// have lost more.
-    pub has_all_sent_changes: bool,
+    /// Whether the account still has every change that the standby had received. A later failover, restore or cell
+    /// recovery may have lost some of them.
+    pub has_no_later_loss: bool,
 }
 
 impl LastFailover {
@@ -34,10 +34,10 @@ impl LastFailover {
         // still have.
         let record = super::read::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
         let last_epoch = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
-        let created_at = read::account(view, account)?.map(|account_record| account_record.created);
+        let created_at = read::account(view, account)?.map(|account_record| account_record.created_at);
         let restrictions = read::restrictions(view, Some(account))?;
 
-        let has_no_later_loss = |record: &FailoverRecord| {
+        let is_without_later_loss = |record: &FailoverRecord| {
             let has_later_loss = lost_changes::recorded_losses(&restrictions)
                 .any(|(source, at)| at >= record.failed_over_at && source != Some(cell));
             last_epoch == Some(record.epoch)
@@ -45,11 +45,11 @@ impl LastFailover {
                 && !has_later_loss
         };
 
-        Ok(Self { has_all_sent_changes: record.as_ref().is_some_and(has_no_later_loss), record })
+        Ok(Self { has_no_later_loss: record.as_ref().is_some_and(is_without_later_loss), record })
     }
 
-    /// Creates a pass over the versions that changed after the standby's position. The pass covers all versions if that
-    /// position is unknown, or if the account may since have lost earlier changes.
+    /// Creates a search of the versions that changed after the standby's change feed position. The search covers all
+    /// versions if that position is unknown, or if the account may since have lost earlier changes.
     pub fn unsent_write_search<'l>(
         &self,
         deposed_client: &'l CellClient,
@@ -57,11 +57,12 @@ impl LastFailover {
     ) -> UnsentWriteSearch<'l> {
         let failed_over_at = self.record.as_ref().map(|record| record.failed_over_at);
         let position = self.record.as_ref().and_then(|record| record.feed_position.clone());
-        let feed = position.filter(|_| self.has_all_sent_changes).map(|position| SearchCursor::Feed(position.into()));
+        let feed_cursor =
+            position.filter(|_| self.has_no_later_loss).map(|position| SearchCursor::Feed(position.into()));
         UnsentWriteSearch {
             deposed_cell: deposed_client,
             serving_cell: serving_client,
-            cursor: Some(feed.unwrap_or(SearchCursor::FULL_SCAN)),
+            cursor: Some(feed_cursor.unwrap_or(SearchCursor::FULL_SCAN)),
             failed_over_at,
         }
     }
@@ -79,7 +80,7 @@ pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Resul
     drop(view);
 
     cells.retain(|(_, cell_record)| {
-        matches!(cell_record.write_recovery, deleted_or_lost::WriteRecoveryState::Running(_))
+        matches!(cell_record.write_recovery_state, deleted_or_lost::WriteRecoveryState::Running(_))
     });
 
     cells.sort_by_key(|(cell, _)| Some(cell) != last_cell.as_ref());

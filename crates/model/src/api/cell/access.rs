@@ -43,7 +43,7 @@ pub struct AccessExplanation {
     /// The result of evaluating the policies.
     pub decided_by: AccessReason,
     /// Settings that deny the request even if policies allow it.
-    pub blocked_by: Vec<AccessBlock>,
+    pub blocked_by: Vec<BlockingSetting>,
     /// Condition keys that the policies compare and for which the query had no value.
     #[serde(rename = "not_given")]
     pub missing_condition_keys: Vec<String>,
@@ -59,7 +59,8 @@ pub enum AccessReason {
     /// No statement allows the request.
     NoStatement {
         /// The holder whose policy needs such a statement; `None` if no policy can allow the request.
-        missing_in: Option<PolicyHolder>,
+        #[serde(rename = "missing_in")]
+        holder_lacking_statement: Option<PolicyHolder>,
     },
     /// Only the account that owns the bucket may read and change its policy.
     #[serde(rename = "owners_policy")]
@@ -83,7 +84,7 @@ pub struct DecidingStatement {
     pub sid: Option<String>,
 }
 
-/// The holder of a policy.
+/// The identity or resource to which a policy is attached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicyHolder {
@@ -99,7 +100,8 @@ pub enum PolicyHolder {
 /// A setting that denies requests which policies allow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum AccessBlock {
+#[schemars(rename = "AccessBlock")]
+pub enum BlockingSetting {
     /// The account that makes the request, or the one that owns the bucket, is suspended.
     SuspendedAccount(AccountId),
     /// The bucket's policy is public, and `RestrictPublicBuckets` therefore limits access to the bucket's owner.
@@ -120,11 +122,13 @@ impl fmt::Display for AccessReason {
                 let verb = if *allows { "allows" } else { "denies" };
                 write!(f, "statement {statement} of {policy} of {holder} {verb} it")
             }
-            Self::NoStatement { missing_in: None } => f.write_str("no policy can grant this access"),
-            Self::NoStatement { missing_in: Some(holder @ (PolicyHolder::Bucket(_) | PolicyHolder::Resource(_))) } => {
+            Self::NoStatement { holder_lacking_statement: None } => f.write_str("no policy can grant this access"),
+            Self::NoStatement {
+                holder_lacking_statement: Some(holder @ (PolicyHolder::Bucket(_) | PolicyHolder::Resource(_))),
+            } => {
                 write!(f, "no statement allows it; add one to the policy of {holder}")
             }
-            Self::NoStatement { missing_in: Some(holder) } => {
+            Self::NoStatement { holder_lacking_statement: Some(holder) } => {
                 write!(f, "no statement allows it; add one to a policy of {holder}")
             }
             Self::OwnerOnlyAction => {

@@ -11,11 +11,14 @@ pub struct CodingStats {
     /// The name of the scheme, such as `5+4`.
     pub scheme: String,
     /// Blobs that are too small to be coded.
-    pub small_bytes: u64,
+    #[serde(rename = "small_bytes")]
+    pub too_small_to_code_bytes: u64,
     /// Blobs that are not coded yet.
-    pub waiting_bytes: u64,
+    #[serde(rename = "waiting_bytes")]
+    pub awaiting_coding_bytes: u64,
     /// Blobs that have both copies and shards.
-    pub coded_bytes: u64,
+    #[serde(rename = "coded_bytes")]
+    pub copies_and_shards_bytes: u64,
     pub shards_only_bytes: u64,
     /// All copies and shards, including those of recently deleted blobs.
     pub raw_bytes: u64,

@@ -85,7 +85,7 @@ pub struct ShardDiskCounts {
     pub with_free_space: u32,
     /// Whether repair has done all it can: the node is missing only the shards for which it has no disk.
     #[serde(rename = "settled")]
-    pub is_repair_settled: bool,
+    pub is_all_possible_repair_done: bool,
 }
 
 /// The repair work that remains until a node has all its chunks.
@@ -108,10 +108,12 @@ pub struct AddDisk {
     pub path: String,
     /// Accept a directory that is not a file system of its own.
     #[serde(default)]
-    pub shared_device: bool,
+    #[serde(rename = "shared_device")]
+    pub allow_shared_device: bool,
     /// Accept a disk that this node or its predecessor has used. The chunks on it are used again.
     #[serde(default)]
-    pub reuse: bool,
+    #[serde(rename = "reuse")]
+    pub allow_reuse: bool,
 }
 
 /// Takes a disk of a running node out of service, and adds an empty one. The files on the old disk are not changed.
@@ -126,7 +128,8 @@ pub struct ReplaceDisk {
     pub new_mount_point: Option<String>,
     /// Accept a directory that is not a file system of its own.
     #[serde(default)]
-    pub shared_device: bool,
+    #[serde(rename = "shared_device")]
+    pub allow_shared_device: bool,
 }
 
 /// Takes a disk of a running node out of service without a replacement. The files on the disk are not changed.

@@ -1,6 +1,6 @@
 //! The account document: all of an account's settings that the control plane manages, sent to its cell in one request.
 
-use super::{PutAccount, PutKey, PutLimits, PutSettings};
+use super::{PlaintextSecretKey, PutAccount, PutLimits, PutSettings};
 use crate::{
     AccessKeyId, AccountLimits, Epoch,
     api::control_plane::{AccountState, Quota, ResourceAmounts},
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountDocument {
-    pub version: AccountVersion,
+    pub version: AccountVersions,
     /// The cell creates the account only if the state is `Creating`, so a delayed update cannot recreate a deleted
     /// account.
     pub state: AccountState,
@@ -32,7 +32,7 @@ pub struct AccountDocument {
 /// only the limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct AccountVersion {
+pub struct AccountVersions {
     pub limits: u64,
     pub settings: u64,
 }
@@ -42,19 +42,19 @@ pub struct AccountVersion {
 #[serde(deny_unknown_fields)]
 pub struct NewKey {
     pub id: AccessKeyId,
-    pub secret: PutKey,
+    pub secret: PlaintextSecretKey,
 }
 
 impl AccountDocument {
-    pub fn account(&self) -> PutAccount {
+    pub fn to_put_account(&self) -> PutAccount {
         PutAccount { display_name: self.display_name.clone(), email: self.email.clone(), epoch: self.epoch }
     }
 
-    pub fn limits(&self) -> PutLimits {
+    pub fn to_put_limits(&self) -> PutLimits {
         PutLimits { limits: self.limits, version: self.version.limits }
     }
 
-    pub fn settings(&self) -> PutSettings {
+    pub fn to_put_settings(&self) -> PutSettings {
         PutSettings {
             quota: self.quota,
             suspended: matches!(self.state, AccountState::Suspended | AccountState::Deleted),

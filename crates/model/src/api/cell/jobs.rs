@@ -1,6 +1,6 @@
 //! The background jobs of a node.
 
-use super::QueueSurvey;
+use super::QueueScanResult;
 use crate::{NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// The key of an entry in [`JobStatus::progress`] that is present while the cell's root key cannot unwrap some account
 /// keys.
-pub const ROOT_KEY_UNUSABLE: &str = "root_key_unusable";
+pub const ROOT_KEY_UNUSABLE_COUNTER: &str = "root_key_unusable";
 
 /// The status of a node's background jobs. Counts are reset when the process restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,7 +20,7 @@ pub struct NodeJobs {
     pub jobs: Vec<JobStatus>,
     /// The latest result of the `queues` job, which checks the message queues. Absent in a cell without queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub queues: Option<QueueSurvey>,
+    pub queues: Option<QueueScanResult>,
 }
 
 /// One background job. It works in steps, with a pause after each.

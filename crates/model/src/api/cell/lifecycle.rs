@@ -62,5 +62,5 @@ pub struct RuleOutcome {
     pub locked: u64,
     /// The number that have expired but whose deletion the cell did not confirm. The next pass retries them.
     #[serde(rename = "left")]
-    pub remaining: u64,
+    pub unconfirmed_deletions: u64,
 }

@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 #[schemars(rename = "AccountPurge")]
 pub struct AccountPurgeStatus {
     /// Objects, old versions and delete markers that this node has deleted.
-    pub deleted: u64,
+    #[serde(rename = "deleted")]
+    pub deleted_versions: u64,
     /// The bucket that this node deleted most recently.
     pub last_bucket: Option<String>,
     /// Buckets that the account still has. The purge is complete when there are none.
     #[serde(rename = "buckets")]
     pub remaining_buckets: u64,
     /// The number of versions that object lock protects. It is reported once all other versions are deleted.
-    pub locked: u64,
+    #[serde(rename = "locked")]
+    pub locked_versions: u64,
 }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The result of one pass over all queues of a cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct QueueSurvey {
+#[schemars(rename = "QueueSurvey")]
+pub struct QueueScanResult {
     /// The usage of all queues, including those in standbys and other copies of accounts.
     pub usage: QueueUsage,
     /// Some of the problems of the accounts that the cell serves.
@@ -15,7 +16,7 @@ pub struct QueueSurvey {
     #[serde(rename = "more_full")]
     pub omitted_full_accounts: u64,
     #[serde(rename = "more_losses")]
-    pub omitted_losses: u64,
+    pub omitted_loss_reports: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,16 +24,26 @@ pub struct QueueProblem {
     pub account: AccountId,
     /// Empty if the queue or topic does not exist.
     pub queue: String,
-    pub fault: QueueFault,
+    #[serde(rename = "fault")]
+    pub kind: QueueProblemKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum QueueFault {
+#[schemars(rename = "QueueFault")]
+pub enum QueueProblemKind {
     /// The account has reached its quota, and this is its largest queue.
     Full(QueueUsage),
     /// Messages were dropped recently. `total` includes earlier ones.
-    Dropped { total: u64, last: Timestamp },
+    Dropped {
+        total: u64,
+        #[serde(rename = "last")]
+        last_at: Timestamp,
+    },
     /// Messages expired recently before a webhook accepted them.
-    Expired { total: u64, last: Timestamp },
+    Expired {
+        total: u64,
+        #[serde(rename = "last")]
+        last_at: Timestamp,
+    },
 }

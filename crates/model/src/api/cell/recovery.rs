@@ -4,20 +4,21 @@ use super::Member;
 use crate::{AccountId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The last entry of a Raft log. If two logs are compared by this value, the greater one has every committed entry of
-/// the other.
+/// The id of the last entry of a Raft log. If two logs are compared by this value, the greater one has every committed
+/// entry of the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogEnd {
+pub struct LastLogId {
     pub term: u64,
     pub leader: u64,
     pub index: u64,
 }
 
-/// One node's copy of the index.
+/// The state of one node's copy of the index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IndexCopy {
+pub struct IndexCopyStatus {
     /// `None` if the node has lost its data.
-    pub log_end: Option<LogEnd>,
+    #[serde(rename = "log_end")]
+    pub last_log_id: Option<LastLogId>,
     /// The time of the last change that the node has applied.
     #[serde(rename = "last_change")]
     pub last_change_at: Timestamp,
@@ -29,10 +30,10 @@ pub struct IndexCopy {
 }
 
 /// A timestamp that detects a cell that was restored from older disks. The control plane stores it first in the cell,
-/// and then in its own database. A cell that does not have the `previous` checkpoint has lost changes, and starts its
+/// and then in its own database. A cell that does not have the `previous` marker has lost changes, and starts its
 /// recovery. Stored in the Raft log, so the format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RollbackCheckpoint {
+pub struct FreshnessMarker {
     pub previous: Timestamp,
     pub at: Timestamp,
 }
@@ -54,7 +55,7 @@ pub struct IndexRecovery {
     /// The time of the last change in the surviving index. Later changes may have been lost.
     #[serde(rename = "last_change")]
     pub last_change_at: Timestamp,
-    /// The nodes that the recovery removed from the cell. Empty if a [`RollbackCheckpoint`] started the recovery.
+    /// The nodes that the recovery removed from the cell. Empty if a [`FreshnessMarker`] started the recovery.
     pub expelled: Vec<NodeId>,
     /// The control plane has checked all accounts.
     pub is_finished: bool,

@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 pub struct ActivateCopy {
     /// The epoch at which the copy started.
     #[serde(rename = "began")]
-    pub copy_epoch: Epoch,
+    pub copy_start_epoch: Epoch,
     pub epoch: Epoch,
     /// The id of the most recent claim (numbered reservation) of a bucket name.
     #[serde(rename = "claims")]
     pub last_claim: ClaimId,
     pub restrictions: Restrictions,
     /// Whether replication and webhooks stay paused until an operator confirms them.
-    pub pauses_deliveries: bool,
+    #[serde(rename = "pauses_deliveries")]
+    pub pauses_replication_and_webhooks: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,13 +33,13 @@ pub struct AccountsNeedingAction {
     /// Accounts with restrictions that may be missing from the directory.
     #[serde(rename = "unreported")]
     pub with_unreported_restrictions: Vec<AccountId>,
-    /// Accounts with paused rules or withdrawn access that no operator has confirmed.
+    /// Accounts with paused rules or withdrawn access that still await an operator's confirmation.
     #[serde(rename = "paused")]
     pub with_paused_rules: Vec<AccountId>,
     /// Accounts with versions whose replication has failed.
     #[serde(rename = "replication_failed")]
     pub with_failed_replication: Vec<AccountId>,
-    /// Accounts with unsent writes that no operator has merged or left to expire.
+    /// Accounts with unsent writes for which no operator has decided whether to merge them or to let them expire.
     #[serde(default)]
     #[serde(rename = "unsent")]
     pub with_unsent_writes: Vec<AccountId>,
@@ -49,8 +50,9 @@ pub struct AccountsNeedingAction {
 /// A loss of replicas, caused by reverting the account that owns a replication destination to an earlier state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLoss {
-    pub at: Timestamp,
-    /// Replicas that the destination received before this time were not lost.
+    #[serde(rename = "at")]
+    pub occurred_at: Timestamp,
+    /// The start of the lost period. Replicas that the destination received before this time were not lost.
     pub since: Timestamp,
 }
 

@@ -79,8 +79,9 @@ pub struct CancelRewind {
     pub id: u32,
 }
 
-/// The scheduled deletions, deliveries and access that a rewind or a forced failover has paused or restarted in an
-/// account, and related warnings.
+/// The actions, such as lifecycle rules and replication, that a rewind or a forced failover has paused in an account
+/// until an operator confirms them. Also lists the KMS keys that are pending deletion, and warnings about changes that
+/// the rewind or failover may have lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Timers")]
 pub struct PausedActions {
@@ -88,7 +89,8 @@ pub struct PausedActions {
     pub key_deletions: Vec<KeyDeletion>,
     /// The replication rules and webhooks that send nothing until they are confirmed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub paused_deliveries: Vec<String>,
+    #[serde(rename = "paused_deliveries")]
+    pub paused_replication_and_webhooks: Vec<String>,
     /// The resources that were restored without the access that the tenant had since withdrawn.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn_access: Vec<String>,
@@ -100,10 +102,12 @@ pub struct PausedActions {
     pub paused_object_access: Vec<String>,
     /// The buckets in which a change of the default KMS key, or of an object's key or lock, may have been undone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub outdated_protection: Vec<String>,
+    #[serde(rename = "outdated_protection")]
+    pub outdated_keys_or_locks: Vec<String>,
     /// The access keys whose revocation or restriction arrived after the account was back in service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub late_revocations: Vec<String>,
+    #[serde(rename = "late_revocations")]
+    pub keys_revoked_late: Vec<String>,
     /// The backups that may have writes which the account has lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newer_backups: Vec<String>,
@@ -128,16 +132,18 @@ pub struct KeyDeletion {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ConfirmRules {
+#[schemars(rename = "ConfirmRules")]
+pub struct ResumePausedActions {
     /// `None` selects every bucket of the account.
     #[serde(default)]
     pub bucket: Option<String>,
     /// Also grant the withdrawn access again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_access: bool,
-    /// Only let the paused ACLs and tags of objects grant access again.
+    /// Confirms only the paused ACLs and tags of objects, so that they grant access again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub object_access: bool,
+    #[serde(rename = "object_access")]
+    pub object_access_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -188,7 +194,8 @@ pub struct PlannedChange {
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "Effect")]
 pub enum RewindEffect {
-    BringBack,
+    #[serde(rename = "bring-back")]
+    Recreate,
     Revert,
     Delete,
 }

@@ -4,7 +4,7 @@ use super::{NodeJobs, NodeLoad, NodeStatus, NodeStorage};
 use crate::api::endpoint::EndpointStatus;
 use serde::{Deserialize, Serialize};
 
-/// Returns a [`CellSummary`].
+/// The path at which a node serves a [`CellSummary`].
 pub const SUMMARY_PATH: &str = "/admin/v1/summary";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +53,8 @@ pub enum RequestGroup {
 pub struct RequestCounts {
     pub group: RequestGroup,
     /// The number of the interval, which is the same on all nodes.
-    pub interval: u64,
+    #[serde(rename = "interval")]
+    pub interval_number: u64,
     pub total: u64,
     /// The requests that the cell rejected or failed.
     pub failed: u64,

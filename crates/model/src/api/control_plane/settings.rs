@@ -1,6 +1,6 @@
 //! The settings that routers and cells fetch.
 
-use crate::settings::SettingRule;
+use crate::settings::ScopedSettingValues;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,14 +10,16 @@ use std::collections::BTreeMap;
 #[schemars(rename = "SettingsFor")]
 pub struct ProcessSettings {
     pub version: u64,
-    /// `None` when the caller already has this version.
-    pub rules: Option<BTreeMap<String, SettingRule>>,
+    /// The fleet's and the cells' values of each setting, by the setting's name. `None` when the caller already has
+    /// this version.
+    #[serde(rename = "rules")]
+    pub scoped_values: Option<BTreeMap<String, ScopedSettingValues>>,
     /// Whether the caller should send `wait=true` with its next request. Set in large fleets.
     #[serde(default)]
     pub long_poll: bool,
-    /// Sent instead of `rules` while the control plane's directory is being recovered. The caller uses them only to
-    /// narrow its lists of allowed hosts.
+    /// Sent instead of the ordinary values while the control plane's directory is being recovered. The caller uses them
+    /// only to narrow its lists of allowed hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "held_back")]
-    pub rules_during_recovery: Option<BTreeMap<String, SettingRule>>,
+    pub values_during_recovery: Option<BTreeMap<String, ScopedSettingValues>>,
 }

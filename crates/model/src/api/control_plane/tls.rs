@@ -17,9 +17,10 @@ pub enum FleetProcess {
     ControlPlane {
         node: NodeId,
     },
-    /// Routers have no id. This is the address of the `admin` listener.
+    /// A router has no id, so the address of its admin listener identifies it.
     Router {
-        admin: SocketAddr,
+        #[serde(rename = "admin")]
+        admin_address: SocketAddr,
     },
 }
 
@@ -29,7 +30,7 @@ impl fmt::Display for FleetProcess {
         match self {
             Self::Node { cell, node } => write!(f, "{cell}-{node}"),
             Self::ControlPlane { node } => write!(f, "control-plane-{node}"),
-            Self::Router { admin } => write!(f, "router {admin}"),
+            Self::Router { admin_address } => write!(f, "router {admin_address}"),
         }
     }
 }
@@ -62,7 +63,8 @@ impl TlsPurpose {
 
 /// A file with certificates that a process uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TlsCertificate {
+#[schemars(rename = "TlsCertificate")]
+pub struct TlsCertificateInfo {
     pub purpose: TlsPurpose,
     pub file: String,
     /// When the first certificate in the file expires.
@@ -73,8 +75,9 @@ pub struct TlsCertificate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReportTlsCertificates {
     pub process: FleetProcess,
-    pub certificates: Vec<TlsCertificate>,
+    pub certificates: Vec<TlsCertificateInfo>,
     /// Where a router serves S3, for probes.
     #[serde(default)]
-    pub s3: Option<SocketAddr>,
+    #[serde(rename = "s3")]
+    pub s3_address: Option<SocketAddr>,
 }

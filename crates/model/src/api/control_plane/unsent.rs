@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// An unsent object version. Cells send this to the control plane, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "KeptVersion")]
-pub struct KeptUnsentVersion {
+pub struct SavedUnsentVersion {
     /// Identifies the version in a merge or a download.
     pub id: String,
     pub bucket: String,

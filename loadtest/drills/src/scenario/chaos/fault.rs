@@ -4,7 +4,7 @@ use crate::{faults::VictimProcess, scenario::traffic::TrafficClients};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
-    fleet::{Cluster, ProcessInfo, ProcessRole},
+    fleet::{LocalCluster, ProcessInfo, ProcessRole},
     limits::RESTART_TIMEOUT,
 };
 use bulkhead_model::CellId;
@@ -30,16 +30,16 @@ pub enum ChaosFault {
 /// The cluster and cell in which the faults are applied.
 #[derive(Debug)]
 pub struct FaultInjector {
-    pub cluster: Cluster,
+    pub cluster: LocalCluster,
     pub cell: CellId,
     /// How long processes stay down while clients continue.
     pub downtime: Duration,
 }
 
 impl ChaosFault {
-    /// The faults of one round, in order. The leader, the whole cell and the router are also killed while the control
-    /// plane is stopped, because they must be able to restart without it.
-    pub const ROUND: [Self; 8] = [
+    /// The faults of one round, in order. Some kills happen while the control plane is stopped, because the leader, the
+    /// whole cell and the router must be able to restart without it.
+    pub const ROUND_SEQUENCE: [Self; 8] = [
         Self::KillFollower,
         Self::KillLeader,
         Self::KillRouter,
@@ -52,7 +52,7 @@ impl ChaosFault {
 
     /// Whether writes must continue without a long pause. This applies to faults that leave the router and a majority
     /// of the nodes running.
-    pub fn requires_short_write_pause(&self) -> bool {
+    pub fn is_subject_to_write_pause_limit(&self) -> bool {
         match self {
             Self::KillFollower | Self::KillLeader | Self::StopControlPlane | Self::StartControlPlane => true,
             Self::KillRouter | Self::KillCell => false,
@@ -92,20 +92,20 @@ impl FaultInjector {
                     .await
             }
             ChaosFault::StopControlPlane => {
-                traffic.acks.reset(clock::now());
+                traffic.write_acks.reset(clock::now());
                 for process in self.running_processes(ProcessRole::ControlPlane, None).await? {
                     self.cluster.stop(&process.name).await?;
                 }
                 tokio::time::sleep(self.downtime).await;
-                Ok(traffic.acks.longest_pause(clock::now()))
+                Ok(traffic.write_acks.longest_pause(clock::now()))
             }
             ChaosFault::StartControlPlane => {
-                traffic.acks.reset(clock::now());
+                traffic.write_acks.reset(clock::now());
                 for process in self.cluster.processes_with_role(ProcessRole::ControlPlane, None).await? {
                     self.cluster.start(&process.name).await?;
                 }
                 self.cluster.wait_until_ready(RESTART_TIMEOUT, "not ready").await?;
-                Ok(traffic.acks.longest_pause(clock::now()))
+                Ok(traffic.write_acks.longest_pause(clock::now()))
             }
         }
     }
@@ -113,7 +113,7 @@ impl FaultInjector {
     async fn kill_and_restart(&self, processes: &[ProcessInfo], traffic: &TrafficClients) -> anyhow::Result<Duration> {
         let victims = processes.iter().map(VictimProcess::identify).collect::<Result<Vec<_>, _>>()?;
         let names: Vec<&str> = victims.iter().map(|victim| victim.name.as_str()).collect();
-        traffic.acks.reset(clock::now());
+        traffic.write_acks.reset(clock::now());
 
         // Uses `node kill` instead of a plain signal, because the control plane automatically restarts nodes that
         // merely crashed.
@@ -130,9 +130,9 @@ impl FaultInjector {
         let is_ready = clock::wait_until(RESTART_TIMEOUT, async || self.all_ready(&victims).await).await;
         anyhow::ensure!(is_ready, "not ready {RESTART_TIMEOUT:?} after the restart");
         let have_writes_resumed =
-            clock::wait_until(RESTART_TIMEOUT, async || traffic.acks.count_since_reset() > 0).await;
+            clock::wait_until(RESTART_TIMEOUT, async || traffic.write_acks.count_since_reset() > 0).await;
         anyhow::ensure!(have_writes_resumed, "no write was acknowledged {RESTART_TIMEOUT:?} after the restart");
-        Ok(traffic.acks.longest_pause(clock::now()))
+        Ok(traffic.write_acks.longest_pause(clock::now()))
     }
 
     async fn all_ready(&self, victims: &[VictimProcess]) -> bool {

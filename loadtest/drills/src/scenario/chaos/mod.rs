@@ -6,7 +6,7 @@
 
 mod fault;
 
-use super::traffic::{SizeDistribution, TrafficClients, verify};
+use super::traffic::{TrafficClients, TrafficProfile, verify};
 use crate::{oracle::OperationCounts, settings::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::limits::AVAILABILITY_TIMEOUT;
@@ -42,7 +42,7 @@ struct ChaosResult {
     write_pauses: Vec<(ChaosFault, Duration)>,
     objects_verified: u64,
     bytes_verified: u64,
-    keys_without_object: u64,
+    absent_keys: u64,
 }
 
 /// Runs the chaos test and prints what it verified.
@@ -50,21 +50,21 @@ struct ChaosResult {
 /// # Errors
 /// Fails if a response was wrong, data was lost, or writes paused for too long.
 pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    let cluster = site.cluster.clone();
-    let (target, cell) = site.create_account_target("drill").await?;
+    let service = options.service.connect_or_start().await?;
+    let cluster = service.cluster.clone();
+    let (target, cell) = service.create_account_target("drill").await?;
     let bucket = super::create_unique_bucket(&target, "drill").await?;
     println!("chaos test in cell {cell}, bucket {bucket}, seed {}", options.seed);
 
     let (rounds, downtime) =
         if options.short { (1, Duration::from_secs(2)) } else { (options.rounds, Duration::from_secs(5)) };
-    let pause_max = Duration::from_secs(options.pause_max);
+    let write_pause_max = Duration::from_secs(options.pause_max);
     let injector = fault::FaultInjector { cluster, cell, downtime };
-    let traffic = TrafficClients::start(&target, &bucket, options.clients, options.seed, SizeDistribution::Wide);
+    let traffic = TrafficClients::start(&target, &bucket, options.clients, options.seed, TrafficProfile::WideSizeRange);
     let mut result = ChaosResult::default();
 
     for round in 1..=rounds {
-        for fault in ChaosFault::ROUND {
+        for fault in ChaosFault::ROUND_SEQUENCE {
             traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await.with_context(|| format!("before {fault}"))?;
             let write_pause =
                 injector.inject(fault, &traffic).await.with_context(|| format!("round {round}, {fault}"))?;
@@ -75,7 +75,7 @@ pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
 
             result.write_pauses.push((fault, write_pause));
             anyhow::ensure!(
-                !fault.requires_short_write_pause() || write_pause <= pause_max,
+                !fault.is_subject_to_write_pause_limit() || write_pause <= write_pause_max,
                 "writes paused for {write_pause:?}"
             );
             traffic.check_no_violations()?;
@@ -86,17 +86,17 @@ pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
         println!("round {round}: {} objects, {} bytes equal", verify_stats.objects, verify_stats.bytes);
         result.objects_verified += verify_stats.objects;
         result.bytes_verified += verify_stats.bytes;
-        result.keys_without_object += verify_stats.absent_keys;
+        result.absent_keys += verify_stats.absent_keys;
         result.rounds = round;
     }
 
-    let summary = traffic.stop().await?;
-    result.print(&summary);
+    let operation_counts = traffic.stop().await?;
+    result.print(&operation_counts);
     Ok(())
 }
 
 impl ChaosResult {
-    fn print(&self, summary: &OperationCounts) {
+    fn print(&self, operation_counts: &OperationCounts) {
         let longest_pause = |is_included: fn(&ChaosFault) -> bool| {
             self.write_pauses
                 .iter()
@@ -109,23 +109,26 @@ impl ChaosResult {
         println!("chaos test passed: {} rounds, {} faults", self.rounds, self.write_pauses.len());
         println!(
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
-            summary.puts_acknowledged, summary.deletes_acknowledged, summary.writes_unknown, summary.writes_rejected
+            operation_counts.puts_acknowledged,
+            operation_counts.deletes_acknowledged,
+            operation_counts.writes_unknown,
+            operation_counts.writes_rejected
         );
 
         println!(
             "  checked under load: {} reads, {} listings; none stale, none lost",
-            summary.reads_checked, summary.listings_checked
+            operation_counts.reads_checked, operation_counts.listings_checked
         );
 
         println!(
             "  verified at rest: {} objects ({} bytes) equal byte for byte, {} keys correctly absent",
-            self.objects_verified, self.bytes_verified, self.keys_without_object
+            self.objects_verified, self.bytes_verified, self.absent_keys
         );
 
         println!(
             "  longest pause of writes after a leader's death {:.2} s, after any one node's {:.2} s",
             longest_pause(ChaosFault::kills_only_leader).as_secs_f64(),
-            longest_pause(ChaosFault::requires_short_write_pause).as_secs_f64()
+            longest_pause(ChaosFault::is_subject_to_write_pause_limit).as_secs_f64()
         );
 
         println!();

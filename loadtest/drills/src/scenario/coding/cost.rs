@@ -1,6 +1,6 @@
 //! Measures the CPU time of erasure coding, and its effect on tenants.
 
-use super::{FAULT_INJECTION_PERIOD, FilledCell, OBJECT_BYTES, Options, PerformanceTargets};
+use super::{FAULT_PERMIT_DURATION, OBJECT_BYTES, Options, PerformanceTargets, PopulatedCell};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     certify::{CellUnderTest, LargeObjects, prepare_declared_load},
@@ -16,31 +16,43 @@ const MB_PER_CPU_SECOND_MIN: f64 = 500.0;
 
 /// Erasure-codes the objects of an otherwise idle cell. Counts all CPU time of its nodes, including network and disk
 /// I/O.
-pub(super) async fn measure_cpu_time(cell: &FilledCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
-    let nodes =
-        cell.cluster.fleet().cluster().processes_with_role(ProcessRole::Cell, Some(&cell.tested_cell.cell)).await?;
+pub(super) async fn measure_cpu_time(
+    populated_cell: &PopulatedCell,
+    targets: &mut PerformanceTargets,
+) -> anyhow::Result<()> {
+    let nodes = populated_cell
+        .cluster
+        .fleet()
+        .cluster()
+        .processes_with_role(ProcessRole::Cell, Some(&populated_cell.tested_cell.cell))
+        .await?;
     let cpu_seconds = || {
         let millis: Option<u64> = nodes.iter().map(|node| Some(machine::process_stats(node.pid?)?.cpu_millis)).sum();
         millis.map(|millis| millis as f64 / 1_000.0).context("a node is not running")
     };
 
-    anyhow::ensure!(cell.tested_cell.erasure_coded_bytes().await? == 0, "coding began before the measurement");
+    anyhow::ensure!(
+        populated_cell.tested_cell.erasure_coded_bytes().await? == 0,
+        "coding began before the measurement"
+    );
     let cpu_seconds_before = cpu_seconds()?;
     let started_at = clock::now();
-    cell.objects.erasure_code(&cell.tested_cell, 0).await?;
+    populated_cell.objects.erasure_code(&populated_cell.tested_cell, 0).await?;
 
     let cpu_seconds_used = cpu_seconds()? - cpu_seconds_before;
     let elapsed = (clock::now() - started_at).as_secs_f64();
-    let megabytes = cell.objects.total_bytes() as f64 / 1e6;
+    let megabytes = populated_cell.objects.total_bytes() as f64 / 1e6;
     println!("       coded {megabytes:.0} MB in {elapsed:.1} s, with {cpu_seconds_used:.2} s of CPU time");
 
-    let rate = megabytes / cpu_seconds_used;
-    let message = format!("coding: {rate:.0} MB/s per core, including I/O (target {MB_PER_CPU_SECOND_MIN})");
-    targets.record(rate >= MB_PER_CPU_SECOND_MIN, message);
+    let mb_per_cpu_second = megabytes / cpu_seconds_used;
+    let message =
+        format!("coding: {mb_per_cpu_second:.0} MB/s per core, including I/O (target {MB_PER_CPU_SECOND_MIN})");
+    targets.record(mb_per_cpu_second >= MB_PER_CPU_SECOND_MIN, message);
     Ok(())
 }
 
-/// Runs the blueprint's declared load, first by itself and then while more objects are being erasure-coded.
+/// Runs the load that the blueprint declares as the cell's capacity, first by itself and then while more objects are
+/// being erasure-coded.
 pub(super) async fn measure_tenant_latency(
     cell: &CellUnderTest,
     options: &Options,
@@ -48,15 +60,15 @@ pub(super) async fn measure_tenant_latency(
 ) -> anyhow::Result<()> {
     let coded_bytes_before = cell.erasure_coded_bytes().await?;
     let objects = LargeObjects::write(cell, options.objects, OBJECT_BYTES).await?;
-    let tenants = prepare_declared_load(cell).await?;
+    let load_engine = prepare_declared_load(cell).await?;
     let slo = &cell.blueprint.slo;
     let baseline_report =
-        tenants.run(&[LoadPhase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
-    check_objectives(slo, &baseline_report, targets)?;
+        load_engine.run(&[LoadPhase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
+    check_latency_objectives(slo, &baseline_report, targets)?;
 
-    let phases = [LoadPhase::new("during coding", FAULT_INJECTION_PERIOD, 1.0)];
+    let phases = [LoadPhase::new("during coding", FAULT_PERMIT_DURATION, 1.0)];
     let is_coding_finished = Cell::new(false);
-    let load = tenants.run(&phases, |progress| {
+    let load = load_engine.run(&phases, |progress| {
         if is_coding_finished.get() {
             progress.stop();
         }
@@ -69,11 +81,11 @@ pub(super) async fn measure_tenant_latency(
     });
 
     coding_result?;
-    check_objectives(slo, &report?, targets)?;
+    check_latency_objectives(slo, &report?, targets)?;
     objects.verify(&cell.nodes).await
 }
 
-fn check_objectives(slo: &Slo, report: &LoadReport, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
+fn check_latency_objectives(slo: &Slo, report: &LoadReport, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
     anyhow::ensure!(report.wrong_responses.is_empty(), "wrong responses: {:?}", report.wrong_responses);
     let phase = report.phases.first().context("the load has no results")?;
     let group = phase.groups.values().next().context("the load has no tenants")?;
@@ -84,7 +96,7 @@ fn check_objectives(slo: &Slo, report: &LoadReport, targets: &mut PerformanceTar
     for (kind, objective) in
         [(RequestKind::Put, slo.put_p99_ms), (RequestKind::Get, slo.get_p99_ms), (RequestKind::List, slo.list_p99_ms)]
     {
-        let Some(p99) = group.kinds.get(&kind).map(|result| result.latency.p99_ms) else { continue };
+        let Some(p99) = group.kinds.get(&kind).map(|kind_stats| kind_stats.latency.p99_ms) else { continue };
         targets.record(p99 <= objective as f64, format!("{name}: {kind} p99 {p99:.0} ms (objective {objective} ms)"));
     }
     Ok(())

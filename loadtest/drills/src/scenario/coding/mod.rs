@@ -29,10 +29,11 @@ const MIB: u64 = 1 << 20;
 const OBJECT_BYTES: u64 = 8 * MIB;
 /// The extent size. It is small, so that even a short run fills several extents on each disk.
 const EXTENT_BYTES: u64 = 16 * MIB;
-const FAULT_INJECTION_PERIOD: Duration = Duration::from_secs(12 * 60 * 60);
-/// The minimum GET rates of erasure-coded data, relative to a healthy replicated cell.
-const HEALTHY_RATIO_MIN: f64 = 0.9;
-const DEGRADED_RATIO_MIN: f64 = 0.6;
+const FAULT_PERMIT_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
+/// The minimum GET rates of erasure-coded data with all AZs up and with one AZ down, relative to a healthy replicated
+/// cell.
+const HEALTHY_READ_RATIO_MIN: f64 = 0.9;
+const DEGRADED_READ_RATIO_MIN: f64 = 0.6;
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -56,14 +57,14 @@ pub struct Options {
     seconds: u64,
 }
 
-/// A temporary cell whose nodes have three disks each, and its objects.
-struct FilledCell {
+/// A temporary cell whose nodes have three disks each, together with the test objects that it stores.
+struct PopulatedCell {
     tested_cell: CellUnderTest,
     objects: LargeObjects,
     cluster: PrivateCluster,
 }
 
-impl FilledCell {
+impl PopulatedCell {
     async fn start(options: &Options, erasure: Option<ErasureConfig>) -> anyhow::Result<Self> {
         let configure_blueprint = |blueprint: &mut Blueprint| {
             blueprint.hardware.disks = Some(Disks { count: 3, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 });
@@ -79,7 +80,7 @@ impl FilledCell {
         let cluster =
             PrivateCluster::start_with(&binaries_dir()?, ClusterOptions::default(), configure_blueprint).await?;
         let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
-        tested_cell.allow_faults(FAULT_INJECTION_PERIOD).await?;
+        tested_cell.allow_faults(FAULT_PERMIT_DURATION).await?;
 
         let objects = LargeObjects::write(&tested_cell, options.objects, OBJECT_BYTES).await?;
         tested_cell.wait_until_healthy().await?;
@@ -117,13 +118,13 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
     let nodes = 3 * options.nodes_per_az;
     println!("{} on {nodes} nodes with three disks each; {total_size} in chunks of {chunk_size}", erasure.scheme);
 
-    let coded = FilledCell::start(options, Some(erasure)).await?;
+    let coded = PopulatedCell::start(options, Some(erasure)).await?;
     cost::measure_cpu_time(&coded, &mut targets).await?;
     space::measure(&coded, &mut targets).await?;
 
     let coded_cell = &coded.tested_cell;
-    let replicated = FilledCell::start(options, None).await?;
-    let (lost_nodes, remaining_nodes) = coded_cell.split_nodes_by_follower_az().await?;
+    let replicated = PopulatedCell::start(options, None).await?;
+    let (nodes_to_kill, remaining_nodes) = coded_cell.split_nodes_by_follower_az().await?;
     let mut compare = async |name: &str, nodes: &[Node], ratio_min: f64| {
         let RateRatio { ratio, low, high, .. } = compare_read_rates(&coded, nodes, &replicated, options).await?;
         let message =
@@ -132,10 +133,10 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
 
-    compare("GET", &coded_cell.nodes, HEALTHY_RATIO_MIN).await?;
-    try_join_all(lost_nodes.iter().map(|node| coded_cell.inject_fault(node, &Fault::Kill))).await?;
-    compare("GET with an AZ down", &remaining_nodes, DEGRADED_RATIO_MIN).await?;
-    try_join_all(lost_nodes.iter().map(|node| coded_cell.restart_and_catch_up(node))).await?;
+    compare("GET", &coded_cell.nodes, HEALTHY_READ_RATIO_MIN).await?;
+    try_join_all(nodes_to_kill.iter().map(|node| coded_cell.inject_fault(node, &Fault::Kill))).await?;
+    compare("GET with an AZ down", &remaining_nodes, DEGRADED_READ_RATIO_MIN).await?;
+    try_join_all(nodes_to_kill.iter().map(|node| coded_cell.restart_and_catch_up(node))).await?;
     drop(replicated);
 
     coded_cell.wait_until_healthy().await?;
@@ -146,26 +147,26 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
 /// Compares the read rate of the coded cell through `nodes` with that of the replicated cell through all its nodes. The
 /// measurements alternate in the order A B B A, to cancel out drift in the machine's speed.
 async fn compare_read_rates(
-    coded: &FilledCell,
+    coded: &PopulatedCell,
     nodes: &[Node],
-    replicated: &FilledCell,
+    replicated: &PopulatedCell,
     options: &Options,
 ) -> anyhow::Result<RateRatio> {
-    let sides = [(coded, nodes), (replicated, replicated.tested_cell.nodes.as_slice())];
-    for (cell, nodes) in sides {
+    let cells = [(coded, nodes), (replicated, replicated.tested_cell.nodes.as_slice())];
+    for (cell, nodes) in cells {
         cell.objects.verify(nodes).await?;
     }
 
-    let mut pairs = Vec::new();
+    let mut rate_pairs = Vec::new();
     for order in [[0_usize, 1], [1, 0]].into_iter().cycle().take(options.rounds as usize) {
         let mut rates = [0.0; 2];
-        for side in order {
-            let (cell, nodes) = sides[side];
-            rates[side] = cell.read_rate(nodes, options).await?;
+        for cell_index in order {
+            let (cell, nodes) = cells[cell_index];
+            rates[cell_index] = cell.read_rate(nodes, options).await?;
         }
         println!("       coded {:.0} MiB/s, replicated {:.0} MiB/s", rates[0], rates[1]);
-        pairs.push((rates[0], rates[1]));
+        rate_pairs.push((rates[0], rates[1]));
     }
 
-    RateRatio::from_pairs(&pairs).context("no read finished during a measurement; increase --seconds")
+    RateRatio::from_pairs(&rate_pairs).context("no read finished during a measurement; increase --seconds")
 }

@@ -1,6 +1,6 @@
 //! Measures the disk space of erasure-coded objects after their replicated copies have been freed.
 
-use super::{FilledCell, PerformanceTargets};
+use super::{PerformanceTargets, PopulatedCell};
 use crate::limits::{SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL};
 use anyhow::Context as _;
 use bulkhead_loadtest::{clock, machine};
@@ -10,7 +10,7 @@ use bulkhead_model::{
 };
 
 const SPACE_AMPLIFICATION_MAX: f64 = 1.85;
-/// The maximum number of bytes that the header and the padding add to a record.
+/// The maximum number of bytes that the header and the padding add to a chunk's record in an extent.
 const RECORD_OVERHEAD_BYTES: u64 = 4_608;
 
 /// Disk space on all nodes, in bytes.
@@ -18,27 +18,27 @@ const RECORD_OVERHEAD_BYTES: u64 = 4_608;
 struct SpaceUsage {
     /// The bytes allocated to extent files, including the trash, according to the file system.
     allocated: u64,
-    /// The part of `allocated` that is preallocated but not written yet: spare files, and the unused ends of open
+    /// The part of `allocated` that is not written yet: files kept for reuse as extents, and the unused ends of open
     /// extents.
-    unwritten: u64,
+    preallocated: u64,
     /// The bytes of records that are still needed, according to the nodes.
     live: u64,
 }
 
-pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
-    let stored_bytes = cell.objects.total_bytes();
+pub(super) async fn measure(populated_cell: &PopulatedCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
+    let stored_bytes = populated_cell.objects.total_bytes();
     let deadline = clock::now() + SPACE_RECLAIM_TIMEOUT;
     let mut space = SpaceUsage::default();
     loop {
         let previous = std::mem::take(&mut space);
-        let nodes = cell.tested_cell.storage_reports().await?;
+        let nodes = populated_cell.tested_cell.storage_reports().await?;
         for node in &nodes {
             space.add_node(node)?;
         }
 
         // The files are measured later than the nodes' reports, so one sample may be inconsistent. Wait until two
         // consecutive samples agree.
-        if space == previous && is_reclaimed(&nodes, space.live) {
+        if space == previous && are_replicas_reclaimed(&nodes, space.live) {
             break;
         }
 
@@ -50,18 +50,19 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets)
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 
-    let used_bytes = space.allocated - space.unwritten;
-    let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::format_bytes);
+    let used_bytes = space.allocated - space.preallocated;
+    let [total, live, preallocated] = [space.allocated, space.live, space.preallocated].map(text::format_bytes);
     anyhow::ensure!(
         used_bytes >= space.live.max(stored_bytes),
         "found only {total} of extent files for {live} of records"
     );
 
-    println!("       extent files take {total}, of which {live} are live and {unwritten} are ready for new data");
-    let [ratio, gross_ratio] = [used_bytes, space.allocated].map(|bytes| bytes as f64 / stored_bytes as f64);
+    println!("       extent files take {total}, of which {live} are live and {preallocated} are ready for new data");
+    let [ratio, ratio_with_preallocation] =
+        [used_bytes, space.allocated].map(|bytes| bytes as f64 / stored_bytes as f64);
     let message = format!(
-        "space: {ratio:.3} bytes per stored byte (target {SPACE_AMPLIFICATION_MAX}); {gross_ratio:.3} with spares and \
-         preallocation"
+        "space: {ratio:.3} bytes per stored byte (target {SPACE_AMPLIFICATION_MAX}); {ratio_with_preallocation:.3} \
+         with spares and preallocation"
     );
 
     targets.record(ratio <= SPACE_AMPLIFICATION_MAX, message);
@@ -70,12 +71,12 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets)
 
 /// Whether all replicated copies have been freed, and their extents removed. Copies and erasure-coded shards are stored
 /// in separate extents.
-fn is_reclaimed(nodes: &[NodeStorage], live_bytes: u64) -> bool {
+fn are_replicas_reclaimed(nodes: &[NodeStorage], live_bytes: u64) -> bool {
     let overhead: u64 = nodes.iter().map(|node| node.chunks * RECORD_OVERHEAD_BYTES).sum();
-    let is_freed = |coding: &CodingStats| {
-        coding.waiting_bytes + coding.coded_bytes == 0 && live_bytes <= coding.raw_bytes + overhead
+    let are_copies_freed = |coding: &CodingStats| {
+        coding.awaiting_coding_bytes + coding.copies_and_shards_bytes == 0 && live_bytes <= coding.raw_bytes + overhead
     };
-    nodes.iter().all(|node| node.coding.as_ref().is_some_and(is_freed))
+    nodes.iter().all(|node| node.erasure_coding.as_ref().is_some_and(are_copies_freed))
         && nodes.iter().all(|node| node.trash.extents == 0)
         && nodes.iter().flat_map(|node| &node.extents).all(|extent| extent.live_bytes > 0 || extent.dead_bytes == 0)
 }
@@ -92,9 +93,9 @@ impl SpaceUsage {
                 let extent = node.extents.iter().find(|extent| file.ends_with(&extent.extent));
 
                 if let Some(open_extent) = extent.filter(|extent| extent.state == "open") {
-                    self.unwritten += allocated.saturating_sub(open_extent.live_bytes + open_extent.dead_bytes);
+                    self.preallocated += allocated.saturating_sub(open_extent.live_bytes + open_extent.dead_bytes);
                 } else if file.extension().is_some_and(|suffix| suffix == "new") {
-                    self.unwritten += allocated;
+                    self.preallocated += allocated;
                 }
             }
         }

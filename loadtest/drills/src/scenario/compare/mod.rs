@@ -88,7 +88,8 @@ pub struct CompareOptions {
 pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
     anyhow::ensure!(options.seconds > 0.0 && options.seconds <= 600.0, "--seconds must be above 0 and at most 600");
     anyhow::ensure!((1..=100).contains(&options.rounds), "--rounds must be 1 to 100");
-    let [a, b] = [side::open(options.side_a_options(), 'A').await?, side::open(options.side_b_options(), 'B').await?];
+    let [a, b] =
+        [side::connect(options.side_a_options(), 'A').await?, side::connect(options.side_b_options(), 'B').await?];
     let window_options = WindowOptions {
         duration: Duration::from_secs_f64(options.seconds),
         rounds: options.rounds,
@@ -99,9 +100,9 @@ pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
     let case_matrix = CaseMatrix {
         operations: options.operations.clone(),
         sizes: options.sizes.clone(),
-        clients: options.clients.clone(),
-        list_keys: options.list_keys.clone(),
-        mixed_bytes: options.mixed_size,
+        client_counts: options.clients.clone(),
+        list_key_counts: options.list_keys.clone(),
+        mixed_object_bytes: options.mixed_size,
     };
 
     println!("{}", table::header(&a.name, &b.name));

@@ -6,7 +6,7 @@ use bulkhead_loadtest::{
     client::{Credentials, S3Target, create_first_bucket},
     clock,
     compare::ComparedService,
-    fleet::{Cluster, binaries_dir},
+    fleet::{LocalCluster, binaries_dir},
 };
 use std::{
     path::{Path, PathBuf},
@@ -30,34 +30,40 @@ pub struct SideOptions {
 ///
 /// # Errors
 /// Fails if options are missing, or the service cannot be used.
-pub async fn open(options: SideOptions, letter: char) -> anyhow::Result<ComparedService> {
-    let name = options.name.clone().unwrap_or_else(|| letter.to_string());
+pub async fn connect(options: SideOptions, side_letter: char) -> anyhow::Result<ComparedService> {
+    let name = options.name.clone().unwrap_or_else(|| side_letter.to_string());
     let (target, pids, data_dir) = if options.location.contains("://") {
-        let require = |value: &Option<String>, flag: &str| {
-            value.clone().with_context(|| format!("side {letter} needs --{}-{flag}", letter.to_ascii_lowercase()))
+        let require_option = |value: &Option<String>, flag: &str| {
+            value
+                .clone()
+                .with_context(|| format!("side {side_letter} needs --{}-{flag}", side_letter.to_ascii_lowercase()))
         };
         let credentials = Credentials {
-            access_key_id: require(&options.access_key_id, "access-key-id")?,
-            secret_access_key: require(&options.secret_access_key, "secret-access-key")?,
+            access_key_id: require_option(&options.access_key_id, "access-key-id")?,
+            secret_access_key: require_option(&options.secret_access_key, "secret-access-key")?,
             region: options.region.clone().unwrap_or_else(|| "us-east-1".to_owned()),
         };
 
         (Arc::new(S3Target::new(&options.location, credentials)?), options.pids, options.data_dir)
     } else {
-        open_local_fleet(Path::new(&options.location), options.pids).await.with_context(|| format!("side {letter}"))?
+        connect_to_local_fleet(Path::new(&options.location), options.pids)
+            .await
+            .with_context(|| format!("side {side_letter}"))?
     };
 
-    let bucket = format!("compare-{}-{}", letter.to_ascii_lowercase(), clock::unix_millis());
-    create_first_bucket(&target, &bucket).await.with_context(|| format!("side {letter}, {}", target.endpoint()))?;
+    let bucket = format!("compare-{}-{}", side_letter.to_ascii_lowercase(), clock::unix_millis());
+    create_first_bucket(&target, &bucket)
+        .await
+        .with_context(|| format!("side {side_letter}, {}", target.endpoint()))?;
     Ok(ComparedService { name, target, bucket, server_pids: pids, data_dir })
 }
 
 type TargetPidsAndDataDir = (Arc<S3Target>, Vec<u32>, Option<PathBuf>);
 
 /// Reads credentials and processes of a fleet from its data directory.
-async fn open_local_fleet(data_dir: &Path, pids: Vec<u32>) -> anyhow::Result<TargetPidsAndDataDir> {
+async fn connect_to_local_fleet(data_dir: &Path, pids: Vec<u32>) -> anyhow::Result<TargetPidsAndDataDir> {
     let target = read_dev_env(&data_dir.join("dev.env"))?;
-    let processes = Cluster::new(binaries_dir()?.join("bulkhead"), data_dir.to_owned()).all_processes().await?;
+    let processes = LocalCluster::new(binaries_dir()?.join("bulkhead"), data_dir.to_owned()).all_processes().await?;
     let running_pids = processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect();
     Ok((target, if pids.is_empty() { running_pids } else { pids }, Some(data_dir.to_owned())))
 }

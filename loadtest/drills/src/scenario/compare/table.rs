@@ -37,8 +37,8 @@ pub fn footer() -> &'static str {
 
 /// Formats one row.
 pub fn format_row(comparison: &Comparison) -> String {
-    let a = Means::from_windows(&comparison.windows_a);
-    let b = Means::from_windows(&comparison.windows_b);
+    let a = MeanMetrics::from_windows(&comparison.windows_a);
+    let b = MeanMetrics::from_windows(&comparison.windows_b);
     let ratio = comparison.ratio.map_or("-".to_owned(), |ratio| {
         if ratio.high.is_finite() {
             format!("{:.2} [{:.2}, {:.2}]", ratio.ratio, ratio.low, ratio.high)
@@ -62,11 +62,11 @@ pub fn format_row(comparison: &Comparison) -> String {
         comparison.case,
         a.rate,
         b.rate,
-        format_pair(a.p50, b.p50),
-        format_pair(a.p99, b.p99),
-        format_costs(a.cpu_ms, b.cpu_ms, 1.0),
-        format_costs(a.flushes, b.flushes, 1.0),
-        format_costs(a.written_bytes, b.written_bytes, 1024.0),
+        format_pair(a.p50_ms, b.p50_ms),
+        format_pair(a.p99_ms, b.p99_ms),
+        format_costs(a.cpu_ms_per_operation, b.cpu_ms_per_operation, 1.0),
+        format_costs(a.flushes_per_operation, b.flushes_per_operation, 1.0),
+        format_costs(a.written_bytes_per_operation, b.written_bytes_per_operation, 1024.0),
     );
 
     for (name, windows) in [("A", &comparison.windows_a), ("B", &comparison.windows_b)] {
@@ -101,16 +101,16 @@ fn count_errors(windows: &[WindowResult]) -> std::collections::BTreeMap<&str, u6
     counts
 }
 
-struct Means {
+struct MeanMetrics {
     rate: f64,
-    p50: f64,
-    p99: f64,
-    cpu_ms: Option<f64>,
-    flushes: Option<f64>,
-    written_bytes: Option<f64>,
+    p50_ms: f64,
+    p99_ms: f64,
+    cpu_ms_per_operation: Option<f64>,
+    flushes_per_operation: Option<f64>,
+    written_bytes_per_operation: Option<f64>,
 }
 
-impl Means {
+impl MeanMetrics {
     fn from_windows(windows: &[WindowResult]) -> Self {
         let count = windows.len().max(1) as f64;
         let mean = |metric: fn(&WindowResult) -> f64| windows.iter().map(metric).sum::<f64>() / count;
@@ -122,11 +122,11 @@ impl Means {
         let sum_of_logs = windows.iter().map(|window| window.per_second.max(f64::MIN_POSITIVE).ln()).sum::<f64>();
         Self {
             rate: (sum_of_logs / count).exp(),
-            p50: mean(|window| window.p50_ms),
-            p99: mean(|window| window.p99_ms),
-            cpu_ms: optional_mean(|window| window.cost.server_cpu_ms_per_operation),
-            flushes: optional_mean(|window| window.cost.flushes_per_operation),
-            written_bytes: optional_mean(|window| window.cost.bytes_written_per_operation),
+            p50_ms: mean(|window| window.p50_ms),
+            p99_ms: mean(|window| window.p99_ms),
+            cpu_ms_per_operation: optional_mean(|window| window.cost.server_cpu_ms_per_operation),
+            flushes_per_operation: optional_mean(|window| window.cost.flushes_per_operation),
+            written_bytes_per_operation: optional_mean(|window| window.cost.bytes_written_per_operation),
         }
     }
 }

@@ -17,9 +17,9 @@ pub(super) const OBJECT_BYTES: u64 = 128 << 10;
 pub(super) const LATENCY_OBJECTIVE_MS: u64 = 1_000;
 /// The request rates that the blueprint declares for each disk of a node. Together they keep the disks busy about half
 /// of the time.
-const PUTS_PER_DISK: u64 = 2;
-const GETS_PER_DISK: u64 = 15;
-const FAULT_INJECTION_PERIOD: Duration = Duration::from_secs(12 * 60 * 60);
+const PUTS_PER_SECOND_PER_DISK: u64 = 2;
+const GETS_PER_SECOND_PER_DISK: u64 = 15;
+const FAULT_PERMIT_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
 
 pub(super) fn description() -> String {
     let rate = format_size(DISK_BYTES_PER_SECOND);
@@ -39,7 +39,7 @@ pub(super) struct ThrottledCell {
 }
 
 impl ThrottledCell {
-    /// Starts the cell. Its disks run at full speed until [`Self::throttle`].
+    /// Starts the cell. Its disks run at full speed until [`Self::reset_faults_and_throttle`] is called.
     pub async fn start(disks_per_node: u32) -> anyhow::Result<Self> {
         let options = ClusterOptions { small_logs_and_extents: true, ..ClusterOptions::default() };
         let cluster = PrivateCluster::start_with(&binaries_dir()?, options, |blueprint| {
@@ -47,21 +47,21 @@ impl ThrottledCell {
         })
         .await?;
         let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
-        tested_cell.allow_faults(FAULT_INJECTION_PERIOD).await?;
+        tested_cell.allow_faults(FAULT_PERMIT_DURATION).await?;
         Ok(Self { tested_cell, disks_per_node, _cluster: cluster })
     }
 
     /// Clears all faults, lets repair finish at full speed, and throttles every disk.
-    pub async fn throttle(&self) -> anyhow::Result<()> {
+    pub async fn reset_faults_and_throttle(&self) -> anyhow::Result<()> {
         for node in &self.tested_cell.nodes {
             self.tested_cell.inject_fault(node, &Fault::ClearAll).await?;
         }
 
         self.tested_cell.wait_until_healthy().await?;
-        let throttle = Fault::ThrottleDisks { bytes_per_second: DISK_BYTES_PER_SECOND, seek_ms: SEEK_MS };
+        let throttle_fault = Fault::ThrottleDisks { bytes_per_second: DISK_BYTES_PER_SECOND, seek_ms: SEEK_MS };
         for node in &self.tested_cell.nodes {
-            self.tested_cell.inject_fault(node, &throttle).await?;
-            let disk_count = node.admin_client.fault_status().await?.drives.len();
+            self.tested_cell.inject_fault(node, &throttle_fault).await?;
+            let disk_count = node.admin_client.fault_status().await?.faulty_disks.len();
             anyhow::ensure!(
                 disk_count == self.disks_per_node as usize,
                 "node {} has {disk_count} disks, not {}",
@@ -77,7 +77,7 @@ impl ThrottledCell {
 /// Runs `work`, and returns how many of the node's disks were busy on average in the meantime.
 pub(super) async fn measure_busy_disks<T>(node: &Node, work: impl Future<Output = T>) -> anyhow::Result<(T, f64)> {
     let busy_ms = async || {
-        let disks = node.admin_client.fault_status().await?.drives;
+        let disks = node.admin_client.fault_status().await?.faulty_disks;
         anyhow::Ok(disks.iter().map(|disk| disk.busy_ms).sum::<u64>())
     };
 
@@ -90,8 +90,8 @@ pub(super) async fn measure_busy_disks<T>(node: &Node, work: impl Future<Output 
 
 fn configure_blueprint(blueprint: &mut Blueprint, disk_count: u32) {
     let capacity = &mut blueprint.capacity;
-    capacity.puts_per_second = PUTS_PER_DISK * u64::from(disk_count);
-    capacity.gets_per_second = GETS_PER_DISK * u64::from(disk_count);
+    capacity.puts_per_second = PUTS_PER_SECOND_PER_DISK * u64::from(disk_count);
+    capacity.gets_per_second = GETS_PER_SECOND_PER_DISK * u64::from(disk_count);
     capacity.bytes_per_second = (capacity.puts_per_second + capacity.gets_per_second) * OBJECT_BYTES;
 
     let bytes = capacity.bytes * 5;

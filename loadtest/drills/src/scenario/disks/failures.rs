@@ -1,4 +1,4 @@
-//! Hangs a disk and then loses it, while tenants send half of the declared load.
+//! Makes a disk hang and then fail permanently, while tenants send half of the load that the blueprint declares.
 
 use super::{
     PerformanceTargets,
@@ -14,28 +14,28 @@ use bulkhead_loadtest::load::{
 use bulkhead_model::api::faults::Fault;
 use std::time::Duration;
 
-const TENANTS: &str = "tenants";
+const TENANT_GROUP_NAME: &str = "tenants";
 const HALF_LOAD: f64 = 0.5;
 /// Repair must use at least this percentage of the disks' spare bandwidth.
-const SPARE_PERCENT_MIN: f64 = 70.0;
+const REPAIR_BANDWIDTH_PERCENT_MIN: f64 = 70.0;
 /// A hung disk may raise the median latency by this factor, because the other disks take over its work.
-const HUNG_MEDIAN_FACTOR_MAX: f64 = 1.25;
+const HUNG_DISK_P50_RATIO_MAX: f64 = 1.25;
 
 pub(super) async fn measure(
     cell: &ThrottledCell,
     bytes_per_disk: u64,
-    window: Duration,
+    window_duration: Duration,
     targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let tested_cell = &cell.tested_cell;
-    let account = tested_cell.create_account(TENANTS).await?.to_load_account();
+    let account = tested_cell.create_account(TENANT_GROUP_NAME).await?.to_load_account();
     let engine = LoadEngine::prepare(workload(cell, bytes_per_disk)?, vec![account], 1).await?;
-    let run_load = async |scale| engine.run(&[LoadPhase::new("load", window, scale)], |_| ()).await;
+    let run_load = async |scale| engine.run(&[LoadPhase::new("load", window_duration, scale)], |_| ()).await;
     let node = tested_cell.nodes.last().context("a cell has nodes")?;
     let disks = node.admin_client.storage_report().await?.disks;
     let disk = disks.iter().find(|disk| !disk.has_index).context("the node has only the index's disk")?;
 
-    cell.throttle().await?;
+    cell.reset_faults_and_throttle().await?;
     check_latency("declared load", &run_load(1.0).await?, targets)?;
     let (baseline_report, baseline_busy_disks) = measure_busy_disks(node, run_load(HALF_LOAD)).await?;
     let baseline_p50_ms = check_latency("half load", &baseline_report?, targets)?.p50_ms;
@@ -43,30 +43,32 @@ pub(super) async fn measure(
     tested_cell.inject_fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
     let hung_p50_ms = check_latency("hung disk", &run_load(HALF_LOAD).await?, targets)?.p50_ms;
     let message = format!("hung disk: median latency {hung_p50_ms:.0} ms, and {baseline_p50_ms:.0} ms before");
-    targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_MEDIAN_FACTOR_MAX, message);
+    targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_DISK_P50_RATIO_MAX, message);
 
-    cell.throttle().await?;
-    let (rebuild, repair_busy_disks) =
-        measure_busy_disks(node, tested_cell.fail_disk_and_measure_rebuild(node, &disk.path, &engine, HALF_LOAD))
+    cell.reset_faults_and_throttle().await?;
+    let (repair, repair_busy_disks) =
+        measure_busy_disks(node, tested_cell.fail_disk_and_measure_repair(node, &disk.path, &engine, HALF_LOAD))
             .await?;
-    let rebuild = rebuild?;
-    check_latency("repair", &rebuild.load_report, targets)?;
+    let repair = repair?;
+    check_latency("repair", &repair.load_report, targets)?;
 
-    // The node's remaining disks are the bottleneck: they write every copy, while twelve other disks share the reads.
+    // The node's remaining disks are the bottleneck: they write every repaired copy, while the twelve disks of the
+    // other nodes share the reads.
     let spare_rate =
         bytes_to_mib((f64::from(cell.disks_per_node - 1) - baseline_busy_disks) * DISK_BYTES_PER_SECOND as f64);
-    let rate = bytes_to_mib(rebuild.bytes_per_second());
-    let copied_mib = bytes_to_mib(rebuild.bytes as f64);
-    let seconds = rebuild.elapsed.as_secs_f64();
+    let rate = bytes_to_mib(repair.bytes_per_second());
+    let copied_mib = bytes_to_mib(repair.bytes as f64);
+    let seconds = repair.elapsed.as_secs_f64();
     let percent = rate / spare_rate * 100.0;
     println!(
         "       repair: {copied_mib:.0} MiB in {seconds:.1} s; {repair_busy_disks:.1} disks busy, and \
          {baseline_busy_disks:.1} before"
     );
 
-    let message =
-        format!("repair: {rate:.2} of {spare_rate:.2} MiB/s to spare: {percent:.0}% (target {SPARE_PERCENT_MIN}%)");
-    targets.record(percent >= SPARE_PERCENT_MIN, message);
+    let message = format!(
+        "repair: {rate:.2} of {spare_rate:.2} MiB/s to spare: {percent:.0}% (target {REPAIR_BANDWIDTH_PERCENT_MIN}%)"
+    );
+    targets.record(percent >= REPAIR_BANDWIDTH_PERCENT_MIN, message);
 
     for node in &tested_cell.nodes {
         tested_cell.inject_fault(node, &Fault::ThrottleDisks { bytes_per_second: 0, seek_ms: 0 }).await?;
@@ -76,7 +78,7 @@ pub(super) async fn measure(
     anyhow::ensure!(
         verify_stats.wrong + verify_stats.unreadable == 0,
         "objects were lost: {:?}",
-        verify_stats.examples
+        verify_stats.failure_examples
     );
 
     println!("       verified {} objects without the lost disk", verify_stats.keys);
@@ -89,13 +91,13 @@ fn workload(cell: &ThrottledCell, bytes_per_disk: u64) -> anyhow::Result<Workloa
     let capacity = &cell.tested_cell.blueprint.capacity;
     let rates = [(RequestKind::Put, capacity.puts_per_second), (RequestKind::Get, capacity.gets_per_second)];
     let group = AccountGroup {
-        name: TENANTS.into(),
-        accounts: 1,
+        name: TENANT_GROUP_NAME.into(),
+        account_count: 1,
         rate: (capacity.puts_per_second + capacity.gets_per_second) as f64,
         arrivals: ArrivalPattern::Poisson,
-        connections: 96,
-        keys: u32::try_from(bytes_per_disk / OBJECT_BYTES)? * cell.disks_per_node,
-        popularity: KeyPopularity::Uniform,
+        connections_per_account: 96,
+        keys_per_account: u32::try_from(bytes_per_disk / OBJECT_BYTES)? * cell.disks_per_node,
+        key_popularity: KeyPopularity::Uniform,
         sizes: SizeDistribution::Fixed(ByteSize(OBJECT_BYTES)),
         operations: rates.map(|(kind, rate)| WeightedOperation { kind, weight: rate as f64 }).into(),
     };
@@ -110,7 +112,11 @@ fn check_latency(
     targets: &mut PerformanceTargets,
 ) -> anyhow::Result<LatencyQuantiles> {
     anyhow::ensure!(report.wrong_responses.is_empty(), "{name}: wrong responses: {:?}", report.wrong_responses);
-    let group = report.phases.first().and_then(|phase| phase.groups.get(TENANTS)).context("the load has no results")?;
+    let group = report
+        .phases
+        .first()
+        .and_then(|phase| phase.groups.get(TENANT_GROUP_NAME))
+        .context("the load has no results")?;
     let p99 = |kind| group.kinds.get(&kind).map_or(f64::INFINITY, |result| result.latency.p99_ms);
     let put_p99_ms = p99(RequestKind::Put);
     let get_p99_ms = p99(RequestKind::Get);

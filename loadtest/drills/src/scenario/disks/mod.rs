@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 use std::time::Duration;
 
 /// Disks of each node in the larger cell.
-const MANY_DISKS: u32 = 6;
+const LARGE_CELL_DISKS_PER_NODE: u32 = 6;
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -51,17 +51,17 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
-    let window = Duration::from_secs(options.seconds);
+    let window_duration = Duration::from_secs(options.seconds);
     let mut targets = PerformanceTargets::default();
     println!("{}", cell::description());
     if options.only != Some(Part::Failures) {
-        let cells = [ThrottledCell::start(1).await?, ThrottledCell::start(MANY_DISKS).await?];
-        throughput::compare(&cells, options.rounds, window, &mut targets).await?;
+        let cells = [ThrottledCell::start(1).await?, ThrottledCell::start(LARGE_CELL_DISKS_PER_NODE).await?];
+        throughput::compare(&cells, options.rounds, window_duration, &mut targets).await?;
     }
 
     if options.only != Some(Part::Throughput) {
-        let cell = ThrottledCell::start(MANY_DISKS).await?;
-        failures::measure(&cell, options.lost_mib << 20, window, &mut targets).await?;
+        let cell = ThrottledCell::start(LARGE_CELL_DISKS_PER_NODE).await?;
+        failures::measure(&cell, options.lost_mib << 20, window_duration, &mut targets).await?;
     }
     targets.ensure_all_met("disks")
 }

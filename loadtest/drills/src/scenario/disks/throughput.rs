@@ -17,10 +17,10 @@ use std::{sync::Arc, time::Duration};
 /// Six disks must be at least this many times as fast as one.
 const SPEEDUP_MIN: f64 = 5.0;
 /// One disk must reach this fraction of its theoretical rate, because a slow baseline would inflate the speedup.
-const BASELINE_SHARE_MIN: f64 = 0.8;
+const BASELINE_EFFICIENCY_MIN: f64 = 0.8;
 const RAMP_UP: Duration = Duration::from_secs(2);
-/// The number of clients for each disk of a node. A write uses a disk on all three nodes and a read only one, so these
-/// numbers give equally long queues.
+/// The number of clients for each disk of a node. A write uses a disk on all three nodes and a read uses only one disk,
+/// so these numbers give equally long disk queues.
 const WRITERS_PER_DISK: u32 = 9;
 const READERS_PER_DISK: u32 = 27;
 const KEYS_PER_DISK: u32 = 100;
@@ -46,15 +46,15 @@ impl Operation {
 pub(super) async fn compare(
     cells: &[ThrottledCell; 2],
     rounds: u32,
-    window: Duration,
+    window_duration: Duration,
     targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
-    let accounts = [fill(&cells[0]).await?, fill(&cells[1]).await?];
+    let accounts = [create_populated_account(&cells[0]).await?, create_populated_account(&cells[1]).await?];
     for operation in [Operation::Read, Operation::Write] {
         let mut rates = [0.0; 2];
         for _ in 0..rounds {
             for ((cell, account), rate) in cells.iter().zip(&accounts).zip(&mut rates) {
-                *rate += saturate(cell, account, operation, window).await? / f64::from(rounds);
+                *rate += measure_max_throughput(cell, account, operation, window_duration).await? / f64::from(rounds);
             }
         }
 
@@ -63,7 +63,7 @@ pub(super) async fn compare(
         let speedup = six_disk_rate / one_disk_rate;
         let message =
             format!("{operation:?}: {one_disk_rate:.2} of {theoretical_rate:.2} MiB/s possible with one disk");
-        targets.record(one_disk_rate >= theoretical_rate * BASELINE_SHARE_MIN, message);
+        targets.record(one_disk_rate >= theoretical_rate * BASELINE_EFFICIENCY_MIN, message);
 
         let message = format!("{operation:?}: {six_disk_rate:.2} MiB/s with six disks, {speedup:.2} times as much");
         targets.record(speedup.is_finite() && speedup >= SPEEDUP_MIN, format!("{message} (target {SPEEDUP_MIN})"));
@@ -72,12 +72,12 @@ pub(super) async fn compare(
     Ok(())
 }
 
-/// Creates an account with the objects that are read.
-async fn fill(cell: &ThrottledCell) -> anyhow::Result<LoadAccount> {
+/// Creates an account and writes the objects that the read measurement needs.
+async fn create_populated_account(cell: &ThrottledCell) -> anyhow::Result<LoadAccount> {
     let account = cell.tested_cell.create_account("throughput").await?.to_load_account();
     let write_key_range = async |range_index: u32| {
         let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
-        for key in (range_index * KEYS_PER_DISK..(range_index + 1) * KEYS_PER_DISK).map(stored_key) {
+        for key in (range_index * KEYS_PER_DISK..(range_index + 1) * KEYS_PER_DISK).map(prepopulated_key) {
             session
                 .ensure_object(&account.bucket, &key, 1, ObjectContent::new(&key, 1, OBJECT_BYTES))
                 .await
@@ -90,18 +90,18 @@ async fn fill(cell: &ThrottledCell) -> anyhow::Result<LoadAccount> {
     Ok(account)
 }
 
-fn stored_key(number: u32) -> String {
+fn prepopulated_key(number: u32) -> String {
     format!("stored/{number}")
 }
 
 /// Returns the throughput in MiB/s.
-async fn saturate(
+async fn measure_max_throughput(
     cell: &ThrottledCell,
     account: &LoadAccount,
     operation: Operation,
-    window: Duration,
+    window_duration: Duration,
 ) -> anyhow::Result<f64> {
-    cell.throttle().await?;
+    cell.reset_faults_and_throttle().await?;
     let clients_per_disk = match operation {
         Operation::Write => WRITERS_PER_DISK,
         Operation::Read => READERS_PER_DISK,
@@ -116,15 +116,16 @@ async fn saturate(
         rng: StdRng::seed_from_u64(number.into()),
     });
 
-    let load = run_closed_loop(clients.collect(), RunTiming { ramp_up: RAMP_UP, measuring_window: window }, || ());
-    let (sample, busy_disk_count) = measure_busy_disks(&nodes[0], load).await?;
-    let rate = bytes_to_mib(sample.bytes as f64) / sample.seconds;
+    let load =
+        run_closed_loop(clients.collect(), RunTiming { ramp_up: RAMP_UP, measuring_window: window_duration }, || ());
+    let (window_stats, busy_disk_count) = measure_busy_disks(&nodes[0], load).await?;
+    let rate = bytes_to_mib(window_stats.bytes as f64) / window_stats.seconds;
     println!(
         "       {operation:?}: {rate:.2} MiB/s, with {busy_disk_count:.1} of a node's {} disks busy",
         cell.disks_per_node
     );
 
-    for (error, count) in &sample.errors {
+    for (error, count) in &window_stats.errors {
         anyhow::ensure!(!error.starts_with(WRONG_BYTES_ERROR), "{error}");
         println!("       {count} times {error}");
     }
@@ -140,7 +141,7 @@ struct Client {
 }
 
 impl LoadWorker for Client {
-    async fn step(&mut self) -> OperationResult {
+    async fn run_operation(&mut self) -> OperationResult {
         match self.operation {
             Operation::Write => {
                 let key = format!("written/{}", self.rng.random::<u64>());
@@ -148,7 +149,7 @@ impl LoadWorker for Client {
                 self.session.put(&put).await.map(|_| Ok(OBJECT_BYTES)).into()
             }
             Operation::Read => {
-                let key = stored_key(self.rng.random_range(0..self.key_count));
+                let key = prepopulated_key(self.rng.random_range(0..self.key_count));
                 match self.session.get(&self.bucket, &key).await {
                     Outcome::Ok(download) => download.verify(ObjectContent::new(&key, 1, OBJECT_BYTES), 0).await.into(),
                     failure => failure.map(|_| Ok(0)).into(),

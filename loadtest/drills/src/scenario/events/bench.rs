@@ -1,11 +1,11 @@
 //! `events-bench`: measures the CPU cost of bucket notifications, and the throughput, latency and memory use of queues.
 //! Each measurement uses a new fleet.
 
-use super::{cluster_options, connect, create_notification_queues, parse_upload_events, queue_depth, retry};
+use super::{cluster_options, create_notification_queues, new_session, parse_upload_events, queue_depth, retry};
 use crate::{
     faults::PrivateCluster,
-    limits::BENCH_VISIBILITY_SECONDS,
-    scenario::{create_unique_bucket, harness::ScenarioFixture},
+    limits::BENCH_VISIBILITY_TIMEOUT_SECONDS,
+    scenario::{create_unique_bucket, fixture::ScenarioFixture},
     settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
@@ -26,9 +26,9 @@ const OBJECT_BYTES: u64 = 4 << 10;
 /// The message size in the memory measurement. A million messages of this size fit an account's quota in a development
 /// cell.
 const MESSAGE_BYTES: usize = 200;
-const MEMORY_STEPS: usize = 10;
+const BACKLOG_GROWTH_STEPS: usize = 10;
 /// The pause before each measurement window, in which background work can finish.
-const PAUSE: Duration = Duration::from_millis(300);
+const PAUSE_BETWEEN_WINDOWS: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -65,15 +65,15 @@ enum Part {
     Memory,
 }
 
-/// The state of one measurement: two buckets of one account, of which only `notifying` sends notifications to the
+/// The state of one measurement: two buckets of one account, of which only `with_notifications` sends events to the
 /// queue.
-struct Bench<'b> {
+struct EventsBenchmark<'b> {
     options: &'b Options,
-    scenario: &'b ScenarioFixture,
+    fixture: &'b ScenarioFixture,
     window_options: WindowOptions,
-    plain: ComparedService,
-    notifying: ComparedService,
-    queue: String,
+    without_notifications: ComparedService,
+    with_notifications: ComparedService,
+    queue_url: String,
 }
 
 /// Runs the measurements and prints their results.
@@ -82,30 +82,36 @@ struct Bench<'b> {
 /// Fails if a request fails for a reason other than overload, or messages are missing. Slow results are not errors.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     for part in &options.parts {
-        let mut scenario = ScenarioFixture::start(&options.service, cluster_options(), "events-bench", 0, 0).await?;
-        scenario.run(async |scenario| measure(options, scenario, *part).await).await?;
+        let mut fixture = ScenarioFixture::start(&options.service, cluster_options(), "events-bench", 0, 0).await?;
+        fixture.run(async |fixture| measure(options, fixture, *part).await).await?;
     }
     Ok(())
 }
 
-async fn measure(options: &Options, scenario: &ScenarioFixture, part: Part) -> anyhow::Result<()> {
-    let [queue] = create_notification_queues(scenario, [""]).await?;
-    let pids = pids(&scenario.site).await?;
-    let side = |name: &str, bucket| ComparedService {
+async fn measure(options: &Options, fixture: &ScenarioFixture, part: Part) -> anyhow::Result<()> {
+    let [queue_url] = create_notification_queues(fixture, [""]).await?;
+    let pids = server_pids(&fixture.service).await?;
+    let compared_service = |name: &str, bucket| ComparedService {
         name: name.into(),
-        target: scenario.target.clone(),
+        target: fixture.target.clone(),
         bucket,
         server_pids: pids.clone(),
         data_dir: None,
     };
 
-    let plain = side("without a notification", create_unique_bucket(&scenario.target, "plain").await?);
-    let notifying = side("with a notification", scenario.bucket.clone());
+    let without_notifications =
+        compared_service("without a notification", create_unique_bucket(&fixture.target, "plain").await?);
+    let with_notifications = compared_service("with a notification", fixture.bucket.clone());
     let window_duration = Duration::from_secs(options.seconds);
-    let window_options =
-        WindowOptions { duration: window_duration, rounds: options.rounds, pause: PAUSE, deletes_per_window: 0 };
-    let bench = Bench { options, scenario, window_options, plain, notifying, queue };
-    ensure!(bench.drain().await? > 0, "the queue did not receive the test event");
+    let window_options = WindowOptions {
+        duration: window_duration,
+        rounds: options.rounds,
+        pause: PAUSE_BETWEEN_WINDOWS,
+        deletes_per_window: 0,
+    };
+    let bench =
+        EventsBenchmark { options, fixture, window_options, without_notifications, with_notifications, queue_url };
+    ensure!(bench.drain_queue().await? > 0, "the queue did not receive the test event");
 
     match part {
         Part::Cpu => bench.measure_cpu().await,
@@ -121,20 +127,20 @@ async fn measure(options: &Options, scenario: &ScenarioFixture, part: Part) -> a
     }
 }
 
-impl Bench<'_> {
-    fn client_count(&self, factor: usize) -> usize {
-        usize::from(self.options.clients) * factor
+impl EventsBenchmark<'_> {
+    fn client_count(&self, client_multiplier: usize) -> usize {
+        usize::from(self.options.clients) * client_multiplier
     }
 
     async fn measure_cpu(&self) -> anyhow::Result<()> {
         // The builds are compared first, while both fleets are equally empty.
-        if let Some(programs) = &self.options.previous {
-            let site = ServiceUnderTest::from_private_cluster(
-                PrivateCluster::start(&std::path::absolute(programs)?, cluster_options()).await?,
+        if let Some(previous_binaries_dir) = &self.options.previous {
+            let service = ServiceUnderTest::from_private_cluster(
+                PrivateCluster::start(&std::path::absolute(previous_binaries_dir)?, cluster_options()).await?,
             )?;
-            let target = site.create_account("previous").await?.target;
+            let target = service.create_account("previous").await?.target;
             let bucket = create_unique_bucket(&target, "plain").await?;
-            let pids = pids(&site).await?;
+            let pids = server_pids(&service).await?;
             let previous = ComparedService {
                 name: "with the previous build".into(),
                 target,
@@ -142,19 +148,20 @@ impl Bench<'_> {
                 server_pids: pids,
                 data_dir: None,
             };
-            self.compare_cpu([&self.plain, &previous]).await?;
+            self.compare_cpu([&self.without_notifications, &previous]).await?;
         }
 
-        let uploads = self.compare_cpu([&self.notifying, &self.plain]).await?;
-        let events = queue_depth(&mut connect(&self.scenario.target), &self.queue).await?;
+        let uploads = self.compare_cpu([&self.with_notifications, &self.without_notifications]).await?;
+        let events = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
         ensure!(events as u64 >= uploads, "{uploads} uploads produced only {events} events");
         Ok(())
     }
 
-    /// Returns the number of measured PUTs of the first side.
-    async fn compare_cpu(&self, sides: [&ComparedService; 2]) -> anyhow::Result<u64> {
+    /// Compares the CPU time per PUT of two services and prints the ratio. Returns the number of measured PUTs of the
+    /// first service.
+    async fn compare_cpu(&self, services: [&ComparedService; 2]) -> anyhow::Result<u64> {
         let case = BenchmarkCase::Put { bytes: OBJECT_BYTES, clients: self.client_count(1) };
-        let comparison = compare::compare(case, sides, self.window_options).await?;
+        let comparison = compare::compare(case, services, self.window_options).await?;
         let cpu_ms = |window: &WindowResult| {
             check_window(window)?;
             window.cost.server_cpu_ms_per_operation.context("the CPU time of a server is unknown")
@@ -162,13 +169,13 @@ impl Bench<'_> {
 
         let pairs = comparison.windows_a.iter().zip(&comparison.windows_b).map(|(a, b)| Ok((cpu_ms(a)?, cpu_ms(b)?)));
         let pairs = pairs.collect::<anyhow::Result<Vec<_>>>()?;
-        print_ratio(&format!("CPU ms per {case}"), sides.map(|side| side.name.as_str()), &pairs, 3)?;
+        print_ratio(&format!("CPU ms per {case}"), services.map(|service| service.name.as_str()), &pairs, 3)?;
         Ok(comparison.windows_a.iter().map(|window| window.operations).sum())
     }
 
-    async fn put_rate(&self, side: &ComparedService, clients: usize) -> anyhow::Result<f64> {
+    async fn put_rate(&self, service: &ComparedService, clients: usize) -> anyhow::Result<f64> {
         let window =
-            compare::measure_window(BenchmarkCase::Put { bytes: OBJECT_BYTES, clients }, side, self.window_options)
+            compare::measure_window(BenchmarkCase::Put { bytes: OBJECT_BYTES, clients }, service, self.window_options)
                 .await?;
         check_window(&window)?;
         Ok(window.per_second)
@@ -176,7 +183,7 @@ impl Bench<'_> {
 
     async fn generate_background_load(&self) -> anyhow::Result<()> {
         loop {
-            self.put_rate(&self.plain, self.client_count(1)).await?;
+            self.put_rate(&self.without_notifications, self.client_count(1)).await?;
         }
     }
 
@@ -184,17 +191,20 @@ impl Bench<'_> {
         let mut pairs = Vec::new();
         for _ in 0..self.options.rounds {
             let mut highest_put_rate = 0.0_f64;
-            for (side, factor) in [(&self.plain, 4), (&self.plain, 16), (&self.notifying, 8)] {
-                highest_put_rate = highest_put_rate.max(self.put_rate(side, self.client_count(factor)).await?);
-                tokio::time::sleep(PAUSE).await;
+            for (service, client_multiplier) in
+                [(&self.without_notifications, 4), (&self.without_notifications, 16), (&self.with_notifications, 8)]
+            {
+                highest_put_rate =
+                    highest_put_rate.max(self.put_rate(service, self.client_count(client_multiplier)).await?);
+                tokio::time::sleep(PAUSE_BETWEEN_WINDOWS).await;
             }
 
             let started_at = clock::now();
             let deleted_count: usize =
-                try_join_all((0..self.client_count(2)).map(|_| self.drain())).await?.into_iter().sum();
+                try_join_all((0..self.client_count(2)).map(|_| self.drain_queue())).await?.into_iter().sum();
             pairs.push((deleted_count as f64 / (clock::now() - started_at).as_secs_f64(), highest_put_rate));
 
-            let remaining = queue_depth(&mut connect(&self.scenario.target), &self.queue).await?;
+            let remaining = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
             ensure!(remaining == 0, "the consumers received nothing more, but {remaining} messages are left");
         }
 
@@ -202,25 +212,26 @@ impl Bench<'_> {
     }
 
     /// Receives and deletes batches until no message is visible. Returns the number of deleted messages.
-    async fn drain(&self) -> anyhow::Result<usize> {
-        let mut session = connect(&self.scenario.target);
+    async fn drain_queue(&self) -> anyhow::Result<usize> {
+        let mut session = new_session(&self.fixture.target);
         let mut total = 0;
         loop {
-            let receive = async || session.receive_messages(&self.queue, 0, BENCH_VISIBILITY_SECONDS).await;
+            let receive = async || session.receive_messages(&self.queue_url, 0, BENCH_VISIBILITY_TIMEOUT_SECONDS).await;
             let messages = retry("receiving messages", receive).await?;
             if messages.is_empty() {
                 return Ok(total);
             }
-            total += retry("deleting messages", async || session.delete_messages(&self.queue, &messages).await).await?;
+            total +=
+                retry("deleting messages", async || session.delete_messages(&self.queue_url, &messages).await).await?;
         }
     }
 
     /// Measures the time from the acknowledgement of a PUT until a long poll returns its event. If the event arrives
     /// before the acknowledgement, the latency counts as zero.
     async fn measure_latency(&self, load_description: &str) -> anyhow::Result<()> {
-        let mut uploader = connect(&self.scenario.target);
-        let mut consumer = connect(&self.scenario.target);
-        let mut sample = WindowStats::empty();
+        let mut uploader = new_session(&self.fixture.target);
+        let mut consumer = new_session(&self.fixture.target);
+        let mut latency_stats = WindowStats::empty();
         let mut rng = StdRng::seed_from_u64(0);
         for number in 0..self.options.samples {
             let key = format!("latency-{number}");
@@ -228,13 +239,16 @@ impl Bench<'_> {
                 // Pause, so that the consumer's long poll starts before the upload. The pause varies so that uploads do
                 // not synchronise with the node's timers.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(10..20))).await;
-                let put = PutRequest::with_generated_content(&self.scenario.bucket, &key, 1, OBJECT_BYTES);
+                let put = PutRequest::with_generated_content(&self.fixture.bucket, &key, 1, OBJECT_BYTES);
                 retry("uploading", async || uploader.put(&put).await).await.map(|_| clock::now())
             };
 
             let receive = async {
-                let poll =
-                    async || consumer.receive_messages(&self.queue, LONG_POLL_SECONDS, BENCH_VISIBILITY_SECONDS).await;
+                let poll = async || {
+                    consumer
+                        .receive_messages(&self.queue_url, LONG_POLL_SECONDS, BENCH_VISIBILITY_TIMEOUT_SECONDS)
+                        .await
+                };
                 retry("receiving messages", poll).await.map(|messages| (messages, clock::now()))
             };
 
@@ -245,31 +259,31 @@ impl Bench<'_> {
                 "expected the event of {key}, got {events:?}"
             );
 
-            sample.record(
+            latency_stats.record(
                 OperationResult { bytes: 0, error: None },
                 received_at.saturating_duration_since(acknowledged_at),
             );
-            retry("deleting messages", async || consumer.delete_messages(&self.queue, &messages).await).await?;
+            retry("deleting messages", async || consumer.delete_messages(&self.queue_url, &messages).await).await?;
         }
 
-        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| sample.latency.quantile_ms(quantile));
+        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| latency_stats.latency.quantile_ms(quantile));
         println!(
             "Latency of {} events {load_description}: p50 {p50:.1} ms, p99 {p99:.1} ms, max {max:.1} ms",
-            sample.operations
+            latency_stats.successful_operations
         );
         Ok(())
     }
 
     async fn measure_memory(&self) -> anyhow::Result<()> {
-        let nodes = self.scenario.nodes().await?;
+        let nodes = self.fixture.nodes().await?;
         let clients = self.client_count(4);
         let body = "x".repeat(MESSAGE_BYTES);
-        let batches = (self.options.messages as usize).div_ceil(MEMORY_STEPS * MESSAGE_BATCH_SIZE);
+        let batches_per_step = (self.options.messages as usize).div_ceil(BACKLOG_GROWTH_STEPS * MESSAGE_BATCH_SIZE);
         let send = async |client: usize, should_consume: bool| {
-            let mut session = connect(&self.scenario.target);
-            for _ in (client..batches).step_by(clients) {
+            let mut session = new_session(&self.fixture.target);
+            for _ in (client..batches_per_step).step_by(clients) {
                 let sent_count =
-                    retry("sending messages", async || session.send_messages(&self.queue, &body).await).await?;
+                    retry("sending messages", async || session.send_messages(&self.queue_url, &body).await).await?;
                 ensure!(
                     sent_count == MESSAGE_BATCH_SIZE,
                     "the queue accepted only {sent_count} of {MESSAGE_BATCH_SIZE} messages"
@@ -277,30 +291,33 @@ impl Bench<'_> {
 
                 if should_consume {
                     let poll = async || {
-                        session.receive_messages(&self.queue, LONG_POLL_SECONDS, BENCH_VISIBILITY_SECONDS).await
+                        session
+                            .receive_messages(&self.queue_url, LONG_POLL_SECONDS, BENCH_VISIBILITY_TIMEOUT_SECONDS)
+                            .await
                     };
                     let messages = retry("receiving messages", poll).await?;
-                    retry("deleting messages", async || session.delete_messages(&self.queue, &messages).await).await?;
+                    retry("deleting messages", async || session.delete_messages(&self.queue_url, &messages).await)
+                        .await?;
                 }
             }
 
             anyhow::Ok(())
         };
 
-        // Any traffic fills the node's bounded caches. To exclude them from the growth, first send the same number of
-        // messages while consuming them, so that no backlog forms.
-        for _ in 0..MEMORY_STEPS {
+        // Any traffic fills the node's bounded caches. To keep them out of the measured memory growth, first send the
+        // same number of messages while consuming them, so that no backlog forms.
+        for _ in 0..BACKLOG_GROWTH_STEPS {
             try_join_all((0..clients).map(|client| send(client, true))).await?;
         }
 
         let started_at = clock::now();
-        for step in 0..=MEMORY_STEPS {
+        for step in 0..=BACKLOG_GROWTH_STEPS {
             if step > 0 {
                 try_join_all((0..clients).map(|client| send(client, false))).await?;
             }
 
-            let queue_depth = queue_depth(&mut connect(&self.scenario.target), &self.queue).await?;
-            let sent_count = step * batches * MESSAGE_BATCH_SIZE;
+            let queue_depth = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
+            let sent_count = step * batches_per_step * MESSAGE_BATCH_SIZE;
             ensure!(queue_depth >= sent_count, "the queue has only {queue_depth} of {sent_count} messages");
             print!("{queue_depth:>8} messages after {:>3} s:", (clock::now() - started_at).as_secs());
             for node in &nodes {
@@ -314,8 +331,8 @@ impl Bench<'_> {
     }
 }
 
-async fn pids(site: &ServiceUnderTest) -> anyhow::Result<Vec<u32>> {
-    let processes = site.cluster.all_processes().await?;
+async fn server_pids(service: &ServiceUnderTest) -> anyhow::Result<Vec<u32>> {
+    let processes = service.cluster.all_processes().await?;
     processes.iter().map(|process| process.pid.with_context(|| format!("{} is not running", process.name))).collect()
 }
 

@@ -1,9 +1,9 @@
 //! The consumer processes of the `events` test. A consumer prints each event before it deletes the message, so killing
 //! it may duplicate an event but cannot lose one.
 
-use super::{connect, ledger::EventLedger, parse_upload_events, retry};
+use super::{ledger::EventLedger, new_session, parse_upload_events, retry};
 use crate::{
-    limits::{CONSUMER_CONNECTIONS, CONSUMER_VISIBILITY_SECONDS},
+    limits::{CONSUMER_CONNECTIONS, CONSUMER_VISIBILITY_TIMEOUT_SECONDS},
     settings::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
@@ -40,13 +40,14 @@ pub struct Options {
 /// # Errors
 /// Fails if a request is rejected or keeps failing, a message is not an event, or standard output is closed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let site = options.service.connect_or_start().await?;
-    try_join_all((0..CONSUMER_CONNECTIONS).map(|_| consume(connect(&site.target), options))).await.map(drop)
+    let service = options.service.connect_or_start().await?;
+    try_join_all((0..CONSUMER_CONNECTIONS).map(|_| consume(new_session(&service.target), options))).await.map(drop)
 }
 
 async fn consume(mut session: Session, Options { queue, keep, .. }: &Options) -> anyhow::Result<()> {
     loop {
-        let receive = async || session.receive_messages(queue, LONG_POLL_SECONDS, CONSUMER_VISIBILITY_SECONDS).await;
+        let receive =
+            async || session.receive_messages(queue, LONG_POLL_SECONDS, CONSUMER_VISIBILITY_TIMEOUT_SECONDS).await;
         let messages = retry("receiving messages", receive).await?;
         let lines: Vec<_> =
             parse_upload_events(&messages)?.iter().map(|(key, etag)| format!("{key} {etag}\n")).collect();
@@ -65,7 +66,7 @@ async fn consume(mut session: Session, Options { queue, keep, .. }: &Options) ->
 #[derive(Default)]
 pub(super) struct Consumers {
     children: Vec<Child>,
-    readers: JoinSet<anyhow::Result<()>>,
+    stdout_readers: JoinSet<anyhow::Result<()>>,
 }
 
 impl Consumers {
@@ -90,7 +91,7 @@ impl Consumers {
 
         let mut lines = BufReader::new(child.stdout.take().context("the consumer has no output")?).lines();
         self.children.push(child);
-        self.readers.spawn(async move {
+        self.stdout_readers.spawn(async move {
             while let Some(line) = lines.next_line().await? {
                 let (key, etag) = line.split_once(' ').with_context(|| format!("a consumer printed {line:?}"))?;
                 ledger.lock().record_event((key.to_owned(), etag.to_owned()));
@@ -112,6 +113,6 @@ impl Consumers {
             );
         }
 
-        join_tasks(std::mem::take(&mut self.readers)).await.map(drop)
+        join_tasks(std::mem::take(&mut self.stdout_readers)).await.map(drop)
     }
 }

@@ -5,13 +5,15 @@
 //! every fault has happened.
 
 use super::{
-    cluster_options, connect, consumer::Consumers, create_notification_queues, is_transient, ledger::EventLedger,
+    cluster_options, consumer::Consumers, create_notification_queues, is_transient, ledger::EventLedger, new_session,
     queue_depth, retry,
 };
 use crate::{
     faults::VictimProcess,
-    limits::{CONSUMERS, EVENTS_MOVE_TIMEOUT, OBJECT_OPERATION_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX},
-    scenario::harness::ScenarioFixture,
+    limits::{
+        CONSUMERS_PER_QUEUE, EVENTS_MOVE_TIMEOUT, OBJECT_OPERATION_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX,
+    },
+    scenario::fixture::ScenarioFixture,
     settings::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
@@ -47,13 +49,13 @@ pub struct Options {
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    Kill(Servers),
+    Kill(ServersToKill),
     KillConsumers,
     Move,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Servers {
+enum ServersToKill {
     Follower,
     Leader,
     AllNodes,
@@ -62,20 +64,20 @@ enum Servers {
 
 /// The faults to inject, spread evenly over the uploads.
 const FAULTS: [Fault; 9] = [
-    Fault::Kill(Servers::Follower),
-    Fault::Kill(Servers::Leader),
-    Fault::Kill(Servers::Routers),
+    Fault::Kill(ServersToKill::Follower),
+    Fault::Kill(ServersToKill::Leader),
+    Fault::Kill(ServersToKill::Routers),
     Fault::KillConsumers,
     Fault::Move,
-    Fault::Kill(Servers::Leader),
+    Fault::Kill(ServersToKill::Leader),
     Fault::KillConsumers,
-    Fault::Kill(Servers::Routers),
-    Fault::Kill(Servers::AllNodes),
+    Fault::Kill(ServersToKill::Routers),
+    Fault::Kill(ServersToKill::AllNodes),
 ];
 
 struct TestRun<'r> {
     options: &'r Options,
-    scenario: &'r ScenarioFixture,
+    fixture: &'r ScenarioFixture,
     ledger: Arc<Mutex<EventLedger>>,
     upload_attempts: Cell<u64>,
     /// The number of upload attempts when the account move started. `None` if no move is in progress.
@@ -90,15 +92,16 @@ struct TestRun<'r> {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     // Both cells store three copies of each upload, in their logs and indexes.
     let disk_bytes = u64::from(options.uploads) * (24 << 10);
-    let mut scenario = ScenarioFixture::start(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
-    scenario.run(async |scenario| run_test(options, scenario).await).await
+    let mut fixture = ScenarioFixture::start(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
+    fixture.run(async |fixture| run_test(options, fixture).await).await
 }
 
-async fn run_test(options: &Options, scenario: &ScenarioFixture) -> anyhow::Result<()> {
-    let [live_queue, backlog_queue] = create_notification_queues(scenario, [LIVE_PREFIX, BACKLOG_PREFIX]).await?;
-    let run = TestRun {
+async fn run_test(options: &Options, fixture: &ScenarioFixture) -> anyhow::Result<()> {
+    let [live_queue_url, backlog_queue_url] =
+        create_notification_queues(fixture, [LIVE_PREFIX, BACKLOG_PREFIX]).await?;
+    let test_run = TestRun {
         options,
-        scenario,
+        fixture,
         ledger: Arc::default(),
         upload_attempts: Cell::new(0),
         attempts_at_move_start: Cell::new(None),
@@ -106,27 +109,31 @@ async fn run_test(options: &Options, scenario: &ScenarioFixture) -> anyhow::Resu
     };
 
     let mut consumers = Consumers::default();
-    run.start_consumers(&mut consumers, &live_queue)?;
-    let uploads = try_join_all((0..options.clients).map(|_| run.upload()));
-    futures::future::try_join(uploads, run.inject_faults(&mut consumers, &live_queue)).await?;
-    run.start_consumers(&mut consumers, &backlog_queue)?;
-    run.wait_until_empty(&backlog_queue).await?;
-    run.wait_until_empty(&live_queue).await?;
+    test_run.start_consumers(&mut consumers, &live_queue_url)?;
+    let uploads = try_join_all((0..options.clients).map(|_| test_run.upload_until_finished()));
+    futures::future::try_join(uploads, test_run.inject_faults(&mut consumers, &live_queue_url)).await?;
+    test_run.start_consumers(&mut consumers, &backlog_queue_url)?;
+    test_run.wait_until_empty(&backlog_queue_url).await?;
+    test_run.wait_until_empty(&live_queue_url).await?;
     consumers.kill().await?;
 
-    let mut session = connect(&scenario.target);
-    let query = ListQuery { bucket: &scenario.bucket, ..ListQuery::default() };
+    let mut session = new_session(&fixture.target);
+    let query = ListQuery { bucket: &fixture.bucket, ..ListQuery::default() };
     let listed_objects = retry("listing the bucket", async || session.list_all(&query).await).await?.objects;
     let stored_objects: BTreeSet<_> =
         listed_objects.into_iter().map(|object| (object.key, object.etag.replace('"', ""))).collect();
-    let ledger = run.ledger.lock();
-    println!("{} uploads acknowledged; failed uploads: {:?}", ledger.acknowledged.len(), ledger.failures);
+    let ledger = test_run.ledger.lock();
+    println!(
+        "{} uploads acknowledged; failed uploads: {:?}",
+        ledger.acknowledged_uploads.len(),
+        ledger.upload_failures
+    );
 
     println!(
         "{} objects, {} events, {} duplicate deliveries",
         stored_objects.len(),
         ledger.events.len(),
-        ledger.duplicates
+        ledger.duplicate_deliveries
     );
 
     let violations = ledger.violations(&stored_objects);
@@ -136,10 +143,10 @@ async fn run_test(options: &Options, scenario: &ScenarioFixture) -> anyhow::Resu
 }
 
 impl TestRun<'_> {
-    async fn upload(&self) -> anyhow::Result<()> {
-        let mut session = connect(&self.scenario.target);
+    async fn upload_until_finished(&self) -> anyhow::Result<()> {
+        let mut session = new_session(&self.fixture.target);
         while !self.is_finished.get() {
-            if let Some(pause) = self.backoff() {
+            if let Some(pause) = self.upload_pause() {
                 tokio::time::sleep(pause).await;
             }
 
@@ -147,14 +154,14 @@ impl TestRun<'_> {
             let key = format!("{}-{number}", if number.is_multiple_of(10) { BACKLOG_PREFIX } else { LIVE_PREFIX });
             // A few objects are too large for the index, and are stored as chunks.
             let bytes = if number.is_multiple_of(99) { 32 << 10 } else { 1 << 10 };
-            let outcome = session.put(&PutRequest::with_generated_content(&self.scenario.bucket, &key, 1, bytes)).await;
+            let outcome = session.put(&PutRequest::with_generated_content(&self.fixture.bucket, &key, 1, bytes)).await;
 
             if let Some(failure) = outcome.failure_label().filter(|_| is_transient(&outcome)) {
-                *self.ledger.lock().failures.entry(failure).or_default() += 1;
+                *self.ledger.lock().upload_failures.entry(failure).or_default() += 1;
                 tokio::time::sleep(POLL_INTERVAL).await;
             } else {
                 let etag = outcome.require_ok("uploading")?.etag.replace('"', "");
-                self.ledger.lock().acknowledged.insert((key, etag));
+                self.ledger.lock().acknowledged_uploads.insert((key, etag));
             }
         }
 
@@ -164,29 +171,29 @@ impl TestRun<'_> {
     /// Returns the pause before the next upload, if any. A move may never catch up while the clients saturate the
     /// machine. So if a move lasts for more uploads than are planned between two faults, the clients gradually slow
     /// down.
-    fn backoff(&self) -> Option<Duration> {
+    fn upload_pause(&self) -> Option<Duration> {
         let uploads_between_faults = u64::from(self.options.uploads) / (FAULTS.len() as u64 + 1);
         let excess_uploads =
             self.upload_attempts.get().checked_sub(self.attempts_at_move_start.get()? + uploads_between_faults)?;
         Some(Duration::from_millis(excess_uploads * 1000 / uploads_between_faults).min(UPLOAD_PAUSE_MAX))
     }
 
-    fn start_consumers(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<()> {
-        (0..CONSUMERS)
-            .try_for_each(|_| consumers.start(&self.scenario.target, &["--queue", queue], self.ledger.clone()))
+    fn start_consumers(&self, consumers: &mut Consumers, queue_url: &str) -> anyhow::Result<()> {
+        (0..CONSUMERS_PER_QUEUE)
+            .try_for_each(|_| consumers.start(&self.fixture.target, &["--queue", queue_url], self.ledger.clone()))
     }
 
-    async fn inject_faults(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<()> {
-        let mut cell = self.scenario.cell.clone();
+    async fn inject_faults(&self, consumers: &mut Consumers, queue_url: &str) -> anyhow::Result<()> {
+        let mut cell = self.fixture.cell.clone();
         let total = self.options.uploads as usize;
         let started_at = clock::now();
         for (index, fault) in FAULTS.into_iter().enumerate() {
             self.wait_until_acknowledged(total * (index + 1) / (FAULTS.len() + 1)).await?;
-            let (uploads, events) = self.progress();
+            let (uploads, events) = self.upload_and_event_counts();
             let elapsed = clock::now() - started_at;
             let report = match fault {
                 Fault::Kill(servers) => self.kill_servers(servers, &cell).await,
-                Fault::KillConsumers => self.kill_consumers(consumers, queue).await,
+                Fault::KillConsumers => self.kill_consumers(consumers, queue_url).await,
                 Fault::Move => self.move_account(&mut cell).await,
             };
 
@@ -200,23 +207,23 @@ impl TestRun<'_> {
     }
 
     /// The numbers of acknowledged uploads and of processed events.
-    fn progress(&self) -> (usize, usize) {
+    fn upload_and_event_counts(&self) -> (usize, usize) {
         let ledger = self.ledger.lock();
-        (ledger.acknowledged.len(), ledger.events.len())
+        (ledger.acknowledged_uploads.len(), ledger.events.len())
     }
 
     /// Waits until at least one new event has been processed, and more uploads have been acknowledged than could have
     /// been in flight at the start. This shows that new uploads succeed.
-    async fn expect_progress(&self) -> anyhow::Result<()> {
-        let before = self.progress();
+    async fn wait_for_progress(&self) -> anyhow::Result<()> {
+        let before = self.upload_and_event_counts();
         let has_advanced = async || {
-            let (uploads, events) = self.progress();
+            let (uploads, events) = self.upload_and_event_counts();
             uploads > before.0 + usize::from(self.options.clients) && events > before.1
         };
 
         if !clock::wait_until(OBJECT_OPERATION_TIMEOUT, has_advanced).await {
-            let after = self.progress();
-            let failures = &self.ledger.lock().failures;
+            let after = self.upload_and_event_counts();
+            let failures = &self.ledger.lock().upload_failures;
             anyhow::bail!(
                 "uploads and events went from {before:?} to only {after:?} in {OBJECT_OPERATION_TIMEOUT:?}: \
                  {failures:?}"
@@ -227,24 +234,24 @@ impl TestRun<'_> {
     }
 
     async fn wait_until_acknowledged(&self, uploads: usize) -> anyhow::Result<()> {
-        self.expect_progress().await?;
-        while self.progress().0 < uploads {
-            self.expect_progress().await?;
+        self.wait_for_progress().await?;
+        while self.upload_and_event_counts().0 < uploads {
+            self.wait_for_progress().await?;
         }
         Ok(())
     }
 
-    async fn wait_until_empty(&self, queue: &str) -> anyhow::Result<()> {
-        let mut session = connect(&self.scenario.target);
+    async fn wait_until_empty(&self, queue_url: &str) -> anyhow::Result<()> {
+        let mut session = new_session(&self.fixture.target);
         let mut min_depth = usize::MAX;
         let mut last_progress_at = clock::now();
         loop {
-            match queue_depth(&mut session, queue).await? {
+            match queue_depth(&mut session, queue_url).await? {
                 0 => return Ok(()),
                 remaining if remaining < min_depth => (min_depth, last_progress_at) = (remaining, clock::now()),
                 remaining => ensure!(
                     clock::now() - last_progress_at < OBJECT_OPERATION_TIMEOUT,
-                    "{remaining} messages are stuck in {queue}"
+                    "{remaining} messages are stuck in {queue_url}"
                 ),
             }
 
@@ -252,17 +259,17 @@ impl TestRun<'_> {
         }
     }
 
-    async fn kill_servers(&self, servers: Servers, cell: &CellId) -> anyhow::Result<String> {
-        let cluster = &self.scenario.cluster;
+    async fn kill_servers(&self, servers: ServersToKill, cell: &CellId) -> anyhow::Result<String> {
+        let cluster = &self.fixture.cluster;
         let nodes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
         let leader = cluster.wait_for_leader(cell, RESTART_TIMEOUT).await?;
         let (description, processes) = match servers {
-            Servers::Follower => {
+            ServersToKill::Follower => {
                 ("a follower", nodes.into_iter().filter(|process| process.name != leader.name).take(1).collect())
             }
-            Servers::Leader => ("the leader", vec![leader]),
-            Servers::AllNodes => ("all nodes", nodes),
-            Servers::Routers => ("the routers", cluster.processes_with_role(ProcessRole::Router, None).await?),
+            ServersToKill::Leader => ("the leader", vec![leader]),
+            ServersToKill::AllNodes => ("all nodes", nodes),
+            ServersToKill::Routers => ("the routers", cluster.processes_with_role(ProcessRole::Router, None).await?),
         };
 
         let victims = processes.iter().map(VictimProcess::identify).collect::<Result<Vec<_>, _>>()?;
@@ -270,8 +277,8 @@ impl TestRun<'_> {
         ensure!(!names.is_empty(), "the fleet has no such process");
         cluster.kill(&names).await?;
         try_join_all(victims.iter().map(|victim| victim.wait_for_exit(RESTART_TIMEOUT))).await?;
-        if matches!(servers, Servers::Follower | Servers::Leader) {
-            self.expect_progress().await?;
+        if matches!(servers, ServersToKill::Follower | ServersToKill::Leader) {
+            self.wait_for_progress().await?;
         }
 
         cluster.start_all(&names).await?;
@@ -282,12 +289,12 @@ impl TestRun<'_> {
     /// Kills and restarts the consumers. In between, starts one consumer that never deletes messages, and kills it once
     /// it has received a new event. Its events go to a separate ledger, so the test passes only if the queue delivers
     /// them again.
-    async fn kill_consumers(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<String> {
+    async fn kill_consumers(&self, consumers: &mut Consumers, queue_url: &str) -> anyhow::Result<String> {
         consumers.kill().await?;
-        let unacknowledged_events = Arc::<Mutex<EventLedger>>::default();
-        consumers.start(&self.scenario.target, &["--queue", queue, "--keep"], unacknowledged_events.clone())?;
+        let separate_ledger = Arc::<Mutex<EventLedger>>::default();
+        consumers.start(&self.fixture.target, &["--queue", queue_url, "--keep"], separate_ledger.clone())?;
 
-        let unprocessed_count = || unacknowledged_events.lock().events.difference(&self.ledger.lock().events).count();
+        let unprocessed_count = || separate_ledger.lock().events.difference(&self.ledger.lock().events).count();
         ensure!(
             clock::wait_until(OBJECT_OPERATION_TIMEOUT, async || unprocessed_count() > 0).await,
             "the consumer received no event"
@@ -295,13 +302,13 @@ impl TestRun<'_> {
 
         consumers.kill().await?;
         let report = format!("killed the consumers, one of them with {} unprocessed messages", unprocessed_count());
-        self.start_consumers(consumers, queue)?;
+        self.start_consumers(consumers, queue_url)?;
         Ok(report)
     }
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.
     async fn move_account(&self, cell: &mut CellId) -> anyhow::Result<String> {
-        let ScenarioFixture { cluster, account, .. } = self.scenario;
+        let ScenarioFixture { cluster, account, .. } = self.fixture;
         let started_at = clock::now();
         let nodes = cluster.processes_with_role(ProcessRole::Cell, None).await?;
         let target_cell = nodes
@@ -313,9 +320,9 @@ impl TestRun<'_> {
         cluster.run_cli(&["account", "move", &account.to_string(), "--to", target_cell.as_str(), "--wait=0"]).await?;
         self.attempts_at_move_start.set(Some(self.upload_attempts.get()));
         loop {
-            let move_list: MoveOverview =
+            let move_overview: MoveOverview =
                 serde_json::from_str(&cluster.run_cli(&["account", "moves", "--json"]).await?)?;
-            let account_move = move_list
+            let account_move = move_overview
                 .moves
                 .into_iter()
                 .find(|entry| entry.account_id == *account)

@@ -5,11 +5,11 @@ pub mod consumer;
 pub mod faults;
 mod ledger;
 
-use super::harness::ScenarioFixture;
+use super::fixture::ScenarioFixture;
 use crate::{faults::ClusterOptions, limits::OBJECT_OPERATION_TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Message, Outcome, PayloadSigning, ResponseError, S3Target, Session},
+    client::{Outcome, PayloadSigning, QueueMessage, ResponseError, S3Target, Session},
     clock,
 };
 use serde_json::Value;
@@ -22,35 +22,38 @@ fn cluster_options() -> ClusterOptions {
     ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() }
 }
 
-fn connect(target: &Arc<S3Target>) -> Session {
+fn new_session(target: &Arc<S3Target>) -> Session {
     Session::new(target.clone(), PayloadSigning::Signed)
 }
 
-/// Creates a queue for each key prefix, and configures the scenario's bucket to notify it. Returns the URLs of the
+/// Creates a queue for each key prefix, and configures the fixture's bucket to notify it. Returns the URLs of the
 /// queues.
 async fn create_notification_queues<const N: usize>(
-    scenario: &ScenarioFixture,
+    fixture: &ScenarioFixture,
     prefixes: [&str; N],
 ) -> anyhow::Result<[String; N]> {
-    let mut session = connect(&scenario.target);
-    let mut queues = prefixes.map(|_| String::new());
-    let mut routes = Vec::new();
-    for (prefix, queue) in prefixes.into_iter().zip(&mut queues) {
-        *queue = retry("creating a queue", async || session.create_queue(&format!("events-{prefix}")).await).await?;
-        let mut attributes = retry("reading a queue's ARN", async || session.queue_attributes(queue).await).await?;
+    let mut session = new_session(&fixture.target);
+    let mut queue_urls = prefixes.map(|_| String::new());
+    let mut queue_arns_by_prefix = Vec::new();
+    for (prefix, queue_url) in prefixes.into_iter().zip(&mut queue_urls) {
+        *queue_url =
+            retry("creating a queue", async || session.create_queue(&format!("events-{prefix}")).await).await?;
+        let mut attributes = retry("reading a queue's ARN", async || session.queue_attributes(queue_url).await).await?;
         let arn = attributes.remove("QueueArn").context("the queue has no ARN")?;
-        retry("setting a queue's policy", async || session.allow_events(queue, &arn).await).await?;
-        routes.push((prefix, arn));
+        retry("setting a queue's policy", async || session.allow_bucket_notifications(queue_url, &arn).await).await?;
+        queue_arns_by_prefix.push((prefix, arn));
     }
 
-    retry("configuring notifications", async || session.configure_notifications(&scenario.bucket, &routes).await)
-        .await?;
-    Ok(queues)
+    retry("configuring notifications", async || {
+        session.configure_notifications(&fixture.bucket, &queue_arns_by_prefix).await
+    })
+    .await?;
+    Ok(queue_urls)
 }
 
 /// Returns the number of messages in a queue, including in-flight and delayed ones.
-async fn queue_depth(session: &mut Session, queue: &str) -> anyhow::Result<usize> {
-    let attributes = retry("counting messages", async || session.queue_attributes(queue).await).await?;
+async fn queue_depth(session: &mut Session, queue_url: &str) -> anyhow::Result<usize> {
+    let attributes = retry("counting messages", async || session.queue_attributes(queue_url).await).await?;
     let count = |suffix: &str| {
         let name = format!("ApproximateNumberOfMessages{suffix}");
         anyhow::Ok(attributes.get(&name).with_context(|| format!("the queue has no {name}"))?.parse::<usize>()?)
@@ -79,7 +82,7 @@ async fn retry<T>(description: &str, mut request: impl AsyncFnMut() -> Outcome<T
 
 /// Returns the key and ETag of each upload that the messages report. Skips `s3:TestEvent` messages, and fails on any
 /// other kind of message.
-fn parse_upload_events(messages: &[Message]) -> anyhow::Result<Vec<KeyAndEtag>> {
+fn parse_upload_events(messages: &[QueueMessage]) -> anyhow::Result<Vec<KeyAndEtag>> {
     let mut objects = Vec::new();
     for message in messages {
         let error_message = || format!("a message is not the event of an upload: {}", message.body);

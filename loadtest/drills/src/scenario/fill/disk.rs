@@ -2,11 +2,11 @@
 //! rejected with a clear message, and reads and deletes must work. After most objects are deleted, writes must resume
 //! without an operator.
 
-use super::{Rejections, write_unless_full, write_until_full};
+use super::{RejectionCounts, write_unless_full, write_until_full};
 use crate::{
-    limits::{REJECTIONS_UNTIL_FULL, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
+    limits::{CONSECUTIVE_RESULTS_REQUIRED, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
     scenario::{
-        harness::{ScenarioFixture, node_reports},
+        fixture::{ScenarioFixture, node_reports},
         objects::{ObjectSet, put},
     },
 };
@@ -21,17 +21,17 @@ use std::{collections::BTreeMap, time::Duration};
 const MIB: u64 = 1 << 20;
 /// Objects of this size are stored inline in the index. They must be rejected too, because the index needs part of the
 /// reserve to keep working.
-const INLINE_BYTES: u64 = 12 << 10;
+const INLINE_OBJECT_BYTES: u64 = 12 << 10;
 const DELETED_PERCENT: u32 = 90;
 
-fn is_full_rejection(rejection: &Rejection) -> bool {
+fn is_storage_full_error(rejection: &Rejection) -> bool {
     rejection.status == 503 && rejection.code == "SlowDown" && rejection.message.contains("full")
 }
 
-pub async fn run(scenario: &mut ScenarioFixture) -> anyhow::Result<()> {
-    let pids = pids(scenario).await?;
+pub async fn run(fixture: &mut ScenarioFixture) -> anyhow::Result<()> {
+    let initial_pids = node_pids(fixture).await?;
     let (mut objects, rejections) =
-        write_until_full(scenario.bucket_location(), "large", large_object_length, is_full_rejection).await?;
+        write_until_full(fixture.bucket_location(), "large", large_object_length, is_storage_full_error).await?;
     let bytes: u64 = objects.length_by_key.values().sum();
     println!(
         "disk: {} objects ({} MiB) acknowledged, then refused:{rejections}",
@@ -39,28 +39,28 @@ pub async fn run(scenario: &mut ScenarioFixture) -> anyhow::Result<()> {
         bytes / MIB
     );
 
-    let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
+    let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
     println!("  {}", format_disk_usage(&storage));
     anyhow::ensure!(node_reports(&storage).any(|node| node.disk_totals.full), "no node reports a full disk");
-    check_inline_objects_rejected(scenario, &mut objects).await?;
+    check_inline_objects_rejected(fixture, &mut objects).await?;
 
-    let read_stats = objects.read_and_verify(scenario.bucket_location()).await.context("on full disks")?;
+    let read_stats = objects.read_and_verify(fixture.bucket_location()).await.context("on full disks")?;
     println!("  read meanwhile: {read_stats}");
-    let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut scenario.rng);
-    let delete_stats = objects.delete(scenario.bucket_location(), &keys_to_delete).await.context("on full disks")?;
+    let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut fixture.rng);
+    let delete_stats = objects.delete(fixture.bucket_location(), &keys_to_delete).await.context("on full disks")?;
     println!("  deleted: {delete_stats}");
 
-    let resume_time = wait_until_writes_resume(scenario, &mut objects).await?;
-    let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
+    let time_to_resume = wait_until_writes_resume(fixture, &mut objects).await?;
+    let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
     println!(
         "  writes resumed {:.0} s after the deletion\n  {}",
-        resume_time.as_secs_f64(),
+        time_to_resume.as_secs_f64(),
         format_disk_usage(&storage)
     );
 
     let final_read_stats =
-        objects.read_and_verify(scenario.bucket_location()).await.context("after the disks were full")?;
-    anyhow::ensure!(pids == self::pids(scenario).await?, "a node was restarted meanwhile");
+        objects.read_and_verify(fixture.bucket_location()).await.context("after the disks were full")?;
+    anyhow::ensure!(initial_pids == self::node_pids(fixture).await?, "a node was restarted meanwhile");
     println!("fill passed: disks filled to their reserve; in the end {final_read_stats}; no process was restarted");
     Ok(())
 }
@@ -71,23 +71,29 @@ fn large_object_length(number: u64) -> u64 {
 }
 
 /// Checks that objects stored in the index are rejected before they use up the reserve.
-async fn check_inline_objects_rejected(scenario: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
-    let location = scenario.bucket_location();
+async fn check_inline_objects_rejected(fixture: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
+    let location = fixture.bucket_location();
     let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
     let mut accepted_count = 0_u64;
-    let mut rejections = Rejections::default();
+    let mut rejections = RejectionCounts::default();
     loop {
         let key = format!("small/{accepted_count:06}");
-        if !write_unless_full(&mut session, location.bucket, (&key, INLINE_BYTES), is_full_rejection, &mut rejections)
-            .await?
+        if !write_unless_full(
+            &mut session,
+            location.bucket,
+            (&key, INLINE_OBJECT_BYTES),
+            is_storage_full_error,
+            &mut rejections,
+        )
+        .await?
         {
             break;
         }
 
-        objects.length_by_key.insert(key, INLINE_BYTES);
+        objects.length_by_key.insert(key, INLINE_OBJECT_BYTES);
         accepted_count += 1;
         if accepted_count.is_multiple_of(1_000) {
-            let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
+            let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
             let all_below_reserve = node_reports(&storage).all(|node| {
                 node.disk_totals
                     .free_bytes
@@ -101,22 +107,22 @@ async fn check_inline_objects_rejected(scenario: &ScenarioFixture, objects: &mut
         }
     }
 
-    println!("  {accepted_count} objects of {INLINE_BYTES} bytes more, then refused:{rejections}");
+    println!("  {accepted_count} objects of {INLINE_OBJECT_BYTES} bytes more, then refused:{rejections}");
     Ok(())
 }
 
 /// Tries to write until several writes in a row succeed. Returns how long that took.
-async fn wait_until_writes_resume(scenario: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<Duration> {
+async fn wait_until_writes_resume(fixture: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<Duration> {
     let started_at = clock::now();
-    let mut session = Session::new(scenario.target.clone(), PayloadSigning::Unsigned);
+    let mut session = Session::new(fixture.target.clone(), PayloadSigning::Unsigned);
     let mut consecutive_successes = 0;
     let mut number = 0;
     let mut first_success_at = None;
 
-    while consecutive_successes < REJECTIONS_UNTIL_FULL {
+    while consecutive_successes < CONSECUTIVE_RESULTS_REQUIRED {
         let key = format!("after/{number:06}");
         number += 1;
-        match put(&mut session, &scenario.bucket, &key, MIB).await {
+        match put(&mut session, &fixture.bucket, &key, MIB).await {
             Outcome::Ok(()) => {
                 objects.length_by_key.insert(key, MIB);
                 first_success_at.get_or_insert_with(clock::now);
@@ -142,8 +148,8 @@ async fn wait_until_writes_resume(scenario: &ScenarioFixture, objects: &mut Obje
     Ok(first_success_at.unwrap_or(started_at) - started_at)
 }
 
-async fn pids(scenario: &ScenarioFixture) -> anyhow::Result<BTreeMap<String, Option<u32>>> {
-    Ok(scenario.nodes().await?.into_iter().map(|process| (process.name, process.pid)).collect())
+async fn node_pids(fixture: &ScenarioFixture) -> anyhow::Result<BTreeMap<String, Option<u32>>> {
+    Ok(fixture.nodes().await?.into_iter().map(|process| (process.name, process.pid)).collect())
 }
 
 fn format_disk_usage(storage: &CellStorage) -> String {
@@ -169,8 +175,8 @@ mod tests {
             not_executed: false,
         };
 
-        assert!(is_full_rejection(&rejection("The cell's disks are full.")));
-        assert!(!is_full_rejection(&rejection("Please reduce your request rate.")));
+        assert!(is_storage_full_error(&rejection("The cell's disks are full.")));
+        assert!(!is_storage_full_error(&rejection("Please reduce your request rate.")));
     }
 
     #[test]

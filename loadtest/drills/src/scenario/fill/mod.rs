@@ -6,12 +6,12 @@ mod capacity_limits;
 mod disk;
 
 use super::{
-    harness::ScenarioFixture,
+    fixture::ScenarioFixture,
     objects::{BucketLocation, ObjectSet, put},
 };
 use crate::{
     faults::{CapacityLimits, ClusterOptions, check_disks_supported},
-    limits::{OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT, REJECTIONS_UNTIL_FULL},
+    limits::{CONSECUTIVE_RESULTS_REQUIRED, OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT},
     settings::ServiceOptions,
 };
 use bulkhead_loadtest::{
@@ -63,7 +63,7 @@ pub enum Part {
 
 /// The number of rejections for each message.
 #[derive(Debug, Default)]
-pub struct Rejections(BTreeMap<String, u64>);
+pub struct RejectionCounts(BTreeMap<String, u64>);
 
 /// Runs both parts, each on its own cluster.
 ///
@@ -85,9 +85,9 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
         };
 
         let required_bytes = limits.bytes * 12;
-        let mut scenario =
+        let mut fixture =
             ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, required_bytes).await?;
-        scenario.run(async |scenario| capacity_limits::run(scenario, limits).await).await?;
+        fixture.run(async |fixture| capacity_limits::run(fixture, limits).await).await?;
     }
 
     if options.only == Some(Part::Maxima) || options.short {
@@ -106,13 +106,13 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
         ..ClusterOptions::default()
     };
 
-    let mut scenario =
+    let mut fixture =
         ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, options.disk * 3).await?;
-    scenario.run(async |scenario| disk::run(scenario).await).await
+    fixture.run(async |fixture| disk::run(fixture).await).await
 }
 
 /// Returns whether a rejection reports that the cell or disk is full.
-type FullPredicate = fn(&Rejection) -> bool;
+type StorageFullPredicate = fn(&Rejection) -> bool;
 
 /// Writes objects from several clients until each client has been rejected as full several times in a row. Returns the
 /// acknowledged objects and the rejections. `object_length` maps an object's number to its length.
@@ -124,19 +124,19 @@ async fn write_until_full(
     location: BucketLocation<'_>,
     prefix: &str,
     object_length: impl Fn(u64) -> u64 + Copy,
-    is_full_rejection: FullPredicate,
-) -> anyhow::Result<(ObjectSet, Rejections)> {
+    is_storage_full_error: StorageFullPredicate,
+) -> anyhow::Result<(ObjectSet, RejectionCounts)> {
     let next_number = AtomicU64::new(0);
     let clients = (0..OBJECT_CLIENT_COUNT).map(|_| async {
         let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
         let mut objects = ObjectSet::default();
-        let mut rejections = Rejections::default();
+        let mut rejections = RejectionCounts::default();
         let mut consecutive_rejections = 0;
-        while consecutive_rejections < REJECTIONS_UNTIL_FULL {
+        while consecutive_rejections < CONSECUTIVE_RESULTS_REQUIRED {
             let number = next_number.fetch_add(1, Ordering::Relaxed);
             let key = format!("{prefix}/{number:06}");
             let length = object_length(number);
-            if write_unless_full(&mut session, location.bucket, (&key, length), is_full_rejection, &mut rejections)
+            if write_unless_full(&mut session, location.bucket, (&key, length), is_storage_full_error, &mut rejections)
                 .await?
             {
                 objects.length_by_key.insert(key, length);
@@ -150,7 +150,7 @@ async fn write_until_full(
     });
 
     let mut objects = ObjectSet::default();
-    let mut rejections = Rejections::default();
+    let mut rejections = RejectionCounts::default();
     for (client_objects, client_rejections) in try_join_all(clients).await? {
         objects.length_by_key.extend(client_objects.length_by_key);
         client_rejections.0.into_iter().for_each(|(message, count)| *rejections.0.entry(message).or_default() += count);
@@ -163,8 +163,8 @@ async fn write_unless_full(
     session: &mut Session,
     bucket: &str,
     (key, length): (&str, u64),
-    is_full_rejection: FullPredicate,
-    rejections: &mut Rejections,
+    is_storage_full_error: StorageFullPredicate,
+    rejections: &mut RejectionCounts,
 ) -> anyhow::Result<bool> {
     let deadline = clock::now() + OBJECT_OPERATION_TIMEOUT;
     loop {
@@ -172,7 +172,7 @@ async fn write_unless_full(
             Outcome::Ok(()) => return Ok(true),
             Outcome::Rejected(rejection) => {
                 rejections.record(&rejection);
-                if is_full_rejection(&rejection) {
+                if is_storage_full_error(&rejection) {
                     return Ok(false);
                 }
                 anyhow::ensure!(!rejection.had_no_effect(), "{key}: refused with {rejection}");
@@ -195,23 +195,23 @@ async fn expect_rejected_as_full(
     location: BucketLocation<'_>,
     key: &str,
     length: u64,
-    is_full_rejection: FullPredicate,
+    is_storage_full_error: StorageFullPredicate,
 ) -> anyhow::Result<()> {
     let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
     match put(&mut session, location.bucket, key, length).await {
-        Outcome::Rejected(rejection) if is_full_rejection(&rejection) => Ok(()),
+        Outcome::Rejected(rejection) if is_storage_full_error(&rejection) => Ok(()),
         Outcome::Ok(()) => anyhow::bail!("{key}: {length} bytes were accepted beyond the maximum"),
         other => other.require_ok(key),
     }
 }
 
-impl Rejections {
+impl RejectionCounts {
     fn record(&mut self, rejection: &Rejection) {
         *self.0.entry(rejection.to_string()).or_default() += 1;
     }
 }
 
-impl fmt::Display for Rejections {
+impl fmt::Display for RejectionCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(message, count)| write!(f, "\n    {count} times \"{message}\""))
     }

@@ -7,7 +7,7 @@ use super::BUCKET;
 use crate::{
     limits::SCENARIO_REQUEST_TIMEOUT,
     oracle::WriteId,
-    scenario::traffic::{Errors, SizeDistribution, content_of},
+    scenario::traffic::{ErrorCounts, TrafficProfile, version_content},
 };
 use anyhow::{anyhow, bail};
 use bulkhead_loadtest::{
@@ -19,13 +19,13 @@ use std::sync::Arc;
 const KEY: &str = "chain";
 
 /// Runs until a response is wrong, and returns that error.
-pub async fn run(target: Arc<S3Target>, errors: Errors) -> anyhow::Error {
+pub async fn run(target: Arc<S3Target>, errors: ErrorCounts) -> anyhow::Error {
     let session = Session::new(target, PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let mut writer = ConditionalWriter { session, errors };
-    let mut condition = WriteCondition::Absent;
+    let mut condition = WriteCondition::IfAbsent;
     for version in 1.. {
         match writer.write_and_verify(version, &condition).await {
-            Ok(etag) => condition = WriteCondition::Matches(etag),
+            Ok(etag) => condition = WriteCondition::IfMatch(etag),
             Err(error) => return error.context(format!("version {version} of the conditional writes")),
         }
     }
@@ -35,22 +35,23 @@ pub async fn run(target: Arc<S3Target>, errors: Errors) -> anyhow::Error {
 
 struct ConditionalWriter {
     session: Session,
-    errors: Errors,
+    errors: ErrorCounts,
 }
 
 impl ConditionalWriter {
     /// Writes a version, reads it back, and returns its ETag.
     async fn write_and_verify(&mut self, version: u64, condition: &WriteCondition) -> anyhow::Result<String> {
-        let mut may_be_written = false;
+        let mut may_have_succeeded = false;
         loop {
             match self.write(version, condition).await {
                 Outcome::Ok(_) => break,
-                Outcome::Rejected(rejection) if rejection.status == 412 && may_be_written => break,
+                Outcome::Rejected(rejection) if rejection.status == 412 && may_have_succeeded => break,
                 Outcome::Rejected(rejection) if rejection.status < 500 => {
                     bail!("{rejection}")
                 }
                 failure => {
-                    may_be_written |= !matches!(&failure, Outcome::Rejected(rejection) if rejection.had_no_effect());
+                    may_have_succeeded |=
+                        !matches!(&failure, Outcome::Rejected(rejection) if rejection.had_no_effect());
                     self.record_failure_and_wait(&failure).await;
                 }
             }
@@ -60,7 +61,8 @@ impl ConditionalWriter {
             let read = self.session.get(BUCKET, KEY).await;
             let read = read.and_then(async |download| {
                 let etag = download.etag.clone();
-                let result = download.verify(content_of(KEY, WriteId(version), SizeDistribution::Small), 0).await;
+                let result =
+                    download.verify(version_content(KEY, WriteId(version), TrafficProfile::MostlySmall), 0).await;
                 result.map(|result| result.map(|_| etag))
             });
 
@@ -73,11 +75,17 @@ impl ConditionalWriter {
     }
 
     async fn write(&mut self, version: u64, condition: &WriteCondition) -> Outcome<PutResponse> {
-        let content = content_of(KEY, WriteId(version), SizeDistribution::Small);
+        let content = version_content(KEY, WriteId(version), TrafficProfile::MostlySmall);
         let session = &mut self.session;
         if version.is_multiple_of(2) {
             return session
-                .put(&PutRequest { bucket: BUCKET, key: KEY, version, content, condition: condition.clone() })
+                .put(&PutRequest {
+                    bucket: BUCKET,
+                    key: KEY,
+                    content_version: version,
+                    content,
+                    condition: condition.clone(),
+                })
                 .await;
         }
 

@@ -1,6 +1,7 @@
 //! Adds accounts to the cell of the moved account, drains and retires that cell, and then verifies every object.
+//! Despite its name, the cell state `Draining` is entered only after the last account has left.
 
-use super::MovingTenant;
+use super::MovingAccount;
 use crate::limits::MOVE_TIMEOUT;
 use anyhow::ensure;
 use bulkhead_api::CellState;
@@ -10,19 +11,19 @@ use bulkhead_loadtest::{
     workload::ObjectContent,
 };
 
-/// The objects of each account: one in the index, and one in the chunk store.
+/// The keys and lengths of each account's objects. The first is stored inline in the index, and the second in chunks.
 const OBJECTS: [(&str, u64); 2] = [("small", 100), ("large", 300 << 10)];
 
-pub async fn run(tenant: &MovingTenant<'_>, account_count: usize) -> anyhow::Result<()> {
-    let cluster = &tenant.site.cluster;
-    let cell = tenant.cell.as_str();
-    cluster.run_cli(&["cell", "close", tenant.other_cell()]).await?;
+pub async fn run(moving_account: &MovingAccount<'_>, account_count: usize) -> anyhow::Result<()> {
+    let cluster = &moving_account.service.cluster;
+    let cell = moving_account.cell.as_str();
+    cluster.run_cli(&["cell", "close", moving_account.other_cell()]).await?;
 
     let mut sessions = Vec::new();
     for number in 0..account_count {
-        let account = tenant.site.create_account("drained").await?;
+        let account = moving_account.service.create_account("drained").await?;
         let bucket = format!("drained-{number}");
-        ensure!(account.cell == tenant.cell, "an account was placed in a closed cell");
+        ensure!(account.cell == moving_account.cell, "an account was placed in a closed cell");
         create_first_bucket(&account.target, &bucket).await?;
 
         let mut session = Session::new(account.target, PayloadSigning::Signed);
@@ -30,9 +31,9 @@ pub async fn run(tenant: &MovingTenant<'_>, account_count: usize) -> anyhow::Res
             let put = PutRequest {
                 bucket: &bucket,
                 key,
-                version: 1,
+                content_version: 1,
                 content: ObjectContent::new(&bucket, 1, len),
-                condition: WriteCondition::Always,
+                condition: WriteCondition::Unconditional,
             };
             session.put(&put).await.require_ok("writing before the drain")?;
         }
@@ -40,22 +41,22 @@ pub async fn run(tenant: &MovingTenant<'_>, account_count: usize) -> anyhow::Res
         sessions.push((session, bucket));
     }
 
-    cluster.run_cli(&["cell", "open", tenant.other_cell()]).await?;
+    cluster.run_cli(&["cell", "open", moving_account.other_cell()]).await?;
     let started_at = clock::now();
-    let accounts_before = cluster.cell_details(&tenant.cell).await?.cell.accounts;
+    let accounts_before = cluster.cell_details(&moving_account.cell).await?.cell.account_count;
     cluster.run_cli(&["cell", "drain", cell, "--wait=0"]).await?;
 
     let is_empty = async || {
-        cluster.cell_details(&tenant.cell).await.is_ok_and(|details| details.cell.state == CellState::Draining)
+        cluster.cell_details(&moving_account.cell).await.is_ok_and(|details| details.cell.state == CellState::Draining)
     };
     let timeout = MOVE_TIMEOUT * u32::try_from(1 + account_count / 10)?;
     ensure!(clock::wait_until(timeout, is_empty).await, "cell {cell} is not empty after {timeout:?}");
 
     let elapsed = clock::now() - started_at;
     cluster.run_cli(&["cell", "retire", cell, "--yes"]).await?;
-    tenant.verify().await?;
+    moving_account.verify().await?;
 
-    let _pause_guard = tenant.traffic.pause().await;
+    let _pause_guard = moving_account.traffic.pause().await;
     for (mut session, bucket) in sessions {
         for (key, len) in OBJECTS {
             session

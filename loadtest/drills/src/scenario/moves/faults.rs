@@ -1,13 +1,13 @@
 //! Crashes processes during an account move. The control plane, which holds the directory and directs the move, aborts
 //! at a fail point. Other processes are killed while it is down.
 
-use super::{BUCKET, MovingTenant};
+use super::{BUCKET, MovingAccount};
 use crate::limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, Session},
     clock,
-    fleet::{Cluster, ProcessRole},
+    fleet::{LocalCluster, ProcessRole},
     limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
 };
 
@@ -15,7 +15,7 @@ const FENCED_FAIL_POINT: &str = "move-fenced";
 const STEP_FAIL_POINT: &str = "move-step";
 
 /// The points in a move at which the control plane aborts, most important first. Each has a fail point, the number of
-/// times that it must be reached, and a description. With `None`, the control plane keeps running and the other
+/// the hit that causes the abort, and a description. With `None`, the control plane keeps running and the other
 /// processes are killed during the copy.
 const CRASH_POINTS: [(Option<(&str, u64)>, &str); 9] = [
     (Some((FENCED_FAIL_POINT, 1)), "after the fence"),
@@ -34,16 +34,16 @@ const CRASH_POINTS: [(Option<(&str, u64)>, &str); 9] = [
 const VICTIM_COMBINATIONS: [[bool; 3]; 5] =
     [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
 
-pub async fn run_round(tenant: &mut MovingTenant<'_>, round: usize) -> anyhow::Result<()> {
-    let cluster = &tenant.site.cluster;
+pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> anyhow::Result<()> {
+    let cluster = &moving_account.service.cluster;
     let (fail_point, description) = CRASH_POINTS[round % CRASH_POINTS.len()];
     let process_name =
         async |role| anyhow::Ok(cluster.processes_with_role(role, None).await?.pop().context("it is not listed")?.name);
     let control_plane = process_name(ProcessRole::ControlPlane).await?;
 
     let candidates = [
-        cluster.wait_for_leader(&tenant.cell, RESTART_TIMEOUT).await?.name,
-        cluster.wait_for_leader(&tenant.other_cell().parse()?, RESTART_TIMEOUT).await?.name,
+        cluster.wait_for_leader(&moving_account.cell, RESTART_TIMEOUT).await?.name,
+        cluster.wait_for_leader(&moving_account.other_cell().parse()?, RESTART_TIMEOUT).await?.name,
         process_name(ProcessRole::Router).await?,
     ];
 
@@ -54,9 +54,9 @@ pub async fn run_round(tenant: &mut MovingTenant<'_>, round: usize) -> anyhow::R
         .map(|(name, _)| &**name)
         .collect();
 
-    if let Some((point, hit_number)) = fail_point {
+    if let Some((point, hit_count)) = fail_point {
         cluster.kill(&[&control_plane]).await?;
-        cluster.start_with_fail_point(&control_plane, point, hit_number).await?;
+        cluster.start_with_fail_point(&control_plane, point, hit_count).await?;
         wait_until_ready(cluster).await?;
     }
 
@@ -69,7 +69,7 @@ pub async fn run_round(tenant: &mut MovingTenant<'_>, round: usize) -> anyhow::R
 
     // A control plane that has just started rejects moves until the cells have reported to it. It may also abort before
     // it responds.
-    let start_move = clock::retry(FAIL_POINT_TIMEOUT, async || match tenant.start_move().await {
+    let start_move = clock::retry(FAIL_POINT_TIMEOUT, async || match moving_account.start_move().await {
         Err(_) if is_control_plane_down().await => Ok(()),
         result => result,
     });
@@ -82,7 +82,7 @@ pub async fn run_round(tenant: &mut MovingTenant<'_>, round: usize) -> anyhow::R
         );
         victims.push(&control_plane);
         if point == FENCED_FAIL_POINT {
-            expect_slow_down_while_fenced(tenant).await?;
+            expect_slow_down_while_fenced(moving_account).await?;
         }
     }
 
@@ -92,17 +92,17 @@ pub async fn run_round(tenant: &mut MovingTenant<'_>, round: usize) -> anyhow::R
     }
 
     wait_until_ready(cluster).await?;
-    tenant.wait_for_move().await?;
-    tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-    tenant.verify().await?;
+    moving_account.wait_for_move().await?;
+    moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
+    moving_account.verify().await?;
     println!("round {round}: {} died {description}; the account has moved, and every key is right", victims.join(", "));
     Ok(())
 }
 
 /// Checks that a read gets `503 SlowDown` while the source cell is fenced (no longer serves the account) and the
 /// control plane is down, so that the target cell cannot take over.
-async fn expect_slow_down_while_fenced(tenant: &MovingTenant<'_>) -> anyhow::Result<()> {
-    let mut session = Session::new(tenant.target.clone(), PayloadSigning::Signed);
+async fn expect_slow_down_while_fenced(moving_account: &MovingAccount<'_>) -> anyhow::Result<()> {
+    let mut session = Session::new(moving_account.target.clone(), PayloadSigning::Signed);
     let read = session.get(BUCKET, "no-such-key").await.map(drop);
     ensure!(
         matches!(&read, Outcome::Rejected(rejection) if rejection.is_slow_down()),
@@ -111,6 +111,6 @@ async fn expect_slow_down_while_fenced(tenant: &MovingTenant<'_>) -> anyhow::Res
     Ok(())
 }
 
-async fn wait_until_ready(cluster: &Cluster) -> anyhow::Result<()> {
+async fn wait_until_ready(cluster: &LocalCluster) -> anyhow::Result<()> {
     cluster.wait_until_ready(RESTART_TIMEOUT, "not ready again").await
 }

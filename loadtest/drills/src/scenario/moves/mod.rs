@@ -10,7 +10,7 @@ mod faults;
 
 use super::{
     probes::ProbeClients,
-    traffic::{SizeDistribution, TrafficClients, verify},
+    traffic::{TrafficClients, TrafficProfile, verify},
 };
 use crate::{
     faults::ClusterOptions,
@@ -60,8 +60,8 @@ pub struct Options {
 }
 
 /// The account that moves, and its clients.
-struct MovingTenant<'s> {
-    site: &'s ServiceUnderTest,
+struct MovingAccount<'s> {
+    service: &'s ServiceUnderTest,
     id: AccountId,
     cell: CellId,
     target: Arc<S3Target>,
@@ -73,40 +73,41 @@ struct MovingTenant<'s> {
 /// # Errors
 /// Fails if a write is lost, stale or applied twice, a move does not finish, or a performance target is missed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let site = options
+    let service = options
         .service
         .start_private_cluster(ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() })
         .await?;
 
-    let result = run_parts(&site, options).await;
+    let result = run_parts(&service, options).await;
     if result.is_err() {
-        let moves = site.cluster.run_cli(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
-        eprintln!("{}\n{moves}", site.log_tails());
+        let moves = service.cluster.run_cli(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
+        eprintln!("{}\n{moves}", service.log_tails());
     }
     result
 }
 
-async fn run_parts(site: &ServiceUnderTest, options: &Options) -> anyhow::Result<()> {
-    let account = site.create_account("moving").await?;
+async fn run_parts(service: &ServiceUnderTest, options: &Options) -> anyhow::Result<()> {
+    let account = service.create_account("moving").await?;
     create_first_bucket(&account.target, BUCKET).await?;
     let traffic =
-        TrafficClients::start(&account.target, BUCKET, options.clients - 1, options.seed, SizeDistribution::Small);
+        TrafficClients::start(&account.target, BUCKET, options.clients - 1, options.seed, TrafficProfile::MostlySmall);
     let conditional_writer = conditional_writer::run(account.target.clone(), traffic.errors.clone());
-    let mut tenant = MovingTenant { site, id: account.id, cell: account.cell, target: account.target, traffic };
+    let mut moving_account =
+        MovingAccount { service, id: account.id, cell: account.cell, target: account.target, traffic };
 
     let parts = async {
-        tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let missed_targets = measure_moves(&mut tenant, options.moves).await?;
-        test_undo(&mut tenant, Duration::from_secs(options.undo_after)).await?;
+        moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
+        let missed_targets = measure_moves(&mut moving_account, options.moves).await?;
+        test_undoing_a_move(&mut moving_account, Duration::from_secs(options.undo_after)).await?;
 
-        let errors = tenant.traffic.errors.counts();
+        let errors = moving_account.traffic.errors.counts();
         println!("errors of the account's clients: {errors:?}");
         ensure!(errors.keys().all(|error| error == "503 SlowDown"), "clients got other errors than 503 SlowDown");
         for round in 0..options.faults {
-            faults::run_round(&mut tenant, round).await.with_context(|| format!("round {round} of faults"))?;
+            faults::run_round(&mut moving_account, round).await.with_context(|| format!("round {round} of faults"))?;
         }
 
-        drain::run(&tenant, options.drain).await?;
+        drain::run(&moving_account, options.drain).await?;
         Ok(missed_targets)
     };
 
@@ -115,7 +116,7 @@ async fn run_parts(site: &ServiceUnderTest, options: &Options) -> anyhow::Result
         error = conditional_writer => return Err(error),
     };
 
-    println!("{:?}", tenant.traffic.stop().await?);
+    println!("{:?}", moving_account.traffic.stop().await?);
     ensure!(options.any_speed || missed_targets.is_empty(), "nothing was lost, but {}", missed_targets.join(", and "));
     println!("moves passed");
     Ok(())
@@ -123,13 +124,13 @@ async fn run_parts(site: &ServiceUnderTest, options: &Options) -> anyhow::Result
 
 /// Moves the account back and forth. Each move is followed by an idle period of the same length. Returns the missed
 /// performance targets.
-async fn measure_moves(tenant: &mut MovingTenant<'_>, moves: usize) -> anyhow::Result<Vec<String>> {
+async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize) -> anyhow::Result<Vec<String>> {
     let mut neighbours = Vec::new();
     for cell in CELLS {
-        let account = tenant.site.create_account("neighbour").await?;
+        let account = moving_account.service.create_account("neighbour").await?;
         let bucket = format!("neighbour-{cell}");
         if account.cell.as_str() != cell {
-            tenant.site.cluster.run_cli(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
+            moving_account.service.cluster.run_cli(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
         }
         create_first_bucket(&account.target, &bucket).await?;
         neighbours.push(ProbeClients::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_REQUEST_INTERVAL));
@@ -137,53 +138,61 @@ async fn measure_moves(tenant: &mut MovingTenant<'_>, moves: usize) -> anyhow::R
 
     let mut pauses = Vec::new();
     let mut pauses_including_idle = Vec::new();
-    let mut move_spans = Vec::new();
-    let mut idle_spans = Vec::new();
-    for number in 0..moves {
+    let mut move_periods = Vec::new();
+    let mut idle_periods = Vec::new();
+    for number in 0..move_count {
         if number > 0 && number % 2 == 0 {
-            tenant.site.cluster.run_cli(&["account", "moves", "release", &tenant.id.to_string(), "--yes"]).await?;
+            moving_account
+                .service
+                .cluster
+                .run_cli(&["account", "moves", "release", &moving_account.id.to_string(), "--yes"])
+                .await?;
             // Empty the account's undo log by disabling and re-enabling it. Otherwise each full copy would include all
             // objects overwritten so far, and take longer than the one before.
             for days in ["0", "default"] {
-                tenant.site.cluster.run_cli(&["account", "undo-log", &tenant.id.to_string(), "--days", days]).await?;
+                moving_account
+                    .service
+                    .cluster
+                    .run_cli(&["account", "undo-log", &moving_account.id.to_string(), "--days", days])
+                    .await?;
             }
         }
 
         let started_at = clock::now();
-        tenant.traffic.acks.reset(started_at);
-        tenant.start_move().await?;
+        moving_account.traffic.write_acks.reset(started_at);
+        moving_account.start_move().await?;
 
-        let finished_move = tenant.wait_for_move().await?;
+        let finished_move = moving_account.wait_for_move().await?;
         let finished_at = clock::now();
-        let pause = tenant.traffic.acks.longest_pause(clock::now());
+        let pause = moving_account.traffic.write_acks.longest_pause(clock::now());
         println!(
             "move {number}: {:.1?}; no write for {pause:.0?}; the mover says {:?} ms",
             finished_at - started_at,
             finished_move.pause_ms
         );
 
-        tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
+        moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         tokio::time::sleep(finished_at - started_at).await;
         pauses.push(pause);
-        pauses_including_idle.push(tenant.traffic.acks.longest_pause(clock::now()));
-        move_spans.push(started_at..finished_at);
-        idle_spans.push(finished_at..clock::now());
+        pauses_including_idle.push(moving_account.traffic.write_acks.longest_pause(clock::now()));
+        move_periods.push(started_at..finished_at);
+        idle_periods.push(finished_at..clock::now());
     }
 
     let p99_pause = percentile(&mut pauses, 99);
     let mut missed_targets = Vec::new();
     let median_pause = percentile(&mut pauses, 50);
-    let p99_overall_pause = percentile(&mut pauses_including_idle, 99);
+    let p99_pause_including_idle = percentile(&mut pauses_including_idle, 99);
     println!(
-        "{moves} moves: longest pause of writes p50 {median_pause:.0?}, p99 {p99_pause:.0?}; between moves p99 \
-         {p99_overall_pause:.0?}"
+        "{move_count} moves: longest pause of writes p50 {median_pause:.0?}, p99 {p99_pause:.0?}; between moves p99 \
+         {p99_pause_including_idle:.0?}"
     );
 
     missed_targets
         .extend((p99_pause > MOVE_PAUSE_MAX).then(|| format!("the pause is {p99_pause:.0?}, not {MOVE_PAUSE_MAX:?}")));
-    for (cell, probes) in CELLS.into_iter().zip(neighbours) {
-        let during_moves = probes.stats_within(&move_spans);
-        let between_moves = probes.stats_within(&idle_spans);
+    for (cell, probe_clients) in CELLS.into_iter().zip(neighbours) {
+        let during_moves = probe_clients.stats_within(&move_periods);
+        let between_moves = probe_clients.stats_within(&idle_periods);
         let p99_ratio = during_moves.p99.as_secs_f64() / between_moves.p99.as_secs_f64();
         println!(
             "neighbour in {cell}: p99 {p99_ratio:.2} times\n  during moves: {during_moves}\n  between them: \
@@ -195,10 +204,10 @@ async fn measure_moves(tenant: &mut MovingTenant<'_>, moves: usize) -> anyhow::R
             (p99_ratio > MOVE_NEIGHBOUR_P99_RATIO_MAX)
                 .then(|| format!("the p99 in {cell} is {p99_ratio:.2} times as high")),
         );
-        probes.stop().await?;
+        probe_clients.stop().await?;
     }
 
-    tenant.verify().await?;
+    moving_account.verify().await?;
     Ok(missed_targets)
 }
 
@@ -207,21 +216,25 @@ fn percentile(durations: &mut [Duration], percent: usize) -> Duration {
     durations.get((durations.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
 }
 
-async fn test_undo(tenant: &mut MovingTenant<'_>, delay: Duration) -> anyhow::Result<()> {
-    tenant.start_move().await?;
-    tenant.wait_for_move().await?;
-    tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
+async fn test_undoing_a_move(moving_account: &mut MovingAccount<'_>, delay: Duration) -> anyhow::Result<()> {
+    moving_account.start_move().await?;
+    moving_account.wait_for_move().await?;
+    moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
     tokio::time::sleep(delay).await;
 
-    let writes = tenant.traffic.acks.count_since_reset();
+    let writes = moving_account.traffic.write_acks.count_since_reset();
     let started_at = clock::now();
-    tenant.site.cluster.run_cli(&["account", "moves", "undo", &tenant.id.to_string(), "--wait=0"]).await?;
-    tenant.wait_for_move().await?;
+    moving_account
+        .service
+        .cluster
+        .run_cli(&["account", "moves", "undo", &moving_account.id.to_string(), "--wait=0"])
+        .await?;
+    moving_account.wait_for_move().await?;
     println!("undone in {:.1?}, after {writes} writes in {delay:?} at the target", clock::now() - started_at);
-    tenant.verify().await
+    moving_account.verify().await
 }
 
-impl MovingTenant<'_> {
+impl MovingAccount<'_> {
     /// Returns the cell that the account is not in.
     fn other_cell(&self) -> &'static str {
         CELLS[usize::from(self.cell.as_str() == CELLS[0])]
@@ -229,7 +242,7 @@ impl MovingTenant<'_> {
 
     async fn start_move(&self) -> anyhow::Result<()> {
         let arguments = ["account", "move", &self.id.to_string(), "--to", self.other_cell(), "--wait=0"];
-        self.site.cluster.run_cli(&arguments).await.map(drop)
+        self.service.cluster.run_cli(&arguments).await.map(drop)
     }
 
     /// Waits until the account has moved to the other cell.
@@ -237,7 +250,7 @@ impl MovingTenant<'_> {
         let deadline = clock::now() + MOVE_TIMEOUT;
         loop {
             self.traffic.check_no_violations()?;
-            let output = self.site.cluster.run_cli(&["account", "moves", "--json"]).await;
+            let output = self.service.cluster.run_cli(&["account", "moves", "--json"]).await;
             let moves = output.and_then(|text| Ok(serde_json::from_str::<MoveOverview>(&text)?.moves));
             let current_move = moves.map(|moves| {
                 moves

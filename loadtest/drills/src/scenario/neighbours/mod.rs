@@ -7,8 +7,9 @@
 //! The machine's speed changes from minute to minute. Therefore windows with and without noise alternate, each window
 //! with noise is compared with the two around it, and the median of several rounds is evaluated. Unlike real tenants,
 //! the noisy clients run on the same machine as the cell. In windows without noise they send their requests to a server
-//! that rejects everything, so that their CPU cost is always present. Isolation means admission control and account
-//! limits; without isolation both are disabled.
+//! that rejects everything, so that their CPU cost is always present.
+//!
+//! "Isolation" means that admission control and account limits are enabled.
 
 mod noise;
 mod quiet;
@@ -20,7 +21,7 @@ use crate::{
 };
 use bulkhead_loadtest::driver::{RunTiming, WindowStats};
 use clap::Args;
-use noise::{Destination, NoiseKind, NoisePlan};
+use noise::{Destination, NoiseKind, NoiseOptions};
 use quiet::{Operation, QuietStats};
 use std::{fmt, time::Duration};
 use tenants::Tenant;
@@ -68,7 +69,7 @@ pub struct NeighboursOptions {
 }
 
 /// The minimum share of the planned load that the noisy account must send while its cell throttles it.
-const OFFERED_SHARE_MIN: f64 = 0.9;
+const OFFERED_LOAD_FRACTION_MIN: f64 = 0.9;
 /// The pause between windows, in which the work of the previous window can finish.
 const PAUSE_BETWEEN_WINDOWS: Duration = Duration::from_secs(1);
 
@@ -79,9 +80,9 @@ const PAUSE_BETWEEN_WINDOWS: Duration = Duration::from_secs(1);
 /// unreachable.
 pub async fn run(options: &NeighboursOptions) -> anyhow::Result<()> {
     anyhow::ensure!(options.rounds > 0 && options.seconds > 0, "at least one window of one second is measured");
-    let violations = run_once(options, !options.without_isolation).await?;
+    let violations = run_all_noise_kinds(options, !options.without_isolation).await?;
     let violations_without_isolation =
-        if options.both { run_once(options, false).await? } else { vec!["not asked".to_owned()] };
+        if options.both { run_all_noise_kinds(options, false).await? } else { vec!["not asked".to_owned()] };
     if options.report_only {
         return Ok(());
     }
@@ -93,25 +94,28 @@ pub async fn run(options: &NeighboursOptions) -> anyhow::Result<()> {
 
 /// Runs all kinds of noise with or without isolation. Returns a violation for each way in which the quiet accounts were
 /// affected more than allowed.
-async fn run_once(options: &NeighboursOptions, is_isolated: bool) -> anyhow::Result<Vec<String>> {
-    let site = if is_isolated && !options.both {
+async fn run_all_noise_kinds(options: &NeighboursOptions, has_isolation: bool) -> anyhow::Result<Vec<String>> {
+    let service = if has_isolation && !options.both {
         options.service.connect_or_start().await?
     } else {
         options
             .service
-            .start_private_cluster(ClusterOptions { without_isolation: !is_isolated, ..ClusterOptions::default() })
+            .start_private_cluster(ClusterOptions {
+                without_admission_control: !has_isolation,
+                ..ClusterOptions::default()
+            })
             .await?
     };
 
-    let noisy = tenants::create_noisy(&site).await?;
-    let quiet = tenants::create_quiet(options.quiet, &noisy, &site).await?;
-    println!("{} isolation:", if is_isolated { "with" } else { "without" });
-    println!("{HEADINGS}");
+    let noisy = tenants::create_noisy_tenant(&service).await?;
+    let quiet = tenants::create_quiet_tenants(options.quiet, &noisy, &service).await?;
+    println!("{} isolation:", if has_isolation { "with" } else { "without" });
+    println!("{TABLE_HEADER}");
 
-    let run = TestRun { options, site: &site, noisy: &noisy.0, quiet: &quiet };
+    let test_run = TestRun { options, service: &service, noisy: &noisy.0, quiet: &quiet };
     let mut violations = Vec::new();
     for &kind in &options.kinds {
-        violations.extend(run.measure_with_noise(kind, is_isolated).await?);
+        violations.extend(test_run.measure_with_noise(kind, has_isolation).await?);
     }
     Ok(violations)
 }
@@ -119,19 +123,19 @@ async fn run_once(options: &NeighboursOptions, is_isolated: bool) -> anyhow::Res
 /// Common parameters of all measurements on one cluster.
 struct TestRun<'r> {
     options: &'r NeighboursOptions,
-    site: &'r ServiceUnderTest,
+    service: &'r ServiceUnderTest,
     noisy: &'r Tenant,
     quiet: &'r [Tenant],
 }
 
 /// The results of a window with noise, and the quiet accounts' stats in the windows before and after it.
-struct Round {
+struct RoundResult {
     without_noise: QuietStats,
     with_noise: QuietStats,
-    noise: WindowStats,
+    noise_stats: WindowStats,
 }
 
-impl Round {
+impl RoundResult {
     /// Ratio of the quiet accounts' p99 with noise to that without.
     fn p99_ratio(&self) -> f64 {
         self.with_noise.latency_ms(P99) / self.without_noise.latency_ms(P99)
@@ -143,17 +147,17 @@ const P99: f64 = 0.99;
 impl TestRun<'_> {
     /// Measures the quiet accounts under one kind of noise, with or without enforcement of the noisy account's limit.
     /// Returns the violations.
-    async fn measure_with_noise(&self, kind: NoiseKind, is_limited: bool) -> anyhow::Result<Vec<String>> {
+    async fn measure_with_noise(&self, kind: NoiseKind, is_limit_enforced: bool) -> anyhow::Result<Vec<String>> {
         let options = self.options;
         // Prepare enough keys to delete. The noise runs 1.5 times as long as the measurement, and each client may have
         // one more request in flight.
-        let served_rate = if is_limited { kind.allowed_rate() } else { kind.offered_rate(self.options.times) };
+        let served_rate = if is_limit_enforced { kind.allowed_rate() } else { kind.offered_rate(self.options.times) };
         let keys_per_round = (served_rate * options.seconds as f64 * 2.0) as u64 + options.clients as u64;
-        tenants::prepare(kind, self.noisy, keys_per_round * options.rounds).await?;
-        self.set_limit(kind, &kind.limit().1.to_string()).await?;
+        tenants::populate_noisy_bucket(kind, self.noisy, keys_per_round * options.rounds).await?;
+        self.set_limit(kind, &kind.limit_option_and_value().1.to_string()).await?;
 
         let rounds = self
-            .run_rounds(NoisePlan {
+            .run_rounds(NoiseOptions {
                 kind,
                 limit_multiple: options.times,
                 clients: options.clients,
@@ -164,14 +168,15 @@ impl TestRun<'_> {
         self.set_limit(kind, "default").await?;
         let rounds = rounds?;
         for round in &rounds {
-            println!("{}", TableRow { kind, limit: is_limited.then(|| kind.allowed_rate()), round });
+            println!("{}", TableRow { kind, limit: is_limit_enforced.then(|| kind.allowed_rate()), round });
             round.print_errors();
         }
 
         let mut violations = evaluate(options.p99_factor, kind, &rounds);
-        let offered_rate = rounds.iter().map(|round| offered_per_second(&round.noise)).fold(f64::INFINITY, f64::min);
-        let min_rate = kind.offered_rate(self.options.times) * OFFERED_SHARE_MIN;
-        if is_limited && offered_rate < min_rate {
+        let offered_rate =
+            rounds.iter().map(|round| offered_per_second(&round.noise_stats)).fold(f64::INFINITY, f64::min);
+        let min_rate = kind.offered_rate(self.options.times) * OFFERED_LOAD_FRACTION_MIN;
+        if is_limit_enforced && offered_rate < min_rate {
             let planned_rate = kind.offered_rate(self.options.times);
             let kind = kind.name();
             violations.push(format!("{kind}: only {offered_rate:.0}/s were offered instead of {planned_rate:.0}/s"));
@@ -180,17 +185,20 @@ impl TestRun<'_> {
     }
 
     /// Alternates windows without and with noise.
-    async fn run_rounds(&self, plan: NoisePlan) -> anyhow::Result<Vec<Round>> {
+    async fn run_rounds(&self, noise_options: NoiseOptions) -> anyhow::Result<Vec<RoundResult>> {
         let mut rounds = Vec::new();
-        let (mut before, _) = self.run_window(plan, Destination::NullServer).await?;
+        let (mut before, _) = self.run_window(noise_options, Destination::NullServer).await?;
         for round in 0..self.options.rounds {
-            let plan = NoisePlan {
-                delete_key_range: (round * plan.delete_key_range.1, (round + 1) * plan.delete_key_range.1),
-                ..plan
+            let noise_options = NoiseOptions {
+                delete_key_range: (
+                    round * noise_options.delete_key_range.1,
+                    (round + 1) * noise_options.delete_key_range.1,
+                ),
+                ..noise_options
             };
-            let (with_noise, noise) = self.run_window(plan, Destination::Service).await?;
-            let (after, _) = self.run_window(plan, Destination::NullServer).await?;
-            rounds.push(Round { without_noise: before.merged_with(&after), with_noise, noise });
+            let (with_noise, noise_stats) = self.run_window(noise_options, Destination::Service).await?;
+            let (after, _) = self.run_window(noise_options, Destination::NullServer).await?;
+            rounds.push(RoundResult { without_noise: before.merged_with(&after), with_noise, noise_stats });
             before = after;
         }
 
@@ -198,7 +206,11 @@ impl TestRun<'_> {
     }
 
     /// Runs one window. The noisy account starts before the quiet ones are measured and stops after them.
-    async fn run_window(&self, plan: NoisePlan, destination: Destination) -> anyhow::Result<(QuietStats, WindowStats)> {
+    async fn run_window(
+        &self,
+        noise_options: NoiseOptions,
+        destination: Destination,
+    ) -> anyhow::Result<(QuietStats, WindowStats)> {
         let rate = self.options.rate;
         let window = Duration::from_secs(self.options.seconds);
         let run_timing = RunTiming { ramp_up: window / 4, measuring_window: window + window / 4 };
@@ -207,40 +219,45 @@ impl TestRun<'_> {
             quiet::measure(self.quiet, rate, window).await
         };
 
-        let (noise, stats) = tokio::join!(noise::generate(self.noisy, plan, run_timing, destination), quiet_stats);
+        let (noise_stats, stats) =
+            tokio::join!(noise::generate(self.noisy, noise_options, run_timing, destination), quiet_stats);
         tokio::time::sleep(PAUSE_BETWEEN_WINDOWS).await;
-        Ok((stats?, noise?))
+        Ok((stats?, noise_stats?))
     }
 
     async fn set_limit(&self, kind: NoiseKind, value: &str) -> anyhow::Result<()> {
-        self.site.cluster.set_account_limits(self.noisy.account, &[kind.limit().0, value]).await
+        self.service.cluster.set_account_limits(self.noisy.account, &[kind.limit_option_and_value().0, value]).await
     }
 }
 
 /// Requests sent per second, whatever their outcome.
-fn offered_per_second(sample: &WindowStats) -> f64 {
-    let failed: u64 = sample.errors.values().sum();
-    if sample.seconds > 0.0 { (sample.operations + failed) as f64 / sample.seconds } else { 0.0 }
+fn offered_per_second(window_stats: &WindowStats) -> f64 {
+    let failed: u64 = window_stats.errors.values().sum();
+    if window_stats.seconds > 0.0 {
+        (window_stats.successful_operations + failed) as f64 / window_stats.seconds
+    } else {
+        0.0
+    }
 }
 
 /// A row of the table.
 struct TableRow<'r> {
     kind: NoiseKind,
     limit: Option<f64>,
-    round: &'r Round,
+    round: &'r RoundResult,
 }
 
-const HEADINGS: &str = "noisy does    limit/s offered/s   done/s  its 503 | alone p50      p99 (put / get) | beside \
-    p50      p99 (put / get)  factor refused";
+const TABLE_HEADER: &str = "noisy does    limit/s offered/s   done/s  its 503 | alone p50      p99 (put / get) | \
+    beside p50      p99 (put / get)  factor refused";
 
 impl fmt::Display for TableRow<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Round { without_noise, with_noise, noise } = self.round;
+        let RoundResult { without_noise, with_noise, noise_stats } = self.round;
         let limit = self.limit.map_or_else(|| "-".to_owned(), |limit| format!("{limit:.1}"));
         let throttled: u64 =
-            noise.errors.iter().filter(|(error, _)| error.starts_with("503")).map(|(_, count)| count).sum();
-        let offered_rate = offered_per_second(noise);
-        let served_rate = noise.per_second();
+            noise_stats.errors.iter().filter(|(error, _)| error.starts_with("503")).map(|(_, count)| count).sum();
+        let offered_rate = offered_per_second(noise_stats);
+        let served_rate = noise_stats.per_second();
         write!(f, "{:12} {limit:>8} {offered_rate:>9.1} {served_rate:>8.1} {throttled:>8} |", self.kind.name())?;
 
         for stats in [without_noise, with_noise] {
@@ -255,30 +272,30 @@ impl fmt::Display for TableRow<'_> {
     }
 }
 
-impl Round {
+impl RoundResult {
     /// Prints failures, except those caused by the noisy account's limit.
     fn print_errors(&self) {
         let quiet_errors = [&self.without_noise, &self.with_noise].into_iter().flat_map(|stats| &stats.errors);
         quiet_errors.for_each(|(error, count)| eprintln!("  quiet: {count} times {error}"));
-        let noisy_errors = self.noise.errors.iter().filter(|(error, _)| !error.starts_with("503"));
+        let noisy_errors = self.noise_stats.errors.iter().filter(|(error, _)| !error.starts_with("503"));
         noisy_errors.for_each(|(error, count)| eprintln!("  noisy: {count} times {error}"));
     }
 }
 
 /// Returns the ways in which the quiet accounts were affected more than allowed, and prints the stats that are
 /// evaluated.
-fn evaluate(p99_factor: f64, kind: NoiseKind, rounds: &[Round]) -> Vec<String> {
+fn evaluate(p99_ratio_max: f64, kind: NoiseKind, rounds: &[RoundResult]) -> Vec<String> {
     let kind = kind.name();
     let (errors, rejected) = rounds.iter().fold((0, 0), |(errors, rejected), round| {
         (errors + round.with_noise.errors.values().sum::<u64>(), rejected + round.with_noise.rejected_count)
     });
-    let mut ratios: Vec<f64> = rounds.iter().map(Round::p99_ratio).collect();
+    let mut ratios: Vec<f64> = rounds.iter().map(RoundResult::p99_ratio).collect();
     ratios.sort_unstable_by(f64::total_cmp);
 
     let median = median(&ratios);
     let min_ratio = ratios.first().copied().unwrap_or(median);
     let max_ratio = ratios.last().copied().unwrap_or(median);
-    let total = |select: fn(&Round) -> &QuietStats| {
+    let total = |select: fn(&RoundResult) -> &QuietStats| {
         rounds.iter().fold(QuietStats::new(), |total, round| total.merged_with(select(round)))
     };
     let without_noise = total(|round| &round.without_noise);
@@ -298,9 +315,9 @@ fn evaluate(p99_factor: f64, kind: NoiseKind, rounds: &[Round]) -> Vec<String> {
         violations.push(format!("{kind}: {errors} requests of quiet accounts failed, {rejected} of them refused"));
     }
 
-    if median > p99_factor {
+    if median > p99_ratio_max {
         violations.push(format!(
-            "{kind}: the quiet accounts' p99 is {median:.2} times what it was, {p99_factor} are allowed"
+            "{kind}: the quiet accounts' p99 is {median:.2} times what it was, {p99_ratio_max} are allowed"
         ));
     }
 
@@ -328,14 +345,18 @@ mod tests {
         stats
     }
 
-    fn round(without_noise: u64, with_noise: u64) -> Round {
-        let noise = WindowStats { operations: 1, seconds: 1.0, ..WindowStats::empty() };
-        Round { without_noise: stats_with_latency(without_noise), with_noise: stats_with_latency(with_noise), noise }
+    fn round(without_noise: u64, with_noise: u64) -> RoundResult {
+        let noise_stats = WindowStats { successful_operations: 1, seconds: 1.0, ..WindowStats::empty() };
+        RoundResult {
+            without_noise: stats_with_latency(without_noise),
+            with_noise: stats_with_latency(with_noise),
+            noise_stats,
+        }
     }
 
     #[test]
     fn higher_p99_and_failed_requests_are_violations() {
-        let violations = |rounds: &[Round]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
+        let violations = |rounds: &[RoundResult]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
         assert_eq!(violations(&[round(100, 120)]), Vec::<String>::new());
         assert!(violations(&[round(100, 130)])[0].contains("p99"));
         let mut round_with_rejection = round(100, 100);
@@ -345,7 +366,7 @@ mod tests {
 
     #[test]
     fn one_slow_round_passes_but_a_slow_majority_fails() {
-        let violations = |rounds: &[Round]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
+        let violations = |rounds: &[RoundResult]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
         assert!(violations(&[round(10, 11), round(10, 40), round(20, 22)]).is_empty());
         assert_eq!(violations(&[round(10, 11), round(10, 14), round(10, 13)]).len(), 1);
         assert!((median(&[1.0, 2.0, 4.0, 9.0]) - 3.0).abs() < 1e-9);

@@ -23,7 +23,7 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-const LARGE_BYTES: u64 = 8 << 20;
+const LARGE_OBJECT_BYTES: u64 = 8 << 20;
 
 /// Requests that the noisy account sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -49,7 +49,7 @@ impl NoiseKind {
     }
 
     /// Returns the account limit for this kind of request, as an option of `bulkhead account limits` and its value.
-    pub fn limit(self) -> (&'static str, u64) {
+    pub fn limit_option_and_value(self) -> (&'static str, u64) {
         match self {
             Self::SmallPuts => ("--write-requests", 30),
             Self::LargePuts => ("--bytes-in", 1 << 20),
@@ -61,8 +61,8 @@ impl NoiseKind {
     /// Requests per second within the limit.
     pub fn allowed_rate(self) -> f64 {
         match self {
-            Self::LargePuts => self.limit().1 as f64 / LARGE_BYTES as f64,
-            Self::SmallPuts | Self::Listings | Self::Deletes => self.limit().1 as f64,
+            Self::LargePuts => self.limit_option_and_value().1 as f64 / LARGE_OBJECT_BYTES as f64,
+            Self::SmallPuts | Self::Listings | Self::Deletes => self.limit_option_and_value().1 as f64,
         }
     }
 
@@ -74,7 +74,7 @@ impl NoiseKind {
 
 /// Parameters of the noise.
 #[derive(Debug, Clone, Copy)]
-pub struct NoisePlan {
+pub struct NoiseOptions {
     pub kind: NoiseKind,
     /// Load as a multiple of the limit.
     pub limit_multiple: f64,
@@ -100,30 +100,31 @@ pub enum Destination {
 /// Fails if the thread cannot be started, or the null server cannot bind a port.
 pub async fn generate(
     tenant: &Tenant,
-    plan: NoisePlan,
+    noise_options: NoiseOptions,
     run_timing: RunTiming,
     destination: Destination,
 ) -> anyhow::Result<WindowStats> {
     let tenant = tenant.clone();
     let work = move || async move {
         if destination == Destination::Service {
-            return Ok(run_clients(&tenant, plan, run_timing).await);
+            return Ok(run_clients(&tenant, noise_options, run_timing).await);
         }
         let (listener, address) = null_server::listen(0).await?;
         // The server runs on this thread, so that it has the same low priority.
         let mut server = JoinSet::new();
         server.spawn(null_server::reject_all(listener));
-        Ok(run_clients(&tenant.with_address(address), plan, run_timing).await)
+        Ok(run_clients(&tenant.with_address(address), noise_options, run_timing).await)
     };
 
     run_at_idle_priority("noise", work).await?
 }
 
-async fn run_clients(tenant: &Tenant, plan: NoisePlan, run_timing: RunTiming) -> WindowStats {
+async fn run_clients(tenant: &Tenant, noise_options: NoiseOptions, run_timing: RunTiming) -> WindowStats {
     // The clients' first requests are spread over one interval.
     let now = clock::now();
-    let NoisePlan { kind, limit_multiple, clients, delete_key_range: (first_key, end_key) } = plan;
-    let next_key = Arc::new(AtomicU64::new(first_key));
+    let NoiseOptions { kind, limit_multiple, clients, delete_key_range: (first_key_number, end_key_number) } =
+        noise_options;
+    let next_key_number = Arc::new(AtomicU64::new(first_key_number));
     let first_due_at = |client: usize| now + Duration::from_secs_f64(client as f64 / kind.offered_rate(limit_multiple));
     let interval = Duration::from_secs_f64(clients as f64 / kind.offered_rate(limit_multiple));
     let stop_at = now + run_timing.ramp_up + run_timing.measuring_window + POLL_INTERVAL;
@@ -134,8 +135,8 @@ async fn run_clients(tenant: &Tenant, plan: NoisePlan, run_timing: RunTiming) ->
         kind,
         client_index,
         request_count: 0,
-        next_key: next_key.clone(),
-        end_key,
+        next_key_number: next_key_number.clone(),
+        end_key_number,
         pending_delete: None,
         due_at: first_due_at(client_index),
         interval,
@@ -152,12 +153,12 @@ struct NoisyClient {
     kind: NoiseKind,
     client_index: usize,
     request_count: u64,
-    /// The next key to delete and the end of the range, shared by all clients.
-    next_key: Arc<AtomicU64>,
-    end_key: u64,
+    /// The number of the next key to delete, shared by all clients. Deletion stops before `end_key_number`.
+    next_key_number: Arc<AtomicU64>,
+    end_key_number: u64,
     /// The key that this client is deleting, kept until the deletion succeeds.
     pending_delete: Option<u64>,
-    /// When the next request is due, and the interval between requests.
+    /// When the next request is due.
     due_at: Instant,
     interval: Duration,
     /// The end of the measurement.
@@ -165,7 +166,7 @@ struct NoisyClient {
 }
 
 impl LoadWorker for NoisyClient {
-    async fn step(&mut self) -> OperationResult {
+    async fn run_operation(&mut self) -> OperationResult {
         self.request_count += 1;
         tokio::time::sleep_until(self.due_at.min(self.stop_at).into()).await;
         if self.due_at >= self.stop_at {
@@ -182,22 +183,23 @@ impl LoadWorker for NoisyClient {
         let outcome = match self.kind {
             NoiseKind::SmallPuts => self.tenant.put(session, &key, SMALL_OBJECT_BYTES).await,
             NoiseKind::LargePuts => {
-                self.tenant.put(session, &format!("noise/{}", self.client_index), LARGE_BYTES).await
+                self.tenant.put(session, &format!("noise/{}", self.client_index), LARGE_OBJECT_BYTES).await
             }
             NoiseKind::Listings => {
                 let query = ListQuery { bucket: &bucket, prefix: "listed/", ..ListQuery::default() };
                 session.list_page(&query, None).await.map(drop)
             }
             NoiseKind::Deletes => {
-                let key = *self.pending_delete.get_or_insert_with(|| self.next_key.fetch_add(1, Ordering::Relaxed));
-                if key >= self.end_key {
+                let key_number =
+                    *self.pending_delete.get_or_insert_with(|| self.next_key_number.fetch_add(1, Ordering::Relaxed));
+                if key_number >= self.end_key_number {
                     return OperationResult {
                         bytes: 0,
                         error: Some("no key is left to be deleted: give it more".to_owned()),
                     };
                 }
 
-                let outcome = session.delete(&bucket, &key_to_delete(key)).await;
+                let outcome = session.delete(&bucket, &key_to_delete(key_number)).await;
                 self.pending_delete = self.pending_delete.filter(|_| !matches!(outcome, Outcome::Ok(())));
                 outcome
             }
@@ -216,7 +218,7 @@ mod tests {
     fn noisy_account_limits_are_half_of_declared_capacity() {
         let capacity = Blueprint::parse(include_str!("../../../../../blueprints/dev.toml")).expect("valid").capacity;
         let limits = [NoiseKind::SmallPuts, NoiseKind::LargePuts, NoiseKind::Listings, NoiseKind::Deletes]
-            .map(|kind| kind.limit().1);
+            .map(|kind| kind.limit_option_and_value().1);
         let write_bytes_per_second = capacity.bytes_per_second / 2;
         let declared =
             [capacity.puts_per_second, write_bytes_per_second, capacity.lists_per_second, capacity.puts_per_second];

@@ -1,13 +1,13 @@
 //! The quiet accounts of the `neighbours` test. Each sends a few small requests per second on a fixed schedule and
 //! records the results.
 
-use super::tenants::{READ_KEY, SMALL_OBJECT_BYTES, Tenant};
+use super::tenants::{QUIET_READ_KEY, SMALL_OBJECT_BYTES, Tenant};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::Outcome,
     clock,
     latency::LatencyHistogram,
-    load::open_loop::{Queue, StopOnDrop, pace},
+    load::open_loop::{Queue, StopOnDrop, dispatch_when_due},
 };
 use parking_lot::Mutex;
 use std::{
@@ -100,11 +100,11 @@ impl QuietStats {
     }
 }
 
-/// Runs all quiet accounts for `window`, each with `rate` requests per second.
+/// Runs all quiet accounts for `window_duration`, each with `rate` requests per second.
 ///
 /// # Errors
 /// Fails if a client panics.
-pub async fn measure(tenants: &[Tenant], rate: u32, window: Duration) -> anyhow::Result<QuietStats> {
+pub async fn measure(tenants: &[Tenant], rate: u32, window_duration: Duration) -> anyhow::Result<QuietStats> {
     let tenants = tenants.to_vec();
     let interval = Duration::from_secs(1) / rate.max(1);
     let stats = Arc::new(Mutex::new(QuietStats::new()));
@@ -113,7 +113,7 @@ pub async fn measure(tenants: &[Tenant], rate: u32, window: Duration) -> anyhow:
     let scheduler = tokio::task::spawn_blocking({
         let stats = stats.clone();
         let stop = stop.0.clone();
-        move || schedule_requests(&tenants, interval, window, &stats, &stop)
+        move || schedule_requests(&tenants, interval, window_duration, &stats, &stop)
     });
 
     let mut connections = scheduler.await?;
@@ -128,7 +128,7 @@ pub async fn measure(tenants: &[Tenant], rate: u32, window: Duration) -> anyhow:
 fn schedule_requests(
     tenants: &[Tenant],
     interval: Duration,
-    window: Duration,
+    window_duration: Duration,
     stats: &Arc<Mutex<QuietStats>>,
     stop: &AtomicBool,
 ) -> JoinSet<()> {
@@ -139,14 +139,14 @@ fn schedule_requests(
     let account_count = u32::try_from(tenants.len()).unwrap_or(u32::MAX);
     let schedule = (0..u32::MAX)
         .map_while(|index| Some((started_at + (interval * index).checked_div(account_count)?, index)))
-        .take_while(|(due_at, _)| *due_at < started_at + window);
+        .take_while(|(due_at, _)| *due_at < started_at + window_duration);
 
     let mut connections = JoinSet::new();
-    pace(schedule, stop, |due_at, index: u32| {
-        let account = (index % account_count) as usize;
-        let queue = &queues[account];
+    dispatch_when_due(schedule, stop, |due_at, index: u32| {
+        let account_index = (index % account_count) as usize;
+        let queue = &queues[account_index];
         if !queue.has_idle_connection() {
-            connections.spawn(run_connection(tenants[account].clone(), queue.clone(), stats.clone()));
+            connections.spawn(run_connection(tenants[account_index].clone(), queue.clone(), stats.clone()));
         }
         queue.push((due_at, index / account_count));
     });
@@ -161,7 +161,7 @@ async fn run_connection(tenant: Tenant, queue: Arc<RequestQueue>, stats: Arc<Mut
     while let Some((due_at, number)) = queue.next().await {
         let operation = if number % 2 == 1 { Operation::Read } else { Operation::Write };
         let outcome = match operation {
-            Operation::Read => tenant.get(&mut session, READ_KEY).await,
+            Operation::Read => tenant.get(&mut session, QUIET_READ_KEY).await,
             Operation::Write => tenant.put(&mut session, &format!("quiet/{}", number % 8), SMALL_OBJECT_BYTES).await,
         };
 

@@ -14,10 +14,10 @@ use bulkhead_model::{AccountId, CellId};
 use std::{net::SocketAddr, sync::Arc};
 
 /// The object that quiet accounts read.
-pub const READ_KEY: &str = "quiet/read";
+pub const QUIET_READ_KEY: &str = "quiet/read";
 pub const SMALL_OBJECT_BYTES: u64 = 4 << 10;
 /// The number of keys in the bucket that the noisy account lists.
-const LISTED_KEYS: u64 = 2_000;
+const LISTED_KEY_COUNT: u64 = 2_000;
 /// Clients that fill buckets.
 const FILL_CLIENTS: u64 = 64;
 
@@ -66,8 +66,8 @@ impl Tenant {
 ///
 /// # Errors
 /// Fails if the account cannot be created.
-pub async fn create_noisy(site: &ServiceUnderTest) -> anyhow::Result<(Tenant, CellId)> {
-    let noisy = site.create_account("noisy").await?;
+pub async fn create_noisy_tenant(service: &ServiceUnderTest) -> anyhow::Result<(Tenant, CellId)> {
+    let noisy = service.create_account("noisy").await?;
     let cell = noisy.cell.clone();
     Ok((Tenant::new(noisy, "noisy").await?, cell))
 }
@@ -76,10 +76,10 @@ pub async fn create_noisy(site: &ServiceUnderTest) -> anyhow::Result<(Tenant, Ce
 ///
 /// # Errors
 /// Fails if an account cannot be created, or too few are placed in that cell after `count * 10` attempts.
-pub async fn create_quiet(
+pub async fn create_quiet_tenants(
     count: usize,
     (_, cell): &(Tenant, CellId),
-    site: &ServiceUnderTest,
+    service: &ServiceUnderTest,
 ) -> anyhow::Result<Vec<Tenant>> {
     let mut tenants = Vec::new();
     for attempt in 0..count * 10 {
@@ -87,11 +87,11 @@ pub async fn create_quiet(
             break;
         }
 
-        let account = site.create_account(&format!("quiet-{attempt}")).await?;
+        let account = service.create_account(&format!("quiet-{attempt}")).await?;
         if account.cell == *cell {
             let tenant = Tenant::new(account, &format!("quiet-{attempt}")).await?;
             tenant
-                .put(&mut tenant.session(), READ_KEY, SMALL_OBJECT_BYTES)
+                .put(&mut tenant.session(), QUIET_READ_KEY, SMALL_OBJECT_BYTES)
                 .await
                 .require_ok("the object that is read")?;
             tenants.push(tenant);
@@ -103,10 +103,10 @@ pub async fn create_quiet(
 }
 
 /// Creates the keys that the noisy account lists, or the `delete_count` keys that it deletes.
-pub async fn prepare(kind: NoiseKind, noisy: &Tenant, delete_count: u64) -> anyhow::Result<()> {
+pub async fn populate_noisy_bucket(kind: NoiseKind, noisy: &Tenant, delete_count: u64) -> anyhow::Result<()> {
     let key_count = match kind {
         NoiseKind::SmallPuts | NoiseKind::LargePuts => return Ok(()),
-        NoiseKind::Listings => LISTED_KEYS,
+        NoiseKind::Listings => LISTED_KEY_COUNT,
         NoiseKind::Deletes => delete_count,
     };
     let key = move |index| if kind == NoiseKind::Deletes { key_to_delete(index) } else { format!("listed/{index}") };

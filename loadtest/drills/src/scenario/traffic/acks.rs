@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// Tracks the acknowledged writes of all writers.
 #[derive(Debug)]
-pub struct AckTracker {
+pub struct WriteAckTracker {
     inner: Mutex<Inner>,
 }
 
@@ -14,18 +14,20 @@ pub struct AckTracker {
 struct Inner {
     last_ack_at: Instant,
     longest_pause: Duration,
-    since_mark: u64,
+    count_since_reset: u64,
 }
 
-impl AckTracker {
+impl WriteAckTracker {
     /// Starts measuring now.
     pub fn new() -> Self {
-        Self { inner: Mutex::new(Inner { last_ack_at: clock::now(), longest_pause: Duration::ZERO, since_mark: 0 }) }
+        Self {
+            inner: Mutex::new(Inner { last_ack_at: clock::now(), longest_pause: Duration::ZERO, count_since_reset: 0 }),
+        }
     }
 
     /// Resets the measurement. The first pause counts from `time`.
     pub fn reset(&self, time: Instant) {
-        *self.inner.lock() = Inner { last_ack_at: time, longest_pause: Duration::ZERO, since_mark: 0 };
+        *self.inner.lock() = Inner { last_ack_at: time, longest_pause: Duration::ZERO, count_since_reset: 0 };
     }
 
     /// Records an acknowledged write.
@@ -34,12 +36,12 @@ impl AckTracker {
         let pause = time.saturating_duration_since(inner.last_ack_at);
         inner.longest_pause = inner.longest_pause.max(pause);
         inner.last_ack_at = inner.last_ack_at.max(time);
-        inner.since_mark += 1;
+        inner.count_since_reset += 1;
     }
 
     /// Returns the number of acknowledged writes since the last reset.
     pub fn count_since_reset(&self) -> u64 {
-        self.inner.lock().since_mark
+        self.inner.lock().count_since_reset
     }
 
     /// Returns the longest pause since the last reset, including one that continues at `now`.
@@ -57,7 +59,7 @@ mod tests {
     fn pause_is_measured_between_writes_and_up_to_now() {
         let start = clock::now();
         let after_ms = |millis| start + Duration::from_millis(millis);
-        let acks = AckTracker::new();
+        let acks = WriteAckTracker::new();
         acks.reset(start);
         acks.record(after_ms(100));
         acks.record(after_ms(400));

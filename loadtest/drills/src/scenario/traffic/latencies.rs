@@ -1,16 +1,16 @@
-//! Records the latencies of the clients' operations for each phase of a test. [`LatencyRecorder::take`] finishes one
-//! phase and starts the next.
+//! Records the latencies of the clients' operations for each phase of a test. [`LatencyRecorder::finish_phase`]
+//! finishes one phase and starts the next.
 
 use bulkhead_loadtest::latency::LatencyHistogram;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// Objects of at least this size are counted separately.
-pub const LARGE_BYTES: u64 = 1 << 20;
+pub const LARGE_OBJECT_BYTES_MIN: u64 = 1 << 20;
 
 /// Kinds of operations that are measured separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum LatencyCategory {
     PutSmall,
     PutLarge,
     GetSmall,
@@ -27,21 +27,21 @@ pub struct LatencyRecorder {
 #[derive(Debug, Default)]
 pub struct PhaseStats {
     /// Latencies of successful operations.
-    latencies: BTreeMap<Kind, LatencyHistogram>,
+    latencies: BTreeMap<LatencyCategory, LatencyHistogram>,
     failed: u64,
 }
 
-impl Kind {
+impl LatencyCategory {
     pub fn for_put(bytes: u64) -> Self {
-        if bytes < LARGE_BYTES { Self::PutSmall } else { Self::PutLarge }
+        if bytes < LARGE_OBJECT_BYTES_MIN { Self::PutSmall } else { Self::PutLarge }
     }
 
     pub fn for_get(bytes: u64) -> Self {
-        if bytes < LARGE_BYTES { Self::GetSmall } else { Self::GetLarge }
+        if bytes < LARGE_OBJECT_BYTES_MIN { Self::GetSmall } else { Self::GetLarge }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for LatencyCategory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::PutSmall => "PUT below 1 MiB",
@@ -54,8 +54,8 @@ impl fmt::Display for Kind {
 
 impl LatencyRecorder {
     /// Records a successful operation.
-    pub fn record_success(&self, kind: Kind, latency: Duration) {
-        self.phase.lock().latencies.entry(kind).or_default().record(latency);
+    pub fn record_success(&self, category: LatencyCategory, latency: Duration) {
+        self.phase.lock().latencies.entry(category).or_default().record(latency);
     }
 
     /// Records a failed operation.
@@ -64,7 +64,7 @@ impl LatencyRecorder {
     }
 
     /// Returns the stats of the current phase and starts the next phase.
-    pub fn take(&self) -> PhaseStats {
+    pub fn finish_phase(&self) -> PhaseStats {
         std::mem::take(&mut *self.phase.lock())
     }
 }
@@ -75,9 +75,9 @@ impl PhaseStats {
         let mut lines: Vec<String> = self
             .latencies
             .iter()
-            .map(|(kind, latencies)| {
+            .map(|(category, latencies)| {
                 format!(
-                    "  {name:<7} {kind}: {:>6} done, p50 {:>8.1} ms, p99 {:>8.1} ms, max {:>8.1} ms",
+                    "  {name:<7} {category}: {:>6} done, p50 {:>8.1} ms, p99 {:>8.1} ms, max {:>8.1} ms",
                     latencies.count(),
                     latencies.quantile_ms(0.5),
                     latencies.quantile_ms(0.99),
@@ -96,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn take_returns_phase_stats_and_resets_them() {
+    fn finishing_a_phase_returns_its_stats_and_resets_them() {
         let recorder = LatencyRecorder::default();
-        recorder.record_success(Kind::for_put(4_096), Duration::from_millis(10));
-        recorder.record_success(Kind::for_put(LARGE_BYTES), Duration::from_millis(90));
+        recorder.record_success(LatencyCategory::for_put(4_096), Duration::from_millis(10));
+        recorder.record_success(LatencyCategory::for_put(LARGE_OBJECT_BYTES_MIN), Duration::from_millis(90));
         recorder.record_failure();
 
-        let text = recorder.take().format_lines("before");
+        let text = recorder.finish_phase().format_lines("before");
         assert!(text.contains("PUT below 1 MiB:      1 done, p50     10"), "{text}");
         assert!(text.contains("PUT 1 to 16 MiB:      1 done, p50     90"), "{text}");
         assert!(text.ends_with("did not succeed: 1"), "{text}");
-        assert!(recorder.take().format_lines("then").ends_with("did not succeed: 0"));
+        assert!(recorder.finish_phase().format_lines("then").ends_with("did not succeed: 0"));
     }
 }

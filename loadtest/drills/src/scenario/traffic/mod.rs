@@ -7,10 +7,10 @@ pub mod latencies;
 mod tests;
 pub mod verify;
 
-pub use acks::AckTracker;
+pub use acks::WriteAckTracker;
 
 use crate::{
-    limits::{CLIENT_PAUSE, SCENARIO_REQUEST_TIMEOUT},
+    limits::{PAUSE_BETWEEN_OPERATIONS, SCENARIO_REQUEST_TIMEOUT},
     oracle::{OperationCounts, ReadResult, WriteId, WriteLedger, WriteOutcome},
 };
 use bulkhead_loadtest::{
@@ -19,10 +19,10 @@ use bulkhead_loadtest::{
     },
     clock,
     driver::{LoadWorker, run_worker},
-    limits::{UNKNOWN_WRITES_PER_KEY_MAX, VIOLATIONS_MAX},
+    limits::{REPORTED_VIOLATIONS_MAX, UNKNOWN_WRITES_PER_KEY_MAX},
     workload::ObjectContent,
 };
-use latencies::{Kind, LatencyRecorder};
+use latencies::{LatencyCategory, LatencyRecorder};
 use parking_lot::Mutex;
 use rand::{Rng as _, RngExt as _, SeedableRng, rngs::StdRng};
 use std::{
@@ -41,18 +41,18 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Running clients.
 pub struct TrafficClients {
-    pub acks: Arc<AckTracker>,
+    pub write_acks: Arc<WriteAckTracker>,
     pub latencies: Arc<LatencyRecorder>,
-    pub errors: Errors,
-    shared: Arc<Shared>,
+    pub errors: ErrorCounts,
+    shared: Arc<SharedState>,
     tasks: JoinSet<()>,
 }
 
 /// Counts failed requests by the kind of their failure. Clones share the counts.
 #[derive(Clone, Default)]
-pub struct Errors(Arc<Mutex<BTreeMap<String, u64>>>);
+pub struct ErrorCounts(Arc<Mutex<BTreeMap<String, u64>>>);
 
-impl Errors {
+impl ErrorCounts {
     pub fn record<T>(&self, outcome: &Outcome<T>) {
         if let Some(failure) = outcome.failure_label().filter(|failure| failure != "404 NoSuchKey") {
             *self.0.lock().entry(failure).or_default() += 1;
@@ -64,25 +64,25 @@ impl Errors {
     }
 }
 
-/// The distribution of object sizes.
+/// The object sizes and the pace of the clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SizeDistribution {
+pub enum TrafficProfile {
     /// From 0 to 9 MiB.
-    Wide,
+    WideSizeRange,
     /// From 0 to 1 MiB, and rarely up to 9 MiB. For runs of hundreds of rounds, in which overwritten data that has not
     /// been collected yet must fit on the disk.
-    Small,
+    MostlySmall,
     /// From 4 KiB to 16 MiB, with a pause after each operation. For runs that measure latency.
     Paced,
 }
 
 /// State shared by all clients.
-struct Shared {
-    sizes: SizeDistribution,
+struct SharedState {
+    profile: TrafficProfile,
     ledgers: Vec<WriteLedger>,
-    acks: Arc<AckTracker>,
+    write_acks: Arc<WriteAckTracker>,
     latencies: Arc<LatencyRecorder>,
-    errors: Errors,
+    errors: ErrorCounts,
     violations: Mutex<Vec<String>>,
     /// Held for reading during an operation. Holding it for writing pauses all clients.
     pause_lock: RwLock<()>,
@@ -100,15 +100,15 @@ enum Operation {
 
 impl TrafficClients {
     /// Starts `clients` clients on `bucket`.
-    pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, seed: u64, sizes: SizeDistribution) -> Self {
-        let acks = Arc::new(AckTracker::new());
+    pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, seed: u64, profile: TrafficProfile) -> Self {
+        let write_acks = Arc::new(WriteAckTracker::new());
         let latencies = Arc::new(LatencyRecorder::default());
-        let shared = Arc::new(Shared {
-            sizes,
+        let shared = Arc::new(SharedState {
+            profile,
             ledgers: (0..clients).map(|_| WriteLedger::default()).collect(),
-            acks: acks.clone(),
+            write_acks: write_acks.clone(),
             latencies: latencies.clone(),
-            errors: Errors::default(),
+            errors: ErrorCounts::default(),
             violations: Mutex::default(),
             pause_lock: RwLock::default(),
             stop: AtomicBool::new(false),
@@ -130,16 +130,16 @@ impl TrafficClients {
             });
         }
 
-        Self { acks, latencies, errors: shared.errors.clone(), shared, tasks }
+        Self { write_acks, latencies, errors: shared.errors.clone(), shared, tasks }
     }
 
-    /// Returns the distribution of object sizes.
-    pub fn sizes(&self) -> SizeDistribution {
-        self.shared.sizes
+    /// Returns the clients' traffic profile.
+    pub fn profile(&self) -> TrafficProfile {
+        self.shared.profile
     }
 
     /// Returns each client's ledger, which records the history of its writes. A ledger's keys begin with its client's
-    /// [`prefix`].
+    /// [`key_prefix`].
     pub fn ledgers(&self) -> &[WriteLedger] {
         &self.shared.ledgers
     }
@@ -154,8 +154,8 @@ impl TrafficClients {
     /// # Errors
     /// Fails if that does not happen within `timeout`.
     pub async fn wait_for_writes(&self, timeout: Duration) -> anyhow::Result<()> {
-        self.acks.reset(clock::now());
-        let has_writes = clock::wait_until(timeout, async || self.acks.count_since_reset() >= 3).await;
+        self.write_acks.reset(clock::now());
+        let has_writes = clock::wait_until(timeout, async || self.write_acks.count_since_reset() >= 3).await;
         self.check_no_violations()?;
         anyhow::ensure!(has_writes, "no writes were acknowledged for {timeout:?}");
         Ok(())
@@ -184,32 +184,32 @@ impl TrafficClients {
         self.check_no_violations()?;
         let mut total = OperationCounts::default();
         for ledger in &self.shared.ledgers {
-            total += ledger.summary();
+            total += ledger.operation_counts();
         }
         Ok(total)
     }
 }
 
 /// The prefix of all keys of client `number`.
-pub fn prefix(number: usize) -> String {
+pub fn key_prefix(number: usize) -> String {
     format!("client-{number:02}/")
 }
 
 /// The content of a key's version. Bytes and length are derived from key and version.
-pub fn content_of(key: &str, version: WriteId, sizes: SizeDistribution) -> ObjectContent {
+pub fn version_content(key: &str, version: WriteId, profile: TrafficProfile) -> ObjectContent {
     let mut random = [0; 8];
     ObjectContent::new(key, version.0, 0).fill(0, &mut random);
     let random = u64::from_le_bytes(random);
-    ObjectContent::new(key, version.0, choose_length(random, sizes))
+    ObjectContent::new(key, version.0, choose_length(random, profile))
 }
 
-fn choose_length(random: u64, sizes: SizeDistribution) -> u64 {
+fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
     let permille = random % 1000;
     let random = random / 1000;
-    let (tiny_below_permille, medium_below_permille, large_below_permille) = match sizes {
-        SizeDistribution::Wide => (600, 850, 970),
-        SizeDistribution::Small => (700, 980, 998),
-        SizeDistribution::Paced => {
+    let (tiny_below_permille, medium_below_permille, large_below_permille) = match profile {
+        TrafficProfile::WideSizeRange => (600, 850, 970),
+        TrafficProfile::MostlySmall => (700, 980, 998),
+        TrafficProfile::Paced => {
             let (from, to): (u64, u64) = match permille {
                 0..600 => (4 << 10, 64 << 10),
                 600..900 => (64 << 10, 1 << 20),
@@ -233,23 +233,23 @@ pub async fn read_key(
     session: &mut Session,
     bucket: &str,
     key: &str,
-    sizes: SizeDistribution,
+    profile: TrafficProfile,
 ) -> Result<Option<(ReadResult, u64)>, String> {
-    read_key_counting_errors(session, (bucket, key), sizes, &Errors::default()).await
+    read_key_counting_errors(session, (bucket, key), profile, &ErrorCounts::default()).await
 }
 
 async fn read_key_counting_errors(
     session: &mut Session,
     (bucket, key): (&str, &str),
-    sizes: SizeDistribution,
-    errors: &Errors,
+    profile: TrafficProfile,
+    errors: &ErrorCounts,
 ) -> Result<Option<(ReadResult, u64)>, String> {
     let read = session.get(bucket, key).await;
     let result = read
-        .and_then(async |download| match download.version.map(WriteId) {
+        .and_then(async |download| match download.content_version.map(WriteId) {
             None => Outcome::Unknown(ResponseError::Malformed("the object has no version".into())),
             Some(version) => {
-                let outcome = download.verify(content_of(key, version, sizes), 0).await;
+                let outcome = download.verify(version_content(key, version, profile), 0).await;
                 outcome.map(|result| (version, result))
             }
         })
@@ -281,18 +281,18 @@ struct Client {
     bucket: String,
     session: Session,
     rng: StdRng,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
 }
 
 impl LoadWorker<()> for Client {
-    async fn step(&mut self) {
+    async fn run_operation(&mut self) {
         let shared = self.shared.clone();
         let guard = shared.pause_lock.read().await;
         let step_result = self.random_operation().await;
         drop(guard);
 
         match step_result {
-            Ok(true) if shared.sizes == SizeDistribution::Paced => tokio::time::sleep(CLIENT_PAUSE).await,
+            Ok(true) if shared.profile == TrafficProfile::Paced => tokio::time::sleep(PAUSE_BETWEEN_OPERATIONS).await,
             Ok(true) => {}
             Ok(false) => {
                 shared.latencies.record_failure();
@@ -300,7 +300,7 @@ impl LoadWorker<()> for Client {
             }
             Err(violation) => {
                 let mut violations = shared.violations.lock();
-                if violations.len() < VIOLATIONS_MAX {
+                if violations.len() < REPORTED_VIOLATIONS_MAX {
                     violations.push(violation);
                 }
             }
@@ -311,7 +311,7 @@ impl LoadWorker<()> for Client {
 impl Client {
     /// Performs one random operation. Returns `false` if the service could not serve it.
     async fn random_operation(&mut self) -> Result<bool, String> {
-        let key = format!("{}{:03}", prefix(self.number), self.rng.random_range(0..KEYS_PER_CLIENT));
+        let key = format!("{}{:03}", key_prefix(self.number), self.rng.random_range(0..KEYS_PER_CLIENT));
         let has_too_many_pending_writes = self.ledger().pending_write_count(&key) >= UNKNOWN_WRITES_PER_KEY_MAX;
         let operation = match self.rng.random_range(0..100) {
             0..50 if !has_too_many_pending_writes => Operation::Put,
@@ -334,13 +334,18 @@ impl Client {
 
     async fn put(&mut self, key: &str) -> Result<bool, String> {
         let version = self.ledger().begin_put(key);
-        let content = content_of(key, version, self.shared.sizes);
-        let put =
-            PutRequest { bucket: &self.bucket, key, version: version.0, content, condition: WriteCondition::Always };
+        let content = version_content(key, version, self.shared.profile);
+        let put = PutRequest {
+            bucket: &self.bucket,
+            key,
+            content_version: version.0,
+            content,
+            condition: WriteCondition::Unconditional,
+        };
         let started_at = clock::now();
         let outcome = self.session.put(&put).await;
         if let Outcome::Ok(_) = &outcome {
-            self.shared.latencies.record_success(Kind::for_put(content.len()), clock::now() - started_at);
+            self.shared.latencies.record_success(LatencyCategory::for_put(content.len()), clock::now() - started_at);
         }
 
         let (outcome, step_result) = self.classify(outcome, key);
@@ -360,7 +365,7 @@ impl Client {
         self.shared.errors.record(&request_outcome);
         match request_outcome {
             Outcome::Ok(_) => {
-                self.shared.acks.record(clock::now());
+                self.shared.write_acks.record(clock::now());
                 (WriteOutcome::Acknowledged, Ok(true))
             }
             Outcome::Rejected(rejection) => {
@@ -378,31 +383,31 @@ impl Client {
     }
 
     async fn get(&mut self) -> Result<bool, String> {
-        let owner = self.rng.random_range(0..self.shared.ledgers.len());
-        let key = format!("{}{:03}", prefix(owner), self.rng.next_u64() % KEYS_PER_CLIENT);
-        let pending_read = self.shared.ledgers[owner].begin_read(&key);
+        let owner_client = self.rng.random_range(0..self.shared.ledgers.len());
+        let key = format!("{}{:03}", key_prefix(owner_client), self.rng.next_u64() % KEYS_PER_CLIENT);
+        let in_flight_read = self.shared.ledgers[owner_client].begin_read(&key);
         let started_at = clock::now();
         let Some((observed, bytes)) =
-            read_key_counting_errors(&mut self.session, (&self.bucket, &key), self.shared.sizes, &self.shared.errors)
+            read_key_counting_errors(&mut self.session, (&self.bucket, &key), self.shared.profile, &self.shared.errors)
                 .await?
         else {
             return Ok(false);
         };
 
         if let ReadResult::Version(_) = observed {
-            self.shared.latencies.record_success(Kind::for_get(bytes), clock::now() - started_at);
+            self.shared.latencies.record_success(LatencyCategory::for_get(bytes), clock::now() - started_at);
         }
 
-        self.shared.ledgers[owner].end_read(&key, &pending_read, observed)?;
+        self.shared.ledgers[owner_client].end_read(&key, &in_flight_read, observed)?;
         Ok(true)
     }
 
     async fn list(&mut self) -> Result<bool, String> {
-        let owner = self.rng.random_range(0..self.shared.ledgers.len());
-        let pending_list = self.shared.ledgers[owner].begin_list();
+        let owner_client = self.rng.random_range(0..self.shared.ledgers.len());
+        let in_flight_listing = self.shared.ledgers[owner_client].begin_list();
         // Request a single page, which holds all keys of a client. Several pages would be read at different times, and
         // could not be checked as one snapshot.
-        let prefix = prefix(owner);
+        let prefix = key_prefix(owner_client);
         let query = ListQuery { bucket: &self.bucket, prefix: &prefix, ..Default::default() };
         let outcome = self.session.list_page(&query, None).await;
         self.shared.errors.record(&outcome);
@@ -410,7 +415,7 @@ impl Client {
         match outcome {
             Outcome::Ok(page) => {
                 let keys: BTreeSet<String> = page.objects.into_iter().map(|object| object.key).collect();
-                self.shared.ledgers[owner].end_list(&pending_list, &keys).map(|()| true)
+                self.shared.ledgers[owner_client].end_list(&in_flight_listing, &keys).map(|()| true)
             }
             Outcome::Rejected(rejection) => check_transient(&rejection).map(|()| false),
             Outcome::Unknown(ResponseError::Malformed(reason)) => Err(reason),

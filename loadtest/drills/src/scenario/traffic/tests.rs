@@ -1,16 +1,16 @@
 //! Tests the traffic clients against a correct store, and against stores with one defect each.
 
-use super::{SizeDistribution, TrafficClients, verify};
-use crate::fake::{Defect, FakeStore};
+use super::{TrafficClients, TrafficProfile, verify};
+use crate::fake_store::{Defect, FakeStore};
 use bulkhead_loadtest::clock;
 use std::time::Duration;
 
 /// Runs the clients for a while, then the verification. Returns the first problem.
 async fn run_and_verify(defect: Defect) -> anyhow::Result<()> {
     let store = FakeStore::start(defect).await;
-    let traffic = TrafficClients::start(&store.target, "bucket", 3, 7, SizeDistribution::Wide);
+    let traffic = TrafficClients::start(&store.target, "bucket", 3, 7, TrafficProfile::WideSizeRange);
     clock::wait_until(Duration::from_secs(10), async || {
-        traffic.acks.count_since_reset() > 300 || traffic.check_no_violations().is_err()
+        traffic.write_acks.count_since_reset() > 300 || traffic.check_no_violations().is_err()
     })
     .await;
 
@@ -27,7 +27,7 @@ async fn correct_store_passes() {
 
 #[tokio::test]
 async fn every_store_defect_is_detected() {
-    for defect in [Defect::LoseWrite, Defect::Stale, Defect::Corrupt, Defect::OmitFromListing] {
+    for defect in [Defect::LoseWrite, Defect::StaleRead, Defect::CorruptRead, Defect::OmitFromListing] {
         let result = run_and_verify(defect).await;
         assert!(result.is_err(), "{defect:?} was not found");
     }

@@ -1,6 +1,6 @@
 //! Verification after a round: reads and compares every key and every listing while no client writes.
 
-use super::{SizeDistribution, TrafficClients, prefix, read_key};
+use super::{TrafficClients, TrafficProfile, key_prefix, read_key};
 use crate::{
     limits::SCENARIO_REQUEST_TIMEOUT,
     oracle::{ReadResult, WriteLedger},
@@ -44,7 +44,7 @@ pub async fn verify_all_keys(
         .ledgers()
         .iter()
         .enumerate()
-        .map(|(number, ledger)| verify_client(number, ledger, target, bucket, traffic.sizes()));
+        .map(|(client_number, ledger)| verify_client(client_number, ledger, target, bucket, traffic.profile()));
 
     let mut total = VerifyStats::default();
     for stats in try_join_all(verifications).await? {
@@ -54,21 +54,21 @@ pub async fn verify_all_keys(
 }
 
 async fn verify_client(
-    number: usize,
+    client_number: usize,
     ledger: &WriteLedger,
     target: &Arc<S3Target>,
     bucket: &str,
-    sizes: SizeDistribution,
+    profile: TrafficProfile,
 ) -> anyhow::Result<VerifyStats> {
     let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let mut stats = VerifyStats::default();
     for key in ledger.keys() {
         let deadline = clock::now() + AVAILABILITY_TIMEOUT;
         let (observed, bytes) = loop {
-            let pending_read = ledger.begin_read(&key);
-            match read_key(&mut session, bucket, &key, sizes).await.map_err(anyhow::Error::msg)? {
+            let in_flight_read = ledger.begin_read(&key);
+            match read_key(&mut session, bucket, &key, profile).await.map_err(anyhow::Error::msg)? {
                 Some((observed, bytes)) => {
-                    ledger.end_read(&key, &pending_read, observed).map_err(anyhow::Error::msg)?;
+                    ledger.end_read(&key, &in_flight_read, observed).map_err(anyhow::Error::msg)?;
                     break (observed, bytes);
                 }
                 None => anyhow::ensure!(clock::now() < deadline, "{key} cannot be read"),
@@ -84,26 +84,26 @@ async fn verify_client(
         stats.bytes += bytes;
     }
 
-    verify_listing(number, ledger, &mut session, bucket).await?;
+    verify_listing(client_number, ledger, &mut session, bucket).await?;
     Ok(stats)
 }
 
 async fn verify_listing(
-    number: usize,
+    client_number: usize,
     ledger: &WriteLedger,
     session: &mut Session,
     bucket: &str,
 ) -> anyhow::Result<()> {
     let deadline = clock::now() + AVAILABILITY_TIMEOUT;
-    let prefix = prefix(number);
+    let prefix = key_prefix(client_number);
     // Use small pages, so that page boundaries are checked too.
     let query = ListQuery { bucket, prefix: &prefix, max_keys: Some(7), ..Default::default() };
     loop {
-        let pending_list = ledger.begin_list();
+        let in_flight_listing = ledger.begin_list();
         match session.list_all(&query).await {
             Outcome::Ok(listing) => {
                 let keys: BTreeSet<String> = listing.objects.into_iter().map(|object| object.key).collect();
-                return ledger.end_list(&pending_list, &keys).map_err(anyhow::Error::msg);
+                return ledger.end_list(&in_flight_listing, &keys).map_err(anyhow::Error::msg);
             }
             other if clock::now() > deadline => return other.require_ok("listing").map(|_| ()),
             Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => tokio::time::sleep(POLL_INTERVAL).await,

@@ -1,6 +1,6 @@
 //! The fleet simulation's account lifecycle: accounts are created, suspended, deleted, undeleted and purged.
 
-use super::{Action, Actor, Feature, Invariant, VersionOutcome};
+use super::{Action, Actor, Feature, Invariant, VersionExpectation};
 use crate::fleet::{
     history::{CLOCK_SKEW_MS, DAY_MS, History, ObjectWrite, Outcome},
     operator::WAIT_OPTION,
@@ -19,41 +19,42 @@ pub struct Accounts;
 impl Feature for Accounts {
     fn actions(&self) -> Vec<Action> {
         [("suspend", 1), ("delete-account", 1), ("undelete", 2), ("purge", 1)]
-            .map(|(name, weight)| Actor::Operator.action(name, weight))
+            .map(|(action_name, weight)| Actor::Operator.action(action_name, weight))
             .into()
     }
 
     async fn set_up(&self, fleet: &Fleet) {
         let mut tenants = Vec::new();
         for account in 0..ACCOUNT_COUNT {
-            let line = format!(
+            let command_line = format!(
                 "account create --name team-{account} --email team-{account}@example.com --region east --region west"
             );
-            let account_result = fleet.run_cli_and_record("create", account, line).await.json::<CreatedAccount>();
+            let account_result =
+                fleet.run_cli_and_record("create", account, command_line).await.json::<CreatedAccount>();
             tenants.push(account_result.expect("the fleet has capacity for the account").into());
         }
 
         fleet.tenants.get_or_init(|| tenants);
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
-        let name = step.action.name;
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
+        let action_name = step.action.name;
         let account = step.account;
         let id = fleet.account_id(step.account);
-        let line = match name {
+        let command_line = match action_name {
             "delete-account" => format!("account delete {id} --purge --yes {WAIT_OPTION}"),
             "purge" => format!("account delete {id} --purge --now --yes {WAIT_OPTION}"),
-            _ => format!("account {name} {id}"),
+            _ => format!("account {action_name} {id}"),
         };
 
         let event_index = fleet.history().events.len();
-        let command_result = fleet.run_cli_and_record(name, account, line).await;
+        let command_result = fleet.run_cli_and_record(action_name, account, command_line).await;
         if !command_result.is_success() && command_result.text.contains(" failed: ") {
             // A purge that started and then failed may have deleted data, so record its outcome as unknown.
             fleet.end_event(event_index, Outcome::Unknown);
         }
 
-        if name == "undelete" || !command_result.is_success() {
+        if action_name == "undelete" || !command_result.is_success() {
             return;
         }
 
@@ -62,46 +63,46 @@ impl Feature for Accounts {
         let reply = fleet.send(account, Request::new("GET", "")).await;
         let may_be_accessible =
             fleet.history().has_event_since(command_result.started_at, account, &["resume", "undelete"])
-                || exemptions::may_be_former_cell(&fleet.history(), account, reply.cell())
-                || name != "suspend"
+                || exemptions::may_still_serve_after_rollback(&fleet.history(), account, reply.cell())
+                || action_name != "suspend"
                     && fleet.history().has_event_since(command_result.started_at, account, &["failover", "restore"])
-                || name != "suspend"
+                || action_name != "suspend"
                     && fleet.history().has_event_since(command_result.started_at, account, &["recover"]);
 
-        fleet.require(!reply.is_success() || may_be_accessible, Invariant::Truthful, || {
-            format!("after {name}, {id} gets {reply}")
+        fleet.require(!reply.is_success() || may_be_accessible, Invariant::CommandsReportAccurately, || {
+            format!("after {action_name}, {id} gets {reply}")
         });
 
-        // The account is usually reactivated, because few other actions have an effect on a suspended or deleted
-        // account.
-        if name != "purge" && !step.one_in("stays closed", 3) {
+        // Usually reactivate the account, because few other actions have an effect on a suspended or deleted account.
+        if action_name != "purge" && !step.one_in("stays closed", 3) {
             fleet.sleep_ms(step.pick("closed", &[100, 1_000, 4_000])).await;
-            let name = if name == "suspend" { "resume" } else { "undelete" };
-            fleet.run_cli_and_record(name, account, format!("account {name} {id}")).await;
+            let action_name = if action_name == "suspend" { "resume" } else { "undelete" };
+            fleet.run_cli_and_record(action_name, account, format!("account {action_name} {id}")).await;
         }
     }
 
-    async fn settle(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
         let mut result = Ok(());
         for Account { account_id: id, state, .. } in fleet.query_cli::<Vec<Account>>("account list").await? {
             let account = fleet.account_index(id);
             let history = || fleet.history();
-            let purge = history().events_of(account, &["purge"]).filter(|purge| purge.is_success()).last().cloned();
+            let purge =
+                history().events_of_kinds(account, &["purge"]).filter(|purge| purge.is_success()).last().cloned();
 
             // The directory and the account's cell each keep a tombstone, so a purge can be forgotten only if both the
             // directory and a cell were lost.
-            let may_be_forgotten =
+            let may_have_lost_tombstone =
                 |time| history().has_event_since(time, account, &["recover"]) && !history().lost_cells.is_empty();
-            let is_resurrected = purge.is_some_and(|purge| {
-                let was_restore_requested = history().events_of(account, &["restore", "failover"]).any(|event| {
+            let exists_despite_purge = purge.is_some_and(|purge| {
+                let was_restore_requested = history().events_of_kinds(account, &["restore", "failover"]).any(|event| {
                     (event.kind == "restore" && event.account.is_some() || event.subject.contains("--to"))
                         && event.latest_effect_at() >= purge.started_at
                 });
-                !was_restore_requested && !may_be_forgotten(purge.started_at)
+                !was_restore_requested && !may_have_lost_tombstone(purge.started_at)
             });
 
             match state {
-                _ if is_resurrected => {}
+                _ if exists_despite_purge => {}
                 AccountState::Active if must_be_suspended(fleet, account).await => {}
                 AccountState::Active => continue,
                 // A directory recovery does not resume an interrupted purge. That purge has already disabled the
@@ -125,28 +126,30 @@ impl Feature for Accounts {
                 AccountState::Creating | AccountState::Deleting | AccountState::Purging => {}
             }
 
-            if is_resurrected && state == AccountState::Active {
+            if exists_despite_purge && state == AccountState::Active {
                 let reply = fleet.send(account, Request::new("GET", "")).await;
-                let is_served =
-                    reply.is_success() && !exemptions::may_be_former_cell(&history(), account, reply.cell());
-                fleet
-                    .require(!is_served, Invariant::StaysDeleted, || format!("account {id} is served after its purge"));
+                let is_served = reply.is_success()
+                    && !exemptions::may_still_serve_after_rollback(&history(), account, reply.cell());
+                fleet.require(!is_served, Invariant::DeletedStaysDeleted, || {
+                    format!("account {id} is served after its purge")
+                });
             }
 
-            result = Err(format!("account {id} is {state:?}{}", if is_resurrected { " after its purge" } else { "" }));
+            result =
+                Err(format!("account {id} is {state:?}{}", if exists_despite_purge { " after its purge" } else { "" }));
         }
 
         result
     }
 
-    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
-        VersionOutcome::MayBeRemoved.only_if(may_be_purged(history, write.account, now))
+    fn version_expectation(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionExpectation {
+        VersionExpectation::MayBeRemoved.only_if(may_be_purged(history, write.account, now))
     }
 }
 
 async fn must_be_suspended(fleet: &Fleet, account: usize) -> bool {
     let last_suspension =
-        fleet.history().events_of(account, &["suspend"]).filter(|event| event.is_success()).last().cloned();
+        fleet.history().events_of_kinds(account, &["suspend"]).filter(|event| event.is_success()).last().cloned();
     let Some(last_suspension) = last_suspension
         .filter(|last_suspension| !fleet.history().has_event_since(last_suspension.started_at, account, &["resume"]))
     else {
@@ -162,10 +165,11 @@ async fn must_be_suspended(fleet: &Fleet, account: usize) -> bool {
 }
 
 pub fn may_be_purged(history: &History, account: usize, now: u64) -> bool {
-    let is_undeleted =
-        |time| history.events_of(account, &["undelete"]).any(|event| event.is_success() && event.started_at > time);
+    let is_undeleted = |time| {
+        history.events_of_kinds(account, &["undelete"]).any(|event| event.is_success() && event.started_at > time)
+    };
     history.has_event_since(0, account, &["purge"])
         || history
-            .events_of(account, &["delete-account"])
+            .events_of_kinds(account, &["delete-account"])
             .any(|event| now + CLOCK_SKEW_MS >= event.started_at + 7 * DAY_MS && !is_undeleted(event.ended_at))
 }

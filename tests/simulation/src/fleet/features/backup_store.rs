@@ -1,6 +1,6 @@
 //! The fleet simulation's S3 store for backups. The simulation makes its requests fail and damages its files.
 
-#[path = "../../../../../control-plane/worker/src/backups/archive/tests/s3.rs"]
+#[path = "../../../../../control-plane/worker/src/backups/repository/tests/s3.rs"]
 mod s3;
 
 use super::{Action, Actor, Feature, Invariant, backups::back_up, outages::ServiceFaults};
@@ -9,7 +9,7 @@ use crate::{
         history::Outcome,
         operator::WAIT_OPTION,
         plan::Step,
-        programs::{ROOT, write_file},
+        programs::{RUN_DIR, write_file},
         scenario::Fleet,
     },
     net::{CLIENT_HOST, host_address},
@@ -29,16 +29,16 @@ pub struct BackupStore {
     fault_injector: ServiceFaults,
 }
 
-/// Direct access to the pack files, which contain the data of the backups.
+/// Direct access to the backup store's `.pack` files, which contain the object data of the backups.
 #[derive(Default)]
-pub struct Packs(Arc<Mutex<s3::FakeS3>>);
+pub struct BackupPackFiles(Arc<Mutex<s3::FakeS3>>);
 
-impl Packs {
+impl BackupPackFiles {
     pub fn read(&self) -> BTreeSet<Bytes> {
         self.0.lock().files.iter().filter(|(name, _)| name.ends_with(".pack")).map(|(_, bytes)| bytes.clone()).collect()
     }
 
-    /// Overwrites one pack in four with zeros.
+    /// Overwrites one in four of the backup pack files with zeros.
     pub fn damage_some(&self, rng: &Rng) {
         for (name, bytes) in &mut self.0.lock().files {
             if name.ends_with(".pack") && rng.below(4) == 0 {
@@ -49,32 +49,32 @@ impl Packs {
 }
 
 impl BackupStore {
-    pub fn packs(&self) -> Packs {
-        Packs(Arc::clone(&self.store))
+    pub fn pack_files(&self) -> BackupPackFiles {
+        BackupPackFiles(Arc::clone(&self.store))
     }
 
     async fn check_transient_errors_are_retried(&self, fleet: &Fleet, account: usize) {
-        let request = &*format!("PUT /b/{}", fleet.account_id(account)).leak();
+        let put_pattern = &*format!("PUT /b/{}", fleet.account_id(account)).leak();
         for (status, code) in
             [(500, "InternalError"), (409, "ConditionalRequestConflict"), (429, "SlowDown"), (400, "RequestTimeout")]
         {
             fleet.log(format!("# the store answers one PUT with {status} {code}"));
             self.store.lock().faults.push(s3::Fault {
-                request_pattern: request,
+                request_pattern: put_pattern,
                 status,
                 code,
                 is_executed: status == 500,
             });
-            fleet.require(back_up(fleet, account).await, Invariant::Settles, || {
+            fleet.require(back_up(fleet, account).await, Invariant::OperationsFinish, || {
                 format!("one {code} makes a backup fail")
             });
         }
     }
 
     fn backup_files(&self, prefix: &str) -> Vec<String> {
-        let is_backup =
+        let is_backup_file =
             |name: &&String| name.starts_with(prefix) && (name.ends_with(".index") || name.ends_with(".pack"));
-        self.store.lock().files.keys().filter(is_backup).cloned().collect()
+        self.store.lock().files.keys().filter(is_backup_file).cloned().collect()
     }
 }
 
@@ -92,15 +92,15 @@ impl Feature for BackupStore {
         *self.store.lock() = s3::FakeS3 { has_object_lock: true, has_versioning: true, ..s3::FakeS3::default() };
         self.fault_injector.serve(fleet, PORT, s3::routes(Arc::clone(&self.store))).await;
         write_file("store.credentials", "id\nsecret\n");
-        assert!(set_target(fleet).await);
+        assert!(set_backup_target(fleet).await);
         fleet.expect_health_warning("account-backup-missing", || true).await;
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &["backup 1500 store-fails 10 backup 1500 remove-backups"]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         let id = fleet.account_id(step.account).to_string();
@@ -135,23 +135,28 @@ impl Feature for BackupStore {
                 }
 
                 let remaining_files = self.backup_files(&id);
-                let is_restarted = fleet.history().has_event_since(started_at, account, &["backup", "recover"]);
-                fleet.require(remaining_files.is_empty() || is_restarted, Invariant::Truthful, || {
-                    format!("`backup remove` has left {remaining_files:?}")
-                });
+                let were_backups_restarted =
+                    fleet.history().has_event_since(started_at, account, &["backup", "recover"]);
+                fleet.require(
+                    remaining_files.is_empty() || were_backups_restarted,
+                    Invariant::CommandsReportAccurately,
+                    || format!("`backup remove` has left {remaining_files:?}"),
+                );
             }
         }
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         for file in self.backup_files("") {
             let is_locked = self.store.lock().locked_keys.contains(&file);
-            fleet.require(is_locked, Invariant::Truthful, || format!("{file} was written without object lock"));
+            fleet.require(is_locked, Invariant::CommandsReportAccurately, || {
+                format!("{file} was written without object lock")
+            });
         }
     }
 
     /// Injects the faults whose result is predictable only in a fleet that is otherwise healthy.
-    async fn tear_down(&self, fleet: &Fleet) {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         let Some(account) = fleet.account_if_seed_matches(3, 8) else { return };
         // Skip accounts with a damaged chunk, because `backup start` then fails regardless of the store's behaviour.
         if !back_up(fleet, account).await || fleet.history().has_event_since(0, account, &["damage-chunk"]) {
@@ -160,11 +165,11 @@ impl Feature for BackupStore {
 
         match fleet.seed / 8 % 4 {
             0 => self.check_transient_errors_are_retried(fleet, account).await,
-            1 => self.fault_injector.hang(".pack", cancel_drill(fleet, account)).await,
+            1 => self.fault_injector.hang_requests(".pack", cancel_drill(fleet, account)).await,
             2 => {
                 fleet.log("# the store ignores If-None-Match");
                 self.store.lock().ignores_conditions = true;
-                fleet.require(!back_up(fleet, account).await, Invariant::Truthful, || {
+                fleet.require(!back_up(fleet, account).await, Invariant::CommandsReportAccurately, || {
                     "backups can overwrite each other".into()
                 });
             }
@@ -172,12 +177,12 @@ impl Feature for BackupStore {
                 fleet.log("# another fleet takes over the target");
                 let owner = format!(r#"{{"fleet": "{}", "since": 0}}"#, FleetId(1));
                 self.store.lock().files.insert("owners/00000001.json".into(), owner.into());
-                fleet.require(!back_up(fleet, account).await, Invariant::OneWriter, || {
+                fleet.require(!back_up(fleet, account).await, Invariant::SingleWritableCell, || {
                     "two fleets write to one target".into()
                 });
 
                 fleet.run_cli_and_record("take-over", None, "backup take-over --yes".into()).await;
-                fleet.require(back_up(fleet, account).await, Invariant::Settles, || {
+                fleet.require(back_up(fleet, account).await, Invariant::OperationsFinish, || {
                     "the target cannot be taken over".into()
                 });
             }
@@ -195,15 +200,16 @@ async fn cancel_drill(fleet: &Fleet, account: usize) {
     {
         let command_result =
             fleet.run_cli_and_record("cancel-restore", account, format!("backup cancel {id} {WAIT_OPTION}")).await;
-        fleet.require(!command_result.text.contains("is under way:"), Invariant::Settles, || {
+        fleet.require(!command_result.text.contains("is under way:"), Invariant::OperationsFinish, || {
             format!("a cancellation says: {}", command_result.text)
         });
     }
 }
 
-async fn set_target(fleet: &Fleet) -> bool {
-    let files = format!("--key-file {ROOT}/fleet.key --credentials-file {ROOT}/store.credentials");
+async fn set_backup_target(fleet: &Fleet) -> bool {
+    let file_options = format!("--key-file {RUN_DIR}/fleet.key --credentials-file {RUN_DIR}/store.credentials");
     let drill_days = if fleet.seed % 4 == 1 { 7 } else { 0 };
-    let line = format!("backup target http://{}/b {files} --drill-days {drill_days}", host_address(PORT, CLIENT_HOST));
-    fleet.run_cli_and_record("target", None, line).await.is_success()
+    let command_line =
+        format!("backup target http://{}/b {file_options} --drill-days {drill_days}", host_address(PORT, CLIENT_HOST));
+    fleet.run_cli_and_record("target", None, command_line).await.is_success()
 }

@@ -1,7 +1,7 @@
 //! The fleet simulation's backups: accounts are backed up, and restored completely, by bucket or in drills (test
 //! restores).
 
-use super::{Action, Actor, Feature, Invariant, VersionOutcome, accounts, cells, objects};
+use super::{Action, Actor, Feature, Invariant, VersionExpectation, accounts, cells, objects};
 use crate::fleet::{
     audit,
     history::{AccountRollback, CLOCK_SKEW_MS, History, ObjectWrite},
@@ -21,17 +21,17 @@ impl Feature for Backups {
         vec![
             Actor::Operator.action("backup", 6).mark_prerequisite(),
             Actor::Operator.action("restore", 2),
-            Actor::Operator.action("restore-objects", 3).mark_rewrites_objects(),
+            Actor::Operator.action("restore-objects", 3).mark_changes_current_version(),
             Actor::Operator.action("drill", 3),
             Actor::Operator.action("cancel-restore", 1),
         ]
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &["backup 1500 purge 3000 lose-cell", "backup 1500 move 800 release 2500 lose-cell 100 write-off 2000"]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         let id = fleet.account_id(step.account);
@@ -60,9 +60,8 @@ impl Feature for Backups {
                 if let (true, Ok([restore_status])) =
                     (command_result.is_success(), command_result.json::<[BackupRestore; 1]>())
                 {
-                    let is_same_bucket =
-                        matches!(&restore_status.kind, RestoreKind::Objects { into, .. } if *into == bucket);
-                    fleet.require(is_same_bucket, Invariant::Truthful, || {
+                    let restores_into_same_bucket = matches!(&restore_status.kind, RestoreKind::Objects { destination_bucket, .. } if *destination_bucket == bucket);
+                    fleet.require(restores_into_same_bucket, Invariant::CommandsReportAccurately, || {
                         format!("a restore of {bucket} says: {}", command_result.text)
                     });
 
@@ -70,7 +69,7 @@ impl Feature for Backups {
                         fleet,
                         account,
                         &bucket,
-                        (restore_status.point.at.0, command_result.started_at),
+                        (restore_status.backup_point.at.0, command_result.started_at),
                         false,
                     )
                     .await;
@@ -79,7 +78,7 @@ impl Feature for Backups {
         }
     }
 
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let backups: api::BackupOverview = fleet.query_cli("backup list").await?;
         if backups.target.is_none() {
             return Err("the fleet has lost its backup target".into());
@@ -104,11 +103,11 @@ impl Feature for Backups {
         result
     }
 
-    fn version_outcome(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionOutcome {
+    fn version_expectation(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionExpectation {
         let started_at = history.events[write.event_index].started_at;
         let has_other_write =
             history.writes.iter().any(|other| other.path() == write.path() && other.size != write.size);
-        VersionOutcome::MayBeRemoved.only_if(
+        VersionExpectation::MayBeRemoved.only_if(
             write.version_id.is_none()
                 && has_other_write
                 && history.has_event_since(started_at, write.account, &["restore-objects"]),
@@ -116,7 +115,7 @@ impl Feature for Backups {
     }
 
     /// Checks that a new backup is restorable even if an earlier backup of the account was damaged.
-    async fn tear_down(&self, fleet: &Fleet) {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         for account in 0..ACCOUNT_COUNT {
             if fleet.history().has_event_since(0, account, &["damage-backup"]) {
                 back_up(fleet, account).await;
@@ -128,13 +127,17 @@ impl Feature for Backups {
 
 /// The start time of the last backup that succeeded before `time`, if no fault or command can have damaged it.
 fn last_intact_backup_at(history: &History, account: usize, time: u64) -> Option<u64> {
-    let last_backup =
-        history.events_of(account, &["backup"]).filter(|event| event.is_success() && event.ended_at < time).last()?;
-    // An incremental backup reads the indexes of the earlier backups but checks only the lengths of their packs. A
-    // corrupted pack therefore goes unnoticed and also affects later backups.
-    let has_bad_pack = history.events_of(account, &["damage-backup"]).any(|event| event.subject.contains(".pack has"));
-    (!has_bad_pack && !history.has_event_since(last_backup.started_at, account, &["damage-backup", "remove-backups"]))
-        .then_some(last_backup.started_at)
+    let last_backup = history
+        .events_of_kinds(account, &["backup"])
+        .filter(|event| event.is_success() && event.ended_at < time)
+        .last()?;
+    // An incremental backup reads the `.index` files of the earlier backups, but checks only the lengths of their
+    // `.pack` files. A corrupted pack file therefore goes unnoticed and also affects later backups.
+    let has_corrupt_pack_file =
+        history.events_of_kinds(account, &["damage-backup"]).any(|event| event.subject.contains(".pack has"));
+    (!has_corrupt_pack_file
+        && !history.has_event_since(last_backup.started_at, account, &["damage-backup", "remove-backups"]))
+    .then_some(last_backup.started_at)
 }
 
 /// Backs up an account. Returns whether the command succeeded.
@@ -146,27 +149,29 @@ pub async fn back_up(fleet: &Fleet, account: usize) -> bool {
     else {
         return false;
     };
-    let is_new =
-        backup.last_point.is_some_and(|last_backup| last_backup.at.0 + CLOCK_SKEW_MS >= command_result.started_at);
-    fleet.require(is_new || !command_result.is_success(), Invariant::Truthful, || {
+    let is_backup_new =
+        backup.last_backup.is_some_and(|last_backup| last_backup.at.0 + CLOCK_SKEW_MS >= command_result.started_at);
+    fleet.require(is_backup_new || !command_result.is_success(), Invariant::CommandsReportAccurately, || {
         format!("no backup was made: {}", command_result.text)
     });
 
     if backup.last_error.is_some() {
         fleet.sleep_ms(3_500).await;
-        let kinds =
+        let interfering_event_kinds =
             ["backup", "stop-backups", "recover", "jump", "purge", "drill", "restore", "restore-objects", "write-off"];
-        let is_latest_command = || {
+        let has_no_interfering_event = || {
             fleet
                 .history()
                 .events
                 .iter()
-                .filter(|event| kinds.contains(&event.kind) && event.ended_at > command_result.started_at)
+                .filter(|event| {
+                    interfering_event_kinds.contains(&event.kind) && event.ended_at > command_result.started_at
+                })
                 .count()
                 == 1
         };
 
-        fleet.expect_health_warning("account-backup", is_latest_command).await;
+        fleet.expect_health_warning("account-backup", has_no_interfering_event).await;
     }
 
     command_result.is_success()
@@ -179,13 +184,15 @@ pub async fn drill(fleet: &Fleet, account: usize) {
     let is_intact = last_intact_backup_at(&fleet.history(), account, command_result.started_at).is_some();
     let finds_damage =
         command_result.text.contains("is damaged") && !fleet.history().has_event_since(0, account, &["damage-chunk"]);
-    fleet.require(!(is_intact && finds_damage), Invariant::Truthful, || {
+    fleet.require(!(is_intact && finds_damage), Invariant::CommandsReportAccurately, || {
         format!("a backup succeeded, but: {}", command_result.text)
     });
 
     if let (true, Ok([drill_status])) = (command_result.is_success(), command_result.json::<[BackupRestore; 1]>()) {
         let is_drill = matches!(drill_status.kind, RestoreKind::Drill { .. });
-        fleet.require(is_drill, Invariant::Truthful, || format!("a drill says: {}", command_result.text));
+        fleet.require(is_drill, Invariant::CommandsReportAccurately, || {
+            format!("a drill says: {}", command_result.text)
+        });
     }
 }
 
@@ -205,13 +212,14 @@ pub async fn restore_cell(fleet: &Fleet, cell: CellNumber) {
             && !history.has_event_since(0, account, &["purge", "delete-account"])
             && !history.has_event_since(command_result.started_at + 1, account, &["write-off", "recover"]);
 
-        fleet.require(!(must_be_restored && is_missing), Invariant::Truthful, || {
+        fleet.require(!(must_be_restored && is_missing), Invariant::CommandsReportAccurately, || {
             format!("{id} is left out: {}", command_result.text)
         });
     }
 }
 
-/// Restores one account, or those that `selection` selects.
+/// Restores the accounts that the command-line arguments in `selection` select. `account` is set if they select a
+/// single account.
 pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> CommandResult {
     let event_index = fleet.history().events.len();
     let candidates = (0..ACCOUNT_COUNT).filter(|candidate| account.is_none_or(|selected| selected == *candidate));
@@ -219,7 +227,7 @@ pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> 
         event_index,
         account,
         target_cell: None,
-        complete_until: 0,
+        copy_complete_until: 0,
     }));
 
     let command_result =
@@ -229,22 +237,22 @@ pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> 
     }
 
     fleet.history_mut().rollbacks.retain(|rollback| rollback.event_index != event_index);
-    for BackupRestore { account_id, point, kind: restore_kind, .. } in
+    for BackupRestore { account_id, backup_point, kind: restore_kind, .. } in
         command_result.json::<Vec<BackupRestore>>().unwrap_or_default()
     {
         let account = fleet.account_index(account_id);
-        let to =
+        let target_cell =
             if let RestoreKind::Account { to } = restore_kind { to.map(|to| cell_number(to.as_str())) } else { None };
         fleet.history_mut().rollbacks.push(AccountRollback {
             event_index,
             account,
-            target_cell: to,
-            complete_until: point.at.0,
+            target_cell,
+            copy_complete_until: backup_point.at.0,
         });
 
-        let is_newest = last_intact_backup_at(&fleet.history(), account, command_result.started_at)
-            .is_none_or(|last_backup_at| point.at.0 + CLOCK_SKEW_MS >= last_backup_at);
-        fleet.require(is_newest, Invariant::Truthful, || {
+        let is_newest_backup_restored = last_intact_backup_at(&fleet.history(), account, command_result.started_at)
+            .is_none_or(|last_backup_at| backup_point.at.0 + CLOCK_SKEW_MS >= last_backup_at);
+        fleet.require(is_newest_backup_restored, Invariant::CommandsReportAccurately, || {
             format!("an older backup is restored: {}", command_result.text)
         });
     }

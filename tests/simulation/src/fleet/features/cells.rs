@@ -31,21 +31,23 @@ impl Feature for Cells {
             join_all((1..=fleet.layout.cell_count).map(|cell| stamp_cell(fleet, cell)))
                 .await
                 .into_iter()
-                .all(|is_done| is_done)
+                .all(|is_stamped| is_stamped)
         );
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
-        let target = fleet.target_cell(step).await;
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
+        let target_cell = fleet.pick_affected_cell(step).await;
         let lost_cells: Vec<CellNumber> = fleet.history().lost_cells.keys().copied().collect();
         match (step.action.name, step.try_pick("lost", &lost_cells)) {
-            ("lose-cell", _) => destroy_cell(fleet, target),
-            (_, Some(cell)) if step.is_scripted() || step.one_in("runbook", 2) => follow_runbook(fleet, cell).await,
-            (_, cell) => write_off(fleet, cell.unwrap_or(target)).await,
+            ("lose-cell", _) => destroy_cell_if_allowed(fleet, target_cell),
+            (_, Some(cell)) if step.is_scripted() || step.one_in("runbook", 2) => {
+                follow_lost_cell_runbook(fleet, cell).await
+            }
+            (_, cell) => write_off(fleet, cell.unwrap_or(target_cell)).await,
         }
     }
 
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let listed_cells = fleet.query_cli::<Vec<api::Cell>>("cell list").await?;
         let existing_cells = fleet.provisioner.cells();
         let mut result = Ok(());
@@ -53,7 +55,7 @@ impl Feature for Cells {
             let cell = cell_number(listed_cell.cell.as_str());
             match listed_cell.state {
                 CellState::Lost | CellState::Dismantling { .. } => {}
-                _ if !existing_cells.contains(&cell) => follow_runbook(fleet, cell).await,
+                _ if !existing_cells.contains(&cell) => follow_lost_cell_runbook(fleet, cell).await,
                 CellState::Active | CellState::Draining => continue,
                 _ => drop(fleet.run_cli_and_record("open", None, format!("cell open c{cell}")).await),
             }
@@ -63,35 +65,38 @@ impl Feature for Cells {
         result
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         let history = fleet.history();
         let existing_cells = fleet.provisioner.cells();
         for cell in (1..fleet.provisioner.next_cell()).filter(|cell| !existing_cells.contains(cell)) {
             let is_retired =
-                history.events_of(0, &["retire"]).any(|event| event.subject.contains(&format!(" c{cell} ")));
+                history.events_of_kinds(0, &["retire"]).any(|event| event.subject.contains(&format!(" c{cell} ")));
             let is_expected = is_retired || history.lost_cells.contains_key(&cell);
-            fleet.require(is_expected, Invariant::Readable, || format!("cell c{cell} was removed without a command"));
+            fleet.require(is_expected, Invariant::WritesReadable, || {
+                format!("cell c{cell} was removed without a command")
+            });
         }
     }
 }
 
 pub async fn stamp_cell(fleet: &Fleet, cell: CellNumber) -> bool {
     let blueprint = if fleet.layout.is_erasure_coded(cell) { " --blueprint dev-coded" } else { "" };
-    let line = format!("cell stamp --name c{cell}{blueprint} --region {} --wait 60", REGIONS[region_index(cell)]);
-    fleet.run_cli_and_record("stamp", None, line).await.is_success()
+    let command_line =
+        format!("cell stamp --name c{cell}{blueprint} --region {} --wait 60", REGIONS[region_index(cell)]);
+    fleet.run_cli_and_record("stamp", None, command_line).await.is_success()
 }
 
-pub fn destroy_cell(fleet: &Fleet, cell: CellNumber) {
+pub fn destroy_cell_if_allowed(fleet: &Fleet, cell: CellNumber) {
     if fleet.history().lost_cells.len() < LOST_CELLS_MAX && fleet.provisioner.cells().len() > 1 {
-        destroy(fleet, cell);
+        destroy_cell(fleet, cell);
     }
 }
 
-fn destroy(fleet: &Fleet, cell: CellNumber) {
+fn destroy_cell(fleet: &Fleet, cell: CellNumber) {
     if !fleet.history().lost_cells.contains_key(&cell) {
         fleet.record_fault("lose-cell", None, format!("c{cell}"));
         fleet.history_mut().lost_cells.insert(cell, fleet.now_ms());
-        fleet.provisioner.destroy(cell);
+        fleet.provisioner.destroy_cell(cell);
     }
 }
 
@@ -101,7 +106,7 @@ async fn write_off(fleet: &Fleet, cell: CellNumber) {
     let command_result =
         fleet.run_cli_and_record("write-off", None, format!("cell write-off c{cell} --yes {WAIT_OPTION}")).await;
     if command_result.outcome != Outcome::Rejected {
-        destroy(fleet, cell);
+        destroy_cell(fleet, cell);
     }
 
     if fleet
@@ -115,7 +120,7 @@ async fn write_off(fleet: &Fleet, cell: CellNumber) {
 }
 
 /// Follows the runbook "A cell is lost" in `docs/operators/disasters.md`.
-async fn follow_runbook(fleet: &Fleet, cell: CellNumber) {
+async fn follow_lost_cell_runbook(fleet: &Fleet, cell: CellNumber) {
     if fleet
         .query_cli::<RecoveryStatus>("control-plane recovery")
         .await

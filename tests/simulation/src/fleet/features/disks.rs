@@ -29,8 +29,8 @@ const DEFECTS: [(&str, DiskDefect); 4] = [
 const START_WITHOUT_DISKS: &str = "start-without-disks";
 const ADD_DISK: &str = "add-disk";
 const REPLACE_DISK: &str = "replace-disk";
-const DISKS_REBUILT: &str = "disks rebuilt without a restart";
-const DISKS_RETURNED: &str = "disks that returned";
+const DISKS_REBUILT_COUNTER: &str = "disks rebuilt without a restart";
+const DISKS_RECOVERED_EVENT: &str = "disks that returned";
 
 /// The time allowed to detect a hung disk and rebuild its chunks. It is shorter than the interval of the periodic chunk
 /// check (census), so the node must react to the failure itself.
@@ -42,7 +42,7 @@ pub struct Disks {
     added_disks: RefCell<Vec<(HostId, usize)>>,
 }
 
-struct Server {
+struct MultiDiskNode {
     host: HostId,
     cell: CellNumber,
     /// The node's name in commands.
@@ -58,16 +58,16 @@ impl Feature for Disks {
         names.map(|name| Actor::Fault.action(name, 0)).collect()
     }
 
-    fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
-        let disks = DEFECTS.map(|(name, _)| name).into_iter().chain([ADD_DISK, SEVERAL_DISKS_STEP]);
-        disks.filter(|_| seed % 14 == 5).collect()
+    fn extra_actions(&self, seed: u64) -> Vec<&'static str> {
+        let disk_steps = DEFECTS.map(|(name, _)| name).into_iter().chain([ADD_DISK, SEVERAL_DISKS_STEP]);
+        disk_steps.filter(|_| seed % 14 == 5).collect()
     }
 
-    fn required_counts(&self) -> &'static [&'static str] {
-        &[ADD_DISK, REPLACE_DISK, DISKS_REBUILT, DISKS_RETURNED]
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &[ADD_DISK, REPLACE_DISK, DISKS_REBUILT_COUNTER, DISKS_RECOVERED_EVENT]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         if step.action.name == START_WITHOUT_DISKS {
             return start_without_disks(fleet, step).await;
         }
@@ -80,87 +80,93 @@ impl Feature for Disks {
         // A write is acknowledged with two copies, so only one AZ of the first cell loses copies.
         let is_permanent = step.is_scripted() || defect == Some(DiskDefect::Emptied) || step.one_in("permanent", 3);
         let nodes = match is_permanent {
-            true => fleet.layout.initial_nodes(1).into_iter().step_by(3).collect(),
-            false => fleet.layout.initial_nodes(fleet.target_cell(step).await),
+            true => fleet.layout.initial_node_hosts(1).into_iter().step_by(3).collect(),
+            false => fleet.layout.initial_node_hosts(fleet.pick_affected_cell(step).await),
         };
 
-        write_chunks(fleet, step).await;
-        let Some(server) = find_server(fleet, step.pick("node", &nodes)).await else { return };
-        let change = async {
+        put_non_inline_objects(fleet, step).await;
+        let Some(disk_node) = find_node(fleet, step.pick("node", &nodes)).await else { return };
+        let disk_event = async {
             match defect {
-                Some(defect) => break_disk(fleet, step, &server, defect, is_permanent).await,
-                None => self.add(fleet, &server).await,
+                Some(defect) => break_disk(fleet, step, &disk_node, defect, is_permanent).await,
+                None => self.add_disk(fleet, &disk_node).await,
             }
         };
 
         let power_cut = async {
             if !step.is_scripted() && step.one_in("power cut", 3) {
                 fleet.sleep_ms(step.pick("delay", &[10, 25, 300, 2_000])).await;
-                run_with_outage(fleet, &server.name, vec![server.host], Some(CrashKind::Power), fleet.sleep_ms(200))
-                    .await;
+                run_with_outage(
+                    fleet,
+                    &disk_node.name,
+                    vec![disk_node.host],
+                    Some(CrashKind::Power),
+                    fleet.sleep_ms(200),
+                )
+                .await;
             }
         };
 
-        futures::future::join3(change, power_cut, write_chunks(fleet, step)).await;
+        futures::future::join3(disk_event, power_cut, put_non_inline_objects(fleet, step)).await;
     }
 
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let servers = servers(fleet).await;
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+        let multi_disk_nodes = multi_disk_nodes(fleet).await;
         let mut result = Ok(());
-        for server in &servers {
-            if !reopen_working_disks(fleet, server).await? {
-                result = Err(format!("a blank disk of {} is not in service yet", server.name));
+        for disk_node in &multi_disk_nodes {
+            if !reopen_working_disks(fleet, disk_node).await? {
+                result = Err(format!("a blank disk of {} is not in service yet", disk_node.name));
             }
         }
 
-        for server in &servers {
-            let defective: Vec<_> = (0..server.disk_slots.count())
-                .filter(|disk_slot| server.disk_slots.defect(*disk_slot).is_some())
+        for disk_node in &multi_disk_nodes {
+            let defective_slots: Vec<_> = (0..disk_node.disk_slots.count())
+                .filter(|disk_slot| disk_node.disk_slots.defect(*disk_slot).is_some())
                 .collect();
-            if !defective.is_empty() {
-                check_outage(fleet, server, &defective).await?;
-                defective.into_iter().for_each(|disk_slot| server.disk_slots.replace_disk(disk_slot));
-                result = Err(format!("{} has new disks", server.name));
+            if !defective_slots.is_empty() {
+                check_defective_disks_are_handled(fleet, disk_node, &defective_slots).await?;
+                defective_slots.into_iter().for_each(|disk_slot| disk_node.disk_slots.replace_disk(disk_slot));
+                result = Err(format!("{} has new disks", disk_node.name));
             }
         }
 
         result
     }
 
-    async fn check(&self, fleet: &Fleet) {
-        for server in servers(fleet).await {
-            let added_disks = self.added_disks.borrow().clone().into_iter().filter(|(host, _)| *host == server.host);
+    async fn check_invariants(&self, fleet: &Fleet) {
+        for disk_node in multi_disk_nodes(fleet).await {
+            let added_disks = self.added_disks.borrow().clone().into_iter().filter(|(host, _)| *host == disk_node.host);
             let expected: Vec<_> = (0..INITIAL_DISK_COUNT).chain(added_disks.map(|(_, disk_slot)| disk_slot)).collect();
             let redundancy_check = fleet.eventually(async || {
-                let in_service = disk_slots_in_service(&server).await?;
+                let in_service = disk_slots_in_service(&disk_node).await?;
                 match expected.iter().find(|disk_slot| !in_service.contains(disk_slot)) {
                     Some(disk_slot) => Err(format!("disk {disk_slot} is not in service")),
-                    None => check_all_copies(fleet, server.host).await,
+                    None => check_all_copies(fleet, disk_node.host).await,
                 }
             });
 
             let redundancy_check = redundancy_check.await;
-            fleet.require(redundancy_check.is_ok(), Invariant::Redundant, || {
-                format!("{}: {redundancy_check:?}", server.name)
+            fleet.require(redundancy_check.is_ok(), Invariant::RedundancyRestored, || {
+                format!("{}: {redundancy_check:?}", disk_node.name)
             });
         }
     }
 }
 
 impl Disks {
-    async fn add(&self, fleet: &Fleet, server: &Server) {
-        let Some(disk_slot) = server.disk_slots.add_disk() else { return };
-        let line = format!("disk add {} {}", server.name, mount_point(disk_slot).display());
-        if fleet.run_cli_and_record(ADD_DISK, None, line).await.is_success() {
-            self.added_disks.borrow_mut().push((server.host, disk_slot));
+    async fn add_disk(&self, fleet: &Fleet, disk_node: &MultiDiskNode) {
+        let Some(disk_slot) = disk_node.disk_slots.add_disk() else { return };
+        let command_line = format!("disk add {} {}", disk_node.name, mount_point(disk_slot).display());
+        if fleet.run_cli_and_record(ADD_DISK, None, command_line).await.is_success() {
+            self.added_disks.borrow_mut().push((disk_node.host, disk_slot));
         }
     }
 }
 
-async fn find_server(fleet: &Fleet, host: HostId) -> Option<Server> {
+async fn find_node(fleet: &Fleet, host: HostId) -> Option<MultiDiskNode> {
     let program = fleet.world.submit_and_wait(move |world| Some(world.hosts.get(&host)?.program.clone())).await?;
     let Program::Node(node) = program else { return None };
-    Some(Server {
+    Some(MultiDiskNode {
         host,
         cell: node.cell(),
         name: format!("c{}-{}", node.cell(), node.config.file.node),
@@ -170,63 +176,69 @@ async fn find_server(fleet: &Fleet, host: HostId) -> Option<Server> {
 
 /// Returns the machines that have several disks. If there are none, this takes no simulated time, so that saved
 /// simulation runs replay unchanged.
-async fn servers(fleet: &Fleet) -> Vec<Server> {
-    let hosts = fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_nodes(cell));
-    let servers = hosts.filter(|_| fleet.layout.data_disk_count > 0).map(|host| find_server(fleet, host));
-    futures::future::join_all(servers).await.into_iter().flatten().collect()
+async fn multi_disk_nodes(fleet: &Fleet) -> Vec<MultiDiskNode> {
+    let hosts = fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_node_hosts(cell));
+    let multi_disk_nodes = hosts.filter(|_| fleet.layout.data_disk_count > 0).map(|host| find_node(fleet, host));
+    futures::future::join_all(multi_disk_nodes).await.into_iter().flatten().collect()
 }
 
-async fn write_chunks(fleet: &Fleet, step: Step) {
+async fn put_non_inline_objects(fleet: &Fleet, step: Step) {
     for _ in 0..if step.is_scripted() { 8 } else { 2 } {
         let write = objects::new_write(fleet, step.account, objects::versioned_bucket(step.account), "third", true);
         objects::put(fleet, step, write, |request| request).await;
     }
 }
 
-async fn break_disk(fleet: &Fleet, step: Step, server: &Server, defect: DiskDefect, is_permanent: bool) {
+async fn break_disk(fleet: &Fleet, step: Step, disk_node: &MultiDiskNode, defect: DiskDefect, is_permanent: bool) {
     // A permanent defect never hits the first disk, so that the node keeps space for its chunks.
     let working_disk_slots = (usize::from(is_permanent)..INITIAL_DISK_COUNT)
-        .filter(|disk_slot| server.disk_slots.defect(*disk_slot).is_none());
+        .filter(|disk_slot| disk_node.disk_slots.defect(*disk_slot).is_none());
     let Some(disk_slot) = step.try_pick("disk", &working_disk_slots.collect::<Vec<_>>()) else { return };
-    let subject = format!("disk {disk_slot} of {}", server.name);
+    let subject = format!("disk {disk_slot} of {}", disk_node.name);
     fleet.record_fault(step.action.name, None, subject.clone());
-    server.disk_slots.set_defect(disk_slot, Some(defect));
+    disk_node.disk_slots.set_defect(disk_slot, Some(defect));
 
     if !is_permanent {
         fleet.sleep_ms(step.pick("duration", &[300, 3_000, 6_000, 20_000])).await;
-        server.disk_slots.set_defect(disk_slot, None);
-        fleet.record_fault(DISKS_RETURNED, None, subject);
+        disk_node.disk_slots.set_defect(disk_slot, None);
+        fleet.record_fault(DISKS_RECOVERED_EVENT, None, subject);
     }
 }
 
 /// Restarts a cell with most of its disks unmounted. Some chunks then have no reachable copy, but they are not lost.
 async fn start_without_disks(fleet: &Fleet, step: Step) {
-    write_chunks(fleet, step).await;
-    let cell = fleet.target_cell(step).await;
-    let mut servers = servers(fleet).await;
-    servers.retain(|server| server.cell == cell);
+    put_non_inline_objects(fleet, step).await;
+    let cell = fleet.pick_affected_cell(step).await;
+    let mut multi_disk_nodes = multi_disk_nodes(fleet).await;
+    multi_disk_nodes.retain(|disk_node| disk_node.cell == cell);
 
     let set_defects = |defect| {
-        (1..INITIAL_DISK_COUNT)
-            .for_each(|disk_slot| servers.iter().for_each(|server| server.disk_slots.set_defect(disk_slot, defect)))
+        (1..INITIAL_DISK_COUNT).for_each(|disk_slot| {
+            multi_disk_nodes.iter().for_each(|disk_node| disk_node.disk_slots.set_defect(disk_slot, defect))
+        })
     };
 
     set_defects(Some(DiskDefect::Unmounted));
-    run_with_outage(fleet, &format!("cell c{cell}"), fleet.layout.initial_nodes(cell), Some(CrashKind::Power), async {
-    })
+    run_with_outage(
+        fleet,
+        &format!("cell c{cell}"),
+        fleet.layout.initial_node_hosts(cell),
+        Some(CrashKind::Power),
+        async {},
+    )
     .await;
     fleet.sleep_ms(20_000).await;
     set_defects(None);
-    fleet.record_fault(DISKS_RETURNED, None, format!("all of c{cell}"));
+    fleet.record_fault(DISKS_RECOVERED_EVENT, None, format!("all of c{cell}"));
 }
 
-async fn list_disks(server: &Server) -> Result<Vec<(usize, NodeDisk)>, String> {
-    let disks = leaks::admin_get::<NodeStorage>(server.host, "/admin/v1/storage").await?.disks;
+async fn list_disks(disk_node: &MultiDiskNode) -> Result<Vec<(usize, NodeDisk)>, String> {
+    let disks = leaks::admin_get::<NodeStorage>(disk_node.host, "/admin/v1/storage").await?.disks;
     Ok(disks.into_iter().filter_map(|disk| Some((disk_slot_of(disk.path.as_ref())?, disk))).collect())
 }
 
-async fn disk_slots_in_service(server: &Server) -> Result<Vec<usize>, String> {
-    Ok(list_disks(server)
+async fn disk_slots_in_service(disk_node: &MultiDiskNode) -> Result<Vec<usize>, String> {
+    Ok(list_disks(disk_node)
         .await?
         .into_iter()
         .filter(|(_, disk)| disk.state.is_in_service())
@@ -237,16 +249,18 @@ async fn disk_slots_in_service(server: &Server) -> Result<Vec<usize>, String> {
 /// Puts blank disks into service, and retries disks that had errors. Hung and unmounted disks are skipped, because they
 /// must recover by themselves. Returns false if a blank disk was rejected, for example because the node has not yet
 /// noticed that the old disk failed.
-async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<bool, String> {
+async fn reopen_working_disks(fleet: &Fleet, disk_node: &MultiDiskNode) -> Result<bool, String> {
     let mut are_all_replaced = true;
-    for (disk_slot, disk) in
-        list_disks(server).await?.into_iter().filter(|(disk_slot, _)| server.disk_slots.defect(*disk_slot).is_none())
+    for (disk_slot, disk) in list_disks(disk_node)
+        .await?
+        .into_iter()
+        .filter(|(disk_slot, _)| disk_node.disk_slots.defect(*disk_slot).is_none())
     {
-        let arguments = format!("{} {}", server.name, mount_point(disk_slot).display());
-        if server.disk_slots.is_blank(disk_slot) {
+        let arguments = format!("{} {}", disk_node.name, mount_point(disk_slot).display());
+        if disk_node.disk_slots.is_blank(disk_slot) {
             let lost_flag = if exemptions::has_unrepairable_chunk(&fleet.history()) { "--lost" } else { "" };
-            let line = format!("disk replace {arguments} {lost_flag} --yes");
-            are_all_replaced &= fleet.run_cli_and_record(REPLACE_DISK, None, line).await.is_success();
+            let command_line = format!("disk replace {arguments} {lost_flag} --yes");
+            are_all_replaced &= fleet.run_cli_and_record(REPLACE_DISK, None, command_line).await.is_success();
         } else if matches!(disk.state, NodeDiskState::Failed | NodeDiskState::Suspect) {
             fleet.run_cli_and_record("retry-disk", None, format!("disk add {arguments}")).await;
         }
@@ -256,40 +270,46 @@ async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<bool, St
 }
 
 /// Checks that the node rebuilds the chunks of defective disks by itself, and that `health` still reports the disks.
-async fn check_outage(fleet: &Fleet, server: &Server, defective: &[usize]) -> Result<(), String> {
+async fn check_defective_disks_are_handled(
+    fleet: &Fleet,
+    disk_node: &MultiDiskNode,
+    defective_slots: &[usize],
+) -> Result<(), String> {
     let rebuild_check = fleet.retry_for(REPAIR_TIMEOUT_MS, async || {
-        match disk_slots_in_service(server).await?.iter().find(|disk_slot| defective.contains(disk_slot)) {
+        match disk_slots_in_service(disk_node).await?.iter().find(|disk_slot| defective_slots.contains(disk_slot)) {
             Some(disk_slot) => Err(format!("the defective disk {disk_slot} is in service")),
-            None => check_all_copies(fleet, server.host).await,
+            None => check_all_copies(fleet, disk_node.host).await,
         }
     });
 
     let rebuild_check = rebuild_check.await;
-    fleet.require(rebuild_check.is_ok(), Invariant::Redundant, || format!("{}: {rebuild_check:?}", server.name));
-    fleet.increment_counter(DISKS_REBUILT.into());
+    fleet.require(rebuild_check.is_ok(), Invariant::RedundancyRestored, || {
+        format!("{}: {rebuild_check:?}", disk_node.name)
+    });
+    fleet.increment_counter(DISKS_REBUILT_COUNTER.into());
     fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
 
     let problems = fleet.query_cli::<HealthReport>("health").await?.problems;
-    let is_reported = defective.iter().all(|disk_slot| {
+    let is_reported = defective_slots.iter().all(|disk_slot| {
         let path = mount_point(*disk_slot).display().to_string();
-        problems.iter().any(|problem| problem.subject.contains(&server.name) && problem.description.contains(&path))
+        problems.iter().any(|problem| problem.subject.contains(&disk_node.name) && problem.description.contains(&path))
     });
 
-    let is_retired = !fleet.provisioner.cells().contains(&server.cell);
-    fleet.require(is_reported || is_retired, Invariant::Health, || {
-        format!("a disk of {} is out, but {problems:?}", server.name)
+    let is_retired = !fleet.provisioner.cells().contains(&disk_node.cell);
+    fleet.require(is_reported || is_retired, Invariant::HealthReportsRisks, || {
+        format!("a disk of {} is out, but {problems:?}", disk_node.name)
     });
     Ok(())
 }
 
 /// Compares the node's chunks with its index, without relying on the node's own census.
 pub async fn check_all_copies(fleet: &Fleet, host: HostId) -> Result<(), String> {
-    let (replica, chunks) = fleet
+    let (replica, chunk_store) = fleet
         .world
         .submit_and_wait(move |world| world.replica_and_chunk_store(host))
         .await
         .ok_or("the node is down")?;
-    match absent_chunks(&replica, &chunks).len() {
+    match absent_chunks(&replica, &chunk_store).len() {
         missing_count @ 1.. if !exemptions::has_unrepairable_chunk(&fleet.history()) => {
             Err(format!("host {host} lacks {missing_count} chunks"))
         }

@@ -10,10 +10,10 @@ pub struct Health;
 
 #[async_trait(?Send)]
 impl Feature for Health {
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let mut result = Ok(());
         for account in 0..ACCOUNT_COUNT {
-            if has_paused_deliveries(fleet, account).await {
+            if has_paused_event_deliveries(fleet, account).await {
                 let confirm_command = format!("account timers {} --confirm --yes", fleet.account_id(account));
                 fleet.run_cli_and_record("confirm-rules", account, confirm_command).await;
                 result = Err("deliveries are paused".to_owned());
@@ -21,13 +21,13 @@ impl Feature for Health {
         }
 
         for problem in fleet.query_cli::<health::HealthReport>("health").await?.problems {
-            let Problem { kind, subject, description, help, .. } = &problem;
+            let Problem { kind, subject, description, recommended_action, .. } = &problem;
             let account = (0..ACCOUNT_COUNT).find(|account| subject.contains(&fleet.account_id(*account).to_string()));
             match (kind, account) {
-                _ if exemptions::may_stay_in_health(&fleet.history(), &problem) => continue,
+                _ if exemptions::is_expected_health_problem(&fleet.history(), &problem) => continue,
                 (ProblemKind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
                 (ProblemKind::StandbyBehind, _) if description.contains("written off with its cell") => {
-                    fleet.run_suggested_command(help, "account standby remove").await;
+                    fleet.run_suggested_command(recommended_action, "account standby remove").await;
                 }
                 _ => {}
             }
@@ -39,6 +39,6 @@ impl Feature for Health {
     }
 }
 
-async fn has_paused_deliveries(fleet: &Fleet, account: usize) -> bool {
+async fn has_paused_event_deliveries(fleet: &Fleet, account: usize) -> bool {
     fleet.run_cli(&format!("account timers {}", fleet.account_id(account))).await.text.contains("deliveries are paused")
 }

@@ -2,33 +2,33 @@
 //! small objects as chunks.
 
 use super::{Action, Actor, Feature};
-use crate::fleet::{layout::INLINE_CAP, scenario::Fleet};
+use crate::fleet::{layout::INLINE_CAP_STEP, scenario::Fleet};
 use async_trait::async_trait;
 use bulkhead_cell_index::view::IndexView;
 
-const NODES_AT_CAP: &str = "nodes at the inline cap";
+const NODES_AT_LIMIT_COUNTER: &str = "nodes at the inline cap";
 
-pub struct InlineCap;
+pub struct InlineBytesLimit;
 
 #[async_trait(?Send)]
-impl Feature for InlineCap {
+impl Feature for InlineBytesLimit {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Fault.action(INLINE_CAP, 0)]
+        vec![Actor::Fault.action(INLINE_CAP_STEP, 0)]
     }
 
-    fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
-        if seed % 5 == 3 { vec![INLINE_CAP] } else { Vec::new() }
+    fn extra_actions(&self, seed: u64) -> Vec<&'static str> {
+        if seed % 5 == 3 { vec![INLINE_CAP_STEP] } else { Vec::new() }
     }
 
-    fn required_counts(&self) -> &'static [&'static str] {
-        &[NODES_AT_CAP]
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &[NODES_AT_LIMIT_COUNTER]
     }
 
-    async fn check(&self, fleet: &Fleet) {
-        let Some(cap) = fleet.layout.inline_cap else { return };
+    async fn check_invariants(&self, fleet: &Fleet) {
+        let Some(limit) = fleet.layout.inline_bytes_cap else { return };
         for (_, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
-            if IndexView::new(replica.local_view()).inline_bytes().expect("an in-memory index cannot fail") >= cap {
-                fleet.increment_counter(NODES_AT_CAP.into());
+            if IndexView::new(replica.local_view()).inline_bytes().expect("an in-memory index cannot fail") >= limit {
+                fleet.increment_counter(NODES_AT_LIMIT_COUNTER.into());
             }
         }
     }

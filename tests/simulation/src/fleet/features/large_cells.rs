@@ -7,7 +7,7 @@ use crate::{
     final_checks::required_chunks,
     fleet::{
         audit,
-        layout::{FIVE_VOTERS_STEP, LARGE_CELL_NODES, NEW_CELL, OLD_CELL, THREE_VOTERS_STEP},
+        layout::{FIVE_VOTERS_STEP, LARGE_CELL_NODES, NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP, THREE_VOTERS_STEP},
         operator::WAIT_OPTION,
         plan::Step,
         scenario::Fleet,
@@ -27,17 +27,19 @@ use std::collections::{BTreeMap, BTreeSet};
 const OBJECT_COUNT: usize = 30;
 
 /// The nodes that store each chunk.
-type Holders = BTreeMap<ChunkId, BTreeSet<NodeId>>;
+type NodesByChunk = BTreeMap<ChunkId, BTreeSet<NodeId>>;
 
 pub struct LargeCells;
 
 #[async_trait(?Send)]
 impl Feature for LargeCells {
     fn actions(&self) -> Vec<Action> {
-        [THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_CELL, OLD_CELL].map(|name| Actor::Fault.action(name, 0)).into()
+        [THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP]
+            .map(|name| Actor::Fault.action(name, 0))
+            .into()
     }
 
-    fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
+    fn extra_actions(&self, seed: u64) -> Vec<&'static str> {
         match seed % 70 {
             19 => vec![THREE_VOTERS_STEP],
             53 => vec![FIVE_VOTERS_STEP],
@@ -45,11 +47,11 @@ impl Feature for LargeCells {
         }
     }
 
-    /// Moves account 0, which gets most of the steps, to the first cell if that cell is erasure-coded or larger than
+    /// Moves account 0, on which most actions operate, to the first cell if that cell is erasure-coded or larger than
     /// the others.
     async fn set_up(&self, fleet: &Fleet) {
-        let is_larger =
-            !fleet.layout.is_single_cell() && fleet.layout.initial_nodes(1).len() > fleet.layout.initial_nodes(2).len();
+        let is_larger = !fleet.layout.is_single_large_cell()
+            && fleet.layout.initial_node_hosts(1).len() > fleet.layout.initial_node_hosts(2).len();
         if (is_larger || fleet.layout.is_erasure_coded(1)) && fleet.current_cell(0).await != 1 {
             let move_result = fleet
                 .run_cli_and_record("move", 0, format!("account move {} --to c1 {WAIT_OPTION}", fleet.account_id(0)))
@@ -58,10 +60,10 @@ impl Feature for LargeCells {
         }
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         match step.action.name {
-            NEW_CELL => run_new_cell_scenario(fleet).await,
-            OLD_CELL => run_old_cell_scenario(fleet).await,
+            NEW_LARGE_CELL_STEP => run_new_cell_scenario(fleet).await,
+            OLD_LARGE_CELL_STEP => run_old_cell_scenario(fleet).await,
             _ => {}
         }
     }
@@ -69,66 +71,71 @@ impl Feature for LargeCells {
 
 async fn run_new_cell_scenario(fleet: &Fleet) {
     let certificate = fleet.run_cli("cell certificate c1").await;
-    fleet.require(certificate.is_success(), Invariant::Truthful, || {
+    fleet.require(certificate.is_success(), Invariant::CommandsReportAccurately, || {
         format!("c1 is not certified: {}", certificate.text)
     });
     write_objects(fleet, OBJECT_COUNT).await;
 
-    let status = nodes(fleet).await[0].replica.status();
+    let status = list_running_nodes(fleet).await[0].replica.status();
     let az = &status.members.iter().find(|member| Some(member.node) == status.leader).expect("a leader").az;
     let lost_nodes: Vec<_> =
         status.members.iter().filter(|member| member.az == *az).map(|member| member.node).collect();
-    let hosts = nodes(fleet).await.iter().filter(|node| lost_nodes.contains(&node.id)).map(|node| node.host).collect();
+    let hosts = list_running_nodes(fleet)
+        .await
+        .iter()
+        .filter(|node| lost_nodes.contains(&node.id))
+        .map(|node| node.host)
+        .collect();
 
     let during_outage = async {
         fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
         fleet.expect_health_warning("node-down", || true).await;
         write_objects(fleet, OBJECT_COUNT / 5).await;
-        audit::run(fleet).await;
+        audit::verify_all_objects(fleet).await;
     };
 
     run_with_outage(fleet, "the AZ of the leader", hosts, Some(CrashKind::Power), during_outage).await;
     fleet.sleep_ms(1_000).await;
-    let mut holders = holders(fleet).await;
+    let mut placement = await_chunk_placement(fleet).await;
     let (voters, learners): (Vec<_>, Vec<_>) = lost_nodes.into_iter().partition(|node| status.voters.contains(node));
 
     // The seed decides whether the voter or the learner is dead when it is replaced.
-    replace(fleet, &mut holders, voters[0], fleet.seed % 2 == 1).await;
-    replace(fleet, &mut holders, learners[0], fleet.seed % 2 != 1).await;
+    replace_node(fleet, &mut placement, voters[0], fleet.seed % 2 == 1).await;
+    replace_node(fleet, &mut placement, learners[0], fleet.seed % 2 != 1).await;
     upgrade(fleet).await;
-    check_unchanged(fleet, &holders, "the upgrade").await;
+    check_placement_unchanged(fleet, &placement, "the upgrade").await;
 }
 
 async fn run_old_cell_scenario(fleet: &Fleet) {
     write_objects(fleet, OBJECT_COUNT).await;
-    let replica = nodes(fleet).await.swap_remove(0).replica;
+    let replica = list_running_nodes(fleet).await.swap_remove(0).replica;
     assert_eq!(replica.format_version(), FORMAT_BEFORE_SLOTS);
 
-    let ring = Topology::new(replica.status().members);
-    let on_ring = |chunk| (chunk, ring.replica_nodes(chunk).iter().map(|member| member.node).collect());
-    let mut holders: Holders = required_chunks(&replica).into_iter().map(on_ring).collect();
+    let topology = Topology::new(replica.status().members);
+    let with_replica_nodes = |chunk| (chunk, topology.replica_nodes(chunk).iter().map(|member| member.node).collect());
+    let mut placement: NodesByChunk = required_chunks(&replica).into_iter().map(with_replica_nodes).collect();
     drop(replica);
-    check_unchanged(fleet, &holders, "the first writes").await;
+    check_placement_unchanged(fleet, &placement, "the first writes").await;
     upgrade(fleet).await;
-    check_unchanged(fleet, &holders, "the upgrade").await;
+    check_placement_unchanged(fleet, &placement, "the upgrade").await;
 
-    let new = replace(fleet, &mut holders, NodeId(5), true).await;
-    replace(fleet, &mut holders, new, false).await;
+    let new_node = replace_node(fleet, &mut placement, NodeId(5), true).await;
+    replace_node(fleet, &mut placement, new_node, false).await;
 }
 
 struct Node {
     host: HostId,
     id: NodeId,
     replica: Replica,
-    chunks: ChunkStore,
+    chunk_store: ChunkStore,
 }
 
 /// The running nodes, in the order of their ids.
-async fn nodes(fleet: &Fleet) -> Vec<Node> {
+async fn list_running_nodes(fleet: &Fleet) -> Vec<Node> {
     let running_nodes = fleet.world.submit_and_wait(|world| {
         let node = |&host| {
-            let (replica, chunks) = world.replica_and_chunk_store(host)?;
-            Some(Node { host, id: chunks.local_store().node(), replica, chunks })
+            let (replica, chunk_store) = world.replica_and_chunk_store(host)?;
+            Some(Node { host, id: chunk_store.local_store().node(), replica, chunk_store })
         };
         world.hosts.keys().filter_map(node).collect()
     });
@@ -146,15 +153,15 @@ async fn write_objects(fleet: &Fleet, count: usize) {
     let writes = std::iter::repeat_with(|| objects::new_write(fleet, 0, bucket.clone(), "first", true));
     for write in writes.filter(|write| write.storage_class() == "STANDARD").take(count) {
         let reply = objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write)).await;
-        fleet.require(reply.is_success(), Invariant::Settles, || {
-            format!("{} is not stored: {reply}", write.event_subject())
+        fleet.require(reply.is_success(), Invariant::OperationsFinish, || {
+            format!("{} is not stored: {reply}", write.label())
         });
     }
 }
 
 /// Waits for full redundancy, and returns where the chunks are stored.
-async fn holders(fleet: &Fleet) -> Holders {
-    let nodes = nodes(fleet).await;
+async fn await_chunk_placement(fleet: &Fleet) -> NodesByChunk {
+    let nodes = list_running_nodes(fleet).await;
     let applied_index = nodes.iter().map(|node| node.replica.status().applied_entries).max().unwrap_or_default();
     for node in &nodes {
         let redundancy_check =
@@ -163,30 +170,31 @@ async fn holders(fleet: &Fleet) -> Holders {
                 false => Err(format!("node {} is behind", node.id)),
             });
         let redundancy_check = redundancy_check.await;
-        fleet.require(redundancy_check.is_ok(), Invariant::Redundant, || format!("{redundancy_check:?}"));
+        fleet.require(redundancy_check.is_ok(), Invariant::RedundancyRestored, || format!("{redundancy_check:?}"));
     }
 
-    let holders =
-        |chunk| nodes.iter().filter(|node| node.chunks.local_store().has_chunk(chunk)).map(|node| node.id).collect();
-    required_chunks(&nodes[0].replica).into_iter().map(|chunk| (chunk, holders(chunk))).collect()
+    let nodes_storing = |chunk| {
+        nodes.iter().filter(|node| node.chunk_store.local_store().has_chunk(chunk)).map(|node| node.id).collect()
+    };
+    required_chunks(&nodes[0].replica).into_iter().map(|chunk| (chunk, nodes_storing(chunk))).collect()
 }
 
 /// Checks that no chunk copy has moved, and that the voters are still spread so that no AZ has half of them.
-async fn check_unchanged(fleet: &Fleet, expected: &Holders, preceding_action: &str) {
-    let actual = holders(fleet).await;
+async fn check_placement_unchanged(fleet: &Fleet, expected: &NodesByChunk, preceding_action: &str) {
+    let actual = await_chunk_placement(fleet).await;
     let moved_count =
         expected.iter().filter(|(chunk, nodes)| nodes.len() != 3 || actual.get(chunk) != Some(nodes)).count();
-    fleet.require(moved_count == 0, Invariant::Placed, || {
+    fleet.require(moved_count == 0, Invariant::PlacementStable, || {
         format!("{moved_count} of {} chunks moved after {preceding_action}", expected.len())
     });
 
-    let status = nodes(fleet).await[0].replica.status();
+    let status = list_running_nodes(fleet).await[0].replica.status();
     let mut voters_by_az = BTreeMap::<_, usize>::new();
     for member in &status.members {
         *voters_by_az.entry(&member.az).or_default() += usize::from(status.voters.contains(&member.node));
     }
 
-    let expected_voter_count = if fleet.layout.has_old_format {
+    let expected_voter_count = if fleet.layout.has_old_index_format {
         LARGE_CELL_NODES
     } else {
         fleet.layout.replicated_blueprint().voter_count() as usize
@@ -194,52 +202,54 @@ async fn check_unchanged(fleet: &Fleet, expected: &Holders, preceding_action: &s
     let is_correct = status.members.len() == LARGE_CELL_NODES
         && status.voters.len() == expected_voter_count
         && voters_by_az.values().all(|count| 2 * count < expected_voter_count);
-    fleet.require(is_correct, Invariant::Placed, || {
+    fleet.require(is_correct, Invariant::PlacementStable, || {
         format!("after {preceding_action}, the voters are {voters_by_az:?}")
     });
 }
 
 /// Replaces a node, and returns the new one.
-async fn replace(fleet: &Fleet, holders: &mut Holders, old: NodeId, is_dead: bool) -> NodeId {
-    let host = nodes(fleet).await.iter().find(|node| node.id == old).expect("the node runs").host;
+async fn replace_node(fleet: &Fleet, placement: &mut NodesByChunk, old_node: NodeId, is_dead: bool) -> NodeId {
+    let host = list_running_nodes(fleet).await.iter().find(|node| node.id == old_node).expect("the node runs").host;
     if is_dead {
         fleet.world.submit_and_wait(move |world| world.destroy_host(host)).await;
     }
 
-    let command_result = fleet.run_cli_and_record("replace", None, format!("node replace c1-{old} --wait 90")).await;
-    fleet.require(command_result.is_success(), Invariant::Settles, || {
-        format!("node {old} is not replaced: {}", command_result.text)
+    let command_result =
+        fleet.run_cli_and_record("replace", None, format!("node replace c1-{old_node} --wait 90")).await;
+    fleet.require(command_result.is_success(), Invariant::OperationsFinish, || {
+        format!("node {old_node} is not replaced: {}", command_result.text)
     });
 
-    let Node { id: new, host, .. } = nodes(fleet).await.pop().expect("nine nodes");
+    let Node { id: new_node, host, .. } = list_running_nodes(fleet).await.pop().expect("nine nodes");
     let redundancy_check = disks::check_all_copies(fleet, host).await;
-    fleet.require(redundancy_check.is_ok(), Invariant::Truthful, || {
-        format!("node {old} is replaced, but {redundancy_check:?}")
+    fleet.require(redundancy_check.is_ok(), Invariant::CommandsReportAccurately, || {
+        format!("node {old_node} is replaced, but {redundancy_check:?}")
     });
 
-    assert!(holders.values().any(|nodes| nodes.contains(&old)), "node {old} held no chunks");
-    for nodes in holders.values_mut() {
-        if nodes.remove(&old) {
-            nodes.insert(new);
+    assert!(placement.values().any(|nodes| nodes.contains(&old_node)), "node {old_node} held no chunks");
+    for nodes in placement.values_mut() {
+        if nodes.remove(&old_node) {
+            nodes.insert(new_node);
         }
     }
 
-    check_unchanged(fleet, holders, &format!("the replacement of node {old}")).await;
-    new
+    check_placement_unchanged(fleet, placement, &format!("the replacement of node {old_node}")).await;
+    new_node
 }
 
 /// Upgrades the cell while a tenant writes.
 async fn upgrade(fleet: &Fleet) {
-    upgrades::start(fleet).await;
+    upgrades::start_rollout(fleet).await;
     let rollout_check = fleet.retry_for(180_000, async || {
         write_objects(fleet, 1).await;
         let rollout = fleet.query_cli::<RolloutStatus>("rollout status").await?.rollout.ok_or("there is no rollout")?;
-        let has_format = nodes(fleet).await.iter().all(|node| node.replica.format_version() == format::NEWEST);
-        if rollout.state == RolloutState::Finished && has_format { Ok(()) } else { Err(rollout.progress) }
+        let has_newest_format =
+            list_running_nodes(fleet).await.iter().all(|node| node.replica.format_version() == format::NEWEST_FORMAT);
+        if rollout.state == RolloutState::Finished && has_newest_format { Ok(()) } else { Err(rollout.progress) }
     });
 
     let rollout_check = rollout_check.await;
-    fleet.require(rollout_check.is_ok(), Invariant::Settles, || {
+    fleet.require(rollout_check.is_ok(), Invariant::OperationsFinish, || {
         format!("the upgrade does not finish: {rollout_check:?}")
     });
 }

@@ -23,17 +23,17 @@ use std::time::Duration;
 
 pub struct Leaks;
 
-pub async fn admin_get<T: DeserializeOwned>(node: usize, path: &str) -> Result<T, String> {
+pub async fn admin_get<T: DeserializeOwned>(host: usize, path: &str) -> Result<T, String> {
     let client = Client::new(Some(&token()), None);
     client
-        .call_json::<(), T>(Method::GET, admin_address(node), path, None, Duration::from_secs(4))
+        .call_json::<(), T>(Method::GET, admin_address(host), path, None, Duration::from_secs(4))
         .await
         .map_err(|error| error.to_string())
 }
 
 #[async_trait(?Send)]
 impl Feature for Leaks {
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let standbys: Vec<Standby> = fleet.query_cli("account standby").await?;
         let moves: MoveOverview = fleet.query_cli("account moves").await?;
         if let Some(copy) = moves.copies.iter().find(|copy| copy.kept_until.0 < fleet.now_ms()) {
@@ -48,10 +48,10 @@ impl Feature for Leaks {
             .collect();
 
         for cell in fleet.provisioner.cells() {
-            let held_copies: Vec<StoredCopy> =
-                admin_get(fleet.layout.initial_nodes(cell)[0], "/admin/v1/holdings/copies").await?;
+            let stored_copies: Vec<StoredCopy> =
+                admin_get(fleet.layout.initial_node_hosts(cell)[0], "/admin/v1/holdings/copies").await?;
             if let Some(copy) =
-                held_copies.iter().find(|copy| !listed_copies.contains(&(copy.account.account_id, cell)))
+                stored_copies.iter().find(|copy| !listed_copies.contains(&(copy.account.account_id, cell)))
             {
                 return Err(format!("c{cell} has an unlisted copy of {}: {:?}", copy.account.account_id, copy.kind));
             }
@@ -62,7 +62,7 @@ impl Feature for Leaks {
 
     /// Purges all accounts and checks that no chunk remains. This takes a quarter of a run's time, so only some seeds
     /// do it.
-    async fn tear_down(&self, fleet: &Fleet) {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         if fleet.seed % 4 != 2
             || exemptions::may_have_leftover_rollout_object(&fleet.history())
             || (0..ACCOUNT_COUNT).any(|account| fleet.history().has_event_since(0, account, &["hold"]))
@@ -73,7 +73,7 @@ impl Feature for Leaks {
         fleet.jump_clocks(61 * DAY_MS).await;
         fleet.sleep_ms(3_000).await;
         for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
-            // Confirm the account's paused timers first. Otherwise the purge would skip versions whose object lock may
+            // Confirm the account's paused actions first. Otherwise the purge would skip versions whose object lock may
             // have been lost in a failover or restore.
             fleet.run_cli(&format!("account timers {} --confirm --yes", fleet.account_id(account))).await;
             fleet
@@ -85,20 +85,22 @@ impl Feature for Leaks {
                 .await;
         }
 
-        let result = await_empty(fleet).await;
+        let result = wait_until_no_chunks(fleet).await;
         fleet.increment_counter("emptied fleets".into());
-        fleet.require(result.is_ok(), Invariant::Settles, || format!("all accounts are purged, but {result:?}"));
+        fleet.require(result.is_ok(), Invariant::OperationsFinish, || {
+            format!("all accounts are purged, but {result:?}")
+        });
     }
 }
 
-/// Lets time pass until no node has a chunk.
-pub async fn await_empty(fleet: &Fleet) -> Result<(), String> {
+/// Advances the time until no node has a chunk.
+pub async fn wait_until_no_chunks(fleet: &Fleet) -> Result<(), String> {
     let result = fleet.eventually(async || {
         fleet.jump_clocks(61 * MINUTE_MS).await;
         fleet.sleep_ms(2_500).await;
-        for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_nodes(cell)) {
-            if let chunks @ 1.. = admin_get::<NodeStorage>(node, "/admin/v1/storage").await?.chunks {
-                return Err(format!("host {node} still has {chunks} chunks"));
+        for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_node_hosts(cell)) {
+            if let chunk_count @ 1.. = admin_get::<NodeStorage>(node, "/admin/v1/storage").await?.chunks {
+                return Err(format!("host {node} still has {chunk_count} chunks"));
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Lifecycle rules in the fleet simulation: tenants set and remove a rule. A removed rule must delete nothing, unless
 //! it reappears after a failover or restore and the operator confirms it.
 
-use super::{Action, Actor, Feature, VersionOutcome, objects};
+use super::{Action, Actor, Feature, VersionExpectation, objects};
 use crate::fleet::{
     history::{DAY_MS, Event, History, ObjectWrite},
     plan::Step,
@@ -23,11 +23,11 @@ impl Feature for Lifecycle {
         vec![Actor::Tenant.action("set-rule", 2).mark_prerequisite(), Actor::Operator.action("confirm-rules", 1)]
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &["set-rule close-key 300 backup 4200 lose-cell", "add-standby set-rule 1300 partition 3000 failover"]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         if name == "confirm-rules" {
@@ -52,28 +52,28 @@ impl Feature for Lifecycle {
         }
     }
 
-    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
+    fn version_expectation(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionExpectation {
         // Look for the first part too, because a multipart object is dated from the start of its upload.
         let first_event = history
-            .events_of(write.account, &["upload-part", "put"])
-            .find(|event| event.subject == write.event_subject());
-        let due_at = first_event.map_or(0, |event| event.started_at + DAY_MS);
-        let is_removed_in_time = |set_event: &Event| {
-            history.events_of(write.account, &["remove-rule"]).any(|removal| {
-                let is_same_history = removal.cell == set_event.cell || !history.may_be_rolled_back(removal);
+            .events_of_kinds(write.account, &["upload-part", "put"])
+            .find(|event| event.subject == write.label());
+        let expires_at = first_event.map_or(0, |event| event.started_at + DAY_MS);
+        let is_rule_removed_in_time = |set_event: &Event| {
+            history.events_of_kinds(write.account, &["remove-rule"]).any(|removal| {
+                let is_removal_effective = removal.cell == set_event.cell || !history.may_be_rolled_back(removal);
                 removal.subject == write.bucket
                     && removal.started_at > set_event.latest_effect_at()
-                    && removal.latest_effect_at() < due_at
-                    && is_same_history
+                    && removal.latest_effect_at() < expires_at
+                    && is_removal_effective
             })
         };
 
-        let mut rules =
-            history.events_of(write.account, &["set-rule"]).filter(|set_event| set_event.subject == write.bucket);
-        let is_in_force = rules.any(|set_event| {
-            !is_removed_in_time(set_event)
+        let mut set_events =
+            history.events_of_kinds(write.account, &["set-rule"]).filter(|set_event| set_event.subject == write.bucket);
+        let is_rule_in_force = set_events.any(|set_event| {
+            !is_rule_removed_in_time(set_event)
                 || history.has_event_since(set_event.started_at, write.account, &["confirm-rules"])
         });
-        VersionOutcome::MayBeRemoved.only_if(write.key == "temporary" && now >= due_at && is_in_force)
+        VersionExpectation::MayBeRemoved.only_if(write.key == "temporary" && now >= expires_at && is_rule_in_force)
     }
 }

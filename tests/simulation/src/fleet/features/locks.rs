@@ -1,6 +1,6 @@
 //! Object lock in the fleet simulation: tenants protect versions with `COMPLIANCE` retention and legal holds.
 
-use super::{Action, Actor, Feature, Invariant, VersionOutcome, objects};
+use super::{Action, Actor, Feature, Invariant, VersionExpectation, objects};
 use crate::fleet::{
     history::{DAY_MS, History, MINUTE_MS, ObjectWrite},
     plan::Step,
@@ -14,22 +14,19 @@ use std::{cell::RefCell, collections::BTreeMap};
 
 #[derive(Default)]
 pub struct Locks {
-    /// The end of each write's retention period, keyed by the write's name.
+    /// The end of each write's retention period, keyed by [`ObjectWrite::label`].
     retained_until: RefCell<BTreeMap<String, u64>>,
 }
 
 impl Locks {
     fn is_retained(&self, write: &ObjectWrite, now: u64) -> bool {
-        self.retained_until
-            .borrow()
-            .get(&write.event_subject())
-            .is_some_and(|retain_until| now + MINUTE_MS < *retain_until)
+        self.retained_until.borrow().get(&write.label()).is_some_and(|retain_until| now + MINUTE_MS < *retain_until)
     }
 }
 
 fn has_legal_hold(history: &History, write: &ObjectWrite, now: u64) -> bool {
     let changes =
-        history.events_of(write.account, &["hold", "lift-hold"]).filter(|event| event.subject == write.event_subject());
+        history.events_of_kinds(write.account, &["hold", "lift-hold"]).filter(|event| event.subject == write.label());
     history.last_change_if_certain(changes, now).is_some_and(|last| last.kind == "hold")
 }
 
@@ -39,21 +36,21 @@ impl Feature for Locks {
         vec![Actor::Tenant.action("put-locked", 4), Actor::Tenant.action("hold", 2)]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let account = step.account;
         if step.action.name == "put-locked" {
             let write =
                 ObjectWrite { bucket: objects::versioned_bucket(account), ..objects::choose_write(fleet, step) };
             let retain_until = fleet.now_ms() + step.pick("days", &[3, 60]) * DAY_MS;
-            self.retained_until.borrow_mut().insert(write.event_subject(), retain_until);
-            fleet.log(format!("# {} is locked until {}", write.event_subject(), format_time(Timestamp(retain_until))));
+            self.retained_until.borrow_mut().insert(write.label(), retain_until);
+            fleet.log(format!("# {} is locked until {}", write.label(), format_time(Timestamp(retain_until))));
 
-            let lock = |request: Request| {
+            let add_lock_headers = |request: Request| {
                 let request = request.header("x-amz-object-lock-mode", "COMPLIANCE");
                 request.header("x-amz-object-lock-retain-until-date", format_time(Timestamp(retain_until)))
             };
 
-            objects::put(fleet, step, write, lock).await;
+            objects::put(fleet, step, write, add_lock_headers).await;
             return;
         }
 
@@ -65,23 +62,18 @@ impl Feature for Locks {
         } else {
             ("hold", "ON")
         };
-        let hold = format!("<LegalHold><Status>{status}</Status></LegalHold>");
-        let request = Request::for_version("PUT", &write, Some("legal-hold")).body(hold);
+        let legal_hold_xml = format!("<LegalHold><Status>{status}</Status></LegalHold>");
+        let request = Request::for_version("PUT", &write, Some("legal-hold")).body(legal_hold_xml);
         fleet
-            .send_and_record(
-                kind,
-                account,
-                write.event_subject(),
-                request.via(objects::public_entry_point(fleet, step)),
-            )
+            .send_and_record(kind, account, write.label(), request.via(objects::public_entry_point(fleet, step)))
             .await;
     }
 
-    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
-        VersionOutcome::Locked.only_if(self.is_retained(write, now) || has_legal_hold(history, write, now))
+    fn version_expectation(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionExpectation {
+        VersionExpectation::Locked.only_if(self.is_retained(write, now) || has_legal_hold(history, write, now))
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         let writes = fleet.history().writes.clone();
         for write in writes.iter().filter(|write| write.version_id.is_some()) {
             let locks = [
@@ -92,8 +84,8 @@ impl Feature for Locks {
             for (_, header, value) in locks.into_iter().filter(|(is_locked, ..)| *is_locked) {
                 let reply = fleet.send(write.account, Request::for_version("HEAD", write, None)).await;
                 let has_lock = !reply.is_success() || reply.header(header) == Some(value);
-                fleet.require(has_lock, Invariant::Locked, || {
-                    format!("{} has lost its {header}", write.event_subject())
+                fleet.require(has_lock, Invariant::LockedVersionsSurvive, || {
+                    format!("{} has lost its {header}", write.label())
                 });
             }
         }

@@ -43,18 +43,18 @@ mod webhooks;
 mod workers;
 mod written_off;
 
-/// All features, in the order in which they are set up, settled and checked.
+/// All features, in the order in which their methods are called.
 pub fn all() -> Vec<Box<dyn Feature>> {
     vec![
         Box::<root_keys::RootKeys>::default(),
         Box::new(cells::Cells),
         Box::new(accounts::Accounts),
         Box::new(large_cells::LargeCells),
-        Box::new(written_off::WrittenOff),
+        Box::new(written_off::WrittenOffCells),
         Box::new(operator_revocations::OperatorRevocations),
         Box::<recovery::Recoveries>::default(),
         Box::new(objects::Objects),
-        Box::new(coding::Coding),
+        Box::new(coding::ErasureCoding),
         Box::<queues::Queues>::default(),
         Box::<locks::Locks>::default(),
         Box::new(lifecycle::Lifecycle),
@@ -68,24 +68,24 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<revocations::Revocations>::default(),
         Box::<webhooks::Webhooks>::default(),
         Box::<rewind::Rewinds>::default(),
-        Box::new(damage::Damage),
+        Box::new(damage::ChunkDamage),
         Box::new(outages::Outages),
-        Box::new(nodes::Nodes),
+        Box::new(nodes::NodeReplacements),
         Box::<disks::Disks>::default(),
-        Box::new(inline_cap::InlineCap),
+        Box::new(inline_cap::InlineBytesLimit),
         Box::new(upgrades::Upgrades),
         Box::new(health::Health),
-        Box::<sharing::Sharing>::default(),
+        Box::<sharing::DataSharing>::default(),
         Box::new(leaks::Leaks),
-        Box::new(coding::Replacement),
+        Box::new(coding::CodedNodeReplacement),
         Box::new(workers::Workers),
         Box::<disasters::Disasters>::default(),
     ]
 }
 
-/// Returns the features for the scenarios with a single cell. The remaining features are omitted, because the cell's
-/// index format may be too old for them.
-pub fn for_single_cell() -> Vec<Box<dyn Feature>> {
+/// Returns the features for the scenarios with a single large cell. The remaining features are omitted, because the
+/// cell's index format may be too old for them.
+pub fn for_single_large_cell() -> Vec<Box<dyn Feature>> {
     vec![
         Box::<root_keys::RootKeys>::default(),
         Box::new(large_cells::LargeCells),
@@ -96,15 +96,15 @@ pub fn for_single_cell() -> Vec<Box<dyn Feature>> {
     ]
 }
 
-/// The features that set up a disaster.
-pub fn for_disaster() -> Vec<Box<dyn Feature>> {
+/// Returns the features that prepare the fleet for the disaster scenario.
+pub fn for_disaster_scenario() -> Vec<Box<dyn Feature>> {
     let store = backup_store::BackupStore::default();
     vec![
         Box::<root_keys::RootKeys>::default(),
         Box::new(cells::Cells),
         Box::new(accounts::Accounts),
         Box::new(objects::Objects),
-        Box::new(disasters::Disasters(store.packs())),
+        Box::new(disasters::Disasters(store.pack_files())),
         Box::new(store),
     ]
 }
@@ -121,50 +121,53 @@ pub trait Feature {
 
     /// Scripted sequences that random steps would seldom produce. Each is a space-separated list of action names from
     /// any feature and pauses in milliseconds. Two out of three runs start with such a sequence.
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// Actions that this seed performs at random times, in addition to its other steps. This is for actions that are
-    /// too slow for every run.
-    fn extra_steps(&self, _seed: u64) -> Vec<&'static str> {
+    /// The names of actions that this seed performs at random times, in addition to its other steps. This is for
+    /// actions that are too slow for every run.
+    fn extra_actions(&self, _seed: u64) -> Vec<&'static str> {
         Vec::new()
     }
 
-    /// Counters that a full range of seeds must raise above zero. Otherwise a rule could hold only because it was never
-    /// checked.
-    fn required_counts(&self) -> &'static [&'static str] {
+    /// The counters that must be above zero after a full range of seeds. Otherwise an invariant could hold only because
+    /// it was never checked.
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
         &[]
     }
 
     async fn set_up(&self, _: &Fleet) {}
 
     /// Performs one of the feature's actions. Other actions run at the same time.
-    async fn act(&self, _: &Fleet, _: Step) {}
+    async fn perform_action(&self, _: &Fleet, _: Step) {}
 
-    /// Follows the feature's runbook after the faults have ended. Returns an error that describes any unfinished work.
-    /// It is called until no feature reports any.
-    async fn settle(&self, _: &Fleet, _is_stuck: bool) -> Result<(), String> {
+    /// Takes the steps that an operator would take after the faults have ended. Returns an error that describes any
+    /// unfinished work. It is called until no feature reports any. `_is_stuck` is set once several rounds have left
+    /// work unfinished.
+    async fn follow_runbook(&self, _: &Fleet, _is_stuck: bool) -> Result<(), String> {
         Ok(())
     }
 
-    /// Returns the effect that this feature's actions may have had on an acknowledged version by the time `_now`.
-    fn version_outcome(&self, _: &History, _: &ObjectWrite, _now: u64) -> VersionOutcome {
-        VersionOutcome::Kept
+    /// Returns whether an acknowledged version must still exist at the time `_now`, as far as this feature's actions
+    /// are concerned.
+    fn version_expectation(&self, _: &History, _: &ObjectWrite, _now: u64) -> VersionExpectation {
+        VersionExpectation::MustExist
     }
 
-    /// Checks the feature's own rules in a fleet that has settled.
-    async fn check(&self, _: &Fleet) {}
+    /// Checks the feature's own invariants after the faults have ended and all operations have finished.
+    async fn check_invariants(&self, _: &Fleet) {}
 
-    /// Runs after the last check, and so may destroy data.
-    async fn tear_down(&self, _: &Fleet) {}
+    /// Runs after all other checks, and so may destroy data.
+    async fn run_destructive_checks(&self, _: &Fleet) {}
 }
 
-/// What may have happened to an acknowledged version. If features disagree, the variant that is declared later takes
+/// What may have happened to an acknowledged version: it must still exist, it may have been deleted, it is protected by
+/// object lock, or it may have been destroyed. If features disagree, the variant that is declared later takes
 /// precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum VersionOutcome {
-    Kept,
+pub enum VersionExpectation {
+    MustExist,
     /// A tenant, a lifecycle rule or a destructive command may have deleted the version.
     MayBeRemoved,
     Locked,
@@ -172,9 +175,9 @@ pub enum VersionOutcome {
     MayBeDestroyed,
 }
 
-impl VersionOutcome {
+impl VersionExpectation {
     pub fn only_if(self, condition: bool) -> Self {
-        if condition { self } else { Self::Kept }
+        if condition { self } else { Self::MustExist }
     }
 }
 
@@ -193,12 +196,12 @@ pub struct Action {
     /// with 0 is never chosen at random.
     pub weight: usize,
     pub is_prerequisite: bool,
-    pub rewrites_objects: bool,
+    pub changes_current_version: bool,
 }
 
 impl Actor {
     pub const fn action(self, name: &'static str, weight: usize) -> Action {
-        Action { name, actor: self, weight, is_prerequisite: false, rewrites_objects: false }
+        Action { name, actor: self, weight, is_prerequisite: false, changes_current_version: false }
     }
 }
 
@@ -209,54 +212,54 @@ impl Action {
     }
 
     /// Marks an action that may change which version of a key is current.
-    pub fn mark_rewrites_objects(self) -> Self {
-        Self { rewrites_objects: true, ..self }
+    pub fn mark_changes_current_version(self) -> Self {
+        Self { changes_current_version: true, ..self }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Invariant {
-    Readable = 1,
-    Locked,
-    StaysDeleted,
-    Truthful,
-    OneWriter,
-    Settles,
-    Health,
-    Delivered,
-    Caused,
-    Space,
-    Endpoints,
-    Redundant,
-    Placed,
-    Coded,
-    Resident,
-    Recovered,
-    StaysRevoked,
-    Reported,
+    WritesReadable = 1,
+    LockedVersionsSurvive,
+    DeletedStaysDeleted,
+    CommandsReportAccurately,
+    SingleWritableCell,
+    OperationsFinish,
+    HealthReportsRisks,
+    MessagesDelivered,
+    MessagesMatchRequests,
+    SharedDataStoredOnce,
+    EndpointsReachAccount,
+    RedundancyRestored,
+    PlacementStable,
+    LargeBlobsErasureCoded,
+    DataResidency,
+    SurvivingObjectsRecovered,
+    RevokedStaysRevoked,
+    LossesReported,
 }
 
 impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
-            Self::Readable => "every acknowledged version can be read",
-            Self::Locked => "a locked version survives every command",
-            Self::StaysDeleted => "nothing that was deleted comes back",
-            Self::Truthful => "a command that succeeds did what it said",
-            Self::OneWriter => "one cell accepts an account's writes",
-            Self::Settles => "the fleet settles after the faults end",
-            Self::Health => "health reports every risk",
-            Self::Delivered => "every acknowledged message and event is delivered",
-            Self::Caused => "messages and events match their requests",
-            Self::Space => "shared data is stored once, and freed with its last reference",
-            Self::Endpoints => "every cell endpoint leads to the account's cell",
-            Self::Redundant => "every chunk gets all its copies back without a restart",
-            Self::Placed => "replacements and upgrades move no chunks or votes between surviving nodes",
-            Self::Coded => "every large blob ends up as shards on separate disks, without copies",
-            Self::Resident => "an account's data passes only through its allowed regions",
-            Self::Recovered => "exactly the objects whose bytes survive a disaster are recovered",
-            Self::StaysRevoked => "a revocation holds while any record of it survives",
-            Self::Reported => "a command or health reports every loss",
+            Self::WritesReadable => "every acknowledged version can be read",
+            Self::LockedVersionsSurvive => "a locked version survives every command",
+            Self::DeletedStaysDeleted => "nothing that was deleted comes back",
+            Self::CommandsReportAccurately => "a command that succeeds did what it said",
+            Self::SingleWritableCell => "one cell accepts an account's writes",
+            Self::OperationsFinish => "the fleet settles after the faults end",
+            Self::HealthReportsRisks => "health reports every risk",
+            Self::MessagesDelivered => "every acknowledged message and event is delivered",
+            Self::MessagesMatchRequests => "messages and events match their requests",
+            Self::SharedDataStoredOnce => "shared data is stored once, and freed with its last reference",
+            Self::EndpointsReachAccount => "every cell endpoint leads to the account's cell",
+            Self::RedundancyRestored => "every chunk gets all its copies back without a restart",
+            Self::PlacementStable => "replacements and upgrades move no chunks or votes between surviving nodes",
+            Self::LargeBlobsErasureCoded => "every large blob ends up as shards on separate disks, without copies",
+            Self::DataResidency => "an account's data passes only through its allowed regions",
+            Self::SurvivingObjectsRecovered => "exactly the objects whose bytes survive a disaster are recovered",
+            Self::RevokedStaysRevoked => "a revocation holds while any record of it survives",
+            Self::LossesReported => "a command or health reports every loss",
         };
 
         write!(f, "rule {} ({text})", *self as u8)

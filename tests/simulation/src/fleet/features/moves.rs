@@ -27,18 +27,18 @@ impl Feature for Moves {
             .into()
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &["move 2000 lose-cell"]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         let id = fleet.account_id(step.account);
-        let to = step.try_pick("to", &fleet.provisioner.cells()).unwrap_or(1);
-        let line = match name {
+        let requested_cell = step.try_pick("to", &fleet.provisioner.cells()).unwrap_or(1);
+        let command_line = match name {
             "drain" => return drain(fleet, step).await,
-            "move" => format!("account move {id} --to c{to} {WAIT_OPTION}"),
+            "move" => format!("account move {id} --to c{requested_cell} {WAIT_OPTION}"),
             "undo" => format!("account moves undo {id} {WAIT_OPTION}"),
             "release" => format!("account moves release {id} --yes {WAIT_OPTION}"),
             _ => {
@@ -46,7 +46,7 @@ impl Feature for Moves {
                 // time would seldom overlap one.
                 let event_index = fleet.history().events.len();
                 if fleet
-                    .run_cli_and_record("move", account, format!("account move {id} --to c{to} --wait 0"))
+                    .run_cli_and_record("move", account, format!("account move {id} --to c{requested_cell} --wait 0"))
                     .await
                     .is_success()
                 {
@@ -58,43 +58,45 @@ impl Feature for Moves {
             }
         };
 
-        let command_result = fleet.run_cli_and_record(name, account, line).await;
+        let command_result = fleet.run_cli_and_record(name, account, command_line).await;
         if !command_result.is_success() || !["move", "undo"].contains(&name) {
             return;
         }
 
         let account_move: AccountMove = command_result.json().expect("the command succeeded");
         let target_cell = account_move.to.as_ref().map(|to| cell_number(to.as_str()));
-        fleet.require(name == "undo" || target_cell == Some(to), Invariant::Truthful, || {
-            format!("a move to c{to} says: {}", command_result.text)
-        });
+        fleet.require(
+            name == "undo" || target_cell == Some(requested_cell),
+            Invariant::CommandsReportAccurately,
+            || format!("a move to c{requested_cell} says: {}", command_result.text),
+        );
 
         if !account_move.is_failover {
             fleet
                 .history_mut()
-                .copied_until
+                .copies_complete_until
                 .insert((account, cell_number(account_move.from.as_str())), account_move.started_at.0);
         }
 
         let reply = fleet.send(account, Request::new("GET", "")).await;
         let history = fleet.history();
-        let other_relocations = history
-            .events_of(account, &RELOCATING_COMMANDS)
+        let other_relocation_count = history
+            .events_of_kinds(account, &RELOCATING_COMMANDS)
             .filter(|event| event.latest_effect_at() >= command_result.started_at)
             .count()
             - 1;
 
         let is_served_by_target = !reply.is_success()
             || reply.cell() == target_cell
-            || other_relocations > 0
-            || exemptions::may_be_former_cell(&history, account, reply.cell());
+            || other_relocation_count > 0
+            || exemptions::may_still_serve_after_rollback(&history, account, reply.cell());
 
-        fleet.require(is_served_by_target, Invariant::Truthful, || {
+        fleet.require(is_served_by_target, Invariant::CommandsReportAccurately, || {
             format!("{id} gets {reply} after: {}", command_result.text)
         });
     }
 
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let moves: api::MoveOverview = fleet.query_cli("account moves").await?;
         if let Some(account_move) =
             moves.moves.iter().find(|account_move| !matches!(account_move.state, MoveState::Done | MoveState::Failed))
@@ -105,14 +107,14 @@ impl Feature for Moves {
             ));
         }
 
-        for record in fleet.query_cli::<Vec<Account>>("account list").await? {
-            let account = fleet.account_index(record.account_id);
+        for account_record in fleet.query_cli::<Vec<Account>>("account list").await? {
+            let account = fleet.account_index(account_record.account_id);
             for router in ROUTER_HOSTS {
                 let reply = fleet.send(account, Request::new("GET", "").via(router)).await;
-                if !reply.is_success() || reply.cell() != Some(cell_number(record.cell.as_str())) {
+                if !reply.is_success() || reply.cell() != Some(cell_number(account_record.cell.as_str())) {
                     return Err(format!(
                         "{} is in {}, but router {router} answers {reply}",
-                        record.account_id, record.cell
+                        account_record.account_id, account_record.cell
                     ));
                 }
             }
@@ -121,19 +123,19 @@ impl Feature for Moves {
         Ok(())
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         for account in 0..ACCOUNT_COUNT {
             let current_cell = fleet
                 .fetch_account(account)
                 .await
                 .expect("the fleet has settled")
-                .map(|record| cell_number(record.cell.as_str()));
+                .map(|account_record| cell_number(account_record.cell.as_str()));
 
             for cell in fleet.provisioner.cells().into_iter().filter(|cell| Some(*cell) != current_cell) {
                 let request =
-                    Request::new("PUT", format!("plain-{account}/probe")).via(fleet.layout.initial_nodes(cell)[0]);
+                    Request::new("PUT", format!("plain-{account}/probe")).via(fleet.layout.initial_node_hosts(cell)[0]);
                 let is_accepted = fleet.send(account, request).await.is_success();
-                fleet.require(!is_accepted, Invariant::OneWriter, || {
+                fleet.require(!is_accepted, Invariant::SingleWritableCell, || {
                     format!("c{cell} serves {}, whose cell is {current_cell:?}", fleet.account_id(account))
                 });
             }
@@ -142,15 +144,17 @@ impl Feature for Moves {
 }
 
 async fn drain(fleet: &Fleet, step: Step) {
-    let cell = fleet.target_cell(step).await;
+    let cell = fleet.pick_affected_cell(step).await;
     let command_result = fleet.run_cli_and_record("drain", None, format!("cell drain c{cell} {WAIT_OPTION}")).await;
     if command_result.is_success() && step.one_in("retire", 2) && fleet.provisioner.cells().len() > 3 {
         fleet.run_cli_and_record("retire", None, format!("cell retire c{cell} --yes {WAIT_OPTION}")).await;
     }
 
     if let Ok(drained_cell) = command_result.json::<api::Cell>() {
-        fleet.require(!command_result.is_success() || drained_cell.accounts == 0, Invariant::Truthful, || {
-            format!("a drain ends with: {}", command_result.text)
-        });
+        fleet.require(
+            !command_result.is_success() || drained_cell.account_count == 0,
+            Invariant::CommandsReportAccurately,
+            || format!("a drain ends with: {}", command_result.text),
+        );
     }
 }

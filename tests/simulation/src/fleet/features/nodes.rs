@@ -11,11 +11,11 @@ use crate::fleet::{
 use async_trait::async_trait;
 use serde_json::Value;
 
-pub struct Nodes;
+pub struct NodeReplacements;
 
 #[async_trait(?Send)]
-impl Feature for Nodes {
-    async fn tear_down(&self, fleet: &Fleet) {
+impl Feature for NodeReplacements {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         let Some(account) = fleet.account_if_seed_matches(16, 64) else { return };
         let cell = fleet.provisioner.next_cell();
         let id = fleet.account_id(account);
@@ -24,7 +24,7 @@ impl Feature for Nodes {
         fleet.run_cli_and_record("move", account, format!("account move {id} --to c{cell} {WAIT_OPTION}")).await;
         fleet.record_fault("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
 
-        let hosts = layout::hosts(cell, LARGE_CELL_NODES);
+        let hosts = layout::cell_hosts(cell, LARGE_CELL_NODES);
         let lost_nodes = [3, 6, 9];
         fleet.world.submit(move |world| lost_nodes.into_iter().for_each(|node| world.destroy_host(hosts[node - 1])));
 
@@ -32,8 +32,13 @@ impl Feature for Nodes {
         // declares the node lost with `--lost`.
         let has_damage = fleet.history().has_event_since(0, account, &["damage-chunk"]);
         let needs_lost_flag = async |node: usize| {
-            let advice = format!("node replace c{cell}-{node} --lost");
-            has_damage && fleet.query_cli_with_retries::<Value>("operation list").await.to_string().contains(&advice)
+            let suggested_command = format!("node replace c{cell}-{node} --lost");
+            has_damage
+                && fleet
+                    .query_cli_with_retries::<Value>("operation list")
+                    .await
+                    .to_string()
+                    .contains(&suggested_command)
         };
 
         // A replacement that succeeds still exits with status 1 if it lists damaged objects.
@@ -41,19 +46,19 @@ impl Feature for Nodes {
             command_result.is_success() || has_damage && command_result.text.starts_with("Replaced node")
         };
         for node in lost_nodes.into_iter().filter(|_| !fleet.has_violation.get()) {
-            let line = format!("node replace c{cell}-{node} --wait 90");
-            let mut command_result = fleet.run_cli_and_record("replace", None, line.clone()).await;
+            let command_line = format!("node replace c{cell}-{node} --wait 90");
+            let mut command_result = fleet.run_cli_and_record("replace", None, command_line.clone()).await;
             if !is_replaced(&command_result) && needs_lost_flag(node).await {
-                command_result = fleet.run_cli_and_record("replace", None, format!("{line} --lost")).await;
+                command_result = fleet.run_cli_and_record("replace", None, format!("{command_line} --lost")).await;
             }
             if !is_replaced(&command_result) && needs_lost_flag(node + 3).await {
                 continue;
             }
-            fleet.require(is_replaced(&command_result), Invariant::Settles, || {
+            fleet.require(is_replaced(&command_result), Invariant::OperationsFinish, || {
                 format!("node {node} is not replaced: {}", command_result.text)
             });
         }
 
-        audit::run(fleet).await;
+        audit::verify_all_objects(fleet).await;
     }
 }

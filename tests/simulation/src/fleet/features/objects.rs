@@ -1,7 +1,7 @@
 //! Basic S3 operations in the fleet simulation: tenants create and delete buckets, and write, read, tag and delete
 //! objects.
 
-use super::{Action, Actor, Feature, Invariant, VersionOutcome, endpoints};
+use super::{Action, Actor, Feature, Invariant, VersionExpectation, endpoints};
 use crate::fleet::{
     audit,
     history::{History, ObjectWrite},
@@ -48,7 +48,7 @@ impl Feature for Objects {
         }
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         let entry_point = public_entry_point(fleet, step);
@@ -57,7 +57,7 @@ impl Feature for Objects {
             ("put", _) => drop(put(fleet, step, choose_write(fleet, step), |request| request).await),
             ("upload", _) => {
                 let write = choose_write(fleet, step);
-                upload(fleet, step, write.clone(), |part| part.body(write.body())).await;
+                multipart_upload(fleet, step, write.clone(), |part| part.body(write.body())).await;
             }
             ("create-bucket", _) => {
                 let create_reply = fleet
@@ -86,7 +86,7 @@ impl Feature for Objects {
                         .send_and_record(
                             "delete-version",
                             account,
-                            write.event_subject(),
+                            write.label(),
                             Request::for_version("DELETE", write, None),
                         )
                         .await;
@@ -112,7 +112,7 @@ impl Feature for Objects {
                     .send_and_record(
                         name,
                         account,
-                        write.event_subject(),
+                        write.label(),
                         Request::for_version("DELETE", &write, None).via(entry_point),
                     )
                     .await;
@@ -123,54 +123,56 @@ impl Feature for Objects {
                     fleet.now_ms()
                 );
                 let request = Request::for_version("PUT", &write, Some("tagging")).body(tags);
-                fleet.send_and_record(name, account, write.event_subject(), request.via(entry_point)).await;
+                fleet.send_and_record(name, account, write.label(), request.via(entry_point)).await;
             }
             _ => {}
         }
     }
 
-    fn version_outcome(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionOutcome {
-        let name = write.event_subject();
+    fn version_expectation(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionExpectation {
+        let write_label = write.label();
         let path = write.path();
         let started_at = history.events[write.event_index].started_at;
-        VersionOutcome::MayBeRemoved.only_if(match write.version_id {
-            Some(_) => history.events_of(write.account, &["delete-version"]).any(|event| event.subject == name),
-            None => history.events_of(write.account, &["put", "delete"]).any(|event| {
-                event.subject != name && event.subject.starts_with(&path) && event.latest_effect_at() >= started_at
+        VersionExpectation::MayBeRemoved.only_if(match write.version_id {
+            Some(_) => {
+                history.events_of_kinds(write.account, &["delete-version"]).any(|event| event.subject == write_label)
+            }
+            None => history.events_of_kinds(write.account, &["put", "delete"]).any(|event| {
+                event.subject != write_label
+                    && event.subject.starts_with(&path)
+                    && event.latest_effect_at() >= started_at
             }),
         })
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
-            let last_change = |kinds: &[&str], subject: &str| {
+            let last_certain_change = |kinds: &[&str], subject: &str| {
                 let history = fleet.history();
                 let last = history.last_change_if_certain(
-                    history.events_of(account, kinds).filter(|event| event.subject == subject),
+                    history.events_of_kinds(account, kinds).filter(|event| event.subject == subject),
                     fleet.now_ms(),
                 );
                 last.filter(|last| !history.has_event_since(last.started_at, account, &["rewind", "merge"])).cloned()
             };
 
-            if last_change(&["create-bucket", "delete-bucket"], CONTESTED_BUCKET)
+            if last_certain_change(&["create-bucket", "delete-bucket"], CONTESTED_BUCKET)
                 .is_some_and(|last| last.kind == "delete-bucket")
             {
                 let exists =
                     fleet.send_with_retries(account, Request::new("HEAD", CONTESTED_BUCKET)).await.is_success();
-                fleet.require(!exists, Invariant::StaysDeleted, || {
+                fleet.require(!exists, Invariant::DeletedStaysDeleted, || {
                     format!("bucket {CONTESTED_BUCKET} of {} is back", fleet.account_id(account))
                 });
             }
 
             let writes = fleet.history().acknowledged_writes(account);
             for (write, tag_event) in
-                writes.iter().filter_map(|write| Some((write, last_change(&["tag"], &write.event_subject())?)))
+                writes.iter().filter_map(|write| Some((write, last_certain_change(&["tag"], &write.label())?)))
             {
                 let reply = fleet.send_with_retries(account, Request::for_version("GET", write, Some("tagging"))).await;
                 let is_correct = !reply.is_success() || reply.text().contains(&tag_event.started_at.to_string());
-                fleet.require(is_correct, Invariant::Readable, || {
-                    format!("{} has lost its tags", write.event_subject())
-                });
+                fleet.require(is_correct, Invariant::WritesReadable, || format!("{} has lost its tags", write.label()));
             }
         }
     }
@@ -190,24 +192,35 @@ pub fn create_bucket_request(bucket: &str) -> Request {
 
 /// Chooses a router or a cell endpoint for a request.
 pub fn public_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
-    endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTER_HOSTS).into())
+    endpoints::choose_entry_point(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTER_HOSTS).into())
 }
 
 /// Chooses a router, a cell endpoint, or sometimes the internal listener of a cell that has served the account.
 pub fn any_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
     let previous_cells: Vec<_> =
-        fleet.history().events_of(step.account, &["put"]).filter_map(|event| event.cell).collect();
+        fleet.history().events_of_kinds(step.account, &["put"]).filter_map(|event| event.cell).collect();
     let cell = step.try_pick("old cell", &previous_cells).filter(|_| step.one_in("direct", 8));
     match cell {
-        Some(cell) => step.pick("entrance", &fleet.layout.initial_nodes(cell)).into(),
-        None => endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTER_HOSTS).into()),
+        Some(cell) => step.pick("entrance", &fleet.layout.initial_node_hosts(cell)).into(),
+        None => {
+            endpoints::choose_entry_point(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTER_HOSTS).into())
+        }
     }
 }
 
 pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> ObjectWrite {
     fleet.increment_counter("objects".into());
     let size = fleet.counters.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
-    ObjectWrite { account, bucket, key, size, event_index: 0, version_id: None, kms_key: None, overlapping_body: None }
+    ObjectWrite {
+        account,
+        bucket,
+        key,
+        size,
+        event_index: 0,
+        version_id: None,
+        kms_key: None,
+        body_with_shared_pieces: None,
+    }
 }
 
 /// Chooses the object that a step writes.
@@ -221,34 +234,43 @@ pub fn put_request(write: &ObjectWrite) -> Request {
     Request::new("PUT", write.path()).header("x-amz-storage-class", write.storage_class()).body(write.body())
 }
 
-pub async fn put(fleet: &Fleet, step: Step, write: ObjectWrite, customize: impl FnOnce(Request) -> Request) -> Reply {
+pub async fn put(
+    fleet: &Fleet,
+    step: Step,
+    write: ObjectWrite,
+    customize_request: impl FnOnce(Request) -> Request,
+) -> Reply {
     let request = put_request(&write).via(any_entry_point(fleet, step));
-    send_and_record_write(fleet, write, customize(request)).await
+    send_and_record_write(fleet, write, customize_request(request)).await
 }
 
 pub async fn send_and_record_write(fleet: &Fleet, write: ObjectWrite, request: Request) -> Reply {
     let write_index = fleet.history().writes.len();
     let event_index = fleet.history().events.len();
     fleet.history_mut().writes.push(ObjectWrite { event_index, ..write.clone() });
-    let reply = fleet.send_and_record("put", write.account, write.event_subject(), request).await;
+    let reply = fleet.send_and_record("put", write.account, write.label(), request).await;
     fleet.history_mut().writes[write_index].version_id = reply.header("x-amz-version-id").map(str::to_owned);
     reply
 }
 
 /// Writes an object with a multipart upload. The upload stays open for a while, so that it must survive a move of its
 /// account.
-pub async fn upload(fleet: &Fleet, step: Step, write: ObjectWrite, set_part_source: impl FnOnce(Request) -> Request) {
+pub async fn multipart_upload(
+    fleet: &Fleet,
+    step: Step,
+    write: ObjectWrite,
+    set_part_source: impl FnOnce(Request) -> Request,
+) {
     let account = write.account;
     let path = write.path();
-    let entry_point = endpoints::choose(fleet, step).unwrap_or(EntryPoint::Host(ROUTER_HOSTS[0]));
+    let entry_point = endpoints::choose_entry_point(fleet, step).unwrap_or(EntryPoint::Host(ROUTER_HOSTS[0]));
     let create_request =
         Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.storage_class());
     let create_reply = fleet.send(account, create_request.via(entry_point)).await;
-    let Some(id) = xml_elements(create_reply.text(), "UploadId").next() else { return };
-    let part_request = set_part_source(Request::new("PUT", format!("{path}?partNumber=1&uploadId={id}")));
+    let Some(upload_id) = xml_elements(create_reply.text(), "UploadId").next() else { return };
+    let part_request = set_part_source(Request::new("PUT", format!("{path}?partNumber=1&uploadId={upload_id}")));
     let event_index = fleet.history().events.len();
-    let part_reply =
-        fleet.send_and_record("upload-part", account, write.event_subject(), part_request.via(entry_point)).await;
+    let part_reply = fleet.send_and_record("upload-part", account, write.label(), part_request.via(entry_point)).await;
     let Some(etag) = part_reply.header("etag").or_else(|| xml_elements(part_reply.text(), "ETag").next()) else {
         return;
     };
@@ -260,13 +282,13 @@ pub async fn upload(fleet: &Fleet, step: Step, write: ObjectWrite, set_part_sour
     let reply = send_and_record_write(
         fleet,
         write,
-        Request::new("POST", format!("{path}?uploadId={id}")).body(parts).via(entry_point),
+        Request::new("POST", format!("{path}?uploadId={upload_id}")).body(parts).via(entry_point),
     )
     .await;
     let history = fleet.history();
     let may_be_lost = history.may_be_rolled_back(&history.events[event_index])
         || history.has_event_since(0, account, &["purge", "delete-account"]);
-    fleet.require(may_be_lost || !reply.text().contains("NoSuchUpload"), Invariant::Readable, || {
+    fleet.require(may_be_lost || !reply.text().contains("NoSuchUpload"), Invariant::WritesReadable, || {
         format!("the upload of {path} is lost")
     });
 }
@@ -276,11 +298,12 @@ async fn get(fleet: &Fleet, write: &ObjectWrite, entry_point: EntryPoint) {
     let path = write.path();
     let reply = fleet.send(write.account, Request::new("GET", &path).via(entry_point)).await;
     let history = fleet.history();
-    let is_current = reply.cell().is_some() && !exemptions::may_be_former_cell(&history, write.account, reply.cell());
+    let is_from_current_cell =
+        reply.cell().is_some() && !exemptions::may_still_serve_after_rollback(&history, write.account, reply.cell());
 
     if let Some(expected) =
-        history.known_value_during(write.account, &path, (started_at, fleet.now_ms())).filter(|_| is_current)
+        history.known_value_during(write.account, &path, (started_at, fleet.now_ms())).filter(|_| is_from_current_cell)
     {
-        audit::check_get_response(fleet, Invariant::OneWriter, &path, expected, &reply);
+        audit::check_get_response(fleet, Invariant::SingleWritableCell, &path, expected, &reply);
     }
 }

@@ -40,7 +40,7 @@ impl Feature for Outages {
         ]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         if name == "jump" {
             fleet.record_fault(name, None, "all machines pause".into());
@@ -63,19 +63,20 @@ impl Feature for Outages {
             .await;
         }
 
-        let cell = fleet.target_cell(step).await;
+        let cell = fleet.pick_affected_cell(step).await;
         let layout = fleet.layout;
         let region_cells =
             fleet.provisioner.cells().into_iter().filter(|other| region_index(*other) == region_index(cell));
-        let shared_hosts = WORKER_HOSTS[region_index(cell)].into_iter().chain([ROUTER_HOSTS[region_index(cell)]]);
-        let whole_region = region_cells.flat_map(|cell| layout.initial_nodes(cell)).chain(shared_hosts).collect();
+        let workers_and_router = WORKER_HOSTS[region_index(cell)].into_iter().chain([ROUTER_HOSTS[region_index(cell)]]);
+        let whole_region =
+            region_cells.flat_map(|cell| layout.initial_node_hosts(cell)).chain(workers_and_router).collect();
         let duration_ms = step.pick("duration", &[100, 500, 2_000, 2_000, 6_000, HEALTH_DETECTION_MS]);
-        let (scope, duration_ms) =
+        let (outage_scope, duration_ms) =
             if step.is_scripted() { (2, 6_000) } else { (step.pick("what", &[0, 0, 1, 2, 2, 3, 4, 5]), duration_ms) };
 
-        let (description, hosts): (String, Vec<HostId>) = match scope {
-            0 => (format!("cell c{cell}"), layout.initial_nodes(cell)),
-            1 => (format!("a node of c{cell}"), vec![step.pick("node", &layout.initial_nodes(cell))]),
+        let (description, hosts): (String, Vec<HostId>) = match outage_scope {
+            0 => (format!("cell c{cell}"), layout.initial_node_hosts(cell)),
+            1 => (format!("a node of c{cell}"), vec![step.pick("node", &layout.initial_node_hosts(cell))]),
             2 => (format!("the region of c{cell}"), whole_region),
             3 => ("the control plane".into(), layout.control_plane_hosts()),
             4 => ("a node of the control plane".into(), vec![step.pick("node", &layout.control_plane_hosts())]),
@@ -124,17 +125,17 @@ pub async fn run_with_outage(
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Failure {
+struct InjectedFailure {
     /// The failure applies to requests whose method and URI contain this text.
     request_pattern: &'static str,
     /// Without a status, the request never gets a response.
     status: Option<u16>,
-    is_executed: bool,
+    is_executed_anyway: bool,
 }
 
-/// Injects failures into an external service.
+/// Injects failures into an external service. Each active failure is stored with an id by which it is later removed.
 #[derive(Clone, Default)]
-pub struct ServiceFaults(Arc<Mutex<Vec<(u64, Failure)>>>);
+pub struct ServiceFaults(Arc<Mutex<Vec<(u64, InjectedFailure)>>>);
 
 impl ServiceFaults {
     pub async fn serve(&self, fleet: &Fleet, port: u16, routes: Router) {
@@ -147,8 +148,8 @@ impl ServiceFaults {
 
     pub async fn fail_requests(&self, fleet: &Fleet, step: Step, request_pattern: &'static str, duration_ms: u64) {
         let status = step.pick("status", &[Some(403), Some(409), Some(500), Some(503), None]);
-        let is_executed = matches!(status, None | Some(500)) && step.one_in("executed", 2);
-        let failure = Failure { request_pattern, status, is_executed };
+        let is_executed_anyway = matches!(status, None | Some(500)) && step.one_in("executed", 2);
+        let failure = InjectedFailure { request_pattern, status, is_executed_anyway };
         fleet.record_fault(step.action.name, None, format!("{failure:?} for {duration_ms} ms"));
         self.0.lock().push((step.start_ms, failure));
         fleet.sleep_ms(duration_ms).await;
@@ -156,18 +157,22 @@ impl ServiceFaults {
     }
 
     /// Leaves the matching requests without a response until `during_outage` has finished.
-    pub async fn hang(&self, request_pattern: &'static str, during_outage: impl Future<Output = ()>) {
-        self.0.lock().push((u64::MAX, Failure { request_pattern, status: None, is_executed: false }));
+    pub async fn hang_requests(&self, request_pattern: &'static str, during_outage: impl Future<Output = ()>) {
+        self.0.lock().push((u64::MAX, InjectedFailure { request_pattern, status: None, is_executed_anyway: false }));
         during_outage.await;
         self.0.lock().retain(|(failure_id, _)| *failure_id != u64::MAX);
     }
 
     async fn intercept(self, request: Request, next: Next) -> Response {
-        let line = format!("{} {}", request.method(), request.uri());
-        let failure =
-            self.0.lock().iter().map(|(_, failure)| *failure).find(|failure| line.contains(failure.request_pattern));
-        let Some(Failure { status, is_executed, .. }) = failure else { return next.run(request).await };
-        if is_executed {
+        let request_line = format!("{} {}", request.method(), request.uri());
+        let failure = self
+            .0
+            .lock()
+            .iter()
+            .map(|(_, failure)| *failure)
+            .find(|failure| request_line.contains(failure.request_pattern));
+        let Some(InjectedFailure { status, is_executed_anyway, .. }) = failure else { return next.run(request).await };
+        if is_executed_anyway {
             next.run(request).await;
         }
 

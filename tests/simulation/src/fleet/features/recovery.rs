@@ -30,8 +30,9 @@ use std::{
 enum RecoverySource {
     Cells,
     Snapshot(String),
-    /// The disk of each node, and a copy of its files.
-    Volumes(Vec<(MemoryDisk, PathBuf)>),
+    /// For each control-plane node, an earlier copy of its simulated disk, and the path of a copy of its data
+    /// directory.
+    DiskCopies(Vec<(MemoryDisk, PathBuf)>),
 }
 
 #[derive(Default)]
@@ -65,9 +66,9 @@ fn replace_data(world: &mut SimulatedWorld, nodes: &[HostId], source: &RecoveryS
         *control_plane_disk(world, id) = MemoryDisk::default();
 
         let mode = match source {
-            RecoverySource::Volumes(volumes) => {
-                *control_plane_disk(world, id) = volumes[index].0.snapshot();
-                copy_files(&volumes[index].1, &dir)?;
+            RecoverySource::DiskCopies(disk_copies) => {
+                *control_plane_disk(world, id) = disk_copies[index].0.deep_clone();
+                copy_files(&disk_copies[index].1, &dir)?;
                 continue;
             }
             _ if index > 0 => BootstrapMode::Join,
@@ -84,7 +85,7 @@ fn replace_data(world: &mut SimulatedWorld, nodes: &[HostId], source: &RecoveryS
 }
 
 impl Recoveries {
-    async fn snapshot(&self, fleet: &Fleet) {
+    async fn take_snapshots(&self, fleet: &Fleet) {
         let name = format!("directory-{}", fleet.history().events.len());
         let nodes = fleet.layout.control_plane_hosts();
         let file = format!("{name}.copy");
@@ -92,21 +93,23 @@ impl Recoveries {
             return;
         }
 
-        fleet.require(fsync::is_entry_durable(&file), Invariant::Truthful, || format!("a power cut would lose {file}"));
-        let volumes = fleet.world.submit_and_wait(move |world| {
-            let volume = |id| {
-                let files = PathBuf::from(format!("{name}/{id}"));
-                copy_files(&data_dir(id), &files).expect("a writable directory");
-                (control_plane_disk(world, id).snapshot(), files)
+        fleet.require(fsync::is_entry_durable(&file), Invariant::CommandsReportAccurately, || {
+            format!("a power cut would lose {file}")
+        });
+        let disk_copies = fleet.world.submit_and_wait(move |world| {
+            let copy_disk = |id| {
+                let copy_dir = PathBuf::from(format!("{name}/{id}"));
+                copy_files(&data_dir(id), &copy_dir).expect("a writable directory");
+                (control_plane_disk(world, id).deep_clone(), copy_dir)
             };
-            nodes.into_iter().map(volume).collect()
+            nodes.into_iter().map(copy_disk).collect()
         });
 
-        let volumes = RecoverySource::Volumes(volumes.await);
+        let disk_copies = RecoverySource::DiskCopies(disk_copies.await);
         self.sources.borrow_mut().extend([
             RecoverySource::Snapshot(file.clone()),
             RecoverySource::Snapshot(file),
-            volumes,
+            disk_copies,
         ]);
     }
 }
@@ -115,42 +118,44 @@ impl Recoveries {
 /// it permanently lost).
 fn check_no_lost_cell_skipped(fleet: &Fleet, event_index: usize, is_explicit_recovery: bool) {
     let history = fleet.history();
-    let is_excused = exemptions::may_skip_lost_cell(&history, is_explicit_recovery);
+    let may_skip_lost_cell = exemptions::may_skip_lost_cell(&history, is_explicit_recovery);
     for (cell, _) in
         history.lost_cells.iter().filter(|(_, lost_at)| **lost_at <= history.events[event_index].started_at)
     {
-        fleet.require(is_excused, Invariant::Truthful, || format!("the recovery has finished without cell c{cell}"));
+        fleet.require(may_skip_lost_cell, Invariant::CommandsReportAccurately, || {
+            format!("the recovery has finished without cell c{cell}")
+        });
     }
 }
 
 async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
     let event_index = fleet.begin_event("recover", None, String::new());
     let nodes = fleet.layout.control_plane_hosts();
-    let is_explicit_recovery = !matches!(source, RecoverySource::Volumes(_));
-    let replacement = async {
+    let is_explicit_recovery = !matches!(source, RecoverySource::DiskCopies(_));
+    let replace_directory_data = async {
         fleet.log(match &source {
             RecoverySource::Cells => "bulkhead control-plane recover --from-cells".into(),
             RecoverySource::Snapshot(file) => format!("bulkhead control-plane recover {file}"),
-            RecoverySource::Volumes(volumes) => {
-                format!("# the disks of the control plane go back to {}", volumes[0].1.display())
+            RecoverySource::DiskCopies(disk_copies) => {
+                format!("# the disks of the control plane go back to {}", disk_copies[0].1.display())
             }
         });
 
         let nodes = nodes.clone();
         fleet.world.submit(move |world| replace_data(world, &nodes, &source).expect("a writable directory"));
-        let cells = fleet.world.submit_and_wait(|world| Inventory::from_cells(world, |_| true)).await;
-        fleet.history_mut().inventories_at_recovery.push((fleet.now_ms(), cells));
+        let inventory = fleet.world.submit_and_wait(|world| Inventory::from_cells(world, |_| true)).await;
+        fleet.history_mut().inventories_at_recovery.push((fleet.now_ms(), inventory));
         fleet.sleep_ms(1_000).await;
         fleet.run_cli("health").await;
     };
 
-    run_with_outage(fleet, "the control plane", nodes.clone(), Some(CrashKind::Kill), replacement).await;
+    run_with_outage(fleet, "the control plane", nodes.clone(), Some(CrashKind::Kill), replace_directory_data).await;
     for _ in 0..4 {
         fleet.sleep_ms(1_000).await;
         match fleet.query_cli::<RecoveryStatus>("control-plane recovery").await {
             Ok(recovery) if recovery.is_complete => {
                 check_no_lost_cell_skipped(fleet, event_index, is_explicit_recovery);
-                return fleet.end_event(event_index, Outcome::Done);
+                return fleet.end_event(event_index, Outcome::Succeeded);
             }
             Ok(recovery) if !recovery.publishes_routes && !recovery.unresponsive_cells.is_empty() && forces_finish => {
                 fleet.run_cli_and_record("finish", None, "control-plane recovery --finish".into()).await;
@@ -163,7 +168,7 @@ async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
 /// Takes a snapshot now. Returns a function that loses the directory and recovers it from that snapshot.
 pub async fn prepare_recovery(fleet: &Fleet) -> impl AsyncFnOnce() {
     let recoveries = Recoveries::default();
-    recoveries.snapshot(fleet).await;
+    recoveries.take_snapshots(fleet).await;
     let source = recoveries.sources.take().into_iter().next().expect("a snapshot");
     async move || recover(fleet, source, false).await
 }
@@ -175,19 +180,19 @@ impl Feature for Recoveries {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        self.snapshot(fleet).await;
+        self.take_snapshots(fleet).await;
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &["add-standby create-bucket 2000 lose-cell 50 recover", "move 800 add-standby 1500 lose-cell 50 recover"]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         if step.action.name == "snapshot" {
-            return self.snapshot(fleet).await;
+            return self.take_snapshots(fleet).await;
         }
 
-        let cell = fleet.target_cell(step).await;
+        let cell = fleet.pick_affected_cell(step).await;
         let source = if step.one_in("from cells", 4) {
             RecoverySource::Cells
         } else {
@@ -201,7 +206,7 @@ impl Feature for Recoveries {
             return run_with_outage(
                 fleet,
                 &format!("cell c{cell}"),
-                fleet.layout.initial_nodes(cell),
+                fleet.layout.initial_node_hosts(cell),
                 Some(CrashKind::Kill),
                 recovery,
             )
@@ -209,32 +214,33 @@ impl Feature for Recoveries {
         }
 
         if step.one_in("cell lost", 4) {
-            cells::destroy_cell(fleet, cell);
+            cells::destroy_cell_if_allowed(fleet, cell);
         }
         recovery.await;
     }
 
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let recovery: RecoveryStatus = fleet.query_cli("control-plane recovery").await?;
         if recovery.is_complete { Ok(()) } else { Err(format!("the recovery waits for {:?}", recovery.blockers)) }
     }
 
     /// Checks that the routing version increases across a recovery, so that a router that missed the recovery does not
     /// mistake the new table for one that it already has.
-    async fn tear_down(&self, fleet: &Fleet) {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         if fleet.seed % 16 != 7 || fleet.provisioner.cells() != [1, 2, 3, 4] {
             return;
         }
 
-        let table = async || admin_get::<RoutingTable>(fleet.layout.control_plane_hosts()[0], "/v1/routing").await;
+        let fetch_routing_table =
+            async || admin_get::<RoutingTable>(fleet.layout.control_plane_hosts()[0], "/v1/routing").await;
         let oldest_source = self.sources.borrow()[0].clone();
         let recovery = async {
-            let version_before = fleet.eventually(table).await.expect("the fleet has settled").version;
+            let version_before = fleet.eventually(fetch_routing_table).await.expect("the fleet has settled").version;
             recover(fleet, oldest_source, false).await;
-            let version_after = fleet.eventually(table).await.map(|table| table.version);
+            let version_after = fleet.eventually(fetch_routing_table).await.map(|table| table.version);
             fleet.require(
                 version_after.as_ref().is_ok_and(|version_after| *version_after > version_before),
-                Invariant::Settles,
+                Invariant::OperationsFinish,
                 || format!("routing version {version_after:?} follows {version_before}"),
             );
         };

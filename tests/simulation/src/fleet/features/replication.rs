@@ -1,7 +1,7 @@
 //! Bucket replication in the fleet simulation: tenants replicate their versioned bucket to the other account. No
 //! version may stay pending, and a completed one must exist at its destination.
 
-use super::{Action, Actor, Feature, Invariant, VersionOutcome, accounts, objects};
+use super::{Action, Actor, Feature, Invariant, VersionExpectation, accounts, objects};
 use crate::fleet::{
     audit,
     history::ObjectWrite,
@@ -23,7 +23,7 @@ fn iam_request(action: &str, parameter: &str, value: &str) -> Request {
     Request::for_query_action("iam", action, &[("RoleName", "replication"), (parameter, value)])
 }
 
-async fn has_status(fleet: &Fleet, write: &ObjectWrite, status: &str) -> bool {
+async fn has_replication_status(fleet: &Fleet, write: &ObjectWrite, status: &str) -> bool {
     let reply = fleet.send(write.account, Request::for_version("HEAD", write, None)).await;
     reply.header("x-amz-replication-status") == Some(status)
 }
@@ -32,7 +32,8 @@ async fn has_status(fleet: &Fleet, write: &ObjectWrite, status: &str) -> bool {
 async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<ObjectWrite> {
     let mut matching = Vec::new();
     for account in 0..ACCOUNT_COUNT {
-        let Some(enabled_at) = fleet.history().events_of(account, &["replicate"]).map(|event| event.started_at).min()
+        let Some(enabled_at) =
+            fleet.history().events_of_kinds(account, &["replicate"]).map(|event| event.started_at).min()
         else {
             continue;
         };
@@ -42,10 +43,11 @@ async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<ObjectWrite> {
             write.version_id.is_some() && fleet.history().events[write.event_index].ended_at >= enabled_at
         });
 
-        for write in
-            writes.into_iter().filter(|write| audit::version_outcome(fleet, write) != VersionOutcome::MayBeDestroyed)
+        for write in writes
+            .into_iter()
+            .filter(|write| audit::version_expectation(fleet, write) != VersionExpectation::MayBeDestroyed)
         {
-            matching.extend(has_status(fleet, &write, status).await.then_some(write));
+            matching.extend(has_replication_status(fleet, &write, status).await.then_some(write));
         }
     }
 
@@ -58,11 +60,11 @@ impl Feature for Replication {
         vec![Actor::Tenant.action("replicate", 1).mark_prerequisite()]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
-        let source = step.account;
-        let destination = 1 - step.account;
-        let id = fleet.account_id(source);
-        let replica_bucket = format!("replicas-{destination}");
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
+        let source_account = step.account;
+        let destination_account = 1 - step.account;
+        let id = fleet.account_id(source_account);
+        let replica_bucket = format!("replicas-{destination_account}");
         let policy = format!(
             r#"{{"Version": "2012-10-17", "Statement": [{{"Effect": "Allow", "Principal": {{"AWS": "{id}"}},
                 "Action": "s3:Replicate*", "Resource": "arn:aws:s3:::{replica_bucket}/*"}}]}}"#
@@ -74,34 +76,38 @@ impl Feature for Replication {
              <Destination><Bucket>arn:aws:s3:::{replica_bucket}</Bucket></Destination></Rule></ReplicationConfiguration>"
         );
 
-        fleet.send(destination, objects::create_bucket_request(&replica_bucket)).await;
-        fleet.send(destination, Request::new("PUT", format!("{replica_bucket}?policy=")).body(policy)).await;
-        fleet.send(source, iam_request("CreateRole", "AssumeRolePolicyDocument", TRUST_POLICY)).await;
+        fleet.send(destination_account, objects::create_bucket_request(&replica_bucket)).await;
+        fleet.send(destination_account, Request::new("PUT", format!("{replica_bucket}?policy=")).body(policy)).await;
+        fleet.send(source_account, iam_request("CreateRole", "AssumeRolePolicyDocument", TRUST_POLICY)).await;
         fleet
-            .send(source, iam_request("AttachRolePolicy", "PolicyArn", "arn:aws:iam::aws:policy/AmazonS3FullAccess"))
+            .send(
+                source_account,
+                iam_request("AttachRolePolicy", "PolicyArn", "arn:aws:iam::aws:policy/AmazonS3FullAccess"),
+            )
             .await;
 
-        let request = Request::new("PUT", format!("{}?replication=", objects::versioned_bucket(source))).body(rule);
-        fleet.send_and_record("replicate", source, format!("to {replica_bucket}"), request).await;
+        let request =
+            Request::new("PUT", format!("{}?replication=", objects::versioned_bucket(source_account))).body(rule);
+        fleet.send_and_record("replicate", source_account, format!("to {replica_bucket}"), request).await;
     }
 
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let Some(write) = versions_with_status(fleet, "PENDING").await.into_iter().next() else { return Ok(()) };
 
         // Replication waits while the ACLs or tags of a bucket's objects are paused after a failover or restore.
         // Confirm them, as the operator would.
         let id = fleet.account_id(write.account);
-        let timers = fleet.query_cli::<Vec<PausedActions>>(&format!("account timers {id}")).await?;
-        if timers.iter().any(|timers| !timers.paused_object_access.is_empty()) {
+        let paused_actions = fleet.query_cli::<Vec<PausedActions>>(&format!("account timers {id}")).await?;
+        if paused_actions.iter().any(|paused_actions| !paused_actions.paused_object_access.is_empty()) {
             oracle::check_risk_reported(fleet, format!("paused rules of account {id}")).await;
             let confirm_command = format!("account timers {id} --confirm --object-access --yes");
             fleet.run_cli_and_record("confirm-object-access", write.account, confirm_command).await;
         }
 
-        Err(format!("{} is not replicated", write.event_subject()))
+        Err(format!("{} is not replicated", write.label()))
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         for account in
             BTreeSet::from_iter(versions_with_status(fleet, "FAILED").await.iter().map(|write| write.account))
         {
@@ -109,23 +115,25 @@ impl Feature for Replication {
         }
 
         for write in versions_with_status(fleet, "COMPLETED").await {
-            let destination = 1 - write.account;
-            if fleet.history().missing_accounts.contains(&destination)
-                || accounts::may_be_purged(&fleet.history(), destination, fleet.now_ms())
+            let destination_account = 1 - write.account;
+            if fleet.history().missing_accounts.contains(&destination_account)
+                || accounts::may_be_purged(&fleet.history(), destination_account, fleet.now_ms())
             {
                 continue;
             }
 
-            let replica = ObjectWrite { bucket: format!("replicas-{destination}"), ..write.clone() };
+            let replica = ObjectWrite { bucket: format!("replicas-{destination_account}"), ..write.clone() };
             let check_replica = async || {
-                let reply = fleet.send_with_retries(destination, Request::for_version("GET", &replica, None)).await;
-                let is_correct = reply.body == replica.body() || !has_status(fleet, &write, "COMPLETED").await;
+                let reply =
+                    fleet.send_with_retries(destination_account, Request::for_version("GET", &replica, None)).await;
+                let is_correct =
+                    reply.body == replica.body() || !has_replication_status(fleet, &write, "COMPLETED").await;
                 if is_correct { Ok(()) } else { Err(reply.to_string()) }
             };
 
             let result = fleet.eventually(check_replica).await;
             fleet.increment_counter("replicas".into());
-            fleet.require(result.is_ok(), Invariant::Readable, || format!("{}: {result:?}", replica.event_subject()));
+            fleet.require(result.is_ok(), Invariant::WritesReadable, || format!("{}: {result:?}", replica.label()));
         }
     }
 }

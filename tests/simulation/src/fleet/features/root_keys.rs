@@ -26,19 +26,19 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
-const PORT: u16 = 5_000;
+const VAULT_PORT: u16 = 5_000;
 
 /// For each cell, the range of key versions that can decrypt. The last version is used to encrypt.
-type Versions = Arc<Mutex<BTreeMap<CellNumber, RangeInclusive<u32>>>>;
+type KeyVersions = Arc<Mutex<BTreeMap<CellNumber, RangeInclusive<u32>>>>;
 
 #[derive(Default)]
 pub struct RootKeys {
-    versions: Versions,
+    versions: KeyVersions,
     fault_injector: ServiceFaults,
 }
 
-async fn handle_transit_request(
-    State(versions_by_cell): State<Versions>,
+async fn handle_vault_transit_request(
+    State(versions_by_cell): State<KeyVersions>,
     Path((_, key)): Path<(String, String)>,
     Json(request): Json<Value>,
 ) -> Result<String, StatusCode> {
@@ -57,7 +57,7 @@ impl RootKeys {
     fn rotate(&self, cell: CellNumber) -> u32 {
         let vault = format!(
             "address = 'http://{}', key = 'c{cell}', token_file = 'machine.token'",
-            host_address(PORT, CLIENT_HOST)
+            host_address(VAULT_PORT, CLIENT_HOST)
         );
         write_file(&format!("root-keys-{cell}.toml"), &format!("[[key]]\nvault = {{ {vault} }}\n"));
 
@@ -78,25 +78,25 @@ impl Feature for RootKeys {
 
     async fn set_up(&self, fleet: &Fleet) {
         let routes = Router::new()
-            .route("/v1/transit/{action}/{key}", post(handle_transit_request))
+            .route("/v1/transit/{action}/{key}", post(handle_vault_transit_request))
             .route("/v1/auth/token/renew-self", post(async || r#"{"auth": {"lease_duration": 3600}}"#));
-        self.fault_injector.serve(fleet, PORT, routes.with_state(Arc::clone(&self.versions))).await;
+        self.fault_injector.serve(fleet, VAULT_PORT, routes.with_state(Arc::clone(&self.versions))).await;
         for cell in (1..=4).filter(|_| fleet.seed.is_multiple_of(3)) {
             self.rotate(cell);
         }
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         if step.action.actor == Actor::Fault {
             let started_at = fleet.now_ms();
             let uses_vault = fleet.seed.is_multiple_of(3);
-            // A long failure lasts three detection periods, because several requests may have to time out before
-            // `health` reports it.
+            // A long failure lasts three times `HEALTH_DETECTION_MS`, because several requests may have to time out
+            // before `health` reports it.
             let duration_ms = if uses_vault && step.one_in("long", 2) { 3 * HEALTH_DETECTION_MS } else { 4_000 };
 
             let health_check = async {
                 fleet.sleep_ms(duration_ms).await;
-                let is_observed = || {
+                let is_free_of_other_faults = || {
                     !fleet.history().has_event_since(
                         started_at - HEALTH_DETECTION_MS,
                         0,
@@ -105,7 +105,9 @@ impl Feature for RootKeys {
                 };
 
                 fleet
-                    .expect_health_warning("root-key-unusable", || duration_ms > HEALTH_DETECTION_MS && is_observed())
+                    .expect_health_warning("root-key-unusable", || {
+                        duration_ms > HEALTH_DETECTION_MS && is_free_of_other_faults()
+                    })
                     .await;
             };
 
@@ -113,7 +115,7 @@ impl Feature for RootKeys {
             return;
         }
 
-        let cell = fleet.target_cell(step).await;
+        let cell = fleet.pick_affected_cell(step).await;
         let event_index = fleet.begin_event(step.action.name, None, format!("c{cell}"));
         let version = self.rotate(cell);
         fleet.log(format!("vault write -f transit/keys/c{cell}/rotate"));
@@ -127,14 +129,14 @@ impl Feature for RootKeys {
             {
                 fleet.log(format!("vault write transit/keys/c{cell}/config min_decryption_version={version}"));
                 self.versions.lock().entry(cell).and_modify(|range| *range = version..=*range.end());
-                fleet.end_event(event_index, Outcome::Done);
+                fleet.end_event(event_index, Outcome::Succeeded);
 
                 // Restart the cell, because nodes cache unwrapped keys in memory, which would hide a key that was not
                 // rewrapped.
                 return run_with_outage(
                     fleet,
                     &format!("cell c{cell}"),
-                    fleet.layout.initial_nodes(cell),
+                    fleet.layout.initial_node_hosts(cell),
                     Some(CrashKind::Kill),
                     async {},
                 )

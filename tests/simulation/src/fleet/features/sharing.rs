@@ -11,7 +11,7 @@ use crate::{
         tenant::{Request, xml_elements},
     },
     pieces::{self, PIECE_BYTES},
-    sharing::duplicated_blobs,
+    sharing::unexpected_duplicate_blobs,
 };
 use async_trait::async_trait;
 use bulkhead_api::Standby;
@@ -20,7 +20,7 @@ use bulkhead_cell_index::{
     copy::bucket_content_rows,
     format, keys,
     record::{BlobId, Object},
-    testing::{audit, sharing},
+    testing::{consistency, sharing},
     unsent,
 };
 use bulkhead_model::{
@@ -34,21 +34,22 @@ use bulkhead_pieces::{
 use bulkhead_raft_store::StateReader;
 use std::{cell::RefCell, collections::BTreeMap};
 
-const SHARED_INLINE_BODIES: &str = "shared inline bodies";
-const SHARED_PACKS: &str = "shared packs";
-const TRANSFERRED_SHARED_BLOBS: &str = "shared blobs from another cell";
-const PACK_REWRITING_NODES: &str = "nodes that rewrote packs";
-const BATCH_COPIES: &str = "objects copied in batches";
-const EMPTIED_FLEETS: &str = "fleets emptied by their tenants";
+const SHARED_INLINE_BODIES_COUNTER: &str = "shared inline bodies";
+const SHARED_PACKS_COUNTER: &str = "shared packs";
+const TRANSFERRED_SHARED_BLOBS_COUNTER: &str = "shared blobs from another cell";
+const PACK_REWRITING_NODES_COUNTER: &str = "nodes that rewrote packs";
+const BATCH_COPIES_COUNTER: &str = "objects copied in batches";
+const EMPTIED_FLEETS_COUNTER: &str = "fleets emptied by their tenants";
 
 #[derive(Default)]
-pub struct Sharing {
-    /// The accounts that have performed one of the actions, and whether they have tried to enable deduplication.
-    active_accounts: RefCell<BTreeMap<usize, bool>>,
+pub struct DataSharing {
+    /// Has an entry for each account that has performed one of this feature's actions. The value is whether the account
+    /// has tried to enable deduplication.
+    tried_deduplication: RefCell<BTreeMap<usize, bool>>,
 }
 
 #[async_trait(?Send)]
-impl Feature for Sharing {
+impl Feature for DataSharing {
     fn actions(&self) -> Vec<Action> {
         vec![
             Actor::Tenant.action("put-overlapping", 4).mark_prerequisite(),
@@ -57,7 +58,7 @@ impl Feature for Sharing {
         ]
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &[
             "put-overlapping replicate 400 copy copy-range 300 move 1500 copy delete 1000 rewind",
             "put-overlapping backup 1500 copy copy-range 300 backup 1500 lose-cell 100 write-off 2000",
@@ -65,27 +66,27 @@ impl Feature for Sharing {
         ]
     }
 
-    fn required_counts(&self) -> &'static [&'static str] {
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
         &[
-            SHARED_INLINE_BODIES,
-            SHARED_PACKS,
-            TRANSFERRED_SHARED_BLOBS,
-            PACK_REWRITING_NODES,
-            BATCH_COPIES,
-            EMPTIED_FLEETS,
+            SHARED_INLINE_BODIES_COUNTER,
+            SHARED_PACKS_COUNTER,
+            TRANSFERRED_SHARED_BLOBS_COUNTER,
+            PACK_REWRITING_NODES_COUNTER,
+            BATCH_COPIES_COUNTER,
+            EMPTIED_FLEETS_COUNTER,
         ]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
-        let is_enabled = *self.active_accounts.borrow_mut().entry(step.account).or_default();
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
+        let has_tried_deduplication = *self.tried_deduplication.borrow_mut().entry(step.account).or_default();
         match step.action.name {
-            "copy" if step.one_in("archive", 3) => archive(fleet, step).await,
+            "copy" if step.one_in("archive", 3) => put_and_copy_in_batches(fleet, step).await,
             "copy" => copy(fleet, step).await,
             "copy-range" => copy_range(fleet, step).await,
             _ => {
-                if !is_enabled {
-                    self.active_accounts.borrow_mut().insert(step.account, true);
-                    deduplicate(fleet, step).await;
+                if !has_tried_deduplication {
+                    self.tried_deduplication.borrow_mut().insert(step.account, true);
+                    enable_deduplication(fleet, step).await;
                 }
 
                 // The second body is a prefix of the first. In an unversioned bucket it overwrites the first, and so
@@ -96,26 +97,26 @@ impl Feature for Sharing {
             }
         }
 
-        self.check(fleet).await;
+        self.check_invariants(fleet).await;
     }
 
     /// Checks the reference counts, and that no shared data is stored twice. In runs without these actions the check
     /// takes no simulated time, so that saved simulation runs replay unchanged.
-    async fn check(&self, fleet: &Fleet) {
-        if self.active_accounts.borrow().is_empty() {
+    async fn check_invariants(&self, fleet: &Fleet) {
+        if self.tried_deduplication.borrow().is_empty() {
             return;
         }
 
         for (host, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
             let view = replica.local_view();
-            audit::check_references(&view);
+            consistency::check_references(&view);
             for account in
                 (0..ACCOUNT_COUNT).filter(|account| !exemptions::may_have_duplicate_blobs(&fleet.history(), *account))
             {
                 let id = fleet.account_id(account);
-                let mut duplicates = duplicated_blobs(&view, fleet.account_id(account));
-                duplicates.retain(|origin| !is_unsent(&view, id, *origin));
-                fleet.require(duplicates.is_empty(), Invariant::Space, || {
+                let mut duplicates = unexpected_duplicate_blobs(&view, fleet.account_id(account));
+                duplicates.retain(|origin_blob_id| !belongs_to_unsent_write(&view, id, *origin_blob_id));
+                fleet.require(duplicates.is_empty(), Invariant::SharedDataStoredOnce, || {
                     let mut copies = sharing::shared_blobs(&view);
                     copies.retain(|_, copy| duplicates.contains(&copy.origin_blob_id));
                     format!("{id} has grown on host {host}: {duplicates:?}, stored as {copies:?}")
@@ -126,13 +127,13 @@ impl Feature for Sharing {
                 .iter()
                 .filter(|(_, shared_blob)| shared_blob.ref_counts_by_bucket.values().sum::<u64>() > 1)
             {
-                let counts = [
-                    (SHARED_INLINE_BODIES, shared_blob.chunk_bytes == 0),
-                    (SHARED_PACKS, shared_blob.piece_count > 0),
-                    (TRANSFERRED_SHARED_BLOBS, shared_blob.origin_blob_id != *blob),
+                let counter_conditions = [
+                    (SHARED_INLINE_BODIES_COUNTER, shared_blob.chunk_bytes == 0),
+                    (SHARED_PACKS_COUNTER, shared_blob.piece_count > 0),
+                    (TRANSFERRED_SHARED_BLOBS_COUNTER, shared_blob.origin_blob_id != *blob),
                 ];
 
-                counts
+                counter_conditions
                     .into_iter()
                     .filter(|(_, applies)| *applies)
                     .for_each(|(name, _)| fleet.increment_counter(name.into()));
@@ -142,14 +143,14 @@ impl Feature for Sharing {
 
     /// Makes the tenants delete everything, and checks that all space, including in the standbys, is freed once the
     /// undo logs have expired.
-    async fn tear_down(&self, fleet: &Fleet) {
-        if self.active_accounts.borrow().is_empty() {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
+        if self.tried_deduplication.borrow().is_empty() {
             return;
         }
 
-        count_rewrites(fleet).await;
-        let has_holds = (0..ACCOUNT_COUNT).any(|account| fleet.history().has_event_since(0, account, &["hold"]));
-        if fleet.seed % 8 != 1 || has_holds || exemptions::may_have_leftover_rollout_object(&fleet.history()) {
+        count_pack_rewrites(fleet).await;
+        let has_legal_holds = (0..ACCOUNT_COUNT).any(|account| fleet.history().has_event_since(0, account, &["hold"]));
+        if fleet.seed % 8 != 1 || has_legal_holds || exemptions::may_have_leftover_rollout_object(&fleet.history()) {
             return;
         }
 
@@ -171,7 +172,7 @@ impl Feature for Sharing {
                 let view = replica.local_view();
                 // Once no blobs remain, this recount also verifies that no sharing records, savings counters or
                 // deduplication index entries remain.
-                audit::check_references(&view);
+                consistency::check_references(&view);
                 for family in [keys::blobs::FAMILY, keys::inline::FAMILY] {
                     let mut cursor = view.cursor(family);
                     cursor.seek(&[]).expect("an in-memory index cannot fail");
@@ -205,47 +206,50 @@ impl Feature for Sharing {
                 .await;
         }
 
-        let result = index_check.and(leaks::await_empty(fleet).await);
-        fleet.increment_counter(EMPTIED_FLEETS.into());
-        fleet.require(result.is_ok(), Invariant::Space, || format!("all objects are deleted, but {result:?}"));
+        let result = index_check.and(leaks::wait_until_no_chunks(fleet).await);
+        fleet.increment_counter(EMPTIED_FLEETS_COUNTER.into());
+        fleet.require(result.is_ok(), Invariant::SharedDataStoredOnce, || {
+            format!("all objects are deleted, but {result:?}")
+        });
     }
 }
 
 async fn expire_unsent_writes(fleet: &Fleet, account: usize) {
     let id = fleet.account_id(account);
-    for timers in fleet.query_cli_with_retries::<Vec<PausedActions>>(&format!("account timers {id}")).await {
-        for paused in timers.paused_rules.iter().filter(|paused| unsent::is_hidden_bucket(&paused.bucket)) {
-            let line = format!("account timers {id} --confirm --bucket {} --yes", paused.bucket);
-            fleet.run_cli_and_record("confirm-rules", account, line).await;
+    for paused_actions in fleet.query_cli_with_retries::<Vec<PausedActions>>(&format!("account timers {id}")).await {
+        for paused in paused_actions.paused_rules.iter().filter(|paused| unsent::is_hidden_bucket(&paused.bucket)) {
+            let command_line = format!("account timers {id} --confirm --bucket {} --yes", paused.bucket);
+            fleet.run_cli_and_record("confirm-rules", account, command_line).await;
         }
     }
 }
 
-/// Whether a blob with this origin belongs to an unsent write, that is, a write that was saved after a failover because
-/// it had not reached the standby.
-fn is_unsent(view: &dyn StateReader, account: AccountId, origin: BlobId) -> bool {
+/// Whether a blob belongs to an unsent write that was saved after a failover. `origin_blob_id` is the blob's id in the
+/// cell that first wrote it.
+fn belongs_to_unsent_write(view: &dyn StateReader, account: AccountId, origin_blob_id: BlobId) -> bool {
     let Some(bucket) = unsent::hidden_bucket(view, account).expect("an in-memory index cannot fail") else {
         return false;
     };
     let rows = bucket_content_rows(view, bucket.id, None, usize::MAX).expect("an in-memory index cannot fail");
     rows.into_iter().filter_map(|row| row.value).any(|value| {
         let Object { encryption, .. } = format::decode(&value).expect("the hidden bucket has only objects");
-        encryption
-            .is_some_and(|encryption| encryption.origin_blob_ids.into_values().any(|blob_origin| blob_origin == origin))
+        encryption.is_some_and(|encryption| {
+            encryption.origin_blob_ids.into_values().any(|blob_origin| blob_origin == origin_blob_id)
+        })
     })
 }
 
-async fn count_rewrites(fleet: &Fleet) {
-    for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_nodes(cell)) {
+async fn count_pack_rewrites(fleet: &Fleet) {
+    for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_node_hosts(cell)) {
         let status = leaks::admin_get::<NodeJobs>(node, "/admin/v1/jobs").await;
         let mut jobs = status.iter().flat_map(|status| &status.jobs);
         if jobs.any(|job| job.job == "packs" && job.progress.get("rewritten") > Some(&0)) {
-            fleet.increment_counter(PACK_REWRITING_NODES.into());
+            fleet.increment_counter(PACK_REWRITING_NODES_COUNTER.into());
         }
     }
 }
 
-async fn deduplicate(fleet: &Fleet, step: Step) {
+async fn enable_deduplication(fleet: &Fleet, step: Step) {
     let account = step.account;
     for bucket in
         [objects::unversioned_bucket(account), objects::versioned_bucket(account), format!("replicas-{account}")]
@@ -258,23 +262,25 @@ async fn deduplicate(fleet: &Fleet, step: Step) {
     }
 }
 
-/// Returns a write of `piece_count` deduplication pieces plus a remainder. The remainder is larger than all other
-/// objects, so that `damage-chunk`, which finds chunks by length, does not mistake its pack for one of theirs.
+/// Returns a write of `piece_count` deduplication pieces plus a remainder. The remainder is larger than every other
+/// object. The `damage-chunk` fault finds chunks by their length, and could otherwise mistake this write's pack for
+/// another object's chunk.
 fn overlapping_write(fleet: &Fleet, step: Step, piece_count: usize) -> ObjectWrite {
     let write = objects::choose_write(fleet, step);
     let size = piece_count * PIECE_BYTES + 4_000 + write.size;
     ObjectWrite {
         size,
-        overlapping_body: Some(pieces::generate_body(step.pick("pieces", &Vec::from_iter(0..64)), size)),
+        body_with_shared_pieces: Some(pieces::generate_body(step.pick("pieces", &Vec::from_iter(0..64)), size)),
         ..write
     }
 }
 
 /// Returns a function that adds the headers with which a request copies exactly this write, or fails.
 async fn copy_source_headers(fleet: &Fleet, source: &ObjectWrite) -> Option<impl FnOnce(Request) -> Request + use<>> {
-    let head = fleet.send(source.account, Request::for_version("HEAD", source, None)).await;
-    let is_same = head.is_success() && head.header("content-length") == Some(source.size.to_string().as_str());
-    let etag = head.header("etag").filter(|_| is_same)?.to_owned();
+    let head_reply = fleet.send(source.account, Request::for_version("HEAD", source, None)).await;
+    let is_expected_version =
+        head_reply.is_success() && head_reply.header("content-length") == Some(source.size.to_string().as_str());
+    let etag = head_reply.header("etag").filter(|_| is_expected_version)?.to_owned();
     let version = source.version_id.as_ref().map(|version| format!("?versionId={version}"));
     let path = source.path() + &version.unwrap_or_default();
     Some(move |request: Request| request.header("x-amz-copy-source", path).header("x-amz-copy-source-if-match", etag))
@@ -285,10 +291,10 @@ async fn copy(fleet: &Fleet, step: Step) {
     let Some(add_copy_source) = copy_source_headers(fleet, &source).await else { return };
     let write = ObjectWrite {
         size: source.size,
-        overlapping_body: source.overlapping_body,
+        body_with_shared_pieces: source.body_with_shared_pieces,
         ..objects::choose_write(fleet, step)
     };
-    if fleet.history().writes.iter().all(|other| other.event_subject() != write.event_subject()) {
+    if fleet.history().writes.iter().all(|other| other.label() != write.label()) {
         let request = Request::new("PUT", write.path()).header("x-amz-storage-class", write.storage_class());
         objects::send_and_record_write(
             fleet,
@@ -301,7 +307,7 @@ async fn copy(fleet: &Fleet, step: Step) {
 
 /// Stores an object and copies it with the batch calls that `bulkhead archive` uses. These calls support no storage
 /// classes and return no version ids.
-async fn archive(fleet: &Fleet, step: Step) {
+async fn put_and_copy_in_batches(fleet: &Fleet, step: Step) {
     let bucket = objects::unversioned_bucket(step.account);
     let entry_point = objects::any_entry_point(fleet, step);
     let standard_write =
@@ -319,7 +325,7 @@ async fn archive(fleet: &Fleet, step: Step) {
 
     let batch = PutObjects { objects: vec![(source.key.into(), source.body())] };
     let mut put = post("put", frame::encode(&batch, Encoding::Plain));
-    put.parse_outcome = |body| etag(body).map_or(Outcome::Unknown, |_| Outcome::Done);
+    put.parse_outcome = |body| etag(body).map_or(Outcome::Unknown, |_| Outcome::Succeeded);
 
     let Some(etag) = etag(&objects::send_and_record_write(fleet, source.clone(), put).await.body) else { return };
     fleet.sleep_ms(step.pick("pause", &[0, 500, 2_000])).await;
@@ -327,17 +333,17 @@ async fn archive(fleet: &Fleet, step: Step) {
         source_prefix: source.key.into(),
         target_prefix: write.key.into(),
         names: vec![String::new()],
-        digest: etags_digest([etag]),
+        expected_etags_digest: etags_digest([etag]),
     };
 
     let mut copy = post("copy", frame::encode(&batch, Encoding::Plain));
     copy.parse_outcome = |body| match frame::decode(body).expect("a frame") {
-        CopyOutcome::AllCopied => Outcome::Done,
+        CopyOutcome::AllCopied => Outcome::Succeeded,
         CopyOutcome::NoneCopied(_) => Outcome::Rejected,
     };
 
     if objects::send_and_record_write(fleet, write, copy).await.is_success() {
-        fleet.increment_counter(BATCH_COPIES.into());
+        fleet.increment_counter(BATCH_COPIES_COUNTER.into());
     }
 }
 
@@ -353,9 +359,12 @@ async fn copy_range(fleet: &Fleet, step: Step) {
     let write = overlapping_write(fleet, step, 1);
     let first_byte = step.pick("offset", &[0, 777, 3 * PIECE_BYTES]);
     let last_byte = first_byte + write.size - 1;
-    let write = ObjectWrite { overlapping_body: Some(source.body().slice(first_byte..=last_byte)), ..write };
+    let write = ObjectWrite { body_with_shared_pieces: Some(source.body().slice(first_byte..=last_byte)), ..write };
     let range = format!("bytes={first_byte}-{last_byte}");
-    objects::upload(fleet, step, write, |part| add_copy_source(part).header("x-amz-copy-source-range", range)).await;
+    objects::multipart_upload(fleet, step, write, |part| {
+        add_copy_source(part).header("x-amz-copy-source-range", range)
+    })
+    .await;
     if step.one_in("deletes the source", 2) {
         fleet.send_and_record("delete", step.account, source.path(), Request::new("DELETE", source.path())).await;
     }
@@ -363,14 +372,14 @@ async fn copy_range(fleet: &Fleet, step: Step) {
 
 /// Deletes all versions and uploads of a bucket.
 async fn empty_bucket(fleet: &Fleet, account: usize, bucket: &str) {
-    for (list, entry, id, parameter) in
+    for (subresource, element_name, id_element, id_parameter) in
         [("versions", "Version", "VersionId", "versionId"), ("uploads", "Upload", "UploadId", "uploadId")]
     {
-        let listing = fleet.send_with_retries(account, Request::new("GET", format!("{bucket}?{list}="))).await;
-        for entry in xml_elements(listing.text(), entry) {
-            let [key, id] = ["Key", id].map(|name| xml_elements(entry, name).next().expect(name));
+        let listing = fleet.send_with_retries(account, Request::new("GET", format!("{bucket}?{subresource}="))).await;
+        for entry in xml_elements(listing.text(), element_name) {
+            let [key, id] = ["Key", id_element].map(|name| xml_elements(entry, name).next().expect(name));
             let reply = fleet
-                .send_with_retries(account, Request::new("DELETE", format!("{bucket}/{key}?{parameter}={id}")))
+                .send_with_retries(account, Request::new("DELETE", format!("{bucket}/{key}?{id_parameter}={id}")))
                 .await;
             fleet.log(format!("tenant {}: delete {bucket}/{key} {id}: {reply}", fleet.account_id(account)));
         }

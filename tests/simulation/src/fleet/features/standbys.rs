@@ -26,18 +26,18 @@ impl Feature for Standbys {
             Actor::Operator.action("add-standby", 5).mark_prerequisite(),
             Actor::Operator.action("remove-standby", 1),
             Actor::Operator.action("failover", 10),
-            Actor::Operator.action("merge", 2).mark_rewrites_objects(),
+            Actor::Operator.action("merge", 2).mark_changes_current_version(),
         ]
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &[
             "add-standby 1200 partition 50 put put put-locked 200 failover",
             "add-standby 1200 crash 50 failover 1200 purge 4800 restart",
         ]
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         let id = fleet.account_id(step.account);
@@ -57,7 +57,7 @@ impl Feature for Standbys {
         }
     }
 
-    async fn settle(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
         let standbys = fleet.query_cli::<Vec<Standby>>("account standby").await?;
         let mut result = Ok(());
         let kept_copies = fleet
@@ -72,7 +72,7 @@ impl Feature for Standbys {
             .map(|standby| (standby.account_id, standby.cell.clone(), standby.stalled_reason.clone()))
             .chain(kept_copies);
 
-        // The operator follows the advice in each copy's reported reason.
+        // The operator follows the advice in the status message of each standby and kept copy.
         for (id, cell, reason) in copies {
             let account = fleet.account_index(id);
             let reason = reason.unwrap_or_default();
@@ -114,7 +114,7 @@ impl Feature for Standbys {
     }
 
     /// Checks that during an outage `health` reports the standby that could take over.
-    async fn tear_down(&self, fleet: &Fleet) {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         let standbys: Vec<Standby> = fleet.query_cli_with_retries("account standby").await;
         let Some(current_cell) =
             standbys.into_iter().find_map(|standby| standby.serving_cell).filter(|_| fleet.seed % 16 == 5)
@@ -130,7 +130,7 @@ impl Feature for Standbys {
         run_with_outage(
             fleet,
             &format!("cell {current_cell}"),
-            fleet.layout.initial_nodes(cell_number(current_cell.as_str())),
+            fleet.layout.initial_node_hosts(cell_number(current_cell.as_str())),
             None,
             health_check,
         )
@@ -143,11 +143,11 @@ async fn add_standby(fleet: &Fleet, step: Step) {
     let id = fleet.account_id(step.account);
     // Cells 1 and 3 are in one region, and 2 and 4 in the other.
     let standby_cell = step.pick("to", &[2, 4]) - region_index(fleet.current_cell(account).await);
-    let line = format!("account standby add {id} --to c{standby_cell} {WAIT_OPTION}");
-    let mut command_result = fleet.run_cli_and_record("add-standby", account, line.clone()).await;
+    let command_line = format!("account standby add {id} --to c{standby_cell} {WAIT_OPTION}");
+    let mut command_result = fleet.run_cli_and_record("add-standby", account, command_line.clone()).await;
     if command_result.text.contains("account regions") {
         fleet.run_cli_and_record("regions", account, format!("account regions {id} east west")).await;
-        command_result = fleet.run_cli_and_record("add-standby", account, line).await;
+        command_result = fleet.run_cli_and_record("add-standby", account, command_line).await;
     }
 
     let mut is_in_sync = false;
@@ -158,11 +158,14 @@ async fn add_standby(fleet: &Fleet, step: Step) {
         .filter(|standby| standby.state == StandbyState::Following)
     {
         let cell = cell_number(standby.cell.as_str());
-        fleet.history_mut().copied_until.extend(standby.last_sync_point.map(|in_sync| ((account, cell), in_sync.at.0)));
+        fleet
+            .history_mut()
+            .copies_complete_until
+            .extend(standby.last_sync_point.map(|sync_point| ((account, cell), sync_point.at.0)));
         is_in_sync |= cell == standby_cell;
     }
 
-    fleet.require(is_in_sync || !command_result.is_success(), Invariant::Truthful, || {
+    fleet.require(is_in_sync || !command_result.is_success(), Invariant::CommandsReportAccurately, || {
         format!("no standby follows in c{standby_cell}: {}", command_result.text)
     });
 }
@@ -170,8 +173,13 @@ async fn add_standby(fleet: &Fleet, step: Step) {
 /// Fails an account over, and records a forced failover in the history. Returns whether the command succeeded.
 pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
     let event_index = fleet.history().events.len();
-    let copied_until = fleet.history().copied_until.clone();
-    fleet.history_mut().rollbacks.push(AccountRollback { event_index, account, target_cell: None, complete_until: 0 });
+    let copies_complete_until = fleet.history().copies_complete_until.clone();
+    fleet.history_mut().rollbacks.push(AccountRollback {
+        event_index,
+        account,
+        target_cell: None,
+        copy_complete_until: 0,
+    });
 
     let command_result = fleet
         .run_cli_and_record(
@@ -181,7 +189,7 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
         )
         .await;
 
-    let Ok([result]) = command_result.json::<[Value; 1]>() else { return false };
+    let Ok([failover_json]) = command_result.json::<[Value; 1]>() else { return false };
     if !command_result.is_success() {
         if reports_unknown_outcome(&command_result.text) {
             return false;
@@ -191,10 +199,10 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
 
     let rollbacks = &mut fleet.history_mut().rollbacks;
     rollbacks.retain(|rollback| rollback.event_index != event_index);
-    if result["is_forced"] == true {
-        let to = result["to"].as_str().map(cell_number);
-        let complete_until = to.and_then(|to| copied_until.get(&(account, to))).copied().unwrap_or(0);
-        rollbacks.push(AccountRollback { event_index, account, target_cell: to, complete_until });
+    if failover_json["is_forced"] == true {
+        let target_cell = failover_json["to"].as_str().map(cell_number);
+        let complete_until = target_cell.and_then(|to| copies_complete_until.get(&(account, to))).copied().unwrap_or(0);
+        rollbacks.push(AccountRollback { event_index, account, target_cell, copy_complete_until: complete_until });
         fleet.increment_counter("forced failovers".into());
     }
 

@@ -9,7 +9,7 @@ use crate::{
 use async_trait::async_trait;
 use bulkhead_cell_index::format;
 use bulkhead_control_plane::{
-    directory::record::rollout::{RolloutPace, RolloutState},
+    directory::record::rollout::{RolloutCriteria, RolloutState},
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
 use bulkhead_hosting::builds::BuildInfo;
@@ -18,7 +18,7 @@ use http::Method;
 use std::time::Duration;
 
 const UPGRADE: &str = "upgrade";
-const FINISHED_ROLLOUTS: &str = "finished rollouts";
+const FINISHED_ROLLOUTS_COUNTER: &str = "finished rollouts";
 
 pub struct Upgrades;
 
@@ -28,32 +28,31 @@ impl Feature for Upgrades {
         vec![Actor::Fault.action(UPGRADE, 0)]
     }
 
-    fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
+    fn extra_actions(&self, seed: u64) -> Vec<&'static str> {
         if seed % 12 == 5 { vec![UPGRADE] } else { Vec::new() }
     }
 
-    fn required_counts(&self) -> &'static [&'static str] {
-        &[FINISHED_ROLLOUTS]
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &[FINISHED_ROLLOUTS_COUNTER]
     }
 
-    async fn act(&self, fleet: &Fleet, _: Step) {
-        start(fleet).await;
+    async fn perform_action(&self, fleet: &Fleet, _: Step) {
+        start_rollout(fleet).await;
     }
 
     /// Waits until the rollout is no longer in progress. A rollback is acceptable, because injected faults can make a
     /// good build look faulty.
-    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+    async fn follow_runbook(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         if !fleet.history().has_event_since(0, 0, &[UPGRADE]) {
             return Ok(());
         }
 
-        let RolloutStatus { rollout, processes_by_build: builds, .. } =
-            fleet.query_cli("rollout status --wait 10").await?;
+        let RolloutStatus { rollout, processes_by_build, .. } = fleet.query_cli("rollout status --wait 10").await?;
         let Some(rollout) = rollout else { return Ok(()) };
         if rollout.state == RolloutState::Finished {
-            fleet.increment_counter(FINISHED_ROLLOUTS.into());
-            fleet.require(builds.len() == 1, Invariant::Truthful, || {
-                format!("the rollout has finished with {builds:?}")
+            fleet.increment_counter(FINISHED_ROLLOUTS_COUNTER.into());
+            fleet.require(processes_by_build.len() == 1, Invariant::CommandsReportAccurately, || {
+                format!("the rollout has finished with {processes_by_build:?}")
             });
         }
         if rollout.is_in_progress() { Err(format!("the rollout: {}", rollout.progress)) } else { Ok(()) }
@@ -61,21 +60,22 @@ impl Feature for Upgrades {
 }
 
 /// Starts a rollout through the API, because `rollout start` would install a real executable.
-pub async fn start(fleet: &Fleet) {
+pub async fn start_rollout(fleet: &Fleet) {
     let build_info = BuildInfo {
         build: NEW_BUILD.into(),
-        ..BuildInfo::current(format::NEWEST, bulkhead_control_plane::directory::format::NEWEST)
+        ..BuildInfo::current(format::NEWEST_FORMAT, bulkhead_control_plane::directory::format::NEWEST)
     };
 
     let request = StartRollout {
         build_info,
-        pace: RolloutPace { bake_seconds: 0, requests_min: 1, finishes_automatically: true },
+        pace: RolloutCriteria { bake_seconds: 0, requests_min: 1, finishes_automatically: true },
         certify_in_new_cell: false,
     };
 
     let client = Client::new(Some(&Token::new(&TOKEN.to_uppercase()).expect("long enough")), None);
-    let api = admin_address(fleet.layout.control_plane_hosts()[0]);
+    let api_address = admin_address(fleet.layout.control_plane_hosts()[0]);
     let timeout = Duration::from_secs(8);
-    let result = client.call_json::<_, RolloutStatus>(Method::POST, api, "/v1/rollout", Some(&request), timeout).await;
+    let result =
+        client.call_json::<_, RolloutStatus>(Method::POST, api_address, "/v1/rollout", Some(&request), timeout).await;
     fleet.record_fault(UPGRADE, None, format!("{:?}", result.map(drop)));
 }

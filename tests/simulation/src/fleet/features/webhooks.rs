@@ -21,12 +21,12 @@ use std::{cell::OnceCell, sync::Arc};
 
 const NOTIFY: &str = "notify";
 const UNSUBSCRIBE: &str = "unsubscribe";
-const DELIVERED: &str = "webhook deliveries required";
+const DELIVERIES_CHECKED_COUNTER: &str = "webhook deliveries required";
 const ACCOUNT: usize = 0;
 const PORT: u16 = 4_000;
 const RETENTION_MS: u64 = 14 * DAY_MS - MINUTE_MS;
-const KEPT_PATH: &str = "kept";
-const REMOVED_PATH: &str = "removed";
+const KEPT_WEBHOOK_PATH: &str = "kept";
+const REMOVED_WEBHOOK_PATH: &str = "removed";
 
 #[derive(Default)]
 pub struct Webhooks {
@@ -41,10 +41,10 @@ fn is_enabled(seed: u64) -> bool {
     seed % 3 == 2
 }
 
-async fn call_sns(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], field: &str) -> String {
+async fn call_sns(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], response_field: &str) -> String {
     let attempt = async || {
         let reply = fleet.send(ACCOUNT, Request::for_query_action("sns", action, parameters)).await;
-        xml_elements(reply.text(), field).next().map(str::to_owned).ok_or(reply.to_string())
+        xml_elements(reply.text(), response_field).next().map(str::to_owned).ok_or(reply.to_string())
     };
     fleet.eventually(attempt).await.expect(action)
 }
@@ -90,12 +90,12 @@ impl Feature for Webhooks {
         vec![Actor::Tenant.action(NOTIFY, 0), Actor::Tenant.action(UNSUBSCRIBE, 0)]
     }
 
-    fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
+    fn extra_actions(&self, seed: u64) -> Vec<&'static str> {
         if is_enabled(seed) { vec![NOTIFY, NOTIFY, NOTIFY, NOTIFY, UNSUBSCRIBE] } else { Vec::new() }
     }
 
-    fn required_counts(&self) -> &'static [&'static str] {
-        &[DELIVERED, UNSUBSCRIBE]
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &[DELIVERIES_CHECKED_COUNTER, UNSUBSCRIBE]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
@@ -109,26 +109,33 @@ impl Feature for Webhooks {
             std::future::ready(())
         };
 
-        let listener = host_address(PORT, CLIENT_HOST);
-        serve(&fleet.env, listener, ListenerOptions::new("outside"), Router::new().route("/{path}", post(receive)))
-            .await
-            .expect("a simulated port");
+        let listen_address = host_address(PORT, CLIENT_HOST);
+        serve(
+            &fleet.env,
+            listen_address,
+            ListenerOptions::new("outside"),
+            Router::new().route("/{path}", post(receive)),
+        )
+        .await
+        .expect("a simulated port");
 
         assert!(
             fleet
-                .run_cli(&format!("setting set cell.webhook-hosts http://{listener} --bake-seconds 0"))
+                .run_cli(&format!("setting set cell.webhook-hosts http://{listen_address} --bake-seconds 0"))
                 .await
                 .is_success()
         );
 
         let topic = call_sns(fleet, "CreateTopic", &[("Name", "hooks")], "TopicArn").await;
-        let (_, removed_subscription) =
-            tokio::join!(self.subscribe(fleet, &topic, KEPT_PATH), self.subscribe(fleet, &topic, REMOVED_PATH));
+        let (_, removed_subscription) = tokio::join!(
+            self.subscribe(fleet, &topic, KEPT_WEBHOOK_PATH),
+            self.subscribe(fleet, &topic, REMOVED_WEBHOOK_PATH)
+        );
         self.removed_subscription.get_or_init(|| removed_subscription);
         self.topic.get_or_init(|| topic);
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let (topic, removed_subscription) =
             self.topic.get().zip(self.removed_subscription.get()).expect("this seed has webhooks");
         if step.action.name == NOTIFY {
@@ -146,34 +153,38 @@ impl Feature for Webhooks {
         }
     }
 
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         let is_account_missing = fleet.history().missing_accounts.contains(&ACCOUNT)
             || accounts::may_be_purged(&fleet.history(), ACCOUNT, fleet.now_ms());
         let Some(topic) = self.topic.get().filter(|_| !is_account_missing) else { return };
         let latest_message = self.publish(fleet, topic).await;
 
-        let is_due = |event: &&Event| {
+        let must_be_delivered = |event: &&Event| {
             event.is_success()
                 && fleet.now_ms() < event.started_at + RETENTION_MS
                 && !oracle::may_have_lost_all_copies(&fleet.history(), event, &event.message_inventory_entry())
         };
 
-        let due_events: Vec<_> = fleet.history().events_of(ACCOUNT, &[NOTIFY]).filter(is_due).cloned().collect();
-        for Event { subject, .. } in due_events {
+        let events_to_deliver: Vec<_> =
+            fleet.history().events_of_kinds(ACCOUNT, &[NOTIFY]).filter(must_be_delivered).cloned().collect();
+        for Event { subject, .. } in events_to_deliver {
             let has_arrived = async || {
-                self.received_fields(KEPT_PATH, "Message").contains(&subject).then_some(()).ok_or(String::new())
+                self.received_fields(KEPT_WEBHOOK_PATH, "Message").contains(&subject).then_some(()).ok_or(String::new())
             };
             let result = fleet.retry_for(2 * MINUTE_MS, has_arrived).await;
-            fleet.increment_counter(DELIVERED.into());
-            fleet.require(result.is_ok(), Invariant::Delivered, || format!("the webhook lacks {subject}"));
+            fleet.increment_counter(DELIVERIES_CHECKED_COUNTER.into());
+            fleet.require(result.is_ok(), Invariant::MessagesDelivered, || format!("the webhook lacks {subject}"));
         }
 
-        let removal = fleet.history().events_of(ACCOUNT, &[UNSUBSCRIBE]).find(|event| event.is_success()).cloned();
+        let removal =
+            fleet.history().events_of_kinds(ACCOUNT, &[UNSUBSCRIBE]).find(|event| event.is_success()).cloned();
         if let Some(removal) = removal
             && !oracle::is_tenant_revocation_lost(fleet, &removal, &removal.subject).await
         {
-            let is_delivered = self.received_fields(REMOVED_PATH, "Message").contains(&latest_message);
-            fleet.require(!is_delivered, Invariant::StaysRevoked, || "a removed webhook gets new messages".into());
+            let is_delivered = self.received_fields(REMOVED_WEBHOOK_PATH, "Message").contains(&latest_message);
+            fleet.require(!is_delivered, Invariant::RevokedStaysRevoked, || {
+                "a removed webhook gets new messages".into()
+            });
         }
     }
 }

@@ -1,5 +1,5 @@
 //! A fleet simulation check in which the machines of a written-off cell (one that was declared permanently lost) turn
-//! out to be intact, and boot. Their writes must be saved.
+//! out to be intact, and boot. The writes on them must be copied to other cells.
 
 use super::{Feature, Invariant, cells, standbys};
 use crate::{
@@ -16,21 +16,21 @@ use crate::{
 use async_trait::async_trait;
 use bulkhead_api::{Cell, Standby, StandbyState};
 
-const ACCOUNTS_RESTORED: &str = "accounts brought back from a returned cell";
-const CELLS_SAVED: &str = "written-off cells saved";
+const ACCOUNTS_SALVAGED_COUNTER: &str = "accounts brought back from a returned cell";
+const CELLS_SALVAGED_COUNTER: &str = "written-off cells saved";
 
-pub struct WrittenOff;
+pub struct WrittenOffCells;
 
 #[async_trait(?Send)]
-impl Feature for WrittenOff {
-    fn required_counts(&self) -> &'static [&'static str] {
-        &[CELLS_SAVED, ACCOUNTS_RESTORED]
+impl Feature for WrittenOffCells {
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &[CELLS_SALVAGED_COUNTER, ACCOUNTS_SALVAGED_COUNTER]
     }
 
-    async fn tear_down(&self, fleet: &Fleet) {
+    async fn run_destructive_checks(&self, fleet: &Fleet) {
         let Some(cell) = fleet.history().lost_cells.keys().next().copied() else { return };
         let is_retired =
-            fleet.history().events_of(0, &["retire"]).any(|event| event.subject.contains(&format!(" c{cell} ")));
+            fleet.history().events_of_kinds(0, &["retire"]).any(|event| event.subject.contains(&format!(" c{cell} ")));
         if is_retired || exemptions::may_have_forgotten_write_off(fleet).await {
             return;
         }
@@ -47,32 +47,33 @@ impl Feature for WrittenOff {
 
         let check_writes_saved = async || {
             let health = fleet.run_cli("health").await.text;
-            let is_blocked = exemptions::may_stay_in_returned_cell(&health);
+            let is_unsalvageable = exemptions::reports_unsalvageable_writes(&health);
             let unserved_account = (0..ACCOUNT_COUNT)
                 .find(|account| health.contains(&format!("standby add {} --to CELL", fleet.account_id(*account))));
-            if let Some(account) = unserved_account.filter(|_| !is_blocked) {
-                restore_account(fleet, account).await?;
+            if let Some(account) = unserved_account.filter(|_| !is_unsalvageable) {
+                copy_account_out(fleet, account).await?;
             }
 
-            if is_blocked || !health.contains("may hold writes") { Ok(!is_blocked) } else { Err(health) }
+            if is_unsalvageable || !health.contains("may hold writes") { Ok(!is_unsalvageable) } else { Err(health) }
         };
 
         let result = fleet.retry_for(90_000, check_writes_saved).await;
-        fleet
-            .require(result.is_ok(), Invariant::Settles, || format!("the writes of c{cell} are not saved: {result:?}"));
+        fleet.require(result.is_ok(), Invariant::OperationsFinish, || {
+            format!("the writes of c{cell} are not saved: {result:?}")
+        });
 
         fleet.world.submit(move |world| world.nodes_of(cell).into_iter().for_each(|id| world.destroy_host(id)));
         fleet.jump_clocks(2 * MINUTE_MS).await;
-        if fleet.settle().await && result == Ok(true) && fleet.history().lost_cells.len() == 1 {
-            fleet.increment_counter(CELLS_SAVED.into());
-            fleet.history().losses.lock().clear();
-            audit::run(fleet).await;
+        if fleet.finish_operations().await && result == Ok(true) && fleet.history().lost_cells.len() == 1 {
+            fleet.increment_counter(CELLS_SALVAGED_COUNTER.into());
+            fleet.history().cell_losses.lock().clear();
+            audit::verify_all_objects(fleet).await;
         }
     }
 }
 
-/// Copies an account out of the returned cell.
-async fn restore_account(fleet: &Fleet, account: usize) -> Result<(), String> {
+/// Copies an account out of the written-off cell that is running again.
+async fn copy_account_out(fleet: &Fleet, account: usize) -> Result<(), String> {
     let id = fleet.account_id(account);
     if fleet.run_cli(&format!("account show {id}")).await.is_success() {
         return Ok(());
@@ -86,11 +87,11 @@ async fn restore_account(fleet: &Fleet, account: usize) -> Result<(), String> {
         let standbys = add_result.json::<Vec<Standby>>().unwrap_or_default();
         if standbys.iter().any(|standby| standby.cell == cell && standby.state == StandbyState::Following) {
             let is_served = standbys::fail_over(fleet, account, &format!("--to {cell} --force")).await;
-            fleet.require(is_served, Invariant::Settles, || {
+            fleet.require(is_served, Invariant::OperationsFinish, || {
                 format!("account {id} does not fail over to its copy in {cell}")
             });
             fleet.history_mut().missing_accounts.retain(|other| *other != account);
-            fleet.increment_counter(ACCOUNTS_RESTORED.into());
+            fleet.increment_counter(ACCOUNTS_SALVAGED_COUNTER.into());
             return Ok(());
         }
 

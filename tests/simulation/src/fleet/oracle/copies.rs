@@ -6,7 +6,7 @@ use crate::fleet::{
 };
 use bulkhead_cell_index::{
     copy, format,
-    keys::{self, accounts, tags::AccountTag},
+    keys::{self, accounts, row_types::AccountTag},
     move_state,
     queue::{Message, MessageBody, read::rows},
     record::Object,
@@ -39,9 +39,9 @@ impl Inventory {
         inventory
     }
 
-    /// Whether some line has all of these parts.
-    pub fn contains(&self, parts: &[&str]) -> bool {
-        self.0.iter().any(|line| parts.iter().all(|part| line.contains(part)))
+    /// Whether some line contains all of these substrings.
+    pub fn has_line_with(&self, substrings: &[&str]) -> bool {
+        self.0.iter().any(|line| substrings.iter().all(|part| line.contains(part)))
     }
 
     fn add_index(&mut self, index: &dyn StateReader) -> Result<(), StoreError> {
@@ -51,7 +51,9 @@ impl Inventory {
         {
             let state = move_state::load(index, account)?;
             let feed = keys::feeds::feed(account).get(index)?;
-            if !matches!(state.presence, AccountPresence::Copy { .. }) || !state.is_provisional(feed.as_ref()) {
+            if !matches!(state.presence, AccountPresence::Copy { .. })
+                || !state.is_incomplete_or_restored(feed.as_ref())
+            {
                 self.0.extend(
                     restrictions::load(index, account)?
                         .imposed()
@@ -90,8 +92,8 @@ impl Inventory {
             rows::<Message>(index, &accounts::kind_prefix(AccountTag::Message, account), &[], usize::MAX)?
         {
             let request_id = match message.body {
-                MessageBody::Event(event) => event.cause.map(|cause| cause.request_id).unwrap_or_default(),
-                MessageBody::Sealed(_) => {
+                MessageBody::Event(event) => event.request_details.map(|cause| cause.request_id).unwrap_or_default(),
+                MessageBody::Encrypted(_) => {
                     message.topic_origin.map_or(message.id, |published| published.sns_message_id).0
                 }
             };
@@ -103,26 +105,27 @@ impl Inventory {
 }
 
 /// The state of the disks at the moment when a cell was lost.
-pub struct Loss {
-    /// `None` if the cell was not ready, because some of its changes may then be only in its log.
+pub struct CellLoss {
+    /// The contents of the lost cell. `None` if the cell was not ready, because some of its changes may then be only in
+    /// its Raft log.
     in_lost_cell: Option<Inventory>,
     in_other_cells: Inventory,
 }
 
-impl Loss {
+impl CellLoss {
     pub fn capture(world: &SimulatedWorld, lost_cell: CellNumber) -> Self {
         let is_ready = world
             .nodes_of(lost_cell)
             .into_iter()
-            .any(|id| world.replica_and_chunk_store(id).is_some_and(|(index, _)| index.status().is_ready));
+            .any(|id| world.replica_and_chunk_store(id).is_some_and(|(replica, _)| replica.status().is_ready));
         Self {
             in_lost_cell: is_ready.then(|| Inventory::from_cells(world, |cell| cell == lost_cell)),
             in_other_cells: Inventory::from_cells(world, |cell| cell != lost_cell),
         }
     }
 
-    pub fn destroyed_last_copy(&self, parts: &[&str]) -> bool {
-        self.in_lost_cell.as_ref().is_none_or(|inventory| inventory.contains(parts))
-            && !self.in_other_cells.contains(parts)
+    pub fn destroyed_last_copy(&self, substrings: &[&str]) -> bool {
+        self.in_lost_cell.as_ref().is_none_or(|inventory| inventory.has_line_with(substrings))
+            && !self.in_other_cells.has_line_with(substrings)
     }
 }

@@ -20,8 +20,8 @@ impl History {
         self.rollbacks(change.account.expect("a change of one account")).any(|(rollback, event)| {
             let is_in_new_cell = change.started_at > event.latest_effect_at()
                 && change.cell == rollback.target_cell
-                && !self.has_lost_cell_since(change);
-            !is_in_new_cell && change.latest_effect_at() + CLOCK_SKEW_MS >= rollback.complete_until
+                && !self.has_cell_loss_affecting(change);
+            !is_in_new_cell && change.latest_effect_at() + CLOCK_SKEW_MS >= rollback.copy_complete_until
         })
     }
 }
@@ -30,7 +30,7 @@ impl History {
 ///
 /// A cell that is cut off together with a router cannot learn of a failover. It cannot stop serving as a precaution,
 /// because every cell would then stop during an outage of the control plane.
-pub fn may_be_former_cell(history: &History, account: usize, cell: Option<CellNumber>) -> bool {
+pub fn may_still_serve_after_rollback(history: &History, account: usize, cell: Option<CellNumber>) -> bool {
     history.rollbacks(account).any(|(rollback, _)| rollback.target_cell != cell)
 }
 
@@ -70,7 +70,7 @@ pub fn has_unrepairable_chunk(history: &History) -> bool {
 pub fn may_skip_lost_cell(history: &History, is_explicit_recovery: bool) -> bool {
     !is_explicit_recovery
         || history.has_event_since(0, 0, &["write-off", "retire", "drain"])
-        || history.events_of(0, &["recover"]).count() > 1
+        || history.events_of_kinds(0, &["recover"]).count() > 1
 }
 
 /// Whether the control plane may be unable to detect that a written-off cell is running again. A directory that is
@@ -81,17 +81,17 @@ pub async fn may_have_forgotten_write_off(fleet: &Fleet) -> bool {
     history.has_event_since(0, 0, &["recover"]) && !(are_addresses_recorded && history.lost_cells.len() == 1)
 }
 
-/// Whether `health` reports writes that must stay in a written-off cell that has restarted. A damaged write cannot be
-/// copied out, and a locked write of a purged account has no destination.
-pub fn may_stay_in_returned_cell(health: &str) -> bool {
-    ["cannot be copied", "object locks"].iter().any(|reason| health.contains(reason))
+/// Whether `health_output` reports writes that must stay in a written-off cell that has restarted. A damaged write
+/// cannot be copied out, and a locked write of a purged account has no destination.
+pub fn reports_unsalvageable_writes(health_output: &str) -> bool {
+    ["cannot be copied", "object locks"].iter().any(|reason| health_output.contains(reason))
 }
 
-/// Whether the account's cell may still assume a standby that was lost. A recovered directory may have no record of a
-/// standby in a lost cell, so it never tells the account's cell. That cell's endpoints keep relaying requests to the
-/// routers, which is slower but safe.
+/// Whether the account's cell may still believe that it has a standby that was lost. A recovered directory may have no
+/// record of a standby in a lost cell, so it never tells the account's cell. That cell's endpoints keep relaying
+/// requests to the routers, which is slower but safe.
 pub fn may_have_forgotten_standby(history: &History, account: usize) -> bool {
-    let mut add_events = history.events_of(account, &["add-standby", "failover"]);
+    let mut add_events = history.events_of_kinds(account, &["add-standby", "failover"]);
     !history.lost_cells.is_empty()
         && add_events.any(|add_event| history.has_event_since(add_event.started_at, account, &["recover"]))
 }
@@ -99,7 +99,7 @@ pub fn may_have_forgotten_standby(history: &History, account: usize) -> bool {
 /// Whether a rollout may have left its test object behind. A recovered directory has no record of a rollout that was in
 /// progress, so the object stays until the next rollout.
 pub fn may_have_leftover_rollout_object(history: &History) -> bool {
-    history.events_of(0, &["upgrade"]).any(|upgrade| history.has_event_since(upgrade.started_at, 0, &["recover"]))
+    history.events_of_kinds(0, &["upgrade"]).any(|upgrade| history.has_event_since(upgrade.started_at, 0, &["recover"]))
 }
 
 /// Whether the account may store shared data more than once. This happens in two cases. Unsent writes (those that had
@@ -110,31 +110,35 @@ pub fn may_have_duplicate_blobs(history: &History, account: usize) -> bool {
         || ["damage-chunk", "restore-objects"].iter().all(|kind| history.has_event_since(0, account, &[kind]))
 }
 
-/// Whether a cell may store the same body as two blobs. A cell does not record the bucket of an inline body that it
-/// wrote itself, so it cannot match the first copy that arrives from another cell. A body that was stored as a chunk
-/// because the index was full cannot be shared with its inline form either.
+/// Whether a cell may store the same body as the two blobs in `blobs`. `origin` is the body's blob id in the cell that
+/// first wrote it.
+///
+/// There are two cases. A cell does not record the bucket of an inline body that it wrote itself, so it does not
+/// recognise the first copy of that body that arrives from another cell. Also, a body that was stored as a chunk
+/// because the index was full cannot be shared with its inline form.
 pub fn may_be_stored_twice(origin: BlobId, blobs: &BTreeSet<BlobId>, is_inline: impl Fn(BlobId) -> bool) -> bool {
     let has_inline_original = blobs.contains(&origin) && is_inline(origin);
     let has_both_forms = blobs.iter().filter(|blob| is_inline(**blob)).count() == 1;
     blobs.len() <= 2 && (has_inline_original || has_both_forms)
 }
 
-/// Whether a problem is a correct warning that the simulated operator ignores. This never excuses a missing warning.
-pub fn may_stay_in_health(history: &History, Problem { kind, subject, description, .. }: &Problem) -> bool {
+/// Whether a problem that `health` reports is a correct warning that the simulated operator ignores. A warning that is
+/// missing is always a failure.
+pub fn is_expected_health_problem(history: &History, Problem { kind, subject, description, .. }: &Problem) -> bool {
     match kind {
         // The simulated operator schedules no snapshots, and creates no cells for restore drills or spare capacity.
-        ProblemKind::BackupOld | ProblemKind::HeadroomLow | ProblemKind::DrillOld => true,
+        ProblemKind::DirectorySnapshotOld | ProblemKind::HeadroomLow | ProblemKind::DrillFailedOrOverdue => true,
         ProblemKind::AccountBackupMissing => description.contains("no account is backed up"),
         ProblemKind::DataUnreadable | ProblemKind::CopiesMissing => has_unrepairable_chunk(history),
         // A disk that failed briefly stays in service, and the advice is to wait for further errors.
         ProblemKind::DiskFailed => has_unrepairable_chunk(history) || description.contains("has returned errors"),
         // Injected faults may cause a rollout to be rolled back, which is reported for a day.
-        ProblemKind::BuildTakenBack => true,
+        ProblemKind::BuildRolledBack => true,
         // Replication fails if a rewind deleted its IAM role or its destination was lost. Only the tenants can fix
         // that.
-        ProblemKind::JobFails => subject.starts_with("replication"),
-        // The simulated operator does not confirm these, so that the audit can check that nothing is deleted without
-        // confirmation.
+        ProblemKind::JobFailing => subject.starts_with("replication"),
+        // The simulated operator does not confirm paused rules or unsent writes, so that the audit can check that
+        // nothing is deleted without confirmation.
         ProblemKind::OperationStuck => subject.starts_with("paused rules") || subject.starts_with("unsent writes"),
         _ => false,
     }

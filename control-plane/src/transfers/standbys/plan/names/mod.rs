@@ -12,70 +12,75 @@ use crate::{
         DirectoryError,
         command::{
             Command, RecoveryStep,
-            recovery::{AdoptedBucket, to_adopted_account},
+            recovery::{ImportedBucket, to_imported_account},
         },
         format::V13,
         read,
         record::KeyState,
     },
-    limits::ADOPTED_BUCKETS_PER_COMMAND,
+    limits::RECOVERY_ENTRIES_PER_COMMAND,
     transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
-    api::cell::{ClaimOutcome, SettleClaim},
+    api::cell::{ClaimOutcome, ResolveClaim},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     CellClient,
-    call::{Call, CellInventory, TransferFailure},
+    call::{AccountInventory, Call, TransferFailure},
 };
 use futures::FutureExt as _;
 
 /// Builds the call that removes the deleted buckets and keys from the copy that started at `copy_epoch`.
-pub(crate) async fn build_drop_deleted_call(
+pub(crate) async fn prepare_delete_call(
     cx: &Context,
     copy_client: &CellClient,
-    mut holdings: CellInventory,
+    mut inventory: AccountInventory,
     copy_epoch: Epoch,
 ) -> Result<Call, TransferFailure> {
     // Remove no buckets if the account has lost writes that this copy has. A bucket may have appeared empty, and been
     // deletable, only because of that loss.
-    if lost_changes::has_lost_writes(cx, copy_client, copy_epoch).boxed().await? {
-        holdings.buckets.clear();
+    if lost_changes::may_hold_lost_writes(cx, copy_client, copy_epoch).boxed().await? {
+        inventory.buckets.clear();
     }
-    let call =
-        async { Ok::<_, DirectoryError>(drop_call(&cx.directory.linearizable_view().await?, holdings, copy_epoch)?) };
+    let call = async {
+        Ok::<_, DirectoryError>(build_delete_call(&cx.directory.linearizable_view().await?, inventory, copy_epoch)?)
+    };
     call.await.map_err(|error| TransferFailure::Transient(error.to_string()))
 }
 
-fn drop_call(view: &dyn StateReader, holdings: CellInventory, copy_epoch: Epoch) -> Result<Call, StoreError> {
-    let account = holdings.account.account_id;
+fn build_delete_call(
+    view: &dyn StateReader,
+    inventory: AccountInventory,
+    copy_epoch: Epoch,
+) -> Result<Call, StoreError> {
+    let account = inventory.account.account_id;
     let mut buckets = Vec::new();
     let mut keys = Vec::new();
     let is_written_off = read::account(view, account)?.is_none();
-    for (name, claim) in holdings.buckets {
+    for (name, claim) in inventory.buckets {
         // Keep a bucket that the account owns again despite its tombstone. A rewind or a restore may have brought it
         // back, and this copy may be the last one with its objects.
-        let is_recreated = if is_written_off {
-            read::tombstones::lost_bucket_owner(view, &name)? == Some(account)
+        let is_owned_by_account = if is_written_off {
+            read::tombstones::reserved_bucket_name_owner(view, &name)? == Some(account)
         } else {
             read::bucket(view, &name)?.is_some_and(|record| record.account == account)
         };
 
-        if !is_recreated && read::tombstones::is_bucket_deleted(view, account, (&name, claim), copy_epoch)? {
+        if !is_owned_by_account && read::tombstones::is_bucket_deleted(view, account, (&name, claim), copy_epoch)? {
             buckets.push(name);
         }
     }
 
-    for key in holdings.account.keys {
+    for key in inventory.account.keys {
         let is_being_deleted = read::access_key(view, &key)?.is_some_and(|record| record.state == KeyState::Deleting);
         if is_being_deleted || read::tombstones::is_key_deleted(view, account, &key)? {
             keys.push(key);
         }
     }
 
-    Ok(Call::Drop { buckets, keys })
+    Ok(Call::DeleteFromCopy { buckets, keys })
 }
 
 /// Records the keys, buckets, limits and settings that exist in the account's new cell but are missing from the
@@ -83,9 +88,9 @@ fn drop_call(view: &dyn StateReader, holdings: CellInventory, copy_epoch: Epoch)
 pub(crate) async fn import_into_directory(
     cx: &Context,
     cell: &CellId,
-    holdings: &CellInventory,
+    inventory: &AccountInventory,
 ) -> Result<(), DirectoryError> {
-    let (steps, conflicts) = plan_import(&cx.directory.linearizable_view().await?, cell, holdings)?;
+    let (steps, conflicts) = plan_import(&cx.directory.linearizable_view().await?, cell, inventory)?;
     for step in steps {
         cx.directory.propose(Command::Recover(step)).await?;
     }
@@ -95,7 +100,7 @@ pub(crate) async fn import_into_directory(
             conflict,
             "a bucket is inaccessible after a failover because another account owns its name; its data is kept"
         );
-        cx.directory_trust.add_conflict(conflict);
+        cx.directory_verification.add_conflict(conflict);
     }
 
     Ok(())
@@ -106,23 +111,23 @@ pub(crate) async fn import_into_directory(
 fn plan_import(
     view: &dyn StateReader,
     cell: &CellId,
-    holdings: &CellInventory,
+    inventory: &AccountInventory,
 ) -> Result<(Vec<RecoveryStep>, Vec<String>), StoreError> {
-    let account = holdings.account.account_id;
-    let epoch = holdings.account.epoch;
+    let account = inventory.account.account_id;
+    let epoch = inventory.account.epoch;
     let mut keys = Vec::new();
     let mut buckets = Vec::new();
     let mut conflicts = Vec::new();
 
     // Check tombstones again, because the cell already serves the account, and a key or bucket may have been deleted
     // since the cell listed it.
-    for key in &holdings.account.keys {
+    for key in &inventory.account.keys {
         if read::access_key(view, key)?.is_none() && !read::tombstones::is_key_deleted(view, account, key)? {
             keys.push(key.clone());
         }
     }
 
-    for (name, claim) in &holdings.buckets {
+    for (name, claim) in &inventory.buckets {
         match read::bucket(view, name)? {
             Some(record) if record.account != account => conflicts.push(format!(
                 "bucket {name} is claimed by both account {} and account {account} in cell {cell}",
@@ -130,40 +135,42 @@ fn plan_import(
             )),
             Some(record) if record.claim == *claim => {}
             Some(_) | None if read::tombstones::is_bucket_deleted(view, account, (name, *claim), epoch)? => {}
-            Some(_) | None => buckets.push(AdoptedBucket { bucket: name.clone(), account, claim: *claim }),
+            Some(_) | None => buckets.push(ImportedBucket { bucket: name.clone(), account, claim: *claim }),
         }
     }
 
-    let mut steps = vec![RecoveryStep::AdoptAccounts {
+    let mut steps = vec![RecoveryStep::ImportAccounts {
         cell: cell.clone(),
-        accounts: vec![to_adopted_account(&holdings.account, keys)],
+        accounts: vec![to_imported_account(&inventory.account, keys)],
     }];
 
     steps.extend(
-        buckets.chunks(ADOPTED_BUCKETS_PER_COMMAND).map(|batch| RecoveryStep::AdoptBuckets { buckets: batch.to_vec() }),
+        buckets
+            .chunks(RECOVERY_ENTRIES_PER_COMMAND)
+            .map(|batch| RecoveryStep::ImportBuckets { buckets: batch.to_vec() }),
     );
     Ok((steps, conflicts))
 }
 
-/// Frees the bucket names and access keys that are missing from the cell and were created no later than the claim and
-/// time in `cutoff`.
-pub async fn release_unused_names(
+/// Frees the bucket names and access keys that are missing from the cell. Only buckets with claims up to the one in
+/// `cutoff`, and keys created up to its time, are freed.
+pub async fn release_missing_names_and_keys(
     cx: &Context,
     target: &CellClient,
-    holdings: CellInventory,
+    inventory: AccountInventory,
     cutoff: (ClaimId, Timestamp),
 ) -> Result<(), CellError> {
     let account = target.account;
-    let (keys, names) = find_missing(cx, account, &holdings, cutoff).await?;
+    let (keys, names) = find_missing_keys_and_buckets(cx, account, &inventory, cutoff).await?;
     for key in keys {
         cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     }
 
     for (bucket, claim) in names {
-        let request = SettleClaim { bucket: bucket.clone(), account, claim };
-        if cx.cell_admin.settle_claim(&target.cell, &request).await? == ClaimOutcome::BucketAbsent {
+        let request = ResolveClaim { bucket: bucket.clone(), account, claim };
+        if cx.cell_admin.resolve_claim(&target.cell, &request).await? == ClaimOutcome::BucketAbsent {
             if cx.directory.raft_replica().format_version() >= V13 {
-                cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
+                cx.directory.propose(StandbyCommand::ReserveLostBucketName { bucket: bucket.clone(), claim }).await?;
             }
             cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
         }
@@ -175,10 +182,10 @@ pub async fn release_unused_names(
 type MissingKeysAndBuckets = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
 
 /// Returns the access keys and bucket names up to the cutoff that the cell does not have.
-async fn find_missing(
+async fn find_missing_keys_and_buckets(
     cx: &Context,
     account: AccountId,
-    holdings: &CellInventory,
+    inventory: &AccountInventory,
     (last_claim, cutoff_time): (ClaimId, Timestamp),
 ) -> Result<MissingKeysAndBuckets, DirectoryError> {
     let view = cx.directory.linearizable_view().await?;
@@ -188,19 +195,19 @@ async fn find_missing(
         return Ok((keys, names));
     };
 
-    for key in account_record.keys.into_iter().filter(|key| !holdings.account.keys.contains(key)) {
+    for key in account_record.keys.into_iter().filter(|key| !inventory.account.keys.contains(key)) {
         if read::access_key(&view, &key)?
-            .is_some_and(|record| record.state == KeyState::Active && record.created <= cutoff_time)
+            .is_some_and(|record| record.state == KeyState::Active && record.created_at <= cutoff_time)
         {
             keys.push(key);
         }
     }
 
     // Scan the bucket names only if the counts differ, because names are not indexed by account.
-    if account_record.bucket_count != holdings.buckets.len() as u64 {
+    if account_record.bucket_count != inventory.buckets.len() as u64 {
         read::for_each_bucket(&view, |name, bucket| {
             let name_and_claim = (name, bucket.claim);
-            if bucket.account == account && bucket.claim <= last_claim && !holdings.buckets.contains(&name_and_claim) {
+            if bucket.account == account && bucket.claim <= last_claim && !inventory.buckets.contains(&name_and_claim) {
                 names.push(name_and_claim);
             }
         })?;

@@ -15,10 +15,10 @@ use bulkhead_service::env::Rng;
 use std::io::IoSlice;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum DisasterFault {
     None,
     DamagedIndex,
-    /// A data disk is mounted only after the cell serves again.
+    /// A data disk is missing when the node starts, and is mounted only after the cell has been recovered.
     LateDisk,
     LostDataDisk,
     /// The index disk is lost. The data disks survive and are moved to the replacement node.
@@ -26,11 +26,11 @@ pub enum Fault {
     LostMachine,
 }
 
-impl Fault {
+impl DisasterFault {
     /// Chooses one fault for each node, such that at least one index stays intact.
     pub fn choose(node_count: usize, rng: &Rng) -> Vec<Self> {
-        let options = [Self::None, Self::DamagedIndex, Self::LateDisk, Self::LostDataDisk, Self::LostMachine];
-        let choose = |_| options.get(rng.below(9) as usize).copied().unwrap_or(Self::LostIndexDisk);
+        let other_faults = [Self::None, Self::DamagedIndex, Self::LateDisk, Self::LostDataDisk, Self::LostMachine];
+        let choose = |_| other_faults.get(rng.below(9) as usize).copied().unwrap_or(Self::LostIndexDisk);
         let mut faults: Vec<_> = (0..node_count).map(choose).collect();
         if faults.iter().all(|fault| fault.loses_index() || *fault == Self::DamagedIndex) {
             faults[rng.below(node_count as u64) as usize] = Self::None;
@@ -57,7 +57,7 @@ impl Fault {
         }
     }
 
-    pub fn set_late_disk_mounted(self, node: &NodeProgram, is_mounted: bool) {
+    pub fn set_mounted_if_late_disk(self, node: &NodeProgram, is_mounted: bool) {
         if self == Self::LateDisk {
             node.disk_slots.set_defect(0, (!is_mounted).then_some(DiskDefect::Unmounted));
         }

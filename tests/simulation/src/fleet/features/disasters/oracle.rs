@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A chunk copy or an erasure-coded shard, as stored on a disk.
-pub struct Record {
+pub struct ChunkRecord {
     pub id: ChunkId,
     pub payload: Vec<u8>,
     disk: FaultyDisk,
@@ -19,7 +19,7 @@ pub struct Record {
     offset: usize,
 }
 
-impl Record {
+impl ChunkRecord {
     pub fn corrupt(&self) {
         self.disk.flip_bit(&self.file, self.offset * 8);
     }
@@ -36,17 +36,24 @@ pub fn extents(disk: &FaultyDisk) -> Vec<(String, ExtentHeader, Vec<u8>)> {
     disk.file_names().into_iter().filter_map(read).collect()
 }
 
-pub fn records(nodes: &[NodeProgram]) -> Vec<Record> {
+pub fn read_chunk_records(nodes: &[NodeProgram]) -> Vec<ChunkRecord> {
     let mut records = Vec::new();
     for disk in nodes.iter().flat_map(|node| node.disk_slots.disks().into_iter().chain([node.chunk_disk.clone()])) {
         for (file, header, bytes) in extents(&disk) {
             for page_offset in (0..bytes.len()).step_by(PAGE_BYTES as usize) {
-                let Ok(head) = RecordHeader::decode(&bytes[page_offset..], header.nonce, page_offset as u64) else {
+                let Ok(record_header) = RecordHeader::decode(&bytes[page_offset..], header.nonce, page_offset as u64)
+                else {
                     continue;
                 };
-                let offset = page_offset + header_and_crc_table_bytes(head.len);
-                let payload = bytes[offset..].iter().take(head.len as usize).copied().collect();
-                records.push(Record { id: head.id, payload, disk: disk.clone(), file: file.clone(), offset });
+                let offset = page_offset + header_and_crc_table_bytes(record_header.len);
+                let payload = bytes[offset..].iter().take(record_header.len as usize).copied().collect();
+                records.push(ChunkRecord {
+                    id: record_header.id,
+                    payload,
+                    disk: disk.clone(),
+                    file: file.clone(),
+                    offset,
+                });
             }
         }
     }
@@ -54,8 +61,8 @@ pub fn records(nodes: &[NodeProgram]) -> Vec<Record> {
     records
 }
 
-/// An acknowledged object.
-pub struct Object {
+/// An object whose upload was acknowledged before the disaster.
+pub struct AcknowledgedObject {
     pub key: String,
     pub body: Bytes,
     /// The chunks that the object's upload added to the disks. Empty if the body is stored in the index.
@@ -74,26 +81,26 @@ pub enum ExpectedState {
     Repairable,
     Damaged,
     /// No surviving index has the object.
-    Forgotten,
+    MissingFromIndex,
 }
 
-/// The indexes, chunks and backup packs that have survived the faults.
+/// The cell indexes, chunks and backup pack files that have survived the faults.
 pub struct SurvivingData {
     nodes: Vec<NodeProgram>,
-    packs: BTreeSet<Bytes>,
+    backup_packs: BTreeSet<Bytes>,
     pub intact_chunks: BTreeSet<ChunkId>,
 }
 
 impl SurvivingData {
     /// Inspects the disks. `original_records` are the records from before the faults.
-    pub fn examine(nodes: Vec<NodeProgram>, original_records: &[Record], packs: BTreeSet<Bytes>) -> Self {
+    pub fn examine(nodes: Vec<NodeProgram>, original_records: &[ChunkRecord], backup_packs: BTreeSet<Bytes>) -> Self {
         let payloads: BTreeMap<_, _> = original_records.iter().map(|record| (record.id, &record.payload)).collect();
         let intact_records =
-            records(&nodes).into_iter().filter(|record| payloads.get(&record.id) == Some(&&record.payload));
-        Self { intact_chunks: intact_records.map(|record| record.id).collect(), nodes, packs }
+            read_chunk_records(&nodes).into_iter().filter(|record| payloads.get(&record.id) == Some(&&record.payload));
+        Self { intact_chunks: intact_records.map(|record| record.id).collect(), nodes, backup_packs }
     }
 
-    pub fn expected_state(&self, object: &Object) -> ExpectedState {
+    pub fn expected_state(&self, object: &AcknowledgedObject) -> ExpectedState {
         let has_survived = |chunk: &ChunkId| {
             let shards: Vec<_> = self
                 .intact_chunks
@@ -108,11 +115,11 @@ impl SurvivingData {
             }
         };
 
-        if !self.nodes.iter().any(|node| node.index_disk.contains(object.key.as_bytes())) {
-            ExpectedState::Forgotten
+        if !self.nodes.iter().any(|node| node.index_disk.contains_bytes(object.key.as_bytes())) {
+            ExpectedState::MissingFromIndex
         } else if object.chunks.iter().all(has_survived) {
             ExpectedState::Readable
-        } else if object.backup_packs.as_ref().is_some_and(|packs| packs.is_subset(&self.packs)) {
+        } else if object.backup_packs.as_ref().is_some_and(|backup_packs| backup_packs.is_subset(&self.backup_packs)) {
             ExpectedState::Repairable
         } else {
             ExpectedState::Damaged

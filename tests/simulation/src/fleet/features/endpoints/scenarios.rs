@@ -1,9 +1,9 @@
-//! Fleet simulation scenarios for cell endpoints (the nodes' own S3 listeners). They run without other steps, and can
-//! therefore require a specific response to every request.
+//! Fleet simulation scenarios for cell endpoints (the nodes' own S3 listeners). No random actions or faults run
+//! alongside them, so they can require a specific response to every request.
 //!
-//! Their writes are recorded, so the usual rules are checked afterwards.
+//! Their writes are recorded in the history, so the simulation's usual invariants are checked afterwards.
 
-use super::{EndpointRouting, reach_all_accounts};
+use super::{EndpointRouting, check_all_accounts_reachable};
 use crate::{
     fleet::{
         features::{Invariant, objects, outages::run_with_outage, standbys},
@@ -17,75 +17,85 @@ use crate::{
     net::HostId,
 };
 use bulkhead_api::MoveOverview;
-use bulkhead_router::limits::REPLAY_BODY_BYTES_MAX;
+use bulkhead_router::limits::RESENDABLE_BODY_BYTES_MAX;
 use futures::future::{join, join_all, join3};
 use std::time::Duration;
 
 const ACCOUNT: usize = 0;
-/// The test objects, each as its key and its minimum size.
-const SMALL: (&str, usize) = ("small", 0);
-const CHUNKED: (&str, usize) = ("chunked", objects::INLINE_BYTES_MAX);
-const STREAMED: (&str, usize) = ("streamed", REPLAY_BODY_BYTES_MAX as usize);
-/// A node that reaches a router notices a changed route within this time.
-const ROUTE_UPDATE_MS: u64 = 3_100;
+/// Each of these three constants is the key and the minimum size of a test object.
+const SMALL_OBJECT: (&str, usize) = ("small", 0);
+const CHUNKED_OBJECT: (&str, usize) = ("chunked", objects::INLINE_BYTES_MAX);
+const STREAMED_OBJECT: (&str, usize) = ("streamed", RESENDABLE_BODY_BYTES_MAX as usize);
+/// A node that can reach a router notices a changed route within this time.
+const ROUTE_UPDATE_TIMEOUT_MS: u64 = 3_100;
 
 /// Clients keep using the first cell's endpoint while their account moves away and back.
 pub async fn move_under_load(fleet: &Fleet) {
-    let (old_cell, new_cell) = prepare(fleet).await;
+    let (old_cell, new_cell) = wait_for_endpoints_and_pick_cells(fleet).await;
     expect_served(fleet, old_cell, old_cell, EndpointRouting::Direct).await;
-    for (to, route) in [(new_cell, EndpointRouting::Relayed), (old_cell, EndpointRouting::Direct)] {
+    for (to, expected_routing) in [(new_cell, EndpointRouting::Relayed), (old_cell, EndpointRouting::Direct)] {
         let has_moved = std::cell::Cell::new(false);
-        let client = async |(object, writes_via, reads_via)| {
-            let mut cells = Vec::new();
+        let run_client = async |(object, write_entry_point, read_entry_point)| {
+            let mut serving_cells = Vec::new();
             while !has_moved.get() && !fleet.has_violation.get() {
-                cells.extend(write_and_read(fleet, object, writes_via, reads_via).await.map(|reply| reply.cell()));
+                serving_cells.extend(
+                    write_and_read(fleet, object, write_entry_point, read_entry_point).await.map(|reply| reply.cell()),
+                );
                 fleet.sleep_ms(fleet.env.rng.below(40)).await;
             }
-            cells.dedup();
-            fleet.require(cells.len() == 2, Invariant::Endpoints, || format!("{object:?} was served by {cells:?}"));
+            serving_cells.dedup();
+            fleet.require(serving_cells.len() == 2, Invariant::EndpointsReachAccount, || {
+                format!("{object:?} was served by {serving_cells:?}")
+            });
         };
 
-        let pinned_objects = [SMALL, CHUNKED, STREAMED].into_iter().zip(endpoints(fleet, old_cell).into_iter().cycle());
-        let reader = (("routed", 0), ROUTER_HOSTS[0].into(), endpoints(fleet, old_cell)[0]);
-        let clients =
-            pinned_objects.map(|(object, entry_point)| (object, entry_point, entry_point)).chain([reader]).map(&client);
-        let operator = async {
+        let objects_with_endpoints = [SMALL_OBJECT, CHUNKED_OBJECT, STREAMED_OBJECT]
+            .into_iter()
+            .zip(endpoints(fleet, old_cell).into_iter().cycle());
+        let router_writing_client = (("routed", 0), ROUTER_HOSTS[0].into(), endpoints(fleet, old_cell)[0]);
+        let clients = objects_with_endpoints
+            .map(|(object, entry_point)| (object, entry_point, entry_point))
+            .chain([router_writing_client])
+            .map(&run_client);
+        let run_move = async {
             move_to(fleet, to).await;
             fleet.sleep_ms(100).await;
             has_moved.set(true);
         };
 
-        let slow_writes = [SMALL, STREAMED].map(|(_, size)| write_across_move(fleet, size, old_cell, to));
-        join3(join_all(clients), join_all(slow_writes), operator).await;
+        let slow_writes = [SMALL_OBJECT, STREAMED_OBJECT].map(|(_, size)| write_across_move(fleet, size, old_cell, to));
+        join3(join_all(clients), join_all(slow_writes), run_move).await;
         let MoveOverview { moves, .. } = fleet.query_cli("account moves").await.expect("the control plane is running");
 
         // The first move waits for the slow upload, so it must pause new uploads for most of the three seconds that the
         // upload takes.
         let pause_ms = moves[0].pause_ms;
-        fleet.require(to == old_cell || pause_ms > Some(1_000), Invariant::Endpoints, || {
+        fleet.require(to == old_cell || pause_ms > Some(1_000), Invariant::EndpointsReachAccount, || {
             format!("the pause is {pause_ms:?} ms")
         });
 
-        fleet.sleep_ms(ROUTE_UPDATE_MS).await;
-        expect_served(fleet, old_cell, to, route).await;
+        fleet.sleep_ms(ROUTE_UPDATE_TIMEOUT_MS).await;
+        expect_served(fleet, old_cell, to, expected_routing).await;
     }
 }
 
 /// Starts a slow write at `cell` before the move. If its body is streamed, the move must wait for it to finish in the
 /// old cell. If its body is buffered, it must be served by the new cell, `to`.
 async fn write_across_move(fleet: &Fleet, size: usize, cell: CellNumber, to: CellNumber) {
-    let write = new_version(fleet, ("slow", size));
+    let write = new_object_write(fleet, ("slow", size));
     let mut request = objects::put_request(&write).via(endpoints(fleet, cell)[0]);
-    let is_streamed = size >= STREAMED.1;
+    let is_streamed = size >= STREAMED_OBJECT.1;
     request.body_delay = Duration::from_secs(if is_streamed { 3 } else { 5 });
     let reply = objects::send_and_record_write(fleet, write, request).await;
     let is_expected = reply.is_success() && (reply.cell() == Some(to)) != is_streamed;
-    fleet.require(is_expected, Invariant::Endpoints, || format!("a write that began before the move returns {reply}"));
+    fleet.require(is_expected, Invariant::EndpointsReachAccount, || {
+        format!("a write that began before the move returns {reply}")
+    });
 }
 
 /// An account is forced to fail over to its standby while its cell can reach only the clients.
 pub async fn fail_over_while_cut_off(fleet: &Fleet) {
-    let (old_cell, _) = prepare(fleet).await;
+    let (old_cell, _) = wait_for_endpoints_and_pick_cells(fleet).await;
     let standby_cell = 2 - region_index(old_cell);
     expect_served(fleet, old_cell, old_cell, EndpointRouting::Direct).await;
     run_and_wait(
@@ -100,39 +110,51 @@ pub async fn fail_over_while_cut_off(fleet: &Fleet) {
         force_failover(fleet, standby_cell).await;
         expect_unavailable(fleet, old_cell).await;
         fleet.jump_clocks(8 * DAY_MS).await;
-        restart(fleet, old_cell).await;
+        restart_cell(fleet, old_cell).await;
         expect_unavailable(fleet, old_cell).await;
     };
 
-    run_with_outage(fleet, &format!("cell c{old_cell}"), fleet.layout.initial_nodes(old_cell), None, while_cut_off)
-        .await;
+    run_with_outage(
+        fleet,
+        &format!("cell c{old_cell}"),
+        fleet.layout.initial_node_hosts(old_cell),
+        None,
+        while_cut_off,
+    )
+    .await;
 }
 
 /// A cell restarts after its account has failed over to the copy that was kept from an earlier move. The control plane
 /// is down and cannot fence the cell.
-pub async fn return_after_failover(fleet: &Fleet) {
-    let (kept_copy_cell, old_cell) = prepare(fleet).await;
+pub async fn restart_old_cell_after_failover(fleet: &Fleet) {
+    let (kept_copy_cell, old_cell) = wait_for_endpoints_and_pick_cells(fleet).await;
     move_to(fleet, old_cell).await;
-    fleet.sleep_ms(ROUTE_UPDATE_MS).await;
+    fleet.sleep_ms(ROUTE_UPDATE_TIMEOUT_MS).await;
     expect_served(fleet, old_cell, old_cell, EndpointRouting::Direct).await;
-    stop(fleet, fleet.layout.initial_nodes(old_cell), CrashKind::Kill).await;
+    stop_hosts(fleet, fleet.layout.initial_node_hosts(old_cell), CrashKind::Kill).await;
     force_failover(fleet, kept_copy_cell).await;
-    stop(fleet, fleet.layout.control_plane_hosts(), CrashKind::Kill).await;
+    stop_hosts(fleet, fleet.layout.control_plane_hosts(), CrashKind::Kill).await;
 
     let while_cut_off = async {
-        start(fleet, fleet.layout.initial_nodes(old_cell)).await;
+        start_hosts(fleet, fleet.layout.initial_node_hosts(old_cell)).await;
         expect_unavailable(fleet, old_cell).await;
-        stop(fleet, fleet.layout.initial_nodes(old_cell), CrashKind::Kill).await;
+        stop_hosts(fleet, fleet.layout.initial_node_hosts(old_cell), CrashKind::Kill).await;
     };
 
-    run_with_outage(fleet, &format!("cell c{old_cell}"), fleet.layout.initial_nodes(old_cell), None, while_cut_off)
-        .await;
-    start(fleet, fleet.layout.initial_nodes(old_cell)).await;
+    run_with_outage(
+        fleet,
+        &format!("cell c{old_cell}"),
+        fleet.layout.initial_node_hosts(old_cell),
+        None,
+        while_cut_off,
+    )
+    .await;
+    start_hosts(fleet, fleet.layout.initial_node_hosts(old_cell)).await;
     // From the moment the old cell restarts, every response must come from the cell that took over.
     for _ in 0..20 {
-        for reply in probe(fleet, old_cell).await {
+        for reply in read_and_write_at_each_node(fleet, old_cell).await {
             let is_safe = reply.status == 0 || reply.is_success() && reply.cell() == Some(kept_copy_cell);
-            fleet.require(is_safe, Invariant::OneWriter, || {
+            fleet.require(is_safe, Invariant::SingleWritableCell, || {
                 format!("c{old_cell} has just returned, and answers {reply}")
             });
         }
@@ -141,26 +163,26 @@ pub async fn return_after_failover(fleet: &Fleet) {
     await_quorum(fleet, old_cell).await;
     expect_served(fleet, old_cell, kept_copy_cell, EndpointRouting::Relayed).await;
     let without_routers = async {
-        restart(fleet, old_cell).await;
+        restart_cell(fleet, old_cell).await;
         confirm_routes(fleet, old_cell).await;
         expect_unavailable(fleet, old_cell).await;
     };
 
     run_with_outage(fleet, "the routers", ROUTER_HOSTS.into(), Some(CrashKind::Kill), without_routers).await;
-    start(fleet, fleet.layout.control_plane_hosts()).await;
+    start_hosts(fleet, fleet.layout.control_plane_hosts()).await;
 }
 
 /// The control plane stops, then one router after the other. Finally the account's cell restarts.
-pub async fn stop_shared_services(fleet: &Fleet) {
-    let (current_cell, other_cell) = prepare(fleet).await;
-    stop(fleet, fleet.layout.control_plane_hosts(), CrashKind::Power).await;
-    stop(fleet, vec![ROUTER_HOSTS[0]], CrashKind::Power).await;
+pub async fn stop_control_plane_and_routers(fleet: &Fleet) {
+    let (current_cell, other_cell) = wait_for_endpoints_and_pick_cells(fleet).await;
+    stop_hosts(fleet, fleet.layout.control_plane_hosts(), CrashKind::Power).await;
+    stop_hosts(fleet, vec![ROUTER_HOSTS[0]], CrashKind::Power).await;
     expect_served(fleet, other_cell, current_cell, EndpointRouting::Relayed).await;
-    stop(fleet, vec![ROUTER_HOSTS[1]], CrashKind::Kill).await;
+    stop_hosts(fleet, vec![ROUTER_HOSTS[1]], CrashKind::Kill).await;
     expect_served(fleet, current_cell, current_cell, EndpointRouting::Direct).await;
 
-    for reply in probe(fleet, other_cell).await {
-        fleet.require(reply.status == 503, Invariant::Endpoints, || {
+    for reply in read_and_write_at_each_node(fleet, other_cell).await {
+        fleet.require(reply.status == 503, Invariant::EndpointsReachAccount, || {
             format!("without routers, c{other_cell} answers {reply}")
         });
     }
@@ -174,35 +196,39 @@ pub async fn stop_shared_services(fleet: &Fleet) {
     fleet.jump_clocks(DAY_MS).await;
     await_quorum(fleet, current_cell).await;
     for entry_point in endpoints(fleet, current_cell) {
-        write_and_read(fleet, SMALL, entry_point, entry_point).await;
+        write_and_read(fleet, SMALL_OBJECT, entry_point, entry_point).await;
     }
 
     // After the whole cell restarts, it must not serve the account until its routes are confirmed, because the account
     // could have failed over in the meantime.
-    restart(fleet, current_cell).await;
+    restart_cell(fleet, current_cell).await;
     expect_unavailable(fleet, current_cell).await;
     confirm_routes(fleet, current_cell).await;
     expect_served(fleet, current_cell, current_cell, EndpointRouting::Direct).await;
-    start(fleet, [fleet.layout.control_plane_hosts(), ROUTER_HOSTS.into()].concat()).await;
+    start_hosts(fleet, [fleet.layout.control_plane_hosts(), ROUTER_HOSTS.into()].concat()).await;
 }
 
-/// Confirms the saved routes on one node, as the operator would. That node passes the confirmation on to the others.
+/// Tells one node that its saved account routes are still valid, as the operator would. That node passes the
+/// confirmation on to the others.
 async fn confirm_routes(fleet: &Fleet, cell: CellNumber) {
-    std::fs::write(data_dir(fleet.layout.initial_nodes(cell)[0]).join("confirm-routes"), "")
+    std::fs::write(data_dir(fleet.layout.initial_node_hosts(cell)[0]).join("confirm-routes"), "")
         .expect("a writable directory");
-    fleet.sleep_ms(ROUTE_UPDATE_MS).await;
+    fleet.sleep_ms(ROUTE_UPDATE_TIMEOUT_MS).await;
 }
 
 /// Waits until all endpoints work. Returns the account's cell, and the other cell of the same region.
-async fn prepare(fleet: &Fleet) -> (CellNumber, CellNumber) {
-    fleet.eventually(async || reach_all_accounts(fleet).await).await.expect("the endpoints of a new fleet work");
+async fn wait_for_endpoints_and_pick_cells(fleet: &Fleet) -> (CellNumber, CellNumber) {
+    fleet
+        .eventually(async || check_all_accounts_reachable(fleet).await)
+        .await
+        .expect("the endpoints of a new fleet work");
     let current_cell = fleet.current_cell(ACCOUNT).await;
     (current_cell, if current_cell > 2 { current_cell - 2 } else { current_cell + 2 })
 }
 
-async fn run_and_wait(fleet: &Fleet, kind: &'static str, line: String) {
-    let command_result = fleet.run_cli_and_record(kind, ACCOUNT, format!("{line} {WAIT_OPTION}")).await;
-    assert!(command_result.is_success(), "{line}: {}", command_result.text);
+async fn run_and_wait(fleet: &Fleet, kind: &'static str, command_line: String) {
+    let command_result = fleet.run_cli_and_record(kind, ACCOUNT, format!("{command_line} {WAIT_OPTION}")).await;
+    assert!(command_result.is_success(), "{command_line}: {}", command_result.text);
 }
 
 async fn move_to(fleet: &Fleet, cell: CellNumber) {
@@ -213,31 +239,31 @@ async fn move_to(fleet: &Fleet, cell: CellNumber) {
 async fn force_failover(fleet: &Fleet, to: CellNumber) {
     assert!(standbys::fail_over(fleet, ACCOUNT, &format!("--to c{to} --force")).await, "the failover is refused");
     assert!(fleet.history().rollbacks(ACCOUNT).next().is_some(), "the failover was not forced");
-    write_and_read(fleet, SMALL, ROUTER_HOSTS[0].into(), ROUTER_HOSTS[1].into()).await;
+    write_and_read(fleet, SMALL_OBJECT, ROUTER_HOSTS[0].into(), ROUTER_HOSTS[1].into()).await;
 }
 
-async fn stop(fleet: &Fleet, hosts: Vec<HostId>, crash_kind: CrashKind) {
+async fn stop_hosts(fleet: &Fleet, hosts: Vec<HostId>, crash_kind: CrashKind) {
     fleet.record_fault("crash", None, format!("hosts {hosts:?}"));
     fleet.world.submit_and_wait(move |world| hosts.into_iter().for_each(|id| world.crash_host(id, crash_kind))).await;
     // Give the peers of a killed process time to see their connections close.
     fleet.sleep_ms(10).await;
 }
 
-async fn start(fleet: &Fleet, hosts: Vec<HostId>) {
+async fn start_hosts(fleet: &Fleet, hosts: Vec<HostId>) {
     fleet.log(format!("# back: hosts {hosts:?}"));
     fleet.world.submit_and_wait(move |world| hosts.into_iter().for_each(|id| world.start_host(id))).await;
 }
 
-async fn restart(fleet: &Fleet, cell: CellNumber) {
-    stop(fleet, fleet.layout.initial_nodes(cell), CrashKind::Power).await;
-    start(fleet, fleet.layout.initial_nodes(cell)).await;
+async fn restart_cell(fleet: &Fleet, cell: CellNumber) {
+    stop_hosts(fleet, fleet.layout.initial_node_hosts(cell), CrashKind::Power).await;
+    start_hosts(fleet, fleet.layout.initial_node_hosts(cell)).await;
     await_quorum(fleet, cell).await;
 }
 
 /// Waits until the nodes' internal listeners serve the account. Any later rejection must then come from the endpoint,
 /// and not from a missing quorum.
 async fn await_quorum(fleet: &Fleet, cell: CellNumber) {
-    for node in fleet.layout.initial_nodes(cell) {
+    for node in fleet.layout.initial_node_hosts(cell) {
         let attempts = fleet.eventually(async || {
             let reply = fleet.send(ACCOUNT, Request::new("GET", "").via(node)).await;
             reply.is_success().then_some(()).ok_or_else(|| reply.to_string())
@@ -247,10 +273,10 @@ async fn await_quorum(fleet: &Fleet, cell: CellNumber) {
 }
 
 fn endpoints(fleet: &Fleet, cell: CellNumber) -> Vec<EntryPoint> {
-    fleet.layout.initial_nodes(cell).into_iter().map(EntryPoint::Endpoint).collect()
+    fleet.layout.initial_node_hosts(cell).into_iter().map(EntryPoint::Endpoint).collect()
 }
 
-fn new_version(fleet: &Fleet, (key, size): (&'static str, usize)) -> ObjectWrite {
+fn new_object_write(fleet: &Fleet, (key, size): (&'static str, usize)) -> ObjectWrite {
     let write = objects::new_write(fleet, ACCOUNT, objects::versioned_bucket(ACCOUNT), key, false);
     ObjectWrite { size: write.size + size, ..write }
 }
@@ -259,22 +285,27 @@ fn new_version(fleet: &Fleet, (key, size): (&'static str, usize)) -> ObjectWrite
 async fn write_and_read(
     fleet: &Fleet,
     object: (&'static str, usize),
-    writes_via: EntryPoint,
-    reads_via: EntryPoint,
+    write_entry_point: EntryPoint,
+    read_entry_point: EntryPoint,
 ) -> [Reply; 2] {
-    let write = new_version(fleet, object);
-    let put = objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write).via(writes_via)).await;
-    let get = fleet.send(ACCOUNT, Request::new("GET", write.path()).via(reads_via)).await;
-    fleet.require(put.is_success() && get.body == write.body(), Invariant::Endpoints, || {
-        format!("PUT {} returns {put}; GET then returns {} bytes, {get}", write.event_subject(), get.body.len())
+    let write = new_object_write(fleet, object);
+    let put_reply =
+        objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write).via(write_entry_point)).await;
+    let get_reply = fleet.send(ACCOUNT, Request::new("GET", write.path()).via(read_entry_point)).await;
+    fleet.require(put_reply.is_success() && get_reply.body == write.body(), Invariant::EndpointsReachAccount, || {
+        format!(
+            "PUT {} returns {put_reply}; GET then returns {} bytes, {get_reply}",
+            write.label(),
+            get_reply.body.len()
+        )
     });
-    [put, get]
+    [put_reply, get_reply]
 }
 
 /// Sends a read and a write to every node of a cell at the same time.
-async fn probe(fleet: &Fleet, cell: CellNumber) -> Vec<Reply> {
+async fn read_and_write_at_each_node(fleet: &Fleet, cell: CellNumber) -> Vec<Reply> {
     let requests = endpoints(fleet, cell).into_iter().map(|entry_point| {
-        let write = new_version(fleet, SMALL);
+        let write = new_object_write(fleet, SMALL_OBJECT);
         let get = Request::new("GET", write.path()).via(entry_point);
         let put = objects::put_request(&write).via(entry_point);
         join(fleet.send(ACCOUNT, get), objects::send_and_record_write(fleet, write, put))
@@ -283,15 +314,17 @@ async fn probe(fleet: &Fleet, cell: CellNumber) -> Vec<Reply> {
 }
 
 /// Requires that requests to every node of `cell` are served by `serving_cell`.
-async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber, route: EndpointRouting) {
+async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber, expected_routing: EndpointRouting) {
     for entry_point in endpoints(fleet, cell) {
-        let replies =
-            join_all([SMALL, STREAMED].map(|object| write_and_read(fleet, object, entry_point, entry_point))).await;
+        let replies = join_all(
+            [SMALL_OBJECT, STREAMED_OBJECT].map(|object| write_and_read(fleet, object, entry_point, entry_point)),
+        )
+        .await;
         for reply in replies.iter().flatten() {
             fleet.require(
-                reply.cell() == Some(serving_cell) && reply.endpoint_routing == Some(route),
-                Invariant::Endpoints,
-                || format!("{entry_point:?} answers {reply}; expected c{serving_cell} ({route:?})"),
+                reply.cell() == Some(serving_cell) && reply.endpoint_routing == Some(expected_routing),
+                Invariant::EndpointsReachAccount,
+                || format!("{entry_point:?} answers {reply}; expected c{serving_cell} ({expected_routing:?})"),
             );
         }
     }
@@ -301,9 +334,9 @@ async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber
 /// so.
 async fn expect_unavailable(fleet: &Fleet, cell: CellNumber) {
     await_quorum(fleet, cell).await;
-    for reply in probe(fleet, cell).await {
+    for reply in read_and_write_at_each_node(fleet, cell).await {
         let is_unavailable = matches!(reply.status, 0 | 500..);
-        fleet.require(is_unavailable, Invariant::OneWriter, || {
+        fleet.require(is_unavailable, Invariant::SingleWritableCell, || {
             format!("c{cell} has lost the account, but answers {reply}")
         });
     }

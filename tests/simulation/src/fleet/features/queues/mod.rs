@@ -26,32 +26,33 @@ use std::cell::{Cell, OnceCell, RefCell};
 
 const WORK_QUEUE: &str = "work";
 const DEAD_LETTER_QUEUE: &str = "dead";
-const COPIES_QUEUE: &str = "copies";
-const POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
+const SNS_ENVELOPE_QUEUE: &str = "copies";
+const QUEUE_POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sqs:SendMessage", "Resource": "*"}]}"#;
 const RETENTION_MS: u64 = 14 * DAY_MS;
-/// A check reads each queue with at most this many requests.
-const BATCHES_MAX: usize = 50;
+/// [`Queues::read_all`] reads each queue with at most this many requests.
+const RECEIVES_PER_QUEUE_MAX: usize = 50;
 
 #[derive(Default)]
 pub struct Queues {
     /// The ARN of each account's topic.
-    topics: OnceCell<Vec<String>>,
+    topic_arns: OnceCell<Vec<String>>,
     /// The index of the first history event after bucket notifications were configured.
     first_event_index: Cell<usize>,
     deliveries: RefCell<Vec<Delivery>>,
 }
 
-/// One message in the response to a receive.
+/// One message in the response to a `ReceiveMessage` request.
 #[derive(Clone)]
 struct Delivery {
     account: usize,
     queue: &'static str,
     /// The index of the `ReceiveMessage` request in the history.
     receive_event_index: usize,
-    /// The message's id and queue. This is the subject of the event that records its deletion.
-    name: String,
-    receipt: String,
+    /// The message's id and queue name. The history event that records the message's deletion has this text as its
+    /// `subject`.
+    event_subject: String,
+    receipt_handle: String,
     /// The message without its SNS envelope. The body of a tenant's message is the index of its request in the history.
     body: Value,
 }
@@ -67,25 +68,25 @@ impl Feature for Queues {
         ]
     }
 
-    fn incidents(&self) -> &'static [&'static str] {
+    fn scripted_scenarios(&self) -> &'static [&'static str] {
         &["send publish upload 100 consume 100 move 100 send put 100 publish 1500 abandon"]
     }
 
-    fn required_counts(&self) -> &'static [&'static str] {
-        &rules::COUNTS
+    fn required_coverage_counters(&self) -> &'static [&'static str] {
+        &rules::COVERAGE_COUNTERS
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        let topics = join_all((0..ACCOUNT_COUNT).map(|account| create_queues_and_topic(fleet, account))).await;
-        self.topics.get_or_init(|| topics);
+        let topic_arns = join_all((0..ACCOUNT_COUNT).map(|account| create_queues_and_topic(fleet, account))).await;
+        self.topic_arns.get_or_init(|| topic_arns);
         self.first_event_index.set(fleet.history().events.len());
     }
 
-    async fn act(&self, fleet: &Fleet, step: Step) {
+    async fn perform_action(&self, fleet: &Fleet, step: Step) {
         let name = step.action.name;
         let account = step.account;
         let entry_point = objects::any_entry_point(fleet, step);
-        let body = fleet.history().events.len();
+        let send_event_index = fleet.history().events.len();
         let request = match name {
             "consume" => return self.consume(fleet, step).await,
             "abandon" => {
@@ -102,21 +103,24 @@ impl Feature for Queues {
                 return;
             }
             "send" => {
-                let fields = format!(r#""MessageBody": "{body}", "DelaySeconds": {}"#, step.pick("delay", &[0, 0, 1]));
+                let fields = format!(
+                    r#""MessageBody": "{send_event_index}", "DelaySeconds": {}"#,
+                    step.pick("delay", &[0, 0, 1])
+                );
                 queue_request(fleet, (account, WORK_QUEUE), "SendMessage", &fields)
             }
             _ => {
-                let topic = &self.topics.get().expect("the topics are set up")[account];
-                sns_request("Publish", &format!("TopicArn={topic}&Message={body}"))
+                let topic = &self.topic_arns.get().expect("the topics are set up")[account];
+                sns_request("Publish", &format!("TopicArn={topic}&Message={send_event_index}"))
             }
         };
 
-        fleet.send_and_record(name, account, format!("message {body}"), request.via(entry_point)).await;
+        fleet.send_and_record(name, account, format!("message {send_event_index}"), request.via(entry_point)).await;
     }
 
     /// Reads all queues and checks their messages. It deletes none, so that a later check can require the same messages
     /// again.
-    async fn check(&self, fleet: &Fleet) {
+    async fn check_invariants(&self, fleet: &Fleet) {
         for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
             // Receive some messages without deleting them, so that they have moved to the dead-letter queue by the next
             // check.
@@ -147,7 +151,7 @@ impl Feature for Queues {
             });
 
             if let Err(reason) = delivery_check.await {
-                fleet.require(false, Invariant::Delivered, || {
+                fleet.require(false, Invariant::MessagesDelivered, || {
                     format!("account {}: {reason}", fleet.account_id(account))
                 });
             }
@@ -155,7 +159,7 @@ impl Feature for Queues {
 
         let deliveries = self.deliveries.borrow();
         for delivery in deliveries.iter() {
-            rules::check_cause(fleet, delivery);
+            rules::check_has_causing_request(fleet, delivery);
         }
 
         rules::check_deletions(fleet, &deliveries);
@@ -169,7 +173,7 @@ impl Queues {
         let queue = if step.is_scripted() {
             WORK_QUEUE
         } else {
-            step.pick("queue", &[WORK_QUEUE, WORK_QUEUE, WORK_QUEUE, COPIES_QUEUE, DEAD_LETTER_QUEUE])
+            step.pick("queue", &[WORK_QUEUE, WORK_QUEUE, WORK_QUEUE, SNS_ENVELOPE_QUEUE, DEAD_LETTER_QUEUE])
         };
 
         let source_queue = (step.account, queue);
@@ -185,13 +189,13 @@ impl Queues {
         };
 
         fleet.sleep_ms(if step.is_scripted() { 1_500 } else { step.pick("work", &[10, 1_000, 4_000]) }).await;
-        for Delivery { name, receipt, .. } in received {
+        for Delivery { event_subject, receipt_handle, .. } in received {
             let request =
-                queue_request(fleet, source_queue, "DeleteMessage", &format!(r#""ReceiptHandle": "{receipt}""#));
+                queue_request(fleet, source_queue, "DeleteMessage", &format!(r#""ReceiptHandle": "{receipt_handle}""#));
             let request = request.via(objects::public_entry_point(fleet, step));
-            let reply = fleet.send_and_record("delete-message", step.account, name.clone(), request).await;
-            fleet.require(!reply.text().contains("ReceiptHandleIsInvalid"), Invariant::Delivered, || {
-                format!("the receipt of {name} is rejected: {reply}")
+            let reply = fleet.send_and_record("delete-message", step.account, event_subject.clone(), request).await;
+            fleet.require(!reply.text().contains("ReceiptHandleIsInvalid"), Invariant::MessagesDelivered, || {
+                format!("the receipt of {event_subject} is rejected: {reply}")
             });
         }
     }
@@ -199,8 +203,8 @@ impl Queues {
     /// Receives every visible message. Reading [`WORK_QUEUE`] moves messages to [`DEAD_LETTER_QUEUE`], which is
     /// therefore read later.
     async fn read_all(&self, fleet: &Fleet, account: usize) -> Result<(), String> {
-        for queue in [WORK_QUEUE, COPIES_QUEUE, DEAD_LETTER_QUEUE] {
-            for _ in 0..BATCHES_MAX {
+        for queue in [WORK_QUEUE, SNS_ENVELOPE_QUEUE, DEAD_LETTER_QUEUE] {
+            for _ in 0..RECEIVES_PER_QUEUE_MAX {
                 let options = r#""MaxNumberOfMessages": 10, "VisibilityTimeout": 5"#;
                 let received = self.receive(fleet, (account, queue), ROUTER_HOSTS[0], options).await;
                 if received.ok_or_else(|| format!("queue {queue} cannot be read"))?.len() < 10 {
@@ -223,22 +227,22 @@ impl Queues {
         let receive_event_index = fleet.history().events.len();
         let request = queue_request(fleet, (account, queue), "ReceiveMessage", options).via(entry_point);
         let reply = fleet.send_and_record("receive", account, format!("from {queue}"), request).await;
-        let response = reply.is_success().then(|| parse(reply.text()))?;
-        let delivery = |message: &Value| {
-            let body = parse(text(&message["Body"]));
-            let body = if queue == COPIES_QUEUE { parse(text(&body["Message"])) } else { body };
-            let name = format!("{} in {queue}", text(&message["MessageId"]));
+        let response = reply.is_success().then(|| parse_json(reply.text()))?;
+        let parse_delivery = |message: &Value| {
+            let body = parse_json(expect_str(&message["Body"]));
+            let body = if queue == SNS_ENVELOPE_QUEUE { parse_json(expect_str(&body["Message"])) } else { body };
+            let event_subject = format!("{} in {queue}", expect_str(&message["MessageId"]));
             Delivery {
                 account,
                 queue,
                 receive_event_index,
-                name,
-                receipt: text(&message["ReceiptHandle"]).into(),
+                event_subject,
+                receipt_handle: expect_str(&message["ReceiptHandle"]).into(),
                 body,
             }
         };
 
-        let received: Vec<_> = response["Messages"].as_array().into_iter().flatten().map(delivery).collect();
+        let received: Vec<_> = response["Messages"].as_array().into_iter().flatten().map(parse_delivery).collect();
         self.deliveries.borrow_mut().extend_from_slice(&received);
         Some(received)
     }
@@ -246,45 +250,50 @@ impl Queues {
 
 /// Creates and connects an account's queues and topic, and returns the topic's ARN.
 async fn create_queues_and_topic(fleet: &Fleet, account: usize) -> String {
-    let call = async |request: Request| {
+    let send_expecting_success = async |request: Request| {
         let reply = fleet.send_with_retries(account, request).await;
         assert!(reply.is_success(), "the queues cannot be set up: {reply}");
         reply
     };
 
-    let create_reply = call(sns_request("CreateTopic", "Name=topic")).await;
+    let create_reply = send_expecting_success(sns_request("CreateTopic", "Name=topic")).await;
     let topic = xml_elements(create_reply.text(), "TopicArn").next().expect("an ARN").to_owned();
     let arn = |queue: &str| topic.replace(":sns:", ":sqs:").replace("topic", queue);
     let redrive =
         Value::from(format!(r#"{{"deadLetterTargetArn": "{}", "maxReceiveCount": 2}}"#, arn(DEAD_LETTER_QUEUE)));
 
-    for queue in [DEAD_LETTER_QUEUE, WORK_QUEUE, COPIES_QUEUE] {
+    for queue in [DEAD_LETTER_QUEUE, WORK_QUEUE, SNS_ENVELOPE_QUEUE] {
         let mut attributes = format!(r#""MessageRetentionPeriod": "{}""#, RETENTION_MS / 1_000);
         if queue == WORK_QUEUE {
-            attributes = format!(r#"{attributes}, "RedrivePolicy": {redrive}, "Policy": {}"#, Value::from(POLICY));
+            attributes =
+                format!(r#"{attributes}, "RedrivePolicy": {redrive}, "Policy": {}"#, Value::from(QUEUE_POLICY));
         }
-        call(sqs_request("CreateQueue", &format!(r#""QueueName": "{queue}", "Attributes": {{{attributes}}}"#))).await;
+        send_expecting_success(sqs_request(
+            "CreateQueue",
+            &format!(r#""QueueName": "{queue}", "Attributes": {{{attributes}}}"#),
+        ))
+        .await;
     }
 
-    for queue in [WORK_QUEUE, COPIES_QUEUE] {
+    for queue in [WORK_QUEUE, SNS_ENVELOPE_QUEUE] {
         let raw_delivery =
             format!("Attributes.entry.1.key=RawMessageDelivery&Attributes.entry.1.value={}", queue == WORK_QUEUE);
-        call(sns_request(
+        send_expecting_success(sns_request(
             "Subscribe",
             &format!("TopicArn={topic}&Protocol=sqs&Endpoint={}&{raw_delivery}", arn(queue)),
         ))
         .await;
     }
 
-    for (bucket, kind, to) in [
+    for (bucket, kind, destination_arn) in [
         (objects::unversioned_bucket(account), "Queue", &arn(WORK_QUEUE)),
         (objects::versioned_bucket(account), "Topic", &topic),
     ] {
         let rule = format!(
-            "<NotificationConfiguration><{kind}Configuration><{kind}>{to}</{kind}><Event>s3:ObjectCreated:*</Event>\
+            "<NotificationConfiguration><{kind}Configuration><{kind}>{destination_arn}</{kind}><Event>s3:ObjectCreated:*</Event>\
              <Event>s3:ObjectRemoved:*</Event></{kind}Configuration></NotificationConfiguration>"
         );
-        call(Request::new("PUT", format!("{bucket}?notification=")).body(rule)).await;
+        send_expecting_success(Request::new("PUT", format!("{bucket}?notification=")).body(rule)).await;
     }
 
     topic
@@ -307,11 +316,11 @@ fn sns_request(action: &str, parameters: &str) -> Request {
     request.body(format!("Action={action}&Version=2010-03-31&{parameters}"))
 }
 
-fn parse(json: &str) -> Value {
+fn parse_json(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_else(|error| panic!("{json:?} is not JSON: {error}"))
 }
 
 #[track_caller]
-fn text(field: &Value) -> &str {
+fn expect_str(field: &Value) -> &str {
     field.as_str().expect("the response has this field")
 }

@@ -3,7 +3,7 @@
 
 use super::{
     run_with_partition,
-    scenarios::{ACCOUNT, add_standby, begin_backup, force_failover, run_and_wait, write_version},
+    scenarios::{ACCOUNT, add_standby, force_failover, run_and_wait, start_backup_and_cut_off_worker, write_version},
 };
 use crate::{
     fleet::{
@@ -23,8 +23,8 @@ pub async fn run_outdated_job(fleet: &Fleet) {
     let standby_cell = add_standby(fleet).await;
     write_version(fleet).await;
 
-    let nodes = fleet.layout.initial_nodes(current_cell);
-    let worker = begin_backup(fleet, nodes.clone()).await;
+    let nodes = fleet.layout.initial_node_hosts(current_cell);
+    let worker = start_backup_and_cut_off_worker(fleet, nodes.clone()).await;
     run_with_partition(fleet, ([&nodes[..], &[worker]].concat(), fleet.layout.control_plane_hosts()), async {
         let mut failed_over_at = 0;
         run_with_outage(fleet, &format!("cell c{current_cell}"), nodes.clone(), Some(CrashKind::Kill), async {
@@ -39,8 +39,8 @@ pub async fn run_outdated_job(fleet: &Fleet) {
 
         let find_backup = async || {
             let stored_backups: Vec<StoredBackups> = fleet.query_cli_with_retries("backup list --stored").await;
-            let mut points = stored_backups.into_iter().flat_map(|backups| backups.points);
-            points.find(|point| point.cell.as_str() == format!("c{current_cell}")).ok_or_else(String::new)
+            let mut backup_points = stored_backups.into_iter().flat_map(|backups| backups.points);
+            backup_points.find(|point| point.cell.as_str() == format!("c{current_cell}")).ok_or_else(String::new)
         };
 
         let late_backup = fleet.retry_for(5 * MINUTE_MS, find_backup).await.expect("the worker finishes the backup");

@@ -1,11 +1,11 @@
-//! Fleet simulation scenarios in which a transfer worker crashes at each step of a transfer and stays down. Another
-//! worker must finish the transfer without help from the operator.
+//! Fleet simulation scenarios in which a transfer worker crashes at each kind of call in a transfer and stays down.
+//! Another worker must finish the transfer without help from the operator.
 
 use super::{
     is_worker,
     scenarios::{
-        ACCOUNT, add_standby, expect_all_writes, expect_replicated, neighbour, remove_standby, run_and_wait,
-        write_version,
+        ACCOUNT, add_standby, expect_all_writes_readable, other_cell_in_region, remove_standby, run_and_wait,
+        write_and_expect_replica, write_version,
     },
 };
 use crate::{
@@ -24,8 +24,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 pub async fn crash_during_moves(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
-    crash_at_each_step(fleet, &["WriteChunk", "in the fence"], async || {
-        let to = neighbour(fleet.current_cell(ACCOUNT).await);
+    crash_at_each_call_kind(fleet, &["WriteChunk", "in the fence"], async || {
+        let to = other_cell_in_region(fleet.current_cell(ACCOUNT).await);
         // Write an object just before the source cell is fenced, so that there is data left to copy during the cutover.
         let cutover_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "Sample");
         let late_write = async {
@@ -40,7 +40,7 @@ pub async fn crash_during_moves(fleet: &Fleet) {
 }
 
 pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step) {
-    crash_at_each_step(fleet, &["WriteChunk"], async || {
+    crash_at_each_call_kind(fleet, &["WriteChunk"], async || {
         let current_cell = fleet.current_cell(ACCOUNT).await;
         add_standby(fleet).await;
         write_version(fleet).await;
@@ -49,20 +49,23 @@ pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step
     })
     .await;
 
-    Replication.act(fleet, step).await;
-    crash_at_each_step(fleet, &["Deliver", "WriteChunk", "Settle"], async || expect_replicated(fleet).await).await;
+    Replication.perform_action(fleet, step).await;
+    crash_at_each_call_kind(fleet, &["Deliver", "WriteChunk", "Settle"], async || {
+        write_and_expect_replica(fleet).await
+    })
+    .await;
 }
 
 pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let bucket = objects::unversioned_bucket(ACCOUNT);
-    crash_at_each_step(fleet, &["BackSealed", "ReadChunk"], async || {
+    crash_at_each_call_kind(fleet, &["BackSealed", "ReadChunk"], async || {
         write_version(fleet).await;
         run_and_wait(fleet, "backup", format!("backup start {id}")).await;
     })
     .await;
 
-    crash_at_each_step(fleet, &["RestoreObject"], async || {
+    crash_at_each_call_kind(fleet, &["RestoreObject"], async || {
         let path = format!("{bucket}/first");
         assert!(
             fleet.send_and_record("delete", ACCOUNT, path.clone(), Request::new("DELETE", path)).await.is_success()
@@ -71,14 +74,14 @@ pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     })
     .await;
 
-    crash_at_each_step(fleet, &["RestoreSealed", "WriteChunk"], async || {
+    crash_at_each_call_kind(fleet, &["RestoreSealed", "WriteChunk"], async || {
         run_and_wait(fleet, "purge", format!("account delete {id} --purge --now --yes")).await;
         let event_index = fleet.history().events.len();
         fleet.history_mut().rollbacks.push(AccountRollback {
             event_index,
             account: ACCOUNT,
             target_cell: None,
-            complete_until: 0,
+            copy_complete_until: 0,
         });
 
         run_and_wait(fleet, "restore", format!("backup restore {id}")).await;
@@ -86,24 +89,26 @@ pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     .await;
 }
 
-/// Runs `transfer` repeatedly. Each run kills the first worker that sends a kind of call at which no worker has been
-/// killed yet, until no such kind remains. The kinds in `expected` must all have been covered.
-async fn crash_at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl AsyncFn()) {
-    let steps = Arc::new(Mutex::new(BTreeSet::new()));
+/// Runs `transfer` repeatedly. Each run kills a worker when it sends a kind of call that has not been tested yet, until
+/// every kind has been tested. All of `required_call_kinds` must be among them.
+async fn crash_at_each_call_kind(fleet: &Fleet, required_call_kinds: &[&str], transfer: impl AsyncFn()) {
+    let covered_call_kinds = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
-        let steps_covered = steps.lock().len();
+        let covered_count = covered_call_kinds.lock().len();
         let watch_account = |account| {
-            let steps = Arc::clone(&steps);
+            let covered_call_kinds = Arc::clone(&covered_call_kinds);
             let world = fleet.world.clone();
             // Alternate between the two kinds of crash. After a power cut the cell still finishes the call, whereas
             // after a kill the connection closes first.
-            let crash_kind = [CrashKind::Kill, CrashKind::Power][(steps_covered + fleet.seed as usize) % 2];
+            let crash_kind = [CrashKind::Kill, CrashKind::Power][(covered_count + fleet.seed as usize) % 2];
 
             fleet.transfer_observer.watch_calls(fleet.account_id(account), move |call| {
-                let mut steps = steps.lock();
+                let mut covered_call_kinds = covered_call_kinds.lock();
                 let worker = call.from;
-                let step = format!("{}{}", call.name, if call.is_fenced { " in the fence" } else { "" });
-                let should_crash = is_worker(&worker) && steps.len() == steps_covered && steps.insert(step);
+                let call_kind = format!("{}{}", call.name, if call.is_fenced { " in the fence" } else { "" });
+                let should_crash = is_worker(&worker)
+                    && covered_call_kinds.len() == covered_count
+                    && covered_call_kinds.insert(call_kind);
                 if should_crash {
                     world.submit(move |world| world.crash_host(worker, crash_kind));
                 }
@@ -113,17 +118,20 @@ async fn crash_at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl Asy
 
         let crash_signals: Vec<_> = (0..ACCOUNT_COUNT).map(watch_account).collect();
         transfer().await;
-        expect_all_writes(fleet).await;
+        expect_all_writes_readable(fleet).await;
 
         let Some(worker) = crash_signals.into_iter().find_map(|mut crash_signal| crash_signal.try_recv().ok()) else {
             break;
         };
-        fleet.log(format!("# back: worker {worker}; workers have died at {:?}", steps.lock()));
+        fleet.log(format!("# back: worker {worker}; workers have died at {:?}", covered_call_kinds.lock()));
         fleet.world.submit(move |world| world.start_host(worker));
         fleet.sleep_ms(500).await;
     }
 
-    for name in expected {
-        assert!(steps.lock().iter().any(|step| step.contains(name)), "no worker has died at {name}");
+    for name in required_call_kinds {
+        assert!(
+            covered_call_kinds.lock().iter().any(|call_kind| call_kind.contains(name)),
+            "no worker has died at {name}"
+        );
     }
 }

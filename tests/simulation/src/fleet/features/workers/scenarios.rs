@@ -1,7 +1,7 @@
-//! Fleet simulation scenarios for transfer workers. They run without other steps, and can therefore require every
-//! command to succeed.
+//! Fleet simulation scenarios for transfer workers. No random actions or faults run at the same time, so the scenarios
+//! can require every command to succeed.
 
-use super::{is_worker, isolate, next_caller};
+use super::{is_worker, isolate_from_control_plane, wait_for_caller};
 use crate::{
     fleet::{
         features::{
@@ -25,10 +25,10 @@ use futures::future::join;
 
 pub const ACCOUNT: usize = 0;
 /// The time within which the control-plane leader reassigns the jobs of an unreachable worker.
-const TAKEOVER_MS: u64 = WORKER_DOWN_TIMEOUT.as_secs() * 1_000 + 1_500;
+const JOB_REASSIGNMENT_TIMEOUT_MS: u64 = WORKER_DOWN_TIMEOUT.as_secs() * 1_000 + 1_500;
 /// The time within which an idle standby fetches a new write.
-const STANDBY_SYNC_MS: u64 = 3_000;
-pub const NO_WORKER: &str = "no transfer worker is running";
+const STANDBY_SYNC_TIMEOUT_MS: u64 = 3_000;
+pub const NO_WORKER_MESSAGE: &str = "no transfer worker is running";
 
 /// Stops the control plane during a backup, and destroys the account's cell before the control plane returns.
 ///
@@ -37,9 +37,9 @@ pub const NO_WORKER: &str = "no transfer worker is running";
 pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
     let current_cell = fleet.current_cell(ACCOUNT).await;
     let mut stopped_nodes = fleet.layout.control_plane_hosts();
-    let (leader, standby_cell) = join(next_caller(fleet, ACCOUNT, stopped_nodes.clone()), add_standby(fleet)).await;
-    Replication.act(fleet, step).await;
-    expect_replicated(fleet).await;
+    let (leader, standby_cell) = join(wait_for_caller(fleet, ACCOUNT, stopped_nodes.clone()), add_standby(fleet)).await;
+    Replication.perform_action(fleet, step).await;
+    write_and_expect_replica(fleet).await;
 
     let outage_minutes = if stopped_nodes.len() == 1 {
         fast_forward(fleet, 25 * MINUTE_MS).await;
@@ -49,22 +49,24 @@ pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
         1
     };
 
-    let worker = begin_backup(fleet, vec![CLIENT_HOST]).await;
+    let worker = start_backup_and_cut_off_worker(fleet, vec![CLIENT_HOST]).await;
     let without_control_plane = async {
-        fleet.sleep_ms(TAKEOVER_MS).await;
+        fleet.sleep_ms(JOB_REASSIGNMENT_TIMEOUT_MS).await;
         fleet.world.submit(move |world| world.restore_links(&[(worker, CLIENT_HOST)]));
         for _ in 0..outage_minutes {
             fast_forward(fleet, MINUTE_MS).await;
-            expect_replicated(fleet).await;
+            write_and_expect_replica(fleet).await;
         }
-        fleet.sleep_ms(STANDBY_SYNC_MS).await;
-        cells::destroy_cell(fleet, current_cell);
+        fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
+        cells::destroy_cell_if_allowed(fleet, current_cell);
     };
 
     run_with_outage(fleet, "the control plane", stopped_nodes, Some(CrashKind::Kill), without_control_plane).await;
-    fleet.require(count_stored_backups(fleet).await == 1, Invariant::Settles, || "the backup has not completed".into());
+    fleet.require(count_stored_backups(fleet).await == 1, Invariant::OperationsFinish, || {
+        "the backup has not completed".into()
+    });
     force_failover(fleet, standby_cell).await;
-    expect_all_writes(fleet).await;
+    expect_all_writes_readable(fleet).await;
 }
 
 /// Leaves an isolated worker running a standby's job while the standby is rebuilt, while the account fails over to it,
@@ -79,9 +81,9 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
         write_version(fleet).await;
         add_standby(fleet).await;
         write_version(fleet).await;
-        fleet.sleep_ms(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
         assert!(
-            next_caller(fleet, ACCOUNT, vec![worker]).await.is_none(),
+            wait_for_caller(fleet, ACCOUNT, vec![worker]).await.is_none(),
             "the outdated job made a call for the new standby"
         );
     })
@@ -89,34 +91,38 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
 
     with_outdated_job(fleet, async |_| fail_over().await).await;
     with_outdated_job(fleet, async |_| {
-        let hosts = fleet.layout.initial_nodes(standby_cell);
+        let hosts = fleet.layout.initial_node_hosts(standby_cell);
         run_with_outage(fleet, &format!("cell c{standby_cell}"), hosts, None, force_failover(fleet, current_cell))
             .await;
     })
     .await;
 
     fail_over().await;
-    expect_all_writes(fleet).await;
+    expect_all_writes_readable(fleet).await;
 }
 
-async fn with_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
-    let worker = next_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
-    isolate(fleet, worker, async {
-        fleet.sleep_ms(TAKEOVER_MS).await;
-        assert!(next_caller(fleet, ACCOUNT, vec![worker]).await.is_some(), "the isolated worker has stopped its job");
-        change(worker).await;
+async fn with_outdated_job(fleet: &Fleet, while_isolated: impl AsyncFnOnce(HostId)) {
+    let worker =
+        wait_for_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
+    isolate_from_control_plane(fleet, worker, async {
+        fleet.sleep_ms(JOB_REASSIGNMENT_TIMEOUT_MS).await;
+        assert!(
+            wait_for_caller(fleet, ACCOUNT, vec![worker]).await.is_some(),
+            "the isolated worker has stopped its job"
+        );
+        while_isolated(worker).await;
         for _ in 0..2 {
             write_version(fleet).await;
-            fleet.sleep_ms(STANDBY_SYNC_MS).await;
+            fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
         }
 
-        let result = fleet.eventually(async || standbys::Standbys.settle(fleet, false).await).await;
-        fleet.require(result.is_ok(), Invariant::Settles, || format!("beside an outdated job: {result:?}"));
-        expect_all_writes(fleet).await;
+        let result = fleet.eventually(async || standbys::Standbys.follow_runbook(fleet, false).await).await;
+        fleet.require(result.is_ok(), Invariant::OperationsFinish, || format!("beside an outdated job: {result:?}"));
+        expect_all_writes_readable(fleet).await;
     })
     .await;
 
-    fleet.settle().await;
+    fleet.finish_operations().await;
 }
 
 /// An isolated worker copies a rewind to a standby. The directory is then restored to a state from before that standby
@@ -131,40 +137,41 @@ pub async fn run_rewind_and_recovery(fleet: &Fleet) {
 
     let rewind_command = format!("account rewind {id} --at {} --yes", format_with_millis(Timestamp(fleet.now_ms())));
     fleet.sleep_ms(2 * CLOCK_SKEW_MS).await;
-    let worker = next_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
-    let is_running = async || next_caller(fleet, ACCOUNT, vec![worker]).await.is_some();
-    isolate(fleet, worker, async {
+    let worker =
+        wait_for_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
+    let is_running = async || wait_for_caller(fleet, ACCOUNT, vec![worker]).await.is_some();
+    isolate_from_control_plane(fleet, worker, async {
         write_version(fleet).await;
         run_and_wait(fleet, "rewind", rewind_command.clone()).await;
-        fleet.sleep_ms(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
         assert!(is_running().await, "the isolated worker has stopped its job");
         recover().await;
-        fleet.sleep_ms(TAKEOVER_MS).await;
+        fleet.sleep_ms(JOB_REASSIGNMENT_TIMEOUT_MS).await;
 
         // Write an object, because the old job may not detect that it was replaced until it has data to import.
         write_version(fleet).await;
         run_and_wait(fleet, "rewind", rewind_command).await;
-        fleet.sleep_ms(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
         assert!(!is_running().await, "the recovered control plane has not ended the old job");
-        cells::destroy_cell(fleet, current_cell);
+        cells::destroy_cell_if_allowed(fleet, current_cell);
         force_failover(fleet, standby_cell).await;
     })
     .await;
 
     let reply = fleet.send_with_retries(ACCOUNT, Request::new("GET", surviving_write.path())).await;
-    fleet.require(reply.body == surviving_write.body(), Invariant::Truthful, || {
+    fleet.require(reply.body == surviving_write.body(), Invariant::CommandsReportAccurately, || {
         format!("the standby lacks the rewind: {reply}")
     });
-    expect_all_writes(fleet).await;
+    expect_all_writes_readable(fleet).await;
 }
 
 /// Stops all workers in an account's only allowed region. The account's transfers must wait, although workers in other
 /// regions are idle.
-pub async fn run_residency(fleet: &Fleet) {
+pub async fn check_data_residency(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let current_cell = fleet.current_cell(ACCOUNT).await;
     let allowed_workers = WORKER_HOSTS[region_index(current_cell)];
-    let to = neighbour(current_cell);
+    let to = other_cell_in_region(current_cell);
     assert!(
         fleet
             .run_cli_and_record(
@@ -177,11 +184,11 @@ pub async fn run_residency(fleet: &Fleet) {
     );
 
     run_with_outage(fleet, "the workers of a region", allowed_workers.into(), Some(CrashKind::Kill), async {
-        fleet.sleep_ms(TAKEOVER_MS).await;
-        let backup = fleet.run_cli_and_record("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
+        fleet.sleep_ms(JOB_REASSIGNMENT_TIMEOUT_MS).await;
+        let backup_result = fleet.run_cli_and_record("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
         fleet.run_cli_and_record("move", ACCOUNT, format!("account move {id} --to c{to} --wait 7")).await;
-        for text in [backup.text, fleet.run_cli("account moves").await.text] {
-            fleet.require(text.contains(NO_WORKER), Invariant::Resident, || {
+        for text in [backup_result.text, fleet.run_cli("account moves").await.text] {
+            fleet.require(text.contains(NO_WORKER_MESSAGE), Invariant::DataResidency, || {
                 format!("the reason is missing from: {text}")
             });
         }
@@ -190,8 +197,10 @@ pub async fn run_residency(fleet: &Fleet) {
     })
     .await;
 
-    fleet.settle().await;
-    fleet.require(fleet.current_cell(ACCOUNT).await == to, Invariant::Settles, || "the move has not continued".into());
+    fleet.finish_operations().await;
+    fleet.require(fleet.current_cell(ACCOUNT).await == to, Invariant::OperationsFinish, || {
+        "the move has not continued".into()
+    });
     run_and_wait(fleet, "backup", format!("backup start {id}")).await;
     run_and_wait(
         fleet,
@@ -201,12 +210,15 @@ pub async fn run_residency(fleet: &Fleet) {
     .await;
 
     let data_hosts = fleet.transfer_observer.hosts_that_carried_data(id);
-    let is_resident = !data_hosts.is_empty() && data_hosts.iter().all(|host| allowed_workers.contains(host));
-    fleet.require(is_resident, Invariant::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
+    let stayed_in_allowed_region =
+        !data_hosts.is_empty() && data_hosts.iter().all(|host| allowed_workers.contains(host));
+    fleet.require(stayed_in_allowed_region, Invariant::DataResidency, || {
+        format!("hosts {data_hosts:?} have carried data of {id}")
+    });
 }
 
 /// Checks that the control plane's built-in worker transfers data only while no separate worker is running.
-pub async fn run_built_in_worker(fleet: &Fleet) {
+pub async fn check_built_in_worker(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     add_standby(fleet).await;
     assert!(
@@ -217,12 +229,15 @@ pub async fn run_built_in_worker(fleet: &Fleet) {
         write_version(fleet).await;
         run_and_wait(fleet, "backup", format!("backup start {id}")).await;
         run_and_wait(fleet, "failover", format!("account failover {id} --yes")).await;
-        fleet.sleep_ms(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
     })
     .await;
 
-    fleet.settle().await;
-    assert!(next_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.is_some(), "the job has not returned to a worker");
+    fleet.finish_operations().await;
+    assert!(
+        wait_for_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.is_some(),
+        "the job has not returned to a worker"
+    );
 }
 
 /// Lets time pass in jumps that are too short to disconnect a worker.
@@ -235,13 +250,13 @@ async fn fast_forward(fleet: &Fleet, duration_ms: u64) {
 }
 
 /// The other cell of the same region.
-pub fn neighbour(cell: CellNumber) -> CellNumber {
+pub fn other_cell_in_region(cell: CellNumber) -> CellNumber {
     if cell > 2 { cell - 2 } else { cell + 2 }
 }
 
-pub async fn run_and_wait(fleet: &Fleet, kind: &'static str, line: String) {
-    let command_result = fleet.run_cli_and_record(kind, ACCOUNT, format!("{line} --wait 60")).await;
-    assert!(command_result.is_success(), "{line}: {}", command_result.text);
+pub async fn run_and_wait(fleet: &Fleet, kind: &'static str, command_line: String) {
+    let command_result = fleet.run_cli_and_record(kind, ACCOUNT, format!("{command_line} --wait 60")).await;
+    assert!(command_result.is_success(), "{command_line}: {}", command_result.text);
 }
 
 pub async fn add_standby(fleet: &Fleet) -> CellNumber {
@@ -252,13 +267,14 @@ pub async fn add_standby(fleet: &Fleet) -> CellNumber {
 
 /// Removes a standby, and waits until its copy is deleted.
 pub async fn remove_standby(fleet: &Fleet, cell: CellNumber) {
-    let line = format!("account standby remove {} c{cell} --yes", fleet.account_id(ACCOUNT));
-    assert!(fleet.run_cli_and_record("remove-standby", ACCOUNT, line).await.is_success());
-    fleet.sleep_ms(STANDBY_SYNC_MS).await;
+    let command_line = format!("account standby remove {} c{cell} --yes", fleet.account_id(ACCOUNT));
+    assert!(fleet.run_cli_and_record("remove-standby", ACCOUNT, command_line).await.is_success());
+    fleet.sleep_ms(STANDBY_SYNC_TIMEOUT_MS).await;
 }
 
-/// Starts a backup, and cuts its worker off from `hosts` when it asks for the first page.
-pub async fn begin_backup(fleet: &Fleet, hosts: Vec<HostId>) -> HostId {
+/// Starts a backup, and cuts its worker off from `hosts` when the worker asks the cell for the first page of the
+/// account's data. Returns the worker.
+pub async fn start_backup_and_cut_off_worker(fleet: &Fleet, hosts: Vec<HostId>) -> HostId {
     let id = fleet.account_id(ACCOUNT);
     let first_page_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "BackSealed");
     let (_, worker) =
@@ -288,12 +304,12 @@ async fn count_stored_backups(fleet: &Fleet) -> usize {
 pub async fn write_version(fleet: &Fleet) -> ObjectWrite {
     let write = objects::new_write(fleet, ACCOUNT, objects::versioned_bucket(ACCOUNT), "second", true);
     let reply = objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write)).await;
-    assert!(reply.is_success(), "PUT {} returns {reply}", write.event_subject());
+    assert!(reply.is_success(), "PUT {} returns {reply}", write.label());
     write
 }
 
 /// Writes a version and waits for its replica.
-pub async fn expect_replicated(fleet: &Fleet) {
+pub async fn write_and_expect_replica(fleet: &Fleet) {
     expect_replica(fleet, write_version(fleet).await).await;
 }
 
@@ -304,19 +320,19 @@ pub async fn expect_replica(fleet: &Fleet, write: ObjectWrite) {
         let reply = fleet.send(1, Request::new("GET", replica.path())).await;
         (reply.body == replica.body()).then_some(()).ok_or_else(|| reply.to_string())
     });
-    fleet.require(replica_check.await.is_ok(), Invariant::Settles, || {
-        format!("{} has not arrived", replica.event_subject())
+    fleet.require(replica_check.await.is_ok(), Invariant::OperationsFinish, || {
+        format!("{} has not arrived", replica.label())
     });
 }
 
-/// Checks that every acknowledged write is readable. This is stricter than the audit, which allows a forced failover or
-/// a restore to lose recent writes.
-pub async fn expect_all_writes(fleet: &Fleet) {
+/// Checks that every acknowledged write is readable. This is stricter than the `audit` module, which allows a forced
+/// failover or a restore to lose recent writes.
+pub async fn expect_all_writes_readable(fleet: &Fleet) {
     let writes = fleet.history().acknowledged_writes(ACCOUNT);
     for write in writes {
         let reply = fleet.send_with_retries(ACCOUNT, Request::for_version("GET", &write, None)).await;
-        fleet.require(reply.body == write.body(), Invariant::Readable, || {
-            format!("GET {} returns {reply}", write.event_subject())
+        fleet.require(reply.body == write.body(), Invariant::WritesReadable, || {
+            format!("GET {} returns {reply}", write.label())
         });
     }
 }

@@ -1,0 +1,60 @@
+//! Tests of the calls with which the control plane stops a transfer worker and checks its work. Each imported page has
+//! a sequence number, its import step. An import series is the range of steps that one job may use, so starting a new
+//! series stops earlier jobs.
+
+use super::{TestCell, account, random_body};
+use bulkhead_cell_index::{command::Command, undo::UndoCommand};
+use bulkhead_model::{Epoch, Timestamp};
+use bulkhead_transfer::{
+    PresenceOrder,
+    call::{AccountStatus, Call},
+    series::ImportSeries,
+    undo::{ExportedUndoPage, UndoCall, UndoStatus},
+};
+
+#[tokio::test]
+async fn new_import_series_discards_page_in_transit() {
+    let (source, target) = TestCell::start_pair().await;
+    let receipt = target.import(1, target.next_page(&source).await.expect("a first page")).await.expect("accepted");
+    assert_eq!(
+        target.call_ok::<AccountStatus>(Call::BeginImportSeries { start_epoch: Epoch(2) }).await.import_step,
+        0,
+        "a series for another copy is ignored"
+    );
+
+    let series_status: AccountStatus = target.call_ok(Call::BeginImportSeries { start_epoch: Epoch(1) }).await;
+    assert_eq!(target.complete_import(&source, receipt).await, 3);
+    assert_eq!(target.status().await.objects, 0);
+
+    target.complete_move_from(&source).await;
+    assert_eq!(
+        ImportSeries::from_status(Epoch(1), &target.status().await),
+        ImportSeries::from_status(Epoch(1), &series_status)
+    );
+}
+
+#[test]
+fn series_is_not_reused_in_same_millisecond_or_by_rebuilt_copy() {
+    let first_step = ImportSeries::first_step_of_next(0, Timestamp(5));
+    let later_steps = [
+        ImportSeries::first_step_of_next(first_step + 1, Timestamp(5)),
+        ImportSeries::first_step_of_next(0, Timestamp(9)),
+    ];
+    assert_eq!((first_step, later_steps), (5 << 21, [6 << 21, 9 << 21]));
+}
+
+#[tokio::test]
+async fn undo_log_is_complete_only_after_last_page() {
+    let (source, target) = TestCell::start_pair().await;
+    let enable_undo_log = UndoCommand::SetDays { account: account(1), days: Some(7) };
+    source.transfer_service.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
+    source.put("small", random_body(3, 100)).await;
+    source.change_presence(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+
+    let is_complete = |position| source.call_ok::<bool>(Call::Undo(UndoCall::IsComplete { position }));
+    let UndoStatus { position, .. } = target.call_ok(Call::Undo(UndoCall::Status)).await;
+    assert!(!is_complete(position.clone()).await);
+
+    let last_page: ExportedUndoPage = source.call_ok(Call::Undo(UndoCall::Export { position })).await;
+    assert!(is_complete(last_page.position).await);
+}

@@ -1,0 +1,222 @@
+//! Encrypts and decrypts secret access keys with the cell's key, using AES-256-GCM.
+//!
+//! The node that proposes a command encrypts the secret with a random nonce, and the state machine only stores the
+//! result. The account and the access key id are authenticated as associated data, so a secret that is copied to
+//! another access key cannot be decrypted.
+
+use super::{keys, move_state::AccountSecret, record::Credential};
+use aes_gcm::{
+    Aes256Gcm, KeyInit, Nonce,
+    aead::{Aead, Payload},
+};
+use bulkhead_model::{AccessKeyId, AccountId};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_service::env::Rng;
+use hmac::{Hmac, Mac as _};
+use sha2::Sha256;
+
+/// The length of the nonce that precedes an encrypted secret.
+const NONCE_BYTES: usize = 12;
+
+/// The length of a secret access key, as in AWS.
+const SECRET_CHARACTERS: usize = 40;
+
+/// Why a secret could not be decrypted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DecryptError {
+    #[error("the sealed secret is too short to hold a nonce")]
+    TooShort,
+    #[error("the sealed secret was not sealed for this access key with this cell's key")]
+    AuthenticationFailed,
+    #[error("the secret is not UTF-8")]
+    NotUtf8,
+}
+
+/// The error for text that is not a valid cell key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a cell key must be 64 hex digits (32 bytes)")]
+pub struct InvalidCellKey;
+
+/// The cell's encryption key. All nodes of the cell have the same key, and it never leaves them.
+#[derive(Clone)]
+pub struct CellKey {
+    cipher: Aes256Gcm,
+    /// The key from which the secrets of users' access keys are derived.
+    derivation_key: [u8; 32],
+}
+
+impl std::fmt::Debug for CellKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CellKey(<redacted>)")
+    }
+}
+
+impl CellKey {
+    /// Creates a key from its 32 bytes.
+    pub fn new(bytes: [u8; 32]) -> Self {
+        Self { cipher: Aes256Gcm::new(&bytes.into()), derivation_key: hmac(&bytes, b"secrets of access keys") }
+    }
+
+    /// Parses a key from 64 hex digits, as in the key file.
+    ///
+    /// # Errors
+    /// Fails if the text is not 64 hex digits.
+    pub fn from_hex(text: &str) -> Result<Self, InvalidCellKey> {
+        let mut bytes = [0; 32];
+        hex::decode_to_slice(text.trim(), &mut bytes).map_err(|_| InvalidCellKey)?;
+        Ok(Self::new(bytes))
+    }
+
+    /// Derives the secret of a user's access key. The secret depends only on the key's id, so every retry of a request
+    /// that creates the key returns the same secret.
+    pub fn derive_user_key_secret(&self, key: &AccessKeyId) -> String {
+        const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+        let bytes = (0..3_u8).flat_map(|part| hmac(&self.derivation_key, &[key.as_str().as_bytes(), &[part]].concat()));
+        let bytes: Vec<u8> = bytes.collect();
+        // Using two bytes per character keeps the bias between characters to about one in a thousand.
+        let character =
+            |pair: &[u8]| char::from(ALPHABET[pair.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)) % 62]);
+        bytes.chunks_exact(2).take(SECRET_CHARACTERS).map(character).collect()
+    }
+
+    /// Returns the secret from which an account's sessions and upload ids are derived. The secret is derived from the
+    /// key of the account's first cell, and moves with the account.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or the stored secret cannot be decrypted.
+    pub fn account_secret(&self, view: &dyn StateReader, account: AccountId) -> Result<[u8; 32], StoreError> {
+        let Some(stored_secret) = keys::accounts::secret(account).get(view)? else {
+            return Ok(hmac(&self.derivation_key, format!("secret of account {account}").as_bytes()));
+        };
+        let to_store_error =
+            |error: DecryptError| StoreError::Corrupt { subject: "an account's secret", reason: error.to_string() };
+        self.decrypt_account_secret(account, &stored_secret).map_err(to_store_error)
+    }
+
+    pub fn encrypt_account_secret(&self, rng: &Rng, account: AccountId, secret: &[u8; 32]) -> AccountSecret {
+        AccountSecret(self.encrypt_bytes(rng, secret, account.to_string().as_bytes()))
+    }
+
+    /// # Errors
+    /// Returns [`DecryptError`] if the secret was not encrypted for this account with this key.
+    pub fn decrypt_account_secret(
+        &self,
+        account: AccountId,
+        encrypted: &AccountSecret,
+    ) -> Result<[u8; 32], DecryptError> {
+        self.decrypt_bytes(&encrypted.0, account.to_string().as_bytes())?
+            .try_into()
+            .map_err(|_| DecryptError::AuthenticationFailed)
+    }
+
+    /// Encrypts the secret of an access key.
+    pub fn encrypt_secret(&self, rng: &Rng, account: AccountId, key: &AccessKeyId, secret: &str) -> Credential {
+        Credential {
+            account,
+            encrypted_secret: self.encrypt_bytes(rng, secret.as_bytes(), &key_associated_data(account, key)),
+        }
+    }
+
+    /// Encrypts bytes. Decrypting them requires the same `associated_data`. Nonces are random, which is safe for up to
+    /// 2³² messages under one key.
+    pub fn encrypt_bytes(&self, rng: &Rng, bytes: &[u8], associated_data: &[u8]) -> Vec<u8> {
+        let mut nonce = [0; NONCE_BYTES];
+        rng.fill(&mut nonce);
+        let payload = Payload { msg: bytes, aad: associated_data };
+        let encrypted = self.cipher.encrypt(&Nonce::from(nonce), payload).expect("the message is far below 64 GiB");
+        [&nonce[..], &encrypted].concat()
+    }
+
+    /// Decrypts the output of [`CellKey::encrypt_bytes`].
+    ///
+    /// # Errors
+    /// Returns [`DecryptError`] if the bytes were not encrypted with this key and this `associated_data`.
+    pub fn decrypt_bytes(&self, encrypted: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, DecryptError> {
+        let (nonce, encrypted) = encrypted.split_first_chunk::<NONCE_BYTES>().ok_or(DecryptError::TooShort)?;
+        let payload = Payload { msg: encrypted, aad: associated_data };
+        self.cipher.decrypt(&Nonce::from(*nonce), payload).map_err(|_| DecryptError::AuthenticationFailed)
+    }
+
+    /// Decrypts the secret of an access key.
+    ///
+    /// # Errors
+    /// Returns [`DecryptError`] if the secret was not encrypted for this access key with this cell key.
+    pub fn decrypt_secret(&self, key: &AccessKeyId, credential: &Credential) -> Result<String, DecryptError> {
+        let secret = self.decrypt_bytes(&credential.encrypted_secret, &key_associated_data(credential.account, key))?;
+        String::from_utf8(secret).map_err(|_| DecryptError::NotUtf8)
+    }
+}
+
+fn key_associated_data(account: AccountId, key: &AccessKeyId) -> Vec<u8> {
+    format!("{account}/{key}").into_bytes()
+}
+
+fn hmac(key: &[u8], text: &[u8]) -> [u8; 32] {
+    let mac = <Hmac<Sha256> as hmac::KeyInit>::new_from_slice(key).expect("HMAC takes keys of any length");
+    mac.chain_update(text).finalize().into_bytes().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(text: &str) -> AccessKeyId {
+        text.parse().expect("the test's access key id is valid")
+    }
+
+    #[test]
+    fn secret_decrypts_only_for_its_access_key_account_and_cell() {
+        let cell_key = CellKey::new([7; 32]);
+        let rng = Rng::from_seed(1);
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
+        let access_key = key("AAAAAAAAAAAAAAAAAAAA");
+        let other_access_key = key("BBBBBBBBBBBBBBBBBBBB");
+        let encrypted = cell_key.encrypt_secret(&rng, account, &access_key, "secret");
+        assert_eq!(cell_key.decrypt_secret(&access_key, &encrypted), Ok("secret".to_owned()));
+        assert!(!encrypted.encrypted_secret.windows(6).any(|window| window == b"secret"));
+        assert_eq!(cell_key.decrypt_secret(&other_access_key, &encrypted), Err(DecryptError::AuthenticationFailed));
+        assert_eq!(
+            CellKey::new([8; 32]).decrypt_secret(&access_key, &encrypted),
+            Err(DecryptError::AuthenticationFailed)
+        );
+
+        let other_account_credential =
+            Credential { account: AccountId::new(AccountId::FIRST + 1).expect("in range"), ..encrypted };
+        assert_eq!(
+            cell_key.decrypt_secret(&access_key, &other_account_credential),
+            Err(DecryptError::AuthenticationFailed)
+        );
+    }
+
+    #[test]
+    fn encrypting_same_secret_twice_gives_different_ciphertexts() {
+        let cell_key = CellKey::new([7; 32]);
+        let rng = Rng::from_seed(1);
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
+        let access_key = key("AAAAAAAAAAAAAAAAAAAA");
+        assert_ne!(
+            cell_key.encrypt_secret(&rng, account, &access_key, "s"),
+            cell_key.encrypt_secret(&rng, account, &access_key, "s")
+        );
+    }
+
+    #[test]
+    fn cell_key_requires_64_hex_digits() {
+        assert!(CellKey::from_hex(&"0f".repeat(32)).is_ok());
+        assert!(CellKey::from_hex("0f").is_err());
+    }
+
+    #[test]
+    fn user_key_secret_is_deterministic_and_unique() {
+        let key = |random| AccessKeyId::for_user(AccountId::new(AccountId::FIRST).expect("in range"), random);
+        let cell_key = CellKey::new([1; 32]);
+        let other_cell_key = CellKey::new([2; 32]);
+        let secret = cell_key.derive_user_key_secret(&key(1));
+        assert!(secret.len() == 40 && secret.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{secret}");
+        assert_eq!(cell_key.derive_user_key_secret(&key(1)), secret);
+        assert!(
+            cell_key.derive_user_key_secret(&key(2)) != secret
+                && other_cell_key.derive_user_key_secret(&key(1)) != secret
+        );
+    }
+}

@@ -1,0 +1,48 @@
+//! Golden tests for the commands that delete an account's copy given proof that this is safe, and for their rejection.
+//! Format 14 added them. The labels must match the golden file, so some differ from the names of the commands.
+
+use super::{GoldenLines, account};
+use crate::{
+    command::{Command, CommandEnvelope, Outcome, Rejection},
+    move_state::MoveCommand,
+};
+use bulkhead_model::{Epoch, Timestamp};
+use bulkhead_transfer::{PresenceOrder, call::PresenceOrderParams, discard::DiscardProof};
+
+#[test]
+fn discard_proofs_match_golden_bytes() {
+    let mut lines = GoldenLines::default();
+    let account = account();
+    let epoch = Epoch(2);
+    let delete_copy = |proof| MoveCommand::DeleteCopyWithProof { account, expected_import_step: 1, proof };
+    let order = PresenceOrder::Discard { start_epoch: epoch };
+    let parameters = PresenceOrderParams::default();
+
+    for (name, command) in [
+        (
+            "Provisional",
+            MoveCommand::ChangePresenceWithProof {
+                account,
+                order,
+                parameters,
+                proof: DiscardProof::IncompleteOrRestored,
+            },
+        ),
+        ("Tombstone", delete_copy(DiscardProof::Tombstone { epoch })),
+        ("Verified", delete_copy(DiscardProof::Verified { cell: "c1".parse().expect("a valid cell id"), epoch })),
+        ("Released", delete_copy(DiscardProof::ReleasedByAdmin)),
+        ("BeginSeries", MoveCommand::StartImportSeries { account, copy_start_epoch: epoch }),
+    ] {
+        let envelope = CommandEnvelope {
+            proposed_at: Timestamp(3),
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command: Command::Move(command),
+        };
+        lines.add(&format!("Command.{name}"), &envelope);
+    }
+
+    lines.add("Outcome.MayBeLastCopy", &Outcome::Err(Rejection::MayBeLastCopy));
+    assert_eq!(lines.0, include_str!("v14_discards.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+}

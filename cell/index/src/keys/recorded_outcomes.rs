@@ -1,0 +1,48 @@
+//! Row keys for the recorded outcomes of recent writes, by request id and by age. A retried request gets its recorded
+//! outcome, and is not executed again. A tick is the cell's replicated unit of time.
+//!
+//! | key | value |
+//! |---|---|
+//! | `01`, request id | [`RecordedOutcome`] |
+//! | `02`, tick in which the request was applied, request id | – |
+
+use super::{Row, key_too_short, take_u64};
+use crate::bookkeeping::RecordedOutcome;
+use bulkhead_model::RequestId;
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
+
+/// The column family `replays`. It holds recorded outcomes and, under other prefixes, the rows of change feeds, undo
+/// logs and other features.
+pub const SHARED_FAMILY: StateColumnFamily = StateColumnFamily { index: 9, name: "replays", has_large_values: false };
+
+const BY_REQUEST: u8 = 1;
+const BY_AGE: u8 = 2;
+
+/// The recorded outcome of this request.
+pub fn by_request(request_id: RequestId) -> Row<RecordedOutcome> {
+    let mut bytes = vec![BY_REQUEST];
+    bytes.extend_from_slice(&request_id.0.to_be_bytes());
+    Row::new(SHARED_FAMILY, bytes)
+}
+
+/// An empty row that records the tick in which this request was applied, so that old outcomes can be found and deleted.
+pub fn by_age(applied_tick: u64, request_id: RequestId) -> Row<()> {
+    let mut bytes = vec![BY_AGE];
+    bytes.extend_from_slice(&applied_tick.to_be_bytes());
+    bytes.extend_from_slice(&request_id.0.to_be_bytes());
+    Row::new(SHARED_FAMILY, bytes)
+}
+
+/// Prefix of the keys of [`by_age`].
+pub const AGE_PREFIX: [u8; 1] = [BY_AGE];
+
+/// Returns the tick and the request id that follow [`AGE_PREFIX`] in a key.
+///
+/// # Errors
+/// Fails if the key has the wrong length.
+pub fn parse_age_key(rest: &[u8]) -> Result<(u64, RequestId), StoreError> {
+    const DESCRIPTION: &str = "the age of an outcome";
+    let (applied_tick, rest) = take_u64(DESCRIPTION, rest)?;
+    let request_id: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;
+    Ok((applied_tick, RequestId(u128::from_be_bytes(request_id))))
+}

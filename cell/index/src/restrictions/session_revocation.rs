@@ -1,0 +1,42 @@
+//! Revokes the sessions that were issued while the cell was missing a revocation, for example after a failover. Earlier
+//! and later sessions stay valid.
+
+use super::{load, load_state};
+use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use bulkhead_raft_store::{StateReader, StoreError};
+
+/// The issuer name that stands for all role sessions that were obtained with a user's temporary credentials.
+pub const USER_SESSIONS_ISSUER: &str = "sessions of users";
+/// The issuer name that stands for all share links that role sessions have created.
+pub const ROLE_SHARE_LINKS_ISSUER: &str = "links of roles";
+
+fn entry_prefix(issuer: &str) -> String {
+    format!("{issuer} since ")
+}
+
+/// Returns the restrictions that revoke the sessions that `issuer` issued between `since` and the time at which the
+/// restrictions are imposed. The first entry's text omits `since`, so that a request can find it with a single lookup.
+/// The request has to load all restrictions only if that entry exists.
+pub(crate) fn revocation_entries(issuer: &str, since: Timestamp) -> [Restriction; 2] {
+    [entry_prefix(issuer), format!("{}{}", entry_prefix(issuer), since.0)].map(Restriction::RevokedRoleSessions)
+}
+
+pub fn is_revoked(
+    view: &dyn StateReader,
+    account: AccountId,
+    issuer: &str,
+    issued_at: Timestamp,
+) -> Result<bool, StoreError> {
+    let prefix = entry_prefix(issuer);
+    if load_state(view, account, &Restriction::RevokedRoleSessions(prefix.clone()))?
+        .is_none_or(|latest_entry| latest_entry.imposed_at < issued_at)
+    {
+        return Ok(false);
+    }
+
+    Ok(load(view, account)?.entries().any(|(restriction, entry)| {
+        let Restriction::RevokedRoleSessions(text) = restriction else { return false };
+        let since = text.strip_prefix(&prefix).and_then(|since| since.parse().ok());
+        since.is_some_and(|since| (Timestamp(since)..=entry.imposed_at).contains(&issued_at))
+    }))
+}

@@ -1,0 +1,72 @@
+//! Keeps a starting node out of service until its index contains the last freshness marker that the control plane knows
+//! of. A freshness marker is a timestamp that the control plane writes to the index. A node without the last one may
+//! have outdated data, for example from an old disk snapshot.
+//!
+//! The node serves requests as long as the control plane has not replied, so that a control plane outage does not stop
+//! the cell.
+
+use crate::config::Config;
+use bulkhead_cell_index::{cell_recovery, index::IndexHandle};
+use bulkhead_cell_limits::endpoint::LOOKUP_TIMEOUT;
+use bulkhead_model::{
+    Timestamp,
+    api::endpoint::{FRESHNESS_MARKER_PATH, FreshnessMarkerLookup},
+};
+use bulkhead_service::client::Client;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use http::Method;
+use std::{
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+pub struct RequiredFreshnessMarker {
+    index: IndexHandle,
+    lookup: FreshnessMarkerLookup,
+    /// The time of the freshness marker that the index must contain. Zero until the control plane has replied.
+    marker_time: AtomicU64,
+    is_satisfied: AtomicBool,
+}
+
+impl RequiredFreshnessMarker {
+    pub fn new(config: &Config, index: IndexHandle) -> Self {
+        let lookup = FreshnessMarkerLookup { cell: config.file.cell.clone(), node: config.file.node };
+        Self { index, lookup, marker_time: AtomicU64::new(0), is_satisfied: AtomicBool::new(false) }
+    }
+
+    pub fn is_missing(&self) -> bool {
+        let marker_time = self.marker_time.load(Relaxed);
+        if marker_time == 0 || self.is_satisfied.load(Relaxed) {
+            return false;
+        }
+
+        match cell_recovery::outdated_freshness_marker(self.index.local_view().reader(), Timestamp(marker_time)) {
+            Ok(None) => self.is_satisfied.store(true, Relaxed),
+            Ok(Some(_)) => {}
+            Err(error) => tracing::error!(%error, "cannot read the last checkpoint"),
+        }
+        !self.is_satisfied.load(Relaxed)
+    }
+
+    /// Asks the control plane for the required freshness marker, unless the index already contains it. The query is
+    /// repeated because the requirement is dropped if the node is expelled or the cell is written off in the meantime.
+    pub async fn refresh(&self, client: &Client, control_plane: &[SocketAddr]) {
+        if !self.is_missing() && self.is_satisfied.load(Relaxed) {
+            return;
+        }
+        if let Ok(Some(fleet)) = self.index.local_view().fleet_id() {
+            client.set_fleet_id(fleet);
+        }
+
+        let request =
+            |server| client.call_json(Method::POST, server, FRESHNESS_MARKER_PATH, Some(&self.lookup), LOOKUP_TIMEOUT);
+        let mut replies: FuturesUnordered<_> = control_plane.iter().copied().map(request).collect();
+        while let Some(reply) = replies.next().await {
+            match reply {
+                Ok(Timestamp(0)) => return self.is_satisfied.store(true, Relaxed),
+                Ok(Timestamp(marker_time)) => return self.marker_time.store(marker_time, Relaxed),
+                Err(error) => tracing::debug!(%error, "cannot get the cell's last checkpoint"),
+            }
+        }
+    }
+}

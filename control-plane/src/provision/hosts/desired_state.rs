@@ -1,0 +1,229 @@
+//! Builds a host's desired state, which its agent applies, from the host's record. Also issues the host's TLS
+//! certificate.
+
+use super::{HostProvisioner, rollouts};
+use crate::{
+    authority,
+    directory::{
+        format, read,
+        record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
+    },
+    limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS,
+    provision::{
+        ProvisionError,
+        long_poll::desired_state_etag,
+        tokens::{self, derive_cell_secret},
+    },
+};
+use bulkhead_api::CellState;
+use bulkhead_hosting::{
+    files::to_toml,
+    limits::REPORT_POLL_INTERVAL,
+    protocol::{
+        BuildAssignments, FleetSecret, HostDesiredState, HostMode, NodeAction, NodeDesiredState, NodeRef, NodeSetup,
+        Secret, WorkerSetup,
+    },
+};
+use bulkhead_model::HostName;
+use bulkhead_raft_store::StateReader;
+use bulkhead_service::auth::Token;
+use std::{fs, net::IpAddr, path::Path};
+
+/// The inputs that the desired states of all hosts share: the version of the host index, the control plane's addresses,
+/// the directory's format version, and whether all routers serve only plain HTTP, on all addresses.
+pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>);
+
+fn read_text(file: &Path) -> Result<String, ProvisionError> {
+    let text = fs::read_to_string(file).map_err(|reason| ProvisionError::File { file: file.to_owned(), reason })?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+impl HostProvisioner {
+    /// The addresses of the control plane's voters.
+    pub fn control_plane_addresses(&self) -> Vec<IpAddr> {
+        self.directory.raft_replica().status().members.iter().map(|member| member.peer_address.ip()).collect()
+    }
+
+    /// Builds the current desired state of a host.
+    ///
+    /// # Errors
+    /// Fails if the directory or a file cannot be read. The same applies to all methods below.
+    pub fn build_desired_state(
+        &self,
+        view: &dyn StateReader,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<HostDesiredState, ProvisionError> {
+        let rollout = self.long_poll.rollout()?;
+        let mut nodes = Vec::new();
+        for placed_node in &host.nodes {
+            let action = match placed_node.desired {
+                DesiredState::Run => {
+                    self.node_setup(view, &placed_node.node_ref)?.map(|setup| NodeAction::Run(Box::new(setup)))
+                }
+                DesiredState::Stop => Some(NodeAction::Stop),
+                DesiredState::Remove => Some(NodeAction::Remove),
+            };
+            nodes.extend(action.map(|action| NodeDesiredState { node: placed_node.node_ref.clone(), action }));
+        }
+
+        let worker = self.worker_setup(view, name, host)?;
+        let mode = match &host.restart_permit {
+            RestartPermit::None | RestartPermit::DrainRequested => HostMode::Serve,
+            RestartPermit::Restarting => HostMode::RestartOutdated,
+            RestartPermit::Drained { boot_id } => HostMode::StopUntilReboot { boot_id: boot_id.clone() },
+        };
+
+        Ok(HostDesiredState {
+            version: host.version,
+            mode,
+            default_build: rollout
+                .as_ref()
+                .map_or(host.build.as_str(), |rollout| rollout.desired_build("", None))
+                .into(),
+            builds: rollout
+                .map(|rollout| rollouts::build_assignments(name, host, worker.is_some(), &rollout))
+                .unwrap_or_default(),
+            control_plane_addresses: self.control_plane_addresses(),
+            control_plane_node: host.control_plane_node_id,
+            runs_router: host.runs_router,
+            routers_serve_only_plain_http: self.routers_serve_only_plain_http()?,
+            worker,
+            nodes,
+        })
+    }
+
+    /// Waits until the ETag of the host's desired state differs from `known_etag`, or until the host's next report is
+    /// due.
+    pub async fn wait_for_desired_state_change(&self, name: &HostName, known_etag: &str) -> Result<(), ProvisionError> {
+        let shared_inputs = || {
+            let format = self.directory.raft_replica().format_version();
+            Ok((self.index()?.version, self.control_plane_addresses(), format, self.routers_serve_only_plain_http()?))
+        };
+
+        let is_unchanged = || {
+            let view = self.directory.local_view();
+            let Some(host) = read::hosts::host(&view, name)? else { return Ok(false) };
+            Ok(desired_state_etag(&self.build_desired_state(&view, name, &host)?) == known_etag)
+        };
+
+        self.long_poll.wait(shared_inputs, is_unchanged).await
+    }
+
+    /// Returns the host's worker role, if any. No host runs a worker before version 12 of the directory's format,
+    /// because until then the fleet can roll back to a build without the role.
+    pub(super) fn worker_role(
+        &self,
+        view: &dyn StateReader,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<Option<WorkerRole>, ProvisionError> {
+        let role = read::hosts::worker_role(view, name)?.or(host.control_plane_node_id.map(|_| WorkerRole::default()));
+        Ok(role.filter(|_| self.directory.raft_replica().format_version() >= format::V12))
+    }
+
+    fn worker_setup(
+        &self,
+        view: &dyn StateReader,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<Option<WorkerSetup>, ProvisionError> {
+        let Some(WorkerRole { region }) = self.worker_role(view, name, host)? else { return Ok(None) };
+        let token =
+            tokens::worker_token(&self.config.host_dir().secret_file(FleetSecret::FleetKey), &host.token_digest)?;
+        Ok(Some(WorkerSetup { region, token: Secret(token) }))
+    }
+
+    /// Returns the token of a host's transfer worker, or `None` unless the host exists and has the worker role.
+    pub fn worker_token(&self, name: &str) -> Result<Option<Token>, ProvisionError> {
+        let (Ok(name), view) = (name.parse::<HostName>(), self.directory.local_view()) else { return Ok(None) };
+        let Some(host) = read::hosts::host(&view, &name)? else { return Ok(None) };
+        Ok(self.worker_setup(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
+    }
+
+    /// Returns whether all routers serve only plain HTTP, on all addresses. The result is false as soon as one router
+    /// is configured differently. Otherwise it is known only if the host of every router has reported.
+    fn routers_serve_only_plain_http(&self) -> Result<Option<bool>, ProvisionError> {
+        // Cached, because every host needs the result and computing it reads the reports of all routers.
+        let mut cached = self.plain_http_only_cache.lock();
+        let now = self.clock.now();
+        if let Some((_, is_plain_http_only)) = cached.filter(|(cached_at, _)| now < *cached_at + REPORT_POLL_INTERVAL) {
+            return Ok(is_plain_http_only);
+        }
+
+        let router_reports: Vec<_> = self
+            .index()?
+            .routers
+            .iter()
+            .map(|(name, _)| self.reports.get(name)?.router_serves_only_plain_http)
+            .collect();
+        let is_plain_http_only = match router_reports.contains(&Some(false)) {
+            true => Some(false),
+            false => router_reports.into_iter().reduce(Option::and).flatten(),
+        };
+
+        *cached = Some((now, is_plain_http_only));
+        Ok(is_plain_http_only)
+    }
+
+    /// Returns the desired state of a host that was removed, which tells it to leave the fleet.
+    pub fn desired_state_of_removed_host(&self) -> HostDesiredState {
+        HostDesiredState {
+            version: 0,
+            mode: HostMode::StopPermanently,
+            default_build: String::new(),
+            builds: BuildAssignments::default(),
+            control_plane_addresses: self.control_plane_addresses(),
+            control_plane_node: None,
+            runs_router: false,
+            routers_serve_only_plain_http: None,
+            worker: None,
+            nodes: Vec::new(),
+        }
+    }
+
+    fn node_setup(&self, view: &dyn StateReader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
+        let Some(cell) = read::cell(view, &node.cell)? else { return Ok(None) };
+        let blueprint = match read::blueprint(view, &cell.blueprint_hash)? {
+            Some(record) => record.text,
+            None => to_toml(&self.blueprints.for_cell(&node.cell, &cell.blueprint, &cell.blueprint_hash)?),
+        };
+
+        let fleet_key_file = self.config.host_dir().secret_file(FleetSecret::FleetKey);
+        let derive_secret = |purpose| derive_cell_secret(&fleet_key_file, &node.cell, purpose).map(Secret);
+        Ok(Some(NodeSetup {
+            region: cell.region_or(&self.config.region).into(),
+            blueprint,
+            admin_token: derive_secret("admin")?,
+            peer_token: derive_secret("peer")?,
+            cell_key: derive_secret("key")?,
+            is_cell_being_certified: cell.state == CellState::Certifying,
+        }))
+    }
+
+    pub fn secret(&self, secret: FleetSecret) -> Result<Secret, ProvisionError> {
+        read_text(&self.config.host_dir().secret_file(secret)).map(Secret)
+    }
+
+    /// The certificate of the fleet's CA.
+    pub fn ca_certificate(&self) -> Result<String, ProvisionError> {
+        read_text(&self.config.host_dir().tls().ca)
+    }
+
+    /// Issues a certificate for a host's key and address. The CA's certificate is appended for machines that know only
+    /// its fingerprint.
+    pub fn issue_tls_certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
+        let ca_key = self.secret(FleetSecret::CaKey)?;
+        let key = hex::decode(&host.public_key).unwrap_or_default();
+        let certificate = authority::issue_for_public_key(
+            &ca_key.0,
+            name.as_str(),
+            host.address,
+            &key,
+            TLS_CERTIFICATE_VALIDITY_DAYS,
+            &self.clock,
+        );
+
+        Ok(certificate? + &self.ca_certificate()?)
+    }
+}

@@ -1,0 +1,128 @@
+//! Carries out rollouts on hosts. A host's desired state specifies a build for each process, and the host's agent
+//! installs that build.
+
+use super::{HostProvisioner, rules::ObservedHost};
+use crate::{
+    directory::{
+        read,
+        record::{hosts::HostRecord, rollout::BuildRollout},
+    },
+    provision::{
+        ProvisionError,
+        rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner},
+    },
+};
+use async_trait::async_trait;
+use bulkhead_hosting::protocol::{BuildAssignments, CONTROL_PLANE_PROCESS, ROUTER_PROCESS, WORKER_PROCESS, ports};
+use bulkhead_model::{HostName, NodeId};
+use bulkhead_raft_store::StateReader;
+use std::{net::SocketAddr, path::PathBuf};
+
+/// Returns the processes of a host, each paired with the name that the host uses for it.
+fn host_processes(name: &HostName, host: &HostRecord, has_worker: bool) -> Vec<(String, Process)> {
+    let address = |port| SocketAddr::new(host.address, port);
+    let role_process = |local_name: &str, group, node, admin, s3| {
+        (
+            local_name.to_owned(),
+            Process::without_report(format!("{local_name}-{name}"), group, node, address(admin), s3),
+        )
+    };
+
+    let control_plane = host
+        .control_plane_node_id
+        .map(|node| role_process(CONTROL_PLANE_PROCESS, ProcessGroup::ControlPlane, node, ports::API, None));
+    let router = host.runs_router.then(|| {
+        role_process(ROUTER_PROCESS, ProcessGroup::Routers, NodeId(1), ports::ROUTER_ADMIN, Some(address(ports::S3)))
+    });
+    let worker =
+        has_worker.then(|| role_process(WORKER_PROCESS, ProcessGroup::Workers, NodeId(1), ports::WORKER_ADMIN, None));
+    let nodes = host
+        .nodes_desired_to_run()
+        .map(|node_ref| (node_ref.name(), Process::for_node(&node_ref.cell, &node_ref.node)));
+    control_plane.into_iter().chain(router).chain(worker).chain(nodes).collect()
+}
+
+/// Returns the part of a host's desired state that specifies which build each of its processes must run.
+pub fn build_assignments(
+    name: &HostName,
+    host: &HostRecord,
+    has_worker: bool,
+    rollout: &BuildRollout,
+) -> BuildAssignments {
+    let processes = host_processes(name, host, has_worker);
+    let build_entry = |(local_name, process): &(String, Process)| {
+        let cell = if let ProcessGroup::Cell(cell) = &process.group { Some(cell) } else { None };
+        (local_name.clone(), rollout.desired_build(&process.name, cell).to_owned())
+    };
+
+    BuildAssignments {
+        by_process: processes.iter().map(build_entry).collect(),
+        restartable_process: processes
+            .iter()
+            .find(|(_, process)| rollout.is_restarting(&process.name))
+            .map(|(local_name, _)| local_name.clone()),
+        next_build: rollout.is_in_progress().then(|| rollout.build.clone()),
+        trial_build: rollout.trial_build().map(str::to_owned),
+    }
+}
+
+impl HostProvisioner {
+    /// Returns whether the host may be running a worker. An older agent ignores the worker in its desired state, and a
+    /// rollout must not wait for that worker. Such a host reports no worker and has never registered one.
+    fn may_be_running_worker(
+        &self,
+        view: &dyn StateReader,
+        ObservedHost { name, record, report }: &ObservedHost,
+    ) -> Result<bool, ProvisionError> {
+        if report.as_ref().is_some_and(|report| report.process(WORKER_PROCESS).is_some()) {
+            return Ok(true);
+        }
+        let has_worker_role = self.worker_role(view, name, record)?.is_some();
+        Ok(has_worker_role && (report.is_none() || read::workers::worker(view, name.as_str())?.is_some()))
+    }
+}
+
+#[async_trait]
+impl RolloutProvisioner for HostProvisioner {
+    fn builds_parent_dir(&self) -> PathBuf {
+        self.config.dir.clone()
+    }
+
+    fn is_report_grace_period_over(&self) -> bool {
+        self.reports.is_report_grace_period_over()
+    }
+
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
+        let describe_processes = |ObservedHost { name, record, report }: ObservedHost, has_worker| {
+            host_processes(&name, &record, has_worker).into_iter().map(move |(local_name, process)| match &report {
+                Some(report) => Process {
+                    running: report.process(&local_name).and_then(|process| process.running.clone()),
+                    started_with_build: report
+                        .process(&local_name)
+                        .and_then(|process| process.last_started_build.clone()),
+                    is_expected_down: record.restart_permit.is_out_of_service()
+                        || report
+                            .process(&local_name)
+                            .map_or(local_name == WORKER_PROCESS, |process| process.is_stopped_by_operator),
+                    is_ready: local_name == WORKER_PROCESS
+                        && report.process(WORKER_PROCESS).is_some_and(|process| process.is_ready),
+                    has_rollout_build: report.builds.iter().any(|installed| installed == build),
+                    ..process
+                },
+                None => process,
+            })
+        };
+
+        let view = self.directory.local_view();
+        let mut processes = Vec::new();
+        for host in self.observed_hosts(&view)? {
+            let has_worker = self.may_be_running_worker(&view, &host)?;
+            processes.extend(describe_processes(host, has_worker));
+        }
+        Ok(processes)
+    }
+
+    async fn apply_rollout(&self, _: &BuildRollout) -> Result<(), ProvisionError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! The provisioner's interface for rollouts. The rollout record specifies each process's build and which process may be
+//! restarted.
+
+use super::ProvisionError;
+use crate::directory::record::rollout::BuildRollout;
+use async_trait::async_trait;
+use bulkhead_api::CellNode;
+use bulkhead_hosting::{
+    process_record::ProcessInstance,
+    protocol::{RunningProcess, node_name},
+};
+use bulkhead_model::{CellId, NodeId};
+use std::{net::SocketAddr, path::PathBuf};
+
+#[async_trait]
+pub trait RolloutProvisioner: Send + Sync {
+    /// Returns the directory on this machine that contains `builds/`.
+    fn builds_parent_dir(&self) -> PathBuf;
+
+    /// Whether this process has been running long enough to have received a report from every machine that sends them.
+    fn is_report_grace_period_over(&self) -> bool;
+
+    /// Returns all cell nodes, routers, control plane nodes and workers. The result omits their readiness, which only
+    /// the processes themselves know. `build` is the build that the rollout deploys.
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError>;
+
+    /// Performs the actions that the rollout record currently requires. The rollout controller calls this in every
+    /// pass.
+    async fn apply_rollout(&self, rollout: &BuildRollout) -> Result<(), ProvisionError>;
+}
+
+/// A set of processes that can take over each other's work.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProcessGroup {
+    Cell(CellId),
+    Routers,
+    ControlPlane,
+    /// Transfer workers are upgraded after the last wave. They have no wave of their own, because older builds could
+    /// not decode a rollout record that contained one.
+    Workers,
+}
+
+/// A process of the fleet, as its provisioner and the process itself describe it.
+#[derive(Debug, Clone)]
+pub struct Process {
+    pub name: String,
+    pub group: ProcessGroup,
+    pub node_id: NodeId,
+    pub admin_address: SocketAddr,
+    pub s3_address: Option<SocketAddr>,
+    /// `None` if the process is not running.
+    pub running: Option<RunningProcess>,
+    /// The installed build with which the process was last started.
+    pub started_with_build: Option<String>,
+    /// The most recent instance of this process that an operator stopped, if the provisioner knows it.
+    pub last_stopped_instance: Option<ProcessInstance>,
+    /// Whether an operator has stopped the process, or its host is drained or not reporting. If so, its exit does not
+    /// count as a crash.
+    pub is_expected_down: bool,
+    /// Whether the process's machine has the build of the rollout.
+    pub has_rollout_build: bool,
+    pub is_ready: bool,
+    /// Whether a node has all the chunk replicas that it should have.
+    pub has_all_chunk_replicas: bool,
+    pub is_leader: bool,
+}
+
+impl Process {
+    /// Describes a process whose machine has not reported.
+    pub fn without_report(
+        name: String,
+        group: ProcessGroup,
+        node: NodeId,
+        admin_address: SocketAddr,
+        s3_address: Option<SocketAddr>,
+    ) -> Self {
+        Self {
+            name,
+            group,
+            node_id: node,
+            admin_address,
+            s3_address,
+            running: None,
+            started_with_build: None,
+            last_stopped_instance: None,
+            is_expected_down: true,
+            has_rollout_build: false,
+            is_ready: false,
+            has_all_chunk_replicas: false,
+            is_leader: false,
+        }
+    }
+
+    /// Like [`Process::without_report`], for the node of a cell.
+    pub fn for_node(cell: &CellId, node: &CellNode) -> Self {
+        Self::without_report(
+            node_name(cell, node.node),
+            ProcessGroup::Cell(cell.clone()),
+            node.node,
+            node.admin,
+            Some(node.s3),
+        )
+    }
+
+    pub fn runs_build(&self, build: &str) -> bool {
+        self.running.as_ref().is_some_and(|running| running.build == build)
+    }
+
+    pub fn unhealthy_reason(&self) -> Option<String> {
+        // A process whose host is being restarted or drained may keep responding for a moment.
+        let is_serving = self.is_ready && !self.is_expected_down;
+        let condition = if is_serving { "have all its copies" } else { "be ready" };
+        (!is_serving || !self.has_all_chunk_replicas).then(|| format!("waiting for {} to {condition}", self.name))
+    }
+}

@@ -1,0 +1,238 @@
+//! Carries out rollouts on machines created by Terraform. Each machine runs a supervisor process, which reports its
+//! status and fetches its desired state (the build to run, and whether it may restart).
+
+use crate::{
+    directory::{
+        Directory, read,
+        record::rollout::{BuildRollout, RolloutState},
+    },
+    limits::rollouts::UNREACHABLE_ROUTER_TIMEOUT,
+    provision::{
+        ProvisionError,
+        long_poll::{LongPoll, desired_state_etag},
+        reports::LatestReports,
+        rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner},
+    },
+};
+use async_trait::async_trait;
+use bulkhead_hosting::protocol::{ServerDesiredState, ServerReport, SupervisedServer, node_name};
+use bulkhead_model::NodeId;
+use bulkhead_service::env::Clock;
+use std::path::PathBuf;
+
+pub struct Supervisors {
+    /// The directory of this machine's supervisor.
+    supervisor_dir: PathBuf,
+    reports: LatestReports<String, ServerReport>,
+    long_poll: LongPoll<()>,
+    directory: Directory,
+}
+
+fn control_plane_name(node: NodeId) -> String {
+    format!("control-plane-{node}")
+}
+
+fn worker_name(name: &str) -> String {
+    format!("worker-{name}")
+}
+
+fn process_name(server: &SupervisedServer) -> String {
+    match server {
+        SupervisedServer::Node { cell, node } => node_name(cell, *node),
+        SupervisedServer::Router { admin, .. } => format!("router-{admin}"),
+        SupervisedServer::ControlPlane { node, .. } => control_plane_name(*node),
+        SupervisedServer::Worker { name, .. } => worker_name(name.as_str()),
+    }
+}
+
+/// Returns the desired state of a server, derived from the latest rollout.
+fn desired_state(server: &SupervisedServer, rollout: &BuildRollout) -> ServerDesiredState {
+    let name = process_name(server);
+    let cell = if let SupervisedServer::Node { cell, .. } = server { Some(cell) } else { None };
+    ServerDesiredState {
+        build: Some(rollout.desired_build(&name, cell).into()),
+        may_restart: rollout.is_restarting(&name),
+        next_build: rollout.is_in_progress().then(|| rollout.build.clone()),
+        trial_build: rollout.trial_build().map(str::to_owned),
+        desired_state_etag: None,
+    }
+}
+
+impl Supervisors {
+    pub fn new(supervisor_dir: PathBuf, directory: Directory, clock: Clock) -> Self {
+        Self {
+            supervisor_dir,
+            reports: LatestReports::new(UNREACHABLE_ROUTER_TIMEOUT, clock),
+            long_poll: LongPoll::new(directory.clone()),
+            directory,
+        }
+    }
+
+    pub fn desired_state(&self, server: &SupervisedServer) -> Result<ServerDesiredState, ProvisionError> {
+        Ok(self.long_poll.rollout()?.map(|rollout| desired_state(server, &rollout)).unwrap_or_default())
+    }
+
+    /// Waits until the ETag of the server's desired state differs from `known_etag`, or until the next report is due.
+    pub async fn wait_for_desired_state_change(
+        &self,
+        server: &SupervisedServer,
+        known_etag: &str,
+    ) -> Result<(), ProvisionError> {
+        self.long_poll.wait(|| Ok(()), || Ok(desired_state_etag(&self.desired_state(server)?) == known_etag)).await
+    }
+
+    pub fn record_report(&self, report: ServerReport) {
+        self.reports.record(process_name(&report.server), report);
+    }
+}
+
+#[async_trait]
+impl RolloutProvisioner for Supervisors {
+    fn builds_parent_dir(&self) -> PathBuf {
+        self.supervisor_dir.clone()
+    }
+
+    fn is_report_grace_period_over(&self) -> bool {
+        self.reports.is_report_grace_period_over()
+    }
+
+    /// Takes the nodes of cells and of the control plane from the directory. Routers can be added and removed at any
+    /// time, so they are known only from their reports.
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
+        let mut processes = Vec::new();
+        for member in self.directory.raft_replica().status().members {
+            let name = control_plane_name(member.node);
+            let api = match self.reports.get(&name).map(|report| report.server) {
+                Some(SupervisedServer::ControlPlane { api, .. }) => api,
+                Some(_) | None => member.peer_address,
+            };
+            processes.push(Process::without_report(name, ProcessGroup::ControlPlane, member.node, api, None));
+        }
+
+        for ServerReport { server, .. } in self.reports.retained() {
+            if let SupervisedServer::Router { admin, s3 } = server {
+                processes.push(Process::without_report(
+                    process_name(&server),
+                    ProcessGroup::Routers,
+                    NodeId(1),
+                    admin,
+                    Some(s3),
+                ));
+            } else if let SupervisedServer::Worker { admin, .. } = server {
+                processes.push(Process::without_report(
+                    process_name(&server),
+                    ProcessGroup::Workers,
+                    NodeId(1),
+                    admin,
+                    None,
+                ));
+            }
+        }
+
+        // Also add the workers that are registered in the directory but have not reported. Workers are upgraded after
+        // the control plane, and its restart discards the in-memory reports of unreachable machines.
+        let rollout = self.long_poll.rollout()?;
+        let is_rollback =
+            rollout.as_ref().is_some_and(|rollout| matches!(rollout.state, RolloutState::RollingBack { .. }));
+
+        for (worker, record) in read::workers::all(&self.directory.local_view())? {
+            let name = worker_name(&worker);
+            // A worker without a supervisor is upgraded and rolled back by hand, so omit it once it has the desired
+            // build.
+            let has_desired_build = if is_rollback { record.build != build } else { record.build == build };
+            let was_switched_manually =
+                || has_desired_build && !rollout.as_ref().is_some_and(|rollout| rollout.has_updated(&name));
+            if processes.iter().all(|process| process.name != name) && !was_switched_manually() {
+                processes.push(Process::without_report(
+                    name,
+                    ProcessGroup::Workers,
+                    NodeId(1),
+                    record.admin_address,
+                    None,
+                ));
+            }
+        }
+
+        for (id, cell) in read::cells(&self.directory.local_view())? {
+            processes.extend(cell.nodes.iter().map(|node| Process::for_node(&id, node)));
+        }
+
+        let with_report = |process: Process| match self.reports.get(&process.name) {
+            Some(ServerReport { running, last_started_build, last_stopped_instance, builds, .. }) => {
+                let has_build = builds.iter().any(|installed| installed == build);
+                Process {
+                    running,
+                    started_with_build: last_started_build,
+                    last_stopped_instance,
+                    is_expected_down: false,
+                    has_rollout_build: has_build,
+                    ..process
+                }
+            }
+            None => process,
+        };
+
+        Ok(processes.into_iter().map(with_report).collect())
+    }
+
+    async fn apply_rollout(&self, _: &BuildRollout) -> Result<(), ProvisionError> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        directory::{command::workers::WorkerCommand, record::workers::WorkerRecord},
+        rollouts::{command::RolloutCommand, rules},
+        testing::ControlPlaneFixture,
+    };
+
+    #[tokio::test]
+    async fn rollout_includes_registered_worker_without_supervisor_report() {
+        let fixture = ControlPlaneFixture::start().await;
+        let supervisors = Supervisors::new(PathBuf::new(), fixture.cx.directory.clone(), fixture.cx.env.clock.clone());
+        let expected_down_flags = |build| {
+            let processes = supervisors.processes(build).expect("readable");
+            Vec::from_iter(
+                processes
+                    .iter()
+                    .filter(|process| process.group == ProcessGroup::Workers)
+                    .map(|process| process.is_expected_down),
+            )
+        };
+
+        let record = WorkerRecord {
+            region: None,
+            admin_address: fixture.cell_admin_address,
+            build: "1".into(),
+            down_since: None,
+        };
+        fixture.propose(WorkerCommand::RecordWorker { name: "w".into(), record }).await;
+        assert_eq!(expected_down_flags("2"), [true]);
+        assert!(expected_down_flags("1").is_empty(), "the worker already has the build");
+        fixture.propose(RolloutCommand::StartRollout(Box::new(rules::tests::sample_rollout(Vec::new())))).await;
+
+        let mut next_rollout =
+            Box::new(read::last_rollout(&fixture.cx.directory.local_view()).expect("readable").expect("started"));
+        next_rollout.state = RolloutState::RollingBack { reason: "requested".into() };
+        fixture.propose(RolloutCommand::UpdateRollout { next: next_rollout, step_description: None }).await;
+        assert_eq!(expected_down_flags("1"), [true], "the worker has the build that is being rolled back");
+        assert!(expected_down_flags("2").is_empty());
+
+        let server =
+            SupervisedServer::Worker { name: "w".parse().expect("a label"), admin: fixture.cell_admin_address };
+        let builds = Vec::new();
+        supervisors.record_report(ServerReport {
+            server,
+            running: None,
+            last_started_build: None,
+            last_stopped_instance: None,
+            builds,
+            last_desired_state_etag: None,
+        });
+
+        assert_eq!(expected_down_flags("2"), [false]);
+    }
+}

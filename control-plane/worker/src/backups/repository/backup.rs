@@ -1,0 +1,113 @@
+//! The control plane's part of a backup. It chooses the chain (a full backup and its incremental backups), makes the
+//! cell retain the change feed for that chain, and confirms the result of the [writer](super::writer).
+
+use super::{BackupError, BackupRepository, Chain, ChainHandle, HistoryEvent, days};
+use crate::limits::workers::CLOCK_AHEAD_MAX;
+use bulkhead_api::{BackupPoint, BackupProgress};
+use bulkhead_model::Timestamp;
+use bulkhead_service::fail_point::FailPoint;
+use bulkhead_transfer::{CellClient, backup, call::Call};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The account to back up, and the client for its cell.
+pub struct BackupSource {
+    pub cell_client: CellClient,
+    /// Whether the last backup is unusable. This forces a full backup even if the chain could not be marked as damaged.
+    pub needs_full_backup: bool,
+    /// When this backup became due.
+    pub due_at: Timestamp,
+    /// The chain of the last backup that the directory has recorded.
+    pub last_recorded_chain: Option<String>,
+    pub progress: Arc<Mutex<BackupProgress>>,
+}
+
+/// A callback that makes a worker append a backup to a chain.
+pub type WriteBackupFn<'w> = &'w (dyn Fn(ChainHandle) -> BoxFuture<'w, Result<BackupPoint, BackupError>> + Sync);
+
+/// Makes one backup, either by extending the account's newest chain or by starting a new one.
+///
+/// # Errors
+/// Fails if the cell, the worker or the target fails. Earlier backups are unchanged, and the next backup continues from
+/// the chain's last index file.
+pub async fn back_up(
+    repository: &BackupRepository,
+    source: &BackupSource,
+    write_backup: WriteBackupFn<'_>,
+) -> Result<BackupPoint, BackupError> {
+    let account = source.cell_client.account;
+    let now = repository.env.clock.wall_time();
+    let newest_chain = repository.list_chains(account).await?.pop();
+    let history = repository.history(account).await?;
+    if let Some((name, started_at)) = newest_chain.clone() {
+        // A worker may have completed a full backup while the control plane was down. Detect this, so that the full
+        // backup is not repeated.
+        let is_new_unrecorded_chain = started_at >= source.due_at && Some(&name) > source.last_recorded_chain.as_ref();
+        let needs_full_backup =
+            source.needs_full_backup || started_at.plus(days(repository.target.full_interval_days)) <= now;
+        let chain = Chain::load(repository, account, name).await?;
+        let must_end_chain = needs_full_backup && !is_new_unrecorded_chain && !chain.backup_points().is_empty();
+        let last_summary = chain.index_summaries.last();
+        let is_same_cell = last_summary.is_some_and(|(summary, _)| {
+            summary.cell == source.cell_client.cell && history.left_cell_at(&chain, summary).is_none()
+        });
+
+        if chain.index_file_error.is_some() || is_same_cell && !must_end_chain && !history.is_purged(&chain) {
+            match append_backup(repository, chain, write_backup).await {
+                // Fall back to a full backup if the chain is damaged, or if the cell's change feed no longer has the
+                // changes that the chain needs.
+                Err(error @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
+                    tracing::warn!(%account, why = %error, "cannot create an incremental backup; creating a full \
+                        backup instead");
+                }
+                result => return result,
+            }
+        }
+    }
+
+    let total_bytes = Some(source.cell_client.status().await?.bytes);
+    *source.progress.lock() = BackupProgress { copied_bytes: 0, total_bytes };
+    // The new chain's name, which begins with its start time, must sort after all earlier chains and purges, even if
+    // the clock has gone back.
+    let latest_chain_or_purge_at = newest_chain.map(|(_, started_at)| started_at).max(history.last_purged_at());
+    let started_at =
+        repository.env.clock.wall_time().0.max(latest_chain_or_purge_at.map_or(0, |at| at.0.saturating_add(1)));
+    let name = format!("{started_at:013}-{:08x}", repository.env.rng.u64() >> 32);
+
+    // Record the chain's start before asking the cell to retain its change feed, which fails after a purge. The
+    // account's directory therefore exists in the backup target by the time a purge is recorded there.
+    repository.record_events(account, &[HistoryEvent::ChainStarted]).await?;
+    source
+        .cell_client
+        .call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: backup::feed_consumer_name(&name) })
+        .await?;
+    FailPoint::BackupStep.hit();
+    append_backup(repository, Chain::new(repository, account, name), write_backup).await
+}
+
+/// Has a worker append a backup to the chain, and verifies the result. Succeeds only if the backup that the worker
+/// reports is new, is not dated in the future, and is in the target.
+async fn append_backup(
+    repository: &BackupRepository,
+    chain: Chain,
+    write_backup: WriteBackupFn<'_>,
+) -> Result<BackupPoint, BackupError> {
+    chain.check_usable()?;
+    let handle = repository.chain_handle(&chain);
+    drop(chain);
+
+    let backup_point = write_backup(handle.clone()).await?;
+    if backup_point.at > repository.env.clock.wall_time().plus(CLOCK_AHEAD_MAX) {
+        let reason = "the backup is dated in the future; synchronize the clocks of the workers and the control plane";
+        return Err(BackupError::Unavailable(reason.into()));
+    }
+
+    let stored_chain = Chain::load(repository, handle.account, handle.name).await?;
+    if backup_point.last_index_number as usize >= handle.index_file_count
+        && stored_chain.backup_points().contains(&backup_point)
+    {
+        return Ok(backup_point);
+    }
+    Err(repository.different_contents_error(&stored_chain.index_file_path(backup_point.last_index_number)))
+}

@@ -1,0 +1,302 @@
+//! A backup target in an S3 bucket. Uses conditional writes, and object lock if it is enabled.
+//!
+//! A file or setting is treated as absent only if the store explicitly says so. After any other error, its state is
+//! unknown.
+
+use super::{
+    BackupError,
+    credentials::Credentials,
+    location::{Location, URL_SYNTAX_ERROR},
+};
+use crate::limits::backups::{
+    LIST_REQUESTS_MAX, LISTED_NAMES_MAX, READ_BYTES_MAX, S3_REQUEST_ATTEMPTS, S3_REQUEST_TIMEOUT, S3_RETRY_PAUSE,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bulkhead_api::{BackupTarget, dates::format_time};
+use bulkhead_model::Timestamp;
+use bulkhead_s3_client::{
+    Request, Signer,
+    responses::{Listing, ListingEntry, S3Error, is_retryable, parse_error, root_element_name, wrong_region_hint},
+};
+use bulkhead_service::{Env, client::ExternalClient, tls};
+use bytes::Bytes;
+use http::{Method, Response, StatusCode};
+use sha2::{Digest as _, Sha256};
+use std::{ops::Range, path::Path};
+
+/// The file used to test conditional writes.
+const WRITE_TEST_FILE: &str = "write-probe";
+
+pub struct BucketStore {
+    /// The scheme and host of the store's URL.
+    origin: String,
+    /// `/BUCKET`, or empty if the bucket is part of the host name.
+    bucket_path: String,
+    /// The key prefix of all files. It is empty or ends with a slash.
+    prefix: String,
+    credentials: Credentials,
+    client: ExternalClient,
+    /// The object lock mode, if the bucket has object lock enabled.
+    lock_mode: Option<&'static str>,
+    env: Env,
+}
+
+impl BucketStore {
+    pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
+        let target_url = &target.location;
+        let rejection = BackupError::Refused;
+        let Location { origin, bucket_path, prefix } = Location::parse(target_url)
+            .ok_or_else(|| rejection(format!("{URL_SYNTAX_ERROR}; http:// is allowed only for localhost")))?;
+        let credentials_file = target
+            .credentials_file
+            .as_ref()
+            .ok_or_else(|| rejection("an S3 backup target requires --credentials-file".into()))?;
+
+        let tls_config = || {
+            target.ca_file.as_ref().map_or_else(tls::client_config_with_system_roots, |file| {
+                tls::client_config_with_ca_file(Path::new(file))
+            })
+        };
+        let tls_config =
+            origin.starts_with("https:").then(tls_config).transpose().map_err(|error| rejection(error.to_string()))?;
+        let mut bucket = Self {
+            origin,
+            bucket_path,
+            prefix,
+            credentials: Credentials::open(credentials_file, &target.signing_region, target.ca_file.as_deref(), env)
+                .await?,
+            client: ExternalClient::new(tls_config),
+            lock_mode: None,
+            env: env.clone(),
+        };
+
+        let lock_config = bucket.get_setting("object-lock", "ObjectLockConfiguration").await?;
+        if lock_config.is_some_and(|lock_config| lock_config.contains(">Enabled<")) {
+            bucket.lock_mode = Some(if target.use_compliance_mode { "COMPLIANCE" } else { "GOVERNANCE" });
+        } else if target.use_compliance_mode {
+            return Err(rejection(format!("--compliance requires object lock, which is not enabled on {target_url}")));
+        }
+
+        Ok(bucket)
+    }
+
+    /// Fetches the XML document of a bucket setting. Returns `None` if the S3 service reports that the bucket has no
+    /// such setting, or does not implement it.
+    async fn get_setting(&self, name: &str, expected_root_element: &str) -> Result<Option<String>, BackupError> {
+        let (status, body) = self.send(Method::GET, None, &[(name, "")], &[], Bytes::new()).await?;
+        match (status, root_element_name(&body).as_deref(), parse_error(&body).code.as_str()) {
+            (StatusCode::OK, Some(root_element), _) if root_element == expected_root_element => {
+                Ok(Some(String::from_utf8_lossy(&body).into_owned()))
+            }
+            // A store that does not know the parameter may ignore it, and list the bucket.
+            (StatusCode::OK, Some("ListBucketResult"), _)
+            | (StatusCode::NOT_FOUND, _, "ObjectLockConfigurationNotFoundError")
+            | (StatusCode::NOT_IMPLEMENTED, _, "NotImplemented") => Ok(None),
+            _ => Err(self.request_error(&format!("GET ?{name}"), (status, body))),
+        }
+    }
+
+    /// Sends a request for a file, or for the bucket. Retries after a temporary error or a timeout.
+    async fn send(
+        &self,
+        method: Method,
+        name: Option<&str>,
+        query: &[(&str, &str)],
+        headers: &[(&'static str, String)],
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), BackupError> {
+        let key = name.map(|name| format!("{}{name}", self.prefix)).unwrap_or_default();
+        let request = Request::new(method, self.bucket_path.trim_start_matches('/'), &key).body(body);
+        let request = query.iter().fold(request, |request, (name, value)| request.query(name, value));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+
+        let mut attempts = 1;
+        loop {
+            match self.send_once(request.clone()).await {
+                Ok(response)
+                    if !is_retryable(response.status(), response.body()) || attempts >= S3_REQUEST_ATTEMPTS =>
+                {
+                    return match wrong_region_hint(&response, &self.credentials.region) {
+                        Some(reason) => Err(BackupError::Unavailable(format!("{} returned {reason}", self.origin))),
+                        None => Ok((response.status(), response.into_body())),
+                    };
+                }
+                Err(reason) if attempts >= S3_REQUEST_ATTEMPTS => {
+                    return Err(BackupError::Unavailable(format!("{}: {reason}", self.origin)));
+                }
+                Ok(_) | Err(_) => tokio::time::sleep(S3_RETRY_PAUSE * attempts).await,
+            }
+
+            attempts += 1;
+        }
+    }
+
+    async fn send_once(&self, request: Request) -> Result<Response<Bytes>, String> {
+        let credential = self.credentials.current().await?;
+        let request = request.session_token(credential.session_token);
+        let region = self.credentials.region.clone();
+        let signer =
+            Signer { region, access_key_id: credential.access_key_id, secret_access_key: credential.secret_access_key };
+        let origin = self.origin.clone();
+        let now = self.env.clock.wall_time();
+
+        // Signing hashes the body, which is slow for a large pack file, so it runs on a blocking thread.
+        let signed = self.env.tasks.run_blocking_work(move || request.sign(&signer, &origin, now)).await;
+        let request = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        self.client.call(request, S3_REQUEST_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
+    }
+
+    fn request_error(&self, operation: &str, (status, body): (StatusCode, Bytes)) -> BackupError {
+        let S3Error { code, message, .. } = parse_error(&body);
+        BackupError::Unavailable(format!(
+            "{}{}: {operation} failed with {} {code}: {message}",
+            self.origin,
+            self.bucket_path,
+            status.as_u16()
+        ))
+    }
+
+    /// Creates a file. Also succeeds if the file already exists with the same contents, because a PUT may have been
+    /// stored even though its response was an error or was lost.
+    pub async fn create(&self, name: &str, bytes: Bytes, retain_until: Option<Timestamp>) -> Result<(), BackupError> {
+        if self.put_if_absent(name, bytes.clone(), retain_until).await? || self.has_contents(name, &bytes).await? {
+            return Ok(());
+        }
+        Err(BackupError::Unavailable(format!(
+            "{}{}: {name} already exists with different contents",
+            self.origin, self.bucket_path
+        )))
+    }
+
+    /// Fails unless the store rejects overwriting a file. Otherwise two writers could replace each other's index files.
+    pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
+        for _ in 0..2 {
+            if !self.put_if_absent(WRITE_TEST_FILE, Bytes::from_static(b"Tests If-None-Match.\n"), None).await? {
+                return Ok(());
+            }
+        }
+
+        Err(BackupError::Refused(format!(
+            "{} ignores If-None-Match, so backups could overwrite each other; upgrade that store or choose another \
+             target",
+            self.origin
+        )))
+    }
+
+    async fn has_contents(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
+        // The last range extends past the end of `bytes`, so that a longer stored file is detected as different.
+        for start in (0..=bytes.len()).step_by(READ_BYTES_MAX) {
+            let end = start + READ_BYTES_MAX;
+            let stored = self.read(name, Some(start as u64..end as u64)).await?;
+            if stored.as_deref() != Some(&bytes[start..end.min(bytes.len())]) {
+                return Ok(false);
+            }
+        }
+
+        Ok(true)
+    }
+
+    /// Creates a file with a conditional PUT. Returns false if the file already exists.
+    async fn put_if_absent(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        retain_until: Option<Timestamp>,
+    ) -> Result<bool, BackupError> {
+        let body = bytes.clone();
+        let checksum = self.env.tasks.run_blocking_work(move || BASE64.encode(Sha256::digest(body))).await;
+        let checksum = checksum.map_err(|error| BackupError::Unavailable(error.to_string()))?;
+        let mut headers = vec![("if-none-match", "*".to_owned()), ("x-amz-checksum-sha256", checksum)];
+        if let Some((mode, retain_until)) = self.lock_mode.zip(retain_until) {
+            headers.extend([
+                ("x-amz-object-lock-mode", mode.into()),
+                ("x-amz-object-lock-retain-until-date", format_time(retain_until)),
+            ]);
+        }
+
+        match self.send(Method::PUT, Some(name), &[], &headers, bytes).await? {
+            (StatusCode::OK, _) => Ok(true),
+            (StatusCode::PRECONDITION_FAILED, _) => Ok(false),
+            response => Err(self.request_error(&format!("PUT {name}"), response)),
+        }
+    }
+
+    pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
+        let header = (range.as_ref())
+            .map(|range| ("range", format!("bytes={}-{}", range.start, range.end.saturating_sub(1).max(range.start))));
+        match self.send(Method::GET, Some(name), &[], header.as_slice(), Bytes::new()).await? {
+            (StatusCode::PARTIAL_CONTENT, body) => Ok(Some(body)),
+            // HTTP allows a server to ignore the range.
+            (StatusCode::OK, body) => {
+                let Range { start, end } = range.unwrap_or(0..u64::MAX);
+                let clamp = |offset| usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
+                Ok(Some(body.slice(clamp(start)..clamp(end))))
+            }
+            (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
+            (StatusCode::NOT_FOUND, body) if parse_error(&body).code == "NoSuchKey" => Ok(None),
+            response => Err(self.request_error(&format!("GET {name}"), response)),
+        }
+    }
+
+    async fn list_page(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
+        match self.send(Method::GET, None, query, &[], Bytes::new()).await? {
+            (StatusCode::OK, body) => Listing::parse(&body)
+                .ok_or_else(|| BackupError::Unavailable(format!("{} returned an invalid S3 listing", self.origin))),
+            response => Err(self.request_error("a list request", response)),
+        }
+    }
+
+    pub async fn list(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
+        let prefix = format!("{}{prefix}", self.prefix);
+        let mut names = Vec::new();
+        let mut continuation_token = None::<String>;
+        for _ in 0..LIST_REQUESTS_MAX {
+            let query = continuation_token.iter().map(|token| ("continuation-token", token.as_str()));
+            let query: Vec<_> =
+                query.chain([("delimiter", "/"), ("list-type", "2"), ("prefix", prefix.as_str())]).collect();
+            let page = self.list_page(&query).await?;
+            let entries = page.entries.into_iter().map(|entry| entry.key).chain(page.prefixes);
+            names.extend(entries.filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned())));
+            continuation_token = page.next_token;
+            if page.is_truncated && continuation_token.is_none() {
+                break;
+            }
+            if continuation_token.is_none() || names.len() > LISTED_NAMES_MAX {
+                return Ok(names);
+            }
+        }
+
+        Err(BackupError::Unavailable(format!("the listing of {} has too many pages", self.origin)))
+    }
+
+    /// Deletes all files under a prefix. If the bucket has versioning, deletes by version, because a delete marker
+    /// would free no space.
+    pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
+        let versioning = self.get_setting("versioning", "VersioningConfiguration").await?;
+        let has_versions = versioning.is_some_and(|versioning| versioning.contains("<Status>"));
+        let prefix = format!("{}{prefix}", self.prefix);
+        let query = if has_versions {
+            [("prefix", prefix.as_str()), ("versions", "")]
+        } else {
+            [("list-type", "2"), ("prefix", prefix.as_str())]
+        };
+
+        for _ in 0..LIST_REQUESTS_MAX {
+            let page = self.list_page(&query).await?;
+            if page.entries.is_empty() && !page.is_truncated {
+                return Ok(());
+            }
+
+            for ListingEntry { key, version_id, .. } in page.entries {
+                let name = key.strip_prefix(&self.prefix).unwrap_or(&key);
+                let version = has_versions.then_some(("versionId", version_id.as_str()));
+                match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {
+                    (status, _) if status.is_success() => {}
+                    response => return Err(self.request_error(&format!("DELETE {name}"), response)),
+                }
+            }
+        }
+
+        Err(BackupError::Unavailable(format!("{} still has files under {prefix} after they were deleted", self.origin)))
+    }
+}

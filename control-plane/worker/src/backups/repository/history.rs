@@ -1,0 +1,115 @@
+//! Records an account's purges and failovers in the backup target, encoded in the names of empty files next to its
+//! backup chains (full backups with their incremental backups).
+//!
+//! A worker that has lost contact with the control plane can finish a backup after a purge or a failover. An event
+//! therefore applies to all chains that started before it, including those that have no file yet. The control plane
+//! never extends such a chain.
+
+use super::{BackupError, BackupRepository, Chain, ChainMarker, IndexFileSummary, chain, days};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
+use bytes::Bytes;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HistoryEvent {
+    /// A chain is about to be assigned to a worker. Recording this creates the account's directory in the target before
+    /// the worker writes its first file.
+    ChainStarted,
+    Purged(Timestamp),
+    /// The account was taken from a cell that may still be running, by a failover or a write-off. `epoch` is the
+    /// highest epoch at which that cell served the account.
+    LeftCell {
+        cell: CellId,
+        epoch: Epoch,
+        at: Timestamp,
+    },
+}
+
+impl HistoryEvent {
+    fn file_name(&self) -> String {
+        match self {
+            Self::ChainStarted => "started".into(),
+            Self::Purged(at) => format!("purged.{}", at.0),
+            Self::LeftCell { cell, epoch, at } => format!("left.{cell}.{}.{}", epoch.0, at.0),
+        }
+    }
+
+    fn parse(file: &str) -> Option<Self> {
+        Some(match file.split('.').collect::<Vec<_>>()[..] {
+            ["started"] => Self::ChainStarted,
+            ["purged", at] => Self::Purged(Timestamp(at.parse().ok()?)),
+            ["left", cell, epoch, at] => Self::LeftCell {
+                cell: cell.parse().ok()?,
+                epoch: Epoch(epoch.parse().ok()?),
+                at: Timestamp(at.parse().ok()?),
+            },
+            _ => return None,
+        })
+    }
+}
+
+pub(super) struct History(pub Vec<HistoryEvent>);
+
+impl History {
+    /// The time of the last purge.
+    pub fn last_purged_at(&self) -> Option<Timestamp> {
+        self.0.iter().filter_map(|event| if let HistoryEvent::Purged(at) = event { Some(*at) } else { None }).max()
+    }
+
+    pub fn is_purged(&self, chain: &Chain) -> bool {
+        chain.has_marker(ChainMarker::Purged) || self.last_purged_at() >= chain::parse_start_time(&chain.name)
+    }
+
+    /// Returns when the account left the cell from which this index file was written, if it did. The file does not
+    /// include writes that other cells have accepted since then.
+    pub fn left_cell_at(&self, chain: &Chain, index_summary: &IndexFileSummary) -> Option<Timestamp> {
+        let times = self.0.iter().filter_map(|event| {
+            let HistoryEvent::LeftCell { cell, epoch, at } = event else { return None };
+            (*cell == index_summary.cell
+                && index_summary.epoch <= *epoch
+                && chain::parse_start_time(&chain.name)? <= *at)
+                .then_some(*at)
+        });
+        times.min()
+    }
+}
+
+impl BackupRepository {
+    pub(super) async fn history(&self, account: AccountId) -> Result<History, BackupError> {
+        let files = self.store.list(&format!("{account}/history/")).await?;
+        Ok(History(files.iter().filter_map(|file| HistoryEvent::parse(file)).collect()))
+    }
+
+    /// Writes the events that the target does not have yet. If the account has no files in the target, does nothing
+    /// unless `events` includes [`HistoryEvent::ChainStarted`].
+    ///
+    /// # Errors
+    /// Fails if the target cannot be written or belongs to another fleet.
+    pub async fn record_events(&self, account: AccountId, events: &[HistoryEvent]) -> Result<(), BackupError> {
+        let names = self.store.list(&format!("{account}/")).await?;
+        if names.is_empty() && !events.contains(&HistoryEvent::ChainStarted) {
+            return Ok(());
+        }
+
+        let newest_chain_start = names.iter().filter_map(|name| chain::parse_start_time(name)).max();
+        let now = self.env.clock.wall_time();
+        // Retain the event files only as long as the newest chain. A longer object lock would delay the removal of the
+        // account's backups.
+        let retain_until =
+            newest_chain_start.unwrap_or(now).plus(days(self.target.full_interval_days + self.target.keep_days));
+        let history = self.history(account).await?;
+        let retain_until = (retain_until > now).then_some(retain_until);
+
+        for event in events.iter().filter(|event| !history.0.contains(event)) {
+            // A purge must apply to every existing chain. If clock skew dates the newest chain after the purge, also
+            // record a purge at that chain's start time.
+            let later_purge = newest_chain_start
+                .filter(|newest_chain_start| matches!(event, HistoryEvent::Purged(at) if at < newest_chain_start))
+                .map(HistoryEvent::Purged);
+            for event in later_purge.iter().filter(|later_purge| !history.0.contains(later_purge)).chain([event]) {
+                self.write(&format!("{account}/history/{}", event.file_name()), Bytes::new(), retain_until).await?;
+            }
+        }
+
+        Ok(())
+    }
+}

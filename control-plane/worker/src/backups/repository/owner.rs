@@ -1,0 +1,123 @@
+//! Tracks which fleet owns a backup target. Only the owner may write or delete files, but any fleet with the key may
+//! read them.
+//!
+//! Ownership is recorded in numbered files, and the highest number identifies the current owner. The files are created
+//! conditionally, so only one of two fleets that try at the same time becomes the owner. Ownership is checked before
+//! every change, so a former owner stops even in the middle of a backup.
+
+use super::{BackupError, BackupRepository, chain::damaged_error};
+use bulkhead_model::{FleetId, Timestamp};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+const OWNERS_PREFIX: &str = "owners/";
+const READ_ONLY_ADVICE: &str = "This fleet can only restore from it. To create backups, set another target, or run \
+    `bulkhead backup take-over` if no other fleet still uses this one";
+
+#[derive(Serialize, Deserialize)]
+struct OwnerRecord {
+    fleet: FleetId,
+    since: Timestamp,
+}
+
+fn owner_file(number: u32) -> String {
+    format!("{OWNERS_PREFIX}{number:08}.json")
+}
+
+impl BackupRepository {
+    /// Allows `fleet` to write, if it owns the target.
+    ///
+    /// A target without an owner is either new or was written by an earlier build. `fleet` becomes its owner if
+    /// `has_recorded_backups` returns true, or if the target has no backup chain older than `configured_at`, the time
+    /// at which the fleet configured this target.
+    ///
+    /// # Errors
+    /// Returns [`BackupError::NotOwner`] if the target belongs to another fleet.
+    pub async fn acquire_ownership(
+        &mut self,
+        fleet: FleetId,
+        configured_at: Timestamp,
+        has_recorded_backups: impl FnOnce() -> Result<bool, BackupError>,
+    ) -> Result<(), BackupError> {
+        self.writing_fleet = Some(fleet);
+        if self.last_owner_number().await?.is_none()
+            && (has_recorded_backups()? || !self.has_chain_before(configured_at).await?)
+        {
+            return self.add_owner(0, fleet).await;
+        }
+        self.check_owner().await
+    }
+
+    /// Makes `fleet` the owner, regardless of the previous owner.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be written, or if another fleet takes it over at the same time.
+    pub async fn take_over_ownership(&mut self, fleet: FleetId) -> Result<(), BackupError> {
+        self.writing_fleet = Some(fleet);
+        match self.check_owner().await {
+            Err(BackupError::NotOwner(_) | BackupError::Damaged { .. }) => {
+                let next = self.last_owner_number().await?.map_or(0, |last| last.saturating_add(1));
+                self.add_owner(next, fleet).await
+            }
+            result => result,
+        }
+    }
+
+    /// Creates a file after checking ownership. A bucket with object lock retains it until `retain_until`.
+    pub(super) async fn write(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        retain_until: Option<Timestamp>,
+    ) -> Result<(), BackupError> {
+        self.check_owner().await?;
+        self.store.create(name, bytes, retain_until).await
+    }
+
+    /// Removes all files under a prefix after checking ownership.
+    pub(super) async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
+        self.check_owner().await?;
+        self.store.remove_all(prefix).await
+    }
+
+    async fn check_owner(&self) -> Result<(), BackupError> {
+        let target_url = &self.target.location;
+        let Some(file) = self.last_owner_number().await?.map(owner_file) else {
+            return Err(BackupError::NotOwner(format!(
+                "{target_url} contains backups whose owner is not known. {READ_ONLY_ADVICE}"
+            )));
+        };
+
+        let bytes = self.store.read_range(&file, None).await?.ok_or_else(|| damaged_error(&file))?;
+        let OwnerRecord { fleet, .. } = serde_json::from_slice(&bytes).map_err(|_| damaged_error(&file))?;
+        if self.writing_fleet == Some(fleet) {
+            return Ok(());
+        }
+        Err(BackupError::NotOwner(format!("{target_url} belongs to another fleet ({fleet}). {READ_ONLY_ADVICE}")))
+    }
+
+    async fn last_owner_number(&self) -> Result<Option<u32>, BackupError> {
+        let names = self.store.list(OWNERS_PREFIX).await?;
+        Ok(names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok()).max())
+    }
+
+    async fn add_owner(&self, number: u32, fleet: FleetId) -> Result<(), BackupError> {
+        self.check_conditional_writes().await?;
+        let owner = serde_json::to_vec(&OwnerRecord { fleet, since: self.env.clock.wall_time() }).expect("plain data");
+        match self.store.create(&owner_file(number), owner.into(), None).await {
+            Err(error) if self.last_owner_number().await? < Some(number) => Err(error),
+            // Another task of this fleet, or another fleet, may have created the file first, so check which fleet is
+            // now the owner.
+            Ok(()) | Err(_) => self.check_owner().await,
+        }
+    }
+
+    async fn has_chain_before(&self, time: Timestamp) -> Result<bool, BackupError> {
+        for account in self.list_accounts().await? {
+            if self.list_chains(account).await?.first().is_some_and(|(_, started_at)| *started_at < time) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

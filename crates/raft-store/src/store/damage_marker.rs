@@ -1,0 +1,70 @@
+//! Records that a database is damaged, with a marker file in its directory. The file disappears when the database is
+//! replaced.
+
+use super::{files, rocks::store_error};
+use crate::machine::StoreError;
+use bulkhead_model::error_text;
+use rocksdb::ErrorKind;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
+
+const DAMAGED_FILE: &str = "DAMAGED";
+
+/// Whether an error reports corrupt data or a bad sector.
+pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
+    let is_bad_sector = error.kind() == ErrorKind::IOError && error_text::is_rocksdb_eio(error.as_ref());
+    is_bad_sector || error.kind() == ErrorKind::Corruption
+}
+
+pub(crate) struct DamageMarker {
+    path: PathBuf,
+    reason: OnceLock<String>,
+}
+
+impl DamageMarker {
+    /// Reads the marker file of the database in `dir`, if there is one.
+    pub fn load(dir: &Path) -> Result<Self, StoreError> {
+        let path = dir.join(DAMAGED_FILE);
+        let reason = match fs::read(&path) {
+            Ok(text) => String::from_utf8_lossy(&text).into_owned().into(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
+            Err(error) => return Err(super::io_error("read", &path, &error)),
+        };
+        Ok(Self { path, reason })
+    }
+
+    /// Returns the description of the first damage that was found, if any.
+    pub fn reason(&self) -> Option<&str> {
+        self.reason.get().map(String::as_str)
+    }
+
+    /// Records damage. The first call blocks until the marker file is durable.
+    pub fn mark_damaged(&self, reason: &str) {
+        self.reason.get_or_init(|| {
+            tracing::error!(reason, "this node's copy of the index is damaged");
+            if let Err(error) = files::replace_atomically(&self.path, reason.as_bytes()) {
+                tracing::error!(%error, "cannot record the damage of the index on disk");
+            }
+            reason.to_owned()
+        });
+    }
+
+    /// Writes the marker file if [`Self::mark_damaged`] could not.
+    pub fn persist(&self) -> io::Result<()> {
+        match self.reason() {
+            Some(reason) if !self.path.try_exists()? => files::replace_atomically(&self.path, reason.as_bytes()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Converts an error of the database, and records it if it reports damage.
+    pub fn record_if_damage(&self, error: rocksdb::Error) -> StoreError {
+        if is_damage(&error) {
+            self.mark_damaged(error.as_ref());
+        }
+        store_error(error)
+    }
+}

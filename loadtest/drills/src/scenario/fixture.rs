@@ -1,0 +1,257 @@
+//! The common setup of a test scenario: a temporary local fleet with an account and a bucket. Can also wait until the
+//! cell has full redundancy.
+
+use super::objects::BucketLocation;
+use crate::{
+    faults::ClusterOptions,
+    limits::{FULL_REDUNDANCY_TIMEOUT, MACHINE_FREE_BYTES_MIN, STATUS_POLL_INTERVAL},
+    settings::{NewAccount, ServiceOptions, ServiceUnderTest},
+};
+use anyhow::Context;
+use bulkhead_api::CellStorage;
+use bulkhead_loadtest::{
+    client::S3Target,
+    clock,
+    fleet::{LocalCluster, ProcessInfo, ProcessRole},
+    machine,
+};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStorage};
+use rand::{SeedableRng as _, rngs::StdRng};
+use std::{sync::Arc, time::Duration};
+
+/// A cluster and the account that the scenario uses.
+pub struct ScenarioFixture {
+    pub service: ServiceUnderTest,
+    pub account: AccountId,
+    pub cluster: LocalCluster,
+    pub cell: CellId,
+    pub target: Arc<S3Target>,
+    pub bucket: String,
+    pub rng: StdRng,
+}
+
+/// The background scans (census and scrub) that every node must have finished since a given time.
+#[derive(Debug, Clone, Copy)]
+pub struct RequiredScans {
+    /// Only scans that started at or after this time count.
+    pub since: Timestamp,
+    /// Whether every node must have compared all its chunks with the index.
+    pub census: bool,
+    /// Whether every node must have read all its chunks.
+    pub scrub: bool,
+}
+
+impl RequiredScans {
+    /// Requires a census and a scrub, both of which start now or later.
+    pub fn all_from_now() -> Self {
+        Self { since: Timestamp(clock::unix_millis()), census: true, scrub: true }
+    }
+}
+
+impl ScenarioFixture {
+    /// Starts the cluster.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not start, or the free disk space is less than `required_bytes` plus
+    /// [`MACHINE_FREE_BYTES_MIN`].
+    pub async fn start(
+        service_options: &ServiceOptions,
+        cluster_options: ClusterOptions,
+        name: &str,
+        seed: u64,
+        required_bytes: u64,
+    ) -> anyhow::Result<Self> {
+        let service = service_options.start_private_cluster(cluster_options).await?;
+        let free_bytes = machine::free_bytes(service.cluster.data_dir()).context("the free disk space is unknown")?;
+        let total_required_bytes = required_bytes.saturating_add(MACHINE_FREE_BYTES_MIN);
+        let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
+        anyhow::ensure!(
+            free_bytes >= total_required_bytes,
+            "{:.1} GiB are free, {:.1} GiB are needed",
+            gib(free_bytes),
+            gib(total_required_bytes)
+        );
+
+        let NewAccount { target, cell, id: account, .. } = service.create_account(name).await?;
+        let bucket = super::create_unique_bucket(&target, name).await?;
+        println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
+
+        let cluster = service.cluster.clone();
+        Ok(Self { service, account, cluster, cell, target, bucket, rng: StdRng::seed_from_u64(seed) })
+    }
+
+    /// Runs `body`. If it fails, prints the cell's storage state and the logs.
+    ///
+    /// # Errors
+    /// Returns the error of `body`.
+    pub async fn run<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let result = body(self).await;
+        if result.is_err() {
+            match self.cluster.cell_details(&self.cell).await {
+                Ok(details) => eprintln!("{:#?}", details.storage),
+                Err(error) => eprintln!("the cell cannot be shown: {error:#}"),
+            }
+            eprintln!("{}", self.service.log_tails());
+        }
+
+        result
+    }
+
+    /// The bucket, reached through the router.
+    pub fn bucket_location(&self) -> BucketLocation<'_> {
+        BucketLocation { target: &self.target, bucket: &self.bucket }
+    }
+
+    /// Returns the processes of the cell.
+    ///
+    /// # Errors
+    /// Fails if they cannot be listed.
+    pub async fn nodes(&self) -> anyhow::Result<Vec<ProcessInfo>> {
+        self.cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await
+    }
+
+    /// Waits until every node has finished `scans` and reports no missing or damaged copy. `on_poll` is called with
+    /// each polled state. Returns the final state and the elapsed time.
+    ///
+    /// # Errors
+    /// Fails with the remaining problem after [`FULL_REDUNDANCY_TIMEOUT`].
+    pub async fn wait_for_full_redundancy(
+        &self,
+        scans: RequiredScans,
+        mut on_poll: impl FnMut(&CellStorage),
+    ) -> anyhow::Result<(CellStorage, Duration)> {
+        let started_at = clock::now();
+        loop {
+            let remaining_problem = match self.cluster.cell_details(&self.cell).await {
+                Ok(details) => {
+                    on_poll(&details.storage);
+                    match redundancy_problem(&details.storage, scans) {
+                        None => return Ok((details.storage, clock::now() - started_at)),
+                        Some(problem) => problem,
+                    }
+                }
+                Err(error) => format!("{error:#}"),
+            };
+
+            let waited = clock::now() - started_at;
+            anyhow::ensure!(
+                waited < FULL_REDUNDANCY_TIMEOUT,
+                "the cell is not whole after {waited:?}: {remaining_problem}"
+            );
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the storage reports of all nodes that responded.
+pub fn node_reports(storage: &CellStorage) -> impl Iterator<Item = &NodeStorage> {
+    storage.nodes.iter().filter_map(|node| node.storage.as_ref())
+}
+
+/// The first problem that keeps the cell from full redundancy, if any.
+fn redundancy_problem(storage: &CellStorage, scans: RequiredScans) -> Option<String> {
+    storage.nodes.iter().find_map(|node| match &node.storage {
+        None => Some(format!("node {} does not answer", node.node)),
+        Some(report) => node_problem(report, scans).map(|description| format!("node {}: {description}", node.node)),
+    })
+}
+
+fn node_problem(node: &NodeStorage, scans: RequiredScans) -> Option<String> {
+    let counts = [
+        (node.missing_copies, "copies are missing"),
+        (node.corrupt_chunks, "copies are damaged"),
+        (node.repair_backlog, "copies must still be made"),
+        (node.chunks_without_intact_copy, "chunks are on no node"),
+    ];
+
+    if let Some((count, description)) = counts.into_iter().find(|(count, _)| *count > 0) {
+        return Some(format!("{count} {description}"));
+    }
+
+    let census = &node.census;
+    let census_finished =
+        census.started_at.is_some_and(|started_at| started_at >= scans.since) && census.finished_at > census.started_at;
+    if scans.census && !census_finished {
+        return Some("it has not compared its chunks with the index since".into());
+    }
+
+    let scrub_finished = node.scrub.verified_since.is_some_and(|scrubbed_at| scrubbed_at >= scans.since);
+    (scans.scrub && !scrub_finished).then(|| "it has not read its chunks since".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::{
+        NodeId,
+        api::cell::{CensusStatus, DiskCondition, DiskLatency, DiskStatus, ScrubStatus, TrashStatus},
+    };
+
+    /// Builds a node report. `timestamps` holds the start and end of its census and the time of its scrub.
+    fn node_report(missing: u64, corrupt: u64, timestamps: [u64; 3]) -> NodeStorage {
+        let [started_at, finished_at, scrubbed_at] = timestamps.map(|timestamp| Some(Timestamp(timestamp)));
+        let disk = DiskStatus {
+            condition: DiskCondition::Healthy,
+            full: false,
+            free_bytes: None,
+            reserve_bytes: 0,
+            sync_latency: DiskLatency::default(),
+            read_latency: DiskLatency::default(),
+        };
+
+        NodeStorage {
+            node: NodeId(1),
+            az: "az-a".parse().expect("a label"),
+            now: Timestamp(9),
+            machine_time: None,
+            disk_totals: disk,
+            disks: Vec::new(),
+            shard_disks: None,
+            repair_progress: None,
+            erasure_coding: None,
+            chunks: 1,
+            extents: Vec::new(),
+            trash: TrashStatus::default(),
+            missing_copies: missing,
+            corrupt_chunks: corrupt,
+            repair_backlog: 0,
+            chunks_without_intact_copy: 0,
+            repaired_copies: 0,
+            repaired_bytes: 0,
+            freed_chunks: 0,
+            freed_bytes: 0,
+            open_upload_epochs: 1,
+            census: CensusStatus { started_at, finished_at, ..CensusStatus::default() },
+            scrub: ScrubStatus { verified_since: scrubbed_at, ..ScrubStatus::default() },
+        }
+    }
+
+    fn single_node_cell(storage: Option<NodeStorage>) -> CellStorage {
+        use bulkhead_api::CellNodeStorage;
+        CellStorage {
+            nodes: vec![CellNodeStorage {
+                node: NodeId(1),
+                storage,
+                unreachable_reason: None,
+                slow_disk_operations: Vec::new(),
+            }],
+        }
+    }
+
+    #[test]
+    fn full_redundancy_requires_recent_scans_and_no_bad_copies() {
+        let scans = RequiredScans { since: Timestamp(5), census: true, scrub: true };
+        let find_problem = |storage| redundancy_problem(&single_node_cell(storage), scans);
+        assert_eq!(find_problem(Some(node_report(0, 0, [5, 6, 5]))), None);
+        for (case, storage) in [
+            ("silent", None),
+            ("missing", Some(node_report(1, 0, [5, 6, 5]))),
+            ("corrupt", Some(node_report(0, 1, [5, 6, 5]))),
+            ("compared before", Some(node_report(0, 0, [4, 6, 5]))),
+            ("compared in part", Some(node_report(0, 0, [7, 6, 5]))),
+            ("read before", Some(node_report(0, 0, [5, 6, 4]))),
+        ] {
+            assert!(find_problem(storage).is_some(), "{case}");
+        }
+    }
+}
